@@ -17,9 +17,9 @@ import (
 	"cistern/cross/internal/rig"
 )
 
-var kafkaEach = flag.Duration("each", time.Minute, "with -kafka: length of a row, which its servers share in turns")
+var kafkaEach = flag.Duration("each", time.Minute, "with -kafka: duration of each row, split among its servers")
 
-// The rows of the tables.
+// Each load is one row of a result table.
 var (
 	readLoads = []kafkaLoad{
 		{clients: 1, partitions: 1, batchBytes: 512 << 10},
@@ -35,23 +35,24 @@ var (
 )
 
 const (
-	maxTurnBytes = 2 << 30 // that producers write in one turn
-	readBatches  = 10_000  // in a topic for readers, at most
+	maxTurnBytes = 2 << 30 // limit on what producers write in one turn
+	readBatches  = 10_000  // limit on the batches in a topic that consumers read
 )
 
-// kafkaRace has a gateway and an Apache Kafka on the same disk.
+// kafkaRace compares a gateway with an Apache Kafka broker on the same disk.
 type kafkaRace struct {
 	*plan
-	each      time.Duration // of a row
-	readBytes int64         // in a topic for readers, at most
-	topics    int           // created so far
+	each      time.Duration // duration of each row
+	readBytes int64         // limit on the size of a topic that consumers read
+	topics    int           // number of topics created so far
 
 	gateway *rig.Gateway
-	address string // of the gateway, for Kafka clients
+	address string // the gateway's Kafka listener
 	apache  *apachekafka.Broker
 }
 
-// apacheKafka measures Kafka clients with a gateway as it is shipped, and with a warm Apache Kafka.
+// apacheKafka measures Kafka client throughput against a gateway with the default configuration and against a
+// warmed-up Apache Kafka.
 func apacheKafka(ctx context.Context, p *plan) error {
 	r := &kafkaRace{plan: p, each: *kafkaEach, readBytes: 128 << 20}
 	if p.quick {
@@ -79,7 +80,7 @@ func apacheKafka(ctx context.Context, p *plan) error {
 	return r.producers(ctx)
 }
 
-// warmUp sends Apache Kafka many small requests, so that Java compiles its code.
+// warmUp sends Apache Kafka many small requests to warm up the JVM's JIT compiler.
 func (r *kafkaRace) warmUp(ctx context.Context) error {
 	l, topic := kafkaLoad{clients: 2, partitions: 2, batchBytes: 1 << 10}, r.newTopic()
 	if _, err := l.produce(ctx, r.apache.Addr(), topic, r.each/8, r.readBytes); err != nil {
@@ -89,7 +90,7 @@ func (r *kafkaRace) warmUp(ctx context.Context) error {
 	return err
 }
 
-// withGateway runs use with a gateway that has a new store.
+// withGateway starts a gateway with an empty store, calls use, and then kills the gateway.
 func (r *kafkaRace) withGateway(ctx context.Context, use func() error) (err error) {
 	dir := filepath.Join(r.dir, "gateway")
 	defer os.RemoveAll(dir)
@@ -111,10 +112,11 @@ func (r *kafkaRace) newTopic() string {
 	return fmt.Sprint("speed-", r.topics)
 }
 
-// turn is a contestant that works for some time.
+// turn runs one contestant for the given duration.
 type turn func(time.Duration) (work, error)
 
-// inTurns shares the time of a row among the contestants, and returns their MB/s. warmUp gets the first tenth, which is not counted.
+// inTurns splits the duration of a row among the contestants, runs them in rotation, and returns the
+// throughput of each in MB/s. The first tenth of the time goes to warmUp and is not measured.
 func (r *kafkaRace) inTurns(warmUp turn, contestants ...turn) (speeds []float64, err error) {
 	if _, err := warmUp(r.each / 10); err != nil {
 		return nil, err
@@ -122,7 +124,7 @@ func (r *kafkaRace) inTurns(warmUp turn, contestants ...turn) (speeds []float64,
 	sums := make([]work, len(contestants))
 	for range r.rounds {
 		for i, run := range contestants {
-			syscall.Sync() // the last contestant's writes must not slow this one
+			syscall.Sync() // keep the previous contestant's writes from slowing this one down
 			w, err := run(r.each * 9 / 10 / time.Duration(r.rounds*len(contestants)))
 			if err != nil {
 				return nil, err
@@ -137,7 +139,7 @@ func (r *kafkaRace) inTurns(warmUp turn, contestants ...turn) (speeds []float64,
 }
 
 func (r *kafkaRace) readers(ctx context.Context) error {
-	t := newTable(r.out, "Kafka clients that read", fmt.Sprintf("Beside Apache Kafka %s, warmed up with each load. The records are in the page cache. %s for each row.",
+	t := newTable(r.out, "Kafka consumers", fmt.Sprintf("Compared with Apache Kafka %s, warmed up with each load. The records are in the page cache. Each row takes %s.",
 		apachekafka.Version, r.each), "clients × partitions × batch", "MB/s: gateway", "Apache Kafka", "ratio", "memory, MB: gateway", "Apache Kafka")
 	for i, l := range readLoads {
 		err := r.withGateway(ctx, func() error {
@@ -157,9 +159,9 @@ func (r *kafkaRace) readers(ctx context.Context) error {
 			theirs, theirsErr := memoryOf(r.apache.PID())
 			r.comparison.Speed("readers "+l.String(), speeds[0], "Apache Kafka", speeds[1])
 			t.row(l, count(speeds[0]), count(speeds[1]), speeds[0]/speeds[1], count(ours), count(theirs))
-			r.figure("Kafka clients that read, "+l.String()+", as a multiple of Apache Kafka", speeds[0]/speeds[1], atLeast(1))
+			r.figure("Kafka consumers, "+l.String()+", as a multiple of Apache Kafka", speeds[0]/speeds[1], atLeast(1))
 			if i == 0 {
-				r.figure("memory of a gateway that serves Kafka clients, as a part of Apache Kafka's", ours/theirs, atMost(0.05))
+				r.figure("gateway memory while serving Kafka clients, as a fraction of Apache Kafka's", ours/theirs, atMost(0.05))
 			}
 			return errors.Join(oursErr, theirsErr)
 		})
@@ -171,8 +173,8 @@ func (r *kafkaRace) readers(ctx context.Context) error {
 }
 
 func (r *kafkaRace) producers(ctx context.Context) error {
-	t := newTable(r.out, "Kafka clients that write", "franz-go with acks=all; MB of values. The gateway has a new store in each turn, and syncs before it confirms. Apache Kafka "+
-		"does not sync. The disk's limit is a loop that appends one batch for each client and partition to a file, and calls fdatasync.",
+	t := newTable(r.out, "Kafka producers", "franz-go with acks=all; MB/s counts record values. The gateway starts each turn with an empty store and syncs before it acknowledges. Apache Kafka "+
+		"does not sync. The disk column is the upper bound: a loop that appends one batch per client and partition to a file and calls fdatasync.",
 		"clients × partitions × batch", "MB/s: gateway", "Apache Kafka", "ratio", "disk", "ratio")
 	for _, l := range produceLoads {
 		gateway := func(d time.Duration) (w work, err error) {
@@ -203,8 +205,8 @@ func (r *kafkaRace) producers(ctx context.Context) error {
 	return nil
 }
 
-// memoryOf returns the memory of a process in MB, without the files that it has mapped: Linux reads them again when the memory
-// is needed.
+// memoryOf returns the anonymous resident memory of a process in MB. Memory-mapped files are excluded because
+// Linux can evict them under memory pressure and read them back later.
 func memoryOf(pid int) (own float64, err error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	for line := range strings.Lines(string(text)) {

@@ -16,16 +16,16 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// filledStore is a store with a backlog, in Dir/data.
+// filledStore describes a store in Dir/data that holds a backlog.
 type filledStore struct {
 	Dir   string
 	Bytes int64 // size of the backlog
 }
 
-// storeSlack is free space in the store, so that it recycles no segment.
+// storeSlack is extra space that keeps the store from recycling segments.
 const storeSlack = 64 << 20
 
-// fill makes the store in an empty folder. The child that writes it ends with SIGKILL.
+// fill empties the directory and creates the store in it, using a child process that is killed with SIGKILL.
 func (s filledStore) fill(ctx context.Context) error {
 	if err := os.RemoveAll(s.Dir); err != nil {
 		return err
@@ -49,9 +49,9 @@ func fillStore(s filledStore) (string, error) {
 	return "", syscall.Kill(os.Getpid(), syscall.SIGKILL)
 }
 
-// opening measures the time to open a store whose process was killed during an append.
+// opening measures how long it takes to open a store whose process was killed during an append.
 func opening(ctx context.Context, p *plan) error {
-	t := newTable(p.out, "Start after kill -9", "As root, the page cache was dropped before.", "stored MiB", "ms")
+	t := newTable(p.out, "Startup after kill -9", "When run as root, the page cache is dropped first.", "stored MiB", "ms")
 	for _, bytes := range either(p, []int64{1 << 30, 4 << 30}, []int64{64 << 20}) {
 		s := filledStore{filepath.Join(p.dir, "gateway"), bytes}
 		if err := s.fill(ctx); err != nil {
@@ -73,11 +73,11 @@ func opening(ctx context.Context, p *plan) error {
 	return nil
 }
 
-// memory measures the resident memory of a gateway with and without a backlog: idle, with
-// publishing clients, and while it drains.
+// memory measures the resident memory of a gateway with and without a backlog: while idle, while clients
+// publish, and while it drains.
 func memory(ctx context.Context, p *plan) error {
-	t := newTable(p.out, "Memory", "Highest resident memory of the gateway during each step, in MB.",
-		"backlog MiB", "after the start", "16 clients × 100/s", "128 clients × 32 in flight", "draining")
+	t := newTable(p.out, "Memory", "Peak resident memory of the gateway during each step, in MB.",
+		"backlog MiB", "after startup", "16 clients × 100/s", "128 clients × 32 in flight", "draining")
 	for _, bytes := range []int64{0, either[int64](p, 4<<30, 64<<20)} {
 		rss, _, err := measureBacklog(ctx, p, bytes, load.Load{Clients: 16, InFlight: 1, Rate: 100}, load.Load{Clients: 128, InFlight: 32})
 		if err != nil {
@@ -88,24 +88,25 @@ func memory(ctx context.Context, p *plan) error {
 	return nil
 }
 
-// drainMemory measures the speed and the resident memory of a gateway that drains a large backlog.
+// drainMemory measures the throughput and resident memory of a gateway while it drains a large backlog.
 func drainMemory(ctx context.Context, p *plan) error {
-	t := newTable(p.out, "A long backlog", "A gateway drains batches of 256 KiB to a stub of a broker.", "backlog MiB", "MB/s", "MB of memory more than at rest")
+	t := newTable(p.out, "A large backlog", "A gateway drains batches of 256 KiB to a stub broker.", "backlog MiB", "MB/s", "memory above idle, MB")
 	backlog := either[int64](p, 4<<30, 64<<20)
 	rss, got, err := measureBacklog(ctx, p, backlog)
 	if err != nil {
 		return err
 	}
-	if got.Stored > backlog+backlog/10 { // the tenth is for batch headers and status reports
-		return fmt.Errorf("%d MiB have arrived for a backlog of %d MiB: records were sent again", got.Stored>>20, backlog>>20)
+	if got.Stored > backlog+backlog/10 { // allow 10% for batch headers and status reports
+		return fmt.Errorf("%d MiB arrived for a backlog of %d MiB: records were resent", got.Stored>>20, backlog>>20)
 	}
-	p.figure(fmt.Sprintf("memory to drain %d MiB, MB more than idle", got.Stored>>20), rss[1]-rss[0], atMost(16))
+	p.figure(fmt.Sprintf("memory to drain %d MiB, MB above idle", got.Stored>>20), rss[1]-rss[0], atMost(16))
 	t.row(got.Stored>>20, count(got.bytesPerSecond()/1e6), rss[1]-rss[0])
 	return nil
 }
 
-// measureBacklog starts a gateway with a backlog of so many bytes, and without an uplink. It returns the gateway's highest
-// resident memory in MB: at rest, with each load, and while it drains all records to a stub of a broker.
+// measureBacklog starts a gateway with a backlog of the given size and its uplink down. It returns the
+// gateway's peak resident memory in MB for each phase: idle, under each load, and while draining all records
+// to a stub broker.
 func measureBacklog(ctx context.Context, p *plan, bytes int64, loads ...load.Load) (rss []float64, got received, err error) {
 	s := filledStore{filepath.Join(p.dir, "gateway"), bytes}
 	defer os.RemoveAll(s.Dir)
@@ -137,7 +138,7 @@ func measureBacklog(ctx context.Context, p *plan, bytes int64, loads ...load.Loa
 	return rss, broker.take(), err
 }
 
-// residentWhile calls do and returns the highest resident memory of the process meanwhile.
+// residentWhile calls do and returns the peak resident memory of the process during the call.
 func residentWhile(p *rig.Process, do func() error) (highest int64, err error) {
 	done := make(chan error, 1)
 	go func() { done <- do() }()

@@ -8,7 +8,7 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// Appends to the ring that wait during a sync are written together, with one sync.
+// Appends that queue up while the ring is syncing are written together, with one sync.
 func TestRingHasGroupCommits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		j, err := openRing(Setting{Dir: t.TempDir()}, slowSync{vfs.OS})

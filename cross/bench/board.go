@@ -16,19 +16,20 @@ import (
 )
 
 const (
-	boardBacklog = 100_000 // readings; their pages take several times the board's memory
-	boardRate    = 100     // readings per second that the devices publish meanwhile
+	boardBacklog = 100_000 // readings; at one page each, several times the board's memory
+	boardRate    = 100     // readings per second that the devices publish during the run
 )
 
-// onSmallBoard measures the drain where the processor is the limit: its rate, its memory, and what it does to devices.
+// onSmallBoard measures a CPU-bound drain: its throughput, its memory use, and its effect on the PUBACK
+// latency of devices.
 func onSmallBoard(ctx context.Context, p *plan) error {
 	board, err := smallboard.New()
 	if err != nil {
-		fmt.Fprintf(p.out, "\n### Small board\n\n--- SKIP: %v.\n", err) // as in go test, so that make verify notices it
+		fmt.Fprintf(p.out, "\n### Small board\n\n--- SKIP: %v.\n", err) // same format as go test, so that make verify notices it
 		return nil
 	}
 	remark := fmt.Sprintf("%s A standalone gateway drains single-record batches over LTE, while devices publish %d readings/s.", board, boardRate)
-	board.Close() // each row has its own, for the time when it needs one
+	board.Close() // each row creates its own board when it needs one
 	t := newTable(p.out, "Small board", remark, "backlog", "records/s", "peak RSS MiB", "PUBACK p99 ms: uplink down", "draining", "ratio")
 
 	large := cmp.Or(p.backlog, boardBacklog/either(p, 1, 10))
@@ -36,7 +37,7 @@ func onSmallBoard(ctx context.Context, p *plan) error {
 	for _, backlog := range []int{(large + 3) / 4, large} {
 		r, err := p.measureBoard(ctx, backlog)
 		if err != nil {
-			return fmt.Errorf("a backlog of %d: %w", backlog, err)
+			return fmt.Errorf("backlog of %d: %w", backlog, err)
 		}
 		t.row(backlog, count(r.perSecond()), tenths(r.peakMiB), tenths(millis(r.idleP99)), tenths(millis(r.drainingP99)), r.slowdown())
 		results = append(results, r)
@@ -50,13 +51,14 @@ func onSmallBoard(ctx context.Context, p *plan) error {
 type boardResult struct {
 	transfer
 	peakMiB              float64
-	idleP99, drainingP99 time.Duration // of the PUBACK
+	idleP99, drainingP99 time.Duration // PUBACK latency
 }
 
 func (r boardResult) slowdown() float64 { return r.drainingP99.Seconds() / r.idleP99.Seconds() }
 
 func (p *plan) measureBoard(ctx context.Context, backlog int) (r boardResult, err error) {
-	// The board's card would take 200 single records a second, so the backlog is built elsewhere.
+	// The board's SD card can only store 200 single-record commits per second, so build the backlog
+	// elsewhere.
 	c, err := p.newSiteCell(ctx, rig.LTE, 1, p.card)
 	if err != nil {
 		return r, err
@@ -79,7 +81,7 @@ func (p *plan) measureBoard(ctx context.Context, backlog int) (r boardResult, er
 		return r, err
 	}
 
-	// The first second is left out: the gateway has only just started.
+	// Ignore the first second, when the gateway has only just started.
 	idle := c.replay.next(boardRate * either(p, 11, 2))
 	if err := c.replay.publishAt(ctx, boardRate, idle); err != nil {
 		return r, err
@@ -101,8 +103,8 @@ func (p *plan) measureBoard(ctx context.Context, backlog int) (r boardResult, er
 	return r, c.verify(ctx)
 }
 
-// drainUnderLoad ends the outage while the devices keep publishing. It also returns the messages that they
-// sent during the transfer's interval.
+// drainUnderLoad ends the outage while the devices keep publishing. It returns the transfer and the messages
+// that were published during its measured interval.
 func (c *cell) drainUnderLoad(ctx context.Context) (t transfer, during []*message, err error) {
 	stored, began := len(c.replay.messages), time.Now()
 	drained, published := make(chan struct{}), make(chan error)
@@ -123,7 +125,8 @@ func (c *cell) drainUnderLoad(ctx context.Context) (t transfer, during []*messag
 	return t, during, err
 }
 
-// moveGateway restarts a gateway with a command prefix, with its data directory in dir and nothing of it in the page cache.
+// moveGateway moves a gateway's data directory into dir, evicts it from the page cache, and restarts the
+// gateway with the given command prefix.
 func moveGateway(ctx context.Context, g *rig.Gateway, dir string, commandPrefix []string) error {
 	if err := g.Terminate(); err != nil {
 		return err

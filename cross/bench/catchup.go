@@ -11,13 +11,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// catchUpLimit is how long a backlog is measured at most. It only cuts off senders far below the goals.
+// catchUpLimit caps the time spent measuring one backlog. Only senders that are far below the goals reach it.
 const catchUpLimit = 40 * time.Second
 
 // catchUp measures how fast a backlog of single-record batches drains after an outage.
 func catchUp(ctx context.Context, p *plan) error {
 	t := newTable(p.out, "Catch-up", "Each stored batch has one record. franz-go has the same records in memory, and uses gzip. "+
-		"Rates and bytes are from the first records in Kafka to the last.",
+		"Rates and bytes are measured from the first records in Kafka to the last.",
 		"link, site", "backlog", "sender", "first record after, s", "records/s", "Cistern is", "% of the link's rate", "bytes per reading")
 	for _, link := range p.links {
 		for _, nodes := range p.nodes {
@@ -44,9 +44,10 @@ func catchUp(ctx context.Context, p *plan) error {
 	return nil
 }
 
-// drainBacklog measures Cistern. It also returns the backlog's records as Kafka has them.
+// drainBacklog measures how fast Cistern drains a backlog. It also returns the records as they arrived in
+// Kafka.
 func (p *plan) drainBacklog(ctx context.Context, link referenceLink, nodes, backlog int) (transfer, []arrival, error) {
-	c, err := p.newSiteCell(ctx, link.Link, nodes, p.card) // in RAM, because each record takes a sync
+	c, err := p.newSiteCell(ctx, link.Link, nodes, p.card) // in RAM, because each record costs an fsync
 	if err != nil {
 		return transfer{}, nil, err
 	}
@@ -65,9 +66,9 @@ func (p *plan) drainBacklog(ctx context.Context, link referenceLink, nodes, back
 	return t, c.observer.seen()[before:], nil
 }
 
-// buildBacklog cuts a working uplink, and stores n readings as single-record batches.
+// buildBacklog warms up the uplink, cuts it, and stores n readings as single-record batches.
 func (c *cell) buildBacklog(ctx context.Context, n int) error {
-	leader, err := c.leader(ctx) // the fastest place to publish
+	leader, err := c.leader(ctx) // publishing to the leader is fastest
 	if err != nil {
 		return err
 	}
@@ -78,7 +79,8 @@ func (c *cell) buildBacklog(ctx context.Context, n int) error {
 	return c.replay.publishSerially(ctx, c.replay.next(n))
 }
 
-// endOutage restores the uplink, and measures until n records have arrived in all, or for limit at most.
+// endOutage restores the uplink and measures the transfer until a total of n records have arrived or limit
+// has elapsed.
 func (c *cell) endOutage(ctx context.Context, n int, limit time.Duration) (transfer, error) {
 	before, began := len(c.observer.seen()), time.Now()
 	c.uplink.Restore(c.upstream)
@@ -89,8 +91,9 @@ func (c *cell) endOutage(ctx context.Context, n int, limit time.Duration) (trans
 	return newTransfer(began, arrivals[before:]), err
 }
 
-// produceBacklog measures a new franz-go producer that sends the same keys, values, headers and timestamps to the
-// same partitions. It has its default settings, except for gzip and a buffer that takes all records at once.
+// produceBacklog measures a fresh franz-go producer that sends the same keys, values, headers and timestamps
+// to the same partitions. The producer uses its defaults, except for gzip compression and a buffer large
+// enough for all records.
 func (p *plan) produceBacklog(ctx context.Context, link referenceLink, backlog []arrival) (transfer, error) {
 	c, err := p.newKafkaCell(ctx, link.Link, p.card)
 	if err != nil {

@@ -8,10 +8,11 @@ import (
 	"os/exec"
 )
 
-// A child process is this program with childArgument, the name of a task, and the task's input as JSON.
+// childArgument is the first argument of a child process, which runs this same binary. It is followed by the
+// name of a task and the task's input as JSON.
 const childArgument = "measure"
 
-// tasks are the tasks of a child. Input and result are JSON.
+// tasks lists the tasks that a child process can run. Inputs and results are encoded as JSON.
 var tasks = map[string]func(in string) (any, error){
 	"fill":     task(fillStore),
 	"drain":    task(measureDrain),

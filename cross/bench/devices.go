@@ -11,7 +11,8 @@ import (
 	"cistern/cross/internal/load"
 )
 
-// connectingDevices measures the CPU time for the logins of devices that connect at the same time, as after a power cut.
+// connectingDevices measures the CPU time spent authenticating many devices that connect at the same time, as
+// they do after a power outage.
 func connectingDevices(ctx context.Context, p *plan) error {
 	dir, file := filepath.Join(p.dir, "gateway"), filepath.Join(p.dir, "users")
 	defer os.RemoveAll(dir)
@@ -26,15 +27,15 @@ func connectingDevices(ctx context.Context, p *plan) error {
 	if err != nil {
 		return err
 	}
-	t := newTable(p.out, "Logins", fmt.Sprintf("%d devices with passwords of their own connect at the same time, and publish a message each.", len(logins)), "gateway", "CPU s")
+	t := newTable(p.out, "Authentication", fmt.Sprintf("%d devices, each with its own password, connect at the same time and publish one message each.", len(logins)), "gateway", "CPU s")
 	g, err := p.startGateway(ctx, dir, "", fmt.Sprintf("[mqtt]\npassword_file = %q\n", file))
 	if err != nil {
 		return err
 	}
 	defer g.Kill()
 	var used time.Duration
-	for _, round := range []string{"after its start", "they connect again"} {
-		for load.ConnectAll(g.Address, logins) > 0 && ctx.Err() == nil { // rejected devices try again
+	for _, round := range []string{"after startup", "devices reconnect"} {
+		for load.ConnectAll(g.Address, logins) > 0 && ctx.Err() == nil { // rejected devices retry
 		}
 		u, err := g.Process().Usage()
 		if err != nil {

@@ -18,7 +18,8 @@ import (
 
 const peerReadings = 100_000
 
-// diskLoad is a rate, and the readings that share a commit at it. The write budget of an SD card causes the windows.
+// diskLoad is a publish rate and the number of readings per commit at that rate. The commit windows are those
+// imposed by the write budget of an SD card.
 type diskLoad struct {
 	rate, perCommit int
 	window          time.Duration
@@ -34,10 +35,10 @@ var diskLoads = []diskLoad{
 	{1000, 50, 50 * time.Millisecond, "50 ms window"},
 }
 
-// diskSpace measures the disk space that a reading takes in a long backlog.
+// diskSpace measures the disk space used per reading in a large backlog.
 func diskSpace(ctx context.Context, p *plan) error {
-	t := newTable(p.out, "Disk space", "Cistern stores readings in simulated time until it rejects one. Its bytes are those of the packed files, without the journal. "+
-		"The peers queue the readings for a subscriber that is offline.",
+	t := newTable(p.out, "Disk space", "Cistern stores readings in simulated time until it rejects one. Only its packed files are counted, not the journal. "+
+		"The peers queue the readings for an offline subscriber.",
 		"server", "readings/s", "readings per commit", "bytes per reading", "readings in 64 MiB")
 	var single float64
 	for _, l := range diskLoads {
@@ -74,7 +75,7 @@ func (p *plan) measureDiskSpace(ctx context.Context, l diskLoad) (bytesEach floa
 		return 0, 0, err
 	}
 	defer os.RemoveAll(dir)
-	g, err := rig.NewGateway("", dir, filepath.Join(dir, "data"), "", "[storage]\nmax_bytes = \"64MiB\"\n") // only for its config
+	g, err := rig.NewGateway("", dir, filepath.Join(dir, "data"), "", "[storage]\nmax_bytes = \"64MiB\"\n") // used only for its config file
 	if err != nil {
 		return 0, 0, err
 	}
@@ -88,7 +89,8 @@ func (p *plan) measureDiskSpace(ctx context.Context, l diskLoad) (bytesEach floa
 	return bytesEach, r.Readings, err
 }
 
-// packedBytesPerRecord returns the disk space of a store's packed files, divided by the records in them.
+// packedBytesPerRecord returns the disk space used by a store's packed files, divided by the number of
+// records in them.
 func packedBytesPerRecord(dir string) (float64, error) {
 	var bytes, records int64
 	err := eachFile(dir, func(f *os.File, info fs.FileInfo) error {
@@ -105,14 +107,15 @@ func packedBytesPerRecord(dir string) (float64, error) {
 	return float64(bytes) / float64(records), err
 }
 
-// startPeer starts a broker that stores its messages in dir, as the cell's only one. It returns the MQTT address.
+// startPeer starts a broker that stores its messages in dir and returns its MQTT address. It must be the
+// cell's only broker.
 type startPeer func(ctx context.Context, c *cell, dir string) (string, error)
 
 func startQueuingMosquitto(ctx context.Context, c *cell, dir string) (string, error) {
 	return mqttCase{inflight: defaultInflight}.startMosquitto(ctx, c, fmt.Sprintf("persistence true\npersistence_location %s/\n", dir))
 }
 
-// startNATS compiles the version of nats-server that cross/bench/peers names.
+// startNATS builds and starts the version of nats-server that the cross/bench/peers module requires.
 func (p *plan) startNATS(ctx context.Context, c *cell, dir string) (string, error) {
 	if err := rig.Build(ctx, "cross/bench/peers", p.dir, "github.com/nats-io/nats-server/v2"); err != nil {
 		return "", err
@@ -158,17 +161,17 @@ func (p *plan) measurePeerDiskSpace(ctx context.Context, start startPeer) (bytes
 	if err := c.replay.publishSerially(ctx, messages); err != nil {
 		return 0, err
 	}
-	if err := c.brokers[0].Interrupt(); err != nil { // Mosquitto writes its database only now
+	if err := c.brokers[0].Interrupt(); err != nil { // Mosquitto writes its database only on shutdown
 		return 0, err
 	}
 	used, err := diskUsage(dir)
 	if bytesEach = float64(used) / float64(len(messages)); err == nil && bytesEach < 10 {
-		err = fmt.Errorf("it has not stored the readings: its directory has %d bytes", used)
+		err = fmt.Errorf("the broker did not store the readings: its directory contains %d bytes", used)
 	}
 	return bytesEach, err
 }
 
-// subscribeAndLeave leaves a persistent session that has subscribed to all readings.
+// subscribeAndLeave creates a persistent session that subscribes to all readings, and then disconnects.
 func subscribeAndLeave(address string) error {
 	client := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + address).SetClientID("offline").SetCleanSession(false).SetAutoReconnect(false))
 	if err := wait(client.Connect()); err != nil {

@@ -11,17 +11,18 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// drainCPU compares the CPU time of the drain with that of a program that decodes and encodes each record.
+// drainCPU compares the CPU time of the drain with that of a producer that decodes and re-encodes every
+// record.
 func drainCPU(ctx context.Context, p *plan) error {
-	t := newTable(p.out, "CPU of the drain", "Records per CPU second, as a multiple of a program that decodes each record and sends it with franz-go.",
+	t := newTable(p.out, "Drain CPU", "Records per CPU second, as a multiple of a producer that decodes each record and sends it with franz-go.",
 		"records in a stored batch", "drain")
 	for _, records := range []int{1, 10, 50, 250, 1000} {
 		rates := map[string][]float64{}
-		large := records >= 1000 // such batches are sent unchanged; smaller ones are merged
+		large := records >= 1000 // large batches are sent unchanged; smaller ones are merged
 		for _, method := range []string{"drain", "franz-go"} {
 			maxBytes := int64(32 << 20)
 			if large && method == "drain" {
-				maxBytes = 512 << 20 // it does not decode them, and would end too soon to be measured
+				maxBytes = 512 << 20 // the drain does not decode them and would finish too quickly to measure
 			}
 			c := DrainSetting{Method: method, Records: records, Codec: metadata.CodecGzip, Bytes: min(maxBytes, int64(records)*8e6) / either[int64](p, 1, 16)}
 			for range p.rounds {
@@ -43,10 +44,10 @@ func drainCPU(ctx context.Context, p *plan) error {
 	return nil
 }
 
-// drainLink measures how much of a link's bandwidth the drain uses if the round trip is long.
+// drainLink measures how much of a high-latency link's bandwidth the drain uses.
 func drainLink(ctx context.Context, p *plan) error {
 	link := rig.Link{RoundTrip: 300 * time.Millisecond, BitsPerSecond: 20_000_000}
-	t := newTable(p.out, "A long link", "20 Mbit/s, 300 ms round trip, simulated by a proxy.", "batches, KiB", "link filled, %")
+	t := newTable(p.out, "A high-latency link", "20 Mbit/s, 300 ms round trip, simulated by a proxy.", "batches, KiB", "link utilization, %")
 	for _, c := range []DrainSetting{{Records: 4000, Codec: metadata.CodecNone}, {Records: 1000, Codec: metadata.CodecGzip}} {
 		c.Method, c.Bytes = "drain", either[int64](p, 40<<20, 8<<20)
 		got, _, err := drainToStub(ctx, c, link)
@@ -55,14 +56,15 @@ func drainLink(ctx context.Context, p *plan) error {
 		}
 		filled := 100 * 8 * got.bytesPerSecond() / float64(link.BitsPerSecond)
 		if c.Codec == metadata.CodecNone {
-			p.figure("share of a link of 20 Mbit/s and 300 ms that large batches fill, %", filled, atLeast(90))
+			p.figure("utilization of a 20 Mbit/s, 300 ms link with large batches, %", filled, atLeast(90))
 		}
 		t.row(got.Stored/got.Batches>>10, count(filled))
 	}
 	return nil
 }
 
-// drainFresh measures how long new records take to the centre while a backlog is drained over a slow link.
+// drainFresh measures how long new records take to reach the upstream while a backlog drains over a slow
+// link.
 func drainFresh(ctx context.Context, p *plan) error {
 	t := newTable(p.out, "New records behind a backlog", "256 kbit/s, 100 ms round trip, live_first, one record a second.", "records", "median, s", "longest, s")
 	c := DrainSetting{Method: "live first", Records: 250, Codec: metadata.CodecGzip, Bytes: 16 << 20, Duration: either(p, 40*time.Second, 8*time.Second)}
@@ -73,12 +75,12 @@ func drainFresh(ctx context.Context, p *plan) error {
 	if len(got.Fresh) == 0 {
 		return errors.New("no new record arrived")
 	}
-	p.figure("fresh record behind a backlog on 256 kbit/s, seconds at worst", slices.Max(got.Fresh), atMost(1))
+	p.figure("fresh record behind a backlog on 256 kbit/s, maximum latency, s", slices.Max(got.Fresh), atMost(1))
 	t.row(len(got.Fresh), median(got.Fresh), slices.Max(got.Fresh))
 	return nil
 }
 
-// drainToStub drains over a link to a stub broker. With the zero link it connects directly.
+// drainToStub drains a log to a stub broker over link. If link is the zero value, it connects directly.
 func drainToStub(ctx context.Context, c DrainSetting, link rig.Link) (got received, cpu time.Duration, err error) {
 	s, err := newStubBroker()
 	if err != nil {

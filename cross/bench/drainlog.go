@@ -15,32 +15,31 @@ import (
 )
 
 const (
-	repeatedBytes = 8 << 20   // size of all different batches in a log
-	maxRepeated   = 50_000    // highest number of different batches
+	repeatedBytes = 8 << 20   // total size of the distinct batches in a log
+	maxRepeated   = 50_000    // maximum number of distinct batches
 	backlogAge    = time.Hour // age of the records in a backlog; less than drain.OldAfter
 )
 
-// repeatingLog is the log of a partition that consists of the same batches again and again. They
-// are outside the heap, so that the garbage collector does not scan them, as with a log on
-// flash.
+// repeatingLog is a partition log that repeats the same batches over and over. The batches are stored outside
+// the Go heap so that, as with a log on disk, the garbage collector does not scan them.
 type repeatingLog struct {
 	id           metadata.PartitionID
 	mem          []byte
-	batches      [][]byte // in mem
+	batches      [][]byte // slices of mem
 	batchRecords int64    // number of records in a batch
 
 	mu        sync.Mutex
-	repeatEnd int64    // end of the repeated batches
-	fresh     [][]byte // batches from repeatEnd on, with one record each
+	repeatEnd int64    // end offset of the repeated batches
+	fresh     [][]byte // single-record batches, starting at repeatEnd
 	moved     chan struct{}
 }
 
-// newRepeatingLog makes the log for a measurement.
+// newRepeatingLog builds the log for one measurement.
 func newRepeatingLog(c DrainSetting) (*repeatingLog, error) {
 	l := &repeatingLog{id: metadata.PartitionID{Stream: benchStream}, batchRecords: int64(c.Records), moved: make(chan struct{}, 1)}
 	var err error
 	if l.mem, err = unix.Mmap(-1, 0, repeatedBytes+metadata.MaxBatchBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON); err != nil {
-		return nil, fmt.Errorf("memory for the log: %w", err)
+		return nil, fmt.Errorf("allocating memory for the log: %w", err)
 	}
 	rng, total := rand.New(rand.NewPCG(1, 2)), int64(0)
 	for used := 0; used < repeatedBytes && len(l.batches) < maxRepeated; {
@@ -91,7 +90,7 @@ func (l *repeatingLog) EndOffsetForEpoch(epoch int32) (int32, int64) { return ep
 
 func (l *repeatingLog) Watch() (<-chan struct{}, func()) { return l.moved, func() {} }
 
-// Read sets the offsets in the returned batches.
+// Read appends the batches starting at offset to buf, and stamps each copy with its offset.
 func (l *repeatingLog) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -20,24 +20,25 @@ import (
 	"cistern/segstore/batch"
 )
 
-// DrainSetting has the parameters of a measurement of the drain.
+// DrainSetting holds the parameters of one drain measurement.
 type DrainSetting struct {
 	Method   string // a key of drainMethods
-	Broker   string // its address
-	Records  int    // in each stored batch
+	Broker   string // broker address
+	Records  int    // records per stored batch
 	Codec    metadata.Codec
 	Bytes    int64         // approximate size of the log
-	Duration time.Duration // of the method "live first"
+	Duration time.Duration // run time of the "live first" method
 }
 
-// drainMethods are the functions that send a log, by name.
+// drainMethods maps the name of each method to a function that sends a log to the broker.
 var drainMethods = map[string]func(DrainSetting, *repeatingLog) error{
 	"drain":      drainDefault,
 	"live first": drainLiveFirst,
 	"franz-go":   decodeAndProduce,
 }
 
-// measureDrain returns the CPU time for sending a log. It runs in a child process, so that the broker's time does not count.
+// measureDrain returns the CPU time used to send a log. It runs in a child process so that the broker's CPU
+// time is not counted.
 func measureDrain(c DrainSetting) (time.Duration, error) {
 	l, err := newRepeatingLog(c)
 	if err != nil {
@@ -56,12 +57,12 @@ func cpuTime() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// drainDefault drains with the defaults of a gateway.
+// drainDefault drains the log with a gateway's default settings.
 func drainDefault(c DrainSetting, l *repeatingLog) error {
 	return drainWith(c, l, drain.Config{Limiter: pace.New(pace.Config{}), Shaper: rebatch.New(rebatch.Config{})}, nil)
 }
 
-// drainLiveFirst drains for c.Duration while a new record arrives each second.
+// drainLiveFirst drains for c.Duration while appending one new record per second.
 func drainLiveFirst(c DrainSetting, l *repeatingLog) error {
 	cfg := drain.Config{Order: drain.OrderLiveFirst, Limiter: pace.New(pace.Config{LiveFirst: true}), Shaper: rebatch.New(rebatch.Config{})}
 	return drainWith(c, l, cfg, func() (err error) {
@@ -73,8 +74,8 @@ func drainLiveFirst(c DrainSetting, l *repeatingLog) error {
 	})
 }
 
-// drainWith drains all records that the log has now. If meanwhile is not nil, it drains until
-// meanwhile returns.
+// drainWith drains all records that are currently in the log. If meanwhile is not nil, it instead drains
+// until that function returns.
 func drainWith(c DrainSetting, l *repeatingLog, cfg drain.Config, meanwhile func() error) error {
 	logger := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	sink, err := kafkasink.New(kafkasink.Config{Client: kafka.Config{Brokers: []string{c.Broker}, ClientID: "bench"}, Logger: logger})
@@ -106,15 +107,15 @@ func drainWith(c DrainSetting, l *repeatingLog, cfg drain.Config, meanwhile func
 	return err
 }
 
-// noState is a drain.State that stores nothing, because the drain is not restarted.
+// noState is a drain.State that stores nothing, which is enough because the drain is never restarted.
 type noState struct{}
 
 func (noState) Get(string) []byte            { return nil }
 func (noState) Put(string, []byte)           {}
 func (noState) PutSync(string, []byte) error { return nil }
 
-// decodeAndProduce decodes all records and produces them with franz-go, which makes and
-// compresses new batches.
+// decodeAndProduce decodes all records and produces them with franz-go, which builds and compresses new
+// batches.
 func decodeAndProduce(c DrainSetting, l *repeatingLog) error {
 	client, err := kgo.NewClient(kgo.SeedBrokers(c.Broker), kgo.ProducerBatchCompression(kgo.ZstdCompression()), // faster than its gzip
 		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0))
@@ -134,7 +135,7 @@ func decodeAndProduce(c DrainSetting, l *repeatingLog) error {
 			if b, rest, err = batch.Next(rest); err != nil {
 				return err
 			}
-			// The client needs a copy, because buf is used again before the records are acknowledged.
+			// The client needs a copy because buf is reused before the records are acknowledged.
 			for r, err := range batch.Records(append([]byte(nil), b...), 10<<20) {
 				if err != nil {
 					return err

@@ -12,12 +12,13 @@ import (
 	"cistern/cross/internal/rig"
 )
 
-// failover replays the whole data set through a three-node site, with an outage and a killed leader.
+// failover replays the whole data set through a three-node site, cutting the uplink and killing the leader
+// along the way.
 func failover(ctx context.Context, p *plan) error {
 	readings, rate := min(len(p.data.Readings), either(p, len(p.data.Readings), 5000)), cmp.Or(p.rate, 1000)
-	t := newTable(p.out, "Outage and failover", fmt.Sprintf("A three-node site gets %d readings/s. The uplink is down from 20 %% to 50 %% of the readings. "+
-		"When the backlog begins to arrive, the leader is killed with SIGKILL; it is started again at 80 %%. "+
-		"The devices are connected to the two other gateways, so none has to resend: with QoS 1, that could store a reading twice.", rate),
+	t := newTable(p.out, "Outage and failover", fmt.Sprintf("A three-node site receives %d readings/s. The uplink is down from 20 %% to 50 %% of the readings. "+
+		"When the backlog starts to arrive, the leader is killed with SIGKILL; it is restarted at 80 %%. "+
+		"The devices are connected to the other two gateways, so none has to resend, which with QoS 1 could store a reading twice.", rate),
 		"link", "readings", "in Kafka", "lost", "duplicated", "out of order", "backlog at the kill", "longest PUBACK, ms", "drained after the last PUBACK, s", "bytes per reading")
 	for _, link := range p.links {
 		r, err := p.measureFailover(ctx, link, readings, rate)
@@ -74,7 +75,8 @@ func (p *plan) measureFailover(ctx context.Context, link referenceLink, readings
 	}
 
 	published := time.Now()
-	// Lost readings would end this wait with an error that does not name them, so the comparison comes first.
+	// If readings were lost, this wait fails without saying which ones, so the result of the comparison takes
+	// precedence over its error.
 	_, waitErr := c.awaitArrivals(ctx, readings, hangTimeout)
 	r.tail = tenths(time.Since(published).Seconds())
 	if c.cutShort {
@@ -88,7 +90,8 @@ func (p *plan) measureFailover(ctx context.Context, link referenceLink, readings
 	return r, nil
 }
 
-// injectFaults follows the progress of the devices, and returns the backlog at the moment of the kill.
+// injectFaults injects each fault when the devices have made enough progress. It returns the size of the
+// backlog when the leader was killed.
 func (c *cell) injectFaults(ctx context.Context, leader *rig.Gateway, readings int) (backlog int64, err error) {
 	acked := func() int64 { return c.replay.ledger.Tally().Confirmed }
 	awaitPercent := func(percent int) error {
@@ -106,9 +109,10 @@ func (c *cell) injectFaults(ctx context.Context, leader *rig.Gateway, readings i
 	if err := c.observer.await(ctx, min(before+1, readings), hangTimeout); err != nil {
 		return 0, err
 	}
-	// Kafka now has records whose acknowledgment is still on the link: the hardest case for the next leader.
+	// Kafka now holds records whose acknowledgment is still in flight, which is the hardest case for the next
+	// leader.
 	if current, err := c.leader(ctx); err != nil || current != leader {
-		return 0, cmp.Or(err, errors.New("the leader changed before the kill, perhaps because the machine is overloaded; run it again"))
+		return 0, cmp.Or(err, errors.New("the leader changed before the kill, perhaps because the host is overloaded; run it again"))
 	}
 	leader.Kill()
 	backlog = acked() - int64(len(c.observer.seen()))

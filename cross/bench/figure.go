@@ -2,7 +2,7 @@ package main
 
 import "fmt"
 
-// bound is the goal of a figure: at most or at least this value.
+// bound is the goal for a measured figure: an upper or a lower limit.
 type bound struct {
 	word  string // "at most" or "at least"
 	value float64
@@ -18,8 +18,8 @@ func (b bound) holds(measured float64) bool {
 	return measured >= b.value
 }
 
-// figure saves a measured figure and its goal. They are printed behind the tables, and
-// `make verify` collects them. A quick run has no figures.
+// figure records a measured value and its goal. Figures are printed after the tables, where `make verify`
+// collects them. A quick run records none.
 func (p *plan) figure(name string, measured float64, goal bound) {
 	if p.quick {
 		return
@@ -31,7 +31,7 @@ func (p *plan) figure(name string, measured float64, goal bound) {
 	p.figures = append(p.figures, fmt.Sprintf("figure: %s: %s, goal %s %g: %s", name, format(measured), goal.word, goal.value, result))
 }
 
-// format writes four significant digits, and large numbers in full.
+// format formats n with four significant digits, or in full if it is large.
 func format(n float64) string {
 	if n >= 1000 {
 		return count(n)

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// moveDir moves a directory, also to another file system.
+// moveDir moves a directory, even across file systems.
 func moveDir(ctx context.Context, from, to string) error {
 	if out, err := exec.CommandContext(ctx, "mv", from, to).CombinedOutput(); err != nil {
 		return fmt.Errorf("moving %s: %w: %s", from, err, out)
@@ -23,14 +23,14 @@ func moveDir(ctx context.Context, from, to string) error {
 // evictDir removes the files of a directory from the page cache.
 func evictDir(dir string) error {
 	return eachFile(dir, func(f *os.File, _ fs.FileInfo) error {
-		if err := f.Sync(); err != nil { // dirty pages would stay
+		if err := f.Sync(); err != nil { // dirty pages cannot be evicted
 			return err
 		}
 		return unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
 	})
 }
 
-// diskUsage returns the bytes that are allocated to the files of a directory, like du.
+// diskUsage returns the number of bytes allocated to the files in a directory, like du.
 func diskUsage(dir string) (bytes int64, err error) {
 	err = eachFile(dir, func(_ *os.File, info fs.FileInfo) error {
 		bytes += allocated(info)
@@ -41,7 +41,8 @@ func diskUsage(dir string) (bytes int64, err error) {
 
 func allocated(info fs.FileInfo) (bytes int64) { return info.Sys().(*syscall.Stat_t).Blocks * 512 }
 
-// eachFile calls visit for each regular file below dir. It skips those that a running server removes meanwhile.
+// eachFile calls visit for each regular file under dir. It skips files that a running server removes during
+// the walk.
 func eachFile(dir string, visit func(*os.File, fs.FileInfo) error) error {
 	return filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || !entry.Type().IsRegular() {

@@ -12,11 +12,11 @@ import (
 
 const cardRemark = "0.2 ms per write, 0.1 ms per 4 KiB, 4 ms per flush."
 
-// throughput compares the journal with the ring, on a simulated card and on the machine's disk.
+// throughput compares the journal with the ring, on a simulated SD card and on the host's disk.
 func throughput(ctx context.Context, p *plan) error {
 	for _, device := range []struct{ name, remark, dir string }{
-		{"the simulated card", cardRemark, p.card},
-		{"the disk", "Compression is the limit on a fast disk.", p.dir},
+		{"the simulated SD card", cardRemark, p.card},
+		{"the disk", "Compression is the bottleneck on a fast disk.", p.dir},
 	} {
 		t := newTable(p.out, "Journal on "+device.name, device.remark, "producers × records × bytes", "records/s: ring", "journal", "ratio")
 		for _, shape := range []struct{ batch, size int }{{1, 128}, {16, 128}, {1, 1024}, {16, 1024}} {
@@ -46,7 +46,7 @@ func throughput(ctx context.Context, p *plan) error {
 
 // window measures how a commit window reduces syncs and increases latency.
 func window(ctx context.Context, p *plan) error {
-	t := newTable(p.out, "Commit window on the simulated card", cardRemark+" 64 producers of single records.", "window", "records/s", "p50 ms", "p99 ms", "syncs/s")
+	t := newTable(p.out, "Commit window on the simulated SD card", cardRemark+" 64 producers of single records.", "window", "records/s", "p50 ms", "p99 ms", "syncs/s")
 	for _, w := range []time.Duration{0, 10 * time.Millisecond, 20 * time.Millisecond, 40 * time.Millisecond} {
 		r, err := measure(ctx, openSegstore, Setting{Dir: filepath.Join(p.card, "cell"), Card: true,
 			Producers: 64, Batch: 1, Size: 128, Partitions: 1, Window: w, Duration: p.duration})
@@ -58,12 +58,13 @@ func window(ctx context.Context, p *plan) error {
 	return nil
 }
 
-// onLoopDevice returns a section that needs a disk with counters. Without root it is left out.
+// onLoopDevice wraps a section that needs a disk with I/O counters. The section is skipped unless the
+// benchmark runs as root.
 func onLoopDevice(run func(context.Context, *plan, *rig.Disk) error) func(context.Context, *plan) error {
 	return func(ctx context.Context, p *plan) error {
 		disk, err := rig.NewDisk(512 << 20)
 		if err != nil {
-			fmt.Fprintf(p.out, "\nWrites to the device: not measured, %v\n", err)
+			fmt.Fprintf(p.out, "\nDevice writes: not measured: %v\n", err)
 			return nil
 		}
 		defer disk.Close()
@@ -71,9 +72,9 @@ func onLoopDevice(run func(context.Context, *plan, *rig.Disk) error) func(contex
 	}
 }
 
-// wear measures the bytes that the device gets, including those of the file system's journal.
+// wear measures the bytes written to the block device, including those of the file system's journal.
 func wear(ctx context.Context, p *plan, disk *rig.Disk) error {
-	t := newTable(p.out, "Writes", "Counted by a loop device with ext4. All segments were allocated before, as in a store that recycles them.",
+	t := newTable(p.out, "Writes", "Counted by a loop device with ext4. All segments are preallocated, as in a store that recycles them.",
 		"producers × records × bytes", "partitions", "window", "bytes written per payload byte", "records per commit")
 	for _, row := range []struct {
 		Setting
@@ -86,7 +87,7 @@ func wear(ctx context.Context, p *plan, disk *rig.Disk) error {
 		{Setting{Producers: 256, Batch: 1, Size: 128, Partitions: 256, Card: true}, 0},
 	} {
 		s := row.Setting
-		s.Dir, s.Disk, s.Duration = filepath.Join(disk.Dir, "cell"), disk, 4*p.duration // long, since the last sync counts too
+		s.Dir, s.Disk, s.Duration = filepath.Join(disk.Dir, "cell"), disk, 4*p.duration // run longer, since the final sync is counted too
 		r, err := measure(ctx, openSegstore, s)
 		if err != nil {
 			return err
@@ -105,15 +106,15 @@ func wear(ctx context.Context, p *plan, disk *rig.Disk) error {
 	return err
 }
 
-// planning measures how many bytes a gateway writes in a day, for docs/limits.md.
+// planning measures how many bytes a gateway writes per day, for docs/limits.md.
 func planning(ctx context.Context, p *plan, disk *rig.Disk) error {
-	const size, pace = 256, 2 // bytes of a message; seconds between two of a device, more than all windows
-	t := newTable(p.out, "GB that a gateway writes in a day", "Counted by a loop device with ext4. One partition, JSON of 256 bytes.",
+	const size, pace = 256, 2 // bytes per message; seconds between a device's messages (longer than any window)
+	t := newTable(p.out, "GB written per gateway per day", "Counted by a loop device with ext4. One partition, 256-byte JSON messages.",
 		"messages/s", "no window", "50 ms", "250 ms", "1 s")
 	for _, rate := range []int{1, 10, 100, 1000} {
 		cells := []any{rate}
 		for _, window := range []time.Duration{0, 50 * time.Millisecond, 250 * time.Millisecond, time.Second} {
-			// The kernel writes the times of a file about every 30 s.
+			// The kernel writes back a file's timestamps about every 30 s.
 			r, err := measure(ctx, openSegstore, Setting{Dir: filepath.Join(disk.Dir, "cell"), Disk: disk, Duration: either(p, 30*time.Second, p.duration),
 				Producers: rate * pace, Batch: 1, Size: size, Partitions: 1, Window: window, Pace: pace * time.Second})
 			if err != nil {

@@ -22,16 +22,16 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// kafkaLoad is a shape of the load of Kafka clients.
+// kafkaLoad describes a Kafka client workload.
 type kafkaLoad struct {
 	clients    int
 	partitions int32
-	batchBytes int32 // at most, before compression
+	batchBytes int32 // maximum size before compression
 	isLZ4      bool
-	waits      bool // a producer waits for the confirmation of each record
+	waits      bool // producers wait for each record to be acknowledged
 }
 
-const kafkaRecordBytes = 900 // so that a batch of 1 KiB has one record
+const kafkaRecordBytes = 900 // so that a 1 KiB batch holds one record
 
 func (l kafkaLoad) String() string {
 	name := fmt.Sprintf("%d × %d × %d KiB", l.clients, l.partitions, l.batchBytes>>10)
@@ -44,7 +44,7 @@ func (l kafkaLoad) String() string {
 	return name
 }
 
-// work is what clients have done in some time.
+// work is the number of bytes that clients transferred and the time it took.
 type work struct {
 	bytes   int64
 	elapsed time.Duration
@@ -53,7 +53,8 @@ type work struct {
 func (w *work) add(more work)     { w.bytes, w.elapsed = w.bytes+more.bytes, w.elapsed+more.elapsed }
 func (w work) megabytes() float64 { return float64(w.bytes) / 1e6 / w.elapsed.Seconds() } // per second
 
-// together runs n clients until one fails or all have returned. They count their bytes in done.
+// together runs n clients concurrently, waits for all of them, and returns the first error. Each client adds
+// the bytes it transfers to done.
 func together(n int, client func(i int, done *atomic.Int64) error) (work, error) {
 	var g errgroup.Group
 	var done atomic.Int64
@@ -65,7 +66,7 @@ func together(n int, client func(i int, done *atomic.Int64) error) (work, error)
 	return work{done.Load(), time.Since(began)}, err
 }
 
-// withAdmin calls use with a client of a server.
+// withAdmin calls use with an admin client for the server at address.
 func withAdmin(address string, use func(*kadm.Client) error) error {
 	client, err := kgo.NewClient(kgo.SeedBrokers(address))
 	if err != nil {
@@ -75,7 +76,8 @@ func withAdmin(address string, use func(*kadm.Client) error) error {
 	return use(kadm.NewClient(client))
 }
 
-// produce creates a topic, and writes to it with franz-go, idempotent and with acks=all. It ends after d, or after maxBytes of values.
+// produce creates a topic and writes to it with idempotent franz-go producers and acks=all. It stops after d,
+// or once it has written maxBytes of values.
 func (l kafkaLoad) produce(ctx context.Context, address, topic string, d time.Duration, maxBytes int64) (work, error) {
 	err := withAdmin(address, func(a *kadm.Client) error {
 		_, err := a.CreateTopic(ctx, l.partitions, 1, nil, topic)
@@ -116,7 +118,8 @@ func (l kafkaLoad) produce(ctx context.Context, address, topic string, d time.Du
 	})
 }
 
-// kafkaValues returns bytes from which values are cut. They are words in random order, so they can be compressed.
+// kafkaValues returns a buffer from which record values are sliced. It consists of a limited set of words in
+// random order, so it is compressible.
 func kafkaValues() (text []byte) {
 	for len(text) < 4<<20 {
 		text = hex.AppendEncode(text, binary.BigEndian.AppendUint64(nil, rand.Uint64N(500)*0x9e3779b97f4a7c15))
@@ -124,8 +127,9 @@ func kafkaValues() (text []byte) {
 	return text
 }
 
-// read reads a topic from its beginning again and again, for d. Each client reads all partitions, with the default limits of
-// Kafka's consumer. It decodes only the headers of batches, so that the server is measured.
+// read repeatedly reads a topic from the beginning for the duration d. Each client reads all partitions, with
+// the default fetch limits of Kafka's consumer. Only batch headers are decoded, so that the result measures
+// the server rather than the client.
 func (l kafkaLoad) read(address, topic string, d time.Duration) (work, error) {
 	end := time.Now().Add(d)
 	return together(l.clients, func(_ int, done *atomic.Int64) error {
@@ -150,7 +154,8 @@ func (l kafkaLoad) read(address, topic string, d time.Duration) (work, error) {
 	})
 }
 
-// syncLoop appends pieces of size bytes to a new file for d, with an fdatasync behind each: the limit of the disk.
+// syncLoop measures the upper bound that the disk sets. For the duration d, it appends chunks of size bytes
+// to a new file and calls fdatasync after each one.
 func syncLoop(name string, size int, d time.Duration) (work, error) {
 	f, err := vfs.OS.Create(name)
 	if err != nil {
@@ -171,14 +176,14 @@ func syncLoop(name string, size int, d time.Duration) (work, error) {
 	return w, errors.Join(err, f.Close(), os.Remove(name))
 }
 
-// consumer reads a topic. It decodes the headers of the batches only, so that the server is measured.
+// consumer is a minimal Kafka consumer that decodes only batch headers, so that it is not the bottleneck.
 type consumer struct {
 	nc  net.Conn
 	buf []byte
 }
 
-// fetchAll fetches up to 1 MiB from each partition of a topic, and moves offsets behind the records. It returns the size of
-// all whole batches, and whether all partitions are at their ends.
+// fetchAll fetches up to 1 MiB from each partition of a topic and advances offsets past the fetched records.
+// It returns the total size of the complete batches, and whether every partition has been read to its end.
 func (c *consumer) fetchAll(topic string, offsets []int64) (size int, isAtEnd bool, err error) {
 	req := kmsg.NewPtrFetchRequest()
 	req.Version, req.MaxWaitMillis, req.MinBytes, req.MaxBytes = 11, 500, 1, 50<<20
@@ -209,7 +214,7 @@ func (c *consumer) fetchAll(topic string, offsets []int64) (size int, isAtEnd bo
 		}
 		for records := p.RecordBatches; ; {
 			h, err := batch.ParseHeader(records)
-			if err != nil || h.Size() > len(records) { // Apache Kafka cuts the last batch
+			if err != nil || h.Size() > len(records) { // Apache Kafka may truncate the last batch
 				break
 			}
 			offsets[p.Partition], size, records = h.NextOffset(), size+h.Size(), records[h.Size():]

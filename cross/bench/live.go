@@ -7,14 +7,15 @@ import (
 	"time"
 )
 
-// shopRate is about how many readings per second one copy of the data set publishes. A faster site has more
-// machines. Otherwise the round trip of the one device with the busiest topic would limit the whole site.
+// shopRate is the approximate number of readings per second that one copy of the data set publishes. Higher
+// rates use more copies, that is, more machines. Otherwise the round-trip time of the device with the busiest
+// topic would limit the whole site.
 const shopRate = 100
 
-// live measures whether the uplink keeps up with the devices, and how long a reading takes to Kafka.
+// live measures whether the uplink keeps up with the devices, and how long a reading takes to reach Kafka.
 func live(ctx context.Context, p *plan) error {
 	duration := either(p, 20*time.Second, 2*time.Second)
-	t := newTable(p.out, "Live", fmt.Sprintf("Each row takes %s. Latency is from the PUBACK until a consumer beside the link has the record.", duration),
+	t := newTable(p.out, "Live", fmt.Sprintf("Each row takes %s. Latency is the time from the PUBACK until a consumer that bypasses the link receives the record.", duration),
 		"link, site", "readings/s offered", "acknowledged", "backlog growth, readings/s", "p50 ms", "p99 ms", "goal", "bytes per reading")
 	for _, link := range p.links {
 		rates := link.rates
@@ -31,7 +32,8 @@ func live(ctx context.Context, p *plan) error {
 				goal := millis(2*link.RoundTrip + 100*time.Millisecond)
 				t.row(name, rate, count(r.acked), tenths(r.growth), r.latency(50), r.latency(99), count(goal), count(r.bytesEach))
 				name = fmt.Sprintf("live, %s, %d/s: ", name, rate)
-				// A gateway that slows its devices down has no growing backlog either.
+				// Check the acknowledged rate too, because a gateway could keep its backlog from growing by
+				// slowing down its devices.
 				p.figure(name+"acknowledged, % of the offered rate", 100*r.acked/float64(rate), atLeast(95))
 				p.figure(name+"backlog growth, % of the offered rate", 100*r.growth/float64(rate), atMost(1))
 				p.figure(name+"p99 from PUBACK to Kafka, ms", millis(percentile(r.messages, 99, (*message).uplinkTime)), atMost(goal))
@@ -86,8 +88,8 @@ func (p *plan) measureLive(ctx context.Context, link referenceLink, nodes, rate 
 	return r, nil
 }
 
-// backlogGrowth returns by how many readings per second the backlog grew. It compares the second quarter of
-// the run with the last: in the first, the link is still filling.
+// backlogGrowth returns the rate at which the backlog grew, in readings per second. It compares the second
+// quarter of the run with the last, because the link is still filling during the first.
 func backlogGrowth(messages []*message, began time.Time, elapsed time.Duration) float64 {
 	quarter := elapsed / 4
 	early := meanBacklog(messages, began.Add(quarter), quarter)
@@ -95,7 +97,8 @@ func backlogGrowth(messages []*message, began time.Time, elapsed time.Duration) 
 	return (late - early) / (2 * quarter).Seconds()
 }
 
-// meanBacklog returns how many readings, on average during an interval, were acknowledged and not yet upstream.
+// meanBacklog returns the average number of readings that were acknowledged but had not yet reached the
+// upstream during an interval.
 func meanBacklog(messages []*message, from time.Time, length time.Duration) float64 {
 	var waited time.Duration
 	for _, m := range messages {
@@ -105,7 +108,7 @@ func meanBacklog(messages []*message, from time.Time, length time.Duration) floa
 	return waited.Seconds() / length.Seconds()
 }
 
-// percentile returns the time that this percentage of the messages did not exceed (nearest rank).
+// percentile returns the given percentile of a duration across all messages, using the nearest-rank method.
 func percentile(messages []*message, percent int, of func(*message) time.Duration) time.Duration {
 	sorted := make([]time.Duration, len(messages))
 	for i, m := range messages {

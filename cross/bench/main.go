@@ -1,16 +1,16 @@
-// Command bench measures Cistern and prints the tables of README.md, each figure beside its goal.
+// Command bench benchmarks Cistern and prints the tables in README.md, followed by each figure and its goal.
 //
-// By default it measures the reference workload, with real gateways and a real upstream behind a slow link:
-// see reference.go. -journal, -drain and -kafka measure one component each.
+// By default it measures the reference workload, with real gateways and a real upstream behind a slow link
+// (see reference.go). The -journal, -drain and -kafka flags each measure a single component instead.
 //
-// The journal is compared with a baseline on the same device. The baseline, "ring", is the
-// simplest durable journal: a preallocated file, with one write and one fdatasync
-// for each group of appends. It has no index, no partitions and no recovery. The two take
-// turns, and the tables show the median of several rounds.
+// The journal is compared with a baseline on the same device. The baseline, "ring", is the simplest possible
+// durable journal: a preallocated file with one write and one fdatasync per group of appends. It has no
+// index, partitions or recovery. The two run alternately, and the tables show the median of several rounds.
 //
-// Compare only figures of the same run. The last line names the measurements in which a peer was faster.
+// Only figures from the same run are comparable. The last line of the output lists the measurements in which
+// a peer was faster.
 //
-// Begin with the sections in this file.
+// To read the code, start with the lists of sections in this file.
 package main
 
 import (
@@ -31,19 +31,19 @@ import (
 	"cistern/cross/internal/tool"
 )
 
-// plan has the options of a run.
+// plan holds the options of a benchmark run.
 type plan struct {
 	out      io.Writer
-	dir      string // on the machine's disk
-	card     string // in RAM, for the simulated card
+	dir      string // directory on the host's disk
+	card     string // directory in RAM, which backs the simulated SD card
 	rounds   int
-	duration time.Duration // of a measurement
+	duration time.Duration // duration of each measurement
 	quick    bool
-	program  string // the gateway's binary; "" before it is compiled
+	program  string // path of the gateway binary; empty until it is built
 
 	workload
 
-	// For the end of the output
+	// Printed at the end of the run.
 	figures    []string
 	comparison rig.Comparison
 }
@@ -53,7 +53,7 @@ type section struct {
 	run  func(context.Context, *plan) error
 }
 
-// journalSections are the measurements of the journal, in the order of the output.
+// journalSections are the journal benchmarks, in output order.
 var journalSections = []section{
 	{"throughput", throughput},
 	{"window", window},
@@ -64,7 +64,7 @@ var journalSections = []section{
 	{"devices", connectingDevices},
 }
 
-// drainSections are the measurements of the drain.
+// drainSections are the drain benchmarks.
 var drainSections = []section{
 	{"cpu", drainCPU},
 	{"link", drainLink},
@@ -72,7 +72,7 @@ var drainSections = []section{
 	{"memory", drainMemory},
 }
 
-// kafkaSections need Java and Maven.
+// kafkaSections are the Kafka client benchmarks. They require Java and Maven.
 var kafkaSections = []section{{"apache", apacheKafka}}
 
 func main() { tool.Main("bench", run) }
@@ -86,13 +86,13 @@ func run(ctx context.Context, args []string) error {
 	}
 	p := plan{out: os.Stdout, rounds: 3, duration: 1200 * time.Millisecond}
 	journal := flag.Bool("journal", false, "measure the journal instead of the reference workload")
-	drain := flag.Bool("drain", false, "measure the drain alone instead of the reference workload")
-	kafka := flag.Bool("kafka", false, "measure what Kafka clients get from a gateway, beside Apache Kafka")
+	drain := flag.Bool("drain", false, "measure only the drain instead of the reference workload")
+	kafka := flag.Bool("kafka", false, "compare Kafka client throughput on a gateway and on Apache Kafka")
 	parts := flag.String("part", "", "comma-separated sections; the reference workload has "+names(referenceSections)+" (default: all)")
 	flag.StringVar(&p.program, "cistern", "", "the gateway's binary `file` (default: compiled from this source tree)")
 	p.defineFlags()
-	flag.BoolVar(&p.quick, "quick", false, "one short round, to test this program; its figures mean nothing")
-	flag.StringVar(&p.dir, "dir", "build/bench-data", "folder on the disk to measure")
+	flag.BoolVar(&p.quick, "quick", false, "run one short round as a smoke test; the results are meaningless")
+	flag.StringVar(&p.dir, "dir", "build/bench-data", "directory on the disk to measure")
 	flag.Parse()
 	if p.quick {
 		p.rounds, p.duration = 1, 50*time.Millisecond
@@ -130,7 +130,7 @@ func run(ctx context.Context, args []string) error {
 	}
 	defer os.RemoveAll(p.card)
 
-	fmt.Fprintf(p.out, "%s, %s/%s, %s, %d processors\n", time.Now().Format(time.DateOnly), runtime.GOOS, runtime.GOARCH, runtime.Version(), runtime.NumCPU())
+	fmt.Fprintf(p.out, "%s, %s/%s, %s, %d CPUs\n", time.Now().Format(time.DateOnly), runtime.GOOS, runtime.GOARCH, runtime.Version(), runtime.NumCPU())
 	if isReference {
 		fmt.Fprintln(p.out, &p.workload)
 		defer p.workload.close()
@@ -147,7 +147,7 @@ func run(ctx context.Context, args []string) error {
 	return nil
 }
 
-// choose returns the sections with these comma-separated names, or all if there is none.
+// choose returns the sections named in the comma-separated list, or all of them if the list is empty.
 func choose(all []section, list string) (chosen []section, err error) {
 	if list == "" {
 		return all, nil
@@ -155,7 +155,7 @@ func choose(all []section, list string) (chosen []section, err error) {
 	for name := range strings.SplitSeq(list, ",") {
 		i := slices.IndexFunc(all, func(s section) bool { return s.name == name })
 		if i < 0 {
-			return nil, fmt.Errorf("-part: there is no section %q; choose from %s", name, names(all))
+			return nil, fmt.Errorf("-part: unknown section %q; choose from %s", name, names(all))
 		}
 		chosen = append(chosen, all[i])
 	}
@@ -170,7 +170,7 @@ func names(sections []section) string {
 	return strings.Join(all, ", ")
 }
 
-// gatewayProgram returns the path of the gateway's binary, which it compiles if necessary.
+// gatewayProgram returns the path of the gateway binary, building it first if necessary.
 func (p *plan) gatewayProgram(ctx context.Context) (string, error) {
 	if p.program == "" {
 		if err := rig.Build(ctx, ".", p.dir, "cistern/agent/cistern"); err != nil {
@@ -181,7 +181,8 @@ func (p *plan) gatewayProgram(ctx context.Context) (string, error) {
 	return p.program, nil
 }
 
-// startGateway starts a gateway whose data folder is dir/data. uplink and more are as for rig.NewGateway.
+// startGateway starts a gateway whose data directory is dir/data. The remaining arguments are passed to
+// rig.NewGateway.
 func (p *plan) startGateway(ctx context.Context, dir, uplink, more string) (*rig.Gateway, error) {
 	program, err := p.gatewayProgram(ctx)
 	if err != nil {
@@ -197,7 +198,7 @@ func (p *plan) startGateway(ctx context.Context, dir, uplink, more string) (*rig
 	return g, g.Start(ctx)
 }
 
-// either returns full, or quick in a quick run.
+// either returns quick in a quick run, and full otherwise.
 func either[T any](p *plan, full, quick T) T {
 	if p.quick {
 		return quick

@@ -16,28 +16,28 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// Journal is a durable journal with many producers.
+// Journal is a durable journal that supports concurrent producers.
 type Journal interface {
-	// Append appends records of one producer and returns when they are durable. A producer
-	// makes one call at a time.
+	// Append appends one producer's records and returns once they are durable. Each producer may have only
+	// one call in progress.
 	Append(ctx context.Context, producer int, records [][]byte) error
-	// Commits returns the number of commits so far. Each has one sync.
+	// Commits returns the number of commits so far. Each commit syncs once.
 	Commits() int64
 	Close() error
 }
 
-// Setting are the parameters of a measurement.
+// Setting holds the parameters of one journal measurement.
 type Setting struct {
-	Dir        string    // on the device; the measurement makes and removes it
-	Card       bool      // simulate a card, with vfstest.SlowDisk
-	Disk       *rig.Disk // whose counters are read, or nil
+	Dir        string    // directory on the device under test; measure creates and removes it
+	Card       bool      // simulate an SD card with vfstest.SlowDisk
+	Disk       *rig.Disk // disk whose I/O counters are read; may be nil
 	Producers  int
 	Batch      int           // records per Append
 	Size       int           // bytes per record
 	Partitions int           // producers are spread evenly over them
 	Window     time.Duration // group-commit delay; the baseline has none
-	Pace       time.Duration // interval between two appends of a producer; if 0, no pause
-	Duration   time.Duration // without the warm-up, which takes at most 1 s
+	Pace       time.Duration // interval between a producer's appends; 0 means back to back
+	Duration   time.Duration // excludes the warm-up, which takes at most 1 s
 }
 
 func (s Setting) String() string { return fmt.Sprintf("%d × %d × %d", s.Producers, s.Batch, s.Size) }
@@ -46,14 +46,14 @@ func (s Setting) String() string { return fmt.Sprintf("%d × %d × %d", s.Produc
 type Result struct {
 	Records, Payload, Commits float64 // Payload is in bytes
 	Seconds                   float64
-	P50, P99                  time.Duration // of Append
-	Device                    rig.Counters  // if the setting has a disk
+	P50, P99                  time.Duration // latency of Append
+	Device                    rig.Counters  // zero unless the measurement has a Disk
 }
 
 func (r Result) perSecond() float64     { return r.Records / r.Seconds }
 func (r Result) amplification() float64 { return float64(r.Device.BytesWritten) / r.Payload }
 
-// measure measures the journal that open returns.
+// measure benchmarks the journal that open returns.
 func measure(ctx context.Context, open func(Setting, vfs.FS) (Journal, error), s Setting) (r Result, err error) {
 	if err := os.MkdirAll(s.Dir, 0o755); err != nil {
 		return r, err
@@ -97,8 +97,8 @@ func (s Setting) counters() (rig.Counters, error) {
 	return s.Disk.Counters()
 }
 
-// appendFor runs all producers for the duration d and returns the latency of each append. A
-// producer makes the next append after the last one has returned, or once per s.Pace.
+// appendFor runs all producers for the duration d and returns the latency of each append. A producer appends
+// again as soon as its previous append returns, or once per s.Pace if that is set.
 func appendFor(ctx context.Context, j Journal, s Setting, pool [][][]byte, d time.Duration) ([]time.Duration, error) {
 	var running sync.WaitGroup
 	each, failed := make([][]time.Duration, s.Producers), make([]error, s.Producers)
@@ -106,7 +106,7 @@ func appendFor(ctx context.Context, j Journal, s Setting, pool [][][]byte, d tim
 	defer cancel()
 	for p, records := range pool {
 		running.Go(func() {
-			next := time.Now().Add(s.Pace * time.Duration(p) / time.Duration(s.Producers)) // spreads the producers evenly
+			next := time.Now().Add(s.Pace * time.Duration(p) / time.Duration(s.Producers)) // stagger the producers evenly
 			for i := 0; limited.Err() == nil && failed[p] == nil; i = (i + s.Batch) % (len(records) - s.Batch + 1) {
 				time.Sleep(time.Until(next))
 				next = next.Add(s.Pace)

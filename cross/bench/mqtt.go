@@ -25,7 +25,7 @@ const (
 // mqttUpstream measures how fast a backlog drains to a Mosquitto, from Cistern and from a Mosquitto bridge.
 func mqttUpstream(ctx context.Context, p *plan) error {
 	limit := either(p, 8*time.Second, time.Second)
-	t := newTable(p.out, "MQTT upstream", fmt.Sprintf("A standalone gateway and a Mosquitto bridge each send a backlog to a Mosquitto with QoS 1, for %s at most.", limit),
+	t := newTable(p.out, "MQTT upstream", fmt.Sprintf("A standalone gateway and a Mosquitto bridge each send a backlog to a Mosquitto with QoS 1, for at most %s.", limit),
 		"link", "max_inflight_messages", "sender", "records/s", "Cistern is", "% of the link's rate", "bytes per reading")
 	for _, link := range p.links {
 		for _, inflight := range []int{defaultInflight, raisedInflight} {
@@ -49,12 +49,12 @@ func mqttUpstream(ctx context.Context, p *plan) error {
 
 type mqttCase struct {
 	link     rig.Link
-	inflight int // of each Mosquitto
+	inflight int // max_inflight_messages of each Mosquitto broker
 	backlog  int
 	limit    time.Duration
 }
 
-// measureMQTT measures one sender. startSender returns the address for the devices.
+// measureMQTT measures one sender. startSender starts it and returns the address that the devices connect to.
 func (p *plan) measureMQTT(ctx context.Context, m mqttCase, startSender func(context.Context, *cell) (string, error)) (_ transfer, err error) {
 	c := &cell{replay: newReplay(p.data)}
 	defer c.close()
@@ -95,13 +95,14 @@ func (p *plan) startMQTTGateway(ctx context.Context, c *cell) (string, error) {
 	return c.site.Gateway.Address, nil
 }
 
-// startBridge starts a Mosquitto that forwards the readings over the link. restart_timeout only shortens the wait for it.
+// startBridge starts a Mosquitto bridge that forwards the readings over the link. The restart_timeout setting
+// only shortens the wait for it to connect.
 func (m mqttCase) startBridge(ctx context.Context, c *cell) (string, error) {
 	return m.startMosquitto(ctx, c, fmt.Sprintf("connection upstream\naddress %s\ntopic shop/# out 1\nrestart_timeout 1\n", c.uplink.Address()))
 }
 
-// startMosquitto starts a broker that runs until the cell is closed, and returns its address. Its queues have no
-// limit: by default it would drop all but 1,000 messages.
+// startMosquitto starts a broker that runs until the cell is closed, and returns its address. Its queues are
+// unlimited, because by default it would drop all but 1,000 messages.
 func (m mqttCase) startMosquitto(ctx context.Context, c *cell, more string) (string, error) {
 	program, err := rig.FindMosquitto()
 	if err != nil {
@@ -112,7 +113,7 @@ func (m mqttCase) startMosquitto(ctx context.Context, c *cell, more string) (str
 		return "", err
 	}
 	host, port, _ := net.SplitHostPort(address)
-	// A change of user would keep the broker alive if this process dies.
+	// Stay root: if the broker switched users, it would no longer be killed when this process dies.
 	config := fmt.Sprintf("user root\nmax_queued_messages 0\nmax_inflight_messages %d\nlistener %s %s\nallow_anonymous true\n%s", m.inflight, port, host, more)
 	file := filepath.Join(c.dir, port+".conf")
 	if err := os.WriteFile(file, []byte(config), 0o644); err != nil {
@@ -126,7 +127,7 @@ func (m mqttCase) startMosquitto(ctx context.Context, c *cell, more string) (str
 	return address, awaitListening(ctx, address, process)
 }
 
-// observeMQTT subscribes to the readings at a broker.
+// observeMQTT returns an observer that subscribes to the readings on a broker.
 func observeMQTT(address string, uplink *rig.Uplink) (*observer, error) {
 	const markerTopic = "observer/marker"
 	client := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + address).SetAutoReconnect(false))

@@ -16,29 +16,30 @@ import (
 )
 
 const (
-	// hangTimeout is long enough for a busy machine.
+	// hangTimeout is how long to wait before assuming a hang. It is generous enough for a busy host.
 	hangTimeout  = 2 * time.Minute
 	pollInterval = 5 * time.Millisecond
 )
 
 // arrival is a record that the observer has read from the upstream.
 type arrival struct {
-	*kgo.Record // from an MQTT broker, only Key (the topic) and Value
+	*kgo.Record // for an MQTT broker, only Key (the topic) and Value are set
 	at          time.Time
-	traffic     rig.Traffic // of the link at that time
+	traffic     rig.Traffic // the link's traffic counters at that time
 }
 
-// observer reads the upstream beside the link, and keeps each record with the time when it became readable.
+// observer reads from the upstream, bypassing the link, and stores each record with the time at which it
+// became readable.
 type observer struct {
 	uplink *rig.Uplink
-	sync   func(context.Context) error // returns when all that the upstream has now is observed
+	sync   func(context.Context) error // waits until everything now in the upstream has been observed
 	stop   func()
 
 	mu       sync.Mutex
 	arrivals []arrival
 }
 
-// add adds records that were read together.
+// add stores records that were read at the same time.
 func (o *observer) add(records ...*kgo.Record) {
 	at, traffic := time.Now(), o.uplink.Traffic()
 	o.mu.Lock()
@@ -48,14 +49,15 @@ func (o *observer) add(records ...*kgo.Record) {
 	}
 }
 
-// seen returns the arrivals so far. The caller must not change them.
+// seen returns the arrivals so far. The caller must not modify them.
 func (o *observer) seen() []arrival {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return slices.Clip(o.arrivals)
 }
 
-// await returns when n records have arrived in all. After limit it returns context.DeadlineExceeded.
+// await waits until a total of n records have arrived. It returns context.DeadlineExceeded if that takes
+// longer than limit.
 func (o *observer) await(ctx context.Context, n int, limit time.Duration) error {
 	if err := poll(ctx, limit, func() bool { return len(o.seen()) >= n }); err != nil {
 		return fmt.Errorf("%d of %d records have arrived: %w", len(o.seen()), n, err)
@@ -74,7 +76,7 @@ func poll(ctx context.Context, limit time.Duration, done func() bool) error {
 	return nil
 }
 
-// awaitListening returns when a process that has just started accepts connections.
+// awaitListening waits until a newly started process accepts connections.
 func awaitListening(ctx context.Context, address string, p *rig.Process) error {
 	err := poll(ctx, hangTimeout, func() bool {
 		c, err := net.Dial("tcp", address)
@@ -84,13 +86,14 @@ func awaitListening(ctx context.Context, address string, p *rig.Process) error {
 		return err == nil
 	})
 	if err != nil {
-		return fmt.Errorf("nothing listens on %s: %w\n%s", address, err, p.Output())
+		return fmt.Errorf("nothing is listening on %s: %w\n%s", address, err, p.Output())
 	}
 	return nil
 }
 
-// awaitArrivals waits until n records have arrived in all, and returns those that took the link. After limit it
-// sets cutShort and removes the link's delay, so that a slow sender can be verified too.
+// awaitArrivals waits until a total of n records have arrived, and returns those that crossed the simulated
+// link. If that takes longer than limit, it sets cutShort and removes the link's delay, so that a slow sender
+// can still be verified.
 func (c *cell) awaitArrivals(ctx context.Context, n int, limit time.Duration) ([]arrival, error) {
 	err := c.observer.await(ctx, n, limit)
 	overLink := c.observer.seen()
@@ -102,14 +105,14 @@ func (c *cell) awaitArrivals(ctx context.Context, n int, limit time.Duration) ([
 	return overLink[:min(n, len(overLink))], err
 }
 
-// awaitDrained returns when the gateways have nothing left to send.
+// awaitDrained waits until the gateways have no backlog.
 func (c *cell) awaitDrained(ctx context.Context) error {
 	if c.site == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, hangTimeout)
 	defer cancel()
-	if len(c.site.Gateways) == 1 { // its partitions have no leader for a view to wait for
+	if len(c.site.Gateways) == 1 { // a standalone gateway's partitions have no leader, which AwaitView would wait for
 		return c.site.Gateway.AwaitDrained(ctx, nil)
 	}
 	if _, err := c.site.AwaitView(ctx, 10*pollInterval, (*rig.View).Drained, nil); err != nil {
@@ -118,8 +121,8 @@ func (c *cell) awaitDrained(ctx context.Context) error {
 	return nil
 }
 
-// compare waits until no more records can come, compares the upstream with what was published, and
-// sets the arrival time of each message.
+// compare waits until no more records can arrive, compares the upstream's records with what was published,
+// and sets the arrival time of each message.
 func (c *cell) compare(ctx context.Context) (rig.Result, error) {
 	if err := c.awaitDrained(ctx); err != nil {
 		return rig.Result{}, err
@@ -128,7 +131,7 @@ func (c *cell) compare(ctx context.Context) (rig.Result, error) {
 		return rig.Result{}, fmt.Errorf("reading the upstream to its end: %w", err)
 	}
 	arrivals := c.observer.seen()
-	byPayload := make(map[string]*message, len(c.replay.messages)) // a payload has its topic and number
+	byPayload := make(map[string]*message, len(c.replay.messages)) // unique, since a payload contains its topic and sequence number
 	for _, m := range c.replay.messages {
 		byPayload[string(m.payload)] = m
 	}
@@ -145,7 +148,7 @@ func (c *cell) compare(ctx context.Context) (rig.Result, error) {
 	})
 }
 
-// verify is compare with an error unless every reading has arrived exactly once, ordered per topic.
+// verify calls compare and returns an error unless every reading arrived exactly once, in order per topic.
 func (c *cell) verify(ctx context.Context) error {
 	result, err := c.compare(ctx)
 	if err != nil {
@@ -162,12 +165,13 @@ func checkExactlyOnce(r rig.Result) error {
 		r.Published, r.Arrived, r.Lost, r.Duplicated, r.Disordered, r.Invented, r.Example)
 }
 
-// transfer is the measurement of a backlog that crosses the link.
+// transfer is the measurement of a backlog crossing the link.
 //
-// Its interval begins when the first records are readable at the upstream, and ends when the last one is. These
-// first records and their bytes are not counted. So the interval has no connection setup, whoever the sender is.
+// The measured interval starts when the first records are readable upstream and ends when the last one is.
+// Those first records and their bytes are not counted, so connection setup is excluded for every kind of
+// sender.
 type transfer struct {
-	setup    time.Duration // from the start of the sender, or the end of the outage, to the interval
+	setup    time.Duration // from the sender's start or the end of the outage until the interval starts
 	interval time.Duration
 	records  int
 	traffic  rig.Traffic
@@ -187,12 +191,12 @@ func newTransfer(began time.Time, arrivals []arrival) transfer {
 	return t
 }
 
-// The figures of a transfer are NaN if all its records arrived at once.
+// The following methods return NaN if all records of the transfer arrived at once.
 
 func (t transfer) perSecond() float64 { return float64(t.records) / t.interval.Seconds() }
 func (t transfer) bytesEach() float64 { return float64(t.traffic.Total()) / float64(t.records) }
 
-// percentOf returns how much of the link's rate toward the upstream was used.
+// percentOf returns the percentage of the link's upstream bandwidth that the transfer used.
 func (t transfer) percentOf(l rig.Link) float64 {
 	return 100 * 8 * float64(t.traffic.Sent) / t.interval.Seconds() / float64(l.BitsPerSecond)
 }

@@ -26,13 +26,15 @@ const (
 	outageReadings = 10_000_000
 	outageLength   = 30 * 24 * time.Hour
 	outageSeeks    = 20
-	outageLimit    = time.Hour // of a catch-up or the drain; it only ends a run that is far from its goals
+	outageLimit    = time.Hour // for a catch-up or the drain; only a run far from its goals reaches it
 )
 
-// outage takes the backlog of a long outage through a crash, a replay and a replaced gateway to Kafka.
+// outage builds the backlog of a long outage and follows it through a crash, a replay and the replacement of
+// a gateway, all the way to Kafka.
 //
-// The simulation can't replicate, so the site has one gateway at first. Two empty ones join it, and then the
-// first is replaced. So Kafka gets records that were copied between gateways, and repacked there.
+// The simulation cannot replicate, so the site starts with one gateway. Two empty gateways join it, and then
+// the first is replaced. Kafka therefore receives records that were replicated to other gateways and repacked
+// there.
 func outage(ctx context.Context, p *plan) (err error) {
 	o := &outageRun{plan: p, schedule: schedule{DataFile: p.dataFile, Readings: cmp.Or(p.readings, either(p, outageReadings, 30_000))}}
 	o.Start, o.Interval = time.Now().Add(-outageLength), outageLength/time.Duration(o.Readings)
@@ -54,7 +56,7 @@ type outageRun struct {
 	table    table
 	site     *rig.Site
 	programs rig.Programs
-	emptyRSS int64 // of the first gateway without a backlog
+	emptyRSS int64 // peak RSS of the first gateway without a backlog
 }
 
 func (o *outageRun) close() {
@@ -67,7 +69,7 @@ func (o *outageRun) addMember(expect int) (*rig.Gateway, error) {
 	return o.site.AddMember(o.programs, expect, fmt.Sprintf("[storage]\nmax_bytes = %q\n[kafka]\nlisten = \"KAFKA_ADDRESS\"\n", o.maxBytes))
 }
 
-// formSite starts the first gateway, with the uplink down, and stops it again.
+// formSite forms the site by starting the first gateway with the uplink down, and then stops it.
 func (o *outageRun) formSite(ctx context.Context) (err error) {
 	if o.programs.Cistern, err = o.gatewayProgram(ctx); err != nil {
 		return err
@@ -131,7 +133,7 @@ func (o *outageRun) store(ctx context.Context) error {
 	o.report("store", "%d commits in %.0f s; the data directory has %.0f MiB, %.1f bytes per reading", r.Commits, r.Seconds, mib(used), each)
 	o.figure("outage: disk bytes per reading, with the journal", each, atMost(40))
 
-	// The first tenth is left out: buffers and caches are still filling.
+	// Skip the first sample, taken at 10%, when buffers and caches are still filling.
 	early, late := r.Memory[1], r.Memory[len(r.Memory)-1]
 	o.report("memory after 20 % and 100 %", "RSS %.1f and %.1f MiB, live heap %.1f and %.1f MiB, both with the data set",
 		mib(early.RSS), mib(late.RSS), mib(early.LiveHeap), mib(late.LiveHeap))
@@ -139,7 +141,8 @@ func (o *outageRun) store(ctx context.Context) error {
 	return nil
 }
 
-// restart starts the gateway whose simulation was killed, and publishes the reading behind the schedule.
+// restart starts the gateway on the data left by the killed simulation, and publishes the first reading after
+// the end of the schedule.
 func (o *outageRun) restart(ctx context.Context) error {
 	g := o.site.Gateway
 	readings := newSeries(o.data)
@@ -164,7 +167,7 @@ func (o *outageRun) restart(ctx context.Context) error {
 	if err := device.Publish(readings.next()); err != nil {
 		return fmt.Errorf("no PUBACK after the restart: %w\n%s", err, g.Process().Output())
 	}
-	acked := time.Since(began) // the reading may only be parked
+	acked := time.Since(began) // the reading may only have been parked so far
 	ctx, cancel := context.WithTimeout(ctx, hangTimeout)
 	defer cancel()
 	if err := g.AwaitStatus(ctx, func(d *api.Document) bool { return readingsIn(d).HighWatermark > int64(o.Readings) }); err != nil {
@@ -177,7 +180,8 @@ func (o *outageRun) restart(ctx context.Context) error {
 	return nil
 }
 
-// seek measures how long a new Kafka consumer at the gateway waits for the first record of a time.
+// seek measures how long a new Kafka consumer on the gateway waits for its first record after seeking to a
+// timestamp.
 func (o *outageRun) seek(ctx context.Context) error {
 	var took []float64
 	for n := range outageSeeks {
@@ -191,10 +195,10 @@ func (o *outageRun) seek(ctx context.Context) error {
 		began := time.Now()
 		offset, err := firstOffsetAt(ctx, o.site.Gateway.Kafka, o.timeOf(i))
 		if err != nil {
-			return fmt.Errorf("seeking reading %d by its time: %w", i, err)
+			return fmt.Errorf("seeking to reading %d by timestamp: %w", i, err)
 		}
 		if offset != int64(i) {
-			return fmt.Errorf("seeking reading %d by its time: got offset %d", i, offset)
+			return fmt.Errorf("seeking to reading %d by timestamp: got offset %d", i, offset)
 		}
 		took = append(took, time.Since(began).Seconds())
 	}
@@ -235,7 +239,8 @@ func (o *outageRun) replaceGateway(ctx context.Context) error {
 	return o.catchUp(ctx, "an empty gateway replaces the first", o.site.Gateway)
 }
 
-// catchUp starts empty gateways, and waits until all three have the whole backlog and are in sync.
+// catchUp starts the empty gateways and waits until all three gateways have the whole backlog and are in
+// sync.
 func (o *outageRun) catchUp(ctx context.Context, step string, empty ...*rig.Gateway) error {
 	ctx, cancel := context.WithTimeout(ctx, outageLimit)
 	defer cancel()
@@ -256,7 +261,8 @@ func (o *outageRun) catchUp(ctx context.Context, step string, empty ...*rig.Gate
 	return err
 }
 
-// awaitBacklog polls slowly, since a status costs the gateway CPU time.
+// awaitBacklog waits until g has the whole backlog and the ISR is complete. It polls slowly because each
+// status request costs the gateway CPU time.
 func (o *outageRun) awaitBacklog(ctx context.Context, g *rig.Gateway) error {
 	for g.Running() {
 		if d, err := g.Status(ctx); err == nil && o.hasBacklog(d) {
@@ -266,7 +272,7 @@ func (o *outageRun) awaitBacklog(ctx context.Context, g *rig.Gateway) error {
 			return err
 		}
 	}
-	return errors.New("it has ended")
+	return errors.New("the gateway has exited")
 }
 
 func (o *outageRun) hasBacklog(d *api.Document) bool {
@@ -275,7 +281,8 @@ func (o *outageRun) hasBacklog(d *api.Document) bool {
 	return complete && len(p.ISR) == len(o.site.Gateways)
 }
 
-// readingsIn returns the status of readingsPartition, which is zero if the gateway does not know it yet.
+// readingsIn returns the status of readingsPartition, or the zero value if the gateway does not know the
+// partition yet.
 func readingsIn(d *api.Document) api.Partition {
 	for _, s := range d.Streams {
 		if s.Name == readingsPartition.Stream && len(s.Partitions) > 0 {
@@ -285,7 +292,7 @@ func readingsIn(d *api.Document) api.Partition {
 	return api.Partition{}
 }
 
-// drain ends the outage.
+// drain ends the outage and verifies that the whole backlog reaches Kafka.
 func (o *outageRun) drain(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, outageLimit)
 	defer cancel()
@@ -321,13 +328,13 @@ func (o *outageRun) report(step, format string, values ...any) {
 	o.table.row(step, fmt.Sprintf(format, values...))
 }
 
-// sequenceCheck compares the records of one partition with a schedule, and keeps none of them.
+// sequenceCheck compares the records of one partition with a schedule, without retaining them.
 type sequenceCheck struct {
 	*schedule
 
 	mu   sync.Mutex
 	want *series
-	err  error // the first difference
+	err  error // the first mismatch
 }
 
 func (c *sequenceCheck) add(records ...*kgo.Record) {
@@ -343,7 +350,7 @@ func (c *sequenceCheck) add(records ...*kgo.Record) {
 		case string(r.Key) != topic || !bytes.Equal(r.Value, payload):
 			c.err = fmt.Errorf("record %d is %s %s, want %s %s", i, r.Key, r.Value, topic, payload)
 		case i < c.Readings && ownTime(r) != c.timeOf(i):
-			c.err = fmt.Errorf("record %d has the time %d, want %d", i, ownTime(r), c.timeOf(i))
+			c.err = fmt.Errorf("record %d has timestamp %d, want %d", i, ownTime(r), c.timeOf(i))
 		}
 	}
 }
@@ -354,18 +361,20 @@ func (c *sequenceCheck) result() (arrived int, err error) {
 	return c.want.taken, c.err
 }
 
-// ownTime returns when the gateway got a record, in ms since 1970. If the topic would delete it for its age, that is in a header.
+// ownTime returns the time at which the gateway received a record, in Unix milliseconds. If the record was
+// restamped so that the topic's retention would not delete it, the original time is in a header.
 func ownTime(r *kgo.Record) int64 {
 	for _, h := range r.Headers {
 		if h.Key == record.HeaderTime {
-			ms, _ := strconv.ParseInt(string(h.Value), 10, 64) // 0 is wrong for every record
+			ms, _ := strconv.ParseInt(string(h.Value), 10, 64) // a parse error yields 0, which matches no record
 			return ms
 		}
 	}
 	return r.Timestamp.UnixMilli()
 }
 
-// peakRSS returns the highest resident memory of any of the gateways since its start. One that has ended has none.
+// peakRSS returns the highest resident memory that any of the gateways has reached since it started. A
+// gateway that has exited counts as zero.
 func peakRSS(gateways ...*rig.Gateway) (peak int64) {
 	for _, g := range gateways {
 		usage, _ := g.Process().Usage()

@@ -19,9 +19,9 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// The quick outage has more readings than its disks could hold without repacking.
+// Even in a quick run, the outage has more readings than the disks could hold without repacking.
 func TestOutage(t *testing.T) {
-	dir, err := os.MkdirTemp("", "bench-") // t.TempDir is too long for the path of a socket
+	dir, err := os.MkdirTemp("", "bench-") // t.TempDir is too long for a Unix socket path
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -32,7 +32,7 @@ func TestSequenceCheck(t *testing.T) {
 		check := &sequenceCheck{schedule: s, want: newSeries(data)}
 		check.add(test.records...)
 		if _, err := check.result(); (err != nil) != test.wantErr {
-			t.Errorf("%s: got error %v, want one: %v", name, err, test.wantErr)
+			t.Errorf("%s: got error %v, wantErr %v", name, err, test.wantErr)
 		}
 	}
 }

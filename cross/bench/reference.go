@@ -29,13 +29,13 @@ var referenceSections = []section{
 	{"outage", outage},
 }
 
-// referenceLink is a link, with the loads that are measured on it.
+// referenceLink is a link together with the loads that are measured on it.
 type referenceLink struct {
 	name string
 	rig.Link
-	rates       []int // of "live", in readings per second
-	backlog     int   // of "catch-up", in readings
-	mqttBacklog int   // of "mqtt", in readings
+	rates       []int // for the "live" section, in readings per second
+	backlog     int   // for the "catch-up" section, in readings
+	mqttBacklog int   // for the "mqtt" section, in readings
 }
 
 var (
@@ -43,16 +43,16 @@ var (
 	satellite = referenceLink{"satellite", rig.Satellite, []int{4, 100}, 20_000, 2_000}
 )
 
-// workload has the options of the reference workload, and what its cells share.
+// workload holds the options of the reference workload and the state that its cells share.
 type workload struct {
 	links   []referenceLink
 	nodes   []int
-	rate    int // if not 0, replaces the rates of the links
-	backlog int // if not 0, replaces the backlogs of the links and the board
+	rate    int // if nonzero, overrides the rates of the links
+	backlog int // if nonzero, overrides the backlogs of the links and the board
 	standin bool
 
-	readings int    // if not 0, replaces outageReadings
-	baseline string // binary for "repacking"
+	readings int    // if nonzero, overrides outageReadings
+	baseline string // path of the baseline binary for the "repacking" section
 
 	dataFile string
 	data     *dataset.Set
@@ -81,11 +81,11 @@ func (w *workload) defineFlags() {
 	flag.Func("rate", "`readings` per second in live, failover, disk and repacking (default: 4, 100 and on LTE 1,000; 1,000 in failover; 100 and 1,000 in repacking)", positive(&w.rate))
 	flag.Func("backlog", "`readings` in the backlog of catch-up, mqtt and board (default: depends on the link)", positive(&w.backlog))
 	flag.Func("readings", "`number` of readings in outage (default: 10,000,000)", positive(&w.readings))
-	flag.StringVar(&w.baseline, "baseline", "", "binary `file` of a gateway without repacking; repacking compares with it")
+	flag.StringVar(&w.baseline, "baseline", "", "binary `file` of a gateway without repacking, the baseline for -part repacking")
 	flag.BoolVar(&w.standin, "standin", false, "use the fake Kafka broker, which needs no Java, instead of Apache Kafka")
 }
 
-// String describes the workload, for the head of the output.
+// String describes the workload for the header of the output.
 func (w *workload) String() string {
 	upstream := "Apache Kafka " + apachekafka.Version
 	if w.standin {
@@ -116,21 +116,23 @@ func positive(into *int) func(string) error {
 	}
 }
 
-// cell is one measurement: a link with gateways on one side and an observed upstream on the other.
+// cell is the setup for one measurement: a link with gateways on one side and an observed upstream on the
+// other.
 type cell struct {
 	dir      string // removed by close
 	uplink   *rig.Uplink
-	upstream string // address beside the link
+	upstream string // direct address, bypassing the link
 	observer *observer
 	site     *rig.Site // nil if the sender is not Cistern
 	replay   *replay
-	brokers  []*rig.Process // Mosquittos
+	brokers  []*rig.Process // third-party MQTT brokers
 
-	// cutShort is set if the link was too slow to wait for, and the last records were sent without it.
+	// cutShort is set if the transfer timed out and the remaining records were sent with the link's limits
+	// removed.
 	cutShort bool
 }
 
-// sharedKafka returns the upstream, which it starts if necessary.
+// sharedKafka returns the shared Kafka upstream, starting it first if necessary.
 func (p *plan) sharedKafka(ctx context.Context) (_ *kafkaUpstream, err error) {
 	if p.kafka == nil {
 		if p.kafka, err = p.startKafka(ctx); err != nil {
@@ -140,7 +142,8 @@ func (p *plan) sharedKafka(ctx context.Context) (_ *kafkaUpstream, err error) {
 	return p.kafka, nil
 }
 
-// newKafkaCell returns a cell with Kafka as its upstream and without gateways. Its directory is in parent.
+// newKafkaCell returns a cell that has Kafka as its upstream and no gateways. Its directory is created in
+// parent.
 func (p *plan) newKafkaCell(ctx context.Context, link rig.Link, parent string) (_ *cell, err error) {
 	if _, err := p.sharedKafka(ctx); err != nil {
 		return nil, err
@@ -159,7 +162,7 @@ func (p *plan) newKafkaCell(ctx context.Context, link rig.Link, parent string) (
 	return c, err
 }
 
-// newSiteCell is newKafkaCell with running gateways.
+// newSiteCell is like newKafkaCell but also starts gateways.
 func (p *plan) newSiteCell(ctx context.Context, link rig.Link, nodes int, parent string) (_ *cell, err error) {
 	c, err := p.newKafkaCell(ctx, link, parent)
 	if err != nil {
@@ -177,7 +180,7 @@ func (p *plan) newSiteCell(ctx context.Context, link rig.Link, nodes int, parent
 	return c, err
 }
 
-// startStandalone starts the cell's only gateway. kafka and more are as for rig.NewGateway.
+// startStandalone starts the cell's only gateway. The last two arguments are passed to rig.NewGateway.
 func (p *plan) startStandalone(ctx context.Context, c *cell, kafka, more string) error {
 	g, err := p.startGateway(ctx, filepath.Join(c.dir, "1"), kafka, more)
 	if err != nil {
@@ -210,8 +213,8 @@ func (c *cell) close() {
 	_ = os.RemoveAll(c.dir)
 }
 
-// warmUp connects the devices, and sends one reading all the way. After it, the gateway has its
-// connections to the upstream and knows its position there, like one that has been running for a while.
+// warmUp connects the devices and sends one reading end to end. Afterward the gateway is connected to the
+// upstream and knows its position there, like a gateway that has been running for a while.
 func (c *cell) warmUp(ctx context.Context, gateways ...*rig.Gateway) error {
 	var addresses []string
 	for _, g := range gateways {

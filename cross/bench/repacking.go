@@ -14,9 +14,10 @@ import (
 	"cistern/segstore"
 )
 
-// A gateway writes each new segment twice, first with zeros. Without repacking, a growing backlog always needs new segments,
-// so the baseline would lose for that reason alone. For a strict comparison both reuse segments that a prefill has allocated:
-// the baseline drops its oldest records from 64 MiB, which is also the usual size of the other's journal.
+// A gateway writes each new segment twice, because it first fills it with zeros. Without repacking, a growing
+// backlog always needs new segments, so the baseline would lose for that reason alone. To keep the comparison
+// strict, both sides reuse segments allocated by a prefill. The baseline drops its oldest records beyond 64
+// MiB, which is also the usual size of the journal with repacking.
 const (
 	repackingConfig = "[storage]\nmax_bytes = \"1GiB\"\n"
 	baselineConfig  = "[storage]\nmax_bytes = \"64MiB\"\n[[stream]]\nname = \"mqtt\"\nwhen_full = \"drop_oldest\"\n"
@@ -32,10 +33,11 @@ type contender struct {
 	warmUp          time.Duration
 }
 
-// repacking measures what repacking costs, beside a binary without it. The uplink is down, so all records are kept.
+// repacking measures the cost of repacking by comparing against a binary that lacks it. The uplink is down,
+// so all records are retained.
 func repacking(ctx context.Context, p *plan) error {
 	if p.baseline == "" {
-		fmt.Fprintln(p.out, "\nCost of repacking: not measured, it needs -baseline.")
+		fmt.Fprintln(p.out, "\nCost of repacking: not measured (requires -baseline).")
 		return nil
 	}
 	program, err := p.gatewayProgram(ctx)
@@ -49,15 +51,15 @@ func repacking(ctx context.Context, p *plan) error {
 }
 
 func (p *plan) steadyCost(ctx context.Context, program string) error {
-	t := newTable(p.out, "Cost of repacking", "The block device counts the bytes, those of ext4 included.",
-		"machine", "readings/s", "seconds", "segments repacked", "new slots", "bytes written per commit: baseline", "with repacking", "ratio", "PUBACK p99 ms: baseline", "with repacking", "ratio")
+	t := newTable(p.out, "Cost of repacking", "Bytes are counted at the block device and include ext4 overhead.",
+		"host", "readings/s", "seconds", "segments repacked", "new slots", "bytes written per commit: baseline", "with repacking", "ratio", "PUBACK p99 ms: baseline", "with repacking", "ratio")
 	rates := []int{100, 1000}
 	if p.rate > 0 {
 		rates = []int{p.rate}
 	}
-	for _, m := range []testMachine{{"small board", newBoardMachine}, {"this one", newLoopMachine}} {
+	for _, m := range []testMachine{{"small board", newBoardMachine}, {"this host", newLoopMachine}} {
 		for _, rate := range rates {
-			// Both fill 16 segments or more, which is two passes of repacking.
+			// At either rate the run fills at least 16 segments, enough for two repacking passes.
 			s := steadyLoad{m, rate, either(p, max(90*time.Second, 17_000*time.Second/time.Duration(rate)), 2*time.Second)}
 			old, err := p.measureSteady(ctx, s, contender{p.baseline, baselineConfig, baselineWarmUp})
 			if err != nil {
@@ -78,7 +80,7 @@ func (p *plan) steadyCost(ctx context.Context, program string) error {
 	return nil
 }
 
-// testMachine makes a machine whose disk has counters.
+// testMachine creates a host whose disk has I/O counters.
 type testMachine struct {
 	name string
 	make func() (*machine, error)
@@ -114,11 +116,12 @@ type steadyLoad struct {
 }
 
 type steadyResult struct {
-	// Not per reading: a slower gateway has more readings in each commit, and would seem to write less.
+	// Bytes are counted per commit, not per reading, because a slower gateway has more readings in each
+	// commit and would appear to write less.
 	bytesPerCommit float64
 	p99            time.Duration
 	repacked       int64 // segments
-	newSlots       int64 // by which the journal grew; each was filled with zeros
+	newSlots       int64 // slots that the journal grew by, each of which was filled with zeros
 }
 
 func (p *plan) measureSteady(ctx context.Context, s steadyLoad, c contender) (r steadyResult, err error) {
@@ -146,7 +149,7 @@ func (p *plan) measureSteady(ctx context.Context, s steadyLoad, c contender) (r 
 		return r, err
 	}
 	defer m.close()
-	defer g.Kill() // before the machine is closed
+	defer g.Kill() // must run before m.close
 	if err := moveGateway(ctx, g, m.dir, m.commandPrefix); err != nil {
 		return r, err
 	}
@@ -206,7 +209,8 @@ func startOffline(ctx context.Context, program, dir, config string) (*rig.Gatewa
 	return g, nil
 }
 
-// saturatedCost compares the throughput of new gateways with default settings, on the machine's disk. They take turns.
+// saturatedCost compares the maximum throughput of fresh gateways with default settings on the host's disk.
+// The two binaries run alternately.
 func (p *plan) saturatedCost(ctx context.Context, program string) error {
 	rounds, duration := either(p, 5, 1), either(p, 10*time.Second, time.Second/2)
 	t := newTable(p.out, "Saturated throughput", fmt.Sprintf("Messages of 256 bytes; the median of %d rounds of %s.", rounds, duration),

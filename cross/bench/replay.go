@@ -13,7 +13,7 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// maxDevices is the number of devices, unless the readings have fewer topics.
+// maxDevices is the number of devices, unless the data set has fewer topics than that.
 const maxDevices = 50
 
 // message is a reading on its way from a device to the upstream.
@@ -22,15 +22,15 @@ type message struct {
 	seq     int64
 	payload []byte
 
-	sent, acked time.Time // PUBLISH and PUBACK
-	arrived     time.Time // at the observer; set by cell.compare
+	sent, acked time.Time // times of the PUBLISH and the PUBACK
+	arrived     time.Time // when the observer read it; set by cell.compare
 }
 
-// replay publishes the readings of a data set in their order. Each device has one QoS 1 message in flight.
+// replay publishes the readings of a data set in order. Each device has one QoS 1 message in flight.
 type replay struct {
 	data     *dataset.Set
 	ledger   *rig.Ledger
-	messages []*message // all that next has returned
+	messages []*message // every message that next has returned
 	deviceOf map[string]int
 	devices  []*load.Publisher
 }
@@ -39,7 +39,7 @@ func newReplay(data *dataset.Set) *replay {
 	return &replay{data: data, ledger: rig.NewLedger()}
 }
 
-// connect replaces the devices by new ones, which are spread over the brokers.
+// connect replaces the devices with new ones, spread evenly over the brokers.
 func (r *replay) connect(brokers ...string) error {
 	r.disconnect()
 	r.deviceOf = map[string]int{}
@@ -88,8 +88,8 @@ func (r *replay) publish(m *message) error {
 	return nil
 }
 
-// publishSerially keeps one message in flight among all devices. No two records can then share a commit,
-// so each is stored as a batch of its own, as at a site with a few readings per second.
+// publishSerially keeps only one message in flight across all devices. No two records can then share a
+// commit, so each is stored in its own batch, as it would be at a site with a few readings per second.
 func (r *replay) publishSerially(ctx context.Context, messages []*message) error {
 	for _, m := range messages {
 		if err := cmp.Or(ctx.Err(), r.publish(m)); err != nil {
@@ -99,8 +99,8 @@ func (r *replay) publishSerially(ctx context.Context, messages []*message) error
 	return nil
 }
 
-// publishAt publishes the messages at even intervals, rate per second. A device whose PUBACK is late
-// catches up afterwards.
+// publishAt publishes rate messages per second at even intervals. A device that falls behind because of a
+// late PUBACK catches up afterward.
 func (r *replay) publishAt(ctx context.Context, rate int, messages []*message) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
@@ -129,5 +129,5 @@ func (r *replay) publishAt(ctx context.Context, rate int, messages []*message) e
 
 func (m *message) pubackTime() time.Duration { return m.acked.Sub(m.sent) }
 
-// uplinkTime returns the time from the PUBACK to the upstream.
+// uplinkTime returns the time from the PUBACK until the message arrived upstream.
 func (m *message) uplinkTime() time.Duration { return m.arrived.Sub(m.acked) }

@@ -19,9 +19,8 @@ const (
 	ringFillChunk = 1 << 20
 )
 
-// ring is the baseline, the simplest durable journal: a preallocated file, with one
-// write and one fdatasync for each group of appends. It has no index, no partitions and no
-// recovery.
+// ring is the baseline, the simplest possible durable journal: a preallocated file with one write and one
+// fdatasync per group of appends. It has no index, partitions or recovery.
 type ring struct {
 	file    vfs.File
 	queue   chan ringAppend
@@ -77,7 +76,7 @@ func (r *ring) Close() error {
 	return r.file.Close()
 }
 
-// run writes all queued appends with one write, syncs, and answers them.
+// run repeatedly commits all queued appends with one write and one sync, and sends each its result.
 func (r *ring) run() {
 	defer close(r.done)
 	var (

@@ -18,13 +18,13 @@ import (
 )
 
 const (
-	storeBytes    = 48 << 20 // of all segments; the ring has 64 MiB
+	storeBytes    = 48 << 20 // total size of the segments; the ring is 64 MiB
 	benchStream   = metadata.DefaultStream
 	prefillRecord = 256 << 10
 )
 
-// journal appends to a segstore as the MQTT server does: single records go to an Accumulator,
-// which builds and compresses a batch per partition and commit.
+// journal appends to a segstore the way the MQTT server does: individual records go to an Accumulator, which
+// builds and compresses one batch per partition for each commit.
 type journal struct {
 	store      *segstore.Store
 	ingest     *ingest.Accumulator
@@ -32,10 +32,10 @@ type journal struct {
 	partitions int
 
 	stop    context.CancelFunc
-	running sync.WaitGroup // of store.Run
+	running sync.WaitGroup // waits for store.Run
 }
 
-// openSegstore opens a store that has allocated all its segments, and recycles them.
+// openSegstore opens a store that has already allocated all its segments and therefore recycles them.
 func openSegstore(s Setting, fs vfs.FS) (Journal, error) {
 	old, err := newJournal(s, vfs.OS, storeBytes)
 	if err != nil {
@@ -109,7 +109,7 @@ func (j *journal) Close() error {
 
 // producer waits until all records of an append are stored.
 type producer struct {
-	waiting atomic.Int32 // number of records
+	waiting atomic.Int32 // number of records not yet completed
 	failed  error
 	done    chan error
 }

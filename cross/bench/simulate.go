@@ -29,19 +29,21 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// readingsPartition has all readings of a gateway with default settings.
+// readingsPartition is the partition in which a gateway with default settings stores all readings.
 var readingsPartition = metadata.PartitionID{Stream: metadata.DefaultStream}
 
-// schedule is a long series of readings. It can be generated again for a comparison, so nobody has to keep it in memory.
+// schedule describes a long series of readings. The series can be regenerated for verification, so it never
+// has to be held in memory.
 type schedule struct {
-	DataFile string // as for dataset.Load
-	Copies   int    // as for dataset.Set.Multiply
+	DataFile string // passed to dataset.Load
+	Copies   int    // passed to dataset.Set.Multiply
 	Readings int
 	Start    time.Time
 	Interval time.Duration // mean time between two readings
 }
 
-// timeOf returns when reading i reaches the gateway, in ms since 1970. The gaps vary, since even ones would compress too well.
+// timeOf returns the time at which reading i reaches the gateway, in Unix milliseconds. It adds jitter
+// because evenly spaced timestamps would compress unrealistically well.
 func (s *schedule) timeOf(i int) int64 {
 	mixed := uint64(i) * 0x9e3779b97f4a7c15
 	mixed = (mixed ^ mixed>>31) * 0xbf58476d1ce4e5b9
@@ -49,7 +51,7 @@ func (s *schedule) timeOf(i int) int64 {
 	return s.Start.Add(time.Duration(i)*s.Interval + jitter).UnixMilli()
 }
 
-// series returns the readings of a data set in their order, each with the next number of its topic.
+// series iterates over the readings of a data set in order, and numbers them per topic.
 type series struct {
 	data  *dataset.Set
 	taken int
@@ -71,23 +73,23 @@ func (s *series) advance() (_ dataset.Reading, seq int64) {
 	return reading, s.seq[topic]
 }
 
-// simulation stores weeks of readings in minutes. A child process runs the write path of a stopped gateway, from the
-// MQTT record mapper through ingest, forward and replica to the store with its background work. The store's clocks
-// follow the schedule, and its directory is in RAM, where a sync costs nothing.
+// simulation stores weeks' worth of readings in minutes. A child process runs the write path of a stopped
+// gateway: the MQTT record mapper, ingest, forward, replica, and the store with its background work. The
+// store's clocks follow the schedule, and its directory is in RAM, where a sync is free.
 type simulation struct {
 	schedule
 	ConfigFile string
 	Dir        string        // the data directory
-	PerCommit  int           // readings
-	Window     time.Duration // the commit window that these readings stand for
-	UntilFull  bool          // a full disk ends the simulation, and is no error
+	PerCommit  int           // readings per commit
+	Window     time.Duration // the commit window that PerCommit models
+	UntilFull  bool          // treat a full disk as the end of the simulation, not as an error
 }
 
 type simulationResult struct {
-	Readings int64 // acknowledged
+	Readings int64 // number of acknowledged readings
 	Commits  int64
-	Seconds  float64        // real time
-	Memory   []memorySample // after each tenth of the readings
+	Seconds  float64        // elapsed real time
+	Memory   []memorySample // sampled after each tenth of the readings
 }
 
 type memorySample struct{ RSS, LiveHeap int64 }
@@ -96,7 +98,8 @@ func (s *simulation) resultFile() string {
 	return filepath.Join(filepath.Dir(s.Dir), "simulation.json")
 }
 
-// run returns when the child has stored all readings and was killed with SIGKILL.
+// run runs the simulation in a child process, and returns once the child has stored all readings and been
+// killed with SIGKILL.
 func (s simulation) run(ctx context.Context) (r simulationResult, err error) {
 	_, childErr := inChild[simulation, string](ctx, "simulate", s)
 	text, err := os.ReadFile(s.resultFile())
@@ -106,9 +109,9 @@ func (s simulation) run(ctx context.Context) (r simulationResult, err error) {
 	return r, json.Unmarshal(text, &r)
 }
 
-// simulate is the child's task. It kills its own process unless it fails.
+// simulate runs in the child process. On success it kills its own process.
 func simulate(s simulation) (string, error) {
-	runtime.GOMAXPROCS(1) // the steps of a commit take turns anyway, and waking another thread for each is slow
+	runtime.GOMAXPROCS(1) // the steps of a commit are sequential anyway, and waking another thread for each is slow
 	ctx, fail := context.WithCancelCause(context.Background())
 	defer fail(nil)
 	w, err := openWritePath(ctx, &s, fail)
@@ -141,8 +144,8 @@ func sampleMemory() memorySample {
 	return memorySample{usage.RSS, int64(live[0].Value.Uint64())}
 }
 
-// writePath has the parts of a gateway that a reading passes. It is the ingest.Journal and the ingest.Completion of its
-// own records, which lets it decide which readings share a commit.
+// writePath holds the gateway components that a reading passes through. It acts as both the ingest.Journal
+// and the ingest.Completion for its own records, which lets it control which readings share a commit.
 type writePath struct {
 	ingest.Journal // the site's forwarder
 
@@ -152,11 +155,11 @@ type writePath struct {
 	store  *segstore.Store
 	ingest *ingest.Accumulator
 
-	now       atomic.Int64 // simulated, in ms since 1970
+	now       atomic.Int64 // simulated time in Unix milliseconds
 	acked     atomic.Int64
 	committed chan struct{}
 
-	// Only appendCommit uses these, from one goroutine at a time.
+	// These fields are used only by appendCommit, from one goroutine at a time.
 	series *series
 	mapper record.Mapper
 	site   []byte
@@ -186,7 +189,7 @@ func openWritePath(ctx context.Context, s *simulation, fail context.CancelCauseF
 		return nil, err
 	}
 	member, err := site.Open(site.Config{
-		// The drain and the tables don't run, so the site has nothing to tell or ask them.
+		// The drain and the tables are not running, so their callbacks do nothing.
 		Dir: site.Dir{Config: &c, Store: w.store, Logger: log,
 			SaveTables: func() error { return nil }, SaveCursors: func(_, _ *metadata.Image) error { return nil }},
 		OnChange: func(_, _ *metadata.Image) {}, OnEvacuated: func() {}, Drain: func() site.DrainState { return site.DrainState{} },
@@ -197,7 +200,7 @@ func openWritePath(ctx context.Context, s *simulation, fail context.CancelCauseF
 		return nil, err
 	}
 	start := func(id part.ID, run func(context.Context) error) {
-		go func() { fail(fmt.Errorf("%s has ended: %v", id, run(ctx))) }()
+		go func() { fail(fmt.Errorf("%s stopped: %v", id, run(ctx))) }()
 	}
 	start(part.Journal, w.store.Run)
 	member.Start(start)
@@ -214,7 +217,7 @@ func openWritePath(ctx context.Context, s *simulation, fail context.CancelCauseF
 func (w *writePath) appendCommit() {
 	n := min(w.PerCommit, w.Readings-w.series.taken)
 	if w.series.taken == 0 {
-		n = 1 // ingest may submit the first reading, and call this again, before a second one is appended
+		n = 1 // ingest may submit the first reading and re-enter this method before a second is appended
 	}
 	for range n {
 		i := w.series.taken
@@ -229,14 +232,16 @@ func (w *writePath) appendCommit() {
 	}
 }
 
-// Stream implements ingest.Journal. Any batch counts as full, so that no commit waits in real time for more readings.
+// Stream implements ingest.Journal. It makes every batch count as full, so that no commit waits in real time
+// for more readings.
 func (w *writePath) Stream(name string) (metadata.StreamConfig, bool) {
 	c, ok := w.Journal.Stream(name)
 	c.CommitWindow, c.CommitBytes = w.Window, 1
 	return c, ok
 }
 
-// Submit implements ingest.Journal. ingest makes no batch before it returns, so the next one has exactly the readings that it appends.
+// Submit implements ingest.Journal. Since ingest builds no batch until Submit returns, the next batch
+// contains exactly the readings appended here.
 func (w *writePath) Submit(batches []*ingest.Batch) {
 	w.Journal.Submit(batches)
 	<-w.committed
@@ -256,7 +261,7 @@ func (w *writePath) Complete(i uint64, _ int64, err error) bool {
 // Flush implements ingest.Completion.
 func (w *writePath) Flush() { retry.Wake(w.committed) }
 
-// awaitAcked waits until n readings are acknowledged. It fails if none is for hangTimeout.
+// awaitAcked waits until n readings have been acknowledged. It fails if there is no progress for hangTimeout.
 func (w *writePath) awaitAcked(n int64) error {
 	for acked := w.acked.Load(); acked < n; acked = w.acked.Load() {
 		if err := poll(w.ctx, hangTimeout, func() bool { return w.acked.Load() > acked }); err != nil {

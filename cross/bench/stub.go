@@ -14,11 +14,11 @@ import (
 	"cistern/segstore/batch"
 )
 
-// stubBroker is a Kafka broker that acknowledges all batches and discards them. Every topic exists and
-// has one partition, which starts at its end offset, as if retention had deleted the records.
+// stubBroker is a Kafka broker that acknowledges and discards every batch. Every topic exists and has one
+// partition, whose start offset equals its end offset, as if retention had deleted all records.
 type stubBroker struct {
 	listener net.Listener
-	host     string // of the advertised address
+	host     string // advertised host
 	port     int32
 
 	mu       sync.Mutex
@@ -26,15 +26,15 @@ type stubBroker struct {
 	ends     map[string]int64 // end offsets by topic
 }
 
-// received counts the data that have arrived.
+// received holds statistics on the batches that have arrived.
 type received struct {
 	Batches  int64
-	Stored   int64 // bytes of all batches
+	Stored   int64 // total size of all batches in bytes
 	Records  int64
 	First    time.Time // arrival of the first batch
 	Last     time.Time // arrival of the last batch
-	FirstLen int64     // bytes of the first batch
-	Fresh    []float64 // age in seconds of each batch that is not from the backlog, when it arrived
+	FirstLen int64     // size of the first batch in bytes
+	Fresh    []float64 // age on arrival, in seconds, of each batch that is not part of the backlog
 }
 
 // newStubBroker starts a broker on a loopback port.
@@ -59,7 +59,7 @@ func newStubBroker() (*stubBroker, error) {
 
 func (s *stubBroker) address() string { return s.listener.Addr().String() }
 
-// advertise sets the address that clients get with the metadata.
+// advertise sets the broker address that is returned in Metadata responses.
 func (s *stubBroker) advertise(address string) {
 	host, port, _ := net.SplitHostPort(address)
 	n, _ := strconv.Atoi(port)
@@ -68,7 +68,7 @@ func (s *stubBroker) advertise(address string) {
 
 func (s *stubBroker) close() { s.listener.Close() }
 
-// take returns the counts since the last call.
+// take returns the statistics since the previous call and resets them.
 func (s *stubBroker) take() received {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -92,7 +92,7 @@ func (s *stubBroker) serve(nc net.Conn) {
 	}
 }
 
-// readFrame reads a request or response without its size. It uses the memory of buf.
+// readFrame reads a request or response and returns it without its size prefix. It reuses buf.
 func readFrame(r io.Reader, buf []byte) ([]byte, error) {
 	var size [4]byte
 	if _, err := io.ReadFull(r, size[:]); err != nil {
@@ -104,7 +104,7 @@ func readFrame(r io.Reader, buf []byte) ([]byte, error) {
 	return buf, err
 }
 
-// reply decodes a request and returns the encoded answer, or nil if the request is invalid.
+// reply decodes a request and returns the encoded response, or nil if the request is invalid.
 func (s *stubBroker) reply(request []byte) []byte {
 	key, version := int16(binary.BigEndian.Uint16(request)), int16(binary.BigEndian.Uint16(request[2:]))
 	req := kmsg.RequestForKey(key)
@@ -191,7 +191,7 @@ func (s *stubBroker) produced(req *kmsg.ProduceRequest, resp *kmsg.ProduceRespon
 	}
 }
 
-// bytesPerSecond returns the rate between the first batch and the last.
+// bytesPerSecond returns the throughput between the first and the last batch.
 func (r received) bytesPerSecond() float64 {
 	return float64(r.Stored-r.FirstLen) / r.Last.Sub(r.First).Seconds()
 }

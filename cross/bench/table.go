@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// table prints a markdown table row by row.
+// table prints a Markdown table row by row.
 type table struct{ out io.Writer }
 
 func newTable(out io.Writer, title, remark string, columns ...string) table {
@@ -16,7 +16,7 @@ func newTable(out io.Writer, title, remark string, columns ...string) table {
 	return table{out}
 }
 
-// row prints a float64 with two decimal places, and other cells as fmt.Print does.
+// row prints one row. It formats float64 cells with two decimal places, and other cells as fmt.Print does.
 func (t table) row(cells ...any) {
 	for _, c := range cells {
 		if f, ok := c.(float64); ok {

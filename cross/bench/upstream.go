@@ -23,20 +23,20 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// The topic is large, shared and busy: other sites write to all its partitions, beside the link.
+// The topic is large, shared and busy: other sites write to all of its partitions, bypassing the link.
 const (
 	kafkaTopic      = metadata.DefaultStream
 	kafkaPartitions = 3
 	foreignKey      = "other-site/"
-	foreignHistory  = 200_000 // records before the first cell
+	foreignHistory  = 200_000 // records written before the first cell starts
 	foreignInterval = 50 * time.Millisecond
 	foreignBurst    = 15 // records per interval
 )
 
-// kafkaUpstream is the Kafka broker that all cells share, one after the other.
+// kafkaUpstream is the Kafka broker that all cells use in turn.
 type kafkaUpstream struct {
-	address    string // beside the link
-	advertised string // where the uplink of the current cell listens
+	address    string // direct address, bypassing the link
+	advertised string // address on which the current cell's uplink listens
 	kill       func()
 }
 
@@ -71,7 +71,7 @@ func (k *kafkaUpstream) startApache(ctx context.Context, dir string) error {
 		return err
 	}
 	k.address, k.kill = broker.Addr(), broker.Kill
-	uplink, err := k.newUplink() // Start waits for the advertised address
+	uplink, err := k.newUplink() // Start waits until the advertised address is reachable
 	if err != nil {
 		return err
 	}
@@ -90,7 +90,7 @@ func (k *kafkaUpstream) startStandin(ctx context.Context, dir string) error {
 	return err
 }
 
-// createTopic creates the topic with the records of other sites. They also warm up Java.
+// createTopic creates the topic and fills it with records from other sites, which also warms up the JVM.
 func (k *kafkaUpstream) createTopic(ctx context.Context, records int) error {
 	client, err := k.client(kgo.ProducerBatchMaxBytes(16 << 10))
 	if err != nil {
@@ -123,7 +123,7 @@ func (k *kafkaUpstream) newUplink() (*rig.Uplink, error) {
 	return rig.NewUplinkOn(l), nil
 }
 
-// observe returns an observer of the records from now on, as for tail.
+// observe returns an observer of the records that arrive from now on. See tail.
 func (k *kafkaUpstream) observe(ctx context.Context, uplink *rig.Uplink) (_ *observer, err error) {
 	o := &observer{uplink: uplink}
 	if o.sync, o.stop, err = k.tail(ctx, o.add); err != nil {
@@ -132,8 +132,9 @@ func (k *kafkaUpstream) observe(ctx context.Context, uplink *rig.Uplink) (_ *obs
 	return o, nil
 }
 
-// tail calls add with the records from now on, without those of the other sites. These keep writing until stop is
-// called. readToEnd returns when add has got all that the topic has at that time.
+// tail calls add with the records that arrive from now on, except those from other sites. The other sites
+// keep writing until stop is called. readToEnd waits until add has received everything that was in the topic
+// at the time of the call.
 func (k *kafkaUpstream) tail(ctx context.Context, add func(...*kgo.Record)) (readToEnd func(context.Context) error, stop func(), err error) {
 	client, err := k.client()
 	if err != nil {
@@ -166,8 +167,8 @@ type topicTail struct {
 	client *kgo.Client
 
 	mu   sync.Mutex
-	next map[int32]int64 // by partition, the first offset that is not yet observed
-	err  error           // the first failure of consume or keepBusy
+	next map[int32]int64 // next offset to be observed, by partition
+	err  error           // the first error from consume or keepBusy
 }
 
 func (t *topicTail) consume(ctx context.Context, add func(...*kgo.Record)) {

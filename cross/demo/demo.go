@@ -17,28 +17,28 @@ import (
 const (
 	gateways   = 3
 	partitions = 6
-	maxDevices = 6 // fewer if the readings have fewer topics
+	maxDevices = 6 // the demo uses fewer if the readings have fewer topics
 )
 
-// Durations of the steps
+// How long each step of the demo lasts.
 const (
 	normalTime   = 4 * time.Second
-	cutTime      = 5 * time.Second // before the kill
+	cutTime      = 5 * time.Second // between the uplink cut and the kill
 	killedTime   = 6 * time.Second
 	rejoinTime   = 4 * time.Second
 	restoredTime = 4 * time.Second
 
-	// hangTimeout is long enough for a busy machine.
+	// hangTimeout bounds every wait. It is long enough for a heavily loaded host.
 	hangTimeout = 2 * time.Minute
 
 	messagesPerSecond = 400
-	refreshInterval   = 200 * time.Millisecond // of the screen
-	pollInterval      = 5 * time.Millisecond   // of the site's status, where times are measured
+	refreshInterval   = 200 * time.Millisecond // how often the screen is redrawn
+	pollInterval      = 5 * time.Millisecond   // how often the site's status is polled while timing a step
 )
 
 var link = rig.LTE
 
-// configuration is TOML for each gateway.
+// configuration is the TOML that is appended to each gateway's local config.
 var configuration = fmt.Sprintf("[[stream]]\nname = %q\npartitions = %d\n", metadata.DefaultStream, partitions)
 
 type demo struct {
@@ -49,7 +49,7 @@ type demo struct {
 	devices  []*device
 	began    time.Time
 	killed   *rig.Gateway // nil if all gateways are running
-	upstream int64        // last number of records at the centre
+	upstream int64        // the most recent count of records upstream
 
 	showProgress bool
 	maxBacklog   int64 // largest backlog since showProgress was set
@@ -57,21 +57,21 @@ type demo struct {
 
 type device struct {
 	rig.Device
-	home *rig.Gateway // to which it connects first
+	home *rig.Gateway // the gateway that the device connects to first
 }
 
 func newDemo(site *rig.Site, data *dataset.Set, s *screen) *demo {
 	return &demo{site: site, data: data, screen: s, ledger: rig.NewLedger(), began: time.Now()}
 }
 
-// run runs all steps and compares the records at the centre with the confirmed messages.
+// run runs all the steps and then compares the records upstream with the acknowledged messages.
 func (d *demo) run(ctx context.Context) (rig.Result, error) {
 	for _, g := range d.site.Gateways {
 		d.screen.note("%s  process %d, MQTT on %s", g.Name, g.Process().PID(), g.Address)
 	}
-	d.screen.note("centre     process %d, Kafka on %s", d.site.Upstream.Process().PID(), d.site.Upstream.Address())
-	d.screen.note("uplink     %s, with a round trip of %d ms and %d Mbit/s", d.site.Uplink.Address(), link.RoundTrip.Milliseconds(), link.BitsPerSecond/1e6)
-	d.screen.note("stream     %d partitions, with a replica on each gateway; a message is confirmed when two gateways have it on flash", partitions)
+	d.screen.note("upstream   process %d, Kafka on %s", d.site.Upstream.Process().PID(), d.site.Upstream.Address())
+	d.screen.note("uplink     %s, %d ms round trip, %d Mbit/s", d.site.Uplink.Address(), link.RoundTrip.Milliseconds(), link.BitsPerSecond/1e6)
+	d.screen.note("stream     %d partitions, replicated on every gateway; a message is acknowledged once it is on disk on two of them", partitions)
 
 	publishing, stop := context.WithCancel(ctx)
 	defer stop()
@@ -89,11 +89,12 @@ func (d *demo) run(ctx context.Context) (rig.Result, error) {
 	if err := d.drain(ctx); err != nil {
 		return rig.Result{}, err
 	}
-	d.screen.heading("Reading all records at the centre")
+	d.screen.heading("Reading all records back from Kafka")
 	return d.site.Upstream.Compare(ctx, d.ledger, metadata.DefaultStream)
 }
 
-// publish starts the devices, which replay the readings until ctx ends. wait returns when they have ended.
+// publish starts the devices, which replay the readings until ctx is canceled. The returned function waits
+// for them to stop.
 func (d *demo) publish(ctx context.Context) (wait func() error) {
 	shares := d.data.Split(maxDevices)
 	var (
@@ -112,7 +113,7 @@ func (d *demo) publish(ctx context.Context) (wait func() error) {
 		d.devices = append(d.devices, dev)
 		running.Go(func() { failed[i] = dev.Run(ctx) })
 	}
-	d.screen.note("devices    %s, replaying %d readings a second (%s) with QoS 1", human.Plural(len(shares), "MQTT client"), messagesPerSecond, d.data.Name)
+	d.screen.note("devices    %s, replaying %d readings per second (%s) with QoS 1", human.Plural(len(shares), "MQTT client"), messagesPerSecond, d.data.Name)
 	return func() error {
 		running.Wait()
 		for _, err := range failed {
@@ -124,7 +125,8 @@ func (d *demo) publish(ctx context.Context) (wait func() error) {
 	}
 }
 
-// replay returns a rig.Device.Message that makes a message of each reading in turn, and starts over at the end.
+// replay returns a rig.Device.Message function that turns each reading into a message, starting over after
+// the last one.
 func replay(data *dataset.Set) func(number func(string) int64) (string, int64, []byte) {
 	next := 0
 	return func(number func(string) int64) (string, int64, []byte) {
@@ -135,7 +137,7 @@ func replay(data *dataset.Set) func(number func(string) int64) (string, int64, [
 	}
 }
 
-// brokers returns the addresses of all gateways for a device, that of its home first.
+// brokers returns the addresses of all gateways in the order that a device tries them, home gateway first.
 func (d *demo) brokers(device int) []string {
 	var all []string
 	for i := range d.site.Gateways {
@@ -145,37 +147,37 @@ func (d *demo) brokers(device int) []string {
 }
 
 func (d *demo) normal(ctx context.Context) error {
-	d.screen.heading("Normal operation: the gateways confirm messages and send them to the centre")
+	d.screen.heading("Normal operation: the gateways acknowledge messages and forward them to Kafka")
 	return d.watch(ctx, normalTime)
 }
 
 func (d *demo) cutUplink(ctx context.Context) error {
-	d.screen.heading("The uplink is cut: the gateways still confirm messages, which are waiting")
+	d.screen.heading("Cutting the uplink: the gateways keep acknowledging messages and build up a backlog")
 	d.site.Uplink.Cut()
 	return d.watch(ctx, cutTime)
 }
 
 func (d *demo) restoreUplink(ctx context.Context) error {
-	d.screen.heading("The uplink works again: the waiting messages go to the centre, and the devices still publish")
+	d.screen.heading("Restoring the uplink: the backlog drains to Kafka while the devices keep publishing")
 	d.site.Uplink.Restore(d.site.Upstream.Address())
 	d.showProgress = true
 	return d.watch(ctx, restoredTime)
 }
 
-// drain waits until the backlog is at the centre.
+// drain waits until the whole backlog has been sent upstream.
 func (d *demo) drain(ctx context.Context) error {
-	d.screen.heading("The devices are stopped: the last waiting messages are sent")
+	d.screen.heading("Stopping the devices and draining the rest of the backlog")
 	ctx, cancel := context.WithTimeout(ctx, hangTimeout)
 	defer cancel()
 	_, err := d.site.AwaitView(ctx, refreshInterval/4, (*rig.View).Drained, func(now *rig.View) { d.show(ctx, now) })
 	d.screen.endLine()
 	if err != nil {
-		return fmt.Errorf("the backlog is not drained: %w", err)
+		return fmt.Errorf("the backlog did not drain: %w", err)
 	}
 	return nil
 }
 
-// watch shows the current numbers for a time.
+// watch displays the live counters for the given duration. It fails if a gateway exits unexpectedly.
 func (d *demo) watch(ctx context.Context, duration time.Duration) error {
 	end := time.After(duration)
 	ticks := time.NewTicker(refreshInterval)
@@ -186,7 +188,7 @@ func (d *demo) watch(ctx context.Context, duration time.Duration) error {
 		}
 		for _, g := range d.site.Gateways {
 			if g != d.killed && !g.Running() {
-				return fmt.Errorf("%s ended by itself:\n%s", g.Name, g.Process().Output())
+				return fmt.Errorf("%s exited unexpectedly:\n%s", g.Name, g.Process().Output())
 			}
 		}
 		select {
@@ -200,12 +202,12 @@ func (d *demo) watch(ctx context.Context, duration time.Duration) error {
 	}
 }
 
-// show prints the current numbers.
+// show prints the live counters.
 func (d *demo) show(ctx context.Context, now *rig.View) {
 	if n, err := d.site.Upstream.Count(ctx, metadata.DefaultStream); err == nil {
 		d.upstream = n
 	}
-	line := fmt.Sprintf("%5.1f s   confirmed %7s   waiting %6s   at the centre %7s",
+	line := fmt.Sprintf("%5.1f s   acknowledged %7s   backlog %6s   in Kafka %7s",
 		time.Since(d.began).Seconds(), count(d.ledger.Tally().Confirmed), count(now.Backlog()), count(d.upstream))
 	if !d.showProgress {
 		d.screen.live(line)
@@ -215,7 +217,7 @@ func (d *demo) show(ctx context.Context, now *rig.View) {
 	d.screen.progress(line, d.maxBacklog-now.Backlog(), d.maxBacklog)
 }
 
-// saveLogs saves the gateways' logs, to find the cause of lost or duplicated messages.
+// saveLogs saves the gateways' logs, for debugging a run that lost or duplicated messages.
 func (d *demo) saveLogs() {
 	dir, err := os.MkdirTemp("", "cistern-demo-logs-")
 	for _, g := range d.site.Gateways {
@@ -224,8 +226,8 @@ func (d *demo) saveLogs() {
 		}
 	}
 	if err != nil {
-		d.screen.note("the gateways' logs could not be saved: %v", err)
+		d.screen.note("could not save the gateway logs: %v", err)
 		return
 	}
-	d.screen.note("the gateways' logs are in %s", dir)
+	d.screen.note("the gateway logs are in %s", dir)
 }

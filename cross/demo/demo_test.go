@@ -8,7 +8,7 @@ import (
 	"cistern/cross/internal/rig"
 )
 
-// The table at the end is based on the sequence numbers in the payloads.
+// The final table relies on the sequence numbers in the payloads.
 func TestReplayNumbersEachTopic(t *testing.T) {
 	a, b := dataset.Reading{Machine: "m", Item: "a"}, dataset.Reading{Machine: "m", Item: "b"}
 	next, ledger := replay(&dataset.Set{Readings: []dataset.Reading{a, a, b}}), rig.NewLedger()
@@ -37,7 +37,7 @@ func TestPlainScreenHasNoEscapeSequences(t *testing.T) {
 	if strings.ContainsAny(text, "\x1b\r") {
 		t.Errorf("got escape sequences in %q, want none", text)
 	}
-	for _, want := range []string{"▸ heading", "first", "second", "note 1", "✗ messages were lost, duplicated or disordered; lost: t number 2"} {
+	for _, want := range []string{"▸ heading", "first", "second", "note 1", "✗ messages were lost, duplicated or reordered; lost: t number 2"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("want %q in\n%s", want, text)
 		}

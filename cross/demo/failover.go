@@ -13,8 +13,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// kill kills the gateway that leads the most partitions, and prints the new leaders and how
-// long devices had to wait.
+// kill kills the gateway that leads the most partitions, then prints the new leaders and how long the devices
+// had to wait.
 func (d *demo) kill(ctx context.Context) error {
 	before, err := d.site.View(ctx)
 	if err != nil {
@@ -31,8 +31,8 @@ func (d *demo) kill(ctx context.Context) error {
 	if before.Quorum == target.Name {
 		quorum = " and the quorum"
 	}
-	d.screen.heading(fmt.Sprintf("kill -9 of %s, which leads %d of %d partitions%s", target.Name, leads, partitions, quorum))
-	// Wait for messages in flight, which could be lost or duplicated by the kill.
+	d.screen.heading(fmt.Sprintf("Killing %s (kill -9), which leads %d of %d partitions%s", target.Name, leads, partitions, quorum))
+	// Wait until some messages are in flight, since those are the ones that the kill could lose or duplicate.
 	for d.ledger.Tally().InFlight() == 0 {
 		select {
 		case <-ctx.Done():
@@ -45,12 +45,12 @@ func (d *demo) kill(ctx context.Context) error {
 	start := time.Now()
 	target.Kill()
 	d.killed = target
-	d.screen.note("%s is killed; %s had no confirmation yet", target.Name, human.Plural(inFlight, "message"))
+	d.screen.note("killed %s with %s still unacknowledged", target.Name, human.Plural(inFlight, "message"))
 	atKill, err := d.site.View(ctx)
 	if err != nil {
 		return err
 	}
-	after, err := d.await(ctx, "not every partition has a new leader", func(v *rig.View) bool { return allLed(v, target) })
+	after, err := d.await(ctx, "some partitions did not get a new leader", func(v *rig.View) bool { return allLed(v, target) })
 	if err != nil {
 		return err
 	}
@@ -68,10 +68,10 @@ func (d *demo) kill(ctx context.Context) error {
 	return nil
 }
 
-// rejoin starts the killed gateway again and waits until its replicas are in sync.
+// rejoin restarts the killed gateway and waits until its replicas are in sync.
 func (d *demo) rejoin(ctx context.Context) error {
 	g := d.killed
-	d.screen.heading(g.Name + " is started again: it fetches the records that it missed")
+	d.screen.heading(g.Name + " restarts and catches up on the records it missed")
 	d.resetWaits()
 	start := time.Now()
 	if err := g.Start(ctx); err != nil {
@@ -79,22 +79,21 @@ func (d *demo) rejoin(ctx context.Context) error {
 	}
 	d.killed = nil
 	responded := time.Since(start)
-	v, err := d.await(ctx, "its replicas are not in sync", inSync)
+	v, err := d.await(ctx, "the restarted gateway's replicas did not catch up", inSync)
 	if err != nil {
 		return err
 	}
-	d.screen.note("process %d answered after %d ms; all its replicas were in sync after %d ms",
+	d.screen.note("process %d responded after %d ms; all its replicas were in sync after %d ms",
 		g.Process().PID(), responded.Milliseconds(), time.Since(start).Milliseconds())
-	d.screen.note("it leads %s now, and its former ones again after 5 minutes", human.Plural(countOf(v.Leaders(), g.Name), "partition"))
+	d.screen.note("it leads %s for now, and gets its previous ones back after 5 minutes", human.Plural(countOf(v.Leaders(), g.Name), "partition"))
 	if err := d.watch(ctx, rejoinTime); err != nil {
 		return err
 	}
-	d.screen.note("longest time without a confirmation: %d ms", longestWait(d.devices))
+	d.screen.note("longest wait for an acknowledgment: %d ms", longestWait(d.devices))
 	return nil
 }
 
-// mainLeader returns the gateway that leads the most partitions. If several lead as many, it
-// prefers the leader of the quorum.
+// mainLeader returns the gateway that leads the most partitions. Ties go to the quorum leader.
 func (d *demo) mainLeader(v *rig.View) *rig.Gateway {
 	leaders := v.Leaders()
 	rank := func(g *rig.Gateway) int {
@@ -107,7 +106,7 @@ func (d *demo) mainLeader(v *rig.View) *rig.Gateway {
 	return slices.MaxFunc(d.site.Gateways, func(a, b *rig.Gateway) int { return rank(a) - rank(b) })
 }
 
-// countOf returns how often name is in leaders.
+// countOf returns the number of times name occurs in leaders.
 func countOf(leaders []string, name string) (n int) {
 	for _, l := range leaders {
 		if l == name {
@@ -117,8 +116,8 @@ func countOf(leaders []string, name string) (n int) {
 	return n
 }
 
-// allLed reports whether every partition has a leader other than killed, and the leader
-// itself knows it.
+// allLed reports whether every partition has a leader other than killed, and that gateway knows it is the
+// leader.
 func allLed(v *rig.View, killed *rig.Gateway) bool {
 	return !slices.ContainsFunc(v.Partitions, func(p api.Partition) bool {
 		return p.Role != api.RoleLeader || p.Leader == killed.Name
@@ -131,8 +130,8 @@ func inSync(v *rig.View) bool {
 	})
 }
 
-// await returns the first view for which wanted returns true. problem is the error message if
-// that does not happen.
+// await returns the first view for which wanted returns true. If there is none within hangTimeout, it returns
+// an error that starts with problem.
 func (d *demo) await(ctx context.Context, problem string, wanted func(*rig.View) bool) (*rig.View, error) {
 	ctx, cancel := context.WithTimeout(ctx, hangTimeout)
 	defer cancel()
@@ -143,13 +142,13 @@ func (d *demo) await(ctx context.Context, problem string, wanted func(*rig.View)
 	return v, nil
 }
 
-// isOfStream reports whether a partition is of the stream with the messages. The site also has
-// partitions for its own tables.
+// isOfStream reports whether a partition belongs to the stream that the devices publish to, rather than to
+// one of the site's internal tables.
 func isOfStream(partition string) bool {
 	return strings.HasPrefix(partition, metadata.DefaultStream+"/")
 }
 
-// showLeaders prints the partitions with a new leader.
+// showLeaders prints the partitions whose leader changed.
 func (d *demo) showLeaders(before, after *rig.View) {
 	oldLeaders, newLeaders := before.Leaders(), after.Leaders()
 	for i := range newLeaders {
@@ -167,7 +166,7 @@ func (d *demo) resetWaits() {
 	}
 }
 
-// showWaits prints how long the devices had to wait for a confirmation.
+// showWaits prints how long the devices had to wait for an acknowledgment.
 func (d *demo) showWaits(target *rig.Gateway) {
 	var own, others []*device
 	for _, x := range d.devices {
@@ -177,16 +176,16 @@ func (d *demo) showWaits(target *rig.Gateway) {
 			others = append(others, x)
 		}
 	}
-	d.screen.note("longest time without a confirmation:")
+	d.screen.note("longest wait for an acknowledgment:")
 	if len(others) > 0 {
-		d.screen.note("  %d ms for devices of the other gateways", longestWait(others))
+		d.screen.note("  %d ms for devices on the other gateways", longestWait(others))
 	}
 	if len(own) > 0 {
-		d.screen.note("  %d ms for devices of %s, which had to connect to another gateway", longestWait(own), target.Name)
+		d.screen.note("  %d ms for devices on %s, which had to reconnect to another gateway", longestWait(own), target.Name)
 	}
 }
 
-// longestWait returns milliseconds.
+// longestWait returns the longest wait of any of the devices, in milliseconds.
 func longestWait(devices []*device) int64 {
 	var longest time.Duration
 	for _, x := range devices {
@@ -201,5 +200,5 @@ func (d *demo) showParked(before, now *rig.View) {
 	if n == 0 {
 		return
 	}
-	d.screen.note("%s had no leader in time and waited on flash; %s still waiting", human.Plural(n, "batch"), human.Plural(now.Parked.Records, "record"))
+	d.screen.note("%s parked on disk while there was no leader; %s still parked", human.Plural(n, "batch"), human.Plural(now.Parked.Records, "record"))
 }

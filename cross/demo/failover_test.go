@@ -7,8 +7,8 @@ import (
 	"cistern/cross/internal/rig"
 )
 
-// view returns a site with a partition for each name in leaders. A question mark behind the
-// name means that the leader does not know yet that it leads.
+// view returns a view with one partition for each name in leaders. A question mark after a name means that
+// the gateway does not yet know that it is the leader.
 func view(quorum string, isr int, leaders ...string) *rig.View {
 	v := &rig.View{Quorum: quorum}
 	for i, name := range leaders {
@@ -57,12 +57,12 @@ func TestAllLed(t *testing.T) {
 
 func TestInSync(t *testing.T) {
 	if inSync(view("", gateways-1, "b", "c")) {
-		t.Error("in sync with a missing replica, want not in sync")
+		t.Error("inSync = true with a replica missing, want false")
 	}
 	if inSync(view("", gateways, "b", "c?")) {
-		t.Error("in sync without a leader's answer, want not in sync")
+		t.Error("inSync = true without a response from the leader, want false")
 	}
 	if !inSync(view("", gateways, "b", "c")) {
-		t.Error("not in sync with all replicas, want in sync")
+		t.Error("inSync = false with all replicas in the ISR, want true")
 	}
 }

@@ -1,9 +1,9 @@
-// Command demo runs a three-node site on this machine for half a minute. MQTT clients replay machine
-// readings (see cross/internal/dataset), which the gateways send to a fake Kafka broker over a simulated LTE link.
-// Meanwhile the uplink is cut, and a gateway is killed and started again.
+// Command demo runs a three-node site on this host for half a minute. MQTT clients replay machine readings
+// (see cross/internal/dataset), which the gateways forward to a fake Kafka broker over a simulated LTE link.
+// Meanwhile, the demo cuts the uplink and kills and restarts a gateway.
 //
-// At the end the demo prints a table with lost, duplicated and disordered messages. It exits
-// with status 1 if there are any.
+// At the end, it prints the number of messages that were lost, duplicated or reordered, and exits with status
+// 1 if there were any.
 package main
 
 import (
@@ -28,7 +28,7 @@ func main() {
 	stop()
 	switch {
 	case errors.Is(err, context.Canceled):
-		fmt.Fprintln(os.Stderr, "\ninterrupted; all processes are stopped, all files removed")
+		fmt.Fprintln(os.Stderr, "\ninterrupted; stopped all processes and removed all files")
 		os.Exit(130)
 	case err != nil:
 		fmt.Fprintln(os.Stderr, "\ndemo:", err)
@@ -38,8 +38,8 @@ func main() {
 	}
 }
 
-// run runs the demo in temporary folders. It returns false if messages were lost, duplicated
-// or disordered.
+// run runs the demo in temporary directories. It returns false if any message was lost, duplicated or
+// reordered.
 func run(ctx context.Context, s *screen, dataFile string) (ok bool, err error) {
 	data, err := dataset.Load(dataFile)
 	if err != nil {
@@ -56,7 +56,7 @@ func run(ctx context.Context, s *screen, dataFile string) (ok bool, err error) {
 	if err != nil {
 		return false, cause(ctx, err)
 	}
-	s.heading("Starting a site of three gateways")
+	s.heading("Starting a three-node site")
 	start := time.Now()
 	site, err := rig.StartMembers(ctx, programs, gateways, configuration)
 	if err != nil {
@@ -78,7 +78,8 @@ func run(ctx context.Context, s *screen, dataFile string) (ok bool, err error) {
 	return result.Good(), nil
 }
 
-// cause returns the error of ctx if it has ended, because that caused err.
+// cause returns the context's error if ctx is done, because err is then only a symptom. Otherwise it returns
+// err.
 func cause(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()

@@ -12,17 +12,17 @@ import (
 	"golang.org/x/term"
 )
 
-// screen prints the demo's output. On a terminal it uses colours, and replaces the line with
-// the current numbers. Otherwise it prints a new line with them every few seconds.
+// screen prints the demo's output. On a terminal it uses color and updates the line of live counters in
+// place. Otherwise it prints a new line of counters every few seconds.
 type screen struct {
 	out      io.Writer
 	terminal bool
 
-	liveLine string    // last line with numbers, if the next one may replace it
-	printed  time.Time // last line with numbers, without a terminal
+	liveLine string    // the latest line of counters, while the next one may still replace it
+	printed  time.Time // when counters were last printed, if not on a terminal
 }
 
-// plainInterval is the interval between two lines with numbers, without a terminal.
+// plainInterval is how often the counters are printed when the output is not a terminal.
 const plainInterval = 2 * time.Second
 
 func newScreen(f *os.File) *screen {
@@ -72,7 +72,7 @@ func (s *screen) live(line string) {
 
 const barCells = 24
 
-// progress is live with a progress bar.
+// progress is like live, but appends a progress bar.
 func (s *screen) progress(line string, done, all int64) {
 	filled := barCells
 	if all > 0 {
@@ -82,7 +82,7 @@ func (s *screen) progress(line string, done, all int64) {
 	s.live(line + "   " + s.paint(cyan, bar))
 }
 
-// endLine keeps the last live line on the screen.
+// endLine finishes the last live line, so that it stays on the screen.
 func (s *screen) endLine() {
 	if s.liveLine == "" {
 		return
@@ -113,25 +113,25 @@ func (s *screen) table(v rig.Result) {
 	}
 	fmt.Fprintln(s.out)
 	rule("┌", "┬", "┐")
-	row("confirmed", plain(v.Confirmed), fmt.Sprintf("messages with a PUBACK, in %d topics", v.Topics))
-	row("unconfirmed", plain(v.Abandoned), fmt.Sprintf("in flight at the kill; %s of them had been stored", count(v.Surplus)))
-	row("at the centre", plain(v.Arrived), "records in Kafka")
+	row("acknowledged", plain(v.Confirmed), fmt.Sprintf("messages with a PUBACK, in %d topics", v.Topics))
+	row("unacknowledged", plain(v.Abandoned), fmt.Sprintf("in flight during the kill; %s of them had been stored", count(v.Surplus)))
+	row("in Kafka", plain(v.Arrived), "records that arrived upstream")
 	rule("├", "┼", "┤")
-	row("lost", faults(v.Lost), "confirmed, but not at the centre")
-	row("duplicated", faults(v.Duplicated), "at the centre more than once")
-	row("out of order", faults(v.Disordered), "behind a newer message of the same topic")
+	row("lost", faults(v.Lost), "acknowledged, but not in Kafka")
+	row("duplicated", faults(v.Duplicated), "in Kafka more than once")
+	row("out of order", faults(v.Disordered), "arrived after a newer message on the same topic")
 	rule("└", "┴", "┘")
 	switch {
 	case v.Invented > 0:
-		fmt.Fprintf(s.out, "  %s\n", s.paint(red, fmt.Sprintf("✗ %s records at the centre differ from the published messages; %s", count(v.Invented), v.Example)))
+		fmt.Fprintf(s.out, "  %s\n", s.paint(red, fmt.Sprintf("✗ %s records in Kafka differ from the published messages; %s", count(v.Invented), v.Example)))
 	case !v.Good():
-		fmt.Fprintf(s.out, "  %s\n", s.paint(red, "✗ messages were lost, duplicated or disordered; "+v.Example))
+		fmt.Fprintf(s.out, "  %s\n", s.paint(red, "✗ messages were lost, duplicated or reordered; "+v.Example))
 	default:
-		fmt.Fprintf(s.out, "  %s\n", s.paint(green, "✓ every confirmed message is at the centre, once and in order"))
+		fmt.Fprintf(s.out, "  %s\n", s.paint(green, "✓ every acknowledged message reached Kafka exactly once and in order"))
 	}
 }
 
-// count writes 1234567 as 1,234,567.
+// count formats n with thousands separators, as in 1,234,567.
 func count(n int64) string {
 	if n < 0 {
 		return "-" + count(-n)

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// Packages for tests have a name that ends in "test", or import testing.
+// A package counts as test code if its name ends in "test" or it imports testing.
 func TestAgentLinksNoTestCodeAndNoCgo(t *testing.T) {
 	for _, p := range agentPackages(t) {
 		if p.Standard {

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// layers are the folders at the top of the module. A package may import its own layer and the layers before
-// it in this list. ARCHITECTURE.md has the same order:
+// layers lists the module's top-level directories. A package may import packages from its own layer and from
+// the layers before it in this list. ARCHITECTURE.md shows the same order:
 //
 //	cross ──▶ agent ──▶ bridge ──▶ segstore ──▶ gossip      agent ──▶ firmware
 var layers = []string{"gossip", "segstore", "bridge", "agent", "cross"}
@@ -36,12 +36,12 @@ func layer(path string) string {
 	return name
 }
 
-// Tests of all layers may import gossip/base/await.
+// Tests in any layer may import gossip/base/await.
 func TestImportsFollowArchitecture(t *testing.T) {
 	for _, p := range modulePackages(t) {
 		from := layer(p.ImportPath)
 		if from != "firmware" && !slices.Contains(layers, from) {
-			t.Errorf("%s is in none of the folders %v", p.ImportPath, layers)
+			t.Errorf("%s is not in any of the directories %v", p.ImportPath, layers)
 			continue
 		}
 		inTests := slices.Concat(p.TestImports, p.XTestImports)
@@ -53,13 +53,14 @@ func TestImportsFollowArchitecture(t *testing.T) {
 			case isBase(p.ImportPath):
 				t.Errorf("%s imports %s: a shared package must not import others of this module", p.ImportPath, imported)
 			case !mayImport(from, to):
-				t.Errorf("%s imports %s, against the arrows in ARCHITECTURE.md", p.ImportPath, imported)
+				t.Errorf("%s imports %s, which violates the layering in ARCHITECTURE.md", p.ImportPath, imported)
 			}
 		}
 	}
 }
 
-// The parts of the agent know each other only by their own interfaces. Go itself keeps them from importing the agent.
+// The agent's components depend on each other only through interfaces that they declare themselves. The
+// compiler already prevents them from importing the agent.
 func TestPartsOfAgentAreApart(t *testing.T) {
 	parts := []string{module + "/agent/site", module + "/agent/uplink", module + "/agent/health", module + "/agent/rollout"}
 	for _, p := range modulePackages(t) {
@@ -71,8 +72,9 @@ func TestPartsOfAgentAreApart(t *testing.T) {
 	}
 }
 
-// A client of the admin API links no server and no engine. Besides gossip/base, agent/api may only depend on these packages,
-// directly or not. Each has only plain data or a small helper.
+// A client of the admin API must not link any server or storage engine. Apart from gossip/base, agent/api may
+// depend only on the packages listed here, directly or transitively. Each contains only plain data types or a
+// small helper.
 func TestAPIImportsOnlyLeaves(t *testing.T) {
 	allowed := []string{
 		"agent/config/configdata",

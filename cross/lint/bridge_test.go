@@ -11,7 +11,7 @@ const (
 	kafkaBroker = module + "/bridge/kafka/broker"
 )
 
-// What the servers share is in bridge/auth, bridge/problem and bridge/record.
+// Code that the servers share belongs in bridge/auth, bridge/problem and bridge/record.
 func TestOtherServersDoNotDependOnMQTTServer(t *testing.T) {
 	for _, tree := range []string{"bridge/kafka", "agent/admin/basicauth"} {
 		forbidDependency(t, tree, mqttServer)
@@ -19,7 +19,7 @@ func TestOtherServersDoNotDependOnMQTTServer(t *testing.T) {
 }
 
 func TestAuthDependsOnNoServer(t *testing.T) {
-	// bridge/kafka has the Kafka protocol's server, on which the broker and the group coordinator are built.
+	// bridge/kafka is the Kafka protocol server that the broker and the group coordinator are built on.
 	servers := []string{mqttServer, module + "/bridge/kafka", kafkaBroker, module + "/bridge/kafka/group"}
 	for _, tree := range []string{"bridge/auth", "bridge/problem"} {
 		forbidDependency(t, tree, servers...)

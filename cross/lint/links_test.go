@@ -23,7 +23,8 @@ var (
 	notInSlug = regexp.MustCompile(`[^\w -]`)
 )
 
-// Links in Markdown files, and the pages that hints and comments name, lead to a file and its heading.
+// Links in Markdown files, and the docs that hints and comments refer to, must point to an existing file and
+// heading.
 func TestLinksLeadSomewhere(t *testing.T) {
 	checked := 0
 	await.NoError(t, filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
@@ -49,7 +50,7 @@ func TestLinksLeadSomewhere(t *testing.T) {
 	}
 }
 
-// targets returns the paths to which a file refers, each with its anchor.
+// targets returns the paths that a file refers to, including any anchors.
 func targets(path, text string) (found []string) {
 	for _, name := range guide.FindAllString(text, -1) {
 		found = append(found, filepath.Join(root, name))
@@ -68,7 +69,8 @@ func targets(path, text string) (found []string) {
 	return found
 }
 
-// exists reports whether a file exists, and has a heading for the anchor by GitHub's rules.
+// exists reports whether the target file exists and has a heading that matches the anchor under GitHub's
+// rules.
 func exists(target string) bool {
 	path, anchor, hasAnchor := strings.Cut(target, "#")
 	if !hasAnchor {

@@ -27,7 +27,7 @@ type pkg struct {
 	GoFiles      []string
 }
 
-// fields are the names of pkg's fields. go list is faster if it prints only these.
+// fields lists the fields of pkg. go list is faster when it prints only these.
 const fields = "ImportPath,Doc,Standard,CgoFiles,Imports,TestImports,XTestImports,GoFiles"
 
 var (

@@ -8,17 +8,19 @@ import (
 	"testing"
 )
 
-// The agent must make folders with atomicfile.MkdirAll, directly or through segstore/vfs. The os package does not sync a
-// new folder's parent. After a power cut such a folder may be missing, with all files in it.
+// The agent must create directories with atomicfile.MkdirAll, either directly or through segstore/vfs. The os
+// package does not sync the parent of a new directory, so a power cut could lose the directory and all the
+// files in it.
 func TestAgentSyncsNewDirs(t *testing.T) {
-	forbid(t, `\bos\.Mkdir(All)?\(`, "gossip/base/atomicfile", "makes a folder with the os package; use atomicfile.MkdirAll")
+	forbid(t, `\bos\.Mkdir(All)?\(`, "gossip/base/atomicfile", "creates a directory with the os package; use atomicfile.MkdirAll")
 }
 
 func TestAgentWakesInOneWay(t *testing.T) {
-	forbid(t, `select \{\s*case .* <- struct\{\}\{\}:.*\s*default:.*\n\s*\}`, "gossip/base/retry", "has a wake-up that is written out; use retry.Wake")
+	forbid(t, `select \{\s*case .* <- struct\{\}\{\}:.*\s*default:.*\n\s*\}`, "gossip/base/retry", "has a hand-written non-blocking send; use retry.Wake")
 }
 
-// forbid reports the problem for each file of the agent that matches pattern, except in the package owner.
+// forbid reports problem for every source file of the agent that matches pattern, except for files in the
+// package owner.
 func forbid(t *testing.T, pattern, owner, problem string) {
 	forbidden := regexp.MustCompile(pattern)
 	checked := 0

@@ -12,30 +12,33 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Mutations that only cost availability.
+// Mutations that affect only availability.
 const (
-	WithoutELR    Mutation = -2 // no eligible leader replica is elected (before KIP-966)
+	WithoutELR    Mutation = -2 // eligible leader replicas are never elected (as before KIP-966)
 	WithoutRescue Mutation = -3 // a partition below min_insync waits for ReplaceAfter
 )
 
-// availableWithin limits the time from the death of a minority until each survivor has a new batch acknowledged. It covers
-// failure detection, Policy.RescueAfter, filling a replica, and the batches that waited before.
+// availableWithin bounds the time from the death of a minority until every survivor has had a new batch
+// acknowledged. It covers failure detection, Policy.RescueAfter, filling a new replica, and the batches that
+// were already queued.
 const availableWithin = 40 * time.Second
 
 // outage is the phase in which some gateways stay dead. See stayDead.
 type outage struct {
 	dead     []*gateway
-	firstUID int64        // of the batches that are published in this phase; 0 outside of it
-	served   map[int]bool // gateways that have had one of these acknowledged
+	firstUID int64        // uid of the first batch published in this phase; 0 outside of it
+	served   map[int]bool // gateways that have had a batch from this phase acknowledged
 }
 
-// stayDead checks the invariant A. It runs after the faults, before all gateways are repaired.
+// stayDead checks invariant A. It runs after the faults and before all gateways are repaired.
 //
-// The site may be shut down first. Then as many gateways die for good as the quorum can spare, or one of two. No operator
-// helps. Each survivor must get a new batch committed, so that it can be drained. On a site of two it may be parked instead.
+// The site may be shut down first. Then as many gateways as the quorum can spare die permanently, or one
+// gateway in a two-node site. No operator intervenes. Each survivor must get a new batch committed, so that
+// it can be drained. In a two-node site, the batch may be parked instead.
 //
-// The only excuse is that no complete disk is left: see hasCompleteSurvivor. It counts only if the history has
-// had a destroyed or lying disk, or an unclean election, or if at least min_insync gateways are dead.
+// The only excuse is that no complete disk survives; see hasCompleteSurvivor. It applies only if the run
+// included a destroyed disk, a disk that does not honor fsync or an unclean election, or if at least
+// min_insync gateways are dead.
 func (s *Simulation) stayDead() {
 	hasViolation := func() bool { return s.Violation != nil }
 	if !s.StayDead || hasViolation() {
@@ -46,7 +49,7 @@ func (s *Simulation) stayDead() {
 	if s.chance(0.5) {
 		s.shutDown(order)
 	}
-	if s.chance(0.5) { // otherwise those that stopped last stay dead, which is the hardest case
+	if s.chance(0.5) { // otherwise the gateways that stopped last stay dead, which is the hardest case
 		order = s.shuffled()
 	}
 	dead := (s.Gateways - 1) / 2
@@ -76,13 +79,13 @@ func (s *Simulation) stayDead() {
 	case excused():
 		s.count(s.outageKind() + ": " + string(guarantees.AllCompleteReplicasDown))
 	default:
-		s.violate("A", "%v after the death of %d of %d gateways, only %v have a new batch acknowledged: %s",
+		s.violate("A", "%v after the death of %d of %d gateways, only %v had a new batch acknowledged: %s",
 			availableWithin, dead, s.Gateways, slices.Sorted(maps.Keys(s.outage.served)), s.describeState())
 	}
 	s.outage = outage{}
 }
 
-// outageKind names the counters of stayDead.
+// outageKind returns the prefix of the counters that stayDead updates.
 func (s *Simulation) outageKind() string {
 	if s.MinInsync > len(s.outage.dead) {
 		return "fewer dead than min_insync"
@@ -96,8 +99,8 @@ func (s *Simulation) shuffled() []*gateway {
 	return all
 }
 
-// shutDown stops all gateways cleanly in this order, while devices publish. A gateway announces that it leaves, so it is fenced at
-// once if the site still has a majority with it.
+// shutDown stops all gateways cleanly in the given order while devices keep publishing. A gateway announces
+// that it is leaving, so it is fenced immediately if the site, including that gateway, still has a majority.
 func (s *Simulation) shutDown(order []*gateway) {
 	s.count("shutdowns of the whole site")
 	for _, g := range order {
@@ -117,7 +120,8 @@ func (s *Simulation) hasMajority() bool {
 	return 2*len(inTouch) > len(s.gateways)
 }
 
-// noteServed is called when a batch is acknowledged to its device, and when it is committed. With parking, either may come first.
+// noteServed is called both when a batch is acknowledged to its device and when it is committed. With
+// parking, either can happen first.
 func (s *Simulation) noteServed(uid int64) {
 	isNew := s.outage.firstUID > 0 && uid >= s.outage.firstUID
 	stored := s.check.everCommitted[uid] || s.isParking()
@@ -126,13 +130,15 @@ func (s *Simulation) noteServed(uid int64) {
 	}
 }
 
-// isParking reports whether one gateway of two stays dead. The other one has no majority, so it can only park batches.
+// isParking reports whether one gateway of a two-node site stays dead. The survivor has no majority, so it
+// can only park batches.
 func (s *Simulation) isParking() bool {
 	return s.Gateways == 2 && len(s.outage.dead) == 1
 }
 
-// noteCompleteDisks follows the disks that are certain to have every acknowledged record: those that were in sync when the
-// partition last had min_insync of them, or later. It does not use the ELR, which it checks.
+// noteCompleteDisks tracks the disks that are certain to hold every acknowledged record: those that were in
+// the ISR when it last had min_insync members, or joined it later. It does not rely on the ELR, because the
+// ELR is what it is checking.
 func (s *Simulation) noteCompleteDisks(was, now *metadata.PartitionState) {
 	img := s.image()
 	isUnclean := was != nil && was.Unclean != now.Unclean
@@ -145,15 +151,17 @@ func (s *Simulation) noteCompleteDisks(was, now *metadata.PartitionState) {
 	maps.DeleteFunc(s.completeDisks, func(n metadata.NodeID, disk string) bool { return img.Members[n].StoreID != disk })
 }
 
-// hasCompleteSurvivor reports whether a gateway that is alive has one of these disks. If not, acknowledged records may exist
-// only on dead gateways, and the partition has to wait: guarantees.AllCompleteReplicasDown.
+// hasCompleteSurvivor reports whether a live gateway has one of the complete disks. If not, some acknowledged
+// records may exist only on dead gateways, and the partition has to wait; see
+// guarantees.AllCompleteReplicasDown.
 func (s *Simulation) hasCompleteSurvivor() bool {
 	return slices.ContainsFunc(s.gateways, func(g *gateway) bool {
 		return g.up && !g.hasLyingCard() && s.completeDisks[s.nodeID(g)] == g.card.storeID
 	})
 }
 
-// siteOf returns options for a site of n gateways with these replicas, of which some stay dead.
+// siteOf returns options for a site of n gateways with the given replication settings, in which some gateways
+// stay dead.
 func siteOf(n, replicas, minInsync int) func(seed uint64) Options {
 	return func(seed uint64) Options {
 		o := RandomOptions(seed)
@@ -162,7 +170,8 @@ func siteOf(n, replicas, minInsync int) func(seed uint64) Options {
 	}
 }
 
-// Sites of each size keep working with a dead minority. TestSimulation checks this too, for three to five gateways.
+// Sites of every size keep working while a minority is dead. TestSimulation also checks this for three to
+// five gateways.
 func TestAvailability(t *testing.T) {
 	for _, site := range [][3]int{{1, 1, 1}, {2, 2, 1}, {2, 2, 2}, {3, 3, 2}, {5, 3, 2}, {5, 5, 3}} {
 		t.Run(fmt.Sprintf("%d gateways, %d replicas, min_insync %d", site[0], site[1], site[2]), func(t *testing.T) {
@@ -177,14 +186,15 @@ func TestAvailability(t *testing.T) {
 				}
 			}
 			if 3*len(times) < len(reports) {
-				t.Fatalf("%d of %d runs were available, want a third at least; the others have an excuse", len(times), len(reports))
+				t.Fatalf("%d of %d runs were available, want at least a third; the rest were excused", len(times), len(reports))
 			}
 			t.Logf("available in %d of %d runs: %s", len(times), len(reports), medianAndP99(times))
 		})
 	}
 }
 
-// The simulator finds a site that stops without eligible leader replicas, or without the prompt replacement of replicas.
+// The simulator must detect that a site becomes unavailable without eligible leader replicas, or without
+// prompt replacement of replicas.
 func TestAvailabilityMutants(t *testing.T) {
 	for mutation, options := range map[Mutation]func(uint64) Options{WithoutELR: siteOf(3, 3, 2), WithoutRescue: siteOf(5, 3, 2)} {
 		var v *Violation
@@ -194,7 +204,7 @@ func TestAvailabilityMutants(t *testing.T) {
 			v = Run(seed, o, nil).Violation
 		}
 		if v == nil || v.Invariant != "A" {
-			t.Errorf("mutation %d: got %v, want a site that is not available", mutation, v)
+			t.Errorf("mutation %d: got %v, want an availability violation", mutation, v)
 		}
 	}
 }

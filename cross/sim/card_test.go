@@ -7,17 +7,17 @@ import (
 	"cistern/segstore/forward"
 )
 
-// card is the data on a gateway's flash.
+// card is the data on a gateway's disk.
 type card struct {
 	storeID       string
-	starts        uint64 // number of processes so far: the store's incarnation
+	starts        uint64 // number of processes started so far, which is the store's incarnation
 	log           journal
 	highWatermark int64  // as last stored
-	producers     []byte // table of producers, as last stored; nil if never stored
+	producers     []byte // producer table as last stored; nil if it was never stored
 	producersEnd  int64  // offset up to which producers is complete
 	parked        parkedLog
 
-	earlier []card // earlier states, if this card lies about flushes: a power cut restores one of them
+	earlier []card // earlier states, if the disk does not honor fsync; a power cut restores one of them
 }
 
 // saveState adds the current state to earlier.
@@ -31,15 +31,15 @@ func (c *card) saveState() {
 	}
 }
 
-// emptyLog replaces the replica's log by an empty one.
+// emptyLog replaces the replica's log with an empty one.
 func (c *card) emptyLog() {
 	c.log, c.highWatermark, c.producers, c.producersEnd, c.earlier = journal{}, 0, nil, 0, nil
 }
 
-// maxLostCommits is how many synced commits a lying card may lose.
+// maxLostCommits is how many synced commits a disk that does not honor fsync can lose.
 const maxLostCommits = 30
 
-// loseCommits loses a random number of the last commits, although they were synced.
+// loseCommits drops a random number of the most recent commits, even though they were synced.
 func (c *card) loseCommits(l *loop) {
 	if n := len(c.earlier); n > 0 {
 		was := c.earlier[l.random.IntN(n)]
@@ -48,23 +48,23 @@ func (c *card) loseCommits(l *loop) {
 	}
 }
 
-// stored is a batch on flash.
+// stored is a batch on disk.
 type stored struct {
-	base, next int64 // first offset, and offset behind the last one
+	base, next int64 // the first offset, and the offset after the last one
 	epoch      int32
-	uid        int64 // identifies the batch in all logs
+	uid        int64 // identifies the batch across all logs
 	bytes      []byte
-	rotten     bool // lost by flash
+	rotten     bool // lost to bit rot
 }
 
-// journal is the log of the partition. It implements replica.Log. After a power cut during a
-// commit, only a part of the commit is there.
+// journal is the partition's log. It implements replica.Log. If the power is cut during a commit, only part
+// of that commit survives.
 type journal struct {
 	start   int64
 	batches []stored
-	end     int64      // log end offset of the last sync
-	before  *logState  // before the commit that is being written, else nil
-	steps   []logState // after each operation of this commit
+	end     int64      // log end offset as of the last sync
+	before  *logState  // state before the commit in progress; nil if there is none
+	steps   []logState // state after each operation of that commit
 }
 
 // logState is an earlier state of a log.
@@ -92,7 +92,7 @@ func (j *journal) find(offset int64) int {
 	return i
 }
 
-// lost reports whether flash has lost the batch at offset.
+// lost reports whether the disk has lost the batch at offset.
 func (j *journal) lost(offset int64) bool {
 	i := j.find(offset)
 	return i < len(j.batches) && j.batches[i].rotten
@@ -121,13 +121,13 @@ func (j *journal) EndOffsetForEpoch(epoch int32) (int32, int64) {
 	return -1, -1
 }
 
-// begin begins a commit.
+// begin starts a commit.
 func (j *journal) begin() {
 	was := j.state()
 	j.before, j.steps = &was, j.steps[:0]
 }
 
-// place appends a batch with its offset and leader epoch.
+// place appends a batch, without syncing it, and assigns its offset and leader epoch.
 func (j *journal) place(b []byte, epoch int32) stored {
 	b = slices.Clone(b)
 	batch.Stamp(b, j.UnsyncedOffset(), epoch)
@@ -136,7 +136,7 @@ func (j *journal) place(b []byte, epoch int32) stored {
 		panic("sim: " + err.Error())
 	}
 	s := stored{h.BaseOffset, h.NextOffset(), epoch, h.BaseTimestamp, b, false}
-	j.batches = append(j.batches, s) // does not change earlier states: see the capacity in truncate
+	j.batches = append(j.batches, s) // leaves earlier states intact, because truncate caps the capacity
 	j.steps = append(j.steps, j.state())
 	return s
 }
@@ -155,12 +155,12 @@ func (j *journal) restart(at int64) {
 	j.steps = append(j.steps, j.state())
 }
 
-// synced ends a commit.
+// synced completes a commit.
 func (j *journal) synced() {
 	j.before, j.end = nil, j.UnsyncedOffset()
 }
 
-// crash ends a commit that was being written. If keep is false, a random part of it is lost.
+// crash interrupts the commit in progress. Unless keep is true, a random part of it is lost.
 func (j *journal) crash(l *loop, keep bool) (lost bool) {
 	if j.before == nil {
 		return false
@@ -177,7 +177,7 @@ func (j *journal) crash(l *loop, keep bool) (lost bool) {
 	return end != j.end
 }
 
-// expire deletes the batches that end at offset to or below.
+// expire deletes the batches that end at or below the offset to.
 func (j *journal) expire(to int64) {
 	i := 0
 	for i < len(j.batches) && j.batches[i].next <= to {
@@ -188,7 +188,7 @@ func (j *journal) expire(to int64) {
 	}
 }
 
-// read returns at most n batches from offset on.
+// read returns at most n batches, starting at offset.
 func (j *journal) read(offset int64, n int) (out []byte) {
 	for i := j.find(offset); i < len(j.batches) && !j.batches[i].rotten && n > 0; i, n = i+1, n-1 {
 		out = append(out, j.batches[i].bytes...)
@@ -196,11 +196,11 @@ func (j *journal) read(offset int64, n int) (out []byte) {
 	return out
 }
 
-// parkedLog has the batches that wait on a gateway's flash for the partition's leader.
+// parkedLog holds the batches that are waiting on a gateway's disk for the partition's leader.
 type parkedLog struct {
 	batches []stored
 	end     int64
-	pos     int64 // position of the queue, as last stored
+	pos     int64 // the queue's position, as last stored
 	remap   forward.Remap
 }
 

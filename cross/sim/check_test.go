@@ -10,45 +10,44 @@ import (
 
 // checker checks the invariants of the protocol during a run:
 //
-//	D  durable: every later leader has the confirmed batches at their offsets
+//	D  durable: every later leader has the acknowledged batches at their offsets
 //	M  match: an offset and a leader epoch identify one batch
 //	R  readers: committed batches never change, and there are no gaps
 //	W  writer: only one process appends in a leader epoch
-//	L  live: after the end of faults, all replicas are in sync and all batches confirmed
+//	L  live: once the faults end, all replicas get in sync and all batches are acknowledged
 //	A  available: while a minority stays dead, the others acknowledge new batches (stayDead)
-//	O  order: batches of one origin stay in order
+//	O  order: batches from the same origin stay in order
 //	U  unique: no batch is in the log twice
 //
-// A batch is committed if it was below the high watermark of any replica. An unclean election
-// loses committed batches, and the producers' sequence numbers with them. So O and U are not
-// checked after one.
+// A batch is committed once it has been below the high watermark of any replica. An unclean election loses
+// committed batches, and the producers' sequence numbers with them, so O and U are not checked after one.
 type checker struct {
 	s             *Simulation
 	committed     []position          // by offset
-	offsets       map[int64]int64     // of committed batches, by uid
-	everCommitted map[int64]bool      // uids of all batches that were committed, including lost ones
+	offsets       map[int64]int64     // offsets of committed batches, by uid
+	everCommitted map[int64]bool      // uids of all batches that were ever committed, including lost ones
 	origins       map[int64]origin    // by uid
-	acked         map[int64]bool      // uids of batches that were confirmed to devices
-	parked        map[int64]int       // confirmed batches that are only parked: uid to gateway
+	acked         map[int64]bool      // uids of batches that were acknowledged to devices
+	parked        map[int64]int       // acknowledged batches that are only parked; maps uid to gateway
 	last          map[origin]int64    // highest committed uid of each origin
 	placed        map[placement]int64 // uid of the batch at an offset and epoch, committed or not
 	writer        map[int32]origin    // by epoch
 
-	unclean      bool  // there was an unclean election, and its leader has not taken over yet
-	uncleanEpoch int32 // of the last unclean leader that has taken over
-	lostOffsets  int64 // committed offsets that unclean elections lost
+	unclean      bool  // an unclean election has happened, and its leader has not taken over yet
+	uncleanEpoch int32 // epoch of the last unclean leader that took over
+	lostOffsets  int64 // number of committed offsets lost in unclean elections
 
-	// Used if logs may diverge. See recordDivergence.
+	// These fields are used if logs may diverge. See recordDivergence.
 	diverged   bool
-	inSetAside map[int64]bool                 // uids of the batches in logs that were set aside
-	mustExist  map[int64]bool                 // uids that must be in a log or set aside
-	excused    map[int64]guarantees.Exception // by uid: batches that may be lost
-	epoch      int32                          // of the last committed batch
+	inSetAside map[int64]bool                 // uids of the batches in orphaned logs
+	mustExist  map[int64]bool                 // uids that must be in the log or in an orphaned log
+	excused    map[int64]guarantees.Exception // batches that may be lost, by uid
+	epoch      int32                          // epoch of the last committed batch
 }
 
 // position is the batch at an offset.
 type position struct {
-	uid   int64 // 0 if it is not known
+	uid   int64 // 0 if unknown
 	epoch int32
 }
 
@@ -67,12 +66,12 @@ func newChecker(s *Simulation) *checker {
 
 func (c *checker) batchPublished(uid int64, by origin) { c.origins[uid] = by }
 
-// batchResponded checks a confirmation to a device: the batch must be committed, or parked if
-// min_insync is 1.
+// batchResponded checks a response to a device. An acknowledged batch must be committed or, if min_insync is
+// 1, parked.
 func (c *checker) batchResponded(g *gateway, it *forward.Item) {
 	uid := it.Owner.(int64)
 	if it.Err != nil {
-		c.s.count("batches refused")
+		c.s.count("batches rejected")
 		return
 	}
 	c.acked[uid] = true
@@ -80,19 +79,19 @@ func (c *checker) batchResponded(g *gateway, it *forward.Item) {
 	at, committed := c.offsets[uid]
 	switch {
 	case committed && it.Offset >= 0 && at != it.Offset:
-		c.s.violate("D", "batch %d was confirmed at offset %d, but is at %d", uid, it.Offset, at)
+		c.s.violate("D", "batch %d was acknowledged at offset %d, but is at %d", uid, it.Offset, at)
 	case committed || c.everCommitted[uid]:
-		c.s.count("confirmed batches")
+		c.s.count("acknowledged batches")
 	case c.s.MinInsync == 1 && it.Offset < 0:
-		c.s.count("confirmed and parked batches")
+		c.s.count("acknowledged and parked batches")
 		c.parked[uid] = g.n
 	default:
-		c.s.violate("D", "batch %d was confirmed at offset %d, but is not committed", uid, it.Offset)
+		c.s.violate("D", "batch %d was acknowledged at offset %d, but is not committed", uid, it.Offset)
 	}
 }
 
-// batchAccepted is called when a leader confirms a batch to its ingress. A leader that does
-// not know yet about an unclean election may confirm batches that are lost.
+// batchAccepted is called when a leader acknowledges a batch to the ingress that sent it. A leader that has
+// not yet learned of an unclean election may acknowledge batches that will be lost.
 func (c *checker) batchAccepted(g *gateway, uid int64) {
 	if c.unclean || g.part.LeaderEpoch() < c.uncleanEpoch {
 		c.everCommitted[uid] = true
@@ -116,7 +115,7 @@ func (c *checker) batchPlaced(g *gateway, b stored, leads bool) {
 	c.writer[b.epoch] = by
 }
 
-// checkHighWatermark checks the batches that are newly below a replica's high watermark.
+// checkHighWatermark checks the batches that a replica's high watermark has newly passed.
 func (c *checker) checkHighWatermark(g *gateway) {
 	log, hw := &g.card.log, g.part.HighWatermark()
 	if (hw < log.start || hw > log.UnsyncedOffset()) && log.before == nil {
@@ -127,7 +126,7 @@ func (c *checker) checkHighWatermark(g *gateway) {
 		return
 	}
 	if n := len(c.committed); c.diverged && n > 0 && log.LastEpoch() < c.committed[n-1].epoch {
-		return // this log may have diverged earlier: it is set aside, or checked when the site goes on with it
+		return // this log may have diverged earlier; it will be orphaned, or checked if the site continues with it
 	}
 	for i := log.find(max(g.checked, log.start)); i < len(log.batches) && log.batches[i].next <= hw; i++ {
 		c.checkCommitted(g, &log.batches[i])
@@ -135,8 +134,8 @@ func (c *checker) checkHighWatermark(g *gateway) {
 	g.checked = hw
 }
 
-// checkCommitted checks a batch below a replica's high watermark. It must be equal to the committed
-// batch at its offset, or be the next one.
+// checkCommitted checks a batch below a replica's high watermark. It must either match the committed batch at
+// its offset or directly follow the last committed batch.
 func (c *checker) checkCommitted(g *gateway, b *stored) {
 	if b.base < int64(len(c.committed)) {
 		p := c.committed[b.base]
@@ -156,10 +155,10 @@ func (c *checker) checkCommitted(g *gateway, b *stored) {
 	for range b.next - b.base {
 		c.committed = append(c.committed, position{b.uid, b.epoch})
 	}
-	counted := c.diverged && c.everCommitted[b.uid] // when it was committed first, before the logs diverged
+	counted := c.diverged && c.everCommitted[b.uid] // its copies were counted when it was first committed, before the logs diverged
 	mayLackCopies := c.s.cardsLost || c.uncleanEpoch > 0 || counted
 	if n := c.replicas(b); n < c.s.MinInsync && !mayLackCopies {
-		c.s.violate("D", "%s commits offset %d, which is on %d cards, want %d", g.name, b.base, n, c.s.MinInsync)
+		c.s.violate("D", "%s commits offset %d, which is on %d disks, want %d", g.name, b.base, n, c.s.MinInsync)
 	}
 	exact := c.uncleanEpoch == 0 && !c.diverged
 	if at, isDuplicate := c.offsets[b.uid]; isDuplicate && exact {
@@ -167,15 +166,16 @@ func (c *checker) checkCommitted(g *gateway, b *stored) {
 	}
 	by := c.origins[b.uid]
 	if c.last[by] > b.uid && exact {
-		c.s.violate("O", "batch %d of gateway %d is behind batch %d", b.uid, by.gateway, c.last[by])
+		c.s.violate("O", "batch %d of gateway %d comes after batch %d", b.uid, by.gateway, c.last[by])
 	}
 	c.offsets[b.uid], c.everCommitted[b.uid], c.last[by] = b.base, true, b.uid
 	c.s.noteServed(b.uid)
 	c.epoch = max(c.epoch, g.part.LeaderEpoch())
 }
 
-// replicas returns the number of cards with a synced replica of the batch. It counts the lying card while that is in sync: the
-// card has confirmed the batch, and no other gateway knows yet that it was lost in a power cut.
+// replicas returns the number of disks that have a synced copy of the batch. The disk that does not honor
+// fsync counts as long as it is in sync: it acknowledged the batch, and no other gateway knows yet that a
+// power cut lost it.
 func (c *checker) replicas(b *stored) (n int) {
 	for _, g := range c.s.gateways {
 		log := &g.card.log
@@ -188,13 +188,13 @@ func (c *checker) replicas(b *stored) (n int) {
 	return n
 }
 
-// leaderChanged checks the log of a new leader: it must have all committed batches. After an
-// unclean election its log decides which batches are committed.
+// leaderChanged checks that a new leader's log contains all committed batches. After an unclean election, the
+// new leader's log instead defines which batches are committed.
 func (c *checker) leaderChanged(g *gateway) {
 	log, epoch := &g.card.log, g.part.LeaderEpoch()
 	c.s.trace("%s leads in epoch %d: hw %d, log %s", g.name, epoch, g.part.HighWatermark(), show(log))
 	if epoch < c.uncleanEpoch || epoch < c.epoch {
-		return // its metadata are old: there is a newer leader
+		return // its metadata is stale, and there is a newer leader
 	}
 	for c.uncleanEpoch > 0 && int64(len(c.committed)) < log.start {
 		c.committed = append(c.committed, position{}) // unknown batches, which this replica has deleted
@@ -209,16 +209,16 @@ func (c *checker) leaderChanged(g *gateway) {
 	}
 	g.checked = min(g.checked, equalUpTo)
 	switch {
-	case c.unclean && c.s.partitionState().LeaderEpoch == epoch: // the leader of the unclean election
+	case c.unclean && c.s.partitionState().LeaderEpoch == epoch: // the winner of the unclean election
 		c.loseFrom(equalUpTo)
-		clear(c.committed[:min(log.start, int64(len(c.committed)))]) // unknown: the new leader has deleted its batches below log.start
+		clear(c.committed[:min(log.start, int64(len(c.committed)))]) // unknown, because the new leader has deleted its batches below log.start
 		c.unclean, c.uncleanEpoch = false, epoch
-	case equalUpTo < int64(len(c.committed)) && !c.unclean && !c.s.LyingCard: // a leader with a lying card hands over to a replica with all batches
+	case equalUpTo < int64(len(c.committed)) && !c.unclean && !c.s.LyingCard: // a leader whose disk lost synced data hands over to a replica that has all batches
 		c.s.violate("D", "%s leads in epoch %d with log %s, but offsets up to %d are committed", g.name, epoch, show(log), len(c.committed))
 	}
 }
 
-// loseFrom removes the committed batches that an unclean election has lost.
+// loseFrom removes the committed batches that were lost in an unclean election.
 func (c *checker) loseFrom(from int64) {
 	if from >= int64(len(c.committed)) {
 		return
@@ -232,8 +232,8 @@ func (c *checker) loseFrom(from int64) {
 	c.committed = c.committed[:from]
 }
 
-// recordDivergence is called when a leader that lost the end of its log has appended other batches
-// there. The batches that were committed must still exist in another log.
+// recordDivergence is called when a leader that lost the tail of its log has appended different batches in
+// its place. The batches that were committed there must still exist in another log.
 func (c *checker) recordDivergence(from int64) {
 	c.s.count("diverged logs")
 	c.diverged = true
@@ -244,7 +244,8 @@ func (c *checker) recordDivergence(from int64) {
 	c.committed = c.committed[:from]
 }
 
-// noteLies excuses the committed batches that the lying card lacks while it is the only one in sync.
+// noteLies excuses the committed batches that are missing from the disk that does not honor fsync while it is
+// the only in-sync replica.
 func (c *checker) noteLies() {
 	g, p := c.s.gateways[0], c.s.partitionState()
 	if !g.hasLyingCard() || len(p.ISR) != 1 || !p.InISR(c.s.nodeID(g)) {
@@ -255,14 +256,14 @@ func (c *checker) noteLies() {
 	}
 }
 
-// setAside saves the uids of the batches in a log that was set aside. They are drained from there.
+// setAside records the uids of the batches in an orphaned log, from which they are drained.
 func (c *checker) setAside(log *journal) {
 	for i := range log.batches {
 		c.inSetAside[log.batches[i].uid] = true
 	}
 }
 
-// cardLost marks the parked batches that were only on this card, because they may be missing at the end.
+// cardLost marks the parked batches that existed only on g's disk, so that they may be missing at the end.
 func (c *checker) cardLost(g *gateway) {
 	for uid, n := range c.parked {
 		if n == g.n && !c.everCommitted[uid] {
@@ -271,8 +272,8 @@ func (c *checker) cardLost(g *gateway) {
 	}
 }
 
-// resendOffset returns the first offset with a batch that may be sent again: it is parked, or
-// was not confirmed to its device.
+// resendOffset returns the offset of the first batch that may be resent, because it is still parked or has
+// not been acknowledged to its device.
 func (c *checker) resendOffset() int64 {
 	parked := map[int64]bool{}
 	for _, g := range c.s.gateways {
@@ -295,7 +296,7 @@ func (c *checker) resendOffset() int64 {
 func (c *checker) finish() {
 	for uid := range c.acked {
 		if !c.everCommitted[uid] {
-			c.s.violate("D", "batch %d was confirmed, but is not in the log", uid)
+			c.s.violate("D", "batch %d was acknowledged, but is not in the log", uid)
 		}
 	}
 	for uid := range c.mustExist {
@@ -304,7 +305,7 @@ func (c *checker) finish() {
 		case c.excused[uid] != "":
 			c.s.count("batches lost: " + string(c.excused[uid]))
 		default:
-			c.s.violate("D", "batch %d was confirmed, but is neither in the log nor in one that was set aside", uid)
+			c.s.violate("D", "batch %d was acknowledged, but is neither in the log nor in an orphaned log", uid)
 		}
 	}
 	for _, g := range c.s.gateways {
@@ -332,7 +333,7 @@ type Violation struct {
 
 func (v *Violation) String() string { return fmt.Sprintf("%s at %s: %s", v.Invariant, v.At, v.Text) }
 
-// violate saves the first violation. It ends the run.
+// violate records the first violation, which ends the run.
 func (s *Simulation) violate(invariant, format string, args ...any) {
 	if s.Violation == nil {
 		s.Violation = &Violation{invariant, s.now.String(), strings.TrimSpace(fmt.Sprintf(format, args...))}

@@ -15,19 +15,19 @@ type entry struct {
 	bytes      []byte
 	leads      bool
 	acks       metadata.Acks
-	epoch      int32                 // leader epoch of the fetch, if a follower
+	epoch      int32                 // on a follower, the leader epoch of the fetch
 	truncation *replica.FollowerStep // nil for an append
 	done       func(base, end int64, err error)
 
-	// Results
+	// The results of the operation.
 	base, end int64
 	err       error
 }
 
 var errSync = errors.New("the sync failed")
 
-// submit queues entries. As in the real journal, a commit writes all queued entries, and the
-// next one begins when it is synced.
+// submit queues entries. As in the real journal, a commit writes all queued entries, and the next commit
+// starts once it has been synced.
 func (g *gateway) submit(entries ...entry) {
 	g.queued = append(g.queued, entries...)
 	if !g.committing {
@@ -54,7 +54,7 @@ func (g *gateway) place(e *entry) (base, end int64, err error) {
 			return 0, 0, err
 		}
 		if e.truncation.Restart {
-			g.s.count("restarts of a log")
+			g.s.count("log resets")
 			log.restart(e.truncation.Offset)
 		} else {
 			g.s.count("truncations")
@@ -74,7 +74,7 @@ func (g *gateway) place(e *entry) (base, end int64, err error) {
 	}
 	if err != nil {
 		if g.s.tracing() {
-			g.s.trace("%s refuses batch %d (producer %x sequence %d): %v", g.name, h.BaseTimestamp, h.Producer.ID, h.Producer.Sequence, err)
+			g.s.trace("%s rejects batch %d (producer %x sequence %d): %v", g.name, h.BaseTimestamp, h.Producer.ID, h.Producer.Sequence, err)
 		}
 		return 0, 0, err
 	}
@@ -86,8 +86,7 @@ func (g *gateway) place(e *entry) (base, end int64, err error) {
 	return b.base, b.next, nil
 }
 
-// sync ends a commit. After a failed sync the process restarts, and reads its log from the
-// card.
+// sync completes a commit. After a failed sync, the process restarts and reads its log back from disk.
 func (g *gateway) sync(entries []entry) {
 	if g.failing {
 		g.failing = false
@@ -112,7 +111,7 @@ func (g *gateway) sync(entries []entry) {
 		}
 	}
 	g.applyEffects(g.part.Synced(g.s.now))
-	if g.s.chance(0.2) { // a commit may also store the high watermark and the producers
+	if g.s.chance(0.2) { // a commit may also store the high watermark and the producer table
 		table := g.part.Producers()
 		g.card.highWatermark, g.card.producers, g.card.producersEnd = g.part.HighWatermark(), table.Encode(), table.End()
 	}

@@ -7,8 +7,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// newSite returns the metadata of three gateways with one partition, and a function that
-// applies changes to them.
+// newSite creates the metadata for three gateways and one partition. It returns one function that applies a
+// change and another that returns the current image.
 func newSite() (apply func(metadata.Change) metadata.Result, img func() *metadata.Image) {
 	now := metadata.NewImage()
 	apply = func(c metadata.Change) (r metadata.Result) {
@@ -28,9 +28,9 @@ func registration(name string) metadata.Change {
 	return metadata.Change{Register: &metadata.Register{Name: name, Address: name + ":1", StoreID: name, StoreIncarnation: 1}}
 }
 
-// A leader that gets no answer to an AlterPartition request sends it again. It does not repeat a
-// refused request, so the controller must refuse all copies of it. Here the new ISR member is
-// fenced when the first copy arrives, and registered again when the second one arrives.
+// A leader resends an AlterPartition request if it gets no response. It does not retry a rejected request, so
+// the controller must reject every copy of it. In this test, the new ISR member is fenced when the first copy
+// arrives, and has registered again by the time the second one does.
 func TestRejectedRequestStaysRejected(t *testing.T) {
 	apply, img := newSite()
 	p := img().Partition(partition)
@@ -50,12 +50,12 @@ func TestRejectedRequestStaysRejected(t *testing.T) {
 	}
 	apply(registration(img().Members[other].Name))
 	if r := apply(metadata.Change{AlterPartition: &request}); r.Error == "" {
-		t.Fatalf("a refused request was accepted later, want an error: %+v", *r.Partition)
+		t.Fatalf("a rejected request was accepted later, want an error: %+v", *r.Partition)
 	}
 }
 
-// A leader whose journal has failed requests an election of any other gateway. It must not be
-// elected again, even if it is the preferred leader.
+// A leader whose journal has failed asks for any other gateway to be elected. It must not be reelected, even
+// if it is the preferred leader.
 func TestElectionWithoutNodeChangesLeader(t *testing.T) {
 	apply, img := newSite()
 	before := *img().Partition(partition)

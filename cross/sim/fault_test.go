@@ -7,36 +7,36 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// fault is a kind of fault, or of an operator's action.
+// fault is a kind of fault or operator action.
 type fault int
 
 const (
-	kill           fault = iota // a process ends and restarts
-	power                       // the same, and data that was not synced is lost
-	reboot                      // the same, too fast for failure detection
+	kill           fault = iota // a process dies and restarts
+	power                       // like kill, but unsynced data is lost
+	reboot                      // like power, but too quick for the failure detector
 	blackout                    // all gateways lose power at the same time
 	pause                       // SIGSTOP, then SIGCONT
-	newCard                     // a gateway gets an empty card
+	newCard                     // a gateway's disk is replaced with an empty one
 	isolate                     // a gateway is cut off from all others
-	oneWay                      // cut between two gateways, in one direction
-	pair                        // cut between two gateways, in both directions
-	split                       // the site is cut in two parts
-	noQuorum                    // a gateway does not reach the quorum
+	oneWay                      // the link between two gateways is cut in one direction
+	pair                        // the link between two gateways is cut in both directions
+	split                       // the network splits the site in two
+	noQuorum                    // a gateway cannot reach the quorum
 	falseAlarm                  // the failure detector reports a running gateway as down
 	syncError                   // a sync fails
 	retention                   // a gateway deletes old batches
-	evacuate                    // an operator evacuates a gateway, and ends that later
-	handOver                    // an operator moves the leadership
+	evacuate                    // an operator evacuates a gateway, and later undoes that
+	handOver                    // an operator transfers leadership
 	leaderPowerCut              // the leader loses power when the ISR grows
 	faultKinds     = iota
 )
 
-var faultNames = [faultKinds]string{"kill", "power cut", "fast reboot", "blackout", "pause", "new card", "isolation", "one-way cut",
+var faultNames = [faultKinds]string{"kill", "power cut", "fast reboot", "blackout", "pause", "new disk", "isolation", "one-way cut",
 	"pair cut", "split", "no quorum", "false alarm", "sync error", "retention", "evacuated gateway", "leader moved", "power cut of a leader with a growing ISR"}
 
 func (f fault) String() string { return faultNames[f] }
 
-// schedule injects a fault again and again until the phase with faults ends.
+// schedule injects a fault repeatedly until the fault phase is over.
 func (s *Simulation) schedule(f fault) {
 	interval := s.Intervals[f]
 	if interval == 0 {
@@ -53,7 +53,7 @@ func (s *Simulation) schedule(f fault) {
 	})
 }
 
-// inject returns false if the fault was not possible.
+// inject injects a fault. It returns false if the fault is not possible right now.
 func (s *Simulation) inject(f fault) bool {
 	g := s.gateways[s.random.IntN(len(s.gateways))]
 	o := s.gateways[s.random.IntN(len(s.gateways))]
@@ -107,7 +107,7 @@ func (s *Simulation) inject(f fault) bool {
 	return true
 }
 
-// restart ends the process and starts it again after a time.
+// restart crashes the process and starts it again after down.
 func (s *Simulation) restart(g *gateway, power bool, down time.Duration) bool {
 	if !g.up {
 		return false
@@ -136,7 +136,7 @@ func (g *gateway) pause(d time.Duration) bool {
 	return true
 }
 
-// resume continues a paused process with all messages that arrived meanwhile.
+// resume continues a paused process and delivers the messages that arrived in the meantime.
 func (g *gateway) resume() {
 	if !g.up || !g.paused {
 		return
@@ -149,8 +149,8 @@ func (g *gateway) resume() {
 	}
 }
 
-// replaceCard restarts a gateway with an empty card. It usually refuses while another
-// replica is not in sync, because then records may be lost for good.
+// replaceCard restarts a gateway with an empty disk. It usually declines to while another replica is out of
+// sync, because records could then be lost permanently.
 func (s *Simulation) replaceCard(g *gateway) bool {
 	p := s.partitionState()
 	if !g.up || p == nil || s.MinInsync > 1 && len(p.ISR) < 2 && s.chance(0.8) {
@@ -175,7 +175,7 @@ func (g *gateway) newCard() {
 	g.image = nil
 }
 
-// cutFor cuts connections for a random time. cut selects them by sender and receiver.
+// cutFor cuts the connections that cut selects, by sender and receiver, for a random duration.
 func (s *Simulation) cutFor(cut func(a, b int) bool) {
 	var pairs [][2]int
 	for a := range s.gateways {
@@ -193,8 +193,8 @@ func (s *Simulation) cutFor(cut func(a, b int) bool) {
 	})
 }
 
-// expire deletes old batches of this replica. It keeps batches above the high watermark,
-// those that the stored table of producers does not cover, and those that may be sent again.
+// expire deletes old batches from this replica. It keeps batches that are above the high watermark, are not
+// covered by the stored producer table, or may be resent.
 func (g *gateway) expire() bool {
 	if g.part == nil || !g.up || g.card.log.before != nil {
 		return false
@@ -217,8 +217,8 @@ func (s *Simulation) evacuate(g *gateway) {
 	})
 }
 
-// endFaults ends all faults. With s.LeaveOne, all gateways but one are evacuated from then on,
-// but not during an outage.
+// endFaults clears all faults. If s.LeaveOne is set, all gateways but one are evacuated from then on, except
+// during an outage.
 func (s *Simulation) endFaults() {
 	s.faultsEnded = s.now
 	s.makeReliable()

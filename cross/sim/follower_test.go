@@ -10,12 +10,12 @@ import (
 )
 
 const (
-	fetchWait    = 300 * time.Millisecond // longest time until the leader answers without new batches
-	fetchTimeout = time.Second            // until the follower sends the next request
-	fetchBatches = 50                     // most batches in an answer
+	fetchWait    = 300 * time.Millisecond // how long the leader holds a fetch when it has no new batches
+	fetchTimeout = time.Second            // how long the follower waits before it sends another request
+	fetchBatches = 50                     // maximum number of batches in a response
 )
 
-// fetch fetches from the leader again and again.
+// fetch fetches from the leader in a loop.
 func (g *gateway) fetch() {
 	g.fetches++
 	id := g.fetches
@@ -45,8 +45,7 @@ func (g *gateway) fetch() {
 	})
 }
 
-// serve answers a fetch request when there are new batches or other changes, or after
-// fetchWait.
+// serve responds to a fetch request as soon as there are new batches or other changes, or after fetchWait.
 func (g *gateway) serve(node metadata.NodeID, incarnation uint64, r replica.FetchPartition, until time.Duration, reply func(replica.FetchedPartition)) {
 	if g.part == nil {
 		reply(replica.FetchedPartition{Partition: partition, Err: replica.ErrUnknownPartition})
@@ -66,7 +65,7 @@ func (g *gateway) serve(node metadata.NodeID, incarnation uint64, r replica.Fetc
 	g.later(30*time.Millisecond, func() { g.serve(node, incarnation, r, until, reply) })
 }
 
-// handleFetched handles an answer, and calls again when its batches are on flash.
+// handleFetched handles a fetch response and calls again once its batches are on disk.
 func (g *gateway) handleFetched(request replica.FetchPartition, a replica.FetchedPartition, again func()) {
 	if g.part == nil {
 		return
@@ -109,11 +108,12 @@ func (g *gateway) appendFetched(step *replica.FollowerStep, again func()) {
 	g.submit(entries...)
 }
 
-// divergedTimeout is how long a gateway waits for a leader that has all its batches.
+// divergedTimeout is how long a gateway waits for a leader that has all of the gateway's batches.
 const divergedTimeout = 3 * time.Second
 
-// setAside gives a gateway an empty log if its own may have committed batches that the leader lacks. The old log is kept and
-// drained, as in replica.Manager, and the site is not told. It returns false until divergedTimeout has passed.
+// setAside orphans a gateway's log and gives it an empty one, if the log may hold committed batches that the
+// leader lacks. As in replica.Manager, the old log is kept and drained, and the site is not told. It returns
+// false until divergedTimeout has passed.
 func (g *gateway) setAside(reason error) bool {
 	s := g.s
 	if !s.MayDiverge && s.partitionState().Unclean == 0 {
@@ -126,10 +126,10 @@ func (g *gateway) setAside(reason error) bool {
 	if s.now-g.divergedSince < divergedTimeout {
 		return false
 	}
-	s.count("logs set aside")
-	s.trace("%s sets its log aside: %v", g.name, reason)
+	s.count("orphaned logs")
+	s.trace("%s orphans its log: %v", g.name, reason)
 	s.check.setAside(&g.card.log)
-	g.crash(false) // the simplest way to end all that refers to the old log
+	g.crash(false) // the simplest way to drop all references to the old log
 	g.card.emptyLog()
 	g.boot()
 	return true

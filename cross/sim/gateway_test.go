@@ -15,19 +15,19 @@ const stream = "s"
 
 var partition = metadata.PartitionID{Stream: stream}
 
-// gateway is a gateway with its card and its current process.
+// gateway is a simulated gateway, with its disk and its current process.
 type gateway struct {
 	s              *Simulation
 	n              int
 	name           string
 	card           *card
-	cards          int           // number of cards so far
-	suspectedUntil time.Duration // the failure detector reports it as down until then
-	noQuorum       bool          // it does not reach the quorum
-	failing        bool          // the next sync fails
+	cards          int           // number of disks so far
+	suspectedUntil time.Duration // the failure detector reports it as down until this time
+	noQuorum       bool          // it cannot reach the quorum
+	failing        bool          // the next sync will fail
 
-	// State of the process
-	process           int // number of the process, from 1
+	// The state of the current process.
+	process           int // process number, starting at 1
 	up                bool
 	paused            bool
 	inbox             []func() // messages that arrived while it was paused
@@ -37,26 +37,26 @@ type gateway struct {
 	incarnation       uint64
 	registering       bool
 	part              *replica.Partition // nil if it has no replica
-	waiting           []waiting          // by end
+	waiting           []waiting          // ordered by end offset
 	queued            []entry            // for the next commit
 	committing        bool
 	fetches           int // number of fetch requests
 	ingress           ingress
 	checked           int64 // offset up to which the checker has read its log
 	rebuildsProducers bool
-	divergedSince     time.Duration // since when the leader lacks committed batches of this gateway; 0 if it has them all
+	divergedSince     time.Duration // when the leader was first found to lack committed batches of this gateway; 0 if it has them all
 }
 
-// hasLyingCard reports whether the gateway has the lying card. See Options.LyingCard.
+// hasLyingCard reports whether this is the gateway whose disk does not honor fsync. See Options.LyingCard.
 func (g *gateway) hasLyingCard() bool { return g.s.LyingCard && g.n == 0 }
 
-// waiting is an append that waits for the high watermark.
+// waiting is an append that is waiting for the high watermark to reach it.
 type waiting struct {
 	base, end int64
 	response  func(base int64, err error)
 }
 
-// boot starts a process with the data on the card, unless the gateway stays dead.
+// boot starts a process from the data on disk, unless the gateway must stay dead.
 func (g *gateway) boot() {
 	s := g.s
 	if slices.Contains(s.outage.dead, g) {
@@ -69,7 +69,7 @@ func (g *gateway) boot() {
 	g.up, g.paused, g.inbox, g.started = true, false, nil, s.now
 	g.id, g.incarnation, g.registering = metadata.NoNode, 0, false
 	g.part, g.waiting, g.queued, g.committing, g.checked, g.divergedSince, g.rebuildsProducers = nil, nil, nil, false, 0, 0, false
-	g.image = s.quorum.images[s.random.IntN(g.imageIndex()+1)] // the stored metadata may be old
+	g.image = s.quorum.images[s.random.IntN(g.imageIndex()+1)] // the stored metadata may be stale
 	s.trace("%s boots: process %d, start %d, log %s", g.name, g.process, g.card.starts, show(&g.card.log))
 	g.ingress.open(g)
 	g.register()
@@ -87,8 +87,7 @@ func (g *gateway) imageIndex() int {
 	return int(g.image.Index)
 }
 
-// crash ends the process. A power cut loses writes that were not synced. After a kill they are
-// usually still there.
+// crash stops the process. A power cut loses unsynced writes, whereas they usually survive a kill.
 func (g *gateway) crash(power bool) {
 	s := g.s
 	g.up = false
@@ -103,7 +102,7 @@ func (g *gateway) crash(power bool) {
 	s.trace("%s dies, power cut %v: log %s", g.name, power, show(&g.card.log))
 }
 
-// register registers this process with the quorum. It retries until that has worked.
+// register registers this process with the quorum, retrying until it succeeds.
 func (g *gateway) register() {
 	if g.registering {
 		return
@@ -121,7 +120,7 @@ func (g *gateway) register() {
 	})
 }
 
-// poll fetches the newest metadata from time to time, because the quorum's messages may be lost.
+// poll periodically fetches the latest metadata, because messages from the quorum may be lost.
 func (g *gateway) poll() {
 	g.receiveImage(len(g.s.quorum.images) - 1)
 	g.later(500*time.Millisecond, g.poll)
@@ -147,7 +146,7 @@ func (g *gateway) apply(img *metadata.Image) {
 			g.register()
 		}
 	} else if ok && g.incarnation > 0 && m.Incarnation > g.incarnation && m.Fenced {
-		g.register() // the registration of an earlier card arrived late
+		g.register() // a registration from a previous disk arrived late
 	}
 	p := img.Partition(partition)
 	if p != nil && !p.IsReplica(g.id) {
@@ -172,7 +171,7 @@ func (g *gateway) apply(img *metadata.Image) {
 	g.ingress.metadataChanged(img)
 }
 
-// open makes the replica from the data on the card.
+// open creates the replica from the data on disk.
 func (g *gateway) open() {
 	c := g.card
 	g.part = replica.NewPartition(partition, &c.log, c.highWatermark, replica.Options{Self: g.id, MaxReplicaLag: g.s.MaxLag, Unreached: g.isUnreached, Without: g.s.Rules})
@@ -192,11 +191,11 @@ func (g *gateway) open() {
 	}
 	g.part.SetProducers(g.observe(producers))
 	if g.s.check.unclean || g.s.check.uncleanEpoch > 0 {
-		g.checked = g.part.HighWatermark() // batches below it may be lost ones
+		g.checked = g.part.HighWatermark() // batches below it may have been lost
 	}
 }
 
-// observe adds the newer batches of the log to a table of producers.
+// observe adds the log's newer batches to a producer table.
 func (g *gateway) observe(table *replica.Producers) *replica.Producers {
 	for _, b := range g.card.log.batches {
 		if b.base >= table.End() {
@@ -207,11 +206,11 @@ func (g *gateway) observe(table *replica.Producers) *replica.Producers {
 	return table
 }
 
-// applyEffects carries out the effects that a method of the replica has returned.
+// applyEffects carries out the effects that a method of the replica returned.
 func (g *gateway) applyEffects(fx replica.Effects) {
 	s := g.s
 	if g.part.HasIncompleteProducers() && !g.rebuildsProducers {
-		s.count("tables of producers rebuilt from the log")
+		s.count("producer tables rebuilt from the log")
 		g.rebuildsProducers = true
 		part, epoch := g.part, g.part.LeaderEpoch()
 		g.later(s.randomTime(100*time.Millisecond), func() {
@@ -249,7 +248,7 @@ func (g *gateway) applyEffects(fx replica.Effects) {
 	}
 }
 
-// confirm answers the appends below the high watermark.
+// confirm acknowledges the appends that are below the high watermark.
 func (g *gateway) confirm() {
 	n := 0
 	for n < len(g.waiting) && g.waiting[n].end <= g.part.HighWatermark() {

@@ -12,18 +12,18 @@ import (
 	"cistern/segstore/replica"
 )
 
-// maxOutstanding is the highest number of unanswered batches at a gateway.
+// maxOutstanding is the maximum number of batches awaiting a response at one gateway.
 const maxOutstanding = 40
 
-// ingress takes batches from devices, and forwards them to the leader with a forward.Queue.
+// ingress accepts batches from devices and forwards them to the leader through a forward.Queue.
 type ingress struct {
 	g           *gateway
 	queue       *forward.Queue
-	leader      metadata.NodeID // from the gateway's metadata
-	epoch       int32           // of the leader
-	outstanding int             // unanswered batches
+	leader      metadata.NodeID // according to the gateway's metadata
+	epoch       int32           // the leader's epoch
+	outstanding int             // batches awaiting a response
 	parking     []*forward.Item // being written to the parked log
-	wake        time.Duration   // next Tick of the queue
+	wake        time.Duration   // time of the queue's next Tick
 }
 
 // clockTime returns the simulated time for the queue.
@@ -39,7 +39,7 @@ func (in *ingress) open(g *gateway) {
 	in.apply(in.queue.Tick(g.s.clockTime()))
 }
 
-// crash writes a random part of the batches that were being parked.
+// crash writes a random portion of the batches that were being parked.
 func (in *ingress) crash() {
 	for _, it := range in.parking[:in.g.s.random.IntN(len(in.parking)+1)] {
 		in.g.card.parked.append(it.Data)
@@ -55,8 +55,7 @@ func (g *gateway) publishRegularly() {
 	g.later(g.s.randomTime(g.s.Produce), g.publishRegularly)
 }
 
-// origin is the process that took a batch from a device. Batches of the same origin stay in
-// order.
+// origin is the process that accepted a batch from a device. Batches from the same origin stay in order.
 type origin struct{ gateway, process int }
 
 func (in *ingress) publish() {
@@ -79,7 +78,7 @@ func (in *ingress) publish() {
 	in.apply(in.queue.Submit(s.clockTime(), it))
 }
 
-// metadataChanged notifies the queue if the partition has another leader or epoch.
+// metadataChanged notifies the queue if the partition's leader or epoch has changed.
 func (in *ingress) metadataChanged(img *metadata.Image) {
 	p := img.Partition(partition)
 	if p == nil {
@@ -95,7 +94,7 @@ func (in *ingress) metadataChanged(img *metadata.Image) {
 // apply carries out the queue's effects.
 func (in *ingress) apply(e *forward.Effects) {
 	g, s := in.g, in.g.s
-	// Copies, because the queue uses its slices again.
+	// Make copies, because the queue reuses its slices.
 	responses, sends, park := slices.Clone(e.Completed), slices.Clone(e.Send), slices.Clone(e.Park)
 	save, read, moved, wake := e.Save, e.Read, e.Moved, e.Wake
 	for _, it := range responses {
@@ -155,14 +154,14 @@ func (in *ingress) park(items []*forward.Item) {
 	})
 }
 
-// send sends a batch to the leader that is in this gateway's metadata.
+// send sends a batch to the gateway that this gateway's metadata names as the leader.
 func (in *ingress) send(a *forward.Attempt) {
 	g, s := in.g, in.g.s
-	bytes := slices.Clone(a.Batch) // the queue may change it
+	bytes := slices.Clone(a.Batch) // the queue may modify it
 	responded, process := false, g.process
 	response := func(base int64, err error) {
 		if s.tracing() && !responded && g.process == process {
-			s.trace("%s gets the answer for batch %d: offset %d, %v", g.name, a.Item.Owner, base, err)
+			s.trace("%s receives the response for batch %d: offset %d, %v", g.name, a.Item.Owner, base, err)
 		}
 		if !responded && g.process == process {
 			responded = true
@@ -199,7 +198,7 @@ func (g *gateway) produce(bytes []byte, acks metadata.Acks, reply func(int64, er
 		var dup *replica.DuplicateError
 		switch {
 		case errors.As(err, &dup):
-			g.s.count("duplicates recognised")
+			g.s.count("duplicates recognized")
 			g.wait(dup.Base, dup.End, response)
 		case err != nil:
 			response(-1, err)
@@ -209,7 +208,7 @@ func (g *gateway) produce(bytes []byte, acks metadata.Acks, reply func(int64, er
 	}})
 }
 
-// wait calls answer when the high watermark reaches end.
+// wait calls response when the high watermark reaches end.
 func (g *gateway) wait(base, end int64, response func(int64, error)) {
 	switch {
 	case end <= g.part.HighWatermark():

@@ -9,21 +9,21 @@ import (
 	"cistern/segstore/replica"
 )
 
-// WithoutLinkReports switches off the reports of gateways that can't connect to another one.
+// WithoutLinkReports stops gateways from reporting the peers that they can't connect to.
 const WithoutLinkReports Mutation = -1
 
-// linkFault is a fault of one gateway's site port: no connection to it works, while gossip calls it alive. Its
-// proposals and the metadata still pass, as small packets do.
+// linkFault is a failure of one gateway's site port: all connections to it fail, although gossip still
+// considers it alive. Its proposals and the metadata still get through, as small packets would.
 type linkFault struct {
-	victim   *gateway // nil: no fault
+	victim   *gateway // nil if there is no fault
 	isOneWay bool     // the victim can still fetch from others
 	reported time.Duration
 }
 
-// Times of a linkFault.
+// The timing of a linkFault.
 const (
 	linkFaultTime   = 40 * time.Second
-	linkSettledFrom = 25 * time.Second // from then on batches are confirmed, and the leader stays
+	linkSettledFrom = 25 * time.Second // from this point on, batches must be acknowledged and the leader must not change
 )
 
 // blocks reports whether a gateway can't connect to another one.
@@ -31,14 +31,14 @@ func (f *linkFault) blocks(from, to *gateway) bool {
 	return from != to && (to == f.victim || from == f.victim && !f.isOneWay)
 }
 
-// request is like send, for a message over a connection that the sender has made.
+// request is like send, for a message on a connection that the sender opened.
 func (s *Simulation) request(from, to *gateway, do func()) {
 	if !s.link.blocks(from, to) {
 		s.send(from, to, do)
 	}
 }
 
-// unreached returns the gateways that g reports as unreached.
+// unreached returns the gateways that g reports as unreachable.
 func (s *Simulation) unreached(g *gateway) (names []string) {
 	for _, o := range s.gateways {
 		if s.link.blocks(g, o) && s.now >= s.link.reported && !s.isOff(WithoutLinkReports) {
@@ -48,13 +48,13 @@ func (s *Simulation) unreached(g *gateway) (names []string) {
 	return names
 }
 
-// isUnreached is replica.Options.Unreached.
+// isUnreached implements replica.Options.Unreached.
 func (g *gateway) isUnreached(n metadata.NodeID) bool {
 	return g.s.link.blocks(g, g.s.byID(n)) && len(g.s.unreached(g)) > 0
 }
 
-// breakLinks cuts the leader off after all other faults have ended. If the other replicas are enough for min_insync, the
-// partition must go on, under one leader.
+// breakLinks cuts off the leader after all other faults have ended. If there are enough other replicas for
+// min_insync, the partition must keep working under a stable leader.
 func (s *Simulation) breakLinks() {
 	p := s.partitionState()
 	if !s.BreakLinks || s.Violation != nil || s.LeaveOne || len(p.Replicas) <= s.MinInsync {
@@ -62,11 +62,11 @@ func (s *Simulation) breakLinks() {
 	}
 	s.count("leaders with broken links")
 	committed := int64(len(s.check.committed))
-	isBehind := func(n metadata.NodeID) bool { return s.byID(n).card.log.EndOffset() < committed } // a new card that has not registered yet
+	isBehind := func(n metadata.NodeID) bool { return s.byID(n).card.log.EndOffset() < committed } // a gateway with a new disk that has not registered yet
 	s.until(s.now+insyncWithin, func() bool {
 		return s.Violation != nil || s.insync() && !slices.ContainsFunc(s.partitionState().ISR, isBehind)
 	})
-	if s.chance(0.5) { // a leader that has just started, with followers that are unsure as well
+	if s.chance(0.5) { // a leader that has just started, with followers that are also still recovering
 		for _, g := range s.gateways {
 			s.restart(g, true, 10*time.Millisecond)
 		}
@@ -81,15 +81,15 @@ func (s *Simulation) breakLinks() {
 	switch {
 	case hasViolation():
 	case len(s.check.committed) == confirmed:
-		s.violate("L", "nothing is confirmed while %s is cut off: %s", s.link.victim.name, s.describeState())
+		s.violate("L", "nothing is acknowledged while %s is cut off: %s", s.link.victim.name, s.describeState())
 	case s.partitionState().LeaderEpoch != epoch:
-		s.violate("L", "the leader changes again and again while %s is cut off: %s", s.link.victim.name, s.describeState())
+		s.violate("L", "the leader keeps changing while %s is cut off: %s", s.link.victim.name, s.describeState())
 	}
 	s.link = linkFault{}
 }
 
-// A leader whose links pass nothing is replaced, and no record is lost. That needs the reports of the other gateways, and
-// in-sync replicas that the leader has not removed.
+// A leader whose links carry no traffic is replaced without losing records. This depends on the other
+// gateways' reports, and on in-sync replicas that the leader has not removed.
 func TestLeaderWithBrokenLinks(t *testing.T) {
 	t.Parallel()
 	run := func(seed uint64, change func(*Options)) *Violation {
@@ -112,7 +112,7 @@ func TestLeaderWithBrokenLinks(t *testing.T) {
 			v = run(seed, change)
 		}
 		if v == nil || v.Invariant != "L" {
-			t.Errorf("without %s: got %v, want a partition that confirms nothing", name, v)
+			t.Errorf("without %s: got %v, want a partition that acknowledges nothing", name, v)
 		}
 	}
 }

@@ -6,18 +6,18 @@ import (
 	"time"
 )
 
-// loop runs events in the order of a simulated clock. It is the only source of time and
-// random numbers, so the same seed gives the same run.
+// loop runs events in order on a simulated clock. It is the only source of time and randomness, so the same
+// seed always produces the same run.
 type loop struct {
 	now    time.Duration
 	due    events
-	count  int // of all events so far
+	count  int // number of events so far
 	random *rand.Rand
 }
 
 type event struct {
 	at time.Duration
-	n  int // sequence number, for events of the same time
+	n  int // sequence number, which orders events that have the same time
 	do func()
 }
 
@@ -37,14 +37,14 @@ func (e *events) Pop() any {
 	return x
 }
 
-// after calls do after a time.
+// after schedules do to run after d.
 func (l *loop) after(d time.Duration, do func()) {
 	l.count++
 	heap.Push(&l.due, event{l.now + max(d, 0), l.count, do})
 }
 
-// until runs all events up to end. It ends earlier if stop returns true, which it checks
-// every 10 ms of simulated time. It returns the last result of stop.
+// until runs all events up to end. It checks stop every 10 ms of simulated time and returns early if stop
+// returns true. It returns the last result of stop.
 func (l *loop) until(end time.Duration, stop func() bool) bool {
 	nextCheck := l.now
 	for len(l.due) > 0 && l.due[0].at <= end {
@@ -65,12 +65,12 @@ func (l *loop) until(end time.Duration, stop func() bool) bool {
 // chance returns true with probability p.
 func (l *loop) chance(p float64) bool { return p > 0 && l.random.Float64() < p }
 
-// randomTime returns a time from an exponential distribution, at most ten times the mean.
+// randomTime returns an exponentially distributed duration, capped at ten times the mean.
 func (l *loop) randomTime(mean time.Duration) time.Duration {
 	return min(time.Duration(l.random.ExpFloat64()*float64(mean)), 10*mean)
 }
 
-// randomBetween returns a time from a uniform distribution.
+// randomBetween returns a uniformly distributed duration.
 func (l *loop) randomBetween(low, high time.Duration) time.Duration {
 	return low + time.Duration(l.random.Int64N(int64(high-low)+1))
 }

@@ -8,8 +8,8 @@ import (
 	"cistern/segstore/replica"
 )
 
-// lyingCard returns options for a site in which one card lies about flushes: a power cut removes
-// commits that were synced. Each confirmed record is also on another card.
+// lyingCard returns options for a site in which one disk does not honor fsync, so that a power cut loses
+// synced commits. Every acknowledged record is also on another disk.
 func lyingCard(seed uint64) Options {
 	o := RandomOptions(seed)
 	o.Replicas, o.MinInsync, o.Unclean, o.LyingCard, o.MayDiverge = 3, 2, false, true, true
@@ -18,8 +18,8 @@ func lyingCard(seed uint64) Options {
 	return o
 }
 
-// lyingCardAlone returns options without other faults than short power cuts. All gateways restart
-// before their failure is detected, so the logs do not diverge.
+// lyingCardAlone is like lyingCard, but the only other faults are short power cuts. Every gateway restarts
+// before its failure is detected, so the logs do not diverge.
 func lyingCardAlone(seed uint64) Options {
 	o := lyingCard(seed)
 	o.MayDiverge, o.Intervals = false, [faultKinds]time.Duration{blackout: 4 * time.Second, power: 6 * time.Second}
@@ -28,8 +28,8 @@ func lyingCardAlone(seed uint64) Options {
 	return o
 }
 
-// No confirmed record is lost if a card lies about flushes. Without the succession rule the
-// simulator finds a lost record.
+// No acknowledged record is lost when one disk does not honor fsync. Without the succession rule, the
+// simulator must find a lost record.
 func TestLyingCardLosesNothing(t *testing.T) {
 	n := env(t, "CISTERN_SIM_SEEDS", 300) / 10
 	for name, options := range map[string]func(uint64) Options{"no other faults": lyingCardAlone, "with other faults": lyingCard} {
@@ -40,8 +40,8 @@ func TestLyingCardLosesNothing(t *testing.T) {
 			for _, r := range reports {
 				sum.add(r)
 			}
-			t.Logf("%d elections, %d batches lost while the lying card was alone in sync, %d elections requested by leaders, %d diverged logs, %d of them set aside",
-				sum.Counts["elections"], sum.Counts["batches lost: "+string(guarantees.OnlyDiskLied)], sum.Counts["elections requested by leaders"], sum.Counts["diverged logs"], sum.Counts["logs set aside"])
+			t.Logf("%d elections, %d batches lost while the faulty disk was the only one in sync, %d elections requested by leaders, %d diverged logs, %d of them orphaned",
+				sum.Counts["elections"], sum.Counts["batches lost: "+string(guarantees.OnlyDiskLied)], sum.Counts["elections requested by leaders"], sum.Counts["diverged logs"], sum.Counts["orphaned logs"])
 			for _, r := range reports {
 				if r.Violation != nil {
 					t.Errorf("seed %d: %s", r.Seed, r.Violation)
@@ -50,7 +50,7 @@ func TestLyingCardLosesNothing(t *testing.T) {
 		})
 	}
 	t.Run("without the succession rule", func(t *testing.T) {
-		const known = 73 // seed with a violation
+		const known = 73 // a seed that is known to produce a violation
 		for seed := uint64(known); seed < known+mutantSeeds; seed++ {
 			o := lyingCardAlone(seed)
 			o.Rules = replica.WithoutSuccession

@@ -6,20 +6,20 @@ import (
 	"cistern/segstore/replica"
 )
 
-// mutant is the protocol with one rule switched off.
+// mutant is the protocol with one rule disabled.
 type mutant struct {
 	name       string
 	rules      replica.Rules
 	mutation   Mutation
-	longDelays bool   // the violation needs long delays
-	seed       uint64 // with a violation
+	longDelays bool   // the violation requires long delays
+	seed       uint64 // a seed that is known to produce a violation
 }
 
 // segstore/replica also has a test for each of these rules.
 var mutants = []mutant{
-	{"KIP-101: truncation to the own high watermark", replica.WithoutEpochTruncation, 0, false, 2},
+	{"KIP-101: replica truncates to its own high watermark", replica.WithoutEpochTruncation, 0, false, 2},
 	{"KIP-279: only one epoch comparison", replica.WithoutEpochWalk, 0, false, 12},
-	{"KIP-320: answers of any epoch accepted", replica.WithoutEpochCheck, 0, true, 804},
+	{"KIP-320: responses from any epoch accepted", replica.WithoutEpochCheck, 0, true, 804},
 	{"KIP-497: only the old ISR counted", replica.WithoutUnion, 0, false, 247},
 	{"KIP-380 and KIP-903: restarts ignored", replica.WithoutIncarnation, WithoutIncarnations, false, 1},
 	{"Kip320.tla: ISR joined at the high watermark", replica.WithoutEpochStart, 0, false, 383},
@@ -27,13 +27,13 @@ var mutants = []mutant{
 	{"KAFKA-14704: high watermark moves before the truncation", replica.WithoutTruncateFirst, 0, false, 14},
 	{"KAFKA-9491: log start moves without the high watermark", replica.WithoutRestartTogether, 0, false, 48},
 	{"records counted before they are synced", replica.WithoutSyncedEnd, 0, false, 4},
-	{"answers to older requests accepted", replica.WithoutPositionCheck, 0, false, 12},
-	{"late truncations made", replica.WithoutTruncationCheck, 0, true, 310},
+	{"responses to older requests accepted", replica.WithoutPositionCheck, 0, false, 12},
+	{"late truncations applied", replica.WithoutTruncationCheck, 0, true, 310},
 	{"duplicates appended", replica.WithoutProducerCheck, 0, false, 1},
 	{"truncated batches remembered", replica.WithoutProducerRollback, 0, false, 5},
 }
 
-// mutantSeeds is the number of seeds to try if the known one no longer finds a violation.
+// mutantSeeds is the number of seeds to try if the known seed no longer produces a violation.
 const mutantSeeds = 3000
 
 func (m mutant) options(seed uint64) Options {
@@ -45,7 +45,7 @@ func (m mutant) options(seed uint64) Options {
 	return o
 }
 
-// The simulator finds a violation for every rule of the protocol that is switched off.
+// The simulator must find a violation whenever any one rule of the protocol is disabled.
 func TestMutants(t *testing.T) {
 	for _, m := range mutants {
 		t.Run(m.name, func(t *testing.T) {
@@ -56,7 +56,7 @@ func TestMutants(t *testing.T) {
 					continue
 				}
 				if seed != m.seed {
-					t.Logf("seed %d no longer has a violation, but seed %d has: replace it in mutants", m.seed, seed)
+					t.Logf("seed %d no longer produces a violation, but seed %d does; update it in mutants", m.seed, seed)
 				}
 				t.Logf("%.90s", r.Violation)
 				return

@@ -2,8 +2,8 @@ package sim
 
 import "time"
 
-// send calls do in the process that runs at the receiver when the message arrives. Messages
-// may be lost, duplicated or late. Those that are not late stay in order, as on one
+// send delivers a message by calling do in whichever process the receiver is running when it arrives.
+// Messages may be lost, duplicated or late. Those that are not late stay in order, as they would on a single
 // connection.
 func (s *Simulation) send(from, to *gateway, do func()) {
 	messages := 1
@@ -27,7 +27,7 @@ func (s *Simulation) send(from, to *gateway, do func()) {
 	}
 }
 
-// reply sends a message to this process of the receiver. It is dropped if the receiver has
+// reply sends a message to a specific process of the receiver. The message is dropped if the receiver has
 // restarted.
 func (s *Simulation) reply(from, to *gateway, process int, do func()) {
 	s.send(from, to, func() {
@@ -37,7 +37,7 @@ func (s *Simulation) reply(from, to *gateway, process int, do func()) {
 	})
 }
 
-// run calls do if the process still runs. If it is paused, do is called when it continues.
+// run calls do if the given process is still running. If it is paused, do is called when it resumes.
 func (g *gateway) run(process int, do func()) {
 	switch {
 	case !g.up || g.process != process:
@@ -48,7 +48,7 @@ func (g *gateway) run(process int, do func()) {
 	}
 }
 
-// later calls do after a time if this process still runs.
+// later calls do after d if the current process is still running then.
 func (g *gateway) later(d time.Duration, do func()) {
 	process := g.process
 	g.s.after(d, func() { g.run(process, do) })

@@ -8,40 +8,40 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Options are the conditions of a run. RandomOptions makes them from a seed, so that runs differ: one
-// may have a network that loses many messages, the next a controller that answers late.
+// Options are the conditions of a run. RandomOptions derives them from a seed so that runs differ: one may
+// have a very lossy network, and the next a slow controller.
 type Options struct {
 	Gateways  int
 	Replicas  int
 	MinInsync int
-	FaultTime time.Duration // duration of the phase with faults
+	FaultTime time.Duration // duration of the fault phase
 
-	// Probabilities are from 0 to 1. Times marked "average" are random with this average.
+	// Probabilities range from 0 to 1. Durations described as a mean are drawn at random.
 	Loss          float64       // probability that a message is lost
 	Duplicate     float64       // probability that a message arrives twice
-	Delay         time.Duration // of a message, average
+	Delay         time.Duration // mean message delay
 	Late          float64       // probability that a message takes up to MaxLate
 	MaxLate       time.Duration
-	Sync          time.Duration // duration of an fdatasync, average
-	MetadataDelay time.Duration // until a gateway gets new metadata, average
-	Lost          float64       // probability that an answer of the controller is lost
-	Detect        time.Duration // until a failure is detected
-	Produce       time.Duration // between batches of a gateway, average
+	Sync          time.Duration // mean duration of an fdatasync
+	MetadataDelay time.Duration // mean time until a gateway receives new metadata
+	Lost          float64       // probability that a response from the controller is lost
+	Detect        time.Duration // time until a failure is detected
+	Produce       time.Duration // mean time between a gateway's batches
 	MaxLag        time.Duration // max_replica_lag
 	ParkAfter     time.Duration // see forward.Config
-	Replace       time.Duration // until replicas of a failed gateway move to others; if 0, never
-	Unclean       bool          // the operator makes unclean elections for a partition without a leader
-	LyingCard     bool          // the first gateway's card confirms flushes that it has not made
+	Replace       time.Duration // time until a failed gateway's replicas are reassigned; 0 means never
+	Unclean       bool          // the operator forces an unclean election if the partition has no leader
+	LyingCard     bool          // the first gateway's disk does not honor fsync
 	BreakLinks    bool          // the leader is cut off after the other faults; see linkFault
 	LeaveOne      bool          // all gateways but one stay evacuated after the faults
 	StayDead      bool          // a minority stays dead after the faults; see stayDead
-	MayDiverge    bool          // with LyingCard: logs may diverge if no confirmed record is lost
+	MayDiverge    bool          // with LyingCard, logs may diverge as long as no acknowledged record is lost
 
-	Intervals [faultKinds]time.Duration // between faults of each kind, average; if 0, never
+	Intervals [faultKinds]time.Duration // mean time between faults of each kind; 0 means never
 
-	Rot      rot           // batches that flash loses
-	Rules    replica.Rules // rules of the protocol that are switched off
-	Mutation Mutation      // rule outside the protocol that is switched off
+	Rot      rot           // bit rot on the disks
+	Rules    replica.Rules // rules of the protocol to disable
+	Mutation Mutation      // a rule outside the protocol to disable
 }
 
 // RandomOptions returns the options for a seed.
@@ -84,14 +84,14 @@ func RandomOptions(seed uint64) Options {
 	return o
 }
 
-// setLongDelays sets long delays for messages, and many changes of leaders.
+// setLongDelays configures long message delays and frequent leader changes.
 func (o *Options) setLongDelays() {
 	*o = Options{Gateways: 3, Replicas: 3, MinInsync: 2, FaultTime: o.FaultTime, Delay: o.Delay, Sync: 4 * o.Sync, MetadataDelay: o.MetadataDelay, Detect: o.Detect,
 		Duplicate: 0.5, Late: 0.5, MaxLate: 4 * time.Second, Produce: o.Produce, MaxLag: 2 * time.Second, ParkAfter: o.ParkAfter}
 	o.Intervals[handOver], o.Intervals[falseAlarm], o.Intervals[reboot] = 500*time.Millisecond, 3*time.Second, 3*time.Second
 }
 
-// String returns all options in one line.
+// String returns all options on one line.
 func (o Options) String() string {
 	type plain Options
 	return fmt.Sprintf("%+v", plain(o))

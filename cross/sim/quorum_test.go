@@ -10,18 +10,18 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// quorum simulates the raft group: it applies all changes in one order. Requests and answers
-// may be lost or late, and gateways get new metadata at different times.
+// quorum simulates the Raft group by applying all changes in a single order. Requests and responses may be
+// lost or late, and gateways receive new metadata at different times.
 type quorum struct {
 	images []*metadata.Image        // by index
-	down   map[string]bool          // by gateway, from the failure detector
-	since  map[string]time.Duration // last change of down
+	down   map[string]bool          // the failure detector's view, by gateway
+	since  map[string]time.Duration // when each entry of down last changed
 }
 
-var errNoResponse = errors.New("no answer from the controller")
+var errNoResponse = errors.New("no response from the controller")
 
-// propose sends a change to the quorum. done is called once if this process still runs. With
-// errNoResponse the change may or may not have been applied.
+// propose sends a change to the quorum. It calls done once, if this process is still running. After
+// errNoResponse, the change may or may not have been applied.
 func (g *gateway) propose(c metadata.Change, done func(metadata.Result, error)) {
 	s := g.s
 	responded := false
@@ -47,7 +47,7 @@ func (g *gateway) propose(c metadata.Change, done func(metadata.Result, error)) 
 		}
 		r := s.commit(c)
 		if s.chance(s.Lost) {
-			s.count("lost answers of the controller")
+			s.count("lost responses from the controller")
 			return
 		}
 		s.after(s.randomTime(s.Delay), func() {
@@ -58,7 +58,7 @@ func (g *gateway) propose(c metadata.Change, done func(metadata.Result, error)) 
 	})
 }
 
-// commit applies a change to the metadata and sends them to all gateways.
+// commit applies a change to the metadata and sends the result to all gateways.
 func (s *Simulation) commit(c metadata.Change) metadata.Result {
 	before := s.image()
 	if a := c.AlterPartition; a != nil && s.isOff(WithoutIncarnations) {
@@ -85,13 +85,14 @@ func (s *Simulation) commit(c metadata.Change) metadata.Result {
 	return r
 }
 
-// image returns the newest metadata.
+// image returns the latest metadata.
 func (s *Simulation) image() *metadata.Image { return s.quorum.images[len(s.quorum.images)-1] }
 
-// partitionState returns the partition in the newest metadata, or nil before the stream is made.
+// partitionState returns the partition's state in the latest metadata, or nil if the stream has not been
+// created yet.
 func (s *Simulation) partitionState() *metadata.PartitionState { return s.image().Partition(partition) }
 
-// recordElections updates counts and checker after a change, and triggers leaderPowerCut.
+// recordElections updates the counters and the checker after a change, and triggers leaderPowerCut.
 func (s *Simulation) recordElections(before, after *metadata.Image) {
 	now, was := after.Partition(partition), before.Partition(partition)
 	if now != nil {
@@ -114,7 +115,7 @@ func (s *Simulation) recordElections(before, after *metadata.Image) {
 	}
 }
 
-// decide runs the failure detector and the controller, every 100 ms.
+// decide runs the failure detector and the controller every 100 ms.
 func (s *Simulation) decide() {
 	defer s.after(100*time.Millisecond, s.decide)
 	var live []controller.Liveness
@@ -156,8 +157,8 @@ func (s *Simulation) decide() {
 	s.electUncleanly()
 }
 
-// electUncleanly simulates the operator. After some time without a leader, the operator makes an
-// unclean election, if the options allow it or a card was lost.
+// electUncleanly simulates an operator who forces an unclean election once the partition has been leaderless
+// for a while, provided that the options allow it or a disk was lost.
 func (s *Simulation) electUncleanly() {
 	p := s.partitionState()
 	if p == nil || p.Leader != metadata.NoNode || s.outage.firstUID > 0 {
@@ -182,7 +183,7 @@ func (s *Simulation) electUncleanly() {
 	}
 }
 
-// receiveImage applies the metadata with this index if the gateway reaches the quorum.
+// receiveImage applies the metadata with the given index if the gateway can reach the quorum.
 func (g *gateway) receiveImage(index int) {
 	if img := g.s.quorum.images[index]; img.Index > g.image.Index && g.s.reachesQuorum(g) {
 		g.apply(img)

@@ -9,14 +9,14 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// repair is the treatment of a replica whose flash lost batches in the middle of the log. With each, a leader gets a
-// lost batch from another replica when a follower needs it.
+// repair is a strategy for dealing with a replica whose disk has lost batches in the middle of the log. With
+// every strategy, a leader fetches a lost batch from another replica when a follower needs it.
 type repair int
 
 const (
 	patch       repair = iota // fetch the batch from another replica and store it, as replica.Manager does
 	readThrough               // leave the hole
-	refill                    // leave the ISR, truncate the log before the hole, and fetch all that follows
+	refill                    // leave the ISR, truncate the log before the hole, and refetch everything after it
 	move                      // move the replica to a spare gateway
 	repairKinds = iota
 )
@@ -25,17 +25,18 @@ func (r repair) String() string {
 	return [repairKinds]string{"patch", "read through", "refill", "move"}[r]
 }
 
-// rot is the loss of confirmed batches by flash. No batch expires, as on a site without an uplink.
+// rot describes how the disks lose acknowledged batches to bit rot. No batches expire, as on a site without
+// an uplink.
 type rot struct {
-	Interval time.Duration // between lost batches, average; if 0, flash loses none
-	Twice    bool          // several cards may lose the same batch
-	Scrub    time.Duration // longest time until a gateway finds a lost batch
+	Interval time.Duration // mean time between lost batches; if 0, none are lost
+	Twice    bool          // several disks may lose the same batch
+	Scrub    time.Duration // maximum time until a gateway notices a lost batch
 	Repair   repair
-	Cards    int           // number of replicas that get an empty card at the same time, after the other faults
-	Quiet    time.Duration // without faults, before they get it
+	Cards    int           // number of replicas whose disks are replaced simultaneously after the other faults
+	Quiet    time.Duration // fault-free period before the disks are replaced
 }
 
-// loseBatches makes flash lose confirmed batches up to the time until.
+// loseBatches makes the disks lose acknowledged batches until the given time.
 func (s *Simulation) loseBatches(until time.Duration) {
 	s.after(s.randomTime(s.Rot.Interval), func() {
 		if s.now > until {
@@ -51,18 +52,19 @@ func (s *Simulation) loseBatches(until time.Duration) {
 		b := &g.card.log.batches[s.random.IntN(n)]
 		if at, confirmed := s.check.offsets[b.uid]; confirmed && at == b.base && (s.Rot.Twice || !slices.Contains(s.rotten, at)) {
 			s.rotten, b.rotten = append(s.rotten, at), true
-			s.trace("%s: flash loses the batch at offset %d", g.name, at)
+			s.trace("%s: the disk loses the batch at offset %d", g.name, at)
 			s.checkRotten()
 			s.after(s.randomBetween(0, s.Rot.Scrub), func() { g.repair(at) })
 		}
 	})
 }
 
-// loseCards gives replicas empty cards, at a time when all are in sync. It returns when the site has noticed that.
+// loseCards waits until all replicas are in sync and then replaces the disks of some of them with empty ones.
+// It returns once the site has noticed.
 func (s *Simulation) loseCards() {
 	s.until(s.now+s.Rot.Quiet, func() bool { return s.Violation != nil })
 	if !s.until(s.now+insyncWithin, func() bool { return s.Violation != nil || s.insync() }) {
-		s.violate("L", "not in sync before cards are lost: %s", s.describeState())
+		s.violate("L", "not in sync before the disks are replaced: %s", s.describeState())
 	}
 	replicas := s.partitionState().Replicas
 	for _, i := range s.random.Perm(len(replicas))[:s.Rot.Cards] {
@@ -72,7 +74,7 @@ func (s *Simulation) loseCards() {
 	s.until(s.now+insyncWithin, func() bool { return s.Violation != nil || !s.insync() })
 }
 
-// findBatch returns the confirmed batch at an offset from any card that can read it, or nil.
+// findBatch returns the acknowledged batch at an offset from any disk on which it is readable, or nil.
 func (s *Simulation) findBatch(at int64) []byte {
 	for _, g := range s.gateways {
 		log := &g.card.log
@@ -83,16 +85,16 @@ func (s *Simulation) findBatch(at int64) []byte {
 	return nil
 }
 
-// checkRotten checks that each batch that a card has lost is on another one.
+// checkRotten checks that every batch that one disk has lost still exists on another.
 func (s *Simulation) checkRotten() {
 	for _, at := range s.rotten {
 		if s.findBatch(at) == nil {
-			s.violate("D", "no card has the confirmed batch at offset %d", at)
+			s.violate("D", "no disk has the acknowledged batch at offset %d", at)
 		}
 	}
 }
 
-// repair treats the hole at an offset. It tries again until the hole is gone.
+// repair applies the repair strategy to the hole at an offset, retrying until the hole is gone.
 func (g *gateway) repair(at int64) {
 	s, log, p := g.s, &g.card.log, g.s.partitionState()
 	if !log.lost(at) || s.Rot.Repair == readThrough {
@@ -123,10 +125,10 @@ func (g *gateway) repair(at int64) {
 	s.checkRotten()
 }
 
-// week is the time for one scrub of all logs. Runs have faults for four of them.
+// week is the time it takes to scrub all logs once. The fault phase of a run lasts four weeks.
 const week = 7 * time.Second
 
-// lossyRuns returns the number of runs that lose a confirmed batch. The site has one spare gateway.
+// lossyRuns returns the number of runs that lose an acknowledged batch. The site has one spare gateway.
 func lossyRuns(t *testing.T, seeds []uint64, replicas int, r rot) (n int) {
 	o := Options{Gateways: replicas + 1, Replicas: replicas, MinInsync: replicas - 1, FaultTime: 4 * week, Delay: 5 * time.Millisecond, Sync: 10 * time.Millisecond,
 		MetadataDelay: 20 * time.Millisecond, Detect: time.Second, Produce: 200 * time.Millisecond, MaxLag: time.Second, ParkAfter: time.Second, Rot: r}
@@ -140,10 +142,11 @@ func lossyRuns(t *testing.T, seeds []uint64, replicas int, r rot) (n int) {
 	return n
 }
 
-// A patched replica counts fully again: after a scrub, all other cards may fail. A replica that keeps its hole does
-// not, and a refill can lose records itself. `make sim` prints the figures of decision 15 in segstore/replica/DESIGN.md.
+// A patched replica is a full copy again, so after a scrub all the other disks can fail. That is not true of
+// a replica that keeps its hole, and a refill can itself lose records. `make sim` prints the figures for
+// decision 15 in segstore/replica/DESIGN.md.
 func TestRot(t *testing.T) {
-	var seeds []uint64 // always the same, since some runs have to lose a batch
+	var seeds []uint64 // fixed, because some of the runs must lose a batch
 	for seed := range min(max(env(t, "CISTERN_SIM_SEEDS", 0)/100, 10), 200) {
 		seeds = append(seeds, 1+seed)
 	}
@@ -152,8 +155,8 @@ func TestRot(t *testing.T) {
 			name string
 			rot  rot
 		}{
-			{"the other cards fail after a scrub", rot{Interval: 2 * week, Scrub: week, Cards: replicas - 1, Quiet: week}},
-			{"the other cards fail at once", rot{Interval: 2 * week, Scrub: week, Cards: replicas - 1}},
+			{"the other disks fail after a scrub", rot{Interval: 2 * week, Scrub: week, Cards: replicas - 1, Quiet: week}},
+			{"the other disks fail immediately", rot{Interval: 2 * week, Scrub: week, Cards: replicas - 1}},
 			{"a lost batch each day", rot{Interval: week / 7, Scrub: week, Twice: true}},
 		} {
 			t.Run(fmt.Sprintf("%d replicas, %s", replicas, c.name), func(t *testing.T) {
@@ -161,12 +164,12 @@ func TestRot(t *testing.T) {
 				for c.rot.Repair = range repairKinds {
 					lossy[c.rot.Repair] = lossyRuns(t, seeds, replicas, c.rot)
 				}
-				t.Logf("of %d runs, these lose a batch: %v", len(seeds), lossy)
+				t.Logf("runs that lost a batch, out of %d: %v", len(seeds), lossy)
 				if lossy[patch] > lossy[readThrough] {
-					t.Error("patches lose more than holes that stay")
+					t.Error("patching holes loses more batches than leaving them")
 				}
 				if c.rot.Quiet > 0 && (lossy[patch] > 0 || lossy[readThrough] == 0 || lossy[refill] == 0) {
-					t.Error("want no loss with patches, and losses with holes that stay and with refills")
+					t.Error("want no losses with patch, and some with read through and with refill")
 				}
 			})
 		}

@@ -10,21 +10,22 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Mutation is a rule that the simulator can switch off. The rules of replica.Partition have the type replica.Rules.
+// Mutation identifies a rule that the simulator can disable. The rules of replica.Partition have their own
+// type, replica.Rules.
 type Mutation int
 
-// WithoutIncarnations switches off incarnations: a restart does not change them, and requests
-// for an ISR change do not check them (as before KIP-380 and KIP-903).
+// WithoutIncarnations disables incarnations: a restart does not change them, and ISR change requests do not
+// check them (as before KIP-380 and KIP-903).
 const WithoutIncarnations Mutation = 1
 
-// Time limits after all faults are repaired.
+// Time limits that apply once all faults have been repaired.
 const (
 	insyncWithin    = 20 * time.Second // until all replicas are in sync
-	progressWithin  = 40 * time.Second // until the log has more batches
+	progressWithin  = 40 * time.Second // until the log grows
 	confirmedWithin = 10 * time.Minute // until the log has all batches
 )
 
-// Simulation is one run.
+// Simulation is the state of one run.
 type Simulation struct {
 	loop
 	Options
@@ -32,20 +33,20 @@ type Simulation struct {
 
 	gateways    []*gateway
 	cut         [][]bool          // connections that are cut, by sender and receiver
-	lastArrival [][]time.Duration // of messages that are not late, by sender and receiver
+	lastArrival [][]time.Duration // arrival time of the last message that was not late, by sender and receiver
 	link        linkFault
 	outage      outage
 	quorum      quorum
 	check       *checker
-	uids        int64 // last uid of a batch
-	producers   int64 // last producer id
+	uids        int64 // the last batch uid assigned
+	producers   int64 // the last producer ID assigned
 
 	producing            bool
-	faultsEnded          time.Duration // end of the phase with faults; 0 before
-	leaderSeen           time.Duration // last time when the partition had a leader
+	faultsEnded          time.Duration // when the fault phase ended; 0 until then
+	leaderSeen           time.Duration // when the partition last had a leader
 	cardsLost            bool
 	completeDisks        map[metadata.NodeID]string // store IDs; see noteCompleteDisks
-	rotten               []int64                    // offsets of the batches that a card has lost
+	rotten               []int64                    // offsets of the batches that a disk has lost
 	cutPowerWhenISRGrows bool                       // see leaderPowerCut
 	traced               func(string)
 }
@@ -54,15 +55,15 @@ type Simulation struct {
 type Report struct {
 	Seed           uint64
 	Violation      *Violation      // nil if there was none
-	Injected       [faultKinds]int // number of faults
-	Counts         map[string]int  // of other events
-	UntilInSync    time.Duration   // from the end of faults until all replicas were in sync
-	UntilConfirmed time.Duration   // from the end of faults until all batches were confirmed
-	UntilAvailable time.Duration   // from the death of a minority until the others acknowledged again; 0 if they did not
+	Injected       [faultKinds]int // number of faults of each kind
+	Counts         map[string]int  // number of other events, by name
+	UntilInSync    time.Duration   // time from the end of the faults until all replicas were in sync
+	UntilConfirmed time.Duration   // time from the end of the faults until all batches were acknowledged
+	UntilAvailable time.Duration   // time from the death of a minority until the others acknowledged batches again; 0 if they did not
 	Events         int
 }
 
-// Run simulates a seed. traced, if not nil, is called with a line for every step.
+// Run simulates one seed. If traced is not nil, it is called with a line of text for every step.
 func Run(seed uint64, o Options, traced func(string)) Report {
 	s := &Simulation{Options: o, Report: Report{Seed: seed, Counts: map[string]int{}}, traced: traced, producing: true}
 	s.random = rand.New(rand.NewPCG(seed, 0x51a7e))
@@ -108,13 +109,13 @@ func (s *Simulation) begin() {
 	s.Options = options
 }
 
-// makeReliable sets short delays, and no losses of messages.
+// makeReliable configures short delays and no message loss.
 func (s *Simulation) makeReliable() {
 	s.Loss, s.Duplicate, s.Late, s.Lost = 0, 0, 0, 0
 	s.Sync, s.Delay, s.MetadataDelay = min(s.Sync, 10*time.Millisecond), min(s.Delay, 5*time.Millisecond), min(s.MetadataDelay, 20*time.Millisecond)
 }
 
-// makeStream creates the stream when all gateways are registered.
+// makeStream creates the stream once all gateways have registered.
 func (s *Simulation) makeStream() {
 	if len(s.image().Members) < s.Gateways {
 		s.after(10*time.Millisecond, s.makeStream)
@@ -127,7 +128,7 @@ func (s *Simulation) makeStream() {
 	}
 }
 
-// end repairs all faults, waits until all batches are confirmed, and checks the result.
+// end repairs all faults, waits until all batches are acknowledged, and checks the result.
 func (s *Simulation) end() {
 	s.endFaults()
 	inSync := s.until(s.now+insyncWithin, func() bool { return s.Violation != nil || s.insync() })
@@ -145,8 +146,8 @@ func (s *Simulation) end() {
 	s.Counts["records lost by unclean elections"] += int(s.check.lostOffsets)
 }
 
-// awaitAllConfirmed waits until all batches are confirmed. It is no violation if this takes long while the log
-// grows, because a gateway may have many parked batches to forward.
+// awaitAllConfirmed waits until all batches are acknowledged. Taking a long time is not a violation as long
+// as the log keeps growing, because a gateway may have many parked batches to forward.
 func (s *Simulation) awaitAllConfirmed() {
 	for start := s.now; s.Violation == nil; {
 		before := len(s.check.committed)
@@ -154,7 +155,7 @@ func (s *Simulation) awaitAllConfirmed() {
 			return
 		}
 		if len(s.check.committed) == before || s.now-start > confirmedWithin {
-			s.violate("L", "not everything was confirmed: %s", s.describeState())
+			s.violate("L", "some batches were never acknowledged: %s", s.describeState())
 		}
 	}
 }
@@ -169,7 +170,7 @@ func (s *Simulation) insync() bool {
 	return l.part != nil && l.part.Role() == replica.RoleLeader && l.part.LeaderEpoch() == p.LeaderEpoch
 }
 
-// allConfirmed reports whether no batch waits at any gateway and all replicas have all batches.
+// allConfirmed reports whether no gateway has pending batches and every replica has every batch.
 func (s *Simulation) allConfirmed() bool {
 	if !s.insync() {
 		return false
@@ -188,9 +189,9 @@ func (s *Simulation) allConfirmed() bool {
 	return true
 }
 
-// describeState describes the site for the text of a violation.
+// describeState describes the state of the site, for use in a violation's message.
 func (s *Simulation) describeState() string {
-	out := fmt.Sprintf("%s; confirmed up to %d", describePartition(s.image()), len(s.check.committed))
+	out := fmt.Sprintf("%s; committed up to %d", describePartition(s.image()), len(s.check.committed))
 	for _, g := range s.gateways {
 		out += fmt.Sprintf("\n%s: node %d incarnation %d, %s, queue idle %v", g.name, g.id, g.incarnation, show(&g.card.log), g.ingress.queue.Idle())
 		if g.part != nil {
@@ -200,7 +201,7 @@ func (s *Simulation) describeState() string {
 	return out
 }
 
-// leader returns the leader in the newest metadata, or nil.
+// leader returns the leader according to the latest metadata, or nil.
 func (s *Simulation) leader() *gateway {
 	if p := s.partitionState(); p != nil {
 		return s.byID(p.Leader)
@@ -208,7 +209,7 @@ func (s *Simulation) leader() *gateway {
 	return nil
 }
 
-// byID returns the gateway with a node ID, or nil.
+// byID returns the gateway with the given node ID, or nil.
 func (s *Simulation) byID(n metadata.NodeID) *gateway {
 	m, ok := s.image().Members[n]
 	if !ok {

@@ -24,7 +24,7 @@ const (
 )
 
 func TestMain(m *testing.M) {
-	debug.SetGCPercent(400) // faster, since runs are short
+	debug.SetGCPercent(400) // speeds up the tests, since runs are short
 	os.Exit(m.Run())
 }
 
@@ -41,7 +41,7 @@ func env(t *testing.T, name string, value uint64) uint64 {
 	return n
 }
 
-// runAll runs seeds in parallel and returns the reports in their order.
+// runAll runs the seeds in parallel and returns their reports in the same order.
 func runAll(seeds []uint64, options func(seed uint64) Options) []Report {
 	reports := make([]Report, len(seeds))
 	var next atomic.Int64
@@ -57,8 +57,8 @@ func runAll(seeds []uint64, options func(seed uint64) Options) []Report {
 	return reports
 }
 
-// seedNumbers returns n seeds. They are the same in each run, so that a new violation comes from a
-// change of the code. With CISTERN_SIM_BASE=fresh they are random.
+// seedNumbers returns n seeds. They are the same every time, so that a new violation points to a code change.
+// With CISTERN_SIM_BASE=fresh, they are random.
 func seedNumbers(t *testing.T, n uint64) []uint64 {
 	base := rand.Uint64() >> 16
 	if os.Getenv("CISTERN_SIM_BASE") != "fresh" {
@@ -72,7 +72,7 @@ func seedNumbers(t *testing.T, n uint64) []uint64 {
 	return seeds
 }
 
-// TestSimulation runs many seeds. Each kind of fault must have occurred.
+// TestSimulation runs many seeds and checks that every kind of fault occurred.
 //
 //	CISTERN_SIM_SEEDS=20000  number of seeds
 //	CISTERN_SIM_BASE=...     first seed, or "fresh"
@@ -92,7 +92,7 @@ func TestSimulation(t *testing.T) {
 		untilInSync, untilConfirmed = append(untilInSync, r.UntilInSync), append(untilConfirmed, r.UntilConfirmed)
 	}
 	t.Logf("%d seeds, %d events in %v", n, sum.Events, time.Since(start).Round(time.Millisecond))
-	t.Logf("from the end of faults until all replicas are in sync: %s; until all batches are confirmed: %s", medianAndP99(untilInSync), medianAndP99(untilConfirmed))
+	t.Logf("time from the end of the faults until all replicas are in sync: %s; until all batches are acknowledged: %s", medianAndP99(untilInSync), medianAndP99(untilConfirmed))
 	for f := range fault(faultKinds) {
 		t.Logf("%8d × %s", sum.Injected[f], f)
 		if sum.Injected[f] == 0 && n >= seedsShort {
@@ -121,7 +121,7 @@ func medianAndP99(d []time.Duration) string {
 	return fmt.Sprintf("median %v, p99 %v, worst %v", at(0.5), at(0.99), at(1))
 }
 
-// reportViolations fails the test for each violation, and prints how to repeat its seed.
+// reportViolations fails the test for each violation and prints how to reproduce it.
 func reportViolations(t *testing.T, reports []Report) {
 	t.Helper()
 	failed := 0
@@ -130,7 +130,7 @@ func reportViolations(t *testing.T, reports []Report) {
 			continue
 		}
 		if failed++; failed <= maxFailures {
-			t.Errorf("seed %d: %s\n%s\nfor every step, run: CISTERN_SIM_SEED=%d go test -run TestSeed -v ./cross/sim\nadd the seed to testdata/seeds",
+			t.Errorf("seed %d: %s\n%s\nto trace every step, run: CISTERN_SIM_SEED=%d go test -run TestSeed -v ./cross/sim\nadd the seed to testdata/seeds",
 				r.Seed, r.Violation, RandomOptions(r.Seed), r.Seed)
 		}
 	}
@@ -139,7 +139,7 @@ func reportViolations(t *testing.T, reports []Report) {
 	}
 }
 
-// TestKeptSeeds runs the seeds in testdata/seeds, which had a violation once.
+// TestKeptSeeds runs the seeds in testdata/seeds, each of which produced a violation in the past.
 func TestKeptSeeds(t *testing.T) {
 	f, err := os.Open("testdata/seeds")
 	if err != nil {

@@ -14,31 +14,31 @@ import (
 
 const payloadBytes = 256
 
-// bench has the settings of all measurements, and their comparison.
+// bench holds the settings shared by all measurements, and the resulting comparison.
 type bench struct {
 	dir        string
-	programs   map[string]string // paths, by name
-	warmup     time.Duration     // load before a cell with messages
-	settle     time.Duration     // pause before a cell without messages
-	duration   time.Duration     // of a cell
+	programs   map[string]string // path of each binary, by name
+	warmup     time.Duration     // warm-up time for a cell that publishes messages
+	settle     time.Duration     // delay before measuring a cell that publishes no messages
+	duration   time.Duration     // duration of each cell
 	comparison rig.Comparison
 }
 
-// result is the measurement of one server with one load.
+// result is the measurement of one server under one load.
 type result struct {
 	load.Result
 	cell          cell
 	server        server
 	startTime     time.Duration
 	before, after counters
-	err           error // if not nil, the figures are not valid
+	err           error // if not nil, the measurements are invalid
 }
 
-// cpu returns the seconds of processor time of all processes.
+// cpu returns the total CPU time of all processes, in seconds.
 func (r *result) cpu() float64     { return (r.after.CPU - r.before.CPU).Seconds() }
 func (r *result) seconds() float64 { return r.after.at.Sub(r.before.at).Seconds() }
 
-// packetsPerSecond is negative if the packets were not counted.
+// packetsPerSecond returns the packet rate, or -1 if packets were not counted.
 func (r *result) packetsPerSecond() float64 {
 	if r.after.packets < 0 {
 		return -1
@@ -53,14 +53,14 @@ func (r *result) failure() string {
 	return "failed"
 }
 
-// run measures and prints a table. It goes on after a cell has failed, and returns the errors of all cells.
+// run measures and prints a table. It continues after a cell fails, and returns the errors of all cells.
 func (b *bench) run(ctx context.Context, t table) (err error) {
 	fmt.Printf("\n### %s\n\n", t.title)
 	on := machine{dir: b.dir}
 	if t.isBoard {
 		board, err := smallboard.New()
 		if err != nil {
-			fmt.Printf("--- SKIP: %v.\n", err) // as in go test, so that make verify notices it
+			fmt.Printf("--- SKIP: %v.\n", err) // same format as go test, so that make verify notices it
 			return nil
 		}
 		defer board.Close()
@@ -106,7 +106,7 @@ func (b *bench) runRow(ctx context.Context, on machine, t table, row row) (err e
 	return err
 }
 
-// compare adds the figures that matter for a load to the comparison.
+// compare adds the metrics that matter for the cell's load to the comparison.
 func (b *bench) compare(t table, ours, peer *result) {
 	name := fmt.Sprint(t.name, " ", ours.cell)
 	if ours.server.name != cistern {
@@ -119,7 +119,7 @@ func (b *bench) compare(t table, ours, peer *result) {
 	case ours.err != nil:
 		b.comparison.Speed(name+", "+ours.failure(), 0, peer.server.name, 1)
 	case ours.cell.clients == 0:
-		name = "site at rest"
+		name = "idle site"
 		cost("packets", (*result).packetsPerSecond)
 		cost("CPU", (*result).cpu)
 	case ours.cell.inFlight == 0:
@@ -133,8 +133,8 @@ func (b *bench) compare(t table, ours, peer *result) {
 	}
 }
 
-// measure starts r.server, puts the load r.cell on it, and fills in the figures of r. It removes the
-// server's data afterwards.
+// measure starts r.server, runs the load r.cell against it, and stores the measurements in r. It removes the
+// server's data afterward.
 func (b *bench) measure(ctx context.Context, on machine, r *result) error {
 	p, err := newProcesses(on, b.programs[r.server.program])
 	if err != nil {
@@ -147,7 +147,7 @@ func (b *bench) measure(ctx context.Context, on machine, r *result) error {
 	}
 	r.startTime = time.Since(began)
 
-	// Called twice. The second call moves the counters of the first one to before.
+	// This is called twice. The second call moves the counters from the first into r.before.
 	atStartAndEnd := func() { r.before, r.after = r.after, p.counters() }
 	switch c := r.cell; {
 	case c.clients == 0:

@@ -6,14 +6,15 @@ import (
 	"time"
 )
 
-// column is a column of a table. text formats the value of a server's result. first is the result of the
-// row's first server.
+// column is a table column. Its text function formats the value for the result r, given the result of the
+// first server in the same row.
 type column struct {
 	head string
 	text func(r, first *result) string
 }
 
-// number returns a column with this number of decimal places. A negative value was not measured.
+// number returns a numeric column with the given number of decimal places. A negative value means "not
+// measured".
 func number(head string, places int, value func(*result) float64) column {
 	return column{head, func(r, _ *result) string {
 		if value(r) < 0 {

@@ -1,11 +1,12 @@
-// Command peers compares Cistern with other MQTT servers under the same load. The gateway has its default
-// configuration, and each cell takes a minute. The output is the Markdown tables of cross/bench/README.md, and
-// a last line with all cells in which Cistern was behind. Begin with table.go.
+// Command peers compares Cistern with other MQTT servers under the same load. The gateway uses its default
+// configuration, and each cell takes a minute. It prints the Markdown tables in cross/bench/README.md,
+// followed by a line that lists every cell in which Cistern was slower. To read the code, start with
+// table.go.
 //
-// A PUBACK does not mean the same on all servers. Cistern and NATS have synced the message to flash. Mosquitto
-// confirms from memory.
+// A PUBACK does not mean the same thing on every server. Cistern and NATS sync the message to disk first,
+// whereas Mosquitto acknowledges it from memory.
 //
-// Run it in its own folder, or with make bench-peers. It is a separate module, so that Cistern does not
+// Run it from its own directory, or with make bench-peers. It is a separate module so that Cistern does not
 // depend on nats-server.
 package main
 
@@ -50,7 +51,7 @@ func run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	fmt.Printf("%s, %s/%s, %s, %d processors, a disk that syncs in %s ms. Each cell takes %s. Messages are JSON of %d bytes, with QoS 1.\n",
+	fmt.Printf("%s, %s/%s, %s, %d CPUs, a disk that syncs in %s ms. Each cell takes %s. Messages are %d bytes of JSON, with QoS 1.\n",
 		time.Now().Format(time.DateOnly), runtime.GOOS, runtime.GOARCH, runtime.Version(), runtime.NumCPU(), millis(syncTime), b.duration, payloadBytes)
 	for _, t := range all {
 		err = errors.Join(err, b.run(ctx, t))
@@ -70,15 +71,15 @@ func parseFlags() (b *bench, s selection, err error) {
 			return nil
 		}
 	}
-	flag.DurationVar(&b.duration, "each", time.Minute, "length of a cell")
-	quick := flag.Bool("quick", false, "short cells, to test that everything runs")
+	flag.DurationVar(&b.duration, "each", time.Minute, "duration of each cell")
+	quick := flag.Bool("quick", false, "run short cells as a smoke test")
 	flag.Func("part", "comma-separated tables: single, idle, site, partitions, rest, board (default: all)", list(&s.tables))
 	flag.Func("only", "comma-separated servers: cistern, cistern-gateway, mosquitto, nats (default: all)", list(&s.servers))
-	flag.Func("cells", "comma-separated loads that replace those of the tables with messages: 16x32 is 16 clients with\n"+
+	flag.Func("cells", "comma-separated loads that override those of the tables that publish: 16x32 is 16 clients with\n"+
 		"32 messages in flight each, 1000@1 is 1,000 clients with 1 message a second each", list(&s.cells))
-	flag.IntVar(&s.partitions, "partitions", 2000, "partitions of the larger site in the table \"partitions\", 2,048 at most")
+	flag.IntVar(&s.partitions, "partitions", 2000, "partitions of the larger site in the \"partitions\" table, at most 2,048")
 	binary := flag.String("cistern", "", "the gateway's binary (default: compiled from this source tree)")
-	dir := flag.String("dir", "../../../build/peers-data", "folder for binaries and data, on the disk to test")
+	dir := flag.String("dir", "../../../build/peers-data", "directory for binaries and data, on the disk to test")
 	flag.Parse()
 
 	b.warmup, b.settle = time.Second, 5*time.Second
@@ -94,8 +95,8 @@ func parseFlags() (b *bench, s selection, err error) {
 	return b, s, os.MkdirAll(b.dir, 0o755)
 }
 
-// raiseFileLimit lets Mosquitto accept 10,000 connections. Go raises the limit only for its own process,
-// unless the program sets it.
+// raiseFileLimit lets Mosquitto accept 10,000 connections. The Go runtime raises the open file limit for its
+// own process, but child processes inherit it only if it is set explicitly.
 func raiseFileLimit() error {
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {

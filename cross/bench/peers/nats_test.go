@@ -18,7 +18,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// natsStream is the stream whose answer a nats-server awaits before each PUBACK.
+// natsStream is the JetStream stream whose response a nats-server waits for before it sends each PUBACK.
 const natsStream = "$MQTT_msgs"
 
 // natsUpstream is a nats-server and a gateway that drains to it, both configured as in docs/upstream.md.
@@ -68,7 +68,8 @@ func (c *natsUpstream) start() {
 	rigtest.Must(c.t, err)
 }
 
-// setStream creates or updates the stream. It takes up to maxMessages messages; -1: any number.
+// setStream creates or updates the stream, limiting it to maxMessages messages. A limit of -1 means
+// unlimited.
 func (c *natsUpstream) setStream(verb string, maxMessages int64) {
 	config := fmt.Sprintf(`{"name":%q,"subjects":["$MQTT.msgs.>"],"retention":"limits","discard":"new","max_msgs":%d}`, natsStream, maxMessages)
 	m, err := c.client.Request("$JS.API.STREAM."+verb+"."+natsStream, []byte(config), await.Limit)
@@ -79,7 +80,7 @@ func (c *natsUpstream) setStream(verb string, maxMessages int64) {
 	}
 }
 
-// count returns the number of messages in the stream, when the server answers.
+// count returns the number of messages in the stream, retrying until the server responds.
 func (c *natsUpstream) count() (n uint64) {
 	await.True(c.t, func() bool {
 		info, err := c.streams.StreamInfo(natsStream, natsgo.MaxWait(time.Second))
@@ -91,7 +92,7 @@ func (c *natsUpstream) count() (n uint64) {
 	return n
 }
 
-// each visits the records in the stream, with their subjects below the gateway's prefix.
+// each calls visit for each record in the stream, with the gateway's prefix removed from its subject.
 func (c *natsUpstream) each(visit func(subject string, payload []byte)) {
 	for i := range c.count() {
 		m, err := c.streams.GetMsg(natsStream, i+1)
@@ -102,13 +103,13 @@ func (c *natsUpstream) each(visit func(subject string, payload []byte)) {
 	}
 }
 
-// The server is killed, and its stream is full for a while. Each confirmed message arrives.
+// Every acknowledged message arrives, even though the server is killed and its stream is temporarily full.
 func TestNATSLosesNothing(t *testing.T) {
 	c, ledger := startNATSUpstream(t), rig.NewLedger()
 	fleet := rig.StartFleet(t.Context(), c.gateway.Address, ledger, 4, 10*time.Millisecond)
 	for range 3 {
 		before := c.count()
-		await.True(t, func() bool { return c.count() > before+100 }, "records at the centre")
+		await.True(t, func() bool { return c.count() > before+100 }, "records to arrive upstream")
 		c.server.Kill()
 		rigtest.Must(t, ledger.AwaitConfirmed(await.Context(t), 200))
 		c.start()
@@ -124,13 +125,13 @@ func TestNATSLosesNothing(t *testing.T) {
 		return nil
 	})
 	rigtest.Must(t, err)
-	t.Logf("%d messages confirmed, %d arrived twice", r.Confirmed, r.Duplicated)
+	t.Logf("%d messages acknowledged, %d arrived twice", r.Confirmed, r.Duplicated)
 	if r.Lost > 0 || r.Invented > 0 {
 		t.Errorf("%d lost, %d invented, want none; %s", r.Lost, r.Invented, r.Example)
 	}
 }
 
-// Topics that are no subjects of NATS arrive, and so does a record of nearly the largest size.
+// Records arrive even if their topics are not valid NATS subjects or their size is close to the limit.
 func TestNATSTopicsAndSizes(t *testing.T) {
 	c := startNATSUpstream(t)
 	device := paho.NewClient(paho.NewClientOptions().AddBroker(c.gateway.Address).SetConnectRetry(true).SetConnectRetryInterval(10 * time.Millisecond))

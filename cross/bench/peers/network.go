@@ -7,17 +7,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// inOwnNetwork calls do in a new network namespace, which has only a loopback interface. The namespace
-// belongs to one thread: do has to start processes and open connections without other goroutines.
-// Without root, do runs in the computer's network.
+// inOwnNetwork calls do in a new network namespace that has only a loopback interface. The namespace belongs
+// to a single thread, so do must start processes and open connections from the calling goroutine. Without
+// root, do runs in the host's network namespace.
 func inOwnNetwork(on machine, do func(machine) error) error {
 	done := make(chan error)
 	go func() {
-		runtime.LockOSThread() // never unlocked, so the thread ends with the goroutine
+		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 		on.hasOwnNetwork = unix.Unshare(unix.CLONE_NEWNET) == nil
 		if on.hasOwnNetwork {
 			if err := setLoopbackUp(); err != nil {
-				done <- fmt.Errorf("loopback interface of a new network namespace: %w", err)
+				done <- fmt.Errorf("bringing up the loopback interface of a new network namespace: %w", err)
 				return
 			}
 		}

@@ -15,21 +15,22 @@ import (
 	"cistern/cross/internal/rig"
 )
 
-// Names of the programs
+// Names of the server binaries.
 const (
 	cistern   = "cistern"
 	nats      = "nats-server"
 	mosquitto = "mosquitto"
 )
 
-// server is a server to measure. It has one or several processes of a program.
+// server is a server under test. It consists of one or more processes of the same binary.
 type server struct {
 	name    string
 	program string
 	start   func(context.Context, *processes) error // returns when the server is ready
 }
 
-// findPrograms fills in b.programs for the servers of the tables. It compiles Cistern and nats-server.
+// findPrograms fills in b.programs for the servers in the tables. It builds Cistern and nats-server from
+// source.
 func (b *bench) findPrograms(ctx context.Context, all []table) (err error) {
 	for _, t := range all {
 		for _, s := range t.rows[len(t.rows)-1].servers {
@@ -44,7 +45,7 @@ func (b *bench) findPrograms(ctx context.Context, all []table) (err error) {
 				err = rig.Build(ctx, ".", b.dir, "github.com/nats-io/nats-server/v2")
 			case mosquitto:
 				if path, err = rig.FindMosquitto(); err != nil {
-					err = fmt.Errorf("%w; -only cistern,nats measures without it", err)
+					err = fmt.Errorf("%w; -only cistern,nats runs without it", err)
 				}
 			}
 			if err != nil {
@@ -56,11 +57,11 @@ func (b *bench) findPrograms(ctx context.Context, all []table) (err error) {
 	return nil
 }
 
-// machine is where servers run.
+// machine is the environment in which servers run.
 type machine struct {
-	dir           string   // for their data
+	dir           string   // parent of the servers' data directories
 	commandPrefix []string // see rig.Gateway
-	hasOwnNetwork bool     // all packets on the loopback interface are theirs
+	hasOwnNetwork bool     // all packets on the loopback interface belong to the servers
 }
 
 // processes are the running processes of a server.
@@ -69,7 +70,7 @@ type processes struct {
 	binary    string
 	all       []*rig.Process
 	addresses []string // MQTT address of each process
-	oomKills  int64    // of the whole computer, before the start
+	oomKills  int64    // host-wide count before the server started
 }
 
 func newProcesses(on machine, binary string) (p *processes, err error) {
@@ -77,8 +78,8 @@ func newProcesses(on machine, binary string) (p *processes, err error) {
 	return &processes{machine: on, binary: binary, oomKills: oomKills()}, err
 }
 
-// add starts another process. config makes its configuration from its MQTT address and its data folder. The
-// name of that file becomes the last argument.
+// add starts another process. config generates the process's config file from its MQTT address and data
+// directory. The path of that file is passed as the last argument.
 func (p *processes) add(config func(address, data string) string, args ...string) error {
 	address, err := rig.FreeAddress()
 	if err != nil {
@@ -99,10 +100,10 @@ func (p *processes) add(config func(address, data string) string, args ...string
 
 func (p *processes) data(process int) string { return filepath.Join(p.dir, fmt.Sprint(process+1)) }
 
-// startTimeout is long enough for a cluster to form on a busy computer.
+// startTimeout is long enough for a cluster to form on a busy host.
 const startTimeout = time.Minute
 
-// awaitConfirm waits until each process has confirmed a message.
+// awaitConfirm waits until each process has acknowledged a message.
 func (p *processes) awaitConfirm(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -125,8 +126,8 @@ func (p *processes) awaitConfirm(ctx context.Context) error {
 
 var errOutOfMemory = errors.New("killed: out of memory")
 
-// explain adds the end of each process's output to err, if err is not nil. It returns errOutOfMemory if the
-// kernel has killed a process meanwhile.
+// explain appends the tail of each process's output to err, unless err is nil. It returns errOutOfMemory
+// instead if the OOM killer has run since the server started.
 func (p *processes) explain(err error) error {
 	if err == nil {
 		return nil
@@ -150,13 +151,13 @@ func (p *processes) stop() {
 	syscall.Sync()
 }
 
-// counters are the counters of a server and its machine at one time.
+// counters is a snapshot of the counters of a server and its host.
 type counters struct {
-	rig.Usage // CPU of all processes, memory of the largest
+	rig.Usage // total CPU of all processes; memory of the largest
 	at        time.Time
-	written   int64 // bytes, by the disk; -1 if not counted
+	written   int64 // bytes written to the disk; -1 if not counted
 	packets   int64 // -1 if not counted
-	err       error // a process has ended
+	err       error // set if a process has exited
 }
 
 func (p *processes) counters() counters {
@@ -180,7 +181,8 @@ func (p *processes) counters() counters {
 
 func oomKills() int64 { return readCounter("/proc/vmstat", "\noom_kill ", 0) }
 
-// readCounter returns a number that follows a label in a file, or -1. The first one has index 0.
+// readCounter returns the number at the given zero-based index among the fields that follow label in a file,
+// or -1 if there is none.
 func readCounter(file, label string, index int) int64 {
 	text, _ := os.ReadFile(file)
 	_, rest, _ := strings.Cut(string(text), label)

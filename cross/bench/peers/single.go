@@ -13,7 +13,7 @@ var (
 	singleMosquitto = server{"mosquitto", mosquitto, single(mosquittoConfig, "-c")}
 )
 
-// single returns the start function of a server with one process.
+// single returns the start function for a single-process server.
 func single(config func(address, data string) string, args ...string) func(context.Context, *processes) error {
 	return func(ctx context.Context, p *processes) error {
 		if err := p.add(config, args...); err != nil {
@@ -23,12 +23,13 @@ func single(config func(address, data string) string, args ...string) func(conte
 	}
 }
 
-// cisternConfig has no tuning. It ends in [gateway], so that a site can add the name.
+// cisternConfig returns an untuned config. It ends with the [gateway] table so that a site can append the
+// gateway's name.
 func cisternConfig(address, data string) string {
 	return fmt.Sprintf("[[mqtt.listener]]\naddress = %q\n[gateway]\ndata = %q\n", address, data)
 }
 
-// natsConfig syncs every write.
+// natsConfig returns a config generator for a server that syncs every write.
 func natsConfig(replicas int) func(address, data string) string {
 	return func(address, data string) string {
 		return fmt.Sprintf(`server_name: bench-%s
@@ -39,7 +40,8 @@ mqtt { listen: %q, stream_replicas: %d }
 	}
 }
 
-// mosquittoConfig has the persistence settings of Debian's package: the state is saved every 30 minutes.
+// mosquittoConfig returns a config with the persistence settings of the Debian package, which saves state
+// every 30 minutes.
 func mosquittoConfig(address, data string) string {
 	host, port, _ := net.SplitHostPort(address)
 	return fmt.Sprintf("listener %s %s\nallow_anonymous true\npersistence true\npersistence_file %s.db\n", port, host, data)

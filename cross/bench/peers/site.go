@@ -28,7 +28,7 @@ func freeAddresses(n int) (all []string, err error) {
 	return all, err
 }
 
-// cisternSite is a site of three gateways. With one partition and no partitioner it has the default stream.
+// cisternSite returns a three-node site. With one partition and no partitioner, it uses the default stream.
 func cisternSite(name string, partitions int, partitioner string) server {
 	return server{name, cistern, func(ctx context.Context, p *processes) error {
 		key := filepath.Join(p.dir, "site.key")
@@ -55,7 +55,8 @@ func cisternSite(name string, partitions int, partitioner string) server {
 	}}
 }
 
-// streamsConfig declares streams that have this number of partitions together. All messages go to the first.
+// streamsConfig declares streams with the given total number of partitions. All messages go to the first
+// stream.
 func streamsConfig(partitions int, partitioner string) (config string) {
 	if partitions == 1 && partitioner == "" {
 		return ""
@@ -71,7 +72,7 @@ func streamsConfig(partitions int, partitioner string) (config string) {
 	return config
 }
 
-// awaitSync waits until all partitions have all replicas in sync and are led by their preferred leader.
+// awaitSync waits until every partition has a full ISR and is led by its preferred leader.
 func awaitSync(ctx context.Context, socket string, partitions int) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -93,15 +94,15 @@ func awaitSync(ctx context.Context, socket string, partitions int) error {
 	}
 }
 
-// checkSync returns an error that names the first partition for which awaitSync waits.
+// checkSync returns an error that names the first partition that awaitSync is still waiting for.
 func checkSync(d *api.Document, partitions int) error {
 	for _, s := range d.Streams {
 		if metadata.IsTable(s.Name) {
-			continue // not declared: the site creates these later
+			continue // not declared in the config; the site creates these later
 		}
 		for _, p := range s.Partitions {
 			if len(p.ISR) != members || p.UnderReplicated || p.Leader != p.Replicas[0] {
-				return fmt.Errorf("%s/%d has the replicas %v, the ISR %v and the leader %q", s.Name, p.Partition, p.Replicas, p.ISR, p.Leader)
+				return fmt.Errorf("%s/%d has replicas %v, ISR %v and leader %q", s.Name, p.Partition, p.Replicas, p.ISR, p.Leader)
 			}
 			partitions--
 		}
@@ -112,9 +113,9 @@ func checkSync(d *api.Document, partitions int) error {
 	return nil
 }
 
-// natsCluster is a JetStream cluster of three servers. With sync_interval "always", a PUBACK means that
-// two of them have synced the message in their raft log. There are no subscribers, so NATS does not store
-// messages outside of the raft log. This is a little less work than in normal use.
+// natsCluster is a three-server JetStream cluster. With sync_interval "always", a PUBACK means that two
+// servers have synced the message to their Raft logs. There are no subscribers, so NATS does not store
+// messages outside the Raft log, which is slightly less work than in normal use.
 var natsCluster = server{"nats", nats, func(ctx context.Context, p *processes) error {
 	routes, err := freeAddresses(members)
 	if err != nil {

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// table is a table of results. Each load of a row is measured with each server of the row.
+// table is a table of results. Each row's load is measured against each of the row's servers.
 type table struct {
 	name    string
 	title   string
@@ -20,17 +20,17 @@ type row struct {
 	servers []server
 }
 
-// cell is a load. Without clients the servers are at rest.
+// cell describes a load. With zero clients, the servers are idle.
 type cell struct {
 	clients  int
-	inFlight int // messages in flight per client; 0: the clients only ping
-	rate     int // messages per second of each client; 0: as fast as possible
+	inFlight int // messages in flight per client; 0 means the clients only ping
+	rate     int // messages per second per client; 0 means as fast as possible
 }
 
 func (c cell) String() string {
 	switch {
 	case c.clients == 0:
-		return "at rest"
+		return "no clients"
 	case c.inFlight == 0:
 		return fmt.Sprintf("%d idle", c.clients)
 	case c.rate > 0:
@@ -54,7 +54,8 @@ func parseCell(text string) (cell, error) {
 	return cell{}, fmt.Errorf("-cells %q: want a load like 16x32 or 1000@1", text)
 }
 
-// tables returns the default run: 29 cells. partitions is the size of the site with many partitions.
+// tables returns the tables of the default run, 29 cells in all. partitions is the partition count of the
+// larger site in the "partitions" table.
 func tables(partitions int) []table {
 	rows := func(servers []server, cells ...cell) (all []row) {
 		for _, c := range cells {
@@ -66,7 +67,7 @@ func tables(partitions int) []table {
 	site, byGateway := cisternSite("cistern", 1, ""), cisternSite("cistern-gateway", members, "gateway")
 	return []table{{
 		name: "single", title: "One gateway",
-		remark:  "Cistern and NATS (`sync_interval: always`) sync each message before they confirm it. Mosquitto confirms from memory.",
+		remark:  "Cistern and NATS (`sync_interval: always`) sync each message before they acknowledge it. Mosquitto acknowledges from memory.",
 		rows:    rows([]server{singleCistern, singleNATS, singleMosquitto}, one, few, many),
 		columns: []column{rate, ratio, lasting, p50, p99, cpu, peakRSS, anonymous},
 	}, {
@@ -75,31 +76,31 @@ func tables(partitions int) []table {
 		rows:    rows([]server{singleCistern, singleMosquitto}, cell{clients: 10_000}),
 		columns: []column{firstRSS, lastRSS, peakRSS, anonymous, core},
 	}, {
-		name: "site", title: "A site of three gateways",
-		remark: "Three replicas, beside NATS R3 with `sync_interval: always`. cistern-gateway has `partitions = 3` and `partitioner = \"gateway\"`.\n" +
+		name: "site", title: "A three-node site",
+		remark: "Three replicas, compared with NATS R3 with `sync_interval: always`. cistern-gateway has `partitions = 3` and `partitioner = \"gateway\"`.\n" +
 			"The single client sends to each server in turn. CPU is the sum of the three processes, RSS that of the largest.\n" +
-			"Written bytes are counted by the disk, so they include those of other programs.",
+			"Bytes written are counted at the disk, so they include writes by other processes.",
 		rows:    slices.Concat(rows([]server{site, natsCluster}, one), rows([]server{site, byGateway, natsCluster}, few, many)),
 		columns: []column{rate, ratio, lasting, p50, p99, cpu, written, peakRSS, anonymous},
 	}, {
 		name: "partitions", title: "A site with few and with many partitions",
-		remark:  fmt.Sprintf("Each client has one topic. Their stream has %d partitions at most, and idle streams have the rest.", maxStreamPartitions),
+		remark:  fmt.Sprintf("Each client has one topic. Their stream has at most %d partitions, and idle streams have the rest.", maxStreamPartitions),
 		rows:    rows([]server{cisternSite("16 partitions", 16, ""), cisternSite(fmt.Sprint(partitions, " partitions"), partitions, "")}, few),
 		columns: []column{rate, lasting, p50, p99, cpu, peakRSS, anonymous},
 	}, {
-		name: "rest", title: "A site at rest",
+		name: "rest", title: "An idle site",
 		remark:  "Packets and CPU are the sums of the three processes, RSS is that of the largest. Counting packets needs root.",
 		rows:    rows([]server{site, natsCluster}, cell{}),
 		columns: []column{packets, core, lastRSS, anonymous},
 	}, {
 		name: "board", title: "A small board", isBoard: true,
-		remark:  "Cistern syncs each message before it confirms it. Mosquitto confirms from memory.",
+		remark:  "Cistern syncs each message before it acknowledges it. Mosquitto acknowledges from memory.",
 		rows:    rows([]server{singleCistern, singleMosquitto}, few, many, cell{1000, 1, 1}),
 		columns: []column{rate, ratio, lasting, p50, p99, core, peakRSS, anonymous, start},
 	}}
 }
 
-// selection has the tables, servers and cells to measure. An empty list selects the default.
+// selection lists the tables, servers and cells to measure. An empty list selects the default.
 type selection struct {
 	tables, servers, cells []string
 	partitions             int

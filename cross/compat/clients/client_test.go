@@ -18,21 +18,21 @@ import (
 	"cistern/cross/internal/rig/rigtest"
 )
 
-// client is the running program of a library.
+// client is a running test program for one library.
 type client struct {
 	name  string
 	topic string
 	input io.Writer
-	sent  []string // readings since the last check
+	sent  []string // readings sent since the last check
 
-	ackedBefore []string // those of them that were acknowledged before the fault
+	ackedBefore []string // the subset of sent that was acknowledged before the fault
 
 	mu     sync.Mutex
-	output map[string]map[string]int // number of lines by their first word and their reading
-	reason string                    // of the last refused reading
+	output map[string]map[string]int // line counts, by first word and reading
+	reason string                    // why the most recently rejected reading failed
 }
 
-// startClient runs the program of a library with a version of MQTT.
+// startClient starts a library's test program with the given MQTT version.
 func startClient(t *testing.T, l library, version string, publishAt, subscribeAt *rig.Uplink) *client {
 	t.Helper()
 	name := l.name + " " + map[string]string{"4": "3.1.1", "5": "5"}[version]
@@ -79,7 +79,7 @@ func (c *client) addLine(line string) {
 	}
 }
 
-// count returns how often the program has printed this word with this reading.
+// count returns how many times the program has printed the given word for the given reading.
 func (c *client) count(word, reading string) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -89,18 +89,17 @@ func (c *client) count(word, reading string) int {
 // publish sends a reading to the program.
 func (c *client) publish(qos int, reading string) {
 	c.sent = append(c.sent, reading)
-	fmt.Fprintln(c.input, qos, reading) // after an error, the reading is not accepted
+	fmt.Fprintln(c.input, qos, reading) // if this fails, the reading shows up as not accepted
 }
 
-// hasReadingInTransit reports whether a reading is in transit: it was neither refused nor received by the
-// subscriber.
+// hasReadingInTransit reports whether any reading has been neither rejected nor received by the subscriber.
 func (c *client) hasReadingInTransit() bool {
 	return slices.ContainsFunc(c.sent, func(r string) bool {
 		return c.count("refused", r) == 0 && (c.count("accepted", r) == 0 || c.count("got", r) == 0)
 	})
 }
 
-// prefixed writes the stderr of a program to the test's log.
+// prefixed writes a program's stderr to the test log, prefixed with the program's name.
 type prefixed struct {
 	t    *testing.T
 	name string

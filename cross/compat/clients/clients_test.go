@@ -24,8 +24,8 @@ import (
 // library is an MQTT library.
 type library struct {
 	name     string
-	versions string   // of MQTT; 4 means 3.1.1
-	command  []string // runs its program in the folder programs
+	versions string   // MQTT versions, one digit each; 4 means 3.1.1
+	command  []string // runs its test program from the programs directory
 }
 
 var testedLibraries = []library{
@@ -41,7 +41,7 @@ var testedLibraries = []library{
 	{"Node-RED", "45", []string{"node", "nodered.js"}},
 }
 
-// java returns the command for a Java program. Java compiles it before it runs it.
+// java returns the command that compiles and runs a Java source file.
 func java(program string) []string {
 	return []string{"java", "-XX:TieredStopAtLevel=1", "-Xmx64m", "-cp", libraries + "/java/*", program + ".java"}
 }
@@ -62,7 +62,7 @@ func TestMain(m *testing.M) {
 	}, nil)
 }
 
-// faults are the faults of the gateway that all clients publish to.
+// faults are injected into the gateway that all clients publish to.
 var faults = []struct {
 	name       string
 	begin, end func(t *testing.T, g, other *rig.Gateway)
@@ -90,13 +90,14 @@ func run(t *testing.T, g *rig.Gateway, args ...string) string {
 }
 
 const (
-	readingsBefore = 50  // readings of each client before each fault
-	readings       = 200 // readings of each client for each fault, with those before it
+	readingsBefore = 50  // readings per client before each fault
+	readings       = 200 // readings per client for each fault, including readingsBefore
 	interval       = 100 * time.Millisecond
 )
 
-// Each reading that a library has accepted is stored, and its subscriber receives it. With QoS 2 it is
-// stored once. Clients have one address, which leads to another gateway after a fault. (3 min)
+// Every reading that a library accepts is stored and delivered to its subscriber. With QoS 2 it is stored
+// exactly once. Clients use a single address, which is redirected to another gateway after each fault. The
+// test takes 3 minutes.
 func TestLibrariesLoseNothing(t *testing.T) {
 	for _, dir := range []string{"python", "node_modules", "java"} {
 		if _, err := os.Stat(filepath.Join(libraries, dir)); err != nil {
@@ -144,8 +145,8 @@ func TestLibrariesLoseNothing(t *testing.T) {
 	}
 }
 
-// movingAddress returns a proxy to a gateway, so that clients keep one address. Restore makes new connections go to
-// another gateway.
+// movingAddress returns a proxy to a gateway, which gives clients a stable address. Calling Restore on it
+// redirects new connections to another gateway.
 func movingAddress(t *testing.T, g *rig.Gateway) *rig.Uplink {
 	u, err := rig.NewUplink()
 	rigtest.Must(t, err)
@@ -168,12 +169,12 @@ func readStored(t *testing.T, g *rig.Gateway) map[string]map[string]int {
 	return stored
 }
 
-// noteFault notes which readings were acknowledged before a fault began.
+// noteFault records which readings were acknowledged before a fault started.
 func (c *client) noteFault() {
 	c.ackedBefore = slices.DeleteFunc(slices.Clone(c.sent), func(r string) bool { return c.count("confirmed", r) == 0 })
 }
 
-// exception returns the exception under which the n-th reading may be stored twice, or "".
+// exception returns the exception that allows the nth reading to be stored twice, or "" if there is none.
 func (c *client) exception(fault string, n int, reading string) guarantees.Exception {
 	isQoS2 := n%2 == 1
 	switch {
@@ -181,7 +182,7 @@ func (c *client) exception(fault string, n int, reading string) guarantees.Excep
 		return ""
 	case !isQoS2:
 		return guarantees.DeviceResends
-	case fault == "paused" && n < readingsBefore: // the paused gateway stores it when it continues
+	case fault == "paused" && n < readingsBefore: // the paused gateway stores it when it resumes
 		return guarantees.QoS2Failover
 	}
 	return ""
@@ -202,17 +203,17 @@ func (c *client) check(t *testing.T, fault string, stored map[string]int) {
 		}
 		isQoS2, rejected := n%2 == 1, c.count("refused", r) > 0
 		addIf(rejected, "refused")
-		addIf(rejected && stored[r] == 0, "refused, and not stored")
+		addIf(rejected && stored[r] == 0, "rejected and not stored")
 		addIf(!rejected && stored[r] == 0, "missing")
-		addIf(c.count("confirmed", r) > 0 && stored[r] == 0, "confirmed, but missing")
+		addIf(c.count("confirmed", r) > 0 && stored[r] == 0, "acknowledged but missing")
 		addIf(stored[r] > 1 && c.exception(fault, n, r) == "", "stored twice")
 		addIf(stored[r] > 0 && c.count("got", r) == 0, "not received")
 		addIf(isQoS2 && stored[r] == 1 && c.count("got", r) > 1, "received twice")
 	}
-	t.Logf("%-22s %-9s of %d readings: missing %d, stored twice %d, not received %d, received twice %d; refused %d (not stored %d) %s",
+	t.Logf("%-22s %-9s of %d readings: missing %d, stored twice %d, not received %d, received twice %d; rejected %d (not stored %d) %s",
 		c.name, fault, len(c.sent), len(problems["missing"]), len(problems["stored twice"]), len(problems["not received"]),
-		len(problems["received twice"]), len(problems["refused"]), len(problems["refused, and not stored"]), reason)
-	for _, problem := range []string{"missing", "confirmed, but missing", "stored twice", "not received"} {
+		len(problems["received twice"]), len(problems["refused"]), len(problems["rejected and not stored"]), reason)
+	for _, problem := range []string{"missing", "acknowledged but missing", "stored twice", "not received"} {
 		if readings := problems[problem]; len(readings) > 0 {
 			t.Errorf("%s, %s: %s: %.300s", c.name, fault, problem, fmt.Sprint(readings))
 		}

@@ -22,10 +22,10 @@ import (
 	"cistern/gossip/base/porttest"
 )
 
-// scriptTimeout is for a script of a suite. The slowest one takes a minute.
+// scriptTimeout limits the run time of one script of a suite. The slowest takes a minute.
 const scriptTimeout = 5 * time.Minute
 
-// program is the path of the compiled gateway.
+// program is the path of the gateway binary.
 var program string
 
 func TestMain(m *testing.M) {
@@ -39,7 +39,7 @@ func TestMain(m *testing.M) {
 	}, nil)
 }
 
-// suite returns the folder of a suite. If it is missing, the test is skipped.
+// suite returns the directory of a suite, or skips the test if it is missing.
 func suite(t *testing.T, name string) string {
 	t.Helper()
 	all := os.Getenv("CISTERN_SUITES")
@@ -49,13 +49,13 @@ func suite(t *testing.T, name string) string {
 	dir, err := filepath.Abs(filepath.Join(all, name))
 	rigtest.Must(t, err)
 	if _, err := os.Stat(dir); err != nil {
-		t.Skipf("%s has no checkout of github.com/eclipse/%s: run `make suites`, or set CISTERN_SUITES to the folder with the suites", dir, name)
+		t.Skipf("%s has no checkout of github.com/eclipse/%s: run `make suites`, or set CISTERN_SUITES to the directory that contains the suites", dir, name)
 	}
 	return dir
 }
 
-// launcher writes a shell script and returns its path. The script starts a new gateway on the port in its
-// first argument. more is TOML for the table [mqtt].
+// launcher writes a shell script and returns its path. The script starts a new gateway on the port given as
+// its first argument. The TOML in more is added to the [mqtt] table.
 func launcher(t *testing.T, more string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -86,8 +86,8 @@ exec '%s' run --config "$dir/cistern.toml"
 	return path
 }
 
-// python runs a Python script and returns its output. The environment variable GATEWAY has the path of the
-// launcher.
+// python runs a Python script and returns its output. The path of the launcher is passed in the GATEWAY
+// environment variable.
 func python(t *testing.T, gateway, dir string, args ...string) (string, error) {
 	t.Helper()
 	cmd := exec.CommandContext(rigtest.Within(t, scriptTimeout), "python3", args...)
@@ -100,17 +100,17 @@ func python(t *testing.T, gateway, dir string, args ...string) (string, error) {
 	return string(out), err
 }
 
-// paho is a Python program that runs a script of the paho suite with a new gateway.
+// paho is a Python wrapper that runs a script of the paho suite against a new gateway.
 //
 //go:embed paho.py
 var paho string
 
-// notAuthorized changes the reason code that the suite expects for a refused subscription from 0x80 to 0x87,
-// not authorized.
+// notAuthorized changes the reason code that the suite expects for a rejected subscription from 0x80 to 0x87
+// (Not authorized).
 var notAuthorized = strings.NewReplacer("value in [0, 1, 2, 0x80]", "value in [0, 1, 2, 0x87]", "[0].value == 0x80", "[0].value == 0x87")
 
-// pahoAttempts is how often a script of the suite may run. It waits only 0.2 s for some answers, which is too
-// short on a busy machine.
+// pahoAttempts is the maximum number of times a script of the suite is run. The suite waits only 0.2 s for
+// some responses, which is too short on a busy host.
 const pahoAttempts = 3
 
 func TestPahoSuite(t *testing.T) {
@@ -141,30 +141,30 @@ func TestPahoSuite(t *testing.T) {
 	}
 }
 
-// sameMeaning is Python code that is added to the Mosquitto suite. It compares packets by their meaning, not byte
-// by byte.
+// sameMeaning is Python code that is appended to the Mosquitto suite to make it compare packets semantically
+// rather than byte by byte.
 //
 //go:embed same_meaning.py
 var sameMeaning string
 
-// needsConfig matches scripts that need a configuration file or a plugin of Mosquitto.
+// needsConfig matches scripts that need a Mosquitto config file or plugin.
 var needsConfig = regexp.MustCompile(`write_config|use_conf|start_broker\(.*cmd=|plugin|clean-session-core`)
 
-// skipped are the scripts that are not run, with the reasons.
+// skipped maps each script that is not run to the reason.
 var skipped = map[string]string{
 	"01-connect-575314":                        "uses a client id of 65,000 bytes; the gateway allows 256",
 	"02-subpub-qos0-long-topic":                "expects an error for topics with more than 200 levels; the gateway limits only filters",
-	"02-subpub-recover-subscriptions":          "expects one order for the messages of a shared and another subscription; MQTT 5 has none (4.6), and the gateway reads them apart",
-	"02-subscribe-long-topic":                  "the same",
-	"03-publish-long-topic":                    "the same",
+	"02-subpub-recover-subscriptions":          "expects a fixed order across a shared and a regular subscription; MQTT 5 defines none (4.6), and the gateway reads them separately",
+	"02-subscribe-long-topic":                  "same as 02-subpub-qos0-long-topic",
+	"03-publish-long-topic":                    "same as 02-subpub-qos0-long-topic",
 	"03-publish-qos1-queued-bytes":             "needs Python 2, and Mosquitto does not run it either",
-	"03-publish-qos2-dup":                      "expects a closed connection after the third repetition of a message; the gateway answers each one",
+	"03-publish-qos2-dup":                      "expects a disconnect after the third retransmission of a message; the gateway responds to each one",
 	"07-will-control":                          "uses a topic of Mosquitto's dynamic security plugin",
-	"07-will-delay":                            "expects the will after its delay; the session ends with the connection, so the will is due at once (MQTT-3.1.2-8)",
-	"07-will-delay-reconnect":                  "the same",
-	"12-prop-assigned-client-identifier":       "compares the length of CONNACK, which depends on limits and client ids of the server",
+	"07-will-delay":                            "expects the will after its delay; the session ends with the connection, so the will is due immediately (MQTT-3.1.2-8)",
+	"07-will-delay-reconnect":                  "same as 07-will-delay",
+	"12-prop-assigned-client-identifier":       "compares the length of CONNACK, which depends on the server's limits and client ids",
 	"12-prop-maximum-packet-size-publish-qos1": "expects a packet of 21 bytes with a Maximum Packet Size of 20: Mosquitto does not count the first byte",
-	"12-prop-maximum-packet-size-publish-qos2": "the same",
+	"12-prop-maximum-packet-size-publish-qos2": "same as 12-prop-maximum-packet-size-publish-qos1",
 }
 
 func TestMosquittoSuite(t *testing.T) {

@@ -17,15 +17,15 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// login is how a client connects.
+// login holds the parameters with which a client connects.
 type login struct {
 	listener       int
-	host           string // may be one that the listener does not have
+	host           string // may be an address that the listener is not bound to
 	version        packet.Version
 	id             string
 	user, password string // "" for none
 	cert           string // a key of files.certs, or ""
-	maxTLS         uint16 // 0 for the newest
+	maxTLS         uint16 // 0 for the latest TLS version
 	keepsSession   bool
 	will           *message
 }
@@ -35,7 +35,7 @@ type message struct {
 	topic, payload string
 	qos            byte
 	retain         bool
-	properties     string // "", or the value of a user property, the content type and the correlation data
+	properties     string // if not empty, used as a user property, the content type and the correlation data
 }
 
 func (m message) encodeProperties(p *packet.Properties) {
@@ -48,8 +48,8 @@ func (m message) encodeProperties(p *packet.Properties) {
 
 // event is something that a client has observed.
 type event struct {
-	kind   packet.Type // CONNACK, SUBACK, PUBACK (also for PUBREC) or PUBLISH; DISCONNECT if the broker has closed the connection
-	result string      // of all but PUBLISH
+	kind   packet.Type // CONNACK, SUBACK, PUBACK (also for PUBREC) or PUBLISH; DISCONNECT if the broker closed the connection
+	result string      // unused for PUBLISH
 	message
 }
 
@@ -60,20 +60,21 @@ func (e event) String() string {
 	return fmt.Sprintf("PUBLISH %s %q QoS %d retain %t %s", e.topic, e.payload, e.qos, e.retain, e.properties)
 }
 
-// syncPayload begins the messages with which the harness waits for a broker. They are no events.
+// syncPayload is the payload prefix of the messages that the harness uses to synchronize with a broker. They
+// are not recorded as events.
 const syncPayload = "sync "
 
-// client is a connection that acknowledges all deliveries, and records events.
+// client is a connection that acknowledges all deliveries and records events.
 type client struct {
 	conn    net.Conn
 	version packet.Version
 	lastID  uint16
 	closed  chan struct{}
-	changed chan struct{} // gets a value after each packet
+	changed chan struct{} // signaled after each packet
 
-	mu        sync.Mutex // also for writes
+	mu        sync.Mutex // also serializes writes to conn
 	events    []event
-	responses int // to the packets of this client that need one
+	responses int // number of responses received to this client's requests
 	requests  int
 	syncs     map[string]bool // the payloads and topics of sync messages that have arrived
 	leaving   bool
@@ -107,7 +108,7 @@ func dial(l *listener, port int, f *files, in login) (net.Conn, error) {
 	return ws, nil
 }
 
-// connect logs in. The client is nil if it was rejected, at any layer.
+// connect connects and authenticates. It returns a nil client if the connection was rejected at any layer.
 func connect(l *listener, port int, f *files, in login) (*client, event) {
 	rejected := event{kind: packet.TypeConnack, result: "rejected"}
 	conn, err := dial(l, port, f, in)
@@ -115,7 +116,7 @@ func connect(l *listener, port int, f *files, in login) (*client, event) {
 		return nil, rejected
 	}
 	_ = conn.SetDeadline(time.Now().Add(await.Limit))
-	_, _ = conn.Write(in.packet()) // the read has the error
+	_, _ = conn.Write(in.packet()) // the read below reports any error
 	reader := packet.NewReader(conn, packet.MaxRemainingLength, nil)
 	var ack packet.Connack
 	if h, body, err := reader.Next(); err != nil || h.Type != packet.TypeConnack || ack.Decode(in.version, body) != nil || ack.Reason != packet.Success {
@@ -159,7 +160,7 @@ func (c *client) read(in *packet.Reader) {
 	}
 }
 
-// handle handles a packet. mu is held.
+// handle processes an incoming packet. The caller must hold mu.
 func (c *client) handle(h packet.Header, body []byte) error {
 	var ack packet.Ack
 	switch h.Type {
@@ -220,19 +221,21 @@ func (c *client) ack(t packet.Type, id uint16) error {
 	return err
 }
 
-// send writes packets, of which some need a response. It reports whether these arrive, or the connection ends, in time.
+// send writes packets and waits for the given number of responses, or for the connection to close. It returns
+// false on timeout.
 func (c *client) send(packets []byte, responses int) bool {
 	c.mu.Lock()
 	c.requests += responses
-	_, _ = c.conn.Write(packets) // the reader has the error
+	_, _ = c.conn.Write(packets) // the read loop reports any error
 	c.mu.Unlock()
 	return c.await(func() bool { return c.responses >= c.requests })
 }
 
-// patience is how long a client waits for something that a broker owes it.
+// patience is how long a client waits for an expected packet from a broker.
 var patience = await.Limit
 
-// await reports whether a condition, which is checked with mu held, comes true in time, or the connection ends.
+// await waits until condition is true or the connection closes, and returns false on timeout. It calls
+// condition with mu held.
 func (c *client) await(condition func() bool) bool {
 	timeout := time.After(patience)
 	for {
@@ -252,12 +255,13 @@ func (c *client) await(condition func() bool) bool {
 	}
 }
 
-// ping returns when the broker has handled all earlier packets, and the client all that the broker had sent before.
+// ping waits until the broker has processed all earlier packets, and the client has processed everything that
+// the broker sent before its response.
 func (c *client) ping() bool { return c.send(packet.AppendPingreq(nil), 1) }
 
 const syncID = 0xffff // the packet id of a sync message
 
-// publish sends messages in one write, and waits for their acknowledgments.
+// publish sends messages in a single write and waits for their acknowledgments.
 func (c *client) publish(all ...message) bool {
 	var packets []byte
 	responses := 0
@@ -291,7 +295,8 @@ func (c *client) unsubscribe(filter string) bool {
 	return c.send(p.AppendTo(nil, c.version), 1)
 }
 
-// leave ends the connection, and waits until the broker has closed it. Without a DISCONNECT the broker publishes the will.
+// leave closes the connection and waits for the broker to close its side. If no DISCONNECT is sent, the
+// broker publishes the will.
 func (c *client) leave(isPolite bool) bool {
 	c.mu.Lock()
 	c.leaving = true
@@ -304,7 +309,7 @@ func (c *client) leave(isPolite bool) bool {
 	return c.await(func() bool { return false })
 }
 
-// take returns the events since the last call.
+// take returns the events since the previous call and clears them.
 func (c *client) take() (all []event) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

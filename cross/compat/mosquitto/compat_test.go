@@ -28,7 +28,7 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// binary is the path of the compiled gateway.
+// binary is the path of the gateway binary.
 var binary string
 
 func TestMain(m *testing.M) {
@@ -40,13 +40,14 @@ func TestMain(m *testing.M) {
 
 const scriptLength = 80
 
-// The fixed seeds have a reported difference, several listeners without a bridge (twice), and several with one.
+// The fixed seeds cover a difference that the importer reports, multiple listeners without a bridge (twice),
+// and multiple listeners with a bridge.
 func TestStandalone(t *testing.T) { forSeeds(t, 1, 1, 3, 5, 4) }
 
 func TestThreeNodes(t *testing.T) { forSeeds(t, 3, 12) }
 
-// forSeeds compares a site of some gateways with Mosquitto. CISTERN_SEED replaces the seeds by one, and CISTERN_COMPAT_SEEDS by
-// that many new ones.
+// forSeeds compares a site with the given number of gateways against Mosquitto, once per seed. CISTERN_SEED
+// overrides the seeds with a single one, and CISTERN_COMPAT_SEEDS with that many random ones.
 func forSeeds(t *testing.T, gateways int, seeds ...uint64) {
 	if n, _ := strconv.Atoi(os.Getenv("CISTERN_COMPAT_SEEDS")); n > 0 {
 		for seeds, patience = nil, 20*time.Second; len(seeds) < n; {
@@ -88,7 +89,7 @@ func compare(t *testing.T, seed uint64, gateways int) {
 			deliveries += len(got[name])
 		}
 	}
-	t.Logf("%d logins, %d steps, %d events, bridge: %t", len(probes), len(script), deliveries, s.bridge != nil)
+	t.Logf("%d connection probes, %d steps, %d events, bridge: %t", len(probes), len(script), deliveries, s.bridge != nil)
 }
 
 func merged(a, b outcome) outcome {
@@ -108,13 +109,13 @@ func checkNotMoreOpen(t *testing.T, probes []step, mosquitto, cistern *runner) {
 	for _, step := range probes {
 		want, got := mosquitto.run(step, nil)[step.client], cistern.run(step, nil)[step.client]
 		if want[0].result == "rejected" && got[0] != want[0] {
-			t.Errorf("%s: Mosquitto rejects it, and Cistern sends %s", step, got[0])
+			t.Errorf("%s: Mosquitto rejects it, but Cistern sends %s", step, got[0])
 		}
 	}
-	t.Logf("%d logins; the importer has reported a difference", len(probes))
+	t.Logf("%d connection probes; the importer reported a difference", len(probes))
 }
 
-// newBroker chooses the ports of a broker, and starts the other end of its bridge.
+// newBroker allocates a broker's ports and starts the remote end of its bridge.
 func newBroker(t *testing.T, name string, s *scenario, gateways int) (b *broker, remote string) {
 	b = &broker{name: name, ports: make([][]int, gateways)}
 	for i := range b.ports {
@@ -153,7 +154,8 @@ func startMosquitto(t *testing.T, s *scenario, f *files) *broker {
 	return b
 }
 
-// startImport imports the configuration for each gateway, and starts them. same is false if the importer has reported a difference.
+// startImport imports the configuration for each gateway and starts the gateways. The boolean result is false
+// if the importer reported a difference.
 func startImport(t *testing.T, s *scenario, f *files, gateways int) (b *broker, same bool) {
 	b, remote := newBroker(t, "Cistern", s, gateways)
 	siteTables := newSiteTables(t, gateways)
@@ -176,7 +178,7 @@ func startImport(t *testing.T, s *scenario, f *files, gateways int) (b *broker, 
 		await.NoError(t, g.Start(t.Context()))
 		t.Cleanup(func() {
 			if g.Kill(); t.Failed() && i == 0 {
-				t.Logf("the import:\n%s\nthe log of %s:\n%s", &stdout, g.Name, g.Process().Output())
+				t.Logf("imported config:\n%s\nlog of %s:\n%s", &stdout, g.Name, g.Process().Output())
 			}
 		})
 		all = append(all, g)
@@ -187,7 +189,8 @@ func startImport(t *testing.T, s *scenario, f *files, gateways int) (b *broker, 
 	return b, same
 }
 
-// newSiteTables returns the [site] table of each gateway. Its timeouts are long, so that a busy machine causes no failover.
+// newSiteTables returns the [site] table for each gateway. The timeouts are long so that a busy host does not
+// trigger a failover.
 func newSiteTables(t *testing.T, gateways int) []string {
 	tables := make([]string, gateways)
 	if gateways == 1 {

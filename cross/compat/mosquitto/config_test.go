@@ -20,18 +20,19 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// pick returns one of the choices.
+// pick returns a random choice.
 func pick[T any](rng *rand.Rand, choices ...T) T { return choices[rng.IntN(len(choices))] }
 
 func oneIn(rng *rand.Rand, n int) bool { return rng.IntN(n) == 0 }
 
-// The users of the password file, whose password is their name. The observer may use every topic at the first listener. The
-// harness needs it to see what a broker has accepted.
+// The users in the password file. Each user's password is the same as its name. The observer has access to
+// every topic on the first listener, which the harness needs in order to see what a broker has accepted.
 const observer = "observer"
 
 var users = []string{"alice", "bob", "carol"}
 
-// topics are what the clients publish to. The names of users are among their levels, for patterns in ACLs.
+// topics lists the topics that clients publish to. Some contain user names as levels, to exercise ACL
+// patterns.
 var topics = []string{"hall/temp", "hall/door", "hall/pump/set", "cloud/events/a", "up/x", "down/y", "state", "alice/out", "bob/out", "status/c1", "status/c3"}
 
 // scenario is a generated configuration. Ports and paths are filled in when it is written.
@@ -46,7 +47,7 @@ type scenario struct {
 
 type listener struct {
 	host      string
-	lines     []string // without security and TLS
+	lines     []string // all directives except those for security and TLS
 	security  []string // global unless scenario.perListener is set
 	tls       []string
 	websocket bool
@@ -67,7 +68,8 @@ func newScenario(rng *rand.Rand) *scenario {
 			s.general = append(s.general, line)
 		}
 	}
-	// If queued QoS 0 messages help to fill its window when a session resumes, Mosquitto 2.0.11 loses as many QoS 1 messages.
+	// Mosquitto 2.0.11 loses one QoS 1 message for each queued QoS 0 message that helps fill its in-flight
+	// window when a session resumes.
 	if slices.Contains(s.general, "queue_qos0_messages true") {
 		s.general = append(s.general, "max_inflight_messages 1000")
 	}
@@ -77,7 +79,7 @@ func newScenario(rng *rand.Rand) *scenario {
 	return s
 }
 
-// boolean returns a line with a switch. Mosquitto ignores what follows the value.
+// boolean returns a config line that sets a boolean directive. Mosquitto ignores anything after the value.
 func boolean(rng *rand.Rand, directive string, value bool) string {
 	return fmt.Sprint(directive, pick(rng, " ", "  "), value, pick(rng, "", "", " # a remark", " "))
 }
@@ -154,12 +156,13 @@ func newACL(rng *rand.Rand) string {
 	return strings.Join(append(lines, "user "+observer, "topic readwrite #"), "\n") + "\n"
 }
 
-// The topics with which the harness waits for a bridge, in each direction. At QoS 2 nothing can be overtaken by them.
+// The topics that the harness uses to synchronize with a bridge, one per direction. They are bridged at QoS 2
+// so that their messages cannot overtake any others.
 const syncOut, syncIn = "sync/out", "sync/in"
 
 func newBridge(rng *rand.Rand) []string {
 	lines := []string{"address REMOTE", "remote_clientid plant", "topic " + syncOut + " out 2", "topic " + syncIn + " in 2"}
-	// Patterns with their local prefixes. Each has topics of its own on site.
+	// Topic patterns and their local prefixes. No two of them match the same local topic.
 	patterns := [][2]string{{"hall/#", ""}, {"events/#", "cloud/"}, {"x", "up/"}, {"down/+", ""}, {"state", ""}, {"alice/#", ""}}
 	rng.Shuffle(len(patterns), func(i, j int) { patterns[i], patterns[j] = patterns[j], patterns[i] })
 	for _, p := range patterns[:1+rng.IntN(4)] {
@@ -179,7 +182,7 @@ func newBridge(rng *rand.Rand) []string {
 
 const remotePrefix = "site7/"
 
-// remoteTopics are the topics that clients of the remote broker publish to.
+// remoteTopics returns the topics that clients of the remote broker publish to.
 func remoteTopics() (all []string) {
 	for _, prefix := range []string{"", remotePrefix} {
 		for _, topic := range []string{"hall/temp", "events/a", "x", "down/y", "state", "alice/out"} {
@@ -189,8 +192,8 @@ func remoteTopics() (all []string) {
 	return all
 }
 
-// write writes the configuration for one broker into a directory of its own, and returns its path. The files that it names are
-// in dir, and remote is the address of the other end of its bridge.
+// write writes the config file for one broker to a new directory and returns its path. The files that it
+// refers to are in dir, and remote is the address of the remote end of its bridge.
 func (s *scenario) write(t *testing.T, dir string, ports []int, remote string) string {
 	own := t.TempDir()
 	lines := slices.Concat([]string{"user root", "set_tcp_nodelay true", fmt.Sprint("per_listener_settings ", s.perListener)}, s.general)
@@ -227,7 +230,7 @@ func writeFile(t *testing.T, path, text string) string {
 	return path
 }
 
-// files has the files that a scenario names, and the certificates of its clients.
+// files holds the files that a scenario refers to, and the certificates of its clients.
 type files struct {
 	dir   string
 	ca    *certstest.CA
@@ -271,7 +274,7 @@ func (s *scenario) writeFiles(t *testing.T) *files {
 	return f
 }
 
-// mayDiffer reports whether the scenario has something that docs/mosquitto.md lists as a difference.
+// mayDiffer reports whether the scenario uses anything that docs/mosquitto.md lists as a difference.
 func (s *scenario) mayDiffer() bool {
 	for i, l := range s.listeners {
 		text := strings.Join(slices.Concat(l.lines, s.security(i)), "\n")
@@ -291,7 +294,7 @@ func (s *scenario) security(listener int) []string {
 	return s.listeners[listener].security
 }
 
-// hasNoPermissions reports whether an ACL applies to a client, and allows it no topic.
+// hasNoPermissions reports whether a client is subject to an ACL that denies it every topic.
 func (s *scenario) hasNoPermissions(in login) bool {
 	for i, acl := range s.acls {
 		if slices.Contains(s.security(in.listener), fmt.Sprint("acl_file DIR/acl", i)) {
@@ -301,7 +304,8 @@ func (s *scenario) hasNoPermissions(in login) bool {
 	return false
 }
 
-// allows reports whether a generated ACL lets a client read or write a topic. A matching deny is taken to win over all rules.
+// allows reports whether a generated ACL lets a client read or write a topic. It assumes that a matching deny
+// rule overrides all others.
 func allows(acl string, in login, topic string) (allowed bool) {
 	section, names := "", strings.NewReplacer("%u", in.user, "%c", in.id)
 	for line := range strings.Lines(acl) {

@@ -13,23 +13,24 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// comparison has the events of one client in one step.
+// comparison holds the events that one client observed in one step, on each broker.
 type comparison struct {
 	scenario           *scenario
 	step               step
 	client             string
 	mosquitto, cistern []event
 	movedWills         []message             // see movedWills
-	repeatedWills      map[repeatedWill]bool // of the whole script
+	repeatedWills      map[repeatedWill]bool // shared by all steps of the script
 }
 
-// repeatedWill is a will of which a client has had a second copy.
+// repeatedWill identifies a will that a client has received twice.
 type repeatedWill struct {
 	client string
 	will   message
 }
 
-// movedWills returns the wills of the connections that were lost right before their client connected to another gateway.
+// movedWills returns the wills of connections that were lost just before their client reconnected to a
+// different gateway.
 func movedWills(steps []step, gateways int) (wills []message) {
 	last := map[string]step{}
 	for i, s := range steps {
@@ -59,14 +60,15 @@ func indexes(events []event, matches func(event) bool) (all []int) {
 	return all
 }
 
-// each calls f for the events at the same index.
+// each calls f for each pair of events with the same index.
 func (c *comparison) each(f func(mosquitto, cistern *event)) {
 	for i := range min(len(c.mosquitto), len(c.cistern)) {
 		f(&c.mosquitto[i], &c.cistern[i])
 	}
 }
 
-// mayHaveCrossed reports whether a delivery may have come over the bridge. An empty payload does not tell.
+// mayHaveCrossed reports whether a delivery may have come over the bridge. An empty payload does not reveal
+// its origin.
 func (c *comparison) mayHaveCrossed(e *event) bool {
 	if c.scenario.bridge == nil || e.kind != packet.TypePublish {
 		return false
@@ -74,15 +76,16 @@ func (c *comparison) mayHaveCrossed(e *event) bool {
 	return e.payload == "" || strings.HasPrefix(e.payload, remoteClient) != (c.client == remoteClient)
 }
 
-// sort sorts both lists, and keeps the order of equal events.
+// sort stably sorts both event lists by key.
 func (c *comparison) sort(key func(event) string) {
 	for _, events := range [][]event{c.mosquitto, c.cistern} {
 		slices.SortStableFunc(events, func(a, b event) int { return strings.Compare(key(a), key(b)) })
 	}
 }
 
-// differences are the intended ones, by the first column of their row in docs/mqtt.md. Each function removes its difference
-// from a comparison, and nothing else. It is nil if the generator avoids the case.
+// differences lists the intended differences from Mosquitto, each identified by the first column of its row
+// in docs/mqtt.md. The remove function removes exactly that difference from a comparison. It is nil if the
+// generator avoids the case.
 var differences = []struct {
 	row    string
 	remove func(*comparison)
@@ -108,7 +111,7 @@ var differences = []struct {
 		})
 	}},
 	{"subscription that the ACL denies", func(c *comparison) {
-		// That no message matches is not taken on trust: Mosquitto's deliveries are still compared.
+		// Mosquitto's deliveries are still compared, which verifies that no message matches the subscription.
 		c.each(func(m, got *event) {
 			rejected := got.result == fmt.Sprint([]byte{0x80}) || got.result == fmt.Sprint([]byte{byte(packet.NotAuthorized)})
 			if m.kind == packet.TypeSuback && rejected {
@@ -146,7 +149,7 @@ var differences = []struct {
 		})
 	}},
 	{"order of different topics", func(c *comparison) {
-		if c.scenario.bridge != nil { // bridged and local topics are in two streams
+		if c.scenario.bridge != nil { // bridged and local topics are in separate streams
 			c.sort(func(e event) string { return e.kind.String() + e.topic })
 		}
 	}},
@@ -163,7 +166,8 @@ const (
 func matches(original *comparison) bool {
 	c := *original
 	c.mosquitto, c.cistern = slices.Clone(c.mosquitto), slices.Clone(c.cistern)
-	// MQTT does not order acknowledgments against deliveries, nor the retained messages of a subscription among each other.
+	// MQTT defines no order between acknowledgments and deliveries, or among the retained messages sent for a
+	// subscription.
 	c.sort(func(e event) string {
 		if c.step.action == subscribe {
 			return e.kind.String() + e.topic
@@ -178,7 +182,7 @@ func matches(original *comparison) bool {
 	return slices.Equal(c.mosquitto, c.cistern)
 }
 
-// The test allows no difference that users can't read about.
+// Every difference that the test tolerates must be documented for users.
 func TestDifferencesAreDocumented(t *testing.T) {
 	text, err := os.ReadFile("../../../docs/mqtt.md")
 	await.NoError(t, err)

@@ -17,13 +17,14 @@ import (
 type broker struct {
 	name   string
 	ports  [][]int // by gateway and listener
-	remote int     // the port of the Mosquitto at the other end of the bridge; 0 without one
+	remote int     // port of the Mosquitto at the remote end of the bridge; 0 without a bridge
 }
 
-// outcome has the events of one step, by client.
+// outcome holds the events of one step, by client.
 type outcome map[string][]event
 
-// observerAt returns the name of the observer at a gateway. There are three, also if they share a broker.
+// observerAt returns the name of a gateway's observer. There are always three observers, even if they share
+// one broker.
 func observerAt(gateway int) string { return fmt.Sprint(observer, gateway) }
 
 // runner runs a script against a broker.
@@ -32,12 +33,12 @@ type runner struct {
 	*broker
 	scenario *scenario
 	files    *files
-	clients  map[string]*client // those that are connected
-	gateways map[string]int     // of these
+	clients  map[string]*client // connected clients, by name
+	gateways map[string]int     // the gateway that each client is connected to
 	syncs    int
 }
 
-// startRunner connects the observers, and waits for the bridge.
+// startRunner connects the observers and waits for the bridge to come up.
 func startRunner(t *testing.T, b *broker, s *scenario, f *files) *runner {
 	r := &runner{t: t, broker: b, scenario: s, files: f, clients: map[string]*client{}, gateways: map[string]int{}}
 	t.Cleanup(r.close)
@@ -73,11 +74,11 @@ func (r *runner) observe(in login, port int) {
 func (r *runner) must(ok bool, what string) {
 	r.t.Helper()
 	if !ok {
-		r.t.Fatalf("%s: waited in vain for %s", r.name, what)
+		r.t.Fatalf("%s: timed out waiting for %s", r.name, what)
 	}
 }
 
-// sync publishes a message that is no event, and returns its payload.
+// sync publishes a sync message, which is not recorded as an event, and returns its payload.
 func (r *runner) sync(from, topic string) string {
 	r.syncs++
 	m := message{topic: topic, payload: fmt.Sprint(syncPayload, r.syncs), qos: 2}
@@ -85,7 +86,8 @@ func (r *runner) sync(from, topic string) string {
 	return m.payload
 }
 
-// awaitBridge returns when both directions work. Until the bridge has subscribed, the remote broker drops inbound messages.
+// awaitBridge waits until the bridge works in both directions. The remote broker drops inbound messages until
+// the bridge has subscribed.
 func (r *runner) awaitBridge() {
 	for from, direction := range map[string][2]string{observerAt(0): {syncOut, remoteClient}, remoteClient: {syncIn, observerAt(0)}} {
 		to := r.clients[direction[1]]
@@ -94,29 +96,30 @@ func (r *runner) awaitBridge() {
 			to.mu.Lock()
 			defer to.mu.Unlock()
 			return to.syncs[direction[0]]
-		}, "the bridge of %s to pass %s", r.name, direction[0])
+		}, "the bridge of %s to forward %s", r.name, direction[0])
 	}
 	r.crossBridge()
 }
 
-// crossBridge returns when the bridge has passed on all earlier messages, and any echoes of them.
+// crossBridge waits until the bridge has forwarded all earlier messages and any echoes of them.
 func (r *runner) crossBridge() {
 	for range 2 {
 		for _, way := range [][3]string{{observerAt(0), syncOut, remoteClient}, {remoteClient, syncIn, observerAt(0)}} {
 			payload, to := r.sync(way[0], way[1]), r.clients[way[2]]
-			r.must(to.await(func() bool { return to.syncs[payload] }), "the bridge to pass "+way[1])
+			r.must(to.await(func() bool { return to.syncs[payload] }), "the bridge to forward "+way[1])
 		}
 	}
 }
 
-// run runs a step, and returns its events. Mosquitto has one thread, so a ping of each client finds all of them. A gateway
-// delivers in parallel, so run first waits for as many as expected has. Further ones then come with the ping, or in a later step.
+// run executes a step and returns its events. Mosquitto is single-threaded, so pinging each client flushes
+// out all of them. A gateway delivers concurrently, so run first waits for as many events as there are in
+// expected. Any extra events then arrive with the ping or in a later step.
 func (r *runner) run(s step, expected outcome) outcome {
 	got := outcome{}
 	r.act(s, got)
 	for name, events := range expected {
 		if c, n := r.clients[name], len(events)-len(got[name]); c != nil {
-			c.await(func() bool { return len(c.events) >= n }) // the comparison says what is missing
+			c.await(func() bool { return len(c.events) >= n }) // on timeout, the comparison reports what is missing
 		}
 	}
 	if r.scenario.bridge != nil && (s.action == publish || s.action == drop) {
@@ -144,20 +147,20 @@ func (r *runner) act(s step, got outcome) {
 		c, result := connect(&r.scenario.listeners[s.login.listener], r.ports[s.gateway%len(r.ports)][s.login.listener], r.files, s.login)
 		got[s.client] = []event{result}
 		if c != nil && s.action == probe {
-			r.must(c.leave(true), "the end of a connection")
+			r.must(c.leave(true), "the connection to close")
 		} else if c != nil {
 			r.clients[s.client], r.gateways[s.client] = c, s.gateway
 		}
-	case c == nil: // it was rejected
+	case c == nil: // the client was rejected
 	case s.action == leave || s.action == drop:
-		r.must(c.leave(s.action == leave), "the end of a connection")
+		r.must(c.leave(s.action == leave), "the connection to close")
 	case s.action == subscribe:
 		r.must(c.subscribe(s.filter, s.options), "a SUBACK")
 	case s.action == unsubscribe:
 		r.must(c.unsubscribe(s.filter), "an UNSUBACK")
 	case s.action == publish:
 		r.must(c.publish(s.messages...), "an acknowledgment")
-		if s.client != remoteClient { // a QoS 0 message has no acknowledgment, but is committed before the next one of its topic
+		if s.client != remoteClient { // a QoS 0 message is not acknowledged, but it is committed before the next message on its topic
 			r.sync(observerAt(r.gateways[s.client]), s.messages[0].topic)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 type action string
 
 const (
-	probe       action = "probe" // logs in and leaves
+	probe       action = "probe" // connect, then disconnect immediately
 	join        action = "connect"
 	leave       action = "disconnect"
 	drop        action = "lose the connection"
@@ -23,14 +23,15 @@ const (
 	publish     action = "publish"
 )
 
-// remoteClient is the name of the client at the other end of a bridge. It subscribes to all topics.
+// remoteClient is the name of the client at the remote end of a bridge. It subscribes to all topics.
 const remoteClient = "remote"
 
-// step is one action of a client. A script runs the next one only when all effects of this one have arrived.
+// step is one action by a client. A script runs the next step only after all effects of this one have been
+// observed.
 type step struct {
 	client   string
 	action   action
-	gateway  int // for probe and join; a broker with fewer gateways takes the remainder
+	gateway  int // for probe and join; taken modulo the broker's number of gateways
 	login    login
 	filter   string
 	options  packet.Options
@@ -49,7 +50,7 @@ func (s step) String() string {
 	return fmt.Sprint(s.client, ": ", s.action)
 }
 
-// newProbes tries right and wrong credentials at each listener.
+// newProbes returns steps that try valid and invalid credentials on each listener.
 func newProbes(rng *rand.Rand, s *scenario) (steps []step) {
 	credentials := [][2]string{{"", ""}, {"alice", "alice"}, {"alice", "wrong"}, {"alice", ""}, {"mallory", "mallory"}}
 	for i, l := range s.listeners {
@@ -71,20 +72,21 @@ func newProbes(rng *rand.Rand, s *scenario) (steps []step) {
 	return steps
 }
 
-// device is what the generator knows about one client of a script. The broker may have rejected any of it.
+// device is the generator's view of one client in a script. The broker may have rejected any of the client's
+// actions.
 type device struct {
 	login     login
 	connected bool
 	filters   []string
-	flags     packet.Options // No Local and Retain As Published. They never change: see changedOptions
+	flags     packet.Options // No Local and Retain As Published; never changed (see changedOptions)
 }
 
-// newScript returns random steps of five clients, and of the remote client if there is a bridge.
+// newScript returns random steps for five clients, and for the remote client if there is a bridge.
 func newScript(rng *rand.Rand, s *scenario, length int) (steps []step) {
 	var devices []*device
 	for i, user := range append(slices.Clone(users), "", "") {
 		in := login{listener: rng.IntN(len(s.listeners)), version: pick(rng, packet.V311, packet.V5), id: fmt.Sprint("c", i), user: user, password: user, cert: user}
-		if s.listeners[in.listener].websocket { // Mosquitto serves these in another loop, so a ping does not wait for them
+		if s.listeners[in.listener].websocket { // Mosquitto serves WebSockets in a separate loop, so a ping does not wait for them
 			in.listener = 0
 		}
 		in.host, in.keepsSession = s.listeners[in.listener].host, !oneIn(rng, 3)
@@ -107,12 +109,12 @@ func newScript(rng *rand.Rand, s *scenario, length int) (steps []step) {
 		d := pick(rng, devices...)
 		steps = append(steps, d.next(rng, func() message { return newMessage(d.login.id, topics) }))
 	}
-	for _, d := range devices { // to get what their sessions have queued
+	for _, d := range devices { // reconnect to receive the messages queued in their sessions
 		if !d.connected {
 			steps = append(steps, step{client: d.login.id, action: join, gateway: rng.IntN(3), login: d.login})
 		}
 	}
-	// Subscribing again shows all retained messages.
+	// Resubscribe to receive all retained messages.
 	steps = append(steps, step{client: observerAt(rng.IntN(3)), action: subscribe, filter: "#", options: 2})
 	if s.bridge != nil {
 		steps = append(steps, step{client: remoteClient, action: subscribe, filter: "#", options: 2})
@@ -146,7 +148,8 @@ func (d *device) next(rng *rand.Rand, newMessage func() message) step {
 	return s
 }
 
-// newFilter returns a filter that the device has already, or one that overlaps none of these: see overlappingSubscriptions.
+// newFilter returns either one of the device's existing filters or one that overlaps none of them (see
+// overlappingSubscriptions).
 func (d *device) newFilter(rng *rand.Rand) string {
 	filter := pick(rng, "#", "hall/#", "hall/+", "+/out", "+/+/set", "down/#", pick(rng, topics...))
 	if i := slices.IndexFunc(d.filters, func(f string) bool { return packet.Overlap(f, filter) }); i >= 0 {
@@ -156,8 +159,8 @@ func (d *device) newFilter(rng *rand.Rand) string {
 	return filter
 }
 
-// newBurst returns one message, or several to the same topic. Mosquitto passes on a QoS 2 message only after its PUBREL, so a
-// burst has either only these, or none.
+// newBurst returns one message, or several for the same topic. Mosquitto forwards a QoS 2 message only after
+// its PUBREL, so either all messages in a burst have QoS 2 or none do.
 func newBurst(rng *rand.Rand, v packet.Version, newMessage func() message) []message {
 	all := []message{newMessage()}
 	for range pick(rng, 0, 0, 0, 3) {

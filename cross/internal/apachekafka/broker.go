@@ -19,42 +19,42 @@ import (
 	"cistern/cross/internal/rig"
 )
 
-// startTimeout is for the start of a broker, which needs ten seconds of CPU time. A busy machine may
-// take minutes.
+// startTimeout bounds broker startup, which takes ten seconds of CPU time and so can take minutes on a loaded
+// host.
 const startTimeout = 5 * time.Minute
 
-// stopTimeout is for a clean stop, which usually takes some seconds.
+// stopTimeout bounds a clean shutdown, which usually takes a few seconds.
 const stopTimeout = time.Minute
 
-// pollInterval is the time between two requests to a broker that is starting.
+// pollInterval is how often a starting broker is polled.
 const pollInterval = 20 * time.Millisecond
 
-// Exit status of Java after a signal: 128 plus its number.
+// After a signal, Java exits with status 128 plus the signal number.
 const (
 	interrupted = 128 + int(syscall.SIGINT)
 	terminated  = 128 + int(syscall.SIGTERM)
 )
 
-// Options are the options of a broker.
+// Options configures a broker.
 type Options struct {
-	Dir        string            // folder for data and log
-	Listen     string            // loopback host:port; if empty or port 0, a free port
-	Properties map[string]string // for server.properties, in addition to the defaults or instead of them
+	Dir        string            // directory for the broker's data and log
+	Listen     string            // loopback host:port; a free port is chosen if it is empty or the port is 0
+	Properties map[string]string // added to server.properties, overriding the defaults
 }
 
-// Broker is an Apache Kafka broker. It can be killed and started again with its data and address.
-// It is not safe for concurrent use.
+// Broker is an Apache Kafka broker. It can be killed and restarted with the same data and address. It is not
+// safe for concurrent use.
 type Broker struct {
 	libs       *Libs
 	dir        string
-	node       int // from 1
+	node       int // starts at 1
 	listen     string
 	quorum     *quorum
 	properties map[string]string
 	process    *rig.Process
 }
 
-// NewBroker prepares a cluster of one broker, without starting it.
+// NewBroker prepares a single-broker cluster without starting it.
 func NewBroker(ctx context.Context, libs *Libs, o Options) (*Broker, error) {
 	q, err := newQuorum(libs, o.Dir, 1)
 	if err != nil {
@@ -63,8 +63,8 @@ func NewBroker(ctx context.Context, libs *Libs, o Options) (*Broker, error) {
 	return newBroker(ctx, libs, o, 1, q)
 }
 
-// NewCluster prepares a cluster of several brokers, without starting them. They must be started at
-// the same time, because each waits for the others.
+// NewCluster prepares a multi-broker cluster without starting it. The brokers must be started concurrently,
+// because each one waits for the others.
 func NewCluster(ctx context.Context, libs *Libs, o Options, brokers int) ([]*Broker, error) {
 	q, err := newQuorum(libs, o.Dir, brokers)
 	if err != nil {
@@ -100,7 +100,7 @@ func newBroker(ctx context.Context, libs *Libs, o Options, node int, q *quorum) 
 	return b, b.format(ctx)
 }
 
-// loopback checks a listen address, and replaces port 0 with a free port.
+// loopback validates a listen address and replaces port 0 with a free port.
 func loopback(listen string) (string, error) {
 	if listen == "" {
 		listen = "127.0.0.1:0"
@@ -113,9 +113,9 @@ func loopback(listen string) (string, error) {
 		return "", fmt.Errorf("listen address %q is not on loopback; this broker has no authentication", listen)
 	}
 	if port != "0" {
-		l, err := net.Listen("tcp", listen) // fails if another broker has this port
+		l, err := net.Listen("tcp", listen) // fails if another broker is using the port
 		if err != nil {
-			return "", fmt.Errorf("%w; for another port: make kafka ARGS='-listen 127.0.0.1:9093'", err)
+			return "", fmt.Errorf("%w; to use another port: make kafka ARGS='-listen 127.0.0.1:9093'", err)
 		}
 		return listen, l.Close()
 	}
@@ -125,13 +125,13 @@ func loopback(listen string) (string, error) {
 
 func (b *Broker) config() string { return filepath.Join(b.dir, "server.properties") }
 
-// Data returns the folder with the broker's logs. It has a folder for each partition.
+// Data returns the broker's log directory, which has a subdirectory for each partition.
 func (b *Broker) Data() string { return filepath.Join(b.dir, "data") }
 
 // Addr returns the broker's address, host:port.
 func (b *Broker) Addr() string { return b.listen }
 
-// NodeID returns the broker's node.id, which counts from 1.
+// NodeID returns the broker's node.id. IDs start at 1.
 func (b *Broker) NodeID() int { return b.node }
 
 // Listeners returns the default value of the broker's listeners property.
@@ -143,10 +143,10 @@ func (b *Broker) SetProperties(properties map[string]string) error {
 	return os.WriteFile(b.config(), b.render(), 0o644)
 }
 
-// clusterID is a UUID as Kafka encodes it.
+// clusterID is a UUID in Kafka's encoding.
 const clusterID = "Y2lzdGVybi1jZW50cmFsLQ"
 
-// format formats the data folder if it is new.
+// format formats the data directory if it is new.
 func (b *Broker) format(ctx context.Context) error {
 	if b.quorum.zookeeper != nil {
 		return nil // only KRaft needs it
@@ -161,13 +161,13 @@ func (b *Broker) format(ctx context.Context) error {
 	return nil
 }
 
-// Start runs the broker and returns when all its partitions are available.
+// Start starts the broker and waits until all of its partitions are available.
 func (b *Broker) Start(ctx context.Context) error {
 	if err := b.quorum.zookeeper.start(); err != nil {
 		return err
 	}
 	line := b.libs.line("kafka.Kafka", b.config())
-	// JVM options must be before the name of the class.
+	// JVM options must come before the class name.
 	line = append([]string{"-Dorg.slf4j.simpleLogger.logFile=" + filepath.Join(b.dir, "broker.log")}, line...)
 	p, err := rig.Start(nil, b.libs.java, line...)
 	if err != nil {
@@ -176,8 +176,8 @@ func (b *Broker) Start(ctx context.Context) error {
 	b.process = p
 	if err := b.await(ctx); err != nil {
 		p.Kill()
-		log, _ := os.ReadFile(filepath.Join(b.dir, "broker.log")) // a test removes the folder
-		return fmt.Errorf("the broker in %s does not answer: %w\n%s%s", b.dir, err, p.Output(), log[max(0, len(log)-4000):])
+		log, _ := os.ReadFile(filepath.Join(b.dir, "broker.log")) // quoted in the error because tests remove the directory
+		return fmt.Errorf("the broker in %s is not responding: %w\n%s%s", b.dir, err, p.Output(), log[max(0, len(log)-4000):])
 	}
 	return nil
 }
@@ -199,7 +199,7 @@ func (b *Broker) await(ctx context.Context) error {
 		}
 		select {
 		case <-b.process.Exited():
-			return errors.New("its process ended")
+			return errors.New("the process exited")
 		case <-ctx.Done():
 			return err
 		case <-time.After(pollInterval):
@@ -207,15 +207,15 @@ func (b *Broker) await(ctx context.Context) error {
 	}
 }
 
-// checkLeaders returns an error if a partition has no leader. After a kill, a broker answers before it
-// has recovered all partitions.
+// checkLeaders returns an error if any partition has no leader. After a kill, a broker starts responding
+// before it has recovered all of its partitions.
 func checkLeaders(ctx context.Context, a *kadm.Client) error {
 	m, err := a.Metadata(ctx)
 	if err != nil {
 		return err
 	}
 	if len(m.Brokers) == 0 {
-		return errors.New("its metadata have no broker")
+		return errors.New("the metadata lists no brokers")
 	}
 	err = m.Topics.Error()
 	m.Topics.EachPartition(func(p kadm.PartitionDetail) {
@@ -230,14 +230,14 @@ func checkLeaders(ctx context.Context, a *kadm.Client) error {
 	return errors.Join(err, ends.Error())
 }
 
-// Kill ends the broker with SIGKILL.
+// Kill terminates the broker with SIGKILL.
 func (b *Broker) Kill() {
 	if b.process != nil {
 		b.process.Kill()
 	}
 }
 
-// Stop stops the broker with SIGTERM. If it takes longer than stopTimeout, it is killed, and Stop
+// Stop shuts the broker down with SIGTERM. If that takes longer than stopTimeout, Stop kills the broker and
 // returns an error.
 func (b *Broker) Stop() error {
 	if b.process == nil {
@@ -255,8 +255,8 @@ func (b *Broker) Stop() error {
 	return err
 }
 
-// Exited returns a channel that is closed when the broker's process has ended.
+// Exited returns a channel that is closed when the broker's process has exited.
 func (b *Broker) Exited() <-chan struct{} { return b.process.Exited() }
 
-// PID returns the process id of the broker.
+// PID returns the broker's process ID.
 func (b *Broker) PID() int { return b.process.PID() }

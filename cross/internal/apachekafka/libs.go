@@ -20,7 +20,7 @@ import (
 //go:embed pom.xml
 var pom []byte
 
-// minJava is the lowest version of Java that all tested versions of Kafka run on.
+// minJava is the oldest Java version that can run every tested version of Kafka.
 const minJava = 17
 
 // install is the command that installs Java and Maven.
@@ -32,25 +32,25 @@ const copyDependencies = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1
 // Version is the default version of Apache Kafka.
 const Version = "3.9.1"
 
-// Libs has the jars of a broker.
+// Libs is the set of jars needed to run a broker.
 type Libs struct {
-	java    string // path of the java program
-	dir     string // folder with the jars
+	java    string // path of the java binary
+	dir     string // directory that holds the jars
 	version string
 
-	JVM []string // options of Java; nil for those of a fast start
+	JVM []string // JVM options; if nil, options that favor fast startup are used
 }
 
-// Version returns the version of Kafka, such as "3.9.1".
+// Version returns the Kafka version, such as "3.9.1".
 func (l *Libs) Version() string { return l.version }
 
-// FetchLibs is FetchVersion with Version.
+// FetchLibs calls FetchVersion with the default Version.
 func FetchLibs(ctx context.Context, dir string, logf func(format string, args ...any)) (*Libs, error) {
 	return FetchVersion(ctx, dir, Version, logf)
 }
 
-// FetchVersion returns the jars of a version of Kafka. The first call downloads them with Maven into a
-// folder below dir, and calls logf before that.
+// FetchVersion returns the jars for the given Kafka version. The first call reports its progress to logf and
+// downloads them with Maven into a subdirectory of dir.
 func FetchVersion(ctx context.Context, dir, version string, logf func(format string, args ...any)) (*Libs, error) {
 	java, err := findJava(ctx)
 	if err != nil {
@@ -70,11 +70,11 @@ func FetchVersion(ctx context.Context, dir, version string, logf func(format str
 	return l, l.fetch(ctx, dir, logf)
 }
 
-// fetch downloads into a temporary folder and renames it, so that l.dir is always complete.
+// fetch downloads into a temporary directory and then renames it, so that l.dir is never incomplete.
 func (l *Libs) fetch(ctx context.Context, dir string, logf func(string, ...any)) error {
 	mvn, err := exec.LookPath("mvn")
 	if err != nil {
-		return fmt.Errorf("mvn is not in PATH; it downloads Kafka: %s", install)
+		return fmt.Errorf("mvn is needed to download Kafka, but is not in PATH: %s", install)
 	}
 	work, err := os.MkdirTemp(dir, "fetch-")
 	if err != nil {
@@ -98,10 +98,11 @@ func (l *Libs) fetch(ctx context.Context, dir string, logf func(string, ...any))
 	return err
 }
 
-// movedTools are the tools that Kafka 4.4 has in the package org.apache.kafka.tools.
+// movedTools lists the tools that are in the package org.apache.kafka.tools in Kafka 4.4.
 var movedTools = []string{"kafka.admin.AclCommand", "kafka.admin.ConfigCommand", "kafka.tools.DumpLogSegments"}
 
-// Tool returns a command that runs a class in the jars, like kafka.tools.DumpLogSegments. class is its name in Kafka 3.
+// Tool returns a command that runs a class from the jars, such as kafka.tools.DumpLogSegments. Pass the name
+// that the class has in Kafka 3.
 func (l *Libs) Tool(ctx context.Context, class string, args ...string) *exec.Cmd {
 	if l.version >= "4" && slices.Contains(movedTools, class) {
 		class = "org.apache.kafka.tools" + path.Ext(class)
@@ -109,11 +110,11 @@ func (l *Libs) Tool(ctx context.Context, class string, args ...string) *exec.Cmd
 	return exec.CommandContext(ctx, l.java, l.line(class, args...)...)
 }
 
-// DefaultJVM has the options of Java in Kafka's own start script.
+// DefaultJVM holds the JVM options from Kafka's own start script.
 var DefaultJVM = []string{"-Xms1G", "-Xmx1G", "-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35",
 	"-XX:+ExplicitGCInvokesConcurrent"}
 
-// line returns the arguments for java.
+// line returns the java arguments that run class.
 func (l *Libs) line(class string, args ...string) []string {
 	options := l.JVM
 	if options == nil {
@@ -139,7 +140,7 @@ func findJava(ctx context.Context) (string, error) {
 	first, _, _ := strings.Cut(string(out), "\n")
 	found := javaVersion.FindStringSubmatch(first)
 	if found == nil {
-		return "", fmt.Errorf(need, minJava, fmt.Sprintf("%s has the unknown version %q", java, first))
+		return "", fmt.Errorf(need, minJava, fmt.Sprintf("%s reports the unrecognized version %q", java, first))
 	}
 	if n, _ := strconv.Atoi(found[1]); n < minJava {
 		return "", fmt.Errorf(need, minJava, fmt.Sprintf("%s is %q", java, first))

@@ -7,11 +7,11 @@ import (
 	"slices"
 )
 
-// LongSessions has long session timeouts, so that a paused or slow broker stays in its cluster. Do not use it
-// for a broker that is killed: it could not start again before the end of its session.
+// LongSessions sets long session timeouts, so that a paused or slow broker stays in its cluster. Do not use
+// it for a broker that will be killed, which could not restart until its old session expired.
 var LongSessions = map[string]string{"broker.session.timeout.ms": "3600000", "zookeeper.session.timeout.ms": "3600000"}
 
-// render returns the content of server.properties.
+// render returns the contents of server.properties.
 func (b *Broker) render() []byte {
 	replicas := len(b.quorum.controllers)
 	inSync := max(1, replicas-1)
@@ -27,7 +27,7 @@ func (b *Broker) render() []byte {
 
 		"auto.create.topics.enable": "false",
 
-		// Small numbers save CPU time and memory.
+		// Small values save CPU time and memory.
 		"num.network.threads":                  "2",
 		"num.io.threads":                       "2",
 		"offsets.topic.num.partitions":         "2",

@@ -11,9 +11,9 @@ import (
 	"cistern/cross/internal/rig"
 )
 
-// quorum has the controllers of a cluster (KRaft), or its ZooKeeper for Kafka 2.
+// quorum describes a cluster's KRaft controllers or, for Kafka 2, its ZooKeeper.
 type quorum struct {
-	controllers []string   // addresses, in the order of the nodes
+	controllers []string   // addresses, ordered by node ID
 	zookeeper   *zookeeper // nil for KRaft
 }
 
@@ -32,14 +32,14 @@ func newQuorum(libs *Libs, dir string, brokers int) (*quorum, error) {
 	return q, nil
 }
 
-// properties returns the settings by which a broker finds the others.
+// properties returns the properties that b needs to find the other brokers.
 func (q *quorum) properties(b *Broker) map[string]string {
 	if q.zookeeper != nil {
 		return map[string]string{
 			"broker.id":                       fmt.Sprint(b.node),
 			"zookeeper.connect":               q.zookeeper.listen,
-			"zookeeper.session.timeout.ms":    "1000",                                  // a killed broker can start again after this time
-			"zookeeper.connection.timeout.ms": fmt.Sprint(startTimeout.Milliseconds()), // ZooKeeper starts at the same time
+			"zookeeper.session.timeout.ms":    "1000",                                  // a killed broker can restart after this long
+			"zookeeper.connection.timeout.ms": fmt.Sprint(startTimeout.Milliseconds()), // ZooKeeper is starting at the same time
 			"listeners":                       "PLAINTEXT://" + b.listen,
 		}
 	}
@@ -54,12 +54,12 @@ func (q *quorum) properties(b *Broker) map[string]string {
 		"controller.listener.names":      "CONTROLLER",
 		"listeners":                      "PLAINTEXT://" + b.listen + ",CONTROLLER://" + q.controllers[b.node-1],
 		"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT",
-		"broker.session.timeout.ms":      "2000", // as for ZooKeeper
+		"broker.session.timeout.ms":      "2000", // short for the same reason as with ZooKeeper
 		"broker.heartbeat.interval.ms":   "400",
 	}
 }
 
-// zookeeper is a ZooKeeper process. It runs until this program ends.
+// zookeeper is a ZooKeeper process. It runs until the current process exits.
 type zookeeper struct {
 	libs        *Libs
 	dir, listen string
@@ -85,7 +85,8 @@ func (z *zookeeper) start() error {
 	if err != nil {
 		return err
 	}
-	// Sessions expire only at a tick. With the default of 3 s, a killed broker's session would keep its restart out.
+	// Sessions expire only on a tick. With the default tick of 3 s, a killed broker's old session would
+	// prevent it from restarting.
 	config := fmt.Sprintf("tickTime=100\ndataDir=%s\nclientPortAddress=%s\nclientPort=%s\nadmin.enableServer=false\nminSessionTimeout=1000\nmaxSessionTimeout=3600000\n", z.dir, host, port)
 	file := filepath.Join(z.dir, "zookeeper.properties")
 	if err := os.WriteFile(file, []byte(config), 0o644); err != nil {

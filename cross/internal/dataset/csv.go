@@ -18,16 +18,17 @@ import (
 	"unicode/utf8"
 )
 
-// header has the required columns.
+// header lists the required columns.
 const header = "time,machine,item,value"
 
-// FlagUsage describes the argument of [Load], for the help of a command.
+// FlagUsage is the usage text for a flag whose value is passed to [Load].
 const FlagUsage = "CSV `file` of readings, plain or gzip, with the columns " + header + " (default: generated readings)"
 
-// Load reads a CSV file in the format of the package comment. It recognizes gzip by the content.
-// With an empty path it returns the generated readings.
+// Load reads a CSV file in the format described in the package comment. It detects gzip from the file's
+// contents. If path is empty, it returns the generated readings.
 //
-// An error names the file, the line if there is one, and the fix. A file without readings is an error.
+// Errors name the file and, where possible, the line, and suggest a fix. A file without any readings is an
+// error.
 func Load(path string) (*Set, error) {
 	if path == "" {
 		return Generate(), nil
@@ -35,7 +36,7 @@ func Load(path string) (*Set, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		absolute, _ := filepath.Abs(path)
-		return nil, fmt.Errorf("%s: %w; name a CSV file with the columns %s, or none for generated readings", absolute, errors.Unwrap(err), header)
+		return nil, fmt.Errorf("%s: %w; specify a CSV file with the columns %s, or omit it to use generated readings", absolute, errors.Unwrap(err), header)
 	}
 	defer f.Close()
 	readings, err := parse(f)
@@ -85,7 +86,7 @@ func parse(file io.Reader) ([]Reading, error) {
 	return readings, nil
 }
 
-// decode undoes gzip, and skips the byte order mark that spreadsheets write.
+// decode decompresses gzip input and skips the byte order mark that spreadsheets write.
 func decode(file io.Reader) (io.Reader, error) {
 	const gzipMagic, byteOrderMark = "\x1f\x8b", "\ufeff"
 	text := bufio.NewReader(file)
@@ -103,11 +104,11 @@ func decode(file io.Reader) (io.Reader, error) {
 }
 
 func startsWith(r *bufio.Reader, prefix string) bool {
-	start, _ := r.Peek(len(prefix)) // the next read fails in the same way
+	start, _ := r.Peek(len(prefix)) // the next read will return the same error
 	return bytes.Equal(start, []byte(prefix))
 }
 
-// explain adds the fix to an error from reading the file.
+// explain adds a suggested fix to an error from reading the file.
 func explain(err error) error {
 	var syntax *csv.ParseError
 	switch {
@@ -120,12 +121,12 @@ func explain(err error) error {
 	}
 }
 
-// findColumns returns the index in names of each column of header.
+// findColumns returns the index in names of each required column.
 func findColumns(names []string) (columns []int, err error) {
 	for want := range strings.SplitSeq(header, ",") {
 		i := slices.IndexFunc(names, func(name string) bool { return strings.EqualFold(strings.TrimSpace(name), want) })
 		if i < 0 {
-			return nil, fmt.Errorf("no column %q in %.80q; begin the file with the header %s, separated by commas", want, strings.Join(names, ","), header)
+			return nil, fmt.Errorf("no column %q in %.80q; start the file with the header %s, separated by commas", want, strings.Join(names, ","), header)
 		}
 		columns = append(columns, i)
 	}
@@ -144,12 +145,12 @@ func newReading(at, machine, item, value string) (Reading, error) {
 		return Reading{}, err
 	}
 	if size := len(machine) + len(item) + len(value); size > maxReadingBytes {
-		return Reading{}, fmt.Errorf("machine, item and value have %d bytes; shorten them to %d", size, maxReadingBytes)
+		return Reading{}, fmt.Errorf("machine, item and value total %d bytes; shorten them to at most %d", size, maxReadingBytes)
 	}
 	return Reading{Time: t, Machine: machine, Item: item, Value: value}, nil
 }
 
-// maxReadingBytes keeps topic and payload far below what a gateway rejects by default.
+// maxReadingBytes keeps the topic and payload well below a gateway's default size limit.
 const maxReadingBytes = 4096
 
 // checkLevel returns an error if name cannot be a level of a published topic (MQTT 5, section 4.7).

@@ -1,5 +1,5 @@
-// Package dataset provides the machine readings that the demo and the reference benchmark replay.
-// They come from a CSV file, or are generated. Begin with [Load].
+// Package dataset provides the machine readings that the demo and the reference benchmark replay. They are
+// either read from a CSV file or generated. Start with [Load].
 //
 // A file is UTF-8 CSV (RFC 4180), optionally compressed with gzip:
 //
@@ -7,8 +7,8 @@
 //	2026-03-02T08:00:00.614Z,lathe-1,x_position,75.64501
 //	2026-03-02T08:00:01.007Z,mill-1,execution,ACTIVE
 //
-// The header names these four columns, in any order; other columns are ignored. time is RFC 3339.
-// machine and item are levels of the MQTT topic. value is any text.
+// The header must name these four columns, in any order; other columns are ignored. The time is in RFC 3339
+// format, machine and item become levels of the MQTT topic, and the value can be any text.
 package dataset
 
 import (
@@ -31,9 +31,9 @@ type Reading struct {
 // Topic returns the MQTT topic of the reading: shop/MACHINE/ITEM.
 func (r Reading) Topic() string { return "shop/" + r.Machine + "/" + r.Item }
 
-// Payload returns the reading as JSON, typically of 100 bytes. The value is a JSON number if it has
-// that syntax, and otherwise a string. seq is the message's number within its topic, by which
-// rig.Ledger identifies it.
+// Payload returns the reading as JSON, typically about 100 bytes. The value is encoded as a number if it is a
+// valid JSON number, and as a string otherwise. seq is the message's sequence number within its topic, which
+// rig.Ledger uses to identify it.
 func (r Reading) Payload(seq int64) []byte {
 	value := r.Value
 	if !isNumber(value) {
@@ -53,14 +53,14 @@ func quote(s string) string {
 	return string(b)
 }
 
-// Set is a list of at least one reading, in the order of the replay.
+// Set is a non-empty list of readings, in replay order.
 type Set struct {
-	Name     string // for output: the file's base name, or "generated"
+	Name     string // for display: the file's base name, or "generated"
 	Readings []Reading
 }
 
-// At returns reading i of an endless replay, which starts over at the end of the set. Each
-// repetition has later times than the one before.
+// At returns reading i of an endless replay that wraps around at the end of the set. Each pass has later
+// timestamps than the one before.
 func (s *Set) At(i int) Reading {
 	n := len(s.Readings)
 	period := s.Readings[n-1].Time.Sub(s.Readings[0].Time).Abs() + time.Second
@@ -69,8 +69,9 @@ func (s *Set) At(i int) Reading {
 	return r
 }
 
-// Multiply returns the readings of a shop with n times as many machines. The copies of a machine have the
-// suffixes -1 to -n. They take turns, and each replays the whole set from a different starting point.
+// Multiply returns the readings of a shop with n times as many machines. The copies of a machine get the
+// suffixes -1 to -n. Their readings are interleaved, and each copy replays the whole set from a different
+// starting point.
 func (s *Set) Multiply(n int) *Set {
 	if n <= 1 {
 		return s
@@ -86,9 +87,9 @@ func (s *Set) Multiply(n int) *Set {
 	return shop
 }
 
-// Split divides the readings among n devices, or fewer if there are fewer topics. Each topic belongs
-// to one device, because MQTT keeps the order only per publisher. The devices get about the same number
-// of readings, as far as that allows.
+// Split divides the readings among n devices, or fewer if there are fewer topics. Each topic is assigned to a
+// single device, because MQTT only preserves order per publisher. Within that constraint, the devices get
+// about the same number of readings.
 func (s *Set) Split(n int) []*Set {
 	counts := map[string]int{}
 	for _, r := range s.Readings {

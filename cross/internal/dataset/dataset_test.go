@@ -31,7 +31,7 @@ func writeFile(t *testing.T, content string) string {
 func compress(text string) string {
 	var b bytes.Buffer
 	w := gzip.NewWriter(&b)
-	_, _ = w.Write([]byte(text)) // a buffer does not fail
+	_, _ = w.Write([]byte(text)) // writes to a buffer cannot fail
 	_ = w.Close()
 	return b.String()
 }
@@ -71,7 +71,7 @@ func TestLoadExplainsBadFiles(t *testing.T) {
 		{"wildcard", head + when + ",m,x#,1\n", `line 2: item "x#" cannot be a level`},
 		{"control character", head + when + ",m\x00,x,1\n", `line 2: machine "m\x00" cannot be a level`},
 		{"Latin-1", head + when + ",m,x,20 \xb0C\n", "line 2: the text is not UTF-8"},
-		{"huge value", head + when + ",m,x," + strings.Repeat("1", maxReadingBytes), "line 2: machine, item and value have 4098 bytes"},
+		{"huge value", head + when + ",m,x," + strings.Repeat("1", maxReadingBytes), "line 2: machine, item and value total 4098 bytes"},
 		{"gzip without a header", whole[:4], "complete CSV or gzip file"},
 		{"truncated gzip", whole[:len(whole)/2], "complete CSV or gzip file"},
 		{"gzip with a wrong checksum", whole[:len(whole)-8] + "12345678", "invalid checksum"},
@@ -149,7 +149,7 @@ func TestSplitKeepsEachTopicOnOneDevice(t *testing.T) {
 	}
 }
 
-// Runs of the benchmark are comparable only if they replay the same readings.
+// Benchmark runs are comparable only if they replay the same readings.
 func TestGeneratedReadingsAreRepeatable(t *testing.T) {
 	if !slices.Equal(Generate().Readings, Generate().Readings) {
 		t.Error("two calls returned different readings")

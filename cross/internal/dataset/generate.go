@@ -11,9 +11,9 @@ import (
 // generatedReadings is the size of the generated set: about four hours of a small shop.
 const generatedReadings = 60_000
 
-// Generate returns 60,000 readings of three machine tools, always the same ones. They are modeled on
-// MTConnect data of real machines: each is sampled about once a second, and reports only the items that
-// have changed. A few counters and positions make up most readings, and many items rarely change.
+// Generate returns a fixed set of 60,000 readings from three machine tools. They are modeled on MTConnect
+// data from real machines: each machine is sampled about once a second and reports only the items that have
+// changed. A few counters and positions make up most of the readings, while many items rarely change.
 func Generate() *Set {
 	rng := rand.New(rand.NewPCG(57, 1))
 	start := time.Date(2026, time.March, 2, 8, 0, 0, 0, time.UTC)
@@ -37,13 +37,13 @@ type machine struct {
 	utilization float64 // fraction of the time that it is cutting
 	items       []item
 
-	clock   time.Time // of the next sample
+	clock   time.Time // time of the next sample
 	cutting bool
 }
 
 type item struct {
 	name          string
-	idle, cutting float64 // probability of a change in one sample
+	idle, cutting float64 // probability that the item changes in a sample, in each state
 	next          func() string
 }
 
@@ -69,7 +69,7 @@ func newMachine(rng *rand.Rand, name string, start time.Time, utilization float6
 	return m
 }
 
-// sample returns the items that have changed, and advances the machine's clock.
+// sample returns the items that have changed and advances the machine's clock.
 func (m *machine) sample(rng *rand.Rand) (changed []Reading) {
 	const samplesPerPhase = 30 // on average
 	if rng.IntN(samplesPerPhase) == 0 {
@@ -97,7 +97,7 @@ func counter(rng *rand.Rand) func() string {
 	}
 }
 
-// axis is a position that drifts.
+// axis generates a position that drifts randomly.
 func axis(rng *rand.Rand) func() string {
 	position := 200*rng.Float64() - 100
 	return func() string {
@@ -106,7 +106,7 @@ func axis(rng *rand.Rand) func() string {
 	}
 }
 
-// gauge scatters around a mean.
+// gauge generates normally distributed values around mean.
 func gauge(rng *rand.Rand, mean, deviation float64, decimals int) func() string {
 	return func() string { return strconv.FormatFloat(mean+deviation*rng.NormFloat64(), 'f', decimals, 64) }
 }

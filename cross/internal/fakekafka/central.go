@@ -1,10 +1,9 @@
-// Package fakekafka has a fake Kafka broker (kfake) in place of the central cluster, for the demo,
-// the tests and the benchmarks. [Serve] runs it, and [Reader] reads its records. The command
-// standin runs it in its own process.
+// Package fakekafka provides a fake Kafka broker (kfake) that stands in for the upstream cluster in the demo,
+// tests and benchmarks. [Serve] runs the broker, and [Reader] reads its records. The standin command runs it
+// as a separate process.
 //
-// The broker can keep its data in a folder, so that it can be killed and started again. Its
-// metadata can have the address of a proxy, because clients connect to that address after the
-// first request.
+// The broker can keep its data in a directory, so that it can be killed and restarted. It can also advertise
+// the address of a proxy in its metadata, which is where clients connect after their first request.
 package fakekafka
 
 import (
@@ -18,25 +17,25 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 )
 
-// Options are the options of a broker.
+// Options configures a broker.
 type Options struct {
-	Listen     string // host:port; port 0 means a free one
-	Advertise  string // host:port in the metadata; if empty, the listener's address
-	Dir        string // data folder; if empty, the data are in memory
-	Partitions int    // of topics that are created automatically
-	Cluster    string // cluster ID; if empty, clusterDefault
+	Listen     string // host:port; port 0 picks a free port
+	Advertise  string // host:port to advertise in the metadata; defaults to the listener's address
+	Dir        string // data directory; if empty, the data is kept in memory
+	Partitions int    // partition count for automatically created topics
+	Cluster    string // cluster ID; defaults to clusterDefault
 }
 
 const clusterDefault = "cistern-central"
 
-// Serve runs a broker until ctx ends. It calls ready with the address when it listens.
+// Serve runs a broker until ctx is canceled. Once the broker is listening, it calls ready with the address.
 func Serve(ctx context.Context, o Options, ready func(address string)) error {
 	host, _, err := net.SplitHostPort(o.Listen)
 	if err != nil {
-		return fmt.Errorf("central: listen address %q: %w", o.Listen, err)
+		return fmt.Errorf("fakekafka: listen address %q: %w", o.Listen, err)
 	}
 	if ip := net.ParseIP(host); ip == nil || !ip.IsLoopback() {
-		return fmt.Errorf("central: listen address %q is not on loopback; this broker has no authentication", o.Listen)
+		return fmt.Errorf("fakekafka: listen address %q is not on loopback; this broker has no authentication", o.Listen)
 	}
 
 	var listener *advertised
@@ -45,7 +44,7 @@ func Serve(ctx context.Context, o Options, ready func(address string)) error {
 		kfake.AllowAutoTopicCreation(),
 		kfake.DefaultNumPartitions(max(1, o.Partitions)),
 		kfake.ClusterID(cmp.Or(o.Cluster, clusterDefault)),
-		kfake.MaxVersions(kversion.V4_2_0()), // the newest release
+		kfake.MaxVersions(kversion.V4_2_0()), // the latest release
 		kfake.ListenFn(func(network, _ string) (net.Listener, error) {
 			l, err := net.Listen(network, o.Listen)
 			if err != nil {
@@ -60,19 +59,19 @@ func Serve(ctx context.Context, o Options, ready func(address string)) error {
 	}
 	cluster, err := kfake.NewCluster(opts...)
 	if err != nil {
-		return fmt.Errorf("central: %w", err)
+		return fmt.Errorf("fakekafka: %w", err)
 	}
 	defer cluster.Close()
 	if listener == nil {
-		return errors.New("central: kfake opened no listener")
+		return errors.New("fakekafka: kfake did not open a listener")
 	}
 	ready(listener.Listener.Addr().String())
 	<-ctx.Done()
 	return nil
 }
 
-// advertised is a listener that returns another address than its own. kfake puts the address of
-// its listener into the metadata.
+// advertised is a listener that reports an address other than its own, because kfake advertises its
+// listener's address in the metadata.
 type advertised struct {
 	net.Listener
 	as string

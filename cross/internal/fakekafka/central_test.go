@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// start starts a broker. It runs until the test ends or stop is called.
+// start starts a broker that runs until the test finishes or stop is called.
 func start(t *testing.T, o Options) (address string, stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -103,7 +103,7 @@ func TestClientsUseAdvertisedAddress(t *testing.T) {
 }
 
 func TestServeRejectsOtherAddressesThanLoopback(t *testing.T) {
-	err := Serve(t.Context(), Options{Listen: "0.0.0.0:0"}, func(string) { t.Error("the broker listens on 0.0.0.0") })
+	err := Serve(t.Context(), Options{Listen: "0.0.0.0:0"}, func(string) { t.Error("the broker is listening on 0.0.0.0") })
 	if err == nil {
 		t.Error("got no error for 0.0.0.0")
 	}

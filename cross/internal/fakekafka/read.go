@@ -11,9 +11,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// Record is a record at the centre.
+// Record is a record read from the upstream.
 type Record struct {
-	Topic     string // Kafka topic: the stream of the gateway
+	Topic     string // Kafka topic, named after the gateway's stream
 	Partition int32
 	Offset    int64
 	Key       string // MQTT topic
@@ -22,11 +22,11 @@ type Record struct {
 	ProducerID int64
 }
 
-// Reader reads records from a broker. It ignores the address in the metadata, so that it still
-// works when the uplink is cut.
+// Reader reads records from a broker. It ignores the advertised address, so it keeps working while the uplink
+// is cut.
 type Reader struct{ address string }
 
-// NewReader returns a reader for the broker at this address.
+// NewReader returns a Reader for the broker at address.
 func NewReader(address string) *Reader { return &Reader{address} }
 
 // Count returns the number of records in a topic, or 0 if there is no such topic.
@@ -44,8 +44,7 @@ func (r *Reader) Count(ctx context.Context, topic string) (int64, error) {
 	return n, err
 }
 
-// Each calls visit for every record that is in the topic now. Within a partition, records come in
-// the order of their offsets.
+// Each calls visit for every record currently in the topic, in offset order within each partition.
 func (r *Reader) Each(ctx context.Context, topic string, visit func(Record)) error {
 	client, err := r.Client()
 	if err != nil {
@@ -70,7 +69,7 @@ func (r *Reader) Each(ctx context.Context, topic string, visit func(Record)) err
 	for len(from) > 0 {
 		fetches := client.PollFetches(ctx)
 		if err := fetches.Err(); err != nil {
-			return fmt.Errorf("central: reading %s: %w", topic, err)
+			return fmt.Errorf("fakekafka: reading %s: %w", topic, err)
 		}
 		fetches.EachRecord(func(k *kgo.Record) {
 			end := ends[k.Partition]
@@ -85,7 +84,7 @@ func (r *Reader) Each(ctx context.Context, topic string, visit func(Record)) err
 	return nil
 }
 
-// Delete deletes a topic. It is no error if there is no such topic.
+// Delete deletes a topic. It returns nil if the topic does not exist.
 func (r *Reader) Delete(ctx context.Context, topic string) error {
 	client, err := r.Client()
 	if err != nil {
@@ -97,12 +96,12 @@ func (r *Reader) Delete(ctx context.Context, topic string) error {
 		err = deleted.Error()
 	}
 	if err != nil && !errors.Is(err, kerr.UnknownTopicOrPartition) {
-		return fmt.Errorf("central: deleting %s: %w", topic, err)
+		return fmt.Errorf("fakekafka: deleting %s: %w", topic, err)
 	}
 	return nil
 }
 
-// Client returns a new client for the broker. The caller closes it.
+// Client returns a new client for the broker. The caller must close it.
 func (r *Reader) Client(options ...kgo.Opt) (*kgo.Client, error) {
 	client, err := kgo.NewClient(append(options,
 		kgo.SeedBrokers(r.address),
@@ -113,7 +112,7 @@ func (r *Reader) Client(options ...kgo.Opt) (*kgo.Client, error) {
 		}),
 	)...)
 	if err != nil {
-		return nil, fmt.Errorf("central: %w", err)
+		return nil, fmt.Errorf("fakekafka: %w", err)
 	}
 	return client, nil
 }
@@ -128,7 +127,7 @@ func EndOffsets(ctx context.Context, client *kgo.Client, topic string) (map[int3
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("central: end offsets of %s: %w", topic, err)
+		return nil, fmt.Errorf("fakekafka: listing the end offsets of %s: %w", topic, err)
 	}
 	ends := make(map[int32]int64)
 	listed.Each(func(o kadm.ListedOffset) { ends[o.Partition] = o.Offset })

@@ -1,7 +1,8 @@
-// Package guarantees names the exceptions in docs/guarantees.md, for test oracles.
+// Package guarantees names the exceptions listed in docs/guarantees.md, for use by test oracles.
 //
-// An oracle accepts a lost, duplicated or reordered record only under one of these names, and only for the records that
-// the exception's cause has affected. It never excuses a whole run. A test keeps the names equal to the page's rows.
+// An oracle may accept a lost, duplicated or reordered record only under one of these names, and only if the
+// cause of the exception affected that record. It never excuses a whole run. A test keeps the names in sync
+// with the rows of the document.
 package guarantees
 
 // Exception is the name of a row in docs/guarantees.md.
@@ -82,7 +83,7 @@ var (
 	AddressUnreachable = define("address-unreachable")
 )
 
-// Exceptions to what a delivery receipt says, and to the order of commands.
+// Exceptions to the accuracy of delivery receipts and to the ordering of commands.
 var (
 	CommandRepeated     = define("command-repeated")
 	CommandAfterRestore = define("command-after-restore")

@@ -10,11 +10,11 @@ import (
 const (
 	awaitTopic   = "load/await"
 	awaitRetry   = 20 * time.Millisecond
-	awaitTimeout = 5 * time.Second // of an attempt
+	awaitTimeout = 5 * time.Second // per attempt
 )
 
-// AwaitConfirm publishes a message again and again until it is confirmed. A server may listen
-// before it can store messages.
+// AwaitConfirm publishes a message repeatedly until the server acknowledges it. A server may start listening
+// before it is able to store messages.
 func AwaitConfirm(ctx context.Context, address string) error {
 	for {
 		err := publishOne(address)

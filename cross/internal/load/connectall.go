@@ -7,15 +7,16 @@ import (
 	"time"
 )
 
-// ConnectAll connects all clients at the same time, as after a power cut, and publishes a message from
-// each. It returns the number of connections that were refused or lost.
+// ConnectAll connects all clients at the same time, as happens after a power cut, and publishes one message
+// from each. It returns the number of connections that were rejected or lost.
 func ConnectAll(address string, logins []Login) (rejected int) {
 	clients, failed := connectAll(address, logins, len(logins))
 	closeAll(clients)
 	return len(failed)
 }
 
-// connectAll is ConnectAll with a limit for the clients that connect at a time. It leaves the connections open.
+// connectAll is like ConnectAll, but limits how many clients connect concurrently and leaves the connections
+// open.
 func connectAll(address string, logins []Login, atOnce int) (clients []*client, failed []error) {
 	pool := Records(0, 1, 128)
 	var running sync.WaitGroup
@@ -45,7 +46,7 @@ func closeAll(clients []*client) {
 	}
 }
 
-// connectTimeout is for each answer of the server.
+// connectTimeout bounds the wait for each response from the server.
 const connectTimeout = time.Minute
 
 func connectAndPublish(l Login, address, id string, timeout time.Duration, pool [][]byte) (*client, error) {

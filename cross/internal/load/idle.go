@@ -9,11 +9,12 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// idleAtOnce is the number of clients that connect at a time. It is Mosquitto's listen backlog.
+// idleAtOnce is the number of clients that connect concurrently. It matches Mosquitto's listen backlog.
 const idleAtOnce = 100
 
-// Idle connects clients, publishes a message from each, and waits for the time settle. After that they send only a
-// PINGREQ per keep alive interval. It calls atStartAndEnd at the beginning and at the end of duration.
+// Idle connects the clients, publishes one message from each, and waits for settle. After that, each client
+// only sends one PINGREQ per keep-alive interval. Idle calls atStartAndEnd at the start and at the end of
+// duration.
 func Idle(ctx context.Context, address string, clients int, settle, duration time.Duration, atStartAndEnd func()) error {
 	connected, failed := connectAll(address, make([]Login, clients), idleAtOnce)
 	defer closeAll(connected)
@@ -48,7 +49,7 @@ func (c *client) ping() error {
 		return err
 	}
 	if response != [2]byte{pingrespPacket, 0} {
-		return fmt.Errorf("got % x in answer to PINGREQ", response)
+		return fmt.Errorf("got % x in response to PINGREQ", response)
 	}
 	return nil
 }

@@ -13,8 +13,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// broker returns a dial function for a broker that confirms QoS 1 messages after delay. If wrong is
-// true, its PUBACKs have a wrong packet id.
+// broker returns a dial function for a broker that acknowledges QoS 1 messages after delay. If wrong is true,
+// its PUBACKs carry the wrong packet ID.
 func broker(delay time.Duration, wrong bool) (dial func(string) (net.Conn, error)) {
 	return func(string) (net.Conn, error) {
 		near, far := net.Pipe()
@@ -23,7 +23,7 @@ func broker(delay time.Duration, wrong bool) (dial func(string) (net.Conn, error
 	}
 }
 
-// serveBroker confirms the messages of one connection.
+// serveBroker acknowledges the messages on one connection.
 func serveBroker(c net.Conn, delay time.Duration, wrong bool) {
 	defer c.Close()
 	in := bufio.NewReader(c)
@@ -88,7 +88,7 @@ func TestRateLimitsMessages(t *testing.T) {
 	})
 }
 
-// A server that can't keep up must not be credited with the rate that was asked for.
+// A server that can't keep up must not be credited with the requested rate.
 func TestRateCountsOnlyConfirmedMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, err := Run(t.Context(), Load{Addresses: []string{"a"}, dial: broker(100*time.Millisecond, false),
@@ -127,7 +127,7 @@ func TestWrongPubackIsAnError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, err := Run(t.Context(), Load{Addresses: []string{"a"}, dial: broker(0, true), Clients: 1, InFlight: 1, Size: 128, Duration: time.Second})
 		if err == nil {
-			t.Error("got no error for a PUBACK with an unknown packet id")
+			t.Error("got no error for a PUBACK with an unknown packet ID")
 		}
 	})
 }

@@ -1,8 +1,8 @@
-// Package load is a load generator for MQTT servers. Its clients publish JSON records with QoS 1
-// over MQTT 3.1.1, and measure the time until each PUBACK. Begin with [Run].
+// Package load is a load generator for MQTT servers. Its clients publish JSON records with QoS 1 over MQTT
+// 3.1.1 and measure the latency of each PUBACK. Start with [Run].
 //
-// The clients need little CPU time, because they run on the same machine as the server. For
-// clients that reconnect and check for lost messages, see cross/internal/rig.
+// The clients are designed to use little CPU time, because they share a host with the server. For clients
+// that reconnect and check for lost messages, see cross/internal/rig.
 package load
 
 import (
@@ -26,30 +26,30 @@ const (
 	responseTimeout = 30 * time.Second
 )
 
-// client is a connection. Its packet ids are the numbers from 1 to the size of its window.
+// client is a single MQTT connection. It uses the packet IDs from 1 to its window size.
 type client struct {
 	conn  net.Conn
 	login Login
 	in    *bufio.Reader
 	topic string
 
-	pool [][]byte    // payloads, used in turn
+	pool [][]byte    // payloads, used round-robin
 	next int         // index of the next payload
-	sent []time.Time // by packet id; zero if the id is free
+	sent []time.Time // send time by packet ID; zero if the ID is free
 	out  []byte      // packets for the next flush
 
-	timeout time.Duration // of each answer
+	timeout time.Duration // bounds the wait for each response
 }
 
-// Login has the fields of a CONNECT packet that differ between clients.
+// Login holds the fields of a CONNECT packet that differ between clients.
 type Login struct {
-	User, Password string // without a user, neither is sent
-	HasSession     bool   // with clean session = 0
+	User, Password string // if User is empty, neither is sent
+	HasSession     bool   // connect with clean session = 0
 
 	noKeepAlive bool
 }
 
-// connect sends CONNECT and waits for the answer. After an error it closes conn.
+// connect sends CONNECT and waits for the CONNACK. It closes conn on error.
 func connect(conn net.Conn, timeout time.Duration, id, topic string, window int, pool [][]byte) (*client, error) {
 	return connectAs(Login{}, conn, timeout, id, topic, window, pool)
 }
@@ -92,12 +92,12 @@ func (c *client) handshake(id string) error {
 		return err
 	}
 	if ack[0] != connackPacket || ack[3] != 0 {
-		return fmt.Errorf("got % x in answer to CONNECT", ack)
+		return fmt.Errorf("got % x in response to CONNECT", ack)
 	}
 	return nil
 }
 
-// queue adds a PUBLISH packet for the next flush.
+// queue buffers a PUBLISH packet until the next flush.
 func (c *client) queue(id uint16, now time.Time) {
 	c.queueMessage(id, c.topic, c.pool[c.next], now)
 	c.next = (c.next + 1) % len(c.pool)
@@ -118,8 +118,8 @@ func (c *client) flush() error {
 	return err
 }
 
-// acks waits for a PUBACK. It appends its packet id to ids, and those of all other PUBACKs that
-// have arrived.
+// acks waits for a PUBACK and appends its packet ID to ids, along with the IDs of any other PUBACKs that have
+// already arrived.
 func (c *client) acks(ids []uint16) ([]uint16, error) {
 	_ = c.conn.SetReadDeadline(time.Now().Add(c.timeout))
 	for first := true; first || c.in.Buffered() >= ackBytes; first = false {
@@ -136,7 +136,7 @@ func (c *client) acks(ids []uint16) ([]uint16, error) {
 	return ids, nil
 }
 
-// latency returns the time from PUBLISH to PUBACK and frees the packet id.
+// latency returns the time from PUBLISH to PUBACK and frees the packet ID.
 func (c *client) latency(id uint16, now time.Time) time.Duration {
 	d := now.Sub(c.sent[id])
 	c.sent[id] = time.Time{}
@@ -148,7 +148,7 @@ func appendString(b []byte, s string) []byte {
 	return append(b, s...)
 }
 
-// appendLength appends MQTT's variable byte integer.
+// appendLength appends n as an MQTT variable byte integer.
 func appendLength(b []byte, n int) []byte {
 	for ; n >= 0x80; n >>= 7 {
 		b = append(b, byte(n)|0x80)

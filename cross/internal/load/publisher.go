@@ -5,11 +5,12 @@ import (
 	"time"
 )
 
-// Publisher is a device with one QoS 1 message in flight, for callers that bring their own messages.
+// Publisher is a device with at most one QoS 1 message in flight, for callers that supply their own messages.
 // It never reconnects or resends. It is not safe for concurrent use, except for Close.
 type Publisher struct{ c *client }
 
-// Dial connects a publisher to the broker at host:port. Keep alive is off, so it may be idle for any time.
+// Dial connects a publisher to the broker at host:port. Keep-alive is disabled, so the publisher can stay
+// idle indefinitely.
 func Dial(address, clientID string) (*Publisher, error) {
 	conn, err := net.DialTimeout("tcp", address, connectTimeout)
 	if err != nil {
@@ -33,5 +34,5 @@ func (p *Publisher) Publish(topic string, payload []byte) error {
 	return err
 }
 
-// Close closes the connection, which makes a waiting Publish fail.
+// Close closes the connection, causing any blocked Publish call to fail.
 func (p *Publisher) Close() { _ = p.c.conn.Close() }

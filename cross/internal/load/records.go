@@ -6,8 +6,8 @@ import (
 	"math/rand/v2"
 )
 
-// Records returns n JSON records of the given size, like those of a device in a plant: measured
-// values that change slowly, a counter and a time. So they compress as well as real records.
+// Records returns n JSON records of the given size that resemble those of an industrial device: slowly
+// changing measurements, a counter and a timestamp. They therefore compress about as well as real records.
 func Records(device, n, size int) [][]byte {
 	rng := rand.New(rand.NewPCG(uint64(device), 42))
 	walk := make([]float64, 64)

@@ -12,24 +12,25 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Load has the parameters of a run.
+// Load holds the parameters of a run.
 type Load struct {
-	// Addresses has an address for each server. The clients are spread over them. A single client with one
-	// message in flight sends to each in turn, so that its rate does not depend on which server leads.
+	// Addresses holds one address per server. The clients are spread across them. A single client with one
+	// message in flight sends to each server in turn, so that its rate does not depend on which one is the
+	// leader.
 	Addresses []string
 
 	Clients       int
-	InFlight      int     // highest number of messages without a PUBACK, per client
-	Size          int     // bytes of a payload
-	Rate          float64 // messages per second and client; if 0, the next message follows the PUBACK
+	InFlight      int     // maximum number of unacknowledged messages per client
+	Size          int     // payload size in bytes
+	Rate          float64 // messages per second per client; if 0, each PUBACK triggers the next message
 	Warmup        time.Duration
-	Duration      time.Duration // without the warm-up
-	AtStartAndEnd func()        // called at the beginning and at the end of Duration; may be nil
+	Duration      time.Duration // not including the warm-up
+	AtStartAndEnd func()        // called at the start and at the end of Duration; may be nil
 
-	dial func(address string) (net.Conn, error) // if nil, TCP
+	dial func(address string) (net.Conn, error) // defaults to TCP
 }
 
-// Result is the result of a run, without its warm-up.
+// Result is the outcome of a run, not including the warm-up.
 type Result struct {
 	Messages  int64
 	Elapsed   time.Duration
@@ -37,13 +38,13 @@ type Result struct {
 	sixths    [6]int64        // messages in each sixth of the run
 }
 
-// Lasting returns the rate in the last sixth of the run, as a multiple of the rate in the first.
+// Lasting returns the ratio of the rate in the last sixth of the run to the rate in the first sixth.
 func (r Result) Lasting() float64 { return float64(r.sixths[5]) / float64(max(1, r.sixths[0])) }
 
-// PerSecond returns the number of confirmed messages per second.
+// PerSecond returns the number of messages acknowledged per second.
 func (r Result) PerSecond() float64 { return float64(r.Messages) / r.Elapsed.Seconds() }
 
-// Percentile returns the time to PUBACK that p percent of the messages did not exceed.
+// Percentile returns the p-th percentile of the PUBACK latency.
 func (r Result) Percentile(p int) time.Duration {
 	if len(r.latencies) == 0 {
 		return 0
@@ -51,8 +52,8 @@ func (r Result) Percentile(p int) time.Duration {
 	return r.latencies[(len(r.latencies)-1)*p/100]
 }
 
-// payloads returns the number of different payloads of a client. It is lower with many clients,
-// because it takes long to make payloads.
+// payloads returns the number of distinct payloads per client. It is lower when there are many clients,
+// because generating payloads is slow.
 func (l Load) payloads() int { return max(1, min(512, 1<<16/max(1, l.Clients))) }
 
 // Run connects all clients, publishes, and returns the measured rate and latencies.
@@ -96,7 +97,7 @@ func Run(ctx context.Context, l Load) (Result, error) {
 	return sum(tallies, l.Duration), cmp.Or(ctx.Err(), cmp.Or(failed...))
 }
 
-// tally counts the messages of a client that are confirmed between from and until.
+// tally counts the messages of one client that are acknowledged between from and until.
 type tally struct {
 	from, until time.Time
 	latencies   []time.Duration
@@ -139,16 +140,16 @@ func (l Load) connect(n int) (*client, error) {
 
 func (l Load) address(client int) string { return l.Addresses[client%len(l.Addresses)] }
 
-// waitUntil waits for a time and calls AtStartAndEnd.
+// waitUntil sleeps until t and then calls AtStartAndEnd.
 func (l Load) waitUntil(ctx context.Context, t time.Time) {
-	_ = retry.Sleep(ctx, time.Until(t)) // Run returns the error of ctx
+	_ = retry.Sleep(ctx, time.Until(t)) // Run returns the context's error
 	if l.AtStartAndEnd != nil {
 		l.AtStartAndEnd()
 	}
 }
 
-// publishAll publishes with a full window: each PUBACK is followed by the next PUBLISH. It uses the
-// connections in turn. If there are several, their window has to be 1.
+// publishAll keeps the window full by sending a new PUBLISH for each PUBACK. It uses the connections
+// round-robin. If there is more than one, the window size must be 1.
 func publishAll(connections []*client, t *tally) error {
 	var ids []uint16
 	for id := 1; id < len(connections[0].sent); id++ {
@@ -174,8 +175,8 @@ func publishAll(connections []*client, t *tally) error {
 	return nil
 }
 
-// publishAtRate publishes with the given rate and one message in flight. If a PUBACK is late, the
-// next message is sent after it, but its latency counts from the time when it was due.
+// publishAtRate publishes at the given rate with one message in flight. A late PUBACK delays the next
+// message, but that message's latency is still measured from the time it was due.
 func (c *client) publishAtRate(rate float64, offset time.Duration, t *tally) error {
 	interval := time.Duration(float64(time.Second) / rate)
 	now := time.Now()

@@ -7,11 +7,11 @@ import (
 	"cistern/cross/internal/fakekafka"
 )
 
-// Upstream is a simple Kafka broker in place of the central cluster. It is a process that
-// can be killed and started again with its data.
+// Upstream is a simple Kafka broker that stands in for the upstream cluster. It runs as a separate process,
+// which can be killed and restarted with its data intact.
 type Upstream struct {
-	Cluster    string // cluster ID; if empty, the default of central
-	Partitions int    // of topics that are created without a number; if 0, 1
+	Cluster    string // cluster ID; if empty, the default of package fakekafka
+	Partitions int    // partition count for topics created without one; defaults to 1
 
 	binary, dir, advertise string
 
@@ -19,13 +19,13 @@ type Upstream struct {
 	address string
 }
 
-// NewUpstream returns a centre with its data in dir, without starting it. Clients get the
-// broker address advertise, usually that of an Uplink.
+// NewUpstream returns an upstream that keeps its data in dir, without starting it. The broker gives clients
+// the address advertise, which is usually that of an Uplink.
 func NewUpstream(binary, dir, advertise string) *Upstream {
 	return &Upstream{binary: binary, dir: dir, advertise: advertise}
 }
 
-// Start runs the centre and returns when it listens. Each start takes another port.
+// Start starts the upstream and waits until it is listening. It uses a different port each time.
 func (c *Upstream) Start() error {
 	first := make(chan string, 1)
 	p, err := Start(first, c.binary, "-data", c.dir, "-advertise", c.advertise, "-cluster", c.Cluster, fmt.Sprintf("-partitions=%d", c.Partitions))
@@ -35,20 +35,20 @@ func (c *Upstream) Start() error {
 	address, ok := <-first
 	if !ok {
 		<-p.Exited()
-		return fmt.Errorf("the stand-in for the central cluster ended: %s", p.Output())
+		return fmt.Errorf("the fake Kafka broker exited: %s", p.Output())
 	}
 	c.process, c.address = p, address
 	return nil
 }
 
-// Kill ends the centre with SIGKILL.
+// Kill terminates the upstream with SIGKILL.
 func (c *Upstream) Kill() {
 	if c.process != nil {
 		c.process.Kill()
 	}
 }
 
-// Address returns the address that leads directly to the centre, not through an uplink.
+// Address returns the upstream's direct address, which bypasses the uplink.
 func (c *Upstream) Address() string { return c.address }
 
 // Process returns the running process.

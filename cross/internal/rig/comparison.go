@@ -9,19 +9,19 @@ import (
 	"time"
 )
 
-// Comparison collects the measurements of a run in which Cistern was behind a peer. Each
-// benchmark prints it as their last line. The zero value is ready to use.
+// Comparison collects the measurements in a run where Cistern did worse than a peer. Each benchmark prints it
+// as its last line. The zero value is ready to use.
 type Comparison struct {
 	compared int
 	slower   []string
 }
 
-// Speed compares two rates of the same unit. A higher rate is better.
+// Speed compares two rates in the same unit. Higher is better.
 func (c *Comparison) Speed(name string, ours float64, peer string, theirs float64) {
 	c.add(ours < theirs, name, "", ours/theirs, peer)
 }
 
-// Cost compares two amounts of a kind like "CPU" or "latency". A lower amount is better.
+// Cost compares two amounts of the given kind, such as "CPU" or "latency". Lower is better.
 func (c *Comparison) Cost(name, kind string, ours float64, peer string, theirs float64) {
 	c.add(ours > theirs, name, kind+" ", ours/theirs, peer)
 }
@@ -49,8 +49,8 @@ func (c *Comparison) String() string {
 	return "Slower than its peer: " + list + "."
 }
 
-// SyncTime returns the mean time to overwrite one block of a file in dir and to sync it. No durable
-// confirmation can be faster. The measurement takes half a second.
+// SyncTime returns the mean time it takes to overwrite and sync one block of a file in dir, which is a lower
+// bound for any durable acknowledgment. The measurement takes half a second.
 func SyncTime(dir string) (time.Duration, error) {
 	name := filepath.Join(dir, "sync-time")
 	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|syscall.O_DSYNC, 0o644)
@@ -60,7 +60,7 @@ func SyncTime(dir string) (time.Duration, error) {
 	defer os.Remove(name)
 	defer f.Close()
 	block := make([]byte, 4096)
-	_, err = f.Write(block) // not measured: it allocates the block
+	_, err = f.Write(block) // not timed, because it allocates the block
 	began, n := time.Now(), time.Duration(0)
 	for err == nil && (n == 0 || time.Since(began) < time.Second/2) {
 		_, err = f.WriteAt(block, 0)

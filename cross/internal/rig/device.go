@@ -12,22 +12,22 @@ import (
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 )
 
-// Device publishes over MQTT with QoS 1 and records in the ledger which messages were
-// confirmed. When it loses its connection it tries its brokers in turn.
+// Device publishes over MQTT with QoS 1 and records in the ledger which messages were acknowledged. When it
+// loses its connection, it tries each of its brokers in turn.
 type Device struct {
 	ClientID string
-	Brokers  []string // host:port each
+	Brokers  []string // host:port addresses
 	Ledger   *Ledger
 
-	// Message makes the next message. number returns the next sequence number of a topic.
-	// Message is called from one goroutine.
+	// Message builds the next message, calling number to get the next sequence number of a topic. It is only
+	// called from one goroutine.
 	Message  func(number func(topic string) int64) (topic string, seq int64, payload []byte)
-	Interval time.Duration // between two messages; if 0, as fast as the window allows
-	Window   int           // most messages without confirmation; if 0, windowDefault
+	Interval time.Duration // time between messages; if 0, as fast as the window allows
+	Window   int           // maximum number of unacknowledged messages; defaults to windowDefault
 
-	Dial       func(address string) (net.Conn, error) // if nil, TCP
-	KeepAlive  time.Duration                          // if 0, keepAliveDefault
-	AckTimeout time.Duration                          // for each PUBACK; if 0, hangTimeout
+	Dial       func(address string) (net.Conn, error) // defaults to TCP
+	KeepAlive  time.Duration                          // defaults to keepAliveDefault
+	AckTimeout time.Duration                          // bounds the wait for each PUBACK; defaults to hangTimeout
 
 	waits waitMeter
 }
@@ -39,7 +39,7 @@ const (
 	keepAliveDefault = 10 * time.Second
 )
 
-// Run publishes until ctx ends, then waits for the last confirmations.
+// Run publishes until ctx is canceled, then waits for the outstanding acknowledgments.
 func (d *Device) Run(ctx context.Context) error {
 	d.waits.start()
 	for attempt := 0; ctx.Err() == nil; attempt++ {
@@ -61,8 +61,8 @@ func (d *Device) Run(ctx context.Context) error {
 	return nil
 }
 
-// connect makes a new client for every connection. With paho's own reconnect, a message
-// that the gateway stored and did not confirm would be sent again with the same number.
+// connect creates a new client for every connection. With paho's automatic reconnect, a message that the
+// gateway had stored but not acknowledged would be resent with the same sequence number.
 func (d *Device) connect(broker string, lost chan struct{}) (mqtt.Client, error) {
 	o := mqtt.NewClientOptions().
 		AddBroker("tcp://" + broker).
@@ -83,14 +83,14 @@ func (d *Device) connect(broker string, lost chan struct{}) (mqtt.Client, error)
 	return client, t.Error()
 }
 
-// ResetWait begins a new measurement of LongestWait. The current wait counts in full.
+// ResetWait starts a new measurement for LongestWait. The wait that is in progress still counts in full.
 func (d *Device) ResetWait() { d.waits.reset() }
 
-// LongestWait returns the longest time between two confirmations, or since the last one.
-// Time without a connection counts. Confirmations count in the order of the messages.
+// LongestWait returns the longest time between two acknowledgments, or since the last one, including any time
+// spent disconnected. Acknowledgments are counted in message order.
 func (d *Device) LongestWait() time.Duration { return d.waits.longest() }
 
-// CurrentWait returns the time since the last confirmation.
+// CurrentWait returns the time since the last acknowledgment.
 func (d *Device) CurrentWait() time.Duration { return d.waits.current() }
 
 type sent struct {
@@ -99,8 +99,8 @@ type sent struct {
 	token mqtt.Token
 }
 
-// session publishes over one connection until it is lost or ctx ends. It returns when
-// each of its messages is confirmed or abandoned.
+// session publishes over one connection until it is lost or ctx is canceled. It returns once every message
+// has been acknowledged or abandoned.
 func (d *Device) session(ctx context.Context, client mqtt.Client, lost <-chan struct{}) error {
 	window := d.Window
 	if window == 0 {
@@ -138,9 +138,9 @@ func (d *Device) publish(ctx context.Context, client mqtt.Client, lost <-chan st
 	}
 }
 
-// awaitConfirmations waits for the PUBACK of each message in turn. When the connection is
-// lost, paho first ends all tokens with an error and then closes lost. A message published
-// between the two has a token that never ends.
+// awaitConfirmations waits for the PUBACK of each message in turn. When the connection is lost, paho first
+// fails all tokens and then closes lost. The token of a message that is published between those two steps
+// never completes.
 func (d *Device) awaitConfirmations(inFlight <-chan sent, lost <-chan struct{}) error {
 	var err error
 	timeout := cmp.Or(d.AckTimeout, hangTimeout)
@@ -170,7 +170,7 @@ func isConfirmed(t mqtt.Token) bool {
 	}
 }
 
-// tick returns a channel that delivers once per interval, or always if interval is 0.
+// tick returns a channel that fires once per interval, or is always ready if interval is 0.
 func tick(interval time.Duration) (next <-chan time.Time, stop func()) {
 	if interval > 0 {
 		ticker := time.NewTicker(interval)

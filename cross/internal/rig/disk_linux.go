@@ -12,21 +12,21 @@ import (
 	"time"
 )
 
-// Disk is a small ext4 file system on a loop device in RAM. Tests can fill it or make it
-// read-only, and read from its device how much was written.
+// Disk is a small ext4 file system on a RAM-backed loop device. Tests can fill it up, make it read-only, and
+// find out from the device's counters how much was written.
 type Disk struct {
 	Dir     string // mount point
 	device  string // /dev/loopN
 	backing string
 }
 
-// NewDisk makes and mounts a disk. It needs root, mkfs.ext4 and loop devices.
+// NewDisk creates and mounts a disk. It requires root, mkfs.ext4 and loop devices.
 func NewDisk(size int64) (*Disk, error) { return NewDiskIn(ramDir(), size) }
 
-// NewDiskIn is NewDisk with the file of the loop device in dir.
+// NewDiskIn is like NewDisk, but puts the loop device's backing file in dir.
 func NewDiskIn(dir string, size int64) (*Disk, error) {
 	if os.Geteuid() != 0 {
-		return nil, fmt.Errorf("a loop-mounted disk needs root; this is user %d", os.Geteuid())
+		return nil, fmt.Errorf("a loop-mounted disk requires root; running as user %d", os.Geteuid())
 	}
 	backing, err := os.CreateTemp(dir, "cistern-disk-*")
 	if err != nil {
@@ -45,9 +45,9 @@ func (d *Disk) make(backing *os.File, size int64) error {
 	if err := backing.Truncate(size); err != nil {
 		return err
 	}
-	// nodiscard: otherwise the first write to each block would have to allocate it in the
-	// backing file. No lazy initialization: the kernel would do it in the background, and
-	// its writes would be counted.
+	// Without nodiscard, the first write to each block would have to allocate it in the backing file. Lazy
+	// initialization is disabled because the kernel would do it in the background, and its writes would show
+	// up in the counters.
 	if _, err := command("mkfs.ext4", "-q", "-F", "-E", "nodiscard,lazy_itable_init=0,lazy_journal_init=0", d.backing); err != nil {
 		return err
 	}
@@ -65,7 +65,7 @@ func (d *Disk) make(backing *os.File, size int64) error {
 	return err
 }
 
-// ramDir returns a folder in RAM, so that the speed of the machine's disk has no effect.
+// ramDir returns a RAM-backed directory, so that the speed of the host's disk does not matter.
 func ramDir() string {
 	if info, err := os.Stat("/dev/shm"); err == nil && info.IsDir() {
 		return "/dev/shm"
@@ -73,7 +73,7 @@ func ramDir() string {
 	return ""
 }
 
-// Remount changes mount options, like "ro" and "rw".
+// Remount changes a mount option, such as "ro" or "rw".
 func (d *Disk) Remount(option string) error {
 	_, err := command("mount", "-o", "remount,"+option, d.Dir)
 	return err
@@ -96,7 +96,7 @@ type Counters struct {
 	BytesRead, Writes, BytesWritten, Flushes int64
 }
 
-// Minus returns the difference to earlier counters.
+// Minus returns the increase since an earlier reading of the counters.
 func (c Counters) Minus(before Counters) Counters {
 	return Counters{
 		c.BytesRead - before.BytesRead, c.Writes - before.Writes,
@@ -107,11 +107,11 @@ func (c Counters) Minus(before Counters) Counters {
 // Counters reads the statistics of the disk's device.
 func (d *Disk) Counters() (Counters, error) { return DeviceCounters(d.Device()) }
 
-// Device is the name of the disk's device, like "loop0".
+// Device returns the name of the disk's device, such as "loop0".
 func (d *Disk) Device() string { return filepath.Base(d.device) }
 
-// DeviceCounters reads the statistics of a block device. /proc/self/io counts neither
-// exact bytes nor the file system's journal.
+// DeviceCounters reads the statistics of a block device. /proc/self/io is no substitute, because its byte
+// counts are not exact and exclude the file system's journal.
 func DeviceCounters(device string) (Counters, error) {
 	const sector = 512
 	name := filepath.Join("/sys/block", device, "stat")
@@ -121,7 +121,7 @@ func DeviceCounters(device string) (Counters, error) {
 	}
 	fields := strings.Fields(string(text))
 	if len(fields) < 17 {
-		return Counters{}, fmt.Errorf("%s has %d fields; flushes are in the 16th, since Linux 5.5", name, len(fields))
+		return Counters{}, fmt.Errorf("%s has %d fields; the flush count is field 16, which requires Linux 5.5", name, len(fields))
 	}
 	var n [17]int64
 	for i := range n {
@@ -132,15 +132,14 @@ func DeviceCounters(device string) (Counters, error) {
 	return Counters{BytesRead: n[2] * sector, Writes: n[4], BytesWritten: n[6] * sector, Flushes: n[15]}, nil
 }
 
-// Abort makes the file system read-only at once, even with open files, as ext4 does
-// after an I/O error.
+// Abort makes the file system read-only immediately, even if files are open, as ext4 does after an I/O error.
 func (d *Disk) Abort() error {
 	_, err := command("mount", "-o", "remount,abort", d.Dir)
 	return err
 }
 
-// Reattach unmounts the file system, repairs it and mounts it again. This ends an abort.
-// No file may be open.
+// Reattach recovers from an Abort by unmounting, repairing and remounting the file system. No files may be
+// open.
 func (d *Disk) Reattach() error {
 	if err := d.unmount(); err != nil {
 		return fmt.Errorf("unmounting %s: %w", d.Dir, err)
@@ -152,8 +151,8 @@ func (d *Disk) Reattach() error {
 	return err
 }
 
-// busyTimeout is how long the device may be busy because another program, like udev,
-// reads it.
+// busyTimeout is how long to keep retrying while the device is busy because another process, such as udev, is
+// reading it.
 const busyTimeout = 10 * time.Second
 
 func (d *Disk) repair() error {

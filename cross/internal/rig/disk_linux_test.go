@@ -14,7 +14,7 @@ import (
 func TestCountersCountPagesAndFlushes(t *testing.T) {
 	d, err := NewDisk(32 << 20)
 	if err != nil {
-		t.Skip("no loop-mounted disk here: ", err)
+		t.Skip("cannot create a loop-mounted disk: ", err)
 	}
 	defer d.Close()
 	f, err := os.Create(filepath.Join(d.Dir, "f"))
@@ -35,7 +35,7 @@ func TestCountersCountPagesAndFlushes(t *testing.T) {
 	write()
 	syscall.Sync()
 
-	// The file system may write something itself, so repeat until it did not.
+	// The file system may do writes of its own, so retry until an attempt has none.
 	const writes = 10
 	await.True(t, func() bool {
 		before, err := d.Counters()
@@ -65,11 +65,11 @@ func TestCountersCountPagesAndFlushes(t *testing.T) {
 	}
 }
 
-// Abort and Reattach have the effect of a power cut.
+// Abort followed by Reattach has the same effect as a power cut.
 func TestAbortKeepsOnlySyncedData(t *testing.T) {
 	d, err := NewDisk(32 << 20)
 	if err != nil {
-		t.Skip("no loop-mounted disk here: ", err)
+		t.Skip("cannot create a loop-mounted disk: ", err)
 	}
 	defer d.Close()
 	name := filepath.Join(d.Dir, "f")

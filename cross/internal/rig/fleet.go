@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Fleet is a number of devices that publish numbered messages. Each device has its own topics.
+// Fleet is a group of devices that publish numbered messages. Each device has its own topics.
 type Fleet struct {
 	stop    context.CancelFunc
 	running sync.WaitGroup
@@ -18,9 +18,9 @@ type Fleet struct {
 // topicsPerDevice is more than 1 because order is guaranteed per topic, not per device.
 const topicsPerDevice = 3
 
-// StartFleet starts n devices that publish to broker until Stop. Each one publishes a
-// message per interval; with 0 it publishes as fast as messages are confirmed. Each
-// change may set other fields of the devices.
+// StartFleet starts n devices that publish to broker until Stop is called. Each publishes one message per
+// interval or, if interval is 0, as fast as its messages are acknowledged. The change functions can set other
+// fields of the devices.
 func StartFleet(ctx context.Context, broker string, l *Ledger, n int, interval time.Duration, change ...func(*Device)) *Fleet {
 	ctx, stop := context.WithCancel(ctx)
 	f := &Fleet{stop: stop, failed: make([]error, n)}
@@ -40,7 +40,7 @@ func StartFleet(ctx context.Context, broker string, l *Ledger, n int, interval t
 	return f
 }
 
-// Stop ends the devices after the messages in flight are confirmed.
+// Stop stops the devices and waits for the messages in flight to be acknowledged.
 func (f *Fleet) Stop() error {
 	f.stop()
 	f.running.Wait()
@@ -58,13 +58,13 @@ func numberedMessages(device int) func(number func(string) int64) (string, int64
 	}
 }
 
-// AwaitConfirmed returns when n more messages than now are confirmed.
+// AwaitConfirmed waits until n more messages have been acknowledged.
 func (l *Ledger) AwaitConfirmed(ctx context.Context, n int64) error {
 	target := l.Tally().Confirmed + n
 	for l.Tally().Confirmed < target {
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("%d of %d messages were confirmed: %w", l.Tally().Confirmed, target, ctx.Err())
+			return fmt.Errorf("%d of %d messages were acknowledged: %w", l.Tally().Confirmed, target, ctx.Err())
 		case <-time.After(time.Millisecond):
 		}
 	}

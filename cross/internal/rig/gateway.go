@@ -16,31 +16,31 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// hangTimeout is for the start of a gateway, the forming of a site and the wait for a
-// PUBACK. It is long enough for a busy machine.
+// hangTimeout bounds the wait for a gateway to start, for a site to form, and for a PUBACK. It is long enough
+// for a heavily loaded host.
 const hangTimeout = 2 * time.Minute
 
-// Gateway is a gateway that can be started, killed and started again. It keeps its
-// folder and its address.
+// Gateway is a gateway process that can be started, killed and restarted. It keeps its directory and address
+// across restarts.
 type Gateway struct {
 	Name    string
 	Address string // where devices connect
-	Kafka   string // where Kafka clients connect, if the configuration has this address
-	Page    string // address of the web page and the metrics
-	Data    string // its data folder
+	Kafka   string // where Kafka clients connect, if the local config uses this address
+	Page    string // address of the web UI and the metrics
+	Data    string // data directory
 
-	// CommandPrefix comes before the program's command line, like "ip netns exec NAME".
-	// It has to exec the program, because signals go to the process that it starts.
+	// CommandPrefix is prepended to the gateway's command line, as in "ip netns exec NAME". The prefix
+	// command must exec the binary, because signals are sent to the process that was started.
 	CommandPrefix []string
 
 	binary  string
-	dir     string // configuration and socket
+	dir     string // holds the local config and the socket
 	process *Process
 	client  *api.Client
 
 	mu       sync.Mutex
-	current  incarnation // from the last status
-	previous incarnation // from the last status of the process before this one
+	current  incarnation // from the latest status
+	previous incarnation // from the last status of the previous process
 }
 
 // incarnation is one run of a gateway's process, as registered with its site.
@@ -49,9 +49,9 @@ type incarnation struct {
 	number  uint64
 }
 
-// NewGateway writes the configuration of a gateway into dir. The path of dir should be
-// short: the path of the unix socket in it may have 107 bytes. data is the data folder.
-// uplink is the address of Kafka, or empty. more is TOML for the end of the configuration.
+// NewGateway writes a gateway's local config into dir. The path of dir should be short, because it holds a
+// Unix socket, whose path is limited to 107 bytes. data is the data directory, uplink is the address of Kafka
+// or empty, and more is TOML to append to the local config.
 func NewGateway(binary, dir, data, uplink, more string) (*Gateway, error) {
 	return newGateway(binary, "rig", "127.0.0.1", dir, data, uplink, more)
 }
@@ -64,10 +64,10 @@ func newGateway(binary, name, host, dir, data, uplink, more string) (*Gateway, e
 	return NewGatewayAt(binary, name, address, dir, data, uplink, more)
 }
 
-// CommandSite is the name of a site with [downlink], which needs one.
+// CommandSite is the site name that is set when the config has a [downlink] section, which requires one.
 const CommandSite = "plant"
 
-// NewGatewayAt is NewGateway with a name and an address for devices.
+// NewGatewayAt is like NewGateway, but also takes the gateway's name and the address that devices connect to.
 func NewGatewayAt(binary, name, address, dir, data, uplink, more string) (*Gateway, error) {
 	g := &Gateway{Name: name, Address: address, Data: data, binary: binary, dir: dir}
 	g.client = api.NewClient(g.socket())
@@ -90,7 +90,7 @@ func NewGatewayAt(binary, name, address, dir, data, uplink, more string) (*Gatew
 	return g, os.WriteFile(g.ConfigFile(), []byte(c.String()), 0o644)
 }
 
-// Set sets a key of [gateway] or [status] in the configuration. Call it before Start.
+// Set sets an option in the [gateway] or [status] section of the local config. Call it before Start.
 func (g *Gateway) Set(table, key string, value any) error {
 	text, err := os.ReadFile(g.ConfigFile())
 	if err != nil {
@@ -101,7 +101,7 @@ func (g *Gateway) Set(table, key string, value any) error {
 	return os.WriteFile(g.ConfigFile(), []byte(changed), 0o644)
 }
 
-// SetProgram replaces the program of Start and Run, as an update does.
+// SetProgram replaces the binary that Start and Run execute, as an upgrade would.
 func (g *Gateway) SetProgram(binary string) { g.binary = binary }
 
 func (g *Gateway) socket() string { return filepath.Join(g.dir, "s") }
@@ -109,7 +109,7 @@ func (g *Gateway) socket() string { return filepath.Join(g.dir, "s") }
 // ConfigFile returns the path of the local config.
 func (g *Gateway) ConfigFile() string { return filepath.Join(g.dir, "cistern.toml") }
 
-// Start runs the gateway and returns when it answers a status request.
+// Start starts the gateway and waits until it responds to a status request.
 func (g *Gateway) Start(ctx context.Context) error {
 	line := append(slices.Clone(g.CommandPrefix), g.binary, "run", "--config", g.ConfigFile())
 	p, err := Start(nil, line[0], line[1:]...)
@@ -126,25 +126,25 @@ func (g *Gateway) Start(ctx context.Context) error {
 		}
 		select {
 		case <-p.Exited():
-			return fmt.Errorf("the gateway ended while starting: %w\n%s", p.err, p.Output())
+			return fmt.Errorf("the gateway exited during startup: %w\n%s", p.err, p.Output())
 		case <-ctx.Done():
 			p.Kill()
-			return fmt.Errorf("the gateway does not answer: %w\n%s", err, p.Output())
+			return fmt.Errorf("the gateway is not responding: %w\n%s", err, p.Output())
 		case <-time.After(2 * time.Millisecond):
 		}
 	}
 }
 
-// Kill ends the gateway with SIGKILL.
+// Kill terminates the gateway with SIGKILL.
 func (g *Gateway) Kill() {
 	if g.process != nil {
 		g.process.Kill()
 	}
 }
 
-// Terminate stops the gateway with SIGTERM, as systemd does. The error has the end of
-// its output. A part that did not stop in time is no error: this happens on a busy
-// machine, and no record is lost.
+// Terminate stops the gateway with SIGTERM, as systemd does. An error includes the tail of the gateway's
+// output. A component that did not stop in time is not treated as an error, because that happens on a loaded
+// host and loses no records.
 func (g *Gateway) Terminate() error {
 	err := g.process.Stop(syscall.SIGTERM)
 	if err != nil && strings.Contains(err.Error(), "it did not stop within") {
@@ -153,7 +153,7 @@ func (g *Gateway) Terminate() error {
 	return err
 }
 
-// Process is the running gateway.
+// Process returns the gateway's process.
 func (g *Gateway) Process() *Process { return g.process }
 
 // Status returns the gateway's status document.
@@ -165,14 +165,13 @@ func (g *Gateway) Status(ctx context.Context) (*api.Document, error) {
 	return d, err
 }
 
-// Run runs another command of the program, like "check", with this gateway's
-// configuration and returns its output.
+// Run runs another cistern command, such as "check", with this gateway's local config and returns its output.
 func (g *Gateway) Run(args ...string) (string, error) {
 	return command(g.binary, append(args, "--config", g.ConfigFile())...)
 }
 
-// AwaitDrained returns when the gateway has no backlog. progress, if not nil, is called
-// with each status until then.
+// AwaitDrained waits until the gateway has no backlog. If progress is not nil, it is called with each status
+// along the way.
 func (g *Gateway) AwaitDrained(ctx context.Context, progress func(*api.Document)) error {
 	var last *api.Document
 	for {
@@ -188,15 +187,15 @@ func (g *Gateway) AwaitDrained(ctx context.Context, progress func(*api.Document)
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("the backlog is not drained: %w; last status: %s", ctx.Err(), summary(last))
+			return fmt.Errorf("the backlog did not drain: %w; last status: %s", ctx.Err(), summary(last))
 		case <-g.process.Exited():
-			return errors.New("the gateway ended while draining:\n" + g.process.Output())
+			return errors.New("the gateway exited while draining:\n" + g.process.Output())
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
 }
 
-// summary returns the parts of a status that help with a failed test.
+// summary returns the parts of a status that are useful for debugging a failed test.
 func summary(d *api.Document) string {
 	if d == nil {
 		return "none"

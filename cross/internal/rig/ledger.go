@@ -7,14 +7,13 @@ import (
 	"time"
 )
 
-// Ledger is a list of published and confirmed messages. [Ledger.Compare] compares them with
-// the records at the centre. A message is identified by its MQTT topic and a sequence
-// number in its payload, which begins with 1 in each topic.
+// Ledger tracks which messages were published and acknowledged. [Ledger.Compare] checks them against the
+// records upstream. A message is identified by its MQTT topic and a sequence number in its payload, which
+// starts at 1 for each topic.
 //
-// If a gateway is killed before it sends a PUBACK, the message may or may not have been
-// stored. The device does not resend it: it continues with the next number. The record of
-// such a message may be missing at the centre, but must not be there twice or behind a
-// newer one.
+// If a gateway is killed before it sends a PUBACK, the message may or may not have been stored. The device
+// does not resend it, but moves on to the next number. Such a message may be missing upstream, but it must
+// not appear twice or after a newer one.
 type Ledger struct {
 	seed maphash.Seed
 
@@ -23,13 +22,13 @@ type Ledger struct {
 
 	published, confirmed, abandoned int64
 
-	waits waitMeter // between two confirmations, of any device
+	waits waitMeter // time between acknowledgments, across all devices
 }
 
 type entry struct {
 	hash      uint64 // of the payload
 	confirmed bool
-	arrived   uint32 // records at the centre
+	arrived   uint32 // number of copies upstream
 }
 
 // NewLedger returns an empty ledger.
@@ -44,8 +43,8 @@ func (l *Ledger) Next(topic string) int64 {
 	return int64(len(l.topics[topic])) + 1
 }
 
-// Published adds a message that is about to be sent. The sequence numbers of a topic
-// must come in order.
+// Published records a message that is about to be sent. It panics unless each topic's sequence numbers are
+// consecutive.
 func (l *Ledger) Published(topic string, seq int64, payload []byte) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -57,7 +56,7 @@ func (l *Ledger) Published(topic string, seq int64, payload []byte) {
 	l.published++
 }
 
-// Confirmed marks a message as confirmed, after its PUBACK has arrived.
+// Confirmed marks a message as acknowledged after its PUBACK has arrived.
 func (l *Ledger) Confirmed(topic string, seq int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -66,7 +65,7 @@ func (l *Ledger) Confirmed(topic string, seq int64) {
 	l.waits.confirmed()
 }
 
-// IsConfirmed reports whether a message was published and confirmed.
+// IsConfirmed reports whether a message was published and acknowledged.
 func (l *Ledger) IsConfirmed(topic string, seq int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -74,7 +73,7 @@ func (l *Ledger) IsConfirmed(topic string, seq int64) bool {
 	return seq >= 1 && seq <= int64(len(entries)) && entries[seq-1].confirmed
 }
 
-// EachConfirmed calls visit for each confirmed message. Within a topic they come in order.
+// EachConfirmed calls visit for each acknowledged message, in order within each topic.
 func (l *Ledger) EachConfirmed(visit func(topic string, seq int64)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -87,10 +86,10 @@ func (l *Ledger) EachConfirmed(visit func(topic string, seq int64)) {
 	}
 }
 
-// ResetWait begins a new measurement of LongestWait.
+// ResetWait starts a new measurement for LongestWait.
 func (l *Ledger) ResetWait() { l.waits.reset() }
 
-// LongestWait returns the longest time in which no device got a confirmation.
+// LongestWait returns the longest period during which no device received an acknowledgment.
 func (l *Ledger) LongestWait() time.Duration { return l.waits.longest() }
 
 // Abandoned counts a message whose PUBACK will never arrive.
@@ -100,15 +99,15 @@ func (l *Ledger) Abandoned() {
 	l.abandoned++
 }
 
-// Tally has the numbers of published, confirmed and abandoned messages.
+// Tally counts the published, acknowledged and abandoned messages.
 type Tally struct {
 	Published, Confirmed, Abandoned int64
 }
 
-// InFlight returns the number of messages that wait for their PUBACK.
+// InFlight returns the number of messages that are waiting for a PUBACK.
 func (t Tally) InFlight() int64 { return t.Published - t.Confirmed - t.Abandoned }
 
-// Tally returns the numbers of messages so far.
+// Tally returns the message counts so far.
 func (l *Ledger) Tally() Tally {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -6,18 +6,18 @@ import (
 	"testing"
 )
 
-// Messages 1 to 4 of topic t are published, and 1 to 3 are confirmed.
+// In each case, messages 1 to 4 on topic t are published, and 1 to 3 are acknowledged.
 func TestCompare(t *testing.T) {
 	cases := []struct {
 		name     string
 		upstream []string // topic and number of each record
 		want     Result
 	}{
-		{"all, including the unconfirmed one", []string{"t 1", "t 2", "t 3", "t 4"}, Result{Arrived: 4, Surplus: 1}},
-		{"only the confirmed ones", []string{"t 1", "t 2", "t 3"}, Result{Arrived: 3}},
+		{"all, including the unacknowledged one", []string{"t 1", "t 2", "t 3", "t 4"}, Result{Arrived: 4, Surplus: 1}},
+		{"only the acknowledged ones", []string{"t 1", "t 2", "t 3"}, Result{Arrived: 3}},
 		{"one is missing", []string{"t 1", "t 3"}, Result{Arrived: 2, Lost: 1, Example: "lost: t number 2"}},
-		{"one is there twice", []string{"t 1", "t 2", "t 2", "t 3"}, Result{Arrived: 4, Duplicated: 1, Example: "duplicated: t number 2"}},
-		{"an old one is there again, behind newer ones", []string{"t 1", "t 2", "t 3", "t 1"}, Result{Arrived: 4, Duplicated: 1, Example: "duplicated: t number 1"}},
+		{"one is duplicated", []string{"t 1", "t 2", "t 2", "t 3"}, Result{Arrived: 4, Duplicated: 1, Example: "duplicated: t number 2"}},
+		{"an old one is repeated after newer ones", []string{"t 1", "t 2", "t 3", "t 1"}, Result{Arrived: 4, Duplicated: 1, Example: "duplicated: t number 1"}},
 		{"two are in the wrong order", []string{"t 2", "t 1", "t 3"}, Result{Arrived: 3, Disordered: 1, Example: "out of order: t number 1"}},
 		{"a number that was not published", []string{"t 1", "t 2", "t 3", "t 5"}, Result{Arrived: 4, Invented: 1, Example: "invented: t number 5"}},
 		{"a topic that was not published", []string{"u 1", "t 1", "t 2", "t 3"}, Result{Arrived: 4, Invented: 1, Example: "invented: u number 1"}},
@@ -55,7 +55,7 @@ func TestCompare(t *testing.T) {
 				t.Errorf("got  %+v\nwant %+v", got, c.want)
 			}
 			if got.Good() != (c.want.Example == "") {
-				t.Errorf("Good() = %v, want %v", got.Good(), !got.Good())
+				t.Errorf("OK() = %v, want %v", got.Good(), !got.Good())
 			}
 		})
 	}

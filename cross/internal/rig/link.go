@@ -10,22 +10,22 @@ import (
 
 // Link describes the network that an [Uplink] simulates. The zero value is as fast as loopback.
 //
-// A new connection loses one round trip to the TCP handshake. Slow start, packet loss and the
+// A new connection spends one round trip on the TCP handshake. Slow start, packet loss, and the overhead of
 // TCP and IP headers are not simulated.
 type Link struct {
 	RoundTrip     time.Duration
 	BitsPerSecond int // in each direction, shared by all connections; 0 is unlimited
 }
 
-// The links of the reference workload.
+// The links used in the reference workload.
 var (
 	LTE       = Link{RoundTrip: 100 * time.Millisecond, BitsPerSecond: 5_000_000}
 	Satellite = Link{RoundTrip: 600 * time.Millisecond, BitsPerSecond: 256_000}
 )
 
 const (
-	modemBytes   = 64 << 10 // the modem's send queue; a sender blocks while it is full
-	maxInTransit = 16 << 10 // packets of one connection and direction
+	modemBytes   = 64 << 10 // size of the modem's send queue; senders block while it is full
+	maxInTransit = 16 << 10 // packets per connection and direction
 )
 
 // transmitTime returns how long n bytes occupy the link.
@@ -36,8 +36,8 @@ func (l Link) transmitTime(n int) time.Duration {
 	return time.Duration(n) * 8 * time.Second / time.Duration(l.BitsPerSecond)
 }
 
-// packetBytes returns how many bytes are delivered at a time: what the link carries in 10 ms,
-// within limits. Real packet sizes would cost too many timers on a fast link.
+// packetBytes returns how many bytes are delivered at a time: the amount that the link carries in 10 ms,
+// within bounds. Realistic packet sizes would need too many timers on a fast link.
 func (l Link) packetBytes() int {
 	if l.BitsPerSecond == 0 {
 		return modemBytes
@@ -67,8 +67,9 @@ func (m *modem) currentLink() Link {
 	return m.link
 }
 
-// enqueue reserves the link for n bytes. It returns when they arrive at the far end, and when the
-// queue has room for more. Both follow from the schedule, so a late timer costs no bandwidth.
+// enqueue reserves the link for n bytes. It returns the time at which they arrive at the far end and the time
+// at which the queue has space for more. Both are computed from the schedule, so a timer that fires late does
+// not cost any bandwidth.
 func (m *modem) enqueue(n int) (arrival, room time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -85,8 +86,8 @@ type packet struct {
 	arrival time.Time
 }
 
-// carry copies one direction of a connection over the link. It returns when from has ended and
-// all its data has arrived, when a write fails, or when cut is closed.
+// carry copies one direction of a connection over the link. It returns when from is exhausted and all of its
+// data has arrived, when a write fails, or when cut is closed.
 func (m *modem) carry(to io.Writer, from io.ReadCloser, cut <-chan struct{}) {
 	buf := make([]byte, modemBytes)
 	for {
@@ -101,7 +102,8 @@ func (m *modem) carry(to io.Writer, from io.ReadCloser, cut <-chan struct{}) {
 	}
 }
 
-// carryDelayed continues carry on a simulated link. first was already read.
+// carryDelayed takes over from carry once a link is being simulated. first holds the data that carry has
+// already read.
 func (m *modem) carryDelayed(to io.Writer, from io.ReadCloser, first []byte, cut <-chan struct{}) {
 	inTransit := make(chan packet, maxInTransit)
 	go func() {
@@ -114,7 +116,7 @@ func (m *modem) carryDelayed(to io.Writer, from io.ReadCloser, first []byte, cut
 		}
 	}
 	_ = from.Close()
-	for range inTransit { // until transmit has seen the closed connection
+	for range inTransit { // wait for transmit to notice that the connection is closed
 	}
 }
 
@@ -137,12 +139,12 @@ func (m *modem) deliver(to io.Writer, data []byte) error {
 	if len(data) == 0 {
 		return nil
 	}
-	m.delivered.Add(int64(len(data))) // first, so that whoever sees the data also sees the count
+	m.delivered.Add(int64(len(data))) // count first, so that anyone who sees the data also sees the count
 	_, err := to.Write(data)
 	return err
 }
 
-// sleepUntil returns false if cut is closed before t.
+// sleepUntil sleeps until t. It returns false if cut is closed first.
 func sleepUntil(t time.Time, cut <-chan struct{}) bool {
 	wait := time.Until(t)
 	if wait <= 0 {

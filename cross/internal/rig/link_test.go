@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// send carries n bytes over m, and returns how long they took.
+// send carries n bytes over m and returns how long that took.
 func send(t *testing.T, m *modem, n int) time.Duration {
 	began := time.Now()
 	want := bytes.Repeat([]byte("0123456789"), n/10)
@@ -47,7 +47,7 @@ func TestLinkDelaysByRateAndRoundTrip(t *testing.T) {
 func TestConnectionsShareTheRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := &modem{link: Satellite}
-		time.Sleep(time.Hour) // an idle link saves nothing up
+		time.Sleep(time.Hour) // an idle link does not accumulate credit
 		began := time.Now()
 		var connections sync.WaitGroup
 		for range 3 {

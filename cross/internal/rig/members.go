@@ -14,9 +14,9 @@ import (
 	"cistern/agent/api"
 )
 
-// StartMembers starts a site of n gateways, each with its own loopback address. It
-// returns when all replicas are in sync. more is TOML for the configuration of each. KAFKA_ADDRESS
-// in it is replaced by Gateway.Kafka.
+// StartMembers starts a site of n gateways, each with its own loopback address, and waits until all replicas
+// are in sync. more is TOML to add to each gateway's local config. Any KAFKA_ADDRESS in it is replaced with
+// Gateway.Kafka.
 func StartMembers(ctx context.Context, p Programs, n int, more string) (*Site, error) {
 	s := &Site{}
 	err := s.startUpstream(p)
@@ -30,8 +30,8 @@ func StartMembers(ctx context.Context, p Programs, n int, more string) (*Site, e
 	return s, nil
 }
 
-// StartMembersOn is StartMembers for an upstream that the caller runs behind uplink, so Site.Upstream
-// is nil. The gateways' directories are in dir. Site.Close closes uplink and removes dir.
+// StartMembersOn is like StartMembers, but the caller runs the upstream behind uplink, so Site.Upstream is
+// nil. The gateways' directories are created in dir. Site.Close closes uplink and removes dir.
 func StartMembersOn(ctx context.Context, p Programs, n int, uplink *Uplink, dir string) (*Site, error) {
 	s := &Site{Uplink: uplink, dir: dir}
 	if err := s.startMembers(ctx, p, n, ""); err != nil {
@@ -41,7 +41,8 @@ func StartMembersOn(ctx context.Context, p Programs, n int, uplink *Uplink, dir 
 	return s, nil
 }
 
-// NewSiteOn is StartMembersOn for a caller that adds and starts the n gateways itself, with AddMember.
+// NewSiteOn is like StartMembersOn, but leaves it to the caller to add the n gateways with AddMember and
+// start them.
 func NewSiteOn(p Programs, n int, uplink *Uplink, dir string) (*Site, error) {
 	s := &Site{Uplink: uplink, dir: dir}
 	if err := s.prepare(p, n); err != nil {
@@ -51,7 +52,7 @@ func NewSiteOn(p Programs, n int, uplink *Uplink, dir string) (*Site, error) {
 	return s, nil
 }
 
-// prepare makes the keys and the gossip addresses of a site of n gateways.
+// prepare creates the keys and reserves the gossip addresses for a site of n gateways.
 func (s *Site) prepare(p Programs, n int) error {
 	if out, err := command(p.Cistern, "site", "init", "--key-file", s.key(), "--operator-key", filepath.Join(s.dir, "operator.key")); err != nil {
 		return fmt.Errorf("cistern site init: %w\n%s", err, out)
@@ -86,13 +87,13 @@ func (s *Site) startMembers(ctx context.Context, p Programs, n int, more string)
 // maxJoin is the number of addresses in a gateway's site.join.
 const maxJoin = 3
 
-// host returns the IP address of the gateway with this number. Numbers begin with 1.
+// host returns the IP address of the gateway with the given number. Numbers start at 1.
 func host(number int) string { return fmt.Sprintf("127.0.0.%d", 10+number) }
 
 func (s *Site) key() string { return filepath.Join(s.dir, "site.key") }
 
-// AddMember adds a gateway to the site without starting it. expect is its
-// bootstrap_expect. Its site.join has the first three gateways.
+// AddMember adds a gateway to the site without starting it. Its bootstrap_expect is set to expect, and its
+// site.join lists the first three gateways.
 func (s *Site) AddMember(p Programs, expect int, more string) (*Gateway, error) {
 	number := len(s.Gateways) + 1
 	host := host(number)
@@ -148,9 +149,9 @@ func (s *Site) Erase(g *Gateway) error {
 	return errors.Join(os.WriteFile(g.ConfigFile(), text, 0o644), os.RemoveAll(g.Data))
 }
 
-// AwaitInSync returns when every running gateway accepts devices and reports a leader
-// and all replicas in sync for every partition. Each gateway must be registered in its
-// current incarnation: before that, its status shows the state of its last run.
+// AwaitInSync waits until every running gateway accepts devices and reports that every partition has a leader
+// and all of its replicas in sync. Each gateway must also be registered in its current incarnation, because
+// until then its status shows the state from its previous run.
 func (s *Site) AwaitInSync(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, hangTimeout)
 	defer cancel()
@@ -191,8 +192,8 @@ func (g *Gateway) recordIncarnation(d *api.Document) {
 	}
 }
 
-// isRegistered reports whether the gateway is registered with its site in its current
-// incarnation. Right after its start a gateway shows the incarnation stored on its flash.
+// isRegistered reports whether the gateway is registered with its site in its current incarnation. Right
+// after startup, a gateway still reports the incarnation that is stored on its disk.
 func (g *Gateway) isRegistered(d *api.Document) bool {
 	current, ok := incarnationOf(d)
 	g.mu.Lock()
@@ -200,7 +201,7 @@ func (g *Gateway) isRegistered(d *api.Document) bool {
 	return ok && current != g.previous && d.Site.Quorum.HasQuorum && !d.Site.Self().Fenced
 }
 
-// incarnationOf returns false if the gateway is not registered.
+// incarnationOf returns the incarnation in a status, or false if the gateway is not registered.
 func incarnationOf(d *api.Document) (incarnation, bool) {
 	if d.Site == nil {
 		return incarnation{}, false
@@ -212,8 +213,8 @@ func incarnationOf(d *api.Document) (incarnation, bool) {
 	return incarnation{m.ID, m.Incarnation}, true
 }
 
-// AwaitStatus returns when wanted returns true for the gateway's status, or when the
-// gateway is not running.
+// AwaitStatus waits until wanted returns true for the gateway's status, or until the gateway is no longer
+// running.
 func (g *Gateway) AwaitStatus(ctx context.Context, wanted func(*api.Document) bool) error {
 	var last *api.Document
 	for g.Running() {
@@ -232,7 +233,7 @@ func (g *Gateway) AwaitStatus(ctx context.Context, wanted func(*api.Document) bo
 	return nil
 }
 
-// Running reports whether the gateway was started and has not ended.
+// Running reports whether the gateway has been started and has not exited.
 func (g *Gateway) Running() bool {
 	if g.process == nil {
 		return false
@@ -245,7 +246,7 @@ func (g *Gateway) Running() bool {
 	}
 }
 
-// Leads returns the number of partitions that each gateway leads, by this one's status.
+// Leads returns the number of partitions that each gateway leads, according to g's status.
 func (g *Gateway) Leads(ctx context.Context) (map[string]int, error) {
 	d, err := g.Status(ctx)
 	if err != nil {

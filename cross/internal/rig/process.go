@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/base/invariant"
 )
 
-// maxOutputBytes is the size of the kept end of a process's output.
+// maxOutputBytes is how much of a process's most recent output is retained.
 const maxOutputBytes = 64 << 10
 
 // Process is a child process. On Linux the kernel kills it if this process dies first.
@@ -22,11 +22,11 @@ type Process struct {
 	cmd    *exec.Cmd
 	output *tail
 	exited chan struct{}
-	err    error // of Wait; set when exited is closed
+	err    error // the result of Wait; set before exited is closed
 }
 
-// Start runs a program. first, if not nil, receives the first line of its stdout, and is
-// then closed.
+// Start starts a process. If first is not nil, it receives the first line of the process's stdout and is then
+// closed.
 func Start(first chan<- string, name string, args ...string) (*Process, error) {
 	p := &Process{
 		cmd:    exec.Command(name, args...),
@@ -55,22 +55,22 @@ func (p *Process) wait(stdout io.Reader, first chan<- string) {
 		}
 		close(first)
 	}
-	_, _ = io.Copy(p.output, lines) // ends with the process
+	_, _ = io.Copy(p.output, lines) // returns when the process exits
 	p.err = p.cmd.Wait()
 	if _, rest, ok := strings.Cut(p.Output(), invariant.PanicPrefix); ok {
-		panic(p.cmd.String() + ": " + invariant.PanicPrefix + rest) // a test that restarts its gateways would not notice
+		panic(p.cmd.String() + ": " + invariant.PanicPrefix + rest) // otherwise a test that restarts its gateways would miss it
 	}
 	close(p.exited)
 }
 
-// Kill ends the process with SIGKILL and waits for its end.
+// Kill terminates the process with SIGKILL and waits for it to exit.
 func (p *Process) Kill() { p.end(syscall.SIGKILL) }
 
-// Interrupt stops the process with SIGINT, as Ctrl-C does, and waits for its end.
+// Interrupt stops the process with SIGINT, as Ctrl-C does, and waits for it to exit.
 func (p *Process) Interrupt() error { return p.Stop(os.Interrupt) }
 
-// Stop sends a signal and waits for the end of the process. If the exit status is not 0,
-// the error has the end of its output.
+// Stop sends a signal and waits for the process to exit. If the exit status is not 0, it returns an error
+// that includes the tail of the output.
 func (p *Process) Stop(sig os.Signal) error {
 	p.end(sig)
 	if p.err != nil {
@@ -86,16 +86,16 @@ func (p *Process) end(sig os.Signal) {
 	<-p.exited
 }
 
-// Exited returns a channel that is closed when the process has ended.
+// Exited returns a channel that is closed when the process has exited.
 func (p *Process) Exited() <-chan struct{} { return p.exited }
 
-// PID returns the process id.
+// PID returns the process ID.
 func (p *Process) PID() int { return p.cmd.Process.Pid }
 
 // Output returns the last 64 KiB of the process's output.
 func (p *Process) Output() string { return p.output.String() }
 
-// command runs a program to its end and returns its output.
+// command runs a command to completion and returns its output.
 func command(name string, args ...string) (string, error) {
 	out, err := exec.Command(name, args...).CombinedOutput()
 	if err != nil {

@@ -4,6 +4,6 @@ package rig
 
 import "syscall"
 
-// ChildAttributes puts a child into its own process group, so that Ctrl-C in the terminal
-// does not reach it.
+// ChildAttributes returns attributes that put a child in its own process group, so that Ctrl-C in the
+// terminal does not reach it.
 func ChildAttributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }

@@ -6,29 +6,29 @@ import (
 	"hash/maphash"
 )
 
-// Result is the result of comparing a ledger with the records at the centre.
+// Result is the outcome of comparing a ledger with the records upstream.
 type Result struct {
 	Tally
 	Topics     int
-	Arrived    int64   // records at the centre
-	Surplus    int64   // messages at the centre that were not confirmed
-	Lost       int64   // confirmed messages that are not at the centre
-	Duplicated int64   // records of a message after its first one
-	Disordered int64   // messages behind a newer one of their topic
-	Invented   int64   // records that were never published, or were changed
-	Example    string  // the first fault
-	Faults     []Fault // all messages that are lost, duplicated, disordered or invented
+	Arrived    int64   // records upstream
+	Surplus    int64   // messages that arrived upstream without having been acknowledged
+	Lost       int64   // acknowledged messages that are missing upstream
+	Duplicated int64   // copies of a message beyond the first
+	Disordered int64   // messages that arrived after a newer one on the same topic
+	Invented   int64   // records that were never published, or were altered
+	Example    string  // describes the first fault
+	Faults     []Fault // every message that was lost, duplicated, reordered or invented
 }
 
-// Fault is a message that was lost, duplicated, disordered or invented.
+// Fault is a message that was lost, duplicated, reordered or invented.
 type Fault struct {
-	Kind  string // Lost, Duplicated, Disordered or Invented
+	Kind  string // one of the constants below
 	Topic string
 	Seq   int64
-	After int64 // if Disordered: number of the newer message before it
+	After int64 // for a reordered message, the number of the newer one that preceded it
 }
 
-// The kinds of a Fault.
+// Values of Fault.Kind.
 const (
 	Lost       = "lost"
 	Duplicated = "duplicated"
@@ -36,13 +36,13 @@ const (
 	Invented   = "invented"
 )
 
-// Good reports whether there is no fault.
+// Good reports whether there were no faults.
 func (r Result) Good() bool {
 	return r.Lost == 0 && r.Duplicated == 0 && r.Disordered == 0 && r.Invented == 0
 }
 
-// Compare compares the ledger with the records at the centre. each must call visit for
-// every record, in the order of the centre.
+// Compare compares the ledger with the records upstream. The each function must call visit for every record,
+// in the order in which the upstream stores them.
 func (l *Ledger) Compare(each func(visit func(topic string, payload []byte)) error) (Result, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -71,7 +71,8 @@ func (l *Ledger) Compare(each func(visit func(topic string, payload []byte)) err
 	return r, nil
 }
 
-// addRecord adds a record at the centre to the result. newest has the newest message of each topic so far.
+// addRecord adds a record from the upstream to the result. newest holds the highest sequence number seen so
+// far for each topic.
 func (l *Ledger) addRecord(r *Result, newest map[string]int64, topic string, payload []byte) {
 	r.Arrived++
 	seq, err := Sequence(payload)
@@ -104,7 +105,7 @@ func (r *Result) addFault(kind, topic string, seq int64) {
 	}
 }
 
-// Sequence returns the member "seq" of a JSON payload.
+// Sequence returns the "seq" field of a JSON payload.
 func Sequence(payload []byte) (int64, error) {
 	var m struct {
 		Seq *int64 `json:"seq"`

@@ -1,14 +1,13 @@
-// Package rig runs gateways, a central cluster and devices on one machine, for
-// the demo, the end-to-end tests and the benchmarks. Gateways and the centre are
-// processes that can be killed. The uplink between them can be cut. A ledger
-// records which messages were published and confirmed, and compares them with
-// the records at the centre.
+// Package rig runs gateways, an upstream and devices on a single host, for the demo, the end-to-end tests and
+// the benchmarks. The gateways and the upstream are processes that can be killed, and the uplink between them
+// can be cut. A ledger records which messages were published and acknowledged, and compares them with the
+// records upstream.
 //
-//	devices ──MQTT──▶ Gateway ──Kafka──▶ Uplink ──▶ Central
+//	devices ──MQTT──▶ Gateway ──Kafka──▶ Uplink ──▶ Upstream
 //	   │                                               │
-//	   └── published, confirmed ──▶ Ledger ◀── records ──┘
+//	   └── published, acked ───▶ Ledger ◀─── records ──┘
 //
-// Begin with [Site], which starts all of it.
+// Start with [Site], which sets all of this up.
 package rig
 
 import (
@@ -25,9 +24,9 @@ import (
 	"cistern/gossip/base/porttest"
 )
 
-// Build compiles the main packages with the given import paths into dir. module is the
-// folder of their module. The flags are those of the tests, so that Go finds most of the
-// agent in its build cache.
+// Build compiles the main packages with the given import paths into dir. module is the root directory of
+// their module. Build uses the same flags as the tests, so that most of the agent is already in Go's build
+// cache.
 func Build(ctx context.Context, module, dir string, packages ...string) error {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -47,7 +46,7 @@ func Build(ctx context.Context, module, dir string, packages ...string) error {
 
 // FindMosquitto returns the path of the Mosquitto broker, or an error that says how to install it.
 func FindMosquitto() (string, error) {
-	for _, name := range []string{"mosquitto", "/usr/sbin/mosquitto"} { // not in the PATH of all users
+	for _, name := range []string{"mosquitto", "/usr/sbin/mosquitto"} { // /usr/sbin is not in every user's PATH
 		if path, err := exec.LookPath(name); err == nil {
 			return path, nil
 		}
@@ -55,9 +54,8 @@ func FindMosquitto() (string, error) {
 	return "", errors.New("mosquitto is not installed (Debian: apt-get install mosquitto)")
 }
 
-// FreeAddress returns a loopback address that no other process uses while this one
-// runs. A gateway that is killed and started again needs the same address, so the
-// port cannot be chosen by the kernel at each start.
+// FreeAddress returns a loopback address that is reserved for the lifetime of this process. A gateway that is
+// killed and restarted needs the same address, so the kernel cannot be left to pick a port at each start.
 func FreeAddress() (string, error) { return freeAddress("127.0.0.1") }
 
 func freeAddress(host string) (string, error) {
@@ -65,14 +63,14 @@ func freeAddress(host string) (string, error) {
 	return net.JoinHostPort(host, strconv.Itoa(port)), err
 }
 
-// claims keeps the claimed ports until the process ends. Without a reference the
-// garbage collector would release them.
+// claims holds on to the claimed ports until the process exits. Without a reference, the garbage collector
+// would release them.
 var claims struct {
 	sync.Mutex
 	release []func()
 }
 
-// FreePort returns a port that no other process uses while this one runs.
+// FreePort returns a port that is reserved for the lifetime of this process.
 func FreePort() (int, error) {
 	port, release, err := porttest.Claim()
 	if err != nil {

@@ -8,36 +8,36 @@ import (
 	"runtime"
 )
 
-// Site is one or more gateways, the centre, and the uplink between them.
+// Site consists of one or more gateways, the upstream, and the uplink between them.
 type Site struct {
-	Gateway  *Gateway   // the first, or the only one
-	Gateways []*Gateway // all
+	Gateway  *Gateway   // the first gateway, or the only one
+	Gateways []*Gateway // all gateways
 	Upstream *Upstream
 	Uplink   *Uplink
 	dir      string
-	join     []string // gossip addresses that every gateway has in its configuration
+	join     []string // gossip addresses listed in every gateway's local config
 }
 
-// Programs has the paths of the two binaries that a site runs.
+// Programs holds the paths of the two binaries that a site runs.
 type Programs struct{ Cistern, Upstream string }
 
-// BuildPrograms compiles both programs into dir.
+// BuildPrograms compiles both binaries into dir.
 func BuildPrograms(ctx context.Context, dir string) (Programs, error) {
 	err := Build(ctx, root(), dir, "cistern/agent/cistern", "cistern/cross/internal/fakekafka/standin")
 	return Programs{filepath.Join(dir, "cistern"), filepath.Join(dir, "standin")}, err
 }
 
-// root returns the folder of the main module. Tests run in their own folders.
+// root returns the root directory of the main module. Tests run in their own package directories.
 func root() string {
 	_, file, _, ok := runtime.Caller(0)
 	if ok && filepath.IsAbs(file) {
 		return filepath.Join(filepath.Dir(file), "../../..")
 	}
-	return "." // with -trimpath there is no path; the demo runs in the root folder
+	return "." // -trimpath removes the path; the demo runs in the root directory
 }
 
-// StartSite starts a centre, an uplink and one gateway. data is the gateway's data
-// folder; if empty, a temporary one. more is TOML for its configuration.
+// StartSite starts an upstream, an uplink and one gateway. data is the gateway's data directory; if it is
+// empty, a temporary one is used. more is TOML to append to the gateway's local config.
 func StartSite(ctx context.Context, p Programs, data, more string) (*Site, error) {
 	s := &Site{}
 	if err := s.startOne(ctx, p, data, more); err != nil {
@@ -65,7 +65,7 @@ func (s *Site) startOne(ctx context.Context, p Programs, data, more string) erro
 	return nil
 }
 
-// startUpstream starts the centre and the uplink to it.
+// startUpstream starts the upstream and the uplink to it.
 func (s *Site) startUpstream(p Programs) (err error) {
 	if s.dir, err = os.MkdirTemp("", "cistern-"); err != nil {
 		return err
@@ -73,7 +73,7 @@ func (s *Site) startUpstream(p Programs) (err error) {
 	if s.Uplink, err = NewUplink(); err != nil {
 		return err
 	}
-	s.Upstream = NewUpstream(p.Upstream, filepath.Join(s.dir, "centre"), s.Uplink.Address())
+	s.Upstream = NewUpstream(p.Upstream, filepath.Join(s.dir, "upstream"), s.Uplink.Address())
 	if err = s.Upstream.Start(); err != nil {
 		return err
 	}
@@ -81,7 +81,7 @@ func (s *Site) startUpstream(p Programs) (err error) {
 	return nil
 }
 
-// Close kills all processes and removes all folders.
+// Close kills all processes and removes all directories.
 func (s *Site) Close() {
 	for _, g := range s.Gateways {
 		g.Kill()

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// Uplink is a TCP proxy between the gateways and the centre that can be cut. A cut closes
-// all connections, and data in transit is lost. New connections are closed at once.
-// With [Uplink.SetLink] it also simulates a slow link.
+// Uplink is a TCP proxy between the gateways and the upstream that can be cut. A cut closes all connections
+// and drops any data in transit, and new connections are closed immediately. With [Uplink.SetLink], it also
+// simulates a slow link.
 type Uplink struct {
 	listener net.Listener
 
@@ -35,14 +35,14 @@ func NewUplink() (*Uplink, error) {
 	return NewUplinkOn(l), nil
 }
 
-// NewUplinkOn returns an uplink with this listener, which it closes.
+// NewUplinkOn returns an uplink that accepts connections on l. Closing the uplink closes l.
 func NewUplinkOn(l net.Listener) *Uplink {
 	u := &Uplink{listener: l, open: make(map[net.Conn]struct{}), cut: make(chan struct{})}
 	u.running.Go(u.accept)
 	return u
 }
 
-// Address returns the address for the gateways' configuration.
+// Address returns the address that the gateways should be configured with.
 func (u *Uplink) Address() string { return u.listener.Addr().String() }
 
 // Restore lets connections through to target.
@@ -52,7 +52,7 @@ func (u *Uplink) Restore(target string) {
 	u.target, u.up = target, true
 }
 
-// Cut closes every connection and refuses new ones.
+// Cut closes every connection and rejects new ones.
 func (u *Uplink) Cut() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -65,7 +65,8 @@ func (u *Uplink) Cut() {
 	u.SetLink(u.outbound.currentLink()) // empties the queues
 }
 
-// SetLink sets the round trip and the rate for all data from now on, also on open connections.
+// SetLink sets the round-trip time and the bandwidth. It takes effect immediately, including on open
+// connections.
 func (u *Uplink) SetLink(l Link) {
 	u.outbound.reset(l)
 	u.inbound.reset(l)
@@ -77,7 +78,7 @@ type Traffic struct {
 	Received int64 // from the upstream
 }
 
-// Since returns the traffic after an earlier count.
+// Since returns the traffic since an earlier reading.
 func (t Traffic) Since(earlier Traffic) Traffic {
 	return Traffic{t.Sent - earlier.Sent, t.Received - earlier.Received}
 }
@@ -90,13 +91,13 @@ func (u *Uplink) Traffic() Traffic {
 	return Traffic{u.outbound.delivered.Load(), u.inbound.delivered.Load()}
 }
 
-// Hold delays all data on its way to the centre until release is called. Connections stay open.
+// Hold blocks all data on its way upstream until release is called. Connections stay open.
 func (u *Uplink) Hold() (release func()) {
 	u.held.Lock()
 	return u.held.Unlock
 }
 
-// heldWriter is a writer that waits during Hold.
+// heldWriter is a writer that blocks while Hold is in effect.
 type heldWriter struct {
 	io.Writer
 	held *sync.RWMutex
@@ -162,7 +163,8 @@ func (u *Uplink) proxy(near net.Conn) {
 	back.Wait()
 }
 
-// register returns false if the uplink was cut while the connection was being made.
+// register adds conns to the open connections. It returns false if the uplink was cut while they were being
+// established.
 func (u *Uplink) register(conns ...net.Conn) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -68,7 +68,8 @@ func TestUplinkPassesDataOnlyWhileUp(t *testing.T) {
 	}
 }
 
-// Only the lower bound of the time is checked, which no busy machine can break. link_test.go has the exact times.
+// This test only checks a lower bound on the time, so that a loaded host cannot make it fail. The exact times
+// are checked in link_test.go.
 func TestUplinkDelaysAndCountsBothDirections(t *testing.T) {
 	u, err := NewUplink()
 	if err != nil {

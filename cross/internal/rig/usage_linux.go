@@ -11,24 +11,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Usage is the processor time and memory of a process.
+// Usage is the CPU time and memory usage of a process.
 type Usage struct {
-	CPU       time.Duration // user and system, all threads
+	CPU       time.Duration // user and system time of all threads
 	RSS       int64         // resident memory in bytes
-	Anonymous int64         // the part of RSS that no file backs
-	PeakRSS   int64         // highest RSS since the start
+	Anonymous int64         // the part of RSS that is not backed by a file
+	PeakRSS   int64         // highest RSS since the process started
 }
 
-// Usage returns the process's numbers.
+// Usage returns the process's resource usage.
 func (p *Process) Usage() (Usage, error) { return UsageOf(p.PID()) }
 
-// UsageOf returns the numbers of a process. The processor time is that of the scheduler, in nanoseconds: the
-// ticks in /proc are too coarse for a process at rest.
+// UsageOf returns the resource usage of a process. The CPU time comes from the scheduler's nanosecond clock,
+// because the ticks in /proc are too coarse for an idle process.
 func UsageOf(pid int) (Usage, error) {
-	const schedulerClock = 2 // CPUCLOCK_SCHED; the id is made as in clock_getcpuclockid(3)
+	const schedulerClock = 2 // CPUCLOCK_SCHED; the clock ID is built as in clock_getcpuclockid(3)
 	var cpu unix.Timespec
 	if err := unix.ClockGettime(int32(^pid<<3|schedulerClock), &cpu); err != nil {
-		return Usage{}, fmt.Errorf("processor time of process %d: %w", pid, err)
+		return Usage{}, fmt.Errorf("reading the CPU time of process %d: %w", pid, err)
 	}
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
@@ -36,14 +36,14 @@ func UsageOf(pid int) (Usage, error) {
 	}
 	bytesOf := func(field string) (kib int64) {
 		_, rest, _ := strings.Cut(string(text), field)
-		_, _ = fmt.Sscan(rest, &kib) // a process that has ended has no memory
+		_, _ = fmt.Sscan(rest, &kib) // a process that has exited reports no memory
 		return kib << 10
 	}
 	return Usage{CPU: time.Duration(cpu.Nano()), RSS: bytesOf("\nVmRSS:"), Anonymous: bytesOf("\nRssAnon:"), PeakRSS: bytesOf("\nVmHWM:")}, nil
 }
 
-// DeviceOf returns the name of the block device with this folder. If the device is a
-// partition, it returns the disk.
+// DeviceOf returns the name of the block device that holds dir. If that device is a partition, it returns the
+// whole disk.
 func DeviceOf(dir string) (string, error) {
 	var st syscall.Stat_t
 	if err := syscall.Stat(dir, &st); err != nil {

@@ -18,5 +18,5 @@ func TestUsageOfBusyProcess(t *testing.T) {
 			t.Fatal(err)
 		}
 		return u.CPU > 0 && u.Anonymous > 0 && u.RSS > u.Anonymous && u.PeakRSS >= u.RSS
-	}, "a busy process to have used processor time")
+	}, "a busy process to have used CPU time")
 }

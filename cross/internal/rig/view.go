@@ -12,12 +12,12 @@ import (
 
 // View is the state of a site, combined from the status of its running gateways.
 type View struct {
-	Partitions []api.Partition // of all streams, from the leader; without a leader, from the newest replica
-	Names      []string        // of the partitions, like "mqtt/0"
+	Partitions []api.Partition // all streams, as reported by the leader or else by the most up-to-date replica
+	Names      []string        // partition names, such as "mqtt/0"
 	Parked     api.Parked
 	Parking    forward.Counts // counts of parked batches, summed over the running gateways
-	Quorum     string         // name of the quorum's leader
-	Running    int            // gateways that answered
+	Quorum     string         // name of the quorum leader
+	Running    int            // number of gateways that responded
 }
 
 // View requests the status of every running gateway.
@@ -36,7 +36,7 @@ func (s *Site) View(ctx context.Context) (*View, error) {
 		v.add(d)
 	}
 	if v.Running == 0 {
-		return nil, errors.Join(failed, errors.New("no gateway answers"))
+		return nil, errors.Join(failed, errors.New("no gateway responded"))
 	}
 	return v, nil
 }
@@ -64,8 +64,8 @@ func (v *View) add(d *api.Document) {
 	}
 }
 
-// isNewer reports whether a has the higher epoch; if equal, whether a is the leader;
-// otherwise, whether a has the higher high watermark.
+// isNewer reports whether a is a more up-to-date report than b. The higher leader epoch wins, then the
+// leader's own report, then the higher high watermark.
 func isNewer(a, b *api.Partition) bool {
 	if a.LeaderEpoch != b.LeaderEpoch {
 		return a.LeaderEpoch > b.LeaderEpoch
@@ -76,7 +76,7 @@ func isNewer(a, b *api.Partition) bool {
 	return a.HighWatermark > b.HighWatermark
 }
 
-// Backlog returns the number of records that are confirmed and not drained.
+// Backlog returns the number of records that have been acknowledged but not yet drained.
 func (v *View) Backlog() (n int64) {
 	for i := range v.Partitions {
 		n += v.Partitions[i].Backlog.Records
@@ -84,7 +84,7 @@ func (v *View) Backlog() (n int64) {
 	return n
 }
 
-// Leaders returns the leader's name of each partition, "" if it has none.
+// Leaders returns the name of each partition's leader, or "" for a partition that has none.
 func (v *View) Leaders() []string {
 	names := make([]string, len(v.Partitions))
 	for i := range v.Partitions {
@@ -93,24 +93,24 @@ func (v *View) Leaders() []string {
 	return names
 }
 
-// Drained reports whether all records of the site are at the centre, and no message waits in memory. The gateways answer
-// one after the other: a batch that was sent from one to another meanwhile may be missing in the view. Check a second view
-// if batches are still being forwarded.
+// Drained reports whether all of the site's records are upstream and no messages are held in memory. The
+// gateways are queried one at a time, so a batch that moved between two of them in the meantime may be
+// missing from the view. If batches are still being forwarded, check a second view as well.
 func (v *View) Drained() bool {
 	for i := range v.Partitions {
 		p := &v.Partitions[i]
 		if p.Role != api.RoleLeader {
-			return false // the leader has not answered
+			return false // the leader did not respond
 		}
 		if p.EndOffset != p.HighWatermark {
-			return false // records above the high watermark are about to be confirmed
+			return false // records above the high watermark are about to be acknowledged
 		}
 	}
 	return v.Backlog() == 0 && v.Parked.Records+v.Parked.Held == 0
 }
 
-// AwaitView returns the first view for which wanted returns true. progress, if not nil,
-// is called with each view until then.
+// AwaitView returns the first view for which wanted returns true. If progress is not nil, it is called with
+// each view along the way.
 func (s *Site) AwaitView(ctx context.Context, interval time.Duration, wanted func(*View) bool, progress func(*View)) (*View, error) {
 	var last *View
 	for {
@@ -134,9 +134,9 @@ func (s *Site) AwaitView(ctx context.Context, interval time.Duration, wanted fun
 
 func (v *View) summary() string {
 	if v == nil {
-		return "no gateway answered"
+		return "no gateway responded"
 	}
-	b := fmt.Sprintf("%d gateways answered, backlog %d records, parked %s", v.Running, v.Backlog(), v.Parked)
+	b := fmt.Sprintf("%d gateways responded, backlog %d records, parked %s", v.Running, v.Backlog(), v.Parked)
 	for i := range v.Partitions {
 		p := &v.Partitions[i]
 		b += fmt.Sprintf("; %d: led by %q in epoch %d, in sync %v, %d drained of %d, end %d, %s %s",

@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// waitMeter measures the time from one confirmation to the next.
+// waitMeter measures the time between consecutive acknowledgments.
 type waitMeter struct {
 	mu   sync.Mutex
-	last time.Time // last confirmation, or the start; zero before that
+	last time.Time // time of the last acknowledgment or of start; zero before either
 	max  time.Duration
 }
 
@@ -36,7 +36,7 @@ func (w *waitMeter) reset() {
 	w.max = 0
 }
 
-// longest includes the current wait.
+// longest returns the longest wait so far, including the current one.
 func (w *waitMeter) longest() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -27,6 +27,6 @@ func TestLongestWait(t *testing.T) {
 		w.reset()
 		time.Sleep(time.Second)
 		w.confirmed()
-		check(2 * time.Second) // includes the second before the reset
+		check(2 * time.Second) // includes the one second before the reset
 	})
 }

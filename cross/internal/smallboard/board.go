@@ -1,5 +1,5 @@
 // Package smallboard simulates a small gateway board for the benchmarks: a quarter of one core, 128 MiB of
-// memory, and an SD card that syncs in 4 ms. It needs Linux and root. Begin with [New].
+// memory, and an SD card that syncs in 4 ms. It requires Linux and root. Start with [New].
 package smallboard
 
 import (
@@ -19,30 +19,31 @@ import (
 )
 
 const (
-	boardBytes = 128 << 20 // of memory, with the page cache
+	boardBytes = 128 << 20 // memory limit, including the page cache
 
-	// The board runs for a quarter of each period. A short period is closer to a slow core than
-	// Linux's default of 100 ms, in which the server would stand still for 75 ms.
+	// The board runs for a quarter of each period. A short period approximates a slow core better than
+	// Linux's default of 100 ms, which would stall the server for 75 ms at a time.
 	boardPeriod = 10 * time.Millisecond
-	// boardShares is far above the default of 1,024, so that other programs on this machine don't delay the board's quarter.
+	// boardShares is far above the default of 1,024, so that other processes on the host don't delay the
+	// board's time slice.
 	boardShares = 100_000
 )
 
 // Board is a simulated small board. While it exists, this process runs on the other cores.
 type Board struct {
-	Dir           string   // on the board's SD card
-	CommandPrefix []string // runs the command that follows it on the board
+	Dir           string   // a directory on the board's SD card
+	CommandPrefix []string // prepend this to a command to run it on the board
 
 	disk     *rig.Disk
-	syncTime time.Duration // measured on the card
+	syncTime time.Duration // measured on the SD card
 	undo     []func()
 }
 
-// New returns a board, or an error that names what is missing. It needs root, cgroup v1 or systemd, FUSE, loop
-// devices, mkfs.ext4 and taskset. The program's main function must handle [CardArgument].
+// New returns a board, or an error that says what is missing. It requires root, cgroup v1 or systemd, FUSE,
+// loop devices, mkfs.ext4 and taskset. The caller's main function must handle [CardArgument].
 func New() (*Board, error) {
 	if os.Geteuid() != 0 {
-		return nil, errors.New("the board needs root, for its control groups and its card")
+		return nil, errors.New("the simulated board requires root for its cgroups and its SD card")
 	}
 	b := &Board{}
 	for _, step := range []func() error{b.pinToCore, b.limit, b.mountCard} {
@@ -56,21 +57,21 @@ func New() (*Board, error) {
 
 // String describes the board in a sentence.
 func (b *Board) String() string {
-	return fmt.Sprintf("One core for %s of every %s, %d MiB of memory with the page cache, and ext4 on a card that syncs in %.2f ms (measured).",
+	return fmt.Sprintf("One core for %s of every %s, %d MiB of memory including the page cache, and ext4 on an SD card that syncs in %.2f ms (measured).",
 		boardPeriod/4, boardPeriod, boardBytes>>20, b.syncTime.Seconds()*1000)
 }
 
 // Counters returns the statistics of the SD card's block device, which include the file system's own writes.
 func (b *Board) Counters() (rig.Counters, error) { return b.disk.Counters() }
 
-// Close removes the board. Its processes must have ended.
+// Close tears down the board. All of its processes must have exited.
 func (b *Board) Close() {
 	for _, undo := range slices.Backward(b.undo) {
 		undo()
 	}
 }
 
-// pinToCore gives the last core to the board, and the others to this process.
+// pinToCore assigns the last core to the board and the others to this process.
 func (b *Board) pinToCore() error {
 	var allowed unix.CPUSet
 	if err := unix.SchedGetaffinity(0, &allowed); err != nil {
@@ -90,8 +91,8 @@ func (b *Board) pinToCore() error {
 	return pinSelf(cores[:max(1, len(cores)-1)])
 }
 
-// limit limits processor time and memory. With cgroup v2 systemd makes the group, because a group that has
-// processes can't have limited groups below it.
+// limit limits the board's CPU time and memory. With cgroup v2 it has systemd create the cgroup, because a
+// cgroup that contains processes can't have children with limits.
 func (b *Board) limit() error {
 	own, err := os.ReadFile("/proc/self/cgroup")
 	if err != nil {
@@ -109,13 +110,13 @@ func (b *Board) limit() error {
 			limit{"shares", boardShares}))
 }
 
-// limit is a file of a control group, without the name of its controller.
+// limit is the value for a cgroup file. The file name omits the controller prefix.
 type limit struct {
 	file  string
 	value int64
 }
 
-// addGroup makes a group of cgroup v1 below that of this process. own is the text of /proc/self/cgroup.
+// addGroup creates a v1 cgroup as a child of this process's cgroup. own is the contents of /proc/self/cgroup.
 func (b *Board) addGroup(own, controller string, limits ...limit) error {
 	parent := ""
 	for line := range strings.Lines(own) {
@@ -137,7 +138,7 @@ func (b *Board) addGroup(own, controller string, limits ...limit) error {
 	return nil
 }
 
-// mountCard makes the card that card.go describes.
+// mountCard sets up the simulated SD card that is described in card.go.
 func (b *Board) mountCard() error {
 	dir, err := os.MkdirTemp("", "cistern-card-")
 	if err != nil {
@@ -151,7 +152,7 @@ func (b *Board) mountCard() error {
 	}
 	if <-mounted == "" {
 		<-server.Exited()
-		return fmt.Errorf("the card needs FUSE: %s", strings.TrimSpace(server.Output()))
+		return fmt.Errorf("the simulated SD card requires FUSE: %s", strings.TrimSpace(server.Output()))
 	}
 	b.undo = append(b.undo, server.Kill, func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
 	disk, err := rig.NewDiskIn(dir, cardBytes)

@@ -10,15 +10,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The card is ext4 on a loop device, whose file is in a FUSE file system. The loop device turns each flush
-// into an fsync of that file, which takes cardFlush. So every program gets a real file system and page cache,
-// and needs no change. Reads and writes are as fast as memory.
+// The simulated SD card is ext4 on a loop device whose backing file lives in a FUSE file system. The loop
+// device turns each flush into an fsync of that file, which takes cardFlush. This gives any unmodified
+// application a real file system and page cache. Reads and writes run at memory speed.
 const (
-	cardBytes = 2000 << 20 // fits an int of 32 bits
+	cardBytes = 2000 << 20 // fits in a 32-bit int
 	cardFlush = 4 * time.Millisecond
 
-	// CardArgument and a directory are the arguments with which New runs this program again. It must then call
-	// [ServeCard]. A process that served its own file system could not be killed while it waits for it.
+	// CardArgument is the first argument with which New re-executes the current binary; the second is a
+	// directory. The binary must then call [ServeCard]. A separate process is needed because one that served
+	// its own file system could not be killed while it was blocked on it.
 	CardArgument = "card"
 )
 
@@ -47,17 +48,17 @@ func (d *cardDir) Create(ctx context.Context, _ string, _, _ uint32, _ *fuse.Ent
 // cardFile is a file in memory with a slow fsync.
 type cardFile struct{ fs.MemRegularFile }
 
-// Open bypasses the page cache, which would count as memory of the board.
+// Open bypasses the page cache, which would count toward the board's memory limit.
 func (*cardFile) Open(context.Context, uint32) (fs.FileHandle, uint32, unix.Errno) {
 	return nil, fuse.FOPEN_DIRECT_IO, 0
 }
 
-// Allocate refuses to punch holes, which MemRegularFile would ignore.
+// Allocate rejects requests to punch holes, which MemRegularFile would silently ignore.
 func (*cardFile) Allocate(context.Context, fs.FileHandle, uint64, uint64, uint32) unix.Errno {
 	return unix.EOPNOTSUPP
 }
 
-// Fsync sleeps in the kernel, because time.Sleep is up to a millisecond late.
+// Fsync sleeps in the kernel, because time.Sleep can overshoot by up to a millisecond.
 func (*cardFile) Fsync(context.Context, fs.FileHandle, uint32) unix.Errno {
 	left := unix.NsecToTimespec(int64(cardFlush))
 	for unix.Nanosleep(&left, &left) == unix.EINTR {

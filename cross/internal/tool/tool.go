@@ -1,4 +1,4 @@
-// Package tool has the main function that the benchmark commands share.
+// Package tool provides the main function that the benchmark commands share.
 package tool
 
 import (
@@ -11,8 +11,8 @@ import (
 	"syscall"
 )
 
-// Main is the main function of a tool. It calls run with a context that ends at SIGINT or SIGTERM, and
-// prints the error.
+// Main calls run with a context that is canceled on SIGINT or SIGTERM. If run fails, Main prints the error
+// and exits with status 1.
 func Main(name string, run func(ctx context.Context, args []string) error) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()

@@ -10,7 +10,7 @@ import (
 	"cistern/cross/internal/rig"
 )
 
-// Machine types of the emulator.
+// Machine types that the emulator supports.
 const (
 	Virt = "virt"    // a generic board with virtio devices
 	Pi3  = "raspi3b" // a Raspberry Pi 3, without a disk and a network
@@ -28,15 +28,15 @@ type Config struct {
 
 	// Disk is the file of a raw image, or the address of an NBD server.
 	Disk string
-	// Forward maps TCP ports of a Virt machine to addresses on this computer. FreePorts makes it. Without ports, the machine
-	// has no network adapter.
+	// Forward maps the TCP ports of a Virt machine to addresses on the host. Use FreePorts to build it. If it
+	// is empty, the machine has no network adapter.
 	Forward map[int]string
 }
 
-// Host is the address by which programs in the machine connect to servers on this computer's loopback address.
+// Host is the address at which processes in the guest can reach servers on the host's loopback address.
 const Host = "10.0.2.2"
 
-// FreePorts reserves a loopback address for each of a machine's ports, until this process ends.
+// FreePorts reserves a loopback address for each of the given guest ports, for the lifetime of this process.
 func FreePorts(ports ...int) (map[int]string, error) {
 	forward := make(map[int]string)
 	for _, port := range ports {
@@ -49,7 +49,7 @@ func FreePorts(ports ...int) (map[int]string, error) {
 	return forward, nil
 }
 
-// complete sets default values and returns an error if the configuration is invalid.
+// complete fills in the defaults and validates the configuration.
 func (c *Config) complete() error {
 	switch c.Machine {
 	case Virt:
@@ -73,7 +73,7 @@ func (c *Config) complete() error {
 	return nil
 }
 
-// positive returns n if it is positive, and otherwise the default.
+// positive returns n if it is positive, and defaultValue otherwise.
 func positive(n, defaultValue int) int {
 	if n > 0 {
 		return n
@@ -81,7 +81,8 @@ func positive(n, defaultValue int) int {
 	return defaultValue
 }
 
-// arguments returns the emulator's arguments. With -no-reboot the emulator ends at a reset.
+// arguments returns the emulator's command-line arguments. The -no-reboot flag makes it exit when the guest
+// resets.
 func (c *Config) arguments() []string {
 	a := []string{
 		"-no-reboot", "-nodefaults", "-no-user-config", "-display", "none",
@@ -105,7 +106,7 @@ func (c *Config) arguments() []string {
 		a = append(a, "-device", "virtio-net-device,netdev=net", "-netdev", c.network())
 	}
 	if c.Disk != "" {
-		a = append(a, "-drive", "format=raw,cache=writeback,if=virtio,file="+c.Disk) // the guest flushes it, as it does with a card
+		a = append(a, "-drive", "format=raw,cache=writeback,if=virtio,file="+c.Disk) // the guest flushes it, as it would an SD card
 	}
 	return a
 }

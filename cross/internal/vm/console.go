@@ -9,14 +9,14 @@ import (
 )
 
 const (
-	maxConsoleBytes = 256 << 10 // the newest output, which is kept
-	tailBytes       = 6 << 10   // the part of it that errors contain
+	maxConsoleBytes = 256 << 10 // how much of the most recent output is retained
+	tailBytes       = 6 << 10   // how much of it is included in errors
 )
 
-// errOff is returned by await if the machine is off and has not printed the text.
+// errOff is returned by await if the machine stops without having printed the text.
 var errOff = errors.New("the machine is off")
 
-// console keeps the newest output of a program. Goroutines can wait for a line of it.
+// console retains the most recent output of a process and lets goroutines wait for a particular line.
 type console struct {
 	mu      sync.Mutex
 	buf     []byte
@@ -40,13 +40,13 @@ func (c *console) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// wake wakes all goroutines in await. mu is held.
+// wake wakes all goroutines that are blocked in await. The caller must hold mu.
 func (c *console) wake() {
 	close(c.changed)
 	c.changed = make(chan struct{})
 }
 
-// addLine adds a message of this package to the output.
+// addLine appends a message from this package to the output.
 func (c *console) addLine(line string) { _, _ = c.Write([]byte(line + "\n")) }
 
 // close marks the end of the output.
@@ -96,7 +96,7 @@ func lineWith(b []byte, text string) string {
 	return strings.TrimRight(string(b[start:at+end]), "\r")
 }
 
-// tail returns the newest lines, at most n bytes.
+// tail returns the most recent lines, up to n bytes in total.
 func (c *console) tail(n int) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -9,10 +9,10 @@ import (
 // greeting is the first command that a client must send to QMP, the emulator's monitor.
 const greeting = `{"execute":"qmp_capabilities"}` + "\n"
 
-// maxQmpLine limits a message of the emulator, in bytes.
+// maxQmpLine is the maximum size of a message from the emulator, in bytes.
 const maxQmpLine = 1 << 20
 
-// event is a QMP message about a change of the machine.
+// event is a QMP message that reports a change in the machine's state.
 type event struct {
 	Event string `json:"event"`
 	Data  struct {
@@ -20,7 +20,8 @@ type event struct {
 	} `json:"data"`
 }
 
-// readEvents reads QMP messages until r ends. It calls report for each one that explains why the machine ended.
+// readEvents reads QMP messages until r is exhausted. It calls report for each one that explains why the
+// machine stopped.
 func readEvents(r io.Reader, report func(End)) {
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxQmpLine)
@@ -33,10 +34,10 @@ func readEvents(r io.Reader, report func(End)) {
 			report(end)
 		}
 	}
-	_, _ = io.Copy(io.Discard, r) // lines.Scan also ends at a line that is too long; the emulator must not block
+	_, _ = io.Copy(io.Discard, r) // lines.Scan also stops at an overlong line, and the emulator must not block
 }
 
-// end returns the reason for the machine's end, or "" if the event is about something else.
+// end returns the reason the machine stopped, or "" if the event is about something else.
 func (e event) end() End {
 	switch e.Event {
 	case "GUEST_PANICKED":

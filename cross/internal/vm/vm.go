@@ -1,7 +1,7 @@
 // Package vm runs emulated machines (qemu-system-aarch64) with the Raspberry Pi's kernel.
 //
-// A machine is a child process. Tests can wait for lines on its serial console, and read why the machine
-// ended. A reset ends it too.
+// A machine is a child process. Tests can wait for lines on its serial console and find out why it stopped. A
+// reset also stops the machine.
 package vm
 
 import (
@@ -17,10 +17,11 @@ import (
 	"cistern/cross/internal/rig"
 )
 
-// emulator is the program; Debian's package is qemu-system-arm.
+// emulator is the name of the QEMU binary, which is in the Debian package qemu-system-arm.
 const emulator = "qemu-system-aarch64"
 
-// KernelDir returns the folder with vmlinuz and the device trees. The go command downloads it if necessary.
+// KernelDir returns the directory that holds vmlinuz and the device trees. The go command downloads it if
+// necessary.
 func KernelDir(ctx context.Context) (string, error) {
 	download := `cd "$(go list -f {{.Dir}} cistern/cross/internal/vm)/kernel" && GOWORK=off go mod download -json github.com/gokrazy/kernel.rpi`
 	out, err := exec.CommandContext(ctx, "sh", "-c", download).Output()
@@ -32,12 +33,12 @@ func KernelDir(ctx context.Context) (string, error) {
 	return module.Dir, err
 }
 
-// VM is one machine, from power on to its end.
+// VM is a single machine, from power-on until it stops.
 type VM struct {
 	cmd      *exec.Cmd
 	monitor  io.WriteCloser // the emulator's stdin, for QMP commands
 	console  *console       // the machine's serial console
-	errorOut *console       // the emulator's error output
+	errorOut *console       // the emulator's stderr
 	forward  map[int]string
 
 	mu    sync.Mutex
@@ -45,10 +46,10 @@ type VM struct {
 	ended chan struct{}
 }
 
-// End is the reason why a machine ended.
+// End is the reason that a machine stopped.
 type End string
 
-// Reasons for the end of a machine. Killed is also used if the emulator has not reported a reason.
+// Reasons for a machine to stop. Killed is also used if the emulator did not report a reason.
 const (
 	Killed    End = "killed"
 	Reset     End = "reset by the guest"
@@ -57,7 +58,7 @@ const (
 	Panicked  End = "panicked"
 )
 
-// Start starts a machine. It runs until ctx ends, Kill is called, or the machine resets or switches itself off.
+// Start starts a machine. It runs until ctx is canceled, Kill is called, or the guest resets or powers off.
 func Start(ctx context.Context, c Config) (*VM, error) {
 	if err := c.complete(); err != nil {
 		return nil, err
@@ -104,31 +105,31 @@ func (v *VM) run() error {
 		return fmt.Errorf("vm: starting %s: %w", emulator, err)
 	}
 	if _, err := io.WriteString(commands, greeting); err != nil {
-		v.errorOut.addLine("vm: the emulator accepts no commands: " + err.Error())
+		v.errorOut.addLine("vm: cannot send commands to the emulator: " + err.Error())
 	}
 	go v.wait(events, serial)
 	return nil
 }
 
-// wait reads the emulator's output until its process ends, and then closes v.ended.
+// wait reads the emulator's output until the process exits, and then marks the machine as stopped.
 func (v *VM) wait(events, serial io.ReadCloser) {
 	var reading sync.WaitGroup
 	reading.Go(func() { _, _ = io.Copy(v.console, serial) })
 	reading.Go(func() { readEvents(events, v.setEnd) })
-	reading.Wait() // both pipes close when the process ends
+	reading.Wait() // both pipes close when the process exits
 	serial.Close()
 	err := v.cmd.Wait()
 	v.mu.Lock()
 	if v.end == PoweredOn {
 		v.end = Killed
-		v.errorOut.addLine(fmt.Sprint("vm: the emulator ended: ", err))
+		v.errorOut.addLine(fmt.Sprint("vm: the emulator exited: ", err))
 	}
 	v.mu.Unlock()
 	v.console.close()
 	close(v.ended)
 }
 
-// setEnd stores the first reason.
+// setEnd records why the machine stopped. Only the first reason is kept.
 func (v *VM) setEnd(e End) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -137,25 +138,26 @@ func (v *VM) setEnd(e End) {
 	}
 }
 
-// Kill ends the emulator and waits for it. This is no power cut: writes that the guest has not flushed are
-// still in this computer's cache. For a power cut call nbd.Card.PowerCut first.
+// Kill terminates the emulator and waits for it to exit. This does not simulate a power cut, because writes
+// that the guest has not flushed are still in the host's cache. For a power cut, call nbd.Card.PowerCut
+// first.
 func (v *VM) Kill() {
-	_ = v.cmd.Process.Kill() // an error means that the process has ended already
+	_ = v.cmd.Process.Kill() // an error means that the process has already exited
 	<-v.ended
 }
 
-// Ended returns a channel that is closed when the machine ends.
+// Ended returns a channel that is closed when the machine stops.
 func (v *VM) Ended() <-chan struct{} { return v.ended }
 
-// Reason returns why the machine ended, or PoweredOn while it runs.
+// Reason returns the reason the machine stopped, or PoweredOn while it is running.
 func (v *VM) Reason() End {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.end
 }
 
-// AwaitEnd waits until the machine ends, and returns the reason. If ctx ends first, the error contains the
-// machine's last output.
+// AwaitEnd waits for the machine to stop and returns the reason. If ctx is done first, the error includes the
+// machine's most recent output.
 func (v *VM) AwaitEnd(ctx context.Context) (End, error) {
 	select {
 	case <-v.ended:
@@ -165,8 +167,8 @@ func (v *VM) AwaitEnd(ctx context.Context) (End, error) {
 	}
 }
 
-// Await waits for a line of the console that contains text, and returns the first one. An error contains the
-// machine's last output.
+// Await waits for a console line that contains text, and returns the first such line. An error includes the
+// machine's most recent output.
 func (v *VM) Await(ctx context.Context, text string) (string, error) {
 	line, err := v.console.await(ctx, text)
 	if err != nil {
@@ -175,16 +177,16 @@ func (v *VM) Await(ctx context.Context, text string) (string, error) {
 	return line, nil
 }
 
-// Tail returns the last output of the machine and of the emulator, for the errors of tests.
+// Tail returns the most recent output of the machine and the emulator, for use in test failures.
 func (v *VM) Tail() string {
 	return fmt.Sprintf("--- last output of the machine (pid %d, %s):\n%s\n--- last output of the emulator:\n%s",
 		v.PID(), v.Reason(), v.console.tail(tailBytes), v.errorOut.tail(tailBytes))
 }
 
-// Address returns the address on this computer that is forwarded to a port of the machine.
+// Address returns the host address that is forwarded to the given guest port.
 func (v *VM) Address(port int) string { return v.forward[port] }
 
-// PID is the process id of the emulator.
+// PID returns the emulator's process ID.
 func (v *VM) PID() int { return v.cmd.Process.Pid }
 
 // PressPowerButton presses the machine's power button. The guest decides how to react.

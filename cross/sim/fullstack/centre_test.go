@@ -15,7 +15,7 @@ import (
 	"cistern/bridge/drain/sinktest"
 )
 
-// kafkaUpstream is a Kafka broker in memory. It remembers producers, and refuses wrong sequence numbers.
+// kafkaUpstream is an in-memory Kafka broker. It tracks producers and rejects out-of-order sequence numbers.
 type kafkaUpstream struct {
 	s       *site
 	network kfake.VirtualNetwork
@@ -24,7 +24,7 @@ type kafkaUpstream struct {
 
 func newUpstream(s *site) *kafkaUpstream {
 	versions := kversion.Stable()
-	versions.SetMaxKeyVersion(int16(kmsg.Produce), 6) // without zstd, whose encoders can't be used in another bubble
+	versions.SetMaxKeyVersion(int16(kmsg.Produce), 6) // rules out zstd, whose encoders can't be shared between synctest bubbles
 	c := &kafkaUpstream{s: s}
 	var err error
 	c.cluster, err = kfake.NewCluster(kfake.Ports(9092), kfake.ListenFn(c.network.Listen), kfake.MaxVersions(versions),
@@ -35,11 +35,11 @@ func newUpstream(s *site) *kafkaUpstream {
 
 func (c *kafkaUpstream) must(err error) {
 	if err != nil {
-		c.s.t.Fatalf("centre: %v", err)
+		c.s.t.Fatalf("upstream: %v", err)
 	}
 }
 
-// dialUpstream connects the process with the centre, while its uplink is up.
+// dialUpstream connects the process to the upstream, provided that its uplink is up.
 func (p *process) dialUpstream(ctx context.Context, network, address string) (net.Conn, error) {
 	nc, err := p.s.upstream.network.DialContext(ctx, network, address)
 	if err != nil {
@@ -81,7 +81,7 @@ func (c *kafkaUpstream) client(opts ...kgo.Opt) *kgo.Client {
 	return client
 }
 
-// read returns all records of a topic, in order for each partition.
+// read returns all records of a topic, in order within each partition.
 func (c *kafkaUpstream) read(topic string) (all []*kgo.Record) {
 	ctx, cancel := context.WithTimeout(c.s.t.Context(), time.Minute)
 	defer cancel()
@@ -103,12 +103,12 @@ func (c *kafkaUpstream) produce(records ...*kgo.Record) {
 	client := c.client(kgo.ProducerBatchCompression(kgo.NoCompression()))
 	defer client.Close()
 	for _, r := range records {
-		r.Context = c.s.t.Context() // a record that was read has one that has ended
+		r.Context = c.s.t.Context() // a record that was consumed carries a canceled context
 	}
 	c.must(client.ProduceSync(c.s.t.Context(), records...).FirstErr())
 }
 
-// recreate deletes a topic, and creates it again.
+// recreate deletes a topic and creates it again.
 func (c *kafkaUpstream) recreate(topic string) {
 	client := c.client()
 	defer client.Close()

@@ -30,16 +30,18 @@ func (s *site) checkDrained() {
 			_, isDrainer := p.replicas.Drains(id)
 			cursor, running := p.drain.Cursor(id)
 			if log := p.store.Log(id); isDrainer && running && log.Released() > max(cursor, log.StartOffset()) && !s.t.Failed() {
-				s.t.Errorf("gateway %s, %s: the released offset is %d, the drain's cursor %d", g.name, id, log.Released(), cursor)
+				s.t.Errorf("gateway %s, %s: the released offset is %d, but the drain's cursor is %d", g.name, id, log.Released(), cursor)
 			}
 		}
 	}
 }
 
-// settleTime is how long the site has to be idle: an idle drain notices within this time that the centre has lost records.
+// settleTime is how long the site must stay idle. An idle drain notices within this time that the upstream
+// has lost records.
 const settleTime = 12 * time.Second
 
-// settle waits until the site has been idle for settleTime. If that takes too long, it returns the reason.
+// settle waits until the site has been idle for settleTime. If that takes too long, it returns the reason the
+// site is still busy.
 func (s *site) settle() (err error) {
 	for limit, idleSince := time.Now().Add(s.settleWithin), time.Now(); time.Since(idleSince) < settleTime; time.Sleep(time.Second) {
 		s.repair()
@@ -55,7 +57,7 @@ func (s *site) settle() (err error) {
 	return nil
 }
 
-// busyReason returns an error unless all replicas have all records, and know that they are drained.
+// busyReason returns an error unless all replicas have all records and know that they have been drained.
 func (s *site) busyReason() error {
 	image := s.image()
 	if !s.isInSync() {
@@ -69,18 +71,18 @@ func (s *site) busyReason() error {
 		}
 		for _, f := range p.forward.Status().Partitions {
 			if f.Parked+f.Held > 0 {
-				errs = append(errs, fmt.Errorf("gateway %s has batches for a leader: %+v", g.name, f))
+				errs = append(errs, fmt.Errorf("gateway %s still has batches to forward: %+v", g.name, f))
 			}
 		}
 		for _, d := range p.drain.Status().Partitions {
 			if d.Lag > 0 || d.State != status.StateIdle {
-				errs = append(errs, fmt.Errorf("gateway %s drains %s: %s, lag %d: %s", g.name, d.Partition, d.State, d.Lag, d.Reason))
+				errs = append(errs, fmt.Errorf("gateway %s is still draining %s: %s, lag %d: %s", g.name, d.Partition, d.State, d.Lag, d.Reason))
 			}
 		}
 		m, _ := image.Member(g.name)
 		for _, id := range s.partitions() {
 			if log := p.store.Log(id); image.Partition(id).IsReplica(m.ID) && (log == nil || log.Released() != log.EndOffset()) {
-				errs = append(errs, fmt.Errorf("gateway %s has records of %s that it does not know as drained", g.name, id))
+				errs = append(errs, fmt.Errorf("gateway %s has records of %s that it does not consider drained", g.name, id))
 			}
 		}
 	}
@@ -92,7 +94,7 @@ func indexOf(value []byte) int {
 	return n
 }
 
-// check compares the centre and the table with the ledger.
+// check compares the upstream and the table with the ledger.
 func (s *site) check() {
 	s.ledger.mu.Lock()
 	defer s.ledger.mu.Unlock()
@@ -108,8 +110,8 @@ func (s *site) check() {
 	}
 }
 
-// checkReplicas reads all replicas, as scrubbing does. Once damage is repaired they must have the same batches, byte for byte,
-// whatever each has repacked.
+// checkReplicas reads all replicas, as a scrub does. Once any damage has been repaired, their batches must be
+// identical byte for byte, regardless of what each one has repacked.
 func (s *site) checkReplicas() {
 	image := s.image()
 	for _, id := range s.partitions() {
@@ -122,7 +124,7 @@ func (s *site) checkReplicas() {
 		first := s.scrub(replicas[0], id, start)
 		for _, p := range replicas[1:] {
 			if other := s.scrub(p, id, start); first != nil && other != nil && !bytes.Equal(first, other) {
-				s.t.Errorf("%s: gateways %s and %s have different batches from offset %d on", id, replicas[0].g.name, p.g.name, start)
+				s.t.Errorf("%s: gateways %s and %s have different batches starting at offset %d", id, replicas[0].g.name, p.g.name, start)
 			}
 		}
 	}
@@ -133,7 +135,8 @@ func (s *site) checkReplicas() {
 	}
 }
 
-// scrub returns the batches of a replica from an offset on, or nil if some have expired meanwhile.
+// scrub returns a replica's batches starting at the given offset, or nil if some of them have expired in the
+// meantime.
 func (s *site) scrub(p *process, id metadata.PartitionID, at int64) (all []byte) {
 	log := p.store.Log(id)
 	for limit := time.Now().Add(time.Minute); at < log.HighWatermark(); {
@@ -156,7 +159,7 @@ func (s *site) scrub(p *process, id metadata.PartitionID, at int64) (all []byte)
 	return all
 }
 
-// checkOnce checks that no record is at the centre twice, or behind a later one of its origin.
+// checkOnce checks that no record arrived upstream twice, or after a later record from the same origin.
 func (s *site) checkOnce(arrived []*kgo.Record) {
 	seen, last := map[int]*kgo.Record{}, map[source]int{}
 	for _, r := range arrived {
@@ -164,17 +167,17 @@ func (s *site) checkOnce(arrived []*kgo.Record) {
 		from := s.ledger.records[n].source
 		switch first := seen[n]; {
 		case first != nil && !s.accept(s.twiceReason(n)):
-			s.t.Errorf("record %d is twice in partition %d, at the offsets %d and %d, of the producers %d and %d: %+v", n, r.Partition, first.Offset, r.Offset, first.ProducerID, r.ProducerID, s.ledger.records[n])
+			s.t.Errorf("record %d appears twice in partition %d, at offsets %d and %d, from producers %d and %d: %+v", n, r.Partition, first.Offset, r.Offset, first.ProducerID, r.ProducerID, s.ledger.records[n])
 			return
 		case first == nil && n < last[from] && !s.accept(s.lateReason(n)):
-			s.t.Errorf("record %d is behind record %d, at offset %d: %+v", n, last[from], r.Offset, s.ledger.records[n])
+			s.t.Errorf("record %d arrived after record %d, at offset %d: %+v", n, last[from], r.Offset, s.ledger.records[n])
 			return
 		}
 		seen[n], last[from] = r, max(n, last[from])
 	}
 }
 
-// checkNoneLost checks that each confirmed record is at the centre.
+// checkNoneLost checks that every acknowledged record is upstream.
 func (s *site) checkNoneLost(arrived []*kgo.Record) {
 	isThere, onFlash := map[int]bool{}, s.recordsOnAllReplicas()
 	for _, r := range arrived {
@@ -185,13 +188,13 @@ func (s *site) checkNoneLost(arrived []*kgo.Record) {
 		if !r.confirmed {
 			continue
 		}
-		s.count("confirmed records")
+		s.count("acknowledged records")
 		if !isThere[n] && !s.accept(s.lostReason(n, onFlash[n])) {
 			missing = append(missing, n)
 		}
 	}
 	if len(missing) > 0 {
-		s.t.Errorf("%d confirmed records are not at the centre, the first of %+v: %v", len(missing), s.ledger.records[missing[0]], missing)
+		s.t.Errorf("%d acknowledged records are missing upstream, starting with %+v: %v", len(missing), s.ledger.records[missing[0]], missing)
 	}
 }
 
@@ -223,12 +226,13 @@ func (s *site) recordsOnAllReplicas() map[int]bool {
 	return found
 }
 
-// checkTable checks that all gateways have the same values, and none that is older than a confirmed one.
+// checkTable checks that all gateways have the same values, and that none is older than an acknowledged
+// value.
 func (s *site) checkTable() {
 	first := maps.Collect(s.gateways[0].running().table.Range(""))
 	for _, g := range s.gateways[1:] {
 		if values := maps.Collect(g.running().table.Range("")); !maps.EqualFunc(first, values, slices.Equal) {
-			s.t.Errorf("gateway %s has the table %s, the first one has %s", g.name, values, first)
+			s.t.Errorf("gateway %s has the table %s, but the first gateway has %s", g.name, values, first)
 		}
 	}
 	id := metadata.PartitionID{Stream: metadata.TablePrefix + tableName}
@@ -240,7 +244,7 @@ func (s *site) checkTable() {
 			case s.onlyDiskLied(id, p.span):
 				s.accept(guarantees.OnlyDiskLied)
 			default:
-				s.t.Errorf("key %s has the value %d, but %+v was confirmed", key, got, p)
+				s.t.Errorf("key %s has the value %d, but %+v was acknowledged", key, got, p)
 			}
 		}
 	}

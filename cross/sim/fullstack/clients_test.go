@@ -18,39 +18,39 @@ import (
 	"cistern/segstore/replica"
 )
 
-// published is a message of a client. Its value is its index in the ledger.
+// published is a message that a client has sent. Its value is its index in the ledger.
 type published struct {
 	source
 	span
-	confirmed bool // with acks=all
+	confirmed bool // acknowledged with acks=all
 
-	// Causes of exceptions.
-	lostUpstream   bool           // it was in the topic when that was deleted
+	// Events that can justify an exception.
+	lostUpstream   bool           // it was in the upstream topic when the topic was deleted
 	orphaned       bool           // it was in an orphaned log
-	wasParkedAtLie bool           // it was parked when its disk stopped flushing, so the disk may lose the note of its handover
-	doubts         []status.Doubt // with which gateways have reported it as a possible duplicate
+	wasParkedAtLie bool           // it was parked when its disk stopped honoring fsync, so the disk may forget that it was handed off
+	doubts         []status.Doubt // the reasons for which gateways reported it as a possible duplicate
 }
 
-// source has the records that stay in order.
+// source identifies a group of records that must stay in order.
 type source struct {
 	origin    string
 	partition metadata.PartitionID
 }
 
-// put is an acknowledged value of the table.
+// put is an acknowledged write to the table.
 type put struct {
 	value int
 	span
 }
 
-// ledger has all that clients have sent.
+// ledger records everything that the clients have sent.
 type ledger struct {
 	mu      sync.Mutex
 	records []published
-	values  map[string][]put // of the table, by key, oldest first
+	values  map[string][]put // writes to the table by key, oldest first
 }
 
-// add notes a new record, and returns it with its index.
+// add registers a new record and returns it along with its index.
 func (l *ledger) add(origin string, p metadata.PartitionID) (*batch.Record, int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -59,7 +59,7 @@ func (l *ledger) add(origin string, p metadata.PartitionID) (*batch.Record, int)
 	return &batch.Record{Timestamp: time.Now().UnixMilli(), Value: []byte(strconv.Itoa(n))}, n
 }
 
-// confirm notes a confirmation, unless the process has died before it could send it.
+// confirm records an acknowledgment, unless the process died before it could have sent it.
 func (p *process) confirm(n int, acks metadata.Acks) {
 	if p.g.running() != p || acks.Stronger(p.s.stream.Acks) != metadata.AcksAll {
 		return
@@ -72,7 +72,7 @@ func (p *process) confirm(n int, acks metadata.Acks) {
 	}
 }
 
-// startClients starts two devices and a writer of the table at each gateway, and Kafka clients of all kinds.
+// startClients starts two devices and a table writer on each gateway, plus Kafka clients of every kind.
 func (s *site) startClients(ctx context.Context) {
 	s.ledger.values = map[string][]put{}
 	every := func(d time.Duration, do func()) {
@@ -103,11 +103,11 @@ func (s *site) anyPartition() metadata.PartitionID {
 	return s.partitions()[s.pick(int(s.stream.Partitions))]
 }
 
-// publish publishes a message of a device. It does not wait for the confirmation.
+// publish publishes a message from a device, without waiting for the acknowledgment.
 func (p *process) publish(origin string, c ingest.Completion) {
 	id := p.s.anyPartition()
 	r, n := p.s.ledger.add(origin, id)
-	_ = p.ingest.Append(p.ctx, id, r, c, uint64(n)) // a refused message is not confirmed
+	_ = p.ingest.Append(p.ctx, id, r, c, uint64(n)) // a rejected message is never acknowledged
 }
 
 // device implements ingest.Completion.
@@ -135,7 +135,8 @@ func (d *withdrawingDevice) Withdraws(stalled bool) bool {
 	return d.ended.Load()
 }
 
-// withdrawingPublisher returns a function that publishes with QoS 2. It connects again when its connection has ended.
+// withdrawingPublisher returns a function that publishes with QoS 2, reconnecting if its connection has
+// closed.
 func (g *gateway) withdrawingPublisher() func() {
 	var d *withdrawingDevice
 	connections := 0
@@ -179,7 +180,8 @@ func (s *site) newBatch(origin string, id metadata.PartitionID, by batch.Produce
 	return one, n
 }
 
-// deliver sends the batch with record n as bridge/kafka/broker does. The channel gets the answer.
+// deliver sends the batch that contains record n, the way bridge/kafka/broker does. The returned channel
+// receives the result.
 func (p *process) deliver(id metadata.PartitionID, one []byte, n int, acks metadata.Acks) <-chan error {
 	done := make(chan error, 1)
 	p.forward.Deliver([]*replica.Append{{Partition: id, Batch: slices.Clone(one), Acks: acks, Done: func(a *replica.Append) {
@@ -191,7 +193,7 @@ func (p *process) deliver(id metadata.PartitionID, one []byte, n int, acks metad
 	return done
 }
 
-// produceWithoutID sends a batch of a Kafka client without a producer id, once.
+// produceWithoutID sends a batch from a Kafka client that has no producer ID. It does not retry.
 func (s *site) produceWithoutID(acks metadata.Acks) {
 	if p, id := s.anyGateway().running(), s.anyPartition(); p != nil {
 		one, n := s.newBatch(fmt.Sprint("client with acks ", acks, " at ", p.g.name, " ", p.start), id, batch.NoProducer)
@@ -199,13 +201,14 @@ func (s *site) produceWithoutID(acks metadata.Acks) {
 	}
 }
 
-// producer is a Kafka client with a producer id. It sends its batch again, through any gateway, until it is confirmed.
+// producer is a Kafka client with a producer ID. It resends its batch, through any gateway, until it is
+// acknowledged.
 type producer struct {
 	s         *site
 	acks      metadata.Acks
 	partition metadata.PartitionID
 	next      batch.Producer
-	batch     []byte // not confirmed yet
+	batch     []byte // the batch that has not been acknowledged yet
 	n         int    // index of its record
 }
 
@@ -228,7 +231,7 @@ func (p *producer) produce() {
 		case err == nil:
 			p.batch = nil
 			p.next.Sequence++
-		case errors.Is(err, replica.ErrOutOfOrderSequence), errors.Is(err, replica.ErrUnknownProducer): // the client reports it to its program
+		case errors.Is(err, replica.ErrOutOfOrderSequence), errors.Is(err, replica.ErrUnknownProducer): // a real client reports these to the application
 			p.s.count("producers that lost their sequence")
 			p.batch, p.next = nil, batch.Producer{}
 		}

@@ -30,26 +30,27 @@ import (
 	"cistern/segstore/table"
 )
 
-// Each command is followed from Kafka through the real MQTT server to a device, and its receipts back. devices_test.go has the
-// MQTT clients.
+// The checks in this file follow each command from Kafka through the real MQTT server to a device, and follow
+// its delivery receipts back. The MQTT clients are in devices_test.go.
 
 const (
 	commandsTopic = "commands"
 	receiptsTopic = metadata.ReceiptsStream + ".site"
-	controlStream = "control" // has the messages of the local panel
+	controlStream = "control" // holds the messages from the local panel
 	sessionsTable = "sessions"
 )
 
-// sent is a command from upstream, or a message of the local panel. Its index is its payload, and a command's id.
+// sent is a command from the upstream or a message from the local panel. Its index serves as its payload and,
+// for a command, as its ID.
 type sent struct {
 	topic     string
 	local     bool
 	addressee *subscriber // nil if no one may acknowledge it
 	expires   time.Time
-	lost      bool // with the upstream, which went back to a backup
+	lost      bool // lost when the upstream was restored from a backup
 
-	span                 // from the sender's start, until the PUBACK or the final receipt
-	acceptedBy time.Time // the site is known to have accepted it by then; zero if it is not
+	span                 // from the start of sending until the PUBACK or the final receipt
+	acceptedBy time.Time // a time by which the site is known to have accepted it; zero if unknown
 	receipts   []downlink.Receipt
 }
 
@@ -62,7 +63,7 @@ func (m *sent) String() string {
 	return text + "}"
 }
 
-// clockOf returns a time as in the gateways' logs.
+// clockOf formats a time the way the gateways' logs do.
 func clockOf(t time.Time) string { return t.Local().Format("15:04:05.000") }
 
 // final returns the command's first final receipt.
@@ -74,9 +75,9 @@ func (m *sent) final() (r downlink.Receipt, ok bool) {
 	return m.receipts[i], true
 }
 
-// traffic has all that was sent to the devices, and what they saw.
+// traffic records everything that was sent to the devices and what they saw.
 type traffic struct {
-	busy chan struct{} // has a value during a change of the topic; virtual time would stand still at a mutex
+	busy chan struct{} // a semaphore held while the topic is modified; a mutex would stall virtual time
 
 	mu             sync.Mutex
 	sent           []*sent
@@ -93,7 +94,8 @@ func (c *traffic) add(m *sent) (payload []byte) {
 	return []byte(strconv.Itoa(len(c.sent) - 1))
 }
 
-// commandStreams returns the streams of the downlink and of the MQTT server. They are replicated like the run's own stream.
+// commandStreams returns the streams that the downlink and the MQTT server use. They have the same
+// replication settings as the run's main stream.
 func (s *site) commandStreams() (all []metadata.StreamConfig) {
 	for _, name := range []string{metadata.CommandsStream, metadata.ReceiptsStream, controlStream} {
 		c := metadata.DefaultStreamConfig(name)
@@ -104,7 +106,7 @@ func (s *site) commandStreams() (all []metadata.StreamConfig) {
 	return append(all, table.Stream(downlink.TableName), table.Stream(sessionsTable))
 }
 
-// openDownlink returns the parts of the downlink and of the MQTT server that have to run.
+// openDownlink sets up the downlink and the MQTT server, and returns the loops that the caller must run.
 func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) error {
 	s := p.s
 	p.logs = sitelog.New(sitelog.Config{Replicas: p.replicas, Peers: p, Logger: p.log})
@@ -125,7 +127,7 @@ func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) err
 			Wait: 5 * time.Second, Responded: sink.RecordResponse, Logger: p.log},
 		MayRead: func() bool {
 			_, drains := p.drain.Cursor(metadata.PartitionID{Stream: metadata.ReceiptsStream})
-			return drains && sink.Uplink().State != status.UplinkDown // unlike an agent, also without a quorum: then two gateways read
+			return drains && sink.Uplink().State != status.UplinkDown // unlike the agent, this needs no quorum, so two gateways may read concurrently
 		},
 		Store: p.store, Logs: logs, Partitions: router.Partitions, Leader: p.replicas, Records: p.ingest, Table: ledger, PinBytes: 1 << 20,
 		Now: p.newClock(sink), ClockMark: func(dst []byte, _ time.Time) []byte { return dst }, Logger: p.log,
@@ -145,7 +147,8 @@ func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) err
 		func(ctx context.Context) error { return p.downlink.Run(ctx, p.mqtt) }}
 }
 
-// newClock returns the clock of a process. It starts hours or days wrong, and only some processes ever learn the time from upstream.
+// newClock returns a clock for a process. It starts out wrong by hours or days, and only some processes ever
+// learn the time from the upstream.
 func (p *process) newClock(sink *kafkasink.Sink) func() (time.Time, downlink.TimeSource) {
 	s := p.s
 	wrong, learns := s.upTo(96*time.Hour)-48*time.Hour, p.g == s.gateways[0] || s.pick(2) == 0
@@ -159,7 +162,8 @@ func (p *process) newClock(sink *kafkasink.Sink) func() (time.Time, downlink.Tim
 	}
 }
 
-// startCommands sends commands and local messages until sending ends. The devices and the reader of the receipts run until ctx ends.
+// startCommands sends commands and local messages until sending is canceled. The devices and the receipt
+// reader run until ctx is canceled.
 func (s *site) startCommands(ctx, sending context.Context) {
 	s.traffic.busy = make(chan struct{}, 1)
 	s.startDevices(ctx, sending)
@@ -181,13 +185,14 @@ func (s *site) startCommands(ctx, sending context.Context) {
 	})
 }
 
-// sendCommand sends a command with an expiry in seconds, or with 0 a long one.
+// sendCommand sends a command that expires after the given number of seconds. An expiry of 0 selects a long
+// one.
 func (s *site) sendCommand(topic string, to *subscriber, expiry int) *sent {
 	c := &s.traffic
 	c.busy <- struct{}{}
 	defer func() { <-c.busy }()
 	if expiry == 0 && to != nil && !to.hasSession {
-		expiry = 60 // if its gateway dies, nothing else ends the command within the run
+		expiry = 60 // otherwise, if its gateway dies, the command would not finish during the run
 	}
 	m, r := &sent{topic: topic, addressee: to, expires: time.Now().Add(downlink.DefaultExpiry)}, &kgo.Record{Topic: commandsTopic, Key: []byte(topic), Timestamp: time.Now()}
 	addHeader := func(name, value string) {
@@ -206,7 +211,8 @@ func (s *site) sendCommand(topic string, to *subscriber, expiry int) *sent {
 	return m
 }
 
-// restoreCommands takes the topic of the commands back to an earlier state. Later commands get the offsets of the lost ones.
+// restoreCommands rolls the commands topic back to an earlier state. Later commands reuse the offsets of the
+// lost ones.
 func (s *site) restoreCommands(*gateway) func() {
 	if !s.hasCommands {
 		return nil
@@ -215,7 +221,7 @@ func (s *site) restoreCommands(*gateway) func() {
 	c.busy <- struct{}{}
 	defer func() { <-c.busy }()
 	reconnect := s.cutUplinks(s.gateways...)
-	time.Sleep(time.Second) // requests in flight arrive
+	time.Sleep(time.Second) // let requests in flight arrive
 	all := s.upstream.read(commandsTopic)
 	slices.SortFunc(all, func(a, b *kgo.Record) int { return indexOf(a.Value) - indexOf(b.Value) })
 	kept := s.pick(len(all) + 1)
@@ -251,7 +257,8 @@ func (s *site) readReceipts(ctx context.Context) {
 	}
 }
 
-// isExcused reports whether a message, or the state of a command, was under way when the only disk lied.
+// isExcused reports whether a message, or the state of a command, was in flight when the only in-sync disk
+// lost synced writes.
 func (s *site) isExcused(m *sent) bool {
 	for _, c := range s.commandStreams() {
 		for n := range c.Partitions {
@@ -263,7 +270,8 @@ func (s *site) isExcused(m *sent) bool {
 	return false
 }
 
-// commandsWaitReason returns an error unless each command has its final receipt, or the upstream lost it before the site read it.
+// commandsWaitReason returns an error unless every command either has its final receipt or was lost by the
+// upstream before the site read it.
 func (s *site) commandsWaitReason() error {
 	s.traffic.mu.Lock()
 	defer s.traffic.mu.Unlock()
@@ -293,7 +301,7 @@ func (s *site) checkCommandsWork() {
 	defer s.traffic.mu.Unlock()
 	for _, m := range last {
 		if r, _ := m.final(); r.State != downlink.Delivered {
-			s.t.Errorf("after all faults, a command is not delivered: %v", m)
+			s.t.Errorf("a command sent after the faults was not delivered: %v", m)
 		}
 	}
 }
@@ -311,13 +319,14 @@ func (s *site) checkCommands() {
 		for i, x := range d.seen {
 			m := s.traffic.sent[x.n]
 			if err := s.checkArrival(d, i); err != nil && !s.isExcused(m) {
-				s.t.Errorf("%s got message %d at %s: %v; %v", d.id, x.n, clockOf(x.at), err, m)
+				s.t.Errorf("%s received message %d at %s: %v; %v", d.id, x.n, clockOf(x.at), err, m)
 			}
 		}
 	}
 }
 
-// checkReceipts checks that a command has one final state, which claims no more than has happened.
+// checkReceipts checks that a command has exactly one final state, and that this state claims no more than
+// what actually happened.
 func (s *site) checkReceipts(n int, m *sent) error {
 	final, ok := m.final()
 	if !ok {
@@ -326,7 +335,7 @@ func (s *site) checkReceipts(n int, m *sent) error {
 	s.count(fmt.Sprintf("commands: %s %.36s", final.State, strings.Map(withoutDigits, final.Reason)))
 	for _, r := range m.receipts {
 		if r.State.IsFinal() && (r.State != final.State || r.Client != final.Client) {
-			return fmt.Errorf("it is both %s and %s", final.State, r.State)
+			return fmt.Errorf("reported as both %s and %s", final.State, r.State)
 		}
 	}
 	var wasSeen, wasAcked bool
@@ -337,15 +346,15 @@ func (s *site) checkReceipts(n int, m *sent) error {
 	kept := m.addressee != nil && m.addressee.hasSession && m.from.After(m.addressee.subscribedAt) && !m.addressee.subscribedAt.IsZero()
 	switch {
 	case final.State == downlink.Delivered && (!wasAcked || final.Client != m.addressee.id):
-		return fmt.Errorf("it is delivered to %q, but its addressee has not acknowledged it", final.Client)
+		return fmt.Errorf("reported as delivered to %q, but its recipient did not acknowledge it", final.Client)
 	case wasSeen && (final.State == downlink.Expired || final.State == downlink.Rejected):
-		return fmt.Errorf("it is %s, but its addressee got it", final.State)
+		return fmt.Errorf("reported as %s, but its recipient received it", final.State)
 	case final.State == downlink.Expired && m.to.Before(m.expires.Add(-maxClockError)):
-		return fmt.Errorf("it has expired %s early", m.expires.Sub(m.to))
+		return fmt.Errorf("expired %s too early", m.expires.Sub(m.to))
 	case strings.Contains(final.Reason, "held it back") && m.from.After(s.traffic.firstReceiptAt) && !s.hasCounted(commandsRestored):
-		return errors.New("it is held back, although the site and the upstream have the position")
+		return errors.New("held back, although both the site and the upstream have the position")
 	case kept && final.State == downlink.Rejected && strings.Contains(final.Reason, "persistent session"):
-		return fmt.Errorf("it is rejected for lack of an addressee, which has a session since %s", m.addressee.subscribedAt)
+		return fmt.Errorf("rejected for lack of a recipient, although the recipient has had a session since %s", m.addressee.subscribedAt)
 	}
 	return nil
 }
@@ -357,13 +366,13 @@ func withoutDigits(r rune) rune {
 	return r
 }
 
-// Bounds of the error of the site's time.
+// Bounds on the error in the site's time.
 const (
-	maxLateness   = 500 * time.Millisecond // a gateway that learns the time from a command is behind by that command's way
+	maxLateness   = 500 * time.Millisecond // a gateway that learns the time from a command lags by that command's transit time
 	maxClockError = 15 * time.Second       // a learned time may be ahead
 )
 
-// checkArrival checks the message with an index in what a device saw.
+// checkArrival checks the i-th message that a device saw.
 func (s *site) checkArrival(d *subscriber, i int) error {
 	x := d.seen[i]
 	m := s.traffic.sent[x.n]
@@ -372,16 +381,16 @@ func (s *site) checkArrival(d *subscriber, i int) error {
 	case !m.local && !strings.HasSuffix(m.topic, "/set"):
 		return errors.New("its topic is not allowed")
 	case !m.local && x.id != strconv.Itoa(x.n):
-		return fmt.Errorf("it has the id %q", x.id)
+		return fmt.Errorf("it has the wrong ID %q", x.id)
 	case m.addressee == d && !m.local && x.at.After(m.expires.Add(maxLateness)):
-		return fmt.Errorf("it has expired %s before", x.at.Sub(m.expires))
+		return fmt.Errorf("it had expired %s earlier", x.at.Sub(m.expires))
 	case m.addressee == d && !m.local && !m.to.IsZero() && x.connectedAt.After(m.to):
 		if s.followsOlderRepeat(d, i) && s.accept(guarantees.CommandRepeated) {
 			return nil
 		}
-		return errors.New("it came on a connection that was made after its final receipt")
+		return errors.New("it arrived on a connection that was opened after its final receipt")
 	case isRepeat:
-		s.count("messages that a device got again")
+		s.count("messages redelivered to a device")
 		return s.checkRepeat(d, i)
 	}
 	for _, earlier := range d.seen[:i] {
@@ -390,13 +399,14 @@ func (s *site) checkArrival(d *subscriber, i int) error {
 			continue
 		}
 		if !s.accept(s.followsReason(d, i, earlier)) {
-			return fmt.Errorf("it came after the newer message %d, %v at %s", earlier.n, other, clockOf(earlier.at))
+			return fmt.Errorf("it arrived after the newer message %d, %v at %s", earlier.n, other, clockOf(earlier.at))
 		}
 	}
 	return nil
 }
 
-// followsReason returns the exception under which the message with an index may follow a newer one, or "".
+// followsReason returns the exception that allows a device's i-th message to arrive after a newer one, or ""
+// if there is none.
 func (s *site) followsReason(d *subscriber, i int, newer sighting) guarantees.Exception {
 	x := d.seen[i]
 	m, isOtherConnection := s.traffic.sent[x.n], newer.connectedAt != x.connectedAt
@@ -418,7 +428,8 @@ func (s *site) followsReason(d *subscriber, i int, newer sighting) guarantees.Ex
 	return ""
 }
 
-// wasPassedInStall reports whether a local message has passed the command with an index after the site had been stuck for 30 s.
+// wasPassedInStall reports whether a local message overtook the command at index i after the site had been
+// stalled for 30 s.
 func (s *site) wasPassedInStall(d *subscriber, i int) bool {
 	x := d.seen[i]
 	return slices.ContainsFunc(d.seen[:i], func(earlier sighting) bool {
@@ -427,7 +438,7 @@ func (s *site) wasPassedInStall(d *subscriber, i int) bool {
 	})
 }
 
-// isNewer reports whether the site has certainly accepted a message after another one on the same topic.
+// isNewer reports whether the site definitely accepted message n after the other message, on the same topic.
 func (s *site) isNewer(n, than int) bool {
 	m, other := s.traffic.sent[n], s.traffic.sent[than]
 	switch {
@@ -441,7 +452,8 @@ func (s *site) isNewer(n, than int) bool {
 	return !other.acceptedBy.IsZero() && m.from.After(other.acceptedBy)
 }
 
-// checkRepeat checks that a repeated local message is not the device's last word, if a newer command was known to be delivered.
+// checkRepeat checks that a redelivered local message is not the last thing that the device sees, if a newer
+// command is known to have been delivered.
 func (s *site) checkRepeat(d *subscriber, i int) error {
 	x := d.seen[i]
 	for _, earlier := range d.seen[:i] {
@@ -455,13 +467,14 @@ func (s *site) checkRepeat(d *subscriber, i int) error {
 			if x.at.After(m.expires.Add(-maxClockError)) && s.accept(guarantees.CommandRepeated) {
 				continue
 			}
-			return fmt.Errorf("it is a repeat, and the newer command %d does not follow it", earlier.n)
+			return fmt.Errorf("it was redelivered, and the newer command %d does not follow it", earlier.n)
 		}
 	}
 	return nil
 }
 
-// followsOlderRepeat reports whether a device got a local message on a command's topic earlier in the same connection.
+// followsOlderRepeat reports whether a device received a local message on a command's topic earlier on the
+// same connection.
 func (s *site) followsOlderRepeat(d *subscriber, i int) bool {
 	x := d.seen[i]
 	return slices.ContainsFunc(d.seen[:i], func(earlier sighting) bool {

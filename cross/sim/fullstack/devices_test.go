@@ -16,15 +16,15 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// subscriber is an MQTT 5 device. It moves between the gateways, is switched off, and loses its network while it is connected.
-// traffic.mu guards what it has seen.
+// subscriber is an MQTT 5 device that roams between gateways, gets switched off, and loses its network while
+// connected. Its observations are guarded by traffic.mu.
 type subscriber struct {
 	id         string
 	filter     string
 	hasSession bool
 
-	subscribedAt time.Time // when its present session was saved with the subscription, or zero
-	hasForked    bool      // it was at a gateway without its subscription, so the site may have two versions of its session
+	subscribedAt time.Time // when its current session was saved with the subscription, or zero
+	hasForked    bool      // it connected to a gateway that lacked its subscription, so the site may have two versions of its session
 	seen         []sighting
 }
 
@@ -32,22 +32,23 @@ type subscriber struct {
 type sighting struct {
 	connection
 	n     int    // index in traffic.sent
-	id    string // the user property with a command's id
+	id    string // the user property that carries a command's ID
 	at    time.Time
-	isDup bool // it was sent on an earlier connection too
-	acked bool // the device has begun to send its PUBACK
+	isDup bool // it was also sent on an earlier connection
+	acked bool // the device has started to send its PUBACK
 }
 
-// connection describes how a device's connection began.
+// connection describes the circumstances in which a device connected.
 type connection struct {
 	connectedAt   time.Time
-	hasSubscribed bool // it has sent a SUBSCRIBE
-	lacksCommands bool // its gateway could not know the end of the commands stream
+	hasSubscribed bool // the device sent a SUBSCRIBE
+	lacksCommands bool // the gateway could not know the end offset of the commands stream
 }
 
 func (d *subscriber) topic() string { return d.id + "/set" }
 
-// startDevices starts three addressees, a logger, and a panel that publishes to their topics until sending ends.
+// startDevices starts three command recipients, a logger, and a panel that publishes to their topics until
+// sending is canceled.
 func (s *site) startDevices(ctx, sending context.Context) {
 	s.traffic.devices = []*subscriber{
 		{id: "press", filter: "press/set", hasSession: true},
@@ -83,12 +84,13 @@ type client struct {
 
 var errGatewayDown = errors.New("the gateway is down")
 
-// connect connects to a gateway's process, which may be nil. The connection has no buffer towards the client, so a message arrives when it is read.
+// connect connects to a gateway's process, which may be nil. The connection is unbuffered toward the client,
+// so a message counts as arrived only when it is read.
 func (s *site) connect(ctx context.Context, p *process, id string, hasSession bool) (c *client, present bool, err error) {
 	if p == nil {
 		return nil, false, errGatewayDown
 	}
-	p.log.Info("a client connects", "client", id)
+	p.log.Info("client connecting", "client", id)
 	near, far := net.Pipe()
 	context.AfterFunc(p.ctx, func() { far.Close() })
 	context.AfterFunc(ctx, func() { near.Close() })
@@ -101,7 +103,7 @@ func (s *site) connect(ctx context.Context, p *process, id string, hasSession bo
 	var ack packet.Connack
 	body, err := c.request(connect.AppendTo(nil))
 	if err == nil && (ack.Decode(packet.V5, body) != nil || ack.Reason.Failed()) {
-		err = errors.New("the connection is refused")
+		err = errors.New("the connection was rejected")
 	}
 	return c, ack.SessionPresent, err
 }
@@ -115,7 +117,7 @@ type slowWrites struct {
 func (w slowWrites) Write(b []byte) (int, error) { return w.out.Write(b) }
 func (w slowWrites) Close() error                { return errors.Join(w.out.Close(), w.Conn.Close()) }
 
-// writeOnly is a connection whose reads wait for the end of a context.
+// writeOnly is a connection whose reads block until a context is canceled.
 type writeOnly struct {
 	net.Conn
 	ctx context.Context
@@ -126,7 +128,7 @@ func (w writeOnly) Read([]byte) (int, error) {
 	return 0, net.ErrClosed
 }
 
-// request sends a packet, and returns the body of the next one.
+// request sends a packet and returns the body of the next packet received.
 func (c *client) request(b []byte) ([]byte, error) {
 	c.SetReadDeadline(time.Now().Add(10 * time.Second))
 	if _, err := c.Write(b); err != nil {
@@ -136,7 +138,7 @@ func (c *client) request(b []byte) ([]byte, error) {
 	return body, err
 }
 
-// subscribe is one connection of a device.
+// subscribe runs one connection of a device.
 func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -166,10 +168,10 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 		isCalm := s.traffic.isCalm
 		s.traffic.mu.Unlock()
 		if !isCalm && time.Now().After(leaveAt) {
-			return errors.New("it is switched off")
+			return errors.New("the device was switched off")
 		}
 		if !isCalm && !c.in.Ready() && s.pick(25) == 0 {
-			_ = retry.Sleep(ctx, s.upTo(10*time.Second)) // its network is gone
+			_ = retry.Sleep(ctx, s.upTo(10*time.Second)) // simulate a network outage
 		}
 		c.SetReadDeadline(time.Now().Add(time.Second))
 		h, body, err := c.in.Next()
@@ -182,12 +184,13 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 		if ackID := s.notePacket(d, h, body, conn, isCalm); ackID != 0 {
 			_, _ = c.Write(packet.AppendAck(nil, packet.V5, packet.TypePuback, ackID, packet.Success))
 		} else if h.Type == packet.TypePublish {
-			return errors.New("it crashes before the PUBACK")
+			return errors.New("the device crashed before sending the PUBACK")
 		}
 	}
 }
 
-// hasStaleSession reports whether a gateway lacks a device's subscription, which another one may have, or may have replaced.
+// hasStaleSession reports whether a gateway lacks a device's subscription that another gateway may have, or
+// may have replaced.
 func (s *site) hasStaleSession(p *process, d *subscriber) bool {
 	mayHaveIt := func(g *gateway) bool {
 		other := g.running()
@@ -198,7 +201,7 @@ func (s *site) hasStaleSession(p *process, d *subscriber) bool {
 	return subscribed && !mayHaveIt(p.g) && explained
 }
 
-// lacksCommands reports whether the process is cut off from the leader of the commands stream, or there is none.
+// lacksCommands reports whether the commands stream has no leader, or the process is cut off from it.
 func (p *process) lacksCommands() bool {
 	if p.s.isStandalone {
 		return false
@@ -208,7 +211,8 @@ func (p *process) lacksCommands() bool {
 	return leader == metadata.NoNode || !p.hasQuorum() || p.reach(p.s.gatewayOf(image.Members[leader])) == nil
 }
 
-// noteSession notes whether a gateway has found the device's session, and reports whether the device has its subscription.
+// noteSession records whether the gateway found the device's session, and reports whether the device is still
+// subscribed.
 func (s *site) noteSession(d *subscriber, present bool) bool {
 	s.traffic.mu.Lock()
 	defer s.traffic.mu.Unlock()
@@ -221,7 +225,7 @@ func (s *site) noteSession(d *subscriber, present bool) bool {
 	return !d.subscribedAt.IsZero()
 }
 
-// notePacket notes what a device has received. It returns the packet id to acknowledge, or 0.
+// notePacket records a packet that a device received. It returns the packet ID to acknowledge, or 0.
 func (s *site) notePacket(d *subscriber, h packet.Header, body []byte, conn connection, isCalm bool) uint16 {
 	acks := isCalm || s.pick(20) > 0
 	s.traffic.mu.Lock()
@@ -240,7 +244,7 @@ func (s *site) notePacket(d *subscriber, h packet.Header, body []byte, conn conn
 			x.id = string(value)
 		}
 	}
-	s.log.Info("a client gets a message", "client", d.id, "topic", string(p.Topic), "n", x.n, "command", x.id != "", "dup", p.Dup, "acks", acks)
+	s.log.Info("client received a message", "client", d.id, "topic", string(p.Topic), "n", x.n, "command", x.id != "", "dup", p.Dup, "acks", acks)
 	d.seen = append(d.seen, x)
 	if !acks {
 		return 0
@@ -248,7 +252,7 @@ func (s *site) notePacket(d *subscriber, h packet.Header, body []byte, conn conn
 	return p.PacketID
 }
 
-// publishLocally is one connection of the panel.
+// publishLocally runs one connection of the panel.
 func (s *site) publishLocally(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

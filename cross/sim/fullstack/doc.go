@@ -1,32 +1,35 @@
-// Package fullstack simulates a site with the real parts of the core together. Its faults lie between parts that are each right
-// beside a model of their neighbours.
+// Package fullstack simulates a site with the real core components wired together. It finds integration bugs
+// between components that each behave correctly when tested against a model of their neighbors.
 //
 //	devices ─▶ ingest ─┐                                      ┌─▶ drain ─▶ kafkasink ─▶ kfake
 //	table ───▶ ingest ─┼─▶ forward ─▶ replica ─▶ segstore ────┤     ▲
 //	Kafka clients ─────┘                 ▲                    │  agent/uplink
 //	                                     └── controller ◀─────┴─────┘
 //
-// Only clock (testing/synctest), network, flash, raft and failure detector are simulated. A seed gives the site, its
-// clients and its faults. Sites have one to five gateways, or one is standalone. After the faults, and in half of the runs a clean shutdown of the
-// whole site, a minority stays dead: the others must acknowledge and drain, undelayed by a stream that is stuck (liveness_test.go).
-// At the end all faults are repaired. Then the centre must have each confirmed record once and in order, and all gateways
-// must have the same batches and the same table. exceptions_test.go has the only exceptions, for single records. The assertions
-// of gossip/base/invariant are on.
+// Only the clock (testing/synctest), the network, the disks, Raft and the failure detector are simulated. A
+// seed determines the site, its clients and its faults. A run has either a site of one to five gateways or a
+// standalone gateway. After the faults, and in half of the runs after a clean shutdown of the whole site, a
+// minority of the gateways stays dead. The others must keep acknowledging and draining, without being delayed
+// by a stuck stream (liveness_test.go). At the end, all faults are repaired. The upstream must then have
+// every acknowledged record exactly once and in order, and all gateways must have the same batches and the
+// same table. The only exceptions are in exceptions_test.go, and they apply to individual records. The
+// assertions in gossip/base/invariant are enabled.
 //
-// A third of the seeds keep their records on small disks, which repack them. Half of the seeds have commands from the upstream.
-// These runs have the MQTT server too, with devices that move and fail, a logger, a local publisher, and clocks that are days wrong.
-// Each receipt is compared with what the device saw: see commands_test.go.
+// A third of the seeds keep their records on small disks, which causes repacking. Half of the seeds send
+// commands from the upstream. Those runs also include the MQTT server, with devices that roam and fail, a
+// logger, a local publisher, and clocks that are off by days. Each delivery receipt is compared with what the
+// device saw; see commands_test.go.
 //
-// Unlike in package sim, the parts run in their own goroutines. So a seed may need some attempts to repeat a violation, and
-// each violation saves the gateways' logs to a file.
+// Unlike in package sim, the components run in their own goroutines. It may therefore take several attempts
+// to reproduce a violation from its seed, so every violation saves the gateways' logs to a file.
 //
 //	go test ./cross/sim/fullstack                                              a fixed set of seeds
 //	CISTERN_SIM_BASE=fresh CISTERN_SIM_SEEDS=3000 go test ./cross/sim/fullstack   3,000 new ones
 //	CISTERN_SIM_SEED=7 go test -count=10 ./cross/sim/fullstack                 one seed
-//	CISTERN_SIM_FAULT="kill,new card" go test ./cross/sim/fullstack            each seed has these faults, if it can
+//	CISTERN_SIM_FAULT="kill,new disk" go test ./cross/sim/fullstack            each seed has these faults, if it can
 //
-// Flash takes no time here: virtual time stands still while a goroutine waits for a mutex, and the journal holds one during a
-// flush. Package sim has slow cards.
+// Disk I/O takes no time here, because virtual time does not advance while a goroutine is waiting for a
+// mutex, and the journal holds one during a flush. Slow disks are covered by package sim.
 //
-// Begin with run in site_test.go.
+// Start with run in site_test.go.
 package fullstack

@@ -12,10 +12,11 @@ import (
 	"cistern/segstore/batch"
 )
 
-// This file has all that the checks accept besides "once and in order". Each exception covers only the records that its cause
-// has touched, and is a row of docs/guarantees.md. The test's output counts them.
+// This file defines every deviation from exactly-once, in-order delivery that the checks accept. Each
+// exception is a row in docs/guarantees.md and covers only the records that its cause affected. The test's
+// output counts them.
 
-// accept counts an exception, and reports whether there is one.
+// accept reports whether e names an exception, and counts it if so.
 func (s *site) accept(e guarantees.Exception) bool {
 	if e != "" {
 		s.count("exception: " + string(e))
@@ -23,10 +24,11 @@ func (s *site) accept(e guarantees.Exception) bool {
 	return e != ""
 }
 
-// lostReason returns the exception under which an acknowledged record may be missing upstream. The ledger is locked.
+// lostReason returns the exception under which an acknowledged record may be missing upstream. The caller
+// must hold the ledger's lock.
 func (s *site) lostReason(n int, isOnAllReplicas bool) guarantees.Exception {
 	switch r := &s.ledger.records[n]; {
-	case r.lostUpstream && !isOnAllReplicas: // retention has freed it before the drain knew
+	case r.lostUpstream && !isOnAllReplicas: // retention freed it before the drain found out
 		return guarantees.UpstreamLostRecords
 	case s.onlyDiskLied(r.partition, r.span):
 		return guarantees.OnlyDiskLied
@@ -34,14 +36,15 @@ func (s *site) lostReason(n int, isOnAllReplicas bool) guarantees.Exception {
 	return ""
 }
 
-// twiceReason returns the exception under which a record may be upstream twice. The ledger is locked.
+// twiceReason returns the exception under which a record may appear upstream twice. The caller must hold the
+// ledger's lock.
 func (s *site) twiceReason(n int) guarantees.Exception {
 	switch r := &s.ledger.records[n]; {
 	case slices.Contains(r.doubts, drain.DoubtOrphaned):
 		return guarantees.OrphanedDuplicates
 	case slices.Contains(r.doubts, drain.DoubtRecreated):
 		return guarantees.TopicRecreated
-	case s.onlyDiskLied(r.partition, r.span): // it was drained, and the leader has lost it together with its sequence number
+	case s.onlyDiskLied(r.partition, r.span): // it was drained, and then the leader lost it along with its sequence number
 		return guarantees.LeaderForgotProducer
 	case r.wasParkedAtLie:
 		return guarantees.DiskRolledBack
@@ -49,7 +52,8 @@ func (s *site) twiceReason(n int) guarantees.Exception {
 	return ""
 }
 
-// lateReason returns the exception under which a record may be upstream behind a later one of its origin. The ledger is locked.
+// lateReason returns the exception under which a record may arrive upstream after a later one from the same
+// origin. The caller must hold the ledger's lock.
 func (s *site) lateReason(n int) guarantees.Exception {
 	switch r := &s.ledger.records[n]; {
 	case slices.Contains(r.doubts, drain.DoubtResent), slices.Contains(r.doubts, drain.DoubtRecreated):
@@ -60,8 +64,9 @@ func (s *site) lateReason(n int) guarantees.Exception {
 	return ""
 }
 
-// isTornRoll reports whether a loss names no record, and may stand for a new segment whose headers a power cut has torn. A
-// standalone gateway can't tell that from a segment that its disk has lost: see "The health summary" in docs/guarantees.md.
+// isTornRoll reports whether a loss covers no known records and could be explained by a new segment whose
+// headers were torn by a power cut. To a standalone gateway, that is indistinguishable from a segment that
+// its disk has lost; see "The health summary" in docs/guarantees.md.
 func (s *site) isTornRoll(l segstore.Loss) bool {
 	isOneSegment := l.Records == 0 && l.Unknown == segstore.MinSegmentBytes
 	if !s.isStandalone || !isOneSegment || !s.hasCounted(tornFlush) {
@@ -71,22 +76,23 @@ func (s *site) isTornRoll(l segstore.Loss) bool {
 	return true
 }
 
-// span is the time in which a record was under way. to is zero if it was not acknowledged.
+// span is the period during which a record was in flight. to is zero if it was not acknowledged.
 type span struct{ from, to time.Time }
 
-// lie is a power cut in which the first gateway's disk has lost what it had reported as flushed.
+// lie is a power cut in which the first gateway's disk lost writes that it had reported as flushed.
 type lie struct {
-	flushed, cut time.Time // the lost writes are between them; cut is zero until the power is cut
+	flushed, cut time.Time // the lost writes fall between these times; cut is zero until the power is cut
 	partitions   map[metadata.PartitionID]*liedPartition
 }
 
 type liedPartition struct {
 	epoch  int32 // the leader epoch at the power cut
-	isOver bool  // a record of a later epoch is acknowledged, so the replicas have agreed on what is left
-	alone  bool  // before that, the gateway has led as the only in-sync replica
+	isOver bool  // a record from a later epoch was acknowledged, so the replicas agree on what survived
+	alone  bool  // before that, the gateway was the leader and the only in-sync replica
 }
 
-// beginLie notes that the first gateway's writes are not flushed any more. The result has to be called when the power is cut.
+// beginLie records that the first gateway's disk has stopped honoring fsync. The returned function must be
+// called when the power is cut.
 func (s *site) beginLie() (cut func()) {
 	l := &lie{flushed: time.Now()}
 	return func() {
@@ -103,7 +109,7 @@ func (s *site) beginLie() (cut func()) {
 	}
 }
 
-// watchLies updates the partitions of all lies. It is called for each change of the metadata.
+// watchLies updates the partition states of every fsync failure so far. It is called on each metadata change.
 func (s *site) watchLies(image *metadata.Image) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -118,7 +124,8 @@ func (s *site) watchLies(image *metadata.Image) {
 	}
 }
 
-// hasAckedAfter reports whether a running gateway has an acknowledged record of a later epoch. s.mu is held.
+// hasAckedAfter reports whether a running gateway has an acknowledged record from a later epoch. The caller
+// must hold s.mu.
 func (s *site) hasAckedAfter(id metadata.PartitionID, epoch int32) bool {
 	return slices.ContainsFunc(s.gateways, func(g *gateway) bool {
 		if g.process == nil {
@@ -133,7 +140,8 @@ func (s *site) hasAckedAfter(id metadata.PartitionID, epoch int32) bool {
 	})
 }
 
-// onlyDiskLied reports whether a record was under way during the lost writes of a disk that was then the only one in sync.
+// onlyDiskLied reports whether a record was in flight while a disk that was the only one in sync was losing
+// its writes.
 func (s *site) onlyDiskLied(id metadata.PartitionID, during span) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -143,7 +151,7 @@ func (s *site) onlyDiskLied(id metadata.PartitionID, during span) bool {
 	})
 }
 
-// anyDiskLied reports whether a record was under way during the lost writes of a disk.
+// anyDiskLied reports whether a record was in flight while any disk was losing its writes.
 func (s *site) anyDiskLied(during span) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -155,9 +163,10 @@ func (l *lie) mayHaveLost(during span) bool {
 	return !wasAcked && !during.from.After(l.cut)
 }
 
-// noteUnproven implements drain.Config.OnUnproven. It marks the records that the gateway reports.
+// noteUnproven implements drain.Config.OnUnproven. It marks the records that the gateway reports as possible
+// duplicates.
 func (p *process) noteUnproven(u status.Unproven) {
-	p.log.Info("drain: unproven", "range", u)
+	p.log.Info("drain: possible duplicates", "range", u)
 	p.s.running.Go(func() {
 		mark := func(r *published) { r.doubts = append(r.doubts, u.Doubt) }
 		for !p.markRecords(metadata.PartitionID{Stream: u.Stream, Partition: u.Partition}, u.First, u.Last+1, mark) {
@@ -166,7 +175,7 @@ func (p *process) noteUnproven(u status.Unproven) {
 	})
 }
 
-// markParked marks the records that this gateway has parked, and not handed over yet.
+// markParked marks the records that this gateway has parked and not yet handed off.
 func (p *process) markParked() {
 	for _, id := range p.s.partitions() {
 		id.Stream = metadata.ParkedPrefix + id.Stream
@@ -176,7 +185,7 @@ func (p *process) markParked() {
 	}
 }
 
-// markOrphans marks the records of this gateway's orphaned logs.
+// markOrphans marks the records in this gateway's orphaned logs.
 func (p *process) markOrphans() {
 	for _, log := range p.store.Logs() {
 		if id := log.Partition(); metadata.IsOrphan(id.Stream) && !p.markedOrphans[id] {
@@ -186,7 +195,8 @@ func (p *process) markOrphans() {
 	}
 }
 
-// markRecords calls mark for the records of the run's stream in a range of a log. It returns false if the disk fails now.
+// markRecords calls mark for each record of the run's main stream in the given range of a log. It returns
+// false if the disk is currently failing.
 func (p *process) markRecords(id metadata.PartitionID, from, to int64, mark func(*published)) bool {
 	log := p.store.Log(id)
 	if log == nil || metadata.Origin(id.Stream) != p.s.stream.Name {

@@ -10,20 +10,21 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// Faults that the checks need to know.
+// Names of the faults that the checks refer to.
 const (
-	lyingCard        = "blackout with a lying card"
+	lyingCard        = "blackout with fsync ignored"
 	tornFlush        = "power cut during a flush"
-	newCard          = "new card"
+	newCard          = "new disk"
 	bitRot           = "bit rot in a packed file"
 	commandsRestored = "commands from a backup"
-	upstreamLost     = "topic created again"
+	upstreamLost     = "topic recreated"
 )
 
-// fault is a kind of fault. inject returns the function that ends it, or nil if the fault is not possible now.
+// fault is a kind of fault. Its inject function returns a function that clears the fault, or nil if the fault
+// is not possible right now.
 type fault struct {
 	name   string
-	lasts  time.Duration // at most
+	lasts  time.Duration // maximum duration
 	inject func(s *site, g *gateway) (end func())
 }
 
@@ -38,7 +39,7 @@ var faults = []fault{
 	{"pair cut", 8 * time.Second, func(s *site, g *gateway) func() { return s.cut(g, s.anyGateway()) }},
 	{"uplink of a gateway", 15 * time.Second, func(s *site, g *gateway) func() { return s.cutUplinks(g) }},
 	{"uplink of the site", 15 * time.Second, func(s *site, _ *gateway) func() { return s.cutUplinks(s.gateways...) }},
-	{"unreadable flash", 25 * time.Second, func(s *site, g *gateway) func() { return g.breakFlash(vfstest.Rule{Op: vfstest.OpRead}) }},
+	{"unreadable disk", 25 * time.Second, func(s *site, g *gateway) func() { return g.breakFlash(vfstest.Rule{Op: vfstest.OpRead}) }},
 	{"failed flush", time.Second, func(s *site, g *gateway) func() { return g.breakFlash(vfstest.Rule{Op: vfstest.OpSync, Fail: 1}) }},
 	{"leader moved", time.Second, (*site).moveLeader},
 	{upstreamLost, 15 * time.Second, (*site).loseUpstream},
@@ -52,7 +53,7 @@ const (
 	summaryInterval = 4 * time.Second // on average
 )
 
-// injectFaults injects and ends faults for faultTime. At the end it ends them all.
+// injectFaults injects and clears faults for faultTime, and then clears any that remain.
 func (s *site) injectFaults() {
 	type active struct {
 		until time.Time
@@ -106,7 +107,7 @@ func (s *site) cutPowerDuringFlush(g *gateway) func() {
 	return func() { p.duringSync.Store(nil); g.boot() }
 }
 
-// blackout cuts the power of all gateways. They come back one after the other, in a new era.
+// blackout cuts the power to all gateways. They come back one at a time, in a new cluster generation.
 func (s *site) blackout() func() {
 	for _, g := range s.gateways {
 		g.crash(true)
@@ -125,7 +126,8 @@ func (s *site) beginGeneration() {
 	s.commit(metadata.Change{BeginGeneration: &metadata.BeginGeneration{Generation: s.image().Generation + 1, Salt: salt, Spread: uint16(salt % metadata.EpochSpread)}})
 }
 
-// lie is a blackout in which the first gateway's card loses its last commits, although it had reported them as flushed.
+// lie is a blackout in which the first gateway's disk loses its most recent commits, although it had reported
+// them as flushed.
 func (s *site) lie(*gateway) func() {
 	g := s.gateways[0]
 	p := g.running()
@@ -146,7 +148,8 @@ func (s *site) lie(*gateway) func() {
 	return end
 }
 
-// replaceCard gives a gateway an empty card, if two others have all confirmed records and can go on without it.
+// replaceCard gives a gateway an empty disk, provided that two others have all acknowledged records and can
+// continue without it.
 func (s *site) replaceCard(g *gateway) func() {
 	_, lies := s.intervals[lyingCard]
 	isAway := func(g *gateway) bool {
@@ -161,9 +164,9 @@ func (s *site) replaceCard(g *gateway) func() {
 		return nil
 	}
 	g.crash(true)
-	time.Sleep(2 * time.Second) // until it is fenced
+	time.Sleep(2 * time.Second) // wait until it is fenced
 	if s.isInISR(g) {
-		return g.boot // it has become the last in-sync replica: with a new card, only an operator could elect a leader
+		return g.boot // it is now the last in-sync replica, so with a new disk only an operator could elect a leader
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -172,7 +175,7 @@ func (s *site) replaceCard(g *gateway) func() {
 	return g.boot
 }
 
-// rot damages a block of a packed file on the first gateway's disk. The others keep their copies.
+// rot corrupts a block of a packed file on the first gateway's disk. The other gateways' copies stay intact.
 func (s *site) rot(*gateway) func() {
 	_, lies := s.intervals[lyingCard]
 	_, replaces := s.intervals[newCard]
@@ -188,7 +191,7 @@ func (s *site) rot(*gateway) func() {
 	}
 	f, err := disk.Open("store/segments/" + names[s.pick(len(names))])
 	if err != nil {
-		return nil // it was removed meanwhile
+		return nil // the file was removed in the meantime
 	}
 	defer f.Close()
 	size, _ := f.Size()
@@ -234,8 +237,8 @@ func (s *site) cut(g *gateway, others ...*gateway) func() {
 	return func() { set(false) }
 }
 
-// cutUplinks begins an outage, and returns the function that ends it. An uplink stays down until all of its outages have ended:
-// the faults that change a topic rely on that.
+// cutUplinks starts an uplink outage and returns a function that ends it. An uplink stays down until all of
+// its outages have ended, which the faults that modify a topic rely on.
 func (s *site) cutUplinks(gateways ...*gateway) func() {
 	add := func(outages int) {
 		s.mu.Lock()
@@ -270,11 +273,11 @@ func (s *site) moveLeader(g *gateway) func() {
 	return func() {}
 }
 
-// loseUpstream has the centre lose all records while the uplinks are down. Soon after the gateways have noticed it, the uplinks
-// fail again. Retention must keep the records meanwhile.
+// loseUpstream makes the upstream lose all records while the uplinks are down. Soon after the gateways
+// notice, the uplinks fail again. Retention must keep the records throughout.
 func (s *site) loseUpstream(*gateway) func() {
 	reconnect := s.cutUplinks(s.gateways...)
-	time.Sleep(time.Second) // requests in flight arrive
+	time.Sleep(time.Second) // let requests in flight arrive
 	lost := s.upstream.read(s.stream.Name)
 	s.ledger.mu.Lock()
 	for _, r := range lost {

@@ -33,32 +33,32 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// gateway has the state that outlives a process. site.mu guards it.
+// gateway holds the state that outlives a process. It is guarded by site.mu.
 type gateway struct {
 	s    *site
 	name string
 
 	process   *process          // nil while it is down
-	card      *vfstest.PowerCut // of the running process, or for the next one
-	logs      int               // counts new cards
+	card      *vfstest.PowerCut // the disk of the running process, or of the next one
+	logs      int               // number of disk replacements
 	starts    uint64
 	lastImage *metadata.Image
 	cut       map[*gateway]bool
-	outages   int // of the uplink, in progress
+	outages   int // number of uplink outages in progress
 }
 
 func newGateway(s *site, name string) *gateway {
 	return &gateway{s: s, name: name, card: vfstest.NewPowerCut(), lastImage: metadata.NewImage(), cut: map[*gateway]bool{}}
 }
 
-// running returns the gateway's process, nil if it is down.
+// running returns the gateway's process, or nil if it is down.
 func (g *gateway) running() *process {
 	g.s.mu.Lock()
 	defer g.s.mu.Unlock()
 	return g.process
 }
 
-// process has the parts of a gateway, connected as in package agent.
+// process holds the components of a gateway, wired together as in package agent.
 type process struct {
 	s    *site
 	g    *gateway
@@ -66,12 +66,12 @@ type process struct {
 	stop context.CancelFunc
 	log  *slog.Logger
 
-	stopping      atomic.Bool                   // it does not register any more
-	ended         chan struct{}                 // closed when its store is closed
-	markedOrphans map[metadata.PartitionID]bool // only follow uses it
+	stopping      atomic.Bool                   // the process no longer registers
+	ended         chan struct{}                 // closed once the store has been closed
+	markedOrphans map[metadata.PartitionID]bool // used only by follow
 
 	flash      *vfstest.Faulty
-	duringSync atomic.Pointer[func()] // is called once, in the next flush
+	duringSync atomic.Pointer[func()] // called once, during the next flush
 	store      *segstore.Store
 	replicas   *replica.Manager
 	forward    *forward.Forwarder
@@ -80,7 +80,7 @@ type process struct {
 	cursors    *uplink.Cursors
 	orphans    *uplink.Orphans
 	drain      *drain.Drainer
-	logs       *sitelog.Logs // nil without commands, like the next three
+	logs       *sitelog.Logs // nil in runs without commands, as are the next three fields
 	sessions   *table.Table
 	mqtt       *mqtt.Server
 	downlink   *downlink.Downlink
@@ -89,9 +89,9 @@ type process struct {
 	storeID  string
 	start    uint64
 	booted   time.Time
-	dialled  time.Time // its first requests to other gateways wait until then
+	dialled  time.Time // requests to other gateways are delayed until this time
 	lastStop *metadata.Image
-	lost     []metadata.PartitionID // partitions with lost records that the site does not know yet
+	lost     []metadata.PartitionID // partitions with lost records that the site does not know about yet
 
 	mu       sync.Mutex
 	image    *metadata.Image
@@ -100,7 +100,7 @@ type process struct {
 	uplinks  []net.Conn
 }
 
-// boot starts a process on the gateway's card, unless one runs.
+// boot starts a process on the gateway's disk, unless one is already running.
 func (g *gateway) boot() {
 	s := g.s
 	s.mu.Lock()
@@ -147,7 +147,7 @@ func (p *process) openStore() {
 	}
 	p.lost = slices.DeleteFunc(replica.Unclean(p.store), func(id metadata.PartitionID) bool { return metadata.IsGatewayLocal(id.Stream) })
 	if _, lies := p.s.intervals[lyingCard]; len(p.lost) > 0 && !lies && !p.s.hasCounted(bitRot) {
-		p.s.t.Errorf("gateway %s has lost confirmed records of %v, although its card has kept all synced writes", p.g.name, p.lost)
+		p.s.t.Errorf("gateway %s lost acknowledged records of %v, although its disk kept all synced writes", p.g.name, p.lost)
 	}
 }
 
@@ -162,7 +162,7 @@ func (p *process) openReplicas() {
 	p.table = table.New(table.Config{Name: tableName, Store: p.store, Records: p.ingest, Replicas: p.replicas, Logger: p.log})
 }
 
-// latestImage returns the metadata of the last stop until the process has newer ones.
+// latestImage returns the process's metadata, or the metadata from the last shutdown if that is newer.
 func (p *process) latestImage() *metadata.Image {
 	if image := p.Image(); image.Index >= p.lastStop.Index {
 		return image
@@ -184,8 +184,8 @@ func (p *process) upstreamLogin() kafka.Config {
 	return kafka.Config{Brokers: p.s.upstream.cluster.ListenAddrs(), ClientID: p.g.name, Dial: p.dialUpstream}
 }
 
-// batchBytes returns the size of the process's merged batches. It differs between gateways and between their starts, so
-// that a drainer cuts its batches in other places than the one before it.
+// batchBytes returns the size of the process's merged batches. It varies between gateways and between
+// restarts, so that a drainer splits its batches at different boundaries than its predecessor did.
 func (p *process) batchBytes() int {
 	sizes := []int{math.MaxInt32, 200, 500}
 	return sizes[(slices.Index(p.s.gateways, p.g)+int(p.start))%len(sizes)]
@@ -231,7 +231,7 @@ func (p *process) drainOf(n metadata.NodeID) (uplink string, stopped bool) {
 	return status.UplinkUp, false
 }
 
-// run runs all parts until the process ends.
+// run runs all components until the process stops.
 func (p *process) run() {
 	var parts sync.WaitGroup
 	for _, part := range p.parts {
@@ -239,11 +239,11 @@ func (p *process) run() {
 	}
 	parts.Wait()
 	p.ingest.Close()
-	_ = p.store.Close() // after a crash its card has no power
+	_ = p.store.Close() // fails after a crash, because the disk has no power
 	close(p.ended)
 }
 
-// follow registers the process, and applies the site's metadata.
+// follow registers the process and applies the site's metadata.
 func (p *process) follow(ctx context.Context) error {
 	changed, _ := p.Watch()
 	var node metadata.NodeID
@@ -253,12 +253,12 @@ func (p *process) follow(ctx context.Context) error {
 		p.receive(p.s.image())
 		image := p.Image()
 		if err := p.replicas.Apply(image); err != nil {
-			p.log.Warn("a replica can't be opened", "error", err)
+			p.log.Warn("cannot open replica", "error", err)
 		}
 		p.markOrphans()
 		p.cursors.UpdateReleased(before, image)
 		if image != before {
-			_ = uplink.SaveCursors(p.store, p.g.name, saved, image) // after an error the values go with a later commit
+			_ = uplink.SaveCursors(p.store, p.g.name, saved, image) // on error, the values are saved with a later commit
 			saved = image
 		}
 		before = image
@@ -299,19 +299,19 @@ func (p *process) register(ctx context.Context, r metadata.Register) (metadata.R
 		}
 	}
 	if err == nil {
-		_ = p.replicas.Registered(result.Node, result.Incarnation) // follow repeats Apply
+		_ = p.replicas.Registered(result.Node, result.Incarnation) // follow will call Apply again
 	}
 	return result, err
 }
 
-// crash ends the gateway's process, if it runs.
+// crash crashes the gateway's process, if it is running.
 func (g *gateway) crash(isPowerCut bool) bool {
 	p := g.running()
 	return p != nil && p.crash(isPowerCut)
 }
 
-// crash ends the process at once: its goroutines reach neither flash nor the network from now on. A power cut may lose writes
-// that were not synced.
+// crash stops the process abruptly: from now on, its goroutines can reach neither the disk nor the network. A
+// power cut may lose unsynced writes.
 func (p *process) crash(isPowerCut bool) bool {
 	p.log.Info("dies", "power_cut", isPowerCut)
 	tear := vfstest.Tear{Unsynced: vfstest.Kept}
@@ -331,7 +331,7 @@ func (p *process) crash(isPowerCut bool) bool {
 	return running
 }
 
-// watchedFlash calls process.duringSync.
+// watchedFlash is a file system that calls process.duringSync when a file is synced.
 type watchedFlash struct {
 	vfs.FS
 	p *process
@@ -349,7 +349,7 @@ type watchedFile struct {
 
 func (f watchedFile) Sync() error {
 	if do := f.p.duringSync.Swap(nil); do != nil {
-		runtime.Gosched() // followers may fetch the commit
+		runtime.Gosched() // give followers a chance to fetch the commit
 		(*do)()
 	}
 	return f.File.Sync()

@@ -14,15 +14,15 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// Bounds of a site that has lost a minority of its gateways for good.
+// Time limits for a site that has permanently lost a minority of its gateways.
 const (
-	ackWithin = 40 * time.Second // from the start of the remaining gateways; a stalled leader is avoided for stallsFor
-	// promptAck bounds an acknowledgment beside a stuck partition: a commit window, ingest's wait for a late partition, and the
-	// slowest messages to the leader, its followers and back.
+	ackWithin = 40 * time.Second // from when the remaining gateways start; a stalled leader is avoided for stallsFor
+	// promptAck bounds the latency of an acknowledgment while another partition is stuck. It covers a commit
+	// window, ingest's wait for a late partition, and the slowest round trip to the leader and its followers.
 	promptAck = time.Second
 )
 
-// strictStream needs every gateway for an acknowledgment, so it is stuck when one is dead.
+// strictStream needs every gateway in order to acknowledge a record, so it is stuck whenever one is dead.
 const strictStream = "strict"
 
 func (s *site) strictConfig() metadata.StreamConfig {
@@ -32,11 +32,12 @@ func (s *site) strictConfig() metadata.StreamConfig {
 	return c
 }
 
-// checkLiveness lets as many gateways die as the site should survive, in whatever state the faults have left it. Some only lose
-// their disk, and keep running. The others have to acknowledge and drain without them.
+// checkLiveness fails as many gateways as the site should be able to survive, in whatever state the faults
+// have left it. Some of them only lose their disk and keep running. The others must acknowledge and drain
+// without them.
 func (s *site) checkLiveness(ctx context.Context) {
 	dead := s.shuffled()[:(len(s.gateways)-1)/2]
-	if len(s.gateways) == 2 { // the other one has no majority, but parks
+	if len(s.gateways) == 2 { // the survivor has no majority, but can park
 		dead = s.shuffled()[:1]
 	}
 	if s.pick(2) == 0 {
@@ -59,7 +60,7 @@ func (s *site) checkLiveness(ctx context.Context) {
 	if s.hasStrictStream {
 		s.running.Go(func() { s.publishStrict(ctx, live) })
 	}
-	time.Sleep(time.Second) // the last requests of the dead gateways arrive
+	time.Sleep(time.Second) // let the dead gateways' last requests arrive
 	due := slices.DeleteFunc(s.partitions(), func(id metadata.PartitionID) bool { return !s.mustSurvive(id, dead) })
 	probes, err := s.probe(live, due, s.ackWithin())
 	if err == nil && len(s.gateways) != 2 {
@@ -95,8 +96,8 @@ func (s *site) ackWithin() time.Duration {
 	return ackWithin
 }
 
-// mustSurvive reports whether a partition has to work without the dead gateways. That is always so if each record is
-// acknowledged on more gateways than are dead, unless another disk has failed too.
+// mustSurvive reports whether a partition must keep working without the dead gateways. That is always the
+// case if each record is acknowledged by more gateways than are dead, unless another disk has also failed.
 func (s *site) mustSurvive(id metadata.PartitionID, dead []*gateway) bool {
 	isRedundant := s.stream.MinInsync > len(dead) && s.stream.Acks == metadata.AcksAll
 	hasFailedDisk := s.hasCounted(lyingCard) || s.hasCounted(newCard) || s.hasCounted(bitRot)
@@ -113,7 +114,8 @@ func (s *site) mustSurvive(id metadata.PartitionID, dead []*gateway) bool {
 	return false
 }
 
-// probe publishes a record to each partition at each gateway, again after errors, and returns the acknowledged ones.
+// probe publishes a record to each partition through each gateway, retrying on errors, and returns the ones
+// that were acknowledged.
 func (s *site) probe(gateways []*gateway, partitions []metadata.PartitionID, within time.Duration) (acked []int, err error) {
 	limit := time.After(within)
 	for _, g := range gateways {
@@ -127,7 +129,7 @@ func (s *site) probe(gateways []*gateway, partitions []metadata.PartitionID, wit
 				select {
 				case err = <-done:
 				case <-limit:
-					return nil, fmt.Errorf("gateway %s acknowledges nothing for %s within %s: %v, %+v", g.name, id, within, err, p.forward.Status().Partitions)
+					return nil, fmt.Errorf("gateway %s acknowledged nothing for %s within %s: %v, %+v", g.name, id, within, err, p.forward.Status().Partitions)
 				}
 				if err == nil {
 					p.confirm(n, metadata.AcksNone)
@@ -156,9 +158,9 @@ func (s *site) awaitUpstream(probes []int) error {
 	for limit := time.Now().Add(s.settleWithin); len(probes) > 0; time.Sleep(2 * time.Second) {
 		if time.Now().After(limit) {
 			if s.stream.Acks != metadata.AcksAll && !s.isAnyStored(probes) && s.accept(guarantees.WeakAcks) {
-				return nil // a change of leader has truncated them
+				return nil // a leader change truncated them
 			}
-			return fmt.Errorf("the records %v are not drained within %s", probes, s.settleWithin)
+			return fmt.Errorf("records %v were not drained within %s", probes, s.settleWithin)
 		}
 		for _, r := range s.upstream.read(s.stream.Name) {
 			probes = slices.DeleteFunc(probes, func(n int) bool { return n == indexOf(r.Value) })
@@ -167,7 +169,7 @@ func (s *site) awaitUpstream(probes []int) error {
 	return nil
 }
 
-// isAnyStored reports whether a running gateway has one of these records, or can't read its disk.
+// isAnyStored reports whether any running gateway has one of the given records, or can't read its disk.
 func (s *site) isAnyStored(records []int) bool {
 	return slices.ContainsFunc(s.gateways, func(g *gateway) bool {
 		p := g.running()
@@ -179,17 +181,18 @@ func (s *site) isAnyStored(records []int) bool {
 	})
 }
 
-// publishStrict publishes to all partitions of the strict stream, until ctx ends.
+// publishStrict publishes to all partitions of the strict stream until ctx is canceled.
 func (s *site) publishStrict(ctx context.Context, gateways []*gateway) {
 	for n := 0; retry.Sleep(ctx, s.upTo(200*time.Millisecond)) == nil; n++ {
 		if p := gateways[s.pick(len(gateways))].running(); p != nil {
 			id := metadata.PartitionID{Stream: strictStream, Partition: int32(s.pick(len(s.gateways)))}
-			_ = p.ingest.Append(ctx, id, &batch.Record{Value: []byte(strconv.Itoa(n))}, nil, 0) // its memory may be full
+			_ = p.ingest.Append(ctx, id, &batch.Record{Value: []byte(strconv.Itoa(n))}, nil, 0) // may fail because the buffer is full
 		}
 	}
 }
 
-// checkPromptness checks that the stuck stream delays no other. A single record may meet a change of its leader.
+// checkPromptness checks that the stuck stream does not delay any other. It tolerates a few slow records,
+// which may have run into a leader change.
 func (s *site) checkPromptness(gateways []*gateway, partitions []metadata.PartitionID) error {
 	const rounds, maxSlow = 8, 2
 	var slow []time.Duration
@@ -206,13 +209,13 @@ func (s *site) checkPromptness(gateways []*gateway, partitions []metadata.Partit
 		time.Sleep(500 * time.Millisecond)
 	}
 	if len(slow) > maxSlow {
-		return fmt.Errorf("beside a stuck stream, acknowledgments took %v", slow)
+		return fmt.Errorf("while another stream was stuck, acknowledgments took %v", slow)
 	}
 	s.count("runs with a stuck stream")
 	return nil
 }
 
-// shutDownAll stops all gateways cleanly, in random order. Their next start begins a new era.
+// shutDownAll stops all gateways cleanly, in random order. Their next start begins a new cluster generation.
 func (s *site) shutDownAll() {
 	for _, g := range s.shuffled() {
 		g.shutDown()

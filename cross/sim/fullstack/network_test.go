@@ -12,12 +12,12 @@ import (
 	"cistern/segstore/replica"
 )
 
-// requestTimeout is how long a gateway waits for a request or an answer that was lost.
+// requestTimeout is how long a gateway waits when a request or its response is lost.
 const requestTimeout = 3 * time.Second
 
-var errNoResponse = errors.New("no answer")
+var errNoResponse = errors.New("no response")
 
-// reach returns the process of a gateway if this one is connected to it.
+// reach returns the process of another gateway, or nil if p is not connected to it.
 func (p *process) reach(to *gateway) *process {
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
@@ -31,7 +31,7 @@ func (s *site) gatewayOf(m metadata.Member) *gateway {
 	return s.gateways[slices.IndexFunc(s.gateways, func(g *gateway) bool { return g.name == m.Name })]
 }
 
-// call sends a request to another gateway, and returns its answer.
+// call sends a request to another gateway and returns its response.
 func call[T any](ctx context.Context, p *process, to metadata.Member, serve func(context.Context, *replica.Manager) *T) (*T, error) {
 	s, g := p.s, p.s.gatewayOf(to)
 	if err := retry.Sleep(ctx, max(s.upTo(s.delay), time.Until(p.dialled))); err != nil {
@@ -82,7 +82,8 @@ func (p *process) Produce(to metadata.Member, batches []*replica.Append) {
 	})
 }
 
-// nextArrival returns the time at which the next Produce request arrives at a gateway. They stay in order, as on one connection.
+// nextArrival returns the time at which the next Produce request arrives at a gateway. Requests stay in
+// order, as they would on a single connection.
 func (p *process) nextArrival(to *gateway) time.Time {
 	at := time.Now().Add(p.s.upTo(p.s.delay))
 	p.mu.Lock()

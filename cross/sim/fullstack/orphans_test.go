@@ -19,11 +19,12 @@ import (
 )
 
 const (
-	standaloneOrigin  = "standalone " // begins the origin of records from before the site
+	standaloneOrigin  = "standalone " // origin prefix of the records that predate the site
 	backlogReplicated = "backlogs from before the site that were replicated before the faults"
 )
 
-// bringBacklog gives a gateway that has not started yet an orphaned log with acknowledged records, as if it had been standalone.
+// bringBacklog gives a gateway that has not started yet an orphaned log of acknowledged records, as if it had
+// been running standalone.
 func (g *gateway) bringBacklog() {
 	s := g.s
 	store, err := segstore.Open(segstore.Config{Dir: "store", FS: g.card, MaxBytes: s.flash, SegmentBytes: segstore.MinSegmentBytes})
@@ -48,8 +49,9 @@ func (g *gateway) bringBacklog() {
 	s.count("backlogs from before the site")
 }
 
-// joinWithBacklog lets the last gateway join with a backlog, during an outage that lasts into the faults. It returns the step that
-// follows the start of the site. That either waits until the backlog is replicated, or kills the gateway while it is adopted.
+// joinWithBacklog makes the last gateway join with a backlog, during an uplink outage that lasts into the
+// fault phase. It returns the step to run after the site has started, which either waits until the backlog is
+// replicated or kills the gateway while the backlog is being adopted.
 func (s *site) joinWithBacklog() (next func()) {
 	g := s.gateways[len(s.gateways)-1]
 	g.bringBacklog()
@@ -67,7 +69,7 @@ func (s *site) joinWithBacklog() (next func()) {
 		}
 		outage := s.upTo(s.faultTime / 2)
 		time.AfterFunc(outage, endOutage)
-		time.AfterFunc(outage+3*time.Second, endOwnOutage) // the others could drain newer records first
+		time.AfterFunc(outage+3*time.Second, endOwnOutage) // so that the others have a chance to drain newer records first
 	}
 }
 
@@ -88,8 +90,8 @@ func (s *site) hasUnknownOrphan(g *gateway) bool {
 	})
 }
 
-// checkBacklogFirst checks that a replicated backlog from before the site is upstream ahead of the site's own records. The ledger is
-// locked.
+// checkBacklogFirst checks that a replicated backlog that predates the site arrives upstream before the
+// site's own records. The caller must hold the ledger's lock.
 func (s *site) checkBacklogFirst(arrived []*kgo.Record) {
 	if !s.hasCounted(backlogReplicated) {
 		return
@@ -101,7 +103,7 @@ func (s *site) checkBacklogFirst(arrived []*kgo.Record) {
 		case !strings.HasPrefix(from.origin, standaloneOrigin):
 			hasNewer[r.Partition] = true
 		case hasNewer[r.Partition] && !(from.lostUpstream && s.accept(guarantees.ResentOrder)):
-			s.t.Errorf("record %d from before the site is in partition %d at offset %d, behind newer ones", n, r.Partition, r.Offset)
+			s.t.Errorf("record %d from before the site is in partition %d at offset %d, after newer records", n, r.Partition, r.Offset)
 			return
 		}
 	}

@@ -17,12 +17,12 @@ const (
 	proposeTimeout = 2 * time.Second
 	controlEvery   = 200 * time.Millisecond
 	rebalanceAfter = 5 * time.Second
-	// stallsFor is how long a gateway that can't lead is not elected again. On real sites that is RebalanceAfter. A drain
-	// needs one leader for drain.QuietTime to pass a gap.
+	// stallsFor is how long a gateway that is unable to lead is excluded from elections. Real sites use
+	// RebalanceAfter. A drain needs a stable leader for drain.QuietTime to get past a gap.
 	stallsFor = 2 * drain.QuietTime
 )
 
-// quorum stands for raft: it applies all changes in one order.
+// quorum stands in for Raft by applying all changes in a single order.
 type quorum struct {
 	mu    sync.Mutex
 	image *metadata.Image
@@ -34,10 +34,10 @@ func (s *site) image() *metadata.Image {
 	return s.quorum.image
 }
 
-// commit applies a change. Each gateway gets the new metadata after a delay of its own.
+// commit applies a change. Each gateway receives the new metadata after its own delay.
 func (s *site) commit(c metadata.Change) metadata.Result {
 	if s.isStandalone {
-		return metadata.Result{} // it has no elections, eras or registrations
+		return metadata.Result{} // a standalone gateway has no elections, generations or registrations
 	}
 	s.quorum.mu.Lock()
 	before := s.quorum.image
@@ -77,7 +77,7 @@ func (s *site) control(ctx context.Context) {
 	}
 }
 
-// liveness returns the gateway's state for the controller. before is the state of controlEvery ago.
+// liveness returns the gateway's state as the controller sees it. before is the state from controlEvery ago.
 func (g *gateway) liveness(before controller.Liveness) controller.Liveness {
 	p := g.running()
 	now := controller.Liveness{Name: g.name, Alive: p != nil && p.hasQuorum(), Uplink: controller.UplinkDown}
@@ -102,7 +102,7 @@ func (g *gateway) liveness(before controller.Liveness) controller.Liveness {
 	return now
 }
 
-// hasQuorum reports whether the process is connected to more than half of the gateways, counting its own.
+// hasQuorum reports whether the process is connected to more than half of the gateways, counting itself.
 func (p *process) hasQuorum() bool {
 	n := 0
 	for _, g := range p.s.gateways {
@@ -113,7 +113,7 @@ func (p *process) hasQuorum() bool {
 	return 2*n > len(p.s.gateways)
 }
 
-// receive gives newer metadata to the process, if it has a quorum.
+// receive delivers newer metadata to the process if it has a quorum.
 func (p *process) receive(image *metadata.Image) {
 	if !p.hasQuorum() {
 		return
@@ -151,7 +151,7 @@ func (p *process) Leader() (name string, self bool) {
 	return name, false
 }
 
-// Propose implements replica.Controller. After an error the change may have been made.
+// Propose implements replica.Controller. If it returns an error, the change may still have been applied.
 func (p *process) Propose(ctx context.Context, c metadata.Change) (r metadata.Result, err error) {
 	if p.hasQuorum() {
 		time.Sleep(p.s.upTo(p.s.delay))
@@ -163,10 +163,10 @@ func (p *process) Propose(ctx context.Context, c metadata.Change) (r metadata.Re
 		}
 	}
 	_ = retry.Sleep(ctx, proposeTimeout)
-	return metadata.Result{}, errors.New("no answer from the quorum")
+	return metadata.Result{}, errors.New("no response from the quorum")
 }
 
-// order is Propose with an error for a change that was refused.
+// order is like Propose, but also returns an error if the change was rejected.
 func (p *process) order(ctx context.Context, c metadata.Change) (metadata.Result, error) {
 	r, err := p.Propose(ctx, c)
 	if err == nil {

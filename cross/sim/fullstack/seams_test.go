@@ -35,7 +35,7 @@ func env(t *testing.T, name string, value uint64) uint64 {
 }
 
 func TestSeams(t *testing.T) {
-	debug.SetGCPercent(400) // faster, since runs are short
+	debug.SetGCPercent(400) // speeds up the test, since runs are short
 	first, n := env(t, "CISTERN_SIM_BASE", 1), uint64(seedsDefault)
 	if testing.Short() {
 		n = seedsShort
@@ -47,7 +47,7 @@ func TestSeams(t *testing.T) {
 	var mu sync.Mutex
 	counts := map[string]int{}
 	t.Cleanup(func() {
-		t.Logf("%d seeds from %d on", n, first)
+		t.Logf("%d seeds starting at %d", n, first)
 		for _, event := range slices.Sorted(maps.Keys(counts)) {
 			t.Logf("%8d × %s", counts[event], event)
 		}

@@ -20,27 +20,27 @@ import (
 
 const tableName = "values"
 
-// options are the conditions of a run. They follow from the seed.
+// options are the conditions of a run. They are derived from the seed.
 type options struct {
 	gateways        int
 	stream          metadata.StreamConfig
-	flash           int64         // bytes of each card
-	delay           time.Duration // of a message, at most
+	flash           int64         // size of each disk in bytes
+	delay           time.Duration // maximum message delay
 	hasCommands     bool
-	isStandalone    bool // the only gateway has no [site]
+	isStandalone    bool // a single gateway without a [site] section
 	hasStrictStream bool
-	hasBacklog      bool // a gateway brings one into the site
+	hasBacklog      bool // one gateway joins the site with a backlog
 	faultTime       time.Duration
-	intervals       map[string]time.Duration // between faults of a kind, average; kinds without one never occur
+	intervals       map[string]time.Duration // mean time between faults of each kind; kinds that are not listed never occur
 
-	settleWithin time.Duration // from the end of the faults until all records are at the centre
+	settleWithin time.Duration // time allowed from the end of the faults until all records are upstream
 }
 
 func randomOptions(seed uint64) options {
 	r := rand.New(rand.NewPCG(seed, 0x5ea3))
 	ms := func(low, high int) time.Duration { return time.Duration(low+r.IntN(high-low+1)) * time.Millisecond }
-	c := metadata.DefaultStreamConfig(fmt.Sprint("seed-", seed)) // a failed assertion names the stream
-	c.Codec = metadata.CodecNone                                 // encoders are pooled, and can't be used in another bubble
+	c := metadata.DefaultStreamConfig(fmt.Sprint("seed-", seed)) // so that a failed assertion, which names the stream, reveals the seed
+	c.Codec = metadata.CodecNone                                 // encoders are pooled and can't be shared between synctest bubbles
 	c.Partitions, c.Replicas, c.MinInsync = 1+r.Int32N(2), 3, 2
 	c.CommitWindow, c.RetentionTime = ms(0, 40), ms(1000, 20000)
 	o := options{gateways: 3 + r.IntN(2), flash: 64 << 20, delay: ms(1, 60), faultTime: ms(15000, 30000), intervals: map[string]time.Duration{}}
@@ -52,7 +52,7 @@ func randomOptions(seed uint64) options {
 		c.Replicas, c.MinInsync = 2, 1+r.IntN(2)
 	case 2:
 		c.Acks = metadata.AcksLeader
-	case 3: // a full gateway frees a former replica by the site's cursors, which are written after ten minutes at the latest
+	case 3: // a full gateway frees a previous replica based on the site's cursors, which can take ten minutes to be written
 		o.flash, o.settleWithin = 1<<20, 11*time.Minute
 	}
 	for _, f := range faults {
@@ -60,15 +60,15 @@ func randomOptions(seed uint64) options {
 			o.intervals[f.name] = ms(3000, 15000)
 		}
 	}
-	o.hasCommands = o.flash > 1<<20 && r.IntN(2) == 0 // a small disk deletes local messages that wait
+	o.hasCommands = o.flash > 1<<20 && r.IntN(2) == 0 // a small disk would delete local messages that are still pending
 	if o.hasCommands {
-		// Each ledger waits two minutes for the claim of a dead gateway, and a gateway whose disk has failed takes the
-		// ledger back two minutes after the repair.
+		// Each ledger waits two minutes for a dead gateway's claim to expire, and a gateway whose disk has
+		// failed reclaims the ledger two minutes after it is repaired.
 		o.settleWithin = 5 * time.Minute
 	}
-	if !o.hasCommands && r.IntN(4) > 0 { // the records stay, and most of them only in packed files
+	if !o.hasCommands && r.IntN(4) > 0 { // the records are retained, most of them only in packed files
 		o.flash, c.RetentionTime = min(o.flash, 2<<20), time.Hour
-		if r.IntN(2) == 0 { // only one disk fails in a run
+		if r.IntN(2) == 0 { // at most one disk fails per run
 			o.intervals[bitRot] = ms(1000, 5000)
 			delete(o.intervals, lyingCard)
 			delete(o.intervals, newCard)
@@ -91,7 +91,7 @@ func randomOptions(seed uint64) options {
 	return o
 }
 
-// site is one run.
+// site is the state of one run.
 type site struct {
 	options
 	t        *testing.T
@@ -103,14 +103,14 @@ type site struct {
 	log      *slog.Logger
 	running  sync.WaitGroup // all goroutines that close waits for
 
-	mu     sync.Mutex // guards the following, and the fields of gateways
+	mu     sync.Mutex // guards the fields below and those of the gateways
 	rng    *rand.Rand
 	counts map[string]int
 	lies   []*lie
 	trace  bytes.Buffer
 }
 
-// run simulates a seed.
+// run simulates one seed.
 func run(t *testing.T, seed uint64) *site {
 	s := &site{options: randomOptions(seed), t: t, rng: rand.New(rand.NewPCG(seed, 0x51a7e)), counts: map[string]int{}}
 	s.log = slog.New(slog.NewTextHandler(s, nil))
@@ -140,7 +140,7 @@ func run(t *testing.T, seed uint64) *site {
 	return s
 }
 
-// form starts the centre and the gateways, and makes the streams.
+// form starts the upstream and the gateways, and creates the streams.
 func (s *site) form(ctx context.Context) {
 	s.upstream = newUpstream(s)
 	s.quorum.image = metadata.NewImage()
@@ -185,7 +185,7 @@ func (s *site) streams() []metadata.StreamConfig {
 	return streams
 }
 
-// close ends all goroutines.
+// close stops all goroutines.
 func (s *site) close(stop context.CancelFunc) {
 	stop()
 	for _, g := range s.gateways {
@@ -193,9 +193,9 @@ func (s *site) close(stop context.CancelFunc) {
 	}
 	s.running.Wait()
 	s.upstream.cluster.Close()
-	time.Sleep(time.Minute) // requests in flight arrive or time out
+	time.Sleep(time.Minute) // let requests in flight arrive or time out
 	if s.t.Failed() {
-		// A violation may take thousands of attempts to repeat, so the logs of each are kept.
+		// A violation may take thousands of attempts to reproduce, so always save its logs.
 		path := filepath.Join(os.TempDir(), "cistern-"+s.stream.Name+".log")
 		if err := os.WriteFile(path, s.trace.Bytes(), 0o644); err != nil {
 			s.t.Error(err)
@@ -223,14 +223,14 @@ func (s *site) hasCounted(event string) bool {
 	return s.counts[event] > 0
 }
 
-// pick returns a number below n.
+// pick returns a random number in [0, n).
 func (s *site) pick(n int) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.rng.IntN(n)
 }
 
-// upTo returns a duration above 0, and at most d.
+// upTo returns a random duration in (0, d].
 func (s *site) upTo(d time.Duration) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()

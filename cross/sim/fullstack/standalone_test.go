@@ -7,7 +7,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// openStandalone makes the process a standalone gateway, as agent/site does. Its metadata come from its own journal.
+// openStandalone sets the process up as a standalone gateway, as agent/site does. Its metadata comes from its
+// own journal.
 func (p *process) openStandalone() {
 	s := p.s
 	for _, c := range s.streams() {

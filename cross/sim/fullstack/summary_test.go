@@ -19,15 +19,15 @@ import (
 	"cistern/segstore/batch"
 )
 
-// checkSummary compares the health summary at one gateway with the records on the disks of all running gateways. The gateways
-// have just started to watch, so no warning with a grace period helps the summary.
+// checkSummary compares one gateway's health summary with the records on the disks of all running gateways.
+// The health checks start fresh each time, so the summary cannot rely on warnings that have a grace period.
 func (s *site) checkSummary() {
 	synctest.Wait()
 	observer := s.anyGateway().running()
-	if s.isStandalone { // document describes a site
+	if s.isStandalone { // the document method only describes sites
 		return
 	}
-	if observer == nil || s.stream.Acks != metadata.AcksAll { // weaker acks promise no copies
+	if observer == nil || s.stream.Acks != metadata.AcksAll { // weaker acks don't guarantee any copies
 		return
 	}
 	own := observer.document()
@@ -70,8 +70,8 @@ func (s *site) checkSummary() {
 	}
 }
 
-// countCopies returns the number of running gateways that have each acknowledged record. seesAll reports whether the observer
-// is in touch with all of these gateways. ok is false if a disk can't be read now.
+// countCopies returns, for each acknowledged record, the number of running gateways that have it. seesAll
+// reports whether the observer can reach all running gateways. ok is false if a disk is currently unreadable.
 func (s *site) countCopies(observer *process) (copies map[int]int, seesAll, ok bool) {
 	copies, seesAll = map[int]int{}, true
 	s.ledger.mu.Lock()
@@ -127,7 +127,8 @@ func (p *process) storedRecords() (all map[int]bool, ok bool) {
 	return all, true
 }
 
-// undrained returns copies without the records that upstream has acknowledged, or that a disk has lost unnoticed.
+// undrained returns copies without the records that the upstream has acknowledged or that a disk has silently
+// lost.
 func (s *site) undrained(copies map[int]int) map[int]int {
 	for _, r := range s.upstream.read(s.stream.Name) {
 		delete(copies, indexOf(r.Value))
@@ -141,15 +142,16 @@ func (s *site) undrained(copies map[int]int) map[int]int {
 	return copies
 }
 
-// wasLiedAbout reports whether a record was under way during the lost writes of a disk. Until that replica has fetched the record
-// again, nobody knows that it lacks it: see "The health summary" in docs/guarantees.md.
+// wasLiedAbout reports whether a record was in flight while a disk was losing its writes. Until that replica
+// refetches the record, nobody knows that it is missing; see "The health summary" in docs/guarantees.md.
 func (s *site) wasLiedAbout(during span) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.ContainsFunc(s.lies, func(l *lie) bool { return !during.to.Before(l.flushed) && !during.from.After(l.cut) })
 }
 
-// document returns the part of the gateway's status from which the summary counts copies. Gossip knows the truth at once.
+// document returns the part of the gateway's status that the summary uses to count copies. Gossip is assumed
+// to be accurate and instantaneous.
 func (p *process) document() *api.Document {
 	d, image := &api.Document{Gateway: api.Gateway{Name: p.g.name}}, p.latestImage()
 	parked := p.forward.Status().Partitions
@@ -174,7 +176,7 @@ func (p *process) document() *api.Document {
 	return d
 }
 
-// describedSite has the methods of centre.Site that Outbox.Describe calls.
+// describedSite implements the methods of uplink.Site that Describe calls.
 type describedSite struct {
 	uplink.Site
 	image *metadata.Image

@@ -1,13 +1,15 @@
-// Package kafkatools tests the gateways' Kafka listeners with Kafka tools and client libraries. Each lists topics,
-// produces to a stream and reads it in a consumer group, while the gateways of the site are killed in turn.
+// Package kafkatools tests the gateways' Kafka listeners with Kafka tools and client libraries. Each one
+// lists topics, produces to a stream and consumes it in a consumer group, while the site's gateways are
+// killed in turn.
 //
-// The folder cross/compat/clients/programs/kafka has a program for each library. Its arguments are
+// The directory cross/compat/clients/programs/kafka contains a test program for each library, which is
+// invoked as follows:
 //
 //	PROGRAM list    BOOTSTRAP TOPIC        prints the names of all topics
-//	PROGRAM produce BOOTSTRAP TOPIC        stores each input line as a record; status 0: all are confirmed
+//	PROGRAM produce BOOTSTRAP TOPIC        produces each input line as a record; exits 0 if all are acknowledged
 //	PROGRAM consume BOOTSTRAP TOPIC GROUP  prints "PARTITION OFFSET VALUE" for each record, until SIGTERM
 //
-// kcat and the console tools of Apache Kafka need no program.
+// kcat and Apache Kafka's console tools need no test program.
 //
-// With the build tag "e2e" alone, only tools that need little time are tested. `make libraries` downloads the others.
+// With only the "e2e" build tag, just the fast tools are tested. `make libraries` downloads the others.
 package kafkatools

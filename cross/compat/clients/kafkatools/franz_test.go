@@ -12,14 +12,15 @@ import (
 	"cistern/cross/internal/rig/rigtest"
 )
 
-// suiteTests are the tests of franz-go that produce, consume and use groups. Others need what gateways don't have:
-// transactions, share groups, the consumer groups of Kafka 4 (KIP-848), internal topics, records of 5 MiB.
+// suiteTests matches the franz-go tests that produce, consume and use groups. The others need features that
+// gateways lack: transactions, share groups, Kafka 4 consumer groups (KIP-848), internal topics and 5 MiB
+// records.
 const (
 	suiteTests   = "^Test(Ping|Issue[0-9]+|ConsumeTopicRetrieval.*|ConsumeMax.*|DirectPartitionPurge|AddRemovePartitions|Pause.*|Pooling|GroupSimple|HookPollStart|GroupETL|Client_Produce.*)$"
 	suiteSkipped = "Test.*/.*848"
 )
 
-// The tests that come with franz-go pass with a site of three gateways.
+// franz-go's own tests pass against a three-node site.
 func TestFranzGoSuite(t *testing.T) {
 	s := startSite(t, nil)
 	module, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "github.com/twmb/franz-go").Output()
@@ -29,7 +30,7 @@ func TestFranzGoSuite(t *testing.T) {
 	cmd.SysProcAttr = rig.ChildAttributes()
 	out, err := cmd.CombinedOutput()
 	if err != nil {
-		t.Errorf("the tests of franz-go: %v\n%s", err, out)
+		t.Errorf("franz-go tests failed: %v\n%s", err, out)
 	}
-	t.Logf("%d tests of franz-go passed", strings.Count(string(out), "\n--- PASS"))
+	t.Logf("%d franz-go tests passed", strings.Count(string(out), "\n--- PASS"))
 }

@@ -40,15 +40,15 @@ func init() {
 		})
 }
 
-// java returns the command for a class or a source file.
+// java returns the command that runs a Java class or source file.
 func java(line string) string {
 	return "java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx128m -Dorg.slf4j.simpleLogger.defaultLogLevel=error -cp " + libraries + "/java/* " + line
 }
 
 var propertiesBlock = regexp.MustCompile("(?s)```properties\n# (\\S+)\n(.*?)```")
 
-// writeProperties writes the configurations in docs/kafka.md to a folder, with other values, and returns the folder.
-// The arguments are those of strings.NewReplacer.
+// writeProperties writes the example properties files from docs/kafka.md to a temporary directory and returns
+// its path. The oldnew pairs are substituted as by strings.NewReplacer.
 func writeProperties(t *testing.T, oldnew ...string) string {
 	t.Helper()
 	text, err := os.ReadFile("../../../../docs/kafka.md")
@@ -71,14 +71,14 @@ transforms.position.partition.field=partition
 transforms.position.offset.field=offset
 `
 
-// quickStart makes Connect load its plugins without searching all classes for them, and listen at any free port.
+// quickStart makes Connect load its plugins without scanning all classes, and listen on any free port.
 const quickStart = `
 plugin.discovery=service_load
 listeners=http://127.0.0.1:0
 offset.flush.interval.ms=1000
 `
 
-// oneReplica lets MirrorMaker 2 use a cluster of one broker.
+// oneReplica lets MirrorMaker 2 use a single-broker cluster.
 const oneReplica = `
 replication.factor=1
 config.storage.replication.factor=1
@@ -89,8 +89,8 @@ checkpoints.topic.replication.factor=1
 heartbeats.topic.replication.factor=1
 `
 
-// Connect's file sink and MirrorMaker 2 read each record while gateways are killed, and continue where they ended. Their
-// configurations are those in docs/kafka.md.
+// Connect's file sink and MirrorMaker 2 read every record while gateways are killed, and resume where they
+// left off. Both use the configurations in docs/kafka.md.
 func TestConnectLosesNothing(t *testing.T) {
 	libs, err := apachekafka.FetchLibs(t.Context(), "../../../../build/kafka", t.Logf)
 	rigtest.Must(t, err)
@@ -98,7 +98,7 @@ func TestConnectLosesNothing(t *testing.T) {
 	rigtest.Must(t, err)
 	t.Cleanup(upstream.Kill)
 	rigtest.Must(t, upstream.Start(t.Context()))
-	// MirrorMaker would create the topic too, but the consumer looks for new topics rarely.
+	// MirrorMaker would create the topic itself, but the consumer only rarely checks for new topics.
 	k, err := kgo.NewClient(kgo.SeedBrokers(upstream.Addr()))
 	rigtest.Must(t, err)
 	defer k.Close()
@@ -130,7 +130,8 @@ func TestConnectLosesNothing(t *testing.T) {
 	useTools(t, s, tools)
 }
 
-// The administrative tools of Apache Kafka show topics, offsets and groups. They reset and delete a group.
+// Apache Kafka's admin tools can show topics, offsets and groups, reset a group's offsets, and delete a
+// group.
 func TestAdministrativeTools(t *testing.T) {
 	l := tool{name: "admin", program: libraries + "/kafka franz-go"}
 	s := startSite(t, []tool{l})
@@ -160,7 +161,7 @@ func TestAdministrativeTools(t *testing.T) {
 	}
 }
 
-// Java programs log in over TLS, with the configuration in docs/kafka.md.
+// Java clients can authenticate over TLS with the configuration in docs/kafka.md.
 func TestJavaLogsIn(t *testing.T) {
 	a := certstest.New(t, "authority")
 	certFile, keyFile := a.Issue("gateway", func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.IPv4(127, 0, 0, 11)} })

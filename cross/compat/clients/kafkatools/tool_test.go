@@ -21,13 +21,13 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// tool is a Kafka tool or library. It has a program, or a command for each mode. BOOTSTRAP, TOPIC and GROUP in
-// commands are replaced.
+// tool is a Kafka tool or library. It has either a test program or a separate command for each mode.
+// BOOTSTRAP, TOPIC and GROUP are placeholders in the commands.
 type tool struct {
 	name                   string
 	program                string // see doc.go
 	list, produce, consume string
-	repeats                bool // its producer may store a record again after an error
+	repeats                bool // its producer may write duplicates after an error
 }
 
 // command returns the command for a mode: list, produce or consume.
@@ -44,9 +44,9 @@ type client struct {
 	bootstrap, topic string
 
 	producer *process
-	sent     []string // values
+	sent     []string // values sent so far
 	consumer *process
-	restarts int // of the consumer
+	restarts int // number of consumer restarts
 
 	errors output // stderr of its processes
 
@@ -65,14 +65,14 @@ type record struct {
 	partition int
 	offset    int64
 	value     string
-	restarts  int // of the consumer before it read the record
+	restarts  int // number of consumer restarts before the record was read
 }
 
 // process is a running command.
 type process struct {
 	cmd   *exec.Cmd
 	input io.WriteCloser
-	ended chan struct{} // closed when it has closed its output
+	ended chan struct{} // closed when the process closes its stdout
 }
 
 // prepare returns the command for a mode, without starting it.
@@ -113,10 +113,10 @@ func (c *client) start(t *testing.T, mode string, read func(line string)) *proce
 	return p
 }
 
-// wait returns when the process has ended.
+// wait waits for the process to exit.
 func (p *process) wait(t *testing.T, name string) error {
 	t.Helper()
-	await.Value(t, p.ended, "the end of %s", name)
+	await.Value(t, p.ended, "%s to exit", name)
 	return p.cmd.Wait()
 }
 
@@ -133,10 +133,10 @@ func (c *client) startProducer(t *testing.T) {
 	c.producer = c.start(t, "produce", func(string) {})
 }
 
-// send makes the producer store n records.
+// send passes n new records to the producer.
 func (c *client) send(n int) {
 	for range n {
-		fmt.Fprintln(c.producer.input, c.newValue()) // after an error, the value is missing at the end
+		fmt.Fprintln(c.producer.input, c.newValue()) // if this fails, the value is reported as missing later
 	}
 }
 
@@ -147,7 +147,7 @@ func (c *client) newValue() string {
 	return value
 }
 
-// stopProducer waits until all records are confirmed.
+// stopProducer closes the producer's input and waits until all records are acknowledged.
 func (c *client) stopProducer(t *testing.T) {
 	t.Helper()
 	_ = c.producer.input.Close()
@@ -160,16 +160,16 @@ func (c *client) startConsumer(t *testing.T) {
 	c.consumer = c.start(t, "consume", c.addRecord)
 }
 
-// stopConsumer ends the consumer, which commits its offsets.
+// stopConsumer stops the consumer, which makes it commit its offsets.
 func (c *client) stopConsumer(t *testing.T) {
 	t.Helper()
 	rigtest.Must(t, c.consumer.cmd.Process.Signal(syscall.SIGTERM))
-	_ = c.consumer.wait(t, "the consumer of "+c.name) // some end with the status of the signal
+	_ = c.consumer.wait(t, "the consumer of "+c.name) // some report the signal in their exit status
 	c.restarts++
 }
 
-// recordLine matches the output of a consumer: partition, offset and the first word of the value. The console consumer
-// prints words before the numbers.
+// recordLine matches a line of consumer output: the partition, the offset and the first word of the value.
+// The console consumer prints labels before the numbers.
 var recordLine = regexp.MustCompile(`^(?:Partition:)?(?P<partition>\d+)\s(?:Offset:)?(?P<offset>\d+)\s(?P<value>\S+)`)
 
 // structLine matches the output of Connect's file sink.
@@ -194,7 +194,7 @@ func (c *client) addRecord(line string) {
 
 func (c *client) hasMissing() bool { return len(c.missing()) > 0 }
 
-// missing returns the values that were sent and not read.
+// missing returns the values that were sent but have not been read.
 func (c *client) missing() (values []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -206,13 +206,13 @@ func (c *client) missing() (values []string) {
 	return values
 }
 
-// check reports gaps, repeats and wrong order in the records that the consumers have read.
+// check reports gaps, duplicates and reordering in the records that the consumers have read.
 func (c *client) check(t *testing.T) {
 	t.Helper()
 	type position struct {
 		last     record
-		next     int64 // highest offset that was read, plus one
-		lastSent int   // highest number in a value
+		next     int64 // highest offset read so far, plus one
+		lastSent int   // highest sequence number seen in a value
 	}
 	partitions := map[int]*position{}
 	reread := 0
@@ -228,9 +228,9 @@ func (c *client) check(t *testing.T) {
 		case r.offset > p.last.offset+1:
 			t.Errorf("%s: partition %d: offset %d follows %d", c.name, r.partition, r.offset, p.last.offset)
 		case r.offset < p.next && r.restarts > p.last.restarts:
-			t.Errorf("%s: partition %d: after a restart the group begins at offset %d, want %d", c.name, r.partition, r.offset, p.next)
+			t.Errorf("%s: partition %d: after a restart the group resumed at offset %d, want %d", c.name, r.partition, r.offset, p.next)
 		case r.offset < p.next:
-			reread++ // after the failure of a gateway, if the last offsets were not committed yet
+			reread++ // expected if a gateway failed before the latest offsets were committed
 		default:
 			number := c.number(r.value)
 			if !c.repeats && number <= p.lastSent {
@@ -240,7 +240,7 @@ func (c *client) check(t *testing.T) {
 		}
 		p.last, p.next = r, max(p.next, r.offset+1)
 	}
-	t.Logf("%-22s %d records sent, %d read in %d partitions, %d of them again", c.name, len(c.sent), len(c.records), len(partitions), reread)
+	t.Logf("%-22s %d records sent, %d read in %d partitions, %d of them reread", c.name, len(c.sent), len(c.records), len(partitions), reread)
 }
 
 // number returns the number at the end of a value.
@@ -252,7 +252,7 @@ func (c *client) number(value string) int {
 	return n
 }
 
-// output keeps the end of what is written to it.
+// output retains the last maxOutput bytes written to it.
 type output struct {
 	mu   sync.Mutex
 	last []byte

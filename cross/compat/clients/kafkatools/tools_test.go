@@ -20,17 +20,17 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// testedTools are all tools that the test runs. In builds with the tag "verify", there are more.
+// testedTools lists the tools that the test runs. The "verify" build tag adds more.
 var testedTools = []tool{
 	{name: "kcat", program: "bash kcat.sh"},
 	{name: "franz-go", program: libraries + "/kafka franz-go"},
 	{name: "kafka-go", program: libraries + "/kafka kafka-go", repeats: true},
 }
 
-// Builds with the tag "verify" change these.
+// The "verify" build tag overrides these.
 var (
 	programsTag string // build tag for the Go libraries
-	kills       = 1    // number of gateways that are killed, one after the other
+	kills       = 1    // number of gateways to kill, one at a time
 )
 
 var (
@@ -49,25 +49,25 @@ func TestMain(m *testing.M) {
 	}, nil)
 }
 
-// site is a site of gateways.
+// site is a running site under test.
 type site struct {
 	*rig.Site
-	bootstrap string // the addresses of all gateways for Kafka clients
+	bootstrap string // the Kafka listener addresses of all gateways
 }
 
 const (
 	replicas   = 3
 	partitions = 3
-	readings   = 20 // records of each client between two events
+	readings   = 20 // records per client between two events
 )
 
-// Each record that a tool has stored is read once, in order, while each gateway is killed in turn. After a restart, a
-// consumer continues at the offset that it has committed.
+// Every record that a tool produces is read exactly once and in order while each gateway is killed in turn. A
+// restarted consumer resumes at its committed offset.
 func TestToolsLoseNothing(t *testing.T) {
 	useTools(t, startSite(t, testedTools), testedTools)
 }
 
-// startSite starts a site of gateways with a stream for each tool.
+// startSite starts a site that has a stream for each tool.
 func startSite(t *testing.T, tools []tool) *site {
 	t.Helper()
 	config := "[kafka]\nlisten = \"KAFKA_ADDRESS\"\n\n"
@@ -135,8 +135,8 @@ func useTools(t *testing.T, s *site, tools []tool) {
 	}
 }
 
-// awaitCommits waits until the groups have committed the offsets of all records. If a consumer ended without a
-// coordinator, it could not commit, and the next one would read records again.
+// awaitCommits waits until the groups have committed the offsets of all records. A consumer that was stopped
+// while its group had no coordinator could not commit, and its successor would reread records.
 func awaitCommits(t *testing.T, s *site, clients []*client) {
 	t.Helper()
 	k, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(s.bootstrap, ",")...))
@@ -157,7 +157,7 @@ func awaitCommits(t *testing.T, s *site, clients []*client) {
 	}
 }
 
-// publish publishes records over MQTT. They are so long that the gateway compresses them.
+// publish publishes records over MQTT that are long enough for the gateway to compress them.
 func (c *client) publish(t *testing.T, g *rig.Gateway) {
 	t.Helper()
 	var lines strings.Builder

@@ -1,5 +1,5 @@
 // Command programs is the test program for two Go libraries: Eclipse paho for MQTT 3.1.1, and autopaho for
-// MQTT 5. Its input and output: see doc.go of cross/compat/clients.
+// MQTT 5. See cross/compat/clients/doc.go for its input and output.
 package main
 
 import (

@@ -1,6 +1,6 @@
-// Command broker runs an Apache Kafka broker on loopback until Ctrl-C. If there is a command behind the
-// flags, it runs this command with the broker's address in the environment variable CENTRAL, stops the
-// broker, and exits with the status of the command.
+// Command broker runs an Apache Kafka broker on loopback until it is interrupted. If a command follows the
+// flags, broker instead runs that command with the broker's address in the environment variable CENTRAL,
+// stops the broker, and exits with the command's status.
 package main
 
 import (
@@ -19,9 +19,9 @@ import (
 )
 
 func main() {
-	dir := flag.String("dir", "build/kafka", "folder for jars, data and log")
-	listen := flag.String("listen", "127.0.0.1:9092", "host:port on loopback; port 0 means a free one")
-	fresh := flag.Bool("fresh", false, "use a new data folder, and remove it at the end")
+	dir := flag.String("dir", "build/kafka", "directory for the jars, data and log")
+	listen := flag.String("listen", "127.0.0.1:9092", "host:port on loopback; port 0 picks a free port")
+	fresh := flag.Bool("fresh", false, "use a new data directory and remove it on exit")
 	fetch := flag.Bool("fetch", false, "only download the jars")
 	version := flag.String("version", apachekafka.Version, "version of Apache Kafka")
 	flag.Parse()
@@ -71,14 +71,14 @@ func run(ctx context.Context, dir, version, listen string, fresh bool, command [
 	if err := b.Start(ctx); err != nil {
 		return err
 	}
-	logf("Apache Kafka runs on %s after %.1f s (%s, pid %d); data in %s, log in %s", b.Addr(),
+	logf("Apache Kafka is listening on %s after %.1f s (%s, pid %d); data in %s, log in %s", b.Addr(),
 		time.Since(begin).Seconds(), version, b.PID(), b.Data(), filepath.Join(o.Dir, "broker.log"))
 	if len(command) == 0 {
 		fate := "kept"
 		if fresh {
 			fate = "deleted"
 		}
-		logf("Ctrl-C stops it; the data are then %s", fate)
+		logf("press Ctrl-C to stop it; the data will be %s", fate)
 		err = wait(ctx, b)
 	} else {
 		err = runCommand(ctx, b, command)
@@ -86,7 +86,7 @@ func run(ctx context.Context, dir, version, listen string, fresh bool, command [
 	return errors.Join(err, b.Stop())
 }
 
-// lock prevents a second broker from using the same data. It would damage them.
+// lock prevents a second broker from using the same data directory and corrupting it.
 func lock(dir string) (*os.File, error) {
 	f, err := os.Create(filepath.Join(dir, "in-use"))
 	if err != nil {
@@ -94,23 +94,23 @@ func lock(dir string) (*os.File, error) {
 	}
 	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		f.Close()
-		return nil, fmt.Errorf("another broker uses the data in %s; for a broker with its own data: make kafka ARGS='-fresh -listen 127.0.0.1:9093'", dir)
+		return nil, fmt.Errorf("another broker is using the data in %s; to run one with its own data: make kafka ARGS='-fresh -listen 127.0.0.1:9093'", dir)
 	}
 	return f, nil
 }
 
-// wait returns on Ctrl-C, or when the broker ends by itself.
+// wait returns on Ctrl-C, or when the broker exits unexpectedly.
 func wait(ctx context.Context, b *apachekafka.Broker) error {
 	select {
 	case <-ctx.Done():
 		logf("stopping")
 		return nil
 	case <-b.Exited():
-		return errors.New("the broker ended by itself: see its log")
+		return errors.New("the broker exited unexpectedly; see its log")
 	}
 }
 
-// commandEnded is the exit status of the command. The command has printed its own error.
+// commandEnded is the exit status of a command that failed. The command has already printed its own error.
 type commandEnded int
 
 func (c commandEnded) Error() string { return fmt.Sprintf("exit status %d", int(c)) }

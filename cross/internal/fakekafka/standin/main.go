@@ -1,5 +1,5 @@
-// Command standin runs the fake Kafka broker of package cistern/cross/internal/fakekafka. The first line of
-// its output is its address.
+// Command standin runs the fake Kafka broker from package cistern/cross/internal/fakekafka. It prints the
+// broker's address as its first line of output.
 package main
 
 import (
@@ -15,10 +15,10 @@ import (
 
 func main() {
 	var o fakekafka.Options
-	flag.StringVar(&o.Listen, "listen", "127.0.0.1:0", "host:port to listen on, on loopback")
-	flag.StringVar(&o.Advertise, "advertise", "", "host:port in the metadata for clients (default: that of -listen)")
-	flag.StringVar(&o.Dir, "data", "", "data folder (default: in memory)")
-	flag.IntVar(&o.Partitions, "partitions", 1, "partitions of topics that are created automatically")
+	flag.StringVar(&o.Listen, "listen", "127.0.0.1:0", "loopback host:port to listen on")
+	flag.StringVar(&o.Advertise, "advertise", "", "host:port to advertise to clients (default: same as -listen)")
+	flag.StringVar(&o.Dir, "data", "", "data directory (default: in memory)")
+	flag.IntVar(&o.Partitions, "partitions", 1, "partition count for automatically created topics")
 	flag.StringVar(&o.Cluster, "cluster", "", "cluster ID (default: a fixed one)")
 	flag.Parse()
 

@@ -19,22 +19,25 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// OrdersTopic is the topic of a Desk at the centre, and DownlinkTOML the section of the gateways that read it.
+// OrdersTopic is the upstream topic that a [Desk] sends commands to. DownlinkTOML is the config section that
+// makes gateways read it.
 const (
 	OrdersTopic  = "cistern.orders." + rig.CommandSite
 	DownlinkTOML = "[downlink]\ntopic = 'cistern.orders.{site}'\nallow = ['press/set']\n"
 )
 
-// Desk sends orders at a Kafka centre, and reads their receipts. The payload of an order is also its id.
+// Desk sends commands through an upstream Kafka broker and reads their delivery receipts. A command's payload
+// doubles as its ID.
 type Desk struct {
 	t        *testing.T
 	upstream *fakekafka.Reader
 }
 
-// NewDesk returns a Desk for the broker at an address. It makes a connection for each step, so the broker may restart.
+// NewDesk returns a [Desk] for the broker at address. It opens a new connection for each step, so the broker
+// may restart in between.
 func NewDesk(t *testing.T, address string) *Desk { return &Desk{t, fakekafka.NewReader(address)} }
 
-// Order returns an order for the Press. Each header is name=value.
+// Order returns a command for the Press. Each header has the form name=value.
 func Order(id string, headers ...string) *kgo.Record {
 	r := &kgo.Record{Topic: OrdersTopic, Key: []byte("press/set"), Value: []byte(id)}
 	for _, h := range append(headers, "cistern.receipt="+id) {
@@ -44,7 +47,7 @@ func Order(id string, headers ...string) *kgo.Record {
 	return r
 }
 
-// Send returns when the centre has the orders.
+// Send produces the commands and waits until the upstream has acknowledged them.
 func (d *Desk) Send(orders ...*kgo.Record) {
 	d.t.Helper()
 	client, err := d.upstream.Client(kgo.AllowAutoTopicCreation())
@@ -53,7 +56,7 @@ func (d *Desk) Send(orders ...*kgo.Record) {
 	Must(d.t, client.ProduceSync(await.Context(d.t), orders...).FirstErr())
 }
 
-// Expect waits for a receipt of an order.
+// Expect waits for a receipt with the given state for the command id.
 func (d *Desk) Expect(id string, want downlink.State) {
 	d.t.Helper()
 	await.True(d.t, func() bool {
@@ -66,17 +69,17 @@ func (d *Desk) Expect(id string, want downlink.State) {
 			}
 		})
 		return slices.Contains(got, want)
-	}, "the receipt %q of order %s", want, id)
+	}, "the receipt %q for command %s", want, id)
 }
 
-// Press is a device with a session that takes the orders of a Desk.
+// Press is a device with a persistent session that receives the commands from a [Desk].
 type Press struct {
 	t      *testing.T
 	client paho.Client
 	got    chan string
 }
 
-// ConnectPress connects the device to a gateway, and subscribes unless its session is there.
+// ConnectPress connects the device to a gateway, and subscribes unless the gateway already has its session.
 func ConnectPress(t *testing.T, address string, dial func(ctx context.Context, address string) (net.Conn, error)) *Press {
 	t.Helper()
 	p := &Press{t: t, got: make(chan string, 1000)}
@@ -101,12 +104,12 @@ func ConnectPress(t *testing.T, address string, dial func(ctx context.Context, a
 // Off disconnects the device.
 func (p *Press) Off() { p.client.Disconnect(1000) }
 
-// Expect checks the ids of the next orders that the device gets.
+// Expect checks the IDs of the next commands that the device receives.
 func (p *Press) Expect(ids ...string) {
 	p.t.Helper()
 	for _, want := range ids {
-		if got := await.Value(p.t, p.got, "order %s", want); got != want {
-			p.t.Fatalf("the device got order %s, want %s", got, want)
+		if got := await.Value(p.t, p.got, "command %s", want); got != want {
+			p.t.Fatalf("the device received command %s, want %s", got, want)
 		}
 	}
 }

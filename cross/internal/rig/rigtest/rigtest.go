@@ -1,5 +1,5 @@
-// Package rigtest has helpers for end-to-end tests: a TestMain with a shared temporary
-// folder, errors that end a test, and contexts with a timeout.
+// Package rigtest provides helpers for end-to-end tests: a TestMain with a shared temporary directory, fatal
+// error checks, and contexts with a timeout.
 package rigtest
 
 import (
@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// Main is for a TestMain. It calls prepare with a temporary folder, runs the tests, calls
-// clear and removes the folder. clear is called even if prepare failed; it may be nil.
+// Main implements TestMain. It calls prepare with a temporary directory, runs the tests, calls the cleanup
+// function and removes the directory. The cleanup function may be nil, and is called even if prepare fails.
 func Main(m *testing.M, prepare func(ctx context.Context, dir string) error, clear func()) {
 	os.Exit(run(m, prepare, clear))
 }
@@ -32,7 +32,7 @@ func run(m *testing.M, prepare func(ctx context.Context, dir string) error, clea
 	return m.Run()
 }
 
-// Must ends the test on an error.
+// Must fails the test immediately if err is not nil.
 func Must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
@@ -42,7 +42,7 @@ func Must(t *testing.T, err error) {
 
 // Within returns the test's context with a timeout.
 func Within(t *testing.T, d time.Duration) context.Context {
-	ctx, cancel := context.WithTimeoutCause(t.Context(), d, fmt.Errorf("not within %s", d))
+	ctx, cancel := context.WithTimeoutCause(t.Context(), d, fmt.Errorf("timed out after %s", d))
 	t.Cleanup(cancel)
 	return ctx
 }

@@ -1,12 +1,12 @@
-// Package nbd simulates a memory card that can lose its power. Start with Card. Server offers it to an
-// emulator as a Network Block Device (NBD).
+// Package nbd simulates an SD card that can lose power. Start with Card. Server exposes it to an emulator as
+// a Network Block Device (NBD).
 //
-// A Card has a volatile write cache over a sparse file. At a power cut each block that was not flushed is
-// lost, written completely, or written in part. A seed decides which, so that a cut can be repeated. Killing
-// the emulator would not have this effect: this computer's cache would keep all writes.
+// A Card is a volatile write cache on top of a sparse file. In a power cut, each unflushed block is lost,
+// fully written or partially written. A seed decides which, so a cut is reproducible. Just killing the
+// emulator would not have this effect, because the host's cache would keep all writes.
 //
-// A Card can also ignore flushes. A test with such a card must lose records. This proves that the test
-// detects losses.
+// A Card can also ignore flushes. A test with such a card must lose records, which proves that the test can
+// detect data loss.
 package nbd
 
 import (
@@ -26,25 +26,25 @@ const (
 	maxCacheBlocks = 64 << 20 / blockBytes
 )
 
-// ErrCut is returned by a card without power.
+// ErrCut is returned while the card has no power.
 var ErrCut = errors.New("the card has no power")
 
 // ErrRange is returned for an access beyond the end of the card.
 var ErrRange = errors.New("beyond the end of the card")
 
-// Card is a simulated memory card. It implements slot.Disk.
+// Card is a simulated SD card. It implements slot.Disk.
 type Card struct {
 	file *os.File // the medium
 	size int64
 
 	mu            sync.Mutex
 	cache         map[int64]*block // blocks that are not on the medium yet, by block number
-	order         []int64          // keys of cache, oldest first; may also have blocks that were written back
+	order         []int64          // keys of cache, oldest first; may include blocks that have been written back
 	ignoreFlushes bool
 	off           bool          // no power
 	powerLost     chan struct{} // closed at a power cut
-	writes        int64         // since the card was opened
-	cutAt         int64         // the value of writes at which the power is cut; 0 if no cut is planned
+	writes        int64         // number of writes since the card was opened
+	cutAt         int64         // the value of writes at which to cut the power; 0 if no cut is scheduled
 	cutSeed       uint64
 	cut           Cut // result of the last power cut
 }
@@ -80,7 +80,7 @@ func (c *Card) Close() error {
 // Size returns the size in bytes.
 func (c *Card) Size() int64 { return c.size }
 
-// IgnoreFlushes makes the card confirm flushes without writing anything.
+// IgnoreFlushes makes the card acknowledge flushes without writing anything.
 func (c *Card) IgnoreFlushes(ignore bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -105,7 +105,7 @@ func (c *Card) ReadAt(p []byte, off int64) (int, error) {
 	return len(p), nil
 }
 
-// copyNew copies the new sectors into piece, which starts at byte at of the block.
+// copyNew copies the block's dirty sectors into p, which starts at byte offset at within the block.
 func (b *block) copyNew(piece []byte, at int) {
 	for i := range piece {
 		if b.mask&(1<<((at+i)/sectorBytes)) != 0 {
@@ -151,8 +151,8 @@ func (c *Card) write(p []byte, off int64, through bool) (int, error) {
 	return len(p), nil
 }
 
-// writeToCache writes a piece of a block into the cache. If the piece covers a sector in part, the sector is
-// first read from the medium, because the cache has complete sectors.
+// writeToCache writes part of a block into the cache. If the data covers only part of a sector, that sector
+// is first read from the medium, because the cache holds whole sectors.
 func (c *Card) writeToCache(number int64, at int, piece []byte) error {
 	b := c.cache[number]
 	if b == nil {
@@ -174,8 +174,8 @@ func (c *Card) writeToCache(number int64, at int, piece []byte) error {
 	return nil
 }
 
-// Sync flushes the cache to the medium, unless the card ignores flushes. It does not sync the file: a power
-// failure of this computer is not simulated.
+// Sync flushes the cache to the medium, unless the card ignores flushes. It does not sync the file, because a
+// power failure of the host is not simulated.
 func (c *Card) Sync() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -188,8 +188,8 @@ func (c *Card) Sync() error {
 	return c.writeCache()
 }
 
-// WriteBack writes the cache to the medium, even if the card ignores flushes. A real card does this on its
-// own while it has power, for example after a reset of the guest.
+// WriteBack writes the cache to the medium, even if the card ignores flushes. A real card does this in the
+// background as long as it has power, for example after the guest resets.
 func (c *Card) WriteBack() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -211,8 +211,8 @@ func (c *Card) writeCache() error {
 
 const allSectors = 1<<sectors - 1
 
-// writeBlock writes the new sectors of a block to the medium, and removes the block from the cache. Sectors
-// without a bit in keep are lost. The block's number stays in order.
+// writeBlock writes a block's dirty sectors to the medium and removes the block from the cache. Sectors whose
+// bit is not set in keep are lost. The block's number remains in c.order.
 func (c *Card) writeBlock(number int64, keep uint8) error {
 	b := c.cache[number]
 	if b == nil {
@@ -230,7 +230,7 @@ func (c *Card) writeBlock(number int64, keep uint8) error {
 	return nil
 }
 
-// cleanOrder removes blocks from order that are no longer in the cache.
+// cleanOrder removes the blocks that are no longer cached from c.order.
 func (c *Card) cleanOrder() {
 	c.order = slices.DeleteFunc(c.order, func(number int64) bool { return c.cache[number] == nil })
 }
@@ -245,8 +245,8 @@ func (c *Card) checkAccess(n int, off int64) error {
 	return nil
 }
 
-// forEachBlock splits p, whose position on the card is off, at the boundaries of blocks. It calls visit with
-// each block's number, and the piece's position in the block.
+// forEachBlock splits p, which is at offset off on the card, at block boundaries. It calls visit for each
+// chunk with the block number and the chunk's offset within that block.
 func forEachBlock(p []byte, off int64, visit func(number int64, at int, piece []byte)) {
 	for len(p) > 0 {
 		at := int(off % blockBytes)

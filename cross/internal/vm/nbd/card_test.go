@@ -45,7 +45,7 @@ func read(t *testing.T, c *Card, off int64, n int) []byte {
 
 func filled(n int, with byte) []byte { return bytes.Repeat([]byte{with}, n) }
 
-// Random reads return the same data as a slice with the same writes.
+// Random reads must return the same data as a slice that received the same writes.
 func TestReadReturnsLastWrite(t *testing.T) {
 	c, name := newCard(t, testBlocks)
 	want := make([]byte, testBlocks*blockBytes)
@@ -79,7 +79,7 @@ func TestReadReturnsLastWrite(t *testing.T) {
 	}
 }
 
-// With any seed, flushed blocks stay. A sector that was not flushed has its old or its new content.
+// Flushed blocks survive with any seed. An unflushed sector has either its old or its new contents.
 func TestCutLosesOnlyUnflushedBlocks(t *testing.T) {
 	var all Cut
 	for seed := range uint64(50) {

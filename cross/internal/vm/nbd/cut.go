@@ -7,10 +7,10 @@ import (
 	"slices"
 )
 
-// Cut counts the blocks that were not flushed before a power cut.
+// Cut counts what happened to the blocks that were unflushed at a power cut.
 type Cut struct {
 	Lost int
-	Torn int // some sectors were written, the others lost
+	Torn int // some sectors were written and the rest were lost
 	Kept int
 }
 
@@ -26,7 +26,8 @@ func (c *Card) PowerCut(seed uint64) Cut {
 	return c.cut
 }
 
-// CutAfter cuts the power during the n-th write from now. That write gets no answer. PowerLost reports the cut.
+// CutAfter schedules a power cut during the n-th write from now. That write gets no response. PowerLost
+// reports the cut.
 func (c *Card) CutAfter(n int64, seed uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -40,7 +41,7 @@ func (c *Card) PowerLost() <-chan struct{} {
 	return c.powerLost
 }
 
-// Restore switches the power on again, and returns the result of the cut.
+// Restore turns the power back on and returns the result of the cut.
 func (c *Card) Restore() Cut {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -50,8 +51,8 @@ func (c *Card) Restore() Cut {
 	return c.cut
 }
 
-// cutPower decides at random for each unflushed block. Half of them are lost, a quarter is kept, and a
-// quarter is torn: each sector is lost or kept.
+// cutPower picks a random outcome for each unflushed block. Half are lost, a quarter are kept, and a quarter
+// are torn, meaning that each sector is lost or kept independently.
 func (c *Card) cutPower(seed uint64) {
 	if c.off {
 		return
@@ -70,7 +71,7 @@ func (c *Card) cutPower(seed uint64) {
 		default:
 			c.cut.Lost++
 		}
-		// If writing to the file fails, the block is lost. A cut may lose any block.
+		// If the write to the file fails, the block is lost, which a power cut may do to any block anyway.
 		_ = c.writeBlock(number, keep)
 		delete(c.cache, number)
 	}

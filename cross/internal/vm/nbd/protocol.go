@@ -16,9 +16,9 @@ const (
 	magicRequest     = 0x25609513
 	magicReply       = 0x67446698
 
-	flagFixedNewstyle = 1 << 0 // of the handshake
+	flagFixedNewstyle = 1 << 0 // handshake flags
 	flagNoZeroes      = 1 << 1
-	flagHasFlags      = 1 << 0 // of the transmission
+	flagHasFlags      = 1 << 0 // transmission flags
 	flagSendFlush     = 1 << 2
 	flagSendFUA       = 1 << 3
 	transmission      = flagHasFlags | flagSendFlush | flagSendFUA
@@ -39,18 +39,18 @@ const (
 	commandWrite      = 1
 	commandDisconnect = 2
 	commandFlush      = 3
-	commandFUA        = 1 << 0 // a flag of commands
+	commandFUA        = 1 << 0 // command flag
 
 	errorIO      = 5
 	errorInvalid = 22
 
-	// maxOptionBytes limits the data of an option.
+	// maxOptionBytes is the maximum size of an option's data.
 	maxOptionBytes = 8 << 10
-	// maxRequestBytes limits a read or write. Clients get it in the negotiation.
+	// maxRequestBytes is the maximum size of a read or write. It is advertised to clients during negotiation.
 	maxRequestBytes = 32 << 20
 )
 
-// ErrProtocol is returned for messages that are not NBD, or not supported.
+// ErrProtocol is returned for messages that are not valid NBD or are not supported.
 var ErrProtocol = errors.New("invalid or unsupported NBD message")
 
 type option struct {
@@ -75,7 +75,7 @@ func readOption(r io.Reader) (option, error) {
 	return o, err
 }
 
-// writeOptionReply answers the option number. kind is one of the reply constants.
+// writeOptionReply replies to the option with the given number. kind is one of the reply constants.
 func writeOptionReply(w io.Writer, number, kind uint32, data []byte) error {
 	b := binary.BigEndian.AppendUint64(nil, magicOptionReply)
 	b = binary.BigEndian.AppendUint32(b, number)
@@ -85,7 +85,7 @@ func writeOptionReply(w io.Writer, number, kind uint32, data []byte) error {
 	return err
 }
 
-// request is a command. On the connection, the data of a write follows it.
+// request is a command header. On the wire, a write's data follows it.
 type request struct {
 	flags, command uint16
 	cookie         uint64

@@ -11,7 +11,7 @@ import (
 	"sync"
 )
 
-// maxClients limits the clients that are connected at once. An emulator needs one connection.
+// maxClients is the maximum number of concurrent clients. An emulator needs one connection.
 const maxClients = 8
 
 // Server serves a card to emulators.
@@ -24,10 +24,10 @@ type Server struct {
 	closed  bool
 	done    chan struct{}
 	running sync.WaitGroup
-	err     error // of the first client that violated the protocol
+	err     error // from the first client that violated the protocol
 }
 
-// Listen serves the card on a unix socket.
+// Listen serves the card on a Unix socket.
 func Listen(card *Card, socket string) (*Server, error) {
 	l, err := net.Listen("unix", socket)
 	if err != nil {
@@ -38,7 +38,7 @@ func Listen(card *Card, socket string) (*Server, error) {
 	return s, nil
 }
 
-// Address returns the server's address in the emulator's format for disks.
+// Address returns the server's address in the format that the emulator expects for a disk.
 func (s *Server) Address() string { return "nbd+unix:///?socket=" + s.listener.Addr().String() }
 
 // Close closes the server and all connections. It returns an error if a client violated the protocol.
@@ -74,7 +74,7 @@ func (s *Server) accept() {
 	}
 }
 
-// addClient returns false if there are too many clients.
+// addClient registers a connection. It returns false if the server is closed or has too many clients.
 func (s *Server) addClient(conn net.Conn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -85,19 +85,19 @@ func (s *Server) addClient(conn net.Conn) bool {
 	return true
 }
 
-// removeClient closes a connection. It keeps only protocol errors, because a connection also breaks when an
-// emulator is killed.
+// removeClient closes a connection. It records only protocol errors, because connections also break whenever
+// an emulator is killed.
 func (s *Server) removeClient(conn net.Conn, err error) {
 	_ = conn.Close()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.clients, conn)
 	if errors.Is(err, ErrProtocol) && s.err == nil {
-		s.err = fmt.Errorf("nbd: a client: %w", err)
+		s.err = fmt.Errorf("nbd: client error: %w", err)
 	}
 }
 
-// serve handles the requests of a client one after the other, so that a flush includes all writes before it.
+// serve handles a client's requests sequentially, so that a flush covers all earlier writes.
 func (s *Server) serve(conn io.ReadWriter) error {
 	in := bufio.NewReaderSize(conn, 64<<10)
 	ready, err := s.negotiate(in, conn)
@@ -115,8 +115,8 @@ func (s *Server) serve(conn io.ReadWriter) error {
 	}
 }
 
-// negotiate answers the client's options. ready is false if the client ends the negotiation without choosing
-// the export.
+// negotiate replies to the client's options. ready is false if the client ends the negotiation without
+// choosing the export.
 func (s *Server) negotiate(in io.Reader, out io.Writer) (ready bool, err error) {
 	greeting := binary.BigEndian.AppendUint64(nil, magicServer)
 	greeting = binary.BigEndian.AppendUint64(greeting, magicOption)
@@ -167,7 +167,7 @@ func (s *Server) exportReply(zeroes bool) []byte {
 	return b
 }
 
-// writeInfo answers the options GO and INFO with the card's size and block sizes.
+// writeInfo replies to the GO and INFO options with the card's size and block sizes.
 func (s *Server) writeInfo(out io.Writer, number uint32) error {
 	info := binary.BigEndian.AppendUint16(nil, infoExport)
 	info = binary.BigEndian.AppendUint64(info, uint64(s.card.Size()))

@@ -137,7 +137,7 @@ func TestNoReplyAfterPowerCut(t *testing.T) {
 	// Read returns an error only if the connection was closed without a reply.
 	must(t, s.Close())
 	if err := <-responded; err == nil {
-		t.Error("a flush without power was answered")
+		t.Error("got a reply to a flush without power, want none")
 	}
 }
 

@@ -1,5 +1,6 @@
-// Command kafka is the test program for three Go libraries: franz-go, sarama and kafka-go. The first argument is the
-// library. The others, its input and its output: see doc.go of cross/compat/clients/kafkatools.
+// Command kafka is the test program for three Go libraries: franz-go, sarama and kafka-go. The first argument
+// selects the library. See cross/compat/clients/kafkatools/doc.go for the other arguments, the input and the
+// output.
 package main
 
 import (
@@ -14,11 +15,11 @@ import (
 	"syscall"
 )
 
-// library has the functions of a program.
+// library implements the three modes with one client library.
 type library struct {
 	list    func(ctx context.Context, bootstrap []string) (topics []string, err error)
 	produce func(ctx context.Context, bootstrap []string, topic string, values iter.Seq[string]) error
-	consume func(ctx context.Context, bootstrap []string, topic, group string) error // until ctx ends
+	consume func(ctx context.Context, bootstrap []string, topic, group string) error // runs until ctx is canceled
 }
 
 var libraries = map[string]library{

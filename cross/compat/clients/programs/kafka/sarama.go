@@ -9,7 +9,7 @@ import (
 	"github.com/IBM/sarama"
 )
 
-// sarama takes long to compile, so it is only in builds with the tag "verify".
+// sarama is slow to compile, so it is included only with the "verify" build tag.
 func init() { libraries["sarama"] = library{listSarama, produceSarama, consumeSarama} }
 
 func saramaConfig() *sarama.Config {
@@ -18,7 +18,7 @@ func saramaConfig() *sarama.Config {
 	c.Producer.RequiredAcks = sarama.WaitForAll
 	c.Producer.Idempotent = true
 	c.Net.MaxOpenRequests = 1          // required for idempotent producers
-	c.Producer.Retry.Max = 600         // every 100 ms: by default it gives up after 300 ms
+	c.Producer.Retry.Max = 600         // 100 ms apart; by default it gives up after 300 ms
 	c.Producer.Return.Successes = true // required by SyncProducer
 	c.Producer.Compression = sarama.CompressionSnappy
 	c.Consumer.Offsets.Initial = sarama.OffsetOldest

@@ -46,7 +46,7 @@ func consumeSegmentio(ctx context.Context, bootstrap []string, topic, group stri
 		}
 		printRecord(int32(m.Partition), m.Offset, m.Value)
 		if err := reader.CommitMessages(ctx, m); err != nil {
-			log.Print(err) // the coordinator has failed: the reader joins the group again, and reads the message again
+			log.Print(err) // the coordinator failed; the reader rejoins the group and rereads the message
 		}
 	}
 }
