@@ -49,7 +49,9 @@ var (
 	})
 
 	ratio = column{"cistern is", func(r, first *result) string {
-		if r == first || first.server.program != cistern || first.err != nil || r.Messages == 0 || r.cell.rate > 0 {
+		hasCisternResult := first.server.program == cistern && first.err == nil
+		hasMaxThroughput := r.Messages != 0 && r.cell.rate <= 0
+		if r == first || !hasCisternResult || !hasMaxThroughput {
 			return "–"
 		}
 		return fmt.Sprintf("%.2f ×", first.PerSecond()/r.PerSecond())

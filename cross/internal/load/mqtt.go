@@ -128,7 +128,9 @@ func (c *client) acks(ids []uint16) ([]uint16, error) {
 			return ids, err
 		}
 		id := binary.BigEndian.Uint16(b[2:])
-		if b[0] != pubackPacket || b[1] != 2 || id == 0 || int(id) >= len(c.sent) || c.sent[id].IsZero() {
+		puback := b[0] == pubackPacket && b[1] == 2
+		inFlight := id != 0 && int(id) < len(c.sent) && !c.sent[id].IsZero()
+		if !puback || !inFlight {
 			return ids, fmt.Errorf("got % x, want a PUBACK for a message in flight", b)
 		}
 		ids = append(ids, id)

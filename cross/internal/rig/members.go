@@ -198,7 +198,10 @@ func (g *Gateway) isRegistered(d *api.Document) bool {
 	current, ok := incarnationOf(d)
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return ok && current != g.previous && d.Site.Quorum.HasQuorum && !d.Site.Self().Fenced
+	if !ok || current == g.previous {
+		return false
+	}
+	return d.Site.Quorum.HasQuorum && !d.Site.Self().Fenced
 }
 
 // incarnationOf returns the incarnation in a status, or false if the gateway is not registered.

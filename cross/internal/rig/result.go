@@ -38,7 +38,8 @@ const (
 
 // Good reports whether there were no faults.
 func (r Result) Good() bool {
-	return r.Lost == 0 && r.Duplicated == 0 && r.Disordered == 0 && r.Invented == 0
+	exactlyOnce := r.Lost == 0 && r.Duplicated == 0
+	return exactlyOnce && r.Disordered == 0 && r.Invented == 0
 }
 
 // Compare compares the ledger with the records upstream. The each function must call visit for every record,
@@ -77,8 +78,8 @@ func (l *Ledger) addRecord(r *Result, newest map[string]int64, topic string, pay
 	r.Arrived++
 	seq, err := Sequence(payload)
 	entries := l.topics[topic]
-	if err != nil || seq < 1 || seq > int64(len(entries)) ||
-		entries[seq-1].hash != maphash.Bytes(l.seed, payload) {
+	published := err == nil && seq >= 1 && seq <= int64(len(entries))
+	if !published || entries[seq-1].hash != maphash.Bytes(l.seed, payload) {
 		r.Invented++
 		r.addFault(Invented, topic, seq)
 		return
