@@ -22,15 +22,15 @@ import (
 	"cistern/gossip/base/porttest"
 )
 
-// On a site, two users have the same client id, the operator frees the id, and a removed user is disconnected
-// at another gateway.
+// In a multi-node site, two users share a client ID, the operator frees the ID, and a removed user is
+// disconnected from another gateway.
 func TestAccessOnSite(t *testing.T) {
 	t.Parallel()
 	var addresses [2]string
 	gateways := runTwo(t, func(i int, c *config.Config) {
 		addresses[i] = porttest.Reserve(t)
 		c.MQTT.Listeners = []mqtt.Listener{{Address: addresses[i]}}
-		c.MQTT.PasswordFile = filepath.Join(t.TempDir(), "users") // so that the loopback address needs users
+		c.MQTT.PasswordFile = filepath.Join(t.TempDir(), "users") // so that the loopback listener requires authentication
 		if err := os.WriteFile(c.MQTT.PasswordFile, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -55,7 +55,7 @@ func TestAccessOnSite(t *testing.T) {
 	}
 	awaitEnd := func(c paho.Client, reason string) {
 		t.Helper()
-		await.True(t, func() bool { return !c.IsConnectionOpen() }, "the end of the connection: %s", reason)
+		await.True(t, func() bool { return !c.IsConnectionOpen() }, "the connection to close: %s", reason)
 	}
 	device := connect(0, "adam")
 	await.True(t, func() bool { o, _ := b.sessions.IDOwner("plc"); return o.User == "adam" }, "the id's owner at the other gateway")
@@ -91,7 +91,8 @@ func TestAccessOnSite(t *testing.T) {
 	}
 }
 
-// Listeners on loopback need no user. But once there are users, nobody gets the permissions of one without its password.
+// Loopback listeners need no user. But once users exist, nobody gets a user's permissions without that user's
+// password.
 func TestNamesNeedPasswordsOnceThereAreUsers(t *testing.T) {
 	t.Parallel()
 	var addresses [2][2]string // MQTT and Kafka
@@ -114,7 +115,7 @@ func TestNamesNeedPasswordsOnceThereAreUsers(t *testing.T) {
 		await.NoError(t, err)
 		defer k.Close()
 		if want {
-			await.True(t, func() bool { return k.Ping(t.Context()) == nil }, "a Kafka login of %s", user)
+			await.True(t, func() bool { return k.Ping(t.Context()) == nil }, "%s to authenticate to Kafka", user)
 		} else if k.Ping(await.Context(t)) == nil {
 			t.Errorf("Kafka accepts %q with %q", user, password)
 		}

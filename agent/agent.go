@@ -40,35 +40,35 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// Agent runs one gateway. It runs once.
+// Agent runs one gateway. It cannot be reused after it has stopped.
 type Agent struct {
 	config      config.Config
 	settingsDir *siteconfig.Dir // nil in tests
 	version     string
 	log         *slog.Logger
-	recent      *bundle.Log // the latest lines of log
+	recent      *bundle.Log // the most recent log lines
 	incidents   *incident.Recorder
 	started     time.Time
 	clock       *clock.Clock
-	today       func() time.Time // for the uplink's hours; nil except in tests
+	today       func() time.Time // for the uplink schedule; nil except in tests
 	health      *warn.Health
 	metrics     *metrics.Set
 	logins      certs.CredentialSet
 	board       *board.Board
-	poweroff    func(context.Context) error // switches the computer off; nil if the gateway may not
+	poweroff    func(context.Context) error // powers off the host; nil if the gateway is not allowed to
 	heartbeat   process.Heartbeat
 
-	// The parts, in the order in which open makes them.
+	// The parts, in the order in which open creates them.
 	store        *segstore.Store
 	flashShares  *quota.Disk
 	relay        *relay.Relay  // nil on a standalone gateway
 	instanceID   string        // see newInstanceID
-	dataDisk     hardware.Disk // at the start
-	site         *site.Site    // a site of one without [site]
+	dataDisk     hardware.Disk // as found at startup
+	site         *site.Site    // a standalone site if there is no [site] section
 	bootTimes    *clock.BootTimes
 	budget       *ingest.Budget      // nil without a write budget
 	ingest       *ingest.Accumulator // for the streams of the site
-	ownIngest    *ingest.Accumulator // for streams that only this gateway has
+	ownIngest    *ingest.Accumulator // for gateway-local streams
 	rejected     *rejectedLog
 	audit        *audit.Log
 	auditedFiles *audit.FileWatch
@@ -76,9 +76,9 @@ type Agent struct {
 	retained     *retained.Index
 	caughtUp     chan struct{}     // see runRetained
 	settings     *rollout.Settings // nil without settingsDir
-	updates      *rollout.Updates  // nil if the gateway does not run from the Debian package
+	updates      *rollout.Updates  // nil unless installed from the Debian package
 	userStore    *users.Store
-	users        *users.Verifier      // of MQTT and Kafka clients
+	users        *users.Verifier      // authenticates MQTT and Kafka clients
 	acls         map[string]*acl.File // by path, see config.MQTT.ACLFiles
 	kafka        kafkaServer
 	upstream     *uplink.Upstream
@@ -86,15 +86,15 @@ type Agent struct {
 	reporter     *health.Reporter
 	status       *admin.Server
 
-	// serve makes these, mqtt last. Other goroutines read them only when mqtt has a server.
+	// These are set by serve, which sets mqtt last. Other goroutines read them only once mqtt holds a server.
 	routing  routing
 	sessions *session.Durable
-	readers  []*reader                     // of external brokers
-	bridge   atomic.Pointer[source.Source] // reads the inbound topics of a bridge; nil without them
+	readers  []*reader                     // one per external broker
+	bridge   atomic.Pointer[source.Source] // reads a bridge's inbound topics; nil if there are none
 	mqtt     mqttServer
 }
 
-// New returns an agent. It opens nothing yet.
+// New returns an agent. Nothing is opened until it runs.
 func New(c config.Config, version string, log *slog.Logger) *Agent {
 	c.Gateway.Name = Name(&c.Gateway)
 	recent := new(bundle.Log)
@@ -112,24 +112,24 @@ func (a *Agent) uplinkName() string {
 	return strings.Join(a.config.Uplink.Addresses(), " ")
 }
 
-// notifyManager reports a state to the service manager, and logs a failure.
+// notifyManager reports a state to the service manager. Failures are only logged.
 func (a *Agent) notifyManager(state string) {
 	if err := process.Notify(state); err != nil {
 		a.log.Warn("the service manager can't be notified", "state", state, "error", err)
 	}
 }
 
-// ErrInUse is the error if another agent uses the data folder.
-var ErrInUse = errors.New("another gateway uses this data folder")
+// ErrInUse is returned if another agent is using the data directory.
+var ErrInUse = errors.New("another gateway uses this data directory")
 
-// newInstanceID returns the ID of this data folder on this computer. Copies of a card share the store ID, and run on other
-// hardware or in another folder.
+// newInstanceID returns an ID for this data directory on this host. Cloned disks have the same store ID, so
+// the ID also covers the hardware and the directory's path.
 func (a *Agent) newInstanceID() string {
 	dir, _ := filepath.Abs(a.config.Gateway.Data) // "" without a working directory
 	return health.ShortID(fmt.Sprintf("%x %s %s", a.store.ID(), board.HardwareID("/"), dir))
 }
 
-// origin implements message.Origin. Copies of a card share the store ID, but have other names.
+// origin implements record.Origin. Cloned disks have the same store ID but different gateway names.
 func (a *Agent) origin() string {
 	if id := a.site.ID(); id != "" {
 		return id

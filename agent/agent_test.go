@@ -25,7 +25,7 @@ import (
 	"cistern/segstore/ingest/ingesttest"
 )
 
-// newAgent returns an agent with a new data folder. Its path is short enough for a unix socket.
+// newAgent returns an agent with a new data directory, whose path is short enough for a Unix socket.
 func newAgent(t *testing.T, toml string) *Agent {
 	t.Helper()
 	c, err := config.Parse("test", []byte("[[mqtt.listener]]\naddress = '127.0.0.1:0'\n"+toml))
@@ -41,7 +41,7 @@ func newAgent(t *testing.T, toml string) *Agent {
 	return New(c, "test", testLog(t))
 }
 
-// testLog returns a log that is printed if the test fails.
+// testLog returns a logger whose output is printed if the test fails.
 func testLog(t *testing.T) *slog.Logger {
 	l := &await.Buffer{}
 	t.Cleanup(func() {
@@ -52,8 +52,7 @@ func testLog(t *testing.T) *slog.Logger {
 	return slog.New(slog.NewTextHandler(l, nil))
 }
 
-// run runs an agent until end is called or the test ends. end returns when the agent
-// has stopped.
+// run runs an agent until end is called or the test finishes. end waits for the agent to stop.
 func run(t *testing.T, a *Agent) (end func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
@@ -118,7 +117,7 @@ func TestRunAndStop(t *testing.T) {
 
 	other := New(a.config, "test", a.log)
 	if err := other.run(ctx); !errors.Is(err, ErrInUse) {
-		t.Errorf("a second agent with the same data folder: got %v, want %v", err, ErrInUse)
+		t.Errorf("a second agent with the same data directory: got %v, want %v", err, ErrInUse)
 	}
 
 	stop()
@@ -133,7 +132,7 @@ func TestRunAndStop(t *testing.T) {
 	}
 }
 
-// TestStartFails: the error names the cause, and the data folder can be opened again.
+// TestStartFails checks that the error names the cause and that the data directory can be reopened.
 func TestStartFails(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -161,7 +160,7 @@ func TestStartFails(t *testing.T) {
 			restarted := newAgent(t, "")
 			restarted.config.Gateway.Data = a.config.Gateway.Data
 			if err := restarted.openStore(); err != nil {
-				t.Fatalf("the data folder can't be opened again: %v", err)
+				t.Fatalf("the data directory can't be reopened: %v", err)
 			}
 			if err := restarted.close(); err != nil {
 				t.Error(err)
@@ -183,7 +182,7 @@ func badTopic() config.Kafka {
 	return k
 }
 
-// open returns an agent with open parts that don't run. It is closed at the end of the test.
+// open returns an agent whose parts are open but not running. It is closed at the end of the test.
 func open(t *testing.T, toml string) *Agent {
 	t.Helper()
 	a := newAgent(t, toml)
@@ -191,7 +190,7 @@ func open(t *testing.T, toml string) *Agent {
 	return a
 }
 
-// openFor opens the agent until the end of the test.
+// openFor opens the agent for the duration of the test.
 func (a *Agent) openFor(t *testing.T) {
 	t.Helper()
 	a.started = time.Now()
@@ -207,7 +206,7 @@ func (a *Agent) openFor(t *testing.T) {
 
 func (a *Agent) Status() *api.Document { return a.reporter.Status() }
 
-// append appends a record, and waits until it is confirmed.
+// append appends a record and waits until it is acknowledged.
 func (a *Agent) append(t *testing.T, p metadata.PartitionID, r batch.Record) {
 	t.Helper()
 	if err := ingesttest.Append(t.Context(), a.ingest, p, r); err != nil {
@@ -215,7 +214,7 @@ func (a *Agent) append(t *testing.T, p metadata.PartitionID, r batch.Record) {
 	}
 }
 
-// TestAgentFeedsManager: an agent feeds the service manager's watchdog from its start to its stop.
+// TestAgentFeedsManager checks that an agent feeds the service manager's watchdog from startup to shutdown.
 func TestAgentFeedsManager(t *testing.T) {
 	next := fakeManager(t)
 	t.Setenv("WATCHDOG_USEC", "600000")
@@ -264,7 +263,7 @@ func newUpstream(t *testing.T, partitions int32, options ...kfake.Opt) *kfake.Cl
 	return upstream
 }
 
-// newClient returns a Kafka client that knows one broker, and is closed at the end of the test.
+// newClient returns a Kafka client with one seed broker. It is closed at the end of the test.
 func newClient(t *testing.T, broker string, options ...kgo.Opt) *kgo.Client {
 	t.Helper()
 	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(broker))...)

@@ -21,8 +21,8 @@ func (a *Agent) openAudit() error {
 	return nil
 }
 
-// auditedFiles returns the local files that configure the gateway, or decide who may do what. The user store reports changes of the
-// password file itself.
+// auditedFiles returns the local files that configure the gateway or control access to it. The password file
+// is left out because the user store reports changes to it.
 func auditedFiles(c *config.Config) (paths []string) {
 	for _, t := range c.Layers().Local {
 		paths = append(paths, t.Name)
@@ -36,7 +36,7 @@ func auditedFiles(c *config.Config) (paths []string) {
 	return paths
 }
 
-// appendAudit implements audit.Config.Append. It creates the stream with its first record.
+// appendAudit implements audit.Config.Append. It creates the stream on first use.
 func (a *Agent) appendAudit(ctx context.Context, value []byte) error {
 	if _, exists := a.site.Stream(metadata.AuditStream); !exists {
 		c, _ := a.config.Stream(metadata.AuditStream)
@@ -76,7 +76,7 @@ func (a *Agent) auditImport(set, removed []string) {
 	}
 }
 
-// auditInvited records that a new gateway gets the site's key and files.
+// auditInvited records that a joining gateway is fetching the site's key and files.
 func (a *Agent) auditInvited(to net.Addr) {
 	from, _, _ := net.SplitHostPort(to.String())
 	a.audit.Add(audit.Record{Via: audit.ViaSitePort, Who: "holder of an invitation", From: from, Action: "site.invite.fetch", Result: audit.Started})

@@ -12,10 +12,10 @@ import (
 	"cistern/gossip/base/atomicfile"
 )
 
-// offRetry is the interval between attempts to switch the computer off.
+// offRetry is the interval between attempts to power off the host.
 const offRetry = 10 * time.Second
 
-// stopReasons are the events of the board that keep a gateway stopped.
+// stopReasons tracks the board conditions that keep a gateway stopped.
 type stopReasons struct {
 	noPower bool
 	heldOff bool // by the button
@@ -30,7 +30,7 @@ func (r *stopReasons) String() string {
 	return "power failure"
 }
 
-// update changes the reasons after an event of the board.
+// update applies a board event to r.
 func (r *stopReasons) update(e board.Event, log *slog.Logger) {
 	log.Info("board", "event", string(e.Kind), "ago", time.Since(e.At).Round(time.Millisecond).String())
 	switch e.Kind {
@@ -43,8 +43,8 @@ func (r *stopReasons) update(e board.Event, log *slog.Logger) {
 	}
 }
 
-// runWithBoard runs the agent, and stops it when the power fails or the button is held. Then it returns process.ErrRestart as
-// soon as the gateway may start again.
+// runWithBoard runs the agent and stops it when the power fails or the button is held. In that case it
+// returns process.ErrRestart as soon as the gateway may start again.
 func (a *Agent) runWithBoard(ctx context.Context) error {
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
@@ -70,14 +70,14 @@ func (a *Agent) runWithBoard(ctx context.Context) error {
 	}
 }
 
-// awaitRestart waits until the power is back, and the button has not switched the gateway off. Then it returns
-// process.ErrRestart. Meanwhile it switches the computer off if it may: at once for the button, and
-// after off_after for a power failure. A UPS that still has energy when the power is back would not switch the
-// computer on again.
+// awaitRestart waits until power is back and the gateway is not switched off by the button, then returns
+// process.ErrRestart. While waiting, it powers off the host if allowed to: immediately for the button, and
+// after off_after for a power failure. The delay is needed because a UPS that still has charge when power
+// returns would not turn the host back on.
 func (a *Agent) awaitRestart(ctx context.Context, reasons *stopReasons) error {
-	a.heartbeat.Expect(0) // no part runs
-	// Without power at the start, the service manager has not got READY=1 yet. It kills a service that is not ready in
-	// time.
+	a.heartbeat.Expect(0) // no part is running
+	// If there was no power at startup, READY=1 has not been sent yet, and the service manager kills a
+	// service that does not become ready in time.
 	a.notifyManager("READY=1\nSTATUS=stopped: " + reasons.String())
 	offTimer := func() <-chan time.Time {
 		switch {
@@ -107,11 +107,11 @@ func (a *Agent) awaitRestart(ctx context.Context, reasons *stopReasons) error {
 	return process.ErrRestart
 }
 
-// poweroffEnv is the environment variable with the path of a file. When it exists, systemd switches the computer off: see
-// cross/packaging/deb/gpio.conf.
+// poweroffEnv names the environment variable that holds the path of a trigger file. systemd powers off the
+// host once that file exists; see cross/packaging/deb/gpio.conf.
 const poweroffEnv = "CISTERN_POWEROFF"
 
-// findPoweroff sets a.poweroff if the gateway may switch the computer off.
+// findPoweroff sets a.poweroff if the gateway is allowed to power off the host.
 func (a *Agent) findPoweroff() error {
 	if file := os.Getenv(poweroffEnv); file != "" {
 		a.poweroff = func(context.Context) error { return atomicfile.WriteBytes(file, nil) }

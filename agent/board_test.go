@@ -25,10 +25,10 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// boardGateway is a gateway with a fake board. A restart makes a new agent, not a new process.
+// boardGateway is a gateway with a fake board. A restart creates a new agent rather than a new process.
 type boardGateway struct {
 	*testing.T
-	*Agent  // the first one; the others have the same configuration
+	*Agent  // the first agent; later ones use the same config
 	events  chan board.Event
 	current atomic.Pointer[Agent]
 	stop    func() error // stops the gateway, and returns its error
@@ -56,13 +56,13 @@ func startBoardGateway(t *testing.T, toml string, poweroff func(context.Context)
 	})
 	t.Cleanup(func() {
 		if err := g.stop(); err != nil {
-			t.Errorf("the gateway ended with %v", err)
+			t.Errorf("the gateway exited with %v", err)
 		}
 	})
 	return g
 }
 
-// sendEvent sends an event of the board, and returns its time.
+// sendEvent sends a board event and returns its time.
 func (g *boardGateway) sendEvent(k board.EventKind) time.Time {
 	g.Helper()
 	e := board.Event{Kind: k, At: time.Now()}
@@ -93,7 +93,7 @@ func (g *boardGateway) awaitLED(p board.Pattern) {
 	await.True(g.T, func() bool { return g.current.Load().board.Shown() == p }, "the LED to show %s", p)
 }
 
-// connect connects a device. It has no keep-alive, so it never disconnects by itself.
+// connect connects a device. Keep-alive is off, so it never disconnects on its own.
 func connect(t *testing.T, address, name string) paho.Client {
 	options := paho.NewClientOptions().AddBroker("tcp://" + address).SetClientID(name)
 	client := paho.NewClient(options.SetConnectTimeout(await.Limit).SetKeepAlive(0).SetAutoReconnect(false))
@@ -103,7 +103,8 @@ func connect(t *testing.T, address, name string) paho.Client {
 	return client
 }
 
-// publishUntilStop publishes until the gateway stops, and returns the confirmed values. It calls confirmed for each.
+// publishUntilStop publishes until the gateway stops and returns the acknowledged values. It calls the
+// callback for each acknowledgment.
 func publishUntilStop(t *testing.T, address, name string, confirmed func()) []string {
 	client := connect(t, address, name)
 	defer client.Disconnect(0)
@@ -119,15 +120,15 @@ func publishUntilStop(t *testing.T, address, name string, confirmed func()) []st
 	}
 }
 
-// TestPowerFails: all records that were confirmed when the power failed are stored, and the stop was clean. When the power
-// is back, the gateway starts again.
+// TestPowerFails checks that every record acknowledged before a power failure is stored, that the shutdown is
+// clean, and that the gateway restarts when power returns.
 func TestPowerFails(t *testing.T) {
 	g := startBoardGateway(t, "", nil)
 	confirmed, failedAt := g.failUnderLoad()
 	stored := storedValues(t, g)
 	for _, value := range confirmed {
 		if !stored[value] {
-			t.Errorf("%s was confirmed, but is not stored", value)
+			t.Errorf("%s was acknowledged, but is not stored", value)
 		}
 	}
 	g.sendEvent(board.PowerBack)
@@ -137,8 +138,8 @@ func TestPowerFails(t *testing.T) {
 	}
 }
 
-// failUnderLoad has the power fail while devices publish, and waits until the gateway has stopped. It returns the
-// confirmed values.
+// failUnderLoad cuts the power while devices are publishing and waits until the gateway has stopped. It
+// returns the acknowledged values.
 func (g *boardGateway) failUnderLoad() (confirmed []string, failedAt time.Time) {
 	address := g.awaitReady().MQTT.Listeners[0].Address
 	g.awaitLED(board.OK)
@@ -159,14 +160,15 @@ func (g *boardGateway) failUnderLoad() (confirmed []string, failedAt time.Time) 
 			})
 		})
 	}
-	await.Value(g, isEnough, "%d records to be confirmed", recordsBefore)
+	await.Value(g, isEnough, "%d records to be acknowledged", recordsBefore)
 	failedAt = g.sendEvent(board.PowerFailed)
 	g.awaitLED(board.SafeToCut)
 	publishers.Wait()
 	return slices.Concat(values...), failedAt
 }
 
-// TestPowerFailsWithStalledDevice: a device that does not read from its connection does not delay the stop.
+// TestPowerFailsWithStalledDevice checks that a device that does not read from its connection does not delay
+// shutdown.
 func TestPowerFailsWithStalledDevice(t *testing.T) {
 	useReleasedLimits(t, &powerFailStop.part)
 	startBoardGateway(t, "", nil).failWithStalledDevice()
@@ -194,11 +196,12 @@ func (g *boardGateway) failWithStalledDevice() *api.PowerFail {
 	return p
 }
 
-// storedValues returns the values of all records of a stopped gateway. It also checks that the stop was clean.
+// storedValues returns the values of all records on a stopped gateway. It also checks that the shutdown was
+// clean.
 func storedValues(t *testing.T, g *boardGateway) map[string]bool {
 	t.Helper()
 	a := New(g.config, "test", g.log)
-	await.True(t, func() bool { return !errors.Is(a.open(), ErrInUse) }, "the data folder to be closed")
+	await.True(t, func() bool { return !errors.Is(a.open(), ErrInUse) }, "the data directory to be closed")
 	defer func() {
 		if err := a.close(); err != nil {
 			t.Error(err)
@@ -218,8 +221,8 @@ func storedValues(t *testing.T, g *boardGateway) map[string]bool {
 	return values
 }
 
-// TestStartWithoutPower: if there is no power at the start, the gateway stops at once. Then the process can be ended
-// without an error.
+// TestStartWithoutPower checks that the gateway stops immediately if there is no power at startup, and that
+// the process can then be terminated without an error.
 func TestStartWithoutPower(t *testing.T) {
 	next := fakeManager(t)
 	g := startBoardGateway(t, "", nil)
@@ -227,7 +230,7 @@ func TestStartWithoutPower(t *testing.T) {
 	g.awaitLED(board.SafeToCut)
 	for state := ""; !strings.HasPrefix(state, "READY=1\nSTATUS=stopped: power failure"); state = next() {
 		if state == "STOPPING=1" {
-			t.Error("the agent has sent STOPPING=1, but the process goes on")
+			t.Error("the agent has sent STOPPING=1, but the process keeps running")
 		}
 	}
 	if err := g.stop(); err != nil {
@@ -236,8 +239,8 @@ func TestStartWithoutPower(t *testing.T) {
 	g.awaitLED(board.SafeToCut)
 }
 
-// TestPoweroff: a gateway that may do so switches the computer off: after off_after without power, or at once if
-// the button is held.
+// TestPoweroff checks that a gateway powers off the host if allowed to: after off_after without power, or
+// immediately if the button is held.
 func TestPoweroff(t *testing.T) {
 	for event, offAfter := range map[board.EventKind]string{board.PowerFailed: "20ms", board.ButtonHeld: "1h"} {
 		t.Run(string(event), func(t *testing.T) {
@@ -251,16 +254,16 @@ func TestPoweroff(t *testing.T) {
 			})
 			g.awaitReady()
 			g.sendEvent(event)
-			await.Value(t, off, "the computer to be switched off")
+			await.Value(t, off, "the host to be powered off")
 			g.awaitLED(board.SafeToCut)
 		})
 	}
 }
 
-// TestPowerBackBeforePoweroff: the computer stays on if the power is back before off_after.
+// TestPowerBackBeforePoweroff checks that the host stays on if power returns before off_after.
 func TestPowerBackBeforePoweroff(t *testing.T) {
 	g := startBoardGateway(t, "[board.power_fail]\nchip = ''\noff_after = '1h'\n", func(context.Context) error {
-		t.Error("the computer was switched off")
+		t.Error("the host was powered off")
 		return nil
 	})
 	g.awaitReady()
@@ -271,7 +274,8 @@ func TestPowerBackBeforePoweroff(t *testing.T) {
 	g.awaitReady()
 }
 
-// TestButton: if the button is held, the gateway stops. If it is held again, the gateway starts, unless there is no power.
+// TestButton checks that holding the button stops the gateway, and that holding it again starts it unless
+// there is no power.
 func TestButton(t *testing.T) {
 	g := startBoardGateway(t, "", nil)
 	g.awaitReady()
@@ -290,7 +294,7 @@ func TestButton(t *testing.T) {
 	}
 }
 
-// TestMissingBoard: if parts of the board are missing there is a warning, and the gateway runs.
+// TestMissingBoard checks that the gateway runs with a warning if board hardware is missing.
 func TestMissingBoard(t *testing.T) {
 	a := newAgent(t, `
 [board]
@@ -313,7 +317,7 @@ led = { name = "nonexistent" }
 	}, "a warning")
 	for _, part := range []string{"power fail: ", "button: ", "led: "} {
 		if !strings.Contains(detail, part) {
-			t.Errorf("the warning %q does not have %q", detail, part)
+			t.Errorf("the warning %q does not contain %q", detail, part)
 		}
 	}
 	cancel()
@@ -322,8 +326,9 @@ led = { name = "nonexistent" }
 	}
 }
 
-// TestBoardStopHandsOver: after a power failure, or when the button is held, the gateway hands over its leaderships before
-// it stops. Without that the other one could not lead, since one of two gateways is no majority.
+// TestBoardStopHandsOver checks that after a power failure or a button press, the gateway hands over its
+// leaderships before it stops. Otherwise the other gateway could not take over, since one of two is not a
+// majority.
 func TestBoardStopHandsOver(t *testing.T) {
 	g := startSite(t)
 	defer g.g0.removeG1(t)
@@ -333,7 +338,7 @@ func TestBoardStopHandsOver(t *testing.T) {
 	g.start(2)
 }
 
-// stopFor stops g1 for an event of its board, and returns the saved power failure.
+// stopFor stops g1 with a board event and returns the saved power failure.
 func (g *restartedGateway) stopFor(k board.EventKind) *api.PowerFail {
 	g.t.Helper()
 	at := time.Now()

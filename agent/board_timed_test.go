@@ -11,7 +11,8 @@ import (
 	"cistern/firmware/board"
 )
 
-// checkClean checks the time until a clean stop after a power failure. A UPS may not last longer than goal.
+// checkClean checks how long a clean shutdown takes after a power failure. A UPS might not last longer than
+// goal.
 func checkClean(t *testing.T, what string, p *api.PowerFail, goal time.Duration) {
 	t.Helper()
 	took := time.Duration(p.CleanSeconds * float64(time.Second))

@@ -14,21 +14,24 @@ import (
 	"cistern/segstore/batch"
 )
 
-// stateInterval is how often publishState looks at its connection.
+// stateInterval is how often publishState polls the connection state.
 const stateInterval = 250 * time.Millisecond
 
-// stateTopic is a local_state_topic: a retained message on site that says whether a remote broker is connected.
+// stateTopic is a local_state_topic: a retained message, published on site, that says whether a remote broker
+// is connected.
 type stateTopic struct {
 	topic string
-	// state reports whether the broker is connected, and whether this gateway is the one of its site that connects.
+	// state reports whether the broker is connected, and whether this gateway is the one that connects to it
+	// for the site.
 	state func() (up, isOurs bool)
-	// from is the URL of the uplink if the message must not be sent to it, or "".
+	// from is the uplink's URL if the message must not be forwarded there, and empty otherwise.
 	from string
 }
 
 func isSysState(topic string) bool { return strings.HasPrefix(topic, mqtt.ConnectionPrefix) }
 
-// connectionStates implements mqtt.Config.Connections: the state topics under $SYS, which each gateway serves without storing them.
+// connectionStates implements mqtt.Config.Connections. It returns the state topics under $SYS, which each
+// gateway serves without storing them.
 func (a *Agent) connectionStates() map[string]func() string {
 	states := map[string]func() string{}
 	for i, s := range a.config.MQTT.Sources {
@@ -44,7 +47,8 @@ func (a *Agent) connectionStates() map[string]func() string {
 	return states
 }
 
-// state returns the state of the connection, or "" while another gateway reads: gateways don't tell each other the state of a source.
+// state returns the connection state, or "" while another gateway is reading. Gateways do not exchange the
+// state of a source.
 func (r *reader) state() string {
 	s := r.source.Load()
 	if s == nil {
@@ -60,7 +64,8 @@ func stateOf(up bool) string {
 	return client.StateDown
 }
 
-// publishState publishes each change of a state until ctx ends. It does nothing if there is no topic, or one of connectionStates.
+// publishState publishes every state change until ctx is canceled. It does nothing if the topic is empty or
+// is served by connectionStates.
 func (a *Agent) publishState(ctx context.Context, s stateTopic) {
 	if s.topic == "" || isSysState(s.topic) {
 		return
@@ -70,7 +75,7 @@ func (a *Agent) publishState(ctx context.Context, s stateTopic) {
 		up, isOurs := s.state()
 		state := stateOf(up && ctx.Err() == nil)
 		if !isOurs {
-			published = "" // another gateway changes it now
+			published = "" // another gateway publishes it now
 		} else if state != published && a.storeState(s, state) {
 			published = state
 		}
@@ -81,7 +86,7 @@ func (a *Agent) publishState(ctx context.Context, s stateTopic) {
 	}
 }
 
-// storeState reports whether it has committed a state within stateTimeout.
+// storeState publishes a state and reports whether it was committed within stateTimeout.
 func (a *Agent) storeState(s stateTopic, state string) bool {
 	const stateTimeout = time.Second
 	var r batch.Record

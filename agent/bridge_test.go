@@ -21,7 +21,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// peer is an MQTT 5 client that gets the messages of others as they were published. It describes each as
+// peer is an MQTT 5 client that receives other clients' messages as published. It formats each as
 // "TOPIC=PAYLOAD", followed by " retained" and its user properties, if any.
 type peer struct {
 	t        *testing.T
@@ -70,7 +70,7 @@ func (p *peer) request(b []byte) {
 	await.Value(p.t, p.acks, "the broker's response")
 }
 
-// publish publishes messages, which are described as peer does.
+// publish publishes messages given in the format that peer uses.
 func (p *peer) publish(messages ...string) {
 	p.t.Helper()
 	for _, text := range messages {
@@ -86,7 +86,8 @@ func (p *peer) publish(messages ...string) {
 	}
 }
 
-// expect checks the next messages. Those of different topics may come in any order, since they may be in different streams.
+// expect checks the next messages. Messages on different topics may arrive in any order, since they may be in
+// different streams.
 func (p *peer) expect(want ...string) {
 	p.t.Helper()
 	var got []string
@@ -175,7 +176,7 @@ func TestBridgeRules(t *testing.T) {
 			remote.publish("there/up/t=7", "there/down/a=8 unit:bar", "there/down/r=9 retained", "there/down/r= retained", "other=4", "both/x=5")
 			device.expect("down/a=8"+c.property, "down/r=9"+c.retained, "down/r="+c.retained, "one=4", "both/x=5")
 
-			// Any further copy would be ahead of these.
+			// Any duplicate would arrive before these.
 			device.publish("both/x=end")
 			remote.expect("both/x=end")
 			remote.publish("both/x=last", "there/down/a=last")
@@ -192,7 +193,8 @@ func TestBridgeRules(t *testing.T) {
 	}
 }
 
-// The broker's retained values are stored once, and again only if they have changed. Live repeats are always stored.
+// The broker's retained values are stored once, and again only if they change. Repeated live messages are
+// always stored.
 func TestRetainedValuesOfSource(t *testing.T) {
 	t.Parallel()
 	broker := mosquittotest.Start(t, "").Address
@@ -219,8 +221,8 @@ func TestRetainedValuesOfSource(t *testing.T) {
 	connectPeer(t, a.awaitMQTT(t), "#").expect("a=1 retained", "b=2 retained")
 }
 
-// After an outage, the broker gets the retained values that it has lost. A value from the backlog wins over the broker's older one.
-// Both sides see the state of the bridge.
+// After an outage, the broker is sent the retained values that it lost. A value from the backlog wins over
+// the broker's older one. Both sides see the bridge's state.
 func TestRetainedValuesAfterOutage(t *testing.T) {
 	t.Parallel()
 	broker := mosquittotest.Start(t, "")
@@ -253,7 +255,8 @@ func TestRetainedValuesAfterOutage(t *testing.T) {
 	connectPeer(t, address, "set", "link").expect("set=new retained", "link=1 retained")
 }
 
-// Old records don't replace values that the broker has got since. The sink can't tell this backlog from one that a crash repeats.
+// Old records don't replace values that the broker has received since. The sink cannot distinguish this
+// backlog from one that is resent after a crash.
 func TestBacklogKeepsNewerValuesOfBroker(t *testing.T) {
 	t.Parallel()
 	broker := mosquittotest.Start(t, "").Address
@@ -278,7 +281,8 @@ func TestBacklogKeepsNewerValuesOfBroker(t *testing.T) {
 	connectPeer(t, address, "gone", "old", "lamp", "door").expect("lamp=off retained", "door=open retained")
 }
 
-// A rule that changes from "both" to "out" no longer brings messages through the session, unless unsubscribe is false.
+// After a rule changes from "both" to "out", the session no longer delivers its messages, unless unsubscribe
+// is false.
 func TestBridgeUnsubscribesFromOutboundTopics(t *testing.T) {
 	t.Parallel()
 	broker := mosquittotest.Start(t, "").Address
@@ -305,7 +309,7 @@ func TestBridgeUnsubscribesFromOutboundTopics(t *testing.T) {
 	}
 }
 
-// A source's messages leave through the bridge to another broker.
+// A source's messages are forwarded through the bridge to another broker.
 func TestSourceFeedsBridge(t *testing.T) {
 	t.Parallel()
 	hall, upstream := mosquittotest.Start(t, "").Address, mosquittotest.Start(t, "").Address
@@ -319,7 +323,7 @@ func TestSourceFeedsBridge(t *testing.T) {
 	remote.expect("hall/t=1 retained unit:bar", "hall/t=2")
 }
 
-// On a site, one gateway connects for both.
+// In a two-node site, one gateway connects on behalf of both.
 func TestBridgeOnSite(t *testing.T) {
 	t.Parallel()
 	const state = "$SYS/broker/connection/bridge/state"

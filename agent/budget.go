@@ -8,22 +8,23 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// The budget "auto" spreads the life of a card over cardYears. Cards don't report their endurance, so these are the figures
-// of a high endurance card: see docs/limits.md.
+// The "auto" budget spreads an SD card's endurance over cardYears. Cards do not report their endurance, so
+// these figures assume a high-endurance card; see docs/limits.md.
 const (
 	cardYears         = 8
 	cardEraseCycles   = 3000
-	cardAmplification = 4 // a card writes each byte this many times
+	cardAmplification = 4 // write amplification inside the card
 )
 
-// chooseWriteBudget returns the bytes that may be written in a day, 0 for no limit, and the reason for the status.
-// configured is daily_write_budget, and disk has the data folder.
+// chooseWriteBudget returns the number of bytes that may be written per day (0 means unlimited) and an
+// explanation to show in the status. configured is the daily_write_budget option, and disk is the disk that
+// holds the data directory.
 func chooseWriteBudget(configured int64, disk hardware.Disk) (daily int64, reason string) {
 	switch {
 	case configured != config.BudgetAuto:
 		return configured, "set by daily_write_budget"
 	case disk.Device == "":
-		return 0, "no card was found under the data folder"
+		return 0, "no SD card was found under the data directory"
 	case !disk.IsLowEndurance():
 		return 0, disk.Device + " is not a card"
 	}

@@ -11,7 +11,7 @@ import (
 	"cistern/agent/host/clock"
 )
 
-// BundleParts returns the parts of a support bundle that don't need a running gateway, by the names of their files.
+// BundleParts returns the parts of a support bundle that don't need a running gateway, keyed by file name.
 func BundleParts(c *config.Config, version string) map[string]func(io.Writer) error {
 	return map[string]func(io.Writer) error{
 		"config.txt": func(w io.Writer) error { _, err := io.WriteString(w, c.Public()); return err },
@@ -31,12 +31,12 @@ func (a *Agent) bundleParts() map[string]func(io.Writer) error {
 	return parts
 }
 
-// keepRecent returns a log that also writes to recent.
+// keepRecent returns a logger that also writes to recent.
 func keepRecent(log *slog.Logger, recent *bundle.Log) *slog.Logger {
 	return slog.New(slog.NewMultiHandler(log.Handler(), slog.NewTextHandler(recent, &slog.HandlerOptions{Level: levelOf{log.Handler()}})))
 }
 
-// levelOf is the current level of a handler.
+// levelOf reports a handler's current level.
 type levelOf struct{ slog.Handler }
 
 // Level implements slog.Leveler.

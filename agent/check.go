@@ -32,8 +32,9 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// Check checks a configuration with its templates, certificates and password files. It returns an error if the gateway
-// can't start with it, and warnings if it can, but devices can't connect or files are not safe.
+// Check validates a config along with its templates, certificates and password files. It returns an error if
+// the gateway cannot start with it. It returns warnings if the gateway can start, but devices could not
+// connect or files are not adequately protected.
 func Check(c config.Config) (warnings []string, err error) {
 	a := New(c, "", slog.New(slog.DiscardHandler))
 	if c.MQTT.PasswordFile != "" {
@@ -84,11 +85,12 @@ func Check(c config.Config) (warnings []string, err error) {
 	return warnings, errors.Join(routesErr, sourcesErr, a.newUpstream().CheckUplink(), keyErr)
 }
 
-// TryUpstream connects to the upstream of a configuration, which must have one, and reports what works there: see package
-// preflight. Unlike Check and CheckStart it needs the uplink, so nothing that starts or changes a gateway may depend on it.
+// TryUpstream connects to the upstream in c, which must configure one, and reports what works; see package
+// preflight. Unlike Check and CheckStart it needs a working uplink, so starting or reconfiguring a gateway
+// must never depend on it.
 func TryUpstream(ctx context.Context, c config.Config) (preflight.Report, error) {
 	a := New(c, "", slog.New(slog.DiscardHandler))
-	a.instanceID = fmt.Sprintf("%08x", rand.Uint32()) // for the default MQTT client id, as long as a real one
+	a.instanceID = fmt.Sprintf("%08x", rand.Uint32()) // for the default MQTT client ID; same length as a real one
 	hasSite := func(store *segstore.Store) bool {
 		has, err := (&site.Dir{Store: store}).HasSite()
 		return has || err != nil
@@ -96,11 +98,11 @@ func TryUpstream(ctx context.Context, c config.Config) (preflight.Report, error)
 	return a.newUpstream().TryUpstream(ctx, hasSite)
 }
 
-// exposedFiles returns warnings for secret files in [mqtt] and [kafka] that other users of this computer can read. These are
-// not errors, since Mosquitto's files often have such permissions.
+// exposedFiles returns warnings for secret files in [mqtt] and [kafka] that other users on this host can
+// read. They are not errors because Mosquitto's files often have such permissions.
 func exposedFiles(c *config.Config) (warnings []string) {
 	uid := os.Getuid()
-	if dataOwner, ok := privdrop.Of(c.Gateway.Data); ok && uid == 0 { // root checks for the service
+	if dataOwner, ok := privdrop.Of(c.Gateway.Data); ok && uid == 0 { // root checks on behalf of the service user
 		uid = dataOwner
 	}
 	note := func(file, danger string) {
@@ -129,15 +131,15 @@ func exposed(file, danger string, uid int) string {
 	dirOwner, _ := privdrop.Of(filepath.Dir(file))
 	isGateways := fileOwner == uid || dirOwner == uid || sys.SameFile(filepath.Dir(file), config.PackageDir)
 	if uid != 0 && !isGateways {
-		hint = fmt.Sprintf("it belongs to another user, so give the gateway a copy (sudo install -m 600 -o %d %s COPY) and name that in the configuration", uid, sys.ShellQuote(file))
+		hint = fmt.Sprintf("it belongs to another user, so give the gateway a copy (sudo install -m 600 -o %d %s COPY) and use that in the local config", uid, sys.ShellQuote(file))
 	}
-	who := strings.Replace(sys.ExposedTo(info), "others", "other users of this computer", 1)
+	who := strings.Replace(sys.ExposedTo(info), "others", "other users of this host", 1)
 	return fmt.Sprintf("%s: %s can read it, and %s: %s", file, who, danger, hint)
 }
 
-// CheckStart checks whether the gateway can start on this computer: whether it can open the data folder, and listen on its
-// addresses. It writes nothing to flash. running reports whether the gateway already runs. errs are all errors that a
-// start would have.
+// CheckStart checks whether the gateway can start on this host, that is, open the data directory and listen
+// on its addresses. It writes nothing to disk. running reports whether the gateway is already running, and
+// errs lists every error that a start would hit.
 func CheckStart(c config.Config) (running bool, errs []error) {
 	a := New(c, "", slog.New(slog.DiscardHandler))
 	running, err := a.checkStore()
@@ -146,13 +148,13 @@ func CheckStart(c config.Config) (running bool, errs []error) {
 		_, _, err := site.Host(&c)
 		errs = append(errs, err)
 	}
-	// The service may have the capability for low ports, and only root can see which program has a port.
+	// The service may have the capability to bind low ports, and only root can see which process owns a port.
 	taken, _ := privdrop.AsRoot(func() ([]error, error) { return listen.Try(&a.config, running), nil })
 	return running, slices.DeleteFunc(append(errs, taken...), func(err error) bool { return err == nil })
 }
 
-// checkStore returns an error if the data folder can't be opened, if a stream has
-// other partitions there, or if the file system is too full for a journal.
+// checkStore returns an error if the data directory cannot be opened, if a stream stored there has a
+// different partition count, or if the file system is too full for a journal.
 func (a *Agent) checkStore() (running bool, err error) {
 	a.store, running, err = segstore.OpenDryRun(a.storeConfig())
 	if err != nil {
@@ -170,11 +172,11 @@ func (a *Agent) checkStore() (running bool, err error) {
 		return running, err
 	}
 	return running, &config.StartError{Key: "data in [gateway]", Err: fmt.Errorf("%s has %s free; the journal needs %s at least", a.config.Gateway.Data, human.Bytes(free), human.Bytes(least)),
-		Hint: "make room there, or name a folder on another disk"}
+		Hint: "free up space there, or use a directory on another disk"}
 }
 
-// CheckOwner returns an error for each secret file that the owner of the data folder can't read. The gateway runs as
-// this user. A check by root needs this, since root can read all files.
+// CheckOwner returns an error for each secret file that is unreadable by the owner of the data directory, the
+// user that the gateway runs as. It is needed when the check runs as root, who can read every file.
 func CheckOwner(c *config.Config) []error {
 	uid, ok := privdrop.Of(c.Gateway.Data)
 	if os.Getuid() != 0 || !ok || uid == 0 {
@@ -183,7 +185,7 @@ func CheckOwner(c *config.Config) []error {
 	return checkReadable(uid, c.Secrets())
 }
 
-// checkReadable returns an error for each file that only another user than uid can read.
+// checkReadable returns an error for each file that is readable only by a user other than uid.
 func checkReadable(uid int, secrets []string) (errs []error) {
 	for _, file := range secrets {
 		info, err := os.Stat(file)
@@ -195,25 +197,25 @@ func checkReadable(uid int, secrets []string) (errs []error) {
 	return errs
 }
 
-// checkSocket returns an error if the folder of the status socket is missing.
+// checkSocket returns an error if the status socket's directory does not exist.
 func (a *Agent) checkSocket() error {
 	if _, err := newStatusServer(&a.config); err != nil || a.config.Status.Socket == "" {
 		return err
 	}
 	if _, err := os.Stat(filepath.Dir(a.config.Status.Socket)); err != nil {
-		return &config.StartError{Key: "socket in [status]", Err: err, Hint: "make that folder, or leave socket out"}
+		return &config.StartError{Key: "socket in [status]", Err: err, Hint: "create that directory, or omit socket"}
 	}
 	return nil
 }
 
-// noAppender stands for the ingest part, which a check does not open.
+// noAppender stands in for the ingest accumulator, which a check does not open.
 type noAppender struct{}
 
 func (noAppender) Append(context.Context, metadata.PartitionID, *batch.Record, ingest.Completion, uint64) error {
 	return ingest.ErrUnavailable
 }
 
-// CheckSettings checks a configuration with settings of the site.
+// CheckSettings validates a config that has a site config applied to it.
 func CheckSettings(c config.Config) error {
 	_, err := Check(c)
 	return errors.Join(err, c.DownlinkError())

@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/base/porttest"
 )
 
-// checkStart calls CheckStart for a configuration and a data folder.
+// checkStart calls CheckStart with the given config and data directory.
 func checkStart(t *testing.T, data, toml string) (running bool, err error) {
 	t.Helper()
 	c, err := config.Parse("test", []byte(toml))
@@ -26,7 +26,8 @@ func checkStart(t *testing.T, data, toml string) (running bool, err error) {
 	return running, errors.Join(errs...)
 }
 
-// TestCheckStart: CheckStart returns the errors of a start. While the gateway runs, its own addresses are no errors.
+// TestCheckStart checks that CheckStart returns the errors that a start would. A running gateway's own
+// addresses do not count as conflicts.
 func TestCheckStart(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -52,16 +53,16 @@ func TestCheckStart(t *testing.T) {
 	}
 	stop()
 	for name, tc := range map[string]struct{ data, toml, want string }{
-		"same configuration":         {data, quiet + fmt.Sprintf(stream, 3), ""},
-		"more partitions":            {data, quiet + fmt.Sprintf(stream, 4), ""},
-		"stream removed":             {data, quiet, "keep partitions = 3"},
-		"a new folder":               {filepath.Join(t.TempDir(), "a", "b"), quiet, ""},
-		"fewer partitions":           {data, quiet + fmt.Sprintf(stream, 1), "keep partitions = 3"},
-		"data is a file":             {file, quiet, "not a directory"},
-		"a taken address":            {t.TempDir(), quiet + fmt.Sprintf("status.http = '%s'", taken.Addr()), "http in [status]: this gateway uses " + taken.Addr().String()},
-		"an address twice":           {t.TempDir(), strings.Repeat("[[mqtt.listener]]\naddress = '"+porttest.Reserve(t)+"'\n", 2), "for something else already"},
-		"another computer's address": {t.TempDir(), "[[mqtt.listener]]\naddress = '192.0.2.1:0'\nanonymous = true", "this computer has no such address"},
-		"no folder for the socket":   {t.TempDir(), quiet + "status.socket = '/nowhere/s'", "socket in [status]"},
+		"same configuration":          {data, quiet + fmt.Sprintf(stream, 3), ""},
+		"more partitions":             {data, quiet + fmt.Sprintf(stream, 4), ""},
+		"stream removed":              {data, quiet, "keep partitions = 3"},
+		"a new directory":             {filepath.Join(t.TempDir(), "a", "b"), quiet, ""},
+		"fewer partitions":            {data, quiet + fmt.Sprintf(stream, 1), "keep partitions = 3"},
+		"data is a file":              {file, quiet, "not a directory"},
+		"an address in use":           {t.TempDir(), quiet + fmt.Sprintf("status.http = '%s'", taken.Addr()), "http in [status]: this gateway uses " + taken.Addr().String()},
+		"an address twice":            {t.TempDir(), strings.Repeat("[[mqtt.listener]]\naddress = '"+porttest.Reserve(t)+"'\n", 2), "for something else already"},
+		"another host's address":      {t.TempDir(), "[[mqtt.listener]]\naddress = '192.0.2.1:0'\nanonymous = true", "this computer has no such address"},
+		"no directory for the socket": {t.TempDir(), quiet + "status.socket = '/nowhere/s'", "socket in [status]"},
 	} {
 		running, err := checkStart(t, tc.data, tc.toml)
 		if running || (err == nil) != (tc.want == "") || err != nil && !strings.Contains(err.Error(), tc.want) {
@@ -110,7 +111,8 @@ func TestCheckWarnsOfSiteAddress(t *testing.T) {
 	}
 }
 
-// TestCheckReportsWrongRouteOnce: devices and external brokers use the same routes, but there is only one error.
+// TestCheckReportsWrongRouteOnce checks that a bad route is reported once, although both devices and external
+// brokers use it.
 func TestCheckReportsWrongRouteOnce(t *testing.T) {
 	c, err := config.Parse("test", []byte("[[mqtt.route]]\nfilter = '#'\nstream = 'mqtt'\nkey = '{level}'"))
 	if err != nil {
@@ -144,8 +146,8 @@ func TestRunWithoutListener(t *testing.T) {
 	}
 }
 
-// TestExposedFileHint: the cure is a chmod if the file belongs to the gateway's user. Otherwise the gateway could not read
-// the file after a chmod, so the cure is a copy.
+// TestExposedFileHint checks that the hint suggests chmod if the gateway's user owns the file. Otherwise
+// chmod would lock the gateway out, so the hint suggests a copy.
 func TestExposedFileHint(t *testing.T) {
 	users := filepath.Join(t.TempDir(), "users")
 	if err := os.WriteFile(users, nil, 0o644); err != nil {

@@ -17,16 +17,16 @@ import (
 	"cistern/segstore/batch"
 )
 
-// clockError is how far the clock is ahead before it is set. The cluster would delete records whose corrected times are
-// much older.
+// clockError is how far ahead the clock is before it is set. The cluster would delete records whose corrected
+// times were much older.
 const clockError = 3 * 24 * time.Hour
 
-// clockGateway is a gateway with a simulated clock. It is an hour after the boot.
+// clockGateway is a gateway with a simulated clock, one hour after boot.
 type clockGateway struct {
 	t      *testing.T
 	config config.Config
 	boot   string
-	at     time.Time // the wrong time; the right one is clockError earlier
+	at     time.Time // the wrong time; the correct one is clockError earlier
 	synced atomic.Bool
 	agent  *Agent
 	stop   func()
@@ -36,7 +36,7 @@ func newClockGateway(t *testing.T, c config.Config, boot int) *clockGateway {
 	return &clockGateway{t: t, config: c, boot: bootName(boot), at: time.Now()}
 }
 
-// bootedAt returns the right time of the boot, in ms since 1970.
+// bootedAt returns the correct boot time in Unix milliseconds.
 func (c *clockGateway) bootedAt() int64 { return c.at.Add(-clockError - time.Hour).UnixMilli() }
 
 func bootName(n int) string { return fmt.Sprintf("%032x", n) }
@@ -50,7 +50,7 @@ func (c *clockGateway) start() {
 	c.agent.awaitMQTT(c.t)
 }
 
-// startAgent starts the agent, and does not wait.
+// startAgent starts the agent without waiting for it.
 func (c *clockGateway) startAgent() {
 	a := New(c.config, "test", testLog(c.t))
 	now := func() time.Time {
@@ -63,8 +63,8 @@ func (c *clockGateway) startAgent() {
 	c.agent, c.stop = a, run(c.t, a)
 }
 
-// publish publishes n records, numbered from first on, and waits until they are confirmed. It returns the times before the
-// first and after the last.
+// publish publishes n records, numbered starting at first, and waits until they are acknowledged. It returns
+// the times before the first and after the last.
 func (c *clockGateway) publish(first, n int) (from, to time.Time) {
 	c.t.Helper()
 	client := connect(c.t, c.agent.mqtt.Load().Addrs()[0].String(), "press")
@@ -78,7 +78,8 @@ func (c *clockGateway) publish(first, n int) (from, to time.Time) {
 	return from, time.Now()
 }
 
-// TestTimesAreCorrected: records from before the clock was set arrive at the centre in order, and with the right times.
+// TestTimesAreCorrected checks that records published before the clock was set arrive upstream in order and
+// with correct timestamps.
 func TestTimesAreCorrected(t *testing.T) {
 	const before, after = 12, 5
 	for name, tc := range map[string]struct {
@@ -122,14 +123,15 @@ func TestTimesAreCorrected(t *testing.T) {
 			checkTimes(t, records[:before], from.Add(-clockError), to.Add(-clockError))
 			for _, r := range records[before:] {
 				if hasClockHeader(r) || r.Timestamp.Before(to.Truncate(time.Millisecond)) {
-					t.Errorf("record %s was taken after the clock was set, but has the corrected time %s", r.Value, r.Timestamp)
+					t.Errorf("record %s was accepted after the clock was set, but has the corrected time %s", r.Value, r.Timestamp)
 				}
 			}
 		})
 	}
 }
 
-// TestSiteHasBootTimes: all gateways of a site know the time of a boot, so that each can correct the times of records.
+// TestSiteHasBootTimes checks that boot times reach all gateways in a site, so that any of them can correct
+// timestamps.
 func TestSiteHasBootTimes(t *testing.T) {
 	var gateways [2]*clockGateway
 	for i, c := range siteOfTwo(t) {

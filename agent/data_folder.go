@@ -17,25 +17,27 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// nameFile is the file in the data folder with the gateway's name in its last container.
+// nameFile is the file in the data directory that holds the name the gateway had in its previous container.
 const nameFile = "name"
 
-// Name returns the name of a gateway: the configured one, or the one in its data folder, or the host name.
+// Name returns a gateway's name: the configured name, else the one stored in its data directory, else the
+// host name.
 func Name(c *config.Gateway) string {
 	stored, _ := os.ReadFile(filepath.Join(c.Data, nameFile)) // only containers write it
 	host, _ := os.Hostname()
 	return cmp.Or(c.Name, string(bytes.TrimSpace(stored)), host)
 }
 
-// prepareContainer stores the gateway's name, because the next container has another host name. It warns of a missing
-// volume, and of addresses that others may not reach. These are only logged: they work in the host's network.
+// prepareContainer persists the gateway's name, because the next container will have a different host name.
+// It also warns about a missing volume and about addresses that may be unreachable from outside. The address
+// warnings are only logged, since such addresses work with host networking.
 func (a *Agent) prepareContainer() error {
 	if !process.InContainer() {
 		return nil
 	}
 	c := &a.config
 	if mounts, err := os.ReadFile("/proc/self/mounts"); err == nil && !isOnVolume(c.Gateway.Data, string(mounts)) {
-		a.health.Set(api.DataInContainer, "%s is on no volume", c.Gateway.Data)
+		a.health.Set(api.DataInContainer, "%s is not on a volume", c.Gateway.Data)
 	}
 	for _, address := range listen.Addresses(&a.config) {
 		if address.Network == "tcp" && admission.IsLoopback(address.HostPort) {
@@ -51,13 +53,14 @@ func (a *Agent) prepareContainer() error {
 	if stored, _ := os.ReadFile(path); string(stored) == c.Gateway.Name+"\n" {
 		return nil
 	}
-	if err := atomicfile.WriteBytes(path, []byte(c.Gateway.Name+"\n")); err != nil { // a gateway with full flash has to start
+	if err := atomicfile.WriteBytes(path, []byte(c.Gateway.Name+"\n")); err != nil { // the gateway must start even if the disk is full
 		a.log.Warn("the gateway's name can't be stored, and may change with the container: set name in [gateway]", "error", err)
 	}
 	return nil
 }
 
-// isOnVolume reports whether dir is on another mount than the root. mounts is the text of /proc/self/mounts.
+// isOnVolume reports whether dir is on a mount other than the root file system. mounts is the content of
+// /proc/self/mounts.
 func isOnVolume(dir, mounts string) bool {
 	dir, _ = filepath.Abs(dir)
 	if target, err := filepath.EvalSymlinks(dir); err == nil {
@@ -71,11 +74,11 @@ func isOnVolume(dir, mounts string) bool {
 	return false
 }
 
-// InMemory is vfs.InMemory. Tests replace it, since their folders are in memory if /tmp is.
+// InMemory is vfs.InMemory. Tests replace it because their directories are in memory whenever /tmp is.
 var InMemory = vfs.InMemory
 
-// checkDataDir refuses to start a service whose data folder a power cut would delete. A gateway that was
-// started by hand may be a trial, so it gets a warning for as long as it runs.
+// checkDataDir prevents a service from starting if a power loss would wipe its data directory. A gateway
+// started by hand may just be an experiment, so it only gets a warning, which stays active while it runs.
 func (a *Agent) checkDataDir() error {
 	data := a.config.Gateway.Data
 	kind := InMemory(data)
@@ -83,7 +86,7 @@ func (a *Agent) checkDataDir() error {
 		return nil
 	}
 	if process.IsService() {
-		return &config.StartError{Key: "data in [gateway]", Err: fmt.Errorf("%s is in memory, on %s: a power cut would delete confirmed records", data, kind), Hint: api.DataInMemory.Warning().Hint}
+		return &config.StartError{Key: "data in [gateway]", Err: fmt.Errorf("%s is in memory, on %s: a power cut would delete acknowledged records", data, kind), Hint: api.DataInMemory.Warning().Hint}
 	}
 	a.health.Set(api.DataInMemory, "%s is on %s", data, kind)
 	return nil

@@ -9,7 +9,8 @@ import (
 	"cistern/agent/api"
 )
 
-// dismiss carries out status.Dismiss. The site's metadata come last: a gateway reports its own losses again until it has dismissed them.
+// dismiss handles api.Dismiss. The site's metadata is updated last, because a gateway keeps reporting its own
+// losses until it has dismissed them locally.
 func (a *Agent) dismiss(ctx context.Context, r api.DismissRequest) (api.DismissResponse, error) {
 	if !a.hasPeers() {
 		return a.dismissHere(ctx, r)
@@ -44,7 +45,7 @@ func (a *Agent) dismiss(ctx context.Context, r api.DismissRequest) (api.DismissR
 	return response, a.site.DismissLosses(ctx)
 }
 
-// dismissHere carries out status.DismissLocal.
+// dismissHere handles api.DismissLocal.
 func (a *Agent) dismissHere(_ context.Context, r api.DismissRequest) (response api.DismissResponse, err error) {
 	response.Warnings = slices.DeleteFunc(a.reporter.Status().Health, func(w api.ActiveWarning) bool { return !w.Code.IsDismissible() })
 	if r.DryRun {

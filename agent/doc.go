@@ -1,32 +1,35 @@
-// Package agent runs one gateway in one process. It opens the parts that the configuration asks for, connects them,
-// serves devices and operators, and stops the parts in order. run.go is the table of contents, and open.go has the wiring.
+// Package agent runs one gateway in one process. It opens the components that the config enables, wires them
+// together, serves devices and operators, and shuts them down in order. The code calls these components
+// parts. Start reading at run.go; the wiring is in open.go.
 //
-// Four parts are packages of their own: site (membership, and the owner of the logs), centre (uplink and quarantine), report
-// (status and warnings) and trial (new settings and versions). They get functions and small interfaces. None of them imports this
-// package or another of the four.
+// Four parts are separate packages: site (membership and ownership of the logs), uplink (the upstream
+// connection and the dead-letter queue), health (status and warnings) and rollout (site config changes and
+// upgrades). They depend only on the functions and small interfaces passed to them. None of them imports this
+// package or any of the other three.
 //
-// The parts start and stop in this order (package part has the complete shutdown order):
+// The parts start and stop in this order (see package part for the complete shutdown order):
 //
 //	start   journal ▶ site ▶ tables ▶ drain ▶ reports ▶ status ▶ Kafka and MQTT servers ▶ external brokers
 //	stop    external brokers ▶ servers ▶ last commit ▶ drain ▶ leaderships ▶ tables ▶ replicas ▶ journal ▶ quorum
 //
-// So no part calls one that has stopped. The MQTT server takes no more messages, and waits until the journal has
-// committed the last ones. The drain waits for the centre's answers, and saves its cursors in the journal.
+// This ensures that no part calls one that has already stopped. The MQTT server stops accepting messages and
+// waits for the journal to commit those in flight. The drain waits for outstanding responses from the
+// upstream and saves its cursors in the journal.
 //
 // # Power failure and button
 //
-// The agent also stops when the board reports a power failure, or its button is held (stop.go). It commits and
-// confirms the records that have arrived, hands over the partitions that it leads, and closes the journal. After a
-// power failure each part has only a fraction of a second for that.
+// The agent also stops when the board reports a power failure or its button is held down (stop.go). It
+// commits and acknowledges the records it has received, hands over the partitions it leads, and closes the
+// journal. After a power failure, each part has only a fraction of a second to do so.
 //
-// The process goes on with all files closed until the power is back, or the button is held again (board.go). Then it
-// executes its program again, since a part that hung may still run. The package's service can switch the
-// computer off meanwhile.
+// The process then stays alive, with all files closed, until power returns or the button is held again
+// (board.go). At that point it re-executes its binary, because a part that hung may still be running. In the
+// meantime, the packaged service can power off the host.
 //
-// Faults of the board itself are only warnings.
+// Failures of the board itself only raise warnings.
 //
 // # Goroutines
 //
-// The supervisor runs each part in a goroutine until the part's context ends. If a part ends earlier, the agent stops
-// all others and returns its error.
+// The supervisor runs each part in its own goroutine until the part's context is canceled. If a part exits
+// before that, the agent stops all the others and returns that part's error.
 package agent

@@ -14,8 +14,8 @@ import (
 	"cistern/segstore/table"
 )
 
-// openDownlink opens the way for commands from upstream. Without [downlink] it reads none, but still delivers those that other
-// gateways have read.
+// openDownlink sets up delivery of commands from the upstream. Without a [downlink] section the gateway reads
+// no commands itself, but still delivers those that other gateways have read.
 func (a *Agent) openDownlink() (err error) {
 	c := downlink.Config{
 		Site: a.config.Gateway.Site, Allows: a.config.Downlink.Allows, Shared: a.config.Downlink.IsShared(), MayRead: a.upstream.MayReadCommands,
@@ -24,7 +24,7 @@ func (a *Agent) openDownlink() (err error) {
 		PinBytes: min(a.store.Stats().MaxBytes/pinShare, maxPinBytes),
 		Now:      a.timeAndSource, ClockMark: a.clock.Mark, HandleRequest: a.respond, Logger: a.log,
 	}
-	c.RequestTime = func() { a.reporter.Reports.SendSoon() } // the response to a report has the time
+	c.RequestTime = func() { a.reporter.Reports.SendSoon() } // the response to a report carries the time
 	if a.hasPeers() {
 		c.Gateway = a.config.Gateway.Name
 	}
@@ -35,7 +35,7 @@ func (a *Agent) openDownlink() (err error) {
 	return nil
 }
 
-// Pending commands may keep 1/pinShare of the store from other uses, and at most maxPinBytes.
+// Pending commands may pin up to 1/pinShare of the store, capped at maxPinBytes.
 const (
 	pinShare    = 16
 	maxPinBytes = 64 << 20
@@ -60,8 +60,8 @@ func (a *Agent) partitionsOfTopic(topic string) []metadata.PartitionID {
 	return slices.Insert(others, 0, routed)
 }
 
-// timeAndSource implements downlink.Config.Now. The upstream's time is behind by the delay of its last response, so a trusted wall
-// clock that is a little ahead of it is the better estimate.
+// timeAndSource implements downlink.Config.Now. The upstream's time lags by the latency of its last response,
+// so a trusted wall clock that is slightly ahead of it is the better estimate.
 func (a *Agent) timeAndSource() (time.Time, downlink.TimeSource) {
 	now := time.Now()
 	upstream, ok := a.upstream.UpstreamTime()
@@ -79,7 +79,7 @@ func (a *Agent) timeAndSource() (time.Time, downlink.TimeSource) {
 	return now, downlink.NoTime
 }
 
-// reliableTime returns the time, and whether this gateway knows it.
+// reliableTime returns the current time and whether this gateway has a reliable source for it.
 func (a *Agent) reliableTime() (now time.Time, known bool) {
 	now, source := a.timeAndSource()
 	return now, source != downlink.NoTime
@@ -96,7 +96,7 @@ func (a *Agent) respond(ctx context.Context, topic string, payload []byte) ([]by
 // documentsTimeout limits the wait for the status of the other gateways.
 const documentsTimeout = 2 * time.Second
 
-// documents implements trial.Gateway.Documents.
+// documents implements rollout.Gateway.Documents.
 func (a *Agent) documents(ctx context.Context) []*api.Document {
 	ctx, cancel := context.WithTimeout(ctx, documentsTimeout)
 	defer cancel()

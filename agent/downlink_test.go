@@ -39,13 +39,13 @@ const (
 	receiptsTopic = "cistern-receipts.plant"
 )
 
-// sender is an upstream, with a sender of commands who reads the receipts.
+// sender is an upstream together with a client that sends commands and reads their receipts.
 type sender struct {
 	t        *testing.T
 	upstream *kfake.Cluster
 	address  string
 	client   *kgo.Client
-	receipts map[string][]string // by id: the states, each with its client, user and reason
+	receipts map[string][]string // states by command ID, each with its client, user and reason
 }
 
 func newSender(t *testing.T, partitions int32, opts ...kfake.Opt) *sender {
@@ -59,7 +59,8 @@ func (s *sender) toml() string {
 	return fmt.Sprintf("[gateway]\nsite = 'plant'\n[uplink.kafka]\nbrokers = [%q]\n[downlink]\ntopic = 'cistern.commands.{site}'\nallow = ['+/set']\n", s.address)
 }
 
-// start runs a gateway with the right time and more sections, until it reads commands.
+// start runs a gateway with a correct clock and additional config sections, and waits until it is reading
+// commands.
 func (s *sender) start(more string) (a *Agent, stop func()) {
 	a, stop = runWithClock(s.t, newAgent(s.t, s.toml()+more).config, synced())
 	a.awaitReading(s.t)
@@ -119,7 +120,7 @@ func (s *sender) store(topic, id string, headers ...string) {
 	s.expect(id, "pending")
 }
 
-// expect waits for a receipt of a command: "pending", or the beginning of its final one.
+// expect waits for a command's receipt. want is "pending" or a prefix of the final receipt.
 func (s *sender) expect(id, want string) {
 	s.t.Helper()
 	if want == "pending" {
@@ -159,10 +160,10 @@ func (s *sender) readUntil(id string, done func() bool) {
 type press struct {
 	t *testing.T
 	*rawClient
-	early []packet.Publish // have arrived while it waited for something else
+	early []packet.Publish // messages that arrived while waiting for another packet
 }
 
-// pressOptions are the parts of a CONNECT, and the subscription. The password is the user's name.
+// pressOptions describes a device's CONNECT and subscription. The password is the user name.
 type pressOptions struct {
 	id, user, filter string // no SUBSCRIBE without a filter
 	qos0, clean      bool
@@ -213,7 +214,7 @@ func (p *press) subscribeTo(filter string, qos packet.Options) {
 	p.await(packet.TypeSuback)
 }
 
-// await reads up to a packet of a type. It keeps the messages, and completes QoS 2 deliveries.
+// await reads until a packet of the given type arrives. It buffers messages and completes QoS 2 deliveries.
 func (p *press) await(want packet.Type) {
 	p.t.Helper()
 	for {
@@ -235,7 +236,7 @@ func (p *press) await(want packet.Type) {
 	}
 }
 
-// receive reads the next message, which must have a payload. It does not acknowledge it.
+// receive reads the next message, which must have the given payload. It does not acknowledge it.
 func (p *press) receive(want string) (m packet.Publish) {
 	p.t.Helper()
 	if len(p.early) == 0 {
@@ -291,7 +292,7 @@ func synced() *atomic.Bool {
 	return b
 }
 
-// The gateway is off, then the device. Each command arrives once, with its id and the default expiry.
+// First the gateway is down, then the device. Each command arrives once, with its ID and the default expiry.
 func TestCommandsWaitForSiteAndDevice(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 3)
@@ -329,7 +330,8 @@ func TestCommandsWaitForSiteAndDevice(t *testing.T) {
 	a.awaitCounts(t, status.CommandCounts{Stored: 5, Pending: 1, Delivered: 4})
 }
 
-// Each invalid command gets its reason and reaches nobody, and the command behind them arrives.
+// Each invalid command is rejected with a reason and delivered to nobody, and the command after them still
+// arrives.
 func TestCommandsThatAreRejected(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
@@ -370,7 +372,7 @@ func TestCommandsThatAreRejected(t *testing.T) {
 	a.awaitWarning(t, api.CommandsRejected)
 	a.awaitWarning(t, api.CommandsUndelivered)
 
-	// No one on site can write to the Kafka topics of receipts, of this site or another.
+	// No client on site can write to the Kafka receipt topics, whether this site's or another's.
 	for _, stream := range []string{receiptsTopic, receiptsTopic + "-9"} {
 		if err := a.createStream(t.Context(), metadata.DefaultStreamConfig(stream), "", netip.Addr{}); !errors.Is(err, metadata.ErrNotAllowed) {
 			t.Errorf("a Kafka client creates the stream %s: got %v, want ErrNotAllowed", stream, err)
@@ -393,7 +395,8 @@ func TestSharedTopicNeedsTheSite(t *testing.T) {
 	}
 }
 
-// Only the addressee decides a command's state. The commands without one wait together, since that takes some seconds.
+// Only the addressee determines a command's state. The commands without one are sent together, since each
+// takes a few seconds to time out.
 func TestAddressees(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
@@ -462,7 +465,7 @@ func TestOutcomesOfDeliveries(t *testing.T) {
 	s.expect("QoS 0", "unknown press it was sent with QoS 0")
 	s.expect("declined", "rejected press the device has responded")
 
-	// A repeat after a lost PUBACK ends like any other delivery.
+	// A redelivery after a lost PUBACK completes like any other delivery.
 	s.send(newCommand("a/set", "repeated"))
 	p.receive("repeated")
 	p.off()
@@ -470,7 +473,8 @@ func TestOutcomesOfDeliveries(t *testing.T) {
 	p.expect("repeated")
 	s.expect("repeated", "delivered press")
 
-	// All that are subscribed to exactly the topic get it, also after the first has ended it. A shared subscription gets it once.
+	// Every client subscribed to exactly this topic receives it, even after the first has completed it. A
+	// shared subscription receives it once.
 	newPress(t, a, "second", "a/set").off()
 	worker := connectPress(t, a, pressOptions{id: "worker", filter: "$share/g/b/set", qos2: true})
 	s.send(newCommand("a/set", "for both"), newCommand("b/set", "shared", "mqtt.qos=2"))
@@ -481,7 +485,8 @@ func TestOutcomesOfDeliveries(t *testing.T) {
 	s.expect("shared", "delivered worker")
 }
 
-// A command that was never written has expired, and one that was is unknown. Neither arrives later.
+// A command that was never written to the connection ends as expired, and one that was ends as unknown.
+// Neither arrives later.
 func TestExpiredCommandIsNeverDelivered(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
@@ -501,7 +506,7 @@ func TestExpiredCommandIsNeverDelivered(t *testing.T) {
 	for id, p := range map[string]*press{"written": silent, "QoS 2": twice, "in a buffer": stuck} {
 		s.send(newCommand(p.id+"/set", "after "+id))
 		switch final := s.final(id); {
-		case strings.HasPrefix(final, "expired"): // on a busy machine, before it was written
+		case strings.HasPrefix(final, "expired"): // on a busy host, before it was written
 			p.expect("after " + id)
 			continue
 		case final != "unknown it was sent to the device, which has not acknowledged it: its expiry has passed":
@@ -518,7 +523,8 @@ func TestExpiredCommandIsNeverDelivered(t *testing.T) {
 	}
 }
 
-// A device that was off gets commands and local messages in the order in which the site accepted them.
+// A device that was offline receives commands and local messages in the order in which the site accepted
+// them.
 func TestCommandsAndLocalMessagesKeepTheirOrder(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
@@ -528,7 +534,8 @@ func TestCommandsAndLocalMessagesKeepTheirOrder(t *testing.T) {
 	panel := newPress(t, a, "panel", "")
 	producer := clientOf(t, a, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0))
 	var want []string
-	// c is a command, m a message from MQTT, and k one from a Kafka producer, which chooses any partition. Only commands order those.
+	// c is a command, m an MQTT message, and k a message from a Kafka producer, which may pick any partition.
+	// The latter are ordered only relative to commands.
 	for i, kind := range "cmccmmckcmckckcc" {
 		payload := fmt.Sprintf("%c%d", kind, i)
 		want = append(want, payload)
@@ -546,7 +553,8 @@ func TestCommandsAndLocalMessagesKeepTheirOrder(t *testing.T) {
 	newPress(t, a, "logger", "").expect(want...)
 }
 
-// A user who takes a device's client id keeps no command from it, whoever came first. Only the id's owner makes a command delivered.
+// A user who takes over a device's client ID cannot keep commands from the device, whichever connected first.
+// Only the ID's owner can mark a command as delivered.
 func TestSecondUserOfAClientID(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
@@ -628,7 +636,8 @@ func TestRetainedMessageFollowsNoNewerOne(t *testing.T) {
 	p.expect("last")
 }
 
-// The same holds for an unacknowledged command that is repeated. The second repeat waits for the first PUBACK.
+// The same holds when an unacknowledged command is redelivered. The second redelivery waits for the first
+// PUBACK.
 func TestRetainedMessageFollowsNoRepeat(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
@@ -648,7 +657,8 @@ func TestRetainedMessageFollowsNoRepeat(t *testing.T) {
 	p.expect("last")
 }
 
-// Retained commands are state: they don't expire, and wait for a subscriber. Clocks don't decide between them and local ones.
+// Retained commands are state: they don't expire, and they wait for a subscriber. Clocks play no part in
+// choosing between them and local retained messages.
 func TestRetainedCommands(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
@@ -695,7 +705,7 @@ func (a *Agent) awaitUpstreamTime(t *testing.T) {
 	await.True(t, func() bool { _, ok := a.upstream.UpstreamTime(); return ok }, "the upstream's time")
 }
 
-// reportTime makes the upstream report its time in its responses to reports, ahead of the real one.
+// reportTime makes the upstream include its time, offset by ahead, in its responses to reports.
 func (s *sender) reportTime(ahead time.Duration) {
 	s.upstream.ControlKey(int16(kmsg.Produce), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		s.upstream.KeepControl()
@@ -710,7 +720,8 @@ func (s *sender) reportTime(ahead time.Duration) {
 	})
 }
 
-// After a power cut the clock may be hours behind, so commands wait until it is set. They don't hold up local control.
+// After a power loss the clock may be hours behind, so commands wait until it is set. They don't block local
+// control.
 func TestCommandsWaitForTheTime(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
@@ -737,7 +748,8 @@ func TestCommandsWaitForTheTime(t *testing.T) {
 	press.expect("next")
 }
 
-// A site without any clock takes the time from a command that it sees arrive. For those that have waited, it asks the upstream.
+// A site without any clock takes the time from a command that it sees arrive. For commands that were already
+// queued, it asks the upstream.
 func TestUpstreamHasTheTime(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
@@ -756,8 +768,8 @@ func TestUpstreamHasTheTime(t *testing.T) {
 	s.expect("an hour old", "expired")
 }
 
-// After a crash, a session is older than the last acknowledgments. The device gets neither the command again, nor the older
-// local message without it.
+// After a crash, the saved session is older than the last acknowledgments. The device must receive neither
+// the command again nor the older local message on its own.
 func TestDeliveredCommandDoesNotComeAgain(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
@@ -780,7 +792,8 @@ func TestDeliveredCommandDoesNotComeAgain(t *testing.T) {
 	p.expect("next")
 }
 
-// A site that can't prove that a command is new holds it back, whatever has happened to its disk and to its consumer group.
+// A site holds back a command that it cannot prove to be new, whatever has happened to its disk and its
+// consumer group.
 func TestOldCommandsAreHeldBack(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct{ restored, hasGroup bool }{
@@ -841,7 +854,8 @@ func TestOldCommandsAreHeldBack(t *testing.T) {
 	}
 }
 
-// Other traffic deletes no pending command. But a command is not delivered without the local message that has followed it.
+// Other traffic never evicts a pending command. But a command is not delivered without the local message that
+// followed it.
 func TestFloodKeepsPendingCommands(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
@@ -884,7 +898,8 @@ func hasSuccessor(a *Agent) bool {
 	return false
 }
 
-// A burst is not limited by the room for pending commands, and a device that is off can't take that room from the others.
+// A burst is not limited by the space for pending commands, and an offline device cannot take that space from
+// the others.
 func TestManyCommands(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
@@ -910,7 +925,8 @@ func TestManyCommands(t *testing.T) {
 	s.expect("other", "delivered")
 }
 
-// One gateway reads, and devices at both get the commands. The one without a clock gets the time from the other.
+// One gateway reads the commands, and devices on both receive them. The gateway without a clock gets the time
+// from the other.
 func TestCommandsOnASite(t *testing.T) {
 	s := newSender(t, 1)
 	with := newAgent(t, s.toml()+"[status]\nreport = '0s'").config
@@ -936,8 +952,8 @@ func TestCommandsOnASite(t *testing.T) {
 	}
 }
 
-// Records, commands and receipts work with a fixed topic, at brokers with the request versions of Azure Event Hubs and
-// without consumer groups.
+// Records, commands and receipts work with a fixed topic, against brokers that have the request versions of
+// Azure Event Hubs and no consumer groups.
 func TestLimitedUpstreamWithFixedTopic(t *testing.T) {
 	t.Parallel()
 	versions := kversion.Stable()

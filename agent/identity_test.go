@@ -16,7 +16,7 @@ import (
 	paho "github.com/eclipse/paho.mqtt.golang"
 )
 
-// copyCard returns c with a copy of its data folder.
+// copyCard returns c with a copy of its data directory.
 func copyCard(t *testing.T, c config.Config) config.Config {
 	original := c.Gateway.Data
 	c.Gateway.Data = newAgent(t, "").config.Gateway.Data
@@ -26,8 +26,8 @@ func copyCard(t *testing.T, c config.Config) config.Config {
 	return c
 }
 
-// Each gateway has one key at the centre: after a restart and a new name. A namesake or a copy of its card neither
-// replaces nor deletes its report.
+// Each gateway has exactly one report key upstream, even after a restart or a rename. Neither a gateway with
+// the same name nor a clone of its disk replaces or deletes its report.
 func TestEachGatewayHasOneKey(t *testing.T) {
 	t.Parallel()
 	upstream := newUpstream(t, 1)
@@ -43,7 +43,7 @@ func TestEachGatewayHasOneKey(t *testing.T) {
 		key = api.ReportKey("default", c.Gateway.Name, a.instanceID)
 		delete(reader.latest, key)
 		reader.await("report of "+key, func(latest map[string]*api.Report) bool { return latest[key] != nil })
-		await.True(t, func() bool { return string(a.store.State().Get("reports/key")) == a.instanceID+key }, "the former key to be deleted")
+		await.True(t, func() bool { return string(a.store.State().Get("reports/key")) == a.instanceID+key }, "the previous key to be deleted")
 		stop()
 		return key
 	}
@@ -60,7 +60,7 @@ func TestEachGatewayHasOneKey(t *testing.T) {
 	})
 }
 
-// At a central MQTT broker, gateways of the same name have client ids and retained reports of their own.
+// On an upstream MQTT broker, gateways with the same name have distinct client IDs and retained reports.
 func TestNamesakesAtMQTTUpstream(t *testing.T) {
 	t.Parallel()
 	broker := mosquittotest.Start(t, "").Address

@@ -12,14 +12,14 @@ import (
 	"cistern/segstore/table"
 )
 
-// kafkaServer serves Kafka clients. It is zero on a site of one without a listener for them.
+// kafkaServer serves Kafka clients. It is the zero value on a standalone gateway without a Kafka listener.
 type kafkaServer struct {
 	*broker.Server
 	groups *group.Coordinator
 }
 
-// openKafka makes the server for Kafka clients. On a site each gateway has one, since it may coordinate the consumer groups
-// of clients at other gateways.
+// openKafka creates the Kafka server. In a multi-node site every gateway has one, because it may have to
+// coordinate consumer groups whose clients are connected to other gateways.
 func (a *Agent) openKafka() error {
 	if !a.hasPeers() && a.config.Kafka.Address == "" {
 		return nil
@@ -55,7 +55,7 @@ func (a *Agent) openKafka() error {
 	return nil
 }
 
-// startGroups starts the coordinator of consumer groups, for clients of all gateways.
+// startGroups starts the consumer group coordinator, which serves the clients of all gateways.
 func (a *Agent) startGroups(parts *supervisor) {
 	if a.kafka.Server == nil {
 		return
@@ -68,7 +68,7 @@ func (a *Agent) startGroups(parts *supervisor) {
 	}
 }
 
-// serveKafka starts to serve Kafka clients, if there is a listener for them.
+// serveKafka starts serving Kafka clients if a listener is configured.
 func (a *Agent) serveKafka(parts *supervisor) error {
 	if a.config.Kafka.Address == "" {
 		return nil

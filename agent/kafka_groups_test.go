@@ -20,7 +20,7 @@ import (
 
 const (
 	groupPartitions = 6                // of the topic "orders"
-	retryTimeout    = 10 * time.Second // a crashed member tries to leave for this time
+	retryTimeout    = 10 * time.Second // how long a crashed member keeps trying to leave
 )
 
 // groupMember is a consumer of the topic "orders" in a group.
@@ -75,7 +75,7 @@ func (m *groupMember) dial(ctx context.Context, network, address string) (net.Co
 	return nc, err
 }
 
-// crash ends all connections without leaving the group.
+// crash closes all connections without leaving the group.
 func (m *groupMember) crash() {
 	m.mu.Lock()
 	m.cut = true
@@ -98,8 +98,9 @@ func (m *groupMember) lastGeneration() int32 {
 	return m.generation
 }
 
-// awaitShares waits until each partition has one owner among the members, and the members have equal shares of one generation.
-// A cooperative member has its final share a generation earlier, and may be the last to finish the rebalance.
+// awaitShares waits until each partition has one owner and the members have equally large assignments from
+// the same generation. A cooperative member has its final assignment a generation earlier, and may be the
+// last to finish the rebalance.
 func awaitShares(t *testing.T, event string, members ...*groupMember) {
 	t.Helper()
 	await.True(t, func() bool {
@@ -113,10 +114,11 @@ func awaitShares(t *testing.T, event string, members ...*groupMember) {
 		}
 		slices.Sort(all)
 		return slices.Equal(all, []int32{0, 1, 2, 3, 4, 5})
-	}, "equal shares after %s", event)
+	}, "balanced assignments after %s", event)
 }
 
-// TestKafkaGroupMembers: consumers of franz-go share the partitions of a topic, while some join, leave and crash.
+// TestKafkaGroupMembers checks that franz-go consumers divide up a topic's partitions as members join, leave
+// and crash.
 func TestKafkaGroupMembers(t *testing.T) {
 	t.Parallel()
 	for name, balancer := range map[string]kgo.GroupBalancer{"eager": kgo.RangeBalancer(), "cooperative": kgo.CooperativeStickyBalancer()} {
@@ -153,7 +155,8 @@ func TestKafkaGroupMembers(t *testing.T) {
 	}
 }
 
-// TestKafkaGroupFailover: after a change of the coordinator, members keep their partitions, and commit.
+// TestKafkaGroupFailover checks that members keep their partitions and can commit after the coordinator
+// changes.
 func TestKafkaGroupFailover(t *testing.T) {
 	t.Parallel()
 	gateways := runTwo(t, func(i int, c *config.Config) {

@@ -27,17 +27,17 @@ func runWithKafka(t *testing.T) (a *Agent, end func()) {
 	return a, run(t, a)
 }
 
-// adminClient returns a client for administration that knows one gateway.
+// adminClient returns an admin client with one gateway as its seed broker.
 func adminClient(t *testing.T, a *Agent) *kadm.Client { return kadm.NewClient(clientOf(t, a)) }
 
-// clientOf returns a client that knows one gateway.
+// clientOf returns a client with one gateway as its seed broker.
 func clientOf(t *testing.T, a *Agent, options ...kgo.Opt) *kgo.Client {
 	t.Helper()
 	a.awaitMQTT(t)
 	return newClient(t, a.config.Kafka.Address, options...)
 }
 
-// TestKafkaTopics: a Kafka client creates a stream, which is still there after a restart.
+// TestKafkaTopics checks that a stream created by a Kafka client survives a restart.
 func TestKafkaTopics(t *testing.T) {
 	t.Parallel()
 	a, end := runWithKafka(t)
@@ -73,7 +73,8 @@ func TestKafkaTopics(t *testing.T) {
 	}
 }
 
-// TestKafkaTopicsOfSiteAreSpread: a stream that a client creates begins at the centre's partition for its site and size.
+// TestKafkaTopicsOfSiteAreSpread checks that a stream created by a client starts at the upstream partition
+// determined by its site and size.
 func TestKafkaTopicsOfSiteAreSpread(t *testing.T) {
 	t.Parallel()
 	a := runTwo(t, func(_ int, c *config.Config) { c.Gateway.Site, c.Kafka.Address = "plant-7", porttest.Reserve(t) })[0]
@@ -89,8 +90,9 @@ func TestKafkaTopicsOfSiteAreSpread(t *testing.T) {
 	}
 }
 
-// TestKafkaTopicHasSession: a new stream begins its tenure without an uplink too. Otherwise an image of the running card would
-// send its records with another producer id, and the centre would store them twice.
+// TestKafkaTopicHasSession checks that a new stream starts its producer session even without an uplink.
+// Otherwise an image of the running disk would send its records under another producer ID, and the upstream
+// would store them twice.
 func TestKafkaTopicHasSession(t *testing.T) {
 	t.Parallel()
 	a, _ := runWithKafka(t)
@@ -102,7 +104,8 @@ func TestKafkaTopicHasSession(t *testing.T) {
 	}
 }
 
-// TestKafkaCreatedOnce: of several clients that create a stream at the same time, one succeeds, and all see the stream then.
+// TestKafkaCreatedOnce checks that when several clients create a stream concurrently, one succeeds and all of
+// them then see it.
 func TestKafkaCreatedOnce(t *testing.T) {
 	t.Parallel()
 	a, _ := runWithKafka(t)
@@ -129,7 +132,8 @@ func TestKafkaCreatedOnce(t *testing.T) {
 	}
 }
 
-// TestKafkaProducers: DescribeProducers lists an idempotent producer with its last sequence number.
+// TestKafkaProducers checks that DescribeProducers lists an idempotent producer with its last sequence
+// number.
 func TestKafkaProducers(t *testing.T) {
 	t.Parallel()
 	a, _ := runWithKafka(t)
@@ -153,7 +157,8 @@ func TestKafkaProducers(t *testing.T) {
 	}
 }
 
-// TestKafkaCommitUnknown: a commit for a partition that does not exist fails, and the rest of the request is done.
+// TestKafkaCommitUnknown checks that a commit for a nonexistent partition fails while the rest of the request
+// succeeds.
 func TestKafkaCommitUnknown(t *testing.T) {
 	t.Parallel()
 	a, _ := runWithKafka(t)
@@ -180,8 +185,8 @@ func TestKafkaCommitUnknown(t *testing.T) {
 	}
 }
 
-// TestKafkaGroupsOfSite: clients commit offsets through any gateway of a site. One that knows only a single gateway, whose
-// neighbours have no address for clients, reaches the coordinator through it.
+// TestKafkaGroupsOfSite checks that clients can commit offsets through any gateway in a site. If the other
+// gateways have no client address, a client reaches the coordinator through the one gateway it knows.
 func TestKafkaGroupsOfSite(t *testing.T) {
 	t.Parallel()
 	for name, advertised := range map[string]bool{"gateways that clients can reach": true, "a gateway without an address": false} {

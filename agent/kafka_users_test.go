@@ -22,7 +22,7 @@ import (
 	"cistern/gossip/base/porttest"
 )
 
-// TestKafkaUsers: Kafka clients have the users and access rules of MQTT clients.
+// TestKafkaUsers checks that Kafka clients have the same users and ACL as MQTT clients.
 func TestKafkaUsers(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -48,7 +48,7 @@ func TestKafkaUsers(t *testing.T) {
 	run(t, a)
 	for name, c := range map[string]struct {
 		login sasl.Mechanism
-		want  []string // nil: refused
+		want  []string // nil means rejected
 	}{
 		"PLAIN":                         {plain.Auth{User: "admin", Pass: "chosen"}.AsMechanism(), []string{"mqtt", "plant"}},
 		"SCRAM":                         {scram.Auth{User: "admin", Pass: "chosen"}.AsSha512Mechanism(), []string{"mqtt", "plant"}},
@@ -63,17 +63,18 @@ func TestKafkaUsers(t *testing.T) {
 			t.Errorf("%s: got topics %v, %v; want %v", name, got, err, c.want)
 		}
 	}
-	// A login ends the problems of its user and address, so this one comes last.
+	// Successful authentication clears the problems of that user and address, so this case comes last.
 	wrong := kgo.SASL(plain.Auth{User: "eve", Pass: "wrong"}.AsMechanism())
 	if _, err := kadm.NewClient(clientOf(t, a, wrong, kgo.RequestRetries(0))).ListTopics(await.Context(t)); err == nil {
 		t.Error("a client with a wrong password got the topics")
 	}
 	if problems := a.Status().MQTT.Problems; len(problems) == 0 {
-		t.Error("the status names no refused client")
+		t.Error("the status names no rejected client")
 	}
 }
 
-// TestKafkaGroupOwner: a gateway that forwards requests to the coordinator forwards their user and its rights, too.
+// TestKafkaGroupOwner checks that a request forwarded to the coordinator carries its user and that user's
+// permissions.
 func TestKafkaGroupOwner(t *testing.T) {
 	t.Parallel()
 	passwords, rules := filepath.Join(t.TempDir(), "users"), filepath.Join(t.TempDir(), "acl")
@@ -104,10 +105,10 @@ func TestKafkaGroupOwner(t *testing.T) {
 	for _, coordinator := range []string{"g1", "g0"} {
 		elect(t, ctx, gateways[0].site, coordinator)
 		await.True(t, func() bool { return commit("operator", 2) == nil && commit("historian", 3) == nil }, "commits at %s", coordinator)
-		await.True(t, func() bool { return errors.Is(commit("eve", 9), kerr.GroupAuthorizationFailed) }, "a refusal of another user at %s", coordinator)
+		await.True(t, func() bool { return errors.Is(commit("eve", 9), kerr.GroupAuthorizationFailed) }, "another user to be rejected at %s", coordinator)
 	}
 	join := &kmsg.JoinGroupRequest{Group: "name for later"}
 	if response, err := join.RequestWith(ctx, as("writer")); err != nil || response.ErrorCode != kerr.GroupAuthorizationFailed.Code {
-		t.Errorf("a user who may read no stream makes a group: %+v, %v", response, err)
+		t.Errorf("a user who may read no stream created a group: %+v, %v", response, err)
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"cistern/gossip/base/porttest"
 )
 
-// TestKafkaSameView: a consumer on site and one at the centre read the same records in the same order, whether devices or
-// Kafka clients have written them.
+// TestKafkaSameView checks that consumers on site and upstream read the same records in the same order,
+// whether devices or Kafka clients wrote them.
 func TestKafkaSameView(t *testing.T) {
 	t.Parallel()
 	const partitions, rounds = 3, 20
@@ -39,7 +39,7 @@ func TestKafkaSameView(t *testing.T) {
 	onSite, atUpstream := readView(t, a.config.Kafka.Address, 2*rounds), readView(t, upstream.ListenAddrs()[0], 2*rounds)
 	for partition := range int32(partitions) {
 		if !slices.Equal(onSite[partition], atUpstream[partition]) {
-			t.Errorf("partition %d\non site:   %q\nat centre: %q", partition, onSite[partition], atUpstream[partition])
+			t.Errorf("partition %d\non site:   %q\nupstream: %q", partition, onSite[partition], atUpstream[partition])
 		}
 	}
 }

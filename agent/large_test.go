@@ -38,7 +38,8 @@ func (o *observer) expect(want string) {
 	}
 }
 
-// A picture reaches subscribers at each QoS, and is retained after a restart. A stream that drains refuses it, with the cure.
+// A large message reaches subscribers at every QoS and is still retained after a restart. A stream that
+// drains rejects it with a hint.
 func TestPictures(t *testing.T) {
 	t.Parallel()
 	a := newAgent(t, localStream)
@@ -51,10 +52,10 @@ func TestPictures(t *testing.T) {
 	}
 	camera.wait(camera.client.Publish("drained/door", 1, false, picture))
 	if p := a.Status().MQTT.Problems; len(p) != 1 || !strings.Contains(p[0].Reason, "route the topic to a stream with drain = false") {
-		t.Errorf("got problems %+v, want the cure for the picture in a stream that drains", p)
+		t.Errorf("got problems %+v, want the hint for a large message in a stream that drains", p)
 	}
 	if log := a.store.Log(rejectedPartition); log.EndOffset() != 1 || log.Bytes() > 10_000 {
-		t.Errorf("%d refused messages take %d bytes, want the first part of one", log.EndOffset(), log.Bytes())
+		t.Errorf("%d rejected messages take %d bytes, want the first part of one", log.EndOffset(), log.Bytes())
 	}
 	camera.client.Disconnect(0)
 	stop()
@@ -63,8 +64,8 @@ func TestPictures(t *testing.T) {
 	observe(t, a.awaitMQTT(t)).expect(picture)
 }
 
-// Pictures at QoS 0 cross a site in both directions, also more of them than the memory for records holds. They are refused
-// while a gateway can't take them.
+// Large QoS 0 messages cross a site in both directions, even if together they exceed the memory for records.
+// They are rejected while any gateway cannot accept them.
 func TestPicturesOnSite(t *testing.T) {
 	t.Parallel()
 	g := startSite(t, func(c *config.Config) { c.Streams[0].SiteOnly = true })
@@ -90,7 +91,8 @@ func TestPicturesOnSite(t *testing.T) {
 	}
 }
 
-// Each record that ingest takes fits a segment. The smallest segments take those of streams that drain.
+// Every record that ingest accepts fits in a segment. The smallest segments hold any record of a stream that
+// drains.
 func TestLargestRecordFitsSegment(t *testing.T) {
 	for segment, size := range map[string]int{"2MiB": 1 << 20, "3MiB": 2 << 20, "4MiB": metadata.MaxLargeBatchBytes} {
 		a, p := open(t, localStream+"[internal]\nsegment_bytes = '"+segment+"'"), metadata.PartitionID{Stream: "local"}

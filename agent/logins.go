@@ -16,7 +16,7 @@ import (
 	"cistern/bridge/mqtt"
 )
 
-// openUsers reads the users and access rules of MQTT and Kafka clients.
+// openUsers loads the users and ACLs for MQTT and Kafka clients.
 func (a *Agent) openUsers() (err error) {
 	m := &a.config.MQTT
 	if a.acls, err = openACLs(m); err != nil {
@@ -37,14 +37,14 @@ func (a *Agent) openUsers() (err error) {
 
 // verifierIfUsers implements mqtt.Config.LateAuth.
 func (a *Agent) verifierIfUsers() auth.Authenticator {
-	<-a.caughtUp // the site may have got its first user while this gateway was off
+	<-a.caughtUp // the site's first user may have been added while this gateway was down
 	if a.userStore.IsEmpty() {
 		return nil
 	}
 	return a.users
 }
 
-// handleUsers lets a server carry out the admin requests for users.
+// handleUsers registers the handlers for user admin requests on s.
 func (a *Agent) handleUsers(s *admin.Server) {
 	api.PutUsers.Handle(s, func(ctx context.Context, changes api.UserChanges) error { return a.userStore.Put(ctx, changes...) })
 	api.GetUsers.Handle(s, func(context.Context) (*userlist.List, error) { return a.userStore.List(false), nil })
@@ -54,8 +54,8 @@ func (a *Agent) handleUsers(s *admin.Server) {
 	})
 }
 
-// openACLs reads the ACL files, and returns them by their paths. A gateway does not start with an invalid one: it has no
-// earlier rules to fall back to, and without any it would acknowledge and reject every message.
+// openACLs loads the ACL files and returns them keyed by path. An invalid file prevents startup: there is no
+// previous ACL to fall back to, and without one the gateway would acknowledge and then reject every message.
 func openACLs(m *config.MQTT) (map[string]*acl.File, error) {
 	acls := map[string]*acl.File{}
 	for _, path := range m.ACLFiles() {
@@ -76,12 +76,12 @@ func (a *Agent) accessRevision() (sum uint64) {
 	return sum
 }
 
-// isOpen reports whether everybody on the network can use a listener.
+// isOpen reports whether anyone on the network can use a listener without authenticating.
 func isOpen(anonymous, loopback bool, s *certs.Server) bool {
 	return anonymous && !loopback && (s.CAFile == "" || s.ClientCertificate == certs.Optional)
 }
 
-// describeLogins carries out status.GetLogins.
+// describeLogins handles api.GetLogins.
 func (a *Agent) describeLogins(user string) *api.Logins {
 	c := &a.config
 	m := &c.MQTT

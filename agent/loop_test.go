@@ -42,7 +42,7 @@ func observe(t *testing.T, address string) *observer {
 
 func (o *observer) wait(token mqtt.Token) {
 	o.t.Helper()
-	await.Value(o.t, token.Done(), "the broker's answer")
+	await.Value(o.t, token.Done(), "the broker's response")
 	if err := token.Error(); err != nil {
 		o.t.Fatal(err)
 	}
@@ -55,7 +55,7 @@ func (o *observer) publish(payloads ...string) {
 	}
 }
 
-// until returns the payloads before the first one that is last, sorted.
+// until returns, sorted, the payloads received before the first one equal to last.
 func (o *observer) until(last string) string {
 	o.t.Helper()
 	var all []string
@@ -69,7 +69,7 @@ func (o *observer) until(last string) string {
 	}
 }
 
-// proxyTo returns another address of a broker. With isV311 it refuses MQTT 5, as an old broker does.
+// proxyTo returns a second address for a broker. With isV311 it rejects MQTT 5, as an old broker would.
 func proxyTo(t *testing.T, broker string, isV311 bool) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -114,7 +114,7 @@ func (a *Agent) hasWarning(code api.Code) bool {
 	return slices.ContainsFunc(a.Status().Health, func(w api.ActiveWarning) bool { return w.Code == code })
 }
 
-// The uplink's broker is also a source. Both sides repeat a payload, and send the same one.
+// The uplink's broker is also a source. Both sides send the same payload, and repeat it.
 func TestUpstreamIsAlsoSource(t *testing.T) {
 	localhost := func(address string) string { return strings.Replace(address, "127.0.0.1", "localhost", 1) }
 	for name, c := range map[string]struct {
@@ -142,7 +142,7 @@ func TestUpstreamIsAlsoSource(t *testing.T) {
 			})
 			device.publish("end")
 			if got := upstream.until("end"); got != c.atUpstream {
-				t.Errorf("at the centre: got %q, want %q", got, c.atUpstream)
+				t.Errorf("upstream: got %q, want %q", got, c.atUpstream)
 			}
 			if got := device.until("end"); got != c.onSite {
 				t.Errorf("on site: got %q, want %q", got, c.onSite)
@@ -154,7 +154,7 @@ func TestUpstreamIsAlsoSource(t *testing.T) {
 	}
 }
 
-// A bridge of the uplink's broker brings the site's own records back with MQTT 5. They are not stored again.
+// A bridge on the uplink's broker sends the site's own records back over MQTT 5. They are not stored again.
 func TestBridgeBringsRecordsBack(t *testing.T) {
 	address := porttest.Reserve(t)
 	broker := mosquittotest.Start(t, bridgeTo(address, "topic plant/# out 1\nbridge_protocol_version mqttv50"))
@@ -178,14 +178,14 @@ func bridgeTo(address, more string) string {
 	return fmt.Sprintf("connection gateway\naddress %s\n%s", address, more)
 }
 
-// A bridge "both ways" of a source's broker is refused. The bridge of another broker on the same machine is not.
+// A two-way bridge from a source's broker is rejected. A bridge from another broker on the same host is not.
 func TestBridgeOfSource(t *testing.T) {
 	for name, options := range map[string]string{"MQTT 3.1.1": "", "MQTT 5": "bridge_protocol_version mqttv50", "no notices": "notifications false"} {
 		t.Run(name, func(t *testing.T) {
 			address := porttest.Reserve(t)
 			broker := mosquittotest.Start(t, bridgeTo(address, "topic # both 1\n"+options))
 			a, _ := startReading(t, broker.Address, fmt.Sprintf("[[mqtt.listener]]\naddress = '%s'", address))
-			broker.Stop(syscall.SIGKILL) // its bridge may wait for seconds, since it came too early
+			broker.Stop(syscall.SIGKILL) // its bridge connected too early, and may back off for seconds
 			broker.Restart()
 			a.awaitSource(t, func(s *api.Source) bool { return s.SessionsLost == 1 && len(s.Subscriptions) > 0 })
 			await.True(t, func() bool { return a.hasWarning(api.BridgeLoop) }, "the warning")
@@ -206,8 +206,7 @@ func TestBridgeOfSource(t *testing.T) {
 	})
 }
 
-// The retained messages of a source's broker are retained at the gateway, also when
-// the source is removed.
+// The retained messages of a source's broker stay retained on the gateway, even after the source is removed.
 func TestRetainedMessagesComeAlong(t *testing.T) {
 	t.Parallel()
 	broker := mosquittotest.Start(t, "").Address

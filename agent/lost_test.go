@@ -20,7 +20,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// TestLostRecordWarning: if flash damages a record there is a warning, also after a restart, until it is dismissed.
+// TestLostRecordWarning checks that a record corrupted on disk raises a warning, which survives restarts
+// until it is dismissed.
 func TestLostRecordWarning(t *testing.T) {
 	a := newAgent(t, "")
 	stop := run(t, a)
@@ -65,8 +66,8 @@ func TestLostRecordWarning(t *testing.T) {
 	}
 }
 
-// TestDamagedJournal: segments of a stopped gateway without a site are damaged. The other records reach the centre. The
-// status and an offline check count the lost ones.
+// TestDamagedJournal corrupts the segments of a stopped standalone gateway. The remaining records reach the
+// upstream, and both the status and an offline check count the lost ones.
 func TestDamagedJournal(t *testing.T) {
 	const records = 100
 	p := metadata.PartitionID{Stream: metadata.DefaultStream}
@@ -115,7 +116,7 @@ func TestDamagedJournal(t *testing.T) {
 			await.True(t, func() bool {
 				d = a.Status()
 				return len(d.Streams) > 0 && d.Streams[0].Partitions[0].State == status.DrainIdle && d.Streams[0].Lost+d.Uplink.Records == records
-			}, "each record to be at the centre, or lost")
+			}, "each record to be upstream or lost")
 			lost := d.Streams[0].Lost
 			warned := slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.RecordsLost })
 			if lost > damage.most || lost > 0 != (damage.most > 0) || warned != (lost > 0) {
@@ -146,7 +147,7 @@ func usedSegments(t *testing.T, data string) (files []string) {
 	return files
 }
 
-// damage changes a bit of a stored value.
+// damage flips a bit in a stored value.
 func damage(t *testing.T, data, value string) {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(data, "segments", "*"))
@@ -172,7 +173,7 @@ func damage(t *testing.T, data, value string) {
 	t.Fatalf("%q is in no segment file", value)
 }
 
-// An incident after which records may be lost stays a warning over a restart, until it is dismissed.
+// The warning for an incident that may have lost records survives restarts until it is dismissed.
 func TestIncidentOutlastsRestart(t *testing.T) {
 	a := newAgent(t, "")
 	restart := func(stop func()) func() {

@@ -21,8 +21,8 @@ import (
 
 var updateDocs = flag.Bool("update", false, "write the generated parts of docs/metrics.md and docs/monitoring/alerts.yml")
 
-// compareGenerated compares the end of a file, from the line with begin on, with the text that it should
-// have. With -update it writes that text.
+// compareGenerated compares the end of a file, starting at the line begin, with want. With -update it
+// rewrites that part instead.
 func compareGenerated(t *testing.T, path, begin, want string) {
 	t.Helper()
 	text, err := os.ReadFile(path)
@@ -37,7 +37,7 @@ func compareGenerated(t *testing.T, path, begin, want string) {
 		return
 	}
 	if !*updateDocs {
-		t.Errorf("%s is out of date. This writes it: go test ./agent -run %s -update", filepath.Base(path), t.Name())
+		t.Errorf("%s is out of date. To regenerate it: go test ./agent -run %s -update", filepath.Base(path), t.Name())
 		return
 	}
 	if err := os.WriteFile(path, []byte(written+begin+"\n"+want), 0o644); err != nil {
@@ -105,7 +105,7 @@ func TestMetricsPage(t *testing.T) {
 	}
 	compareGenerated(t, "../docs/metrics.md", "|:--|:--|:--|:--|:--|", page.String())
 
-	// No metric can be missing above: not one of a running gateway, and none that the source names.
+	// The table must include every metric that a running gateway serves or that the source names.
 	documented := func(name string) bool { return strings.Contains(page.String(), "| `"+name+"` |") }
 	for _, m := range regexp.MustCompile(`(?m)^(cistern_\w+)`).FindAllStringSubmatch(a.metricsOf(t, a.Status()), -1) {
 		if !documented(m[1]) {
@@ -128,14 +128,14 @@ func TestMetricsPage(t *testing.T) {
 	}
 }
 
-// TestWarningRules compares the alert rules of the warnings with package status.
+// TestWarningRules checks that the generated alert rules match the warnings in package api.
 func TestWarningRules(t *testing.T) {
 	var rules strings.Builder
 	for _, w := range api.Warnings {
 		wait, severity := "15m", "warning" // longer than a restart or an election
 		switch w.Severity {
 		case api.Info:
-			continue // nothing has to be done
+			continue // no action needed
 		case api.Failing:
 			wait, severity = "5m", "critical"
 		}
@@ -181,7 +181,7 @@ func metricsInSource(t *testing.T) (names []string) {
 	return names
 }
 
-// unit returns the unit of a metric, which its name has by Prometheus' conventions.
+// unit derives a metric's unit from its name, following Prometheus conventions.
 func unit(name, help string) string {
 	name = strings.TrimSuffix(name, "_total")
 	for _, u := range []string{"bytes_per_second", "seconds", "bytes", "celsius", "ratio", "records"} {

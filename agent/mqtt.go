@@ -80,7 +80,8 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 	return server
 }
 
-// startRelay passes messages between the subscribers of the site's gateways while the disk is full.
+// startRelay starts the relay, which passes messages to subscribers on the site's other gateways while the
+// disk is full.
 func (a *Agent) startRelay(parts *supervisor) {
 	if !a.hasPeers() {
 		return
@@ -94,7 +95,7 @@ func (a *Agent) startRelay(parts *supervisor) {
 	parts.start(part.Relay, func(ctx context.Context) error { return a.relay.Run(ctx, a.site.Port.Listener(relay.Protocol)) })
 }
 
-// newSessions returns the store of the MQTT clients' sessions. The caller sets *server before it runs the store.
+// newSessions returns the MQTT session store. The caller must set *server before running it.
 func (a *Agent) newSessions(server **mqtt.Server) *session.Durable {
 	c := session.Config{Table: a.tables.sessions, Gateway: a.config.Gateway.Name, Report: a.mqtt.reportShortage, Logger: a.log,
 		IDOwners: a.tables.idOwners, Expiry: a.config.MQTT.SessionExpiry,
@@ -113,7 +114,7 @@ func (a *Agent) newSessions(server **mqtt.Server) *session.Durable {
 	return session.New(c)
 }
 
-// forgetDevice carries out status.ForgetDevice.
+// forgetDevice handles api.ForgetDevice.
 func (a *Agent) forgetDevice(ctx context.Context, o api.DeviceOrder) error {
 	server := a.mqtt.Load()
 	if server == nil {
@@ -129,7 +130,7 @@ func (a *Agent) forgetDevice(ctx context.Context, o api.DeviceOrder) error {
 	return nil
 }
 
-// disconnectDevices has the devices connect to other gateways.
+// disconnectDevices disconnects all devices so that they reconnect to other gateways.
 func (a *Agent) disconnectDevices() {
 	if server := a.mqtt.Load(); server != nil {
 		server.DisconnectClients()
@@ -156,18 +157,18 @@ func (a *Agent) mqttAddresses() string {
 	return strings.Join(all, " ")
 }
 
-// mqttServer has the MQTT server, or nil until devices can connect. The other parts add their problems to those of its devices,
-// such as those of Kafka clients.
+// mqttServer holds the MQTT server, or nil until devices can connect. Other parts use it to report problems,
+// such as those of Kafka clients, alongside the devices' problems.
 type mqttServer struct{ atomic.Pointer[mqtt.Server] }
 
-// Report is mqtt.Server.Report.
+// Report calls mqtt.Server.Report if there is a server.
 func (m *mqttServer) Report(p problem.Problem) {
 	if server := m.Load(); server != nil {
 		server.Report(p)
 	}
 }
 
-// Recovered is mqtt.Server.Recovered.
+// Recovered calls mqtt.Server.Recovered if there is a server.
 func (m *mqttServer) Recovered(client, user, address string) {
 	if server := m.Load(); server != nil {
 		server.Recovered(client, user, address)

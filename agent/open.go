@@ -50,7 +50,7 @@ func (a *Agent) openStore() error {
 	return nil
 }
 
-// dataDir returns the data folder for package site. The journal is open.
+// dataDir returns package site's view of the data directory. The journal must be open.
 func (a *Agent) dataDir() *site.Dir {
 	return &site.Dir{Config: &a.config, Store: a.store, Logger: a.log,
 		SaveTables: func() error { return errors.Join(a.saveRetained(), users.CarryOver(a.store, a.config.Gateway.Data)) },
@@ -79,10 +79,11 @@ func (a *Agent) openSite() (err error) {
 	return err
 }
 
-// hasPeers reports whether the gateway's site is open, and may have other gateways. Records take the same way in any case.
+// hasPeers reports whether the gateway's site is open and may contain other gateways. Records follow the same
+// path either way.
 func (a *Agent) hasPeers() bool { return a.site != nil && !a.site.IsAlone() }
 
-// openBootTimes loads the times of this computer's boots.
+// openBootTimes loads this host's boot times.
 func (a *Agent) openBootTimes() error {
 	var s clock.Site
 	if a.hasPeers() {
@@ -120,7 +121,7 @@ func (a *Agent) tailSource() *tail.Source {
 	return &tail.Source{Store: a.store, SiteStreams: a.siteStreams, Log: a.findLog, DLQ: a.upstream.TailDLQ}
 }
 
-// newUpstream returns the outbox of this gateway. It opens nothing yet.
+// newUpstream returns this gateway's upstream without opening it.
 func (a *Agent) newUpstream() *uplink.Upstream {
 	c := uplink.Config{File: &a.config, Store: a.store, Journal: a.storeConfig(), Stream: a.stream, BootAt: a.bootTimes.BootAt,
 		Origin: a.origin, Retained: committedRetained{a}, InstanceID: a.instanceID, Logins: &a.logins, Now: a.today, Alone: !a.hasPeers(), Logger: a.log}
@@ -160,7 +161,7 @@ func (a *Agent) openReporter() error {
 	return nil
 }
 
-// newStatusServer returns a status server with only its addresses and its login.
+// newStatusServer returns a status server with only its addresses and authentication configured.
 func newStatusServer(c *config.Config) (s *admin.Server, err error) {
 	s = &admin.Server{HTTP: c.Status.HTTP, Hosts: c.Status.Hosts}
 	if s.Socket, err = c.SocketPath(); err == nil && c.Status.Files.CertFile != "" {
@@ -169,7 +170,7 @@ func newStatusServer(c *config.Config) (s *admin.Server, err error) {
 	return s, err
 }
 
-// openStatus makes the server for operators, and gives each order to the part that carries it out.
+// openStatus creates the admin server and registers each admin request with the part that handles it.
 func (a *Agent) openStatus() error {
 	s, err := newStatusServer(&a.config)
 	if err != nil {
@@ -207,7 +208,7 @@ func (a *Agent) openStatus() error {
 	return nil
 }
 
-// otherGateway returns a client for another gateway of the site, or nil for the name of this gateway.
+// otherGateway returns a client for another gateway in the site, or nil if name is this gateway.
 func (a *Agent) otherGateway(name string) (*api.Client, error) {
 	if name == a.config.Gateway.Name {
 		return nil, nil
@@ -215,7 +216,7 @@ func (a *Agent) otherGateway(name string) (*api.Client, error) {
 	return a.site.Client(name)
 }
 
-// backup carries out status.GetBackup.
+// backup handles api.GetBackup.
 func (a *Agent) backup(context.Context, struct{}) (*api.Backup, error) {
 	if trial := a.settingsDir.State().Trial; trial != nil {
 		return nil, fmt.Errorf("revision %d of the site config is being rolled out: try again when it is committed or rolled back", trial.Revision)

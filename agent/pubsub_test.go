@@ -46,7 +46,8 @@ func (c *rawClient) wantMessage(t *testing.T, want string) {
 	}
 }
 
-// After its PUBACK, a retained message is the first one that a new subscription gets, at any gateway.
+// Once it is acknowledged, a retained message is the first one that a new subscription receives, on any
+// gateway.
 func TestRetainedMessageIsReadAfterItsPuback(t *testing.T) {
 	gateways := runTwo(t, func(int, *config.Config) {})
 	for n := range 16 {
@@ -61,8 +62,8 @@ func TestRetainedMessageIsReadAfterItsPuback(t *testing.T) {
 	}
 }
 
-// Kafka clients choose stream and partition themselves. A subscriber gets the records with its topic from all of them, also if
-// only another gateway serves Kafka clients.
+// Kafka clients choose the stream and partition themselves. A subscriber receives the records for its topic
+// from all of them, even if only another gateway serves Kafka clients.
 func TestExactSubscriberGetsRecordsOfKafkaClients(t *testing.T) {
 	gateways := runTwo(t, func(i int, c *config.Config) {
 		other, _ := c.Stream("mqtt")
@@ -93,7 +94,7 @@ func TestExactSubscriberGetsRecordsOfKafkaClients(t *testing.T) {
 	}
 }
 
-// fillDisk adds pictures to the backlog at the first gateway, until all have a full disk.
+// fillDisk adds large messages to the first gateway's backlog until every gateway's disk is full.
 func fillDisk(t *testing.T, gateways ...*Agent) {
 	t.Helper()
 	p := metadata.PartitionID{Stream: metadata.DefaultStream}
@@ -135,7 +136,7 @@ func smallDisk(c *config.Config) {
 	c.Streams, c.MQTT.Routes = append(c.Streams, local), append(c.MQTT.Routes[:0:0], route, c.MQTT.Routes[0])
 }
 
-// checkLocalControl checks that devices at one gateway reach those at another one, or at the same.
+// checkLocalControl checks that devices on one gateway can reach devices on another, or on the same one.
 func checkLocalControl(t *testing.T, from, to *Agent) {
 	t.Helper()
 	pump := dialMQTT(to.awaitMQTT(t), "", "pump", false) // its session is saved
@@ -144,7 +145,7 @@ func checkLocalControl(t *testing.T, from, to *Agent) {
 	sensor := dialMQTT(from.awaitMQTT(t), "", "sensor", true)
 	state := fmt.Sprintf("%x", noise(8))
 	sensor.publish("valve/set", []byte(state), true)
-	for n := range 50 { // more than the reserve takes
+	for n := range 50 { // more than fits in the reserve
 		command := fmt.Sprintf("%d %x", n, noise(40_000))
 		sensor.publish("pump/set", []byte(command), false)
 		await.NoError(t, sensor.err)
@@ -171,7 +172,7 @@ func checkLocalControl(t *testing.T, from, to *Agent) {
 	await.NoError(t, errors.Join(sensor.leave(), pump.leave()))
 }
 
-// A long outage has filled the disk. Local control goes on, also after a restart.
+// A long outage has filled the disk. Local control keeps working, even after a restart.
 func TestLocalControlWithFullDisk(t *testing.T) {
 	a := newAgent(t, "")
 	smallDisk(&a.config)
@@ -180,7 +181,7 @@ func TestLocalControlWithFullDisk(t *testing.T) {
 	fillDisk(t, a)
 	checkLocalControl(t, a, a)
 	await.True(t, func() bool {
-		fillDisk(t, a) // repacking may have made a little room
+		fillDisk(t, a) // repacking may have freed a little space
 		return a.hasWarning(api.DiskFull)
 	}, "the warning")
 	end()
@@ -201,7 +202,7 @@ func TestLocalControlWithFullDisksOnSite(t *testing.T) {
 	})
 	gateways[0].awaitMQTT(t)
 	gateways[1].awaitMQTT(t)
-	t.Cleanup(func() { // g1 can't be removed while g0 has no room to get back in sync
+	t.Cleanup(func() { // g1 can't be removed while g0 has no space to catch up
 		for _, g := range gateways {
 			backlog := g.store.Log(metadata.PartitionID{Stream: metadata.DefaultStream})
 			backlog.Release(backlog.EndOffset())

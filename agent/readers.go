@@ -18,12 +18,13 @@ import (
 	"cistern/segstore/batch"
 )
 
-// reader reads an external broker. On a site one gateway does that at a time. If it fails, the next one connects with
-// the same client ID, and gets the broker's session with all unacknowledged messages.
+// reader reads from an external broker. Only one gateway in a site does so at a time. If it fails, the next
+// one connects with the same client ID and resumes the broker's session, including all unacknowledged
+// messages.
 type reader struct {
 	config source.Config
 	make   func() (*source.Source, error)
-	source atomic.Pointer[source.Source] // nil while another gateway reads
+	source atomic.Pointer[source.Source] // nil while another gateway is reading
 }
 
 func (a *Agent) newReaders(to source.Appender) (all []*reader, err error) {
@@ -39,7 +40,7 @@ func (a *Agent) newReaders(to source.Appender) (all []*reader, err error) {
 			}
 			return src, err
 		}}
-		if _, err := r.make(); err != nil { // report mistakes at the start
+		if _, err := r.make(); err != nil { // report config errors at startup
 			return nil, err
 		}
 		all = append(all, r)
@@ -47,7 +48,7 @@ func (a *Agent) newReaders(to source.Appender) (all []*reader, err error) {
 	return all, nil
 }
 
-// wireSource tells a source about the site's retained messages, its subscribers and its uplink.
+// wireSource connects a source to the site's retained messages, subscribers and uplink.
 func (a *Agent) wireSource(s *source.Source) {
 	s.SetRetained(a.retainedOnSite)
 	s.SetUnstored(func(p metadata.PartitionID, r *batch.Record) {
@@ -60,7 +61,8 @@ func (a *Agent) wireSource(s *source.Source) {
 	}
 }
 
-// runBridge lets the uplink connect if it is a bridge, and stores its inbound messages until ctx ends.
+// runBridge allows the uplink to connect if it is a bridge, and stores its inbound messages until ctx is
+// canceled.
 func (a *Agent) runBridge(ctx context.Context) {
 	m := &a.config.Uplink.MQTT
 	var state sync.WaitGroup
@@ -101,7 +103,7 @@ func (a *Agent) loopOf(ctx context.Context, bridge netip.Addr, notice, filter st
 	return ""
 }
 
-// readBrokers reads external brokers until ctx ends.
+// readBrokers reads from the external brokers until ctx is canceled.
 func (a *Agent) readBrokers(ctx context.Context) error {
 	group, reading := errgroup.WithContext(ctx)
 	for _, r := range a.readers {
@@ -121,7 +123,7 @@ func (a *Agent) readBrokers(ctx context.Context) error {
 	return nil
 }
 
-// read reads until ctx ends.
+// read reads from the broker until ctx is canceled.
 func (r *reader) read(ctx context.Context) error {
 	s, err := r.make()
 	if err != nil {
@@ -132,7 +134,7 @@ func (r *reader) read(ctx context.Context) error {
 	return s.Run(ctx)
 }
 
-// status returns the state of the connection to the broker. While another gateway reads, it has only the URL.
+// status returns the state of the broker connection. While another gateway is reading, only the URL is set.
 func (r *reader) status() status.MQTTSource {
 	if s := r.source.Load(); s != nil {
 		return s.Status()

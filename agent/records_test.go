@@ -16,7 +16,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// A record has its topic in a header, and a codec that every client reads: at the centre, merged or not, and on site.
+// A record carries its topic in a header and uses a codec that every client can read, both upstream (merged
+// or not) and on site.
 func TestRecordsThatEveryToolReads(t *testing.T) {
 	reading := `{"c":[` + strings.Repeat("71.3,", 100) + `0]}`
 	for settings, want := range map[string]string{
@@ -39,7 +40,7 @@ func TestRecordsThatEveryToolReads(t *testing.T) {
 			}
 			var names []string
 			for _, h := range r.Headers {
-				if h.Key != "cistern.time" && h.Key != "cistern.clock" { // they depend on the centre and on this machine
+				if h.Key != "cistern.time" && h.Key != "cistern.clock" { // these depend on the upstream and on this host
 					names = append(names, h.Key)
 				}
 			}
@@ -51,7 +52,7 @@ func TestRecordsThatEveryToolReads(t *testing.T) {
 	}
 }
 
-// With an envelope, a reader of MQTT 3.1.1 gets the time of a reading that has waited.
+// With an envelope, an MQTT 3.1.1 subscriber gets the original time of a buffered reading.
 func TestEnvelopeAtMQTTUpstream(t *testing.T) {
 	address := mosquittotest.Start(t, "allow_anonymous true").Address
 	reader := observe(t, address)
@@ -63,7 +64,8 @@ func TestEnvelopeAtMQTTUpstream(t *testing.T) {
 	reader.until(`{"topic":"plant/t","time":"2026-01-02T03:04:05.006Z","value":22}`)
 }
 
-// A record that is too old for somebody else's topic raises a warning, which outlasts a restart until it is dismissed.
+// A record that is too old for a topic managed by someone else raises a warning, which survives restarts
+// until it is dismissed.
 func TestReplacedTimestampWarning(t *testing.T) {
 	a := newAgent(t, fmt.Sprintf("[uplink.kafka]\nbrokers = ['%s']", newUpstream(t, 1).ListenAddrs()[0]))
 	stop := run(t, a)

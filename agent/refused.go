@@ -13,8 +13,8 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// rejectedLog stores messages of devices that no other stream can take, in metadata.RejectedStream. The stream belongs to
-// this gateway, also on a site. It is made with its first record.
+// rejectedLog stores device messages that no other stream can accept in metadata.RejectedStream. The stream
+// is local to this gateway, even in a multi-node site, and is created on first use.
 type rejectedLog struct {
 	store   *segstore.Store
 	records *ingest.Accumulator
@@ -41,7 +41,7 @@ func (l *rejectedLog) make() error {
 		return nil
 	}
 	c := metadata.DefaultStreamConfig(metadata.RejectedStream)
-	c.Lane = metadata.Lanes[len(metadata.Lanes)-1] // its segments have no records that must stay
+	c.Lane = metadata.Lanes[len(metadata.Lanes)-1] // this lane's segments hold no records that must be kept
 	c.SiteOnly, c.WhenFull, c.DropUndrained = true, metadata.DropOldest, true
 	c.RetentionTime, c.RetentionBytes = 90*24*time.Hour, rejectedBytes
 	err := l.store.PutStream(c)

@@ -17,7 +17,7 @@ import (
 
 var rejectedPartition = metadata.PartitionID{Stream: metadata.RejectedStream}
 
-// reject appends a message to the stream of refused messages.
+// reject appends a message to the stream of rejected messages.
 func (a *Agent) reject(t *testing.T, topic string, value []byte) {
 	t.Helper()
 	r := batch.Record{Key: []byte(topic), Value: value, Headers: []batch.RecordHeader{{Key: "cistern.rejected", Value: []byte("why")}, {Key: "mqtt.client", Value: []byte("press-7")}}}
@@ -26,7 +26,8 @@ func (a *Agent) reject(t *testing.T, topic string, value []byte) {
 	}
 }
 
-// TestRejectedMessages: a tail or an export has refused messages only if it names their stream. They are never drained.
+// TestRejectedMessages checks that a tail or an export includes rejected messages only if it names their
+// stream, and that they are never drained.
 func TestRejectedMessages(t *testing.T) {
 	a := open(t, "")
 	a.publish(t, 0, "a/x", "1")
@@ -48,7 +49,7 @@ func TestRejectedMessages(t *testing.T) {
 	}
 	d := a.Status()
 	if n := a.rejected.count(); n != 3 || d.BacklogTotal().Records != 1 || len(d.Streams) != 1 {
-		t.Errorf("got %d refused messages and a backlog of %+v in %d streams, want 3 and 1 record in 1 stream", n, d.BacklogTotal(), len(d.Streams))
+		t.Errorf("got %d rejected messages and a backlog of %+v in %d streams, want 3 and 1 record in 1 stream", n, d.BacklogTotal(), len(d.Streams))
 	}
 	for _, from := range []int64{0, export.Undrained} {
 		records := int64(0)
@@ -62,7 +63,8 @@ func TestRejectedMessages(t *testing.T) {
 	}
 }
 
-// TestRejectedMessagesAreBounded: the stream of refused messages stays small while other records are not drained.
+// TestRejectedMessagesAreBounded checks that the stream of rejected messages stays small while other records
+// are not being drained.
 func TestRejectedMessagesAreBounded(t *testing.T) {
 	a := open(t, "[internal]\nsegment_bytes = '2MiB'\n")
 	a.publish(t, 0, "a/x", "not drained")
@@ -76,7 +78,7 @@ func TestRejectedMessagesAreBounded(t *testing.T) {
 		a.reject(t, "a/+", value)
 	}
 	log := a.store.Log(rejectedPartition)
-	await.True(t, func() bool { return log.Bytes() <= rejectedBytes+2<<20 }, "the oldest refused messages to be deleted")
+	await.True(t, func() bool { return log.Bytes() <= rejectedBytes+2<<20 }, "the oldest rejected messages to be deleted")
 	if got := tailed(t, a, api.TailQuery{Filter: "#", Beginning: true}); len(got) != 1 {
 		t.Errorf("other records: got %q, want 1", got)
 	}

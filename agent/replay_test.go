@@ -146,7 +146,7 @@ func TestReplayEndsAfterTakeover(t *testing.T) {
 	}
 	awaitDrained(t, 4, gateways[:]...)
 
-	// The pause holds the replay until it has begun at both gateways.
+	// The pause holds the replay until it has started on both gateways.
 	pause := func(on bool) {
 		_, err := g0.upstream.PauseDrain(t.Context(), api.PauseOrder{Partition: api.AllPartitions, On: on})
 		await.NoError(t, err)
@@ -175,7 +175,8 @@ func TestReplayEndsAfterTakeover(t *testing.T) {
 	}, "a new replay to send all records")
 }
 
-// A stream that is left from an earlier config has no topic if that is fixed. Neither the check nor a replay may pass over it.
+// With a fixed topic, a stream left over from an earlier config has no topic. Neither the check nor a replay
+// may silently skip it.
 func TestStreamWithoutTopic(t *testing.T) {
 	t.Parallel()
 	a := newAgent(t, "[[stream]]\nname = 'alarm'\npartitions = 1")
@@ -220,7 +221,8 @@ func TestStreamWithoutTopic(t *testing.T) {
 	check("when the stream has a topic to keep", false)
 }
 
-// A range that retention has deleted in part is rejected before anything is sent, with the time from which on all is stored.
+// A range that retention has partly deleted is rejected before anything is sent. The error gives the time
+// from which all records are still stored.
 func TestReplayOfDeletedRange(t *testing.T) {
 	broker := newUpstream(t, 1).ListenAddrs()[0]
 	a := newAgent(t, fmt.Sprintf("[storage]\nmax_bytes = '8MiB'\n[[stream]]\nname = 'mqtt'\npartitions = 1\ncodec = 'none'\n[uplink.kafka]\nbrokers = ['%s']", broker))
@@ -249,7 +251,7 @@ func TestReplayOfDeletedRange(t *testing.T) {
 	}
 }
 
-// Each replay reaches an MQTT upstream in full, and no subscriber on site.
+// Each replay reaches an MQTT upstream in full, but no subscriber on site.
 func TestReplayToMQTTUpstream(t *testing.T) {
 	address := mosquittotest.Start(t, "allow_anonymous true").Address
 	upstream := observe(t, address)
@@ -272,7 +274,8 @@ func TestReplayToMQTTUpstream(t *testing.T) {
 	}
 }
 
-// A replay keeps its mark at another gateway, be that the upstream or a reader of the upstream broker. So it reaches no device there.
+// A replayed record keeps its mark on another gateway, whether that gateway is the upstream or reads from the
+// upstream broker, so it reaches no device there.
 func TestReplayThroughAnotherGateway(t *testing.T) {
 	for _, isSource := range []bool{false, true} {
 		t.Run(fmt.Sprint("source=", isSource), func(t *testing.T) {
@@ -328,8 +331,8 @@ func (c *rawClient) payload() string {
 	return string(body[2+len(packet.PeekTopic(body))+2:])
 }
 
-// Imported records, and replayed ones that a mirror copies from another site, reach no kind of subscriber. They neither set nor
-// delete a retained message, also not after a restart.
+// Imported records, and replayed records that a mirror copies from another site, reach no subscriber of any
+// kind. They neither set nor delete a retained message, even after a restart.
 func TestCopiesReachNoDevice(t *testing.T) {
 	a := newAgent(t, "[[stream]]\nname = 'mqtt'\npartitions = 1")
 	end := run(t, a)
@@ -364,7 +367,7 @@ func TestCopiesReachNoDevice(t *testing.T) {
 	if result, err := a.status.Transfer.Import(t.Context(), chunk); err != nil || result.Records != 4 {
 		t.Fatalf("import: got %+v, %v; want 4 records", result, err)
 	}
-	// QoS 0 has a shortcut to subscribers.
+	// QoS 0 has a fast path to subscribers.
 	other := dialMQTTVersion(packet.V5, address, "", "other", true)
 	for _, mark := range []string{record.HeaderImported, record.HeaderReplayed} {
 		for _, topic := range []string{"door/set", "oven/set"} {
@@ -404,7 +407,7 @@ func TestCopiesReachNoDevice(t *testing.T) {
 	check("after a restart")
 }
 
-// badUplink is a way to a broker that a test can break.
+// badUplink is a link to a broker that a test can break.
 type badUplink struct {
 	net.Listener
 	network sinktest.Network

@@ -20,13 +20,13 @@ import (
 	"cistern/segstore/ingest/ingesttest"
 )
 
-// reportReader reads the reports at a centre.
+// reportReader reads the reports that arrive upstream.
 type reportReader struct {
 	t      *testing.T
 	client *kgo.Client
 	latest map[string]*api.Report // nil after a tombstone
 	keys   map[string]string      // of the records in latest
-	hasIDs bool                   // the keys of latest have the IDs
+	hasIDs bool                   // whether the keys of latest include the IDs
 }
 
 func (r *reportReader) keyOf(recordKey string) string {
@@ -56,7 +56,7 @@ func (r *reportReader) await(condition string, holds func(latest map[string]*api
 		r.client.PollFetches(ctx).EachRecord(func(record *kgo.Record) {
 			key := r.keyOf(string(record.Key))
 			if record.Value == nil && r.keys[key] != "" && r.keys[key] != string(record.Key) {
-				return // the tombstone of a former key
+				return // the tombstone of a previous key
 			}
 			r.latest[key], r.keys[key] = nil, string(record.Key)
 			if record.Value == nil {
@@ -71,8 +71,8 @@ func (r *reportReader) await(condition string, holds func(latest map[string]*api
 	}
 }
 
-// Reports reach the centre before a backlog, also while the uplink's schedule lets no records pass, and when flash is full.
-// The last one says that the gateway stops.
+// Reports reach the upstream ahead of a backlog, even while the uplink schedule blocks records or the disk is
+// full. The last report says that the gateway is stopping.
 func TestReportsPassRecords(t *testing.T) {
 	upstream := newUpstream(t, 1)
 	a := newAgent(t, fmt.Sprintf("[gateway]\nname = 'g'\n[storage]\nmax_bytes = '16MiB'\n[uplink]\nschedule = ['00:00-00:01']\nkafka.brokers = [%q]", upstream.ListenAddrs()[0]))
@@ -101,8 +101,8 @@ func TestReportsPassRecords(t *testing.T) {
 	reader.await("last report", func(latest map[string]*api.Report) bool { return latest["default/g"].NextSeconds == 0 })
 }
 
-// A gateway with an uplink also sends the reports of others of its site without one. When a gateway is removed from the
-// site, its report is removed at the centre. The view of each gateway has the state of both.
+// A gateway with an uplink also sends the reports of site members that have none. When a gateway is removed
+// from the site, its report is deleted upstream. Each gateway's view shows the state of both.
 func TestReportsOfSite(t *testing.T) {
 	upstream := newUpstream(t, 1)
 	configs := siteOfTwo(t)

@@ -11,12 +11,12 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// catchUpTimeout is how long subscriptions wait for the site after the gateway's start. A gateway that is cut off then serves
-// the retained messages that it has.
+// catchUpTimeout is how long subscriptions wait for the site after startup. After that, an isolated gateway
+// serves the retained messages that it has.
 const catchUpTimeout = 5 * time.Second
 
-// runRetained closes caughtUp when users and retained messages are up to date, and then runs the index of the latter. With an older
-// table, the index would take records that retention has deleted since for lost ones.
+// runRetained closes caughtUp once users and retained messages are up to date, then runs the retained message
+// index. With a stale table, the index would treat records that retention has since deleted as lost.
 func (a *Agent) runRetained(ctx context.Context) error {
 	if a.hasPeers() {
 		catchUp, cancel := context.WithTimeout(ctx, catchUpTimeout)
@@ -28,19 +28,20 @@ func (a *Agent) runRetained(ctx context.Context) error {
 	return a.retained.Run(ctx)
 }
 
-// findLogWhenCaughtUp is findLog for MQTT subscriptions. Devices connect right after a start, and would get the retained messages
-// from before it.
+// findLogWhenCaughtUp is findLog for MQTT subscriptions. Devices connect right after startup and would
+// otherwise receive stale retained messages.
 func (a *Agent) findLogWhenCaughtUp(p metadata.PartitionID) (fanout.Log, error) {
 	<-a.caughtUp
 	return a.findLog(p)
 }
 
-// committedRetained implements centre.Retained. Unlike a.retained alone, it is up to date while the gateway has no subscribers.
+// committedRetained implements uplink.Retained. Unlike a.retained itself, it is up to date even when the
+// gateway has no subscribers.
 type committedRetained struct{ *Agent }
 
 var errNoRoutes = errors.New("the site does not have the streams of the routes yet")
 
-// Get implements centre.Retained.
+// Get implements uplink.Retained.
 func (r committedRetained) Get(topic string) (*record.Message, error) {
 	router := r.router()
 	if router == nil {
@@ -54,7 +55,7 @@ func (r committedRetained) Get(topic string) (*record.Message, error) {
 	return r.retained.Get(topic), nil
 }
 
-// Topics implements centre.Retained.
+// Topics implements uplink.Retained.
 func (r committedRetained) Topics(p metadata.PartitionID) ([]string, error) {
 	router := r.router()
 	if router == nil {
@@ -68,7 +69,7 @@ func (r committedRetained) Topics(p metadata.PartitionID) ([]string, error) {
 
 // retainedOnSite implements source.Retained.
 func (a *Agent) retainedOnSite(topic string) (m *record.Message, isInBacklog bool) {
-	m, _ = committedRetained{a}.Get(topic) // in doubt, the source stores the broker's value
+	m, _ = committedRetained{a}.Get(topic) // on error, the source stores the broker's value
 	if m != nil {
 		return m, a.upstream.IsInBacklog(m)
 	}

@@ -10,16 +10,16 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// routing has the last Router, and the routes that it was made from.
+// routing caches the latest Router and the routes it was built from.
 type routing struct {
 	mu         sync.Mutex
 	routes     []record.Route
-	partitions []int32 // of the streams that the routes lead to
+	partitions []int32 // partition count of each route's stream
 	router     *mqtt.Router
 }
 
-// newRouter returns a Router for the current routes. Each connection keeps its Router, so newRouter makes another one
-// only when the routes or their partitions have changed.
+// newRouter returns a Router for the current routes. Each connection holds on to its Router, so a new one is
+// built only when the routes or their partition counts have changed.
 func (a *Agent) newRouter() (*mqtt.Router, error) {
 	last := &a.routing
 	last.mu.Lock()
@@ -38,7 +38,8 @@ func (a *Agent) newRouter() (*mqtt.Router, error) {
 	return last.router, err
 }
 
-// router returns newRouter's Router, or the last one if there is an error: the site may lack a stream for a moment.
+// router is like newRouter but falls back to the previous Router on error, since the site may briefly lack a
+// stream.
 func (a *Agent) router() *mqtt.Router {
 	router, _ := a.newRouter()
 	return router
@@ -56,8 +57,8 @@ func (a *Agent) routes() []record.Route {
 		}
 		routes = append(routes, r)
 	}
-	// Subscribers also get commands, and messages from streams that only other gateways have a route to. Messages that arrive
-	// here match an earlier route.
+	// Subscribers also receive commands, and messages from streams that only other gateways route to.
+	// Messages published on this gateway match an earlier route.
 	if a.config.Downlink.Topic != "" {
 		routes = append(routes, record.Route{Filter: "#", Stream: metadata.CommandsStream, Acks: metadata.AcksAll})
 	}
@@ -83,8 +84,8 @@ func hasKafkaListener(image *metadata.Image) bool {
 	return false
 }
 
-// noteKafkaListener makes the devices reconnect when the site gets its first Kafka listener. Their subscriptions then read all
-// partitions: see record.Route.HasKafkaProducers.
+// noteKafkaListener forces devices to reconnect when the site gains its first Kafka listener, so that their
+// subscriptions read all partitions; see record.Route.HasKafkaProducers.
 func (a *Agent) noteKafkaListener(before, image *metadata.Image) {
 	first := hasKafkaListener(image) && !hasKafkaListener(before)
 	if first && a.config.Kafka.Address == "" {

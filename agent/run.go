@@ -16,11 +16,11 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Run runs a gateway and watches its board. It returns nil after a clean stop when ctx ends, or the error of a part
-// that failed.
+// Run runs a gateway and monitors its board. It returns nil after a clean shutdown when ctx is canceled, or
+// the error of the part that failed.
 //
-// After process.ErrRestart it executes the program again in the same process, so that the service manager keeps watching it.
-// Faults of the board are only warnings.
+// On process.ErrRestart it re-executes the binary in the same process, so that the service manager keeps
+// supervising it. Board failures only raise warnings.
 func Run(ctx context.Context, c config.Config, dir *siteconfig.Dir, version string, log *slog.Logger) error {
 	a := New(c, version, log)
 	if err := a.checkDataDir(); err != nil {
@@ -29,11 +29,11 @@ func Run(ctx context.Context, c config.Config, dir *siteconfig.Dir, version stri
 	a.settingsDir = dir
 	a.board = board.Open(c.Board) // before any other file; see board.Open
 	stopHeartbeat := a.heartbeat.Start(a.log)
-	err := listen.Guard(&a.config, func() error { return a.runWithBoard(ctx) }) // it calls a.run
+	err := listen.Guard(&a.config, func() error { return a.runWithBoard(ctx) }) // calls a.run
 	stopHeartbeat()
 	a.board.Close()
 	if trial := dir.State().Trial; err != nil && trial != nil && !errors.Is(err, process.ErrRestart) && ctx.Err() == nil {
-		log.Error("the gateway does not run with the site's new settings, and returns to the former ones", "revision", trial.Revision, "error", err)
+		log.Error("the gateway failed with the new site config and is rolling back to the previous one", "revision", trial.Revision, "error", err)
 		if _, rejectErr := dir.Reject(trial, err.Error()); rejectErr == nil {
 			err = process.ErrRestart
 		}
@@ -41,13 +41,13 @@ func Run(ctx context.Context, c config.Config, dir *siteconfig.Dir, version stri
 	if !errors.Is(err, process.ErrRestart) {
 		return err
 	}
-	if ctx.Err() != nil { // a signal has ended ctx; the restarted program would not get it
+	if ctx.Err() != nil { // canceled by a signal, which the re-executed binary would not see
 		return nil
 	}
 	return process.Restart()
 }
 
-// run runs the gateway until ctx ends or a part fails. It returns nil after a clean stop.
+// run runs the gateway until ctx is canceled or a part fails. It returns nil after a clean shutdown.
 func (a *Agent) run(ctx context.Context) error {
 	a.started = time.Now()
 	process.LimitMemory(a.config.Internal.MemoryLimit)
@@ -62,7 +62,7 @@ func (a *Agent) run(ctx context.Context) error {
 	a.start(parts)
 	if err := a.serve(ctx, parts); err != nil {
 		if ctx.Err() != nil {
-			err = nil // it was stopped while it waited for the site
+			err = nil // stopped while waiting for the site
 		}
 		return errors.Join(err, a.stop(parts, errors.Join(context.Cause(ctx), err)))
 	}
@@ -83,8 +83,8 @@ func (a *Agent) run(ctx context.Context) error {
 	return errors.Join(failure, stopErr)
 }
 
-// open makes all parts, each from those before it. A part that needs a later one gets a function, and calls it only when it
-// runs. Only the journal's committers run already.
+// open creates all parts in dependency order. A part that needs a later one is given a function, which it
+// must not call until it is running. Only the journal's committers are started here.
 func (a *Agent) open() error {
 	for _, step := range []func() error{
 		a.openStore,
@@ -110,13 +110,14 @@ func (a *Agent) open() error {
 	return nil
 }
 
-// room returns the bytes that records can still take. Store.AvailableBytes omits the journal slots that repacking is about to free.
+// room returns the number of bytes still available for records. Store.AvailableBytes alone omits the journal
+// slots that repacking is about to free.
 func (a *Agent) room(ctx context.Context, atMost int64) int64 {
 	u := a.store.Usage()
 	return max(a.store.AvailableBytes(ctx, atMost), u.CapacityBytes-u.BacklogBytes)
 }
 
-// start starts all parts but the servers for operators and devices, which serve starts.
+// start starts all parts except the servers for operators and devices, which are started by serve.
 func (a *Agent) start(parts *supervisor) {
 	parts.start(part.Journal, a.store.Run)
 	a.site.Start(parts.start)
@@ -135,8 +136,8 @@ func (a *Agent) start(parts *supervisor) {
 	parts.start(part.JournalCheck, func(ctx context.Context) error { return a.heartbeat.CheckJournal(ctx, a.store.AwaitCommitters) })
 }
 
-// serve starts the status server, waits for the site, and starts the MQTT server and the readers of external
-// brokers. So operators can see the status while the gateway waits.
+// serve starts the status server, waits for the site, and then starts the MQTT server and the external broker
+// readers. This order lets operators see the status while the gateway is waiting.
 func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	if err := a.status.Listen(); err != nil {
 		return listen.Explain(listen.KeyHTTP, err)
@@ -172,14 +173,15 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	parts.start(part.AuditLog, a.audit.Run)
 	parts.start(part.Users, a.userStore.Run)
 	if a.hasPeers() {
-		parts.start(part.VirtualIP, a.site.VIP.Run) // it stops after the MQTT server, so that devices get the end of their connections
+		parts.start(part.VirtualIP, a.site.VIP.Run) // stops after the MQTT server, so that devices see their connections close
 	}
 	parts.start(part.MQTT, a.site.WhileMember(server.Run))
 	parts.start(part.ExternalBrokers, a.site.WhileMember(a.readBrokers))
 	return nil
 }
 
-// awaitSite waits until the site has the streams for devices' records. It returns an error if a part fails.
+// awaitSite waits until the site has the streams that devices publish to. It returns an error if a part
+// fails.
 func (a *Agent) awaitSite(ctx context.Context, parts *supervisor) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -197,7 +199,7 @@ func (a *Agent) awaitSite(ctx context.Context, parts *supervisor) error {
 
 const watchInterval = 5 * time.Second
 
-// watch polls the parts that have no goroutine for their periodic work, until ctx ends.
+// watch runs the periodic work of parts that have no goroutine of their own, until ctx is canceled.
 func (a *Agent) watch(ctx context.Context) error {
 	for {
 		a.upstream.Poll()

@@ -23,26 +23,28 @@ import (
 	"cistern/segstore/table"
 )
 
-// SeedFile is in the data folder until the gateway has stored the retained messages in it.
+// SeedFile is the name of a file that stays in the data directory until the gateway has stored the retained
+// messages it contains.
 const SeedFile = "retained-seed.json"
 
-// Seed has retained messages that are in no log: those of a former broker, and those of this gateway before it joined its site.
+// Seed holds retained messages that are not in any log: those imported from a previous broker, and those this
+// gateway had before it joined its site.
 type Seed struct {
-	At       time.Time // expiry intervals begin here
-	Replaces bool      // the broker has served the devices after this gateway, so its messages are newer
-	Packets  [][]byte  // each a byte with the QoS, and the body of an MQTT 5 PUBLISH with QoS 0
+	At       time.Time // start of the expiry intervals
+	Replaces bool      // the broker served the devices after this gateway did, so its messages are newer
+	Packets  [][]byte  // each is a QoS byte followed by the body of a QoS 0 MQTT 5 PUBLISH
 
-	Own map[string][]byte `json:",omitempty"` // the messages that this gateway had on its own: see saveRetained
+	Own map[string][]byte `json:",omitempty"` // messages from when this gateway was standalone; see saveRetained
 }
 
-// NewSeed returns the seed with these messages. It returns an error if a gateway has no room for them.
+// NewSeed returns a seed with the given messages. It returns an error if they exceed what a gateway can hold.
 func NewSeed(messages []packet.Publish) (*Seed, error) {
 	s := &Seed{At: time.Now()}
 	for _, p := range messages {
 		qos := p.QoS
 		p.QoS = 0
 		whole := p.AppendTo(nil, packet.V5)
-		last := 1 // of the remaining length
+		last := 1 // last byte of the remaining length
 		for whole[last] >= 0x80 {
 			last++
 		}
@@ -55,8 +57,8 @@ func NewSeed(messages []packet.Publish) (*Seed, error) {
 	return s, nil
 }
 
-// Write writes the seed to a data folder. The gateway stores it at its next start, before devices can connect.
-// The gateway's own messages, which may still wait there for its site, stay.
+// Write writes the seed to a data directory. The gateway stores it at its next startup, before devices can
+// connect. Any of the gateway's own messages that are still in the file, waiting for its site, are preserved.
 func (s *Seed) Write(data string) error {
 	path := filepath.Join(data, SeedFile)
 	if previous, _ := readSeed(path); s.Own == nil {
@@ -86,23 +88,24 @@ func (s *Seed) messages() (all []*record.Message) {
 	return all
 }
 
-// seedWait is how long devices wait for the seed. A site without a majority, or full flash, may delay it for longer.
+// seedWait is how long devices have to wait for the seed to be stored. Storing it may take longer if the site
+// has no majority or the disk is full.
 const seedWait = 20 * time.Second
 
-// startSeed stores the messages of SeedFile, if there is one, and deletes the file.
+// startSeed stores the messages in SeedFile, if it exists, and then deletes it.
 func (a *Agent) startSeed(ctx context.Context, parts *supervisor) {
 	path := filepath.Join(a.config.Gateway.Data, SeedFile)
 	seed, err := readSeed(path)
 	if err != nil {
 		if !errors.Is(err, fs.ErrNotExist) {
-			a.log.Error("the retained messages of the former broker can't be read", incident.StateLost.Attr(), "file", path, "error", err)
+			a.log.Error("the retained messages of the previous broker can't be read", incident.StateLost.Attr(), "file", path, "error", err)
 		}
 		return
 	}
 	stored := make(chan struct{})
 	parts.start(part.Retained, func(ctx context.Context) error {
 		for err := a.storeSeed(ctx, &seed, path); err != nil && ctx.Err() == nil; err = a.storeSeed(ctx, &seed, path) {
-			a.log.Warn("the retained messages of the former broker are not stored yet", "error", err)
+			a.log.Warn("the retained messages of the previous broker are not stored yet", "error", err)
 			seed.Replaces = false // devices may connect before the next attempt
 			_ = retry.Sleep(ctx, seedWait/4)
 		}
@@ -125,25 +128,25 @@ func (a *Agent) storeSeed(ctx context.Context, seed *Seed, path string) error {
 	}
 	messages, router := seed.messages(), a.router()
 	for _, m := range messages {
-		m.Partition = router.PartitionOf(m.Topic) // without a route it has none
+		m.Partition = router.PartitionOf(m.Topic) // none if no route matches
 	}
-	// On a site, other gateways have served devices all the time.
+	// In a multi-node site, other gateways have been serving devices all along.
 	if err := a.retained.Seed(ctx, messages, seed.Replaces && !a.hasPeers()); err != nil {
 		return err
 	}
 	if err := a.retained.Import(ctx, seed.Own); err != nil {
 		return err
 	}
-	a.log.Info("the retained messages of the former broker are stored", "messages", len(messages)+len(seed.Own))
+	a.log.Info("the retained messages of the previous broker are stored", "messages", len(messages)+len(seed.Own))
 	return errors.Join(os.Remove(path), atomicfile.SyncDir(filepath.Dir(path)))
 }
 
-// saveRetained adds the retained messages of a gateway on its own to SeedFile, before its logs are set aside. startSeed gives
-// them to the site.
+// saveRetained adds a standalone gateway's retained messages to SeedFile before its logs are orphaned.
+// startSeed later imports them into the site.
 func (a *Agent) saveRetained() (err error) {
-	seed, _ := readSeed(filepath.Join(a.config.Gateway.Data, SeedFile)) // the file exists only while an earlier seed waits
+	seed, _ := readSeed(filepath.Join(a.config.Gateway.Data, SeedFile)) // the file exists only while an earlier seed is pending
 	if seed.Own != nil {
-		return nil // an earlier start has saved them, and may have set some logs aside
+		return nil // an earlier start saved them, and may have orphaned some logs
 	}
 	own := retained.New(retained.Config{Store: a.store, RescueDir: a.rescueDir(), Logger: a.log,
 		Table: table.New(table.Config{Name: retainedTable, Store: a.store, Choose: retained.Choose}),
@@ -157,7 +160,7 @@ func (a *Agent) saveRetained() (err error) {
 		err = seed.Write(a.config.Gateway.Data)
 	}
 	if err != nil {
-		return fmt.Errorf("can't save the retained messages for the site; make room on the card, or remove [site]: %w", err)
+		return fmt.Errorf("can't save the retained messages for the site; free up disk space, or remove [site]: %w", err)
 	}
 	return nil
 }

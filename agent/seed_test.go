@@ -8,7 +8,8 @@ import (
 	"cistern/bridge/mqtt/packet"
 )
 
-// A Mosquitto is replaced while the gateway's own retained messages still wait for its site.
+// A Mosquitto broker is replaced while the gateway's own retained messages are still waiting to be imported
+// into its site.
 func TestSeedKeepsTheGatewaysOwnMessages(t *testing.T) {
 	data := t.TempDir()
 	own := &Seed{Own: map[string][]byte{"valve": []byte("open")}}

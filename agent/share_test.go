@@ -19,13 +19,13 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// greed uses up one shared thing. take is called until the gateway reports a shortage.
-// Its errors don't count.
+// greed exhausts one shared resource. Its function is called until the gateway reports a shortage, and errors
+// are ignored.
 type greed struct {
-	thing string // a part of the report
+	thing string // a substring of the report
 	take  func(g *greedy)
 
-	needsUser bool // the devices are protected only if they have another user
+	needsUser bool // the devices are protected only if they use a different user
 }
 
 var greeds = map[string]greed{
@@ -43,7 +43,7 @@ var greeds = map[string]greed{
 	"shared subscriptions": {"shared subscriptions", func(g *greedy) {
 		g.only().subscribe(filters(100, "$share/%d-%d/junk", g.n)...)
 	}, false},
-	"shared subscriptions of clients that are away": {"shared subscriptions", func(g *greedy) {
+	"shared subscriptions of clients that are offline": {"shared subscriptions", func(g *greedy) {
 		c := g.connect(false)
 		c.subscribe(filters(100, "$share/%d-%d/junk", g.n)...)
 		c.leave()
@@ -72,8 +72,9 @@ func filters(count int, format string, n int) (all []string) {
 	return all
 }
 
-// One client uses up a shared thing. What do 50 devices notice? Half of them were there before, the others come later. All
-// publish, subscribe, leave and come back, also after a restart. The greedy client has a user of its own, or that of the devices.
+// One client exhausts a shared resource, and 50 devices must not notice. Half of them connect before it does
+// and half after. All of them publish, subscribe, disconnect and reconnect, including after a restart. The
+// greedy client uses either its own user or the devices' user.
 func TestOneDeviceNeverHarmsTheOthers(t *testing.T) {
 	for name, greed := range greeds {
 		for _, user := range []string{"greedy", "devices"} {
@@ -91,7 +92,8 @@ func TestOneDeviceNeverHarmsTheOthers(t *testing.T) {
 
 const fairDevices = 50
 
-// testSquatter has another user connect with the ids of the devices: before half of them were ever seen, and after the others.
+// testSquatter connects as another user with the devices' client IDs: before half of the devices have ever
+// connected, and after the rest have.
 func testSquatter(t *testing.T) {
 	t.Parallel()
 	a := newAgent(t, "")
@@ -134,7 +136,7 @@ func testGreed(t *testing.T, greed greed, user string) {
 	g := &greedy{t: t, address: address, user: user}
 	short := func(p problem.Problem) bool { return strings.Contains(p.Reason, greed.thing) }
 	deadline := time.Now().Add(await.Limit)
-	for more := 3; more > 0; g.n++ { // the last attempts take the room that the shortage has freed
+	for more := 3; more > 0; g.n++ { // the last attempts use the space that the shortage freed
 		greed.take(g)
 		if slices.ContainsFunc(a.Status().MQTT.Problems, short) {
 			more--
@@ -150,7 +152,7 @@ func testGreed(t *testing.T, greed greed, user string) {
 	}
 	for _, p := range a.Status().MQTT.Problems {
 		if p.Kind == problem.QuotaExceeded && p.User != user {
-			t.Errorf("another holder has given way: %+v", p)
+			t.Errorf("another principal was throttled or evicted: %+v", p)
 		}
 	}
 	listed := slices.ContainsFunc(a.reporter.Devices(user).Devices, func(d api.Device) bool { return strings.Contains(d.Rejected, greed.thing) })
@@ -176,7 +178,7 @@ func eachDevice(t *testing.T, from, to int, address string, f func(address, id s
 	}
 }
 
-// announce begins a session with a subscription, and publishes a retained state.
+// announce starts a session with a subscription and publishes a retained state.
 func announce(address, id string) error {
 	c := dialMQTT(address, "devices", id, false)
 	c.subscribe("orders/" + id)
@@ -190,7 +192,7 @@ func sendOrder(address, id string) error {
 	return c.leave()
 }
 
-// comeBack checks that a device gets the order that it has missed, and its retained state.
+// comeBack checks that a reconnecting device receives the command it missed and its retained state.
 func comeBack(address, id string) error {
 	c := dialMQTT(address, "devices", id, false)
 	c.expect("orders/" + id)
@@ -222,7 +224,7 @@ func passwordsOf(t *testing.T, names ...string) string {
 	return path
 }
 
-// greedy has the connections of the greedy client.
+// greedy holds the greedy client's connections.
 type greedy struct {
 	t             *testing.T
 	address, user string
@@ -237,7 +239,7 @@ func (g *greedy) connect(clean bool) *rawClient {
 	return c
 }
 
-// only returns the client's only connection. After an error it is a new one.
+// only returns the client's single connection, reconnecting after an error.
 func (g *greedy) only() *rawClient {
 	if len(g.conns) == 0 || g.conns[len(g.conns)-1].err != nil {
 		return g.connect(true)
@@ -281,7 +283,7 @@ func dialMQTTVersion(v packet.Version, address, user, id string, clean bool) *ra
 
 func (c *rawClient) send(b []byte) {
 	if c.err == nil {
-		_, _ = c.conn.Write(b) // the next read has the error
+		_, _ = c.conn.Write(b) // the next read reports the error
 	}
 }
 
@@ -305,7 +307,7 @@ func (c *rawClient) subscribe(filters ...string) {
 	}
 	c.send(p.AppendTo(nil, packet.V311))
 	if body := c.next(packet.TypeSuback); c.err == nil && len(filters) == 1 && body[2] != 1 {
-		c.err = errors.New("the subscription is refused")
+		c.err = errors.New("the subscription was rejected")
 	}
 }
 
@@ -320,7 +322,7 @@ func (c *rawClient) expect(topic string) {
 	}
 }
 
-// leave ends the connection, and returns the first error.
+// leave closes the connection and returns the first error.
 func (c *rawClient) leave() error {
 	defer c.close()
 	if c.err != nil {

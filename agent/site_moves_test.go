@@ -20,11 +20,11 @@ import (
 	"cistern/segstore/batch"
 )
 
-// moveTest has a centre, the key of a site, and the number of records that gateways have confirmed.
+// moveTest holds an upstream, a site key, and the number of records that gateways have acknowledged.
 type moveTest struct {
 	t         *testing.T
 	keyFile   string
-	port      int            // of the centre
+	port      int            // of the upstream
 	upstream  *kfake.Cluster // nil before startUpstream
 	published int
 }
@@ -33,8 +33,8 @@ func newMoveTest(t *testing.T) *moveTest {
 	return &moveTest{t: t, keyFile: newSiteKey(t), port: porttest.Number(t)}
 }
 
-// movingGateway is a data folder whose gateway is started several times: without a site, in different sites, and with
-// different names.
+// movingGateway is a data directory whose gateway is started several times: standalone, in different sites,
+// and under different names.
 type movingGateway struct {
 	*moveTest
 	config config.Config // for the next start
@@ -64,7 +64,8 @@ topic = '{stream}'
 
 func (m *moveTest) startUpstream() { m.upstream = newUpstream(m.t, 7, kfake.Ports(m.port)) }
 
-// runOnce starts the gateway, publishes n records, and stops it. If there is a centre, it waits until all are drained.
+// runOnce starts the gateway, publishes n records, and stops it. If there is an upstream, it waits until they
+// are all drained.
 func (m *movingGateway) runOnce(n int) {
 	m.t.Helper()
 	a, stop := m.start()
@@ -75,7 +76,7 @@ func (m *movingGateway) runOnce(n int) {
 	stop()
 }
 
-// publish appends n records, and waits until they are confirmed.
+// publish appends n records and waits until they are acknowledged.
 func (m *moveTest) publish(a *Agent, n int) {
 	m.t.Helper()
 	for range n {
@@ -85,7 +86,7 @@ func (m *moveTest) publish(a *Agent, n int) {
 	}
 }
 
-// checkUpstream checks that the centre has each confirmed record once.
+// checkUpstream checks that the upstream has each acknowledged record exactly once.
 func (m *moveTest) checkUpstream() {
 	m.t.Helper()
 	counts := map[string]int{}
@@ -94,12 +95,12 @@ func (m *moveTest) checkUpstream() {
 	}
 	for n := 1; n <= m.published; n++ {
 		if times := counts[fmt.Sprint(n)]; times != 1 {
-			m.t.Errorf("record %d is at the centre %d times, want once", n, times)
+			m.t.Errorf("record %d is upstream %d times, want once", n, times)
 		}
 	}
 }
 
-// start starts the gateway, again if it returns process.ErrRestart, and waits until devices can connect.
+// start starts the gateway, restarting it on process.ErrRestart, and waits until devices can connect.
 func (m *movingGateway) start() (a *Agent, stop func()) {
 	m.t.Helper()
 	for {
@@ -123,7 +124,8 @@ func (m *movingGateway) start() (a *Agent, stop func()) {
 	}
 }
 
-// changes are the changes of a gateway between two starts. They also change the number of the stream's partitions.
+// changes lists the ways a gateway can change between two starts. They also change the stream's partition
+// count.
 var changes = []struct {
 	name string
 	do   func(w *movingGateway)
@@ -145,7 +147,8 @@ var changes = []struct {
 	}},
 }
 
-// TestGatewayChanges: all confirmed records reach the centre once, after any two changes of the gateway in a row.
+// TestGatewayChanges checks that every acknowledged record reaches the upstream exactly once after any two
+// consecutive changes.
 func TestGatewayChanges(t *testing.T) {
 	t.Parallel()
 	for _, withUplink := range []bool{false, true} {
@@ -176,8 +179,8 @@ func TestGatewayChanges(t *testing.T) {
 	}
 }
 
-// TestGatewayJoinsAndLeaves: a gateway joins a site, leaves it and joins again, each time with undrained records. All
-// records reach the centre once.
+// TestGatewayJoinsAndLeaves has a gateway join a site, leave and rejoin, each time with undrained records.
+// Every record reaches the upstream exactly once.
 func TestGatewayJoinsAndLeaves(t *testing.T) {
 	t.Parallel()
 	w := newMoveTest(t)
@@ -207,7 +210,7 @@ func TestGatewayJoinsAndLeaves(t *testing.T) {
 	w.checkUpstream()
 }
 
-// removeIdleMember removes b from the site of a, after all records are drained, and b has the last high watermark.
+// removeIdleMember removes b from a's site once all records are drained and b has the latest high watermark.
 func removeIdleMember(t *testing.T, a, b *Agent, name string) {
 	t.Helper()
 	p := metadata.PartitionID{Stream: "mqtt"}
@@ -228,8 +231,8 @@ func inSync(a *Agent, name string) (n int) {
 	return n
 }
 
-// TestMemberRestoredFromImage: a member's card is restored from an older image. The member fetches the missing records from
-// the others, and all records reach the centre once.
+// TestMemberRestoredFromImage restores a member's disk from an older image. The member fetches the missing
+// records from its peers, and every record reaches the upstream exactly once.
 func TestMemberRestoredFromImage(t *testing.T) {
 	t.Parallel()
 	w := newMoveTest(t)
@@ -269,7 +272,8 @@ func TestMemberRestoredFromImage(t *testing.T) {
 	w.checkUpstream()
 }
 
-// TestDrainedWithoutMajority: a member that starts without a majority has the site's released offset.
+// TestDrainedWithoutMajority checks that a member that starts without a majority knows the site's released
+// offset.
 func TestDrainedWithoutMajority(t *testing.T) {
 	t.Parallel()
 	w := newMoveTest(t)

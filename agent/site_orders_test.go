@@ -15,8 +15,9 @@ import (
 	"cistern/segstore/batch"
 )
 
-// TestThiefCantDeleteRecords: the gateway of a stolen card changes the site's streams so that records are deleted before
-// they are at the centre. The other gateways keep them, drain them, and report the change.
+// In TestThiefCantDeleteRecords, a gateway running from a stolen disk reconfigures the site's streams so that
+// records would be deleted before they reach the upstream. The other gateways keep the records, drain them,
+// and report the change.
 func TestThiefCantDeleteRecords(t *testing.T) {
 	t.Parallel()
 	w := newMoveTest(t).newGateway()
@@ -44,7 +45,7 @@ func TestThiefCantDeleteRecords(t *testing.T) {
 		for _, name := range names {
 			c, _ := a.store.Stream(name)
 			if want := metadata.DefaultStreamConfig(name); !c.Drains() || c.DropUndrained || c.WhenFull != want.WhenFull || c.RetentionTime != want.RetentionTime || a.stream(name).Acks != want.Acks {
-				t.Errorf("%s: this gateway has the settings %+v, want the retention of before", name, c)
+				t.Errorf("%s: this gateway has the config %+v, want the previous retention", name, c)
 			}
 		}
 		stop()
@@ -55,7 +56,8 @@ func TestThiefCantDeleteRecords(t *testing.T) {
 	w.checkUpstream()
 }
 
-// TestCommitBytesOfOldSite: version 0.9.0 has stored commit_bytes in the site's metadata. No file can agree with it any more.
+// TestCommitBytesOfOldSite covers commit_bytes, which version 0.9.0 stored in the site's metadata and which
+// no config file can match anymore.
 func TestCommitBytesOfOldSite(t *testing.T) {
 	t.Parallel()
 	a, stop := newMoveTest(t).newGateway().start()
@@ -71,7 +73,8 @@ func TestCommitBytesOfOldSite(t *testing.T) {
 	}
 }
 
-// TestElectEvacuated: an operator can't make an evacuated gateway the leader, since it would lose the leadership at once.
+// TestElectEvacuated checks that an operator cannot make an evacuated gateway the leader, since it would lose
+// leadership immediately.
 func TestElectEvacuated(t *testing.T) {
 	t.Parallel()
 	w := newMoveTest(t).newGateway()
@@ -86,11 +89,11 @@ func TestElectEvacuated(t *testing.T) {
 	}
 	await.True(t, func() bool { m, _ := a.site.Quorum.Image().Member(order.To); return m.Evacuated }, "the evacuation")
 	if response, err := a.site.Elect(await.Context(t), order); err == nil || !strings.Contains(err.Error(), "--undo") {
-		t.Errorf("after it: got %+v, %v, want an error with the cure", response, err)
+		t.Errorf("after it: got %+v, %v, want an error with a hint", response, err)
 	}
 }
 
-// paused returns the numbers of partitions that a gateway drains, and of those that are paused.
+// paused returns how many partitions a gateway drains, and how many of those are paused.
 func (a *Agent) paused() (drained, paused int) {
 	for _, p := range a.upstream.Drain.Status().Partitions {
 		drained++
@@ -101,8 +104,8 @@ func (a *Agent) paused() (drained, paused int) {
 	return drained, paused
 }
 
-// TestPauseOnSite: each gateway can pause and resume the drain of the whole site. A partition stays paused when another
-// gateway takes over its drain, and when its gateway restarts.
+// TestPauseOnSite checks that any gateway can pause and resume the drain for the whole site. A partition
+// stays paused when another gateway takes over its drain, and when its gateway restarts.
 func TestPauseOnSite(t *testing.T) {
 	uplink := newAgent(t, "[uplink.kafka]\nbrokers = ['127.0.0.1:1']").config.Uplink
 	g1 := startSite(t, func(c *config.Config) { c.Uplink = uplink })
@@ -128,7 +131,7 @@ func TestPauseOnSite(t *testing.T) {
 	}
 	order(g0, true)
 	wantPaused("by g0", 2, 2)
-	for _, a := range []*Agent{g0, g1.Agent} { // each of them may have quarantined records of all partitions
+	for _, a := range []*Agent{g0, g1.Agent} { // either may hold dead letters from any partition
 		for n := range int32(4) {
 			key := drain.StateKey(metadata.PartitionID{Stream: "mqtt", Partition: n})
 			await.True(t, func() bool { return drain.IsPaused(a.upstream.Cursors.Get(key)) }, "%s to know that partition %d is paused", a.config.Gateway.Name, n)

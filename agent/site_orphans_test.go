@@ -21,8 +21,9 @@ func hasWarning(d *api.Document, code api.Code) bool {
 	return slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == code })
 }
 
-// A standalone gateway with a backlog joins a site, and is gone before the uplink returns. The other gateway drains that backlog
-// ahead of the site's own records. It also keeps warning of a record that the first one had lost.
+// A standalone gateway with a backlog joins a site and goes away before the uplink returns. The other gateway
+// drains that backlog ahead of the site's own records, and keeps warning about a record that the first one
+// had lost.
 func TestBacklogFromBeforeTheSite(t *testing.T) {
 	t.Parallel()
 	const before, after = 20, 5
@@ -65,7 +66,7 @@ func TestBacklogFromBeforeTheSite(t *testing.T) {
 	}, "both gateways to have all records, and to know of the loss")
 	pause := api.PauseOrder{Stream: "mqtt", Partition: 0, On: true}
 	for _, pause.On = range []bool{true, false} {
-		await.True(t, func() bool { // the drains may not have begun
+		await.True(t, func() bool { // the drains may not have started
 			response, _ := g0.upstream.PauseDrain(t.Context(), pause)
 			return len(response.Done) == 2
 		}, "%+v to apply to mqtt/0 and its orphaned log", pause)

@@ -11,8 +11,8 @@ import (
 	"cistern/gossip/quorum"
 )
 
-// TestRemovedGatewayRejectsDevices: devices can't connect to a gateway that was removed, also after a restart, and there is
-// a warning. After the gateway has forgotten the site and joined it again, they can.
+// TestRemovedGatewayRejectsDevices checks that a removed gateway raises a warning and rejects devices, even
+// after a restart. It accepts them again once it has forgotten the site and rejoined.
 func TestRemovedGatewayRejectsDevices(t *testing.T) {
 	g := startSite(t)
 	defer g.g0.removeG1(t)
@@ -21,7 +21,7 @@ func TestRemovedGatewayRejectsDevices(t *testing.T) {
 		t.Fatal(err)
 	}
 	g.g0.removeG1(t)
-	await.True(t, func() bool { return dial(address) != nil }, "devices to be refused")
+	await.True(t, func() bool { return dial(address) != nil }, "devices to be rejected")
 	g.awaitRemoved()
 
 	g.stop()

@@ -10,7 +10,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// usedPartitions returns the centre's partitions that have records. It also checks the number of records.
+// usedPartitions returns the upstream partitions that contain records. It also checks the number of records.
 func (m *moveTest) usedPartitions() (partitions []int32) {
 	m.t.Helper()
 	client := newClient(m.t, m.upstream.ListenAddrs()[0])
@@ -25,18 +25,18 @@ func (m *moveTest) usedPartitions() (partitions []int32) {
 		}
 	}
 	if records != int64(m.published) {
-		m.t.Errorf("the centre has %d records in partitions %v, want %d", records, partitions, m.published)
+		m.t.Errorf("the upstream has %d records in partitions %v, want %d", records, partitions, m.published)
 	}
 	return partitions
 }
 
-// TestSameRecordsSamePartition: gateways with the same records send them to the same partition of the topic, also after
-// their site was renamed. The centre recognises repeated records only within a partition.
+// TestSameRecordsSamePartition checks that gateways with the same records send them to the same partition of
+// the topic, even after their site is renamed. The upstream detects duplicates only within a partition.
 func TestSameRecordsSamePartition(t *testing.T) {
 	rename := func(g *movingGateway) {
 		g.config.Gateway.Name, g.config.Gateway.Site = g.config.Gateway.Name+"-b", "another-site"
 	}
-	t.Run("copied card", func(t *testing.T) {
+	t.Run("cloned disk", func(t *testing.T) {
 		t.Parallel()
 		w := newMoveTest(t)
 		a, b := w.newGateway(), w.newGateway()
@@ -75,7 +75,8 @@ func TestSameRecordsSamePartition(t *testing.T) {
 	})
 }
 
-// TestNewSiteKeepsPartition: a site sends its records to the same partition of the topic after it was formed again.
+// TestNewSiteKeepsPartition checks that a re-formed site sends its records to the same partition of the
+// topic.
 func TestNewSiteKeepsPartition(t *testing.T) {
 	t.Parallel()
 	w := newMoveTest(t)

@@ -17,7 +17,7 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// newSiteKey returns the file of a new key.
+// newSiteKey returns the path of a new key file.
 func newSiteKey(t *testing.T) string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "site.key")
@@ -28,8 +28,9 @@ func newSiteKey(t *testing.T) string {
 	return file
 }
 
-// siteOfTwo returns the configurations of two gateways that form a site. Their addresses stay the same after a restart,
-// since raft has a race when one changes. Timeouts are long, so that a busy computer causes no election.
+// siteOfTwo returns the configs of two gateways that form a site. Their addresses stay the same across
+// restarts, because raft has a race when one changes. Timeouts are long so that a busy host does not trigger
+// an election.
 func siteOfTwo(t *testing.T) (configs [2]config.Config) {
 	t.Helper()
 	keyFile := newSiteKey(t)
@@ -59,7 +60,7 @@ partitions = 4
 	return configs
 }
 
-// runTwo runs a site of two until the end of the test. change gets the configuration of each gateway.
+// runTwo runs a two-node site until the end of the test. change is called with each gateway's config.
 func runTwo(t *testing.T, change func(i int, c *config.Config)) (gateways [2]*Agent) {
 	t.Helper()
 	for i, c := range siteOfTwo(t) {
@@ -72,7 +73,8 @@ func runTwo(t *testing.T, change func(i int, c *config.Config)) (gateways [2]*Ag
 	return gateways
 }
 
-// electFirst makes g0 the raft leader of a new site at once. Otherwise it would wait for the heartbeat timeout.
+// electFirst immediately makes g0 the raft leader of a new site, instead of waiting for the heartbeat
+// timeout.
 func electFirst(t *testing.T, g0 *Agent) *Agent {
 	t.Helper()
 	await.True(t, func() bool { return len(g0.health.Active()) > 0 }, "g0 to be open")
@@ -88,11 +90,11 @@ func electFirst(t *testing.T, g0 *Agent) *Agent {
 // removeG1 removes g1 from its site. Otherwise the last gateway would wait for a majority when it stops.
 func (a *Agent) removeG1(t *testing.T) { a.evacuateAndRemove(t, "g1") }
 
-// evacuateAndRemove removes a gateway from a site of two.
+// evacuateAndRemove removes a gateway from a two-node site.
 func (a *Agent) evacuateAndRemove(t *testing.T, name string) {
 	t.Helper()
 	s, ctx := a.site, context.WithoutCancel(t.Context()) // it may run after the test
-	await.True(t, func() bool {                          // an order with an error may have been carried out
+	await.True(t, func() bool {                          // a request that returned an error may still have been applied
 		err := errors.Join(s.Evacuate(ctx, api.MemberOrder{Name: name, On: true}), s.RemoveMember(ctx, api.MemberOrder{Name: name}))
 		_, isMember := s.Quorum.Image().Member(name)
 		return err == nil || !isMember
@@ -100,13 +102,13 @@ func (a *Agent) evacuateAndRemove(t *testing.T, name string) {
 	await.True(t, func() bool { return len(s.Quorum.(*quorum.Quorum).Servers()) == 1 }, "%s to be removed", name)
 }
 
-// restartedGateway is g1 of a site of two. The test stops and starts it. g0 is the raft leader.
+// restartedGateway is g1 in a two-node site, which the test stops and starts. g0 is the raft leader.
 type restartedGateway struct {
 	*Agent
 	t      *testing.T
 	g0     *Agent
-	cancel context.CancelCauseFunc // begins a stop
-	stop   func()                  // stops g1, and waits for that
+	cancel context.CancelCauseFunc // starts a shutdown
+	stop   func()                  // stops g1 and waits for it to exit
 }
 
 func startSite(t *testing.T, change ...func(*config.Config)) *restartedGateway {
@@ -160,7 +162,7 @@ func (g *restartedGateway) awaitRegistration(before uint64, leads int) {
 	g.awaitMQTT(g.t)
 }
 
-// metadata returns g1 in the site's metadata, and the numbers of its leaderships and in-sync replicas.
+// metadata returns g1's entry in the site's metadata, and how many partitions it leads and is in sync for.
 func (g *restartedGateway) metadata() (m metadata.Member, leads, inSync int) {
 	image := g.g0.site.Quorum.Image()
 	m, ok := image.Member("g1")

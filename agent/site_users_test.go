@@ -11,8 +11,8 @@ import (
 	"cistern/segstore/table"
 )
 
-// The thief of a card can write anything to the site's table. Without an operator's key that adds no user, changes no
-// password, and restores no removed user.
+// Someone who steals a disk can write anything to the site's table. Without an operator key, that cannot add
+// a user, change a password or restore a removed user.
 func TestUsersNeedSignature(t *testing.T) {
 	anna, err := operator.Generate("anna")
 	if err != nil {
@@ -44,7 +44,7 @@ func TestUsersNeedSignature(t *testing.T) {
 		if err := u.Put(await.Context(t), userlist.Change{Name: row[0], Value: row[1]}); err == nil {
 			t.Errorf("Put accepted %q for %s", row[1], row[0])
 		}
-		if err := rows.Put(await.Context(t), row[0], []byte(row[1])); err != nil { // as a changed gateway could do
+		if err := rows.Put(await.Context(t), row[0], []byte(row[1])); err != nil { // as a tampered gateway could
 			t.Fatal(err)
 		}
 	}
@@ -53,7 +53,7 @@ func TestUsersNeedSignature(t *testing.T) {
 	}
 	for name, want := range map[string]bool{"press-7": true, "press-8": false, "press-9": false, "thief": false, "imported": false} {
 		if ok := a.users.Has(name); ok != want {
-			t.Errorf("%s can log in: got %v, want %v", name, ok, want)
+			t.Errorf("%s can authenticate: got %v, want %v", name, ok, want)
 		}
 	}
 	if value, _ := rows.Get("press-7"); operator.Revision(value) != 2 {

@@ -13,33 +13,34 @@ import (
 	"cistern/firmware/board"
 )
 
-// stopLimits are the time limits of a stop. A normal stop takes tens of milliseconds; only a part that hangs
-// reaches a limit.
+// stopLimits holds the shutdown timeouts. A normal shutdown takes tens of milliseconds, so only a hung part
+// reaches one.
 type stopLimits struct {
-	part   time.Duration // for one part to end; then the stop goes on without it
+	part   time.Duration // for one part to exit; shutdown then continues without it
 	commit time.Duration // for the last commit
 	site   time.Duration // for each of the two messages to the site
 	store  time.Duration // for closing the journal
 }
 
-// Variables, since tests use longer limits.
+// These are variables so that tests can use longer timeouts.
 var (
-	proposeTimeout = 5 * time.Second // for one change of the site's metadata
+	proposeTimeout = 5 * time.Second // for one change to the site's metadata
 	normalStop     = stopLimits{part: 10 * time.Second, commit: 20 * time.Second, site: proposeTimeout, store: 15 * time.Second}
-	// powerFailStop is for power failures: a UPS HAT lasts some seconds more, a capacitor about one.
+	// powerFailStop applies after a power failure. A UPS HAT lasts a few seconds, a capacitor about one.
 	powerFailStop = stopLimits{part: 200 * time.Millisecond, commit: 1500 * time.Millisecond, site: 150 * time.Millisecond, store: 3 * time.Second}
 )
 
-// stopOrder is the cause of a stop for an event of the board. The process does not end then.
+// stopOrder is the cancellation cause for a shutdown triggered by a board event. The process does not exit in
+// that case.
 type stopOrder struct{ board.Event }
 
 func (o stopOrder) Error() string { return string(o.Kind) }
 
-// stop stops all parts, in the stages that package part defines. Parts that write to flash come first, and connections
-// to other gateways last.
+// stop stops all parts in the stages defined by package part. Parts that write to disk stop first, and
+// connections to other gateways close last.
 func (a *Agent) stop(parts *supervisor, cause error) error {
 	order, isForBoard := errors.AsType[stopOrder](cause)
-	if !isForBoard && !a.restartsAfter(cause) { // the process ends
+	if !isForBoard && !a.restartsAfter(cause) { // the process will exit
 		a.notifyManager("STOPPING=1")
 	}
 	limits := &normalStop
@@ -50,7 +51,7 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 	a.log.Info("stopping")
 	a.heartbeat.Expect(process.MaxStop, "the stop")
 	a.board.Show(board.ShuttingDown)
-	parts.cancelEarly() // no more records come in
+	parts.cancelEarly() // stop accepting records
 	var errs []error
 	stopServers := func() error { return parts.stop(limits.part, part.Servers) }
 	commit := func() error {
@@ -81,7 +82,7 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 	return errors.Join(errs...)
 }
 
-// restartsAfter reports whether the program starts again after a stop with this cause.
+// restartsAfter reports whether the binary is re-executed after a shutdown with the given cause.
 func (a *Agent) restartsAfter(cause error) bool {
 	isTrialOver := a.settingsDir != nil && a.settingsDir.State().Trial != nil && cause != nil && !errors.Is(cause, context.Canceled)
 	return isTrialOver || errors.Is(cause, process.ErrRestart)
@@ -98,7 +99,7 @@ func (a *Agent) handOver(parts *supervisor, limits *stopLimits) error {
 	return errors.Join(drainErr, siteErr)
 }
 
-// closeStore closes the journal, and so marks the stop as clean.
+// closeStore closes the journal, which marks the shutdown as clean.
 func (a *Agent) closeStore(limit time.Duration) error {
 	return within(limit, "closing the journal", func() error {
 		if a.upstream == nil {
@@ -109,7 +110,7 @@ func (a *Agent) closeStore(limit time.Duration) error {
 	})
 }
 
-// within calls f. If f takes longer than limit, within returns an error, and f goes on.
+// within calls f. If f takes longer than limit, it returns an error and leaves f running.
 func within(limit time.Duration, action string, f func() error) error {
 	ended := make(chan error, 1)
 	go func() { ended <- f() }()
@@ -121,7 +122,7 @@ func within(limit time.Duration, action string, f func() error) error {
 	}
 }
 
-// close closes the parts that open has made, the journal last.
+// close closes the parts that open created, the journal last.
 func (a *Agent) close() error {
 	if a.ingest != nil {
 		a.closeIngest()

@@ -12,7 +12,7 @@ import (
 	"cistern/segstore"
 )
 
-// withStore calls do for a stopped gateway, with an open store.
+// withStore opens a stopped gateway's store and calls do.
 func withStore(c config.Config, do func(a *Agent) error) (err error) {
 	a := New(c, "", slog.New(slog.DiscardHandler))
 	if a.store, err = segstore.Open(a.storeConfig()); err != nil {
@@ -35,18 +35,20 @@ func RecoverSite(c config.Config, self quorum.Server) (r quorum.Report, err erro
 	return r, err
 }
 
-// StoppedGateway is the data folder of a stopped gateway.
+// StoppedGateway gives access to the data directory of a stopped gateway.
 type StoppedGateway struct {
 	export.Source
 	io.Closer
 }
 
-// ErrOfSite is the error for gateways with a site. Only the site knows which records are confirmed.
-var ErrOfSite = errors.New("this data folder belongs to a gateway of a site")
+// ErrOfSite is returned for a gateway that is a member of a site, because only the site knows which records
+// were acknowledged.
+var ErrOfSite = errors.New("this data directory belongs to a member of a site")
 
-// OpenStopped opens the data folder of a stopped gateway. After a power cut it recovers the journal.
+// OpenStopped opens the data directory of a stopped gateway, recovering the journal if it was not closed
+// cleanly.
 func OpenStopped(c config.Config) (*StoppedGateway, error) {
-	if _, err := segstore.Inspect(c.Gateway.Data); err != nil { // segstore.Open would make a new journal
+	if _, err := segstore.Inspect(c.Gateway.Data); err != nil { // segstore.Open would create a new journal
 		return nil, err
 	}
 	a := New(c, "", slog.New(slog.DiscardHandler))

@@ -13,7 +13,8 @@ import (
 	"cistern/segstore/replica"
 )
 
-// stream returns the site's configuration of a stream. Checks and exports open no site, and get that in the file.
+// stream returns the site's config for a stream. Checks and exports do not open a site, and get the config
+// from the file instead.
 func (a *Agent) stream(name string) (c metadata.StreamConfig) {
 	if a.site == nil {
 		c, _ = a.config.Stream(name)
@@ -23,10 +24,10 @@ func (a *Agent) stream(name string) (c metadata.StreamConfig) {
 	return c
 }
 
-// partitions returns the number of a stream's partitions, or 0 if there is no such stream.
+// partitions returns a stream's partition count, or 0 if there is no such stream.
 func (a *Agent) partitions(stream string) int32 { return a.stream(stream).Partitions }
 
-// siteStreams returns the streams that may have records at other gateways.
+// siteStreams returns the streams that may have records on other gateways.
 func (a *Agent) siteStreams() []metadata.StreamConfig {
 	if a.site.ID() == "" {
 		return nil
@@ -34,11 +35,11 @@ func (a *Agent) siteStreams() []metadata.StreamConfig {
 	return a.site.Streams()
 }
 
-// findLog returns a partition's log for subscribers. It reads from another gateway if there is no replica here.
-// segstore.ErrUnknownStream is final: a subscription never looks for that partition again.
+// findLog returns a partition's log for subscribers, which reads from another gateway if there is no local
+// replica. segstore.ErrUnknownStream is permanent: a subscription never looks for that partition again.
 func (a *Agent) findLog(p metadata.PartitionID) (fanout.Log, error) {
 	log, err := a.site.Logs.Open(p)
-	// Routes know of a new stream before the replicas do.
+	// Routes learn about a new stream before the replicas do.
 	if errors.Is(err, segstore.ErrUnknownStream) && a.site.Image().Partition(p) != nil {
 		err = fmt.Errorf("%s is not open yet: %w", p, replica.ErrUnreachable)
 	}

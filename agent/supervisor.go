@@ -11,28 +11,28 @@ import (
 	"cistern/agent/part"
 )
 
-// supervisor runs the parts of an agent and stops the last one first.
+// supervisor runs an agent's parts and stops them in reverse order.
 type supervisor struct {
 	log    *slog.Logger
 	parts  []*runningPart
-	failed chan error // the first part that ended by itself
+	failed chan error // error of the first part that exited unexpectedly
 }
 
 type runningPart struct {
 	id     part.ID
 	cancel context.CancelFunc
 	done   chan struct{}
-	err    error // once done is closed
+	err    error // valid once done is closed
 }
 
 func newSupervisor(log *slog.Logger) *supervisor {
 	return &supervisor{log: log, failed: make(chan error, 1)}
 }
 
-// errEnded is the failure of a part that returns nil before it is stopped.
-var errEnded = errors.New("ended by itself")
+// errEnded is reported for a part that returns nil before it is told to stop.
+var errEnded = errors.New("exited unexpectedly")
 
-// start runs a part until stop.
+// start runs a part in a goroutine until it is stopped.
 func (s *supervisor) start(id part.ID, run func(context.Context) error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &runningPart{id: id, cancel: cancel, done: make(chan struct{})}
@@ -55,7 +55,7 @@ func (s *supervisor) start(id part.ID, run func(context.Context) error) {
 	}()
 }
 
-// cancelEarly cancels the parts that bring in new work, and does not wait for them.
+// cancelEarly cancels the parts that bring in new work, without waiting for them.
 func (s *supervisor) cancelEarly() {
 	for _, p := range s.parts {
 		if p.id.CancelEarly() {
@@ -69,13 +69,13 @@ func (s *supervisor) stop(limit time.Duration, stage part.Stage) error {
 	return s.stopMatching(limit, func(id part.ID) bool { return id.Stage() == stage })
 }
 
-// stopAll stops all parts that still run.
+// stopAll stops all parts that are still running.
 func (s *supervisor) stopAll(limit time.Duration) error {
 	return s.stopMatching(limit, func(part.ID) bool { return true })
 }
 
-// stopMatching stops the matching parts one at a time, in the reverse order of their start. If a part does not end within
-// limit, it continues with the next one, and returns an error at the end.
+// stopMatching stops the matching parts one at a time, in reverse start order. If a part does not exit within
+// limit, it moves on to the next one and returns an error at the end.
 func (s *supervisor) stopMatching(limit time.Duration, matches func(part.ID) bool) error {
 	var errs []error
 	var left []*runningPart
@@ -97,7 +97,7 @@ func (s *supervisor) stopMatching(limit time.Duration, matches func(part.ID) boo
 func (p *runningPart) stop(limit time.Duration) error {
 	select {
 	case <-p.done:
-		return nil // it ended by itself: failed has its error
+		return nil // already exited; its error went to failed
 	default:
 	}
 	p.cancel()

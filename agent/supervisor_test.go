@@ -15,7 +15,7 @@ import (
 
 func TestSupervisorStopsLastPartFirst(t *testing.T) {
 	s := newSupervisor(slog.New(slog.DiscardHandler))
-	var ended []string // without a lock, since the parts end one after the other
+	var ended []string // no lock needed: the parts exit one at a time
 	for _, id := range []part.ID{part.Journal, part.Drain, part.MQTT} {
 		s.start(id, func(ctx context.Context) error {
 			<-ctx.Done()
@@ -27,15 +27,15 @@ func TestSupervisorStopsLastPartFirst(t *testing.T) {
 		t.Fatal(err)
 	}
 	if want := []string{"mqtt", "drain", "journal"}; !slices.Equal(ended, want) {
-		t.Errorf("ended %v, want %v", ended, want)
+		t.Errorf("exited %v, want %v", ended, want)
 	}
 }
 
 func TestSupervisorReportsFirstFailure(t *testing.T) {
 	broken := errors.New("broken")
 	for want, run := range map[string]func(context.Context) error{
-		"drain: broken":          func(context.Context) error { return broken },
-		"drain: ended by itself": func(context.Context) error { return nil },
+		"drain: broken":              func(context.Context) error { return broken },
+		"drain: exited unexpectedly": func(context.Context) error { return nil },
 	} {
 		s := newSupervisor(slog.New(slog.DiscardHandler))
 		s.start(part.Journal, func(ctx context.Context) error { <-ctx.Done(); return nil })
@@ -94,7 +94,7 @@ func TestSupervisorStopsOneStage(t *testing.T) {
 		}
 		got := []part.ID{<-ended, <-ended, <-ended, <-ended}
 		if want := []part.ID{part.Status, part.Sessions, part.Relay, part.Drain}; !slices.Equal(got, want) {
-			t.Errorf("ended %v, want %v", got, want)
+			t.Errorf("exited %v, want %v", got, want)
 		}
 	})
 }

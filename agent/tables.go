@@ -13,14 +13,14 @@ import (
 	"cistern/segstore/table"
 )
 
-// tables are the tables of the MQTT server.
+// tables holds the MQTT server's tables.
 type tables struct {
 	sessions       *table.Table
-	parkedSessions *table.Table // see session.Config.Parked; nil on a site of one
-	idOwners       *table.Table // see session.Registry; data directories have it under its first name, "publishers"
-	lastValues     *table.Table // of retained messages
+	parkedSessions *table.Table // see session.Config.Parked; nil on a standalone gateway
+	idOwners       *table.Table // see session.Registry; stored on disk under its original name, "publishers"
+	lastValues     *table.Table // retained messages
 	shares         shares
-	all            []*table.Table // also those of other parts; they run as one part
+	all            []*table.Table // includes other parts' tables; they all run as one part
 }
 
 // openTables opens the tables of the MQTT server.
@@ -40,7 +40,7 @@ const retainedTable = "retained"
 // rescueDir returns the directory for retained.Config.RescueDir.
 func (a *Agent) rescueDir() string { return filepath.Join(a.config.Gateway.Data, "retained") }
 
-// openRetained opens the retained messages of the site's topics.
+// openRetained opens the site's retained messages.
 func (a *Agent) openRetained() {
 	a.tables.lastValues = a.openTable(table.Config{Name: retainedTable, MaxBytes: retained.MaxTableBytes, MaxValueBytes: retained.MaxValueBytes, Choose: retained.Choose})
 	c := retained.Config{Store: a.store, Logs: a.findLog, Report: a.mqtt.reportShortage, Metrics: a.metrics, Logger: a.log, Table: a.tables.lastValues}
@@ -53,14 +53,14 @@ func (a *Agent) openRetained() {
 	a.store.BeforeFree(a.retained.Rescue)
 }
 
-// openTable opens a table of the site. c has only the settings of this table. The table's
-// stream is made with the first value.
+// openTable opens a site-wide table. c needs only the table-specific fields. The table's stream is created on
+// the first write.
 func (a *Agent) openTable(c table.Config) *table.Table {
 	c.Records, c.Replicas, c.CreateStream = a.ingest, a.site.Replicas, a.site.MakeTable
 	return a.addTable(c)
 }
 
-// openOwnTable opens a table that only this gateway has.
+// openOwnTable opens a gateway-local table.
 func (a *Agent) openOwnTable(c table.Config) *table.Table {
 	c.Records = a.ownIngest
 	c.CreateStream = func(_ context.Context, c metadata.StreamConfig) error { return a.store.PutStream(c) }
@@ -74,11 +74,11 @@ func (a *Agent) addTable(c table.Config) *table.Table {
 	return t
 }
 
-// run keeps the tables up to date until ctx ends.
+// run keeps the tables up to date until ctx is canceled.
 func (t *tables) run(ctx context.Context) error {
 	var running sync.WaitGroup
 	for _, one := range t.all {
-		running.Go(func() { _ = one.Run(ctx) }) // it fails only when ctx ends
+		running.Go(func() { _ = one.Run(ctx) }) // fails only when ctx is canceled
 	}
 	<-ctx.Done()
 	running.Wait()

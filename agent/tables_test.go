@@ -19,8 +19,9 @@ import (
 	"cistern/segstore/batch"
 )
 
-// TestUsersStayInSite: a gateway has its site's users after a restart, but not after it has left the site. Users are never
-// in the centre, an export or a tail. Records of a stream with drain = false are not at the centre either.
+// TestUsersStayInSite checks that a gateway keeps its site's users across a restart, but not after leaving
+// the site. Users never appear upstream, in an export or in a tail. Records of a stream with drain = false do
+// not reach the upstream either.
 func TestUsersStayInSite(t *testing.T) {
 	t.Parallel()
 	w := newMoveTest(t).newGateway()
@@ -35,7 +36,7 @@ func TestUsersStayInSite(t *testing.T) {
 	}
 	for i, run := range []struct {
 		change  string
-		hasUser bool // from the run before
+		hasUser bool // from the previous run
 	}{{"in its site", false}, {"in its site", true}, {"without a site", false}, {"in a new site", false}, {"without raft.db", false}, {"under another name", false}, {"without a site", false}} {
 		for _, c := range changes {
 			if c.name == run.change {
@@ -70,12 +71,12 @@ func wantTopics(t *testing.T, upstream *kfake.Cluster, want ...string) {
 	client := newClient(t, upstream.ListenAddrs()[0])
 	topics, err := kadm.NewClient(client).ListTopics(t.Context())
 	if err != nil || !slices.Equal(topics.Names(), want) {
-		t.Errorf("topics at the centre: got %v, %v; want %v", topics.Names(), err, want)
+		t.Errorf("upstream topics: got %v, %v; want %v", topics.Names(), err, want)
 	}
 }
 
-// wantOnSite checks that the status and a tail include a stream that is not drained, and that an export includes it only
-// if the query has its name.
+// wantOnSite checks that the status and a tail include a stream that is not drained, and that an export
+// includes it only if the query names it.
 func wantOnSite(t *testing.T, a *Agent, stream string) {
 	t.Helper()
 	i := slices.IndexFunc(a.Status().Streams, func(s api.Stream) bool { return s.Name == stream })
@@ -96,7 +97,7 @@ func wantOnSite(t *testing.T, a *Agent, stream string) {
 			return nil
 		})
 		if err != nil || (exported > 0) != (q.Stream != "") {
-			t.Errorf("export %+v: got %d pieces of %s, %v; want pieces: %v", q, exported, stream, err, q.Stream != "")
+			t.Errorf("export %+v: got %d batches of %s, %v; want batches: %v", q, exported, stream, err, q.Stream != "")
 		}
 	}
 }

@@ -21,7 +21,7 @@ func (a *Agent) publish(t *testing.T, partition int32, topic, value string) {
 
 const twoPartitions = "[[stream]]\nname = 'mqtt'\npartitions = 2\n"
 
-// tailed returns the records of a tail that ends by itself.
+// tailed returns the records of a tail that terminates on its own.
 func tailed(t *testing.T, a *Agent, q api.TailQuery) (lines []string) {
 	t.Helper()
 	err := a.status.Gatherer.Tail(t.Context(), q, func(r *api.TailRecord) error {

@@ -7,8 +7,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// Tests of whole agents run in real time. So their time limits are long enough for a busy
-// computer.
+// Tests of whole agents run in real time, so their timeouts must be long enough for a busy host.
 var (
 	limits = []*time.Duration{&proposeTimeout, &normalStop.part, &normalStop.commit, &normalStop.site, &normalStop.store,
 		&powerFailStop.part, &powerFailStop.commit, &powerFailStop.site, &powerFailStop.store}
@@ -21,7 +20,7 @@ func init() {
 	}
 }
 
-// useReleasedLimits sets limits to the values of the released program until the test ends.
+// useReleasedLimits sets the given limits to their production values for the duration of the test.
 func useReleasedLimits(t *testing.T, limits ...*time.Duration) {
 	for _, d := range limits {
 		*d = releasedLimits[d]

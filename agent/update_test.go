@@ -46,7 +46,7 @@ func signedPackage(t *testing.T, dir string) (content []byte, signature string) 
 	return content, signature
 }
 
-// The agent passes a package to the installer, and has warnings for its trial and its rollback.
+// The agent passes a package to the installer, and raises warnings during the rollout and after a rollback.
 func TestUpdateWarnings(t *testing.T) {
 	dir, summary := t.TempDir(), make(chan string, 1)
 	content, signature := signedPackage(t, dir)
@@ -79,7 +79,7 @@ func TestUpdateWarnings(t *testing.T) {
 		}
 		awaitWarnings("UPGRADE_IN_PROGRESS version 1.1")
 		if s, err := api.GetUpdateState.Send(t.Context(), c); err != nil || len(s.Missing) == 0 {
-			t.Errorf("the process from before the update passes its trial: %+v, %v", s, err)
+			t.Errorf("the process from before the upgrade passes the rollout's health check: %+v, %v", s, err)
 		}
 		summary <- attempt.reason
 		awaitWarnings(attempt.want)

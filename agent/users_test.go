@@ -15,7 +15,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// passwordFile is a password file in which the hash of each password is always the same.
+// passwordFile is a password file in which a given password always has the same hash.
 type passwordFile struct {
 	t      *testing.T
 	path   string
@@ -60,8 +60,8 @@ func awaitStored(t *testing.T, a *Agent, name string) {
 	await.True(t, func() bool { return a.userStore.List(true).Find(name).Row != "" }, "%s to be stored", name)
 }
 
-// A password file controls its users until `cistern user` changes them. That holds over restarts, after the file is gone, and when
-// the standalone gateway becomes a site with operators.
+// A password file controls its users until `cistern user` changes them. This holds across restarts, after the
+// file is deleted, and when the standalone gateway becomes a site with operators.
 func TestPasswordFileIsAnInput(t *testing.T) {
 	t.Parallel()
 	f, g := newPasswordFile(t), newMoveTest(t).newGateway()
@@ -107,7 +107,8 @@ func TestPasswordFileIsAnInput(t *testing.T) {
 	}
 }
 
-// All gateways of a site have the users of one gateway's file, and the stale file of another one brings no user back.
+// All gateways in a site get the users from one gateway's file, and another gateway's stale file does not
+// bring a user back.
 func TestPasswordFilesOfSite(t *testing.T) {
 	t.Parallel()
 	first, second := newPasswordFile(t), newPasswordFile(t)

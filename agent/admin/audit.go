@@ -41,7 +41,8 @@ func (s *Server) newRecord(clients audience, r *http.Request, action string) aud
 	return record
 }
 
-// auditRoute returns the handler of a route. The record of a change is durable before the change begins.
+// auditRoute returns the handler for a route, wrapped with audit logging. The audit record of a change is
+// durable before the change starts.
 func (s *Server) auditRoute(clients audience, o *api.Route) http.Handler {
 	action := actionOf(o.Pattern)
 	serve := s.routeHandler(o)
@@ -66,7 +67,8 @@ func (s *Server) auditRoute(clients audience, o *api.Route) http.Handler {
 	})
 }
 
-// auditExport returns a handler that records each request before h returns any data. The parts of a bundle count as one.
+// auditExport returns a handler that records each request before h returns any data. The parts of a support
+// bundle are recorded as a single export.
 func (s *Server) auditExport(clients audience, action string, h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		record := s.newRecord(clients, r, action)
@@ -94,7 +96,8 @@ func queryDetails(r *http.Request) map[string]string {
 	return details
 }
 
-// requestDetails returns what the audit log has about a request: all of it, unless it may have secrets.
+// requestDetails returns the details of a request for the audit log: the whole request, unless it may contain
+// secrets.
 func requestDetails(request any) any {
 	type revision struct {
 		Revision int64 `json:"revision"`
@@ -125,7 +128,7 @@ func requestDetails(request any) any {
 	return request
 }
 
-// resultWriter notes the status of a response.
+// resultWriter records whether a response reported success or failure.
 type resultWriter struct {
 	http.ResponseWriter
 	text string // the audit.Record.Result; "" before the response
@@ -139,5 +142,5 @@ func (w *resultWriter) WriteHeader(code int) {
 	w.ResponseWriter.WriteHeader(code)
 }
 
-// Unwrap is for http.ResponseController.
+// Unwrap returns the underlying writer, for http.ResponseController.
 func (w *resultWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

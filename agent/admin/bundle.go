@@ -5,7 +5,7 @@ import (
 	"net/http"
 )
 
-// handleBundle adds the parts of a support bundle.
+// handleBundle registers a handler for each part of a support bundle.
 func (s *Server) handleBundle(mux *http.ServeMux, clients audience) {
 	for name, get := range s.Bundle {
 		mux.Handle("GET /bundle/"+name, s.auditExport(clients, "bundle", withWriteDeadline(func(w http.ResponseWriter, _ *http.Request) {
@@ -14,7 +14,7 @@ func (s *Server) handleBundle(mux *http.ServeMux, clients audience) {
 				writeError(w, http.StatusInternalServerError, err.Error())
 				return
 			}
-			_, _ = b.WriteTo(w) // fails only if the client has gone
+			_, _ = b.WriteTo(w) // fails only if the client has disconnected
 		})))
 	}
 }

@@ -9,7 +9,8 @@ import (
 	"cistern/agent/api"
 )
 
-// mergeDevices returns the list of a site, from those of its gateways. Each of them lists all devices that are away.
+// mergeDevices merges the device lists of a site's gateways into one. Every gateway lists all offline
+// devices, so those are deduplicated.
 func mergeDevices(replies []api.Reply[*api.DeviceList]) *api.DeviceList {
 	type key struct{ client, user string } // client ids are scoped by user
 	all, away, present := &api.DeviceList{Devices: []api.Device{}}, map[key]api.Device{}, map[key]bool{}
@@ -32,7 +33,7 @@ func mergeDevices(replies []api.Reply[*api.DeviceList]) *api.DeviceList {
 	all.Total += all.Offline
 	maps.DeleteFunc(away, func(k key, _ api.Device) bool { return present[k] })
 	all.Devices = slices.AppendSeq(all.Devices, maps.Values(away))
-	if len(all.Devices) < api.MaxDevices { // no list was cut
+	if len(all.Devices) < api.MaxDevices { // no list was truncated
 		all.Total, all.Offline = len(all.Devices), len(away)
 	}
 	all.Sort()
@@ -49,7 +50,8 @@ func (s *Server) devices(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, http.StatusOK, list)
 }
 
-// askForDevices returns the lists of all gateways that have not stopped. own is that of this gateway.
+// askForDevices returns the device lists of all gateways that have not left the site. own is this gateway's
+// list.
 func (s *Server) askForDevices(ctx context.Context, filter string, own *api.DeviceList) []api.Reply[*api.DeviceList] {
 	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
 	defer cancel()

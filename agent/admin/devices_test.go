@@ -11,7 +11,8 @@ import (
 	"cistern/bridge/status"
 )
 
-// Each gateway lists the devices that are away. The list of the site has them once, and not if they are refused somewhere.
+// Every gateway lists the offline devices. The merged list has each of them once, and not as offline if some
+// gateway is rejecting it.
 func TestMergeDevices(t *testing.T) {
 	list := func(problems []problem.Problem, all ...status.Device) *api.DeviceList {
 		return health.ListDevices(slices.Values(all), problems, "")

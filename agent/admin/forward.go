@@ -11,13 +11,14 @@ import (
 )
 
 const (
-	maxForwards = 8 // requests at a time; more wait
-	// forwardTimeout is for the answer of another gateway.
+	maxForwards = 8 // concurrent forwarded requests; further ones wait
+	// forwardTimeout is how long to wait for another gateway's response.
 	forwardTimeout = 5 * time.Second
 )
 
-// forward returns a handler for a path that each gateway of a site serves. A request with the parameter gateway=NAME is
-// answered by that gateway. It gets the request through its site port, without the parameter, so it does not forward it.
+// forward wraps the handler of a path that every gateway of a site serves. A request with the parameter
+// gateway=NAME is proxied to that gateway's site port. The parameter is removed first, so the request is not
+// forwarded a second time.
 func (s *Server) forward(clients audience, h http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		q := r.URL.Query()
@@ -32,7 +33,7 @@ func (s *Server) forward(clients audience, h http.HandlerFunc) http.HandlerFunc 
 			h(w, r)
 			return
 		case clients == anyNetwork:
-			writeError(w, http.StatusForbidden, "this address has only the status of its own gateway")
+			writeError(w, http.StatusForbidden, "this address only serves the status of its own gateway")
 			return
 		case err != nil:
 			writeError(w, http.StatusBadGateway, err.Error())
@@ -44,12 +45,12 @@ func (s *Server) forward(clients audience, h http.HandlerFunc) http.HandlerFunc 
 			path += "?" + q.Encode()
 		}
 		if err := s.copyResponse(r.Context(), w, to, path); err != nil {
-			writeError(w, http.StatusBadGateway, fmt.Sprintf("%s does not answer: %v", name, err))
+			writeError(w, http.StatusBadGateway, fmt.Sprintf("%s does not respond: %v", name, err))
 		}
 	}
 }
 
-// copyResponse copies the answer of another gateway to w. After an error, nothing was written.
+// copyResponse copies another gateway's response to w. If it returns an error, nothing has been written.
 func (s *Server) copyResponse(ctx context.Context, w http.ResponseWriter, from *api.Client, path string) error {
 	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
 	defer cancel()
@@ -65,6 +66,6 @@ func (s *Server) copyResponse(ctx context.Context, w http.ResponseWriter, from *
 	}
 	defer body.Close()
 	w.Header().Set("Content-Type", "application/json")
-	_, _ = io.Copy(w, io.LimitReader(body, api.MaxResponseBytes)) // fails only if one side has gone
+	_, _ = io.Copy(w, io.LimitReader(body, api.MaxResponseBytes)) // fails only if either side has disconnected
 	return nil
 }

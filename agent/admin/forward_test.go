@@ -12,7 +12,7 @@ import (
 	"cistern/bridge/status"
 )
 
-// Requests that name another gateway get its answer. That gateway does not pass them on.
+// A request that names another gateway gets that gateway's response, and is not forwarded a second time.
 func TestForward(t *testing.T) {
 	b := example()
 	b.doc.Gateway.Name, b.devices = "b", []status.Device{{Client: "press-7"}, {Client: "valve"}}
@@ -37,7 +37,7 @@ func TestForward(t *testing.T) {
 		"/status?gateway=b":               `"name": "b"`,
 		"/devices?gateway=a":              `"total": 0`,
 		"/devices?gateway=b&filter=press": `"total": 1`,
-		"/status?gateway=c":               `c does not answer: /none: no gateway is running there`,
+		"/status?gateway=c":               `c does not respond: /none: no gateway is running there`,
 		"/status?gateway=d":               "no such gateway",
 	} {
 		if code, body := get(t, "http://"+s.Addr().String()+path); !strings.Contains(body, want) || (code == http.StatusOK) != !strings.Contains(body, `"error"`) {

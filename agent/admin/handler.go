@@ -27,11 +27,11 @@ import (
 type audience int
 
 const (
-	anyNetwork  audience = iota // the TCP address, reachable from other machines: no records, no names of devices, no profiles
+	anyNetwork  audience = iota // the TCP address, reachable from other hosts: no records, device names or profiles
 	sameMachine                 // the TCP address on a loopback interface
-	loggedIn                    // the TCP address, for users who have logged in
+	loggedIn                    // the TCP address, for authenticated users
 	dataOwner                   // the unix socket
-	keyHolder                   // the site port, for clients that have the site's key
+	keyHolder                   // the site port, for clients that have the site key
 )
 
 // handler returns the handler for a listener, with the paths that its clients may use.
@@ -52,7 +52,7 @@ func (s *Server) handler(clients audience) http.Handler {
 	mux.HandleFunc("GET /health", withWriteDeadline(func(w http.ResponseWriter, _ *http.Request) { writeHealth(w, document().Health) }))
 	mux.HandleFunc("GET /metrics", withWriteDeadline(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
-		_ = WriteMetrics(w, s.Gatherer.Status(), s.Sets...) // fails only if the client has gone
+		_ = WriteMetrics(w, s.Gatherer.Status(), s.Sets...) // fails only if the client has disconnected
 	}))
 	switch clients {
 	case sameMachine:
@@ -74,14 +74,14 @@ func (s *Server) handler(clients audience) http.Handler {
 	return mux
 }
 
-// handleDetails adds the paths with the data of devices.
+// handleDetails registers the paths that expose device data.
 func (s *Server) handleDetails(mux *http.ServeMux, clients audience) {
 	mux.HandleFunc("GET /devices", withWriteDeadline(s.forward(clients, s.devices)))
 	mux.Handle("GET /tail", s.auditExport(clients, "tail", http.HandlerFunc(s.tail)))
 	mux.Handle("GET /debug/pprof/", s.auditExport(clients, "profile", http.DefaultServeMux))
 }
 
-// handleOrders adds the orders that the clients may give.
+// handleOrders registers the admin requests that the given clients may send.
 func (s *Server) handleOrders(mux *http.ServeMux, clients audience) {
 	for _, o := range api.Routes() {
 		if clients == dataOwner || clients == keyHolder || o.FromWebUI {
@@ -90,8 +90,8 @@ func (s *Server) handleOrders(mux *http.ServeMux, clients audience) {
 	}
 }
 
-// pageHandler returns the handler for browsers, with the web page and its paths. It refuses orders from the pages of other
-// web sites.
+// pageHandler returns the handler for browsers, which serves the web UI and the paths that it uses. It
+// rejects cross-origin admin requests.
 func (s *Server) pageHandler(clients audience) http.Handler {
 	mux := http.NewServeMux()
 	s.handleDetails(mux, clients)
@@ -102,13 +102,13 @@ func (s *Server) pageHandler(clients audience) http.Handler {
 	return http.NewCrossOriginProtection().Handler(mux)
 }
 
-// requireKnownHost refuses requests for foreign host names: see admission.Hosts.
+// requireKnownHost rejects requests for unknown host names; see admission.Hosts.
 func (s *Server) requireKnownHost(h http.Handler) http.Handler {
 	return admission.Hosts{Address: s.HTTP, Names: s.Hosts}.Protect(h, "hosts in [status]", s.logger())
 }
 
-// withWriteDeadline gives h WriteTimeout for its response. Tails and profiles may take
-// longer, so http.Server.WriteTimeout can't be used.
+// withWriteDeadline limits h's response to WriteTimeout. http.Server.WriteTimeout can't be used for this,
+// because tails and profiles may take longer.
 func withWriteDeadline(h http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(api.WriteTimeout))
@@ -124,7 +124,7 @@ func writeHealth(w http.ResponseWriter, active []api.ActiveWarning) {
 	writeJSON(w, code, map[string]any{"healthy": healthy, "warnings": active})
 }
 
-// tail writes committed records as they arrive, one JSON object a line.
+// tail streams committed records as they arrive, one JSON object per line.
 func (s *Server) tail(w http.ResponseWriter, r *http.Request) {
 	q, err := parseTailQuery(r.URL.Query())
 	if err != nil {
@@ -163,10 +163,10 @@ func writeJSON(w http.ResponseWriter, code int, v any) {
 	w.WriteHeader(code)
 	e := json.NewEncoder(w)
 	e.SetIndent("", "  ")
-	_ = e.Encode(v) // fails only if the client has gone
+	_ = e.Encode(v) // fails only if the client has disconnected
 }
 
-// reportPanics logs a panic of next as an incident. Package http would only write it to its debug log.
+// reportPanics logs a panic in next as an incident. Otherwise net/http would only write it to the debug log.
 func (s *Server) reportPanics(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		defer func() {
@@ -177,21 +177,22 @@ func (s *Server) reportPanics(next http.Handler) http.Handler {
 			if p != http.ErrAbortHandler {
 				s.logger().Error("status: a handler has panicked", incident.Panic.Attr(), "panic", p, "stack", string(debug.Stack()))
 			}
-			panic(http.ErrAbortHandler) // ends the connection, so that a part of a response is not taken for the whole
+			panic(http.ErrAbortHandler) // closes the connection, so that a partial response is not mistaken for a complete one
 		}()
 		next.ServeHTTP(w, r)
 	})
 }
 
-// withoutDevices returns d without client ids, users and topics. A client id is enough to disturb its device.
+// withoutDevices returns d without client IDs, user names and topics. Knowing a client ID is enough to
+// disrupt its device.
 func withoutDevices(d api.Document) *api.Document {
 	d.MQTT.Problems, d.LastReports, d.Health = nil, nil, slices.Clone(d.Health)
 	for i, w := range d.Health {
 		if slices.Contains(api.DeviceCodes, w.Code) || slices.Contains([]api.Code{api.SessionsNotStored, api.RetainedNotStored, api.UsersIgnored, api.UsersUnsigned}, w.Code) {
-			d.Health[i].Detail, d.Health[i].Subject = "`cistern status` has the names", api.Subject{}
+			d.Health[i].Detail, d.Health[i].Subject = "`cistern status` shows the names", api.Subject{}
 		}
 		if w.Device != "" && strings.Contains(d.Summary.Text, w.Device) {
-			d.Summary.Text = "`cistern status` has the verdict."
+			d.Summary.Text = "`cistern status` shows the health summary."
 		}
 	}
 	return &d
@@ -203,24 +204,24 @@ var errQuery = errors.New("bad query")
 func parseTailQuery(v url.Values) (api.TailQuery, error) {
 	q := api.TailQuery{Filter: cmp.Or(v.Get("filter"), "#"), Stream: v.Get("stream"), Follow: true}
 	if !packet.ValidFilter(q.Filter) {
-		return q, fmt.Errorf("%w: %q is not a topic filter: + stands for one level, # for all the rest, each alone between slashes", errQuery, q.Filter)
+		return q, fmt.Errorf("%w: %q is not a topic filter: + matches one level and # all remaining levels, and each must be a whole level", errQuery, q.Filter)
 	}
 	switch v.Get("from") {
 	case "beginning":
 		q.Beginning = true
 	case "", "end":
 	default:
-		return q, fmt.Errorf("%w: from is %q; allowed are beginning, end", errQuery, v.Get("from"))
+		return q, fmt.Errorf("%w: from is %q; must be beginning or end", errQuery, v.Get("from"))
 	}
 	var err error
 	if n := v.Get("n"); n != "" {
 		if q.Count, err = strconv.ParseInt(n, 10, 64); err != nil || q.Count < 0 {
-			return q, fmt.Errorf("%w: n is %q; allowed are whole numbers from 0", errQuery, n)
+			return q, fmt.Errorf("%w: n is %q; must be a non-negative integer", errQuery, n)
 		}
 	}
 	if f := v.Get("follow"); f != "" {
 		if q.Follow, err = strconv.ParseBool(f); err != nil {
-			return q, fmt.Errorf("%w: follow is %q; allowed are true, false", errQuery, f)
+			return q, fmt.Errorf("%w: follow is %q; must be true or false", errQuery, f)
 		}
 	}
 	return q, nil

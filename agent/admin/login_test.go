@@ -33,7 +33,8 @@ func serveWithLogin(t *testing.T) (s *Server, browser *http.Client, passwordFile
 	return s, &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: ca.Pool}}}, f.PasswordFile
 }
 
-// With a login, the TCP address has everything that a loopback address has, but only for users.
+// With authentication, the TCP address serves everything that a loopback address does, but only to known
+// users.
 func TestLogin(t *testing.T) {
 	s, browser, _ := serveWithLogin(t)
 	for _, test := range []struct {
@@ -66,7 +67,7 @@ func TestLogin(t *testing.T) {
 	}
 }
 
-// An open /tail ends when its user is removed or gets another password.
+// An open /tail ends when its user is removed or the password changes.
 func TestTailEndsWithItsLogin(t *testing.T) {
 	for name, change := range map[string]func(*users.File) error{
 		"removed":      func(f *users.File) error { return f.Remove("anna") },

@@ -18,7 +18,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// exposition is the text of /metrics.
+// exposition builds the response to /metrics.
 type exposition struct{ metric.Exposition }
 
 // WriteMetrics writes the metrics of d, of sets and of the process as Prometheus text.
@@ -66,7 +66,7 @@ func WriteMetrics(w io.Writer, d *api.Document, sets ...*metrics.Set) error {
 func (e *exposition) gateway(d *api.Document) {
 	e.Add("cistern_info", "Always 1; the labels identify the gateway.", 1, "name", d.Gateway.Name, "site", d.Gateway.Site, "version", d.Gateway.Version)
 	e.Add("cistern_uptime_seconds", "Time since the gateway started.", d.Gateway.UptimeSeconds)
-	for _, w := range api.Warnings { // also inactive ones, so that alerts can refer to every code
+	for _, w := range api.Warnings { // including inactive ones, so that alerts can refer to every code
 		on := slices.ContainsFunc(d.Health, func(a api.ActiveWarning) bool { return a.Code == w.Code })
 		e.Add("cistern_warning", "1 while the warning with this code is active.", on, "code", string(w.Code), "severity", string(w.Severity))
 	}
@@ -75,14 +75,14 @@ func (e *exposition) gateway(d *api.Document) {
 		failed[v.Rule] = v.Count
 	}
 	for _, rule := range invariant.Rules {
-		e.Add("cistern_assertions_failed_total", "Violations of a rule between two parts of Cistern. Each is a bug.", failed[rule], "rule", string(rule))
+		e.Add("cistern_assertions_failed_total", "Violations of an invariant between two components of Cistern. Each is a bug.", failed[rule], "rule", string(rule))
 	}
 	s := &d.Storage
-	e.Add("cistern_storage_used_bytes", "Disk space in use by the journal and packed files, including drained records that are kept while there is room.", s.UsedBytes)
+	e.Add("cistern_storage_used_bytes", "Disk space in use by the journal and packed files, including drained records that are kept while there is free space.", s.UsedBytes)
 	e.Add("cistern_storage_max_bytes", "Disk space that the journal and packed files may use.", s.MaxBytes)
 	e.Add("cistern_storage_free_bytes", "Free space of the file system.", s.FreeBytes)
 	e.Add("cistern_storage_written_bytes_total", "Bytes the journal wrote to the device.", s.BytesWritten)
-	e.Add("cistern_storage_capacity_bytes", "Disk space that a backlog can take before records may be rejected or dropped: max_bytes less reserves, or less if the file system is short of space.", s.CapacityBytes)
+	e.Add("cistern_storage_capacity_bytes", "Disk space that a backlog can use before records may be rejected or dropped: max_bytes less reserves, or less if the file system is short of space.", s.CapacityBytes)
 	e.Add("cistern_storage_backlog_bytes", "Disk space of the backlog once it is repacked, including partitions that this gateway follows.", s.BacklogBytes)
 	e.Add("cistern_storage_added_bytes_total", "Disk space that new records would take as a backlog. Its rate is the disk's growth during an outage.", s.AddedBytes)
 	digest.AddForecastMetrics(&e.Exposition, s.Forecast)
@@ -91,29 +91,29 @@ func (e *exposition) gateway(d *api.Document) {
 	e.Add("cistern_storage_repack_written_bytes_total", "Bytes written by repacking; part of the written bytes.", s.RepackWritten)
 	e.Add("cistern_storage_repacked_segments_total", "Journal segments that were repacked.", s.RepackedSegments)
 	e.Add("cistern_write_budget_bytes", "Bytes the journal may write in a day; 0 without a budget.", s.DailyWriteBudget)
-	e.Add("cistern_write_allowance_bytes", "Bytes the journal may write before confirmations wait for the write budget.", s.WriteAllowance)
-	e.Add("cistern_write_budget_throttled", "1 if confirmations waited for the write budget in the last minute.", s.WriteBudgetThrottled)
+	e.Add("cistern_write_allowance_bytes", "Bytes the journal may write before acknowledgments wait for the write budget.", s.WriteAllowance)
+	e.Add("cistern_write_budget_throttled", "1 if acknowledgments waited for the write budget in the last minute.", s.WriteBudgetThrottled)
 	e.Add("cistern_possible_duplicate_records", "Records that may have arrived upstream twice or out of order, since the last `cistern dismiss`.", d.Unproven.Records())
 	e.Add("cistern_mqtt_connections", "Open connections of MQTT clients.", d.MQTT.Clients)
 	if d.Kafka != nil {
 		e.Add("cistern_kafka_connections", "Open connections of Kafka clients.", d.Kafka.Clients)
 	}
-	e.Add("cistern_commits_total", "Groups committed to the journal: one write and one flush each.", s.Commits)
+	e.Add("cistern_commits_total", "Group commits to the journal: one write and one flush each.", s.Commits)
 }
 
 func (e *exposition) uplink(u *status.Uplink) {
-	e.Add("cistern_uplink_up", "1 while the centre is connected.", u.State == status.UplinkUp)
+	e.Add("cistern_uplink_up", "1 while the uplink is connected.", u.State == status.UplinkUp)
 	e.Add("cistern_uplink_round_trip_seconds", "Time that a small request to the upstream took when the uplink connected; 0 if not known.", u.RoundTripSeconds)
-	e.Add("cistern_drained_records_total", "Records the centre has acknowledged.", u.Records)
-	e.Add("cistern_drained_bytes_total", "Stored bytes the centre has acknowledged.", u.Bytes)
+	e.Add("cistern_drained_records_total", "Records the upstream has acknowledged.", u.Records)
+	e.Add("cistern_drained_bytes_total", "Stored bytes the upstream has acknowledged.", u.Bytes)
 	e.Add("cistern_uplink_resent_records_total", "Records sent again although the upstream MQTT broker may already have had them.", u.Resent)
 	e.Add("cistern_uplink_reordered_records_total", "Records that the upstream MQTT broker accepted ahead of an earlier one of their topic.", u.Reordered)
-	e.Add("cistern_uplink_expired_records_total", "Records that a bridge has not sent, since their message expiry interval was over.", u.Expired)
+	e.Add("cistern_uplink_expired_records_total", "Records that a bridge did not send because their message expiry interval had passed.", u.Expired)
 	if u.Kind != "" {
-		e.Add("cistern_uplink_mode", "Always 1; the labels have the kind of centre and the method against duplicate records.", 1, "kind", u.Kind, "mode", u.Mode)
+		e.Add("cistern_uplink_mode", "Always 1; the labels give the kind of upstream and the deduplication method.", 1, "kind", u.Kind, "mode", u.Mode)
 	}
 	if p := u.Pacing; p != nil {
-		e.Add("cistern_uplink_open", "1 while schedule, daily budget and ramp-up let records leave.", p.Open)
+		e.Add("cistern_uplink_open", "1 while schedule, daily budget and ramp-up allow records to be sent.", p.Open)
 		e.Add("cistern_uplink_limit_bytes_per_second", "Current limit of the uplink's rate; 0 is no limit.", p.BytesPerSecond)
 		e.Add("cistern_uplink_today_bytes", "Bytes of the uplink's IP packets today, in both directions, by local time.", p.BytesToday)
 		e.Add("cistern_uplink_daily_budget_bytes", "Daily budget for the bytes of the uplink's IP packets; 0 is no limit.", p.DailyBytes)
@@ -136,35 +136,35 @@ func (e *exposition) downlink(s *status.Downlink) {
 	if s == nil {
 		return
 	}
-	const finished, help = "cistern_commands_finished_total", "Commands from upstream that have reached a final state. All gateways of a site have the same numbers."
+	const finished, help = "cistern_commands_finished_total", "Commands from upstream that have reached a final state. All gateways of a site report the same values."
 	e.Add(finished, help, s.Delivered, "state", string(downlink.Delivered))
 	e.Add(finished, help, s.Expired, "state", string(downlink.Expired))
 	e.Add(finished, help, s.Rejected, "state", string(downlink.Rejected))
 	e.Add(finished, help, s.Unknown, "state", string(downlink.Unknown))
-	e.Add("cistern_commands_pending", "Commands that the site has stored, and whose addressee has not acknowledged them yet.", s.Pending)
+	e.Add("cistern_commands_pending", "Commands that the site has stored, and that their recipient has not acknowledged yet.", s.Pending)
 	e.Add("cistern_commands_reading", "1 while this gateway reads the commands from Kafka.", s.Reading)
 }
 
 // discarded adds the number of records that a partition has discarded for a reason. docs/metrics.md explains the reasons.
 func (e *exposition) discarded(reason string, records int64, labels []string) {
 	const help = "Records that were discarded, by reason. Do not sum over all reasons: " +
-		"missed_by_drain counts records again that were dropped_by_policy or lost_on_disk."
+		"missed_by_drain recounts records that were dropped_by_policy or lost_on_disk."
 	e.Add("cistern_records_discarded_total", help, records, append(labels, "reason", reason)...)
 }
 
 func (e *exposition) partition(p *api.Partition, labels []string) {
 	e.discarded("dropped_by_policy", p.Dropped, labels)
 	e.discarded("lost_on_disk", p.Lost, labels)
-	e.Add("cistern_records_dead_lettered_total", "Records put in quarantine: refused by the centre or damaged.", p.DeadLettered, labels...)
+	e.Add("cistern_records_dead_lettered_total", "Records put in the dead-letter queue because the upstream rejected them or they are damaged.", p.DeadLettered, labels...)
 	e.Add("cistern_start_offset", "First offset that is still stored.", p.StartOffset, labels...)
-	e.Add("cistern_high_watermark", "Offset below which every record is confirmed.", p.HighWatermark, labels...)
+	e.Add("cistern_high_watermark", "Offset below which every record is acknowledged.", p.HighWatermark, labels...)
 }
 
 func (e *exposition) backlog(p *api.Partition, labels []string) {
-	e.Add("cistern_drained_offset", "Offset below which every record has reached the centre; -1 if this gateway does not drain the partition.", p.Cursor, labels...)
-	e.Add("cistern_backlog_records", "Records that are waiting: confirmed, and to be sent to the centre.", p.Backlog.Records, labels...)
+	e.Add("cistern_drained_offset", "Offset below which every record has reached the upstream; -1 if this gateway does not drain the partition.", p.Cursor, labels...)
+	e.Add("cistern_backlog_records", "Acknowledged records that have not been sent upstream yet.", p.Backlog.Records, labels...)
 	e.Add("cistern_backlog_bytes", "Size of the backlog's record batches. This is not its disk space: see cistern_storage_backlog_bytes.", p.Backlog.Bytes, labels...)
-	e.Add("cistern_backlog_oldest_age_seconds", "Age of the oldest waiting record; -1 without any.", p.Backlog.OldestSeconds, labels...)
+	e.Add("cistern_backlog_oldest_age_seconds", "Age of the oldest record in the backlog; -1 if it is empty.", p.Backlog.OldestSeconds, labels...)
 }
 
 // drain adds the metrics of a partition that this gateway drains.
@@ -173,13 +173,13 @@ func (e *exposition) drain(p *status.PartitionDrain, labels []string) {
 	e.Add("cistern_drain_falling_behind", "1 while the partition's backlog keeps growing although it is being drained.", p.Behind != nil, labels...)
 	e.discarded("skipped_by_operator", p.Skipped, labels)
 	e.discarded("missed_by_drain", p.Missed, labels)
-	e.Add("cistern_records_restamped_total", "Records that have lost their timestamps, since the upstream topic would reject, delete or restamp them.", p.Restamped, labels...)
+	e.Add("cistern_records_restamped_total", "Records whose timestamps were replaced because the upstream topic would reject, delete or restamp them.", p.Restamped, labels...)
 	e.discarded("unclean_election", p.Abandoned, labels)
-	e.Add("cistern_drain_batches_resent_total", "Batches that were sent to the centre again.", p.Resent, labels...)
+	e.Add("cistern_drain_batches_resent_total", "Batches that were sent upstream again.", p.Resent, labels...)
 	if len(p.Flows) == 0 {
 		return
 	}
-	left := map[status.FlowKind]int64{} // sums, since there can be several backfills
+	left := map[status.FlowKind]int64{} // summed, because there can be several backfills
 	for _, f := range p.Flows {
 		left[f.Kind] += f.Lag
 	}
@@ -189,9 +189,9 @@ func (e *exposition) drain(p *status.PartitionDrain, labels []string) {
 }
 
 func (e *exposition) replication(r *api.Replication, labels []string) {
-	e.Add("cistern_partition_unclean_elections_total", "Unclean elections of the partition in all time; each can lose records.", r.Unclean, labels...)
+	e.Add("cistern_partition_unclean_elections_total", "Total unclean elections of the partition; each can lose records.", r.Unclean, labels...)
 	e.Add("cistern_partition_leader", "1 if this gateway leads the partition.", r.Role == api.RoleLeader, labels...)
-	e.Add("cistern_partition_leader_epoch", "The leader's epoch; it rises with every change of leader.", r.LeaderEpoch, labels...)
+	e.Add("cistern_partition_leader_epoch", "The leader's epoch; it increases with every change of leader.", r.LeaderEpoch, labels...)
 	e.Add("cistern_partition_leaderless", "1 while the partition has no leader.", r.Leader == "", labels...)
 	e.Add("cistern_partition_replicas", "Replicas of the partition.", len(r.Replicas), labels...)
 	e.Add("cistern_partition_isr", "In-sync replicas of the partition.", len(r.ISR), labels...)
@@ -202,9 +202,9 @@ func (e *exposition) replication(r *api.Replication, labels []string) {
 }
 
 func (e *exposition) parked(p *api.Parked, labels ...string) {
-	e.Add("cistern_parked_records", "Confirmed records that wait on this gateway's flash for their leader.", p.Records, labels...)
-	e.Add("cistern_parked_unacked_records", "Records in this gateway's memory that are not confirmed to their devices yet.", p.Unacked, labels...)
-	e.Add("cistern_parked_oldest_age_seconds", "Age of the oldest record that waits for its leader; -1 if no record waits.", p.OldestSeconds, labels...)
+	e.Add("cistern_parked_records", "Acknowledged records that are parked on this gateway's disk until their leader accepts them.", p.Records, labels...)
+	e.Add("cistern_parked_unacked_records", "Records in this gateway's memory that have not been acknowledged to their devices yet.", p.Unacked, labels...)
+	e.Add("cistern_parked_oldest_age_seconds", "Age of the oldest parked record; -1 if there is none.", p.OldestSeconds, labels...)
 }
 
 func (e *exposition) site(s *api.Site) {
@@ -216,19 +216,19 @@ func (e *exposition) site(s *api.Site) {
 		e.Add("cistern_site_members", "Gateways of the site by the state that gossip reports here.", count[state], "state", state)
 	}
 	self := s.Self()
-	e.Add("cistern_site_quorum", "1 while a majority of the site's voters is in touch.", s.Quorum.HasQuorum)
-	e.Add("cistern_site_quorum_term", "Raft's term; it rises with every election of a controller.", s.Quorum.Term)
-	e.Add("cistern_site_fenced", "1 while the site treats this gateway as dead.", self != nil && self.Fenced)
-	e.Add("cistern_gossip_health_score", "0 while this gateway answers in time; higher if it is slow.", s.HealthScore)
+	e.Add("cistern_site_quorum", "1 while a majority of the site's voters is reachable.", s.Quorum.HasQuorum)
+	e.Add("cistern_site_quorum_term", "Raft's term; it increases with every election of a controller.", s.Quorum.Term)
+	e.Add("cistern_site_fenced", "1 while the site treats this gateway as down.", self != nil && self.Fenced)
+	e.Add("cistern_gossip_health_score", "0 while this gateway responds in time; higher if it is slow.", s.HealthScore)
 	e.Add("cistern_isr_changes_total", "ISR changes that this gateway requested as a leader.", s.ISRChanges)
 	e.Add("cistern_elections_total", "Elections that made this gateway the leader of a partition.", s.Elections)
-	e.Add("cistern_records_repaired_total", "Records that flash lost here and that were restored from another replica.", s.Repaired)
-	e.Add("cistern_scrubbed_bytes_total", "Bytes of records that were read only to check the flash.", s.Scrubbed)
-	e.Add("cistern_repair_pending_ranges", "Ranges of records that flash lost here and that are not restored yet.", len(s.Repairing))
-	e.Add("cistern_batches_parked_total", "Batches stored on this gateway's flash because their leader did not take them.", s.Parking.Parked)
-	e.Add("cistern_batches_handed_off_total", "Parked batches that their leader has taken.", s.Parking.HandedOff)
+	e.Add("cistern_records_repaired_total", "Records lost on this gateway's disk and restored from another replica.", s.Repaired)
+	e.Add("cistern_scrubbed_bytes_total", "Bytes of records that were read only to check the disk.", s.Scrubbed)
+	e.Add("cistern_repair_pending_ranges", "Ranges of records lost on this gateway's disk and not yet restored.", len(s.Repairing))
+	e.Add("cistern_batches_parked_total", "Batches stored on this gateway's disk because their leader did not accept them.", s.Parking.Parked)
+	e.Add("cistern_batches_handed_off_total", "Parked batches that their leader has accepted.", s.Parking.HandedOff)
 	e.Add("cistern_batches_resent_total", "Batches that were sent to a leader again after an error.", s.Parking.Resent)
-	e.Add("cistern_parked_lost_records_total", "Parked records that flash lost.", s.Parking.Lost)
+	e.Add("cistern_parked_lost_records_total", "Parked records that were lost on disk.", s.Parking.Lost)
 }
 
 func (e *exposition) board(b *api.Board) {
@@ -236,19 +236,19 @@ func (e *exposition) board(b *api.Board) {
 		d := &b.Disks[i]
 		labels := []string{"device", d.Device, "id", d.ID(), "kind", d.Kind}
 		if d.ID() != "" {
-			e.Add("cistern_disk_written_bytes_total", "Bytes written to the card or disk as counted by gateways on this data folder, over restarts.", d.WrittenTotal, labels...)
+			e.Add("cistern_disk_written_bytes_total", "Bytes written to the disk, as counted by gateways using this data directory, across restarts.", d.WrittenTotal, labels...)
 		}
-		e.Add("cistern_disk_written_since_boot_bytes", "Bytes written to the card or disk since the board was started.", d.BytesWritten, labels...)
+		e.Add("cistern_disk_written_since_boot_bytes", "Bytes written to the disk since the board booted.", d.BytesWritten, labels...)
 		if v := d.Recent.PerDay(); v >= 0 {
-			e.Add("cistern_disk_daily_written_bytes", "Bytes written to the card or disk a day, measured over the last one to two days of running.", v, labels...)
+			e.Add("cistern_disk_daily_written_bytes", "Bytes written to the disk per day, measured over the last one to two days of uptime.", v, labels...)
 		}
 		if life := d.LifeUsed(); life > 0 {
-			e.Add("cistern_disk_life_used_ratio", "Used life of an eMMC by its own count, in steps of 0.1. It is 1.1 once the rated life is exceeded.", float64(life)/100, labels...)
+			e.Add("cistern_disk_life_used_ratio", "Fraction of an eMMC's life that is used, by its own estimate, in steps of 0.1. It is 1.1 once the rated life is exceeded.", float64(life)/100, labels...)
 		}
 		if level := 1 + slices.Index([]string{hardware.PreEOLNormal, hardware.PreEOLWarning, hardware.PreEOLUrgent}, d.PreEOL); level > 0 {
 			e.Add("cistern_disk_pre_eol", "Spare blocks that an eMMC has used: 1 is less than 80 %, 2 is 80 % or more, 3 is 90 % or more.", level, labels...)
 		}
-		e.Add("cistern_disk_write_protected", "1 if the card or disk refuses writes.", d.WriteProtected, labels...)
+		e.Add("cistern_disk_write_protected", "1 if the disk is write-protected.", d.WriteProtected, labels...)
 	}
 	for _, t := range b.Temperatures {
 		e.Add("cistern_board_temperature_celsius", "Temperature of the board's sensors.", t.Celsius, "zone", t.Zone, "type", t.Type)
@@ -257,9 +257,9 @@ func (e *exposition) board(b *api.Board) {
 		e.Add("cistern_board_under_voltage", "1 while the supply voltage is too low.", s.UnderVoltage)
 		e.Add("cistern_board_under_voltage_since_start", "1 if the supply voltage was too low at any time since the gateway started.", s.UnderVoltageSinceStart)
 	}
-	e.Add("cistern_board_problems", "Number of configured parts of the board that don't work.", len(b.Problems))
+	e.Add("cistern_board_problems", "Number of configured board components that are not working.", len(b.Problems))
 	if p := b.PowerFail; p != nil {
 		e.Add("cistern_power_fail_clean_seconds", "Time from the last report of the power-fail line until all data was written.", p.CleanSeconds)
-		e.Add("cistern_power_fail_clean", "1 if all data was written before the power was gone, at the last power failure.", p.Clean)
+		e.Add("cistern_power_fail_clean", "1 if all data was written before the power was lost, at the last power failure.", p.Clean)
 	}
 }

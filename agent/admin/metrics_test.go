@@ -80,7 +80,7 @@ func TestSiteMetrics(t *testing.T) {
 		`cistern_parked_unacked_records{stream="mqtt"} 7`, `cistern_parked_oldest_age_seconds{stream="mqtt"} 1.5`,
 	)
 	if out := metricsOf(t, &example().doc); strings.Contains(out, "\ncistern_partition_leader{") || strings.Contains(out, "\ncistern_site_") {
-		t.Error("a gateway without a site has metrics of a site")
+		t.Error("a standalone gateway has site metrics")
 	}
 }
 

@@ -10,7 +10,7 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// requireOperator rejects the admin requests of clients that are no operators.
+// requireOperator rejects admin requests from clients that are not operators.
 func (s *Server) requireOperator(mux *http.ServeMux) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, pattern := mux.Handler(r)
@@ -27,12 +27,12 @@ func (s *Server) requireOperator(mux *http.ServeMux) http.Handler {
 	})
 }
 
-// peer is the address of a client, with what its connection proves about it. netutil.LimitListener wraps connections, but not their
-// addresses.
+// peer is a client's address together with the identity that its connection proves. The identity travels in
+// the address because netutil.LimitListener wraps connections, but not their addresses.
 type peer struct {
 	net.Addr
-	tls tls.ConnectionState // at the site port
-	uid int                 // at the unix socket; -1 if it is not known
+	tls tls.ConnectionState // set on the site port
+	uid int                 // set on the unix socket; -1 if unknown
 }
 
 // peerListener accepts connections whose RemoteAddr is a peer.

@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/transport"
 )
 
-// The site's key alone, which is on every card, is only enough for orders between gateways.
+// The site key is on every gateway's disk, so by itself it only authorizes requests between gateways.
 func TestOrdersNeedOperator(t *testing.T) {
 	r := startRemote(t, nil)
 	guest := clientOf(t, r.port.Addr().String(), r.key, nil)
@@ -23,12 +23,12 @@ func TestOrdersNeedOperator(t *testing.T) {
 		method, path, _ := strings.Cut(pattern, " ")
 		for name, c := range map[string]*api.Client{"site's key": guest, "operator's key": r.client(t, r.key)} {
 			mayPass := name == "operator's key" || method == http.MethodGet || slices.Contains(betweenGateways, pattern)
-			body, err := c.Request(t.Context(), method, path, []byte("not an order"))
+			body, err := c.Request(t.Context(), method, path, []byte("not a request"))
 			if err == nil {
 				body.Close()
 			}
 			if rejected := err != nil && err.Error() == operator.ErrNoKey.Error(); rejected == mayPass {
-				t.Errorf("%s with the %s: got %v, want refused = %t", pattern, name, err, !mayPass)
+				t.Errorf("%s with the %s: got %v, want rejected = %t", pattern, name, err, !mayPass)
 			}
 		}
 	}
@@ -37,8 +37,8 @@ func TestOrdersNeedOperator(t *testing.T) {
 	}
 }
 
-// The thief of a card can pose as a gateway, and connect to another one at the same time. The operator's order ends at the
-// thief's gateway: what the thief sends to the other one is refused.
+// Someone who steals a disk can pose as a gateway and relay an operator's connection to a real gateway. The
+// operator's proof is only valid at the thief's gateway, so the real one rejects the relayed request.
 func TestOperatorBehindThief(t *testing.T) {
 	r := startRemote(t, nil)
 	thief, err := transport.Listen("127.0.0.1:0", r.key, "gateway-1")
@@ -60,10 +60,10 @@ func TestOperatorBehindThief(t *testing.T) {
 	go relay(toGateway, fromOperator)
 	go relay(fromOperator, toGateway)
 	if err := <-sent; err == nil || !strings.Contains(err.Error(), "is not one of this gateway's") {
-		t.Errorf("the order through the thief's gateway: got %v, want a refusal", err)
+		t.Errorf("request through the thief's gateway: got %v, want a rejection", err)
 	}
 	if r.evacuated.Load() {
-		t.Error("the gateway has carried out the order")
+		t.Error("the gateway executed the request")
 	}
 }
 

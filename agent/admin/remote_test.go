@@ -36,7 +36,7 @@ type remoteServer struct {
 	evacuated atomic.Bool
 }
 
-// startRemote runs a remoteServer. change may be nil; otherwise it is called before the start.
+// startRemote runs a remoteServer. If change is not nil, it is called before the server starts.
 func startRemote(t *testing.T, change func(*Server)) *remoteServer {
 	t.Helper()
 	r := &remoteServer{}
@@ -75,13 +75,13 @@ func startRemote(t *testing.T, change func(*Server)) *remoteServer {
 	return r
 }
 
-// client returns a client that has the site key in key, and the operator's key.
+// client returns a client that uses the given site key and the operator's key.
 func (r *remoteServer) client(t *testing.T, key sitekey.Key) *api.Client {
 	t.Helper()
 	return clientOf(t, r.port.Addr().String(), key, r.operator)
 }
 
-// clientOf returns a client for the site port with that address. by may be nil.
+// clientOf returns a client for the site port at address. by may be nil.
 func clientOf(t *testing.T, address string, key sitekey.Key, by *operator.Key) *api.Client {
 	t.Helper()
 	d, err := operator.NewDialer(by, []sitekey.Key{key})
@@ -95,7 +95,7 @@ func TestRemoteClient(t *testing.T) {
 	c := r.client(t, r.key)
 	d, err := c.Status(t.Context())
 	if err != nil || d.Streams[0].Partitions[0].HighWatermark != 17 {
-		t.Fatalf("status: got %+v, %v; want the one of the gateway", d, err)
+		t.Fatalf("status: got %+v, %v; want the gateway's status", d, err)
 	}
 	var seen []string
 	if err := c.Tail(t.Context(), api.TailQuery{Filter: "#", Count: 2}, func(r *api.TailRecord) error {
@@ -146,7 +146,7 @@ func TestRemoteClientWithoutKey(t *testing.T) {
 	}
 }
 
-// The client's error shows that the address has no gateway, or an old one.
+// The client's error tells whether there is no gateway at the address, or one that is too old.
 func TestRemoteClientWithoutGateway(t *testing.T) {
 	key, err := sitekey.Generate()
 	await.NoError(t, err)
@@ -188,8 +188,8 @@ func (b *blockedGateway) Status() *api.Document {
 	return b.gateway.Status()
 }
 
-// Connections above maxRemotes wait, and above port.MaxPending the port closes them. The waiting
-// ones are served when others have ended.
+// Connections beyond maxRemotes wait, and beyond transport.MaxPending the port closes them. Waiting
+// connections are served when others close.
 func TestRemoteConnectionLimit(t *testing.T) {
 	s := &blockedGateway{gateway: example(), release: make(chan struct{})}
 	r := startRemote(t, func(server *Server) { server.Gatherer = s })
@@ -213,9 +213,9 @@ func TestRemoteConnectionLimit(t *testing.T) {
 	for range maxRemotes {
 		send()
 	}
-	await.True(t, func() bool { return s.calls.Load() == maxRemotes }, "remotesMax requests to be served")
-	// The port closes one of these connections. It need not be the last one, since handshakes can
-	// end in another order.
+	await.True(t, func() bool { return s.calls.Load() == maxRemotes }, "maxRemotes requests to be served")
+	// The port closes one of these connections. It need not be the last one, because handshakes can complete
+	// in any order.
 	for range transport.MaxPending + 1 {
 		send()
 	}
@@ -227,7 +227,7 @@ func TestRemoteConnectionLimit(t *testing.T) {
 		t.Errorf("got %d requests served at once, want %d", n, maxRemotes)
 	}
 	close(s.release)
-	await.True(t, func() bool { return responded.Load() == maxRemotes+transport.MaxPending }, "the waiting requests to be answered")
+	await.True(t, func() bool { return responded.Load() == maxRemotes+transport.MaxPending }, "the waiting requests to be served")
 	await.True(t, func() bool {
 		_, err := r.client(t, r.key).Status(t.Context())
 		return err == nil

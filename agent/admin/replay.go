@@ -11,8 +11,9 @@ import (
 	"cistern/agent/api"
 )
 
-// ReplayFunc carries out a ReplayRequest, and calls report at least once in ReplayInterval, and before it returns. It returns an
-// error without a report if it can't begin. Records that were not sent are no error: see status.ReplayProgress.Problems.
+// ReplayFunc executes a ReplayRequest. It calls report at least once per ReplayInterval, and once more before
+// it returns. If the replay can't start, it returns an error without calling report. Records that could not
+// be sent are not an error; see status.ReplayProgress.Problems.
 type ReplayFunc func(ctx context.Context, r api.ReplayRequest, report func(api.ReplayProgress)) error
 
 var errReplayStopped = errors.New("the gateway is stopping")
@@ -39,7 +40,7 @@ func (s *Server) replay(w http.ResponseWriter, r *http.Request) {
 	}
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	err := s.Replay(ctx, request, func(p api.ReplayProgress) { write(api.ReplayLine{Progress: &p}) })
-	if err != nil && ctx.Err() != nil { // or the client has gone, and reads no error
+	if err != nil && ctx.Err() != nil { // or the client has disconnected, in which case nobody reads the error
 		err = errReplayStopped
 	}
 	switch {

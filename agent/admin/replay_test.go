@@ -22,7 +22,7 @@ func TestReplayIsNotServedOverTCP(t *testing.T) {
 	}
 }
 
-// A response that ends without its last line is no success, whatever the last report says.
+// A response that ends without its final line is a failure, whatever the last report says.
 func TestReplayWithBrokenConnection(t *testing.T) {
 	r := startRemote(t, func(s *Server) {
 		s.Replay = func(_ context.Context, _ api.ReplayRequest, report func(api.ReplayProgress)) error {

@@ -44,7 +44,7 @@ func (s *Server) serveJSON(route *api.Route, w http.ResponseWriter, r *http.Requ
 	maxBytes := cmp.Or(route.MaxBytes, api.DefaultMaxRequestBytes)
 	request, err := route.Decode(func(into any) error { return readOrder(w, r, into, maxBytes) })
 	if err != nil && r.Method == http.MethodPost {
-		writeError(w, http.StatusBadRequest, fmt.Sprintf("bad order: %v", err))
+		writeError(w, http.StatusBadRequest, fmt.Sprintf("bad request: %v", err))
 		return
 	}
 	do, ok := s.handlers[route]
@@ -67,8 +67,8 @@ func (s *Server) serveJSON(route *api.Route, w http.ResponseWriter, r *http.Requ
 	writeJSON(w, http.StatusOK, response)
 }
 
-// readOrder decodes the body of r into request, within ReadTimeout. An unknown field is an error: a newer command may
-// request something that this version can't do.
+// readOrder decodes the body of r into request, within ReadTimeout. An unknown field is an error, because a
+// newer CLI may be asking for something that this version can't do.
 func readOrder(w http.ResponseWriter, r *http.Request, request any, maxBytes int64) error {
 	control := http.NewResponseController(w)
 	_ = control.SetReadDeadline(time.Now().Add(api.ReadTimeout))
@@ -76,14 +76,14 @@ func readOrder(w http.ResponseWriter, r *http.Request, request any, maxBytes int
 	body.DisallowUnknownFields()
 	err := body.Decode(request)
 	if err == nil || errors.Is(err, io.EOF) {
-		// Clear the deadline. net/http goes on reading to detect that the client has
-		// closed the connection, and would cancel the order if that read timed out.
+		// Clear the deadline. net/http keeps reading to detect when the client closes the connection, and
+		// would cancel the request if that read timed out.
 		_ = control.SetReadDeadline(time.Time{})
 	}
 	return err
 }
 
-// needsOperator reports whether clients of the site port need an operator's key for a pattern of the server.
+// needsOperator reports whether clients of the site port need an operator key for the given mux pattern.
 func needsOperator(pattern string) bool {
 	if r := api.RouteOf(pattern); r != nil && r.BetweenGateways {
 		return false

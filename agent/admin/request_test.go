@@ -14,7 +14,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// roundTrip sends an order to a handler that returns answer, and returns the answer that the client gets.
+// roundTrip sends request to a handler that returns response, and returns the response that the client
+// receives.
 func roundTrip[Request, Response any](t *testing.T, o api.Order[Request, Response], request Request, response Response) Response {
 	t.Helper()
 	s, _ := start(t, example(), func(s *Server) {
@@ -60,7 +61,7 @@ func TestOrders(t *testing.T) {
 	}
 }
 
-// Commands and gateways of other versions rely on these paths and errors.
+// CLIs and gateways of other versions rely on these paths and errors.
 func TestOrdersWithoutHandlers(t *testing.T) {
 	s, _ := start(t, example())
 	c := api.NewClient(s.Socket)
@@ -87,13 +88,13 @@ func TestBadOrders(t *testing.T) {
 	})
 	c := api.NewClient(s.Socket)
 	if err := api.RemoveMember.Send(t.Context(), c, api.MemberOrder{Name: "x"}); err == nil || err.Error() != "no such gateway: x" {
-		t.Errorf("got %v, want the error of the handler", err)
+		t.Errorf("got %v, want the handler's error", err)
 	}
 	for name, body := range map[string]string{
 		"not JSON": "name=a", "too long": `{"name":"` + strings.Repeat("a", api.DefaultMaxRequestBytes) + `"}`, "unknown field": `{"name":"a","soon":true}`, "empty": "",
 	} {
-		if _, err := c.Request(t.Context(), http.MethodPost, "/site/remove", []byte(body)); err == nil || !strings.HasPrefix(err.Error(), "bad order: ") {
-			t.Errorf("%s: got %v, want a bad order", name, err)
+		if _, err := c.Request(t.Context(), http.MethodPost, "/site/remove", []byte(body)); err == nil || !strings.HasPrefix(err.Error(), "bad request: ") {
+			t.Errorf("%s: got %v, want a bad request", name, err)
 		}
 	}
 	if _, err := c.Get(t.Context(), "/site/remove"); err == nil || !strings.Contains(err.Error(), "405") {
@@ -101,7 +102,8 @@ func TestBadOrders(t *testing.T) {
 	}
 }
 
-// The web page on this machine can pause the drain. The TCP address takes no other order, and none from other web pages.
+// The web UI on the same host can pause the drain. The TCP address accepts no other admin request, and no
+// cross-origin ones.
 func TestOrdersOverTCP(t *testing.T) {
 	s, _ := start(t, example(), func(s *Server) {
 		api.PauseDrain.Handle(s, func(context.Context, api.PauseOrder) (api.PauseResponse, error) { return api.PauseResponse{}, nil })

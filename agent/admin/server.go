@@ -24,49 +24,49 @@ import (
 	"cistern/bridge/netutil/admission"
 )
 
-// Limits of the server, so that it takes little memory and time from the journal.
+// These limits keep the server from taking much memory or time away from the journal.
 const (
 	maxHeaderBytes = 8 << 10
 	idleTimeout    = 60 * time.Second
 	maxConnections = 64 // per listener
-	maxRemotes     = 16 // connections through the site port; more wait in port.Listener
+	maxRemotes     = 16 // connections through the site port; further ones wait in its listener
 	maxTails       = 4
-	maxImports     = 1 // chunks at a time, each of them in memory
+	maxImports     = 1 // concurrent chunks; each is held in memory
 	maxUpdates     = 1
 	stopTimeout    = time.Second
 )
 
-// Gatherer provides the data that a Server serves. It must allow concurrent calls.
+// Gatherer provides the data that a Server serves. It must be safe for concurrent use.
 type Gatherer interface {
 	// Status returns the gateway's current state.
 	Status() *api.Document
 	// Devices returns the MQTT clients that match a filter; see health.ListDevices.
 	Devices(filter string) *api.DeviceList
-	// Tail calls emit for each committed record that matches q, in the order of
-	// each partition, until ctx is done, emit fails, or q.Count is reached.
+	// Tail calls emit for each committed record that matches q, in order per partition, until ctx is done,
+	// emit fails, or q.Count is reached.
 	Tail(ctx context.Context, q api.TailQuery, emit func(*api.TailRecord) error) error
 }
 
-// Server serves a gateway's state and takes orders for it. See the package comment.
+// Server serves a gateway's state and accepts admin requests for it. See the package comment.
 type Server struct {
 	Socket   string           // path of the unix socket; "" for none
 	HTTP     string           // TCP address; "" for none
-	Hosts    []string         // further names of HTTP, see admission.Hosts
-	Login    *basicauth.Guard // of users at the TCP address; nil if clients there need none
+	Hosts    []string         // additional host names for HTTP; see admission.Hosts
+	Login    *basicauth.Guard // authenticates users of the TCP address; nil to disable
 	Gatherer Gatherer
-	Remote   net.Listener // connections of clients that have proved to have the site's key; may be nil
+	Remote   net.Listener // connections from clients that have proved they have the site key; may be nil
 
-	// AdmitOperator returns the operator behind a connection of Remote: see operator.Authenticator.
+	// AdmitOperator returns the operator behind a connection from Remote; see operator.Authenticator.
 	AdmitOperator func(tls.ConnectionState) (operator.PublicKey, error)
 
-	// Identify names the client behind a connection of Remote for the audit log. It may be nil.
+	// Identify names the client behind a connection from Remote, for the audit log. It may be nil.
 	Identify func(tls.ConnectionState) string
 	Audit    *audit.Log // may be nil
 
 	Layers func() config.Layers // see api.Client.Layers; may be nil
 
-	// Gateway returns a client for another gateway of the site, or nil for the name of this gateway. If Gateway is nil, the
-	// server answers for all names itself.
+	// Gateway returns a client for another gateway of the site, or nil if name is this gateway. If Gateway is
+	// nil, the server never forwards requests.
 	Gateway func(name string) (*api.Client, error)
 
 	// ReceiveUpdate is upgrade.System.Receive, or nil if the gateway does not run from the Debian package.
@@ -74,18 +74,18 @@ type Server struct {
 
 	Transfer RecordTransfer // for exports and imports
 	Replay   ReplayFunc     // may be nil
-	Page     http.Handler   // the web page and its data; see package webui. May be nil
-	Sets     []*metrics.Set // further counters for /metrics
+	Page     http.Handler   // the web UI and its data (see package webui); may be nil
+	Sets     []*metrics.Set // additional counters for /metrics
 
-	ReportEvery time.Duration // announced by the Reports that the server makes
+	ReportEvery time.Duration // the interval announced in the Reports that the server builds
 
 	Bundle map[string]func(io.Writer) error // parts of a support bundle, by name
 
 	Log *slog.Logger
 
 	handlers  map[*api.Route]api.Handler // see Register
-	stopWait  time.Duration              // for requests under way when the server stops; 0 means stopTimeout
-	tails     chan struct{}              // semaphore, as the next three: one element for each request under way
+	stopWait  time.Duration              // how long to wait for in-flight requests on shutdown; 0 means stopTimeout
+	tails     chan struct{}              // a semaphore, like the next three: one element per in-flight request
 	forwards  chan struct{}
 	imports   chan struct{}
 	updates   chan struct{}
@@ -135,11 +135,11 @@ func (s *Server) Listen() error {
 // Addr returns the address of the TCP listener, or nil if the server has only the unix socket.
 func (s *Server) Addr() net.Addr { return s.tcp }
 
-// add makes an HTTP server for l. Run starts it.
+// add creates an HTTP server for l. Run starts it.
 func (s *Server) add(l net.Listener, clients audience, connections int) {
 	srv := &http.Server{
 		Handler:           s.reportPanics(s.handler(clients)),
-		ReadHeaderTimeout: api.ReadTimeout, // not ReadTimeout, which would end a tail
+		ReadHeaderTimeout: api.ReadTimeout, // not ReadTimeout, which would cut off a tail
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
 		ConnContext:       withPeer,
@@ -150,13 +150,13 @@ func (s *Server) add(l net.Listener, clients audience, connections int) {
 		l = s.Login.Protect(srv, l)
 	case anyNetwork, sameMachine:
 		l = &admission.Listener{Listener: l, Table: admission.NewTable(connections, 0, "", "", nil)}
-	default: // its clients are authenticated, so further ones can wait
+	default: // these clients are authenticated, so excess connections can wait
 		l = netutil.LimitListener(l, connections)
 	}
 	s.listeners, s.servers = append(s.listeners, l), append(s.servers, srv)
 }
 
-// Run serves until ctx is done. Then it ends all requests, tails included.
+// Run serves until ctx is done, and then cancels all requests, including tails.
 func (s *Server) Run(ctx context.Context) error {
 	ended := make(chan error, len(s.servers))
 	for i, srv := range s.servers {
@@ -182,7 +182,7 @@ func (s *Server) Run(ctx context.Context) error {
 	return fmt.Errorf("status server: %w", err)
 }
 
-// stop waits for requests under way, stopWait at most, then closes all connections.
+// stop waits up to stopWait for in-flight requests, then closes all connections.
 func (s *Server) stop(srv *http.Server) {
 	ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(s.stopWait, stopTimeout))
 	defer cancel()
@@ -193,8 +193,8 @@ func (s *Server) stop(srv *http.Server) {
 
 func (s *Server) logger() *slog.Logger { return cmp.Or(s.Log, slog.New(slog.DiscardHandler)) }
 
-// listenUnix opens a socket to which only this user can connect. It replaces the
-// socket file of an agent that was killed.
+// listenUnix opens a socket that only the current user can connect to. It replaces a stale socket file left
+// by an agent that was killed.
 func listenUnix(path string) (net.Listener, error) {
 	if info, err := os.Lstat(path); err == nil {
 		if info.Mode()&os.ModeSocket == 0 {

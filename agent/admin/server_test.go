@@ -26,10 +26,10 @@ import (
 
 func init() { api.ReadTimeout, api.WriteTimeout = await.Limit, await.Limit }
 
-// gateway is a Gatherer with a given Document and given records.
+// gateway is a Gatherer that serves a fixed Document and fixed records.
 type gateway struct {
 	doc     api.Document
-	tails   chan api.TailQuery // receives the query of each tail that begins
+	tails   chan api.TailQuery // receives the query of each tail that starts
 	records []*api.TailRecord
 	devices []status.Device
 }
@@ -57,7 +57,8 @@ func (g *gateway) Tail(ctx context.Context, q api.TailQuery, emit func(*api.Tail
 	return ctx.Err()
 }
 
-// start runs a Server for g on a unix socket and a loopback address. The changes are made before the start.
+// start runs a Server for g on a unix socket and a loopback address. The changes are applied before it
+// starts.
 func start(t *testing.T, g *gateway, changes ...func(*Server)) (s *Server, stop func()) {
 	t.Helper()
 	g.tails = make(chan api.TailQuery, maxTails+1)
@@ -109,7 +110,7 @@ func TestStatusOverTheSocket(t *testing.T) {
 	}
 	d, err := api.NewClient(s.Socket).Status(t.Context())
 	if err != nil || d.Streams[0].Partitions[0].HighWatermark != 17 {
-		t.Fatalf("status: got %+v, %v; want the one of the gateway", d, err)
+		t.Fatalf("status: got %+v, %v; want the gateway's status", d, err)
 	}
 }
 
@@ -164,7 +165,7 @@ func TestMetrics(t *testing.T) {
 	valid := regexp.MustCompile(`^(# (HELP|TYPE) \w+ .+|\w+(\{\w+="[^\n]*"(,\w+="[^\n]*")*\})? [-+0-9.eNaInf]+)$`)
 	for _, line := range strings.Split(strings.TrimSpace(body), "\n") {
 		if !valid.MatchString(line) {
-			t.Errorf("%q is no line of Prometheus text", line)
+			t.Errorf("%q is not a valid line of Prometheus text", line)
 		}
 	}
 }
@@ -200,7 +201,7 @@ func TestTailLimit(t *testing.T) {
 	}
 	err := api.NewClient(s.Socket).Tail(t.Context(), api.TailQuery{}, func(*api.TailRecord) error { return nil })
 	if err == nil || !strings.Contains(err.Error(), "too many tails") {
-		t.Errorf("tail above the limit: got %v, want a refusal", err)
+		t.Errorf("tail above the limit: got %v, want a rejection", err)
 	}
 	stop() // ends all tails
 	for range maxTails {
@@ -210,7 +211,7 @@ func TestTailLimit(t *testing.T) {
 	}
 }
 
-// TestAccess checks the status codes of each path for each audience, and of wrong queries.
+// TestAccess checks the status code of each path for each audience, and of invalid queries.
 func TestAccess(t *testing.T) {
 	g := example()
 	s, _ := start(t, g)
@@ -267,7 +268,7 @@ func TestAccess(t *testing.T) {
 	r.Body.Close()
 }
 
-// The address on the network has no login, so it names no device.
+// A public address is unauthenticated, so it must not reveal the name of any device.
 func TestOpenAddressNamesNoDevice(t *testing.T) {
 	g, h := example(), &warn.Health{}
 	g.doc.MQTT.Problems = []problem.Problem{{Kind: problem.MessagesRejected, Client: "secret", Topic: "secret/x", Reason: "no route", Count: 1}}
@@ -318,8 +319,8 @@ func TestSocketFile(t *testing.T) {
 	}
 }
 
-// One address can't keep others out of the TCP address, whether its connections are silent, idle or slow. It can't even keep
-// out another program on its own machine.
+// A single client address can't lock others out of the TCP listener, whether its connections are silent, idle
+// or slow. It can't even lock out another process on the same host.
 func TestManyConnectionsFromOneAddress(t *testing.T) {
 	for name, sent := range map[string]string{
 		"silent": "", "slow": "GET /metr", "idle": "GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n",

@@ -21,8 +21,8 @@ type RecordTransfer interface {
 }
 
 const (
-	// transferTimeout is for one piece of an export or import. The client may write a whole file to a
-	// slow USB stick meanwhile.
+	// transferTimeout applies to each fragment of an export or chunk of an import. It is long because the
+	// client may be writing a whole file to a slow USB stick in the meantime.
 	transferTimeout = 5 * time.Minute
 	// maxChunkHead is the maximum size of a chunk without its batches.
 	maxChunkHead = 16 << 10
@@ -44,11 +44,11 @@ func (s *Server) export(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		last.Problem = err.Error()
 	}
-	_ = out.Encode(last) // fails only if the client has gone
+	_ = out.Encode(last) // fails only if the client has disconnected
 }
 
-// importChunk stores a chunk, and answers when its records are confirmed. Only one chunk is in
-// memory at a time.
+// importChunk stores a chunk and responds once its records are acknowledged. Only one chunk is in memory at a
+// time.
 func (s *Server) importChunk(w http.ResponseWriter, r *http.Request) {
 	select {
 	case s.imports <- struct{}{}:

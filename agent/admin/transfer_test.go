@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// fakeTransfer is a RecordTransfer that exports pieces and records its calls.
+// fakeTransfer is a RecordTransfer that exports fixed fragments and records its calls.
 type fakeTransfer struct {
 	query   transfer.Query
 	moved   transfer.MoveRequest
@@ -26,7 +26,7 @@ type fakeTransfer struct {
 
 var pieces = []transfer.Fragment{
 	{Origin: transfer.Origin{Site: "s", Gateway: "g", Store: "01"}, Partition: metadata.PartitionID{Stream: "mqtt", Partition: 3}, First: 1, Next: 3, Records: 2, Batches: []byte{0, 255}},
-	{Partition: metadata.PartitionID{Stream: "mqtt", Partition: 3}, First: 3, Next: 9, Lost: "a \"bad\" block\nof flash"},
+	{Partition: metadata.PartitionID{Stream: "mqtt", Partition: 3}, First: 3, Next: 9, Lost: "a \"bad\" block\non disk"},
 }
 
 func (f *fakeTransfer) Export(_ context.Context, q transfer.Query, give func(*transfer.Fragment) error) error {
@@ -70,14 +70,14 @@ func TestExport(t *testing.T) {
 	collect := func(p *transfer.Fragment) error { got = append(got, *p); return nil }
 	q := transfer.Query{Stream: "a&b", From: export.Undrained, To: 7, Move: true}
 	if err := c.Export(t.Context(), q, collect); err != nil || fake.query != q || !reflect.DeepEqual(got, pieces) {
-		t.Errorf("got query %+v, pieces %+v, %v; want %+v, %+v", fake.query, got, err, q, pieces)
+		t.Errorf("got query %+v, fragments %+v, %v; want %+v, %+v", fake.query, got, err, q, pieces)
 	}
 	o := transfer.MoveRequest{Store: "01", Export: "x", Partition: pieces[0].Partition, To: 9}
 	if m, err := c.Move(t.Context(), o); err != nil || fake.moved != o || !m.InDoubt || !slices.Equal(m.Skipped, []drain.Range{{From: 1, To: 2}}) {
-		t.Errorf("got %+v, %v for order %+v; want the answer to %+v", m, err, fake.moved, o)
+		t.Errorf("got %+v, %v for request %+v; want the response to %+v", m, err, fake.moved, o)
 	}
-	fake.err = errors.New("flash is gone")
-	if err := c.Export(t.Context(), q, collect); err == nil || err.Error() != "flash is gone" {
+	fake.err = errors.New("disk failed")
+	if err := c.Export(t.Context(), q, collect); err == nil || err.Error() != "disk failed" {
 		t.Errorf("got %v, want the error of the RecordTransfer", err)
 	}
 	full := errors.New("the stick is full")
@@ -93,10 +93,10 @@ func TestImport(t *testing.T) {
 		Drained: []transfer.Span{{FirstOffset: 50, LastOffset: 60}}, Batches: slices.Repeat([]byte{0, 255}, export.ChunkBytes/2)}
 	taken, err := c.Import(t.Context(), chunk)
 	if err != nil || taken != (transfer.ImportResult{Bytes: 1, Next: 2, Records: 3, Before: 4}) || !reflect.DeepEqual(fake.chunks, []transfer.Chunk{chunk}) {
-		t.Errorf("got %+v, %v; want the answer of the RecordTransfer to the unchanged chunk", taken, err)
+		t.Errorf("got %+v, %v; want the RecordTransfer's response to the unchanged chunk", taken, err)
 	}
-	fake.err = errors.New("flash is full")
-	if _, err = c.Import(t.Context(), chunk); err == nil || err.Error() != "flash is full" {
+	fake.err = errors.New("disk is full")
+	if _, err = c.Import(t.Context(), chunk); err == nil || err.Error() != "disk is full" {
 		t.Errorf("got %v, want the error of the RecordTransfer", err)
 	}
 	chunk.Batches = make([]byte, 2*metadata.MaxLargeBatchBytes)

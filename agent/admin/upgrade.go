@@ -14,16 +14,16 @@ import (
 )
 
 const (
-	// maxUpdateStall is how long a client may send nothing of an update.
+	// maxUpdateStall is how long an upload may stall before it fails.
 	maxUpdateStall = 30 * time.Second
-	// updateTimeout is for the whole file: a package over a slow uplink.
+	// updateTimeout applies to the whole upload, which may be a package sent over a slow uplink.
 	updateTimeout = time.Hour
-	// maxLinger is how long the server reads on after an error. If it closed the connection with
-	// bytes unread, the client would not get the response.
+	// maxLinger is how long the server keeps reading after an error. If it closed the connection with unread
+	// bytes, the client would not receive the response.
 	maxLinger = 5 * time.Second
 )
 
-// serveUpdate passes a package on while it arrives.
+// serveUpdate streams an uploaded package to ReceiveUpdate.
 func (s *Server) serveUpdate(w http.ResponseWriter, r *http.Request) {
 	if s.ReceiveUpdate == nil {
 		writeError(w, http.StatusConflict, api.ErrNoPackage.Error())
@@ -32,13 +32,13 @@ func (s *Server) serveUpdate(w http.ResponseWriter, r *http.Request) {
 	select {
 	case s.updates <- struct{}{}:
 	default:
-		writeError(w, http.StatusServiceUnavailable, "another update is being received; try again when it has ended")
+		writeError(w, http.StatusServiceUnavailable, "another upgrade is being received; try again when it has finished")
 		return
 	}
 	done := sync.OnceFunc(func() { <-s.updates })
 	defer done()
 	if r.ContentLength > upgrade.MaxBytes {
-		writeError(w, http.StatusRequestEntityTooLarge, fmt.Sprintf("the file is too large for an update: %d bytes, and the limit is %d", r.ContentLength, upgrade.MaxBytes))
+		writeError(w, http.StatusRequestEntityTooLarge, fmt.Sprintf("the file is too large for an upgrade: %d bytes, and the limit is %d", r.ContentLength, upgrade.MaxBytes))
 		return
 	}
 	control := http.NewResponseController(w)
@@ -47,7 +47,7 @@ func (s *Server) serveUpdate(w http.ResponseWriter, r *http.Request) {
 	defer cancel()
 	q := r.URL.Query()
 	err := s.ReceiveUpdate(ctx, &updateBody{http.MaxBytesReader(w, r.Body, upgrade.MaxBytes), control}, q.Get("signature"))
-	done() // before the response, since the client may then send the next file at once
+	done() // before responding, because the client may send the next file immediately
 	_ = control.SetWriteDeadline(time.Now().Add(api.WriteTimeout))
 	if err == nil {
 		writeJSON(w, http.StatusOK, struct{}{})

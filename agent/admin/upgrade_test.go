@@ -20,7 +20,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// fakeUpdates refuses all signatures but "good". It notes its calls.
+// fakeUpdates rejects every signature except "good", and records its calls.
 type fakeUpdates struct {
 	receiving atomic.Bool
 	calls     chan string
@@ -95,7 +95,7 @@ func TestRejectedUpdate(t *testing.T) {
 	}
 }
 
-// slowReader reads the first 64 KiB of a file at once, and the rest when rest is closed.
+// slowReader returns the first 64 KiB of a file immediately, and the remainder once rest is closed.
 type slowReader struct {
 	io.Reader
 	rest <-chan struct{}
@@ -117,8 +117,8 @@ func (s *slowReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// A second update is refused while one is being received. If the client can't read its file to the end, the update ends and the
-// next one is accepted.
+// A second upgrade is rejected while one is being received. If the client can't read its file to the end, the
+// upload fails and the next one is accepted.
 func TestUpdatesOneAtATime(t *testing.T) {
 	c, u, r := startUpdates(t)
 	rest, done := make(chan struct{}), make(chan error, 1)
@@ -126,17 +126,17 @@ func TestUpdatesOneAtATime(t *testing.T) {
 		done <- c.SendUpdate(t.Context(), &slowReader{Reader: newPackage(), rest: rest, fail: errors.New("the stick is gone")}, packageBytes, "good")
 	}()
 	await.True(t, u.receiving.Load, "the first to be received")
-	if err := c.SendUpdate(t.Context(), newPackage(), packageBytes, "good"); err == nil || !strings.Contains(err.Error(), "another update is being received") {
-		t.Errorf("second update: got %v, want a refusal", err)
+	if err := c.SendUpdate(t.Context(), newPackage(), packageBytes, "good"); err == nil || !strings.Contains(err.Error(), "another upgrade is being received") {
+		t.Errorf("second upgrade: got %v, want a rejection", err)
 	}
 	close(rest)
 	if err := <-done; err == nil || !strings.Contains(err.Error(), "the stick is gone") {
 		t.Errorf("got %v, want the error of the file", err)
 	}
 	u.checkCall(t, `complete false, failed true`)
-	await.True(t, func() bool { return len(r.updates) == 0 }, "the end of the first update")
+	await.True(t, func() bool { return len(r.updates) == 0 }, "the end of the first upgrade")
 	if err := c.SendUpdate(t.Context(), newPackage(), packageBytes, "good"); err != nil {
-		t.Errorf("update after the failed one: %v", err)
+		t.Errorf("upgrade after the failed one: %v", err)
 	}
 }
 
@@ -154,11 +154,11 @@ func TestReadDeadlines(t *testing.T) {
 		var update, order timedConn
 		s := updateBody{iotest.ErrReader(err), http.NewResponseController(&update)}
 		if _, got := s.Read(nil); got != err || update.deadline.IsZero() == hasDeadline {
-			t.Errorf("update whose body ends with %v: got %v, deadline %v; want a deadline: %t", err, got, update.deadline, hasDeadline)
+			t.Errorf("upgrade whose body ends with %v: got %v, deadline %v; want a deadline: %t", err, got, update.deadline, hasDeadline)
 		}
 		r := &http.Request{Body: io.NopCloser(iotest.ErrReader(err))}
 		if got := readOrder(&order, r, new(api.MemberOrder), api.DefaultMaxRequestBytes); !errors.Is(got, err) || order.deadline.IsZero() == hasDeadline {
-			t.Errorf("order whose body ends with %v: got %v, deadline %v; want a deadline: %t", err, got, order.deadline, hasDeadline)
+			t.Errorf("request whose body ends with %v: got %v, deadline %v; want a deadline: %t", err, got, order.deadline, hasDeadline)
 		}
 	}
 }

@@ -5,19 +5,19 @@ import (
 	"time"
 )
 
-// ActiveWarning is a warning that holds now.
+// ActiveWarning is a warning whose condition currently holds.
 type ActiveWarning struct {
 	Warning
-	Detail string    `json:"detail,omitempty"` // for example a partition, an address, a reason
+	Detail string    `json:"detail,omitempty"` // such as a partition, an address or a reason
 	Since  time.Time `json:"since"`
 	Subject
 }
 
-// Subject names who has the fault of a warning. It is zero if that is the gateway that warns.
+// Subject identifies who a warning is about. It is zero if that is the gateway that raised the warning.
 type Subject struct {
-	About  []string `json:"about,omitempty"`  // gateways of the site, perhaps with the one that warns
-	Device string   `json:"device,omitempty"` // client id, if it is a single device
-	User   string   `json:"user,omitempty"`   // of Device
+	About  []string `json:"about,omitempty"`  // gateways in the site, possibly including the one that raised the warning
+	Device string   `json:"device,omitempty"` // client id, if the warning is about a single device
+	User   string   `json:"user,omitempty"`   // the device's user
 }
 
 // Healthy reports whether no warning has the severity Failing.
@@ -25,6 +25,6 @@ func Healthy(active []ActiveWarning) bool {
 	return !slices.ContainsFunc(active, func(a ActiveWarning) bool { return a.Severity == Failing })
 }
 
-// ElectionGrace is the time for the election of a leader, and for a replica to catch up after
-// a restart. Without it every restart of a gateway would cause warnings.
+// ElectionGrace is the time allowed for a leader election, and for a replica to catch up after a restart.
+// Without it, every gateway restart would raise warnings.
 const ElectionGrace = 10 * time.Second

@@ -2,16 +2,16 @@ package api
 
 import "sync"
 
-// Reply is the answer of another gateway.
+// Reply is one gateway's response to a request sent by [Ask].
 type Reply[T any] struct {
 	Gateway  string
 	Response T
 	Err      error
 }
 
-// Gateways are the other gateways of a site.
+// Gateways provides clients for the other gateways in a site.
 type Gateways interface {
-	// Client returns a client for the site port of a gateway, or an error if that is not in touch.
+	// Client returns a client for a gateway's site port, or an error if the gateway is unreachable.
 	Client(name string) (*Client, error)
 }
 
@@ -21,7 +21,7 @@ type GatewaysFunc func(name string) (*Client, error)
 // Client calls f.
 func (f GatewaysFunc) Client(name string) (*Client, error) { return f(name) }
 
-// Ask sends a request to several gateways of a site at the same time. The replies have the order of names.
+// Ask sends a request to several gateways of a site concurrently. The replies are in the same order as names.
 func Ask[T any](site Gateways, names []string, request func(*Client) (T, error)) []Reply[T] {
 	all := make([]Reply[T], len(names))
 	var asking sync.WaitGroup

@@ -24,39 +24,41 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Errors of a Client that can't connect.
+// Errors returned by a Client that can't connect.
 var (
-	ErrNotRunning  = errors.New("no gateway is running there") // at the socket
-	ErrUnreachable = errors.New("no gateway answers there")    // at the site port
+	ErrNotRunning  = errors.New("no gateway is running there") // on the unix socket
+	ErrUnreachable = errors.New("no gateway responds there")   // on the site port
 )
 
-// Client sends requests to a running gateway, through its unix socket or its site port. It allows concurrent calls.
+// Client sends requests to a running gateway over its unix socket or its site port. It is safe for concurrent
+// use.
 //
-// Any request may fail with these errors, which errors.Is finds:
+// Any request may fail with one of these errors, which can be tested with errors.Is:
 //
 //   - [ErrNotRunning]: the unix socket does not exist, or no process listens on it.
 //   - [ErrUnreachable]: no TCP connection to the site port could be made.
 //   - [ErrHungUp]: the gateway closed the connection without a response.
-//   - The error of the context. A request that changes something may or may not have been carried out, as after ErrHungUp.
+//   - The context's error. As with ErrHungUp, a request that changes state may or may not have been executed.
 //
-// If the gateway rejects a request, the error has its reason as text. Three such errors keep their identity: [ErrNoSite],
-// [ErrNoUplink] and [ErrNoPackage].
+// If the gateway rejects a request, the error carries the reason as text. Only [ErrNoSite], [ErrNoUplink] and
+// [ErrNoPackage] keep their identity across the connection.
 type Client struct {
 	address string // path of the socket, or host:port
-	of      string // see Of
+	of      string // the gateway to forward reads to; see [Client.Of]
 	http    http.Client
 }
 
-// NewClient returns a client for the gateway with that unix socket. Each request has a connection
-// of its own. Root only talks to the user who controls the socket's directory: see privdrop.Dial.
+// NewClient returns a client for the gateway that listens on the given unix socket. Each request uses its own
+// connection. When running as root, the client talks only to the user who controls the socket's directory:
+// see privdrop.Dial.
 func NewClient(socket string) *Client {
 	return newClient(socket, func(ctx context.Context) (net.Conn, error) {
 		return privdrop.Dial(ctx, &net.Dialer{Timeout: ReadTimeout}, socket)
 	})
 }
 
-// NewRemoteClient returns a client for the gateway with that site port. dial is
-// the Dial method of a transport.Dialer.
+// NewRemoteClient returns a client for the gateway whose site port is at address. dial is the Dial method of
+// a transport.Dialer.
 func NewRemoteClient(address string, dial func(ctx context.Context, address, protocol string) (net.Conn, error)) *Client {
 	return newClient(address, func(ctx context.Context) (net.Conn, error) {
 		return dial(ctx, address, Protocol)
@@ -64,7 +66,8 @@ func NewRemoteClient(address string, dial func(ctx context.Context, address, pro
 }
 
 func newClient(address string, dial func(context.Context) (net.Conn, error)) *Client {
-	// A gateway sends no redirects. One that was taken over must not choose the requests of a client.
+	// A gateway never sends redirects, and a compromised one must not be able to choose the client's
+	// requests.
 	noRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	return &Client{address: address, http: http.Client{CheckRedirect: noRedirect, Transport: &http.Transport{
 		DialContext:           func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) },
@@ -73,15 +76,15 @@ func newClient(address string, dial func(context.Context) (net.Conn, error)) *Cl
 	}}}
 }
 
-// Of returns a client for the status and the devices of another gateway of the site. This client's gateway asks that one.
-// With "", these are its own.
+// Of returns a client that reads the status and devices of another gateway in the site, by way of the gateway
+// that c is connected to. If gateway is "", it reads those of the connected gateway.
 func (c *Client) Of(gateway string) *Client {
 	other := *c
 	other.of = gateway
 	return &other
 }
 
-// read gets the answer of a path that each gateway of a site serves.
+// read sends a GET request for a path that every gateway in a site serves, and decodes the response.
 func read[T any](ctx context.Context, c *Client, path string, q url.Values) (T, error) {
 	if c.of != "" {
 		q.Set("gateway", c.of)
@@ -89,7 +92,7 @@ func read[T any](ctx context.Context, c *Client, path string, q url.Values) (T, 
 	return call[T](ctx, c, "GET "+path+"?"+q.Encode(), nil)
 }
 
-// Status returns the gateway's state. Its errors are those of any [Client] request.
+// Status returns the gateway's state. See [Client] for the possible errors.
 func (c *Client) Status(ctx context.Context) (*Document, error) {
 	return read[*Document](ctx, c, "/status", url.Values{})
 }
@@ -125,16 +128,16 @@ func (c *Client) decode(body io.ReadCloser, response any) error {
 		err = json.Unmarshal(escapeControls(text), response)
 	}
 	if err != nil {
-		return fmt.Errorf("answer from %s: %w", c.address, err)
+		return fmt.Errorf("response from %s: %w", c.address, err)
 	}
 	return nil
 }
 
-// controls matches each escape sequence in JSON, and the control characters that JSON allows without one.
+// controls matches every JSON escape sequence, and the control characters that JSON allows unescaped.
 var controls = regexp.MustCompile(`\\u[0-9a-fA-F]{4}|\\.|[\x{7f}-\x{9f}]`)
 
-// escapeControls replaces control characters in JSON by texts such as \x1b. Line breaks and tabs stay. So a stolen gateway
-// can't change the terminal of an operator.
+// escapeControls replaces the control characters in JSON, except for newlines and tabs, with visible text
+// such as \x1b. This keeps a stolen gateway from manipulating an operator's terminal.
 func escapeControls(text []byte) []byte {
 	return controls.ReplaceAllFunc(text, func(match []byte) []byte {
 		code, isEscape := bytes.CutPrefix(match, []byte(`\u00`))
@@ -153,8 +156,9 @@ func escapeControls(text []byte) []byte {
 // maxLineBytes limits one line of a tail. Escaped JSON can be six times as long as the record.
 const maxLineBytes = 7 * metadata.MaxLargeBatchBytes
 
-// Tail calls show for each record that matches q. It returns nil when q.Count is reached or the gateway stops. Otherwise
-// it returns the first error of show, the error with which the gateway has ended the tail, or that of any [Client] request.
+// Tail calls show for each record that matches q. It returns nil when q.Count is reached or the gateway
+// stops. Otherwise it returns the first error from show, the error with which the gateway ended the tail, or
+// one of the errors listed at [Client].
 func (c *Client) Tail(ctx context.Context, q TailQuery, show func(*TailRecord) error) error {
 	body, err := c.Get(ctx, "/tail?"+q.encode())
 	if err != nil {
@@ -190,8 +194,8 @@ func (c *Client) Get(ctx context.Context, path string) (io.ReadCloser, error) {
 	return c.Request(ctx, http.MethodGet, path, nil)
 }
 
-// Request sends a raw HTTP request, and returns the body of the response, which the caller must close. path may include a query.
-// Only ctx limits its time. Any status but 200 is an error: see [Client].
+// Request sends a raw HTTP request and returns the response body, which the caller must close. path may
+// include a query. There is no timeout other than ctx. Any status but 200 is an error: see [Client].
 func (c *Client) Request(ctx context.Context, method, path string, body []byte) (io.ReadCloser, error) {
 	r, err := http.NewRequestWithContext(ctx, method, "http://cistern"+path, bytes.NewReader(body))
 	if err != nil {
@@ -207,7 +211,7 @@ func (c *Client) do(r *http.Request) (io.ReadCloser, error) {
 	}
 	resp, err := c.http.Do(r)
 	if outer, ok := errors.AsType[*url.Error](err); ok {
-		err = outer.Err // the text of outer has a URL with a made-up host
+		err = outer.Err // outer's text contains a URL with a placeholder host
 	}
 	dial, isDial := errors.AsType[*net.OpError](err)
 	switch {
@@ -215,7 +219,7 @@ func (c *Client) do(r *http.Request) (io.ReadCloser, error) {
 		return nil, fmt.Errorf("%s: %w (%w)", c.address, ErrUnreachable, dial.Err)
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
 		return nil, fmt.Errorf("%s: %w", c.address, ErrNotRunning)
-	case retry.HungUp(err), err != nil && err.Error() == "http: server closed idle connection": // not ExportMessage
+	case retry.HungUp(err), err != nil && err.Error() == "http: server closed idle connection": // net/http does not export this error
 		return nil, fmt.Errorf("%s: %w", c.address, ErrHungUp)
 	case err != nil:
 		return nil, fmt.Errorf("%s: %w", c.address, err)
@@ -244,7 +248,8 @@ func rejection(r *http.Response) error {
 	return errors.New(p.Error)
 }
 
-// Copy writes the answer of a path, such as /metrics, to w. It returns the error of w, or that of any [Client] request.
+// Copy writes the response for a path, such as /metrics, to w. It returns any error from w, or one of the
+// errors listed at [Client].
 func (c *Client) Copy(ctx context.Context, path string, w io.Writer) error {
 	body, err := c.Get(ctx, path)
 	if err != nil {
@@ -255,5 +260,5 @@ func (c *Client) Copy(ctx context.Context, path string, w io.Writer) error {
 	return err
 }
 
-// Protocol is the name of the admin API's protocol at the site port.
+// Protocol is the name of the admin API's protocol on the site port.
 const Protocol = "cistern-admin"

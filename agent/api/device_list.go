@@ -10,24 +10,24 @@ import (
 	"cistern/bridge/status"
 )
 
-// MaxDevices limits the length of a DeviceList. A filter finds the other devices.
+// MaxDevices limits the length of a DeviceList. Use a filter to find devices beyond the limit.
 const MaxDevices = 1000
 
-// DeviceList has the MQTT clients of one gateway, or of all of a site: the connected ones, those with a session that are connected
-// to no gateway of the site, and those that are refused.
+// DeviceList lists the MQTT clients of one gateway or of a whole site. It includes connected clients,
+// rejected clients, and clients that have a session but are not connected to any gateway in the site.
 type DeviceList struct {
-	Devices     []Device `json:"devices"`               // refused ones first, then by client id; MaxDevices at most
+	Devices     []Device `json:"devices"`               // rejected devices first, then by client id; at most MaxDevices
 	Total       int      `json:"total"`                 // number of devices that match the filter
-	Offline     int      `json:"offline"`               // of these, the ones that only have a session
-	Unreachable []string `json:"unreachable,omitempty"` // gateways that do not answer; their devices are missing
+	Offline     int      `json:"offline"`               // how many of those are offline but have a session
+	Unreachable []string `json:"unreachable,omitempty"` // gateways that did not respond, and whose devices are missing
 }
 
 // Device is one MQTT client.
 type Device struct {
 	status.Device
-	Gateway       string `json:"gateway,omitempty"`        // at which it is connected or refused; only in the list of a site
-	Rejected      string `json:"rejected,omitempty"`       // why the device, or its messages, are refused now
-	RejectedCount int64  `json:"rejected_count,omitempty"` // connects, messages and subscriptions that were refused
+	Gateway       string `json:"gateway,omitempty"`        // where it is connected or rejected; set only in a site-wide list
+	Rejected      string `json:"rejected,omitempty"`       // why the device or its messages are currently rejected
+	RejectedCount int64  `json:"rejected_count,omitempty"` // number of rejected connections, messages and subscriptions
 }
 
 // IsAway reports whether the device only has a session: it is neither connected nor rejected.
@@ -41,18 +41,20 @@ func (l *DeviceList) Sort() {
 	l.Devices = l.Devices[:min(len(l.Devices), MaxDevices)]
 }
 
-// Devices returns the MQTT clients that match a filter: see health.ListDevices. They are those of the whole site, unless the client is
-// from Of. A gateway that does not respond is no error: see DeviceList.Unreachable. The errors are those of any [Client] request.
+// Devices returns the MQTT clients that match filter: see health.ListDevices. The list covers the whole site,
+// unless c was returned by [Client.Of]. A gateway that does not respond is not an error: see
+// DeviceList.Unreachable. See [Client] for the possible errors.
 func (c *Client) Devices(ctx context.Context, filter string) (*DeviceList, error) {
 	return read[*DeviceList](ctx, c, "/devices", url.Values{"filter": {filter}, "site": {strconv.FormatBool(c.of == "")}})
 }
 
-// OwnDevices is like Devices, but the gateway does not ask the others of its site. Its errors are those of any [Client] request.
+// OwnDevices is like Devices, but the gateway does not query the others in its site. See [Client] for the
+// possible errors.
 func (c *Client) OwnDevices(ctx context.Context, filter string) (*DeviceList, error) {
 	return read[*DeviceList](ctx, c, "/devices", url.Values{"filter": {filter}})
 }
 
-// ForgetDevice frees a client id at all gateways of the site: see mqtt.Server.Forget.
+// ForgetDevice releases a client id on all gateways in the site: see mqtt.Server.Forget.
 var ForgetDevice = action[DeviceOrder](Route{Pattern: "POST /devices/forget"})
 
 // DeviceOrder is the request of ForgetDevice.

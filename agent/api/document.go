@@ -12,12 +12,12 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Document is the state of one gateway at one moment. Its JSON is an interface
-// for scripts: fields are added, never renamed.
+// Document is a snapshot of one gateway's state. Scripts depend on its JSON, so fields may be added but never
+// renamed.
 type Document struct {
-	Summary Summary         `json:"summary"` // of this gateway's warnings alone; fleet.View has that of the site
+	Summary Summary         `json:"summary"` // covers only this gateway's warnings; see fleet.View for the site
 	Gateway Gateway         `json:"gateway"`
-	Health  []ActiveWarning `json:"health"` // worst first; empty when all is well
+	Health  []ActiveWarning `json:"health"` // most severe first; empty if there are no warnings
 	Storage Storage         `json:"storage"`
 	Streams []Stream        `json:"streams"`
 	Uplink  status.Uplink   `json:"uplink"`
@@ -27,32 +27,32 @@ type Document struct {
 	Traffic Traffic         `json:"traffic,omitzero"`
 	Process Process         `json:"process"`
 	Board   *Board          `json:"board,omitempty"` // nil until the first inspection
-	Site    *Site           `json:"site,omitempty"`  // nil for a gateway on its own
+	Site    *Site           `json:"site,omitempty"`  // nil for a standalone gateway
 
 	Downlink   *status.Downlink `json:"downlink,omitempty"`    // nil without [downlink]
-	SiteConfig *SettingsState   `json:"site_config,omitempty"` // nil if the site has no settings of its own
-	DLQ        *DLQ             `json:"dlq,omitempty"`         // nil if the quarantine is empty
+	SiteConfig *SettingsState   `json:"site_config,omitempty"` // nil if there is no site config
+	DLQ        *DLQ             `json:"dlq,omitempty"`         // nil if the dead-letter queue is empty
 
 	Unproven status.InDoubtList `json:"possible_duplicates,omitzero"` // records that may have arrived twice, or after newer ones
 
-	Restamped status.RestampedCounts `json:"timestamps_replaced,omitzero"` // records that have lost their timestamps upstream
+	Restamped status.RestampedCounts `json:"timestamps_replaced,omitzero"` // records whose timestamps were replaced upstream
 
-	LastReports []*Report `json:"last_reports,omitempty"` // of the gateways that are dead or have left, if this one has them
+	LastReports []*Report `json:"last_reports,omitempty"` // from gateways that are dead or have left, if known here
 
-	Violations []invariant.Violations `json:"assertions_failed,omitempty"` // since the start of the process
-	Incidents  []incident.Incident    `json:"incidents,omitempty"`         // since the start of the process
+	Violations []invariant.Violations `json:"assertions_failed,omitempty"` // since the process started
+	Incidents  []incident.Incident    `json:"incidents,omitempty"`         // since the process started
 	AuditError string                 `json:"audit_error,omitempty"`       // why the audit log is incomplete
-	OpenError  string                 `json:"open_error,omitempty"`        // why a standalone gateway can't open a partition; a site has Site.ReplicaError
+	OpenError  string                 `json:"open_error,omitempty"`        // why a standalone gateway can't open a partition; in a site, see Site.ReplicaError
 }
 
-// Summary is the verdict: the worst problem, and what it means for messages.
+// Summary is the health summary: the most severe problem, and what it means for messages.
 type Summary struct {
 	Text     string   `json:"text"`               // such as "gateway-3 is down. Nothing is lost."
 	Severity Severity `json:"severity,omitempty"` // Warn or Failing; "" if Healthy
-	Healthy  bool     `json:"healthy"`            // the operator has nothing to do
+	Healthy  bool     `json:"healthy"`            // no operator action is needed
 }
 
-// Gateway identifies the gateway that made the Document.
+// Gateway identifies the gateway that produced the Document.
 type Gateway struct {
 	Name          string    `json:"name"`
 	Site          string    `json:"site"`
@@ -68,15 +68,15 @@ type Gateway struct {
 // Stream is one stream and its partitions.
 type Stream struct {
 	Name         string      `json:"name"`
-	Origin       string      `json:"origin,omitempty"` // its name at the gateway's former site; "" for a stream that is in use
+	Origin       string      `json:"origin,omitempty"` // its name in the gateway's previous site; "" for an active stream
 	Lane         string      `json:"lane"`
-	SiteOnly     bool        `json:"site_only,omitempty"`   // its records never go to the centre
-	Dropped      int64       `json:"records_dropped"`       // by retention, before they were drained
-	Lost         int64       `json:"records_lost"`          // by flash before they were drained; no other gateway has them
-	DeadLettered int64       `json:"records_dead_lettered"` // refused by the centre, in all time
-	InDLQ        int64       `json:"records_in_dlq"`        // in this gateway's quarantine now
+	SiteOnly     bool        `json:"site_only,omitempty"`   // its records are never sent upstream
+	Dropped      int64       `json:"records_dropped"`       // deleted by retention before they were drained
+	Lost         int64       `json:"records_lost"`          // lost by the disk before they were drained, with no copy on another gateway
+	DeadLettered int64       `json:"records_dead_lettered"` // total ever rejected by the upstream
+	InDLQ        int64       `json:"records_in_dlq"`        // currently in this gateway's dead-letter queue
 	Backlog      Backlog     `json:"backlog"`
-	Parked       *Parked     `json:"parked,omitempty"` // nil for a gateway on its own
+	Parked       *Parked     `json:"parked,omitempty"` // nil for a standalone gateway
 	Partitions   []Partition `json:"partitions"`
 }
 
@@ -88,17 +88,17 @@ type Partition struct {
 	EndOffset      int64   `json:"end_offset"`
 	Dropped        int64   `json:"records_dropped"`
 	NewlyDropped   int64   `json:"records_newly_dropped,omitempty"` // since `cistern dismiss`
-	DroppedSeconds float64 `json:"dropped_seconds"`                 // running time of the gateway since the last drop, over restarts
+	DroppedSeconds float64 `json:"dropped_seconds"`                 // gateway uptime since the last drop, summed across restarts
 	Lost           int64   `json:"records_lost"`
-	LostUnknown    int64   `json:"lost_unknown_bytes,omitempty"` // size of a lost journal end, which may have had more records
-	InDLQ          int64   `json:"records_in_dlq"`               // in this gateway's quarantine now
+	LostUnknown    int64   `json:"lost_unknown_bytes,omitempty"` // size of a lost journal tail, which may have held more records
+	InDLQ          int64   `json:"records_in_dlq"`               // currently in this gateway's dead-letter queue
 	Backlog        Backlog `json:"backlog"`
 	status.PartitionDrain
 	Replication
 
 	// Set by Document.Complete.
-	StateText   string   `json:"state"`                  // in one or two words, for people
-	SecondsLeft *float64 `json:"seconds_left,omitempty"` // until the backlog is drained, at the present rate; nil if that is unknown
+	StateText   string   `json:"state"`                  // one or two words, for display
+	SecondsLeft *float64 `json:"seconds_left,omitempty"` // time to drain the backlog at the current rate; nil if unknown
 }
 
 // Partitions yields each partition with its stream.
@@ -120,17 +120,17 @@ func (s *Stream) ID(p *Partition) metadata.PartitionID {
 	return metadata.PartitionID{Stream: s.Name, Partition: p.Partition}
 }
 
-// Drains reports whether this gateway drains the partition. The cursor alone does not show
-// it: a gateway keeps its cursor after another one has taken the drain over.
+// Drains reports whether this gateway drains the partition. Having a cursor is not enough, because a gateway
+// keeps its cursor after another one takes over the drain.
 func (d *Document) Drains(p *Partition) bool {
 	return p.Cursor >= 0 && (d.Site == nil || p.Drainer == d.Gateway.Name)
 }
 
-// Backlog counts the records that are confirmed and not drained.
+// Backlog counts the records that are acknowledged but not yet drained.
 type Backlog struct {
 	Records       int64   `json:"records"`
 	Bytes         int64   `json:"bytes"`          // estimated from the partition's mean record size
-	OldestSeconds float64 `json:"oldest_seconds"` // age of the first batch by its own timestamp; -1: no batch
+	OldestSeconds float64 `json:"oldest_seconds"` // age of the first batch according to its timestamp; -1 if there is none
 }
 
 // Add adds o to b.
@@ -140,20 +140,20 @@ func (b *Backlog) Add(o Backlog) {
 	b.OldestSeconds = max(b.OldestSeconds, o.OldestSeconds)
 }
 
-// MQTT describes the MQTT server for devices. Counters begin at the start of the process.
+// MQTT describes the MQTT server for devices. Its counters reset when the process starts.
 type MQTT struct {
 	Listeners []Listener `json:"listeners"`
 	Clients   int64      `json:"clients"`
 	Received  int64      `json:"messages_received"`
 	Acked     int64      `json:"messages_acked"`
-	Rejected  int64      `json:"messages_rejected"`  // for good, since they can't be stored
+	Rejected  int64      `json:"messages_rejected"`  // permanently, because they can't be stored
 	Lost      int64      `json:"messages_qos0_lost"` // QoS 0 messages that could not be stored at that moment
 
 	ReceivedPerSecond float64 `json:"received_per_second"` // from devices and external brokers, in the last 30 seconds
 
 	RejectedStored   int64             `json:"rejected_stored"` // messages in this gateway's stream cistern.rejected
 	ConnectsRejected int64             `json:"connects_rejected"`
-	Problems         []problem.Problem `json:"problems,omitempty"` // devices and messages that are refused now, with the reason
+	Problems         []problem.Problem `json:"problems,omitempty"` // devices and messages that are currently rejected, with the reasons
 }
 
 // Addresses returns the addresses of the listeners.
@@ -180,14 +180,14 @@ type Listener struct {
 // Source is an external MQTT broker from which the gateway reads.
 type Source struct {
 	status.MQTTSource
-	Reader string `json:"reader,omitempty"` // the gateway of the site that reads it
+	Reader string `json:"reader,omitempty"` // the gateway in the site that reads from it
 }
 
-// Process has the resources that the gateway's process uses.
+// Process describes the resource usage of the gateway's process.
 type Process struct {
 	PID            int     `json:"pid"`
 	RSSBytes       int64   `json:"rss_bytes"`       // includes pages of the binary, which the kernel can evict
-	AnonymousBytes int64   `json:"anonymous_bytes"` // the part of RSSBytes that no file backs: heap and stacks
+	AnonymousBytes int64   `json:"anonymous_bytes"` // the part of RSSBytes that is not file-backed: heap and stacks
 	HeapBytes      int64   `json:"heap_bytes"`
 	Goroutines     int     `json:"goroutines"`
 	CPUSeconds     float64 `json:"cpu_seconds"`
@@ -202,12 +202,12 @@ func (d *Document) BacklogTotal() Backlog {
 	return total
 }
 
-// SettingsState is the part of a status about the site's settings.
+// SettingsState is the state of the site config on a gateway.
 type SettingsState struct {
 	Revision   int64                 `json:"revision"`            // in effect on this gateway; 0 for none
-	RollingOut bool                  `json:"rolling_out"`         // it is not confirmed yet
-	Inherited  bool                  `json:"inherited,omitempty"` // it is from before the site, and the other gateways lack it
-	Ignored    []string              `json:"ignored,omitempty"`   // options in it that this version does not know
+	RollingOut bool                  `json:"rolling_out"`         // the revision is not committed yet
+	Inherited  bool                  `json:"inherited,omitempty"` // the revision predates the site, and the other gateways lack it
+	Ignored    []string              `json:"ignored,omitempty"`   // options that this version does not know
 	Rejected   *configdata.Rejection `json:"rejected,omitempty"`
-	Changes    []configdata.Outcome  `json:"changes,omitempty"` // the last one through the centre that came on trial, and a later one that was refused
+	Changes    []configdata.Outcome  `json:"changes,omitempty"` // the last change via the upstream whose rollout started, and any later one that was rejected
 }

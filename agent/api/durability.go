@@ -1,28 +1,30 @@
 package api
 
-// Durability counts the acknowledged records that are neither drained nor stored with their configured number of copies. The zero
-// value means that the gateway knows of none. A copy counts only if its gateway is in touch.
+// Durability counts the acknowledged records that are not yet drained and have fewer copies than configured.
+// The zero value means that the gateway knows of none. A copy counts only if its gateway is reachable.
 type Durability struct {
-	// These count the partitions that the gateway answers for (see ReportStream), so those of a site's gateways add up.
+	// These cover the partitions that the gateway is responsible for (see ReportStream), so they can be
+	// summed across a site.
 	FewCopies int64 `json:"few_copies,omitempty"` // records with fewer copies than configured
-	OneCopy   int64 `json:"one_copy,omitempty"`   // those of them that only this gateway has
+	OneCopy   int64 `json:"one_copy,omitempty"`   // how many of those exist only on this gateway
 
 	// Several gateways may count the same records here.
-	Lost             int64 `json:"lost,omitempty"`              // lost and not dismissed, at the gateway with the most; replicas may differ a little
-	MaybeLost        Bound `json:"maybe_lost,omitzero"`         // their only disk was replaced, or an unclean election went on without them
-	Unavailable      Bound `json:"unavailable,omitzero"`        // they are only on gateways that are away
-	MaybeUnavailable bool  `json:"maybe_unavailable,omitempty"` // a gateway that is not in touch may have records that this one does not know of
+	Lost             int64 `json:"lost,omitempty"`              // lost and not dismissed, on the gateway that lost the most; replicas may differ slightly
+	MaybeLost        Bound `json:"maybe_lost,omitzero"`         // their only disk was replaced, or an unclean election left them behind
+	Unavailable      Bound `json:"unavailable,omitzero"`        // they exist only on gateways that are offline
+	MaybeUnavailable bool  `json:"maybe_unavailable,omitempty"` // an unreachable gateway may hold records that this one does not know about
 
-	// UnderReplicated is the number of partitions that lack replicas, and Counted that of those whose records are in the counts
-	// above. While a leader changes, each gateway may leave a partition to another one.
+	// UnderReplicated is the number of partitions that lack replicas, and Counted is how many of those have
+	// their records included in the counts above. During a leader change, every gateway may assume that
+	// another one counts a partition.
 	UnderReplicated int `json:"under_replicated,omitempty"`
 	Counted         int `json:"counted,omitempty"`
 }
 
-// Bound is an upper limit of a number of records.
+// Bound is an upper bound on a number of records.
 type Bound struct {
 	Records int64 `json:"records,omitempty"`
-	Unknown bool  `json:"unknown,omitempty"` // there may be any number besides Records
+	Unknown bool  `json:"unknown,omitempty"` // there may be any number in addition to Records
 }
 
 func (b Bound) max(o Bound) Bound {
@@ -37,13 +39,14 @@ func (d *Durability) Merge(o Durability) {
 	d.UnderReplicated, d.Counted = max(d.UnderReplicated, o.UnderReplicated), d.Counted+o.Counted
 }
 
-// WithoutCounted returns d with only those partitions in UnderReplicated whose records nobody has counted.
+// WithoutCounted returns a copy of d in which UnderReplicated includes only the partitions whose records no
+// gateway has counted.
 func (d Durability) WithoutCounted() Durability {
 	d.UnderReplicated, d.Counted = max(0, d.UnderReplicated-d.Counted), 0
 	return d
 }
 
-// Add adds the counts of another site. Both must be WithoutCounted.
+// Add adds the counts of another site. Both values must be results of WithoutCounted.
 func (d *Durability) Add(o Durability) {
 	lost, maybeLost, outOfReach := d.Lost+o.Lost, d.MaybeLost.Records+o.MaybeLost.Records, d.Unavailable.Records+o.Unavailable.Records
 	d.Merge(o)

@@ -4,8 +4,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Flow describes what flowed through a site before a change, from its devices to its upstream. The health check of a rollout
-// compares the site with it: see rollout.HealthCheck. The zero Flow requires nothing.
+// Flow describes the traffic through a site, from its devices to its upstream, before a change. A rollout's
+// health check uses it as the baseline: see rollout.HealthCheck. The zero Flow imposes no requirements.
 //
 // Its JSON is stored as a rollout's baseline, so the keys must not change.
 type Flow struct {
@@ -15,8 +15,8 @@ type Flow struct {
 	HasSources      bool             `json:"has_sources,omitempty"`  // at least one was connected
 	Rejected        []string         `json:"rejected,omitempty"`     // clients and topics whose messages or subscriptions were rejected
 	Traffic         Traffic          `json:"traffic,omitzero"`
-	ChangesACL      bool             `json:"changes_acl,omitempty"` // otherwise the change is not to blame for what an ACL denies
-	Limited         bool             `json:"limited,omitempty"`     // a limit kept devices out
+	ChangesACL      bool             `json:"changes_acl,omitempty"` // if false, ACL denials are not blamed on the change
+	Limited         bool             `json:"limited,omitempty"`     // a limit kept devices from connecting
 
 	Uplinks       int      `json:"uplinks,omitempty"`      // gateways that were connected to the upstream
 	Stuck         []string `json:"stuck,omitempty"`        // partitions that were not drained although Uplinks is not 0
@@ -24,27 +24,28 @@ type Flow struct {
 	ReadsCommands bool     `json:"commands,omitempty"`
 }
 
-// Watching is the result of a health check that has found nothing wrong, but has not watched the site long enough yet.
+// Watching is the result of a health check that has found nothing wrong, but has not yet observed the site
+// for long enough.
 const Watching = "the health check is still watching the traffic"
 
-// Traffic says how regularly records have arrived of late.
+// Traffic describes how regularly records have been arriving.
 type Traffic struct {
 	Stored  Cadence `json:"stored,omitempty"`  // in any stream
 	Drained Cadence `json:"drained,omitempty"` // in the streams that go upstream
 }
 
-// Cadence says how regularly records arrive.
+// Cadence describes how regularly records arrive.
 type Cadence int
 
 // The cadences, in ascending order.
 const (
 	Silent   Cadence = iota
-	Sporadic         // some have arrived in the last minutes, but more may not follow
+	Sporadic         // some arrived in the last few minutes, but more may not follow
 	Steady           // the next one is due within a minute or two
 )
 
-// Counts returns the sums of the high watermarks that this gateway knows: of all streams with the records of clients, and of
-// those among them that go upstream.
+// Counts returns two sums of the high watermarks that this gateway knows: over all streams that clients write
+// to, and over those among them that are sent upstream.
 func (d *Document) Counts() (stored, drained int64) {
 	for s, p := range d.Partitions() {
 		if s.IsOfClients() {
@@ -57,7 +58,8 @@ func (d *Document) Counts() (stored, drained int64) {
 	return stored, drained
 }
 
-// IsOfClients reports whether devices and other clients on site write to the stream, and not the gateways themselves.
+// IsOfClients reports whether the stream is written by devices and other local clients rather than by the
+// gateways themselves.
 func (s *Stream) IsOfClients() bool {
 	return !metadata.IsReserved(s.Name) && !metadata.IsDownlink(s.Name)
 }

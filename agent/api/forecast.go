@@ -13,7 +13,7 @@ type Forecast struct {
 	Seconds int64         `json:"seconds,omitempty"` // 0 unless HasTime
 }
 
-// ForecastState says what Forecast.Seconds means. A state of a newer version counts as ForecastUnknown.
+// ForecastState says what Forecast.Seconds means. A state from a newer version is treated as ForecastUnknown.
 type ForecastState string
 
 // Forecast states.
@@ -58,7 +58,7 @@ func (f Forecast) rank() int {
 	return 3
 }
 
-// String returns the forecast for people, such as "disk full in about 14 months".
+// String returns the forecast in human-readable form, such as "disk full in about 14 months".
 func (f Forecast) String() string {
 	switch f.State {
 	case ForecastIdle:

@@ -1,9 +1,11 @@
 package api
 
-// Dismiss ends the warnings about records that were lost, or may have been lost or duplicated: see Code.IsDismissible.
+// Dismiss clears the warnings about records that were lost, or may have been lost or duplicated: see
+// Code.IsDismissible.
 var Dismiss = order[DismissRequest, DismissResponse](Route{Pattern: "POST /dismiss"})
 
-// DismissLocal is the part of Dismiss that each other gateway of the site carries out, for the losses on its own disk.
+// DismissLocal is the part of Dismiss that each of the site's other gateways executes for the losses on its
+// own disk.
 var DismissLocal = order[DismissRequest, DismissResponse](Route{Pattern: "POST /dismiss/local", BetweenGateways: true})
 
 // DismissRequest is the request of Dismiss.
@@ -13,6 +15,6 @@ type DismissRequest struct {
 
 // DismissResponse is the result of Dismiss.
 type DismissResponse struct {
-	Warnings list[ActiveWarning] `json:"warnings"` // those that have ended
-	Failed   list[string]        `json:"failed"`   // gateways that keep their own warnings, each with the reason
+	Warnings list[ActiveWarning] `json:"warnings"` // the warnings that were cleared
+	Failed   list[string]        `json:"failed"`   // gateways whose own warnings were not cleared, each with the reason
 }

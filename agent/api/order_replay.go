@@ -12,7 +12,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Admin requests for replays. As for an import, the site's key is enough: gateways pass them on to each other.
+// Admin requests for replays. As with an import, the site key suffices, because gateways forward these
+// requests to each other.
 var (
 	// ListReplayable returns the partitions that a gateway drains, with the time range that each has stored.
 	ListReplayable = order[ReplayableQuery, []Replayable](Route{Pattern: "POST /drain/replayable", Unavailable: ErrNoUplink, BetweenGateways: true})
@@ -21,9 +22,9 @@ var (
 )
 
 const (
-	// ReplayInterval is how often a gateway reports the progress of a replay, also if there is none.
+	// ReplayInterval is how often a gateway reports the progress of a replay, even if there has been none.
 	ReplayInterval = 500 * time.Millisecond
-	// replaySilence is the time without such a report after which the gateway counts as gone.
+	// replaySilence is how long the client waits for a progress report before it considers the gateway down.
 	replaySilence = 30 * time.Second
 	// MaxReplayBytes limits a request or a report, which may name every partition.
 	MaxReplayBytes = 4 << 20
@@ -40,14 +41,16 @@ type Replayable struct {
 	Stored    status.ReplayableRange `json:"stored"`
 }
 
-// ReplayRequest sends stored records upstream again, from all gateways of the site. The replay ends with the connection.
+// ReplayRequest sends stored records upstream again, from all gateways in the site. Closing the connection
+// cancels the replay.
 type ReplayRequest struct {
 	Stream string    `json:"stream"`          // "": every stream that is drained, except for delivery receipts
 	Since  time.Time `json:"since,omitzero"`  // the earliest timestamp; zero: all that are stored
 	Until  time.Time `json:"until,omitzero"`  // exclusive; zero: no limit
 	Force  bool      `json:"force,omitempty"` // even if records of the range were deleted
 
-	// A gateway sets these to have another one replay some of the partitions that it drains.
+	// A gateway sets these when it asks another gateway to replay some of the partitions that the latter
+	// drains.
 	ID         string                 `json:"id,omitempty"`
 	Partitions []metadata.PartitionID `json:"partitions,omitempty"`
 }
@@ -58,15 +61,16 @@ type ReplayProgress struct {
 	status.ReplayProgress
 }
 
-// ReplayLine is one line of the response. Without the last one, the replay has not finished.
+// ReplayLine is one line of the response. The replay has finished only if the final line arrives.
 type ReplayLine struct {
 	Progress *ReplayProgress `json:"progress,omitempty"` // nil in the last line
 	Error    string          `json:"error,omitempty"`
 }
 
-// Replay sends stored records upstream again, and calls report with the progress. It returns nil only if the gateway has reported the
-// end of the replay. It returns [ErrNoUplink] if the gateway has no uplink, an error if the gateway falls silent, and otherwise those of any
-// [Client] request. Records that were not sent are no error: see the progress's Problems.
+// Replay sends stored records upstream again and calls report with the progress. It returns nil only if the
+// gateway reported the end of the replay. It returns [ErrNoUplink] if the gateway has no uplink, an error if
+// the gateway stops responding, or one of the errors listed at [Client]. Records that were not sent are not
+// an error: see Problems in the progress.
 func (c *Client) Replay(ctx context.Context, r ReplayRequest, report func(ReplayProgress)) error {
 	request, err := json.Marshal(r)
 	if err != nil {
@@ -88,7 +92,7 @@ func (c *Client) Replay(ctx context.Context, r ReplayRequest, report func(Replay
 		silence.Stop()
 		var line ReplayLine
 		if json.Unmarshal(escapeControls(lines.Bytes()), &line) != nil {
-			break // it was cut short
+			break // the line was truncated
 		}
 		switch {
 		case line.Error != "":
@@ -102,7 +106,7 @@ func (c *Client) Replay(ctx context.Context, r ReplayRequest, report func(Replay
 	return causeOr(ctx, errors.New("the connection to the gateway was lost"))
 }
 
-// causeOr returns the reason why ctx has ended, or else err.
+// causeOr returns the cause of ctx's cancellation, or err if ctx is not canceled.
 func causeOr(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)

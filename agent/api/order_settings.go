@@ -9,51 +9,56 @@ import (
 	"cistern/agent/config/configdata"
 )
 
-// maxDocumentBytes is the size of a request with a configdata.Document.
+// maxDocumentBytes limits the size of a request that contains a configdata.Document.
 const maxDocumentBytes = 4 << 20
 
-// Admin requests for the site config: see package siteconfig. A standalone gateway takes them as well.
+// Admin requests for the site config: see package siteconfig. A standalone gateway accepts them too.
 var (
-	// GetSettings returns the documents of the site, without the contents of their files, and the gateways' reports.
+	// GetSettings returns the site's config documents, without the contents of their files, and the gateways'
+	// reports.
 	GetSettings = query[*configdata.Site](Route{Pattern: "GET /config", Unavailable: ErrNoSiteConfig})
 	// ValidateSettings returns the errors that this gateway's configuration would have with a document. It changes nothing.
 	ValidateSettings = order[configdata.Document, configdata.Errors](Route{Pattern: "POST /config/validate", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes, Audit: AuditNever})
-	// ProposeSettings begins the rollout of a document to all gateways. Files that the site has may lack their content.
+	// ProposeSettings starts rolling out a document to all gateways. The contents of files that the site
+	// already has may be omitted.
 	ProposeSettings = action[Proposal](Route{Pattern: "POST /config/propose", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes})
 	// CheckRollout runs the health check for the proposed document.
 	CheckRollout = query[RolloutHealth](Route{Pattern: "GET /config/health", Unavailable: ErrNoSiteConfig})
-	// ConfirmSettings commits the proposed document if it passes the health check. The request is that document with Confirmed set,
-	// and a signature for this.
+	// ConfirmSettings commits the proposed document if it passes the health check. The request is the same
+	// document, marked as committed and signed in that form.
 	ConfirmSettings = action[configdata.Document](Route{Pattern: "POST /config/commit", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes})
 	// CancelSettings rolls a revision back.
 	CancelSettings = action[configdata.Cancellation](Route{Pattern: "POST /config/cancel", Unavailable: ErrNoSiteConfig})
 	// GetBackup returns the site's configuration and users, with their secrets.
 	GetBackup = order[struct{}, *Backup](Route{Pattern: "POST /backup", Unavailable: ErrNoSiteConfig})
-	// PrepareRestore is GetBackup for the comparison with a backup. It has a name of its own for the audit log.
+	// PrepareRestore is the same as GetBackup, but is used to compare the site with a backup. It has its own
+	// name so that the audit log shows the difference.
 	PrepareRestore = order[struct{}, *Backup](Route{Pattern: "POST /restore/prepare", Unavailable: ErrNoSiteConfig})
 )
 
-// ErrNoSiteConfig is the response of a gateway that does not serve the requests for the site config. A client gets only its text.
-var ErrNoSiteConfig = errors.New("this gateway has no settings of a site")
+// ErrNoSiteConfig is returned by a gateway that does not serve site config requests. A client receives only
+// its text.
+var ErrNoSiteConfig = errors.New("this gateway has no site config")
 
 // Proposal is the request of ProposeSettings.
 type Proposal struct {
 	configdata.Document
-	Force bool `json:"force,omitempty"` // the gateways only have to run it
+	Force bool `json:"force,omitempty"` // require only that the gateways run it
 }
 
 // RolloutHealth is the result of CheckRollout.
 type RolloutHealth struct {
 	Missing             string `json:"missing,omitempty"`            // why the document can't be committed yet; "" if it can
-	IsUpstreamUnchecked bool   `json:"upstream_unchecked,omitempty"` // no gateway was connected to it before the change
+	IsUpstreamUnchecked bool   `json:"upstream_unchecked,omitempty"` // no gateway was connected to the upstream before the change
 }
 
-// Layers returns the inputs of the gateway's effective configuration. Its errors are those of any [Client] request.
+// Layers returns the inputs to the gateway's effective configuration. See [Client] for the possible errors.
 func (c *Client) Layers(ctx context.Context) (Layers, error) {
 	return read[Layers](ctx, c, "/config/layers", url.Values{})
 }
 
-// Layers are the inputs from which a gateway has computed its configuration. Convert them to config.Layers to repeat that.
+// Layers are the inputs from which a gateway computed its configuration. Convert them to config.Layers to
+// repeat the computation.
 type Layers struct {
 	Local []configdata.Text `json:"local"`          // the file, then the overlay
 	Site  string            `json:"site"`           // the TOML text of the site config; "" for none

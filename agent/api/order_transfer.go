@@ -14,9 +14,9 @@ import (
 	"cistern/bridge/transfer"
 )
 
-// Orders for exports and imports.
+// Admin requests for exports and imports.
 var (
-	// MoveExported lets the drain leave out records that were exported.
+	// MoveExported makes the drain skip records that were exported.
 	MoveExported = order[transfer.MoveRequest, transfer.MoveResult](Route{Pattern: "POST /export/move"})
 	// ExportRoute is the route of Client.Export.
 	ExportRoute = declare(Route{Pattern: "GET /export", Audit: AuditAsExport})
@@ -31,8 +31,9 @@ type ExportMessage struct {
 	Problem string             // error that ended the export; "" if it is complete
 }
 
-// Export calls give with the records that match q, and implements export.Source. It returns the first error of give, the error with
-// which the gateway has ended the export, or that of any [Client] request. An export that is cut short is an error.
+// Export implements export.Source. It calls yield with the records that match q. It returns the first error
+// from yield, the error with which the gateway ended the export, or one of the errors listed at [Client]. A
+// truncated export is an error.
 func (c *Client) Export(ctx context.Context, q transfer.Query, give func(*transfer.Fragment) error) error {
 	text, err := json.Marshal(q)
 	if err != nil {
@@ -61,13 +62,13 @@ func (c *Client) Export(ctx context.Context, q transfer.Query, give func(*transf
 	}
 }
 
-// Move sends MoveExported, and implements export.Source. Its errors are those of any [Client] request.
+// Move implements export.Source by sending MoveExported. See [Client] for the possible errors.
 func (c *Client) Move(ctx context.Context, o transfer.MoveRequest) (transfer.MoveResult, error) {
 	return MoveExported.Send(ctx, c, o)
 }
 
-// Import stores a chunk of an export, and implements export.Importer. Its errors are those of any [Client] request. After an
-// error, the same chunk can be sent again.
+// Import implements export.Importer by storing one chunk of an export. See [Client] for the possible errors.
+// After an error, it is safe to send the same chunk again.
 func (c *Client) Import(ctx context.Context, chunk transfer.Chunk) (t transfer.ImportResult, err error) {
 	b, err := msgpack.Marshal(chunk)
 	if err != nil {

@@ -9,34 +9,35 @@ import (
 	"time"
 )
 
-// Orders for a gateway that runs from the Debian package. upgrade.System explains them.
+// Admin requests for a gateway that runs from the Debian package. See upgrade.System for details.
 var (
-	// GetUpdateState returns the gateway's package and its last update.
+	// GetUpdateState returns the gateway's package and its last upgrade.
 	GetUpdateState = query[*UpdateState](Route{Pattern: "GET /upgrade", Unavailable: ErrNoPackage})
 	// UpgradeRoute is the route of Client.SendUpdate.
 	UpgradeRoute = declare(Route{Pattern: "POST /upgrade"})
-	// GetFlow returns what flows through the site now, for InstallOrder.Before.
+	// GetFlow returns the site's current traffic, for use as InstallOrder.Before.
 	GetFlow = query[*Flow](Route{Pattern: "GET /flow", Unavailable: ErrNoPackage})
-	// InstallUpdate begins the trial of the package that was sent. The gateway restarts.
+	// InstallUpdate starts the rollout of the uploaded package, which restarts the gateway.
 	InstallUpdate = action[InstallOrder](Route{Pattern: "POST /upgrade/install", Unavailable: ErrNoPackage})
 )
 
-// UpdateState is the package that a gateway runs from, and its last update.
+// UpdateState describes the package that a gateway runs from, and its last upgrade.
 type UpdateState struct {
 	Package
 	Gateway string         `json:"gateway"`
 	Last    UpgradeAttempt `json:"last,omitzero"`
-	Missing []string       `json:"missing,omitempty"` // conditions for the end of a trial that the gateway does not meet
+	Missing []string       `json:"missing,omitempty"` // conditions for committing the upgrade that the gateway does not meet
 }
 
 // InstallOrder is the request of InstallUpdate.
 type InstallOrder struct {
 	Version string `json:"version"`
-	Before  *Flow  `json:"before,omitempty"` // what has to flow with the new version; nil for what flows now
+	Before  *Flow  `json:"before,omitempty"` // the traffic that the new version must sustain; nil means the current traffic
 }
 
-// SendUpdate sends a package of size bytes, and returns when the gateway has verified it: see upgrade.System.Receive.
-// It returns [ErrNoPackage] if the gateway does not run from the Debian package, and otherwise the errors of any [Client] request.
+// SendUpdate uploads a package of size bytes and returns once the gateway has verified it: see
+// upgrade.System.Receive. It returns [ErrNoPackage] if the gateway does not run from the Debian package, or
+// one of the errors listed at [Client].
 func (c *Client) SendUpdate(ctx context.Context, file io.Reader, size int64, signature string) error {
 	q := url.Values{"signature": {signature}}
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://cistern/upgrade?"+q.Encode(), file)
@@ -44,7 +45,7 @@ func (c *Client) SendUpdate(ctx context.Context, file io.Reader, size int64, sig
 		return err
 	}
 	r.ContentLength = size
-	r.Header.Set("Expect", "100-continue") // a server that refuses the update does not get the file
+	r.Header.Set("Expect", "100-continue") // don't upload the file if the server rejects the upgrade
 	body, err := c.do(r)
 	if err != nil {
 		return err
@@ -60,19 +61,19 @@ type Package struct {
 	Installation string `json:"installation,omitempty"`
 }
 
-// UpgradeAttempt is the installer's record of an update.
+// UpgradeAttempt is the installer's record of an upgrade.
 //
 // Its JSON is stored by the installer, so the keys must not change.
 type UpgradeAttempt struct {
 	ID      string    `json:"id"` // differs for each attempt
 	Version string    `json:"version"`
 	Result  string    `json:"result"`
-	Reason  string    `json:"why,omitempty"` // the reason of a rollback
-	At      time.Time `json:"at"`            // of the result
+	Reason  string    `json:"why,omitempty"` // why it was rolled back
+	At      time.Time `json:"at"`            // time of the result
 }
 
-// ErrNoPackage is the error of a gateway that has no upgrade.System.
-var ErrNoPackage = errors.New("this gateway does not run as the service of the Debian package: replace its program or container instead")
+// ErrNoPackage is returned by a gateway that has no upgrade.System.
+var ErrNoPackage = errors.New("this gateway does not run as the service of the Debian package: replace its binary or container instead")
 
 // Results of an UpgradeAttempt.
 const (

@@ -6,7 +6,7 @@ import (
 
 // Admin requests for the user store: see package users.
 var (
-	// PutUsers adds, changes or removes users, at all gateways of the site.
+	// PutUsers adds, changes or removes users on all gateways in the site.
 	PutUsers = action[UserChanges](Route{Pattern: "POST /users", MaxBytes: MaxUserChanges * (4 << 10)})
 	// GetUsers returns the users without their hashes.
 	GetUsers = query[*userlist.List](Route{Pattern: "GET /users"})
@@ -27,15 +27,15 @@ type UserQuery struct {
 	User string `json:"user"`
 }
 
-// Logins describes how clients can log in at a gateway, and has the ACL rules of one user.
+// Logins describes how clients can authenticate to a gateway, and lists the ACL rules for one user.
 type Logins struct {
 	Anonymous   []string `json:"anonymous"`   // addresses of listeners that need no user
-	Certificate []string `json:"certificate"` // addresses of listeners that take client certificates
-	OnNetwork   bool     `json:"on_network"`  // a listener takes passwords from other machines
+	Certificate []string `json:"certificate"` // addresses of listeners that accept client certificates
+	OnNetwork   bool     `json:"on_network"`  // a listener accepts passwords from other hosts
 
 	ACLFile     string   `json:"acl_file"`      // "" if the gateway has none
 	IsSiteACL   bool     `json:"is_site_acl"`   // ACLFile is the gateway's copy of a file in the site config
-	ACLProblem  string   `json:"acl_problem"`   // "" if all of the file can be read
+	ACLProblem  string   `json:"acl_problem"`   // "" if the whole file can be read
 	Rules       []string `json:"rules"`         // see access.File.RulesFor
-	HasOwnRules bool     `json:"has_own_rules"` // not only patterns
+	HasOwnRules bool     `json:"has_own_rules"` // the user has rules other than patterns
 }

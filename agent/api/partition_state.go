@@ -6,11 +6,11 @@ import (
 	"cistern/bridge/status"
 )
 
-// Complete sets the state of each partition, and the time until its waiting records are sent. So the commands and the web
-// page show the same.
+// Complete sets each partition's state text and the time needed to drain its backlog, so that the CLI and the
+// web UI show the same values.
 func (d *Document) Complete() {
 	for s, p := range d.Partitions() {
-		rate := p.RecordsPerSecond // a mean, which stays above zero for a while after the drain has stopped
+		rate := p.RecordsPerSecond // an average, so it stays above zero for a while after the drain stops
 		if d.IsHalted(p) || p.Behind != nil {
 			rate = 0
 		}
@@ -18,16 +18,16 @@ func (d *Document) Complete() {
 	}
 }
 
-// standstill has the states of a partition that is not drained now.
+// standstill lists the states in which a partition is not being drained.
 var standstill = []string{status.DrainOff, status.DrainConnecting, status.DrainRetrying, status.DrainStopped, status.DrainPaused, status.DrainRepairing}
 
-// IsHalted reports whether the drain of a partition has stopped, or waits for the hours of the uplink's schedule.
+// IsHalted reports whether a partition's drain has stopped or is waiting for the uplink's scheduled hours.
 func (d *Document) IsHalted(p *Partition) bool {
 	pacing := d.Uplink.Pacing
 	return slices.Contains(standstill, p.State) || p.State == status.DrainPaced && pacing != nil && !pacing.Open
 }
 
-// TimeLeft returns the seconds until the present backlog is drained, or nil if that is unknown.
+// TimeLeft returns the number of seconds needed to drain the current backlog, or nil if that is unknown.
 func TimeLeft(records int64, perSecond float64) *float64 {
 	seconds := 0.0
 	if records > 0 {

@@ -11,20 +11,20 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// DLQ describes the quarantine: the stream of records that the centre refuses for good.
+// DLQ describes the dead-letter queue, the stream of records that the upstream has permanently rejected.
 type DLQ struct {
 	Records int64            `json:"records"`
 	Streams map[string]int64 `json:"streams"`           // number of records by stream
-	Last    time.Time        `json:"last"`              // time of the newest record's refusal
+	Last    time.Time        `json:"last"`              // when the newest record was rejected
 	Key     string           `json:"key"`               // of the newest record: the MQTT topic, unless a route sets another key
-	Reason  string           `json:"reason"`            // of the newest record's refusal
-	Reasons []Rejection      `json:"reasons"`           // of all refusals, the latest last
-	Retries []Retry          `json:"retries,omitempty"` // under way
+	Reason  string           `json:"reason"`            // why the newest record was rejected
+	Reasons []Rejection      `json:"reasons"`           // all rejections by reason, most recent last
+	Retries []Retry          `json:"retries,omitempty"` // retries in progress
 
-	Problem string `json:"problem,omitempty"` // why the quarantine can't be opened
+	Problem string `json:"problem,omitempty"` // why the dead-letter queue can't be opened
 }
 
-// Rejection counts the records that the centre refused for one reason.
+// Rejection counts the records that the upstream rejected for one reason.
 type Rejection struct {
 	Reason  string    `json:"reason"` // the name of the Kafka error
 	Detail  string    `json:"detail"` // text of the newest record's error
@@ -32,10 +32,10 @@ type Rejection struct {
 	Last    time.Time `json:"last"`
 }
 
-// Retry is the progress of sending a partition's quarantined records again.
+// Retry is the progress of resending a partition's dead-lettered records.
 type Retry struct {
 	Partition string `json:"partition"`
-	Records   int64  `json:"records"` // left to send
+	Records   int64  `json:"records"` // still to be sent
 	State     string `json:"state"`   // as in status.PartitionDrain
 	Error     string `json:"error,omitempty"`
 }
@@ -43,7 +43,7 @@ type Retry struct {
 const (
 	// maxRejections is the number of reasons that are counted separately.
 	maxRejections = 8
-	// otherReasons is the Reason for the sum of all others.
+	// otherReasons is the Reason of the entry that sums up all remaining reasons.
 	otherReasons = "OTHERS"
 )
 
@@ -69,8 +69,8 @@ func AddRejection(all []Rejection, r Rejection) []Rejection {
 	return AddRejection(all[2:], rest)
 }
 
-// String returns the number of records by stream, the reasons, the newest record's key,
-// and the retries under way.
+// String describes the number of records per stream, the reasons, the newest record's key, and any retries in
+// progress.
 func (q *DLQ) String() string {
 	var streams, reasons, retries []string
 	for _, name := range slices.Sorted(maps.Keys(q.Streams)) {
@@ -87,7 +87,7 @@ func (q *DLQ) String() string {
 	if q.Key != "" {
 		text += fmt.Sprintf(", of %q,", q.Key)
 	}
-	text += " because of: " + cmp.Or(q.Reason, "not known")
+	text += " was rejected with: " + cmp.Or(q.Reason, "unknown")
 	for _, r := range q.Retries {
 		one := fmt.Sprintf("%s of %s", human.Plural(r.Records, "record"), r.Partition)
 		if r.Error != "" {
@@ -96,12 +96,12 @@ func (q *DLQ) String() string {
 		retries = append(retries, one)
 	}
 	if len(retries) > 0 {
-		text += "; being sent again: " + human.Names(retries)
+		text += "; resending: " + human.Names(retries)
 	}
 	return text
 }
 
-// GatewaysWithDLQ returns the names of the other gateways that have records in their quarantine.
+// GatewaysWithDLQ returns the names of the other gateways whose dead-letter queue is not empty.
 func (s *Site) GatewaysWithDLQ() []string {
 	return s.OthersAlive(func(m *Member) bool { return m.HasDLQ })
 }

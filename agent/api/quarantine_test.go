@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// With many reasons only maxRejections entries are kept, and their sum has all records.
+// However many reasons there are, at most maxRejections entries are kept, and together they count every
+// record.
 func TestRejectionsAreBounded(t *testing.T) {
 	var all []Rejection
 	for i := range 1000 {
@@ -19,7 +20,7 @@ func TestRejectionsAreBounded(t *testing.T) {
 		}
 		sorted := slices.IsSortedFunc(all, func(a, b Rejection) int { return a.Last.Compare(b.Last) })
 		if len(all) > maxRejections || sum != int64(2*i+2) || !sorted {
-			t.Fatalf("after %d refusals: got %+v, want at most %d entries, sorted, with all records", i+1, all, maxRejections)
+			t.Fatalf("after %d rejections: got %+v, want at most %d entries, sorted, with all records", i+1, all, maxRejections)
 		}
 	}
 	if newest := all[len(all)-1]; newest.Last.Unix() != 999 {

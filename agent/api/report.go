@@ -12,10 +12,10 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// ReportVersion is the version of the format of a Report. New fields don't change it.
+// ReportVersion is the version of the Report format. Adding fields does not change it.
 const ReportVersion = 1
 
-// Limits of a Report, so that its record stays small.
+// Limits that keep a Report's record small.
 const (
 	MaxReportBytes    = 64 << 10 // of the JSON; larger reports are ignored
 	MaxReportStreams  = 32
@@ -24,60 +24,60 @@ const (
 	MaxReportName     = 32  // bytes of the device and the user in a Subject
 )
 
-// Report is the short state of one gateway. The gateway sends it to the centre about once a minute, and at
-// once when a warning begins or ends. Its JSON is the value of the records in metadata.StatusStream, and of
-// the topic with that name at the centre. Their key is Report.Key.
+// Report is a short summary of one gateway's state. The gateway sends it upstream about once a minute, and
+// immediately when a warning is raised or cleared. Its JSON is the record value in metadata.StatusStream and
+// in the upstream topic of the same name. The record key is Report.Key.
 type Report struct {
 	Version     int       `json:"version"` // ReportVersion
 	Site        string    `json:"site"`
 	Gateway     string    `json:"gateway"`
-	ID          string    `json:"id,omitempty"` // distinguishes gateways of the same site and name; members of a site share it
+	ID          string    `json:"id,omitempty"` // distinguishes gateways with the same site and name; shared by the members of a site
 	Software    string    `json:"software"`     // version of Cistern
-	Time        time.Time `json:"time"`         // by the gateway's clock
+	Time        time.Time `json:"time"`         // according to the gateway's clock
 	Clock       string    `json:"clock"`        // as in Gateway.Clock
-	NextSeconds int       `json:"next_seconds"` // the next report is made within this time; 0: the gateway stops
+	NextSeconds int       `json:"next_seconds"` // the next report is due within this time; 0 if the gateway is stopping
 	Started     time.Time `json:"started"`
 
 	Backlog     Backlog        `json:"backlog"`                // of all streams
 	Streams     []ReportStream `json:"streams"`                // the largest backlog first, at most MaxReportStreams
-	MoreStreams int            `json:"more_streams,omitempty"` // number of streams that are left out
-	SiteOnly    []string       `json:"site_only,omitempty"`    // streams that never go to the centre, at most MaxReportStreams
+	MoreStreams int            `json:"more_streams,omitempty"` // number of streams omitted
+	SiteOnly    []string       `json:"site_only,omitempty"`    // streams that are never sent upstream; at most MaxReportStreams
 	Durability  Durability     `json:"durability,omitzero"`
 	Rates       Rates          `json:"rates"`
 	Uplink      string         `json:"uplink"`             // as in status.Uplink.State
 	Upstream    string         `json:"upstream,omitempty"` // as in status.Uplink.Kind
 	Devices     int64          `json:"devices"`            // connected MQTT clients
 
-	Leads           int      `json:"leads"`                      // partitions
-	UnderReplicated int      `json:"under_replicated,omitempty"` // of the partitions that this gateway answers for
-	Leaderless      int      `json:"leaderless,omitempty"`       // the same
+	Leads           int      `json:"leads"`                      // number of partitions that it leads
+	UnderReplicated int      `json:"under_replicated,omitempty"` // among the partitions that this gateway is responsible for
+	Leaderless      int      `json:"leaderless,omitempty"`       // likewise
 	Unreachable     []string `json:"unreachable,omitempty"`      // gateways of the site that this one can't reach
-	Left            []string `json:"left,omitempty"`             // gateways of the site that have stopped by order
+	Left            []string `json:"left,omitempty"`             // gateways of the site that were shut down deliberately
 
-	FreeBytes    int64    `json:"free_bytes"` // of the file system with the journal
+	FreeBytes    int64    `json:"free_bytes"` // on the journal's file system
 	Forecast     Forecast `json:"forecast,omitzero"`
-	DiskLifeUsed *float64 `json:"disk_life_used_percent,omitempty"` // percent; nil if the card does not report it
+	DiskLifeUsed *float64 `json:"disk_life_used_percent,omitempty"` // percent; nil if the disk does not report it
 	Celsius      *float64 `json:"celsius,omitempty"`                // of the hottest sensor; nil without a sensor
 
 	Changes []configdata.Outcome `json:"config_changes,omitempty"` // as in SettingsState
 
-	Warnings     []ActiveWarning `json:"warnings"`                // worst first, each with its advice; at most MaxReportWarnings
-	MoreWarnings int             `json:"more_warnings,omitempty"` // number of warnings that are left out
+	Warnings     []ActiveWarning `json:"warnings"`                // most severe first, each with its hint; at most MaxReportWarnings
+	MoreWarnings int             `json:"more_warnings,omitempty"` // number of warnings omitted
 }
 
-// ReportStream is the part of a stream that a gateway answers for: the partitions that it leads, and the
-// records that are parked or set aside there. For a partition whose leader is not in touch, the first replica
-// in touch answers. So the sum over the living gateways of a site is the site's backlog.
+// ReportStream is the part of a stream that a gateway is responsible for: the partitions that it leads, and
+// the records that are parked or orphaned on it. If a partition's leader is unreachable, the first reachable
+// replica is responsible. The sum over a site's live gateways is therefore the site's backlog.
 type ReportStream struct {
 	Name    string  `json:"name"`
 	Backlog Backlog `json:"backlog"`
 }
 
-// Rates are means of the last 30 seconds.
+// Rates are averages over the last 30 seconds.
 type Rates struct {
-	Received     float64 `json:"received"`      // messages a second, from devices and external brokers
-	Drained      float64 `json:"drained"`       // records a second
-	DrainedBytes float64 `json:"drained_bytes"` // bytes a second
+	Received     float64 `json:"received"`      // messages per second, from devices and external brokers
+	Drained      float64 `json:"drained"`       // records per second
+	DrainedBytes float64 `json:"drained_bytes"` // bytes per second
 }
 
 // Add adds o to r.
@@ -98,8 +98,9 @@ func ReportKey(site, gateway, id string) string {
 	return site + "/" + gateway + "@" + id
 }
 
-// Warnings returns the warnings for a verdict. Those are Health, and SiteForming already within its grace period: that spares
-// logs and alerts at a start, but devices can't connect meanwhile.
+// Warnings returns the warnings on which the health summary is based: Health, plus SiteForming even during
+// its grace period. The grace period avoids log messages and alerts at startup, but devices can't connect
+// during it.
 func (d *Document) Warnings() []ActiveWarning {
 	if d.Site == nil || d.Site.Formed || slices.ContainsFunc(d.Health, func(a ActiveWarning) bool { return a.Code == SiteForming }) {
 		return d.Health
@@ -107,8 +108,8 @@ func (d *Document) Warnings() []ActiveWarning {
 	return append([]ActiveWarning{{Warning: SiteForming.Warning(), Detail: d.Site.WaitsFor, Since: d.Gateway.Started}}, d.Health...)
 }
 
-// Report returns the gateway's report as JSON. It may have fields that this version does not know. It returns an error for a
-// report above MaxReportBytes, and otherwise those of any [Client] request.
+// Report returns the gateway's report as JSON, which may contain fields that this version does not know. It
+// returns an error if the report exceeds MaxReportBytes, or one of the errors listed at [Client].
 func (c *Client) Report(ctx context.Context) ([]byte, error) {
 	value, err := call[json.RawMessage](ctx, c, "GET /report", nil)
 	if err != nil {
@@ -116,8 +117,8 @@ func (c *Client) Report(ctx context.Context) ([]byte, error) {
 	}
 	var short bytes.Buffer
 	err = json.Compact(&short, value)
-	if short.Len() > MaxReportBytes { // it would be stored on flash, and sent to the centre
-		return nil, fmt.Errorf("a report of %s, at most %s are accepted", human.Bytes(int64(short.Len())), human.Bytes(MaxReportBytes))
+	if short.Len() > MaxReportBytes { // it would be stored on disk and sent upstream
+		return nil, fmt.Errorf("a report of %s exceeds the limit of %s", human.Bytes(int64(short.Len())), human.Bytes(MaxReportBytes))
 	}
 	return short.Bytes(), err
 }

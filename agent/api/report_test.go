@@ -15,7 +15,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// The example in the documentation has the fields of a report, and each field is explained or in the example.
+// The example in the documentation is a valid report, and every field is either explained or shown in the
+// example.
 func TestReportDocs(t *testing.T) {
 	text, err := os.ReadFile("REPORT.md")
 	await.NoError(t, err)
@@ -44,7 +45,7 @@ func TestReportDocs(t *testing.T) {
 	}
 }
 
-// A stolen gateway may send a giant report, which the others would store and send to the centre.
+// A stolen gateway could send a huge report, which the others would otherwise store and send upstream.
 func TestGiantReport(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
 	l, err := net.Listen("unix", path)

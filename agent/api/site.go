@@ -11,46 +11,45 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Site is the site as this gateway knows it. While the network is cut, gateways can
-// know different things.
+// Site is this gateway's view of its site. During a network partition, the gateways' views can differ.
 type Site struct {
 	Name    string   `json:"name"`
-	ID      string   `json:"id"` // random, made when the site was formed; "" until then
+	ID      string   `json:"id"` // randomly generated when the site forms; "" until then
 	Formed  bool     `json:"formed"`
-	Members []Member `json:"members"` // by name; this gateway is one of them
+	Members []Member `json:"members"` // sorted by name; includes this gateway
 	Quorum  Quorum   `json:"quorum"`
 
-	Address *VirtualIP `json:"address,omitempty"` // for devices; nil if this gateway knows of none
+	Address *VirtualIP `json:"address,omitempty"` // the virtual IP for devices; nil if this gateway knows of none
 
-	ReplaceSeconds float64 `json:"replace_seconds"` // a gateway may be away this long until others take its replicas over
+	ReplaceSeconds float64 `json:"replace_seconds"` // how long a gateway may be offline before others take over its replicas
 
 	WaitsFor     string `json:"waits_for,omitempty"`     // why this gateway is not registered yet; "" if it is
-	Behind       string `json:"behind,omitempty"`        // first metadata change that this version can't apply; "": it can apply all
-	ReplicaError string `json:"replica_error,omitempty"` // why this gateway can't keep a replica; "" if it keeps all
+	Behind       string `json:"behind,omitempty"`        // first metadata change that this version can't apply; "" if none
+	ReplicaError string `json:"replica_error,omitempty"` // why this gateway can't host a replica; "" if it hosts all of its replicas
 	Failure      string `json:"failure,omitempty"`       // why the site's metadata can't be written here; "" if it can
 
 	Parked       Parked   `json:"parked"`                 // sum over all streams
-	HealthScore  int      `json:"health_score"`           // of gossip: 0 is good; higher if this gateway is slow to answer
+	HealthScore  int      `json:"health_score"`           // gossip health: 0 is good, higher means that this gateway is slow to respond
 	Conflict     string   `json:"conflict"`               // a gateway of another site with the same key, or ""
 	NameConflict string   `json:"name_conflict"`          // address of another gateway with the same name, or ""
-	KeyMismatch  []string `json:"key_mismatch,omitempty"` // addresses of gateways that have another site key
-	NoMDNS       string   `json:"no_mdns,omitempty"`      // why mDNS can't search, with the cure; "" if it can, or is off
-	ConfigDiffs  []string `json:"config_diffs"`           // streams with other settings on this gateway than on the site
-	NoOperators  bool     `json:"no_operators,omitempty"` // this gateway's configuration has none
-	// With operators, these users have no valid signature. Those in UsersUnsigned are older than the operators, and can
-	// still log in.
+	KeyMismatch  []string `json:"key_mismatch,omitempty"` // addresses of gateways with a different site key
+	NoMDNS       string   `json:"no_mdns,omitempty"`      // why mDNS discovery fails, with a fix; "" if it works or is off
+	ConfigDiffs  []string `json:"config_diffs"`           // streams whose local config differs from the site's
+	NoOperators  bool     `json:"no_operators,omitempty"` // this gateway's configuration lists no operators
+	// If the site has operators, these are the users without a valid signature. Those in UsersUnsigned
+	// predate the operators and can still authenticate.
 	UsersUnsigned []string `json:"users_unsigned,omitempty"`
 	UsersIgnored  []string `json:"users_ignored,omitempty"`
 	ReplicaStats
-	Parking ParkingStats `json:"parking"` // since the start of the process
+	Parking ParkingStats `json:"parking"` // since the process started
 
 	MayPark bool            `json:"may_park,omitempty"` // a gateway may acknowledge records that no other one knows of
-	Losses  []metadata.Loss `json:"losses,omitempty"`   // not dismissed yet; without those in this gateway's Storage and Streams
+	Losses  []metadata.Loss `json:"losses,omitempty"`   // not yet dismissed; excludes those in this gateway's Storage and Streams
 
-	Repairing []Repairing `json:"repairing"` // records that flash lost and that are not restored yet
+	Repairing []Repairing `json:"repairing"` // records that the disk lost and that are not repaired yet
 }
 
-// Repairing is a range of records that this gateway's flash lost, and that it tries to fetch from
+// Repairing is a range of records that this gateway's disk lost, and that the gateway is trying to fetch from
 // other replicas.
 type Repairing struct {
 	Stream     string   `json:"stream"`
@@ -58,27 +57,27 @@ type Repairing struct {
 	First      int64    `json:"first"`
 	Last       int64    `json:"last"`
 	Seconds    float64  `json:"seconds"`    // since the loss was found
-	Awaits     []string `json:"awaits"`     // gateways that may have the records, and are not in touch or can't check now
-	Unverified []string `json:"unverified"` // gateways that sent records of which this gateway can't prove that they are the same
+	Awaits     []string `json:"awaits"`     // gateways that may have the records, but are unreachable or can't check right now
+	Unverified []string `json:"unverified"` // gateways that sent records which this gateway can't verify as identical
 	Reason     string   `json:"reason"`
 }
 
 // States of a Member, as gossip reports them.
 const (
 	MemberAlive   = "alive"
-	MemberSuspect = "suspect" // did not answer a probe; other gateways probe it
+	MemberSuspect = "suspect" // missed a probe; other gateways are probing it
 	MemberDead    = "dead"
-	MemberLeft    = "left"    // has stopped, and announced that
-	MemberUnknown = "unknown" // registered, but not in touch since this gateway started
+	MemberLeft    = "left"    // announced its shutdown
+	MemberUnknown = "unknown" // registered, but not heard from since this gateway started
 )
 
-// Member is one gateway of the site. The fields from ID to Replicas come from the site's metadata,
-// and are zero until the gateway is registered. The gateway itself sends Meta by gossip.
+// Member is one gateway in the site. The fields from ID to Replicas come from the site's metadata and are
+// zero until the gateway is registered. Meta is gossiped by the gateway itself.
 type Member struct {
 	Name         string    `json:"name"`
 	Self         bool      `json:"self"`
 	State        string    `json:"state"`
-	Since        time.Time `json:"since,omitzero"` // of State; the start of this gateway if it is unknown
+	Since        time.Time `json:"since,omitzero"` // when State was entered; this gateway's start time if that is unknown
 	Voter        bool      `json:"voter"`
 	QuorumLeader bool      `json:"quorum_leader"`
 
@@ -88,8 +87,8 @@ type Member struct {
 
 	ID          metadata.NodeID `json:"id"`
 	Incarnation uint64          `json:"incarnation"`
-	Fenced      bool            `json:"fenced"`    // taken for dead: leads no partition, and is in no ISR
-	Evacuated   bool            `json:"evacuated"` // leads no partition, by an operator's order
+	Fenced      bool            `json:"fenced"`    // considered dead: it leads no partitions and is in no ISR
+	Evacuated   bool            `json:"evacuated"` // leads no partitions, at an operator's request
 	Leads       int             `json:"leads"`     // number of partitions
 	Replicas    int             `json:"replicas"`  // number of partitions with a replica there
 
@@ -98,18 +97,18 @@ type Member struct {
 	Unreplicated int64 `json:"records_unreplicated,omitempty"` // see metadata.Member
 }
 
-// IsDead reports whether gossip can't reach the member, although it was not stopped. A gateway that has just started
-// does not know the others yet.
+// IsDead reports whether gossip can't reach the member even though it was not shut down. It allows for the
+// fact that a gateway that has just started has not heard from the others yet.
 func (m *Member) IsDead() bool {
 	return m.State == MemberDead || m.State == MemberUnknown && time.Since(m.Since) > ElectionGrace
 }
 
-// Replication describes the replicas of a partition. It is zero on a site of one. If
-// Role is "", this gateway has no replica, and does not know the partition's offsets.
+// Replication describes the replicas of a partition. It is zero on a standalone gateway. If Role is "", this
+// gateway has no replica and does not know the partition's offsets.
 type Replication struct {
 	Role            string     `json:"role,omitempty"`   // of this gateway: leader, follower or ""
-	Leader          string     `json:"leader,omitempty"` // name; "": no leader
-	Awaits          string     `json:"awaits,omitempty"` // without a leader: the gateways or the card that could lead
+	Leader          string     `json:"leader,omitempty"` // gateway name; "" if there is no leader
+	Awaits          string     `json:"awaits,omitempty"` // if there is no leader, the gateways or disk that could lead
 	LeaderEpoch     int32      `json:"leader_epoch,omitempty"`
 	Drainer         string     `json:"drainer,omitempty"` // gateway that drains the partition: the leader, or another in-sync replica
 	DrainEpoch      int32      `json:"drain_epoch,omitempty"`
@@ -117,16 +116,16 @@ type Replication struct {
 	ISR             []string   `json:"isr,omitempty"`
 	ELR             []string   `json:"elr,omitempty"` // eligible leader replicas: not in sync, but with every acknowledged record
 	MinInsync       int        `json:"min_insync,omitempty"`
-	WantedCopies    int        `json:"wanted_copies,omitempty"`    // the configured number of replicas, but at most that of the site's gateways
-	UnderReplicated bool       `json:"under_replicated,omitempty"` // fewer in sync than replicas
+	WantedCopies    int        `json:"wanted_copies,omitempty"`    // the configured number of replicas, capped at the number of gateways in the site
+	UnderReplicated bool       `json:"under_replicated,omitempty"` // some replicas are not in sync
 	Followers       []Follower `json:"followers,omitempty"`        // nil unless Role is leader
 	MissingRecords  *Starved   `json:"missing_records,omitempty"`  // records that a follower needs next and no replica has; nil unless Role is leader
 	Truncated       int64      `json:"records_truncated,omitempty"`
-	FetchError      string     `json:"fetch_error,omitempty"`         // why the follower here gets no records from its leader
-	MaybeAcked      int64      `json:"records_maybe_acked,omitempty"` // above the high watermark here, but perhaps below that of an earlier or other leader
-	Diverged        int64      `json:"records_diverged,omitempty"`    // undrained records of the replica here, if its leader lacks some of them
-	Stopped         string     `json:"stopped,omitempty"`             // why the replica here has stopped until a restart
-	Unclean         int32      `json:"elections_unclean,omitempty"`   // number in all time; each may have lost records
+	FetchError      string     `json:"fetch_error,omitempty"`         // why the local follower can't fetch from its leader
+	MaybeAcked      int64      `json:"records_maybe_acked,omitempty"` // above the local high watermark, but possibly below that of an earlier or different leader
+	Diverged        int64      `json:"records_diverged,omitempty"`    // undrained records in the local replica, if its leader lacks some of them
+	Stopped         string     `json:"stopped,omitempty"`             // why the local replica is stopped until the next restart
+	Unclean         int32      `json:"elections_unclean,omitempty"`   // total number ever; each may have lost records
 }
 
 // Values of Replication.Role.
@@ -139,7 +138,7 @@ const (
 type Follower struct {
 	Name     string  `json:"name"`
 	Lag      int64   `json:"lag_records"`
-	CaughtUp float64 `json:"caught_up_seconds"` // time since it had all records; -1 if it never had
+	CaughtUp float64 `json:"caught_up_seconds"` // time since it was last caught up; -1 if it never was
 }
 
 // MaxLag returns the highest lag of a follower in records, or -1 if no follower is known.
@@ -153,16 +152,16 @@ func (r *Replication) MaxLag() int64 {
 
 // Parked counts the records that wait on this gateway for the leader of their partition.
 type Parked struct {
-	Records       int64   `json:"records"`         // on flash, and confirmed to the devices
+	Records       int64   `json:"records"`         // on disk and acknowledged to the devices
 	Bytes         int64   `json:"bytes"`           // of Records, estimated from the mean record size
-	Unacked       int64   `json:"unacked_records"` // in memory, not confirmed yet
-	OldestSeconds float64 `json:"oldest_seconds"`  // -1 if no records wait
+	Unacked       int64   `json:"unacked_records"` // in memory and not yet acknowledged
+	OldestSeconds float64 `json:"oldest_seconds"`  // -1 if no records are parked
 	Reason        string  `json:"reason,omitempty"`
 }
 
 // String returns the counts and the reason.
 func (p Parked) String() string {
-	s := fmt.Sprintf("%s confirmed, %s not", human.Plural(p.Records, "record"), human.Count(p.Unacked))
+	s := fmt.Sprintf("%s acknowledged, %s not", human.Plural(p.Records, "record"), human.Count(p.Unacked))
 	if p.Reason != "" {
 		s += ": " + p.Reason
 	}
@@ -191,7 +190,7 @@ func (d *Document) ParkedTotal() Parked {
 
 // Dead returns the names of the gateways that gossip can't reach. Those that were stopped or removed are not dead.
 func (s *Site) Dead() []string {
-	if s == nil || s.Quorum.Removed { // then the members are out of date
+	if s == nil || s.Quorum.Removed { // a removed gateway's member list is stale
 		return nil
 	}
 	return s.Names((*Member).IsDead)
@@ -239,40 +238,41 @@ func (s *Site) Self() *Member {
 
 // Quorum is the state of the site's Raft quorum. It mirrors quorum.Status.
 type Quorum struct {
-	Leader    string   `json:"leader"` // the raft leader; "" if this gateway knows none
+	Leader    string   `json:"leader"` // the Raft leader; "" if this gateway knows of none
 	Term      uint64   `json:"term"`
 	Voters    []string `json:"voters"`
 	Self      string   `json:"self"`              // leader, voter, nonvoter
-	HasQuorum bool     `json:"has_quorum"`        // a raft leader is in touch with a majority of the voters
+	HasQuorum bool     `json:"has_quorum"`        // a Raft leader can reach a majority of the voters
 	Removed   bool     `json:"removed,omitempty"` // this gateway was removed from the site; set by the agent
 
 	Site     string `json:"-"`
-	Behind   string `json:"-"` // why this gateway can't apply further changes; "": it can
-	Failure  string `json:"-"` // error of the last write to raft.db; "": none
+	Behind   string `json:"-"` // why this gateway can't apply further changes; "" if it can
+	Failure  string `json:"-"` // error from the last write to raft.db; "" if none
 	Conflict string `json:"-"` // the sites that gossip shows, if there are several
-	Forming  string `json:"-"` // why this gateway can't form a site with others; "": it does not try to, or waits for them
+	Forming  string `json:"-"` // why this gateway can't form a site with others; "" if it is not trying to, or is waiting for them
 }
 
 // VirtualIP is the site's virtual IP as one gateway knows it. It mirrors vip.Status.
 type VirtualIP struct {
-	Address           string  `json:"address"`                      // the holder's, or else this gateway's; without a prefix length
-	Owner             string  `json:"owner"`                        // "": this gateway knows none
-	UnassignedSeconds float64 `json:"unassigned_seconds,omitempty"` // since this gateway has last known a holder, or since its start
-	Failure           string  `json:"failure,omitempty"`            // why this gateway has not got the vacant address
-	Conflict          string  `json:"conflict,omitempty"`           // hardware address of a second machine that answers for the address
-	Unusable          string  `json:"unusable,omitempty"`           // why this gateway could not hold it, with the cure; set by the agent
+	Address           string  `json:"address"`                      // as configured on the owner, or else on this gateway; without a prefix length
+	Owner             string  `json:"owner"`                        // "" if this gateway knows of none
+	UnassignedSeconds float64 `json:"unassigned_seconds,omitempty"` // since this gateway last knew of an owner, or since it started
+	Failure           string  `json:"failure,omitempty"`            // why this gateway has not acquired the unassigned address
+	Conflict          string  `json:"conflict,omitempty"`           // MAC address of a second host that responds for the address
+	Unusable          string  `json:"unusable,omitempty"`           // why this gateway could not hold it, with a fix; set by the agent
 }
 
 // ReplicaStats are counters since the process started. They mirror replica.Stats.
 type ReplicaStats struct {
 	ISRChanges int64 `json:"isr_changes"`        // requested by this gateway
 	Elections  int64 `json:"elections"`          // won by this gateway
-	Broken     int64 `json:"partitions_stopped"` // because an invariant did not hold
-	Repaired   int64 `json:"records_repaired"`   // lost by flash here, and fetched from another replica
-	Scrubbed   int64 `json:"scrubbed_bytes"`     // of records read to check that flash still has them
+	Broken     int64 `json:"partitions_stopped"` // stopped because an invariant was violated
+	Repaired   int64 `json:"records_repaired"`   // records lost by the local disk and fetched from another replica
+	Scrubbed   int64 `json:"scrubbed_bytes"`     // bytes read to verify that the disk still holds the records
 }
 
-// Starved is a range of records that no replica has. A follower waits in front of it. It mirrors replica.StarvedRange.
+// Starved is a range of records that no replica has, and that a follower is therefore stuck at. It mirrors
+// replica.StarvedRange.
 type Starved struct {
 	First int64 `json:"first"`
 	Last  int64 `json:"last"`
@@ -281,29 +281,29 @@ type Starved struct {
 // ParkingStats are counters since the process started, summed over all partitions. They mirror forward.Counts.
 type ParkingStats struct {
 	Parked    int64 `json:"batches_parked"`
-	Acked     int64 `json:"records_acked"`      // because they were parked
+	Acked     int64 `json:"records_acked"`      // records acknowledged by parking them
 	HandedOff int64 `json:"batches_handed_off"` // sent from the parked log to the leader
 	Resent    int64 `json:"batches_resent"`
 	Renewed   int64 `json:"producers_renewed"` // new producer ids after a leader forgot the old one
-	Rejected  int64 `json:"batches_rejected"`  // answered with an error
-	Lost      int64 `json:"records_lost"`      // parked records that flash has lost
+	Rejected  int64 `json:"batches_rejected"`  // batches that got an error response
+	Lost      int64 `json:"records_lost"`      // parked records that the disk lost
 }
 
-// Meta is what a gateway says about itself by gossip: the part of gossip.Meta that is of use to operators.
+// Meta is what a gateway gossips about itself. It is the part of gossip.Meta that is useful to operators.
 type Meta struct {
 	Address      string `json:"address"` // host:port of its site port
 	Zone         string `json:"zone"`
 	Version      string `json:"version"`
 	Formed       string `json:"site_id,omitempty"` // the random ID of its site; "" if it has none
-	Uplink       string `json:"uplink"`            // state of its connection to the centre
+	Uplink       string `json:"uplink"`            // state of its upstream connection
 	DiskFree     int64  `json:"disk_free_bytes"`
-	DiskFailed   bool   `json:"disk_failed"`                   // its flash has failed, so it confirms no records
-	FlushSeconds int    `json:"flush_seconds"`                 // duration of a flush, rounded down; 0 with a good card
-	DrainStopped bool   `json:"drain_stopped"`                 // records that it drains do not reach the centre
-	HasDLQ       bool   `json:"has_dead_letters"`              // its quarantine has records that the centre refused
-	Keys         string `json:"keys"`                          // the site keys that it accepts, as the beginnings of their fingerprints
+	DiskFailed   bool   `json:"disk_failed"`                   // its disk has failed, so it acknowledges no records
+	FlushSeconds int    `json:"flush_seconds"`                 // duration of a flush, rounded down; 0 for a healthy disk
+	DrainStopped bool   `json:"drain_stopped"`                 // the records that it drains are not reaching the upstream
+	HasDLQ       bool   `json:"has_dead_letters"`              // its dead-letter queue is not empty
+	Keys         string `json:"keys"`                          // fingerprint prefixes of the site keys that it accepts
 	Unreachable  Names  `json:"unreachable,omitempty"`         // gateways that are alive, but to whose site port it can't connect
-	LosesLarge   Names  `json:"loses_large_packets,omitempty"` // gateways on whose link large packets vanish
+	LosesLarge   Names  `json:"loses_large_packets,omitempty"` // gateways whose link drops large packets
 }
 
 // Names is a list of gateway names, separated by commas.
@@ -317,14 +317,15 @@ func (n Names) List() []string {
 // AwaitsElection is the end of Partition.Awaits if the last in-sync log was orphaned. Only an operator can end that wait.
 const AwaitsElection = "`cistern partitions elect --unclean` (its last in-sync log was orphaned)"
 
-// HasUplink reports whether the uplink of any gateway works. That gateway also drains for
-// the others, if it has a replica.
+// HasUplink reports whether any gateway has a working uplink. Such a gateway also drains on behalf of the
+// others, provided that it has a replica.
 func (s *Site) HasUplink() bool {
 	return slices.ContainsFunc(s.Members, func(m Member) bool { return m.State == MemberAlive && m.Uplink == "up" })
 }
 
-// VotersInTouch returns the number of voters that are alive and can vote. A voter that has lost its
-// data about the site can't. It is recognised by its site ID. A gateway without a site ID counts all.
+// VotersInTouch returns the number of voters that are alive and able to vote. A voter that has lost its site
+// metadata can't vote, and is recognized by its site ID. If this gateway has no site ID itself, it counts
+// every live voter.
 func (s *Site) VotersInTouch() (n int) {
 	self := s.Self()
 	hasSiteIDs := self != nil && self.Formed != ""
@@ -339,16 +340,17 @@ func (s *Site) VotersInTouch() (n int) {
 // IsMajorityInTouch reports whether gossip reaches more than half of the voters.
 func (s *Site) IsMajorityInTouch() bool { return 2*s.VotersInTouch() > len(s.Quorum.Voters) }
 
-// inTouch names the gateways that are alive, and those of them that can't vote any more.
+// inTouch lists the gateways that are alive, and points out those that can no longer vote.
 func (s *Site) inTouch() string {
 	withoutVote := s.Names(func(m *Member) bool { return m.State == MemberAlive && m.Formed != s.ID })
 	if len(withoutVote) == 0 {
 		return human.Names(s.Alive())
 	}
-	return fmt.Sprintf("%s (without a vote, since their data about the site is lost: %s)", human.Names(s.Alive()), human.Names(withoutVote))
+	return fmt.Sprintf("%s (unable to vote after losing their site metadata: %s)", human.Names(s.Alive()), human.Names(withoutVote))
 }
 
-// knowsVoters returns false shortly after the start of this gateway, while raft or gossip has not found all voters yet.
+// knowsVoters reports whether Raft and gossip have found all voters, which is not the case just after this
+// gateway starts.
 func (s *Site) knowsVoters() bool {
 	return len(s.Quorum.Voters) > 0 && !slices.ContainsFunc(s.Quorum.Voters, func(name string) bool {
 		m := s.Member(name)
@@ -356,13 +358,13 @@ func (s *Site) knowsVoters() bool {
 	})
 }
 
-// NoMajority returns the gateways in touch and all voters if the site has no majority. It returns "" if the site has one, or
-// if that is not known yet.
+// NoMajority describes the reachable gateways and the voters if the site has no majority. It returns "" if
+// the site has one, or if that is not known yet.
 func (s *Site) NoMajority() string {
 	if !s.HasNoQuorum() || s.IsMajorityInTouch() || !s.knowsVoters() {
 		return ""
 	}
-	return fmt.Sprintf("in touch: %s; voters: %s", s.inTouch(), human.Names(s.Quorum.Voters))
+	return fmt.Sprintf("reachable: %s; voters: %s", s.inTouch(), human.Names(s.Quorum.Voters))
 }
 
 // HasNoQuorum reports whether this gateway is a member of a formed site, and knows of no working Raft leader.

@@ -33,10 +33,10 @@ func TestSiteHelpers(t *testing.T) {
 		t.Error("Member returned the wrong member")
 	}
 	if lag := d.Streams[0].Partitions[0].MaxLag(); lag != 17 {
-		t.Errorf("LagMax: got %d, want 17", lag)
+		t.Errorf("MaxLag: got %d, want 17", lag)
 	}
 	if lag := d.Streams[0].Partitions[1].MaxLag(); lag != -1 {
-		t.Errorf("LagMax without followers: got %d, want -1", lag)
+		t.Errorf("MaxLag without followers: got %d, want -1", lag)
 	}
 	d.Streams = append(d.Streams, api.Stream{Parked: &api.Parked{2, 20, 4, 5, ""}}, api.Stream{Parked: &api.Parked{2, 20, 4, 6, "no leader"}}, api.Stream{})
 	if got := d.ParkedTotal(); got != (api.Parked{4, 40, 8, 6, "no leader"}) {

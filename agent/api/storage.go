@@ -12,14 +12,15 @@ type Storage struct {
 	FreeBytes            int64  `json:"free_bytes"`         // of the file system
 	DailyWriteBudget     int64  `json:"daily_write_budget"` // bytes; 0 for no budget
 	WriteBudgetReason    string `json:"write_budget_reason"`
-	WriteAllowance       int64  `json:"write_allowance_bytes"`  // may be written before commits wait for the budget
-	WriteBudgetThrottled bool   `json:"write_budget_throttled"` // confirmations did so in the last minute
-	Lost                 []Loss `json:"lost,omitempty"`         // confirmed records that flash lost and no other gateway has; the newest ranges last
+	WriteAllowance       int64  `json:"write_allowance_bytes"`  // how much may be written before commits are throttled
+	WriteBudgetThrottled bool   `json:"write_budget_throttled"` // acknowledgments were throttled in the last minute
+	Lost                 []Loss `json:"lost,omitempty"`         // acknowledged records that the disk lost and no other gateway has; newest ranges last
 
-	// The first three follow from segstore.Usage. They include the partitions of which this gateway is a follower.
+	// The first three fields are derived from segstore.Usage. They include the partitions that this gateway
+	// follows.
 	CapacityBytes int64    `json:"capacity_bytes"` // disk space that a backlog can take before records may be rejected or dropped
 	BacklogBytes  int64    `json:"backlog_bytes"`  // disk space of the backlog once it is repacked
-	AddedBytes    int64    `json:"added_bytes"`    // disk space that the records since the start would take as a backlog
+	AddedBytes    int64    `json:"added_bytes"`    // disk space that all records since startup would use as a backlog
 	Forecast      Forecast `json:"forecast"`
 }
 
@@ -28,29 +29,29 @@ func (s *Storage) BacklogFraction() float64 {
 	return min(1, float64(s.BacklogBytes)/float64(max(1, s.CapacityBytes)))
 }
 
-// StoreStats has counters since the process started, and the space that the store uses. It mirrors segstore.Stats.
+// StoreStats holds counters since the process started, and the store's disk usage. It mirrors segstore.Stats.
 type StoreStats struct {
 	Commits      int64 `json:"commits"`       // one write and one flush each
-	BytesWritten int64 `json:"written_bytes"` // whole pages, with the footers of segments and packed files, without the zeros that prepare a segment file
+	BytesWritten int64 `json:"written_bytes"` // in whole pages; includes segment footers and packed files, but not the zeros that preallocate a segment file
 	Batches      int64 `json:"batches"`
 	Failures     int64 `json:"failures"` // failed writes or syncs
-	Damaged      int64 `json:"damaged"`  // ranges of commits that were confirmed and that flash has lost
+	Damaged      int64 `json:"damaged"`  // ranges of acknowledged commits that the disk lost
 
 	PackedFiles      int    `json:"packed_files"`
 	PackedBytes      int64  `json:"packed_bytes"`           // on disk; a part of used_bytes
 	RepackWritten    int64  `json:"repack_written_bytes"`   // a part of written_bytes
-	RepackedSegments int64  `json:"repacked_segments"`      // that were freed because packed files have their records
+	RepackedSegments int64  `json:"repacked_segments"`      // segments freed because their records are now in packed files
 	RepackError      string `json:"repack_error,omitempty"` // why repacking fails; the backlog takes much more space meanwhile
 
-	Patches        int   `json:"patches"`         // packed files with records that flash lost here, and that were fetched from another replica; until they are merged
-	PatchedRecords int64 `json:"patched_records"` // without those that their logs no longer have
+	Patches        int   `json:"patches"`         // unmerged packed files of records that the local disk lost and that were fetched from another replica
+	PatchedRecords int64 `json:"patched_records"` // excluding records that are no longer in their logs
 	PatchedBytes   int64 `json:"patched_bytes"`
 
 	UsedBytes     int64  `json:"used_bytes"`
-	TotalBytes    int64  `json:"total_bytes"` // with segments that are ready for use
+	TotalBytes    int64  `json:"total_bytes"` // including segments that are ready for use
 	MaxBytes      int64  `json:"max_bytes"`   // limit of total_bytes
 	Segments      int    `json:"segments"`    // in use
-	Failed        bool   `json:"failed"`      // a lane has stopped after a failed write or sync, and confirms nothing
+	Failed        bool   `json:"failed"`      // a lane has stopped after a failed write or sync, and acknowledges nothing
 	FailureReason string `json:"failure_reason,omitempty"`
 	Full          bool   `json:"full"` // a lane has no space for records
 
@@ -59,16 +60,16 @@ type StoreStats struct {
 	FlushSeconds float64 `json:"flush_seconds"` // duration of a recent flush, in the slowest lane
 }
 
-// Loss is a range of acknowledged records that are gone for good: the disk lost them, no other replica has them, and they were
-// not drained. It mirrors segstore.Loss.
+// Loss is a range of acknowledged records that are permanently lost: the disk lost them, no other replica has
+// them, and they were not drained. It mirrors segstore.Loss.
 type Loss struct {
 	Stream    string  `json:"stream"`
 	Partition int32   `json:"partition"`
 	First     int64   `json:"first"`
 	Last      int64   `json:"last"`                    // First-1 if only Unknown is lost
-	Records   int64   `json:"records"`                 // number of lost records; the range may have others between them
-	Unknown   int64   `json:"unknown_bytes,omitempty"` // the log's end is lost as well: at most as many records as fit these bytes
-	Seconds   float64 `json:"seconds"`                 // since the loss was found, without the time during which the store was closed
+	Records   int64   `json:"records"`                 // number of lost records; the range may also contain intact ones
+	Unknown   int64   `json:"unknown_bytes,omitempty"` // the log's tail is lost too: at most as many records as fit in this many bytes
+	Seconds   float64 `json:"seconds"`                 // since the loss was found, excluding the time that the store was closed
 	Dismissed bool    `json:"dismissed,omitempty"`     // see segstore.Store.DismissLosses
 }
 

@@ -11,13 +11,13 @@ import (
 type TailQuery struct {
 	Filter    string // MQTT topic filter
 	Stream    string // "" for all streams except internal ones
-	Beginning bool   // begin with the oldest stored record; otherwise with the next new one
+	Beginning bool   // start at the oldest stored record instead of the next new one
 	Count     int64  // stop after that many records; 0 for no limit
 	Follow    bool   // wait for new records at the end
 }
 
-// TailRecord is one committed record. Value has the payload if it is valid UTF-8, otherwise
-// ValueBase64 has it. Both are nil for a record without a payload.
+// TailRecord is one committed record. The payload is in Value if it is valid UTF-8, and in ValueBase64
+// otherwise. Both are nil if the record has no payload.
 type TailRecord struct {
 	Stream      string       `json:"stream"`
 	Partition   int32        `json:"partition"`

@@ -4,7 +4,8 @@ import (
 	"time"
 )
 
-// SudoHeader has the name of the user who has run a command with sudo. The client claims it; the gateway can't verify it.
+// SudoHeader carries the name of the user who ran a command with sudo. The client supplies it, and the
+// gateway can't verify it.
 const SudoHeader = "Cistern-Sudo-User"
 
 // ErrorResponse is the JSON of a response that reports an error.
@@ -18,8 +19,8 @@ var (
 	WriteTimeout = 10 * time.Second // for one response, or one line of /tail
 )
 
-// RequestTimeout is the time that a gateway has for an admin request. It is long enough for an election of the controller, which
-// has to get the request.
+// RequestTimeout is how long a gateway may take to execute an admin request. It allows for the election of a
+// controller, which has to receive the request.
 const RequestTimeout = 30 * time.Second
 
 // MaxResponseBytes limits the size of a response. It is enough for the status of any real gateway.

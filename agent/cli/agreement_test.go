@@ -51,7 +51,7 @@ replicas = 1
 // agreeingRecords is the number of records that the devices publish.
 const agreeingRecords = 27
 
-// agreeing is a site of three gateways, each with a web page and a device.
+// agreeing is a three-node site in which each gateway has a web UI and a device.
 type agreeing struct {
 	*testing.T
 	gateways []*script
@@ -100,7 +100,7 @@ func (a *agreeing) command(i int, line string, args ...any) (v any) {
 	return a.decode(s.stdout)
 }
 
-// page returns the JSON that the web page of a gateway gets.
+// page returns the JSON that the web UI of a gateway gets.
 func (a *agreeing) page(i int, path string, args ...any) any {
 	a.Helper()
 	r, err := http.Get("http://" + a.pages[i] + fmt.Sprintf(path, args...))
@@ -139,7 +139,7 @@ func withoutTimes(v any) any {
 	return v
 }
 
-// TestCommandsAndPageAgree: at each gateway of a site, the commands and the web page say the same about each gateway.
+// On every gateway of a site, the commands and the web UI report the same about each gateway.
 func TestCommandsAndPageAgree(t *testing.T) {
 	t.Parallel()
 	a := startAgreeing(t)
@@ -153,7 +153,7 @@ func TestCommandsAndPageAgree(t *testing.T) {
 	}
 	want := fmt.Sprint([]int{agreeingRecords, agreeingRecords, agreeingRecords})
 	if !await.Until(func() bool { return a.fleetBacklogs() == want }) {
-		t.Errorf("backlogs of the site on the pages: got %s, want %s", a.fleetBacklogs(), want)
+		t.Errorf("backlogs of the site in the web UIs: got %s, want %s", a.fleetBacklogs(), want)
 	}
 	for i := range a.gateways {
 		other, name := (i+1)%3, fmt.Sprint("g", i)
@@ -172,8 +172,8 @@ func TestCommandsAndPageAgree(t *testing.T) {
 	a.pauseAndKill()
 }
 
-// pauseAndKill pauses the drain at one gateway, and kills another one. Both living gateways show that, with all commands and
-// on their pages.
+// pauseAndKill pauses the drain on one gateway and kills another. Both surviving gateways must show this in
+// all commands and in their web UIs.
 func (a *agreeing) pauseAndKill() {
 	a.Helper()
 	await.NoError(a, a.gateways[0].cistern(succeeds, []string{"drain", "pause"}))
@@ -213,7 +213,8 @@ func deadGateways(warnings any) (gateways []string) {
 	return gateways
 }
 
-// fleetBacklogs returns the backlog of the site on each page. If the gateways' drains together have another one, it is an error.
+// fleetBacklogs returns the site's backlog as shown by each web UI, and flags it if the gateways' drains add
+// up to a different total.
 func (a *agreeing) fleetBacklogs() string {
 	a.Helper()
 	var shown []string
@@ -252,7 +253,7 @@ func (a *agreeing) compare(i, other int, name string) string {
 		}
 	}
 	drain := a.command(i, "drain").(map[string]any)["partitions"].([]any)
-	for k := range min(len(drain), len(drained)) { // a drain has more fields, and state has the value of the page's drain
+	for k := range min(len(drain), len(drained)) { // a drain has more fields, and state has the value of the web UI's drain
 		p, onPage := drain[k].(map[string]any), maps.Clone(drained[k].(map[string]any))
 		onPage["state"] = onPage["drain"]
 		maps.DeleteFunc(onPage, func(_ string, v any) bool { return v == nil })
@@ -272,7 +273,7 @@ func (a *agreeing) compare(i, other int, name string) string {
 		"cistern site":              {a.command(i, "site"), status.(map[string]any)["site"]},
 	} {
 		if d := difference("", values[0], values[1]); d != "" {
-			return fmt.Sprintf("%s and the page of %s: %s", view, name, d)
+			return fmt.Sprintf("%s and the web UI of %s: %s", view, name, d)
 		}
 	}
 	return ""

@@ -33,7 +33,7 @@ func arguments(low, high int, words string) cobra.PositionalArgs {
 		}
 		hint := "see `" + c.CommandPath() + " --help`"
 		if last := len(args) - 1; last >= high && strings.HasSuffix(args[last], ".toml") && c.LocalFlags().Lookup("config") != nil {
-			hint = "name the configuration with --config " + args[last]
+			hint = "pass the config file with --config " + args[last]
 		}
 		return usageError(hint, "%s takes %s", c.CommandPath(), words)
 	}

@@ -7,18 +7,19 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// asRoot is owner.AsRoot for a function without a result.
+// asRoot is privdrop.AsRoot for a function without a result.
 func asRoot(f func() error) error {
 	_, err := privdrop.AsRoot(func() (struct{}, error) { return struct{}{}, f() })
 	return err
 }
 
-// asRootAt is owner.AsRoot for a function that reads or opens one of the administrator's files.
+// asRootAt is privdrop.AsRoot for a function that reads or opens one of the administrator's files.
 func asRootAt[T any](f func(string) (T, error), path string) (T, error) {
 	return privdrop.AsRoot(func() (T, error) { return f(path) })
 }
 
-// rootFS is vfs.OS with root's permissions, while the rest of the process reads a data directory with those of the gateway's user.
+// rootFS is vfs.OS with root privileges. The rest of the process keeps accessing the data directory as the
+// gateway's user.
 type rootFS struct{}
 
 func (rootFS) Create(name string) (vfs.File, error)   { return asRootAt(vfs.OS.Create, name) }

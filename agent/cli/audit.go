@@ -16,8 +16,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-const auditHelp = `Audit prints the audit log of the site: who has changed something or exported
-data, when, and with what result. The oldest record comes first.
+const auditHelp = `Audit prints the site's audit log, oldest record first: who changed something or
+exported data, when, and with what result.
 
     $ cistern audit
     $ cistern audit --json --follow
@@ -33,7 +33,7 @@ func newAudit() *cobra.Command {
 	q := api.TailQuery{Filter: "#", Stream: metadata.AuditStream, Beginning: true}
 	c := gatewayCommand(&cobra.Command{
 		Use:   "audit",
-		Short: "print who has changed something or exported data",
+		Short: "print who changed something or exported data",
 		Long:  auditHelp,
 		Args:  arguments(0, 0, "no arguments"),
 	}, func(c *cobra.Command, client *api.Client, _ []string) error {
@@ -52,7 +52,7 @@ func newAudit() *cobra.Command {
 			return showAuditRecord(out, &r)
 		})
 		if c.Context().Err() != nil {
-			return nil // Ctrl-C is the usual end of --follow
+			return nil // Ctrl-C is the normal way to stop --follow
 		}
 		return err
 	})
@@ -72,28 +72,29 @@ func showAuditRecord(w io.Writer, r *audit.Record) error {
 	}
 	line := fmt.Sprintf("%s  %s  %s  %s  %s", r.Time.Local().Format("2006-01-02 15:04:05"), r.Gateway, who, r.Action, r.Result)
 	if r.Details != nil {
-		details, _ := json.Marshal(r.Details) // it was JSON before
+		details, _ := json.Marshal(r.Details) // it was decoded from JSON
 		line += "  " + string(details)
 	}
 	_, err := fmt.Fprintln(w, human.Printable(line))
 	return err
 }
 
-// auditOffline records an action on the data directory of a gateway, which the command is about to carry out without that
-// gateway. Root has to have the permissions of the gateway's user. A failure is only a warning: the
-// directory may be on a disk that can only be read any more.
+// auditOffline records an action that the command is about to perform directly on a gateway's data directory,
+// bypassing the gateway. Root must already have dropped its privileges to the gateway's user. A failure is
+// only a warning, because the disk may have become read-only.
 func auditOffline(c *cobra.Command, data, action string, details any) {
 	r := audit.Record{Who: "unix user " + privdrop.Name(os.Getuid()), SudoUser: os.Getenv("SUDO_USER"), Via: audit.ViaFiles,
 		Action: action, Details: details, Result: audit.Started}
 	if err := audit.Spool(data, r); err != nil {
-		writeLine(c.ErrOrStderr(), "Warning: this is not in the gateway's audit log: %s", err)
+		writeLine(c.ErrOrStderr(), "Warning: could not write to the gateway's audit log: %s", err)
 	}
 }
 
-// auditDump records that a dump prints the records in a data directory, or in one of its files. Other files belong to no gateway.
+// auditDump logs that dump is printing the records of a data directory or of a file in one. Files elsewhere
+// belong to no gateway and are not audited.
 func auditDump(c *cobra.Command, path string) {
 	dir, _ := filepath.Abs(path)
-	for range 4 { // no file of the journal is deeper
+	for range 4 { // the maximum depth of a journal file
 		if _, err := os.Stat(filepath.Join(dir, "lock")); err == nil {
 			auditOffline(c, dir, "dump", map[string]string{"path": path})
 			return

@@ -21,20 +21,20 @@ import (
 	"cistern/gossip/base/human"
 )
 
-const backupHelp = `Backup writes the configuration, users and ACLs of a site, or of a standalone
-gateway, to one file. "cistern restore" brings them back.
+const backupHelp = `Backup writes the config, users and ACLs of a site or standalone gateway to a
+single file. Use "cistern restore" to restore them.
 
     $ cistern backup plant-7.tar.gz
 
-The file has the options that apply to all gateways, and the files that they
-name. So it has secrets: the keys of certificates, the upstream's password, and
-the hashes of users. It has neither records nor the site's key.
+The file contains the options that apply to all gateways and the files they
+refer to, so it includes secrets: private keys of certificates, the upstream
+password and password hashes. It contains neither records nor the site key.
 `
 
 func newBackup() *cobra.Command {
 	return gatewayCommand(&cobra.Command{
 		Use:   "backup [FILE]",
-		Short: "save the configuration, users and ACLs of a site",
+		Short: "save the config, users and ACLs of a site",
 		Long:  backupHelp,
 		Args:  arguments(0, 1, "one FILE at most"),
 	}, func(c *cobra.Command, client *api.Client, args []string) error {
@@ -48,7 +48,7 @@ func newBackup() *cobra.Command {
 		}
 		f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 		if errors.Is(err, fs.ErrExist) {
-			return withHint(err, "name a new file: a backup never replaces another one")
+			return withHint(err, "choose a new file name: a backup never overwrites an existing file")
 		}
 		if err != nil {
 			return err
@@ -56,7 +56,7 @@ func newBackup() *cobra.Command {
 		if err := errors.Join(backup.Write(f, b), f.Sync(), f.Close()); err != nil {
 			return errors.Join(err, os.Remove(path))
 		}
-		return writeLine(c.OutOrStdout(), "%s has the configuration of %s, %s and %s. It has secrets: keep it safe.", path, human.Printable(b.Manifest.Site),
+		return writeLine(c.OutOrStdout(), "%s contains the config of %s, %s and %s. It includes secrets: keep it safe.", path, human.Printable(b.Manifest.Site),
 			human.Plural(len(b.Config.Files), "file"), human.Plural(len(users.Parse("", b.Users).Names()), "user"))
 	})
 }
@@ -64,27 +64,27 @@ func newBackup() *cobra.Command {
 // requireBackup returns an error for a response without a backup.
 func requireBackup(b *api.Backup, err error) (*api.Backup, error) {
 	if err == nil && b == nil {
-		err = errors.New("the gateway has returned no backup")
+		err = errors.New("the gateway returned no backup")
 	}
 	return b, err
 }
 
-const restoreHelp = `Restore gives a running site, or a standalone gateway, the configuration, users
-and ACLs of a backup. It may be a new one.
+const restoreHelp = `Restore applies the config, users and ACLs in a backup to a running site or
+standalone gateway, which may be a new one.
 
     $ cistern restore plant-7.tar.gz
 
-It checks the whole backup and shows what changes before it changes anything.
-Users that the backup lacks are removed. The configuration is rolled out like
-that of "config set", with its health check. Options of a single gateway, such
-as its name, stay as they are, and so do the site's name, key and operators.
+It validates the whole backup and shows the differences before it changes
+anything. Users that are not in the backup are removed. The config is rolled out
+with a health check, as with "config set". Per-gateway options such as the
+gateway's name are left unchanged, as are the site's name, key and operators.
 `
 
 func newRestore() *cobra.Command {
 	var flags rolloutFlags
 	c := &cobra.Command{
 		Use:   "restore FILE",
-		Short: "bring back the configuration, users and ACLs of a backup",
+		Short: "restore the config, users and ACLs from a backup",
 		Long:  restoreHelp,
 		Args:  arguments(1, 1, "one FILE"),
 		RunE:  func(c *cobra.Command, args []string) error { return restore(c, &flags, args[0]) },
@@ -123,16 +123,16 @@ func restore(c *cobra.Command, flags *rolloutFlags, path string) error {
 	}
 	out, hashes := c.OutOrStdout(), useradmin.Diff(users.Parse("", current.Users), wantUsers)
 	if change.Next == nil && len(hashes) == 0 {
-		return writeLine(out, "nothing to change: the site has this configuration and these users already")
+		return writeLine(out, "nothing to change: the site already has this config and these users")
 	}
 	printUserChanges(out, hashes)
 	if from := want.Manifest.Site; from != current.Manifest.Site {
-		writeLine(out, "The backup is of the site %s, and this one keeps its name %s.", human.Printable(from), human.Printable(current.Manifest.Site))
+		writeLine(out, "The backup is from site %s; this site keeps its name %s.", human.Printable(from), human.Printable(current.Manifest.Site))
 	}
 	if err := confirmOnTerminal(c, "Restore this on all gateways?"); err != nil {
 		return err
 	}
-	// The users come first: the health check of the configuration needs devices that can log in.
+	// Restore the users first, because the config's health check needs devices that can authenticate.
 	if len(hashes) > 0 {
 		if err := store.Put(c.Context(), hashes, key); err != nil {
 			return flags.remote.explainUsers(err)
@@ -156,7 +156,7 @@ func readBackup(path string) (*api.Backup, *users.File, error) {
 	defer f.Close()
 	b, err := backup.Read(f)
 	if err != nil {
-		return nil, nil, usageError("name a file that `cistern backup` has written; nothing was changed", "%s: %w", path, err)
+		return nil, nil, usageError("specify a file written by `cistern backup`; nothing was changed", "%s: %w", path, err)
 	}
 	all := users.Parse(path+":"+backup.UsersFile, b.Users)
 	return b, all, all.Problem()
@@ -180,6 +180,6 @@ func printUserChanges(w io.Writer, hashes map[string]string) {
 			writeLine(w, "%s: %s", title, human.Printable(strings.Join(names, ", ")))
 		}
 	}
-	list("Users that get the password of the backup", set)
-	list("Users that are removed", removed)
+	list("Users that get their password from the backup", set)
+	list("Users to be removed", removed)
 }

@@ -13,16 +13,16 @@ import (
 	"cistern/gossip/base/human"
 )
 
-const boardHelp = `Board lists the hardware that [board] of a configuration can use: LEDs and GPIO
-chips. It also shows the wear of cards and disks. A gateway needs none of this
-hardware.
+const boardHelp = `Board lists the hardware that can be used in the [board] section of the config:
+LEDs and GPIO chips. It also shows the wear of SD cards and other disks. None of
+this hardware is required.
 
     $ cistern board
     $ cistern board --json | jq '.disks[] | select(.pre_eol != "normal")'
 
 Board changes nothing, requests no GPIO line, and needs no running gateway. It
-shows the bytes written to a card since boot; ` + "`cistern status`" + ` shows those of
-the last day. ` + "`cistern config --all`" + ` prints the keys of [board].
+shows the bytes written to a disk since boot; ` + "`cistern status`" + ` shows those of
+the last day. ` + "`cistern config --all`" + ` prints the [board] options.
 `
 
 // boardInfo is the output of --json. Fields may be added, but never renamed.
@@ -36,7 +36,7 @@ type boardInfo struct {
 func newBoard() *cobra.Command {
 	return withJSON(&cobra.Command{
 		Use:   "board",
-		Short: "list the LEDs, GPIO chips and disks of this machine",
+		Short: "list the LEDs, GPIO chips and disks of this host",
 		Long:  boardHelp,
 		Args:  arguments(0, 0, "no arguments"),
 		RunE: func(c *cobra.Command, _ []string) error {
@@ -55,7 +55,7 @@ func showHardware(b *strings.Builder, p colors, h *boardInfo) {
 	var t pairs
 	boardLines(&t, &api.Board{Report: *h.Report})
 	for i := range h.Disks {
-		t.add("card", cardLine(&h.Disks[i]))
+		t.add("disk", cardLine(&h.Disks[i]))
 	}
 	for _, l := range h.LEDs {
 		t.add("led", fmt.Sprintf("%s, driven by %s", l.Name, orDash(l.Trigger)))
@@ -69,8 +69,8 @@ func showHardware(b *strings.Builder, p colors, h *boardInfo) {
 	t.write(b, p)
 }
 
-// boardLines adds a line for the board, with its last power failure, and one for the card that
-// holds the data. Unknown values are left out.
+// boardLines adds a line for the board, including its last power failure, and one for the data disk. Unknown
+// values are omitted.
 func boardLines(t *pairs, b *api.Board) {
 	if b == nil {
 		return
@@ -97,7 +97,7 @@ func boardLines(t *pairs, b *api.Board) {
 	}
 	for i := range b.Disks {
 		if d := &b.Disks[i]; d.Device == b.DataOn {
-			t.add("card", cardLine(d))
+			t.add("disk", cardLine(d))
 		}
 	}
 }

@@ -21,25 +21,26 @@ import (
 	"cistern/segstore"
 )
 
-const bundleHelp = `Bundle writes one file for a support request: the state of the gateway and of
-the others of its site, its configuration, its log, and the kernel's messages
-about the card. If the gateway does not run, it also checks all records.
+const bundleHelp = `Bundle writes a single file to attach to a support request. It contains the
+status of this gateway and the others in its site, its config, its log, and
+kernel messages about the disk. If the gateway is not running, bundle also
+checks all records.
 
     $ cistern bundle
     $ cistern bundle --gateway 10.0.0.11 --key-file site.key
 
-The file has no passwords, keys or messages. To look into it:
+The file contains no passwords, keys or messages. To inspect it:
 
     $ tar xzf cistern-gateway-1-20261221-071500.tar.gz
 
-Run the command as the gateway's user or with sudo. Without these rights some
-parts are missing, and the list names them.
+Run the command as the gateway's user or with sudo. Otherwise some parts are
+missing, and the output lists them.
 `
 
 // Timeouts of the parts of a bundle.
 const (
 	bundlePartTimeout  = 20 * time.Second
-	bundleCheckTimeout = 3 * time.Minute // all records of a full card can take longer
+	bundleCheckTimeout = 3 * time.Minute // checking every record on a full disk can take longer
 )
 
 func newBundle() *cobra.Command {
@@ -47,7 +48,7 @@ func newBundle() *cobra.Command {
 	out := ""
 	c := &cobra.Command{
 		Use:   "bundle",
-		Short: "write one file for a support request",
+		Short: "write a diagnostics file for a support request",
 		Long:  bundleHelp,
 		Args:  arguments(0, 0, "no arguments"),
 		RunE: func(c *cobra.Command, _ []string) error {
@@ -57,10 +58,10 @@ func newBundle() *cobra.Command {
 			}
 			dir := "cistern-" + fileName(name) + "-" + time.Now().UTC().Format("20060102-150405")
 			path := cmp.Or(out, dir+".tar.gz")
-			// O_EXCL follows no link.
+			// O_EXCL does not follow symlinks.
 			file, err := privdrop.AsRoot(func() (*os.File, error) { return os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600) })
 			if errors.Is(err, fs.ErrPermission) {
-				return withHint(err, "name a file in a folder of yours with --out")
+				return withHint(err, "use --out to write to a directory that you own")
 			}
 			if err != nil {
 				return err
@@ -86,10 +87,10 @@ func showBundle(c *cobra.Command, path string, results []bundle.Result) error {
 		list.add(r.Name, r.Text)
 	}
 	list.write(&b, newColors(c.OutOrStdout()))
-	return printf(c, "%s\nIt has no passwords, keys or messages. You can look into it before you send it:\n%s\n", &b, path)
+	return printf(c, "%s\nIt contains no passwords, keys or messages. You can inspect it before sending:\n%s\n", &b, path)
 }
 
-// fileName returns a name without the characters that a file's name can't have.
+// fileName replaces the characters in name that are not allowed in a file name.
 func fileName(name string) string {
 	return strings.Map(func(r rune) rune {
 		if strings.ContainsRune(`/\: `, r) || r < ' ' {
@@ -115,24 +116,24 @@ func bundleParts(c *cobra.Command, gateway *gatewayFlags) (name string, parts []
 	}
 	_, missing := os.Stat(config.Default().Gateway.Data)
 	if *gateway == (gatewayFlags{}) && errors.Is(err, api.ErrNotRunning) && errors.Is(missing, fs.ErrNotExist) {
-		return "", nil, &exitError{errors.New("there is no gateway on this machine"),
-			"name one with --gateway HOST and --key-file FILE, or the data folder of a stopped one with --data", exitNotRunning}
+		return "", nil, &exitError{errors.New("there is no gateway on this host"),
+			"specify one with --gateway HOST and --key-file FILE, or the data directory of a stopped one with --data", exitNotRunning}
 	}
 	if err != nil {
 		name, parts = stoppedParts(gateway, err, showProgress(c.ErrOrStderr()))
 	}
-	if client != nil && err != nil && !errors.Is(err, api.ErrNotRunning) { // it may hang
+	if client != nil && err != nil && !errors.Is(err, api.ErrNotRunning) { // the gateway may be hung
 		parts = append(parts, logPart(client), goroutinesPart(client))
 	}
-	return name, append(parts, bundle.Part{Name: "journal.txt", Content: "log of the service, also of earlier runs", Timeout: bundlePartTimeout, Get: bundle.Journal}), nil
+	return name, append(parts, bundle.Part{Name: "journal.txt", Content: "service log, including earlier runs", Timeout: bundlePartTimeout, Get: bundle.Journal}), nil
 }
 
-// commonParts are the parts that agent.BundleParts makes.
+// commonParts are the parts that agent.BundleParts provides.
 var commonParts = []struct{ name, content string }{
-	{"config.txt", "settings that differ from the defaults"},
+	{"config.txt", "options that differ from the defaults"},
 	{"system.txt", "versions, clock, memory, free space"},
 	{"kernel.txt", "the kernel's messages about the hardware"},
-	{"files.txt", "names and sizes of the files in the data folder"},
+	{"files.txt", "names and sizes of the files in the data directory"},
 }
 
 // servedPart returns a part that the gateway serves at a path.
@@ -150,7 +151,7 @@ func goroutinesPart(client *api.Client) bundle.Part {
 	return servedPart(client, "/debug/pprof/goroutine?debug=1", "goroutines.txt", "goroutines")
 }
 
-// runningParts returns the parts that a running gateway makes.
+// runningParts returns the parts that a running gateway provides.
 func runningParts(client *api.Client, d *api.Document) (parts []bundle.Part) {
 	add := func(name, content string, get func(context.Context, io.Writer) error) {
 		parts = append(parts, bundle.Part{Name: name, Content: content, Timeout: bundlePartTimeout, Get: get})
@@ -181,8 +182,8 @@ func runningParts(client *api.Client, d *api.Document) (parts []bundle.Part) {
 	return parts
 }
 
-// stoppedParts returns the name of a gateway that does not answer, and the parts that can be made without it. reason is
-// the error of the attempt to get its status.
+// stoppedParts returns the name of an unresponsive gateway and the parts that can be collected without it.
+// reason is the error from the status request.
 func stoppedParts(gateway *gatewayFlags, reason error, progress func(percent int)) (name string, parts []bundle.Part) {
 	add := func(name, content string, timeout time.Duration, get func(w io.Writer) error) {
 		parts = append(parts, bundle.Part{Name: name, Content: content, Timeout: timeout, Get: func(_ context.Context, w io.Writer) error { return get(w) }})
@@ -194,7 +195,7 @@ func stoppedParts(gateway *gatewayFlags, reason error, progress func(percent int
 	}
 	name = agent.Name(&c.Gateway)
 	if errors.Is(reason, context.DeadlineExceeded) {
-		reason = errors.New("the gateway runs, but does not answer")
+		reason = errors.New("the gateway is running but not responding")
 	}
 	add("status.json", "state of the gateway", bundlePartTimeout, func(io.Writer) error { return reason })
 	common := agent.BundleParts(&c, fullVersion())
@@ -203,7 +204,7 @@ func stoppedParts(gateway *gatewayFlags, reason error, progress func(percent int
 		add(p.name, p.content, bundlePartTimeout, common[p.name])
 	}
 	if configErr != nil {
-		add("config-errors.txt", "errors of the configuration", bundlePartTimeout, func(w io.Writer) error {
+		add("config-errors.txt", "config errors", bundlePartTimeout, func(w io.Writer) error {
 			_, err := fmt.Fprintln(w, configErr)
 			return err
 		})

@@ -19,7 +19,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// everySecret returns a configuration with every key of the sample that names a file with a secret, and the secrets: lines
+// everySecret returns a config with every key of the sample that names a file with a secret, and the secrets: lines
 // of these files. The sample has the keys, so a new one can't be forgotten. The options of AWS_MSK_IAM and OAUTHBEARER exclude
 // each other, so mechanism selects one of them.
 func (s *script) everySecret(mechanism string) (toml string, secrets []string) {
@@ -98,7 +98,7 @@ func (s *script) must(args ...string) {
 	}
 }
 
-// unpackBundle returns the texts in a bundle by their names, without the folder.
+// unpackBundle returns the texts in a bundle by their names, without the directory.
 func (s *script) unpackBundle(name string) map[string]string {
 	file, err := os.Open(filepath.Join(s.dir, name))
 	await.NoError(s, err)
@@ -157,7 +157,7 @@ func testBundleHasNoSecrets(t *testing.T, mechanism string) {
 	await.NoError(t, s.end(syscall.SIGTERM))
 	check("stopped.tar.gz", "config.txt", "system.txt", "files.txt", "check.txt")
 
-	// A mistake in the configuration keeps the gateway from starting, and has a secret.
-	await.NoError(t, os.WriteFile(filepath.Join(s.dir, "cistern.toml"), []byte("[uplink.mqtt]\npassword = 'secret-in-a-comment'\nurl = 'mqtt://sasl-user:secret-in-a-comment@centre'\n"), 0o600))
+	// A mistake in the config keeps the gateway from starting, and has a secret.
+	await.NoError(t, os.WriteFile(filepath.Join(s.dir, "cistern.toml"), []byte("[uplink.mqtt]\npassword = 'secret-in-a-comment'\nurl = 'mqtt://sasl-user:secret-in-a-comment@upstream'\n"), 0o600))
 	check("mistake.tar.gz", "config-errors.txt", "check.txt")
 }

@@ -17,39 +17,40 @@ import (
 	"cistern/firmware/card"
 )
 
-const cardHelp = `Card adds Cistern to a card with Raspberry Pi OS Lite. The next boot installs
-the gateway, without a network, and deletes the keys from the card's drive.
+const cardHelp = `Card adds Cistern to an SD card with Raspberry Pi OS Lite. The next boot
+installs the gateway, without needing a network, and deletes the keys from the
+card's boot drive.
 
     $ cistern card new plant-7
     $ cistern card plant-7 --overlay plant-7/gateway-2.toml /media/anna/bootfs
 
 Flash the card first; Raspberry Pi Imager sets user, WiFi, SSH and time zone.
 DRIVE is then its drive "bootfs": /media/NAME/bootfs, /Volumes/bootfs or E:\.
-It can also be an image file, which needs the programs mtools.
+DRIVE can also be an image file, which requires mtools.
 
-These files of SITE-FOLDER are copied, and no others:
+Only these files are copied from SITE-DIR:
 
     cistern*.deb      the package: arm64, or armhf for a 32-bit system, or both
-    cistern.toml      the site's configuration, and the files that it names
-    upgrade.pub        the key for "cistern upgrade"; optional
-    user-data         replaces the settings of Imager (cloud-init); optional
+    cistern.toml      the config of all gateways, and the files it refers to
+    upgrade.pub       the key for "cistern upgrade"; optional
+    user-data         replaces the Imager settings (cloud-init); optional
     *.nmconnection    WiFi or a modem (NetworkManager); optional
 
-The file in --overlay has the keys that differ between gateways, such as
+The --overlay file holds the options that differ between gateways, such as
 hostname and address in [machine]. It becomes /etc/cistern/gateway.toml.
 
-On the card of an installed gateway, the command changes configuration and
-version. The records stay. If a boot fails, cistern/log.txt on the drive has
-the reason.
+On the card of an installed gateway, the command changes the config and the
+version, and preserves the records. If a boot fails, see cistern/log.txt on the
+drive.
 `
 
 func newCard() *cobra.Command {
 	var overlay, downgrade string
 	c := &cobra.Command{
-		Use:   "card SITE-FOLDER DRIVE",
-		Short: "add a gateway to a card with Raspberry Pi OS",
+		Use:   "card SITE-DIR DRIVE",
+		Short: "install a gateway on a Raspberry Pi OS SD card",
 		Long:  cardHelp,
-		Args:  arguments(2, 2, "a SITE-FOLDER and a DRIVE"),
+		Args:  arguments(2, 2, "a SITE-DIR and a DRIVE"),
 		RunE:  func(c *cobra.Command, args []string) error { return writeCard(c, args[0], overlay, args[1], downgrade) },
 	}
 	takeString(c, "overlay", &overlay)
@@ -61,7 +62,7 @@ func newCard() *cobra.Command {
 func writeCard(c *cobra.Command, dir, overlay, drive, downgrade string) error {
 	_, files, err := checkForCard(c, dir, overlay)
 	if errors.Is(err, config.ErrNoFile) {
-		return withHint(err, "`cistern card new FOLDER` makes the folder of a site")
+		return withHint(err, "`cistern card new DIR` creates a site directory")
 	}
 	if err != nil {
 		return err
@@ -86,20 +87,20 @@ func writeCard(c *cobra.Command, dir, overlay, drive, downgrade string) error {
 		writeLine(&b, "%s replaces the settings of Raspberry Pi Imager, unless the card has booted before.", content.UserData)
 	}
 	if files[upgrade.PublicFile] == "" {
-		writeLine(&b, "Warning: without %s the gateway accepts no `cistern upgrade`; `cistern upgrade keygen %s` makes it.", upgrade.PublicFile, dir)
+		writeLine(&b, "Warning: without %s the gateway accepts no `cistern upgrade`; `cistern upgrade keygen %s` creates it.", upgrade.PublicFile, dir)
 	}
 	if content.Packages["arm64"]+content.Packages["armhf"] == "" {
 		writeLine(&b, "Warning: a Raspberry Pi needs the package for arm64 or armhf.")
 	}
 	if hasBooted {
-		writeLine(&b, "Warning: this card seems to have booted without Cistern, and may ignore the files. Then run on it:")
+		writeLine(&b, "Warning: this card seems to have booted without Cistern, and may ignore the files. If so, run on it:")
 		b.WriteString("    sudo sh /boot/firmware/cistern/setup\n")
 	}
-	writeLine(&b, "Eject the card, and boot the gateway from it. Until then, everybody who has the card can read these files.")
+	writeLine(&b, "Eject the card, and boot the gateway from it. Until then, anyone with the card can read these files.")
 	return printf(c, "%s", b.String())
 }
 
-// checkForCard is "check --offline" for a site's folder. It prints the warnings, and returns the results of
+// checkForCard is "check --offline" for a site's directory. It prints the warnings, and returns the results of
 // config.LoadForCard.
 func checkForCard(c *cobra.Command, dir, overlay string) (config.Config, map[string]string, error) {
 	conf, files, err := config.LoadForCard(dir, overlay)
@@ -116,7 +117,8 @@ func checkForCard(c *cobra.Command, dir, overlay string) (config.Config, map[str
 	return conf, files, nil
 }
 
-// addDir adds the files of a site's folder that its configuration does not name. It returns the version of the packages.
+// addDir adds the files in a site directory that the config does not refer to. It returns the version of the
+// packages.
 func addDir(content *card.Content, dir string) (version string, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -146,17 +148,18 @@ func addDir(content *card.Content, dir string) (version string, err error) {
 		}
 	}
 	if version == "" {
-		return "", usageError("copy cistern_VERSION_arm64.deb into it, or the one for armhf if the system has 32 bits", "%s has no package", dir)
+		return "", usageError("copy cistern_VERSION_arm64.deb into it, or the one for armhf if the system is 32-bit", "%s has no package", dir)
 	}
 	return version, nil
 }
 
-// newCardMachine returns the command with which the setup script checks its files. Cards of other versions call it too.
+// newCardMachine returns the command that the setup script uses to check its files. SD cards written by other
+// versions call it too.
 func newCardMachine() *cobra.Command {
 	return &cobra.Command{
-		Use:    "machine FOLDER",
+		Use:    "machine DIR",
 		Hidden: true,
-		Args:   arguments(1, 1, "one FOLDER"),
+		Args:   arguments(1, 1, "one DIR"),
 		RunE: func(c *cobra.Command, args []string) error {
 			conf, _, err := checkForCard(c, args[0], config.DefaultOverlay(filepath.Join(args[0], config.MainFile)))
 			if err != nil {

@@ -16,36 +16,36 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-const cardNewHelp = `New makes a folder with the files for the cards of a site:
+const cardNewHelp = `New creates a directory with the files for a site's SD cards:
 
-    cistern.toml     the configuration of all gateways: edit it
-    gateway-1.toml   the keys of one gateway: copy it for each
+    cistern.toml     the config of all gateways: edit it
+    gateway-1.toml   the options of one gateway: copy it for each
     site.key         the site's secret
     users            who may publish; see "cistern user"
-    upgrade.key       signs updates; it is never copied to a card
-    upgrade.pub       its public key, for the gateways
+    upgrade.key      signs upgrades; it is never copied to a card
+    upgrade.pub      its public key, for the gateways
     .gitignore       keeps keys and users out of git
 
-The configuration names your operator's key: see "cistern operator".
+The config includes your public operator key: see "cistern operator".
 
     $ cistern card new plant-7
 `
 
-// cardUsers follows siteConfig in the configuration for cards.
+// cardUsers follows siteConfig in the config for cards.
 const cardUsers = `
 [mqtt]
 # Who may publish: cistern user add NAME --file users
 password_file = "users"
 `
 
-const gatewayConfig = `# The keys of one gateway, for cistern card --overlay. Any key of cistern.toml may
-# be here too, and takes precedence.
+const gatewayConfig = `# Options for one gateway, for cistern card --overlay. Any option from
+# cistern.toml can also be set here, and takes precedence.
 
 [machine]
 # Also the gateway's name on the site. It must never change.
 hostname = "gateway-1"
 
-# For the cable. The default is DHCP.
+# For wired Ethernet. The default is DHCP.
 # address = "10.0.0.11/24"
 # router = "10.0.0.1"
 # dns = ["10.0.0.1"]
@@ -56,7 +56,7 @@ hostname = "gateway-1"
 # zone = "hall-1"
 `
 
-// gitignore keeps secrets out of git. The other files of the folder can be committed.
+// gitignore keeps secrets out of git. The other files of the directory can be committed.
 const gitignore = `# Secrets must not be in git. Keep a copy in a safe place.
 *.key
 *.nmconnection
@@ -75,20 +75,20 @@ const cardNewNext = `%[1]s is ready. Next:
   5. For each gateway, flash a card with Raspberry Pi OS Lite, and run:
      cistern card %[1]s --overlay %[1]s/gateway-N.toml DRIVE
 
-Keep a copy of the folder in a safe place, and of your operator's key:
+Keep a copy of the directory in a safe place, and of your operator key:
 %[2]s
 `
 
 func newCardNew() *cobra.Command {
 	var flag operatorFlag
 	c := &cobra.Command{
-		Use:   "new FOLDER",
-		Short: "make the folder of a new site",
+		Use:   "new DIR",
+		Short: "create the directory for a new site",
 		Long:  cardNewHelp,
-		Args:  arguments(1, 1, "one FOLDER"),
+		Args:  arguments(1, 1, "one DIR"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if existing, _ := os.ReadDir(args[0]); len(existing) > 0 {
-				return usageError("name another folder", "%s is not empty", args[0])
+				return usageError("specify another directory", "%s is not empty", args[0])
 			}
 			own, ownPath, err := flag.loadOrMake()
 			if err != nil {
@@ -129,12 +129,12 @@ func makeSiteDir(dir string, by operator.PublicKey) error {
 	return upgrade.WriteKeys(dir)
 }
 
-// siteNameWord matches the parts of a folder's name that are valid in topics.
+// siteNameWord matches the parts of a directory's name that are valid in topics.
 var siteNameWord = regexp.MustCompile(`[a-z0-9_]+`)
 
-// siteName makes the name of a site from the path of its folder.
+// siteName derives the name of a site from the path of its directory.
 func siteName(dir string) string {
-	const maxBytes = 40        // within the limit of the configuration
+	const maxBytes = 40        // within the limit of the config
 	dir, _ = filepath.Abs(dir) // "" without a working directory
 	name := strings.Join(siteNameWord.FindAllString(strings.ToLower(filepath.Base(dir)), -1), "-")
 	if name == "" {

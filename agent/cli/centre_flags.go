@@ -11,7 +11,7 @@ import (
 	"cistern/bridge/kafka"
 )
 
-// upstreamFlags holds the flags that name the centre of a command.
+// upstreamFlags holds the flags that select the upstream for a command.
 type upstreamFlags struct {
 	config, user, passwordFile, caFile, proxy string
 	brokers                                   []string
@@ -20,30 +20,30 @@ type upstreamFlags struct {
 
 func (f *upstreamFlags) add(c *cobra.Command) {
 	flags := c.Flags()
-	flags.StringSliceVar(&f.brokers, "brokers", nil, "the `ADDRESSES` of the cluster: HOST:PORT,...")
+	flags.StringSliceVar(&f.brokers, "brokers", nil, "the `ADDRESSES` of the brokers: HOST:PORT,...")
 	flags.BoolVar(&f.tls, "tls", false, "connect with TLS")
-	flags.StringVar(&f.caFile, "ca-file", "", "the `FILE` with the cluster's authority, for TLS")
-	flags.StringVar(&f.user, "user", "", "the `NAME` of a user there (SCRAM-SHA-512)")
+	flags.StringVar(&f.caFile, "ca-file", "", "the `FILE` with the cluster's CA, for TLS")
+	flags.StringVar(&f.user, "user", "", "the user `NAME` (SCRAM-SHA-512)")
 	flags.StringVar(&f.passwordFile, "password-file", "", "the `FILE` with the user's password")
 	flags.StringVar(&f.proxy, "proxy", "", "the `URL` of a proxy: http://... or socks5://...")
-	flags.StringVar(&f.config, "config", "", "a `FILE` with [uplink.kafka], for all settings")
+	flags.StringVar(&f.config, "config", "", "a `FILE` with [uplink.kafka], for all options")
 }
 
-// load returns the configuration for package desk. site overrides that of the file, unless it is "".
+// load returns the config for package sender. If site is not empty, it overrides the site in the file.
 func (f *upstreamFlags) load(site string) (config.Config, error) {
 	c, err := f.find(config.LoadUpstream)
 	c.Gateway.Site = cmp.Or(site, c.Gateway.Site)
 	return c, err
 }
 
-// find returns a configuration with the centre: from the flags, or from a file that read reads.
+// find returns a config with the upstream set, either from the flags or from a file that is loaded with read.
 func (f *upstreamFlags) find(read func(file, site string) (config.Config, error)) (c config.Config, err error) {
 	switch {
 	case len(f.brokers) > 0:
 		c = config.Default()
 		c.Uplink, err = f.uplink()
 	case f.tls || f.caFile+f.user+f.passwordFile != "":
-		err = usageError("name --brokers, too, or write these settings into [uplink.kafka] of the file", "--tls, --ca-file, --user and --password-file need --brokers")
+		err = usageError("add --brokers, or set these options under [uplink.kafka] in the config file", "--tls, --ca-file, --user and --password-file need --brokers")
 	default:
 		c, err = f.fromFile(read)
 	}
@@ -56,7 +56,7 @@ func (f *upstreamFlags) find(read func(file, site string) (config.Config, error)
 // uplink returns the uplink to --brokers.
 func (f *upstreamFlags) uplink() (config.Uplink, error) {
 	if f.config != "" {
-		return config.Uplink{}, usageError("write brokers into [uplink.kafka] of the file, or use only flags", "--brokers and --config exclude each other")
+		return config.Uplink{}, usageError("set brokers under [uplink.kafka] in the config file, or use only flags", "--brokers and --config are mutually exclusive")
 	}
 	u := config.Default().Uplink
 	k := &u.Kafka
@@ -68,7 +68,7 @@ func (f *upstreamFlags) uplink() (config.Uplink, error) {
 	k.Brokers = f.brokers
 	k.TLS.Enabled, k.TLS.CAFile = f.tls || f.caFile != "", f.caFile
 	if (f.user == "") != (f.passwordFile == "") {
-		return u, usageError("a login needs both", "one of --user and --password-file is missing")
+		return u, usageError("authentication requires both", "one of --user and --password-file is missing")
 	}
 	if f.user != "" {
 		k.SASL = config.SASL{Mechanism: kafka.ScramSHA512, User: f.user, PasswordFile: f.passwordFile}
@@ -76,10 +76,10 @@ func (f *upstreamFlags) uplink() (config.Uplink, error) {
 	return u, nil
 }
 
-// errNoUpstream means that neither a flag nor a file names the centre.
-var errNoUpstream = errors.New("the address of the centre is missing")
+// errNoUpstream means that neither a flag nor a file specifies the upstream.
+var errNoUpstream = errors.New("the upstream address is missing")
 
-// fromFile reads the file in --config, or else the configuration of this machine's gateway.
+// fromFile reads the file in --config, or else the config of this host's gateway.
 func (f *upstreamFlags) fromFile(read func(file, site string) (config.Config, error)) (config.Config, error) {
 	files := []string{f.config}
 	if f.config == "" {
@@ -95,11 +95,11 @@ func (f *upstreamFlags) fromFile(read func(file, site string) (config.Config, er
 			return c, err
 		}
 	}
-	return config.Config{}, usageError("name it with --brokers HOST:PORT, or with --config FILE", "%w", errNoUpstream)
+	return config.Config{}, usageError("specify it with --brokers HOST:PORT, or with --config FILE", "%w", errNoUpstream)
 }
 
-// storedSiteConfig returns the site config of the gateway whose local config is file, or "" if this machine has none that it can
-// read. If there is one, root has only the permissions of the gateway's user from here on: see gatewayFlags.load.
+// storedSiteConfig returns the site config of the gateway whose local config is file, or "" if this host has
+// no readable one. If there is one, root drops its privileges to the gateway's user; see gatewayFlags.load.
 func storedSiteConfig(file string) (site string, err error) {
 	gateway := &gatewayFlags{config: file}
 	local, _ := gateway.read() // the caller reports the errors that matter

@@ -17,45 +17,45 @@ import (
 	"cistern/segstore"
 )
 
-const checkHelp = `Check looks for errors in the configuration of the gateway on this machine. If
-the gateway is stopped, it then reads all its records. Last, it tries the
-upstream. It changes nothing. With a FILE it checks only that configuration and
-its upstream, with a DIR only those records.
+const checkHelp = `Check looks for errors in the config of the gateway on this host. If the gateway
+is stopped, it then reads all its records. Finally, it tests the upstream. It
+changes nothing. With a FILE it checks only that config and its upstream; with a
+DIR, only those records.
 
     $ sudo cistern check
     $ cistern check cistern.toml
     $ cistern check cistern.toml --offline
     $ cistern check /var/lib/cistern --json
 
-The configuration is fine if a gateway could start with it on this machine,
-together with the site config that it has stored: its data folder can be used,
-its addresses are free, and others can't read its secrets. A file in
-/etc/cistern is checked with the rights of the service.
+The config passes if a gateway could start with it on this host, combined with
+its stored site config: the data directory is usable, the addresses are free,
+and other users can't read the secrets. A file in /etc/cistern is checked as the
+service user.
 
-For the upstream it tries DNS, TLS, authentication, each advertised broker,
-permissions, and the limits and retention of topics. It ends with the guarantee
-that this upstream gives, and suggests a fix for each failure. It writes and
-creates nothing there, may run beside the gateway, and takes a minute at most.
-If only the upstream fails, the exit status is 7: the gateway can still start
-and store records. --offline makes no connections.
+For the upstream, check tests DNS, TLS, authentication, each advertised broker,
+permissions, and topic limits and retention. It reports the delivery guarantee
+that this upstream provides, and suggests a fix for each failure. It writes and
+creates nothing upstream, can run while the gateway does, and takes at most a
+minute. If only the upstream fails, the exit status is 7: the gateway can still
+start and store records. --offline makes no connections.
 
-For the records, START is the first offset that should be stored, END the next
-one. MISSING counts the records between them that flash has lost. Some of these
-may already be at the centre: "cistern status" counts those that are lost for
-good. --json prints only this part.
+For the records, START is the first offset that should be stored and END is the
+next offset. MISSING counts the records in between that the disk has lost. Some
+of these may already be upstream: "cistern status" counts those that are
+permanently lost. --json prints only this part.
 
-If there is damage, the exit status is 4. The other records are intact. On a
-site, the gateway fetches missing records from another gateway; check lists them
-as mended, and no longer counts them as damage. Otherwise the drain skips them.
-A folder that was copied while its gateway ran can show damage that the original
-does not have.
+If there is damage, the exit status is 4. The other records are intact. In a
+site, the gateway fetches missing records from another gateway; check then lists
+them as repaired rather than damaged. Otherwise the drain skips them. A
+directory that was copied while its gateway was running can show damage that the
+original does not have.
 `
 
 func newCheck() *cobra.Command {
 	var elsewhere bool
 	c := localCommand(withJSON(&cobra.Command{
 		Use:   "check [FILE|DIR]",
-		Short: "check the configuration, the records and the upstream",
+		Short: "check the config, the records and the upstream",
 		Long:  checkHelp,
 		Args:  arguments(0, 1, "one FILE or DIR at most"),
 	}), func(c *cobra.Command, gateway *gatewayFlags, args []string) error {
@@ -71,11 +71,11 @@ func newCheck() *cobra.Command {
 		}
 		return check(c, gateway, len(args) > 0 || elsewhere, elsewhere)
 	})
-	c.Flags().BoolVar(&elsewhere, "offline", false, "the file is for another machine: check only the file")
+	c.Flags().BoolVar(&elsewhere, "offline", false, "the file is for another host: check only the file")
 	return c
 }
 
-// check checks the configuration of a gateway, if it has one, then its records, and then its upstream. With onlyOne it checks
+// check checks the config of a gateway, if it has one, then its records, and then its upstream. With onlyOne it checks
 // either the records or the other two.
 func check(c *cobra.Command, gateway *gatewayFlags, onlyOne, elsewhere bool) error {
 	conf, err := gateway.loadExisting()
@@ -89,9 +89,9 @@ func check(c *cobra.Command, gateway *gatewayFlags, onlyOne, elsewhere bool) err
 	withConfig := gateway.config != "" && !asJSON
 	switch {
 	case asJSON && onlyOne && gateway.config != "":
-		return usageError("remove --json, or name a data folder", "--json is only for the check of records")
+		return usageError("remove --json, or specify a data directory", "--json is only for the check of records")
 	case elsewhere && !withConfig:
-		return usageError("name the FILE", "--offline needs a configuration")
+		return usageError("specify the FILE", "--offline needs a config")
 	case !withConfig:
 		return checkData(c, conf.Gateway.Data, false)
 	}
@@ -105,7 +105,8 @@ func check(c *cobra.Command, gateway *gatewayFlags, onlyOne, elsewhere bool) err
 	return cmp.Or(recordsErr, checkUpstream(c, conf))
 }
 
-// checkData checks the records in a data directory. withConfig is set if a configuration names it: then it may be missing, or in use.
+// checkData checks the records in a data directory. withConfig is set if the directory comes from a config,
+// in which case it may be missing or in use.
 func checkData(c *cobra.Command, dir string, withConfig bool) error {
 	n, err := segstore.Inspect(dir)
 	switch {
@@ -114,7 +115,7 @@ func checkData(c *cobra.Command, dir string, withConfig bool) error {
 	case withConfig && err == nil && n.InUse:
 		return writeLine(c.OutOrStdout(), "Not checked: the records, since the gateway is running.")
 	case err != nil:
-		return withHint(err, "name a configuration, or the gateway's data folder")
+		return withHint(err, "specify a config file or the gateway's data directory")
 	}
 	return checkRecords(c, n)
 }
@@ -137,7 +138,8 @@ func checkRecords(c *cobra.Command, n *segstore.Inspector) error {
 	return nil
 }
 
-// errNamedTwice returns the error for an argument that stands for --config or --data, beside one of these.
+// errNamedTwice returns the error for a positional argument that is combined with --config or --data, which
+// it replaces.
 func errNamedTwice(arg string) error {
 	return usageError("remove the flag, or the argument", "%s can't be combined with --config or --data", arg)
 }
@@ -162,7 +164,7 @@ func showCheck(b *strings.Builder, p colors, r *segstore.VerifyReport) {
 	case len(r.Problems) > 0:
 		found = p.red("damage found")
 	case len(r.Repaired) > 0:
-		found = "all damage is mended"
+		found = "all damage is repaired"
 	}
 	writeLine(b, "%s, %s, %s, %s, %s: %s", files, human.Plural(r.Commits, "commit"),
 		human.Plural(r.Batches, "batch"), human.Plural(r.Records, "record"), human.Bytes(r.Bytes), found)
@@ -170,7 +172,7 @@ func showCheck(b *strings.Builder, p colors, r *segstore.VerifyReport) {
 		writeLine(b, "%s", problem)
 	}
 	if len(r.Repaired) > 0 {
-		b.WriteString("mended:\n")
+		b.WriteString("repaired:\n")
 	}
 	for _, repaired := range r.Repaired {
 		writeLine(b, "%s", repaired)

@@ -14,8 +14,8 @@ import (
 	"cistern/agent/install/service"
 )
 
-// checkConfig prints the result of checking a configuration. Unless it is for a machine elsewhere, it also checks whether a
-// gateway could start with it here.
+// checkConfig checks a config and prints the result. Unless the config is for another host, it also checks
+// whether a gateway could start with it here.
 func checkConfig(out io.Writer, file, overlay string, conf config.Config, elsewhere bool) error {
 	name := file
 	if overlay = cmp.Or(overlay, config.DefaultOverlay(file)); overlay != "" {
@@ -64,14 +64,14 @@ func checkStart(file string, c config.Config) (running bool, errs []error) {
 
 // startError returns one error that lists errs, each with its hint.
 func startError(name string, errs []error) error {
-	list := name + ": the gateway can't start with this file on this machine:"
+	list := name + ": the gateway can't start with this file on this host:"
 	for _, one := range errs {
 		list += "\n  " + one.Error()
 		if hint := classify(one).hint; hint != "" {
 			list += "\n    " + strings.Join(wrap(hint, screenWidth-4), "\n    ")
 		}
 	}
-	return withHint(errors.New(list), "if the file is for another machine, add --offline")
+	return withHint(errors.New(list), "if the file is for another host, add --offline")
 }
 
 // printNotes prints the warnings of a check, and the things that it can't check.
@@ -88,7 +88,7 @@ func printNotes(out io.Writer, c *config.Config, warnings []string, running, els
 	}
 	var unchecked []string
 	if elsewhere && c.Uplink.Upstream() != config.UpstreamNone {
-		unchecked = append(unchecked, "the centre ("+strings.Join(c.Uplink.Addresses(), ", ")+") accepts records")
+		unchecked = append(unchecked, "the upstream ("+strings.Join(c.Uplink.Addresses(), ", ")+") accepts records")
 	}
 	for _, s := range c.MQTT.Sources {
 		unchecked = append(unchecked, "the gateway may read from "+s.URL)

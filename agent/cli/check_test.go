@@ -29,7 +29,7 @@ func commitRecord(t *testing.T, store *segstore.Store, log *segstore.Log, value 
 	await.NoError(t, entries[0].Err)
 }
 
-// A lost record that was fetched from another replica is listed as mended, not as damage.
+// A lost record that was fetched from another replica is listed as repaired, not as damage.
 func TestCheckListsRepairedRecords(t *testing.T) {
 	s := newScript(t)
 	dir := filepath.Join(s.dir, "cistern-data")
@@ -66,10 +66,10 @@ cistern dump
 	store, log = open()
 	_, err = log.Patch(replica)
 	await.NoError(t, errors.Join(err, store.Close()))
-	s.run("mended", `
+	s.run("repaired", `
 cistern check
-stdout ': all damage is mended$'
-stdout '^mended:$'
+stdout ': all damage is repaired$'
+stdout '^repaired:$'
 stdout 'records 5 to 5 can.t be read .*00000000\.seg'
 cistern check --json
 stdout '"repaired": \[$'
@@ -130,7 +130,7 @@ func TestCheckTriesUpstream(t *testing.T) {
 	closed := fmt.Sprintf("127.0.0.1:%d", porttest.Number(t))
 	configure(fmt.Sprintf("[uplink.mqtt]\nurl = 'mqtt://%s'\n", closed))
 	expectRun(t, "", exitUpstream, `(?s)is fine\n.*\nFAILED +connection .*fix: .*\nGuarantee: unknown`, "check", file)
-	expectRun(t, "", exitOK, `Not checked: whether the centre`, "check", file, "--offline")
+	expectRun(t, "", exitOK, `Not checked: whether the upstream`, "check", file, "--offline")
 	configure(upstream + fmt.Sprintf("[uplink.proxy]\nurl = 'http://%s'\n", closed))
 	expectRun(t, "", exitUpstream, `(?s)\nFAILED +connection +.*proxy.*fix: check \[uplink.proxy\]`, "check", file)
 

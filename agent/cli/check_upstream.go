@@ -19,8 +19,9 @@ import (
 // upstreamTimeout limits the check of the upstream. Connections and requests have their own, shorter timeouts.
 const upstreamTimeout = time.Minute
 
-// checkUpstream tries the upstream of a configuration, if it has one, and prints the result. conf must come from gatewayFlags.load:
-// with root's permissions, the site config could have any file sent to a server as a password.
+// checkUpstream tests the upstream in conf, if there is one, and prints the result. conf must come from
+// gatewayFlags.load: with root privileges, a malicious site config could have any file sent to a server as a
+// password.
 func checkUpstream(c *cobra.Command, conf config.Config) error {
 	if conf.Uplink.Upstream() == config.UpstreamNone {
 		return nil
@@ -35,7 +36,7 @@ func checkUpstream(c *cobra.Command, conf config.Config) error {
 	}
 	if ctx.Err() != nil {
 		report.Findings = append(report.Findings, preflight.Finding{Result: preflight.Failed, Subject: "time limit",
-			Text: "the check has not finished within " + human.Age(upstreamTimeout), Fix: "check the link, and run the check again"})
+			Text: "the check did not finish within " + human.Age(upstreamTimeout), Fix: "check the link, and run the check again"})
 	}
 	var b strings.Builder
 	showUpstream(&b, newColors(out), &report)
@@ -43,7 +44,7 @@ func checkUpstream(c *cobra.Command, conf config.Config) error {
 		return err
 	}
 	if preflight.Worst(report.Findings) == preflight.Failed {
-		return &exitError{errors.New("the check of the upstream has failed"), "the gateway starts all the same, and stores records", exitUpstream}
+		return &exitError{errors.New("the check of the upstream has failed"), "the gateway can still start and store records", exitUpstream}
 	}
 	return nil
 }

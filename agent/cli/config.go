@@ -10,16 +10,16 @@ import (
 	"cistern/agent/config/configdata"
 )
 
-const configHelp = `Config prints a sample configuration: the 20 keys that a usual site needs, each
-with its meaning and its default. With --all it prints every key.
+const configHelp = `Config prints a sample config: the 20 options that a typical site needs, each
+with its description and default. With --all it prints every option.
 
     $ cistern config > cistern.toml
 
-"cistern check" lists the errors of such a file.
+"cistern check" lists the errors in such a file.
 
-The site config overrides that file on all gateways of a site. The other
-commands show the result and change the site config, also on a standalone
-gateway, and from another machine with --gateway:
+The site config overrides that local config on all gateways of a site. The
+subcommands show the result and change the site config. They also work on a
+standalone gateway, and from another host with --gateway:
 
     $ cistern config show
     $ cistern config set uplink.bytes_per_second=64KiB
@@ -30,7 +30,7 @@ func newConfig() *cobra.Command {
 	all := false
 	c := &cobra.Command{
 		Use:   "config",
-		Short: "print a sample configuration, or change all gateways",
+		Short: "print a sample config, or change all gateways",
 		Long:  configHelp,
 		Args:  subcommands,
 		RunE: func(c *cobra.Command, _ []string) error {
@@ -40,13 +40,13 @@ func newConfig() *cobra.Command {
 			return printf(c, "%s", config.ShortSample())
 		},
 	}
-	c.Flags().BoolVar(&all, "all", false, "print the rarely needed keys too")
+	c.Flags().BoolVar(&all, "all", false, "include rarely needed options")
 	c.AddCommand(newConfigShow(), newConfigSet(), newConfigUnset(), newConfigEdit(), newConfigApply(), newConfigCancel())
 	return c
 }
 
-const configCancelHelp = `Cancel ends the trial of a change of settings: the gateways return to their
-former settings at once.
+const configCancelHelp = `Cancel aborts the rollout of a config change. The gateways immediately roll back
+to their previous config.
 
     $ cistern config cancel
 `
@@ -54,7 +54,7 @@ former settings at once.
 func newConfigCancel() *cobra.Command {
 	return gatewayCommand(&cobra.Command{
 		Use:   "cancel",
-		Short: "end the trial of a change, and return to the former settings",
+		Short: "abort a rollout and roll back to the previous config",
 		Long:  configCancelHelp,
 		Args:  arguments(0, 0, "no arguments"),
 	}, func(c *cobra.Command, client *api.Client, _ []string) error {
@@ -63,11 +63,11 @@ func newConfigCancel() *cobra.Command {
 			return err
 		}
 		if site.Proposed == nil || site.Canceled.Revision == site.Proposed.Revision {
-			return errors.New("no change is on trial")
+			return errors.New("no rollout is in progress")
 		}
 		if err := api.CancelSettings.Send(c.Context(), client, configdata.Cancellation{Revision: site.Proposed.Revision}); err != nil {
 			return err
 		}
-		return printf(c, "revision %d is cancelled: the gateways return to their former settings\n", site.Proposed.Revision)
+		return printf(c, "revision %d is canceled: the gateways roll back to their previous config\n", site.Proposed.Revision)
 	})
 }

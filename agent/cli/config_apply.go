@@ -8,16 +8,16 @@ import (
 	"cistern/gossip/base/textfile"
 )
 
-const configApplyHelp = `Apply replaces the site config by a file, and rolls it out like "config set".
-Options that the file lacks come from each gateway's local config again.
-Relative paths start at its directory. The files that it names are sent as
-well.
+const configApplyHelp = `Apply replaces the site config with a file, and rolls it out like "config set".
+Options that are not in the file revert to each gateway's local config. Files
+that it refers to are sent as well; relative paths are resolved against its
+directory.
 
     $ cistern config show --site-only > plant-7.toml
     $ cistern config apply plant-7.toml
 `
 
-// maxSettingsBytes is the largest size of a file with the site's settings.
+// maxSettingsBytes is the maximum size of a site config file.
 const maxSettingsBytes = 1 << 20
 
 func newConfigApply() *cobra.Command {
@@ -42,7 +42,7 @@ func newConfigApply() *cobra.Command {
 		},
 	}.build(&cobra.Command{
 		Use:   "apply FILE",
-		Short: "replace the site config by a file",
+		Short: "replace the site config with a file",
 		Long:  configApplyHelp,
 		Args:  arguments(1, 1, "one FILE"),
 	})

@@ -22,11 +22,12 @@ import (
 type configCommand struct {
 	// change makes the command's changes in change.Draft.
 	change func(c *cobra.Command, change *configpush.Change, args []string) error
-	// changeBlind makes them without the present config, for --via-upstream. It is nil if the command needs that.
+	// changeBlind makes the same changes without knowing the current config, for --via-upstream. It is nil if
+	// the command needs the current config.
 	changeBlind func(order siteconfig.Editor, args []string) error
 }
 
-// build adds the flags to c, and lets it run the command.
+// build adds the flags and the run function to c.
 func (cmd configCommand) build(c *cobra.Command) *cobra.Command {
 	var flags rolloutFlags
 	var upstream throughUpstream
@@ -54,7 +55,7 @@ func (cmd configCommand) build(c *cobra.Command) *cobra.Command {
 			return err
 		}
 		if change.Next == nil {
-			return printf(c, "nothing to change: the site has these settings already\n")
+			return printf(c, "nothing to change: the site already has this config\n")
 		}
 		if change.File != "" {
 			if err := confirmOnTerminal(c, "Roll this out to all gateways?"); err != nil {
@@ -66,7 +67,7 @@ func (cmd configCommand) build(c *cobra.Command) *cobra.Command {
 	return c
 }
 
-// unchanged adds to an error that nothing was changed, unless it has a hint.
+// unchanged adds the hint that nothing was changed to err, unless it already has a hint.
 func unchanged(err error) error {
 	if _, hasHint := errors.AsType[*exitError](err); hasHint {
 		return err
@@ -83,12 +84,12 @@ type rolloutFlags struct {
 
 func (f *rolloutFlags) add(c *cobra.Command) {
 	f.addClientFlags(c)
-	c.Flags().DurationVar(&f.within, "timeout", configdata.TrialDefault, "the longest `TIME` of the trial")
+	c.Flags().DurationVar(&f.within, "timeout", configdata.TrialDefault, "the maximum `TIME` for the rollout")
 	c.Flags().BoolVar(&f.force, "force", false, "commit without the health check")
 	withYes(c)
 }
 
-// begin reads the present config.
+// begin reads the current config.
 func (f *rolloutFlags) begin(c *cobra.Command) (change *configpush.Change, err error) {
 	client, err := f.client()
 	if err != nil {
@@ -116,7 +117,7 @@ func previewChange(c *cobra.Command, change *configpush.Change) error {
 		if o.Err != nil {
 			text += fmt.Sprintf("The changes on %s are not known: %s\n", human.Printable(o.Gateway), human.Printable(o.Err.Error()))
 		} else {
-			text += fmt.Sprintf("%s has another config. Its changes are:\n%s", human.Printable(o.Gateway), cmp.Or(paintDiff(o.Diff, p), "none\n"))
+			text += fmt.Sprintf("%s has a different config. Its changes are:\n%s", human.Printable(o.Gateway), cmp.Or(paintDiff(o.Diff, p), "none\n"))
 		}
 	}
 	return printf(c, "%s", text)
@@ -127,7 +128,7 @@ func rollOutChange(c *cobra.Command, change *configpush.Change) error {
 	return explainChange(change, change.RollOut(c.Context(), newProgress(c).Logf))
 }
 
-// explainChange adds a hint to an error of package configpush.
+// explainChange adds a hint to an error from package configpush.
 func explainChange(change *configpush.Change, err error) error {
 	e, ok := errors.AsType[*configpush.Error](err)
 	if !ok {
@@ -139,13 +140,13 @@ func explainChange(change *configpush.Change, err error) error {
 	case configpush.NotProposed:
 		return withHint(err, "nothing was changed")
 	case configpush.MaybeProposed:
-		return withHint(err, "`cistern config show` shows whether the change is on trial; `cistern config cancel` takes it back")
+		return withHint(err, "`cistern config show` shows whether the change is being rolled out; `cistern config cancel` rolls it back")
 	case configpush.RolledBack:
-		return withHint(err, "the gateways return to their former settings")
+		return withHint(err, "the gateways roll back to their previous config")
 	case configpush.RollbackPending:
-		return withHint(err, "the gateways return to their former settings by themselves, within "+human.Age(change.Next.Trial))
+		return withHint(err, "the gateways automatically roll back to their previous config within "+human.Age(change.Next.Trial))
 	case configpush.MaybeCommitted:
-		return withHint(err, "the site may have confirmed it nevertheless: `cistern config show` shows that when a gateway answers")
+		return withHint(err, "the site may still have committed it: check with `cistern config show` once a gateway responds")
 	}
 	return err
 }
@@ -162,14 +163,14 @@ func paintDiff(diff string, p colors) string {
 	return b.String()
 }
 
-// confirmForeign asks for a confirmation if the site's settings lack a signature of this operator, since a change signs all of
-// them. A stolen gateway may have sent false ones.
+// confirmForeign asks for confirmation if the current site config is not signed by this operator. A change
+// signs the whole config, and a stolen gateway may have sent a forged one.
 func confirmForeign(c *cobra.Command, now *configdata.Document, key *operator.Key) error {
 	if !configpush.NeedsReview(now, key) {
 		return nil
 	}
 	w := c.ErrOrStderr()
-	fmt.Fprintln(w, "The settings of this site are not signed with your key. Your change signs all of them:")
+	fmt.Fprintln(w, "The site config is not signed with your key. Your change signs all of it:")
 	for line := range strings.Lines(now.Text) {
 		fmt.Fprintln(w, "    "+human.Printable(strings.TrimRight(line, "\n")))
 	}

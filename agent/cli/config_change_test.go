@@ -12,14 +12,14 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// TestConfirmForeign: a stolen gateway may return invented settings, which the operator would sign with the next change.
+// A stolen gateway may return a forged site config, which the operator would sign along with the next change.
 func TestConfirmForeign(t *testing.T) {
 	own, err := operator.Generate("anna")
 	await.NoError(t, err)
 	other, err := operator.Generate("ben")
 	await.NoError(t, err)
 	if err := confirmForeign(&cobra.Command{}, new(configdata.Document), own); err != nil {
-		t.Errorf("no settings yet: %v", err)
+		t.Errorf("no site config yet: %v", err)
 	}
 	for name, test := range map[string]struct {
 		signer, key *operator.Key
@@ -28,7 +28,7 @@ func TestConfirmForeign(t *testing.T) {
 		wantAsk     bool
 		wantErr     bool
 	}{
-		"own settings":           {own, own, 3, "", false, false},
+		"own config":             {own, own, 3, "", false, false},
 		"revision 0":             {nil, own, 0, "no\n", true, true},
 		"operator without a key": {nil, nil, 3, "", false, false},
 		"other operator":         {other, own, 3, "sign\n", true, false},

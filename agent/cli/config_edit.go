@@ -16,20 +16,20 @@ import (
 	"cistern/gossip/base/textfile"
 )
 
-const configEditHelp = `Edit opens the effective configuration in an editor: $VISUAL, $EDITOR or vi.
-Then it shows your changes, asks, and rolls them out like "config set".
+const configEditHelp = `Edit opens the effective config in an editor ($VISUAL, $EDITOR or vi). It then
+shows your changes, asks for confirmation, and rolls them out like "config set".
 
     $ cistern config edit
 
-What you change goes into the site config, and applies to all gateways. All else
-keeps following each gateway's local config. A deleted option gets its default.
-After a change in a list, such as [[mqtt.route]], the site config has the whole
-list. To send a new file, write its full path on this machine.
+Your changes go into the site config and apply to all gateways. Everything else
+continues to follow each gateway's local config. A deleted option reverts to its
+default. If you change a list, such as [[mqtt.route]], the whole list goes into
+the site config. To send a new file, give its full path on this host.
 
-After an error your text is kept. Name its FILE to go on with it.
+After an error your text is saved. Pass its FILE to continue editing.
 `
 
-const editHeader = `# The effective configuration, with the origin of each value. Your changes apply to all gateways.
+const editHeader = `# The effective config, with the origin of each value. Your changes apply to all gateways.
 # Lines that are comments are defaults, or can only be changed in the gateway's own file.
 # "cistern config --all" prints all options.
 `
@@ -57,7 +57,7 @@ func newConfigEdit() *cobra.Command {
 		return change.Draft.Edit(change.Layers, change.File, change.Text)
 	}}.build(&cobra.Command{
 		Use:   "edit [FILE]",
-		Short: "edit the configuration of all gateways",
+		Short: "edit the config of all gateways",
 		Long:  configEditHelp,
 		Args:  arguments(0, 1, "one FILE at most"),
 	})
@@ -65,7 +65,7 @@ func newConfigEdit() *cobra.Command {
 	c.RunE = func(c *cobra.Command, args []string) error {
 		err := run(c, args)
 		if _, missing := os.Stat(file); err != nil && missing == nil {
-			fmt.Fprintf(c.ErrOrStderr(), "Your text is kept. To go on with it, run `cistern config edit %s`.\n", file)
+			fmt.Fprintf(c.ErrOrStderr(), "Your text is kept. To continue editing, run `cistern config edit %s`.\n", file)
 			return err
 		}
 		return errors.Join(err, os.RemoveAll(dir))
@@ -79,7 +79,7 @@ func revisionLine(change *configpush.Change) string {
 	return fmt.Sprintf("%s%d of the site config.", revisionPrefix, change.Committed().Revision)
 }
 
-// confirmStale asks before a kept text is used whose site config has changed since.
+// confirmStale asks for confirmation before reusing a saved edit if the site config has changed since.
 func confirmStale(c *cobra.Command, file string, change *configpush.Change) error {
 	text, err := textfile.Read(file, maxSettingsBytes)
 	if err != nil || !bytes.Contains(text, []byte(revisionPrefix)) || bytes.Contains(text, []byte(revisionLine(change))) {

@@ -82,7 +82,7 @@ func TestRolloutChecksTheFlow(t *testing.T) {
 	}
 }
 
-// A change that would keep one of the topics on site is rejected at once, although the others would still flow.
+// A change that would keep one of the topics on site is rejected immediately, even though the others would still flow.
 func TestRolloutChecksEachTopic(t *testing.T) {
 	t.Parallel()
 	s, _ := startFlowing(t, "mqtt")

@@ -9,49 +9,51 @@ import (
 	"cistern/agent/rollout/configpush"
 )
 
-const configSetHelp = `Set changes settings of all gateways of the site, or of a gateway on its own.
-They override the configuration file of each gateway.
+const configSetHelp = `Set changes options on all gateways of a site, or on a standalone gateway. They
+override each gateway's local config.
 
     $ cistern config set mqtt.max_keep_alive=1h uplink.bytes_per_second=64KiB
     gateway-1: runs revision 1
     gateway-2: runs revision 1
     revision 1 is in effect on 2 gateways
 
-It prints what changes, and rolls that out to one gateway after the other, so
-devices can always connect to one of them. Then it commits the change if the
-health check passes: whatever flowed before has to flow again, from the devices
-to the upstream. Otherwise, and after --timeout at the latest, every gateway
-rolls back by itself. If the change is meant to stop something, add --force.
+It prints the changes and rolls them out one gateway at a time, so devices can
+always connect to one of them. It then commits the change if the health check
+passes: whatever flowed from the devices to the upstream before must flow again.
+Otherwise every gateway rolls back automatically, after --timeout at the latest.
+If the change is meant to stop some traffic, add --force.
 
-The keys are those of the file; ` + "`cistern config --all`" + ` prints them. Write
-stream.NAME.KEY for a key of a stream. If a key names a file, its content is
-sent. To change lists, such as routes and listeners: "config edit".
+The options are the same as in the config file; ` + "`cistern config --all`" + ` prints
+them. Use stream.NAME.OPTION for a stream's option. If an option refers to a
+file, its content is sent. To change lists, such as routes and listeners, use
+"config edit".
 
     $ cistern config set stream.alarms.commit_window=5ms mqtt.acl_file=rules
 
 Options that the sample marks as "local" or "per gateway", such as those of
 [gateway], [site] and [board], stay in each gateway's file.
 
---via-upstream sends the change as an order, like "cistern send": --config
-names the centre. The site may be offline. It tries the change by itself, and
-keeps it only if it then reads orders again. "cistern fleet --site NAME" shows
-the result. You need the site's key, and the key of one of its operators.
-The exit status is that of "send"; 0 means that the change is on trial.
+--via-upstream sends the change as a command, like "cistern send", with --config
+specifying the upstream. The site may be offline. It rolls the change out by
+itself, and commits it only if it can still read commands afterwards.
+"cistern fleet --site NAME" shows the result. You need the site key and the key
+of one of its operators. The exit status is the same as for "send"; 0 means that
+the rollout has started.
 
     $ cistern config set log.level=debug --via-upstream --site plant-7
 `
 
 func newConfigSet() *cobra.Command {
 	return stepsCommand(&cobra.Command{
-		Use:   "set KEY=VALUE...",
-		Short: "change settings of all gateways",
+		Use:   "set OPTION=VALUE...",
+		Short: "change options on all gateways",
 		Long:  configSetHelp,
-		Args:  arguments(1, 1000, "one or more KEY=VALUE"),
+		Args:  arguments(1, 1000, "one or more OPTION=VALUE"),
 	}, func(d siteconfig.Editor, args []string) error {
 		for _, arg := range args {
 			key, value, ok := strings.Cut(arg, "=")
 			if !ok {
-				return usageError("write "+arg+"=VALUE, or remove the key with `cistern config unset "+arg+"`", "%q has no value", arg)
+				return usageError("write "+arg+"=VALUE, or remove the option with `cistern config unset "+arg+"`", "%q has no value", arg)
 			}
 			if err := d.Set(key, value); err != nil {
 				return err
@@ -61,8 +63,8 @@ func newConfigSet() *cobra.Command {
 	})
 }
 
-const configUnsetHelp = `Unset removes keys from the site's settings. The value in the configuration file
-of each gateway, or else the default, is then used again.
+const configUnsetHelp = `Unset removes options from the site config. Each gateway then uses the value in
+its local config again, or the default.
 
     $ cistern config unset mqtt.max_keep_alive
     $ cistern config unset stream.alarms
@@ -70,10 +72,10 @@ of each gateway, or else the default, is then used again.
 
 func newConfigUnset() *cobra.Command {
 	return stepsCommand(&cobra.Command{
-		Use:   "unset KEY...",
-		Short: "remove settings, so that the gateways' files apply again",
+		Use:   "unset OPTION...",
+		Short: "remove options, so that the local config applies again",
 		Long:  configUnsetHelp,
-		Args:  arguments(1, 1000, "one or more KEYs"),
+		Args:  arguments(1, 1000, "one or more OPTIONs"),
 	}, func(d siteconfig.Editor, args []string) error {
 		for _, key := range args {
 			if err := d.Unset(key); err != nil {
@@ -84,7 +86,7 @@ func newConfigUnset() *cobra.Command {
 	})
 }
 
-// stepsCommand returns c as a command whose change does not depend on the present config.
+// stepsCommand returns c as a command whose change does not depend on the current config.
 func stepsCommand(c *cobra.Command, edit func(d siteconfig.Editor, args []string) error) *cobra.Command {
 	change := func(_ *cobra.Command, change *configpush.Change, args []string) error {
 		return edit(change.Draft, args)

@@ -18,10 +18,9 @@ import (
 	"cistern/gossip/base/human"
 )
 
-const configShowHelp = `Show prints the effective configuration of a gateway, with the origin of each
-
-value: a line of its local config, the site config, or the default. It asks the
-gateway if that runs, and otherwise reads its files.
+const configShowHelp = `Show prints the effective config of a gateway, with the origin of each value: a
+line in its local config, the site config, or the default. It queries the
+gateway if it is running, and otherwise reads its files.
 
     $ cistern config show
     # revision 3 of the site config
@@ -42,7 +41,7 @@ func newConfigShow() *cobra.Command {
 	var of string
 	c := withJSON(&cobra.Command{
 		Use:   "show",
-		Short: "print the effective configuration, with the origin of each value",
+		Short: "print the effective config, with the origin of each value",
 		Long:  configShowHelp,
 		Args:  arguments(0, 0, "no arguments"),
 		RunE: func(c *cobra.Command, _ []string) error {
@@ -69,7 +68,7 @@ func newConfigShow() *cobra.Command {
 
 // shownConfig is the output of config show.
 type shownConfig struct {
-	*configdata.Site                 // nil if the gateway does not run
+	*configdata.Site                 // nil if the gateway is not running
 	Options          []config.Option `json:"options,omitempty"`
 
 	layers config.Layers
@@ -105,12 +104,12 @@ func (s *shownConfig) writeHeader(b *strings.Builder) {
 	var revision int64
 	switch {
 	case s.Site == nil:
-		b.WriteString("# The gateway is not running. It would start with this configuration.\n")
+		b.WriteString("# The gateway is not running. It would start with this config.\n")
 		return
 	case s.Inherited != nil:
 		b.WriteString("# The site config is from before this gateway's site. The other gateways lack it.\n")
 	case s.Committed == nil:
-		b.WriteString("# There is no site config yet. `cistern config set` and `edit` make one.\n")
+		b.WriteString("# There is no site config yet. `cistern config set` and `edit` create one.\n")
 	default:
 		revision = s.Committed.Revision
 		fmt.Fprintf(b, "# revision %d of the site config\n", revision)
@@ -133,7 +132,7 @@ func showSiteConfig(b *strings.Builder, _ colors, s *shownConfig) {
 	}
 }
 
-// describeOutcome returns the state of a change through the centre.
+// describeOutcome describes the state of a change that was sent via the upstream.
 func describeOutcome(o configdata.Outcome) string {
 	text := fmt.Sprintf("revision %d is %s", o.Revision, human.Printable(o.State))
 	if o.Reason != "" {

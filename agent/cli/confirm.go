@@ -15,21 +15,21 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// maxResponse is the largest answer that is read, in bytes.
+// maxResponse is the maximum length of the response to a prompt, in bytes.
 const maxResponse = 1024
 
-// confirm asks the operator to type a word before a change that can't be undone. A y would be
-// typed without thinking.
+// confirm asks the operator to type a word before an irreversible change. A plain "y" is too easy to type
+// without thinking.
 func confirm(c *cobra.Command, word string) error {
 	if yes, _ := c.Flags().GetBool("yes"); yes {
 		return nil
 	}
 	fmt.Fprintf(c.ErrOrStderr(), "Type %s to confirm: ", word)
-	// A read from a terminal can't be cancelled, so Ctrl-C ends the program here.
+	// A read from a terminal can't be canceled, so Ctrl-C exits the process here.
 	defer context.AfterFunc(c.Context(), func() { os.Exit(exitFailed) })()
 	line, err := bufio.NewReader(io.LimitReader(c.InOrStdin(), maxResponse)).ReadString('\n')
 	if err != nil {
-		fmt.Fprintln(c.ErrOrStderr()) // the answer has no newline
+		fmt.Fprintln(c.ErrOrStderr()) // the input did not end with a newline
 	}
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err

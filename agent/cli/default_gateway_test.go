@@ -9,7 +9,7 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// Without flags a command uses the gateway in the current folder, or else that of the installed
+// Without flags a command uses the gateway in the current directory, or else that of the installed
 // package.
 func TestDefaultGateway(t *testing.T) {
 	t.Chdir(t.TempDir())
@@ -35,11 +35,11 @@ func TestDefaultGateway(t *testing.T) {
 	}
 	await.NoError(t, os.Mkdir("cistern-data", 0o700))
 	if got := data(gatewayFlags{}); got != "cistern-data" {
-		t.Errorf("with a data folder here: got %s, want cistern-data", got)
+		t.Errorf("with a data directory here: got %s, want cistern-data", got)
 	}
 }
 
-// CISTERN_GATEWAY stands for --gateway, unless a flag names a gateway on this machine.
+// CISTERN_GATEWAY stands for --gateway, unless a flag names a gateway on this host.
 func TestGatewayEnvironment(t *testing.T) {
 	key := filepath.Join(t.TempDir(), "site.key")
 	k, err := sitekey.Generate()
@@ -51,9 +51,9 @@ func TestGatewayEnvironment(t *testing.T) {
 		flags gatewayFlags
 		want  string
 	}{
-		"no flags":        {gatewayFlags{}, "10.0.0.11"},
-		"another gateway": {gatewayFlags{remote: remote{gateway: "10.0.0.12"}}, "10.0.0.12"},
-		"a data folder":   {gatewayFlags{data: "d"}, ""},
+		"no flags":         {gatewayFlags{}, "10.0.0.11"},
+		"another gateway":  {gatewayFlags{remote: remote{gateway: "10.0.0.12"}}, "10.0.0.12"},
+		"a data directory": {gatewayFlags{data: "d"}, ""},
 	} {
 		_, err := test.flags.client()
 		if err != nil || test.flags.remote.gateway != test.want {

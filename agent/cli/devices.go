@@ -12,27 +12,28 @@ import (
 	"cistern/gossip/base/human"
 )
 
-const devicesHelp = `Devices lists the MQTT clients of the whole site: the connected ones, those that
-are away and have a session, and those that are refused, with the reason.
+const devicesHelp = `Devices lists the MQTT clients of the whole site: those that are connected,
+those that are offline but have a session, and those that were rejected, with
+the reason.
 
     $ cistern devices press-7
     $ cistern devices 10.0.0.17
     $ cistern devices --json | jq '.devices[] | select(.rejected)'
 
-FILTER is a part of the client id, the user, the address or the reason.
---node NAME lists only the devices of one gateway.
+FILTER matches part of the client id, user, address or reason. --node NAME lists
+only the devices of one gateway.
 
-SEEN is the time since the last packet of the device. PER MIN is the rate of its
-messages over about the last minute. QoS lists their levels: at 0 the device
-gets no confirmation, and does not repeat a lost message. --wide adds the user,
-and the messages of the present connection.
+SEEN is the time since the device's last packet. PER MIN is its message rate
+over roughly the last minute. QoS lists the levels it uses: at QoS 0 the device
+gets no acknowledgment and does not resend a lost message. --wide adds the user
+and the number of messages on the current connection.
 `
 
 func newDevices() *cobra.Command {
 	var wide bool
 	c := readCommand(&cobra.Command{
 		Use:   "devices [FILTER]",
-		Short: "find a device: is it connected, where, is it refused?",
+		Short: "list devices: connected, offline or rejected",
 		Long:  devicesHelp,
 		Args:  arguments(0, 1, "one FILTER at most"),
 	}, func(c *cobra.Command, client *api.Client, args []string) error {
@@ -47,7 +48,7 @@ func newDevices() *cobra.Command {
 	return withJSON(c)
 }
 
-// Characters of a client id, and of a gateway's name, in a table of 80 columns.
+// Maximum lengths of a client id and a gateway name in an 80-column table.
 const maxClient, maxGateway = 15, 11
 
 func showDevices(b *strings.Builder, list *api.DeviceList, wide bool) {
@@ -59,12 +60,12 @@ func showDevices(b *strings.Builder, list *api.DeviceList, wide bool) {
 	t.row(head...)
 	var notes human.Groups
 	for _, d := range list.Devices {
-		state, messages, rate := "away", "-", "-"
+		state, messages, rate := "offline", "-", "-"
 		switch {
 		case d.Connected:
 			state, messages, rate = "connected", human.Count(d.Messages), human.Count(int64(math.Round(d.Rate*60)))
 		case d.Rejected != "":
-			state = "refused"
+			state = "rejected"
 		}
 		seen := "-"
 		if !d.Seen.IsZero() {
@@ -81,16 +82,16 @@ func showDevices(b *strings.Builder, list *api.DeviceList, wide bool) {
 		notes.Add(name, rejection(&d))
 	}
 	if len(list.Devices) == 0 {
-		writeLine(b, "no such device is connected, is refused, or has a session")
+		writeLine(b, "no such device is connected, is rejected, or has a session")
 	} else {
 		t.write(b)
 	}
 	writeNotes(b, &notes)
 	if more := list.Total - len(list.Devices); more > 0 {
-		writeLine(b, "and %s; a filter finds them", human.Plural(int64(more), "more device"))
+		writeLine(b, "and %s; use a filter to find them", human.Plural(int64(more), "more device"))
 	}
 	if len(list.Unreachable) > 0 {
-		writeLine(b, "no answer from %s: devices there are not listed", strings.Join(list.Unreachable, ", "))
+		writeLine(b, "no response from %s: devices there are not listed", strings.Join(list.Unreachable, ", "))
 	}
 }
 
@@ -107,18 +108,18 @@ func qosText(levels []int) string {
 	return orDash(strings.ReplaceAll(strings.Trim(fmt.Sprint(levels), "[]"), " ", ","))
 }
 
-// rejection describes why a device or its messages are refused, or returns "".
+// rejection describes why a device or its messages are rejected, or returns "".
 func rejection(d *api.Device) string {
 	if d.Rejected == "" {
 		return ""
 	}
-	return "refused " + human.Plural(d.RejectedCount, "time") + ": " + human.Printable(d.Rejected)
+	return "rejected " + human.Plural(d.RejectedCount, "time") + ": " + human.Printable(d.Rejected)
 }
 
-const devicesForgetHelp = `Forget ends the sessions of all users with a client id, at all gateways of the
-site. The device does not get the messages that it has missed, and its will is
-not published. If it is connected, it is disconnected. The next user that
-connects with the id becomes its owner.
+const devicesForgetHelp = `Forget deletes the sessions of all users with a client id, on all gateways of
+the site. The device does not receive the messages it has missed, and its will
+is not published. If it is connected, it is disconnected. The next user to
+connect with the id becomes its owner.
 
     $ cistern devices forget press-7
 
@@ -128,7 +129,7 @@ To keep a device out, remove its user: see "cistern user remove".
 func newDevicesForget() *cobra.Command {
 	return gatewayCommand(&cobra.Command{
 		Use:   "forget ID",
-		Short: "end the session of a client id, and free the id",
+		Short: "delete the session of a client id and release the id",
 		Long:  devicesForgetHelp,
 		Args:  arguments(1, 1, "one client ID"),
 	}, func(c *cobra.Command, client *api.Client, args []string) error {

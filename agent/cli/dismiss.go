@@ -9,21 +9,21 @@ import (
 	"cistern/gossip/base/human"
 )
 
-const dismissHelp = `Dismiss ends the warnings about records that were lost, may have been lost or
-duplicated, or got new timestamps. They stay until then, even across restarts.
-Dismiss lists them and asks for confirmation. It deletes no records, and a new
-loss raises the warning again.
+const dismissHelp = `Dismiss clears the warnings about records that were lost, may have been lost or
+duplicated, or were restamped. These warnings persist until dismissed, even
+across restarts. Dismiss lists them and asks for confirmation. It deletes no
+records, and a new loss raises the warning again.
 
     $ cistern dismiss
 
-On a site it applies to all gateways. One that is down keeps the warnings about
+In a site it applies to all gateways. One that is down keeps the warnings about
 its own disk: run the command again when it is back.
 `
 
 func newDismiss() *cobra.Command {
 	return withYes(gatewayCommand(&cobra.Command{
 		Use:   "dismiss",
-		Short: "end the warnings about lost or duplicated records",
+		Short: "clear the warnings about lost or duplicated records",
 		Long:  dismissHelp,
 		Args:  arguments(0, 0, "no arguments"),
 	}, func(c *cobra.Command, client *api.Client, _ []string) error {

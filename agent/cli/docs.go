@@ -15,10 +15,10 @@ import (
 	"cistern/agent/config"
 )
 
-const docsHelp = `Docs writes the manual pages and the shell completions of a package, into the
-folders man1, man5, bash, zsh and fish of DIR. Only builds with the tag "docs"
-have this command; ` + "`make deb`" + ` uses it. The pages have the date of the
-environment variable SOURCE_DATE_EPOCH.
+const docsHelp = `Docs writes the man pages and shell completions for a package into the
+subdirectories man1, man5, bash, zsh and fish of DIR. The command exists only in
+builds with the "docs" tag; ` + "`make deb`" + ` uses it. The man pages take their date
+from the environment variable SOURCE_DATE_EPOCH.
 
     $ go run -tags docs ./agent/cistern docs build/docs
 `
@@ -51,8 +51,8 @@ func writeDocs(root *cobra.Command, dir string) error {
 	)
 }
 
-// samplePage returns the manual page of the configuration in Markdown, with the sample in it.
+// samplePage returns the manual page of the config in Markdown, with the sample in it.
 func samplePage() string {
 	return "% \"CISTERN.TOML\" \"5\" \"\" \"cistern " + version + "\" \"Cistern\"\n" +
-		"# NAME\ncistern.toml - the configuration of a gateway\n# DESCRIPTION\n```\n" + strings.TrimSpace(config.Sample) + "\n```\n# SEE ALSO\ncistern(1), cistern-config(1)\n"
+		"# NAME\ncistern.toml - the config of a gateway\n# DESCRIPTION\n```\n" + strings.TrimSpace(config.Sample) + "\n```\n# SEE ALSO\ncistern(1), cistern-config(1)\n"
 }

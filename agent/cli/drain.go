@@ -17,20 +17,20 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-const drainHelp = `Drain shows how the running gateway sends its records to the centre: for each
-partition the waiting records, the rate, and the reason if it is held up.
+const drainHelp = `Drain shows how the running gateway is sending its records upstream: the backlog
+and rate of each partition, and the reason if it is stalled.
 
     $ cistern drain
     $ cistern drain --watch
     $ cistern drain --until-empty && poweroff
 
-Rates are averages of the last 30 seconds. DONE IN is the time that the waiting
-records take at that rate, without new ones. --wide adds NEXT, the offset of
-the next record to send, and TARGET, its destination.
+Rates are averaged over the last 30 seconds. DONE IN is how long the backlog
+takes to drain at that rate, ignoring new records. --wide adds NEXT, the offset
+of the next record to send, and TARGET, its destination.
 
---watch repeats the output every second, until Ctrl-C. --until-empty does so
-until no record is waiting, and then exits with 0. --json prints one line each
-time.
+--watch repeats the output every second until Ctrl-C. --until-empty does so
+until the backlog is empty, and then exits with status 0. --json prints one line
+per update.
 
 These commands control the drain:
 
@@ -40,8 +40,9 @@ These commands control the drain:
     $ cistern drain retry mqtt/3
     $ cistern drain replay --since 6h
 
-On a site one gateway sends each partition. If that is not the queried
-one, STATE names it: "at gateway-2". All gateways show if a partition is paused.
+In a site, each partition is drained by one gateway. If that is not the one you
+query, STATE names it: "at gateway-2". Every gateway shows whether a partition
+is paused.
 `
 
 // drainView holds the output flags of `cistern drain`.
@@ -59,7 +60,7 @@ func newDrain() *cobra.Command {
 	}, v.run)
 	wideFlag(c, &v.wide)
 	c.Flags().BoolVar(&v.watch, "watch", false, "repeat the output every second")
-	c.Flags().BoolVar(&v.untilEmpty, "until-empty", false, "repeat until no record is waiting, then exit")
+	c.Flags().BoolVar(&v.untilEmpty, "until-empty", false, "repeat until the backlog is empty, then exit")
 	takeBool(c, "json", &v.json)
 	c.AddCommand(pauseCommand("pause", drainPauseHelp, true), pauseCommand("resume", drainResumeHelp, false), newDrainSkip(), newDrainRetry(), newDrainReplay())
 	return c
@@ -100,7 +101,7 @@ func (v *drainView) run(c *cobra.Command, client *api.Client, _ []string) error 
 // backlog.
 func (v *drainView) interrupted() error {
 	if v.untilEmpty {
-		return errors.New("interrupted while records are waiting")
+		return errors.New("interrupted before the backlog was empty")
 	}
 	return nil
 }
@@ -114,7 +115,7 @@ func (v *drainView) show(w io.Writer, d *api.Document, screen bool) error {
 		showDrain(&b, newColors(w), d, v.wide)
 		return redraw(w, b.String())
 	case v.watch || v.untilEmpty: // not on a terminal: one line each time
-		fmt.Fprintf(&b, "%s  uplink %s  waiting %s\n", time.Now().Format(time.TimeOnly), d.Uplink.State, drainBacklogLine(d))
+		fmt.Fprintf(&b, "%s  uplink %s  backlog %s\n", time.Now().Format(time.TimeOnly), d.Uplink.State, drainBacklogLine(d))
 	default:
 		showDrain(&b, newColors(w), d, v.wide)
 	}
@@ -171,8 +172,9 @@ func localBacklog(d *api.Document) (sum api.Backlog) {
 	return sum
 }
 
-// localSecondsLeft returns the seconds until this gateway has drained its backlog, or nil if that is unknown: the rate
-// is a mean, which stays above zero for a while after a drain has stopped.
+// localSecondsLeft returns the seconds until this gateway has drained its backlog, or nil if that is unknown.
+// The rate alone does not tell, because it is an average that stays above zero for a while after a drain
+// stops.
 func localSecondsLeft(d *api.Document) *float64 {
 	for _, p := range drainedPartitions(d) {
 		wontFinish := d.IsHalted(&p.Partition) || p.Behind != nil
@@ -183,8 +185,8 @@ func localSecondsLeft(d *api.Document) *float64 {
 	return api.TimeLeft(localBacklog(d).Records, d.Uplink.RecordsPerSecond)
 }
 
-// checkOtherDrainers returns an error that names the partitions that other gateways drain, or nil
-// without any. This gateway does not know their backlog.
+// checkOtherDrainers returns an error listing the partitions that other gateways drain, or nil if there are
+// none. This gateway does not know their backlog.
 func checkOtherDrainers(d *api.Document) error {
 	var others []string
 	for _, p := range drainedPartitions(d) {
@@ -195,10 +197,10 @@ func checkOtherDrainers(d *api.Document) error {
 	if len(others) == 0 {
 		return nil
 	}
-	return withHint(errors.New("nothing is waiting here, but "+strings.Join(others, ", ")), "run `cistern drain` there as well, or with --gateway")
+	return withHint(errors.New("there is no backlog here, but "+strings.Join(others, ", ")), "run `cistern drain` there as well, or with --gateway")
 }
 
-// showDrain prints the drain for people, in wide output also offsets and targets.
+// showDrain prints the drain status in human-readable form. Wide output adds offsets and targets.
 func showDrain(b *strings.Builder, p colors, d *api.Document, wide bool) {
 	var t pairs
 	t.add("uplink", uplinkLine(&d.Uplink))
@@ -211,16 +213,16 @@ func showDrain(b *strings.Builder, p colors, d *api.Document, wide bool) {
 	if d.Uplink.Pacing != nil {
 		t.add("pacing", pacingLine(d.Uplink.Pacing, time.Now()))
 	}
-	t.add("waiting", drainBacklogLine(d))
+	t.add("backlog", drainBacklogLine(d))
 	if others := d.BacklogTotal().Records - localBacklog(d).Records; others > 0 {
 		t.add("others", human.Plural(others, "record")+" in partitions that this gateway does not drain")
 	}
 	if d.DLQ != nil && d.DLQ.Records > 0 {
-		t.add("refused", dlqLine(d.DLQ))
+		t.add("rejected", dlqLine(d.DLQ))
 	}
 	t.write(b, p)
 	b.WriteByte('\n')
-	columns := []string{"WAITING", "SIZE", "OLDEST", "RECORDS/S", "BYTES/S", "DONE IN", "STATE"}
+	columns := []string{"BACKLOG", "SIZE", "OLDEST", "RECORDS/S", "BYTES/S", "DONE IN", "STATE"}
 	if wide {
 		columns = append(columns, "NEXT", "TARGET")
 	}
@@ -231,9 +233,9 @@ func showDrain(b *strings.Builder, p colors, d *api.Document, wide bool) {
 	showPartitions(b, d, all, wide, drainNote, columns...)
 }
 
-// dlqLine returns the number of quarantined records, and the progress of their retries.
+// dlqLine returns the number of dead-lettered records and the progress of their retries.
 func dlqLine(a *api.DLQ) string {
-	line := human.Plural(a.Records, "record") + " quarantined"
+	line := human.Plural(a.Records, "record") + " in the dead-letter queue"
 	if len(a.Retries) == 0 {
 		return line + "; `cistern status` shows the reason, `cistern drain retry` sends them again"
 	}
@@ -276,8 +278,8 @@ func drainBacklogLine(d *api.Document) string {
 	return line
 }
 
-// drainNote returns the note below the table about a partition: its flows, the numbers of records
-// that did not go the usual way, and the reason of its state.
+// drainNote returns the note shown below the table for a partition: its flows, the counts of records that
+// were not drained normally, and the reason for its state.
 func drainNote(_ *api.Document, r *partitionJSON) string {
 	if !r.drainedHere {
 		return ""
@@ -285,9 +287,9 @@ func drainNote(_ *api.Document, r *partitionJSON) string {
 	var notes []string
 	if len(r.Flows) > 1 {
 		for _, f := range r.Flows {
-			note := fmt.Sprintf("%s %s waiting", f.Kind, human.Count(f.Lag))
+			note := fmt.Sprintf("%s %s in backlog", f.Kind, human.Count(f.Lag))
 			if f.Kind == drain.Backfill {
-				note = fmt.Sprintf("%s from %s: %s waiting", f.Kind, human.Count(f.Position), human.Count(f.Lag))
+				note = fmt.Sprintf("%s from %s: %s in backlog", f.Kind, human.Count(f.Position), human.Count(f.Lag))
 			}
 			if f.State != "" && f.State != r.State {
 				note += " (" + f.State + ")"
@@ -299,7 +301,7 @@ func drainNote(_ *api.Document, r *partitionJSON) string {
 		count int64
 		text  string
 	}{
-		{r.InDLQ, "quarantined"}, {r.Skipped, "skipped"}, {r.Missed, "dropped or lost"}, {r.Restamped, "sent with new timestamps"}, {r.Abandoned, "at the centre, but lost here"},
+		{r.InDLQ, "dead-lettered"}, {r.Skipped, "skipped"}, {r.Missed, "dropped or lost"}, {r.Restamped, "sent with new timestamps"}, {r.Abandoned, "upstream, but lost here"},
 	} {
 		if n.count > 0 {
 			notes = append(notes, human.Count(n.count)+" "+n.text)

@@ -12,21 +12,21 @@ import (
 	"cistern/gossip/base/human"
 )
 
-const drainPauseHelp = `Pause stops the drain of all partitions, of a stream, or of one partition. On a
-site it does so at all gateways. They still accept and store new records. The
-drain stays paused until "drain resume", also after a restart, or if another
-gateway takes it over.
+const drainPauseHelp = `Pause stops draining all partitions, one stream, or one partition. In a site it
+applies to all gateways. They still accept and store new records. The drain
+stays paused until "drain resume", even after a restart or if another gateway
+takes it over.
 
     $ cistern drain pause
     $ cistern drain pause mqtt
     $ cistern drain pause mqtt/3
 
-The centre may still confirm records that were sent just before. Reports of the
-gateways go on, so that the centre knows of the pause.
+The upstream may still acknowledge records that were sent just before. Gateways
+keep sending their status reports, so the pause is visible upstream.
 `
 
-const drainResumeHelp = `Resume continues the paused drain of all partitions, of a stream, or of one
-partition.
+const drainResumeHelp = `Resume continues draining all partitions, one stream, or one partition after a
+pause.
 
     $ cistern drain resume
     $ cistern drain resume mqtt/3
@@ -35,7 +35,7 @@ partition.
 func pauseCommand(name, help string, on bool) *cobra.Command {
 	return gatewayCommand(&cobra.Command{
 		Use:   name + " [STREAM[/PARTITION]]",
-		Short: name + " the drain of all partitions, of a stream, or of one",
+		Short: name + " draining all partitions, a stream, or a partition",
 		Long:  help,
 		Args:  arguments(0, 1, "one STREAM or STREAM/PARTITION at most"),
 	}, func(c *cobra.Command, client *api.Client, args []string) error {
@@ -56,11 +56,11 @@ func pauseCommand(name, help string, on bool) *cobra.Command {
 	})
 }
 
-// orderAgain is the hint if some gateways did not take an order.
-const orderAgain = "when they are in touch again, repeat the command"
+// orderAgain is the hint for an admin request that some gateways did not accept.
+const orderAgain = "repeat the command when they are reachable again"
 
-// checkFailed returns an error that names the partitions that could not be paused or resumed, or nil
-// without any.
+// checkFailed returns an error listing the partitions that could not be paused or resumed, or nil if there
+// are none.
 func checkFailed(failed []api.DrainedAt, command string) error {
 	if len(failed) == 0 {
 		return nil

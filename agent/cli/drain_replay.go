@@ -18,9 +18,9 @@ import (
 	"cistern/gossip/base/human"
 )
 
-const drainReplayHelp = `Replay sends stored records upstream again, to the same topics and partitions
-and in their order. Keys, payloads, headers and timestamps stay the same. A new
-header, cistern.replayed, has the id of the replay. Devices get none of them.
+const drainReplayHelp = `Replay sends stored records upstream again, in order and to the same topics and
+partitions. Keys, payloads, headers and timestamps are unchanged. A new header,
+cistern.replayed, holds the replay's id. Nothing is sent to devices.
 
     $ cistern drain replay --since 6h
     $ cistern drain replay --since '2026-03-01 08:00' --until 2026-03-02
@@ -30,13 +30,13 @@ A TIME is an age (90m, 7d), a local date and time as "cistern tail" prints it,
 an RFC 3339 time, milliseconds since 1970, or "now". Records are selected by
 their timestamps. Those that are still in the backlog are left to the drain.
 
-If retention has deleted a part of the range, replay sends nothing, and names
-what is stored. On a site it covers all partitions, whichever gateway has them.
+If retention has deleted part of the range, replay sends nothing and reports
+what is stored. In a site it covers all partitions, whichever gateway has them.
 It shares the uplink's limits with the drain, and waits while the uplink is down
 or the drain is paused.
 
 The replay runs as long as this command does. After Ctrl-C or a restart of a
-gateway, the same command begins a new replay and sends the whole range again.
+gateway, the same command starts a new replay and sends the whole range again.
 The exit status is 0 only if no record of the range failed.
 `
 
@@ -54,7 +54,7 @@ func newDrainReplay() *cobra.Command {
 		Use:     "replay --since TIME",
 		Short:   "send stored records upstream again",
 		Long:    drainReplayHelp,
-		Args:    arguments(0, 0, "no arguments; name a stream with --stream"),
+		Args:    arguments(0, 0, "no arguments; specify a stream with --stream"),
 		PreRunE: func(*cobra.Command, []string) error { return f.check(time.Now()) },
 	}, f.run)
 	c.Flags().StringVar(&f.since, "since", "", "the earliest `TIME` to replay, or beginning")
@@ -120,7 +120,7 @@ func parseTime(s string, now time.Time) (t time.Time, ok bool) {
 type replayResult struct {
 	api.ReplayProgress
 	Complete bool   `json:"complete"`
-	Error    string `json:"error,omitempty"` // why the replay ended early
+	Error    string `json:"error,omitempty"` // the reason the replay stopped early
 }
 
 func (f *replayFlags) run(c *cobra.Command, client *api.Client, _ []string) error {
@@ -150,7 +150,7 @@ func (f *replayFlags) run(c *cobra.Command, client *api.Client, _ []string) erro
 	if err := printResult(c, &result, showReplay); err != nil {
 		return err
 	}
-	const again = "the same command begins a new replay, which also sends the records of this one again"
+	const again = "the same command starts a new replay, which also sends the records of this one again"
 	switch {
 	case err != nil:
 		return withHint(fmt.Errorf("the replay is incomplete: %w; more records than reported may have arrived", err), again)
@@ -195,7 +195,7 @@ type replayMeter struct {
 	waiting  string    // the last reason that was printed
 	lastLine time.Time // without a terminal
 	began    time.Time // when the first records had been sent
-	atBegin  int64     // their number
+	atBegin  int64     // the number of records sent by then
 }
 
 const (

@@ -10,27 +10,26 @@ import (
 	"cistern/gossip/base/human"
 )
 
-const drainRetryHelp = `Retry sends quarantined records again. These are records that the centre
-refused. First remove the reason at the centre: "cistern status" names it. Retry
-sends all quarantined records, those of a stream, or those of one partition.
+const drainRetryHelp = `Retry resends records from the dead-letter queue, which holds the records that
+the upstream rejected. Fix the cause upstream first: "cistern status" shows it.
+Retry sends all dead letters, or those of one stream or partition.
 
     $ cistern drain retry
     $ cistern drain retry mqtt
     $ cistern drain retry mqtt/3
 
-They are sent beside new records, in their order, each once, with their original
-times. Records that the centre refuses again return to the quarantine. "cistern
-status" shows how many are left. Retry continues after a restart until all were
-sent.
+They are sent alongside new records, in order, once each, and with their
+original timestamps. Records that are rejected again return to the dead-letter
+queue. "cistern status" shows how many remain. A retry continues after a restart
+until all records have been sent.
 
-On a site each gateway keeps the records that the centre refused from it, and
-all of them send these again.
+In a site, each gateway has its own dead-letter queue, and all of them retry.
 `
 
 func newDrainRetry() *cobra.Command {
 	return gatewayCommand(&cobra.Command{
 		Use:   "retry [STREAM[/PARTITION]]",
-		Short: "send records again that the centre refused",
+		Short: "resend records that the upstream rejected",
 		Long:  drainRetryHelp,
 		Args:  arguments(0, 1, "one STREAM or STREAM/PARTITION at most"),
 	}, func(c *cobra.Command, client *api.Client, args []string) error {
@@ -47,9 +46,9 @@ func newDrainRetry() *cobra.Command {
 		}
 		switch {
 		case len(a.Failed) > 0:
-			return withHint(errors.New("not all quarantined records are sent again; these gateways did not take the order: "+strings.Join(a.Failed, ", ")), orderAgain)
+			return withHint(errors.New("not all dead-lettered records are being resent; these gateways did not accept the request: "+strings.Join(a.Failed, ", ")), orderAgain)
 		case len(a.Done) == 0:
-			writeLine(c.OutOrStdout(), "there are no quarantined records")
+			writeLine(c.OutOrStdout(), "there are no dead-lettered records")
 		}
 		return nil
 	})

@@ -12,17 +12,17 @@ import (
 	"cistern/gossip/metadata"
 )
 
-const drainSkipHelp = `Skip gives up waiting records of a partition: those below an offset, or all
-that are confirmed now. The gateway will never send them to the centre. They
-stay on flash until retention deletes them; until then "cistern export --from"
-can export them.
+const drainSkipHelp = `Skip discards records from a partition's backlog: those below an offset, or all
+that have been acknowledged so far. The gateway will never send them upstream.
+They stay on disk until retention deletes them; until then
+"cistern export --from" can export them.
 
     $ cistern drain skip mqtt/3 --to 4711
     $ cistern drain skip mqtt/3 --to end --reason 'test data of the installation'
 
 Skip shows the offsets and times of the records, and asks for confirmation.
 
-Skip also deletes all records in this gateway's quarantine:
+Skip can also delete all records in this gateway's dead-letter queue:
 
     $ cistern drain skip cistern.dlq --to end
 `
@@ -32,13 +32,13 @@ func newDrainSkip() *cobra.Command {
 	o := api.SkipOrder{}
 	c := gatewayCommand(&cobra.Command{
 		Use:   "skip STREAM/PARTITION --to OFFSET|end",
-		Short: "give up waiting records",
+		Short: "discard records from the backlog",
 		Long:  drainSkipHelp,
 		Args:  arguments(1, 1, "one STREAM/PARTITION"),
 	}, func(c *cobra.Command, client *api.Client, args []string) error {
 		if strings.TrimSuffix(args[0], "/0") == metadata.DLQStream {
 			if to != "end" {
-				return usageError("add --to end", "quarantined records can only be deleted all at once")
+				return usageError("add --to end", "dead-lettered records can only be deleted all at once")
 			}
 			return skipDeadLettered(c, client, o)
 		}
@@ -63,12 +63,12 @@ func parseSkipTo(s string) (int64, error) {
 	}
 	n, err := parseOffset(s)
 	if err != nil {
-		return 0, usageError("--to 4711 skips the records below offset 4711, --to end all confirmed records", "--to is %q; allowed are offsets, and end", s)
+		return 0, usageError("--to 4711 skips the records below offset 4711, --to end all acknowledged records", "--to is %q; it must be an offset or end", s)
 	}
 	return n, nil
 }
 
-// skip shows the records that would be given up, asks for confirmation, and skips exactly these.
+// skip shows the records that would be discarded, asks for confirmation, and skips exactly these.
 func skip(c *cobra.Command, client *api.Client, id metadata.PartitionID, o api.SkipOrder) error {
 	preview := o
 	preview.DryRun = true
@@ -79,11 +79,11 @@ func skip(c *cobra.Command, client *api.Client, id metadata.PartitionID, o api.S
 	if a.Records <= 0 {
 		return withHint(fmt.Errorf("there is nothing to skip in %s: the drain is at offset %d", id, a.First), "`cistern drain --wide` shows the next offset of each partition")
 	}
-	writeLine(c.ErrOrStderr(), "%s: %s will never reach the centre from this gateway. They stay on flash until retention deletes them.", id, describeRange(&a))
+	writeLine(c.ErrOrStderr(), "%s: %s will never be sent upstream by this gateway. They stay on disk until retention deletes them.", id, describeRange(&a))
 	if err := confirm(c, id.String()); err != nil {
 		return err
 	}
-	o.To = a.Next // not more than was shown
+	o.To = a.Next // skip no more than was shown
 	done, err := api.SkipDrain.Send(c.Context(), client, o)
 	if err != nil {
 		return err
@@ -91,7 +91,7 @@ func skip(c *cobra.Command, client *api.Client, id metadata.PartitionID, o api.S
 	return printf(c, "skipped %s of %s; the drain continues at offset %d\n", human.Plural(done.Records, "record"), id, done.Next)
 }
 
-// skipDeadLettered is skip for the quarantine.
+// skipDeadLettered is skip for the dead-letter queue.
 func skipDeadLettered(c *cobra.Command, client *api.Client, o api.SkipOrder) error {
 	o.Stream, o.DryRun = metadata.DLQStream, true
 	a, err := api.SkipDrain.Send(c.Context(), client, o)
@@ -99,16 +99,16 @@ func skipDeadLettered(c *cobra.Command, client *api.Client, o api.SkipOrder) err
 		return err
 	}
 	if a.Records > 0 {
-		writeLine(c.ErrOrStderr(), "%s will be deleted, and never reach the centre.", human.Plural(a.Records, "quarantined record"))
+		writeLine(c.ErrOrStderr(), "%s will be deleted and never sent upstream.", human.Plural(a.Records, "dead-lettered record"))
 		if err := confirm(c, o.Stream); err != nil {
 			return err
 		}
-		o.To, o.DryRun = a.Next, false // not more than was shown
+		o.To, o.DryRun = a.Next, false // delete no more than was shown
 		if a, err = api.SkipDrain.Send(c.Context(), client, o); err != nil {
 			return err
 		}
 	}
-	return writeLine(c.OutOrStdout(), "deleted %s", human.Plural(a.Records, "quarantined record"))
+	return writeLine(c.OutOrStdout(), "deleted %s", human.Plural(a.Records, "dead-lettered record"))
 }
 
 // describeRange describes a range of records: their number, offsets and times.

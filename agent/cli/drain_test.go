@@ -35,7 +35,7 @@ func TestDrainOutput(t *testing.T) {
 	var screen, piped, lines bytes.Buffer
 	await.NoError(t, v.show(&screen, d, true))
 	for _, want := range []string{
-		`^\x1b\[H`, `waiting  9,900 records, 967K; 100 records/s, 9\.8K/s; done in 1m\x1b\[K\r\n`,
+		`^\x1b\[H`, `backlog  9,900 records, 967K; 100 records/s, 9\.8K/s; done in 1m\x1b\[K\r\n`,
 		`mqtt/0 .* 100 +9\.8K +1m +draining`, `mqtt/1 .* at c`, `\x1b\[J$`,
 	} {
 		if !regexp.MustCompile(want).MatchString(screen.String()) {
@@ -43,7 +43,7 @@ func TestDrainOutput(t *testing.T) {
 		}
 	}
 	await.NoError(t, v.show(&piped, d, false))
-	if s := piped.String(); strings.ContainsRune(s, '\x1b') || strings.Count(s, "\n") != 1 || !strings.Contains(s, "waiting 9,900 records, 967K; 100 records/s, 9.8K/s; done in 1m") {
+	if s := piped.String(); strings.ContainsRune(s, '\x1b') || strings.Count(s, "\n") != 1 || !strings.Contains(s, "backlog 9,900 records, 967K; 100 records/s, 9.8K/s; done in 1m") {
 		t.Errorf("without a terminal: got %q, want one line with the backlog", s)
 	}
 	v.json = true
@@ -100,7 +100,7 @@ func TestPacingLine(t *testing.T) {
 	}
 }
 
-// An operator sees the records that the centre refuses, also after a kill, and deletes them.
+// An operator can see the records that the upstream rejects, even after a kill, and delete them.
 func TestDLQCommands(t *testing.T) {
 	address := startUpstream(t)
 	client, err := kgo.NewClient(kgo.SeedBrokers(address))
@@ -112,7 +112,7 @@ func TestDLQCommands(t *testing.T) {
 	}
 	s := newScript(t)
 	s.write("up.toml", listener+uplinkTo(address))
-	s.run("quarantine", `start --config up.toml
+	s.run("dlq", `start --config up.toml
 publish a/b one
 publish a/c two
 cistern drain --until-empty
@@ -120,15 +120,15 @@ kill
 start --config up.toml
 cistern drain --until-empty
 cistern tail a/c --stream cistern.dlq --from beginning --follow=false
-stdout '  a/c  refused: mqtt/0: MESSAGE_TOO_LARGE: .*  two$'
+stdout '  a/c  rejected: mqtt/0: MESSAGE_TOO_LARGE: .*  two$'
 ! stdout a/b
 ! cistern drain skip cistern.dlq --to 1 --yes
 exit 2
 cistern drain skip cistern.dlq --to end --yes
-stdout '^deleted 2 quarantined records$'
+stdout '^deleted 2 dead-lettered records$'
 cistern status
 ! stdout DEAD_LETTERS
 cistern drain retry
-stdout '^there are no quarantined records$'
+stdout '^there are no dead-lettered records$'
 `)
 }

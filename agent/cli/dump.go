@@ -22,15 +22,15 @@ import (
 )
 
 const dumpHelp = `Dump prints the contents of journal files. Without an argument, or with a data
-folder, it lists the segments. With a segment it lists the commits and their
-batches. --records adds every record. --json prints an array of segments, or a
-line for each commit.
+directory, it lists the segments. With a segment, it lists the commits and their
+batches. --records adds every record. --json prints an array of segments, or one
+line per commit.
 
     $ cistern dump
     $ cistern dump /var/lib/cistern
     $ cistern dump /var/lib/cistern/segments/00000002.seg --records
 
-On a site, "mqtt/0 (parked)" marks batches that this gateway stored while mqtt/0
+In a site, "mqtt/0 (parked)" marks batches that this gateway stored while mqtt/0
 had no leader. They have offsets of their own. The leader may have received them
 since.
 
@@ -80,7 +80,7 @@ func newDump() *cobra.Command {
 	return c
 }
 
-// openStore opens a store for reading: the folder in args, or else the one that the flags name.
+// openStore opens a store for reading: the directory in args, or else the one selected by the flags.
 func (f *gatewayFlags) openStore(args []string) (*segstore.Inspector, string, error) {
 	dir := ""
 	if len(args) > 0 {
@@ -97,7 +97,7 @@ func (f *gatewayFlags) openStore(args []string) (*segstore.Inspector, string, er
 	}
 	n, err := segstore.Inspect(dir)
 	if err != nil {
-		return nil, "", withHint(err, "name the gateway's data folder, or its configuration with --config")
+		return nil, "", withHint(err, "specify the gateway's data directory, or its config with --config")
 	}
 	return n, dir, nil
 }
@@ -136,7 +136,8 @@ func (d *dumper) run(c *cobra.Command, gateway *gatewayFlags, args []string) err
 	return d.printSegments(n, dir)
 }
 
-// enterOwnerOf gives up root's permissions if another user controls a file. Dump also reads the other files of its data directory.
+// enterOwnerOf drops root privileges if another user controls file. Dump also reads the other files in its
+// data directory.
 func enterOwnerOf(file string) error {
 	if info, err := os.Stat(file); err == nil && info.IsDir() {
 		return nil // see openStore
@@ -205,7 +206,7 @@ func (d *dumper) printSegment(file string) error {
 	}
 	n, err := segstore.Inspect(filepath.Dir(filepath.Dir(file)))
 	if err != nil {
-		return withHint(err, "a segment can only be read in its data folder: DATA/segments/NAME.seg")
+		return withHint(err, "a segment can only be read in its data directory: DATA/segments/NAME.seg")
 	}
 	for _, s := range n.Segments() {
 		if s.File != filepath.Base(file) {
@@ -216,11 +217,11 @@ func (d *dumper) printSegment(file string) error {
 		}
 		return d.printCommits(n, s)
 	}
-	return fmt.Errorf("%s does not belong to the store in its folder", file)
+	return fmt.Errorf("%s does not belong to the store in its directory", file)
 }
 
-// printCommits prints the commits of a segment. Damage is printed at its place, and returned as an
-// error at the end.
+// printCommits prints the commits of a segment. Damage is printed where it occurs, and returned as an error
+// at the end.
 func (d *dumper) printCommits(n *segstore.Inspector, s segstore.SegmentSummary) error {
 	var damage *segment.Damage
 	err := dump.Decoder{Records: d.records}.Segment(n, s, d.printCommit, func(found *segment.Damage) {
@@ -311,7 +312,7 @@ func (d *dumper) printPack(file string) error {
 
 // printBatchFile prints a file of exported batches.
 func (d *dumper) printBatchFile(file string) error {
-	// The folder of an exported file names the partition.
+	// The directory of an exported file names the partition.
 	dir := filepath.Base(filepath.Dir(file))
 	number := strings.LastIndex(dir, "-") + 1
 	p, _ := parsePartition(dir[:max(0, number-1)] + "/" + dir[number:])

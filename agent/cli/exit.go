@@ -20,7 +20,7 @@ import (
 const (
 	exitOK         = 0
 	exitFailed     = 1
-	exitUsage      = 2 // wrong flags, arguments or configuration
+	exitUsage      = 2 // wrong flags, arguments or config
 	exitNotRunning = 3
 	exitDamaged    = 4 // check found damage
 	exitRejected   = 5 // a command has expired, or was rejected
@@ -28,12 +28,12 @@ const (
 	exitUpstream   = 7 // check found that the upstream does not work
 	exitUnknown    = 8 // a command may have reached its device, or not
 
-	exitNoRestart = 78 // only of the service: RestartPreventExitStatus in its unit
+	exitNoRestart = 78 // service only; see RestartPreventExitStatus in its unit
 )
 
-// remoteHint names at once everything that a command needs on another machine than the gateway.
-const remoteHint = "for a gateway on another machine add --gateway HOST --key-file site.key, with a copy of its " + config.PackageDir + "/site.key. " +
-	"Changes also need the operator's key from `cistern site init`: --operator-key FILE"
+// remoteHint lists everything that a command needs to reach a gateway on another host.
+const remoteHint = "for a gateway on another host add --gateway HOST --key-file site.key, with a copy of its " + config.PackageDir + "/site.key. " +
+	"Changes also need the operator key from `cistern site init`: --operator-key FILE"
 
 // exitError is an error with an exit code, and a hint for the operator.
 type exitError struct {
@@ -45,7 +45,7 @@ type exitError struct {
 func (e *exitError) Error() string { return e.err.Error() }
 func (e *exitError) Unwrap() error { return e.err }
 
-// usageError returns an error in the command line or the configuration.
+// usageError returns an error in the command line or the config.
 func usageError(hint, problem string, args ...any) error {
 	return &exitError{fmt.Errorf(problem, args...), hint, exitUsage}
 }
@@ -61,7 +61,7 @@ func printError(w io.Writer, err error) int {
 		return exitOK
 	}
 	f := &exitError{err: err, code: exitFailed}
-	if !errors.As(err, &f) || errors.As(err, new(*segstore.FormatError)) { // other hints are for a wrong folder
+	if !errors.As(err, &f) || errors.As(err, new(*segstore.FormatError)) { // other hints are for a wrong directory
 		f = classify(err)
 	}
 	fmt.Fprintf(w, "cistern: %s\n", err)
@@ -78,30 +78,30 @@ func classify(err error) *exitError {
 	var format *segstore.FormatError
 	switch {
 	case errors.As(err, &format) && format.Format < segstore.Format:
-		return &exitError{err, "nothing was changed. Update in steps: each version opens the data of the two before it", exitFailed}
+		return &exitError{err, "nothing was changed. Upgrade in steps: each version opens the data of the two before it", exitFailed}
 	case errors.As(err, &format):
 		return &exitError{err, "nothing was changed. Install that version again, or a later one", exitFailed}
 	case errors.As(err, &wrong):
-		return &exitError{err, "`cistern config --all` prints every key with its meaning, its default and the allowed values", exitUsage}
+		return &exitError{err, "`cistern config --all` prints every option with its description, its default and the allowed values", exitUsage}
 	case errors.As(err, &obstacle):
 		return &exitError{err, obstacle.Hint, exitFailed}
 	case errors.Is(err, api.ErrNotRunning):
-		hint := "start one with `cistern run`, or name a running one with --data or --config"
+		hint := "start one with `cistern run`, or specify a running one with --data or --config"
 		if _, err := os.Stat(packagedConfig); err == nil {
-			hint = "`sudo systemctl start cistern` starts the installed gateway, `journalctl -u cistern` shows why it ended; name another gateway with --data or --config"
+			hint = "`sudo systemctl start cistern` starts the installed gateway, `journalctl -u cistern` shows why it stopped; specify another gateway with --data or --config"
 		}
 		return &exitError{err, hint + "\nhint: " + remoteHint, exitNotRunning}
 	case errors.Is(err, api.ErrUnreachable):
 		return &exitError{err, "check that this gateway is on, its address, and whether a firewall lets you reach the port; " +
-			"`cistern site` at another gateway shows whether it is alive", exitNotRunning}
+			"`cistern site` on another gateway shows whether it is alive", exitNotRunning}
 	case errors.Is(err, sitekey.ErrKeyMismatch):
-		return &exitError{err, "the file in --key-file has no key of this site, or an old one: copy it from a gateway that runs", exitFailed}
+		return &exitError{err, "the file in --key-file has no key of this site, or an old one: copy it from a running gateway", exitFailed}
 	case errors.Is(err, api.ErrNoUplink):
-		return &exitError{err, "configure one in [uplink], or carry the records by hand with `cistern export`", exitFailed}
+		return &exitError{err, "configure one in [uplink], or transfer the records manually with `cistern export`", exitFailed}
 	case errors.Is(err, transport.ErrUnknownProtocol):
 		return &exitError{err, "that gateway is still starting, or its version has no remote commands", exitFailed}
 	case errors.As(err, new(tls.RecordHeaderError)):
-		return &exitError{err, "this is not the site port of a gateway; use the port of listen in [site] of its configuration", exitFailed}
+		return &exitError{err, "this is not the site port of a gateway; use the port of listen in [site] of its config", exitFailed}
 	case errors.Is(err, api.ErrHungUp):
 		return &exitError{err, "try again in a moment; --gateway needs the port of listen in [site]", exitFailed}
 	case errors.Is(err, config.ErrNoFile):

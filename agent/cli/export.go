@@ -16,21 +16,22 @@ import (
 	"cistern/segstore/vfs"
 )
 
-const exportHelp = `Export writes records of a gateway to files, to carry them by hand when there is
-no uplink. By default it exports the waiting records of all streams.
+const exportHelp = `Export writes a gateway's records to files, so that they can be transferred
+manually when there is no uplink. By default it exports the backlog of all
+streams.
 
     $ cistern export --out /media/usb/plant-7
     $ cistern export --out /media/usb/plant-7 --move
 
 Export reads the records from the running gateway. If the gateway is stopped, it
-reads the data folder, which can also be on the card of a dead board. Then also
-name the gateway's configuration: the name in it identifies the records.
+reads the data directory, which can also be on the disk of a failed board. In
+that case also pass the gateway's config, because the gateway name in it
+identifies the records.
 
     $ cistern export --config FILE --data DIR --out /media/usb/plant-7
 
-"cistern import" stores the records in another gateway. The files are segments
-of a Kafka log, with the batches as they are on flash. These commands print
-them:
+"cistern import" stores the records in another gateway. The files are Kafka log
+segments, with the batches exactly as they are on disk. To print them:
 
     $ cistern dump plant-7/mqtt-0/00000000000000000000.log
     $ kafka-dump-log.sh --print-data-log --files plant-7/mqtt-0/*.log
@@ -40,7 +41,7 @@ still drains them when it can. In a site, --move exports only the partitions
 that this gateway drains, and lists the gateways that have the others.
 
 If a move was interrupted, run the same command again. If an export without
---move was interrupted, delete its folder.
+--move was interrupted, delete its directory.
 `
 
 // exportFlags holds the flags of `cistern export`.
@@ -55,7 +56,7 @@ func newExport() *cobra.Command {
 	var f exportFlags
 	c := &cobra.Command{
 		Use:   "export --out DIR",
-		Short: "write records to files, to carry them by hand",
+		Short: "write records to files for manual transfer",
 		Long:  exportHelp,
 		Args:  arguments(0, 0, "no arguments"),
 		RunE: func(c *cobra.Command, _ []string) error {
@@ -82,7 +83,7 @@ func newExport() *cobra.Command {
 	}
 	f.gateway.addClientFlags(c)
 	flags := c.Flags()
-	flags.StringVar(&f.out, "out", "", "the `FOLDER` to write to")
+	flags.StringVar(&f.out, "out", "", "the `DIR` to write to")
 	flags.StringVar(&f.query.Stream, "stream", "", "export only this `STREAM`")
 	flags.StringVar(&f.from, "from", "backlog", "first `OFFSET`, or beginning")
 	flags.StringVar(&f.to, "to", "", "stop before this `OFFSET` (default: at the end)")
@@ -98,25 +99,25 @@ func (f *exportFlags) check() (err error) {
 	case "beginning":
 	default:
 		if q.From, err = parseOffset(f.from); err != nil {
-			return usageError("", "--from is %q; allowed are waiting, beginning, and offsets", f.from)
+			return usageError("", "--from is %q; it must be backlog, beginning or an offset", f.from)
 		}
 	}
 	if f.to != "" {
 		if q.To, err = parseOffset(f.to); err != nil || q.To <= max(0, q.From) {
-			return usageError("--to is the first offset that is not exported", "--to is %q; allowed are offsets above --from", f.to)
+			return usageError("--to is the first offset that is not exported", "--to is %q; it must be an offset above --from", f.to)
 		}
 	}
 	switch {
 	case f.out == "":
-		return usageError("name an empty or a new folder", "--out is missing")
+		return usageError("specify an empty or new directory", "--out is missing")
 	case q.Move && q.From != export.Undrained:
-		return usageError("remove --from", "--move exports waiting records only; others would reach the centre twice")
+		return usageError("remove --from", "--move exports only the backlog; other records would reach the upstream twice")
 	}
 	return nil
 }
 
-// source returns the running gateway, or the data folder of a stopped one. The caller has to call
-// the function that is returned with it.
+// source returns the running gateway, or the data directory of a stopped one. The caller must call the
+// returned function when it is done.
 func (f *exportFlags) source(c *cobra.Command) (export.Source, func() error, error) {
 	running, err := f.gateway.client()
 	if err == nil {
@@ -131,10 +132,10 @@ func (f *exportFlags) source(c *cobra.Command) (export.Source, func() error, err
 	}
 	stopped, err := agent.OpenStopped(config)
 	if errors.Is(err, agent.ErrOfSite) {
-		return nil, nil, withHint(err, "start the gateway in its site, which then gets all its records. If the site is gone for good, remove [site] from the configuration and start the gateway: it drains its records, and can export them")
+		return nil, nil, withHint(err, "start the gateway in its site, which then gets all its records. If the site is permanently gone, remove [site] from the config and start the gateway: it drains its records, and can export them")
 	}
 	if err != nil {
-		return nil, nil, withHint(err, "name the gateway's data folder with --data, or its configuration with --config")
+		return nil, nil, withHint(err, "specify the gateway's data directory with --data, or its config with --config")
 	}
 	auditOffline(c, config.Gateway.Data, "export", f.query)
 	return stopped, stopped.Close, nil
@@ -145,7 +146,7 @@ func (f *exportFlags) run(c *cobra.Command, from export.Source, disk vfs.FS) err
 	m, err := export.Export(c.Context(), from, o)
 	switch {
 	case errors.Is(err, export.ErrNotEmpty):
-		return withHint(err, "name an empty or a new folder; if it holds an interrupted export, delete that")
+		return withHint(err, "specify an empty or new directory; if this one holds an interrupted export, delete it")
 	case errors.Is(err, export.ErrNotMoved):
 		return withHint(err, "run the same command again")
 	case err != nil:
@@ -158,7 +159,7 @@ func (f *exportFlags) run(c *cobra.Command, from export.Source, disk vfs.FS) err
 	writeLine(out, "exported %s of %s, %s, into %s", human.Plural(records, "record"), human.Plural(len(m.Partitions), "partition"), human.Bytes(bytes), f.out)
 	for _, p := range m.Partitions {
 		if p.InDoubt {
-			writeLine(out, "note: the last request of the drain of %s was not answered: some records from offset %d on may already be at the centre", p.ID(), p.FirstOffset)
+			writeLine(out, "note: the last drain request for %s got no response: some records from offset %d on may already be upstream", p.ID(), p.FirstOffset)
 		}
 		for _, d := range p.Drained {
 			writeLine(out, "note: this gateway sent %s offsets %d to %d meanwhile: an import skips them", p.ID(), d.FirstOffset, d.LastOffset)
@@ -173,10 +174,10 @@ func (f *exportFlags) run(c *cobra.Command, from export.Source, disk vfs.FS) err
 	if m.Move == export.Done {
 		return writeLine(out, "This gateway will not drain them: import them elsewhere.")
 	}
-	return writeLine(out, "This gateway drains them as well. If another gateway imports them, they reach the centre twice; --move prevents that.")
+	return writeLine(out, "This gateway drains them as well. If another gateway imports them, they reach the upstream twice; --move prevents that.")
 }
 
-// listOtherDrainers names the backlogs that a move has left out, because other gateways drain them.
+// listOtherDrainers lists the backlogs that a move skipped because other gateways drain them.
 func (f *exportFlags) listOtherDrainers(c *cobra.Command, from export.Source) error {
 	running, ok := from.(*api.Client)
 	if !ok {
@@ -187,7 +188,7 @@ func (f *exportFlags) listOtherDrainers(c *cobra.Command, from export.Source) er
 		return err
 	}
 	for _, line := range otherDrainers(d, f.query.Stream) {
-		writeLine(c.OutOrStdout(), "not exported: %s; run this command there too, with another folder", line)
+		writeLine(c.OutOrStdout(), "not exported: %s; run this command there too, with another directory", line)
 	}
 	return nil
 }

@@ -63,7 +63,7 @@ func readTopic(t *testing.T, address, topic string) (byKey map[string][]string, 
 }
 
 // publishMany publishes the values first to first+n-1 on several topics, and waits until all are
-// confirmed.
+// acknowledged.
 func (s *script) publishMany(first, n, topics int) {
 	s.Helper()
 	client, err := s.device()
@@ -92,7 +92,7 @@ func uplinkTo(address string) string {
 }
 
 // The records of a gateway without an uplink are exported, and imported into another gateway. Each
-// arrives at the centre once, also if the first gateway gets an uplink later.
+// arrives upstream exactly once, even if the first gateway gets an uplink later.
 func TestExportedRecordsArriveOnce(t *testing.T) {
 	for _, how := range []string{"kill", "stop"} {
 		t.Run(how, func(t *testing.T) {
@@ -107,7 +107,7 @@ func TestExportedRecordsArriveOnce(t *testing.T) {
 			a.publishMany(0, n, topics)
 			a.run("a", how+"\ncistern export --out carried --move\nstdout '^exported "+fmt.Sprint(n)+" records of 4 partitions'\nstdout 'will not drain them'\n")
 			b.run("b", fmt.Sprintf("start --config linked.toml\ncistern import %s/carried\nstdout '^imported %d records$'\n"+
-				"cistern drain --until-empty\nstdout '  waiting none$'\n", a.dir, n))
+				"cistern drain --until-empty\nstdout '  backlog none$'\n", a.dir, n))
 			checkDrained(t, address, n, n, topics)
 
 			a.run("a again", "start --config linked.toml\n")
@@ -119,14 +119,14 @@ func TestExportedRecordsArriveOnce(t *testing.T) {
 	}
 }
 
-// checkDrained checks that the centre has each value from 0 to n-1 once. The values below carried
+// checkDrained checks that the upstream has each value from 0 to n-1 once. The values below carried
 // were exported, the others drained. Within a topic each of the two groups has to be in order, but
 // not one group after the other.
 func checkDrained(t *testing.T, address string, carried, n, topics int) {
 	t.Helper()
 	byKey, records := readUpstream(t, address)
 	if records != n {
-		t.Errorf("%d records at the centre, want %d", records, n)
+		t.Errorf("%d records upstream, want %d", records, n)
 	}
 	for i := range topics {
 		var want, got []string
@@ -187,9 +187,9 @@ func TestImportSkipsRecordsDrainedDuringMove(t *testing.T) {
 			a.write("carried/manifest.json", strings.Replace(string(m), `"partitions"`, `"move": "pending", "partitions"`, 1))
 			a.run("a", "start --config up.toml\ncistern drain --until-empty\n")
 			if how == "live" {
-				a.run("a", "cistern export --move --out carried\nstdout '^note: .* sent .* meanwhile'\n! stdout 'was not answered'\ncistern status\n! stdout DRAIN_PAUSED\n")
+				a.run("a", "cistern export --move --out carried\nstdout '^note: .* sent .* meanwhile'\n! stdout 'got no response'\ncistern status\n! stdout DRAIN_PAUSED\n")
 			} else {
-				a.run("a", "stop\ncistern export --move --out carried\nstdout '^note: .* sent .* meanwhile'\n! stdout 'was not answered'\n")
+				a.run("a", "stop\ncistern export --move --out carried\nstdout '^note: .* sent .* meanwhile'\n! stdout 'got no response'\n")
 			}
 			b.run("b", fmt.Sprintf("start --config up.toml\ncistern import %s/carried\nstdout '^imported 0 records'\ncistern drain --until-empty\n", a.dir))
 			checkDrained(t, address, n, n, topics)

@@ -32,32 +32,31 @@ import (
 )
 
 const fleetHelp = `Fleet shows all gateways of all sites. It reads their reports from the topic
-cistern.status of the central Kafka cluster, and needs no other right than to
-read this topic.
+cistern.status in the upstream Kafka cluster, and only needs permission to read
+that topic.
 
     $ cistern fleet --brokers kafka.example.com:9092
     $ cistern fleet --config fleet.toml --watch
 
-The first line is the verdict. Problems follow, each with its cure, and then a
-row for each site, those with problems first. --site NAME shows the gateways of
-one site, --wide those of all sites.
+The first line is the health summary. It is followed by the problems, each with
+a suggested fix, and then a row per site, unhealthy sites first. --site NAME
+shows the gateways of one site, --wide those of all sites.
 
---config names a file with the section [uplink.kafka], as gateways have it.
-It may have [uplink.proxy] too, for a proxy with a login.
-Without --brokers and --config, the configuration of this machine's gateway is
-used.
+--config specifies a file with an [uplink.kafka] section, as on a gateway. It
+may also contain [uplink.proxy], for a proxy that requires authentication.
+Without --brokers or --config, the config of this host's gateway is used.
 
 --watch repeats the output until Ctrl-C or q. --json prints everything for
 scripts, with --watch one line each time:
 
     $ cistern fleet --json | jq -e .summary.healthy
 
---serve shows the same as a web page:
+--serve shows the same information in a web UI:
 
     $ cistern fleet --config fleet.toml --serve localhost:8080
 
-Other machines can reach the page only with a login. This needs a certificate
-and a file with users:
+Access from other hosts requires authentication, for which you need a
+certificate and a password file:
 
     $ cistern user add anna --file users
     $ cistern fleet --config fleet.toml --serve 0.0.0.0:8443 --cert-file fleet.pem --cert-key fleet.key --users-file users
@@ -70,16 +69,16 @@ type fleetCommand struct {
 	topic, site       string
 	json, wide, watch bool
 
-	serve string          // address of the web page
-	hosts []string        // further names of serve
-	login basicauth.Files // for the web page
+	serve string          // listen address of the web UI
+	hosts []string        // additional host names of the web UI
+	login basicauth.Files // for the web UI
 }
 
 func newFleet() *cobra.Command {
 	var f fleetCommand
 	c := &cobra.Command{
 		Use:   "fleet",
-		Short: "show all gateways of all sites, from the centre",
+		Short: "show all gateways of all sites, from the upstream",
 		Long:  fleetHelp,
 		Args:  arguments(0, 0, "no arguments"),
 		RunE:  func(c *cobra.Command, _ []string) error { return f.run(c) },
@@ -91,11 +90,11 @@ func newFleet() *cobra.Command {
 	flags.BoolVar(&f.watch, "watch", false, "repeat the output")
 	flags.BoolVar(&f.json, "json", false, "print everything as JSON")
 	wideFlag(c, &f.wide)
-	flags.StringVar(&f.serve, "serve", "", "serve the web page at this `ADDRESS`")
-	flags.StringSliceVar(&f.hosts, "hosts", nil, "the page's `NAMES` besides localhost, as for a proxy")
-	flags.StringVar(&f.login.CertFile, "cert-file", "", "the `FILE` with the page's certificate")
+	flags.StringVar(&f.serve, "serve", "", "serve the web UI at this `ADDRESS`")
+	flags.StringSliceVar(&f.hosts, "hosts", nil, "host `NAMES` besides localhost, as for a proxy")
+	flags.StringVar(&f.login.CertFile, "cert-file", "", "the `FILE` with the web UI's certificate")
 	flags.StringVar(&f.login.KeyFile, "cert-key", "", "the `FILE` with the certificate's key")
-	flags.StringVar(&f.login.PasswordFile, "users-file", "", "the `FILE` with the page's users")
+	flags.StringVar(&f.login.PasswordFile, "users-file", "", "the `FILE` with the web UI's users")
 	return c
 }
 
@@ -125,12 +124,12 @@ func (f *fleetCommand) run(c *cobra.Command) error {
 	return f.show(c.OutOrStdout(), &v, false)
 }
 
-// waits reports whether the command goes on in spite of err: it can wait for the first report.
+// waits reports whether the command can continue despite err by waiting for the first report.
 func (f *fleetCommand) waits(err error) bool {
 	return (f.watch || f.serve != "") && errors.Is(err, fleet.ErrNoTopic)
 }
 
-// fleetError adds the cure to an error of a Reader.
+// fleetError adds the hint to an error from a Reader.
 func fleetError(err error) error {
 	if e, ok := errors.AsType[*fleet.Error](err); ok {
 		return withHint(err, e.Hint)
@@ -138,7 +137,7 @@ func fleetError(err error) error {
 	return err
 }
 
-// client returns the settings of the connections to the centre.
+// client returns the config for connecting to the upstream.
 func (f *fleetCommand) client() (kafka.Config, error) {
 	c, err := f.upstream.find(func(file, site string) (c config.Config, err error) {
 		c.Uplink, err = config.LoadKafka(file, site)
@@ -154,10 +153,10 @@ func (f *fleetCommand) client() (kafka.Config, error) {
 	return client, nil
 }
 
-// pipeInterval is the interval of --watch if the output is no terminal.
+// pipeInterval is the interval of --watch if the output is not a terminal.
 const pipeInterval = 10 * time.Second
 
-// repeat prints the view again and again, until ctx ends or the user presses q.
+// repeat prints the view periodically until the context is canceled or the user presses q.
 func (f *fleetCommand) repeat(c *cobra.Command, r *fleet.Reader) error {
 	var follower sync.WaitGroup
 	defer follower.Wait()
@@ -234,7 +233,7 @@ func (f *fleetCommand) show(w io.Writer, v *fleet.View, screen bool) error {
 // headerTimeout is the time limit for the header of a browser's request.
 const headerTimeout = 10 * time.Second
 
-// withMetrics adds /metrics to the page.
+// withMetrics adds /metrics to the web UI.
 func withMetrics(r *fleet.Reader, page http.Handler) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/", page)
@@ -250,7 +249,7 @@ func withMetrics(r *fleet.Reader, page http.Handler) http.Handler {
 	return mux
 }
 
-// servePage serves the web page until Ctrl-C.
+// servePage serves the web UI until Ctrl-C.
 func (f *fleetCommand) servePage(c *cobra.Command, r *fleet.Reader) error {
 	l, err := net.Listen("tcp", f.serve)
 	if err != nil {
@@ -263,11 +262,11 @@ func (f *fleetCommand) servePage(c *cobra.Command, r *fleet.Reader) error {
 	case f.login != basicauth.Files{}:
 		guard, err := basicauth.Open(f.login)
 		if err != nil {
-			return usageError("the page needs --cert-file, --cert-key and --users-file", "%w", err)
+			return usageError("the web UI needs --cert-file, --cert-key and --users-file", "%w", err)
 		}
 		l, url = guard.Protect(&server, l), "https://"+l.Addr().String()
 	case !local:
-		return usageError("name --cert-file, --cert-key and --users-file, or serve the page at localhost:8080", "other machines can reach %s, so the page needs a login there", f.serve)
+		return usageError("add --cert-file, --cert-key and --users-file, or serve on localhost:8080", "other hosts can reach %s, so the web UI requires authentication", f.serve)
 	default:
 		log := slog.New(slog.NewTextHandler(c.ErrOrStderr(), nil))
 		server.Handler = admission.Hosts{Address: l.Addr().String(), Names: f.hosts}.Protect(server.Handler, "--hosts", log)
@@ -276,14 +275,14 @@ func (f *fleetCommand) servePage(c *cobra.Command, r *fleet.Reader) error {
 	defer cancel()
 	context.AfterFunc(ctx, func() { server.Close() })
 	go r.Follow(ctx)
-	fmt.Fprintf(c.OutOrStdout(), "Open %s in a browser. Ctrl-C ends this program.\n", url)
+	fmt.Fprintf(c.OutOrStdout(), "Open %s in a browser. Press Ctrl-C to stop.\n", url)
 	if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 	return nil
 }
 
-// escapes matches the control sequences for colours.
+// escapes matches the control sequences for colors.
 var escapes = regexp.MustCompile("\x1b\\[[0-9;]*m")
 
 // firstLines returns as many lines of text as fit on a terminal of this size. A size of 0 is unknown.

@@ -66,10 +66,10 @@ func TestFleet(t *testing.T) {
 		"unknown site": {args: []string{"--brokers", address, "--site", "plant"}, exit: 1, stderr: `^cistern: no gateway of a site "plant" has reported\nhint: `},
 		"JSON":         {args: []string{"--brokers", address, "--json"}, stdout: `(?s)^{\n.*"summary": {\n    "text": "The card .*"healthy": false\n`},
 		"no topic":     {args: []string{"--brokers", address, "--topic", "other"}, exit: 1, stderr: `does not exist at the centre: no gateway has reported yet .*\nhint: .*kafka-topics\.sh .* --config cleanup\.policy=compact `},
-		"no centre":    {args: nil, exit: 2, stderr: `is missing\nhint: name it with --brokers`},
+		"no upstream":  {args: nil, exit: 2, stderr: `is missing\nhint: specify it with --brokers`},
 		"wrong":        {args: []string{"--brokers", "kafka"}, exit: 2, stderr: `has "kafka", which is not an address\n`},
-		"half a login": {args: []string{"--brokers", address, "--user", "a"}, exit: 2, stderr: `one of --user and --password-file is missing`},
-		"no login":     {args: []string{"--brokers", address, "--serve", "0.0.0.0:0"}, exit: 2, stderr: `so the page needs a login there\nhint: name --cert-file`},
+		"no password":  {args: []string{"--brokers", address, "--user", "a"}, exit: 2, stderr: `one of --user and --password-file is missing`},
+		"no auth":      {args: []string{"--brokers", address, "--serve", "0.0.0.0:0"}, exit: 2, stderr: `so the web UI requires authentication\nhint: add --cert-file`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var out, errors bytes.Buffer
@@ -125,7 +125,7 @@ func TestFleetWatch(t *testing.T) {
 func TestFleetPage(t *testing.T) {
 	address := startFleet(t)
 	ca := certstest.New(t, "authority")
-	certFile, keyFile := ca.Issue("centre")
+	certFile, keyFile := ca.Issue("fleet")
 	usersFile := filepath.Join(t.TempDir(), "users")
 	hash, err := users.Hash("secret", true)
 	await.NoError(t, err)
@@ -140,7 +140,7 @@ func TestFleetPage(t *testing.T) {
 		await.NoError(t, err)
 		defer resp.Body.Close()
 		var v fleet.View
-		_ = json.NewDecoder(resp.Body).Decode(&v) // errors are no JSON
+		_ = json.NewDecoder(resp.Body).Decode(&v) // error responses are not JSON
 		return resp.StatusCode, v
 	}
 	url := func(line string) string { return regexp.MustCompile(`https?://\S+`).FindString(line) }

@@ -24,24 +24,25 @@ import (
 	"cistern/segstore"
 )
 
-// testdata/folders has the folders of gateways as releases have written them. To add those of a release:
+// testdata/folders contains data directories as written by past releases. To add those of a release:
 //
 //	go test -ldflags='-X cistern/agent/cli.version=0.10.0' ./agent/cli -run TestDirsOfReleases -release 0.10.0
 //
-// Never write the files of a published release again. Those of the third release before the next one may be deleted.
+// Never regenerate the files of a published release. Those of the third release before the next one may be
+// deleted.
 var release = flag.String("release", "", "add the data folders of this `VERSION` to testdata/folders")
 
-// dirKinds has the configuration for each kind of folder, without an uplink.
+// dirKinds has the config for each kind of directory, without an uplink.
 var dirKinds = map[string]string{
 	"alone": "[mqtt]\npassword_file = 'users'\n",
 	"site":  "[site]\nkey_file = 'site.key'\ngossip = '127.0.0.1:0'\nlisten = '127.0.0.1:0'\nbootstrap_expect = 1\n",
 }
 
-// Each folder has the values 0 to dirRecords-1 in its backlog, on dirTopics topics.
+// Each directory has the values 0 to dirRecords-1 in its backlog, on dirTopics topics.
 const dirRecords, dirTopics = 60, 5
 
-// This version opens the folders of earlier releases, drains their backlog, and has their users, settings, retained
-// messages and sessions.
+// This version opens the data directories of earlier releases, drains their backlog, and preserves their
+// users, site config, retained messages and sessions.
 func TestDirsOfReleases(t *testing.T) {
 	for kind := range dirKinds {
 		if *release != "" {
@@ -50,7 +51,7 @@ func TestDirsOfReleases(t *testing.T) {
 	}
 	files, err := filepath.Glob("testdata/folders/*.tar.gz")
 	if err != nil || len(files) < len(dirKinds) {
-		t.Fatalf("got the folders %q, %v; want one of each kind at least", files, err)
+		t.Fatalf("got the directories %q, %v; want one of each kind at least", files, err)
 	}
 	for _, file := range files {
 		t.Run(filepath.Base(file), func(t *testing.T) {
@@ -67,7 +68,7 @@ func TestDirsOfReleases(t *testing.T) {
 				t.Errorf("got %q from the session, want open", got)
 			}
 			s.run(file, "stop\nstart --config uplink.toml")
-			await.True(t, func() bool { _, n := readUpstream(t, upstream); return n >= dirRecords }, "all records at the centre")
+			await.True(t, func() bool { _, n := readUpstream(t, upstream); return n >= dirRecords }, "all records upstream")
 			s.awaitBacklog(0)
 			checkDrained(t, upstream, 0, dirRecords, dirTopics)
 		})
@@ -81,7 +82,7 @@ func writeDir(t *testing.T, kind string) *script {
 	s.write("cistern.toml", "[gateway]\nname = 'gateway-1'\n"+dirKinds[kind]+listener+"anonymous = true\n"+
 		"[internal]\nsegment_bytes = '2MiB'\n[[stream]]\nname = 'mqtt'\npartitions = 3\n[[stream]]\nname = 'local'\npartitions = 1\ndrain = false\n"+
 		"[[mqtt.route]]\nfilter = '+'\nstream = 'local'\n")
-	s.run(kind, "cistern site init --key-file site.key") // also makes the operator's key, for the settings
+	s.run(kind, "cistern site init --key-file site.key") // also creates the operator key, for the site config
 	s.run(kind, "start\ncistern user add press-7 --generate\ncistern config set log.level=warn --force")
 	valve := s.session("valve", nil)
 	s.mustRespond(valve.Subscribe("valve", 1, nil))
@@ -178,13 +179,14 @@ func unpackDir(t *testing.T, file, dir string) {
 	}
 }
 
-// Each command that opens a data folder refuses one of a later format, names its version, and changes nothing.
+// Every command that opens a data directory rejects one with a later format, reports its version, and changes
+// nothing.
 func TestLaterFormatIsRejected(t *testing.T) {
 	t.Parallel()
 	s := newScript(t)
 	files, err := filepath.Glob("testdata/folders/*-site.tar.gz")
 	if len(files) == 0 {
-		t.Fatal("there is no folder of a site", err)
+		t.Fatal("there is no data directory of a site", err)
 	}
 	unpackDir(t, files[0], s.dir)
 	text, err := msgpack.Marshal(map[string]any{"Version": segstore.Format + 1, "Writer": "7.1.0", "Logs": "of another type"})
@@ -196,9 +198,9 @@ func TestLaterFormatIsRejected(t *testing.T) {
 	s.write("cistern-data/settings/site.toml", "")
 	before := readFiles(t, s.dir)
 	for _, command := range []string{"run", "check", "dump", "dump cistern-data/segments/00000000.seg", "export --out out", "site remove gone --yes", "site remove --yes", "check cistern.toml"} {
-		s.run(command, "! cistern "+command+"\nstderr 'Cistern 7.1.0 wrote the folder, and can open it$'\nstderr 'nothing was changed. Install that version'")
+		s.run(command, "! cistern "+command+"\nstderr 'Cistern 7.1.0 wrote the directory and can open it$'\nstderr 'nothing was changed. Install that version'")
 		if after := readFiles(t, s.dir); !maps.Equal(before, after) {
-			t.Fatalf("%s has changed the folder: %s", command, strings.Join(slices.Sorted(maps.Keys(after)), " "))
+			t.Fatalf("%s has changed the directory: %s", command, strings.Join(slices.Sorted(maps.Keys(after)), " "))
 		}
 	}
 }

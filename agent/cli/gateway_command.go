@@ -8,8 +8,8 @@ import (
 	"cistern/agent/api"
 )
 
-// gatewayCommand returns c as a command that needs a running gateway. It adds the flags that name the
-// gateway, and run gets a client for it.
+// gatewayCommand sets up c as a command that needs a running gateway. It adds the flags that select the
+// gateway, and passes run a client for it.
 func gatewayCommand(c *cobra.Command, run func(c *cobra.Command, client *api.Client, args []string) error) *cobra.Command {
 	var gateway gatewayFlags
 	gateway.addClientFlags(c)
@@ -32,8 +32,8 @@ func readCommand(c *cobra.Command, run func(c *cobra.Command, client *api.Client
 	})
 }
 
-// statusCommand returns c as a command that prints a part of the gateway's status. The function choose
-// returns the part. It is printed by show, or as JSON.
+// statusCommand sets up c as a command that prints part of the gateway's status. choose selects the part,
+// which is printed by show or as JSON.
 func statusCommand[T any](c *cobra.Command, choose func(*api.Document, []string) (T, error), show func(b *strings.Builder, p colors, d *api.Document, part T, wide bool)) *cobra.Command {
 	var wide bool
 	wideFlag(c, &wide)
@@ -50,7 +50,8 @@ func statusCommand[T any](c *cobra.Command, choose func(*api.Document, []string)
 	})
 }
 
-// localCommand completes a command that uses the files of a gateway on this machine. It adds the flags that name the gateway.
+// localCommand sets up c as a command that uses the files of a gateway on this host. It adds the flags that
+// select the gateway.
 func localCommand(c *cobra.Command, run func(c *cobra.Command, gateway *gatewayFlags, args []string) error) *cobra.Command {
 	var gateway gatewayFlags
 	gateway.addFlags(c)

@@ -20,7 +20,7 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// gatewayFlags holds the flags that name the gateway of a command.
+// gatewayFlags holds the flags that select the gateway for a command.
 type gatewayFlags struct {
 	config, overlay, data string
 	remote                remote
@@ -32,14 +32,14 @@ func (f *gatewayFlags) addFlags(c *cobra.Command) {
 	takeString(c, "data", &f.data)
 }
 
-// load is read for a command that uses the gateway's data directory. If root runs the command, it has only the permissions of the
-// gateway's user from here on, also if load returns an error: see package owner. So open the administrator's files before, or with
-// owner.AsRoot.
+// load is like read, for a command that uses the gateway's data directory. If root runs the command, load
+// drops its privileges to the gateway's user, even if it returns an error; see package privdrop. Open the
+// administrator's files beforehand, or with privdrop.AsRoot.
 func (f *gatewayFlags) load() (config.Config, error) {
 	c, err := f.read()
 	user := service.GatewayUser(f.config, f.data, &c)
 	var envErr error
-	if s := serviceAs(user); s != nil && os.Geteuid() == 0 { // its site config counts, whichever file names the directory
+	if s := serviceAs(user); s != nil && os.Geteuid() == 0 { // its site config applies, whichever file points to the directory
 		envErr = s.UseEnvironment()
 	}
 	if enterErr := errors.Join(envErr, user.EnterDir(cmp.Or(f.data, c.Gateway.Data))); enterErr != nil {
@@ -48,7 +48,7 @@ func (f *gatewayFlags) load() (config.Config, error) {
 	return c, err
 }
 
-// serviceAs returns the package's service if it runs as a user, or else nil. u may be nil.
+// serviceAs returns the package's service if it runs as user u, and nil otherwise. u may be nil.
 func serviceAs(u *privdrop.User) *service.Service {
 	if u == nil {
 		return nil
@@ -63,7 +63,7 @@ func serviceAs(u *privdrop.User) *service.Service {
 type dataError struct{ error }
 
 // read reads the local config that the flags name. The flag --data overrides the file's data directory. The caller must not use
-// that directory, except through a api.Client: see load.
+// that directory, except through an api.Client: see load.
 func (f *gatewayFlags) read() (config.Config, error) {
 	if _, err := os.Stat(config.MainFile); err == nil && f.config == "" && f.data == "" {
 		f.config = config.MainFile
@@ -79,8 +79,8 @@ func (f *gatewayFlags) read() (config.Config, error) {
 	return config.Sources{File: f.config, Overlay: cmp.Or(f.overlay, config.DefaultOverlay(f.config)), Data: f.data}.Local()
 }
 
-// checkNotPlanted returns an error if root is about to read a configuration that nobody has named, and that the package's service
-// may have written: after `cd /var/lib/cistern`, for example.
+// checkNotPlanted returns an error if root is about to read a config file that was not specified explicitly
+// and that the package's service may have written, for example after `cd /var/lib/cistern`.
 func checkNotPlanted(file string) error {
 	if serviceAs(privdrop.FindService(file)) == nil || service.ForConfig(file) != nil {
 		return nil
@@ -88,7 +88,7 @@ func checkNotPlanted(file string) error {
 	return usageError("run the command in another directory", "the service's user can write ./%s, so root does not trust it", file)
 }
 
-// packagedConfig is the configuration of the installed package.
+// packagedConfig is the config of the installed package.
 var packagedConfig = config.PackageDir + "/" + config.MainFile
 
 // loadExisting is load for commands that need an existing gateway. Without flags, and without a gateway in this directory, it loads
@@ -103,8 +103,9 @@ func (f *gatewayFlags) loadEffective() (config.Config, error) {
 	return config.WithCommitted(f.loadExisting())
 }
 
-// loadStopped is loadEffective for commands that open the journal of a stopped gateway. Its disk may be in another machine, which
-// lacks the files and variables that the site config names. That must not keep anybody from the records.
+// loadStopped is loadEffective for commands that open the journal of a stopped gateway. Its disk may be in
+// another host that lacks the files and variables the site config refers to, which must not prevent access to
+// the records.
 func (f *gatewayFlags) loadStopped() (config.Config, error) {
 	local, localErr := f.loadExisting()
 	c, err := config.WithCommitted(local, localErr)
@@ -134,7 +135,8 @@ func (f *gatewayFlags) findSocket() (string, error) {
 	if err == nil {
 		return c.SocketPath()
 	}
-	// The local config has errors. A gateway that was started before them still answers, and the site config may correct them.
+	// The local config has errors. A gateway that started before they were introduced still responds, and the
+	// site config may override them.
 	if socket, _ := c.SocketPath(); c.Gateway.Data != "" {
 		if _, missing := os.Stat(socket); missing == nil {
 			return socket, nil
@@ -143,14 +145,14 @@ func (f *gatewayFlags) findSocket() (string, error) {
 	return "", err
 }
 
-// remote holds the flags for a gateway on another machine. The command connects to the gateway's site
-// port, which requires the key of the site, and for most orders that of an operator.
+// remote holds the flags for a gateway on another host. The command connects to the gateway's site port,
+// which requires the site key and, for most admin requests, an operator key.
 type remote struct {
 	gateway, keyFile string
 	operator         operatorFlag
 }
 
-// Environment variables for commands at an operator's desk. Flags that name a gateway go first.
+// Environment variables for use on an operator's workstation. Flags that select a gateway take precedence.
 const (
 	gatewayEnv = "CISTERN_GATEWAY"  // for --gateway
 	keyFileEnv = "CISTERN_KEY_FILE" // for --key-file
@@ -178,7 +180,7 @@ func (f *gatewayFlags) client() (*api.Client, error) {
 		return f.remoteClient()
 	}
 	if f.remote.keyFile != "" {
-		return nil, usageError("name the gateway with --gateway HOST[:PORT]", "--key-file needs --gateway")
+		return nil, usageError("specify the gateway with --gateway HOST[:PORT]", "--key-file needs --gateway")
 	}
 	socket, err := f.findSocket()
 	if err != nil {
@@ -187,10 +189,10 @@ func (f *gatewayFlags) client() (*api.Client, error) {
 	return api.NewClient(socket), nil
 }
 
-// remoteClient returns a client for a gateway on another machine.
+// remoteClient returns a client for a gateway on another host.
 func (f *gatewayFlags) remoteClient() (*api.Client, error) {
 	if f.data != "" {
-		return nil, usageError("remove --gateway for a gateway on this machine", "--gateway names another machine, --data this one")
+		return nil, usageError("remove --gateway for a gateway on this host", "--gateway names another host, --data this one")
 	}
 	address, err := siteAddress(f.remote.gateway)
 	if err != nil {
@@ -203,8 +205,8 @@ func (f *gatewayFlags) remoteClient() (*api.Client, error) {
 	return api.NewRemoteClient(address, d.Dial), nil
 }
 
-// dialer returns a dialer for site ports. It has the site's key from --key-file, or else from the
-// configuration, and the operator's key if there is one.
+// dialer returns a dialer for site ports. It has the site key from --key-file, or else from the
+// config, and the operator key if there is one.
 func (f *gatewayFlags) dialer() (*transport.Dialer, error) {
 	file := f.remote.keyFile
 	if file == "" && f.config != "" {
@@ -215,7 +217,7 @@ func (f *gatewayFlags) dialer() (*transport.Dialer, error) {
 		file = c.Site.KeyFile
 	}
 	if file = cmp.Or(file, os.Getenv(keyFileEnv)); file == "" {
-		return nil, usageError("name the key file with --key-file; every gateway has it, as "+config.PackageDir+"/site.key", "the site's key is missing")
+		return nil, usageError("specify the key file with --key-file; every gateway has it, as "+config.PackageDir+"/site.key", "the site key is missing")
 	}
 	keys, err := sitekey.LoadAll(file)
 	if err != nil {

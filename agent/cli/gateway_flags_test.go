@@ -8,7 +8,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// The configuration got an error while the gateway runs: it names a missing file.
+// The config got an error while the gateway runs: it names a missing file.
 func TestFindSocketDespiteConfigError(t *testing.T) {
 	dir := t.TempDir()
 	file, socket := filepath.Join(dir, "cistern.toml"), filepath.Join(dir, "cistern.sock")

@@ -5,17 +5,18 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// globalFlags returns the flags that mean the same for all commands. The root has them as persistent flags. A command that
-// honours one shadows it with a flag of its own: see takeString and takeBool. So rejectGlobalFlags finds all others at the root.
+// globalFlags returns the flags that mean the same for all commands. They are persistent flags of the root
+// command. A command that supports one shadows it with its own flag (see takeString and takeBool), so any
+// that rejectGlobalFlags finds set on the root are unsupported.
 func globalFlags() *pflag.FlagSet {
 	f := pflag.NewFlagSet("global", pflag.ContinueOnError)
 	f.SortFlags = false
 	f.String("gateway", "", "a remote gateway: `HOST[:PORT]`; needs --key-file")
-	f.String("key-file", "", "the `FILE` with the site's key")
-	f.String("operator-key", "", "the `FILE` with your operator's key, for changes")
-	f.String("config", "", "the configuration `FILE` of a local gateway")
-	f.String("overlay", "", "a `FILE` whose keys override the configuration's")
-	f.String("data", "", "the data `FOLDER` of a local gateway")
+	f.String("key-file", "", "the `FILE` with the site key")
+	f.String("operator-key", "", "the `FILE` with your operator key, for changes")
+	f.String("config", "", "the config `FILE` of a local gateway")
+	f.String("overlay", "", "a `FILE` whose options override the config")
+	f.String("data", "", "the data `DIR` of a local gateway")
 	f.String("node", "", "show another gateway of the site: its `NAME`")
 	f.Bool("json", false, "print JSON, for scripts")
 	f.Bool("wide", false, "print more columns, in lines of any length")
@@ -23,10 +24,10 @@ func globalFlags() *pflag.FlagSet {
 	return f
 }
 
-// globals is only read.
+// globals is read-only.
 var globals = globalFlags()
 
-// takeString lets c honour a global flag, and stores its value.
+// takeString makes c support a global flag, and stores the flag's value in value.
 func takeString(c *cobra.Command, name string, value *string) {
 	c.Flags().StringVar(value, name, *value, globals.Lookup(name).Usage)
 }
@@ -37,7 +38,7 @@ func takeBool(c *cobra.Command, name string, value *bool) {
 }
 
 // addGlobalFlags adds the global flags to the root. They are hidden, so that completion and manual pages offer only those
-// that a command honours.
+// that a command supports.
 func addGlobalFlags(root *cobra.Command) {
 	globalFlags().VisitAll(func(f *pflag.Flag) {
 		f.Hidden = true
@@ -46,7 +47,7 @@ func addGlobalFlags(root *cobra.Command) {
 	root.PersistentPreRunE = rejectGlobalFlags
 }
 
-// rejectGlobalFlags returns an error if the command line has a global flag that c does not honour.
+// rejectGlobalFlags returns an error if the command line has a global flag that c does not support.
 func rejectGlobalFlags(c *cobra.Command, _ []string) (err error) {
 	c.Root().PersistentFlags().VisitAll(func(f *pflag.Flag) {
 		if f.Changed && c.HasParent() {

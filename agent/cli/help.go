@@ -22,14 +22,14 @@ func splitFlags(c *cobra.Command) (own *pflag.FlagSet, global []string) {
 	return own, global
 }
 
-// printUsage prints the part of a help after its text: the commands and the flags.
+// printUsage prints the commands and flags that follow a command's help text.
 func printUsage(c *cobra.Command) error {
 	var b strings.Builder
 	if !c.HasParent() {
 		for _, g := range c.Groups() {
 			listCommands(&b, c, g.ID, g.Title)
 		}
-		b.WriteString("Global flags; `cistern help COMMAND` names those of a command:\n" + globals.FlagUsages() + rootHelpEnd)
+		b.WriteString("Global flags; `cistern help COMMAND` lists a command's own:\n" + globals.FlagUsages() + rootHelpEnd)
 		return printf(c, "%s", &b)
 	}
 	b.WriteString("Usage: " + strings.TrimSuffix(c.UseLine(), " [flags]") + "\n\n")

@@ -17,7 +17,8 @@ import (
 // mention matches a command line in a message or a help text: between quotes, or after a prompt. It ends before a pipe or the like.
 var mention = regexp.MustCompile(`(?m)(?:\x60|(?:^|[\w.:] )"|\$ |sudo )cistern ([a-z][^\x60"|&<>#;%\\\n]*)`)
 
-// Every command that the program's texts, the package's files or the guides name exists, and has the flags that they name.
+// Every command mentioned in the binary's messages, the package's files or the guides exists and has the
+// flags mentioned.
 func TestMentionedCommandsExist(t *testing.T) {
 	root, mentions := newRoot(), 0
 	root.InitDefaultHelpCmd()

@@ -15,23 +15,23 @@ import (
 )
 
 const importHelp = `Import stores the records of an export in the running gateway, which drains them
-like records from devices. Key, value, headers and time stay the same. A new
-header, cistern.imported, has the origin of the record
+like records from devices. Key, value, headers and timestamp are unchanged. A
+new header, cistern.imported, holds the record's origin
 (site/stream/partition/offset/gateway). The streams must exist. Imported records
-never reach MQTT subscribers, and don't change retained messages.
+never reach MQTT subscribers and don't change retained messages.
 
     $ cistern import /media/usb/plant-7
 
-Import verifies each file before it imports the records, and imports each record
-once. If an import was interrupted, also by a power cut, run the same command
-again: it continues where it stopped. On a site of several gateways up to 1 MB
-may then be imported twice; the header identifies these records.
+Import verifies each file before importing it, and imports each record once. If
+an import is interrupted, even by a power cut, run the same command again to
+resume. In a multi-node site up to 1 MB may then be imported twice; the header
+identifies these records.
 
-Import saves its progress in the export's folder. The gateway remembers it as
-well, for up to 2,048 partitions of exports.
+Import saves its progress in the export directory. The gateway also tracks it,
+for up to 2,048 exported partitions.
 
-Imported records of a device keep their order. Records of the same device that
-another gateway sends may reach the centre before them.
+A device's imported records stay in order. Records from the same device that
+another gateway sends may reach the upstream before them.
 
 To send a gateway's own records upstream again, use "cistern drain replay".
 `
@@ -60,7 +60,7 @@ func newImport() *cobra.Command {
 		},
 	}
 	gateway.addClientFlags(c)
-	c.Flags().BoolVar(&force, "force", false, "even if the records may reach the centre twice")
+	c.Flags().BoolVar(&force, "force", false, "even if records may reach the upstream twice")
 	return c
 }
 
@@ -68,12 +68,12 @@ func readExport(dir string, force bool) (*export.Manifest, error) {
 	m, err := export.ReadManifest(dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return nil, withHint(fmt.Errorf("%s is not an export: it has no %s", dir, export.ManifestName), "`cistern export` makes one")
+		return nil, withHint(fmt.Errorf("%s is not an export: it has no %s", dir, export.ManifestName), "`cistern export` creates one")
 	case err != nil:
 		return nil, err
 	case m.Move == export.Pending && !force:
 		return nil, withHint(fmt.Errorf("%s: the move is not complete: the exporting gateway may still drain these records", dir),
-			"complete it at that gateway with `cistern export --move` and the same --out, or add --force")
+			"complete it on that gateway with `cistern export --move` and the same --out, or add --force")
 	}
 	for _, p := range m.Partitions {
 		if err := export.CheckImportable(p.Stream); err != nil {

@@ -20,21 +20,21 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-const importMosquittoHelp = `Import-mosquitto puts a gateway in the place of a Mosquitto broker. FILE is its
-configuration, by default /etc/mosquitto/mosquitto.conf. With the Debian
-package, on the machine of the broker:
+const importMosquittoHelp = `Import-mosquitto replaces a Mosquitto broker with a gateway. FILE is the
+Mosquitto config, by default /etc/mosquitto/mosquitto.conf. With the Debian
+package installed on the broker's host, run:
 
     $ sudo cistern import-mosquitto --install
 
 This adds the listeners and bridges to /etc/cistern/cistern.toml, copies users,
-access rules and certificates for the service, and checks all. Then it stops and
-disables the Mosquitto, gives its retained messages to the gateway, and starts
-that. Devices reconnect to the same ports. If a step fails, the Mosquitto runs
-again. To bring it back later:
+ACLs and certificates for the service, and checks everything. It then stops and
+disables Mosquitto, transfers its retained messages, and starts the gateway.
+Devices reconnect to the same ports. If a step fails, Mosquitto is restarted. To
+restore Mosquitto later:
 
     $ sudo cistern import-mosquitto --undo
 
-Without these flags the command prints a configuration that uses Mosquitto's
+Without these flags the command prints a config that uses Mosquitto's
 files where they are. It only writes files that a bridge needs, such as one with
 its password, into the current directory. Stop Mosquitto before you start a
 gateway with it.
@@ -42,11 +42,10 @@ gateway with it.
     $ cistern import-mosquitto /etc/mosquitto/mosquitto.conf > cistern.toml
     $ cistern check cistern.toml
 
-A line for which the gateway would behave differently is an error. Fix it in
-Mosquitto's configuration, or accept the difference with --accept FILE:LINE.
-Until then --install changes nothing. Accepting never lets more clients in: a
-listener whose protection can't be converted rejects all clients. See
-docs/mosquitto.md.
+Any line for which the gateway would behave differently is an error. Fix it in
+the Mosquitto config, or accept the difference with --accept FILE:LINE. Until
+then --install changes nothing. Accepting never admits more clients: a listener
+whose protection can't be converted rejects all clients. See docs/mosquitto.md.
 `
 
 func newImportMosquitto() *cobra.Command {
@@ -54,7 +53,7 @@ func newImportMosquitto() *cobra.Command {
 	var o service.Takeover
 	c := &cobra.Command{
 		Use:   "import-mosquitto [FILE]",
-		Short: "put a gateway in the place of a Mosquitto",
+		Short: "replace a Mosquitto broker with a gateway",
 		Long:  importMosquittoHelp,
 		Args:  arguments(0, 1, "one FILE at most"),
 		RunE: func(c *cobra.Command, args []string) error {
@@ -83,17 +82,17 @@ func newImportMosquitto() *cobra.Command {
 			})
 		},
 	}
-	c.Flags().BoolVar(&install, "install", false, "replace the Mosquitto by the package's service")
+	c.Flags().BoolVar(&install, "install", false, "replace Mosquitto with the package's service")
 	c.Flags().StringSliceVar(&o.Accept, "accept", nil, "accept the difference at `FILE:LINE`; can be repeated")
-	c.Flags().BoolVar(&undo, "undo", false, "bring the Mosquitto back")
-	c.Flags().BoolVar(&o.LoseRetained, "force", false, "go on if retained messages can't come along")
+	c.Flags().BoolVar(&undo, "undo", false, "restore Mosquitto")
+	c.Flags().BoolVar(&o.LoseRetained, "force", false, "continue if retained messages can't be migrated")
 	return c
 }
 
-// printImport prints the configuration that replaces a mosquitto.conf, even if it returns an error for its differences.
+// printImport prints the config that replaces a mosquitto.conf, even if it returns an error for its differences.
 func printImport(c *cobra.Command, file string, accept []string) error {
 	o := mosquitto.Options{Accept: accept, Save: mosquitto.SaveIn(".", func(path string) {
-		_ = writeLine(c.ErrOrStderr(), "Wrote %s, which the configuration names.", path)
+		_ = writeLine(c.ErrOrStderr(), "Wrote %s, which the config names.", path)
 	})}
 	if _, err := service.Find(); err == nil {
 		o.Data = config.PackageData
@@ -131,12 +130,12 @@ func explainDifferences(e *mosquitto.DifferencesError) error {
 	return withHint(errors.New(text), hint)
 }
 
-// withService calls change with the package's service, as root and one command at a time. A terminal that is closed does not
-// interrupt it.
+// withService calls change with the package's service. It requires root and allows one command at a time.
+// Closing the terminal does not interrupt it.
 func withService(c *cobra.Command, change func(*service.Service) error) error {
 	s, err := service.Find()
 	if err != nil {
-		return withHint(err, "install it first; without --install the command prints a configuration for any gateway")
+		return withHint(err, "install it first; without --install the command prints a config for any gateway")
 	}
 	if os.Geteuid() != 0 {
 		return withHint(errors.New("only root can change the service"), "run the same command with sudo")
@@ -144,7 +143,7 @@ func withService(c *cobra.Command, change func(*service.Service) error) error {
 	if err := s.UseEnvironment(); err != nil {
 		return err
 	}
-	// Not s.Folder: the service can open that, and could hold the lock forever.
+	// Don't lock the service's own directory: the service can open it, and could hold the lock forever.
 	if err := atomicfile.MkdirAll(filepath.Dir(s.Path(service.BackupDir)), 0o755); err != nil {
 		return err
 	}
@@ -179,14 +178,14 @@ func explainTakeover(err error) error {
 	hint := ""
 	switch {
 	case errors.Is(err, service.ErrRetained):
-		hint = "correct that; or add --force to go on without them"
+		hint = "fix that, or add --force to continue without them"
 	case errors.Is(err, service.ErrWaiting):
 		hint = "devices can't connect before the site has formed: start its other gateways, and run this command again"
 	}
 	return withHint(wrapLines(err), hint)
 }
 
-// showTakeover prints the steps that are left to a person first, and the lines that are not needed last.
+// showTakeover prints the remaining manual steps first, and the unneeded config lines last.
 func showTakeover(w io.Writer, r *service.Report, installed bool) error {
 	steps, unneeded := r.Steps, []string{}
 	for _, n := range r.Notes {
@@ -198,7 +197,7 @@ func showTakeover(w io.Writer, r *service.Report, installed bool) error {
 	}
 	done := r.Done
 	if installed {
-		done = append(done, "`sudo cistern import-mosquitto --undo` brings the Mosquitto back.")
+		done = append(done, "`sudo cistern import-mosquitto --undo` restores Mosquitto.")
 	}
 	var sections []string
 	add := func(heading string, items []string, numbered bool) {

@@ -11,7 +11,7 @@ import (
 	"cistern/agent/site/setup"
 )
 
-// withLocalGateway calls change with the gateway of the flag --config, and adds a hint to an error of package setup.
+// withLocalGateway calls change with the gateway of the flag --config, and adds a hint to an error from package setup.
 func withLocalGateway(c *cobra.Command, file string, change func(*setup.Gateway) error) error {
 	g, err := setup.Find(c.Context(), file, setup.Hooks{
 		Notef:      func(format string, args ...any) { writeLine(c.OutOrStdout(), format, args...) },
@@ -24,7 +24,7 @@ func withLocalGateway(c *cobra.Command, file string, change func(*setup.Gateway)
 	return explainSetup(g, err)
 }
 
-// explainSetup adds a hint to an error of package setup. g is nil after an error of setup.Find.
+// explainSetup adds a hint to an error from package setup. g is nil after an error from setup.Find.
 func explainSetup(g *setup.Gateway, err error) error {
 	e, ok := errors.AsType[*setup.Error](err)
 	if !ok {
@@ -32,7 +32,7 @@ func explainSetup(g *setup.Gateway, err error) error {
 	}
 	switch e.Reason {
 	case setup.WrongFileName:
-		return usageError("name a "+config.MainFile+"; it need not exist", "%w", err)
+		return usageError("specify a "+config.MainFile+"; it need not exist", "%w", err)
 	case setup.NotRoot:
 		return withHint(err, "run the command with sudo")
 	case setup.HasSite:
@@ -44,19 +44,19 @@ func explainSetup(g *setup.Gateway, err error) error {
 		if g.Service != nil {
 			forget = "run `sudo systemctl stop cistern && sudo cistern site remove`"
 		}
-		return withHint(err, forget+", and then this command again. Its records are kept")
+		return withHint(err, forget+", and then repeat this command. Its records are kept")
 	case setup.InvalidUpdateKeys:
-		return usageError("`cistern upgrade keygen` makes upgrade.pub", "%w", err)
+		return usageError("`cistern upgrade keygen` creates upgrade.pub", "%w", err)
 	case setup.UpdateKeysDiffer:
-		return withHint(err, "check the end of the code. If it is right, compare the two files. To join with your own: `"+g.InstallUpdateKeysCommand()+"`, and this command again")
+		return withHint(err, "check the end of the code. If it is right, compare the two files. To join with your own: `"+g.InstallUpdateKeysCommand()+"`, then repeat this command")
 	case setup.NameTaken:
 		return withHint(err, "give this one another name with --name NAME")
 	case setup.InstallFailed:
-		return withHint(err, "nothing was changed. Keys of this gateway alone, such as other ports, go into "+g.Path(config.OverlayFile))
+		return withHint(err, "nothing was changed. Options specific to this gateway, such as other ports, go into "+g.Path(config.OverlayFile))
 	case setup.RolledBack:
-		return withHint(err, "the gateway runs with its former files again")
+		return withHint(err, "the gateway runs with its previous files again")
 	case setup.RollbackFailed:
-		return withHint(err, "it does not start with its former files either: see `journalctl -u cistern`")
+		return withHint(err, "it does not start with its previous files either: see `journalctl -u cistern`")
 	case setup.StartFailedAsMember:
 		return withHint(err, "it is a member of the site already, so it keeps the new files: see `sudo cistern status`")
 	case setup.NoStatus:
@@ -71,7 +71,7 @@ func printMigration(out io.Writer, m setup.Migration) {
 		writeLine(out, "Users and retained messages go to the site. Sessions of devices end: they subscribe again.")
 	}
 	if m.MayHaveBacklog {
-		writeLine(out, "The gateway begins new logs: %s", recordsNotice)
+		writeLine(out, "The gateway starts new logs: %s", recordsNotice)
 	}
 }
 

@@ -19,10 +19,10 @@ import (
 // screenWidth is the width of tables and text in columns.
 const screenWidth = 80
 
-// colors prints words in colour, if that is enabled.
+// colors adds ANSI colors to text, if enabled.
 type colors struct{ enabled bool }
 
-// newColors enables colours if w is a terminal, and NO_COLOR is not set.
+// newColors enables colors if w is a terminal, and NO_COLOR is not set.
 func newColors(w io.Writer) colors {
 	return colors{os.Getenv("NO_COLOR") == "" && onTerminal(w)}
 }
@@ -48,7 +48,7 @@ func (c colors) with(code, s string) string {
 // screen.
 type table struct {
 	rows [][]string
-	left []int // columns that are aligned to the left, beside the first one
+	left []int // left-aligned columns, in addition to the first
 	wide bool  // don't wrap
 }
 
@@ -85,7 +85,7 @@ func (t *table) write(w io.Writer) {
 	}
 }
 
-// pairs prints labels and texts, such as "waiting  none". All texts begin in the same column.
+// pairs prints labels and texts, such as "backlog  none". All texts begin in the same column.
 type pairs []struct{ label, text string }
 
 func (p *pairs) add(label, text string) {

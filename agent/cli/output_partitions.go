@@ -17,7 +17,7 @@ type partitionJSON struct {
 	api.Partition
 
 	siteOnly    bool   // never drained
-	origin      string // the stream's name at the gateway's former site; "" for a stream that is in use
+	origin      string // the stream's name at the gateway's previous site; "" for a stream that is in use
 	state       string // for the column STATE
 	hasReplica  bool   // this gateway has a replica
 	drainedHere bool   // this gateway drains it
@@ -42,7 +42,7 @@ func allPartitions(d *api.Document) []partitionJSON {
 	return all
 }
 
-// drainedPartitions returns the partitions whose records go to the centre.
+// drainedPartitions returns the partitions whose records are sent upstream.
 func drainedPartitions(d *api.Document) []partitionJSON {
 	return slices.DeleteFunc(allPartitions(d), func(p partitionJSON) bool { return p.siteOnly })
 }
@@ -55,27 +55,27 @@ func devicePartitions(d *api.Document) []partitionJSON {
 // cells has a function for each column that a table of partitions can have. It returns the text of
 // the cell, or "" if this gateway does not know it.
 var cells = map[string]func(p *partitionJSON) string{
-	"STATE":      func(p *partitionJSON) string { return p.state },
-	"LEADER":     func(p *partitionJSON) string { return p.Leader },
-	"EPOCH":      func(p *partitionJSON) string { return human.Count(p.LeaderEpoch) },
-	"REPLICAS":   func(p *partitionJSON) string { return strings.Join(p.Replicas, ", ") },
-	"ISR":        func(p *partitionJSON) string { return strings.Join(p.ISR, ", ") },
-	"IN SYNC":    inSyncCell,
-	"LAG":        lagCell,
-	"START":      func(p *partitionJSON) string { return human.Count(p.StartOffset) },
-	"HW":         func(p *partitionJSON) string { return human.Count(p.HighWatermark) },
-	"END":        func(p *partitionJSON) string { return human.Count(p.EndOffset) },
-	"NEXT":       func(p *partitionJSON) string { return human.Count(p.Cursor) },
-	"TARGET":     func(p *partitionJSON) string { return human.Printable(p.Target) },
-	"WAITING":    func(p *partitionJSON) string { return human.Count(p.Backlog.Records) },
-	"SIZE":       func(p *partitionJSON) string { return human.Bytes(p.Backlog.Bytes) },
-	"OLDEST":     func(p *partitionJSON) string { return human.Seconds(p.Backlog.OldestSeconds) },
-	"QUARANTINE": func(p *partitionJSON) string { return human.Count(p.InDLQ) },
-	"DROPPED":    func(p *partitionJSON) string { return human.Count(p.Dropped) },
-	"LOST":       lostCell,
-	"RECORDS/S":  func(p *partitionJSON) string { return human.Rate(p.RecordsPerSecond) },
-	"BYTES/S":    func(p *partitionJSON) string { return human.Bytes(int64(p.BytesPerSecond)) },
-	"DONE IN":    func(p *partitionJSON) string { return timeText(p.SecondsLeft) },
+	"STATE":     func(p *partitionJSON) string { return p.state },
+	"LEADER":    func(p *partitionJSON) string { return p.Leader },
+	"EPOCH":     func(p *partitionJSON) string { return human.Count(p.LeaderEpoch) },
+	"REPLICAS":  func(p *partitionJSON) string { return strings.Join(p.Replicas, ", ") },
+	"ISR":       func(p *partitionJSON) string { return strings.Join(p.ISR, ", ") },
+	"IN SYNC":   inSyncCell,
+	"LAG":       lagCell,
+	"START":     func(p *partitionJSON) string { return human.Count(p.StartOffset) },
+	"HW":        func(p *partitionJSON) string { return human.Count(p.HighWatermark) },
+	"END":       func(p *partitionJSON) string { return human.Count(p.EndOffset) },
+	"NEXT":      func(p *partitionJSON) string { return human.Count(p.Cursor) },
+	"TARGET":    func(p *partitionJSON) string { return human.Printable(p.Target) },
+	"BACKLOG":   func(p *partitionJSON) string { return human.Count(p.Backlog.Records) },
+	"SIZE":      func(p *partitionJSON) string { return human.Bytes(p.Backlog.Bytes) },
+	"OLDEST":    func(p *partitionJSON) string { return human.Seconds(p.Backlog.OldestSeconds) },
+	"DLQ":       func(p *partitionJSON) string { return human.Count(p.InDLQ) },
+	"DROPPED":   func(p *partitionJSON) string { return human.Count(p.Dropped) },
+	"LOST":      lostCell,
+	"RECORDS/S": func(p *partitionJSON) string { return human.Rate(p.RecordsPerSecond) },
+	"BYTES/S":   func(p *partitionJSON) string { return human.Bytes(int64(p.BytesPerSecond)) },
+	"DONE IN":   func(p *partitionJSON) string { return timeText(p.SecondsLeft) },
 }
 
 // Kinds of columns.
@@ -142,7 +142,7 @@ func lagCell(p *partitionJSON) string {
 	return ""
 }
 
-// unreportedReason returns the reason of a partition's state, or "" if a warning has it already.
+// unreportedReason returns the reason for a partition's state, or "" if a warning already reports it.
 func unreportedReason(d *api.Document, p *partitionJSON) string {
 	hasReason := func(a api.ActiveWarning) bool {
 		return strings.Contains(a.Detail, p.Reason) || a.Code == api.UplinkDown && p.State == status.DrainConnecting
@@ -153,8 +153,8 @@ func unreportedReason(d *api.Document, p *partitionJSON) string {
 	return human.Printable(p.Reason)
 }
 
-// partitionTitle returns the name of a partition for people. Logs of parked batches, and orphaned
-// ones, are marked: they have offsets of their own.
+// partitionTitle returns the display name of a partition. Parked and orphaned logs are marked, because they
+// have their own offsets.
 func partitionTitle(name string) string {
 	if of, parked := strings.CutPrefix(name, metadata.ParkedPrefix); parked {
 		return of + " (parked)"

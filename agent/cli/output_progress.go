@@ -12,7 +12,7 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// progress prints the steps of an update to out. While a file is sent, it also updates a line on
+// progress prints the steps of an upgrade to out. While a file is sent, it also updates a line on
 // meter if that is a terminal.
 type progress struct {
 	out, meter io.Writer
@@ -44,7 +44,7 @@ type upload struct {
 	sent    int64 // bytes
 	ended   bool
 	last    time.Time // of the last line on a terminal
-	quarter int64     // of the file, as printed last without a terminal
+	quarter int64     // last quarter reported when not on a terminal
 }
 
 // Write counts bytes that were sent, and prints the progress.
@@ -70,7 +70,7 @@ func (u *upload) print(n int64) {
 		u.last = now
 		text := fmt.Sprintf("%d %% of %s sent", 100*n/u.size, human.Bytes(u.size))
 		if n == u.size {
-			text = "all sent; the gateway verifies the update"
+			text = "all sent; the gateway is verifying the package"
 		}
 		fmt.Fprintf(u.meter, "\r%s: %s\x1b[K", u.name, text)
 	}
@@ -86,7 +86,7 @@ func (u *upload) End() {
 	}
 }
 
-// progressInterval is the interval between two updates of a progress line.
+// progressInterval is how often a progress line is redrawn.
 const progressInterval = 200 * time.Millisecond
 
 // byteMeter returns a function that adds up bytes, and shows the sum on a terminal. The next output

@@ -9,12 +9,12 @@ import (
 	"unicode/utf8"
 )
 
-// safeWriter is the stdout or stderr of every command. It escapes control characters, because much of what a command prints comes
-// from a gateway or its files. With them, a gateway that was taken over could set the clipboard of root's terminal, or make the
-// terminal type a response into root's shell.
+// safeWriter is the stdout or stderr of every command. It escapes control characters, because much of what a
+// command prints comes from a gateway or its files. Otherwise a compromised gateway could set the clipboard
+// of root's terminal, or make the terminal type a response into root's shell.
 //
-// On a terminal it passes the few sequences that the commands draw with. The escapes are those of JSON, which so stays valid. Output
-// that is not text has to go to unwrap(w).
+// On a terminal it lets through the few sequences that the commands use for drawing. It uses JSON escapes, so
+// JSON output stays valid. Binary output must be written to unwrap(w).
 type safeWriter struct {
 	to         io.Writer
 	isTerminal bool

@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// of prints s in the colour of a severity, as the page does.
+// of returns s in the color that the web UI uses for severity.
 func (c colors) of(severity api.Severity, s string) string {
 	switch severity {
 	case api.Failing:
@@ -27,7 +27,7 @@ func (c colors) of(severity api.Severity, s string) string {
 	return s
 }
 
-// showSummary prints the verdict, the way of the messages, and the problems.
+// showSummary prints the health summary, the message pipeline and the problems.
 func showSummary(b *strings.Builder, p colors, v *fleet.View) {
 	for _, line := range wrap(human.Printable(v.Summary.Text), screenWidth) {
 		fmt.Fprintln(b, p.bold(p.of(v.Summary.Severity, line)))
@@ -40,7 +40,7 @@ func showSummary(b *strings.Builder, p colors, v *fleet.View) {
 	}
 }
 
-// showWay prints the way of the messages, such as "7 devices → 3 gateways → Kafka ✓", and below it the rates.
+// showWay prints the message pipeline, such as "7 devices → 3 gateways → Kafka ✓", and below it the rates.
 func showWay(b *strings.Builder, p colors, w *fleet.Pipeline) {
 	link := func(s fleet.Stage) string {
 		if s.Severity == "" || s.Severity == api.Info {
@@ -59,7 +59,7 @@ func showWay(b *strings.Builder, p colors, w *fleet.Pipeline) {
 	}
 }
 
-// showProblem prints a problem with its facts, its consequences and its cure.
+// showProblem prints a problem with its details, consequences and hint.
 func showProblem(b *strings.Builder, p colors, problem *fleet.Problem) {
 	mark := map[api.Severity]string{api.Failing: "error:", api.Warn: "warning:", api.Info: "note:"}[problem.Severity]
 	headline := strings.Join(wrap(human.Printable(problem.Headline), screenWidth-len(mark)-1), "\n    ")
@@ -79,7 +79,7 @@ func showProblem(b *strings.Builder, p colors, problem *fleet.Problem) {
 	indent(plain, withLabel(label, problem.Details)...)
 	for _, c := range problem.Consequences {
 		indent(plain, withLabel(fmt.Sprintf("%s (%s)", c.Title, c.Code), c.Details)...)
-		if c.Severity == api.Failing { // otherwise the cure of the cause is enough
+		if c.Severity == api.Failing { // otherwise the hint for the root cause is enough
 			indent(p.dim, c.Hint)
 		}
 	}
@@ -97,7 +97,7 @@ func withLabel(label string, lines []string) []string {
 	return append([]string{label + ": " + lines[0]}, lines[1:]...)
 }
 
-// showFleet prints a view of the centre for people.
+// showFleet prints the fleet view in human-readable form.
 func showFleet(b *strings.Builder, p colors, v *fleet.View, wide bool) {
 	showSummary(b, p, v)
 	if len(v.Gateways) == 0 {
@@ -115,14 +115,14 @@ func showFleet(b *strings.Builder, p colors, v *fleet.View, wide bool) {
 	t.add("versions", versionCounts(v))
 	if v.Site != "" {
 		for _, o := range latestChanges(v.Gateways) {
-			t.add("settings", describeOutcome(o))
+			t.add("config", describeOutcome(o))
 		}
 	}
 	t.add("reports", "by "+v.ReportedBy)
 	t.write(b, p)
 }
 
-// latestChanges returns the changes through the centre from the latest report of a site.
+// latestChanges returns the config changes sent via the upstream, as listed in a site's latest report.
 func latestChanges(gateways []fleet.Gateway) []configdata.Outcome {
 	var latest *fleet.Gateway
 	for i, g := range gateways {
@@ -142,7 +142,7 @@ const maxSites, maxSite = 30, 20
 // showSites prints a table of the first sites, which are those with problems.
 func showSites(b *strings.Builder, sites []fleet.Site) {
 	t := table{left: []int{4}}
-	t.row("SITE", "DEVICES", "WAITING", "BUFFER", "STATE")
+	t.row("SITE", "DEVICES", "BACKLOG", "BUFFER", "STATE")
 	for _, s := range sites[:min(len(sites), maxSites)] {
 		state := s.Summary.Text
 		if s.Summary.Healthy {
@@ -163,13 +163,13 @@ type gatewayColumn struct {
 	name   string
 	isWide bool // only with --wide
 	isText bool
-	isNow  bool // only of a gateway that is alive
+	isNow  bool // only shown for a live gateway
 	cell   func(g *fleet.Gateway, r *api.Report) string
 }
 
 var gatewayColumns = []gatewayColumn{
 	{"DEVICES", false, false, true, func(_ *fleet.Gateway, r *api.Report) string { return human.Count(r.Devices) }},
-	{"WAITING", false, false, false, waitingText},
+	{"BACKLOG", false, false, false, waitingText},
 	{"SIZE", true, false, false, func(_ *fleet.Gateway, r *api.Report) string { return human.Bytes(r.Backlog.Bytes) }},
 	{"OLDEST", false, false, false, func(_ *fleet.Gateway, r *api.Report) string { return human.Seconds(r.Backlog.OldestSeconds) }},
 	{"BUFFER", false, false, false, func(g *fleet.Gateway, _ *api.Report) string { return g.Buffer.Text }},
@@ -180,13 +180,13 @@ var gatewayColumns = []gatewayColumn{
 	{"UPLINK", false, true, true, func(_ *fleet.Gateway, r *api.Report) string { return human.Printable(r.Uplink) }},
 	{"SEEN", true, false, false, func(g *fleet.Gateway, _ *api.Report) string { return human.Seconds(g.SeenSeconds) }},
 	{"FREE", true, false, false, func(_ *fleet.Gateway, r *api.Report) string { return human.Bytes(r.FreeBytes) }},
-	{"CARD", true, false, false, func(_ *fleet.Gateway, r *api.Report) string { return numberText(r.DiskLifeUsed, "%") }},
+	{"WEAR", true, false, false, func(_ *fleet.Gateway, r *api.Report) string { return numberText(r.DiskLifeUsed, "%") }},
 	{"TEMP", true, false, false, func(_ *fleet.Gateway, r *api.Report) string { return numberText(r.Celsius, "°C") }},
 	{"VERSION", false, true, false, func(_ *fleet.Gateway, r *api.Report) string { return shortVersion(r.Software) }},
 }
 
-// waitingText returns the number of waiting records. It is "" if that is not known: the gateway reports no more, and had none in
-// its last report, or others lead its partitions.
+// waitingText returns the number of records in the backlog, or "" if it is unknown: either the gateway has
+// stopped reporting and its last report had no backlog, or other gateways lead its partitions.
 func waitingText(g *fleet.Gateway, r *api.Report) string {
 	if g.State == fleet.Dead || r.Backlog.Records == 0 && g.EmptySeconds < 0 {
 		return ""

@@ -23,22 +23,22 @@ func (f *updateFlags) read(path string) (*rolling.File, error) {
 	}
 	if f.downgrade != "" {
 		if f.downgrade != file.Version {
-			return nil, usageError("correct the flag, or name another file", "--downgrade names version %s, but %s has %s", f.downgrade, path, file.Version)
+			return nil, usageError("correct the flag, or specify another file", "--downgrade names version %s, but %s has %s", f.downgrade, path, file.Version)
 		}
 		if file.Signer, err = f.signer(); err != nil {
-			return nil, usageError("name the key with --upgrade-key", "a downgrade is signed for each gateway, so it needs the private key: %w", err)
+			return nil, usageError("specify the key with --upgrade-key", "a downgrade is signed for each gateway, so it needs the private key: %w", err)
 		}
 		return file, nil
 	}
 	file.Signature, err = f.signature(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, usageError("name the key with --upgrade-key, or put "+filepath.Base(path)+upgrade.SignatureSuffix+" beside the package: see `cistern upgrade --help`",
+		return nil, usageError("specify the key with --upgrade-key, or put "+filepath.Base(path)+upgrade.SignatureSuffix+" next to the package: see `cistern upgrade --help`",
 			"%s is not signed: %w", path, err)
 	}
 	return file, err
 }
 
-// signature returns the signature beside a package. With --upgrade-key, or if there is none, it signs the package.
+// signature returns the signature next to a package. With --upgrade-key, or if there is none, it signs the package.
 func (f *updateFlags) signature(path string) (string, error) {
 	if f.key == "" {
 		if signature, err := upgrade.ReadSignature(path); !errors.Is(err, fs.ErrNotExist) {
@@ -52,7 +52,7 @@ func (f *updateFlags) signature(path string) (string, error) {
 	return signer.Sign(path, upgrade.Namespace)
 }
 
-// signer returns the key in --upgrade-key, or else that beside the site's key.
+// signer returns the key in --upgrade-key, or else that next to the site key.
 func (f *updateFlags) signer() (*upgrade.Signer, error) {
 	return upgrade.ReadSigner(cmp.Or(f.key, f.remote.besideSiteKey(upgrade.PrivateFile)))
 }

@@ -23,11 +23,11 @@ that the slowest follower is behind; only the leader knows it. A replica that is
 "eligible to lead" is not in sync, but has every acknowledged record.
 
 --wide adds the offsets of this gateway's own replica: START (log start offset),
-HW (high watermark, below which all records are confirmed), and END (log end
-offset). EPOCH is the leader epoch, which rises with every change of leader.
+HW (high watermark, below which all records are acknowledged), and END (log end
+offset). EPOCH is the leader epoch, which increases with every leader change.
 
-"partitions elect" makes another gateway the leader. If all replicas in sync are
-lost, it can elect one that lacks some records:
+"partitions elect" makes another gateway the leader. If all in-sync replicas are
+lost, it can elect one that is missing some records:
 
     $ cistern partitions elect mqtt/3 --leader gateway-2
     $ cistern partitions elect mqtt/3 --unclean
@@ -79,13 +79,13 @@ func partitionNote(d *api.Document, p *partitionJSON) string {
 		notes = append(notes, "not in sync: "+strings.Join(missing, ", "))
 	}
 	if d.Site != nil && p.Leader != "" && len(p.ISR) < p.MinInsync {
-		notes = append(notes, fmt.Sprintf("confirms nothing: min_insync is %d", p.MinInsync))
+		notes = append(notes, fmt.Sprintf("acknowledges nothing: min_insync is %d", p.MinInsync))
 	}
 	if len(p.ELR) > 0 {
 		notes = append(notes, "eligible to lead: "+strings.Join(p.ELR, ", "))
 	}
 	if p.Drainer != "" && p.Drainer != p.Leader {
-		notes = append(notes, "sent to the centre by "+p.Drainer)
+		notes = append(notes, "sent upstream by "+p.Drainer)
 	}
 	if p.Unclean > 0 {
 		notes = append(notes, human.Plural(p.Unclean, "unclean election"))

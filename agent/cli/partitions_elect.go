@@ -17,20 +17,21 @@ names, or else the next replica. It must be in sync, so that no record is lost.
 
     $ cistern partitions elect mqtt/3 --leader gateway-2
 
-If all in-sync gateways are lost for good, --unclean elects the replica with the
-most complete log: the highest leader epoch, then the highest offset.
-Records that only the lost gateways had are given up, although they were
+If all in-sync gateways are permanently lost, --unclean elects the replica with
+the most complete log: the highest leader epoch, then the highest offset.
+Records that only the lost gateways had are discarded, even though they were
 acknowledged. The command shows their offsets and the end of each log, and asks
 for confirmation. If one of the lost gateways may come back, wait for it. If no
-gateway with a replica is left, the one that runs the command leads. It may
-still have records from an earlier replica: the command shows how many.
+gateway with a replica remains, the one that runs the command becomes the
+leader. It may still have records from an earlier replica; the command shows how
+many.
 
     $ cistern partitions elect mqtt/3 --unclean
 
 The same is needed if the last in-sync log was orphaned, as after a swap of
 disks. Its records are still drained.
 
-Without a partition, the command is for all that have no leader.
+Without an argument, the command applies to all leaderless partitions.
 `
 
 func newElect() *cobra.Command {
@@ -72,13 +73,13 @@ func electAll(c *cobra.Command, client *api.Client, o api.ElectOrder) error {
 		}
 	}
 	if n == 0 {
-		return withHint(errors.New("all partitions have a leader"), "name the partition whose leader you want to change")
+		return withHint(errors.New("all partitions have a leader"), "specify the partition whose leader you want to change")
 	}
 	return nil
 }
 
-// elect orders an election. Before an unclean one it shows the records that would be given up, and
-// asks for confirmation. If no record would be lost, it orders a clean election.
+// elect requests an election. Before an unclean one it shows the records that would be discarded and asks for
+// confirmation. If no record would be lost, it requests a clean election instead.
 func elect(c *cobra.Command, client *api.Client, id metadata.PartitionID, o api.ElectOrder) error {
 	o.Stream, o.Partition = id.Stream, id.Partition
 	if o.Unclean {
@@ -92,14 +93,14 @@ func elect(c *cobra.Command, client *api.Client, id metadata.PartitionID, o api.
 			o.Unclean = false
 		} else {
 			leader := cmp.Or(a.Leader, "the best remaining gateway")
-			writeLine(c.ErrOrStderr(), "%s will lead %s. Given up: %s.", leader, id, human.Printable(a.Discarded))
+			writeLine(c.ErrOrStderr(), "%s will lead %s. Discarded: %s.", leader, id, human.Printable(a.Discarded))
 			if a.Reason != "" {
 				writeLine(c.ErrOrStderr(), "%s.", human.Printable(a.Reason))
 			}
 			if err := confirm(c, id.String()); err != nil {
 				return err
 			}
-			o.To = a.Leader // another leader might lack other records than were shown
+			o.To = a.Leader // a different leader might lack records other than those shown
 		}
 	}
 	a, err := api.Elect.Send(c.Context(), client, o)
@@ -108,7 +109,7 @@ func elect(c *cobra.Command, client *api.Client, id metadata.PartitionID, o api.
 	}
 	line := fmt.Sprintf("%s leads %s now", a.Leader, id)
 	if a.Discarded != "" {
-		line += "; given up: " + human.Printable(a.Discarded)
+		line += "; discarded: " + human.Printable(a.Discarded)
 	}
 	return printf(c, "%s\n", line)
 }

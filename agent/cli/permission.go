@@ -11,7 +11,7 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// permissionHint returns a hint for an error about a file or a socket to which access was denied.
+// permissionHint returns a hint for a permission error on a file or socket.
 func permissionHint(err error) string {
 	switch path, name := deniedOwner(err); {
 	case name == "":
@@ -25,7 +25,7 @@ func permissionHint(err error) string {
 	}
 }
 
-// deniedOwner returns the file or folder to which access was denied, and the name of its owner:
+// deniedOwner returns the file or directory to which access was denied, and the name of its owner:
 // "you" for the user of this process, or "" if the owner is not the reason or not known.
 func deniedOwner(err error) (path, name string) {
 	for path = deniedPath(err); path != ""; path = filepath.Dir(path) {

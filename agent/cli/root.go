@@ -16,16 +16,16 @@ type stdio struct {
 	out, err io.Writer
 }
 
-const rootHelp = `Cistern is a buffer between MQTT devices and a central Kafka cluster. A gateway
-needs no configuration: "cistern run" starts one.
+const rootHelp = `Cistern is an MQTT broker that stores messages on disk and forwards them to
+Kafka. A gateway needs no configuration: "cistern run" starts one.
 `
 
 // rootHelpEnd follows the commands and the global flags.
 const rootHelpEnd = `
 "cistern completion" prints a script that completes commands in your shell.
-Exit status: 0 success; 1 failure; 2 wrong flags, arguments or configuration;
+Exit status: 0 success; 1 failure; 2 wrong flags, arguments or config;
 3 no running gateway; 4 damage found by check or dump; 5, 6 and 8 see send;
-7 check found a failure of the upstream.
+7 the upstream check failed.
 `
 
 // execute runs one command line and returns the exit code.
@@ -51,7 +51,7 @@ func init() { cobra.EnableCommandSorting = false } // help lists the most used c
 func newRoot() *cobra.Command {
 	root := &cobra.Command{
 		Use:           "cistern",
-		Short:         "a buffer between MQTT devices and a central Kafka cluster",
+		Short:         "an MQTT broker that stores and forwards to Kafka",
 		Long:          rootHelp,
 		Version:       fullVersion(),
 		Args:          cobra.ArbitraryArgs, // passes unknown commands to unknownCommand
@@ -74,10 +74,10 @@ func newRoot() *cobra.Command {
 			root.AddCommand(c)
 		}
 	}
-	group("Every day", newStatus(), newDevices(), newTail(), newFleet(), newSend())
+	group("Everyday", newStatus(), newDevices(), newTail(), newFleet(), newSend())
 	group("Set up", newRun(), newConfig(), newCheck(), newUser(), newSite(), newOperator(), newCard(), newImportMosquitto())
 	group("Maintain", newUpdate(), newDrain(), newPartitions(), newDismiss(), newExport(), newImport(), newBackup(), newRestore(), newAudit())
-	group("Find a fault", newBundle(), newBoard(), newDump(), newVersion())
+	group("Troubleshoot", newBundle(), newBoard(), newDump(), newVersion())
 	for _, more := range taggedCommands {
 		root.AddCommand(more())
 	}

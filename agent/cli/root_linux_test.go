@@ -21,7 +21,7 @@ import (
 
 const serviceUID = 65534
 
-// machine has a configuration of root, a data directory of the service's user, and a directory of root with the file "secret".
+// machine has a root-owned config, a data directory owned by the service user, and a root-owned directory with the file "secret".
 // Commands run in processes of their own, since they change their user.
 type machine struct {
 	*testing.T

@@ -27,33 +27,33 @@ const runHelp = `Run starts the gateway in this terminal. Ctrl-C stops it.
 
     $ cistern run
 
-Without a configuration the gateway accepts MQTT clients on 127.0.0.1:1883,
-stores its data in ./cistern-data, and has no uplink. It reads cistern.toml in
-this folder if that exists, or the file that --config names:
+Without a config file the gateway accepts MQTT clients on 127.0.0.1:1883, stores
+its data in ./cistern-data, and has no uplink. It reads cistern.toml in the
+current directory if that exists, or the file given by --config:
 
     $ cistern run --config /etc/cistern/cistern.toml
 
-Gateways can share a configuration. The keys that differ, such as the gateway's
-name or zone, are then in a second file. Its keys override those of the first.
-It is gateway.toml beside cistern.toml, or the file that --overlay names:
+Gateways can share a config file. Options that differ, such as the gateway's
+name or zone, then go in a second file that overrides the first: gateway.toml
+next to cistern.toml, or the file given by --overlay:
 
     $ cistern run --config cistern.toml --overlay hall-1.toml
 
-Started by root with the package's configuration, or with a data directory of
+Started by root with the package's config, or with a data directory of
 another user, the gateway runs as that user.
 
 Signals:
 
-    SIGTERM, SIGINT   (Ctrl-C) Stop: confirm the messages that are being written
-                      to flash, and save the drain's position. A second signal
-                      ends the gateway at once. No confirmed message is lost.
-    SIGHUP            Read the configuration again. Log level, users and client
-                      certificates change at once. The log names the changes
-                      that need a restart. The gateway does not end, even if the
-                      signal comes from a terminal that was closed.
+    SIGTERM, SIGINT   (Ctrl-C) Stop: acknowledge the messages being written to
+                      disk, and save the drain's position. A second signal exits
+                      immediately. No acknowledged message is lost.
+    SIGHUP            Reload the config. Log level, users and client
+                      certificates change immediately. The log lists the changes
+                      that need a restart. The gateway keeps running, even if
+                      the signal comes from a terminal that was closed.
 
 The log goes to stderr. In a systemd service use Type=notify. The package's
-service ends with status 78 if it leaves a port to another program.
+service exits with status 78 if it yields a port to another process.
 `
 
 func newRun() *cobra.Command {
@@ -76,7 +76,7 @@ func newRun() *cobra.Command {
 		if err := becomeGatewayUser(gateway, &conf); err != nil {
 			return err
 		}
-		if err := segstore.CheckFormat(conf.Gateway.Data); err != nil { // before the settings, which are in that folder
+		if err := segstore.CheckFormat(conf.Gateway.Data); err != nil { // before opening the site config, which is in that directory
 			return err
 		}
 		dir, err := siteconfig.Open(conf.Gateway.Data, agent.CheckSettings)
@@ -103,7 +103,8 @@ func newRun() *cobra.Command {
 	})
 }
 
-// becomeGatewayUser gives up root for good, if gatewayFlags.load has found another user for the gateway.
+// becomeGatewayUser drops root privileges permanently if gatewayFlags.load found that the gateway belongs to
+// another user.
 func becomeGatewayUser(gateway *gatewayFlags, c *config.Config) error {
 	if s := service.ForConfig(gateway.config); s != nil && privdrop.IsRoot() { // otherwise systemd creates the directory
 		privdrop.Leave()
@@ -121,18 +122,18 @@ func explainStart(err error, gateway *gatewayFlags) error {
 		return withHint(err, "stop that one first; `cistern status` shows it. A second gateway needs its own --data and addresses")
 	}
 	if o := (*config.StartError)(nil); errors.As(err, &o) && gateway.config == "" {
-		return withHint(err, o.Hint+". `cistern config > cistern.toml` writes a configuration, which `cistern run` then reads")
+		return withHint(err, o.Hint+". `cistern config > cistern.toml` writes a config, which `cistern run` then reads")
 	}
 	if process.InContainer() && (errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)) {
-		return withHint(err, fmt.Sprintf("the data folder needs a volume that user %d can write to, such as `-v cistern:/data`; with --config, set data = \"/data\" in [gateway]", os.Getuid()))
+		return withHint(err, fmt.Sprintf("the data directory needs a volume that user %d can write to, such as `-v cistern:/data`; with --config, set data = \"/data\" in [gateway]", os.Getuid()))
 	}
 	if path, name := deniedOwner(err); errors.Is(err, fs.ErrPermission) && name != "" && name != "you" {
-		return withHint(err, path+" belongs to "+name+": name a folder of yours with --data, or run the gateway as "+name)
+		return withHint(err, path+" belongs to "+name+": name a directory of yours with --data, or run the gateway as "+name)
 	}
 	return err
 }
 
-// newLog returns the logger that a checked configuration describes, and its level, which can be
+// newLog returns the logger that a checked config describes, and its level, which can be
 // changed later.
 func newLog(w io.Writer, c config.Log) (*slog.Logger, *slog.LevelVar) {
 	level := new(slog.LevelVar)
@@ -144,7 +145,7 @@ func newLog(w io.Writer, c config.Log) (*slog.Logger, *slog.LevelVar) {
 	return slog.New(slog.NewTextHandler(w, options)), level
 }
 
-// reloader reads the configuration again after each SIGHUP.
+// reloader reads the config again after each SIGHUP.
 type reloader struct {
 	hangups <-chan os.Signal
 	gateway *gatewayFlags
@@ -161,11 +162,11 @@ func (r *reloader) run() {
 	}
 }
 
-// reload applies the changes that need no restart, and logs the keys of the others. A configuration
-// with errors changes nothing.
+// reload applies the changes that need no restart, and logs the options that do need one. An invalid config
+// changes nothing.
 func (r *reloader) reload() {
 	if r.gateway.config == "" && r.dir.State().InEffect() == nil {
-		r.log.Info("SIGHUP ignored: the gateway runs without a configuration file")
+		r.log.Info("SIGHUP ignored: the gateway runs without a config file")
 		return
 	}
 	next, err := r.dir.Reload()
@@ -174,7 +175,7 @@ func (r *reloader) reload() {
 	}
 	if err != nil {
 		for _, line := range strings.Split(err.Error(), "\n") {
-			r.log.Error("SIGHUP: the configuration has errors; nothing was changed", "error", line)
+			r.log.Error("SIGHUP: the config has errors; nothing was changed", "error", line)
 		}
 		return
 	}

@@ -53,7 +53,7 @@ gateway.name = 'first'
 	}
 }
 
-// With its data folder in memory, the service refuses to start, and a gateway that is started by hand warns.
+// With its data directory in memory, the service refuses to start, and a gateway that is started by hand warns.
 func TestDataDirInMemory(t *testing.T) {
 	data, err := os.MkdirTemp("/dev/shm", "c")
 	if err != nil {
@@ -64,7 +64,7 @@ func TestDataDirInMemory(t *testing.T) {
 	s.env = []string{checkMemory + "=1", "INVOCATION_ID=1", "NOTIFY_SOCKET=n"}
 	s.run("service", `
 ! cistern run --config c.toml
-stderr 'is in memory, on tmpfs: a power cut would delete confirmed records'
+stderr 'is in memory, on tmpfs: a power cut would delete acknowledged records'
 stderr 'hint: A power cut deletes its records'
 cistern check c.toml
 stdout 'Warning: .* is in memory, on tmpfs'
@@ -109,7 +109,7 @@ func (l *gatewayLog) find(text string) string {
 	}
 }
 
-// SIGHUP reloads the configuration, here while the gateway still waits for its site. It never ends
+// SIGHUP reloads the config, here while the gateway still waits for its site. It never ends
 // the gateway, even if the log can't be written any more.
 func TestHangupReloads(t *testing.T) {
 	s := newScript(t)

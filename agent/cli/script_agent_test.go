@@ -23,7 +23,7 @@ import (
 )
 
 // fakeAgent is a gateway that only has a status server. It returns the status from a script, and
-// records the orders that it gets.
+// records the admin requests that it receives.
 type fakeAgent struct {
 	mu     sync.Mutex
 	doc    *api.Document
@@ -92,7 +92,7 @@ func background(t *testing.T, run func(context.Context) error) {
 	})
 }
 
-// allOrders returns the orders so far, one per line.
+// allOrders returns the admin requests so far, one per line.
 func (f *fakeAgent) allOrders() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -107,7 +107,7 @@ func (f *fakeAgent) order(format string, args ...any) {
 func (f *fakeAgent) Status() *api.Document {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	var d api.Document // a deep copy: orders may change members while the answer is written
+	var d api.Document // a deep copy: requests may change members while the response is written
 	b, err := json.Marshal(f.doc)
 	if err := errors.Join(err, json.Unmarshal(b, &d)); err != nil {
 		panic(err)
@@ -131,7 +131,7 @@ func (f *fakeAgent) Tail(context.Context, api.TailQuery, func(*api.TailRecord) e
 	return errors.New("there are no records")
 }
 
-// Evacuate carries out status.Evacuate. The leaderships move at once.
+// Evacuate handles api.Evacuate. Leadership moves immediately.
 func (f *fakeAgent) Evacuate(_ context.Context, o api.MemberOrder) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -140,7 +140,7 @@ func (f *fakeAgent) Evacuate(_ context.Context, o api.MemberOrder) error {
 	return nil
 }
 
-// RemoveMember carries out status.RemoveMember.
+// RemoveMember handles api.RemoveMember.
 func (f *fakeAgent) RemoveMember(_ context.Context, o api.MemberOrder) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -148,7 +148,7 @@ func (f *fakeAgent) RemoveMember(_ context.Context, o api.MemberOrder) error {
 	return nil
 }
 
-// Elect carries out status.Elect. Partition 0 of each stream can have a clean election, the others
+// Elect handles api.Elect. Partition 0 of each stream can have a clean election, the others
 // only an unclean one.
 func (f *fakeAgent) Elect(_ context.Context, o api.ElectOrder) (api.ElectResponse, error) {
 	f.mu.Lock()
@@ -163,7 +163,7 @@ func (f *fakeAgent) Elect(_ context.Context, o api.ElectOrder) (api.ElectRespons
 	return api.ElectResponse{Leader: "gateway-3", Discarded: "offsets from 17 on, of epoch 4", Reason: "gateway-3 has the most complete log"}, nil
 }
 
-// PauseDrain carries out status.PauseDrain. Another gateway drains partition 1, and does not answer.
+// PauseDrain handles api.PauseDrain. Another gateway drains partition 1, and does not respond.
 func (f *fakeAgent) PauseDrain(_ context.Context, o api.PauseOrder) (api.PauseResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -177,8 +177,8 @@ func (f *fakeAgent) PauseDrain(_ context.Context, o api.PauseOrder) (api.PauseRe
 	return api.PauseResponse{Done: []string{"mqtt/0", "mqtt/2"}, Failed: []api.DrainedAt{{Partition: "mqtt/1", Gateway: "gateway-2", Error: "it is not in touch"}}}, nil
 }
 
-// RetryDrain carries out status.RetryDrain. This gateway has quarantined records of mqtt/0. Gateway-2
-// has some as well, and does not answer.
+// RetryDrain handles api.RetryDrain. This gateway has dead letters from mqtt/0. So does gateway-2, which does
+// not respond.
 func (f *fakeAgent) RetryDrain(_ context.Context, o api.RetryOrder) (a api.RetryResponse, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -192,7 +192,7 @@ func (f *fakeAgent) RetryDrain(_ context.Context, o api.RetryOrder) (a api.Retry
 	return a, nil
 }
 
-// SkipDrain carries out status.SkipDrain. The drain is at offset 5, and batches have ten records.
+// SkipDrain handles api.SkipDrain. The drain is at offset 5, and batches have ten records.
 func (f *fakeAgent) SkipDrain(_ context.Context, o api.SkipOrder) (api.SkipResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -29,10 +29,10 @@ func (s *script) status() (*api.Document, error) {
 	return api.NewClient(filepath.Join(s.dir, "cistern-data", "cistern.sock")).Status(s.Context())
 }
 
-// awaitResponse waits for the answer to an MQTT request.
+// awaitResponse waits for the response to an MQTT request.
 func awaitResponse(token mqtt.Token) error {
 	if !token.WaitTimeout(await.Limit) {
-		return errors.New("no answer")
+		return errors.New("no response")
 	}
 	return token.Error()
 }

@@ -19,32 +19,32 @@ import (
 	"cistern/gossip/transport"
 )
 
-// The scripts in testdata test the program itself. Each runs in a folder of its own, with the files
+// The scripts in testdata test the binary itself. Each runs in a directory of its own, with the files
 // from the end of the script. A line is a command:
 //
-//	cistern ARGS       run the program, and expect exit code 0; "! cistern" expects another one
+//	cistern ARGS       run the binary, and expect exit code 0; "! cistern" expects another one
 //	exit N             expect that the last exit code was N
 //	stdout REGEXP      expect that its stdout matches, with "!" that it does not; stderr likewise
 //	stdin FILE         the stdin of the next cistern command
 //	start ARGS         run a gateway (cistern run ARGS), and wait until it is ready
 //	stop | kill        end the gateway with SIGTERM and exit code 0, or with SIGKILL
 //	fake FILE          start a fake gateway that only returns the status in FILE
-//	orders REGEXP      expect that the orders to the fake gateway match, one per line
+//	orders REGEXP      expect that the admin requests to the fake gateway match, one per line
 //	port KEY           the next fake gateway has a site port with this key, at $GATEWAY
-//	installed VERSION  the next fake gateway runs from a package; versions with "broken" fail their trial
+//	installed VERSION  the next fake gateway runs from a package; versions with "broken" are rolled back
 //	deb FILE VERSION ARCH [BYTES]  write a package, truncated to BYTES
-//	publish TOPIC TEXT publish a message with QoS 1, and wait for the confirmation
+//	publish TOPIC TEXT publish a message with QoS 1, and wait for the PUBACK
 //	mode FILE MODE     expect these permissions
 //	chmod FILE MODE    set these permissions
 //	flip FILE OFFSET   flip one bit
 //
 // Words are separated by spaces, and may be quoted with '. Lines with # are comments.
 
-// runProgram is an environment variable. If it is set, the test binary runs the program instead of the
+// runProgram is an environment variable. If it is set, the test binary runs the CLI instead of the
 // tests.
 const runProgram = "CISTERN_TEST_MAIN"
 
-// checkMemory is an environment variable. Without it, no folder counts as being in memory: /tmp may be a tmpfs.
+// checkMemory is an environment variable. Without it, no directory counts as being in memory: /tmp may be a tmpfs.
 const checkMemory = "CISTERN_TEST_MEMORY"
 
 func TestMain(m *testing.M) {

@@ -27,25 +27,25 @@ fetches and delivers. It prints the delivery receipts as they come.
     $ cistern send press-7/set '{"speed":3}' --site plant-7
     pending at plant-7 14:02:11 · delivered to press-7 14:02:12
 
-The command is for the client that --device names, or else for one that is
-subscribed to exactly its topic. Without such a client it is rejected.
+The command goes to the client given by --device, or else to one that is
+subscribed to exactly its topic. If there is no such client, it is rejected.
 
-It waits while the site has no uplink, or while a device with a persistent
-session is off, but no longer than its expiry. Stopping "send" does not take it
-back. Give a command that must not arrive late a short --expiry:
+The command is queued until it expires while the site has no uplink, or while a
+device with a persistent session is offline. Stopping "send" does not cancel it.
+If a command must not arrive late, give it a short --expiry:
 
     $ cistern send door/open '' --expiry 30s --site plant-7
 
 A PAYLOAD of - is read from stdin.
 
-Kafka is found as by "cistern fleet". The file in --config may also have the
-site in [gateway], and [downlink] as the gateways have it. Otherwise the Kafka
-topic is cistern.commands.SITE. You need permission to write this topic, and to
-read cistern-receipts.SITE. See docs/commands.md.
+Kafka is located in the same way as for "cistern fleet". The --config file may
+also set the site in [gateway], and contain the gateways' [downlink] section.
+Otherwise the Kafka topic is cistern.commands.SITE. You need permission to write
+to this topic and to read cistern-receipts.SITE. See docs/commands.md.
 
-Exit status: 0 delivered, or with --wait 0 stored by Kafka; 5 expired or
+Exit status: 0 delivered (with --wait 0: stored by Kafka); 5 expired or
 rejected; 6 no result yet, so it may still arrive; 8 unknown: the device may
-have got it. After any other status nothing was sent.
+have received it. With any other status nothing was sent.
 `
 
 // sendCommand holds the flags of `cistern send`.
@@ -70,7 +70,7 @@ func newSend() *cobra.Command {
 	flags := c.Flags()
 	flags.Var((*durationFlag)(&s.command.Expiry), "expiry", "the `TIME` after which it expires (default 24h)")
 	flags.IntVar(&s.command.QoS, "qos", 1, "the `QOS`: 0, 1 or 2")
-	flags.BoolVar(&s.command.Retain, "retain", false, "keep it for later subscribers, by default for ever")
+	flags.BoolVar(&s.command.Retain, "retain", false, "keep it for later subscribers, by default forever")
 	flags.StringVar(&s.command.Device, "device", "", "the client `ID` of the device")
 	takeBool(c, "json", &s.json)
 	return c
@@ -85,11 +85,11 @@ type deskFlags struct {
 func (f *deskFlags) add(c *cobra.Command) {
 	c.Flags().StringVar(&f.site, "site", "", "the site's `NAME`, if not that of --config")
 	f.wait = time.Minute
-	c.Flags().Var((*durationFlag)(&f.wait), "wait", "the longest `TIME` to wait, or 0 (default 1m)")
+	c.Flags().Var((*durationFlag)(&f.wait), "wait", "the maximum `TIME` to wait, or 0 (default 1m)")
 	c.Flags().Lookup("wait").DefValue = "0" // the help would print 1m0s
 }
 
-// durationFlag is a flag that takes the same durations as the configuration, such as 7d.
+// durationFlag is a flag that takes the same durations as the config, such as 7d.
 type durationFlag time.Duration
 
 func (d *durationFlag) Type() string { return "duration" }
@@ -138,12 +138,12 @@ func (s *sendCommand) run(c *cobra.Command, args []string) error {
 	return line.follow(ctx, producer, o)
 }
 
-// openSender is desk.Open with hints.
+// openSender is sender.Open with hints.
 func openSender(cfg *config.Config) (*sender.Sender, error) {
 	producer, err := sender.Open(cfg)
 	switch {
 	case errors.Is(err, sender.ErrNoSite):
-		return nil, usageError(`name it with --site, as site in [gateway] of its gateways has it; "default" is no name`, "%w", err)
+		return nil, usageError(`specify it with --site, matching the site option under [gateway] on its gateways; "default" does not count as a name`, "%w", err)
 	case errors.Is(err, sender.ErrNotKafka):
 		return nil, usageError("to reach devices through an MQTT broker, see docs/bridges.md", "%w", err)
 	case err != nil:
@@ -162,11 +162,11 @@ func (s *sendCommand) readCommand(c *cobra.Command, topic, payload string) (err 
 	case len(topic) > downlink.MaxTopicBytes:
 		return usageError("", "the topic has %s bytes; at most %s are allowed", human.Count(len(topic)), human.Count(downlink.MaxTopicBytes))
 	case c.Flags().Changed("device") && o.Device == "":
-		return usageError("leave it out to address a client that is subscribed to exactly the topic", "--device is empty")
+		return usageError("omit it to address a client that is subscribed to exactly the topic", "--device is empty")
 	case o.QoS < 0 || o.QoS > 2:
-		return usageError("", "--qos is %d; allowed are 0, 1 and 2", o.QoS)
+		return usageError("", "--qos is %d; it must be 0, 1 or 2", o.QoS)
 	case c.Flags().Changed("expiry") && (o.Expiry < time.Second || o.Expiry%time.Second != 0):
-		return usageError("the default is 24h", "--expiry is %s; allowed are whole seconds, 1s or more", o.Expiry)
+		return usageError("the default is 24h", "--expiry is %s; it must be whole seconds, at least 1s", o.Expiry)
 	}
 	if payload == "-" {
 		if o.Payload, err = io.ReadAll(io.LimitReader(c.InOrStdin(), metadata.MaxBatchBytes)); err != nil {
@@ -179,7 +179,8 @@ func (s *sendCommand) readCommand(c *cobra.Command, topic, payload string) (err 
 	return nil
 }
 
-// give gives a command to Kafka. With watch, sender.Receipt then returns its receipts.
+// give produces a command to Kafka. If watch is set, the sender's Receipt method then returns its delivery
+// receipts.
 func give(ctx context.Context, producer *sender.Sender, o *sender.Command, watch bool) (err error) {
 	if watch {
 		err = producer.Watch(ctx, o.ID)
@@ -193,7 +194,8 @@ func give(ctx context.Context, producer *sender.Sender, o *sender.Command, watch
 	return fleetError(err)
 }
 
-// receiptLine prints the receipts of a command: on a terminal in one line that grows, otherwise one in each line.
+// receiptLine prints a command's delivery receipts: on a single growing line on a terminal, and one per line
+// otherwise.
 type receiptLine struct {
 	w                io.Writer
 	site             string
@@ -201,7 +203,7 @@ type receiptLine struct {
 	steps            []string
 }
 
-// receiptSource is the part of desk.Sender that reads receipts.
+// receiptSource is the part of sender.Sender that reads receipts.
 type receiptSource interface {
 	Receipt(ctx context.Context) (downlink.Receipt, error)
 }
@@ -237,7 +239,7 @@ func failureOf(r *downlink.Receipt) error {
 	return nil
 }
 
-// stillWaits returns the error for a command without a result. cause has ended the wait.
+// stillWaits returns the error for a command that has no result yet. cause is the error that ended the wait.
 func stillWaits(o *sender.Command, site string, pending bool, cause error) error {
 	err := fmt.Errorf("no receipt yet: the command stays in Kafka until %s fetches it", site)
 	if pending {
@@ -271,7 +273,7 @@ func (l *receiptLine) print(r *downlink.Receipt) {
 	}
 }
 
-// draw overwrites the line on a terminal. next is the step that is missing, or "".
+// draw overwrites the line on a terminal. next is the step being waited for, or "".
 func (l *receiptLine) draw(next string) {
 	if !l.isTerminal {
 		return

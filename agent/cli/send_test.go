@@ -33,7 +33,7 @@ func kafkaUpstream(t *testing.T) string {
 	return fmt.Sprintf("[uplink.kafka]\nbrokers = [%q]\n", startUpstream(t))
 }
 
-// startWithDownlink runs the gateway of a site plant-7. more is added to its configuration, and has the centre.
+// startWithDownlink runs a gateway of site plant-7. more is appended to its config, and defines the upstream.
 func startWithDownlink(t *testing.T, s *script, more string) (file string) {
 	t.Helper()
 	file = filepath.Join(s.dir, "cistern.toml")
@@ -43,7 +43,7 @@ func startWithDownlink(t *testing.T, s *script, more string) (file string) {
 	await.NoError(t, s.start(nil))
 	await.True(t, func() bool {
 		return s.cistern(succeeds, []string{"status", "--json"}) == nil && strings.Contains(s.stdout, `"reading": true`)
-	}, "the gateway to read orders")
+	}, "the gateway to read commands")
 	return file
 }
 
@@ -66,13 +66,13 @@ func TestSend(t *testing.T) {
 	send(0, `^pending at plant-7 [-\d: ]+\ndelivered to press-7 [-\d: ]+\n\z`, "press-7/set", "-", "--device", "press-7")
 	send(exitUnknown, `(?m)^{"id":"\w+","site":"plant-7","topic":"press-7/set","state":"unknown","client":"press-7",.*}\ncistern: it is unknown .*QoS 0`, "press-7/set", "3", "--qos", "0", "--json")
 	for _, want := range []string{"1", "from stdin", "3"} {
-		if payload := await.Value(t, got, "order %s", want); payload != want {
+		if payload := await.Value(t, got, "command %s", want); payload != want {
 			t.Errorf("the device got %q, want %q", payload, want)
 		}
 	}
 	send(exitRejected, `^note: allow .*\nrejected at plant-7 .*\ncistern: the command is rejected: its topic matches no filter`, "door/open", "")
 	send(exitFailed, `no topic "cistern.commands.plant" for the commands of site "plant"\nhint: check --site`, "a/set", "", "--site", "plant")
-	send(exitUsage, `the site has no name\nhint: name it with --site`, "a/set", "", "--site", "default")
+	send(exitUsage, `the site has no name\nhint: specify it with --site`, "a/set", "", "--site", "default")
 	expectRun(t, "", exitUsage, `the site has no name`, "send", "--brokers", "127.0.0.1:1", "a/set", "")
 	broker := filepath.Join(t.TempDir(), "broker.toml")
 	await.NoError(t, os.WriteFile(broker, []byte("[uplink.mqtt]\nurl = 'mqtt://127.0.0.1:1'"), 0o644))
@@ -83,7 +83,7 @@ func TestSend(t *testing.T) {
 	send(exitWaiting, `^cistern: no receipt yet: the command stays in Kafka until plant-7 fetches it\nhint: .* expires 1h0m after`, "a/set", "", "--wait", "1ms", "--expiry", "1h")
 }
 
-// receipts is a centre that has these receipts, and then no more.
+// receipts is a fake upstream that returns a fixed list of delivery receipts.
 type receipts struct {
 	all []downlink.Receipt
 }

@@ -16,8 +16,8 @@ import (
 	"cistern/agent/install/service"
 )
 
-// explainService replaces the error of a command that can't reach the package's gateway by one with the reason and the next step.
-// It returns other errors unchanged.
+// explainService adds the reason and the next step to the error of a command that can't reach the package's
+// gateway. It returns other errors unchanged.
 func (f *gatewayFlags) explainService(err error) error {
 	denied := errors.Is(err, fs.ErrPermission) && os.Getuid() != 0
 	if !denied && !errors.Is(err, api.ErrNotRunning) || f.data != "" || f.remote.gateway != "" {
@@ -34,7 +34,7 @@ func (f *gatewayFlags) explainService(err error) error {
 			return &exitError{wrapLines(reason), "`sudo cistern status` shows more", exitNotRunning}
 		}
 		if s.State(service.Unit).Active == "active" {
-			err = errors.New("the service runs, and answers only to root")
+			err = errors.New("the service is running, but only responds to root")
 		}
 		return withHint(err, "run the same command with sudo: `sudo cistern "+strings.Join(os.Args[1:], " ")+"`\nhint: "+remoteHint)
 	}
@@ -72,9 +72,9 @@ func wrapLines(err error) error {
 	return errors.New(strings.Join(all, "\n"))
 }
 
-// endService reports the error of a gateway to systemd, if that runs it. It returns the error with exitNoRestart if only an
-// operator should start the service again. All other errors may end by themselves, also those of the configuration: its file or
-// the host name may come later in the boot.
+// endService reports a gateway's error to systemd, if it runs under systemd. It attaches exitNoRestart if
+// only an operator should restart the service. All other errors may clear by themselves, even config errors:
+// the file or the host name may become available later during boot.
 func endService(err error) error {
 	var text strings.Builder
 	printError(&text, err)

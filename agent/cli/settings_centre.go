@@ -18,7 +18,7 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// throughUpstream holds the flags with which a command sends its change of settings as an order.
+// throughUpstream holds the flags for sending a config change to a site via the upstream.
 type throughUpstream struct {
 	set  bool
 	desk deskFlags
@@ -29,7 +29,8 @@ func (t *throughUpstream) add(c *cobra.Command) {
 	t.desk.add(c)
 }
 
-// checkFlags returns an error for flags that have no effect with the chosen way. They could name another site than the one that changes.
+// checkFlags rejects flags that have no effect in the chosen mode, since they could refer to a different site
+// than the one being changed.
 func (t *throughUpstream) checkFlags(c *cobra.Command) error {
 	for _, name := range []string{"site", "wait"} {
 		if !t.set && c.Flags().Changed(name) {
@@ -38,20 +39,20 @@ func (t *throughUpstream) checkFlags(c *cobra.Command) error {
 	}
 	for _, name := range []string{"gateway", "data", "overlay"} {
 		if t.set && c.Flags().Changed(name) {
-			return usageError("name the site with --site", "--%s and --via-upstream exclude each other", name)
+			return usageError("specify the site with --site", "--%s and --via-upstream are mutually exclusive", name)
 		}
 	}
 	return nil
 }
 
-// send sends an order, and waits until the site has taken it on trial.
+// send sends a config change and waits until the site has started to roll it out.
 func (t *throughUpstream) send(c *cobra.Command, gateway *gatewayFlags, o *siteconfig.Order) error {
 	if o.Trial < configdata.MinTrial || o.Trial > configdata.MaxTrial {
-		return usageError("", "--timeout is %s; allowed are %s to %s", o.Trial, configdata.MinTrial, human.Age(configdata.MaxTrial))
+		return usageError("", "--timeout is %s; the allowed range is %s to %s", o.Trial, configdata.MinTrial, human.Age(configdata.MaxTrial))
 	}
 	cfg, err := (&upstreamFlags{config: gateway.config}).load(t.desk.site)
 	if errors.Is(err, errNoUpstream) {
-		return usageError("name a file with [uplink] and [downlink] in --config", "%w", err)
+		return usageError("specify a file with [uplink] and [downlink] in --config", "%w", err)
 	}
 	if err != nil {
 		return err
@@ -68,7 +69,7 @@ func (t *throughUpstream) send(c *cobra.Command, gateway *gatewayFlags, o *sitec
 	if err := give(c.Context(), upstream, order, t.desk.wait > 0); err != nil {
 		return err
 	}
-	newProgress(c).Logf("revision %d is at the centre", o.Revision)
+	newProgress(c).Logf("revision %d was sent upstream", o.Revision)
 	if t.desk.wait <= 0 {
 		return printf(c, "%s\n", whereResultIs(&cfg))
 	}
@@ -79,7 +80,7 @@ func whereResultIs(cfg *config.Config) string {
 	return "`cistern fleet --site " + cfg.Gateway.Site + "` shows the result"
 }
 
-// awaitResponse prints the site's answer to the order.
+// awaitResponse waits for the site's response to the change and prints it.
 func (t *throughUpstream) awaitResponse(c *cobra.Command, upstream *sender.Sender, cfg *config.Config) error {
 	site := cfg.Gateway.Site
 	ctx, cancel := context.WithTimeout(c.Context(), t.desk.wait)
@@ -87,9 +88,9 @@ func (t *throughUpstream) awaitResponse(c *cobra.Command, upstream *sender.Sende
 	r, err := upstream.Receipt(ctx)
 	if err != nil {
 		if errors.Is(err, ctx.Err()) {
-			err = fmt.Errorf("%s has not answered yet", site)
+			err = fmt.Errorf("%s has not responded yet", site)
 		}
-		return &exitError{err, "the site fetches the change and tries it by itself; " + whereResultIs(cfg), exitWaiting}
+		return &exitError{err, "the site fetches the change and rolls it out automatically; " + whereResultIs(cfg), exitWaiting}
 	}
 	if err := failureOf(&r); err != nil {
 		return err
@@ -101,7 +102,7 @@ func (t *throughUpstream) awaitResponse(c *cobra.Command, upstream *sender.Sende
 	switch line := site + ": " + describeOutcome(outcome); outcome.State {
 	case configdata.RollingOut:
 		return printf(c, "%s\n%s\n", line, whereResultIs(cfg))
-	case configdata.Committed: // a restart has delayed the answer
+	case configdata.Committed: // a restart delayed the response
 		return printf(c, "%s\n", line)
 	default:
 		return &exitError{errors.New(line), "", exitRejected}
@@ -115,11 +116,11 @@ func seal(ctx context.Context, keys *remote, cfg *config.Config, o *siteconfig.O
 		return nil, err
 	}
 	if by == nil {
-		return nil, usageError("name it with --operator-key", "a change through the centre needs an operator's key")
+		return nil, usageError("specify it with --operator-key", "a change via the upstream needs an operator key")
 	}
 	file := cmp.Or(keys.keyFile, cfg.Site.KeyFile, os.Getenv(keyFileEnv))
 	if file == "" {
-		return nil, usageError("name the key file with --key-file; it encrypts the change", "the site's key is missing")
+		return nil, usageError("specify the key file with --key-file; it encrypts the change", "the site key is missing")
 	}
 	siteKey, err := sitekey.Load(file)
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// remoteSite is a site of one, whose operator only reaches the centre.
+// remoteSite is a single-node site whose operator can only reach the upstream.
 type remoteSite struct {
 	*script
 	file string
@@ -39,7 +39,7 @@ func (s *remoteSite) set(exit int, output string, args ...string) {
 // awaitReport waits until `cistern fleet` shows an outcome.
 func (s *remoteSite) awaitReport(outcome string) {
 	s.Helper()
-	want := regexp.MustCompile(`settings revision \d+ is ` + outcome)
+	want := regexp.MustCompile(`config revision \d+ is ` + outcome)
 	await.True(s, func() bool {
 		var out bytes.Buffer
 		execute(s.Context(), []string{"fleet", "--config", s.file, "--site", "plant-7"}, stdio{nil, &out, &out})
@@ -47,27 +47,27 @@ func (s *remoteSite) awaitReport(outcome string) {
 	}, "the report to say %q", outcome)
 }
 
-// Two changes wait at the centre while the site is off. The site confirms them by itself.
+// Two changes are queued upstream while the site is offline. The site commits them automatically.
 func TestSettingsThroughUpstreamAreKept(t *testing.T) {
 	t.Parallel()
 	s := startRemoteSite(t, kafkaUpstream(t))
 	await.NoError(t, s.end(os.Interrupt))
 	rules := filepath.Join(t.TempDir(), "rules")
 	await.NoError(t, os.WriteFile(rules, []byte("topic readwrite a/#\n"), 0o600))
-	s.set(exitWaiting, `^revision \d+ is at the centre\ncistern: plant-7 has not answered yet\nhint: the site fetches`, "mqtt.acl_file="+rules, "--wait", "1ms")
-	s.set(exitOK, "^revision \\d+ is at the centre\n`cistern fleet --site plant-7` shows the result\n$", "log.level=debug", "--wait", "0")
+	s.set(exitWaiting, `^revision \d+ was sent upstream\ncistern: plant-7 has not responded yet\nhint: the site fetches`, "mqtt.acl_file="+rules, "--wait", "1ms")
+	s.set(exitOK, "^revision \\d+ was sent upstream\n`cistern fleet --site plant-7` shows the result\n$", "log.level=debug", "--wait", "0")
 	await.NoError(t, s.start(nil))
 	await.True(t, func() bool {
 		return s.cistern(succeeds, []string{"config", "show", "--site-only"}) == nil && strings.Contains(s.stdout, "level = 'debug'\n\n[mqtt]\nacl_file = 'rules'")
-	}, "both changes to be confirmed")
+	}, "both changes to be committed")
 	s.awaitReport("committed")
 
 	s.set(exitRejected, `the command is rejected: downlink.topic can't be changed through the centre`, "downlink.topic=other")
 	s.awaitReport("rejected: downlink.topic")
-	s.set(exitUsage, "exclude each other", "log.level=warn", "--gateway", "10.0.0.1")
+	s.set(exitUsage, "mutually exclusive", "log.level=warn", "--gateway", "10.0.0.1")
 	expectRun(t, "", exitUsage, "--site needs --via-upstream", "config", "set", "log.level=warn", "--site", "plant-9")
 
-	await.NoError(t, s.cistern(succeeds, []string{"config", "unset", "log.level"})) // the usual way goes on from there
+	await.NoError(t, s.cistern(succeeds, []string{"config", "unset", "log.level"})) // direct changes still work afterwards
 }
 
 func TestSettingsThatCutTheUplinkGoBack(t *testing.T) {

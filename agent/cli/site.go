@@ -20,20 +20,20 @@ state, the partitions that each leads and replicates, and the quorum.
     $ cistern site
     $ cistern site --json | jq '.members[] | select(.state != "alive") | .name'
 
-"site init" makes a new site, and "site invite" with "site join" adds a gateway.
+"site init" creates a site; "site invite" and "site join" add a gateway to it.
 
 The STATE of a gateway is one of these:
 
-    alive     it answers
-    suspect   it did not answer, and may be dead
-    dead      it has not answered for some time
+    alive     it is responding
+    suspect   it failed to respond, and may be dead
+    dead      it has not responded for some time
     left      it was stopped
-    unknown   it was not seen since the queried gateway started
+    unknown   it has not been seen since the queried gateway started
 
-A fenced gateway leads no partition, and confirmations do not wait for its
-replicas. An evacuated gateway leads no partition because an operator ordered
-it. FREE is the free space on its flash. --wide adds zone, version, address and
-the gateway's role in the quorum.
+A fenced gateway leads no partition, and acknowledgments do not wait for its
+replicas. An evacuated gateway leads no partition at an operator's request. FREE
+is its free disk space. --wide adds the zone, version, address and the gateway's
+role in the quorum.
 `
 
 func newSite() *cobra.Command {
@@ -80,7 +80,7 @@ func showSite(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wide
 	b.WriteByte('\n')
 	writeLine(b, "%s: %s", p.bold(s.Name), quorumLine(s))
 	if s.Address != nil {
-		writeLine(b, "address %s", addressLine(s.Address))
+		writeLine(b, "virtual IP %s", addressLine(s.Address))
 	}
 	t := table{left: []int{1, 5, 7}}
 	head := []string{"GATEWAY", "STATE", "FOR", "LEADS", "REPLICAS", "UPLINK", "FREE", ""}
@@ -105,7 +105,8 @@ func showSite(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wide
 	t.write(b)
 }
 
-// uplinkState returns the state of a gateway's uplink. The last report of one that does not run is old.
+// uplinkState returns the state of a gateway's uplink, or "-" if the gateway is down and its last report is
+// stale.
 func uplinkState(m *api.Member) string {
 	if m.State == api.MemberDead || m.State == api.MemberLeft {
 		return "-"
@@ -141,7 +142,7 @@ func memberNotes(m *api.Member, all bool) []string {
 	return notes
 }
 
-// addressLine returns the site's address for devices, and its holder.
+// addressLine returns the site's virtual IP and its owner.
 func addressLine(a *api.VirtualIP) string {
 	return human.Printable(a.Address + ", held by " + cmp.Or(a.Owner, "no gateway"))
 }
@@ -156,7 +157,7 @@ func quorumLine(s *api.Site) string {
 	case s.Quorum.HasQuorum && s.Quorum.Leader != "":
 		return line + fmt.Sprintf(", quorum led by %s (term %d)", s.Quorum.Leader, s.Quorum.Term)
 	case 2*voters <= len(s.Quorum.Voters):
-		return line + fmt.Sprintf(", no majority: %d of %s in touch (%s)", voters, human.Plural(len(s.Quorum.Voters), "voter"), strings.Join(s.Quorum.Voters, ", "))
+		return line + fmt.Sprintf(", no majority: %d of %s reachable (%s)", voters, human.Plural(len(s.Quorum.Voters), "voter"), strings.Join(s.Quorum.Voters, ", "))
 	}
 	return line + ", electing a quorum leader"
 }

@@ -11,7 +11,7 @@ import (
 
 const siteEvacuateHelp = `Evacuate moves the leadership of all partitions away from a gateway, so that no
 device has to wait when it is stopped. The gateway keeps its replicas, and still
-accepts records from devices. It stays evacuated until --undo, also after a
+accepts records from devices. It stays evacuated until --undo, even after a
 restart.
 
     $ cistern site evacuate gateway-2
@@ -25,7 +25,7 @@ func newSiteEvacuate() *cobra.Command {
 	var undo bool
 	c := gatewayCommand(&cobra.Command{
 		Use:   "evacuate NAME",
-		Short: "move all leaderships away from a gateway",
+		Short: "move partition leadership away from a gateway",
 		Long:  siteEvacuateHelp,
 		Args:  arguments(1, 1, "one NAME"),
 	}, func(c *cobra.Command, client *api.Client, args []string) error {
@@ -51,7 +51,7 @@ func newSiteEvacuate() *cobra.Command {
 	return c
 }
 
-// explainEvacuation adds a hint to an error of rolling.AwaitEvacuated.
+// explainEvacuation adds a hint to an error from rolling.AwaitEvacuated.
 func explainEvacuation(err error) error {
 	e, ok := errors.AsType[*rolling.EvacuationError](err)
 	switch {

@@ -19,42 +19,45 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-const siteInitHelp = `Init makes the key of a new site. Run it once for a site, in one of two ways.
+const siteInitHelp = `Init creates the key for a new site. Run it once per site, in one of two ways.
 
-On your own machine it writes site.key, or the file in --key-file, and prints
-the configuration for all gateways. It changes no existing file.
+On your workstation it writes site.key, or the file given by --key-file, and
+prints the config for all gateways. It changes no existing file.
 
     $ cistern site init --site plant-7 --gateways 3 > cistern.toml
 
-On a gateway, --install adds the site to the existing configuration, restarts
-the gateway, and prints the command for the other gateways. Devices can connect
-again at once, without these. Retained messages stay; sessions of devices end.
-Without the package, --config names the gateway's configuration.
+On a gateway, --install adds the site to the existing config, restarts the
+gateway, and prints the command to run on the other gateways. Devices can
+reconnect immediately, before the others join. Retained messages are preserved,
+but device sessions are not. Without the package, pass the gateway's config with
+--config.
 
     $ sudo cistern site init --install --site plant-7
 
-Init makes your operator's key if you have none, and --install also the key that
-signs updates. They should not stay on a card. To make them on your own machine
-instead, give --install their public keys: --operator with the line of "cistern
-operator", --upgrade-pub with the file of "cistern upgrade keygen".
+Init creates your operator key if you have none, and with --install also the key
+that signs upgrades. Neither should stay on a gateway. To create them on your
+workstation instead, pass their public keys to --install: --operator takes the
+output of "cistern operator", and --upgrade-pub the file from
+"cistern upgrade keygen".
 `
 
 const siteInitNext = `
 %[1]s is the key of a new site (fingerprint %[2]s).
 It lets a gateway read the site's records, so keep it secret. Save the
-configuration as cistern.toml. Copy both files to each gateway, and run there:
+config as cistern.toml. Copy both files to each gateway, and run there:
 
     sudo install -g cistern -m 640 %[3]s cistern.toml /etc/cistern/
     rm %[3]s cistern.toml
     sudo systemctl restart --no-block cistern
 
-Each gateway needs a host name of its own. The site forms when %[4]d of them run:
+Each gateway needs a unique host name. The site forms when %[4]d of them run:
 "sudo cistern site" shows it. For later ones see "cistern site invite".
 `
 
 const operatorKeyNote = `
-Your operator's key is %s
-It updates gateways and adds users. Keep it on your own machine, not on a card.
+Your operator key is %s
+It can upgrade gateways and add users. Keep it on your workstation, not on a
+gateway.
 `
 
 // siteInit holds the flags of site init.
@@ -70,7 +73,7 @@ func newSiteInit() *cobra.Command {
 	var f siteInit
 	c := &cobra.Command{
 		Use:   "init",
-		Short: "make the key and the configuration of a new site",
+		Short: "create the key and the config of a new site",
 		Long:  siteInitHelp,
 		Args:  arguments(0, 0, "no arguments"),
 		RunE: func(c *cobra.Command, _ []string) error {
@@ -83,7 +86,7 @@ func newSiteInit() *cobra.Command {
 			return f.print(c)
 		},
 	}
-	c.Flags().StringVar(&f.Name, "site", "", "the site's `NAME`, which the centre sees")
+	c.Flags().StringVar(&f.Name, "site", "", "the site's `NAME`, as seen upstream")
 	c.Flags().IntVar(&f.Gateways, "gateways", config.Default().Site.BootstrapExpect, "the `NUMBER` of gateways")
 	f.KeyFile = setup.KeyFile
 	takeString(c, "key-file", &f.KeyFile)
@@ -95,11 +98,11 @@ func newSiteInit() *cobra.Command {
 	return c
 }
 
-// check checks the flags, before a key is made.
+// check checks the flags, before a key is created.
 func (i *siteInit) check(c *cobra.Command) error {
 	switch {
 	case i.install && c.Flags().Changed("key-file"):
-		return usageError("remove --key-file", "--install puts the key beside the configuration")
+		return usageError("remove --key-file", "--install puts the key next to the config")
 	case !i.install && i.config+i.updatePub != "":
 		return usageError("add --install", "--config and --upgrade-pub change a gateway")
 	}
@@ -126,7 +129,7 @@ func (i *siteInit) findOperator() (path string, err error) {
 	return path, err
 }
 
-// print makes the key, and prints the configuration and the next steps.
+// print creates the key, and prints the config and the next steps.
 func (i *siteInit) print(c *cobra.Command) error {
 	operatorPath, err := i.findOperator()
 	if err != nil {
@@ -137,7 +140,7 @@ func (i *siteInit) print(c *cobra.Command) error {
 		return err
 	}
 	if err := k.Save(i.KeyFile); errors.Is(err, fs.ErrExist) {
-		return withHint(err, "to join a site, copy that site's key; to make the key of another site, name another file with --key-file")
+		return withHint(err, "to join a site, copy its key; to create a key for another site, specify another file with --key-file")
 	} else if err != nil {
 		return err
 	}
@@ -151,7 +154,7 @@ func (i *siteInit) print(c *cobra.Command) error {
 	return nil
 }
 
-// installHere makes the gateway on this machine the first one of a new site.
+// installHere makes the gateway on this host the first one of a new site.
 func (i *siteInit) installHere(c *cobra.Command, g *setup.Gateway) error {
 	if err := g.CheckNoSite(); err != nil {
 		return err
@@ -166,10 +169,10 @@ func (i *siteInit) installHere(c *cobra.Command, g *setup.Gateway) error {
 		return err
 	}
 	out := c.OutOrStdout()
-	writeLine(out, "Added [site] to %s; the site's key is %s.", g.File, g.Path(setup.KeyFile))
+	writeLine(out, "Added [site] to %s; the site key is %s.", g.File, g.Path(setup.KeyFile))
 	printMigration(out, g.Migration(&r.Config))
 	if secrets := slices.DeleteFunc([]string{operatorPath, r.PrivateUpdateKey}, func(path string) bool { return path == "" }); len(secrets) > 0 {
-		fmt.Fprintf(out, "\nThe thief of this card could operate the site with these keys. Move them to\nyour own machine, with a copy of %s:\n\n    %s\n\n",
+		fmt.Fprintf(out, "\nAnyone who steals this disk could control the site with these keys. Move them\nto your workstation, with a copy of %s:\n\n    %s\n\n",
 			setup.KeyFile, strings.Join(secrets, "\n    "))
 	}
 	client, err := restartGateway(c, g, &r.Installed, "`cistern site invite` prints the command for the other gateways")

@@ -14,20 +14,19 @@ import (
 	"cistern/agent/site/setup"
 )
 
-const siteInviteHelp = `Invite prints the command with which new gateways join the site. Run it at any
-gateway of the site, or on your own machine with your operator's key:
+const siteInviteHelp = `Invite prints the command that new gateways run to join the site. Run it on any
+gateway of the site, or on your workstation with your operator key:
 
     $ sudo cistern site invite
     $ cistern site invite --gateway 10.0.0.11 --key-file site.key
 
-The code in that command fetches the site's key, this gateway's cistern.toml and
-the files that it names, also those with passwords. So keep it secret. It works
-for any number of gateways, until it expires or this gateway restarts. After
-that it is worthless.
+The code in that command gives access to the site key, this gateway's
+cistern.toml and the files it refers to, including passwords, so keep it secret.
+It works for any number of gateways until it expires or this gateway restarts.
 
 The code ends with a hash of upgrade.pub: root's copy on this gateway, or yours
-beside --key-file. A new gateway takes only that file, since it decides which
-packages run as root.
+next to --key-file. A new gateway accepts only that file, because it determines
+which packages run as root.
 `
 
 // inviteValid is the default of --ttl.

@@ -21,36 +21,36 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-const siteJoinHelp = `Join makes this machine a gateway of a site. "cistern site invite" at a gateway
-of that site prints the code.
+const siteJoinHelp = `Join adds this host to a site as a gateway. To get the code, run
+"cistern site invite" on a gateway of that site.
 
     $ sudo cistern site join 10.0.0.11/4kq0z8m1w7c2x9d5t3hrb6vnfy0ae8gs
 
-Join fetches that gateway's cistern.toml, the files that it names, and the
-upgrade.pub that the code was made for. It checks them, installs them in
-/etc/cistern, restarts the gateway, and waits until it is in sync. Keys of a
-single gateway, such as its name, are not copied; those of this one are kept, in
+Join fetches that gateway's cistern.toml, the files it refers to, and the
+upgrade.pub that the code was created for. It checks them, installs them in
+/etc/cistern, restarts the gateway, and waits until it is in sync. Per-gateway
+options, such as the name, are not copied; this gateway's own are preserved in
 gateway.toml. On a member of the same site, join refreshes the files. It never
 replaces upgrade.pub.
 
-A gateway that has the name of a dead one takes its place. The name is the host
-name, or that of --name.
+A gateway with the same name as a dead one takes its place. The name is the host
+name, unless --name is given.
 
-Without the package, join writes the files into the current folder, or beside
---config, and you start the gateway.
+Without the package, join writes the files to the current directory, or next to
+--config, and you start the gateway yourself.
 `
 
 func newSiteJoin() *cobra.Command {
 	var file, name string
 	c := &cobra.Command{
 		Use:   "join CODE",
-		Short: "make this machine a gateway of a site",
+		Short: "make this host a gateway of a site",
 		Long:  siteJoinHelp,
-		Args:  arguments(1, 1, "one CODE, from `cistern site invite` at a gateway of the site"),
+		Args:  arguments(1, 1, "one CODE, from `cistern site invite` on a gateway of the site"),
 		RunE: func(c *cobra.Command, args []string) error {
 			code, err := invite.Parse(args[0])
 			if err != nil {
-				return usageError("copy the whole line that `cistern site invite` has printed", "%w", err)
+				return usageError("copy the whole line that `cistern site invite` printed", "%w", err)
 			}
 			if err := sitekey.CheckName(name); err != nil && name != "" {
 				return usageError("", "--name: %w", err)
@@ -68,9 +68,9 @@ func joinSite(c *cobra.Command, g *setup.Gateway, code invite.Code, name string)
 	j, err := g.BeginJoin(c.Context(), code)
 	switch {
 	case errors.Is(err, invite.ErrEnded):
-		return withHint(err, "`cistern site invite` at a gateway of the site prints a new code")
+		return withHint(err, "`cistern site invite` on a gateway of the site prints a new code")
 	case errors.Is(err, invite.ErrUnreachable):
-		return &exitError{err, "check that it runs, and that a firewall lets this machine reach the port; or get a code from another gateway", exitNotRunning}
+		return &exitError{err, "check that it runs, and that a firewall lets this host reach the port; or get a code from another gateway", exitNotRunning}
 	case err != nil:
 		return err
 	}
@@ -106,7 +106,7 @@ func joinSite(c *cobra.Command, g *setup.Gateway, code invite.Code, name string)
 func printJoined(out io.Writer, j *setup.Join, r *setup.Joined) error {
 	writeLine(out, "Got the site's files from %s. Changed in %s: %s.", j.Host.Name, j.Path(""), cmp.Or(strings.Join(r.Changed, ", "), "none"))
 	if j.Service != nil {
-		writeLine(out, "The former ones are kept in %s.", service.BackupDir)
+		writeLine(out, "The previous ones are kept in %s.", service.BackupDir)
 	} else if r.HadConfig {
 		writeLine(out, "Replaced files are kept as *%s.", setup.BackupSuffix)
 	}
@@ -136,11 +136,11 @@ func printMember(out io.Writer, j *setup.Join, d *api.Document) error {
 	err := writeLine(out, "%s is a gateway of %s, %s.", d.Gateway.Name, d.Site.Name, state)
 	writeLine(out, "%s.", quorumLine(d.Site))
 	if s := d.SiteConfig; j.Offer.Revision > 0 && (s == nil || s.Revision < j.Offer.Revision) {
-		writeLine(out, "It does not run with the site's settings yet: see `cistern status`.")
+		writeLine(out, "It is not running with the site config yet: see `cistern status`.")
 	}
 	for _, m := range j.Offer.Members {
 		if m.Name != d.Gateway.Name && m.State != api.MemberAlive && m.State != api.MemberSuspect {
-			writeLine(out, "%s is away. If it is gone for good, others get its replicas at once after `sudo cistern site remove %[1]s`.", m.Name)
+			writeLine(out, "%s is offline. If it is permanently gone, `sudo cistern site remove %[1]s` reassigns its replicas immediately.", m.Name)
 		}
 	}
 	return err
@@ -159,12 +159,12 @@ func printUnnamed(out io.Writer, c *config.Config, name, address string) {
 		}) {
 			continue
 		}
-		writeLine(out, "Warning: %s names neither %s nor %s. Devices that connect to %s by one of these will refuse it: see docs/secure.md.",
+		writeLine(out, "Warning: %s names neither %s nor %s. Devices that connect to %s by one of these will reject it: see docs/secure.md.",
 			l.CertFile, name, address, l.Address)
 	}
 }
 
-// printSiteAddress prints the address that the gateway chooses for its site, unless the configuration names it.
+// printSiteAddress prints the address that the gateway chooses for its site, unless the config names it.
 func printSiteAddress(out io.Writer, c *config.Config) {
 	_, choice, _ := site.Host(c) // agent.CheckStart reports an error
 	switch {

@@ -24,7 +24,7 @@ import (
 	"cistern/gossip/base/porttest"
 )
 
-// newMember returns the folder of a gateway with a name and ports of its own.
+// newMember returns the directory of a gateway with a name and ports of its own.
 func newMember(t *testing.T, name string) *script {
 	s := newScript(t)
 	s.unpack(fmt.Sprintf("-- gateway.toml --\n[gateway]\nname = %q\n", name))
@@ -88,8 +88,8 @@ func (s *script) awaitInSync(gateways int) {
 	}, "the gateway to be in sync")
 }
 
-// Two gateways on their own become a site, with their retained messages. They find each other without mDNS and without join,
-// also after a restart. An empty one replaces a third. In the end one remains.
+// Two standalone gateways become a site and keep their retained messages. They find each other without mDNS
+// or the join option, even after a restart. An empty gateway replaces a third one. In the end one remains.
 func TestInitAndJoin(t *testing.T) {
 	t.Parallel()
 	const listener = "[[mqtt.listener]]\naddress = '127.0.0.1:0'\n"
@@ -144,7 +144,7 @@ func TestInitAndJoin(t *testing.T) {
 		await.True(t, func() bool {
 			d, err := a.status()
 			return err == nil && d.Site.Member("c").State != api.MemberAlive
-		}, "c to be away")
+		}, "c to be offline")
 	}
 
 	a.run("a", "cistern site remove c --yes")
@@ -183,7 +183,7 @@ listener = []
 	a.run("a", "! cistern user remove press\nstderr 'no such user'")
 }
 
-// The printed configuration works as it is. A gateway leaves its site for another only after site remove.
+// The printed config works as it is. A gateway leaves its site for another only after site remove.
 func TestInitPrintsConfiguration(t *testing.T) {
 	t.Parallel()
 	a, other := newMember(t, "a"), newMember(t, "other")

@@ -19,10 +19,10 @@ have several keys, the newest first. Two gateways work together if they have one
 key in common. "add" and "drop" change site.key, or the file in --key-file.
 
     $ cistern site key add      # add a new key before the old one
-      copy the file to every gateway, and restart them, one after the other
+      copy the file to every gateway, and restart them, one at a time
     $ cistern site key          # does every gateway have the new key?
     $ cistern site key drop     # remove the old key
-      copy the file to every gateway, and restart them, one after the other
+      copy the file to every gateway, and restart them, one at a time
 
 Each step can wait for days. The old key gives access until the last gateway has
 restarted without it.
@@ -30,12 +30,12 @@ restarted without it.
 
 const keyAddNext = `%[1]s now begins with a new key (fingerprint %[2]s).
 The old key is still in the file. Copy the file to every gateway, and restart
-them, one after the other. When "cistern site key" shows %[3]s at all of
+them, one at a time. When "cistern site key" shows %[3]s on all of
 them, run "cistern site key drop" to remove the old key.
 `
 
 const keyDropNext = `%[1]s now has only its newest key (fingerprint %[2]s).
-Copy the file to every gateway, and restart them, one after the other.
+Copy the file to every gateway, and restart them, one at a time.
 `
 
 func newSiteKey() *cobra.Command {
@@ -75,7 +75,7 @@ func newKeyOrder(use, short string, change func(path string) (next string, err e
 		Long:  siteKeyHelp,
 		Args:  arguments(0, 0, "no arguments"),
 		RunE: func(c *cobra.Command, _ []string) error {
-			if err := privdrop.FindService(path).Enter(); err != nil { // the file may be that user's link
+			if err := privdrop.FindService(path).Enter(); err != nil { // the file may be a symlink created by that user
 				return err
 			}
 			next, err := change(path)

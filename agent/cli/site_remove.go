@@ -13,8 +13,8 @@ import (
 )
 
 const siteRemoveHelp = `Remove takes gateways that are not coming back out of the site. The others
-replace their replicas at once. Confirmed records that no other gateway has stay
-on the flash of the removed one.
+replace their replicas immediately. Acknowledged records that no other gateway
+has remain on the removed gateway's disk.
 
     $ cistern site remove gateway-2
 
@@ -23,25 +23,25 @@ that if they are only unreachable: there would be two sites (SITE_CONFLICT).
 
 1. Stop the remaining gateways. Run the command with --dry-run on each. Choose
    the one with the highest term and, of those, the highest log entry.
-2. Run the command there, and nowhere else. It lists the losses, and asks.
+2. Run the command there, and nowhere else. It lists the losses and asks first.
 3. Run it without a NAME on the other remaining gateways.
 4. Start all, and run the command of step 2 again.
 
-Without a NAME the gateway on this machine leaves its site. Stop it first. At
-its next start it joins the site that it finds, also if it was removed there.
+Without a NAME, the gateway on this host leaves its site. Stop it first. At its
+next start it joins whichever site it finds, even one it was removed from.
 
     $ cistern site remove
 
-It loses no record. In the same site it continues with its replicas. In another
-site, or after its removal, its old records become orphaned logs. That site
-replicates and drains them; "cistern status" counts their backlog.
+No records are lost. In the same site the gateway continues with its replicas.
+In another site, or after being removed, its old records become orphaned logs.
+That site replicates and drains them; "cistern status" counts their backlog.
 `
 
 func newSiteRemove() *cobra.Command {
 	var r removal
 	c := withYes(&cobra.Command{
 		Use:   "remove [NAME...]",
-		Short: "take gateways out of the site, also if it has no majority",
+		Short: "remove gateways from the site, even without a majority",
 		Long:  siteRemoveHelp,
 		RunE: func(c *cobra.Command, args []string) error {
 			r.names = slices.Compact(slices.Sorted(slices.Values(args)))
@@ -65,15 +65,15 @@ func removeCommand(names []string) string {
 	return "`cistern site remove " + strings.Join(names, " ") + "`"
 }
 
-// removalNotice precedes the question at a running gateway.
-const removalNotice = "%s may only be restarting. A removed gateway does not come back by itself: it takes no devices, and " +
-	"records that only it has wait, until `cistern site remove` is run on it."
+// removalNotice is printed before the confirmation prompt on a running gateway.
+const removalNotice = "%s may only be restarting. A removed gateway does not rejoin automatically: it accepts no devices, and " +
+	"records that only it has are not drained until `cistern site remove` is run on it."
 
 // run asks the running gateway to remove the others. Only a stopped gateway can leave or recover its site.
 func (r *removal) run(c *cobra.Command) error {
 	if len(r.names) == 0 {
 		if r.gateway.remote != (remote{}) {
-			return usageError("name the gateway to remove", "without a NAME the command is for a stopped gateway on this machine")
+			return usageError("specify the gateway to remove", "without a NAME the command is for a stopped gateway on this host")
 		}
 		s, err := r.stoppedMember()
 		if err != nil {
@@ -119,18 +119,18 @@ func (r *removal) check(s *api.Site) error {
 			return err
 		}
 		if m.State == api.MemberAlive {
-			return withHint(fmt.Errorf("%s is alive and would join again", name), "stop it first; if its card was stolen, change the site's key first, see `cistern site key --help`")
+			return withHint(fmt.Errorf("%s is alive and would join again", name), "stop it first; if its disk was stolen, change the site key first, see `cistern site key --help`")
 		}
 	}
 	if reason := s.NoMajority(); reason != "" {
 		away := s.Names(func(m *api.Member) bool { return m.State != api.MemberAlive })
-		return withHint(fmt.Errorf("the site has no majority (%s)", reason), "bring gateways back. If they are gone for good: stop this gateway, and run "+
+		return withHint(fmt.Errorf("the site has no majority (%s)", reason), "bring gateways back. If they are permanently gone: stop this gateway, and run "+
 			removeCommand(away)+" on it. If others remain, first read `cistern site remove --help`")
 	}
 	return nil
 }
 
-// runStopped changes the metadata of the stopped gateway on this machine. Without such a gateway it returns notRunning.
+// runStopped changes the metadata of the stopped gateway on this host. Without such a gateway it returns notRunning.
 func (r *removal) runStopped(c *cobra.Command, notRunning error) error {
 	s, err := r.stoppedMember()
 	switch {

@@ -29,10 +29,10 @@ func (r *removal) explainStopped(err error) error {
 	}
 	switch e.Reason {
 	case setup.NoStore:
-		return withHint(err, "name the gateway's configuration with --config")
+		return withHint(err, "specify the gateway's config with --config")
 	case setup.Running:
 		if len(r.names) == 0 {
-			return withHint(err, "name the gateway to remove. If this one is to leave its site, stop it first")
+			return withHint(err, "specify the gateway to remove. If this one is to leave its site, stop it first")
 		}
 		return withHint(err, "it is starting or stopping: try again in a moment")
 	case setup.NotMember:
@@ -40,10 +40,10 @@ func (r *removal) explainStopped(err error) error {
 	case setup.UnknownGateway:
 		return withHint(err, "it has "+strings.Join(e.Members, ", "))
 	case setup.UnknownSelf:
-		return withHint(err, "it has "+strings.Join(e.Members, ", ")+"; name this gateway's configuration with --config. If this gateway was still joining, run the command "+
-			"at another one. If there is none, run `cistern site remove` without a name on all: they form a new site and keep their records")
+		return withHint(err, "it has "+strings.Join(e.Members, ", ")+"; specify this gateway's config with --config. If this gateway was still joining, run the command "+
+			"on another one. If there is none, run `cistern site remove` without a name on all: they form a new site and keep their records")
 	case setup.MajorityRemains:
-		return &exitError{err, "start the gateway, and run the command again. If more gateways are gone for good, or have lost their data, name them all", exitNotRunning}
+		return &exitError{err, "start the gateway, and run the command again. If more gateways are permanently gone, or have lost their data, name them all", exitNotRunning}
 	}
 	return err
 }
@@ -63,7 +63,7 @@ func (r *removal) leaveSite(c *cobra.Command, s *setup.Stopped) error {
 	if err := s.Leave(); err != nil {
 		return err
 	}
-	return writeLine(c.OutOrStdout(), "Done. Start the gateway. If it does not return to this site, run %s at a gateway there.", removeCommand([]string{name}))
+	return writeLine(c.OutOrStdout(), "Done. Start the gateway. If it does not return to this site, run %s on a gateway there.", removeCommand([]string{name}))
 }
 
 // recordsNotice ends a sentence about a gateway that joins another site.
@@ -110,7 +110,7 @@ func recoveryPlan(s *setup.Stopped, self quorum.Server) string {
 			t.row("    "+id.String(), strings.Join(s.InSync(id), ", "))
 		}
 		t.write(&b)
-		b.WriteString("\nIf none of them comes back, run `cistern partitions elect --unclean` to continue\nwithout their records. If one of them is started later, with its card and an\n[uplink], it drains these records itself.\n")
+		b.WriteString("\nIf none of them comes back, run `cistern partitions elect --unclean` to continue\nwithout their records. If one of them is started later, with its disk and an\n[uplink], it drains these records itself.\n")
 	}
 	b.WriteString("\nRun `cistern site remove` without a name on the other remaining gateways, before\nyou start them.\n\n")
 	return b.String()

@@ -19,8 +19,8 @@ import (
 	"cistern/segstore"
 )
 
-// One gateway of a site of three remains, and is stopped. It recovers the site only if the majority is gone, and lists the
-// partitions that were in sync at the others only. Without a name it leaves the site.
+// One stopped gateway remains of a three-node site. It recovers the site only if the majority is gone, and
+// lists the partitions that were in sync only on the others. Without a name it leaves the site.
 func TestRemoveAtStoppedGateway(t *testing.T) {
 	s := newScript(t)
 	data := filepath.Join(s.dir, "cistern-data")

@@ -8,7 +8,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// The command that CONFIG_MISMATCH recommends ends the warning.
+// The command that CONFIG_MISMATCH recommclears ends the warning.
 func TestConfigSetEndsConfigDiffers(t *testing.T) {
 	t.Parallel()
 	s := newScript(t)
@@ -28,7 +28,7 @@ func TestConfigSetEndsConfigDiffers(t *testing.T) {
 	s.write("cistern.toml", file+"retention = '48h'\n")
 	s.run("after the edit", "start")
 	awaitWarning(true)
-	s.run("the advice", "cistern config set stream.mqtt.retention=48h")
+	s.run("the hint", "cistern config set stream.mqtt.retention=48h")
 	awaitWarning(false)
 	s.run("restart", "stop\nstart") // the warning is also hidden while the change is rolled out
 	d, err := s.status()

@@ -15,32 +15,32 @@ import (
 	"cistern/gossip/base/human"
 )
 
-const statusHelp = `Status shows the state of the site, at any of its gateways. The first line is
-the verdict: the worst problem, and what it means for messages. The way of the
-messages follows, then each problem with its cure, and the gateways. The rest is
-about this gateway: its partitions, uplink, card and listeners.
+const statusHelp = `Status shows the state of the site, from any of its gateways. The first line is
+the health summary: the worst problem and its effect on messages. It is followed
+by the message pipeline, each problem with a suggested fix, and the gateways.
+The rest is about this gateway: its partitions, uplink, disk and listeners.
 
     $ cistern status
     $ cistern status --node gateway-2
 
 The columns count records:
 
-    WAITING      confirmed, and to be sent to the centre
-    QUARANTINE   refused by the centre, or damaged; they are in the stream
-                 cistern.dlq
-    DROPPED      deleted while they were waiting, to make room for newer ones
-    LOST         lost by flash while they were waiting, and not stored by
-                 another gateway; with a + there may be more
+    BACKLOG   acknowledged, but not yet sent upstream
+    DLQ       rejected by the upstream, or damaged; they are in the dead-letter
+              queue, the stream cistern.dlq
+    DROPPED   deleted from the backlog to free space for newer records
+    LOST      lost from the backlog by the disk, and not stored by another
+              gateway; a + means that there may be more
 
-OLDEST is the age of the oldest waiting record. On a site, a STATE such as
-"at gateway-2" names the leader of a partition without a replica here.
+OLDEST is the age of the oldest record in the backlog. In a site, a STATE such
+as "at gateway-2" names the leader of a partition that has no replica here.
 
 BUFFER is the longest outage that a gateway's disk could buffer at the usual
 rate of records, or, while the backlog grows, the time until the disk is full.
 
 --wide adds offsets: START (log start offset), HW (high watermark, below which
-all records are confirmed), END (log end offset), and NEXT, the offset of the
-next record to send to the centre.
+all records are acknowledged), END (log end offset), and NEXT, the offset of the
+next record to send upstream.
 
 --json prints everything for scripts. Fields may be added, but never renamed:
 
@@ -50,7 +50,7 @@ next record to send to the centre.
 func newStatus() *cobra.Command {
 	return viewCommand(&cobra.Command{
 		Use:   "status",
-		Short: "show whether all is well on the site, and what to do if not",
+		Short: "show the health of the site, and how to fix problems",
 		Long:  statusHelp,
 		Args:  arguments(0, 0, "no arguments"),
 	}, func(d *api.Document, v *fleet.View) (any, error) {
@@ -103,7 +103,7 @@ func siteView(ctx context.Context, client *api.Client, d *api.Document) fleet.Vi
 	return fleet.SiteView(d, others)
 }
 
-// showStatus prints the view of a site, and the document of one of its gateways, for people.
+// showStatus prints the view of a site and the status of one of its gateways in human-readable form.
 func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wide bool) {
 	showSummary(b, p, v)
 	if len(v.Gateways) > 1 {
@@ -114,7 +114,7 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 	b.WriteByte('\n')
 	writeLine(b, "%s of site %s, cistern %s, up %s", p.bold(g.Name), g.Site, g.Version, human.Seconds(g.UptimeSeconds))
 	b.WriteByte('\n')
-	columns := []string{"WAITING", "SIZE", "OLDEST", "QUARANTINE", "DROPPED", "LOST", "STATE"}
+	columns := []string{"BACKLOG", "SIZE", "OLDEST", "DLQ", "DROPPED", "LOST", "STATE"}
 	if wide {
 		columns = slices.Insert(columns, 0, "START", "HW", "END", "NEXT")
 	}
@@ -124,11 +124,11 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 	if d.Site != nil {
 		t.add("site", quorumLine(d.Site))
 		if d.Site.Address != nil {
-			t.add("address", addressLine(d.Site.Address))
+			t.add("virtual IP", addressLine(d.Site.Address))
 		}
 		t.add("parked", parkedLine(d.ParkedTotal()))
 	}
-	t.add("waiting", backlogLine(d.BacklogTotal()))
+	t.add("backlog", backlogLine(d.BacklogTotal()))
 	if line := orphanedLine(d); line != "" {
 		t.add("orphaned", line)
 	}
@@ -140,7 +140,7 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 		t.add("time zone", human.Printable(g.TimeZone))
 	}
 	t.add("buffer", bufferLine(&d.Storage))
-	t.add("flash", flashLine(&d.Storage))
+	t.add("disk", flashLine(&d.Storage))
 	if s := &d.Storage; s.PackedFiles > 0 {
 		t.add("packed", fmt.Sprintf("%s in %s; %s repacked since start", human.Bytes(s.PackedBytes), human.Plural(s.PackedFiles, "file"), human.Plural(s.RepackedSegments, "segment")))
 	}
@@ -150,7 +150,7 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 		t.add("kafka", fmt.Sprintf("%s; %s", d.Kafka.Address, human.Plural(int64(d.Kafka.Clients), "connection")))
 	}
 	if n := d.MQTT.RejectedStored; n > 0 {
-		t.add("refused", fmt.Sprintf("%s kept: `cistern tail --stream cistern.rejected --from beginning`", human.Plural(n, "message")))
+		t.add("rejected", fmt.Sprintf("%s kept: `cistern tail --stream cistern.rejected --from beginning`", human.Plural(n, "message")))
 	}
 	for _, s := range d.Sources {
 		t.add("source", sourceLine(&s, d.Gateway.Name))
@@ -159,7 +159,7 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 		t.add("commands", commandsLine(d.Downlink))
 	}
 	if s := d.SiteConfig; s != nil && s.Revision > 0 {
-		t.add("settings", fmt.Sprintf("revision %d for all gateways: `cistern config show`", s.Revision))
+		t.add("config", fmt.Sprintf("revision %d for all gateways: `cistern config show`", s.Revision))
 	}
 	t.add("process", fmt.Sprintf("pid %d, %s of memory (%s anonymous), %.1f s of CPU",
 		d.Process.PID, human.Bytes(d.Process.RSSBytes), human.Bytes(d.Process.AnonymousBytes), d.Process.CPUSeconds))
@@ -182,7 +182,7 @@ func backlogLine(b api.Backlog) string {
 	return fmt.Sprintf("%s, %s, oldest %s", human.Plural(b.Records, "record"), human.Bytes(b.Bytes), human.Seconds(b.OldestSeconds))
 }
 
-// orphanedLine returns the backlog in orphaned logs, or "" without any.
+// orphanedLine returns the backlog in orphaned logs, or "" if there is none.
 func orphanedLine(d *api.Document) string {
 	var all []string
 	for _, s := range d.Streams {
@@ -233,7 +233,7 @@ func budgetLine(s *api.Storage) string {
 	case s.DailyWriteBudget == 0:
 		return "no limit on writes" + reason
 	case s.WriteBudgetThrottled:
-		return line + "; confirmations wait for it"
+		return line + "; acknowledgments are throttled"
 	case s.WriteAllowance > 0:
 		return fmt.Sprintf("%s; %s of allowance left", line, human.Bytes(s.WriteAllowance))
 	}
@@ -247,9 +247,9 @@ func mqttLine(m *api.MQTT) string {
 	}
 	clients := human.Plural(m.Clients, "client")
 	if m.ConnectsRejected > 0 {
-		clients += fmt.Sprintf(" (%s refused)", human.Plural(m.ConnectsRejected, "connect"))
+		clients += fmt.Sprintf(" (%s rejected)", human.Plural(m.ConnectsRejected, "connect"))
 	}
-	return fmt.Sprintf("%s; %s; %s, %s confirmed, %s refused",
+	return fmt.Sprintf("%s; %s; %s, %s acknowledged, %s rejected",
 		strings.Join(addresses, ", "), clients, human.Plural(m.Received, "message"), human.Count(m.Acked), human.Count(m.Rejected))
 }
 

@@ -25,15 +25,15 @@ MQTT topic filter. Without it all records are printed.
     $ cistern tail --from beginning --follow=false --json > all.ndjson
     $ cistern tail --stream cistern.rejected --from beginning
 
-The stream cistern.rejected has the messages that this gateway had to refuse,
-each with the reason: its topic begins with $, the client has no right to
-publish there, or it is too large. The stream cistern.dlq has the records
-that the centre has refused from this gateway, each with its partition and the
+The stream cistern.rejected holds the messages that this gateway rejected, each
+with the reason: the topic begins with $, the client has no permission to
+publish to it, or the message is too large. The stream cistern.dlq holds this
+gateway's records that the upstream rejected, each with its partition and the
 reason.
 
-Records are printed by time, except that those of one commit are grouped by
-partition. All printed records are on flash and confirmed. On a site these are
-the records of all gateways.
+Records are printed in time order, except that those of one commit are grouped
+by partition. All printed records are on disk and acknowledged. In a site, tail
+prints the records of all gateways.
 
 With --json each line is a record with stream, partition, offset, time, topic,
 key, headers and value. A value that is not text is in value_base64. A null
@@ -70,9 +70,9 @@ func checkTail(q *api.TailQuery, from string) error {
 	q.Beginning = from == "beginning"
 	switch {
 	case !q.Beginning && from != "end":
-		return usageError("", "--from is %q; allowed are beginning, end", from)
+		return usageError("", "--from is %q; it must be beginning or end", from)
 	case q.Count < 0:
-		return usageError("", "-n is %d; allowed are whole numbers from 0", q.Count)
+		return usageError("", "-n is %d; it must not be negative", q.Count)
 	case !packet.ValidFilter(q.Filter):
 		return usageError("+ stands for one level, # for all the rest, each alone between slashes", "%q is not a topic filter", q.Filter)
 	}
@@ -93,7 +93,7 @@ func runTail(c *cobra.Command, client *api.Client, q api.TailQuery, asJSON bool)
 		return out.Flush()
 	})
 	if c.Context().Err() != nil {
-		return nil // Ctrl-C is the usual end, not an error
+		return nil // Ctrl-C is the normal way to stop, not an error
 	}
 	return err
 }
@@ -108,7 +108,7 @@ func showRecord(w io.Writer, p colors, r *api.TailRecord) error {
 		value = "base64:" + base64.StdEncoding.EncodeToString(r.ValueBase64)
 	}
 	if reason := tail.RejectedReason(r); reason != "" {
-		value = p.yellow("refused: "+human.Printable(reason)) + "  " + value
+		value = p.yellow("rejected: "+human.Printable(reason)) + "  " + value
 	}
 	topic := cmp.Or(r.Topic, "-") // records of Kafka clients may have none
 	_, err := fmt.Fprintf(w, "%s  %s  %s\n", p.dim(r.Time.Local().Format("2006-01-02 15:04:05.000")), p.bold(human.Printable(topic)), value)

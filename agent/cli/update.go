@@ -17,28 +17,29 @@ import (
 	"cistern/gossip/base/human"
 )
 
-const updateHelp = `Update installs the Debian package in FILE on a gateway, or on all gateways of
-its site. Without FILE it shows the version, and the result of the last update.
+const updateHelp = `Upgrade installs the Debian package FILE on a gateway, or on all gateways of its
+site. Without FILE it shows the version and the result of the last upgrade.
 
     $ cistern upgrade keygen
     $ cistern upgrade cistern_1.3_arm64.deb --gateway 10.0.0.11 --key-file site.key
     $ cistern upgrade --json | jq .last
 
-A gateway only accepts packages that are signed with your key for updates: see
+A gateway only accepts packages that are signed with your upgrade key: see
 "cistern upgrade keygen". The signature is FILE.sig from "cistern upgrade sign".
-Without that file, the command signs with upgrade.key beside the site's key.
-An older version needs --downgrade, and always that key.
+If that file is missing, the command signs with the upgrade.key next to the site
+key. An older version requires --downgrade, which always needs that key.
 
-Each gateway runs the new version on trial. The version stays when the gateway
-has passed the health check for 30 seconds: its replicas are in sync, and
-whatever flowed before flows again, from the devices to the upstream. If that
-does not happen within 5 minutes, or the power fails, the gateway goes back to
-the former version by itself. Ctrl-C does not stop a trial.
+A gateway commits the new version once it has passed the health check for 30
+seconds: its replicas are in sync, and whatever flowed from the devices to the
+upstream before flows again. If that does not happen within 5 minutes, or the
+power fails, the gateway automatically rolls back to the previous version.
+Ctrl-C does not stop this process.
 
-A site is updated zone by zone, the gateway in --gateway last. This machine must
-reach the site ports of all. A gateway hands over the partitions that it leads,
-and is only restarted while all others are alive and every replica is in sync.
-The command waits for that: 30 seconds at first, later up to 30 minutes.
+A site is upgraded zone by zone, ending with the gateway given by --gateway.
+This host must be able to reach every gateway's site port. A gateway hands over
+the partitions that it leads, and is only restarted while all others are alive
+and every replica is in sync. The command waits for that: 30 seconds at first,
+later up to 30 minutes.
 
 The rollout stops at the first failure. Run the same command again to continue.
 It skips gateways that already run the version, that have another architecture,
@@ -59,7 +60,7 @@ func newUpdate() *cobra.Command {
 	c.Flags().StringVar(&f.key, "upgrade-key", "", "sign the package with this key `FILE`")
 	downgradeFlag(c, &f.downgrade)
 	c.Flags().BoolVar(&f.dry, "dry-run", false, "show the order, and change nothing")
-	c.Flags().BoolVar(&f.force, "force", false, "keep the version even if less flows than before")
+	c.Flags().BoolVar(&f.force, "force", false, "commit the version even if less data flows")
 	c.Flags().BoolVar(&f.only, "only", false, "only this gateway, whatever the state of its site")
 	c.AddCommand(newUpdateKeygen(), newUpdateSign())
 	c.AddCommand(installerCommands()...)
@@ -79,7 +80,7 @@ func (f *updateFlags) run(c *cobra.Command, args []string) error {
 		return f.explainService(f.showState(c))
 	}
 	if c.Flags().Changed("json") {
-		return usageError("`cistern upgrade --json` shows the result afterwards", "an update prints no JSON")
+		return usageError("`cistern upgrade --json` shows the result afterwards", "an upgrade prints no JSON")
 	}
 	file, err := f.read(args[0])
 	if err != nil {
@@ -107,14 +108,14 @@ func (f *updateFlags) run(c *cobra.Command, args []string) error {
 	return explainUpgrade(up.Apply(c.Context(), s))
 }
 
-// explainUpgrade adds hints to an error of package rolling.
+// explainUpgrade adds hints to an error from package rolling.
 func explainUpgrade(err error) error {
 	var hints []string
 	if e, ok := errors.AsType[*rolling.Error](err); ok {
 		hints = append(hints, upgradeHint(e))
 	}
 	if _, ok := errors.AsType[*rolling.StoppedError](err); ok {
-		hints = append(hints, "gateways of both versions work together; run the same command again to continue, or run it with the old file and --downgrade VERSION to go back")
+		hints = append(hints, "gateways of both versions work together; run the same command again to continue, or run it with the old file and --downgrade VERSION to roll back")
 	}
 	if len(hints) == 0 {
 		return err
@@ -125,11 +126,11 @@ func explainUpgrade(err error) error {
 func upgradeHint(e *rolling.Error) string {
 	switch e.Reason {
 	case rolling.VersionUnknown:
-		return "this machine has to reach every gateway's site port; nothing was changed"
+		return "this host must be able to reach every gateway's site port; nothing was changed"
 	case rolling.WrongArchitecture:
 		return "use the package for its architecture"
 	case rolling.OtherUpgradeInProgress:
-		return "wait until it is good or was rolled back: `cistern upgrade`"
+		return "wait until it is committed or rolled back: `cistern upgrade`"
 	case rolling.UploadFailed:
 		return "the gateway continues with version " + human.Printable(e.Version)
 	case rolling.EvacuationFailed:
@@ -137,17 +138,17 @@ func upgradeHint(e *rolling.Error) string {
 	case rolling.InstallFailed:
 		return "the package was not installed; run the same command again"
 	case rolling.RolledBack:
-		return "the gateway works as before the update; `journalctl -u cistern-upgrade -u cistern` on it has the details"
+		return "the gateway works as before the upgrade; `journalctl -u cistern-upgrade -u cistern` on it has the details"
 	case rolling.TimedOut:
 		return "check whether it has another address now; `journalctl -u cistern-upgrade` on it shows its state"
 	case rolling.Interrupted:
-		return "the gateway ends the trial by itself, and keeps the version or goes back; `cistern upgrade` shows the result"
+		return "the gateway finishes the rollout automatically, and commits or rolls back; `cistern upgrade` shows the result"
 	}
 	return ""
 }
 
-// installerCommands returns the commands for the package's installer. It calls "verify" of its own version, and "ready" of the
-// version on trial. So "ready" must never change.
+// installerCommands returns the commands used by the package's installer. The installer calls "verify" on its
+// own version but "ready" on the version being rolled out, so "ready" must never change.
 func installerCommands() []*cobra.Command {
 	verify := &cobra.Command{Use: "verify FILE", Hidden: true, Args: arguments(1, 1, "one FILE"), RunE: func(c *cobra.Command, args []string) error {
 		signature, err := upgrade.ReadSignature(args[0])
@@ -166,14 +167,14 @@ func installerCommands() []*cobra.Command {
 	return []*cobra.Command{verify, ready}
 }
 
-const updateKeygenHelp = `Keygen makes the key for updates in a folder; the default is this one.
+const updateKeygenHelp = `Keygen creates the upgrade signing key in DIR, by default the current directory.
 
     $ cistern upgrade keygen plant-7
 
-upgrade.key signs packages. A package can do all that root can, so keep this file
-secret, and never on a gateway. upgrade.pub belongs into /etc/cistern on each
-gateway, owned by root. A folder from "cistern card new" has both files, and its
-cards get upgrade.pub.
+upgrade.key signs packages. A package can do anything root can, so keep this
+file secret and never put it on a gateway. upgrade.pub belongs in /etc/cistern
+on each gateway, owned by root. A directory from "cistern card new" contains
+both files, and its SD cards receive upgrade.pub.
 
 These are an SSH private key and an "allowed signers" file, which may have
 several keys: see ssh-keygen(1).
@@ -181,22 +182,22 @@ several keys: see ssh-keygen(1).
 
 func newUpdateKeygen() *cobra.Command {
 	return &cobra.Command{
-		Use:   "keygen [FOLDER]",
-		Short: "make the key that signs updates",
+		Use:   "keygen [DIR]",
+		Short: "create the key that signs upgrades",
 		Long:  updateKeygenHelp,
-		Args:  arguments(0, 1, "one FOLDER at most"),
+		Args:  arguments(0, 1, "one DIR at most"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if err := upgrade.WriteKeys(append(args, ".")[0]); err != nil {
 				return err
 			}
-			return writeLine(c.OutOrStdout(), "%s signs updates: keep it secret, and keep a copy. On each gateway, run `sudo install -m 644 %s %s/`.",
+			return writeLine(c.OutOrStdout(), "%s signs upgrades: keep it secret, and keep a copy. On each gateway, run `sudo install -m 644 %s %s/`.",
 				upgrade.PrivateFile, upgrade.PublicFile, config.PackageDir)
 		},
 	}
 }
 
-const updateSignHelp = `Sign writes the signature of a package beside it, as FILE.sig. An operator who
-has both files can install the package without the key for updates.
+const updateSignHelp = `Sign writes a package's signature next to it, as FILE.sig. An operator who has
+both files can install the package without the upgrade key.
 
     $ cistern upgrade sign cistern_1.3_arm64.deb --upgrade-key plant-7/upgrade.key
 
@@ -219,7 +220,7 @@ func newUpdateSign() *cobra.Command {
 			}
 			signer, err := upgrade.ReadSigner(key)
 			if err != nil {
-				return withHint(err, "--upgrade-key names the key; `cistern upgrade keygen` makes one")
+				return withHint(err, "--upgrade-key names the key; `cistern upgrade keygen` creates one")
 			}
 			signature, err := signer.Sign(args[0], upgrade.Namespace)
 			if err != nil {

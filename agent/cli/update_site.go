@@ -29,7 +29,7 @@ func (f *updateFlags) updateSite(c *cobra.Command, client *api.Client, file *rol
 	if r.Blocker != "" {
 		return withHint(fmt.Errorf("the rollout can't start now: %s", r.Blocker),
 			"nothing was changed; every gateway has to be alive and every replica in sync: see `cistern site` and `cistern partitions`. "+
-				"--only updates one gateway nevertheless")
+				"--only upgrades a single gateway regardless")
 	}
 	if f.dry {
 		return nil

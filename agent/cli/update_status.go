@@ -15,7 +15,7 @@ import (
 // showState is `cistern upgrade` without a package.
 func (f *updateFlags) showState(c *cobra.Command) error {
 	if f.key+f.downgrade != "" || f.dry || f.only {
-		return usageError("name the package", "--upgrade-key, --downgrade, --dry-run and --only need a FILE")
+		return usageError("specify the package", "--upgrade-key, --downgrade, --dry-run and --only need a FILE")
 	}
 	client, err := f.client()
 	if err != nil {
@@ -33,7 +33,7 @@ func showUpdateState(b *strings.Builder, p colors, s *api.UpdateState) {
 	switch u := s.Last; u.Result {
 	case "":
 	case api.AttemptRunning:
-		last = "version " + u.Version + ": on trial; " + rolling.DescribeHealth(s)
+		last = "version " + u.Version + ": rolling out; " + rolling.DescribeHealth(s)
 	default:
 		last = strings.TrimSuffix(fmt.Sprintf("version %s: %s: %s", u.Version, u.Result, u.Reason), ": ") + " (" + u.At.Local().Format(time.DateTime) + ")"
 	}

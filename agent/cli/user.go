@@ -20,9 +20,9 @@ import (
 	"cistern/gossip/base/human"
 )
 
-const userHelp = `User lists who can log in with MQTT or Kafka. Only the names go to stdout, one
-per line. It also names the listeners that take certificates, or clients without
-a user.
+const userHelp = `User lists who can authenticate over MQTT or Kafka. Only the names go to stdout,
+one per line. It also lists the listeners that accept certificates or anonymous
+clients.
 
     $ cistern user
     $ cistern user add press-7
@@ -30,8 +30,8 @@ a user.
     $ cistern user import /etc/mosquitto/passwd
 
 These commands change the user store of a running gateway, standalone or not.
-All gateways of a site share it, and one that is off gets the changes when it
-starts. If the site has operators, changes need your operator's key: see
+All gateways of a site share it, and an offline one gets the changes when it
+starts. If the site has operators, changes need your operator key: see
 "cistern operator". Passwords are stored as hashes.
 
 With --file, the commands only read or write a password file, like
@@ -93,13 +93,13 @@ func (f *userFlags) add(c *cobra.Command) {
 	c.PreRunE = func(c *cobra.Command, _ []string) error {
 		for _, name := range []string{"gateway", "config", "data"} {
 			if f.file != "" && c.Flags().Changed(name) {
-				return usageError("remove --file to change the gateway's users", "--file and --%s exclude each other", name)
+				return usageError("remove --file to change the gateway's users", "--file and --%s are mutually exclusive", name)
 			}
 		}
 		if f.file == "" {
 			return nil
 		}
-		return privdrop.FindService(f.file).Enter() // the file may be that user's link
+		return privdrop.FindService(f.file).Enter() // the file may be a symlink created by that user
 	}
 }
 
@@ -113,11 +113,12 @@ func (f *userFlags) open(ctx context.Context, withHashes bool) (*useradmin.Store
 	if explained := f.explainService(err); explained != err || !errors.Is(err, api.ErrNotRunning) {
 		return s, explained
 	}
-	return nil, &exitError{err, "the users are stored in the gateway: start it with `cistern run`, or name a running one with --config or --gateway. " +
+	return nil, &exitError{err, "the users are stored in the gateway: start it with `cistern run`, or specify a running one with --config or --gateway. " +
 		"To write a password file instead, add --file users", exitNotRunning}
 }
 
-// printUsers prints the names of the users to stdout, and all else to stderr. So scripts get one name per line.
+// printUsers prints the user names to stdout and everything else to stderr, so that scripts get one name per
+// line.
 func printUsers(c *cobra.Command, s *useradmin.Store, asJSON bool) error {
 	var names, ignored []string
 	for _, e := range s.Users {
@@ -152,7 +153,7 @@ func printUsers(c *cobra.Command, s *useradmin.Store, asJSON bool) error {
 	return nil
 }
 
-// explainUsers adds a hint to an error of package useradmin.
+// explainUsers adds a hint to an error from package useradmin.
 func (r *remote) explainUsers(err error) error {
 	if partial, ok := errors.AsType[*useradmin.PartialError](err); ok {
 		return withHint(err, fmt.Sprintf("%d of %d users were changed: run the command again", partial.Done, partial.Total))
@@ -161,7 +162,7 @@ func (r *remote) explainUsers(err error) error {
 	case errors.As(err, new(*useradmin.UnknownUserError)):
 		return withHint(err, "`cistern user` lists them")
 	case errors.Is(err, useradmin.ErrNoKey) && r.gateway == "":
-		return withHint(err, "run this command on the machine with your operator's key, with --gateway HOST --key-file site.key")
+		return withHint(err, "run this command on the host with your operator key, with --gateway HOST --key-file site.key")
 	case errors.Is(err, useradmin.ErrNoKey):
 		return withHint(err, operator.KeyHint)
 	}
@@ -171,7 +172,7 @@ func (r *remote) explainUsers(err error) error {
 // noteFile prints a note if a user that was just changed is in the gateway's password file.
 func noteFile(w io.Writer, s *useradmin.Store, name string) {
 	if s.Find(name).InFile {
-		writeLine(w, "The line for %s in the gateway's password_file has no effect any more. Delete it, so that it can't come back with a new site.", name)
+		writeLine(w, "The line for %s in the gateway's password_file no longer has any effect. Delete it, so that it can't come back with a new site.", name)
 	}
 }
 
@@ -187,14 +188,14 @@ func openPasswordFile(file string) (*users.File, error) {
 func checkPasswordFile(file string) error {
 	dir := filepath.Dir(file)
 	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
-		return withHint(err, "create the folder first: mkdir "+dir)
+		return withHint(err, "create the directory first: mkdir "+dir)
 	}
 	f, err := users.Open(file)
 	if err != nil {
 		return err
 	}
 	if problem := f.Problem(); problem != nil && len(f.Names()) == 0 {
-		return withHint(fmt.Errorf("%s is not a password file: %w", file, problem), "name a new file, or one that `cistern user` or mosquitto_passwd has written")
+		return withHint(fmt.Errorf("%s is not a password file: %w", file, problem), "specify a new file, or one that `cistern user` or mosquitto_passwd has written")
 	}
 	return nil
 }

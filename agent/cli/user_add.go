@@ -19,11 +19,12 @@ import (
 
 const userAddHelp = `Add creates a user, or changes the password of an existing one. It asks for the
 password twice, or reads it from the first line of stdin if that is not a
-terminal. Connections with the former password end within seconds. Then it
-prints the topics that the user may use under the gateway's access rules.
+terminal. Connections that used the previous password are closed within seconds.
+It then prints the topics that the gateway's ACL allows the user.
 
---generate makes a random password and prints it once, alone on stdout. Devices
-log in faster with it: it can't be guessed, so its hash need not be slow.
+--generate creates a random password and prints it once, as the only output on
+stdout. Devices authenticate faster with it: it can't be guessed, so its hash
+need not be slow.
 
     $ cistern user add press-7
     $ cistern user add press-7 --generate
@@ -49,7 +50,7 @@ func newUserAdd() *cobra.Command {
 		},
 	}
 	flags.add(c)
-	c.Flags().BoolVar(&generate, "generate", false, "make a random password and print it")
+	c.Flags().BoolVar(&generate, "generate", false, "generate a random password and print it")
 	return c
 }
 
@@ -87,7 +88,7 @@ func addToStore(c *cobra.Command, flags *userFlags, name string, generate bool) 
 	}
 	showRules(notes, name, logins)
 	if !logins.OnNetwork {
-		writeLine(notes, "No listener takes passwords from the network yet. Add one with `cistern config edit`:")
+		writeLine(notes, "No listener accepts passwords from the network yet. Add one with `cistern config edit`:")
 		fmt.Fprint(notes, "  [[mqtt.listener]]\n  address = \":1883\"\n")
 	}
 	return nil
@@ -110,7 +111,7 @@ func setPassword(c *cobra.Command, generate bool, store func(hash string) error)
 	return c.ErrOrStderr(), printf(c, "%s\n", password)
 }
 
-// showRules prints the access rules of a user, and how to add one if it has none of its own.
+// showRules prints the ACL rules that apply to a user, and how to add one if the user has none of their own.
 func showRules(w io.Writer, name string, in *api.Logins) {
 	if in.ACLFile == "" {
 		writeLine(w, "It may use all topics: the gateway has no acl_file.")
@@ -118,7 +119,7 @@ func showRules(w io.Writer, name string, in *api.Logins) {
 	}
 	rules, edit := in.ACLFile, in.ACLFile
 	if in.IsSiteACL {
-		rules, edit = "the site config", "your copy of the rules, and send it with `cistern config set mqtt.acl_file=FILE`"
+		rules, edit = "the site config", "your copy of the ACL, and send it with `cistern config set mqtt.acl_file=FILE`"
 	}
 	if len(in.Rules) > 0 {
 		writeLine(w, "It may use these topics, by the rules in %s:", rules)
@@ -173,8 +174,8 @@ func askPassword(ctx context.Context, terminal *os.File, w io.Writer) (string, e
 	if err != nil {
 		return "", err
 	}
-	// A read from a terminal can't be cancelled, so Ctrl-C ends the program here. The terminal has to
-	// show typed characters again before that.
+	// A read from a terminal can't be canceled, so Ctrl-C exits the process here. Terminal echo must be
+	// restored first.
 	defer context.AfterFunc(ctx, func() {
 		_ = term.Restore(fd, before)
 		os.Exit(exitFailed)

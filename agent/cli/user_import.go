@@ -9,7 +9,7 @@ import (
 )
 
 const userImportHelp = `Import adds the users of a password file, like "user add" for each of them.
-Existing users get the password in the file, and all others stay. The files of
+Existing users get the password in the file; others are unchanged. Files from
 all versions of Mosquitto work. If a line is invalid, nothing is changed.
 
     $ cistern user import /etc/mosquitto/passwd
@@ -36,7 +36,7 @@ func newUserImport() *cobra.Command {
 				hashes[name] = f.Get(name)
 			}
 			if len(hashes) == 0 {
-				return usageError("name a file with lines like name:$7$...", "%s has no users", args[0])
+				return usageError("specify a file with lines like name:$7$...", "%s has no users", args[0])
 			}
 			store, err := flags.open(c.Context(), false)
 			if err != nil {

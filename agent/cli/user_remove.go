@@ -6,9 +6,9 @@ import (
 	"cistern/bridge/auth/users"
 )
 
-const userRemoveHelp = `Remove deletes a user. Its open connections end within seconds, and its wills
-are not published. A certificate with its name is refused, until the user is
-added again.
+const userRemoveHelp = `Remove deletes a user. Its open connections are closed within seconds, and its
+wills are not published. A certificate with its name is rejected until the user
+is added again.
 
     $ cistern user remove press-7
 `

@@ -10,18 +10,18 @@ import (
 	"cistern/gossip/base/human"
 )
 
-const userSignHelp = `Sign signs the users of a site with your operator's key. Run it when the site
-has got its first operators, and before you remove the key of another operator.
+const userSignHelp = `Sign signs the users of a site with your operator key. Run it when the site gets
+its first operators, and before you remove another operator key.
 
     $ cistern user sign
 
 It lists the users without your signature, and asks before it signs them (--yes
 skips this). The gateway sends these users with their passwords, and a stolen
-one may have added its own. So run this at a gateway that you trust.
+one may have added its own. So run this on a gateway that you trust.
 
 It leaves out the users that follow the gateway's password_file, because changes
 of that file would no longer apply to them. It also leaves out users that can't
-log in now: they were added without an operator's key, for example with a stolen
+log in now: they were added without an operator key, for example with a stolen
 disk. To sign any of these, name them:
 
     $ cistern user sign press-7

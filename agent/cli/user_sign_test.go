@@ -19,7 +19,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// falseGateway returns invented users and settings, and keeps the users that an operator signs.
+// falseGateway returns forged users and a forged site config, and records the users that an operator signs.
 type falseGateway struct {
 	users []userlist.Entry
 	got   map[string]string
@@ -41,8 +41,8 @@ func (*falseGateway) Settings(context.Context) (*configdata.Site, error) {
 	return &configdata.Site{Proposed: &configdata.Document{Revision: math.MaxInt64 - 1}}, nil
 }
 
-// TestSignForFalseGateway: an operator signs only users that he has confirmed or named, and none that have his signature
-// already. He signs no revision that ends all further changes.
+// An operator signs only users that they have confirmed or named, and none that they have already signed.
+// They never sign a revision that would block all further changes.
 func TestSignForFalseGateway(t *testing.T) {
 	dir := newScript(t).dir
 	anna, err := operator.Generate("anna")
@@ -83,7 +83,7 @@ func TestSignForFalseGateway(t *testing.T) {
 		"missing":          {"user sign press-8", "", []userlist.Entry{own, other}, nil, `there is no user "press-8"`},
 		"highest revision": {"user sign --yes", "", []userlist.Entry{last}, nil, "revision 18446744073709551614, which is in the future"},
 		"removal":          {"user remove press-3", "", []userlist.Entry{last}, nil, "in the future"},
-		"settings":         {"config set log.level=warn", "", nil, nil, "revision 9223372036854775807, which is in the future"},
+		"site config":      {"config set log.level=warn", "", nil, nil, "revision 9223372036854775807, which is in the future"},
 	} {
 		gateway.users, gateway.got = test.users, map[string]string{}
 		var out, stderr bytes.Buffer

@@ -12,7 +12,7 @@ import (
 // without a clone would differ.
 var version, commit = "0.9.0+dev", ""
 
-const versionHelp = `Version prints the version of this program, its commit if that is known, and the
+const versionHelp = `Version prints the version of this binary, its commit if known, and the
 platform.
 
     $ cistern version

@@ -33,7 +33,7 @@ func busySite() *api.Document {
 	d := &api.Document{
 		Gateway: api.Gateway{Name: names[0], Site: "plant-7", Version: "1.12.3+45.g0123456 (0123456789ab)", Data: "/var/lib/cistern", UptimeSeconds: days},
 		Storage: api.Storage{StoreStats: api.StoreStats{UsedBytes: 23 << 30, MaxBytes: 25 << 30, BytesWritten: 1 << 40, Commits: offset}, FreeBytes: 3 << 30, DailyWriteBudget: 8 << 30,
-			WriteBudgetReason: "so that the card mmcblk0 (30G) lasts 8 years", WriteBudgetThrottled: true},
+			WriteBudgetReason: "so that the disk mmcblk0 (30G) lasts 8 years", WriteBudgetThrottled: true},
 		Uplink: status.Uplink{State: status.UplinkUp, Since: ago, Brokers: []string{"kafka-1.example.com:9092", "kafka-2.example.com:9092"}, Throughput: speed,
 			Kind: "kafka", Mode: "sequence", ModeReason: "the brokers support idempotent producers",
 			Pacing: &status.Pacing{Reason: "outside the hours of the schedule", Until: time.Now().Add(time.Hour), Schedule: []string{"02:00-05:00"}, BytesPerSecond: 64 << 10, Ramping: true, DailyBytes: 10 << 20}},
@@ -53,7 +53,7 @@ func busySite() *api.Document {
 	for i := range 12 {
 		p := api.Partition{InDLQ: 3600, Partition: int32(i + 5), StartOffset: offset, HighWatermark: 2 * offset, EndOffset: 2 * offset, Dropped: 3600, Lost: 3600, LostUnknown: 1, Backlog: mqtt.Backlog}
 		p.PartitionDrain = status.PartitionDrain{Cursor: offset, Target: "plant-7.telemetry/12", Throughput: speed,
-			State: []string{status.DrainConnecting, status.DrainStopped, "", "", ""}[i%5], Reason: fmt.Sprintf("broker %d refuses the records: a long reason that does not fit in a table", i/6)}
+			State: []string{status.DrainConnecting, status.DrainStopped, "", "", ""}[i%5], Reason: fmt.Sprintf("broker %d rejects the records: a long reason that does not fit in a table", i/6)}
 		p.Replication = api.Replication{Role: []string{api.RoleLeader, api.RoleLeader, api.RoleFollower, "", api.RoleLeader}[i%5], Leader: names[i%5], Drainer: names[i%2],
 			Replicas: names, ISR: names[:i%6], MinInsync: 2, UnderReplicated: true, Unclean: 1, Followers: []api.Follower{{Lag: offset}}}
 		p.Flows = []status.FlowStatus{{Kind: drain.Backfill, Position: offset, Lag: offset / 2, State: status.DrainActive}, {Lag: offset / 2, State: status.DrainWaiting}}
@@ -110,7 +110,7 @@ func TestTablesFitTheScreen(t *testing.T) {
 			showCheck(b, colors{}, &segstore.VerifyReport{Segments: 6000, Commits: 12_345_678, Batches: 12_345_678, Records: 123_456_789, Bytes: 23 << 30,
 				Partitions: map[string]segstore.PartitionReport{metadata.ParkedPrefix + "mqtt/12": {First: 12_345_678, Next: 23_456_789, Records: 11_111_111}}})
 		}),
-		"update": text(func(b *strings.Builder) {
+		"upgrade": text(func(b *strings.Builder) {
 			target := &rolling.Target{Name: "gateway-1", Zone: "hall-1", Version: d.Gateway.Version, SkipReason: "does not run from the package", WasEvacuated: true}
 			showUpgradePlan(b, &rolling.Site{Targets: []*rolling.Target{target}})
 		}),
@@ -154,8 +154,8 @@ func TestHelpFitsTheScreen(t *testing.T) {
 
 func TestWrapKeepsCommandsWhole(t *testing.T) {
 	const command = "kafka-acls.sh --bootstrap-server 10.0.0.9:9092 --add --allow-principal User:plant-7 --operation Write --topic mqtt"
-	got := wrap("mqtt/0: the centre does not allow it: "+command, 40)
-	if want := []string{"mqtt/0: the centre does not allow it:", command}; strings.Join(got, "|") != strings.Join(want, "|") {
+	got := wrap("mqtt/0: the server does not allow it: "+command, 40)
+	if want := []string{"mqtt/0: the server does not allow it:", command}; strings.Join(got, "|") != strings.Join(want, "|") {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	got = wrap("a: "+command+"; b: this "+command, 40)

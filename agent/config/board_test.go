@@ -37,11 +37,11 @@ led = { chip = "gpiochip0", line = 17 }
 
 func TestBoardErrors(t *testing.T) {
 	checkErrors(t, map[string]wrong{
-		"no chip":         {"[board.button]\nline = 2", "f:1:8: board.button: chip is missing (`cistern board` shows what there is)"},
+		"no chip":         {"[board.button]\nline = 2", "f:1:8: board.button: chip is missing (`cistern board` lists the available hardware)"},
 		"no line":         {"[board.power_fail]\nchip = 'gpiochip0'", `f:2:1: board.power_fail.chip: names a chip, but line is missing`},
-		"active":          {"[board.button]\nchip = 'c'\nline = 1\nactive = 0", `f:4:1: board.button.active: is 0; allowed are "low", "high" (for example active = "low")`},
+		"active":          {"[board.button]\nchip = 'c'\nline = 1\nactive = 0", `f:4:1: board.button.active: is 0; allowed values are "low", "high" (for example active = "low")`},
 		"two LEDs":        {"[board.led]\nname = 'ACT'\nchip = 'c'\nline = 1", `f:2:1: board.led.name: can't be used together with chip and line`},
-		"machine key":     {"[machine]\nhostnam = 'x'", `f:2:1: machine.hostnam: unknown key (did you mean "hostname"?)`},
+		"machine option":  {"[machine]\nhostnam = 'x'", `f:2:1: machine.hostnam: unknown option (did you mean "hostname"?)`},
 		"machine address": {"[machine]\naddress = '10.0.0.5'", `f:2:1: machine.address: has "10.0.0.5"; must be "dhcp", or`},
 		"machine router":  {"[machine]\nrouter = '10.0.0.1'", `f:2:1: machine.router: has "10.0.0.1"; is only allowed with a static address`},
 		"machine type":    {"[machine]\nhostname = 5", `f:2:1: machine.hostname: is 5; must look like hostname = "..."`},

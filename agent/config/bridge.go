@@ -14,16 +14,18 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// LocalStream has the messages that a bridge does not send upstream. It is declared with drain = false if it is needed.
+// LocalStream holds the messages that a bridge does not send upstream. It is declared on demand, with drain =
+// false.
 const LocalStream = "local"
 
-// qosOfTable is the QoS of a rule that has none, until validateTopics has replaced it.
+// qosOfTable marks a rule without a QoS. validateTopics replaces it with the QoS of the enclosing table.
 const qosOfTable = -1
 
 // IsBridge reports whether the uplink sends only the topics that its rules name, as a Mosquitto bridge does.
 func (m *MQTTUplink) IsBridge() bool { return m.URL != "" && len(m.Topics) > 0 }
 
-// Rules returns the rules of a bridge, with Prefix in their remote prefixes, or nil if the uplink is no bridge.
+// Rules returns the bridge's rules with Prefix prepended to their remote prefixes, or nil if the uplink is
+// not a bridge.
 func (m *MQTTUplink) Rules() (all topicmap.Rules) {
 	for _, r := range m.Topics {
 		r.RemotePrefix = m.Prefix + r.RemotePrefix
@@ -32,16 +34,18 @@ func (m *MQTTUplink) Rules() (all topicmap.Rules) {
 	return all
 }
 
-// bridgeWindow is the number of inbound messages of a bridge that may wait for a commit: the default of a source.
+// bridgeWindow is how many inbound bridge messages may be waiting for a commit. It matches the default for a
+// source.
 const bridgeWindow = 1000
 
-// Inbound returns the side of a bridge that reads, as a source.
+// Inbound returns the inbound half of a bridge as a source config.
 func (m *MQTTUplink) Inbound() source.Config {
 	return source.Config{URL: m.URL, ClientID: m.ClientID, User: m.User, PasswordFile: m.PasswordFile, TLS: m.TLS, ALPN: m.ALPN,
 		Topics: m.Rules(), Window: bridgeWindow, CleanSession: m.CleanSession}
 }
 
-// StaleFilters returns the filters at the broker from which a bridge unsubscribes: those of rules that only send, but may once have been "both".
+// StaleFilters returns the remote filters that a bridge unsubscribes from. They belong to outbound-only rules
+// whose direction may once have been "both".
 func (m *MQTTUplink) StaleFilters() (filters []string) {
 	if !m.Unsubscribe {
 		return nil
@@ -57,7 +61,7 @@ func (m *MQTTUplink) StaleFilters() (filters []string) {
 	return filters
 }
 
-// validateTopics checks the rules of a table, and gives them their default direction and QoS.
+// validateTopics checks the topic rules in table and fills in their default direction and QoS.
 func (d *document) validateTopics(table string, rules topicmap.Rules, direction string, qos byte) {
 	d.require(len(rules) <= source.MaxTopics, table+".topics", "", "has %d entries; at most %d are allowed", len(rules), source.MaxTopics)
 	for i := range rules {
@@ -74,7 +78,7 @@ func (d *document) validateTopics(table string, rules topicmap.Rules, direction 
 	}
 }
 
-// RuleProblem returns why the gateway can't use a rule, and a hint. problem is "" if it can.
+// RuleProblem describes why the gateway cannot use r and suggests a fix. problem is empty if r is valid.
 func RuleProblem(r topicmap.Rule) (problem, hint string) {
 	local, remote := r.LocalFilter(), r.RemoteFilter()
 	for _, prefix := range []string{r.LocalPrefix, r.RemotePrefix} {
@@ -87,23 +91,23 @@ func RuleProblem(r topicmap.Rule) (problem, hint string) {
 	}
 	for _, filter := range []string{local, remote} {
 		if !packet.ValidFilter(filter) {
-			return fmt.Sprintf("%q is not a topic filter: + matches one level, # all remaining levels, and nothing else may be in that level", filter), ""
+			return fmt.Sprintf("%q is not a topic filter: + (one level) and # (all remaining levels) must each occupy a whole level", filter), ""
 		}
 	}
 	switch {
 	case strings.HasPrefix(remote, packet.SharedPrefix):
-		return fmt.Sprintf("%q is a shared subscription, with which messages stay at the broker in the session of a stopped gateway", remote), "let one gateway read the broker"
+		return fmt.Sprintf("%q is a shared subscription, which would leave messages on the broker in a stopped gateway's session", remote), "let one gateway read the broker"
 	case strings.HasPrefix(local, "$"):
 		return fmt.Sprintf("%q begins with $ on site, and such topics are never stored", local), `give them another name on site, as in { filter = "#", local_prefix = "aws/", remote_prefix = "$aws/" }`
 	}
 	return "", ""
 }
 
-// validateFallbacks checks that no other address of a broker is less protected than its first.
+// validateFallbacks checks that a broker's fallback URLs use the same transport security as its primary URL.
 func (d *document) validateFallbacks(table string, urls []string, t certs.Client) {
 	for _, text := range urls {
 		encrypted := d.validateURL(table+".fallback_urls", text, "mqtt://host:1883", "mqtts://host:8883")
-		d.require(encrypted == t.Enabled, table+".fallback_urls", "", "has %q, whose scheme is not that of url", text)
+		d.require(encrypted == t.Enabled, table+".fallback_urls", "", "contains %q, whose scheme differs from the scheme of url", text)
 	}
 }
 
@@ -143,8 +147,9 @@ func (d *document) validateBridge(c *Config) {
 	d.addBridgeRoutes(c)
 }
 
-// addBridgeRoutes keeps the topics that a bridge does not send out of the drained streams. Behind the configured routes it adds one to the
-// default stream for each outbound rule, and one to LocalStream for all other topics.
+// addBridgeRoutes keeps topics that a bridge does not send out of the drained streams. After the configured
+// routes it appends a route to the default stream for each outbound rule, then a catch-all route to
+// LocalStream.
 func (d *document) addBridgeRoutes(c *Config) {
 	outbound := c.Uplink.MQTT.Topics.Outbound()
 	isBridged := func(filter string) bool {
@@ -164,7 +169,7 @@ func (d *document) addBridgeRoutes(c *Config) {
 	for i, r := range c.MQTT.Routes {
 		d.require(!drains(r.Stream) || isBridged(r.Filter), fmt.Sprintf("mqtt.route[%d].filter", i),
 			"add a rule for it to topics in [uplink.mqtt], or use a stream with drain = false",
-			"is %q, which leads to the drained stream %q, but the bridge does not send all these topics", r.Filter, r.Stream)
+			"is %q, which routes to the drained stream %q, but the bridge does not send all these topics", r.Filter, r.Stream)
 	}
 	add := func(filter, stream string) {
 		if !slices.ContainsFunc(c.MQTT.Routes, func(r record.Route) bool { return topicmap.Covers(r.Filter, filter) }) {
@@ -189,7 +194,7 @@ func (d *document) addBridgeRoutes(c *Config) {
 			return
 		}
 		d.require(c.Streams[i].Drains() == drained, fmt.Sprintf("stream[%d].drain", i), fmt.Sprintf("set drain = %t, or rename this stream", drained),
-			"is %t, but with topics in [uplink.mqtt], the stream %q has the messages that %s", !drained, name, role)
+			"is %t, but with topics in [uplink.mqtt], the stream %q holds the messages that %s", !drained, name, role)
 	}
 	declare(metadata.DefaultStream, true, "the bridge sends")
 	if needsLocal {

@@ -9,16 +9,17 @@ import (
 	"strings"
 )
 
-// Files and folders of the Debian package.
+// Paths used by the Debian package.
 const (
 	PackageDir  = "/etc/cistern"
 	PackageData = "/var/lib/cistern"
-	// MainFile is the usual name of a configuration, and OverlayFile that of its overlay.
+	// MainFile and OverlayFile are the standard names of the local config and its overlay.
 	MainFile    = "cistern.toml"
 	OverlayFile = "gateway.toml"
 )
 
-// DefaultOverlay returns the path of gateway.toml beside file. It returns "" if that does not exist, or file is not a cistern.toml.
+// DefaultOverlay returns the path of the gateway.toml next to file. It returns "" if there is none or if file
+// is not named cistern.toml.
 func DefaultOverlay(file string) string {
 	overlay := filepath.Join(filepath.Dir(file), OverlayFile)
 	if _, err := os.Lstat(overlay); err != nil || filepath.Base(file) != MainFile {
@@ -27,8 +28,9 @@ func DefaultOverlay(file string) string {
 	return overlay
 }
 
-// LoadForCard is Load for a folder whose MainFile and overlay will be in PackageDir of a gateway. It returns the files that
-// the gateway needs: their paths on this computer, by their names there.
+// LoadForCard is like Load for a directory whose MainFile and overlay will be installed in PackageDir on a
+// gateway's SD card. It also returns the files that the gateway needs, as a map from their names on the
+// gateway to their paths on this host.
 func LoadForCard(dir, overlay string) (Config, map[string]string, error) {
 	file := filepath.Join(dir, MainFile)
 	inputs, err := readInputs(file, overlay)
@@ -40,7 +42,7 @@ func LoadForCard(dir, overlay string) (Config, map[string]string, error) {
 		return c, nil, d.err()
 	}
 	d.require(!d.isSet("gateway.data") || strings.HasPrefix(path.Clean(c.Gateway.Data)+"/", PackageData+"/"), "gateway.data",
-		"remove this key; to use a USB disk, mount it there", "is %q, but the service can only write to %s", c.Gateway.Data, PackageData)
+		"remove this option; to use a USB disk, mount it there", "is %q, but the service can only write to %s", c.Gateway.Data, PackageData)
 	files := map[string]string{MainFile: file}
 	if overlay != "" {
 		files[OverlayFile] = overlay
@@ -48,10 +50,10 @@ func LoadForCard(dir, overlay string) (Config, map[string]string, error) {
 	for _, f := range c.files() {
 		name := strings.TrimPrefix(path.Clean(*f.path), PackageDir+"/")
 		if !fs.ValidPath(name) {
-			d.fail(f.key, "put the file into "+dir+", and name it without a folder", "is %q, which would not be on the card", *f.path)
+			d.fail(f.key, "put the file into "+dir+", and name it without a directory", "is %q, which would not be on the SD card", *f.path)
 			continue
 		}
-		// A file of one gateway, like its certificate, may lie beside its overlay.
+		// A per-gateway file, such as a certificate, may be stored next to the overlay.
 		*f.path = filepath.Join(filepath.Dir(d.at[f.key].file), name)
 		if _, err := os.Stat(*f.path); err != nil {
 			*f.path = filepath.Join(dir, name)
@@ -65,10 +67,10 @@ func LoadForCard(dir, overlay string) (Config, map[string]string, error) {
 	return c, files, d.err()
 }
 
-// LoadStaged is Load for the MainFile of a folder and its overlay, as if the files in staged were copied into that folder. Keys that
-// name such a file get its path in staged.
+// LoadStaged is like Load for the MainFile and overlay in dir, but behaves as if the files in staged had been
+// copied into dir. Options that name a staged file are set to its path in staged.
 //
-// site is the file with the stored site config, or "" for the local config alone.
+// site is the path of the stored site config, or "" to load only the local config.
 func LoadStaged(dir, staged, site string) (Config, error) {
 	current := func(path string) string {
 		name, err := filepath.Rel(dir, path)

@@ -8,14 +8,14 @@ import (
 	"strings"
 )
 
-// values returns all values by the paths of their keys, such as stream[1].commit_window.
+// values returns every option's value, keyed by a path such as stream[1].commit_window.
 func (c *Config) values() map[string]reflect.Value {
 	all := map[string]reflect.Value{}
 	collect(all, "", reflect.ValueOf(c).Elem())
 	return all
 }
 
-// collect adds the values in v, which is at path, to all.
+// collect adds the values in v, whose option path is path, to all.
 func collect(all map[string]reflect.Value, path string, v reflect.Value) {
 	switch {
 	case v.Kind() == reflect.Struct:
@@ -40,8 +40,9 @@ func collect(all map[string]reflect.Value, path string, v reflect.Value) {
 	}
 }
 
-// Changes returns the keys that differ between c and next, sorted. A change of a file counts as well, if
-// it is read at the start only, or is a password or an authority of [uplink]. Both have to come from Load.
+// Changes returns the sorted options that differ between c and next, both of which must come from Load. An
+// option also counts as changed if the file it names was modified, provided that the file is only read at
+// startup or is a password or CA file of [uplink].
 func (c *Config) Changes(next *Config) (keys []string) {
 	before, after := c.values(), next.values()
 	all := maps.Clone(before)
@@ -49,7 +50,7 @@ func (c *Config) Changes(next *Config) (keys []string) {
 	for key := range all {
 		was, is := before[key], after[key]
 		switch {
-		case !was.IsValid() || !is.IsValid(): // an entry of a list was added or removed
+		case !was.IsValid() || !is.IsValid(): // a list entry was added or removed
 			keys = append(keys, key[:strings.LastIndexByte(key, ']')+1])
 		case !reflect.DeepEqual(was.Interface(), is.Interface()) || c.stamps[key] != next.stamps[key]:
 			keys = append(keys, key)
@@ -59,8 +60,8 @@ func (c *Config) Changes(next *Config) (keys []string) {
 	return slices.Compact(keys)
 }
 
-// IsReadAgain reports whether a key names the same file of [uplink] in c and next. The running gateway uses its new
-// content.
+// IsReadAgain reports whether key names the same [uplink] file in c and next. A running gateway picks up
+// changes to such a file.
 func (c *Config) IsReadAgain(key string, next *Config) bool {
 	return strings.HasPrefix(key, "uplink.") && IsFileKey(key) && c.values()[key].Equal(next.values()[key])
 }

@@ -50,10 +50,10 @@ key_file = "cert.key"
 		"a default":         {"[storage]", "[log]\nlevel = 'info'\n[storage]", ""},
 		"the same size":     {"1GiB", "1024MiB", ""},
 		"a value":           {"1GiB", "2GiB", "storage.max_bytes"},
-		"a removed key":     {`max_bytes = "1GiB"`, "", "storage.max_bytes"},
+		"a removed option":  {`max_bytes = "1GiB"`, "", "storage.max_bytes"},
 		"a value in a list": {"1884", "1885", "mqtt.listener[0].address"},
 		"a list":            {`["a:9092"]`, `["a:9092", "b:9092"]`, "uplink.kafka.brokers"},
-		"two keys":          {`name = "g"`, "name = 'h'\nsite = 's'", "gateway.name gateway.site"},
+		"two options":       {`name = "g"`, "name = 'h'\nsite = 's'", "gateway.name gateway.site"},
 		"a stream":          {`name = "mqtt"`, "name = 'mqtt'\npartitions = 3", "stream[0].partitions"},
 		"another file":      {"ca.pem", "other.pem", "uplink.kafka.tls.ca_file"},
 	} {
@@ -71,6 +71,6 @@ key_file = "cert.key"
 	}
 	const key = "uplink.kafka.tls.ca_file"
 	if !first.IsReadAgain(key, load(text)) || first.IsReadAgain(key, load(strings.Replace(text, "ca.pem", "other.pem", 1))) {
-		t.Error("want that the same file is read again, and that another one needs a restart")
+		t.Error("want the same file to be reloaded and a different file to need a restart")
 	}
 }

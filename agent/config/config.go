@@ -15,7 +15,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Config is the configuration of a gateway. sample.toml documents its keys.
+// Config is a gateway's configuration. The options are documented in sample.toml.
 type Config struct {
 	Gateway  Gateway                 `toml:"gateway"`
 	Site     Site                    `toml:"site"`
@@ -32,7 +32,7 @@ type Config struct {
 
 	Internal Internal `toml:"internal"`
 
-	stamps  map[string]string // size and time of the files, by key; see namedFile.isStamped
+	stamps  map[string]string // file size and mtime by option; see namedFile.isStamped
 	from    Sources
 	layers  *Layers
 	ignored []string // see Ignored
@@ -43,30 +43,30 @@ type Config struct {
 // Sources returns the local config that c was loaded from.
 func (c *Config) Sources() Sources { return c.from }
 
-// Gateway has the names of the gateway and its site, and its data folder.
+// Gateway holds the gateway's name, its site's name and its data directory.
 type Gateway struct {
 	Name string `toml:"name"` // "" for the host name
 	Site string `toml:"site"`
 	Data string `toml:"data"`
 }
 
-// Storage has the limits of the journal on flash.
+// Storage limits the journal's disk usage.
 type Storage struct {
 	MaxBytes         int64 `toml:"max_bytes"`
 	DailyWriteBudget int64 `toml:"daily_write_budget"` // in bytes; 0 for no budget, or BudgetAuto
 }
 
 // BudgetAuto is daily_write_budget = "auto": the budget depends on the disk.
-const BudgetAuto = int64(metadata.WindowAuto) // a word has one value for all keys
+const BudgetAuto = int64(metadata.WindowAuto) // a keyword has the same value in every option
 
-// MinSegments is the number of segments that one lane needs: one that is written, the next one, and
-// two for stored records.
+// MinSegments is the number of segments a lane needs: the active one, the next one, and two for stored
+// records.
 const MinSegments = 4
 
-// MQTT configures the MQTT server, the routes of its messages, and external brokers.
+// MQTT configures the MQTT server, message routing and external brokers.
 type MQTT struct {
 	mqtt.Limits
-	PasswordFile   string          `toml:"password_file"` // users of all listeners, also that of [kafka]; "" for none
+	PasswordFile   string          `toml:"password_file"` // users for all listeners, including [kafka]; "" for none
 	ACLFile        string          `toml:"acl_file"`      // "" if every client may use every topic
 	UserAsClientID bool            `toml:"user_as_client_id"`
 	QueueQoS0      bool            `toml:"queue_qos0"`
@@ -84,7 +84,7 @@ func (m *MQTT) Addresses() (all []string) {
 	return all
 }
 
-// ACLFiles returns the ACL files of [mqtt] and of the listeners, each once.
+// ACLFiles returns the distinct ACL files of [mqtt] and its listeners.
 func (m *MQTT) ACLFiles() []string {
 	all := []string{m.ACLFile}
 	for _, l := range m.Listeners {
@@ -94,23 +94,23 @@ func (m *MQTT) ACLFiles() []string {
 	return slices.DeleteFunc(slices.Compact(all), func(path string) bool { return path == "" })
 }
 
-// Status has the addresses of the status server, and the interval of reports to the centre.
+// Status configures the status server's addresses and how often reports are sent upstream.
 type Status struct {
-	Socket string        `toml:"socket"` // "" for cistern.sock in the data folder
+	Socket string        `toml:"socket"` // "" for cistern.sock in the data directory
 	HTTP   string        `toml:"http"`   // "" for none
-	Hosts  []string      `toml:"hosts"`  // further names of HTTP
+	Hosts  []string      `toml:"hosts"`  // additional host names for the HTTP server
 	Report time.Duration `toml:"report"` // 0: no reports
 	basicauth.Files
 }
 
-// Log has the level and the format of the log.
+// Log configures the log level and format.
 type Log struct {
 	Level  string `toml:"level"`
 	Format string `toml:"format"`
 }
 
-// Stream returns the configuration of a stream, and whether it is declared. The audit log counts as declared, although it is only
-// created with its first record.
+// Stream returns the named stream's configuration and whether it is declared. The audit log always counts as
+// declared, although it is not created until its first record is written.
 func (c *Config) Stream(name string) (metadata.StreamConfig, bool) {
 	for _, s := range c.Streams {
 		if s.Name == name {
@@ -123,8 +123,8 @@ func (c *Config) Stream(name string) (metadata.StreamConfig, bool) {
 	return metadata.StreamConfig{}, false
 }
 
-// FirstTarget returns metadata.FirstTarget for a new stream. If the site has the default name, it uses the name of this
-// gateway: otherwise all such sites would share one partition at the centre.
+// FirstTarget returns metadata.FirstTarget for a new stream. If the site has the default name, the gateway's
+// name is used instead, because otherwise all unnamed sites would write to the same upstream partition.
 func (c *Config) FirstTarget(s *metadata.StreamConfig) int64 {
 	name := c.Gateway.Site
 	if !c.HasSiteName() {
@@ -133,5 +133,5 @@ func (c *Config) FirstTarget(s *metadata.StreamConfig) int64 {
 	return metadata.FirstTarget(name, s.Partitions)
 }
 
-// ErrPartitionsFixed is the error for a change of the number of a stream's partitions.
+// ErrPartitionsFixed is returned on an attempt to change a stream's partition count.
 var ErrPartitionsFixed = errors.New("the number of partitions can't be changed: the order of a device's records would break")

@@ -17,7 +17,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Removing the # from the lines of the sample changes nothing.
+// Uncommenting the options in the sample changes nothing.
 func TestSampleHasTheDefaults(t *testing.T) {
 	single := regexp.MustCompile(`(?m)^# `)
 	uncommented := single.ReplaceAllString(Sample, "")
@@ -33,7 +33,7 @@ func TestSampleHasTheDefaults(t *testing.T) {
 	}
 }
 
-// The short sample has the 20 keys of a usual site, and fits two screens.
+// The short sample lists the 20 options of a typical site and fits on two screens.
 func TestShortSample(t *testing.T) {
 	const usualSite = `
 gateway = { name = "gateway-1", site = "plant-7", data = "/var/lib/cistern" }
@@ -57,7 +57,7 @@ sasl = { mechanism = "PLAIN", user = "plant-7", password_file = "password" }
 	_, d := read(uncommented)
 	await.NoError(t, d.err())
 	if keys := regexp.MustCompile(`(?m)^\w+ = `).FindAll(uncommented.text, -1); len(keys) != 20 {
-		t.Errorf("got %d keys, want 20: %q", len(keys), keys)
+		t.Errorf("got %d options, want 20: %q", len(keys), keys)
 	}
 	_, site := read(input{"site", []byte(usualSite)})
 	await.NoError(t, site.err())
@@ -85,13 +85,13 @@ func TestSampleHasEveryKey(t *testing.T) {
 		table, key := split(path)
 		known := slices.ContainsFunc(keysOf(table), func(k declaration) bool { return k.key == key })
 		known = known || table == "uplink.kafka.tls" && (key == "skip_hostname_check" || key == "min_version")                          // only for MQTT brokers
-		if !known && !strings.HasSuffix(path, "mqtt.tls.enabled") && path != "mqtt.source[0].tls.enabled" && path != "board.led.pull" { // the URL sets enabled; an output has no pull
+		if !known && !strings.HasSuffix(path, "mqtt.tls.enabled") && path != "mqtt.source[0].tls.enabled" && path != "board.led.pull" { // the URL sets enabled; an output has no pull resistor
 			t.Errorf("the sample lacks %s", path)
 		}
 	}
 }
 
-// The limits in the sample are those of the packages that use the values.
+// The limits in the sample match the limits of the packages that use the values.
 func TestLimitsInSample(t *testing.T) {
 	for _, test := range []struct {
 		table, key string
@@ -107,7 +107,7 @@ func TestLimitsInSample(t *testing.T) {
 		for value, allowed := range map[int64]bool{test.low: true, test.high: true, test.low - 1: false, test.high + 1: false} {
 			text := fmt.Sprintf("[%s]\n%s = %v", test.table, test.key, value)
 			_, err := Parse("f", []byte(text))
-			if rejected := err != nil && strings.Contains(err.Error(), "; allowed are"); rejected == allowed {
+			if rejected := err != nil && strings.Contains(err.Error(), "; allowed values are"); rejected == allowed {
 				t.Errorf("%s: got %v, want allowed: %t", text, err, allowed)
 			}
 		}
@@ -215,7 +215,7 @@ func TestDefaultRoute(t *testing.T) {
 	}
 }
 
-// wrong is a configuration with an error, and a part of that error's text.
+// wrong is an invalid configuration and a substring of the expected error.
 type wrong struct{ text, want string }
 
 func checkErrors(t *testing.T, tests map[string]wrong) {
@@ -230,24 +230,24 @@ func checkErrors(t *testing.T, tests map[string]wrong) {
 func TestErrors(t *testing.T) {
 	checkErrors(t, map[string]wrong{
 		"syntax":              {"[log]\nlevel = debug", `f:2:9: `},
-		"unknown section":     {"[storge]", `f:1:2: storge: unknown key (did you mean "storage"?)`},
-		"unknown key":         {"[storage]\nmax_byte = 4", `f:2:1: storage.max_byte: unknown key (did you mean "max_bytes"?)`},
-		"swapped letters":     {"log.lvele = 'info'", `f:1:5: log.lvele: unknown key (did you mean "level"?)`},
-		"nothing like it":     {"[log]\nbanana = 1", `f:2:1: log.banana: unknown key (known here: level, format)`},
-		"no hint at internal": {"[log]\nramp_up = true", `log.ramp_up: unknown key (known here: level, format)`},
+		"unknown section":     {"[storge]", `f:1:2: storge: unknown option (did you mean "storage"?)`},
+		"unknown option":      {"[storage]\nmax_byte = 4", `f:2:1: storage.max_byte: unknown option (did you mean "max_bytes"?)`},
+		"swapped letters":     {"log.lvele = 'info'", `f:1:5: log.lvele: unknown option (did you mean "level"?)`},
+		"nothing like it":     {"[log]\nbanana = 1", `f:2:1: log.banana: unknown option (valid options: level, format)`},
+		"no hint at internal": {"[log]\nramp_up = true", `log.ramp_up: unknown option (valid options: level, format)`},
 		"wrong type":          {"[gateway]\nname = 4", `f:2:1: gateway.name: is 4; must look like name = "..."`},
-		"wrong word":          {"[log]\nlevel = 'INFO'", `f:2:1: log.level: is "INFO"; allowed are "debug", "info", "warn", "error" (did you mean "info"?)`},
-		"range":               {"[[stream]]\nname = 'a'\npartitions = 0", `f:3:1: stream[0].partitions: is 0; allowed are 1 to 1024`},
+		"wrong word":          {"[log]\nlevel = 'INFO'", `f:2:1: log.level: is "INFO"; allowed values are "debug", "info", "warn", "error" (did you mean "info"?)`},
+		"range":               {"[[stream]]\nname = 'a'\npartitions = 0", `f:3:1: stream[0].partitions: is 0; allowed values are 1 to 1024`},
 		"range in the 2nd":    {"[[stream]]\nname = 'a'\n[[stream]]\nname = 'b'\n  partitions = 1025", `f:5:3: stream[1].partitions: is 1025`},
-		"float":               {"[[stream]]\nname = 'a'\npartitions = 1.5", `f:3:1: stream[0].partitions: is 1.5; allowed are 1 to 1024 (for example partitions = 1)`},
-		"size range":          {"mqtt.max_packet_bytes = '4MiB'", `f:1:6: mqtt.max_packet_bytes: is "4MiB"; allowed are 128B to 3MB`},
-		"negative size":       {"storage.max_bytes = -1", `allowed are 0 to 1024TiB`},
-		"shared source":       {"[[mqtt.source]]\nurl='mqtt://h:1883'\nclient_id='c'\ntopics=['$share/a/#']", `"$share/a/#" is a shared subscription, with which messages stay at the broker`},
+		"float":               {"[[stream]]\nname = 'a'\npartitions = 1.5", `f:3:1: stream[0].partitions: is 1.5; allowed values are 1 to 1024 (for example partitions = 1)`},
+		"size range":          {"mqtt.max_packet_bytes = '4MiB'", `f:1:6: mqtt.max_packet_bytes: is "4MiB"; allowed values are 128B to 3MB`},
+		"negative size":       {"storage.max_bytes = -1", `allowed values are 0 to 1024TiB`},
+		"shared source":       {"[[mqtt.source]]\nurl='mqtt://h:1883'\nclient_id='c'\ntopics=['$share/a/#']", `"$share/a/#" is a shared subscription, which would leave messages on the broker`},
 		"no size":             {"storage.max_bytes = 'lots'", `"lots" is not a size; sizes look like`},
-		"too few segments":    {"storage.max_bytes = '5MiB'", `is 5.0M; the journal needs 8.0M at least`},
+		"too few segments":    {"storage.max_bytes = '5MiB'", `is 5.0M; the journal needs at least 8.0M`},
 		"no duration":         {"[[stream]]\nname = 'a'\nretention = '7 days'", `f:3:1: stream[0].retention: "7 days" is not a duration`},
-		"acks":                {"[[stream]]\nname = 'a'\nacks = 2", `f:3:1: stream[0].acks: is 2; allowed are "all", 1, 0`},
-		"window":              {"[[stream]]\nname = 'a'\ncommit_window = '2m'", `is "2m"; allowed are "auto", 0s to 1m`},
+		"acks":                {"[[stream]]\nname = 'a'\nacks = 2", `f:3:1: stream[0].acks: is 2; allowed values are "all", 1, 0`},
+		"window":              {"[[stream]]\nname = 'a'\ncommit_window = '2m'", `is "2m"; allowed values are "auto", 0s to 1m`},
 		"no stream name":      {"\n[[stream]]\nacks = 1", `f:2:3: stream[0]: name is missing (for example name = "mqtt")`},
 		"bad stream name":     {"[[stream]]\nname = 'a/b'", `only A-Z a-z 0-9 . _ - are`},
 		"twice":               {"[[stream]]\nname = 'a'\n[[stream]]\nname = 'a'", `f:4:1: stream[1].name: "a" was declared above`},
@@ -275,12 +275,12 @@ func TestDownlinkErrors(t *testing.T) {
 	checkErrors(t, map[string]wrong{
 		"no upstream":        {named + down, `f:4:1: downlink.topic: needs a Kafka cluster`},
 		"MQTT upstream":      {named + "[uplink.mqtt]\nurl = 'mqtt://h'\n" + down, `needs Kafka as the upstream`},
-		"no site name":       {kafka + down, `gateway.site: is "default", like that of every site without a name`},
-		"receipts' topic":    {upstream + "[downlink]\ntopic = 'cistern-receipts.{site}'", `named like the topics of reports or of delivery receipts`},
+		"no site name":       {kafka + down, `gateway.site: is "default", the name of every unnamed site`},
+		"receipts' topic":    {upstream + "[downlink]\ntopic = 'cistern-receipts.{site}'", `named like a status report or delivery receipt topic`},
 		"no topic":           {upstream + "[downlink]\nallow = ['#']", `downlink.allow: has no effect without the Kafka topic`},
-		"bad topic":          {upstream + "[downlink]\ntopic = 'o/{site}'", `"o/plant-7" is no name of a Kafka topic`},
-		"stream of commands": {upstream + down + "[[stream]]\nname = 'commands.plant-9'", `"commands.plant-9", which is named like those of commands`},
-		"stream of receipts": {kafka + "[[stream]]\nname = 'cistern-receipts.plant-9'", `named like those of delivery receipts`},
+		"bad topic":          {upstream + "[downlink]\ntopic = 'o/{site}'", `"o/plant-7" is not a valid Kafka topic name`},
+		"stream of commands": {upstream + down + "[[stream]]\nname = 'commands.plant-9'", `"commands.plant-9", which is named like a command topic`},
+		"stream of receipts": {kafka + "[[stream]]\nname = 'cistern-receipts.plant-9'", `named like a delivery receipt topic`},
 		"bad filter":         {upstream + "[downlink]\ntopic = 'o'\nallow = ['a#']", `"a#" is not a topic filter`},
 		"partitions":         {upstream + "[downlink]\ntopic = 'o'\n[[stream]]\nname = 'cistern-orders'\npartitions = 2", `have one partition`},
 		"route":              {"[[stream]]\nname = 'cistern-orders'\n[[mqtt.route]]\nfilter = '#'\nstream = 'cistern-orders'", `only [downlink] writes to this stream`},
@@ -293,7 +293,7 @@ func TestByteOrderMarkIsIgnored(t *testing.T) {
 	}
 }
 
-// Errors about unknown keys come first, since they may be the reason of the others.
+// Errors about unknown options come first, since they may be the cause of the others.
 func TestErrorsInOrder(t *testing.T) {
 	_, err := Parse("f", []byte("[log]\nlevel = 1\nformt = 'x'\n[gateway]\nnam = 1"))
 	var all configdata.Errors

@@ -1,28 +1,30 @@
-// Package config reads and checks the configuration of a gateway, a TOML file. Begin reading with
-// [Sources.Effective] and the type [Config].
+// Package config reads and validates a gateway's TOML configuration. Start with [Sources.Effective] and
+// [Config].
 //
-// A configuration has layers, each of which overrides those before it: the defaults, the local file, its overlay, and the site
-// config (package settings). One function computes the result, for the gateway and for all commands: document.read. [Layers]
-// lets a command on another machine repeat that, to show the origin of each value or the effect of a change.
+// A configuration is built from layers, each overriding the previous ones: the defaults, the local file, its
+// overlay, and the site config (package siteconfig). The gateway and all commands compute the result with the
+// same function, document.read. [Layers] lets a command on another host repeat the computation to show where
+// each value comes from or what a change would do.
 //
-// Every key has a default, so a gateway also works without a file: it accepts MQTT clients on the
-// loopback address, stores its data in ./cistern-data, and has no uplink.
+// Every option has a default, so a gateway also runs without a file: it accepts MQTT clients on the loopback
+// address, stores its data in ./cistern-data, and has no uplink.
 //
-// The file sample.toml, which `cistern config --all` prints, declares the keys: each with its meaning,
-// its default and the allowed values. This package reads the defaults and the allowed values from there.
-// [ShortSample] is an extract with the usual keys.
+// Options are declared in sample.toml, which `cistern config --all` prints. It gives each option's meaning,
+// default and allowed values, and this package reads the defaults and allowed values from it. [ShortSample]
+// is an excerpt with the common options.
 //
-// A new key needs a line in sample.toml, and a field with the key as its tag: in config.go, site.go or
-// uplink.go, or in the struct of the package that uses it, such as mqtt.Limits. A rule for several keys
-// goes into validate.go. A key that the site config must not have gets its [Scope] in sample.toml.
+// To add an option, add a line to sample.toml and a struct field tagged with the option's name, either in
+// config.go, site.go or uplink.go, or in the package that uses it (see mqtt.Limits). Constraints that span
+// several options go in validate.go. If the site config must not set the option, declare its [Scope] in
+// sample.toml.
 //
-// A key needs a reason why an operator knows its value better than the gateway. Values that only tests
-// change are in [Internal].
+// Only add an option if an operator can choose its value better than the gateway can. Values that only tests
+// change belong in [Internal].
 //
-// Reading is strict. An unknown key, a wrong type and a value out of range are errors. An [Error] has
-// the file, line, column and key, and the allowed values or a similar key. All errors of a file are
-// returned together.
+// Parsing is strict: unknown options, wrong types and out-of-range values are errors. Each [configdata.Error]
+// gives the file, line, column and option, along with the allowed values or a similarly named option. All
+// errors in a file are reported together.
 //
-// Secrets are not in the configuration, but in files of their own. Only their owner may be able to
-// read them, which is checked.
+// Secrets are kept in separate files, never in the configuration. Loading checks that only their owner can
+// read them.
 package config

@@ -12,7 +12,7 @@ import (
 
 var tomlBlock = regexp.MustCompile("(?s)```toml\n(.*?)```")
 
-// The configurations in README.md and docs have no errors.
+// The example configurations in README.md and docs are valid.
 func TestConfigurationsInDocs(t *testing.T) {
 	root := filepath.Join("..", "..")
 	pages, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
@@ -25,7 +25,7 @@ func TestConfigurationsInDocs(t *testing.T) {
 			found++
 			line := 1 + strings.Count(string(text[:m[2]]), "\n")
 			inputs := []input{{filepath.Base(page), text[m[2]:m[3]]}}
-			if strings.Contains(string(inputs[0].text), "[machine]") { // an overlay: it needs the file of a site
+			if strings.Contains(string(inputs[0].text), "[machine]") { // an overlay needs a site's main file
 				inputs = append([]input{{"site", []byte("[site]\nkey_file = 'site.key'")}}, inputs...)
 			}
 			_, d := read(inputs...)
@@ -39,7 +39,7 @@ func TestConfigurationsInDocs(t *testing.T) {
 	}
 }
 
-// Each service in the guide has a complete configuration, with TLS, and with topics of the site's own.
+// Each service in the guide has a complete configuration, with TLS and site-specific topics.
 func TestHostedGuide(t *testing.T) {
 	text, err := os.ReadFile(filepath.Join("..", "..", "docs", "hosted.md"))
 	await.NoError(t, err)
@@ -58,7 +58,7 @@ func TestHostedGuide(t *testing.T) {
 			hasTLS, isOwn = c.Uplink.MQTT.TLS.Enabled, c.Uplink.MQTT.Prefix != ""
 		}
 		if !hasTLS || !isOwn {
-			t.Errorf("%s: got TLS %v and topics of its own %v, want both", service, hasTLS, isOwn)
+			t.Errorf("%s: got TLS %v and site-specific topics %v, want both", service, hasTLS, isOwn)
 		}
 	}
 }

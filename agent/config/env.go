@@ -11,10 +11,10 @@ import (
 // variable matches $${, ${NAME}, ${NAME:-default}, and any other ${, which is an error.
 var variable = regexp.MustCompile(`\$\$\{|\$\{(?:([A-Za-z_]\w*)(:-[^}]*)?\})?`)
 
-// expand returns a value with the environment variables in its strings replaced. That happens after the TOML is parsed, so a
-// variable can't add options. ok is false after an error.
+// expand substitutes environment variables in the strings of v. It runs after the TOML is parsed, so a
+// variable cannot inject options. ok is false if it reported an error.
 //
-// An empty variable counts as unset. Otherwise acl_file = "${ACL}" would allow all topics after a mistake.
+// An empty variable counts as unset. Otherwise a mistake could make acl_file = "${ACL}" allow all topics.
 func (d *document) expand(path string, v any) (expanded any, ok bool) {
 	before := len(d.errors)
 	expanded = mapStrings(v, func(text string) string {
@@ -60,8 +60,8 @@ func mapStrings(v any, f func(string) string) any {
 	return v
 }
 
-// convert returns the text of an environment variable as the kind of value that an option takes. If it is none, convert returns
-// the text.
+// convert converts the text of an environment variable to the kind of value that want holds. If that is not
+// possible, it returns text unchanged.
 func convert(text string, want reflect.Value) any {
 	switch n, err := strconv.ParseInt(text, 10, 64); {
 	case err == nil && (want.CanInt() || want.CanUint()):

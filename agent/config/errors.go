@@ -14,26 +14,26 @@ func (d *document) err() error {
 	if len(d.errors) == 0 {
 		return nil
 	}
-	order := func(e *configdata.Error) string { // "false" is sorted before "true"
+	order := func(e *configdata.Error) string { // "false" sorts before "true"
 		return fmt.Sprintf("%t %t %9d %9d %s %s", e.Problem != unknownKey, e.File != d.file, e.Line, e.Column, e.Key, e.Problem)
 	}
 	slices.SortFunc(d.errors, func(a, b *configdata.Error) int { return strings.Compare(order(a), order(b)) })
 	for _, e := range d.errors {
-		if d.settings != "" && cmp.Or(e.File, d.settings) == d.settings { // nobody edits that file
+		if d.settings != "" && cmp.Or(e.File, d.settings) == d.settings { // users never edit the stored file
 			e.File, e.Line, e.Column = SiteConfigName, 0, 0
 		}
 	}
 	return d.errors
 }
 
-// fail adds an error about the key at path. If the key is not in a file, the error has the place of its
-// table.
+// fail records an error for the option at path. If no file sets the option, the error points at its table.
 func (d *document) fail(path, hint, problem string, args ...any) {
 	at := d.positionOf(path)
 	d.errors = append(d.errors, &configdata.Error{File: at.file, Line: at.line, Column: at.column, Key: path, Problem: fmt.Sprintf(problem, args...), Hint: hint})
 }
 
-// positionOf returns the place of a key, or else that of its table, or else only the name of the first file.
+// positionOf returns the position of an option, falling back to its table and then to just the name of the
+// first file.
 func (d *document) positionOf(path string) position {
 	at, ok := nearest(d.at, path)
 	if !ok {
@@ -42,7 +42,7 @@ func (d *document) positionOf(path string) position {
 	return at
 }
 
-// nearest returns the place of a key, or else that of the closest table or list around it.
+// nearest returns the position of an option, or of the closest enclosing table or list.
 func nearest(at map[string]position, path string) (position, bool) {
 	for ; path != ""; path = path[:max(0, strings.LastIndexAny(path, ".["))] {
 		if place, ok := at[path]; ok {
@@ -52,10 +52,10 @@ func nearest(at map[string]position, path string) (position, bool) {
 	return position{}, false
 }
 
-const unknownKey = "unknown key"
+const unknownKey = "unknown option"
 
-// failKey adds an error about an unknown key. Its hint is a similar key, or the table to which the key
-// belongs.
+// failKey records an error for an unknown option. The hint suggests a similarly named option or the table
+// where the option belongs.
 func (d *document) failKey(table, key string, known []declaration) {
 	var names []string
 	for _, k := range known {
@@ -64,7 +64,7 @@ func (d *document) failKey(table, key string, known []declaration) {
 		}
 	}
 	if slices.Contains(names, key+"_file") {
-		d.fail(join(table, key), "put it in a file with mode 0600 and name that with "+key+"_file", "secrets don't belong in the configuration")
+		d.fail(join(table, key), "put it in a file with mode 0600 and point to it with "+key+"_file", "secrets don't belong in the configuration")
 		return
 	}
 	var elsewhere []string
@@ -81,15 +81,15 @@ func (d *document) failKey(table, key string, known []declaration) {
 	if hint == "" && len(elsewhere) == 1 {
 		hint = "it belongs in [" + elsewhere[0] + "]"
 	}
-	d.fail(join(table, key), cmp.Or(hint, "known here: "+strings.Join(names, ", ")), unknownKey)
+	d.fail(join(table, key), cmp.Or(hint, "valid options: "+strings.Join(names, ", ")), unknownKey)
 }
 
-// failValue adds an error about a value that is not allowed.
+// failValue records an error for a value that is not allowed.
 func (d *document) failValue(path string, v any, k declaration) {
 	example := strings.NewReplacer(`""`, `"..."`, "[]", `["..."]`).Replace(k.example)
 	problem, hint := "must look like "+example, ""
 	if k.allowed != "" {
-		problem, hint = "allowed are "+k.allowed, "for example "+k.example
+		problem, hint = "allowed values are "+k.allowed, "for example "+k.example
 	}
 	switch typed := v.(type) {
 	case string:
@@ -106,8 +106,8 @@ func (d *document) failValue(path string, v any, k declaration) {
 	d.fail(path, hint, "is %v; %s", v, problem)
 }
 
-// didYouMean returns a hint with the most similar one of words, or "" if none is similar. At most two
-// letters may differ, in a short word one.
+// didYouMean returns a hint naming the entry of words that is closest to word, or "" if none is close enough.
+// The edit distance may be at most two, or one for a short word.
 func didYouMean(word string, words []string) string {
 	best, limit := "", 3
 	if len(word) < 5 {
@@ -126,10 +126,10 @@ func didYouMean(word string, words []string) string {
 
 func suggest(word string) string { return fmt.Sprintf("did you mean %q?", word) }
 
-// maxKeyBytes is the number of bytes of a key that distance compares.
+// maxKeyBytes limits how much of an option name distance compares.
 const maxKeyBytes = 64
 
-// distance returns the Levenshtein distance of two words.
+// distance returns the Levenshtein distance between a and b.
 func distance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {

@@ -12,13 +12,13 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// namedFile is a file that a key of the configuration names.
+// namedFile is a file referenced by an option.
 type namedFile struct {
 	path *string
 	key  string
 }
 
-// files returns the files that c names, sorted by their keys. These keys end in _file.
+// files returns the files that c references, sorted by option. The names of these options end in _file.
 func (c *Config) files() (all []namedFile) {
 	values := c.values()
 	for _, key := range slices.Sorted(maps.Keys(values)) {
@@ -29,28 +29,28 @@ func (c *Config) files() (all []namedFile) {
 	return all
 }
 
-// isSecret reports whether only the gateway's user may be able to read the file. Certificates and
-// access rules are not secret.
+// isSecret reports whether the file must be readable only by the gateway's user. Certificates and ACLs are
+// not secret.
 func (f *namedFile) isSecret() bool {
 	public := []string{".ca_file", ".cert_file", ".chain_file", ".crl_file", ".acl_file"}
 	return !slices.ContainsFunc(public, func(option string) bool { return strings.HasSuffix(f.key, option) })
 }
 
-// mayComeFromMosquitto reports whether the file may be one of Mosquitto's. All users of the machine can
-// often read these, so it is only a warning, which agent.Check returns.
+// mayComeFromMosquitto reports whether the file may have been inherited from Mosquitto. Such files are often
+// world-readable, so loose permissions only cause a warning from agent.Check.
 func (f *namedFile) mayComeFromMosquitto() bool {
 	return f.key == "mqtt.password_file" || f.key == "kafka.key_file" || strings.HasPrefix(f.key, "mqtt.listener[")
 }
 
-// isStamped reports whether Changes includes a new content of the file. The gateway reads most of these files at its
-// start only. Passwords and authorities of [uplink] are read again, but a change by the site's settings restarts the
-// gateway: only a new connection tests them during the trial.
+// isStamped reports whether Changes detects modifications to the file. Most of these files are only read at
+// startup. The password and CA files of [uplink] are reloaded, but changing them through the site config
+// still restarts the gateway, because only a new connection tests them during the rollout.
 func (f *namedFile) isStamped() bool {
 	return !strings.HasPrefix(f.key, "mqtt.") && !strings.HasPrefix(f.key, "kafka.") && !strings.HasPrefix(f.key, "status.") &&
 		!strings.HasSuffix(f.key, ".cert_file") && !strings.HasSuffix(f.key, "tls.key_file")
 }
 
-// missingHint returns the hint if the file is missing.
+// missingHint returns the hint to show when the file is missing.
 func (f *namedFile) missingHint() string {
 	switch {
 	case f.key == "mqtt.password_file", f.key == "status.password_file":
@@ -60,10 +60,10 @@ func (f *namedFile) missingHint() string {
 	case strings.HasSuffix(f.key, ".password_file"):
 		return "write the password into this file, and set its mode to 0600"
 	}
-	return "relative paths start at the folder of the configuration"
+	return "relative paths are resolved against the directory of the config file"
 }
 
-// resolve makes relative paths start at the folder of the file that names them.
+// resolve resolves each relative path against the directory of the file that sets it.
 func (c *Config) resolve(d *document) {
 	paths := []namedFile{{&c.Gateway.Data, "gateway.data"}, {&c.Status.Socket, "status.socket"}}
 	for _, f := range append(paths, c.files()...) {
@@ -78,7 +78,7 @@ func (c *Config) resolve(d *document) {
 			*f.path = filepath.Join(filepath.Dir(at.file), *f.path)
 		}
 	}
-	// The package's service can't write beside its configuration.
+	// The packaged service cannot write to its config directory.
 	if dir, _ := filepath.Abs(filepath.Dir(d.file)); d.file != "" && dir == PackageDir && !d.isSet("gateway.data") {
 		if _, err := os.Stat(c.Gateway.Data); err != nil {
 			c.Gateway.Data = PackageData
@@ -86,13 +86,13 @@ func (c *Config) resolve(d *document) {
 	}
 }
 
-// File is a file that the configuration names.
+// File is a file referenced by the configuration.
 type File struct {
 	Key, Path string
 	IsSecret  bool // other users must not be able to read it
 }
 
-// Files returns the files that c names, sorted by their keys.
+// Files returns the files that c references, sorted by option.
 func (c *Config) Files() (all []File) {
 	for _, f := range c.files() {
 		all = append(all, File{f.key, *f.path, f.isSecret()})
@@ -110,7 +110,7 @@ func (c *Config) Secrets() (paths []string) {
 	return paths
 }
 
-// validateFiles reports files that can't be read, and secrets that others can read. It sets c.stamps.
+// validateFiles reports unreadable files and secrets that other users can read. It also sets c.stamps.
 func (c *Config) validateFiles(d *document) {
 	c.stamps = map[string]string{}
 	for _, f := range c.files() {
@@ -134,17 +134,17 @@ func (c *Config) validateFiles(d *document) {
 	}
 }
 
-// maxSocketPath is the longest path of a unix socket on Linux, in bytes.
+// maxSocketPath is the maximum length of a Unix socket path on Linux, in bytes.
 const maxSocketPath = 107
 
 func validateSocket(path string) error {
 	if len(path) > maxSocketPath {
-		return fmt.Errorf("%q has %d bytes; the path of a unix socket may have at most %d", path, len(path), maxSocketPath)
+		return fmt.Errorf("%q is %d bytes long; the limit for a unix socket path is %d", path, len(path), maxSocketPath)
 	}
 	return nil
 }
 
-// SocketPath returns the path of the status socket, which the commands use.
+// SocketPath returns the path of the status socket that the CLI connects to.
 func (c *Config) SocketPath() (string, error) {
 	path := cmp.Or(c.Status.Socket, filepath.Join(c.Gateway.Data, "cistern.sock"))
 	if err := validateSocket(path); err != nil {

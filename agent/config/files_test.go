@@ -27,7 +27,7 @@ func TestLoadResolvesPaths(t *testing.T) {
 	c, err := Load(file, "")
 	await.NoError(t, err)
 	if c.Gateway.Data != filepath.Join(dir, "d") || c.MQTT.PasswordFile != filepath.Join(dir, "users") {
-		t.Errorf("got data folder %q and password file %q, want both in %s", c.Gateway.Data, c.MQTT.PasswordFile, dir)
+		t.Errorf("got data directory %q and password file %q, want both in %s", c.Gateway.Data, c.MQTT.PasswordFile, dir)
 	}
 }
 
@@ -50,7 +50,7 @@ func TestSecretsMustBePrivate(t *testing.T) {
 		os.Remove(key)
 	}
 	if _, err := Load(file, ""); err == nil || !strings.Contains(err.Error(), "can't be read") {
-		t.Errorf("missing file: got %v, want that it can't be read", err)
+		t.Errorf("missing file: got %v, want a read error", err)
 	}
 }
 

@@ -2,23 +2,23 @@ package config
 
 import "time"
 
-// Internal has values that are fixed for operators. Tests change them in the table [internal], to be fast or to
-// withstand a busy computer.
+// Internal holds values that operators cannot tune. Tests override them in the [internal] table to run faster
+// or to tolerate a busy host.
 type Internal struct {
 	MemoryLimit    int64         `toml:"memory_limit"`     // see process.LimitMemory
 	SegmentBytes   int64         `toml:"segment_bytes"`    // see also validateStorage
-	ScrubEvery     time.Duration `toml:"scrub_every"`      // 0 for never
+	ScrubEvery     time.Duration `toml:"scrub_every"`      // 0 disables scrubbing
 	RampUp         bool          `toml:"ramp_up"`          // see pace.Config
 	RebalanceAfter time.Duration `toml:"rebalance_after"`  // see controller.Policy
-	DrainBackAfter time.Duration `toml:"drain_back_after"` // 0 for that of controller.DefaultPolicy
-	ParkAfter      time.Duration `toml:"park_after"`       // 0 for forward.DefaultParkAfter
-	ProbeInterval  time.Duration `toml:"probe_interval"`   // 0 for that of the gossip.Profile
-	ProbeTimeout   time.Duration `toml:"probe_timeout"`    // the same
+	DrainBackAfter time.Duration `toml:"drain_back_after"` // 0 uses controller.DefaultPolicy
+	ParkAfter      time.Duration `toml:"park_after"`       // 0 uses forward.DefaultParkAfter
+	ProbeInterval  time.Duration `toml:"probe_interval"`   // 0 uses the gossip.Profile
+	ProbeTimeout   time.Duration `toml:"probe_timeout"`    // 0 uses the gossip.Profile
 }
 
 const internalTable = "internal"
 
-// internalKeys declares the keys of Internal, in the format of the sample. No command prints them.
+// internalKeys declares the options of Internal in the format of sample.toml. No command prints them.
 const internalKeys = `
 [internal]  # local
 # memory_limit = "28MiB"   # 0 to 1TiB

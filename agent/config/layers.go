@@ -15,16 +15,16 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Layers are the inputs from which a gateway has computed its configuration. A command on another machine can repeat that, also
-// with another site config.
+// Layers holds the inputs from which a gateway computed its configuration. A command on another host can use
+// them to repeat the computation, possibly with a different site config.
 type Layers struct {
 	Local []configdata.Text `json:"local"`          // the file, then the overlay
 	Site  string            `json:"site"`           // the TOML text of the site config; "" for none
-	Env   map[string]string `json:"env"`            // the environment variables that they use
+	Env   map[string]string `json:"env"`            // the environment variables that the layers reference
 	Data  string            `json:"data,omitempty"` // see Sources.Data
 }
 
-// Layers returns the inputs of c. They are empty unless c comes from files.
+// Layers returns the inputs that c was computed from. They are empty unless c was loaded from files.
 func (c *Config) Layers() Layers {
 	if c.layers == nil {
 		return Layers{}
@@ -44,7 +44,7 @@ func (d *document) layers(inputs []input, from Sources) *Layers {
 	return l
 }
 
-// read computes the configuration, as far as it has no errors. Paths stay as they are written.
+// read computes as much of the configuration as is valid. Paths are not resolved.
 func (l Layers) read() (Config, *document) {
 	var inputs []input
 	for _, t := range l.Local {
@@ -55,7 +55,7 @@ func (l Layers) read() (Config, *document) {
 	return d.read(append(inputs, input{SiteConfigName, []byte(l.Site)})), d
 }
 
-// SiteFilePrefix begins the name of a file of the site config, in the Value of an Option.
+// SiteFilePrefix marks an Option's Value as the name of a file in the site config.
 const SiteFilePrefix = "site:"
 
 // DefaultOrigin is the Origin of an option that no layer sets.
@@ -63,15 +63,15 @@ const DefaultOrigin = "default"
 
 // Option is an option of the effective configuration, or the header of a table.
 type Option struct {
-	Path    string `json:"path"`              // such as stream[1].retention; an entry of a list has its number
-	Value   any    `json:"value,omitempty"`   // as TOML has it: a string, a number, a bool or an array; nil for a table
-	Written any    `json:"written,omitempty"` // Value with its environment variables; nil if it has none
+	Path    string `json:"path"`              // such as stream[1].retention; list entries include their index
+	Value   any    `json:"value,omitempty"`   // a TOML string, number, bool or array; nil for a table
+	Written any    `json:"written,omitempty"` // Value before environment variables are expanded; nil if it has none
 	Origin  string `json:"origin"`            // FILE:LINE, SiteConfigName, "--data" or DefaultOrigin
 	Scope   Scope  `json:"-"`
 }
 
-// Options returns the effective configuration in the order of the sample, with each table before its options. Without all, it
-// leaves out the options that have their usual default.
+// Options returns the effective configuration in the order of sample.toml, with each table preceding its
+// options. Unless all is set, it omits options that are left at their default.
 func (l Layers) Options(all bool) []Option {
 	c, d := l.read()
 	if l.Data != "" {
@@ -90,7 +90,7 @@ type walker struct {
 	options []Option
 }
 
-// table adds a table with the values in v. usual has its defaults.
+// table adds the table at path with the values in v. The last argument holds the table's defaults.
 func (w *walker) table(path string, v, usual reflect.Value) {
 	_, set := w.d.written[path]
 	isEntry := strings.HasSuffix(path, "]")
@@ -125,7 +125,7 @@ func (w *walker) table(path string, v, usual reflect.Value) {
 	}
 }
 
-// insert adds an option to the table that begins at index start, and adds the table's header if it is missing.
+// insert adds an option to the table at index start, adding the table's header if it is missing.
 func (w *walker) insert(start int, table string, o Option) {
 	switch {
 	case table == "":
@@ -145,7 +145,7 @@ func (w *walker) list(path string, entries reflect.Value) {
 	}
 }
 
-// member returns a field of a struct, or an entry of a map, by its key.
+// member returns the struct field or map entry for key.
 func member(table reflect.Value, key string) reflect.Value {
 	if table.Kind() != reflect.Map {
 		return fieldOf(table, key)
@@ -156,7 +156,7 @@ func member(table reflect.Value, key string) reflect.Value {
 	return reflect.Zero(table.Type().Elem())
 }
 
-// identifying are the options that are shown for each entry of a list.
+// identifying lists the options that are always shown for a list entry.
 var identifying = []string{"mqtt.listener.address", "mqtt.route.filter", "mqtt.route.stream", "stream.name"}
 
 func (w *walker) option(path string, v, usual reflect.Value, k declaration) {
@@ -177,7 +177,7 @@ func (w *walker) option(path string, v, usual reflect.Value, k declaration) {
 	w.options = append(w.options, o)
 }
 
-// siteFile returns the value of a file's option in the site config as Option has it.
+// siteFile converts the value of a file option in the site config to the form that Option uses.
 func siteFile(v any) any {
 	name, _ := v.(string)
 	if path, local := strings.CutPrefix(name, LocalFilePrefix); local {
@@ -238,8 +238,9 @@ func toValue(v reflect.Value, k declaration) any {
 // IsDefault reports whether no layer sets the option.
 func (o Option) IsDefault() bool { return o.Origin == DefaultOrigin }
 
-// Format returns options as TOML. note returns the comment behind an option, or "". If isComment reports true for an option, its
-// whole line is a comment; so is the header of a table, if that holds for it and for all its options. Both may be nil.
+// Format renders options as TOML. The first callback returns an option's trailing comment, or "". An option
+// for which isComment returns true is commented out, and so is a table header if isComment is true for the
+// header and all its options. Either callback may be nil.
 func Format(options []Option, note func(Option) string, isComment func(Option) bool) string {
 	var b strings.Builder
 	for i, o := range options {
@@ -259,7 +260,7 @@ func Format(options []Option, note func(Option) string, isComment func(Option) b
 			}
 		}
 		if o.Value != nil && note != nil && note(o) != "" {
-			line = fmt.Sprintf("%-38s  # %s", line, strings.Join(strings.Fields(note(o)), " ")) // the name of a file must not add lines
+			line = fmt.Sprintf("%-38s  # %s", line, strings.Join(strings.Fields(note(o)), " ")) // a file name must not inject lines
 		}
 		b.WriteString(line + "\n")
 	}
@@ -279,7 +280,7 @@ func areComments(options []Option, isComment func(Option) bool) bool {
 	return true
 }
 
-// FormatValue returns a parsed TOML value as text, on one line.
+// FormatValue renders a parsed TOML value on one line.
 func FormatValue(v any) string {
 	var parts []string
 	switch v := v.(type) {
@@ -303,7 +304,7 @@ func FormatValue(v any) string {
 	return fmt.Sprint(v)
 }
 
-// quote returns a basic string of TOML. Go's own escapes, such as \x1b, are not all valid there.
+// quote returns s as a TOML basic string. Some Go escapes, such as \x1b, are not valid in TOML.
 func quote(s string) string {
 	var b strings.Builder
 	for _, r := range s {
@@ -319,7 +320,8 @@ func quote(s string) string {
 	return `"` + b.String() + `"`
 }
 
-// Locate gives the errors that are in the site config their places in a text from which it was made, such as an edited file.
+// Locate maps errors in the site config to positions in the text it was built from, such as a file that the
+// user edited.
 func (l Layers) Locate(errs configdata.Errors, file string, text []byte) {
 	values, err := ParseValues(file, text)
 	if err != nil {

@@ -101,7 +101,8 @@ client_id = "id"
 	}
 }
 
-// A gateway starts with a stored site config that has options of another version. A new one can't have them, nor a local config.
+// A gateway starts even if its stored site config has options from another version. A new site config or a
+// local config with such options is rejected.
 func TestUnknownOptionsInStoredSiteConfig(t *testing.T) {
 	data := t.TempDir()
 	site := filepath.Join(data, SiteConfigDir, SiteConfigFile)

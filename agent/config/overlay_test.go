@@ -13,7 +13,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// readBoth reads a configuration and an overlay from memory. Errors name them f and o.
+// readBoth reads a configuration and an overlay from memory. Errors refer to them as f and o.
 func readBoth(file, overlay string) (Config, error) {
 	c, d := read(input{"f", []byte(file)}, input{"o", []byte(overlay)})
 	return c, d.err()
@@ -73,10 +73,10 @@ brokers = ["a:9092"]
 func TestOverlayErrors(t *testing.T) {
 	for name, test := range map[string]struct{ file, overlay, want string }{
 		"syntax":             {"", "[log]\nlevel = debug", "o:2:9: "},
-		"unknown key":        {"[log]\nlevel = 'info'", "\n[log]\nlvel = 'info'", `o:3:1: log.lvel: unknown key (did you mean "level"?)`},
-		"unknown section":    {"", "[storge]\nmax_bytes = 0", `o:1:2: storge: unknown key (did you mean "storage"?)`},
-		"wrong value":        {"log.level = 'info'", "log.level = 'INFO'", `o:1:5: log.level: is "INFO"; allowed are`},
-		"error in the file":  {"\nlog.format = 'x'", "log.level = 'info'", `f:2:5: log.format: is "x"; allowed are`},
+		"unknown option":     {"[log]\nlevel = 'info'", "\n[log]\nlvel = 'info'", `o:3:1: log.lvel: unknown option (did you mean "level"?)`},
+		"unknown section":    {"", "[storge]\nmax_bytes = 0", `o:1:2: storge: unknown option (did you mean "storage"?)`},
+		"wrong value":        {"log.level = 'info'", "log.level = 'INFO'", `o:1:5: log.level: is "INFO"; allowed values are`},
+		"error in the file":  {"\nlog.format = 'x'", "log.level = 'info'", `f:2:5: log.format: is "x"; allowed values are`},
 		"streams":            {"[[stream]]\nname = 'a'", "[log]\n[[stream]]\nname = 'b'", `o:2:3: stream: an overlay can't change a list of tables (keep all of [[stream]] in f)`},
 		"listeners":          {"", "[[mqtt.listener]]\naddress = '127.0.0.1:1'", `o:1:8: mqtt.listener: an overlay can't change`},
 		"routes":             {"", "mqtt = { route = [{ filter = '#' }] }", `o:1:10: mqtt.route: an overlay can't change`},
@@ -100,7 +100,7 @@ func TestOverlayErrors(t *testing.T) {
 	}
 }
 
-// The errors of both files are returned together, those of the first file first.
+// Errors in both files are returned together, with the main file's first.
 func TestOverlayErrorsInOrder(t *testing.T) {
 	_, err := readBoth("\n\n[log]\nlevel = 1", "log.format = 1\n[storage]\nmax_bytes = true")
 	var all configdata.Errors
@@ -119,7 +119,7 @@ func TestOverlayErrorsInOrder(t *testing.T) {
 	}
 }
 
-// Relative paths start at the folder of the file that has the key.
+// Relative paths are resolved against the directory of the file that sets the option.
 func TestOverlayPaths(t *testing.T) {
 	site, own := t.TempDir(), t.TempDir()
 	file, overlay := filepath.Join(site, "cistern.toml"), filepath.Join(own, "gateway.toml")
@@ -141,7 +141,7 @@ func TestOverlayPaths(t *testing.T) {
 	if c, err := Load("", ""); err != nil || c.Public() != "" {
 		t.Errorf("without a file: got %+v, %v; want the defaults", c, err)
 	}
-	// An overlay without a configuration may have lists of tables.
+	// An overlay without a main file may contain lists of tables.
 	write(t, overlay, "log.level = 'warn'\n[[stream]]\nname = 'a'\n", 0o644)
 	if c, err := Load("", overlay); err != nil || c.Log.Level != "warn" || c.Streams[0].Name != "a" || c.Gateway.Data != filepath.Join(own, "cistern-data") {
 		t.Errorf("overlay without a configuration: got %+v, %v; want its values", c, err)

@@ -8,22 +8,22 @@ import (
 	"github.com/pelletier/go-toml/v2/unstable"
 )
 
-// position is a place in a file.
+// position is a location in a file.
 type position struct {
 	file         string
-	line, column int // from 1
+	line, column int // 1-based
 }
 
-// positions returns the place of every key in a valid TOML text, by paths such as
+// positions returns the position of every key in a valid TOML text, indexed by paths such as
 // stream[1].commit_window.
 func positions(in input) map[string]position {
 	at, entries, table := map[string]position{}, map[string]int{}, ""
 	var parser unstable.Parser
 	parser.Reset(in.text)
 
-	// addKey adds the place of each part of a dotted key, unless it has one, and returns the path of
-	// the key. In a path the name of an array of tables gets the index of the latest entry. If
-	// isNew is set, the key begins a new entry.
+	// addKey records the first position of each part of a dotted key and returns the key's path. In the path,
+	// an array of tables is followed by the index of its latest entry. If isNew is set, the key starts a new
+	// entry.
 	addKey := func(path string, keys unstable.Iterator, isNew bool) string {
 		for keys.Next() {
 			start := parser.Shape(keys.Node().Raw).Start

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// Public returns the values that differ from the defaults, one key a line. Passwords and keys are not among them: they are
-// in files, and only the paths of these are shown. Names of users are left out.
+// Public returns the options that differ from the defaults, one per line, with user names redacted. Passwords
+// and keys never appear because the configuration only holds the paths of their files.
 func (c *Config) Public() string {
 	defaults := Default()
 	usual, values := defaults.values(), c.values()

@@ -17,7 +17,7 @@ import (
 	"cistern/gossip/base/textfile"
 )
 
-// maxFileBytes is the largest size of a configuration file. The sample has 20 KiB.
+// maxFileBytes is the maximum size of a config file. For comparison, sample.toml is 20 KiB.
 const maxFileBytes = 1 << 20
 
 // input is a configuration file or an overlay.
@@ -26,23 +26,23 @@ type input struct {
 	text []byte
 }
 
-// document has the state while a configuration is read.
+// document holds the state needed while reading a configuration.
 type document struct {
-	file     string // the first file; errors about missing keys name it
-	settings string // the file with the site config; "" for none
-	stored   bool   // the site config is in use already, so its unknown options are ignored
+	file     string // the first file; named in errors about missing options
+	settings string // path of the site config; "" for none
+	stored   bool   // the site config is already in use, so unknown options in it are ignored
 	getenv   func(string) string
 	defaults Config
 
-	at        map[string]position // by the path of the key; that of the last layer with the key
-	written   map[string]value    // the options and list entries that the layers set, by their paths
-	env       map[string]string   // the environment variables that they use
+	at        map[string]position // by option path; the last layer that sets the option wins
+	written   map[string]value    // the options and list entries that the layers set, by path
+	env       map[string]string   // the environment variables that the layers reference
 	isInValue bool                // see readOption
 	ignored   []string            // see Config.Ignored
 	errors    configdata.Errors
 }
 
-// value is the value of an option as it is written, and with its environment variables replaced.
+// value is an option's value before and after expanding environment variables.
 type value struct{ written, expanded any }
 
 func newDocument() *document {
@@ -56,12 +56,14 @@ type Sources struct {
 	Data    string // overrides gateway.data, as the flag --data does
 }
 
-// Effective returns the configuration with which a gateway starts: its local config, overridden by the committed site config in its
-// data directory. It changes nothing, and the gateway may be running. Its errors are those of Load.
+// Effective returns the configuration that a gateway starts with: its local config, overridden by the
+// committed site config in its data directory. It only reads, so it is safe to call while the gateway is
+// running. It returns the same errors as Load.
 func (s Sources) Effective() (Config, error) { return WithCommitted(s.Local()) }
 
-// WithCommitted turns the results of Sources.Local into those of Sources.Effective. Root has to give up its permissions between the
-// two, since the gateway can write its site config: see package owner. If the site config can't be parsed, the result is local.
+// WithCommitted turns the results of Sources.Local into those of Sources.Effective. Root must drop its
+// privileges between the two steps, because the gateway can write to its site config. If the site config
+// cannot be parsed, the returned Config is local.
 func WithCommitted(local Config, localErr error) (Config, error) {
 	if local.Gateway.Data == "" {
 		return local, localErr
@@ -77,17 +79,19 @@ func WithCommitted(local Config, localErr error) (Config, error) {
 	return c, err
 }
 
-// Local is Effective without the site config. That is enough for options that the site config can't have, such as the data
-// directory and the socket. After most errors the result still has them.
+// Local is like Effective but ignores the site config. That is enough for options that the site config cannot
+// set, such as the data directory and the socket. These are filled in even after most errors.
 func (s Sources) Local() (Config, error) { return s.WithSiteConfig("", false) }
 
-// Load reads and checks a local config: a file, and an overlay whose keys override those of the file. Either may be "".
-// Relative paths start at the directory of the file that has the key. The named files must exist, and other users must not be able
-// to read those with secrets. The error is ErrNoFile, Errors, or that of reading a file.
+// Load reads and validates a local config, which consists of a file and an overlay that overrides it. Either
+// may be "". Relative paths are resolved against the directory of the file that sets them. Referenced files
+// must exist, and those holding secrets must not be readable by other users.
+//
+// It returns [ErrNoFile], [configdata.Errors] or an error from reading a file.
 func Load(file, overlay string) (Config, error) { return Sources{File: file, Overlay: overlay}.Local() }
 
-// WithSiteConfig is Effective with the site config in a given file, or with none for "". stored says that the gateway has used
-// that file before: see Config.Ignored.
+// WithSiteConfig is like Effective but reads the site config from the file site, or uses none if site is "".
+// stored indicates that the gateway has already used that file; see Config.Ignored.
 func (s Sources) WithSiteConfig(site string, stored bool) (Config, error) {
 	inputs, err := readInputs(s.File, s.Overlay, site)
 	if err != nil {
@@ -98,7 +102,7 @@ func (s Sources) WithSiteConfig(site string, stored bool) (Config, error) {
 	c := d.read(inputs)
 	c.from = s
 	c.layers = d.layers(inputs, s)
-	if c.Gateway.Data != "" { // also with errors: `cistern bundle` then needs the data folder
+	if c.Gateway.Data != "" { // even after errors, since `cistern bundle` needs the data directory
 		c.resolve(d)
 		c.Gateway.Data = cmp.Or(s.Data, c.Gateway.Data)
 	}
@@ -108,7 +112,7 @@ func (s Sources) WithSiteConfig(site string, stored bool) (Config, error) {
 	return c, d.err()
 }
 
-// readInputs reads files. It skips names that are "".
+// readInputs reads the named files, skipping empty names.
 func readInputs(names ...string) (inputs []input, err error) {
 	for _, name := range names {
 		if name == "" {
@@ -126,17 +130,17 @@ func readInputs(names ...string) (inputs []input, err error) {
 	return inputs, nil
 }
 
-// ErrNoFile is the error if the configuration file does not exist.
+// ErrNoFile is returned if the config file does not exist.
 var ErrNoFile = errors.New("can't read the configuration: no such file")
 
-// Parse reads a configuration from memory. It neither changes paths nor checks the files that they
-// name. Errors have the name in file.
+// Parse reads a configuration from memory. It does not resolve paths or check the files they refer to. file
+// is only used in errors.
 func Parse(file string, text []byte) (Config, error) {
 	c, d := read(input{file, text})
 	return c, d.err()
 }
 
-// Default returns the configuration with all keys at their defaults.
+// Default returns the configuration with every option at its default.
 func Default() (c Config) {
 	_, defaults := readSample()
 	newDocument().readTable("", defaults, reflect.ValueOf(&c).Elem())
@@ -149,7 +153,7 @@ func read(inputs ...input) (Config, *document) {
 	return d.read(inputs), d
 }
 
-// readWithStored is read with the stored site config in a file, unless that is "".
+// readWithStored is like read but also applies the stored site config in the file site, unless site is "".
 func readWithStored(local []input, site string) (Config, *document, error) {
 	d := newDocument()
 	d.settings, d.stored = site, true
@@ -160,8 +164,8 @@ func readWithStored(local []input, site string) (Config, *document, error) {
 	return d.read(append(local, inputs...)), d, nil
 }
 
-// read computes a configuration from its layers: each input overrides the inputs before it, and the defaults. The last input may
-// be the site config.
+// read computes a configuration from its layers. Each input overrides the defaults and the inputs before it.
+// The last input may be the site config.
 func (d *document) read(inputs []input) Config {
 	d.defaults = Default()
 	if d.settings != "" {
@@ -209,13 +213,14 @@ type layer struct {
 	at     map[string]position
 }
 
-// isInOverlay reports whether the overlay has set a key.
+// isInOverlay reports whether the overlay sets the option at path.
 func (d *document) isInOverlay(path string) bool {
 	file := d.at[path].file
 	return file != d.file && file != d.settings
 }
 
-// ParseValues returns the values of a TOML text without checking them. The error is Errors, with the name in file.
+// ParseValues parses a TOML text without validating its values. It returns [configdata.Errors], which refer
+// to the text as file.
 func ParseValues(file string, text []byte) (map[string]any, error) {
 	d := newDocument()
 	values := d.parse(&input{file, text})
@@ -225,7 +230,7 @@ func ParseValues(file string, text []byte) (map[string]any, error) {
 	return values, nil
 }
 
-// parse returns the values of a TOML text. It reports a syntax error, and then returns nil.
+// parse returns the values of a TOML text. On a syntax error it records the error and returns nil.
 func (d *document) parse(in *input) (values map[string]any) {
 	in.text = textfile.Plain(in.text)
 	values = map[string]any{}
@@ -235,13 +240,13 @@ func (d *document) parse(in *input) (values map[string]any) {
 	}
 	e := &configdata.Error{File: in.file, Problem: strings.TrimPrefix(err.Error(), "toml: "), Hint: "a line looks like name = \"value\"; `cistern config` prints a sample"}
 	if strings.Contains(e.Problem, "already") {
-		e.Hint = "write all keys of a table in one place, each once"
+		e.Hint = "keep a table's options together, and set each only once"
 	}
 	if syntax, ok := errors.AsType[*toml.DecodeError](err); ok {
 		e.Line, e.Column = syntax.Position()
 		line := strings.Split(string(in.text), "\n")[e.Line-1]
 		if strings.Contains(line, "${") {
-			e.Hint = `a value with an environment variable needs quotes, as in "${NAME}", also for a number`
+			e.Hint = `a value with an environment variable needs quotes, as in "${NAME}", even for a number`
 		}
 		explainCharacter(e, line)
 	}

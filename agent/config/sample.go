@@ -10,14 +10,15 @@ import (
 	"github.com/pelletier/go-toml/v2"
 )
 
-// Sample documents and declares all keys. Lines with ## are comments. Lines with a single # have a key
-// with its default, and at the end the allowed values and its Scope. Two empty lines end a section.
+// Sample documents and declares every option. Lines starting with ## are comments. A line starting with a
+// single # gives an option and its default, followed by the allowed values and its Scope. Two blank lines end
+// a section.
 //
 //go:embed sample.toml
 var Sample string
 
-// ShortSample returns the keys that a usual site needs: the part of each section before its line "Rarely needed", without the
-// allowed values. It leaves out sections without that line.
+// ShortSample returns the options that a typical site needs: the part of each section above its "Rarely
+// needed" line, without the allowed values. Sections without that line are omitted.
 func ShortSample() string {
 	var short strings.Builder
 	for section := range strings.SplitSeq(Sample, "\n\n\n") {
@@ -25,18 +26,18 @@ func ShortSample() string {
 			short.WriteString(usual)
 		}
 	}
-	short.WriteString("## Streams, limits, an MQTT centre and all other keys: cistern config --all\n")
+	short.WriteString("## Streams, limits, MQTT upstream and all other options: cistern config --all\n")
 	return regexp.MustCompile(`  +# .*`).ReplaceAllString(short.String(), "")
 }
 
-// declaration is a key or a table that the sample declares.
+// declaration is an option or table declared in sample.toml.
 type declaration struct {
 	table, key string // such as mqtt.route[0] and filter
 	line       int
 	example    string // such as filter = "#"
 	allowed    string // such as "auto", 10ms to 1m; "" if every value of its type is allowed
-	required   bool   // if its table is in the file
-	scope      string // one of the keys of scopes; "" for that of its table
+	required   bool   // only applies if its table is in the file
+	scope      string // a key of scopes; "" to inherit the table's scope
 }
 
 // readSample returns the declarations in the order of the sample, and the defaults.
@@ -45,7 +46,7 @@ var readSample = sync.OnceValues(func() (declarations []declaration, defaults ma
 	if err := toml.Unmarshal([]byte(text), &defaults); err != nil {
 		panic("config: sample.toml: " + err.Error())
 	}
-	text = regexp.MustCompile(`(?m)^##   `).ReplaceAllString(text, "") // examples declare keys as well
+	text = regexp.MustCompile(`(?m)^##   `).ReplaceAllString(text, "") // examples also declare options
 	lines := strings.Split(text, "\n")
 	for path, at := range positions(input{text: []byte(text)}) {
 		d := declaration{line: at.line}
@@ -63,10 +64,10 @@ var readSample = sync.OnceValues(func() (declarations []declaration, defaults ma
 
 var entryNumber = regexp.MustCompile(`\[\d+\]`)
 
-// keysOf returns the keys that a table can have.
+// keysOf returns the options that table may contain.
 func keysOf(table string) (keys []declaration) {
 	table = entryNumber.ReplaceAllString(table, "[0]")
-	if table == "mqtt.source[0].topics[0]" { // the sample declares the keys of a rule once
+	if table == "mqtt.source[0].topics[0]" { // the sample declares the options of a topic rule only once
 		table = "uplink.mqtt.topics[0]"
 	}
 	all, _ := readSample()

@@ -5,26 +5,27 @@ import (
 	"strings"
 )
 
-// Scope says where an option can be set. sample.toml declares it with the option, or with its table.
+// Scope says where an option can be set. It is declared in sample.toml, on the option or on its table.
 type Scope int
 
 // The scopes.
 const (
-	SiteWide   Scope = iota // in the local config, and in the site config
-	Local                   // only in the local config, with the same value on all gateways: they need it to find their site
-	PerGateway              // only in the local config, and never copied to another gateway
-	PerHost                 // PerGateway for an address, whose port may be copied
+	SiteWide   Scope = iota // local config or site config
+	Local                   // local config only, but the same on all gateways, which need it to find their site
+	PerGateway              // local config only, and never copied to another gateway
+	PerHost                 // like PerGateway, for an address whose port may be copied
 )
 
-// withoutTopics is the scope of the uplink's client id. A bridge has one id for the whole site; otherwise each gateway connects.
+// withoutTopics is the scope of the uplink's client ID. A bridge uses one ID for the whole site. Otherwise
+// each gateway has its own connection.
 const withoutTopics = "per gateway without topics"
 
-// scopes has the scopes by their words in the sample.
+// scopes maps the scope names in sample.toml to their values.
 var scopes = map[string]Scope{
 	"site-wide": SiteWide, "local": Local, "per gateway": PerGateway, "per gateway but for the port": PerHost, withoutTopics: PerGateway,
 }
 
-// cutScope splits the comment behind an option of the sample into the allowed values and the scope.
+// cutScope splits an option's trailing comment in sample.toml into the allowed values and the scope.
 func cutScope(comment string) (allowed, scope string) {
 	allowed, scope, hasBoth := strings.Cut(comment, "; ")
 	if _, isScope := scopes[comment]; !hasBoth && isScope {
@@ -51,8 +52,8 @@ func (c *Config) ScopeOf(path string) Scope {
 	return SiteWide
 }
 
-// PerGatewayOptions returns the options that the text of a local config sets for its gateway alone, with their values as they are
-// written. Each has the scope PerGateway or PerHost in c. It returns none if the text is not valid TOML.
+// PerGatewayOptions returns the options in the local config text whose scope in c is PerGateway or PerHost,
+// with their values as written. The result is empty if text is not valid TOML.
 func (c *Config) PerGatewayOptions(text []byte) map[string]any {
 	values, _ := ParseValues("", text)
 	all := Flatten("", values)
@@ -60,7 +61,8 @@ func (c *Config) PerGatewayOptions(text []byte) map[string]any {
 	return all
 }
 
-// Flatten returns the values in a table and in the tables inside it, by their paths. A list of tables is one value.
+// Flatten returns the values in table and its nested tables, keyed by path. A list of tables counts as one
+// value.
 func Flatten(path string, table map[string]any) map[string]any {
 	all := map[string]any{}
 	for key, v := range table {

@@ -8,12 +8,12 @@ import (
 	"path/filepath"
 )
 
-// Dir returns the folder of the configuration's file.
+// Dir returns the directory that contains the config file.
 func (c *Config) Dir() string { return filepath.Dir(c.from.File) }
 
-// Shared returns the files that another gateway of the site needs, as they are on flash now: the text of the configuration
-// without the overlay, and the files that it names, by their paths as they are written. It returns an error if the
-// configuration has errors by now.
+// Shared reads from disk the files that another gateway of the site needs: the text of the local config
+// without its overlay, and the files it references, keyed by their paths as written. It returns an error if
+// the configuration on disk is no longer valid.
 func (c *Config) Shared() (text []byte, files map[string][]byte, err error) {
 	if _, err := c.from.Effective(); err != nil {
 		return nil, nil, err
@@ -22,7 +22,7 @@ func (c *Config) Shared() (text []byte, files map[string][]byte, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	shared, _ := read(inputs...) // it may need keys of an overlay
+	shared, _ := read(inputs...) // it may be incomplete without the overlay
 	if !shared.IsSite() {
 		return nil, nil, fmt.Errorf("other gateways get %s, and it has no key_file in [site]: move [site] there", MainFile)
 	}

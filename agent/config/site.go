@@ -12,15 +12,15 @@ import (
 	"cistern/bridge/mqtt"
 )
 
-// Site configures the membership in a site. Without a KeyFile the gateway does not belong to a
-// site, and the other fields have no effect.
+// Site configures site membership. Without a KeyFile the gateway is standalone and the other fields have no
+// effect.
 type Site struct {
 	KeyFile         string        `toml:"key_file"`
 	Operators       []string      `toml:"operators"`  // see OperatorKeys
 	Gossip          string        `toml:"gossip"`     // host:port for UDP and TCP
 	Listen          string        `toml:"listen"`     // host:port for TCP
 	Advertise       string        `toml:"advertise"`  // may be empty, see AdvertiseHost
-	Address         string        `toml:"virtual_ip"` // for devices; may be empty, see Floating
+	Address         string        `toml:"virtual_ip"` // for devices; may be empty, see VIP
 	Join            []string      `toml:"join"`
 	MDNS            bool          `toml:"mdns"`
 	Zone            string        `toml:"zone"`
@@ -32,7 +32,7 @@ type Site struct {
 	Timing          Timing        `toml:"timing"`
 }
 
-// Timing overrides single times. 0 keeps the usual one.
+// Timing overrides individual timeouts. Zero keeps the default.
 type Timing struct {
 	DrainAfter    time.Duration `toml:"drain_after"`    // see controller.Policy
 	RaftHeartbeat time.Duration `toml:"raft_heartbeat"` // also the election timeout and the lease; see quorum.Profile
@@ -40,12 +40,12 @@ type Timing struct {
 
 // Values of Site.Profile.
 const (
-	ProfileAuto  = "auto" // depends on the kind of the network interface
+	ProfileAuto  = "auto" // chosen by network interface type
 	ProfileWired = "wired"
 	ProfileWiFi  = "wifi"
 )
 
-// SitePort is the default port of listen in [site]. The commands of operators use it as well.
+// SitePort is the default port of listen in [site]. Operator commands use it too.
 const SitePort = "7611"
 
 // IsSite reports whether this gateway belongs to a site.
@@ -55,18 +55,19 @@ func (c *Config) IsSite() bool { return c.Site.KeyFile != "" }
 func (s *Site) OperatorKeys() operator.PublicKeys {
 	all, err := operator.ParseAll(s.Operators)
 	if err != nil {
-		panic("config: " + err.Error()) // not reached: Load has checked them. An empty result would let everybody in
+		panic("config: " + err.Error()) // unreachable: Load validated them. An empty result would let anyone in
 	}
 	return all
 }
 
-// VIP returns the site's address for devices, with the prefix length of its network. It is zero if there is none.
+// VIP returns the site's virtual IP with its network's prefix length, or the zero value if there is none.
 func (s *Site) VIP() netip.Prefix {
-	p, _ := netip.ParsePrefix(s.Address) // Load has checked it
+	p, _ := netip.ParsePrefix(s.Address) // validated by Load
 	return p
 }
 
-// ListensOnAll reports whether an MQTT listener is on all addresses of this machine that have the IP version of the virtual IP.
+// ListensOnAll reports whether an MQTT listener binds to the wildcard address of the virtual IP's address
+// family.
 func (c *Config) ListensOnAll() bool {
 	otherVersion := "tcp6"
 	if c.Site.VIP().Addr().Is6() {
@@ -83,7 +84,8 @@ func hostOf(address string) string {
 	return address
 }
 
-// validateVIP checks virtual_ip in [site]. No other key may name that address, since a gateway has it only at times.
+// validateVIP checks virtual_ip in [site]. No other option may use that address, because a gateway only holds
+// it some of the time.
 func (d *document) validateVIP(c *Config) {
 	if c.Site.Address == "" {
 		return
@@ -99,42 +101,44 @@ func (d *document) validateVIP(c *Config) {
 		own, _ := netip.ParseAddr(hostOf(value))
 		d.require(own != a, key, hint, "is %q; that is virtual_ip in [site], which moves between the gateways", value)
 	}
-	const listenOnAll = "leave the host out, to listen on all addresses"
+	const listenOnAll = "omit the host to listen on all addresses"
 	for i, l := range c.MQTT.Listeners {
 		reject(fmt.Sprintf("mqtt.listener[%d].address", i), l.Address, listenOnAll)
 	}
 	reject("kafka.listen", c.Kafka.Address, listenOnAll)
 	reject("status.http", c.Status.HTTP, listenOnAll)
-	const nameOwn = "name an address of this gateway"
+	const nameOwn = "use one of this gateway's own addresses"
 	reject("site.gossip", c.Site.Gossip, nameOwn)
 	reject("site.listen", c.Site.Listen, nameOwn)
 	reject("site.advertise", c.Site.Advertise, nameOwn)
 	reject("kafka.advertise", c.Kafka.Advertise, nameOwn)
 }
 
-// MQTTHasUsers reports whether MQTT clients log in as a user. They do unless all listeners are on loopback addresses, anonymous or
-// for certificates only, and there is no password file.
+// MQTTHasUsers reports whether MQTT clients authenticate as a user. They do unless there is no password file
+// and every listener is loopback-only, anonymous or certificate-only.
 func (c *Config) MQTTHasUsers() bool {
 	return c.MQTT.PasswordFile != "" || slices.ContainsFunc(c.MQTT.Listeners, func(l mqtt.Listener) bool {
 		return l.Passwords != mqtt.RejectPasswords && needsUser(l.Anonymous, l.Loopback(), &l.Server)
 	})
 }
 
-// KafkaHasUsers reports whether Kafka clients log in as a user. On a loopback address they need none, unless MQTT clients do.
+// KafkaHasUsers reports whether Kafka clients authenticate as a user. On a loopback address they only have to
+// if MQTT clients do.
 func (c *Config) KafkaHasUsers() bool {
 	k := &c.Kafka
 	return c.MQTTHasUsers() || k.Address != "" && needsUser(k.Anonymous, k.Loopback(), &k.Server)
 }
 
-// needsUser reports whether clients of a listener need a user with a password.
+// needsUser reports whether a listener's clients need a user name and password.
 func needsUser(anonymous, loopback bool, s *certs.Server) bool {
 	return !anonymous && !loopback && !s.NeedsCertificate()
 }
 
-// AdvertiseHost returns the host by which other gateways reach this one: Advertise, or the host in Gossip or Listen.
-// It returns "" if these are wildcards: the gateway then chooses one of the machine's addresses.
+// AdvertiseHost returns the host at which other gateways reach this one: Advertise, or else the host in
+// Gossip or Listen. It returns "" if all are wildcards, in which case the gateway picks one of the host's
+// addresses.
 func (s *Site) AdvertiseHost() string {
-	gossip, _, _ := net.SplitHostPort(s.Gossip) // Load has checked them
+	gossip, _, _ := net.SplitHostPort(s.Gossip) // validated by Load
 	listen, _, _ := net.SplitHostPort(s.Listen)
 	for _, host := range []string{s.Advertise, gossip, listen} {
 		if !isWildcard(host) {
@@ -144,10 +148,10 @@ func (s *Site) AdvertiseHost() string {
 	return ""
 }
 
-// completeSite sets the defaults of a site that depend on other keys.
+// completeSite fills in the [site] defaults that depend on other options.
 func (d *document) completeSite(s *Site) {
 	withHostOf := func(address, other string) string {
-		host, _, _ := net.SplitHostPort(other) // validateSite reports an error
+		host, _, _ := net.SplitHostPort(other) // validateSite reports the error
 		_, port, _ := net.SplitHostPort(address)
 		return net.JoinHostPort(host, port)
 	}

@@ -15,22 +15,24 @@ import (
 	"cistern/agent/config/configdata"
 )
 
-// SiteConfigName stands for the file of the site config in errors.
+// SiteConfigName is used in errors in place of the site config's file name.
 const SiteConfigName = "site config"
 
-// The site config in a data directory. Each of the two directories has SiteConfigFile, and the files that it names.
+// Location of the site config in a data directory. Each of the two directories holds a SiteConfigFile and the
+// files it references. The names are part of the on-disk format.
 const (
 	SiteConfigDir      = "settings"     // in effect
-	CommittedConfigDir = "settings.old" // exists during a rollout, and has the config to which the gateway would roll back
+	CommittedConfigDir = "settings.old" // exists during a rollout and holds the config to roll back to
 	SiteConfigFile     = configdata.TextFile
 )
 
-// Words that only the site config has.
+// Keywords that are only valid in the site config.
 const (
-	// IgnoreLocalKey lists options and tables of the local config that don't apply, such as "mqtt.acl_file" or
-	// "stream.alarms.retention". They get their defaults, unless the site config sets them.
+	// IgnoreLocalKey lists options and tables to ignore in the local config, such as "mqtt.acl_file" or
+	// "stream.alarms.retention". They revert to their defaults unless the site config sets them.
 	IgnoreLocalKey = "ignore_local"
-	// LocalFilePrefix begins a path that starts at each gateway's local config. Other paths name files of the site config.
+	// LocalFilePrefix marks a path as relative to each gateway's local config. Other paths name files in the
+	// site config.
 	LocalFilePrefix = "local:"
 )
 
@@ -48,11 +50,12 @@ func CommittedSiteConfig(data string) (string, error) {
 	return "", nil
 }
 
-// Ignored returns the options in the stored site config that this version does not know. They are no errors: a gateway that does
-// not start could never get a corrected site config.
+// Ignored returns the options in the stored site config that this version does not know. They are not errors,
+// because a gateway that fails to start could never receive a corrected site config.
 func (c *Config) Ignored() []string { return c.ignored }
 
-// MoveFiles replaces the folder from by to in the paths of all files that c names.
+// MoveFiles rewrites the paths of referenced files in the directory from so that they point into the
+// directory to.
 func (c *Config) MoveFiles(from, to string) {
 	for _, f := range c.files() {
 		if filepath.Dir(*f.path) == from {
@@ -61,7 +64,7 @@ func (c *Config) MoveFiles(from, to string) {
 	}
 }
 
-// IsFileKey reports whether a key, such as mqtt.acl_file, names a file.
+// IsFileKey reports whether an option, such as mqtt.acl_file, names a file.
 func IsFileKey(key string) bool { return strings.HasSuffix(key, "_file") }
 
 // ignoreLocal removes the options in the site config's IgnoreLocalKey from the layers of the local config.
@@ -79,7 +82,7 @@ func (d *document) ignoreLocal(site *layer, local []layer) {
 	}
 }
 
-// remove removes an option or a table, except for the options that the site config can't have.
+// remove removes an option or table, but keeps options that the site config cannot set.
 func (l layer) remove(path string) {
 	table, parent := l.values, ""
 	parts := strings.Split(path, ".")
@@ -121,8 +124,8 @@ func nameOf(stream any) string {
 	return name
 }
 
-// readSiteConfig lets the site config override c. A stream overrides options of the stream with its name. Other lists of tables
-// replace those of the local config.
+// readSiteConfig applies the site config to c. Streams are merged by name, option by option. Other lists of
+// tables replace their counterparts in the local config.
 func (d *document) readSiteConfig(site *layer, local []layer, c *Config) {
 	if merged, numbers := mergeStreams(site.values["stream"], local); merged != nil {
 		site.values["stream"] = merged
@@ -137,14 +140,15 @@ func (d *document) readSiteConfig(site *layer, local []layer, c *Config) {
 	next := *c
 	d.readTable("", site.values, reflect.ValueOf(&next).Elem())
 	for path := range Flatten("", site.values) {
-		d.require(next.ScopeOf(path) == SiteWide, path, "set it in the configuration file of each gateway", "belongs to one gateway, and can't be set for the site")
+		d.require(next.ScopeOf(path) == SiteWide, path, "set it in each gateway's local config", "belongs to one gateway, and can't be set for the site")
 	}
-	next.Gateway = c.Gateway // also after that error, the result has to name the right data directory
+	next.Gateway = c.Gateway // the result must name the right data directory even after that error
 	*c = next
 }
 
-// mergeStreams returns the streams of the other files with the keys of the site's settings. numbers has the new number of
-// each stream in the settings. mergeStreams returns nil if the settings have no valid list of streams.
+// mergeStreams overlays the site config's streams on those of the other layers. It returns the merged list
+// and the index in it of each stream from the site config, or nil if the site config has no valid list of
+// streams.
 func mergeStreams(settings any, others []layer) (merged []any, numbers []int) {
 	list, _ := settings.([]any)
 	if len(list) == 0 {
@@ -171,7 +175,7 @@ func mergeStreams(settings any, others []layer) (merged []any, numbers []int) {
 	return merged, numbers
 }
 
-// renumber returns at with other numbers for the entries of a list.
+// renumber returns a copy of at in which the entries of list have their new indexes.
 func renumber(at map[string]position, list string, numbers []int) map[string]position {
 	moved := map[string]position{}
 	for path, place := range at {

@@ -70,16 +70,16 @@ address = "127.0.0.1:3"
 		names = append(names, s.Name)
 	}
 	if c.Gateway.Name != "gateway-1" || c.MQTT.KeepAlive != time.Hour || c.Uplink.BytesPerSecond != 64<<10 || filepath.Base(filepath.Dir(c.MQTT.ACLFile)) != "settings" {
-		t.Errorf("single keys: got %+v", c)
+		t.Errorf("single options: got %+v", c)
 	}
 	if alarms.CommitWindow != 20*time.Millisecond || alarms.MinInsync != 1 || strings.Join(names, " ") != "alarms values new mqtt" {
-		t.Errorf("streams: got %v, alarms %+v; want the window of the settings and min_insync of the file", names, alarms)
+		t.Errorf("streams: got %v, alarms %+v; want the window from the site config and min_insync from the local config", names, alarms)
 	}
 	if len(c.MQTT.Listeners) != 1 || c.MQTT.Listeners[0].Address != "127.0.0.1:3" || c.MQTT.Routes[0].Filter != "a/#" {
-		t.Errorf("lists: got %+v, %+v; want the listener of the settings and the routes of the file", c.MQTT.Listeners, c.MQTT.Routes)
+		t.Errorf("lists: got %+v, %+v; want the listener from the site config and the routes from the local config", c.MQTT.Listeners, c.MQTT.Routes)
 	}
 	if without, err := c.Sources().Local(); err == nil || without.MQTT.KeepAlive != 30*time.Minute {
-		t.Errorf("without settings: got %s, %v; want the file's value, and the error about its missing certificate", without.MQTT.KeepAlive, err)
+		t.Errorf("without a site config: got %s, %v; want the file's value, and the error about its missing certificate", without.MQTT.KeepAlive, err)
 	}
 	c.MoveFiles(filepath.Dir(c.MQTT.ACLFile), "/elsewhere")
 	if c.MQTT.ACLFile != "/elsewhere/rules" {
@@ -116,7 +116,8 @@ func TestSettingsErrors(t *testing.T) {
 	}
 }
 
-// An earlier version has accepted commands through an MQTT upstream. A gateway with such a site config must still start.
+// An earlier version accepted commands through an MQTT upstream. A gateway with such a site config must still
+// start.
 func TestStoredDownlinkWithMQTTUpstream(t *testing.T) {
 	c, err := loadWith(t, "", "[uplink.mqtt]\nurl = 'mqtt://127.0.0.1:1'\n[downlink]\ntopic = 'orders/{site}'\nallow = ['+/set']")
 	await.NoError(t, err)

@@ -9,7 +9,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// withKey is the shortest configuration of a gateway in a site.
+// withKey is the minimal configuration of a gateway in a site.
 const withKey = "[site]\nkey_file = 'k'\n"
 
 func TestSiteKeys(t *testing.T) {
@@ -69,25 +69,25 @@ topics = ["#"]
 
 func TestSiteErrors(t *testing.T) {
 	checkErrors(t, map[string]wrong{
-		"no key":            {"[site]\njoin = ['10.0.0.5:7610']", "f:1:2: site: a site needs a key (make a key with `cistern site init`"},
+		"no key":            {"[site]\njoin = ['10.0.0.5:7610']", "f:1:2: site: a site needs a key (create a key with `cistern site init`"},
 		"open without key":  {"[site]\ngossip = '0.0.0.0:7610'\nkey_file = ''", `f:1:2: site: a site needs a key`},
 		"only defaults":     {"[site]\nmdns = false", `f:1:2: site: a site needs a key`},
-		"the key itself":    {"[site]\nkey = 'x'", `f:2:1: site.key: secrets don't belong in the configuration (put it in a file with mode 0600 and name that with key_file)`},
+		"the key itself":    {"[site]\nkey = 'x'", `f:2:1: site.key: secrets don't belong in the configuration (put it in a file with mode 0600 and point to it with key_file)`},
 		"gossip":            {withKey + "gossip = '10.0.0.5'", `f:3:1: site.gossip: "10.0.0.5" is not an address: address 10.0.0.5: missing port in address (addresses look like "10.0.0.5:7610")`},
-		"listen":            {withKey + "listen = '10.0.0.5:port'", `f:3:1: site.listen: "10.0.0.5:port" is not an address: the port is "port"; allowed are 0 to 65535`},
+		"listen":            {withKey + "listen = '10.0.0.5:port'", `f:3:1: site.listen: "10.0.0.5:port" is not an address: the port is "port"; allowed values are 0 to 65535`},
 		"join no port":      {withKey + "join = ['10.0.0.5']", `f:3:1: site.join: "10.0.0.5" is not an address: address 10.0.0.5: missing port`},
 		"join wildcard":     {withKey + "join = ['0.0.0.0:7610']", `f:3:1: site.join: "0.0.0.0:7610" is not an address to connect to`},
 		"join port 0":       {withKey + "join = ['10.0.0.5:0']", `is not an address to connect to`},
-		"advertise a port":  {withKey + "advertise = '10.0.0.5:7610'", `f:3:1: site.advertise: is "10.0.0.5:7610"; must be the IP address or host name that others connect to (the ports are`},
+		"advertise a port":  {withKey + "advertise = '10.0.0.5:7610'", `f:3:1: site.advertise: is "10.0.0.5:7610"; must be the IP address or host name that others connect to (the ports come from`},
 		"advertise all":     {withKey + "advertise = '::'", `f:3:1: site.advertise: is "::"; must be`},
 		"gateway's name":    {"[gateway]\nname = 'hall 2'\n" + withKey, `f:2:1: gateway.name: gateway name "hall 2": must be`},
-		"min_insync":        {"[[stream]]\nname = 'a'\nreplicas = 2\nmin_insync = 3", `f:4:1: stream[0].min_insync: is 3; at most 2 is allowed, which is replicas`},
+		"min_insync":        {"[[stream]]\nname = 'a'\nreplicas = 2\nmin_insync = 3", `f:4:1: stream[0].min_insync: is 3; at most 2 is allowed (the value of replicas)`},
 		"one partition":     {"[[stream]]\nname = 'a'\npartitioner = 'gateway'", `f:3:1: stream[0].partitioner: is "gateway", which needs more than one partition`},
-		"reserved stream":   {"[[stream]]\nname = 'cistern.parked.a'", `f:2:1: stream[0].name: is "cistern.parked.a"; names that begin with cistern. are the gateway's own`},
+		"reserved stream":   {"[[stream]]\nname = 'cistern.parked.a'", `f:2:1: stream[0].name: is "cistern.parked.a"; names that begin with cistern. are reserved for the gateway`},
 		"route to reserved": {"[[mqtt.route]]\nfilter = '#'\nstream = 'cistern.parked.mqtt'", `stream "cistern.parked.mqtt" is not declared`},
 		"source without id": {"[[mqtt.source]]\nurl='mqtt://h:1883'\ntopics=['#']", `f:1:8: mqtt.source[0]: client_id is missing (for example client_id = "cistern-gateway-1")`},
 		"split tombstone": {"[[stream]]\nname = 'a'\npartitions = 3\npartitioner = 'gateway'\n[[mqtt.route]]\nfilter = '#'\nstream = 'a'\ntombstone = true",
-			`f:8:1: mqtt.route[0].tombstone: would delete nothing at the centre: partitioner = "gateway" puts the records of one key into several partitions`},
+			`f:8:1: mqtt.route[0].tombstone: would delete nothing upstream: partitioner = "gateway" puts the records of one key into several partitions`},
 		"two sessions": {withKey + "[[mqtt.source]]\nurl='mqtt://h:1883'\ntopics=['a']\n[[mqtt.source]]\nurl='mqtt://h:1883'\ntopics=['b']",
 			`f:6:8: mqtt.source[1].client_id: is "cistern-default", which another source uses at mqtt://h:1883; a broker allows only one connection`},
 	})
@@ -96,7 +96,7 @@ func TestSiteErrors(t *testing.T) {
 func TestSiteAddressErrors(t *testing.T) {
 	const address = withKey + "virtual_ip = '10.0.0.10/24'\n"
 	cases := map[string]wrong{
-		"no site":   {"[site]\nvirtual_ip = '10.0.0.10/24'", "f:2:1: site.virtual_ip: moves between the gateways of a site, and this gateway has no site (give"},
+		"no site":   {"[site]\nvirtual_ip = '10.0.0.10/24'", "f:2:1: site.virtual_ip: moves between the gateways of a site, and this gateway is standalone (give"},
 		"advertise": {address + "advertise = '10.0.0.10'", `f:4:1: site.advertise: is "10.0.0.10"; that is virtual_ip in [site], which moves`},
 		"listener":  {address + "[[mqtt.listener]]\naddress = '10.0.0.10:1883'\nanonymous = true", `f:5:1: mqtt.listener[0].address: is "10.0.0.10:1883"; that is virtual_ip in [site]`},
 	}

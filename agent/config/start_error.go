@@ -2,7 +2,7 @@ package config
 
 // StartError is an error that keeps a gateway from starting.
 type StartError struct {
-	Key  string // the key that causes it
+	Key  string // the option that causes it
 	Err  error
 	Hint string
 }

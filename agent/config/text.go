@@ -8,12 +8,11 @@ import (
 	"cistern/agent/config/configdata"
 )
 
-// typographic has the quotes that word processors, chat programs and web pages use instead of plain
-// ones.
+// typographic lists the quotes that word processors, chat apps and web pages substitute for plain ones.
 const typographic = "“”„‟«»‘’‚‛′″"
 
-// explainCharacter replaces the problem of a syntax error if its line has a wrong character: a
-// typographic quote, a no-break space, or a byte that is not UTF-8.
+// explainCharacter rewrites a syntax error if its line contains a typographic quote, a no-break space or
+// invalid UTF-8.
 func explainCharacter(e *configdata.Error, line string) {
 	for i, r := range line {
 		_, size := utf8.DecodeRuneInString(line[i:])
@@ -21,10 +20,10 @@ func explainCharacter(e *configdata.Error, line string) {
 		switch {
 		case r == utf8.RuneError && size == 1 && line[i] >= 0xa0:
 			e.Problem = fmt.Sprintf("the letter %q is not in UTF-8, but in another encoding such as Latin-1 or Windows-1252", rune(line[i]))
-			hint = "save the file in the encoding UTF-8"
+			hint = "save the file as UTF-8"
 		case r == utf8.RuneError && size == 1:
 			e.Problem = fmt.Sprintf("the byte 0x%02X is not UTF-8", line[i])
-			hint = "save the file in the encoding UTF-8"
+			hint = "save the file as UTF-8"
 		case r == '\u00a0':
 			e.Problem = "this is a no-break space; only plain spaces are allowed"
 		case strings.ContainsRune(typographic, r):

@@ -6,7 +6,7 @@ import (
 	"unicode/utf16"
 )
 
-// utf16Text returns a text in UTF-16, as Windows writes it.
+// utf16Text encodes s as UTF-16, the way Windows writes it.
 func utf16Text(s string, bigEndian bool) string {
 	var b strings.Builder
 	for _, u := range utf16.Encode([]rune(s)) {

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// sizeUnits has the units of sizes. Longer words come before their suffixes, since parseSize uses the
+// sizeUnits lists the size units. A unit must precede any unit that is its suffix, because parseSize uses the
 // first match.
 var sizeUnits = []struct {
 	word  string
@@ -37,11 +37,11 @@ func parseSize(s string) (int64, error) {
 
 const day = 24 * time.Hour
 
-// weeksAndDays matches weeks and days, and the rest, which is a duration for package time.
+// weeksAndDays splits a duration into weeks, days and a remainder for time.ParseDuration.
 var weeksAndDays = regexp.MustCompile(`(?s)^(?:(\d{1,4})w)?(?:(\d{1,4})d)?(.*)$`)
 
-// ParseDuration parses a duration of package time, which may begin with weeks and days: "50ms", "90s",
-// "7d", "2w", "1d12h".
+// ParseDuration is like [time.ParseDuration] but also accepts leading weeks and days: "50ms", "90s", "7d",
+// "2w", "1d12h".
 func ParseDuration(s string) (time.Duration, error) {
 	parts := weeksAndDays.FindStringSubmatch(strings.TrimSpace(s))
 	weeks, _ := strconv.Atoi(parts[1])
@@ -58,7 +58,8 @@ func ParseDuration(s string) (time.Duration, error) {
 	return total, nil
 }
 
-// formatSize returns the shortest exact value for a size: a number of bytes, or a text with a unit.
+// formatSize returns the shortest exact representation of a size: either a number of bytes or a string with a
+// unit.
 func formatSize(bytes int64) any {
 	var best any = bytes
 	for _, u := range sizeUnits {
@@ -70,7 +71,7 @@ func formatSize(bytes int64) any {
 	return best
 }
 
-// formatDuration returns a text for ParseDuration.
+// formatDuration formats d in a form that ParseDuration accepts.
 func formatDuration(d time.Duration) string {
 	for _, u := range []struct {
 		word string

@@ -18,18 +18,18 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Uplink configures the drain to the centre, which is a Kafka cluster or an MQTT broker. Without one the
-// gateway only stores records.
+// Uplink configures the drain to the upstream, which is a Kafka cluster or an MQTT broker. Without an
+// upstream the gateway only stores records.
 type Uplink struct {
 	Order          string         `toml:"order"`            // OrderStrict or OrderLiveFirst
-	Envelope       bool           `toml:"envelope"`         // see shape.Options
-	BytesPerSecond int64          `toml:"bytes_per_second"` // limit of the sent bytes; 0 for none
-	DailyBytes     int64          `toml:"daily_bytes"`      // limit for a day of local time; 0 for none
+	Envelope       bool           `toml:"envelope"`         // wrap each record in an envelope
+	BytesPerSecond int64          `toml:"bytes_per_second"` // send rate limit; 0 for none
+	DailyBytes     int64          `toml:"daily_bytes"`      // limit per day in local time; 0 for none
 	Hours          []string       `toml:"schedule"`
 	Schedule       []pace.Window  // parsed from Hours
-	Weights        map[string]int `toml:"weights"` // of the lanes, by name
+	Weights        map[string]int `toml:"weights"` // by lane name
 	Linger         time.Duration  `toml:"linger"`  // see drain.Config
-	OmitsReports   bool           // a bridge sends no reports, unless status.report is set
+	OmitsReports   bool           // a bridge sends no reports unless status.report is set
 	Proxy          Proxy          `toml:"proxy"`
 	Kafka          Kafka          `toml:"kafka"`
 	MQTT           MQTTUplink     `toml:"mqtt"`
@@ -41,14 +41,14 @@ const (
 	OrderLiveFirst = "live_first"
 )
 
-// Kinds of the centre, which Uplink.Upstream returns.
+// Kinds of upstream, as returned by Uplink.Upstream.
 const (
 	UpstreamNone  = ""
 	UpstreamKafka = "kafka"
 	UpstreamMQTT  = "mqtt"
 )
 
-// Upstream returns the kind of the configured centre.
+// Upstream returns the kind of upstream that is configured.
 func (u *Uplink) Upstream() string {
 	switch {
 	case len(u.Kafka.Brokers) > 0:
@@ -59,7 +59,7 @@ func (u *Uplink) Upstream() string {
 	return UpstreamNone
 }
 
-// Addresses returns the addresses of the centre as they are configured.
+// Addresses returns the upstream's addresses as configured.
 func (u *Uplink) Addresses() []string {
 	switch u.Upstream() {
 	case UpstreamKafka:
@@ -70,14 +70,14 @@ func (u *Uplink) Addresses() []string {
 	return nil
 }
 
-// Proxy is a proxy on the way to the centre. It is not used if URL is empty.
+// Proxy configures a proxy for upstream connections. It is not used if URL is empty.
 type Proxy struct {
 	URL          string `toml:"url"` // http://host:port or socks5://host:port
 	User         string `toml:"user"`
 	PasswordFile string `toml:"password_file"`
 }
 
-// Kafka is a central Kafka cluster.
+// Kafka configures an upstream Kafka cluster.
 type Kafka struct {
 	Brokers      []string      `toml:"brokers"`
 	Topic        string        `toml:"topic"` // template, see kafkasink.TopicName
@@ -88,13 +88,13 @@ type Kafka struct {
 	Timeout      time.Duration `toml:"timeout"`
 }
 
-// HasFixedTopic reports whether the uplink leads to a Kafka topic whose name does not depend on the stream.
+// HasFixedTopic reports whether the uplink writes to a Kafka topic whose name does not depend on the stream.
 func (u *Uplink) HasFixedTopic() bool {
 	return u.Upstream() == UpstreamKafka && !strings.Contains(u.Kafka.Topic, "{stream}")
 }
 
-// DrainedStreams returns the names of the declared streams that go upstream, except for delivery receipts and the audit log.
-// These two have topics of their own.
+// DrainedStreams returns the names of the declared streams that are sent upstream. It omits delivery receipts
+// and the audit log, which have their own topics.
 func (c *Config) DrainedStreams() (names []string) {
 	for _, s := range c.Streams {
 		if s.Drains() && !metadata.IsDownlink(s.Name) && s.Name != metadata.AuditStream {
@@ -116,7 +116,7 @@ func (c *Config) DrainedStreamOf(topic string) string {
 	return ""
 }
 
-// SASL has the gateway's login at the Kafka cluster. It is not used if Mechanism is empty.
+// SASL holds the gateway's credentials for the Kafka cluster. It is not used if Mechanism is empty.
 type SASL struct {
 	Mechanism    string `toml:"mechanism"`
 	User         string `toml:"user"`
@@ -124,21 +124,21 @@ type SASL struct {
 
 	CredentialsFile string `toml:"credentials_file"` // for AWS_MSK_IAM, in place of User and PasswordFile
 
-	// For OAUTHBEARER. With TokenURL, User is the client id, and PasswordFile has the client secret.
+	// For OAUTHBEARER. With TokenURL, User is the client ID and PasswordFile holds the client secret.
 	TokenFile  string   `toml:"token_file"`
 	TokenURL   string   `toml:"token_url"`
 	Scope      string   `toml:"scope"`
-	CAFile     string   `toml:"ca_file"`    // of TokenURL
+	CAFile     string   `toml:"ca_file"`    // verifies TokenURL
 	Extensions []string `toml:"extensions"` // each "name=value"
 }
 
-// MQTTUplink is a central MQTT broker.
+// MQTTUplink configures an upstream MQTT broker.
 type MQTTUplink struct {
 	URL              string          `toml:"url"`
 	ClientID         string          `toml:"client_id"` // "" for cistern-SITE-GATEWAY-ID
 	User             string          `toml:"user"`
 	PasswordFile     string          `toml:"password_file"`
-	Prefix           string          `toml:"prefix"`        // of the MQTT topics
+	Prefix           string          `toml:"prefix"`        // prepended to MQTT topics
 	Topics           topicmap.Rules  `toml:"topics"`        // makes the uplink a bridge; see Rules
 	Retain           bool            `toml:"retain"`        // messages keep their retain flag
 	CleanSession     bool            `toml:"clean_session"` // see source.Config
@@ -148,9 +148,9 @@ type MQTTUplink struct {
 	FallbackURLs     []string        `toml:"fallback_urls"`      // see source.Config
 	RemoteStateTopic string          `toml:"remote_state_topic"` // see source.Config
 	LocalStateTopic  string          `toml:"local_state_topic"`  // see source.Config
-	Space            string          `toml:"space"`              // replaces spaces in them
+	Space            string          `toml:"space"`              // replaces spaces in topics
 	QoS              byte            `toml:"qos"`
-	Window           int             `toml:"window"` // largest number of unconfirmed messages
+	Window           int             `toml:"window"` // maximum number of unacknowledged messages
 	ALPN             string          `toml:"alpn"`   // see client.Config
 	TLS              certs.Client    `toml:"tls"`    // Enabled is set from the URL
 }
@@ -158,65 +158,69 @@ type MQTTUplink struct {
 // Downlink configures the commands that the site reads from the Kafka cluster of its Uplink.
 type Downlink struct {
 	Topic string   `toml:"topic"` // upstream, see TopicOf; "" for no downlink
-	Allow []string `toml:"allow"` // filters of the MQTT topics that commands may have
+	Allow []string `toml:"allow"` // filters for the MQTT topics that commands may target
 }
 
-// DefaultCommandTopic is the usual value of Downlink.Topic.
+// DefaultCommandTopic is the conventional value of Downlink.Topic.
 const DefaultCommandTopic = "cistern.commands.{site}"
 
-// TopicOf returns the Kafka topic with the commands for a site.
+// TopicOf returns the Kafka topic that holds the commands for site.
 func (d *Downlink) TopicOf(site string) string { return strings.ReplaceAll(d.Topic, "{site}", site) }
 
 // IsShared reports whether several sites may read the same Kafka topic.
 func (d *Downlink) IsShared() bool { return !strings.Contains(d.Topic, "{site}") }
 
-// Allows reports whether commands may have an MQTT topic.
+// Allows reports whether commands may be published to the MQTT topic.
 func (d *Downlink) Allows(topic string) bool {
 	return slices.ContainsFunc(d.Allow, func(filter string) bool { return packet.Match(filter, topic) })
 }
 
-// DownlinkError returns why the [downlink] of the site's stored config is ignored, or nil. An earlier version has accepted it with
-// an MQTT upstream. The gateways have to start all the same, or else nobody could change that config.
+// DownlinkError returns the reason why [downlink] in the stored site config is ignored, or nil. An earlier
+// version accepted it together with an MQTT upstream. Gateways must still start, or nobody could fix the
+// config.
 func (c *Config) DownlinkError() error { return c.downlinkError }
 
-// CheckStreamTopic returns an error if a stream would be drained to a Kafka topic with the commands or the delivery receipts of any
-// site. Whoever may write to the stream could then send commands, or forge receipts.
+// CheckStreamTopic returns an error if stream would be drained to a Kafka topic that holds any site's
+// commands or delivery receipts. Anyone allowed to write to the stream could then send commands or forge
+// receipts.
 func (c *Config) CheckStreamTopic(stream string) error {
 	if c.Uplink.Upstream() != UpstreamKafka || stream == metadata.ReceiptsStream {
 		return nil
 	}
 	topic := kafkasink.TopicName(c.Uplink.Kafka.Topic, c.Gateway.Site, stream)
 	if strings.Contains(topic, metadata.ReceiptsStream) {
-		return fmt.Errorf("would be drained to the Kafka topic %q, which is named like those of delivery receipts", topic)
+		return fmt.Errorf("would be drained to the Kafka topic %q, which is named like a delivery receipt topic", topic)
 	}
 	if strings.Contains(topic, metadata.AuditStream) && stream != metadata.AuditStream {
-		return fmt.Errorf("would be drained to the Kafka topic %q, which is named like those of audit logs", topic)
+		return fmt.Errorf("would be drained to the Kafka topic %q, which is named like an audit log topic", topic)
 	}
 	for _, template := range []string{c.Downlink.Topic, DefaultCommandTopic} {
 		if isMatch, _ := path.Match(strings.ReplaceAll(template, "{site}", "?*"), topic); isMatch {
-			return fmt.Errorf("would be drained to the Kafka topic %q, which is named like those of commands (%q)", topic, template)
+			return fmt.Errorf("would be drained to the Kafka topic %q, which is named like a command topic (%q)", topic, template)
 		}
 	}
 	return nil
 }
 
-// HasSiteName reports whether the site has a name of its own.
+// HasSiteName reports whether the site has a name other than the default.
 func (c *Config) HasSiteName() bool { return c.Gateway.Site != Default().Gateway.Site }
 
-// LoadKafka reads the sections [uplink.kafka] and [uplink.proxy] of a configuration. Errors in other sections are ignored.
-// So the file of a gateway can be used on a machine that lacks the files and addresses in them.
-// site is the file with the gateway's stored site config, or "".
+// LoadKafka reads the [uplink.kafka] and [uplink.proxy] sections of a configuration. It ignores errors in
+// other sections, so a gateway's config can be used on a host that lacks the files and addresses they refer
+// to. site is the path of the gateway's stored site config, or "".
 func LoadKafka(file, site string) (Uplink, error) {
 	c, err := loadSections([]string{file}, site, UpstreamKafka, "uplink.kafka", "uplink.proxy")
 	return c.Uplink, err
 }
 
-// LoadUpstream is LoadKafka for a sender of commands. It also reads the rest of [uplink] and [downlink]. The site may lack a name.
+// LoadUpstream is like LoadKafka, for a sender of commands. It also reads [downlink] and the rest of
+// [uplink]. The site may be unnamed.
 func LoadUpstream(file, site string) (Config, error) {
 	return loadSections([]string{file, DefaultOverlay(file)}, site, UpstreamNone, "uplink", "downlink")
 }
 
-// loadSections reads files, and ignores the errors in keys without one of the prefixes. It requires a centre: of a kind, or any for UpstreamNone.
+// loadSections reads files and ignores errors in options that match none of the prefixes. It requires an
+// upstream of the given kind, or of any kind if kind is UpstreamNone.
 func loadSections(files []string, site, kind string, prefixes ...string) (Config, error) {
 	inputs, err := readInputs(files...)
 	if err != nil {
@@ -232,7 +236,7 @@ func loadSections(files []string, site, kind string, prefixes ...string) (Config
 		return e.Key != "" && !slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(e.Key, p) })
 	})
 	if has := c.Uplink.Upstream(); len(d.errors) == 0 && (has == UpstreamNone || kind != UpstreamNone && has != kind) {
-		d.fail("uplink.kafka.brokers", "the addresses of the central Kafka cluster, such as [\"kafka.example.com:9092\"]", "is missing")
+		d.fail("uplink.kafka.brokers", "the addresses of the upstream Kafka cluster, such as [\"kafka.example.com:9092\"]", "is missing")
 	}
 	return c, d.err()
 }

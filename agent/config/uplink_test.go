@@ -26,7 +26,7 @@ weights = { alarm = 10, bulk = 2 }
 linger = "10s"
 
 [uplink.mqtt]
-url = "mqtts://centre.example:8883"
+url = "mqtts://upstream.example:8883"
 client_id = "g1"
 user = "u"
 password_file = "p"
@@ -42,20 +42,20 @@ tls.ca_file = "ca.pem"
 	want.Schedule = []pace.Window{{From: 120, To: 300}, {From: 22*60 + 30, To: 60}}
 	want.Weights = map[string]int{"alarm": 10, "normal": 1, "bulk": 2}
 	want.Linger = 10 * time.Second
-	want.MQTT = MQTTUplink{URL: "mqtts://centre.example:8883", ClientID: "g1", User: "u", PasswordFile: "p",
+	want.MQTT = MQTTUplink{URL: "mqtts://upstream.example:8883", ClientID: "g1", User: "u", PasswordFile: "p",
 		Prefix: "plant-7/", QoS: 2, Window: 7, Retain: true, Unsubscribe: true, Protocol: "auto", KeepAlive: 10 * time.Minute,
 		TLS: certs.Client{Enabled: true, MinVersion: "1.2", CAFile: "ca.pem"}}
 	if !reflect.DeepEqual(u, want) {
 		t.Errorf("\n got %+v\nwant %+v", u, want)
 	}
 	if u.Upstream() != UpstreamMQTT || u.Addresses()[0] != u.MQTT.URL {
-		t.Errorf("got way %q, addresses %q; want mqtt, %s", u.Upstream(), u.Addresses(), u.MQTT.URL)
+		t.Errorf("got upstream %q, addresses %q; want mqtt, %s", u.Upstream(), u.Addresses(), u.MQTT.URL)
 	}
 }
 
 func TestNoUpstream(t *testing.T) {
 	if way := (&Uplink{}).Upstream(); way != UpstreamNone {
-		t.Errorf("without an uplink: got way %q, want none", way)
+		t.Errorf("without an uplink: got upstream %q, want none", way)
 	}
 }
 
@@ -72,13 +72,13 @@ func TestRelativePathsOfUplinks(t *testing.T) {
 
 func TestUplinkErrors(t *testing.T) {
 	checkErrors(t, map[string]wrong{
-		"moved":         {"[uplink.kafka]\nbytes_per_second = 5000", `f:2:1: uplink.kafka.bytes_per_second: unknown key (it belongs in [uplink])`},
-		"tiny rate":     {"[uplink]\nbytes_per_second = 20", `f:2:1: uplink.bytes_per_second: is 20; allowed are 0, 128B to 1TiB`},
+		"moved":         {"[uplink.kafka]\nbytes_per_second = 5000", `f:2:1: uplink.kafka.bytes_per_second: unknown option (it belongs in [uplink])`},
+		"tiny rate":     {"[uplink]\nbytes_per_second = 20", `f:2:1: uplink.bytes_per_second: is 20; allowed values are 0, 128B to 1TiB`},
 		"schedule word": {"[uplink]\nschedule = ['2am']", `f:2:1: uplink.schedule: "2am" is not a time window, such as "02:00-05:00"`},
 		"empty span":    {"[uplink]\nschedule = ['02:00-02:00']", `"00:00-24:00" is the whole day`},
 		"schedule kind": {"[uplink]\nschedule = '02:00-05:00'", `must be an array`},
-		"unknown lane":  {"[uplink.weights]\nnormla = 1", `f:2:1: uplink.weights.normla: unknown key (did you mean "normal"?)`},
-		"two ways":      {"[uplink.kafka]\nbrokers = ['a:1']\n\n[uplink.mqtt]\nurl = 'mqtt://b'", `f:5:1: uplink.mqtt.url: a gateway can have only one uplink`},
+		"unknown lane":  {"[uplink.weights]\nnormla = 1", `f:2:1: uplink.weights.normla: unknown option (did you mean "normal"?)`},
+		"two upstreams": {"[uplink.kafka]\nbrokers = ['a:1']\n\n[uplink.mqtt]\nurl = 'mqtt://b'", `f:5:1: uplink.mqtt.url: a gateway can have only one uplink`},
 		"the other one": {"[uplink.kafka]\nbrokers = ['a:1']\n\n[uplink.mqtt]\nurl = 'mqtt://b'", `f:2:1: uplink.kafka.brokers: a gateway can have only one uplink, but there are uplink.kafka.brokers and uplink.mqtt.url`},
 		"mqtt url":      {"[uplink.mqtt]\nurl = 'tcp://h:1'", `f:2:1: uplink.mqtt.url: is "tcp://h:1"; must look like "mqtt://host:1883"`},
 		"mqtt secret":   {"[uplink.mqtt]\nurl = 'mqtt://u:p@h:1'", `secrets don't belong`},
@@ -91,7 +91,7 @@ func TestLoadKafka(t *testing.T) {
 	for name, test := range map[string]struct{ text, want string }{
 		"of a gateway": {"[uplink.kafka]\nbrokers = ['a:1']\n[uplink.kafka.tls]\nenabled = true\n[site]\nkey_file = 'missing'\n[mqtt]\nnew = 1", ""},
 		"no brokers":   {"[uplink.kafka]\ntopic = 'a'", "uplink.kafka.brokers: is missing"},
-		"wrong key":    {"[uplink.kafka]\nbroker = ['a:1']", "unknown key"},
+		"wrong option": {"[uplink.kafka]\nbroker = ['a:1']", "unknown option"},
 		"missing file": {"[uplink.kafka]\nbrokers = ['a:1']\ntls.ca_file = 'ca.pem'", filepath.Join(dir, "ca.pem")},
 		"no TOML":      {"[uplink.kafka", "f:1:"},
 	} {
@@ -122,9 +122,9 @@ func TestHostedErrors(t *testing.T) {
 	)
 	checkErrors(t, map[string]wrong{
 		"two streams":         {fixed + alarms, `f:3:1: uplink.kafka.topic: is "telemetry", which is one topic for 2 streams: alarms, mqtt (use topic = "telemetry.{stream}"`},
-		"unknown placeholder": {strings.Replace(fixed, "telemetry", "{sight}.{stream}", 1), `f:3:1: uplink.kafka.topic: is "{sight}.{stream}", which has an unknown placeholder (allowed are {site} and {stream})`},
-		"topic of commands":   {fixed + named + "[downlink]\ntopic = 'telemetry'", `the stream "mqtt" would be drained to the Kafka topic "telemetry", which is named like those of commands`},
-		"topic of reports":    {strings.Replace(fixed, "telemetry", "cistern.status", 1), `which is the topic of reports`},
+		"unknown placeholder": {strings.Replace(fixed, "telemetry", "{sight}.{stream}", 1), `f:3:1: uplink.kafka.topic: is "{sight}.{stream}", which has an unknown placeholder (the placeholders are {site} and {stream})`},
+		"command topic":       {fixed + named + "[downlink]\ntopic = 'telemetry'", `the stream "mqtt" would be drained to the Kafka topic "telemetry", which is named like a command topic`},
+		"report topic":        {strings.Replace(fixed, "telemetry", "cistern.status", 1), `which is the topic for status reports`},
 		"no credentials":      {iam, `credentials_file is missing`},
 		"IAM with a user":     {iam + "credentials_file = 'c'\nuser = 'u'", `have no effect with AWS_MSK_IAM`},
 		"credentials, PLAIN":  {"[uplink.kafka.sasl]\nmechanism = 'PLAIN'\ncredentials_file = 'c'", `needs mechanism = "AWS_MSK_IAM"`},

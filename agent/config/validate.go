@@ -27,7 +27,8 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// validate checks the rules that the sample can't declare, and sets defaults that depend on other keys.
+// validate checks the constraints that sample.toml cannot express and fills in defaults that depend on other
+// options.
 func (d *document) validate(c *Config) {
 	d.validateGateway(c)
 	d.validateSite(&c.Site)
@@ -47,20 +48,20 @@ func (d *document) validate(c *Config) {
 	d.validateRequired(c)
 }
 
-// require reports a problem with the key at path unless the condition holds.
+// require reports a problem with the option at path unless condition holds.
 func (d *document) require(condition bool, path, hint, problem string, args ...any) {
 	if !condition {
 		d.fail(path, hint, problem, args...)
 	}
 }
 
-// isSet reports whether a key or a table is in one of the files.
+// isSet reports whether any file sets the option or table at path.
 func (d *document) isSet(path string) bool {
 	_, ok := d.at[path]
 	return ok
 }
 
-// hasKeysIn reports whether a table in one of the files has any key.
+// hasKeysIn reports whether any file sets an option in table.
 func (d *document) hasKeysIn(table string) bool {
 	for path := range d.at {
 		if strings.HasPrefix(path, table+".") {
@@ -70,7 +71,7 @@ func (d *document) hasKeysIn(table string) bool {
 	return false
 }
 
-// validateRequired reports missing required keys: in entries of lists, and in tables that have any key.
+// validateRequired reports required options that are missing from list entries and from non-empty tables.
 func (d *document) validateRequired(c *Config) {
 	for path, v := range c.values() {
 		table, key := split(path)
@@ -87,8 +88,8 @@ func (d *document) validateRequired(c *Config) {
 }
 
 func (d *document) validateGateway(c *Config) {
-	d.require(c.Gateway.Site != "", "gateway.site", "", "is empty; the centre needs it to tell sites apart")
-	d.require(c.Gateway.Data != "", "gateway.data", "", "is empty; it must name a folder")
+	d.require(c.Gateway.Site != "", "gateway.site", "", "is empty; the upstream needs it to tell sites apart")
+	d.require(c.Gateway.Data != "", "gateway.data", "", "is empty; it must name a directory")
 	err := sitekey.CheckName(c.Gateway.Name)
 	d.require(err == nil || c.Gateway.Name == "" || !c.IsSite(), "gateway.name", "on a site this name is part of the gateway's certificate", "%s", err)
 	if c.Status.HTTP != "" {
@@ -107,10 +108,10 @@ func (d *document) validateGateway(c *Config) {
 	c.Machine.Check(func(key, problem string) { d.fail("machine."+key, "", "%s", problem) })
 }
 
-// smallSegmentBytes is the size of segments if max_bytes is too small for the usual ones.
+// smallSegmentBytes is the segment size used when max_bytes is too small for the default size.
 const smallSegmentBytes = 2 << 20
 
-// validateStorage chooses a size of segments with which each lane has enough of them.
+// validateStorage chooses a segment size that leaves every lane enough segments.
 func (d *document) validateStorage(c *Config) {
 	const least = MinSegments * smallSegmentBytes
 	lanes := map[string]bool{metadata.DefaultLane: true}
@@ -118,25 +119,25 @@ func (d *document) validateStorage(c *Config) {
 		lanes[s.Lane] = true
 	}
 	limit := c.Storage.MaxBytes
-	segments := int64(MinSegments + len(lanes) - 1) // each further lane keeps one open
+	segments := int64(MinSegments + len(lanes) - 1) // each additional lane keeps one segment open
 	if limit == 0 || limit >= segments*c.Internal.SegmentBytes {
 		return
 	}
 	c.Internal.SegmentBytes = smallSegmentBytes
-	d.require(limit >= least, "storage.max_bytes", "0 takes 80 % of the file system", "is %s; the journal needs %s at least", human.Bytes(limit), human.Bytes(least))
+	d.require(limit >= least, "storage.max_bytes", "0 uses 80 % of the file system", "is %s; the journal needs at least %s", human.Bytes(limit), human.Bytes(least))
 }
 
 func (d *document) validateSite(s *Site) {
 	if s.KeyFile == "" && s.Address != "" {
-		d.fail("site.virtual_ip", "give this machine the address in its network settings, or make a site with `cistern site init`", "moves between the gateways of a site, and this gateway has no site")
+		d.fail("site.virtual_ip", "give this host the address in its network settings, or create a site with `cistern site init`", "moves between the gateways of a site, and this gateway is standalone")
 		return
 	}
 	if s.KeyFile == "" {
-		// Other keys show that the operator wants a site. Without a key each gateway would be on
-		// its own, and have the only replica of its records.
+		// Any other option in [site] shows that the operator wants a site. Without a site key, each gateway
+		// would run standalone and hold the only replica of its records.
 		wantsNoSite := d.isSet("site.key_file") || !d.hasKeysIn("site")
 		d.require(wantsNoSite && reflect.DeepEqual(*s, d.defaults.Site), "site",
-			"make a key with `cistern site init`, and name it on every gateway with key_file", "a site needs a key")
+			"create a key with `cistern site init`, and set key_file to it on every gateway", "a site needs a key")
 		return
 	}
 	d.completeSite(s)
@@ -149,7 +150,7 @@ func (d *document) validateSite(s *Site) {
 		d.validateRemote("site.join", a, example)
 	}
 	isAddress := s.Advertise == "" || !isWildcard(s.Advertise) && (!strings.ContainsAny(s.Advertise, ": ") || net.ParseIP(s.Advertise) != nil)
-	d.require(isAddress, "site.advertise", "the ports are those of gossip and listen", "is %q; must be the IP address or host name that others connect to", s.Advertise)
+	d.require(isAddress, "site.advertise", "the ports come from gossip and listen", "is %q; must be the IP address or host name that others connect to", s.Advertise)
 }
 
 func (d *document) validateStreams(streams []metadata.StreamConfig) {
@@ -162,7 +163,7 @@ func (d *document) validateStreams(streams []metadata.StreamConfig) {
 		case s.Name == metadata.AuditStream && s.Partitions != 1:
 			d.fail(path+".partitions", "", "is %d; the audit log has one partition", s.Partitions)
 		case metadata.IsReserved(s.Name) && s.Name != metadata.AuditStream:
-			d.fail(path+".name", "", "is %q; names that begin with %s are the gateway's own", s.Name, metadata.ReservedPrefix)
+			d.fail(path+".name", "", "is %q; names that begin with %s are reserved for the gateway", s.Name, metadata.ReservedPrefix)
 		case err != nil:
 			d.fail(path+".name", "", "%s", err)
 		case names[s.Name]:
@@ -171,7 +172,7 @@ func (d *document) validateStreams(streams []metadata.StreamConfig) {
 		names[s.Name] = true
 		d.require(s.Partitioner == metadata.PartitionByKey || s.Partitions > 1, path+".partitioner", "set partitions to the number of gateways or more, or leave it out",
 			"is \"gateway\", which needs more than one partition")
-		d.require(s.Replicas == 0 || s.MinInsync <= s.Replicas, path+".min_insync", "", "is %d; at most %d is allowed, which is replicas", s.MinInsync, s.Replicas)
+		d.require(s.Replicas == 0 || s.MinInsync <= s.Replicas, path+".min_insync", "", "is %d; at most %d is allowed (the value of replicas)", s.MinInsync, s.Replicas)
 	}
 }
 
@@ -197,8 +198,8 @@ func (d *document) validateListeners(c *Config) {
 		"is %q; must be the host that clients connect to, or host:port", k.Advertise)
 }
 
-// validateListener checks the address and the certificates of a listener. path and addressPath are the keys of its table and of
-// its address.
+// validateListener checks a listener's address and certificates. path is the listener's table and addressPath
+// its address option.
 func (d *document) validateListener(path, addressPath, address, example string, s *certs.Server) {
 	d.validateAddress(addressPath, address, example)
 	d.require((s.CertFile == "") == (s.KeyFile == ""), path, "", "cert_file and key_file go together")
@@ -211,13 +212,13 @@ func (d *document) validateListener(path, addressPath, address, example string, 
 		d.fail(path+".cipher_suites", "docs/secure.md lists the cipher suites", "%s", err)
 	}
 	d.require(s.CAFile == "" || s.CertFile != "", path+".ca_file", "", "is for client certificates, which need cert_file and key_file as well")
-	d.require(s.CRLFile == "" || s.CAFile != "", path+".crl_file", "add ca_file, the authorities that sign client certificates", "has no effect without ca_file")
+	d.require(s.CRLFile == "" || s.CAFile != "", path+".crl_file", "add ca_file, the CAs that sign client certificates", "has no effect without ca_file")
 	d.require(s.CAFile != "" || s.ClientCertificate == certs.Required && s.CertificateUser == certs.CommonName, path,
-		"add ca_file, the authorities that sign client certificates", "client_certificate and certificate_user have no effect without ca_file")
+		"add ca_file, the CAs that sign client certificates", "client_certificate and certificate_user have no effect without ca_file")
 }
 
-// validateRoutes reports routes to undeclared streams. If no route takes all messages, it adds one to the
-// default stream, which it declares if needed.
+// validateRoutes reports routes to undeclared streams. If there is no catch-all route, it adds one to the
+// default stream and declares that stream if necessary.
 func (d *document) validateRoutes(c *Config) {
 	names := []string{metadata.DefaultStream}
 	for _, s := range c.Streams {
@@ -236,7 +237,7 @@ func (d *document) validateRoutes(c *Config) {
 		d.require(r.Stream != metadata.AuditStream, path+".stream", "", "is %q; only the gateway writes to the audit log", r.Stream)
 		s, _ := c.Stream(r.Stream)
 		d.require(!r.Tombstone || s.Partitioner == metadata.PartitionByKey, path+".tombstone", "use the partitioner \"key\" for this stream",
-			"would delete nothing at the centre: partitioner = \"gateway\" puts the records of one key into several partitions")
+			"would delete nothing upstream: partitioner = \"gateway\" puts the records of one key into several partitions")
 		takesAll = takesAll || r.Filter == "#"
 		used = used || r.Stream == metadata.DefaultStream
 	}
@@ -253,8 +254,8 @@ func (d *document) validateSources(c *Config) {
 	for i := range c.MQTT.Sources {
 		s, path := &c.MQTT.Sources[i], fmt.Sprintf("mqtt.source[%d]", i)
 		if s.ClientID == "" && c.IsSite() {
-			// All gateways use the same client ID, so that the next reader of the broker continues
-			// the session.
+			// All gateways use the same client ID, so whichever one reads from the broker next resumes the
+			// session.
 			s.ClientID = "cistern-" + c.Gateway.Site
 		}
 		session := [2]string{s.URL, s.ClientID}
@@ -269,7 +270,7 @@ func (d *document) validateSources(c *Config) {
 	}
 }
 
-// maxSchedule is the largest number of time spans in a schedule.
+// maxSchedule is the maximum number of time spans in a schedule.
 const maxSchedule = 24
 
 // maxAlpn is the length limit of an ALPN protocol name, in bytes (RFC 7301).
@@ -290,24 +291,24 @@ func (d *document) validateUplink(u *Uplink) {
 		d.validateRemote("uplink.kafka.brokers", b, "kafka.example.com:9092")
 	}
 	literal := strings.NewReplacer("{site}", "", "{stream}", "").Replace(u.Kafka.Topic)
-	d.require(!strings.ContainsAny(literal, "{}"), "uplink.kafka.topic", "allowed are {site} and {stream}", "is %q, which has an unknown placeholder", u.Kafka.Topic)
+	d.require(!strings.ContainsAny(literal, "{}"), "uplink.kafka.topic", "the placeholders are {site} and {stream}", "is %q, which has an unknown placeholder", u.Kafka.Topic)
 	d.validateTLS("uplink.kafka.tls", &u.Kafka.TLS)
 	d.validateBroker("uplink.mqtt", u.MQTT.URL, u.MQTT.ClientID, u.MQTT.User, u.MQTT.PasswordFile, &u.MQTT.TLS)
 	d.validateALPN("uplink.mqtt", u.MQTT.ALPN, u.MQTT.TLS)
 	d.validateFallbacks("uplink.mqtt", u.MQTT.FallbackURLs, u.MQTT.TLS)
 	d.validateStateTopics("uplink.mqtt", u.MQTT.LocalStateTopic, u.MQTT.RemoteStateTopic)
 	d.require(!strings.ContainsAny(u.MQTT.Prefix, "+#\x00") && !strings.HasPrefix(u.MQTT.Prefix, "$"), "uplink.mqtt.prefix", "",
-		"is %q; a topic must not contain + or #, and not begin with $", u.MQTT.Prefix)
+		"is %q; a topic must not contain + or #, or begin with $", u.MQTT.Prefix)
 	d.require(!strings.ContainsAny(u.MQTT.Space, "+#\x00"), "uplink.mqtt.space", "", "is %q; a topic must not contain + or #", u.MQTT.Space)
 }
 
 func (d *document) validateALPN(table, alpn string, t certs.Client) {
-	d.require(alpn == "" || t.Enabled, table+".alpn", "let url begin with mqtts://", "needs TLS")
+	d.require(alpn == "" || t.Enabled, table+".alpn", "use an mqtts:// url", "needs TLS")
 	d.require(len(alpn) <= maxAlpn, table+".alpn", "", "has %d bytes; at most %d are allowed", len(alpn), maxAlpn)
 }
 
-// validateFixedTopic checks that a Kafka topic without {stream} gets the records of one stream, and nothing else. Consumers
-// could not tell streams apart in it.
+// validateFixedTopic checks that a Kafka topic without {stream} receives the records of only one stream and
+// nothing else, because consumers could not tell the streams apart.
 func (d *document) validateFixedTopic(c *Config) {
 	const path = "uplink.kafka.topic"
 	if !c.Uplink.HasFixedTopic() {
@@ -316,14 +317,15 @@ func (d *document) validateFixedTopic(c *Config) {
 	template, streams := c.Uplink.Kafka.Topic, c.DrainedStreams()
 	hint := fmt.Sprintf("use topic = %q, or set drain = false in all streams but one", template+".{stream}")
 	if slices.Contains(streams, metadata.DefaultStream) {
-		hint += fmt.Sprintf(`; the stream %q gets the messages that no route takes`, metadata.DefaultStream)
+		hint += fmt.Sprintf(`; the stream %q receives the messages that match no route`, metadata.DefaultStream)
 	}
 	d.require(len(streams) <= 1, path, hint, "is %q, which is one topic for %d streams: %s", template, len(streams), strings.Join(streams, ", "))
 	topic := strings.ReplaceAll(template, "{site}", c.Gateway.Site)
-	d.require(topic != metadata.StatusStream, path, "choose another name", "is %q, which is the topic of reports", template)
+	d.require(topic != metadata.StatusStream, path, "choose another name", "is %q, which is the topic for status reports", template)
 }
 
-// validateDownlink also declares the streams of the downlink. The operator may declare them, to change their retention or lane.
+// validateDownlink checks [downlink] and declares its streams. An operator may declare them explicitly to
+// change their retention or lane.
 func (d *document) validateDownlink(c *Config) {
 	const example = `for example topic = "` + DefaultCommandTopic + `"`
 	down := &c.Downlink
@@ -344,13 +346,13 @@ func (d *document) validateDownlink(c *Config) {
 	case UpstreamKafka:
 		for _, topic := range []string{down.TopicOf(c.Gateway.Site), kafkasink.TopicName(c.Uplink.Kafka.Topic, c.Gateway.Site, metadata.ReceiptsStream)} {
 			if err := metadata.ValidateStreamName(topic); err != nil {
-				d.fail("downlink.topic", example+", and a site name of letters, digits, - and _", "%q is no name of a Kafka topic: %s", topic, err)
+				d.fail("downlink.topic", example+", and a site name of letters, digits, - and _", "%q is not a valid Kafka topic name: %s", topic, err)
 				break
 			}
 		}
 		topic := down.TopicOf(c.Gateway.Site)
 		taken := topic == metadata.StatusStream || strings.Contains(topic, metadata.ReceiptsStream)
-		d.require(!taken, "downlink.topic", example, "is %q, which is named like the topics of reports or of delivery receipts", down.Topic)
+		d.require(!taken, "downlink.topic", example, "is %q, which is named like a status report or delivery receipt topic", down.Topic)
 	case UpstreamMQTT:
 		const problem = "needs Kafka as the upstream, since an MQTT broker can't keep commands safely"
 		const hint = `remove [downlink], and add a rule with direction = "in" to topics in [uplink.mqtt]: see docs/bridges.md`
@@ -360,8 +362,8 @@ func (d *document) validateDownlink(c *Config) {
 		}
 		d.fail("downlink.topic", hint, problem)
 	}
-	d.require(c.HasSiteName(), "gateway.site", `give the site a name that no other one has, such as site = "plant-7" in [gateway]`,
-		"is %q, like that of every site without a name; with [downlink], all of them would get the same commands", c.Gateway.Site)
+	d.require(c.HasSiteName(), "gateway.site", `give the site a unique name, such as site = "plant-7" in [gateway]`,
+		"is %q, the name of every unnamed site; with [downlink], all of them would receive the same commands", c.Gateway.Site)
 	for _, name := range []string{metadata.CommandsStream, metadata.ReceiptsStream} {
 		i := slices.IndexFunc(c.Streams, func(s metadata.StreamConfig) bool { return s.Name == name })
 		if i < 0 {
@@ -383,7 +385,8 @@ func (d *document) validateProxy(p *Proxy) {
 // saslExtension matches an extension of OAUTHBEARER (RFC 7628, section 3.1).
 var saslExtension = regexp.MustCompile(`^[A-Za-z]+=[ -~]+$`)
 
-// validateSASL also turns TLS on for AWS_MSK_IAM, unless the file turns it off: MSK offers IAM only with TLS.
+// validateSASL checks the SASL options. It also enables TLS for AWS_MSK_IAM unless the file disables it,
+// because MSK only offers IAM over TLS.
 func (d *document) validateSASL(k *Kafka) {
 	const path = "uplink.kafka.sasl"
 	if !d.hasKeysIn(path) {
@@ -422,21 +425,21 @@ func (d *document) validateBoard(b *board.Config) {
 	d.require(b.LED.Name == "" || b.LED.Chip == "", "board.led.name", "keep one of them", "can't be used together with chip and line")
 	for table, chip := range map[string]string{"board.power_fail": b.PowerFail.Chip, "board.button": b.Button.Chip, "board.led": b.LED.Chip} {
 		named := d.isSet(table+".chip") || d.isSet(table+".name")
-		d.require(named || !d.hasKeysIn(table), table, "`cistern board` shows what there is", "chip is missing")
+		d.require(named || !d.hasKeysIn(table), table, "`cistern board` lists the available hardware", "chip is missing")
 		d.require(chip == "" || d.isSet(table+".line"), table+".chip", "add line = N; `gpioinfo` or the board's manual shows the number", "names a chip, but line is missing")
 	}
 }
 
 // validateFilter reports an invalid topic filter.
 func (d *document) validateFilter(path, filter string) {
-	d.require(packet.ValidFilter(filter), path, "", "%q is not a topic filter: + matches one level, # all remaining levels, and nothing else may be in that level", filter)
+	d.require(packet.ValidFilter(filter), path, "", "%q is not a topic filter: + (one level) and # (all remaining levels) must each occupy a whole level", filter)
 }
 
 // validateAddress reports an address that is not host:port. It returns whether the address is valid.
 func (d *document) validateAddress(path, address, example string) bool {
 	host, port, err := net.SplitHostPort(address)
 	if _, notANumber := strconv.ParseUint(port, 10, 16); err == nil && notANumber != nil {
-		err = fmt.Errorf("the port is %q; allowed are 0 to 65535", port)
+		err = fmt.Errorf("the port is %q; allowed values are 0 to 65535", port)
 	} else if err == nil && host == "" && strings.Trim(port, "0") == "" {
 		err = fmt.Errorf("host and port are missing")
 	}
@@ -452,10 +455,11 @@ func (d *document) validateRemote(path, address, example string) {
 	}
 }
 
-// maxClientID is the longest client ID in bytes. Brokers may allow less.
+// maxClientID is the maximum length of a client ID in bytes. Brokers may have a lower limit.
 const maxClientID = 256
 
-// validateBroker checks the keys of a connection to an MQTT broker. The scheme of the URL turns TLS on.
+// validateBroker checks the options for connecting to an MQTT broker. The URL's scheme determines whether TLS
+// is enabled.
 func (d *document) validateBroker(path, address, clientID, user, passwordFile string, t *certs.Client) {
 	d.require(len(clientID) <= maxClientID, path+".client_id", "", "has %d bytes; at most %d are allowed", len(clientID), maxClientID)
 	d.validateTLS(path+".tls", t)
@@ -463,8 +467,8 @@ func (d *document) validateBroker(path, address, clientID, user, passwordFile st
 	d.validateUser(path, user, passwordFile)
 }
 
-// validateURL reports a URL that has neither the scheme of plain nor that of encrypted. It returns
-// whether it has that of encrypted.
+// validateURL reports a URL whose scheme matches neither of the examples plain and encrypted. It returns
+// whether the scheme matches encrypted.
 func (d *document) validateURL(path, text, plain, encrypted string) bool {
 	u, err := url.Parse(text)
 	if err == nil && u.User != nil {
@@ -481,8 +485,8 @@ func (d *document) validateUser(path, user, passwordFile string) {
 	d.require(passwordFile == "" || user != "", path+".password_file", "", "needs a user as well")
 }
 
-// validateTLS checks the keys of a TLS table. If the table is in one of the files and does not set
-// enabled, it turns TLS on.
+// validateTLS checks the options of a TLS table. If a file contains the table but does not set enabled, TLS
+// is turned on.
 func (d *document) validateTLS(path string, t *certs.Client) {
 	if d.isSet(path) && !d.isSet(path+".enabled") {
 		t.Enabled = true

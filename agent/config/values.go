@@ -14,12 +14,11 @@ import (
 )
 
 const (
-	maxText    = 4096 // bytes of one string
-	maxEntries = 1024 // of one array
+	maxText    = 4096 // bytes per string
+	maxEntries = 1024 // entries per array
 )
 
-// readTable sets the fields of a struct, or the entries of a map, to the values of a table. The
-// fields have the keys as tags.
+// readTable copies the values of a table into a struct or map. Struct fields are matched by their toml tags.
 func (d *document) readTable(path string, values map[string]any, into reflect.Value) {
 	known := keysOf(path)
 	for key, v := range values {
@@ -42,7 +41,7 @@ func (d *document) readTable(path string, values map[string]any, into reflect.Va
 	}
 }
 
-// fieldOf returns the field with the key as its tag. It may be in an embedded struct.
+// fieldOf returns the field whose toml tag is key, searching embedded structs too.
 func fieldOf(table reflect.Value, key string) (field reflect.Value) {
 	for i := range table.NumField() {
 		f := table.Type().Field(i)
@@ -56,7 +55,7 @@ func fieldOf(table reflect.Value, key string) (field reflect.Value) {
 	return field
 }
 
-// words maps words of a configuration file to their values in Config, if these are not strings.
+// words maps config keywords to their values in Config, for fields that are not strings.
 var words = map[string]any{
 	"auto": metadata.WindowAuto, "all": metadata.AcksAll, "reject": metadata.Reject, "drop_oldest": metadata.DropOldest,
 	"none": metadata.CodecNone, "gzip": metadata.CodecGzip, "snappy": metadata.CodecSnappy, "lz4": metadata.CodecLZ4, "zstd": metadata.CodecZstd,
@@ -64,8 +63,8 @@ var words = map[string]any{
 	"low": true, "high": false, // board.Line.ActiveLow
 }
 
-// readOption is readValue for the value of a key in a table. It replaces environment variables, and records the value for
-// Layers.Text.
+// readOption is like readValue for an option in a table. It also expands environment variables and records
+// the value for [Layers.Options].
 func (d *document) readOption(path string, v any, into reflect.Value, k declaration) {
 	isTable := into.Kind() == reflect.Struct || into.Kind() == reflect.Map || isList(into)
 	if isTable || d.isInValue { // a rule in topics is a table, but it is part of one value
@@ -85,7 +84,7 @@ func (d *document) readOption(path string, v any, into reflect.Value, k declarat
 	d.isInValue = false
 }
 
-// readValue sets into to the value v of the key at path, or reports an error.
+// readValue stores v, the value of the option at path, in into, or reports an error.
 func (d *document) readValue(path string, v any, into reflect.Value, k declaration) {
 	got, want := reflect.ValueOf(v).Kind(), into.Kind()
 	text, _ := v.(string)
@@ -116,7 +115,7 @@ func (d *document) readValue(path string, v any, into reflect.Value, k declarati
 	}
 }
 
-// readNumber sets into to a whole number, a size or a duration.
+// readNumber sets into to an integer, a size or a duration.
 func (d *document) readNumber(path string, v any, into reflect.Value, k declaration) {
 	isDuration := into.Type() == reflect.TypeFor[time.Duration]()
 	n, fits := v.(int64)
@@ -141,7 +140,7 @@ func isList(v reflect.Value) bool {
 	return v.Kind() == reflect.Slice && v.Type().Elem().Kind() == reflect.Struct && v.Type() != reflect.TypeFor[topicmap.Rules]()
 }
 
-// readList sets into to the values of an array. Entries that are tables begin with their defaults.
+// readList sets into to the values of an array. Entries that are tables start out with their defaults.
 func (d *document) readList(path string, values []any, into reflect.Value, k declaration) {
 	if len(values) > maxEntries {
 		d.fail(path, "", "has %d entries; at most %d are allowed", len(values), maxEntries)
@@ -161,7 +160,7 @@ func (d *document) readList(path string, values []any, into reflect.Value, k dec
 			d.written[p] = value{}
 		}
 		if s, isStream := entry.Addr().Interface().(*metadata.StreamConfig); isStream {
-			s.CommitBytes = metadata.DefaultCommitBytes // it has no key
+			s.CommitBytes = metadata.DefaultCommitBytes // not configurable
 		}
 		if s, isStream := entry.Addr().Interface().(*metadata.StreamConfig); isStream && nameOf(v) == metadata.AuditStream {
 			*s = metadata.AuditStreamConfig()

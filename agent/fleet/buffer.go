@@ -6,7 +6,7 @@ import (
 	"cistern/agent/api"
 )
 
-// Buffer is the time until a disk is full, as far as it is known now.
+// Buffer is the current estimate of the time until a disk is full.
 type Buffer struct {
 	api.Forecast
 	Text string `json:"text"` // Forecast.Short
@@ -21,8 +21,9 @@ func setBuffers(site []Gateway) Buffer {
 	return firstToFill(site).Buffer
 }
 
-// forecast returns the forecast of the gateway's latest report, brought up to date. No reports arrive during an outage,
-// which is when the forecast matters most. So the time of a silent gateway keeps running.
+// forecast returns the forecast from the gateway's latest report, brought up to date. No reports arrive
+// during an outage, which is when the forecast matters most, so the countdown continues for an unresponsive
+// gateway.
 func (g *Gateway) forecast() api.Forecast {
 	unknown := api.Forecast{State: api.ForecastUnknown}
 	if g.Report == nil {
@@ -42,7 +43,7 @@ func firstToFill(gateways []Gateway) Gateway {
 	return slices.MinFunc(gateways, func(a, b Gateway) int { return a.Buffer.Compare(b.Buffer.Forecast) })
 }
 
-// bufferText returns Way.Buffer.
+// bufferText returns the value of Pipeline.Buffer.
 func (s scope) bufferText() string {
 	if len(s.gateways) == 0 {
 		return ""

@@ -14,17 +14,17 @@ func TestBuffer(t *testing.T) {
 	}
 	for name, test := range map[string]struct {
 		change     func(g3 *Gateway)
-		line, cell string // of the site, and of g3
+		line, cell string // expected for the site, and for g3
 	}{
-		"healthy":       {func(*Gateway) {}, "could buffer about 14 months", "16 months"},
-		"filling":       {func(g *Gateway) { set(g, api.ForecastFilling, 4000*day) }, "disk full in more than 10 years (g3)", "full in 10+ years"},
-		"full":          {func(g *Gateway) { set(g, api.ForecastFull, 0) }, "disk full (g3)", "full"},
-		"idle":          {func(g *Gateway) { set(g, api.ForecastIdle, 0) }, "could buffer about 14 months", "-"},
-		"older version": {func(g *Gateway) { set(g, "", 0) }, "could buffer about 14 months", "-"},
-		"newer version": {func(g *Gateway) { set(g, "\x1b", 5) }, "could buffer about 14 months", "-"},
-		"dead":          {func(g *Gateway) { set(g, api.ForecastFull, 0); g.State = Dead }, "could buffer about 14 months", "-"},
-		"silent":        {func(g *Gateway) { g.State, g.SeenSeconds = Unresponsive, float64(480*day) }, "disk may be full in about 5 days (g3)", "full in 5 days?"},
-		"long silent":   {func(g *Gateway) { g.State, g.SeenSeconds = Unresponsive, float64(500*day) }, "disk may be full (g3)", "full?"},
+		"healthy":           {func(*Gateway) {}, "could buffer about 14 months", "16 months"},
+		"filling":           {func(g *Gateway) { set(g, api.ForecastFilling, 4000*day) }, "disk full in more than 10 years (g3)", "full in 10+ years"},
+		"full":              {func(g *Gateway) { set(g, api.ForecastFull, 0) }, "disk full (g3)", "full"},
+		"idle":              {func(g *Gateway) { set(g, api.ForecastIdle, 0) }, "could buffer about 14 months", "-"},
+		"older version":     {func(g *Gateway) { set(g, "", 0) }, "could buffer about 14 months", "-"},
+		"newer version":     {func(g *Gateway) { set(g, "\x1b", 5) }, "could buffer about 14 months", "-"},
+		"dead":              {func(g *Gateway) { set(g, api.ForecastFull, 0); g.State = Dead }, "could buffer about 14 months", "-"},
+		"unresponsive":      {func(g *Gateway) { g.State, g.SeenSeconds = Unresponsive, float64(480*day) }, "disk may be full in about 5 days (g3)", "full in 5 days?"},
+		"long unresponsive": {func(g *Gateway) { g.State, g.SeenSeconds = Unresponsive, float64(500*day) }, "disk may be full (g3)", "full?"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newTestSite("plant")

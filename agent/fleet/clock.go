@@ -2,20 +2,20 @@ package fleet
 
 import "time"
 
-// maxDelay is the longest time from a record's arrival at the centre until a Reader that follows the topic
-// has it.
+// maxDelay is the longest time between a record's arrival upstream and its receipt by a Reader that is
+// following the topic.
 const maxDelay = 5 * time.Second
 
-// clock estimates the time at the centre. Kafka does not report it, but the time at which each record
-// arrived there. Without better knowledge, it is the time of this machine.
+// clock estimates the upstream's time. Kafka does not report its time directly, but it does report when each
+// record arrived. Until a record shows otherwise, the estimate is the local time.
 type clock struct {
-	upstream time.Time // time at the centre
-	here     time.Time // and here at the same moment, with a monotonic reading
+	upstream time.Time // the upstream's time
+	here     time.Time // the local time at the same moment, with a monotonic reading
 
-	measured bool // by a record that arrived while the topic was followed
+	measured bool // a record has arrived while the topic was being followed
 }
 
-// at returns the time at the centre for a time here.
+// at converts a local time to the upstream's time.
 func (c *clock) at(here time.Time) time.Time {
 	if c.here.IsZero() {
 		return here
@@ -23,9 +23,9 @@ func (c *clock) at(here time.Time) time.Time {
 	return c.upstream.Add(here.Sub(c.here))
 }
 
-// observe corrects the clock by a record that arrived at the centre at this time. A time in the future
-// shows that the clock is behind. isNew means that the record arrived within maxDelay before here. So a
-// much earlier time shows that the clock is ahead.
+// observe corrects the clock using a record's upstream arrival time. An arrival time in the future shows that
+// the clock is behind. If isNew is true, the record arrived at most maxDelay before the given local time, so
+// a much earlier arrival time shows that the clock is ahead.
 func (c *clock) observe(arrived, here time.Time, isNew bool) {
 	now := c.at(here)
 	c.measured = c.measured || isNew

@@ -11,14 +11,15 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// predicates replace the titles of the problems whose subject is a gateway: for one gateway, and for several.
+// predicates replace the titles of problems whose subject is a gateway. Each entry has a singular and a
+// plural form.
 var predicates = map[api.Code][2]string{
 	api.GatewayDown:     {" is down", " are down"},
 	stoppedGateway.Code: {" is stopped", " are stopped"},
-	silentGateway.Code:  {" does not report", " do not report"},
+	silentGateway.Code:  {" is not reporting", " are not reporting"},
 }
 
-// headline returns the title of a problem with its subject and its place.
+// headline returns a problem's title, with its subject and location.
 func (s scope) headline(p *Problem) string {
 	first, place := &p.Gateways[0], ""
 	if sites := countSites(p.Gateways); !s.isSite && sites > 1 {
@@ -31,15 +32,15 @@ func (s scope) headline(p *Problem) string {
 	case isOfState:
 		return subject(p.Gateways) + predicate[min(len(p.Gateways)-1, 1)] + place
 	case p.Code == api.DevicesRejected && plainName.MatchString(first.device) && p.hasOneDevice():
-		return first.device + " is refused" + place
+		return first.device + " is rejected" + place
 	case s.isNamed(p):
 		place = " (" + subject(p.Gateways) + ")"
 	}
 	return p.Title + place
 }
 
-// isNamed reports whether the headline of a problem on a site names its gateways. It does not if all have the problem, or merely
-// notice it.
+// isNamed reports whether the headline of a problem in a site names the affected gateways. It does not if all
+// gateways have the problem, or if they merely observe it.
 func (s scope) isNamed(p *Problem) bool {
 	_, isOfState := predicates[p.Code]
 	return s.isSite && p.Gateways[0].Name != "" && (isOfState || isOfGateway(p.Code) && len(p.Gateways) < s.sums.Alive)
@@ -61,7 +62,7 @@ func (p *Problem) hasOneDevice() bool {
 	return !slices.ContainsFunc(p.Gateways, func(a Affected) bool { return a.device != first.device || a.user != first.user })
 }
 
-// countSites returns the number of sites of sorted gateways.
+// countSites returns the number of distinct sites in all, which must be sorted.
 func countSites(all []Affected) (n int) {
 	for i := range all {
 		if i == 0 || all[i].Site != all[i-1].Site {
@@ -71,10 +72,11 @@ func countSites(all []Affected) (n int) {
 	return n
 }
 
-// lastCommand matches the end of an advice that is a command.
+// lastCommand matches a command at the end of a hint.
 var lastCommand = regexp.MustCompile(": `([^`]+)`\\.$")
 
-// plainName matches the names that can stand in a command line, or in a verdict. Devices and reports may have any others.
+// plainName matches names that are safe to put in a command line or a health summary. Devices and reports can
+// supply arbitrary names.
 var plainName = regexp.MustCompile(`^\w[\w.@:-]*$`)
 
 // describe sets the texts of a problem and its consequences.
@@ -109,11 +111,11 @@ func (s scope) age(p *Problem) float64 {
 }
 
 const (
-	maxFacts = 4 // lines of a problem
-	maxNames = 3 // gateways that a line names
+	maxFacts = 4 // detail lines per problem
+	maxNames = 3 // gateways named per line
 )
 
-// facts returns the details of a problem. Gateways of a site with the same detail share a line.
+// facts returns the detail lines of a problem. Gateways in the same site with the same detail share a line.
 func (s scope) facts(p *Problem, isCause bool) []string {
 	var groups [][]Affected
 	more := 0
@@ -129,7 +131,7 @@ func (s scope) facts(p *Problem, isCause bool) []string {
 	}
 	lines := []string{}
 	for _, g := range groups {
-		isSaid := s.isNamed(p) && len(p.Gateways) == 1 // by the headline
+		isSaid := s.isNamed(p) && len(p.Gateways) == 1 // the headline names the gateway
 		if !isCause {
 			isSaid = s.isSite && (g[0].isSubject || len(g) == s.sums.Alive)
 		}
@@ -150,7 +152,7 @@ func (s scope) facts(p *Problem, isCause bool) []string {
 	return lines
 }
 
-// names returns the names of gateways of one site, with the site if the scope has several.
+// names formats the names of gateways from one site, prefixed with the site if the scope covers several.
 func (s scope) names(all []Affected) string {
 	var names []string
 	for _, a := range all[:min(len(all), maxNames)] {
@@ -169,10 +171,10 @@ func (s scope) names(all []Affected) string {
 // tableName matches the name of a table's partition.
 var tableName = regexp.MustCompile(regexp.QuoteMeta(metadata.TablePrefix) + `([\w-]+)(/0)?`)
 
-// tableContents has the contents of the tables whose names do not say them.
+// tableContents describes the tables whose names are not self-explanatory.
 var tableContents = strings.NewReplacer("retained", "retained messages", "publishers", "QoS 2 states", "shares", "shared subscriptions", "offsets", "consumer offsets")
 
-// plainTables replaces the names of tables in a text by their contents.
+// plainTables replaces the table names in text with descriptions of their contents.
 func plainTables(text string) string {
 	return tableName.ReplaceAllStringFunc(text, func(name string) string {
 		return "the " + tableContents.Replace(tableName.FindStringSubmatch(name)[1])

@@ -18,7 +18,7 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// Codes of problems of a Reader.
+// Codes of the problems that a Reader reports.
 const (
 	upstreamUnreadable api.Code = "UPSTREAM_UNREADABLE"
 	stillReading       api.Code = "REPORTS_BEHIND"
@@ -30,16 +30,16 @@ const (
 // ErrNoTopic is the cause of an Error if the topic does not exist.
 var ErrNoTopic error = kerr.UnknownTopicOrPartition
 
-// Error is a failure to read the topic, with its cure. Its text has the cause.
+// Error is a failure to read the topic, with a hint on how to fix it. Its text includes the cause.
 type Error struct {
 	Err  error
-	Hint string // "" if it is in the text
+	Hint string // "" if the error text already includes the fix
 }
 
 func (e *Error) Error() string { return e.Err.Error() }
 func (e *Error) Unwrap() error { return e.Err }
 
-// isTransient reports whether err may end by itself within seconds.
+// isTransient reports whether err is likely to clear within seconds.
 func isTransient(err error) bool {
 	return kafka.Code(err) != "" && kerr.IsRetriable(err) && !errors.Is(err, ErrNoTopic) || errors.Is(err, kafka.ErrUnknownBroker)
 }
@@ -47,7 +47,8 @@ func isTransient(err error) bool {
 // explain returns err as an *Error, or nil for nil.
 func (r *Reader) explain(err error) error { return Explain(&r.config, r.topic, err) }
 
-// Explain returns an error in reading a topic with c as an *Error, or nil for nil.
+// Explain wraps an error from reading a topic with the config c in an [*Error] that adds a hint. It returns
+// nil if err is nil.
 func Explain(c *kafka.Config, topic string, err error) error {
 	is := func(e error) bool { return errors.Is(err, e) }
 	server, fault, hint := c.Brokers[0], "", ""
@@ -58,85 +59,86 @@ func Explain(c *kafka.Config, topic string, err error) error {
 	case err == nil:
 		return nil
 	case is(ErrNoTopic):
-		fault = fmt.Sprintf("topic %q does not exist at the centre: no gateway has reported yet", topic)
-		hint = "gateways create it with their first report; if they may not create topics, do it with `" + kafkasink.CreatePostsCommand(server, topic) + "`"
+		fault = fmt.Sprintf("topic %q does not exist upstream: no gateway has reported yet", topic)
+		hint = "gateways create it with their first report; if they are not allowed to, create it with `" + kafkasink.CreatePostsCommand(server, topic) + "`"
 	case is(kerr.TopicAuthorizationFailed):
-		fault = fmt.Sprintf("no right to read topic %q at the centre for %s", topic, user)
+		fault = fmt.Sprintf("no permission to read upstream topic %q for %s", topic, user)
 		hint = c.PermissionHint(fmt.Sprintf("allow it: `kafka-acls.sh --bootstrap-server %s --add --allow-principal %s --operation Read --topic %s`", server, principal, topic))
 	case is(kerr.SaslAuthenticationFailed) && c.SASL != nil && c.SASL.Mechanism == kafka.OAuthBearer:
-		fault, hint = "the centre refuses the token", "renew token_file, or correct scope and extensions in [uplink.kafka.sasl]"
+		fault, hint = "the upstream rejects the token", "renew token_file, or correct scope and extensions in [uplink.kafka.sasl]"
 	case is(kerr.SaslAuthenticationFailed) && c.UsesIAM():
 		fault, hint = "MSK rejects the AWS credentials", kafka.IAMAuthHint
 	case is(kerr.SaslAuthenticationFailed), is(kafka.ErrAuth) && is(io.ErrUnexpectedEOF):
-		fault = fmt.Sprintf("the centre refuses %s, or the password", user)
-		hint = "correct the user, the file with the password, and the mechanism"
+		fault = fmt.Sprintf("the upstream rejects %s or the password", user)
+		hint = "check the user, the password file and the mechanism"
 	case is(kafka.ErrTLS):
-		fault, hint = "the centre requires TLS at this port", "use --tls, or enabled = true in [uplink.kafka.tls]"
+		fault, hint = "the upstream requires TLS on this port", "use --tls, or enabled = true in [uplink.kafka.tls]"
 	case is(kafka.ErrNoTLS):
-		fault, hint = "the centre does not answer with TLS at this port", "name its port for TLS, or connect without TLS"
+		fault, hint = "the upstream does not use TLS on this port", "specify its TLS port, or connect without TLS"
 	case errors.As(err, new(x509.UnknownAuthorityError)):
-		fault = "the authority of the centre's certificate is unknown"
-		hint = "name the authority's certificate with --ca-file, or as ca_file in [uplink.kafka.tls]"
+		fault = "the upstream's certificate is signed by an unknown CA"
+		hint = "specify the CA certificate with --ca-file, or as ca_file in [uplink.kafka.tls]"
 	case drain.CertificateHint(err) != "":
-		fault, hint = "no TLS connection to the centre", drain.CertificateHint(err)
+		fault, hint = "no TLS connection to the upstream", drain.CertificateHint(err)
 	case is(io.ErrUnexpectedEOF) && c.TLS == nil:
-		fault, hint = "the centre closes the connection", "this port may require TLS or a user: --tls, --user"
+		fault, hint = "the upstream closed the connection", "this port may require TLS or a user: --tls, --user"
 	case is(io.ErrUnexpectedEOF) && c.SASL == nil:
-		fault, hint = "the centre closes the connection", "it may require a user: --user"
+		fault, hint = "the upstream closed the connection", "it may require a user: --user"
 	case is(kafka.ErrNoBroker):
-		fault = "the centre can't be reached at " + strings.Join(c.Brokers, ", ")
-		hint = "check the address, and whether a firewall lets this machine reach it"
+		fault = "the upstream is unreachable at " + strings.Join(c.Brokers, ", ")
+		hint = "check the address, and whether a firewall blocks it from this host"
 	case isDial:
-		fault = "a broker of the centre can't be reached at the address that the centre gives for it"
-		hint = "let this machine reach that address, or correct advertised.listeners of the broker"
+		fault = "an upstream broker is unreachable at its advertised address"
+		hint = "make that address reachable from this host, or fix the broker's advertised.listeners"
 	default:
 		return &Error{Err: err}
 	}
 	return &Error{fmt.Errorf("%s (%w)", fault, err), hint}
 }
 
-// ofTopic returns a problem of the topic, not of a gateway.
+// ofTopic returns a problem that concerns the topic rather than a gateway.
 func ofTopic(w api.Warning, detail string) Problem {
 	return Problem{Warning: w, Gateways: []Affected{{Detail: detail}}}
 }
 
-// behind is the problem that the end of the topic is not reached.
+// behind is the problem reported until the Reader reaches the end of the topic.
 var behind = ofTopic(api.Warning{
 	Code: stillReading, Severity: api.Warn, Title: "the reports are still being read",
-	Hint: "Wait until they are. If this lasts, check the line to the centre.",
+	Hint: "Wait for this to finish. If it persists, check the link to the upstream.",
 }, "")
 
-// unreadable returns the problem that the topic can't be read.
+// unreadable returns the problem reported when the topic can't be read.
 func unreadable(err error) Problem {
-	w := api.Warning{Code: upstreamUnreadable, Severity: api.Failing, Title: "the reports can't be read from the centre"}
+	w := api.Warning{Code: upstreamUnreadable, Severity: api.Failing, Title: "the reports can't be read from the upstream"}
 	if e, ok := errors.AsType[*Error](err); ok && e.Hint != "" {
 		w.Hint = strings.ToUpper(e.Hint[:1]) + e.Hint[1:] + "."
 	}
 	return ofTopic(w, err.Error())
 }
 
-// createTime returns the problem that the topic has the times of producers.
+// createTime returns the problem reported when the topic uses producer timestamps.
 func (r *Reader) createTime() Problem {
 	return ofTopic(api.Warning{
-		Code: reportTimes, Severity: api.Info, Title: "the reports have the times of the gateways, not of their arrival",
-		Hint: fmt.Sprintf("Gateways with a wrong clock may be shown as silent. Correct the topic: `kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config message.timestamp.type=LogAppendTime`.",
+		Code: reportTimes, Severity: api.Info, Title: "the reports carry the gateways' timestamps, not their arrival times",
+		Hint: fmt.Sprintf("Gateways with a wrong clock may be shown as unresponsive. Fix the topic: `kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config message.timestamp.type=LogAppendTime`.",
 			r.config.Brokers[0], r.topic),
 	}, "")
 }
 
-// sampled returns the problem that some offsets of the topic were not read.
+// sampled returns the problem reported when some of the topic's offsets were skipped.
 func (r *Reader) sampled(skipped int64) Problem {
 	return ofTopic(api.Warning{
 		Code: reportsSampled, Severity: api.Info, Title: "the topic is large, so only samples of its older reports were read",
-		Hint: fmt.Sprintf("A gateway that is silent or removed may be shown with an older report, or be missing if it reported only briefly. Compact the topic: `kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config cleanup.policy=compact`.",
+		Hint: fmt.Sprintf("A gateway that is unresponsive or removed may be shown with an older report, or be missing if it reported only briefly. Compact the topic: `kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config cleanup.policy=compact`.",
 			r.config.Brokers[0], r.topic),
 	}, "up to "+human.Plural(skipped, "report")+" skipped")
 }
 
-// allSilent returns the problem that either all gateways are silent, or the clock here is ahead.
+// allSilent returns the problem reported when either all gateways are unresponsive or the local clock is
+// ahead.
 func allSilent(now time.Time) Problem {
 	return ofTopic(api.Warning{
-		Code: clockAhead, Severity: api.Warn, Title: "all gateways are silent, or the clock of this machine is wrong",
-		Hint: fmt.Sprintf("The clock shows %s UTC. With --watch, it is compared with that of the centre when the next report arrives.", now.UTC().Format(time.DateTime)),
+		Code: clockAhead, Severity: api.Warn, Title: "all gateways are unresponsive, or this host's clock is wrong",
+		Hint: fmt.Sprintf("The clock shows %s UTC. With --watch, it is compared with the upstream's when the next report arrives.", now.UTC().Format(time.DateTime)),
 	}, "")
 }

@@ -16,52 +16,55 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Limits of a Fleet. Records beyond them are counted, and shown as a problem. They are variables for tests.
+// Limits of a Fleet. Records beyond them are counted and shown as a problem. They are variables so that tests
+// can lower them.
 var (
 	maxGateways = 250_000
-	maxReports  = 256 << 20 // bytes of the latest reports as JSON; those of 100,000 healthy gateways have 60 MB
+	maxReports  = 256 << 20 // total JSON size of the latest reports; 100,000 healthy gateways need 60 MB
 )
 
 const (
-	maxInvalid = 100 // keys without a valid report that are named
+	maxInvalid = 100 // how many keys without a valid report are listed
 
 	maxNext  = 24 * time.Hour // longest time to the next report
 	maxCount = 1 << 44        // largest number in a report, so that the sum over maxGateways does not overflow
 
-	maxSensor = 1000 // degrees Celsius, or percent of a card's life
+	maxSensor = 1000 // degrees Celsius, or percent of a disk's life
 )
 
-// A gateway is silent if it has not reported for silentAfter times the announced time.
+// A gateway is unresponsive if it has not reported for silentAfter times its announced interval.
 const silentAfter = 3
 
-// Fleet collects the reports of gateways. The zero value is empty. Its methods allow concurrent calls.
+// Fleet collects gateway reports. The zero value is an empty Fleet. It is safe for concurrent use.
 type Fleet struct {
-	Site string // ignores the reports of other sites, unless it is ""
-	// IsOnSite means that all reports are from the gateways of one site, whose names are unique. Their IDs are ignored.
+	Site string // if not "", reports from other sites are ignored
+	// IsOnSite indicates that all reports come from the gateways of one site. Their names are unique, so
+	// their IDs are ignored.
 	IsOnSite bool
 
 	mu       sync.Mutex
 	members  map[string]*member // by key
 	invalid  map[string]*invalid
-	bytes    int   // of the latest reports
-	overflow int64 // records that a limit has excluded
+	bytes    int   // total size of the latest reports
+	overflow int64 // records ignored because of a limit
 	history  history
 }
 
 // member is the latest report of a gateway.
 type member struct {
 	report *api.Report
-	bytes  int                // of the report
+	bytes  int                // size of the report
 	seen   time.Time          // arrival of the latest record
-	others map[string]absence // gateways that the report lists as away or left, by name
-	share  share              // its part in the history
+	others map[string]absence // gateways that the report lists as unreachable or stopped, by name
+	share  share              // its contribution to the history
 
-	// previous has the last report of the process before this one. If that process reports again, two gateways share the key.
+	// previous holds the last report of the preceding process. If that process reports again, two gateways
+	// share the key.
 	previous *member
 	shared   bool
 }
 
-// absence is the state of a gateway in the reports of another one.
+// absence is the state of a gateway as reported by another one.
 type absence struct {
 	state string    // Dead or Left
 	since time.Time // arrival of the first report with this state
@@ -76,8 +79,8 @@ type invalid struct {
 	isOfAnySite bool // the key of the records can't be read either
 }
 
-// Add adds a record of metadata.StatusStream: the key and value, and the time of its arrival. An empty
-// value removes the gateway. Invalid records are counted, and named in the View.
+// Add adds a record from metadata.StatusStream, given its key, value and arrival time. An empty value removes
+// the gateway. Invalid records are counted and listed in the View.
 func (f *Fleet) Add(key string, value []byte, at time.Time) {
 	if f.Site != "" && !strings.HasPrefix(key, f.Site+"/") {
 		return
@@ -98,7 +101,7 @@ func (f *Fleet) Add(key string, value []byte, at time.Time) {
 			m.seen = at
 		}
 		return
-	case m == nil && r == nil: // a tombstone without a report takes no room
+	case m == nil && r == nil: // a tombstone without a report needs no entry
 		delete(f.invalid, key)
 		return
 	case m == nil && len(f.members) >= maxGateways, bytes > maxReports:
@@ -145,7 +148,8 @@ func (m *member) update(r *api.Report, at time.Time) {
 	add(r.Left, Left)
 }
 
-// noteProcess keeps the latest report if r is from another process. Boots without a clock may have the same start time.
+// noteProcess saves the current report in m.previous if r comes from a different process. Without a clock,
+// separate boots may have the same start time.
 func (m *member) noteProcess(r *api.Report) {
 	switch {
 	case m.report == nil || r.Clock == "unset":
@@ -156,10 +160,10 @@ func (m *member) noteProcess(r *api.Report) {
 	}
 }
 
-// isNews reports whether the absent gateway m has not reported since. m may be nil.
+// isNews reports whether the absence still applies, because gateway m has not reported since. m may be nil.
 func (a absence) isNews(m *member) bool { return m != nil && m.seen.Before(a.since) }
 
-// AddInvalid counts a record of which not even the key can be read. place says where it is.
+// AddInvalid counts a record whose key can't be read either. place identifies where the record is.
 func (f *Fleet) AddInvalid(place string, err error, at time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -200,19 +204,19 @@ func (f *Fleet) parseReport(key string, value []byte) (*api.Report, error) {
 		return nil, nil
 	}
 	if len(value) > api.MaxReportBytes {
-		return nil, fmt.Errorf("a report of %s, at most %s are accepted", human.Bytes(int64(len(value))), human.Bytes(api.MaxReportBytes))
+		return nil, fmt.Errorf("a report of %s exceeds the limit of %s", human.Bytes(int64(len(value))), human.Bytes(api.MaxReportBytes))
 	}
 	r := &api.Report{}
-	err := json.Unmarshal(value, r) // a report of another version may have other types
+	err := json.Unmarshal(value, r) // a report of another version may use different types
 	var other struct{ Version int }
 	if err != nil && json.Unmarshal(value, &other) == nil {
 		r.Version = other.Version
 	}
 	if r.Version != api.ReportVersion && r.Version != 0 {
-		return nil, fmt.Errorf("a report of version %d, this program knows only version %d", r.Version, api.ReportVersion)
+		return nil, fmt.Errorf("the report has version %d, but this binary supports only version %d", r.Version, api.ReportVersion)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("no report: %w", err)
+		return nil, fmt.Errorf("not a valid report: %w", err)
 	}
 	if f.IsOnSite {
 		r.ID = ""
@@ -222,7 +226,7 @@ func (f *Fleet) parseReport(key string, value []byte) (*api.Report, error) {
 	return r, checkReport(key, r)
 }
 
-// limitLists leaves out the ends of lists that are longer than a gateway makes them.
+// limitLists truncates lists that are longer than any gateway would send.
 func limitLists(r *api.Report) {
 	r.Streams = r.Streams[:min(len(r.Streams), api.MaxReportStreams)]
 	r.SiteOnly = r.SiteOnly[:min(len(r.SiteOnly), api.MaxReportStreams)]
@@ -231,17 +235,17 @@ func limitLists(r *api.Report) {
 		w := &r.Warnings[i]
 		w.About = w.About[:min(len(w.About), metadata.MaxMembers)]
 		if w.Code.Rank() >= 0 {
-			w.Warning = w.Code.Warning() // so that the reports share its texts
+			w.Warning = w.Code.Warning() // so that all reports share the same strings
 		}
 	}
 	r.Unreachable = r.Unreachable[:min(len(r.Unreachable), metadata.MaxMembers)]
 	r.Left = r.Left[:min(len(r.Left), metadata.MaxMembers)]
 }
 
-// checkReport returns an error for values that no gateway reports.
+// checkReport returns an error for values that no gateway would report.
 func checkReport(key string, r *api.Report) error {
 	if r.Site == "" || r.Gateway == "" || r.Key() != key {
-		return fmt.Errorf("a report of %q under another key", r.Key())
+		return fmt.Errorf("a report from %q has the wrong key", r.Key())
 	}
 	if r.NextSeconds < 0 || r.NextSeconds > int(maxNext.Seconds()) {
 		return fmt.Errorf("next_seconds is %d", r.NextSeconds)
@@ -264,21 +268,21 @@ func checkReport(key string, r *api.Report) error {
 	}
 	for _, n := range []*float64{r.DiskLifeUsed, r.Celsius} {
 		if n != nil && math.Abs(*n) > maxSensor {
-			return errors.New("the wear of the card, or a temperature, is too large")
+			return errors.New("the disk wear or the temperature is too large")
 		}
 	}
 	return nil
 }
 
-// View returns the state of the gateways of a site, or of all if site is "". now is a time of the clock that measures the arrivals.
-// more has problems that are not in the reports.
+// View returns the state of the gateways in a site, or in all sites if site is "". now must come from the
+// same clock as the arrival times. more lists additional problems that are not in the reports.
 func (f *Fleet) View(now time.Time, site string, more ...Problem) View {
 	site = cmp.Or(f.Site, site)
 	all := f.Gateways(now, site)
 	return NewView(now, site, all, append(more, renameNamesakes(now, all), f.invalidReports(site), f.unread())...)
 }
 
-// Gateways returns the gateways of a site, or of all if site is "", in no order.
+// Gateways returns the gateways in a site, or in all sites if site is "", in no particular order.
 func (f *Fleet) Gateways(now time.Time, site string) []Gateway {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -299,7 +303,7 @@ func (f *Fleet) Gateways(now time.Time, site string) []Gateway {
 	return all
 }
 
-// gateway returns the state of m. absent is its state in the reports of others, or "".
+// gateway returns the state of m. absent is its state as reported by other gateways, or "".
 func (m *member) gateway(now time.Time, absent string) Gateway {
 	r := m.report
 	g := Gateway{Site: r.Site, Name: r.Gateway, State: Alive, SeenSeconds: max(0, now.Sub(m.seen).Seconds()), Report: r}
@@ -317,7 +321,8 @@ func (m *member) gateway(now time.Time, absent string) Gateway {
 	return g
 }
 
-// aged returns a copy of the last report of a gateway that reports no more. Its records still wait, and grow older.
+// aged returns a copy of the last report of a gateway that has stopped reporting, with the age of its backlog
+// brought up to date.
 func aged(r *api.Report, seconds float64) *api.Report {
 	old := *r
 	old.Streams = slices.Clone(r.Streams)
@@ -333,8 +338,8 @@ func aged(r *api.Report, seconds float64) *api.Report {
 	return &old
 }
 
-// absent returns the states of the gateways that others of their site report as away or left, by key. Those
-// that have reported since are alive: only the others can't reach them.
+// absent returns, by key, the states of the gateways that others in their site report as unreachable or
+// stopped. A gateway that has reported since is alive, even though the others can't reach it.
 func (f *Fleet) absent() map[string]string {
 	states := map[string]string{}
 	for _, m := range f.members {
@@ -347,7 +352,7 @@ func (f *Fleet) absent() map[string]string {
 	return states
 }
 
-// invalidReports returns a problem with the invalid records of a site, or of all if site is "".
+// invalidReports returns a problem that lists the invalid records of a site, or of all sites if site is "".
 func (f *Fleet) invalidReports(site string) Problem {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -366,7 +371,8 @@ func (f *Fleet) invalidReports(site string) Problem {
 	return p
 }
 
-// unread returns a problem with the records beyond the limits. It has no entry without any.
+// unread returns a problem that counts the records beyond the limits. If there are none, it lists no
+// gateways.
 func (f *Fleet) unread() Problem {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -378,7 +384,7 @@ func (f *Fleet) unread() Problem {
 	return p
 }
 
-// History returns the day before now of a site, or of all if site is "".
+// History returns the 24 hours before now for a site, or for all sites if site is "".
 func (f *Fleet) History(now time.Time, site string) History {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -15,7 +15,7 @@ import (
 
 var start = time.Unix(1_800_000_000, 0)
 
-// report returns a report of a gateway with this backlog, which is of the stream mqtt.
+// report returns a gateway's report with the given backlog in the stream mqtt.
 func report(site, gateway string, records int64) *api.Report {
 	b := api.Backlog{Records: records, Bytes: 100 * records, OldestSeconds: 7500}
 	if records == 0 {
@@ -77,7 +77,8 @@ func TestStates(t *testing.T) {
 	}
 }
 
-// The records of a gateway that reports no more grow older. Those of the others may be at the centre by now.
+// The backlog of a gateway that has stopped reporting keeps aging. That of the other gateways may have been
+// drained by now.
 func TestAgeOfLastReport(t *testing.T) {
 	for next, want := range map[int]float64{3600: 7500, 60: 7500 + 1800, 0: 7500 + 1800} {
 		var f Fleet
@@ -96,18 +97,18 @@ func TestInvalidReports(t *testing.T) {
 	var f Fleet
 	add(t, &f, report("a", "g", 0), 0)
 	for name, test := range map[string]struct{ key, value, want string }{
-		"no JSON":        {"a/g", "{", "unexpected end of JSON input"},
-		"other type":     {"a/g", `{"version":1,"site":7}`, "cannot unmarshal number"},
-		"other version":  {"a/g", `{"version":2,"site":{}}`, "version 2, this program knows only version 1"},
-		"other key":      {"a/g", `{"version":1,"site":"a","gateway":"h"}`, `a report of "a/h" under another key`},
-		"no name":        {"/", `{"version":1}`, "under another key"},
-		"negative":       {"a/g", `{"version":1,"site":"a","gateway":"g","backlog":{"records":-1}}`, "a number is negative"},
-		"large":          {"a/g", `{"version":1,"site":"a","gateway":"g","streams":[{"backlog":{"bytes":2000000000000000000}}]}`, "too large"},
-		"negative rate":  {"a/g", `{"version":1,"site":"a","gateway":"g","rates":{"drained":-0.1}}`, "a rate is negative"},
-		"infinite rate":  {"a/g", `{"version":1,"site":"a","gateway":"g","rates":{"received":1e308}}`, "a rate is negative or too large"},
-		"hot":            {"a/g", `{"version":1,"site":"a","gateway":"g","celsius":1e308}`, "a temperature, is too large"},
-		"later next one": {"a/g", `{"version":1,"site":"a","gateway":"g","next_seconds":86401}`, "next_seconds is 86401"},
-		"giant":          {"a/g", strings.Repeat(" ", api.MaxReportBytes+1), "at most 64K are accepted"},
+		"no JSON":           {"a/g", "{", "unexpected end of JSON input"},
+		"other type":        {"a/g", `{"version":1,"site":7}`, "cannot unmarshal number"},
+		"other version":     {"a/g", `{"version":2,"site":{}}`, "version 2, but this binary supports only version 1"},
+		"other key":         {"a/g", `{"version":1,"site":"a","gateway":"h"}`, `a report from "a/h" has the wrong key`},
+		"no name":           {"/", `{"version":1}`, "has the wrong key"},
+		"negative":          {"a/g", `{"version":1,"site":"a","gateway":"g","backlog":{"records":-1}}`, "a number is negative"},
+		"large":             {"a/g", `{"version":1,"site":"a","gateway":"g","streams":[{"backlog":{"bytes":2000000000000000000}}]}`, "too large"},
+		"negative rate":     {"a/g", `{"version":1,"site":"a","gateway":"g","rates":{"drained":-0.1}}`, "a rate is negative"},
+		"infinite rate":     {"a/g", `{"version":1,"site":"a","gateway":"g","rates":{"received":1e308}}`, "a rate is negative or too large"},
+		"hot":               {"a/g", `{"version":1,"site":"a","gateway":"g","celsius":1e308}`, "the temperature is too large"},
+		"interval too long": {"a/g", `{"version":1,"site":"a","gateway":"g","next_seconds":86401}`, "next_seconds is 86401"},
+		"giant":             {"a/g", strings.Repeat(" ", api.MaxReportBytes+1), "exceeds the limit of 64K"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f.Add(test.key, []byte(test.value), start)
@@ -132,14 +133,15 @@ func TestInvalidReports(t *testing.T) {
 	}
 }
 
-// limit lowers a limit of all fleets for one test.
+// limit lowers a package-level limit for the duration of a test.
 func limit(t *testing.T, of *int, to int) {
 	before := *of
 	*of = to
 	t.Cleanup(func() { *of = before })
 }
 
-// TestUnreadIsNeverSafe has healthy gateways, and records that are not read, for each reason.
+// TestUnreadIsNeverSafe checks that healthy gateways are not summarized as healthy while records are unread,
+// for whatever reason.
 func TestUnreadIsNeverSafe(t *testing.T) {
 	for name, test := range map[string]struct {
 		gateways, bytes int
@@ -174,7 +176,8 @@ func TestUnreadIsNeverSafe(t *testing.T) {
 	}
 }
 
-// TestSites checks the order of the sites, and that a page gets the same amount for any number of them.
+// TestSites checks the order of the sites, and that the web UI receives the same amount of data however many
+// there are.
 func TestSites(t *testing.T) {
 	var f Fleet
 	for i := range 3000 {
@@ -192,7 +195,7 @@ func TestSites(t *testing.T) {
 	if v.Sites[0].Name != "plant-999" || v.Sites[1].Name != "plant-500" || v.MoreSites != 980 || v.Total.Gateways != 3000 || len(mustMarshal(t, v)) > 12_000 {
 		t.Errorf("got %s", mustMarshal(t, v))
 	}
-	if want := "The card is full (plant-999), and 1 more problem. New messages are refused."; v.Summary.Text != want {
+	if want := "The disk is full (plant-999), and 1 more problem. New messages are rejected."; v.Summary.Text != want {
 		t.Errorf("got %q, want %q", v.Summary.Text, want)
 	}
 	v = f.View(start, "")
@@ -205,7 +208,7 @@ func TestSites(t *testing.T) {
 	}
 }
 
-// Large reports take no more memory than maxReports. A tombstone makes room again.
+// Large reports use no more memory than maxReports, and a tombstone frees it again.
 func TestLargeReports(t *testing.T) {
 	limit(t, &maxReports, 1<<20)
 	var f Fleet
@@ -229,7 +232,8 @@ func TestLargeReports(t *testing.T) {
 	}
 }
 
-// TestHostileReports checks that a program that writes to the topic can't take the view from the operators.
+// TestHostileReports checks that a client that writes to the topic can't make the view unusable for
+// operators.
 func TestHostileReports(t *testing.T) {
 	var f Fleet
 	for i := range 100 {
@@ -261,7 +265,7 @@ func mustMarshal(t *testing.T, v any) []byte {
 	return b
 }
 
-// points returns the last points of a history, each as in/out/waiting.
+// points formats the last n points of a history, each as in/out/backlog.
 func points(h History, n int) string {
 	var all []string
 	for i := HistoryPoints - n; i < HistoryPoints; i++ {
@@ -286,8 +290,8 @@ func TestHistory(t *testing.T) {
 	}
 	seldom := func(r *api.Report) { r.NextSeconds = 900 }
 	send("a", "g1", 0, 1, 1, 99)
-	send("a", "g1", 0, 3, 1, 10) // the mean of the rates, and the latest number
-	send("b", "g1", 0, 7, 0, 5)  // its last report: the records still wait, but it has no rate any more
+	send("a", "g1", 0, 3, 1, 10) // the rates are averaged, and the latest backlog is used
+	send("b", "g1", 0, 7, 0, 5)  // its last report: the backlog remains, but the rates don't
 	send("c", "g1", 0, 1, 1, 0, seldom)
 	send("a", "g1", 3, 2, 0, 20)
 	send("a", "g2", 3, 2, 0, 100)
@@ -311,7 +315,7 @@ func TestHistory(t *testing.T) {
 	}
 }
 
-// BenchmarkFleet reads the reports of 100,000 gateways, and makes the page's view.
+// BenchmarkFleet reads the reports of 100,000 gateways and builds the view for the web UI.
 func BenchmarkFleet(b *testing.B) {
 	for b.Loop() {
 		var f Fleet

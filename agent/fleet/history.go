@@ -11,49 +11,50 @@ const (
 	HistoryStep   = 5 * time.Minute
 	HistoryPoints = int(24 * time.Hour / HistoryStep)
 
-	maxSiteSeries = 10_000 // further sites have no history of their own
+	maxSiteSeries = 10_000 // additional sites get no history of their own
 )
 
-// History has the messages of a day, with one point for each HistoryStep. Values are nil where they are unknown.
+// History describes a day of message traffic, with one point per HistoryStep. Unknown values are nil.
 type History struct {
 	Times   []int64    `json:"times"`   // Unix seconds, ascending
-	In      []*float32 `json:"in"`      // messages a second from devices
-	Out     []*float32 `json:"out"`     // records a second to the centre
-	Records []*int64   `json:"records"` // waiting
+	In      []*float32 `json:"in"`      // messages per second from devices
+	Out     []*float32 `json:"out"`     // records per second sent upstream
+	Records []*int64   `json:"records"` // backlog
 }
 
-// history has a series for each site, and one for all sites together. So its size does not depend on the number of gateways.
+// history holds one series per site and one for all sites combined, so its size does not depend on the number
+// of gateways.
 type history struct {
 	all   *series
 	sites map[string]*series
 }
 
-// series is a ring of slots of HistoryStep, which are counted since 1970. Waiting records are stored as changes: those of a
-// gateway still wait while it does not report.
+// series is a ring of slots of HistoryStep each, numbered from the Unix epoch. The backlog is stored as
+// deltas, because a gateway's backlog remains while it is not reporting.
 type series struct {
 	last    int64 // newest slot
-	before  int64 // records that waited before the oldest slot
+	before  int64 // backlog before the oldest slot
 	points  [HistoryPoints]point
 	reports [HistoryPoints]bool // the slot has a report
 }
 
 type point struct {
 	in, out float32 // sums of the gateways' rates
-	change  int64   // of the waiting records
+	change  int64   // change in the backlog
 }
 
-// share is the part of one gateway in the series.
+// share is one gateway's contribution to the series.
 type share struct {
 	site    *series // nil beyond maxSiteSeries
-	slot    int64   // of its latest report
-	reports float32 // in that slot
-	in, out float32 // their means
+	slot    int64   // slot of its latest report
+	reports float32 // number of reports in that slot
+	in, out float32 // their mean rates
 	waiting int64
 }
 
 func slotOf(t time.Time) int64 { return t.Unix() / int64(HistoryStep/time.Second) }
 
-// add adds the report of the gateway with this share.
+// add adds a gateway's report, and updates its contribution s.
 func (h *history) add(s *share, r *api.Report, at time.Time) {
 	if h.all == nil {
 		h.all, h.sites = &series{}, map[string]*series{}
@@ -65,7 +66,7 @@ func (h *history) add(s *share, r *api.Report, at time.Time) {
 	slot, in, out := max(slotOf(at), s.slot), float32(r.Rates.Received), float32(r.Rates.Drained)
 	if slot > s.slot {
 		if announced := int64(r.NextSeconds)/int64(HistoryStep/time.Second) + 1; slot-s.slot <= announced {
-			for skipped := s.slot + 1; skipped < slot; skipped++ { // it reports less often than once in a slot
+			for skipped := s.slot + 1; skipped < slot; skipped++ { // it reports less than once per slot
 				h.apply(s, skipped, point{in: in, out: out}, true)
 			}
 		}
@@ -77,7 +78,7 @@ func (h *history) add(s *share, r *api.Report, at time.Time) {
 	h.apply(s, slot, p, true)
 }
 
-// clear takes the waiting records of a gateway out: it is removed, or others lead its partitions now.
+// clear subtracts a gateway's backlog, because it was removed or other gateways now lead its partitions.
 func (h *history) clear(s *share, at time.Time) {
 	h.apply(s, max(slotOf(at), s.slot), point{change: -s.waiting}, false)
 	s.waiting = 0
@@ -111,7 +112,7 @@ func (s *series) has(slot int64) bool {
 	return slot >= 0 && slot <= s.last && slot > s.last-int64(HistoryPoints)
 }
 
-// read returns the slots of a site that have ended in the day before now. site is "" for all.
+// read returns the slots that ended in the 24 hours before now, for a site or for all sites if site is "".
 func (h *history) read(now time.Time, site string) History {
 	s, n := h.all, HistoryPoints
 	if site != "" {
@@ -130,7 +131,7 @@ func (h *history) read(now time.Time, site string) History {
 	return day
 }
 
-// waiting returns the records that waited at the end of a slot.
+// waiting returns the backlog at the end of a slot.
 func (s *series) waiting(slot int64) int64 {
 	records := s.before
 	for ; s.has(slot); slot-- {

@@ -7,14 +7,15 @@ import (
 	"cistern/gossip/base/metric"
 )
 
-// WriteMetrics writes the view as Prometheus text. Names that a gateway has at /metrics, too, mean the same.
+// WriteMetrics writes the view in the Prometheus text format. Metrics that a gateway also exposes at /metrics
+// have the same meaning here.
 func (v *View) WriteMetrics(w io.Writer) {
 	var e metric.Exposition
 	count := map[string]int{}
 	for i := range v.Gateways {
 		g := &v.Gateways[i]
 		count[g.Condition]++
-		e.Add("cistern_report_age_seconds", "Time since the last report of the gateway.", g.SeenSeconds, "site", g.Site, "gateway", g.Name)
+		e.Add("cistern_report_age_seconds", "Time since the gateway's last report.", g.SeenSeconds, "site", g.Site, "gateway", g.Name)
 		digest.AddForecastMetrics(&e, g.Buffer.Forecast, "site", g.Site, "gateway", g.Name)
 	}
 	for _, c := range conditions {
@@ -28,9 +29,9 @@ func (v *View) WriteMetrics(w io.Writer) {
 	}
 	for i := range v.Sites {
 		s := &v.Sites[i]
-		e.Add("cistern_backlog_records", "Records that are waiting: confirmed, and to be sent to the centre.", s.Backlog.Records, "site", s.Name)
+		e.Add("cistern_backlog_records", "Records that are acknowledged but not yet sent upstream.", s.Backlog.Records, "site", s.Name)
 		e.Add("cistern_backlog_bytes", "Size of the backlog's record batches. This is not its disk space: see cistern_storage_backlog_bytes.", s.Backlog.Bytes, "site", s.Name)
-		e.Add("cistern_backlog_oldest_age_seconds", "Age of the oldest waiting record; -1 without any.", s.Backlog.OldestSeconds, "site", s.Name)
+		e.Add("cistern_backlog_oldest_age_seconds", "Age of the oldest record in the backlog; -1 if it is empty.", s.Backlog.OldestSeconds, "site", s.Name)
 	}
 	e.Write(w)
 }

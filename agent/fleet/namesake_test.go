@@ -9,14 +9,14 @@ import (
 	"cistern/agent/api"
 )
 
-// namesake returns a report of the gateway a/pi, whose process has started at a second.
+// namesake returns a report from the gateway a/pi, whose process started at the given second.
 func namesake(id string, started int) *api.Report {
 	r := report("a", "pi", 0)
 	r.ID, r.Started = id, time.Unix(int64(started), 0)
 	return r
 }
 
-// A silent gateway is not hidden behind a living one of the same name.
+// An unresponsive gateway is not hidden by a live one with the same name.
 func TestNamesakes(t *testing.T) {
 	for name, c := range map[string]struct {
 		dead, living *api.Report
@@ -35,15 +35,15 @@ func TestNamesakes(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
 		if v.Summary.Healthy || strings.Contains(v.Summary.Text, "safe") {
-			t.Errorf("%s: got the summary %+v, want the silent gateway in it", name, v.Summary)
+			t.Errorf("%s: got the summary %+v, want the unresponsive gateway in it", name, v.Summary)
 		}
 		if len(v.Problems) != 2 || v.Problems[1].Code != sameName.Code || len(v.Problems[1].Gateways) != 2 {
-			t.Errorf("%s: got %+v, want a silent gateway, and two of the same name", name, v.Problems)
+			t.Errorf("%s: got %+v, want an unresponsive gateway, and two of the same name", name, v.Problems)
 		}
 	}
 }
 
-// One gateway is one row under its plain name, also after restarts.
+// A single gateway is shown as one row under its plain name, even after restarts.
 func TestNoNamesake(t *testing.T) {
 	var f Fleet
 	for started := range 3 {
@@ -54,7 +54,8 @@ func TestNoNamesake(t *testing.T) {
 	}
 }
 
-// A gateway reports as dead only the member of its own site, not that of another site with the same names.
+// When a gateway reports a member as dead, that applies only to its own site, not to another site with the
+// same names.
 func TestDeadNamesake(t *testing.T) {
 	var f Fleet
 	add(t, &f, namesake("01", 1), 0)

@@ -34,7 +34,7 @@ func translateOldReport(value []byte, r *api.Report) {
 	_ = json.Unmarshal(value, &old) // a value of the wrong type is ignored, like any unknown key
 }
 
-// oldCodes maps previous warning codes to the current ones.
+// oldCodes maps previous warning codes, which still occur in stored reports, to the current ones.
 var oldCodes = map[api.Code]api.Code{
 	"STORE_LATCHED":         "STORE_FAILED",
 	"DISK_FULL_REFUSING":    "DISK_FULL",

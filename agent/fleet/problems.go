@@ -13,34 +13,35 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Problem is one cause, with the gateways that have it, and the warnings that follow from it. Its severity is the worst among them.
+// Problem is a root cause, together with the affected gateways and the warnings that result from it. Its
+// severity is the worst among them.
 type Problem struct {
 	api.Warning
 	Headline     string     `json:"headline"`          // Title with its subject, such as "gateway-3 is down"
-	Seconds      float64    `json:"seconds"`           // since its first gateway has it; -1 if that is unknown
-	Details      []string   `json:"details"`           // Gateways for people, in a few lines
-	Command      string     `json:"command,omitempty"` // to copy; Advice leads up to it
+	Seconds      float64    `json:"seconds"`           // since it first affected a gateway; -1 if unknown
+	Details      []string   `json:"details"`           // a few human-readable lines that summarize Gateways
+	Command      string     `json:"command,omitempty"` // a command to copy, which Hint introduces
 	Consequences []Problem  `json:"consequences,omitempty"`
 	Gateways     []Affected `json:"gateways"`
 }
 
-// Affected is a gateway with a Problem. Without a site and a name, it stands for the topic of the reports.
+// Affected is a gateway that has a Problem. If Site and Name are empty, it stands for the report topic.
 type Affected struct {
 	Site   string    `json:"site"`
 	Name   string    `json:"name"`
 	Since  time.Time `json:"since,omitzero"` // zero if it is unknown
 	Detail string    `json:"detail,omitempty"`
 
-	device, user string // see status.Subject
+	device, user string // see api.Subject
 	isSubject    bool   // the warning names the gateway, in Subject.About and in its detail
-	isHearsay    bool   // another gateway has reported it
+	isHearsay    bool   // reported by another gateway
 }
 
-// Warnings that no gateway reports itself.
+// Warnings that no gateway reports about itself.
 var (
 	silentGateway = api.Warning{
-		Code: "GATEWAY_UNRESPONSIVE", Severity: api.Failing, Title: "a gateway does not report",
-		Hint: "Check its power, its network and its uplink. Records that it has confirmed are waiting on its flash.",
+		Code: "GATEWAY_UNRESPONSIVE", Severity: api.Failing, Title: "a gateway is not reporting",
+		Hint: "Check its power, network and uplink. The records that it has acknowledged remain on its disk.",
 	}
 	stoppedGateway = api.Warning{
 		Code: "GATEWAY_STOPPED", Severity: api.Info, Title: "a gateway is stopped",
@@ -48,36 +49,36 @@ var (
 	}
 	sameName = api.Warning{
 		Code: "GATEWAYS_SAME_NAME", Severity: api.Warn, Title: "gateways have the same name",
-		Hint: "Give each its own site and name in [gateway] of its configuration, and restart it. The waiting records of a replaced card are only " +
-			"on that card. To delete its row: `echo 'SITE/GATEWAY@ID:' | kcat -P -b BROKER -t cistern.status -K: -Z`.",
+		Hint: "Give each a unique site and name in [gateway] of its local config, and restart it. The backlog of a replaced disk exists only " +
+			"on that disk. To delete its row: `echo 'SITE/GATEWAY@ID:' | kcat -P -b BROKER -t cistern.status -K: -Z`.",
 	}
 	invalidReport = api.Warning{
 		Code: "REPORT_INVALID", Severity: api.Warn, Title: "a gateway's report can't be read",
-		Hint: "If the gateway is newer than this program, update this program. If no gateway has this name, another program writes to the topic of the reports.",
+		Hint: "If the gateway is newer than this binary, upgrade this binary. If no gateway has this name, another application is writing to the report topic.",
 	}
 	unknownWarning = api.Warning{
-		Code: "WARNING_UNKNOWN", Severity: api.Warn, Title: "a gateway has a warning that this program does not know",
-		Hint: "The gateway is newer than this program. It has the cure: `cistern status`.",
+		Code: "WARNING_UNKNOWN", Severity: api.Warn, Title: "a gateway has a warning that this binary does not know",
+		Hint: "The gateway is newer than this binary. To see the fix, run this on the gateway: `cistern status`.",
 	}
-	unknownNote   = api.Warning{Code: "NOTE_UNKNOWN", Severity: api.Info, Title: "a gateway has a note that this program does not know", Hint: unknownWarning.Hint}
+	unknownNote   = api.Warning{Code: "NOTE_UNKNOWN", Severity: api.Info, Title: "a gateway has a note that this binary does not know", Hint: unknownWarning.Hint}
 	unreadReports = api.Warning{
-		Code: "REPORTS_UNREAD", Severity: api.Failing, Title: "not all reports are read",
-		Hint: "The gateways that are left out may have any problem. Show one site at a time with --site, or delete the reports of gateways that no longer exist.",
+		Code: "REPORTS_UNREAD", Severity: api.Failing, Title: "not all reports were read",
+		Hint: "The omitted gateways may have any problem. Show one site at a time with --site, or delete the reports of gateways that no longer exist.",
 	}
 )
 
-// absences has the warning for each state of a gateway that is not alive.
+// absences maps each gateway state other than Alive to its warning.
 var absences = map[string]api.Warning{Unresponsive: silentGateway, Dead: api.GatewayDown.Warning(), Left: stoppedGateway}
 
-// lastingCodes are the warnings that still count when their gateway is dead or has left: only it knows them. The other gateways know
-// the rest better.
+// lastingCodes are the warnings that still count after their gateway has died or left, because only that
+// gateway knows about them. For all other warnings, the remaining gateways have better information.
 var lastingCodes = slices.Concat(api.LossCodes, uncountedRiskCodes, []api.Code{api.RecordsParked})
 
-// unknownCodes are the problems behind which any other may hide.
+// unknownCodes are the problems that could be hiding any other problem.
 var unknownCodes = []api.Code{silentGateway.Code, invalidReport.Code, unknownWarning.Code, unreadReports.Code, upstreamUnreadable, stillReading}
 
-// causes has the warnings that may follow from another one at the same site. If several causes fit, the first one is taken. No cause
-// is a consequence.
+// causes lists the warnings that can result from another warning in the same site. If several causes match,
+// the first one wins. A cause is never itself a consequence.
 var causes = func() []cause {
 	ofCard := []api.Code{api.MessagesUnacked, api.RecordsParked, api.UnderReplicated}
 	ofAbsence := append([]api.Code{api.SiteNoQuorum, api.PartitionLeaderless, api.GatewayFenced, api.VIPUnassigned, api.OrphansUnreplicated}, ofCard...)
@@ -96,7 +97,8 @@ type cause struct {
 	consequences []api.Code
 }
 
-// findProblems returns the problems of one site, most urgent first. more has those that are not in the reports.
+// findProblems returns the problems of one site, most urgent first. more lists additional problems that are
+// not in the reports.
 func findProblems(now time.Time, gateways []Gateway, more []Problem) []Problem {
 	flat := more
 	for i := range gateways {
@@ -127,7 +129,8 @@ func findProblems(now time.Time, gateways []Gateway, more []Problem) []Problem {
 	return all
 }
 
-// addFaults adds the problems that follow from the gateway's state and from its report. site has the gateways of its site.
+// addFaults adds the problems that result from the gateway's state and its report. site lists the gateways in
+// its site.
 func (g *Gateway) addFaults(all []Problem, now time.Time, site []Gateway) []Problem {
 	seen := now.Add(-time.Duration(max(0, g.SeenSeconds) * float64(time.Second)))
 	if g.State != Alive {
@@ -161,14 +164,15 @@ func (g *Gateway) addFaults(all []Problem, now time.Time, site []Gateway) []Prob
 	return all
 }
 
-// isMember reports whether the sorted gateways of a site have this name. Forged reports could otherwise make up any number of gateways.
+// isMember reports whether site, which must be sorted, contains a gateway with the given name. Without this
+// check, forged reports could invent any number of gateways.
 func isMember(site []Gateway, name string) bool {
 	_, found := slices.BinarySearchFunc(site, name, func(g Gateway, name string) int { return cmp.Compare(g.Name, name) })
 	return found && len(site) <= metadata.MaxMembers
 }
 
-// causeOf returns the index of the problem from which a warning follows, or -1. A warning that names its gateway follows only
-// from a problem of that gateway.
+// causeOf returns the index of the problem that causes a warning, or -1. A warning that names its gateway can
+// only be caused by a problem of that gateway.
 func causeOf(all []Problem, code api.Code, a Affected) int {
 	for _, c := range causes {
 		if !slices.Contains(c.consequences, code) {
@@ -181,7 +185,8 @@ func causeOf(all []Problem, code api.Code, a Affected) int {
 	return -1
 }
 
-// addAffected adds a gateway to the problem with this warning, once. The gateway's own word replaces that of another one.
+// addAffected adds a gateway to the problem for w, unless it is already listed. A gateway's own report
+// replaces what another gateway reported about it.
 func addAffected(all []Problem, w api.Warning, a Affected) []Problem {
 	i := index(all, w.Code)
 	if i < 0 {
@@ -235,8 +240,8 @@ func index(all []Problem, code api.Code) int {
 	return -1
 }
 
-// indexOf returns the index of a gateway in the problem of one site, or -1. It searches no more gateways than a site can have, so that
-// forged reports can't make it slow.
+// indexOf returns the index of a gateway in a single site's problem, or -1. It searches only as many gateways
+// as a site can have, so that forged reports can't slow it down.
 func (p *Problem) indexOf(gateway string) int {
 	return slices.IndexFunc(p.Gateways[:min(len(p.Gateways), metadata.MaxMembers)], func(a Affected) bool { return a.Name == gateway })
 }
@@ -257,7 +262,8 @@ func withConsequences(all []Problem) iter.Seq[*Problem] {
 	}
 }
 
-// worstOf returns the worst severity of the problems and consequences with one of these codes, or "" without any.
+// worstOf returns the worst severity among the problems and consequences with one of the given codes, or ""
+// if there are none.
 func worstOf(all []Problem, codes []api.Code) (worst api.Severity) {
 	for p := range withConsequences(all) {
 		if slices.Contains(codes, p.Code) {
@@ -269,7 +275,8 @@ func worstOf(all []Problem, codes []api.Code) (worst api.Severity) {
 
 func hasAny(all []Problem, codes []api.Code) bool { return worstOf(all, codes) != "" }
 
-// isOfGateway reports whether the fault of a warning is in a gateway. Otherwise the gateway merely notices it.
+// isOfGateway reports whether a warning is about a fault in the gateway itself, as opposed to one that it
+// merely observes.
 func isOfGateway(c api.Code) bool {
 	return !slices.Contains(api.IntakeCodes, c) && !slices.Contains(api.UplinkCodes, c)
 }
@@ -287,8 +294,8 @@ func ownSeverities(problems []Problem) map[string]api.Severity {
 	return all
 }
 
-// renameNamesakes adds the ID to the name of each gateway whose site and name another one has, too. If they share the ID as
-// well, it adds the start time. It returns a problem with these gateways.
+// renameNamesakes appends the ID to the name of each gateway that shares its site and name with another one.
+// If they share the ID too, it also appends the start time. It returns a problem that lists these gateways.
 func renameNamesakes(now time.Time, all []Gateway) Problem {
 	names, keys := make(map[[2]string]int, len(all)), map[string]int{}
 	for i := range all {
@@ -314,8 +321,9 @@ func renameNamesakes(now time.Time, all []Gateway) Problem {
 	return p
 }
 
-// ownWarning returns a reported warning in the words of this program. Anybody who may write reports could otherwise advise
-// the operator in its name, or make up any number of problems. So all unknown codes are one problem, and their words are its detail.
+// ownWarning returns this binary's own text for a reported warning. Otherwise anyone who can write reports
+// could give the operator advice in Cistern's name, or invent any number of problems. All unknown codes
+// therefore map to a single problem, with their text as its detail.
 func ownWarning(w *api.ActiveWarning) (own api.Warning, detail string) {
 	if w.Code.Rank() >= 0 {
 		return w.Code.Warning(), w.Detail
@@ -331,10 +339,11 @@ func lastBacklog(g *Gateway) string {
 	if g.State == Dead || g.Report == nil || g.Report.Backlog.Records == 0 { // others lead the partitions of a dead gateway
 		return ""
 	}
-	return human.Plural(g.Report.Backlog.Records, "record") + " waiting at its last report"
+	return human.Plural(g.Report.Backlog.Records, "record") + " in the backlog at its last report"
 }
 
-// sortProblems sorts by severity, then in the order of status.Warnings. Those of this package have the rank -1, and come last.
+// sortProblems sorts by severity, then in the order of api.Warnings. This package's own warnings have rank -1
+// and come last.
 func sortProblems(all []Problem) {
 	slices.SortFunc(all, func(a, b Problem) int {
 		return cmp.Or(cmp.Compare(severityRank(a.Severity), severityRank(b.Severity)), cmp.Compare(uint(a.Code.Rank()), uint(b.Code.Rank())), cmp.Compare(a.Code, b.Code))

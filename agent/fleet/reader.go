@@ -16,37 +16,38 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Times of a Reader.
+// Intervals and timeouts of a Reader.
 const (
 	pollEvery    = time.Second
-	refreshEvery = 5 * time.Minute  // of the metadata: the topic may get more partitions
-	patience     = 10 * time.Second // failures that last as long are reported; elections of leaders are shorter
+	refreshEvery = 5 * time.Minute  // for the metadata, because the topic may gain partitions
+	patience     = 10 * time.Second // failures that last this long are reported; leader elections take less
 )
 
-// A topic that is not compacted can have millions of reports. A Reader reads its first and its last ones, and samples of those
-// in between. So it misses only gateways that have reported for a short time, long ago.
+// An uncompacted topic can hold millions of reports. A Reader reads the first and last ones and samples those
+// in between, so it misses only gateways that reported briefly and long ago.
 const (
-	// edgeReports is the number of reports that are read at each end, besides edgeReportsPerGateway for each gateway.
+	// edgeReports is the number of reports read at each end, in addition to edgeReportsPerGateway for each
+	// gateway.
 	edgeReports           = 20_000
 	edgeReportsPerGateway = 5
 	// samples is the number of Fetch requests between the two ends.
 	samples = 16
 )
 
-// Reader reads the reports of all gateways from their topic at the centre: first the whole topic, or a part
-// of a large one, then new records. It needs only the right to read this topic. Its methods allow concurrent
-// calls, but only one of Load and Follow may run.
+// Reader reads the reports of all gateways from the upstream's report topic: first the whole topic, or part
+// of a large one, and then new records as they arrive. It needs only read permission on that topic. It is
+// safe for concurrent use, except that only one call to Load or Follow may run at a time.
 type Reader struct {
 	config kafka.Config
 	client *kafka.Client
 	topic  string
 	fleet  Fleet
 
-	edgeReports int64 // the constant; tests set a lower number
-	fetchBytes  int32 // kafka.MaxFetchBytes; tests set a lower number
+	edgeReports int64 // defaults to the constant; lowered by tests
+	fetchBytes  int32 // defaults to kafka.MaxFetchBytes; lowered by tests
 
-	// Of Load and Follow.
-	refreshed  time.Time // time of the metadata; zero if it has to be read again
+	// Used only by Load and Follow.
+	refreshed  time.Time // when the metadata was fetched; zero if it must be fetched again
 	topicID    [16]byte
 	partitions []partition
 	added      int64              // number of reports that were read
@@ -55,36 +56,36 @@ type Reader struct {
 	mu           sync.Mutex
 	clock        clock
 	read         time.Time // when the end of the topic was last reached
-	err          error     // of the last attempt; nil after a success
-	isCreateTime bool      // the records have the times of gateways, not of their arrival
+	err          error     // from the last attempt; nil after a success
+	isCreateTime bool      // the records carry the gateways' timestamps, not their arrival times
 	skipped      int64     // offsets that were not read
 }
 
-// partition is the position in one partition.
+// partition is the read position in one partition.
 type partition struct {
 	leader  int32
 	next    int64     // offset; -1 for the start of the log
 	reached time.Time // when the end was last reached
 }
 
-// arrival is the place and time of a key's latest record. If the topic got more partitions, the former
-// partition of a key may still have an old report.
+// arrival is the partition and time of a key's latest record. If the topic has gained partitions, a key's
+// previous partition may still hold an old report.
 type arrival struct {
 	partition int
 	at        time.Time
 }
 
-// NewReader returns a Reader for the reports of one site, or of all if site is "". Nothing is dialed before
-// Load or Follow.
+// NewReader returns a Reader for the reports of one site, or of all sites if site is "". It does not connect
+// until Load or Follow is called.
 func NewReader(c kafka.Config, topic, site string) *Reader {
 	return &Reader{config: c, client: kafka.New(c), topic: topic, fleet: Fleet{Site: site}, arrivals: map[string]arrival{},
 		edgeReports: edgeReports, fetchBytes: kafka.MaxFetchBytes}
 }
 
-// Close closes the connections to the centre.
+// Close closes the connections to the upstream.
 func (r *Reader) Close() { r.client.Close() }
 
-// Load reads all reports that are at the centre now. The error has type *Error.
+// Load reads all reports that are currently in the topic. Read failures have type [*Error].
 func (r *Reader) Load(ctx context.Context) error {
 	for end := time.Now().Add(patience); ; {
 		err := r.poll(ctx)
@@ -97,12 +98,12 @@ func (r *Reader) Load(ctx context.Context) error {
 	}
 }
 
-// Follow reads new reports until ctx ends. The View has failures.
+// Follow reads new reports until ctx is canceled. Failures appear as problems in the View.
 func (r *Reader) Follow(ctx context.Context) {
 	pause := retry.Backoff{Min: pollEvery, Max: patience}
 	for ctx.Err() == nil {
 		if err := r.poll(ctx); err != nil {
-			_ = pause.Sleep(ctx) // ends early only with ctx
+			_ = pause.Sleep(ctx) // returns early only if ctx is canceled
 			continue
 		}
 		pause.Reset()
@@ -110,7 +111,8 @@ func (r *Reader) Follow(ctx context.Context) {
 	}
 }
 
-// View returns the state of the gateways of a site, or of all if site is "", when the topic was last read.
+// View returns the state of the gateways in a site, or in all sites if site is "", as of the last time the
+// topic was read.
 func (r *Reader) View(_ context.Context, site string) (View, error) {
 	r.mu.Lock()
 	read, err, measured, isCreateTime := r.read, r.err, r.clock.measured, r.isCreateTime
@@ -144,12 +146,12 @@ func (r *Reader) View(_ context.Context, site string) (View, error) {
 	return v, nil
 }
 
-// History returns the last day of a site, or of all if site is "".
+// History returns the last 24 hours for a site, or for all sites if site is "".
 func (r *Reader) History(_ context.Context, site string) (History, error) {
 	return r.fleet.History(r.now(), site), nil
 }
 
-// poll reads all partitions to their ends.
+// poll reads every partition to its end.
 func (r *Reader) poll(ctx context.Context) error {
 	err := r.refresh(ctx)
 	for i := 0; i < len(r.partitions) && err == nil; i++ {
@@ -167,7 +169,7 @@ func (r *Reader) poll(ctx context.Context) error {
 	return err
 }
 
-// refresh reads the topic's metadata if it is old.
+// refresh fetches the topic's metadata if it is stale.
 func (r *Reader) refresh(ctx context.Context) error {
 	if !r.refreshed.IsZero() && time.Since(r.refreshed) < refreshEvery {
 		return nil
@@ -180,7 +182,7 @@ func (r *Reader) refresh(ctx context.Context) error {
 	if topic.Err != nil {
 		return topic.Err
 	}
-	if topic.ID != r.topicID || len(topic.Partitions) < len(r.partitions) { // created again
+	if topic.ID != r.topicID || len(topic.Partitions) < len(r.partitions) { // the topic was recreated
 		r.partitions, r.topicID = nil, topic.ID
 	}
 	for i, p := range topic.Partitions {
@@ -210,7 +212,7 @@ func (r *Reader) readPartition(ctx context.Context, i int) error {
 			p.next = start
 		}
 		f, err := r.client.Fetch(ctx, p.leader, r.topic, int32(i), p.next, r.fetchBytes)
-		if errors.Is(err, kerr.OffsetOutOfRange) { // deleted, or lost by the centre
+		if errors.Is(err, kerr.OffsetOutOfRange) { // deleted, or lost by the upstream
 			*p = partition{leader: p.leader, next: -1}
 		}
 		if err != nil {
@@ -234,7 +236,7 @@ func (r *Reader) readPartition(ctx context.Context, i int) error {
 	}
 }
 
-// skipTo moves the position in a partition forward to an offset, if it is not beyond that.
+// skipTo advances the position in a partition to offset, unless it is already past it.
 func (r *Reader) skipTo(p *partition, offset int64) {
 	if offset <= p.next {
 		return
@@ -299,8 +301,8 @@ func (r *Reader) add(record *batch.Record, at time.Time, i int) {
 	r.fleet.Add(key, record.Value, at)
 }
 
-// arrivalOf returns the time at which a record arrived at the centre, by the centre's clock. If the topic has
-// the times of producers instead, the result is an estimate.
+// arrivalOf returns the time at which a record arrived upstream, according to the upstream's clock. If the
+// topic uses producer timestamps, the result is an estimate.
 func (r *Reader) arrivalOf(record *batch.Record, h *batch.Header, isNew bool) time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()

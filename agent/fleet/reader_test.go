@@ -29,7 +29,7 @@ import (
 
 const topic = "cistern.status"
 
-// upstream is a Kafka cluster with the topic of the reports.
+// upstream is a Kafka cluster with the report topic.
 type upstream struct {
 	*kfake.Cluster
 	t *testing.T
@@ -96,7 +96,7 @@ func TestReader(t *testing.T) {
 		t.Fatalf("got %q, want %q", got, want)
 	}
 
-	// Later come control batches, other leaders, more partitions, and a tombstone.
+	// Then add control batches, leader changes, more partitions and a tombstone.
 	txn := c.client(kgo.TransactionalID("t"))
 	await.NoError(t, txn.BeginTransaction())
 	c.produce(txn, report("b", "g", 7))
@@ -133,12 +133,12 @@ func TestReaderErrors(t *testing.T) {
 		config      kafka.Config
 		fault, hint string
 	}{
-		"right to read": {opts: users, topic: topic, config: login("reader", "secret")},
-		"no right": {opts: users, topic: topic, config: login("other", "secret"), fault: `no right to read topic "cistern.status" at the centre for user "other"`,
+		"read permission": {opts: users, topic: topic, config: login("reader", "secret")},
+		"no permission": {opts: users, topic: topic, config: login("other", "secret"), fault: `no permission to read upstream topic "cistern.status" for user "other"`,
 			hint: "--add --allow-principal User:other --operation Read --topic cistern.status`"},
-		"wrong password": {opts: users, topic: topic, config: login("reader", "guess"), fault: `the centre refuses user "reader", or the password`, hint: "correct the user"},
-		"no user":        {opts: users, topic: topic, fault: "the centre closes the connection", hint: "may require TLS or a user"},
-		"no topic":       {topic: "other", fault: `topic "other" does not exist at the centre: no gateway has reported yet`, hint: "--create --topic other "},
+		"wrong password": {opts: users, topic: topic, config: login("reader", "guess"), fault: `the upstream rejects user "reader" or the password`, hint: "check the user"},
+		"no user":        {opts: users, topic: topic, fault: "the upstream closed the connection", hint: "may require TLS or a user"},
+		"no topic":       {topic: "other", fault: `topic "other" does not exist upstream: no gateway has reported yet`, hint: "--create --topic other "},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newUpstream(t, 1, "LogAppendTime", append(test.opts, kfake.NumBrokers(1))...)
@@ -152,19 +152,20 @@ func TestReaderErrors(t *testing.T) {
 		c := newUpstream(t, 1, "LogAppendTime", kfake.NumBrokers(1))
 		r := c.reader(kafka.Config{})
 		c.Close()
-		checkError(t, r, "the centre can't be reached at "+r.config.Brokers[0], "check the address")
+		checkError(t, r, "the upstream is unreachable at "+r.config.Brokers[0], "check the address")
 	})
 }
 
-// TestReaderTLS: the port of the centre requires TLS, or does not have it.
+// TestReaderTLS checks the errors for an upstream port that requires TLS, and for one that does not support
+// it.
 func TestReaderTLS(t *testing.T) {
 	for _, test := range []struct {
-		response    []byte // of a broker before it closes the connection
+		response    []byte // what the broker sends before it closes the connection
 		config      kafka.Config
 		fault, hint string
 	}{
-		{[]byte{21, 3, 3, 0, 2, 2, 80}, kafka.Config{}, "the centre requires TLS at this port", "use --tls"}, // as Kafka 3.9 does
-		{nil, kafka.Config{TLS: func() *tls.Config { return &tls.Config{} }}, "the centre does not answer with TLS at this port", "connect without TLS"},
+		{[]byte{21, 3, 3, 0, 2, 2, 80}, kafka.Config{}, "the upstream requires TLS on this port", "use --tls"}, // as Kafka 3.9 does
+		{nil, kafka.Config{TLS: func() *tls.Config { return &tls.Config{} }}, "the upstream does not use TLS on this port", "connect without TLS"},
 	} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		await.NoError(t, err)
@@ -187,7 +188,7 @@ func TestReaderTLS(t *testing.T) {
 	}
 }
 
-// checkError checks the error of Load, and that the view has it as a problem.
+// checkError checks the error from Load, and that the view reports it as a problem.
 func checkError(t *testing.T, r *Reader, fault, hint string) {
 	t.Helper()
 	err := r.Load(await.Context(t))
@@ -200,7 +201,7 @@ func checkError(t *testing.T, r *Reader, fault, hint string) {
 	}
 	e, ok := errors.AsType[*Error](err)
 	if !ok || !strings.HasPrefix(e.Error(), fault) || !strings.Contains(e.Hint, hint) {
-		t.Errorf("got %v with cure %+v, want %q with %q", err, e, fault, hint)
+		t.Errorf("got %v with hint %+v, want %q with %q", err, e, fault, hint)
 	}
 	if len(v.Problems) != 1 || v.Problems[0].Code != upstreamUnreadable || !strings.Contains(v.Problems[0].Hint+v.Problems[0].Command, strings.Trim(hint[1:], "`")) || v.Summary.Healthy {
 		t.Errorf("got %+v, want the problem %s", v, upstreamUnreadable)
@@ -226,7 +227,7 @@ func appended(t *testing.T, r *api.Report, offset int64, at time.Time) []byte {
 	return b
 }
 
-// The states don't depend on the clock of this machine, which is an hour ahead of the centre's.
+// The states don't depend on the local clock, which is an hour ahead of the upstream's.
 func TestArrivalTimes(t *testing.T) {
 	r := NewReader(kafka.Config{Brokers: []string{"unused"}}, topic, "")
 	r.partitions = []partition{{}}
@@ -258,7 +259,7 @@ func TestArrivalTimes(t *testing.T) {
 	}
 }
 
-// A topic without LogAppendTime has the times of the gateways.
+// A topic without LogAppendTime carries the gateways' timestamps.
 func TestCreateTime(t *testing.T) {
 	c := newUpstream(t, 1, "CreateTime", kfake.NumBrokers(1))
 	client, r := c.client(), c.reader(kafka.Config{})
@@ -287,7 +288,7 @@ func TestClock(t *testing.T) {
 	here := start
 	for _, step := range []struct {
 		name    string
-		arrived time.Duration // after here
+		arrived time.Duration // relative to the local time
 		isNew   bool
 		want    time.Duration
 	}{
@@ -295,18 +296,19 @@ func TestClock(t *testing.T) {
 		{"a record from the future", time.Minute, false, time.Minute},
 		{"an older one", 0, false, time.Minute},
 		{"a new record, with its delay", time.Minute - maxDelay, true, time.Minute},
-		{"the clock here is ahead", -time.Hour, true, -time.Hour},
+		{"the local clock is ahead", -time.Hour, true, -time.Hour},
 		{"a better estimate", -time.Hour + time.Second, true, -time.Hour + time.Second},
 	} {
 		here = here.Add(time.Hour)
 		c.observe(here.Add(step.arrived), here, step.isNew)
 		if got := c.at(here).Sub(here); got != step.want {
-			t.Errorf("%s: the centre is %s ahead, want %s", step.name, got, step.want)
+			t.Errorf("%s: the upstream is %s ahead, want %s", step.name, got, step.want)
 		}
 	}
 }
 
-// A topic that is not compacted is read only in part. The view has all gateways that reported for long, and says so.
+// An uncompacted topic is read only in part. The view includes every gateway that reported for a long time,
+// and notes the sampling.
 func TestLargeTopicIsSampled(t *testing.T) {
 	const rounds = 1000
 	versions := kversion.Stable()

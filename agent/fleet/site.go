@@ -8,8 +8,9 @@ import (
 	"cistern/agent/health/digest"
 )
 
-// Members returns the gateways of a site with their states from gossip, which knows more than their reports. A member that is alive
-// and not in reported is silent. formed means that members without an ID were removed, or have not joined yet.
+// Members returns the gateways of a site with their states from gossip, which is better informed than their
+// reports. A member that is alive but missing from reported is unresponsive. If formed is true, members
+// without an ID were removed or have not joined yet.
 func Members(site string, members []api.Member, formed bool, reported []Gateway) (all []Gateway) {
 	for _, m := range members {
 		g := Gateway{Site: site, Name: m.Name, State: Unresponsive, SeenSeconds: -1}
@@ -45,7 +46,8 @@ func withoutBacklog(r *api.Report) *api.Report {
 	return &left
 }
 
-// SiteView returns the view of a site from the documents of its gateways. own is that of the gateway that knows the members.
+// SiteView builds the view of a site from its gateways' documents. own is the document that supplies the
+// member list.
 func SiteView(own *api.Document, others []*api.Document) View {
 	var all []Gateway
 	for _, d := range others {
@@ -54,7 +56,8 @@ func SiteView(own *api.Document, others []*api.Document) View {
 	return viewOf(own, all)
 }
 
-// OwnSummary returns the verdict of one gateway's document. Other gateways that are alive count as without warnings.
+// OwnSummary returns the health summary for one gateway's document. It assumes that the other live gateways
+// have no warnings.
 func OwnSummary(d *api.Document) api.Summary {
 	var others []Gateway
 	for _, name := range d.Site.Names(func(m *api.Member) bool { return !m.Self && !m.IsDead() && m.State != api.MemberLeft }) {
@@ -63,7 +66,8 @@ func OwnSummary(d *api.Document) api.Summary {
 	return viewOf(d, others).Summary
 }
 
-// gatewayOf returns the gateway of a document. Unlike a report that was sent, it has all warnings with their whole details.
+// gatewayOf returns the Gateway for a document. Unlike a transmitted report, its report has all warnings with
+// their full details.
 func gatewayOf(d *api.Document) Gateway {
 	r := digest.NewReport(d, time.Minute)
 	r.Warnings, r.MoreWarnings = d.Warnings(), 0
@@ -72,7 +76,7 @@ func gatewayOf(d *api.Document) Gateway {
 
 func viewOf(own *api.Document, others []Gateway) View {
 	site, all := own.Gateway.Site, []Gateway{gatewayOf(own)}
-	if s := own.Site; s != nil && s.Self() != nil && !s.Quorum.Removed { // the members of a removed gateway are out of date
+	if s := own.Site; s != nil && s.Self() != nil && !s.Quorum.Removed { // a removed gateway's member list is stale
 		all = append(all, others...)
 		for _, r := range own.LastReports {
 			if r != nil {

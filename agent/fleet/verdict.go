@@ -10,23 +10,25 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// scope has the gateways that a text speaks about.
+// scope is the set of gateways that a text describes.
 type scope struct {
 	now      time.Time
-	isSite   bool // they are of one site, which needs no name
+	isSite   bool // they all belong to one site, which therefore need not be named
 	unread   bool // some of their reports may not have been read
 	gateways []Gateway
 	sums     Sums
 }
 
 const (
-	// maxCause is the length up to which the verdict names two problems.
+	// maxCause is the maximum length of a summary's first sentence if it names two problems.
 	maxCause = 64
-	// minWaiting is the age in seconds from which on the verdict counts waiting messages. Younger ones come and go all the time.
+	// minWaiting is the backlog age, in seconds, at which the summary starts to mention it. A younger backlog
+	// is normal.
 	minWaiting = 60
 )
 
-// summary returns the worst problem, and what the problems mean for messages. They are sorted.
+// summary describes the most severe problem, and what the problems mean for messages. problems must be
+// sorted.
 func (s scope) summary(problems []Problem) api.Summary {
 	n := 0
 	for n < len(problems) && problems[n].Severity != api.Info {
@@ -54,7 +56,8 @@ func (s scope) summary(problems []Problem) api.Summary {
 	return api.Summary{Text: cause + ". " + s.effect(problems), Severity: problems[0].Severity}
 }
 
-// progress describes the messages of gateways without a problem. A replica may still be catching up, or a gateway restarting.
+// progress describes the state of the messages when no gateway has a problem. A replica may still be catching
+// up, or a gateway restarting.
 func (s scope) progress() string {
 	durability := s.durability()
 	switch b := s.sums.Backlog; {
@@ -65,15 +68,16 @@ func (s scope) progress() string {
 	case durability != api.Durability{}:
 		return "Some replicas are not in sync yet."
 	case !s.any(func(g *Gateway) bool { return g.Report != nil && g.Report.Uplink != status.UplinkNone }):
-		return "Messages are safe here, but no centre is configured."
+		return "Messages are safe here, but no upstream is configured."
 	case b.Records > 0 && b.OldestSeconds >= minWaiting:
-		return messagesAre(b.Records) + " waiting."
+		return messagesAre(b.Records) + " in the backlog."
 	}
 	return "All messages are safe."
 }
 
-// effect returns the worst that the problems mean for messages, and how many have only one copy. It says that nothing is lost only
-// if all gateways are known, and that messages are safe only if each has its configured copies.
+// effect describes the worst effect of the problems on messages, and how many messages have only one copy. It
+// claims that nothing is lost only if the state of every gateway is known, and that messages are safe only if
+// each has its configured number of copies.
 func (s scope) effect(problems []Problem) string {
 	durability := s.durability()
 	harm := s.harm(problems, durability)
@@ -88,7 +92,8 @@ func (s scope) effect(problems []Problem) string {
 	return "Nothing is lost."
 }
 
-// harm returns the worst that has happened to messages, or may have. It returns "" if all are known to be within reach.
+// harm describes the worst that has or may have happened to messages. It returns "" if all are known to be
+// available.
 func (s scope) harm(problems []Problem, d api.Durability) string {
 	switch {
 	case hasAny(problems, api.LossCodes) && d.Lost > 1:
@@ -100,7 +105,7 @@ func (s scope) harm(problems []Problem, d api.Durability) string {
 	case hasAny(problems, api.RiskCodes), d.MaybeLost != api.Bound{}:
 		return "Messages may be lost."
 	case hasAny(problems, api.RejectionCodes):
-		return strings.TrimSpace("New messages are refused. " + outOfReachText(d))
+		return strings.TrimSpace("New messages are rejected. " + outOfReachText(d))
 	case s.unread, hasAny(problems, unknownCodes), s.any((*Gateway).hasUnlisted):
 		return "The state is not fully known."
 	}
@@ -113,15 +118,15 @@ func (s scope) harm(problems []Problem, d api.Durability) string {
 
 func isCounted(b api.Bound) bool { return b.Records > 0 && !b.Unknown }
 
-// outOfReachText describes the messages that are only on gateways that are away, or returns "" if there are none.
+// outOfReachText describes the messages that exist only on offline gateways, or returns "" if there are none.
 func outOfReachText(d api.Durability) string {
 	switch {
 	case isCounted(d.Unavailable) && !d.MaybeUnavailable:
-		return "Up to " + messagesAre(d.Unavailable.Records) + " out of reach."
+		return "Up to " + messagesAre(d.Unavailable.Records) + " unavailable."
 	case d.Unavailable != api.Bound{}:
-		return "Some messages are out of reach."
+		return "Some messages are unavailable."
 	case d.MaybeUnavailable:
-		return "Some messages may be out of reach."
+		return "Some messages may be unavailable."
 	}
 	return ""
 }
@@ -129,7 +134,8 @@ func outOfReachText(d api.Durability) string {
 // uncountedRiskCodes are the risks whose records api.Durability does not count.
 var uncountedRiskCodes = slices.DeleteFunc(slices.Clone(api.RiskCodes), func(c api.Code) bool { return c == api.RecordsDiscarded })
 
-// durability returns the counts of all gateways that are alive. The others' reports are out of date, except for their losses.
+// durability sums the counts of all live gateways. The reports of the others are stale, except for their
+// losses.
 func (s scope) durability() (sum api.Durability) {
 	sites := map[string]api.Durability{}
 	for i := range s.gateways {
@@ -173,13 +179,14 @@ func (s scope) any(holds func(*Gateway) bool) bool {
 	return false
 }
 
-// hasUnlisted reports whether the gateway's report may have left out a loss.
+// hasUnlisted reports whether the gateway's report may have omitted a warning about lost records.
 func (g *Gateway) hasUnlisted() bool {
 	r := g.Report
 	return r != nil && r.MoreWarnings > 0 && len(r.Warnings) > 0 && r.Warnings[len(r.Warnings)-1].Code.Rank() < api.RecordsDropped.Rank()
 }
 
-// hasOutOfReach reports whether the gateway is away with records that no other one has, or knows of such records.
+// hasOutOfReach reports whether the gateway is offline with records that no other gateway has, or knows of
+// such records.
 func (g *Gateway) hasOutOfReach() bool {
 	if g.State == Alive {
 		return g.Report != nil && g.Report.Leaderless > 0
@@ -187,7 +194,7 @@ func (g *Gateway) hasOutOfReach() bool {
 	return g.hasLeftRecords() || g.warns(api.RecordsParked)
 }
 
-// hasLeftRecords reports whether the gateway has stopped with waiting records that it could not hand over.
+// hasLeftRecords reports whether the gateway stopped with a backlog that it could not hand over.
 func (g Gateway) hasLeftRecords() bool {
 	return g.State == Left && g.Report != nil && g.Report.Backlog.Records > 0
 }

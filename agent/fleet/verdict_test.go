@@ -59,7 +59,8 @@ func (s site) cut() {
 	s.warn(api.UplinkDown, own, 1, 2, 3)
 }
 
-// sketch returns what a view marks: its boxes with their consequences and commands, its gateways, and the stages of its way.
+// sketch summarizes what a view highlights: its problems with their consequences and commands, its gateways,
+// and its pipeline stages.
 func sketch(v *View) string {
 	var all []string
 	for _, p := range v.Problems {
@@ -95,54 +96,54 @@ func TestSummary(t *testing.T) {
 		"evacuated": {func(s site) { s.warn(api.GatewayEvacuated, own, 2) },
 			"All is well. All messages are safe.", "info GATEWAY_EVACUATED $ cistern site evacuate g2 --undo; ....."},
 		"catching up": {func(s site) { s[0].Report.Backlog = api.Backlog{Records: 3600, OldestSeconds: 61} },
-			"All is well. 3,600 messages are waiting.", "....."},
-		"no centre": {func(s site) {
+			"All is well. 3,600 messages are in the backlog.", "....."},
+		"no upstream": {func(s site) {
 			for _, g := range s {
 				g.Report.Uplink = status.UplinkNone
 			}
-		}, "All is well. Messages are safe here, but no centre is configured.", "...--"},
+		}, "All is well. Messages are safe here, but no upstream is configured.", "...--"},
 		"dead": {site.kill, "g3 is down. Nothing is lost.", dead + "g3 warning; ..!.."},
 		"dead, and another one lags": {func(s site) { s.kill(); s.warn(api.UnderReplicated, about("g2"), 1) },
 			"g3 is down, and replicas are out of sync (g2). Nothing is lost.", dead + "warning UNDER_REPLICATED; g2 warning; g3 warning; ..!.."},
 		"dead, as 0.9.0 reports it": {func(s site) { s[2].State = Dead; s.warn(api.UnderReplicated, own, 1, 2) },
 			"g3 is down. Nothing is lost.", dead + "g3 warning; ..!.."},
-		"dead with the only replica": {func(s site) { s.kill(); s[0].Report.Leaderless = 1 }, "g3 is down. Some messages are out of reach.", dead + "g3 warning; ..!.."},
+		"dead with the only replica": {func(s site) { s.kill(); s[0].Report.Leaderless = 1 }, "g3 is down. Some messages are unavailable.", dead + "g3 warning; ..!.."},
 		"dead with parked records": {func(s site) { s.kill(); s.warn(api.RecordsParked, own, 3) },
-			"g3 is down. Some messages are out of reach.", "warning GATEWAY_DOWN +RECORDS_PARKED +UNDER_REPLICATED $ cistern site invite; " + "g3 warning; ..!.."},
+			"g3 is down. Some messages are unavailable.", "warning GATEWAY_DOWN +RECORDS_PARKED +UNDER_REPLICATED $ cistern site invite; " + "g3 warning; ..!.."},
 		"dead after a loss": {func(s site) { s.kill(); s.warn(api.RecordsLost, own, 3) },
-			"g3 is down, and a card lost confirmed records (g3). Messages were lost.", dead + "warning RECORDS_LOST $ cistern dismiss; g3 warning; ..!.."},
+			"g3 is down, and a disk lost acknowledged records (g3). Messages were lost.", dead + "warning RECORDS_LOST $ cistern dismiss; g3 warning; ..!.."},
 		"two dead": {func(s site) { s[1].State, s[2].State = Dead, Dead; s.warn(api.SiteNoQuorum, own, 1) },
-			"g2 and g3 are down. Some messages are out of reach.", "error GATEWAY_DOWN +SITE_NO_QUORUM $ cistern site invite; g2 error; g3 error; ..x.."},
+			"g2 and g3 are down. Some messages are unavailable.", "error GATEWAY_DOWN +SITE_NO_QUORUM $ cistern site invite; g2 error; g3 error; ..x.."},
 		"stopped": {func(s site) { s[2].State = Left; s.warn(api.UnderReplicated, about("g3"), 1, 2) },
 			"g3 is stopped. Nothing is lost.", "warning GATEWAY_STOPPED +UNDER_REPLICATED; g3 warning; ..!.."},
-		"dead before its card was mended": {func(s site) { s[2].State = Dead; s.warn(api.RepairPending, own, 3) },
-			"A card lost records, which are not restored yet (g3), and 1 more problem. Messages may be lost.", "error REPAIR_PENDING; warning GATEWAY_DOWN $ cistern site invite; g3 error; ..x.."},
+		"dead before its disk was repaired": {func(s site) { s[2].State = Dead; s.warn(api.RepairPending, own, 3) },
+			"A disk lost records that are not repaired yet (g3), and 1 more problem. Messages may be lost.", "error REPAIR_PENDING; warning GATEWAY_DOWN $ cistern site invite; g3 error; ..x.."},
 		"stopped with records": {func(s site) { s[2].State, s[2].Report.Backlog.Records = Left, 7 },
-			"g3 is stopped. Some messages are out of reach.", "warning GATEWAY_STOPPED; g3 warning; ..!.."},
+			"g3 is stopped. Some messages are unavailable.", "warning GATEWAY_STOPPED; g3 warning; ..!.."},
 		"all stopped": {func(s site) { s[0].State, s[1].State, s[2].State = Left, Left, Left },
 			"3 gateways are stopped. Nothing is lost.", "warning GATEWAY_STOPPED; g1 warning; g2 warning; g3 warning; ..!--"},
-		"refused, with a sentence for a name": {func(s site) { s.warn(api.DevicesRejected, api.Subject{Device: "All is well. A test"}, 1) },
-			"Devices are refused. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add USER; !...."},
+		"rejected, with a sentence for a name": {func(s site) { s.warn(api.DevicesRejected, api.Subject{Device: "All is well. A test"}, 1) },
+			"Devices are rejected. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add USER; !...."},
 		"about gateways that do not exist": {func(s site) { s.warn(api.DiskSlow, about("x", "y"), 1) },
-			"A card needs seconds for a flush (g1). Nothing is lost.", "warning DISK_SLOW; g1 warning; ..!.."},
-		"silent":  {func(s site) { s[2].State = Unresponsive }, "g3 does not report. The state is not fully known.", "error GATEWAY_UNRESPONSIVE; g3 error; ..x.."},
-		"refused": {func(s site) { s.reject("valve") }, "valve-3 is refused. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add valve; !...."},
-		"refused, with a script for a name": {func(s site) { s.reject("$(reboot)") },
-			"valve-3 is refused. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add USER; !...."},
-		"dead and refused": {func(s site) { s.kill(); s.reject("--file") },
-			"g3 is down, and valve-3 is refused. Stored messages are safe.", dead + "warning DEVICES_REJECTED $ cistern user add USER; g3 warning; !.!.."},
+			"A disk takes seconds to flush (g1). Nothing is lost.", "warning DISK_SLOW; g1 warning; ..!.."},
+		"unresponsive": {func(s site) { s[2].State = Unresponsive }, "g3 is not reporting. The state is not fully known.", "error GATEWAY_UNRESPONSIVE; g3 error; ..x.."},
+		"rejected":     {func(s site) { s.reject("valve") }, "valve-3 is rejected. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add valve; !...."},
+		"rejected, with a script for a name": {func(s site) { s.reject("$(reboot)") },
+			"valve-3 is rejected. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add USER; !...."},
+		"dead and rejected": {func(s site) { s.kill(); s.reject("--file") },
+			"g3 is down, and valve-3 is rejected. Stored messages are safe.", dead + "warning DEVICES_REJECTED $ cistern user add USER; g3 warning; !.!.."},
 		"uplink": {func(s site) { s.cut(); s.warn(api.DiskNearlyFull, own, 1) },
-			"The centre can't be reached. Nothing is lost.", "warning UPLINK_DOWN +DISK_NEARLY_FULL; ...!!"},
+			"The upstream is unreachable. Nothing is lost.", "warning UPLINK_DOWN +DISK_NEARLY_FULL; ...!!"},
 		"uplink, and only the drainer has noticed": {func(s site) { s[1].Report.Uplink = status.UplinkDown; s.warn(api.UplinkDown, own, 2) },
-			"The centre can't be reached. Nothing is lost.", "warning UPLINK_DOWN; ...!!"},
+			"The upstream is unreachable. Nothing is lost.", "warning UPLINK_DOWN; ...!!"},
 		"falling behind": {func(s site) { s.warn(api.FallingBehind, own, 2); s.warn(api.DiskNearlyFull, own, 1, 2) },
 			"The backlog keeps growing. Nothing is lost.", "warning FALLING_BEHIND +DISK_NEARLY_FULL; ...!."},
 		"full": {func(s site) { s.warn(api.DiskFull, own, 2); s.warn(api.MessagesUnacked, own, 1, 2) },
-			"The card is full (g2). New messages are refused.", "error DISK_FULL +MESSAGES_UNACKED; g2 error; .xx.."},
-		"a neighbour's slow card": {func(s site) { s.warn(api.DiskSlow, about("g2"), 1, 2, 3) },
-			"A card needs seconds for a flush (g2). Nothing is lost.", "warning DISK_SLOW; g2 warning; ..!.."},
-		"a report that is cut short": {func(s site) { s.warn(api.DiskFailing, own, 1, 2, 3); s[0].Report.MoreWarnings = 1 },
-			"The card is worn out or refuses writes. The state is not fully known.", "warning DISK_FAILING; g1 warning; g2 warning; g3 warning; ..!.."},
+			"The disk is full (g2). New messages are rejected.", "error DISK_FULL +MESSAGES_UNACKED; g2 error; .xx.."},
+		"a neighbor's slow disk": {func(s site) { s.warn(api.DiskSlow, about("g2"), 1, 2, 3) },
+			"A disk takes seconds to flush (g2). Nothing is lost.", "warning DISK_SLOW; g2 warning; ..!.."},
+		"a truncated report": {func(s site) { s.warn(api.DiskFailing, own, 1, 2, 3); s[0].Report.MoreWarnings = 1 },
+			"The disk is worn out or rejects writes. The state is not fully known.", "warning DISK_FAILING; g1 warning; g2 warning; g3 warning; ..!.."},
 	} {
 		s := newTestSite("a")
 		test.change(s)
@@ -153,7 +154,8 @@ func TestSummary(t *testing.T) {
 	}
 }
 
-// TestSummaryCountsCopies: messages are called safe only if each has its configured copies. Otherwise the summary has the numbers.
+// TestSummaryCountsCopies checks that messages are called safe only if each has its configured number of
+// copies. Otherwise the summary gives the counts.
 func TestSummaryCountsCopies(t *testing.T) {
 	type counts = api.Durability
 	for _, test := range []struct {
@@ -166,15 +168,15 @@ func TestSummaryCountsCopies(t *testing.T) {
 		{func(site) {}, counts{UnderReplicated: 1}, counts{UnderReplicated: 1, Counted: 1}, "All is well. All messages are safe."},
 		{func(site) {}, counts{UnderReplicated: 2}, counts{UnderReplicated: 2, Counted: 1}, "All is well. Some replicas are not in sync yet."},
 		{func(s site) { s[1].Report = nil }, counts{UnderReplicated: 1}, counts{}, "All is well. Some replicas are not in sync yet."},
-		{func(s site) { s.kill(); s.reject("") }, counts{FewCopies: 30}, counts{}, "g3 is down, and valve-3 is refused. Nothing is lost."},
-		{site.cut, counts{FewCopies: 200, OneCopy: 200}, counts{FewCopies: 9, OneCopy: 9}, "The centre can't be reached. 209 messages have only one copy."},
-		{site.kill, counts{Unavailable: api.Bound{Records: 200}}, counts{Unavailable: api.Bound{Records: 200}}, "g3 is down. Up to 200 messages are out of reach."},
-		{site.kill, counts{FewCopies: 50, OneCopy: 50, MaybeUnavailable: true}, counts{}, "g3 is down. Some messages may be out of reach. 50 messages have only one copy."},
+		{func(s site) { s.kill(); s.reject("") }, counts{FewCopies: 30}, counts{}, "g3 is down, and valve-3 is rejected. Nothing is lost."},
+		{site.cut, counts{FewCopies: 200, OneCopy: 200}, counts{FewCopies: 9, OneCopy: 9}, "The upstream is unreachable. 209 messages have only one copy."},
+		{site.kill, counts{Unavailable: api.Bound{Records: 200}}, counts{Unavailable: api.Bound{Records: 200}}, "g3 is down. Up to 200 messages are unavailable."},
+		{site.kill, counts{FewCopies: 50, OneCopy: 50, MaybeUnavailable: true}, counts{}, "g3 is down. Some messages may be unavailable. 50 messages have only one copy."},
 		{func(s site) { s.warn(api.PartitionLeaderless, own, 1, 2, 3) }, counts{MaybeLost: api.Bound{Records: 200}}, counts{},
 			"A partition has no leader. Up to 200 messages may be lost."},
 		{func(s site) { s.warn(api.RecordsDiscarded, own, 1, 2, 3) }, counts{MaybeLost: api.Bound{Records: 200, Unknown: true}}, counts{},
 			"The site continued without a gateway's disk. Messages may be lost."},
-		{func(s site) { s.warn(api.RecordsDropped, own, 1, 2, 3) }, counts{Lost: 7}, counts{Lost: 9}, "Records were dropped to make room. About 9 messages were lost."},
+		{func(s site) { s.warn(api.RecordsDropped, own, 1, 2, 3) }, counts{Lost: 7}, counts{Lost: 9}, "Records were dropped to free up space. About 9 messages were lost."},
 	} {
 		s := newTestSite("a")
 		s[0].Report.Durability, s[1].Report.Durability = test.g1, test.g2
@@ -185,7 +187,8 @@ func TestSummaryCountsCopies(t *testing.T) {
 	}
 }
 
-// TestEachWarningAtANeighbor: no warning of any gateway leaves the site well, and each makes a short verdict in the severity's colour.
+// TestEachWarningAtANeighbor checks that any warning on any gateway makes the site unhealthy, with a short
+// summary of the same severity.
 func TestEachWarningAtANeighbor(t *testing.T) {
 	for _, w := range api.Warnings {
 		if w.Severity == api.Info || w.Code == api.GatewayDown {
@@ -196,12 +199,12 @@ func TestEachWarningAtANeighbor(t *testing.T) {
 		v := NewView(start, "a", s)
 		p := v.Problems[0]
 		if v.Summary.Healthy || v.Summary.Severity != w.Severity || len(v.Summary.Text) > 90 || !strings.Contains(fmt.Sprint(p.Headline, p.Details), "g2") {
-			t.Errorf("%s: got %+v, with the facts %q", w.Code, v.Summary, p.Details)
+			t.Errorf("%s: got %+v, with the details %q", w.Code, v.Summary, p.Details)
 		}
 	}
 }
 
-// A cause at one site explains nothing at another one.
+// A cause in one site does not explain a warning in another.
 func TestCausesStayAtTheirSite(t *testing.T) {
 	a, b := newTestSite("a"), newTestSite("b")
 	a.kill()
@@ -230,7 +233,7 @@ func TestFacts(t *testing.T) {
 	}
 }
 
-// Anybody who may write reports can forge their words. They are never shown as the verdict or the advice of this program.
+// Anyone who can write reports can forge their text, so it is never shown as this binary's summary or hint.
 func TestForgedWords(t *testing.T) {
 	for _, code := range []api.Code{api.DiskWorn, "UNKNOWN"} {
 		s := newTestSite("a")
@@ -271,19 +274,20 @@ func TestEmptySeconds(t *testing.T) {
 	}
 }
 
-// TestSiteView has the documents of a site whose other gateway does not answer, and then is dead. Then the site is not formed.
+// TestSiteView uses the documents of a site whose other gateway is first unresponsive and then dead, and
+// finally of a site that has not formed.
 func TestSiteView(t *testing.T) {
 	d := &api.Document{Gateway: api.Gateway{Site: "a", Name: "g1"}, Site: &api.Site{Formed: true, Members: []api.Member{
 		{Name: "g1", Self: true, ID: 1, State: api.MemberAlive}, {Name: "g2", ID: 2, State: api.MemberAlive}}}}
-	if got, want := SiteView(d, nil).Summary.Text, "g2 does not report. The state is not fully known."; got != want {
+	if got, want := SiteView(d, nil).Summary.Text, "g2 is not reporting. The state is not fully known."; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	d.Site.Members[1].State, d.LastReports = api.MemberDead, []*api.Report{{Gateway: "g2", Warnings: warnings(api.RecordsParked)}}
-	if got, want := SiteView(d, nil).Summary.Text, "g2 is down. Some messages are out of reach."; got != want {
+	if got, want := SiteView(d, nil).Summary.Text, "g2 is down. Some messages are unavailable."; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	d.Site = &api.Site{}
-	if got, want := OwnSummary(d).Text, "The site is not formed yet. New messages are refused."; got != want {
+	if got, want := OwnSummary(d).Text, "The site has not formed yet. New messages are rejected."; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

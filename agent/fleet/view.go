@@ -11,18 +11,18 @@ import (
 	"cistern/bridge/status"
 )
 
-// View is the state of gateways at one moment. NewView makes one.
+// View is a snapshot of the state of a set of gateways. Use NewView to create one.
 type View struct {
 	Time       time.Time   `json:"time"`
 	Site       string      `json:"site,omitempty"`        // "" for the view of all sites
-	Gateway    string      `json:"gateway,omitempty"`     // the gateway that has made the view; "" at the centre
-	ReportedBy string      `json:"reported_by,omitempty"` // the possible authors of the reports; only at the centre
+	Gateway    string      `json:"gateway,omitempty"`     // the gateway that built the view; "" if it was read from the upstream
+	ReportedBy string      `json:"reported_by,omitempty"` // who could have written the reports; set only if read from the upstream
 	Summary    api.Summary `json:"summary"`
 	Pipeline   Pipeline    `json:"pipeline"`
 	Total      Sums        `json:"total"`
 	Problems   []Problem   `json:"problems"`             // most urgent first
 	Sites      []Site      `json:"sites"`                // those with problems first, then by name
-	MoreSites  int         `json:"more_sites,omitempty"` // number of sites that Shorten has left out
+	MoreSites  int         `json:"more_sites,omitempty"` // number of sites that Shorten omitted
 	Gateways   []Gateway   `json:"gateways"`             // sorted by site and name
 }
 
@@ -35,22 +35,23 @@ type Site struct {
 	Buffer  Buffer             `json:"buffer"`  // the most urgent of its gateways
 }
 
-// Sums are the numbers of several gateways together. The records of a dead gateway don't count: others lead its partitions.
+// Sums are totals over several gateways. A dead gateway's records are not counted, because other gateways
+// lead its partitions.
 type Sums struct {
 	Gateways     int         `json:"gateways"`
 	Alive        int         `json:"alive"`
 	Devices      int64       `json:"devices"` // connected
 	Backlog      api.Backlog `json:"backlog"`
 	Rates        api.Rates   `json:"rates"`
-	EmptySeconds float64     `json:"empty_seconds"` // until the backlog is drained, at the present rate; -1 if unknown
+	EmptySeconds float64     `json:"empty_seconds"` // time to drain the backlog at the current rate; -1 if unknown
 }
 
-// States of a Gateway. At the centre they follow from the reports, on a site from gossip.
+// States of a Gateway. They are derived from the reports upstream, and from gossip within a site.
 const (
 	Alive        = "alive"
-	Unresponsive = "unresponsive" // its report is missing, or much older than it announced
+	Unresponsive = "unresponsive" // its report is missing or long overdue
 	Dead         = "dead"         // other gateways of its site can't reach it
-	Left         = "left"         // has stopped, and announced that
+	Left         = "left"         // announced its shutdown
 )
 
 // Gateway is the latest report of one gateway.
@@ -58,22 +59,22 @@ type Gateway struct {
 	Site         string       `json:"site"`
 	Name         string       `json:"name"` // NAME@ID if another gateway has the same site and name
 	State        string       `json:"state"`
-	Condition    string       `json:"condition"`          // State, or Severity if a gateway that is alive has one
-	Severity     api.Severity `json:"severity,omitempty"` // of its own worst problem; "" without one, and for a mere note
-	StateText    string       `json:"state_text"`         // for people: ok, down, stopped, unknown, warning or error
-	SeenSeconds  float64      `json:"seen_seconds"`       // since its last sign of life; -1 if there was none
+	Condition    string       `json:"condition"`          // State, or Severity if the gateway is alive and has one
+	Severity     api.Severity `json:"severity,omitempty"` // of its own worst problem; "" if it has none, or only notes
+	StateText    string       `json:"state_text"`         // for display: ok, down, stopped, unknown, warning or error
+	SeenSeconds  float64      `json:"seen_seconds"`       // since it was last seen; -1 if it never was
 	EmptySeconds float64      `json:"empty_seconds"`      // as in Sums
 	Buffer       Buffer       `json:"buffer"`
 	Report       *api.Report  `json:"report"` // nil if none has arrived yet
 }
 
-// conditions has the values of Gateway.Condition.
+// conditions lists the values of Gateway.Condition.
 var conditions = []string{Dead, Unresponsive, string(api.Failing), string(api.Warn), Left, Alive}
 
 var stateTexts = map[string]string{Alive: "ok", Dead: "down", Left: "stopped", Unresponsive: "unknown"}
 
-// NewView returns the view of these gateways, which it sorts and keeps. site is their site, or "" for a view of all sites. more has
-// problems that are not in the reports.
+// NewView returns a view of the given gateways. It sorts and retains the slice. site is their site, or "" for
+// a view of all sites. more lists additional problems that are not in the reports.
 func NewView(now time.Time, site string, gateways []Gateway, more ...Problem) View {
 	slices.SortFunc(gateways, func(a, b Gateway) int { return cmp.Or(cmp.Compare(a.Site, b.Site), cmp.Compare(a.Name, b.Name)) })
 	v := View{Time: now, Site: site, Gateways: gateways, Sites: []Site{}, Total: Sums{Backlog: api.Backlog{OldestSeconds: -1}}}
@@ -89,7 +90,7 @@ func NewView(now time.Time, site string, gateways []Gateway, more ...Problem) Vi
 		v.Total.add(&s.Sums)
 		v.Sites = append(v.Sites, s)
 	}
-	for _, problems := range ofSite { // of sites without a valid report
+	for _, problems := range ofSite { // sites without a valid report
 		all = merge(all, problems)
 	}
 	slices.SortStableFunc(v.Sites, func(a, b Site) int {
@@ -107,7 +108,7 @@ func NewView(now time.Time, site string, gateways []Gateway, more ...Problem) Vi
 	return v
 }
 
-// bySite yields the gateways of each site. all is sorted.
+// bySite yields the gateways of each site. all must be sorted.
 func bySite(all []Gateway) iter.Seq[[]Gateway] {
 	return func(yield func([]Gateway) bool) {
 		for len(all) > 0 {
@@ -168,7 +169,7 @@ func (s *Sums) add(o *Sums) {
 	}
 }
 
-// sumStreams leaves one entry for each stream, and sorts them.
+// sumStreams merges the entries of each stream into one, and sorts them by name.
 func (s *Site) sumStreams() {
 	slices.SortFunc(s.Streams, func(a, b api.ReportStream) int { return cmp.Compare(a.Name, b.Name) })
 	sums := s.Streams[:0]
@@ -182,11 +183,12 @@ func (s *Site) sumStreams() {
 	s.Streams = sums
 }
 
-// minDrained is the lowest rate of a drain that works. Reports have rates with one decimal.
+// minDrained is the lowest rate at which a drain counts as working. Reports round rates to one decimal.
 const minDrained = 0.05
 
-// emptySeconds returns the time until these gateways have drained the backlog, or -1 if they don't drain it now.
-// Their rates are means, which stay above zero for a while after the uplink has failed or the drain was paused.
+// emptySeconds returns the time that the gateways need to drain the backlog, or -1 if they are not draining
+// it. Their rates alone don't show that, because they are averages that stay above zero for a while after the
+// uplink fails or the drain is paused.
 func emptySeconds(b api.Backlog, gateways []Gateway) float64 {
 	if b.Records == 0 {
 		return 0
@@ -215,8 +217,9 @@ func (g *Gateway) warns(codes ...api.Code) bool {
 	return g.Report != nil && slices.ContainsFunc(g.Report.Warnings, func(w api.ActiveWarning) bool { return slices.Contains(codes, w.Code) })
 }
 
-// Shorten leaves out what a page for people does not show, so that its size does not depend on the number of gateways. It keeps
-// the first sites whose name or verdict contains the filter, in upper or lower case. The view of one site keeps its gateways.
+// Shorten removes what the web UI does not display, so that the view's size does not depend on the number of
+// gateways. It keeps the first maxSites sites whose name or summary contains filter, ignoring case. A
+// single-site view keeps its gateways.
 func (v *View) Shorten(filter string, maxSites int) {
 	filter = strings.ToLower(filter)
 	v.Sites = slices.DeleteFunc(v.Sites, func(s Site) bool {

@@ -9,7 +9,7 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// Pipeline is the way of the messages from the devices to the centre, for people.
+// Pipeline describes, for display, the path of messages from the devices to the upstream.
 type Pipeline struct {
 	Devices  Stage `json:"devices"`
 	In       Stage `json:"in"`
@@ -21,10 +21,10 @@ type Pipeline struct {
 	Buffer string `json:"buffer,omitempty"`
 }
 
-// Stage is a station or a link of a Way.
+// Stage is a node or a link in a Pipeline.
 type Stage struct {
 	Text     string       `json:"text"`               // such as "7 devices", or the rate of a link
-	Note     string       `json:"note,omitempty"`     // of a station
+	Note     string       `json:"note,omitempty"`     // only for nodes
 	Severity api.Severity `json:"severity,omitempty"` // of its worst problem; Info if it is not in use; "" if it works
 }
 
@@ -35,13 +35,13 @@ func (s scope) way(problems []Problem) Pipeline {
 	w := Pipeline{
 		Devices:  Stage{human.Plural(sums.Devices, "device"), "connected", worstOf(problems, api.IntakeCodes)},
 		In:       Stage{Text: human.Rate(sums.Rates.Received) + "/s", Severity: worstOf(problems, api.RejectionCodes)},
-		Gateways: Stage{Text: human.Plural(sums.Gateways, "gateway"), Note: human.Count(sums.Backlog.Records) + " waiting"},
+		Gateways: Stage{Text: human.Plural(sums.Gateways, "gateway"), Note: human.Count(sums.Backlog.Records) + " in backlog"},
 		Out:      Stage{Text: human.Rate(sums.Rates.Drained) + "/s", Severity: worstOf(problems, api.UplinkCodes)},
 		Upstream: s.upstream(problems),
 		Buffer:   s.bufferText(),
 	}
 	if w.Devices.Severity != "" {
-		w.Devices.Note = "connected, some refused"
+		w.Devices.Note = "connected, some rejected"
 	}
 	if sums.Backlog.OldestSeconds >= minWaiting && sums.EmptySeconds > 0 {
 		w.Gateways.Note += ", done in " + human.Seconds(sums.EmptySeconds)
@@ -54,14 +54,14 @@ func (s scope) way(problems []Problem) Pipeline {
 			w.Gateways.Severity = worse(w.Gateways.Severity, p.Severity)
 		}
 	}
-	if w.Upstream.Severity != "" { // the rate is a mean, which stays above zero for a while
+	if w.Upstream.Severity != "" { // the rate is an average, so it stays above zero for a while
 		w.Out = Stage{Text: "0/s", Severity: worse(w.Out.Severity, w.Upstream.Severity)}
 	}
 	return w
 }
 
-// upstream returns the last station. It works if any gateway is connected to it, unless another one of the site warns that it does
-// not: an idle gateway notices an outage late.
+// upstream returns the last stage. It counts as working if any gateway is connected to it, unless another
+// gateway in the site warns of an outage, because an idle gateway is slow to notice one.
 func (s scope) upstream(problems []Problem) Stage {
 	cut := s.isSite && s.any((*Gateway).hasOutage)
 	kind, configured := "", false
@@ -72,16 +72,16 @@ func (s scope) upstream(problems []Problem) Stage {
 		}
 		kind, configured = cmp.Or(upstreamNames[g.Report.Upstream], kind), true
 		if g.State == Alive && g.Report.Uplink == status.UplinkUp && !cut {
-			return Stage{Text: cmp.Or(kind, "Centre"), Note: "connected"}
+			return Stage{Text: cmp.Or(kind, "Upstream"), Note: "connected"}
 		}
 	}
 	if !configured {
-		return Stage{"No centre", "configured", api.Info}
+		return Stage{"No upstream", "configured", api.Info}
 	}
-	return Stage{cmp.Or(kind, "Centre"), "not connected", cmp.Or(worstOf(problems, api.UplinkCodes), api.Info)}
+	return Stage{cmp.Or(kind, "Upstream"), "not connected", cmp.Or(worstOf(problems, api.UplinkCodes), api.Info)}
 }
 
-// hasOutage reports whether the gateway's uplink is down now, and no other one stands in for it.
+// hasOutage reports whether the gateway's uplink is down and no other gateway is covering for it.
 func (g *Gateway) hasOutage() bool {
 	return g.State == Alive && g.warns(api.UplinkDown) && g.Report.Uplink != status.UplinkUp
 }

@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// inspectBoard updates the board's report every minute until ctx ends.
+// inspectBoard refreshes the board report every minute until ctx is canceled.
 func (r *Reporter) inspectBoard(ctx context.Context) error {
 	dataDisk, powerFail := r.cfg.DataDisk.Device, LastPowerFail(r.config.Gateway.Data)
 	journal, wasUnderVoltage := int64(0), false
@@ -39,15 +39,15 @@ func (r *Reporter) inspectBoard(ctx context.Context) error {
 	}
 }
 
-// countWear adds the bytes that were written to a disk since the last report; journal is the journal's share. The sum
-// is stored in the padding of the next commit, so it causes no additional write.
+// countWear adds the bytes written to a disk since the last report, of which the journal wrote journal. The
+// total is stored in the padding of the next commit, so it causes no extra write.
 func (r *Reporter) countWear(d *hardware.Disk, report *hardware.Report, journal int64) {
 	if d.ID() == "" {
 		return
 	}
 	key, state := "wear/"+d.ID(), r.store.State()
 	var w board.Wear
-	_ = json.Unmarshal(state.Get(key), &w) // a new disk has no sum, and begins with 0
+	_ = json.Unmarshal(state.Get(key), &w) // a new disk has no total yet, and starts at 0
 	before := w.Bytes
 	w.Count(d, report, journal)
 	if text, err := json.Marshal(&w); err == nil && w.Bytes != before {
@@ -69,8 +69,8 @@ func (r *Reporter) describeBoard() *api.Board {
 	return &b
 }
 
-// warningPatterns are the LED's patterns for warnings. Warnings with severity Failing have board.Failing instead. The
-// LED does not show other warnings.
+// warningPatterns maps warnings to LED patterns. Warnings with severity Failing use board.Failing instead,
+// and the LED does not show any others.
 var warningPatterns = map[api.Code]board.Pattern{
 	api.UplinkDown:      board.NoUplink,
 	api.GatewayDown:     board.SiteProblem,
@@ -82,7 +82,7 @@ var warningPatterns = map[api.Code]board.Pattern{
 	api.DiskFailing:     board.DiskProblem,
 }
 
-// patternOf returns the LED's pattern for the worst active warning.
+// patternOf returns the LED pattern for the most severe active warning.
 func patternOf(active []api.ActiveWarning) board.Pattern {
 	worst := board.OK
 	for _, w := range active {
@@ -95,10 +95,11 @@ func patternOf(active []api.ActiveWarning) board.Pattern {
 	return worst
 }
 
-// PowerFile is the file for the last power failure. The journal is already closed when it is written.
+// PowerFile is the file that records the last power failure. The journal can't be used, because it is already
+// closed by then.
 const PowerFile = "power-fail.json"
 
-// SavePowerFail saves the last power failure in a data folder, for the status.
+// SavePowerFail records a power failure in the data directory, so that the status can show it.
 func SavePowerFail(data string, p *api.PowerFail) error {
 	text, err := json.Marshal(p)
 	if err != nil {

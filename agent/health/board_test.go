@@ -30,8 +30,8 @@ func TestPatternOf(t *testing.T) {
 	}
 }
 
-// TestCountWear: each card has a sum of the bytes that were written to it. The sum goes on after a restart, and when the
-// card is inserted again. An unchanged sum is not stored again.
+// TestCountWear checks that each SD card has its own total of bytes written, which carries on after a restart
+// or when the card is reinserted. An unchanged total is not stored again.
 func TestCountWear(t *testing.T) {
 	a := newReporter(t)
 	for i, step := range []struct {

@@ -6,21 +6,22 @@ import (
 	"cistern/agent/api"
 )
 
-// CadenceMeter finds the Cadence of a counter. The zero value is ready. It is not safe for concurrent use.
+// CadenceMeter determines the Cadence of a counter. The zero value is ready to use. It is not safe for
+// concurrent use.
 type CadenceMeter struct {
 	last     int64
 	set      bool
-	arrivals []time.Time // the last times at which the counter had grown, oldest first
+	arrivals []time.Time // the most recent times at which the counter increased, oldest first
 }
 
 const (
-	steadyArrivals = 4 // so that a person who tries a few messages is no steady device
+	steadyArrivals = 4 // so that someone sending a few test messages does not count as steady
 	minArrivalGap  = 4 * time.Second
 	maxArrivalGap  = time.Minute
 	sporadicFor    = 2 * time.Minute
 )
 
-// Update takes the counter's value, which should happen every few seconds.
+// Update records the counter's value and returns its cadence. It should be called every few seconds.
 func (m *CadenceMeter) Update(now time.Time, count int64) api.Cadence {
 	hasGrown := m.set && count > m.last
 	m.last, m.set = count, true

@@ -10,14 +10,14 @@ import (
 	"cistern/bridge/status"
 )
 
-// ListDevices returns the devices whose client id, user, address or reason of refusal contains the filter. Upper and
-// lower case are the same.
+// ListDevices returns the devices whose client id, user, address or rejection reason contains filter,
+// ignoring case.
 func ListDevices(all iter.Seq[status.Device], problems []problem.Problem, filter string) *api.DeviceList {
 	list, rejected := &api.DeviceList{Devices: []api.Device{}}, rejectedDevices(problems)
 	filter = strings.ToLower(filter)
 	for d := range all {
 		one := api.Device{Device: d}
-		// With another address, a second device uses the client id.
+		// A different address means that a second device is using the client id.
 		if r := rejected[d.Client]; r != nil && (!d.Connected || r.Address == "" || r.Address == d.Address) {
 			one.Rejected, one.RejectedCount = r.Rejected, r.RejectedCount
 			delete(rejected, d.Client)
@@ -45,11 +45,11 @@ func rejectedDevices(problems []problem.Problem) map[string]*api.Device {
 		}
 		key := p.Client
 		if key == "" {
-			key = "\x00" + p.User + "\x00" + p.Address // client ids have no zero byte
+			key = "\x00" + p.User + "\x00" + p.Address // client ids can't contain a zero byte
 		}
 		d := all[key]
 		switch {
-		case p.Client+p.User+p.Address == "": // a problem of many devices; the status has it
+		case p.Client+p.User+p.Address == "": // affects many devices, and is shown in the status instead
 		case d == nil:
 			all[key] = &api.Device{Device: status.Device{Client: p.Client, User: p.User, Address: p.Address, Seen: p.Last}, Rejected: p.Reason, RejectedCount: p.Count}
 		default:
@@ -60,7 +60,7 @@ func rejectedDevices(problems []problem.Problem) map[string]*api.Device {
 	return all
 }
 
-// addDevice adds d to l if it matches the filter, which is in lower case.
+// addDevice adds d to l if it matches filter, which must be lowercase.
 func addDevice(l *api.DeviceList, d *api.Device, filter string) {
 	if filter != "" && !slices.ContainsFunc([]string{d.Client, d.User, d.Address, d.Rejected}, func(text string) bool {
 		return strings.Contains(strings.ToLower(text), filter)
@@ -72,7 +72,7 @@ func addDevice(l *api.DeviceList, d *api.Device, filter string) {
 		l.Offline++
 	}
 	l.Devices = append(l.Devices, *d)
-	if len(l.Devices) == 2*api.MaxDevices { // so that a list of 10,000 devices needs little memory
+	if len(l.Devices) == 2*api.MaxDevices { // bounds memory use, even with 10,000 devices
 		l.Sort()
 	}
 }

@@ -23,7 +23,7 @@ func TestListDevices(t *testing.T) {
 		}
 	}
 	problems := []problem.Problem{
-		{Kind: problem.MessagesRejected, Client: "press-2", Address: "10.0.0.2", Reason: "no right", Count: 3},
+		{Kind: problem.MessagesRejected, Client: "press-2", Address: "10.0.0.2", Reason: "no permission", Count: 3},
 		{Kind: problem.SubscriptionsRejected, Client: "press-2", Address: "10.0.0.2", Reason: "no topics", Count: 1},
 		{Kind: problem.DevicesRejected, Client: "valve", Address: "10.0.0.3", Reason: "wrong password", Count: 9},
 		{Kind: problem.DevicesRejected, Client: "meter", Address: "10.0.0.9", Reason: "wrong password", Count: 2}, // not the connected one
@@ -50,7 +50,7 @@ func TestListDevices(t *testing.T) {
 	}
 }
 
-// A long list has the first devices in the order of their names.
+// A truncated list keeps the first devices by name.
 func TestLongListOfDevices(t *testing.T) {
 	const n = 5*api.MaxDevices + 7
 	list := ListDevices(func(yield func(status.Device) bool) {

@@ -10,19 +10,21 @@ import (
 	"cistern/segstore"
 )
 
-// The backlog is a warning if it takes more than nearlyFull of the capacity, or will fill it within fullSoon seconds.
-// The latter ends only at fullSoonEnd, so that a forecast near the threshold does not flap.
+// A warning is raised if the backlog uses more than nearlyFull of the capacity, or will fill it within
+// fullSoon seconds. In the latter case it clears only at fullSoonEnd, so that a forecast near the threshold
+// does not flap.
 const (
 	nearlyFull  = 0.8
 	fullSoon    = 24 * 3600
 	fullSoonEnd = 30 * 3600
 )
 
-// droppingSeconds is how long after a drop a gateway that drains still counts as dropping.
+// droppingSeconds is how long after a drop a draining gateway still counts as dropping.
 const droppingSeconds = 120
 
-// usage returns the store's usage, with the capacity up to the first rejected record. The heaviest senders are rejected
-// once only the reserve of their quotas is left, which on a large disk is months before it is all used.
+// usage returns the store's usage, with the capacity reduced to the point where the first record is rejected.
+// The heaviest senders are rejected once only the quota reserve is left, which on a large disk is months
+// before it is completely full.
 func (r *Reporter) usage() segstore.Usage {
 	u := r.store.Usage()
 	if !r.dropsOnly() {
@@ -31,7 +33,8 @@ func (r *Reporter) usage() segstore.Usage {
 	return u
 }
 
-// dropsOnly reports whether records to drain have arrived, and all of them in streams that drop instead of rejecting.
+// dropsOnly reports whether records to be drained have arrived, and all of them are in streams that drop
+// rather than reject when full.
 func (r *Reporter) dropsOnly() bool {
 	drops := false
 	for _, log := range r.store.Logs() {
@@ -71,17 +74,17 @@ func (r *Reporter) checkDisk(d *api.Document) {
 		horizon = fullSoonEnd
 	}
 	soon := s.Forecast.Filling() && s.Forecast.Seconds < horizon
-	detail := fmt.Sprintf("the backlog takes %.0f %% of %s; %s", 100*s.BacklogFraction(), human.Bytes(s.CapacityBytes), s.Forecast)
+	detail := fmt.Sprintf("the backlog uses %.0f %% of %s; %s", 100*s.BacklogFraction(), human.Bytes(s.CapacityBytes), s.Forecast)
 	if s.CapacityBytes == 0 {
-		detail = fmt.Sprintf("the file system has %s free, which leaves almost no room for a backlog", human.Bytes(s.FreeBytes))
+		detail = fmt.Sprintf("the file system has %s free, which leaves almost no space for a backlog", human.Bytes(s.FreeBytes))
 	}
 	h.Update(api.DiskNearlyFull, !rejecting && (littleLeft || soon), "%s", detail)
 	h.Update(api.DiskFull, rejecting, "%s of %s are used, the rest is kept in reserve", human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes))
 	h.Update(api.RepackFailing, s.RepackError != "", "%s", s.RepackError)
 }
 
-// dropping reports whether the gateway drops undrained records. Each drop frees a whole file, which at a trickle lasts for
-// days. So during an outage any drop from the present backlog counts.
+// dropping reports whether the gateway is dropping undrained records. Each drop frees a whole file, which
+// lasts for days at a low rate, so during an outage any drop from the current backlog counts.
 func dropping(d *api.Document, stalled bool) bool {
 	for _, p := range d.Partitions() {
 		recent := p.DroppedSeconds < droppingSeconds

@@ -9,23 +9,24 @@ import (
 	"cistern/segstore"
 )
 
-// Spans of the forecast, in minutes.
+// Time spans used by the forecast, in minutes.
 const (
 	hour = 60
 	day  = 24 * hour
 
 	historyMinutes = 4 * day  // includes a whole working day, even on Monday morning
-	maxBurst       = 3 * hour // of an import or a replica's catch-up; shorter than a work shift
-	minRise        = 3        // until a rate without precedent counts as the new normal
-	nearHorizon    = 6 * hour // a disk that fills this soon does not last until the daily mean applies
+	maxBurst       = 3 * hour // for an import or a replica's catch-up; shorter than a work shift
+	minRise        = 3        // until an unprecedented rate counts as the new normal
+	nearHorizon    = 6 * hour // a disk that fills this soon is full before the daily average applies
 	growthStep     = 2        // the backlog counts as growing after two such steps
 )
 
 // minGrowth is the fraction of new bytes that must stay in the backlog for it to count as growing. Less may be records in flight.
 const minGrowth = 0.05
 
-// forecaster predicts when the disk is full, from the store's usage in each minute of the last four days. It keeps
-// nothing over a restart. The zero value is ready, and safe for concurrent use.
+// forecaster predicts when the disk will be full, based on the store's usage in each minute of the last four
+// days. Its state does not survive a restart. The zero value is ready to use, and it is safe for concurrent
+// use.
 type forecaster struct {
 	mu      sync.Mutex
 	lastAt  time.Time // of the latest observation
@@ -110,7 +111,7 @@ func sinceRise(minutes []int64) []int64 {
 	return minutes
 }
 
-// withoutBurst returns a copy of minutes in which a one-time burst is cut down to the usual peak.
+// withoutBurst returns a copy of minutes in which a one-time burst is capped at the usual peak.
 func withoutBurst(minutes []int64) []int64 {
 	peak, cut := usualPeak(minutes), make([]int64, len(minutes))
 	for i, n := range minutes {
@@ -119,8 +120,9 @@ func withoutBurst(minutes []int64) []int64 {
 	return cut
 }
 
-// usualPeak returns the highest minute outside of one burst. That is the span of maxBurst, or of half of the minutes if
-// that is less, whose removal lowers the peak the most. Bursts that recur don't fit into one span, so they count.
+// usualPeak returns the busiest minute after excluding one burst. The burst is the span whose removal lowers
+// the peak the most. Its length is maxBurst, or half of the minutes if that is less. Recurring bursts don't
+// fit in one span, so they still count.
 func usualPeak(minutes []int64) int64 {
 	span := min(maxBurst, len(minutes)/2)
 	peakFrom := make([]int64, len(minutes)+1)
@@ -156,7 +158,7 @@ func retainedFraction(added, backlog []int64) float64 {
 		if float64(grown) < minGrowth*float64(in) {
 			break
 		}
-		if in > 0 && allAdded > 0 { // leaves out the oldest step, in the middle of which the growth began
+		if in > 0 && allAdded > 0 { // excludes the oldest step, during which the growth began
 			fraction = min(1, float64(allGrown)/float64(allAdded))
 		}
 		allAdded, allGrown = allAdded+in, allGrown+grown

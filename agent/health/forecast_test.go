@@ -66,7 +66,7 @@ func TestForecast(t *testing.T) {
 		stalled  bool
 		from, to time.Duration // the forecast is checked all this time
 		state    api.ForecastState
-		rate     float64 // that the time must stand for, within 10 %
+		rate     float64 // the rate that the forecast must imply, within 10 %
 	}{
 		"no traffic":               {in: silent, out: fast, to: hour, state: api.ForecastIdle},
 		"first minute":             {in: steady, out: fast, from: 5 * time.Second, to: minute, state: api.ForecastUnknown},
@@ -80,7 +80,7 @@ func TestForecast(t *testing.T) {
 		"day and night":            {in: shifts, out: fast, from: testDay, to: 4 * testDay, state: api.ForecastSteady, rate: testRate},
 		"quiet weekend":            {in: shifts.during(3*testDay, 5*testDay, testRate/10), out: fast, from: 2 * testDay, to: 6 * testDay, state: api.ForecastSteady, rate: testRate},
 		"ten times the devices":    {in: steady.during(testDay, forever, 10*testRate), out: fast, from: testDay + 5*minute, to: 3 * testDay, state: api.ForecastSteady, rate: 10 * testRate},
-		"half as many more":        {in: steady.during(testDay, forever, 1.5*testRate), out: fast, from: 2 * testDay, to: 3 * testDay, state: api.ForecastSteady, rate: 1.5 * testRate},
+		"1.5 times the devices":    {in: steady.during(testDay, forever, 1.5*testRate), out: fast, from: 2 * testDay, to: 3 * testDay, state: api.ForecastSteady, rate: 1.5 * testRate},
 		"fewer devices":            {in: steady.during(testDay, forever, testRate/10), out: fast, from: 5 * testDay, to: 6 * testDay, state: api.ForecastSteady, rate: testRate / 10},
 		"devices are gone":         {in: steady.during(testDay, forever, 0), out: fast, from: 2*testDay + 2*minute, to: 3 * testDay, state: api.ForecastIdle},
 		"catch-up after the start": {in: steady.during(0, 5*minute, 1e6), out: fast, from: 11 * minute, to: testDay, state: api.ForecastSteady, rate: testRate},
@@ -114,7 +114,7 @@ func TestForecast(t *testing.T) {
 	}
 }
 
-// A stalled process sees several minutes at once. They are no burst.
+// After a stall, the process sees several minutes at once. They don't count as a burst.
 func TestForecastSpreadsGaps(t *testing.T) {
 	var f forecaster
 	for _, seconds := range []int64{1, 601} {

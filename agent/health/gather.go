@@ -114,7 +114,8 @@ func (r *Reporter) Devices(filter string) *api.DeviceList {
 	return ListDevices(servers.MQTT.Devices(), servers.MQTT.Problems(), filter)
 }
 
-// reportID returns api.Report.ID. Names are unique on a site, so a member with a new card keeps its row at the centre.
+// reportID returns api.Report.ID. Names are unique within a site, so a member with a new disk keeps its row
+// upstream.
 func (c *Config) reportID() string {
 	if c.Site != nil && c.Site.ID() != "" {
 		return ShortID(c.Site.ID())
@@ -122,13 +123,13 @@ func (c *Config) reportID() string {
 	return c.InstanceID
 }
 
-// ShortID returns eight hex digits that follow from text.
+// ShortID returns eight hex digits derived from text.
 func ShortID(text string) string {
 	sum := sha256.Sum256([]byte(text))
 	return fmt.Sprintf("%x", sum[:4])
 }
 
-// trafficMeter finds the api.Traffic of a gateway.
+// trafficMeter measures a gateway's api.Traffic.
 type trafficMeter struct {
 	mu              sync.Mutex
 	stored, drained CadenceMeter

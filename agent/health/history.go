@@ -11,17 +11,17 @@ import (
 const (
 	reportsTime  = 25 * time.Hour // retention of metadata.StatusStream
 	reportsBytes = 16 << 20
-	// maxStore is how long a report may wait until the journal takes it. Later it is left out.
+	// maxStore is how long a report may wait for the journal to accept it before it is dropped.
 	maxStore = time.Second
 )
 
-// reportsWindow is the commit window, so that reports are written together with other records of their lane. It is a
-// variable for tests.
+// reportsWindow is the commit window for reports, which lets them share a commit with other records in their
+// lane. It is a variable so that tests can change it.
 var reportsWindow = 10 * time.Second
 
 var statusPartition = metadata.PartitionID{Stream: metadata.StatusStream}
 
-// store stores reports in the stream. It never waits for flash.
+// store appends reports to the status stream. It never waits for the disk.
 func (r *Reports) store(ctx context.Context, now time.Time, all []report) {
 	c := metadata.DefaultStreamConfig(metadata.StatusStream)
 	c.SiteOnly, c.WhenFull, c.DropUndrained = true, metadata.DropOldest, true
@@ -52,7 +52,7 @@ func (r *Reports) loadHistory(now time.Time) {
 	for next < log.HighWatermark() {
 		var err error
 		if buf, err = log.ReadPaced(next, buf[:0], 64<<10); err != nil || len(buf) == 0 {
-			return // a part of the plot is missing
+			return // part of the chart will be missing
 		}
 		for rest := buf; len(rest) > 0; {
 			var one []byte

@@ -7,10 +7,11 @@ import (
 	"cistern/gossip/base/incident"
 )
 
-// incidentsKey is the key in the store's State for the incidents of lastingKinds.
+// incidentsKey is the key of the state entry that stores the incidents of lastingKinds.
 const incidentsKey = "incidents"
 
-// lastingKinds are the incidents after which records may be lost or duplicated. Their warnings outlast a restart.
+// lastingKinds are the incidents after which records may be lost or duplicated. Their warnings survive a
+// restart.
 var lastingKinds = []incident.Kind{incident.DiskDamage, incident.Duplicates}
 
 func (r *Reporter) storedIncidents() (all []incident.Incident) {
@@ -18,7 +19,8 @@ func (r *Reporter) storedIncidents() (all []incident.Incident) {
 	return all
 }
 
-// saveIncidents stores the lasting incidents when there is a new kind. On a site, other replicas make up for a damaged disk.
+// saveIncidents stores the persistent incidents whenever a new kind appears. Disk damage is not stored in a
+// site, where other replicas compensate for it.
 func (r *Reporter) saveIncidents() {
 	r.savingIncidents.Lock()
 	defer r.savingIncidents.Unlock()
@@ -29,11 +31,11 @@ func (r *Reporter) saveIncidents() {
 		return
 	}
 	if b, err := json.Marshal(lasting); err == nil {
-		r.store.State().Put(incidentsKey, b) // with the next commit or the stop; the disk may be failing now
+		r.store.State().Put(incidentsKey, b) // written by the next commit or at shutdown; the disk may be failing now
 	}
 }
 
-// DismissIncidents ends the warnings about lasting incidents. The error is that of the journal.
+// DismissIncidents clears the warnings about persistent incidents. Any error comes from the journal.
 func (r *Reporter) DismissIncidents() error {
 	r.savingIncidents.Lock()
 	defer r.savingIncidents.Unlock()

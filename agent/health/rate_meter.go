@@ -6,11 +6,11 @@ import (
 )
 
 const (
-	rateTime    = 30 * time.Second // over which a rate is the mean
-	rateSpacing = 2 * time.Second  // between two samples, at least
+	rateTime    = 30 * time.Second // the period over which a rate is averaged
+	rateSpacing = 2 * time.Second  // minimum time between samples
 )
 
-// rateMeter computes the rate of a counter from its values at several times. The zero value is ready.
+// rateMeter computes a counter's rate from samples of its value. The zero value is ready to use.
 type rateMeter struct {
 	mu      sync.Mutex
 	samples []rateSample // oldest first
@@ -21,7 +21,7 @@ type rateSample struct {
 	count int64
 }
 
-// update returns the mean rate in the last rateTime, given the counter's present value.
+// update records the counter's current value and returns the average rate over the last rateTime.
 func (m *rateMeter) update(now time.Time, count int64) (perSecond float64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -33,7 +33,7 @@ func (m *rateMeter) update(now time.Time, count int64) (perSecond float64) {
 	}
 	first := m.samples[0]
 	if took := now.Sub(first.at).Seconds(); took > 0 {
-		return float64(max(0, count-first.count)) / took // the count falls when a source moves to another gateway
+		return float64(max(0, count-first.count)) / took // the count drops when a source moves to another gateway
 	}
 	return 0
 }

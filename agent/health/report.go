@@ -1,9 +1,9 @@
-// Package health says how a gateway is. The [Reporter] gathers the state of all parts in one api.Document (gather.go), and
-// finds the warnings in it (warnings.go, and package warn). It predicts when the disk is full (forecast.go).
-// It inspects the board, and shows the worst warning on its LED (board.go). [Reports]
-// sends a summary to the centre, and keeps the history of the site for the web page.
+// Package health reports the state of a gateway. The [Reporter] gathers the state of all components into one
+// api.Document (gather.go) and derives the warnings from it (warnings.go and package warn). It also predicts
+// when the disk will be full (forecast.go), inspects the board, and shows the most severe warning on the
+// board's LED (board.go). [Reports] sends a summary upstream and keeps the site's history for the web UI.
 //
-// It only reads from the other parts.
+// The package only reads from the other components.
 package health
 
 import (
@@ -36,7 +36,7 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// Config of a Reporter.
+// Config configures a Reporter.
 type Config struct {
 	Incidents  *incident.Recorder
 	OpenError  func() string // see api.Document
@@ -44,24 +44,24 @@ type Config struct {
 
 	File       *config.Config // the gateway's configuration
 	Version    string
-	InstanceID string    // of this data folder on this computer
-	Started    time.Time // of the process
+	InstanceID string    // identifies this data directory on this host
+	Started    time.Time // when the process started
 	Health     *warn.Health
 	Metrics    *metrics.Set
 	Logger     *slog.Logger
 
 	Clock    *clock.Clock
 	Board    *board.Board
-	DataDisk hardware.Disk // with the data folder
+	DataDisk hardware.Disk // holds the data directory
 
 	Store             *segstore.Store
-	Records           *ingest.Accumulator // of Store, for the history
+	Records           *ingest.Accumulator // appends the history to Store
 	Flash             *quota.Disk
 	Budget            *ingest.Budget // nil without a write budget
-	WriteBudget       int64          // bytes a day; 0 without a limit
+	WriteBudget       int64          // bytes per day; 0 for no limit
 	WriteBudgetReason string
 
-	Site     Site // nil for a gateway on its own
+	Site     Site // nil for a standalone gateway
 	Upstream Upstream
 	Poster   drain.Poster // nil without an uplink
 	Logins   *certs.CredentialSet
@@ -69,12 +69,12 @@ type Config struct {
 	Kafka    *broker.Server  // may be nil without a listener for Kafka clients
 	Servers  func() *Servers // nil until devices can connect
 
-	Settings   func() *api.SettingsState // nil without settings of the site
+	Settings   func() *api.SettingsState // returns nil if there is no site config
 	Downlink   func() *status.Downlink
-	LastUpdate func() api.UpgradeAttempt // is nil if the gateway does not run from the Debian package
+	LastUpdate func() api.UpgradeAttempt // nil if the gateway does not run from the Debian package
 }
 
-// Site is the site of a gateway. site.Site implements it, and has the documentation.
+// Site is the gateway's site. See site.Site, which implements it, for documentation.
 type Site interface {
 	api.Gateways
 	ID() string
@@ -83,22 +83,23 @@ type Site interface {
 	Describe(d *api.Document, addStreams func(*api.Document))
 }
 
-// Upstream is the way to the centre. centre.Outbox implements it, and has the documentation.
+// Upstream is the gateway's connection to the upstream. See uplink.Upstream, which implements it, for
+// documentation.
 type Upstream interface {
 	Describe(*api.Document)
 	LosesLarge() bool
 }
 
-// Servers are the parts that run while devices can connect.
+// Servers are the components that run while devices can connect.
 type Servers struct {
 	MQTT         *mqtt.Server
 	Sessions     *session.Durable
-	Login        *basicauth.Guard // of the web page; nil if it has none
+	Login        *basicauth.Guard // for the web UI; nil if it requires no authentication
 	Sources      func() []api.Source
 	RejectedKept int64 // messages in metadata.RejectedStream
 }
 
-// Reporter makes the status of a gateway. It allows concurrent calls.
+// Reporter builds a gateway's status. It is safe for concurrent use.
 type Reporter struct {
 	Reports *Reports
 
@@ -107,8 +108,8 @@ type Reporter struct {
 	store      *segstore.Store
 	health     *warn.Health
 	warnings   warn.Warner
-	lastBoard  atomic.Pointer[api.Board] // nil before the first report of the board
-	received   rateMeter                 // of messages from devices and external brokers
+	lastBoard  atomic.Pointer[api.Board] // nil until the board is first inspected
+	received   rateMeter                 // messages from devices and external brokers
 	traffic    trafficMeter
 	forecaster forecaster
 
@@ -122,14 +123,15 @@ func New(c Config) *Reporter {
 	return r
 }
 
-// Start calls start for each part of the reporter. Each runs until its context ends.
+// Start calls start for each of the reporter's background tasks. Each runs until its context is canceled.
 func (r *Reporter) Start(start part.StartFunc) {
 	r.cfg.Incidents.Restore(r.storedIncidents())
 	start(part.Reports, r.Reports.run)
 	start(part.Board, r.inspectBoard)
 }
 
-// Poll has to be called every few seconds. It updates the warnings and the LED, and has a report sent if they have changed.
+// Poll updates the warnings and the LED, and triggers a report if the warnings have changed. It must be
+// called every few seconds.
 func (r *Reporter) Poll() {
 	r.saveIncidents()
 	d := r.Status()
@@ -137,5 +139,5 @@ func (r *Reporter) Poll() {
 	r.Reports.check(d)
 }
 
-// IsDrainStopped reports whether the drain had stopped for a partition in the last status.
+// IsDrainStopped reports whether the drain of any partition was stopped in the latest status.
 func (r *Reporter) IsDrainStopped() bool { return r.warnings.Stopped() }

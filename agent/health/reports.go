@@ -24,49 +24,51 @@ import (
 )
 
 const (
-	// reportsPerMinute limits the reports if warnings begin and end all the time.
+	// reportsPerMinute limits the report rate when warnings are flapping.
 	reportsPerMinute = 4
-	// reportDefault is the interval that reports for the page announce if none are sent.
+	// reportDefault is the interval announced in the web UI's reports when reporting is disabled.
 	reportDefault = time.Minute
-	// maxReportAge is the age of the reports that the page shows.
+	// maxReportAge is the maximum age of the reports that the web UI shows.
 	maxReportAge = 2 * time.Second
-	// maxCollect is the time limit for the report of another gateway.
+	// maxCollect is the timeout for fetching another gateway's report.
 	maxCollect = 2 * time.Second
-	// silentAfter is the age of a report from which on the page takes the state of its gateway as unknown.
+	// silentAfter is the report age at which the web UI shows a gateway's state as unknown.
 	silentAfter = 10 * time.Second
-	// maxPost is the time limit for sending one report to the centre.
+	// maxPost is the timeout for sending one report upstream.
 	maxPost = 30 * time.Second
-	// maxLastReport is the time limit for the report before a stop.
+	// maxLastReport is the timeout for the final report at shutdown.
 	maxLastReport = time.Second
-	// rejectedPause is the time without reports to the centre after it has refused one.
+	// rejectedPause is how long reports are suspended after the upstream rejects one.
 	rejectedPause = 10 * time.Minute
 )
 
-// Reports makes the reports of this gateway, and collects those of the others of its site. Once in an interval it sends its
-// own to the centre. Once in fleet.HistoryStep it stores all of them in this gateway's stream metadata.StatusStream.
+// Reports builds this gateway's reports and collects those of the other gateways in its site. It sends its
+// own report upstream once per interval, and stores all of them in the local metadata.StatusStream once per
+// fleet.HistoryStep.
 //
-// A report goes to the centre directly, not through the journal. So it arrives before a backlog, and also if flash is
-// full or broken, or the site has no majority. It is lost if the uplink is down: only the latest one matters. If a
-// gateway has no uplink, the first gateway of its site that has one sends its reports.
+// A report is sent upstream directly rather than through the journal. It therefore overtakes any backlog, and
+// arrives even if the disk is full or broken, or the site has no quorum. It is lost if the uplink is down,
+// which is acceptable because only the latest report matters. If a gateway has no uplink, the first gateway
+// in its site that has one sends its reports for it.
 type Reports struct {
 	cfg              *Config
 	status           func() *api.Document
 	unsent, unstored *metrics.Counter // lost reports
-	wake             chan struct{}    // gets a value when a report is due before the interval ends
+	wake             chan struct{}    // signaled when a report is due before the interval ends
 	cut              atomic.Bool      // see SkipLast
 
-	signs string // result of signsOf at the last call of check; only check uses it
+	signs string // result of signsOf in the last call to check; used only by check
 
 	collecting sync.Mutex  // held by collect
 	collected  time.Time   // end of the last collect; guarded by collecting
 	fleet      fleet.Fleet // the latest reports, and the backlog of the last day
 
-	// Only run uses these.
-	stored     time.Time       // the fleet.HistoryStep in which reports were last stored; at first that of the start
-	latest     []time.Time     // of the last reports, reportsPerMinute at most
-	rejectedAt time.Time       // when the centre last refused a report; zero after a success
-	members    map[string]bool // of the site at the last report
-	removed    map[string]int  // keys at the centre that are not used any more, with the number of tombstones to send
+	// Used only by run.
+	stored     time.Time       // the fleet.HistoryStep in which reports were last stored, or in which run started
+	latest     []time.Time     // times of the most recent reports; at most reportsPerMinute
+	rejectedAt time.Time       // when the upstream last rejected a report; zero after a success
+	members    map[string]bool // the site's members at the last report
+	removed    map[string]int  // upstream keys that are no longer used, with the number of tombstones to send
 }
 
 // report is the report of one gateway, as JSON.
@@ -79,7 +81,7 @@ type report struct {
 
 func newReports(c *Config, gather func() *api.Document) *Reports {
 	lost := func(reason string) *metrics.Counter {
-		return metric.Counter(c.Metrics, "cistern_reports_lost_total", "Reports of gateways that were not sent to the centre, or not stored.", "reason", reason)
+		return metric.Counter(c.Metrics, "cistern_reports_lost_total", "Gateway reports that were not sent upstream or not stored.", "reason", reason)
 	}
 	return &Reports{
 		cfg: c, status: gather, wake: make(chan struct{}, 1), unsent: lost("not_sent"), unstored: lost("not_stored"),
@@ -87,7 +89,7 @@ func newReports(c *Config, gather func() *api.Document) *Reports {
 	}
 }
 
-// run makes reports until ctx ends.
+// run produces reports until ctx is canceled.
 func (r *Reports) run(ctx context.Context) error {
 	every := r.cfg.File.Status.Report
 	if every == 0 {
@@ -108,13 +110,13 @@ func (r *Reports) run(ctx context.Context) error {
 	return nil
 }
 
-// SendSoon makes the next report due. It does not block.
+// SendSoon makes the next report due now. It does not block.
 func (r *Reports) SendSoon() { retry.Wake(r.wake) }
 
-// SkipLast leaves out the report before the stop. There is no time for it after a power failure.
+// SkipLast suppresses the final report at shutdown. There is no time for it after a power failure.
 func (r *Reports) SkipLast() { r.cut.Store(true) }
 
-// await waits until the next report is due. It returns false if ctx ends.
+// await waits until the next report is due. It returns false if ctx is canceled.
 func (r *Reports) await(ctx context.Context, every time.Duration) bool {
 	interval := time.NewTimer(every)
 	defer interval.Stop()
@@ -134,8 +136,8 @@ func (r *Reports) await(ctx context.Context, every time.Duration) bool {
 	return true
 }
 
-// check notes the warnings and the uplink's state. If a warning has begun or ended, the uplink has come up, or records wait
-// for the reason of a warning, the next report is due.
+// check triggers a report if a warning was raised or cleared, the uplink has come up, or a warning has
+// started to hold up records.
 func (r *Reports) check(d *api.Document) {
 	signs := signsOf(d)
 	if signs == r.signs {
@@ -145,9 +147,10 @@ func (r *Reports) check(d *api.Document) {
 	retry.Wake(r.wake)
 }
 
-// signsOf returns the codes of the active warnings, whether records wait for the reason of one, the outcomes of changes through the
-// centre, and whether the uplink is up.
-// Then it also has the gateway's ID, which changes when its site forms. Without a new report the centre would not know it as a member.
+// signsOf returns a string that changes whenever a report is due. It covers the codes of the active warnings,
+// whether any of them is holding up records, the outcomes of config changes made via the upstream, and
+// whether the uplink is up. While the uplink is up, it also includes the gateway's ID, which changes when its
+// site forms: without a new report, the upstream would not know that the gateway is a member.
 func signsOf(d *api.Document) string {
 	var signs strings.Builder
 	waits := d.BacklogTotal().Records > 0
@@ -166,8 +169,8 @@ func signsOf(d *api.Document) string {
 	return signs.String()
 }
 
-// report collects the reports of the site, stores them once in fleet.HistoryStep, and sends them to the centre. next is the
-// time until the next one, 0 before a stop.
+// report collects the site's reports, stores them once per fleet.HistoryStep, and sends them upstream. next
+// is the time until the next report, or 0 at shutdown.
 func (r *Reports) report(ctx context.Context, next time.Duration) {
 	d := r.status()
 	if d.Site != nil && d.Site.Quorum.Removed {
@@ -207,26 +210,28 @@ func (r *Reports) report(ctx context.Context, next time.Duration) {
 	}
 }
 
-// postedFact has the instance ID of this gateway, followed by the key of its reports at the centre.
+// postedFact is the key of the state entry that holds this gateway's instance ID, followed by the upstream
+// key of its reports.
 const postedFact = "reports/key"
 
-// notePosted notes a report that the centre has under key, and the former key of its gateway for a tombstone. The key changes
-// with a name, and when the gateway joins or leaves a site.
+// notePosted records that a report was sent upstream under key, and schedules a tombstone for the gateway's
+// previous key. The key changes when the gateway is renamed, and when it joins or leaves a site.
 func (r *Reports) notePosted(one report, key string) {
 	if one.gateway != r.cfg.File.Gateway.Name {
-		return // it may have been removed since it made the report
+		return // it may have been removed since it produced the report
 	}
 	delete(r.removed, key)
-	// A copied card has the key of its original, behind another instance ID.
+	// A cloned disk holds the original's key, but under a different instance ID.
 	if previous, isOwn := strings.CutPrefix(string(r.cfg.Store.State().Get(postedFact)), r.cfg.InstanceID); isOwn && previous != key {
 		r.removed[previous] = 1
 	}
 }
 
-// sendsFor reports whether this gateway sends a report of another one: that one has no uplink, and this one is the first
-// that has. If two gateways do, the report arrives twice, which does no harm.
+// sendsFor reports whether this gateway should send another gateway's report, which is the case if that
+// gateway has no uplink and this is the first one that does. If two gateways both send it, the report arrives
+// twice, which is harmless.
 func sendsFor(d *api.Document, other report) bool {
-	if other.uplink == status.UplinkUp || other.id != "" && other.id != d.Gateway.ID { // with another ID it has not joined yet
+	if other.uplink == status.UplinkUp || other.id != "" && other.id != d.Gateway.ID { // a different ID means that it has not joined yet
 		return false
 	}
 	for _, m := range d.Site.Members { // sorted by name
@@ -240,7 +245,7 @@ func sendsFor(d *api.Document, other report) bool {
 	return false
 }
 
-// post sends a report to the centre, or a tombstone if value is nil. It returns false after a failure.
+// post sends a report upstream, or a tombstone if value is nil. It reports whether it succeeded.
 func (r *Reports) post(ctx context.Context, key string, value []byte) bool {
 	ctx, cancel := context.WithTimeout(ctx, maxPost)
 	defer cancel()
@@ -251,7 +256,7 @@ func (r *Reports) post(ctx context.Context, key string, value []byte) bool {
 		return true
 	}
 	r.unsent.Inc()
-	r.cfg.Logger.Debug("a report was not sent to the centre", "key", key, "error", err)
+	r.cfg.Logger.Debug("a report was not sent upstream", "key", key, "error", err)
 	if drain.KindOf(err) != drain.Retry {
 		r.rejectedAt = time.Now()
 		r.cfg.Health.Set(api.ReportsRejected, "%s", err)
@@ -262,7 +267,7 @@ func (r *Reports) post(ctx context.Context, key string, value []byte) bool {
 // removedTombstones is the number of tombstones for a removed gateway. Its last report may arrive after the first one.
 const removedTombstones = 2
 
-// noteMembers notes the gateways that have left the site since the last call.
+// noteMembers schedules tombstones for the gateways that have left the site since the last call.
 func (r *Reports) noteMembers() {
 	if r.cfg.Site == nil {
 		return
@@ -286,13 +291,13 @@ func (r *Reports) noteMembers() {
 	r.members = members
 }
 
-// key returns the key of a gateway on the site, which has no ID.
+// key returns a gateway's key within the site, which does not include an ID.
 func (r *Reports) key(gateway string) string {
 	return api.ReportKey(r.cfg.File.Gateway.Site, gateway, "")
 }
 
-// collect makes the report of this gateway, and asks the others of the site for theirs. A gateway that does not answer in
-// time is left out. This gateway's report is the first.
+// collect builds this gateway's report and asks the other gateways in the site for theirs. Gateways that do
+// not respond in time are omitted. This gateway's report comes first.
 func (r *Reports) collect(ctx context.Context, d *api.Document, next time.Duration) []report {
 	r.collecting.Lock()
 	defer r.collecting.Unlock()
@@ -330,7 +335,8 @@ func (r *Reports) collectOthers(ctx context.Context, site *api.Site) (all []repo
 	return all
 }
 
-// isRemoved reports whether a gateway has the ID of this site, and is not a member. It may not know yet that it was removed.
+// isRemoved reports whether a gateway has this site's ID but is not a member. It may not know yet that it was
+// removed.
 func (r *Reports) isRemoved(other *api.Report) bool {
 	_, isMember := r.cfg.Site.Agreed().Member(other.Gateway)
 	return !isMember && other.ID != "" && other.ID == r.cfg.reportID()

@@ -37,7 +37,7 @@ func newReporter(t *testing.T) *Reporter {
 	return New(Config{Incidents: new(incident.Recorder), File: &c, Store: store, Records: records, Metrics: metrics.NewSet()})
 }
 
-// TestSendsFor: the first gateway with an uplink sends the reports of gateways without one.
+// TestSendsFor checks that the first gateway with an uplink sends the reports of gateways without one.
 func TestSendsFor(t *testing.T) {
 	for _, test := range []struct {
 		members string // name, state, uplink; * is this gateway
@@ -64,8 +64,8 @@ func TestSendsFor(t *testing.T) {
 	}
 }
 
-// A report is due after the interval, and at once when a warning begins or ends or the uplink comes up. Flapping ones cause
-// reportsPerMinute at most.
+// A report is due after the interval, and immediately when a warning is raised or cleared or the uplink comes
+// up. Flapping warnings trigger at most reportsPerMinute reports.
 func TestReportIsDue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := New(Config{File: new(config.Config), Metrics: metrics.NewSet()}).Reports
@@ -101,31 +101,33 @@ func TestReportIsDue(t *testing.T) {
 	})
 }
 
-// The centre shows a gateway as dead only if its report has the same ID as those of the gateways that miss it.
+// The upstream shows a gateway as dead only if its report has the same ID as those of the gateways that can't
+// reach it.
 func TestNewIDIsReported(t *testing.T) {
 	d := &api.Document{}
 	d.Uplink.State, d.Gateway.ID = status.UplinkUp, "its own"
 	before := signsOf(d)
 	if d.Gateway.ID = "the site's"; signsOf(d) == before {
-		t.Error("a site that forms after the uplink is up makes no report due")
+		t.Error("a site that forms after the uplink is up does not trigger a report")
 	}
 }
 
-// The first record that waits in a paused drain is reported at once: until then all records are at the centre.
+// The first record held up by a paused drain is reported immediately, because until then all records appear
+// to be upstream.
 func TestWaitingRecordIsReported(t *testing.T) {
 	idle, waiting := &api.Document{Streams: []api.Stream{{}}}, &api.Document{Streams: []api.Stream{{Backlog: api.Backlog{Records: 1}}}}
 	if signsOf(idle) != signsOf(waiting) {
-		t.Error("a backlog without a warning makes a report due")
+		t.Error("a backlog without a warning triggers a report")
 	}
 	for _, d := range []*api.Document{idle, waiting} {
 		d.Health = []api.ActiveWarning{{Warning: api.DrainPaused.Warning()}}
 	}
 	if signsOf(idle) == signsOf(waiting) {
-		t.Error("the first record of a paused drain makes no report due")
+		t.Error("the first record of a paused drain does not trigger a report")
 	}
 }
 
-// The backlog of the last day is known again after a restart.
+// The last day's backlog history survives a restart.
 func TestReportHistory(t *testing.T) {
 	window := reportsWindow
 	reportsWindow = 0
@@ -165,7 +167,8 @@ type agreedSite struct {
 func (s agreedSite) ID() string              { return "site" }
 func (s agreedSite) Agreed() *metadata.Image { return s.image }
 
-// A removed gateway may still answer as a member. Its reports are left out, and one that was under way cancels no tombstone.
+// A removed gateway may still respond as if it were a member. Its reports are ignored, and one that was in
+// flight does not cancel a tombstone.
 func TestRemovedGatewayStaysRemoved(t *testing.T) {
 	image := metadata.NewImage()
 	image.Members[1], image.Members[2] = metadata.Member{ID: 1, Name: "g0"}, metadata.Member{ID: 2, Name: "g1"}

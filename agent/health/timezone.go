@@ -22,8 +22,8 @@ func zoneText(t time.Time) string {
 	return name + t.Format(", UTC-07:00")
 }
 
-// ZoneWarning returns a warning if the uplink's limits use local time, and TZ names no known time zone. Go uses UTC then,
-// without an error.
+// ZoneWarning returns a warning if the uplink's limits use local time but TZ does not name a known time zone.
+// In that case Go silently uses UTC.
 func ZoneWarning(u *config.Uplink) string {
 	name := strings.TrimPrefix(os.Getenv("TZ"), ":")
 	if len(u.Schedule) == 0 && u.DailyBytes == 0 || name == "UTC0" {

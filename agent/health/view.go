@@ -17,7 +17,7 @@ var _ webui.Source = (*Reports)(nil)
 // Interval returns the interval that reports announce.
 func (r *Reports) Interval() time.Duration { return cmp.Or(r.cfg.File.Status.Report, reportDefault) }
 
-// View implements page.Source: the gateways of the site, with their states from gossip and their present reports.
+// View implements webui.Source. It returns the site's gateways with their gossip states and current reports.
 func (r *Reports) View(ctx context.Context, _ string) (fleet.View, error) {
 	r.collecting.Lock()
 	old := time.Since(r.collected) > maxReportAge
@@ -40,7 +40,7 @@ func (r *Reports) View(ctx context.Context, _ string) (fleet.View, error) {
 	v.Gateway = self.Name
 	for i := range v.Problems {
 		if p := &v.Problems[i]; r.cfg.LastUpdate != nil && strings.HasPrefix(p.Command, "cistern ") {
-			p.Command = "sudo " + p.Command // only root may use the service of the package
+			p.Command = "sudo " + p.Command // only root may access the packaged service
 		}
 	}
 	return v, nil
@@ -57,7 +57,7 @@ func (r *Reports) lastOfAbsent(site *api.Site) (all []*api.Report) {
 	return all
 }
 
-// History implements page.Source.
+// History implements webui.Source.
 func (r *Reports) History(context.Context, string) (fleet.History, error) {
 	return r.fleet.History(time.Now(), ""), nil
 }

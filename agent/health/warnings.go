@@ -11,11 +11,12 @@ import (
 	"cistern/agent/host/clock"
 )
 
-// warn updates all warnings, and adds the active ones to the status. Package warn says how to add one.
+// warn updates all warnings and adds the active ones to the status. See package warn for how to add a
+// warning.
 func (r *Reporter) warn(d *api.Document) {
 	h := r.health
 	r.warnOfGateway(d)
-	h.Update(api.UplinkLosesLarge, r.cfg.Upstream.LosesLarge(), "packets of 1,280 bytes got no answer, but small ones did")
+	h.Update(api.UplinkLosesLarge, r.cfg.Upstream.LosesLarge(), "packets of 1,280 bytes got no response, but small ones did")
 	if servers := r.cfg.Servers(); servers != nil {
 		problem := servers.Sessions.Problem()
 		h.Update(api.SessionsNotStored, problem != "", "%s", problem)
@@ -32,7 +33,7 @@ func (r *Reporter) warn(d *api.Document) {
 	d.Health = h.Active()
 }
 
-// warnOfGateway updates the warnings about flash, the clock, the drain, the site and the sources.
+// warnOfGateway updates the warnings about the disk, the clock, the drain, the site and the sources.
 func (r *Reporter) warnOfGateway(d *api.Document) {
 	h, s := r.health, &d.Storage
 	h.Update(api.StoreFailed, s.Failed, "%s", s.FailureReason)
@@ -58,7 +59,8 @@ func (r *Reporter) warnOfGateway(d *api.Document) {
 	h.Update(api.SourceLoop, loop != "", "%s", loop)
 }
 
-// InputWarning returns a warning if no records can come in. A gateway of a site gets those of other gateways.
+// InputWarning returns a warning if the gateway has no way to receive records. A gateway in a site can always
+// receive them from other gateways.
 func InputWarning(c *config.Config) string {
 	if len(c.MQTT.Listeners)+len(c.MQTT.Sources) > 0 || c.IsSite() {
 		return ""

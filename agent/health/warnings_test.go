@@ -20,19 +20,19 @@ func TestWarningsOfGateway(t *testing.T) {
 		doc  api.Document
 		want api.Code // "" for none
 	}{
-		"no problem":      {api.Document{}, ""},
-		"full, drained":   {api.Document{Storage: api.Storage{StoreStats: api.StoreStats{UsedBytes: 90, MaxBytes: 100}, CapacityBytes: 90, BacklogBytes: 9}}, ""},
-		"latched":         {api.Document{Storage: api.Storage{StoreStats: api.StoreStats{Failed: true}}}, api.StoreFailed},
-		"uplink down":     {api.Document{Uplink: status.Uplink{State: status.UplinkDown}}, api.UplinkDown},
-		"uplink connects": {api.Document{Uplink: status.Uplink{State: status.UplinkConnecting, Since: time.Now()}}, ""},
-		"centre too old":  {api.Document{Uplink: status.Uplink{State: status.UplinkUp, TooOld: "the brokers lack Fetch"}}, api.UpstreamTooOld},
-		"fallbacks":       {api.Document{Uplink: status.Uplink{State: status.UplinkUp, Fallbacks: []status.Fallback{{Name: drain.NoLeases}}}}, api.UpstreamLimited},
-		"centre drops":    {api.Document{Uplink: status.Uplink{State: status.UplinkUp, Drops: "3 records"}}, api.UpstreamMayDrop},
-		"clock not set":   {api.Document{Gateway: api.Gateway{Clock: clock.Unset}}, api.ClockUnset},
-		"broker down":     {api.Document{Sources: []api.Source{{MQTTSource: status.MQTTSource{Error: "refused"}}}}, api.SourceDown},
-		"topic refused":   {api.Document{Sources: []api.Source{{MQTTSource: status.MQTTSource{Connected: true, Subscriptions: []status.SourceSubscription{{Error: "refused"}}}}}}, api.SourceDown},
-		"broker connects": {api.Document{Sources: []api.Source{{}}}, ""},
-		"flash full":      {api.Document{Sources: []api.Source{{MQTTSource: status.MQTTSource{Connected: true, Error: "flash is full"}}}}, ""},
+		"no problem":       {api.Document{}, ""},
+		"full, drained":    {api.Document{Storage: api.Storage{StoreStats: api.StoreStats{UsedBytes: 90, MaxBytes: 100}, CapacityBytes: 90, BacklogBytes: 9}}, ""},
+		"latched":          {api.Document{Storage: api.Storage{StoreStats: api.StoreStats{Failed: true}}}, api.StoreFailed},
+		"uplink down":      {api.Document{Uplink: status.Uplink{State: status.UplinkDown}}, api.UplinkDown},
+		"uplink connects":  {api.Document{Uplink: status.Uplink{State: status.UplinkConnecting, Since: time.Now()}}, ""},
+		"upstream too old": {api.Document{Uplink: status.Uplink{State: status.UplinkUp, TooOld: "the brokers lack Fetch"}}, api.UpstreamTooOld},
+		"fallbacks":        {api.Document{Uplink: status.Uplink{State: status.UplinkUp, Fallbacks: []status.Fallback{{Name: drain.NoLeases}}}}, api.UpstreamLimited},
+		"upstream drops":   {api.Document{Uplink: status.Uplink{State: status.UplinkUp, Drops: "3 records"}}, api.UpstreamMayDrop},
+		"clock not set":    {api.Document{Gateway: api.Gateway{Clock: clock.Unset}}, api.ClockUnset},
+		"broker down":      {api.Document{Sources: []api.Source{{MQTTSource: status.MQTTSource{Error: "refused"}}}}, api.SourceDown},
+		"topic rejected":   {api.Document{Sources: []api.Source{{MQTTSource: status.MQTTSource{Connected: true, Subscriptions: []status.SourceSubscription{{Error: "refused"}}}}}}, api.SourceDown},
+		"broker connects":  {api.Document{Sources: []api.Source{{}}}, ""},
+		"disk full":        {api.Document{Sources: []api.Source{{MQTTSource: status.MQTTSource{Connected: true, Error: "the disk is full"}}}}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := config.Default()

@@ -15,13 +15,15 @@ import (
 	"cistern/agent/config/siteconfig"
 )
 
-// keyBaseline has the baselines. They are in the table because the gateway that took a change restarts, and another one may judge it.
+// keyBaseline is the table key for the baselines. They are stored in the table because the gateway that
+// accepted a change restarts, and a different gateway may run the health check.
 const keyBaseline = "baseline"
 
-// baselines has what flowed before a revision was proposed, by revision.
+// baselines maps each revision to the traffic observed before it was proposed.
 type baselines map[int64]api.Flow
 
-// observe returns the baseline for a document. The error says that the document would stop a topic.
+// observe measures the baseline for d. It returns an error if d is invalid or would stop a topic from going
+// upstream.
 func (s *Settings) observe(ctx context.Context, site *configdata.Site, d *configdata.Document) (flow api.Flow, err error) {
 	next, err := s.dir.Validate(d)
 	if err == nil {
@@ -31,7 +33,7 @@ func (s *Settings) observe(ctx context.Context, site *configdata.Site, d *config
 		return flow, err
 	}
 	if p := site.Pending(); p != nil && p.Derived != nil && d.Has(p.Derived.Last()) {
-		flow = s.baseline(p.Revision) // d includes that change, which may have broken something already
+		flow = s.baseline(p.Revision) // d includes that change, which may already have broken something
 	} else {
 		flow = s.gateway.Observe(ctx)
 	}
@@ -39,13 +41,13 @@ func (s *Settings) observe(ctx context.Context, site *configdata.Site, d *config
 	return flow, nil
 }
 
-// affectsACL reports whether an option can change what the ACL allows a client.
+// affectsACL reports whether an option can change a client's permissions under the ACL.
 func affectsACL(option string) bool {
 	return slices.Contains([]string{"mqtt", "mqtt.acl_file", "mqtt.listener", "mqtt.route", "mqtt.user_as_client_id"}, option) || strings.HasPrefix(option, "kafka")
 }
 
-// putBaseline stores the baseline of a revision that is about to be proposed. It keeps that of a pending revision, which is still
-// judged if the proposal fails.
+// putBaseline stores the baseline of a revision that is about to be proposed. It keeps the baseline of a
+// pending revision, which is still needed if the proposal fails.
 func (s *Settings) putBaseline(ctx context.Context, site *configdata.Site, revision int64, flow api.Flow) error {
 	all := baselines{}
 	if p := site.Pending(); p != nil {
@@ -59,15 +61,16 @@ func (s *Settings) putBaseline(ctx context.Context, site *configdata.Site, revis
 	return s.putOrder(ctx, keyBaseline, value)
 }
 
-// baseline returns the flow before a revision. It is zero if an earlier version has proposed that.
+// baseline returns the traffic observed before a revision. It is zero if an older version proposed the
+// revision.
 func (s *Settings) baseline(revision int64) api.Flow {
 	var all baselines
 	value, _ := s.table.Get(keyBaseline)
-	_ = json.Unmarshal(value, &all) // no value, no baseline
+	_ = json.Unmarshal(value, &all) // a missing value means no baseline
 	return all[revision]
 }
 
-// obstacle returns the reason why a proposed document can't be committed now, or "".
+// obstacle returns the reason a proposed document cannot be committed yet, or "".
 func (s *Settings) obstacle(ctx context.Context, site *configdata.Site, d *configdata.Document) string {
 	s.judging.Lock()
 	defer s.judging.Unlock()
@@ -82,14 +85,14 @@ func (s *Settings) obstacle(ctx context.Context, site *configdata.Site, d *confi
 	}
 	if s.health == nil || s.judged != d.Revision {
 		s.health, s.judged = &HealthCheck{Before: s.baseline(d.Revision)}, d.Revision
-		if d.Derived != nil { // even with --force: there is no other way to correct a change through the upstream
+		if d.Derived != nil { // even with --force, since there is no other way to fix a change made via the upstream
 			s.health.Before.ReadsCommands = true
 		}
 	}
 	return s.health.Missing(time.Now(), s.gateway.Documents(ctx), s.gateway.Config.Uplink.Linger)
 }
 
-// checkRollout carries out status.CheckRollout.
+// checkRollout handles api.CheckRollout.
 func (s *Settings) checkRollout(ctx context.Context) (h api.RolloutHealth, err error) {
 	site, err := s.get(ctx)
 	if err != nil {
@@ -97,14 +100,15 @@ func (s *Settings) checkRollout(ctx context.Context) (h api.RolloutHealth, err e
 	}
 	d := site.Pending()
 	if d == nil {
-		return h, errors.New("no change is on trial")
+		return h, errors.New("no rollout is in progress")
 	}
 	h.Missing = s.obstacle(ctx, site, d)
 	h.IsUpstreamUnchecked = s.baseline(d.Revision).Uplinks == 0 && s.gateway.Config.Uplink.Upstream() != config.UpstreamNone
 	return h, nil
 }
 
-// change describes a change of the site config in the audit log. It has no values: a mistaken one may be a secret.
+// change describes a site config change in the audit log. It omits the values, since a secret may have been
+// entered by mistake.
 type change struct {
 	Revision int64    `json:"revision"`
 	Options  []string `json:"options,omitempty"`

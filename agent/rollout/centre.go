@@ -19,25 +19,27 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// keyRejected has the last change through the centre that the site has refused, as a refusal.
+// keyRejected is the table key for the last change via the upstream that the site rejected. The key is part
+// of the on-disk format.
 const keyRejected = "refused"
 
-// rejection is a change of an operator that did not come on trial. It has the signature, since it blocks older changes.
+// rejection is an operator's change that was rejected before its rollout. It keeps the signature because it
+// blocks older changes.
 type rejection struct {
 	Change configdata.Change `json:"change"`
 	Reason string            `json:"reason"`
 }
 
-// maxChangeAge limits the time for which the centre can hold a change back.
+// maxChangeAge limits how long the upstream can hold back a change.
 const maxChangeAge = 30 * 24 * time.Hour
 
-// TakeOrder begins the trial of a settings.Order, and returns its settings.Outcome as JSON. The error is the reason to refuse it.
-// An order that is repeated changes nothing.
+// TakeOrder starts the rollout of a sealed change request and returns its [configdata.Outcome] as JSON. An
+// error gives the reason for rejecting the request. A repeated request has no effect.
 func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error) {
 	record := audit.Record{Via: audit.ViaUpstream, Who: audit.Anonymous, Action: "config.propose", Result: audit.Denied}
 	defer func() {
 		if record.Result == audit.Failed && ctx.Err() != nil {
-			record.Result = audit.Started // the gateway stops, and the change is taken again
+			record.Result = audit.Started // the gateway is stopping, and the request will be redelivered
 		}
 		s.gateway.Audit(record)
 	}()
@@ -64,11 +66,12 @@ func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error)
 	case rejected.Change.Signature == o.Signature:
 		return nil, errors.New(rejected.Reason)
 	case o.Revision <= last:
-		return nil, fmt.Errorf("the site has seen revision %d, and this is %d: it is an old order, or the clock of a desk is wrong", last, o.Revision)
+		return nil, fmt.Errorf("the site has seen revision %d, and this is %d: it is an old request, or a workstation's clock is wrong", last, o.Revision)
 	}
-	// Such an order is not stored as refused. Its revision would block all changes until then.
+	// A request from the future is not stored as rejected, because its revision would block all changes until
+	// that time.
 	if now, known := s.gateway.Now(); known && operator.CheckRevision(uint64(o.Revision), now) != nil {
-		return nil, errors.New("it was signed in the future: correct the clock of the desk")
+		return nil, errors.New("it was signed in the future: correct the workstation's clock")
 	}
 	var before api.Flow
 	d, err := s.derive(site, o)
@@ -76,7 +79,7 @@ func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error)
 		before, err = s.observe(ctx, site, d)
 	}
 	if err != nil {
-		value, _ := json.Marshal(rejection{o.Change, err.Error()}) // it has only strings and numbers
+		value, _ := json.Marshal(rejection{o.Change, err.Error()}) // cannot fail: only strings and numbers
 		return nil, errors.Join(err, s.table.Put(ctx, keyRejected, value))
 	}
 	record.Details = change{d.Revision, siteconfig.ChangedOptions(site.Committed, d), o.Force}
@@ -84,18 +87,19 @@ func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error)
 		return nil, err
 	}
 	if err := s.put(ctx, keyProposed, d); err != nil {
-		return nil, fmt.Errorf("%w; `cistern fleet` shows whether it has come on trial nevertheless", err)
+		return nil, fmt.Errorf("%w; `cistern fleet` shows whether the rollout started anyway", err)
 	}
 	record.Result = audit.OK
-	s.gateway.Logger.Info("a change of the site's settings has come through the centre", "revision", d.Revision)
+	s.gateway.Logger.Info("received a site config change via the upstream", "revision", d.Revision)
 	return json.Marshal(configdata.Outcome{Revision: d.Revision, State: configdata.RollingOut})
 }
 
-// open returns an order and its operator, if that has signed it for this site.
+// open decrypts a request, verifies that an operator signed it for this site, and returns the request and the
+// operator.
 func (s *Settings) open(sealed []byte) (o *siteconfig.Order, by operator.PublicKey, err error) {
 	c := s.gateway.Config
 	if len(s.operators) == 0 {
-		return nil, by, errors.New("the site takes no settings through the centre: it has no operators in [site]")
+		return nil, by, errors.New("the site accepts no config changes via the upstream: it has no operators in [site]")
 	}
 	keys, err := sitekey.LoadAll(c.Site.KeyFile)
 	if err != nil {
@@ -110,29 +114,29 @@ func (s *Settings) open(sealed []byte) (o *siteconfig.Order, by operator.PublicK
 	return o, by, nil
 }
 
-// rejected returns the last refusal, or a zero one.
+// rejected returns the last rejection, or the zero value.
 func (s *Settings) rejected() (r rejection) {
 	value, _ := s.table.Get(keyRejected)
-	_ = json.Unmarshal(value, &r) // the signature is invalid then
+	_ = json.Unmarshal(value, &r) // on an error, the signature check below fails
 	if _, err := r.Change.Verify(s.operators, s.gateway.Config.Gateway.Site); err != nil {
 		return rejection{}
 	}
 	return r
 }
 
-// derive returns the document to propose for an order, or the reason to refuse it. If an earlier change is still on trial, the
-// document has both.
+// derive returns the document to propose for a request, or the reason to reject it. If an earlier change is
+// still being rolled out, the document includes both.
 func (s *Settings) derive(site *configdata.Site, o *siteconfig.Order) (*configdata.Document, error) {
 	if now, known := s.gateway.Now(); known && now.Sub(time.Unix(o.Revision, 0)) > maxChangeAge {
 		return nil, fmt.Errorf("it was signed more than %s ago: send it again", human.Age(maxChangeAge))
 	}
 	if site.Inherited != nil && o.Whole == nil {
-		return nil, errors.New("a gateway has a site config from before the site, which this change would drop: send all settings with `cistern config apply`")
+		return nil, errors.New("a gateway has a site config from before the site, which this change would drop: send the whole site config with `cistern config apply`")
 	}
 	from := site.Committed
 	switch p := site.Pending(); {
 	case p != nil && p.Derived == nil && s.isOnTrial(site, p):
-		return nil, fmt.Errorf("revision %d of an operator on site is on trial: send it again", p.Revision)
+		return nil, fmt.Errorf("revision %d from an operator on site is being rolled out: send it again", p.Revision)
 	case p != nil && p.Derived != nil && rejectionOf(site, p) == "":
 		from = p
 	}
@@ -142,7 +146,7 @@ func (s *Settings) derive(site *configdata.Site, o *siteconfig.Order) (*configda
 	}
 	d.Complete(site.Proposed, site.Committed)
 	if s.verify(d) != nil {
-		return nil, errors.New("the site's present settings lack the signature of an operator: send all settings with `cistern config apply`")
+		return nil, errors.New("the current site config is not signed by an operator: send the whole site config with `cistern config apply`")
 	}
 	if err := d.Validate(); err != nil {
 		return nil, err
@@ -153,7 +157,7 @@ func (s *Settings) derive(site *configdata.Site, o *siteconfig.Order) (*configda
 	return d, s.check(d)
 }
 
-// rejectionOf returns the reason of a gateway that does not use a document, or "".
+// rejectionOf returns the name and reason of a gateway that rejected d, or "".
 func rejectionOf(site *configdata.Site, d *configdata.Document) string {
 	for _, name := range slices.Sorted(maps.Keys(site.Reports)) {
 		if r := site.Reports[name]; r.Revision == d.Revision && r.Phase == configdata.Rejected {
@@ -163,9 +167,10 @@ func rejectionOf(site *configdata.Site, d *configdata.Document) string {
 	return ""
 }
 
-// judge does for a change through the centre what the operator's command does for others. It confirms the change when the site
-// works with it. It cancels the change if a gateway has refused it, or if the trial is over here. The leader of the table judges
-// all the time, the others only at that end.
+// judge commits or cancels a change that came via the upstream, as the operator's command does for other
+// changes. It commits the change once the site is healthy, and cancels it if a gateway rejected it or the
+// rollout has timed out here. The table's leader checks on every step, the other gateways only at the
+// timeout.
 func (s *Settings) judge(ctx context.Context, site *configdata.Site, trial *configdata.Document) error {
 	d := site.Pending()
 	if d == nil || d.Derived == nil {
@@ -182,18 +187,19 @@ func (s *Settings) judge(ctx context.Context, site *configdata.Site, trial *conf
 		obstacle := s.obstacle(ctx, site, d)
 		switch {
 		case isOver:
-			reason = fmt.Sprintf("after %s %s", human.Age(d.Trial), cmp.Or(obstacle, "the site had not confirmed it"))
+			reason = fmt.Sprintf("after %s %s", human.Age(d.Trial), cmp.Or(obstacle, "the site had not committed it"))
 		case obstacle == "":
 			return s.conclude("config.commit", d, s.commit(ctx, d.WithoutContent()))
 		default:
 			return nil
 		}
 	}
-	site.Canceled = configdata.Cancellation{Revision: d.Revision, Reason: reason} // also if the others can't be notified
+	site.Canceled = configdata.Cancellation{Revision: d.Revision, Reason: reason} // even if the other gateways cannot be notified
 	return s.conclude("config.cancel", d, s.cancel(ctx, site.Canceled))
 }
 
-// conclude records the end of a rollout that the site has judged by itself, unless err says that it is not stored. It returns err.
+// conclude audits the end of a rollout that the site decided itself, unless err shows that the decision was
+// not stored. It returns err.
 func (s *Settings) conclude(action string, d *configdata.Document, err error) error {
 	if err == nil {
 		s.gateway.Audit(audit.Record{Via: audit.ViaGateway, Who: "health check", Action: action, Details: change{Revision: d.Revision}, Result: audit.OK})
@@ -201,7 +207,7 @@ func (s *Settings) conclude(action string, d *configdata.Document, err error) er
 	return err
 }
 
-// noteOutcomes stores the outcomes of the last changes through the centre, for Describe.
+// noteOutcomes saves the outcomes of the latest changes via the upstream for Describe.
 func (s *Settings) noteOutcomes(site *configdata.Site) {
 	var all []configdata.Outcome
 	if o := site.Outcome(); o != nil {

@@ -24,7 +24,7 @@ import (
 	"cistern/segstore/table/tabletest"
 )
 
-// remoteSite is a site of one that gets orders. Its gateway does not run the documents.
+// remoteSite is a single-node site that receives change requests. Its gateway does not apply the documents.
 type remoteSite struct {
 	*Settings
 	t       *testing.T
@@ -50,7 +50,7 @@ func newRemoteSite(t *testing.T) *remoteSite {
 	return s
 }
 
-// order returns an order that sets a key. It is signed this many seconds from now.
+// order returns a request that sets one option, dated the given number of seconds from now.
 func (s *remoteSite) order(seconds int64, key, value string) *siteconfig.Order {
 	o := &siteconfig.Order{Change: configdata.Change{Site: "plant-7", Revision: s.now.Unix() + seconds, Trial: time.Hour}}
 	await.NoError(s.t, o.Set(key, value))
@@ -63,7 +63,7 @@ func (s *remoteSite) seal(o *siteconfig.Order, by *operator.Key, k sitekey.Key) 
 	return sealed
 }
 
-// expect gives the site an order. want is a part of the answer or the error.
+// expect sends the site a request. want is a substring of the response or error.
 func (s *remoteSite) expect(sealed []byte, want string) {
 	s.t.Helper()
 	response, err := s.TakeOrder(await.Context(s.t), sealed)
@@ -82,7 +82,8 @@ func (s *remoteSite) content() *configdata.Site {
 	return site
 }
 
-// judgeAfter reports a phase of the proposed document, and returns the state of the change after the site has judged it.
+// judgeAfter reports a phase for the proposed document, lets the site decide on it, and returns the state of
+// the change.
 func (s *remoteSite) judgeAfter(phase configdata.Phase) string {
 	s.t.Helper()
 	ctx := await.Context(s.t)
@@ -133,12 +134,12 @@ func TestRepeatedOrdersChangeNothing(t *testing.T) {
 	s.take(failed, configdata.RollingOut)
 	s.judgeAfter(configdata.Rejected)
 	s.take(failed, configdata.RolledBack)
-	s.take(rejected, "unknown key")
-	s.take(rejected, "unknown key")
-	s.take(s.order(3, "log.level", "error"), "it is an old order")
+	s.take(rejected, "unknown option")
+	s.take(rejected, "unknown option")
+	s.take(s.order(3, "log.level", "error"), "it is an old request")
 	s.keep(s.order(4, "log.level", "debug"))
 	s.take(kept, configdata.Committed)
-	s.take(failed, "it is an old order")
+	s.take(failed, "it is an old request")
 	if site := s.content(); site.Pending() != nil || site.Committed.Text != "[log]\nlevel = 'debug'\n" {
 		t.Errorf("got %+v and %+v", site.Committed, site.Pending())
 	}
@@ -179,7 +180,7 @@ func TestSecretsAreNotReadableAtTheUpstream(t *testing.T) {
 	await.NoError(t, os.WriteFile(file, secret, 0o600))
 	o := s.order(0, "mqtt.password_file", file)
 	if sealed := s.seal(o, s.anna, s.siteKey); bytes.HasPrefix(sealed, []byte("\x1f\x8b\x08")) || bytes.Contains(sealed, secret) {
-		t.Error("the order is not encrypted")
+		t.Error("the request is not encrypted")
 	}
 	s.keep(o)
 	s.keep(s.order(1, "log.level", "warn"))
@@ -188,7 +189,7 @@ func TestSecretsAreNotReadableAtTheUpstream(t *testing.T) {
 	}
 }
 
-// A stolen gateway has the site's key, so it reads the operator's changes, and writes to the table.
+// A stolen gateway has the site key, so it can read the operator's changes and write to the table.
 func TestStolenGatewayCannotBendAChange(t *testing.T) {
 	t.Parallel()
 	s, ctx := newRemoteSite(t), await.Context(t)
@@ -213,14 +214,14 @@ func TestStolenGatewayCannotBendAChange(t *testing.T) {
 		return d
 	}
 	for name, d := range map[string]*configdata.Document{
-		"no base":         derive(nil, nil),
-		"an old base":     derive(old, nil),
-		"a change less":   derive(base, nil),
-		"a failed base":   derive(signed(confirmed.Revision, false, ""), nil),
-		"another text":    derive(confirmed, func(d *configdata.Document) { d.Text = strings.Replace(d.Text, "warn", "info", 1) }),
-		"another file":    derive(confirmed, func(d *configdata.Document) { d.Files["x"] = configdata.NewFile([]byte("x")) }),
-		"a late revision": derive(confirmed, func(d *configdata.Document) { d.Revision++ }),
-		"no changes":      derive(confirmed, func(d *configdata.Document) { d.Derived.Changes = nil }),
+		"no base":          derive(nil, nil),
+		"an old base":      derive(old, nil),
+		"a missing change": derive(base, nil),
+		"a failed base":    derive(signed(confirmed.Revision, false, ""), nil),
+		"another text":     derive(confirmed, func(d *configdata.Document) { d.Text = strings.Replace(d.Text, "warn", "info", 1) }),
+		"another file":     derive(confirmed, func(d *configdata.Document) { d.Files["x"] = configdata.NewFile([]byte("x")) }),
+		"a late revision":  derive(confirmed, func(d *configdata.Document) { d.Revision++ }),
+		"no changes":       derive(confirmed, func(d *configdata.Document) { d.Derived.Changes = nil }),
 		"another step": derive(confirmed, func(d *configdata.Document) {
 			d.Text = strings.Replace(d.Text, "warn", "info", 1)
 			d.Derived.Last().Steps = []configdata.Step{{Path: "log.level", Value: "info"}}

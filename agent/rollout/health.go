@@ -20,19 +20,20 @@ import (
 )
 
 const (
-	// applyTime is how long a gateway needs to notice a new ACL. Records that arrive earlier prove nothing.
+	// applyTime is how long a gateway needs to pick up a new ACL. Records that arrive sooner prove nothing.
 	applyTime = 2 * time.Second
-	// watchTime is how long the check then looks for rejections, if the site had clients or traffic.
+	// watchTime is how long the check then watches for rejections, if the site had clients or traffic.
 	watchTime = 3 * time.Second
-	// probeTime is how long Observe waits for a record, to tell steady traffic that has just begun from a single message.
+	// probeTime is how long Observe waits for another record, to distinguish newly started steady traffic
+	// from a single message.
 	probeTime = 2 * time.Second
-	// maxLinger is the longest uplink.linger for which the check waits until records are upstream.
+	// maxLinger is the longest uplink.linger for which the check waits for records to reach the upstream.
 	maxLinger = 30 * time.Second
-	// deadLetterAge is the age up to which a record in the dead-letter queue means that the upstream keeps rejecting some.
+	// deadLetterAge is how recent a dead letter must be to show that the upstream is still rejecting records.
 	deadLetterAge = 10 * time.Minute
 )
 
-// Observe returns what flows through the site now. It takes a few seconds.
+// Observe measures the site's current traffic. It takes a few seconds.
 func (g *Gateway) Observe(ctx context.Context) api.Flow {
 	first := siteState(g.Documents(ctx))
 	flow := first.flow()
@@ -51,12 +52,13 @@ func (g *Gateway) Observe(ctx context.Context) api.Flow {
 	return flow
 }
 
-// checkTopics is the part of the health check that needs no trial. It returns an error if messages that have gone upstream of late
-// would stay on site with the next configuration. The counters of a running site can't show that while other topics still flow.
+// checkTopics is the part of the health check that can run before the rollout. It returns an error if a topic
+// that recently went upstream would stay on site under next. A running site's counters cannot reveal that
+// while other topics are still flowing.
 func (g *Gateway) checkTopics(ctx context.Context, next *config.Config) error {
 	var lost []string
 	for topic, stream := range g.RecentTopics(ctx) {
-		// A Kafka client may have written the record, without a route.
+		// A Kafka client may have written the record, bypassing the routes.
 		if g.Config.DrainedStreamOf(topic) == stream && next.DrainedStreamOf(topic) == "" {
 			lost = append(lost, topic)
 		}
@@ -71,27 +73,29 @@ func (g *Gateway) checkTopics(ctx context.Context, next *config.Config) error {
 	return fmt.Errorf("messages to %.200q%s go upstream now, and would stay on site: if that is intended, add --force", slices.Min(lost), others)
 }
 
-// HealthCheck decides whether a site works after a change of its config or of its software: whatever flowed before has to flow
-// again, from the devices to the upstream. It is the only judge of that, for all kinds of rollout. It is not safe for concurrent
-// use.
+// HealthCheck decides whether a site works after a config change or an upgrade: all traffic that flowed from
+// the devices to the upstream before must flow again. Every kind of rollout uses it. It is not safe for
+// concurrent use.
 //
-// It can't know whether a change is meant to stop something. The operator says so with --force, which gives it a zero Flow.
+// It cannot know whether a change is meant to stop some traffic. The operator says so with --force, which
+// leaves Before zero.
 type HealthCheck struct {
 	Before api.Flow
 
-	began time.Time // of the first call
-	start *marks    // the state at applyTime after that
+	began time.Time // time of the first call
+	start *marks    // taken applyTime later
 }
 
-// marks are the counters of a site at one moment.
+// marks is a snapshot of a site's counters.
 type marks struct {
 	at               time.Time
 	partitions       map[metadata.PartitionID]partition
 	rejectedConnects int64
 }
 
-// Missing returns what does not flow yet, or "" if the site is healthy. documents has the status of each gateway that answers, and
-// linger is uplink.linger. Call it repeatedly, from the moment at which the change is in effect.
+// Missing describes the traffic that has not resumed yet, or returns "" if the site is healthy. documents
+// holds the status of each gateway that responded, and linger is uplink.linger. Call it repeatedly once the
+// change is in effect.
 func (h *HealthCheck) Missing(now time.Time, documents []*api.Document, linger time.Duration) string {
 	site, before := siteState(documents), &h.Before
 	if h.began.IsZero() {
@@ -165,7 +169,8 @@ func (h *HealthCheck) missingUplink(now *api.Flow, site siteState) string {
 	return ""
 }
 
-// drainedBefore returns the partitions that have to be drained: all that go upstream, unless they were stuck before the change.
+// drainedBefore returns the partitions that must be draining: all that go upstream, except those that were
+// stuck before the change.
 func (h *HealthCheck) drainedBefore(site siteState) (all []partition) {
 	if h.Before.Uplinks == 0 {
 		return nil
@@ -194,7 +199,8 @@ func (h *HealthCheck) missingRecords(site siteState) string {
 	return ""
 }
 
-// missingProgress checks that the upstream acknowledges records. A drain that has sent them, and waits, reports no error for a while.
+// missingProgress checks that the upstream acknowledges records. A drain that is waiting for acknowledgments
+// reports no error for a while.
 func (h *HealthCheck) missingProgress(site siteState, linger time.Duration) string {
 	if linger > maxLinger {
 		return ""
@@ -208,7 +214,7 @@ func (h *HealthCheck) missingProgress(site siteState, linger time.Duration) stri
 	return ""
 }
 
-// siteState has the status of the gateways that have answered.
+// siteState holds the status of the gateways that responded.
 type siteState []*api.Document
 
 func (s siteState) flow() api.Flow {
@@ -266,7 +272,7 @@ func (s siteState) listensOn(port string) bool {
 	})
 }
 
-// rejections returns the problems of clients that may connect, but not publish or subscribe.
+// rejections returns the problems of clients that can connect but cannot publish or subscribe.
 func (s siteState) rejections() (all []problem.Problem) {
 	for _, d := range s {
 		for _, p := range d.MQTT.Problems {
@@ -290,7 +296,8 @@ func (s siteState) limit() string {
 	return ""
 }
 
-// namesOf returns the names by which a problem is recognized later. A client may have a new id for each connection.
+// namesOf returns the names used to recognize a problem later. It includes the topic because a client may use
+// a new ID for each connection.
 func namesOf(p problem.Problem) (names []string) {
 	for _, name := range [][2]string{{"client", p.Client}, {"topic", p.Topic}} {
 		if name[1] != "" {
@@ -316,7 +323,7 @@ func (s siteState) deadLetters() (n int64) {
 	return n
 }
 
-// uplinkError returns ": " and the error of a gateway that does not reach the upstream, or "".
+// uplinkError returns ": " followed by the error of a gateway that cannot reach the upstream, or "".
 func (s siteState) uplinkError() string {
 	for _, d := range s {
 		if d.Uplink.LastError != "" {
@@ -332,7 +339,7 @@ type partition struct {
 	isOfClients, isForUpstream bool
 	end                        int64 // the high watermark
 
-	// From the gateway that drains it.
+	// Reported by the gateway that drains the partition.
 	cursor        int64
 	state, reason string
 }
@@ -363,7 +370,8 @@ func (s siteState) partitions() map[metadata.PartitionID]partition {
 	return all
 }
 
-// grownSince reports whether clients have added records to any stream, and to one that goes upstream.
+// grownSince reports whether clients have added records to any stream, and whether they have to a stream that
+// goes upstream.
 func (s siteState) grownSince(earlier map[metadata.PartitionID]partition) (stored, drained bool) {
 	for id, p := range s.partitions() {
 		if p.isOfClients && p.end > earlier[id].end {

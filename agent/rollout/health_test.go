@@ -18,7 +18,8 @@ func gatewayState(end, cursor int64, state string) *api.Document {
 	return &api.Document{Uplink: status.Uplink{State: status.UplinkUp}, Streams: []api.Stream{{Name: "mqtt", Partitions: []api.Partition{p}}}}
 }
 
-// busyGateway returns the status of a gateway through which one record a second flows, and which has everything else that can flow.
+// busyGateway returns the status of a gateway that handles one record per second and has every other kind of
+// traffic too.
 func busyGateway(second int64) *api.Document {
 	d := gatewayState(second+1, second, status.DrainActive)
 	d.Streams = append(d.Streams, api.Stream{Name: "local", SiteOnly: true, Partitions: []api.Partition{{}}})
@@ -30,7 +31,7 @@ func busyGateway(second int64) *api.Document {
 	return d
 }
 
-// Each way in which a change can stop the flow fails the check, and nothing else does.
+// The check fails for every way in which a change can stop traffic, and for nothing else.
 func TestHealthCheck(t *testing.T) {
 	type change = func(d *api.Document, p *api.Partition)
 	freeze := func(_ *api.Document, p *api.Partition) {
@@ -43,7 +44,7 @@ func TestHealthCheck(t *testing.T) {
 		d.Uplink.State, p.Cursor, p.State = status.UplinkDown, 0, status.DrainConnecting
 	}
 	deny := func(d *api.Document, _ *api.Partition) {
-		d.MQTT.Problems[0] = problem.Problem{Kind: problem.MessagesRejected, Client: "stranger", Topic: "other", Reason: "the access rules do not allow it"}
+		d.MQTT.Problems[0] = problem.Problem{Kind: problem.MessagesRejected, Client: "stranger", Topic: "other", Reason: "the ACL does not allow it"}
 	}
 	limit := func(d *api.Document, _ *api.Partition) {
 		d.MQTT.Listeners[0].Clients, d.MQTT.Problems[0] = 1, problem.Problem{Kind: problem.QuotaExceeded, Reason: "it has the most connections"}

@@ -30,7 +30,8 @@ import (
 	"cistern/segstore/table"
 )
 
-// Keys in the table of settings. Each gateway has a report under keyReport and its name.
+// Keys in the site config table. They are part of the on-disk format. Each gateway's report is stored under
+// keyReport followed by its name.
 const (
 	keyConfirmed = "confirmed"
 	keyProposed  = "proposed"
@@ -40,44 +41,45 @@ const (
 
 const (
 	settingsInterval = time.Second
-	settingsIdle     = time.Minute // while the site's settings don't change
+	settingsIdle     = time.Minute // while the site config is not changing
 	alterTimeout     = time.Minute
-	// reportTimeout is short, since the time limit of a trial is checked between two reports.
+	// reportTimeout is short because the rollout timeout is only checked between reports.
 	reportTimeout = 3 * time.Second
-	// settingsSettle is the time for which a gateway must work with new settings after a restart. It may soon crash.
+	// settingsSettle is how long a gateway must stay healthy after restarting with a new site config, in case
+	// it crashes soon after.
 	settingsSettle = 3 * time.Second
 )
 
-// Settings runs the documents in the table of settings on this gateway; see package settings.
+// Settings applies the documents in the site config table to this gateway. See package siteconfig.
 type Settings struct {
 	gateway   Gateway
 	dir       *siteconfig.Dir
 	table     *table.Table
-	operators operator.PublicKeys // none: everybody with the site's key may change settings
+	operators operator.PublicKeys // if empty, anyone with the site key may change the site config
 
-	began    time.Time                            // of the trial in this process; with the monotonic clock
-	settle   time.Duration                        // 0 if the trial needed no restart
+	began    time.Time                            // start of the rollout in this process, on the monotonic clock
+	settle   time.Duration                        // 0 if the rollout needed no restart
 	checked  *configdata.Document                 // the last document that passed check
-	altered  []string                             // streams whose settings the site may not have yet
+	altered  []string                             // streams whose new config the site may not have applied yet
 	accepted time.Time                            // when altered was set
-	altering atomic.Bool                          // altered has streams
+	altering atomic.Bool                          // whether altered is non-empty
 	outcomes atomic.Pointer[[]configdata.Outcome] // see noteOutcomes
 
-	proposing sync.Mutex // one order at a time
+	proposing sync.Mutex // serializes admin requests
 
-	judging sync.Mutex   // guards the next two
+	judging sync.Mutex   // guards the next two fields
 	health  *HealthCheck // nil until all gateways run the proposed document
-	judged  int64        // its revision
+	judged  int64        // the revision that health is checking
 }
 
-// OpenSettings opens the table of settings with open.
+// OpenSettings opens the site config table by calling open.
 func OpenSettings(g Gateway, dir *siteconfig.Dir, open func(table.Config) *table.Table) *Settings {
 	s := &Settings{gateway: g, dir: dir, operators: g.Config.Site.OperatorKeys(), began: time.Now(), settle: settingsSettle}
 	s.table = open(table.Config{Name: "settings", Choose: s.choose})
 	return s
 }
 
-// choose implements table.Config.Choose. A document is only replaced by a newer one of an operator.
+// choose implements table.Config.Choose. A document is only replaced by a newer one from an operator.
 func (s *Settings) choose(key string, old, new []byte) table.Choice {
 	if key != keyConfirmed && key != keyProposed || bytes.Equal(old, new) {
 		return table.Replace
@@ -93,7 +95,7 @@ func (s *Settings) choose(key string, old, new []byte) table.Choice {
 	return table.Keep
 }
 
-// siteID returns the ID of the site. It is "" for a gateway on its own, and before a gateway has joined.
+// siteID returns the site's ID. It is "" for a standalone gateway and for one that has not joined yet.
 func (s *Settings) siteID() string {
 	if s.gateway.Site == nil {
 		return ""
@@ -101,7 +103,7 @@ func (s *Settings) siteID() string {
 	return s.gateway.Site.ID()
 }
 
-// site returns the content of the table. ok is false while this gateway does not know its site yet.
+// site returns the contents of the table. ok is false until this gateway knows its site.
 func (s *Settings) site() (site *configdata.Site, ok bool) {
 	site = &configdata.Site{Reports: map[string]configdata.Report{}, Alive: []string{s.gateway.Config.Gateway.Name}}
 	if s.gateway.Site != nil {
@@ -138,7 +140,7 @@ func (s *Settings) site() (site *configdata.Site, ok bool) {
 	return site, true
 }
 
-// isMember returns false for gateways that were removed from the site. Their reports stay in the table.
+// isMember returns false for gateways that were removed from the site, whose reports remain in the table.
 func (s *Settings) isMember(name string) bool {
 	if s.gateway.Site == nil || name == s.gateway.Config.Gateway.Name {
 		return true
@@ -147,7 +149,7 @@ func (s *Settings) isMember(name string) bool {
 	return ok
 }
 
-// document returns a document of the table. It is nil if the document is missing or invalid.
+// document returns the document stored under key, or nil if it is missing or invalid.
 func (s *Settings) document(key string) *configdata.Document {
 	value, ok := s.table.Get(key)
 	if !ok {
@@ -160,10 +162,10 @@ func (s *Settings) document(key string) *configdata.Document {
 	return d
 }
 
-// verify returns an error if a document is not for this site, or not from one of its operators.
+// verify returns an error unless d is for this site and comes from one of its operators.
 func (s *Settings) verify(d *configdata.Document) error {
 	if d.Site != s.siteID() {
-		return errors.New("these settings are for another site")
+		return errors.New("this site config is for another site")
 	}
 	if err := siteconfig.Verify(d, s.operators); err != nil || d.Derived == nil {
 		return err
@@ -174,8 +176,8 @@ func (s *Settings) verify(d *configdata.Document) error {
 	return nil
 }
 
-// Run keeps this gateway at the settings of its site until ctx ends. It returns process.ErrRestart if other settings need a
-// restart.
+// Run keeps this gateway up to date with the site config until ctx is canceled. It returns process.ErrRestart
+// if a change requires a restart.
 func (s *Settings) Run(ctx context.Context) error {
 	if d := s.dir.RolledBackAtStart(); d != nil {
 		s.auditRollback(d)
@@ -196,7 +198,7 @@ func (s *Settings) Run(ctx context.Context) error {
 			return err
 		}
 		if err != nil && ctx.Err() == nil {
-			s.gateway.Logger.Warn("the site's settings can't be applied", "error", err)
+			s.gateway.Logger.Warn("the site config can't be applied", "error", err)
 		}
 		wait := settingsInterval
 		if idle {
@@ -211,13 +213,14 @@ func (s *Settings) Run(ctx context.Context) error {
 	}
 }
 
-// step takes the next step towards the settings of the site. idle means that the next step is due when the table changes.
+// step takes the next step toward the site's current config. idle means that there is nothing to do until the
+// table changes.
 func (s *Settings) step(ctx context.Context) (idle bool, err error) {
 	site, known := s.site()
 	state := s.dir.State()
 	s.noteOutcomes(site)
 	if err := s.judge(ctx, site, state.Trial); err != nil && ctx.Err() == nil {
-		s.gateway.Logger.Warn("the result of the trial is not stored yet", "error", err)
+		s.gateway.Logger.Warn("the result of the rollout is not stored yet", "error", err)
 	}
 	if state.Trial != nil {
 		err = s.followTrial(site, &state)
@@ -236,11 +239,11 @@ func (s *Settings) step(ctx context.Context) (idle bool, err error) {
 	return reported && judged && state.Trial == nil && site.Next(&state) == nil && len(s.altered) == 0, nil
 }
 
-// missing returns the reasons why this gateway does not work yet with the settings on trial, or "".
+// missing returns the reasons this gateway is not yet healthy with the config being rolled out, or "".
 func (s *Settings) missing() string {
 	t := s.gateway.state()
 	if trial := s.dir.State().Trial; trial != nil && trial.Confirmed {
-		t.mayBeBehind = true // a gateway that was off for long needs time for the records that it has missed
+		t.mayBeBehind = true // a gateway that was offline for a long time needs time to catch up
 	}
 	missing := t.missing()
 	if len(missing) == 0 && time.Since(s.began) < s.settle {
@@ -249,30 +252,30 @@ func (s *Settings) missing() string {
 	return strings.Join(missing, "; ")
 }
 
-// followTrial ends the trial of a document when it is confirmed, cancelled, or over.
+// followTrial ends the local rollout once it is committed, canceled or timed out.
 func (s *Settings) followTrial(site *configdata.Site, state *configdata.State) error {
 	trial, missing := state.Trial, s.missing()
 	switch {
 	case site.IsConfirmed(trial) && missing == "":
 		s.altered, s.accepted = slices.Concat(slices.Collect(maps.Keys(siteconfig.Streams(state.Current))), slices.Collect(maps.Keys(siteconfig.Streams(trial)))), time.Now()
 		s.altering.Store(true)
-		s.gateway.Logger.Info("the site's settings are confirmed", "revision", trial.Revision)
+		s.gateway.Logger.Info("the site config is committed", "revision", trial.Revision)
 		return s.dir.Accept(site.Committed)
 	case site.IsCanceled(trial):
-		return s.reject(trial, cmp.Or(site.Canceled.Reason, "the change was cancelled"))
+		return s.reject(trial, cmp.Or(site.Canceled.Reason, "the change was canceled"))
 	case time.Since(s.began) < trial.Trial:
 		return nil
 	case trial.Derived != nil && site.Pending().Has(trial.Derived.Last()):
-		return nil // judge ends it in the next step, with a better reason
+		return nil // the next step cancels it with a better reason
 	case missing != "":
 		return s.reject(trial, fmt.Sprintf("it did not work within %s: %s", human.Age(trial.Trial), missing))
 	}
-	return s.reject(trial, "no operator confirmed the change within "+human.Age(trial.Trial))
+	return s.reject(trial, "no operator committed the change within "+human.Age(trial.Trial))
 }
 
-// reject returns to the former settings.
+// reject rolls back to the previous site config.
 func (s *Settings) reject(d *configdata.Document, reason string) error {
-	s.gateway.Logger.Warn("the site's new settings are taken back", "revision", d.Revision, "reason", reason)
+	s.gateway.Logger.Warn("the new site config is rolled back", "revision", d.Revision, "reason", reason)
 	needsRestart, err := s.dir.Reject(d, reason)
 	if err != nil {
 		return err
@@ -285,7 +288,7 @@ func (s *Settings) auditRollback(d *configdata.Document) {
 	s.gateway.Audit(audit.Record{Via: audit.ViaGateway, Who: "gateway", Action: "config.rollback", Details: change{Revision: d.Revision}, Result: audit.OK})
 }
 
-// apply has the gateway read its configuration again, or restart.
+// apply makes the gateway reload its configuration or restart.
 func (s *Settings) apply(needsRestart bool) error {
 	if needsRestart {
 		return process.ErrRestart
@@ -298,11 +301,11 @@ func (s *Settings) apply(needsRestart bool) error {
 	return self.Signal(syscall.SIGHUP)
 }
 
-// prepare checks a document, and begins its trial when it is this gateway's turn.
+// prepare validates d and starts its rollout when it is this gateway's turn.
 func (s *Settings) prepare(ctx context.Context, site *configdata.Site, d *configdata.Document) error {
 	if s.checked == nil || s.checked.Revision != d.Revision || s.checked.Site != d.Site || s.checked.Confirmed != d.Confirmed {
 		if err := s.check(d); err != nil {
-			s.gateway.Logger.Warn("this gateway can't use the site's new settings", "revision", d.Revision, "error", err)
+			s.gateway.Logger.Warn("this gateway can't use the new site config", "revision", d.Revision, "error", err)
 			_, err = s.dir.Reject(d, err.Error())
 			return err
 		}
@@ -318,7 +321,7 @@ func (s *Settings) prepare(ctx context.Context, site *configdata.Site, d *config
 	if err != nil {
 		return err
 	}
-	s.gateway.Logger.Info("new settings of the site are on trial", "revision", d.Revision, "restart", needsRestart, "timeout", d.Trial.String())
+	s.gateway.Logger.Info("rolling out a new site config", "revision", d.Revision, "restart", needsRestart, "timeout", d.Trial.String())
 	s.began, s.settle = time.Now(), 0
 	return s.apply(needsRestart)
 }
@@ -326,7 +329,7 @@ func (s *Settings) prepare(ctx context.Context, site *configdata.Site, d *config
 // report writes this gateway's report to the table, if it has changed.
 func (s *Settings) report(ctx context.Context, r configdata.Report) error {
 	if !s.table.Exists() {
-		return nil // no operator has ever used the site's settings
+		return nil // no operator has ever used the site config
 	}
 	value, err := json.Marshal(r)
 	if err != nil {
@@ -344,8 +347,8 @@ func (s *Settings) report(ctx context.Context, r configdata.Report) error {
 	return nil
 }
 
-// alterStreams gives the site the settings of streams that were confirmed. The leader of the table does it for all. The
-// others remember the streams for a while, since one of them may become the leader.
+// alterStreams applies newly committed stream configs to the site's metadata. Only the table's leader does
+// so, but the other gateways remember the streams for a while in case one of them becomes the leader.
 func (s *Settings) alterStreams(ctx context.Context) {
 	if len(s.altered) == 0 {
 		return
@@ -359,7 +362,7 @@ func (s *Settings) alterStreams(ctx context.Context) {
 	}
 	changed, err := s.gateway.Site.ApplyStreams(ctx, s.altered)
 	if err != nil {
-		s.gateway.Logger.Warn("the site does not have the new settings of its streams yet", "error", err)
+		s.gateway.Logger.Warn("the site has not applied the new stream config yet", "error", err)
 		if errors.Is(err, metadata.ErrNotAllowed) {
 			s.altered = nil
 		}
@@ -367,12 +370,12 @@ func (s *Settings) alterStreams(ctx context.Context) {
 	}
 	s.altered = nil
 	if len(changed) > 0 {
-		s.gateway.Logger.Info("the site has the new settings of its streams", "streams", changed)
+		s.gateway.Logger.Info("the site has applied the new stream config", "streams", changed)
 	}
 }
 
-// IsChanging reports whether the settings of the site's streams may still differ from those of this gateway: during a trial,
-// and until alterStreams has changed them. s may be nil.
+// IsChanging reports whether the site's stream configs may still differ from this gateway's, which is the
+// case during a rollout and until alterStreams has applied them. s may be nil.
 func (s *Settings) IsChanging() bool {
 	return s != nil && (s.dir.State().Trial != nil || s.altering.Load())
 }
@@ -383,9 +386,9 @@ func (s *Settings) check(d *configdata.Document) error {
 	if err != nil {
 		return err
 	}
-	// The trial would not find a misspelt topic: the site creates it, and reads it.
+	// The health check would not catch a misspelled topic, because the site would create it and read from it.
 	if site := next.Gateway.Site; d.Derived != nil && !d.Confirmed && next.Downlink.TopicOf(site) != s.gateway.Config.Downlink.TopicOf(site) {
-		return errors.New("downlink.topic can't be changed through the centre: a mistake would cut the site off")
+		return errors.New("downlink.topic can't be changed via the upstream: a mistake would cut the site off")
 	}
 	for name, keys := range siteconfig.Streams(d) {
 		was := s.gateway.Stream(name)
@@ -400,7 +403,7 @@ func (s *Settings) check(d *configdata.Document) error {
 		c, _ := next.Stream(name)
 		if _, isOwn := s.gateway.Config.Stream(name); !isOwn {
 			if missing := missingKeys(keys, was, c); missing != "" {
-				return fmt.Errorf("a Kafka client has made the stream %s with settings that the change would reset: to keep them, also set %s", name, missing)
+				return fmt.Errorf("a Kafka client created the stream %s with options that the change would reset: to keep them, also set %s", name, missing)
 			}
 		}
 		if s.gateway.Site == nil {
@@ -414,9 +417,9 @@ func (s *Settings) check(d *configdata.Document) error {
 	return nil
 }
 
-// missingKeys returns the settings of a stream that a change would reset to their defaults, as arguments for
-// `cistern config set`. keys are those that the change sets. The stream is not in the configuration, so a Kafka client has made
-// it, and can have chosen only these settings.
+// missingKeys returns the stream options that a change would reset to their defaults, formatted as arguments
+// for `cistern config set`. The first argument holds the options that the change sets. The stream is not in
+// the configuration, so it was created by a Kafka client, which can only choose the options listed here.
 func missingKeys(keys map[string]any, was, next metadata.StreamConfig) string {
 	var missing []string
 	for _, x := range []struct {
@@ -435,7 +438,8 @@ func missingKeys(keys map[string]any, was, next metadata.StreamConfig) string {
 	return strings.Join(missing, " ")
 }
 
-// Describe returns the settings for the status; nil: no settings. s may be nil.
+// Describe returns the state of the site config for the status document, or nil if there is none. s may be
+// nil.
 func (s *Settings) Describe() *api.SettingsState {
 	if s == nil {
 		return nil
@@ -457,7 +461,7 @@ func (s *Settings) Describe() *api.SettingsState {
 	return out
 }
 
-// HandleOrders lets a server carry out the orders for settings.
+// HandleOrders registers the handlers for site config requests with server.
 func (s *Settings) HandleOrders(server *admin.Server) {
 	server.Layers = s.dir.Layers
 	api.GetSettings.Handle(server, s.get)
@@ -468,9 +472,9 @@ func (s *Settings) HandleOrders(server *admin.Server) {
 	api.CancelSettings.Handle(server, s.cancel)
 }
 
-var errNotInTouch = errors.New("this gateway is not in touch with its site yet")
+var errNotInTouch = errors.New("this gateway is not connected to its site yet")
 
-// get carries out status.GetSettings.
+// get handles api.GetSettings.
 func (s *Settings) get(context.Context) (*configdata.Site, error) {
 	site, ok := s.site()
 	if !ok {
@@ -485,7 +489,7 @@ func (s *Settings) get(context.Context) (*configdata.Site, error) {
 	return site, nil
 }
 
-// validate carries out status.ValidateSettings.
+// validate handles api.ValidateSettings.
 func (s *Settings) validate(_ context.Context, d configdata.Document) (configdata.Errors, error) {
 	s.complete(&d)
 	err := d.Validate()
@@ -501,12 +505,12 @@ func (s *Settings) validate(_ context.Context, d configdata.Document) (configdat
 	return nil, err
 }
 
-// complete adds the contents of files that a request has left out.
+// complete fills in the file contents that a request omitted.
 func (s *Settings) complete(d *configdata.Document) {
 	d.Complete(s.document(keyProposed), s.document(keyConfirmed), s.dir.State().Current)
 }
 
-// propose carries out status.ProposeSettings.
+// propose handles api.ProposeSettings.
 func (s *Settings) propose(ctx context.Context, d *configdata.Document, force bool) error {
 	s.proposing.Lock()
 	defer s.proposing.Unlock()
@@ -519,7 +523,7 @@ func (s *Settings) propose(ctx context.Context, d *configdata.Document, force bo
 		return fmt.Errorf("%w: the next revision is %d, not %d", errOtherSettings, next, d.Revision)
 	}
 	if p := site.Pending(); p != nil && s.isOnTrial(site, p) {
-		return fmt.Errorf("revision %d is on trial: wait for its end, or cancel it with `cistern config cancel`", p.Revision)
+		return fmt.Errorf("revision %d is being rolled out: wait for it to finish, or cancel it with `cistern config cancel`", p.Revision)
 	}
 	d.Confirmed = false
 	if err := s.accept(d); err != nil {
@@ -540,7 +544,8 @@ func (s *Settings) propose(ctx context.Context, d *configdata.Document, force bo
 	return s.put(ctx, keyProposed, d)
 }
 
-// isOnTrial reports whether a gateway runs a document that is not confirmed. The report of a gateway that is off may be old.
+// isOnTrial reports whether a live gateway is running the uncommitted document d. Reports from offline
+// gateways may be stale.
 func (s *Settings) isOnTrial(site *configdata.Site, d *configdata.Document) bool {
 	return slices.ContainsFunc(site.Alive, func(name string) bool {
 		r := site.Reports[name]
@@ -548,12 +553,12 @@ func (s *Settings) isOnTrial(site *configdata.Site, d *configdata.Document) bool
 	})
 }
 
-// accept completes a document, and returns an error unless it is whole and signed.
+// accept fills in omitted file contents and returns an error unless d is then complete and signed.
 func (s *Settings) accept(d *configdata.Document) error {
 	s.complete(d)
 	err := errors.Join(d.Validate(), s.verify(d))
 	if errors.Is(err, operator.ErrSignature) {
-		return fmt.Errorf("the settings are %w: name the file of an operator's key with --operator-key", err)
+		return fmt.Errorf("the site config is %w: pass an operator's key file with --operator-key", err)
 	}
 	return err
 }
@@ -570,15 +575,15 @@ func (s *Settings) put(ctx context.Context, key string, d *configdata.Document) 
 	if err := s.putOrder(ctx, key, value); err != nil {
 		return err
 	}
-	// Another gateway may have taken an order for the same revision. The table keeps the first one. If this gateway has an
-	// older document, its replica of the table is behind.
+	// Another gateway may have accepted a request for the same revision, in which case the table keeps the
+	// first one. An older document here only means that this gateway's replica of the table is behind.
 	if has := s.document(key); has != nil && (has.Revision > d.Revision || has.Revision == d.Revision && !has.HasSameSettings(d)) {
 		return errOtherSettings
 	}
 	return nil
 }
 
-// putOrder writes an operator's change to the table. Without a majority of the site it fails at once.
+// putOrder writes an operator's change to the table. It fails immediately if the site has no majority.
 func (s *Settings) putOrder(ctx context.Context, key string, value []byte) error {
 	if s.gateway.Site != nil {
 		if err := s.gateway.Site.CheckMajority(); err != nil {
@@ -588,19 +593,19 @@ func (s *Settings) putOrder(ctx context.Context, key string, value []byte) error
 	return s.table.Put(ctx, key, value)
 }
 
-var errOtherSettings = errors.New("another operator has changed the settings meanwhile")
+var errOtherSettings = errors.New("another operator has changed the site config in the meantime")
 
-// confirm carries out status.ConfirmSettings.
+// confirm handles api.ConfirmSettings.
 func (s *Settings) confirm(ctx context.Context, d *configdata.Document) error {
 	if site, ok := s.site(); ok && site.Pending() != nil && site.Pending().HasSameSettings(d) {
 		if obstacle := s.obstacle(ctx, site, site.Pending()); obstacle != "" {
-			return fmt.Errorf("revision %d can't be confirmed: %s", d.Revision, obstacle)
+			return fmt.Errorf("revision %d can't be committed: %s", d.Revision, obstacle)
 		}
 	}
 	return s.commit(ctx, d)
 }
 
-// commit makes the proposed document the confirmed one.
+// commit makes the proposed document the committed one.
 func (s *Settings) commit(ctx context.Context, d *configdata.Document) error {
 	s.proposing.Lock()
 	defer s.proposing.Unlock()
@@ -609,19 +614,19 @@ func (s *Settings) commit(ctx context.Context, d *configdata.Document) error {
 		return err
 	}
 	if site.Proposed == nil || site.Proposed.Revision != d.Revision || site.Canceled.Revision == d.Revision {
-		return fmt.Errorf("revision %d is not on trial", d.Revision)
+		return fmt.Errorf("revision %d is not being rolled out", d.Revision)
 	}
 	if !site.Proposed.HasSameSettings(d) {
 		return errOtherSettings
 	}
 	if missing := site.Missing(d.Revision); len(missing) > 0 {
-		return fmt.Errorf("revision %d can't be confirmed: %s does not run it", d.Revision, strings.Join(missing, ", "))
+		return fmt.Errorf("revision %d can't be committed: %s does not run it", d.Revision, strings.Join(missing, ", "))
 	}
 	d.Confirmed = true
 	return s.put(ctx, keyConfirmed, d)
 }
 
-// cancel carries out status.CancelSettings.
+// cancel handles api.CancelSettings.
 func (s *Settings) cancel(ctx context.Context, c configdata.Cancellation) error {
 	s.proposing.Lock()
 	defer s.proposing.Unlock()
@@ -630,7 +635,7 @@ func (s *Settings) cancel(ctx context.Context, c configdata.Cancellation) error 
 		return err
 	}
 	if site.Proposed == nil || site.Proposed.Revision != c.Revision || site.Committed != nil && site.Committed.Revision >= c.Revision {
-		return fmt.Errorf("revision %d is not on trial", c.Revision)
+		return fmt.Errorf("revision %d is not being rolled out", c.Revision)
 	}
 	value, err := json.Marshal(c)
 	if err != nil {
@@ -639,7 +644,7 @@ func (s *Settings) cancel(ctx context.Context, c configdata.Cancellation) error 
 	return s.putOrder(ctx, keyCanceled, value)
 }
 
-// Revision returns the revision of the confirmed settings, or 0 without any. s may be nil.
+// Revision returns the revision of the committed site config, or 0 if there is none. s may be nil.
 func (s *Settings) Revision() int64 {
 	if s == nil {
 		return 0

@@ -16,7 +16,7 @@ import (
 	"cistern/segstore/table/tabletest"
 )
 
-// siteOfOne is a site whose only member is the gateway of the test.
+// siteOfOne is a site whose only member is the gateway under test.
 type siteOfOne struct{ Site }
 
 func (siteOfOne) ID() string              { return "a site" }
@@ -24,8 +24,8 @@ func (siteOfOne) Alive() []string         { return nil }
 func (siteOfOne) Agreed() *metadata.Image { return metadata.NewImage() }
 func (siteOfOne) CheckMajority() error    { return nil }
 
-// TestOnlyOperatorsChangeSettings: a thief has the site's key, so its gateway can write to all tables. The others ignore
-// settings without an operator's signature, and older ones of an operator.
+// A stolen gateway has the site key and can write to all tables. The other gateways ignore a site config that
+// no operator signed, as well as an operator's older revisions.
 func TestOnlyOperatorsChangeSettings(t *testing.T) {
 	t.Parallel()
 	key, err := operator.Generate("anna")
@@ -69,10 +69,10 @@ func TestOnlyOperatorsChangeSettings(t *testing.T) {
 	}
 
 	if err := s.propose(await.Context(t), document(1, false, "log.level = 'warn'", false), true); !errors.Is(err, operator.ErrSignature) || !strings.Contains(err.Error(), "--operator-key") {
-		t.Errorf("an order without a signature: got %v, want ErrSignature with its cure", err)
+		t.Errorf("a request without a signature: got %v, want ErrSignature with a hint", err)
 	}
 	put(keyConfirmed, document(9, true, "log.level = 'warn'", false))
-	stolen := document(9, false, "log.level = 'warn'", true) // signed for a trial, and never confirmed
+	stolen := document(9, false, "log.level = 'warn'", true) // signed for a rollout but never committed
 	stolen.Confirmed = true
 	put(keyConfirmed, stolen)
 	elsewhere := document(9, true, "log.level = 'warn'", true)
@@ -80,7 +80,7 @@ func TestOnlyOperatorsChangeSettings(t *testing.T) {
 	elsewhere.Sign(key)
 	put(keyConfirmed, elsewhere)
 	if got := confirmed(); got != 0 {
-		t.Errorf("settings without a valid signature: got revision %d, want none", got)
+		t.Errorf("a site config without a valid signature: got revision %d, want none", got)
 	}
 	put(keyConfirmed, document(2, true, "", true))
 	put(keyConfirmed, document(1, true, "log.level = 'warn'", true))
@@ -89,10 +89,10 @@ func TestOnlyOperatorsChangeSettings(t *testing.T) {
 		t.Errorf("after an old document and one without signature: got revision %d, want 2", got)
 	}
 
-	// Two operators have got revision 3 for their changes, from different gateways.
+	// Two operators got revision 3 for their changes from different gateways.
 	put(keyProposed, document(3, false, "log.level = 'warn'", true))
 	if err := s.confirm(await.Context(t), document(3, true, "log.level = 'error'", true)); !errors.Is(err, errOtherSettings) {
-		t.Errorf("confirmation of settings that were not on trial: got %v", err)
+		t.Errorf("committing a site config that was not rolled out: got %v", err)
 	}
 	if err := s.put(await.Context(t), keyConfirmed, document(2, true, "log.level = 'warn'", true)); !errors.Is(err, errOtherSettings) {
 		t.Errorf("second document with the same revision: got %v", err)
@@ -107,7 +107,7 @@ func TestOnlyOperatorsChangeSettings(t *testing.T) {
 	}
 }
 
-// A change of a stream that a Kafka client has made keeps the settings that the client has chosen.
+// Changing a stream that a Kafka client created must keep the options that the client chose.
 func TestMissingKeys(t *testing.T) {
 	usual := metadata.DefaultStreamConfig("history")
 	was := usual

@@ -1,5 +1,6 @@
-// Package rollout decides whether a gateway works with a change: new settings of its site ([Settings]), or a new version
-// ([Updates]). Both use one [HealthCheck]. A change that does not pass it within its time limit is rolled back.
+// Package rollout decides whether a gateway is healthy after a change, which is either a new site config
+// ([Settings]) or a new version ([Updates]). Both use the same [HealthCheck]. A change that does not pass it
+// in time is rolled back.
 package rollout
 
 import (
@@ -17,22 +18,22 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Gateway is a gateway, as far as a trial concerns it.
+// Gateway is the part of a gateway that a rollout needs.
 type Gateway struct {
 	Config    *config.Config
 	Health    *warn.Health
-	Site      Site                                    // nil for a gateway on its own
+	Site      Site                                    // nil for a standalone gateway
 	Stream    func(name string) metadata.StreamConfig // the configuration in effect; zero if there is no such stream
-	Listening func() bool                             // for devices
+	Listening func() bool                             // whether it accepts device connections
 	Logger    *slog.Logger
 
 	Now          func() (now time.Time, known bool)
-	Documents    func(context.Context) []*api.Document   // the status of this gateway, and of the others that answer in time
+	Documents    func(context.Context) []*api.Document   // the status of this gateway and of the others that respond in time
 	RecentTopics func(context.Context) map[string]string // see tail.Source.RecentTopics
 	Audit        func(audit.Record)                      // adds a record to the audit log
 }
 
-// Site is the site of a gateway. site.Site implements it, and has the documentation.
+// Site is a gateway's site. See site.Site, which implements it, for the documentation of its methods.
 type Site interface {
 	ID() string
 	Alive() []string
@@ -43,7 +44,7 @@ type Site interface {
 	ApplyStreams(ctx context.Context, names []string) (changed []string, err error)
 }
 
-// state is the state of a gateway during a trial.
+// state is a gateway's state during a rollout.
 type state struct {
 	listening   bool // for devices
 	hasSite     bool
@@ -54,19 +55,20 @@ type state struct {
 	mayBeBehind bool // replicas need not be in sync
 }
 
-// trialWarnings are the warnings that fail a trial. A full card does not, since the update may fix that.
+// trialWarnings are the warnings that fail a rollout. A full disk does not, since the upgrade may be the fix
+// for it.
 var trialWarnings = []api.Code{api.StoreFailed}
 
 func (g *Gateway) state() *state {
 	t := &state{listening: g.Listening(), active: g.Health.Active()}
 	if s := g.Site; s != nil {
-		t.hasSite, t.site = true, s.Agreed() // in the metadata of its last stop this gateway is still in sync
+		t.hasSite, t.site = true, s.Agreed() // the metadata from its last shutdown would still show this gateway as in sync
 		t.node, t.incarnation = s.Registration()
 	}
 	return t
 }
 
-// missing returns the reasons why the change can't be accepted yet.
+// missing returns the reasons the change cannot be committed yet.
 func (s *state) missing() (missing []string) {
 	if !s.listening {
 		missing = append(missing, "it does not listen for devices yet")
@@ -96,8 +98,8 @@ func (s *state) missingOfSite() []string {
 	return nil
 }
 
-// behind returns the partitions that are not in sync here. It leaves out replicas that are being added or
-// removed, and partitions without a leader: the old version would not have these in sync either.
+// behind returns the partitions whose replica here is out of sync. It skips replicas that are being added or
+// removed and partitions without a leader, since those would not be in sync under the old version either.
 func (s *state) behind() (names []string) {
 	for stream, st := range s.site.Streams {
 		for i := range st.Partitions {
@@ -112,7 +114,7 @@ func (s *state) behind() (names []string) {
 	return names
 }
 
-// someOf lists the first names, and the number of the others.
+// someOf lists the first few names and counts the rest.
 func someOf(names []string) string {
 	const most = 5
 	if len(names) <= most {

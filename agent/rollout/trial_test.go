@@ -8,7 +8,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// goodTrial returns the trial of node 1 in a site of three. Nothing is missing.
+// goodTrial returns the state of a healthy node 1 in a three-node site.
 func goodTrial() *state {
 	site := metadata.NewImage()
 	for n := metadata.NodeID(1); n <= 3; n++ {
@@ -25,7 +25,7 @@ func TestMissingOnTrial(t *testing.T) {
 	partition := func(t *state, n int) *metadata.PartitionState { return &t.site.Streams["mqtt"].Partitions[n] }
 	for name, test := range map[string]struct {
 		change func(*state)
-		want   string // part of the missing things; "" if there are none
+		want   string // substring of the missing conditions; "" if there are none
 	}{
 		"good":                           {func(*state) {}, ""},
 		"without a site":                 {func(t *state) { t.hasSite, t.site, t.node, t.incarnation = false, nil, 0, 0 }, ""},
@@ -50,10 +50,10 @@ func TestMissingOnTrial(t *testing.T) {
 			partition(t, 1).ISR, partition(t, 1).Leader = []metadata.NodeID{3}, metadata.NoNode
 		}, ""},
 		"another gateway is behind": {func(t *state) { partition(t, 1).ISR = []metadata.NodeID{1, 2} }, ""},
-		"flash failed": {func(t *state) {
+		"disk failed": {func(t *state) {
 			t.active = []api.ActiveWarning{{Warning: api.Warning{Code: api.StoreFailed}}}
 		}, "STORE_FAILED"},
-		"flash full": {func(t *state) {
+		"disk full": {func(t *state) {
 			t.active = []api.ActiveWarning{{Warning: api.Warning{Code: api.DiskFull}}}
 		}, ""},
 	} {
@@ -73,6 +73,6 @@ func TestMissingListsFirstPartitions(t *testing.T) {
 		st.Partitions = append(st.Partitions, metadata.PartitionState{Replicas: []metadata.NodeID{1, 2}, Leader: 2})
 	}
 	if got := tr.missing(); len(got) != 1 || !strings.Contains(got[0], "and 15 more") {
-		t.Errorf("got %q, want one text that ends with the number of the others", got)
+		t.Errorf("got %q, want one string that ends with a count of the rest", got)
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"cistern/gossip/base/atomicfile"
 )
 
-// Updates carries out the orders for updates.
+// Updates handles admin requests for upgrades.
 type Updates struct {
 	upgrade.System
 	gateway Gateway
@@ -26,7 +26,7 @@ type Updates struct {
 	health *HealthCheck // nil before the first check
 }
 
-// NewUpdates returns nil unless this process is the service of the Debian package.
+// NewUpdates returns nil unless this process runs as the Debian package's service.
 func NewUpdates(g Gateway) *Updates {
 	system := upgrade.System(os.Getenv(upgrade.RootEnv))
 	if system == "" {
@@ -35,7 +35,7 @@ func NewUpdates(g Gateway) *Updates {
 	return &Updates{System: system, gateway: g, atStart: system.Last().ID}
 }
 
-// HandleOrders lets a server carry out the orders for updates.
+// HandleOrders registers the handlers for upgrade requests with server.
 func (u *Updates) HandleOrders(server *admin.Server) {
 	server.ReceiveUpdate = u.Receive
 	api.GetUpdateState.Handle(server, u.State)
@@ -43,10 +43,10 @@ func (u *Updates) HandleOrders(server *admin.Server) {
 	api.InstallUpdate.Handle(server, u.install)
 }
 
-// baselineFile is in the data directory, and has an upgradeBaseline. The new version reads it.
+// baselineFile is the file in the data directory that passes an upgradeBaseline to the new version.
 const baselineFile = "upgrade-baseline.json"
 
-// upgradeBaseline is what flowed before the upgrade to a version.
+// upgradeBaseline is the traffic observed before the upgrade to Version.
 type upgradeBaseline struct {
 	Version string   `json:"version"`
 	Flow    api.Flow `json:"flow"`
@@ -56,7 +56,7 @@ func (u *Updates) baselinePath() string {
 	return filepath.Join(u.gateway.Config.Gateway.Data, baselineFile)
 }
 
-// install carries out status.InstallUpdate.
+// install handles api.InstallUpdate.
 func (u *Updates) install(ctx context.Context, o api.InstallOrder) error {
 	if o.Before == nil {
 		o.Before = new(u.gateway.Observe(ctx))
@@ -68,7 +68,7 @@ func (u *Updates) install(ctx context.Context, o api.InstallOrder) error {
 	return u.Install(ctx, o.Version)
 }
 
-// missingFlow returns the result of the health check for the version on trial.
+// missingFlow returns the result of the health check for the version being rolled out.
 func (u *Updates) missingFlow(ctx context.Context, version string) string {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -82,9 +82,9 @@ func (u *Updates) missingFlow(ctx context.Context, version string) string {
 	return u.health.Missing(time.Now(), u.gateway.Documents(ctx), u.gateway.Config.Uplink.Linger)
 }
 
-// State carries out status.GetUpdateState.
+// State handles api.GetUpdateState.
 func (u *Updates) State(ctx context.Context) (*api.UpdateState, error) {
-	last := u.Last() // first: the installer writes a result after it has changed the package
+	last := u.Last() // read first, because the installer writes its result after changing the package
 	installed, err := u.Installed(ctx)
 	s := &api.UpdateState{Package: installed, Gateway: u.gateway.Config.Gateway.Name, Last: last, Missing: u.gateway.state().missing()}
 	switch {

@@ -12,10 +12,10 @@ import (
 	"cistern/segstore/replica"
 )
 
-// IsAlone reports whether this is a site of one: the gateway has no [site] in its configuration.
+// IsAlone reports whether this is a standalone gateway, that is, one without a [site] section in its config.
 func (s *Site) IsAlone() bool { return s.raft == nil }
 
-// openAlone opens a site of one, which leads its partitions at once.
+// openAlone opens a standalone gateway, which leads its partitions immediately.
 func (s *Site) openAlone() error {
 	if err := s.cfg.PrepareAlone(); err != nil {
 		return err
@@ -34,7 +34,8 @@ func (s *Site) openAlone() error {
 	return nil
 }
 
-// runAlone tries again to open the replicas that could not be read at the start, and waits until ctx ends.
+// runAlone retries opening any replicas that could not be read at startup, and then waits until ctx is
+// canceled.
 func (s *Site) runAlone(ctx context.Context) error {
 	for s.replicaError.Load() != "" && retry.Sleep(ctx, checkInterval) == nil {
 		s.applyToReplicas(s.Quorum.Image())

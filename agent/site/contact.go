@@ -8,14 +8,15 @@ import (
 	"cistern/gossip"
 )
 
-// contact has the times at which this gateway was in touch with its site.
+// contact tracks when this gateway was connected to its site.
 type contact struct {
 	mu      sync.Mutex
 	notedAt time.Time
-	awayAt  time.Time // the last time at which it was not
+	awayAt  time.Time // when it was last disconnected
 }
 
-// note is called in each checkInterval. After a longer pause the process has hung.
+// note records whether the gateway is connected. It is called every checkInterval, so a longer gap means that
+// the process hung, which counts as being disconnected.
 func (c *contact) note(now time.Time, isInTouch bool) {
 	isAway := !isInTouch || c.wasAway(now)
 	c.mu.Lock()
@@ -32,7 +33,8 @@ func (c *contact) wasAway(since time.Time) bool {
 	return c.awayAt.After(since) || time.Since(c.notedAt) > 2*checkInterval
 }
 
-// seesMajority reports whether gossip reaches most gateways of the site. It notices a cut earlier than raft.
+// seesMajority reports whether gossip reaches a majority of the site's gateways. Gossip detects a network
+// partition earlier than Raft.
 func (s *Site) seesMajority() bool {
 	alive := slices.DeleteFunc(s.Gossip.Members(), func(m gossip.Member) bool { return m.State != gossip.Alive })
 	return 2*len(alive) > len(s.Image().Members)
@@ -41,7 +43,7 @@ func (s *Site) seesMajority() bool {
 // WasDisconnected implements mqtt.Config.WasDisconnected.
 func (s *Site) WasDisconnected(since time.Time) bool { return s.contact.wasAway(since) }
 
-// Alive returns the names of the gateways that gossip calls alive or suspect, with this one.
+// Alive returns the names of the gateways that gossip considers alive or suspect, including this one.
 func (s *Site) Alive() (names []string) {
 	if s.IsAlone() {
 		return []string{s.name}

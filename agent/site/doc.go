@@ -1,11 +1,12 @@
-// Package site makes a gateway a member of its site, and knows whose logs it has.
+// Package site makes a gateway a member of its site, and tracks which site its logs belong to.
 //
-// [Open] makes port, gossip, quorum, replicas and forwarder (site.go). While they run,
-// the [Site] registers the gateway, and applies each change of the metadata to its replicas (duties.go). It reports
-// faults of peers, links and the card to the others (peers.go, links.go). It also carries out the orders of operators
-// (orders.go), and describes the site for the status (status.go).
+// [Open] creates the site port, gossip, quorum, replicas and forwarder (site.go). While they run, the [Site]
+// registers the gateway and applies each metadata change to its replicas (duties.go). It reports peer, link
+// and disk failures to the other gateways (peers.go, links.go). It also executes admin requests
+// (requests.go), and describes the site for the status (status.go).
 //
-// A gateway without [site] is a site of one (alone.go). It has the same replicas and forwarder, and no port, gossip or raft.
+// A gateway without a [site] section is standalone (standalone.go). It has the same replicas and forwarder,
+// but no site port, gossip or Raft.
 //
-// A [Dir] sets the logs of a former site aside. It also serves a gateway that is stopped.
+// A [Dir] orphans the logs of a previous site. It can also be used while the gateway is stopped.
 package site

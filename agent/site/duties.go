@@ -16,11 +16,11 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// checkInterval is the interval for checks of the site when its metadata does not change.
+// checkInterval is how often the site is checked while its metadata does not change.
 const checkInterval = time.Second
 
-// run registers this gateway with its site, applies each change of the metadata to the replicas, makes missing streams,
-// and publishes the gateway's state by gossip.
+// run registers this gateway with its site, applies each metadata change to the replicas, creates missing
+// streams, and publishes the gateway's state through gossip.
 func (s *Site) run(ctx context.Context) error {
 	changed, cancel := s.Quorum.Watch()
 	defer cancel()
@@ -34,7 +34,7 @@ func (s *Site) run(ctx context.Context) error {
 	defer tick.Stop()
 	before := metadata.NewImage()
 	for {
-		if s.raft.Removed() { // while this gateway was not in touch
+		if s.raft.Removed() { // removed while this gateway was disconnected
 			s.noteRemoved()
 		}
 		if image := s.Quorum.Image(); image.Site != "" {
@@ -58,10 +58,10 @@ func (s *Site) run(ctx context.Context) error {
 	}
 }
 
-// apply passes a change of the site's metadata on to the parts of this gateway.
+// apply passes a metadata change on to this gateway's components.
 func (s *Site) apply(before, image *metadata.Image) {
 	s.applyToReplicas(image)
-	s.dropFenced(before, image) // after Apply, so that requests which it ends are retried at the new leader
+	s.dropFenced(before, image) // after Apply, so that the aborted requests are retried on the new leader
 	s.cfg.OnChange(before, image)
 	was, known := before.Member(s.name)
 	if now, _ := image.Member(s.name); known && !was.Evacuated && now.Evacuated {
@@ -72,14 +72,16 @@ func (s *Site) apply(before, image *metadata.Image) {
 	}
 }
 
-// saveCursors saves the drain cursors that have changed since before. They are taken from the metadata that the replicas have applied.
+// saveCursors saves the drain cursors that have changed since before. It reads them from the metadata that
+// the replicas have applied.
 func (s *Site) saveCursors(before *metadata.Image) {
 	s.savingCursors.Lock()
 	defer s.savingCursors.Unlock()
 	s.cfg.saveCursors(before, s.Replicas.Image())
 }
 
-// applyToReplicas applies the metadata to the replicas. It notes the error for one that can't be stored here, and logs it once.
+// applyToReplicas applies the metadata to the replicas. If a replica can't be stored locally, it records the
+// error and logs it once.
 func (s *Site) applyToReplicas(image *metadata.Image) {
 	err := s.Replicas.Apply(image)
 	reason := ""
@@ -91,10 +93,12 @@ func (s *Site) applyToReplicas(image *metadata.Image) {
 	}
 }
 
-// ReplicaError returns why a replica can't be stored or opened here, or "" if all can.
+// ReplicaError returns the reason that a replica can't be stored or opened locally, or "" if there is no such
+// replica.
 func (s *Site) ReplicaError() string { return s.replicaError.Load().(string) }
 
-// dropFenced ends requests to and from gateways that were just fenced. Otherwise they would wait for a timeout.
+// dropFenced aborts requests to and from gateways that were just fenced, which would otherwise have to time
+// out.
 func (s *Site) dropFenced(before, image *metadata.Image) {
 	for id, was := range before.Members {
 		if m, ok := image.Members[id]; !was.Fenced && (!ok || m.Fenced) || ok && m.Incarnation != was.Incarnation {
@@ -106,12 +110,12 @@ func (s *Site) dropFenced(before, image *metadata.Image) {
 	}
 }
 
-// storeIdentity returns the store ID and incarnation for the registration of this process. ready is false while the
-// journal is latched.
+// storeIdentity returns the store ID and incarnation with which this process registers. ready is false while
+// the journal is in the failed state.
 //
-// The incarnation grows with each start, and with each repair of a latched journal: after both, other gateways may have
-// records that this one lacks. A part of it is random, since a card that was restored from an older image repeats the
-// number of starts.
+// The incarnation increases with each start and each recovery of a failed journal, because after either,
+// other gateways may have records that this one lacks. It has a random component, because a disk that was
+// restored from an older image repeats its start count.
 func (s *Site) storeIdentity() (r registration, ready bool) {
 	stats := s.store.Stats()
 	r.storeID = s.cfg.storeName(&s.owner)
@@ -119,17 +123,19 @@ func (s *Site) storeIdentity() (r registration, ready bool) {
 	return r, !stats.Failed
 }
 
-// skipIncarnations raises the store incarnation above the last one in the site's metadata, if this card was restored from
-// an older image. If the member is not fenced, another gateway runs from a copy of this card, and nothing changes.
+// skipIncarnations raises the store incarnation above the last one in the site's metadata if this disk was
+// restored from an older image. If the member is not fenced, another gateway is running from a copy of this
+// disk, and nothing is changed.
 func (s *Site) skipIncarnations() {
 	want, _ := s.storeIdentity()
 	if m, ok := s.Quorum.Image().Member(s.name); ok && m.Fenced && m.StoreID == want.storeID && m.StoreIncarnation >= want.storeIncarnation {
-		s.log.Warn("this card was restored from an older image: the other gateways send the records that it lacks")
+		s.log.Warn("this disk was restored from an older image: the other gateways send the records that it lacks")
 		s.skipped.Add(m.StoreIncarnation - want.storeIncarnation + 1)
 	}
 }
 
-// mustAnnounce reports whether this gateway has to register or to make streams, and there is a raft leader for that.
+// mustAnnounce reports whether this gateway has to register or create streams, and there is a Raft leader to
+// accept the change.
 func (s *Site) mustAnnounce(image *metadata.Image) bool {
 	if leader, _ := s.Quorum.Leader(); leader == "" {
 		return false
@@ -137,14 +143,15 @@ func (s *Site) mustAnnounce(image *metadata.Image) bool {
 	return s.mustRegister() || len(s.newStreams(image)) > 0
 }
 
-// mustRegister reports whether this gateway has to register, for the first time or again. It also notes whether the site
-// has removed the gateway.
+// mustRegister reports whether this gateway has to register, for the first time or again. It also detects
+// that the site has removed the gateway.
 func (s *Site) mustRegister() bool {
 	want, ready := s.storeIdentity()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r := s.registered
-	// The image is read with mu held, since run and registrar both call this. An older image would look like a removal.
+	// Read the image with mu held, because both run and registrar call this, and a stale image would look
+	// like a removal.
 	m, isMember := s.Quorum.Image().Members[r.node]
 	switch {
 	case isMember:
@@ -155,12 +162,12 @@ func (s *Site) mustRegister() bool {
 		return false
 	}
 	changed := r.storeID != want.storeID || r.storeIncarnation != want.storeIncarnation
-	fenced := isMember && m.Incarnation >= r.incarnation && m.Fenced // another card of this gateway may have registered later
+	fenced := isMember && m.Incarnation >= r.incarnation && m.Fenced // another disk of this gateway may have registered later
 	isResponseLost := isMember && m.Incarnation > r.incarnation && m.StoreID == want.storeID && m.StoreIncarnation == want.storeIncarnation
 	return ready && (changed || fenced || isResponseLost)
 }
 
-// noteRemoved notes that the site has removed this gateway.
+// noteRemoved records that the site has removed this gateway.
 func (s *Site) noteRemoved() {
 	isNew, err := s.removal.remove(s.ID(), s.raft.RemovedCleanly())
 	if err != nil {
@@ -171,7 +178,7 @@ func (s *Site) noteRemoved() {
 	}
 }
 
-// registrar calls announce for each signal on wake, until ctx ends.
+// registrar calls announce for each signal on wake, until ctx is canceled.
 func (s *Site) registrar(ctx context.Context, wake <-chan struct{}) {
 	lastError := ""
 	for {
@@ -194,7 +201,7 @@ func (s *Site) registrar(ctx context.Context, wake <-chan struct{}) {
 	}
 }
 
-// announce registers this gateway if necessary, and makes the streams that the site lacks.
+// announce registers this gateway if necessary, and creates the streams that the site lacks.
 func (s *Site) announce(ctx context.Context) error {
 	if s.mustRegister() {
 		s.awaitLeader(ctx)
@@ -204,14 +211,14 @@ func (s *Site) announce(ctx context.Context) error {
 	}
 	for _, c := range s.newStreams(s.Quorum.Image()) {
 		if _, err := s.Propose(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}}); err != nil && !errors.Is(err, metadata.ErrNotAllowed) {
-			return fmt.Errorf("make stream %q: %w", c.Name, err)
+			return fmt.Errorf("create stream %q: %w", c.Name, err)
 		}
 	}
 	return nil
 }
 
-// awaitLeader waits until gossip sees the raft leader. Before that, the leader does not know that this gateway is alive
-// again, and fences it after each registration.
+// awaitLeader waits until gossip sees the Raft leader. Until then, the leader does not know that this gateway
+// is alive again, and would fence it after each registration.
 func (s *Site) awaitLeader(ctx context.Context) {
 	changed, cancel := s.Gossip.Watch()
 	defer cancel()
@@ -220,7 +227,7 @@ func (s *Site) awaitLeader(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-changed:
-		case <-time.After(checkInterval): // there may be another leader
+		case <-time.After(checkInterval): // the leader may have changed
 		}
 	}
 }
@@ -261,11 +268,11 @@ func (s *Site) register(ctx context.Context) error {
 	s.mu.Unlock()
 	s.log.Info("registered with the site", "incarnation", want.incarnation)
 	err = s.Replicas.Registered(want.node, want.incarnation)
-	s.saveCursors(metadata.NewImage()) // new logs are being filled now; without a cursor their records would get other producer ids
+	s.saveCursors(metadata.NewImage()) // new logs are filling now; without a cursor their records would get different producer IDs
 	return err
 }
 
-// isUnclean returns metadata.Register.Unclean.
+// isUnclean returns the value for metadata.Register.Unclean.
 func (s *Site) isUnclean() bool {
 	return slices.ContainsFunc(s.lost, func(id metadata.PartitionID) bool { return replica.MayHaveLostTail(s.store, id) })
 }
@@ -276,9 +283,10 @@ func (s *Site) isFirstRegistration() bool {
 	return incarnation == 0
 }
 
-// repairLost is called after the registration has reported the partitions whose records flash has lost, and before this
-// gateway follows a leader. The replicas fetch these records from other gateways. If the gateway has registered as
-// unclean and no other replica is in sync or eligible, the partition has no leader until an operator elects one.
+// repairLost has the replicas fetch records that were lost on disk from other gateways. It is called after
+// the registration has reported the affected partitions, and before this gateway follows a leader. If the
+// gateway registered as unclean and no other replica is in sync or eligible, the partition has no leader
+// until an operator elects one.
 func (s *Site) repairLost() error {
 	if len(s.lost) == 0 {
 		return nil
@@ -291,12 +299,13 @@ func (s *Site) repairLost() error {
 	return s.store.ForgetUnclean()
 }
 
-// firstStreamsWait is how long a new site waits for bootstrap_expect gateways before it makes its first streams.
+// firstStreamsWait is how long a new site waits for bootstrap_expect gateways before it creates its first
+// streams.
 const firstStreamsWait = 30 * time.Second
 
-// newStreams returns the streams in the configuration that the site does not have. The first ones wait until the site has
-// bootstrap_expect gateways, so that their replicas are spread evenly. But a gateway may have failed since the site formed,
-// so they don't wait for longer than firstStreamsWait.
+// newStreams returns the configured streams that the site does not have. The first streams are held back
+// until the site has bootstrap_expect gateways, so that their replicas are spread evenly. Because a gateway
+// may have failed since the site formed, they are held back for at most firstStreamsWait.
 func (s *Site) newStreams(image *metadata.Image) (missing []metadata.StreamConfig) {
 	s.mu.Lock()
 	hasWaited := !s.registered.at.IsZero() && time.Since(s.registered.at) > firstStreamsWait
@@ -313,7 +322,8 @@ func (s *Site) newStreams(image *metadata.Image) (missing []metadata.StreamConfi
 	return missing
 }
 
-// configDiffs returns the names of streams that the site has with other settings than this gateway.
+// configDiffs returns the names of the streams whose options in the site's metadata differ from this
+// gateway's.
 func (s *Site) configDiffs() []string {
 	names := []string{}
 	for name, st := range s.Image().Streams {
@@ -321,7 +331,7 @@ func (s *Site) configDiffs() []string {
 			continue
 		}
 		own, ok := s.config.Stream(name)
-		own.FirstTarget, own.CommitBytes = st.Config.FirstTarget, st.Config.CommitBytes // they have no keys
+		own.FirstTarget, own.CommitBytes = st.Config.FirstTarget, st.Config.CommitBytes // these have no config options
 		if !ok {
 			own = s.SettingsHere(st.Config)
 		}
@@ -337,7 +347,7 @@ func (s *Site) configDiffs() []string {
 func (s *Site) gossipUpdate() func(*gossip.Meta) {
 	_, incarnation := s.Registration()
 	drain := s.cfg.Drain()
-	free, _ := vfs.OS.Free(s.config.Gateway.Data) // 0 if it is not known
+	free, _ := vfs.OS.Free(s.config.Gateway.Data) // 0 if unknown
 	free = free >> flashFreeShift << flashFreeShift
 	stats, fails := s.store.Stats(), s.store.WritesFail()
 	flush := int(max(stats.FlushSeconds, s.raft.FlushTime().Seconds()))
@@ -350,5 +360,6 @@ func (s *Site) gossipUpdate() func(*gossip.Meta) {
 	}
 }
 
-// flashFreeShift rounds the free space to 256 MiB. So not every write changes the state in gossip.
+// flashFreeShift rounds the free space down to a multiple of 256 MiB, so that the gossiped state does not
+// change with every write.
 const flashFreeShift = 28

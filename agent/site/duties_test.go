@@ -8,8 +8,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// TestNewStreams: a new site makes its first streams when bootstrap_expect gateways are there, or after firstStreamsWait.
-// Later streams are also made with fewer gateways.
+// A new site creates its first streams once bootstrap_expect gateways have joined, or after firstStreamsWait.
+// Later streams are created even with fewer gateways.
 func TestNewStreams(t *testing.T) {
 	c := config.Default()
 	c.Site.BootstrapExpect = 3

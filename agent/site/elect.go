@@ -11,7 +11,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Elect carries out status.Elect.
+// Elect handles an api.Elect request.
 func (s *Site) Elect(ctx context.Context, o api.ElectOrder) (api.ElectResponse, error) {
 	id := metadata.PartitionID{Stream: o.Stream, Partition: o.Partition}
 	image := s.Quorum.Image()
@@ -54,8 +54,9 @@ func (s *Site) Elect(ctx context.Context, o api.ElectOrder) (api.ElectResponse, 
 	return response, err
 }
 
-// electUnclean elects a leader that may lack acknowledged records. If to is NoNode, that is the most complete replica, or this
-// gateway if no replica is left. With dryRun it only returns what would happen.
+// electUnclean elects a leader that may lack acknowledged records. If to is NoNode, it picks the most
+// complete replica, or this gateway if no replica is left. If dryRun is set, it only reports what would
+// happen.
 func (s *Site) electUnclean(ctx context.Context, id metadata.PartitionID, image *metadata.Image, to metadata.NodeID, dryRun bool) (response api.ElectResponse, err error) {
 	p := image.Partition(id)
 	candidates := unfenced(p.Replicas, image)
@@ -103,7 +104,7 @@ func lastComplete(p *metadata.PartitionState, image *metadata.Image) string {
 	return strings.Join(image.NamesOf(slices.Concat(p.ISR, p.LastISR, p.ELR)), " and ")
 }
 
-// describeEnds returns status.ElectResponse.Reason.
+// describeEnds returns the text for api.ElectResponse.Reason.
 func describeEnds(p *metadata.PartitionState, image *metadata.Image, ends map[metadata.NodeID]metadata.LogEnd, best metadata.NodeID) string {
 	var texts []string
 	for _, n := range p.Replicas {
@@ -121,15 +122,15 @@ func describeEnds(p *metadata.PartitionState, image *metadata.Image, ends map[me
 	return image.NameOf(best) + " has the most complete log: " + strings.Join(texts, ", ")
 }
 
-// addReplica gives another gateway a replica of a partition whose replicas are all lost, so that it can lead. It may still
-// have records from an earlier replica.
+// addReplica assigns a replica to another gateway, so that it can lead a partition whose replicas are all
+// lost. That gateway may still have records from an earlier replica.
 func (s *Site) addReplica(ctx context.Context, id metadata.PartitionID, p *metadata.PartitionState, to metadata.NodeID) (*metadata.PartitionState, error) {
 	replicas := append(slices.Clone(p.Replicas[:min(len(p.Replicas), metadata.MaxReplicas-1)]), to)
 	r, err := s.Order(ctx, metadata.Change{Reassign: &metadata.Reassign{Partition: id, PartitionEpoch: p.PartitionEpoch, Replicas: replicas}})
 	return r.Partition, err
 }
 
-// unfenced returns the gateways that the site does not consider dead.
+// unfenced returns those of the given gateways that the site has not fenced.
 func unfenced(gateways []metadata.NodeID, image *metadata.Image) []metadata.NodeID {
 	return slices.DeleteFunc(slices.Clone(gateways), func(n metadata.NodeID) bool {
 		m, ok := image.Members[n]

@@ -12,9 +12,9 @@ import (
 	"cistern/gossip/vip"
 )
 
-var errNoListener = errors.New(`no MQTT listener is on all addresses of its IP version: write address = ":1883" in [[mqtt.listener]]`)
+var errNoListener = errors.New(`no MQTT listener is on all addresses of its IP version: set address = ":1883" in [[mqtt.listener]]`)
 
-// VIPWarnings returns the faults of virtual_ip in [site] that a configuration has on this machine.
+// VIPWarnings returns the problems that the virtual_ip option in [site] would have on this host.
 func VIPWarnings(c *config.Config) (warnings []string) {
 	prefix := c.Site.VIP()
 	if !prefix.IsValid() {
@@ -25,10 +25,10 @@ func VIPWarnings(c *config.Config) (warnings []string) {
 		err = vip.CheckInterface(prefix)
 	}
 	if err != nil {
-		warnings = append(warnings, fmt.Sprintf("this gateway can't hold the site's address %s: %v", prefix.Addr(), err))
+		warnings = append(warnings, fmt.Sprintf("this gateway can't hold the virtual IP %s: %v", prefix.Addr(), err))
 	}
 	if c.Site.BootstrapExpect == 2 {
-		warnings = append(warnings, fmt.Sprintf("a site of two has its address %s only while both gateways run: add a third one", prefix.Addr()))
+		warnings = append(warnings, fmt.Sprintf("a two-node site has its virtual IP %s only while both gateways run: add a third one", prefix.Addr()))
 	}
 	for _, l := range c.MQTT.Listeners {
 		if l.CertFile == "" {
@@ -36,13 +36,13 @@ func VIPWarnings(c *config.Config) (warnings []string) {
 		}
 		// A certificate with only host names is for devices that connect by name.
 		if cert, err := l.Server.Open().Certificate(); err == nil && len(cert.IPAddresses) > 0 && cert.VerifyHostname(prefix.Addr().String()) != nil {
-			warnings = append(warnings, fmt.Sprintf("%s lacks the site's address %s, so devices that connect by it refuse the certificate: see docs/secure.md", l.CertFile, prefix.Addr()))
+			warnings = append(warnings, fmt.Sprintf("%s lacks the virtual IP %s, so devices that connect to it reject the certificate: see docs/secure.md", l.CertFile, prefix.Addr()))
 		}
 	}
 	return warnings
 }
 
-// Voters implements floating.Site.
+// Voters implements vip.Site.
 func (s *Site) Voters() (site string, names []string) {
 	for _, server := range s.raft.Servers() {
 		if server.Voter {
@@ -52,7 +52,7 @@ func (s *Site) Voters() (site string, names []string) {
 	return s.raft.Site(), names
 }
 
-// CheckServing implements floating.Site. The agent runs Floating only together with the MQTT server.
+// CheckServing implements vip.Site. The agent only runs the VIP manager together with the MQTT server.
 func (s *Site) CheckServing() error {
 	switch m, isMember := s.Image().Member(s.name); {
 	case !s.config.ListensOnAll():
@@ -65,13 +65,13 @@ func (s *Site) CheckServing() error {
 	return nil
 }
 
-// RaftLeader implements floating.Site.
+// RaftLeader implements vip.Site.
 func (s *Site) RaftLeader() string {
 	name, _ := s.Quorum.Leader()
 	return name
 }
 
-// Fitness implements floating.Site.
+// Fitness implements vip.Site.
 func (s *Site) Fitness() (vip.Fitness, string) {
 	f := fitnessFacts{name: s.name, image: s.Quorum.Image(), raftLeader: s.RaftLeader(), present: s.presentMembers(),
 		diskFails: s.store.WritesFail() || s.raft.IsStuck(), pendingFlush: max(s.store.PendingFlush(), s.raft.PendingFlush()),
@@ -85,14 +85,14 @@ func (s *Site) Fitness() (vip.Fitness, string) {
 // hangingFlush is the time after which a flush counts as hanging. An SD card's garbage collection may take a few seconds.
 const hangingFlush = 5 * time.Second
 
-// fitnessFacts is what decides whether a gateway can acknowledge messages. It has states rather than the outcome of recent
-// messages, since a gateway without the virtual IP may have no devices.
+// fitnessFacts holds the inputs that decide whether a gateway can acknowledge messages. They are states
+// rather than the outcomes of recent messages, because a gateway without the virtual IP may have no devices.
 type fitnessFacts struct {
 	name       string
 	image      *metadata.Image
-	raftLeader string          // "" if it knows none
-	present    []gossip.Member // with this gateway
-	reached    []string        // gateways whose site port has answered its last probe
+	raftLeader string          // "" if unknown
+	present    []gossip.Member // including this gateway
+	reached    []string        // gateways whose site port responded to the last probe
 
 	diskFails, diskFull bool
 	pendingFlush        time.Duration
@@ -105,11 +105,11 @@ func (f *fitnessFacts) fitness() (vip.Fitness, string) {
 	case !isMember || m.Fenced:
 		return vip.Unfit, "this gateway is not registered with the site"
 	case f.diskFails:
-		return vip.Unfit, "this gateway's disk fails"
+		return vip.Unfit, "this gateway's disk is failing"
 	case f.pendingFlush >= hangingFlush:
 		return vip.Unfit, "this gateway's disk hangs"
-	case f.raftLeader == "": // so it won't learn of new partition leaders
-		return vip.Isolated, "this gateway is out of touch with the quorum"
+	case f.raftLeader == "": // it won't learn of new partition leaders
+		return vip.Isolated, "this gateway can't reach the quorum"
 	case unreached != "" && slices.ContainsFunc(f.present, f.isSelfCutOff):
 		return vip.Isolated, "this gateway can't connect to most others"
 	case f.diskFull && slices.ContainsFunc(f.present, f.isOtherWithRoom):
@@ -127,16 +127,17 @@ func (f *fitnessFacts) isSelfCutOff(m gossip.Member) bool {
 	return m.Name == f.name && 2*len(m.Meta.Unreachable.List()) > len(f.present)
 }
 
-// isOtherWithRoom reports whether m is another gateway whose disk is far from full. During a long outage of the uplink all disks fill
-// at about the same time, and the address must not follow the last free bytes.
+// isOtherWithRoom reports whether m is another gateway whose disk is far from full. During a long uplink
+// outage all disks fill at about the same time, and the virtual IP must not chase the last free bytes.
 func (f *fitnessFacts) isOtherWithRoom(m gossip.Member) bool {
 	return m.Name != f.name && !m.Meta.DiskLow && m.Meta.FullLanes == 0
 }
 
-// unreachedLeader returns another gateway that leads a partition and to which this one can't connect, or "".
+// unreachedLeader returns the name of a partition leader that this gateway can't connect to, or "".
 //
-// A leader at either end of a link that any gateway reports as broken counts as unreached until it has answered a probe from here.
-// Otherwise the first gateway to notice a dead leader would look worse than those that have not tried yet.
+// A leader at either end of a link that any gateway reports as broken counts as unreachable until it responds
+// to a probe from this gateway. Otherwise the first gateway to notice a dead leader would look less fit than
+// those that have not tried yet.
 func (f *fitnessFacts) unreachedLeader() string {
 	var doubted []string
 	for _, m := range f.present {
@@ -158,7 +159,7 @@ func (f *fitnessFacts) unreachedLeader() string {
 	return ""
 }
 
-// vipStatus returns the state of the floating address, or nil if this gateway knows of none.
+// vipStatus returns the state of the virtual IP, or nil if this gateway knows of none.
 func (s *Site) vipStatus() *vip.Status {
 	status, prefix := s.VIP.Status(), s.config.Site.VIP()
 	if !prefix.IsValid() {

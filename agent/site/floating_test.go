@@ -11,7 +11,7 @@ import (
 	"cistern/gossip/vip"
 )
 
-// The facts are those of g1. g2 leads the only partition.
+// The inputs are those of g1, and g2 leads the only partition.
 func TestFitness(t *testing.T) {
 	for name, test := range map[string]struct {
 		change func(*fitnessFacts)

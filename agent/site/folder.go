@@ -25,32 +25,34 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Dir is the data folder of a gateway, with an open journal.
+// Dir is a gateway's data directory, with its journal open.
 type Dir struct {
 	Config *config.Config
 	Store  *segstore.Store
 	Logger *slog.Logger
-	// SaveCursors saves the site's drain cursors in the store, for a drain without the site.
+	// SaveCursors saves the site's drain cursors in the store, so that the drain can continue without the
+	// site.
 	SaveCursors func(before, image *metadata.Image) error
 	// SaveTables saves the retained messages and the users of a standalone gateway, before its logs are orphaned.
 	SaveTables func() error
 }
 
-// ownerKey is the key for the owner of the logs in a data folder: a site, or the gateway itself. Offsets, epochs and
-// sequence numbers are valid only for that owner. If the owner changes, the gateway sets the logs aside and begins
-// empty ones. The drain still sends the records that were set aside.
+// ownerKey is the state key for the owner of the logs in a data directory: a site, or the gateway itself.
+// Offsets, epochs and sequence numbers are only valid for that owner. If the owner changes, the gateway
+// orphans the logs and starts empty ones. The drain still sends the orphaned records. The key is part of the
+// on-disk format.
 const ownerKey = "site/of"
 
 // logOwner is the value of ownerKey.
 type logOwner struct {
 	IsSite  bool   `msgpack:"member"`
-	Site    string `msgpack:"site"`    // random id of the site; "" stands for the next site that the gateway joins
-	Gateway string `msgpack:"gateway"` // name of the gateway; if it is "", the next start sets the logs aside
-	// Logs is a random name that changes when logs are set aside. The site then treats the gateway like one with a new
-	// card.
+	Site    string `msgpack:"site"`    // the site's random ID; "" means the next site that the gateway joins
+	Gateway string `msgpack:"gateway"` // the gateway's name; if "", the next start orphans the logs
+	// Logs is a random name that changes whenever logs are orphaned. The site then treats the gateway as if
+	// it had a new disk.
 	Logs string `msgpack:"logs"`
-	// SetAside are complete logs of sites that are set aside on this card. So the site can see that
-	// their records are not lost.
+	// SetAside lists the complete logs of a site that are orphaned on this disk, so that the site can tell
+	// that their records are not lost.
 	SetAside []metadata.Logs `msgpack:"aside,omitempty"`
 }
 
@@ -71,8 +73,8 @@ func (o *logOwner) save(state *segstore.State) error {
 	return state.PutSync(ownerKey, b)
 }
 
-// PrepareAlone prepares the journal for a site of one. It stores the streams of the configuration, whose settings replace the
-// stored ones.
+// PrepareAlone prepares the journal for a standalone gateway. It stores the configured streams, whose options
+// replace the stored ones.
 func (f *Dir) PrepareAlone() error {
 	if err := f.claimLogsAlone(); err != nil {
 		return err
@@ -89,7 +91,7 @@ func (f *Dir) PrepareAlone() error {
 	return nil
 }
 
-// claimLogsAlone makes a site of one the owner of the logs. It sets the logs of a former site aside.
+// claimLogsAlone makes a standalone gateway the owner of the logs. It orphans the logs of a previous site.
 func (f *Dir) claimLogsAlone() error {
 	state := f.Store.State()
 	o, err := loadOwner(state)
@@ -104,8 +106,8 @@ func (f *Dir) claimLogsAlone() error {
 	return o.save(state)
 }
 
-// beginLogs sets the logs aside, except the streams that keep selects, and begins empty ones. The site gets another store
-// ID for these.
+// beginLogs orphans the logs of all streams except those that keep selects, and starts empty ones. The new
+// logs are registered with the site under a different store ID.
 func (f *Dir) beginLogs(o *logOwner, keep func(metadata.StreamConfig) bool) error {
 	complete := o.IsSite && len(replica.Unclean(f.Store)) == 0
 	if o.IsSite && isRemovedCleanly(f.Store.State(), o.Site) {
@@ -127,8 +129,7 @@ func (f *Dir) beginLogs(o *logOwner, keep func(metadata.StreamConfig) bool) erro
 	return nil
 }
 
-// setAside sets all streams aside but those that keep selects, and removes streams without
-// records.
+// setAside orphans all streams except those that keep selects. Streams without records are removed instead.
 func (f *Dir) setAside(keep func(metadata.StreamConfig) bool) error {
 	if err := f.addParkedCursors(); err != nil {
 		return err
@@ -142,7 +143,7 @@ func (f *Dir) setAside(keep func(metadata.StreamConfig) bool) error {
 			return err
 		}
 		if aside != "" {
-			f.Logger.Warn("records from before this gateway changed its site were set aside, and will be drained", "stream", metadata.Origin(c.Name), "renamed_to", aside)
+			f.Logger.Warn("records from before this gateway changed its site were orphaned, and will be drained", "stream", metadata.Origin(c.Name), "renamed_to", aside)
 		}
 	}
 	_, err := f.Store.State().Drop(forward.PositionKeys, func(key string) bool {
@@ -169,8 +170,8 @@ func (f *Dir) addParkedCursors() error {
 	return nil
 }
 
-// reportKeptParked reports the parked records that the gateway takes along as possible duplicates. Its next leaders would not
-// recognize those that an earlier one has already received.
+// reportKeptParked reports the parked records that the gateway carries over as possible duplicates, because
+// its next leaders can't recognize the ones that an earlier leader already received.
 func (f *Dir) reportKeptParked() error {
 	for _, log := range f.Store.Logs() {
 		p := log.Partition()
@@ -187,15 +188,15 @@ func (f *Dir) reportKeptParked() error {
 	return nil
 }
 
-// saveLastCursors calls saveCursors with the metadata in the quorum's file, if that is of the site that owns the logs. It is
-// for a stopped quorum.
+// saveLastCursors calls saveCursors with the metadata in the quorum's file, if that file belongs to the site
+// that owns the logs. The quorum must be stopped.
 func (f *Dir) saveLastCursors(of *logOwner) {
 	r, err := quorum.Inspect(f.quorumDir())
 	switch {
 	case err == nil && (r.Site == of.Site || of.Site == ""):
 		f.saveCursors(metadata.NewImage(), r.Image)
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
-		f.Logger.Warn("the quorum's file can't be read: this gateway may have only drain cursors of some minutes ago", incident.Duplicates.Attr(), "error", err)
+		f.Logger.Warn("the quorum's file can't be read: this gateway's drain cursors may be a few minutes old", incident.Duplicates.Attr(), "error", err)
 	}
 }
 
@@ -208,8 +209,9 @@ func (f *Dir) saveCursors(before, image *metadata.Image) {
 
 func (f *Dir) quorumDir() string { return filepath.Join(f.Config.Gateway.Data, "quorum") }
 
-// forgetPreviousName removes the quorum's file if it has another name for this gateway. Then the gateway was renamed, or runs
-// from a copy of another one's card. It joins the site as a new gateway.
+// forgetPreviousName removes the quorum's file if it lists this gateway under a different name. That means
+// that the gateway was renamed, or runs from a copy of another gateway's disk, so it joins the site as a new
+// gateway.
 func (f *Dir) forgetPreviousName() error {
 	o, err := loadOwner(f.Store.State())
 	name := f.Config.Gateway.Name
@@ -220,12 +222,12 @@ func (f *Dir) forgetPreviousName() error {
 	if err != nil || slices.ContainsFunc(r.Servers, func(x quorum.Server) bool { return x.Name == name }) {
 		return nil // quorum.Open reports errors
 	}
-	f.Logger.Warn("this folder is of a gateway with another name: this one joins the site as a new gateway", "name", name, "previous", o.Gateway)
+	f.Logger.Warn("this directory belongs to a gateway with a different name: this one joins the site as a new gateway", "name", name, "previous", o.Gateway)
 	return quorum.Forget(f.quorumDir())
 }
 
-// claimLogs sets aside logs that don't belong to the site. Parked records of its streams stay: they are sent to the leaders
-// there.
+// claimLogs orphans any logs that don't belong to the site. Parked records of the site's streams are kept,
+// and will be sent to the site's leaders.
 func (s *Site) claimLogs() (err error) {
 	state, id, name := s.store.State(), s.ID(), s.name
 	if s.owner, err = loadOwner(state); err != nil {
@@ -237,7 +239,7 @@ func (s *Site) claimLogs() (err error) {
 			return err
 		}
 	}
-	left := id == "" && len(state.Get(removedKey)) > 0 // the site has gone on without records that only this gateway has
+	left := id == "" && len(state.Get(removedKey)) > 0 // the site has moved on without records that only this gateway has
 	switch {
 	case o.IsSite && o.Site == "" && id != "": // the site was recovered
 		o.Site, o.Gateway = id, name
@@ -252,16 +254,16 @@ func (s *Site) claimLogs() (err error) {
 	return o.save(state)
 }
 
-// canKeepParked reports whether c is the parked log of a stream with the same lane in the configuration, and no fewer
-// partitions.
+// canKeepParked reports whether c is the parked log of a configured stream that has the same lane and at
+// least as many partitions.
 func (f *Dir) canKeepParked(c metadata.StreamConfig) bool {
 	name, parked := strings.CutPrefix(c.Name, metadata.ParkedPrefix)
 	of, known := f.Config.Stream(name)
 	return parked && known && of.Partitions >= c.Partitions && of.Lane == c.Lane
 }
 
-// checkOwner checks whether the logs belong to the site with this id. If they belong to another one, it returns
-// process.ErrRestart: the next start sets them aside, before any part uses them.
+// checkOwner checks that the logs belong to the site with this ID. If they belong to another site, it returns
+// process.ErrRestart, and the next start orphans them before any component uses them.
 func (s *Site) checkOwner(id string) error {
 	switch s.owner.Site {
 	case id:
@@ -274,7 +276,7 @@ func (s *Site) checkOwner(id string) error {
 	return s.restartWithoutLogs()
 }
 
-// restartWithoutLogs has the next start set the logs aside, and returns process.ErrRestart.
+// restartWithoutLogs arranges for the next start to orphan the logs, and returns process.ErrRestart.
 func (s *Site) restartWithoutLogs() error {
 	o, err := loadOwner(s.store.State())
 	if err == nil {
@@ -299,7 +301,8 @@ func (f *Dir) HasSite() (bool, error) {
 	return o.IsSite, err
 }
 
-// Forget has a stopped gateway leave its site. The logs still belong to that site until the gateway joins another one.
+// Forget makes a stopped gateway leave its site. The logs still belong to that site until the gateway joins
+// another one.
 func (f *Dir) Forget() error {
 	o, err := loadOwner(f.Store.State())
 	if err != nil {

@@ -6,10 +6,11 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// fullDisks has, for each gateway whose disk has no room for more backlog, the lanes that are full: see segstore.Store.FullLanes.
+// fullDisks maps each gateway that has no space for more backlog to its full lanes; see
+// segstore.Store.FullLanes.
 type fullDisks map[string]uint8
 
-// noteFullDisks takes the full disks from gossip, so that isFull needs no lock.
+// noteFullDisks caches the full disks that gossip reports, so that isFull needs no lock.
 func (s *Site) noteFullDisks() {
 	var all fullDisks
 	isLow := false
@@ -27,7 +28,7 @@ func (s *Site) noteFullDisks() {
 	s.isAnyDiskLow.Store(isLow)
 }
 
-// IsAnyDiskLow reports whether gossip knows of a gateway whose backlog may soon have no room.
+// IsAnyDiskLow reports whether gossip knows of a gateway that may soon run out of space for its backlog.
 func (s *Site) IsAnyDiskLow() bool { return s.isAnyDiskLow.Load() }
 
 // isFull implements forward.Config.Full.

@@ -12,7 +12,7 @@ import (
 	"cistern/agent/site/invite"
 )
 
-// invite carries out status.Invite.
+// invite handles an api.Invite request.
 func (s *Site) invite(_ context.Context, o api.Invitation) (api.Invitation, error) {
 	if s.removal.isRemoved() {
 		return api.Invitation{}, errors.New("this gateway was removed from the site: ask another one")

@@ -13,19 +13,19 @@ import (
 
 // joinState describes a gateway that is not registered with its site yet.
 type joinState struct {
-	rejected    error    // of the last registration; nil if there was no answer yet
-	site        string   // id of the site in the quorum's file; "" before the gateway has joined one
+	rejected    error    // error of the last registration; nil if there was no response yet
+	site        string   // site ID in the quorum's file; "" until the gateway has joined a site
 	members     []string // members of a site that gossip sees
-	forming     string   // why it can't form a site
+	forming     string   // the reason that it can't form a site
 	noMajority  bool     // none of them has a majority
-	leader      string   // of the quorum; "" if none is known
-	seesLeader  bool     // by gossip
-	siteAddress string   // of this gateway
+	leader      string   // quorum leader; "" if unknown
+	seesLeader  bool     // gossip sees the leader
+	siteAddress string   // address of this gateway's site port
 	gossip      string   // address on which this gateway listens for gossip
 
-	inTouch, expect int // gateways that gossip reaches, and that form a site; expect is 0 if this one was invited to a site
+	inTouch, expect int // gateways that gossip reaches, and that are needed to form a site (0 if invited to one)
 	search          gossip.DiscoveryStatus
-	advertised      string   // gossip address of this gateway, for the others
+	advertised      string   // the gossip address that this gateway advertises
 	remembered      []string // gossip addresses of other gateways
 }
 
@@ -51,8 +51,8 @@ func (s *Site) joinState(q quorum.Status) *joinState {
 
 const membersNamed = 3
 
-// reason returns the reason why the gateway is not registered yet, with a cure. It returns "" if there is another warning
-// for that: the site is not formed yet, or has no majority.
+// reason explains why the gateway is not registered yet, and includes a hint. It returns "" if another
+// warning covers the case: the site has not formed yet, or has no majority.
 func (j *joinState) reason() string {
 	if j == nil {
 		return ""
@@ -60,11 +60,11 @@ func (j *joinState) reason() string {
 	unanswered := errors.Is(j.rejected, quorum.ErrUnknownOutcome) || errors.Is(j.rejected, quorum.ErrNoLeader)
 	switch {
 	case j.rejected != nil && !unanswered:
-		return j.rejected.Error() // it has the cure
+		return j.rejected.Error() // already includes a hint
 	case j.site == "" && len(j.members) >= metadata.MaxMembers:
-		return fmt.Sprintf("the site has %d gateways, and %d is the limit; remove one that is gone for good: `cistern site remove NAME`", len(j.members), metadata.MaxMembers)
+		return fmt.Sprintf("the site has %d gateways, and %d is the limit; remove one that is permanently gone: `cistern site remove NAME`", len(j.members), metadata.MaxMembers)
 	case j.site == "" && len(j.members) > 0 && j.noMajority:
-		return fmt.Sprintf("the site of %s has no majority, so no gateway can join it. Bring its other gateways back. If they are gone for good, or have lost the site's metadata: run `cistern site remove NAME...` with their names at one that has it", j.names())
+		return fmt.Sprintf("the site of %s has no majority, so no gateway can join it. Bring its other gateways back. If they are permanently gone, or have lost the site's metadata: run `cistern site remove NAME...` with their names on a gateway that has it", j.names())
 	case j.site == "" && len(j.members) > 0:
 		return fmt.Sprintf("it sees %s, but has not joined their site yet. If this lasts: they need TCP to this gateway at %s; check the firewall, and listen and advertise in [site]", j.names(), j.siteAddress)
 	case j.site == "":
@@ -74,30 +74,31 @@ func (j *joinState) reason() string {
 	case !j.seesLeader:
 		return fmt.Sprintf("gossip does not see %s, which leads the quorum: allow UDP and TCP to %s, there and here", j.leader, j.gossip)
 	case unanswered:
-		return fmt.Sprintf("%s, which leads the quorum, gets no majority for it now: check that most gateways are in touch, and that no card is slow or full (%v)", j.leader, j.rejected)
+		return fmt.Sprintf("%s, which leads the quorum, can't get a majority for it now: check that most gateways are reachable, and that no disk is slow or full (%v)", j.leader, j.rejected)
 	}
-	return fmt.Sprintf("%s, which leads the quorum, has not answered yet", j.leader)
+	return fmt.Sprintf("%s, which leads the quorum, has not responded yet", j.leader)
 }
 
-// tooFewReason returns the reason why too few gateways are in touch, with a cure. It returns "" if only their number is known.
+// tooFewReason explains why too few gateways are reachable, and includes a hint. It returns "" if nothing but
+// their number is known.
 func (j *joinState) tooFewReason() string {
-	count := fmt.Sprintf("%d of %d gateways in touch", j.inTouch, j.expect)
+	count := fmt.Sprintf("%d of %d gateways reachable", j.inTouch, j.expect)
 	switch {
 	case j.expect == 0 && len(j.remembered) > 0:
 		return fmt.Sprintf("it was invited to a site, and can't reach %s: allow UDP and TCP to that port, and to %s", strings.Join(j.remembered, ", "), j.advertised)
 	case !j.search.Enabled || j.inTouch >= j.expect:
 		return ""
 	case len(j.search.Absent) > 0:
-		return fmt.Sprintf("%s. mDNS has found %s, which is no member: it needs a name of its own, and UDP and TCP to that port", count, strings.Join(j.search.Absent, ", "))
+		return fmt.Sprintf("%s. mDNS has found %s, which is not a member: it needs a unique name, and UDP and TCP to that port", count, strings.Join(j.search.Absent, ", "))
 	case j.search.Err != nil:
 		return fmt.Sprintf("%s, and mDNS can't search. %s", count, joinHint(j.advertised))
 	}
-	return fmt.Sprintf("%s. mDNS has found no more: they don't run yet, or are in another network, or multicast is blocked. %s", count, joinHint(j.advertised))
+	return fmt.Sprintf("%s. mDNS has found no more: they are not running yet, or are on another network, or multicast is blocked. %s", count, joinHint(j.advertised))
 }
 
-// joinHint returns the line that replaces mDNS. address is this gateway's.
+// joinHint returns a hint to use the join option instead of mDNS. address is this gateway's gossip address.
 func joinHint(address string) string {
-	return fmt.Sprintf("Instead of mDNS, write `join = [%q]` in [site] of all gateways, and restart them", address)
+	return fmt.Sprintf("Instead of mDNS, set `join = [%q]` in [site] of all gateways, and restart them", address)
 }
 
 // names returns the names of the first members.

@@ -7,10 +7,12 @@ import (
 	"cistern/segstore"
 )
 
-// segmentReserve is the part of a segment that is left for its snapshot of the journal's state, and for its footer.
+// segmentReserve is the part of a segment that is reserved for its snapshot of the journal's state and its
+// footer.
 const segmentReserve = 1 << 20
 
-// CheckLarge implements ingest.Config.CheckLarge. It returns an error if a gateway of the site can't take a batch. Each of them may get a replica.
+// CheckLarge implements ingest.Config.CheckLarge. It returns an error if any gateway of the site can't store
+// a batch of this size, because each of them may be assigned a replica.
 func (s *Site) CheckLarge(batchBytes int) error {
 	if err := checkSegment(s.name, s.config.Internal.SegmentBytes, batchBytes); err != nil || s.IsAlone() {
 		return err
@@ -23,7 +25,8 @@ func (s *Site) CheckLarge(batchBytes int) error {
 	return nil
 }
 
-// checkSegmentsOf returns an error if gossip shows that a gateway can't take a batch above metadata.MaxClientBatchBytes.
+// checkSegmentsOf returns an error if gossip shows that a gateway can't store a batch that is larger than
+// metadata.MaxClientBatchBytes.
 func (s *Site) checkSegmentsOf(gateway string, batchBytes int) error {
 	for _, m := range s.Gossip.Members() {
 		if m.Name == gateway {

@@ -15,12 +15,14 @@ import (
 	"cistern/segstore/forward"
 )
 
-// linkTimeout is the time for a probe of another gateway's site port. TCP repeats a lost SYN twice within it.
+// linkTimeout is the timeout for probing another gateway's site port. It allows TCP to retransmit a lost SYN
+// twice.
 const linkTimeout = 3500 * time.Millisecond
 
-// reportLinks probes the site ports of gateways that gossip calls alive, if there is a doubt. It reports the results by
-// gossip, since that may be the only way left. Then the raft leader moves leaders away from a gateway that is cut off.
-// It also passes the round trip to the forwarder.
+// reportLinks probes the site ports of gateways that gossip considers alive but whose links are suspect. It
+// publishes the results through gossip, which may be the only channel that still works, so that the Raft
+// leader can move partition leadership away from a gateway that is cut off. It also passes the round-trip
+// time to the forwarder.
 func (s *Site) reportLinks(ctx context.Context) error {
 	for retry.Sleep(ctx, retry.UntilNext(checkInterval)) == nil {
 		s.Forward.SetRoundTrip(s.longestRoundTrip())
@@ -49,7 +51,7 @@ func (s *Site) reportLinks(ctx context.Context) error {
 		}
 		s.reached.Store(&reached)
 		if err := s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.Unreachable, m.DropsLargePackets = unreached, losesLarge }); err != nil {
-			s.log.Warn("links that don't work can't be reported to the site", "unreachable", unreached, "error", err)
+			s.log.Warn("broken links can't be reported to the site", "unreachable", unreached, "error", err)
 		}
 	}
 	return nil
@@ -71,8 +73,8 @@ func (s *Site) isUnreached(n metadata.NodeID) bool {
 	})
 }
 
-// DrainOf returns the state of a gateway's uplink as gossip knows it, and whether its drain has stopped. The uplink of a gateway
-// that is not alive is drain.UplinkDown.
+// DrainOf returns a gateway's uplink state according to gossip, and whether its drain has stopped. The uplink
+// of a gateway that is not alive is status.UplinkDown.
 func (s *Site) DrainOf(n metadata.NodeID) (uplink string, stopped bool) {
 	name := s.Quorum.Image().NameOf(n)
 	for _, m := range s.presentMembers() {
@@ -93,13 +95,14 @@ func (s *Site) inheritedElsewhere() (all []forward.Inherited) {
 	return all
 }
 
-// presentMembers returns the gateways that gossip calls alive, with this one.
+// presentMembers returns the gateways that gossip considers alive, including this one.
 func (s *Site) presentMembers() []gossip.Member {
 	return slices.DeleteFunc(s.Gossip.Members(), func(m gossip.Member) bool { return !m.State.Present() || m.Meta.Leaving })
 }
 
-// doubtfulMembers returns the gateways to probe: dials to them get no answer, records wait here for them, or they are
-// at an end of a link that any gateway reports. A site without faults sends no probes.
+// doubtfulMembers returns the gateways to probe: those that don't respond to dials, those that local records
+// are waiting for, and those at either end of a link that any gateway reports as faulty. A healthy site sends
+// no probes.
 func (s *Site) doubtfulMembers() []gossip.Member {
 	present, image := s.presentMembers(), s.Image()
 	var names []string
@@ -118,21 +121,22 @@ func (s *Site) doubtfulMembers() []gossip.Member {
 	})
 }
 
-// stallsInterval is the interval of reportStalls. It is short, since the whole site waits for a card that stalls.
+// stallsInterval is how often reportStalls runs. It is short, because the whole site waits for a stalled
+// disk.
 const stallsInterval = 250 * time.Millisecond
 
-// isSlow reports whether a gateway's card takes seconds for each flush.
+// isSlow reports whether a gateway's disk takes seconds for each flush.
 func (s *Site) isSlow(n metadata.NodeID) bool {
 	name := s.Quorum.Image().NameOf(n)
 	return slices.ContainsFunc(s.Gossip.Members(), func(m gossip.Member) bool { return m.Name == name && m.Meta.FlushSeconds > 0 })
 }
 
-// reportStalls reports by gossip whether this gateway's card stalls, fails or is full, so that other gateways lead in its place. It
-// has its own goroutine, since run may wait for the card.
+// reportStalls publishes through gossip whether this gateway's disk is stalled, failing or full, so that
+// other gateways take over as leaders. It has its own goroutine, because run may block on the disk.
 func (s *Site) reportStalls(ctx context.Context) error {
 	for {
 		stalls := s.Replicas.IsUnfitToLead(s.config.Internal.RebalanceAfter) || s.raft.FlushStalls()
-		_ = s.Gossip.UpdateMeta(func(m *gossip.Meta) { // run logs an error
+		_ = s.Gossip.UpdateMeta(func(m *gossip.Meta) { // errors are logged by run
 			m.FlushStalls, m.RaftFailing, m.FullLanes = stalls, s.raft.IsStuck(), s.store.FullLanes()
 			m.DiskLow = s.cfg.IsDiskLow != nil && s.cfg.IsDiskLow()
 		})
@@ -143,8 +147,8 @@ func (s *Site) reportStalls(ctx context.Context) error {
 	}
 }
 
-// isLeftBehind reports whether this gateway can't store the site's metadata, although another one can. It won't hear of new leaders
-// or assignments then, so it must give up its duties by itself.
+// isLeftBehind reports whether this gateway can't store the site's metadata while another gateway can. In
+// that state it won't learn of new leaders or assignments, so it must step down without being told to.
 func (s *Site) isLeftBehind() bool {
 	present := s.presentMembers()
 	stuck := slices.ContainsFunc(present, func(m gossip.Member) bool { return m.Name == s.name && m.Meta.RaftFailing })

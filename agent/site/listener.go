@@ -29,7 +29,7 @@ type peerConn struct {
 	onClose func()
 }
 
-// NetConn returns the underlying connection, like tls.Conn.NetConn. port.PeerName needs it.
+// NetConn returns the underlying connection, like tls.Conn.NetConn. transport.PeerName needs it.
 func (c *peerConn) NetConn() net.Conn { return c.Conn }
 
 // Read implements net.Conn.

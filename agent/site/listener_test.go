@@ -11,8 +11,8 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// TestPeerListener: onClose is called once with the name of a gateway that closes its connection. It is not called when
-// this side closes it.
+// When a gateway closes its connection, onClose is called once with its name. It is not called when this side
+// closes the connection.
 func TestPeerListener(t *testing.T) {
 	key, err := sitekey.Generate()
 	if err != nil {

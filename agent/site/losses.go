@@ -13,12 +13,13 @@ import (
 
 const (
 	lossCheckInterval = 2 * time.Second
-	// lossUpdateInterval limits updates of a count, which grows all the time while a full disk drops records. Each one writes
-	// to the flash of every gateway.
+	// lossUpdateInterval limits how often a count is updated. The count grows continuously while a full disk
+	// drops records, and each update writes to every gateway's disk.
 	lossUpdateInterval = 5 * time.Minute
 )
 
-// diskID returns metadata.Loss.Store. Unlike the ID that the gateway registers, it stays the same when logs are orphaned.
+// diskID returns the value for metadata.Loss.Store. Unlike the ID that the gateway registers, it does not
+// change when logs are orphaned.
 func diskID(store *segstore.Store) string { return fmt.Sprintf("%x", store.ID()) }
 
 // ownLosses returns the losses on this gateway's disk that are not dismissed, at most one for each cause.
@@ -45,19 +46,21 @@ func (s *Site) ownLosses() (all []metadata.Loss) {
 	return all
 }
 
-// rollbackKey has a value from when this gateway finds that its site was rolled back, until the site's metadata say so.
+// rollbackKey is set from the time this gateway detects that its site was rolled back until the site's
+// metadata records that.
 const rollbackKey = "site/rolled-back"
 
-// noteRollback is called when the site has lost changes that this gateway has applied. So other gateways were restored from older
-// images, and have lost any records that only they had.
+// noteRollback is called when the site has lost changes that this gateway already applied. That means that
+// other gateways were restored from older images, and have lost any records that only they had.
 func (s *Site) noteRollback() error { return s.store.State().PutSync(rollbackKey, []byte{1}) }
 
-// pendingRollback returns the loss of noteRollback. ok is false if there is none to report.
+// pendingRollback returns the loss that noteRollback recorded. ok is false if there is none to report.
 func (s *Site) pendingRollback() (l metadata.Loss, ok bool) {
 	return metadata.Loss{Cause: metadata.LossRolledBack, Gateway: s.name, Store: diskID(s.store)}, len(s.store.State().Get(rollbackKey)) > 0
 }
 
-// reportRollback hands the loss of noteRollback over to the site. After an error the next call tries again.
+// reportRollback reports the loss that noteRollback recorded to the site. If that fails, the next call
+// retries.
 func (s *Site) reportRollback(ctx context.Context) {
 	l, ok := s.pendingRollback()
 	if !ok {
@@ -96,7 +99,7 @@ func (s *Site) reportLosses(ctx context.Context) error {
 	return nil
 }
 
-// unreplicated returns the present value for metadata.Member.Unreplicated.
+// unreplicated returns the current value for metadata.Member.Unreplicated.
 func (s *Site) unreplicated() int64 {
 	records, image := s.cfg.Drain().DeadLettered, s.Quorum.Image()
 	for _, log := range s.store.Logs() {
@@ -111,8 +114,9 @@ func (s *Site) unreplicated() int64 {
 	return records
 }
 
-// reportUnreplicated updates metadata.Member.Unreplicated, and reports whether it did. isRecent means that the last update was within
-// lossUpdateInterval. A number that keeps growing is then doubled, so that it stays an upper limit with few updates.
+// reportUnreplicated updates metadata.Member.Unreplicated, and reports whether it did. If the last update was
+// recent (within lossUpdateInterval), a growing count is doubled, so that it remains an upper bound with few
+// updates.
 func (s *Site) reportUnreplicated(ctx context.Context, isRecent bool) bool {
 	node, incarnation := s.Registration()
 	records, known := s.unreplicated(), s.Quorum.Image().Members[node].Unreplicated
@@ -130,7 +134,7 @@ func (s *Site) reportUnreplicated(ctx context.Context, isRecent bool) bool {
 
 // DismissLosses removes all losses from the site's metadata. It fails without a majority, unless there are none.
 func (s *Site) DismissLosses(ctx context.Context) error {
-	s.reportRollback(ctx) // or it would come back
+	s.reportRollback(ctx) // otherwise it would reappear
 	losses := s.Image().Losses
 	if len(losses) == 0 {
 		return nil

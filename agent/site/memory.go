@@ -18,9 +18,9 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// Memory is the file in the data folder with which a gateway finds its site, without mDNS and without join.
+// Memory is the file in the data directory that lets a gateway find its site without mDNS or the join option.
 type Memory struct {
-	Key      string            `json:"key"`      // fingerprint of the site's key; with another key the file is ignored
+	Key      string            `json:"key"`      // fingerprint of the site key; the file is ignored if the key differs
 	Gateways map[string]string `json:"gateways"` // gossip addresses of the other gateways, by name
 	// Expect replaces bootstrap_expect until this gateway is a member: 1 for the first gateway of a site, and 0 for one that
 	// was invited to an existing site, and must not form another. Nil keeps bootstrap_expect.
@@ -32,7 +32,7 @@ const (
 	maxMemoryBytes = 64 << 10
 )
 
-// Save writes the file for a gateway, whose data folder and key file have to exist.
+// Save writes the file for the gateway that c configures. Its data directory and key file must exist.
 func (m Memory) Save(c *config.Config) error {
 	key, err := sitekey.Load(c.Site.KeyFile)
 	if err != nil {
@@ -50,7 +50,8 @@ func (m Memory) write(data string) error {
 	return atomicfile.WriteBytes(filepath.Join(data, memoryFile), text)
 }
 
-// loadMemory returns the zero value if the file is missing, damaged, or of a site with other keys.
+// loadMemory returns the zero value if the file is missing, is damaged, or belongs to a site with different
+// keys.
 func loadMemory(data string, keys []sitekey.Key) (m Memory) {
 	text, _ := textfile.Read(filepath.Join(data, memoryFile), maxMemoryBytes)
 	if json.Unmarshal(text, &m) != nil || !slices.ContainsFunc(keys, func(k sitekey.Key) bool { return k.Fingerprint() == m.Key }) {
@@ -61,8 +62,8 @@ func loadMemory(data string, keys []sitekey.Key) (m Memory) {
 
 func (m *Memory) addresses() []string { return slices.Sorted(maps.Values(m.Gateways)) }
 
-// Host returns the host by which other gateways reach the gateway with this configuration. choice is nil if the
-// configuration names the host.
+// Host returns the host at which other gateways reach the gateway that c configures. choice is nil if the
+// config sets the host explicitly.
 func Host(c *config.Config) (host string, choice *gossip.Choice, err error) {
 	if host = c.Site.AdvertiseHost(); host != "" {
 		return host, nil, nil
@@ -76,10 +77,11 @@ func Host(c *config.Config) (host string, choice *gossip.Choice, err error) {
 	return chosen.Addr.String(), &chosen, nil
 }
 
-// memoryInterval is the interval of remember while gossip does not change.
+// memoryInterval is how often the address book is refreshed while gossip reports no changes.
 const memoryInterval = 5 * time.Second
 
-// remember keeps the Memory up to date. It returns process.ErrRestart if the gateway has to move to another address.
+// remember keeps the address book up to date. It returns process.ErrRestart if the gateway has to move to
+// another address.
 func (s *Site) remember(ctx context.Context) error {
 	seen, unwatch := s.Gossip.Watch()
 	defer unwatch()
@@ -100,14 +102,14 @@ func (s *Site) remember(ctx context.Context) error {
 	}
 }
 
-// updateMemory adds the gateways that are in touch, drops those that were removed, and writes the file if it has changed.
+// updateMemory adds reachable gateways, drops removed ones, and writes the file if anything has changed.
 func (s *Site) updateMemory() {
 	before, image := s.memory.Load(), s.Image()
 	next := Memory{Key: s.fingerprint, Gateways: map[string]string{}}
 	if s.IsOutside() {
 		next.Expect = before.Expect
 	}
-	_, listed := image.Member(s.name) // if not, the image may be one from long ago
+	_, listed := image.Member(s.name) // if not, the image may be long out of date
 	for name, address := range before.Gateways {
 		if _, isMember := image.Member(name); isMember || !listed {
 			next.Gateways[name] = address
@@ -128,8 +130,9 @@ func (s *Site) updateMemory() {
 	}
 }
 
-// mustMove reports whether this gateway has lost its address or is in touch with no other, and would now choose a better one.
-// At boot a tunnel or a modem may be up before the cable, and DHCP may change an address.
+// mustMove reports whether this gateway has lost its address or can reach no other gateway, and would now
+// choose a better address. At boot a tunnel or modem may come up before the wired interface, and DHCP may
+// change an address.
 func (s *Site) mustMove() bool {
 	if s.choice == nil || s.inTouch() > 1 && gossip.IsLocal(s.choice.Addr) {
 		return false

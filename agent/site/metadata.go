@@ -13,7 +13,8 @@ import (
 	"cistern/gossip/quorum"
 )
 
-// ID returns the random ID of the site. It is "" before this gateway has joined one, and on a site of one.
+// ID returns the site's random ID. It is "" until this gateway has joined a site, and on a standalone
+// gateway.
 func (s *Site) ID() string {
 	if s.IsAlone() {
 		return ""
@@ -31,11 +32,12 @@ func (s *Site) Registration() (node metadata.NodeID, incarnation uint64) {
 	return s.registered.node, s.registered.incarnation
 }
 
-// Agreed returns the metadata that the quorum has agreed on since the start of this process. Unlike Image it is never that of
-// the last stop.
+// Agreed returns the metadata that the quorum has agreed on since this process started. Unlike Image, it
+// never falls back to the metadata from the last shutdown.
 func (s *Site) Agreed() *metadata.Image { return s.Quorum.Image() }
 
-// Image returns the site's latest known metadata. After a start without a majority, that is the one of the last stop.
+// Image returns the site's latest known metadata. After a start without a majority, that is the metadata from
+// the last shutdown.
 func (s *Site) Image() *metadata.Image {
 	if i := s.Quorum.Image(); i.Index >= s.lastStop.Index {
 		return i
@@ -60,10 +62,10 @@ func (s *Site) Streams() (all []metadata.StreamConfig) {
 	return all
 }
 
-// SettingsHere returns the settings with which this gateway stores a stream of the site. It deletes records only if the
-// site's settings and its own configuration allow that. Otherwise the thief of a card could delete records that are not at
-// the centre, since his gateway can change the site's settings. If the configuration does not have the stream, the settings
-// from before the change count instead.
+// SettingsHere returns the config with which this gateway stores one of the site's streams. Records are
+// deleted only if both the site's options and the local config allow it. Otherwise someone who steals a disk
+// could delete records that are not upstream yet, because any gateway can change the site's options. If the
+// local config does not have the stream, the options from before the change are used instead.
 func (s *Site) SettingsHere(c metadata.StreamConfig) metadata.StreamConfig {
 	own, ok := s.config.Stream(c.Name)
 	if !ok {
@@ -75,19 +77,20 @@ func (s *Site) SettingsHere(c metadata.StreamConfig) metadata.StreamConfig {
 	return c.Safest(own)
 }
 
-// PartitionsHere returns the partitions of a stream for records that arrive at this gateway; nil stands for all.
+// PartitionsHere returns the partitions of a stream that receive the records arriving at this gateway. A nil
+// result means all partitions.
 func (s *Site) PartitionsHere(stream string) []int32 {
 	image := s.Image()
 	st := image.Streams[stream]
 	if st == nil {
 		return nil
 	}
-	m, _ := image.Member(s.name) // before the registration its ID is 0, which no partition prefers
+	m, _ := image.Member(s.name) // before registration the ID is 0, which no partition prefers
 	return st.PartitionsAt(m.ID)
 }
 
-// minInsync returns the number of gateways that must have a record of a partition before it is confirmed. It returns 2
-// for unknown partitions, and for tables: these would not show a parked record.
+// minInsync returns the number of gateways that must have a partition's record before it is acknowledged. It
+// returns 2 for unknown partitions, and for tables, which would not reflect a parked record.
 func (s *Site) minInsync(id metadata.PartitionID) int {
 	image := s.Image()
 	p := image.Partition(id)
@@ -97,7 +100,7 @@ func (s *Site) minInsync(id metadata.PartitionID) int {
 	return controller.MinInsync(image.Streams[id.Stream].Config, p.Settled())
 }
 
-// CanAckParked reports whether a stream of the site confirms messages that only this gateway has.
+// CanAckParked reports whether any of the site's streams acknowledges messages that only this gateway has.
 func (s *Site) CanAckParked() bool {
 	return slices.ContainsFunc(s.Streams(), func(c metadata.StreamConfig) bool {
 		return !metadata.IsReserved(c.Name) && s.Forward.CanAckParked(metadata.PartitionID{Stream: c.Name}, c.Acks)
@@ -110,8 +113,8 @@ func (s *Site) IsAvailable(p metadata.PartitionID) bool {
 	return !ok || s.Forward.CheckAvailable(p, c.Acks) == nil
 }
 
-// Propose proposes a change of the site's metadata, and waits until it is applied. If there is no majority, the error has
-// a cure.
+// Propose proposes a change to the site's metadata, and waits until it is applied. If there is no majority,
+// the error includes a hint.
 func (s *Site) Propose(ctx context.Context, c metadata.Change) (metadata.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.ProposeTimeout)
 	defer cancel()
@@ -129,10 +132,10 @@ func (s *Site) Propose(ctx context.Context, c metadata.Change) (metadata.Result,
 	return r, err
 }
 
-// orderTries is the number of attempts to carry out an order while a majority elects a raft leader.
+// orderTries is the number of attempts to submit a change while a majority is electing a Raft leader.
 const orderTries = 2
 
-// Order proposes an operator's change. Without a majority it fails at once.
+// Order proposes a change on behalf of an operator. It fails immediately if there is no majority.
 func (s *Site) Order(ctx context.Context, c metadata.Change) (r metadata.Result, err error) {
 	for range orderTries {
 		if err := s.CheckMajority(); err != nil {
@@ -145,18 +148,18 @@ func (s *Site) Order(ctx context.Context, c metadata.Change) (r metadata.Result,
 	return r, cmp.Or(s.CheckMajority(), fmt.Errorf("%w; `cistern status` may show the reason", err))
 }
 
-// CheckMajority returns quorum.ErrNoLeader with a cure if the site has no majority.
+// CheckMajority returns quorum.ErrNoLeader, wrapped with a hint, if the site has no majority.
 func (s *Site) CheckMajority() error {
 	if leader, _ := s.Quorum.Leader(); leader != "" {
 		return nil
 	}
 	if reason := s.status(s.Image()).NoMajority(); reason != "" {
-		return fmt.Errorf("%w, since it has no majority (%s). Bring the others back. If they are gone for good: stop this gateway, and run `cistern site remove NAME...` with their names", quorum.ErrNoLeader, reason)
+		return fmt.Errorf("%w, since it has no majority (%s). Bring the others back. If they are permanently gone: stop this gateway, and run `cistern site remove NAME...` with their names", quorum.ErrNoLeader, reason)
 	}
 	return nil
 }
 
-// MakeTable makes the stream of a table, if the site has none.
+// MakeTable creates the stream that backs a table, unless the site already has it.
 func (s *Site) MakeTable(ctx context.Context, c metadata.StreamConfig) error {
 	if _, ok := s.Stream(c.Name); ok {
 		return nil

@@ -13,7 +13,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// HandleOrders lets a server carry out the orders to the site, and serve the site port.
+// HandleOrders registers the handlers for the site's admin requests with server, and has it serve the site
+// port.
 func (s *Site) HandleOrders(server *admin.Server) {
 	operators := &operator.Authenticator{Keys: s.config.Site.OperatorKeys(), File: filepath.Join(s.config.Gateway.Data, "operator")}
 	server.Remote, server.AdmitOperator = s.Port.Listener(api.Protocol), operators.Admit
@@ -32,7 +33,7 @@ func (s *Site) member(name string) (metadata.Member, error) {
 	return m, nil
 }
 
-// Evacuate carries out status.Evacuate.
+// Evacuate handles an api.Evacuate request.
 func (s *Site) Evacuate(ctx context.Context, o api.MemberOrder) error {
 	m, err := s.member(o.Name)
 	if err != nil {
@@ -42,7 +43,7 @@ func (s *Site) Evacuate(ctx context.Context, o api.MemberOrder) error {
 	return err
 }
 
-// RemoveMember carries out status.RemoveMember.
+// RemoveMember handles an api.RemoveMember request.
 func (s *Site) RemoveMember(ctx context.Context, o api.MemberOrder) error {
 	m, err := s.member(o.Name)
 	if err != nil {
@@ -52,13 +53,14 @@ func (s *Site) RemoveMember(ctx context.Context, o api.MemberOrder) error {
 	return err
 }
 
-// alterStream returns the change that gives a stream of the site other settings.
+// alterStream returns the metadata change that replaces a stream's options with c.
 func alterStream(c metadata.StreamConfig) metadata.Change {
 	return metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: true}}
 }
 
-// ApplyStreams gives the site this gateway's options for the named streams, and returns the names of those that have changed.
-// It stops at the first error of [Site.Order], which is metadata.ErrNotAllowed if the site rejects the options.
+// ApplyStreams applies this gateway's options for the named streams to the site, and returns the names of the
+// streams that changed. It stops at the first error from [Site.Order], which is metadata.ErrNotAllowed if the
+// site rejects the options.
 func (s *Site) ApplyStreams(ctx context.Context, names []string) (changed []string, err error) {
 	for _, name := range s.configDiffs() {
 		c, isOwn := s.config.Stream(name)
@@ -66,7 +68,7 @@ func (s *Site) ApplyStreams(ctx context.Context, names []string) (changed []stri
 			continue
 		}
 		was, _ := s.Stream(name)
-		c.Partitions = was.Partitions // the number never changes
+		c.Partitions = was.Partitions // the partition count never changes
 		if _, err := s.Order(ctx, alterStream(c)); err != nil {
 			return changed, fmt.Errorf("stream %q: %w", name, err)
 		}
@@ -75,7 +77,7 @@ func (s *Site) ApplyStreams(ctx context.Context, names []string) (changed []stri
 	return changed, nil
 }
 
-// CheckStream returns an error if the site would refuse new settings of a stream.
+// CheckStream returns an error if the site would reject c as the new options of a stream.
 func (s *Site) CheckStream(c metadata.StreamConfig) error {
 	image := s.Image()
 	_, result := controller.Apply(image, image.Index+1, alterStream(c)) // it works on a clone, so nothing changes

@@ -18,17 +18,19 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Partitions describes where the records of a site's partitions are, as far as one gateway knows. The health summary is computed
-// from that. It needs neither gossip nor raft, so the simulator can check it.
+// Partitions describes where the records of a site's partitions are, as far as one gateway knows. The health
+// summary is computed from this description. It depends on neither gossip nor Raft, so that the simulator can
+// check it.
 type Partitions struct {
-	Gateway   string // its name
+	Gateway   string // the gateway's name
 	Store     *segstore.Store
 	Replicas  *replica.Manager
 	Expect    int // bootstrap_expect
 	HasUplink bool
 }
 
-// Describe adds replicas, parked records and the site's losses to a status that has its streams and the site's members.
+// Describe adds replicas, parked records and the site's losses to d, which must already contain the streams
+// and the site's members.
 func (s *Partitions) Describe(d *api.Document, image *metadata.Image, parked []forward.PartitionStatus) {
 	s.describeParked(d, parked, image)
 	s.describePartitions(d, image)
@@ -67,8 +69,8 @@ func (s *Partitions) parkedBytes(p *forward.PartitionStatus) int64 {
 	return int64(float64(log.Bytes()) * float64(p.Parked) / float64(max(p.Parked, log.EndOffset()-log.StartOffset())))
 }
 
-// parkedReason returns the reason why records of a partition are parked: the gateways that are not in touch, or the leader's
-// error.
+// parkedReason explains why a partition's records are parked: it names the unreachable gateways, or gives the
+// leader's error.
 func parkedReason(p *forward.PartitionStatus, image *metadata.Image, site *api.Site) string {
 	state := image.Partition(p.Partition)
 	if state == nil || state.Leader == metadata.NoNode {
@@ -81,9 +83,9 @@ func parkedReason(p *forward.PartitionStatus, image *metadata.Image, site *api.S
 	})
 	switch {
 	case slices.Contains(away, leader):
-		return fmt.Sprintf("%s is led by %s, which is not in touch", p.Partition, leader)
+		return fmt.Sprintf("%s is led by %s, which is unreachable", p.Partition, leader)
 	case len(away) > 0:
-		return fmt.Sprintf("%s, led by %s, waits for %s: not in touch", p.Partition, leader, strings.Join(away, ", "))
+		return fmt.Sprintf("%s, led by %s, waits for %s: unreachable", p.Partition, leader, strings.Join(away, ", "))
 	case site.NoMajority() != "":
 		return "the site has no majority"
 	case p.Cause != "":
@@ -122,7 +124,7 @@ func (s *Partitions) describePartitions(d *api.Document, image *metadata.Image) 
 			if by, _, epoch := image.Drainer(id); by != metadata.NoNode && !stream.SiteOnly {
 				p.Drainer, p.DrainEpoch = image.NameOf(by), epoch
 			}
-			if p.State == "" && !stream.SiteOnly && drain.IsPaused(image.Drains[id].Cursor) { // at another gateway
+			if p.State == "" && !stream.SiteOnly && drain.IsPaused(image.Drains[id].Cursor) { // paused on another gateway
 				p.State, p.Paused = status.DrainPaused, true
 			}
 			if v, ok := views[id]; ok {
@@ -133,7 +135,7 @@ func (s *Partitions) describePartitions(d *api.Document, image *metadata.Image) 
 	}
 }
 
-// asideReplication describes a partition that was set aside: this gateway has the only replica.
+// asideReplication describes an orphaned partition, whose only replica is on this gateway.
 func (s *Partitions) asideReplication() api.Replication {
 	name := s.Gateway
 	r := api.Replication{Role: api.RoleLeader, Leader: name, Replicas: []string{name}, ISR: []string{name}, MinInsync: 1}
@@ -143,7 +145,7 @@ func (s *Partitions) asideReplication() api.Replication {
 	return r
 }
 
-// replication returns the site's metadata of a partition.
+// replication converts a partition's metadata for the status.
 func replication(p *metadata.PartitionState, image *metadata.Image) api.Replication {
 	r := api.Replication{LeaderEpoch: p.LeaderEpoch, Replicas: image.NamesOf(p.Replicas), ISR: image.NamesOf(p.ISR),
 		ELR: image.NamesOf(p.ELR), UnderReplicated: len(p.ISR) < len(p.Replicas), Unclean: p.Unclean}
@@ -155,21 +157,21 @@ func replication(p *metadata.PartitionState, image *metadata.Image) api.Replicat
 	return r
 }
 
-// awaited returns the gateways, the card, the records or the command that a partition without a leader waits for.
+// awaited describes what a leaderless partition is waiting for: gateways, a disk, records or a command.
 func awaited(p *metadata.PartitionState, image *metadata.Image) string {
 	return strings.Join(append(image.NamesOf(p.ELR), awaitedLast(p, image)), " or ")
 }
 
-// awaitedLast is like awaited, for the last in-sync replica alone.
+// awaitedLast is like awaited, but only for the last in-sync replica.
 func awaitedLast(p *metadata.PartitionState, image *metadata.Image) string {
 	logs := image.CompleteLogs(p)
 	switch {
 	case logs.Store == "":
-		return "records that the flash of " + strings.Join(image.NamesOf(p.LastISR), ", ") + " lost"
+		return "records that the disk of " + strings.Join(image.NamesOf(p.LastISR), ", ") + " lost"
 	case image.IsOrphaned(logs):
 		return api.AwaitsElection
 	case len(p.ISR) == 0:
-		return "the former card of " + strings.Join(image.NamesOf(p.LastISR), ", ")
+		return "the previous disk of " + strings.Join(image.NamesOf(p.LastISR), ", ")
 	}
 	return strings.Join(image.NamesOf(p.ISR), ", ")
 }

@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Client returns a client for the site port of a member that is in touch.
+// Client returns a client for the site port of a reachable member.
 func (s *Site) Client(name string) (*api.Client, error) {
 	if s.IsAlone() {
 		return nil, fmt.Errorf("%q: %w", name, api.ErrNoSite)
@@ -29,7 +29,7 @@ func (s *Site) Client(name string) (*api.Client, error) {
 			continue
 		}
 		if !g.State.Present() {
-			return nil, fmt.Errorf("%s is not in touch (%s for %s): check its power and its network", name, g.State, human.Age(time.Since(g.Since)))
+			return nil, fmt.Errorf("%s is unreachable (%s for %s): check its power and its network", name, g.State, human.Age(time.Since(g.Since)))
 		}
 		address = cmp.Or(g.Meta.Address, address)
 	}
@@ -39,8 +39,8 @@ func (s *Site) Client(name string) (*api.Client, error) {
 // probeTimeout is the timeout for a probe of another gateway.
 const probeTimeout = time.Second
 
-// checkPeer is called when another gateway has closed or refused a connection. If its process has ended, checkPeer fences
-// it at once. Gossip would take longer to notice that.
+// checkPeer is called when another gateway has closed or refused a connection. If that gateway's process has
+// exited, checkPeer fences it immediately, which is faster than waiting for gossip to notice.
 func (s *Site) checkPeer(to metadata.Member, _ error) {
 	s.mu.Lock()
 	_, busy := s.probing[to.ID]
@@ -61,19 +61,19 @@ func (s *Site) checkPeer(to metadata.Member, _ error) {
 			return
 		}
 		level := s.endedLevel(to)
-		s.log.Log(ctx, level, "a gateway's process has ended", "gateway", to.Name, "incarnation", to.Incarnation)
+		s.log.Log(ctx, level, "a gateway's process has exited", "gateway", to.Name, "incarnation", to.Incarnation)
 		s.raft.Suspect(to.Name)
 		if m := s.Quorum.Image().Members[to.ID]; m.Fenced || m.Incarnation != to.Incarnation {
 			return
 		}
 		if _, err := s.Propose(context.Background(), metadata.Change{Fence: &metadata.Fence{Node: to.ID, Incarnation: to.Incarnation}}); err != nil && !errors.Is(err, metadata.ErrStaleIncarnation) {
-			s.log.Log(ctx, level, "a gateway whose process has ended can't be fenced yet", "gateway", to.Name, "error", err)
+			s.log.Log(ctx, level, "a gateway whose process has exited can't be fenced yet", "gateway", to.Name, "error", err)
 		}
 	}()
 }
 
-// endedLevel returns the log level for the end of a gateway's process. Without a majority the gateway can't be fenced, and
-// is probed again every few seconds. Only the first time is a warning.
+// endedLevel returns the level at which to log that a gateway's process has exited. Without a majority the
+// gateway can't be fenced and is probed again every few seconds, so only the first message is a warning.
 func (s *Site) endedLevel(to metadata.Member) slog.Level {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -91,7 +91,7 @@ func (s *Site) peerClosed(name string) {
 	}
 }
 
-// Peers returns the other gateways that gossip calls alive.
+// Peers returns the other gateways that gossip considers alive.
 func (s *Site) Peers() (all []metadata.Member) {
 	image := s.Image()
 	for _, name := range s.Alive() {

@@ -7,11 +7,11 @@ import (
 	"cistern/segstore"
 )
 
-// removedKey is the key for the id of the site that has removed this gateway. After a restart the gateway may reach no
-// other one that could report that.
+// removedKey is the state key for the ID of the site that has removed this gateway. It is stored because
+// after a restart the gateway may not reach any peer that could tell it.
 const removedKey = "site/removed"
 
-// cleanRemovalKey has a value if the site in removedKey had all confirmed records without this gateway.
+// cleanRemovalKey is set if the site in removedKey had all acknowledged records without this gateway.
 const cleanRemovalKey = "site/removed-cleanly"
 
 // isRemovedCleanly reports whether a site has removed this gateway, and needs none of its records.
@@ -28,8 +28,8 @@ type removal struct {
 	gone    chan struct{} // closed when the site removes the gateway while this process runs
 }
 
-// newRemoval loads the state. site is the site in the quorum's file. It is "" after Folder.Forget: then the
-// gateway may join the same site again.
+// newRemoval loads the removal state. site is the site ID in the quorum's file. It is "" after Dir.Forget, in
+// which case the gateway may rejoin the same site.
 func newRemoval(state *segstore.State, site string) (*removal, error) {
 	r := &removal{state: state, gone: make(chan struct{})}
 	switch by := string(state.Get(removedKey)); {
@@ -48,8 +48,8 @@ func (r *removal) isRemoved() bool {
 	return r.removed
 }
 
-// remove notes that site has removed this gateway, and reports whether that is new. The note is durable at once:
-// without it, Folder.Forget would keep logs that the site has gone on without.
+// remove records that site has removed this gateway, and reports whether that is new. The entry is synced
+// immediately, because without it Dir.Forget would keep logs that the site has moved on from.
 func (r *removal) remove(site string, isClean bool) (isNew bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -66,8 +66,8 @@ func (r *removal) remove(site string, isClean bool) (isNew bool, err error) {
 	return true, r.state.PutSync(removedKey, []byte(site))
 }
 
-// clear notes that this gateway is a member. If it was removed while this process ran, it counts as removed until the next
-// start, since its MQTT server has stopped.
+// clear records that this gateway is a member. If it was removed while this process was running, it still
+// counts as removed until the next start, because its MQTT server has stopped.
 func (r *removal) clear() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -81,8 +81,8 @@ func (r *removal) clear() {
 	}
 }
 
-// WhileMember returns a part that calls run, and stops it when the site removes this gateway. So devices connect to
-// another one.
+// WhileMember wraps run so that it is stopped when the site removes this gateway, which makes devices connect
+// to another gateway.
 func (s *Site) WhileMember(run func(context.Context) error) func(context.Context) error {
 	return func(ctx context.Context) error {
 		serving, stop := context.WithCancel(ctx)
@@ -96,7 +96,7 @@ func (s *Site) WhileMember(run func(context.Context) error) func(context.Context
 		}()
 		err := run(serving)
 		if err == nil {
-			<-ctx.Done() // the other parts go on
+			<-ctx.Done() // the other components keep running
 		}
 		return err
 	}

@@ -18,7 +18,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// openDir returns the data folder of a new gateway, which is open until the end of the test.
+// openDir returns the data directory of a new gateway, which stays open until the test ends.
 func openDir(t *testing.T) Dir {
 	t.Helper()
 	c := config.Default()
@@ -32,8 +32,8 @@ func openDir(t *testing.T) Dir {
 		SaveCursors: func(_, _ *metadata.Image) error { return nil }, SaveTables: func() error { return nil }}
 }
 
-// TestOldImageIsNoRemoval: run may still work with an image from before the registration, when the registrar has
-// seen a newer one.
+// Site.run may still be working with an image from before the registration when the registrar has already
+// seen a newer one. That must not look like a removal.
 func TestOldImageIsNoRemoval(t *testing.T) {
 	f := openDir(t)
 	c := &f.Config.Site
@@ -59,7 +59,7 @@ func TestOldImageIsNoRemoval(t *testing.T) {
 	}
 }
 
-// TestRemovalSurvivesRestart: a gateway counts as removed at each start until it has forgotten the site.
+// A gateway counts as removed at every start until it has forgotten the site.
 func TestRemovalSurvivesRestart(t *testing.T) {
 	state := openDir(t).Store.State()
 	for i, start := range []struct {
@@ -76,7 +76,7 @@ func TestRemovalSurvivesRestart(t *testing.T) {
 	}
 }
 
-// A removed gateway drains its unconfirmed records only if the site may lack them.
+// A removed gateway drains its unacknowledged records only if the site may lack them.
 func TestRemovedGatewayTruncatesUnackedRecords(t *testing.T) {
 	for clean, want := range map[bool]int64{true: 2, false: 3} {
 		f := openDir(t)
@@ -103,12 +103,12 @@ func TestRemovedGatewayTruncatesUnackedRecords(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !metadata.IsOrphan(log.Partition().Stream) || log.EndOffset() != want {
-			t.Errorf("clean removal %v: %s ends at %d, want a log that is set aside and ends at %d", clean, log.Partition(), log.EndOffset(), want)
+			t.Errorf("clean removal %v: %s ends at %d, want an orphaned log that ends at %d", clean, log.Partition(), log.EndOffset(), want)
 		}
 	}
 }
 
-// isNewRemoval lets site x remove the gateway.
+// isNewRemoval has site x remove the gateway, and reports whether the removal is new.
 func isNewRemoval(t *testing.T, r *removal, clean bool) bool {
 	t.Helper()
 	isNew, err := r.remove("x", clean)

@@ -31,29 +31,29 @@ import (
 	"cistern/segstore/replica/sitelog"
 )
 
-// Config of a Site. Its own functions are first called after Start.
+// Config configures a Site. The callbacks declared here are not called before Start.
 type Config struct {
 	Dir
 	Version        string
-	Started        time.Time     // of the process
-	ProposeTimeout time.Duration // for one change of the metadata
+	Started        time.Time     // when the process started
+	ProposeTimeout time.Duration // for one metadata change
 
 	OnChange    func(before, image *metadata.Image) // the replicas have applied image
 	OnEvacuated func()                              // an operator has evacuated this gateway
 	Drain       func() DrainState
-	Revision    func() int64 // of the site's settings in effect; 0 without any
-	IsDiskLow   func() bool  // the backlog may soon have no room here; may be nil
-	Changing    func() bool  // the settings of streams may differ from the site's for a while
+	Revision    func() int64 // revision of the site config in effect; 0 if there is none
+	IsDiskLow   func() bool  // this gateway may soon have no space for its backlog; may be nil
+	Changing    func() bool  // stream options may temporarily differ from the site's
 
 	OnInvited     func(to net.Addr)              // see invite.Host.OnSend
 	UnsignedUsers func() (old, ignored []string) // see users.Store.Unsigned
 
-	// For Fitness. They must not wait for the disk.
+	// These are used by Fitness, and must not block on the disk.
 	RejectsForSpace func() bool   // the quotas reject the records of all devices here, since the disk is nearly full
-	ListenerFault   func() string // why devices can't connect to an MQTT listener, or ""
+	ListenerFault   func() string // the reason that devices can't connect to an MQTT listener, or ""
 }
 
-// DrainState is the state of this gateway's drain, which the other gateways get by gossip: see gossip.Meta.
+// DrainState is the state of this gateway's drain, which is gossiped to the other gateways; see gossip.Meta.
 type DrainState struct {
 	Uplink       string
 	Stopped      bool
@@ -62,17 +62,17 @@ type DrainState struct {
 
 // Site is a gateway as a member of its site.
 type Site struct {
-	// The parts that the gateway connects with its others. They don't change after Open.
+	// These components are wired to the rest of the gateway. They don't change after Open.
 	Quorum   metadata.Quorum
 	Replicas *replica.Manager
 	Logs     *sitelog.Logs
 	Forward  *forward.Forwarder
 
-	// A site of one has none of these.
+	// A standalone gateway has none of these.
 	Port    *transport.Port
 	Gossip  *gossip.Membership
 	VIP     *vip.Manager // Start does not run it
-	Address string       // of the site port, for other gateways
+	Address string       // address of the site port, for other gateways
 	SaltKey []byte       // see users.Verifier
 
 	cfg      Config
@@ -80,39 +80,39 @@ type Site struct {
 	name     string // of this gateway
 	store    *segstore.Store
 	log      *slog.Logger
-	raft     *quorum.Quorum // Quorum, or nil on a site of one
+	raft     *quorum.Quorum // same as Quorum; nil on a standalone gateway
 	keeper   *quorum.Keeper
 	peers    *peer.Peers
 	server   *peer.Server
-	lastStop *metadata.Image // the metadata at the last stop
+	lastStop *metadata.Image // the metadata at the last shutdown
 	removal  *removal
 	contact  contact
 
-	choice      *gossip.Choice // of the address; nil if the configuration names it
+	choice      *gossip.Choice // how the address was chosen; nil if it is set in the config
 	fingerprint string         // of the site's newest key
 	memory      atomic.Pointer[Memory]
-	firstExpect *int // Memory.Expect at the start
+	firstExpect *int // the address book's Expect at startup
 	invitations *invite.Host
 
-	owner logOwner               // of the logs here; only run uses it
-	lost  []metadata.PartitionID // partitions whose lost records are not reported to the site yet; only the registrar uses it
+	owner logOwner               // owner of the local logs; only used by run
+	lost  []metadata.PartitionID // partitions with lost records not yet reported to the site; only used by registrar
 
 	random  uint64        // part of the store incarnation; see storeIdentity
 	skipped atomic.Uint64 // part of the store incarnation; see skipIncarnations
 
 	mu         sync.Mutex
 	registered registration                 // the last one; zero before the first
-	rejected   error                        // of the last attempt to register; nil if it succeeded
+	rejected   error                        // error of the last registration attempt; nil if it succeeded
 	joined     bool                         // the site has had this process as a member
 	probing    map[metadata.NodeID]struct{} // gateways that are being probed
-	ended      map[metadata.NodeID]uint64   // incarnations whose end was logged
+	ended      map[metadata.NodeID]uint64   // incarnations whose exit has been logged
 
 	savingCursors sync.Mutex // keeps an older cursor from overwriting a newer one
 
-	replicaError atomic.Value // string: why a replica can't be stored here; "" if all are
+	replicaError atomic.Value // string: the reason that a replica can't be stored locally, or ""
 	isAnyDiskLow atomic.Bool
 	fullDisks    atomic.Pointer[fullDisks]
-	reached      atomic.Pointer[[]string] // gateways that have answered in the last round of reportLinks
+	reached      atomic.Pointer[[]string] // gateways that responded to the latest probes of reportLinks
 }
 
 // registration identifies the logs and the process of this gateway in its site; see metadata.Register.
@@ -120,11 +120,12 @@ type registration struct {
 	storeID          string
 	storeIncarnation uint64
 	node             metadata.NodeID
-	incarnation      uint64 // from the site
+	incarnation      uint64 // assigned by the site
 	at               time.Time
 }
 
-// Open opens the ports and the quorum's file, and sets the logs of another site aside. No part runs yet.
+// Open opens the ports and the quorum's file, and orphans any logs of another site. It does not start any
+// component.
 func Open(c Config) (*Site, error) {
 	s := &Site{cfg: c, config: c.Config, name: c.Config.Gateway.Name, store: c.Store, log: c.Logger,
 		random: rand.Uint64N(1 << 12), probing: map[metadata.NodeID]struct{}{}, ended: map[metadata.NodeID]uint64{}}
@@ -178,11 +179,12 @@ func (s *Site) open() error {
 		replica.Config{Peers: s.peers, MinInsync: controller.MinInsync, MaxReplicaLag: c.MaxReplicaLag, Slow: s.isSlow, Unreachable: s.isUnreached, ScrubInterval: s.config.Internal.ScrubEvery},
 		forward.Config{MinInsync: s.minInsync, ParkAfter: s.config.Internal.ParkAfter, InheritedElsewhere: s.inheritedElsewhere, Full: s.isFull})
 	s.server = &peer.Server{Service: s.Replicas, Logger: s.log}
-	inherited := s.Forward.Inherited() // the others have to learn it together with this gateway's return
+	inherited := s.Forward.Inherited() // the other gateways must learn this together with this gateway's return
 	return s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.InheritedRecords, m.InheritedAt = inherited.Records, inherited.LastAt })
 }
 
-// findAddresses reads the addresses of the other gateways, and sets that of this one. It returns its host.
+// findAddresses loads the addresses of the other gateways and sets this gateway's address. It returns the
+// host part of that address.
 func (s *Site) findAddresses(keys []sitekey.Key) (host string, err error) {
 	c := s.config
 	memory := loadMemory(c.Gateway.Data, keys)
@@ -202,7 +204,7 @@ func (s *Site) findAddresses(keys []sitekey.Key) (host string, err error) {
 // expect returns the number of gateways that form a site with this one, or 0 if it must not form one.
 func (s *Site) expect() int { return *cmp.Or(s.firstExpect, &s.config.Site.BootstrapExpect) }
 
-// openQuorum opens the quorum's file, and sets logs of another site aside.
+// openQuorum opens the quorum's file, and orphans any logs of another site.
 func (s *Site) openQuorum(profile quorum.Profile) (err error) {
 	if err := s.cfg.forgetPreviousName(); err != nil {
 		return err
@@ -232,11 +234,12 @@ func (s *Site) newActivity() func() bool {
 	}
 }
 
-// allowsRareHeartbeats returns quorum.Config.RareHeartbeats. With live_first, a gateway that drains for others has to
-// notice at once that it is cut off; see centre.CursorsConfig.LiveFirst.
+// allowsRareHeartbeats returns the value for quorum.Config.RareHeartbeats. With live_first, a gateway that
+// drains for others must notice immediately when it is cut off; see uplink.CursorsConfig.LiveFirst.
 func (s *Site) allowsRareHeartbeats() bool { return s.config.Uplink.Order != config.OrderLiveFirst }
 
-// openReplicas makes the parts that each record passes. r and f have the settings that concern other gateways.
+// openReplicas creates the components that every record passes through. The caller sets the fields of r and f
+// that concern other gateways.
 func (s *Site) openReplicas(r replica.Config, f forward.Config) {
 	r.Store, r.Controller, r.EffectiveConfig, r.Logger = s.store, s.Quorum, s.SettingsHere, s.log
 	s.Replicas = replica.NewManager(r)
@@ -245,8 +248,8 @@ func (s *Site) openReplicas(r replica.Config, f forward.Config) {
 	s.Forward = forward.New(f)
 }
 
-// profiles returns the timings of gossip and raft for the configured kind of network, or that of the host's interface. Timings
-// in the configuration override them.
+// profiles returns the gossip and Raft timings for the configured network type, or else for the type of
+// host's interface. Timings set in the config override them.
 func profiles(c *config.Config, host string) (gossip.Profile, quorum.Profile) {
 	name, g := gossip.ProfileFor(host)
 	switch c.Site.Profile {
@@ -274,7 +277,7 @@ func override[T comparable](value *T, by T) {
 	}
 }
 
-// Start calls start for each part of the site. Each runs until its context ends.
+// Start calls start for each component of the site. Each runs until its context is canceled.
 func (s *Site) Start(start part.StartFunc) {
 	if s.IsAlone() {
 		start(part.Replicas, s.Replicas.Run)
@@ -299,7 +302,8 @@ func (s *Site) Start(start part.StartFunc) {
 	start(part.Losses, s.reportLosses)
 }
 
-// runQuorum runs the quorum. If raft does not stop in time that is no error, since all agreed changes are on flash.
+// runQuorum runs the quorum. It is not an error if Raft does not stop in time, because all agreed changes are
+// on disk.
 func (s *Site) runQuorum(ctx context.Context) error {
 	err := s.raft.Run(ctx)
 	switch {
@@ -344,14 +348,14 @@ func (s *Site) missingStream() string {
 			return r.Stream
 		}
 	}
-	if _, ok := s.Stream(metadata.CommandsStream); !ok && s.config.Downlink.Topic != "" { // a connection keeps its routes
+	if _, ok := s.Stream(metadata.CommandsStream); !ok && s.config.Downlink.Topic != "" { // a connection keeps the routes that it started with
 		return metadata.CommandsStream
 	}
 	return ""
 }
 
-// Leave saves the drain's cursors, and hands over the partitions that this gateway leads. It waits for the site until limit.
-// The part "site" must have ended, since it would register this gateway again.
+// Leave saves the drain cursors and hands over the partitions that this gateway leads. It waits up to limit
+// for the site. The "site" component must have stopped, or it would register this gateway again.
 func (s *Site) Leave(limit time.Duration) {
 	if s.IsAlone() {
 		return

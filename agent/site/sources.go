@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// WhileReader calls read whenever the site assigns an external broker to this gateway, until ctx ends. The context of read
-// ends with the assignment.
+// WhileReader calls read whenever the site assigns the external broker at url to this gateway, until ctx is
+// canceled. The context passed to read is canceled when the assignment ends.
 func (s *Site) WhileReader(ctx context.Context, url string, read func(context.Context) error) error {
 	changed, cancel := s.Quorum.Watch()
 	defer cancel()

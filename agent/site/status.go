@@ -13,9 +13,9 @@ import (
 	"cistern/gossip/quorum"
 )
 
-// Describe adds the state of the site to a status. addStreams has to add the streams with their offsets.
+// Describe adds the state of the site to d. addStreams must add the streams with their offsets.
 func (s *Site) Describe(d *api.Document, addStreams func(*api.Document)) {
-	f := s.Forward.Status() // first: a record that reaches its leader meanwhile is counted twice, rather than not at all
+	f := s.Forward.Status() // read first, so that a record that reaches its leader meanwhile is counted twice rather than missed
 	addStreams(d)
 	image := s.Image()
 	d.Site = s.status(image)
@@ -50,12 +50,13 @@ func (s *Site) status(image *metadata.Image) *api.Site {
 		ReplaceSeconds: s.config.Site.ReplaceAfter.Seconds()}
 }
 
-// repairing returns the ranges of records that flash has lost here, and that could not be fetched at the first attempt.
+// repairing returns the ranges of records that were lost on this disk and could not be fetched on the first
+// attempt.
 func (s *Site) repairing(image *metadata.Image) []api.Repairing {
 	all := []api.Repairing{}
 	for _, r := range s.Replicas.Repairer().Pending() {
 		if r.Reason == "" {
-			continue // the first attempt is under way
+			continue // the first attempt is in progress
 		}
 		m := api.Repairing{Stream: r.Partition.Stream, Partition: r.Partition.Partition, First: r.First, Last: r.Last,
 			Seconds: s.Replicas.Since(r.Since).Seconds(), Awaits: image.NamesOf(r.WaitingFor), Unverified: image.NamesOf(r.Unverified), Reason: human.OneLine(r.Reason)}
@@ -80,7 +81,7 @@ func (s *Site) nameConflict() string {
 // Members returns the site's gateways by name, with their states from gossip.
 func (s *Site) Members() []api.Member { return s.members(s.Image(), s.raft.Status()) }
 
-// WithDLQ returns the names of the other gateways that have quarantined records.
+// WithDLQ returns the names of the other gateways that have dead letters.
 func (s *Site) WithDLQ() []string { return s.status(s.Image()).GatewaysWithDLQ() }
 
 func (s *Site) members(image *metadata.Image, q quorum.Status) []api.Member {

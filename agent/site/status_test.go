@@ -9,7 +9,7 @@ import (
 	"cistern/segstore/forward"
 )
 
-// TestReasonParked: the reason names the gateways that the records wait for.
+// The reason names the gateways that the records are waiting for.
 func TestReasonParked(t *testing.T) {
 	image := metadata.NewImage()
 	for i, name := range []string{"g1", "g2", "g3"} {
@@ -24,10 +24,10 @@ func TestReasonParked(t *testing.T) {
 		cause     string
 		want      string
 	}{
-		{0, "g1 g3", "", "s/0 is led by g2, which is not in touch"},
-		{0, "g2", "", "s/0, led by g2, waits for g1, g3: not in touch"},
-		{0, "g1 g2 g3", "s/0: its flash is full", "s/0, led by g2: its flash is full"},
-		{0, "g1 g2 g3", "s/0: gateway g2: s/0: its flash is full", "s/0, led by g2: its flash is full"},
+		{0, "g1 g3", "", "s/0 is led by g2, which is unreachable"},
+		{0, "g2", "", "s/0, led by g2, waits for g1, g3: unreachable"},
+		{0, "g1 g2 g3", "s/0: its disk is full", "s/0, led by g2: its disk is full"},
+		{0, "g1 g2 g3", "s/0: gateway g2: s/0: its disk is full", "s/0, led by g2: its disk is full"},
 		{0, "g1 g2 g3", "", ""},
 		{1, "g1 g2 g3", "s/1: the partition has no leader", "s/1 has no leader"},
 	} {
@@ -42,7 +42,7 @@ func TestReasonParked(t *testing.T) {
 	}
 }
 
-// TestAwaited: a partition without a leader waits for gateways, or for a card.
+// A leaderless partition waits for gateways, or for a disk.
 func TestAwaited(t *testing.T) {
 	image := metadata.NewImage()
 	for i, name := range []string{"g1", "g2", "g3"} {
@@ -52,21 +52,21 @@ func TestAwaited(t *testing.T) {
 	empty := metadata.PartitionState{Replicas: all, LastISR: []metadata.NodeID{1}, LastLost: true, LastLogs: last}
 	for _, test := range []struct {
 		p     metadata.PartitionState
-		aside uint64 // start at which g2 has set the last logs aside
+		aside uint64 // the start at which g2 orphaned the last logs
 		want  string
 	}{
 		{metadata.PartitionState{Replicas: all, ISR: []metadata.NodeID{3}}, 0, "g3"},
 		{metadata.PartitionState{Replicas: all, ISR: []metadata.NodeID{3}, ELR: []metadata.NodeID{2}}, 0, "g2 or g3"},
-		{empty, 0, "the former card of g1"},
-		{empty, 1, "the former card of g1"},
+		{empty, 0, "the previous disk of g1"},
+		{empty, 1, "the previous disk of g1"},
 		{empty, 2, api.AwaitsElection},
-		{metadata.PartitionState{Replicas: all, LastISR: []metadata.NodeID{1}}, 0, "records that the flash of g1 lost"},
+		{metadata.PartitionState{Replicas: all, LastISR: []metadata.NodeID{1}}, 0, "records that the disk of g1 lost"},
 	} {
 		m := image.Members[2]
 		m.Orphans = []metadata.Logs{{Store: "card", Incarnation: test.aside * metadata.StartStep}}
 		image.Members[2] = m
 		if got := awaited(&test.p, image); got != test.want {
-			t.Errorf("%+v, set aside at start %d: got %q, want %q", test.p, test.aside, got, test.want)
+			t.Errorf("%+v, orphaned at start %d: got %q, want %q", test.p, test.aside, got, test.want)
 		}
 	}
 }

@@ -13,18 +13,18 @@ import (
 	"cistern/segstore/replica"
 )
 
-// drainEpochs are the epochs in which the site has assigned a partition's drain to this gateway. If one of them changes,
-// another gateway may have drained in between.
+// drainEpochs are the epochs in which the site assigned a partition's drain to this gateway. If either
+// changes, another gateway may have drained the partition in between.
 type drainEpochs struct{ leader, epoch int32 } // leader epoch and drain epoch
 
-// handOverPause is the pause before a gateway begins a drain that it gets from a living gateway. By then the former one
-// has stopped, and its last batches were answered or have timed out.
+// handOverPause is how long a gateway waits before it starts a drain that it takes over from a live gateway.
+// By then the previous drainer has stopped, and its last batches have been acknowledged or have timed out.
 const handOverPause = drain.StopGrace
 
 // checkInterval is how often Run checks the assignments and the cursors while the metadata does not change.
 const checkInterval = time.Second
 
-// Run drains the partitions that the site assigns to this gateway, until ctx ends.
+// Run drains the partitions that the site assigns to this gateway, until ctx is canceled.
 func (c *Cursors) Run(ctx context.Context) error {
 	changed, cancel := c.cfg.Quorum.Watch()
 	defer cancel()
@@ -44,17 +44,17 @@ func (c *Cursors) Run(ctx context.Context) error {
 	}
 }
 
-// update begins and ends drains as the site has assigned them.
+// update starts and stops drains to match the site's assignments.
 func (c *Cursors) update() {
 	c.noteLeader(time.Now())
 	c.follow(c.cfg.Quorum.Image(), c.assignedDrains(), time.Now())
 }
 
-// cutOffAfter is the time without a raft leader after which another gateway may drain this one's partitions.
-// Elections take less.
+// cutOffAfter is how long this gateway can be without a Raft leader before another gateway may be draining
+// its partitions. It is longer than an election.
 const cutOffAfter = 5 * time.Second
 
-// noteLeader notes the time if this gateway knows the raft leader.
+// noteLeader records the time if this gateway knows the Raft leader.
 func (c *Cursors) noteLeader(now time.Time) {
 	if leader, _ := c.cfg.Quorum.Leader(); leader != "" {
 		c.mu.Lock()
@@ -70,8 +70,8 @@ func (c *Cursors) IsCutOff() bool {
 	return time.Since(c.leaderAt) > cutOffAfter
 }
 
-// follow ends the drains that are no longer assigned to this gateway, and begins the assigned ones. It does not wait for
-// them.
+// follow stops the drains that are no longer assigned to this gateway, and starts the newly assigned ones. It
+// does not wait for them.
 func (c *Cursors) follow(image *metadata.Image, assigned map[metadata.PartitionID]drainEpochs, now time.Time) {
 	var begun []*segstore.Log
 	c.mu.Lock()
@@ -101,23 +101,23 @@ func (c *Cursors) follow(image *metadata.Image, assigned map[metadata.PartitionI
 	for _, log := range begun {
 		session := drain.ProducerSession{Epoch: assigned[log.Partition()].leader}
 		switch p := log.Partition(); {
-		case metadata.IsAdopted(p.Stream): // its records keep the producer ids of their origin
+		case metadata.IsAdopted(p.Stream): // its records keep the producer IDs of their origin
 			session.Epoch = drain.EpochOrphaned
-		case !c.isOwn(p): // copies of a card would share a seed
+		case !c.isOwn(p): // not for local logs, where copies of a disk would share the seed
 			session.Seed = logSeed(image, p)
 		}
 		c.begin(log, session)
 	}
 }
 
-// isHandedOver reports whether a partition has just got another drainer within a leader epoch. Then the former drainer is
-// alive.
+// isHandedOver reports whether a partition has just been given a new drainer within the same leader epoch,
+// which means that the previous drainer is alive.
 func isHandedOver(x metadata.Drain, now drainEpochs) bool {
 	return x.Epoch > 0 && x.Seq == 0 && len(x.Cursor) > 0 && x.LeaderEpoch == now.leader
 }
 
-// stop ends a drain. Its last cursor has the drain's epochs, so the site refuses it if another gateway has begun. The
-// caller holds c.mu.
+// stop stops a drain. Its last cursor carries the drain's epochs, so the site rejects it if another gateway
+// has already started. The caller must hold c.mu.
 func (c *Cursors) stop(p metadata.PartitionID, d *draining) {
 	if !d.begun {
 		delete(c.drains, p)
@@ -132,8 +132,8 @@ func (c *Cursors) stop(p metadata.PartitionID, d *draining) {
 	})
 }
 
-// begin begins a drain at the site's cursor. That may be lower than the released offset here, if the former drainer has found
-// that the centre lost records.
+// begin starts a drain at the site's cursor. The cursor may be below the local released offset if the
+// previous drainer found that the upstream lost records.
 func (c *Cursors) begin(log *segstore.Log, session drain.ProducerSession) {
 	p := log.Partition()
 	if at, err := drain.DrainedOffset(c.Get(drain.StateKey(p)), log); err == nil {
@@ -144,8 +144,9 @@ func (c *Cursors) begin(log *segstore.Log, session drain.ProducerSession) {
 	}
 }
 
-// assignedDrains returns the partitions that this gateway has to drain: it leads them, or the site has assigned them to it.
-// The replica here has to be in the same leader epoch. Only then all records below its high watermark are confirmed.
+// assignedDrains returns the partitions that this gateway has to drain, because it leads them or the site has
+// assigned them to it. The local replica must be in the same leader epoch, because only then are all records
+// below its high watermark acknowledged.
 func (c *Cursors) assignedDrains() map[metadata.PartitionID]drainEpochs {
 	image, assigned := c.cfg.Quorum.Image(), map[metadata.PartitionID]drainEpochs{}
 	self, _ := c.cfg.Replicas.Self()
@@ -168,12 +169,12 @@ func (c *Cursors) assignedDrains() map[metadata.PartitionID]drainEpochs {
 	return assigned
 }
 
-// canDrainForOthers reports whether this gateway may drain partitions that others lead. Without a raft leader, the site may
-// have assigned them to another gateway.
+// canDrainForOthers reports whether this gateway may drain partitions that other gateways lead. If it has no
+// Raft leader, the site may have reassigned them without its knowledge.
 //
-// With a strict order that does no harm, since the centre takes each record once. With live_first, the next drainer uses
-// another producer id for new records. So a follower without a raft leader has to stop. The next drainer begins only
-// seconds later.
+// With strict ordering that is harmless, because the upstream deduplicates the records. With live_first, the
+// next drainer uses a different producer ID for new records, so a follower without a Raft leader has to stop.
+// The next drainer does not start until seconds later.
 func (c *Cursors) canDrainForOthers() bool {
 	if !c.cfg.LiveFirst {
 		return true
@@ -182,15 +183,15 @@ func (c *Cursors) canDrainForOthers() bool {
 	return self || leader != ""
 }
 
-// UpdateReleased sets the released offset of each log from the site's cursors, if neither a drain here nor another replica
-// provides it.
+// UpdateReleased sets each log's released offset from the site's cursors, unless a local drain or another
+// replica provides it.
 func (c *Cursors) UpdateReleased(before, image *metadata.Image) {
 	for p, x := range image.Drains {
 		log := c.cfg.Store.Log(p)
 		if log == nil || image.Partition(p) == nil || len(x.Cursor) == 0 || bytes.Equal(before.Drains[p].Cursor, x.Cursor) {
 			continue
 		}
-		if replica.PredatesUncleanElection(log, image.Partition(p)) { // the cursor may be about other records at the same offsets
+		if replica.PredatesUncleanElection(log, image.Partition(p)) { // the cursor may refer to different records at the same offsets
 			continue
 		}
 		if at, err := drain.DrainedOffset(x.Cursor, log); err == nil && !c.isBegun(p) {
@@ -205,7 +206,7 @@ func (c *Cursors) isBegun(p metadata.PartitionID) bool {
 	return c.drains[p] != nil && c.drains[p].begun
 }
 
-// isDraining reports whether a drain of the stream has yet to end here.
+// isDraining reports whether any local drain of the stream has not stopped yet.
 func (c *Cursors) isDraining(stream string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -16,8 +16,8 @@ type emptyQuorum struct{ metadata.Quorum }
 
 func (emptyQuorum) Image() *metadata.Image { return metadata.NewImage() }
 
-// TestFollowAssignments: a gateway stops draining at once when the site assigns a partition to another one. It also begins at
-// once, but after a pause if the former drainer is alive.
+// A gateway stops draining immediately when the site assigns a partition to another gateway. It also starts
+// immediately, unless the previous drainer is alive, in which case it waits.
 func TestFollowAssignments(t *testing.T) {
 	for _, leader := range []int32{0, 3} {
 		t.Run(fmt.Sprintf("leader epoch %d", leader), func(t *testing.T) { testFollowAssignments(t, leader) })
@@ -54,7 +54,7 @@ func testFollowAssignments(t *testing.T, leader int32) {
 	step("the other gateway hands over", all(drainEpochs{leader, 2}), 0, 0)
 	step("the other gateway has stopped", all(drainEpochs{leader, 2}), handOverPause, partitions)
 	step("a new leader epoch", all(drainEpochs{leader + 1, 2}), handOverPause, 0)
-	step("the drain of the former epoch has ended", all(drainEpochs{leader + 1, 2}), handOverPause, partitions)
+	step("the drain of the previous epoch has stopped", all(drainEpochs{leader + 1, 2}), handOverPause, partitions)
 }
 
 func countDrains(d *drain.Drainer, partitions int32) (n int) {

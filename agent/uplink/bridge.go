@@ -11,21 +11,24 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Retained is the site's retained messages.
+// Retained provides the site's retained messages.
 type Retained interface {
-	// Get returns the committed retained message of a topic, or nil if there is none. The error says that it can't be read now.
+	// Get returns the committed retained message of a topic, or nil if there is none. It returns an error if
+	// the message can't be read at the moment.
 	Get(topic string) (*record.Message, error)
 	// Topics returns the topics with a retained message whose route leads to partition p.
 	Topics(p metadata.PartitionID) ([]string, error)
 }
 
-// bridgeAnchor is the partition whose drainer has the bridge's client id on a site. So the bridge moves with the drain, and needs no election.
+// bridgeAnchor is the partition whose drainer uses the bridge's client ID in a site. The bridge thus moves
+// with the drain, and needs no election of its own.
 var bridgeAnchor = metadata.PartitionID{Stream: metadata.DefaultStream}
 
-// StartBridge lets a bridge connect, since the gateway can store messages now. s reads its inbound topics, or is nil if it has none.
+// StartBridge allows a bridge to connect, and is called once the gateway can store messages. s receives the
+// bridge's inbound topics, and is nil if there are none.
 func (o *Upstream) StartBridge(s client.Subscriber) { o.subscriber.Store(&s) }
 
-// HasBridgeID reports whether this gateway is the one that connects with the client id of a bridge.
+// HasBridgeID reports whether this gateway is the one that connects with the bridge's client ID.
 func (o *Upstream) HasBridgeID() bool {
 	return o.cfg.Alone || o.drainsHere(bridgeAnchor) && !o.Cursors.IsCutOff()
 }
@@ -44,7 +47,7 @@ func (o *Upstream) bridgeRole() mqttsink.Role {
 	return mqttsink.Role{Standby: true}
 }
 
-// isReadBySource reports whether an [[mqtt.connReader]] subscribes to topics that the bridge sends to the same broker.
+// isReadBySource reports whether an [[mqtt.source]] subscribes to topics that the bridge sends to the same broker.
 func (o *Upstream) isReadBySource() bool {
 	m := &o.config.Uplink.MQTT
 	for _, s := range o.config.MQTT.Sources {
@@ -62,7 +65,8 @@ func (o *Upstream) isReadBySource() bool {
 	return false
 }
 
-// isCurrent implements mqttsink.Config.Current. In doubt it is false, since an old value must not replace a newer one upstream.
+// isCurrent implements mqttsink.Config.Current. It returns false when in doubt, because an old value must not
+// replace a newer one upstream.
 func (o *Upstream) isCurrent(topic string, payload []byte) bool {
 	m, err := o.cfg.Retained.Get(topic)
 	if m == nil {
@@ -84,7 +88,7 @@ func (o *Upstream) IsInBacklog(m *record.Message) bool {
 	if o.Drain == nil {
 		return false
 	}
-	backlog, _ := o.Drain.Undrained(m.Partition, m.Offset+1) // none if the partition is not drained here
+	backlog, _ := o.Drain.Undrained(m.Partition, m.Offset+1) // empty if the partition is not drained here
 	return len(backlog) > 0 && backlog[len(backlog)-1].To > m.Offset
 }
 
@@ -97,7 +101,8 @@ func (o *Upstream) HasBacklog(p metadata.PartitionID) bool {
 	return len(backlog) > 0
 }
 
-// restorable implements mqttsink.Config.Restorable. It leaves out topics that the bridge also reads, since the broker may have a newer value.
+// restorable implements mqttsink.Config.Restorable. It omits topics that the bridge also reads, because the
+// broker may have a newer value.
 func (o *Upstream) restorable(yield func(*record.Message) bool) {
 	rules := o.config.Uplink.MQTT.Topics
 	outbound, inbound := rules.ToRemote(), rules.Inbound()
@@ -123,7 +128,7 @@ func (o *Upstream) restorable(yield func(*record.Message) bool) {
 				continue
 			}
 			m, _ := o.cfg.Retained.Get(topic)
-			if topic == o.config.Uplink.MQTT.LocalStateTopic { // it still has the state from before this connection
+			if topic == o.config.Uplink.MQTT.LocalStateTopic { // the stored message predates this connection
 				m = &record.Message{Topic: topic, Payload: []byte(client.StateUp), QoS: 1}
 			}
 			if m != nil && !o.IsInBacklog(m) && !yield(m) {
@@ -140,5 +145,5 @@ func (c *Cursors) drainsOtherThan(p metadata.PartitionID) bool {
 	return len(c.drains) > 1 || len(c.drains) == 1 && c.drains[p] == nil
 }
 
-// isRetrying reports whether records of the dead-letter queue are being sent again.
+// isRetrying reports whether any dead letters are being retried.
 func (q *dlq) isRetrying() bool { return len(q.sentSets()) > 0 }

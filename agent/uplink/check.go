@@ -18,9 +18,9 @@ import (
 	"cistern/segstore"
 )
 
-// TryUpstream checks whether the upstream offers what the configuration needs: see package preflight. An uplink must be
-// configured, and the Outbox must not be open. The error is that of CheckUplink; faults of the upstream are in the report.
-// hasSite reports whether a store belongs to a site of several gateways.
+// TryUpstream checks whether the upstream provides what the config needs; see package preflight. An uplink
+// must be configured, and o must not be open. It returns the same errors as CheckUplink; problems with the
+// upstream are listed in the report. hasSite reports whether a store belongs to a multi-gateway site.
 func (o *Upstream) TryUpstream(ctx context.Context, hasSite func(*segstore.Store) bool) (preflight.Report, error) {
 	sink, err := o.newSink()
 	if err != nil {
@@ -50,8 +50,8 @@ func (o *Upstream) TryUpstream(ctx context.Context, hasSite func(*segstore.Store
 	return preflight.Report{}, fmt.Errorf("there is no check for an upstream of type %T", sink)
 }
 
-// checkLeftoverStreams adds the streams to a report that have stored records, but no topic. A fixed topic is only for the declared
-// stream, and others can only keep the one in their cursor.
+// checkLeftoverStreams adds a finding for each stream that has stored records but no topic. A fixed topic
+// applies only to the declared stream, and other streams can only keep the topic that is in their cursor.
 func (o *Upstream) checkLeftoverStreams(r *preflight.Report, hasSite func(*segstore.Store) bool) {
 	if !o.config.Uplink.HasFixedTopic() {
 		return
@@ -101,7 +101,8 @@ func (o *Upstream) streamsWithoutTopic(store *segstore.Store) (names []string) {
 	return slices.Compact(names)
 }
 
-// mayHaveBacklog reports whether a log has records that its cursor in the store has not passed, or that can't be told.
+// mayHaveBacklog reports whether a log has records beyond its stored cursor. It also returns true if that
+// can't be determined.
 func mayHaveBacklog(store *segstore.Store, log *segstore.Log) bool {
 	d, err := storedDrainer(log, store.State(), drain.ProducerSession{Epoch: drain.EpochStored})
 	if err != nil {

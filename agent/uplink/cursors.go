@@ -16,16 +16,16 @@ import (
 	"cistern/segstore/replica"
 )
 
-// How often drain positions are written to the site's metadata. After a crash the next drainer searches the centre for
-// later ones. Each write is one change for all partitions. It writes 20 KB and a few times its own size to the flash of
-// each gateway, because of bbolt.
+// These control how often drain positions are written to the site's metadata. After a crash, the next drainer
+// searches the upstream for later positions. Each write is a single change for all partitions. Because of
+// bbolt, it costs 20 KB plus a few times its own size on every gateway's disk.
 const (
 	cursorInterval = 5 * time.Minute
-	// When drains have been idle for cursorQuiet, the last positions are written before the interval ends. Then the
-	// next write is due an interval later, so there are no additional writes.
+	// Once the drains have been idle for cursorQuiet, the latest positions are written before the interval is
+	// over. The next write is then pushed back by an interval, so this causes no additional writes.
 	cursorQuiet = 10 * time.Second
-	// After cursorRecords of all partitions together, positions are also written early, but not within cursorPause. The
-	// change is far smaller than so many records.
+	// Positions are also written early after cursorRecords records across all partitions, but at most once
+	// per cursorPause. The change is tiny compared with that many records.
 	cursorRecords = 250_000
 	cursorPause   = 10 * time.Second
 )
@@ -35,59 +35,62 @@ type CursorsConfig struct {
 	Store    *segstore.Store
 	Replicas *replica.Manager
 	Quorum   metadata.Quorum
-	// Propose makes a change of the site's metadata. It returns an error if the change was refused, or may not be made.
+	// Propose changes the site's metadata. It returns an error if the change was rejected, or may not have
+	// been applied.
 	Propose func(context.Context, metadata.Change) (metadata.Result, error)
-	// Settings returns the settings with which this gateway stores a stream of the site.
+	// Settings returns the config with which this gateway stores one of the site's streams.
 	Settings func(metadata.StreamConfig) metadata.StreamConfig
-	// Add and Remove are those of the drain.Drainer. Only Run calls them.
+	// Add and Remove are the methods of the drain.Drainer. Only Run calls them.
 	Add       func(drain.Log, drain.ProducerSession) error
 	Remove    func(metadata.PartitionID) (ended <-chan struct{})
-	LiveFirst bool // the drain has drain.OrderLiveFirst
-	Alone     bool // on a site of one
+	LiveFirst bool // the drain uses drain.OrderLiveFirst
+	Alone     bool // the gateway is standalone
 	Logger    *slog.Logger
 }
 
-// Cursors keeps the drain's cursors in the site's metadata, so that the next drainer of a
-// partition goes on where this gateway stopped. It implements drain.State.
+// Cursors stores the drain's cursors in the site's metadata, so that a partition's next drainer resumes where
+// this gateway stopped. It implements drain.State.
 //
-// PutSync proposes a change at once, with both epochs of the drainer: if two gateways drain a partition, the site refuses
-// the change of the former one. Put waits for the next write. Retention does not need these writes, since the replicas get
-// the released offset with each fetch.
+// PutSync proposes a change immediately, with both of the drainer's epochs, so if two gateways drain a
+// partition, the site rejects the change from the previous one. Put defers the cursor to the next periodic
+// write. Retention does not depend on these writes, because the replicas learn the released offset with each
+// fetch.
 //
-// A log that no other gateway can ever drain has its cursor in the journal: see isOwn. There a write costs nothing.
+// A log that no other gateway can ever drain keeps its cursor in the journal, where a write costs nothing;
+// see isOwn.
 type Cursors struct {
 	cfg    CursorsConfig
 	ending sync.WaitGroup // drains that are being stopped
-	ended  chan struct{}  // gets a value when one has stopped
+	ended  chan struct{}  // signaled when one has stopped
 
 	mu        sync.Mutex
 	drains    map[metadata.PartitionID]*draining // partitions that this gateway drains
 	leaderAt  time.Time                          // when the raft leader was last known
-	lastWrite time.Time                          // of positions to the site
+	lastWrite time.Time                          // when positions were last written to the site
 	due       time.Time                          // deadline for the next write
-	early     bool                               // the write for this deadline was made before it, when drains were idle
+	early     bool                               // this interval's write was made early, while the drains were idle
 	lastPut   time.Time                          // when a drain last called Put
 	drained   int64                              // records since the last write
 }
 
-// draining is one partition that this gateway drains.
+// draining is the state of one partition that this gateway drains.
 type draining struct {
 	drainEpochs
-	from   time.Time // when the drain may begin
+	from   time.Time // when the drain may start
 	begun  bool
 	ending bool
 
 	seq       int64  // sequence number of the last cursor
-	latest    []byte // the newest cursor, until the site has it; then nil
+	latest    []byte // the newest cursor; nil once the site has it
 	latestSeq int64
 	counted   int64 // drained offset at the last count
 
-	adopted *segstore.Log // the log, if it is of an adopted stream and the drain has begun
+	adopted *segstore.Log // the log, if its stream is adopted and the drain has started
 
-	first bool // the site has no cursor of the partition yet, or one of an earlier era
+	first bool // the site has no cursor for the partition, or one from an earlier generation
 }
 
-// NewCursors returns the cursors of a gateway. Without Run it drains nothing.
+// NewCursors returns the cursors of a gateway. Nothing is drained until Run is called.
 func NewCursors(cfg CursorsConfig) *Cursors {
 	now := time.Now()
 	return &Cursors{cfg: cfg, ended: make(chan struct{}, 1), drains: map[metadata.PartitionID]*draining{}, leaderAt: now, lastWrite: now, due: now.Add(cursorInterval)}
@@ -103,7 +106,8 @@ func partitionOf(key string) (metadata.PartitionID, error) {
 	return metadata.PartitionID{Stream: stream, Partition: int32(n)}, nil
 }
 
-// isOwn reports whether the log of p is orphaned and not adopted, or belongs to a site of one.
+// isOwn reports whether only this gateway can drain p: its log is orphaned and not adopted, or the gateway is
+// standalone.
 func (c *Cursors) isOwn(p metadata.PartitionID) bool {
 	return c.cfg.Alone || metadata.IsGatewayLocal(p.Stream)
 }
@@ -142,15 +146,16 @@ func (c *Cursors) Put(key string, value []byte) {
 		d.seq++
 		d.latest, d.latestSeq, c.lastPut = value, d.seq, time.Now()
 		if d.first {
-			d.first, c.due = false, c.lastPut // write it at once: gateways that leave the site need it
+			d.first, c.due = false, c.lastPut // write it immediately: gateways that leave the site need it
 		}
 		if d.adopted != nil && (d.backlog(value) == 0) != (c.cfg.Quorum.Image().Drains[p].Backlog == 0) {
-			c.due = c.lastPut // newer records wait for these, also at other gateways
+			c.due = c.lastPut // newer records are waiting for these, on other gateways too
 		}
 	}
 }
 
-// PutSync implements drain.State. Cursors have sequence numbers, so the site refuses an older one that arrives later.
+// PutSync implements drain.State. Cursors carry sequence numbers, so the site rejects an older one that
+// arrives late.
 func (c *Cursors) PutSync(key string, value []byte) error {
 	p, err := partitionOf(key)
 	if err != nil {
@@ -177,23 +182,23 @@ func (d *draining) change(p metadata.PartitionID, value []byte, seq int64) metad
 	return metadata.PutDrain{Partition: p, LeaderEpoch: d.leader, Epoch: d.epoch, Cursor: value, Seq: seq, Backlog: d.backlog(value)}
 }
 
-// backlog returns metadata.Drain.Backlog for a cursor.
+// backlog returns the value of metadata.Drain.Backlog for a cursor.
 func (d *draining) backlog(cursor []byte) int64 {
 	if d.adopted == nil {
 		return 0
 	}
-	n, _ := drain.Backlog(cursor, d.adopted.EndOffset()) // the drain has just encoded it
+	n, _ := drain.Backlog(cursor, d.adopted.EndOffset()) // can't fail: the drain has just encoded it
 	return n
 }
 
-// end forgets a partition that another gateway drains.
+// end drops the state of a partition that another gateway now drains.
 func (c *Cursors) end(p metadata.PartitionID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.drains, p)
 }
 
-// writeDue writes positions to the site when it is time.
+// writeDue writes the positions to the site if a write is due.
 func (c *Cursors) writeDue(ctx context.Context) {
 	c.countDrained()
 	if c.isTime(time.Now()) {
@@ -227,8 +232,8 @@ func (c *Cursors) isQuiet(now time.Time) bool {
 	return false
 }
 
-// WriteLast writes the last positions at a stop, after the drains have ended. Without them, the next drainer would send
-// records again to a centre that can't be searched.
+// WriteLast writes the final positions on shutdown, after the drains have stopped. Without them, the next
+// drainer would resend records to an upstream that can't be searched.
 func (c *Cursors) WriteLast(ctx context.Context) { c.writeAll(ctx, c.writeToSite) }
 
 func (c *Cursors) writeToSite(ctx context.Context, puts []metadata.PutDrain) error {
@@ -270,14 +275,14 @@ func (c *Cursors) countDrained() {
 	}
 }
 
-// maxPutBytes bounds the cursors of one change, well below the limit of a change. Each
-// cursor counts with putBytesExtra for its encoding.
+// maxPutBytes bounds the total size of the cursors in one change, well below the limit for a change. Each
+// cursor counts an additional putBytesExtra for its encoding.
 const (
 	maxPutBytes   = 128 << 10
 	putBytesExtra = 128
 )
 
-// unwritten returns the positions that the site does not have, divided into changes.
+// unwritten returns the positions that the site does not have yet, split into changes.
 func (c *Cursors) unwritten() (changes [][]metadata.PutDrain) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -296,7 +301,7 @@ func (c *Cursors) unwritten() (changes [][]metadata.PutDrain) {
 	return changes
 }
 
-// markWritten removes positions after they were written, unless there are newer ones.
+// markWritten clears the positions that were written, unless newer ones have replaced them.
 func (c *Cursors) markWritten(puts []metadata.PutDrain) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -16,7 +16,8 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// TestUnwrittenPositions: positions are divided into changes below the size limits. After a write, only newer ones remain.
+// Positions are split into changes that stay below the size limits. After a write, only newer positions
+// remain.
 func TestUnwrittenPositions(t *testing.T) {
 	c := &Cursors{drains: map[metadata.PartitionID]*draining{}}
 	if changes := c.unwritten(); len(changes) != 0 {
@@ -66,11 +67,11 @@ func TestUnwrittenPositions(t *testing.T) {
 	c.end(first)
 	c.Put("drain/s/0", []byte("late"))
 	if c.PutSync("drain/s/0", nil) == nil || c.drains[first] != nil {
-		t.Error("a cursor was stored after the drain has ended")
+		t.Error("a cursor was stored after the drain stopped")
 	}
 }
 
-// TestWriteLastPositions: the last positions are written once at a stop. If that fails, they are kept.
+// The final positions are written once on shutdown. If that fails, they are kept.
 func TestWriteLastPositions(t *testing.T) {
 	p := metadata.PartitionID{Stream: "s"}
 	c := &Cursors{drains: map[metadata.PartitionID]*draining{p: {}}}
@@ -90,8 +91,8 @@ func TestWriteLastPositions(t *testing.T) {
 	}
 }
 
-// TestPositionIntervals: positions are written at an interval, and soon after drains have become idle. Drains that often
-// become idle don't cause more writes.
+// Positions are written periodically, and soon after the drains become idle. Drains that often become idle
+// don't cause additional writes.
 func TestPositionIntervals(t *testing.T) {
 	const all = 3 * time.Hour
 	for name, test := range map[string]struct {
@@ -136,8 +137,8 @@ func TestPositionIntervals(t *testing.T) {
 	}
 }
 
-// TestSavedCursors: the gateway saves the site's cursor for its own log. It keeps its own cursor if the log is not in sync,
-// and another leader has drained since: the site may have other records under the same offsets.
+// The gateway saves the site's cursor for its local log. It keeps its own cursor if the log is out of sync
+// and another leader has drained since, because the site may have different records at the same offsets.
 func TestSavedCursors(t *testing.T) {
 	for name, test := range map[string]struct {
 		isr    metadata.NodeID
@@ -163,8 +164,8 @@ func TestSavedCursors(t *testing.T) {
 	}
 }
 
-// TestSavedSeed: the seed of a site's log is durable as soon as the gateway knows it, before the site
-// has drained anything, and again after the site was formed again.
+// The seed of a site's log is durable as soon as the gateway knows it, before the site has drained anything,
+// and again after the site is re-formed.
 func TestSavedSeed(t *testing.T) {
 	for name, drained := range map[string]bool{"never drained": false, "drained": true} {
 		t.Run(name, func(t *testing.T) { testSavedSeed(t, drained) })

@@ -10,7 +10,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// CommandSource returns the reader of the commands upstream, or nil without [downlink]. It does not connect yet.
+// CommandSource returns a reader for commands from upstream, or nil if there is no [downlink] section. It
+// does not connect yet.
 func (o *Upstream) CommandSource() (downlink.Source, error) {
 	site := o.config.Gateway.Site
 	topic := o.config.Downlink.TopicOf(site)
@@ -35,11 +36,13 @@ func (o *Upstream) siteID() string {
 	return o.site.Image().Site
 }
 
-// commandGroup returns the consumer group that has a site's position in its commands.
+// commandGroup returns the consumer group that stores a site's position in its commands topic. The name is
+// stored upstream, so it must not change.
 func commandGroup(site string) string { return "cistern/orders:" + site }
 
-// MayReadCommands implements downlink.Config.MayRead. The gateway that drains the receipts reads the commands. It does so outside of
-// the uplink's hours too, but not beyond its daily bytes.
+// MayReadCommands implements downlink.Config.MayRead. The gateway that drains the delivery receipts also
+// reads the commands. It does so even outside the uplink's schedule, but not once the daily byte budget is
+// exhausted.
 func (o *Upstream) MayReadCommands() bool {
 	if o.Cursors.IsCutOff() || !o.drainsHere(metadata.PartitionID{Stream: metadata.ReceiptsStream}) {
 		return false
@@ -48,7 +51,8 @@ func (o *Upstream) MayReadCommands() bool {
 	return state != status.UplinkDown && state != status.UplinkOff && !pacing.IsBudgetSpent()
 }
 
-// UpstreamTime returns the time of the centre. ok is false if it has not reported its time to this process.
+// UpstreamTime returns the upstream's current time. ok is false if the upstream has not reported its time to
+// this process.
 func (o *Upstream) UpstreamTime() (now time.Time, ok bool) {
 	if sink, ok := o.sink.(*kafkasink.Sink); ok {
 		return sink.UpstreamTime()

@@ -24,10 +24,10 @@ func (o *Upstream) Export(ctx context.Context, q transfer.Query, emit func(*tran
 	if len(logs) == 0 && q.Stream != "" {
 		return fmt.Errorf("there is no stream %q", q.Stream)
 	}
-	if q.Move && slices.ContainsFunc(logs, o.canMove) { // the others have to be exported where they are drained
+	if q.Move && slices.ContainsFunc(logs, o.canMove) { // the others must be exported where they are drained
 		logs = slices.DeleteFunc(logs, func(log *segstore.Log) bool { return !o.canMove(log) })
 	}
-	ranges := make([][]drain.Range, len(logs)) // all of them before the first record is read
+	ranges := make([][]drain.Range, len(logs)) // fix all ranges before the first record is read
 	for i, log := range logs {
 		var err error
 		if ranges[i], err = o.rangesOf(log, &q); err != nil {
@@ -50,11 +50,11 @@ func (o *Upstream) Export(ctx context.Context, q transfer.Query, emit func(*tran
 	return nil
 }
 
-// isExported reports whether q includes a stream. Streams that were set aside are exported with their original stream,
-// unless q has offsets. A stream that is not drained to the centre is exported only if q has its name.
+// isExported reports whether q includes a stream. Orphaned streams are exported with their original stream,
+// unless q specifies offsets. A stream that is not drained upstream is exported only if q names it.
 func isExported(c *metadata.StreamConfig, q *transfer.Query) bool {
 	name := c.Name
-	if metadata.IsTable(name) || q.Stream == "" && !c.Drains() { // tables may have secrets
+	if metadata.IsTable(name) || q.Stream == "" && !c.Drains() { // tables may contain secrets
 		return false
 	}
 	if metadata.IsOrphan(name) && q.From <= 0 && q.To == 0 {
@@ -92,7 +92,7 @@ func (o *Upstream) rangesOf(log *segstore.Log, q *transfer.Query) ([]drain.Range
 func (o *Upstream) Move(ctx context.Context, order transfer.MoveRequest) (m transfer.MoveResult, err error) {
 	log := o.store.Log(order.Partition)
 	if log == nil || order.Store != o.exportOrigin().Store {
-		return m, errors.New("the export is of another gateway's records")
+		return m, errors.New("the export contains another gateway's records")
 	}
 	d, err := o.drainerFor(log, true)
 	if err == nil {
@@ -106,14 +106,14 @@ func (o *Upstream) canMove(log *segstore.Log) bool {
 	return o.drainsHere(log.Partition()) || o.Cursors.isOwn(log.Partition())
 }
 
-// drainerFor returns a drainer with the cursor of a partition: this gateway's, or one for the stored cursor. If move is
-// set, it returns an error for a cursor that belongs to the site.
+// drainerFor returns a drainer that has a partition's cursor: this gateway's running drainer, or a new one
+// for the stored cursor. If move is set, it returns an error if the cursor belongs to the site.
 func (o *Upstream) drainerFor(log *segstore.Log, move bool) (*drain.Drainer, error) {
 	switch p := log.Partition(); {
 	case o.drainsHere(p):
 		return o.Drain, nil
 	case move && !o.canMove(log):
-		return nil, fmt.Errorf("%s is not drained by this gateway: a move works only at the gateway that drains it", p)
+		return nil, fmt.Errorf("%s is not drained by this gateway: a move works only on the gateway that drains it", p)
 	}
 	return storedDrainer(log, o.Cursors, drain.ProducerSession{Epoch: drain.EpochStored})
 }

@@ -12,22 +12,24 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// A link that drops all packets causes no error, and the timeouts of the sinks have to be long enough for the slowest link. So
-// the status does not wait for them. It shows the uplink as down while the upstream is silent, which disturbs no connection.
+// A link that drops all packets causes no error, and the sinks' timeouts must be long enough for the slowest
+// link. The status therefore does not wait for those timeouts: it shows the uplink as down while the upstream
+// is unresponsive, without disturbing any connection.
 const (
-	// probeAfter is the silence after which the sink checks the upstream. One that responds is only slow. The next Poll
-	// sends the probe, so the response has at least 3 s until downAfter.
+	// probeAfter is the silence after which the sink probes the upstream. If the upstream responds, it is
+	// merely slow. The next Poll sends the probe, which leaves at least 3 s for the response before
+	// downAfter.
 	probeAfter = 2 * time.Second
 	// downAfter is the silence after which the uplink counts as down.
 	downAfter = 10 * time.Second
 )
 
-// silence returns how long the upstream has been silent although it owes a response, and describes the fault.
+// silence returns how long a response from the upstream has been overdue, and a description of the fault.
 func silence(u *status.Uplink, link dialer.Link, now time.Time) (d time.Duration, what string) {
 	var overdue time.Duration
 	switch awaited := u.Awaited; {
-	case link.Saturated: // requests are still on their way, and TCP sees whether they make progress
-	case u.State == status.UplinkConnecting && !link.AskedAt.IsZero(): // it sends only small requests
+	case link.Saturated: // requests are still in transit, and TCP tracks their progress
+	case u.State == status.UplinkConnecting && !link.AskedAt.IsZero(): // connecting sends only small requests
 		overdue = now.Sub(link.AskedAt)
 	case u.State == status.UplinkUp && !awaited.Since.IsZero():
 		overdue = min(now.Sub(awaited.Since), now.Sub(link.HeardAt)) - awaited.Transfer
@@ -51,7 +53,7 @@ func markIfSilent(u *status.Uplink, link dialer.Link, now time.Time) {
 
 type dialFunc func(ctx context.Context, network, address string) (net.Conn, error)
 
-// dial opens a connection of the sink.
+// dial opens a connection for the sink.
 func (o *Upstream) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	if o.testDial != nil {
 		return o.testDial(ctx, network, address)
@@ -59,7 +61,7 @@ func (o *Upstream) dial(ctx context.Context, network, address string) (net.Conn,
 	return o.network.Dial(ctx, network, address)
 }
 
-// addLink adds what is known of the link to the state that the sink reports.
+// addLink adds what is known about the link to the state that the sink reports.
 func (o *Upstream) addLink(u *status.Uplink) {
 	link := o.network.Link()
 	markIfSilent(u, link, time.Now())
@@ -77,10 +79,10 @@ func (o *Upstream) pollLink() {
 	o.Drain.SampleBacklogs(u)
 }
 
-// loadSamples is the number of polls that show whether the link is saturated.
+// loadSamples is the number of polls used to decide whether the link is saturated.
 const loadSamples = 5
 
-// linkLoad has the latest samples of the link. It allows concurrent calls.
+// linkLoad holds the latest samples of the link's load. It is safe for concurrent use.
 type linkLoad struct {
 	mu      sync.Mutex
 	samples []loadSample // oldest first
@@ -98,8 +100,8 @@ func (l *linkLoad) add(s loadSample) {
 	l.samples = append(l.samples[max(0, len(l.samples)+1-loadSamples):], s)
 }
 
-// saturatedRate returns the bytes per second that were sent, if the link was saturated in all samples but one at most. Otherwise
-// it returns 0.
+// saturatedRate returns the send rate in bytes per second if the link was saturated in all but at most one
+// sample. Otherwise it returns 0.
 func (l *linkLoad) saturatedRate() float64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -20,7 +20,7 @@ func TestMarkIfSilent(t *testing.T) {
 	for name, test := range map[string]struct {
 		uplink status.Uplink
 		link   dialer.Link
-		want   string // in the error; "": the state stays
+		want   string // expected in the error; "" if the state does not change
 	}{
 		"idle, with a long poll":              {status.Uplink{State: status.UplinkUp}, dialer.Link{HeardAt: ago(28), AskedAt: ago(28)}, ""},
 		"first record after an idle hour":     {up(1, 200), dialer.Link{HeardAt: ago(3600), Silence: time.Second}, ""},

@@ -12,7 +12,7 @@ import (
 	"cistern/bridge/netutil/dialer"
 )
 
-// openProxy returns the proxy of [uplink.proxy], or nil without a url.
+// openProxy returns the proxy that [uplink.proxy] configures, or nil if it has no url.
 func openProxy(l *certs.CredentialSet, p *config.Proxy) (*dialer.Proxy, error) {
 	if p.URL == "" {
 		return nil, nil
@@ -24,8 +24,8 @@ func openProxy(l *certs.CredentialSet, p *config.Proxy) (*dialer.Proxy, error) {
 	return dialer.NewProxy(p.URL, p.User, login.Password)
 }
 
-// KafkaClient returns the settings of the connections to a central Kafka cluster, for a program other than the gateway.
-// name is part of the client id.
+// KafkaClient returns the client config for the upstream Kafka cluster, for use outside the gateway process.
+// name becomes part of the client ID.
 func KafkaClient(u *config.Uplink, name string) (kafka.Config, error) {
 	l := new(certs.CredentialSet)
 	proxy, err := openProxy(l, &u.Proxy)
@@ -35,7 +35,7 @@ func KafkaClient(u *config.Uplink, name string) (kafka.Config, error) {
 	return openKafka(l, &u.Kafka, name, (&dialer.Dialer{Proxy: proxy}).Dial)
 }
 
-// openKafka returns the settings of the connections to a central Kafka cluster. name is that of the gateway.
+// openKafka returns the client config for the upstream Kafka cluster. name is the gateway's name.
 func openKafka(l *certs.CredentialSet, k *config.Kafka, name string, dial func(ctx context.Context, network, address string) (net.Conn, error)) (kafka.Config, error) {
 	c := kafka.Config{Brokers: k.Brokers, ClientID: "cistern-" + name, RequestTimeout: k.Timeout, Dial: dial}
 	s := &k.SASL

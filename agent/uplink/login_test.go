@@ -55,7 +55,7 @@ func rewrite(t *testing.T, file, text string) {
 	}
 }
 
-// TestUplinkFilesAreReadAgain: a new authority and a new password need no restart. A missing file gives a warning.
+// A new CA and a new password take effect without a restart. A missing file causes a warning.
 func TestUplinkFilesAreReadAgain(t *testing.T) {
 	t.Parallel()
 	for name, upstream := range map[string]func(t *testing.T, certFile, keyFile string) (toml string){
@@ -76,7 +76,7 @@ func TestUplinkFilesAreReadAgain(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			previous, ca, password := certstest.New(t, "former"), certstest.New(t, "ca"), secretFile(t, "first")
-			certFile, keyFile := ca.Issue("centre")
+			certFile, keyFile := ca.Issue("upstream")
 			toml := strings.Replace(upstream(t, certFile, keyFile), "'CA'", "'"+previous.File+"'", 1)
 			a := open(t, fmt.Sprintf("[[stream]]\nname = 'mqtt'\n%suser = 'u'\npassword_file = %q\n", toml, password))
 			a.drainRecord(t)
@@ -93,7 +93,7 @@ func TestUplinkFilesAreReadAgain(t *testing.T) {
 	}
 }
 
-// requireToken makes a cluster answer OAUTHBEARER, and accept only one message.
+// requireToken makes a cluster offer OAUTHBEARER and accept only the given message.
 func requireToken(fake *kfake.Cluster, message string) {
 	fake.ControlKey(int16(kmsg.SASLHandshake), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		fake.KeepControl()
@@ -115,12 +115,12 @@ func TestTokenFile(t *testing.T) {
 	requireToken(fake, "n,,\x01auth=Bearer valid\x01\x01")
 	a := open(t, fmt.Sprintf("[[stream]]\nname = 'mqtt'\n[uplink.kafka]\nbrokers = [%q]\nsasl = {mechanism = 'OAUTHBEARER', token_file = %q}\n", fake.ListenAddrs()[0], token))
 	a.drainRecord(t)
-	a.awaitUplink(t, "refuses the token")
+	a.awaitUplink(t, "rejects the token")
 	rewrite(t, token, "valid\n")
 	a.awaitUplink(t, "")
 }
 
-// startProxy returns the URL of an HTTP proxy. It connects to 127.0.0.1 in the place of any host.
+// startProxy returns the URL of an HTTP proxy that connects to 127.0.0.1 whatever host is requested.
 func startProxy(t *testing.T) string {
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		to, err := net.Dial("tcp", "127.0.0.1:"+r.URL.Port())
@@ -138,7 +138,7 @@ func startProxy(t *testing.T) string {
 	return s.URL
 }
 
-// TestTokenEndpointBehindProxy: brokers and token endpoint have names that only the proxy resolves.
+// The brokers and the token endpoint have names that only the proxy can resolve.
 func TestTokenEndpointBehindProxy(t *testing.T) {
 	t.Parallel()
 	var tokens atomic.Int64
@@ -165,17 +165,17 @@ sasl = {mechanism = 'OAUTHBEARER', token_url = %q, ca_file = %q, user = 'u', pas
 	a.drainRecord(t)
 	a.awaitUplink(t, "401 Unauthorized invalid_client")
 	rewrite(t, secret, "a+b")
-	await.True(t, func() bool { return a.Drain.Status().Uplink.Records == 1 }, "the record at the centre")
+	await.True(t, func() bool { return a.Drain.Status().Uplink.Records == 1 }, "the record upstream")
 	if n := tokens.Load(); n != 1 {
 		t.Errorf("got %d tokens, want one for all connections", n)
 	}
 }
 
-// Temporary AWS credentials are read again when they have been rotated. No error quotes them.
+// Temporary AWS credentials are reloaded after they are rotated, and never appear in an error.
 func TestAWSCredentialsAreReadAgain(t *testing.T) {
 	t.Setenv("AWS_REGION", "eu-central-1") // the broker's address has none
 	ca := certstest.New(t, "ca")
-	certFile, keyFile := ca.Issue("centre")
+	certFile, keyFile := ca.Issue("upstream")
 	fake := startKafka(t, kfake.TLS(&tls.Config{Certificates: []tls.Certificate{certstest.Load(t, certFile, keyFile)}}))
 	fake.ControlKey(int16(kmsg.SASLHandshake), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		fake.KeepControl()

@@ -15,7 +15,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// HandleOrders lets a server carry out the orders to the drain.
+// HandleOrders registers the handlers for the drain's admin requests with server.
 func (o *Upstream) HandleOrders(server *admin.Server) {
 	api.MoveExported.Handle(server, o.Move)
 	api.PauseDrain.Handle(server, o.PauseDrain)
@@ -25,7 +25,7 @@ func (o *Upstream) HandleOrders(server *admin.Server) {
 	server.Replay = o.Replay
 }
 
-// selected returns the partitions of an order.
+// selected returns the partitions that an admin request selects.
 func (o *Upstream) selected(stream string, partition int32) (ids []metadata.PartitionID, err error) {
 	known := false
 	for _, c := range o.streams() {
@@ -60,15 +60,15 @@ func (o *Upstream) drainer(p metadata.PartitionID) string {
 	return ""
 }
 
-// Partitions can move to another gateway while they are paused or resumed, or a gateway may have just failed. So an order
-// is tried several times.
+// A partition can move to another gateway while it is being paused or resumed, or a gateway may have just
+// failed, so a request is attempted several times.
 const (
 	pauseTries = 5
 	pauseRetry = time.Second
 )
 
-// PauseDrain carries out status.PauseDrain. The cursor of a partition has the state, so it stays paused when another
-// gateway takes over its drain.
+// PauseDrain handles an api.PauseDrain request. The state is stored in the partition's cursor, so the
+// partition stays paused when another gateway takes over its drain.
 func (o *Upstream) PauseDrain(ctx context.Context, order api.PauseOrder) (response api.PauseResponse, err error) {
 	order.Local = order.Local || o.cfg.Alone
 	if o.Drain == nil && order.Local {
@@ -91,7 +91,7 @@ func (o *Upstream) PauseDrain(ctx context.Context, order api.PauseOrder) (respon
 		response.Done, response.Failed = append(response.Done, done...), failed
 		left = slices.DeleteFunc(left, func(p metadata.PartitionID) bool { return slices.Contains(done, p.String()) })
 		if !slices.ContainsFunc(failed, hasUplink) {
-			break // another attempt can't do more
+			break // another attempt would not help
 		}
 		if err := o.site.CheckMajority(); err != nil {
 			if len(response.Done) == 0 {
@@ -107,7 +107,7 @@ func (o *Upstream) PauseDrain(ctx context.Context, order api.PauseOrder) (respon
 	return response, nil
 }
 
-// pauseOnce tries once to pause or resume partitions, also at the other gateways of the site.
+// pauseOnce makes one attempt to pause or resume partitions, including those that other gateways drain.
 func (o *Upstream) pauseOnce(ctx context.Context, order api.PauseOrder, all []metadata.PartitionID) (done []string, failed []api.DrainedAt) {
 	done, failed = o.pauseHere(ctx, all, order.On)
 	if !order.Local {
@@ -116,12 +116,12 @@ func (o *Upstream) pauseOnce(ctx context.Context, order api.PauseOrder, all []me
 		done = append(done, others...)
 	}
 	for i := range failed {
-		failed[i].Error = cmp.Or(failed[i].Error, "its drain has not begun")
+		failed[i].Error = cmp.Or(failed[i].Error, "its drain has not started")
 	}
 	return done, failed
 }
 
-// drainedPartitions returns the partitions of an order whose records go to the centre.
+// drainedPartitions returns the selected partitions whose records go upstream.
 func (o *Upstream) drainedPartitions(stream string, partition int32) ([]metadata.PartitionID, error) {
 	all, err := o.selected(stream, partition)
 	if err != nil {
@@ -134,7 +134,7 @@ func (o *Upstream) drainedPartitions(stream string, partition int32) ([]metadata
 	return all, nil
 }
 
-// isDrained reports whether the records of a stream go to the centre.
+// isDrained reports whether the records of a stream go upstream.
 func (o *Upstream) isDrained(stream string) bool {
 	if metadata.IsGatewayLocal(stream) {
 		c, _ := o.store.Stream(stream)
@@ -143,7 +143,7 @@ func (o *Upstream) isDrained(stream string) bool {
 	return o.cfg.Stream(stream).Drains()
 }
 
-// pauseHere pauses or resumes the partitions that this gateway drains, all at the same time.
+// pauseHere concurrently pauses or resumes the partitions that this gateway drains.
 func (o *Upstream) pauseHere(ctx context.Context, all []metadata.PartitionID, on bool) (done []string, failed []api.DrainedAt) {
 	errs := make([]error, len(all))
 	var pausing sync.WaitGroup
@@ -171,7 +171,8 @@ func (o *Upstream) pauseHere(ctx context.Context, all []metadata.PartitionID, on
 	return done, failed
 }
 
-// pause pauses or resumes a partition that this gateway drains. The site stores that, which needs a majority.
+// pause pauses or resumes a partition that this gateway drains. The site stores that state, which requires a
+// majority.
 func (o *Upstream) pause(ctx context.Context, p metadata.PartitionID, on bool) error {
 	if !metadata.IsGatewayLocal(p.Stream) {
 		if err := o.site.CheckMajority(); err != nil {
@@ -183,7 +184,7 @@ func (o *Upstream) pause(ctx context.Context, p metadata.PartitionID, on bool) e
 
 var errElsewhere = errors.New("another gateway drains the partition")
 
-// SkipDrain carries out status.SkipDrain.
+// SkipDrain handles an api.SkipDrain request.
 func (o *Upstream) SkipDrain(ctx context.Context, order api.SkipOrder) (api.SkipResponse, error) {
 	if order.To < api.SkipToEnd {
 		return api.SkipResponse{}, fmt.Errorf("no such offset: %d", order.To)
@@ -210,7 +211,7 @@ func (o *Upstream) SkipDrain(ctx context.Context, order api.SkipOrder) (api.Skip
 		to = log.HighWatermark()
 	}
 	if to > log.HighWatermark() {
-		return api.SkipResponse{}, fmt.Errorf("%s is confirmed up to offset %d; later records can't be skipped yet", p, log.HighWatermark()-1)
+		return api.SkipResponse{}, fmt.Errorf("%s is acknowledged up to offset %d; later records can't be skipped yet", p, log.HighWatermark()-1)
 	}
 	skipped, err := o.Drain.Skip(ctx, p, to, order.Reason, order.DryRun)
 	if err != nil {
@@ -224,7 +225,7 @@ func (o *Upstream) SkipDrain(ctx context.Context, order api.SkipOrder) (api.Skip
 	return response, nil
 }
 
-// pauseElsewhere pauses or resumes partitions at the gateways that drain them.
+// pauseElsewhere pauses or resumes partitions on the gateways that drain them.
 func (o *Upstream) pauseElsewhere(ctx context.Context, order api.PauseOrder, left []api.DrainedAt) (done []string, failed []api.DrainedAt) {
 	var gateways []string
 	for _, p := range left {

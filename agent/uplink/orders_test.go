@@ -59,9 +59,9 @@ func TestSkipOrders(t *testing.T) {
 	}
 	order := api.SkipOrder{Stream: "mqtt", Partition: 1, To: 3, DryRun: true, Reason: "a test"}
 	want := api.SkipResponse{First: 0, Next: 3, Records: 3, FirstTime: time.UnixMilli(1_700_000_000_000).UTC(), LastTime: time.UnixMilli(1_700_000_002_000).UTC()}
-	for range 2 { // a trial changes nothing
+	for range 2 { // a dry run changes nothing
 		if got, err := a.SkipDrain(t.Context(), order); err != nil || got != want {
-			t.Errorf("trial: got %+v, %v; want %+v", got, err, want)
+			t.Errorf("dry run: got %+v, %v; want %+v", got, err, want)
 		}
 	}
 	order.DryRun = false
@@ -85,7 +85,7 @@ func TestSkipOrders(t *testing.T) {
 	}
 }
 
-// TestOrdersWithoutUplink: without an uplink, orders to the drain are errors. But records can be moved by an export, and
+// Without an uplink, admin requests for the drain fail. Records can still be moved by an export, and they
 // stay drained after a restart.
 func TestOrdersWithoutUplink(t *testing.T) {
 	a := open(t, threePartitions)

@@ -22,19 +22,21 @@ import (
 // OrphansConfig is the configuration of Orphans.
 type OrphansConfig struct {
 	CursorsConfig
-	Cursors *Cursors       // of this gateway
+	Cursors *Cursors       // this gateway's cursors
 	Drain   *drain.Drainer // nil without an uplink
-	// DrainOf returns the state of a gateway's uplink, as in drain.Uplink.State, and whether its drain has stopped. The state
-	// of NoNode, or of a gateway that is not alive, is drain.UplinkDown.
+	// DrainOf returns the state of a gateway's uplink, as in status.Uplink.State, and whether its drain has
+	// stopped. For NoNode, or a gateway that is not alive, the state is status.UplinkDown.
 	DrainOf func(metadata.NodeID) (uplink string, stopped bool)
 }
 
-// Orphans takes care of a gateway's orphaned streams: logs from before it joined its site, and logs that the site continued without.
+// Orphans manages a gateway's orphaned streams: logs from before it joined its site, and logs that the site
+// continued without.
 //
 //	orphaned ──rename──▶ awaiting adoption ──metadata.Adopt──▶ adopted ──drained and expired──▶ deleted
 //
-// A site adopts each orphaned stream that has a backlog. From then on it is replicated and drained like any other stream of the
-// site, but ahead of the newer records of its original stream. Until then, and on a standalone gateway, this gateway drains it alone.
+// A site adopts each orphaned stream that has a backlog. From then on the stream is replicated and drained
+// like any other, but ahead of the newer records of its original stream. Until then, and on a standalone
+// gateway, only this gateway drains it.
 type Orphans struct {
 	cfg      OrphansConfig
 	rejected map[string]bool           // orphaned streams that the site would not adopt; only Update uses it
@@ -42,7 +44,7 @@ type Orphans struct {
 
 	mu         sync.Mutex
 	offering   string                             // the stream that offer is handing over, and that therefore has no drain
-	image      *metadata.Image                    // from which pending was computed
+	image      *metadata.Image                    // the image from which pending was computed
 	pending    []metadata.PartitionID             // adopted partitions with a backlog
 	stuckSince map[metadata.PartitionID]time.Time // see orphanPatience
 }
@@ -52,7 +54,7 @@ func NewOrphans(cfg OrphansConfig) *Orphans {
 	return &Orphans{cfg: cfg, rejected: map[string]bool{}, drained: map[string]*drainedStream{}, stuckSince: map[metadata.PartitionID]time.Time{}}
 }
 
-// Run calls Update until ctx ends.
+// Run calls Update repeatedly until ctx is canceled.
 func (o *Orphans) Run(ctx context.Context) error {
 	applied, cancel := o.cfg.Replicas.Watch()
 	defer cancel()
@@ -89,7 +91,8 @@ func (o *Orphans) Update(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// siteImage returns the site's metadata. isMember is true if they include this process's registration, so that they are not older than it.
+// siteImage returns the site's metadata. isMember is true if the metadata includes this process's
+// registration, and so is at least that recent.
 func (o *Orphans) siteImage() (image *metadata.Image, isMember bool) {
 	self, incarnation := o.cfg.Replicas.Self()
 	image = o.cfg.Replicas.Image()
@@ -107,12 +110,14 @@ func (o *Orphans) logs(c metadata.StreamConfig) []*segstore.Log {
 
 func hasRecords(log *segstore.Log) bool { return log.StartOffset() < log.EndOffset() }
 
-// hasBacklog accepts nil, since the stream may have just been renamed.
+// hasBacklog reports whether a log has undrained records. log may be nil, because the stream may have just
+// been renamed.
 func hasBacklog(log *segstore.Log) bool {
 	return log != nil && max(log.StartOffset(), log.Released()) < log.EndOffset()
 }
 
-// updateOwn offers an orphaned stream to the site, or else drains it here. It removes the stream when retention has emptied it.
+// updateOwn offers an orphaned stream to the site, or else drains it locally. It removes the stream once
+// retention has emptied it.
 func (o *Orphans) updateOwn(ctx context.Context, c metadata.StreamConfig) error {
 	logs := o.logs(c)
 	image, isMember := o.siteImage()
@@ -141,7 +146,7 @@ func (o *Orphans) updateOwn(ctx context.Context, c metadata.StreamConfig) error 
 	return nil
 }
 
-// session describes an orphaned log to the drain. No leader epoch follows its last one.
+// session returns the producer session of an orphaned log. No leader epoch follows the log's last one.
 func (o *Orphans) session(log *segstore.Log) drain.ProducerSession {
 	store := o.cfg.Store
 	return drain.ProducerSession{Epoch: drain.EpochOrphaned, StoreID: fmt.Sprintf("%x", store.ID()), Acked: replica.StoredHighWatermark(store, log.Partition())}
@@ -161,13 +166,13 @@ func (o *Orphans) stopDrains(logs []*segstore.Log) {
 	}
 }
 
-// offer hands an orphaned stream over to the site. It is renamed first: from then on no process here drains it with its own
-// cursors, even if the site's response is lost.
+// offer hands an orphaned stream over to the site. The stream is renamed first, so that this gateway never
+// again drains it with local cursors, even if the site's response is lost.
 func (o *Orphans) offer(ctx context.Context, c metadata.StreamConfig, logs []*segstore.Log) (err error) {
 	o.setOffering(c.Name)
 	defer o.setOffering("")
 	o.stopDrains(logs)
-	for _, log := range logs { // fix the producer ids, so that all drainers use the same ones
+	for _, log := range logs { // fix the producer IDs, so that all drainers use the same ones
 		d, err := storedDrainer(log, o.cfg.Store.State(), o.session(log))
 		origin := metadata.PartitionID{Stream: metadata.Origin(c.Name), Partition: log.Partition().Partition}
 		if err == nil && drain.IsPaused(o.cfg.Replicas.Image().Drains[origin].Cursor) {
@@ -192,8 +197,9 @@ func (o *Orphans) setOffering(stream string) {
 // maxAdoptionWait limits AwaitAdoption. A registration and an adoption take well below a second if the site has a majority.
 const maxAdoptionWait = 5 * time.Second
 
-// AwaitAdoption waits until the site has adopted this gateway's orphaned backlog, but only for a few seconds. Devices should connect
-// after that: other gateways would drain their new records at once, without knowing of the older ones.
+// AwaitAdoption waits up to a few seconds for the site to adopt this gateway's orphaned backlog. Devices
+// should connect only afterward, or other gateways would drain their new records immediately, unaware of the
+// older ones.
 func (o *Orphans) AwaitAdoption(ctx context.Context) {
 	applied, cancel := o.cfg.Replicas.Watch()
 	defer cancel()
@@ -232,7 +238,8 @@ func (o *Orphans) updateAdopted(ctx context.Context, c metadata.StreamConfig) er
 	return errors.Join(fmt.Errorf("this gateway keeps the only copy of %s: %w", name, err), renameErr)
 }
 
-// adoption returns the change by which the site adopts a stream. The error is metadata.ErrInvalid if no such change is possible.
+// adoption returns the change with which the site adopts a stream. It returns metadata.ErrInvalid if no such
+// change is possible.
 func (o *Orphans) adoption(c metadata.StreamConfig) (*metadata.Adopt, error) {
 	a := &metadata.Adopt{Config: c}
 	a.Config.MinInsync = 1 // the records were acknowledged long ago: draining them must not wait for copies
@@ -254,7 +261,7 @@ func (o *Orphans) adoption(c metadata.StreamConfig) (*metadata.Adopt, error) {
 	return a, nil
 }
 
-// deleteFinished deletes the adopted streams that are of no use any more.
+// deleteFinished deletes the adopted streams that are no longer needed.
 func (o *Orphans) deleteFinished(ctx context.Context) error {
 	image := o.cfg.Replicas.Image()
 	maps.DeleteFunc(o.drained, func(name string, _ *drainedStream) bool { return image.Streams[name] == nil })
@@ -270,8 +277,8 @@ func (o *Orphans) deleteFinished(ctx context.Context) error {
 	return nil
 }
 
-// isDrained reports whether an adopted partition has no backlog. Deleting it can't be undone, so its cursor has to cover the copy here
-// as well. log is nil if there is none.
+// isDrained reports whether an adopted partition has no backlog. Deleting the partition can't be undone, so
+// its cursor must cover the local copy as well. log is nil if there is no local copy.
 func isDrained(x metadata.Drain, log *segstore.Log) bool {
 	if x.Backlog > 0 || log == nil {
 		return x.Backlog == 0
@@ -280,8 +287,8 @@ func isDrained(x metadata.Drain, log *segstore.Log) bool {
 	return err == nil && backlog == 0
 }
 
-// isFinished reports whether an adopted stream is drained, and its records have expired or are gone. Until then they can be sent
-// again if upstream loses them.
+// isFinished reports whether an adopted stream is drained and its records have expired or are gone. Until
+// then they can be resent if the upstream loses them.
 func (o *Orphans) isFinished(image *metadata.Image, s *metadata.StreamState) bool {
 	name := s.Config.Name
 	var local localCopies
@@ -304,21 +311,21 @@ func (o *Orphans) isFinished(image *metadata.Image, s *metadata.StreamState) boo
 	return o.drained[name].isOver(s, local, time.Now())
 }
 
-// localCopies sums up this gateway's replicas of a stream.
+// localCopies summarizes this gateway's replicas of a stream.
 type localCopies struct {
 	isLeader   bool // of any partition
 	hasRecords bool
 	isPartial  bool // some partition has no in-sync replica here
 }
 
-// drainedStream has the timers of an adopted stream without a backlog.
+// drainedStream holds the timers of an adopted stream that has no backlog.
 type drainedStream struct {
 	since           time.Time
 	leaderlessSince time.Time // zero while all partitions have a leader
 }
 
-// goneAfter is how long an adopted stream has to be without a leader until its records count as gone. An election among eligible
-// leader replicas also leaves it without one for a moment.
+// goneAfter is how long an adopted stream must be leaderless before its records count as gone. It is needed
+// because an election among eligible leader replicas also leaves the stream briefly without a leader.
 const goneAfter = 10 * time.Second
 
 // isOver reports whether the stream's records have expired or are gone.
@@ -335,8 +342,9 @@ func (d *drainedStream) isOver(s *metadata.StreamState, local localCopies, now t
 	return !local.isPartial || retention > 0 && now.Sub(d.since) >= retention // other gateways may still have records
 }
 
-// orphanPatience is how long newer records wait for older ones that can't be drained, although this gateway's uplink works. That is
-// enough for an election, for a command to resume both, or to give their drain to a gateway with an uplink.
+// orphanPatience is how long newer records wait for older ones that can't be drained even though this
+// gateway's uplink works. It is long enough for an election, for a command to resume both, or for moving
+// their drain to a gateway with an uplink.
 const orphanPatience = time.Minute
 
 // AwaitsOlder implements drain.Config.AwaitsOlder. A partition waits for all partitions of older adopted streams with the same
@@ -344,7 +352,7 @@ const orphanPatience = time.Minute
 func (o *Orphans) AwaitsOlder(p metadata.PartitionID) bool {
 	offering, image, pending := o.older()
 	waits := drain.IsOlderStream(offering, p.Stream)
-	for _, older := range pending { // all of them, so that the patience with each one runs out at the same time
+	for _, older := range pending { // check all of them, so that their timeouts run concurrently
 		if drain.IsOlderStream(older.Stream, p.Stream) && o.canDrain(image, older) {
 			waits = true
 		}
@@ -368,7 +376,7 @@ func (o *Orphans) older() (offering string, image *metadata.Image, pending []met
 	return o.offering, o.image, o.pending
 }
 
-// canDrain reports whether the drain of an adopted partition makes progress, or may soon.
+// canDrain reports whether the drain of an adopted partition is making progress, or may do so soon.
 func (o *Orphans) canDrain(image *metadata.Image, p metadata.PartitionID) bool {
 	self, _ := o.cfg.Replicas.Self()
 	drainer, _, _ := image.Drainer(p)

@@ -25,29 +25,29 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Config of an Outbox.
+// Config configures an Upstream.
 type Config struct {
 	File       *config.Config // the gateway's configuration
 	Store      *segstore.Store
-	Journal    segstore.Config                         // of Store; the quarantine's is made from it
+	Journal    segstore.Config                         // config of Store; the DLQ's is derived from it
 	Stream     func(name string) metadata.StreamConfig // the configuration in effect; zero if there is no such stream
-	BootAt     func(boot string) (int64, bool)         // see shape.Config
-	Origin     func() string                           // see message.Origin
-	InstanceID string                                  // of this data folder on this computer
+	BootAt     func(boot string) (int64, bool)         // see rebatch.Config
+	Origin     func() string                           // see record.Origin
+	InstanceID string                                  // identifies this data directory on this host
 	Retained   Retained                                // not used before Start
 	Logins     *certs.CredentialSet
-	Now        func() time.Time // for the uplink's hours and daily bytes; nil: time.Now
+	Now        func() time.Time // for the uplink's schedule and daily budget; nil means time.Now
 	Logger     *slog.Logger
 
-	Alone bool // on a site of one
+	Alone bool // the gateway is standalone
 
-	// These are nil for an Outbox that is not opened.
+	// These are nil if the Upstream will not be opened.
 	Site     Site
 	Replicas *replica.Manager
 	Quorum   metadata.Quorum
 }
 
-// Site is the site of a gateway. site.Site implements it, and has the documentation.
+// Site is the gateway's site. It is implemented by site.Site, where the methods are documented.
 type Site interface {
 	api.Gateways
 	Image() *metadata.Image
@@ -60,7 +60,7 @@ type Site interface {
 	Propose(context.Context, metadata.Change) (metadata.Result, error)
 }
 
-// Upstream sends the records of a gateway to the centre. Without an uplink it only keeps their positions.
+// Upstream sends a gateway's records upstream. If no uplink is configured, it only tracks their positions.
 type Upstream struct {
 	Drain   *drain.Drainer // nil without an uplink, and before Open
 	Cursors *Cursors
@@ -78,11 +78,11 @@ type Upstream struct {
 	load       linkLoad
 	dlq        *dlq                              // nil before Open
 	ages       sync.Map                          // metadata.PartitionID → age of its backlog
-	subscriber atomic.Pointer[client.Subscriber] // see StartBridge; nil before it
+	subscriber atomic.Pointer[client.Subscriber] // nil until StartBridge is called
 	replaying  chan struct{}                     // holds a value while a replay runs here
 }
 
-// New returns an Outbox. Before Open it can only export records, and check the uplink's configuration.
+// New returns an Upstream. Until Open is called, it can only export records and check the uplink's config.
 func New(c Config) *Upstream {
 	o := &Upstream{cfg: c, config: c.File, store: c.Store, site: c.Site, log: c.Logger, replaying: make(chan struct{}, 1)}
 	cursors := CursorsConfig{
@@ -99,11 +99,11 @@ func New(c Config) *Upstream {
 	return o
 }
 
-// Open opens the quarantine, makes the drain if an uplink is configured, and releases the records that were drained before. It does
-// not connect yet. The caller has to call Close, also after an error.
+// Open opens the dead-letter queue, creates the drain if an uplink is configured, and releases the records
+// that were already drained. It does not connect yet. The caller must call Close, even after an error.
 func (o *Upstream) Open() error {
 	journal := o.cfg.Journal
-	journal.SegmentBytes = segstore.DefaultSegmentBytes // it holds any batch; three of the largest would take 192 MiB for one record
+	journal.SegmentBytes = segstore.DefaultSegmentBytes // fits any batch; three of the largest segments would use 192 MiB for one record
 	o.dlq = openDLQ(journal)
 	if err := o.beginSessions(o.store.Logs()); err != nil {
 		return err
@@ -121,13 +121,13 @@ func (o *Upstream) openDrain() error {
 	}
 	o.sink, o.limiter = sink, o.newLimiter(sink)
 	o.Drain = drain.New(o.drainConfig())
-	o.advanceRetries() // before other logs can add to the quarantine: see removeUnpassed
-	o.Cursors.update() // a site of one has assigned its partitions already
+	o.advanceRetries() // before other logs can add to the DLQ; see removeUnpassed
+	o.Cursors.update() // a standalone gateway has already assigned its partitions
 	o.Orphans.cfg.Drain = o.Drain
 	return o.Orphans.Update(context.Background()) // before newer logs are drained
 }
 
-// Start calls start for each part of the outbox. Each runs until its context ends.
+// Start calls start for each component of the uplink. Each runs until its context is canceled.
 func (o *Upstream) Start(start part.StartFunc) {
 	start(part.OrphanedLogs, o.Orphans.Run)
 	if o.Drain == nil {
@@ -138,7 +138,8 @@ func (o *Upstream) Start(start part.StartFunc) {
 	start(part.DrainAssignments, o.Cursors.Run)
 }
 
-// Poll has to be called every few seconds. It lets the limiter notice a new hour or day, and watches the link and the backlog.
+// Poll must be called every few seconds. It lets the limiter notice a new hour or day, and monitors the link
+// and the backlog.
 func (o *Upstream) Poll() {
 	if o.Drain != nil {
 		o.pollLink()
@@ -146,13 +147,14 @@ func (o *Upstream) Poll() {
 	o.limiter.Poll()
 }
 
-// SaveCounts saves the uplink's byte counts in the journal, before that is closed.
+// SaveCounts saves the uplink's byte counts in the journal. Call it before the journal is closed.
 func (o *Upstream) SaveCounts() { o.limiter.Close() }
 
-// Close closes the quarantine.
+// Close closes the dead-letter queue.
 func (o *Upstream) Close() error { return o.dlq.close() }
 
-// AddStream begins the tenures of a stream that was created after Open, if no drain does that.
+// AddStream starts the producer sessions of a stream that was created after Open, unless there is a drain to
+// do that.
 func (o *Upstream) AddStream(name string) error {
 	if o.Drain != nil {
 		return nil
@@ -160,23 +162,25 @@ func (o *Upstream) AddStream(name string) error {
 	return o.beginSessions(slices.DeleteFunc(o.store.Logs(), func(log *segstore.Log) bool { return log.Partition().Stream != name }))
 }
 
-// isForUpstream reports whether a log's records go to the centre.
+// isForUpstream reports whether a log's records go upstream.
 func (o *Upstream) isForUpstream(log *segstore.Log) bool {
 	c, _ := o.store.Stream(log.Partition().Stream)
 	return c.Drains()
 }
 
-// addDrain adds a log to the drain. Before, it removes batches from the quarantine that the drain will send again.
+// addDrain adds a log to the drain, after removing any batches from the dead-letter queue that the drain will
+// send again.
 func (o *Upstream) addDrain(log drain.Log, session drain.ProducerSession) error {
 	if err := o.dlq.removeUnpassed(log, o.Cursors); err != nil {
-		o.log.Warn("a quarantined record may be sent twice", incident.Duplicates.Attr(), "partition", log.Partition(), "error", err)
+		o.log.Warn("a dead-lettered record may be sent twice", incident.Duplicates.Attr(), "partition", log.Partition(), "error", err)
 	}
 	return o.Drain.Add(log, session)
 }
 
-// beginSessions begins a tenure for each log of a site of one, before it takes records. The card may be a copy, whose new
-// records must not get the producer ids of another one. It does so without an uplink too: that may be configured after the card
-// was copied. Then all copies send the records that they share with the same producer ids.
+// beginSessions starts a producer session for each log of a standalone gateway, before the log accepts
+// records. The disk may be a copy, and its new records must not get the same producer IDs as those of another
+// copy. This is done even without an uplink, which may be configured after the disk was copied. All copies
+// then send the records that they share under the same producer IDs.
 func (o *Upstream) beginSessions(logs []*segstore.Log) error {
 	if !o.cfg.Alone {
 		return nil
@@ -193,13 +197,13 @@ func (o *Upstream) beginSessions(logs []*segstore.Log) error {
 	return nil
 }
 
-// codecOf returns the codec of a stream. An orphaned stream has that of its origin.
+// codecOf returns the codec of a stream. An orphaned stream uses the codec of its origin.
 func (o *Upstream) codecOf(stream string) metadata.Codec {
 	return o.cfg.Stream(metadata.Origin(stream)).Codec
 }
 
-// addUnproven stores records for the warning POSSIBLE_DUPLICATES. A failed write does not stop the drain: the status has them
-// until the next restart.
+// addUnproven stores a range of records for the POSSIBLE_DUPLICATES warning. A failed write does not stop the
+// drain; the status still shows the range until the next restart.
 func (o *Upstream) addUnproven(u status.InDoubtRange) {
 	if err := drain.AddPossibleDuplicates(o.store.State(), u); err != nil {
 		o.log.Warn("possible duplicates can't be stored", "stream", u.Stream, "partition", u.Partition, "first", u.First, "last", u.Last, "error", err)
@@ -237,8 +241,8 @@ func (o *Upstream) drainConfig() drain.Config {
 	return c
 }
 
-// newLimiter returns the limiter of the uplink's rate, hours and daily bytes. It reads the sink's state for the
-// ramp-up after an outage.
+// newLimiter returns the limiter that enforces the uplink's rate, schedule and daily budget. It reads the
+// sink's state to ramp up after an outage.
 func (o *Upstream) newLimiter(sink drain.Sink) *pace.Limiter {
 	u := &o.config.Uplink
 	memory := paceMemory{o.store.State(), o.log}
@@ -253,8 +257,8 @@ func (o *Upstream) newLimiter(sink drain.Sink) *pace.Limiter {
 	})
 }
 
-// releaseDrained sets the released offset of each log after a start, so that retention can delete drained and exported
-// records. It runs before the drain and the replicas, which own that offset afterwards.
+// releaseDrained sets each log's released offset at startup, so that retention can delete drained and
+// exported records. It runs before the drain and the replicas, which own that offset afterward.
 func (o *Upstream) releaseDrained() error {
 	for _, log := range o.store.Logs() {
 		if !o.isForUpstream(log) {
@@ -288,7 +292,7 @@ func (o *Upstream) drainsHere(p metadata.PartitionID) bool {
 	return ok
 }
 
-// storedDrainer returns a drainer with the cursor of a partition in state. It sends nothing.
+// storedDrainer returns a drainer that loads the log's cursor from state. The drainer sends nothing.
 func storedDrainer(log *segstore.Log, state drain.State, session drain.ProducerSession) (*drain.Drainer, error) {
 	d := drain.New(drain.Config{State: state, Logger: slog.New(slog.DiscardHandler),
 		OnCursor: func(_ metadata.PartitionID, offset int64) { log.SetCursor(offset) }})

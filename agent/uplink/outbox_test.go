@@ -24,14 +24,14 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// gateway is an Outbox on a site of one.
+// gateway is the Upstream of a standalone gateway.
 type gateway struct {
 	*Upstream
 	records *ingest.Accumulator
 	close   func()
 }
 
-// newConfig returns the configuration of a gateway with a new data folder.
+// newConfig returns the config of a gateway with a new data directory.
 func newConfig(t *testing.T, toml string) *config.Config {
 	t.Helper()
 	c, err := config.Parse("test", []byte(toml))
@@ -47,11 +47,11 @@ var today = time.Now()
 
 func open(t *testing.T, toml string) *gateway { return openWith(t, newConfig(t, toml)) }
 
-// openWith opens a gateway until the end of the test. Its drain does not run.
+// openWith opens a gateway that is closed when the test ends. Its drain does not run.
 func openWith(t *testing.T, c *config.Config) *gateway {
 	t.Helper()
 	journal := segstore.Config{Dir: c.Gateway.Data, MaxBytes: c.Storage.MaxBytes, SegmentBytes: c.Internal.SegmentBytes, FS: vfs.OS, Logger: sinktest.Logger(),
-		Clock: segstore.Clock{Sleep: func(time.Duration) {}}} // a store sleeps with a lock, which stops virtual time
+		Clock: segstore.Clock{Sleep: func(time.Duration) {}}} // a store sleeps while holding a lock, which stalls virtual time
 	store, err := segstore.Open(journal)
 	if err != nil {
 		t.Fatal(err)
@@ -80,7 +80,7 @@ func openWith(t *testing.T, c *config.Config) *gateway {
 	return g
 }
 
-// append appends a record, and waits until it is confirmed.
+// append appends a record, and waits until it is acknowledged.
 func (g *gateway) append(t *testing.T, p metadata.PartitionID, r batch.Record) {
 	t.Helper()
 	if err := ingesttest.Append(t.Context(), g.records, p, r); err != nil {
@@ -94,7 +94,7 @@ func (g *gateway) status() *api.Document {
 	return d
 }
 
-// TestUplinkParts: the settings of the uplink section reach the drain, the limiter and the sink.
+// The options in the uplink section reach the drain, the limiter and the sink.
 func TestUplinkParts(t *testing.T) {
 	a := open(t, `
 [[stream]]
@@ -118,7 +118,7 @@ mode = "at_least_once"
 `)
 	c := a.drainConfig()
 	if c.Order != drain.OrderLiveFirst || c.Site != "default" || c.Limiter == nil || c.LaneFor("alarms") != "alarm" || c.LaneFor("mqtt") != "normal" {
-		t.Errorf("drain configuration: got %+v, want the settings of the uplink section", c)
+		t.Errorf("drain configuration: got %+v, want the options of the uplink section", c)
 	}
 	if c.Linger != 2*time.Second {
 		t.Errorf("linger: got %s, want 2s", c.Linger)
@@ -140,7 +140,7 @@ mode = "at_least_once"
 	}
 }
 
-// TestUplinkDefaults: by default the order is strict, and the limiter has no limits.
+// By default, ordering is strict and the limiter has no limits.
 func TestUplinkDefaults(t *testing.T) {
 	a := open(t, "[uplink.kafka]\nbrokers = ['127.0.0.1:1']")
 	if c := a.drainConfig(); c.Order != drain.OrderStrict || c.Linger != 0 {
@@ -155,7 +155,7 @@ func TestUplinkDefaults(t *testing.T) {
 	}
 }
 
-// TestModes: the configuration and the sink have the same names for modes.
+// The config and the sink use the same names for modes.
 func TestModes(t *testing.T) {
 	for name, want := range map[string]kafkasink.Mode{
 		"auto": kafkasink.ModeAuto, "sequence": kafkasink.ModeSequence, "at_least_once": kafkasink.ModeAtLeastOnce,
@@ -170,7 +170,7 @@ func TestModes(t *testing.T) {
 	}
 }
 
-// TestPaceMemoryRestart: today's byte count survives a restart.
+// Today's byte count survives a restart.
 func TestPaceMemoryRestart(t *testing.T) {
 	a := open(t, "[uplink]\ndaily_bytes = '1MiB'\nkafka.brokers = ['127.0.0.1:1']")
 	<-a.limiter.Reserve(pace.Class{}, 12_345).Granted()

@@ -11,8 +11,8 @@ import (
 	"cistern/segstore"
 )
 
-// paceKey is the key of the limiter's memory in the store's State. It is not in the site's metadata, since each gateway has
-// its own modem.
+// paceKey is the key of the limiter's counts in the store's State. They are not in the site's metadata,
+// because each gateway has its own modem.
 const paceKey = "uplink/pace"
 
 // paceMemory stores the limiter's counts, so that they survive a restart.
@@ -44,7 +44,8 @@ func (p paceMemory) save(m pace.State, durable bool) {
 	}
 }
 
-// encodePace returns Day ("-" if it is empty), Used, UpAt as a Unix time (0 if it is zero), and Unset in seconds.
+// encodePace formats Day ("-" if it is empty), Used, UpAt as a Unix time (0 if it is zero), and ClockUnset in
+// seconds.
 func encodePace(m pace.State) string {
 	day, up := m.Day, int64(0)
 	if day == "" {

@@ -16,37 +16,39 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Limits of the quarantine. When it is full, the drain of a partition stops at the next refused record.
+// Limits of the dead-letter queue. When it is full, a partition's drain stops at the next rejected record.
 const (
 	maxDLQBytes = 64 << 20
-	// maxDLQBatches limits the flash that small records take: each refusal is a commit, of one page at least.
+	// maxDLQBatches limits the disk space used by small records: each rejection is a commit of at least one
+	// page.
 	maxDLQBatches = 50_000
-	// maxDLQFlash has room for a full quarantine whose records are all refused again during a retry.
+	// maxDLQFlash leaves space for a full queue whose records are all rejected again during a retry.
 	maxDLQFlash = 640 << 20
 )
 
 // dlqDir is the subdirectory of the data directory that holds the dead-letter queue. Its name is part of the on-disk format.
 const dlqDir = "cistern.quarantine"
 
-// dlq is the stream metadata.DLQStream: records that the centre refuses for good. It belongs to this
-// gateway, also on a site. The records of each partition are a rejectedSet.
+// dlq is the dead-letter queue, metadata.DLQStream, which holds the records that the upstream rejects
+// permanently. It is local to this gateway, even in a site. The records of each partition form a rejectedSet.
 //
-// It has a store of its own, which is made with the first record. In the gateway's journal one refused record would
-// keep a whole segment of drained ones. And a full journal could never be drained past a refused record.
+// It has its own store, which is created with the first record. In the gateway's journal, a single rejected
+// record would pin a whole segment of drained ones, and a full journal could never be drained past a rejected
+// record.
 type dlq struct {
 	cfg    segstore.Config
-	wakeUp chan struct{} // gets a value when retryDeadLettered has to go on
-	turn   chan struct{} // has a value while retries are advanced or deleted; a mutex would stop the virtual time of tests
+	wakeUp chan struct{} // signaled when retryDeadLettered has work to do
+	turn   chan struct{} // held while retries are advanced or deleted; a mutex would stall virtual time in tests
 
 	mu      sync.Mutex
 	store   *segstore.Store // nil until the first record
-	stop    func()          // ends the store's Run
-	failure error           // of the last attempt to open the store
+	stop    func()          // stops the store's Run
+	failure error           // error from the last attempt to open the store
 	closed  bool
 }
 
-// openDLQ opens the quarantine beside the journal with this configuration. A quarantine that can't be opened does
-// not stop the gateway: the status names the error.
+// openDLQ opens the dead-letter queue next to the journal with the given config. A queue that can't be opened
+// does not stop the gateway; the error is shown in the status instead.
 func openDLQ(journal segstore.Config) *dlq {
 	q := &dlq{cfg: journal, wakeUp: make(chan struct{}, 1), turn: make(chan struct{}, 1)}
 	q.cfg.Dir, q.cfg.MaxBytes = filepath.Join(journal.Dir, dlqDir), maxDLQFlash
@@ -57,7 +59,7 @@ func openDLQ(journal segstore.Config) *dlq {
 	return q
 }
 
-// open opens or makes the store, unless it is open. The caller holds q.mu.
+// open opens or creates the store, unless it is already open. The caller must hold q.mu.
 func (q *dlq) open() error {
 	if q.store != nil {
 		return nil
@@ -74,12 +76,13 @@ func (q *dlq) open() error {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
-	running.Go(func() { _ = store.Run(ctx) }) // it returns when ctx ends
+	running.Go(func() { _ = store.Run(ctx) }) // returns when ctx is canceled
 	q.store, q.stop = store, func() { cancel(); running.Wait() }
 	return nil
 }
 
-// checkOpen returns an error if the quarantine could not be opened, and still can't. It may have records then.
+// checkOpen returns an error if the queue could not be opened and still can't be. Such a queue may contain
+// records.
 func (q *dlq) checkOpen() error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -87,7 +90,7 @@ func (q *dlq) checkOpen() error {
 		return nil
 	}
 	if q.failure = q.open(); q.failure != nil {
-		return fmt.Errorf("the quarantine can't be opened: %w; to give up its records, delete %s", q.failure, q.cfg.Dir)
+		return fmt.Errorf("the dead-letter queue can't be opened: %w; to discard its records, delete %s", q.failure, q.cfg.Dir)
 	}
 	return nil
 }
@@ -125,7 +128,7 @@ func (q *dlq) Add(p drain.DeadLetter) error {
 	if set.hasRepeat(n) {
 		return nil
 	}
-	if !n.Retry { // a retry frees more than the records take that are refused again
+	if !n.Retry { // a retry frees more space than its newly rejected records use
 		if err := q.checkRoom(len(p.Batch)); err != nil {
 			return err
 		}
@@ -137,12 +140,12 @@ func (q *dlq) Add(p drain.DeadLetter) error {
 	return err
 }
 
-// originOf returns the partition that the records of a log in the drain were stored in first.
+// originOf returns the partition in which the records of a drained log were first stored.
 func originOf(p metadata.PartitionID) metadata.PartitionID {
 	return metadata.PartitionID{Stream: metadata.Origin(p.Stream), Partition: p.Partition}
 }
 
-// checkRoom returns an error if the quarantine can't take one more batch of this size.
+// checkRoom returns an error if the queue has no space for another batch of this size.
 func (q *dlq) checkRoom(size int) error {
 	var bytes, batches int64
 	for _, s := range q.sets() {
@@ -152,11 +155,11 @@ func (q *dlq) checkRoom(size int) error {
 	if bytes+int64(size) <= maxDLQBytes && batches < maxDLQBatches {
 		return nil
 	}
-	return fmt.Errorf("the quarantine is full with %s of %s, the limits are %s and %s: `cistern drain retry` sends them again, `cistern drain skip %s --to end` deletes them",
-		human.Plural(batches, "refusal"), human.Bytes(bytes), human.Count(maxDLQBatches), human.Bytes(maxDLQBytes), metadata.DLQStream)
+	return fmt.Errorf("the dead-letter queue is full with %s of %s, the limits are %s and %s: `cistern drain retry` sends them again, `cistern drain skip %s --to end` deletes them",
+		human.Plural(batches, "rejection"), human.Bytes(bytes), human.Count(maxDLQBatches), human.Bytes(maxDLQBytes), metadata.DLQStream)
 }
 
-// sets returns all sets. The caller holds q.mu.
+// sets returns all sets. The caller must hold q.mu.
 func (q *dlq) sets() (all []*rejectedSet) {
 	if q.store == nil {
 		return nil
@@ -169,7 +172,7 @@ func (q *dlq) sets() (all []*rejectedSet) {
 	return all
 }
 
-// currentSets is sets for a caller that does not hold q.mu.
+// currentSets is like sets, but acquires q.mu itself.
 func (q *dlq) currentSets() []*rejectedSet {
 	if q == nil {
 		return nil
@@ -189,7 +192,7 @@ func (q *dlq) setFor(p metadata.PartitionID, damaged bool) (*rejectedSet, error)
 	return findSet(q.store, c.Name), nil
 }
 
-// remove deletes a set with its records. The caller holds q.mu.
+// remove deletes a set and its records. The caller must hold q.mu.
 func (q *dlq) remove(s *rejectedSet) error {
 	for _, log := range []*segstore.Log{s.records, s.notes} {
 		if _, err := q.store.Commit(segstore.Entry{Log: log, Reset: true, Offset: log.EndOffset()}); err != nil {
@@ -199,8 +202,9 @@ func (q *dlq) remove(s *rejectedSet) error {
 	return q.store.Remove(s.name)
 }
 
-// discard deletes all records, and returns their number. It deletes none if there are more than limit. With try it only
-// counts. Otherwise the drain must not have any set.
+// discard deletes all records and returns their number. It deletes nothing if there are more than limit. If
+// dryRun is set, it only counts them. Otherwise the caller must first remove every set from the drain,
+// because their logs are deleted.
 func (q *dlq) discard(limit int64, try bool) (records int64, err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -212,7 +216,7 @@ func (q *dlq) discard(limit int64, try bool) (records int64, err error) {
 	case try:
 		return records, nil
 	case records > limit:
-		return 0, fmt.Errorf("the quarantine has %s now: none were deleted; repeat the command", human.Plural(records, "record"))
+		return 0, fmt.Errorf("the dead-letter queue has %s now: none were deleted; repeat the command", human.Plural(records, "record"))
 	}
 	for _, s := range sets {
 		err = errors.Join(err, q.remove(s))
@@ -220,9 +224,9 @@ func (q *dlq) discard(limit int64, try bool) (records int64, err error) {
 	return records, err
 }
 
-// removeUnpassed removes the last batches of a partition if the drain will send them again from log. That happens if power
-// failed after a batch was added, and before the cursor in state moved past it. The centre may accept the batch now, and a
-// retry would then repeat it.
+// removeUnpassed removes a partition's last batches from the queue if the drain is going to resend them from
+// log. That happens if power failed after a batch was added but before the cursor in state moved past it. The
+// upstream may accept the batch this time, and a retry would then duplicate it.
 func (q *dlq) removeUnpassed(log drain.Log, state drain.State) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()

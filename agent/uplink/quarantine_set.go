@@ -18,20 +18,20 @@ import (
 	"cistern/segstore/batch"
 )
 
-// rejectedSet has quarantined records of one partition. In the quarantine's store it is a stream with two logs.
+// rejectedSet holds the dead letters of one partition. In the DLQ's store it is a stream with two logs.
 type rejectedSet struct {
 	name    string
 	origin  metadata.PartitionID
-	damaged bool          // the records' values are the bytes of damaged batches, which can't be sent again
-	sent    bool          // the stream was set aside for a retry, and does not grow any more
+	damaged bool          // the record values are the raw bytes of damaged batches, which can't be resent
+	sent    bool          // the stream was orphaned for a retry, and no longer grows
 	records *segstore.Log // the batches as they were stored, with new offsets
 	notes   *segstore.Log // a rejectionNote for each batch
 }
 
-// damagedMark is in the names of sets with damaged batches.
+// damagedMark marks the names of sets that hold damaged batches.
 const damagedMark = "x"
 
-// setName returns the name of a set: cistern.3.mqtt for mqtt/3.
+// setName returns the name of a set, such as cistern.3.mqtt for mqtt/3.
 func setName(p metadata.PartitionID, damaged bool) string {
 	number := fmt.Sprint(p.Partition)
 	if damaged {
@@ -40,7 +40,7 @@ func setName(p metadata.PartitionID, damaged bool) string {
 	return metadata.ReservedPrefix + number + "." + p.Stream
 }
 
-// findSet returns the set with a name, or nil.
+// findSet returns the set with the given name, or nil.
 func findSet(store *segstore.Store, name string) *rejectedSet {
 	number, stream, _ := strings.Cut(strings.TrimPrefix(metadata.Origin(name), metadata.ReservedPrefix), ".")
 	number, damaged := strings.CutSuffix(number, damagedMark)
@@ -53,15 +53,16 @@ func findSet(store *segstore.Store, name string) *rejectedSet {
 	return s
 }
 
-// rejectionNote describes one refused batch. The last note of a set has the sums of all, so the status reads only that one.
+// rejectionNote describes one rejected batch. The last note of a set carries the totals of all notes, so the
+// status only has to read that one.
 type rejectionNote struct {
 	api.Rejection `msgpack:"refusal,noinline"`
-	Earlier       []api.Rejection `msgpack:"earlier"` // the sums of the notes before this one
-	First         int64           `msgpack:"first"`   // the batch has the offsets First to Next-1 in rejectedSet.records
+	Earlier       []api.Rejection `msgpack:"earlier"` // totals of the preceding notes
+	First         int64           `msgpack:"first"`   // the batch has offsets First to Next-1 in rejectedSet.records
 	Next          int64           `msgpack:"next"`
 
 	At    int64  `msgpack:"at"`    // the batch's offset in the log that the drain read
-	Retry bool   `msgpack:"retry"` // that log was a set
+	Retry bool   `msgpack:"retry"` // that log was a set being retried
 	CRC   uint32 `msgpack:"crc"`
 }
 
@@ -70,7 +71,7 @@ func newRejectionNote(p *drain.DeadLetter) *rejectionNote {
 		At: p.FirstOffset, Retry: metadata.IsRetry(p.Partition.Stream), CRC: crc32.ChecksumIEEE(p.Batch)}
 }
 
-// sums returns the refusals of a set up to this note.
+// sums returns the rejection totals of a set, up to and including this note.
 func (n *rejectionNote) sums() []api.Rejection {
 	return api.AddRejection(slices.Clone(n.Earlier), n.Rejection)
 }
@@ -87,8 +88,8 @@ func (s *rejectedSet) note(offset int64) *rejectionNote {
 // maxLatestNotes is the number of notes that latestNotes reads. Each flow of a drain may add its last batch again.
 const maxLatestNotes = 16
 
-// latestNotes returns the last notes with their offsets, the newest first. It leaves out notes whose batch was removed, or
-// was never written.
+// latestNotes returns the most recent notes and their offsets, newest first. It skips notes whose batch was
+// removed or never written.
 func (s *rejectedSet) latestNotes() iter.Seq2[int64, *rejectionNote] {
 	return func(yield func(int64, *rejectionNote) bool) {
 		end := s.notes.EndOffset()
@@ -108,7 +109,8 @@ func (s *rejectedSet) lastNote() (int64, *rejectionNote) {
 	return -1, nil
 }
 
-// hasRepeat reports whether the set has the batch of a new note. The drain adds a batch again if it could not save its cursor.
+// hasRepeat reports whether the set already contains the batch of a new note. The drain adds a batch again if
+// it could not save its cursor.
 func (s *rejectedSet) hasRepeat(n *rejectionNote) bool {
 	for _, o := range s.latestNotes() {
 		if o.At == n.At && o.Retry == n.Retry && o.CRC == n.CRC {
@@ -118,7 +120,7 @@ func (s *rejectedSet) hasRepeat(n *rejectionNote) bool {
 	return false
 }
 
-// count returns the number of records that are neither sent again nor deleted.
+// count returns the number of records that have been neither resent nor deleted.
 func (s *rejectedSet) count() (records int64) {
 	records = s.records.EndOffset() - max(s.records.StartOffset(), s.records.Released())
 	if !s.damaged || records == 0 {
@@ -133,8 +135,8 @@ func (s *rejectedSet) count() (records int64) {
 	return records
 }
 
-// entriesFor completes a new note, and returns the entries that append it and its batch b. The note is first: if power fails
-// between them, a note without a batch remains, and the next one replaces it.
+// entriesFor completes a new note, and returns the entries that append it and its batch b. The note comes
+// first, so a power failure between the two leaves a note without a batch, which the next note replaces.
 func (s *rejectedSet) entriesFor(n *rejectionNote, b []byte) (entries []segstore.Entry, err error) {
 	at, last := s.lastNote()
 	if last != nil {
@@ -167,7 +169,7 @@ func (s *rejectedSet) entriesFor(n *rejectionNote, b []byte) (entries []segstore
 	return entries, nil
 }
 
-// batchesOf returns a batch with one record for each value.
+// batchesOf returns one single-record batch for each value.
 func batchesOf(values ...[]byte) (all [][]byte, err error) {
 	for _, value := range values {
 		builder := batch.NewBuilder(metadata.CodecNone)

@@ -16,7 +16,7 @@ import (
 	"cistern/segstore"
 )
 
-// partitions returns the number of quarantined records of each partition.
+// partitions returns the number of dead letters for each partition.
 func (q *dlq) partitions() map[metadata.PartitionID]int64 {
 	records := map[metadata.PartitionID]int64{}
 	for _, s := range q.currentSets() {
@@ -27,8 +27,8 @@ func (q *dlq) partitions() map[metadata.PartitionID]int64 {
 	return records
 }
 
-// status describes the quarantined records. running are the drain's partitions. It returns nil if the quarantine is empty,
-// and has no problem.
+// status describes the dead letters, given the partitions that the drain is running. It returns nil if the
+// queue is empty and healthy.
 func (q *dlq) status(running []status.PartitionDrain) *api.DLQ {
 	if q == nil {
 		return nil
@@ -36,7 +36,7 @@ func (q *dlq) status(running []status.PartitionDrain) *api.DLQ {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	out := &api.DLQ{Streams: map[string]int64{}}
-	if q.failure != nil { // the drain reports failed writes
+	if q.failure != nil { // failed writes are reported by the drain
 		out.Problem = q.failure.Error()
 	}
 	for _, s := range q.sets() {
@@ -61,7 +61,7 @@ func (q *dlq) status(running []status.PartitionDrain) *api.DLQ {
 	return out
 }
 
-// addReasons adds the refusals of a set to the status.
+// addReasons adds a set's rejections to the status.
 func (s *rejectedSet) addReasons(out *api.DLQ) {
 	_, n := s.lastNote()
 	if n == nil {
@@ -79,7 +79,7 @@ func (s *rejectedSet) addReasons(out *api.DLQ) {
 	}
 }
 
-// losses returns the quarantined records that flash has lost.
+// losses returns the dead letters that were lost on disk.
 func (q *dlq) losses() []segstore.Loss {
 	if q == nil {
 		return nil
@@ -89,7 +89,7 @@ func (q *dlq) losses() []segstore.Loss {
 	if q.store == nil {
 		return nil
 	}
-	all := slices.DeleteFunc(q.store.Losses(), func(l segstore.Loss) bool { return l.Partition != 0 }) // notes are no records
+	all := slices.DeleteFunc(q.store.Losses(), func(l segstore.Loss) bool { return l.Partition != 0 }) // partition 1 holds notes, not records
 	for i := range all {
 		all[i].Stream = metadata.DLQStream
 	}
@@ -106,7 +106,7 @@ func (q *dlq) dismissLosses() error {
 	return q.store.DismissLosses()
 }
 
-// describeDLQ adds the quarantined records to the status, and the progress of those that are sent again.
+// describeDLQ adds the dead letters and the progress of their retries to the status.
 func (o *Upstream) describeDLQ(d *api.Document) {
 	here := o.dlq.partitions()
 	var running []status.PartitionDrain
@@ -125,17 +125,17 @@ func (o *Upstream) describeDLQ(d *api.Document) {
 	}
 }
 
-// dlqPoll is how often a tail that follows the quarantine checks for new records. Sets come and go, so it has no
-// log to watch.
+// dlqPoll is how often a tail that follows the dead-letter queue checks for new records. It has to poll,
+// because sets come and go and there is no single log to watch.
 const dlqPoll = 500 * time.Millisecond
 
-// TailDLQ emits the quarantined records that q selects. It ignores q.Count.
+// TailDLQ emits the dead letters that q selects. It ignores q.Count.
 func (o *Upstream) TailDLQ(ctx context.Context, q api.TailQuery, emit tail.Emit) error {
 	from := o.dlq
 	if err := from.checkOpen(); err != nil {
 		return err
 	}
-	next := map[*segstore.Log]int64{} // the offset of the next record of each set; a log stays the same when it is set aside
+	next := map[*segstore.Log]int64{} // next offset in each set; a log keeps its identity when it is orphaned
 	for first := true; ; first = false {
 		for _, s := range from.currentSets() {
 			end := s.records.EndOffset()
@@ -156,10 +156,11 @@ func (o *Upstream) TailDLQ(ctx context.Context, q api.TailQuery, emit tail.Emit)
 	}
 }
 
-// emit emits the records of a set from first to end-1. Each gets a header with its origin and the reason.
+// emit emits a set's records from first to end-1, adding a header with each record's origin and rejection
+// reason.
 func (s *rejectedSet) emit(ctx context.Context, filter string, emit tail.Emit, first, end int64) error {
 	at := s.notes.EndOffset()
-	for ; first < end && at > 0; at-- { // back to the note of the first record
+	for ; first < end && at > 0; at-- { // go back to the note of the first record
 		if n := s.note(at - 1); n != nil && n.Next <= first {
 			break
 		}

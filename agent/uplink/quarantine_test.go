@@ -23,7 +23,7 @@ import (
 	"cistern/segstore/vfs/vfstest"
 )
 
-// damagedBatch returns a damaged batch that was refused.
+// damagedBatch returns a dead letter with a damaged batch.
 func damagedBatch(first, last int64, size int) drain.DeadLetter {
 	return drain.DeadLetter{
 		Partition: metadata.PartitionID{Stream: "mqtt", Partition: 3}, FirstOffset: first, LastOffset: last,
@@ -31,7 +31,7 @@ func damagedBatch(first, last int64, size int) drain.DeadLetter {
 	}
 }
 
-// rejectedRecord returns a refused batch with one record.
+// rejectedRecord returns a dead letter with one record.
 func rejectedRecord(t *testing.T, offset int64, bytes int) drain.DeadLetter {
 	t.Helper()
 	b := batch.NewBuilder(metadata.CodecNone)
@@ -47,7 +47,7 @@ func rejectedRecord(t *testing.T, offset int64, bytes int) drain.DeadLetter {
 	return p
 }
 
-// dlqOn opens a quarantine until the end of the test.
+// dlqOn opens a dead-letter queue that is closed when the test ends.
 func dlqOn(t *testing.T, card vfs.FS, data string, segmentBytes int64) *dlq {
 	q := openDLQ(segstore.Config{Dir: data, FS: card, SegmentBytes: segmentBytes, Logger: slog.New(slog.DiscardHandler),
 		Clock: segstore.Clock{Sleep: func(time.Duration) {}}})
@@ -82,7 +82,8 @@ func (q *dlq) mustAdd(t *testing.T, all ...drain.DeadLetter) {
 	}
 }
 
-// A full quarantine takes no more records, except those that a retry brings back. It has room when they were deleted.
+// A full dead-letter queue accepts no more records, except those that a retry brings back. Deleting its
+// records frees the space.
 func TestDLQLimit(t *testing.T) {
 	q := dlqOn(t, vfs.OS, t.TempDir(), 0)
 	added := int64(-1)
@@ -105,8 +106,8 @@ func TestDLQLimit(t *testing.T) {
 	q.mustAdd(t, rejectedRecord(t, added, 900_000))
 }
 
-// TestDLQPowerCuts: power fails at any point, and the drain adds its last batch again. Then the quarantine has all
-// batches once and in order, each with its reason.
+// Power fails at every possible point, and the drain adds its last batch again. The queue must then contain
+// every batch exactly once, in order, with its reason.
 func TestDLQPowerCuts(t *testing.T) {
 	reasonOf := func(offset int64) string { return []string{"MESSAGE_TOO_LARGE", "INVALID_RECORD"}[offset/3%2] }
 	var want []string
@@ -152,13 +153,13 @@ func TestDLQPowerCuts(t *testing.T) {
 	}
 }
 
-// TestDLQStatus: the status has the quarantined records, also after a restart. Those of a log that was set aside count
-// for their first stream. Damaged batches count, and are not sent again.
+// The status shows the dead letters, even after a restart. Those from an orphaned log count toward their
+// original stream. Damaged batches are counted, but not resent.
 func TestDLQStatus(t *testing.T) {
 	data := t.TempDir()
 	q := dlqOn(t, vfs.OS, data, 0)
 	if names, _ := os.ReadDir(data); len(names) > 0 || q.status(nil) != nil {
-		t.Fatalf("new quarantine: got status %+v and files %v; want none", q.status(nil), names)
+		t.Fatalf("new DLQ: got status %+v and files %v; want none", q.status(nil), names)
 	}
 	damaged, aside, other := damagedBatch(10, 12, metadata.MaxLargeBatchBytes), rejectedRecord(t, 20, 500), rejectedRecord(t, 20, 500)
 	aside.Partition.Stream, other.Partition.Stream = metadata.OrphanPrefix+"0000000a.mqtt", strings.Repeat("x", metadata.MaxStreamNameBytes)
@@ -181,7 +182,7 @@ func TestDLQStatus(t *testing.T) {
 	}
 }
 
-// A quarantine that can't be opened is named in the warning. The gateway runs.
+// If the dead-letter queue can't be opened, the warning says so and the gateway keeps running.
 func TestDLQCantBeOpened(t *testing.T) {
 	c := newConfig(t, "")
 	file := filepath.Join(c.Gateway.Data, dlqDir, "segments")
@@ -202,7 +203,8 @@ func TestDLQCantBeOpened(t *testing.T) {
 	}
 }
 
-// A tail that follows the quarantine gets records of sets that begin later, and none twice when a retry sets them aside.
+// A tail that follows the dead-letter queue receives records from sets that are created later, and none twice
+// when a retry orphans a set.
 func TestTailFollowsDLQ(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := dlqOn(t, vfstest.NewPowerCut(), ".", segstore.MinSegmentBytes)
@@ -226,18 +228,20 @@ func TestTailFollowsDLQ(t *testing.T) {
 	})
 }
 
-// The quarantine takes the largest record, and little flash, whatever the size of the journal's segments is now.
+// The dead-letter queue accepts the largest record and uses little disk space, regardless of the journal's
+// current segment size.
 func TestDLQSegments(t *testing.T) {
 	for _, size := range []string{"2MiB", "16MiB"} {
 		a := open(t, fmt.Sprintf("[internal]\nsegment_bytes = %q", size))
 		a.dlq.mustAdd(t, rejectedRecord(t, 0, 3_000_000))
 		if used := a.dlq.store.Stats().UsedBytes; used > 2*segstore.DefaultSegmentBytes {
-			t.Errorf("segments of %s: the quarantine takes %d bytes, want two segments of the default size at most", size, used)
+			t.Errorf("segments of %s: the DLQ uses %d bytes, want two segments of the default size at most", size, used)
 		}
 	}
 }
 
-// Commands don't take a quarantine that can't be opened for an empty one. They work as soon as the fault is corrected.
+// Commands don't mistake a dead-letter queue that can't be opened for an empty one. They work as soon as the
+// fault is fixed.
 func TestCommandsWithClosedDLQ(t *testing.T) {
 	c := newConfig(t, "[uplink.kafka]\nbrokers = ['localhost:1']")
 	obstacle := filepath.Join(c.Gateway.Data, dlqDir, "segments")

@@ -24,15 +24,16 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Each partition is replayed by the gateway that drains it: that one has a replica and an uplink, and knows the backlog. The
-// gateway that gets the command first collects what all have stored, so that it rejects a request before any record is sent.
+// Each partition is replayed by the gateway that drains it, because that gateway has a replica and an uplink,
+// and knows the backlog. The gateway that receives the request first asks all gateways what they have stored,
+// so that it can reject the request before any record is sent.
 
 var (
-	errReplayRunning = errors.New("another replay is running: wait until it has ended, or stop it")
-	errDrainNotBegun = errors.New("try again when `cistern drain` shows that its drain has begun")
+	errReplayRunning = errors.New("another replay is running: wait until it has finished, or stop it")
+	errDrainNotBegun = errors.New("try again when `cistern drain` shows that its drain has started")
 )
 
-// Replay is a status.ReplayFunc.
+// Replay implements admin.ReplayFunc.
 func (o *Upstream) Replay(ctx context.Context, r api.ReplayRequest, report func(api.ReplayProgress)) error {
 	if len(r.Partitions) > 0 {
 		return o.replayHere(ctx, r, report)
@@ -59,10 +60,11 @@ func (o *Upstream) Replay(ctx context.Context, r api.ReplayRequest, report func(
 // replayPlan is what the gateways of a site can replay.
 type replayPlan struct {
 	partitions map[string][]metadata.PartitionID // by gateway
-	stored     map[string]status.ReplayableRange // by stream, with its orphaned logs
+	stored     map[string]status.ReplayableRange // by stream, including its orphaned logs
 }
 
-// planReplay asks all gateways for their partitions. It returns an error unless each partition has one that replays it.
+// planReplay asks all gateways for their partitions. It returns an error unless every partition has a gateway
+// to replay it.
 func (o *Upstream) planReplay(ctx context.Context, stream string) (*replayPlan, error) {
 	if o.Drain == nil && o.cfg.Alone {
 		return nil, api.ErrNoUplink
@@ -95,7 +97,7 @@ func (o *Upstream) planReplay(ctx context.Context, stream string) (*replayPlan, 
 	return plan, nil
 }
 
-// askReplayable asks all gateways of the site, this one first.
+// askReplayable queries all gateways of the site, starting with this one.
 func (o *Upstream) askReplayable(ctx context.Context, q api.ReplayableQuery) []api.Reply[[]api.Replayable] {
 	own := api.Reply[[]api.Replayable]{Gateway: o.config.Gateway.Name}
 	own.Response, own.Err = o.ListReplayable(ctx, q)
@@ -109,8 +111,9 @@ func (o *Upstream) askReplayable(ctx context.Context, q api.ReplayableQuery) []a
 	return slices.Insert(replies, 0, own)
 }
 
-// isReplayed reports whether a replay of the stream selected includes the logs of a drained stream. Old delivery receipts could be
-// taken for those of new commands with the same id, so they have to be named.
+// isReplayed reports whether a replay of selected ("" for all streams) includes the logs of stream. Delivery
+// receipts are replayed only if they are selected by name, because old ones could be mistaken for those of
+// new commands with the same ID.
 func isReplayed(stream, selected string) bool {
 	origin := metadata.Origin(stream)
 	switch {
@@ -122,7 +125,8 @@ func isReplayed(stream, selected string) bool {
 	return selected == stream || selected == origin
 }
 
-// lockReplay allows one replay at a time, to bound the memory. It waits for one that was just interrupted.
+// lockReplay allows only one replay at a time, to bound memory use. It waits briefly for a replay that was
+// just interrupted.
 func (o *Upstream) lockReplay(ctx context.Context) (unlock func(), err error) {
 	if o.Drain == nil {
 		return nil, api.ErrNoUplink
@@ -136,7 +140,7 @@ func (o *Upstream) lockReplay(ctx context.Context) (unlock func(), err error) {
 	return nil, errReplayRunning
 }
 
-// ListReplayable carries out status.ListReplayable.
+// ListReplayable handles an api.ListReplayable request.
 func (o *Upstream) ListReplayable(ctx context.Context, q api.ReplayableQuery) (all []api.Replayable, err error) {
 	unlock, err := o.lockReplay(ctx)
 	if err != nil {
@@ -164,7 +168,7 @@ func (p *replayPlan) checkStored(r api.ReplayRequest) error {
 		"Use --since %s or later, or add --force to replay what is left", p.describe(), formatTime(all.CompleteFrom))
 }
 
-// describe names the time range that each stream has stored.
+// describe describes the time range that is stored for each stream.
 func (p *replayPlan) describe() string {
 	var parts []string
 	for _, stream := range slices.Sorted(maps.Keys(p.stored)) {
@@ -191,7 +195,8 @@ func formatTime(t time.Time) string {
 	return t.UTC().Format("2006-01-02T15:04:05.000Z")
 }
 
-// replayAll has each gateway replay its partitions, and returns the sum of their results. If one fails, the others go on.
+// replayAll has each gateway replay its partitions, and returns the sum of their results. If one fails, the
+// others continue.
 func (o *Upstream) replayAll(ctx context.Context, r api.ReplayRequest, plan *replayPlan, report func(api.ReplayProgress)) status.ReplayProgress {
 	gateways := slices.Sorted(maps.Keys(plan.partitions))
 	var mu sync.Mutex
@@ -243,8 +248,8 @@ func (o *Upstream) replayAt(ctx context.Context, gateway string, r api.ReplayReq
 	return client.Replay(ctx, r, report)
 }
 
-// replayHere replays r.Partitions, which this gateway must drain at the start. If their drains move to another one, it goes on
-// as long as its own uplink works: see awaitTakeover.
+// replayHere replays r.Partitions, which this gateway must be draining when it starts. If their drains move
+// to another gateway, it continues for as long as its own uplink works; see awaitTakeover.
 func (o *Upstream) replayHere(ctx context.Context, r api.ReplayRequest, report func(api.ReplayProgress)) error {
 	unlock, err := o.lockReplay(ctx)
 	if err != nil {
@@ -263,7 +268,7 @@ func (o *Upstream) replayHere(ctx context.Context, r api.ReplayRequest, report f
 		}
 		c.Sources = append(c.Sources, source)
 	}
-	o.log.Info("replay begins", "id", r.ID, "since", r.Since, "until", r.Until, "partitions", len(c.Sources))
+	o.log.Info("replay started", "id", r.ID, "since", r.Since, "until", r.Until, "partitions", len(c.Sources))
 	running := replay.New(c)
 	ctx, end := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
@@ -282,9 +287,11 @@ func (o *Upstream) replayHere(ctx context.Context, r api.ReplayRequest, report f
 	return err
 }
 
-// awaitTakeover returns an error when this gateway's uplink has stayed down, and another gateway drains one of the partitions.
-// The site is healthy then, so nobody may repair the uplink, and a replay would wait forever. It can't follow the drain: its
-// position and sequence numbers refer to a view that only this gateway has. awaitTakeover returns nil when ctx ends.
+// awaitTakeover returns an error once this gateway's uplink has stayed down and another gateway has taken
+// over the drain of one of the partitions. The site is healthy in that state, so the uplink might never be
+// repaired, and the replay would wait forever. A replay can't move with the drain, because its position and
+// sequence numbers refer to a view that only this gateway has. awaitTakeover returns nil when ctx is
+// canceled.
 func (o *Upstream) awaitTakeover(ctx context.Context, partitions []metadata.PartitionID) error {
 	patience := cmp.Or(o.config.Site.Timing.DrainAfter, controller.DefaultPolicy().DrainAfter)
 	for lastUp := time.Now(); retry.Sleep(ctx, api.ReplayInterval) == nil; {
@@ -310,7 +317,7 @@ func (o *Upstream) replaySource(p metadata.PartitionID) (s replay.Source, err er
 		return s, fmt.Errorf("%s has no replica here", p)
 	}
 	s = replay.Source{Log: replayLog{log, o.cfg.Replicas}, End: log.HighWatermark(), Codec: o.codecOf(p.Stream)}
-	if live, err := drain.DecodeCursor(o.Cursors.Get(drain.StateKey(p))); err == nil { // else it was never drained
+	if live, err := drain.DecodeCursor(o.Cursors.Get(drain.StateKey(p))); err == nil { // otherwise it was never drained
 		s.Target = live.Target
 	}
 	for _, live := range o.Drain.Status().Partitions {
@@ -318,11 +325,11 @@ func (o *Upstream) replaySource(p metadata.PartitionID) (s replay.Source, err er
 			s.Stopped = live.Reason
 		}
 	}
-	s.Backlog, err = o.Drain.Undrained(p, s.End) // it fails unless p is drained here, so no table can be replayed
+	s.Backlog, err = o.Drain.Undrained(p, s.End) // fails unless p is drained here, so tables can't be replayed
 	return s, err
 }
 
-// whileReporting calls run. It reports the progress before that, in each status.ReplayInterval, and afterwards.
+// whileReporting calls run, and reports the progress at the start, every api.ReplayInterval, and at the end.
 func whileReporting(id string, progress func() status.ReplayProgress, report func(api.ReplayProgress), run func()) {
 	done := make(chan struct{})
 	go func() {
@@ -342,7 +349,8 @@ func whileReporting(id string, progress func() status.ReplayProgress, report fun
 	report(api.ReplayProgress{ID: id, ReplayProgress: progress()})
 }
 
-// replayLog reads as subscribers do: commits go first, and records that the disk has lost come from another replica.
+// replayLog reads the way subscribers do: commits take priority, and records that were lost on disk come from
+// another replica.
 type replayLog struct {
 	*segstore.Log
 	replicas *replica.Manager
@@ -356,7 +364,7 @@ func (l replayLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, error) 
 	return l.replicas.ReadCommitted(l.Log, offset, buf, maxBytes)
 }
 
-// linkedSink reports a silent uplink as down, as the status does.
+// linkedSink reports an unresponsive uplink as down, as the status does.
 type linkedSink struct {
 	drain.Sink
 	upstream *Upstream

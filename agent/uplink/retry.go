@@ -18,12 +18,12 @@ import (
 	"cistern/segstore"
 )
 
-// `cistern drain retry` sets the quarantined records of a partition aside. The drain sends them like any log that was set
-// aside, also after a restart. Records that are refused again begin the partition's next set.
+// `cistern drain retry` orphans a partition's set of dead letters. The drain then sends it like any other
+// orphaned log, even after a restart. Records that are rejected again start the partition's next set.
 //
-//	set aside ─▶ cursor saved ─▶ sent ─▶ cursor at the end ─▶ set deleted ─▶ cursor deleted
+//	orphaned ─▶ cursor saved ─▶ sent ─▶ cursor at the end ─▶ set deleted ─▶ cursor deleted
 
-// retryLog has the records of a set that is sent again, under a name that has their origin.
+// retryLog presents the records of a set that is being retried, under a name that includes their origin.
 type retryLog struct {
 	*segstore.Log
 	id metadata.PartitionID
@@ -32,15 +32,16 @@ type retryLog struct {
 // Partition returns the log's partition in the drain.
 func (l retryLog) Partition() metadata.PartitionID { return l.id }
 
-// retryLog returns the log for the drain. Its name is never used again, so a cursor that a crash has left does no harm.
+// retryLog returns the log to give to the drain. Its name is never reused, so a cursor that a crash leaves
+// behind is harmless.
 func (q *dlq) retryLog(s *rejectedSet) retryLog {
 	store := q.store.ID()
 	name := metadata.RetryName(store[:], s.name, s.origin.Stream)
 	return retryLog{s.records, metadata.PartitionID{Stream: name, Partition: s.origin.Partition}}
 }
 
-// startRetry starts to send the records of a partition again, and returns their number. If a retry of the partition is
-// under way, startRetry changes nothing.
+// startRetry starts to resend a partition's dead letters, and returns their number. It changes nothing if a
+// retry of the partition is already in progress.
 func (q *dlq) startRetry(p metadata.PartitionID) (records int64, err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -58,13 +59,14 @@ func (q *dlq) startRetry(p metadata.PartitionID) (records int64, err error) {
 	return records, err
 }
 
-// wake has retryDeadLettered call advanceRetries now.
+// wake makes retryDeadLettered call advanceRetries immediately.
 func (q *dlq) wake() { retry.Wake(q.wakeUp) }
 
-// retryInterval is the pause after which a retry goes on by itself, as when its partition was resumed.
+// retryInterval is how often retries are advanced without a wakeup, for example after their partition was
+// resumed.
 const retryInterval = 5 * time.Second
 
-// retryDeadLettered sends quarantined records again when an operator has ordered it, until ctx ends.
+// retryDeadLettered resends dead letters whenever an operator requests it, until ctx is canceled.
 func (o *Upstream) retryDeadLettered(ctx context.Context) error {
 	tick := time.NewTicker(retryInterval)
 	defer tick.Stop()
@@ -79,28 +81,29 @@ func (o *Upstream) retryDeadLettered(ctx context.Context) error {
 	}
 }
 
-// sentSets returns the sets that are sent again.
+// sentSets returns the sets that are being retried.
 func (q *dlq) sentSets() []*rejectedSet {
 	return slices.DeleteFunc(q.currentSets(), func(s *rejectedSet) bool { return !s.sent })
 }
 
-// advanceRetries calls advanceRetry for each set that is sent again.
+// advanceRetries calls advanceRetry for each set that is being retried.
 func (o *Upstream) advanceRetries() {
 	o.dlq.turn <- struct{}{}
 	defer func() { <-o.dlq.turn }()
 	for _, s := range o.dlq.sentSets() {
 		if err := o.advanceRetry(s); err != nil {
-			o.log.Warn("quarantined records can't be sent again now", "partition", s.origin, "error", err)
+			o.log.Warn("dead-lettered records can't be sent again now", "partition", s.origin, "error", err)
 		}
 	}
 }
 
-// advanceRetry adds a set to the drain, or deletes it if all of its records are sent. The set of a paused partition waits.
+// advanceRetry adds a set to the drain, or deletes it once all of its records have been sent. The set of a
+// paused partition waits.
 func (o *Upstream) advanceRetry(s *rejectedSet) error {
 	q, state := o.dlq, o.store.State()
 	log := q.retryLog(s)
 	key := drain.StateKey(log.id)
-	if drain.IsPaused(o.Cursors.Get(drain.StateKey(s.origin))) { // perhaps at another gateway
+	if drain.IsPaused(o.Cursors.Get(drain.StateKey(s.origin))) { // perhaps on another gateway
 		o.haltRetry(log)
 		return nil
 	}
@@ -125,16 +128,16 @@ func (o *Upstream) advanceRetry(s *rejectedSet) error {
 	if err := q.remove(s); err != nil {
 		return err
 	}
-	o.log.Info("quarantined records were sent again", "partition", s.origin, "records", log.EndOffset())
+	o.log.Info("dead-lettered records were sent again", "partition", s.origin, "records", log.EndOffset())
 	return o.dropRetryCursor(log)
 }
 
-// haltRetry takes the log of a set out of the drain, until advanceRetry adds it again.
+// haltRetry removes a set's log from the drain, until advanceRetry adds it again.
 func (o *Upstream) haltRetry(log retryLog) {
 	if o.Drain != nil {
 		<-o.Drain.Remove(log.id)
 	}
-	if at, err := drain.DrainedOffset(o.store.State().Get(drain.StateKey(log.id)), log); err == nil { // else it has not begun
+	if at, err := drain.DrainedOffset(o.store.State().Get(drain.StateKey(log.id)), log); err == nil { // otherwise it has not started
 		log.SetCursor(at)
 	}
 }
@@ -146,8 +149,8 @@ func (o *Upstream) dropRetryCursor(log retryLog) error {
 	return err
 }
 
-// retryCursor returns the first cursor of a set, with the target of the partition's live flow. Copies of a card get the same
-// producer id only if they have the same records.
+// retryCursor returns the initial cursor of a set, with the target of the partition's live flow. Copies of a
+// disk get the same producer ID only if they have the same records.
 func (o *Upstream) retryCursor(s *rejectedSet, id metadata.PartitionID) []byte {
 	c := drain.NewCursor(0)
 	c.LogEpoch = drain.EpochOrphaned
@@ -156,13 +159,14 @@ func (o *Upstream) retryCursor(s *rejectedSet, id metadata.PartitionID) []byte {
 		c.Seed = 1<<52 | int64(binary.BigEndian.Uint64(sum[:])>>12) // in the range of the drain's producer ids
 		c.Producer = c.Seed
 	}
-	if live, err := drain.DecodeCursor(o.Cursors.Get(drain.StateKey(s.origin))); err == nil { // else it was never drained
+	if live, err := drain.DecodeCursor(o.Cursors.Get(drain.StateKey(s.origin))); err == nil { // otherwise it was never drained
 		c.Target = live.Target
 	}
 	return drain.EncodeCursor(c)
 }
 
-// RetryDrain carries out status.RetryDrain. On a site it asks the other gateways with quarantined records, too.
+// RetryDrain handles an api.RetryDrain request. In a site it also forwards the request to the other gateways
+// that have dead letters.
 func (o *Upstream) RetryDrain(ctx context.Context, order api.RetryOrder) (response api.RetryResponse, err error) {
 	var others []string
 	if !o.cfg.Alone && !order.Local {
@@ -186,7 +190,7 @@ func (o *Upstream) RetryDrain(ctx context.Context, order api.RetryOrder) (respon
 	return response, nil
 }
 
-// retryHere sends the records in this gateway's quarantine again.
+// retryHere resends the records in this gateway's dead-letter queue.
 func (o *Upstream) retryHere(order api.RetryOrder) (response api.RetryResponse, err error) {
 	if order.Stream == metadata.DLQStream {
 		order.Stream = ""
@@ -211,15 +215,16 @@ func (o *Upstream) retryHere(order api.RetryOrder) (response api.RetryResponse, 
 			continue
 		}
 		response.Done = append(response.Done, api.Retry{Partition: p.String(), Records: records})
-		o.log.Info("sending quarantined records again, on an operator's order", "partition", p, "records", records)
+		o.log.Info("sending dead-lettered records again, at an operator's request", "partition", p, "records", records)
 	}
 	o.dlq.wake()
 	o.Drain.RetryNow()
 	return response, err
 }
 
-// skipDeadLettered is SkipDrain for metadata.DLQStream. It deletes all records, so their number stands for the offset.
-// That also ends retries: one may never end by itself, if flash has no room for the records that are refused again.
+// skipDeadLettered implements SkipDrain for metadata.DLQStream. It deletes all records, so their count takes
+// the place of the offset. It also cancels retries, which might otherwise never finish if the disk has no
+// space for the records that are rejected again.
 func (o *Upstream) skipDeadLettered(order *api.SkipOrder) (api.SkipResponse, error) {
 	q := o.dlq
 	if err := q.checkOpen(); err != nil {
@@ -240,16 +245,16 @@ func (o *Upstream) skipDeadLettered(order *api.SkipOrder) (api.SkipResponse, err
 	}
 	records, err := q.discard(order.To, false)
 	if records > 0 {
-		o.log.Error("quarantined records deleted by hand: they are not drained", "records", records, "reason", order.Reason)
+		o.log.Error("dead-lettered records deleted manually: they are not drained", "records", records, "reason", order.Reason)
 	}
 	if err != nil {
 		return api.SkipResponse{}, err
 	}
 	for _, s := range sent {
-		_ = o.dropRetryCursor(q.retryLog(s)) // a cursor that is left does no harm
+		_ = o.dropRetryCursor(q.retryLog(s)) // a leftover cursor is harmless
 	}
 	if o.Drain != nil {
-		o.Drain.RetryNow() // partitions may wait for room
+		o.Drain.RetryNow() // partitions may be waiting for space
 	}
 	return api.SkipResponse{Next: records, Records: records}, nil
 }

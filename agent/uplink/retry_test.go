@@ -30,7 +30,7 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// retrySetup is a gateway whose power fails at one step, and a centre with a size limit for batches.
+// retrySetup is a gateway whose power fails at one step, and an upstream with a batch size limit.
 type retrySetup struct {
 	t       *testing.T
 	network kfake.VirtualNetwork
@@ -40,7 +40,7 @@ type retrySetup struct {
 	failAt  int // the step at which power fails; 0 if it does not
 	steps   int
 	where   string // description of that step
-	data    string // copy of the data folder at that step; "" before it
+	data    string // copy of the data directory at that step; "" until then
 	gateway *gateway
 	stop    func()
 
@@ -86,8 +86,8 @@ func (r *retrySetup) open(c *config.Config) {
 	r.t.Helper()
 	a := openWith(r.t, c)
 	a.testDial = r.dial
-	a.dlq.cfg.FS = steppedFS{vfs.OS, r.step} // for a new quarantine: power fails only once
-	a.dlq.cfg.SegmentBytes = 256 << 10       // the folder is copied often
+	a.dlq.cfg.FS = steppedFS{vfs.OS, r.step} // for a new DLQ: power fails only once
+	a.dlq.cfg.SegmentBytes = 256 << 10       // the directory is copied often
 	r.gateway = a
 }
 
@@ -108,8 +108,8 @@ func (r *retrySetup) start() {
 
 var errPower = errors.New("no power")
 
-// step is called at each step of the gateway, with a description. It returns errPower from the step on at which power
-// fails.
+// step is called with a description at each step of the gateway. It returns errPower at the step where power
+// fails, and at every later one.
 func (r *retrySetup) step(where string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -122,7 +122,7 @@ func (r *retrySetup) step(where string) error {
 	}
 	r.where = where
 	err := fs.ErrNotExist
-	for errors.Is(err, fs.ErrNotExist) { // the quarantine renames a spare segment meanwhile
+	for errors.Is(err, fs.ErrNotExist) { // the DLQ may rename a spare segment meanwhile
 		r.data = r.t.TempDir()
 		err = os.CopyFS(r.data, os.DirFS(r.gateway.config.Gateway.Data))
 	}
@@ -132,7 +132,8 @@ func (r *retrySetup) step(where string) error {
 	return errPower
 }
 
-// restart reports whether the power has failed. If so, it starts the gateway from the copy of its data folder.
+// restart reports whether the power has failed. If so, it starts the gateway from the copy of its data
+// directory.
 func (r *retrySetup) restart() bool {
 	r.mu.Lock()
 	data := r.data
@@ -166,7 +167,7 @@ func (r *retrySetup) waitUntil(condition string, isTrue func() bool) {
 	}
 }
 
-// dial connects the gateway with the centre.
+// dial connects the gateway to the upstream.
 func (r *retrySetup) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	step := func(where string) error {
 		if r.isOffline.Load() {
@@ -199,7 +200,7 @@ func (c steppedConn) Write(b []byte) (int, error) {
 func (c steppedConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if err == nil {
-		err = c.step("when an answer has arrived")
+		err = c.step("when a response has arrived")
 	}
 	if err != nil {
 		return 0, err
@@ -207,7 +208,7 @@ func (c steppedConn) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// steppedFS has a step before each write to a file that it has opened, and one after it.
+// steppedFS inserts a step before and after each write to a file that it has opened.
 type steppedFS struct {
 	vfs.FS
 	step func(string) error
@@ -224,11 +225,11 @@ type steppedFile struct {
 }
 
 func (f steppedFile) WriteAt(b []byte, at int64) (int, error) {
-	if err := f.step("before a write to the quarantine"); err != nil {
+	if err := f.step("before a write to the DLQ"); err != nil {
 		return 0, err
 	}
 	n, err := f.File.WriteAt(b, at)
-	return n, errors.Join(err, f.step("after a write to the quarantine"))
+	return n, errors.Join(err, f.step("after a write to the DLQ"))
 }
 
 // limit sets the topic's size limit for batches.
@@ -240,8 +241,8 @@ func (r *retrySetup) limit(bytes int) {
 	}
 }
 
-// arrived returns the records at the centre, in order, as "key size time header". It checks that all are in one
-// partition.
+// arrived returns the upstream's records in order, as "key size time header". It checks that they are all in
+// one partition.
 func (r *retrySetup) arrived() (all []string) {
 	ends, err := kadm.NewClient(r.client).ListEndOffsets(context.Background(), "mqtt")
 	if err != nil {
@@ -272,10 +273,11 @@ func (r *retrySetup) arrived() (all []string) {
 	return all
 }
 
-// TestRetry: the centre refuses some records for their size. When the limit was raised, and an operator has them sent
-// again, they arrive once, in order and unchanged. That also holds if power fails at any step: `make test-timed` tries each.
+// The upstream rejects some records as too large. After the limit is raised and an operator retries them,
+// they arrive exactly once, in order and unchanged. That holds even if power fails at any step; `make
+// test-timed` tries every one.
 func TestRetry(t *testing.T) {
-	if dir, err := os.MkdirTemp("/dev/shm", ""); err == nil { // a power failure is a copy of the folder, so syncs only cost time
+	if dir, err := os.MkdirTemp("/dev/shm", ""); err == nil { // a power failure is simulated by copying the directory, so syncs only waste time
 		t.Cleanup(func() { os.RemoveAll(dir) })
 		t.Setenv("TMPDIR", dir)
 	}
@@ -294,8 +296,8 @@ func TestRetry(t *testing.T) {
 	}
 }
 
-// testRetry runs TestRetry with a power failure at one step, and returns the number of steps. If raised is set, the
-// centre's limit is raised before the gateway starts again.
+// testRetry runs TestRetry with a power failure at one step, and returns the number of steps. If raised is
+// set, the upstream's limit is raised before the gateway restarts.
 func testRetry(t *testing.T, failAt int, raised bool) (steps int) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newRetrySetup(t, failAt)
@@ -318,7 +320,7 @@ func testRetry(t *testing.T, failAt int, raised bool) (steps int) {
 		})
 		if !raised {
 			p.limit(2000)
-			p.retry(1) // one is refused again
+			p.retry(1) // one is rejected again
 		}
 		p.limit(10_000)
 		p.retry(0)
@@ -339,14 +341,14 @@ func testRetry(t *testing.T, failAt int, raised bool) (steps int) {
 	return steps
 }
 
-// retry sends all quarantined records again, and waits until the centre has refused a number of them again.
+// retry resends all dead letters, and waits until the upstream has rejected the given number of them again.
 func (r *retrySetup) retry(rejected int64) {
 	r.t.Helper()
 	r.waitUntil("records are sent again", func() bool {
 		_, err := r.gateway.RetryDrain(context.Background(), api.RetryOrder{Partition: api.AllPartitions})
 		return err == nil
 	})
-	r.waitUntil(fmt.Sprintf("%d records are refused again", rejected), func() bool {
+	r.waitUntil(fmt.Sprintf("%d records are rejected again", rejected), func() bool {
 		s := r.gateway.dlq.status(nil)
 		return s == nil && rejected == 0 || s != nil && s.Records == rejected && len(s.Retries) == 0
 	})
@@ -354,7 +356,7 @@ func (r *retrySetup) retry(rejected int64) {
 
 // A skip also deletes the records of a retry that makes no progress. They never arrive, and the next retry works.
 func TestSkipEndsRetry(t *testing.T) {
-	for _, paused := range []bool{false, true} { // else the centre can't be reached
+	for _, paused := range []bool{false, true} { // if not paused, the upstream is unreachable
 		synctest.Test(t, func(t *testing.T) {
 			p := newRetrySetup(t, 0)
 			a, id := p.gateway, metadata.PartitionID{Stream: "mqtt", Partition: 1}
@@ -367,7 +369,7 @@ func TestSkipEndsRetry(t *testing.T) {
 			}
 			reject := func(size int) {
 				a.append(t, id, batch.Record{Key: []byte("device"), Value: noise(size), Timestamp: time.Now().UnixMilli(), Headers: []batch.RecordHeader{{Key: "n"}}})
-				p.waitUntil("a record is quarantined", func() bool { return a.dlq.partitions()[id] == 1 })
+				p.waitUntil("a record is dead-lettered", func() bool { return a.dlq.partitions()[id] == 1 })
 			}
 			p.limit(500)
 			p.start()
@@ -380,7 +382,7 @@ func TestSkipEndsRetry(t *testing.T) {
 			key := drain.StateKey(a.dlq.retryLog(a.dlq.sentSets()[0]).id)
 			for _, try := range []bool{true, false} {
 				if got, err := a.SkipDrain(t.Context(), api.SkipOrder{Stream: metadata.DLQStream, To: 1, DryRun: try}); got.Records != 1 || err != nil {
-					t.Fatalf("paused %v, try %v: got %d deleted records, %v; want 1", paused, try, got.Records, err)
+					t.Fatalf("paused %v, dry run %v: got %d deleted records, %v; want 1", paused, try, got.Records, err)
 				}
 			}
 			if s := a.dlq.status(nil); s != nil || a.store.State().Get(key) != nil {
@@ -391,7 +393,7 @@ func TestSkipEndsRetry(t *testing.T) {
 			p.limit(10_000)
 			p.retry(0)
 			if got := p.arrived(); len(got) != 1 || !strings.HasPrefix(got[0], "device 2000 ") {
-				t.Errorf("paused %v: got %q at the centre, want only the second record", paused, got)
+				t.Errorf("paused %v: got %q upstream, want only the second record", paused, got)
 			}
 		})
 	}

@@ -11,9 +11,10 @@ import (
 	"cistern/segstore"
 )
 
-// SaveCursors saves the site's drain cursors in the store. If this gateway leaves the site, or loses the quorum's file, its
-// drain goes on from there with the same producer ids. These are computed from the log's seed, so a new seed is made
-// durable at once. before is the image of the last call, or an empty one: partitions without a change are skipped.
+// SaveCursors saves the site's drain cursors in the store. If this gateway leaves the site or loses the
+// quorum's file, its drain resumes from them with the same producer IDs. The IDs are derived from the log's
+// seed, so a new seed is made durable immediately. before is the image from the previous call, or an empty
+// image; unchanged partitions are skipped.
 func SaveCursors(store *segstore.Store, gateway string, before, image *metadata.Image) error {
 	state, hasNewSeed := store.State(), false
 	self, _ := image.Member(gateway)
@@ -28,13 +29,13 @@ func SaveCursors(store *segstore.Store, gateway string, before, image *metadata.
 		if saved && isUnchanged(before, image, p) {
 			continue
 		}
-		adopted := metadata.IsAdopted(p.Stream) // it has no new records, and needs no seed
+		adopted := metadata.IsAdopted(p.Stream) // it gets no new records, so it needs no seed
 		mayHaveDiverged := !partition.InISR(self.ID) && drained.LeaderEpoch > log.LastEpoch()
 		if adopted {
 			mayHaveDiverged = mayHaveDiverged && partition.Unclean > 0
 		}
 		if saved && mayHaveDiverged {
-			continue // the site may have gone on without some of these records, and has given their offsets to others
+			continue // the site may have moved on without some of these records, and reused their offsets
 		}
 		cursor := siteCursor(store, image, p, 0)
 		lacksSeed := isOfEarlierGeneration(drained, partition.LeaderEpoch) && !adopted
@@ -52,16 +53,17 @@ func SaveCursors(store *segstore.Store, gateway string, before, image *metadata.
 	return store.SaveState()
 }
 
-// isUnchanged reports whether two images have the same state and cursor of a partition that the second one has.
+// isUnchanged reports whether a partition has the same state and cursor in both images. The partition must
+// exist in image.
 func isUnchanged(before, image *metadata.Image, p metadata.PartitionID) bool {
 	was, a, b := before.Partition(p), before.Drains[p], image.Drains[p]
 	return was != nil && was.PartitionEpoch == image.Partition(p).PartitionEpoch && before.Streams[p.Stream].ID == image.Streams[p.Stream].ID &&
 		a.LeaderEpoch == b.LeaderEpoch && bytes.Equal(a.Cursor, b.Cursor)
 }
 
-// siteCursor returns the site's drain cursor of a partition. If the site has none, it returns a new one that begins at
-// start, with the seeds that this gateway has saved. So gateways that have left the site send the same records with the
-// same producer ids.
+// siteCursor returns the site's drain cursor for a partition. If the site has none, it returns a new cursor
+// at start, with the seeds that this gateway has saved, so that gateways that have left the site send the
+// same records with the same producer IDs.
 func siteCursor(store *segstore.Store, image *metadata.Image, p metadata.PartitionID, start int64) []byte {
 	if cursor := image.Drains[p].Cursor; len(cursor) > 0 {
 		return cursor
@@ -69,14 +71,14 @@ func siteCursor(store *segstore.Store, image *metadata.Image, p metadata.Partiti
 	return drain.ResetCheckpoint(store.State().Get(drain.StateKey(p)), start)
 }
 
-// isOfEarlierGeneration reports whether the site has no cursor of a partition, or one from before the site was formed again. Such a
-// cursor lacks the log's current seed.
+// isOfEarlierGeneration reports whether the site has no cursor for a partition, or one from before the site
+// was re-formed. Such a cursor lacks the log's current seed.
 func isOfEarlierGeneration(d metadata.Drain, leaderEpoch int32) bool {
 	return len(d.Cursor) == 0 || d.LeaderEpoch/metadata.EpochGap < leaderEpoch/metadata.EpochGap
 }
 
-// RestoreReleased sets the released offset of a site's log from the cursor that SaveCursors has saved. Call it before the
-// replicas run: they learn later offsets from the drainer.
+// RestoreReleased sets the released offset of a site's log from the cursor that SaveCursors saved. Call it
+// before the replicas run; they learn later offsets from the drainer.
 func RestoreReleased(store *segstore.Store, log *segstore.Log) error {
 	saved := store.State().Get(drain.StateKey(log.Partition()))
 	if len(saved) == 0 {
@@ -90,8 +92,8 @@ func RestoreReleased(store *segstore.Store, log *segstore.Log) error {
 	return nil
 }
 
-// logSeed returns the number from which the drain computes the producer ids for a partition of a site. All replicas can
-// compute it, also after they have left the site.
+// logSeed returns the seed from which the drain derives the producer IDs for one of the site's partitions.
+// Every replica can compute it, even after leaving the site.
 func logSeed(image *metadata.Image, p metadata.PartitionID) int64 {
 	s := image.Streams[p.Stream]
 	if s == nil {

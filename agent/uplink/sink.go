@@ -19,7 +19,7 @@ func (o *Upstream) CheckUplink() (err error) {
 	return err
 }
 
-// newSink returns the sink for the configured kind of centre. It does not connect yet.
+// newSink returns the sink for the configured kind of upstream. It does not connect yet.
 func (o *Upstream) newSink() (sink drain.Sink, err error) {
 	if o.network.Proxy, err = openProxy(o.cfg.Logins, &o.config.Uplink.Proxy); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
@@ -66,8 +66,8 @@ func (o *Upstream) kafkaConfig() (kafkasink.Config, error) {
 	}, err
 }
 
-// topicPartitions returns the number of partitions for the topic of a stream. It is the highest number that the stream
-// has, or had when a log of it was set aside.
+// topicPartitions returns the partition count for a stream's topic: the highest count among the stream and
+// its orphaned logs.
 func (o *Upstream) topicPartitions(stream string) int32 {
 	n := o.cfg.Stream(stream).Partitions
 	if o.store == nil { // a check opens no store
@@ -81,8 +81,8 @@ func (o *Upstream) topicPartitions(stream string) int32 {
 	return n
 }
 
-// targetOf returns the number of a partition at the centre; see metadata.FirstTarget. It stays the same for streams
-// that were set aside, and for copies of a card.
+// targetOf returns a partition's number upstream; see metadata.FirstTarget. The number stays the same for
+// orphaned streams and for copies of a disk.
 func (o *Upstream) targetOf(p metadata.PartitionID) int64 {
 	if metadata.IsRetry(p.Stream) {
 		p.Stream = metadata.Origin(p.Stream)
@@ -91,7 +91,7 @@ func (o *Upstream) targetOf(p metadata.PartitionID) int64 {
 	return c.FirstTarget + int64(p.Partition)
 }
 
-// newMQTTSink returns a sink for a central MQTT broker.
+// newMQTTSink returns a sink for an upstream MQTT broker.
 func (o *Upstream) newMQTTSink() (drain.Sink, error) {
 	m := &o.config.Uplink.MQTT
 	c := mqttsink.Config{
@@ -109,11 +109,12 @@ func (o *Upstream) newMQTTSink() (drain.Sink, error) {
 		return nil, err
 	}
 	c.Password, c.TLS = login.Password, login.TLS
-	o.network.DisableKeepAlive = o.config.Downlink.Topic != "" // that saves more than the connection for commands costs
+	o.network.DisableKeepAlive = o.config.Downlink.Topic != "" // this saves more than the connection for commands costs
 	return mqttsink.New(c)
 }
 
-// ClientID returns the client id at a central MQTT broker. Gateways with the same one would disconnect each other.
+// ClientID returns the client ID for an upstream MQTT broker. Gateways that share an ID would disconnect each
+// other.
 func (o *Upstream) ClientID() string {
 	return cmp.Or(o.config.Uplink.MQTT.ClientID, "cistern-"+o.config.Gateway.Site+"-"+o.config.Gateway.Name+"-"+o.cfg.InstanceID)
 }

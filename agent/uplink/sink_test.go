@@ -50,7 +50,7 @@ func secretFile(t *testing.T, text string) string {
 	return file
 }
 
-// TestMQTTUplink: the settings in uplink.mqtt lead to a working sink, tested with Mosquitto.
+// The options in uplink.mqtt produce a working sink, tested against Mosquitto.
 func TestMQTTUplink(t *testing.T) {
 	dir := t.TempDir()
 	if out, err := exec.Command("mosquitto_passwd", "-b", "-c", dir+"/users", "cistern", "s3cret").CombinedOutput(); err != nil {
@@ -69,7 +69,7 @@ func TestMQTTUplink(t *testing.T) {
 	}
 }
 
-// TestUplinkSecretsMissing: a missing file is an error at the start.
+// A missing file is an error at startup.
 func TestUplinkSecretsMissing(t *testing.T) {
 	for _, toml := range []string{
 		"[uplink.mqtt]\nurl = 'mqtt://127.0.0.1:1'\nuser = 'u'\npassword_file = '/nowhere'\n",
@@ -81,7 +81,7 @@ func TestUplinkSecretsMissing(t *testing.T) {
 	}
 }
 
-// Ingest stores a small batch uncompressed. On the uplink it has the codec of its stream all the same.
+// Ingest stores a small batch uncompressed, but it is still sent upstream with its stream's codec.
 func TestSmallBatchReachesKafkaCompressed(t *testing.T) {
 	address := startKafka(t, kfake.SeedTopics(1, "mqtt")).ListenAddrs()[0]
 	g := open(t, fmt.Sprintf("[uplink.kafka]\nbrokers = [%q]\n", address))

@@ -14,7 +14,7 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Describe adds the uplink, the streams with their backlog, and the quarantine to a status.
+// Describe adds the uplink, the streams with their backlog, and the dead-letter queue to d.
 func (o *Upstream) Describe(d *api.Document) {
 	d.Uplink, d.Streams = o.uplinkStatus(time.Now())
 	for _, l := range o.dlq.losses() {
@@ -30,7 +30,7 @@ func (o *Upstream) Dismiss() error {
 	return errors.Join(drain.DismissPossibleDuplicates(o.store.State()), drain.DismissRestamped(o.store.State()), o.dlq.dismissLosses())
 }
 
-// UplinkState returns drain.Uplink.State.
+// UplinkState returns the uplink's state, as in status.Uplink.State.
 func (o *Upstream) UplinkState() string {
 	if o.Drain == nil {
 		return status.UplinkNone
@@ -48,7 +48,7 @@ func (o *Upstream) DeadLettered() (records int64) {
 	return records
 }
 
-// LosesLarge reports whether large packets to the centre get no answer, although small ones do.
+// LosesLarge reports whether large packets to the upstream get no response although small ones do.
 func (o *Upstream) LosesLarge() bool { return o.network.DropsLargePackets() }
 
 // uplinkStatus returns the status of the uplink, and of all streams.
@@ -60,7 +60,7 @@ func (o *Upstream) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
 		out.Kind = o.config.Uplink.Upstream()
 		o.addLink(&out)
 		if out.State == status.UplinkUp {
-			out.LastError = "" // of a former connection
+			out.LastError = "" // it was from a previous connection
 		}
 		for _, p := range s.Partitions {
 			drains[p.Partition] = p
@@ -81,8 +81,8 @@ func (o *Upstream) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
 	return out, streams
 }
 
-// streams returns the streams of the site. After these it returns streams that were set
-// aside, or will be when this gateway joins its site.
+// streams returns the site's streams, followed by the streams that are orphaned, or will be when this gateway
+// joins its site.
 func (o *Upstream) streams() (all []metadata.StreamConfig) {
 	all = o.site.Streams()
 	if o.cfg.Alone { // the status of a table is that of its replicas
@@ -143,14 +143,14 @@ func (o *Upstream) hasWholeCopy(id metadata.PartitionID) bool {
 	return inSync
 }
 
-// backlog returns the records of a partition that are not at the centre yet.
+// backlog returns the records of a partition that have not reached the upstream yet.
 func (o *Upstream) backlog(log *segstore.Log, p *api.Partition, now time.Time) api.Backlog {
 	first := max(p.StartOffset, p.Cursor, log.Released())
 	b := api.Backlog{Records: max(0, p.HighWatermark-first), OldestSeconds: -1}
 	if !o.isForUpstream(log) {
 		b.Records = 0
 	}
-	if p.Cursor >= 0 { // records between two flows of the drain are at the centre
+	if p.Cursor >= 0 { // records between two of the drain's flows are already upstream
 		b.Records = min(b.Records, p.Lag)
 	}
 	if b.Records == 0 {
@@ -182,7 +182,8 @@ func (o *Upstream) ageOf(log *segstore.Log, offset int64) time.Time {
 	return first
 }
 
-// batchTimes returns the times of the first and the last record in the batch with an offset, or zero if it can't be read.
+// batchTimes returns the times of the first and last record in the batch that contains offset, or zero times
+// if it can't be read.
 func batchTimes(log *segstore.Log, offset int64) (first, last time.Time) {
 	b, err := log.Read(offset, nil, 0)
 	if err != nil {

@@ -33,12 +33,12 @@ type faultyUpstream struct {
 	bytesPerSecond int // of the uplink; 0 without a limit
 }
 
-// reject makes the centre answer requests of a kind with an error until it is repaired.
+// reject makes the upstream respond to one kind of request with an error until it is repaired.
 func (c *faultyUpstream) reject(key kmsg.Key, err *kerr.Error) {
 	c.fake.Fault(kfake.Fault{Keys: []kmsg.Key{key}, Err: err, Count: -1, When: func(kmsg.Request) bool { return !c.repaired.Load() }})
 }
 
-// ignore makes the centre not answer requests of a kind until it is repaired.
+// ignore makes the upstream ignore one kind of request until it is repaired.
 func (c *faultyUpstream) ignore(key kmsg.Key) {
 	c.fake.ControlKey(int16(key), func(kmsg.Request) (kmsg.Response, error, bool) {
 		c.fake.KeepControl()
@@ -60,8 +60,8 @@ func (c slowConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// TestDrainWarnings: if the centre takes no records there is a warning with the reason within a minute. It ends when records
-// are drained again. There is no warning for a slow uplink.
+// If the upstream accepts no records, a warning with the reason appears within a minute. It clears when
+// records are drained again. A slow uplink causes no warning.
 func TestDrainWarnings(t *testing.T) {
 	unreachable := func(wait bool) func(c *faultyUpstream) {
 		return func(c *faultyUpstream) {
@@ -84,17 +84,17 @@ func TestDrainWarnings(t *testing.T) {
 		want  string // part of the warning's detail; "" for no warning
 		bytes int    // size of a record
 	}{
-		"not authorized":                  {func(c *faultyUpstream) { c.reject(kmsg.Produce, kerr.TopicAuthorizationFailed) }, "kafka-acls.sh --bootstrap-server kafka1:9092", 10},
-		"too few replicas":                {func(c *faultyUpstream) { c.reject(kmsg.Produce, kerr.NotEnoughReplicas) }, "min.insync.replicas", 10},
-		"a full disk":                     {func(c *faultyUpstream) { c.reject(kmsg.Produce, kerr.KafkaStorageError) }, "disk is full", 10},
-		"an unknown error":                {func(c *faultyUpstream) { c.reject(kmsg.Produce, kerr.UnknownServerError) }, "UNKNOWN_SERVER_ERROR", 10},
-		"no leader":                       {func(c *faultyUpstream) { c.reject(kmsg.Metadata, kerr.LeaderNotAvailable) }, "has no leader", 10},
-		"no offsets":                      {func(c *faultyUpstream) { c.reject(kmsg.ListOffsets, kerr.UnknownServerError) }, "UNKNOWN_SERVER_ERROR", 10},
-		"batches are never answered":      {func(c *faultyUpstream) { c.ignore(kmsg.Produce) }, "no answer in time", 10},
-		"offsets are never answered":      {func(c *faultyUpstream) { c.ignore(kmsg.ListOffsets) }, "answer", 10}, // after 30 s, or after the first attempt
-		"nothing is ever answered":        {func(c *faultyUpstream) { c.ignore(kmsg.Metadata) }, "[uplink.kafka]: ", 10},
-		"a wrong address of the broker":   {unreachable(false), "advertised.listeners", 10},
-		"an address that does not answer": {unreachable(true), "advertised.listeners", 10},
+		"not authorized":                   {func(c *faultyUpstream) { c.reject(kmsg.Produce, kerr.TopicAuthorizationFailed) }, "kafka-acls.sh --bootstrap-server kafka1:9092", 10},
+		"too few replicas":                 {func(c *faultyUpstream) { c.reject(kmsg.Produce, kerr.NotEnoughReplicas) }, "min.insync.replicas", 10},
+		"a full disk":                      {func(c *faultyUpstream) { c.reject(kmsg.Produce, kerr.KafkaStorageError) }, "disk is full", 10},
+		"an unknown error":                 {func(c *faultyUpstream) { c.reject(kmsg.Produce, kerr.UnknownServerError) }, "UNKNOWN_SERVER_ERROR", 10},
+		"no leader":                        {func(c *faultyUpstream) { c.reject(kmsg.Metadata, kerr.LeaderNotAvailable) }, "has no leader", 10},
+		"no offsets":                       {func(c *faultyUpstream) { c.reject(kmsg.ListOffsets, kerr.UnknownServerError) }, "UNKNOWN_SERVER_ERROR", 10},
+		"no response to Produce":           {func(c *faultyUpstream) { c.ignore(kmsg.Produce) }, "no response in time", 10},
+		"no response to ListOffsets":       {func(c *faultyUpstream) { c.ignore(kmsg.ListOffsets) }, "response", 10}, // after 30 s, or after the first attempt
+		"no response to Metadata":          {func(c *faultyUpstream) { c.ignore(kmsg.Metadata) }, "[uplink.kafka]: ", 10},
+		"a wrong address of the broker":    {unreachable(false), "advertised.listeners", 10},
+		"an address that does not respond": {unreachable(true), "advertised.listeners", 10},
 		"a wrong address, and no topic": {func(c *faultyUpstream) {
 			unreachable(false)(c)
 			c.reject(kmsg.Metadata, kerr.UnknownTopicOrPartition)
@@ -139,8 +139,8 @@ func newUpstream(t *testing.T) *faultyUpstream {
 	}}
 }
 
-// checkWarning drains a log to the centre, and checks the warning after a minute. Then it repairs the centre, and checks that
-// the warning ends.
+// checkWarning drains a log upstream, and checks the warning after a minute. Then it repairs the upstream,
+// and checks that the warning clears.
 func (c *faultyUpstream) checkWarning(t *testing.T, log *sinktest.Log, bytes int, want string) {
 	sink, err := kafkasink.New(kafkasink.Config{Logger: sinktest.Logger(), CreateTopics: true, Client: kafka.Config{Brokers: []string{"kafka1:9092"},
 		Dial: func(ctx context.Context, _, address string) (net.Conn, error) {

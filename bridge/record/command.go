@@ -12,7 +12,7 @@ import (
 // Command holds the extra fields of a message that is a command from the upstream; see package downlink. It
 // is immutable.
 type Command struct {
-	Device string  // client ID of the recipient; "" for any client that subscribes to exactly the topic
+	Device string  // client ID of the addressee; "" for any client that subscribes to exactly the topic
 	After  Barrier // the command's position among the local messages on its topic
 }
 

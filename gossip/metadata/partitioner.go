@@ -5,7 +5,7 @@ import "hash/fnv"
 // PartitionFor maps a key to one of n partitions: murmur2(key) mod n. This is the default partitioner of
 // Kafka's Java client, so a key lands in the same partition as it would from a Kafka producer.
 //
-// Source: org.apache.kafka.commonVersions.utils.Utils.murmur2, BuiltInPartitioner.
+// Source: org.apache.kafka.common.utils.Utils.murmur2, BuiltInPartitioner.
 func PartitionFor(key []byte, n int32) int32 {
 	if n <= 1 {
 		return 0

@@ -1,15 +1,17 @@
 // Package audit keeps the audit log: a [Record] of who did what, and when, for each administrative action and each data export.
 //
-// The records are in the stream metadata.AuditStream, which is replicated and can be drained like any other. But operators act
-// when the site has no majority, when the disk is full, or when the gateway is stopped, and the log must not keep them from
-// repairing that. So each record first becomes a file in the data directory, and [Log.Run] moves it to the stream when it can:
+// The records are stored in the stream metadata.AuditStream, which is replicated and can be drained like any
+// other. However, operators often act when the site has no majority, the disk is full, or the gateway is
+// stopped, and the audit log must not prevent them from fixing that. Each record is therefore written to a
+// file in the data directory first, and [Log.Run] moves it to the stream when it can:
 //
 //	admin request ─▶ Log.Begin ─▶ audit/ID.json ─▶ Log.Run ─▶ stream ─▶ drain
 //	command on a stopped gateway ─▶ Spool ─┘
 //
-// The price: after a crash between the append and the removal of the file, the stream has a record twice, with the same ID.
+// As a result, a crash between the append and the removal of the file leaves two records with the same ID in
+// the stream.
 //
-// Records have no passwords, hashes, keys, option values, payloads or error texts.
+// Records never contain passwords, hashes, keys, option values, payloads or error messages.
 package audit
 
 import (
@@ -43,10 +45,10 @@ type Record struct {
 	Time    time.Time `json:"time"`
 	Clock   string    `json:"clock,omitempty"` // whether Time is reliable: see status.Gateway
 	Site    string    `json:"site"`
-	Gateway string    `json:"gateway"` // at which it happened
+	Gateway string    `json:"gateway"` // where the action happened
 
 	Who      string `json:"who"`                 // as far as the gateway has verified it, such as "operator anna@pc 2fJx81aQ"
-	SudoUser string `json:"sudo_user,omitempty"` // who has run the command with sudo, as the command claims
+	SudoUser string `json:"sudo_user,omitempty"` // who ran the command with sudo, as claimed by the command
 	Via      string `json:"via"`
 	From     string `json:"from,omitempty"` // the client's IP address
 
@@ -65,8 +67,8 @@ const (
 	ViaHTTP     = "http"
 	ViaKafka    = "kafka"
 	ViaUpstream = "upstream"
-	ViaFiles    = "files"   // a command has worked on the gateway's files, or a file was edited
-	ViaGateway  = "gateway" // the gateway has acted by itself
+	ViaFiles    = "files"   // a command operated on the gateway's files, or a file was edited
+	ViaGateway  = "gateway" // the gateway acted automatically
 )
 
 // Values of Record.Result.
@@ -74,9 +76,9 @@ const (
 	OK       = "ok"
 	Failed   = "failed"
 	Denied   = "denied"   // the client was not allowed to do it
-	Repeated = "repeated" // it had been done before
-	Started  = "started"  // recorded at its start, since it may go on for long
-	Unknown  = "unknown"  // the gateway ended before the action did
+	Repeated = "repeated" // the action had already been done
+	Started  = "started"  // recorded at the start, because the action may run for a long time
+	Unknown  = "unknown"  // the gateway exited before the action finished
 )
 
 // ResultOf returns OK or Failed.
@@ -93,22 +95,22 @@ type Users struct {
 	Removed []string `json:"removed,omitempty"`
 }
 
-// Dir is the directory in the data directory with the records that are not in the stream yet.
+// Dir is the subdirectory of the data directory that holds records that are not in the stream yet.
 const Dir = "audit"
 
 const (
-	maxFiles      = 4096 // in Dir; each takes a block of the file system
+	maxFiles      = 4096 // in Dir; each uses a file system block
 	maxInMemory   = 1024 // records that could not be written to Dir
 	scanInterval  = time.Minute
 	retryInterval = time.Second
-	stopWait      = time.Second // for the acknowledgment of a record when the gateway stops, so that it is not appended again
+	stopWait      = time.Second // wait for the last ack on shutdown, so that the record is not appended again
 	flushWait     = 2 * time.Second
-	maxDelay      = 5 * time.Minute // a record that waits for the stream for longer is a Problem
+	maxDelay      = 5 * time.Minute // a record that is queued for longer is reported by Problem
 	repeatWindow  = time.Minute     // see AddOnce
 	maxRepeats    = 256
 )
 
-// Config of a Log.
+// Config configures a Log.
 type Config struct {
 	Data          string // the data directory
 	Site, Gateway string
@@ -119,7 +121,7 @@ type Config struct {
 	Append func(ctx context.Context, value []byte) error
 }
 
-// Log is the audit log of a running gateway. It allows concurrent calls. A nil Log records nothing.
+// Log is the audit log of a running gateway. It is safe for concurrent use. A nil Log records nothing.
 type Log struct {
 	config Config
 	wake   chan struct{}
@@ -129,17 +131,17 @@ type Log struct {
 	moved        chan struct{}   // closed and replaced when the queue gets shorter
 	writeErr     error           // of the last record that is only in memory
 	appendErr    error           // of the last append
-	waitingSince time.Time       // since when the first record of the queue is that
-	lost         int             // records that had no room
+	waitingSince time.Time       // when the first record reached the head of the queue
+	lost         int             // records dropped for lack of space
 	recent       map[string]bool // see AddOnce
-	spooled      map[string]bool // the IDs of Spool that were queued
+	spooled      map[string]bool // IDs of spooled records that have been queued
 	recentSince  time.Time
 }
 
-// queued is a record that waits for the stream.
+// queued is a record that is waiting to be appended to the stream.
 type queued struct {
 	id    string
-	value []byte // nil if it has a file
+	value []byte // nil if the record is in a file
 }
 
 // Open returns the log of a gateway, with the records that earlier processes have left in Dir.
@@ -162,7 +164,7 @@ func (l *Log) scan(suffix string) error {
 			continue
 		}
 		if strings.HasSuffix(id, spoolSuffix) {
-			l.spooled[id] = true // also if its file can't be removed, it is queued once
+			l.spooled[id] = true // queue it only once, even if its file can't be removed
 		}
 		l.push(queued{id: id})
 	}
@@ -172,7 +174,7 @@ func (l *Log) scan(suffix string) error {
 	return err
 }
 
-// push adds a record to the queue. mu is held.
+// push adds a record to the queue. l.mu must be held.
 func (l *Log) push(q queued) {
 	if len(l.queue) == 0 {
 		l.waitingSince = time.Now()
@@ -181,18 +183,20 @@ func (l *Log) push(q queued) {
 	retry.Wake(l.wake)
 }
 
-// spoolSuffix ends the IDs of Spool. A running gateway looks only for these: other files may belong to actions under way.
+// spoolSuffix is appended to the IDs of records written by Spool. A running gateway scans only for these,
+// because other files may belong to actions in progress.
 const spoolSuffix = "-cli"
 
-// Spool writes a record to the data directory of a gateway, which adds it to the stream when it starts, or within a minute
-// if it runs. Spool sets the ID and the Time, and the gateway sets its names. It returns the errors of writing a file.
+// Spool writes a record to a gateway's data directory. The gateway adds it to the stream when it starts, or
+// within a minute if it is already running. Spool sets ID and Time, and the gateway fills in Site and
+// Gateway. Errors come from the file system.
 func Spool(data string, r Record) error {
 	r.stamp()
 	r.ID += spoolSuffix
 	return write(data, r.ID, r.encode())
 }
 
-// stamp sets Time and ID. IDs sort by time, so that files are moved in their order.
+// stamp sets Time and ID. IDs sort by time, so that files are moved to the stream in order.
 func (r *Record) stamp() {
 	r.Time = time.Now().UTC()
 	r.ID = fmt.Sprintf("%016x-%s", uint64(r.Time.UnixNano()), strings.ToLower(rand.Text()[:8]))
@@ -225,7 +229,7 @@ func (l *Log) Add(r Record) {
 	}
 }
 
-// AddOnce is Add, unless it has added an equal record in the last minute.
+// AddOnce is like Add, but does nothing if it has added an identical record in the last minute.
 func (l *Log) AddOnce(r Record) {
 	if l == nil {
 		return
@@ -243,17 +247,18 @@ func (l *Log) AddOnce(r Record) {
 	}
 }
 
-// pendingKey is the key of a pending in a context.
+// pendingKey is the context key for a *pending.
 type pendingKey struct{}
 
-// pending is the record of an action under way.
+// pending is the record of an action in progress.
 type pending struct {
 	log    *Log
 	record Record
 }
 
-// Begin is for an action that is about to begin. The caller passes the returned context to SetDetails before it changes anything,
-// and calls finish with the Result. If the gateway ends between these two, the Result is Unknown.
+// Begin starts the record of an action. The caller must pass the returned context to SetDetails before it
+// changes anything, and call finish with the result. If the gateway exits between those two calls, the result
+// is Unknown.
 func (l *Log) Begin(ctx context.Context, r Record) (_ context.Context, finish func(result string)) {
 	if l == nil {
 		return ctx, func(string) {}
@@ -281,7 +286,7 @@ func (l *Log) complete(r *Record) {
 	r.Clock, r.Site, r.Gateway = l.config.Clock(), l.config.Site, l.config.Gateway
 }
 
-var errTooMany = fmt.Errorf("%d records wait in the data directory", maxFiles)
+var errTooMany = fmt.Errorf("%d records are queued in the data directory", maxFiles)
 
 func (l *Log) write(id string, value []byte) error {
 	l.mu.Lock()
@@ -311,7 +316,7 @@ func (l *Log) finish(r *Record) {
 	}
 }
 
-// inMemory returns the number of queued records without a file. mu is held.
+// inMemory returns the number of queued records that have no file. l.mu must be held.
 func (l *Log) inMemory() (n int) {
 	for _, q := range l.queue {
 		if q.value != nil {
@@ -321,7 +326,7 @@ func (l *Log) inMemory() (n int) {
 	return n
 }
 
-// Run moves the records to the stream until ctx ends.
+// Run moves records to the stream until ctx is canceled.
 func (l *Log) Run(ctx context.Context) error {
 	appendCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
@@ -334,7 +339,7 @@ func (l *Log) Run(ctx context.Context) error {
 			select {
 			case <-l.wake:
 			case <-time.After(retry.UntilNext(scanInterval)):
-				_ = l.scan(spoolSuffix) // a directory that can't be read fails the next write too, and that is reported
+				_ = l.scan(spoolSuffix) // an unreadable directory also fails the next write, which is reported
 			case <-ctx.Done():
 			}
 			continue
@@ -376,10 +381,10 @@ func (l *Log) move(ctx context.Context, q queued) error {
 	return nil
 }
 
-// maxRecordBytes is more than any record has, and less than a stream takes.
+// maxRecordBytes is larger than any record, and smaller than the stream's limit.
 const maxRecordBytes = 512 << 10
 
-// Flush waits for a moment until all finished records are in the stream, so that a reader gets them.
+// Flush waits briefly for all finished records to reach the stream, so that a reader sees them.
 func (l *Log) Flush(ctx context.Context) {
 	if l == nil {
 		return
@@ -401,13 +406,13 @@ func (l *Log) Flush(ctx context.Context) {
 	}
 }
 
-// Problem describes the records that the stream lacks for more than a moment, or returns "".
+// Problem describes records that were lost or are overdue in the stream. It returns "" if there are none.
 func (l *Log) Problem() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch n := l.inMemory(); {
 	case l.lost > 0:
-		return fmt.Sprintf("%s could not be kept since the gateway started: %v", human.Plural(l.lost, "record"), l.writeErr)
+		return fmt.Sprintf("%s could not be stored since the gateway started: %v", human.Plural(l.lost, "record"), l.writeErr)
 	case n > 0:
 		return fmt.Sprintf("%s only in memory: %v", human.Plural(n, "record"), l.writeErr)
 	case len(l.queue) > 0 && time.Since(l.waitingSince) > maxDelay:

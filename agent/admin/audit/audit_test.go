@@ -17,7 +17,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// stream is the stream of a Log.
+// stream is a fake audit stream.
 type stream struct {
 	mu      sync.Mutex
 	err     error
@@ -54,7 +54,7 @@ func (s *stream) expect(t *testing.T, want ...string) {
 	}
 }
 
-// Records outlast a site that takes none, and a crash in the middle of an action. They keep their order.
+// Records survive a site that accepts no appends, and a crash in the middle of an action. They stay in order.
 func TestRecordsSurvive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		data, s := t.TempDir(), &stream{err: errors.New("no majority")}
@@ -71,7 +71,7 @@ func TestRecordsSurvive(t *testing.T) {
 		go l.Run(t.Context())
 		time.Sleep(maxDelay + time.Second)
 		if got := l.Problem(); !strings.Contains(got, "3 records not in the stream yet: no majority") {
-			t.Errorf("got the problem %q, want the waiting records", got)
+			t.Errorf("got the problem %q, want the queued records", got)
 		}
 		s.setError(nil)
 		s.expect(t, "first ok", "interrupted unknown", "offline started")
@@ -81,7 +81,7 @@ func TestRecordsSurvive(t *testing.T) {
 	})
 }
 
-// A disk that takes no file stops no action. The record waits in memory, and that is reported.
+// An unwritable disk does not block an action. The record stays in memory, and that is reported.
 func TestDiskTakesNoFile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		data, s := t.TempDir(), &stream{err: errors.New("full")}
@@ -102,7 +102,8 @@ func TestDiskTakesNoFile(t *testing.T) {
 	})
 }
 
-// An edit of a watched file is recorded, also one while the gateway was stopped. A first start and a restart are no edits.
+// An edit to a watched file is recorded, even if the gateway was stopped at the time. A first start and a
+// restart don't count as edits.
 func TestFileWatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		data, s := t.TempDir(), new(stream)

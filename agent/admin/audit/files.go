@@ -13,14 +13,15 @@ import (
 	"cistern/gossip/base/textfile"
 )
 
-// checksumsFile is in the data directory, and has the checksums of the watched files as they were last seen, by their paths.
+// checksumsFile is the file in the data directory that maps the path of each watched file to its last seen
+// checksum.
 const checksumsFile = "audit-checksums.json"
 
-// maxWatchedBytes is more than the gateway reads of any watched file.
+// maxWatchedBytes is larger than the gateway's size limit for any watched file.
 const maxWatchedBytes = 8 << 20
 
-// FileWatch records edits of the files that configure a gateway, also those made while it was stopped. It can't know who has made
-// them. It is not safe for concurrent use.
+// FileWatch records edits to the files that configure a gateway, including edits made while it was stopped.
+// It can't tell who made them. It is not safe for concurrent use.
 type FileWatch struct {
 	log       *Log
 	paths     []string
@@ -28,18 +29,18 @@ type FileWatch struct {
 	checksums map[string]string // nil before the first start
 }
 
-// WatchFiles returns a FileWatch for some files.
+// WatchFiles returns a FileWatch for the given paths.
 func (l *Log) WatchFiles(paths []string) *FileWatch {
 	w := &FileWatch{log: l, paths: paths, watch: textfile.NewWatch(paths...)}
 	if text, err := os.ReadFile(filepath.Join(l.config.Data, checksumsFile)); err == nil {
-		_ = json.Unmarshal(text, &w.checksums) // otherwise it is like the first start
+		_ = json.Unmarshal(text, &w.checksums) // a damaged file is treated like a first start
 	}
 	return w
 }
 
-// Poll adds a record if a file has another content than at the last call, or in the last process.
+// Poll adds a record if a file has changed since the previous call, or since the previous run of the gateway.
 func (w *FileWatch) Poll() {
-	if changed, _ := w.watch.Changed(); !changed { // the part that needs a missing file reports it
+	if changed, _ := w.watch.Changed(); !changed { // a missing file is reported by the component that needs it
 		return
 	}
 	checksums := map[string]string{}
@@ -60,6 +61,6 @@ func (w *FileWatch) Poll() {
 		w.log.Add(Record{Who: "unknown", Via: ViaFiles, Action: "files.edit", Details: map[string][]string{"files": slices.Compact(edited)}, Result: OK})
 	}
 	w.checksums = checksums
-	text, _ := json.Marshal(checksums)                                               // it has only strings
+	text, _ := json.Marshal(checksums)                                               // a map of strings can't fail
 	_ = atomicfile.WriteBytes(filepath.Join(w.log.config.Data, checksumsFile), text) // otherwise the next start records the edit again
 }

@@ -1,6 +1,7 @@
-// Package backup reads and writes the backup of a site's configuration, users and ACLs. It has no records, and not the site's key.
+// Package backup reads and writes backups of a site's configuration, users and ACLs. A backup contains
+// neither records nor the site key.
 //
-// A backup is a tar.gz archive, so that people can look into it, and use its files without Cistern:
+// A backup is a tar.gz archive, so that it can be inspected and its files used without Cistern:
 //
 //	manifest.json   the format, the site, the gateway that made it, and the time
 //	config.toml     the options that apply to the whole site, from the local config and from the site config
@@ -45,7 +46,8 @@ const (
 	maxBytes = 32 << 20 // of an archive after decompression
 )
 
-// New returns the backup of a running gateway. list needs its hashes. Users that lack a valid signature are left out.
+// New returns the backup of a running gateway. list must include the password hashes. Users without a valid
+// signature are omitted.
 func New(g *config.Gateway, layers config.Layers, list *userlist.List) (*api.Backup, error) {
 	snapshot, err := siteconfig.NewSnapshot(layers, g.Data)
 	if err != nil {
@@ -89,16 +91,16 @@ func Write(w io.Writer, b *api.Backup) error {
 	return errors.Join(archive.Close(), compressed.Close())
 }
 
-// Read reads an archive to its end, so that its checksum is verified. It leaves Local empty. It returns an error if the archive is
-// damaged, too large, or no backup.
+// Read reads an archive to its end, so that its checksum is verified. It leaves Local empty. It returns an
+// error if the archive is damaged, too large, or not a backup.
 func Read(r io.Reader) (*api.Backup, error) {
 	files, err := readArchive(r)
 	if err != nil {
-		return nil, fmt.Errorf("it is damaged, or no backup: %w", err)
+		return nil, fmt.Errorf("it is damaged, or not a backup: %w", err)
 	}
 	for _, name := range []string{manifestFile, ConfigFile, UsersFile} {
 		if _, ok := files[name]; !ok {
-			return nil, fmt.Errorf("it is no backup: it has no %s", name)
+			return nil, fmt.Errorf("it is not a backup: it has no %s", name)
 		}
 	}
 	b := &api.Backup{Config: configdata.Snapshot{Text: string(files[ConfigFile]), Files: map[string][]byte{}}, Users: files[UsersFile]}
@@ -133,7 +135,7 @@ func readArchive(r io.Reader) (map[string][]byte, error) {
 		_, err = io.Copy(io.Discard, limited)
 	}
 	if limited.N == 0 {
-		return nil, fmt.Errorf("it has more than %s", human.Bytes(maxBytes))
+		return nil, fmt.Errorf("it is larger than %s", human.Bytes(maxBytes))
 	}
 	return files, err
 }

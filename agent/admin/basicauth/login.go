@@ -1,8 +1,8 @@
-// Package basicauth serves web pages to users with a password, by HTTPS with HTTP Basic login.
+// Package basicauth protects an HTTP server with TLS and HTTP Basic authentication.
 //
-// Before the login a client can only cost a little. It has a few seconds for its request. Connections are limited as in
-// bridge/netutil/admission: an address with too many loses its own, and others can still connect. After many wrong passwords an
-// address has to wait.
+// An unauthenticated client can consume only limited resources. It has a few seconds to send its request.
+// Connections are limited by package admission: an address with too many connections loses its own, so others
+// can still connect. An address that sends many wrong passwords is throttled.
 package basicauth
 
 import (
@@ -23,16 +23,17 @@ import (
 
 // Limits of a server.
 const (
-	maxUnauthenticated = 64               // connections without a login
-	maxClients         = 64               // connections after it
+	maxUnauthenticated = 64               // connections that have not authenticated
+	maxClients         = 64               // authenticated connections
 	failureRate        = 2                // wrong passwords per second from one address (IPv6: /64)
-	failureBurst       = 20               // wrong passwords at once
-	passwordTime       = 20 * time.Second // for the check of a password, which waits for others
+	failureBurst       = 20               // wrong passwords in a burst
+	passwordTime       = 20 * time.Second // for a password check, which may queue behind others
 )
 
-// Files are the files that a server needs. They are read again when they change. The tags are the keys in the configuration.
+// Files names the files that a server needs. They are reloaded when they change. The tags are the option
+// names in the config.
 type Files struct {
-	CertFile     string `toml:"cert_file"`     // PEM, followed by the certificates of its authorities
+	CertFile     string `toml:"cert_file"`     // PEM, followed by its CA certificates
 	KeyFile      string `toml:"key_file"`      // PEM
 	PasswordFile string `toml:"password_file"` // as for MQTT users
 }
@@ -59,7 +60,7 @@ func Open(f Files) (*Guard, error) {
 		failures: admission.NewFailures(failureRate, failureBurst)}, nil
 }
 
-// Problems returns the problems of the files. address names the listener.
+// Problems returns any problems with the files. address names the listener.
 func (g *Guard) Problems(address string, now time.Time) []problem.Problem {
 	list := auth.CertificateProblems(address, g.certs, now)
 	if err := g.users.Problem(); err != nil {
@@ -68,8 +69,8 @@ func (g *Guard) Problems(address string, now time.Time) []problem.Problem {
 	return list
 }
 
-// Protect lets only users reach the handler of a server that has not started. The server has to serve the listener that
-// Protect returns, and needs a ReadHeaderTimeout.
+// Protect wraps the handler of s so that only authenticated users reach it. s must not have started, must
+// have a ReadHeaderTimeout, and must serve the listener that Protect returns.
 func (g *Guard) Protect(s *http.Server, l net.Listener) net.Listener {
 	s.Handler = g.requireUser(s.Handler)
 	s.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
@@ -85,7 +86,7 @@ func (g *Guard) requireUser(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c := r.Context().Value(connKey{}).(*admission.NetConn)
 		user, _, _ := r.BasicAuth()
-		account := g.users.Account(user) // before the check of the password, which may take long
+		account := g.users.Account(user) // read before the password check, which may be slow
 		err := g.checkUser(r, c)
 		if err == nil {
 			ctx, cancel := g.whileValid(r.Context(), user, account)
@@ -122,8 +123,8 @@ func (g *Guard) checkUser(r *http.Request, c *admission.NetConn) error {
 	return nil
 }
 
-// whileValid returns a context that ends when the password of a user is no longer the given one. Responses such as /tail last
-// for hours, and must not outlive their login.
+// whileValid returns a context that is canceled when the user's account no longer matches account. Responses
+// such as /tail last for hours, and must not outlive the credentials that authorized them.
 func (g *Guard) whileValid(ctx context.Context, user string, account auth.Account) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {

@@ -85,21 +85,21 @@ func TestLogin(t *testing.T) {
 		}
 	}
 	if resp, err := http.Get("http://" + s.address); err == nil && resp.StatusCode == 200 {
-		t.Error("a request without encryption was answered")
+		t.Error("an unencrypted request was served")
 	}
 }
 
-// An address with many wrong passwords is refused for a while. Others are not.
+// An address that sends many wrong passwords is rejected for a while. Other addresses are not affected.
 func TestWrongPasswords(t *testing.T) {
 	s := start(t)
-	await.True(t, func() bool { return s.get("127.0.0.2", "anna", "wrong") == 0 }, "the address to be refused")
+	await.True(t, func() bool { return s.get("127.0.0.2", "anna", "wrong") == 0 }, "the address to be rejected")
 	if got := s.get("127.0.0.1", "anna", "secret"); got != 200 {
 		t.Errorf("from another address: got %d, want 200", got)
 	}
 	await.True(t, func() bool { return s.get("127.0.0.2", "anna", "secret") == 200 }, "the address to be accepted again")
 }
 
-// Connections that send nothing keep out no other address.
+// Connections that send nothing don't lock out other addresses.
 func TestSilentConnections(t *testing.T) {
 	s := start(t)
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP("127.0.0.2")}}

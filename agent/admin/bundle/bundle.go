@@ -18,13 +18,13 @@ import (
 
 // Part is one file of a bundle.
 type Part struct {
-	Name    string // of the file
-	Content string // in a few words
+	Name    string // file name
+	Content string // a short description
 	Timeout time.Duration
 	Get     func(ctx context.Context, w io.Writer) error
 }
 
-// Result describes a part in a bundle. Text has its error if the part is missing or incomplete.
+// Result describes a part of a written bundle. Text includes the error if the part is missing or incomplete.
 type Result struct{ Name, Text string }
 
 const (
@@ -32,11 +32,11 @@ const (
 	contentsFile = "contents.txt" // lists the results
 )
 
-// errTooLarge ends a part that is larger than maxPartBytes.
+// errTooLarge cuts off a part that is larger than maxPartBytes.
 var errTooLarge = errors.New("the rest is left out: the limit is " + human.Bytes(maxPartBytes))
 
-// Write writes the parts into the folder of a tar.gz archive, without secrets (see Redact). A part that fails does not stop
-// the others.
+// Write writes a tar.gz archive that holds the parts in directory dir, with secrets removed (see Redact). A
+// part that fails does not stop the others.
 func Write(ctx context.Context, out io.Writer, dir string, parts []Part) ([]Result, error) {
 	compressed := gzip.NewWriter(out)
 	archive := tar.NewWriter(compressed)
@@ -75,7 +75,7 @@ func Write(ctx context.Context, out io.Writer, dir string, parts []Part) ([]Resu
 	return results, errors.Join(add(contentsFile, []byte(contents.String())), archive.Close(), compressed.Close())
 }
 
-// get returns the text of a part. After an error it can be incomplete.
+// get returns the content of a part. If it also returns an error, the content may be incomplete.
 func (p *Part) get(ctx context.Context) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.Timeout)
 	defer cancel()
@@ -94,7 +94,7 @@ func (p *Part) get(ctx context.Context) ([]byte, error) {
 	return b.close(), err
 }
 
-// buffer takes the text of one part.
+// buffer collects the content of one part, up to maxPartBytes.
 type buffer struct {
 	mu     sync.Mutex
 	text   bytes.Buffer

@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// A part that fails, hangs or is too large is named, and the others are complete.
+// A part that fails, hangs or is too large is reported as such, and the other parts are complete.
 func TestWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		end := make(chan struct{})
@@ -25,7 +25,7 @@ func TestWrite(t *testing.T) {
 		}
 		var out bytes.Buffer
 		results, err := Write(t.Context(), &out, "b", []Part{
-			part("fails", func(io.Writer) error { return errors.New("no card") }),
+			part("fails", func(io.Writer) error { return errors.New("no disk") }),
 			part("hangs", func(w io.Writer) error { fmt.Fprint(w, "begin"); <-end; return nil }),
 			part("large", func(w io.Writer) error { _, err := w.Write(make([]byte, maxPartBytes+1)); return err }),
 			part("works", func(w io.Writer) error { _, err := fmt.Fprint(w, "all"); return err }),
@@ -34,7 +34,7 @@ func TestWrite(t *testing.T) {
 			t.Fatal(err)
 		}
 		want := []Result{
-			{"fails", "missing: no card"},
+			{"fails", "missing: no disk"},
 			{"hangs", "text (5B), incomplete: not finished after 1m0s"},
 			{"large", "text (4.0M), incomplete: the rest is left out: the limit is 4.0M"},
 			{"works", "text (3B)"},
@@ -65,7 +65,7 @@ func TestWrite(t *testing.T) {
 
 func TestRedact(t *testing.T) {
 	for text, want := range map[string]string{
-		"can't reach mqtt://gateway:hunter2@centre:1883":                          "can't reach mqtt://…@centre:1883",
+		"can't reach mqtt://gateway:hunter2@upstream:1883":                        "can't reach mqtt://…@upstream:1883",
 		"mqtt://gateway:hun/t@er2@centre:1883":                                    "mqtt://…@centre:1883",
 		`site.operators = ["cistern-operator-key-1:KFQ5yUi9_Z-W anna"]`:           `site.operators = ["cistern-operator-key… anna"]`,
 		"cistern-site-key-1:bdiUNH2nfNw":                                          "cistern-site-key…",
@@ -126,7 +126,7 @@ func FuzzRedactJSON(f *testing.F) {
 			t.Errorf("other members have changed:\n%s", redacted)
 		}
 		if got["user"] != "…" || got["error"] != "dial mqtt://…@host" {
-			t.Errorf("a secret is left:\n%s", redacted)
+			t.Errorf("a secret was not redacted:\n%s", redacted)
 		}
 	})
 }

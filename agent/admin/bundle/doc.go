@@ -1,2 +1,3 @@
-// Package bundle collects the state of a gateway for a support request, as files in one archive. Begin with [Write].
+// Package bundle collects the state of a gateway into one archive for a support request. The entry point is
+// [Write].
 package bundle

@@ -6,27 +6,27 @@ import (
 	"sync"
 )
 
-// maxLogBytes is the size of the latest log lines that a gateway keeps in memory: about a thousand lines.
+// maxLogBytes is how much recent log output a gateway keeps in memory: about a thousand lines.
 const maxLogBytes = 128 << 10
 
-// Log keeps the latest lines that were written to it. Its zero value is empty.
+// Log retains the most recent lines written to it. The zero value is ready to use.
 type Log struct {
 	mu   sync.Mutex
 	text []byte
 }
 
-// Write implements io.Writer. p has whole lines.
+// Write implements io.Writer. p must consist of whole lines.
 func (l *Log) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.text = append(l.text, p...)
-	if len(l.text) > 2*maxLogBytes { // seldom, since it copies the rest
+	if len(l.text) > 2*maxLogBytes { // trim rarely, because it copies what remains
 		l.text = append([]byte(nil), l.latest()...)
 	}
 	return len(p), nil
 }
 
-// latest returns the whole lines in the last maxLogBytes bytes. mu is held.
+// latest returns the whole lines within the last maxLogBytes bytes. l.mu must be held.
 func (l *Log) latest() []byte {
 	over := len(l.text) - maxLogBytes
 	if over <= 0 {

@@ -8,37 +8,37 @@ import (
 	"strings"
 )
 
-// replacement is the replacement for a text that a bundle must not have.
+// replacement is a pattern that must not appear in a bundle, and the text that replaces it.
 type replacement struct {
 	pattern *regexp.Regexp
 	with    []byte
 }
 
-// secretNames are the endings of names whose values are removed.
+// secretNames are the suffixes of names whose values are redacted.
 var secretNames = []string{"password", "passwd", "passphrase", "secret", "token", "user", "username"}
 
-// replacements apply to all parts. Passwords and keys are in files of their own, which no part reads. But a wrong
-// configuration or another program's log can have one, and logs name users.
+// replacements are applied to every part. Passwords and keys live in separate files, which no part reads, but
+// they can still appear in an invalid config or in another application's log. Logs also contain user names.
 //
-// Each pattern begins with a fixed text, which makes the search many times faster.
+// Each pattern starts with a literal prefix, which makes the search many times faster.
 var replacements = func() (all []replacement) {
 	add := func(pattern, with string) {
 		all = append(all, replacement{regexp.MustCompile(pattern), []byte(with)})
 	}
-	add(`://[^\s"']+@`, "://…@") // user and password of a URL. A password with a / or @ is wrong there, but still secret
+	add(`://[^\s"']+@`, "://…@") // credentials in a URL; a password with / or @ is invalid there, but still secret
 	add(`cistern-(site|operator)-key-\d+:[\w-]+`, "cistern-$1-key…")
 	for _, name := range secretNames {
 		add(name+`("?\s*[=:]\s*)(?:"(?:[^"\\\n]|\\.)*"|'[^'\n]*'|[^\s,"']+)`, name+`$1"…"`)
 	}
 	add(`user (\\?["'])[^"'\\\n]*(\\?["'])`, `user $1…$2`)
-	for _, kind := range []string{"6", "7", "argon2i", "argon2id", "scram"} { // hashes of passwords; see package users
+	for _, kind := range []string{"6", "7", "argon2i", "argon2id", "scram"} { // password hashes; see package users
 		add(`\$`+kind+`\$[\w./+=,$-]+`, "…")
 	}
 	add(`(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|$)`, "…")
 	return all
 }()
 
-// Redact returns a text without passwords, password hashes, private keys and names of users.
+// Redact returns text with passwords, password hashes, private keys and user names removed.
 func Redact(text []byte) []byte {
 	for _, r := range replacements {
 		text = r.pattern.ReplaceAll(text, r.with)
@@ -46,10 +46,12 @@ func Redact(text []byte) []byte {
 	return text
 }
 
-// jsonString matches a string of JSON, and the name before it if the string is the value of an object's member.
+// jsonString matches a JSON string, along with the preceding name if the string is the value of an object
+// member.
 var jsonString = regexp.MustCompile(`("(?:[^"\\]|\\.)*"\s*:\s*)?("(?:[^"\\]|\\.)*")`)
 
-// redactJSON is Redact for each string in a JSON text, so that the result is JSON again. The text may be incomplete.
+// redactJSON applies Redact to each string in a JSON text, so that the result is still JSON. The text may be
+// truncated.
 func redactJSON(text []byte) []byte {
 	var out []byte
 	end := 0
@@ -66,10 +68,10 @@ func redactJSON(text []byte) []byte {
 		}
 		out, end = append(out, value...), at[1]
 	}
-	return append(out, Redact(text[end:])...) // a string that was cut off is in the rest
+	return append(out, Redact(text[end:])...) // the remainder may hold a truncated string
 }
 
-// redactString is Redact for the content of a quoted JSON string.
+// redactString applies Redact to the content of a quoted JSON string.
 func redactString(quoted []byte) []byte {
 	var content string
 	if json.Unmarshal(quoted, &content) != nil {
@@ -79,6 +81,6 @@ func redactString(quoted []byte) []byte {
 	if redacted == content {
 		return quoted
 	}
-	quoted, _ = json.Marshal(redacted) // a string always has an encoding
+	quoted, _ = json.Marshal(redacted) // encoding a string can't fail
 	return quoted
 }

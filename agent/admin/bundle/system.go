@@ -16,7 +16,8 @@ import (
 // journalLines is the number of lines that Journal writes.
 const journalLines = "5000"
 
-// Journal writes the latest lines that systemd has of the service cistern, also of earlier runs.
+// Journal writes the most recent lines of systemd's log for the cistern service, including those of earlier
+// runs.
 func Journal(ctx context.Context, w io.Writer) error {
 	c := exec.CommandContext(ctx, "journalctl", "--unit", "cistern", "--lines", journalLines, "--no-pager", "--output", "short-iso", "--quiet")
 	text, err := privdrop.AsRoot(c.Output)
@@ -27,7 +28,7 @@ func Journal(ctx context.Context, w io.Writer) error {
 	return errors.Join(err, writeErr)
 }
 
-// Files lists the files in a folder, without their content.
+// Files lists the files under dir, without their content.
 func Files(w io.Writer, dir string) error {
 	return filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
@@ -35,7 +36,7 @@ func Files(w io.Writer, dir string) error {
 			return nil
 		}
 		info, err := d.Info()
-		if err != nil { // it was deleted meanwhile
+		if err != nil { // deleted in the meantime
 			return nil
 		}
 		_, err = fmt.Fprintf(w, "%s %12d %s %s\n", info.Mode(), info.Size(), info.ModTime().UTC().Format(time.RFC3339), path)

@@ -13,7 +13,8 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// System writes the state of the computer: its time, kernel, memory and load, and the free space of the data folder.
+// System writes the state of the host: its time, kernel version, memory and load, and the free space in the
+// data directory.
 func System(w io.Writer, data string) error {
 	fmt.Fprintf(w, "time: %s\n", time.Now().Format(time.RFC3339))
 	var disk unix.Statfs_t
@@ -30,10 +31,10 @@ func System(w io.Writer, data string) error {
 	return errors.Join(errs...)
 }
 
-// aboutHardware finds the lines of the kernel's log about cards, disks, file systems, power, temperature and memory.
+// aboutHardware matches kernel log lines about SD cards, disks, file systems, power, temperature and memory.
 var aboutHardware = regexp.MustCompile(`(?im)^.*(?:\bmmc|\bnvme|\bsd[a-z]\b|I/O error|ext4|f2fs|voltage|thermal|out of memory|oom-kill).*\n`)
 
-// Kernel writes the lines of the kernel's log about the hardware.
+// Kernel writes the hardware-related lines of the kernel log.
 func Kernel(w io.Writer) error {
 	size, err := unix.Klogctl(unix.SYSLOG_ACTION_SIZE_BUFFER, nil)
 	if err != nil {

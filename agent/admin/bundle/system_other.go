@@ -7,8 +7,8 @@ import (
 	"io"
 )
 
-// System needs Linux.
+// System is only supported on Linux.
 func System(io.Writer, string) error { return errors.ErrUnsupported }
 
-// Kernel needs Linux.
+// Kernel is only supported on Linux.
 func Kernel(io.Writer) error { return errors.ErrUnsupported }

@@ -58,7 +58,7 @@ func (d Decoder) Segment(n *segstore.Inspector, s segstore.SegmentSummary, onCom
 }
 
 // PackedFile calls onBlock for each intact block of a packed file, and then onBatch for each of its batches.
-// It returns the damage that it found separately from other errors.
+// It returns any damage that it finds separately from other errors.
 func (d Decoder) PackedFile(file string, onBlock func(packed.Block), onBatch func(*Frame) error) (damage []error, err error) {
 	_, damage, err = segstore.WalkPack(file, func(block packed.Block, rest []byte) (err error) {
 		onBlock(block)
@@ -125,8 +125,7 @@ func (d Decoder) convertFrame(names map[uint32]metadata.PartitionID, f segment.F
 	return out
 }
 
-// describeBatch sets the fields of out that describe a batch, with its records if they are
-// requested.
+// describeBatch fills in the fields of out that describe a batch, including its records if d.Records is set.
 func (d Decoder) describeBatch(out *Frame, p metadata.PartitionID, b []byte) {
 	h, err := batch.Verify(b)
 	if err != nil {
@@ -146,5 +145,5 @@ func (d Decoder) describeBatch(out *Frame, p metadata.PartitionID, b []byte) {
 	}
 }
 
-// maxBatchFile is the largest file of batches in bytes. It is read into memory.
+// maxBatchFile is the size limit in bytes for a file of batches, which is read into memory.
 const maxBatchFile = 300 << 20

@@ -18,40 +18,41 @@ import (
 	"cistern/segstore/batch"
 )
 
-// A tail holds the next batches of each partition. It divides readBytesTotal among them.
+// A tail buffers the next batches of each partition, and divides readBytesTotal among the partitions.
 const minReadBytes, maxReadBytes, readBytesTotal = 4 << 10, 64 << 10, 1 << 20
 
-// Emit takes one record. An error ends the tail.
+// Emit receives one record. Returning an error ends the tail.
 type Emit = func(*api.TailRecord) error
 
-// Source has the records of a gateway.
+// Source provides the records of a gateway.
 type Source struct {
 	Store *segstore.Store
-	// SiteStreams returns the streams of the site, or none if the gateway is no member of one. Log opens their partitions.
+	// SiteStreams returns the site's streams, or nil if the gateway is not a member of a site. Log opens
+	// their partitions.
 	SiteStreams func() []metadata.StreamConfig
 	Log         func(metadata.PartitionID) (fanout.Log, error)
 	DLQ         func(context.Context, api.TailQuery, Emit) error // the tail of metadata.DLQStream
 }
 
-// tail reads for one request.
+// tail is the state of one tail request.
 type tail struct {
 	filter string
 	emit   Emit
 	logs   []*Range
-	retry  <-chan time.Time // when to read again after an error; nil without one
+	retry  <-chan time.Time // fires when it is time to retry a failed read; nil if none has failed
 }
 
-// Range has the records of a partition that are left to emit.
+// Range is the records of a partition that have yet to be emitted.
 type Range struct {
 	Log       fanout.Log
 	Partition metadata.PartitionID
 	Next      int64
-	End       int64 // the tail stops there; -1 if it follows the log
+	End       int64 // where the tail stops; -1 to follow the log
 
-	roundEnd int64  // a round of tail.run reads nothing from this offset on
-	batches  []byte // that were read, from Next on
-	time     int64  // of the first record in batches, ms since 1970
-	large    bool   // the next batch is too large to hold; only its time is kept
+	roundEnd int64  // the offset at which the current pass of tail.run stops
+	batches  []byte // buffered batches, starting at Next
+	time     int64  // timestamp of the first record in batches, in Unix ms
+	large    bool   // the next batch is too large to buffer; only its time is kept
 }
 
 // Emit emits the records of the range that match an MQTT topic filter.
@@ -60,7 +61,8 @@ func (r *Range) Emit(ctx context.Context, filter string, emit Emit) error {
 	return t.run(ctx, false, nil)
 }
 
-// isSiteLog reports whether records may come from other gateways. Then they can be read later after most errors.
+// isSiteLog reports whether the records may come from other gateways, in which case most read errors are
+// temporary.
 func (r *Range) isSiteLog() bool {
 	_, isOwn := r.Log.(*segstore.Log)
 	return !isOwn
@@ -69,10 +71,11 @@ func (r *Range) isSiteLog() bool {
 // errEnough ends a tail that has emitted the requested number of records.
 var errEnough = errors.New("enough")
 
-// retryPause is the pause before records are read again that no gateway could send.
+// retryPause is the delay before retrying a read that no gateway could serve.
 const retryPause = 5 * time.Second
 
-// Tail emits the records that q selects. On a site it has the records of all partitions, also of those without a replica here.
+// Tail emits the records that q selects. In a site it covers all partitions, including those without a local
+// replica.
 func (s *Source) Tail(ctx context.Context, q api.TailQuery, emit Emit) error {
 	read, left := s.tailStreams, q.Count
 	if q.Stream == metadata.DLQStream {
@@ -96,19 +99,19 @@ func (s *Source) Tail(ctx context.Context, q api.TailQuery, emit Emit) error {
 
 // Limits of RecentTopics.
 const (
-	recentRecords    = 2000 // of each partition
+	recentRecords    = 2000 // per partition
 	recentAge        = time.Hour
 	recentTopics     = 10_000
 	recentTopicBytes = 1024
 	recentTimeout    = 2 * time.Second
 )
 
-// RecentTopics returns the MQTT topics of the last records that clients have written, each with its stream. It is a sample: it leaves out what
-// it can't read in time.
+// RecentTopics maps the MQTT topics of the most recent client records to their streams. The result is only a
+// sample: it omits whatever can't be read in time.
 func (s *Source) RecentTopics(ctx context.Context) map[string]string {
 	ctx, cancel := context.WithTimeout(ctx, recentTimeout)
 	defer cancel()
-	logs, _ := s.tailedLogs(&api.TailQuery{Follow: true}) // with Follow there is no error
+	logs, _ := s.tailedLogs(&api.TailQuery{Follow: true}) // never fails when Follow is set
 	topics := map[string]string{}
 	for id, log := range logs {
 		if metadata.IsReserved(id.Stream) || metadata.IsDownlink(id.Stream) {
@@ -126,14 +129,14 @@ func (s *Source) RecentTopics(ctx context.Context) map[string]string {
 	return topics
 }
 
-// tailStreams is Tail for the streams in the journal.
+// tailStreams implements Tail for the streams in the journal.
 func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) error {
 	t := &tail{filter: q.Filter, emit: emit}
 	logs, err := s.tailedLogs(&q)
 	if err != nil {
 		return err
 	}
-	changed := make(chan struct{}, 1) // gets a signal when a partition has new records
+	changed := make(chan struct{}, 1) // signaled when a partition has new records
 	for id, log := range logs {
 		l := &Range{Log: log, Partition: id, Next: log.HighWatermark(), End: -1}
 		if !q.Follow {
@@ -143,7 +146,7 @@ func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) er
 			l.Next = log.StartOffset()
 		}
 		c, _ := s.Store.Stream(id.Stream)
-		if own, ok := log.(*segstore.Log); ok && metadata.IsOrphan(id.Stream) && q.Beginning && c.Drains() { // earlier records are at the centre, and may be in the site's log
+		if own, ok := log.(*segstore.Log); ok && metadata.IsOrphan(id.Stream) && q.Beginning && c.Drains() { // earlier records are upstream, and may also be in the site's log
 			l.Next = own.Released()
 		}
 		t.logs = append(t.logs, l)
@@ -157,8 +160,9 @@ func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) er
 	return t.run(ctx, q.Follow, changed)
 }
 
-// tailedLogs returns the logs of the partitions in q. It opens those of the site at the same time, since the first answer of
-// another gateway can take some time. A tail that follows the records goes on without the partitions that no gateway can read.
+// tailedLogs returns the logs of the partitions that q selects. It opens the site's logs concurrently,
+// because another gateway's first response can be slow. If q.Follow is set, it skips partitions that no
+// gateway can read instead of failing.
 func (s *Source) tailedLogs(q *api.TailQuery) (map[metadata.PartitionID]fanout.Log, error) {
 	logs := map[metadata.PartitionID]fanout.Log{}
 	for _, log := range s.Store.Logs() {
@@ -173,7 +177,7 @@ func (s *Source) tailedLogs(q *api.TailQuery) (map[metadata.PartitionID]fanout.L
 	)
 	for _, c := range s.SiteStreams() {
 		for n := range c.Partitions {
-			if !isTailed(c.Name, q) || metadata.IsAdopted(c.Name) { // orphaned records are read only from a copy here
+			if !isTailed(c.Name, q) || metadata.IsAdopted(c.Name) { // orphaned records are only read from a local copy
 				continue
 			}
 			opening.Go(func() {
@@ -195,7 +199,7 @@ func (s *Source) tailedLogs(q *api.TailQuery) (map[metadata.PartitionID]fanout.L
 	return logs, failed
 }
 
-// isTailed reports whether q includes a stream. Streams that were set aside count under their former names.
+// isTailed reports whether q includes the named stream. Orphaned streams match by their original names.
 func isTailed(name string, q *api.TailQuery) bool {
 	switch {
 	case metadata.IsTable(name):
@@ -208,7 +212,7 @@ func isTailed(name string, q *api.TailQuery) bool {
 	return !metadata.IsReserved(name) || metadata.IsOrphan(name) && metadata.Origin(name) != metadata.AuditStream
 }
 
-// forwardSignals sends a signal to the second channel for each from the first, until ctx ends.
+// forwardSignals relays signals from one channel to another until ctx is canceled.
 func forwardSignals(ctx context.Context, from <-chan struct{}, to chan<- struct{}) {
 	for {
 		select {
@@ -220,7 +224,8 @@ func forwardSignals(ctx context.Context, from <-chan struct{}, to chan<- struct{
 	}
 }
 
-// run emits the records in rounds. Records that arrive during a round wait for the next, so a busy partition delays no other.
+// run emits records in passes over all partitions. Records that arrive during a pass wait for the next one,
+// so that a busy partition can't starve the others.
 func (t *tail) run(ctx context.Context, follow bool, changed <-chan struct{}) error {
 	for {
 		progress, err := t.round(ctx)
@@ -242,7 +247,8 @@ func (t *tail) run(ctx context.Context, follow bool, changed <-chan struct{}) er
 	}
 }
 
-// round emits the batches that the partitions have now, the oldest first. It reports whether there were any.
+// round makes one pass: it emits the batches that the partitions hold now, oldest first, and reports whether
+// there were any.
 func (t *tail) round(ctx context.Context) (progress bool, err error) {
 	for _, l := range t.logs {
 		if l.roundEnd = l.Log.HighWatermark(); l.End >= 0 {
@@ -278,7 +284,7 @@ func (t *tail) round(ctx context.Context) (progress bool, err error) {
 	return false, ctx.Err()
 }
 
-// oldest returns the partition whose next batch is the oldest, or nil if the round has no more.
+// oldest returns the partition whose next batch is the oldest, or nil if the pass is complete.
 func (t *tail) oldest() (oldest *Range, err error) {
 	for _, l := range t.logs {
 		if err := t.read(l); err != nil {
@@ -294,13 +300,13 @@ func (t *tail) oldest() (oldest *Range, err error) {
 	return oldest, nil
 }
 
-// readBytes returns the size of a read. A log returns more only if that is a single batch.
+// readBytes returns the size of a read. A log returns more than this only if a single batch is larger.
 func (t *tail) readBytes() int {
 	return min(max(readBytesTotal/len(t.logs), minReadBytes), maxReadBytes)
 }
 
-// read reads the next batches of a partition, unless it has some. It skips records that retention has deleted or flash has
-// lost.
+// read buffers the next batches of a partition, unless some are buffered already. It skips records that were
+// deleted by retention or lost on disk.
 func (t *tail) read(l *Range) error {
 	for len(l.batches) == 0 && !l.large && l.Next < l.roundEnd {
 		before := l.Next
@@ -350,7 +356,7 @@ func (t *tail) emitBatch(l *Range, b []byte) error {
 		}
 		rec := Record(l.Partition, &r)
 		rec.Stream = metadata.Origin(rec.Stream)
-		isAll := t.filter == "#" // also refused messages with an invalid topic, and records of Kafka clients without one
+		isAll := t.filter == "#" // also matches rejected messages with an invalid topic, and Kafka records with none
 		if !isAll && (rec.Topic == "" || !packet.Match(t.filter, rec.Topic)) {
 			continue
 		}
@@ -362,7 +368,7 @@ func (t *tail) emitBatch(l *Range, b []byte) error {
 	return nil
 }
 
-// Record returns a stored record for output. It copies the record's bytes.
+// Record converts a stored record for output. It copies the record's bytes.
 func Record(p metadata.PartitionID, r *batch.Record) *api.TailRecord {
 	out := &api.TailRecord{
 		Stream: p.Stream, Partition: p.Partition, Offset: r.Offset,
@@ -375,7 +381,7 @@ func Record(p metadata.PartitionID, r *batch.Record) *api.TailRecord {
 	return out
 }
 
-// RejectedReason returns the client and the reason if the record is a refused message, else "".
+// RejectedReason returns the client and the reason if the record is a rejected message, and "" otherwise.
 func RejectedReason(r *api.TailRecord) string {
 	value := map[string]string{}
 	for _, h := range r.Headers {

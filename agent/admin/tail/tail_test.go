@@ -12,7 +12,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// timedLog has a batch with one record for each time. It returns at most two batches at once, or a large one.
+// timedLog is a log with one single-record batch per timestamp. A read returns at most two batches, or one
+// large one.
 type timedLog struct {
 	fanout.Log
 	times []int64
@@ -35,7 +36,8 @@ func (l timedLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, error) {
 	return buf, nil
 }
 
-// Partitions are merged by time. The order within a partition stays, also if its clock went back. Of large batches, only one is held.
+// Partitions are merged by time. Order within a partition is preserved, even if its clock went backward. Only
+// one large batch is buffered at a time.
 func TestOrderByTime(t *testing.T) {
 	for _, size := range []int{1, 2 * maxReadBytes} {
 		var got []int64

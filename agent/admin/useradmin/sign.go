@@ -12,8 +12,9 @@ import (
 // Sign signs the named users with the operator's key, and returns how many lacked that signature. The store must have been
 // opened with hashes. Sign returns [ErrNoKey] without a key, and an [*UnknownUserError] for an unknown name.
 //
-// Without names it signs all users that need it, but first passes them to confirm, since a stolen gateway may have added
-// its own. An error from confirm aborts the change. Users that cannot authenticate now are skipped, and returned in ignored.
+// If names is empty, Sign signs all users that need it, but first passes them to confirm, because a stolen
+// gateway may have added users of its own. An error from confirm aborts the change. Users that currently
+// cannot authenticate are skipped and returned in ignored.
 func (s *Store) Sign(ctx context.Context, names []string, confirm func(unsigned []userlist.Entry) error) (signed int, ignored []string, err error) {
 	k, err := s.OperatorKey()
 	if err != nil {
@@ -45,8 +46,8 @@ func Hashes(entries []userlist.Entry) map[string]string {
 	return hashes
 }
 
-// unsignedUsers returns the users that lack the operator's signature: those with these names, or else all that need it. Without
-// names, users that can't log in are in ignored.
+// unsignedUsers returns the named users that lack the operator's signature. If names is empty, it returns all
+// users that need the signature, except that those that can't authenticate are returned in ignored.
 func unsignedUsers(l *userlist.List, k *operator.Key, names []string) (unsigned []userlist.Entry, ignored []string) {
 	for _, e := range l.Users {
 		switch {

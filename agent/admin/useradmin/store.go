@@ -55,7 +55,7 @@ func Open(ctx context.Context, client *api.Client, loadKey KeyFunc, withHashes b
 		s.List, err = api.GetUsers.Send(ctx, client)
 	}
 	if err == nil && s.List == nil {
-		err = errors.New("the gateway has returned no users")
+		err = errors.New("the gateway returned no users")
 	}
 	return s, err
 }
@@ -65,7 +65,7 @@ func (s *Store) Logins(ctx context.Context, name string) (*api.Logins, error) {
 	return api.GetLogins.Send(ctx, s.client, api.UserQuery{User: name})
 }
 
-// SigningKey is OperatorKey if the site needs signatures. Otherwise it returns nil.
+// SigningKey returns OperatorKey if the site requires signatures, and nil otherwise.
 func (s *Store) SigningKey() (*operator.Key, error) {
 	if !s.NeedsSignature {
 		return nil, nil
@@ -82,7 +82,7 @@ func (s *Store) OperatorKey() (*operator.Key, error) {
 	return k, err
 }
 
-// Import is Put with the key from SigningKey.
+// Import calls Put with the key from SigningKey.
 func (s *Store) Import(ctx context.Context, hashes map[string]string) error {
 	k, err := s.SigningKey()
 	if err != nil {
@@ -99,8 +99,8 @@ func (s *Store) Remove(ctx context.Context, name string) error {
 	return s.Import(ctx, map[string]string{name: userlist.Removed})
 }
 
-// Put gives users new hashes, or users.Removed. It signs them with k unless that is nil. If it fails after some users
-// were changed, it returns a [*PartialError].
+// Put sets the password hashes of users; the hash userlist.Removed removes a user. It signs the changes with
+// k unless k is nil. If it fails after some users were changed, it returns a [*PartialError].
 func (s *Store) Put(ctx context.Context, hashes map[string]string, k *operator.Key) error {
 	changes, err := s.changes(hashes, k)
 	if err != nil { // a revision is in the future, which is fine if this operator has signed it
@@ -135,7 +135,7 @@ func (s *Store) changes(hashes map[string]string, k *operator.Key) (all []userli
 	return all, nil
 }
 
-// Diff returns the hashes that make the users of want out of those of current.
+// Diff returns the hashes to pass to Put in order to turn current into want.
 func Diff(current, want *users.File) map[string]string {
 	hashes := want.Hashes()
 	for name, has := range current.Hashes() {

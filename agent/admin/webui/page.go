@@ -1,10 +1,10 @@
-// Package webui serves the web page with the state of all gateways, and its data.
+// Package webui serves the web UI, which shows the state of all gateways, and the data behind it.
 //
-// The page is the same on a gateway and at the centre (`cistern fleet --serve`). A gateway also serves
-// the details of each gateway of its site, devices, records and orders: see package status.
+// The UI is the same on a gateway and upstream (`cistern fleet --serve`). A gateway additionally serves
+// devices, records, admin requests and the details of each gateway in its site; see package admin.
 //
-// The folder files has the page: HTML, CSS and JavaScript modules that the browser gets as they are. Begin
-// with page.js. uPlot draws the plot; `make vendor-page` updates it.
+// The files directory holds the UI: HTML, CSS and JavaScript modules that are served without a build step.
+// The entry point is page.js. Plots are drawn by uPlot, which `make vendor-webui` updates.
 package webui
 
 import (
@@ -27,18 +27,18 @@ import (
 //go:embed files
 var files embed.FS
 
-// Source has the data of the page. Its methods allow concurrent calls.
+// Source provides the data for the web UI. It must be safe for concurrent use.
 type Source interface {
-	// View returns the state of the gateways of a site, or of all if site is "".
+	// View returns the state of a site's gateways, or of all sites if site is "".
 	View(ctx context.Context, site string) (fleet.View, error)
-	// History returns the last day of a site, or of all if site is "".
+	// History returns the last day's history of a site, or of all sites if site is "".
 	History(ctx context.Context, site string) (fleet.History, error)
 }
 
-// Handler serves the page at /, and its data:
+// Handler serves the web UI at /, and its data:
 //
 //	/fleet?site=                a fleet.View
-//	/fleet?site=&rows=&filter=  the same for people, with this many sites at most: see fleet.View.Shorten
+//	/fleet?site=&rows=&filter=  the same for display, limited to this many sites; see fleet.View.Shorten
 //	/fleet/history?site=        a fleet.History
 func Handler(s Source) http.Handler {
 	mux := http.NewServeMux()
@@ -57,7 +57,8 @@ func Handler(s Source) http.Handler {
 	return compress(withPolicy(mux))
 }
 
-// compress compresses large answers. The fastest level saves most of it, and a gateway's processor is slow.
+// compress compresses large responses. It uses the fastest level, which achieves most of the savings, because
+// a gateway's CPU is slow.
 func compress(h http.Handler) http.Handler {
 	wrap, err := gzhttp.NewWrapper(gzhttp.CompressionLevel(gzip.BestSpeed), gzhttp.EnableZstd(false))
 	if err != nil {
@@ -66,8 +67,9 @@ func compress(h http.Handler) http.Handler {
 	return wrap(h)
 }
 
-// policy allows the page only its own files and requests to its own server. So text from a device can't
-// run as a script, even if the page had a mistake. No other page may show this one in a frame.
+// policy is the Content Security Policy. It restricts the UI to its own files and its own server, so that
+// text from a device can't run as a script even if the UI has a bug. It also forbids other pages to embed the
+// UI in a frame.
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
@@ -80,21 +82,21 @@ func withPolicy(h http.Handler) http.Handler {
 	})
 }
 
-// static serves the files of the page. Browsers keep them until the program has other ones.
+// static serves the UI's files. Browsers cache them until the binary contains different ones.
 func static() http.Handler {
 	root, err := fs.Sub(files, "files")
 	if err != nil {
-		panic(err) // not reached: the folder is embedded
+		panic(err) // unreachable: the directory is embedded
 	}
 	server := http.FileServerFS(root)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Cache-Control", "no-cache") // ask each time whether the ETag is still valid
+		w.Header().Set("Cache-Control", "no-cache") // revalidate the ETag on every request
 		w.Header().Set("ETag", tag())
 		server.ServeHTTP(w, r)
 	})
 }
 
-// tag returns the ETag of all files.
+// tag returns the ETag that all files share.
 var tag = sync.OnceValue(func() string {
 	sum := sha256.New()
 	if err := fs.WalkDir(files, ".", func(path string, d fs.DirEntry, err error) error {
@@ -117,5 +119,5 @@ func respond(w http.ResponseWriter, v any, err error) {
 		w.WriteHeader(http.StatusServiceUnavailable)
 		v = map[string]string{"error": err.Error()}
 	}
-	_ = json.NewEncoder(w).Encode(v) // fails only if the client has gone
+	_ = json.NewEncoder(w).Encode(v) // fails only if the client has disconnected
 }

@@ -12,7 +12,7 @@ import (
 	"cistern/agent/fleet"
 )
 
-// maxBytes is the limit for the whole page.
+// maxBytes is the size limit for the whole web UI.
 const maxBytes = 150_000
 
 func TestPageIsSmall(t *testing.T) {
@@ -30,7 +30,7 @@ func TestPageIsSmall(t *testing.T) {
 		t.Fatal(err)
 	}
 	if size > maxBytes {
-		t.Errorf("the page has %d bytes, at most %d are allowed", size, maxBytes)
+		t.Errorf("the web UI has %d bytes, at most %d are allowed", size, maxBytes)
 	}
 }
 

@@ -1,4 +1,4 @@
-// Package apitest has status documents for the tests of packages that read them.
+// Package apitest provides sample status documents for the tests of packages that read them.
 package apitest
 
 import (
@@ -6,7 +6,7 @@ import (
 	"cistern/bridge/status"
 )
 
-// SiteDocument is the state of gateway a. Its site has three gateways, of which c is dead.
+// SiteDocument returns the status of gateway a in a three-node site where gateway c is dead.
 func SiteDocument() *api.Document {
 	return &api.Document{
 		Gateway: api.Gateway{Name: "a", Site: "plant-7"},
@@ -27,7 +27,7 @@ func SiteDocument() *api.Document {
 	}
 }
 
-// PacedDocument is the state of a gateway with pacing and a backlog.
+// PacedDocument returns the status of a gateway with pacing and a backlog.
 func PacedDocument() *api.Document {
 	return &api.Document{
 		Uplink: status.Uplink{State: "up", Kind: "kafka", Mode: "sequence", Pacing: &status.Pacing{Open: true, Schedule: []string{"02:00-05:00"}, DailyBytes: 1000, BytesToday: 10}},

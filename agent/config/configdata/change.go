@@ -9,16 +9,17 @@ import (
 	"cistern/bridge/auth/operator"
 )
 
-// Change is a signed change of the settings, made without the site's document. It has no contents of files.
+// Change is a signed change to the site config, made without access to the site's current document. It does
+// not include file contents.
 //
 // Its JSON is signed and stored, so the keys must not change.
 type Change struct {
-	Site     string        `json:"site"`     // its name
-	Revision int64         `json:"revision"` // the time of the signature, in Unix seconds
+	Site     string        `json:"site"`     // the site's name
+	Revision int64         `json:"revision"` // time of signing, in Unix seconds
 	Trial    time.Duration `json:"trial"`
-	Force    bool          `json:"force,omitempty"` // the site only has to read commands again
+	Force    bool          `json:"force,omitempty"` // only check that the site reads commands again
 
-	Whole *Document `json:"whole,omitempty"` // its Text and Files replace all settings; nil if they stay
+	Whole *Document `json:"whole,omitempty"` // if not nil, its Text and Files replace the entire site config
 	Steps []Step    `json:"steps,omitempty"`
 
 	Signature string `json:"signature,omitempty"`
@@ -28,11 +29,11 @@ const changeContext = "cistern settings change 1"
 
 func (c Change) message() []byte {
 	c.Signature = ""
-	b, _ := json.Marshal(c) // it has only strings and numbers
+	b, _ := json.Marshal(c) // cannot fail: only strings and numbers
 	return b
 }
 
-// Verify returns the operator who has signed the change for the site with this name, or an error.
+// Verify checks that one of operators signed the change for the named site, and returns that operator's key.
 func (c *Change) Verify(operators operator.PublicKeys, site string) (operator.PublicKey, error) {
 	by, err := operators.Verify(changeContext, c.message(), c.Signature)
 	if err == nil && c.Site != site {
@@ -41,17 +42,19 @@ func (c *Change) Verify(operators operator.PublicKeys, site string) (operator.Pu
 	return by, err
 }
 
-// Derivation is the proof of a document that the site has made from changes. It takes the place of the document's signature.
+// Derivation proves that the site built a document from signed changes. It takes the place of the document's
+// signature.
 type Derivation struct {
-	Base    *Document `json:"base,omitempty"` // confirmed, signed, without contents; nil for no settings
-	Changes []Change  `json:"changes"`        // in their order; only the first may have Whole
+	Base    *Document `json:"base,omitempty"` // committed and signed, without file contents; nil if there was no site config
+	Changes []Change  `json:"changes"`        // oldest first; only the first may replace the entire site config
 }
 
 // Last returns the latest change. The derivation must be valid.
 func (v *Derivation) Last() *Change { return &v.Changes[len(v.Changes)-1] }
 
-// Continues reports whether a valid document leaves out nothing of an older confirmed one, which may be nil. Otherwise a stolen
-// gateway could apply an operator's change to old settings, or to none.
+// Continues reports whether d, which must be valid, includes everything in an older committed document, which
+// may be nil. Without this check, a stolen gateway could apply an operator's change to an outdated or empty
+// site config.
 func (d *Document) Continues(confirmed *Document) bool {
 	v := d.Derived
 	if v == nil || confirmed == nil || v.Base != nil && v.Base.Revision >= confirmed.Revision {
@@ -72,7 +75,7 @@ func baseRevision(v *Derivation) int64 {
 	return v.Base.Revision
 }
 
-// Has reports whether a change is part of the document, which may be nil.
+// Has reports whether d includes the change c. d may be nil.
 func (d *Document) Has(c *Change) bool {
 	return d != nil && d.Derived != nil && slices.ContainsFunc(d.Derived.Changes, func(x Change) bool { return x.Signature == c.Signature })
 }
@@ -92,10 +95,11 @@ const (
 	NotAllowed = "rejected"
 )
 
-// Step is a call of siteconfig.Draft.Set or Unset. Its effect must be the same in all versions: gateways check a Derivation by repeating it.
+// Step records a call to siteconfig.Draft.Set or Unset. Its effect must be the same in every version, because
+// gateways verify a Derivation by replaying its steps.
 type Step struct {
 	Path  string `json:"path"`
-	Value string `json:"value,omitempty"` // with File: its name
+	Value string `json:"value,omitempty"` // the file's name if File is set
 	File  *File  `json:"file,omitempty"`
 	Unset bool   `json:"unset,omitempty"`
 }

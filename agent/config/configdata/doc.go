@@ -1,5 +1,6 @@
-// Package configdata has the configuration data that gateways and their clients exchange: the revisions of the site config with their
-// signatures, the state of a rollout, and the errors that a validation finds.
+// Package configdata defines the configuration data that gateways and their clients exchange: signed
+// revisions of the site config, the state of a rollout, and validation errors.
 //
-// It does not interpret any option. That takes packages config and siteconfig, which link the servers that they configure.
+// It does not interpret any options. That is left to packages config and siteconfig, which link in the
+// servers that they configure.
 package configdata

@@ -18,31 +18,31 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// Document has the settings of a site in one revision.
+// Document is one revision of a site config.
 //
 // Its JSON is signed and stored, so the keys must not change.
 type Document struct {
-	Site      string          `json:"site,omitempty"` // ID; "" for a gateway on its own
-	Revision  int64           `json:"revision"`       // begins with 1
+	Site      string          `json:"site,omitempty"` // site ID; "" for a standalone gateway
+	Revision  int64           `json:"revision"`       // starts at 1
 	Confirmed bool            `json:"confirmed,omitempty"`
-	Trial     time.Duration   `json:"trial,omitempty"` // time limit for the confirmation
+	Trial     time.Duration   `json:"trial,omitempty"` // roll back unless committed within this time
 	Text      string          `json:"text"`            // TOML; paths are names in Files
 	Files     map[string]File `json:"files,omitempty"` // by name
 
-	Signature string      `json:"signature,omitempty"` // of an operator; see Sign
-	Derived   *Derivation `json:"derived,omitempty"`   // in place of Signature, after a change through the centre
+	Signature string      `json:"signature,omitempty"` // an operator's signature; see Sign
+	Derived   *Derivation `json:"derived,omitempty"`   // replaces Signature after a change via the upstream
 }
 
-// File is a file that the settings name.
+// File is a file referenced by the site config.
 type File struct {
 	SHA256  string `json:"sha256"`
-	Content []byte `json:"content,omitempty"` // left out in requests if the site has the file
+	Content []byte `json:"content,omitempty"` // omitted from requests if the site already has the file
 }
 
 // NewFile returns a file with its checksum.
 func NewFile(content []byte) File { return File{Checksum(content), content} }
 
-// Checksum returns the File.SHA256 of a content.
+// Checksum returns the File.SHA256 for content.
 func Checksum(content []byte) string {
 	sum := sha256.Sum256(content)
 	return hex.EncodeToString(sum[:])
@@ -50,15 +50,15 @@ func Checksum(content []byte) string {
 
 // Limits of a document.
 const (
-	maxPackedBytes = 60 << 10 // compressed; a table has room for 64 KiB
+	maxPackedBytes = 60 << 10 // compressed; a table value can hold 64 KiB
 	MaxPlainBytes  = 1 << 20  // uncompressed
 	MinTrial       = 5 * time.Second
 	MaxTrial       = 24 * time.Hour
 	TrialDefault   = 5 * time.Minute
 )
 
-// ErrTooLarge is the error for settings that don't fit into the site's table.
-var ErrTooLarge = errors.New("the settings are too large")
+// ErrTooLarge is returned if a site config does not fit in the site's table.
+var ErrTooLarge = errors.New("the site config is too large")
 
 // WithoutContent returns a copy of the document without the contents of its files.
 func (d *Document) WithoutContent() *Document {
@@ -70,14 +70,16 @@ func (d *Document) WithoutContent() *Document {
 	return &short
 }
 
-// signatureContext names the purpose of an operator's signature.
+// signatureContext binds an operator's signature to its purpose. It is part of the signed data and must not
+// change.
 const signatureContext = "cistern settings 1"
 
-// message returns the bytes that an operator signs: the document with the checksums of its files, not their contents.
+// message returns the bytes that an operator signs: the document with its files' checksums but not their
+// contents.
 func (d *Document) message() []byte {
 	short := d.WithoutContent()
 	short.Signature = ""
-	b, _ := json.Marshal(short) // it has only strings and numbers
+	b, _ := json.Marshal(short) // cannot fail: only strings and numbers
 	return b
 }
 
@@ -92,7 +94,7 @@ func (d *Document) HasSameSettings(as *Document) bool {
 // IsSameFile reports whether two files have the same checksum.
 func IsSameFile(a, b File) bool { return a.SHA256 == b.SHA256 }
 
-// Complete adds the contents that were left out, from documents that have the same files.
+// Complete fills in omitted file contents from known documents that contain the same files.
 func (d *Document) Complete(known ...*Document) {
 	for name, f := range d.Files {
 		for _, k := range known {
@@ -111,17 +113,17 @@ func (d *Document) Complete(known ...*Document) {
 
 var validFileName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9._-]{0,99}$`)
 
-// Validate returns an error if the document is not complete.
+// Validate returns an error if the document is incomplete or a field is out of range.
 func (d *Document) Validate() error {
 	if d.Revision < 1 {
 		return fmt.Errorf("the revision is %d; must be 1 or more", d.Revision)
 	}
 	if d.Trial < MinTrial || d.Trial > MaxTrial {
-		return fmt.Errorf("the trial takes %s; allowed are %s to %s", d.Trial, MinTrial, human.Age(MaxTrial))
+		return fmt.Errorf("the rollout timeout is %s; allowed values are %s to %s", d.Trial, MinTrial, human.Age(MaxTrial))
 	}
 	for _, name := range slices.Sorted(maps.Keys(d.Files)) {
 		if !validFileName.MatchString(name) || name == TextFile {
-			return fmt.Errorf("a file of the settings can't have the name %q", name)
+			return fmt.Errorf("a file in the site config can't be named %q", name)
 		}
 		if Checksum(d.Files[name].Content) != d.Files[name].SHA256 {
 			return fmt.Errorf("the content of the file %s is missing or damaged", name)
@@ -130,7 +132,7 @@ func (d *Document) Validate() error {
 	return nil
 }
 
-// Pack returns the document for the site's table.
+// Pack encodes the document for storage in the site's table.
 func (d *Document) Pack() ([]byte, error) { return Compress(d) }
 
 // Compress returns v as compressed JSON, or ErrTooLarge.
@@ -141,13 +143,13 @@ func Compress(v any) ([]byte, error) {
 		return nil, err
 	}
 	if b.Len() > maxPackedBytes {
-		return nil, fmt.Errorf("%w: with their files they have %s after compression, and at most %s are allowed",
+		return nil, fmt.Errorf("%w: with its files it is %s after compression, and at most %s are allowed",
 			ErrTooLarge, human.Bytes(int64(b.Len())), human.Bytes(maxPackedBytes))
 	}
 	return b.Bytes(), nil
 }
 
-// Unpack returns the document that Pack has packed.
+// Unpack decodes and validates the result of Pack.
 func Unpack(packed []byte) (*Document, error) {
 	d := new(Document)
 	if err := Decompress(packed, d); err != nil {
@@ -165,20 +167,20 @@ func Decompress(packed []byte, v any) error {
 	return json.NewDecoder(io.LimitReader(r, MaxPlainBytes)).Decode(v)
 }
 
-// IsNewer reports whether the document replaces another one, which may be nil. Revisions of different sites can't be
-// compared: a gateway that has joined another site takes the settings of that site.
+// IsNewer reports whether d supersedes another document, which may be nil. Revisions from different sites are
+// not comparable: a gateway that joins another site adopts that site's config.
 func (d *Document) IsNewer(than *Document) bool {
 	return d != nil && (than == nil || d.Site != than.Site || d.Revision > than.Revision)
 }
 
-// Snapshot is the part of a gateway's effective configuration that applies to its whole site, with the files that it names.
+// Snapshot is the site-wide part of a gateway's effective configuration, along with the files it references.
 type Snapshot struct {
-	Text  string            `json:"text"` // TOML; each path is siteconfig.SnapshotDir and a name in Files
+	Text  string            `json:"text"` // TOML; each path is siteconfig.SnapshotDir followed by a name in Files
 	Files map[string][]byte `json:"files"`
 }
 
-// VerifySignature returns an error unless one of the operators has signed the document itself. Gateways use siteconfig.Verify, which
-// also accepts a document with a Derivation.
+// VerifySignature returns an error unless one of operators signed the document directly. Gateways use
+// siteconfig.Verify, which also accepts a document with a Derivation.
 func (d *Document) VerifySignature(operators operator.PublicKeys) error {
 	_, err := operators.Verify(signatureContext, d.message(), d.Signature)
 	return err

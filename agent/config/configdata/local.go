@@ -8,13 +8,13 @@ import (
 // Error is one error in a configuration.
 type Error struct {
 	File         string
-	Line, Column int    // from 1; 0 if the error is about the whole file
-	Key          string // a path such as stream[1].commit_window; may be empty
-	Problem      string // with the allowed values
-	Hint         string // a way to correct it; may be empty
+	Line, Column int    // 1-based; 0 if the error applies to the whole file
+	Key          string // an option path such as stream[1].commit_window; may be empty
+	Problem      string // includes the allowed values
+	Hint         string // how to fix it; may be empty
 }
 
-// Error returns one line with the place, the problem and the hint.
+// Error returns the position, problem and hint on one line.
 func (e *Error) Error() string {
 	place, hint := e.File+": ", ""
 	if e.Line > 0 {
@@ -29,7 +29,7 @@ func (e *Error) Error() string {
 	return place + e.Problem + hint
 }
 
-// Errors has all errors of a configuration: unknown keys first, the others in the order of the files.
+// Errors lists all errors in a configuration: unknown options first, then the rest in file order.
 type Errors []*Error
 
 // Error returns one line for each error.
@@ -41,7 +41,7 @@ func (e Errors) Error() string {
 	return strings.Join(lines, "\n")
 }
 
-// Text is a file of a local config.
+// Text is one file of a local config.
 type Text struct {
 	Name string `json:"name"`
 	Text string `json:"text"`

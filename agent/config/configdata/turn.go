@@ -5,40 +5,40 @@ import (
 	"slices"
 )
 
-// Phase is the progress of a gateway with a document.
+// Phase is a gateway's progress in rolling out a document.
 type Phase string
 
-// The phases, in their order.
+// The phases, in order. Their values are part of the on-disk format.
 const (
-	Ready    Phase = "ready"    // the gateway can use the document, and waits for its turn
-	Starting Phase = "starting" // it applies the document, and is not back in its site yet
+	Ready    Phase = "ready"    // the gateway has validated the document and is waiting for its turn
+	Starting Phase = "starting" // it is applying the document and has not rejoined its site yet
 	Running  Phase = "running"
-	Rejected Phase = "refused" // it has returned to its former settings, or never began
+	Rejected Phase = "refused" // it rolled back to its previous config, or never started the rollout
 )
 
 // Report is the state of one gateway. Each gateway writes its own to the site's table.
 //
 // Its JSON is stored in the site's table, so the keys and the values of Phase must not change.
 type Report struct {
-	Revision int64  `json:"revision"` // 0 for a gateway without settings of the site
+	Revision int64  `json:"revision"` // 0 for a gateway without a site config
 	Phase    Phase  `json:"phase"`
-	Reason   string `json:"reason,omitempty"` // of Refused, or the reason why the gateway does not work yet
+	Reason   string `json:"reason,omitempty"` // why the gateway rejected the document or is not healthy yet
 }
 
 // Site is the content of the site's table.
 type Site struct {
-	ID        string    `json:"id,omitempty"` // "" for a gateway on its own
+	ID        string    `json:"id,omitempty"` // "" for a standalone gateway
 	Committed *Document `json:"committed,omitempty"`
-	Proposed  *Document `json:"proposed,omitempty"` // newer than Confirmed, or nil
-	// Inherited is the site config that the answering gateway has from before its site, which has none yet. The first change starts
-	// from it, since that change replaces it.
+	Proposed  *Document `json:"proposed,omitempty"` // newer than Committed, or nil
+	// Inherited is the site config that the responding gateway had before it joined its site, if the site has
+	// none yet. The first change replaces it and therefore starts from it.
 	Inherited *Document         `json:"inherited,omitempty"`
 	Canceled  Cancellation      `json:"canceled,omitzero"`
-	Reports   map[string]Report `json:"reports"` // by the name of the gateway
+	Reports   map[string]Report `json:"reports"` // by gateway name
 	Alive     []string          `json:"alive"`   // the gateways that are up
 }
 
-// Cancellation ends the trial of a revision, by an operator's order.
+// Cancellation aborts the rollout of a revision at an operator's request.
 //
 // Its JSON is stored in the site's table, so the keys must not change.
 type Cancellation struct {
@@ -46,7 +46,7 @@ type Cancellation struct {
 	Reason   string `json:"reason,omitempty"`
 }
 
-// Next returns the document that a gateway with this state has to run next, or nil.
+// Next returns the document that a gateway in the given state should run next, or nil.
 func (s *Site) Next(of *State) *Document {
 	if s.Committed.IsNewer(of.Current) && !of.Rejected.isFinal(s.Committed) {
 		return s.Committed
@@ -57,7 +57,7 @@ func (s *Site) Next(of *State) *Document {
 	return nil
 }
 
-// Pending returns the proposed document, unless it is confirmed or cancelled. Then it returns nil.
+// Pending returns the proposed document, or nil if it has been committed or canceled.
 func (s *Site) Pending() *Document {
 	if p := s.Proposed; p.IsNewer(s.Committed) && s.Canceled.Revision != p.Revision {
 		return p
@@ -65,7 +65,7 @@ func (s *Site) Pending() *Document {
 	return nil
 }
 
-// Outcome returns the state of the last proposed document if it came through the centre, or else nil.
+// Outcome returns the state of the last proposed document if it came via the upstream, and nil otherwise.
 func (s *Site) Outcome() *Outcome {
 	switch p := s.Proposed; {
 	case p == nil || p.Derived == nil:
@@ -78,8 +78,8 @@ func (s *Site) Outcome() *Outcome {
 	return &Outcome{s.Proposed.Revision, RolledBack, s.Canceled.Reason}
 }
 
-// isFinal reports whether the gateway does not try a document again. It tries a confirmed one several times, since
-// another fault may have ended the first trial.
+// isFinal reports whether the gateway has stopped retrying d. A committed document is tried several times,
+// because an unrelated fault may have caused the first attempt to fail.
 func (r *Rejection) isFinal(d *Document) bool {
 	if r == nil || r.Site != d.Site || r.Revision != d.Revision {
 		return false
@@ -87,13 +87,14 @@ func (r *Rejection) isFinal(d *Document) bool {
 	return r.Confirmed == d.Confirmed && (!d.Confirmed || r.Tries >= MaxTries)
 }
 
-// IsConfirmed reports whether the document that a gateway has on trial is confirmed.
+// IsConfirmed reports whether the document that a gateway is rolling out has been committed.
 func (s *Site) IsConfirmed(trial *Document) bool {
 	c := s.Committed
 	return c != nil && c.Site == trial.Site && c.Revision == trial.Revision && c.HasSameSettings(trial)
 }
 
-// IsCanceled reports whether a gateway has to end its trial of a document: it was cancelled, or replaced by another one.
+// IsCanceled reports whether a gateway must abort the rollout of a document because it was canceled or
+// superseded.
 func (s *Site) IsCanceled(trial *Document) bool {
 	if s.Committed != nil && s.Committed.Site == trial.Site && s.Committed.Revision >= trial.Revision {
 		return !s.IsConfirmed(trial)
@@ -101,9 +102,9 @@ func (s *Site) IsCanceled(trial *Document) bool {
 	return s.Canceled.Revision == trial.Revision || s.Proposed != nil && s.Proposed.Revision > trial.Revision
 }
 
-// MayStart reports whether it is the turn of the named gateway to run a document. One gateway starts at a time, in the
-// order of their names, and only when all have checked the document. A proposed document also waits until all gateways
-// are in sync, and if one has refused it, no other one starts with it.
+// MayStart reports whether it is the named gateway's turn to run d. Gateways start one at a time in name
+// order, and only after all of them have validated the document. A proposed document also waits until all
+// gateways are in sync, and once one gateway has rejected it, no other starts it.
 func (s *Site) MayStart(name string, d *Document) bool {
 	for other, r := range s.Reports {
 		if other == name || r.Revision != d.Revision {
@@ -126,8 +127,8 @@ func (s *Site) MayStart(name string, d *Document) bool {
 	return true
 }
 
-// Missing returns the gateways that have to run a revision before it can be confirmed: those that are up, and those
-// that have begun to start with it.
+// Missing returns the gateways that still have to run a revision before it can be committed. It considers
+// those that are up and those that have begun to apply the revision.
 func (s *Site) Missing(revision int64) (names []string) {
 	for _, name := range s.Alive {
 		if r := s.Reports[name]; r.Revision != revision || r.Phase != Running {
@@ -143,7 +144,8 @@ func (s *Site) Missing(revision int64) (names []string) {
 	return names
 }
 
-// NextRevision returns the revision for the next document. It is never used twice, also not after a failed trial.
+// NextRevision returns the revision for the next document. Revisions are never reused, even after a failed
+// rollout.
 func (s *Site) NextRevision() int64 {
 	var last int64
 	for _, d := range []*Document{s.Committed, s.Proposed} {
@@ -154,7 +156,8 @@ func (s *Site) NextRevision() int64 {
 	return last + 1
 }
 
-// ReportOf returns the report of a gateway with this state. missing is the reason why it does not work yet, or "".
+// ReportOf returns the report for a gateway in the given state. missing is the reason it is not healthy yet,
+// or "".
 func (s *Site) ReportOf(of *State, missing string) Report {
 	next, rejected, current := s.Next(of), of.Rejected, of.Current
 	if current != nil && current.Site != s.ID {
@@ -175,17 +178,17 @@ func (s *Site) ReportOf(of *State, missing string) Report {
 	return Report{Phase: Running}
 }
 
-// State is what a gateway stores about the site's settings.
+// State is what a gateway stores about the site config.
 //
 // Its JSON is stored in settings.json, so the keys must not change.
 type State struct {
-	Current  *Document  `json:"current,omitempty"` // the last confirmed document that works here; nil: none
-	Trial    *Document  `json:"trial,omitempty"`   // on trial instead of Current
-	Started  bool       `json:"started,omitempty"` // a process has begun to run Trial
-	Rejected *Rejection `json:"refused,omitempty"` // nil after a later document was accepted
+	Current  *Document  `json:"current,omitempty"` // the last committed document that works here, or nil
+	Trial    *Document  `json:"trial,omitempty"`   // being rolled out in place of Current
+	Started  bool       `json:"started,omitempty"` // a process has started running the document being rolled out
+	Rejected *Rejection `json:"refused,omitempty"` // cleared when a later document is committed
 }
 
-// Rejection is the reason why a gateway has returned to its former settings.
+// Rejection records why a gateway rolled back to its previous site config.
 //
 // Its JSON is stored in settings.json, so the keys must not change.
 type Rejection struct {
@@ -194,12 +197,13 @@ type Rejection struct {
 	Confirmed bool   `json:"confirmed"` // the other gateways use this revision
 	Tries     int    `json:"tries"`
 	Reason    string `json:"reason"`
-	// Restarts is set from the rollback until the restart that it needs. Any other start may follow a repair.
+	// Restarts is set between a rollback and the restart that it requires. It tells that restart apart from
+	// other starts, which may follow a fix.
 	Restarts bool `json:"restarts,omitempty"`
 }
 
 // InEffect returns the document that the gateway runs, or nil.
 func (s State) InEffect() *Document { return cmp.Or(s.Trial, s.Current) }
 
-// MaxTries is how often a gateway tries a committed document that does not work there.
+// MaxTries is how many times a gateway tries a committed document that fails on it.
 const MaxTries = 3

@@ -13,13 +13,13 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// Order is a Change on its way through the centre.
+// Order carries a Change and its files to a site via the upstream.
 type Order struct {
 	configdata.Change
-	Files map[string]configdata.File `json:"contents,omitempty"` // those that the change names, by checksum
+	Files map[string]configdata.File `json:"contents,omitempty"` // the files that the change references, by checksum
 }
 
-// OrderTopic follows downlink.RequestPrefix in the topic of an Order.
+// OrderTopic follows downlink.RequestPrefix in the topic of a change request. It is part of the wire format.
 const OrderTopic = "settings"
 
 // Set implements Editor.
@@ -29,7 +29,7 @@ func (o *Order) Set(path, value string) error {
 		return err
 	}
 	alone := newDraft()
-	if err := alone.apply(step); err != nil { // finds a path that is no key
+	if err := alone.apply(step); err != nil { // catches malformed option paths
 		return err
 	}
 	if err := config.RejectRenamed(alone.values); err != nil {
@@ -43,13 +43,13 @@ func (o *Order) Set(path, value string) error {
 	return nil
 }
 
-// Unset implements Editor. Only the site knows whether the key is set.
+// Unset implements Editor. It never fails, because only the site knows whether the option is set.
 func (o *Order) Unset(path string) error {
 	o.Steps = append(o.Steps, configdata.Step{Path: path, Unset: true})
 	return nil
 }
 
-// Replace implements Editor. All files have to be on this machine.
+// Replace implements Editor. All referenced files must be on this host.
 func (o *Order) Replace(file, text string) error {
 	draft := newDraft()
 	if err := draft.Replace(file, text); err != nil {
@@ -70,14 +70,14 @@ func (o *Order) addFile(f configdata.File) {
 	o.Files[f.SHA256] = f
 }
 
-// Seal signs the order, and returns it encrypted.
+// Seal signs the request and returns it encrypted with the site key.
 func (o *Order) Seal(by *operator.Key, siteKey sitekey.Key) ([]byte, error) {
 	o.Sign(by)
 	packed, err := configdata.Compress(o)
 	return siteKey.Seal(packed), err
 }
 
-// OpenOrder returns the order that Seal has encrypted with one of the keys. It does not check the signature.
+// OpenOrder decrypts a request that Seal encrypted with one of keys. It does not verify the signature.
 func OpenOrder(sealed []byte, keys []sitekey.Key) (*Order, error) {
 	for _, k := range keys {
 		if packed, ok := k.Open(sealed); ok {
@@ -88,10 +88,11 @@ func OpenOrder(sealed []byte, keys []sitekey.Key) (*Order, error) {
 	return nil, errors.New("it is not encrypted with a key of this site: check --key-file")
 }
 
-// maxChanges limits the changes of a Derivation. Each costs every gateway a check of its signature.
+// maxChanges limits the length of a Derivation, since every gateway must verify the signature of each change.
 const maxChanges = 100
 
-// Derive returns the document that an order makes of another one, which may be nil. site is the site's ID.
+// Derive applies the request to the document from, which may be nil, and returns the result. site is the
+// site's ID.
 func (o *Order) Derive(site string, from *configdata.Document) (*configdata.Document, error) {
 	v := new(configdata.Derivation)
 	switch {
@@ -112,10 +113,10 @@ func (o *Order) Derive(site string, from *configdata.Document) (*configdata.Docu
 	return d, err
 }
 
-// draftOf returns the base with the changes.
+// draftOf applies the changes in v to its base.
 func draftOf(v *configdata.Derivation) (d *Draft, err error) {
 	if len(v.Changes) > maxChanges {
-		return nil, fmt.Errorf("the site takes %d single changes in a row: send all settings with `cistern config apply`", maxChanges)
+		return nil, fmt.Errorf("the site accepts at most %d incremental changes in a row: send the whole site config with `cistern config apply`", maxChanges)
 	}
 	d = newDraft()
 	if v.Base != nil {
@@ -132,7 +133,7 @@ func draftOf(v *configdata.Derivation) (d *Draft, err error) {
 	return d, err
 }
 
-// verifyDerivation returns an error unless d is the result of the derivation, and operators have signed all its parts.
+// verifyDerivation returns an error unless d is the result of v and every part of v is signed by an operator.
 func verifyDerivation(v *configdata.Derivation, d *configdata.Document, operators operator.PublicKeys) error {
 	var revision int64
 	if b := v.Base; b != nil {
@@ -157,7 +158,7 @@ func verifyDerivation(v *configdata.Derivation, d *configdata.Document, operator
 	return nil
 }
 
-// hasSameValues is HasSameSettings for texts that different versions may have formatted.
+// hasSameValues is like HasSameSettings but ignores formatting, which may differ between versions.
 func hasSameValues(a, b *configdata.Document) bool {
 	x, errX := Edit(a)
 	y, errY := Edit(b)

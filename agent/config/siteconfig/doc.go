@@ -1,34 +1,40 @@
-// Package siteconfig has the settings that operators give to all gateways of a site, without changing a file on any of
-// them. Begin with [Document] and [Dir].
+// Package siteconfig manages the site config, which lets operators configure all gateways of a site without
+// editing a file on any of them. Start with [configdata.Document] and [Dir].
 //
-// A [Document] is the site's settings in one revision: a TOML text with keys of the configuration, and the files that
-// it names. Its keys override those in each gateway's own file. The site keeps two documents in a table: the confirmed one,
-// and a newer one that was proposed.
+// A document is one revision of the site config: a TOML text and the files it references. Its options
+// override each gateway's local config. The site keeps two documents in a table: the committed one and a
+// newer, proposed one.
 //
-// # Trial
+// # Rollout
 //
-// Every gateway runs a proposed document on trial: one gateway after the other, each when the one before is back in its
-// site (configdata.Site.MayStart). The operator's command confirms the document when all gateways run it and the site passes
-// trial.HealthCheck. A gateway returns to its former settings by itself if
+// Gateways apply a proposed document one at a time, each waiting until the previous one has rejoined the site
+// (configdata.Site.MayStart). The operator's command commits the document once all gateways run it and the
+// site passes rollout.HealthCheck. A gateway rolls back to its previous config automatically if
 //
-//   - the document is not confirmed within the trial's time, measured by the monotonic clock;
-//   - the gateway does not start with it, or does not get back into its site;
-//   - the process ends during the trial, for example by a crash or a power cut. So no time has to be stored.
+//   - the document is not committed within the rollout timeout, measured on the monotonic clock;
+//   - the gateway fails to start with it or to rejoin its site;
+//   - the process exits during the rollout, for example in a crash or power failure. This is why no deadline
+//     has to be stored.
 //
-// A gateway that was off finds the confirmed document when it returns. It runs this one on trial as well, and
-// accepts it as soon as it works.
+// A gateway that was offline finds the committed document when it returns. It rolls that document out in the
+// same way and commits it locally as soon as it works.
 //
-// # Through the centre
+// # Changes via the upstream
 //
-// An unreachable site may also be offline when the operator works. So the operator signs a [Change], not a document,
-// and sends it as one [Order], encrypted with the site's key. The site applies it to its document. The result carries a
-// [Derivation]: the last signed document and the signed changes since. Each gateway checks that in place of a signature. The
-// site confirms the document itself, after the same health check: see trial.Settings.TakeOrder.
+// A site that the operator cannot reach directly may also be offline at the time. The operator therefore
+// signs a [configdata.Change] rather than a document, and sends it in a single [Order] encrypted with the
+// site key. The site applies the change to its document. The result carries a [configdata.Derivation],
+// consisting of the last signed document and the signed changes since, which each gateway verifies in place
+// of a signature. The site then runs the same health check and commits the document itself; see package
+// rollout.
 //
-//   - The revision of a change is the time of its signature, since the operator does not know the next number. A site takes
-//     only a higher one than all before, so an order that is repeated does nothing. The price: the desk needs a right clock.
-//   - A change names its site, since the operator does not know the ID. Sites with the same name and key can't be distinguished.
-//   - A change that arrives during the trial of another one joins it. Both are kept, or both are taken back.
-//   - No operator signs the confirmation. A stolen gateway can't make up or leave out settings, but it can confirm a change
-//     that has failed its trial.
+//   - A change's revision is the time it was signed, because the operator does not know the next revision
+//     number. A site only accepts a revision higher than any it has seen, so a replayed request has no
+//     effect. In exchange, the workstation's clock must be correct.
+//   - A change identifies its site by name, because the operator does not know the site ID. Sites with the
+//     same name and key are indistinguishable.
+//   - A change that arrives while another is being rolled out joins that rollout. Both are committed or
+//     rolled back together.
+//   - No operator signs the commit. A stolen gateway cannot invent or omit options, but it can commit a
+//     change that failed its health check.
 package siteconfig

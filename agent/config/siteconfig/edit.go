@@ -20,20 +20,20 @@ import (
 	"cistern/gossip/base/textfile"
 )
 
-// Editor takes an operator's changes. [Draft] implements it, and has the documentation.
+// Editor accepts an operator's changes. See [Draft] for the documentation of its methods.
 type Editor interface {
 	Set(path, value string) error
 	Unset(path string) error
 	Replace(file, text string) error
 }
 
-// Draft is a document while an operator changes it.
+// Draft is a document that an operator is editing.
 type Draft struct {
 	values map[string]any
 	files  map[string]configdata.File
 }
 
-// ErrNotSet is the error of Unset for a key that the settings don't have.
+// ErrNotSet is returned by Unset for an option that the site config does not set.
 var ErrNotSet = errors.New("is not in the site config")
 
 func newDraft() *Draft { return &Draft{values: map[string]any{}, files: map[string]configdata.File{}} }
@@ -45,8 +45,8 @@ func Edit(d *configdata.Document) (*Draft, error) {
 	return draft, toml.Unmarshal([]byte(config.MigrateSiteConfig(d.Text)), &draft.values)
 }
 
-// Replace replaces all values by those of a TOML text. Its options may name files in the directory of that file, or else files that
-// the draft has. The error is config.Errors.
+// Replace replaces all values with those in a TOML text. Its options may reference files in the directory of
+// file, or files already in the draft. It returns [configdata.Errors].
 func (d *Draft) Replace(file, text string) error {
 	values, err := config.ParseValues(file, []byte(text))
 	if err != nil {
@@ -65,8 +65,8 @@ func (d *Draft) replace(values map[string]any, from *fileSource) error {
 	return nil
 }
 
-// Set sets a key, such as mqtt.max_keep_alive or stream.NAME.commit_window. A value that is not valid TOML is a string. If the
-// key names a file, Set reads it.
+// Set sets an option, such as mqtt.max_keep_alive or stream.NAME.commit_window. A value that is not valid
+// TOML is treated as a string. If the option names a file, Set reads the file.
 func (d *Draft) Set(path, value string) error {
 	step, err := newStep(path, value)
 	if err != nil {
@@ -112,12 +112,12 @@ func (d *Draft) apply(s configdata.Step) error {
 		return nil
 	}
 	delete(table, key)
-	d.dropUnused() // so that the new file can have the name of the old one
+	d.dropUnused() // lets the new file reuse the old one's name
 	table[key] = d.nameFile(s.Value, *s.File)
 	return nil
 }
 
-// Unset removes a key, a table, or a stream. The gateways' own files then have the value again.
+// Unset removes an option, a table or a stream, so that each gateway's local config applies again.
 func (d *Draft) Unset(path string) error {
 	wasIgnored := d.stopIgnoring(path)
 	if err := d.unset(path); !wasIgnored || !errors.Is(err, ErrNotSet) {
@@ -160,12 +160,12 @@ func (d *Draft) unset(path string) error {
 	return nil
 }
 
-// removeEmpty removes tables without keys.
+// removeEmpty removes empty tables.
 func (d *Draft) removeEmpty(table map[string]any) {
 	for key, v := range table {
 		if inner, ok := v.(map[string]any); ok {
 			d.removeEmpty(inner)
-			if len(inner) == 0 && key != "tls" { // that table turns TLS on
+			if len(inner) == 0 && key != "tls" { // even an empty tls table enables TLS
 				delete(table, key)
 			}
 		}
@@ -175,12 +175,13 @@ func (d *Draft) removeEmpty(table map[string]any) {
 	}
 }
 
-// find returns the table that has a key, and the last part of the key's path. It makes missing tables if create is set.
+// find returns the table that contains the option at path, and the option's name in it. If create is set, it
+// creates missing tables.
 func (d *Draft) find(path string, create bool) (table map[string]any, key string, err error) {
 	parts := strings.Split(path, ".")
 	last := len(parts) - 1
 	if slices.Contains(parts, "") {
-		return nil, "", fmt.Errorf("%q is not a key; keys look like mqtt.max_keep_alive", path)
+		return nil, "", fmt.Errorf("%q is not an option; options look like mqtt.max_keep_alive", path)
 	}
 	if parts[0] == "stream" && last > 0 {
 		if last == 1 {
@@ -205,7 +206,7 @@ func (d *Draft) find(path string, create bool) (table map[string]any, key string
 	return table, parts[last], nil
 }
 
-// findStream returns the table of a stream. It adds a missing one if create is set.
+// findStream returns the named stream's table. If create is set, it adds the stream if it is missing.
 func (d *Draft) findStream(name string, create bool) map[string]any {
 	list, _ := d.values["stream"].([]any)
 	if i := config.StreamIndex(list, name); i >= 0 {
@@ -218,8 +219,8 @@ func (d *Draft) findStream(name string, create bool) map[string]any {
 	return table
 }
 
-// parseValue returns the value of a TOML expression, or the text itself, as for 64KiB or 1h. Shells remove the quotes of
-// ["a:9092", "b:9092"], so [a:9092, b:9092] is the same list.
+// parseValue parses a TOML expression, falling back to the text itself for values such as 64KiB or 1h. Shells
+// strip the quotes from ["a:9092", "b:9092"], so [a:9092, b:9092] is parsed as the same list.
 func parseValue(text string) any {
 	var parsed struct{ V any }
 	if toml.Unmarshal([]byte("V = "+text), &parsed) != nil {
@@ -233,25 +234,26 @@ func parseValue(text string) any {
 		return list
 	}
 	switch parsed.V.(type) {
-	case nil, time.Time, toml.LocalDate, toml.LocalTime, toml.LocalDateTime: // no key has such a value
+	case nil, time.Time, toml.LocalDate, toml.LocalTime, toml.LocalDateTime: // no option takes such a value
 		return text
 	}
 	return parsed.V
 }
 
-// fileSource finds the files that the options of a text name.
+// fileSource locates the files that the options in a text reference.
 type fileSource struct {
-	file, text string // for the places of errors
-	dir        string // in which relative paths start; "" if they are not allowed
+	file, text string // for error positions
+	dir        string // base for relative paths; "" if they are not allowed
 
-	known  map[string]configdata.File // of the site config, by name
-	local  []string                   // paths that the gateway's local config names
-	isEdit bool                       // a path in local means the gateway's file, even if this machine has one
+	known  map[string]configdata.File // files in the site config, by name
+	local  []string                   // paths referenced by the gateway's local config
+	isEdit bool                       // a path in local means the gateway's file, even if it also exists on this host
 
-	read func(path string) (configdata.File, error) // nil for files on this machine
+	read func(path string) (configdata.File, error) // nil to read files on this host
 }
 
-// addFiles adds the files that the options in v name, and replaces their paths by names. v is at path in the text.
+// addFiles adds the files that the options in v reference and replaces their paths with names. path is the
+// location of v in the text.
 func (d *Draft) addFiles(path string, v any, from *fileSource) error {
 	for _, k := range fileKeys(path, v) {
 		name, err := d.addFile(k.path, from)
@@ -265,7 +267,7 @@ func (d *Draft) addFiles(path string, v any, from *fileSource) error {
 	return nil
 }
 
-// addFile adds the file at a path, and returns the value that names it in the document.
+// addFile adds the file at path and returns the value that refers to it in the document.
 func (d *Draft) addFile(path string, from *fileSource) (string, error) {
 	if from.read != nil {
 		f, err := from.read(path)
@@ -278,13 +280,13 @@ func (d *Draft) addFile(path string, from *fileSource) (string, error) {
 	case isOfSite && isKnown:
 		return d.nameFile(name, known), nil
 	case isOfSite:
-		return "", fmt.Errorf("the site config has no file %q; write the path of a file on this machine", name)
+		return "", fmt.Errorf("the site config has no file %q; write the path of a file on this host", name)
 	case strings.HasPrefix(path, config.LocalFilePrefix):
 		return path, nil
 	case local && from.isEdit:
 		return config.LocalFilePrefix + path, nil
 	case !filepath.IsAbs(path) && from.dir == "":
-		return "", fmt.Errorf("the gateway has no file %q; write the full path of a file on this machine", path)
+		return "", fmt.Errorf("the gateway has no file %q; write the full path of a file on this host", path)
 	}
 	full := path
 	if !filepath.IsAbs(path) {
@@ -302,7 +304,7 @@ func (d *Draft) addFile(path string, from *fileSource) (string, error) {
 	return d.nameFile(portableName(path), configdata.NewFile(content)), nil
 }
 
-// portableName returns the base of a path, changed to match validFileName.
+// portableName returns the base name of path, sanitized so that it is valid in a document.
 func portableName(path string) string {
 	name := strings.TrimLeft(notInFileName.ReplaceAllString(filepath.Base(path), "_"), ".-")
 	if name = name[:min(len(name), 90)]; name == "" || name == textFile {
@@ -313,7 +315,8 @@ func portableName(path string) string {
 
 var notInFileName = regexp.MustCompile(`[^A-Za-z0-9._-]`)
 
-// nameFile adds a file, and returns its name: base, with a number if another file has that name.
+// nameFile adds a file and returns its name, which is base, prefixed with a number if a different file
+// already has that name.
 func (d *Draft) nameFile(base string, f configdata.File) string {
 	for n, name := 2, base; ; n, name = n+1, fmt.Sprintf("%d-%s", n, base) {
 		if has, taken := d.files[name]; !taken || has.SHA256 == f.SHA256 {
@@ -323,7 +326,7 @@ func (d *Draft) nameFile(base string, f configdata.File) string {
 	}
 }
 
-// dropUnused removes the files that no key names.
+// dropUnused removes the files that no option references.
 func (d *Draft) dropUnused() {
 	used := fileKeys("", d.values)
 	maps.DeleteFunc(d.files, func(name string, _ configdata.File) bool {
@@ -331,7 +334,8 @@ func (d *Draft) dropUnused() {
 	})
 }
 
-// Document returns the draft as the next revision of a site's settings. It has only the files that are in use.
+// Document returns the draft as the given revision of a site config. Files that are no longer referenced are
+// dropped.
 func (d *Draft) Document(site string, revision int64, trial time.Duration) (*configdata.Document, error) {
 	text, err := toml.Marshal(d.values)
 	d.dropUnused()
@@ -345,7 +349,7 @@ type fileKey struct {
 	option    string // such as mqtt.listener[0].cert_file
 }
 
-// fileKeys returns the options that name a file, in a value at any depth. at is the path of that value.
+// fileKeys recursively finds the options in v that name a file. at is the path of v.
 func fileKeys(at string, v any) (all []fileKey) {
 	switch v := v.(type) {
 	case []any:
@@ -366,14 +370,14 @@ func fileKeys(at string, v any) (all []fileKey) {
 
 func join(table, key string) string { return strings.TrimPrefix(table+"."+key, ".") }
 
-// Streams returns the keys that the document sets, for each of its streams. The document may be nil.
+// Streams returns the options that d sets for each stream, by stream name. d may be nil.
 func Streams(d *configdata.Document) map[string]map[string]any {
 	all := map[string]map[string]any{}
 	if d == nil {
 		return all
 	}
 	var values struct{ Stream []map[string]any }
-	_ = toml.Unmarshal([]byte(config.MigrateSiteConfig(d.Text)), &values) // errors are found by Folder.Check
+	_ = toml.Unmarshal([]byte(config.MigrateSiteConfig(d.Text)), &values) // Dir.Validate reports errors
 	for _, s := range values.Stream {
 		name, _ := s["name"].(string)
 		all[name] = s
@@ -394,12 +398,12 @@ func ChangedOptions(a, b *configdata.Document) (names []string) {
 	return slices.Compact(names)
 }
 
-// optionsOf returns the values of a document by their paths, with checksums in place of the names of files.
+// optionsOf returns a document's values by path, with each file's checksum appended to its name.
 func optionsOf(d *configdata.Document) map[string]any {
 	if d == nil {
 		return nil
 	}
-	values, _ := config.ParseValues("", []byte(config.MigrateSiteConfig(d.Text))) // the check of the document reports errors
+	values, _ := config.ParseValues("", []byte(config.MigrateSiteConfig(d.Text))) // errors are reported when the document is validated
 	for _, k := range fileKeys("", values) {
 		k.table[k.key] = k.path + d.Files[k.path].SHA256
 	}

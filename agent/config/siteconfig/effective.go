@@ -14,8 +14,8 @@ import (
 	"cistern/gossip/base/textfile"
 )
 
-// Editable returns the effective configuration of a gateway as a text for Draft.Edit. Options that the site config can't change
-// are comments.
+// Editable returns a gateway's effective configuration as text for Draft.Edit. Options that the site config
+// cannot change are commented out.
 func Editable(l config.Layers) string {
 	return format(l.Options(false), func(o config.Option) string {
 		if o.Scope != config.SiteWide && !o.IsDefault() {
@@ -25,13 +25,13 @@ func Editable(l config.Layers) string {
 	})
 }
 
-// format returns options as TOML with their environment variables. Defaults, and options that the site config can't have, are
-// comments. note is as for config.Format.
+// format renders options as TOML without expanding environment variables. Defaults and options that the site
+// config cannot set are commented out. The callback is passed to config.Format.
 func format(options []config.Option, note func(config.Option) string) string {
 	return config.Format(asWritten(options), note, func(o config.Option) bool { return o.Scope != config.SiteWide || o.IsDefault() })
 }
 
-// asWritten puts the environment variables back into the values of options.
+// asWritten restores the unexpanded environment variables in the values of options.
 func asWritten(options []config.Option) []config.Option {
 	for i, o := range options {
 		if o.Written != nil {
@@ -41,9 +41,9 @@ func asWritten(options []config.Option) []config.Option {
 	return options
 }
 
-// Edit makes the changes that lead from Editable(l) to text, which is in file. So the site config only gets the options that were
-// changed, and all others keep following the local config of each gateway. A changed list of tables replaces the whole list. The
-// error is config.Errors.
+// Edit applies the differences between Editable(l) and text, the contents of file. Only changed options go
+// into the site config, so the rest continue to follow each gateway's local config. Changing a list of tables
+// replaces the whole list. It returns [configdata.Errors].
 func (d *Draft) Edit(l config.Layers, file, text string) error {
 	from := &fileSource{file: file, text: text, known: maps.Clone(d.files), local: localFiles(l), isEdit: true}
 	after, err := config.ParseValues(file, []byte(text))
@@ -57,8 +57,8 @@ func (d *Draft) Edit(l config.Layers, file, text string) error {
 	return d.change(l, before, after, from)
 }
 
-// Apply is Replace for the site config of the gateway with the layers l. It also takes the output of `cistern config show`: it
-// leaves out the options that can only be in the local config, if they have the value that they have there.
+// Apply is like Replace for the site config of a gateway with the layers l. It also accepts the output of
+// `cistern config show`, by dropping local-only options whose values match the local config.
 func (d *Draft) Apply(l config.Layers, file, text string) error {
 	values, err := config.ParseValues(file, []byte(text))
 	if err != nil {
@@ -74,7 +74,7 @@ func (d *Draft) Apply(l config.Layers, file, text string) error {
 	return d.replace(values, &fileSource{file: file, text: text, dir: filepath.Dir(file), local: localFiles(l)})
 }
 
-// localFiles returns the paths of the gateway's own files, as they are written.
+// localFiles returns the paths of the gateway's local files, as written in its config.
 func localFiles(l config.Layers) (paths []string) {
 	withoutSite := l
 	withoutSite.Site = ""
@@ -86,11 +86,11 @@ func localFiles(l config.Layers) (paths []string) {
 	return paths
 }
 
-// change changes the draft so that the effective configuration goes from before to after.
+// change updates the draft so that the effective configuration changes from before to after.
 func (d *Draft) change(l config.Layers, before, after map[string]any, from *fileSource) error {
 	c := &changer{Draft: d, from: from, local: newDraft()}
 	for _, t := range l.Local {
-		values, _ := config.ParseValues(t.Name, []byte(t.Text)) // the gateway runs with it
+		values, _ := config.ParseValues(t.Name, []byte(t.Text)) // valid, since the gateway is running with it
 		mergeInto(c.local.values, values)
 	}
 	if err := c.streams(before["stream"], after["stream"]); err != nil {
@@ -112,14 +112,14 @@ func mergeInto(table, other map[string]any) {
 	}
 }
 
-// changer makes the changes of Draft.change.
+// changer holds the state of Draft.change.
 type changer struct {
 	*Draft
 	local *Draft // the values of the local config
 	from  *fileSource
 }
 
-// table makes the changes of a table. path is as for Set.
+// table applies the differences in one table. path has the same form as for Set.
 func (c *changer) table(path string, before, after map[string]any) error {
 	for _, key := range slices.Sorted(maps.Keys(before)) {
 		if _, kept := after[key]; !kept {
@@ -158,10 +158,10 @@ func (c *changer) set(path string, v any) error {
 	return nil
 }
 
-// remove gives an option, or all options of a table, their defaults. was is its value.
+// remove resets an option, or every option in a table, to its default. was is its previous value.
 func (c *changer) remove(path string, was any) {
 	if inner, isTable := was.(map[string]any); isTable && !strings.HasSuffix(path, ".tls") {
-		_ = c.table(path, inner, nil) // only setting can fail
+		_ = c.table(path, inner, nil) // removing options cannot fail
 		return
 	}
 	if table, key, err := c.find(path, false); err == nil {
@@ -174,7 +174,8 @@ func (c *changer) remove(path string, was any) {
 	}
 }
 
-// streams makes the changes of [[stream]]. Unlike other lists, streams are changed one option at a time.
+// streams applies the differences in [[stream]]. Unlike other lists, streams are changed one option at a
+// time.
 func (c *changer) streams(before, after any) error {
 	was, _ := before.([]any)
 	list, isList := after.([]any)
@@ -185,7 +186,7 @@ func (c *changer) streams(before, after any) error {
 		stream, _ := entry.(map[string]any)
 		name, _ := stream["name"].(string)
 		if config.StreamIndex(list, name) != i {
-			return c.errorAt(fmt.Sprintf("stream[%d]", i), `give it a name of its own, such as name = "alarms"`, "has no name, or that of a stream above")
+			return c.errorAt(fmt.Sprintf("stream[%d]", i), `give it a unique name, such as name = "alarms"`, "has no name, or the same name as a stream above")
 		}
 		var old map[string]any
 		if j := config.StreamIndex(was, name); j >= 0 {
@@ -202,7 +203,7 @@ func (c *changer) streams(before, after any) error {
 		switch {
 		case config.StreamIndex(list, name) >= 0:
 		case config.StreamIndex(local, name) < 0:
-			_ = c.unset("stream." + name) // it can only be in the draft
+			_ = c.unset("stream." + name) // it can only be defined in the draft
 		case c.from.isEdit:
 			return c.errorAt("", "put it back; without a route it gets no more records", fmt.Sprintf("the stream %q is missing, but streams can't be deleted or renamed", name))
 		}
@@ -219,14 +220,15 @@ func (c *changer) errorAt(path, hint, problem string) error {
 	return errs
 }
 
-// SnapshotDir begins the paths in a Snapshot.
+// SnapshotDir is the prefix of all file paths in a snapshot.
 const SnapshotDir = "files/"
 
-// maxSnapshotFileBytes is the largest size of a file in a Snapshot. An ACL may have as much.
+// maxSnapshotFileBytes is the maximum size of a file in a snapshot. An ACL can be this large.
 const maxSnapshotFileBytes = 4 << 20
 
-// NewSnapshot reads the files of a gateway with this data directory. It leaves out the overlay, which is for this gateway alone,
-// and the content of the password file: its users are in the user store.
+// NewSnapshot takes a snapshot of the gateway with the layers l and the data directory data. It omits the
+// overlay, which is specific to the gateway, and the contents of the password file, whose users are in the
+// user store.
 func NewSnapshot(l config.Layers, data string) (*configdata.Snapshot, error) {
 	dir := "."
 	if l.Local = l.Local[:min(1, len(l.Local))]; len(l.Local) > 0 {
@@ -245,7 +247,7 @@ func NewSnapshot(l config.Layers, data string) (*configdata.Snapshot, error) {
 			path = filepath.Join(dir, path)
 		}
 		content, err := textfile.Read(path, maxSnapshotFileBytes)
-		if o.Path == "mqtt.password_file" { // the option itself makes clients on loopback addresses log in
+		if o.Path == "mqtt.password_file" { // setting the option is what makes loopback clients authenticate
 			path, content, err = "no-users", []byte("# The users are in the user store: see `cistern user`.\n"), nil
 		}
 		if err != nil {
@@ -260,8 +262,9 @@ func NewSnapshot(l config.Layers, data string) (*configdata.Snapshot, error) {
 	return s, nil
 }
 
-// Restore makes the changes that lead from the snapshot current, which is that of the gateway with the layers l, to want. As with
-// Edit, the site config only gets the options that differ. file names want.Text in errors, which are config.Errors.
+// Restore applies the differences between current, the snapshot of the gateway with the layers l, and want.
+// As with Edit, only options that differ go into the site config. It returns [configdata.Errors], which refer
+// to want.Text as file.
 func (d *Draft) Restore(l config.Layers, current, want *configdata.Snapshot, file string) error {
 	before, err := snapshotValues(current, config.SiteConfigName)
 	if err != nil {
@@ -280,7 +283,8 @@ func (d *Draft) Restore(l config.Layers, current, want *configdata.Snapshot, fil
 	}})
 }
 
-// values parses the text. Each path begins with the checksum of its file, so that equal values mean equal files.
+// snapshotValues parses the text of s. It prefixes each path with its file's checksum, so that equal values
+// imply equal files.
 func snapshotValues(s *configdata.Snapshot, file string) (map[string]any, error) {
 	values, err := config.ParseValues(file, []byte(config.MigrateSiteConfig(s.Text)))
 	for _, k := range fileKeys("", values) {

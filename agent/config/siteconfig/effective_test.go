@@ -66,7 +66,7 @@ func (g *gateway) layers() config.Layers {
 	return c.Layers()
 }
 
-// change makes a change of the site config, and commits it.
+// change edits the site config and commits the result.
 func (g *gateway) change(do func(d *Draft, l config.Layers) error) error {
 	d, err := Edit(g.document)
 	await.NoError(g.t, err)
@@ -77,7 +77,8 @@ func (g *gateway) change(do func(d *Draft, l config.Layers) error) error {
 	return writeDocument(g.document, filepath.Join(g.sources.Data, filesDir), "")
 }
 
-// edit replaces texts in the editor. The pairs are as for strings.NewReplacer; "END" stands for the end.
+// edit simulates replacing text in an editor. The pairs are as for strings.NewReplacer; "END" matches the end
+// of the text.
 func (g *gateway) edit(pairs ...string) error {
 	return g.change(func(d *Draft, l config.Layers) error {
 		return d.Edit(l, "edited", strings.TrimSuffix(strings.NewReplacer(pairs...).Replace(Editable(l)+"END"), "END"))
@@ -86,7 +87,7 @@ func (g *gateway) edit(pairs ...string) error {
 
 func (g *gateway) shown() string { return config.Format(g.layers().Options(false), nil, nil) }
 
-// An edit changes what was edited and nothing else, and the site config has no more than that.
+// An edit changes only what was edited, and only that goes into the site config.
 func TestEdit(t *testing.T) {
 	for name, test := range map[string]struct {
 		pairs      []string
@@ -95,21 +96,21 @@ func TestEdit(t *testing.T) {
 	}{
 		"nothing":    {nil, "", `max_keep_alive = "1h"`, "site:"},
 		"one option": {[]string{`"3d"`, `"4d"`}, "[[stream]] name = readings retention = 4d", `"4d"`, `"3d"`},
-		"a route more": {[]string{"END", "[[mqtt.route]]\nfilter = 'debug/#'\n"},
+		"add a route": {[]string{"END", "[[mqtt.route]]\nfilter = 'debug/#'\n"},
 			"[mqtt] [[mqtt.route]] filter = plant/# stream = readings [[mqtt.route]] filter = debug/#", `"plant/#"`, "site:"},
-		"a listener more": {[]string{"END", "[[mqtt.listener]]\naddress = ':1883'\n"},
+		"add a listener": {[]string{"END", "[[mqtt.listener]]\naddress = ':1883'\n"},
 			"[mqtt] [[mqtt.listener]] address = :8883 cert_file = local:gw.pem key_file = local:gw.pem [[mqtt.listener]] address = :1883", `cert_file = "gw.pem"`, "local:"},
-		"an option less":             {[]string{"acl_file =", "# "}, "ignore_local = [mqtt.acl_file]", "max_keep_alive", "acl_file"},
-		"an option of a stream less": {[]string{"retention =", "# "}, "ignore_local = [stream.readings.retention]", "readings", "retention"},
-		"no routes":                  {[]string{"[[mqtt.route]]", "", `filter = "plant`, "# ", `stream = "readings"`, ""}, "ignore_local = [mqtt.route]", `filter = "#"`, "plant"},
-		"no TLS":                     {[]string{"[uplink.kafka.tls]", ""}, "ignore_local = [uplink.kafka.tls]", "sasl", "tls"},
+		"remove an option":       {[]string{"acl_file =", "# "}, "ignore_local = [mqtt.acl_file]", "max_keep_alive", "acl_file"},
+		"remove a stream option": {[]string{"retention =", "# "}, "ignore_local = [stream.readings.retention]", "readings", "retention"},
+		"no routes":              {[]string{"[[mqtt.route]]", "", `filter = "plant`, "# ", `stream = "readings"`, ""}, "ignore_local = [mqtt.route]", `filter = "#"`, "plant"},
+		"no TLS":                 {[]string{"[uplink.kafka.tls]", ""}, "ignore_local = [uplink.kafka.tls]", "sasl", "tls"},
 		"no SASL": {[]string{"[uplink.kafka.sasl]", "", "mechanism =", "#", "user =", "#", "password_file =", "#"},
 			"ignore_local = [uplink.kafka.sasl.mechanism, uplink.kafka.sasl.password_file, uplink.kafka.sasl.user]", "tls", "sasl"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := newGateway(t, localConfig)
 			await.NoError(t, g.edit(test.pairs...))
-			for range 2 { // a second edit without changes keeps it
+			for range 2 { // a second edit without changes has no effect
 				if got := strings.Join(strings.Fields(strings.ReplaceAll(g.document.Text, "'", "")), " "); got != test.site {
 					t.Errorf("got the site config %s\nwant %s", got, test.site)
 				}
@@ -138,7 +139,7 @@ func TestErrorsOfEdit(t *testing.T) {
 		"edited:5:1: mqtt.acl_file: the gateway has no file \"other\"": {`"acl"`, `"other"`},
 		"edited:5:1: mqtt.acl_file: open /nowhere":                     {`"acl"`, `"/nowhere"`},
 		`edited: the stream "readings" is missing`:                     {`name = "readings"`, `name = "values"`},
-		"has no name, or that of a stream above":                       {"END", "[[stream]]\nname = 'readings'\n"},
+		"has no name, or the same name as a stream above":              {"END", "[[stream]]\nname = 'readings'\n"},
 	} {
 		g := newGateway(t, "[gateway]\nname = 'g'\n[mqtt]\nacl_file = 'acl'\n")
 		if strings.Contains(want, "stream") {
@@ -151,7 +152,7 @@ func TestErrorsOfEdit(t *testing.T) {
 	}
 }
 
-// The output of config show can be applied, also with the defaults, and changes no value.
+// Applying the output of config show, with or without defaults, changes no value.
 func TestApplyShown(t *testing.T) {
 	for _, all := range []bool{false, true} {
 		g := newGateway(t, localConfig)
@@ -166,7 +167,8 @@ func TestApplyShown(t *testing.T) {
 	}
 }
 
-// A snapshot gives another gateway the same configuration and files, and undoes later changes at its own.
+// A snapshot reproduces the configuration and files on another gateway, and undoes later changes on the
+// original one.
 func TestRestore(t *testing.T) {
 	snapshot := func(g *gateway) *configdata.Snapshot {
 		s, err := NewSnapshot(g.layers(), g.sources.Data)
@@ -185,7 +187,8 @@ func TestRestore(t *testing.T) {
 	}
 }
 
-// Commands compute the configuration that a gateway would start with: not that of a rollout under way, nor that of a failed one.
+// Commands compute the configuration that a gateway would start with, ignoring rollouts that are in progress
+// or have failed.
 func TestEffectiveIsCommitted(t *testing.T) {
 	g := newGateway(t, "")
 	f, err := Open(g.sources.Data, func(config.Config) error { return nil })
@@ -218,7 +221,8 @@ func TestEffectiveIsCommitted(t *testing.T) {
 	}
 }
 
-// Root may run the editor for a gateway that was taken over. Nothing that the gateway returns makes it send a file of its machine.
+// Root may run the editor against a compromised gateway. Nothing that the gateway returns may cause a local
+// file to be sent to it.
 func TestEditSendsNoFileThatGatewayChooses(t *testing.T) {
 	secret := filepath.Join(t.TempDir(), "shadow")
 	await.NoError(t, os.WriteFile(secret, []byte("secret"), 0o600))

@@ -21,38 +21,38 @@ import (
 	"cistern/segstore/vfs"
 )
 
-// Names in the data folder.
+// Names in the data directory. They are part of the on-disk format.
 const (
-	stateFile   = "settings.json" // has everything; the others are made from it
+	stateFile   = "settings.json" // the source of truth; the others are derived from it
 	lockFile    = "settings.lock"
 	filesDir    = config.SiteConfigDir
 	trialDir    = "settings.new"
-	previousDir = config.CommittedConfigDir // so that a rollback needs no free space
+	previousDir = config.CommittedConfigDir // kept so that a rollback needs no free space
 	textFile    = config.SiteConfigFile
 	hotKey      = "log.level"
-	endedEarly  = "the gateway ended during the trial"
+	endedEarly  = "the gateway stopped during the rollout"
 )
 
-// Dir keeps the site's settings in a gateway's data folder, and applies them to its configuration. It allows
-// concurrent calls.
+// Dir stores the site config in a gateway's data directory and applies it to the gateway's configuration. It
+// is safe for concurrent use.
 type Dir struct {
 	data  string
-	check func(config.Config) error // a further check of a configuration with a new document
+	check func(config.Config) error // extra validation of the configuration that a new document produces
 
 	mu      sync.Mutex
 	state   configdata.State
-	lock    io.Closer     // nil before there are settings
-	running config.Config // with which this process was started
+	lock    io.Closer     // nil until there is a site config
+	running config.Config // the configuration that this process started with
 	layers  config.Layers // of the configuration in effect
 	ignored []string
 
 	rolledBack *configdata.Document // see RolledBackAtStart
 }
 
-// ErrInUse is the error of Open if another process uses the folder.
+// ErrInUse is returned by Open if another process is using the directory.
 var ErrInUse = vfs.ErrLocked
 
-// Open reads the settings that a gateway has stored. They may belong to a process that was just killed.
+// Open reads a gateway's stored site config, which may have been left by a process that was just killed.
 func Open(data string, check func(config.Config) error) (*Dir, error) {
 	f := &Dir{data: data, check: check}
 	text, err := os.ReadFile(f.path(stateFile))
@@ -60,7 +60,7 @@ func Open(data string, check func(config.Config) error) (*Dir, error) {
 		if _, err := os.Stat(filepath.Join(f.path(filesDir), textFile)); err != nil {
 			return f, nil
 		}
-		err = nil // recoverState applies: without the site config, the gateway might have no ACL
+		err = nil // use recoverState, since without the site config the gateway might have no ACL
 	}
 	if err == nil {
 		err = f.takeLock()
@@ -69,12 +69,12 @@ func Open(data string, check func(config.Config) error) (*Dir, error) {
 		f.state, err = f.recoverState()
 	}
 	if err != nil {
-		return nil, fmt.Errorf("the site's settings can't be read: %w", err)
+		return nil, fmt.Errorf("the site config can't be read: %w", err)
 	}
 	return f, nil
 }
 
-// HasFile reports whether path is a file of the site's settings in the data folder.
+// HasFile reports whether path is a site config file in the data directory.
 func HasFile(data, path string) bool {
 	return path != "" && sys.SameFile(filepath.Join(data, filesDir), filepath.Dir(path))
 }
@@ -82,8 +82,9 @@ func HasFile(data, path string) bool {
 // Pattern returns a shell pattern for all files of the site config.
 func (f *Dir) Pattern() string { return f.path(filesDir) + "*" }
 
-// recoverState returns a state for the files that are in effect, or that were before a trial. It replaces a damaged
-// stateFile, so that the gateway can start. The document has revision 0, so the site's settings replace it.
+// recoverState rebuilds the state from the files that are in effect, or that were before the current rollout,
+// so that the gateway can start when stateFile is damaged. The recovered document has revision 0, so any site
+// config supersedes it.
 func (f *Dir) recoverState() (configdata.State, error) {
 	for _, dir := range []string{previousDir, filesDir} {
 		entries, err := os.ReadDir(f.path(dir))
@@ -105,7 +106,8 @@ func (f *Dir) recoverState() (configdata.State, error) {
 
 func (f *Dir) path(name string) string { return filepath.Join(f.data, name) }
 
-// takeLock keeps another process from changing the settings. That process would take the trial of this one for ended.
+// takeLock keeps other processes from changing the site config. They would assume that this process had died
+// during its rollout.
 func (f *Dir) takeLock() (err error) {
 	if f.lock == nil {
 		f.lock, err = vfs.OS.Lock(f.path(lockFile))
@@ -113,7 +115,7 @@ func (f *Dir) takeLock() (err error) {
 	return err
 }
 
-// State returns the stored state. Do not change the documents.
+// State returns the stored state. The caller must not modify the documents.
 func (f *Dir) State() configdata.State {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -130,14 +132,14 @@ func (f *Dir) save(s configdata.State) error {
 		err = atomicfile.WriteBytes(f.path(stateFile), text)
 	}
 	if err != nil {
-		return fmt.Errorf("the site's settings can't be stored: %w", err)
+		return fmt.Errorf("the site config can't be stored: %w", err)
 	}
 	f.state = s
 	return nil
 }
 
-// saveOrReject stores a new state. If that fails, no trial begins, since a crash would not end it. The gateway starts with
-// its former settings.
+// saveOrReject stores a new state. If that fails, it abandons any rollout, because a crash would not roll it
+// back, and the gateway starts with its previous config.
 func (f *Dir) saveOrReject(s configdata.State) {
 	if err := f.save(s); err != nil {
 		if s.Trial != nil {
@@ -147,8 +149,8 @@ func (f *Dir) saveOrReject(s configdata.State) {
 	}
 }
 
-// Start returns the effective configuration for a gateway that starts. If the last process ended during a rollout, it rolls that
-// back first.
+// Start returns the effective configuration for a gateway that is starting. If the previous process exited
+// during a rollout, Start first rolls it back.
 func (f *Dir) Start(c config.Sources) (config.Config, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -173,8 +175,8 @@ func (f *Dir) Start(c config.Sources) (config.Config, error) {
 	return next, err
 }
 
-// allowRetry lets a gateway that starts try a committed document again which it had given up: the operator may have corrected the
-// local config or the environment.
+// allowRetry gives a committed document that was rejected here another try at startup, since the operator may
+// have fixed the local config or the environment.
 func (f *Dir) allowRetry() {
 	s := f.state
 	if s.Trial != nil || s.Rejected == nil || !s.Rejected.Confirmed {
@@ -188,7 +190,7 @@ func (f *Dir) allowRetry() {
 	f.saveOrReject(s)
 }
 
-// RolledBackAtStart returns the document that Start has rolled back, or nil.
+// RolledBackAtStart returns the document that Start rolled back, or nil.
 func (f *Dir) RolledBackAtStart() *configdata.Document {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -203,7 +205,7 @@ func (f *Dir) Reload() (config.Config, error) {
 	if err != nil {
 		return c, err
 	}
-	f.layers.Site, f.ignored = c.Layers().Site, c.Ignored() // a change of the site config restarts the gateway if it has to
+	f.layers.Site, f.ignored = c.Layers().Site, c.Ignored() // a site config change triggers its own restart if it needs one
 	if !f.needsRestart(&c) {
 		f.layers = c.Layers()
 	}
@@ -224,8 +226,9 @@ func (f *Dir) Layers() config.Layers {
 	return f.layers
 }
 
-// install writes the files of the document in effect, and returns the configuration with it. Files that have not changed are not
-// written again: the gateway would read them again. Afterwards config.CommittedSiteConfig finds State.Current.
+// install writes the files of the document in effect and returns the resulting configuration. It does not
+// rewrite unchanged files, which would make the gateway reload them. Afterward, config.CommittedSiteConfig
+// finds State.Current.
 func (f *Dir) install(c config.Sources) (config.Config, error) {
 	d := f.state.InEffect()
 	if d == nil {
@@ -245,7 +248,8 @@ func (f *Dir) install(c config.Sources) (config.Config, error) {
 	return c.WithSiteConfig(filepath.Join(f.path(filesDir), textFile), f.state.Trial == nil)
 }
 
-// removeDir removes a directory in the data directory. That need not exist or be readable: the journal reports it better.
+// removeDir removes a subdirectory of the data directory. A missing or unreadable data directory is not an
+// error here, because the journal reports it more clearly.
 func (f *Dir) removeDir(name string) error {
 	if _, err := os.Lstat(f.path(name)); err != nil {
 		return nil
@@ -253,9 +257,10 @@ func (f *Dir) removeDir(name string) error {
 	return os.RemoveAll(f.path(name))
 }
 
-// usePrevious replaces the files by those that Begin has kept, if they belong to d. It also works on a full disk.
+// usePrevious restores the files that Begin saved, provided that they belong to d. It works even on a full
+// disk.
 func (f *Dir) usePrevious(d *configdata.Document) error {
-	if err := writeDocument(d, f.path(previousDir), ""); err != nil { // writes nothing if they are the same
+	if err := writeDocument(d, f.path(previousDir), ""); err != nil { // writes nothing if they match
 		return err
 	}
 	if err := os.RemoveAll(f.path(filesDir)); err != nil {
@@ -264,8 +269,8 @@ func (f *Dir) usePrevious(d *configdata.Document) error {
 	return os.Rename(f.path(previousDir), f.path(filesDir))
 }
 
-// writeDocument writes the document's text and files into a folder, and removes other files there. Files that are the same in the
-// folder like get the same modification time.
+// writeDocument writes the text and files of d to dir and removes any other files there. A file that has an
+// identical copy in the reference directory, the last argument, is given that copy's modification time.
 func writeDocument(d *configdata.Document, dir, like string) error {
 	if err := atomicfile.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -285,7 +290,7 @@ func writeDocument(d *configdata.Document, dir, like string) error {
 		old := filepath.Join(like, name)
 		if has, err := os.ReadFile(old); like != "" && err == nil && string(has) == string(content) {
 			if info, err := os.Stat(old); err == nil {
-				_ = os.Chtimes(path, info.ModTime(), info.ModTime()) // otherwise a restart that is not needed
+				_ = os.Chtimes(path, info.ModTime(), info.ModTime()) // a failure only costs an unnecessary restart
 			}
 		}
 	}
@@ -298,14 +303,14 @@ func writeDocument(d *configdata.Document, dir, like string) error {
 	return err
 }
 
-// Validate returns the configuration that this gateway would have with a document, and its errors.
+// Validate returns the configuration that this gateway would have with d, and any errors in it.
 func (f *Dir) Validate(d *configdata.Document) (config.Config, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.try(d)
 }
 
-// try is Validate. A nil document stands for none.
+// try implements Validate. A nil d means no site config.
 func (f *Dir) try(d *configdata.Document) (next config.Config, err error) {
 	defer os.RemoveAll(f.path(trialDir))
 	path := ""
@@ -316,7 +321,7 @@ func (f *Dir) try(d *configdata.Document) (next config.Config, err error) {
 		path = filepath.Join(f.path(trialDir), textFile)
 	}
 	if next, err = f.running.Sources().WithSiteConfig(path, d == f.state.Current); err == nil {
-		if err = f.check(next); err != nil { // the operator knows the files by their names
+		if err = f.check(next); err != nil { // report files by name, which is how the operator knows them
 			err = errors.New(strings.ReplaceAll(err.Error(), f.path(trialDir)+string(filepath.Separator), ""))
 		}
 	}
@@ -324,13 +329,13 @@ func (f *Dir) try(d *configdata.Document) (next config.Config, err error) {
 	return next, err
 }
 
-// needsRestart reports whether this process can't change to a configuration while it runs.
+// needsRestart reports whether switching to next requires a restart.
 func (f *Dir) needsRestart(next *config.Config) bool {
 	return slices.ContainsFunc(f.running.Changes(next), func(key string) bool { return key != hotKey })
 }
 
-// Begin starts the trial of a document. If needsRestart is true, the next process runs it. Otherwise the gateway has to
-// read its configuration again.
+// Begin starts the rollout of d on this gateway. If needsRestart is true, the next process runs it. Otherwise
+// the gateway must reload its configuration.
 func (f *Dir) Begin(d *configdata.Document) (needsRestart bool, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -342,14 +347,15 @@ func (f *Dir) Begin(d *configdata.Document) (needsRestart bool, err error) {
 	if err := writeDocument(cmp.Or(s.Current, new(configdata.Document)), f.path(previousDir), f.path(filesDir)); err != nil {
 		return false, err
 	}
-	// A wrong certificate shows only in a new connection, and the operator could not correct it afterwards.
+	// A bad certificate only shows up on a new connection, and by then the operator could no longer reach the
+	// site to fix it.
 	hasNewFiles := !maps.EqualFunc(d.Files, cmp.Or(s.Current, new(configdata.Document)).Files, configdata.IsSameFile)
 	needsRestart = f.needsRestart(&next) || d.Derived != nil && !d.Confirmed && hasNewFiles
 	s.Trial, s.Started = d, !needsRestart
 	return needsRestart, f.save(s)
 }
 
-// Accept ends the trial: the gateway keeps the document.
+// Accept ends the rollout and makes the given document the current one.
 func (f *Dir) Accept(confirmed *configdata.Document) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -359,8 +365,8 @@ func (f *Dir) Accept(confirmed *configdata.Document) error {
 	return os.RemoveAll(f.path(previousDir))
 }
 
-// Reject ends the trial: the gateway returns to its former settings, as after Begin. If no trial runs, Refuse notes that d
-// can't be used here.
+// Reject ends the rollout and returns to the previous site config. needsRestart has the same meaning as for
+// Begin. If no rollout is in progress, Reject only records that d cannot be used here.
 func (f *Dir) Reject(d *configdata.Document, reason string) (needsRestart bool, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -376,11 +382,11 @@ func (f *Dir) Reject(d *configdata.Document, reason string) (needsRestart bool, 
 	next, err := f.try(s.Current)
 	s.Rejected.Restarts = err != nil || f.needsRestart(&next)
 	_ = f.save(s)
-	f.state = s // also if the disk is full: the next process ends the stored trial
+	f.state = s // even if the disk is full: the next process rolls back the stored rollout
 	return s.Rejected.Restarts, nil
 }
 
-// reject ends the trial with a reason.
+// reject ends the rollout in s and records the reason.
 func reject(s *configdata.State, reason string) {
 	d := s.Trial
 	tries := 1

@@ -22,7 +22,7 @@ func edit(t *testing.T, text string) *Draft {
 	return d
 }
 
-// document returns a draft as a document that passes Check.
+// document returns a draft as a valid document.
 func document(t *testing.T, d *Draft, revision int64) *configdata.Document {
 	t.Helper()
 	next, err := d.Document("", revision, configdata.TrialDefault)
@@ -101,7 +101,7 @@ func TestFilesGoAlong(t *testing.T) {
 	two := document(t, next, 2)
 	if string(two.Files["rules"].Content) != "topic a" || len(two.Files) != 3 || string(two.Files["ca.pem"].Content)+string(two.Files["2-ca.pem"].Content) != "AB" &&
 		string(two.Files["ca.pem"].Content)+string(two.Files["2-ca.pem"].Content) != "BA" {
-		t.Errorf("files of one name: got %+v", two)
+		t.Errorf("files with the same name: got %+v", two)
 	}
 	if next, err = Edit(one.WithoutContent()); err != nil {
 		t.Fatal(err)
@@ -109,7 +109,7 @@ func TestFilesGoAlong(t *testing.T) {
 	await.NoError(t, next.Replace("f", one.Text+"user_as_client_id = true"))
 	three := document(t, next, 3)
 	if err := three.Validate(); err == nil {
-		t.Error("a document without the content of a file passes Check")
+		t.Error("a document without the content of a file is valid")
 	}
 	three.Complete(nil, one)
 	if err := three.Validate(); err != nil || string(three.Files["rules"].Content) != "topic b" {
@@ -122,11 +122,11 @@ func TestFilesGoAlong(t *testing.T) {
 	}
 }
 
-// site is a simulated site. Each of its gateways takes the steps of a real one.
+// simulated is a simulated site whose gateways go through the same steps as real ones.
 type simulated struct {
 	configdata.Site
 	states map[string]*configdata.State
-	broken map[string]bool // gateways that don't work with new settings
+	broken map[string]bool // gateways that fail with a new site config
 	starts []string        // in order
 }
 
@@ -160,7 +160,7 @@ func (s *simulated) step(name string) bool {
 	return s.Reports[name] != before
 }
 
-// settle lets all gateways that are up take steps until nothing changes. At most one of them is starting at a time.
+// settle steps all live gateways until nothing changes. At most one of them may be starting at a time.
 func (s *simulated) settle(t *testing.T) {
 	t.Helper()
 	for changed := true; changed; {
@@ -173,7 +173,7 @@ func (s *simulated) settle(t *testing.T) {
 
 func TestOneGatewayAfterTheOther(t *testing.T) {
 	s := newSimulated("a", "b", "c")
-	s.Alive = []string{"a", "c"} // b is off
+	s.Alive = []string{"a", "c"} // b is offline
 	first := &configdata.Document{Revision: s.NextRevision()}
 	s.Proposed = first
 	s.broken["a"] = true
@@ -185,7 +185,7 @@ func TestOneGatewayAfterTheOther(t *testing.T) {
 	s.broken["a"] = false
 	s.settle(t)
 	if r := s.Reports["a"]; len(s.starts) != 1 || r.Phase != configdata.Rejected || r.Reason != "broken" || s.Reports["c"].Phase != configdata.Ready {
-		t.Errorf("after the refusal: started %v, reports %v; want no other start", s.starts, s.Reports)
+		t.Errorf("after the rejection: started %v, reports %v; want no other start", s.starts, s.Reports)
 	}
 	s.Canceled.Revision = 1
 	s.settle(t)
@@ -207,7 +207,7 @@ func TestOneGatewayAfterTheOther(t *testing.T) {
 	}
 }
 
-// While a gateway that was off starts with confirmed settings, no other one does.
+// While a gateway that was offline is applying the committed site config, no other gateway does.
 func TestLateGatewaysTakeTurns(t *testing.T) {
 	s := newSimulated("a", "b", "c")
 	s.Committed = &configdata.Document{Revision: 4, Confirmed: true}
@@ -252,13 +252,13 @@ func TestDir(t *testing.T) {
 
 	f, _ := start()
 	if _, err := f.Begin(document(t, edit(t, "log.format = 'json'"), 1)); err == nil {
-		t.Error("a document that the check refuses: got no error")
+		t.Error("a document that the check rejects: got no error")
 	}
 	if needsRestart, err := f.Begin(level); needsRestart || err != nil {
 		t.Errorf("a log level: got restart %t, %v; want none", needsRestart, err)
 	}
 	if c, err := f.Reload(); err != nil || c.Log.Level != "warn" {
-		t.Errorf("Reload: got %s, %v; want the settings of the trial", c.Log.Level, err)
+		t.Errorf("Reload: got %s, %v; want the config being rolled out", c.Log.Level, err)
 	}
 	if _, err := Open(dir, check); !errors.Is(err, ErrInUse) {
 		t.Errorf("a second process: got %v, want ErrInUse", err)
@@ -267,7 +267,7 @@ func TestDir(t *testing.T) {
 
 	f, c := start() // the process was killed
 	if r := f.State().Rejected; c.Log.Level != "info" || r == nil || r.Reason != endedEarly {
-		t.Errorf("after a crash during the trial: got %s, %+v; want the former settings", c.Log.Level, r)
+		t.Errorf("after a crash during the rollout: got %s, %+v; want the previous config", c.Log.Level, r)
 	}
 	await.NoError(t, f.Accept(level))
 	end(f)
@@ -277,14 +277,14 @@ func TestDir(t *testing.T) {
 	}
 	end(f)
 	if f, c = start(); c.Uplink.BytesPerSecond != 64<<10 || c.Log.Level != "info" {
-		t.Errorf("on trial: got %+v", c.Uplink)
+		t.Errorf("during the rollout: got %+v", c.Uplink)
 	}
 	if needsRestart, err := f.Reject(limit, "no operator"); !needsRestart || err != nil {
-		t.Errorf("Refuse: got restart %t, %v; want one", needsRestart, err)
+		t.Errorf("Reject: got restart %t, %v; want one", needsRestart, err)
 	}
 	end(f)
 	if f, c = start(); c.Uplink.BytesPerSecond != 0 || c.Log.Level != "warn" || f.State().Rejected.Reason != "no operator" {
-		t.Errorf("after the trial: got %+v, %+v; want the former settings", c.Uplink, f.State())
+		t.Errorf("after the rollout: got %+v, %+v; want the previous config", c.Uplink, f.State())
 	}
 	end(f)
 }
@@ -294,11 +294,11 @@ func TestValidateDocument(t *testing.T) {
 		return &configdata.Document{Revision: 1, Trial: time.Minute, Files: map[string]configdata.File{"a": configdata.NewFile([]byte("x"))}}
 	}
 	for name, change := range map[string]func(*configdata.Document){
-		"revision":    func(d *configdata.Document) { d.Revision = 0 },
-		"short trial": func(d *configdata.Document) { d.Trial = time.Second },
-		"long trial":  func(d *configdata.Document) { d.Trial = 48 * time.Hour },
-		"folder":      func(d *configdata.Document) { d.Files["../a"] = d.Files["a"] },
-		"own name":    func(d *configdata.Document) { d.Files[textFile] = d.Files["a"] },
+		"revision":      func(d *configdata.Document) { d.Revision = 0 },
+		"short timeout": func(d *configdata.Document) { d.Trial = time.Second },
+		"long timeout":  func(d *configdata.Document) { d.Trial = 48 * time.Hour },
+		"folder":        func(d *configdata.Document) { d.Files["../a"] = d.Files["a"] },
+		"own name":      func(d *configdata.Document) { d.Files[textFile] = d.Files["a"] },
 		"content": func(d *configdata.Document) {
 			d.Files["a"] = configdata.File{SHA256: d.Files["a"].SHA256, Content: []byte("y")}
 		},
@@ -314,13 +314,14 @@ func TestValidateDocument(t *testing.T) {
 	}
 }
 
-// Two operators may get the same revision from different gateways. A gateway keeps only the settings that it has tried.
+// Two operators may get the same revision from different gateways. A gateway only commits the document that
+// it rolled out.
 func TestConfirmedIsOther(t *testing.T) {
 	trial := &configdata.Document{Revision: 3, Text: "a = 1"}
 	for text, same := range map[string]bool{"a = 1": true, "a = 2": false} {
 		s := configdata.Site{Committed: &configdata.Document{Revision: 3, Text: text, Confirmed: true}}
 		if s.IsConfirmed(trial) != same || s.IsCanceled(trial) == same {
-			t.Errorf("%s: got confirmed %t, cancelled %t", text, s.IsConfirmed(trial), s.IsCanceled(trial))
+			t.Errorf("%s: got committed %t, canceled %t", text, s.IsConfirmed(trial), s.IsCanceled(trial))
 		}
 	}
 }
@@ -335,7 +336,7 @@ func loadEmpty(t *testing.T) config.Config {
 	return c
 }
 
-// start starts a gateway with the settings in dir. The caller closes the folder's lock.
+// start starts a gateway with the site config in dir. The caller releases the directory's lock.
 func start(t *testing.T, dir string, base config.Config) (*Dir, config.Config) {
 	t.Helper()
 	f, err := Open(dir, func(config.Config) error { return nil })
@@ -345,7 +346,7 @@ func start(t *testing.T, dir string, base config.Config) (*Dir, config.Config) {
 	return f, c
 }
 
-// A gateway returns to its former settings if its disk is full: by itself, and after a power cut.
+// A gateway can roll back on a full disk, both while running and after a power failure.
 func TestFullDisk(t *testing.T) {
 	base := loadEmpty(t)
 	for _, cut := range []bool{false, true} {
@@ -360,26 +361,27 @@ func TestFullDisk(t *testing.T) {
 		}
 		f.lock.Close()
 		f, _ = start(t, dir, base)
-		// Folders in the place of the temporary files let each write fail.
+		// Directories in place of the temporary files make every write fail.
 		for _, name := range []string{stateFile, filesDir + "/" + textFile} {
 			path := filepath.Join(dir, filepath.Dir(name), "."+filepath.Base(name)+".new", "full")
 			await.NoError(t, os.MkdirAll(path, 0o700))
 		}
 		if !cut {
 			if needsRestart, err := f.Reject(trial, "no operator"); !needsRestart || err != nil {
-				t.Errorf("Refuse: got restart %t, %v; want one", needsRestart, err)
+				t.Errorf("Reject: got restart %t, %v; want one", needsRestart, err)
 			}
 		}
 		f.lock.Close()
 		f, c := start(t, dir, base)
 		if c.Log.Format == "json" || c.Log.Level != "warn" || f.State().Trial != nil {
-			t.Errorf("after the trial (power cut %t): got %+v, want the former settings", cut, c.Log)
+			t.Errorf("after the rollout (power cut %t): got %+v, want the previous config", cut, c.Log)
 		}
 		f.lock.Close()
 	}
 }
 
-// A gateway starts with the same settings if the file with its state is damaged, and takes those of its site again.
+// If its state file is damaged, a gateway starts with the same site config and then fetches it from its site
+// again.
 func TestDamagedState(t *testing.T) {
 	base, dir := loadEmpty(t), t.TempDir()
 	damage := func(f *Dir) {
@@ -395,11 +397,11 @@ func TestDamagedState(t *testing.T) {
 	damage(f)
 	f, c := start(t, dir, base)
 	if c.Log.Level != "warn" {
-		t.Errorf("got level %s, want the settings from before the damage", c.Log.Level)
+		t.Errorf("got level %s, want the config from before the damage", c.Log.Level)
 	}
 	state := f.State()
 	if next := (&configdata.Site{Committed: confirmed}).Next(&state); next != confirmed {
-		t.Errorf("got next %+v, want the settings of the site", next)
+		t.Errorf("got next %+v, want the site's config", next)
 	}
 	if _, err := f.Begin(document(t, edit(t, "log.level = 'error'"), 2)); err != nil {
 		t.Fatal(err)
@@ -409,17 +411,18 @@ func TestDamagedState(t *testing.T) {
 	}
 	damage(f)
 	if f, c = start(t, dir, base); c.Log.Level != "warn" {
-		t.Errorf("damaged during a trial: got level %s, want the former settings", c.Log.Level)
+		t.Errorf("damaged during a rollout: got level %s, want the previous config", c.Log.Level)
 	}
 	f.lock.Close()
 	await.NoError(t, os.Remove(filepath.Join(dir, stateFile)))
 	if f, c = start(t, dir, base); c.Log.Level != "warn" {
-		t.Errorf("deleted: got level %s, want the former settings", c.Log.Level)
+		t.Errorf("deleted: got level %s, want the previous config", c.Log.Level)
 	}
 	f.lock.Close()
 }
 
-// A gateway that has given up a committed document tries it once more after each start, except for the restart of the rollback.
+// A gateway that has rejected a committed document retries it once after every start, except the restart for
+// the rollback itself.
 func TestRetryAfterRepair(t *testing.T) {
 	base, dir := loadEmpty(t), t.TempDir()
 	site := &configdata.Site{Committed: document(t, edit(t, "uplink.bytes_per_second = '64KiB'"), 1)}

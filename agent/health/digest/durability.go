@@ -15,7 +15,7 @@ func addBound(b *api.Bound, records int64) {
 	b.Unknown = b.Unknown || records == 0
 }
 
-// Durability returns what the gateway knows about the copies of its site's records.
+// Durability returns what the gateway knows about how well its site's records are replicated.
 func Durability(d *api.Document) api.Durability {
 	var x api.Durability
 	countLosses(d, &x)
@@ -23,7 +23,7 @@ func Durability(d *api.Document) api.Durability {
 		return x
 	}
 	mayHaveParked := d.Site.MayPark && len(d.Site.Dead()) > 0
-	mayHaveContinued := d.Site.HasNoQuorum() && !d.Site.IsMajorityInTouch() // the metadata here may be out of date
+	mayHaveContinued := d.Site.HasNoQuorum() && !d.Site.IsMajorityInTouch() // the local metadata may be stale
 	x.MaybeUnavailable = mayHaveParked || mayHaveContinued
 	for _, m := range d.Site.Members {
 		if m.Unreplicated > 0 && !isInTouch(d.Site, m.Name) {
@@ -48,8 +48,8 @@ func Durability(d *api.Document) api.Durability {
 	return x
 }
 
-// countLosses sets x.Lost, and adds the site's losses to x.MaybeLost. Replicas lose and drop the same records, so for
-// each cause it counts the gateway with the most.
+// countLosses sets x.Lost and adds the site's losses to x.MaybeLost. Replicas lose and drop the same records,
+// so for each cause it takes the highest count of any gateway.
 func countLosses(d *api.Document, x *api.Durability) {
 	var damaged, dropped int64
 	for _, l := range d.Storage.Lost {
@@ -78,7 +78,7 @@ func countCopies(d *api.Document, x *api.Durability, s *api.Stream, p *api.Parti
 	complete := slices.Concat(p.ISR, p.ELR)
 	inTouch := slices.DeleteFunc(slices.Clone(complete), func(name string) bool { return !isInTouch(d.Site, name) })
 	isOrphan := s.Origin != ""
-	x.FewCopies, x.OneCopy = x.FewCopies+p.Diverged, x.OneCopy+p.Diverged // at most so many; they are about to be orphaned
+	x.FewCopies, x.OneCopy = x.FewCopies+p.Diverged, x.OneCopy+p.Diverged // an upper bound; they are about to be orphaned
 	switch {
 	case p.WantedCopies == 0, isOrphan && p.Backlog.Records == 0: // the site does not have the partition, or it is drained
 	case len(inTouch) == 0:
@@ -86,7 +86,7 @@ func countCopies(d *api.Document, x *api.Durability, s *api.Stream, p *api.Parti
 		if len(complete) == 0 {
 			bound = &x.MaybeLost
 		}
-		if isOrphan { // no records were added that this gateway has missed
+		if isOrphan { // an orphan can't have gained records that this gateway missed
 			known = p.Backlog.Records
 		}
 		addBound(bound, known)
@@ -100,8 +100,8 @@ func countCopies(d *api.Document, x *api.Durability, s *api.Stream, p *api.Parti
 	}
 }
 
-// lackingCopies returns how many records of a partition's backlog have fewer copies than wanted, and how many have only one. complete
-// are the gateways in touch that have all of them.
+// lackingCopies returns how many records in a partition's backlog have fewer copies than wanted, and how many
+// have only one. complete lists the reachable gateways that have all of them.
 func lackingCopies(d *api.Document, p *api.Partition, complete []string) (few, one int64) {
 	backlog := p.Backlog.Records + p.MaybeAcked
 	lacking := make([]int64, len(complete)) // for each copy, the number of records that it lacks
@@ -126,7 +126,7 @@ func isInTouch(s *api.Site, name string) bool {
 	return m != nil && (m.Self || m.IsPresent())
 }
 
-// UnreplicatedOrphans describes the orphaned streams of which only this gateway has some records.
+// UnreplicatedOrphans describes the orphaned streams with records that only this gateway has.
 func UnreplicatedOrphans(d *api.Document) (all []string) {
 	for i := range d.Streams {
 		s := &d.Streams[i]

@@ -7,7 +7,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// TestDurability: gateway a leads a partition with a backlog of 100 records, of which b and c have replicas.
+// In TestDurability, gateway a leads a partition with a backlog of 100 records, and b and c are its other
+// replicas.
 func TestDurability(t *testing.T) {
 	kill := func(d *api.Document, names ...string) {
 		for _, name := range names {

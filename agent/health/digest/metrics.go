@@ -5,7 +5,7 @@ import (
 	"cistern/gossip/base/metric"
 )
 
-// AddForecastMetrics adds the metrics of a forecast to e, or none unless HasTime.
+// AddForecastMetrics adds a forecast's metrics to e. It adds nothing unless f.HasTime is true.
 func AddForecastMetrics(e *metric.Exposition, f api.Forecast, labels ...string) {
 	if !f.HasTime() {
 		return

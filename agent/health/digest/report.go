@@ -13,8 +13,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// NewReport returns the report of the gateway that d describes. The next one has to follow within next. It is 0 for the
-// last report before a stop.
+// NewReport returns the report for the gateway that d describes. next is the time within which the next
+// report will follow, or 0 for the final report at shutdown.
 func NewReport(d *api.Document, next time.Duration) *api.Report {
 	r := &api.Report{
 		Version: api.ReportVersion, Site: d.Gateway.Site, Gateway: d.Gateway.Name, ID: d.Gateway.ID, Software: d.Gateway.Version,
@@ -43,7 +43,7 @@ func NewReport(d *api.Document, next time.Duration) *api.Report {
 	return r
 }
 
-// addStreams sums the partitions that the gateway answers for, by the streams' names at the centre.
+// addStreams sums the partitions that the gateway is responsible for, grouped by the streams' upstream names.
 func addStreams(r *api.Report, d *api.Document) {
 	byName := map[string]*api.Backlog{}
 	for i := range d.Streams {
@@ -65,7 +65,7 @@ func addStreams(r *api.Report, d *api.Document) {
 			byName[name] = sum
 		}
 		sum.Add(backlog)
-		if s.Parked != nil && s.Parked.Records > 0 { // without confirmed records, the age is that of unconfirmed ones
+		if s.Parked != nil && s.Parked.Records > 0 { // without acknowledged records, the age would be that of unacknowledged ones
 			sum.Add(api.Backlog{Records: s.Parked.Records, Bytes: s.Parked.Bytes, OldestSeconds: s.Parked.OldestSeconds})
 		}
 	}
@@ -83,7 +83,7 @@ func addStreams(r *api.Report, d *api.Document) {
 	r.Streams = r.Streams[:len(r.Streams)-r.MoreStreams]
 }
 
-// countPartitions counts the partitions of s that the gateway answers for, and returns their backlog.
+// countPartitions counts the partitions of s that the gateway is responsible for, and returns their backlog.
 func countPartitions(r *api.Report, d *api.Document, s *api.Stream) api.Backlog {
 	sum := api.Backlog{OldestSeconds: -1}
 	for i := range s.Partitions {
@@ -105,9 +105,9 @@ func countPartitions(r *api.Report, d *api.Document, s *api.Stream) api.Backlog 
 	return sum
 }
 
-// responsesFor reports whether the gateway counts a partition in its reports: it leads the partition. If the
-// leader is not in touch, it is the first replica in touch that does. A gateway that stops counts only
-// partitions that it can't hand over.
+// responsesFor reports whether the gateway counts a partition in its reports. Normally the leader does. If
+// the leader is unreachable, the first reachable replica does. A gateway that is shutting down counts only
+// the partitions that it can't hand over.
 func responsesFor(d *api.Document, p *api.Partition, stops bool) bool {
 	if d.Site == nil || p.Leader == d.Gateway.Name && !stops {
 		return true
@@ -119,7 +119,7 @@ func responsesFor(d *api.Document, p *api.Partition, stops bool) bool {
 	if inTouch(p.Leader) {
 		return false
 	}
-	candidates := slices.Concat(p.ISR, p.ELR, p.Replicas) // one that lags behind knows only a part of the backlog
+	candidates := slices.Concat(p.ISR, p.ELR, p.Replicas) // a lagging replica knows only part of the backlog
 	first := slices.IndexFunc(candidates, inTouch)
 	if first < 0 {
 		return p.Leader == d.Gateway.Name
@@ -127,7 +127,7 @@ func responsesFor(d *api.Document, p *api.Partition, stops bool) bool {
 	return candidates[first] == d.Gateway.Name
 }
 
-// addBoard adds the wear of the journal's card, and the highest temperature.
+// addBoard adds the wear of the journal's disk and the highest temperature.
 func addBoard(r *api.Report, b *api.Board) {
 	if b == nil {
 		return
@@ -145,5 +145,5 @@ func addBoard(r *api.Report, b *api.Board) {
 // roundRate rounds to one decimal, which keeps the JSON short.
 func roundRate(r float64) float64 { return math.Round(r*10) / 10 }
 
-// isKept reports whether the stream has messages of devices that never go to the centre.
+// isKept reports whether the stream holds device messages that are never sent upstream.
 func isKept(s *api.Stream) bool { return s.SiteOnly && !metadata.IsReserved(s.Name) }

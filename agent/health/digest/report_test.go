@@ -13,8 +13,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// siteDocuments returns the documents of gateways a, b and c of one site. alive are those in touch. Each
-// document has the backlog of the replicas on its gateway.
+// siteDocuments returns the documents of gateways a, b and c of one site, of which those in alive are
+// reachable. Each document has the backlog of its gateway's replicas.
 func siteDocuments(alive ...string) map[string]*api.Document {
 	names := []string{"a", "b", "c"}
 	var members []api.Member
@@ -44,7 +44,7 @@ func siteDocuments(alive ...string) map[string]*api.Document {
 				partition(name, "a", "a", "b", "c"), partition(name, "b", "b", "c", "a"), partition(name, "", "c", "b")}},
 			{Name: metadata.TablePrefix + "users", Partitions: []api.Partition{partition(name, "a", "a", "b", "c")}},
 		}
-		if name == "b" { // records from its former site
+		if name == "b" { // records from its previous site
 			d.Streams = append(d.Streams, api.Stream{Name: metadata.OrphanPrefix + "01234567.alarms", Origin: "alarms",
 				Partitions: []api.Partition{partition("b", "b", "b")}})
 		}
@@ -53,7 +53,7 @@ func siteDocuments(alive ...string) map[string]*api.Document {
 	return all
 }
 
-// The reports of the gateways in touch add up to the backlog of their site, each partition once.
+// The reports of the reachable gateways add up to the site's backlog, counting each partition once.
 func TestReportsSumUp(t *testing.T) {
 	for _, c := range []struct {
 		alive   []string
@@ -81,7 +81,8 @@ func TestReportsSumUp(t *testing.T) {
 	}
 }
 
-// The last report before a stop has only the records that no other gateway has: the others lead its partitions then.
+// The final report at shutdown counts only the records that no other gateway has, because the others take
+// over its partitions.
 func TestLastReport(t *testing.T) {
 	for _, c := range []struct {
 		alive   []string
@@ -89,7 +90,7 @@ func TestLastReport(t *testing.T) {
 		records int64
 	}{
 		{[]string{"a", "b", "c"}, "a", 1},
-		{[]string{"a", "b", "c"}, "b", 10 + 1}, // 10 were set aside
+		{[]string{"a", "b", "c"}, "b", 10 + 1}, // 10 are orphaned
 		{[]string{"a"}, "a", 10 + 1},           // it can't hand partition 0 over
 	} {
 		if r := NewReport(siteDocuments(c.alive...)[c.gateway], 0); r.Backlog.Records != c.records {
@@ -98,7 +99,7 @@ func TestLastReport(t *testing.T) {
 	}
 }
 
-// Records that wait in memory are not confirmed, so a report has neither their number nor their age.
+// Records waiting in memory are not acknowledged, so a report includes neither their count nor their age.
 func TestReportOfUnackedRecords(t *testing.T) {
 	r := NewReport(&api.Document{Streams: []api.Stream{{Name: "mqtt", Parked: &api.Parked{Unacked: 20, OldestSeconds: 13}}}}, time.Minute)
 	if want := (api.Backlog{OldestSeconds: -1}); r.Backlog != want {

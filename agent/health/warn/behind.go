@@ -10,8 +10,8 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// warnOfGrowth sets and clears the warning about backlogs that keep growing. It describes the partition that grows fastest.
-// Whatever stops the drain altogether has a warning of its own.
+// warnOfGrowth sets and clears the warning about backlogs that keep growing, and describes the
+// fastest-growing partition. Anything that stops the drain altogether has its own warning.
 func warnOfGrowth(h *Health, d *api.Document) {
 	var worst *status.BacklogGrowth
 	name, others := "", 0
@@ -38,8 +38,8 @@ func warnOfGrowth(h *Health, d *api.Document) {
 	h.Set(api.FallingBehind, "%s%s: %s records/s in, %s out; %s", name, more, human.Rate(worst.InPerSecond), human.Rate(worst.OutPerSecond), bottleneck(worst, &d.Uplink))
 }
 
-// isDraining reports whether nothing keeps the partition's records from being sent. A check of the uplink after a
-// failure does not.
+// isDraining reports whether nothing prevents the partition's records from being sent. Probing the uplink
+// after a failure does not count as preventing it.
 func isDraining(d *api.Document, p *api.Partition) bool {
 	closed := d.Uplink.Pacing != nil && !d.Uplink.Pacing.Open
 	if closed || d.Uplink.State == status.UplinkDown {

@@ -61,7 +61,7 @@ func TestFallingBehindNamesTheBottleneck(t *testing.T) {
 	}
 }
 
-// Another gateway says that its uplink works, but it has sent nothing yet.
+// Another gateway claims that its uplink works, but has not sent anything yet.
 func TestOutageLastsUntilAnotherGatewayDrains(t *testing.T) {
 	var w Warner
 	for _, step := range []struct {

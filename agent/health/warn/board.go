@@ -20,10 +20,10 @@ func OfBoard(h *Health, d *api.Document) {
 	busy, budget := "", d.Storage.DailyWriteBudget
 	for i := range b.Disks {
 		disk := &b.Disks[i]
-		used := fmt.Sprintf("%s: %d %% of its life used, spare blocks: %s", disk.Device, disk.LifeUsed(), cmp.Or(disk.PreEOL, "not known"))
+		used := fmt.Sprintf("%s: %d %% of its life used, spare blocks: %s", disk.Device, disk.LifeUsed(), cmp.Or(disk.PreEOL, "unknown"))
 		switch {
 		case disk.WriteProtected && disk.Kind != hardware.Other:
-			failing = append(failing, disk.Device+": it refuses writes")
+			failing = append(failing, disk.Device+": it rejects writes")
 		case disk.PreEOL == hardware.PreEOLUrgent, disk.LifeUsed() > 100:
 			failing = append(failing, used)
 		case disk.PreEOL == hardware.PreEOLWarning, disk.LifeUsed() >= lifeLow:
@@ -44,8 +44,8 @@ func OfBoard(h *Health, d *api.Document) {
 	h.Update(api.BoardHardwareFailed, len(b.Problems) > 0, "%s", human.Names(b.Problems))
 }
 
-// isOverBudget reports whether too much was written to the disk with the data folder. The journal's writes above the
-// budget don't count while it has allowance left.
+// isOverBudget reports whether too much was written to the disk that holds the data directory. The journal's
+// writes in excess of the budget don't count while it has allowance left.
 func isOverBudget(w *hardware.WriteStats, s *api.Storage) bool {
 	perDay, budget := w.PerDay(), float64(s.DailyWriteBudget)
 	if perDay <= 0 || budget == 0 {
@@ -59,13 +59,13 @@ func isOverBudget(w *hardware.WriteStats, s *api.Storage) bool {
 }
 
 const (
-	// lifeLow is the used life of a card, in percent, from which on it should be replaced. Usually
-	// the rest lasts for months.
+	// lifeLow is the percentage of its life at which a disk should be replaced. The remainder usually lasts
+	// for months.
 	lifeLow = 80
-	// tooHot is the temperature, in °C, at which boards begin to slow down.
+	// tooHot is the temperature, in °C, at which boards start to throttle.
 	tooHot = 80.0
-	// overBudget is the share of daily_write_budget above which there is a warning. It is more than
-	// 1: with commit_window = "auto" the journal uses the whole budget, and the file system and
-	// other processes write as well.
+	// overBudget is the multiple of daily_write_budget above which a warning is raised. It is greater than 1
+	// because with commit_window = "auto" the journal uses the whole budget, and the file system and other
+	// processes write as well.
 	overBudget = 1.25
 )

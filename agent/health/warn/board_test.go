@@ -30,11 +30,11 @@ func TestBoardWarnings(t *testing.T) {
 		"no fault":        {b: report(hardware.Report{Temperatures: []hardware.Temperature{{Celsius: 79}}, Supply: &hardware.PowerSupply{}, Disks: []hardware.Disk{{LifeA: 70, PreEOL: hardware.PreEOLNormal}}})},
 		"an SD card":      {b: card(hardware.Disk{Kind: hardware.SD})},
 		"a read-only CD":  {b: card(hardware.Disk{Kind: hardware.Other, WriteProtected: true})},
-		"life used":       {card(hardware.Disk{LifeA: 10, LifeB: 80}), api.DiskWorn, "mmcblk0: 80 % of its life used, spare blocks: not known"},
+		"life used":       {card(hardware.Disk{LifeA: 10, LifeB: 80}), api.DiskWorn, "mmcblk0: 80 % of its life used, spare blocks: unknown"},
 		"over 100 % used": {card(hardware.Disk{LifeA: 110}), api.DiskFailing, "mmcblk0: 110 %"},
 		"spare blocks":    {card(hardware.Disk{PreEOL: hardware.PreEOLWarning}), api.DiskWorn, "spare blocks: warning"},
 		"no spare blocks": {card(hardware.Disk{PreEOL: hardware.PreEOLUrgent, LifeA: 80}), api.DiskFailing, "spare blocks: urgent"},
-		"write-protected": {card(hardware.Disk{Kind: hardware.SD, WriteProtected: true}), api.DiskFailing, "refuses writes"},
+		"write-protected": {card(hardware.Disk{Kind: hardware.SD, WriteProtected: true}), api.DiskFailing, "rejects writes"},
 		"hot":             {report(hardware.Report{Temperatures: []hardware.Temperature{{Celsius: 40}, {Celsius: 81.4}}}), api.BoardHot, "81 °C"},
 		"voltage now":     {report(hardware.Report{Supply: &hardware.PowerSupply{UnderVoltage: true, UnderVoltageSinceStart: true}}), api.UnderVoltage, "now"},
 		"voltage once":    {report(hardware.Report{Supply: &hardware.PowerSupply{UnderVoltageSinceStart: true}}), api.UnderVoltageOnce, "since"},
@@ -75,7 +75,8 @@ func TestBoardWarnings(t *testing.T) {
 	}
 }
 
-// Waiting confirmations are reported. A burst within the allowance is no fault, but the writes of other programs are.
+// Throttled acknowledgments are reported. A burst within the allowance raises no warning, but writes by other
+// processes do.
 func TestWriteBudgetWarnings(t *testing.T) {
 	for name, test := range map[string]struct {
 		allowance, journal, others int64 // GiB in a day
@@ -83,7 +84,7 @@ func TestWriteBudgetWarnings(t *testing.T) {
 		want                       api.Code
 	}{
 		"a burst":           {allowance: 10, journal: 30, others: 1},
-		"other programs":    {allowance: 10, journal: 30, others: 3, want: api.DiskWritesHigh},
+		"other processes":   {allowance: 10, journal: 30, others: 3, want: api.DiskWritesHigh},
 		"without allowance": {journal: 30, want: api.DiskWritesHigh},
 		"waiting":           {journal: 8, waits: true, want: api.WriteBudgetExhausted},
 	} {

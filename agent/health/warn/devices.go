@@ -11,11 +11,11 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// problemsShown is the number of problems that the detail of a warning names.
+// problemsShown is the number of problems listed in a warning's detail.
 const problemsShown = 3
 
-// OfDevices sets and clears the warnings about devices that can't connect, and about
-// messages and subscriptions that are refused.
+// OfDevices sets and clears the warnings about devices that can't connect, and about rejected messages and
+// subscriptions.
 func OfDevices(h *Health, m *api.MQTT) {
 	for _, code := range append([]api.Code{api.FileInvalid, api.CertificateExpiring, api.CertificateUnusable}, api.DeviceCodes...) {
 		var all []string
@@ -47,7 +47,7 @@ func problemText(t *problem.Problem) string {
 	case t.Count == 0:
 		return text
 	case t.Kind == problem.DevicesLimited:
-		text += fmt.Sprintf(", %s turned away", human.Count(t.Count))
+		text += fmt.Sprintf(", %s rejected", human.Count(t.Count))
 	default:
 		text += ", " + human.Plural(t.Count, "time")
 	}

@@ -20,14 +20,14 @@ func TestDeviceWarnings(t *testing.T) {
 				Kind: problem.DevicesRejected, Address: "10.0.0.66", Reason: "no CONNECT", Count: 1, Last: now.Add(-5 * time.Minute)},
 			`users:3: expected name:hash`: {
 				Kind: problem.DevicesRejected, Reason: "users:3: expected name:hash"},
-			`max_connections = 1000 in [mqtt] is reached, 2,014 turned away`: {
+			`max_connections = 1000 in [mqtt] is reached, 2,014 rejected`: {
 				Kind: problem.DevicesLimited, Reason: "max_connections = 1000 in [mqtt] is reached", Count: 2014, Last: now},
 			`ESP8266Client: devices at 10.0.0.5 and 10.0.0.9, 14 times`: {
 				Kind: problem.ClientIDShared, Client: "ESP8266Client", Reason: "devices at 10.0.0.5 and 10.0.0.9", Count: 14, Last: now},
 			`logger (10.0.0.4), topic $SYS/state: never stored, 3 times`: {
 				Kind: problem.MessagesRejected, Client: "logger", Address: "10.0.0.4", Topic: "$SYS/state", Reason: "never stored", Count: 3, Last: now},
-			`panel (10.0.0.8), topic press/#: no right, 2 times`: {
-				Kind: problem.SubscriptionsRejected, Client: "panel", Address: "10.0.0.8", Topic: "press/#", Reason: "no right", Count: 2, Last: now},
+			`panel (10.0.0.8), topic press/#: no permission, 2 times`: {
+				Kind: problem.SubscriptionsRejected, Client: "panel", Address: "10.0.0.8", Topic: "press/#", Reason: "no permission", Count: 2, Last: now},
 		} {
 			var h Health
 			OfDevices(&h, &api.MQTT{Problems: []problem.Problem{p}})
@@ -42,7 +42,7 @@ func TestDeviceWarnings(t *testing.T) {
 	})
 }
 
-// The detail names problemsShown devices, and the number of the others.
+// The detail lists problemsShown devices and counts the rest.
 func TestDeviceWarningWithManyDevices(t *testing.T) {
 	var m api.MQTT
 	for _, id := range []string{"press-0", "press-1", "press-2", "press-3", "press-4"} {

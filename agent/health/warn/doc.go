@@ -1,9 +1,9 @@
-// Package warn has the conditions of a gateway's warnings. [Health] holds those that are active. [Warner] and the functions Of...
-// set and clear them, given the gateway's status.
+// Package warn implements the conditions for a gateway's warnings. [Health] holds the active warnings.
+// [Warner] and the Check functions raise and clear them based on the gateway's status.
 //
-// A new warning needs a definition in agent/api/warnings.go, and a call of [Health.Update] with its condition: in this package, or in
-// agent/health/warnings.go if it needs a running part or the configuration. Then `go test ./agent -run TestWarningRules -update`
-// writes its alert rule.
+// To add a warning, define it in agent/api/warnings.go and call [Health.Update] with its condition, either in
+// this package or, if it needs a running component or the configuration, in agent/health/warnings.go. Then
+// run `go test ./agent -run TestWarningRules -update` to generate its alert rule.
 //
-// The package is separate from package health so that the other parts of the agent can use it.
+// The package is separate from package health so that the agent's other components can use it.
 package warn

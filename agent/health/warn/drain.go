@@ -14,26 +14,26 @@ import (
 const (
 	// scheduleGrace is the age that a backlog may reach while the uplink's schedule is closed.
 	scheduleGrace = 24 * time.Hour
-	// maxStall is how long a flow may make no progress although the centre answers.
+	// maxStall is how long a flow may make no progress while the upstream is responding.
 	maxStall = 30 * time.Second
-	// maxOpening is the time for the requests before the first record: about ten, and a
-	// busy radio link needs 4 s for each.
+	// maxOpening is the time allowed for the requests that precede the first record. There are about ten, and
+	// each takes 4 s on a busy radio link.
 	maxOpening = 45 * time.Second
-	// minOutage is how long the uplink has to be down to count as an outage. Some centres
-	// refuse a batch by closing the connection, which makes a shorter break.
+	// minOutage is how long the uplink must be down to count as an outage. Some upstreams reject a batch by
+	// closing the connection, which causes a shorter interruption.
 	minOutage = 15 * time.Second
-	// slowBytes is a backlog that even a slow uplink can send within one request timeout. With a
-	// larger backlog, one timeout is no reason for a warning: the next request gets more time.
+	// slowBytes is a backlog size that even a slow uplink can send within one request timeout. With a larger
+	// backlog, a single timeout does not raise a warning, because the next request is given more time.
 	slowBytes = 64 << 10
-	// failureGrace is how long a flow may need to make progress after a failure.
+	// failureGrace is how long a flow has to make progress after a failure.
 	failureGrace = 10 * time.Second
 )
 
-// stall describes a drain flow that has records to send but does not get past its position.
+// stall describes a drain flow that has records to send but is not advancing.
 type stall struct {
 	since   time.Time
-	failed  time.Time // of the first failure after since; zero if there was none
-	stopped bool      // the warning holds, until the position changes
+	failed  time.Time // time of the first failure after since; zero if none
+	stopped bool      // the warning stays active until the position changes
 }
 
 // warnOfDrain sets and clears the warnings about the uplink and the drain.
@@ -44,7 +44,7 @@ func (w *Warner) warnOfDrain(h *Health, d *api.Document) {
 	down := u.State == status.UplinkDown || u.State == status.UplinkConnecting && now.Sub(u.Since) >= minOutage
 	if u.State != status.UplinkStandby || siteHasUplink {
 		w.unbridgedSince = time.Time{}
-	} else { // no gateway has the bridge's connection
+	} else { // no gateway holds the bridge connection
 		w.unbridgedSince = cmp.Or(w.unbridgedSince, now)
 		down = now.Sub(w.unbridgedSince) >= minOutage
 	}
@@ -64,9 +64,10 @@ func (w *Warner) warnOfDrain(h *Health, d *api.Document) {
 	warnOfGrowth(h, d)
 }
 
-// hasOutage reports whether the failure of this gateway's uplink holds records up. On a site another gateway takes over, but
-// it notices a failure of its own uplink only when it sends. So its word counts for a partition that this gateway could not
-// drain only once that has made progress.
+// hasOutage reports whether the failure of this gateway's uplink is holding up records. In a site another
+// gateway takes over, but it notices that its own uplink has failed only when it sends. So for a partition
+// that this gateway could not drain, the other gateway's uplink is trusted only once the partition has made
+// progress.
 func (w *Warner) hasOutage(d *api.Document, down, siteHasUplink bool) bool {
 	before := w.stuck
 	w.stuck = map[metadata.PartitionID]int64{}
@@ -86,13 +87,13 @@ func (w *Warner) hasOutage(d *api.Document, down, siteHasUplink bool) bool {
 	return !siteHasUplink || len(w.stuck) > 0
 }
 
-// Stopped reports whether this gateway's drain had stopped for a partition in the last document.
+// Stopped reports whether this gateway's drain was stopped for any partition in the latest document.
 func (w *Warner) Stopped() bool { return w.drainStopped.Load() }
 
-// uplinkError returns the reason why the centre can't be reached, and the section of the
-// configuration that has its address.
+// uplinkError returns the reason why the upstream is unreachable, prefixed with the config section that holds
+// its address.
 func uplinkError(u *status.Uplink) string {
-	reason := cmp.Or(u.LastError, "no answer yet from "+human.Names(u.Brokers))
+	reason := cmp.Or(u.LastError, "no response yet from "+human.Names(u.Brokers))
 	if u.State == status.UplinkStandby {
 		reason = "no gateway of the site is connected to " + human.Names(u.Brokers)
 	}
@@ -102,9 +103,9 @@ func uplinkError(u *status.Uplink) string {
 	return fmt.Sprintf("[uplink.%s]: %s", u.Kind, reason)
 }
 
-// stoppedHere returns the partitions that this gateway can't drain although the centre answers,
-// grouped by reason. A flow without progress alone does not count, since a large batch takes
-// minutes on a slow uplink.
+// stoppedHere returns the partitions that this gateway can't drain although the upstream is responding,
+// grouped by reason. Lack of progress alone is not enough, because a large batch takes minutes on a slow
+// uplink.
 func (w *Warner) stoppedHere(d *api.Document, now time.Time) []string {
 	up := d.Uplink.State == status.UplinkUp
 	outage := !up && now.Sub(d.Uplink.Since) >= minOutage
@@ -125,7 +126,7 @@ func (w *Warner) stoppedHere(d *api.Document, now time.Time) []string {
 			flow.update(&f, now, up, maybeSlow)
 			stalls[key] = flow
 			if flow.stopped {
-				stopped.Add(name, cmp.Or(f.Reason, "the centre does not answer the requests that come before the first record; if it has a quota for this gateway, raise it"))
+				stopped.Add(name, cmp.Or(f.Reason, "the upstream does not respond to the requests that precede the first record; if it has a quota for this gateway, raise it"))
 			}
 		}
 	}
@@ -140,8 +141,8 @@ func (w *Warner) stoppedHere(d *api.Document, now time.Time) []string {
 // hasWork reports whether a flow has records to send, and neither pacing nor an operator
 // holds them back.
 //
-// If a stopped flow's position is above the high watermark, an older log has replaced the former
-// one. Then new records get offsets that the centre already has, and can't be sent.
+// If a stopped flow's position is above the high watermark, the log has been replaced by an older one. New
+// records then get offsets that the upstream already has, and can't be sent.
 func hasWork(f *status.FlowStatus, highWatermark int64) bool {
 	switch f.State {
 	case status.DrainConnecting, status.DrainActive, status.DrainRetrying:
@@ -152,8 +153,8 @@ func hasWork(f *status.FlowStatus, highWatermark int64) bool {
 	return false
 }
 
-// update sets s.stopped if the flow can't go on. up reports whether the centre answers, maybeSlow
-// whether a single failure may be due to a slow uplink.
+// update sets s.stopped if the flow can't continue. up reports whether the upstream is responding, and
+// maybeSlow whether a single failure could be due to a slow uplink.
 func (s *stall) update(f *status.FlowStatus, now time.Time, up, maybeSlow bool) {
 	if s.failed.IsZero() && f.FailedAt.After(s.since) {
 		s.failed = f.FailedAt
@@ -164,7 +165,7 @@ func (s *stall) update(f *status.FlowStatus, now time.Time, up, maybeSlow bool) 
 }
 
 func (s *stall) hasFailed(f *status.FlowStatus, now time.Time, maybeSlow bool) bool {
-	if s.failed.IsZero() { // without a failure, only if the first attempt does not end
+	if s.failed.IsZero() { // without a failure, only a first attempt that hangs counts
 		return f.State == status.DrainConnecting && f.FailedAt.IsZero() && now.Sub(s.since) >= maxOpening
 	}
 	repeated := f.FailedAt.After(s.failed)
@@ -183,8 +184,8 @@ func warnOfPacing(h *Health, d *api.Document) {
 	h.Update(api.DrainPaused, len(paused) > 0, "%s", human.Names(paused))
 	p := cmp.Or(d.Uplink.Pacing, &status.Pacing{Open: true})
 	backlog := d.BacklogTotal()
-	h.Update(api.DailyBytesExhausted, p.IsBudgetSpent() && backlog.Records > 0, "%s of %s; %s waiting", human.Bytes(p.BytesToday), human.Bytes(p.DailyBytes), human.Plural(backlog.Records, "record"))
+	h.Update(api.DailyBytesExhausted, p.IsBudgetSpent() && backlog.Records > 0, "%s of %s; %s in the backlog", human.Bytes(p.BytesToday), human.Bytes(p.DailyBytes), human.Plural(backlog.Records, "record"))
 	old := time.Duration(backlog.OldestSeconds * float64(time.Second))
 	h.Update(api.ScheduleClosed, !p.Open && !p.IsBudgetSpent() && len(p.Schedule) > 0 && old > scheduleGrace,
-		"%s waiting, the oldest for %s", human.Plural(backlog.Records, "record"), human.Age(old))
+		"%s in the backlog, the oldest for %s", human.Plural(backlog.Records, "record"), human.Age(old))
 }

@@ -49,20 +49,20 @@ func last(t, first, interval int) int {
 	return t - (t-first)%interval
 }
 
-// The warnings are checked every 5 seconds. If the drain makes no progress, DRAIN_STOPPED or
-// UPLINK_DOWN begins within a minute. If it makes progress, or is paused or paced, neither begins.
+// The warnings are checked every 5 seconds. If the drain makes no progress, DRAIN_STOPPED or UPLINK_DOWN is
+// raised within a minute. If it makes progress, or is paused or paced, neither is raised.
 func TestDrainStoppedTiming(t *testing.T) {
 	const never = 1000
 	small, large := int64(5000), int64(5<<20)
 	for name, test := range map[string]struct {
 		at            func(t int) drainState
-		stopped, down [2]int // earliest and latest time at which the warning may begin; zero if it must not
-		ends          int    // time from which on there must be no warning; 0 if not checked
+		stopped, down [2]int // earliest and latest time at which the warning may be raised; zero if it must not be
+		ends          int    // time after which there must be no warning; 0 if not checked
 	}{
-		"each request is refused": {func(t int) drainState {
+		"each request is rejected": {func(t int) drainState {
 			return drainState{uplink: "up", state: status.DrainRetrying, failed: last(t, 1, 5), bytes: large}
 		}, [2]int{30, 60}, [2]int{}, 0},
-		"refused, then progress": {func(t int) drainState {
+		"rejected, then progress": {func(t int) drainState {
 			if t > 100 {
 				return drainState{uplink: "up", state: status.DrainActive, position: int64(t / 10)}
 			}
@@ -74,17 +74,17 @@ func TestDrainStoppedTiming(t *testing.T) {
 			}
 			return drainState{uplink: "up", state: status.DrainStopped, failed: last(t, 1, 10)}
 		}, [2]int{0, 5}, [2]int{}, 0},
-		"no batch is answered": {func(t int) drainState {
+		"no batch gets a response": {func(t int) drainState {
 			return drainState{uplink: "up", state: status.DrainActive, failed: last(t, 30, 30), bytes: small}
 		}, [2]int{30, 60}, [2]int{}, 0},
-		"no batch is answered, and each attempt ends with a new connection": {func(t int) drainState {
+		"no batch gets a response, and each attempt ends with a new connection": {func(t int) drainState {
 			m := drainState{uplink: "up", state: status.DrainActive, since: last(t, 35, 35), failed: last(t, 30, 35), bytes: small}
 			if t%35 >= 30 {
 				m.uplink, m.since = "down", m.failed
 			}
 			return m
 		}, [2]int{30, 60}, [2]int{30, 60}, 0},
-		"no answer before the first batch": {func(t int) drainState {
+		"no response before the first batch": {func(t int) drainState {
 			return drainState{uplink: "up", state: status.DrainConnecting}
 		}, [2]int{30, 60}, [2]int{}, 0},
 		"a large batch on a slow uplink, after a timeout": {func(t int) drainState {
@@ -117,7 +117,7 @@ func TestDrainStoppedTiming(t *testing.T) {
 			}
 			return drainState{uplink: "down", since: 70, state: status.DrainConnecting, failed: 30}
 		}, [2]int{}, [2]int{30, 60}, 0},
-		"the uplink never answers": {func(t int) drainState {
+		"the uplink never responds": {func(t int) drainState {
 			return drainState{uplink: "connecting", state: status.DrainConnecting}
 		}, [2]int{}, [2]int{15, 60}, 0},
 		"split after the first failure": {func(t int) drainState {
@@ -182,11 +182,11 @@ func TestDrainStoppedDetail(t *testing.T) {
 	}
 	d := &api.Document{Uplink: status.Uplink{State: "up"}, Streams: []api.Stream{
 		{Name: "a", Partitions: []api.Partition{{PartitionDrain: status.PartitionDrain{Flows: flow("no topic a")}}, {Partition: 1, PartitionDrain: status.PartitionDrain{Flows: flow("no topic a")}}}},
-		{Name: "b", Partitions: []api.Partition{{PartitionDrain: status.PartitionDrain{Flows: flow("no right")}}}},
+		{Name: "b", Partitions: []api.Partition{{PartitionDrain: status.PartitionDrain{Flows: flow("no permission")}}}},
 	}}
 	var h Health
 	new(Warner).Warn(&h, d)
-	if got, want := h.Active()[0].Detail, "a/0, a/1: no topic a; b/0: no right"; got != want {
+	if got, want := h.Active()[0].Detail, "a/0, a/1: no topic a; b/0: no permission"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
@@ -197,12 +197,12 @@ func TestUplinkDownDetail(t *testing.T) {
 		var h Health
 		new(Warner).Warn(&h, &api.Document{Uplink: status.Uplink{State: "down", Kind: kind, LastError: "refused"}})
 		if a := h.Active()[0]; a.Detail != want || strings.Contains(a.Hint, "[uplink.kafka]") {
-			t.Errorf("got detail %q, advice %q; want detail %q", a.Detail, a.Hint, want)
+			t.Errorf("got detail %q, hint %q; want detail %q", a.Detail, a.Hint, want)
 		}
 	}
 }
 
-// A gateway on standby warns only if no other one has had the bridge's connection for a while.
+// A gateway on standby warns only if no other gateway has held the bridge connection for a while.
 func TestUplinkOnStandby(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var h Health
@@ -276,8 +276,8 @@ func TestDrainWarnings(t *testing.T) {
 	}
 }
 
-// The warning names the streams, the reasons, the newest record, and the retries under way. It ends
-// when the quarantine is empty.
+// The warning lists the streams, the reasons, the newest record and the retries in progress. It clears when
+// the dead-letter queue is empty.
 func TestDLQDetail(t *testing.T) {
 	a := &api.DLQ{Records: 3601, Streams: map[string]int64{"mqtt": 3600, "alarms": 1}, Reason: "too large"}
 	d := &api.Document{DLQ: a}
@@ -292,14 +292,14 @@ func TestDLQDetail(t *testing.T) {
 		}
 	}
 	const where = "1 record of alarms, 3,600 records of mqtt"
-	detail(where + "; the latest because of: too large")
+	detail(where + "; the latest was rejected with: too large")
 	a.Key = "plant/line-1"
 	a.Reasons = []api.Rejection{{Reason: "INVALID_RECORD", Records: 1}, {Reason: "MESSAGE_TOO_LARGE", Records: 3600}}
-	a.Retries = []api.Retry{{Partition: "mqtt/3", Records: 20, State: "draining"}, {Partition: "mqtt/4", Records: 1, State: "stopped", Error: "no right"}}
-	detail(where + `, 3,600 for MESSAGE_TOO_LARGE, 1 for INVALID_RECORD; the latest, of "plant/line-1", because of: too large` +
-		"; being sent again: 20 records of mqtt/3, 1 record of mqtt/4 (stopped: no right)")
-	d.DLQ = &api.DLQ{Problem: "no right"}
-	detail("the quarantine can't be opened: no right")
+	a.Retries = []api.Retry{{Partition: "mqtt/3", Records: 20, State: "draining"}, {Partition: "mqtt/4", Records: 1, State: "stopped", Error: "no permission"}}
+	detail(where + `, 3,600 for MESSAGE_TOO_LARGE, 1 for INVALID_RECORD; the latest, of "plant/line-1", was rejected with: too large` +
+		"; resending: 20 records of mqtt/3, 1 record of mqtt/4 (stopped: no permission)")
+	d.DLQ = &api.DLQ{Problem: "no permission"}
+	detail("the dead-letter queue can't be opened: no permission")
 	d.DLQ = nil
 	detail("")
 	d.Site = &api.Site{Members: []api.Member{{Name: "gateway-1", Self: true, State: api.MemberAlive, Meta: api.Meta{HasDLQ: true}},

@@ -10,13 +10,13 @@ import (
 	"cistern/agent/api"
 )
 
-// cardGrace is the time for a card's internal garbage collection.
+// cardGrace allows for an SD card's internal garbage collection.
 const cardGrace = 3 * time.Second
 
-// linkGrace is the time for a second probe of a link. A single one may fail by chance.
+// linkGrace allows for a second probe of a link, since a single one may fail by chance.
 const linkGrace = 5 * time.Second
 
-// grace returns how long a state has to last until it is reported as a warning.
+// grace returns how long a condition must hold before it is reported as a warning.
 func grace(c api.Code) time.Duration {
 	switch c {
 	case api.DiskSlow:
@@ -29,9 +29,9 @@ func grace(c api.Code) time.Duration {
 	return 0
 }
 
-// steadyAfter is how long a connection that was lost repeatedly has to last until its warning ends.
-// For example, two gateways with the same client id disconnect each other every few seconds.
-// Without steadyAfter their status would have no warning half of the time.
+// steadyAfter is how long a flapping connection must stay up before its warning clears. For example, two
+// gateways with the same client id disconnect each other every few seconds. Without steadyAfter, their status
+// would show no warning half of the time.
 const steadyAfter = time.Minute
 
 func isConnection(c api.Code) bool { return c == api.UplinkDown || c == api.SourceDown }
@@ -39,24 +39,24 @@ func isConnection(c api.Code) bool { return c == api.UplinkDown || c == api.Sour
 // entry is a warning whose condition holds.
 type entry struct {
 	api.ActiveWarning
-	lastSet  time.Time // last call of Set
-	flapping bool      // it was set again within steadyAfter of its end
-	isShown  bool      // it has lasted for its grace period
+	lastSet  time.Time // time of the last call to Set
+	flapping bool      // it was set again within steadyAfter of being cleared
+	isShown  bool      // its grace period has passed
 }
 
-// Health holds the active warnings, and logs when one begins or ends. The zero value has none.
-// Its methods allow concurrent calls.
+// Health holds the active warnings, and logs when one is raised or cleared. The zero value has no warnings.
+// It is safe for concurrent use.
 type Health struct {
-	Log *slog.Logger     // nil for no log
+	Log *slog.Logger     // nil disables logging
 	Now func() time.Time // nil for time.Now
 
 	mu     sync.Mutex
 	active map[api.Code]entry
-	ended  map[api.Code]time.Time // last end of each warning
+	ended  map[api.Code]time.Time // when each warning was last cleared
 }
 
-// Set activates a warning, or updates its detail. A code with a grace period becomes active when
-// that has passed. Only the beginning is logged, since details change all the time.
+// Set raises a warning or updates its detail. A code with a grace period becomes active once that period has
+// passed. Only the activation is logged, because details change constantly.
 func (h *Health) Set(code api.Code, format string, args ...any) {
 	w, detail := code.Warning(), fmt.Sprintf(format, args...)
 	h.mu.Lock()
@@ -81,7 +81,7 @@ func (h *Health) Set(code api.Code, format string, args ...any) {
 	}
 }
 
-// Clear ends a warning. A flapping one ends only after steadyAfter.
+// Clear clears a warning. A flapping warning is cleared only after steadyAfter.
 func (h *Health) Clear(code api.Code) {
 	h.mu.Lock()
 	was, on := h.active[code]
@@ -109,7 +109,7 @@ func (h *Health) Update(code api.Code, holds bool, format string, args ...any) {
 	}
 }
 
-// SetSubject sets the subject of a warning, unless that is cleared.
+// SetSubject sets the subject of a warning. It does nothing if the warning is not set.
 func (h *Health) SetSubject(code api.Code, s api.Subject) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -119,7 +119,8 @@ func (h *Health) SetSubject(code api.Code, s api.Subject) {
 	}
 }
 
-// Active returns the active warnings, worst first. It is never nil, so that JSON has an empty list.
+// Active returns the active warnings, most severe first. The result is never nil, so that it encodes as an
+// empty JSON list.
 func (h *Health) Active() []api.ActiveWarning {
 	h.mu.Lock()
 	defer h.mu.Unlock()

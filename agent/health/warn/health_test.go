@@ -37,9 +37,9 @@ func TestHealth(t *testing.T) {
 		t.Errorf("got %v after all warnings ended, want none", h.Active())
 	}
 	for text, times := range map[string]int{
-		"level=WARN msg=\"the centre can't be reached\" code=UPLINK_DOWN": 1,
-		"level=ERROR msg=\"the card is full\"":                            1,
-		"level=INFO msg=\"warning ended: the card is full":                1, "after=1m30s": 2, "timed out": 0,
+		"level=WARN msg=\"the upstream is unreachable\" code=UPLINK_DOWN": 1,
+		"level=ERROR msg=\"the disk is full\"":                            1,
+		"level=INFO msg=\"warning ended: the disk is full":                1, "after=1m30s": 2, "timed out": 0,
 	} {
 		if got := strings.Count(log.String(), text); got != times {
 			t.Errorf("%q is logged %d times, want %d:\n%s", text, got, times, log.String())
@@ -47,7 +47,7 @@ func TestHealth(t *testing.T) {
 	}
 }
 
-// A connection that is lost repeatedly keeps its warning while it is up for a short time.
+// A flapping connection keeps its warning while it is briefly up.
 func TestFlappingConnection(t *testing.T) {
 	now := time.Unix(1000, 0)
 	h := &Health{Now: func() time.Time { return now }}

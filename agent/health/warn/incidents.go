@@ -10,10 +10,12 @@ import (
 	"cistern/gossip/base/incident"
 )
 
-// incidentTime is how long a warning lasts after its last incident, unless it has to be dismissed. The hints of the warnings state it.
+// incidentTime is how long a warning stays active after its last incident, unless it has to be dismissed. The
+// warnings' hints mention this duration.
 const incidentTime = 24 * time.Hour
 
-// warnOfIncidents sets and clears the warnings that follow from events: failed assertions, and the messages of package incident.
+// warnOfIncidents sets and clears the warnings that result from events: failed assertions, and log messages
+// marked by package incident.
 func warnOfIncidents(h *Health, d *api.Document) {
 	recent := func(kind incident.Kind, within time.Duration) []string {
 		i := slices.IndexFunc(d.Incidents, func(x incident.Incident) bool { return x.Kind == kind })
@@ -33,10 +35,10 @@ func warnOfIncidents(h *Health, d *api.Document) {
 
 	var withCopies, withoutCopies []string
 	switch {
-	case len(d.Storage.Lost) > 0: // RecordsLost says more, or has said so
+	case len(d.Storage.Lost) > 0: // RecordsLost reports this in more detail, or already has
 	case d.Site == nil:
 		withoutCopies = recent(incident.DiskDamage, unlimited)
-	case d.Site.Repaired == 0: // otherwise RecordsRepaired does
+	case d.Site.Repaired == 0: // otherwise RecordsRepaired reports it
 		withCopies = recent(incident.DiskDamage, incidentTime)
 	}
 	update(api.JournalIncomplete, withoutCopies)

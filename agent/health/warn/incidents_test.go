@@ -21,7 +21,7 @@ func incidentCodes(d *api.Document) (codes []api.Code, details string) {
 	return codes, details
 }
 
-// A marked log message becomes a warning for a day, also if the log is switched off. Other messages don't.
+// A marked log message becomes a warning for a day, even if logging is disabled. Other messages don't.
 func TestIncidentsBecomeWarnings(t *testing.T) {
 	for _, c := range []struct {
 		kind incident.Kind

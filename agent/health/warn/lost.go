@@ -13,7 +13,7 @@ import (
 	"cistern/segstore/forward"
 )
 
-// lostTexts describes the losses of each partition that are not dismissed.
+// lostTexts describes each partition's undismissed losses.
 func lostTexts(d *api.Document) (all []string) {
 	sums := map[string]*api.Loss{}
 	var names []string
@@ -40,14 +40,14 @@ func lostTexts(d *api.Document) (all []string) {
 	return all
 }
 
-// lossText returns the number and offsets of lost records, and the time since they were found.
+// lossText describes the number and offsets of lost records, and how long ago the loss was found.
 func lossText(name string, l *api.Loss) string {
 	text := fmt.Sprintf("%s %s (offsets %d to %d", human.Plural(l.Records, "record"), name, l.First, l.Last)
 	switch {
 	case l.Records == 0:
 		text = fmt.Sprintf("up to %s %s (from offset %d on", human.Bytes(l.Unknown), name, l.First)
 	case l.Unknown > 0:
-		text += fmt.Sprintf(", and up to %s behind them", human.Bytes(l.Unknown))
+		text += fmt.Sprintf(", and up to %s after them", human.Bytes(l.Unknown))
 	case l.Records == 1:
 		text = fmt.Sprintf("1 record %s (offset %d", name, l.First)
 	}
@@ -77,7 +77,7 @@ func warnOfLost(h *Health, d *api.Document) {
 		case metadata.LossDamaged:
 			lost = append(lost, records+" on "+l.Gateway)
 		case metadata.LossDropped:
-			if len(byOrigin) == 0 { // replicas drop the same records, and the count here is more recent
+			if len(byOrigin) == 0 { // replicas drop the same records, and the local count is more recent
 				dropped = append(dropped, records+" on "+l.Gateway)
 			}
 		case metadata.LossUncleanElection:

@@ -21,7 +21,7 @@ func warnOfSite(h *Health, d *api.Document) {
 	warnOfRegistration(h, s)
 	behind := behindReason(s)
 	h.Update(api.GatewayBehind, behind != "", "%s", behind)
-	h.Update(api.SiteForming, !s.Formed, "%s", cmp.Or(s.WaitsFor, human.Plural(len(s.Alive()), "gateway")+" in touch"))
+	h.Update(api.SiteForming, !s.Formed, "%s", cmp.Or(s.WaitsFor, human.Plural(len(s.Alive()), "gateway")+" connected"))
 	noMajority := s.NoMajority()
 	h.Update(api.SiteNoQuorum, noMajority != "", "%s", noMajority)
 	dead := s.Dead()
@@ -49,22 +49,22 @@ func warnOfSite(h *Health, d *api.Document) {
 	h.Update(api.RecordsRepaired, s.Repaired > 0, "%s since the start", human.Plural(s.Repaired, "record"))
 }
 
-// vacantAfter is how long the site's address may have no holder. A move takes less time, also after a start.
+// vacantAfter is how long the virtual IP may be unassigned. A failover takes less time, even after startup.
 const vacantAfter = 5 * time.Second
 
-// warnOfAddress sets and clears the warnings about the site's address. a is nil if the site has none.
+// warnOfAddress sets and clears the warnings about the virtual IP. a is nil if the site has none.
 func warnOfAddress(h *Health, a *api.VirtualIP) {
 	a = cmp.Or(a, &api.VirtualIP{})
-	h.Update(api.VIPUnassigned, a.UnassignedSeconds >= vacantAfter.Seconds(), "%s: %s", a.Address, cmp.Or(a.Failure, "another gateway tries to take it"))
-	h.Update(api.VIPConflict, a.Conflict != "", "%s answers for %s, which %s holds", a.Conflict, a.Address, a.Owner)
+	h.Update(api.VIPUnassigned, a.UnassignedSeconds >= vacantAfter.Seconds(), "%s: %s", a.Address, cmp.Or(a.Failure, "another gateway is trying to acquire it"))
+	h.Update(api.VIPConflict, a.Conflict != "", "%s responds for %s, which %s holds", a.Conflict, a.Address, a.Owner)
 	h.Update(api.VIPUnusable, a.Unusable != "", "%s", a.Unusable)
 }
 
-// unackedAfter is how long a message may wait for its confirmation. A partition gets another leader in less time.
+// unackedAfter is how long a message may wait for its acknowledgment. A leader election takes less time.
 const unackedAfter = 10 * time.Second
 
-// warnOfParked sets and clears the warnings about records that wait on this gateway for the leader of their
-// partition: those on flash, which are confirmed, and those in memory, which are not.
+// warnOfParked sets and clears the warnings about records that are waiting on this gateway for their
+// partition's leader: those on disk, which are acknowledged, and those in memory, which are not.
 func warnOfParked(h *Health, d *api.Document) {
 	var parked, unacked []string
 	for _, s := range d.Streams {
@@ -81,8 +81,8 @@ func warnOfParked(h *Health, d *api.Document) {
 	h.Update(api.MessagesUnacked, len(unacked) > 0, "%s", strings.Join(unacked, "; "))
 }
 
-// strandedTexts lists the orphaned streams that the site has not adopted, if this gateway has no uplink. No other one
-// can drain them.
+// strandedTexts lists the orphaned streams that the site has not adopted, if this gateway has no uplink. No
+// other gateway can drain them.
 func strandedTexts(d *api.Document) (all []string) {
 	for _, s := range d.Streams {
 		if metadata.IsGatewayLocal(s.Name) && s.Origin != "" && d.Uplink.State == status.UplinkNone {
@@ -134,7 +134,8 @@ func warnOfReplicas(h *Health, d *api.Document) {
 	h.SetSubject(api.UnderReplicated, api.Subject{About: gateways})
 }
 
-// outOfSync returns the number of a gateway's replicas that are out of sync, and what becomes of them. It returns "" without any.
+// outOfSync describes how many of a gateway's replicas are out of sync, and what will happen to them. It
+// returns "" if there are none.
 func outOfSync(d *api.Document, m *api.Member, now time.Time) string {
 	replicas, hasSpare, reason := 0, false, ""
 	for _, p := range d.Partitions() {
@@ -161,17 +162,17 @@ func outOfSync(d *api.Document, m *api.Member, now time.Time) string {
 	return text + ", until it is back or replaced"
 }
 
-// behindReason returns the reason why this gateway's metadata of the site is out of date, and the
-// cure. It returns "" if it is up to date.
+// behindReason explains why this gateway's site metadata is out of date, and how to fix it. It returns "" if
+// the metadata is up to date.
 func behindReason(s *api.Site) string {
 	self := s.Self()
 	switch {
 	case s.Behind != "":
 		return "the other gateways have a newer version, install it here: " + s.Behind
 	case s.Failure != "":
-		return "the metadata can't be written, make room on the card or replace it: " + s.Failure
+		return "the metadata can't be written, free up space on the disk or replace it: " + s.Failure
 	case s.HasNoQuorum() && s.IsMajorityInTouch() && self != nil:
-		return fmt.Sprintf("%s are in touch by gossip, but not by TCP: allow TCP to %s and back, and check advertise in [site]", human.Names(s.Alive()), self.Address)
+		return fmt.Sprintf("%s are reachable by gossip but not by TCP: allow TCP to and from %s, and check advertise in [site]", human.Names(s.Alive()), self.Address)
 	}
 	return ""
 }
@@ -180,7 +181,7 @@ func behindReason(s *api.Site) string {
 func warnOfRegistration(h *Health, s *api.Site) {
 	var own, others []string
 	switch {
-	case !s.Formed: // SiteForming has the reason
+	case !s.Formed: // SiteForming reports the reason
 	case s.WaitsFor != "":
 		own = []string{s.WaitsFor}
 	case !s.Quorum.Removed:
@@ -189,8 +190,8 @@ func warnOfRegistration(h *Health, s *api.Site) {
 	warnOfOthers(h, api.GatewayUnregistered, own, others)
 }
 
-// slowCards describes the cards that need seconds for a flush, with the partitions that this slows down. On a site it also
-// returns their gateways.
+// slowCards describes the disks that take seconds to flush, and the partitions that they slow down. In a
+// site, it also returns their gateways.
 func slowCards(d *api.Document) (all, gateways []string) {
 	if d.Site == nil {
 		if d.Storage.FlushSeconds >= 1 {
@@ -202,7 +203,7 @@ func slowCards(d *api.Document) (all, gateways []string) {
 		if m.State != api.MemberAlive || m.FlushSeconds == 0 {
 			continue
 		}
-		one := fmt.Sprintf("the card of %s needs %d s for a flush", m.Name, m.FlushSeconds)
+		one := fmt.Sprintf("the disk of %s takes %d s to flush", m.Name, m.FlushSeconds)
 		leads := human.Plural(m.Leads, "partition")
 		if m.QuorumLeader {
 			leads = "the quorum and " + leads
@@ -215,7 +216,7 @@ func slowCards(d *api.Document) (all, gateways []string) {
 	return all, gateways
 }
 
-// maxRoundTrip is the longest round trip between gateways with which a site works well, and some margin: see
+// maxRoundTrip is the longest round trip between gateways at which a site works well, plus a margin: see
 // docs/limits.md.
 const maxRoundTrip = 600 * time.Millisecond
 
@@ -238,7 +239,7 @@ func warnOfLinks(h *Health, s *api.Site, self string) {
 			switch {
 			case !to.IsPresent():
 			case isBroken && losesLarge:
-				broken = append(broken, link+": large packets vanish")
+				broken = append(broken, link+": large packets are dropped")
 			case isBroken:
 				broken = append(broken, link)
 			case losesLarge:
@@ -252,7 +253,7 @@ func warnOfLinks(h *Health, s *api.Site, self string) {
 	h.Update(api.LinkSlow, len(slow) > 0, "%s", human.Names(slow))
 }
 
-// repairingTexts describes each range in Mending, with its cure.
+// repairingTexts describes each range that is being repaired, with a hint.
 func repairingTexts(s *api.Site) (all []string) {
 	for _, m := range s.Repairing {
 		all = append(all, fmt.Sprintf("%s/%d offsets %d to %d: %s", m.Stream, m.Partition, m.First, m.Last, hint(&m, s)))
@@ -260,8 +261,8 @@ func repairingTexts(s *api.Site) (all []string) {
 	return all
 }
 
-// hint returns the steps that bring the records back. If no other gateway can help, the cause is
-// this gateway's flash.
+// hint returns the steps needed to recover the records. If no other gateway can help, the cause is this
+// gateway's disk.
 func hint(m *api.Repairing, s *api.Site) string {
 	var all, away, alive []string
 	for _, name := range m.Awaits {
@@ -272,21 +273,21 @@ func hint(m *api.Repairing, s *api.Site) string {
 		}
 	}
 	if len(away) > 0 {
-		all = append(all, "bring "+strings.Join(away, " or ")+" back; `cistern site remove NAME` if one is gone for good")
+		all = append(all, "bring "+strings.Join(away, " or ")+" back; `cistern site remove NAME` if one is permanently gone")
 	}
 	if len(alive) > 0 {
 		all = append(all, "waiting for "+strings.Join(alive, " or ")+", which is up but has not sent them ("+m.Reason+")")
 	}
 	if len(m.Unverified) > 0 {
-		all = append(all, "let "+strings.Join(m.Unverified, " or ")+" lead (`cistern site evacuate` with this gateway's name): this gateway can't prove that their records are the same")
+		all = append(all, "let "+strings.Join(m.Unverified, " or ")+" lead (`cistern site evacuate` with this gateway's name): this gateway can't verify that their records are identical")
 	}
 	if len(all) == 0 {
-		return m.Reason + ": replace the card, or make room"
+		return m.Reason + ": replace the disk, or free up space"
 	}
 	return strings.Join(all, "; ")
 }
 
-// parkedText returns a number of records of a stream, with the reason why they wait.
+// parkedText describes a number of parked records in a stream, and why they are waiting.
 func parkedText(p *api.Parked, stream string, records int64) string {
 	text := human.Plural(records, "record") + " of " + stream
 	if p.Reason != "" {

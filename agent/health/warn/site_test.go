@@ -35,7 +35,7 @@ func TestSiteWarnings(t *testing.T) {
 	now = now.Add(api.ElectionGrace)
 	j.Warn(&h, noSite)
 	if got := codes(&h); !slices.Equal(got, []api.Code{api.DiskSlow}) {
-		t.Fatalf("a slow card without a site: got %v, want DISK_SLOW", got)
+		t.Fatalf("a slow disk without a site: got %v, want DISK_SLOW", got)
 	}
 	j.Warn(&h, &api.Document{})
 	d := apitest.SiteDocument() // each step changes it
@@ -50,15 +50,15 @@ func TestSiteWarnings(t *testing.T) {
 		{"under-replicated", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.UnderReplicated}, "1 on c, until it is back or replaced"},
 		{"this gateway is out of sync as well", func(d *api.Document) {
 			p := &d.Streams[0].Partitions[0]
-			p.ISR, p.FetchError = []string{"b"}, "gateway b: its flash is full"
-		}, []api.Code{api.UnderReplicated}, "1 on a (gateway b: its flash is full); 1 on c, until it is back or replaced"},
+			p.ISR, p.FetchError = []string{"b"}, "gateway b: its disk is full"
+		}, []api.Code{api.UnderReplicated}, "1 on a (gateway b: its disk is full); 1 on c, until it is back or replaced"},
 		{"a spare gateway", func(d *api.Document) {
 			d.Streams[0].Partitions[0].Replicas = []string{"b", "c"}
 			d.Site.ReplaceSeconds, d.Site.Members[2].Since = 900, now.Add(-time.Minute)
 		}, []api.Code{api.UnderReplicated}, "1 on c, which other gateways take over in 14m"},
 		{"all in sync", func(d *api.Document) { d.Streams[0].Partitions[0].UnderReplicated = false }, nil, ""},
-		{"starved replica", func(d *api.Document) { d.Streams[0].Partitions[0].MissingRecords = &api.Starved{First: 70, Last: 79} }, []api.Code{api.ReplicaMissingRecords}, "mqtt/0 offsets 70 to 79"},
-		{"starved replica goes on", func(d *api.Document) { d.Streams[0].Partitions[0].MissingRecords = nil }, nil, ""},
+		{"replica is missing records", func(d *api.Document) { d.Streams[0].Partitions[0].MissingRecords = &api.Starved{First: 70, Last: 79} }, []api.Code{api.ReplicaMissingRecords}, "mqtt/0 offsets 70 to 79"},
+		{"replica resumes", func(d *api.Document) { d.Streams[0].Partitions[0].MissingRecords = nil }, nil, ""},
 		{"stopped replica", func(d *api.Document) { d.Streams[0].Partitions[0].Stopped = "the leader's epoch fell" }, []api.Code{api.ReplicaStopped}, "mqtt/0: the leader's epoch fell"},
 		{"replica can't be kept", func(d *api.Document) {
 			d.Streams[0].Partitions[0].Stopped = ""
@@ -67,26 +67,26 @@ func TestSiteWarnings(t *testing.T) {
 		{"records restored", func(d *api.Document) { d.Site.ReplicaError = ""; d.Site.Repaired = 12 }, []api.Code{api.RecordsRepaired}, "12 records since the start"},
 		{"records to be restored", func(d *api.Document) {
 			d.Site.Repaired = 0
-			d.Site.Repairing = []api.Repairing{{Stream: "mqtt", First: 20, Last: 29, Awaits: []string{"b", "c"}, Reason: "no answer"}}
-		}, []api.Code{api.RepairPending}, "mqtt/0 offsets 20 to 29: bring c back; `cistern site remove NAME` if one is gone for good; waiting for b, which is up but has not sent them (no answer)"},
+			d.Site.Repairing = []api.Repairing{{Stream: "mqtt", First: 20, Last: 29, Awaits: []string{"b", "c"}, Reason: "no response"}}
+		}, []api.Code{api.RepairPending}, "mqtt/0 offsets 20 to 29: bring c back; `cistern site remove NAME` if one is permanently gone; waiting for b, which is up but has not sent them (no response)"},
 		{"all restored", func(d *api.Document) { d.Site.Repairing = nil }, nil, ""},
 		{"parked records", func(d *api.Document) { d.Streams[0].Parked = &api.Parked{Records: 5, Unacked: 2, OldestSeconds: 60} }, []api.Code{api.RecordsParked}, "5 records of mqtt"},
 		{"messages that wait for an election", func(d *api.Document) {
 			d.Streams[0].Parked = &api.Parked{Unacked: 2, OldestSeconds: unackedAfter.Seconds() - 1, Reason: "mqtt/0 has no leader"}
 		}, nil, ""},
-		{"messages without a confirmation", func(d *api.Document) { d.Streams[0].Parked.OldestSeconds++ }, []api.Code{api.MessagesUnacked}, "2 records of mqtt: mqtt/0 has no leader"},
-		{"all confirmed", func(d *api.Document) { d.Streams[0].Parked = &api.Parked{OldestSeconds: -1} }, nil, ""},
+		{"messages without an acknowledgment", func(d *api.Document) { d.Streams[0].Parked.OldestSeconds++ }, []api.Code{api.MessagesUnacked}, "2 records of mqtt: mqtt/0 has no leader"},
+		{"all acknowledged", func(d *api.Document) { d.Streams[0].Parked = &api.Parked{OldestSeconds: -1} }, nil, ""},
 		{"a gateway dies", func(d *api.Document) { d.Site.Members[2].State = api.MemberDead }, []api.Code{api.GatewayDown}, "c"},
 		{"it is suspected only", func(d *api.Document) { d.Site.Members[2].State = api.MemberSuspect }, nil, ""},
 		{"it was not seen since the start", func(d *api.Document) { d.Site.Members[2].State = api.MemberUnknown }, []api.Code{api.GatewayDown}, "c"},
 		{"it is stopped", func(d *api.Document) { d.Site.Members[2].State = api.MemberLeft }, nil, ""},
 		{"no quorum within the grace period", func(d *api.Document) { d.Site.Quorum.HasQuorum, d.Site.Members[0].Address = false, "10.0.0.1:7611" }, nil, ""},
-		{"the site port is blocked", func(d *api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayBehind}, "a, b are in touch by gossip, but not by TCP: allow TCP to 10.0.0.1:7611 and back, and check advertise in [site]"},
+		{"the site port is blocked", func(d *api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayBehind}, "a, b are reachable by gossip but not by TCP: allow TCP to and from 10.0.0.1:7611, and check advertise in [site]"},
 		{"no majority", func(d *api.Document) { d.Site.Members[1].State = api.MemberLeft }, nil, ""},
-		{"no majority after the grace period", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.SiteNoQuorum}, "in touch: a; voters: a, b, c"},
+		{"no majority after the grace period", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.SiteNoQuorum}, "reachable: a; voters: a, b, c"},
 		{"a voter has lost its data", func(d *api.Document) {
 			d.Site.ID, d.Site.Members[0].Formed, d.Site.Members[1].State = "x", "x", api.MemberAlive
-		}, []api.Code{api.SiteNoQuorum}, "in touch: a, b (without a vote, since their data about the site is lost: b); voters: a, b, c"},
+		}, []api.Code{api.SiteNoQuorum}, "reachable: a, b (unable to vote after losing their site metadata: b); voters: a, b, c"},
 		{"removed from the site", func(d *api.Document) {
 			d.Site.ID, d.Site.Members[0].Formed, d.Site.Quorum.Removed = "", "", true
 		}, []api.Code{api.GatewayRemoved}, ""},
@@ -95,7 +95,7 @@ func TestSiteWarnings(t *testing.T) {
 			d.Streams[0].Partitions[0].UnderReplicated, d.Site.Members[1].State = false, api.MemberAlive
 			d.Site.Formed, d.Site.Quorum.Removed = false, false
 		}, nil, ""},
-		{"site is not formed after the grace period", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.SiteForming}, "2 gateways in touch"},
+		{"site is not formed after the grace period", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.SiteForming}, "2 gateways connected"},
 		{"fenced and evacuated", func(d *api.Document) {
 			d.Site.Formed, d.Site.Quorum.HasQuorum = true, true
 			d.Site.Members[0].Fenced, d.Site.Members[0].Evacuated = true, true
@@ -116,7 +116,7 @@ func TestSiteWarnings(t *testing.T) {
 		}, []api.Code{api.RecordsLost}, "5 records of mqtt/0 (offsets 7 to 29; found 0s ago), 1 record of mqtt/1 (offset 5; found 7d23h ago)"},
 		{"lost end of the journal", func(d *api.Document) {
 			d.Storage.Lost = []api.Loss{{Stream: "mqtt", First: 7, Last: 6, Unknown: 4 << 20}, {Stream: "mqtt", Partition: 1, First: 5, Last: 6, Records: 2, Unknown: 4 << 20}}
-		}, []api.Code{api.RecordsLost}, "up to 4.0M of mqtt/0 (from offset 7 on; found 0s ago), 2 records of mqtt/1 (offsets 5 to 6, and up to 4.0M behind them; found 0s ago)"},
+		}, []api.Code{api.RecordsLost}, "up to 4.0M of mqtt/0 (from offset 7 on; found 0s ago), 2 records of mqtt/1 (offsets 5 to 6, and up to 4.0M after them; found 0s ago)"},
 		{"lost parked records", func(d *api.Document) {
 			d.Storage.Lost = []api.Loss{{Stream: forward.ParkedPrefix + "mqtt", First: 7, Last: 7, Records: 1}}
 		}, []api.Code{api.RecordsLost}, "1 record parked for mqtt/0 (offset 7; found 0s ago)"},
@@ -130,18 +130,18 @@ func TestSiteWarnings(t *testing.T) {
 			d.Site.Losses = []metadata.Loss{{Cause: metadata.LossDamaged, Gateway: "b", Records: 4}}
 		}, []api.Code{api.RecordsLost}, "4 records on b"},
 		{"site's losses dismissed", func(d *api.Document) { d.Site.Losses = nil }, nil, ""},
-		{"slow card within the grace period", func(d *api.Document) {
+		{"slow disk within the grace period", func(d *api.Document) {
 			m := &d.Site.Members[1]
 			m.FlushSeconds, m.QuorumLeader, m.Leads = 4, true, 3
 		}, nil, ""},
-		{"slow card after the grace period", func(d *api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.DiskSlow}, "the card of b needs 4 s for a flush, and it leads the quorum and 3 partitions"},
-		{"card replaced", func(d *api.Document) { d.Site.Members[1].FlushSeconds = 0 }, nil, ""},
+		{"slow disk after the grace period", func(d *api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.DiskSlow}, "the disk of b takes 4 s to flush, and it leads the quorum and 3 partitions"},
+		{"disk replaced", func(d *api.Document) { d.Site.Members[1].FlushSeconds = 0 }, nil, ""},
 		{"another gateway not registered yet", func(d *api.Document) { d.Site.Members[1].ID = 0 }, nil, ""},
 		{"not registered after the grace period", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayUnregistered}, "at b"},
 		{"this gateway not registered", func(d *api.Document) { d.Site.WaitsFor = "open TCP" }, []api.Code{api.GatewayUnregistered}, "open TCP"},
 		{"this gateway can't join its site", func(d *api.Document) { d.Site.Formed = false }, nil, ""},
 		{"this gateway can't join its site for long", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.SiteForming}, "open TCP"},
-		{"other site key", func(d *api.Document) { d.Site.WaitsFor, d.Site.KeyMismatch = "", []string{"10.0.0.9:7610"} }, []api.Code{api.SiteForming, api.SiteKeyMismatch}, "2 gateways in touch"},
+		{"other site key", func(d *api.Document) { d.Site.WaitsFor, d.Site.KeyMismatch = "", []string{"10.0.0.9:7610"} }, []api.Code{api.SiteForming, api.SiteKeyMismatch}, "2 gateways connected"},
 		{"version too old, within the grace period", func(d *api.Document) {
 			d.Site.Members[1].ID, d.Site.Formed, d.Site.KeyMismatch = 2, true, nil
 			d.Site.Behind = "at change 7"
@@ -149,7 +149,7 @@ func TestSiteWarnings(t *testing.T) {
 		{"version too old", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayBehind}, "the other gateways have a newer version, install it here: at change 7"},
 		{"updated", func(d *api.Document) { d.Site.Behind = "" }, nil, ""},
 		{"metadata not written once", func(d *api.Document) { d.Site.Failure = "no space left" }, nil, ""},
-		{"metadata not written", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayBehind}, "the metadata can't be written, make room on the card or replace it: no space left"},
+		{"metadata not written", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayBehind}, "the metadata can't be written, free up space on the disk or replace it: no space left"},
 		{"no leader within the grace period", func(d *api.Document) { d.Site.Failure, d.Streams[0].Partitions[1].Leader = "", "" }, nil, ""},
 		{"no leader", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.PartitionLeaderless}, "mqtt/1"},
 		{"new leader", func(d *api.Document) { d.Streams[0].Partitions[1].Leader = "a" }, nil, ""},
@@ -172,7 +172,7 @@ func TestSiteWarnings(t *testing.T) {
 	}
 }
 
-// Streams of a gateway's former site can only be drained by that gateway itself.
+// Streams from a gateway's previous site can be drained only by that gateway.
 func TestStrandedRecords(t *testing.T) {
 	for state, want := range map[string]bool{status.UplinkNone: true, status.UplinkDown: false, status.UplinkUp: false} {
 		h, d := Health{}, apitest.SiteDocument()
@@ -186,9 +186,8 @@ func TestStrandedRecords(t *testing.T) {
 	}
 }
 
-// A gateway that joins a site does not warn of the unclean elections before.
-// TestNoMajority: a gateway that has just started does not report the loss of the majority, since it does not know the others
-// yet. Orders then wait instead of failing.
+// TestNoMajority checks that a gateway that has just started does not report a lost majority, since it has
+// not heard from the others yet. Admin requests then wait instead of failing.
 func TestNoMajority(t *testing.T) {
 	for name, test := range map[string]struct {
 		state  string
@@ -213,17 +212,17 @@ func TestNoMajority(t *testing.T) {
 	}
 }
 
-// The text about lost records names the gateways that can help, and for each the step of the operator.
+// The text about lost records names the gateways that can help, and what the operator should do about each.
 func TestRepairingTexts(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		m    api.Repairing
 		want string
 	}{
-		{"gateways not in touch", api.Repairing{Awaits: []string{"b", "c"}, Reason: "r"}, "bring b or c back"},
+		{"unreachable gateways", api.Repairing{Awaits: []string{"b", "c"}, Reason: "r"}, "bring b or c back"},
 		{"records that may differ", api.Repairing{Unverified: []string{"b", "c"}, Reason: "r"}, "let b or c lead (`cistern site evacuate`"},
-		{"both", api.Repairing{Awaits: []string{"b"}, Unverified: []string{"c"}, Reason: "r"}, "bring b back; `cistern site remove NAME` if one is gone for good; let c lead"},
-		{"no gateway can help", api.Repairing{Reason: "patches are full"}, "patches are full: replace the card"},
+		{"both", api.Repairing{Awaits: []string{"b"}, Unverified: []string{"c"}, Reason: "r"}, "bring b back; `cistern site remove NAME` if one is permanently gone; let c lead"},
+		{"no gateway can help", api.Repairing{Reason: "patches are full"}, "patches are full: replace the disk"},
 	} {
 		c.m.Stream, c.m.First, c.m.Last = "mqtt", 20, 29
 		s := api.Site{Repairing: []api.Repairing{c.m}}
@@ -255,7 +254,7 @@ func TestLinkWarnings(t *testing.T) {
 	a.Unreachable, dead.Unreachable, dead.UDPBlocked, b.RoundTripSeconds = "c", "a", true, 0.5
 	check(nil)
 	a.Unreachable, a.LosesLarge, b.LosesLarge = "b,c", "b", "a"
-	check(map[api.Code]string{api.LinkBroken: "from a to b (b:7611): large packets vanish", api.LargePacketsLost: "from b to a (a:7611)"})
+	check(map[api.Code]string{api.LinkBroken: "from a to b (b:7611): large packets are dropped", api.LargePacketsLost: "from b to a (a:7611)"})
 	a.Unreachable, a.LosesLarge, b.LosesLarge, b.UDPBlocked, b.RoundTripSeconds = "", "", "", true, 1.02
 	check(map[api.Code]string{api.UDPBlocked: "between a and b", api.LinkSlow: "the round trip from a to b takes 1.0 s"})
 }
@@ -264,7 +263,7 @@ func TestAddressConflictNamesTheMachine(t *testing.T) {
 	var h Health
 	a := &api.VirtualIP{Address: "10.0.0.10", Owner: "a", Conflict: "02:00:00:00:00:01"}
 	warnOfAddress(&h, a)
-	const want = "02:00:00:00:00:01 answers for 10.0.0.10, which a holds"
+	const want = "02:00:00:00:00:01 responds for 10.0.0.10, which a holds"
 	if got := h.Active(); len(got) != 1 || got[0].Code != api.VIPConflict || got[0].Detail != want {
 		t.Errorf("got %+v, want %s with %q", got, api.VIPConflict, want)
 	}

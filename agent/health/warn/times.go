@@ -13,8 +13,9 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// warnOfTimes warns about topics that change or delete old records. An age limit that a long outage would exceed is reported at
-// once, any limit when the oldest undrained record has reached half of it.
+// warnOfTimes warns about topics that modify or delete old records. An age limit that a long outage would
+// exceed is reported immediately. Any limit is reported once the oldest undrained record has reached half of
+// it.
 func warnOfTimes(h *Health, d *api.Document) {
 	var short, near human.Groups
 	for s, p := range d.Partitions() {
@@ -34,7 +35,7 @@ func warnOfTimes(h *Health, d *api.Document) {
 	warnOfRestamped(h, &d.Restamped)
 }
 
-// warnOfRestamped warns about records that have lost their timestamps.
+// warnOfRestamped warns about records whose timestamps were replaced.
 func warnOfRestamped(h *Health, r *status.RestampedCounts) {
 	var all []string
 	unlisted := r.Records
@@ -48,16 +49,16 @@ func warnOfRestamped(h *Health, r *status.RestampedCounts) {
 	h.Update(api.TimestampsReplaced, r.Records > 0, "%s", human.Names(all))
 }
 
-// minClockError is the difference from the centre's clock from which on there is a warning.
+// minClockError is the smallest difference from the upstream's clock that raises a warning.
 const minClockError = 2 * time.Minute
 
-// warnOfClock warns about a clock that differs from that of the centre.
+// warnOfClock warns if the clock differs from the upstream's.
 func warnOfClock(h *Health, u *status.Uplink) {
 	ahead, side := time.Duration(u.ClockAheadSeconds)*time.Second, "ahead of"
 	if ahead < 0 {
 		side = "behind"
 	}
-	h.Update(api.ClockSkew, ahead.Abs() >= minClockError, "this gateway's clock is about %s %s the centre's", human.Age(ahead.Abs().Round(time.Minute)), side)
+	h.Update(api.ClockSkew, ahead.Abs() >= minClockError, "this gateway's clock is about %s %s the upstream's", human.Age(ahead.Abs().Round(time.Minute)), side)
 }
 
 // limitTexts joins the texts about topics, each with its streams or partitions.

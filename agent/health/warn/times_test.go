@@ -10,8 +10,8 @@ import (
 	"cistern/bridge/status"
 )
 
-// A short age limit of a topic causes a note at once, any limit a warning when a waiting record has
-// reached half of it.
+// A topic with a short age limit raises a note immediately. Any limit raises a warning once a record in the
+// backlog has reached half of it.
 func TestTimeLimits(t *testing.T) {
 	const day = 24 * time.Hour
 	for name, test := range map[string]struct {
@@ -29,12 +29,12 @@ func TestTimeLimits(t *testing.T) {
 		"Kafka's defaults, a long outage": {status.TimestampPolicy{MaxAge: 7 * day, Setting: "retention.ms"}, 4 * day, api.TimeLimitNear,
 			[]string{`topic "plant" deletes records that are older than 7d`, "mqtt/3, oldest 4d", "--entity-name plant --add-config retention.ms="}},
 		"a short limit": {status.TimestampPolicy{MaxAge: day, Setting: "message.timestamp.before.max.ms"}, 0, api.TimestampsNotPreserved,
-			[]string{`topic "plant" takes no records older than 1d`, "`kafka-configs.sh --bootstrap-server kafka1:9092 --alter", "message.timestamp.before.max.ms=9223372036854775807`"}},
+			[]string{`topic "plant" rejects records older than 1d`, "`kafka-configs.sh --bootstrap-server kafka1:9092 --alter", "message.timestamp.before.max.ms=9223372036854775807`"}},
 		"a short limit, and an outage": {status.TimestampPolicy{MaxAge: day, Setting: "message.timestamp.difference.max.ms"}, 13 * time.Hour, api.TimeLimitNear, nil},
 		"timestamps are replaced": {status.TimestampPolicy{Replaced: true, Setting: "message.timestamp.type"}, 0, api.TimestampsNotPreserved,
-			[]string{`topic "plant" replaces the timestamp of each record by the time of its arrival`, "message.timestamp.type=CreateTime"}},
-		"settings not known yet":            {status.TimestampPolicy{Replaced: true}, 0, "", nil},
-		"a limit of another kind of centre": {status.TimestampPolicy{MaxAge: day, Setting: "max_age"}, 0, api.TimestampsNotPreserved, []string{`topic "plant" takes no records older than 1d0h (mqtt)`}},
+			[]string{`topic "plant" replaces the timestamp of each record with its arrival time`, "message.timestamp.type=CreateTime"}},
+		"settings not known yet":              {status.TimestampPolicy{Replaced: true}, 0, "", nil},
+		"a limit of another kind of upstream": {status.TimestampPolicy{MaxAge: day, Setting: "max_age"}, 0, api.TimestampsNotPreserved, []string{`topic "plant" rejects records older than 1d0h (mqtt)`}},
 	} {
 		p := api.Partition{Partition: 3, Backlog: api.Backlog{OldestSeconds: test.oldest.Seconds()}}
 		p.Target, p.Times = "plant/7", test.times

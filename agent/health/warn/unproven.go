@@ -14,11 +14,12 @@ var doubtTexts = map[status.DoubtReason]string{
 	drain.DoubtUnknown:   "sent again, since the gateway could not find out whether upstream had them",
 	drain.DoubtOrphaned:  "the end of an orphaned log",
 	drain.DoubtParked:    "parked when the gateway changed its site or name",
-	drain.DoubtResent:    "sent again behind newer ones, since upstream had lost them",
+	drain.DoubtResent:    "sent again after newer ones, since upstream had lost them",
 	drain.DoubtRecreated: "sent while the topic was deleted and recreated",
 }
 
-// warnOfUnproven sets and clears the warning about records that were sent without proof.
+// warnOfUnproven sets and clears the warning about records that may have been delivered twice or out of
+// order.
 func warnOfUnproven(h *Health, d *api.Document) {
 	var all []string
 	for _, u := range d.Unproven.Ranges {

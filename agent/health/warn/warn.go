@@ -15,9 +15,9 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Warner sets and clears the warnings that follow from a Document. It remembers earlier documents,
-// since some warnings need to know how long a state has lasted. The zero value is ready. It allows
-// concurrent calls.
+// Warner sets and clears the warnings that are derived from a Document. It keeps state across calls, because
+// some warnings depend on how long a condition has lasted. The zero value is ready to use. It is safe for
+// concurrent use.
 type Warner struct {
 	drainStopped atomic.Bool // result of Stopped
 
@@ -25,7 +25,7 @@ type Warner struct {
 	stalls map[string]stall               // drain flows without progress, by partition and position
 	stuck  map[metadata.PartitionID]int64 // see hasOutage; the values are the offsets up to which they are drained
 
-	unbridgedSince time.Time // since when this gateway is on standby, and no other one is connected
+	unbridgedSince time.Time // since when this gateway has been on standby with no other gateway connected
 }
 
 // Warn sets and clears the warnings for d.
@@ -47,7 +47,7 @@ func (w *Warner) Warn(h *Health, d *api.Document) {
 	}
 }
 
-// OfSettings sets and clears the warnings about the site's settings. s may be nil.
+// OfSettings sets and clears the warnings about the site config. s may be nil.
 func OfSettings(h *Health, s *api.SettingsState) {
 	s = cmp.Or(s, new(api.SettingsState))
 	r := cmp.Or(s.Rejected, new(configdata.Rejection))
@@ -58,9 +58,9 @@ func OfSettings(h *Health, s *api.SettingsState) {
 	h.Update(api.SiteConfigRollingOut, s.RollingOut, "revision %d", s.Revision)
 }
 
-// Times of the warnings about the downlink, in seconds.
+// Thresholds for the downlink warnings, in seconds.
 const (
-	commandsFailingAfter = 20 // a change of leaders, here or upstream, takes less
+	commandsFailingAfter = 20 // a leader change, local or upstream, takes less
 	commandsFailedFor    = 3600
 	commandsMissingFor   = 24 * 3600
 )
@@ -82,13 +82,13 @@ func OfDownlink(h *Health, d *api.Document) {
 	warnOfEvent(api.CommandsUndelivered, s.LastFailure, commandsFailedFor, fmt.Sprintf("%s expired and %s unknown so far; the last one, to ", human.Count(s.Expired), human.Count(s.Unknown)))
 }
 
-// OfUpdate sets and clears the warnings about the last update.
+// OfUpdate sets and clears the warnings about the last upgrade.
 func OfUpdate(h *Health, last api.UpgradeAttempt) {
 	h.Update(api.UpgradeInProgress, last.Result == api.AttemptRunning, "version %s", last.Version)
 	h.Update(api.UpgradeRolledBack, last.Result == api.AttemptRolledBack, "version %s: %s", last.Version, last.Reason)
 }
 
-// warnOfDLQ sets and clears the warning about quarantined records.
+// warnOfDLQ sets and clears the warning about dead-lettered records.
 func warnOfDLQ(h *Health, d *api.Document) {
 	var all []string
 	q := cmp.Or(d.DLQ, &api.DLQ{})
@@ -96,13 +96,13 @@ func warnOfDLQ(h *Health, d *api.Document) {
 		all = append(all, q.String())
 	}
 	if q.Problem != "" {
-		all = append(all, "the quarantine can't be opened: "+q.Problem)
+		all = append(all, "the dead-letter queue can't be opened: "+q.Problem)
 	}
 	warnOfOthers(h, api.DeadLettersQueued, all, d.Site.GatewaysWithDLQ())
 }
 
-// warnOfOthers sets and clears a warning that all gateways of a site have if one has it. own has the details of this gateway.
-// Without any, the warning is about the other gateways that have it.
+// warnOfOthers sets and clears a warning that every gateway in a site shows if any of them has it. own holds
+// this gateway's details. If own is empty, the warning is about the gateways in others.
 func warnOfOthers(h *Health, code api.Code, own, others []string) {
 	if len(own) > 0 {
 		h.Set(code, "%s", strings.Join(own, "; "))

@@ -23,26 +23,26 @@ const (
 	reportInterval = 10 * time.Second // between attempts to report a boot to the site
 )
 
-// BootTimes stores when this computer was booted. A record that was taken before the clock was set has only the time
-// since the boot. When it is drained, perhaps many boots later and by another gateway, its real time follows from the
-// boot's.
+// BootTimes stores when this host was booted. A record received before the clock was set carries only the
+// time since boot. When it is drained, perhaps many boots later and by another gateway, its real time is
+// computed from the boot time.
 //
 // Only boots with such records are stored.
 type BootTimes struct {
 	clock *Clock
 	state State
-	site  Site // nil on a site of one
+	site  Site // nil on a standalone gateway
 	log   *slog.Logger
 
 	mu    sync.Mutex
 	boots []boot // oldest first
 
-	// Only run uses these.
+	// These are only used by Run.
 	lastError  string
 	nextReport time.Time
 }
 
-// State stores the boots. It is the store's State.
+// State persists the boots. It is implemented by the store's State.
 type State interface {
 	Get(key string) []byte
 	PutSync(key string, value []byte) error
@@ -50,25 +50,25 @@ type State interface {
 
 // Site stores the boots of all gateways of a site.
 type Site interface {
-	// BootAt returns the time of a boot, in ms since 1970.
+	// BootAt returns the time of a boot, in Unix milliseconds.
 	BootAt(name string) (int64, bool)
 	// PutBoot stores the time of a boot.
 	PutBoot(ctx context.Context, name string, at int64) error
 }
 
-// boot is one boot of this computer.
+// boot is one boot of this host.
 type boot struct {
 	name     string
-	at       int64 // ms since 1970; 0 until the clock is set
+	at       int64 // Unix ms; 0 until the clock is set
 	reported bool  // to the site
 }
 
-// NewBootTimes loads the stored boots. site is nil if the gateway has none.
+// NewBootTimes loads the stored boots. site is nil on a standalone gateway.
 func NewBootTimes(c *Clock, state State, site Site, log *slog.Logger) *BootTimes {
 	return &BootTimes{clock: c, state: state, site: site, log: log, boots: decodeBoots(state.Get(bootsKey))}
 }
 
-// Run checks the clock at an interval until ctx ends.
+// Run checks the clock periodically until ctx is canceled.
 func (t *BootTimes) Run(ctx context.Context) error {
 	for {
 		t.clock.Check()
@@ -82,11 +82,11 @@ func (t *BootTimes) Run(ctx context.Context) error {
 	}
 }
 
-// update saves this boot when it has marked records, and its time when the clock is set.
+// update saves the current boot once a record has been marked, and saves its time once the clock is set.
 func (t *BootTimes) update(ctx context.Context) error {
 	this, known := t.find(t.clock.source.Boot)
 	if !known && t.clock.marked.Load() {
-		// If this process stops before the clock is set, the next one of this boot saves the time.
+		// If this process stops before the clock is set, the next process in the same boot saves the time.
 		if err := t.put(boot{name: t.clock.source.Boot}); err != nil {
 			return err
 		}
@@ -129,8 +129,8 @@ func (t *BootTimes) report(ctx context.Context) error {
 	return nil
 }
 
-// BootAt returns the time of a boot of this computer, or of another gateway of the site, in ms since 1970. It is called
-// for each batch that was taken before the clock was set.
+// BootAt returns the time of a boot of this host, or of another gateway in the site, in Unix milliseconds. It
+// is called for each batch that was received before the clock was set.
 func (t *BootTimes) BootAt(name string) (int64, bool) {
 	if b, ok := t.find(name); ok && b.at != 0 {
 		return b.at, true
@@ -186,7 +186,7 @@ func encodeBoots(boots []boot) []byte {
 	return out
 }
 
-// decodeBoots reads the output of encodeBoots. It leaves out invalid lines.
+// decodeBoots parses the output of encodeBoots. It skips invalid lines.
 func decodeBoots(stored []byte) (boots []boot) {
 	for line := range strings.Lines(string(stored)) {
 		var b boot

@@ -108,7 +108,7 @@ func TestBootTimeIsStored(t *testing.T) {
 		t.Errorf("with a set clock: got mark %q and %d writes, want none and 2", Mark, b.state.writes)
 	}
 
-	// Boot 2 has no marked records. So boot 3 knows only the time of boot 1.
+	// Boot 2 has no marked records, so boot 3 only knows the time of boot 1.
 	b.reboot()
 	b.setClock(noon.Add(time.Hour))
 	c = b.start(2, nil)
@@ -168,7 +168,7 @@ func TestBootsAreBounded(t *testing.T) {
 		updateTimes(t, c)
 	}
 	if n := len(b.state.values[bootsKey]); n > segstore.MaxStateValue {
-		t.Errorf("the stored boots take %d bytes, want %d at most", n, segstore.MaxStateValue)
+		t.Errorf("the stored boots use %d bytes, want at most %d", n, segstore.MaxStateValue)
 	}
 	b.reboot()
 	c := b.start(boots, nil)

@@ -1,5 +1,5 @@
-// Package clock knows whether the wall clock can be trusted. A [Clock] marks the records that are taken while it can't, and
-// [BootTimes] finds their real times later.
+// Package clock determines whether the wall clock can be trusted. A [Clock] marks the records that are
+// received while it can't, and [BootTimes] recovers their real times later.
 package clock
 
 import (
@@ -11,23 +11,23 @@ import (
 	"cistern/segstore/batch"
 )
 
-// States of the clock in the status.
+// Clock states, as shown in the status.
 const (
-	Unset    = "unset"    // it shows a time before this program existed
-	Unsynced = "unsynced" // no time service has confirmed it, and no battery
-	RTC      = "rtc"      // a clock with a battery, or the host of a virtual machine, has the same time
-	Synced   = "synced"   // a time service has confirmed it
+	Unset    = "unset"    // the time is earlier than this software could have run
+	Unsynced = "unsynced" // not verified by a time service or a battery-backed clock
+	RTC      = "rtc"      // agrees with a battery-backed clock, or is kept by a virtual machine's host
+	Synced   = "synced"   // synchronized by a time service
 )
 
-// firstYear is the first year in which a clock can be right. Boards without a battery start in 1970, or at the date of
-// their image.
+// firstYear is the earliest year that can be correct. Boards without a battery start in 1970, or at the date
+// of their image.
 const firstYear = 2024
 
-// Source is the clock of a computer. The time since the boot is always right.
+// Source is a host's clock. The time since boot is always correct.
 type Source struct {
 	Now    func() time.Time
 	Synced func() bool              // by a time service
-	RTC    func(now time.Time) bool // a clock that runs while the computer is off has the same time; may be nil
+	RTC    func(now time.Time) bool // whether a clock that runs while the host is off agrees; may be nil
 	Uptime func() time.Duration     // since boot
 	Boot   string                   // name of this boot
 }
@@ -53,12 +53,13 @@ func New(s Source) *Clock {
 	return c
 }
 
-// Check updates the state of the clock, and returns it. A synced clock stays synced: after hours without a time server
-// the kernel reports it as not synced, but it is still right to a second. A gateway may have no uplink for weeks.
+// Check updates the state of the clock and returns it. A synced clock stays synced: after some hours without
+// a time server the kernel reports it as unsynchronized, but it is still accurate to about a second, and a
+// gateway may have no uplink for weeks.
 //
-// A kept clock is trusted as well, since a battery clock is wrong by seconds a week. Otherwise a site without a time
-// service would mark all records. If such a clock was set wrong, earlier records keep the wrong time when it is
-// corrected.
+// The RTC state is trusted too, because a battery-backed clock drifts by only seconds per week, and otherwise
+// a site without a time service would mark every record. If such a clock was set incorrectly, earlier records
+// keep the wrong time after it is corrected.
 func (c *Clock) Check() string {
 	before, _ := c.state.Load().(string)
 	state := Unsynced
@@ -76,17 +77,18 @@ func (c *Clock) Check() string {
 	return state
 }
 
-// IsTrusted reports whether the wall clock is right.
+// IsTrusted reports whether the wall clock can be trusted.
 func (c *Clock) IsTrusted() bool {
 	state := c.state.Load()
 	return state == Synced || state == RTC
 }
 
-// IsSynced reports whether a time service has confirmed the wall clock.
+// IsSynced reports whether a time service has synchronized the wall clock.
 func (c *Clock) IsSynced() bool { return c.state.Load() == Synced }
 
-// Mark appends the clock mark of a record to dst, if the wall clock can't be trusted. The mark has the name of the boot
-// and the time since then. That is computed from the last check, since a system call for each record would be slow.
+// Mark appends a record's clock mark to dst if the wall clock can't be trusted. The mark holds the name of
+// the boot and the time since boot. That time is extrapolated from the last check, because a system call per
+// record would be slow.
 func (c *Clock) Mark(dst []byte, now time.Time) []byte {
 	if c.IsTrusted() {
 		return dst
@@ -99,13 +101,14 @@ func (c *Clock) Mark(dst []byte, now time.Time) []byte {
 	return batch.AppendClockMark(dst, c.source.Boot, up.Milliseconds())
 }
 
-// bootAt returns the time of the boot according to the wall clock, in ms since 1970.
+// bootAt returns the boot time according to the wall clock, in Unix milliseconds.
 func (c *Clock) bootAt() int64 {
 	at := c.at.Load()
 	return at.wall.UnixMilli() - at.up.Milliseconds()
 }
 
-// processBoot returns a random boot name, and the time since the call. It is for systems without boot names.
+// processBoot is the fallback for systems without boot IDs. It returns a random boot name, and a function
+// that returns the time since the call.
 func processBoot() (name string, uptime func() time.Duration) {
 	var id [16]byte
 	_, _ = rand.Read(id[:]) // never fails

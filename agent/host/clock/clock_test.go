@@ -39,7 +39,7 @@ func TestClock(t *testing.T) {
 	}
 }
 
-// TestClockSources: the clock's sources are recognised by files of the system.
+// TestClockSources checks that clock sources are detected from system files.
 func TestClockSources(t *testing.T) {
 	now := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 	const battery, second, sources = "sys/class/rtc/rtc0/since_epoch", "sys/class/rtc/rtc1/since_epoch", "sys/devices/system/clocksource/clocksource0/available_clocksource"

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// Machine returns the clock of this computer.
+// Machine returns this host's clock.
 func Machine() Source {
 	s := Source{
 		Now:    time.Now,
@@ -26,11 +26,13 @@ func serviceSynced(root string) bool {
 	return err == nil
 }
 
-// maxBatteryDrift is the allowed difference between a battery clock and the kernel's. They drift apart by some seconds
-// a day, and the kernel may run for weeks. A clock that was never set is wrong by more.
+// maxBatteryDrift is the allowed difference between a battery-backed clock and the kernel's clock. They drift
+// apart by a few seconds per day, and the kernel may run for weeks. A clock that was never set is off by more
+// than this.
 const maxBatteryDrift = 10 * time.Minute
 
-// batteryAgrees reports whether a battery clock has the time now. If its battery is empty, it has an old time, or none.
+// batteryAgrees reports whether a battery-backed clock agrees with now. If its battery is dead, it shows an
+// old time or none at all.
 func batteryAgrees(root string, now time.Time) bool {
 	files, _ := filepath.Glob(filepath.Join(root, "sys/class/rtc/rtc*/since_epoch"))
 	for _, file := range files {
@@ -51,8 +53,8 @@ func hostKeepsTime(root string) bool {
 	})
 }
 
-// machineBoot returns the name of this boot, as in `journalctl --list-boots`, and a function for the time since then.
-// That includes the time in which the computer was suspended.
+// machineBoot returns the name of this boot, as in `journalctl --list-boots`, and a function that returns the
+// time since boot, including any time spent suspended.
 func machineBoot() (name string, uptime func() time.Duration) {
 	id, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	name = strings.ReplaceAll(strings.TrimSpace(string(id)), "-", "")

@@ -1,8 +1,8 @@
-// Package hangup keeps SIGHUP from ending a gateway while it starts. The signal is sent when the terminal is closed, or
-// when the service manager reloads the service.
+// Package hangup prevents SIGHUP from killing a gateway during startup. The signal is sent when the terminal
+// is closed, or when the service manager reloads the service.
 //
-// Go initialises packages in the order of their names, after their imports. This package has few imports, so it is ready
-// before most others. On a slow board the others take up to a second.
+// Go initializes packages in order of their names, after their imports. This package has few imports, so it
+// is initialized before most others, which take up to a second on a slow board.
 package hangup
 
 import (
@@ -19,8 +19,8 @@ func init() {
 	}
 }
 
-// Catch returns a channel that receives SIGHUP from now on, so that the signal does not end this process. It also ignores
-// SIGPIPE, since the log can't be written after the terminal was closed.
+// Catch returns a channel that receives SIGHUP from now on, so that the signal does not kill the process. It
+// also ignores SIGPIPE, which writing the log would raise once the terminal is closed.
 func Catch() <-chan os.Signal {
 	signal.Notify(signals, syscall.SIGHUP)
 	signal.Ignore(syscall.SIGPIPE)

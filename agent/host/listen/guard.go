@@ -17,19 +17,21 @@ import (
 	"cistern/segstore"
 )
 
-// A gateway that is not in use yet never takes a port from another program. Its service is not started again after ErrPortTaken,
-// since it would get the port while the other program restarts. At boot it could be the first of the two, so it does not even try
-// the port of an enabled Mosquitto, or one that was taken at its last start. A start by an operator tries the latter again.
+// A gateway that is not in use yet never takes a port away from another process. Its service is not restarted
+// after ErrPortTaken, because it could grab the port while the other process restarts. At boot the gateway
+// could start first, so it does not even try the port of an enabled Mosquitto, or a port that was taken at
+// its last start. If an operator starts the service, it tries the latter again.
 //
-// A gateway in use retries a taken port, since an unattended gateway has no operator to start it again.
+// A gateway that is in use keeps retrying a taken port, because it may be unattended, with no operator to
+// restart it.
 
-// ErrPortTaken is the error if another program has a port of the gateway, or is expected to open it.
-var ErrPortTaken = errors.New("the port belongs to another program")
+// ErrPortTaken means that another process holds one of the gateway's ports, or is expected to open it.
+var ErrPortTaken = errors.New("the port belongs to another process")
 
 // ErrMosquittoEnabled is the cause of an ErrPortTaken from CheckMosquitto.
-var ErrMosquittoEnabled = errors.New("it belongs to the Mosquitto of this computer, which starts at boot")
+var ErrMosquittoEnabled = errors.New("it belongs to Mosquitto on this host, which starts at boot")
 
-// takenError is ErrPortTaken for one address.
+// takenError is an ErrPortTaken for a specific address.
 type takenError struct {
 	error
 	hostPort string
@@ -46,19 +48,19 @@ func TakenAddress(err error) string {
 	return ""
 }
 
-// LeavesPort reports whether err is an ErrPortTaken after which the service must not be started again.
+// LeavesPort reports whether err is an ErrPortTaken after which the service must not be restarted.
 func LeavesPort(err error) bool {
 	taken, ok := errors.AsType[*takenError](err)
 	return ok && taken.isLeft
 }
 
-// MosquittoHint is the cure for a port that the service shares with a Mosquitto.
-const MosquittoHint = "to replace the Mosquitto, with its users and retained messages: `sudo cistern import-mosquitto --install`. " +
+// MosquittoHint is the hint for a port conflict between the service and Mosquitto.
+const MosquittoHint = "to replace Mosquitto, keeping its users and retained messages: `sudo cistern import-mosquitto --install`. " +
 	"If you don't need it: `sudo systemctl disable --now mosquitto`, and `sudo systemctl restart cistern`. " +
 	"To keep it, give the gateway another port, or read it with [[mqtt.source]]: see " + config.PackageDir + "/" + config.MainFile
 
-// CheckMosquitto returns ErrPortTaken if the Mosquitto of this computer starts at boot, and has a port of the configuration. root
-// is "/", except in tests.
+// CheckMosquitto returns ErrPortTaken if Mosquitto is enabled at boot on this host and uses one of the ports
+// in c. root is "/", except in tests.
 func CheckMosquitto(root string, c *config.Config) error {
 	if !mosquitto.IsEnabled(root) {
 		return nil
@@ -73,11 +75,12 @@ func CheckMosquitto(root string, c *config.Config) error {
 	return nil
 }
 
-// TakenFile is in the data folder while the gateway leaves its ports to others. After a start that found a port taken, it has the ID
-// of that boot, and the address.
+// TakenFile exists in the data directory while the gateway is yielding its ports to other processes. After a
+// start that found a port taken, it contains the ID of that boot and the address. The name is part of the
+// on-disk format.
 const TakenFile = "port-taken"
 
-// Guard calls run, unless the package's service would take a port from another program.
+// Guard calls run, unless this is the packaged service and it would take a port away from another process.
 func Guard(c *config.Config, run func() error) error {
 	root := os.Getenv(upgrade.RootEnv)
 	if root == "" || !process.IsService() {
@@ -97,8 +100,8 @@ func Guard(c *config.Config, run func() error) error {
 	all := Addresses(c)
 	var err error
 	if i := slices.IndexFunc(all, func(a Address) bool { return mosquitto.Overlaps([]string{taken}, a.HostPort) }); i >= 0 && lastBoot != boot {
-		err = &config.StartError{Key: all[i].Key, Err: &takenError{fmt.Errorf("%s was taken before this boot, so the service leaves it to the other program", taken), taken, true},
-			Hint: "if that program is gone: `sudo systemctl restart cistern`; otherwise write another port there"}
+		err = &config.StartError{Key: all[i].Key, Err: &takenError{fmt.Errorf("%s was taken before this boot, so the service leaves it to the other process", taken), taken, true},
+			Hint: "if that process is gone, run `sudo systemctl restart cistern`; otherwise set a different port"}
 	} else {
 		err = run()
 	}
@@ -109,14 +112,15 @@ func Guard(c *config.Config, run func() error) error {
 	return err
 }
 
-// isInUse reports whether the gateway has run before, and has a site, an uplink or listeners of its operator's choice.
+// isInUse reports whether the gateway has run before, and is configured with a site, an uplink or non-default
+// listeners.
 func isInUse(c *config.Config) bool {
 	isChosen := func(l mqtt.Listener) bool { return l.Address != config.Default().MQTT.Listeners[0].Address }
 	return segstore.Exists(c.Gateway.Data) && (c.IsSite() || c.Uplink.Upstream() != config.UpstreamNone || slices.ContainsFunc(c.MQTT.Listeners, isChosen))
 }
 
-// managerBoot returns a word that differs at each boot. A container may see the boot ID of its host, so the word also has the time at
-// which systemd made its socket.
+// managerBoot returns a token that changes with each boot. A container may see its host's boot ID, so the
+// token also includes the time at which systemd created its notification socket.
 func managerBoot(root string) string {
 	id, _ := os.ReadFile(filepath.Join(root, "proc/sys/kernel/random/boot_id"))
 	made := int64(0)

@@ -37,7 +37,7 @@ func TestServiceLeavesPortsToOthers(t *testing.T) {
 			t.Errorf("%s: has tried the port: %t; error %v", when, hasTried, err)
 		}
 	}
-	start("beside another program", "1", true, true)
+	start("beside another process", "1", true, true)
 	other.Stop(syscall.SIGKILL)
 	start("at the next boot", "2", false, true)
 	start("at the boot after that", "3", false, true)
@@ -56,7 +56,7 @@ func TestServiceLeavesPortsToOthers(t *testing.T) {
 	put("witness", "")
 	start("in use, beside an enabled Mosquitto", "4", true, false)
 	c.MQTT.Listeners[0].Address = mosquittotest.Start(t, "").Address
-	start("in use, beside another program", "4", true, false)
+	start("in use, beside another process", "4", true, false)
 	start("in use, at the next boot", "5", true, false)
 	put(TakenFile, "")
 	start("after import-mosquitto --undo", "5", true, true)

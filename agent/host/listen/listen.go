@@ -1,5 +1,5 @@
-// Package listen knows the addresses that a gateway listens on, and why it can't have one: which program has the port, and
-// whether the gateway has to leave it to that program.
+// Package listen lists the addresses that a gateway listens on and diagnoses failures to bind them: which
+// process holds the port, and whether the gateway has to yield it.
 package listen
 
 import (
@@ -18,12 +18,12 @@ import (
 
 // Address is an address that the gateway listens on.
 type Address struct {
-	Key      string // of the setting
+	Key      string // the option that sets it
 	Network  string // "tcp", "tcp4", "tcp6" or "udp"
 	HostPort string
 }
 
-// The keys of the configuration that have addresses.
+// The options that hold addresses, as they are named in messages.
 const (
 	KeyMQTT     = "[[mqtt.listener]]"
 	KeyHTTP     = "http in [status]"
@@ -32,13 +32,13 @@ const (
 	KeyGossip   = "gossip in [site]"
 )
 
-// addressHints are the cures for addresses that another program uses, by key.
+// addressHints maps each option to the hint for an address that another process is using.
 var addressHints = map[string]string{
-	KeyMQTT:     "write another address there, or read that broker with [[mqtt.source]], and write listener = [] in [mqtt] in place of all [[mqtt.listener]]",
-	KeyKafka:    "write another port there, or leave listen out",
-	KeyHTTP:     "write another address there, or leave http out",
-	KeySitePort: "write another port there; the other gateways find it by themselves",
-	KeyGossip:   "write another port there, and in join of the gateways that name this one",
+	KeyMQTT:     "set a different address, or read that broker with [[mqtt.source]], and set listener = [] in [mqtt] in place of all [[mqtt.listener]]",
+	KeyKafka:    "set a different port, or omit listen",
+	KeyHTTP:     "set a different address, or omit http",
+	KeySitePort: "set a different port; the other gateways find it automatically",
+	KeyGossip:   "set a different port, and update join on the gateways that list this one",
 }
 
 // Addresses returns the addresses that a gateway listens on.
@@ -58,13 +58,13 @@ func Addresses(c *config.Config) (all []Address) {
 	return all
 }
 
-// Try returns an error for each address that the gateway could not listen on. running reports whether the
-// gateway runs already, and uses them itself.
+// Try returns an error for each address that the gateway can't listen on. running indicates that the gateway
+// is already running, so that addresses that it holds itself are not errors.
 func Try(c *config.Config, running bool) (errs []error) {
 	for _, address := range Addresses(c) {
 		l, err := address.listen()
 		if err == nil {
-			defer l.Close() // at the end, to find an address that is there twice
+			defer l.Close() // keep it open until the end, to detect an address that is listed twice
 			continue
 		}
 		if !running || !isOwnAddress(c, err) {
@@ -81,7 +81,7 @@ func (a *Address) listen() (io.Closer, error) {
 	return net.Listen(a.Network, a.HostPort)
 }
 
-// isOwnAddress reports whether the gateway that uses this data folder listens on the address in err.
+// isOwnAddress reports whether the address in err is held by the gateway that uses c's data directory.
 func isOwnAddress(c *config.Config, err error) bool {
 	var op *net.OpError
 	var user portUser
@@ -89,19 +89,19 @@ func isOwnAddress(c *config.Config, err error) bool {
 		(!user.find(op.Addr) || user.hasOpen(filepath.Join(c.Gateway.Data, "lock")))
 }
 
-// Explain adds the cause and the cure to the error of a listen call. It returns other errors unchanged.
+// Explain adds the cause and a hint to an error from a listen call. It returns other errors unchanged.
 func Explain(key string, err error) error {
 	var op *net.OpError
 	if !errors.As(err, &op) || op.Op != "listen" {
 		return err
 	}
-	o := &config.StartError{Key: key, Err: op, Hint: "`ip address` shows the addresses of this computer; 0.0.0.0 stands for all of them"}
+	o := &config.StartError{Key: key, Err: op, Hint: "`ip address` shows the addresses of this host; 0.0.0.0 stands for all of them"}
 	switch {
 	case op.Net == "unix":
-		o.Key, o.Hint = "socket in [status]", "its folder has to be there; or leave socket out"
+		o.Key, o.Hint = "socket in [status]", "create its directory, or omit socket"
 	case errors.Is(err, syscall.EADDRINUSE):
 		var user portUser
-		listening := user.find(op.Addr) // otherwise an outgoing connection has the port for a while
+		listening := user.find(op.Addr) // if not, an outgoing connection holds the port temporarily
 		if user.pid == os.Getpid() {
 			o.Err, o.Hint = fmt.Errorf("this gateway uses %s for something else already", op.Addr), "each needs a port of its own"
 			break
@@ -115,10 +115,10 @@ func Explain(key string, err error) error {
 			o.Err = &takenError{error: o.Err, hostPort: op.Addr.String()}
 		}
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
-		o.Err = fmt.Errorf("%s: this computer has no such address now (%w)", op.Addr, syscall.EADDRNOTAVAIL)
+		o.Err = fmt.Errorf("%s: this host currently has no such address (%w)", op.Addr, syscall.EADDRNOTAVAIL)
 	case errors.Is(err, syscall.EACCES):
-		o.Err = fmt.Errorf("%s: ports below 1024 are for root (%w)", op.Addr, syscall.EACCES)
-		o.Hint = "write a port from 1024 on"
+		o.Err = fmt.Errorf("%s: ports below 1024 require root (%w)", op.Addr, syscall.EACCES)
+		o.Hint = "use port 1024 or higher"
 		if process.IsService() {
 			o.Hint += "; `sudo cistern check` shows how to allow this one"
 		}

@@ -15,29 +15,30 @@ import (
 	"cistern/agent/host/privdrop"
 )
 
-// portUser is the program that listens on an address.
+// portUser is the process that listens on an address.
 type portUser struct {
-	uid  int    // -1 if it is not known
-	pid  int    // 0 if it is not known: only root can see the files of other users' processes
-	name string // of the process
+	uid  int    // -1 if unknown
+	pid  int    // 0 if unknown: only root can see the open files of other users' processes
+	name string // process name
 }
 
 // overflowUID stands for unknown users in a sandbox.
 const overflowUID = 65534
 
-// String returns the name of the program, or that of its user. It is the subject of a sentence, so a relative
-// clause ends with a comma.
+// String returns the name of the process, or else that of its user. The result is used as the subject of a
+// sentence, so a relative clause ends with a comma.
 func (p *portUser) String() string {
 	switch {
 	case p.pid != 0:
 		return fmt.Sprintf("%s (process %d)", p.name, p.pid)
 	case p.uid >= 0 && p.uid != overflowUID:
-		return "a program of the user " + privdrop.Name(p.uid)
+		return "a process of the user " + privdrop.Name(p.uid)
 	}
-	return "another program, which `sudo ss -lntup` names,"
+	return "another process, which `sudo ss -lntup` shows,"
 }
 
-// hasOpen reports whether the program has a file open. If its process is not known, it reports whether its user owns the file.
+// hasOpen reports whether the process has file open. If the PID is unknown, it reports whether the process's
+// user owns the file.
 func (p *portUser) hasOpen(file string) bool {
 	if uid, ok := privdrop.Of(file); p.pid == 0 {
 		return ok && uid == p.uid
@@ -50,7 +51,8 @@ func (p *portUser) hasOpen(file string) bool {
 	})
 }
 
-// dataFlag returns the flag with the data folder of a gateway, or "" if that is not known.
+// dataFlag returns the --data flag for the gateway that this process runs, or "" if its data directory is
+// unknown.
 func (p *portUser) dataFlag() string {
 	all, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", p.pid))
 	for _, open := range all {
@@ -61,7 +63,7 @@ func (p *portUser) dataFlag() string {
 	return ""
 }
 
-// find finds the program that listens on an address. It reports whether the kernel has such a socket.
+// find looks up the process that listens on an address. It reports whether the kernel has such a socket.
 func (p *portUser) find(at net.Addr) bool {
 	p.uid = -1
 	text := at.String()
@@ -81,8 +83,8 @@ func (p *portUser) find(at net.Addr) bool {
 	return false
 }
 
-// findSocket searches a table of the kernel for a socket with this address, or with one that includes it. It returns
-// the socket's inode.
+// findSocket searches a kernel socket table for a socket that is bound to this address, or to a wildcard that
+// includes it. It returns the socket's inode.
 func (p *portUser) findSocket(table string, at netip.AddrPort) string {
 	f, err := os.Open(table)
 	if err != nil {
@@ -109,7 +111,7 @@ func (p *portUser) findSocket(table string, at netip.AddrPort) string {
 	return ""
 }
 
-// kernelHost returns an address as in the kernel's tables: words of four bytes in the processor's byte order.
+// kernelHost formats an address as the kernel's tables do: as 4-byte words in native byte order.
 func kernelHost(a netip.Addr) (text string) {
 	for word := range slices.Chunk(a.Unmap().AsSlice(), 4) {
 		text += fmt.Sprintf("%08X", binary.NativeEndian.Uint32(word))
@@ -119,7 +121,7 @@ func kernelHost(a netip.Addr) (text string) {
 
 // findProcess finds the process that has a socket open.
 func (p *portUser) findProcess(socket string) {
-	all, _ := filepath.Glob("/proc/[0-9]*/fd/*") // none where there is no /proc
+	all, _ := filepath.Glob("/proc/[0-9]*/fd/*") // empty if there is no /proc
 	for _, file := range all {
 		if to, err := os.Readlink(file); err != nil || to != socket {
 			continue

@@ -13,9 +13,9 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// EnterDir is Enter for a command that goes on to use a data directory. It returns an error with the fix if u can't reach the
-// directory, or if that has a FIFO or a device, on which the command would block. The caller has to Leave also after an error.
-// dir is "" if it is not known.
+// EnterDir is like Enter, for a command that is about to use a data directory. It returns an error with a
+// hint if u can't reach the directory, or if the directory contains a FIFO or a device, on which the command
+// would block. The caller must call Leave even after an error. dir is "" if it is unknown.
 func (u *User) EnterDir(dir string) error {
 	if u == nil || u.UID == 0 || !IsRoot() {
 		return nil
@@ -34,7 +34,7 @@ func (u *User) EnterDir(dir string) error {
 	}
 	return filepath.WalkDir(dir+"/", func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.Type().IsRegular() {
-			return nil // whoever needs an unreadable file reports it
+			return nil // an unreadable file is reported by the code that needs it
 		}
 		if info, err := os.Stat(path); err == nil && info.Mode()&(fs.ModeNamedPipe|fs.ModeDevice) != 0 {
 			return fmt.Errorf("%q is a FIFO or a device, which a gateway never creates: find out who did, and remove it", path)
@@ -57,11 +57,12 @@ func (u *User) MakeDir(dir string) error {
 	return os.Lchown(dir, u.UID, u.GID)
 }
 
-// ErrForeignSocket is the error of Dial for a socket of another user than the one who controls its directory.
+// ErrForeignSocket is returned by Dial if the socket is not served by the user who controls its directory.
 var ErrForeignSocket = errors.New("the socket is not the gateway's")
 
-// Dial connects to a unix socket. If another user than root controls the socket's directory, root only talks to a process of that
-// user. Otherwise a link there could pass root's requests, with root's credentials, to a daemon such as Docker.
+// Dial connects to a unix socket. If a user other than root controls the socket's directory, root only talks
+// to a process of that user. Otherwise a symlink could redirect root's requests, with root's credentials, to
+// a daemon such as Docker.
 func Dial(ctx context.Context, d *net.Dialer, socket string) (net.Conn, error) {
 	u := Find(filepath.Dir(socket))
 	c, err := d.DialContext(ctx, "unix", socket)

@@ -9,7 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// lower sets the effective IDs of all threads. The file system IDs alone would not do: /proc/sys checks the effective ones.
+// lower sets the effective IDs of all threads. Setting only the file system IDs is not enough, because
+// /proc/sys checks the effective ones.
 func lower(u *User) error {
 	if err := errors.Join(syscall.Setgroups(u.Groups), syscall.Setegid(u.GID)); err != nil {
 		return err
@@ -20,7 +21,8 @@ func lower(u *User) error {
 	return forbidDumps()
 }
 
-// forbidDumps has to follow each change of IDs, since that sets the flag to the sysctl fs.suid_dumpable.
+// forbidDumps clears the dumpable flag. It must follow every ID change, which resets the flag to the value of
+// the sysctl fs.suid_dumpable.
 func forbidDumps() error { return unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0) }
 
 // raise undoes lower. After a failure the process has fewer permissions than it expects, which is safe.
@@ -28,8 +30,8 @@ func raise(root *User) {
 	_ = errors.Join(syscall.Seteuid(0), syscall.Setegid(root.GID), syscall.Setgroups(root.Groups))
 }
 
-// setThread sets the effective user and group of this thread only. It panics if it can't, since the thread would go on to run
-// other goroutines with the wrong ones.
+// setThread sets the effective user and group of the current thread only. It panics on failure, because the
+// thread would otherwise run other goroutines with the wrong IDs.
 func setThread(u *User) {
 	const unchanged = ^uintptr(0)
 	_, _, groupErr := syscall.RawSyscall(sysSetresgid, unchanged, uintptr(u.GID), unchanged)
@@ -37,10 +39,11 @@ func setThread(u *User) {
 	if groupErr != 0 || userErr != 0 {
 		panic(fmt.Sprintf("changing to user %d: %v; to group %d: %v", u.UID, userErr, u.GID, groupErr))
 	}
-	_ = forbidDumps() // it has worked in lower
+	_ = forbidDumps() // already succeeded in lower
 }
 
-// dropRoot sets all IDs of all threads, after lower. It needs a binary without cgo, as all of ours are.
+// dropRoot sets all IDs of all threads, and must be called after lower. It requires a binary built without
+// cgo, as all of ours are.
 func dropRoot(u *User) error {
 	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 	var has, kept [2]unix.CapUserData

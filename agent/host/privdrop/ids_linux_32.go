@@ -4,5 +4,5 @@ package privdrop
 
 import "golang.org/x/sys/unix"
 
-// The calls without the suffix take IDs of 16 bits here.
+// On these architectures, the calls without the suffix take 16-bit IDs.
 const sysSetresuid, sysSetresgid = unix.SYS_SETRESUID32, unix.SYS_SETRESGID32

@@ -8,7 +8,7 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// Of returns the owner of a file or folder.
+// Of returns the owner of a file or directory.
 func Of(path string) (uid int, ok bool) {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -18,7 +18,7 @@ func Of(path string) (uid int, ok bool) {
 	return s.UID, ok
 }
 
-// Name returns the name of a user, or the number if there is no name.
+// Name returns the name of a user, or the numeric ID if the user has no name.
 func Name(uid int) string {
 	number := strconv.Itoa(uid)
 	if u, err := user.LookupId(number); err == nil {

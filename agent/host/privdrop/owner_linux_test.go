@@ -19,7 +19,8 @@ import (
 
 const service, person = 65534, 1000
 
-// newTree returns a directory of root with the directories data (of the service) and home (of a person), and the file secret.
+// newTree returns a root-owned directory that contains the directories data (owned by the service) and home
+// (owned by a regular user), and the file secret.
 func newTree(t *testing.T) string {
 	if !IsRoot() {
 		t.Skip("needs root")

@@ -15,16 +15,18 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// User is a user whose permissions root can take on. The nil User is this process's own, so its methods change nothing.
+// User is a user whose permissions root can assume. A nil *User stands for the process's own user, so its
+// methods change nothing.
 type User struct {
 	UID, GID int
 	Groups   []int // supplementary
 }
 
-// nogroup is the group of a user that this system does not know, such as the owner of another machine's disk.
+// nogroup is the group used for a user that is unknown on this system, such as the owner of a disk from
+// another host.
 const nogroup = 65534
 
-// Lookup returns the user with an ID, and the groups that the system lists for it.
+// Lookup returns the user with the given ID, including the groups that the system lists for it.
 func Lookup(uid int) *User {
 	u := &User{UID: uid, GID: nogroup}
 	known, err := user.LookupId(strconv.Itoa(uid))
@@ -34,7 +36,7 @@ func Lookup(uid int) *User {
 	if gid, err := strconv.Atoi(known.Gid); err == nil {
 		u.GID = gid
 	}
-	ids, _ := known.GroupIds() // fewer groups only deny more
+	ids, _ := known.GroupIds() // missing groups can only reduce access
 	for _, id := range ids {
 		if gid, err := strconv.Atoi(id); err == nil {
 			u.Groups = append(u.Groups, gid)
@@ -43,24 +45,27 @@ func Lookup(uid int) *User {
 	return u
 }
 
-// IsRoot reports whether root has started this process on Linux, also while it has entered another user.
+// IsRoot reports whether this process was started by root on Linux. It remains true after Enter.
 func IsRoot() bool { return runtime.GOOS == "linux" && os.Getuid() == 0 }
 
-// isConfinable reports whether Find looks for a user. The container image has one user, and its volume's owner means nothing.
+// isConfinable reports whether Find should look for a user. The container image has a single user, and the
+// owner of its volume is meaningless.
 func isConfinable() bool { return IsRoot() && os.Getenv("CISTERN_CONTAINER") == "" }
 
 // isPerson reports whether a user ID is in the range of UID_MIN and UID_MAX in login.defs(5).
 func isPerson(uid int) bool { return uid >= 1000 && uid <= 60000 }
 
-// FindService returns the system user who decides where a path leads: the first one that owns a directory on the way, or the file
-// itself. It returns nil if there is none, or if root has not started this process. The path need not exist.
+// FindService returns the system user who controls where a path leads: the first one that owns a directory
+// along the path, or the file itself. It returns nil if there is none, or if this process was not started by
+// root. The path need not exist.
 //
-// People don't count: an administrator who runs sudo in a home directory means root.
+// Regular users are ignored, because an administrator who runs sudo in a home directory intends to act as
+// root.
 func FindService(path string) *User {
 	if !isConfinable() {
 		return nil
 	}
-	top, _ := Of("/") // in a user namespace, the files of the real root seem to belong to nobody
+	top, _ := Of("/") // in a user namespace, files of the real root appear to belong to nobody
 	for _, step := range walk(path) {
 		isRoots := step.uid == 0 || step.uid == top
 		if !isRoots && !isPerson(step.uid) {
@@ -70,8 +75,8 @@ func FindService(path string) *User {
 	return nil
 }
 
-// Find returns the user who controls a gateway's directory: that of FindService, or else the directory's owner. It returns nil if
-// that is root, or if root has not started this process.
+// Find returns the user who controls a gateway's directory: the result of FindService, or else the
+// directory's owner. It returns nil if that is root, or if this process was not started by root.
 func Find(dir string) *User {
 	if u := FindService(dir); u != nil || !isConfinable() {
 		return u
@@ -82,7 +87,7 @@ func Find(dir string) *User {
 	return nil
 }
 
-// step is a file, directory or link on the way to a path.
+// step is a file, directory or symlink that is visited while resolving a path.
 type step struct {
 	path string
 	uid  int
@@ -92,8 +97,8 @@ type step struct {
 // maxLinks is the kernel's limit for the symbolic links in a path.
 const maxLinks = 40
 
-// walk returns all that the kernel passes when it resolves a path, up to the first name that is missing. Unlike
-// filepath.EvalSymlinks it shows the directories that a link leads out of.
+// walk returns everything that the kernel visits when it resolves path, up to the first missing name. Unlike
+// filepath.EvalSymlinks, it includes the directories that a symlink leads out of.
 func walk(path string) (steps []step) {
 	if !filepath.IsAbs(path) {
 		dir, _ := os.Getwd()
@@ -123,11 +128,11 @@ func walk(path string) (steps []step) {
 	return steps
 }
 
-// ErrNotRootOnly is the error of CheckRootOnly.
+// ErrNotRootOnly is returned by CheckRootOnly.
 var ErrNotRootOnly = errors.New("root does not trust a file that another user can change")
 
-// CheckRootOnly returns ErrNotRootOnly if another user than root can change a file, or where its path leads. A missing file is
-// fs.ErrNotExist.
+// CheckRootOnly returns ErrNotRootOnly if a user other than root can change the file, or change where its
+// path leads. It returns fs.ErrNotExist if the file is missing.
 func CheckRootOnly(path string) error {
 	for _, step := range walk(path) {
 		isLink, isSticky := step.mode&fs.ModeSymlink != 0, step.mode&fs.ModeSticky != 0 && step.mode.IsDir()
@@ -152,15 +157,16 @@ type entry struct {
 	root User // the IDs before Enter
 }
 
-// Enter gives the whole process the permissions of u, until Leave. It does nothing if the process has entered a user already.
-// After an error the process has its previous permissions, and must not go on to use u's files.
+// Enter switches the whole process to the permissions of u until Leave is called. It does nothing if the
+// process has already entered a user. After an error the process keeps its previous permissions, and must not
+// use u's files.
 func (u *User) Enter() error {
 	if u == nil || u.UID == 0 || !IsRoot() {
 		return nil
 	}
 	if entered.Load() != nil {
 		if os.Geteuid() == 0 {
-			return errors.New("internal error: owner.Enter inside owner.AsRoot")
+			return errors.New("internal error: privdrop.Enter inside privdrop.AsRoot")
 		}
 		return nil
 	}
@@ -176,15 +182,16 @@ func (u *User) Enter() error {
 	return nil
 }
 
-// Leave gives the process root's permissions back, if it has entered a user. Goroutines that use that user's files must have ended.
+// Leave restores root's permissions if the process has entered a user. Goroutines that use that user's files
+// must have finished.
 func Leave() {
 	if e := entered.Swap(nil); e != nil {
 		raise(&e.root)
 	}
 }
 
-// Restore returns a function that undoes a later Enter, unless the process has entered a user already. Use it as
-// `defer owner.Restore()()`.
+// Restore returns a function that undoes a later Enter, or does nothing if the process has already entered a
+// user. Use it as `defer privdrop.Restore()()`.
 func Restore() func() {
 	if entered.Load() != nil {
 		return func() {}
@@ -221,8 +228,9 @@ func AsRoot[T any](f func() (T, error)) (T, error) {
 	return f()
 }
 
-// Commit makes Enter irreversible, for a process that goes on to serve the network. The process keeps only the capabilities to
-// open low ports and to hold a virtual IP, which child processes don't inherit. Without Enter it does nothing.
+// Commit makes Enter irreversible, for a process that is about to serve the network. The process keeps only
+// the capabilities to bind privileged ports and to hold a virtual IP, and child processes don't inherit them.
+// Without a preceding Enter it does nothing.
 func Commit() error {
 	e := entered.Swap(nil)
 	if e == nil {

@@ -11,36 +11,39 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Time limits without progress. After them the agent stops feeding the service manager's watchdog, and is killed.
+// Limits on the time without progress. Once one is exceeded, the agent stops feeding the service manager's
+// watchdog, and is killed.
 //
-// A healthy card may need 10 to 20 s for a flush. A restart would not help then, and disconnects devices. So
-// StuckAfter is four times as long. A latched journal does not count as stuck, since it recovers by itself.
+// A healthy SD card may need 10 to 20 s for a flush. A restart would not help with that, and would disconnect
+// devices, so StuckAfter is four times as long. A failed journal does not count as stuck, because it recovers
+// automatically.
 //
-// Feeding a watchdog does not write to flash. It may still have to wait until a slow card has loaded pages of the
-// program. So a service manager should wait for at least a minute.
+// Feeding the watchdog does not write to disk, but it may still have to wait for a slow disk to page in the
+// binary. The service manager's timeout should therefore be at least a minute.
 const (
 	StuckAfter = 80 * time.Second
-	MaxOpen    = 10 * time.Minute // for a start; after a power cut it reads the whole journal
-	MaxStop    = 90 * time.Second // for a stop; see also stopLimits
+	MaxOpen    = 10 * time.Minute // for startup, which reads the whole journal after a power cut
+	MaxStop    = 90 * time.Second // for shutdown; see also stopLimits
 
 	journalInterval = 5 * time.Second
-	feedsPerPeriod  = 3 // within the time that a watchdog waits, so two may be late
+	feedsPerPeriod  = 3 // feeds per watchdog timeout, so that two may be late
 )
 
-// The parts that have to report progress. The watch part takes the locks of the journal, the site, the drain and the
-// listeners in turn. So it is stuck if one of these is.
+// The components that must report progress. The watch component acquires the locks of the journal, the site,
+// the drain and the listeners in turn, so it gets stuck if any of them does.
 const (
 	PartJournal = "the journal's committer"
 	PartWatch   = "the status of all parts"
 )
 
-// Heartbeat feeds the service manager's watchdog until a part of the agent is stuck.
+// Heartbeat feeds the service manager's watchdog for as long as no component of the agent is stuck.
 type Heartbeat struct {
 	mu  sync.Mutex
-	due map[string]time.Time // deadline of each part for its next progress
+	due map[string]time.Time // each component's deadline for its next progress
 }
 
-// Expect replaces the parts whose progress is checked. Each has to report its first progress within limit.
+// Expect replaces the set of components whose progress is checked. Each must report its first progress within
+// limit.
 func (h *Heartbeat) Expect(limit time.Duration, parts ...string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -50,7 +53,7 @@ func (h *Heartbeat) Expect(limit time.Duration, parts ...string) {
 	}
 }
 
-// Progress reports progress of a part.
+// Progress records that a component has made progress.
 func (h *Heartbeat) Progress(part string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -59,7 +62,7 @@ func (h *Heartbeat) Progress(part string) {
 	}
 }
 
-// stuck returns the name of a part that has missed its deadline, or "".
+// stuck returns the name of a component that has missed its deadline, or "".
 func (h *Heartbeat) stuck() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -71,14 +74,14 @@ func (h *Heartbeat) stuck() string {
 	return ""
 }
 
-// feed calls notify at an interval until ctx ends, but not while a part is stuck.
+// feed calls notify periodically until ctx is canceled, except while a component is stuck.
 func (h *Heartbeat) feed(ctx context.Context, log *slog.Logger, interval time.Duration, notify func() error) {
 	before, fed := "", true
 	for ; ctx.Err() == nil; _ = retry.Sleep(ctx, interval) {
 		stuck := h.stuck()
 		switch {
 		case stuck != "" && before == "":
-			log.Error("a part is stuck: the watchdog is not fed until it goes on", "component", stuck)
+			log.Error("a component is stuck: the watchdog is not fed until it recovers", "component", stuck)
 		case stuck == "" && before != "":
 			log.Warn("no longer stuck", "component", before)
 		}
@@ -87,15 +90,15 @@ func (h *Heartbeat) feed(ctx context.Context, log *slog.Logger, interval time.Du
 			continue
 		}
 		err := notify()
-		if err != nil && fed { // log it once, since logs wear flash
+		if err != nil && fed { // log only once, to limit flash wear
 			log.Error("the watchdog can't be fed", "error", err)
 		}
 		fed = err == nil
 	}
 }
 
-// CheckJournal calls check, which returns when each committer of the journal has answered, at an interval until ctx
-// ends.
+// CheckJournal calls check periodically until ctx is canceled. check must return once every committer of the
+// journal has responded.
 func (h *Heartbeat) CheckJournal(ctx context.Context, check func(context.Context) error) error {
 	for {
 		if err := check(ctx); err != nil {
@@ -108,7 +111,8 @@ func (h *Heartbeat) CheckJournal(ctx context.Context, check func(context.Context
 	}
 }
 
-// Start feeds the service manager's watchdog, as in sd_notify(3), until end is called. It does nothing if there is none.
+// Start feeds the service manager's watchdog, as described in sd_notify(3), until the returned function is
+// called. It does nothing if there is no watchdog.
 func (h *Heartbeat) Start(log *slog.Logger) (end func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var sending sync.WaitGroup

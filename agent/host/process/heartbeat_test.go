@@ -30,7 +30,7 @@ func TestManagerPeriod(t *testing.T) {
 	}
 }
 
-// TestStuckParts: a part is stuck when it has missed its deadline, and not before.
+// A component is stuck once it has missed its deadline, and not before.
 func TestStuckParts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var h Heartbeat
@@ -60,7 +60,7 @@ func TestStuckParts(t *testing.T) {
 	})
 }
 
-// TestFeedWatchdog: the watchdog is fed, but not while a part is stuck.
+// The watchdog is fed, except while a component is stuck.
 func TestFeedWatchdog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var h Heartbeat
@@ -71,7 +71,7 @@ func TestFeedWatchdog(t *testing.T) {
 		h.Expect(StuckAfter, PartJournal, PartWatch)
 		go h.feed(ctx, slog.New(slog.NewTextHandler(&log, nil)), time.Second, func() error {
 			feeds++
-			return errors.New("no such device") // feed goes on after an error
+			return errors.New("no such device") // feed continues after an error
 		})
 		for _, step := range []struct {
 			duration time.Duration
@@ -97,7 +97,7 @@ func TestFeedWatchdog(t *testing.T) {
 	})
 }
 
-// TestStuckCommitter: the journal is stuck while a committer does not answer.
+// The journal is stuck while a committer does not respond.
 func TestStuckCommitter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var h Heartbeat
@@ -116,7 +116,7 @@ func TestStuckCommitter(t *testing.T) {
 		close(hangs)
 		synctest.Wait()
 		if got := h.stuck(); got != "" {
-			t.Errorf("after the committer has answered: got stuck part %q, want none", got)
+			t.Errorf("after the committer has responded: got stuck part %q, want none", got)
 		}
 	})
 }

@@ -15,15 +15,16 @@ import (
 	"time"
 )
 
-// Growth of the heap between two collections, in percent of the live heap. Half the growth doubles the collector's
-// work. Go's own memory limit has no lower bound for the growth: near the limit the collector runs without a pause.
+// Bounds on heap growth between two collections, in percent of the live heap. Halving the growth doubles the
+// collector's work. Go's own memory limit puts no lower bound on the growth, so near that limit the collector
+// runs continuously.
 const (
 	maxHeapGrowth = 100 // Go's default
 	minHeapGrowth = 50  // above the limit
 )
 
-// heapLimit changes the growth of the heap, so that the process stays below a limit. If the live heap is too large for
-// that, the growth is minHeapGrowth.
+// heapLimit adjusts the heap growth (GOGC) to keep the process below a memory limit. If the live heap is too
+// large for that, the growth is minHeapGrowth.
 type heapLimit struct {
 	bytes   uint64
 	growth  int // as last set
@@ -33,8 +34,8 @@ type heapLimit struct {
 	allocated atomic.Uint64 // allocatedBytes when quiet was set
 }
 
-// LimitMemory adjusts the garbage collector to limit after each collection, and frees memory after bursts. GOMEMLIMIT and
-// GOGC in the environment take precedence; 0 sets no limit.
+// LimitMemory retunes the garbage collector after each collection to stay below limit, and frees memory after
+// bursts. GOMEMLIMIT and GOGC in the environment take precedence. A limit of 0 means no limit.
 func LimitMemory(limit int64) {
 	if limit <= 0 || os.Getenv("GOMEMLIMIT") != "" || os.Getenv("GOGC") != "" {
 		return
@@ -59,7 +60,7 @@ func (h *heapLimit) afterCollection() {
 	}, h)
 }
 
-// adjust changes the growth only by steps, since each change stops all goroutines for a moment.
+// adjust recomputes the growth. It uses coarse steps, because each change briefly stops all goroutines.
 func (h *heapLimit) adjust() {
 	metrics.Read(h.samples)
 	value := func(i int) uint64 { return h.samples[i].Value.Uint64() }
@@ -71,8 +72,8 @@ func (h *heapLimit) adjust() {
 	}
 }
 
-// Go keeps the memory of a burst for minutes if the process then allocates little: only a collection frees garbage and the
-// stacks of ended goroutines, and only allocations start one.
+// If the process allocates little after a burst, Go holds on to the burst's memory for minutes: only a
+// collection frees garbage and the stacks of finished goroutines, and only allocations trigger one.
 const (
 	quietTime  = time.Second
 	quietBytes = 256 << 10 // a process is quiet if it allocates less in quietTime
@@ -107,8 +108,8 @@ func (h *heapLimit) releaseIfQuiet() {
 	}
 }
 
-// heapGrowth returns by how many percent the heap may grow between two collections. If possible, live heap,
-// growth and the other memory of the process stay below limit together.
+// heapGrowth returns the percentage by which the heap may grow between two collections. If possible, the sum
+// of the live heap, the growth and the process's other memory stays below limit.
 func heapGrowth(limit, live, others uint64) int {
 	if live == 0 || live+others >= limit {
 		return minHeapGrowth
@@ -117,10 +118,10 @@ func heapGrowth(limit, live, others uint64) int {
 	return int(min(max(room, minHeapGrowth), maxHeapGrowth))
 }
 
-// bufferShare limits the memory for messages of devices to 1/bufferShare of the computer's.
+// bufferShare limits the memory for device messages to 1/bufferShare of the host's memory.
 const bufferShare = 8
 
-// DeviceMemory returns the number of bytes for messages of devices, or 0 for the default of the MQTT server.
+// DeviceMemory returns the memory budget for device messages in bytes, or 0 to use the MQTT server's default.
 func DeviceMemory() int {
 	ram := availableMemory()
 	if ram == 0 {
@@ -131,7 +132,7 @@ func DeviceMemory() int {
 
 const maxDeviceMemory = 64 << 20
 
-// availableMemory returns the memory that this process can get, in bytes, or 0 if that is not known.
+// availableMemory returns the memory available to this process in bytes, or 0 if it is unknown.
 func availableMemory() uint64 {
 	total := min(totalMemory(), cgroupMemory(os.DirFS("/")))
 	if total == math.MaxUint64 {
@@ -140,8 +141,9 @@ func availableMemory() uint64 {
 	return total
 }
 
-// cgroupMemory returns the lowest limit of this process's control group and of the groups above it, in bytes, or
-// math.MaxUint64: systemd's MaxMemory, or the limit of a container. A container may have only its own group mounted, as the root.
+// cgroupMemory returns the lowest memory limit of this process's cgroup and its ancestors in bytes, or
+// math.MaxUint64 if there is none. Such a limit comes from systemd's MemoryMax or from a container. A
+// container may have only its own cgroup mounted, as the root.
 func cgroupMemory(root fs.FS) uint64 {
 	groups, _ := fs.ReadFile(root, "proc/self/cgroup")
 	limit := uint64(math.MaxUint64)

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// maxNotify is the time limit for one message.
+// maxNotify is the timeout for sending one message.
 const maxNotify = 5 * time.Second
 
 // Notify sends a state to the service manager, as in sd_notify(3). Without NOTIFY_SOCKET it does nothing.
@@ -34,16 +34,16 @@ func Notify(state string) error {
 	return nil
 }
 
-// StatusLineBreak stands for a line break in the status text of a unit, which has one line.
+// StatusLineBreak represents a line break in a unit's status text, which must be a single line.
 const StatusLineBreak = " ¶ "
 
-// ReportFailure makes the reason of a failed start the status text of the service, where `cistern status` finds it. It reports
-// whether this process is a service.
+// ReportFailure sets the service's status text to the reason for a failed start, so that `cistern status` can
+// show it. It reports whether this process is a service.
 func ReportFailure(reason string) bool {
 	if !IsService() {
 		return false
 	}
-	_ = Notify("STATUS=" + strings.ToValidUTF8(fmt.Sprintf("%.1500s", strings.ReplaceAll(reason, "\n", StatusLineBreak)), "?")) // the log has it too
+	_ = Notify("STATUS=" + strings.ToValidUTF8(fmt.Sprintf("%.1500s", strings.ReplaceAll(reason, "\n", StatusLineBreak)), "?")) // the reason is also in the log
 	return true
 }
 

@@ -1,5 +1,5 @@
-// Package process is about the gateway's process as its system sees it: its memory and processor time, its messages to the
-// service manager, the watchdog that ends it when it is stuck, and its restart.
+// Package process manages the gateway's process as the operating system sees it: its memory and CPU time, its
+// notifications to the service manager, the watchdog that kills it when it is stuck, and restarts.
 package process
 
 import (
@@ -13,7 +13,7 @@ import (
 	"cistern/agent/api"
 )
 
-// Status returns the memory and processor time of this process.
+// Status returns the memory usage and CPU time of this process.
 func Status() api.Process {
 	sample := []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}}
 	metrics.Read(sample)
@@ -39,11 +39,11 @@ func residentBytes() (rss, anonymous int64) {
 	return resident * page, (resident - fileBacked) * page
 }
 
-// ErrRestart is the error of a part after which the gateway has to stop and start again: for an event of the board, new
-// settings, or another site.
+// ErrRestart is returned by a component when the gateway has to restart: because of a board event, a new site
+// config, or a change of site.
 var ErrRestart = errors.New("the gateway has to start again")
 
-// Restart executes this program again. It returns only if that fails.
+// Restart re-executes the current binary. It returns only if that fails.
 func Restart() error {
 	program, err := os.Executable()
 	if err != nil {
@@ -52,13 +52,14 @@ func Restart() error {
 	return syscall.Exec(program, os.Args, os.Environ())
 }
 
-// InContainer reports whether the gateway has a container of its own: it runs from our image, or as process 1. Marks
-// like /.dockerenv don't count, since containers for development and CI have them, too.
+// InContainer reports whether the gateway runs in a dedicated container, meaning that it runs from our image
+// or as PID 1. Markers such as /.dockerenv are ignored, because development and CI containers have them too.
 func InContainer() bool { return os.Getenv("CISTERN_CONTAINER") != "" || os.Getpid() == 1 }
 
-// ShareProcessor is for a machine with one processor, while a goroutine computes for long. Go would let that goroutine run for 10 ms
-// at a time without looking at the network, and each message would wait several times. With a second thread, the kernel lets the
-// message go first. That costs some speed, so computing = false undoes it.
+// ShareProcessor keeps a single-CPU host responsive during a long computation. Go would run the computing
+// goroutine for 10 ms at a time without polling the network, and each message would be delayed several times.
+// With a second thread, the kernel schedules the message first. That costs some throughput, so call it again
+// with computing set to false afterward.
 func ShareProcessor(computing bool) {
 	switch {
 	case runtime.NumCPU() > 1:

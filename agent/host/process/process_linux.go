@@ -6,7 +6,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// cpuSeconds returns the processor time of this process.
+// cpuSeconds returns the CPU time used by this process.
 func cpuSeconds() float64 {
 	var u unix.Rusage
 	if unix.Getrusage(unix.RUSAGE_SELF, &u) != nil {
@@ -15,7 +15,7 @@ func cpuSeconds() float64 {
 	return float64(u.Utime.Nano()+u.Stime.Nano()) / 1e9
 }
 
-// totalMemory returns the computer's memory in bytes, or math.MaxUint64 if that is not known.
+// totalMemory returns the host's memory in bytes, or math.MaxUint64 if it is unknown.
 func totalMemory() uint64 {
 	var info unix.Sysinfo_t
 	if unix.Sysinfo(&info) != nil {

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// TestRestartProgram: the program is executed again in the same process.
+// Restart re-executes the binary in the same process.
 func TestRestartProgram(t *testing.T) {
 	const run = "CISTERN_TEST_RUN"
 	switch os.Getenv(run) {

@@ -24,14 +24,15 @@ type bridge struct {
 	urls     []string
 	clientID string
 	rules    topicmap.Rules
-	options  strings.Builder // of its table
+	options  strings.Builder // the options of its TOML table
 }
 
 // set writes an option of the bridge's table. value is TOML.
 func (b *bridge) set(option string, value any) { fmt.Fprintf(&b.options, "%s = %v\n", option, value) }
 
-// convertBridge writes a connection block. The first one that sends messages becomes [uplink.mqtt], with both its directions on one
-// connection. Each other one becomes an [[mqtt.connReader]]. A bridge that would be less protected than in Mosquitto is left out.
+// convertBridge converts a connection block. The first block that sends messages becomes [uplink.mqtt], with
+// both directions on one connection. Every other block becomes an [[mqtt.source]]. A bridge that would be
+// less secure than in Mosquitto is omitted.
 func (c *converter) convertBridge(s section) {
 	b := &bridge{section: s}
 	s[0].handled = true
@@ -39,11 +40,11 @@ func (c *converter) convertBridge(s section) {
 	protected := c.convertBridgeTLS(b)
 	c.convertAddresses(b)
 	machine, _ := os.Hostname()
-	b.clientID = cmp.Or(c.use(s, "remote_clientid").text(), machine+"."+s[0].value) // Mosquitto's default, with which the broker continues the session
+	b.clientID = cmp.Or(c.use(s, "remote_clientid").text(), machine+"."+s[0].value) // Mosquitto's default, so that the broker resumes the session
 	isConvertible := protected && len(b.urls) > 0 && len(b.rules) > 0
 	if !isConvertible || !c.claimSession(b) {
 		for _, d := range s {
-			d.handled = true // a note has the reason why the bridge is left out
+			d.handled = true // a note already explains why the bridge is omitted
 		}
 		return
 	}
@@ -70,7 +71,8 @@ func (c *converter) convertBridge(s section) {
 	c.printf("]\n")
 }
 
-// claimSession reports whether no earlier bridge has the same client id at the same broker.
+// claimSession records the bridge's client ID at its broker. It returns false if an earlier bridge already
+// uses it.
 func (c *converter) claimSession(b *bridge) bool {
 	session := [2]string{b.urls[0], b.clientID}
 	if slices.Contains(c.bridgeSessions, session) {
@@ -123,7 +125,8 @@ func (c *converter) convertTopics(b *bridge) {
 		}
 		b.rules = append(b.rules, r)
 	}
-	// Mosquitto renames a topic by the first matching line that has a prefix, and the gateway by the first matching rule.
+	// Mosquitto remaps a topic using the first matching line that has a prefix, whereas the gateway uses the
+	// first matching rule.
 	isPlain := func(r topicmap.Rule) int { return 1 - min(1, len(r.LocalPrefix+r.RemotePrefix)) }
 	slices.SortStableFunc(b.rules, func(a, b topicmap.Rule) int { return isPlain(a) - isPlain(b) })
 }
@@ -138,10 +141,11 @@ func topicHint(r topicmap.Rule) string {
 	return "add a local prefix without $, and let the devices use that"
 }
 
-// parseTopic parses the value of a topic line: PATTERN [[[DIRECTION] QOS] LOCAL_PREFIX REMOTE_PREFIX]. The error is why Mosquitto rejects it.
+// parseTopic parses the value of a topic line: PATTERN [[[DIRECTION] QOS] LOCAL_PREFIX REMOTE_PREFIX]. It
+// returns an error if Mosquitto would reject the line.
 func parseTopic(value string) (r topicmap.Rule, err error) {
 	w := words(value)
-	if i := slices.IndexFunc(w[min(2, len(w)):], func(word string) bool { return word[0] == '#' }); i >= 0 { // a comment, from the QoS on
+	if i := slices.IndexFunc(w[min(2, len(w)):], func(word string) bool { return word[0] == '#' }); i >= 0 { // a comment can start at the QoS or later
 		w = w[:2+i]
 	}
 	w = append(w, "", "", "", "", "")
@@ -178,7 +182,7 @@ func (c *converter) convertAddresses(b *bridge) {
 			break
 		}
 		host, port := address, int64(1883)
-		if i := strings.LastIndexByte(address, ':'); i >= 0 { // Mosquitto needs a port behind an IPv6 address
+		if i := strings.LastIndexByte(address, ':'); i >= 0 { // Mosquitto requires a port after an IPv6 address
 			host, port = address[:i], atoi(address[i+1:])
 		}
 		if port < 1 || port > 65535 {
@@ -223,8 +227,9 @@ func (c *converter) convertCredentials(b *bridge) {
 	b.set("password_file", quote(name))
 }
 
-// convertVersion converts bridge_protocol_version and try_private. Mosquitto's default is MQTT 3.1.1 with the bridge flag. Unless the
-// user has chosen that, or has said that the broker is no Mosquitto, the gateway first tries MQTT 5, with which it notices what the broker denies.
+// convertVersion converts bridge_protocol_version and try_private. Mosquitto defaults to MQTT 3.1.1 with the
+// bridge flag. Unless the user chose that explicitly or said that the broker is not a Mosquitto, the gateway
+// tries MQTT 5 first, which lets it see what the broker denies.
 func (c *converter) convertVersion(b *bridge) {
 	version, private := c.use(b.section, "bridge_protocol_version"), c.use(b.section, "try_private")
 	if version.text() == "mqttv31" {
@@ -239,7 +244,7 @@ func (c *converter) convertVersion(b *bridge) {
 	}
 }
 
-// convertNotifications converts the messages about the state of the connection.
+// convertNotifications converts the directives for connection state messages.
 func (c *converter) convertNotifications(b *bridge) {
 	enabled, localOnly, topic := c.use(b.section, "notifications"), c.use(b.section, "notifications_local_only"), c.use(b.section, "notification_topic")
 	if enabled != nil && !enabled.isTrue() {
@@ -260,7 +265,7 @@ func (c *converter) convertNotifications(b *bridge) {
 	b.set("local_state_topic", quote(name))
 }
 
-// minKeepAlive is the lowest value of keep_alive in [uplink.mqtt], and maxKeepAlive the highest, in seconds.
+// minKeepAlive and maxKeepAlive bound keep_alive in [uplink.mqtt], in seconds.
 const minKeepAlive, maxKeepAlive = 30, 18 * 3600
 
 // convertSending converts the directives that only matter to [uplink.mqtt].

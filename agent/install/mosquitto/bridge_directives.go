@@ -7,12 +7,12 @@ import (
 
 const (
 	noPSK        = "the gateway does not support pre-shared keys: use certificates, or passwords over TLS"
-	ownReconnect = "the gateway reconnects by itself, and keeps its session at the broker"
+	ownReconnect = "the gateway reconnects automatically, and keeps its session at the broker"
 	noLocalLogin = "the gateway does not connect to itself"
 	bridgeTLS    = "the gateway connects with TLS 1.2 or 1.3 and secure cipher suites: check that the broker supports them"
 )
 
-// bridgeSpecs has the directives of a bridge.
+// bridgeSpecs lists the bridge directives.
 var bridgeSpecs = map[string]spec{
 	"connection":                     {syntax: word},
 	"address":                        {syntax: wordList, repeat: once},
@@ -61,7 +61,7 @@ var bridgeSpecs = map[string]spec{
 	"try_private":                    {syntax: boolean},
 }
 
-// protocolVersion is the syntax of bridge_protocol_version, which allows nothing behind the word.
+// protocolVersion parses bridge_protocol_version, which allows nothing after the version.
 func protocolVersion(rest string) (string, error) {
 	w, err := oneOf("mqttv31", "mqttv311", "mqttv50")(rest)
 	if err == nil && w != rest {

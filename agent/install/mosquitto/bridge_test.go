@@ -112,7 +112,7 @@ topic shadow/# both 1 aws/ $aws/things/7/
 		t.Errorf("got the password %q, and this configuration:\n%s", password, r.Text)
 	}
 	if contentOf(t, got.TLS.KeyFile) != contentOf(t, key) {
-		t.Errorf("%s is no copy of the key", got.TLS.KeyFile)
+		t.Errorf("%s is not a copy of the key", got.TLS.KeyFile)
 	}
 }
 
@@ -152,7 +152,7 @@ mqtt://10.0.0.9:1883 HOST.first 3.1.1-bridge $SYS/broker/connection/HOST.first/s
 	}
 }
 
-// A bridge that the gateway would protect less than Mosquitto does is left out.
+// A bridge that would be less secure on the gateway than in Mosquitto is omitted.
 func TestBridgesFailClosed(t *testing.T) {
 	root := certstest.New(t, "ca")
 	ca, intermediate := root.File, root.Intermediate("intermediate").File

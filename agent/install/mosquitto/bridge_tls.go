@@ -11,20 +11,22 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// systemCAs are the files and directories with the CAs that the gateway trusts if it has no ca_file.
+// systemCAs lists the CA files and directories that the gateway trusts when it has no ca_file.
 var systemCAs = []string{"/etc/ssl/certs", "/usr/lib/ssl/certs", "/etc/pki/tls/certs", "/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"}
 
 func isSystemCA(d *directive) bool {
 	return d != nil && slices.Contains(systemCAs, filepath.Clean(d.value))
 }
 
-// usesTLS reports whether Mosquitto encrypts the bridge. A client certificate or a version alone does not make it.
+// usesTLS reports whether Mosquitto encrypts the bridge. A client certificate or TLS version alone does not
+// enable TLS.
 func (b *bridge) usesTLS() bool {
 	return b.find("bridge_cafile") != nil || b.find("bridge_capath") != nil || b.find("bridge_tls_use_os_certs").isTrue()
 }
 
-// convertBridgeTLS converts the encryption of a bridge. It returns false if the gateway can't protect the connection as well as Mosquitto.
-// The options begin with "tls.", since a table [tls] would include those that follow.
+// convertBridgeTLS converts a bridge's TLS directives. It returns false if the gateway cannot secure the
+// connection as well as Mosquitto does. It writes dotted "tls." keys, because a [tls] table would swallow the
+// options that follow.
 func (c *converter) convertBridgeTLS(b *bridge) (protected bool) {
 	if d := cmp.Or(b.find("bridge_psk"), b.find("bridge_identity")); d != nil {
 		c.differ(d, "this bridge is left out, because %s", noPSK)
@@ -46,20 +48,21 @@ func (c *converter) convertBridgeTLS(b *bridge) (protected bool) {
 	if c.use(b.section, "bridge_insecure").isTrue() { // Mosquitto still verifies the chain
 		b.set("tls.skip_hostname_check", true)
 	}
-	switch d := c.use(b.section, "bridge_tls_version"); d.text() { // the lowest version, since Mosquitto 2.0
+	switch d := c.use(b.section, "bridge_tls_version"); d.text() { // the minimum version, as of Mosquitto 2.0
 	case "", "tlsv1.2":
 	case "tlsv1.3":
 		b.set("tls.min_version", quote("1.3"))
 	case "tlsv1.1", "tlsv1":
 		c.differ(d, "the gateway needs TLS 1.2 or later: check that the broker supports it")
 	default:
-		c.differ(d, "this bridge is left out, because Mosquitto can't connect with this version either: write tlsv1.2 or tlsv1.3, with nothing behind it")
+		c.differ(d, "this bridge is left out, because Mosquitto can't connect with this version either: write tlsv1.2 or tlsv1.3, with nothing after it")
 		return false
 	}
 	return c.convertBridgeCAs(b) && c.convertBridgeCertificate(b)
 }
 
-// convertBridgeCAs converts the CAs that the bridge trusts. It returns false if they can't be read, since the gateway would then trust those of the system.
+// convertBridgeCAs converts the CAs that the bridge trusts. It returns false if they cannot be read, since
+// the gateway would otherwise trust the system CAs.
 func (c *converter) convertBridgeCAs(b *bridge) bool {
 	file, dir := c.use(b.section, "bridge_cafile"), c.use(b.section, "bridge_capath")
 	trustsSystem := isSystemCA(file) || isSystemCA(dir) || b.find("bridge_tls_use_os_certs").isTrue()
@@ -93,7 +96,7 @@ func (c *converter) convertBridgeCAs(b *bridge) bool {
 	}
 	// OpenSSL only trusts chains that end at a root. The gateway trusts every certificate in ca_file.
 	if !trustsSystem && !slices.ContainsFunc(certificatesOf(files), certs.IsRoot) {
-		c.differ(files[0].from, "this bridge is left out, because Mosquitto can't connect without a root certificate either: add the one that has signed the broker's chain")
+		c.differ(files[0].from, "this bridge is left out, because Mosquitto can't connect without a root certificate either: add the one that signed the broker's chain")
 		return false
 	}
 	if len(files) == 1 && !trustsSystem {
@@ -118,7 +121,8 @@ func (c *converter) convertBridgeCAs(b *bridge) bool {
 	return true
 }
 
-// convertBridgeCertificate converts the client certificate. It returns false if that can't be used.
+// convertBridgeCertificate converts the client certificate. It returns false if the certificate cannot be
+// used.
 func (c *converter) convertBridgeCertificate(b *bridge) bool {
 	certFile, keyFile := c.use(b.section, "bridge_certfile"), c.use(b.section, "bridge_keyfile")
 	if (certFile == nil) != (keyFile == nil) {

@@ -19,19 +19,20 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// Broker is a Mosquitto on this computer, running or not. Its retained messages are read from its database, since no
-// subscriber gets all of them: access rules and max_queued_messages apply, and the last ones come during the stop.
+// Broker is a Mosquitto on this host, whether running or not. Its retained messages are read from its
+// database because a subscriber would not get all of them: the ACL and max_queued_messages apply, and the
+// last ones arrive during shutdown.
 type Broker struct {
-	PID  int    // 0 if it does not run
+	PID  int    // 0 if it is not running
 	File string // its mosquitto.conf; "" if it runs without one
 
-	database string // its path; "" without persistence
-	added    bool   // Save has turned persistence on
-	dir      string // that Save has made for the database
+	database string // path of the database; "" without persistence
+	added    bool   // Save enabled persistence
+	dir      string // temporary directory that Save created for the database
 }
 
-// Find returns the running Mosquitto that has a port of this mosquitto.conf, or else a stopped one with that file. It finds
-// none in a container.
+// Find returns the running Mosquitto that listens on one of the ports in the mosquitto.conf file, or else a
+// stopped Broker for that file. It does not find a Mosquitto that runs in a container.
 func Find(file string) *Broker {
 	ours := Addresses(file)
 	ownMounts, _ := os.Readlink("/proc/self/ns/mnt")
@@ -43,7 +44,7 @@ func Find(file string) *Broker {
 			continue
 		}
 		line, _ := os.ReadFile(process + "/cmdline")
-		if len(line) == 0 { // it has ended
+		if len(line) == 0 { // the process has exited
 			continue
 		}
 		b := &Broker{File: argument(line, "-c", "--config-file")}
@@ -55,7 +56,7 @@ func Find(file string) *Broker {
 		if b.File != "" {
 			theirs = Addresses(b.File)
 		}
-		mounts, _ := os.Readlink(process + "/ns/mnt") // root in a container may lack the right to read these
+		mounts, _ := os.Readlink(process + "/ns/mnt") // root in a container may not be allowed to read these
 		network, _ := os.Readlink(process + "/ns/net")
 		isHere := mounts == "" || network == ownNetwork && (mounts == ownMounts || sys.SameFile(process+"/root"+b.File, b.File))
 		if isHere && slices.ContainsFunc(ours, func(a string) bool { return Overlaps(theirs, a) }) {
@@ -65,7 +66,7 @@ func Find(file string) *Broker {
 	return &Broker{File: file}
 }
 
-// argument returns the value of a flag in the content of /proc/PID/cmdline, or "".
+// argument returns the value of a flag in the contents of /proc/PID/cmdline, or "".
 func argument(line []byte, names ...string) string {
 	words := append(strings.Split(string(line), "\x00"), "")
 	if i := slices.IndexFunc(words, func(w string) bool { return slices.Contains(names, w) }); i >= 0 {
@@ -75,19 +76,21 @@ func argument(line []byte, names ...string) string {
 }
 
 const (
-	maxSave      = 30 * time.Second // for a large database on a slow card
+	maxSave      = 30 * time.Second // allows for a large database on a slow disk
 	saveInterval = 200 * time.Millisecond
-	// addedLines begins the lines that Save appends to a mosquitto.conf.
+	// addedLines marks the start of the lines that Save appends to a mosquitto.conf. removeLines searches for
+	// this exact text.
 	addedLines = "\n# For a moment, by `cistern import-mosquitto --install`:\n"
 )
 
-// Save lets a running Mosquitto write its database, and returns the content. Its clients stay connected. If it has no persistence,
-// Save turns that on until Close. For a stopped Mosquitto without a database the result is nil.
+// Save makes a running Mosquitto write its database and returns the contents. Clients stay connected. If
+// persistence is off, Save enables it until Close. It returns nil for a stopped Mosquitto that has no
+// database.
 func (b *Broker) Save(ctx context.Context) (*Database, error) {
 	if b.File == "" {
 		return nil, errors.New("it runs without a configuration, and so can't write a database")
 	}
-	if err := b.removeLines(); err != nil { // of a command that was killed
+	if err := b.removeLines(); err != nil { // left behind by a command that was killed
 		return nil, err
 	}
 	c, err := readConf(b.File)
@@ -103,7 +106,7 @@ func (b *Broker) Save(ctx context.Context) (*Database, error) {
 	}
 	b.database = filepath.Join(cmp.Or(b.dir, c.general.value("persistence_location")), cmp.Or(c.general.value("persistence_file"), "mosquitto.db"))
 	if b.PID == 0 {
-		_, dirErr := os.Stat(filepath.Dir(b.database)) // without the folder, the path may be from a container
+		_, dirErr := os.Stat(filepath.Dir(b.database)) // if the directory is missing, the path may be inside a container
 		if _, err := os.Stat(b.database); errors.Is(err, fs.ErrNotExist) && dirErr == nil {
 			return nil, nil
 		}
@@ -119,10 +122,10 @@ func (b *Broker) Save(ctx context.Context) (*Database, error) {
 	return b.Read()
 }
 
-// HasPersistence reports whether the database that Save has found is the Mosquitto's own, which survives its restarts.
+// HasPersistence reports whether the database that Save found is Mosquitto's own, and so survives restarts.
 func (b *Broker) HasPersistence() bool { return !b.added }
 
-// Read reads the database that Save has found. Mosquitto writes it once more when it stops.
+// Read reads the database that Save found. Mosquitto writes it again when it stops.
 func (b *Broker) Read() (*Database, error) { return ReadDatabase(b.database) }
 
 // SavedAt returns when the database was written, or the zero time. The clock may jump, so only compare it for equality.
@@ -134,7 +137,8 @@ func (b *Broker) SavedAt() time.Time {
 	return info.ModTime()
 }
 
-// awaitSaved orders Mosquitto to write its database until it has done so. One order may come before a reload, and be ignored.
+// awaitSaved signals Mosquitto to write its database until it has done so. A single signal might arrive
+// before a reload and be ignored.
 func (b *Broker) awaitSaved(ctx context.Context) error {
 	before := b.SavedAt()
 	for began := time.Now(); b.SavedAt().Equal(before); {
@@ -148,11 +152,11 @@ func (b *Broker) awaitSaved(ctx context.Context) error {
 	return nil
 }
 
-// addPersistence turns persistence on in the running Mosquitto.
+// addPersistence enables persistence in the running Mosquitto.
 func (b *Broker) addPersistence(general section) (err error) {
 	lines := addedLines + "persistence true\n"
-	if general.find("persistence_location") == nil { // Mosquitto refuses a second one
-		parent := map[bool]string{true: "/run"}[os.Geteuid() == 0] // a unit may have a /tmp of its own
+	if general.find("persistence_location") == nil { // Mosquitto rejects a duplicate
+		parent := map[bool]string{true: "/run"}[os.Geteuid() == 0] // the unit may have a private /tmp
 		if b.dir, err = os.MkdirTemp(parent, "mosquitto-"); err != nil {
 			return err
 		}
@@ -172,7 +176,8 @@ func (b *Broker) addPersistence(general section) (err error) {
 	return signal(b.PID, signalReload)
 }
 
-// Close undoes the changes of Save. A Mosquitto that was started again before has its retained messages back.
+// Close undoes the changes made by Save. A Mosquitto that was restarted before Close gets its retained
+// messages back.
 func (b *Broker) Close() error {
 	if !b.added {
 		return nil
@@ -200,7 +205,7 @@ func (b *Broker) removeLines() error {
 	})
 }
 
-// rewrite changes the text of a file, and keeps its owner and mode.
+// rewrite changes the contents of a file, preserving its owner and mode.
 func rewrite(path string, change func([]byte) []byte) error {
 	path, err := filepath.EvalSymlinks(path)
 	if err != nil {

@@ -25,7 +25,8 @@ func writeFile(t *testing.T, path, text string) string {
 	return path
 }
 
-// All retained messages of a real Mosquitto are read, with and without persistence, and its configuration stays.
+// Save reads all retained messages from a real Mosquitto, with or without persistence, and leaves its
+// configuration unchanged.
 func TestSave(t *testing.T) {
 	for name, lines := range map[string]string{"persistence": "persistence true\npersistence_location " + t.TempDir(), "none": ""} {
 		t.Run(name, func(t *testing.T) {
@@ -34,7 +35,7 @@ func TestSave(t *testing.T) {
 			await.Value(t, client.Connect().Done(), "the connection")
 			defer client.Disconnect(0)
 			publish := func(topic string, qos byte, payload []byte) {
-				await.Value(t, client.Publish(topic, qos, true, payload).Done(), "the confirmation")
+				await.Value(t, client.Publish(topic, qos, true, payload).Done(), "the acknowledgment")
 			}
 			for n := range 1500 {
 				publish(fmt.Sprint("t/", n), 0, []byte{0, byte(n)})
@@ -69,14 +70,14 @@ func TestSave(t *testing.T) {
 	}
 }
 
-// checkCutOff checks that a database without its last byte, or of an unknown version, is an error.
+// checkCutOff checks that reading a truncated database, or one with an unknown version, fails.
 func checkCutOff(t *testing.T, path string) {
 	whole, _ := os.ReadFile(path)
 	newer := slices.Clone(whole)
 	newer[len(databaseMagic)+7] = maxVersion + 1
 	for _, content := range [][]byte{whole[:len(whole)-1], whole[:10], newer} {
 		if _, err := readDatabase(bufio.NewReader(bytes.NewReader(content)), time.Now()); err == nil {
-			t.Errorf("no error for a wrong database of %d bytes", len(content))
+			t.Errorf("no error for an invalid database of %d bytes", len(content))
 		}
 	}
 }

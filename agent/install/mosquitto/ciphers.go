@@ -7,11 +7,11 @@ import (
 	"strings"
 )
 
-// openSSLSuite is a cipher suite that a gateway supports, as OpenSSL knows it.
+// openSSLSuite describes a cipher suite that the gateway supports in OpenSSL's terms.
 type openSSLSuite struct {
 	id       uint16
 	name     string
-	keywords string // of ciphers(1) that select it, separated by spaces
+	keywords string // the ciphers(1) keywords that select it, separated by spaces
 }
 
 const (
@@ -46,14 +46,15 @@ var openSSLSuites = []openSSLSuite{
 	{tls.TLS_RSA_WITH_AES_128_CBC_SHA256, "AES128-SHA256", plainRSA + aes128SHA2},
 }
 
-// matches reports whether the suite has all the keywords or names that are joined by +.
+// matches reports whether the suite matches every keyword or name in a +-separated selector.
 func (s openSSLSuite) matches(selector string) bool {
 	keywords := append(strings.Fields(s.keywords), s.name, "ALL", "HIGH")
 	return !slices.ContainsFunc(strings.Split(selector, "+"), func(k string) bool { return !slices.Contains(keywords, k) })
 }
 
-// selectSuites returns the cipher suites of TLS 1.2 that both an OpenSSL cipher list and a gateway allow: see ciphers(1). As in
-// OpenSSL, an unknown keyword selects nothing. It returns an error for a list whose effect it can't tell.
+// selectSuites returns the TLS 1.2 cipher suites that both an OpenSSL cipher list and the gateway allow; see
+// ciphers(1). As in OpenSSL, an unknown keyword selects nothing. It returns an error if it cannot evaluate
+// the list.
 func selectSuites(list string) (ids []uint16, err error) {
 	selected, banned := map[uint16]bool{}, map[uint16]bool{}
 	for i, item := range strings.FieldsFunc(list, func(r rune) bool { return strings.ContainsRune(": ,;", r) }) {
@@ -67,7 +68,8 @@ func selectSuites(list string) (ids []uint16, err error) {
 		}
 		selector := strings.TrimLeft(item, "!-+")
 		for _, s := range openSSLSuites {
-			// Only OpenSSL 3.2 and later know IANA names, so they may remove a suite, but never add one.
+			// Only OpenSSL 3.2 and later know the IANA names, so an IANA name may remove a suite here but
+			// never add one.
 			removedByName := strings.ContainsAny(item[:1], "!-") && selector == tls.CipherSuiteName(s.id)
 			if !s.matches(selector) && !removedByName {
 				continue
@@ -77,7 +79,7 @@ func selectSuites(list string) (ids []uint16, err error) {
 				banned[s.id] = true
 			case '-':
 				selected[s.id] = false
-			case '+': // only changes the order, which crypto/tls chooses by itself
+			case '+': // only changes the order, which crypto/tls chooses itself
 			default:
 				selected[s.id] = true
 			}

@@ -15,37 +15,38 @@ import (
 	"cistern/bridge/mqtt/packet"
 )
 
-// Database has the parts of a mosquitto.db that matter to a gateway.
+// Database holds the parts of a mosquitto.db that matter to a gateway.
 type Database struct {
-	Retained []packet.Publish // an expiry interval is the time that is left
-	Unfit    []string         // topics of retained messages that are too large for a gateway, or invalid there
-	Queued   int              // messages that wait for a client or a bridge
+	Retained []packet.Publish // expiry intervals are the remaining time
+	Unfit    []string         // topics of retained messages that are too large or invalid for a gateway
+	Queued   int              // messages queued for a client or bridge
 }
 
-// The file of Mosquitto 1.6 to 2.x (persist.h) is a header and chunks. A chunk has its type and length as two 32-bit numbers.
-// Numbers are big-endian, except ids and times, which are as in the processor.
+// The database of Mosquitto 1.6 to 2.x (persist.h) is a header followed by chunks. Each chunk starts with its
+// type and length as two 32-bit integers. Integers are big-endian, except IDs and times, which are in host
+// byte order.
 const (
 	databaseMagic = "\x00\xb5\x00mosquitto db" // followed by an unused CRC and the version, 32 bits each
 	minVersion    = 5
 	maxVersion    = 6
 
-	chunkMessage = 2 // messageHeader, client id, user, topic, payload, properties
+	chunkMessage = 2 // messageHeader, client ID, user, topic, payload, properties
 	chunkQueued  = 3
-	chunkRetain  = 4 // the id of a message
+	chunkRetain  = 4 // a message ID
 
-	// maxMessageBytes has room for the other fields of the largest message.
+	// maxMessageBytes leaves space for the other fields of the largest message.
 	maxMessageBytes = mqtt.MaxPacketBytes + 1<<20
 )
 
-// messageHeader is the beginning of a chunkMessage.
+// messageHeader is the start of a chunkMessage.
 type messageHeader struct {
-	ID, Expires                         [8]byte // Expires is in seconds since 1970, or 0
+	ID, Expires                         [8]byte // Expires is a Unix time in seconds, or 0
 	Payload                             uint32  // lengths in bytes, as are Client, User and Topic
 	PacketID, Client, User, Topic, Port uint16
 	QoS, Retain                         byte
 }
 
-// stored is a message of the database.
+// stored is a message in the database.
 type stored struct {
 	packet.Publish
 	unfit, expired bool
@@ -76,10 +77,10 @@ func readDatabase(r *bufio.Reader, now time.Time) (*Database, error) {
 		CRC, Version uint32
 	}
 	if err := binary.Read(r, binary.BigEndian, &header); err != nil || string(header.Magic[:]) != databaseMagic {
-		return nil, errors.New("this is not a database of Mosquitto")
+		return nil, errors.New("this is not a Mosquitto database")
 	}
 	if header.Version < minVersion || header.Version > maxVersion {
-		return nil, fmt.Errorf("the database has format %d; known are those of Mosquitto 1.6 to 2.0", header.Version)
+		return nil, fmt.Errorf("the database has format %d; only the formats of Mosquitto 1.6 to 2.0 are supported", header.Version)
 	}
 	d, messages := new(Database), map[[8]byte]*stored{}
 	for {
@@ -114,7 +115,7 @@ func (d *Database) retain(messages map[[8]byte]*stored, id []byte) error {
 		return errDamaged
 	}
 	switch m := messages[[8]byte(id)]; {
-	case m == nil || m.expired || bytes.HasPrefix(m.Topic, []byte("$")): // Mosquitto leaves out its own $SYS
+	case m == nil || m.expired || bytes.HasPrefix(m.Topic, []byte("$")): // Mosquitto omits its own $SYS topics
 	case m.unfit:
 		d.Unfit = append(d.Unfit, string(m.Topic))
 	default:
@@ -123,7 +124,8 @@ func (d *Database) retain(messages map[[8]byte]*stored, id []byte) error {
 	return nil
 }
 
-// addMessage adds the message of a chunkMessage, if it has the retain flag. body may lack the end of a large one.
+// addMessage adds the message in a chunkMessage if it has the retain flag. For a large message, body may be
+// truncated.
 func addMessage(messages map[[8]byte]*stored, body []byte, now time.Time) error {
 	var h messageHeader
 	n, err := binary.Decode(body, binary.BigEndian, &h)
@@ -145,7 +147,7 @@ func addMessage(messages map[[8]byte]*stored, body []byte, now time.Time) error 
 	if len(properties) == 0 {
 		properties = []byte{0}
 	}
-	m := new(stored) // decoded as a PUBLISH without a payload, which has the properties in the same form
+	m := new(stored) // decoded as a PUBLISH without a payload, which encodes properties the same way
 	publish := append(append(binary.BigEndian.AppendUint16(nil, h.Topic), topic...), properties...)
 	m.unfit = m.Decode(packet.V5, 0, publish) != nil
 	m.Topic, m.Payload, m.QoS, m.Retain = topic, rest[:h.Payload], min(h.QoS, 2), true

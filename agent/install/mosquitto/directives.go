@@ -11,33 +11,34 @@ type spec struct {
 	syntax syntax
 	repeat repeat
 
-	// The remaining fields classify a directive that no converter has handled. If none applies, it is a difference.
-	same       []string // values that ask for what the gateway does anyway
+	// The remaining fields classify a directive that no converter handled. If none of them applies, the
+	// directive is a difference.
+	same       []string // values that match the gateway's own behavior
 	irrelevant string   // why the directive is not needed, whatever its value
 	difference string   // how the gateway differs, and what to do about it
 }
 
-// scope says to which section a directive belongs.
+// scope says which section a directive belongs to.
 type scope int
 
 const (
 	scopeGeneral         scope = iota
 	scopeListener              // the listener above it in the same file, or else the default listener
-	scopeDefaultListener       // wherever it is
+	scopeDefaultListener       // the default listener, wherever the directive appears
 	scopeSecurity              // scopeListener with per_listener_settings, otherwise scopeGeneral
 	scopeBridge                // the connection above it in the same file
 )
 
-// repeat says what a second directive with the same name means in one section.
+// repeat says what happens when a directive appears twice in one section.
 type repeat int
 
 const (
 	lastWins repeat = iota
 	once            // Mosquitto rejects it
-	adds            // each one counts
+	adds            // all occurrences apply
 )
 
-// aliases maps other names of a directive to its key in specs.
+// aliases maps a directive's alternative names to its key in specs.
 var aliases = map[string]string{
 	"auth_plugin": "plugin", "maximum_qos": "max_qos", "retained_persistence": "persistence",
 	"addresses": "address", "clientid": "remote_clientid", "username": "remote_username", "password": "remote_password",
@@ -54,7 +55,7 @@ func canonicalName(name string) string {
 	return name
 }
 
-// specs has every directive of Mosquitto 1.6, 2.0 and 2.1.
+// specs lists every directive of Mosquitto 1.6, 2.0 and 2.1.
 var specs = func() map[string]spec {
 	all := map[string]spec{}
 	for scope, table := range map[scope]map[string]spec{
@@ -114,9 +115,9 @@ var generalSpecs = map[string]spec{
 	"max_packet_size":              {syntax: numberIn(20, math.MaxInt32)},
 	"max_queued_bytes":             {syntax: word, irrelevant: noQueueLimit},
 	"max_queued_messages":          {syntax: word, irrelevant: noQueueLimit},
-	"memory_limit":                 {syntax: numberIn(0, math.MaxInt64), irrelevant: "the gateway sizes its buffers by the memory of the machine"},
+	"memory_limit":                 {syntax: numberIn(0, math.MaxInt64), irrelevant: "the gateway sizes its buffers by the host's memory"},
 	"message_size_limit":           {syntax: numberIn(0, mqttMaxSize)},
-	"packet_buffer_size":           {syntax: uint16s, irrelevant: "the gateway sizes its buffers by itself"},
+	"packet_buffer_size":           {syntax: uint16s, irrelevant: "the gateway sizes its buffers automatically"},
 	"per_listener_settings":        {syntax: boolean},
 	"persistence":                  {syntax: boolean, irrelevant: alwaysStored},
 	"persistence_file":             {syntax: text, repeat: once, irrelevant: alwaysStored},
@@ -196,5 +197,5 @@ var listenerSpecs = map[string]spec{
 	"websockets_origin":             {syntax: text, repeat: adds},
 }
 
-// mqttMaxSize is the largest size that the header of an MQTT packet can express (MQTT 5, 1.5.5).
+// mqttMaxSize is the largest size that an MQTT packet header can express (MQTT 5, section 1.5.5).
 const mqttMaxSize = 268_435_455

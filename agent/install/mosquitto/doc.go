@@ -1,16 +1,18 @@
-// Package mosquitto converts the configuration of a Mosquitto broker into that of a gateway.
+// Package mosquitto converts a Mosquitto broker's configuration into a gateway's.
 //
-// Begin reading with [Import]. It parses a mosquitto.conf the way Mosquitto does (read.go), and puts each directive into exactly
-// one of three classes:
+// Start with [Import]. It parses a mosquitto.conf the way Mosquitto does (read.go) and puts each directive
+// into exactly one of three classes:
 //
-//   - converted: the gateway's configuration has an option with the same meaning;
-//   - irrelevant: clients can't tell whether it is there, or it asks for what the gateway does anyway;
-//   - a difference: the gateway would behave differently, which the user has to fix or accept.
+//   - converted: the gateway has an option with the same meaning;
+//   - irrelevant: it has no effect that clients can observe, or the gateway already behaves that way;
+//   - a difference: the gateway would behave differently, which the user must fix or accept.
 //
-// The table in directives.go lists every directive of Mosquitto 1.6, 2.0 and 2.1 with its syntax, and its class unless a
-// converter handles it. A directive that nothing handles becomes a difference, so an omission is never silent.
+// The table in directives.go lists every directive of Mosquitto 1.6, 2.0 and 2.1 with its syntax and, unless
+// a converter handles it, its class. Any unhandled directive becomes a difference, so nothing is dropped
+// silently.
 //
-// The result is never more open than the original. Where the importer can't tell who may connect, it closes the listener.
+// The result is never more permissive than the original. If the importer cannot tell who may connect to a
+// listener, it closes the listener.
 //
-// [Broker] gets the retained messages of a Mosquitto on this computer.
+// [Broker] fetches the retained messages of a Mosquitto on this host.
 package mosquitto

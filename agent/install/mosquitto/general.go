@@ -15,7 +15,7 @@ func (c *converter) convertGeneral() {
 	if c.use(c.general, "queue_qos0_messages").isTrue() {
 		c.setMQTT("queue_qos0", true)
 	}
-	const maxKeepAlive = 18 * 3600 // the longest max_keep_alive; longer ones are about the longest that a client can ask for
+	const maxKeepAlive = 18 * 3600 // upper bound of max_keep_alive; close to the longest that a client can request
 	if seconds := c.use(c.general, "max_keepalive").number(); seconds > 0 && seconds <= maxKeepAlive {
 		c.setMQTT("max_keep_alive", quote(fmt.Sprint(seconds, "s")))
 	}
@@ -32,14 +32,14 @@ func (c *converter) convertGeneral() {
 	}
 }
 
-// maxConnections is the largest limit on connections that a gateway can have.
+// maxConnections is the highest connection limit that a gateway supports.
 const maxConnections = 100_000
 
 func (c *converter) convertSessionExpiry() {
 	const hour, day = 3600, 86400
 	switch seconds := c.use(c.general, "persistent_client_expiration").number(); {
 	case seconds == 0:
-	case seconds > 9999*day: // the longest session_expiry
+	case seconds > 9999*day: // upper bound of session_expiry
 		c.setMQTT("session_expiry", quote("0s"))
 	case seconds%day == 0:
 		c.setMQTT("session_expiry", quote(fmt.Sprint(seconds/day, "d")))
@@ -51,7 +51,7 @@ func (c *converter) convertSessionExpiry() {
 }
 
 func (c *converter) convertSizeLimits() {
-	const minPacketSize = 128 // the smallest max_packet_bytes
+	const minPacketSize = 128 // lower bound of max_packet_bytes
 	if d := c.sizeLimit("max_packet_size"); d != nil {
 		if d.number() < minPacketSize {
 			c.differ(d, "the gateway accepts packets of up to %d bytes in any case", minPacketSize)
@@ -63,10 +63,10 @@ func (c *converter) convertSizeLimits() {
 	}
 }
 
-// sizeLimit returns a directive that limits a size, or nil if the gateway's own limit is the lower one.
+// sizeLimit returns the named size limit directive, or nil if the gateway's own limit is lower.
 func (c *converter) sizeLimit(name string) *directive {
 	switch d := c.use(c.general, name); {
-	case d.number() == 0 || d.number() >= mqttMaxSize: // the ways to write "no limit"
+	case d.number() == 0 || d.number() >= mqttMaxSize: // both mean "no limit"
 	case d.number() > mqtt.MaxPacketBytes:
 		c.differ(d, "the gateway accepts packets of up to %d bytes: check that no client sends larger ones", mqtt.MaxPacketBytes)
 	default:
@@ -75,7 +75,7 @@ func (c *converter) sizeLimit(name string) *directive {
 	return nil
 }
 
-// convertLog returns the table [log], or "" if the default will do.
+// convertLog returns the [log] table, or "" if the default will do.
 func (c *converter) convertLog() string {
 	c.use(c.general, "log_type")
 	if slices.ContainsFunc(c.general.all("log_type"), func(d *directive) bool { return d.value == "debug" || d.value == "all" }) {

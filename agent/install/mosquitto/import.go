@@ -15,27 +15,30 @@ import (
 	"cistern/gossip/base/textfile"
 )
 
-// Options say where the configuration will be used.
+// Options describes where the configuration will be used.
 type Options struct {
 	Data      string // the data directory; "" for the default
-	HasUplink bool   // the gateway has one already, so no bridge can become it
-	HasACL    bool   // the gateway has acl_file in [mqtt], which stays; so each listener says which ACL it has instead
-	// Copy returns the name under which the gateway finds a file with this content. name is a suggestion. If Copy is nil, the
-	// configuration names Mosquitto's files.
+	HasUplink bool   // the gateway already has an uplink, so no bridge can become it
+	HasACL    bool   // the gateway keeps its acl_file in [mqtt], so each listener must name its own ACL
+	// Copy stores a file for the gateway and returns the name that refers to it. name is a suggestion. If
+	// Copy is nil, the configuration refers to Mosquitto's own files.
 	Copy func(name string, content []byte) string
-	// Save writes a file that a bridge needs and Mosquitto does not have, such as one with its password, and returns its path. Only its
-	// owner may be able to read it. name is a suggestion. Save is only used if Copy is nil. If it is nil too, such a file is a difference.
+	// Save writes a file that a bridge needs but Mosquitto does not have, such as a password file, and
+	// returns its path. The file must be readable only by its owner. name is a suggestion. Save is only used
+	// if Copy is nil. If both are nil, needing such a file is a difference.
 	Save func(name string, content []byte) (string, error)
-	// Accept has the IDs of the differences that the user has accepted: see Note.ID. It does not change the configuration.
+	// Accept lists the IDs of the differences that the user has accepted; see Note.ID. It does not affect the
+	// configuration.
 	Accept []string
 }
 
 // Result is the configuration of a gateway that replaces a Mosquitto.
 type Result struct {
 	Text   string // TOML, with the notes as comments at its top
-	Tables string // the part of Text with all tables but [gateway], [mqtt] and [log]
-	Notes  []Note // sorted by their kind, file and line
-	// Certificates maps the name of each copy of a certificate, key or revocation list to the original, which may be renewed.
+	Tables string // all tables in Text except [gateway], [mqtt] and [log]
+	Notes  []Note // sorted by kind, file and line
+	// Certificates maps the name of each copied certificate, key or CRL to the path of the original, which
+	// may be renewed later.
 	Certificates map[string]string
 }
 
@@ -44,8 +47,8 @@ const noUpstream = `There is no upstream yet. Until you add [uplink.kafka] or [u
 	`have at most 1 MB, and once they have filled the disk, they are no longer acknowledged. To use the gateway only as a broker, ` +
 	`add a [[stream]] with name = "mqtt" and drain = false.`
 
-// Import converts the mosquitto.conf at path. Differences are not errors here: see Result.Err. Import returns an error if the
-// file can't be read, or if Options.Accept names a line that has no difference.
+// Import converts the mosquitto.conf at path. Differences are not errors here; see Result.Err. Import returns
+// an error if the file cannot be read or if Options.Accept names a line that has no difference.
 func Import(path string, o Options) (*Result, error) {
 	parsed, err := readConf(path)
 	if err != nil {
@@ -80,8 +83,9 @@ func Import(path string, o Options) (*Result, error) {
 	return &Result{Text: text, Tables: tables, Notes: c.notes, Certificates: c.certificates}, nil
 }
 
-// converter writes the configuration of a gateway. Its convert methods classify the directives that they know with use, ignore,
-// differ or reject, and write TOML with setMQTT and printf. classifyRest handles the others by their spec.
+// converter builds a gateway's configuration. Its convert methods classify the directives they know by
+// calling [converter.use], [converter.ignore], [converter.differ] or [converter.reject], and write TOML with
+// setMQTT and printf. classifyRest handles the remaining directives according to their spec.
 type converter struct {
 	*conf
 	Options
@@ -92,7 +96,7 @@ type converter struct {
 	users, acl   sharedFile
 	hasUplink    bool // there is an [uplink.mqtt]
 
-	bridgeSessions [][2]string // URL and client id of each converted bridge
+	bridgeSessions [][2]string // URL and client ID of each converted bridge
 }
 
 // setMQTT writes an option of [mqtt]. value is TOML.
@@ -100,10 +104,11 @@ func (c *converter) setMQTT(option string, value any) {
 	fmt.Fprintf(&c.mqtt, "%s = %v\n", option, value)
 }
 
-// printf writes a part of a table, such as [[mqtt.connReader]].
+// printf writes part of a table, such as [[mqtt.source]].
 func (c *converter) printf(format string, args ...any) { fmt.Fprintf(&c.tables, format, args...) }
 
-// use marks the directives with a name as converted. It returns the last one, which is the one that counts, or nil.
+// use marks all directives with the given name as converted. It returns the last one, which takes precedence,
+// or nil.
 func (c *converter) use(s section, name string) *directive {
 	for _, d := range s.all(name) {
 		d.handled = true
@@ -121,7 +126,7 @@ func (c *converter) differ(d *directive, reason string, args ...any) {
 	c.addNote(Difference, d, fmt.Sprintf(reason, args...))
 }
 
-// reject records that Mosquitto itself would not start with a directive, and why.
+// reject records that Mosquitto itself would fail to start with a directive, and why.
 func (c *converter) reject(d *directive, reason string, args ...any) {
 	c.addNote(Invalid, d, fmt.Sprintf(reason, args...))
 }
@@ -135,10 +140,10 @@ func (c *converter) addNote(kind Kind, d *directive, reason string) {
 	}
 }
 
-// String returns the directive for a note, without a value that may be a secret.
+// String formats the directive for a note, omitting values that may be secret.
 func (d *directive) String() string {
 	shown := d.written
-	if i := strings.IndexByte(strings.TrimLeft(shown, "\t"), '\t'); i >= 0 { // an invalid line, with its value behind a tab
+	if i := strings.IndexByte(strings.TrimLeft(shown, "\t"), '\t'); i >= 0 { // an invalid line with a tab before its value
 		shown = strings.TrimLeft(shown, "\t")[:i]
 	}
 	isSecret := slices.Contains([]string{"remote_password", "local_password", "bridge_psk", "plugin_opt_*", "tls_engine_kpass_sha1"}, d.name)
@@ -170,10 +175,10 @@ func (c *converter) classifyRest() {
 	}
 }
 
-// maxFileSize is the largest size of a file with users, ACL rules or certificates, in bytes.
+// maxFileSize is the maximum size of a password, ACL or certificate file, in bytes.
 const maxFileSize = 16 << 20
 
-// namedFile is a file that a directive names.
+// namedFile is a file referenced by a directive.
 type namedFile struct {
 	path    string // absolute
 	content []byte
@@ -196,8 +201,8 @@ func readNamedFile(path string) (namedFile, error) {
 	return namedFile{path, content}, err
 }
 
-// refer returns the TOML string by which the gateway finds a file: its path, or the name of a copy. name is a suggestion for
-// the copy. It is "" for a certificate, a key or a revocation list, which keeps its own name.
+// refer returns the TOML string that refers to f: its path, or the name of a copy. name suggests a name for
+// the copy. Pass "" for a certificate, key or CRL, which keeps its own name.
 func (c *converter) refer(f namedFile, name string) string {
 	if c.Copy == nil {
 		return quote(f.path)
@@ -210,7 +215,7 @@ func (c *converter) refer(f namedFile, name string) string {
 	return quote(name)
 }
 
-// save returns the name under which the gateway finds a new file: see Options.Save.
+// save stores a new file and returns the name that refers to it; see Options.Save.
 func (c *converter) save(name string, content []byte) (string, error) {
 	switch {
 	case c.Copy != nil:
@@ -221,8 +226,8 @@ func (c *converter) save(name string, content []byte) (string, error) {
 	return c.Save(name, content)
 }
 
-// SaveIn returns an Options.Save that writes to a directory. It never replaces a file, and reuses one that has the same content and is
-// private. saved is called with the absolute path of each file that it has written.
+// SaveIn returns an Options.Save that writes to dir. It never overwrites a file, and reuses an existing one
+// if it is private and has the same content. saved is called with the absolute path of each file written.
 func SaveIn(dir string, saved func(path string)) func(name string, content []byte) (string, error) {
 	return func(name string, content []byte) (string, error) {
 		base, err := filepath.Abs(filepath.Join(dir, name))
@@ -247,7 +252,7 @@ func SaveIn(dir string, saved func(path string)) func(name string, content []byt
 	}
 }
 
-// printable replaces control characters and invalid UTF-8 by question marks.
+// printable replaces control characters and invalid UTF-8 with question marks.
 func printable(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r < ' ' || r == 0x7f {

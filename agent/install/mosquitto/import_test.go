@@ -16,7 +16,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// writeFiles writes files, given as name and text, to a new directory. DIR in a text is replaced by the directory.
+// writeFiles writes files, given as pairs of name and text, to a new directory. DIR in a text is replaced
+// with that directory.
 func writeFiles(t *testing.T, files ...string) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
@@ -28,7 +29,8 @@ func writeFiles(t *testing.T, files ...string) (dir string) {
 	return dir
 }
 
-// importFiles writes files as writeFiles does, and imports the first one. The result must load, and have all notes at its top.
+// importFiles writes files like writeFiles and imports the first one. The result must load and start with all
+// the notes.
 func importFiles(t *testing.T, files ...string) (config.Config, *Result) {
 	t.Helper()
 	dir := writeFiles(t, files...)
@@ -88,11 +90,12 @@ func TestEveryDirectiveOfMosquittoIsKnown(t *testing.T) {
 		delete(unseen, canonicalName(name))
 	}
 	for name := range unseen {
-		t.Errorf("%s is no directive of Mosquitto", name)
+		t.Errorf("%s is not a Mosquitto directive", name)
 	}
 }
 
-// Each directive outside a bridge has a class of its own with each kind of value: none gets the text for forgotten ones.
+// Every directive outside a bridge is explicitly classified for every kind of value. None gets the fallback
+// text.
 func TestEveryDirectiveIsClassified(t *testing.T) {
 	dir := writeFiles(t)
 	file := filepath.Join(dir, "m.conf")

@@ -12,16 +12,16 @@ import (
 	"cistern/bridge/mqtt"
 )
 
-// listener is a listener of a Mosquitto, and what it becomes.
+// listener is a Mosquitto listener and the result of converting it.
 type listener struct {
 	section
-	first      *directive // to which a note about the whole listener belongs; nil if the file has no line about it
+	first      *directive // where notes about the whole listener go; nil if the file has no line for it
 	host, port string     // the port is "0" for a Unix socket, whose path is the host
 	isDefault  bool       // it has no listener line
-	local      bool       // the file has neither listener, port nor bind_address, so Mosquitto serves only its own machine
+	local      bool       // the file has no listener, port or bind_address, so Mosquitto only serves localhost
 
 	options  []string // lines of its table, without the address
-	closedBy []string // positions of the lines because of which nobody may connect
+	closedBy []string // positions of the lines that caused it to be closed
 }
 
 // set adds an option to the listener's table. value is TOML.
@@ -52,8 +52,8 @@ func (c *conf) allListeners() (all []*listener) {
 	return all
 }
 
-// opensDefaultListener returns the first directive, apart from port and bind_address, with which Mosquitto 2.0 opens the default
-// listener beside the others, or nil. See config__parse_args in src/conf.c.
+// opensDefaultListener returns the first directive, other than port and bind_address, that makes Mosquitto
+// 2.0 open the default listener in addition to the others, or nil. See config__parse_args in src/conf.c.
 func (c *conf) opensDefaultListener() *directive {
 	for _, d := range c.defaults {
 		opens := false
@@ -82,7 +82,7 @@ func (c *conf) opensDefaultListener() *directive {
 	return nil
 }
 
-// security returns the section with the security directives of a listener.
+// security returns the section that holds a listener's security directives.
 func (c *conf) security(l *listener) section {
 	if c.perListener() {
 		return l.section
@@ -90,7 +90,8 @@ func (c *conf) security(l *listener) section {
 	return c.general
 }
 
-// close records a difference because of which the listener lets nobody in: the gateway could not keep out all whom Mosquitto does.
+// close records a difference and makes the listener reject all clients, because the gateway could not keep
+// out everyone that Mosquitto does.
 func (c *converter) close(l *listener, d *directive, reason string, args ...any) {
 	c.differ(d, "%s. Until then, listeners that depend on this line reject all clients", fmt.Sprintf(reason, args...))
 	l.closedBy = append(l.closedBy, d.position())
@@ -98,10 +99,11 @@ func (c *converter) close(l *listener, d *directive, reason string, args ...any)
 
 // closeForFile closes a listener because a file can't be read. Mosquitto would not start without the file.
 func (c *converter) closeForFile(l *listener, d *directive, err error) {
-	c.close(l, d, "%s: correct the path, or run the import on the broker's machine as a user who can read the file", err)
+	c.close(l, d, "%s: correct the path, or run the import on the broker's host as a user who can read the file", err)
 }
 
-// convertListeners converts the listeners, and writes the users and the ACL that they share. It returns those that the gateway has.
+// convertListeners converts the listeners and writes their shared users and ACL. It returns the listeners
+// that the gateway will have.
 func (c *converter) convertListeners() (served []*listener) {
 	all := c.allListeners()
 	c.ignoreUnusedSettings(all)
@@ -118,7 +120,7 @@ func (c *converter) convertListeners() (served []*listener) {
 		}
 		served = append(served, l)
 		if l.local {
-			l.explain(`Without a listener line, Mosquitto 2 serves only its own machine. Mosquitto 1 also served the network, which is ":1883" here.`)
+			l.explain(`Without a listener line, Mosquitto 2 serves only localhost. Mosquitto 1 also served the network, which is ":1883" here.`)
 		}
 		c.convertAuthentication(l, c.convertTLS(l))
 		c.convertClientIDs(l)
@@ -142,7 +144,7 @@ func (c *converter) ignoreUnusedSettings(all []*listener) {
 			c.ignore(d, "Mosquitto ignores it too, because no listener line is above it in the same file")
 		}
 	} else if d := cmp.Or(all[0].first, c.defaults.find("acl_file")); all[0].local && d != nil {
-		c.differ(d, "without a listener line, Mosquitto 2.0 serves only its own machine and ignores the settings of listeners. "+
+		c.differ(d, "without a listener line, Mosquitto 2.0 serves only localhost and ignores the settings of listeners. "+
 			"The gateway applies them on localhost: add a listener line above this one to say where they belong")
 	}
 	if c.perListener() {
@@ -155,8 +157,8 @@ func (c *converter) ignoreUnusedSettings(all []*listener) {
 	}
 }
 
-// convertAddress narrows the host of a listener by socket_domain and bind_interface. It returns false if the gateway has no
-// such listener.
+// convertAddress narrows a listener's host according to socket_domain and bind_interface. It returns false if
+// the gateway cannot have this listener.
 func (c *converter) convertAddress(l *listener) bool {
 	c.use(l.section, "listener")
 	c.use(l.section, "port")
@@ -185,7 +187,7 @@ func (c *converter) convertAddress(l *listener) bool {
 
 func (c *converter) convertInterface(l *listener, d *directive) {
 	if l.host != "" {
-		if ip := net.ParseIP(l.host); !ip.IsUnspecified() { // Mosquitto requires that the interface has this address
+		if ip := net.ParseIP(l.host); !ip.IsUnspecified() { // Mosquitto requires the interface to have this address
 			return
 		}
 	}
@@ -199,7 +201,7 @@ func (c *converter) convertInterface(l *listener, d *directive) {
 		l.host = ip
 		return
 	}
-	c.close(l, d, "this machine has no such interface with an address: write its address in the listener line instead")
+	c.close(l, d, "this host has no such interface with an address: write its address in the listener line instead")
 	l.host = "localhost"
 }
 
@@ -254,8 +256,9 @@ func (c *converter) rejectOverlap(l *listener) {
 	c.reject(l.first, "%s", reason)
 }
 
-// convertAuthentication converts who may connect to a listener, and which topics they may use. certificatesNameUsers says that
-// every client is the user in its certificate, and then Mosquitto looks at neither names nor passwords.
+// convertAuthentication converts who may connect to a listener and which topics they may use.
+// certificatesNameUsers means that each client's user name comes from its certificate, in which case
+// Mosquitto ignores user names and passwords.
 func (c *converter) convertAuthentication(l *listener, certificatesNameUsers bool) {
 	security := c.security(l)
 	anonymous := c.allowsAnonymous(l, certificatesNameUsers)
@@ -272,7 +275,7 @@ func (c *converter) convertAuthentication(l *listener, certificatesNameUsers boo
 		ignoresPasswords = true
 		l.set("anonymous", true)
 		l.set("passwords", quote(mqtt.IgnorePasswords))
-	case len(c.plugins(l)) > 0, l.find("psk_hint") != nil: // they close the listener
+	case len(c.plugins(l)) > 0, l.find("psk_hint") != nil: // these close the listener
 	case security.find("allow_anonymous") == nil && l.find("listener_allow_anonymous") == nil:
 		c.close(l, l.first, "nobody can log in here: unlike version 1, Mosquitto 2 needs password_file or allow_anonymous true. Add one of them")
 	default:
@@ -293,7 +296,7 @@ func (c *converter) convertAuthentication(l *listener, certificatesNameUsers boo
 	}
 }
 
-// plugins returns the directives with the plugins of a listener.
+// plugins returns the plugin directives that apply to a listener.
 func (c *conf) plugins(l *listener) section {
 	return slices.Concat(c.security(l).all("plugin"), c.general.all("global_plugin"), l.all("plugin_use"))
 }
@@ -314,14 +317,14 @@ func (c *converter) allowsAnonymous(l *listener, certificatesNameUsers bool) boo
 	return false
 }
 
-// sharedFile is a file that [mqtt] names for all listeners.
+// sharedFile is a file that is set in [mqtt] for all listeners.
 type sharedFile struct {
 	namedFile
 	from *directive // nil if there is none yet
 }
 
-// isSame reports whether the gateway can use s in the place of f. A file with the same content will do if the gateway gets
-// copies. Otherwise, later changes of f would have no effect.
+// isSame reports whether the gateway can use s in place of f. If the gateway gets copies, identical content
+// is enough. Otherwise it must be the same file, or later changes to f would have no effect.
 func (c *converter) isSame(s sharedFile, f namedFile) bool {
 	if s.from == nil {
 		return false
@@ -342,8 +345,8 @@ func (c *converter) convertPasswordFile(l *listener, d *directive) {
 	}
 }
 
-// convertACL converts the ACL of a listener. The first ACL becomes that of [mqtt], so that it also protects the listeners that
-// the user adds later. The other listeners say what they have instead.
+// convertACL converts a listener's ACL. The first ACL goes into [mqtt], so that it also protects listeners
+// that the user adds later. Listeners with a different ACL, or none, override it.
 func (c *converter) convertACL(l *listener, ignoresPasswords bool) {
 	d := c.use(c.security(l), "acl_file")
 	if d == nil {
@@ -382,7 +385,7 @@ func (c *converter) convertClientIDs(l *listener) {
 	requiresID := c.use(security, "allow_zero_length_clientid").isFalse()
 	if prefix := c.use(c.general, "clientid_prefixes").text(); prefix != "" {
 		l.set("client_id_prefix", quote(prefix))
-		// The prefix also applies to the ids that the broker assigns.
+		// The prefix also applies to client IDs that the broker assigns.
 		if d := cmp.Or(l.find("listener_auto_id_prefix"), security.find("auto_id_prefix")); d != nil {
 			allowsAssigned := strings.HasPrefix(d.value, prefix)
 			requiresID = requiresID || !allowsAssigned
@@ -414,7 +417,7 @@ func (c *converter) convertProtocol(l *listener) {
 	}
 	switch d := c.use(l.section, "max_connections"); {
 	case d.number() > 0 && c.general.find("global_max_connections").number() > 0:
-		c.differ(d, "a listener with a limit of its own would not count toward global_max_connections, so only that limit applies: remove one of the lines")
+		c.differ(d, "a listener with its own limit would not count toward global_max_connections, so only that limit applies: remove one of the lines")
 	case d.number() > 0:
 		l.set("max_connections", min(d.number(), maxConnections))
 	}
@@ -438,7 +441,7 @@ func (c *converter) ignoreAll(s section, reason string, names ...string) {
 	}
 }
 
-// listenerTables returns the tables of the listeners. Call it when all notes are known.
+// listenerTables returns the listeners' TOML tables. Call it after all notes have been added.
 func (c *converter) listenerTables(all []*listener) (text string) {
 	isInvalid := slices.ContainsFunc(c.notes, func(n Note) bool { return n.Kind == Invalid })
 	for _, l := range all {
@@ -450,8 +453,8 @@ func (c *converter) listenerTables(all []*listener) (text string) {
 	return text
 }
 
-// table returns the TOML of a listener. A closed one keeps its port and tells clients that they are not authorized, so that
-// `cistern status` shows who is waiting for it.
+// table returns a listener's TOML. A closed listener keeps its port and tells clients that they are not
+// authorized, so that `cistern status` shows who is trying to connect.
 func (l *listener) table() string {
 	text := fmt.Sprintf("\n[[mqtt.listener]]\naddress = %s\n", quote(l.address()))
 	if len(l.closedBy) == 0 {

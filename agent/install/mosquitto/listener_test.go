@@ -41,7 +41,8 @@ func describe(c config.Config) (all []string) {
 	return all
 }
 
-// listenerTest has the lines of a mosquitto.conf, and what describe and checkDifferences expect. All are separated by "; ".
+// listenerTest holds the lines of a mosquitto.conf and the expected results of describe and checkDifferences,
+// each separated by "; ".
 type listenerTest struct{ lines, want, differences string }
 
 func (test listenerTest) run(t *testing.T, files ...string) {

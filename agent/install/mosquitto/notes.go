@@ -13,19 +13,19 @@ type Kind int
 
 // The kinds of notes, the most severe first.
 const (
-	Invalid    Kind = iota // Mosquitto would not start with it, so it has no meaning to convert; it can't be accepted
+	Invalid    Kind = iota // Mosquitto would not start with it, so there is nothing to convert; cannot be accepted
 	Difference             // the gateway behaves differently
-	Accepted               // a Difference that Options.Accept names
+	Accepted               // a Difference listed in Options.Accept
 	Irrelevant             // the gateway does not need it
 )
 
-// Note is about a line of a mosquitto.conf that was not converted with the same meaning.
+// Note describes a line of a mosquitto.conf that was not converted with the same meaning.
 type Note struct {
 	Kind      Kind
 	File      string
 	Line      int
-	Directive string // name and value, but no password
-	Reason    string // and what the user can do
+	Directive string // name and value, with passwords omitted
+	Reason    string // includes what the user can do
 }
 
 // ID returns the name by which the user accepts a difference, such as "mosquitto.conf:12".
@@ -34,7 +34,7 @@ func (n Note) ID() string { return fmt.Sprintf("%s:%d", filepath.Base(n.File), n
 // Position returns the file and the line, such as "/etc/mosquitto/mosquitto.conf:12".
 func (n Note) Position() string { return fmt.Sprintf("%s:%d", printable(n.File), n.Line) }
 
-// Explanation returns the reason, which for an invalid line begins by saying so.
+// Explanation returns the reason, with a prefix if the line is invalid.
 func (n Note) Explanation() string {
 	if n.Kind == Invalid {
 		return "Mosquitto does not start with this line: " + n.Reason
@@ -45,7 +45,7 @@ func (n Note) Explanation() string {
 // String returns the note as one line.
 func (n Note) String() string { return n.Position() + ": " + n.Directive + ": " + n.Explanation() }
 
-// accept marks the differences that ids name, each by Note.ID or Note.Position.
+// accept marks the differences listed in ids as accepted. Each entry is a Note.ID or a Note.Position.
 func accept(notes []Note, ids []string) error {
 	for _, id := range ids {
 		var position string
@@ -69,7 +69,7 @@ func accept(notes []Note, ids []string) error {
 	return nil
 }
 
-// DifferencesError is the error for a configuration with invalid lines, or with differences that were not accepted.
+// DifferencesError reports a configuration with invalid lines or unaccepted differences.
 type DifferencesError struct {
 	Notes []Note // of the kinds Invalid and Difference
 }
@@ -88,7 +88,7 @@ func (e *DifferencesError) Error() string {
 	return text
 }
 
-// Err returns a *DifferencesError if the user still has to correct or accept something, and otherwise nil.
+// Err returns a [*DifferencesError] if the user still has to fix or accept something, and nil otherwise.
 func (r *Result) Err() error {
 	var open []Note
 	for _, n := range r.Notes {
@@ -121,7 +121,7 @@ func notesAsComments(notes []Note) string {
 	return b.String()
 }
 
-// comment returns a text as lines of up to 80 characters that begin with prefix.
+// comment wraps text into lines of at most 80 characters that start with prefix.
 func comment(prefix, text string) string {
 	var lines string
 	line := prefix

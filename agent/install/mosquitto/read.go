@@ -12,25 +12,26 @@ import (
 	"cistern/gossip/base/textfile"
 )
 
-const maxConfSize = 1 << 20 // bytes of one configuration file
+const maxConfSize = 1 << 20 // bytes per configuration file
 
 // directive is one line of a mosquitto.conf.
 type directive struct {
 	file    string
 	line    int
-	written string // the name as it is in the file
+	written string // the name as written in the file
 	name    string // the key in specs, which is the same for all aliases
-	value   string // what Mosquitto takes from the rest of the line; see the syntax functions
+	value   string // the value that Mosquitto parses from the rest of the line; see the syntax functions
 	handled bool   // it was converted, or has a note
-	// isStray means that an include_dir has added listeners between this line and its own listener. Mosquitto 2.0 then may or may not
-	// apply it, since it has moved its list of listeners in memory.
+	// isStray is set if an include_dir added listeners between this line and its own listener. Mosquitto 2.0
+	// may or may not apply such a line, because it has reallocated its list of listeners.
 	isStray bool
 }
 
-// section has the directives of one listener, of one bridge, or of the whole broker, in the order in which Mosquitto reads them.
+// section holds the directives of one listener, one bridge or the whole broker, in the order that Mosquitto
+// reads them.
 type section []*directive
 
-// all returns the directives with a name.
+// all returns the directives with the given name.
 func (s section) all(name string) (found section) {
 	for _, d := range s {
 		if d.name == name {
@@ -40,7 +41,7 @@ func (s section) all(name string) (found section) {
 	return found
 }
 
-// find returns the last directive with a name, which is the one that counts, or nil.
+// find returns the last directive with the given name, which takes precedence, or nil.
 func (s section) find(name string) *directive {
 	for _, d := range slices.Backward(s) {
 		if d.name == name {
@@ -50,7 +51,7 @@ func (s section) find(name string) *directive {
 	return nil
 }
 
-// value returns the value of the last directive with a name, or "".
+// value returns the value of the last directive with the given name, or "".
 func (s section) value(name string) string { return s.find(name).text() }
 
 // text returns the value, or "" if d is nil.
@@ -73,7 +74,7 @@ func (d *directive) isFalse() bool { return d.text() == "false" }
 // number returns the value of a numeric directive, or 0 if d is nil.
 func (d *directive) number() int64 { return atoi(d.text()) }
 
-// invalidLine is a line with which Mosquitto would not start.
+// invalidLine is a line that would keep Mosquitto from starting.
 type invalidLine struct {
 	*directive
 	err error
@@ -84,16 +85,17 @@ type conf struct {
 	dir string // absolute path of the main file's directory
 
 	general section
-	// defaults has the directives of the default listener: port, bind_address, and the listener directives above the first
-	// listener line of any file. Included files don't continue the listener or the bridge of the file before them.
+	// defaults holds the directives of the default listener: port, bind_address, and any listener directives
+	// above the first listener line in a file. An included file does not continue the previous file's
+	// listener or bridge.
 	defaults  section
-	listeners []section // each begins with its listener line
-	bridges   []section // each begins with its connection line
+	listeners []section // each starts with its listener line
+	bridges   []section // each starts with its connection line
 	invalid   []invalidLine
 }
 
-// readConf parses a mosquitto.conf, following src/conf.c of Mosquitto 2.0. It returns an error only if the main file can't
-// be read, and an empty conf with it.
+// readConf parses a mosquitto.conf, following src/conf.c of Mosquitto 2.0. It only returns an error if the
+// main file cannot be read, in which case the conf is empty.
 func readConf(path string) (*conf, error) {
 	dir, err := filepath.Abs(filepath.Dir(path))
 	if err != nil {
@@ -111,7 +113,7 @@ func (c *conf) sections() []section {
 	return slices.Concat([]section{c.general, c.defaults}, c.listeners, c.bridges)
 }
 
-// fileParser has the state that Mosquitto keeps while it reads one file.
+// fileParser holds the state that Mosquitto keeps while reading one file.
 type fileParser struct {
 	*conf
 	included         bool
@@ -143,14 +145,14 @@ func (c *conf) read(path string, included bool) error {
 	return nil
 }
 
-// cutWord returns the first word of a text, and what follows the space behind it. In a mosquitto.conf only spaces separate
-// words, and quotes have no meaning.
+// cutWord returns the first word of text and whatever follows the space after it. In a mosquitto.conf only
+// spaces separate words, and quotes have no special meaning.
 func cutWord(text string) (word, rest string) {
 	word, rest, _ = strings.Cut(strings.TrimLeft(text, " "), " ")
 	return word, rest
 }
 
-// words splits a text as cutWord does.
+// words splits text into words in the same way as cutWord.
 func words(text string) []string {
 	return strings.FieldsFunc(text, func(r rune) bool { return r == ' ' })
 }
@@ -194,7 +196,7 @@ func unknownError(name string) error {
 	return errors.New("there is no such directive")
 }
 
-// begin handles the directives that begin a section, or that depend on the lines above them.
+// begin handles the directives that start a section or depend on the lines above them.
 func (p *fileParser) begin(d *directive) error {
 	switch d.name {
 	case "listener":
@@ -265,8 +267,8 @@ func (c *conf) include(d *directive) error {
 	return nil
 }
 
-// compareIncluded orders file names as src/conf_includedir.c does: at the first byte that differs, by its letter, and with the
-// upper case first. So B.conf comes after a.conf, and before b.conf.
+// compareIncluded orders file names the way src/conf_includedir.c does: it compares the first differing byte
+// alphabetically, with uppercase first on a tie. B.conf therefore sorts after a.conf and before b.conf.
 func compareIncluded(a, b string) int {
 	upper := func(c byte) byte {
 		if 'a' <= c && c <= 'z' {
@@ -282,14 +284,14 @@ func compareIncluded(a, b string) int {
 	return cmp.Compare(len(a), len(b))
 }
 
-// containerDirs are the directories in which container images of Mosquitto have their configuration.
+// containerDirs are the directories in which Mosquitto container images keep their configuration.
 var containerDirs = []string{"/mosquitto/config", "/etc/mosquitto"}
 
 // locate returns the absolute path of a file or directory that a directive names, or an error if there is none.
 //
-// Mosquitto resolves a relative path against its working directory, which is not known here. locate tries the directory of the
-// main file and its own working directory, and does not choose if they have different files. A path from inside a container is
-// mapped to the directory of the main file, which is usually the one that is mounted there.
+// Mosquitto resolves relative paths against its working directory, which is unknown here. locate tries the
+// main file's directory and the current working directory, and fails if they yield different files. A path
+// from inside a container is mapped to the main file's directory, which is usually the one mounted there.
 func (c *conf) locate(path string) (string, error) {
 	var candidates []string
 	if filepath.IsAbs(path) {
@@ -316,12 +318,12 @@ func (c *conf) locate(path string) (string, error) {
 	case found != "":
 		return found, nil
 	case strings.Contains(path, " #"):
-		return "", fmt.Errorf("%w (a comment behind a path is part of the path)", firstErr)
+		return "", fmt.Errorf("%w (a comment after a path is part of the path)", firstErr)
 	}
 	return "", firstErr
 }
 
-// outsideContainer returns where a path from inside a container is on this machine, or "" if it is not such a path.
+// outsideContainer maps a path inside a container to this host. It returns "" for any other path.
 func (c *conf) outsideContainer(path string) string {
 	if _, err := os.Lstat(path); !errors.Is(err, os.ErrNotExist) {
 		return ""

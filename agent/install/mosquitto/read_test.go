@@ -11,7 +11,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// syntaxTests has lines that follow a listener, and the value of the last one. It is "" if Mosquitto rejects them.
+// syntaxTests maps lines that follow a listener to the value of the last one, or to "" if Mosquitto rejects
+// them.
 var syntaxTests = map[string]string{
 	"require_certificate true # only our devices": "true",
 	"require_certificate 1 false":                 "true",
@@ -130,7 +131,7 @@ func FuzzImport(f *testing.F) {
 	})
 }
 
-// Mosquitto 2.0.11 loses such a line, which would make the import more open than the original.
+// Mosquitto 2.0.11 drops such a line, so applying it would make the import more permissive than the original.
 func TestListenerDirectiveBehindIncludedListeners(t *testing.T) {
 	c, r := importFiles(t, "m.conf", "per_listener_settings true\nlistener 1883\ninclude_dir DIR/conf.d\nallow_anonymous true\n",
 		"conf.d/a.conf", "listener 1884\nallow_anonymous true\n")

@@ -4,7 +4,7 @@ package mosquitto
 
 import "syscall"
 
-// Signals of mosquitto(8).
+// Signals that Mosquitto handles; see mosquitto(8).
 const (
 	signalReload = syscall.SIGHUP
 	signalSave   = syscall.SIGUSR1

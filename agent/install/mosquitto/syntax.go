@@ -11,9 +11,10 @@ import (
 	"unicode/utf8"
 )
 
-// syntax returns the value in the text behind a directive's name, or an error if Mosquitto would reject it.
+// syntax parses the text after a directive's name. It returns an error if Mosquitto would reject the text.
 //
-// A mosquitto.conf has no comments at the end of a line. They only seem to work where Mosquitto reads one word and ignores the rest.
+// A mosquitto.conf has no trailing comments. They only appear to work where Mosquitto reads one word and
+// ignores the rest.
 type syntax func(rest string) (value string, err error)
 
 var errNoValue = errors.New("the value is missing")
@@ -26,7 +27,7 @@ func word(rest string) (string, error) {
 	return "", errNoValue
 }
 
-// boolean is the syntax of a switch. The value is "true" or "false".
+// boolean is the syntax of a boolean. The value is "true" or "false".
 func boolean(rest string) (string, error) {
 	switch w, err := oneOf("true", "false", "1", "0")(rest); {
 	case err != nil:
@@ -66,7 +67,7 @@ func numberIn(low, high int64) syntax {
 	}
 }
 
-// atoi is C's function of that name, which Mosquitto uses up to 2.0: "10MB" is 10, and "many" is 0.
+// atoi behaves like C's atoi, which Mosquitto uses up to 2.0: "10MB" is 10, and "many" is 0.
 func atoi(s string) int64 {
 	s = strings.TrimLeft(s, blanks)
 	end := 0
@@ -76,14 +77,14 @@ func atoi(s string) int64 {
 	for end < len(s) && '0' <= s[end] && s[end] <= '9' {
 		end++
 	}
-	n, _ := strconv.ParseInt(s[:end], 10, 64) // 0 without digits, and the nearest int64 for too many
+	n, _ := strconv.ParseInt(s[:end], 10, 64) // 0 without digits; saturates on overflow
 	return n
 }
 
 const blanks = " \t\n\v\f\r"
 
-// text is the syntax of paths, names and passwords: the whole rest of the line without the blanks around it, including any quotes
-// and anything that looks like a comment.
+// text is the syntax of paths, names and passwords: the rest of the line with surrounding whitespace trimmed,
+// including any quotes and anything that looks like a comment.
 func text(rest string) (string, error) {
 	rest = strings.Trim(rest, blanks)
 	switch {
@@ -109,7 +110,7 @@ func wordList(rest string) (string, error) { return verbatim(strings.Trim(rest, 
 // anything is the syntax of a directive whose value Mosquitto does not read.
 func anything(rest string) (string, error) { return strings.Trim(rest, blanks), nil }
 
-// optional returns a syntax that also allows no value, for which Mosquitto only logs a message.
+// optional returns a syntax that also allows an empty value, for which Mosquitto only logs a message.
 func optional(s syntax) syntax {
 	return func(rest string) (string, error) {
 		if len(words(rest)) == 0 {
@@ -134,7 +135,8 @@ func portAndHost(rest string) (string, error) {
 	return port, nil
 }
 
-// periodUnits has the units of persistent_client_expiration in seconds. A month and a year are as long as in Mosquitto.
+// periodUnits maps the units of persistent_client_expiration to seconds, using Mosquitto's lengths for a
+// month and a year.
 var periodUnits = map[byte]int64{'s': 1, 'h': 3600, 'd': 86400, 'w': 7 * 86400, 'm': 30 * 86400, 'y': 365 * 86400}
 
 // period is the syntax of persistent_client_expiration. The value is in seconds.

@@ -8,23 +8,25 @@ import (
 	"strings"
 )
 
-// The Mosquitto of Debian's package.
+// The unit and config file of Debian's Mosquitto package.
 const (
 	Unit       = "mosquitto.service"
 	ConfigFile = "/etc/mosquitto/mosquitto.conf"
 )
 
-// IsEnabled reports whether systemd starts Unit at boot. It reads files below root, so it works in a sandbox, and without systemd.
+// IsEnabled reports whether systemd starts Unit at boot. It only reads files under root, so it works in a
+// sandbox and without systemd.
 func IsEnabled(root string) bool {
 	units := filepath.Join(root, "etc/systemd/system")
 	if to, _ := os.Readlink(filepath.Join(units, Unit)); to == os.DevNull { // masked
 		return false
 	}
 	links, _ := filepath.Glob(filepath.Join(units, "*.wants", Unit))
-	return slices.ContainsFunc(links, isFile) // the link of a removed package leads nowhere
+	return slices.ContainsFunc(links, isFile) // a removed package leaves a dangling link
 }
 
-// Addresses returns the HOST:PORT of each listener of a mosquitto.conf. If a file can't be read, the usual port is among them.
+// Addresses returns the HOST:PORT of each listener in a mosquitto.conf. If a file cannot be read or is
+// invalid, the result includes the default port.
 func Addresses(path string) (all []string) {
 	c, err := readConf(path)
 	if err != nil || len(c.invalid) > 0 {
@@ -43,8 +45,8 @@ func isFile(path string) bool {
 	return err == nil && info.Mode().IsRegular()
 }
 
-// Overlaps reports whether a program can't listen on hostPort while another one listens on addresses. A host name counts as all
-// addresses.
+// Overlaps reports whether listening on hostPort would conflict with another process that listens on
+// addresses. A host name counts as all addresses.
 func Overlaps(addresses []string, hostPort string) bool {
 	split := func(address string) (ip net.IP, port string) {
 		host, port, _ := net.SplitHostPort(address)

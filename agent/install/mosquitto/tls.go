@@ -22,7 +22,8 @@ var (
 		[]string{"cafile", "capath", "certfile", "ciphers", "ciphers_tls1.3", "keyfile", "tls_keyform", "tls_version"})
 )
 
-// convertTLS converts the encryption of a listener. It reports whether clients are the users that their certificates name.
+// convertTLS converts a listener's TLS directives. It reports whether clients' user names come from their
+// certificates.
 func (c *converter) convertTLS(l *listener) (certificatesNameUsers bool) {
 	namesUsers := l.find("use_identity_as_username").isTrue() || l.find("use_subject_as_username").isTrue()
 	if !slices.ContainsFunc([]string{"cafile", "capath", "certfile", "keyfile", "psk_hint"}, func(name string) bool { return l.find(name) != nil }) {
@@ -95,7 +96,7 @@ func (c *converter) convertCertificate(l *listener) []*x509.Certificate {
 	return certs.ParseCertificates(cert.content)
 }
 
-// caFile is a file with CA certificates: cafile, or one in capath.
+// caFile is a file of CA certificates: either cafile or a file in capath.
 type caFile struct {
 	namedFile
 	from         *directive
@@ -109,7 +110,8 @@ func certificatesOf(files []caFile) (all []*x509.Certificate) {
 	return all
 }
 
-// hashedName matches the names that `openssl rehash` gives to certificates. OpenSSL reads no other ones in a directory.
+// hashedName matches the names that `openssl rehash` gives certificates. OpenSSL ignores all other files in
+// the directory.
 var hashedName = regexp.MustCompile(`^[0-9a-f]{8}\.[0-9]+$`)
 
 // readCAs reads cafile and capath. If that fails, it records a difference and returns false.
@@ -144,7 +146,7 @@ func (c *converter) readCAs(l *listener) (files []caFile, ok bool) {
 	return files, ok
 }
 
-// readCADirectory returns the files in a capath that have other certificates than known.
+// readCADirectory returns the files in a capath that contain certificates not in known.
 func (c *converter) readCADirectory(d *directive, known []*x509.Certificate) (files []caFile, err error) {
 	dir, err := c.locate(d.value)
 	if err != nil {
@@ -167,8 +169,8 @@ func (c *converter) readCADirectory(d *directive, known []*x509.Certificate) (fi
 	return files, err
 }
 
-// referAll returns the TOML string of one file with the certificates of all files. Only a copy can join several, so without
-// Options.Copy it is the first one, and the others are a difference.
+// referAll returns the TOML string for a single file with the certificates of all files. Files can only be
+// joined in a copy, so without Options.Copy it uses the first and reports the rest as a difference.
 func (c *converter) referAll(files []caFile) string {
 	joined := files[0].namedFile
 	if len(files) == 1 {
@@ -184,12 +186,12 @@ func (c *converter) referAll(files []caFile) string {
 	return c.refer(joined, "ca.pem")
 }
 
-// convertChain converts what OpenSSL does if certfile has a single certificate: it completes the chain from cafile and capath.
-// The guides for Let's Encrypt rely on that.
+// convertChain reproduces what OpenSSL does when certfile holds a single certificate: it completes the chain
+// from cafile and capath. Let's Encrypt guides rely on this.
 func (c *converter) convertChain(l *listener, leaf *x509.Certificate, cas []caFile) {
 	needed := certs.Intermediates(leaf, certificatesOf(cas))
 	files := slices.DeleteFunc(slices.Clone(cas), func(f caFile) bool {
-		// cafile counts even if it has no intermediate now, since it may have one after the next renewal.
+		// Keep cafile even if it holds no intermediate now, since it may after the next renewal.
 		return f.from.name != "cafile" && !slices.ContainsFunc(f.certificates, func(c *x509.Certificate) bool { return slices.Contains(needed, c) })
 	})
 	if len(files) > 0 {
@@ -238,20 +240,20 @@ func (c *converter) convertRevocations(l *listener, d *directive, cas []*x509.Ce
 	l.set("crl_file", c.refer(f, ""))
 }
 
-// convertCiphers converts tls_version, ciphers and ciphers_tls1.3. The listener gets each version and each cipher suite that both
-// the Mosquitto and the gateway allow.
+// convertCiphers converts tls_version, ciphers and ciphers_tls1.3. The listener gets the versions and cipher
+// suites that both Mosquitto and the gateway allow.
 func (c *converter) convertCiphers(l *listener, leaf *x509.Certificate) {
 	hasTLS12, hasTLS13 := true, true
-	switch d := l.find("tls_version"); d.text() { // the lowest version, since Mosquitto 2.0
+	switch d := l.find("tls_version"); d.text() { // the minimum version, as of Mosquitto 2.0
 	case "", "tlsv1.2":
 	case "tlsv1.3":
 		hasTLS12 = false
 	case "tlsv1.1", "tlsv1":
 		c.differ(d, "the gateway needs TLS 1.2 or later: check that no client is older")
 	default:
-		c.reject(d, "the versions are tlsv1.1, tlsv1.2 and tlsv1.3, with nothing behind them")
+		c.reject(d, "the versions are tlsv1.1, tlsv1.2 and tlsv1.3, with nothing after them")
 	}
-	if c.security(l).find("psk_file") != nil { // Mosquitto turns TLS 1.3 off then
+	if c.security(l).find("psk_file") != nil { // Mosquitto disables TLS 1.3 in this case
 		hasTLS13 = false
 	}
 	if d := l.find("ciphers_tls1.3"); d != nil && hasTLS13 && !allowsAllTLS13Suites(d.value) {
@@ -287,7 +289,8 @@ func (c *converter) convertCiphers(l *listener, leaf *x509.Certificate) {
 	l.set("cipher_suites", quoteAll(names))
 }
 
-// allowsAllTLS13Suites reports whether a value of ciphers_tls1.3 has all suites of crypto/tls, which can't be turned off.
+// allowsAllTLS13Suites reports whether a ciphers_tls1.3 value includes every TLS 1.3 suite of crypto/tls,
+// which cannot disable them individually.
 func allowsAllTLS13Suites(list string) bool {
 	names := strings.Split(list, ":")
 	return !slices.ContainsFunc([]uint16{tls.TLS_AES_128_GCM_SHA256, tls.TLS_AES_256_GCM_SHA384, tls.TLS_CHACHA20_POLY1305_SHA256},

@@ -20,11 +20,12 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// Check is agent.CheckStart for the service: with the rights of its user, and in the sandbox of its unit. It needs root, or
-// the service's user.
+// Check runs agent.CheckStart with the service user's permissions, taking the unit's sandbox into account. It
+// must be called as root or as the service user.
 func (s *Service) Check(c config.Config) (running bool, errs []error) { return s.check(c, "") }
 
-// check is Check without the files in the folder staged, which Install shares with the service's user.
+// check is like Check but skips the files in the directory staged, which Install makes readable to the
+// service user.
 func (s *Service) check(c config.Config, staged string) (running bool, errs []error) {
 	defer privdrop.Restore()()
 	if err := s.Owner().EnterDir(c.Gateway.Data); err != nil {
@@ -40,7 +41,7 @@ func (s *Service) check(c config.Config, staged string) (running bool, errs []er
 		errs = append(errs, s.checkDir("socket in [status]", filepath.Dir(c.Status.Socket)))
 	}
 	running, others := agent.CheckStart(c)
-	if uid, exists := privdrop.Of(c.Gateway.Data); !exists || uid != s.uid { // systemd changes that, or checkDir has the fix
+	if uid, exists := privdrop.Of(c.Gateway.Data); !exists || uid != s.uid { // systemd fixes the owner, or checkDir suggests the fix
 		others = slices.DeleteFunc(others, func(err error) bool {
 			_, isFile := errors.AsType[*fs.PathError](err)
 			return isFile && errors.Is(err, fs.ErrPermission)
@@ -50,7 +51,8 @@ func (s *Service) check(c config.Config, staged string) (running bool, errs []er
 	return running, slices.DeleteFunc(errs, func(err error) bool { return err == nil })
 }
 
-// explainMosquitto returns errs with one error for all ports of a Mosquitto, also of one that only starts at the next boot.
+// explainMosquitto collapses the errors for ports used by a Mosquitto into one. It also reports a Mosquitto
+// that will only start at the next boot.
 func (s *Service) explainMosquitto(c *config.Config, errs []error) (all []error) {
 	enabled := listen.CheckMosquitto(s.root, c)
 	var running error
@@ -78,7 +80,7 @@ func (s *Service) checkFile(c *config.Config, f config.File) error {
 		return nil
 	}
 	switch {
-	case isBelow(path, c.Gateway.Data): // it may be a link, so root must not be told to copy it
+	case isBelow(path, c.Gateway.Data): // it may be a symlink, so do not tell root to copy it
 		hint = "remove it, and send the file again with `cistern config set`"
 	case filepath.Dir(resolve(path)) == s.Dir:
 		hint = fmt.Sprintf("`sudo chown root:%s %s && sudo chmod 640 %[2]s`", group, quoted)
@@ -86,7 +88,7 @@ func (s *Service) checkFile(c *config.Config, f config.File) error {
 	return &config.StartError{Key: f.Key, Err: fmt.Errorf("the service can't read %s: %s", path, problem), Hint: hint}
 }
 
-// findBarrier returns the reason why the service can't reach a path, or "".
+// findBarrier returns the reason the service cannot reach path, or "".
 func (s *Service) findBarrier(path string) string {
 	for _, p := range []string{path, resolve(path)} {
 		if dir, setting := s.findHidden(p); dir != "" {
@@ -105,7 +107,8 @@ func (s *Service) findBarrier(path string) string {
 	return ""
 }
 
-// findHidden returns the folder in which the sandbox hides path, and the unit's setting for that folder. Both are "" for a visible path.
+// findHidden returns the directory that the sandbox hides path in, and the unit setting responsible. Both are
+// "" if path is visible.
 func (s *Service) findHidden(path string) (dir, setting string) {
 	if s.isListed(path, "BindPaths", "BindReadOnlyPaths") {
 		return "", ""
@@ -120,7 +123,7 @@ func (s *Service) findHidden(path string) (dir, setting string) {
 	return "", ""
 }
 
-// isListed reports whether one of these settings of the unit has path, or a folder above it.
+// isListed reports whether one of the given unit settings lists path or a parent directory.
 func (s *Service) isListed(path string, settings ...string) bool {
 	bases := map[string]string{"StateDirectory": "/var/lib/", "RuntimeDirectory": "/run/"}
 	for _, setting := range settings {
@@ -135,10 +138,10 @@ func (s *Service) isListed(path string, settings ...string) bool {
 	return false
 }
 
-// checkDir returns an error if the service can't write to a folder.
+// checkDir returns an error if the service cannot write to dir.
 func (s *Service) checkDir(key, dir string) error {
 	dir, _ = filepath.Abs(dir)
-	if s.isListed(resolve(dir), "StateDirectory", "RuntimeDirectory") { // systemd makes these, and sets their owner
+	if s.isListed(resolve(dir), "StateDirectory", "RuntimeDirectory") { // systemd creates these and sets their owner
 		if s.HasSystemd() || !exists(dir) {
 			return nil
 		}
@@ -147,7 +150,7 @@ func (s *Service) checkDir(key, dir string) error {
 		return &config.StartError{Key: key, Err: fmt.Errorf("the service can't write to %s: %s", dir, problem), Hint: hint}
 	}
 	if problem := s.findBarrier(dir); problem != "" {
-		return fail(problem, "name a folder in another place, such as "+config.PackageData)
+		return fail(problem, "use a directory elsewhere, such as "+config.PackageData)
 	}
 	var problems, hints []string
 	existing := dir
@@ -157,10 +160,10 @@ func (s *Service) checkDir(key, dir string) error {
 	readOnly := s.unit.last("ProtectSystem") == "strict" && !s.isListed(resolve(dir), "ReadWritePaths", "BindPaths", "StateDirectory", "RuntimeDirectory")
 	quoted := sys.ShellQuote(dir)
 	if sys.CheckCreate(existing) != nil || readOnly && existing != dir {
-		problems = append(problems, "it has to exist, and to belong to the user "+s.User)
+		problems = append(problems, "it must exist and belong to the user "+s.User)
 		hints = append(hints, fmt.Sprintf("sudo mkdir -p %s && sudo chown -R %s: %[1]s", quoted, s.User))
 	} else if lock := filepath.Join(dir, "lock"); exists(lock) && sys.CheckWrite(lock) != nil {
-		problems = append(problems, "its files belong to another user than "+s.User)
+		problems = append(problems, "its files belong to a user other than "+s.User)
 		hints = append(hints, fmt.Sprintf("sudo chown -R %s: %s", s.User, quoted))
 	}
 	if readOnly {
@@ -181,7 +184,8 @@ func dropInCommand(name, text string) string {
 		dropInDir, strings.ReplaceAll(text, "\n", `\n`), name)
 }
 
-// The drop-in for ports below 1024. In a user namespace the capability would have no effect.
+// The drop-in that allows ports below 1024. It disables PrivateUsers because the capability has no effect in
+// a user namespace.
 const (
 	lowPortsFile = "low-ports.conf"
 	lowPorts     = "[Service]\nPrivateUsers=no\nCapabilityBoundingSet=CAP_NET_BIND_SERVICE\nAmbientCapabilities=CAP_NET_BIND_SERVICE\n"
@@ -189,7 +193,7 @@ const (
 
 var errLowPort = errors.New("the service may not open such a low port")
 
-// checkLowPorts returns an error for each port that only root may open, unless the unit allows that.
+// checkLowPorts returns an error for each privileged port, unless the unit allows binding to them.
 func (s *Service) checkLowPorts(c *config.Config) (errs []error) {
 	if s.uid == 0 || slices.Contains(s.unit["AmbientCapabilities"], "CAP_NET_BIND_SERVICE") && !s.unit.isOn("PrivateUsers") {
 		return nil
@@ -202,7 +206,7 @@ func (s *Service) checkLowPorts(c *config.Config) (errs []error) {
 		_, port, _ := net.SplitHostPort(a.HostPort)
 		if n, _ := strconv.Atoi(port); n > 0 && n < first {
 			errs = append(errs, &config.StartError{Key: a.Key, Err: fmt.Errorf("%s: %w", a.HostPort, errLowPort),
-				Hint: fmt.Sprintf("write a port from %d on, or allow it: `%s`", first, dropInCommand(lowPortsFile, lowPorts))})
+				Hint: fmt.Sprintf("use port %d or higher, or allow it: `%s`", first, dropInCommand(lowPortsFile, lowPorts))})
 		}
 	}
 	return errs
@@ -221,7 +225,8 @@ func (s *Service) allowLowPorts(allow bool) error {
 	return err
 }
 
-// resolve returns a path without links. Its end need not exist. It only reads names, so root may do it.
+// resolve resolves the symlinks in path, whose last elements need not exist. It only reads names, so it is
+// safe to do as root.
 func resolve(path string) string {
 	if real, err := privdrop.AsRoot(func() (string, error) { return filepath.EvalSymlinks(path) }); err == nil {
 		return real
@@ -237,7 +242,7 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// isBelow reports whether path is a folder, or in it.
+// isBelow reports whether path is dir or inside it.
 func isBelow(path, dir string) bool {
 	relative, err := filepath.Rel(dir, path)
 	return err == nil && filepath.IsLocal(relative)

@@ -8,7 +8,8 @@ import (
 	"cistern/agent/host/privdrop"
 )
 
-// FindObstacle returns the reason why the service could not start now, or nil. It needs root, or the service's user.
+// FindObstacle returns the reason the service could not start right now, or nil. It must be called as root or
+// as the service user.
 func (s *Service) FindObstacle() error {
 	c, err := privdrop.AsRoot(s.Load)
 	if err != nil {
@@ -20,8 +21,8 @@ func (s *Service) FindObstacle() error {
 	return s.AsUser(func() error { _, err := agent.Check(c); return err })
 }
 
-// Failure returns the reason and the hint that the gateway has reported when it last ended. err is nil if it has not failed.
-// Any user may call it.
+// Failure returns the hint and error that the gateway reported when it last exited. err is nil if it has not
+// failed. Any user may call it.
 func (s *Service) Failure() (hint string, err error) {
 	state := s.State(Unit)
 	if !state.HasEnded || state.Reason == "" {

@@ -13,18 +13,21 @@ import (
 	"cistern/agent/rollout/upgrade"
 )
 
-// commandVariables are the environment variables that the commands themselves, or the programs that they start, need.
+// commandVariables are the environment variables needed by the commands themselves or by the processes they
+// start.
 var commandVariables = []string{
 	"PATH", "HOME", "USER", "SUDO_USER", "SUDO_UID", "XDG_CONFIG_HOME", "TMPDIR", "TZ", "LANG", "LC_ALL", "TERM", "NO_COLOR", "EDITOR", "VISUAL",
 	"CISTERN_GATEWAY", "CISTERN_KEY_FILE", "CISTERN_OPERATOR_KEY", upgrade.RootEnv,
 	"INVOCATION_ID", "NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC",
 }
 
-// UseEnvironment replaces root's environment by the service's: Environment= and EnvironmentFile= of its unit. So a check sees what
-// the service would, and the site config, which the service can write, can't refer to a secret of the administrator. Only
-// commandVariables stay. It does nothing unless root runs this process, and must be called with root's permissions.
+// UseEnvironment replaces root's environment with the service's, as set by Environment= and EnvironmentFile=
+// in its unit. Checks then see what the service would see, and the site config, which the service can write,
+// cannot refer to an administrator's secrets. Only commandVariables are preserved. It does nothing unless
+// this process runs as root, and must be called with root privileges.
 //
-// It returns owner.ErrNotRootOnly if another user can change an EnvironmentFile=, since root's child processes get these variables.
+// It returns [privdrop.ErrNotRootOnly] if another user can modify an EnvironmentFile=, since root's child
+// processes inherit these variables.
 func (s *Service) UseEnvironment() error {
 	if !privdrop.IsRoot() || s.uid == 0 {
 		return nil
@@ -54,7 +57,7 @@ func (s *Service) UseEnvironment() error {
 	return nil
 }
 
-// EnvironmentFiles returns the paths in EnvironmentFile= of the unit.
+// EnvironmentFiles returns the paths in the unit's EnvironmentFile= settings.
 func (s *Service) EnvironmentFiles() (paths []string) {
 	for _, word := range s.unit["EnvironmentFile"] {
 		paths = append(paths, s.Path(strings.TrimPrefix(word, "-")))
@@ -62,7 +65,7 @@ func (s *Service) EnvironmentFiles() (paths []string) {
 	return paths
 }
 
-// An assignment in an EnvironmentFile=, and the escapes in its value: see systemd.exec(5).
+// Patterns for an assignment in an EnvironmentFile= and for the escapes in its value; see systemd.exec(5).
 var (
 	fileAssignment = regexp.MustCompile(`(?ms)^[ \t]*(\w+)[ \t]*=[ \t]*(?:'([^']*)'|"((?:[^"\\]|\\.)*)"|((?:[^\n\\]|\\.)*))`)
 	quotedEscape   = regexp.MustCompile("\\\\(?:\n|([\"\\\\`$]))")

@@ -9,7 +9,7 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// ForConfig returns the package's service if a configuration is in its folder, or nil.
+// ForConfig returns the packaged service if file is in its config directory, and nil otherwise.
 func ForConfig(file string) *Service {
 	s, err := Find()
 	if err != nil || file == "" || !sys.SameFile(s.Dir, filepath.Dir(file)) {
@@ -18,8 +18,9 @@ func ForConfig(file string) *Service {
 	return s
 }
 
-// GatewayUser returns the user as whom root uses a gateway's files, or nil. file has the configuration c; data, if set, overrides its data directory.
-// A user who can change the configuration goes first, since that user chooses the data directory.
+// GatewayUser returns the user that root should act as when accessing a gateway's files, or nil. c is the
+// configuration in file, and data, if set, overrides its data directory. A user who can modify the
+// configuration takes precedence, since that user chooses the data directory.
 func GatewayUser(file, data string, c *config.Config) *privdrop.User {
 	if s := ForConfig(file); s != nil && data == "" {
 		return s.Owner()

@@ -18,15 +18,16 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// Change is a set of files for the service's folder.
+// Change is a set of files to install in the service's config directory.
 type Change struct {
-	Name  string            // for Undo, such as site-join
-	Files map[string][]byte // by their paths in the folder, such as cistern.toml or certs/ca.pem
-	// Ignores reports whether an obstacle will be gone at the start, like a port that another program still has. It may be nil.
+	Name  string            // identifies the change for Undo, such as site-join
+	Files map[string][]byte // by relative path, such as cistern.toml or certs/ca.pem
+	// Ignores reports whether an error will be gone by the time the service starts, such as a port that
+	// another process still holds. It may be nil.
 	Ignores func(error) bool
 }
 
-// Obstacles are the reasons why the service can't start. An *config.StartError among them has its cure.
+// Obstacles lists the reasons the service cannot start. Any [*config.StartError] among them includes a hint.
 type Obstacles []error
 
 func (o Obstacles) Error() string {
@@ -40,7 +41,7 @@ func (o Obstacles) Error() string {
 	return list
 }
 
-// ReadFile returns the content of a file in a folder. It follows no link that leads out of the folder.
+// ReadFile reads the named file in dir. It does not follow symlinks that lead out of dir.
 func ReadFile(dir, name string) ([]byte, error) {
 	folder, err := os.OpenRoot(dir)
 	if err != nil {
@@ -50,11 +51,12 @@ func ReadFile(dir, name string) ([]byte, error) {
 	return folder.ReadFile(name)
 }
 
-// Try checks whether the service could start after a change, and changes nothing. It returns the configuration after the
-// change, as Stage does. Errors are config.Errors, Obstacles, or those of agent.Check. The files may come from another gateway, so
-// the check has the permissions of the service's user.
+// Try checks whether the service could start after a change, without changing anything. Like Stage, it
+// returns the resulting configuration. It returns [configdata.Errors], [Obstacles] or an error from
+// agent.Check. The files may come from another gateway, so the check runs with the service user's
+// permissions.
 func (s *Service) Try(change Change) (config.Config, error) {
-	// Root's $TMPDIR may be closed to that user.
+	// That user may not have access to root's $TMPDIR.
 	return stage("/tmp", s.Dir, change.Files, func(c config.Config, staged string) error {
 		if err := share(staged, s.gid); err != nil {
 			return err
@@ -70,7 +72,7 @@ func (s *Service) Try(change Change) (config.Config, error) {
 	})
 }
 
-// share lets a group read a new directory and its files.
+// share makes a new directory and its files readable by the group gid.
 func share(dir string, gid int) error {
 	return filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
@@ -84,15 +86,16 @@ func share(dir string, gid int) error {
 	})
 }
 
-// Modes in the service's directory. All there belongs to root and the service's group.
+// File modes in the service's directory. Everything in it belongs to root and the service's group.
 const fileMode, dirMode fs.FileMode = 0o640, 0o750
 
-// Stage returns the configuration that a folder would have with new files, and the error of agent.Check or else of try for it.
-// The new files are in the temporary folder staged while try runs. Their paths are not valid afterwards.
+// Stage returns the configuration that dir would have with the new files. It checks the configuration with
+// agent.Check and then with try, and returns the first error. The new files are in the temporary directory
+// staged while try runs, and their paths are invalid afterward.
 func Stage(dir string, files map[string][]byte, try func(c config.Config, staged string) error) (config.Config, error) {
 	return stage("", dir, files, func(c config.Config, staged string) error {
 		user := privdrop.Find(c.Gateway.Data)
-		if user != nil { // it has to read the new files, as it will in folder
+		if user != nil { // the user must be able to read the new files, as it will be in dir
 			if err := share(staged, user.GID); err != nil {
 				return err
 			}
@@ -104,8 +107,8 @@ func Stage(dir string, files map[string][]byte, try func(c config.Config, staged
 	})
 }
 
-// checkStaged returns the error of agent.Check for the effective configuration, with the paths that the files will have. The
-// gateway can write its site config, so call it with the permissions of the gateway's user.
+// checkStaged runs agent.Check on the effective configuration and reports errors with the files' final paths.
+// The gateway can write to its site config, so call it with the gateway user's permissions.
 func checkStaged(c config.Config, dir, staged string) error {
 	site, err := config.CommittedSiteConfig(c.Gateway.Data)
 	if site != "" {
@@ -120,7 +123,8 @@ func checkStaged(c config.Config, dir, staged string) error {
 	return nil
 }
 
-// stage is Stage without agent.Check. The temporary directory is in parent, or with "" in the default place.
+// stage is like Stage but does not call agent.Check. It creates the temporary directory in parent, or in the
+// default location if parent is "".
 func stage(parent, dir string, files map[string][]byte, try func(c config.Config, staged string) error) (config.Config, error) {
 	staged, err := os.MkdirTemp(parent, "cistern-")
 	if err != nil {
@@ -143,7 +147,7 @@ func stage(parent, dir string, files map[string][]byte, try func(c config.Config
 	return c, try(c, staged)
 }
 
-// keptFile is a file as it was before a change.
+// keptFile is a file as it was before a change. Its field names are part of the on-disk format.
 type keptFile struct {
 	Name     string
 	Exists   bool
@@ -152,20 +156,23 @@ type keptFile struct {
 	UID, GID int
 }
 
-// kept is the state before a change.
+// kept is the state before a change. Its field names are part of the on-disk format.
 type kept struct {
 	Files    []keptFile
-	LowPorts bool // the change has added lowPortsFile
+	LowPorts bool // the change added lowPortsFile
 }
 
-// BackupDir has a file for each change that can be undone. Only root can read it.
+// BackupDir holds a file for each change that can be undone. Only root can read it.
 const BackupDir = "/var/backups/cistern"
 
 func (s *Service) keptPath(name string) string { return s.Path(BackupDir + "/" + name + ".json") }
 
-// Install checks a change with Try, and writes its files. They belong to root, and the service's group can read them. If the configuration
-// has a port below 1024, the service gets the right to open it. After an error nothing has changed. Install needs root, and does
-// not restart the service. The replaced files are kept for Undo, in the place of those of an earlier change with this name.
+// Install checks a change with [Service.Try] and writes its files, owned by root and readable by the
+// service's group. If the configuration uses a port below 1024, the service is given permission to bind to
+// it. On an error nothing is changed.
+//
+// The replaced files are backed up for Undo, overwriting the backup of any earlier change with the same name.
+// Install requires root and does not restart the service.
 func (s *Service) Install(change Change) error {
 	c, err := s.Try(change)
 	if err != nil {
@@ -186,7 +193,7 @@ func (s *Service) Install(change Change) error {
 		before.Files = append(before.Files, old)
 		f := keptFile{name, true, change.Files[name], fileMode, 0, s.gid}
 		if files = append(files, f); name == config.MainFile {
-			files[len(files)-1].Mode = 0o644 // as in the package; it has no secrets
+			files[len(files)-1].Mode = 0o644 // as in the package; it holds no secrets
 		}
 	}
 	if err := s.Keep(change.Name, before); err != nil {
@@ -214,7 +221,7 @@ func (s *Service) Keep(name string, value any) error {
 	return atomicfile.WriteBytes(s.keptPath(name), text)
 }
 
-// Kept reads a value that Keep has saved. Without one the error is fs.ErrNotExist.
+// Kept reads a value saved by [Service.Keep]. It returns [fs.ErrNotExist] if there is none.
 func (s *Service) Kept(name string, value any) error {
 	text, err := os.ReadFile(s.keptPath(name))
 	if err != nil {
@@ -223,11 +230,12 @@ func (s *Service) Kept(name string, value any) error {
 	return json.Unmarshal(text, value)
 }
 
-// Forget deletes a value that Keep has saved. For the name of a change, the change can't be undone after that.
+// Forget deletes a value saved by [Service.Keep]. If name is the name of a change, the change can no longer
+// be undone.
 func (s *Service) Forget(name string) error { return os.RemoveAll(s.keptPath(name)) }
 
-// Undo puts back the files that the change with this name has replaced, and deletes those that it has added. It does not
-// restart the service. Without such a change the error is fs.ErrNotExist.
+// Undo restores the files that the named change replaced and deletes those it added. It does not restart the
+// service. It returns [fs.ErrNotExist] if there is no such change.
 func (s *Service) Undo(name string) error {
 	var before kept
 	if err := s.Kept(name, &before); err != nil {
@@ -264,14 +272,14 @@ func readKept(dir *os.Root, name string) (keptFile, error) {
 	return keptFile{name, true, content, info.Mode().Perm(), stat.UID, stat.GID}, err
 }
 
-// writeFiles writes or deletes files. The configuration is written after the files that it names, and before files are deleted.
-// So the service can start after a power cut.
+// writeFiles writes or deletes files. The config file is written after the files it references and before any
+// are deleted, so that the service can still start after a power failure.
 func (s *Service) writeFiles(dir *os.Root, files []keptFile) error {
 	rank := func(f keptFile) int {
 		return slices.Index([]bool{f.Exists && f.Name != config.MainFile, f.Exists, true}, true)
 	}
 	for _, f := range slices.SortedStableFunc(slices.Values(files), func(a, b keptFile) int { return rank(a) - rank(b) }) {
-		if f.UID != 0 { // kept from a time when the service's user owned the files
+		if f.UID != 0 { // backed up when the service user still owned the files
 			f.UID, f.GID, f.Mode = 0, s.gid, fileMode
 		}
 		if err := f.write(dir); err != nil {
@@ -281,7 +289,7 @@ func (s *Service) writeFiles(dir *os.Root, files []keptFile) error {
 	return nil
 }
 
-// write is like atomicfile.Write, but follows no link that leads out of folder.
+// write is like atomicfile.Write but does not follow symlinks that lead out of the directory.
 func (f *keptFile) write(folder *os.Root) error {
 	if !f.Exists {
 		return folder.RemoveAll(f.Name)
@@ -291,7 +299,7 @@ func (f *keptFile) write(folder *os.Root) error {
 		return err
 	}
 	temporary := filepath.Join(dir, "."+filepath.Base(f.Name)+".new")
-	_ = folder.Remove(temporary) // of a power cut
+	_ = folder.Remove(temporary) // left behind by a power failure
 	file, err := folder.OpenFile(temporary, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
@@ -307,7 +315,7 @@ func (f *keptFile) write(folder *os.Root) error {
 	return atomicfile.SyncDir(filepath.Join(folder.Name(), dir))
 }
 
-// makeDirs makes a folder and its missing parents, with an owner.
+// makeDirs creates dir and any missing parents with the given owner.
 func makeDirs(root *os.Root, dir string, uid, gid int) error {
 	if _, err := root.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -315,5 +323,5 @@ func makeDirs(root *os.Root, dir string, uid, gid int) error {
 	if err := makeDirs(root, filepath.Dir(dir), uid, gid); err != nil {
 		return err
 	}
-	return errors.Join(root.Mkdir(dir, dirMode), root.Lchown(dir, uid, gid), root.Chmod(dir, dirMode)) // despite root's umask
+	return errors.Join(root.Mkdir(dir, dirMode), root.Lchown(dir, uid, gid), root.Chmod(dir, dirMode)) // Chmod overrides root's umask
 }

@@ -21,28 +21,28 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// imported names the parts of a configuration that come from a Mosquitto.
+// imported identifies the parts of a configuration that came from Mosquitto.
 type imported struct {
 	Listeners []string // addresses
-	Sources   []string // client ids of bridges
-	HasUplink bool     // a bridge is [uplink.mqtt]
+	Sources   []string // client IDs of bridges
+	HasUplink bool     // a bridge became [uplink.mqtt]
 }
 
-// merger makes the files of the service's folder from its configuration and a mosquitto.conf.
+// merger builds the service's config files from its current configuration and a mosquitto.conf.
 type merger struct {
 	imported
 	s     *Service
 	old   config.Config
 	files map[string][]byte
 	notes []mosquitto.Note
-	steps []string // for a person, besides the notes
+	steps []string // manual steps, in addition to the notes
 }
 
-// merge returns the merger with all files, or the first error. That is a *mosquitto.DifferencesError unless accept names
-// all differences.
+// merge returns a merger that holds all the resulting files. It returns a [*mosquitto.DifferencesError]
+// unless accept lists every difference.
 func (s *Service) merge(file string, accept ...string) (*merger, error) {
 	old, err := s.Load()
-	if old.Gateway.Data == "" { // other errors may be in keys that are replaced
+	if old.Gateway.Data == "" { // other errors may be in options that are about to be replaced
 		return nil, err
 	}
 	m := &merger{s: s, old: old, files: map[string][]byte{}}
@@ -64,7 +64,8 @@ func (s *Service) merge(file string, accept ...string) (*merger, error) {
 	return m, err
 }
 
-// addRenewalStep says how renewed certificates reach the service, which can rarely read the originals.
+// addRenewalStep adds a step that explains how to get renewed certificates to the service, which usually
+// cannot read the originals.
 func (m *merger) addRenewalStep(originals map[string]string) {
 	var commands []string
 	for _, name := range slices.Sorted(maps.Keys(originals)) {
@@ -76,7 +77,7 @@ func (m *merger) addRenewalStep(originals map[string]string) {
 	}
 }
 
-// addFile implements mosquitto.Options.Copy. It never replaces a file with another content.
+// addFile implements mosquitto.Options.Copy. It never overwrites a file that has different content.
 func (m *merger) addFile(name string, content []byte) string {
 	if name == "users" {
 		content = m.addOwnUsers(content)
@@ -95,7 +96,7 @@ func (m *merger) addFile(name string, content []byte) string {
 	}
 }
 
-// addOwnUsers adds the users that only the gateway has to a password file.
+// addOwnUsers appends the users that exist only on the gateway to a password file.
 func (m *merger) addOwnUsers(users []byte) []byte {
 	path := m.old.MQTT.PasswordFile
 	if path == "" {
@@ -121,7 +122,7 @@ func (m *merger) addOwnUsers(users []byte) []byte {
 	return users
 }
 
-// mergeText adds the keys and tables of r to the text of a configuration.
+// mergeText adds the options and tables of r to the text of a configuration.
 func (m *merger) mergeText(text []byte, r *mosquitto.Result) ([]byte, error) {
 	c, err := config.Parse("the imported configuration", []byte(r.Text))
 	if err != nil {
@@ -168,8 +169,8 @@ func (m *merger) mergeText(text []byte, r *mosquitto.Result) ([]byte, error) {
 	return append(text, r.Tables...), nil
 }
 
-// removeFrom removes the parts from a configuration's text that can't run beside the Mosquitto, or beside the imported ones: listeners
-// with its ports, its bridges, and sources that read it.
+// removeFrom removes the parts of a configuration that would conflict with Mosquitto or with the imported
+// parts: listeners on its ports, its bridges, and sources that read from it.
 func (i *imported) removeFrom(text []byte) ([]byte, error) {
 	text, err := removeEntries(text, "mqtt.listener", func(e entry) bool { return mosquitto.Overlaps(i.Listeners, e.address()) })
 	if err != nil {
@@ -182,7 +183,7 @@ func (i *imported) removeFrom(text []byte) ([]byte, error) {
 	return Remove(text, "uplink.mqtt")
 }
 
-// isLocal reports whether a broker's URL leads to one of the listeners.
+// isLocal reports whether a broker URL points to one of the imported listeners.
 func (i *imported) isLocal(broker string) bool {
 	u, err := url.Parse(broker)
 	if err != nil {
@@ -196,16 +197,17 @@ func (i *imported) isLocal(broker string) bool {
 	return isOwn && mosquitto.Overlaps(i.Listeners, net.JoinHostPort(host, port))
 }
 
-// entry is an [[mqtt.listener]] or an [[mqtt.connReader]].
+// entry is an [[mqtt.listener]] or an [[mqtt.source]].
 type entry struct {
 	Address, URL string
 	ClientID     string `toml:"client_id"`
 }
 
-// address returns the address of a listener, which has a default.
+// address returns a listener's address, or the default if it has none.
 func (e entry) address() string { return cmp.Or(e.Address, config.Default().MQTT.Listeners[0].Address) }
 
-// readEntries returns the entries in the text of a configuration, by the keys mqtt.listener and mqtt.connReader.
+// readEntries returns the entries in the text of a configuration, under the keys "mqtt.listener" and
+// "mqtt.source".
 func readEntries(text []byte) (map[string][]entry, error) {
 	var values struct {
 		MQTT struct{ Listener, Source []entry }
@@ -214,8 +216,9 @@ func readEntries(text []byte) (map[string][]entry, error) {
 	return map[string][]entry{"mqtt.listener": values.MQTT.Listener, "mqtt.source": values.MQTT.Source}, err
 }
 
-// removeEntries removes those entries of the list with a key for which removed is true. No entry can be added to a list in one
-// line, such as listener = [], so that is removed whole. It is an error if such a list has entries that are to stay.
+// removeEntries removes the entries of the list key for which removed returns true. An inline list, such as
+// listener = [], cannot be extended, so it is removed entirely. It is an error if such a list has entries
+// that must be kept.
 func removeEntries(text []byte, key string, removed func(entry) bool) ([]byte, error) {
 	text = plain(text)
 	lists, err := readEntries(text)

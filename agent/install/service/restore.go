@@ -15,13 +15,14 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// RestoreMosquitto undoes ReplaceMosquitto. Later changes of the configuration stay: the gateway then runs without the
-// Mosquitto's ports, so that it drains its records and stays in its site. If the Mosquitto does not start, the gateway keeps its place.
+// RestoreMosquitto undoes ReplaceMosquitto. If the configuration has changed since, those changes are kept,
+// and the gateway runs without Mosquitto's ports so that it still drains its records and stays in its site.
+// If Mosquitto fails to start, the gateway remains in its place.
 func (s *Service) RestoreMosquitto(ctx context.Context) (*Report, error) {
 	r := new(Report)
 	var kept record
 	if err := s.Kept(takeoverState, &kept); errors.Is(err, fs.ErrNotExist) || kept.IsUndone {
-		r.done("Nothing to undo: `cistern import-mosquitto --install` has not put the gateway in the place of a Mosquitto.")
+		r.done("Nothing to undo: `cistern import-mosquitto --install` has not replaced a Mosquitto.")
 		return r, nil
 	} else if err != nil {
 		return nil, err
@@ -57,12 +58,12 @@ func (s *Service) RestoreMosquitto(ctx context.Context) (*Report, error) {
 			fate = "It keeps sending them."
 		}
 	}
-	r.done("The gateway's records stay in %s. Waiting for the centre: %s. %s", c.Gateway.Data, backlog, fate)
+	r.done("The gateway's records stay in %s. Backlog: %s. %s", c.Gateway.Data, backlog, fate)
 	r.done("The Mosquitto has the users that it had when it was stopped, and with persistence the retained messages of that time.")
 	return r, nil
 }
 
-// backlog returns the number of undrained records in words, and whether the gateway answers.
+// backlog describes the number of undrained records and reports whether the gateway responded.
 func (s *Service) backlog(ctx context.Context) (records string, running bool) {
 	if client, err := s.Client(); err == nil {
 		if d, err := client.Status(ctx); err == nil {
@@ -72,7 +73,7 @@ func (s *Service) backlog(ctx context.Context) (records string, running bool) {
 	return "an unknown number", false
 }
 
-// startMosquitto stops the gateway, and starts and enables the Mosquitto.
+// startMosquitto stops the gateway, then starts and enables Mosquitto.
 func (s *Service) startMosquitto(ctx context.Context, r *Report, running bool) error {
 	u, err := readUnit(s.root, mosquitto.Unit)
 	if err != nil {
@@ -83,7 +84,7 @@ func (s *Service) startMosquitto(ctx context.Context, r *Report, running bool) e
 			return err
 		}
 	} else if running {
-		r.step("End the gateway: this command can't, since systemd is not running.")
+		r.step("Stop the gateway: this command can't, since systemd is not running.")
 	}
 	if !s.HasSystemd() || len(u) == 0 {
 		if mosquitto.Find(s.Path(mosquitto.ConfigFile)).PID == 0 {
@@ -101,7 +102,7 @@ func (s *Service) startMosquitto(ctx context.Context, r *Report, running bool) e
 	return nil
 }
 
-// restoreFiles puts back all files, or else writes a configuration that can run beside the Mosquitto.
+// restoreFiles restores all files, or else writes a configuration that can run alongside Mosquitto.
 func (s *Service) restoreFiles(r *Report, restoresAll bool, beside []byte) error {
 	if restoresAll {
 		r.done("The files in %s are as before.", s.Dir)

@@ -28,31 +28,31 @@ const Unit = "cistern.service"
 
 // Errors that callers turn into a next step for the operator.
 var (
-	ErrNoPackage = errors.New("the package cistern is not installed on this computer")
+	ErrNoPackage = errors.New("the cistern package is not installed on this host")
 	ErrNoSystemd = errors.New("systemd is not running")
-	ErrWaiting   = errors.New("the gateway waits for its site")
+	ErrWaiting   = errors.New("the gateway is waiting for its site")
 )
 
 // Service is the installed service.
 type Service struct {
 	Dir  string // /etc/cistern
-	User string // that the service runs as
+	User string // the user that the service runs as
 
 	root     string // "/", except in tests
 	unit     unit
 	uid, gid int
 	groups   []int
 
-	hasSystemd bool // it has answered
+	hasSystemd bool // systemd has responded
 }
 
-// Find returns the installed service, or ErrNoPackage. Any user may call it. Tests name another root folder with the
-// environment variable update.RootEnv.
+// Find returns the installed service, or [ErrNoPackage]. Any user may call it. Tests select a different root
+// directory with the environment variable upgrade.RootEnv.
 func Find() (*Service, error) {
 	s := &Service{root: cmp.Or(os.Getenv(upgrade.RootEnv), "/")}
 	s.Dir = s.Path(config.PackageDir)
 	var err error
-	// Only root may be able to read a drop-in.
+	// A drop-in may be readable only by root.
 	if s.unit, err = privdrop.AsRoot(func() (unit, error) { return readUnit(s.root, Unit) }); err != nil {
 		return nil, err
 	}
@@ -83,21 +83,21 @@ func Find() (*Service, error) {
 	return s, nil
 }
 
-// Owner returns the service's user, with the groups that the unit gives it.
+// Owner returns the service user, with the groups that the unit gives it.
 func (s *Service) Owner() *privdrop.User {
 	return &privdrop.User{UID: s.uid, GID: s.gid, Groups: s.groups}
 }
 
-// AsUser calls f with the permissions of the service's user, if root runs this process: see owner.User.Do. Every use of the data
-// directory has to be in such a call.
+// AsUser calls f with the service user's permissions if this process runs as root; see privdrop.User.Do. All
+// access to the data directory must go through it.
 func (s *Service) AsUser(f func() error) error { return s.Owner().Do(f) }
 
-// removeData removes a file from the data directory, if it is there.
+// removeData removes a file from the data directory if it exists.
 func (s *Service) removeData(path string) error {
 	return s.AsUser(func() error { return os.RemoveAll(path) })
 }
 
-// Path returns the path of a file of the system, such as /etc/mosquitto. It differs only in tests.
+// Path returns the location of a system path such as /etc/mosquitto. It only differs from path in tests.
 func (s *Service) Path(path string) string { return filepath.Join(s.root, path) }
 
 // ConfigFile returns the path of the service's cistern.toml.
@@ -118,7 +118,8 @@ func (s *Service) Client() (*api.Client, error) {
 	return api.NewClient(socket), err
 }
 
-// HasSystemd reports whether systemd runs on this computer, and systemctl reaches it. In a chroot it does not.
+// HasSystemd reports whether systemd is running on this host and systemctl can reach it, which is not the
+// case in a chroot.
 func (s *Service) HasSystemd() bool {
 	if !s.hasSystemd && exists(s.Path("/run/systemd/system")) {
 		out, _ := s.Systemctl("show", "--property=ActiveState", Unit)
@@ -137,8 +138,8 @@ func (s *Service) Systemctl(args ...string) (string, error) {
 	return text, nil
 }
 
-// setEnabled enables or disables a unit. Without a running systemd, systemctl may be missing or a stand-in. So it also changes
-// the unit's link itself then.
+// setEnabled enables or disables a unit. When systemd is not running, systemctl may be missing or a stub, so
+// setEnabled then also updates the unit's symlink directly.
 func (s *Service) setEnabled(unit string, enabled bool) error {
 	_, err := s.Systemctl(map[bool]string{true: "enable", false: "disable"}[enabled], unit)
 	if s.HasSystemd() {
@@ -157,9 +158,9 @@ func (s *Service) setEnabled(unit string, enabled bool) error {
 // State is the state of a unit.
 type State struct {
 	Active   string // such as active, activating, inactive or failed; "" without systemd
-	HasEnded bool   // it has failed, and systemd may be about to start it again
+	HasEnded bool   // it failed, and systemd may be about to restart it
 	PID      int    // 0 without a process
-	Reason   string // of the last failed start, as the gateway has reported it; may have several lines
+	Reason   string // why the last start failed, as reported by the gateway; may span several lines
 }
 
 // State returns the state of a unit. Any user may call it.
@@ -181,13 +182,15 @@ func (s *Service) State(unit string) (state State) {
 
 const (
 	pollInterval = 100 * time.Millisecond
-	maxResponse  = 5 * time.Minute // for opening the journal on a slow card
+	maxResponse  = 5 * time.Minute // allows for opening the journal on a slow disk
 )
 
-// Restart enables the service, starts or restarts it, and waits until devices can connect. A gateway of a site needs the
-// other gateways for that: if it has answered for the time patience, Restart returns ErrWaiting, and the gateway keeps running.
-// If the gateway ends, the error has its reason. Without systemd Restart only enables the service, and returns ErrNoSystemd:
-// StartByHand is the next step then.
+// Restart enables the service, starts or restarts it, and waits until devices can connect. If the gateway
+// exits, the error gives its reason.
+//
+// A gateway in a site needs the other gateways before it accepts devices. If it is still not ready the given
+// duration after it first responded, Restart returns [ErrWaiting] and leaves it running. Without systemd,
+// Restart only enables the service and returns [ErrNoSystemd], and the next step is [Service.StartByHand].
 func (s *Service) Restart(ctx context.Context, patience time.Duration) error {
 	err := s.setEnabled(Unit, true)
 	if !s.HasSystemd() {
@@ -200,7 +203,7 @@ func (s *Service) Restart(ctx context.Context, patience time.Duration) error {
 		return err
 	}
 	if c, _ := s.Load(); c.Gateway.Data != "" && exists(filepath.Join(c.Gateway.Data, listen.TakenFile)) {
-		s.leavePorts(&c) // forgets the address: this start is an operator's, also if it is the first of this boot
+		s.leavePorts(&c) // clears the recorded address: an operator is starting the gateway, even if it is the first start since boot
 	}
 	if _, err := s.Systemctl("start", "--no-block", Unit); err != nil {
 		return err
@@ -208,22 +211,22 @@ func (s *Service) Restart(ctx context.Context, patience time.Duration) error {
 	return s.await(ctx, patience)
 }
 
-// leavePorts makes the gateway leave its ports to other programs, until it has started once.
+// leavePorts makes the gateway yield its ports to other processes until it has started once.
 func (s *Service) leavePorts(c *config.Config) {
-	// Without a data directory it does so anyway.
+	// Without a data directory it yields them anyway.
 	_ = s.AsUser(func() error { return atomicfile.WriteBytes(filepath.Join(c.Gateway.Data, listen.TakenFile), nil) })
 }
 
-// Stop stops the service, and clears a failure of it. It needs systemd.
+// Stop stops the service and clears its failed state. It requires systemd.
 func (s *Service) Stop() error {
 	_, err := s.Systemctl("stop", Unit)
 	_, _ = s.Systemctl("reset-failed", Unit) // fails for a unit that is not loaded
 	return err
 }
 
-// await waits for a service that is starting. It returns the errors of Restart.
+// await waits for the service to start. It returns the same errors as Restart.
 func (s *Service) await(ctx context.Context, patience time.Duration) error {
-	c, _ := s.Load() // the gateway reports errors
+	c, _ := s.Load() // the gateway reports any errors
 	socket, _ := c.SocketPath()
 	began, responded := time.Now(), time.Time{}
 	for {
@@ -247,7 +250,8 @@ func (s *Service) await(ctx context.Context, patience time.Duration) error {
 	}
 }
 
-// StartByHand returns the command that starts the gateway without systemd. It changes to the service's user itself.
+// StartByHand returns the command that starts the gateway without systemd. The gateway switches to the
+// service user itself.
 func (s *Service) StartByHand() string {
 	return "sudo cistern run --config " + s.ConfigFile()
 }

@@ -25,7 +25,8 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// computer is a root folder with the package, and without a running systemd. The service runs as the user "nobody".
+// computer is a root directory with the package installed and no running systemd. The service runs as the
+// user "nobody".
 type computer struct {
 	*testing.T
 	*Service
@@ -37,7 +38,7 @@ func newComputer(t *testing.T) *computer {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root, to act as another user")
 	}
-	root, err := os.MkdirTemp("", "s") // the parent of t.TempDir is closed to others
+	root, err := os.MkdirTemp("", "s") // other users cannot enter the parent of t.TempDir
 	c := &computer{t, &Service{root: root}}
 	c.must(err, os.Chmod(root, 0o755))
 	t.Cleanup(func() { os.RemoveAll(root) })
@@ -69,7 +70,7 @@ func (c *computer) find() {
 	c.must(err)
 }
 
-// text replaces ROOT by the root folder.
+// text replaces ROOT with the root directory.
 func (c *computer) text(s string) []byte { return []byte(strings.ReplaceAll(s, "ROOT", c.root)) }
 
 func (c *computer) put(name, text string, mode fs.FileMode) {
@@ -77,7 +78,7 @@ func (c *computer) put(name, text string, mode fs.FileMode) {
 	c.must(os.MkdirAll(filepath.Dir(c.Path(name)), 0o755), os.WriteFile(c.Path(name), c.text(text), mode), os.Chmod(c.Path(name), mode))
 }
 
-// files returns owner, mode and content of the files below /etc.
+// files returns the owner, mode and content of the files under /etc.
 func (c *computer) files() map[string]string {
 	all := map[string]string{}
 	c.must(filepath.Walk(c.Path("etc"), func(path string, info fs.FileInfo, err error) error {
@@ -148,7 +149,8 @@ func TestInstallAndUndo(t *testing.T) {
 	}
 }
 
-// The rest of a configuration stays, and so do its files and users. A source that reads the Mosquitto goes.
+// The rest of the configuration is kept, including its files and users. A source that reads from the
+// Mosquitto is removed.
 func TestMerge(t *testing.T) {
 	c := newComputer(t)
 	c.put("etc/cistern/users", "both:gateway\nown:gateway\n", 0o600)
@@ -161,7 +163,7 @@ topics = ["#"]
 url = "mqtt://elsewhere"
 client_id = "far"
 topics = ["#"]
-# The centre.
+# The upstream.
 [uplink.kafka]
 brokers = ["k:9092"]
 `, 0o644)
@@ -173,7 +175,7 @@ brokers = ["k:9092"]
 	got, err := config.Parse("merged", text)
 	c.must(err)
 	if s := got.MQTT.Sources; len(s) != 2 || s[0].ClientID != "far" || string(m.files[s[1].PasswordFile]) != "p\n" || got.MQTT.Listeners[0].Address != ":1883" ||
-		!strings.Contains(string(text), "# The centre.\n[uplink.kafka]") || len(m.notes) != 1 || m.notes[0].Kind != mosquitto.Accepted {
+		!strings.Contains(string(text), "# The upstream.\n[uplink.kafka]") || len(m.notes) != 1 || m.notes[0].Kind != mosquitto.Accepted {
 		t.Errorf("got the notes %v, and\n%s", m.notes, text)
 	}
 	if name := got.MQTT.PasswordFile; name == "users" || string(m.files[name]) != "both:mosquitto\nown:gateway\n" {
@@ -187,7 +189,8 @@ brokers = ["k:9092"]
 	}
 }
 
-// Whatever the printed configuration has, the installed one has too, also when it is installed again after --undo.
+// The installed configuration contains everything in the printed one, even when it is reinstalled after
+// --undo.
 func TestMergeCarriesEverything(t *testing.T) {
 	c := newComputer(t)
 	c.put("m.conf", `queue_qos0_messages true
@@ -230,7 +233,8 @@ topic b/# in 1 other/ ""
 	}
 }
 
-// The gateway's ACL goes on protecting its own listener, and each imported listener has what it had in Mosquitto.
+// The gateway's ACL still protects its own listener, and each imported listener keeps the ACL it had in
+// Mosquitto.
 func TestMergeKeepsBothACLs(t *testing.T) {
 	c := newComputer(t)
 	c.put("etc/cistern/acl", "topic own", 0o600)
@@ -324,7 +328,7 @@ func TestTakeoverLosesNoRetainedMessagesSilently(t *testing.T) {
 	}
 }
 
-// A chroot has the folder of a running systemd, and its systemctl does nothing. The Mosquitto is disabled all the same.
+// In a chroot, systemd's runtime directory exists but systemctl does nothing. Mosquitto is disabled anyway.
 func TestTakeoverWithIdleSystemctl(t *testing.T) {
 	c := newComputer(t)
 	c.put("run/systemd/system/x", "", 0o644)

@@ -21,32 +21,32 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// Names in BackupDir.
+// Backup names in BackupDir. They are part of the on-disk format.
 const (
-	takeoverFiles = "mosquitto-files" // the change
-	takeoverState = "mosquitto"       // a record
-	siteTrial     = "mosquitto-trial" // a change without listeners
+	takeoverFiles = "mosquitto-files" // the installed change
+	takeoverState = "mosquitto"       // the state of the takeover
+	siteTrial     = "mosquitto-trial" // a temporary change without listeners
 )
 
 // sitePatience is how long a gateway may wait for its site.
 const sitePatience = time.Minute
 
-// record is the state of a takeover.
+// record is the state of a takeover. Its field names are part of the on-disk format.
 type record struct {
 	imported
-	Text        []byte // of the installed cistern.toml
-	WasRunning  bool   // the gateway ran before
-	RestoresAll bool   // the former configuration can be put back: the gateway ran with it, or had neither site nor uplink
+	Text        []byte // the installed cistern.toml
+	WasRunning  bool   // the gateway was running before
+	RestoresAll bool   // the previous config can be restored: the gateway ran with it, or had neither site nor uplink
 	Seeded      bool   `json:"IsSeeded"` // the retained messages were handed to the gateway
 	IsUndone    bool
 	Replaces    bool     // see agent.Seed
-	Topics      []string // of the retained messages that the gateway has got, also in earlier takeovers
+	Topics      []string // topics of the retained messages handed to the gateway, including in earlier takeovers
 }
 
-// Report is the result of ReplaceMosquitto and RestoreMosquitto, in sentences.
+// Report is the human-readable result of ReplaceMosquitto or RestoreMosquitto.
 type Report struct {
-	Steps []string         // that are left to a person, in their order
-	Done  []string         // by the command
+	Steps []string         // what the operator still has to do, in order
+	Done  []string         // what the command did
 	Notes []mosquitto.Note // about lines of mosquitto.conf
 }
 
@@ -58,18 +58,18 @@ func (r *Report) done(format string, args ...any) {
 	r.Done = append(r.Done, fmt.Sprintf(format, args...))
 }
 
-// ErrRetained is the error if retained messages of the Mosquitto would be lost.
-var ErrRetained = errors.New("retained messages can't come along")
+// ErrRetained is returned if some of Mosquitto's retained messages would be lost.
+var ErrRetained = errors.New("retained messages can't be imported")
 
-// Takeover has the options of ReplaceMosquitto.
+// Takeover holds the options for ReplaceMosquitto.
 type Takeover struct {
 	File         string       // the mosquitto.conf
 	Accept       []string     // see mosquitto.Options
-	LoseRetained bool         // go on after ErrRetained
-	Progress     func(string) // gets a sentence before a step that may take long
+	LoseRetained bool         // continue instead of returning ErrRetained
+	Progress     func(string) // called with a message before a step that may take a long time
 }
 
-// takeover is a running ReplaceMosquitto.
+// takeover is the state of one call to ReplaceMosquitto.
 type takeover struct {
 	Takeover
 	Report
@@ -77,16 +77,16 @@ type takeover struct {
 	broker *mosquitto.Broker
 	record record
 	config config.Config // after the change
-	change *Change       // nil if an earlier run has installed it
+	change *Change       // nil if an earlier run installed it
 
-	database *mosquitto.Database // nil if the Mosquitto has no database, or an earlier run has imported it
+	database *mosquitto.Database // nil if Mosquitto has no database or an earlier run imported it
 	seed     *agent.Seed
-	undo     []func() error // of the steps so far
+	undo     []func() error // reverts the steps taken so far
 }
 
-// ReplaceMosquitto puts the gateway in the place of the Mosquitto of this computer. It checks everything before it stops the
-// Mosquitto. After an error all is as before. A second call finishes the steps that the first has left, and changes no files.
-// If systemd does not run the Mosquitto, stopping it is one of the report's steps.
+// ReplaceMosquitto replaces the Mosquitto on this host with the gateway. It checks everything before stopping
+// Mosquitto and rolls back on an error. A second call finishes the steps that the first left open, without
+// changing any files. If systemd does not manage Mosquitto, the report lists stopping it as a manual step.
 func (s *Service) ReplaceMosquitto(ctx context.Context, o Takeover) (*Report, error) {
 	t := &takeover{Takeover: o, s: s, broker: mosquitto.Find(o.File)}
 	err := t.run(ctx)
@@ -109,7 +109,7 @@ func (t *takeover) run(ctx context.Context) error {
 	canSwitch := t.s.HasSystemd() && (t.broker.PID == 0 || t.broker.PID == t.s.State(mosquitto.Unit).PID)
 	active := t.s.State(Unit).Active == "active"
 	if t.isComplete(ctx) {
-		t.done("The gateway is in the place of the Mosquitto already. Nothing was changed.")
+		t.done("The gateway has already replaced the Mosquitto. Nothing was changed.")
 		return nil
 	}
 	if canSwitch {
@@ -138,7 +138,7 @@ func (t *takeover) run(ctx context.Context) error {
 	return nil
 }
 
-// isComplete reports whether an earlier run has left nothing to do.
+// isComplete reports whether an earlier run left nothing to do.
 func (t *takeover) isComplete(ctx context.Context) bool {
 	if t.change != nil || t.seed != nil || t.broker.PID != 0 || t.hasUnit() || exists(t.seedPath()) {
 		return false
@@ -147,20 +147,20 @@ func (t *takeover) isComplete(ctx context.Context) bool {
 	return running
 }
 
-// addLastSteps reports the steps that follow each takeover.
+// addLastSteps adds the manual steps that follow every takeover.
 func (t *takeover) addLastSteps() {
-	t.step("See that your devices come back: `sudo cistern devices`. They have new sessions, and have to subscribe again.")
+	t.step("Check that your devices come back: `sudo cistern devices`. They have new sessions, and have to subscribe again.")
 	if t.config.Uplink.Upstream() == config.UpstreamNone {
-		t.step("Name the centre: add [uplink.kafka] to %s, then `sudo cistern check` and `sudo systemctl restart cistern`. "+
+		t.step("Configure the upstream: add [uplink.kafka] to %s, then `sudo cistern check` and `sudo systemctl restart cistern`. "+
 			"Until then the gateway stores the records.", t.s.ConfigFile())
 	}
 	if t.config.IsSite() {
-		t.step("The other gateways of the site need the same listeners, users, rules and certificates. To copy them, run " +
+		t.step("The other gateways of the site need the same listeners, users, ACLs and certificates. To copy them, run " +
 			"`sudo cistern site invite` here, and `sudo cistern site join CODE` at each of them.")
 	}
 }
 
-// plan makes and checks the new files, unless an earlier run has installed them.
+// plan builds and checks the new files, unless an earlier run installed them.
 func (t *takeover) plan() error {
 	err := t.s.Kept(takeoverState, &t.record)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -187,13 +187,13 @@ func (t *takeover) plan() error {
 func (t *takeover) checkListeners(addresses []string, hint string) error {
 	for _, want := range t.record.Listeners {
 		if !mosquitto.Overlaps(addresses, want) {
-			return fmt.Errorf("other settings override the listener %s: %s", want, hint)
+			return fmt.Errorf("other options override the listener %s: %s", want, hint)
 		}
 	}
 	return nil
 }
 
-// isMosquittos reports whether an obstacle is a port of the Mosquitto that is replaced.
+// isMosquittos reports whether err is about a port held by the Mosquitto that is being replaced.
 func (t *takeover) isMosquittos(err error) bool {
 	taken := listen.TakenAddress(err)
 	if taken == "" {
@@ -202,20 +202,21 @@ func (t *takeover) isMosquittos(err error) bool {
 	return errors.Is(err, listen.ErrMosquittoEnabled) || t.broker.PID != 0 && mosquitto.Overlaps(t.record.Listeners, taken)
 }
 
-// hasUnit reports whether systemd's Mosquitto is the one that is replaced, and runs or is enabled.
+// hasUnit reports whether the Mosquitto being replaced is the systemd unit, and is running or enabled.
 func (t *takeover) hasUnit() bool {
 	return listen.CheckMosquitto(t.s.root, &t.config) != nil || t.broker.PID != 0 && t.broker.PID == t.s.State(mosquitto.Unit).PID
 }
 
 func (t *takeover) seedPath() string { return filepath.Join(t.config.Gateway.Data, agent.SeedFile) }
 
-// fetch gets the retained messages while the Mosquitto still runs, unless the gateway has stored them.
+// fetch reads the retained messages while Mosquitto is still running, unless the gateway has already stored
+// them.
 func (t *takeover) fetch(ctx context.Context) (err error) {
 	if t.record.Seeded && !exists(t.seedPath()) {
 		if t.broker.PID == 0 {
 			return nil
 		}
-		t.record.Replaces = true // somebody has started the Mosquitto again
+		t.record.Replaces = true // someone started Mosquitto again
 	}
 	if t.database, err = t.broker.Save(ctx); err == nil && t.database != nil {
 		err = t.makeSeed()
@@ -229,11 +230,11 @@ func (t *takeover) fetch(ctx context.Context) (err error) {
 	case !t.LoseRetained:
 		return fmt.Errorf("%w from the Mosquitto: %w", ErrRetained, err)
 	}
-	t.step("Publish the retained messages again that have not come along: %v.", err)
+	t.step("Publish the retained messages again that were not imported: %v.", err)
 	return nil
 }
 
-// restoreGatewayLater makes a failure leave the service as it is now.
+// restoreGatewayLater registers an undo step that returns the service to its current state.
 func (t *takeover) restoreGatewayLater(active bool) {
 	enabled, _ := t.s.Systemctl("is-enabled", Unit)
 	t.undo = append(t.undo, func() (err error) {
@@ -247,8 +248,8 @@ func (t *takeover) restoreGatewayLater(active bool) {
 	})
 }
 
-// trySite starts the gateway without listeners. Devices can't connect before the site has formed, so the Mosquitto keeps them
-// until then.
+// trySite starts the gateway without listeners. Devices cannot connect until the site has formed, so
+// Mosquitto keeps serving them in the meantime.
 func (t *takeover) trySite(ctx context.Context) error {
 	t.Progress("Waiting for the site. The Mosquitto keeps running meanwhile.")
 	trial := Change{Name: siteTrial, Files: maps.Clone(t.change.Files), Ignores: t.isMosquittos}
@@ -266,7 +267,7 @@ func (t *takeover) trySite(ctx context.Context) error {
 	return errors.Join(err, t.s.Undo(siteTrial))
 }
 
-// without returns the text of a configuration that can run beside the Mosquitto.
+// without returns a version of the configuration text that can run alongside Mosquitto.
 func (i *imported) without(text []byte) ([]byte, error) {
 	text, err := i.removeFrom(text)
 	if err != nil {
@@ -275,7 +276,7 @@ func (i *imported) without(text []byte) ([]byte, error) {
 	if rest, _ := Remove(text, "mqtt.listener"); !bytes.Equal(rest, text) {
 		return text, nil
 	}
-	return Set(text, "mqtt.listener", []string{}) // otherwise it has the default one
+	return Set(text, "mqtt.listener", []string{}) // otherwise the gateway opens its default listener
 }
 
 // install writes the files and the record.
@@ -298,7 +299,8 @@ func (t *takeover) install() error {
 	return t.s.Keep(takeoverState, t.record)
 }
 
-// stopMosquitto disables the Mosquitto's unit. If stops is set, it also stops the unit, and reads the last retained messages.
+// stopMosquitto disables Mosquitto's unit. If stops is set, it also stops the unit and reads the final
+// retained messages.
 func (t *takeover) stopMosquitto(stops bool) error {
 	if !t.hasUnit() {
 		return nil
@@ -332,14 +334,14 @@ func (t *takeover) stopMosquitto(stops bool) error {
 		return fmt.Errorf("%w from the Mosquitto: %w", ErrRetained, err)
 	}
 	if t.broker.SavedAt().Equal(savedAt) {
-		t.step("Check the retained messages of the last seconds: the Mosquitto has not saved them when it stopped.")
+		t.step("Check the retained messages of the last seconds: the Mosquitto did not save them when it stopped.")
 	}
 	t.database = last
 	return t.makeSeed()
 }
 
-// makeSeed makes the seed from the database. It deletes the messages of an earlier takeover that the Mosquitto has deleted since.
-// A Mosquitto without persistence may only have forgotten them.
+// makeSeed builds the seed from the database. The seed also deletes messages from an earlier takeover that
+// Mosquitto has since deleted, unless Mosquitto has no persistence and may simply have lost them.
 func (t *takeover) makeSeed() (err error) {
 	messages, has := slices.Clone(t.database.Retained), map[string]bool{}
 	for _, m := range messages {
@@ -358,7 +360,7 @@ func (t *takeover) makeSeed() (err error) {
 func (t *takeover) writeSeed() error {
 	if t.seed == nil {
 		if !t.record.Seeded {
-			t.done("No retained messages have come along: the Mosquitto has no database that could be read.")
+			t.done("No retained messages were imported: the Mosquitto has no database that could be read.")
 		}
 		t.record.Seeded = true
 		return t.s.Keep(takeoverState, t.record)
@@ -379,9 +381,9 @@ func (t *takeover) writeSeed() error {
 	if err := t.s.AsUser(func() error { return t.seed.Write(data) }); err != nil {
 		return err
 	}
-	t.done("The gateway has got %s for subscribers. These are not sent to the centre.", human.Plural(len(t.database.Retained), "retained message"))
+	t.done("The gateway has received %s for subscribers. These are not sent upstream.", human.Plural(len(t.database.Retained), "retained message"))
 	if n := t.database.Queued; n > 0 {
-		t.done("Sessions do not come along: %s for absent clients or bridges stayed in the Mosquitto's database.", human.Plural(n, "message"))
+		t.done("Sessions are not imported: %s for absent clients or bridges stayed in the Mosquitto's database.", human.Plural(n, "message"))
 	}
 	return t.s.Keep(takeoverState, t.record)
 }
@@ -411,32 +413,34 @@ func (t *takeover) startGateway(ctx context.Context) error {
 	return t.checkListeners(addresses, "see `sudo cistern config show`")
 }
 
-// leaveSwitch reports the steps that need a systemd which runs the Mosquitto. They come before all others.
+// leaveSwitch adds manual steps for what the command cannot do because systemd does not manage Mosquitto.
+// They go before all other steps.
 func (t *takeover) leaveSwitch() {
 	others := t.Steps
 	t.Steps = nil
 	if t.broker.PID != 0 {
-		t.step("Stop the Mosquitto, and see that nothing starts it again: `sudo kill %d`. This command can't, since systemd does not run it.", t.broker.PID)
+		t.step("Stop the Mosquitto, and make sure that nothing starts it again: `sudo kill %d`. This command can't, since systemd does not run it.", t.broker.PID)
 		t.step("Run this command again. It gets the retained messages of the time in between, if the Mosquitto has persistence.")
 	}
 	if !t.s.HasSystemd() {
 		_ = t.s.setEnabled(Unit, true) // for a later boot with systemd
-		t.step("Start the gateway, since systemd is not running: `%s`. If it runs already, end it first.", t.s.StartByHand())
+		t.step("Start the gateway, since systemd is not running: `%s`. If it is already running, stop it first.", t.s.StartByHand())
 	}
 	t.Steps = append(t.Steps, others...)
 }
 
-// rollBack undoes the steps so far, and returns the error of the takeover with the result.
+// rollBack undoes the steps taken so far and returns the takeover's error, annotated with the result of the
+// rollback.
 func (t *takeover) rollBack(cause error) error {
 	var errs []error
 	for _, undo := range slices.Backward(t.undo) {
 		errs = append(errs, undo())
 	}
 	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("%w\nnot all could be put back: %w", cause, err)
+		return fmt.Errorf("%w\nsome changes could not be rolled back: %w", cause, err)
 	}
 	if t.broker.PID == 0 {
-		return fmt.Errorf("%w\nall is as before", cause)
+		return fmt.Errorf("%w\nall changes were rolled back", cause)
 	}
-	return fmt.Errorf("%w\nall is as before: the Mosquitto runs", cause)
+	return fmt.Errorf("%w\nall changes were rolled back: the Mosquitto is running", cause)
 }

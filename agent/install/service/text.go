@@ -12,11 +12,11 @@ import (
 	"cistern/gossip/base/textfile"
 )
 
-// statement is a table's header, a key with its value, or a comment.
+// statement is a table header, a key-value pair or a comment.
 type statement struct {
 	path       string // such as site.key_file; "" for a comment
-	table      string // of the header above; equal to path for a header
-	begin, end int    // of its lines in the text, without empty lines behind them
+	table      string // the enclosing table; equal to path for a header
+	begin, end int    // byte range of its lines, excluding trailing blank lines
 }
 
 // statements returns the statements of a TOML text that ends with a line break.
@@ -48,7 +48,7 @@ func statements(text []byte) (all []statement, err error) {
 	return all, parser.Error()
 }
 
-// plain returns a text in UTF-8 that is empty or ends with a line break.
+// plain converts text to UTF-8 and makes sure that it is empty or ends with a newline.
 func plain(text []byte) []byte {
 	text = slices.Clone(textfile.Plain(text))
 	if len(text) > 0 && !bytes.HasSuffix(text, []byte("\n")) {
@@ -57,8 +57,9 @@ func plain(text []byte) []byte {
 	return text
 }
 
-// Set sets a key, such as site.key_file, in the text of a configuration. All other lines stay, with their comments. The value is a
-// string, a number, a bool, or a slice of these. Keys in arrays of tables, like [[stream]], can't be set.
+// Set sets an option, such as site.key_file, in the text of a configuration, preserving all other lines and
+// comments. The value is a string, a number, a bool or a slice of these. Options in arrays of tables, such as
+// [[stream]], cannot be set.
 func Set(text []byte, key string, value any) ([]byte, error) {
 	text = plain(text)
 	all, err := statements(text)
@@ -72,7 +73,7 @@ func Set(text []byte, key string, value any) ([]byte, error) {
 			place, header = s, ""
 			break
 		}
-		if isIn(s.path, table) && (s.table == "" || isIn(table, s.table)) { // its header, or a key of it
+		if isIn(s.path, table) && (s.table == "" || isIn(table, s.table)) { // the table's header or one of its options
 			place, header = statement{table: s.table, begin: s.end, end: s.end}, ""
 		}
 	}
@@ -84,14 +85,15 @@ func Set(text []byte, key string, value any) ([]byte, error) {
 	return text, nil
 }
 
-// Remove removes keys, or tables with all that is in them, from the text of a configuration. Comment lines stay.
+// Remove removes options or entire tables from the text of a configuration. Comment lines are preserved.
 func Remove(text []byte, keys ...string) ([]byte, error) {
 	return removeIf(plain(text), func(s statement) bool {
 		return slices.ContainsFunc(keys, func(key string) bool { return isIn(s.path, key) })
 	})
 }
 
-// removeIf removes statements from a text. It calls removed for each, in their order.
+// removeIf removes the statements for which removed returns true. It calls removed for each statement in
+// order.
 func removeIf(text []byte, removed func(statement) bool) (rest []byte, err error) {
 	all, err := statements(text)
 	if err != nil {
@@ -102,7 +104,7 @@ func removeIf(text []byte, removed func(statement) bool) (rest []byte, err error
 		if !removed(s) {
 			continue
 		}
-		if s.path == s.table && bytes.HasSuffix(text[:s.begin], []byte("\n\n")) { // the empty line above a header
+		if s.path == s.table && bytes.HasSuffix(text[:s.begin], []byte("\n\n")) { // also remove the blank line above a header
 			s.begin--
 		}
 		rest, from = append(rest, text[from:s.begin]...), s.end
@@ -110,7 +112,7 @@ func removeIf(text []byte, removed func(statement) bool) (rest []byte, err error
 	return append(rest, text[from:]...), nil
 }
 
-// isIn reports whether path is a table, or in it.
+// isIn reports whether path is table or inside it.
 func isIn(path, table string) bool { return strings.HasPrefix(path+".", table+".") }
 
 // format returns a value as TOML. Strings get double quotes, as in all samples.

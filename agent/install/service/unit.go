@@ -11,13 +11,14 @@ import (
 	"strings"
 )
 
-// unitDirs are the folders of systemd's units. A file overrides those of its name in the folders before it.
+// unitDirs are systemd's unit directories. A file overrides files with the same name in earlier directories.
 var unitDirs = []string{"lib/systemd/system", "usr/lib/systemd/system", "run/systemd/system", "etc/systemd/system"}
 
-// unit has the words of each setting of a systemd unit.
+// unit maps each setting of a systemd unit to its words.
 type unit map[string][]string
 
-// readUnit reads a unit with its drop-ins. It reads the files, so it works without a running systemd. A missing unit is empty.
+// readUnit reads a unit and its drop-ins directly from their files, so it works without a running systemd. A
+// missing unit is empty.
 func readUnit(root, name string) (unit, error) {
 	main, dropIns := "", map[string]string{}
 	for _, dir := range unitDirs {
@@ -63,7 +64,7 @@ func (u unit) add(text string) {
 	}
 }
 
-// unitWord is a word of a setting, which may have quoted parts: see systemd.syntax(7).
+// Patterns for a word in a setting, which may have quoted parts; see systemd.syntax(7).
 var (
 	unitWord   = regexp.MustCompile(`(?:"(?:[^"\\]|\\.)*"|'[^']*'|\S)+`)
 	unitQuotes = regexp.MustCompile(`"((?:[^"\\]|\\.)*)"|'([^']*)'`)
@@ -80,7 +81,7 @@ func splitWords(value string) (words []string) {
 	return words
 }
 
-// last returns the value of a setting that has one word, or "".
+// last returns the value of a single-word setting, or "".
 func (u unit) last(key string) string {
 	if words := u[key]; len(words) > 0 {
 		return words[len(words)-1]

@@ -3,8 +3,8 @@
 // With a connection to a gateway, a [Change] validates the new config, proposes it, waits until all gateways run it and
 // pass the health check, and commits it. After a failure it rolls the change back.
 //
-// Without one, [UpstreamCommand] packs the change into a command that the site fetches from its upstream cluster. The site then
-// commits or rolls back by itself.
+// Without one, [UpstreamCommand] packs the change into a command that the site fetches from its upstream
+// cluster. The site then commits or rolls back automatically.
 package configpush
 
 import (
@@ -34,12 +34,12 @@ type Options struct {
 	Force   bool          // commit without the health check
 }
 
-// Change is a change of the site config. Call [Begin], edit Draft, and then call Prepare and RollOut.
+// Change is a change to the site config. Call [Begin], edit Draft, and then call Prepare and RollOut.
 type Change struct {
 	Options
 	Client *api.Client
 	Site   *configdata.Site
-	Layers config.Layers // of the gateway, with the committed site config
+	Layers config.Layers // the gateway's layers, with the committed site config
 	Draft  *siteconfig.Draft
 
 	File, Text string               // the source of the edits, for positions in errors; "" if there is none
@@ -74,8 +74,8 @@ func NeedsReview(d *configdata.Document, key *operator.Key) bool {
 	return siteconfig.Verify(d, operator.PublicKeys{key.Public()}) != nil
 }
 
-// Prepare has the gateway validate the draft, and sets ch.Next. If validation fails, it returns an [*Error] with reason
-// NotValidated, which wraps [config.Errors] if the draft is invalid.
+// Prepare has the gateway validate the draft and sets ch.Next. If validation fails, it returns an [*Error]
+// with reason NotValidated, which wraps [configdata.Errors] if the draft is invalid.
 func (ch *Change) Prepare(ctx context.Context) error {
 	revision := ch.Site.NextRevision()
 	if err := operator.CheckRevision(uint64(revision), time.Now()); err != nil {
@@ -120,9 +120,9 @@ type GatewayDiff struct {
 	Err     error  // set if the gateway's config could not be read
 }
 
-// Diff returns the effect of ch.Next on the effective config of the connected gateway, as a unified diff without its header.
-// Gateways may have different local configs, and a list in the site config replaces all of theirs. So others has
-// the gateways on which the effect is different or unknown.
+// Diff returns the effect of ch.Next on the connected gateway's effective config, as a unified diff without
+// its header. Gateways may have different local configs, and a list in the site config replaces each of their
+// lists, so others lists the gateways on which the effect is different or unknown.
 func (ch *Change) Diff(ctx context.Context) (own string, others []GatewayDiff) {
 	own = ch.diff(ch.Layers)
 	if len(ch.Site.Alive) < 2 {
@@ -139,7 +139,7 @@ func (ch *Change) Diff(ctx context.Context) (own string, others []GatewayDiff) {
 	return own, others
 }
 
-// diff returns the change of a gateway's effective configuration as a unified diff, without its header.
+// diff returns the change to a gateway's effective configuration as a unified diff without its header.
 func (ch *Change) diff(l config.Layers) string {
 	format := func(site string, d *configdata.Document) string {
 		l.Site = site
@@ -161,7 +161,7 @@ func changedLines(diff string) []string {
 	return slices.DeleteFunc(strings.Split(diff, "\n"), func(line string) bool { return len(line) < 2 || line[0] != '+' && line[0] != '-' })
 }
 
-// Layers returns the inputs from which a gateway has computed its configuration.
+// Layers returns the inputs from which a gateway computed its configuration.
 func Layers(ctx context.Context, c *api.Client) (config.Layers, error) {
 	layers, err := c.Layers(ctx)
 	return config.Layers(layers), err

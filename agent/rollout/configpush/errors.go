@@ -1,6 +1,6 @@
 package configpush
 
-// Reason says in which state a failed change has left the site.
+// Reason describes the state in which a failed change left the site.
 type Reason int
 
 const (
@@ -8,7 +8,7 @@ const (
 	NotProposed                       // the gateway rejected the proposal or did not receive it; nothing was changed
 	MaybeProposed                     // the proposal got no response, so the rollout may have begun
 	RolledBack                        // the rollout was canceled, and the gateways return to the previous config
-	RollbackPending                   // the cancellation failed; the gateways roll back by themselves after Options.Timeout
+	RollbackPending                   // the cancellation failed; the gateways roll back automatically after Options.Timeout
 	MaybeCommitted                    // the commit got no response, and the cancellation failed
 )
 

@@ -17,25 +17,26 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// push follows the trial of a document, and confirms it.
+// push follows the rollout of a document and commits it.
 type push struct {
 	client   *api.Client
 	key      *operator.Key // nil if the operator has none
 	document *configdata.Document
 	logf     Logf
-	printed  map[string]string // the last line of each gateway
+	printed  map[string]string // the last line printed for each gateway
 	force    bool              // see api.Proposal
 	waitsFor string            // the last reason that was printed
 
-	mayBeConfirmed bool // a confirmation had no answer
+	mayBeConfirmed bool // a commit request got no response
 }
 
-// cancelTimeout is for cancelling a trial, also after Ctrl-C.
+// cancelTimeout is how long to keep trying to cancel a rollout, even after Ctrl-C.
 const cancelTimeout = 20 * time.Second
 
 const pollInterval = time.Second
 
-// run proposes the document, waits until all gateways run it, and confirms it. After an error it cancels the trial.
+// run proposes the document, waits until all gateways run it, and commits it. On an error it cancels the
+// rollout.
 func (t *push) run(called context.Context) error {
 	t.sign(t.document)
 	if err := api.ProposeSettings.Send(called, t.client, api.Proposal{Document: *t.document, Force: t.force}); err != nil {
@@ -51,19 +52,20 @@ func (t *push) run(called context.Context) error {
 		return nil
 	}
 	if called.Err() != nil {
-		err = errors.New("interrupted: the change is not confirmed")
+		err = errors.New("interrupted: the change is not committed")
 	}
 	return t.takeBack(context.WithoutCancel(called), err)
 }
 
-// isUnclear reports whether a gateway may have carried out an order although it failed with err.
+// isUnclear reports whether a request that failed with err may have been executed anyway.
 func isUnclear(err error) bool {
 	e, isNetwork := errors.AsType[net.Error](err)
 	return isNetwork && e.Timeout() || errors.Is(err, context.Canceled) || errors.Is(err, api.ErrHungUp) || strings.Contains(err.Error(), "may still be made")
 }
 
-// takeBack cancels the trial, and returns reason with its result. It returns nil if the site has confirmed the change: the
-// answer to the confirmation was lost. The confirmation is stored before the cancellation, since one gateway sends both.
+// takeBack cancels the rollout and returns reason wrapped in an [*Error] that describes the result. It
+// returns nil if the site committed the change and only the response was lost. Both requests go through the
+// same gateway, so the commit is stored before the cancellation.
 func (t *push) takeBack(ctx context.Context, reason error) error {
 	ctx, done := context.WithTimeout(ctx, cancelTimeout)
 	defer done()
@@ -84,7 +86,7 @@ func (t *push) takeBack(ctx context.Context, reason error) error {
 	}
 }
 
-// isInEffect reports whether the site has confirmed the document, and prints that.
+// isInEffect reports whether the site has committed the document, and prints a message if so.
 func (t *push) isInEffect(site *configdata.Site) bool {
 	if site.Committed == nil || site.Committed.Revision != t.document.Revision {
 		return false
@@ -93,12 +95,12 @@ func (t *push) isInEffect(site *configdata.Site) bool {
 	return true
 }
 
-// confirm waits until every gateway that is up runs the document, and confirms it. Each request has a new connection, so
-// the operator is not locked out.
+// confirm waits until every live gateway runs the document and then commits it. Each request uses a new
+// connection, which proves that the operator is not locked out.
 func (t *push) confirm(ctx context.Context) error {
 	revision := t.document.Revision
 	reason := ""
-	note := func(err error) { // the end of the trial also ends a request, but that is no reason
+	note := func(err error) { // the rollout timeout also aborts the request, but that is not the real reason
 		if ctx.Err() == nil || reason == "" {
 			reason = err.Error()
 		}
@@ -119,19 +121,19 @@ func (t *push) confirm(ctx context.Context) error {
 			} else if err := t.commitIfHealthy(ctx); err != nil {
 				note(err)
 			} else {
-				reason = "the site has not stored the confirmation"
+				reason = "the site has not stored the commit"
 				if site, err := api.GetSettings.Send(ctx, t.client); err == nil && t.isInEffect(site) {
 					return nil
 				}
 			}
 		}
 		if retry.Sleep(ctx, pollInterval) != nil {
-			return fmt.Errorf("the change is not confirmed: %s", reason)
+			return fmt.Errorf("the change is not committed: %s", reason)
 		}
 	}
 }
 
-// notInTime returns an error text for gateways that don't run the document.
+// notInTime returns an error message naming the gateways that do not run the document.
 func notInTime(site *configdata.Site, missing []string) string {
 	var all []string
 	for _, name := range missing {
@@ -143,7 +145,8 @@ func notInTime(site *configdata.Site, missing []string) string {
 	return strings.Join(all, ", ") + " did not run it in time"
 }
 
-// commitIfHealthy confirms the document if the site passes its health check. Otherwise the error says what does not flow.
+// commitIfHealthy commits the document if the site passes its health check. Otherwise the error says which
+// traffic is missing.
 func (t *push) commitIfHealthy(ctx context.Context) error {
 	health, err := api.CheckRollout.Send(ctx, t.client)
 	if err != nil {
@@ -162,7 +165,7 @@ func (t *push) commitIfHealthy(ctx context.Context) error {
 	return err
 }
 
-// printWait prints the reason for which the command waits, once.
+// printWait prints why the command is waiting, unless the reason is unchanged.
 func (t *push) printWait(reason string) {
 	if reason != t.waitsFor && reason != api.Watching {
 		t.waitsFor = reason
@@ -170,14 +173,14 @@ func (t *push) printWait(reason string) {
 	}
 }
 
-// sign signs a document, if the operator has a key.
+// sign signs d if the operator has a key.
 func (t *push) sign(d *configdata.Document) {
 	if t.key != nil {
 		d.Sign(t.key)
 	}
 }
 
-// sendConfirmation confirms the document.
+// sendConfirmation asks the gateway to commit the document.
 func (t *push) sendConfirmation(ctx context.Context) error {
 	confirmed := t.document.WithoutContent()
 	confirmed.Confirmed = true
@@ -185,7 +188,7 @@ func (t *push) sendConfirmation(ctx context.Context) error {
 	return api.ConfirmSettings.Send(ctx, t.client, *confirmed)
 }
 
-// show prints the gateways' progress. It returns an error if one of them has refused the document.
+// show prints the gateways' progress. It returns an error if one of them has rejected the document.
 func (t *push) show(site *configdata.Site) error {
 	for _, name := range slices.Sorted(maps.Keys(site.Reports)) {
 		r := site.Reports[name]
@@ -205,14 +208,14 @@ func (t *push) show(site *configdata.Site) error {
 	return nil
 }
 
-// DescribeReport returns a gateway's state during a rollout, to follow the gateway's name.
+// DescribeReport describes a gateway's state during a rollout, as a phrase that follows the gateway's name.
 func DescribeReport(r configdata.Report) string {
 	text := map[configdata.Phase]string{
 		configdata.Ready: "can use revision %d", configdata.Starting: "starts with revision %d",
 		configdata.Running: "runs revision %d", configdata.Rejected: "does not use revision %d",
 	}[r.Phase]
 	if r.Revision == 0 {
-		return "runs without settings of the site"
+		return "runs without a site config"
 	}
 	text = fmt.Sprintf(text, r.Revision)
 	if r.Reason != "" {

@@ -17,12 +17,12 @@ import (
 	"cistern/gossip/base/porttest"
 )
 
-// fakeSettings is a site of one gateway that runs each document at once. It is cut off from the others while it is asked to
-// confirm one: the answer is an error, and the order is lost or carried out later.
+// fakeSettings is a one-gateway site that runs every document immediately. It loses its connection to the
+// others when asked to commit: it responds with an error, and the request is either lost or executed later.
 type fakeSettings struct {
 	site      configdata.Site
 	lost      bool
-	confirmed *configdata.Document // carried out before the cancellation
+	confirmed *configdata.Document // takes effect before the cancellation
 }
 
 func (f *fakeSettings) Settings(context.Context) (*configdata.Site, error) { return &f.site, nil }
@@ -38,19 +38,19 @@ func (f *fakeSettings) Confirm(_ context.Context, d configdata.Document) error {
 	if !f.lost {
 		f.confirmed = &d
 	}
-	return errors.New("the change is not confirmed yet, and may still be made")
+	return errors.New("the change is not committed yet, and may still be made")
 }
 
 func (f *fakeSettings) Cancel(_ context.Context, c configdata.Cancellation) error {
 	f.site.Committed = f.confirmed
 	if f.site.Committed != nil {
-		return errors.New("not on trial")
+		return errors.New("not being rolled out")
 	}
 	f.site.Canceled = c
 	return nil
 }
 
-// A command whose confirmation had no answer reports whether the change is in effect.
+// If the commit gets no response, the command still reports whether the change is in effect.
 func TestLostConfirmation(t *testing.T) {
 	for _, lost := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {

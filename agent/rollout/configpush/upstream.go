@@ -32,7 +32,7 @@ func UpstreamCommand(ctx context.Context, o *siteconfig.Order, site string, by *
 }
 
 // ErrBadResponse means that a delivery receipt does not contain the outcome of a change.
-var ErrBadResponse = errors.New("the site's answer can't be read")
+var ErrBadResponse = errors.New("the site's response can't be read")
 
 // UpstreamOutcome returns the outcome in the delivery receipt of an [UpstreamCommand], or [ErrBadResponse].
 func UpstreamOutcome(r *downlink.Receipt) (outcome configdata.Outcome, err error) {

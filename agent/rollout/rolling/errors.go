@@ -19,7 +19,7 @@ const (
 	InstallFailed                            // the request to install the package failed
 	RolledBack                               // the new version failed its health check
 	TimedOut                                 // the gateway reported no result in time
-	Interrupted                              // the context was canceled; the gateway commits or rolls back by itself
+	Interrupted                              // the context was canceled; the gateway commits or rolls back automatically
 )
 
 // Error is the failure of one gateway's upgrade.
@@ -42,10 +42,10 @@ type StoppedError struct {
 func (e *StoppedError) Error() string {
 	summary := "the rollout stopped at " + e.At
 	if len(e.Upgraded) > 0 {
-		summary += "; updated: " + strings.Join(e.Upgraded, ", ")
+		summary += "; upgraded: " + strings.Join(e.Upgraded, ", ")
 	}
 	if len(e.Remaining) > 0 {
-		summary += "; not updated: " + strings.Join(e.Remaining, ", ")
+		summary += "; not upgraded: " + strings.Join(e.Remaining, ", ")
 	}
 	return e.Err.Error() + "\n" + summary
 }

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	evacuateWait = 15 * time.Second // for leaderships to move
+	evacuateWait = 15 * time.Second // time allowed for leadership to move
 	evacuatePoll = 100 * time.Millisecond
 )
 
@@ -30,8 +30,8 @@ func ledBy(name string) func(*api.Document) int {
 	}
 }
 
-// leadsForOthers counts the partitions that a gateway leads and that another one could lead. It
-// leaves out those without another replica in sync.
+// leadsForOthers counts the partitions that a gateway leads and could hand over. It skips those with no other
+// replica in sync.
 func leadsForOthers(d *api.Document, name string) (n int) {
 	if d.Site == nil {
 		return 0
@@ -47,8 +47,7 @@ func leadsForOthers(d *api.Document, name string) (n int) {
 	return n
 }
 
-// awaitHandover waits until count returns 0: the number of partitions that the gateway still has to
-// hand over.
+// awaitHandover waits until count, the number of partitions that the gateway has yet to hand over, returns 0.
 func awaitHandover(called context.Context, client *api.Client, name string, count func(*api.Document) int) error {
 	ctx, cancel := context.WithTimeout(called, evacuateWait)
 	defer cancel()

@@ -16,8 +16,8 @@ type File struct {
 	api.Package
 	Path      string
 	Size      int64           // in bytes
-	Signature string          // for any gateway; "" for a downgrade
-	Signer    *upgrade.Signer // for a downgrade, which has a signature for each gateway
+	Signature string          // valid for any gateway; "" for a downgrade
+	Signer    *upgrade.Signer // for a downgrade, which needs a separate signature for each gateway
 }
 
 // ReadFile reads a package file and checks that it is complete. The caller must then set Signature or Signer.
@@ -39,7 +39,8 @@ func (u *File) String() string {
 	return fmt.Sprintf("%s: version %s for %s, %s", u.Path, u.Version, u.Architecture, human.Bytes(u.Size))
 }
 
-// send uploads the file to a gateway. It also writes the bytes that were sent to meter. installed is the gateway's package.
+// send uploads the file to a gateway, copying the bytes it sends to meter. installed is the gateway's current
+// package.
 func (u *File) send(ctx context.Context, client *api.Client, installed api.Package, meter io.Writer) (err error) {
 	signature := u.Signature
 	if u.Signer != nil {

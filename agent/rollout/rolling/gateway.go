@@ -14,11 +14,12 @@ import (
 
 const (
 	updatePoll = 500 * time.Millisecond
-	// trialTimeout covers two restarts of the gateway that check its data, and the trial between them.
+	// trialTimeout allows for two gateway restarts that each check its data, plus the health check between
+	// them.
 	trialTimeout = 20 * time.Minute
 )
 
-// Gateway is an upgrade of one gateway, whatever the state of its site.
+// Gateway upgrades one gateway, regardless of the state of its site.
 type Gateway struct {
 	Name     string // for messages
 	Client   *api.Client
@@ -27,7 +28,7 @@ type Gateway struct {
 	DryRun   bool // stop before the package is sent
 	Force    bool // keep the new version even if less data flows than before
 
-	// beforeRestart is called when the gateway has the package; nil for none.
+	// beforeRestart, if not nil, is called once the gateway has the package.
 	beforeRestart func(context.Context) error
 }
 
@@ -40,9 +41,9 @@ func (u *Gateway) Apply(ctx context.Context, s *api.UpdateState) error {
 	case trying && s.Last.Version == u.File.Version:
 		return u.awaitResult(ctx, "")
 	case trying:
-		return &Error{Reason: OtherUpgradeInProgress, Err: fmt.Errorf("%s has version %s on trial", u.Name, human.Printable(s.Last.Version))}
+		return &Error{Reason: OtherUpgradeInProgress, Err: fmt.Errorf("%s is still rolling out version %s", u.Name, human.Printable(s.Last.Version))}
 	case s.Version == u.File.Version:
-		u.Progress.Logf("%s runs this version already", u.Name)
+		u.Progress.Logf("%s already runs this version", u.Name)
 		return nil
 	}
 	u.Progress.Logf("%s runs version %s", u.Name, human.Printable(s.Version))
@@ -57,9 +58,9 @@ func (u *Gateway) Apply(ctx context.Context, s *api.UpdateState) error {
 	}
 	u.Progress.Logf("%s: the package is verified", u.Name)
 	before := new(api.Flow)
-	if !u.Force { // before the evacuation, which moves the devices
+	if !u.Force { // measure before the evacuation moves the devices
 		if before, err = api.GetFlow.Send(ctx, u.Client); err != nil {
-			u.Progress.Logf("%s: not checked: whether all that flows now still flows", u.Name) // its version may be too old
+			u.Progress.Logf("%s: not checked: whether the current traffic resumes", u.Name) // its version may be too old
 		}
 	}
 	if u.beforeRestart != nil {
@@ -67,31 +68,32 @@ func (u *Gateway) Apply(ctx context.Context, s *api.UpdateState) error {
 			return err
 		}
 	}
-	// The gateway stops after this request, so its answer may be lost.
+	// The gateway stops after this request, so the response may be lost.
 	if err := api.InstallUpdate.Send(ctx, u.Client, api.InstallOrder{Version: u.File.Version, Before: before}); err != nil && !errors.Is(err, api.ErrHungUp) {
 		return u.installError(ctx, err)
 	}
 	return u.awaitResult(ctx, s.Last.ID)
 }
 
-// awaitResult waits until the trial has ended. previousID is that of the attempt before, or "" if the trial has begun already.
+// awaitResult waits until the upgrade is committed or rolled back. previousID is the ID of the previous
+// attempt, or "" if this attempt has already started.
 func (u *Gateway) awaitResult(called context.Context, previousID string) error {
 	ctx, cancel := context.WithTimeout(called, trialTimeout)
 	defer cancel()
-	u.Progress.Logf("%s: installing version %s on trial", u.Name, u.File.Version)
+	u.Progress.Logf("%s: installing version %s", u.Name, u.File.Version)
 	printed := ""
 	for {
 		s, err := api.GetUpdateState.Send(ctx, u.Client)
 		switch {
 		case err != nil || s.Last.ID == previousID: // it is stopping or starting
 		case s.Last.Result == api.AttemptCommitted && s.Version == u.File.Version:
-			u.Progress.Logf("%s: good: it runs version %s", u.Name, u.File.Version)
+			u.Progress.Logf("%s: committed: it runs version %s", u.Name, u.File.Version)
 			return nil
 		case s.Last.Result != api.AttemptRunning:
-			return &Error{Reason: RolledBack, Err: fmt.Errorf("%s went back to version %s: %s", u.Name, human.Printable(s.Version), human.Printable(s.Last.Reason))}
+			return &Error{Reason: RolledBack, Err: fmt.Errorf("%s rolled back to version %s: %s", u.Name, human.Printable(s.Version), human.Printable(s.Last.Reason))}
 		case s.Version == u.File.Version && DescribeHealth(s) != printed:
 			printed = DescribeHealth(s)
-			u.Progress.Logf("%s: on trial; %s", u.Name, printed)
+			u.Progress.Logf("%s: checking health; %s", u.Name, printed)
 		}
 		if retry.Sleep(ctx, updatePoll) != nil {
 			return u.timeoutError(called, err)
@@ -99,21 +101,21 @@ func (u *Gateway) awaitResult(called context.Context, previousID string) error {
 	}
 }
 
-// timeoutError returns the error of a trial that did not end in time, or was interrupted. The error
-// last is that of the last request, if any.
+// timeoutError returns the error for an upgrade that timed out or was interrupted. last is the error from the
+// last request, if any.
 func (u *Gateway) timeoutError(called context.Context, last error) error {
 	if called.Err() != nil {
 		return u.installError(called, called.Err())
 	}
-	err := fmt.Errorf("%s is neither good nor rolled back after %s", u.Name, human.Age(trialTimeout))
+	err := fmt.Errorf("%s has neither committed nor rolled back after %s", u.Name, human.Age(trialTimeout))
 	if last != nil {
 		err = fmt.Errorf("%w: %w", err, last)
 	}
 	return &Error{Reason: TimedOut, Err: err}
 }
 
-// installError returns the error if the order to install failed, or if the command was interrupted
-// after it.
+// installError returns the error for an install request that failed, or for an interruption after that
+// request.
 func (u *Gateway) installError(ctx context.Context, err error) error {
 	if ctx.Err() == nil {
 		return &Error{Reason: InstallFailed, Err: fmt.Errorf("%s: %w", u.Name, err)}

@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// Site is an upgrade of all gateways of a site, one at a time. Set File and Progress, call Plan, and then Run if
+// Site upgrades all gateways of a site, one at a time. Set File and Progress, call Plan, and then call Run if
 // Blocker is empty.
 type Site struct {
 	File     *File
@@ -32,14 +32,14 @@ type Target struct {
 	Version      string
 	WasEvacuated bool // by an operator, before the rollout
 	client       *api.Client
-	SkipReason   string // "" if the gateway is to be updated
+	SkipReason   string // "" if the gateway is to be upgraded
 }
 
 // DialFunc connects to a gateway's site port.
 type DialFunc = func(ctx context.Context, address, protocol string) (net.Conn, error)
 
-// Plan gets the version of every gateway, and sets the order of the rollout. It waits up to maxWait
-// for blockers that may end by themselves, such as a replica that is a batch behind.
+// Plan fetches every gateway's version and decides the order of the rollout. It waits up to maxWait for
+// temporary blockers to clear, such as a replica that is one batch behind.
 func (r *Site) Plan(ctx context.Context, client *api.Client, to DialFunc, maxWait time.Duration) error {
 	deadline := time.Now().Add(maxWait)
 	for reported := false; ; reported = true {
@@ -56,8 +56,8 @@ func (r *Site) Plan(ctx context.Context, client *api.Client, to DialFunc, maxWai
 	}
 }
 
-// planNow is Plan without waiting. lasting reports whether waiting would not help, because a
-// gateway is dead or was stopped.
+// planNow is like Plan but does not wait. It reports whether waiting would be pointless because a gateway is
+// dead or was stopped.
 func (r *Site) planNow(ctx context.Context, client *api.Client, to DialFunc) (lasting bool, err error) {
 	d, err := client.Status(ctx)
 	if err != nil {
@@ -83,9 +83,8 @@ func (r *Site) planNow(ctx context.Context, client *api.Client, to DialFunc) (la
 	return lasting, nil
 }
 
-// inOrder sorts the gateways by zone. Gateways of one zone share few partitions, so a partition
-// rarely loses two replicas in a row. The gateway that the command is connected to comes last, and
-// its zone as well.
+// inOrder sorts the gateways by zone. Gateways in the same zone share few partitions, so a partition rarely
+// loses two replicas in a row. The gateway that the command is connected to comes last, as does its zone.
 func inOrder(members []api.Member) []api.Member {
 	all := slices.Clone(members)
 	last := ""
@@ -107,9 +106,8 @@ func inOrder(members []api.Member) []api.Member {
 	return all
 }
 
-// inspect gets the version of a gateway, and sets the reason if it is to be skipped. A gateway that
-// does not answer is an error only if the site considers it alive. Otherwise it is a blocker, which
-// findBlocker reports.
+// inspect fetches a gateway's version and sets SkipReason if it should be skipped. An unresponsive gateway is
+// only an error if the site considers it alive. Otherwise it is a blocker, which findBlocker reports.
 func (r *Site) inspect(ctx context.Context, t *Target, state string) error {
 	s, err := api.GetUpdateState.Send(ctx, t.client)
 	switch {
@@ -119,15 +117,15 @@ func (r *Site) inspect(ctx context.Context, t *Target, state string) error {
 		return ctx.Err()
 	case err != nil && state == api.MemberAlive:
 		return &Error{Reason: VersionUnknown, Err: fmt.Errorf("can't get the version of %s: %w", t.Name, err)}
-	case err != nil: // the rollout does not start before it is back
+	case err != nil: // the rollout does not start until it is back
 	case s.Last.Result == api.AttemptRunning:
 		if s.Last.Version != r.File.Version { // it may restart at any moment
-			r.Blocker = cmp.Or(r.Blocker, t.Name+" has version "+human.Printable(s.Last.Version)+" on trial")
+			r.Blocker = cmp.Or(r.Blocker, t.Name+" is still rolling out version "+human.Printable(s.Last.Version)+"")
 		}
 	case s.Architecture != r.File.Architecture:
 		t.SkipReason = "needs the package for " + human.Printable(s.Architecture)
 	case s.Version == r.File.Version:
-		t.SkipReason = "runs this version already"
+		t.SkipReason = "already runs this version"
 	}
 	if s != nil {
 		t.Version = s.Version
@@ -135,8 +133,8 @@ func (r *Site) inspect(ctx context.Context, t *Target, state string) error {
 	return nil
 }
 
-// findBlocker returns the reason why no gateway of a site may be stopped now, or "". Every one of
-// names has to be a member of the site.
+// findBlocker returns the reason no gateway of the site may be stopped right now, or "". Each of names must
+// be a member of the site.
 func findBlocker(d *api.Document, names []string) string {
 	s := d.Site
 	if s == nil || !s.Formed {
@@ -174,11 +172,11 @@ func findBlocker(d *api.Document, names []string) string {
 }
 
 const (
-	// PlanTimeout is how long Plan should wait for blockers that may end by themselves.
+	// PlanTimeout is how long Plan should wait for temporary blockers to clear.
 	PlanTimeout = 30 * time.Second
-	// syncTimeout is for a gateway that was away, and has to fetch the records that it missed.
+	// syncTimeout is how long a gateway that was offline may take to catch up.
 	syncTimeout = 30 * time.Minute
-	// undoTimeout is for ending the evacuation of a gateway, with undoRequestTimeout for each request.
+	// undoTimeout bounds the attempts to undo an evacuation, and undoRequestTimeout bounds each request.
 	undoTimeout        = time.Minute
 	undoRequestTimeout = 5 * time.Second
 	pollInterval       = time.Second
@@ -206,11 +204,11 @@ func (r *Site) Run(ctx context.Context) error {
 	if err := r.awaitSync(ctx, -1); err != nil {
 		return err
 	}
-	r.Progress.Logf("%s updated to version %s; every replica is in sync", human.Plural(updated, "gateway"), r.File.Version)
+	r.Progress.Logf("%s upgraded to version %s; every replica is in sync", human.Plural(updated, "gateway"), r.File.Version)
 	return nil
 }
 
-// update updates target i, while all other gateways are alive.
+// update upgrades target i, making sure that all other gateways are alive.
 func (r *Site) update(ctx context.Context, i int) (err error) {
 	t := r.Targets[i]
 	if err := r.awaitSync(ctx, -1); err != nil {
@@ -238,8 +236,8 @@ func (r *Site) update(ctx context.Context, i int) (err error) {
 				return err
 			}
 		}
-		// Another rollout may run at the same time. Each sees the evacuation of the other, so at
-		// most one of them continues.
+		// Another rollout may be running at the same time. Each sees the other's evacuation, so at most one
+		// of them continues.
 		return r.awaitSync(ctx, i)
 	}
 	if err := up.Apply(ctx, s); err != nil {
@@ -266,8 +264,8 @@ func (r *Site) evacuate(ctx context.Context, i int) error {
 	return nil
 }
 
-// undoEvacuation lets target i lead again, also after Ctrl-C. A gateway may be unreachable, or the
-// site may be electing a quorum leader. Therefore it tries all gateways in turn, target i last.
+// undoEvacuation lets target i lead again, even after Ctrl-C. A gateway may be unreachable or the site may be
+// electing a quorum leader, so it tries every gateway in turn, with target i last.
 func (r *Site) undoEvacuation(called context.Context, i int) error {
 	t := r.Targets[i]
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(called), undoTimeout)
@@ -287,9 +285,9 @@ func (r *Site) undoEvacuation(called context.Context, i int) error {
 	}
 }
 
-// findOther returns a gateway that answers, and its status. Target i is used only if it is the only
-// one. The last targets are tried first: they are updated late, so the gateway that the command is
-// connected to is used until its own update.
+// findOther returns a gateway that responds, along with its status. It only uses target i if there is no
+// other. It tries the targets in reverse upgrade order, so the gateway that the command is connected to is
+// used until its own upgrade.
 func (r *Site) findOther(ctx context.Context, i int) (*api.Client, *api.Document, error) {
 	var failed error
 	for k := len(r.Targets) - 1; k >= 0; k-- {
@@ -305,8 +303,8 @@ func (r *Site) findOther(ctx context.Context, i int) (*api.Client, *api.Document
 	return nil, nil, failed
 }
 
-// awaitSync waits until all gateways are alive, every replica is in sync, and no gateway but target i
-// is being evacuated. The status comes from a gateway other than target i; -1 stands for no target.
+// awaitSync waits until all gateways are alive, every replica is in sync, and no gateway other than target i
+// is being evacuated. It gets the status from a gateway other than target i. Pass -1 for no target.
 func (r *Site) awaitSync(called context.Context, i int) error {
 	ctx, cancel := context.WithTimeout(called, syncTimeout)
 	defer cancel()
@@ -338,8 +336,8 @@ func (r *Site) awaitSync(called context.Context, i int) error {
 	}
 }
 
-// findOtherEvacuation returns a blocker if a gateway other than target i was evacuated since the
-// rollout began: an operator or another rollout is about to stop it.
+// findOtherEvacuation returns a blocker if a gateway other than target i was evacuated after the rollout
+// began, which means that an operator or another rollout is about to stop it.
 func (r *Site) findOtherEvacuation(d *api.Document, i int) string {
 	for k, t := range r.Targets {
 		if m := d.Site.Member(t.Name); k != i && !t.WasEvacuated && m.Evacuated {

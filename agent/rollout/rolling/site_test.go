@@ -25,16 +25,16 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Each test has its members as NAME/ZONE. The command is connected to the one with a *.
+// Members are written as NAME/ZONE. A * marks the one that the command is connected to.
 func TestRolloutOrder(t *testing.T) {
 	for name, test := range map[string]struct{ members, want string }{
-		"one zone":                 {"b a* c", "[b c a]"},
-		"two zones":                {"a1/x b1/y a2/x* b2/y", "[b1 b2 a1 a2]"},
-		"connected to first":       {"a1/x* b1/y a2/x b2/y c1/z", "[b1 b2 c1 a2 a1]"},
-		"some without a zone":      {"a1/x b1 a2/x b2*", "[a1 a2 b1 b2]"},
-		"connected to none":        {"c b/x a", "[b a c]"},
-		"a site of one":            {"a*", "[a]"},
-		"already in the right way": {"a b c*", "[a b c]"},
+		"one zone":            {"b a* c", "[b c a]"},
+		"two zones":           {"a1/x b1/y a2/x* b2/y", "[b1 b2 a1 a2]"},
+		"connected to first":  {"a1/x* b1/y a2/x b2/y c1/z", "[b1 b2 c1 a2 a1]"},
+		"some without a zone": {"a1/x b1 a2/x b2*", "[a1 a2 b1 b2]"},
+		"connected to none":   {"c b/x a", "[b a c]"},
+		"single node":         {"a*", "[a]"},
+		"already in order":    {"a b c*", "[a b c]"},
 	} {
 		var members []api.Member
 		for _, word := range strings.Fields(test.members) {
@@ -91,10 +91,10 @@ type fakeSite struct {
 	doc       *api.Document
 	packages  []*fakePackage   // by gateway
 	listeners []*porttest.Pipe // by gateway
-	isolated  string           // the gateway that can't end an evacuation, since it can't reach the others
+	isolated  string           // the gateway that cannot undo an evacuation because it cannot reach the others
 }
 
-// fakePackage is the package of one gateway. Every update is good at once.
+// fakePackage is one gateway's package. Every upgrade is committed immediately.
 type fakePackage struct {
 	mu        sync.Mutex
 	state     api.UpdateState
@@ -102,7 +102,7 @@ type fakePackage struct {
 	onInstall func() // called before the installation; may be nil
 }
 
-// State carries out status.GetUpdateState.
+// State handles api.GetUpdateState.
 func (f *fakePackage) State(context.Context) (*api.UpdateState, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -117,7 +117,7 @@ func (f *fakePackage) Receive(_ context.Context, file io.Reader, _ string) error
 	return err
 }
 
-// Install carries out status.InstallUpdate.
+// Install handles api.InstallUpdate.
 func (f *fakePackage) Install(_ context.Context, o api.InstallOrder) error {
 	if f.onInstall != nil {
 		f.onInstall()
@@ -142,7 +142,7 @@ type fakeGateway struct {
 	name string
 }
 
-// Evacuate carries out status.Evacuate.
+// Evacuate handles api.Evacuate.
 func (g fakeGateway) Evacuate(ctx context.Context, o api.MemberOrder) error {
 	if g.name == g.isolated && !o.On {
 		<-ctx.Done()
@@ -173,7 +173,7 @@ func (s *fakeSite) Tail(context.Context, api.TailQuery, func(*api.TailRecord) er
 	return nil
 }
 
-// Evacuate moves the leaderships of a gateway to other replicas that are in sync.
+// Evacuate moves a gateway's leaderships to other in-sync replicas.
 func (s *fakeSite) Evacuate(_ context.Context, name string, on bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -199,8 +199,8 @@ func (s *fakeSite) change(f func(d *api.Document)) {
 	f(s.doc)
 }
 
-// newRollout returns a site and a rollout for it. The gateways are a, b and so on. Each leads one
-// partition, of which the next gateway has a replica.
+// newRollout returns a site and a rollout for it. The gateways are named a, b and so on. Each leads one
+// partition, which is replicated to the next gateway.
 func newRollout(t *testing.T, gateways int, out io.Writer) (*fakeSite, *Site) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "good.deb")
@@ -254,16 +254,16 @@ func plan(t *testing.T, site *fakeSite, r *Site, maxWait time.Duration) error {
 	}, maxWait)
 }
 
-// A plan waits for blockers that may end by themselves, and prints them once. It does not wait for a
-// gateway that is dead or was stopped.
+// Plan waits for temporary blockers and prints them once. It does not wait for a gateway that is dead or was
+// stopped.
 func TestPlanWaitsForTemporaryBlockers(t *testing.T) {
 	suspect := func(d *api.Document) { d.Site.Member("a").State = api.MemberSuspect }
 	behind := func(d *api.Document) { d.Streams[0].Partitions[1].ISR = []string{"b"} }
 	for name, test := range map[string]struct {
 		change  func(d *api.Document)
 		maxWait time.Duration
-		ends    bool // the blocker ends as soon as it is printed
-		lines   int  // that are printed
+		ends    bool // the blocker clears as soon as it is printed
+		lines   int  // number of lines printed
 		want    string
 	}{
 		"no blocker":        {func(*api.Document) {}, time.Hour, false, 0, ""},
@@ -280,7 +280,7 @@ func TestPlanWaitsForTemporaryBlockers(t *testing.T) {
 				site, r := newRollout(t, 3, lineWriter(func(line string) {
 					lines++
 					if !strings.HasPrefix(line, "waiting up to ") {
-						t.Errorf("printed %q, want only a line that it waits", line)
+						t.Errorf("printed %q, want only the waiting message", line)
 					}
 					if test.ends {
 						site.change(func(d *api.Document) {
@@ -354,8 +354,8 @@ func TestRolloutWaitsForOtherEvacuation(t *testing.T) {
 	})
 }
 
-// The rollout is interrupted while a restarts, and gateway c can't reach the others. The evacuation of
-// a is then ended through gateway b.
+// The rollout is interrupted while a restarts, and gateway c cannot reach the others. The evacuation of a is
+// then undone through gateway b.
 func TestInterruptedRolloutEndsEvacuation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		site, r := newRollout(t, 3, io.Discard)
@@ -372,8 +372,8 @@ func TestInterruptedRolloutEndsEvacuation(t *testing.T) {
 	})
 }
 
-// Gateway a has the only replica of a partition, which therefore can't move. The update does not wait
-// for it.
+// Gateway a has the only replica of a partition, which therefore cannot move. The upgrade does not wait for
+// it.
 func TestRolloutWithSingleReplica(t *testing.T) {
 	for _, gateways := range []int{1, 2} {
 		t.Run(fmt.Sprint(gateways), func(t *testing.T) {
@@ -399,7 +399,7 @@ func TestRolloutOfAnotherArchitectureFails(t *testing.T) {
 		site, r := newRollout(t, 2, io.Discard)
 		r.File.Architecture = "armhf"
 		if err := errors.Join(plan(t, site, r, 0), r.Run(t.Context())); err == nil || !strings.Contains(err.Error(), "no gateway") {
-			t.Errorf("got %v, want that no gateway can install it", err)
+			t.Errorf("got %v, want an error saying that no gateway can install it", err)
 		}
 	})
 }

@@ -20,21 +20,22 @@ import (
 	"cistern/agent/api"
 )
 
-// Errors of ReadPackage.
+// Errors returned by ReadPackage.
 var (
 	ErrNotPackage = errors.New("not a Debian package")
-	ErrTruncated  = errors.New("the package ends too soon: copy it again")
+	ErrTruncated  = errors.New("the package is truncated: copy it again")
 )
 
-// A package is an ar archive: see deb(5). Each member has a header with its name and its size as text.
+// A package is an ar archive; see deb(5). Each member has a header with its name and size in text form.
 const (
 	arMagic       = "!<arch>\n"
 	arHeaderBytes = 60
-	// maxControlBytes limits the unpacked archive with the control file and the package's scripts.
+	// maxControlBytes limits the unpacked size of the archive that holds the control file and maintainer
+	// scripts.
 	maxControlBytes = 1 << 20
 )
 
-// validField matches Debian's versions and architectures. These become part of file names and messages.
+// validField matches Debian versions and architectures, which end up in file names and messages.
 var validField = regexp.MustCompile(`^[0-9A-Za-z][0-9A-Za-z.+~:-]{0,127}$`)
 
 // ReadPackage reads the control file of a package, and checks that the package is complete. It does not use dpkg, which
@@ -89,7 +90,7 @@ func readArchive(f io.ReaderAt) (fields textproto.MIMEHeader, err error) {
 	}
 }
 
-// readControl returns the fields of the control file in a tar archive, whose name has that extension.
+// readControl returns the fields of the control file in a tar archive. extension selects the decompressor.
 func readControl(r io.Reader, extension string) (_ textproto.MIMEHeader, err error) {
 	switch extension {
 	case ".gz":
@@ -97,7 +98,7 @@ func readControl(r io.Reader, extension string) (_ textproto.MIMEHeader, err err
 	case ".xz":
 		r, err = xz.NewReader(r)
 	case ".zst":
-		r, err = zstd.NewReader(r, zstd.WithDecoderConcurrency(1)) // so it has no goroutines to close
+		r, err = zstd.NewReader(r, zstd.WithDecoderConcurrency(1)) // starts no goroutines, so it need not be closed
 	}
 	if err != nil {
 		return nil, err
@@ -108,7 +109,7 @@ func readControl(r io.Reader, extension string) (_ textproto.MIMEHeader, err err
 			return nil, err
 		}
 		if path.Clean(file.Name) == "control" {
-			text := io.MultiReader(archive, strings.NewReader("\n\n")) // an empty line ends a header
+			text := io.MultiReader(archive, strings.NewReader("\n\n")) // a blank line ends the header
 			return textproto.NewReader(bufio.NewReader(text)).ReadMIMEHeader()
 		}
 	}

@@ -1,19 +1,23 @@
 // Package upgrade replaces the Debian package that a gateway runs from.
 //
-// The agent has no right to install packages. It puts the package and its signature into a folder, and systemd starts an
-// installer as root: cross/packaging/deb/upgrade. The installer does not trust the agent, and calls [System.Verify] again.
+// The agent is not permitted to install packages. It puts the package and its signature in a directory, and
+// systemd starts an installer as root (cross/packaging/deb/upgrade). The installer does not trust the agent
+// and calls [System.Verify] again.
 //
 //	operator ─▶ agent ─▶ /run/cistern/upgrade.deb, upgrade.deb.sig, install ─▶ installer ─▶ dpkg
 //	              ▲                                                             │
 //	              └──────────────── /var/lib/cistern-upgrade/last ◀──────────────┘
 //
-// The new version is on trial. If it is not ready in time, or the power fails, the installer puts the former one back.
+// If the new version does not become healthy in time, or the power fails first, the installer rolls back to
+// the previous one.
 //
-// Signatures are SSH signatures of the package, like those of releases. Their namespace says what they allow. [Namespace] allows
-// any version that is not older: otherwise an agent that was taken over could install an old release with a known way to root.
-// [DowngradeNamespace] allows an older one, but names one installation on one gateway, so it is void once it was used. The price is
-// that a downgrade needs the private key at that time. A rollback needs no signature: the installer has kept those files itself.
+// Packages carry SSH signatures, as releases do, and a signature's namespace determines what it allows.
+// [Namespace] allows any version that is not older than the installed one. Otherwise a compromised agent
+// could install an old release with a known root exploit. [DowngradeNamespace] allows an older version but is
+// tied to one installation on one gateway, so it cannot be reused. The drawback is that the private key must
+// be at hand for a downgrade. A rollback needs no signature, because the installer saved those files itself.
 //
-// The key for updates is not the operator's key, since a package can do all that root can. So the staff who operate a site
-// can only install packages that were signed for it. The price is a second key. A gateway without the public key accepts no updates.
+// The upgrade key is separate from the operator's key because a package can do anything that root can. The
+// staff who operate a site can thus only install packages that were signed for it, at the cost of a second
+// key to manage. A gateway without the public key accepts no upgrades.
 package upgrade

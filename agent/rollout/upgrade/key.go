@@ -22,34 +22,37 @@ import (
 	"cistern/gossip/base/textfile"
 )
 
-// Names of files. All have the formats of OpenSSH: see ssh-keygen(1).
+// File names. All of these files use OpenSSH formats; see ssh-keygen(1).
 const (
 	PrivateFile     = "upgrade.key" // a private key
 	PublicFile      = "upgrade.pub" // an "allowed signers" file
-	SignatureSuffix = ".sig"        // behind the name of a package; an armored signature, as in PROTOCOL.sshsig
+	SignatureSuffix = ".sig"        // appended to a package's name; an armored signature, as in PROTOCOL.sshsig
 )
 
-// Namespace is that of a signature that lets any gateway install a package, unless it has a newer one.
+// Namespace is the signature namespace that lets any gateway install a package, unless it already has a newer
+// one.
 const Namespace = "cistern-upgrade"
 
-// DowngradeNamespace returns that of a signature that lets a package replace one Package.Installation, whatever its version.
+// DowngradeNamespace returns the signature namespace that lets a package of any version replace one
+// Package.Installation.
 func DowngradeNamespace(installation string) string { return downgradePrefix + installation }
 
 const downgradePrefix = "cistern-downgrade-"
 
-// principal is the signer's name in a new PublicFile. Gateways accept any.
+// principal is the signer's name in a new PublicFile. Gateways accept any name.
 const principal = "cistern"
 
-// keyFile is only for reading and creating key files: it rejects those that others can read.
-var keyFile = keyfile.Format{Name: "key for updates"}
+// keyFile is only used to read and create key files. It rejects files that other users can read.
+var keyFile = keyfile.Format{Name: "key for upgrades"}
 
-// maxTextBytes limits a file with public keys or a signature.
+// maxTextBytes limits the size of a public key or signature file.
 const maxTextBytes = 16 << 10
 
-// ErrSignature means that no key of the gateway matches a package and its signature.
+// ErrSignature means that none of the gateway's keys verifies a package's signature.
 var ErrSignature = errors.New("the package was changed, or not signed with a key that this gateway trusts")
 
-// WriteKeys makes PrivateFile and PublicFile in a directory, with an Ed25519 key. If one exists, it returns fs.ErrExist.
+// WriteKeys generates an Ed25519 key and writes PrivateFile and PublicFile to dir. It returns [fs.ErrExist]
+// if either exists.
 func WriteKeys(dir string) error {
 	if _, err := os.Lstat(filepath.Join(dir, PublicFile)); err == nil {
 		return fmt.Errorf("%s exists and was not changed: %w", filepath.Join(dir, PublicFile), fs.ErrExist)
@@ -75,7 +78,7 @@ func WriteKeys(dir string) error {
 // Signer is a private key.
 type Signer struct{ key ssh.Signer }
 
-// ReadSigner reads a private key without a passphrase. A missing file is fs.ErrNotExist.
+// ReadSigner reads a private key that has no passphrase. It returns [fs.ErrNotExist] if the file is missing.
 func ReadSigner(file string) (*Signer, error) {
 	text, err := keyFile.Read(file)
 	if err != nil {
@@ -86,7 +89,7 @@ func ReadSigner(file string) (*Signer, error) {
 		return nil, fmt.Errorf("%s has a passphrase: sign the package with `ssh-keygen -Y sign -n %s -f %[1]s FILE`", file, Namespace)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%s is not an SSH private key (%w): `cistern upgrade keygen` makes one", file, err)
+		return nil, fmt.Errorf("%s is not an SSH private key (%w): `cistern upgrade keygen` creates one", file, err)
 	}
 	return &Signer{key}, nil
 }
@@ -105,13 +108,13 @@ func (s *Signer) Sign(file, namespace string) (string, error) {
 	return string(sshsig.Armor(signature)), nil
 }
 
-// ReadSignature returns the signature that lies beside a file.
+// ReadSignature returns the signature stored next to file.
 func ReadSignature(file string) (string, error) {
 	text, err := textfile.Read(file+SignatureSuffix, maxTextBytes)
 	return string(text), err
 }
 
-// PublicKeys are the keys that a gateway trusts. It has two while the key is changed.
+// PublicKeys are the keys that a gateway trusts. There are two during a key rotation.
 type PublicKeys []allowedSigner
 
 type allowedSigner struct {
@@ -119,7 +122,7 @@ type allowedSigner struct {
 	namespaces []string // patterns; nil for all
 }
 
-// ReadPublicKeys is ParsePublicKeys for a file.
+// ReadPublicKeys is like ParsePublicKeys but reads from a file.
 func ReadPublicKeys(file string) (PublicKeys, error) {
 	text, err := textfile.Read(file, maxTextBytes)
 	if err != nil {
@@ -134,8 +137,8 @@ var (
 	namespacesOption = regexp.MustCompile(`^(?i:namespaces)="([\w.@*?,-]+)"$`)
 )
 
-// ParsePublicKeys reads the text of an allowed signers file with this name. Of the options it knows only namespaces, without
-// negation. Any other is an error, since it may restrict its key.
+// ParsePublicKeys parses the text of an allowed signers file. name is used in errors. The only supported
+// option is namespaces, without negation. Any other option is an error, since it may restrict its key.
 func ParsePublicKeys(name string, text []byte) (keys PublicKeys, err error) {
 	for i, line := range strings.Split(string(textfile.Plain(text)), "\n") {
 		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
@@ -143,7 +146,7 @@ func ParsePublicKeys(name string, text []byte) (keys PublicKeys, err error) {
 		}
 		key, _, options, _, err := ssh.ParseAuthorizedKey([]byte(principals.ReplaceAllString(line, "")))
 		if err != nil {
-			return nil, fmt.Errorf("%s:%d: not a name and an SSH public key, such as \"%s ssh-ed25519 AAAA...\": `cistern upgrade keygen` makes such a file",
+			return nil, fmt.Errorf("%s:%d: not a name and an SSH public key, such as \"%s ssh-ed25519 AAAA...\": `cistern upgrade keygen` creates such a file",
 				name, i+1, principal)
 		}
 		signer := allowedSigner{key: key}
@@ -157,7 +160,7 @@ func ParsePublicKeys(name string, text []byte) (keys PublicKeys, err error) {
 		keys = append(keys, signer)
 	}
 	if len(keys) == 0 {
-		return nil, fmt.Errorf("%s has no key: `cistern upgrade keygen` makes one", name)
+		return nil, fmt.Errorf("%s has no key: `cistern upgrade keygen` creates one", name)
 	}
 	return keys, nil
 }
@@ -171,8 +174,8 @@ func (s *allowedSigner) allows(signature *sshsig.Signature) bool {
 	return isSigner && (s.namespaces == nil || slices.ContainsFunc(s.namespaces, matches))
 }
 
-// Verify returns the namespace in which one of the keys has signed a file. The caller has to check that. Without such a key the
-// error is ErrSignature.
+// Verify checks that one of keys signed file and returns the signature's namespace, which the caller must
+// check. It returns [ErrSignature] if none did.
 func (keys PublicKeys) Verify(file, armored string) (namespace string, err error) {
 	signature, err := sshsig.Unarmor([]byte(armored))
 	if err != nil {

@@ -21,27 +21,27 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// RootEnv is the environment variable with the System. The package's service sets it to "/".
+// RootEnv is the environment variable that holds the System. The package's service sets it to "/".
 const RootEnv = "CISTERN_PACKAGE_ROOT"
 
-// MaxBytes limits a package. It waits in memory, in /run.
+// MaxBytes limits the size of a package, which is held in memory (in /run) until it is installed.
 const MaxBytes = 64 << 20
 
-// Paths below a System. The installer and its units have the same ones.
+// Paths relative to a System. They must match those in the installer and its units.
 const (
 	publicPath   = "etc/cistern/" + PublicFile
 	receivedPath = "run/cistern/upgrade.deb"
 	orderPath    = "run/cistern/install"
 	attemptPath  = "var/lib/cistern-upgrade/last"
 	dpkgPath     = "var/lib/dpkg"
-	fileListPath = dpkgPath + "/info/cistern.list" // dpkg writes it at each installation
+	fileListPath = dpkgPath + "/info/cistern.list" // rewritten by dpkg on every installation
 	machinePath  = "etc/machine-id"
 )
 
-// orderInterval is the interval at which Install checks whether the installer has begun.
+// orderInterval is how often Install checks whether the installer has started.
 const orderInterval = 100 * time.Millisecond
 
-// System is the root folder of a system on which the package is installed.
+// System is the root directory of a system on which the package is installed.
 type System string
 
 func (s System) path(name string) string { return filepath.Join(string(s), name) }
@@ -53,24 +53,26 @@ func (s System) Installed(ctx context.Context) (p api.Package, err error) {
 		_, err = fmt.Sscan(string(out), &p.Version, &p.Architecture)
 	}
 	if err != nil {
-		return p, fmt.Errorf("`dpkg-query -W cistern` has failed: %w", err)
+		return p, fmt.Errorf("`dpkg-query -W cistern` failed: %w", err)
 	}
 	p.Installation = s.installation(p.Version)
 	return p, nil
 }
 
-// installation returns Package.Installation, or "" if dpkg has no record of it. It is made of files that only root can change.
+// installation returns Package.Installation, or "" if dpkg has no record of the package. The value is derived
+// from files that only root can change.
 func (s System) installation(version string) string {
 	list, err := os.Stat(s.path(fileListPath))
 	if err != nil {
 		return ""
 	}
-	machine, _ := os.ReadFile(s.path(machinePath)) // tells copies of one image apart
+	machine, _ := os.ReadFile(s.path(machinePath)) // distinguishes clones of one image
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %d", machine, version, list.ModTime().UnixNano()))
 	return hex.EncodeToString(sum[:16])
 }
 
-// Last returns the last attempt. It is the zero value if there was none since the package was installed by hand.
+// Last returns the most recent upgrade attempt, or the zero value if there has been none since the package
+// was installed manually.
 func (s System) Last() (a api.UpgradeAttempt) {
 	text, err := os.ReadFile(s.path(attemptPath))
 	lines := strings.SplitN(string(text), "\n", 4)
@@ -86,10 +88,10 @@ func (s System) Last() (a api.UpgradeAttempt) {
 
 // Receive stores a package for Install, if Verify accepts it. Calls must not overlap.
 func (s System) Receive(ctx context.Context, file io.Reader, signature string) error {
-	if _, err := s.publicKeys(); err != nil { // before the upload, which may be slow
+	if _, err := s.publicKeys(); err != nil { // fail before the upload, which may be slow
 		return err
 	}
-	// Not atomicfile.Write: it would block all other writes of the agent while the file arrives.
+	// atomicfile.Write is not used because it would block all of the agent's other writes during the upload.
 	received := s.path(receivedPath)
 	f, err := os.Create(received + ".new")
 	if err != nil {
@@ -109,7 +111,7 @@ func (s System) Receive(ctx context.Context, file io.Reader, signature string) e
 func (s System) publicKeys() (PublicKeys, error) {
 	file := s.path(publicPath)
 	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("this gateway accepts no updates: run `sudo install -m 644 %s /%s/` on it; `cistern upgrade keygen` makes that file",
+		return nil, fmt.Errorf("this gateway accepts no upgrades: run `sudo install -m 644 %s /%s/` on it; `cistern upgrade keygen` creates that file",
 			PublicFile, path.Dir(publicPath))
 	}
 	if privdrop.IsRoot() {
@@ -120,9 +122,12 @@ func (s System) publicKeys() (PublicKeys, error) {
 	return ReadPublicKeys(file)
 }
 
-// Verify returns an error unless a package may replace the installed one: it is Cistern for this architecture, a key in PublicFile
-// has signed it, and it is not older, or else the signature is for a downgrade of this very installation. Errors include
-// ErrSignature, those of ReadPackage, and for root owner.ErrNotRootOnly.
+// Verify returns an error unless a package may replace the installed one. It must be Cistern for this
+// architecture and be signed by a key in PublicFile. It must not be older, unless the signature is for a
+// downgrade of this particular installation.
+//
+// Errors include [ErrSignature], those of [ReadPackage], and, when running as root,
+// [privdrop.ErrNotRootOnly].
 func (s System) Verify(ctx context.Context, file, signature string) error {
 	keys, err := s.publicKeys()
 	if err != nil {
@@ -150,18 +155,19 @@ func (s System) Verify(ctx context.Context, file, signature string) error {
 	case namespace != Namespace:
 		return fmt.Errorf("the signature has the namespace %.80q: sign the package with -n %s", namespace, Namespace)
 	case exec.CommandContext(ctx, "dpkg", "--compare-versions", next.Version, "ge", now.Version).Run() != nil:
-		return fmt.Errorf("version %s is older than %s, which runs, and may have faults that were corrected since: to install it, add --downgrade %[1]s",
+		return fmt.Errorf("version %s is older than %s, which is running, and may have bugs that have since been fixed: to install it, add --downgrade %[1]s",
 			next.Version, now.Version)
 	}
 	return nil
 }
 
-// Install orders the installation of the received package, which has to have that version. It returns when the installer has
-// begun. Last has the result. If ctx ends before, the order is withdrawn.
+// Install asks the installer to install the received package, which must have the given version. It returns
+// once the installer has started; see Last for the result. If ctx is canceled first, the request is
+// withdrawn.
 func (s System) Install(ctx context.Context, version string) error {
 	before := s.Last()
 	if before.Result == api.AttemptRunning {
-		return fmt.Errorf("version %s is still on trial", before.Version)
+		return fmt.Errorf("version %s is still being rolled out", before.Version)
 	}
 	if p, err := ReadPackage(s.path(receivedPath)); err != nil || p.Version != version {
 		return fmt.Errorf("the gateway no longer has the package of version %.80s: it has restarted, or got another one", version)
@@ -170,10 +176,10 @@ func (s System) Install(ctx context.Context, version string) error {
 		return err
 	}
 	for s.Last().ID == before.ID {
-		// ctx also ends when the installer restarts the gateway.
+		// ctx is also canceled when the installer restarts the gateway.
 		if retry.Sleep(ctx, orderInterval) != nil && s.Last().ID == before.ID {
-			_ = os.Remove(s.path(orderPath)) // an error means that the installer has just taken it
-			return errors.New("the installer has not begun: the card may be full; see `systemctl status cistern-upgrade.path cistern-upgrade.service` on the gateway")
+			_ = os.Remove(s.path(orderPath)) // an error means that the installer has just picked it up
+			return errors.New("the installer has not started: the disk may be full; see `systemctl status cistern-upgrade.path cistern-upgrade.service` on the gateway")
 		}
 	}
 	return nil

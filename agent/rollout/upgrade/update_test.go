@@ -48,7 +48,7 @@ func sign(t *testing.T, keys string, content []byte, namespace string) string {
 	return signature
 }
 
-// Keys and signatures of ssh-keygen work here, and ours work there.
+// Keys and signatures are interoperable with ssh-keygen in both directions.
 func TestOpenSSH(t *testing.T) {
 	if _, err := exec.LookPath("ssh-keygen"); err != nil {
 		t.Skip(err)
@@ -103,7 +103,7 @@ func TestPublicKeysWithErrors(t *testing.T) {
 	}
 }
 
-// The signature for a downgrade is void once it was used, also when the gateway is back at the same version.
+// A downgrade signature cannot be reused, even if the gateway returns to the same version.
 func TestDowngradeCannotBeReplayed(t *testing.T) {
 	keys := newKeys(t)
 	s := upgradetest.Start(t, "2.0", keys, func(string) string { return "" })
@@ -121,7 +121,7 @@ func TestDowngradeCannotBeReplayed(t *testing.T) {
 	newer, signature := signed(t, keys, "2.0", "arm64")
 	install(newer, signature, "2.0")
 	if err := s.Receive(t.Context(), bytes.NewReader(older), downgrade); !strings.Contains(fmt.Sprint(err), "an earlier installation") {
-		t.Errorf("got %v, want that the signature is void", err)
+		t.Errorf("got %v, want the signature to be rejected", err)
 	}
 }
 
@@ -150,7 +150,8 @@ func TestKeysAreNotReplaced(t *testing.T) {
 	}
 }
 
-// Each compression of dpkg-deb can be read. No part of a package is taken for a whole one.
+// Packages with any dpkg-deb compression can be read, and a truncated package is never mistaken for a
+// complete one.
 func TestReadPackage(t *testing.T) {
 	if _, err := exec.LookPath("dpkg-deb"); err != nil {
 		t.Skip(err)
@@ -174,7 +175,7 @@ func TestReadPackage(t *testing.T) {
 	for size := info.Size() - 2; size >= 0; size-- { // the last byte may be padding
 		await.NoError(t, os.Truncate(path, size))
 		if _, err := upgrade.ReadPackage(path); !errors.Is(err, upgrade.ErrTruncated) && !errors.Is(err, upgrade.ErrNotPackage) {
-			t.Fatalf("the first %d bytes: got %v, want that the package is incomplete", size, err)
+			t.Fatalf("the first %d bytes: got %v, want an error about an incomplete package", size, err)
 		}
 	}
 	build("mosquitto", "gzip")
@@ -183,7 +184,7 @@ func TestReadPackage(t *testing.T) {
 	}
 }
 
-// A package that Receive refuses can't be installed, and takes no memory.
+// A package that Receive rejects cannot be installed and uses no memory.
 func TestReceiveRejects(t *testing.T) {
 	keys := newKeys(t)
 	s := upgradetest.Start(t, "1.10", keys, func(string) string { return "" })
@@ -217,7 +218,7 @@ func TestReceiveRejects(t *testing.T) {
 	}
 	await.NoError(t, os.Remove(filepath.Join(string(s), "etc/cistern/upgrade.pub")))
 	if err := s.Receive(t.Context(), bytes.NewReader(good), signature); err == nil || !strings.Contains(err.Error(), "upgrade.pub /etc/cistern/") {
-		t.Errorf("without a key: got %v, want the place for one", err)
+		t.Errorf("without a key: got %v, want a hint about where to put it", err)
 	}
 }
 
@@ -227,11 +228,11 @@ func TestInstall(t *testing.T) {
 	file, signature := signed(t, keys, "1.1", "arm64")
 	await.NoError(t, s.Receive(t.Context(), bytes.NewReader(file), signature))
 	if err := s.Install(t.Context(), "1.2"); err == nil {
-		t.Error("Install takes the package of another version")
+		t.Error("Install accepts the package of another version")
 	}
 	await.NoError(t, s.Install(t.Context(), "1.1"))
-	if err := s.Install(t.Context(), "1.1"); err == nil || !strings.Contains(err.Error(), "on trial") {
-		t.Errorf("during the trial: got %v, want a refusal", err)
+	if err := s.Install(t.Context(), "1.1"); err == nil || !strings.Contains(err.Error(), "being rolled out") {
+		t.Errorf("during the rollout: got %v, want a rejection", err)
 	}
 	summary <- "no network"
 	await.True(t, func() bool { return s.Last().Result == api.AttemptRolledBack }, "the rollback")
@@ -240,7 +241,8 @@ func TestInstall(t *testing.T) {
 	}
 }
 
-// An order that no installer takes is withdrawn. Otherwise the gateway would restart later, without an evacuation.
+// A request that no installer picks up is withdrawn. Otherwise the gateway would restart later without being
+// evacuated.
 func TestInstallWithoutInstaller(t *testing.T) {
 	root := t.TempDir()
 	inbox := filepath.Join(root, "run/cistern")
@@ -250,6 +252,6 @@ func TestInstallWithoutInstaller(t *testing.T) {
 	cancel()
 	err := upgrade.System(root).Install(ctx, "1.1")
 	if _, missing := os.Stat(filepath.Join(inbox, "install")); err == nil || missing == nil {
-		t.Errorf("got %v, and the order is there: %t; want an error and no order", err, missing == nil)
+		t.Errorf("got %v, and the request file exists: %t; want an error and no request file", err, missing == nil)
 	}
 }

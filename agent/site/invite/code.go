@@ -5,15 +5,17 @@
 //
 //	10.0.0.11/k3v9...   the address of the site port, and a random secret
 //
-// Both sides derive a key from the secret, and use it as they would use a site key: TLS 1.3 with certificates on both
-// sides (port.GuestListener). So the site port has no further code before authentication. The host sends one [Offer], and reads
-// nothing.
+// Both sides derive a key from the secret and use it like a site key: TLS 1.3 with certificates on both sides
+// (transport.Port.GuestListener). The site port therefore runs no additional code before authentication. The
+// host sends one [Offer] and reads nothing.
 //
-// The secret is only in the host's memory, until a timer ends the invitation. So wrong clocks don't matter, and an old code
-// is worthless. Until then it is as valuable as the site's key and the files.
+// The secret exists only in the host's memory, until a timer expires the invitation. Clock skew therefore
+// doesn't matter, and an old code is worthless. Until it expires, a code is as sensitive as the site key and
+// the files.
 //
-// The keys for updates install packages as root, so the host, which is only the service, must not choose them. The operator's
-// command appends a hash of its own copy to the code ([Code.Pin]), and the new gateway takes only keys with that hash.
+// The upgrade keys authorize installing packages as root, so the host, which is only an unprivileged service,
+// must not choose them. The operator's command appends a hash of its own copy to the code ([Code.Pin]), and
+// the new gateway accepts only keys with that hash.
 package invite
 
 import (
@@ -29,7 +31,7 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// Code names an invitation.
+// Code identifies an invitation.
 type Code struct {
 	Address string // host:port of the site port
 	secret  [16]byte
@@ -44,7 +46,7 @@ func pinOf(updateKeys []byte) string {
 	return letters.EncodeToString(sum[:pinBytes])
 }
 
-// Pin returns the code with a hash of the text of upgrade.pub, or with nil without any.
+// Pin returns the code with a hash of the given upgrade.pub content attached. Passing nil removes the pin.
 func (c Code) Pin(updateKeys []byte) Code {
 	if c.pin = ""; updateKeys != nil {
 		c.pin = pinOf(updateKeys)
@@ -52,10 +54,10 @@ func (c Code) Pin(updateKeys []byte) Code {
 	return c
 }
 
-// ErrOtherKeys is the error of UpdateKeys if the offer's differ from those that the code pins.
+// ErrOtherKeys means that the offered upgrade keys differ from the ones that the code pins.
 var ErrOtherKeys = errors.New("the inviting gateway's upgrade.pub is not the one that the code was made for")
 
-// UpdateKeys returns the offer's keys for updates if the code pins them, and nil if it pins none.
+// UpdateKeys returns the offer's upgrade keys if the code pins them, and nil if the code has no pin.
 func (c Code) UpdateKeys(o *Offer) ([]byte, error) {
 	switch c.pin {
 	case "":
@@ -66,10 +68,11 @@ func (c Code) UpdateKeys(o *Offer) ([]byte, error) {
 	return nil, ErrOtherKeys
 }
 
-// checkBytes is the length of the checksum behind the secret. It detects typing errors, also in the address.
+// checkBytes is the length of the checksum that follows the secret. It detects typos, including in the
+// address.
 const checkBytes = 4
 
-// letters has neither capitals nor i, l, o and u, which are easily mistaken.
+// letters has no capitals, and omits i, l, o and u, which are easily misread.
 var letters = base32.NewEncoding("0123456789abcdefghjkmnpqrstvwxyz").WithPadding(base32.NoPadding)
 
 func newCode(address string) Code {
@@ -82,7 +85,8 @@ func (c Code) key() sitekey.Key {
 	return sha256.Sum256(append([]byte("cistern invitation 1"), c.secret[:]...))
 }
 
-// Text returns the code as one word. It has no default port, and no brackets, which a shell would expand.
+// Text returns the code as a single word. It omits the default port, and has no brackets, which a shell would
+// expand.
 func (c Code) Text() string {
 	host, number, _ := net.SplitHostPort(c.Address)
 	if number != config.SitePort {
@@ -96,10 +100,11 @@ func (c Code) Text() string {
 	return text
 }
 
-// codeCharacters has nothing that a shell would interpret, since a person pastes a gateway's code into a command for root.
+// codeCharacters excludes everything that a shell would interpret, because a code from a gateway is pasted
+// into a command that runs as root.
 var codeCharacters = regexp.MustCompile(`^[\w:][\w.:%/-]*$`)
 
-// Parse reads the Text of a code. Its errors don't repeat the text.
+// Parse parses the output of Code.Text. Its errors never include the text, which is a secret.
 func Parse(text string) (c Code, err error) {
 	text = strings.TrimSpace(text)
 	parts := strings.Split(text, "/")
@@ -107,15 +112,15 @@ func Parse(text string) (c Code, err error) {
 		parts = []string{parts[0], config.SitePort, parts[1]}
 	}
 	if len(parts) != 3 || !codeCharacters.MatchString(text) {
-		return c, errors.New("this is not the code of an invitation, which looks like 10.0.0.11/ and 32 letters and digits")
+		return c, errors.New("this is not an invitation code, which looks like 10.0.0.11/ and 32 letters and digits")
 	}
 	coded, pin, hasPin := strings.Cut(strings.ToLower(parts[2]), "-")
 	isPinCut := hasPin && len(pin) != letters.EncodedLen(pinBytes)
 	if len(coded) != letters.EncodedLen(len(c.secret)+checkBytes) || isPinCut {
-		return c, errors.New("the code was cut or is too long: it ends with 32 letters and digits, and often a dash and 24 more")
+		return c, errors.New("the code is truncated or too long: it ends with 32 letters and digits, and often a dash and 24 more")
 	}
 	c.pin = pin
-	secret, _ := letters.DecodeString(coded) // after an error the checksum differs
+	secret, _ := letters.DecodeString(coded) // on error, the checksum won't match
 	c.Address = net.JoinHostPort(parts[0], parts[1])
 	copy(c.secret[:], secret)
 	if !strings.EqualFold(c.Text(), text) {

@@ -19,32 +19,32 @@ import (
 // Limits of invitations.
 const (
 	MaxValid = 24 * time.Hour
-	maxOpen  = 16 // invitations of one gateway
+	maxOpen  = 16 // open invitations per gateway
 
 	maxOfferBytes = 32 << 20
 	offerTime     = time.Minute // for sending an offer
 )
 
-// Offer is the data that a new gateway gets.
+// Offer is the data that a new gateway receives.
 type Offer struct {
 	Config []byte            `json:"config"` // the text of the host's cistern.toml
-	Files  map[string][]byte `json:"files"`  // the files that Config names, by their paths as they are written there
+	Files  map[string][]byte `json:"files"`  // the files that Config names, keyed by their paths as written there
 
 	UnverifiedUpdateKeys []byte `json:"update_keys"` // the host's upgrade.pub, or nil: see Code.UpdateKeys
 
-	Site     string            `json:"site"`     // its name
+	Site     string            `json:"site"`     // the site's name
 	SiteID   string            `json:"site_id"`  // "" if the site is not formed yet
 	Members  []api.Member      `json:"members"`  // Self is the host
-	Gateways map[string]string `json:"gateways"` // gossip addresses of the members that are in touch, by name
-	Revision int64             `json:"revision"` // of the site's settings; 0 for none
+	Gateways map[string]string `json:"gateways"` // gossip addresses of the reachable members, by name
+	Revision int64             `json:"revision"` // revision of the site config; 0 if there is none
 
-	Error string `json:"error,omitempty"` // why the host can't make the offer; the other fields are empty then
+	Error string `json:"error,omitempty"` // set if the host can't make an offer; the other fields are then empty
 }
 
-// Host has the open invitations of a gateway. They end with its port.
+// Host holds a gateway's open invitations. They are closed when its port closes.
 type Host struct {
 	Port    *transport.Port
-	Address string // of Port, for other machines
+	Address string // address of Port, for other hosts
 	Offer   func() (*Offer, error)
 	OnSend  func(to net.Addr) // called before an offer is sent; may be nil
 	Logger  *slog.Logger
@@ -52,10 +52,11 @@ type Host struct {
 	open atomic.Int32
 }
 
-// Open opens an invitation, for any number of gateways. It returns the error of Offer, so that the operator sees it at once.
+// Open opens an invitation that any number of gateways can use. It calls Offer once and returns its error, so
+// that the operator sees a problem immediately.
 func (h *Host) Open(valid time.Duration) (Code, error) {
 	if valid <= 0 || valid > MaxValid {
-		return Code{}, fmt.Errorf("an invitation can't be valid for %s; allowed are up to 24h", valid)
+		return Code{}, fmt.Errorf("an invitation can't be valid for %s; the maximum is 24h", valid)
 	}
 	if _, err := h.Offer(); err != nil {
 		return Code{}, err
@@ -96,19 +97,20 @@ func (h *Host) send(c net.Conn) {
 	}
 	err = errors.Join(err, c.SetDeadline(time.Now().Add(offerTime)), json.NewEncoder(c).Encode(offer))
 	if err != nil {
-		h.Logger.Warn("an invited gateway has not got the site's files", "address", c.RemoteAddr().String(), "error", err)
+		h.Logger.Warn("an invited gateway did not receive the site's files", "address", c.RemoteAddr().String(), "error", err)
 		return
 	}
-	h.Logger.Info("an invited gateway has got the site's key and files", "address", c.RemoteAddr().String())
+	h.Logger.Info("an invited gateway received the site's key and files", "address", c.RemoteAddr().String())
 }
 
-// Errors of Fetch.
+// Errors returned by Fetch.
 var (
 	ErrEnded       = errors.New("the invitation has expired, or its gateway was restarted")
 	ErrUnreachable = errors.New("the inviting gateway can't be reached")
 )
 
-// Fetch gets the offer of an invitation. own is the address from which this machine has reached the host.
+// Fetch retrieves the offer for an invitation. own is the local address from which it reached the inviting
+// gateway.
 func Fetch(ctx context.Context, code Code) (offer *Offer, own string, err error) {
 	c, err := transport.DialGuest(ctx, code.Address, code.key())
 	if errors.Is(err, transport.ErrUnknownProtocol) || errors.Is(err, sitekey.ErrKeyMismatch) {
@@ -128,7 +130,7 @@ func Fetch(ctx context.Context, code Code) (offer *Offer, own string, err error)
 		err = fmt.Errorf("%q", offer.Error)
 	}
 	if err != nil {
-		return nil, "", fmt.Errorf("%s has not sent the site's files: %w", code.Address, err)
+		return nil, "", fmt.Errorf("%s did not send the site's files: %w", code.Address, err)
 	}
 	own, _, err = net.SplitHostPort(c.LocalAddr().String())
 	return offer, own, err

@@ -12,7 +12,7 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// Each cut and each changed character of a code is noticed before a connection is made.
+// Every truncation and every changed character of a code is detected before a connection is made.
 func TestCode(t *testing.T) {
 	for _, address := range []string{"10.0.0.11:7611", "10.0.0.11:9", "[fd00::11]:7611", "gateway-1.example:7611"} {
 		code := newCode(address)
@@ -86,7 +86,7 @@ func TestCodeChoosesTheUpdateKeys(t *testing.T) {
 	}
 }
 
-// A person pastes the code into a command for root.
+// A code is pasted into a command that runs as root.
 func TestCodeIsOneWordForAShell(t *testing.T) {
 	for _, host := range []string{"a;id", "$(id)", "a b", "--config=x", "a\nid"} {
 		if _, err := Parse(newCode(host + ":7611").Text()); err == nil {

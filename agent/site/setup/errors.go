@@ -6,7 +6,7 @@ import "errors"
 type Reason int
 
 const (
-	// Reasons of Find, Init, Join and Restart.
+	// Reasons returned by Find, Init, Join and Restart.
 
 	WrongFileName       Reason = iota + 1 // the local config is not named cistern.toml
 	NotRoot                               // only root can change the package's gateway
@@ -22,7 +22,7 @@ const (
 	StartFailedAsMember                   // the gateway did not start, but has joined the site and so keeps the new files
 	NoStatus                              // the restarted gateway does not respond as part of a site
 
-	// Reasons of InspectStopped and PlanRecovery.
+	// Reasons returned by InspectStopped and PlanRecovery.
 
 	NoStore         // the data directory cannot be inspected
 	Running         // the gateway is running

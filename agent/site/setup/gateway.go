@@ -22,7 +22,7 @@ import (
 	"cistern/gossip/quorum"
 )
 
-// Hooks connect a Gateway to the program that uses it. All of them must be set.
+// Hooks connect a Gateway to the application that uses it. All of them must be set.
 type Hooks struct {
 	// Notef reports a step or a warning, as full sentences.
 	Notef func(format string, args ...any)
@@ -32,20 +32,21 @@ type Hooks struct {
 	StartError func(file string, errs []error) error
 }
 
-// Gateway is the gateway on this machine, whose files Init and Join change.
+// Gateway is the gateway on this host, whose files Init and Join change.
 type Gateway struct {
-	Service *service.Service // nil if the gateway is not the package's
+	Service *service.Service // nil unless the gateway was installed from the package
 	File    string           // its cistern.toml, which need not exist
 
 	hooks    Hooks
 	before   config.Config // may be incomplete
-	running  *api.Document // nil if it does not run
+	running  *api.Document // nil if it is not running
 	name     string        // before the change
 	storedID string        // see storedSiteID
 }
 
-// Find returns the gateway whose local config is file, or is in the directory file. If file is "", it returns the package's
-// gateway, or else that in the current directory. It returns an [*Error] with reason WrongFileName or NotRoot.
+// Find returns the gateway whose local config is file, or is in the directory file. If file is "", it returns
+// the gateway that was installed from the package, or else the one in the current directory. It returns an
+// [*Error] with reason WrongFileName or NotRoot.
 func Find(ctx context.Context, file string, hooks Hooks) (*Gateway, error) {
 	if info, err := os.Stat(file); err == nil && info.IsDir() {
 		file = filepath.Join(file, config.MainFile)
@@ -100,13 +101,14 @@ func (g *Gateway) InData(c *config.Config, f func() error) error {
 // Path returns the path of a file in the gateway's config directory.
 func (g *Gateway) Path(name string) string { return filepath.Join(filepath.Dir(g.File), name) }
 
-// read returns a file of the gateway's folder, or nil if it can't be read. It follows no link that leads out of the folder.
+// read returns the content of a file in the gateway's config directory, or nil if it can't be read. It does
+// not follow symlinks that lead out of the directory.
 func (g *Gateway) read(name string) []byte {
 	content, _ := service.ReadFile(filepath.Dir(g.File), name)
 	return content
 }
 
-// siteID returns the id of the site whose metadata the gateway has, or "".
+// siteID returns the ID of the site whose metadata the gateway has, or "".
 func (g *Gateway) siteID() string {
 	if g.running != nil && g.running.Site != nil {
 		return g.running.Site.ID
@@ -114,13 +116,13 @@ func (g *Gateway) siteID() string {
 	return g.storedID
 }
 
-// storedSiteID returns the id of the site in the data folder of a stopped gateway, or "".
+// storedSiteID returns the site ID that is stored in a stopped gateway's data directory, or "".
 func storedSiteID(c *config.Config) string {
 	r, _ := quorum.Inspect(filepath.Join(c.Gateway.Data, QuorumDir))
 	return r.Site
 }
 
-// install checks the files as a whole, and writes them and the memory. It returns the new configuration.
+// install validates the files together, then writes them and the address book. It returns the new config.
 func (g *Gateway) install(name string, files map[string][]byte, memory site.Memory) (c config.Config, err error) {
 	if g.Service != nil {
 		err = g.Service.Install(service.Change{Name: name, Files: files})
@@ -146,10 +148,11 @@ func (g *Gateway) install(name string, files map[string][]byte, memory site.Memo
 	})
 }
 
-// BackupSuffix ends the name of a file that installInDir has replaced.
+// BackupSuffix is appended to the name of a file that installInDir has replaced.
 const BackupSuffix = ".former"
 
-// installInDir is service.Service.Install for a gateway without the package. The names have no folders.
+// installInDir is the equivalent of service.Service.Install for a gateway that was not installed from the
+// package. The file names must not contain directories.
 func (g *Gateway) installInDir(files map[string][]byte) error {
 	dir, _ := filepath.Abs(filepath.Dir(g.File))
 	_, err := service.Stage(dir, files, func(c config.Config, _ string) error {
@@ -165,7 +168,7 @@ func (g *Gateway) installInDir(files map[string][]byte) error {
 	}
 	err = atomicfile.MkdirAll(dir, 0o700)
 	names := slices.DeleteFunc(slices.Sorted(maps.Keys(files)), func(name string) bool { return name == config.MainFile })
-	for _, name := range append(names, config.MainFile) { // the configuration after the files that it names
+	for _, name := range append(names, config.MainFile) { // write the config after the files that it names
 		if old := g.read(name); err == nil && old != nil && !bytes.Equal(old, files[name]) {
 			err = atomicfile.WriteBytes(g.Path(name)+BackupSuffix, old)
 		}
@@ -182,7 +185,8 @@ type Migration struct {
 	MayHaveBacklog bool // its undrained records become orphaned logs
 }
 
-// Migration returns the effect of the new config c. It is zero unless the gateway has stored data as a standalone one.
+// Migration returns the effect of the new config c. It is zero unless the gateway has stored data while
+// standalone.
 func (g *Gateway) Migration(c *config.Config) Migration {
 	if g.before.IsSite() {
 		return Migration{}
@@ -204,17 +208,17 @@ func hasRecords(d *api.Document) bool {
 	})
 }
 
-// sitePatience is how long Restart waits for a gateway that waits for its site.
+// sitePatience is how long Restart waits for a gateway that is itself waiting for its site.
 const sitePatience = 5 * time.Second
 
-// Installed is a change of the gateway's files, which takes effect with the next start.
+// Installed is a change to the gateway's files, which takes effect at the next start.
 type Installed struct {
 	Config config.Config // the new local config
 	change string        // the name under which the service keeps the previous files
 }
 
 // ErrStartByHand means that systemd does not run the gateway, so the operator has to start it: see [Gateway.StartCommand].
-var ErrStartByHand = errors.New("the gateway has to be started by hand")
+var ErrStartByHand = errors.New("the gateway has to be started manually")
 
 // WasRunning reports whether the gateway was running when Find was called.
 func (g *Gateway) WasRunning() bool { return g.running != nil }
@@ -238,7 +242,7 @@ func (g *Gateway) Restart(ctx context.Context, in *Installed) (*api.Client, erro
 	case errors.Is(err, service.ErrNoSystemd):
 		return nil, ErrStartByHand
 	case err == nil:
-		g.hooks.Notef("The gateway has restarted in %s.", time.Since(began).Round(100*time.Millisecond))
+		g.hooks.Notef("The gateway restarted in %s.", time.Since(began).Round(100*time.Millisecond))
 	case ctx.Err() != nil:
 		return nil, err
 	case !errors.Is(err, service.ErrWaiting):
@@ -248,10 +252,11 @@ func (g *Gateway) Restart(ctx context.Context, in *Installed) (*api.Client, erro
 	return api.NewClient(socket), err
 }
 
-// undo undoes a change after a failed start, and returns cause with the result. A gateway that has become a member by the change
-// keeps it: on its own again it would lack its retained messages, and a new site's key would be gone.
+// undo rolls back a change after a failed start, and returns cause wrapped with the outcome. If the change
+// has already made the gateway a site member, it is not rolled back: as a standalone gateway it would lack
+// its retained messages, and the key of a new site would be lost.
 func (g *Gateway) undo(ctx context.Context, conf *config.Config, change string, cause error) error {
-	err := g.Service.Stop() // it locks the quorum's file
+	err := g.Service.Stop() // a running gateway locks the quorum's file
 	id := ""
 	err = errors.Join(err, g.InData(conf, func() error { id = storedSiteID(conf); return nil }))
 	if !g.before.IsSite() && id != "" {

@@ -24,32 +24,32 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// siteConfig is the configuration of all gateways of a new site.
-const siteConfig = `# The same file on all gateways of this site. Other keys: cistern config --all
-# Keys of a single gateway go into gateway.toml beside it.
+// siteConfig is the template for the local config that all gateways of a new site share.
+const siteConfig = `# The same file on all gateways of this site. Other options: cistern config --all
+# Options for a single gateway go in gateway.toml next to it.
 
 [gateway]
 site = %q
 
 [site]
 key_file = %q
-# Who may update gateways and add users: cistern operator
+# Who may upgrade gateways and add users: cistern operator
 operators = [%q]
 # The site starts when this many gateways have found each other.
 bootstrap_expect = %d
 # Gateways in one network find each other by mDNS. Across routers, name some:
 # join = ["10.0.0.11:7610", "10.0.0.12:7610"]
 
-# Devices on other machines need a listener, and a user: cistern user add NAME
+# Devices on other hosts need a listener, and a user: cistern user add NAME
 %[5]s[[mqtt.listener]]
 %[5]saddress = "0.0.0.0:1883"
 
-# The centre. Without one, gateways only store records.
+# The upstream. Without one, gateways only store records.
 # [uplink.kafka]
 # brokers = ["kafka.example.com:9092"]
 `
 
-// KeyFile is the usual name of the file with the site's key.
+// KeyFile is the usual name of the file that holds the site key.
 const KeyFile = "site.key"
 
 // Spec describes a new site.
@@ -60,7 +60,8 @@ type Spec struct {
 	Gateways int
 }
 
-// Text returns the local config for all gateways of the site. Without listening the listener for the network is a comment.
+// Text returns the local config for all gateways of the site. Unless listening is set, the network listener
+// is commented out.
 func (s *Spec) Text(listening bool) string {
 	comment := "# "
 	if listening {
@@ -71,7 +72,7 @@ func (s *Spec) Text(listening bool) string {
 
 // UpdateKeys says where Init finds the public keys that may sign upgrades.
 type UpdateKeys struct {
-	PublicFile string // an upgrade.pub to install; "" to keep the gateway's, or else use that in Dir
+	PublicFile string // an upgrade.pub to install; "" to keep the gateway's, or else use the one in Dir
 	Dir        string // the operator's key directory, where Init generates a key pair if there is none
 }
 
@@ -120,21 +121,22 @@ func (g *Gateway) Init(s Spec, keys UpdateKeys) (*Initialized, error) {
 		}
 	}
 	files := map[string][]byte{config.MainFile: text, KeyFile: k.Line(), upgrade.PublicFile: r.UpdateKeys}
-	// The first gateway forms the site alone, so that its devices don't wait for the others.
+	// The first gateway forms the site by itself, so that its devices don't wait for the others.
 	if r.Config, err = g.install(r.change, files, site.Memory{Expect: new(1)}); err != nil {
 		return nil, err
 	}
 	return r, nil
 }
 
-// setting is a key of the configuration with its value.
+// setting is a config option and its value.
 type setting struct {
 	key   string
 	value any
 }
 
-// findUpdateKeys returns the content of upgrade.pub: that of keys.PublicFile, or the gateway's, or that in keys.Dir.
-// It makes the last one if it is missing; private is the path of its upgrade.key.
+// findUpdateKeys returns the content of upgrade.pub from keys.PublicFile, or else from the gateway, or else
+// from keys.Dir. In the last case it generates a key pair if there is none, and private is the path of its
+// upgrade.key.
 func (g *Gateway) findUpdateKeys(keys UpdateKeys) (public []byte, private string, err error) {
 	path := keys.PublicFile
 	if path == "" {
@@ -154,8 +156,8 @@ func (g *Gateway) findUpdateKeys(keys UpdateKeys) (public []byte, private string
 	return public, private, err
 }
 
-// ReadUpdateKeys returns the text of an upgrade.pub, or nil if it is missing. It returns owner.ErrNotRootOnly if root runs this, and
-// a service could have written the file.
+// ReadUpdateKeys returns the content of an upgrade.pub, or nil if it is missing. It returns
+// privdrop.ErrNotRootOnly if the caller is root and a service could have written the file.
 func ReadUpdateKeys(path string) ([]byte, error) {
 	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -172,8 +174,8 @@ func ReadUpdateKeys(path string) ([]byte, error) {
 	return text, err
 }
 
-// Adopt signs the users and the site config that the gateway had as a standalone one. Otherwise the gateways that join would
-// ignore them. Call it after Init and Restart.
+// Adopt signs the users and the site config that the gateway had while standalone, which joining gateways
+// would otherwise ignore. Call it after Init and Restart.
 func (g *Gateway) Adopt(ctx context.Context, client *api.Client, loadKey useradmin.KeyFunc, logf configpush.Logf) error {
 	store, err := useradmin.Open(ctx, client, loadKey, true)
 	if err != nil {

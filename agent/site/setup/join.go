@@ -27,7 +27,7 @@ type Join struct {
 	*Gateway
 	Offer *invite.Offer
 	Host  api.Member // the inviting gateway
-	Own   string     // the address from which this machine reaches it
+	Own   string     // the local address from which this host reaches it
 
 	notCopied  []string // the per-gateway options of the inviting gateway
 	updateKeys []byte   // for a new upgrade.pub; nil for none
@@ -63,12 +63,13 @@ func (g *Gateway) InstallUpdateKeysCommand() string {
 	return "sudo install -m 644 " + upgrade.PublicFile + " " + sys.ShellQuote(g.Path(upgrade.PublicFile))
 }
 
-// chooseUpdateKeys sets j.updateKeys. These keys install packages as root, so the inviting gateway's word does not count.
+// chooseUpdateKeys sets j.updateKeys. These keys authorize installing packages as root, so the inviting
+// gateway is not trusted to choose them.
 func (j *Join) chooseUpdateKeys(code invite.Code) (err error) {
 	path := j.Path(upgrade.PublicFile)
 	if own := j.read(upgrade.PublicFile); own != nil {
 		if offered := j.Offer.UnverifiedUpdateKeys; offered != nil && !bytes.Equal(own, offered) {
-			j.hooks.Notef("%s has another %s. This gateway keeps its own. To take that one, delete %s, and join again.", j.Host.Name, upgrade.PublicFile, path)
+			j.hooks.Notef("%s has a different %s. This gateway keeps its own. To use that one instead, delete %s, and join again.", j.Host.Name, upgrade.PublicFile, path)
 		}
 		return nil
 	}
@@ -76,7 +77,7 @@ func (j *Join) chooseUpdateKeys(code invite.Code) (err error) {
 		return &Error{Reason: UpdateKeysDiffer, Err: fmt.Errorf("%w; nothing was changed", err)}
 	}
 	if j.updateKeys == nil && j.Offer.UnverifiedUpdateKeys != nil {
-		j.hooks.Notef("Warning: the code was made without %s, so this gateway accepts no updates. To change that, copy yours here, and run %s.", upgrade.PublicFile, "`"+j.InstallUpdateKeysCommand()+"`")
+		j.hooks.Notef("Warning: the code was made without %s, so this gateway accepts no upgrades. To change that, copy yours here, and run %s.", upgrade.PublicFile, "`"+j.InstallUpdateKeysCommand()+"`")
 	}
 	return nil
 }
@@ -121,8 +122,9 @@ func (j *Join) Install(name string) (*Joined, error) {
 	return r, nil
 }
 
-// chooseName returns the gateway's name, and writes it into the overlay if it is a new one. requested may be "". If a
-// gateway that runs has the host name already, as with several "raspberrypi", the end of this one's address is added.
+// chooseName returns the gateway's name, and writes it to the overlay if it is new. requested may be "". If a
+// running gateway already uses the host name, as happens with several hosts named "raspberrypi", the last
+// part of this gateway's address is appended.
 func (j *Join) chooseName(requested string, files map[string][]byte) (name string, err error) {
 	present := j.name
 	taken := func(name string) bool {
@@ -145,7 +147,7 @@ func (j *Join) chooseName(requested string, files map[string][]byte) (name strin
 	return name, err
 }
 
-// Membership is how far a joining gateway has come.
+// Membership is the progress of a joining gateway.
 type Membership int
 
 const (
@@ -171,7 +173,7 @@ func (j *Join) AwaitSync(ctx context.Context, client *api.Client) (Membership, *
 			if late {
 				return NotJoined, d, nil
 			}
-		case !late && !HasSiteConfig(d, j.Offer.Revision): // it restarts once more for that
+		case !late && !HasSiteConfig(d, j.Offer.Revision): // it will restart once more to apply it
 		default:
 			if has, lacks := CountInSync(d); late || lacks == 0 && (has > 0 || time.Since(began) > placeWait) {
 				return Member, d, nil
@@ -190,14 +192,15 @@ const (
 	placeWait = 3 * time.Second
 )
 
-// HasSiteConfig reports whether a gateway runs with a revision of the site's settings or a later one, or has refused it.
+// HasSiteConfig reports whether a gateway is running with at least the given revision of the site config, or
+// has rejected it.
 func HasSiteConfig(d *api.Document, revision int64) bool {
 	s := cmp.Or(d.SiteConfig, new(api.SettingsState))
 	return s.Revision >= revision && !s.RollingOut || s.Rejected != nil
 }
 
-// CountInSync returns the numbers of a gateway's replicas that are in sync, and that are not. has is without tables,
-// which every gateway has.
+// CountInSync returns how many of a gateway's replicas are in sync, and how many are not. The first count
+// excludes tables, which every gateway has.
 func CountInSync(d *api.Document) (has, lacks int) {
 	for s, p := range d.Partitions() {
 		switch {

@@ -17,7 +17,7 @@ import (
 	"cistern/agent/rollout/upgrade"
 )
 
-// makeFiles returns the files of the offer for this gateway's folder, by their names there.
+// makeFiles returns the offer's files, keyed by their names in this gateway's config directory.
 func (j *Join) makeFiles() (files map[string][]byte, err error) {
 	text, err := j.withoutHost(j.Offer.Config)
 	if err != nil {
@@ -25,7 +25,7 @@ func (j *Join) makeFiles() (files map[string][]byte, err error) {
 	}
 	files = map[string][]byte{config.MainFile: nil, config.OverlayFile: nil, upgrade.PublicFile: j.updateKeys} // reserves the names
 	if j.Service != nil {
-		for _, file := range j.Service.EnvironmentFiles() { // root's processes get their variables
+		for _, file := range j.Service.EnvironmentFiles() { // root's processes take their environment from these
 			files[strings.TrimPrefix(file, j.Service.Dir+"/")] = nil
 		}
 	}
@@ -46,7 +46,8 @@ func (j *Join) makeFiles() (files map[string][]byte, err error) {
 	return files, j.keepOwnKeys(files)
 }
 
-// withoutHost returns the inviting gateway's configuration without the keys and the address of that gateway.
+// withoutHost returns the inviting gateway's config without the options and addresses that are specific to
+// that gateway.
 func (j *Join) withoutHost(text []byte) (_ []byte, err error) {
 	c, _ := config.Parse(config.MainFile, text) // install reports errors
 	options := c.PerGatewayOptions(text)
@@ -65,7 +66,8 @@ func (j *Join) withoutHost(text []byte) (_ []byte, err error) {
 			text = replaceString(text, value, ":"+port)
 		}
 	}
-	// A listener on one address must not get all addresses: it may have no users.
+	// A listener that is bound to one address must not be widened to all addresses, because it may be
+	// unauthenticated.
 	host, _, _ := net.SplitHostPort(j.Host.Address)
 	for _, address := range append([]string{c.Kafka.Address, c.Status.HTTP}, c.MQTT.Addresses()...) {
 		if h, port, err := net.SplitHostPort(address); err == nil && h == host && !net.ParseIP(h).IsLoopback() {
@@ -80,8 +82,8 @@ func (j *Join) isDefault(key string, value any) bool {
 	return key == "gateway.data" && value == config.PackageData && j.Service != nil
 }
 
-// nameFor returns the local name for a file of the offer. The name is not a key of taken. same reports whether the path in
-// the configuration needs no change.
+// nameFor returns a local name for one of the offer's files that is not already in taken. same reports
+// whether the path in the config can stay as it is.
 func (j *Join) nameFor(written string, taken map[string][]byte) (name string, same bool) {
 	name = path.Clean(written)
 	if j.Service != nil {
@@ -103,7 +105,7 @@ func (j *Join) nameFor(written string, taken map[string][]byte) (name string, sa
 	}
 }
 
-// keepOwnKeys moves the keys of this gateway from its present cistern.toml into the overlay in files.
+// keepOwnKeys moves this gateway's per-gateway options from its current cistern.toml to the overlay in files.
 func (j *Join) keepOwnKeys(files map[string][]byte) (err error) {
 	c, _ := config.Parse(config.MainFile, files[config.MainFile]) // install reports errors
 	own, shared, overlay := c.PerGatewayOptions(j.read(config.MainFile)), c.PerGatewayOptions(files[config.MainFile]), c.PerGatewayOptions(j.overlay(files))
@@ -120,7 +122,7 @@ func (j *Join) keepOwnKeys(files map[string][]byte) (err error) {
 	return nil
 }
 
-// overlay returns the overlay in files, or else the present one.
+// overlay returns the overlay in files, or else the current one.
 func (j *Join) overlay(files map[string][]byte) []byte {
 	if text, ok := files[config.OverlayFile]; ok {
 		return text
@@ -128,7 +130,7 @@ func (j *Join) overlay(files map[string][]byte) []byte {
 	return j.read(config.OverlayFile)
 }
 
-// replaceString replaces a string in a TOML text, in whichever table it is.
+// replaceString replaces a string value wherever it occurs in a TOML text.
 func replaceString(text []byte, old, new string) []byte {
 	for _, quoted := range []string{`"` + old + `"`, "'" + old + "'"} {
 		text = bytes.ReplaceAll(text, []byte(quoted), fmt.Appendf(nil, "%q", new))

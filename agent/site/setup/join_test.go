@@ -15,7 +15,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// Keys and addresses of the inviting gateway are not copied, those of this one are kept, and files stay in the folder.
+// The inviting gateway's own options and addresses are not copied, this gateway's are kept, and no file is
+// written outside the directory.
 func TestJoinFiles(t *testing.T) {
 	dir := t.TempDir()
 	await.NoError(t, os.WriteFile(filepath.Join(dir, "cistern.toml"), []byte("[gateway]\nname = 'mine'\ndata = '/mnt/usb'\n[site]\nweight = 2\n"), 0o600))
@@ -71,7 +72,7 @@ key_file = "2-site.key"
 	}
 }
 
-// The client id of a plain MQTT uplink is for one gateway. That of a bridge is for the whole site.
+// The client ID of a plain MQTT uplink is per gateway, whereas a bridge's is shared by the whole site.
 func TestJoinCopiesClientIDOfBridgeOnly(t *testing.T) {
 	for topics, want := range map[string]bool{"": false, "topics = ['a/#']\n": true} {
 		j := &Join{Gateway: &Gateway{File: filepath.Join(t.TempDir(), "cistern.toml")}}

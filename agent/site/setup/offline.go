@@ -15,7 +15,7 @@ import (
 	"cistern/segstore"
 )
 
-// QuorumDir is the folder in a gateway's data folder that has the metadata of its site.
+// QuorumDir is the subdirectory of a gateway's data directory that holds its site's metadata.
 const QuorumDir = "quorum"
 
 // Stopped is a stopped gateway of a site, and the site's metadata on its disk.
@@ -71,8 +71,8 @@ func (s *Stopped) Recover(self quorum.Server) (siteID string, err error) {
 	return done.NewSite, nil
 }
 
-// checkMajorityIsGone returns an error if a name is unknown, or if the other voters are a majority. These could go on with the
-// site, so a recovery would make a second one.
+// checkMajorityIsGone returns an error if a name is unknown, or if the remaining voters are a majority. They
+// could then continue the site, and a recovery would create a second one.
 func (s *Stopped) checkMajorityIsGone(gone []string) error {
 	known := s.names()
 	for _, name := range gone {

@@ -1,13 +1,14 @@
-// Package sender is the sender's end of package downlink: it produces one command to Kafka, and reads its delivery receipts there.
-// Begin with [Sender].
+// Package sender is the sending side of package downlink: it produces a command to Kafka and reads its
+// delivery receipts from there. The entry point is [Sender].
 //
-// # Decisions and their costs
+// # Design trade-offs
 //
-//   - All commands for a site go to one partition, since the site keeps the order only within a partition. Commands may overtake
-//     each other once, when the topic gets more partitions.
-//   - The sender creates no topic. A site creates its own, so a missing one usually means a misspelled site.
-//   - Receipts are found by reading the site's topic of receipts, from the moment before the command is sent. That needs no
-//     consumer group.
+//   - All commands for a site go to one partition, because the site preserves order only within a partition.
+//     Commands may be reordered once when partitions are added to the topic.
+//   - The sender never creates a topic. A site creates its own, so a missing topic usually means a misspelled
+//     site name.
+//   - Receipts are found by reading the site's receipts topic, starting just before the command is sent. This
+//     needs no consumer group.
 package sender
 
 import (
@@ -23,10 +24,10 @@ import (
 	"cistern/segstore/batch"
 )
 
-// ErrUnclear means that Kafka may have stored a command, or not.
+// ErrUnclear means that it is unknown whether Kafka has stored a command.
 var ErrUnclear = errors.New("the command may be in Kafka, which has not acknowledged it")
 
-// Errors of Open.
+// Errors returned by Open.
 var (
 	ErrNoSite   = errors.New("the site has no name")
 	ErrNotKafka = errors.New("commands need Kafka as the upstream, and this configuration has [uplink.mqtt]")
@@ -34,19 +35,19 @@ var (
 
 // Command is an MQTT message for a device of a site.
 type Command struct {
-	ID      string // for its receipts; see NewID
+	ID      string // identifies its receipts; see NewID
 	Topic   string
 	Payload []byte
 	QoS     int
 	Retain  bool
 	Expiry  time.Duration // whole seconds; 0 for downlink.DefaultExpiry, or for none if it is retained
-	Device  string        // the client id of its addressee; "" for a client that is subscribed to exactly its topic
+	Device  string        // the recipient's client ID; "" for a client that is subscribed to exactly this topic
 }
 
-// NewID returns an id that no other command has.
+// NewID returns a unique command ID.
 func NewID() string { return strings.ToLower(rand.Text()[:16]) }
 
-// record returns the command as downlink.Command describes it.
+// record encodes the command in the format that downlink.Command describes.
 func (o *Command) record(site string) *batch.Record {
 	r := &batch.Record{Timestamp: time.Now().UnixMilli(), Key: []byte(o.Topic), Value: o.Payload}
 	add := func(set bool, name, value string) {
@@ -63,7 +64,8 @@ func (o *Command) record(site string) *batch.Record {
 	return r
 }
 
-// parseReceipt reads a receipt, which may be in the envelope of [uplink]. ok is false for other values.
+// parseReceipt parses a delivery receipt, which may be wrapped in the [uplink] envelope. ok is false if value
+// is not a receipt.
 func parseReceipt(value []byte) (r downlink.Receipt, ok bool) {
 	var envelope struct{ Value json.RawMessage }
 	if json.Unmarshal(value, &envelope) == nil && envelope.Value != nil {

@@ -20,23 +20,24 @@ import (
 	"cistern/segstore/batch"
 )
 
-// patience is the time for which a request is repeated. Elections of leaders are shorter.
+// patience is how long a request is retried. It is longer than a leader election.
 const patience = 15 * time.Second
 
-// Sender sends commands to one site. It is for one goroutine.
+// Sender sends commands to one site. It is not safe for concurrent use.
 type Sender struct {
 	config             kafka.Config
 	client             *kafka.Client
 	site               string
 	commands, receipts string // topics
 
-	id         string                 // of the watched command
-	partitions []kafka.TopicPartition // of receipts; none if they have to be requested
-	next       map[int32]int64        // offsets in them; a partition without one is read from its start
-	found      []downlink.Receipt     // not returned yet
+	id         string                 // ID of the watched command
+	partitions []kafka.TopicPartition // partitions of the receipts topic; empty if they must be looked up
+	next       map[int32]int64        // next offset per partition; one without an entry is read from its start
+	found      []downlink.Receipt     // receipts not returned yet
 }
 
-// Open returns a Sender for the site c.Gateway.Site, through c.Uplink. It does not connect yet. The error may be ErrNotKafka or ErrNoSite.
+// Open returns a Sender for the site c.Gateway.Site that uses c.Uplink. It does not connect yet. It returns
+// ErrNotKafka if the upstream is not Kafka, and ErrNoSite if the site has no name.
 func Open(c *config.Config) (*Sender, error) {
 	switch {
 	case c.Uplink.Upstream() != config.UpstreamKafka:
@@ -53,7 +54,7 @@ func Open(c *config.Config) (*Sender, error) {
 		receipts: kafkasink.TopicName(c.Uplink.Kafka.Topic, site, metadata.ReceiptsStream), next: map[int32]int64{}}, nil
 }
 
-// Close closes its connections.
+// Close closes the Sender's connections.
 func (k *Sender) Close() { k.client.Close() }
 
 // partitionsOf returns the partitions of a topic.
@@ -69,12 +70,12 @@ func (k *Sender) partitionsOf(ctx context.Context, name string) ([]kafka.TopicPa
 	return topic.Partitions, topic.Err
 }
 
-// isTransient reports whether the centre has answered with an error that may end within seconds.
+// isTransient reports whether the upstream responded with an error that may clear within seconds.
 func isTransient(err error) bool {
 	return kerr.IsRetriable(err) && !errors.Is(err, kerr.UnknownTopicOrPartition) || errors.Is(err, kafka.ErrUnknownBroker)
 }
 
-// repeat calls f until it succeeds, or mayPass is false for its error, or the patience ends.
+// repeat calls f until it succeeds, mayPass returns false for its error, or the retry timeout expires.
 func repeat(ctx context.Context, mayPass func(error) bool, f func() error) error {
 	pause := retry.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
 	for end := time.Now().Add(patience); ; {
@@ -84,7 +85,7 @@ func repeat(ctx context.Context, mayPass func(error) bool, f func() error) error
 	}
 }
 
-// Watch makes Receipt return the receipts of a command. Call it before Send.
+// Watch selects the command whose receipts Receipt returns. Call it before Send.
 func (k *Sender) Watch(ctx context.Context, id string) error {
 	k.id, k.found = id, nil
 	err := repeat(ctx, isTransient, func() error {
@@ -96,14 +97,15 @@ func (k *Sender) Watch(ctx context.Context, id string) error {
 			return nil
 		}
 		if err == nil {
-			err = k.poll(ctx) // a missing right to read must show before the command is sent
+			err = k.poll(ctx) // detect a missing read permission before the command is sent
 		}
 		return err
 	})
 	return k.explain(err, "Read", k.receipts)
 }
 
-// Send returns when Kafka has stored the command. After an error it has not, unless the error is ErrUnclear.
+// Send returns once Kafka has stored the command. An error means that the command was not stored, unless the
+// error is ErrUnclear.
 func (k *Sender) Send(ctx context.Context, o *Command) error {
 	b := kafka.Batch{Topic: k.commands}
 	var partitions []kafka.TopicPartition
@@ -118,7 +120,7 @@ func (k *Sender) Send(ctx context.Context, o *Command) error {
 		return k.explain(err, "Write", k.commands)
 	}
 	b.Partition = metadata.PartitionFor([]byte(k.site), int32(len(partitions)))
-	builder := batch.NewBuilder(metadata.CodecNone) // some clusters accept no codec
+	builder := batch.NewBuilder(metadata.CodecNone) // some clusters accept no compression
 	if _, err := builder.Append(o.record(k.site)); err != nil {
 		return err
 	}
@@ -128,8 +130,8 @@ func (k *Sender) Send(ctx context.Context, o *Command) error {
 	return k.produce(ctx, b, producer != batch.NoProducer)
 }
 
-// newProducer returns a producer id, by which the centre recognises a repeated batch. It is batch.NoProducer if the centre has
-// none for this user.
+// newProducer returns a producer ID, with which the upstream deduplicates a resent batch. It returns
+// batch.NoProducer if the upstream does not grant one to this user.
 func (k *Sender) newProducer(ctx context.Context) (p batch.Producer, err error) {
 	p.ID, p.Epoch, err = k.client.InitProducerID(ctx)
 	if rejected := kafka.Code(err) != "" && !kerr.IsRetriable(err); rejected || errors.Is(err, kafka.ErrTooOld) {
@@ -138,7 +140,7 @@ func (k *Sender) newProducer(ctx context.Context) (p batch.Producer, err error) 
 	return p, err
 }
 
-// produce sends a batch. One that may be stored is sent again only if it has a producer id.
+// produce sends a batch. A batch that may already be stored is resent only if it has a producer ID.
 func (k *Sender) produce(ctx context.Context, b kafka.Batch, hasProducer bool) error {
 	mayBeStored := false
 	mayPass := func(err error) bool {
@@ -166,8 +168,8 @@ func (k *Sender) produce(ctx context.Context, b kafka.Batch, hasProducer bool) e
 	return k.explain(err, "Write", b.Topic)
 }
 
-// Receipt waits for the next receipt of the watched command, also through faults that may pass. Receipts may repeat. If ctx ends
-// during a fault, the error is that fault.
+// Receipt waits for the next receipt of the watched command, retrying after errors. Receipts may be
+// duplicated. If ctx is canceled while reads are failing, it returns the read error.
 func (k *Sender) Receipt(ctx context.Context) (r downlink.Receipt, err error) {
 	pause := retry.Backoff{Min: 20 * time.Millisecond, Max: 500 * time.Millisecond}
 	var fault error
@@ -187,7 +189,7 @@ func (k *Sender) Receipt(ctx context.Context) (r downlink.Receipt, err error) {
 	return r, nil
 }
 
-// poll reads all partitions of the receipts to their ends.
+// poll reads every partition of the receipts topic to its end.
 func (k *Sender) poll(ctx context.Context) (err error) {
 	if len(k.partitions) == 0 {
 		if k.partitions, err = k.partitionsOf(ctx, k.receipts); err != nil {
@@ -212,7 +214,7 @@ func (k *Sender) readPartition(ctx context.Context, leader, partition int32) (er
 	}
 	for {
 		f, err := k.client.Fetch(ctx, leader, k.receipts, partition, next, kafka.MaxFetchBytes)
-		if errors.Is(err, kerr.OffsetOutOfRange) { // deleted, or lost by the centre
+		if errors.Is(err, kerr.OffsetOutOfRange) { // deleted, or lost by the upstream
 			delete(k.next, partition)
 		}
 		if err != nil {
@@ -227,7 +229,8 @@ func (k *Sender) readPartition(ctx context.Context, leader, partition int32) (er
 	}
 }
 
-// readBatches keeps the receipts of the watched command. It returns the offset behind the last complete batch, or 0.
+// readBatches collects the receipts of the watched command. It returns the offset after the last complete
+// batch, or 0.
 func (k *Sender) readBatches(rest []byte) (next int64) {
 	for {
 		h, encoded, after, err := batch.Cut(rest)
@@ -246,15 +249,16 @@ func (k *Sender) readBatches(rest []byte) (next int64) {
 	}
 }
 
-// explain returns err as a *fleet.Error, or nil for nil. operation is the right on the topic that was needed.
+// explain converts err to a *fleet.Error, or returns nil if err is nil. operation is the permission that was
+// needed on the topic.
 func (k *Sender) explain(err error, operation, topic string) error {
 	user, principal := k.config.Principal()
 	switch {
 	case errors.Is(err, kerr.UnknownTopicOrPartition):
 		return &fleet.Error{Err: fmt.Errorf("the Kafka cluster has no topic %q for the commands of site %q", topic, k.site),
-			Hint: "check --site, and topic in [downlink]; a site with [downlink] creates the topic when it first reaches the centre"}
+			Hint: "check --site, and topic in [downlink]; a site with [downlink] creates the topic when it first reaches the upstream"}
 	case errors.Is(err, kerr.TopicAuthorizationFailed):
-		return &fleet.Error{Err: fmt.Errorf("%s lacks the right %s on topic %q at the centre", user, operation, topic),
+		return &fleet.Error{Err: fmt.Errorf("%s lacks the %s permission on upstream topic %q", user, operation, topic),
 			Hint: k.config.PermissionHint(fmt.Sprintf("allow it: `kafka-acls.sh --bootstrap-server %s --add --allow-principal %s --operation %s --topic %s`",
 				k.config.Brokers[0], principal, operation, topic))}
 	}

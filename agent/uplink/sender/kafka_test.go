@@ -33,7 +33,7 @@ type fakeKafka struct {
 	other   *kgo.Client
 }
 
-// newKafka starts a centre whose sites share the topic "orders".
+// newKafka starts an upstream whose sites share the commands topic "orders".
 func newKafka(t *testing.T, opts ...kfake.Opt) *fakeKafka {
 	cluster, err := kfake.NewCluster(append(opts, kfake.NumBrokers(1), kfake.SeedTopics(5, "orders"))...)
 	await.NoError(t, err)
@@ -50,7 +50,7 @@ func newKafka(t *testing.T, opts ...kfake.Opt) *fakeKafka {
 	return &fakeKafka{upstream, t, cluster, other}
 }
 
-// stored sends a last order, and returns those before it.
+// stored sends a final command, and returns the ones before it.
 func (k *fakeKafka) stored() (all []*kgo.Record) {
 	ctx := await.Context(k.t)
 	await.NoError(k.t, k.Send(ctx, &Command{Topic: "last"}))
@@ -61,10 +61,10 @@ func (k *fakeKafka) stored() (all []*kgo.Record) {
 	return all[:len(all)-1]
 }
 
-// lossyConn ends in place of the answer to the first order "door/open".
+// lossyConn closes instead of delivering the response to the first "door/open" command.
 type lossyConn struct {
 	net.Conn
-	writes *atomic.Int32 // of that order, on all connections
+	writes *atomic.Int32 // writes of that command, across all connections
 	loses  atomic.Bool
 }
 
@@ -97,7 +97,7 @@ func TestOrdersOfASiteShareAPartition(t *testing.T) {
 	}
 	all := k.stored()
 	if len(all) != 10 || slices.ContainsFunc(all, func(r *kgo.Record) bool { return r.Partition != all[0].Partition }) {
-		t.Fatalf("got %d orders, or several partitions", len(all))
+		t.Fatalf("got %d commands, or several partitions", len(all))
 	}
 	const want = "[{cistern.receipt id} {cistern.site plant-7} {mqtt.qos 2} {mqtt.retain 1} {mqtt.expiry 60} {cistern.device d}]"
 	if got := fmt.Sprintf("%s", all[0].Headers); got != want {
@@ -122,12 +122,13 @@ func TestLostResponseRepeatsNoOrder(t *testing.T) {
 			t.Errorf("producer id %v: got %v, want %v", hasProducer, err, want)
 		}
 		if n := len(k.stored()); n != 1 {
-			t.Errorf("producer id %v: the centre has %d orders", hasProducer, n)
+			t.Errorf("producer id %v: the upstream has %d commands", hasProducer, n)
 		}
 	}
 }
 
-// The topic of the receipts does not exist at first. It has those of other orders and sites, and envelopes.
+// The receipts topic does not exist at first. Later it also holds receipts of other commands and sites, and
+// envelopes.
 func TestReceiptsAreFound(t *testing.T) {
 	const topic = "plant-7.cistern-receipts"
 	k, ctx := newKafka(t), await.Context(t)
@@ -165,7 +166,7 @@ func TestReceiptsAreFound(t *testing.T) {
 		defer cancel()
 		_, err := k.Receipt(short)
 		return strings.Contains(err.Error(), "the centre can't be reached")
-	}, "the fault in place of the timeout")
+	}, "the read error instead of the timeout")
 }
 
 // A command needs neither a producer id nor a codec.

@@ -163,7 +163,7 @@ func TestCheckTLS(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			if realUpstream != "" {
-				t.Skip("needs kfake, CENTRAL is set")
+				t.Skip("needs kfake, UPSTREAM is set")
 			}
 			test.run(t, tcpUpstream(t, test.opts...))
 		})

@@ -60,7 +60,7 @@ func readRows(t *testing.T) (rows []row) {
 		if len(cells) != 5 || !strings.HasPrefix(cells[4], "`TestResponses`") {
 			continue
 		}
-		r := row{line: line, continues: cells[2] == "go on", status: cells[3]}
+		r := row{line: line, continues: cells[2] == "continue", status: cells[3]}
 		response, special, _ := strings.Cut(cells[0], ", for ")
 		r.special = special
 		for _, code := range codePattern.FindAllStringSubmatch(response, -1) {
@@ -70,9 +70,9 @@ func readRows(t *testing.T) (rows []row) {
 			r.to = slices.DeleteFunc(slices.Clone(sequenceRequests), func(k kmsg.Key) bool { return !slices.Contains(strings.Fields(to), k.Name()) })
 		}
 		switch {
-		case strings.HasPrefix(response, "any final code"):
+		case strings.HasPrefix(response, "any non-retriable code"):
 			r.codes = namesOf(func(e *kerr.Error) bool { return !e.Retriable })
-		case strings.HasPrefix(response, "a code that stops the drain at once"):
+		case strings.HasPrefix(response, "a code that stops the drain immediately"):
 			r.codes = namesOf(func(e *kerr.Error) bool { return denied[e.Code] == drain.Denied })
 		}
 		for _, quote := range quotePattern.FindAllStringSubmatch(cells[3], -1) {
@@ -195,7 +195,7 @@ func (r *row) test(t *testing.T, key kmsg.Key, e *kerr.Error) {
 	}
 }
 
-func (r *row) deadLetters() bool { return strings.Contains(r.line, "quarantined") }
+func (r *row) deadLetters() bool { return strings.Contains(r.line, "dead-lettered") }
 
 // prepare returns an upstream and the setup of a gateway that has crashed, because such a gateway uses most
 // request types.
@@ -258,7 +258,7 @@ func (r *row) faults(t *testing.T, key kmsg.Key, e *kerr.Error, log *sinktest.Lo
 // checkStopped checks that the partition stops, with the status that the row describes.
 func (r *row) checkStopped(t *testing.T, g *gateway, e *kerr.Error, fault *kfake.FaultHandle) {
 	t.Helper()
-	immediate, later := strings.Contains(r.status, "at once"), strings.Contains(r.status, "after 30 s")
+	immediate, later := strings.Contains(r.status, "immediately"), strings.Contains(r.status, "after 30 s")
 	var last status.PartitionDrain
 	want := slices.Clone(r.quotes)
 	if strings.Contains(r.status, "the code") {

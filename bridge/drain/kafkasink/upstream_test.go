@@ -31,7 +31,7 @@ import (
 
 // realUpstream is the address (host:port) of a real cluster, which is used by tests that don't need kfake's
 // features. If it is empty, all tests use kfake.
-var realUpstream = os.Getenv("CENTRAL")
+var realUpstream = os.Getenv("UPSTREAM")
 
 // virtual runs a test in virtual time, in parallel with others. With a real cluster it runs in real time.
 //
@@ -121,7 +121,7 @@ func withoutZstd() *kversion.Versions {
 func fakeUpstream(t testing.TB, opts ...kfake.Opt) *testUpstream {
 	t.Helper()
 	if realUpstream != "" {
-		t.Skip("needs kfake, CENTRAL is set")
+		t.Skip("needs kfake, UPSTREAM is set")
 	}
 	var network kfake.VirtualNetwork
 	dial := func(ctx context.Context, protocol, address string) (net.Conn, error) {

@@ -74,7 +74,7 @@ func (c *client) addLine(line string) {
 		c.output[word] = map[string]int{}
 	}
 	c.output[word][reading]++
-	if word == "refused" {
+	if word == "rejected" {
 		c.reason = reason
 	}
 }
@@ -95,7 +95,7 @@ func (c *client) publish(qos int, reading string) {
 // hasReadingInTransit reports whether any reading has been neither rejected nor received by the subscriber.
 func (c *client) hasReadingInTransit() bool {
 	return slices.ContainsFunc(c.sent, func(r string) bool {
-		return c.count("refused", r) == 0 && (c.count("accepted", r) == 0 || c.count("got", r) == 0)
+		return c.count("rejected", r) == 0 && (c.count("accepted", r) == 0 || c.count("got", r) == 0)
 	})
 }
 

@@ -171,7 +171,7 @@ func readStored(t *testing.T, g *rig.Gateway) map[string]map[string]int {
 
 // noteFault records which readings were acknowledged before a fault started.
 func (c *client) noteFault() {
-	c.ackedBefore = slices.DeleteFunc(slices.Clone(c.sent), func(r string) bool { return c.count("confirmed", r) == 0 })
+	c.ackedBefore = slices.DeleteFunc(slices.Clone(c.sent), func(r string) bool { return c.count("acked", r) == 0 })
 }
 
 // exception returns the exception that allows the nth reading to be stored twice, or "" if there is none.
@@ -201,18 +201,18 @@ func (c *client) check(t *testing.T, fault string, stored map[string]int) {
 				problems[problem] = append(problems[problem], r)
 			}
 		}
-		isQoS2, rejected := n%2 == 1, c.count("refused", r) > 0
-		addIf(rejected, "refused")
+		isQoS2, rejected := n%2 == 1, c.count("rejected", r) > 0
+		addIf(rejected, "rejected")
 		addIf(rejected && stored[r] == 0, "rejected and not stored")
 		addIf(!rejected && stored[r] == 0, "missing")
-		addIf(c.count("confirmed", r) > 0 && stored[r] == 0, "acknowledged but missing")
+		addIf(c.count("acked", r) > 0 && stored[r] == 0, "acknowledged but missing")
 		addIf(stored[r] > 1 && c.exception(fault, n, r) == "", "stored twice")
 		addIf(stored[r] > 0 && c.count("got", r) == 0, "not received")
 		addIf(isQoS2 && stored[r] == 1 && c.count("got", r) > 1, "received twice")
 	}
 	t.Logf("%-22s %-9s of %d readings: missing %d, stored twice %d, not received %d, received twice %d; rejected %d (not stored %d) %s",
 		c.name, fault, len(c.sent), len(problems["missing"]), len(problems["stored twice"]), len(problems["not received"]),
-		len(problems["received twice"]), len(problems["refused"]), len(problems["rejected and not stored"]), reason)
+		len(problems["received twice"]), len(problems["rejected"]), len(problems["rejected and not stored"]), reason)
 	for _, problem := range []string{"missing", "acknowledged but missing", "stored twice", "not received"} {
 		if readings := problems[problem]; len(readings) > 0 {
 			t.Errorf("%s, %s: %s: %.300s", c.name, fault, problem, fmt.Sprint(readings))

@@ -12,8 +12,8 @@
 //
 //	subscribed              after the SUBACK
 //	accepted READING        the library accepted the reading
-//	confirmed READING       the library reports that the server acknowledged it
-//	refused READING REASON  the library reports an error for it
+//	acked READING           the library reports that the server acknowledged it
+//	rejected READING REASON the library reports an error for it
 //	got READING             the subscriber received it
 //
 // The test requires the "verify" build tag. `make libraries` downloads the libraries to build/clients.

@@ -14,13 +14,13 @@ import (
 	"cistern/cross/internal/vm"
 )
 
-// timeout is long enough for an emulated machine on a busy computer.
+// timeout is long enough for an emulated machine on a busy host.
 const timeout = 100 * time.Second
 
 var consoles = map[string]string{vm.Virt: "ttyAMA0", vm.Pi3: "ttyAMA1,115200"}
 
-// start starts a machine whose first process is the guest program. options are added to the kernel's command
-// line.
+// start boots a machine with the guest program as its init process. options are appended to the kernel
+// command line.
 func start(t *testing.T, c vm.Config, options string) *vm.VM {
 	t.Helper()
 	kernel, err := vm.KernelDir(t.Context())
@@ -57,7 +57,7 @@ func start(t *testing.T, c vm.Config, options string) *vm.VM {
 	return m
 }
 
-// checkLine waits for a line of the console that contains marker, and checks that it has all of the texts.
+// checkLine waits for a console line that contains marker and checks that it also contains all of texts.
 func checkLine(t *testing.T, m *vm.VM, marker string, texts ...string) {
 	t.Helper()
 	ctx, stop := context.WithTimeout(t.Context(), timeout)
@@ -73,8 +73,8 @@ func checkLine(t *testing.T, m *vm.VM, marker string, texts ...string) {
 	}
 }
 
-// The emulator releases its button after 0.1 s. On a busy computer, the guest may see both edges at once. It
-// then ignores them, because the line was not stable. So the button is pressed again.
+// The emulator releases its button after 0.1 s. On a busy host the guest may see both edges at once and
+// ignore them because the line was not stable, so the button is pressed repeatedly.
 const (
 	maxPresses = 10
 	pressTime  = 3 * time.Second // until the next press

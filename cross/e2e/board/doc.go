@@ -1,5 +1,6 @@
-// Package board tests firmware/board with a real kernel in an emulator. It uses an emulated GPIO chip and LED. The tests
-// need qemu and have the build tag image: `make test-image` runs them.
+// Package board tests firmware/board against a real kernel in an emulator, using an emulated GPIO chip and
+// LED. The tests need qemu and have the build tag deb.
 //
-// An emulator can't test electrical properties, like the runtime of a UPS or the resistor that a line needs.
+// An emulator cannot test electrical properties, such as the runtime of a UPS or the resistor that a GPIO
+// line needs.
 package board

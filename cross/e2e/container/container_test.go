@@ -17,14 +17,14 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// readOnly is a shell script that runs its arguments while the folder $0 is read-only. Buildah has no flag for that,
-// and fails at its own end then. So only commands that are killed run this way.
+// readOnly is a shell script that runs its arguments with the directory $0 mounted read-only. Buildah has no
+// flag for this, and then fails when it exits, so it is only used for commands that get killed.
 const readOnly = `mount --bind "$0" "$0" && mount -o remount,ro,bind "$0" && exec "$@"`
 
-// container is a container of buildah.
+// container is a buildah container.
 type container struct {
 	name, root string
-	emulator   string // program for another processor, or ""
+	emulator   string // emulator binary for a foreign CPU, or ""
 }
 
 func run(t *testing.T, line ...string) string {
@@ -39,7 +39,7 @@ func run(t *testing.T, line ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// build makes the image, and a container with the mount points that buildah needs.
+// build builds the image and creates a container with the mount points that buildah needs.
 func build(t *testing.T, platform, emulator string) *container {
 	t.Setenv("BUILDAH_ISOLATION", "chroot")
 	storage, config := t.TempDir(), filepath.Join(t.TempDir(), "storage.conf")
@@ -56,8 +56,8 @@ func build(t *testing.T, platform, emulator string) *container {
 	return c
 }
 
-// line returns the command line that runs cistern in the container, with these flags for buildah. All its processes end
-// with the first one.
+// line returns the command line that runs cistern in the container with the given buildah flags. All of its
+// processes exit when the first one does.
 func (c *container) line(isReadOnly bool, flags string, args ...string) []string {
 	line := []string{"unshare", "--mount", "--pid", "--kill-child", "--mount-proc"}
 	if isReadOnly {
@@ -67,7 +67,7 @@ func (c *container) line(isReadOnly bool, flags string, args ...string) []string
 	return append(line, args...)
 }
 
-// start runs a gateway until its log has this text.
+// start runs a gateway and waits until its log contains text.
 func start(t *testing.T, line []string, text string) *rig.Process {
 	t.Helper()
 	p, err := rig.Start(nil, line[0], line[1:]...)
@@ -79,7 +79,8 @@ func start(t *testing.T, line []string, text string) *rig.Process {
 	return p
 }
 
-// volume returns the flag for a volume with the owner of the image's /data, and a configuration with this port.
+// volume returns the flag for a volume that is owned like the image's /data and holds a config with the given
+// port.
 func (c *container) volume(t *testing.T, port string) string {
 	dir := t.TempDir()
 	run(t, "chown", "--reference", c.root+"/data", dir)
@@ -110,7 +111,7 @@ func TestNameAndRecordsOutliveTheContainer(t *testing.T) {
 				t.Errorf("the record is gone: %q", out)
 			}
 			if out := run(t, c.line(false, volume, "status")...); strings.Contains(out, "DATA_IN") {
-				t.Errorf("a warning in spite of the volume:\n%s", out)
+				t.Errorf("a warning despite the volume:\n%s", out)
 			}
 		})
 	}

@@ -1,3 +1,3 @@
-// Package container has the Dockerfile of a gateway, and tests its image for each platform with buildah. The tests
-// need root and qemu-user-static. They need no registry, so they don't run the Dockerfile's stage that compiles.
+// Package container contains the gateway's Dockerfile and tests the image for each platform with buildah. The
+// tests need root and qemu-user-static. To avoid needing a registry, they skip the Dockerfile's build stage.
 package container

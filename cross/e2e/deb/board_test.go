@@ -11,12 +11,12 @@ import (
 	"cistern/cross/internal/vm/nbd"
 )
 
-// board is an emulated arm64 machine with a simulated card, whose power can be cut.
+// board is an emulated arm64 machine with a simulated SD card. Its power can be cut.
 type board struct {
 	guest
 	card    *nbd.Card
 	server  *nbd.Server
-	options string // of the kernel
+	options string // kernel command line options
 	ports   map[int]string
 }
 
@@ -62,7 +62,8 @@ func (b *board) boot() {
 	b.awaitShell()
 }
 
-// cutPower cuts the power of card and machine, unless nbd.Card.CutAfter has done so. The card is then ready for the next boot.
+// cutPower cuts power to the SD card and the machine, unless nbd.Card.CutAfter already has. The card is then
+// ready for the next boot.
 func (b *board) cutPower(seed uint64) nbd.Cut {
 	select {
 	case <-b.card.PowerLost():

@@ -13,7 +13,8 @@ import (
 	"cistern/cross/internal/vm"
 )
 
-// A card installs the gateway without a network. Later cards change its configuration and its version, and a wrong one changes nothing.
+// A provisioned SD card installs the gateway without a network. Later cards change its config and its
+// version, and an invalid one changes nothing.
 func TestCard(t *testing.T) {
 	deb := debFile(t, older, "amd64")
 	d := newDesk(t, 1, deb)
@@ -63,7 +64,8 @@ func TestCard(t *testing.T) {
 	c.checkRecords(3)
 }
 
-// The first boot is killed at four steps of the setup script. The card has no host name and no settings from Imager.
+// The first boot is killed at four points in the setup script. The card has no host name and no Imager
+// customization.
 func TestInterruptedSetup(t *testing.T) {
 	d := newDesk(t, 1, debFile(t, older, "amd64"))
 	c := newContainer(d, 1)
@@ -93,7 +95,7 @@ func TestSiteUpdate(t *testing.T) {
 		c.awaitReady()
 	}
 	site[0].publish(0)
-	first := site[1] // of a rollout through gateway-1
+	first := site[1] // upgraded first in a rollout through gateway-1
 	configuration := first.run("sha256sum /etc/cistern/*.toml")
 	update := func(version, script string) string {
 		return "cistern upgrade --gateway 10.7.0.11 " + variant(t, deb, version, script)
@@ -114,7 +116,7 @@ func TestSiteUpdate(t *testing.T) {
 	site[2].publish(1)
 	site[2].checkRecords(2)
 
-	t.Log("an agent that was taken over gives orders to the installer")
+	t.Log("a compromised agent sends requests to the installer")
 	for _, file := range []string{"cp /root/unsigned.deb", "ln -s /etc/shadow", "ln -s /dev/zero"} {
 		tool(t, "cp", variant(t, deb, "6.6.6", unchanged), filepath.Join(first.root, "root/unsigned.deb"))
 		first.checkOutput(`cd /run/cistern; rm -f upgrade.deb /var/lib/cistern-upgrade/last; `+file+` upgrade.deb
@@ -131,7 +133,7 @@ func signatureOf(d *desk, deb string) string {
 // The layout of Raspberry Pi OS, in MiB.
 const bootStart, rootStart, cardEnd = 8, 136, 1536
 
-// raspiosImage returns an image file of a card for arm64.
+// raspiosImage returns an arm64 SD card image.
 func raspiosImage(t *testing.T) string {
 	root, boot, path := raspiosRoot(t, "arm64"), t.TempDir(), filepath.Join(t.TempDir(), "raspios.img")
 	putFiles(t, boot, imagerFiles)
@@ -150,8 +152,8 @@ mke2fs -q -t ext4 -E offset=$((%[3]d << 20)) -d %[7]s %[1]s $((%[4]d - %[3]d))M`
 	return path
 }
 
-// An image file boots on arm64, with the Raspberry Pi's kernel: without a network, then with one. An update to a broken version is
-// rolled back, and so is one whose trial ends with a power cut.
+// An image boots on arm64 with the Raspberry Pi kernel, first without a network and then with one. An upgrade
+// to a broken version is rolled back, and so is one whose rollout is interrupted by a power cut.
 func TestImageOnARM64(t *testing.T) {
 	t.Parallel()
 	deb, image := debFile(t, older, "arm64"), raspiosImage(t)
@@ -201,9 +203,9 @@ func TestImageOnARM64(t *testing.T) {
 		"has version 1.0.0", "version 1.2.0: rolled back", "the gateway lost its power")
 	b.checkRecords(20)
 
-	t.Log("the order of a button that is held")
-	_, _ = b.try(`. <(tr '\0' '\n' </proc/$(` + mainPID + `)/environ | grep ^CISTERN_); touch $CISTERN_POWEROFF`) // the shell may end first
+	t.Log("the power-off request for a held button")
+	_, _ = b.try(`. <(tr '\0' '\n' </proc/$(` + mainPID + `)/environ | grep ^CISTERN_); touch $CISTERN_POWEROFF`) // the shell may exit first
 	if end, err := b.vm.AwaitEnd(within(t, maxStep)); err != nil || end != vm.PowerOff {
-		t.Errorf("the machine ended: got %s, %v, want %s", end, err, vm.PowerOff)
+		t.Errorf("the machine stopped: got %s, %v, want %s", end, err, vm.PowerOff)
 	}
 }

@@ -16,12 +16,12 @@ import (
 const (
 	stream  = metadata.DefaultStream
 	devices = 5
-	// publishInterval is the interval between a device's messages. It is long enough for an emulated processor.
+	// publishInterval is the interval between a device's messages. It is long enough for an emulated CPU.
 	publishInterval = 4 * time.Millisecond
 )
 
-// upstream is the central cluster, and an uplink that the test can cut. Both run on this computer. The gateway
-// in the emulator reaches the uplink at vm.Host.
+// upstream is the upstream cluster and an uplink that the test can cut. Both run on this host. The gateway in
+// the emulator reaches the uplink at vm.Host.
 type upstream struct {
 	*rig.Upstream
 	uplink *rig.Uplink
@@ -41,20 +41,20 @@ func startUpstream(t *testing.T) *upstream {
 	return c
 }
 
-// connect lets the gateway reach the centre.
+// connect lets the gateway reach the upstream.
 func (c *upstream) connect() { c.uplink.Restore(c.Address()) }
 
-// compare compares the records at the centre with the ledger.
+// compare compares the upstream's records with the ledger.
 func (c *upstream) compare(t *testing.T, l *rig.Ledger) rig.Result {
 	t.Helper()
 	v, err := c.Compare(within(t, maxStep), l, stream)
 	must(t, err)
-	t.Logf("confirmed %d, given up %d (%d of them stored), at the centre %d in %d topics; lost %d, duplicated %d, out of order %d, invented %d %s",
+	t.Logf("acknowledged %d, abandoned %d (%d of them stored), upstream %d in %d topics; lost %d, duplicated %d, out of order %d, invented %d %s",
 		v.Confirmed, v.Abandoned, v.Surplus, v.Arrived, v.Topics, v.Lost, v.Duplicated, v.Disordered, v.Invented, v.Example)
 	return v
 }
 
-// waitForBoot makes a device wait for a PUBACK as long as for a boot, because an emulated gateway can be slow.
+// waitForBoot sets a device's PUBACK timeout to the boot timeout, because an emulated gateway can be slow.
 func waitForBoot(d *rig.Device) { d.AckTimeout = maxBoot }
 
 // publish starts devices that publish until stop is called. stop waits for their messages in flight.

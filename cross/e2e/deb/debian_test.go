@@ -17,8 +17,8 @@ const (
 	mainPID     = "systemctl show -P MainPID cistern"
 )
 
-// Installs, upgrades, removes and purges the package on a Debian for arm64 with systemd. Confirmed records
-// must stay until the purge.
+// Installs, upgrades, removes and purges the package on arm64 Debian with systemd. Acknowledged records must
+// survive until the purge.
 func TestPackageInDebian(t *testing.T) {
 	t.Parallel()
 	g := &startDebian(t, map[string]string{"older.deb": debFile(t, older, "arm64"), "newer.deb": debFile(t, newer, "arm64")}).guest
@@ -47,11 +47,11 @@ func TestPackageInDebian(t *testing.T) {
 			t.Fatalf("skipping the other steps, because they need this one\n%s", g.vm.Tail())
 		}
 	}
-	_, _ = g.try("systemctl poweroff") // the shell may end before it has sent the exit status
+	_, _ = g.try("systemctl poweroff") // the shell may exit before it sends the exit status
 	end, err := g.vm.AwaitEnd(within(t, maxStep))
 	must(t, err)
 	if end != vm.PowerOff {
-		t.Errorf("the machine ended: got %s, want %s", end, vm.PowerOff)
+		t.Errorf("the machine stopped: got %s, want %s", end, vm.PowerOff)
 	}
 }
 
@@ -60,7 +60,7 @@ const beforeUpgrade, afterUpgrade = 20, 20
 
 var password string // of the user press-7
 
-// install installs the older version. The service must run at once.
+// install installs the older version. The service must start immediately.
 func install(g *guest) {
 	g.run(dpkgInstall + "older.deb")
 	g.checkOutput("systemctl is-active cistern; systemctl is-enabled cistern", "active\nenabled")
@@ -90,7 +90,7 @@ func checkUnit(g *guest) {
 	}
 }
 
-// configure adds a listener and a user. Root makes the files, the service must be able to read them.
+// configure adds a listener and a user. Root creates the files, and the service must be able to read them.
 func configure(g *guest) {
 	password = strings.TrimSpace(g.run("cistern user add press-7 --generate --file " + etc + "/users 2>/dev/null"))
 	g.run("cistern site init --key-file " + etc + "/site.key")
@@ -111,7 +111,7 @@ until journalctl -u cistern | grep -q "SIGHUP: log level, users"; do sleep 1; do
 	g.checkOutput("systemctl is-active cistern", "active")
 }
 
-// upgrade installs the newer version. Records and configuration must stay.
+// upgrade installs the newer version. Records and config must be preserved.
 func upgrade(g *guest) {
 	before := g.run(mainPID + "; sha256sum " + etc + "/*")
 	g.run(dpkgInstall + "newer.deb")
@@ -134,7 +134,7 @@ func checkWatchdog(g *guest) {
 printf '[Service]\nWatchdogSec=12\nTimeoutAbortSec=3\n' >/run/systemd/system/cistern.service.d/test.conf
 systemctl daemon-reload
 systemctl restart cistern`)
-	// An agent that works must run for longer than the timeout.
+	// A healthy agent must outlive the timeout.
 	g.run("pid=$(" + mainPID + "); sleep 16; test $pid = $(" + mainPID + ")")
 	g.run(`pid=$(` + mainPID + `)
 kill -STOP $pid
@@ -162,7 +162,8 @@ systemctl daemon-reload && systemctl restart cistern`)
 	g.run("rm -r /run/systemd/system/cistern.service.d /etc/systemd/system/cistern.service.d; systemctl daemon-reload")
 }
 
-// checkAddress checks that a site of one holds its address in the sandbox of the unit. The networks are the emulator's.
+// checkAddress checks that a one-node site can hold its virtual IP inside the unit's sandbox. The networks
+// are the emulator's.
 func checkAddress(g *guest) {
 	g.run("cp -p " + etc + "/cistern.toml /root/")
 	for _, prefix := range []string{"10.0.2.100/24", "fec0::100/64"} {
@@ -179,7 +180,7 @@ for i in $(seq 60); do (: </dev/tcp/`+address+`/1883) 2>/dev/null && echo connec
 	g.run("systemctl stop cistern; rm -r /var/lib/cistern/site; cp -p /root/cistern.toml " + etc + "; systemctl start cistern")
 }
 
-// remove removes the package. Records, configuration and secrets must stay.
+// remove removes the package. Records, config and secrets must be preserved.
 func remove(g *guest) {
 	g.checkOutput("dpkg -r cistern", "records that are waiting on this gateway: 40 records", "they stay in /var/lib/cistern")
 	g.runFailing("pidof cistern")

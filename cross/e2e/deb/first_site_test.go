@@ -25,28 +25,28 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// firstSite is the plant of docs/first-site.md.
+// firstSite is the site described in docs/first-site.md.
 type firstSite struct {
 	t       *testing.T
 	desk    *desk
 	deb     string
 	kafka   *kgo.Client // reads the topic mqtt
-	records string      // that it has read
+	records string      // read so far
 	pis     map[string]*container
-	session string // a script that restores the desk's folder and variables
+	session string // a script that restores the workstation's directory and variables
 	code    string // of the last invitation
 }
 
 var (
 	pageParts = regexp.MustCompile("(?s)```(toml)?\n(.*?)```|Pull the plug")
-	prompt    = regexp.MustCompile(`(?m)^(pi-\d|desk)\$ (.*)\n`)
+	prompt    = regexp.MustCompile(`(?m)^(pi-\d|workstation)\$ (.*)\n`)
 	joinCode  = regexp.MustCompile(`[0-9.]+/[0-9a-z]{32}-[0-9a-z]{24}`)
-	// reads matches commands that change nothing. They are repeated until they have the output of the page.
+	// reads matches read-only commands. They are retried until their output matches the guide.
 	reads  = regexp.MustCompile(`cistern (status|site)$|kcat `)
 	varies = regexp.MustCompile(`(led by pi-|term |process )\d+`)
 )
 
-// Runs the commands of the page in three containers with Debian 12, and compares their output with the page.
+// Runs the guide's commands in three Debian 12 containers and compares their output with the guide.
 func TestFirstSitePage(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile("../../../docs/first-site.md")
@@ -66,7 +66,7 @@ func TestFirstSitePage(t *testing.T) {
 		}
 	}
 	if strings.Count(s.records, "\n") != 2 {
-		t.Errorf("got at the centre:\n%swant only the two readings", s.records)
+		t.Errorf("got upstream:\n%swant only the two readings", s.records)
 	}
 	s.pi("pi-1").checkOutput("mosquitto_sub -u press-7 -P PASSWORD -t 'plant/+/cmd' -C 2 -W 60", "stop", "start")
 }
@@ -89,9 +89,9 @@ mosquitto_pub -u press-7 -P PASSWORD -q 1 -r -t plant/1/cmd -m stop; mosquitto_p
 	return s
 }
 
-// inNetwork calls f in the desk's network.
+// inNetwork calls f in the workstation's network namespace.
 func (d *desk) inNetwork(f func() error) error {
-	// The thread must not end: the containers that it has started would lose their systemd-nspawn.
+	// The thread must not exit, or the containers it started would lose their systemd-nspawn.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	own, err := os.Open("/proc/thread-self/ns/net")
@@ -110,7 +110,8 @@ func (d *desk) inNetwork(f func() error) error {
 	return errors.Join(f(), unix.Setns(int(own.Fd()), unix.CLONE_NEWNET))
 }
 
-// startKafka runs a fake broker with TLS and a login at the desk, and a reader. cross/e2e/kafka tests the login with a real one.
+// startKafka runs a fake broker with TLS and authentication on the workstation, along with a reader.
+// cross/e2e/kafka tests authentication against a real broker.
 func (s *firstSite) startKafka(dir string) {
 	const address = deskAddress + ":9093"
 	s.desk.run("ip link set lo up")
@@ -140,7 +141,7 @@ func (s *firstSite) startKafka(dir string) {
 	s.t.Cleanup(s.kafka.Close)
 }
 
-// pi returns the container with a host name. The first call for that name boots it.
+// pi returns the container with the given host name, booting it on first use.
 func (s *firstSite) pi(name string) *container {
 	if s.pis[name] == nil {
 		root := mosquittoRoot(s.t)
@@ -156,7 +157,8 @@ func (s *firstSite) pi(name string) *container {
 	return s.pis[name]
 }
 
-// runBlock runs commands with their prompts. Each part of the output between two ellipses has to be in the real one.
+// runBlock runs a block of commands with their prompts. Each piece of expected output between ellipses must
+// appear in the actual output.
 func (s *firstSite) runBlock(block string) {
 	outputs := prompt.Split(block, -1)[1:]
 	for i, m := range prompt.FindAllStringSubmatch(block, -1) {
@@ -186,10 +188,10 @@ func hasParts(out, page string) bool {
 
 func (s *firstSite) run(machine, command string) (string, error) {
 	command = joinCode.ReplaceAllString(command, s.code)
-	if machine != "desk" {
+	if machine != "workstation" {
 		return s.pi(machine).try("cd; " + regexp.MustCompile(`cistern_\S+\.deb`).ReplaceAllString(command, "cistern.deb"))
 	}
-	if strings.Contains(command, "kcat ") { // kcat can't log in at the fake broker
+	if strings.Contains(command, "kcat ") { // kcat can't authenticate to the fake broker
 		ctx, cancel := context.WithTimeout(s.t.Context(), time.Second)
 		defer cancel()
 		for r := range s.kafka.PollFetches(ctx).RecordsAll() {

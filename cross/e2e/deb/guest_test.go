@@ -22,18 +22,18 @@ import (
 const (
 	mqttPort = 1883
 	sitePort = 7611
-	maxBoot  = 15 * time.Minute // a boot takes 20 s, or some minutes with cloud-init; longer on a busy computer
+	maxBoot  = 15 * time.Minute // a boot takes 20 s, or minutes with cloud-init; longer on a busy host
 	maxStep  = 10 * time.Minute // for a script
 )
 
-// guest is a Debian in an emulated machine or a container.
+// guest is a Debian system in an emulated machine or a container.
 type guest struct {
 	t     *testing.T
 	shell string // its address, or the path of its socket
 	vm    *vm.VM // nil for a container
 }
 
-// awaitShell waits until the system has booted so far that its shell answers.
+// awaitShell waits until the system has booted far enough for its shell to respond.
 func (g *guest) awaitShell() {
 	g.t.Helper()
 	if err := g.tryShell(); err != nil {
@@ -83,7 +83,7 @@ func (g *guest) runFailing(script string) string {
 // maxOutput limits the output of a script, in bytes.
 const maxOutput = 1 << 20
 
-// try runs a script and returns its output. The error is not nil if its exit status is not 0.
+// try runs a script and returns its output, and an error if its exit status is nonzero.
 func (g *guest) try(script string) (string, error) {
 	ctx, cancel := context.WithTimeoutCause(g.t.Context(), maxStep, fmt.Errorf("not within %s", maxStep))
 	defer cancel()
@@ -138,7 +138,7 @@ func checkContains(t *testing.T, script, out string, want []string) {
 	}
 }
 
-// publish publishes the messages from to to-1 with QoS 1, and waits until all are confirmed.
+// publish publishes the messages numbered [from, to) with QoS 1 and waits until all are acknowledged.
 func (g *guest) publish(password string, from, to int) {
 	g.t.Helper()
 	c := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + g.vm.Address(mqttPort)).
@@ -146,7 +146,7 @@ func (g *guest) publish(password string, from, to int) {
 	wait := func(packet string, token mqtt.Token) {
 		g.t.Helper()
 		if !token.WaitTimeout(time.Minute) {
-			g.t.Fatalf("%s: no answer within a minute\n%s", packet, g.run("journalctl -u cistern -n 30"))
+			g.t.Fatalf("%s: no response within a minute\n%s", packet, g.run("journalctl -u cistern -n 30"))
 		}
 		if err := token.Error(); err != nil {
 			g.t.Fatalf("%s: %v\n%s", packet, err, g.run("journalctl -u cistern -n 30"))
@@ -159,7 +159,7 @@ func (g *guest) publish(password string, from, to int) {
 	}
 }
 
-// checkRecords checks that the gateway has the records 0 to n-1, once and in order.
+// checkRecords checks that the gateway has records 0 to n-1, exactly once and in order.
 func (g *guest) checkRecords(n int) {
 	g.t.Helper()
 	out := g.run("cistern tail 'plant/#' --config /etc/cistern/cistern.toml --from beginning --follow=false")

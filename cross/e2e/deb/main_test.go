@@ -22,11 +22,11 @@ const (
 )
 
 var (
-	programs rig.Programs // for this computer
+	programs rig.Programs // built for this host
 	boots    atomic.Int64 // of containers
 
 	debsDir string
-	debsMu  sync.Mutex // held while a package is made
+	debsMu  sync.Mutex // held while a package is being built
 )
 
 func TestMain(m *testing.M) {
@@ -37,7 +37,7 @@ func TestMain(m *testing.M) {
 	}, nil)
 }
 
-// debFile returns the path of a package. It makes each package once.
+// debFile returns the path of a package, building it on first use.
 func debFile(t *testing.T, version, arch string) string {
 	t.Helper()
 	debsMu.Lock()

@@ -11,14 +11,14 @@ import (
 
 const mosquittoPackages = "systemd-sysv,dbus,sudo,iproute2,procps,openssl,mosquitto,mosquitto-clients"
 
-// mosquittoRoot returns a folder with a Debian 12 that has a Mosquitto, and the test's shell.
+// mosquittoRoot returns a directory containing Debian 12 with Mosquitto and the test shell.
 func mosquittoRoot(t *testing.T) string {
 	return unpackRoot(t, cached(t, "bookworm-amd64", mosquittoPackages, func(archive string) {
 		tool(t, "mmdebstrap", "--arch=amd64", "--variant=minbase", "--aptopt=Acquire::Retries 5", "--include="+mosquittoPackages, "bookworm", archive)
 	}))
 }
 
-// plantFiles are those of a plant's Mosquitto. No user may read all topics.
+// plantFiles are the files of a typical plant's Mosquitto. No user may read all topics.
 var plantFiles = map[string]string{
 	"etc/mosquitto/conf.d/plant.conf": `allow_anonymous false
 password_file /etc/mosquitto/passwd
@@ -67,7 +67,7 @@ func (p plant) checkFailure(script string, want ...string) string {
 	return out
 }
 
-// The package is installed beside a plant's Mosquitto, takes its place, and gives it back.
+// The package is installed alongside a plant's Mosquitto, replaces it, and then hands back to it.
 func TestInThePlaceOfMosquitto(t *testing.T) {
 	t.Parallel()
 	root := mosquittoRoot(t)
@@ -89,7 +89,8 @@ for n in $(seq 1100); do ` + pressPublishes + `-t plant/$n -m old; done`)
 	}
 }
 
-// installBeside installs the package. The Mosquitto keeps its port, also if the gateway could have it first.
+// installBeside installs the package. Mosquitto keeps its port, even if the gateway could have bound it
+// first.
 func installBeside(p plant) {
 	p.checkOutput(dpkgInstall+"cistern.deb", "sudo "+takeOver)
 	p.checkOutput("systemctl show -p ActiveState -p NRestarts cistern", "ActiveState=failed", "NRestarts=0")
@@ -101,7 +102,7 @@ func installBeside(p plant) {
 	p.checkOutput(portUser+";"+unitStates, `"mosquitto"`, "cistern failed enabled")
 }
 
-// failTakeover lets the start of the gateway fail. All must be as before, also without persistence.
+// failTakeover makes the gateway fail to start. Everything must be restored, even without persistence.
 func failTakeover(p plant) {
 	const files = "find /etc/cistern /etc/mosquitto /etc/systemd/system -type f | sort | xargs md5sum"
 	p.run(`mkdir -p /run/systemd/system/cistern.service.d; printf '[Service]\nExecStartPre=/bin/false\n' >/run/systemd/system/cistern.service.d/fail.conf
@@ -128,7 +129,8 @@ func takeOverPlant(p plant) {
 	p.checkOutput(portUser+";"+panelReads+"-t plant/1 -t plant/last -C 2", `"cistern"`, "plant/1 new", "plant/last old")
 }
 
-// checkWithServiceEyes makes mistakes that root does not notice. The printed command must cure each.
+// checkWithServiceEyes introduces mistakes that affect the service user but not root. The printed command
+// must fix each one.
 func checkWithServiceEyes(p plant) {
 	p.run("cp -p /etc/cistern/cistern.toml /root/")
 	for _, c := range []struct{ mistake, problem string }{
@@ -149,7 +151,8 @@ cd /; systemctl restart cistern; cistern check | grep -c 'read it' || true`, "0\
 	p.run("cp -p /root/cistern.toml /etc/cistern/; systemctl restart cistern")
 }
 
-// removeAfterTakeover removes the package. The command that it prints must bring the Mosquitto back without the binary.
+// removeAfterTakeover removes the package. The command it prints must restore Mosquitto without needing the
+// binary.
 func removeAfterTakeover(p plant) {
 	out := p.checkOutput("dpkg -r cistern 2>&1", "to get Mosquitto back: ")
 	_, command, _ := strings.Cut(out, "to get Mosquitto back: ")
@@ -158,7 +161,7 @@ func removeAfterTakeover(p plant) {
 	p.run("systemctl disable --now mosquitto;" + dpkgInstall + "cistern.deb; systemctl restart cistern")
 }
 
-// undoTakeover brings the Mosquitto back. Its messages are the newer ones at the next takeover.
+// undoTakeover restores Mosquitto, whose messages are then the newer ones at the next takeover.
 func undoTakeover(p plant) {
 	p.checkOutput("cistern import-mosquitto --undo | tr -s ' \n' ' '; ls /etc/cistern | tr '\n' /", "Waiting for the centre: 1 record.", " cistern.toml/")
 	p.checkOutput(portUser+";"+unitStates, `"mosquitto"`, "mosquitto active enabled")
@@ -168,7 +171,8 @@ func undoTakeover(p plant) {
 	p.checkOutput("cistern import-mosquitto --undo;"+unitStates+"; cistern status", "cistern active", "mosquitto active", "127.0.0.1:9", "no open listener")
 }
 
-// leavePortAtBoot gives the port to another program, which does not run yet when the service starts at the next boot.
+// leavePortAtBoot gives the port to another process, which is not running yet when the service starts at the
+// next boot.
 func leavePortAtBoot(p plant) {
 	p.run(fmt.Sprintf(`systemctl disable --now mosquitto; : >%s/cistern.toml
 systemd-run --unit=other --socket-property=ListenStream=1883 true`, etc))
@@ -180,7 +184,8 @@ systemd-run --unit=other --socket-property=ListenStream=1883 true`, etc))
 	p.checkOutput(portUser, `"cistern"`)
 }
 
-// failSiteInit lets the start fail before the site is formed, and after that. The retained messages stay.
+// failSiteInit makes the start fail, both before and after the site is formed. Retained messages must be
+// preserved.
 func failSiteInit(p plant) {
 	const dropIn = "/run/systemd/system/cistern.service.d"
 	p.run("ip address replace 10.8.0.1/32 dev lo; mosquitto_pub -q 1 -r -t own -m kept; mkdir -p " + dropIn)

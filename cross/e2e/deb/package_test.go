@@ -20,7 +20,8 @@ import (
 	"cistern/cross/internal/load"
 )
 
-// maxTool is the timeout of a tool. The slowest one downloads and unpacks Debian, which takes long for another architecture.
+// maxTool is the timeout for a tool. The slowest one downloads and unpacks Debian, which takes a long time
+// for a foreign architecture.
 const maxTool = 60 * time.Minute
 
 // tool runs a program that must succeed, and returns its output.
@@ -59,7 +60,7 @@ func TestPackageHasAllFiles(t *testing.T) {
 	must(t, err)
 	for _, want := range []string{"= cistern " + older, "= go1.", "= uPlot", "Eclipse Public License", "Permission is hereby granted, free of charge"} {
 		if !strings.Contains(string(licenses), want) {
-			t.Errorf("no %q in the licences", want)
+			t.Errorf("no %q in the licenses", want)
 		}
 	}
 	control := t.TempDir()
@@ -71,7 +72,7 @@ func TestPackageHasAllFiles(t *testing.T) {
 	}
 }
 
-// The armhf package must run on the first Raspberry Pi, whose ARM1176 processor has no ARMv7 instructions.
+// The armhf package must run on the first Raspberry Pi, whose ARM1176 CPU has no ARMv7 instructions.
 func TestArmhfPackageRunsOnARMv6(t *testing.T) {
 	t.Parallel()
 	root := t.TempDir()
@@ -82,7 +83,7 @@ func TestArmhfPackageRunsOnARMv6(t *testing.T) {
 		c.Env = append(os.Environ(), "QEMU_CPU=arm1176")
 		return c
 	}
-	// The emulator itself crashes sometimes. Then try runs it again.
+	// The emulator itself sometimes crashes, in which case try runs it again.
 	try := func(args ...string) ([]byte, error) {
 		out, err := emulated(args...).CombinedOutput()
 		if err != nil && bytes.Contains(out, []byte("qemu: uncaught target signal")) && !bytes.Contains(out, []byte("panic:")) {

@@ -18,9 +18,9 @@ import (
 
 const (
 	rounds         = 3
-	confirmedFirst = 200 // messages that are confirmed before a cut
-	// confirmedUnflushed messages need at least twelve commits, because the devices have at most 320 in flight. A cut keeps a
-	// quarter of all blocks, so a few commits could all survive by chance.
+	confirmedFirst = 200 // messages acknowledged before a cut
+	// confirmedUnflushed messages need at least twelve commits, because the devices have at most 320 in
+	// flight. A cut keeps a quarter of all blocks, so with fewer commits all of them could survive by chance.
 	confirmedUnflushed = 4000
 	maxWrites          = 60 // the cut follows within this many writes
 )
@@ -37,7 +37,7 @@ func seed(t *testing.T) uint64 {
 	return s
 }
 
-// startGateway boots a Debian, and installs a package as a site of one gateway.
+// startGateway boots Debian and installs a package as a one-node site.
 func startGateway(t *testing.T, deb string, c *upstream) *board {
 	b := startDebian(t, map[string]string{"p.deb": deb})
 	b.run(dpkgInstall + "p.deb; systemctl stop cistern; rm -r /var/lib/cistern; cistern site init --key-file " + etc + "/site.key; cat >" + etc + `/cistern.toml <<'END'
@@ -49,11 +49,12 @@ sync; systemctl start cistern`)
 	return b
 }
 
-// awaitDrained is a script that waits until all records are at the centre.
+// awaitDrained is a script that waits until all records are upstream.
 const awaitDrained = awaitReady + "; cistern drain --until-empty"
 
 // Devices publish with QoS 1 while the gateway's power is cut several times, each time during a write. In the
-// first round the uplink is down. In the end all confirmed messages must be at the centre, once and in order.
+// first round the uplink is down. In the end, every acknowledged message must be upstream exactly once and in
+// order.
 func TestPowerCuts(t *testing.T) {
 	t.Parallel()
 	s := seed(t)
@@ -70,9 +71,9 @@ func TestPowerCuts(t *testing.T) {
 		select {
 		case <-b.card.PowerLost():
 		case <-within(t, maxStep).Done():
-			t.Fatalf("too few writes to the card for the power cut\n%s", b.tail())
+			t.Fatalf("too few writes to the disk for the power cut\n%s", b.tail())
 		}
-		t.Logf("round %d: power cut with %d messages confirmed: %v", round+1, l.Tally().Confirmed, b.cutPower(0))
+		t.Logf("round %d: power cut with %d messages acknowledged: %v", round+1, l.Tally().Confirmed, b.cutPower(0))
 		b.boot()
 	}
 	must(t, l.AwaitConfirmed(within(t, maxBoot), confirmedFirst))
@@ -83,8 +84,8 @@ func TestPowerCuts(t *testing.T) {
 	}
 }
 
-// A control for TestPowerCuts. The card ignores flushes, so messages must be lost. If none is lost, TestPowerCuts can't detect
-// losses either.
+// A control for TestPowerCuts. The SD card ignores flushes, so messages must be lost. If none are,
+// TestPowerCuts cannot detect losses either.
 func TestCardThatIgnoresFlushesLosesMessages(t *testing.T) {
 	t.Parallel()
 	c := startUpstream(t)
@@ -114,15 +115,15 @@ func TestAgentWithoutSyncLosesMessages(t *testing.T) {
 	checkLoss(t, c, startGateway(t, variant(t, debFile(t, older, "arm64"), "0.1", "cp "+dir+"/cistern usr/bin/"), c), confirmedFirst)
 }
 
-// checkLoss publishes, cuts the power and boots again, now with a card that does not ignore flushes. The test fails if all
-// confirmed messages reach the centre. Any other result shows a loss: the system does not boot, or the gateway refuses its data,
-// leads no partition, or drains only some messages.
+// checkLoss publishes, cuts the power and reboots, this time with a card that honors flushes. The test fails
+// if all acknowledged messages reach the upstream. Any other outcome indicates a loss: the system does not
+// boot, or the gateway rejects its data, leads no partition, or drains only some of the messages.
 func checkLoss(t *testing.T, c *upstream, b *board, confirmed int64) {
 	t.Helper()
 	l := rig.NewLedger()
 	stop := publish(t, b, l)
 	must(t, l.AwaitConfirmed(within(t, maxBoot), confirmed))
-	t.Logf("power cut with %d messages confirmed: %v", l.Tally().Confirmed, b.cutPower(1))
+	t.Logf("power cut with %d messages acknowledged: %v", l.Tally().Confirmed, b.cutPower(1))
 	stop()
 	b.card.IgnoreFlushes(false)
 	b.powerOn(b.ports, "")
@@ -135,7 +136,7 @@ func checkLoss(t *testing.T, c *upstream, b *board, confirmed int64) {
 until cistern status | grep -E 'PARTITION_LEADERLESS|^waiting +none' || [ $(systemctl show -P NRestarts cistern) -gt 0 ]; do sleep 1; done
 journalctl -u cistern -b -o cat | tail -n 40`)
 	if strings.Contains(out, "goroutine ") {
-		t.Errorf("the agent panicked: for any content of the card it must end with an error\n%s", out)
+		t.Errorf("the agent panicked: whatever is on the disk, it must exit with an error\n%s", out)
 	}
 	if v := c.compare(t, l); v.Lost == 0 {
 		t.Error("no message was lost")

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// asService runs the rest of the line as the service's user, even without the sandbox.
+// asService runs the rest of the command line as the service user, outside the sandbox.
 const asService = "setpriv --reuid=cistern --regid=cistern --clear-groups "
 
 // The service's user attacks root's commands and the installer, under systemd.
@@ -37,7 +37,7 @@ func TestServiceHasNoWayToRoot(t *testing.T) {
 	}
 }
 
-// checkNothingWritable checks that the service's user can change nothing of its configuration, and that root's file is intact.
+// checkNothingWritable checks that the service user cannot modify its config, and that root's file is intact.
 func checkNothingWritable(p plant) {
 	p.t.Helper()
 	got := p.run("cd /;" + asService + "find /etc/cistern -writable -o -user cistern; stat -c '%U:%G %a' /etc/victim; cat /etc/victim")
@@ -46,7 +46,7 @@ func checkNothingWritable(p plant) {
 	}
 }
 
-// migratePlantedFiles installs the package over a directory that the service has owned.
+// migratePlantedFiles installs the package over a directory that the service used to own.
 func migratePlantedFiles(p plant) {
 	p.run(`cd /etc/cistern; cp /root/upgrade.pub .; mkdir certs; echo key >certs/gw.key; chmod 600 certs/gw.key
 ln -s /etc/victim users; ln -s /etc certs/etc; mkfifo gateway.toml; chown -hR cistern: .; ln /etc/victim hard`)
@@ -57,7 +57,8 @@ ln -s /etc/victim users; ln -s /etc certs/etc; mkfifo gateway.toml; chown -hR ci
 	p.run("install -m 644 /root/upgrade.pub /etc/cistern/")
 }
 
-// attackCommands runs root's commands on a data directory in which each name in turn is a link to a file of root.
+// attackCommands runs root's commands on a data directory in which each entry in turn is a symlink to one of
+// root's files.
 func attackCommands(p plant) {
 	const commands = `for c in status check dump 'dump /var/lib/cistern' bundle "export --from beginning --out out-$RANDOM" 'site remove --yes'; do cistern $c || true; done`
 	p.run("mosquitto_pub -h 127.0.0.1 -q 1 -t a -m kept; systemctl stop cistern; cp -a /var/lib/cistern /root/data")
@@ -80,7 +81,7 @@ rm -rf /var/lib/cistern; cp -a /root/data /var/lib/cistern`)
 	checkNothingWritable(p)
 }
 
-// runByHand starts the gateway as root. It has to become the service's user for good.
+// runByHand starts the gateway as root. It must drop to the service user permanently.
 func runByHand(p plant) {
 	p.checkOutput(`cd /; cistern run --config /etc/cistern/cistern.toml 2>/root/log & pid=$!
 until cistern status >/dev/null 2>&1; do kill -0 $pid; sleep 0.1; done
@@ -89,7 +90,7 @@ id=$(id -u cistern); cat /proc/$pid/task/*/status | grep -E '^(Uid|CapPrm)' | so
 		"CapPrm:\t0000000000001400\nUid:\tid\tid\tid\tid\nls: ", "Permission denied", "root has 0 files")
 }
 
-// attackInstaller hands packages with valid signatures to the installer, without the agent's checks.
+// attackInstaller passes validly signed packages to the installer, bypassing the agent's checks.
 func attackInstaller(p plant) {
 	offer := func(deb, want string) {
 		p.t.Helper()

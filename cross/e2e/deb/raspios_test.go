@@ -17,27 +17,30 @@ import (
 // raspiosPackages are the packages of Raspberry Pi OS Lite that matter for its first boot.
 const raspiosPackages = "systemd-sysv,udev,dbus,cloud-init,network-manager,systemd-timesyncd,dosfstools,e2fsprogs,procps"
 
-// raspiosFiles make a Debian boot as Raspberry Pi OS does. They follow its packages rpi-cloud-init-mods and userconf-pi.
+// raspiosFiles make Debian boot the way Raspberry Pi OS does. They are modeled on its packages
+// rpi-cloud-init-mods and userconf-pi.
 var raspiosFiles = map[string]string{
 	"etc/hostname":   "raspberrypi\n",
 	"etc/hosts":      "127.0.0.1 localhost\n",
 	"etc/machine-id": "uninitialized\n",
 	"etc/cloud/cloud.cfg.d/99_raspberry-pi.cfg":            "datasource_list: [ NoCloud, None ]\ndatasource:\n  NoCloud:\n    seedfrom: file:///boot/firmware\nnetwork: {config: disabled}\n",
 	"etc/systemd/system/cloud-init-main.service.d/pi.conf": "[Unit]\nRequiresMountsFor=/boot/firmware\n",
-	// Without a user from Imager, this wizard waits for a keyboard for ever. cloud-init's last stage then never runs.
+	// Without a user from Imager, this wizard waits for a keyboard forever, and cloud-init's last stage never
+	// runs.
 	"etc/systemd/system/userconfig.service": "[Service]\nType=oneshot\nExecStart=sleep infinity\n",
-	// Not on the Pi: shorter trials.
+	// Unlike on a real Pi, rollouts are shortened.
 	"etc/systemd/system/cistern-upgrade.service.d/test.conf": "[Service]\nEnvironment=SETTLE_SECONDS=5\n",
 }
 
-// imagerFiles are on the FAT partition after Raspberry Pi Imager.
+// imagerFiles are the files that Raspberry Pi Imager leaves on the FAT partition.
 var imagerFiles = map[string]string{
 	"meta-data":   "instance-id: rpi-imager-1\n",
 	"user-data":   "#cloud-config\nhostname: from-imager\nmanage_etc_hosts: true\nbootcmd: [[touch, /run/imager-was-here]]\n",
 	"cmdline.txt": "root=PARTUUID=1-02 rootwait resize\n",
 }
 
-// raspiosRoot returns a folder with a Debian 13 that boots like Raspberry Pi OS, and has the test's shell.
+// raspiosRoot returns a directory containing a Debian 13 system that boots like Raspberry Pi OS and has the
+// test shell.
 func raspiosRoot(t *testing.T, arch string) string {
 	t.Helper()
 	root := unpackRoot(t, cached(t, "trixie-"+arch, raspiosPackages, func(archive string) {
@@ -53,20 +56,22 @@ func raspiosRoot(t *testing.T, arch string) string {
 	return root
 }
 
-// desk is an operator's computer, with the folder of a site. It has a network of its own, without DHCP and without a router.
+// desk is an operator's workstation, holding a site's directory. It has its own network, with no DHCP server
+// or router.
 type desk struct {
 	t       *testing.T
-	site    string // the folder
+	site    string // the site's directory
 	network string // the name of the namespace
 }
 
-// Paths and addresses at a desk.
+// Paths and addresses on the workstation.
 const (
 	siteDir     = "plant-7"
 	deskAddress = "10.7.0.1"
 )
 
-// newDesk makes the folder of a site, as docs/install.md does. The user press-7 gets the password "secret".
+// newDesk creates a site's directory as docs/install.md describes. The user press-7 gets the password
+// "secret".
 func newDesk(t *testing.T, gateways int, deb string) *desk {
 	t.Helper()
 	d := &desk{t, filepath.Join(t.TempDir(), siteDir), fmt.Sprintf("cistern-%d-%s", os.Getpid(), t.Name())}
@@ -107,7 +112,7 @@ func (d *desk) runFailing(script string, want ...string) {
 	d.run("! "+script, want...)
 }
 
-// container is a gateway in a container, in the network of a desk. It boots in seconds.
+// container is a gateway in a container on the workstation's network. It boots in seconds.
 type container struct {
 	guest
 	desk    *desk
@@ -116,7 +121,7 @@ type container struct {
 	process *exec.Cmd
 }
 
-// newContainer returns gateway n of a desk's site, with a card as Raspberry Pi Imager leaves it.
+// newContainer returns gateway n of the workstation's site, with an SD card as Raspberry Pi Imager leaves it.
 func newContainer(d *desk, n int) *container {
 	c := &container{desk: d, root: raspiosRoot(d.t, "amd64"), ip: fmt.Sprint("10.7.0.1", n)}
 	c.guest = guest{t: d.t, shell: filepath.Join(c.root, shellPath)}
@@ -140,7 +145,7 @@ func (c *container) card(flags ...string) {
 	c.desk.run(fmt.Sprintf("cistern card plant-7 --overlay plant-7/%s.toml %s %s", c.ip, c.drive(), strings.Join(flags, " ")))
 }
 
-// boot starts the container again. With a cable it is in the desk's network, and otherwise it has none.
+// boot restarts the container. With hasCable it is on the workstation's network; otherwise it has no network.
 func (c *container) boot(hasCable bool) {
 	c.t.Helper()
 	c.kill()
@@ -156,7 +161,7 @@ func (c *container) boot(hasCable bool) {
 	c.awaitShell()
 }
 
-// kill ends all processes at once. This is no power cut: the files keep all writes.
+// kill kills all processes at once. Unlike a power cut, this loses no writes.
 func (c *container) kill() {
 	if c.process != nil {
 		_ = c.process.Process.Signal(os.Interrupt) // systemd-nspawn sends --kill-signal
@@ -165,7 +170,7 @@ func (c *container) kill() {
 	}
 }
 
-// awaitSetup waits until the setup script has ended, and returns its log if it has failed.
+// awaitSetup waits until the setup script has finished, and returns its log if it failed.
 func (c *container) awaitSetup() string {
 	c.t.Helper()
 	return c.run(`until [ ! -e /boot/firmware/cistern ] || systemctl -q is-failed cistern-card; do sleep 0.2; done
@@ -181,7 +186,7 @@ func (c *container) awaitReady() {
 	c.run(awaitReady)
 }
 
-// publish publishes message n from the desk.
+// publish publishes message n from the workstation.
 func (c *container) publish(n int) {
 	c.t.Helper()
 	await.True(c.t, func() bool { _, err := c.desk.try("cistern status --gateway " + c.ip); return err == nil }, "the address %s", c.ip)

@@ -18,14 +18,15 @@ import (
 const debianPackages = "base-files base-passwd bash coreutils dash debianutils diffutils dpkg findutils grep gzip hostname " +
 	"init-system-helpers libc-bin login mawk mount ncurses-bin perl-base sed systemd-sysv sysvinit-utils tar usr-is-merged util-linux"
 
-// debianRelease is that of the legacy Raspberry Pi OS.
+// debianRelease is the release that the legacy Raspberry Pi OS is based on.
 const debianRelease = "bookworm"
 
-// nobody is the ID of the user and group that run the packages' scripts. So an error in them can't damage
-// this computer.
+// nobody is the user and group ID that runs the packages' scripts, so that a bug in them cannot damage this
+// host.
 const nobody = 65534
 
-// cached returns the path of an archive with a Debian system. create makes it once. It is kept in the folder build.
+// cached returns the path of an archive of a Debian system. create is called only once; the archive is cached
+// in the build directory.
 func cached(t *testing.T, name, packages string, create func(archive string)) string {
 	t.Helper()
 	cacheMu.Lock()
@@ -41,11 +42,11 @@ func cached(t *testing.T, name, packages string, create func(archive string)) st
 
 var cacheMu sync.Mutex
 
-// makeDebian makes an archive with a minimal Debian for arm64.
+// makeDebian builds an archive of a minimal arm64 Debian.
 //
-// mmdebstrap's chrootless mode runs the packages' scripts on this computer, without programs for arm64. This
-// takes 30 s and does not need binfmt_misc. It works for essential packages and systemd. Cistern's package is
-// installed in the running machine.
+// mmdebstrap's chrootless mode runs the packages' scripts on this host, without running any arm64 binaries.
+// That takes 30 s, does not need binfmt_misc, and works for essential packages and systemd. Cistern's package
+// is installed later, in the running machine.
 func makeDebian(t *testing.T, path string) {
 	t.Helper()
 	for _, p := range []string{"mmdebstrap", "fakeroot", "setpriv"} {
@@ -90,7 +91,7 @@ Environment=HOME=/root LC_ALL=C.UTF-8
 `
 )
 
-// putFiles writes files below a folder.
+// putFiles writes files under a directory.
 func putFiles(t *testing.T, dir string, files map[string]string) {
 	t.Helper()
 	for name, text := range files {
@@ -112,7 +113,7 @@ func mask(t *testing.T, root string, names ...string) {
 	}
 }
 
-// unpackRoot returns a folder with the system of an archive, and the test's shell.
+// unpackRoot returns a directory containing the system in an archive, plus the test shell.
 func unpackRoot(t *testing.T, archive string) string {
 	t.Helper()
 	if os.Getuid() != 0 {
@@ -126,11 +127,12 @@ func unpackRoot(t *testing.T, archive string) string {
 	return root
 }
 
-// startDebian boots a minimal Debian for arm64, with packages in /root. debs has their paths by their names there.
+// startDebian boots a minimal arm64 Debian with packages in /root. debs maps their names there to their paths
+// on this host.
 func startDebian(t *testing.T, debs map[string]string) *board {
 	t.Helper()
 	root := unpackRoot(t, cached(t, debianRelease+"-arm64", debianPackages, func(path string) { makeDebian(t, path) }))
-	putFiles(t, root, map[string]string{"etc/machine-id": strings.Repeat("0123456789abcdef", 2) + "\n"}) // otherwise systemd asks for settings at the first boot
+	putFiles(t, root, map[string]string{"etc/machine-id": strings.Repeat("0123456789abcdef", 2) + "\n"}) // otherwise systemd prompts for setup on first boot
 	for name, deb := range debs {
 		tool(t, "cp", deb, filepath.Join(root, "root", name))
 	}

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// fakeRoot is a folder in which the package's scripts run as if it were the root of a file system.
+// fakeRoot is a directory that the package's scripts treat as the root of the file system.
 type fakeRoot struct {
 	t    *testing.T
 	root string
@@ -40,14 +40,14 @@ func (r fakeRoot) write(name, text string) {
 	r.must(os.WriteFile(r.path(name), []byte(text), 0o644))
 }
 
-// replace replaces a program by a script.
+// replace replaces a command with a script.
 func (r fakeRoot) replace(name, script string) {
 	r.t.Helper()
 	r.must(os.WriteFile(r.path("bin/"+name), []byte("#!/bin/sh\n"+script+"\n"), 0o755))
 }
 
-// run runs a script of the package, with its paths changed to the folder, and returns its output. The script
-// must succeed, because dpkg stops at an error.
+// run runs one of the package's scripts, with its paths redirected into the fake root, and returns its
+// output. The script must succeed, because dpkg stops on an error.
 func (r fakeRoot) run(script string, args ...string) string {
 	r.t.Helper()
 	text, err := os.ReadFile(filepath.Join("../../packaging/deb", script))
@@ -109,7 +109,7 @@ func TestRemoveReportsBacklog(t *testing.T) {
 	}
 }
 
-// The service can make links in its folder. Scripts that run as root must not write to their targets.
+// The service can create symlinks in its directory. Scripts that run as root must not write to their targets.
 func TestRemoveFollowsNoLinkOfService(t *testing.T) {
 	r := newFakeRoot(t)
 	r.write("shadow", "root")
@@ -120,7 +120,7 @@ func TestRemoveFollowsNoLinkOfService(t *testing.T) {
 	}
 }
 
-// The package can be removed from a full disk, and if its data folder is a mount point.
+// The package can be removed when the disk is full, and when its data directory is a mount point.
 func TestRemoveAndPurgeIgnoreFileErrors(t *testing.T) {
 	r := newFakeRoot(t)
 	r.must(os.RemoveAll(r.path("var/lib/misc"))) // writing fails, as on a full disk
@@ -129,7 +129,8 @@ func TestRemoveAndPurgeIgnoreFileErrors(t *testing.T) {
 	r.checkOutput(r.run("postrm", "purge"), "var/lib/cistern could not be deleted")
 }
 
-// Earlier versions gave /etc/cistern to the service's user. Root takes it over, and trusts nothing that it finds there.
+// Earlier versions made the service user the owner of /etc/cistern. Root takes it over and trusts nothing it
+// finds there.
 func TestUpgradeDistrustsFilesOfService(t *testing.T) {
 	if runtime.GOOS != "linux" || os.Geteuid() != 0 {
 		t.Skip("needs root on Linux, to change owners")

@@ -1,7 +1,8 @@
-// Package example tests the files in docs/example with the real programs, but without containers: Apache Kafka,
-// Telegraf, PostgreSQL, InfluxDB, Kafka Connect and Mosquitto. It also tests that common Kafka libraries read the
-// records without a setting.
+// Package example tests the files in docs/example against the real software, but without containers: Apache
+// Kafka, Telegraf, PostgreSQL, InfluxDB, Kafka Connect and Mosquitto. It also tests that common Kafka
+// libraries can read the records with their default configuration.
 //
-// The tests run in namespaces of their own, so the files keep their host names and ports. They need root, the Debian
-// packages in .ci/run, and `make libraries`. Grafana does not run: the tests send the panel's query to PostgreSQL.
+// The tests run in their own namespaces, so the files can keep their host names and ports. They need root,
+// the Debian packages in .ci/run, and `make libraries`. Grafana itself is not run: the tests send the panel's
+// query to PostgreSQL.
 package example

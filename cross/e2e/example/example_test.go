@@ -19,7 +19,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// picture is a binary payload. PostgreSQL refuses it as text.
+// picture is a binary payload, which PostgreSQL rejects as text.
 const picture = "\x89PNG\x00\xff"
 
 // panel returns the panel's query for the last 15 minutes, with its macro expanded as by Grafana.
@@ -42,7 +42,8 @@ func panel(t *testing.T) string {
 	return "(" + regexp.MustCompile(`\$__timeFilter\((.*?)\)`).ReplaceAllString(p.Targets[0].RawSQL, between) + ") panel"
 }
 
-// checkOutage publishes readings, calls end, and checks that the panel has them with the times of their publication.
+// checkOutage publishes readings, calls end, and checks that the panel shows them at the times they were
+// published.
 func checkOutage(t *testing.T, end func()) {
 	t.Helper()
 	publish := device(t)
@@ -110,7 +111,7 @@ func TestMQTTUpstreamKeepsTimes(t *testing.T) {
 	checkOutage(t, func() { startBroker() })
 }
 
-// InfluxDB keeps one point for each time and set of tags, so ten sensors at once need the tag mqtt.topic.
+// InfluxDB keeps one point per timestamp and tag set, so ten simultaneous sensors need the mqtt.topic tag.
 func TestInfluxDBKeepsAllReadings(t *testing.T) {
 	start(t, "influxd", "run", "-config", write(t, fmt.Sprintf("[meta]\ndir = %q\n[data]\ndir = %q\nwal-dir = %q", t.TempDir(), t.TempDir(), t.TempDir())))
 	startKafka(t)
@@ -147,7 +148,7 @@ func TestPictureDoesNotStopJDBCSink(t *testing.T) {
 		"plant/line1/temp|{\"c\":1}\nplant/line2/temp|{\"c\":2}")
 }
 
-// The libraries have no codec but their own, and the records are large enough to be compressed.
+// The libraries have only their built-in codecs, and the records are large enough to be compressed.
 func TestLibrariesReadCompressedBatches(t *testing.T) {
 	client, err := kgo.NewClient(kgo.SeedBrokers(startKafka(t).Addr()))
 	must(t, err)
@@ -166,7 +167,7 @@ func TestLibrariesReadCompressedBatches(t *testing.T) {
 	const programs = "../../compat/clients/programs/kafka/"
 	for library, line := range map[string][]string{
 		"KafkaJS":      {"node", programs + "kafkajs.js"},
-		"kafka-python": {"python3", "-SB", programs + "kafka_python.py"}, // -S: without the machine's packages
+		"kafka-python": {"python3", "-SB", programs + "kafka_python.py"}, // -S: without the host's packages
 		"aiokafka":     {"python3", "-SB", programs + "aiokafka_.py"},
 	} {
 		for place, address := range map[string]string{"centre": "kafka:9092", "gateway": "127.0.0.1:9192"} {

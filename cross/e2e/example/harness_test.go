@@ -31,7 +31,7 @@ const isolate = `ip link set lo up && mount --bind testdata/hosts /etc/hosts && 
 var (
 	must         = rigtest.Must
 	libraries, _ = filepath.Abs("../../../build/clients")
-	cistern      string // path of the program
+	cistern      string // path of the binary
 	libs         *apachekafka.Libs
 	compose      struct {
 		Services map[string]struct {
@@ -75,7 +75,7 @@ func start(t *testing.T, name string, args ...string) *rig.Process {
 	p, err := rig.Start(nil, name, args...)
 	must(t, err)
 	t.Cleanup(func() {
-		_ = p.Interrupt() // some end with the status of the signal
+		_ = p.Interrupt() // some exit with the signal's status
 		if out := p.Output(); t.Failed() {
 			t.Logf("%s %v:\n%s", name, args, out[max(0, len(out)-4000):])
 		}
@@ -98,7 +98,7 @@ func awaitOutput(t *testing.T, want, name string, args ...string) {
 	}
 }
 
-// awaitRows repeats a query until PostgreSQL answers want: a line for each row, with | between the columns.
+// awaitRows repeats a query until PostgreSQL returns want: one line per row, with columns separated by |.
 func awaitRows(t *testing.T, query, want string) {
 	t.Helper()
 	awaitOutput(t, want, "psql", "-h", "postgres", "-U", "postgres", "-XtAc", query)
@@ -119,7 +119,7 @@ func write(t *testing.T, text string) string {
 	return path
 }
 
-// publicDir returns a new folder for a server that does not run as root.
+// publicDir returns a new directory for a server that does not run as root.
 func publicDir(t *testing.T) string {
 	dir, err := os.MkdirTemp("", "cistern-")
 	must(t, err)
@@ -128,7 +128,7 @@ func publicDir(t *testing.T) string {
 	return dir
 }
 
-// startKafka starts a broker with the settings in compose.yaml.
+// startKafka starts a broker configured as in compose.yaml.
 func startKafka(t *testing.T) *apachekafka.Broker {
 	properties := map[string]string{"auto.create.topics.enable": "true"} // Kafka's default
 	for key, value := range compose.Services["kafka"].Environment {
@@ -164,12 +164,12 @@ func startGateway(t *testing.T, config, data string) *rig.Process {
 	return p
 }
 
-// device returns a function that publishes a message, and waits for its confirmation.
+// device returns a function that publishes a message and waits for its acknowledgment.
 func device(t *testing.T) func(topic, format string, args ...any) {
 	client := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://cistern:1883"))
 	wait := func(token mqtt.Token) {
 		if !token.WaitTimeout(await.Limit) || token.Error() != nil {
-			t.Errorf("no answer from the gateway: %v", token.Error())
+			t.Errorf("no response from the gateway: %v", token.Error())
 		}
 	}
 	wait(client.Connect())

@@ -18,7 +18,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// setTopicConfig changes a setting of a topic. The drain still has the old value, so the broker may refuse its
+// setTopicConfig changes a topic's config. The drain still has the old value, so the broker may reject its
 // batches.
 func setTopicConfig(t *testing.T, b *apachekafka.Broker, topic, key, value string) {
 	t.Helper()
@@ -27,7 +27,7 @@ func setTopicConfig(t *testing.T, b *apachekafka.Broker, topic, key, value strin
 	must(t, altered[0].Err)
 }
 
-// ageSetting returns the name of the setting that limits the age of records.
+// ageSetting returns the name of the topic config that limits the age of records.
 func ageSetting() string {
 	if strings.HasPrefix(cmp.Or(os.Getenv("KAFKA_VERSION"), apachekafka.Version), "2.") {
 		return "message.timestamp.difference.max.ms"
@@ -48,7 +48,7 @@ func TestErrorCodesAreHandled(t *testing.T) {
 			g := drainTo(t, b, log, newState(), nil)
 			g.awaitDrained()
 			setTopicConfig(t, b, log.id.Stream, setting[0], setting[1])
-			await.True(t, func() bool { // the broker applies the setting some time after it has confirmed it
+			await.True(t, func() bool { // the broker applies the change some time after acknowledging it
 				log.fillAged(t, 1, 10, 3*time.Hour)
 				g.awaitDrained()
 				return strings.Contains(g.logs.String(), code)
@@ -58,26 +58,26 @@ func TestErrorCodesAreHandled(t *testing.T) {
 	}
 }
 
-// A gateway whose clock is years ahead learns the broker's time from a refusal. The broker has a message for each record.
+// A gateway whose clock is years ahead learns the broker's time from a rejection. The broker returns an error
+// message for each record.
 func TestClockAhead(t *testing.T) {
 	const ahead = 5 * 365 * day
 	b := sharedBroker(t)
 	log := newBacklog(newTopic(t, b, "ahead"), 0)
 	setTopicConfig(t, b, log.id.Stream, strings.Replace(ageSetting(), "before", "after", 1), "3600000")
 	g := drainTo(t, b, log, newState(), func(c *kafkasink.Config) { c.Now = func() time.Time { return time.Now().Add(ahead) } })
-	await.True(t, func() bool { // the broker applies the setting some time after it has confirmed it
+	await.True(t, func() bool { // the broker applies the change some time after acknowledging it
 		log.fillAged(t, 1, 15_000, -ahead)
 		g.awaitDrained()
 		return g.d.Status().Partitions[0].Restamped > 0
-	}, "retimed records")
+	}, "restamped records")
 	if got := time.Duration(g.d.Status().Uplink.ClockAheadSeconds) * time.Second; (got - ahead).Abs() > time.Minute {
 		t.Errorf("the clock is %s ahead in the status, want %s", got, ahead)
 	}
 	checkReceived(t, b, log, 0)
 }
 
-// If a topic has the time of arrival as timestamp (LogAppendTime), the original time of a record is in
-// its header.
+// If a topic uses the arrival time as its timestamp (LogAppendTime), a record's original time is in a header.
 func TestReplacedTimestampIsInHeader(t *testing.T) {
 	b := sharedBroker(t)
 	log := newBacklog(newTopic(t, b, "replaced"), 0)

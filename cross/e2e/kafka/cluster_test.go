@@ -60,7 +60,7 @@ func awaitMoreInCluster(t *testing.T, b *apachekafka.Broker) {
 	}, "more records to arrive")
 }
 
-// warnings has all warnings about the centre that a gateway has reported.
+// warnings collects all warnings about the upstream that a gateway has reported.
 type warnings struct {
 	mu      sync.Mutex
 	details map[api.Code]string
@@ -118,8 +118,8 @@ func setQuotas(t *testing.T, b *apachekafka.Broker, quotas map[string]float64) {
 	must(t, altered[0].Err)
 }
 
-// The drain is slowed down by quotas, and then the brokers are restarted one after the other. Each record
-// arrives once and in order, and the gateway has no warnings.
+// Quotas throttle the drain, and then the brokers go through a rolling restart. Each record arrives exactly
+// once and in order, and the gateway raises no warnings.
 func TestQuotasAndRollingRestarts(t *testing.T) {
 	brokers := startCluster(t, 3, nil)
 	g := startGateway(t, brokers[0], "")
@@ -140,7 +140,7 @@ func TestQuotasAndRollingRestarts(t *testing.T) {
 		awaitInSync(t, b)
 	}
 	must(t, fleet.Stop())
-	for g.AwaitDrained(await.Context(t), nil) != nil { // on a slow machine the backlog is larger, too
+	for g.AwaitDrained(await.Context(t), nil) != nil { // on a slow host the backlog is larger too
 		awaitMoreInCluster(t, brokers[0])
 	}
 	warnings.expectNone(t)
@@ -151,7 +151,7 @@ func TestQuotasAndRollingRestarts(t *testing.T) {
 		return nil
 	})
 	must(t, err)
-	t.Logf("%d messages confirmed, %d records at the centre", v.Confirmed, v.Arrived)
+	t.Logf("%d messages acknowledged, %d records upstream", v.Confirmed, v.Arrived)
 	if !v.Good() {
 		t.Errorf("%d lost, %d duplicated, %d out of order, %d invented, want none; %s", v.Lost, v.Duplicated, v.Disordered, v.Invented, v.Example)
 	}

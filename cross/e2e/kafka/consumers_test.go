@@ -17,7 +17,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// program returns the path of an installed program. Without it, the test fails.
+// program returns the path of an installed binary, and fails the test if it is missing.
 func program(t *testing.T, name, debian string) string {
 	t.Helper()
 	path, err := exec.LookPath(name)
@@ -77,7 +77,7 @@ func compare(t *testing.T, out string, want []string) {
 	t.Helper()
 	got := strings.Split(strings.TrimSuffix(out, "\n"), "\n")
 	for i := range got {
-		got[i], _, _ = strings.Cut(got[i], ",cistern.clock=") // last header; only if the machine's clock is not synchronised
+		got[i], _, _ = strings.Cut(got[i], ",cistern.clock=") // the last header, present only if the host's clock is not synchronized
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %d lines, want %d; the first one is %q, want %q", len(got), len(want), got[0], want[0])
@@ -107,7 +107,7 @@ func TestKillsWhileDrainingLoseNothing(t *testing.T) {
 		must(t, b.Start(t.Context()))
 	}
 	must(t, fleet.Stop())
-	for g.AwaitDrained(await.Context(t), nil) != nil { // on a slow machine the backlog is larger, too
+	for g.AwaitDrained(await.Context(t), nil) != nil { // on a slow host the backlog is larger too
 		awaitMoreRecords(t, b)
 	}
 	v, err := l.Compare(func(visit func(string, []byte)) error {
@@ -117,7 +117,7 @@ func TestKillsWhileDrainingLoseNothing(t *testing.T) {
 		return nil
 	})
 	must(t, err)
-	t.Logf("kills %q: %d messages confirmed, %d records at the centre in %d topics", kills, v.Confirmed, v.Arrived, v.Topics)
+	t.Logf("kills %q: %d messages acknowledged, %d records upstream in %d topics", kills, v.Confirmed, v.Arrived, v.Topics)
 	if !v.Good() {
 		t.Errorf("%d lost, %d duplicated, %d out of order, %d invented, want none; %s", v.Lost, v.Duplicated, v.Disordered, v.Invented, v.Example)
 	}

@@ -14,8 +14,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// The gateway is killed while a paused broker has unanswered requests from it, and once more while it
-// drains. After each restart it continues without lost or duplicated records. This test runs for every
+// The gateway is killed while it has requests in flight to a paused broker, and once more while it is
+// draining. After each restart it continues without losing or duplicating records. This test runs for every
 // change.
 func TestKillWithUnansweredRequests(t *testing.T) {
 	b := startBroker(t, apachekafka.LongSessions)
@@ -46,7 +46,7 @@ func TestKillWithUnansweredRequests(t *testing.T) {
 		return fakekafka.NewReader(b.Addr()).Each(await.Context(t), metadata.DefaultStream, func(r fakekafka.Record) { visit(r.Key, r.Value) })
 	})
 	must(t, err)
-	t.Logf("%d messages confirmed, %d records at the centre", v.Confirmed, v.Arrived)
+	t.Logf("%d messages acknowledged, %d records upstream", v.Confirmed, v.Arrived)
 	if !v.Good() {
 		t.Errorf("%d lost, %d duplicated, %d out of order, %d invented, want none; %s", v.Lost, v.Duplicated, v.Disordered, v.Invented, v.Example)
 	}

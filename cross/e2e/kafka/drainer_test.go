@@ -31,7 +31,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// backlog is the log of a partition in memory, with valid batches.
+// backlog is an in-memory partition log with valid batches.
 type backlog struct {
 	id    metadata.PartitionID
 	epoch int32 // of the next batches, and of the next drainer
@@ -110,7 +110,7 @@ func value(offset int64) []byte {
 	return fmt.Appendf(nil, `{"offset":%d,"pad":"aaaaaaaaaaaaaaaa"}`, offset)
 }
 
-// drainer is a drain of a backlog to a broker.
+// drainer drains a backlog to a broker.
 type drainer struct {
 	t     *testing.T
 	d     *drain.Drainer
@@ -120,18 +120,18 @@ type drainer struct {
 	stop  func()
 }
 
-// dlq fails the test if a record is quarantined.
+// dlq fails the test if a record is dead-lettered.
 type dlq struct{ t *testing.T }
 
 func (q dlq) Add(p drain.DeadLetter) error {
-	q.t.Errorf("quarantined: %+v", p)
+	q.t.Errorf("dead-lettered: %+v", p)
 	return nil
 }
 
 var startedDrainers atomic.Int64
 
-// drainTo starts a drain of log to b with the saved state st. It merges only a few stored batches at a time, so that
-// faults meet many requests, and cuts them in other places than the drainers before it.
+// drainTo starts draining log to b from the saved state st. It merges only a few stored batches at a time, so
+// that faults hit many requests, and splits them at different points than earlier drainers did.
 func drainTo(t *testing.T, b *apachekafka.Broker, log *backlog, st *state, change func(*kafkasink.Config)) *drainer {
 	t.Helper()
 	logs := &await.Buffer{}
@@ -175,7 +175,7 @@ func (d *drainer) awaitCursor(wanted func(cursor int64) bool) int64 {
 	d.t.Helper()
 	var s drain.Status
 	if !await.Until(func() bool { s = d.d.Status(); return wanted(s.Partitions[0].Cursor) }) {
-		d.t.Fatalf("the drain does not continue; status %+v", s)
+		d.t.Fatalf("the drain makes no progress; status %+v", s)
 	}
 	return s.Partitions[0].Cursor
 }
@@ -187,7 +187,8 @@ func (d *drainer) awaitDrained() {
 	d.awaitCursor(func(cursor int64) bool { return cursor == end })
 }
 
-// checkReceived checks that the broker has the log's records from an offset on, once and in order.
+// checkReceived checks that the broker has the log's records from the given offset on, exactly once and in
+// order.
 func checkReceived(t *testing.T, b *apachekafka.Broker, log *backlog, from int64) {
 	t.Helper()
 	got, want := received(t, b, log), sent(log, from)
@@ -247,7 +248,7 @@ func newTopic(t *testing.T, b *apachekafka.Broker, prefix string) string {
 	return name
 }
 
-// state is a drain.State in memory. It also has the values that would be left after a crash.
+// state is an in-memory drain.State. It also tracks the values that would survive a crash.
 type state struct {
 	mu      sync.Mutex
 	durable map[string][]byte // last value of each PutSync

@@ -19,8 +19,8 @@ import (
 
 const day = 24 * time.Hour
 
-// expireAfter returns settings for a broker that forgets a producer after this time. It checks that every
-// 200 ms; the default is 10 minutes.
+// expireAfter returns the config for a broker that forgets a producer after d. The broker checks every 200 ms
+// instead of the default 10 minutes.
 func expireAfter(d time.Duration) map[string]string {
 	return map[string]string{
 		"producer.id.expiration.check.interval.ms": "200",
@@ -28,14 +28,14 @@ func expireAfter(d time.Duration) map[string]string {
 	}
 }
 
-// Several gateways drain the same backlog at the same time. Each record arrives once, even if the records
-// are so old that the broker forgets their producer at once (see bridge/drain/lease).
+// Several gateways drain the same backlog concurrently. Each record arrives exactly once, even if the records
+// are so old that the broker forgets their producer immediately (see bridge/drain/lease).
 func TestDrainersOfOldBacklogDuplicateNothing(t *testing.T) {
 	b := startBroker(t, expireAfter(day))
 	for _, c := range []struct {
 		name    string
 		age     time.Duration // of the records
-		others  int           // number of drainers beside the first
+		others  int           // number of drainers besides the first
 		drained bool          // the first one has drained before
 	}{
 		{"new", 0, 1, true},
@@ -125,7 +125,7 @@ func TestKillsWithOldBacklogLoseNothing(t *testing.T) {
 	checkReceived(t, b, log, 0)
 }
 
-// network has all connections of a drain, and can cut them.
+// network tracks all of a drain's connections so that it can cut them.
 type network struct {
 	mu    sync.Mutex
 	conns []net.Conn

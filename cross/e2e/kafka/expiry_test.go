@@ -10,7 +10,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// shortExpiry has settings for a broker that forgets a producer id after a second.
+// shortExpiry is the config for a broker that forgets a producer ID after a second.
 var shortExpiry = map[string]string{
 	"producer.id.expiration.ms":                "1000",
 	"producer.id.expiration.check.interval.ms": "100",
@@ -24,13 +24,13 @@ func awaitExpired(t *testing.T, b *apachekafka.Broker, topic string) {
 		described, err := a.DescribeProducers(await.Context(t), topicSet(topic))
 		must(t, err)
 		partitions := described.SortedPartitions()
-		// With an error there are no producers in the answer, either.
+		// An error response lists no producers either.
 		return len(partitions) == 1 && partitions[0].Err == nil && len(partitions[0].ActiveProducers) == 0
 	}, "the broker to forget the producers of %s", topic)
 }
 
-// The broker forgets the producer between a crash of the drain and its restart. Then the broker would accept
-// duplicates, so the drain must find out itself which records have arrived.
+// The broker forgets the producer between a drain's crash and its restart. It would then accept duplicates,
+// so the drain has to work out for itself which records arrived.
 func TestExpiredProducerDuplicatesNothing(t *testing.T) {
 	if isKafka2() {
 		t.Log("not checked: Kafka 2 has no producer.id.expiration.ms")

@@ -18,13 +18,13 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// libsDir is the folder for the jars of Kafka.
+// libsDir is the directory for Kafka's jars.
 const libsDir = "../../../build/kafka"
 
 var (
 	libs          *apachekafka.Libs
 	programs      rig.Programs
-	sharedDir     string              // folder of startedBroker
+	sharedDir     string              // directory of startedBroker
 	startedBroker *apachekafka.Broker // nil until the first call of sharedBroker
 )
 
@@ -84,5 +84,5 @@ func awaitMoreRecords(t *testing.T, b *apachekafka.Broker) {
 			before = n
 		}
 		return err == nil && n > before
-	}, "more records at the centre")
+	}, "more records upstream")
 }

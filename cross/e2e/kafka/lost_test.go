@@ -102,7 +102,7 @@ func TestRecordsLostByBrokerAreSentAgain(t *testing.T) {
 		t.Run("the drain "+c, func(t *testing.T) {
 			g := drains[c]
 			var ends kadm.ListedOffsets
-			await.True(t, func() bool { // Kafka 2 answers before it knows its topics
+			await.True(t, func() bool { // Kafka 2 responds before it has loaded its topics
 				var err error
 				ends, err = admin(t, b).ListEndOffsets(await.Context(t), g.log.id.Stream)
 				return errors.Join(err, ends.Error()) == nil
@@ -144,7 +144,8 @@ func TestRecreatedTopicGetsNewRecords(t *testing.T) {
 		return err == nil
 	}, "the new topic %s", log.id.Stream)
 	log.fill(t, 10, 10)
-	// If the new topic accepts the next batches at once, the cursor passes them before the gateway notices.
+	// If the new topic accepts the next batches immediately, the cursor moves past them before the gateway
+	// notices.
 	await.True(t, func() bool { return len(received(t, sharedBroker(t), log)) >= 200 }, "the old and the new records")
 	g.awaitDrained()
 	g.stop()

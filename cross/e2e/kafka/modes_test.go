@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// By default the drain uses the mode "sequence", and its status has the reason.
+// By default the drain uses the "sequence" mode, and its status gives the reason.
 func TestAutoChoosesSequence(t *testing.T) {
 	log := newBacklog(newTopic(t, sharedBroker(t), "auto"), 0)
 	log.fill(t, 1, 10)
@@ -46,7 +46,7 @@ func drainWithCrashes(t *testing.T, log *backlog, mode kafkasink.Mode) {
 	g.stop()
 }
 
-// The drain crashes again and again. Each record arrives once.
+// The drain crashes repeatedly. Each record arrives exactly once.
 func TestCrashesDuplicateNothing(t *testing.T) {
 	log := newBacklog(newTopic(t, sharedBroker(t), "mode"), 0)
 	drainWithCrashes(t, log, kafkasink.ModeSequence)
@@ -55,8 +55,8 @@ func TestCrashesDuplicateNothing(t *testing.T) {
 	}
 }
 
-// With at-least-once delivery, records have an id. A consumer that skips known ids gets each record once
-// and in order.
+// With at-least-once delivery, records carry an ID. A consumer that skips IDs it has seen gets each record
+// exactly once and in order.
 func TestAtLeastOnceRecordsHaveIDs(t *testing.T) {
 	log := newBacklog(newTopic(t, sharedBroker(t), "ids"), 0)
 	drainWithCrashes(t, log, kafkasink.ModeAtLeastOnce)

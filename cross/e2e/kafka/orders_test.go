@@ -17,7 +17,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// TestOrdersFromTheUpstream: a device gets each order once and in order, whatever happens to the topic.
+// TestOrdersFromTheUpstream checks that a device receives each command exactly once and in order, whatever
+// happens to the topic.
 func TestOrdersFromTheUpstream(t *testing.T) {
 	b := startBroker(t, nil)
 	g := startGateway(t, b, rigtest.DownlinkTOML)
@@ -26,7 +27,8 @@ func TestOrdersFromTheUpstream(t *testing.T) {
 		t.Helper()
 		must(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return wanted(d.Downlink) }))
 	}
-	// whileOff changes the centre while the gateway is stopped. Then the device must get these orders, and no others.
+	// whileOff changes the upstream while the gateway is stopped. The device must then receive exactly the
+	// given commands.
 	whileOff := func(change func(), gap string, ids ...string) {
 		t.Helper()
 		press.Off()
@@ -84,7 +86,8 @@ func TestOrdersFromTheUpstream(t *testing.T) {
 		send("7")
 	}, "has deleted up to 1 command", "7")
 
-	// Kafka deletes the group's offset with the topic. So the site can't tell that from an old image of its own disk.
+	// Kafka deletes the group's offset along with the topic, so the site cannot distinguish this from an old
+	// image of its own disk.
 	press.Off()
 	must(t, g.Terminate())
 	a := admin(t, b)

@@ -82,13 +82,13 @@ func freeAddress(t *testing.T) string {
 	return address
 }
 
-// runScripts runs the lines of a text that call one of Kafka's scripts.
+// runScripts runs the lines of text that invoke one of Kafka's scripts.
 func (s *secureBroker) runScripts(t *testing.T, text, script string) {
 	t.Helper()
 	class := map[string]string{"kafka-configs.sh": "kafka.admin.ConfigCommand", "kafka-acls.sh": "kafka.admin.AclCommand"}[script]
 	lines := regexp.MustCompile(`(?m)^\$ `+script+` (.*)$`).FindAllStringSubmatch(strings.ReplaceAll(text, "\\\n", ""), -1)
 	if len(lines) == 0 {
-		t.Fatalf("the page has no line with %s", script)
+		t.Fatalf("the guide has no line with %s", script)
 	}
 	for _, line := range lines {
 		args := strings.Fields(strings.NewReplacer("$ADMIN", "--bootstrap-server "+s.Addr(), "'", "").Replace(line[1]))
@@ -98,7 +98,7 @@ func (s *secureBroker) runScripts(t *testing.T, text, script string) {
 	}
 }
 
-// startGateway starts a gateway with this uplink and the page's files, and publishes records.
+// startGateway starts a gateway with the given uplink and the guide's files, and publishes records.
 func (s *secureBroker) startGateway(t *testing.T, uplink, password string) (*rig.Gateway, *rig.Ledger) {
 	t.Helper()
 	dir := t.TempDir()
@@ -117,7 +117,7 @@ func (s *secureBroker) startGateway(t *testing.T, uplink, password string) (*rig
 	return g, ledger
 }
 
-// awaitWarning waits until a warning of the gateway has a text. The page must have that text, too.
+// awaitWarning waits until one of the gateway's warnings contains text. The guide must contain it too.
 func awaitWarning(t *testing.T, g *rig.Gateway, page, text string) {
 	t.Helper()
 	if !strings.Contains(page, text) {
@@ -134,17 +134,17 @@ func awaitWarning(t *testing.T, g *rig.Gateway, page, text string) {
 	}
 }
 
-// expectCheck runs `cistern check` beside a gateway.
+// expectCheck runs `cistern check` alongside a running gateway.
 func expectCheck(t *testing.T, g *rig.Gateway, fails bool, pattern string) {
 	t.Helper()
 	out, err := g.Run("check")
-	if (err != nil) != fails || !regexp.MustCompile(pattern).MatchString(fmt.Sprint(out, err)) { // the error has the output
+	if (err != nil) != fails || !regexp.MustCompile(pattern).MatchString(fmt.Sprint(out, err)) { // the error includes the output
 		t.Errorf("cistern check: got %v\n%s\nwant a failure: %t, and %s", err, out, fails, pattern)
 	}
 }
 
-// The first section of docs/upstream.md works with its configuration and its commands for the administrator. For each usual
-// mistake, the status has the words in the page's table. (60 s)
+// The config and admin commands in the first section of docs/upstream.md work as written. For each common
+// mistake, the status shows the text from the guide's table. It takes about 60 s.
 func TestUplinkPage(t *testing.T) {
 	text, err := os.ReadFile("../../../docs/upstream.md")
 	must(t, err)
@@ -154,20 +154,20 @@ func TestUplinkPage(t *testing.T) {
 	s.runScripts(t, page, "kafka-configs.sh")
 	change := func(pattern, to string) string { return regexp.MustCompile(pattern).ReplaceAllString(uplink, to) }
 	g, ledger := s.startGateway(t, uplink, pagePassword)
-	awaitWarning(t, g, page, "no right to")
+	awaitWarning(t, g, page, "no permission to")
 	expectCheck(t, g, true, `(?s)FAILED +topic mqtt .*kafka-acls.sh .*warning +lease groups .*Guarantee: none`)
 
 	s.runScripts(t, page, "kafka-acls.sh")
 	expectCheck(t, g, false, `(?s)ok +TLS .*ok +authentication .*ok +lease groups .*Guarantee: exactly-once`)
 	mistakes := map[string]*rig.Gateway{}
 	for warning, wrong := range map[string]string{
-		"signed by an authority that this gateway does not know": change(`ca_file.*`, ""),
-		"the centre's certificate is for":                        change(`ca_file.*`, "$0\nserver_name = 'other'"),
-		"the centre requires TLS":                                change(`\[uplink.kafka.tls\]\nca_file.*`, ""),
-		"this port seems to be without TLS":                      change(pageBroker, s.Addr()),
-		"it may require a user":                                  change(`(?s)\[uplink.kafka.sasl\].*`, ""),
-		"set another mechanism":                                  change(`SCRAM-SHA-512`, "PLAIN"),
-		"advertised address":                                     change(pageBroker, s.hidden),
+		"signed by a CA that this gateway does not know": change(`ca_file.*`, ""),
+		"the upstream's certificate is for":              change(`ca_file.*`, "$0\nserver_name = 'other'"),
+		"the upstream requires TLS":                      change(`\[uplink.kafka.tls\]\nca_file.*`, ""),
+		"this port does not appear to use TLS":           change(pageBroker, s.Addr()),
+		"it may require a user":                          change(`(?s)\[uplink.kafka.sasl\].*`, ""),
+		"set another mechanism":                          change(`SCRAM-SHA-512`, "PLAIN"),
+		"advertised address":                             change(pageBroker, s.hidden),
 	} {
 		mistakes[warning], _ = s.startGateway(t, wrong, pagePassword)
 	}
@@ -181,13 +181,13 @@ func TestUplinkPage(t *testing.T) {
 	must(t, g.AwaitDrained(await.Context(t), nil))
 	reader := fakekafka.NewReader(s.Addr())
 	if n, err := reader.Count(await.Context(t), metadata.DefaultStream); err != nil || n != ledger.Tally().Confirmed {
-		t.Errorf("got %d records at the centre, %v; want %d", n, err, ledger.Tally().Confirmed)
+		t.Errorf("got %d records upstream, %v; want %d", n, err, ledger.Tally().Confirmed)
 	}
-	must(t, g.Terminate()) // after a refusal, reports pause for ten minutes
+	must(t, g.Terminate()) // after a rejection, reports back off for ten minutes
 	must(t, g.Start(await.Context(t)))
 	await.True(t, func() bool {
 		n, err := reader.Count(t.Context(), metadata.StatusStream)
 		return err == nil && n > 0
-	}, "a report at the centre")
-	must(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return !strings.Contains(fmt.Sprint(d.Health), "no right") }))
+	}, "a report upstream")
+	must(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return !strings.Contains(fmt.Sprint(d.Health), "no permission") }))
 }

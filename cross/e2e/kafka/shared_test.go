@@ -66,7 +66,7 @@ func leaderOf(t *testing.T, brokers []*apachekafka.Broker, topic string) (leader
 	return leader, followers
 }
 
-// together calls a function for all brokers at the same time.
+// together calls do for all brokers concurrently.
 func together(t *testing.T, brokers []*apachekafka.Broker, do func(*apachekafka.Broker) error) {
 	t.Helper()
 	failures := make([]error, len(brokers))
@@ -78,7 +78,7 @@ func together(t *testing.T, brokers []*apachekafka.Broker, do func(*apachekafka.
 	must(t, errors.Join(failures...))
 }
 
-// checkOwnRecords checks that a shared partition has the log's records once and in order.
+// checkOwnRecords checks that a shared partition has the log's records exactly once and in order.
 func checkOwnRecords(t *testing.T, b *apachekafka.Broker, log *backlog) {
 	t.Helper()
 	got := slices.DeleteFunc(values(readRecords(t, b, log.id.Stream)), func(v string) bool { return v == othersValue })
@@ -88,8 +88,8 @@ func checkOwnRecords(t *testing.T, b *apachekafka.Broker, log *backlog) {
 	}
 }
 
-// The leader lists a producer's first batch, which its followers don't have. Then it dies. The drain has not taken the batch for
-// delivered, and sends it to the next leader.
+// The leader lists a producer's first batch, which its followers don't have, and then dies. The drain must
+// not have counted the batch as delivered, and sends it to the next leader.
 func TestLeaderDiesWithUnreplicatedBatch(t *testing.T) {
 	if isKafka2() {
 		t.Log("not checked: ZooKeeper would take the stopped followers out of the ISR")
@@ -167,8 +167,8 @@ func TestClusterIsRestoredAfterCrashes(t *testing.T) {
 	g.expectNoReport()
 }
 
-// Devices publish, other sites write, and the partition's leader and the gateway are killed in turn. Each record arrives once and
-// in order, and none is reported as a possible duplicate.
+// Devices publish and other sites write while the partition's leader and the gateway are killed in turn. Each
+// record arrives exactly once and in order, and none is reported as a possible duplicate.
 func TestLeadersAndGatewayAreKilled(t *testing.T) {
 	brokers := startCluster(t, 3, nil)
 	newSharedTopic(t, brokers, metadata.DefaultStream)

@@ -8,13 +8,14 @@ import (
 	"cistern/bridge/drain"
 )
 
-// Sequence numbers of a producer have 31 bits. The drain continues with 0 after the highest one, even if it
-// crashes there.
+// A producer's sequence numbers are 31 bits wide. The drain wraps around to 0 after the highest one, even if
+// it crashes at that point.
 func TestSequenceNumbersWrap(t *testing.T) {
 	const start = 1<<31 - 206
 	log := newBacklog(newTopic(t, sharedBroker(t), "wrap"), start)
 
-	// The flow has sent almost 2^31 records to another centre. Its records keep their sequence numbers at this one.
+	// The flow has sent almost 2^31 records to another upstream. Its records keep their sequence numbers at
+	// this one.
 	key, st := "drain/"+log.id.String(), newState()
 	c := drain.NewCursor(0)
 	c.Position, c.LogEpoch, c.Fresh, c.Target = start, 3, false, drain.Target{Cluster: "former", Topic: log.id.Stream}
@@ -28,7 +29,7 @@ func TestSequenceNumbersWrap(t *testing.T) {
 		g.stop()
 	}
 	if c, err := drain.DecodeCursor(st.Get(key)); err != nil || c.Base != 0 {
-		t.Errorf("the sequence numbers have begun again: got the cursor %+v, %v; want base 0", c, err)
+		t.Errorf("the sequence numbers were reset: got the cursor %+v, %v; want base 0", c, err)
 	}
 	checkReceived(t, sharedBroker(t), log, start)
 }

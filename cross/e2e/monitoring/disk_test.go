@@ -20,8 +20,9 @@ import (
 	"cistern/cross/internal/rig/rigtest"
 )
 
-// TestFullDisk runs the shipped queries on the metrics of a real gateway, which small messages have filled one commit at a
-// time. Invented series can't show that a query measures the wrong thing: the panel once showed 6 % for such a disk.
+// TestFullDisk runs the shipped queries on the metrics of a real gateway whose disk was filled with small
+// messages, one commit at a time. Synthetic series cannot show that a query measures the wrong thing: the
+// panel once showed 6% for such a disk.
 func TestFullDisk(t *testing.T) {
 	const alert, usedPanel, timePanel = "CisternDiskFullSoon", "Disk used by the backlog", "Time until the disk is full"
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
@@ -49,7 +50,7 @@ func TestFullDisk(t *testing.T) {
 	defer device.Disconnect(0)
 	go func() {
 		for ctx.Err() == nil {
-			payload := make([]byte, 600) // random, so that a few ten thousand fill the disk
+			payload := make([]byte, 600) // random, so that a few tens of thousands fill the disk
 			rand.Read(payload)
 			select {
 			case <-device.Publish("plant/sensor", 1, false, payload).Done():
@@ -84,7 +85,7 @@ func scrape(t *testing.T, g *rig.Gateway) string {
 	rigtest.Must(t, err)
 	var series strings.Builder
 	for line := range strings.Lines(string(text)) {
-		if !strings.HasPrefix(line, "cistern_") || strings.HasPrefix(line, "cistern_info") { // the latter has a label site of its own
+		if !strings.HasPrefix(line, "cistern_") || strings.HasPrefix(line, "cistern_info") { // the latter has its own site label
 			continue
 		}
 		space := strings.LastIndexByte(line, ' ')

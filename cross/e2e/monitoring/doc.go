@@ -1,4 +1,4 @@
-// Package monitoring tests docs/monitoring with Prometheus' own parser and query engine: its alert rules, and
-// the queries of its dashboard, also on the metrics of a real gateway.
-// It is a module of its own, so that Cistern does not depend on Prometheus.
+// Package monitoring tests the alert rules and dashboard queries in docs/monitoring with Prometheus's own
+// parser and query engine, including against the metrics of a real gateway. It is a separate module so that
+// Cistern does not depend on Prometheus.
 package monitoring

@@ -47,29 +47,29 @@ func TestRulesAreComplete(t *testing.T) {
 	}
 }
 
-// TestAlerts evaluates rules as Prometheus does, for series with one sample a minute.
+// TestAlerts evaluates rules as Prometheus does, on series with one sample per minute.
 func TestAlerts(t *testing.T) {
 	const up = `up{job="cistern",site="plant-7",instance="a:7614"} `
 	const untilFull, filling = `cistern_storage_time_until_full_seconds{instance="a"} `, `cistern_storage_filling{instance="a"} `
 	const minute, hour = time.Minute, time.Hour
 	for name, c := range map[string]struct {
 		alert  string
-		series string // one a line
+		series string // one per line
 		at     time.Duration
 		fires  bool
 	}{
-		"uplink down":              {"CisternUplinkDown", `cistern_warning{code="UPLINK_DOWN",instance="a"} 1x30`, 20 * minute, true},
-		"uplink short down":        {"CisternUplinkDown", `cistern_warning{code="UPLINK_DOWN",instance="a"} 0x5 1x10 0x20`, 16 * minute, false},
-		"drain stopped":            {"CisternDrainStopped", `cistern_warning{code="DRAIN_STOPPED",instance="a"} 1x30`, 10 * minute, true},
-		"election":                 {"CisternPartitionLeaderless", `cistern_warning{code="PARTITION_LEADERLESS",instance="a"} 0x5 1x2 0x20`, 8 * minute, false},
-		"gateway gone":             {"CisternGatewayUnreachable", up + "1x5 0x30", 20 * minute, true},
-		"gateway restarts":         {"CisternGatewayUnreachable", up + "1x5 0x3 1x30", 9 * minute, false},
-		"an update, then a trial":  {"CisternGatewayRestarts", `process_start_time_seconds{job="cistern",instance="a"} 1x10 2x5 3x30`, 30 * minute, false},
-		"crash loop":               {"CisternGatewayRestarts", `process_start_time_seconds{job="cistern",instance="a"} 1+1x60`, 20 * minute, true},
-		"backlog grows":            {"CisternDiskFullSoon", untilFull + "200000-60x60\n" + filling + "1x60", hour, true},
-		"backlog grows slowly":     {"CisternDiskFullSoon", untilFull + "3e7-60x60\n" + filling + "1x60", hour, false},
-		"small disk, no backlog":   {"CisternDiskFullSoon", untilFull + "200000x60\n" + filling + "0x60", hour, false},
-		"small disk, short outage": {"CisternDiskFullSoon", untilFull + "200000x60\n" + filling + "0x50 1x10", hour, false},
+		"uplink down":                {"CisternUplinkDown", `cistern_warning{code="UPLINK_DOWN",instance="a"} 1x30`, 20 * minute, true},
+		"uplink briefly down":        {"CisternUplinkDown", `cistern_warning{code="UPLINK_DOWN",instance="a"} 0x5 1x10 0x20`, 16 * minute, false},
+		"drain stopped":              {"CisternDrainStopped", `cistern_warning{code="DRAIN_STOPPED",instance="a"} 1x30`, 10 * minute, true},
+		"election":                   {"CisternPartitionLeaderless", `cistern_warning{code="PARTITION_LEADERLESS",instance="a"} 0x5 1x2 0x20`, 8 * minute, false},
+		"gateway gone":               {"CisternGatewayUnreachable", up + "1x5 0x30", 20 * minute, true},
+		"gateway restarts":           {"CisternGatewayUnreachable", up + "1x5 0x3 1x30", 9 * minute, false},
+		"an upgrade, then a rollout": {"CisternGatewayRestarts", `process_start_time_seconds{job="cistern",instance="a"} 1x10 2x5 3x30`, 30 * minute, false},
+		"crash loop":                 {"CisternGatewayRestarts", `process_start_time_seconds{job="cistern",instance="a"} 1+1x60`, 20 * minute, true},
+		"backlog grows":              {"CisternDiskFullSoon", untilFull + "200000-60x60\n" + filling + "1x60", hour, true},
+		"backlog grows slowly":       {"CisternDiskFullSoon", untilFull + "3e7-60x60\n" + filling + "1x60", hour, false},
+		"small disk, no backlog":     {"CisternDiskFullSoon", untilFull + "200000x60\n" + filling + "0x60", hour, false},
+		"small disk, short outage":   {"CisternDiskFullSoon", untilFull + "200000x60\n" + filling + "0x50 1x10", hour, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := fires(t, rules(t)[c.alert], c.series, c.at); got != c.fires {
@@ -79,7 +79,8 @@ func TestAlerts(t *testing.T) {
 	}
 }
 
-// fires reports whether the rule fires at a time: whether its expression had a result at each minute of rule.For before.
+// fires reports whether the rule fires at the given time, that is, whether its expression had a result in
+// every minute of the preceding rule.For.
 func fires(t *testing.T, rule rulefmt.Rule, series string, at time.Duration) bool {
 	t.Helper()
 	engine := promql.NewEngine(promql.EngineOpts{MaxSamples: 1e6, Timeout: time.Minute, Parser: language})
@@ -97,7 +98,7 @@ func fires(t *testing.T, rule rulefmt.Rule, series string, at time.Duration) boo
 	return len(result) == 1 && len(result[0].Floats) == steps
 }
 
-// database has series in the notation of Prometheus' own tests, such as up{job="cistern"} 1x5 0x3.
+// database parses series in the notation of Prometheus's own tests, such as up{job="cistern"} 1x5 0x3.
 func database(t *testing.T, text string) storage.Queryable {
 	t.Helper()
 	var all []storage.Series

@@ -12,7 +12,7 @@ import (
 	"cistern/cross/internal/guarantees"
 )
 
-// copyDir copies the content of a folder and syncs it.
+// copyDir copies the contents of a directory and syncs them.
 func copyDir(from, to string) error {
 	if err := os.MkdirAll(to, 0o755); err != nil {
 		return err
@@ -63,7 +63,7 @@ func wipe(ctx context.Context, g *gateway) error {
 	return g.replaceCard(ctx, func(string) error { return nil })
 }
 
-// replaceCard deletes all data of a gateway and calls fill with the empty data folder.
+// replaceCard deletes all of a gateway's data and calls fill with the empty data directory.
 func (g *gateway) replaceCard(ctx context.Context, fill func(data string) error) error {
 	return g.whileOff(ctx, func() error {
 		err := g.w.trackDestroyed(ctx, guarantees.AllCopiesDestroyed, func() error {

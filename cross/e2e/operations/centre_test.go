@@ -13,8 +13,8 @@ import (
 	"cistern/cross/internal/rig"
 )
 
-// upstreamPartitions is the number of partitions of the Kafka topic. It is higher than that of
-// the stream, to find records in a wrong partition.
+// upstreamPartitions is the Kafka topic's partition count. It is higher than the stream's, so that records
+// sent to the wrong partition are detected.
 const upstreamPartitions = 5
 
 func (w *walk) newUpstream() *rig.Upstream {
@@ -30,7 +30,7 @@ func (w *walk) connect() {
 	w.uplink.Restore(w.upstream.Address())
 }
 
-// whileUpstreamIsOff calls do while the centre is shut down.
+// whileUpstreamIsOff calls do while the upstream is shut down.
 func (w *walk) whileUpstreamIsOff(do func() error) error {
 	if err := w.upstream.Process().Stop(syscall.SIGTERM); err != nil {
 		return err
@@ -68,7 +68,7 @@ func restoreUpstream(ctx context.Context, w *walk, _ []string) error {
 	})
 }
 
-// replaceUpstream replaces the centre by an empty one. The records of the old one are not lost.
+// replaceUpstream replaces the upstream with an empty one. The old one's records do not count as lost.
 func replaceUpstream(ctx context.Context, w *walk, _ []string) error {
 	w.uplink.Cut()
 	if err := w.upstream.Process().Stop(syscall.SIGTERM); err != nil { // finishes requests in progress
@@ -82,7 +82,7 @@ func replaceUpstream(ctx context.Context, w *walk, _ []string) error {
 		return err
 	}
 	maps.Copy(w.atOldUpstreams, stored)
-	maps.Copy(w.atOldUpstreams, w.seenAtUpstream) // gateways do not send records again that the old centre had once
+	maps.Copy(w.atOldUpstreams, w.seenAtUpstream) // gateways do not resend records that the old upstream once had
 	clear(w.seenAtUpstream)
 	w.backup = ""
 	w.upstreams++
@@ -97,7 +97,7 @@ func replaceUpstream(ctx context.Context, w *walk, _ []string) error {
 }
 
 func deleteTopic(ctx context.Context, w *walk, _ []string) error {
-	defer w.uplink.Hold()() // or the topic gets records that seenAtUpstream never has
+	defer w.uplink.Hold()() // otherwise the topic gets records that seenAtUpstream misses
 	return w.trackDestroyed(ctx, guarantees.UpstreamLostRecords, func() error {
 		maps.Copy(w.deleted, w.seenAtUpstream)
 		return fakekafka.NewReader(w.upstream.Address()).Delete(ctx, stream)

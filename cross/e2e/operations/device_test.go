@@ -14,11 +14,11 @@ type device struct {
 	done chan error
 }
 
-// publishInterval is long enough for a busy machine, but short enough for records to be in
-// transit during each operation.
+// publishInterval is long enough for a busy host, but short enough that records are in flight during each
+// operation.
 const publishInterval = 4 * time.Millisecond
 
-// startDevice starts a device. It tries to connect until its gateway answers.
+// startDevice starts a device, which keeps trying to connect until its gateway responds.
 func startDevice(g *gateway) *device {
 	ctx, cancel := context.WithCancel(context.Background())
 	d := &device{cancel, make(chan error, 1)}
@@ -34,7 +34,7 @@ func startDevice(g *gateway) *device {
 	return d
 }
 
-// stop ends the device after the messages in flight are confirmed.
+// stop stops the device once its messages in flight are acknowledged.
 func (d *device) stop() error {
 	d.end()
 	err := <-d.done
@@ -42,19 +42,19 @@ func (d *device) stop() error {
 	return err
 }
 
-// topic returns the topic of the gateway's device. Each card has another one, because order
-// is guaranteed only for records on the same card.
+// topic returns the topic of the gateway's device. Each disk has its own, because ordering is guaranteed only
+// for records on the same disk.
 func (g *gateway) topic() string { return fmt.Sprint(g.id, g.card) }
 
-// replaceDevice starts another device with the topic of the current card.
+// replaceDevice starts a new device with the current disk's topic.
 func (g *gateway) replaceDevice() error {
 	err := g.device.stop()
 	g.device = startDevice(g)
 	return err
 }
 
-// awaitRecords waits until n new records are confirmed. Meanwhile it follows the warnings of
-// all gateways of the site.
+// awaitRecords waits until n new records are acknowledged. Meanwhile it acts on the warnings of all gateways
+// in the site.
 func (g *gateway) awaitRecords(ctx context.Context, n int) error {
 	topic := g.topic()
 	first := g.w.ledger.Next(topic)
@@ -63,9 +63,9 @@ func (g *gateway) awaitRecords(ctx context.Context, n int) error {
 	for g.w.confirmedSince(topic, first) < n {
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("%s confirms nothing: %w\n%s", g.Name, context.Cause(ctx), g.w.allStatus())
+			return fmt.Errorf("%s acknowledges nothing: %w\n%s", g.Name, context.Cause(ctx), g.w.allStatus())
 		case <-g.Process().Exited():
-			return fmt.Errorf("%s ended:\n%s", g.Name, g.Process().Output())
+			return fmt.Errorf("%s exited:\n%s", g.Name, g.Process().Output())
 		case <-warnings.C:
 			for _, other := range g.w.members(g.site) {
 				if err := other.followWarnings(ctx); err != nil {

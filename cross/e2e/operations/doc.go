@@ -1,22 +1,22 @@
-// Package operations tests that every confirmed record reaches the centre, once and in order,
-// when operators copy, erase, swap and restore cards, rename gateways, move them between
-// sites, or restore and replace the centre. In between, gateways lose power and the uplink is cut.
+// Package operations tests that every acknowledged record reaches the upstream exactly once and in order
+// while operators clone, erase, swap and restore disks, rename gateways, move them between sites, or restore
+// and replace the upstream. In between, gateways lose power and the uplink is cut.
 //
-// Each seed gives a random sequence of such operations on real gateway processes, while
-// devices publish to every gateway. Then each site of three or more is shut down, and has to
-// acknowledge and drain records without one of its gateways. At the end all gateways are started
-// and connected, and must drain all records.
+// Each seed yields a random sequence of such operations on real gateway processes, while devices publish to
+// every gateway. Each site with three or more gateways is then shut down and must acknowledge and drain
+// records with one gateway missing. Finally, all gateways are started and connected, and must drain all
+// records.
 //
-// A record may be missing, duplicated or late only under an exception of docs/guarantees.md whose
-// cause has affected that very record, and duplicated only if a gateway has warned of its offset:
-// see oracle_test.go. To find out, the test reads all logs on the disks, and searches for the bytes
-// of all records before and after each operation that destroys some. A gateway that could know of a
-// loss must not say in its health summary that all is safe: see summary_test.go.
+// A record may be missing, duplicated or late only under an exception in docs/guarantees.md whose cause
+// affected that particular record, and duplicated only if a gateway warned about its offset; see
+// oracle_test.go. To determine this, the test reads all logs on the disks, and searches for the bytes of
+// every record before and after each destructive operation. A gateway that could know of a loss must not
+// claim in its health summary that all data is safe; see summary_test.go.
 //
 //	go test ./cross/e2e/operations    12 fixed seeds
 //	make operations               300 new seeds, with power cuts that lose unsynced data
 //
-// To repeat a failed seed, use the command that it prints. For other steps:
+// To reproduce a failed seed, use the command that it prints. To run your own steps:
 //
 //	CISTERN_OPERATIONS_STEPS='copy-card a b; records 20' go test -run TestSteps -v ./cross/e2e/operations
 //
@@ -28,5 +28,5 @@
 //	CISTERN_OPERATIONS_SHRINK=1  remove the steps that are not needed for a fault
 //	CISTERN_OPERATIONS_LOGS=1    print the output of all gateways after a fault
 //
-// Begin with the list of operations in steps_test.go.
+// Start reading at the list of operations in steps_test.go.
 package operations

@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// checkInterval is the time between two checks of the centre.
+// checkInterval is the time between checks of the upstream.
 const checkInterval = 50 * time.Millisecond
 
 // startAll starts and connects all gateways, and waits until each has acknowledged a record.
@@ -46,7 +46,7 @@ func (w *walk) finish(ctx context.Context) ([]rig.Fault, error) {
 	if err := w.awaitArrival(ctx); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), await.Limit) // missing records have used up the time
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), await.Limit) // waiting for missing records has used up the timeout
 	defer cancel()
 	last := map[string]*api.Document{} // by disk
 	for _, g := range w.gateways {
@@ -81,14 +81,15 @@ func (w *walk) finish(ctx context.Context) ([]rig.Fault, error) {
 	return nil, err
 }
 
-// noteReports notes the possible duplicates of which a gateway warns.
+// noteReports records the possible duplicates that a gateway warns about.
 func (w *walk) noteReports(d *api.Document) {
 	if slices.ContainsFunc(d.Health, func(a api.ActiveWarning) bool { return a.Code == api.PossibleDuplicates }) {
 		w.reported = append(w.reported, d.Unproven.Ranges...)
 	}
 }
 
-// awaitArrival waits until no record is missing and no gateway has a backlog. It is no error if ctx ends while records are missing.
+// awaitArrival waits until no record is missing and no gateway has a backlog. It is not an error if ctx is
+// canceled while records are missing.
 func (w *walk) awaitArrival(ctx context.Context) error {
 	warnings := time.NewTicker(warningInterval)
 	defer warnings.Stop()
@@ -100,7 +101,7 @@ func (w *walk) awaitArrival(ctx context.Context) error {
 			w.status = w.allStatus()
 			return nil
 		case ctx.Err() != nil:
-			return fmt.Errorf("all records are at the centre, but gateways still report a backlog: %w\n%s", context.Cause(ctx), w.allStatus())
+			return fmt.Errorf("all records are upstream, but gateways still report a backlog: %w\n%s", context.Cause(ctx), w.allStatus())
 		case err != nil:
 			return err
 		}
@@ -121,7 +122,7 @@ func (w *walk) awaitArrival(ctx context.Context) error {
 	}
 }
 
-// hasBacklog reports whether a gateway has records to drain, or does not answer.
+// hasBacklog reports whether any gateway has records to drain or does not respond.
 func (w *walk) hasBacklog(ctx context.Context) bool {
 	return slices.ContainsFunc(w.gateways, func(g *gateway) bool {
 		d, err := g.Status(ctx)

@@ -13,8 +13,8 @@ import (
 	"cistern/cross/internal/rig"
 )
 
-// settings is the configuration for a small card. Records are not compressed, so that the test
-// can search for their bytes.
+// settings is the config for a small disk. Records are not compressed, so that the test can search for their
+// bytes.
 const settings = `
 [storage]
 max_bytes = "64MiB"
@@ -33,17 +33,17 @@ partitions = 2
 // diskSize is enough for storage.max_bytes and the file system.
 const diskSize = 128 << 20
 
-// gateway is a gateway with a card, and a device that publishes to it.
+// gateway is a gateway with a disk, and a device that publishes to it.
 type gateway struct {
 	*rig.Gateway
 	w       *walk
 	id      string
 	renamed int    // number of renames
-	card    int    // number of replaced cards
+	card    int    // number of times the disk was replaced
 	site    string // name of its site, or "" if it has none
 	expect  int    // bootstrap_expect
 	isOn    bool
-	disk    *rig.Disk // of its data folder; nil without CISTERN_OPERATIONS_DISKS
+	disk    *rig.Disk // holds its data directory; nil without CISTERN_OPERATIONS_DISKS
 	device  *device
 
 	address, gossip, listen string // for devices, site.gossip and site.listen
@@ -132,8 +132,8 @@ func (g *gateway) start(ctx context.Context) error {
 	return nil
 }
 
-// isServing reports whether the gateway must confirm records: it is running, and so are all
-// gateways of its site.
+// isServing reports whether the gateway must acknowledge records, which is when it and all other gateways in
+// its site are running.
 func (g *gateway) isServing() bool {
 	if g.site == "" {
 		return g.isOn
@@ -141,7 +141,7 @@ func (g *gateway) isServing() bool {
 	return !slices.ContainsFunc(g.w.members(g.site), func(m *gateway) bool { return !m.isOn })
 }
 
-// cutPower cuts the gateway's power. Unsynced data are lost only if the gateway has its own disk.
+// cutPower cuts the gateway's power. Unsynced data is lost only if the gateway has its own disk.
 func (g *gateway) cutPower() error {
 	if !g.isOn {
 		return nil

@@ -14,8 +14,9 @@ import (
 // minRedundant is the smallest site that has to survive the loss of any one gateway.
 const minRedundant = 3
 
-// checkLiveness shuts each site of three or more down cleanly, and starts it without one gateway. The others have to acknowledge
-// and drain records with no help from an operator. n chooses the gateway that stays dead, and whether it is the first or last to stop.
+// checkLiveness cleanly shuts down each site with three or more gateways and restarts it with one missing.
+// The others must acknowledge and drain records without help from an operator. n selects the gateway that
+// stays down, and whether it is the first or last to stop.
 func (w *walk) checkLiveness(t *testing.T, n int) error {
 	for _, site := range sites(w) {
 		members := w.members(site[0])
@@ -44,7 +45,7 @@ func (w *walk) checkLiveness(t *testing.T, n int) error {
 	return nil
 }
 
-// awaitRedundancy follows the warnings until a site has recovered from the earlier steps.
+// awaitRedundancy acts on warnings until a site has recovered from the earlier steps.
 func (w *walk) awaitRedundancy(ctx context.Context, members []*gateway) error {
 	warnings := time.NewTicker(warningInterval)
 	defer warnings.Stop()
@@ -71,7 +72,8 @@ func (w *walk) awaitRedundancy(ctx context.Context, members []*gateway) error {
 	}
 }
 
-// checkRedundancy returns an error unless the gateway sees a site of its present members, with enough voters and in-sync replicas.
+// checkRedundancy returns an error unless the gateway sees a site made up of its current members, with enough
+// voters and in-sync replicas.
 func (g *gateway) checkRedundancy(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), await.Limit) // the last error is the one to report
 	defer cancel()

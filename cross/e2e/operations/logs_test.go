@@ -25,7 +25,7 @@ type location struct {
 
 func (l location) isInLogOf(o location) bool { return l.disk == o.disk && l.log == o.log }
 
-// inventory has the locations of records.
+// inventory maps records to their locations.
 type inventory map[record][]location
 
 // maxBatchBytes is the largest size of a batch in this test.
@@ -67,8 +67,8 @@ func (v inventory) readLogs(disk string, store *segstore.Store) error {
 	return nil
 }
 
-// takeInventory notes the records on a stopped gateway's disk, before the disk is erased or at the end. It returns the possible
-// duplicates that are stored there.
+// takeInventory lists the records on a stopped gateway's disk, before the disk is erased or at the end of the
+// run. It returns the possible duplicates stored there.
 func (g *gateway) takeInventory() ([]status.InDoubtRange, error) {
 	if files, err := os.ReadDir(g.data()); err != nil || len(files) == 0 {
 		return nil, err

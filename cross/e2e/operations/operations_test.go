@@ -21,8 +21,8 @@ import (
 
 const (
 	seedsDefault = 12
-	maxSteps     = 16 // of one seed, without the first ones that form a site
-	maxParallel  = 8  // seeds at the same time; most of the time they wait for timeouts
+	maxSteps     = 16 // per seed, excluding the initial steps that form a site
+	maxParallel  = 8  // seeds run concurrently; they mostly wait for timeouts
 )
 
 var programs rig.Programs
@@ -30,7 +30,7 @@ var programs rig.Programs
 func TestMain(m *testing.M) {
 	flag.Parse()
 	parallel := maxParallel
-	if testing.Short() { // with the race detector, this process is too slow for that many centres
+	if testing.Short() { // with the race detector, this process is too slow for that many upstreams
 		parallel = 2
 	}
 	if err := flag.Set("test.parallel", strconv.Itoa(parallel)); err != nil {
@@ -42,7 +42,7 @@ func TestMain(m *testing.M) {
 	}, nil)
 }
 
-// number returns the number in an environment variable, or standard if it is not set.
+// number returns the number in an environment variable, or the given default if it is not set.
 func number(t *testing.T, name string, standard int) int {
 	n, err := strconv.Atoi(cmp.Or(os.Getenv(name), strconv.Itoa(standard)))
 	if err != nil {
@@ -51,7 +51,7 @@ func number(t *testing.T, name string, standard int) int {
 	return n
 }
 
-// Random operations lose no confirmed record.
+// Random operations lose no acknowledged record.
 func TestRandomOperations(t *testing.T) {
 	first := rand.IntN(1 << 30)
 	if os.Getenv("CISTERN_OPERATIONS_BASE") != "fresh" {
@@ -81,8 +81,8 @@ func TestRandomOperations(t *testing.T) {
 	}
 }
 
-// rareSteps are sequences that the fixed seeds don't have: a site of one is restored from before its second gateway joined,
-// and the last in-sync replica has a backlog when its disk is swapped.
+// rareSteps are sequences that the fixed seeds don't cover: a one-node site is restored from before its
+// second gateway joined, and the last in-sync replica has a backlog when its disk is swapped.
 const rareSteps = "join-site a x; records 1; save-image a; copy-card a b; uplink-down; records 60; restore-image a 1; records 60" +
 	"| join-site a x; records 1; save-image a; copy-card a b; records 60; uplink-down; power-off b; new-address a; restore-image a 1; records 300" +
 	"| new-gateway b; new-gateway c; form-site x; uplink-down; records 60; shut-down c; shut-down b; shut-down a; swap-cards a b; start a; start b; start c; records 20"
@@ -137,7 +137,7 @@ func runSteps(t *testing.T, steps []step) *outcome {
 	})
 }
 
-// Kinds of errors beside those of rig.Fault.
+// Error kinds in addition to those of rig.Fault.
 const (
 	stepFailed   = "a step failed"
 	notLive      = "a site stopped without one gateway"
@@ -147,7 +147,7 @@ const (
 // outcome is the result of a sequence of steps.
 type outcome struct {
 	steps     []step                       // steps that were performed
-	confirmed int64                        // number of confirmed records
+	confirmed int64                        // number of acknowledged records
 	excused   map[guarantees.Exception]int // number of faults by exception
 	notes     []string
 	kinds     []string // of err, the worst first; nil without an error
@@ -155,7 +155,7 @@ type outcome struct {
 	log       string // output of the gateways, after an error
 }
 
-// runUntilNil performs steps until next returns nil, and checks the records at the centre.
+// runUntilNil performs steps until next returns nil, then checks the upstream's records.
 func runUntilNil(t *testing.T, next func(*walk) step) *outcome {
 	dir, err := os.MkdirTemp("", "cistern-")
 	if err != nil {
@@ -208,7 +208,7 @@ func runUntilNil(t *testing.T, next func(*walk) step) *outcome {
 	return o
 }
 
-// withTimeout calls do with a timeout that is long enough for a busy machine.
+// withTimeout calls do with a timeout that is long enough for a busy host.
 func withTimeout(t *testing.T, do func(context.Context) error) error {
 	limit := time.Duration(number(t, "CISTERN_OPERATIONS_LIMIT", int(await.Limit/time.Second))) * time.Second
 	ctx, cancel := context.WithTimeoutCause(t.Context(), limit, fmt.Errorf("timeout after %s", limit))
@@ -236,8 +236,8 @@ func (o *outcome) report(t *testing.T) {
 	}
 }
 
-// shrink removes one step after the other, the last one first, if the same kind of error
-// occurs without it.
+// shrink tries removing each step, starting with the last, and leaves it out if the same kind of error still
+// occurs.
 func (o *outcome) shrink(t *testing.T) *outcome {
 	for i := len(o.steps) - 1; i >= 0; i-- {
 		if i >= len(o.steps) {

@@ -14,12 +14,14 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// moved is the kind of a rig.Fault whose record is in another upstream partition than the next one of its topic, Fault.After.
+// moved is the kind of rig.Fault whose record is in a different upstream partition than its topic's next
+// record, Fault.After.
 const moved = "in another partition"
 
-// oracle decides which faults are exceptions of docs/guarantees.md. It knows single records, and nothing about the run as a whole.
+// oracle decides which faults are covered by the exceptions in docs/guarantees.md. It reasons about
+// individual records, never about the run as a whole.
 type oracle struct {
-	inventory inventory             // of the disks that were replaced, and at the end of all others
+	inventory inventory             // of replaced disks, and at the end of the run of all other disks
 	reported  []status.InDoubtRange // by POSSIBLE_DUPLICATES
 	orphaned  []string              // the orphaned streams that gateways have named in their logs
 
@@ -56,8 +58,8 @@ func (o *oracle) judge(ledger *rig.Ledger, upstream []fakekafka.Record) (faults 
 	return faults, excused
 }
 
-// orderFaults returns the records that first arrive behind a newer one in the same upstream partition, and those after which their
-// topic changes the partition.
+// orderFaults returns the records that first arrive after a newer one in the same upstream partition, and
+// those after which their topic switches partitions.
 func orderFaults(upstream []fakekafka.Record) (faults []rig.Fault) {
 	type source struct {
 		topic     string
@@ -134,7 +136,7 @@ func (o *oracle) wasLeftBehind(r, newer record) bool {
 	return hasLeft && !hasOrphan
 }
 
-// isReported reports whether a gateway has warned of a range in which r is.
+// isReported reports whether a gateway has warned about a range that contains r.
 func (o *oracle) isReported(r record, reason status.DoubtReason) bool {
 	for _, u := range o.reported {
 		for _, at := range o.inventory[r] {
@@ -153,9 +155,10 @@ func (o *oracle) isDoubted(r record) bool {
 	return o.isReported(r, drain.DoubtOrphaned) || o.isReported(r, drain.DoubtParked)
 }
 
-// hasTwoIdentities reports whether there is a cause for sending r with two producer ids. Otherwise upstream has to recognize it,
-// whatever a gateway has warned of. The causes are that it was parked, that it was stored twice, that its site has
-// restarted as a whole since, which may have lost the seed of its producer id, and that upstream was replaced since its log began.
+// hasTwoIdentities reports whether there is a reason for r to be sent under two producer IDs. Otherwise the
+// upstream must deduplicate it, regardless of any warning. The possible reasons are that r was parked, that
+// it was stored twice, that its whole site has restarted since (which may have lost the seed of its producer
+// ID), or that the upstream was replaced after its log was created.
 func (o *oracle) hasTwoIdentities(r record) bool {
 	first := o.inventory[r][0]
 	return slices.ContainsFunc(o.inventory[r], func(at location) bool {
@@ -166,8 +169,8 @@ func (o *oracle) hasTwoIdentities(r record) bool {
 	})
 }
 
-// predatesUpstream reports whether a location is in an orphaned log that began before the upstream cluster was replaced. Its cursor
-// may then be of the previous cluster.
+// predatesUpstream reports whether a location is in an orphaned log that was created before the upstream
+// cluster was replaced. Its cursor may then refer to the previous cluster.
 func (o *oracle) predatesUpstream(at location) bool {
 	if !metadata.IsOrphan(at.log.Stream) {
 		return false
@@ -218,7 +221,7 @@ func (o *oracle) disksOf(all ...record) map[string]bool {
 	return disks
 }
 
-// explain describes where the first record of each kind of fault and topic is, upstream and on disks.
+// explain describes where the first record of each fault kind and topic is, both upstream and on disk.
 func (o *oracle) explain(faults []rig.Fault, upstream []fakekafka.Record) string {
 	var text strings.Builder
 	describe := func(r record, what string) {

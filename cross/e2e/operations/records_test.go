@@ -42,7 +42,7 @@ func parseRecord(payload []byte) (r record, ok bool) {
 	return r, err == nil
 }
 
-// find adds all records whose payload is in a file of the folder, whatever its format.
+// find adds every record whose payload appears in a file under dir, whatever the file's format.
 func (r records) find(dir string) error {
 	return filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
 		if errors.Is(err, fs.ErrNotExist) {
@@ -70,7 +70,7 @@ func (r records) find(dir string) error {
 	})
 }
 
-// existing returns all records that are on a card or at the centre.
+// existing returns all records that are on a disk or upstream.
 func (w *walk) existing(ctx context.Context) (records, error) {
 	found := records{}
 	for _, g := range w.gateways {
@@ -100,8 +100,8 @@ func (w *walk) readUpstream(ctx context.Context) (all []fakekafka.Record, err er
 	return all, err
 }
 
-// trackDestroyed calls do and updates w.gone, with e for the records that it destroys. do may destroy records or restore
-// destroyed ones. The centre must be running before and after.
+// trackDestroyed calls do and updates w.gone, attributing the records that it destroys to e. do may destroy
+// records or restore destroyed ones. The upstream must be running before and after.
 func (w *walk) trackDestroyed(ctx context.Context, e guarantees.Exception, do func() error) error {
 	before, err := w.existing(ctx)
 	if err != nil {
@@ -126,8 +126,9 @@ func (w *walk) trackDestroyed(ctx context.Context, e guarantees.Exception, do fu
 	return nil
 }
 
-// noteUncleanElection notes the records that an unclean election may have discarded: a replaced disk had them in a replica of the
-// partition. A gateway that was not in sync may still have their bytes, in a parked log that it has handed over, or unsynced.
+// noteUncleanElection marks the records that an unclean election may have discarded: those that a replaced
+// disk held in a replica of the partition. An out-of-sync gateway may still have their bytes, either unsynced
+// or in a parked log that it has handed over.
 func (w *walk) noteUncleanElection(p metadata.PartitionID) {
 	for r, locations := range w.inventory {
 		if w.gone[r] == "" && slices.ContainsFunc(locations, func(at location) bool { return at.log == p }) {

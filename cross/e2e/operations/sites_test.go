@@ -9,7 +9,7 @@ import (
 	"slices"
 )
 
-// key returns the file with a site's key. The first call makes it.
+// key returns the path of a site's key file, creating it on first use.
 func (w *walk) key(site string) (string, error) {
 	file := filepath.Join(w.dir, fmt.Sprint(site, w.keys[site], ".key"))
 	if _, err := os.Stat(file); err == nil {
@@ -44,7 +44,7 @@ func formSite(ctx context.Context, w *walk, args []string) error {
 			return err
 		}
 	}
-	return confirmRecords(ctx, w, []string{"1"}) // the first confirmation shows that the site is formed
+	return confirmRecords(ctx, w, []string{"1"}) // the first acknowledgment shows that the site has formed
 }
 
 func join(ctx context.Context, w *walk, args []string) error {

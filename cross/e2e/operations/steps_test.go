@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// maxGateways is the highest number of gateways.
+// maxGateways is the maximum number of gateways.
 const maxGateways = 4
 
 // operation is one thing that an operator does, or a power cut.
@@ -21,7 +21,7 @@ type operation struct {
 }
 
 var operations = []operation{
-	{"records", 12, "each running gateway confirms %s more records", counts, confirmRecords},
+	{"records", 12, "each running gateway acknowledges %s more records", counts, confirmRecords},
 	{"uplink-down", 4, "the uplink is cut", whenConnected, func(_ context.Context, w *walk, _ []string) error {
 		w.connected = false
 		w.uplink.Cut()
@@ -34,11 +34,11 @@ var operations = []operation{
 	{"power-off", 3, "gateway %s loses power", running, each(func(_ context.Context, g *gateway) error { return g.cutPower() })},
 	{"shut-down", 1, "gateway %s is shut down", running, each(func(_ context.Context, g *gateway) error { return g.shutDown() })},
 	{"start", 6, "gateway %s is started", stopped, each(func(ctx context.Context, g *gateway) error { return g.start(ctx) })},
-	{"copy-card", 3, "the card of gateway %s is copied for a new gateway, %s", cardCopies, copyCard},
-	{"save-image", 3, "an image of the card of gateway %s is saved", all, each(saveImage)},
-	{"restore-image", 3, "the card of gateway %s is replaced by image %s", imagesFor, restoreImage},
-	{"empty-card", 1, "gateway %s gets an empty card", all, each(wipe)},
-	{"swap-cards", 2, "gateways %s and %s get each other's cards", pairs, swap},
+	{"copy-card", 3, "the disk of gateway %s is copied for a new gateway, %s", cardCopies, copyCard},
+	{"save-image", 3, "an image of the disk of gateway %s is saved", all, each(saveImage)},
+	{"restore-image", 3, "the disk of gateway %s is replaced by image %s", imagesFor, restoreImage},
+	{"empty-card", 1, "gateway %s gets an empty disk", all, each(wipe)},
+	{"swap-cards", 2, "gateways %s and %s get each other's disks", pairs, swap},
 	{"rename", 1, "gateway %s gets another name", all, each(rename)},
 	{"new-address", 1, "gateway %s gets another address", all, each(changeAddress)},
 	{"new-gateway", 2, "a new gateway, %s, is set up", newID, func(ctx context.Context, w *walk, args []string) error {
@@ -48,16 +48,16 @@ var operations = []operation{
 		}
 		return g.start(ctx)
 	}},
-	{"form-site", 2, "all gateways form the site %s, and each confirms a record", newSites, formSite},
+	{"form-site", 2, "all gateways form the site %s, and each acknowledges a record", newSites, formSite},
 	{"join-site", 3, "gateway %s forgets its site if it has one (cistern site remove), and gets the [site] table and the key of site %s", joiners, join},
 	{"leave-site", 1, "the [site] table is removed from the configuration of gateway %s", members, each(leave)},
 	{"forget-site", 1, "cistern site remove is run on gateway %s", members, each(forget)},
-	{"delete-raft", 1, "quorum/raft.db is deleted from the card of gateway %s", members, each(removeRaft)},
-	{"back-up-centre", 2, "a backup of the centre is made", always, backUp},
-	{"restore-centre", 2, "the centre is restored from its backup", whenBackedUp, restoreUpstream},
-	{"replace-centre", 1, "the centre is replaced by another, empty cluster", always, replaceUpstream},
+	{"delete-raft", 1, "quorum/raft.db is deleted from the disk of gateway %s", members, each(removeRaft)},
+	{"back-up-centre", 2, "a backup of the upstream is made", always, backUp},
+	{"restore-centre", 2, "the upstream is restored from its backup", whenBackedUp, restoreUpstream},
+	{"replace-centre", 1, "the upstream is replaced by another, empty cluster", always, replaceUpstream},
 	{"change-key", 1, "the key of site %s is changed, one gateway after the other", sites, changeKey},
-	{"delete-topic", 1, "the Kafka topic at the centre is deleted, and created again", always, deleteTopic},
+	{"delete-topic", 1, "the upstream Kafka topic is deleted, and created again", always, deleteTopic},
 }
 
 // step is the name of an operation with its arguments, like "copy-card a b".
@@ -73,7 +73,7 @@ func (s step) operation() (*operation, error) {
 	return &operations[i], nil
 }
 
-// describe describes the step for a person who wants to repeat it by hand.
+// describe describes the step for someone who wants to reproduce it by hand.
 func (s step) describe() string {
 	o, err := s.operation()
 	if err != nil {
@@ -117,7 +117,7 @@ func whenBackedUp(w *walk) [][]string { return when(w.backup != "") }
 
 func counts(*walk) [][]string { return [][]string{{"1"}, {"5"}, {"20"}, {"60"}} }
 
-// choose returns the ids of the gateways that fit. Each is a list with one argument.
+// choose returns the IDs of the matching gateways, each as a single-argument list.
 func (w *walk) choose(fits func(*gateway) bool) (args [][]string) {
 	for _, g := range w.gateways {
 		if fits(g) {

@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/quorum"
 )
 
-// erasure is the end of a disk that belonged to a site.
+// erasure records the erasure of a disk that belonged to a site.
 type erasure struct {
 	disk, siteID string
 	witnesses    []string // the disks of the site's other gateways at that time
@@ -35,8 +35,9 @@ func (g *gateway) noteErasure() {
 	g.w.erasures = append(g.w.erasures, e)
 }
 
-// checkSummary returns an error if the gateway with this disk says that all is safe, although it has seen its site lose the disk with
-// the last copy of a lost record. Orphaned logs don't count until the site has adopted them: only their own gateway knows of them.
+// checkSummary returns an error if the gateway with this disk claims that all data is safe, although it saw
+// its site lose the disk holding the last copy of a lost record. Orphaned logs don't count until the site has
+// adopted them, since only their own gateway knows about them.
 func (o *oracle) checkSummary(disk string, d *api.Document, lost []record) error {
 	text := d.Summary.Text
 	claimsSafety := d.Summary.Healthy || strings.Contains(text, "Nothing is lost") || strings.Contains(text, "safe")
@@ -73,7 +74,7 @@ func lostRecords(ledger *rig.Ledger, arrived ...records) (lost []record) {
 	return lost
 }
 
-// A summary that claims safety is a fault exactly if its gateway could know of a loss.
+// A summary that claims safety is a fault if and only if its gateway could know of a loss.
 func TestOracleChecksSummary(t *testing.T) {
 	o, r := newOracle(), record{"t", 1}
 	o.inventory[r] = []location{{disk: "b0", log: metadata.PartitionID{Stream: stream}}}

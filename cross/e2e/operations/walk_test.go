@@ -14,7 +14,7 @@ import (
 // stream is the stream of all records.
 const stream = metadata.DefaultStream
 
-// walk is a sequence of random operations, with its gateways, centre and devices.
+// walk is a sequence of random operations, with its gateways, upstream and devices.
 type walk struct {
 	programs  rig.Programs
 	dir       string
@@ -24,18 +24,18 @@ type walk struct {
 	upstream  *rig.Upstream
 	ledger    *rig.Ledger
 	gateways  []*gateway     // by ID
-	images    []string       // folders with images of cards
-	backup    string         // folder with the centre's backup, or ""
-	upstreams int            // number of replaced centres
+	images    []string       // directories holding disk images
+	backup    string         // directory holding the upstream's backup, or ""
+	upstreams int            // number of times the upstream was replaced
 	keys      map[string]int // number of key changes by site
 
 	oracle
-	seenAtUpstream records // at the current centre, now or earlier
+	seenAtUpstream records // at the current upstream, now or earlier
 	excused        map[guarantees.Exception]int
 
 	notes  []string // commands that were run because of warnings
-	status string   // what explains the faults at the end
-	log    []string // output of all processes that ended
+	status string   // context that explains the faults at the end
+	log    []string // output of all processes that have exited
 }
 
 func newWalk(p rig.Programs, dir string) *walk {
@@ -43,7 +43,7 @@ func newWalk(p rig.Programs, dir string) *walk {
 		oracle: newOracle(), seenAtUpstream: records{}}
 }
 
-// begin starts the centre and gateway a.
+// begin starts the upstream and gateway a.
 func (w *walk) begin(ctx context.Context) (err error) {
 	if w.uplink, err = rig.NewUplink(); err != nil {
 		return err

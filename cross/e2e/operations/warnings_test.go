@@ -18,7 +18,7 @@ func (g *gateway) followWarnings(ctx context.Context) error {
 	}
 	d, err := g.Status(ctx)
 	if err != nil {
-		return nil // it is starting or ending
+		return nil // it is starting or stopping
 	}
 	for _, a := range d.Health {
 		switch a.Code {
@@ -60,8 +60,8 @@ func (g *gateway) followWarnings(ctx context.Context) error {
 	return nil
 }
 
-// isInLesserSite reports whether another site with the gateway's key has a majority and at least as many gateways. Of two
-// equal ones, that with the lower ID stays.
+// isInLesserSite reports whether another site with the gateway's key has a majority and at least as many
+// gateways. In a tie, the site with the lower ID wins.
 func (g *gateway) isInLesserSite(ctx context.Context, own *api.Site) bool {
 	sizes, hasQuorum := map[string]int{}, map[string]bool{}
 	for _, m := range g.w.members(g.site) {
@@ -79,7 +79,7 @@ func (g *gateway) isInLesserSite(ctx context.Context, own *api.Site) bool {
 	return false
 }
 
-// hasLeft reports whether no gateway of this one's site has the name.
+// hasLeft reports whether no gateway in g's site has the given name.
 func (g *gateway) hasLeft(name string) bool {
 	return !slices.ContainsFunc(g.w.members(g.site), func(o *gateway) bool { return o.Name == name })
 }
@@ -116,8 +116,8 @@ func (g *gateway) electLeaders(d *api.Document) error {
 	return nil
 }
 
-// seesAll reports whether all current members of the site are alive in this gateway's status.
-// Then no other gateway will come back.
+// seesAll reports whether this gateway's status shows all current members of the site as alive, in which case
+// no other gateway will come back.
 func (g *gateway) seesAll(s *api.Site) bool {
 	for _, m := range g.w.members(g.site) {
 		if seen := s.Member(m.Name); seen == nil || seen.State != api.MemberAlive {
@@ -127,8 +127,8 @@ func (g *gateway) seesAll(s *api.Site) bool {
 	return true
 }
 
-// recoverSite removes all other gateways at the one with the newest raft log. The others
-// forget the site. A gateway that was still joining can't recover the site.
+// recoverSite removes all other gateways on the one with the newest raft log, and makes the others forget the
+// site. A gateway that was still joining cannot recover the site.
 func (w *walk) recoverSite(ctx context.Context, site string) error {
 	w.note("site %s has no majority: cistern site remove NAME...", site)
 	var best *gateway
@@ -176,7 +176,8 @@ func (g *gateway) recoverAlone(servers []quorum.Server) error {
 	return err
 }
 
-// forgetSite runs cistern site remove without a name. It is no error if the gateway has no site, or was never started with its card.
+// forgetSite runs cistern site remove without a name. It is not an error if the gateway has no site or has
+// never been started with its disk.
 func (g *gateway) forgetSite() error {
 	g.noteDeparture()
 	_, err := g.Run("site", "remove", "--yes")
@@ -186,7 +187,7 @@ func (g *gateway) forgetSite() error {
 	return err
 }
 
-// note saves a command that was run because of a warning.
+// note records a command that was run because of a warning.
 func (w *walk) note(format string, args ...any) {
 	w.notes = append(w.notes, fmt.Sprintf(format, args...))
 }

@@ -1,2 +1,3 @@
-// Package release tests the version of the source tree, and the files that `make release` makes. See cross/packaging/release/README.md.
+// Package release tests the source tree's version and the files that `make release` builds. See
+// cross/packaging/release/README.md.
 package release

@@ -15,7 +15,7 @@ import (
 const (
 	version = "9.8.7"
 	prefix  = root + "/build/release/cistern_" + version + "_"
-	// maxArmBytes limits a program for 32-bit ARM. These boards have the smallest flash.
+	// maxArmBytes limits the size of the 32-bit ARM binaries, since those boards have the smallest disks.
 	maxArmBytes = 24_000_000
 )
 
@@ -42,7 +42,7 @@ func checkSignature(t *testing.T) {
 	}
 }
 
-// checkPrograms runs each program on the oldest processor that it is for.
+// checkPrograms runs each binary on the oldest CPU that it supports.
 func checkPrograms(t *testing.T) {
 	for arch, emulator := range map[string]string{
 		"armv6": "qemu-arm-static -cpu arm1176", "armv7": "qemu-arm-static -cpu cortex-a7",
@@ -57,10 +57,10 @@ func checkPrograms(t *testing.T) {
 		program := read(t, dir+"/cistern")
 		f, err := elf.NewFile(strings.NewReader(program))
 		if err != nil || slices.ContainsFunc(f.Progs, func(p *elf.Prog) bool { return p.Type == elf.PT_INTERP || p.Type == elf.PT_DYNAMIC }) {
-			t.Fatalf("%s: not a static program: %v", arch, err)
+			t.Fatalf("%s: not a static binary: %v", arch, err)
 		}
 		if f.Class == elf.ELFCLASS32 {
-			t.Logf("figure: the program for %s: %.1f MB, goal %d MB", arch, float64(len(program))/1e6, maxArmBytes/1_000_000)
+			t.Logf("figure: the binary for %s: %.1f MB, goal %d MB", arch, float64(len(program))/1e6, maxArmBytes/1_000_000)
 			if len(program) > maxArmBytes {
 				t.Errorf("%s: got %d bytes, want at most %d", arch, len(program), maxArmBytes)
 			}
@@ -72,7 +72,7 @@ func checkPrograms(t *testing.T) {
 var allowedLicenses = regexp.MustCompile(`(?i)Apache License\s+Version 2.0|Redistribution and use in source and binary forms|` +
 	`Eclipse Public License - v 2.0|Permission is hereby granted, free of charge|Mozilla Public License,? Version 2.0`)
 
-// checkLicenses checks that the archive has an allowed licence for each module of the SBOM.
+// checkLicenses checks that the archive has an allowed license for each module in the SBOM.
 func checkLicenses(t *testing.T) {
 	var sbom struct {
 		Components []struct{ Name, Version string }
@@ -85,12 +85,13 @@ func checkLicenses(t *testing.T) {
 		_, text, _ := strings.Cut(texts, strings.TrimPrefix(c.Name+" ", "std ")+c.Version+" ========")
 		text, _, _ = strings.Cut(text, "\n======== ")
 		if !allowedLicenses.MatchString(text) {
-			t.Errorf("%s: licences.txt has no licence that is known to allow its distribution: %.200q", c.Name, text)
+			t.Errorf("%s: licences.txt has no license that is known to allow its distribution: %.200q", c.Name, text)
 		}
 	}
 }
 
-// checkImages checks that each image has the released program. cross/e2e/container tests the images.
+// checkImages checks that each image contains the released binary. The images themselves are tested in
+// cross/e2e/container.
 func checkImages(t *testing.T) {
 	for _, arch := range []string{"armv7", "arm64", "amd64"} {
 		dir := t.TempDir()
@@ -99,7 +100,7 @@ func checkImages(t *testing.T) {
 	}
 }
 
-// checkReproducible makes a package again, in another folder and with an empty cache.
+// checkReproducible rebuilds a package in another directory with an empty cache.
 func checkReproducible(t *testing.T) {
 	dir := t.TempDir()
 	shell(t, root, "tar -c --exclude=./build . | tar -x --touch -C "+dir+"; mkdir "+dir+"/build; cp -r build/tools-* "+dir+"/build/")

@@ -32,7 +32,7 @@ func read(t *testing.T, path string) string {
 	return string(text)
 }
 
-// Commands in the guides can be copied: they name the files of the newest release.
+// The commands in the guides must work when copied, so they have to name the files of the latest release.
 func TestGuidesNameTheNewestRelease(t *testing.T) {
 	want := regexp.MustCompile(`(?m)^## ([0-9]\S*)`).FindStringSubmatch(read(t, root+"/CHANGELOG.md"))[1]
 	named := regexp.MustCompile(`(?:cistern[_: ]|commit = ")([0-9]+\.[0-9]+\.[0-9]+)`)
@@ -50,7 +50,8 @@ func TestGuidesNameTheNewestRelease(t *testing.T) {
 	}
 }
 
-// Each step changes a repository. Later commits get later versions, and only a release gets a version without a commit.
+// Each step changes a repository. Later commits get later versions, and only a release gets a version without
+// a commit hash.
 func TestVersionFollowsTheChangelog(t *testing.T) {
 	if _, err := exec.LookPath("git"); err != nil {
 		t.Skip(err)

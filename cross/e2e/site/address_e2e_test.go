@@ -18,8 +18,8 @@ import (
 
 var floating4 = netip.MustParsePrefix("10.77.0.100/24")
 
-// prepareVIP makes a site of three with an address for devices, and does not start it. The gateways run as the user nobody, with
-// only CAP_NET_ADMIN.
+// prepareVIP creates a three-node site with a virtual IP, without starting it. The gateways run as the user
+// nobody with only CAP_NET_ADMIN.
 func prepareVIP(t *testing.T, s *Site, prefix netip.Prefix) {
 	t.Helper()
 	if err := checkRequirements(); err != nil {
@@ -58,7 +58,7 @@ func inHost(t *testing.T, h *Host, command string) string {
 	return text
 }
 
-// has reports whether the kernel of a gateway has an address.
+// has reports whether the address is configured in the gateway's kernel.
 func (g *Gateway) has(a netip.Addr) bool {
 	return g.do(func() error {
 		c, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(a, 0)))
@@ -69,7 +69,7 @@ func (g *Gateway) has(a netip.Addr) bool {
 	}) == nil
 }
 
-// awaitHolder waits until one of these gateways has an address.
+// awaitHolder waits until one of the given gateways owns the address.
 func awaitHolder(t *testing.T, a netip.Addr, among ...*Gateway) (holder *Gateway) {
 	t.Helper()
 	await.True(t, func() bool {
@@ -81,19 +81,20 @@ func awaitHolder(t *testing.T, a netip.Addr, among ...*Gateway) (holder *Gateway
 	return holder
 }
 
-// awaitAnnouncement waits until the neighbour entry of the devices names one of these gateways, and that gateway has the address.
+// awaitAnnouncement waits until the devices' neighbor entry points to one of the given gateways, and that
+// gateway owns the address.
 func awaitAnnouncement(t *testing.T, s *Site, a netip.Addr, among ...*Gateway) (holder *Gateway) {
 	t.Helper()
 	await.True(t, func() bool {
 		holder = awaitHolder(t, a, among...)
 		hardware := strings.TrimSpace(inHost(t, holder.Host, "cat /sys/class/net/eth0/address"))
 		return strings.Contains(inHost(t, s.DeviceHost, "ip neighbour show "+a.String()), hardware)
-	}, "the holder to announce %s", a)
+	}, "the owner to announce %s", a)
 	return holder
 }
 
-// A gateway that hangs loses the address, and another one announces it. A busy machine may move the address at other times too, so
-// the test does not rely on a holder that it has seen.
+// A hung gateway loses the virtual IP, and another one announces it. On a busy host the address may also move
+// at other times, so the test does not assume that an owner it has seen is still the owner.
 func TestAddressLeavesHangingGateway(t *testing.T) {
 	t.Parallel()
 	s := &Site{siteTOML: longTimeouts, internalTOML: longProbes}
@@ -101,7 +102,8 @@ func TestAddressLeavesHangingGateway(t *testing.T) {
 	pauseHolder(t, s, floating4.Addr())
 }
 
-// pauseHolder starts a site, and pauses the holder of its address until a device has connected to the next one.
+// pauseHolder starts a site and pauses the owner of its virtual IP until a device has connected to the next
+// owner.
 func pauseHolder(t *testing.T, s *Site, a netip.Addr) {
 	// Only an announcement changes this entry, until the device sends to the address.
 	inHost(t, s.DeviceHost, fmt.Sprintf("ip neighbour replace %s dev eth0 lladdr 02:00:00:00:00:01 nud stale", a))
@@ -113,9 +115,9 @@ func pauseHolder(t *testing.T, s *Site, a netip.Addr) {
 	await.True(t, func() bool { return !first.has(a) }, "the kernel to remove the address")
 	await.True(t, func() bool {
 		holder := awaitHolder(t, a, s.Others(first)...)
-		text := fmt.Sprint(holder.Run("status")) // with warnings it fails, and the error has the output
+		text := fmt.Sprint(holder.Run("status")) // fails if there are warnings, but the error includes the output
 		return strings.Contains(text, a.String()+", held by "+holder.Gateway.Name)
-	}, "the status to name the holder")
+	}, "the status to name the owner")
 	await.True(t, func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()

@@ -22,7 +22,7 @@ import (
 
 var bothVersions = map[string]netip.Prefix{"IPv4": floating4, "IPv6": netip.MustParsePrefix("fd77::100/64")}
 
-// startVIP starts a site that prepareVIP has made, and returns the holder of its address.
+// startVIP starts a site created by prepareVIP and returns the owner of its virtual IP.
 func startVIP(t *testing.T, s *Site, a netip.Addr) *Gateway {
 	t.Helper()
 	watchHolders(t, s, a)
@@ -31,7 +31,7 @@ func startVIP(t *testing.T, s *Site, a netip.Addr) *Gateway {
 	return awaitHolder(t, a, s.Gateways...)
 }
 
-// moveUntil restarts the holder of an address until a wanted gateway holds it.
+// moveUntil restarts the virtual IP's owner until a wanted gateway owns it.
 func moveUntil(t *testing.T, s *Site, a netip.Addr, wanted func(*Gateway) bool) *Gateway {
 	t.Helper()
 	for range 10 {
@@ -55,7 +55,7 @@ func logIn(ctx context.Context, h *Host, a netip.Addr, id string) (net.Conn, *pa
 		return nil, nil, err
 	}
 	context.AfterFunc(ctx, func() { nc.Close() })
-	_ = nc.(*net.TCPConn).SetKeepAlive(false) // Go's would notice a move, too
+	_ = nc.(*net.TCPConn).SetKeepAlive(false) // Go's TCP keep-alive would also detect a move
 	in, connect := packet.NewReader(nc, packet.MaxRemainingLength, nil), packet.Connect{Version: packet.V311, CleanStart: true, ClientID: []byte(id)}
 	if _, err = nc.Write(connect.AppendTo(nil)); err == nil {
 		_, _, err = in.Next()
@@ -77,11 +77,11 @@ func isAcknowledged(t *testing.T, s *Site, a netip.Addr) bool {
 	return err == nil
 }
 
-// awaitHandover waits until devices get acknowledgments from another holder.
+// awaitHandover waits until devices get acknowledgments from another owner.
 func awaitHandover(t *testing.T, s *Site, a netip.Addr, from *Gateway) {
 	t.Helper()
 	began := time.Now()
-	await.True(t, func() bool { return isAcknowledged(t, s, a) && !from.has(a) }, "acknowledgments from another holder")
+	await.True(t, func() bool { return isAcknowledged(t, s, a) && !from.has(a) }, "acknowledgments from another owner")
 	t.Logf("figure: acknowledged again after %.1f s", time.Since(began).Seconds())
 }
 
@@ -178,7 +178,7 @@ func TestAddressLeavesGatewayWithBadDisk(t *testing.T) {
 	}
 }
 
-// A machine that was off when the site took its address comes back. The holder keeps the address.
+// A host that was off when the site claimed its address comes back. The owner keeps the virtual IP.
 func TestAddressConflictIsReported(t *testing.T) {
 	for name, prefix := range bothVersions {
 		t.Run(name, func(t *testing.T) {
@@ -208,15 +208,15 @@ func TestAddressConflictIsReported(t *testing.T) {
 	}
 }
 
-// Clients that send nothing, and have no keep-alive, notice that the holder has lost power. Those that connect again from the same
-// port keep their new connections.
+// Idle clients without a keep-alive notice that the virtual IP's owner has lost power. Those that reconnect
+// from the same port keep their new connections.
 func TestAddressMoveResetsIdleClients(t *testing.T) {
 	for name, prefix := range bothVersions {
 		t.Run(name, func(t *testing.T) {
 			s, a := &Site{}, prefix.Addr()
 			prepareVIP(t, s, prefix)
 			const clients = 2000
-			inHost(t, s.DeviceHost, fmt.Sprintf("echo 40000 %d >/proc/sys/net/ipv4/ip_local_port_range", 40000+clients+200)) // so ports are used again
+			inHost(t, s.DeviceHost, fmt.Sprintf("echo 40000 %d >/proc/sys/net/ipv4/ip_local_port_range", 40000+clients+200)) // so that ports are reused
 			holder := startVIP(t, s, a)
 			connect := func() (all []net.Conn) {
 				for i := range clients {

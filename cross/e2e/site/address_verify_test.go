@@ -25,7 +25,7 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// watchHolders fails the test if two gateways ever have an address at once.
+// watchHolders fails the test if two gateways ever own the address at the same time.
 func watchHolders(t *testing.T, s *Site, a netip.Addr) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
@@ -34,7 +34,7 @@ func watchHolders(t *testing.T, s *Site, a netip.Addr) {
 		defer close(done)
 		for ; ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
 			all := slices.DeleteFunc(s.Others(), func(g *Gateway) bool { return !g.has(a) })
-			if len(all) > 1 && all[0].has(a) { // it has not moved between the first two looks
+			if len(all) > 1 && all[0].has(a) { // it did not just move between the first two checks
 				t.Errorf("%s and %s both have %s", all[0].Gateway.Name, all[1].Gateway.Name, a)
 				return
 			}
@@ -42,7 +42,7 @@ func watchHolders(t *testing.T, s *Site, a netip.Addr) {
 	}()
 }
 
-// awaitAddressWarning waits until one of these gateways has a warning with a text.
+// awaitAddressWarning waits until one of the given gateways has a warning that contains text.
 func awaitAddressWarning(t *testing.T, code api.Code, text string, among ...*Gateway) {
 	t.Helper()
 	await.True(t, func() bool {
@@ -53,8 +53,8 @@ func awaitAddressWarning(t *testing.T, code api.Code, text string, among ...*Gat
 	}, "%s with %q", code, text)
 }
 
-// The address leaves a gateway that hangs, and then one that is cut off from the others but not from the devices. No probe
-// passes the cut. Two gateways never have the address.
+// The virtual IP leaves a hung gateway, and then one that is cut off from its peers but not from the devices.
+// No probe crosses the cut. Two gateways never own the address at once.
 func TestAddressIsNeverTwice(t *testing.T) {
 	for name, prefix := range bothVersions {
 		t.Run(name, func(t *testing.T) {
@@ -63,10 +63,10 @@ func TestAddressIsNeverTwice(t *testing.T) {
 			watchHolders(t, s, a)
 			pauseHolder(t, s, a)
 			holder := awaitHolder(t, a, s.Gateways...)
-			await.True(t, func() bool { // it does for the moment of an announcement
+			await.True(t, func() bool { // it briefly does during an announcement
 				routes := inHost(t, holder.Host, "ip route get "+a.Next().String()+"; ip route get 224.0.0.251 oif eth0")
 				return !strings.Contains(routes, "src "+a.String()) && holder.has(a)
-			}, "the holder not to send from the site's address")
+			}, "the owner not to send from the virtual IP")
 			must(t, s.Net.CutOff(holder.Host, Hosts(s.Others(holder)...)...))
 			awaitHolder(t, a, s.Others(holder)...)
 			awaitAddressWarning(t, api.VIPUnassigned, "", holder)
@@ -74,7 +74,8 @@ func TestAddressIsNeverTwice(t *testing.T) {
 	}
 }
 
-// An operator gives the site another address. Kafka clients may begin there, and then get the gateways' own addresses.
+// An operator changes the site's virtual IP. Kafka clients can bootstrap from it, and then get the gateways'
+// own addresses.
 func TestAddressIsSetForTheSite(t *testing.T) {
 	s, next := &Site{}, floating4.Addr().Next()
 	prepareVIP(t, s, floating4)
@@ -84,14 +85,15 @@ func TestAddressIsSetForTheSite(t *testing.T) {
 	must(t, err)
 	holder := awaitHolder(t, next, s.Gateways...)
 	if slices.ContainsFunc(s.Gateways, func(g *Gateway) bool { return g.has(floating4.Addr()) }) {
-		t.Error("a gateway still has the former address")
+		t.Error("a gateway still has the previous address")
 	}
 	if brokers := inHost(t, s.DeviceHost, "kcat -L -b "+next.String()); !strings.Contains(brokers, " at "+holder.IP+":9092") {
-		t.Errorf("got %s, want the holder at %s", brokers, holder.IP)
+		t.Errorf("got %s, want the owner at %s", brokers, holder.IP)
 	}
 }
 
-// A foreign machine has the address, and two gateways could not hold it anyway. The third takes it when it is free.
+// Another host has the address, and two gateways could not own it anyway. The third claims it once it is
+// free.
 func TestAddressFaultsAreNamed(t *testing.T) {
 	s, a := &Site{}, floating4.Addr()
 	prepareVIP(t, s, floating4)
@@ -103,7 +105,7 @@ func TestAddressFaultsAreNamed(t *testing.T) {
 	awaitAddressWarning(t, api.VIPUnusable, "has 10.77.0.100/24 already", s.Gateways[1])
 	awaitAddressWarning(t, api.VIPUnassigned, "another machine has it", able)
 	if able.has(a) {
-		t.Error("a gateway has taken the address of another machine")
+		t.Error("a gateway has taken the address of another host")
 	}
 	inHost(t, s.Gateways[1].Host, "ip address del "+floating4.String()+" dev eth0")
 	s.Gateways[1].Kill()
@@ -116,7 +118,7 @@ func TestAddressFaultsAreNamed(t *testing.T) {
 	}
 }
 
-// Limits for the time from a fault until another gateway has the address.
+// Limits on the time from a fault until another gateway owns the virtual IP.
 const (
 	maxMove      = 2 * time.Second
 	maxCleanMove = 500 * time.Millisecond
@@ -144,7 +146,7 @@ func TestAddressFailoverTimes(t *testing.T) {
 		times, r := map[string][]float64{}, newRand(38)
 		for range normalOrLong(11, 31) {
 			must(t, s.AwaitInSync(t.Context()))
-			time.Sleep(2*time.Second + time.Duration(r.Int64N(int64(time.Second)))) // a gateway that has started votes after 1.65 s
+			time.Sleep(2*time.Second + time.Duration(r.Int64N(int64(time.Second)))) // a gateway does not vote until 1.65 s after it starts
 			holder := awaitHolder(t, a, s.Gateways...)
 			for name, c := range clients {
 				c.awaitConfirmations(t, name)
@@ -162,13 +164,13 @@ func TestAddressFailoverTimes(t *testing.T) {
 		}
 		for name, all := range times {
 			slices.Sort(all)
-			t.Logf("figure: holder %s, %s: median %.2f s, worst %.2f s of %d", fault.name, name, all[len(all)/2], slices.Max(all), len(all))
+			t.Logf("figure: owner %s, %s: median %.2f s, worst %.2f s of %d", fault.name, name, all[len(all)/2], slices.Max(all), len(all))
 		}
-		figure(t, "holder "+fault.name+": seconds until the address has moved", math.Round(100*slices.Max(times["the address"]))/100, fault.limit.Seconds())
+		figure(t, "owner "+fault.name+": seconds until the address has moved", math.Round(100*slices.Max(times["the address"]))/100, fault.limit.Seconds())
 	}
 }
 
-// gapMeter measures the longest time between two confirmations of a client.
+// gapMeter measures the longest gap between two acknowledgments to a client.
 type gapMeter struct {
 	last           time.Time
 	count, longest atomic.Int64
@@ -183,10 +185,11 @@ func (m *gapMeter) confirm() {
 func (m *gapMeter) awaitConfirmations(t *testing.T, client string) {
 	t.Helper()
 	want := m.count.Load() + 3
-	await.True(t, func() bool { return m.count.Load() >= want }, "confirmations at %s", client)
+	await.True(t, func() bool { return m.count.Load() >= want }, "acknowledgments at %s", client)
 }
 
-// startAddressClients starts clients that know only the site's address. Each has a host of its own, and publishes ten messages a second.
+// startAddressClients starts clients that know only the virtual IP. Each has its own host and publishes ten
+// messages per second.
 func startAddressClients(t *testing.T, s *Site) map[string]*gapMeter {
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
@@ -197,14 +200,14 @@ func startAddressClients(t *testing.T, s *Site) map[string]*gapMeter {
 	} {
 		h, err := s.Net.AddHost(name)
 		must(t, err)
-		if name == "paho-cached-arp" { // it does not ask again for an hour
+		if name == "paho-cached-arp" { // it does not repeat the ARP request for an hour
 			inHost(t, h, "ip ntable change name arp_cache dev eth0 base_reachable 3600000 delay_probe 3600000")
 		}
 		m := &gapMeter{last: time.Now()}
 		meters[name] = m
 		running.Go(func() {
 			if err := publish(ctx, h, m); ctx.Err() == nil {
-				t.Errorf("%s has ended: %v", name, err)
+				t.Errorf("%s has exited: %v", name, err)
 			}
 		})
 	}
@@ -213,11 +216,11 @@ func startAddressClients(t *testing.T, s *Site) map[string]*gapMeter {
 
 const publishInterval = 100 * time.Millisecond
 
-// publishByPaho lets paho for Go connect again by itself.
+// publishByPaho publishes with paho for Go, relying on its automatic reconnect.
 func publishByPaho(ctx context.Context, h *Host, m *gapMeter) error {
 	o := mqtt.NewClientOptions().AddBroker("tcp://" + net.JoinHostPort(floating4.Addr().String(), mqttPort)).SetClientID(h.IP).
 		SetKeepAlive(10 * time.Second).SetCleanSession(false).SetConnectRetry(true).SetConnectRetryInterval(time.Second).
-		SetMaxReconnectInterval(time.Second) // otherwise its pause doubles with each fault of the test
+		SetMaxReconnectInterval(time.Second) // otherwise its backoff doubles with each fault in the test
 	o.SetCustomOpenConnectionFn(func(u *url.URL, _ mqtt.ClientOptions) (net.Conn, error) { return h.dial(ctx, u.Host) })
 	client := mqtt.NewClient(o)
 	client.Connect()
@@ -243,7 +246,7 @@ func publishByPaho(ctx context.Context, h *Host, m *gapMeter) error {
 	}
 }
 
-// publishByMosquitto runs one mosquitto_pub, which publishes lines and connects again by itself.
+// publishByMosquitto runs one mosquitto_pub, which publishes lines and reconnects automatically.
 func publishByMosquitto(ctx context.Context, h *Host, m *gapMeter) error {
 	awaitPort := fmt.Sprintf("until mosquitto_pub -h %s -q 1 -t first -n; do sleep 0.1; done", floating4.Addr())
 	if err := exec.CommandContext(ctx, "ip", "netns", "exec", h.name, "sh", "-c", awaitPort).Run(); err != nil {

@@ -8,8 +8,9 @@ import (
 	"time"
 )
 
-// A gateway without a site is killed at random moments, and stopped by SIGTERM and SIGINT. Its uplink is cut again and again,
-// before the backlog is drained. After a stop the exit status is 0, and the store has no errors. (10 s)
+// A standalone gateway is killed at random moments, and stopped with SIGTERM and SIGINT. Its uplink is cut
+// repeatedly before the backlog is drained. After a clean stop the exit status is 0 and the store has no
+// errors. (10 s)
 func TestGatewayAloneLosesNothing(t *testing.T) {
 	t.Parallel()
 	restartAlone(t, 24, 5*time.Millisecond)
@@ -36,7 +37,7 @@ func restartAlone(t *testing.T, rounds int, interval time.Duration) {
 		}
 		s.Uplink.Restore(s.Upstream.Address())
 		awaitConfirmed(t, s, 1+r.Int64N(100))
-		time.Sleep(time.Duration(r.Int64N(int64(10 * time.Millisecond)))) // end at a random moment
+		time.Sleep(time.Duration(r.Int64N(int64(10 * time.Millisecond)))) // stop at a random moment
 		switch i % 6 {
 		case 0:
 			continue

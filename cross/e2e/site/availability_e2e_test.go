@@ -12,7 +12,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// A site of three with default replication is shut down cleanly, and the gateway that stopped last does not boot. The other two
+// A three-node site with default replication is shut down cleanly, and the gateway that stopped last does not boot. The other two
 // acknowledge and drain. (19 s, mostly idle)
 func TestLastGatewayToStopStaysOff(t *testing.T) {
 	t.Parallel()
@@ -36,7 +36,8 @@ func buildBacklog(t *testing.T, s *Site) *Fleet {
 	return f
 }
 
-// shutDown stops gateways cleanly in this order. While the others have a majority, it waits until they have fenced each one.
+// shutDown stops the gateways cleanly in the given order. As long as the rest have a majority, it waits until
+// they have fenced each one.
 func shutDown(t *testing.T, s *Site, order ...*Gateway) {
 	t.Helper()
 	for i, g := range order {

@@ -17,8 +17,8 @@ import (
 // availableWithin is the bound in docs/guarantees.md: from the last start or failure until every partition is writable.
 const availableWithin = 30 * time.Second
 
-// After each history a minority stays dead. The others acknowledge and drain without an operator. When the dead gateways
-// return, all replicas become equal. (5 min)
+// After each scenario, a minority of the gateways stays down. The others acknowledge and drain without an
+// operator's help. When the missing gateways return, all replicas converge. (5 min)
 func TestMinorityStaysDead(t *testing.T) {
 	cleanly := func(t *testing.T, s *Site) { shutDown(t, s, s.Gateways...) }
 	atOnce := func(_ *testing.T, s *Site) { killAll(s.Gateways...) }
@@ -39,7 +39,7 @@ func TestMinorityStaysDead(t *testing.T) {
 		history            string
 		stop               func(*testing.T, *Site)
 		gateways, replicas int
-		dead               []int // indexes, which are also the order of a shutdown
+		dead               []int // indexes, in shutdown order
 	}{
 		{"shutdown", cleanly, 1, 0, nil},
 		{"shutdown", cleanly, 2, 0, nil},
@@ -76,8 +76,8 @@ func TestMinorityStaysDead(t *testing.T) {
 	}
 }
 
-// Packed files are missing when a site starts: on the gateway that stopped last, or on each gateway for another partition.
-// The replicas repair each other, and no election needs an operator. (60 s)
+// Packed files are missing when a site starts: either on the gateway that stopped last, or on each gateway
+// for a different partition. The replicas repair each other, and no election needs an operator. (60 s)
 func TestMissingPackedFilesStopNoPartition(t *testing.T) {
 	for name, c := range map[string]struct {
 		gateways int
@@ -124,7 +124,8 @@ func removePackedFiles(t *testing.T, g *Gateway, partition int32) {
 	}
 }
 
-// With min_insync 1 no replica is eligible. The unclean election takes the one that stopped later, and says why. (20 s)
+// With min_insync 1, no replica is eligible. The unclean election picks the one that stopped later, and says
+// why. (20 s)
 func TestUncleanElectionTakesMostCompleteReplica(t *testing.T) {
 	s := startSite(t, 3, Stream(3, 1))
 	behind, ahead, lost := s.Gateways[0], s.Gateways[1], s.Gateways[2]
@@ -148,7 +149,8 @@ func TestUncleanElectionTakesMostCompleteReplica(t *testing.T) {
 	awaitAvailable(t, s, s.StartFleet(t.Context(), partitions, interval, devicesStay, behind), s.Others(lost))
 }
 
-// A site of two is shut down, and only one gateway boots. It has no majority, but acknowledges and parks. (20 s)
+// A two-node site is shut down, and only one gateway boots. It has no majority, but acknowledges and parks
+// records. (20 s)
 func TestOneOfTwoStaysOff(t *testing.T) {
 	for off := range 2 {
 		t.Run(fmt.Sprint("dead ", off), func(t *testing.T) {

@@ -12,8 +12,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// A fourth gateway joins a site of three under load. It gets its share of the replicas, and
-// all of them come in sync. (45 s)
+// A fourth gateway joins a three-node site under load. It gets its share of the replicas, and all of them
+// catch up. (45 s)
 func TestFourthGatewayGetsReplicas(t *testing.T) {
 	s := startSite(t, 3, Stream(3, 2))
 	ctx := t.Context()
@@ -47,8 +47,7 @@ func TestFourthGatewayGetsReplicas(t *testing.T) {
 	finishAndCheck(t, s, f, atFourth)
 }
 
-// A gateway comes back with its old name and an empty card. It gets all records again.
-// (10 s)
+// A gateway comes back with its old name and an empty disk. It replicates all records again. (10 s)
 func TestEmptyCardIsFilled(t *testing.T) {
 	s := startSite(t, 3, Stream(3, 2))
 	ctx := t.Context()

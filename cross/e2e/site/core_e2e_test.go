@@ -7,10 +7,10 @@ import (
 	"time"
 )
 
-// The tests of this file run for every change. Confirmed records must survive crashes of gateways
-// and cuts between them. No test measures time.
+// The tests in this file run for every change. Acknowledged records must survive gateway crashes and network
+// partitions. None of the tests measures time.
 
-// Timeouts for [site] and for [internal] that are long enough for a busy machine.
+// Timeouts for [site] and [internal] that are long enough for a busy host.
 const (
 	longTimeouts = "max_replica_lag = '10s'\ntiming.raft_heartbeat = '1s'\n"
 	longProbes   = "probe_interval = '500ms'\nprobe_timeout = '400ms'\n"
@@ -26,8 +26,8 @@ func startWithLongTimeouts(t *testing.T, n int, toml string) *Site {
 // slowInterval is the interval between two messages of a device.
 const slowInterval = 50 * time.Millisecond
 
-// Each of two gateways is killed in turn. The other one still confirms messages: it parks
-// their records until the first one is back.
+// Each of two gateways is killed in turn. The other keeps acknowledging messages by parking their records
+// until the first one is back.
 func TestPairSurvivesEitherCrash(t *testing.T) {
 	t.Parallel()
 	s := startWithLongTimeouts(t, 2, Stream(2, 1))
@@ -43,8 +43,8 @@ func TestPairSurvivesEitherCrash(t *testing.T) {
 	finishAndCheck(t, s, f)
 }
 
-// A follower restarts, and its leader is killed before the follower has learned the current high
-// watermark. The next leader must not truncate confirmed records.
+// A follower restarts, and its leader is killed before the follower has learned the current high watermark.
+// The next leader must not truncate acknowledged records.
 func TestFollowerThenLeaderCrashLosesNothing(t *testing.T) {
 	t.Parallel()
 	killFollowerThenLeader(t, 2)
@@ -93,9 +93,8 @@ func killAllRepeatedly(t *testing.T, rounds int) {
 	finishAndCheck(t, s, f)
 }
 
-// The leader of most partitions is cut off from the other gateways, but not from its devices.
-// The others elect new leaders. Records that the old leader could not confirm are truncated
-// or forwarded later.
+// The leader of most partitions is cut off from the other gateways, but not from its devices. The others
+// elect new leaders. Records that the old leader could not acknowledge are truncated or forwarded later.
 func TestLeaderCutOffLosesNothing(t *testing.T) {
 	t.Parallel()
 	s := startWithLongTimeouts(t, 3, Stream(3, 2))

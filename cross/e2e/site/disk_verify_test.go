@@ -20,7 +20,7 @@ import (
 // uncompressed is a stream that fills a disk quickly, and frees it as soon as its records are drained.
 const uncompressed = "[[stream]]\nname = \"mqtt\"\ncodec = \"none\"\nretention = \"1s\"\n"
 
-// startOnSmallDisk starts a gateway without a site on a disk of 96 MiB, and cuts its uplink.
+// startOnSmallDisk starts a standalone gateway on a 96 MiB disk and cuts its uplink.
 func startOnSmallDisk(t *testing.T, maxBytes, toml string) (*Site, *rig.Disk) {
 	t.Helper()
 	d, err := rig.NewDisk(96 << 20)
@@ -34,7 +34,8 @@ func startOnSmallDisk(t *testing.T, maxBytes, toml string) (*Site, *rig.Disk) {
 	return s, d
 }
 
-// awaitRejection waits until the gateway has confirmed nothing for 3 s, and checks that it reports a problem.
+// awaitRejection waits until the gateway has acknowledged nothing for 3 s, and checks that it reports a
+// problem.
 func awaitRejection(t *testing.T, s *Site) {
 	t.Helper()
 	last, since := s.Ledger.Tally().Confirmed, time.Now()
@@ -43,16 +44,16 @@ func awaitRejection(t *testing.T, s *Site) {
 			last, since = n, time.Now()
 		}
 		return time.Since(since) > 3*time.Second
-	}, "the gateway to confirm no more messages")
+	}, "the gateway to stop acknowledging messages")
 	d, err := s.Gateways[0].Status(t.Context())
 	must(t, err)
 	if api.Healthy(d.Health) {
-		t.Errorf("no message is confirmed, but the gateway reports that it is healthy: %+v", d.Health)
+		t.Errorf("no message is acknowledged, but the gateway reports that it is healthy: %+v", d.Health)
 	}
 }
 
-// When the store has reached storage.max_bytes, the gateway confirms no more messages and warns. It
-// continues when records are drained.
+// When the store reaches storage.max_bytes, the gateway stops acknowledging messages and raises a warning. It
+// resumes once records are drained.
 func TestFullStoreLosesNothing(t *testing.T) {
 	s, _ := startOnSmallDisk(t, "32MiB", uncompressed)
 	f := s.StartFleet(t.Context(), 256, 0, devicesStay, s.Gateways...)
@@ -62,8 +63,8 @@ func TestFullStoreLosesNothing(t *testing.T) {
 	checkUpstream(t, s, f)
 }
 
-// Another program fills the file system. The gateway confirms no more messages, and continues when there
-// is space again.
+// Another process fills the file system. The gateway stops acknowledging messages, and resumes when there is
+// space again.
 func TestFullFileSystemLosesNothing(t *testing.T) {
 	s, d := startOnSmallDisk(t, "64MiB", uncompressed)
 	f := s.StartFleet(t.Context(), 256, 0, devicesStay, s.Gateways...)
@@ -81,8 +82,8 @@ func TestFullFileSystemLosesNothing(t *testing.T) {
 	checkUpstream(t, s, f)
 }
 
-// The disk of one gateway of three fails or fills up, and its process lives on. The others take over its partitions, although it
-// can't write its own resignation.
+// The disk of one of three gateways fails or fills up while its process keeps running. The others take over
+// its partitions, even though it cannot write its own resignation.
 func TestLeaderWithBadDiskIsReplaced(t *testing.T) {
 	for name, fail := range map[string]func(*testing.T, *rig.Disk){
 		"I/O errors":       func(t *testing.T, d *rig.Disk) { must(t, d.Abort()) },
@@ -136,8 +137,8 @@ func fillFileSystem(t *testing.T, name string) {
 	must(t, f.Sync())
 }
 
-// The file system becomes read-only, as ext4 does after an I/O error. The gateway confirms no more
-// messages. After a repair and a restart it has all confirmed ones.
+// The file system becomes read-only, as ext4 does after an I/O error. The gateway stops acknowledging
+// messages. After a repair and a restart it still has all acknowledged ones.
 func TestReadOnlyFileSystemLosesNothing(t *testing.T) {
 	s, d := startOnSmallDisk(t, "64MiB", "")
 	f := s.StartFleet(t.Context(), 4, time.Millisecond, devicesStay, s.Gateways...)

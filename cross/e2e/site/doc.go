@@ -13,20 +13,19 @@
 // SIGKILL. A test also checks that its fault had an effect: frames were dropped, or
 // leaders elected.
 //
-// Some tests have one gateway without a site, whose disk may be full or read-only too.
+// Some tests use a standalone gateway, whose disk may also be full or read-only.
 //
-// Most tests end with finishAndCheck. It ends all faults, waits until all replicas are in sync
-// and all records drained, and stops the gateways. Then it compares the journals on their
-// flash with each other, with the centre, and with the messages that were confirmed to
-// devices. The result is a [Findings].
+// Most tests end with finishAndCheck. It clears all faults, waits until all replicas are in sync and all
+// records are drained, and stops the gateways. It then compares their journals with each other, with the
+// upstream, and with the messages that were acknowledged to devices. The result is a [Findings].
 //
-// After SIGKILL, writes that were not synced survive in the kernel's page cache. Power cuts
-// are tested in segstore and cross/sim.
+// After SIGKILL, unsynced writes survive in the kernel's page cache. Power cuts are tested in segstore and
+// cross/sim.
 //
 // The tests need root and nft (Debian package nftables). Tests with the build tag "e2e"
 // run for every change (make e2e), those that also have the tag "verify" before a release
 // (make e2e-all). The former run in parallel; the latter don't, since some measure time.
 // CISTERN_SITE_LONG=1 makes them run for hours. CISTERN_SITE_LOGS=1 prints the output of all gateways.
 //
-// Begin with core_e2e_test.go, which has the most important tests.
+// Start reading at core_e2e_test.go, which has the most important tests.
 package site

@@ -17,7 +17,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// awaitOrderReader waits until one of these gateways reads the orders, and returns it.
+// awaitOrderReader waits until one of the given gateways is reading commands, and returns it.
 func awaitOrderReader(t *testing.T, among ...*Gateway) (reader *Gateway) {
 	t.Helper()
 	await.True(t, func() bool {
@@ -29,12 +29,13 @@ func awaitOrderReader(t *testing.T, among ...*Gateway) (reader *Gateway) {
 			reader = among[i]
 		}
 		return i >= 0
-	}, "a gateway to read the orders")
+	}, "a gateway to read the commands")
 	return reader
 }
 
-// TestOrdersFromTheUpstream: the reading gateway loses its uplink, is killed and hangs. The site loses its uplink, the device is
-// off, and the centre goes back to a backup. The device gets each order once and in order. (60 s)
+// In TestOrdersFromTheUpstream, the reading gateway loses its uplink, is killed, and hangs. Then the site
+// loses its uplink, the device goes offline, and the upstream is restored from a backup. The device receives
+// each command exactly once and in order. (60 s)
 func TestOrdersFromTheUpstream(t *testing.T) {
 	s := startSiteWith(t, 3, &Site{separateUplink: true, uplinkTOML: "timeout = '2s'\n", toml: Stream(3, 2) + rigtest.DownlinkTOML,
 		siteTOML: "[site.timing]\ndrain_after = '1s'\n", internalTOML: "drain_back_after = '3s'"})
@@ -62,7 +63,7 @@ func TestOrdersFromTheUpstream(t *testing.T) {
 	}{
 		{"uplink cut", func(g *Gateway) error { return s.Net.Cut(g.Host, s.UplinkHost) }, func(*Gateway) error { return s.Net.EndCuts() }},
 		{"kill -9", func(g *Gateway) error { g.Kill(); return nil }, func(g *Gateway) error { return g.Start(ctx) }},
-		{"SIGSTOP", (*Gateway).Pause, (*Gateway).Resume}, // it wakes with an answer of the centre, and a position that is old
+		{"SIGSTOP", (*Gateway).Pause, (*Gateway).Resume}, // it wakes up with a response from the upstream and a stale position
 	} {
 		must(t, s.AwaitInSync(ctx))
 		reader := awaitOrderReader(t, s.Gateways...)

@@ -24,8 +24,8 @@ func startWithShortDrainTimeouts(t *testing.T, noUplink string) *Site {
 	})
 }
 
-// drainers returns the number of partitions that each gateway drains, by the status of g.
-// The key "" is for partitions without a drainer. ok is false if g does not answer.
+// drainers returns the number of partitions that each gateway drains, according to g's status. The key ""
+// counts partitions without a drainer. ok is false if g does not respond.
 func drainers(ctx context.Context, g *Gateway) (by map[string]int, ok bool) {
 	by = map[string]int{}
 	d, err := g.quickStatus(ctx)
@@ -53,8 +53,8 @@ func awaitDrainers(t *testing.T, source *Gateway, problem string, wanted func(by
 	}
 }
 
-// awaitDrainer waits until g drains all partitions, by the status of each source, and
-// returns how long that took.
+// awaitDrainer waits until every source's status shows g draining all partitions, and returns how long that
+// took.
 func awaitDrainer(t *testing.T, g *Gateway, sources ...*Gateway) time.Duration {
 	t.Helper()
 	began := time.Now()
@@ -64,7 +64,7 @@ func awaitDrainer(t *testing.T, g *Gateway, sources ...*Gateway) time.Duration {
 	return time.Since(began).Round(10 * time.Millisecond)
 }
 
-// awaitArrivals waits until more records are at the centre.
+// awaitArrivals waits until more records arrive upstream.
 func awaitArrivals(t *testing.T, s *Site) {
 	t.Helper()
 	ctx := t.Context()
@@ -74,12 +74,11 @@ func awaitArrivals(t *testing.T, s *Site) {
 		now, err := s.Upstream.Count(ctx, stream)
 		must(t, err)
 		return now >= before+200
-	}, "%d records at the centre", before+200)
+	}, "%d records upstream", before+200)
 }
 
-// Of three gateways, one has a working uplink, one has an uplink that is cut, and one has no
-// uplink. The one with the working uplink drains all partitions. Then the two uplinks change
-// places. (25 s)
+// Of three gateways, one has a working uplink, one has an uplink that is cut, and one has none. The one with
+// the working uplink drains all partitions. Then the two uplinks swap roles. (25 s)
 func TestGatewayWithUplinkDrainsForAll(t *testing.T) {
 	s := startWithShortDrainTimeouts(t, "gateway-3")
 	a, b, c := s.Gateways[0], s.Gateways[1], s.Gateways[2]
@@ -129,18 +128,17 @@ func mainDrainer(ctx context.Context, t *testing.T, s *Site) (*Gateway, int) {
 		}
 		return best, by[best.Gateway.Name]
 	}
-	t.Fatal("no gateway answers with the drainers")
+	t.Fatal("no gateway responds with the drainers")
 	return nil, 0
 }
 
-// slowUplink is a rate, in bytes per second, that is too low for the records of the devices.
-// So there are always requests in flight.
+// slowUplink is a rate in bytes per second that is too low for the devices' records, so that there are always
+// requests in flight.
 const slowUplink = 20_000
 
-// The gateway that drains is paused with requests in flight. Another one takes over. Then the
-// first one continues: it does not know that it was replaced. After that it is cut off from
-// the other gateways, but not from the centre, so that two gateways drain the same partitions.
-// The centre must still get each record once. (45 s)
+// The draining gateway is paused with requests in flight, and another one takes over. The first then resumes,
+// unaware that it was replaced. Next it is cut off from the other gateways but not from the upstream, so that
+// two gateways drain the same partitions. The upstream must still get each record exactly once. (45 s)
 func TestTwoDrainersDuplicateNothing(t *testing.T) {
 	s := startWithShortDrainTimeouts(t, "")
 	ctx := t.Context()
@@ -152,7 +150,7 @@ func TestTwoDrainersDuplicateNothing(t *testing.T) {
 	}
 	t.Logf("%d bytes came from gateways after they were replaced", late)
 	if late == 0 {
-		t.Error("no replaced gateway sent more data to the centre")
+		t.Error("no replaced gateway sent more data upstream")
 	}
 	for _, canSend := range []bool{true, false} {
 		must(t, s.AwaitInSync(ctx))
@@ -167,7 +165,7 @@ func TestTwoDrainersDuplicateNothing(t *testing.T) {
 	finishAndCheck(t, s, f)
 }
 
-// lateTimeout is how long a replaced gateway may take to send more data after it continues.
+// lateTimeout is how long a replaced gateway may take to send more data after it resumes.
 const lateTimeout = 2 * time.Second
 
 // pauseDrainer pauses the gateway that drains the most partitions until others have taken
@@ -231,9 +229,8 @@ func cutDrainerOneWay(ctx context.Context, t *testing.T, s *Site, canSend bool) 
 	return len(drainedByTwo)
 }
 
-// The gateway that drains is killed ten times while the uplink is cut again and again, and
-// one gateway has no uplink. Then the centre is paused for longer than all timeouts, and
-// killed and restarted. (45 s)
+// The draining gateway is killed ten times while the uplink is cut repeatedly and one gateway has no uplink.
+// Then the upstream is paused for longer than all timeouts, killed and restarted. (45 s)
 func TestDrainerAndUpstreamCrashes(t *testing.T) {
 	s := startWithShortDrainTimeouts(t, "gateway-3")
 	ctx := t.Context()
@@ -283,7 +280,7 @@ func TestDrainerAndUpstreamCrashes(t *testing.T) {
 	for range 2 {
 		awaitArrivals(t, s)
 		must(t, syscall.Kill(s.Upstream.Process().PID(), syscall.SIGSTOP))
-		time.Sleep(3 * time.Second) // requests time out, and are answered later
+		time.Sleep(3 * time.Second) // requests time out and get their responses later
 		must(t, syscall.Kill(s.Upstream.Process().PID(), syscall.SIGCONT))
 		awaitArrivals(t, s)
 		s.Upstream.Kill()

@@ -53,18 +53,18 @@ func TestExamineFindsEachFault(t *testing.T) {
 		a, b  []Batch
 		found func(f *Findings) Finding
 	}{
-		"no fault":                {correct, correct, nil},
-		"overtaken":               {withOvertaken, withOvertaken, nil},
-		"different bytes":         {correct, []Batch{correct[0], correct[1], {2, 3, 1, 1, correct[2].Records}}, func(f *Findings) Finding { return f.Mismatch }},
-		"one offset, two batches": {correct, []Batch{correct[0], oneBatch(1, 0, third), correct[2]}, func(f *Findings) Finding { return f.Reused }},
-		"one replica is shorter":  {correct, correct[:2], func(f *Findings) Finding { return f.Uneven }},
-		"lost in one replica":     {correct, correct[:2], func(f *Findings) Finding { return f.Lost }},
-		"lost in both replicas":   {correct[:2], correct[:2], func(f *Findings) Finding { return f.Lost }},
-		"stored twice":            {append(slices.Clone(correct), oneBatch(3, 1, third)), correct, func(f *Findings) Finding { return f.Doubled }},
-		"never published":         {append(slices.Clone(correct), oneBatch(3, 1, invented)), correct, func(f *Findings) Finding { return f.Invented }},
-		"out of order by gateway": {[]Batch{oneBatch(0, 0, second), oneBatch(1, 0, first), oneBatch(2, 1, third)}, correct, func(f *Findings) Finding { return f.Disorder }},
-		"confirmed out of order":  {[]Batch{oneBatch(0, 0, first), oneBatch(1, 0, third), oneBatch(2, 1, second)}, correct, func(f *Findings) Finding { return f.Disorder }},
-		"log start is not 0":      {correct[1:], correct[1:], func(f *Findings) Finding { return f.Unreadable }},
+		"no fault":                  {correct, correct, nil},
+		"overtaken":                 {withOvertaken, withOvertaken, nil},
+		"different bytes":           {correct, []Batch{correct[0], correct[1], {2, 3, 1, 1, correct[2].Records}}, func(f *Findings) Finding { return f.Mismatch }},
+		"one offset, two batches":   {correct, []Batch{correct[0], oneBatch(1, 0, third), correct[2]}, func(f *Findings) Finding { return f.Reused }},
+		"one replica is shorter":    {correct, correct[:2], func(f *Findings) Finding { return f.Uneven }},
+		"lost in one replica":       {correct, correct[:2], func(f *Findings) Finding { return f.Lost }},
+		"lost in both replicas":     {correct[:2], correct[:2], func(f *Findings) Finding { return f.Lost }},
+		"stored twice":              {append(slices.Clone(correct), oneBatch(3, 1, third)), correct, func(f *Findings) Finding { return f.Doubled }},
+		"never published":           {append(slices.Clone(correct), oneBatch(3, 1, invented)), correct, func(f *Findings) Finding { return f.Invented }},
+		"out of order by gateway":   {[]Batch{oneBatch(0, 0, second), oneBatch(1, 0, first), oneBatch(2, 1, third)}, correct, func(f *Findings) Finding { return f.Disorder }},
+		"acknowledged out of order": {[]Batch{oneBatch(0, 0, first), oneBatch(1, 0, third), oneBatch(2, 1, second)}, correct, func(f *Findings) Finding { return f.Disorder }},
+		"log start is not 0":        {correct[1:], correct[1:], func(f *Findings) Finding { return f.Unreadable }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a, b := journal(t, "a", c.a...), journal(t, "b", c.b...)
@@ -126,15 +126,15 @@ func TestTruncateLog(t *testing.T) {
 		}
 	}
 	if n := log.truncate(9, false); n != 0 || log.Next != 4 {
-		t.Errorf("truncated behind the log end: got %d and log end offset %d, want 0 and 4", n, log.Next)
+		t.Errorf("truncated past the log end: got %d and log end offset %d, want 0 and 4", n, log.Next)
 	}
 	if n := log.truncate(2, false); n != 1 || log.Next != 2 || len(log.Batches) != 2 || len(log.OnFlash) != 4 {
-		t.Errorf("truncated at 2: got %+v, want 2 batches in the log and 4 on flash", log)
+		t.Errorf("truncated at 2: got %+v, want 2 batches in the log and 4 on disk", log)
 	}
 	if err := log.append(oneBatch(1, 0, Record{})); err == nil {
 		t.Error("appended a batch below the log end offset, want an error")
 	}
 	if n := log.truncate(7, true); n != 1 || log.Start != 7 || log.Next != 7 || len(log.Batches) != 0 {
-		t.Errorf("restarted at 7: got %+v, want an empty log that begins at offset 7", log)
+		t.Errorf("reset at 7: got %+v, want an empty log that begins at offset 7", log)
 	}
 }

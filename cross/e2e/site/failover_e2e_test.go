@@ -11,7 +11,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// repetitions returns CISTERN_SITE_REPEAT, or standard if it is not set.
+// repetitions returns CISTERN_SITE_REPEAT, or the given default if it is not set.
 func repetitions(t *testing.T, standard int) int {
 	if text := os.Getenv("CISTERN_SITE_REPEAT"); text != "" {
 		n, err := strconv.Atoi(text)
@@ -27,7 +27,7 @@ type failure struct {
 	repetitions int
 	begin       func(t *testing.T, s *Site, g *Gateway)
 	end         func(t *testing.T, s *Site, g *Gateway)
-	median, p95 time.Duration // goals for the time without a confirmation
+	median, p95 time.Duration // goals for the time without an acknowledgment
 }
 
 func failures() []failure {
@@ -62,15 +62,15 @@ func figure[N int64 | float64 | time.Duration](t *testing.T, name string, measur
 	}
 }
 
-// waits are the longest times without a confirmation during one failure.
+// waits holds the longest times without an acknowledgment during one failure.
 type waits struct {
 	site  time.Duration // of all devices together
 	other time.Duration // of a device of another gateway
 	own   time.Duration // of a device of the failed gateway, which has to connect to another one
 }
 
-// TestFailoverTimes measures how long devices wait for confirmations when the leader of most
-// partitions fails, under load, with min_insync 2. (75 s)
+// TestFailoverTimes measures how long devices wait for acknowledgments when the leader of most partitions
+// fails, under load and with min_insync 2. (75 s)
 func TestFailoverTimes(t *testing.T) {
 	s := startSite(t, 3, Stream(3, 2))
 	ctx := t.Context()
@@ -90,8 +90,8 @@ func TestFailoverTimes(t *testing.T) {
 			site, other, own = append(site, w.site), append(other, w.other), append(own, w.own)
 		}
 		t.Logf("%-10s %4d  %-22s %-22s %-22s", fault.name, len(site), medianAndP95(site), medianAndP95(other), medianAndP95(own))
-		figure(t, fault.name+": time without a confirmation, median", rounded(quantile(site, 50)), fault.median)
-		figure(t, fault.name+": time without a confirmation, p95", rounded(quantile(site, 95)), fault.p95)
+		figure(t, fault.name+": time without an acknowledgment, median", rounded(quantile(site, 50)), fault.median)
+		figure(t, fault.name+": time without an acknowledgment, p95", rounded(quantile(site, 95)), fault.p95)
 	}
 	finishAndCheck(t, s)
 }
@@ -100,7 +100,7 @@ func medianAndP95(all []time.Duration) string {
 	return rounded(quantile(all, 50)).String() + ", " + rounded(quantile(all, 95)).String()
 }
 
-// measure lets the leader of most partitions fail, waits for the new leaders, and repairs it.
+// measure makes the leader of most partitions fail, waits for the new leaders, and then repairs it.
 func measure(t *testing.T, s *Site, f *Fleet, fault *failure) waits {
 	t.Helper()
 	ctx := t.Context()
@@ -126,14 +126,14 @@ func measure(t *testing.T, s *Site, f *Fleet, fault *failure) waits {
 	return w
 }
 
-// awaitEachConfirmed waits until every device has had a confirmation after this time.
+// awaitEachConfirmed waits until every device has received an acknowledgment after the given time.
 func (f *Fleet) awaitEachConfirmed(t *testing.T, after time.Time) {
 	t.Helper()
-	await.True(t, func() bool { return f.CurrentWait() < time.Since(after) }, "a confirmation of every device")
+	await.True(t, func() bool { return f.CurrentWait() < time.Since(after) }, "an acknowledgment for every device")
 }
 
-// With min_insync 1, devices of the other gateways get confirmations during the whole
-// failover, because their gateways park the records. (20 s)
+// With min_insync 1, devices on the other gateways get acknowledgments throughout the failover, because their
+// gateways park the records. (20 s)
 func TestParkingConfirmsDuringFailover(t *testing.T) {
 	s := startSite(t, 3, Stream(3, 1))
 	ctx := t.Context()

@@ -16,14 +16,14 @@ type Findings struct {
 	Mismatch   Finding // in-sync replicas have different batches at the same offset
 	Reused     Finding // two batches had the same offset and leader epoch
 	Uneven     Finding // in-sync replicas have different log end offsets
-	Lost       Finding // confirmed messages that an in-sync replica or the centre lacks
+	Lost       Finding // acknowledged messages missing from an in-sync replica or the upstream
 	Doubled    Finding // messages that are stored twice
 	Invented   Finding // records that were never published, or were changed
-	Disorder   Finding // messages behind a newer one, if both were confirmed or sent to the same gateway
+	Disorder   Finding // messages after a newer one, if both were acknowledged or sent to the same gateway
 	Unreadable Finding // damaged segments and missing replicas
 
-	// Overtaken counts unconfirmed messages behind newer ones that were sent to another
-	// gateway. This is allowed.
+	// Overtaken counts unacknowledged messages stored after newer ones that were sent to another gateway.
+	// This is allowed.
 	Overtaken int64
 	Records   int64 // in one replica of each partition
 	Truncated int   // truncations in all journals
@@ -58,8 +58,8 @@ func (f *Findings) Problems() (all []string) {
 	return all
 }
 
-// Examine compares journals with each other and with the confirmed messages. insync has
-// the names of the in-sync replicas of each partition. No record may be in transit.
+// Examine compares journals with each other and with the acknowledged messages. insync holds the names of
+// each partition's in-sync replicas. No record may be in flight.
 func Examine(journals []*Journal, insync map[metadata.PartitionID][]string, l *rig.Ledger) (*Findings, error) {
 	f := &Findings{}
 	byName := map[string]*Journal{}
@@ -191,7 +191,7 @@ func (f *Findings) addResult(where string, v rig.Result) {
 	}
 }
 
-// AddUpstream compares the records at the centre with the ledger.
+// AddUpstream compares the upstream's records with the ledger.
 func (f *Findings) AddUpstream(records []Record, l *rig.Ledger) error {
 	v, err := l.Compare(func(visit func(string, []byte)) error {
 		for _, r := range records {
@@ -212,9 +212,9 @@ func (f *Findings) AddUpstream(records []Record, l *rig.Ledger) error {
 	return nil
 }
 
-// order checks the order of each topic's messages. All confirmed messages must be in order, and
-// so must all messages that were sent to the same gateway. An unconfirmed message may be behind
-// newer ones that were sent to another gateway.
+// order checks the ordering of each topic's messages. All acknowledged messages must be in order, and so must
+// all messages sent to the same gateway. An unacknowledged message may come after newer ones that were sent
+// to another gateway.
 type order struct {
 	f               *Findings
 	confirmed       map[string][]int64  // by topic, sorted
@@ -243,7 +243,7 @@ func (o *order) add(where string, r Record) {
 	case m.Seq < o.newestBy[path]:
 		o.f.Disorder.add("%s: %s number %d after %d, both sent to %s", where, r.Topic, m.Seq, o.newestBy[path], m.By)
 	case confirmed && m.Seq < o.newestConfirmed[r.Topic]:
-		o.f.Disorder.add("%s: %s number %d after %d, both confirmed", where, r.Topic, m.Seq, o.newestConfirmed[r.Topic])
+		o.f.Disorder.add("%s: %s number %d after %d, both acknowledged", where, r.Topic, m.Seq, o.newestConfirmed[r.Topic])
 	case m.Seq < o.newest[r.Topic]:
 		o.f.Overtaken++
 	}

@@ -30,7 +30,7 @@ const (
 
 // Values for canMove of StartFleet.
 const (
-	devicesMove = true  // a device connects to the next gateway if its own does not answer
+	devicesMove = true  // a device connects to the next gateway if its own does not respond
 	devicesStay = false // a device always connects to the same gateway
 )
 
@@ -53,8 +53,8 @@ func (s *Site) StartFleet(ctx context.Context, n int, interval time.Duration, ca
 	return f
 }
 
-// device returns a device whose payloads have the address of the gateway that they were
-// sent to: order is guaranteed only for messages to the same gateway.
+// device returns a device whose payloads carry the address of the gateway they were sent to, because ordering
+// is guaranteed only for messages to the same gateway.
 func (s *Site) device(name string, interval time.Duration) *rig.Device {
 	gateway, sent := "", 0
 	return &rig.Device{
@@ -80,22 +80,22 @@ func (s *Site) device(name string, interval time.Duration) *rig.Device {
 	}
 }
 
-// Stop ends the devices after the messages in flight are confirmed.
+// Stop stops the devices once their messages in flight are acknowledged.
 func (f *Fleet) Stop() error {
 	f.stop()
 	f.running.Wait()
 	return errors.Join(f.failed...)
 }
 
-// ResetWaits begins a new measurement of LongestWait and Waits.
+// ResetWaits starts a new measurement of LongestWait and Waits.
 func (f *Fleet) ResetWaits() {
 	for _, d := range f.Devices {
 		d.ResetWait()
 	}
 }
 
-// LongestWait returns the longest time without a confirmation of the devices whose first
-// gateway is home, or of all devices if home is nil.
+// LongestWait returns the longest time without an acknowledgment among the devices whose first gateway is
+// home, or among all devices if home is nil.
 func (f *Fleet) LongestWait(home *Gateway) (longest time.Duration) {
 	for i, d := range f.Devices {
 		if home == nil || f.homes[i] == home {
@@ -105,7 +105,7 @@ func (f *Fleet) LongestWait(home *Gateway) (longest time.Duration) {
 	return longest
 }
 
-// CurrentWait returns the longest time since the last confirmation of a device.
+// CurrentWait returns the longest time since any device's last acknowledgment.
 func (f *Fleet) CurrentWait() (longest time.Duration) {
 	for _, d := range f.Devices {
 		longest = max(longest, d.CurrentWait())

@@ -16,17 +16,17 @@ type Gateway struct {
 	dir         string
 	unreachable bool     // paused by SIGSTOP, or cut off: AnyStatus skips it
 	ended       bool     // by the test
-	crashes     []string // output of the processes that ended by themselves
+	crashes     []string // output of processes that exited unexpectedly
 }
 
-// Start runs the gateway's program and returns when it answers.
+// Start runs the gateway's binary and returns once it responds.
 func (g *Gateway) Start(ctx context.Context) error {
 	g.checkCrash()
 	g.ended = false
 	return g.Gateway.Start(ctx)
 }
 
-// Kill ends the gateway with SIGKILL.
+// Kill kills the gateway with SIGKILL.
 func (g *Gateway) Kill() {
 	g.checkCrash()
 	g.ended = true
@@ -40,7 +40,7 @@ func (g *Gateway) Terminate() error {
 	return g.Gateway.Terminate()
 }
 
-// checkCrash saves the output of a process that ended by itself.
+// checkCrash saves the output of a process that exited unexpectedly.
 func (g *Gateway) checkCrash() {
 	if g.Process() != nil && !g.Running() && !g.ended {
 		g.crashes = append(g.crashes, g.Process().Output())
@@ -61,7 +61,7 @@ func (g *Gateway) Resume() error {
 	return syscall.Kill(g.Process().PID(), syscall.SIGCONT)
 }
 
-// statusTimeout is for status requests. A paused gateway does not answer.
+// statusTimeout limits status requests, since a paused gateway does not respond.
 const statusTimeout = 2 * time.Second
 
 // quickStatus is Status with statusTimeout.

@@ -17,24 +17,23 @@ import (
 
 // Limits for an idle site of three gateways.
 const (
-	maxIdlePercent = 1.0  // of a core, as the mean of the gateways: the quorum's leader needs a third more than the others
-	maxIdlePackets = 40.0 // a second, of all gateways
+	maxIdlePercent = 1.0  // of a core, averaged over the gateways: the raft leader needs a third more than the others
+	maxIdlePackets = 40.0 // per second, for all gateways together
 )
 
 // lateWrites is how long gateways may write after the last record. Drains save their positions after
 // 10 s without records.
 const lateWrites = 30 * time.Second
 
-// maxSpans is how often the measurement is repeated if there was an election of the
-// quorum, which happens on a busy machine. Each vote is written to disk.
+// maxSpans limits how often the measurement is repeated after a raft election, which can happen on a busy
+// host. Each vote is written to disk.
 const maxSpans = 4
 
-// voteTimeout is how long a busy disk may take to write a vote. A gateway reports the new
-// term only after that. 3 s were measured.
+// voteTimeout is how long a busy disk may take to write a vote; up to 3 s has been measured. A gateway
+// reports the new term only after that.
 const voteTimeout = 5 * time.Second
 
-// Without messages, gateways write nothing to flash and need almost no processor time and
-// network traffic. (75 s)
+// Without messages, gateways write nothing to disk and use almost no CPU time or network traffic. (75 s)
 func TestIdle(t *testing.T) {
 	s := startSite(t, 3, Stream(3, 2))
 	ctx := t.Context()
@@ -95,8 +94,8 @@ func TestIdle(t *testing.T) {
 		t.Logf("figure: %s: %.2f percent of a core, %.1f packets sent a second", idle, 100*cpu, packets)
 		allCPU, allPackets = allCPU+cpu, allPackets+packets
 	}
-	figure(t, "idle site of three: percent of a core for each gateway", math.Round(10000*allCPU/3)/100, maxIdlePercent)
-	figure(t, "idle site of three: packets sent a second", math.Round(10*allPackets)/10, maxIdlePackets)
+	figure(t, "idle three-node site: percent of a core for each gateway", math.Round(10000*allCPU/3)/100, maxIdlePercent)
+	figure(t, "idle three-node site: packets sent a second", math.Round(10*allPackets)/10, maxIdlePackets)
 	finishAndCheck(t, s)
 }
 

@@ -17,7 +17,7 @@ import (
 // maxBatchSize is the largest uncompressed size of a batch.
 const maxBatchSize = 64 << 20
 
-// Journal is the content of a gateway's flash, read without the gateway.
+// Journal is the content of a gateway's disk, read while the gateway is stopped.
 type Journal struct {
 	Name      string // of the gateway
 	Logs      map[metadata.PartitionID]*Log
@@ -29,12 +29,12 @@ type Journal struct {
 type Log struct {
 	Start, Next int64   // log start offset and log end offset
 	Batches     []Batch // current content, in order
-	OnFlash     []Batch // all batches on flash, including truncated ones
+	OnFlash     []Batch // all batches on disk, including truncated ones
 }
 
-// Batch is a record batch on flash.
+// Batch is a record batch on disk.
 type Batch struct {
-	Base, Next int64 // first offset, and offset behind the last one
+	Base, Next int64 // first offset, and one past the last
 	Epoch      int32
 	Sum        uint64 // hash of all bytes
 	Records    []Record
@@ -85,8 +85,9 @@ func ReadJournal(name, dir string) (*Journal, error) {
 	return j, nil
 }
 
-// addRepacked completes the logs with the batches that only packed files have. Which of these were truncated is known
-// only to the store, so it reads them through the store. The batches that were found in segments must agree with them.
+// addRepacked completes the logs with the batches that exist only in packed files. It reads them through the
+// store, since only the store knows which of them were truncated. The batches found in segments must agree
+// with them.
 func (j *Journal) addRepacked(dir string) error {
 	store, _, err := segstore.OpenDryRun(segstore.Config{Dir: dir})
 	if err != nil {
@@ -173,8 +174,8 @@ func (l *Log) append(b Batch) error {
 	return nil
 }
 
-// truncate removes the batches from end on, or all batches if restart is true. It returns
-// 1 if it removed any, else 0.
+// truncate removes the batches from end on, or all batches if the log is being reset. It returns 1 if it
+// removed any, and 0 otherwise.
 func (l *Log) truncate(end int64, restart bool) int {
 	before := len(l.Batches)
 	if restart {

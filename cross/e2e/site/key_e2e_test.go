@@ -4,8 +4,8 @@ package site
 
 import "testing"
 
-// The site's key is changed under load, one gateway after the other. All replicas are in
-// sync before the next gateway gets the file. (15 s)
+// The site's key is rotated under load, one gateway at a time. All replicas are in sync before the next
+// gateway gets the file. (15 s)
 func TestChangeKeyLosesNothing(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, 3, Stream(3, 2))

@@ -18,8 +18,9 @@ import (
 // asPod is a shell script that runs its arguments with the host name $0, and the file $1 as /etc/hosts.
 const asPod = `hostname "$0" && mount --bind "$1" /etc/hosts && shift && CISTERN_CONTAINER=1 exec "$@"`
 
-// Three gateways have the configuration of the StatefulSet in docs/example. As in Kubernetes, each start gives a gateway
-// a new address, and its name resolves to it. First one gateway after the other restarts, then all at once.
+// Three gateways use the config of the StatefulSet in docs/example. As in Kubernetes, each start gives a
+// gateway a new address, to which its name then resolves. The gateways restart first one at a time, then all
+// at once.
 func TestStatefulSetIsASite(t *testing.T) {
 	s := &Site{}
 	must(t, s.prepare(programs))

@@ -11,12 +11,12 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// The network drops some packets of the gateway that leads the quorum, and gossip still calls it alive. Devices are
+// The network drops some of the raft leader's packets while gossip still considers it alive. Devices are
 // served, and the status names the fault. (60 s)
 func TestLinksThatPassOnlySomePackets(t *testing.T) {
 	for name, test := range map[string]struct {
 		match   string   // for nft
-		served  bool     // also the devices of that gateway
+		served  bool     // that gateway's devices are served too
 		warning api.Code // "": none is needed
 	}{
 		"tunnel of 1400 bytes": {"meta length > 1400", true, ""},
@@ -47,7 +47,7 @@ func TestLinksThatPassOnlySomePackets(t *testing.T) {
 				must(t, victim.Start(t.Context()))
 			}
 			awaitConfirmed(t, s, 1000)
-			await.True(t, func() bool { return f.CurrentWait() < time.Second }, "confirmations for all devices")
+			await.True(t, func() bool { return f.CurrentWait() < time.Second }, "acknowledgments for all devices")
 			finishAndCheck(t, s, f)
 		})
 	}

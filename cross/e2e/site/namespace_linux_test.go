@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// namespaces is the folder of named network namespaces.
+// namespaces is the directory of named network namespaces.
 const namespaces = "/run/netns"
 
 // namespace is a named network namespace.
@@ -24,7 +24,7 @@ func newNamespace(name string) (*namespace, error) {
 		return nil, err
 	}
 	n := &namespace{name}
-	// IPv6 sends packets by itself, which would disturb the measurement of an idle site.
+	// IPv6 sends unsolicited packets, which would disturb the measurement of an idle site.
 	err := run("", "ip", "netns", "exec", name, "sh", "-c", "echo 1 >/proc/sys/net/ipv6/conf/all/disable_ipv6; echo 1 >/proc/sys/net/ipv6/conf/default/disable_ipv6")
 	if err == nil {
 		err = run("", "ip", "-n", name, "link", "set", "lo", "up")
@@ -39,7 +39,7 @@ func newNamespace(name string) (*namespace, error) {
 // commandPrefix returns the beginning of a command line that runs in the namespace.
 func (n *namespace) commandPrefix() []string { return []string{"ip", "netns", "exec", n.name} }
 
-// remove deletes the name. The kernel removes the namespace after its last process ended.
+// remove deletes the name. The kernel removes the namespace once its last process has exited.
 func (n *namespace) remove() { _ = run("", "ip", "netns", "del", n.name) }
 
 // do calls f on a thread that is in the namespace. A socket that f opens stays in the

@@ -13,11 +13,10 @@ import (
 	"syscall"
 )
 
-// prefix is the beginning of the names of all namespaces. The process id and a number
-// follow.
+// prefix starts the name of every namespace. It is followed by the process ID and a number.
 const prefix = "cistern"
 
-// networks is the number of networks that this process has made.
+// networks is the number of networks that this process has created.
 var networks atomic.Int32
 
 // Network is a bridge with hosts. It can drop the frames between any two hosts.
@@ -37,10 +36,10 @@ type Host struct {
 	IP     string
 	net    *Network
 	number int    // from 1
-	port   string // network interface of the bridge; that of the host is eth0
+	port   string // interface on the bridge side; the host side is eth0
 }
 
-// checkRequirements returns an error if a Network can't be made on this machine.
+// checkRequirements returns an error if a Network cannot be created on this machine.
 func checkRequirements() error {
 	if os.Geteuid() != 0 {
 		return fmt.Errorf("network namespaces need root; this is user %d", os.Geteuid())
@@ -53,7 +52,7 @@ func checkRequirements() error {
 	return nil
 }
 
-// NewNetwork makes a network without hosts.
+// NewNetwork creates a network without hosts.
 func NewNetwork() (*Network, error) {
 	removeStale()
 	n := &Network{name: fmt.Sprintf("%s%d-%d", prefix, os.Getpid(), networks.Add(1)), cuts: map[[2]*Host]struct{}{}}
@@ -155,7 +154,7 @@ func (n *Network) CutOff(a *Host, others ...*Host) error {
 	return nil
 }
 
-// EndCuts ends all cuts. Unplugged hosts stay unplugged.
+// EndCuts removes all cuts. Unplugged hosts stay unplugged.
 func (n *Network) EndCuts() error {
 	n.mu.Lock()
 	clear(n.cuts)
@@ -209,7 +208,7 @@ func (h *Host) Unplug() error {
 	return run("", "ip", "-n", h.net.bridge.name, "link", "set", h.port, "down")
 }
 
-// Plug ends Unplug.
+// Plug undoes Unplug.
 func (h *Host) Plug() error {
 	return run("", "ip", "-n", h.net.bridge.name, "link", "set", h.port, "up")
 }

@@ -16,8 +16,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// strictDevice follows the rules of QoS 2 in both directions, which paho does not. It publishes to its own topic, and
-// subscribes to it. After silence or the end of its connection it goes to the next gateway.
+// strictDevice follows the QoS 2 protocol in both directions, which paho does not. It publishes and
+// subscribes to its own topic. If its connection goes silent or closes, it moves to the next gateway.
 type strictDevice struct {
 	name      string
 	silence   time.Duration
@@ -64,7 +64,7 @@ func (d *strictDevice) serve(ctx context.Context, s *Site, g *Gateway) {
 	out := (&packet.Connect{Version: packet.V311, ClientID: []byte(d.name), KeepAlive: 60}).AppendTo(nil)
 	for in := packet.NewReader(conn, packet.MaxRemainingLength, nil); ; {
 		conn.SetDeadline(time.Now().Add(d.silence))
-		conn.Write(out) // an error shows when the answer is read
+		conn.Write(out) // an error surfaces when the response is read
 		h, body, err := in.Next()
 		if err != nil {
 			return
@@ -73,12 +73,12 @@ func (d *strictDevice) serve(ctx context.Context, s *Site, g *Gateway) {
 	}
 }
 
-// handle returns the answers to a packet, and new messages.
+// handle returns the responses to a packet, plus any new messages.
 func (d *strictDevice) handle(h packet.Header, body []byte) (out []byte) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	var ack packet.Ack
-	_ = ack.Decode(packet.V311, body) // fails for packets that are no acks
+	_ = ack.Decode(packet.V311, body) // fails for packets that are not acks
 	i := slices.IndexFunc(d.unfinished, func(m strictMessage) bool { return m.id() == ack.PacketID })
 	switch {
 	case h.Type == packet.TypeConnack && !d.subscribed:
@@ -133,8 +133,9 @@ func (d *strictDevice) isDone() bool {
 	return len(d.unfinished) == 0 && len(d.received) == d.sent
 }
 
-// checkOnce lets a fault hit one gateway after the other, while devices send and receive QoS 2 messages. Each message must
-// be stored once, and be received once. It returns the number of repeated PUBLISHes that the devices have recognised.
+// checkOnce applies a fault to each gateway in turn while devices send and receive QoS 2 messages. Each
+// message must be stored and received exactly once. It returns the number of repeated PUBLISHes that the
+// devices detected.
 func checkOnce(t *testing.T, s *Site, fault func(g *Gateway)) (repeated int) {
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
@@ -187,8 +188,8 @@ func checkOnce(t *testing.T, s *Site, fault func(g *Gateway)) (repeated int) {
 	return repeated
 }
 
-// QoS 2 messages are stored once and received once when gateways stop. No PUBLISH is repeated, since some libraries would
-// pass it on. (10 s)
+// QoS 2 messages are stored and received exactly once when gateways stop. No PUBLISH is repeated, since some
+// libraries would deliver it again. (10 s)
 func TestQoS2OnceAfterStop(t *testing.T) {
 	s := startSite(t, 3, Stream(3, 2))
 	repeated := checkOnce(t, s, func(g *Gateway) {
@@ -200,7 +201,7 @@ func TestQoS2OnceAfterStop(t *testing.T) {
 	}
 }
 
-// QoS 2 messages are stored once and received once when gateways are killed. (20 s)
+// QoS 2 messages are stored and received exactly once when gateways are killed. (20 s)
 func TestQoS2OnceAfterKill(t *testing.T) {
 	for _, n := range []int{1, 3} {
 		t.Run(fmt.Sprint("site of ", n), func(t *testing.T) {
@@ -214,8 +215,8 @@ func TestQoS2OnceAfterKill(t *testing.T) {
 	}
 }
 
-// QoS 2 messages are stored once and received once when a gateway's cable is out: for so long that its connections to the
-// other gateways end, and for a shorter time. (90 s)
+// QoS 2 messages are stored and received exactly once when a gateway's cable is unplugged, both briefly and
+// for long enough that its connections to the other gateways close. (90 s)
 func TestQoS2OnceAfterCableIsOut(t *testing.T) {
 	for _, outage := range []time.Duration{12 * time.Second, 6 * time.Second} {
 		t.Run(outage.String(), func(t *testing.T) {

@@ -11,8 +11,9 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// TestOnlyReplicaIsLost: a partition has one replica, and its gateway is gone for good. After an unclean election another
-// gateway leads. It had a replica before, and drains these records. (20 s)
+// In TestOnlyReplicaIsLost, a partition has one replica, and its gateway is lost permanently. After an
+// unclean election another gateway leads. That gateway used to have a replica, and drains those records. (20
+// s)
 func TestOnlyReplicaIsLost(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, 3, "")
@@ -45,7 +46,8 @@ func TestOnlyReplicaIsLost(t *testing.T) {
 	checkUpstream(t, s, f)
 }
 
-// TestOrdersWithoutMajority: one gateway of three is left. Orders that change the site fail with the cure, instead of a timeout.
+// TestOrdersWithoutMajority leaves one of three gateways running. Admin requests that change the site fail
+// with a hint instead of timing out.
 func TestOrdersWithoutMajority(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, 3, "")

@@ -8,16 +8,16 @@ import (
 	"time"
 )
 
-// maxOverlap is the longest time in which two gateways may drain the same partition. A gateway that is cut off goes on until its
-// own backlog is drained, which is small here.
+// maxOverlap is the longest that two gateways may drain the same partition. A gateway that is cut off
+// continues until its own backlog, which is small here, is drained.
 const maxOverlap = 12 * time.Second
 
-// Two gateways drain the same partition only for the short time of a hand-over, even with a
-// backlog and a slow uplink. First the centre is unreachable for all gateways, then for one,
-// so that its partitions move to another gateway and back. Last, a gateway is cut off from the
-// other gateways, but not from the centre. (4 min)
+// Two gateways drain the same partition only briefly during a handover, even with a backlog and a slow
+// uplink. First the upstream is unreachable for all gateways, then for just one, so that its partitions move
+// to another gateway and back. Finally, a gateway is cut off from the other gateways but not from the
+// upstream. (4 min)
 func TestDrainersOverlapBriefly(t *testing.T) {
-	// The check at the end reads all records from flash. At worst each takes a page: 2.3 GB.
+	// The final check reads all records from disk. At worst each takes a page, or 2.3 GB in total.
 	toml := strings.Replace(Stream(3, 2), "512MiB", "4GiB", 1)
 	s := startSiteWith(t, 3, &Site{separateUplink: true, toml: toml, uplinkTOML: "timeout = \"10s\"\n", internalTOML: "drain_back_after = '45s'"})
 	ctx := t.Context()
@@ -32,8 +32,8 @@ func TestDrainersOverlapBriefly(t *testing.T) {
 		duration time.Duration // of the fault
 		wait     time.Duration // after the fault
 	}{
-		{"centre unreachable", s.Uplink.Cut, 30 * time.Second, 20 * time.Second},
-		{"centre unreachable for one gateway", func() { must(t, s.Net.Cut(g.Host, s.UplinkHost)) }, 30 * time.Second, time.Minute},
+		{"upstream unreachable", s.Uplink.Cut, 30 * time.Second, 20 * time.Second},
+		{"upstream unreachable for one gateway", func() { must(t, s.Net.Cut(g.Host, s.UplinkHost)) }, 30 * time.Second, time.Minute},
 		{"one gateway cut off from the others", func() { must(t, s.Net.CutOff(g.Host, Hosts(s.Others(g)...)...)) }, time.Minute, 0},
 	} {
 		t.Run(fault.name, func(t *testing.T) {

@@ -39,6 +39,6 @@ func TestPartitionerGatewayKeepsDevicesTogether(t *testing.T) {
 		records++
 	}))
 	if records < 200 {
-		t.Errorf("%d records at the centre, want 200 or more", records)
+		t.Errorf("%d records upstream, want 200 or more", records)
 	}
 }

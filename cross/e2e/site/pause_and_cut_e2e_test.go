@@ -10,8 +10,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// The leader of most partitions is paused with SIGSTOP and then continues. It answers the requests
-// in its socket buffers with an old leader epoch. No record is lost. (20 s)
+// The leader of most partitions is paused with SIGSTOP and then resumed. It responds to the requests in its
+// socket buffers with a stale leader epoch. No record is lost. (20 s)
 func TestPausedLeaderLosesNothing(t *testing.T) {
 	s := startSite(t, 3, Stream(3, 2))
 	pauses := []time.Duration{200 * time.Millisecond, time.Second, 10 * time.Second}
@@ -38,7 +38,7 @@ func TestPausedLeaderLosesNothing(t *testing.T) {
 		must(t, g.Resume())
 		awaitConfirmed(t, s, 100)
 		must(t, s.AwaitInSync(ctx))
-		t.Logf("paused for %s: %d elections, no confirmation for %s, waits of devices: %s", pause, elections(t, s)-before, rounded(s.Ledger.LongestWait()), quantiles(f.Waits()))
+		t.Logf("paused for %s: %d elections, no acknowledgment for %s, waits of devices: %s", pause, elections(t, s)-before, rounded(s.Ledger.LongestWait()), quantiles(f.Waits()))
 	}
 	finishAndCheck(t, s, f)
 }
@@ -84,7 +84,7 @@ func TestPartialCutsCauseFewElections(t *testing.T) {
 			maxElections = max(maxElections, epoch-was[p])
 		}
 		frames = dropped(t, s) - frames
-		t.Logf("%s: %d frames dropped, at most %d elections of one partition, no confirmation for %s, waits of devices: %s", cut.name, frames, maxElections, rounded(s.Ledger.LongestWait()), quantiles(f.Waits()))
+		t.Logf("%s: %d frames dropped, at most %d elections of one partition, no acknowledgment for %s, waits of devices: %s", cut.name, frames, maxElections, rounded(s.Ledger.LongestWait()), quantiles(f.Waits()))
 		if frames == 0 {
 			t.Errorf("%s: no frame was dropped, want some", cut.name)
 		}
@@ -109,8 +109,8 @@ func epochsOf(t *testing.T, g *Gateway) map[int32]int32 {
 	return all
 }
 
-// Five gateways are split into three and two, with devices on both sides. The two
-// have min_insync replicas, but no quorum, so they must not confirm anything. (40 s)
+// Five gateways are split three to two, with devices on both sides. The two have min_insync replicas but no
+// quorum, so they must not acknowledge anything. (40 s)
 func TestMinorityConfirmsNothing(t *testing.T) {
 	s := startSite(t, 5, Stream(5, 2))
 	major, minor := s.Gateways[:3], s.Gateways[3:]
@@ -130,7 +130,7 @@ func TestMinorityConfirmsNothing(t *testing.T) {
 	t.Logf("after the first 5 s: waits of devices with the majority: %s; with the minority: %s", quantiles(inMajor.Waits()), quantiles(inMinor.Waits()))
 	figure(t, "split in three and two: longest wait of a device with the majority, after failure detection", rounded(inMajor.LongestWait(nil)), 5*time.Second)
 	if w := inMinor.LongestWait(nil); w < time.Since(cut)/2 {
-		t.Errorf("the minority confirmed messages: longest wait of its devices %s, want more than %s", w, time.Since(cut)/2)
+		t.Errorf("the minority acknowledged messages: longest wait of its devices %s, want more than %s", w, time.Since(cut)/2)
 	}
 	if dropped(t, s) == 0 || elections(t, s) == was {
 		t.Error("no frame was dropped, or there was no election")
@@ -165,7 +165,7 @@ func TestMembersChangeDuringCut(t *testing.T) {
 	b.Kill()
 	must(t, b.Start(ctx))
 	var out string
-	for try := 0; ; try++ { // refused until the others have detected that d is down
+	for try := 0; ; try++ { // rejected until the others have detected that d is down
 		if out, err = c.Run("site", "remove", d.Gateway.Name, "--yes"); err == nil || try > 200 {
 			break
 		}

@@ -21,7 +21,7 @@ type meter struct {
 	in   *packet.Reader
 }
 
-// connect continues the session at a gateway.
+// connect resumes the session on a gateway.
 func (m *meter) connect(g *Gateway) {
 	m.t.Helper()
 	connect := packet.Connect{Version: packet.V311, ClientID: []byte("meter"), KeepAlive: 60}
@@ -43,16 +43,16 @@ func (m *meter) connect(g *Gateway) {
 	}, "the meter at %s", g.Gateway.Name)
 }
 
-func (m *meter) write(b []byte) { m.conn.Write(b) } // an error shows when the answer is read
+func (m *meter) write(b []byte) { m.conn.Write(b) } // an error surfaces when the response is read
 
 func (m *meter) next() (packet.Header, []byte, error) {
 	m.conn.SetReadDeadline(time.Now().Add(await.Limit))
 	return m.in.Next()
 }
 
-// deliver sends a PUBLISH until a PUBREC arrives, then a PUBREL until a PUBCOMP arrives. It returns
-// false if the connection ends before the PUBCOMP. The meter then connects again, and continues with
-// repeated set. received is set when the PUBREC arrives.
+// deliver sends a PUBLISH until a PUBREC arrives, then a PUBREL until a PUBCOMP arrives. It returns false if
+// the connection closes before the PUBCOMP, in which case the meter reconnects and continues with repeated
+// set. received is set when the PUBREC arrives.
 func (m *meter) deliver(payload string, repeated bool, received *bool) bool {
 	for {
 		if *received {
@@ -93,11 +93,11 @@ func TestQoS2MessagesAreStoredOnce(t *testing.T) {
 		}
 		<-killed
 		at = (at + 1) % len(s.Gateways)
-		await.True(t, func() bool { // a gateway ends the connection if the partition has no leader for some seconds
+		await.True(t, func() bool { // a gateway closes the connection if the partition has no leader for a few seconds
 			m.conn.Close()
 			m.connect(s.Gateways[at])
 			return m.deliver(fmt.Sprint("reading ", sent), true, &received)
-		}, "the answer of the next gateway")
+		}, "the response of the next gateway")
 		sent++
 		must(t, g.Start(t.Context()))
 		must(t, s.AwaitInSync(t.Context()))

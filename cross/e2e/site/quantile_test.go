@@ -15,7 +15,7 @@ func quantiles(all []time.Duration) string {
 	return fmt.Sprintf("%d: median %s, p95 %s, longest %s", len(all), rounded(quantile(all, 50)), rounded(quantile(all, 95)), rounded(slices.Max(all)))
 }
 
-// quantile returns the lowest of all times that this percentage of them does not exceed.
+// quantile returns the given percentile of the times, by nearest rank.
 func quantile(all []time.Duration, percent int) time.Duration {
 	if len(all) == 0 {
 		return 0

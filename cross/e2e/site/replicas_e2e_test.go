@@ -14,9 +14,9 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// Both followers are cut off, so the ISR is smaller than min_insync. The leader
-// confirms nothing, and its high watermark does not move. Then it is killed. Others lead,
-// and it truncates its unconfirmed records. (15 s)
+// Both followers are cut off, so the ISR falls below min_insync. The leader acknowledges nothing, and its
+// high watermark does not move. Then it is killed. Other gateways take over, and it truncates its
+// unacknowledged records. (15 s)
 func TestLeaderAloneConfirmsNothing(t *testing.T) {
 	s := startSite(t, 3, Stream(3, 2))
 	ctx := t.Context()
@@ -33,7 +33,7 @@ func TestLeaderAloneConfirmsNothing(t *testing.T) {
 	now, err := alone.quickStatus(ctx)
 	must(t, err)
 	if n := s.Ledger.Tally().Confirmed - confirmed; n > 0 {
-		t.Errorf("%d messages were confirmed with 1 replica in sync and min_insync 2, want 0", n)
+		t.Errorf("%d messages were acknowledged with 1 replica in sync and min_insync 2, want 0", n)
 	}
 	partitionsBefore := Partitions(was)
 	unacked := int64(0)
@@ -50,14 +50,14 @@ func TestLeaderAloneConfirmsNothing(t *testing.T) {
 	n := elections(t, s) - before
 	t.Logf("%d records above the high watermark, %d more in memory; %d elections", unacked, now.Site.Parked.Unacked, n)
 	if n == 0 || dropped(t, s) == 0 || unacked+now.Site.Parked.Unacked == 0 {
-		t.Errorf("got %d elections, %d dropped frames and %d unconfirmed records, want some of each", n, dropped(t, s), unacked+now.Site.Parked.Unacked)
+		t.Errorf("got %d elections, %d dropped frames and %d unacknowledged records, want some of each", n, dropped(t, s), unacked+now.Site.Parked.Unacked)
 	}
 	finishAndCheck(t, s, f)
 }
 
-// The last in-sync replica of a partition is gone. The partition has no leader,
-// and there is a warning. An operator elects another replica with an unclean election. The
-// command prints the lost records, and the election is counted. When the lost gateway comes back, it drains them. (30 s)
+// A partition's last in-sync replica is lost. The partition has no leader, which raises a warning. An
+// operator elects another replica in an unclean election. The command prints the lost records, and the
+// election is counted. When the lost gateway comes back, it drains those records. (30 s)
 func TestUncleanElectionReportsLostRecords(t *testing.T) {
 	s := startSite(t, 4, Stream(3, 1))
 	ctx := t.Context()
@@ -75,7 +75,7 @@ func TestUncleanElectionReportsLostRecords(t *testing.T) {
 		return q.Partition != p.Partition || !slices.Contains(q.ISR, others[0].Gateway.Name)
 	})
 	others[1].Kill()
-	// Two of four gateways are no quorum: without a third one the ISR can't shrink.
+	// Two of four gateways are not a quorum: without a third, the ISR can't shrink.
 	must(t, others[0].Start(ctx))
 	must(t, s.Net.CutOff(others[0].Host, last.Host))
 	awaitPartitions(t, s, func(q *api.Partition) bool {
@@ -109,14 +109,14 @@ func TestUncleanElectionReportsLostRecords(t *testing.T) {
 
 	s.Uplink.Restore(s.Upstream.Address())
 	f = s.StartFleet(ctx, 12, interval, devicesStay, others[0])
-	awaitConfirmed(t, s, 300) // some have the offsets of records that were given up
+	awaitConfirmed(t, s, 300) // some reuse the offsets of discarded records
 	must(t, f.Stop())
 	must(t, last.Start(ctx))
 	await.True(t, func() bool {
 		v, err := s.Upstream.Compare(ctx, s.Ledger, stream)
 		must(t, err)
 		return v.Lost == 0
-	}, "the records that only the lost gateway had to reach the centre")
+	}, "the records that only the lost gateway had to reach the upstream")
 	v, err := s.Upstream.Compare(ctx, s.Ledger, stream)
 	must(t, err)
 	for _, f := range v.Faults {

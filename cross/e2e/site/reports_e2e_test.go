@@ -23,10 +23,10 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// simulated is the number of gateways that exist only as reports at the centre.
+// simulated is the number of gateways that exist only as reports upstream.
 const simulated = 500
 
-// startAlone starts a gateway that is the only one of its site, and drains to the centre of s.
+// startAlone starts a standalone gateway that drains to the upstream of s.
 func startAlone(t *testing.T, s *rig.Site, site string) *rig.Gateway {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "cistern-") // short, for the path of the socket
@@ -41,8 +41,8 @@ func startAlone(t *testing.T, s *rig.Site, site string) *rig.Gateway {
 	return g
 }
 
-// simulate sends the reports of simulated gateways to the centre, three for each site. The last gateway
-// announces its next report within a second, and becomes silent.
+// simulate sends the reports of simulated gateways upstream, three per site. The last gateway announces its
+// next report within a second, and then goes silent.
 func simulate(t *testing.T, upstream string) {
 	t.Helper()
 	client, err := kgo.NewClient(kgo.SeedBrokers(upstream), kgo.DefaultProduceTopic(metadata.StatusStream))
@@ -78,7 +78,7 @@ func servePage(t *testing.T, upstream string) *fleetPage {
 	p, err := rig.Start(first, programs.Cistern, "fleet", "--brokers", upstream, "--serve", "127.0.0.1:0")
 	must(t, err)
 	t.Cleanup(p.Kill)
-	url := regexp.MustCompile(`http://\S+`).FindString(await.Value(t, first, "the page"))
+	url := regexp.MustCompile(`http://\S+`).FindString(await.Value(t, first, "the web UI"))
 	if url == "" {
 		<-p.Exited()
 		t.Fatal(p.Output())
@@ -113,11 +113,11 @@ func (p *fleetPage) awaitState(gateway, state string) time.Duration {
 	return time.Since(start).Round(100 * time.Millisecond)
 }
 
-// `cistern fleet` shows three real sites and 500 simulated gateways. It notices a killed gateway, and one that
-// is silent. (30 s)
+// `cistern fleet` shows three real sites and 500 simulated gateways. It notices a killed gateway and an
+// unresponsive one. (30 s)
 func TestFleetAtTheUpstream(t *testing.T) {
 	t.Parallel()
-	s, err := rig.StartMembers(t.Context(), programs, 3, "") // on loopback, where the test reaches the centre and the page
+	s, err := rig.StartMembers(t.Context(), programs, 3, "") // on loopback, where the test can reach the upstream and the web UI
 	must(t, err)
 	t.Cleanup(func() {
 		for _, g := range s.Gateways {
@@ -153,7 +153,8 @@ func TestFleetAtTheUpstream(t *testing.T) {
 		}
 	}
 
-	// The first report of a gateway may be from before its site has formed. The centre can't tell then that the others miss it.
+	// A gateway's first report may predate its site. The upstream then cannot tell that the others are
+	// missing it.
 	d, err := s.Gateways[2].Status(t.Context())
 	must(t, err)
 	await.True(t, func() bool {
@@ -170,6 +171,6 @@ func TestFleetAtTheUpstream(t *testing.T) {
 
 	u, err := p.Usage()
 	must(t, err)
-	t.Logf("%d gateways: the command takes %s, the page %d MiB and %s of CPU; a killed gateway is dead after %s, alive %s after its start, and one that reports every second is silent after %s",
+	t.Logf("%d gateways: the command takes %s, the web UI %d MiB and %s of CPU; a killed gateway is dead after %s, alive %s after its start, and one that reports every second is silent after %s",
 		simulated+5, took.Round(time.Millisecond), u.RSS>>20, u.CPU, dead, alive, silent)
 }

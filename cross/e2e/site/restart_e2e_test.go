@@ -10,7 +10,7 @@ import (
 	"cistern/agent/api"
 )
 
-// Tests of core_e2e_test.go and alone_e2e_test.go with more repetitions.
+// Runs tests from core_e2e_test.go and standalone_e2e_test.go with more repetitions.
 func TestRepeatedCrashes(t *testing.T) {
 	t.Run("alone", func(t *testing.T) { restartAlone(t, 102, time.Millisecond) })
 	t.Run("follower, then leader", func(t *testing.T) { killFollowerThenLeader(t, normalOrLong(5, 30)) })
@@ -88,7 +88,7 @@ func TestRandomKillsLoseNothing(t *testing.T) {
 	}
 	finishAndCheck(t, s, f)
 	if n := s.Ledger.Tally().Confirmed; n < 1000 {
-		t.Errorf("%d messages were confirmed in %s, want 1000 or more", n, span)
+		t.Errorf("%d messages were acknowledged in %s, want 1000 or more", n, span)
 	}
 }
 
@@ -102,5 +102,5 @@ func partitionsLedBy(d *api.Document, g *Gateway) (all []int32) {
 	return all
 }
 
-// partitionName returns the name of a partition as in the program's commands.
+// partitionName returns a partition's name as the CLI spells it.
 func partitionName(p int32) string { return fmt.Sprintf("%s/%d", stream, p) }

@@ -12,9 +12,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// A new subscriber at any gateway gets the retained messages of the site: right after their
-// confirmation, after a crash of the gateway that received them, right after its restart, and after a
-// crash of all gateways. (20 s)
+// A new subscriber on any gateway gets the site's retained messages: right after they are acknowledged, after
+// the gateway that received them crashes, right after it restarts, and after all gateways crash. (20 s)
 func TestRetainedMessagesSurviveCrashes(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, 3, Stream(2, 1))
@@ -66,7 +65,7 @@ func (s *Site) connect(t *testing.T, g *Gateway, name string) mqtt.Client {
 
 func awaitToken(t *testing.T, token mqtt.Token) {
 	t.Helper()
-	await.Value(t, token.Done(), "the gateway's answer")
+	await.Value(t, token.Done(), "the gateway's response")
 	must(t, token.Error())
 }
 

@@ -34,8 +34,8 @@ func startWithUplinkCut(t *testing.T, n int) *Site {
 	return s
 }
 
-// damageBatches flips a bit in every nth batch on a gateway's flash. Some of these batches are in
-// closed segments. It returns the size of all batches in bytes.
+// damageBatches flips a bit in every nth batch on a gateway's disk, including some in closed segments. It
+// returns the total size of all batches in bytes.
 func damageBatches(t *testing.T, g *Gateway, every int) (size int64) {
 	t.Helper()
 	n, err := segstore.Inspect(g.Data)
@@ -80,25 +80,25 @@ func damageBatches(t *testing.T, g *Gateway, every int) (size int64) {
 	return size
 }
 
-// repaired returns the number of records that a gateway has mended. It fails the test if the
-// gateway has given up any records.
+// repaired returns the number of records that a gateway has repaired. It fails the test if the gateway has
+// discarded any.
 func repaired(t *testing.T, g *Gateway) int64 {
 	t.Helper()
 	d, err := g.quickStatus(t.Context())
 	must(t, err)
 	for _, p := range Partitions(d) {
 		if p.Missed > 0 || p.Dropped > 0 || p.DeadLettered > 0 {
-			t.Errorf("%s gave up records of partition %d: %+v", g.Gateway.Name, p.Partition, p)
+			t.Errorf("%s discarded records of partition %d: %+v", g.Gateway.Name, p.Partition, p)
 		}
 	}
 	return d.Site.Repaired
 }
 
-// finishAndCheckExcept checks that all confirmed records are at the centre, once and in order, and
-// that the replicas on flash are correct, except those of the damaged gateway.
+// finishAndCheckExcept checks that all acknowledged records are upstream exactly once and in order, and that
+// the replicas on disk are correct, except those of the damaged gateway.
 func finishAndCheckExcept(t *testing.T, s *Site, damaged *Gateway) {
 	t.Helper()
-	must(t, s.AwaitInSync(t.Context())) // a gateway that mends may have left the ISR
+	must(t, s.AwaitInSync(t.Context())) // a gateway that is repairing may have left the ISR
 	insync := awaitIdle(t, s)
 	for id, names := range insync {
 		insync[id] = slices.DeleteFunc(slices.Clone(names), func(n string) bool { return n == damaged.Gateway.Name })
@@ -126,13 +126,13 @@ func finishAndCheckExcept(t *testing.T, s *Site, damaged *Gateway) {
 		arrived = append(arrived, Record{r.Key, r.Value})
 	}))
 	must(t, f.AddUpstream(arrived, s.Ledger))
-	t.Logf("%d messages confirmed, %d records at the centre", s.Ledger.Tally().Confirmed, len(arrived))
+	t.Logf("%d messages acknowledged, %d records upstream", s.Ledger.Tally().Confirmed, len(arrived))
 	for _, p := range f.Problems() {
 		t.Error(p)
 	}
 }
 
-// publish publishes until n more messages are confirmed.
+// publish publishes until n more messages are acknowledged.
 func publish(t *testing.T, s *Site, n int64) {
 	t.Helper()
 	f := s.StartFleet(t.Context(), 12, 0, devicesMove, s.Gateways...)
@@ -178,8 +178,8 @@ func awaitState(t *testing.T, g *Gateway, state string, wanted func(d *api.Docum
 	}
 }
 
-// Records on the flash of a leader are damaged while the uplink is cut. When the
-// leader drains, it fetches them from the other replica. (10 s)
+// Records on a leader's disk are corrupted while the uplink is cut. When the leader drains, it fetches them
+// from the other replica. (10 s)
 func TestLeaderRepairsRecords(t *testing.T) {
 	s := startWithUplinkCut(t, 2)
 	publish(t, s, 30_000)
@@ -188,11 +188,11 @@ func TestLeaderRepairsRecords(t *testing.T) {
 	s.Uplink.Restore(s.Upstream.Address())
 	awaitDrained(t, s)
 	n := repaired(t, g)
-	t.Logf("%d records were mended at %s", n, g.Gateway.Name)
+	t.Logf("%d records were repaired at %s", n, g.Gateway.Name)
 	if n == 0 {
-		t.Error("got no mended records, want some")
+		t.Error("got no repaired records, want some")
 	}
-	awaitState(t, g, "a warning about mended records", func(d *api.Document) bool { return hasWarning(d, api.RecordsRepaired) })
+	awaitState(t, g, "a warning about repaired records", func(d *api.Document) bool { return hasWarning(d, api.RecordsRepaired) })
 	finishAndCheckExcept(t, s, g)
 }
 
@@ -232,9 +232,8 @@ func hasWarning(d *api.Document, code api.Code) bool {
 	return slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == code })
 }
 
-// Records on the flash of a gateway are damaged while it is down. It reads its open segments when it
-// starts, and mends the damaged records in them before it is in sync. It mends the others when it
-// drains. (15 s)
+// Records on a gateway's disk are corrupted while it is down. It reads its open segments at startup, and
+// repairs the damaged records in them before it is in sync. It repairs the rest when it drains. (15 s)
 func TestRestartRepairsRecords(t *testing.T) {
 	s := startWithUplinkCut(t, 2)
 	publish(t, s, 30_000)
@@ -251,15 +250,15 @@ func TestRestartRepairsRecords(t *testing.T) {
 		})
 	}
 	n := repaired(t, g)
-	t.Logf("%d records were mended when %s was in sync again", n, g.Gateway.Name)
+	t.Logf("%d records were repaired when %s was in sync again", n, g.Gateway.Name)
 	s.Uplink.Restore(s.Upstream.Address())
 	awaitDrained(t, s)
-	t.Logf("%d records were mended when all was drained", repaired(t, g))
+	t.Logf("%d records were repaired when all was drained", repaired(t, g))
 	finishAndCheckExcept(t, s, g)
 }
 
-// Records on the flash of a leader are damaged while the gateway with the other replica is down. The
-// leader waits for that gateway, with a warning, and gives up no record. (30 s)
+// Records on a leader's disk are corrupted while the gateway with the other replica is down. The leader
+// raises a warning and waits for that gateway, without discarding any record. (30 s)
 func TestRepairingWaitsForReplica(t *testing.T) {
 	s := startWithUplinkCut(t, 3)
 	publish(t, s, 30_000)
@@ -276,16 +275,16 @@ func TestRepairingWaitsForReplica(t *testing.T) {
 		})
 		return len(d.Site.Repairing) > 0 && !hasWrong && hasWarning(d, api.RepairPending)
 	})
-	repaired(t, g) // checks that no record was given up
+	repaired(t, g) // checks that no record was discarded
 	before := time.Now()
 	must(t, other.Start(t.Context()))
 	awaitDrained(t, s)
-	t.Logf("%d records mended; all drained %s after the restart of the other gateway", repaired(t, g), time.Since(before).Round(time.Millisecond))
+	t.Logf("%d records repaired; all drained %s after the restart of the other gateway", repaired(t, g), time.Since(before).Round(time.Millisecond))
 	finishAndCheckExcept(t, s, g)
 }
 
-// Records on the flash of a leader are damaged while the uplink is cut, so the drain does not read
-// them. The scrub finds them, and mends each record once. (25 s)
+// Records on a leader's disk are corrupted while the uplink is cut, so the drain does not read them. The
+// scrub finds them and repairs each record once. (25 s)
 func TestScrubRepairsRecords(t *testing.T) {
 	s := startSiteWith(t, 2, &Site{toml: Stream(2, 1), internalTOML: "segment_bytes = '2MiB'\nscrub_every = '3s'"})
 	s.Uplink.Cut()
@@ -294,20 +293,20 @@ func TestScrubRepairsRecords(t *testing.T) {
 	size := damageBatches(t, g, 10*damageInterval)
 	awaitScrub(t, g, 2*size)
 	n := repaired(t, g)
-	t.Logf("%d records were mended at %s", n, g.Gateway.Name)
+	t.Logf("%d records were repaired at %s", n, g.Gateway.Name)
 	awaitScrub(t, g, 2*size)
 	if more := repaired(t, g); n == 0 || more != n {
-		t.Errorf("%d records were mended by two scrubs, %d by four, want equal numbers above 0", n, more)
+		t.Errorf("%d records were repaired by two scrubs, %d by four, want equal numbers above 0", n, more)
 	}
 	s.Uplink.Restore(s.Upstream.Address())
 	finishAndCheckExcept(t, s, g)
 }
 
-// awaitScrub waits until a gateway has scrubbed this many bytes and has mended all records.
+// awaitScrub waits until a gateway has scrubbed the given number of bytes and repaired all records.
 func awaitScrub(t *testing.T, g *Gateway, bytes int64) {
 	t.Helper()
 	from := int64(-1)
-	awaitState(t, g, "all records mended after a scrub", func(d *api.Document) bool {
+	awaitState(t, g, "all records repaired after a scrub", func(d *api.Document) bool {
 		if from < 0 {
 			from = d.Site.Scrubbed
 		}

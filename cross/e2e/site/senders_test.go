@@ -13,14 +13,14 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Senders has the times when each gateway sent records of each partition to the centre.
+// Senders records when each gateway sent records of each partition upstream.
 type Senders struct {
 	mu   sync.Mutex
 	sent map[metadata.PartitionID]map[string][]time.Time // by gateway's IP address
 }
 
-// parser returns a function for the bytes of a connection from a gateway. It saves the
-// times of the Produce requests in them.
+// parser returns a function that consumes the bytes of a gateway's connection and records the times of its
+// Produce requests.
 func (s *Senders) parser(from string) func(b []byte) {
 	var buf []byte
 	return func(b []byte) {
@@ -36,7 +36,7 @@ func (s *Senders) parser(from string) func(b []byte) {
 	}
 }
 
-// add adds the time of a request. b begins behind the length field.
+// add records the time of a request. b starts after the length field.
 func (s *Senders) add(from string, b []byte) {
 	const beforeClientID = 8
 	if len(b) < beforeClientID+2 || binary.BigEndian.Uint16(b) != uint16(kmsg.Produce) {
@@ -67,7 +67,7 @@ func (s *Senders) add(from string, b []byte) {
 	}
 }
 
-// Reset begins a new measurement.
+// Reset starts a new measurement.
 func (s *Senders) Reset() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -77,7 +77,7 @@ func (s *Senders) Reset() {
 // maxPause is the longest time between two requests of the same period.
 const maxPause = 3 * time.Second
 
-// period is a time in which a gateway sent records of a partition.
+// period is an interval during which a gateway sent records of a partition.
 type period struct {
 	from       string // IP address of the gateway
 	begin, end time.Time

@@ -28,7 +28,7 @@ type sessionClient struct {
 	received map[string]int // by payload
 }
 
-// newSessionClient connects a device to the first gateway that answers.
+// newSessionClient connects a device to the first gateway that responds.
 func newSessionClient(t *testing.T, s *Site, name string, gateways ...*Gateway) *sessionClient {
 	t.Helper()
 	v := &sessionClient{received: map[string]int{}}
@@ -92,7 +92,7 @@ func TestSessionMovesToAnotherGateway(t *testing.T) {
 	}
 	v.loseConnection()
 	await.True(t, func() bool { return control.count() > 0 }, "the will")
-	v.Disconnect(0) // ends its attempts to reconnect
+	v.Disconnect(0) // stops it from reconnecting
 	control.Disconnect(0)
 }
 
@@ -110,8 +110,8 @@ func storedPayloads(t *testing.T, g *Gateway, filter string) map[string]int {
 	return stored
 }
 
-// In a site of two with one gateway away, a new session is kept like a message. Its subscriber gets the messages that were
-// confirmed meanwhile, although its gateway is killed. (8 s)
+// In a two-node site with one gateway down, a new session is stored the way a message is. Its subscriber gets
+// the messages that were acknowledged in the meantime, even though its gateway is killed. (8 s)
 func TestSessionInSiteOfTwo(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, 2, Stream(2, 1))

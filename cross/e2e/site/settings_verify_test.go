@@ -28,7 +28,7 @@ func (s *settingsSite) client(g *Gateway) *api.Client {
 	return api.NewClient(filepath.Join(g.dir, "s"))
 }
 
-// settings returns the site's settings, as a gateway sees them.
+// settings returns the site config as a gateway sees it.
 func (s *settingsSite) settings(g *Gateway) *configdata.Site {
 	site, err := api.GetSettings.Send(s.Context(), s.client(g))
 	if err != nil {
@@ -37,7 +37,7 @@ func (s *settingsSite) settings(g *Gateway) *configdata.Site {
 	return site
 }
 
-// awaitRevision waits until a gateway has a confirmed revision in effect, and no trial.
+// awaitRevision waits until the gateways have a committed revision in effect and no rollout in progress.
 func (s *settingsSite) awaitRevision(revision int64, gateways ...*Gateway) {
 	s.Helper()
 	for _, g := range gateways {
@@ -57,8 +57,9 @@ func (s *settingsSite) awaitReport(g *Gateway, revision int64, phase configdata.
 	}, "%s to be %s with revision %d", g.Gateway.Name, phase, revision)
 }
 
-// TestSettings changes the settings of a site while devices publish. Good settings reach all gateways, also one that was off.
-// Others are taken back, also after a power cut, and if the operator is gone. No message is lost. (2 min)
+// TestSettings changes the site config while devices publish. A good config reaches all gateways, including
+// one that was down. A bad one is rolled back, even after a power cut or when the operator has disconnected.
+// No message is lost. (2 min)
 func TestSettings(t *testing.T) {
 	s := &settingsSite{startSite(t, 3, ""), t}
 	a, b, c := s.Gateways[0], s.Gateways[1], s.Gateways[2]
@@ -78,11 +79,11 @@ func TestSettings(t *testing.T) {
 	}))
 	awaitConfirmed(t, s.Site, 100)
 
-	// No gateway but the first starts with a listener that can't be opened.
+	// Only the first gateway tries to start with a listener that can't be opened.
 	lockout := filepath.Join(t.TempDir(), "lockout.toml")
 	must(t, os.WriteFile(lockout, []byte("[[mqtt.listener]]\naddress = '192.0.2.1:1883'\nanonymous = true"), 0o600))
 	if out, err = b.Run("config", "apply", lockout); err == nil || !strings.Contains(err.Error(), "gateway-1 does not use revision 2") {
-		t.Errorf("lockout: got %v, want the gateway that refuses the settings\n%s", err, out)
+		t.Errorf("lockout: got %v, want the gateway that rejects the site config\n%s", err, out)
 	}
 	s.awaitRevision(1, a, b, c)
 	awaitConfirmed(t, s.Site, 100)
@@ -90,16 +91,16 @@ func TestSettings(t *testing.T) {
 	// The devices can't find their gateways at other addresses.
 	must(t, os.WriteFile(lockout, []byte("[[mqtt.listener]]\naddress = '127.0.0.1:0'\nanonymous = true"), 0o600))
 	if out, err = b.Run("config", "apply", lockout, "--timeout", "25s"); err == nil {
-		t.Errorf("all devices are locked out, and the settings were confirmed:\n%s", out)
+		t.Errorf("all devices are locked out, and the site config was committed:\n%s", out)
 	}
 	s.awaitRevision(1, a, b, c)
 	s.awaitReport(a, 3, configdata.Rejected)
 	if reason := s.settings(a).Reports[a.Gateway.Name].Reason; !strings.Contains(reason, "no device has connected to port") {
-		t.Errorf("the settings were taken back, and the reason is %q", reason)
+		t.Errorf("the site config was rolled back, and the reason is %q", reason)
 	}
 	awaitConfirmed(t, s.Site, 100)
 
-	// The operator is gone, and the power of a gateway is cut during its trial.
+	// The operator disconnects, and a gateway loses power during its rollout.
 	now := s.settings(a)
 	proposed := configdata.Document{Site: now.ID, Revision: now.NextRevision(), Trial: 40 * time.Second, Text: "log.format = 'json'"}
 	must(t, api.ProposeSettings.Send(t.Context(), s.client(a), api.Proposal{Document: proposed}))
@@ -112,7 +113,7 @@ func TestSettings(t *testing.T) {
 	s.awaitReport(a, 4, configdata.Rejected)
 	s.awaitRevision(1, a, b, c)
 
-	// A gateway that is off gets the settings when it returns.
+	// A gateway that is down gets the site config when it returns.
 	must(t, c.Terminate())
 	if out, err = b.Run("config", "set", "log.level=warn"); err != nil || !strings.Contains(out, "revision 5 is in effect on 2 gateways") {
 		t.Errorf("set without gateway-3: %v\n%s", err, out)
@@ -126,8 +127,9 @@ func TestSettings(t *testing.T) {
 	checkUpstream(t, s.Site, f)
 }
 
-// TestSettingsThroughUpstream: a site of three ends each trial by itself. A change that cuts the uplink is taken back. A change
-// that works is kept, also with another that joins its trial. No message is lost. (1 min)
+// TestSettingsThroughUpstream checks that a three-node site finishes each rollout on its own. A change that
+// cuts the uplink is rolled back. A change that works is committed, along with another that joins its
+// rollout. No message is lost. (1 min)
 func TestSettingsThroughUpstream(t *testing.T) {
 	key, err := operator.Generate("anna")
 	must(t, err)
@@ -148,7 +150,7 @@ func TestSettingsThroughUpstream(t *testing.T) {
 	set := func(args ...string) (revision int64) {
 		t.Helper()
 		line := slices.Concat(a.CommandPrefix, []string{programs.Cistern, "config", "set", "--via-upstream", "--wait", "0",
-			"--config", filepath.Join(a.dir, "cistern.toml"), "--operator-key", keyFile}, args) // in a gateway's network, to reach the centre
+			"--config", filepath.Join(a.dir, "cistern.toml"), "--operator-key", keyFile}, args) // in a gateway's network, to reach the upstream
 		out, err := exec.CommandContext(t.Context(), line[0], line[1:]...).CombinedOutput()
 		if _, scanErr := fmt.Sscanf(string(out), "revision %d", &revision); err != nil || scanErr != nil {
 			t.Fatalf("%v: %v\n%s", args, err, out)
@@ -160,7 +162,7 @@ func TestSettingsThroughUpstream(t *testing.T) {
 		await.True(t, func() bool {
 			o = s.settings(a).Outcome()
 			return o != nil && o.Revision == revision && o.State != configdata.RollingOut
-		}, "the end of the trial")
+		}, "the end of the rollout")
 		if o.State != state {
 			t.Fatalf("got %+v, want %s", o, state)
 		}
@@ -177,11 +179,11 @@ func TestSettingsThroughUpstream(t *testing.T) {
 	s.awaitRevision(first, s.Gateways...)
 
 	set("uplink.bytes_per_second=2MiB")
-	last := set("stream.mqtt.min_insync=2") // it joins the trial
+	last := set("stream.mqtt.min_insync=2") // it joins the rollout
 	awaitOutcome(last, configdata.Committed)
 	s.awaitRevision(last, s.Gateways...)
 	if text := s.settings(a).Committed.Text; !strings.Contains(text, "2MiB") || strings.Contains(text, "brokers") {
-		t.Errorf("the site has the settings\n%s", text)
+		t.Errorf("the site config is\n%s", text)
 	}
 	must(t, f.Stop())
 	must(t, s.AwaitInSync(await.Context(t)))

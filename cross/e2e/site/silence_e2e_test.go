@@ -14,17 +14,18 @@ import (
 
 const onePartition = "[[stream]]\nname = \"mqtt\"\npartitions = 1\n"
 
-// shows reports whether `cistern status` prints a text.
+// shows reports whether `cistern status` prints text.
 func shows(t *testing.T, g *Gateway, text string) bool {
 	t.Helper()
-	out, _ := g.Run("status") // its exit status follows the warnings
+	out, _ := g.Run("status") // its exit status depends on the warnings
 	if !strings.Contains(out, "messages:") {
 		t.Fatalf("cistern status: %s", out)
 	}
 	return strings.Contains(out, text)
 }
 
-// An uplink that fails without an error shows within 15 s on every gateway, and for as long as it lasts. (55 s each)
+// An uplink that fails silently shows up on every gateway within 15 s, and for as long as the failure lasts.
+// (55 s each)
 func TestSilentUplink(t *testing.T) {
 	const goal, outage = 15 * time.Second, 45 * time.Second
 	dropPackets := func(s *Site) (repair func()) {
@@ -92,7 +93,8 @@ func TestTakeoverFromSilentUplink(t *testing.T) {
 	checkUpstream(t, s, f)
 }
 
-// All gateways of a site show that the leader falls behind on a slow link, and none takes the link for dead. (60 s)
+// All gateways in a site show that the leader is falling behind on a slow link, and none mistakes the link
+// for a dead one. (60 s)
 func TestFallingBehindOnASite(t *testing.T) {
 	s := startSiteWith(t, 3, &Site{separateUplink: true, toml: onePartition})
 	f := s.StartFleet(t.Context(), 12, interval, devicesStay, s.Gateways...)
@@ -102,7 +104,7 @@ func TestFallingBehindOnASite(t *testing.T) {
 	for _, g := range s.Gateways {
 		await.True(t, func() bool {
 			if !shows(t, g, "Kafka ✓") {
-				t.Fatalf("%s takes the slow link for dead", g.Gateway.Name)
+				t.Fatalf("%s reports the slow link as dead", g.Gateway.Name)
 			}
 			return shows(t, g, string(api.FallingBehind)) && shows(t, g, "bandwidth")
 		}, "the warning")

@@ -76,13 +76,13 @@ func closeAtEnd(t *testing.T, s *Site) {
 	})
 }
 
-// checkCrashes fails the test if a gateway's process ended by itself.
+// checkCrashes fails the test if a gateway's process exited unexpectedly.
 func checkCrashes(t *testing.T, s *Site) {
 	t.Helper()
 	for _, g := range s.Gateways {
 		g.checkCrash()
 		for _, output := range g.crashes {
-			t.Errorf("%s ended by itself; its output:\n%s", g.Gateway.Name, output)
+			t.Errorf("%s exited unexpectedly; its output:\n%s", g.Gateway.Name, output)
 		}
 		g.crashes = nil
 	}
@@ -90,14 +90,14 @@ func checkCrashes(t *testing.T, s *Site) {
 
 var must = rigtest.Must
 
-// awaitConfirmed waits until n more messages are confirmed.
+// awaitConfirmed waits until n more messages are acknowledged.
 func awaitConfirmed(t *testing.T, s *Site, n int64) {
 	t.Helper()
 	must(t, s.Ledger.AwaitConfirmed(await.Context(t), n))
 }
 
-// finishAndCheck ends all faults, waits until all records are drained, stops the site, and checks
-// the records on flash and at the centre.
+// finishAndCheck clears all faults, waits until all records are drained, stops the site, and checks the
+// records on disk and upstream.
 func finishAndCheck(t *testing.T, s *Site, fleets ...*Fleet) *Findings {
 	t.Helper()
 	endFaults(t, s)
@@ -125,7 +125,7 @@ func finishAndCheck(t *testing.T, s *Site, fleets ...*Fleet) *Findings {
 	}))
 	must(t, f.AddUpstream(arrived, s.Ledger))
 	n := s.Ledger.Tally()
-	t.Logf("%d messages confirmed, %d not; %d records in each replica, %d at the centre; %d truncations, %d overtaken",
+	t.Logf("%d messages acknowledged, %d not; %d records in each replica, %d upstream; %d truncations, %d overtaken",
 		n.Confirmed, n.Abandoned, f.Records, len(arrived), f.Truncated, f.Overtaken)
 	for _, p := range f.Problems() {
 		t.Error(p)
@@ -133,8 +133,8 @@ func finishAndCheck(t *testing.T, s *Site, fleets ...*Fleet) *Findings {
 	return f
 }
 
-// checkUpstream is finishAndCheck without the journals: for a gateway that is alone, or a stream that is not made by Stream.
-// It waits until all records are drained, and compares the centre with the ledger.
+// checkUpstream is finishAndCheck without the journal checks, for a standalone gateway or a stream not
+// defined by Stream. It waits until all records are drained and compares the upstream with the ledger.
 func checkUpstream(t *testing.T, s *Site, f *Fleet) {
 	t.Helper()
 	must(t, f.Stop())
@@ -142,11 +142,11 @@ func checkUpstream(t *testing.T, s *Site, f *Fleet) {
 	must(t, s.Gateways[0].AwaitDrained(await.Context(t), nil))
 	r, err := s.Upstream.Compare(await.Context(t), s.Ledger, stream)
 	if err != nil || !r.Good() {
-		t.Errorf("got %+v, %v; want each confirmed record at the centre once and in order", r, err)
+		t.Errorf("got %+v, %v; want each acknowledged record upstream exactly once and in order", r, err)
 	}
 }
 
-// awaitDrained waits until all records of the site are at the centre.
+// awaitDrained waits until all of the site's records are upstream.
 func awaitDrained(t *testing.T, s *Site) {
 	t.Helper()
 	_, err := s.AwaitView(await.Context(t), 20*time.Millisecond, (*rig.View).Drained, nil)
@@ -165,7 +165,7 @@ func awaitIdle(t *testing.T, s *Site) (insync map[metadata.PartitionID][]string)
 	return insync
 }
 
-// endFaults ends all faults and waits until all replicas are in sync.
+// endFaults clears all faults and waits until all replicas are in sync.
 func endFaults(t *testing.T, s *Site) {
 	t.Helper()
 	checkCrashes(t, s)
@@ -189,7 +189,7 @@ func endFaults(t *testing.T, s *Site) {
 // returns the in-sync replicas of each partition.
 func awaitReplicated(t *testing.T, s *Site) map[metadata.PartitionID][]string {
 	t.Helper()
-	last := "a running gateway did not answer"
+	last := "a running gateway did not respond"
 	var r replicaState
 	if !await.Until(func() bool {
 		r = replicaState{}
@@ -208,10 +208,10 @@ func awaitReplicated(t *testing.T, s *Site) map[metadata.PartitionID][]string {
 type replicaState struct {
 	ends       map[int32][]int64 // log end offsets of the in-sync replicas
 	insync     map[metadata.PartitionID][]string
-	incomplete []int32 // partitions with a replica that is not in sync, by any gateway
+	incomplete []int32 // partitions that any gateway reports as having an out-of-sync replica
 }
 
-// load returns false if a gateway does not answer.
+// load returns false if a gateway does not respond.
 func (r *replicaState) load(ctx context.Context, s *Site) bool {
 	r.ends, r.insync = map[int32][]int64{}, map[metadata.PartitionID][]string{}
 	for _, g := range s.Gateways {

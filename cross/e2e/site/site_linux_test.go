@@ -31,7 +31,7 @@ const partitions = 6
 // dialTimeout is for a device's connection to a gateway.
 const dialTimeout = time.Second
 
-// Site is a site with its own network, a centre and a ledger.
+// Site is a site with its own network, upstream and ledger.
 type Site struct {
 	*rig.Site
 	Net        *Network
@@ -46,13 +46,13 @@ type Site struct {
 	fleets   int // number of fleets so far
 
 	// Options
-	toml           string // for every gateway, before its section [site]
-	siteTOML       string // for the end of every section [site]
-	sendsNoise     bool   // the devices' messages compress poorly, so that they fill a disk although it is repacked
-	internalTOML   string // for the section [internal]
-	isPrevious     bool   // the program is a release that may not know [internal]
+	toml           string // for every gateway, before its [site] section
+	siteTOML       string // appended to every [site] section
+	sendsNoise     bool   // the devices' messages compress poorly, so they fill a disk despite repacking
+	internalTOML   string // for the [internal] section
+	isPrevious     bool   // the binary is an earlier release that may not know [internal]
 	uplinkTOML     string // for the uplink
-	alone          bool   // the gateway has no section [site]
+	alone          bool   // the gateway has no [site] section
 	data           string // the data directory of the first gateway; if "", a temporary one
 	separateUplink bool   // with an UplinkHost
 	noUplink       string // name of a gateway without an uplink
@@ -85,7 +85,7 @@ func start(ctx context.Context, p rig.Programs, n int, s *Site) (*Site, error) {
 	return s, nil
 }
 
-// prepare makes the network, the centre, the uplink and the site's key.
+// prepare creates the network, the upstream, the uplink and the site's key.
 func (s *Site) prepare(p rig.Programs) (err error) {
 	s.Site, s.Ledger, s.programs = &rig.Site{}, rig.NewLedger(), p
 	if s.dir, err = os.MkdirTemp("", "cistern-"); err != nil {
@@ -133,8 +133,8 @@ func (s *Site) copyKey(g *Gateway) error {
 	return os.WriteFile(filepath.Join(g.dir, "site.key"), b, 0o600)
 }
 
-// Add adds a gateway without starting it. expect is its bootstrap_expect, siteTOML is for
-// the end of its section [site].
+// Add adds a gateway without starting it. expect is its bootstrap_expect, and siteTOML is appended to its
+// [site] section.
 func (s *Site) Add(expect int, siteTOML string) (*Gateway, error) {
 	name := fmt.Sprintf("gateway-%d", len(s.Gateways)+1)
 	h, err := s.Net.AddHost(name)
@@ -200,7 +200,7 @@ func Stream(replicas, minInsync int) string {
 		metadata.DefaultStream, partitions, replicas, minInsync)
 }
 
-// Close kills all processes and removes all folders and namespaces.
+// Close kills all processes and removes all directories and namespaces.
 func (s *Site) Close() {
 	for _, g := range s.Gateways {
 		g.Kill()
@@ -227,7 +227,7 @@ func (s *Site) Others(except ...*Gateway) (others []*Gateway) {
 	return others
 }
 
-// AnyStatus returns the status of the first gateway that answers.
+// AnyStatus returns the status of the first gateway that responds.
 func (s *Site) AnyStatus(ctx context.Context) (*api.Document, error) {
 	var failed error
 	for _, g := range s.Gateways {
@@ -240,7 +240,7 @@ func (s *Site) AnyStatus(ctx context.Context) (*api.Document, error) {
 		}
 		failed = err
 	}
-	return nil, fmt.Errorf("no gateway answers: %w", failed)
+	return nil, fmt.Errorf("no gateway responds: %w", failed)
 }
 
 // Leader returns the gateway that leads the most partitions.

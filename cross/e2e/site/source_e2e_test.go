@@ -78,8 +78,8 @@ func TestSourceFailsOverWithoutLoss(t *testing.T) {
 	}
 }
 
-// notInFlight returns the numbers of the duplicated messages that can't have been in flight at a kill. Those of one kill were
-// published before it, and are at most sourceInFlight apart.
+// notInFlight returns the numbers of the duplicated messages that cannot have been in flight during a kill.
+// The messages in flight during one kill were published before it and are at most sourceInFlight apart.
 func notInFlight(faults []rig.Fault, publishedAtKill []int64) (numbers []int64) {
 	for _, f := range faults {
 		if f.Kind == rig.Duplicated {

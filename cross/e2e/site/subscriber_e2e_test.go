@@ -30,9 +30,8 @@ func evacuate(t *testing.T, s *Site, g *Gateway, flags ...string) {
 	}
 }
 
-// A subscriber receives every confirmed message of the site while the other gateways are
-// killed, cut off and evacuated in turn. A third of the partitions have no replica at its
-// gateway. (60 s)
+// A subscriber receives every acknowledged message in the site while the other gateways are killed, cut off
+// and evacuated in turn. A third of the partitions have no replica on its gateway. (60 s)
 func TestSubscriberMissesNothingDuringFaults(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, 3, Stream(2, 1))
@@ -56,8 +55,7 @@ func TestSubscriberMissesNothingDuringFaults(t *testing.T) {
 	finishAndCheck(t, s, f)
 }
 
-// checkReceived stops the devices and checks that every subscriber receives all confirmed
-// messages.
+// checkReceived stops the devices and checks that every subscriber receives all acknowledged messages.
 func checkReceived(t *testing.T, s *Site, f *Fleet, subscribers ...*Subscriber) {
 	t.Helper()
 	if !s.alone {

@@ -24,7 +24,7 @@ type Subscriber struct {
 	stop    context.CancelFunc
 	running sync.WaitGroup
 
-	ready       chan struct{} // closed after the first SUBSCRIBE was answered
+	ready       chan struct{} // closed once the first SUBSCRIBE is acknowledged
 	subscribed  bool          // the session has the subscription
 	connections int
 	newSessions int // connections for which the gateway had no session
@@ -83,7 +83,7 @@ func (s *Subscriber) subscribe(client mqtt.Client) bool {
 		return false
 	}
 	s.subscribed = s.subscribed && connected.SessionPresent()
-	if !s.subscribed { // also if a session is present, but its SUBSCRIBE was not answered
+	if !s.subscribed { // even if a session is present, if its SUBSCRIBE was not acknowledged
 		if token := client.Subscribe("plant/#", s.qos, nil); !token.WaitTimeout(10*time.Second) || token.Error() != nil {
 			return false
 		}
@@ -109,8 +109,8 @@ func (s *Subscriber) add(m mqtt.Message) {
 
 func key(topic string, seq int64) string { return fmt.Sprint(topic, " ", seq) }
 
-// Missing returns the number of confirmed messages that the subscriber has not received, one
-// of them as an example, and the number of messages that it has received more than once.
+// Missing returns the number of acknowledged messages that the subscriber has not received, one of them as an
+// example, and the number of messages that it has received more than once.
 func (s *Subscriber) Missing(l *rig.Ledger) (missing int, example string, repeated int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -128,7 +128,7 @@ func (s *Subscriber) Missing(l *rig.Ledger) (missing int, example string, repeat
 	return missing, example, repeated
 }
 
-// Stop ends the subscriber.
+// Stop stops the subscriber.
 func (s *Subscriber) Stop() {
 	s.stop()
 	s.running.Wait()

@@ -17,8 +17,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// countPackets makes nft count the IP bytes between a host and the port of the upstream, before other rules drop them.
-// The result returns their sum.
+// countPackets makes nft count the IP bytes between a host and the upstream's port, before other rules drop
+// them. The returned function reports the total.
 func countPackets(t *testing.T, h, upstream *Host) (bytes func() int64) {
 	t.Helper()
 	for _, h := range []*Host{h, upstream} { // otherwise nft sees one header for up to 64 KiB
@@ -44,7 +44,7 @@ func nft(t *testing.T, h *Host, script string) {
 	must(t, run(script+"\n", "ip", "netns", "exec", h.name, "nft", "-f", "-"))
 }
 
-// awaitBilled waits until counted is within 10 % of billed. The two differ while packets are on their way.
+// awaitBilled waits until counted is within 10% of billed. The two differ while packets are in flight.
 func awaitBilled(t *testing.T, counted, billed func() int64) {
 	t.Helper()
 	var got, want int64
@@ -129,7 +129,7 @@ func TestDialerCountsIPBytes(t *testing.T) {
 
 const responseBytes = 60
 
-// respond serves one connection after the other until the test ends. It responds to each request of this size.
+// respond serves one connection at a time until the test ends, responding to each request of the given size.
 func respond(t *testing.T, h *Host, address string, requestBytes int) {
 	var l net.Listener
 	must(t, h.do(func() (err error) { l, err = net.Listen("tcp", address); return err }))

@@ -22,12 +22,12 @@ import (
 type packageSite struct {
 	site    *Site
 	systems []upgrade.System
-	keys    string // folder with the key for updates
+	keys    string // directory holding the upgrade key
 
 	mu        sync.Mutex
 	restarts  []string       // gateway and version, in order
 	problems  []string       // found at a restart
-	badTrials map[string]int // by gateway: how many of its next trials fail
+	badTrials map[string]int // by gateway: how many of its next rollouts fail
 }
 
 // startPackages starts three gateways in two zones with version 1.0.
@@ -56,11 +56,12 @@ func startPackages(t *testing.T) *packageSite {
 	return ps
 }
 
-// operatorKey returns the path of the operator's key. The gateways' configuration has no operators, so they take it when
-// they see it first.
+// operatorKey returns the path of the operator's key. The gateways' config lists no operators, so they trust
+// it on first use.
 func (ps *packageSite) operatorKey() string { return filepath.Join(ps.keys, "operator.key") }
 
-// try checks the site and restarts gateway i. It returns why its trial of a version fails, or "".
+// try checks the site and restarts gateway i. It returns the reason why the version's rollout fails there, or
+// "".
 func (ps *packageSite) try(ctx context.Context, i int, version string) (reason string) {
 	g := ps.site.Gateways[i]
 	ps.addProblems(i, ps.checkRestart(ctx, i)...)
@@ -85,15 +86,15 @@ func (ps *packageSite) addProblems(i int, problems ...string) {
 	}
 }
 
-// checkRestart returns reasons why gateway i must not restart now. All other gateways must be
-// running and not on trial, all replicas in sync, and the gateway must lead no partition.
+// checkRestart returns the reasons why gateway i must not restart now. All other gateways must be running and
+// not in a rollout, all replicas must be in sync, and the gateway must lead no partition.
 func (ps *packageSite) checkRestart(ctx context.Context, i int) (problems []string) {
 	for k, other := range ps.site.Gateways {
 		if k == i {
 			continue
 		}
 		if ps.systems[k].Last().Result == api.AttemptRunning {
-			problems = append(problems, other.Gateway.Name+" is on trial")
+			problems = append(problems, other.Gateway.Name+" is in a rollout")
 		}
 		d, err := other.quickStatus(ctx)
 		if err != nil {
@@ -101,7 +102,7 @@ func (ps *packageSite) checkRestart(ctx context.Context, i int) (problems []stri
 			continue
 		}
 		for _, m := range d.Site.Members {
-			// On a busy machine, a running gateway may be suspected to be down.
+			// On a busy host, a running gateway may be suspected to be down.
 			running := m.State == api.MemberAlive || m.State == api.MemberSuspect && ps.site.byName(m.Name).Running()
 			if !running || m.Fenced {
 				problems = append(problems, fmt.Sprintf("status of %s: %s is %s, fenced %v", other.Gateway.Name, m.Name, m.State, m.Fenced))
@@ -156,8 +157,8 @@ func checkRestarts(t *testing.T, ps *packageSite, want ...string) {
 	}
 }
 
-// "cistern upgrade" updates one gateway after the other while devices publish. No record
-// is lost. The rollout stops if a gateway rolls back, and continues with the next call. (35 s)
+// "cistern upgrade" upgrades one gateway at a time while devices publish. No record is lost. The rollout
+// stops if a gateway rolls back, and resumes on the next invocation. (35 s)
 func TestRolloutLosesNothing(t *testing.T) {
 	ps := startPackages(t)
 	s := ps.site
@@ -186,17 +187,17 @@ func TestRolloutLosesNothing(t *testing.T) {
 
 	out, code = ps.update(t, file)
 	if code != 0 || !strings.Contains(out, "2 gateways updated to version 1.1; every replica is in sync") {
-		t.Errorf("second update: got exit code %d and the output above, want 0 and 2 gateways updated", code)
+		t.Errorf("second upgrade: got exit code %d and the output above, want 0 and 2 gateways updated", code)
 	}
 	checkRestarts(t, ps, "gateway-3 1.1", "gateway-1 1.1")
 	awaitNoneEvacuated(t, s)
 	for i, system := range ps.systems {
 		if now := system.Last(); now.Version != "1.1" || now.Result != api.AttemptCommitted {
-			t.Errorf("gateway-%d: got %+v, want version 1.1 and a good update", i+1, now)
+			t.Errorf("gateway-%d: got %+v, want version 1.1 and a good upgrade", i+1, now)
 		}
 	}
 	if out, code = ps.update(t, file); code != 0 || !strings.Contains(out, "nothing to do") {
-		t.Errorf("third update: got exit code %d and the output above, want 0 and nothing to do", code)
+		t.Errorf("third upgrade: got exit code %d and the output above, want 0 and nothing to do", code)
 	}
 	checkRestarts(t, ps)
 	awaitConfirmed(t, s, 300)
@@ -215,7 +216,7 @@ func inThisOrder(text string, words []string) bool {
 	return true
 }
 
-// awaitNoneEvacuated waits until no gateway is evacuated, by the status of every gateway.
+// awaitNoneEvacuated waits until no gateway's status shows an evacuated gateway.
 func awaitNoneEvacuated(t *testing.T, s *Site) {
 	t.Helper()
 	for _, g := range s.Gateways {

@@ -18,11 +18,11 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// beforeFirstRelease is the previous version while there is no tag: the last commit before 0.9.0. It has data
-// format 1, which cannot read packed files, so there is no way back to it.
+// beforeFirstRelease stands in for the previous version while there is no tag. It is the last commit before
+// 0.9.0 and uses data format 1, which cannot read packed files, so downgrading to it is not possible.
 const beforeFirstRelease = "2ad84d37"
 
-// buildPrevious compiles the newest release before HEAD, and returns the path of its program.
+// buildPrevious builds the latest release before HEAD and returns the path of its binary.
 func buildPrevious(t *testing.T) (program string, isRelease bool) {
 	t.Helper()
 	run := func(name string, args ...string) string {
@@ -36,7 +36,7 @@ func buildPrevious(t *testing.T) (program string, isRelease bool) {
 	}
 	tags := strings.Fields(run("git", "tag", "--list", "v*", "--merged", "HEAD", "--no-contains", "HEAD", "--sort=-version:refname"))
 	revision := append(tags, beforeFirstRelease)[0]
-	t.Log("the former version is", revision)
+	t.Log("the previous version is", revision)
 	source, dir := t.TempDir(), t.TempDir()
 	archive := filepath.Join(dir, "source.tar")
 	run("git", "archive", "-o", archive, revision)
@@ -45,13 +45,14 @@ func buildPrevious(t *testing.T) (program string, isRelease bool) {
 	return filepath.Join(dir, "cistern"), len(tags) > 0
 }
 
-// loginPort is the port of a listener that needs a user.
+// loginPort is the port of a listener that requires authentication.
 const loginPort = "1884"
 
 const loginListener = "\n[[mqtt.listener]]\naddress = ':" + loginPort + "'\n"
 
-// Gateways go from the former release to this version and back, one after the other, while devices publish. Each version
-// drains the backlog of the other one, and keeps its sessions, retained messages and users. (40 s)
+// Gateways are upgraded from the previous release to this version and back, one at a time, while devices
+// publish. Each version drains the other's backlog and preserves its sessions, retained messages and users.
+// (40 s)
 func TestUpgradeAndBack(t *testing.T) {
 	if err := checkRequirements(); err != nil {
 		t.Skip(err)
@@ -74,9 +75,9 @@ func TestUpgradeAndBack(t *testing.T) {
 	})
 }
 
-// upgradeAndBack changes the version of all gateways, and returns the stopped devices. The uplink is down during the first change.
-// Only a release promises a way back, and that a site may mix it with the next version. Without one, all gateways change together.
-// With a passwordFile, users are added to that.
+// upgradeAndBack changes the version of all gateways and returns the stopped devices. The uplink is down
+// during the first change. Only a release guarantees that a downgrade works and that a site can mix it with
+// the next version; otherwise all gateways change together. If passwordFile is set, users are added to it.
 func upgradeAndBack(t *testing.T, s *Site, isRelease bool, passwordFile string) *Fleet {
 	ctx := t.Context()
 	subscriber := s.Subscribe(ctx, "subscriber", 1, s.Gateways...)
@@ -95,7 +96,7 @@ func upgradeAndBack(t *testing.T, s *Site, isRelease bool, passwordFile string) 
 			awaitConfirmed(t, s, 200)
 			changeProgram(t, s, group, program)
 			awaitConfirmed(t, s, 200)
-			kept.add(t, s, g) // with this, each version also reads the changes of a neighbour with the other one
+			kept.add(t, s, g) // so each version also reads the changes of a peer running the other one
 			kept.check(t, s)
 			s.Uplink.Restore(s.Upstream.Address())
 			awaitUpstream(t, s)
@@ -105,7 +106,7 @@ func upgradeAndBack(t *testing.T, s *Site, isRelease bool, passwordFile string) 
 	return f
 }
 
-// awaitUpstream waits until the centre has as many records as are confirmed now.
+// awaitUpstream waits until the upstream has as many records as are currently acknowledged.
 func awaitUpstream(t *testing.T, s *Site) {
 	t.Helper()
 	awaitConfirmed(t, s, 100)
@@ -113,10 +114,11 @@ func awaitUpstream(t *testing.T, s *Site) {
 	await.True(t, func() bool {
 		n, err := s.Upstream.Count(t.Context(), stream)
 		return err == nil && n >= confirmed
-	}, "%d records at the centre", confirmed)
+	}, "%d records upstream", confirmed)
 }
 
-// changeProgram restarts gateways with another program. For one gateway of several, it takes the steps of `cistern upgrade`.
+// changeProgram restarts gateways with another binary. For a single gateway out of several, it follows the
+// steps of `cistern upgrade`.
 func changeProgram(t *testing.T, s *Site, group []*Gateway, program string) {
 	t.Helper()
 	rolling := len(group) < len(s.Gateways)
@@ -139,7 +141,7 @@ func changeProgram(t *testing.T, s *Site, group []*Gateway, program string) {
 	}
 }
 
-// keptState has the retained messages and users that all gateways must have.
+// keptState holds the retained messages and users that all gateways must have.
 type keptState struct {
 	retained  map[string]string // by topic
 	passwords map[string]string // by user
@@ -176,7 +178,7 @@ func (k *keptState) check(t *testing.T, s *Site) {
 	for _, g := range s.Gateways {
 		s.expectRetained(t, g, "plant/+", k.retained)
 		for user, password := range k.passwords {
-			await.True(t, func() bool { return canLogIn(s, g, user, password) }, "%s to log in at %s", user, g.Gateway.Name)
+			await.True(t, func() bool { return canLogIn(s, g, user, password) }, "%s to authenticate at %s", user, g.Gateway.Name)
 		}
 		if canLogIn(s, g, "kept-0", "wrong") {
 			t.Errorf("%s accepts a wrong password", g.Gateway.Name)

@@ -13,8 +13,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Changes of users reach all gateways: one that was off, and one that restarts with an empty
-// card. They are possible while the leader of the table of users is down. (15 s)
+// User changes reach all gateways, including one that was down and one that restarts with an empty disk. They
+// also work while the leader of the user table is down. (15 s)
 func TestUsersReachAllGateways(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, 3, Stream(3, 2))

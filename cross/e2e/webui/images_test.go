@@ -11,9 +11,9 @@ import (
 	"cistern/cross/internal/rig/rigtest"
 )
 
-var imageDir = flag.String("images", "", "write screenshots into this `folder`")
+var imageDir = flag.String("images", "", "write screenshots into this `directory`")
 
-// TestImages makes the screenshots for the docs, from invented data.
+// TestImages takes the screenshots for the docs, using fake data.
 func TestImages(t *testing.T) {
 	if *imageDir == "" {
 		return
@@ -22,7 +22,8 @@ func TestImages(t *testing.T) {
 	open(t, start(t, 500)).shootAt("page-fleet", "light", 1180, 1100)
 }
 
-// shoot takes screenshots of the first screen at a desk and on a phone, light and dark, if they are wanted.
+// shoot takes screenshots of the first screen at desktop and phone sizes, in light and dark mode, if -images
+// is set.
 func (b *tab) shoot(name string) {
 	if *imageDir == "" {
 		return

@@ -15,23 +15,24 @@ import (
 	"cistern/bridge/status"
 )
 
-// plant invents the state of one site with three gateways, or of many sites at the centre.
+// plant fakes the state of one three-node site, or of many sites as seen from the upstream.
 type plant struct {
 	gateways int
 	paused   atomic.Bool
 	started  time.Time
 }
 
-const perSite = 3 // gateways of a site
+const perSite = 3 // gateways per site
 
 func newPlant(gateways int) *plant { return &plant{gateways: gateways, started: time.Now()} }
 
 func (p *plant) isFleet() bool { return p.gateways > perSite }
 
-// backlog returns the backlog of a gateway at a time. The uplink of the first site was down for hours, and is up for minutes.
+// backlog returns a gateway's backlog at the given time. The first site's uplink was down for hours and came
+// back minutes ago.
 func (p *plant) backlog(number int, at time.Time) int64 {
 	const outage, up = 6 * time.Hour, 18 * time.Minute
-	const received, drained = 4.2, 38 // records a second
+	const received, drained = 4.2, 38 // records per second
 	recovered := p.started.Add(-up)
 	waiting := 20 + 10*math.Sin(float64(at.Unix())/7+float64(number))
 	if down := at.Sub(recovered.Add(-outage)); down > 0 && number < perSite {
@@ -40,7 +41,7 @@ func (p *plant) backlog(number int, at time.Time) int64 {
 	return int64(max(waiting, float64(number%7)))
 }
 
-// View implements page.Source.
+// View implements webui.Source.
 func (p *plant) View(_ context.Context, site string) (fleet.View, error) {
 	now := time.Now()
 	var all []fleet.Gateway
@@ -98,7 +99,7 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 	return g
 }
 
-// History implements page.Source.
+// History implements webui.Source.
 func (p *plant) History(_ context.Context, site string) (h fleet.History, _ error) {
 	gateways, now := p.gateways, time.Now()
 	if site != "" {
@@ -184,7 +185,7 @@ func (p *plant) Tail(ctx context.Context, q api.TailQuery, emit func(*api.TailRe
 	}
 }
 
-// PauseDrain carries out status.PauseDrain.
+// PauseDrain handles api.PauseDrain.
 func (p *plant) PauseDrain(_ context.Context, o api.PauseOrder) (api.PauseResponse, error) {
 	p.paused.Store(o.On)
 	return api.PauseResponse{Done: []string{"mqtt/0"}}, nil

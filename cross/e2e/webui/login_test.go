@@ -16,7 +16,7 @@ import (
 	"cistern/cross/internal/rig/rigtest"
 )
 
-// TestLogin uses the page of a status address with HTTPS and a login.
+// TestLogin uses the web UI on a status address with HTTPS and authentication.
 func TestLogin(t *testing.T) {
 	f := basicauth.Files{PasswordFile: filepath.Join(t.TempDir(), "users")}
 	f.CertFile, f.KeyFile = certstest.New(t, "authority").Issue("gateway-1")

@@ -1,9 +1,9 @@
-// Command page serves the web page with invented data, for work on its design:
+// Command webui serves the web UI with fake data, for working on its design:
 //
-//	go run . -gateways 500     # in this folder
+//	go run . -gateways 500     # in this directory
 //
-// Its tests run the page in Chromium, with a real site. It is a separate module, so that Cistern does not
-// depend on the library that controls the browser.
+// Its tests run the web UI in Chromium against a real site. It is a separate module so that Cistern does not
+// depend on the browser automation library.
 package main
 
 import (
@@ -19,8 +19,8 @@ import (
 )
 
 func main() {
-	listen := flag.String("listen", "127.0.0.1:8080", "address of the page")
-	gateways := flag.Int("gateways", 3, "up to three are one site, seen from a gateway; more are a fleet, seen from the centre")
+	listen := flag.String("listen", "127.0.0.1:8080", "address of the web UI")
+	gateways := flag.Int("gateways", 3, "up to three are one site, seen from a gateway; more are a fleet, seen from the upstream")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
@@ -33,7 +33,7 @@ func main() {
 	_ = s.Run(ctx)
 }
 
-// serve returns a server with the page of p. Its Run serves it.
+// serve returns a server for the web UI of p. Call its Run method to start serving.
 func serve(p *plant, address string) (*admin.Server, error) {
 	s := &admin.Server{HTTP: address, Gatherer: p, Page: webui.Handler(p)}
 	api.PauseDrain.Handle(s, p.PauseDrain)

@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// start serves the page with invented data, and returns its address.
+// start serves the web UI with fake data and returns its address.
 func start(t *testing.T, gateways int) string {
 	t.Helper()
 	s, err := serve(newPlant(gateways), "127.0.0.1:0")
@@ -50,12 +50,12 @@ func TestNumbersAreFormattedAsByCommands(t *testing.T) {
 	}
 	for expression, text := range want {
 		if got := eval[string](b, "import('/human.js').then(human => human."+expression+")"); got != text {
-			t.Errorf("%s is %q on the page, and %q in commands", expression, got, text)
+			t.Errorf("%s is %q in the web UI, and %q in commands", expression, got, text)
 		}
 	}
 }
 
-// controls returns the controls that can be used now, as texts that identify them.
+// controls returns strings that identify the currently usable controls.
 const controls = `[...document.querySelectorAll("a[href], summary, button, input, select, [tabindex='0']")].filter(e => e.checkVisibility()).map(describe)`
 
 const describe = `function describe(e) { return [e.tagName, e.name, e.ariaLabel, e.innerText.slice(0, 20), e.closest("[id]").id].join("|") }; `
@@ -77,7 +77,7 @@ func TestKeyboardReachesAllControls(t *testing.T) {
 	}
 }
 
-// TestUpdatesKeepFocusAndSelection lets the page update itself while somebody uses it.
+// TestUpdatesKeepFocusAndSelection lets the page refresh while someone is using it.
 func TestUpdatesKeepFocusAndSelection(t *testing.T) {
 	b := open(t, start(t, 3))
 	b.do(chromedp.Focus(chromedp.CSS("#gateways tbody tr:last-child a")))
@@ -106,7 +106,7 @@ func TestPauseAsksFirst(t *testing.T) {
 	b.do(chromedp.Click(chromedp.CSS("#drain [name=pause]")), chromedp.KeyEvent(kb.Escape))
 	b.await(`!document.querySelector("#pause").open`)
 	if after := orders(); before != 1 || after != 1 {
-		t.Errorf("%d orders after a confirmation, and %d after Escape; want 1", before, after)
+		t.Errorf("%d admin requests after a confirmation, and %d after Escape; want 1", before, after)
 	}
 }
 
@@ -131,7 +131,7 @@ func TestEnterAppliesTheFilterOfMessages(t *testing.T) {
 // tooWide returns the elements that are wider than the page.
 const tooWide = `[...document.querySelectorAll("body *")].filter(e => e.getBoundingClientRect().right > innerWidth + 1).map(e => e.outerHTML.slice(0, 80))`
 
-// faint returns the texts with too little contrast to their background, by the rule of WCAG 2.2 AA.
+// faint returns the texts whose contrast with their background is too low for WCAG 2.2 AA.
 const faint = `(() => {
   const canvas = document.createElement("canvas").getContext("2d", {willReadFrequently: true})
   const parse = color => { canvas.clearRect(0, 0, 1, 1); canvas.fillStyle = color; canvas.fillRect(0, 0, 1, 1); return canvas.getImageData(0, 0, 1, 1).data }

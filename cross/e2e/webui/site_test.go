@@ -20,14 +20,15 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// site is a real site of three gateways with seven devices, and the page of its first gateway.
+// site is a real three-node site with seven devices, and its first gateway's web UI.
 type site struct {
 	*rig.Site
 	*tab
-	sendsPictures atomic.Bool // all devices do, in place of readings
+	sendsPictures atomic.Bool // all devices send pictures instead of readings
 }
 
-// siteConfig has a small card. An idle gateway notices a cut uplink only when it is asked to drain, so that happens early.
+// siteConfig configures a small disk. An idle gateway notices a cut uplink only when it is asked to drain, so
+// drain_after is short.
 const siteConfig = `
 [site.timing]
 drain_after = "1s"
@@ -57,7 +58,8 @@ func startSite(t *testing.T) *site {
 	return s
 }
 
-// TestSite uses the page of a real site through its faults. Each has one verdict, on the page and in `cistern status`, and one box.
+// TestSite follows a real site through its faults in the web UI. Each fault produces one health summary, both
+// in the web UI and in `cistern status`, and one box.
 func TestSite(t *testing.T) {
 	s := startSite(t)
 	s.awaitText("#pipeline", "7 devices")
@@ -105,7 +107,7 @@ func TestSite(t *testing.T) {
 	s.await(`document.title.includes("The state is unknown.") && document.querySelector("[rel=icon]").href.endsWith("icon-error.svg")`)
 }
 
-// overview returns what the page shows at first sight, in lines.
+// overview returns what the page shows at a glance, one item per line.
 const overview = `[
 	document.querySelector("h1").innerText, document.title, document.querySelector("[rel=icon]").getAttribute("href"),
 	[...document.querySelectorAll("#problems > li")].map(e => e.dataset.severity),
@@ -113,7 +115,8 @@ const overview = `[
 	[...document.querySelectorAll("#pipeline > :not([data-severity=''])")].map(e => e.dataset.stage),
 ].join("\n")`
 
-// expect waits for a verdict with its severity, and takes screenshots. No gateways and stages but the named ones may be marked.
+// expect waits for a health summary with the given severity, and takes screenshots. Only the named gateway
+// and stages may be highlighted.
 func (s *site) expect(name, summary, severity, gateway string, stages ...string) {
 	s.t.Helper()
 	icon := "icon-" + severity + ".svg"
@@ -124,14 +127,14 @@ func (s *site) expect(name, summary, severity, gateway string, stages ...string)
 	s.shoot(name)
 	var out string
 	if !await.Until(func() bool { out, _ = s.Gateway.Run("status"); return strings.HasPrefix(out, summary+"\n") }) {
-		s.t.Fatalf("`cistern status` lacks the verdict %q:\n%s", summary, out)
+		s.t.Fatalf("`cistern status` lacks the summary %q:\n%s", summary, out)
 	}
 	if *imageDir != "" {
 		s.t.Log(out)
 	}
 }
 
-// publish lets a device send two messages a second.
+// publish makes a device send two messages per second.
 func (s *site) publish(ctx context.Context, device mqtt.Client, topic string) {
 	for tick := time.Tick(500 * time.Millisecond); ctx.Err() == nil; <-tick {
 		payload := []byte("<b>71.3</b>")
@@ -143,7 +146,7 @@ func (s *site) publish(ctx context.Context, device mqtt.Client, topic string) {
 	}
 }
 
-// connect connects a device. With a password, it logs in under its client id.
+// connect connects a device. With a password, it authenticates with its client ID as the user name.
 func connect(t *testing.T, g *rig.Gateway, client, password string) (mqtt.Client, error) {
 	options := mqtt.NewClientOptions().AddBroker("tcp://" + g.Address).SetClientID(client).SetProtocolVersion(4)
 	if password != "" {

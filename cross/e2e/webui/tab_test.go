@@ -20,7 +20,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// tab is a page in a Chromium of its own.
+// tab is a page in its own Chromium instance.
 type tab struct {
 	t   *testing.T
 	ctx context.Context
@@ -76,7 +76,7 @@ func (b *tab) record(event any) {
 	}
 }
 
-// check ends the test if the page had an error or a warning, or sent a request to another server.
+// check fails the test if the page logged an error or a warning, or sent a request to another server.
 func (b *tab) check() {
 	b.t.Helper()
 	b.mu.Lock()
@@ -130,7 +130,7 @@ func (b *tab) await(expression string) time.Duration {
 	return time.Since(began)
 }
 
-// awaitText waits until the first element with this selector has a text.
+// awaitText waits until the first element matching selector contains text.
 func (b *tab) awaitText(selector, text string) time.Duration {
 	b.t.Helper()
 	return b.await(fmt.Sprintf("document.querySelector(%q)?.innerText.includes(%q)", selector, text))

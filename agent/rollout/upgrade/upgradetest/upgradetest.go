@@ -1,4 +1,5 @@
-// Package upgradetest has packages, and a system with a fake installer, for tests. cross/e2e/deb tests the real installer.
+// Package upgradetest provides test packages and a system with a fake installer. The real installer is tested
+// in cross/e2e/deb.
 package upgradetest
 
 import (
@@ -20,7 +21,7 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// WritePackage writes a package of a megabyte, which has only a control file that is valid.
+// WritePackage writes a one-megabyte package in which only the control file is valid.
 func WritePackage(t testing.TB, path, version, architecture string) {
 	t.Helper()
 	var control bytes.Buffer
@@ -40,8 +41,9 @@ func controlFile(version, architecture string) string {
 	return fmt.Sprintf("Package: cistern\nVersion: %s\nArchitecture: %s\nMaintainer: a test\nDescription: a test\n", version, architecture)
 }
 
-// Start returns a system with a version for arm64, which trusts the public key in the folder keys. Its installer runs until the test
-// ends. For each update it calls trial, which returns the reason for a rollback, or "". Without dpkg the test is skipped.
+// Start returns an arm64 system with the given version installed, which trusts the public key in the
+// directory keys. Its installer runs until the test ends. For each upgrade it calls the last argument, which
+// returns the reason to roll back, or "". Start skips the test if dpkg is not available.
 func Start(t testing.TB, version, keys string, trial func(version string) (reason string)) upgrade.System {
 	t.Helper()
 	if _, err := exec.LookPath("dpkg-query"); err != nil {
@@ -70,7 +72,8 @@ type system struct {
 	root string
 }
 
-// try installs the received package on trial, and returns the version that stays.
+// try installs the received package, rolls it back if the health check fails, and returns the version that
+// remains.
 func (s *system) try(previous string, trial func(string) string) string {
 	p, err := upgrade.ReadPackage(filepath.Join(s.root, "run/cistern/upgrade.deb"))
 	if err != nil {

@@ -29,7 +29,7 @@ func main() {
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		qos, reading, _ := strings.Cut(lines.Text(), " ")
 		if err := publish(topic, qos[0]-'0', reading); err != nil {
-			fmt.Println("refused", reading, err)
+			fmt.Println("rejected", reading, err)
 			continue
 		}
 		fmt.Println("accepted", reading)

@@ -20,10 +20,10 @@ func startPaho(publishAt, subscribeAt, topic string) (publish, error) {
 		token := publisher.Publish(topic, qos, false, reading)
 		go func() {
 			if token.Wait(); token.Error() != nil {
-				fmt.Println("refused", reading, token.Error())
+				fmt.Println("rejected", reading, token.Error())
 				return
 			}
-			fmt.Println("confirmed", reading)
+			fmt.Println("acked", reading)
 		}()
 		return nil
 	}, err

@@ -26,9 +26,9 @@ func main() {
 		fmt.Println("FAILED", err)
 	}
 	fmt.Println("DONE")
-	time.Sleep(time.Second) // until the console has printed everything
+	time.Sleep(time.Second) // let the console flush
 	unix.Sync()
-	_ = unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF) // returns only if the machine can't be switched off
+	_ = unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF) // returns only if the machine cannot be powered off
 	select {}
 }
 
@@ -38,7 +38,7 @@ func run() error {
 			return fmt.Errorf("mounting %s: %w", point, err)
 		}
 	}
-	// The kernel passes unknown options of its command line as environment variables.
+	// The kernel passes unknown command line options to init as environment variables.
 	chip, led := os.Getenv("CHIP"), os.Getenv("LED")
 	line, err := strconv.Atoi(os.Getenv("LINE"))
 	if err != nil {
@@ -64,8 +64,8 @@ func run() error {
 	return testLines(chip, line, led)
 }
 
-// testLines opens the power-fail line and the LED. With a named LED it checks that it blinks, otherwise it
-// waits for the power to fail and to come back.
+// testLines opens the power-fail line and the LED. If the LED is named, it checks that it blinks; otherwise
+// it waits for the power to fail and return.
 func testLines(chip string, line int, led string) error {
 	c := board.Config{
 		PowerFail: board.PowerFail{Line: board.Line{Chip: chip, Offset: line}, Settle: 10 * time.Millisecond},
@@ -105,8 +105,8 @@ func testLines(chip string, line int, led string) error {
 	return nil
 }
 
-// An LED that blinks fast changes every 150 ms, so that blinkChanges take at least minBlinkTime. On a busy
-// computer they take longer.
+// A fast-blinking LED toggles every 150 ms, so blinkChanges toggles take at least minBlinkTime, and longer on
+// a busy host.
 const (
 	blinkChanges = 14
 	minBlinkTime = 1500 * time.Millisecond

@@ -1,5 +1,5 @@
 // Command broker runs an Apache Kafka broker on loopback until it is interrupted. If a command follows the
-// flags, broker instead runs that command with the broker's address in the environment variable CENTRAL,
+// flags, broker instead runs that command with the broker's address in the environment variable UPSTREAM,
 // stops the broker, and exits with the command's status.
 package main
 
@@ -115,11 +115,11 @@ type commandEnded int
 
 func (c commandEnded) Error() string { return fmt.Sprintf("exit status %d", int(c)) }
 
-// runCommand runs a command with the broker's address in CENTRAL.
+// runCommand runs a command with the broker's address in UPSTREAM.
 func runCommand(ctx context.Context, b *apachekafka.Broker, command []string) error {
 	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
-	cmd.Env = append(os.Environ(), "CENTRAL="+b.Addr())
+	cmd.Env = append(os.Environ(), "UPSTREAM="+b.Addr())
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	err := cmd.Run()
 	if status := (*exec.ExitError)(nil); errors.As(err, &status) {
