@@ -189,7 +189,11 @@ func CheckOwner(c *config.Config) []error {
 func checkReadable(uid int, secrets []string) (errs []error) {
 	for _, file := range secrets {
 		info, err := os.Stat(file)
-		if has, ok := privdrop.Of(file); err == nil && ok && has != uid && info.Mode()&0o044 == 0 {
+		has, ok := privdrop.Of(file)
+		if err != nil || !ok {
+			continue
+		}
+		if ownerOnly := info.Mode()&0o044 == 0; ownerOnly && has != uid {
 			name := privdrop.Name(uid)
 			errs = append(errs, fmt.Errorf("%s belongs to %s, and the gateway, which runs as %s, can't read it: chown -h %s %s", file, privdrop.Name(has), name, name, sys.ShellQuote(file)))
 		}

@@ -78,7 +78,10 @@ func (a *Agent) accessRevision() (sum uint64) {
 
 // isOpen reports whether anyone on the network can use a listener without authenticating.
 func isOpen(anonymous, loopback bool, s *certs.Server) bool {
-	return anonymous && !loopback && (s.CAFile == "" || s.ClientCertificate == certs.Optional)
+	if !anonymous || loopback {
+		return false
+	}
+	return s.CAFile == "" || s.ClientCertificate == certs.Optional
 }
 
 // describeLogins handles api.GetLogins.

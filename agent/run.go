@@ -32,7 +32,9 @@ func Run(ctx context.Context, c config.Config, dir *siteconfig.Dir, version stri
 	err := listen.Guard(&a.config, func() error { return a.runWithBoard(ctx) }) // calls a.run
 	stopHeartbeat()
 	a.board.Close()
-	if trial := dir.State().Trial; err != nil && trial != nil && !errors.Is(err, process.ErrRestart) && ctx.Err() == nil {
+	trial := dir.State().Trial
+	failed := err != nil && !errors.Is(err, process.ErrRestart)
+	if failed && trial != nil && ctx.Err() == nil {
 		log.Error("the gateway failed with the new site config and is rolling back to the previous one", "revision", trial.Revision, "error", err)
 		if _, rejectErr := dir.Reject(trial, err.Error()); rejectErr == nil {
 			err = process.ErrRestart

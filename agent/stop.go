@@ -84,8 +84,9 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 
 // restartsAfter reports whether the binary is re-executed after a shutdown with the given cause.
 func (a *Agent) restartsAfter(cause error) bool {
-	isTrialOver := a.settingsDir != nil && a.settingsDir.State().Trial != nil && cause != nil && !errors.Is(cause, context.Canceled)
-	return isTrialOver || errors.Is(cause, process.ErrRestart)
+	inRollout := a.settingsDir != nil && a.settingsDir.State().Trial != nil
+	failed := cause != nil && !errors.Is(cause, context.Canceled)
+	return (inRollout && failed) || errors.Is(cause, process.ErrRestart)
 }
 
 // handOver writes the last drain positions to the site, and hands over the partitions that this gateway leads.

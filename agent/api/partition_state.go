@@ -24,7 +24,8 @@ var standstill = []string{status.DrainOff, status.DrainConnecting, status.DrainR
 // IsHalted reports whether a partition's drain has stopped or is waiting for the uplink's scheduled hours.
 func (d *Document) IsHalted(p *Partition) bool {
 	pacing := d.Uplink.Pacing
-	return slices.Contains(standstill, p.State) || p.State == status.DrainPaced && pacing != nil && !pacing.Open
+	pacingClosed := pacing != nil && !pacing.Open
+	return slices.Contains(standstill, p.State) || p.State == status.DrainPaced && pacingClosed
 }
 
 // TimeLeft returns the number of seconds needed to drain the current backlog, or nil if that is unknown.

@@ -330,7 +330,11 @@ func (s *Site) VotersInTouch() (n int) {
 	self := s.Self()
 	hasSiteIDs := self != nil && self.Formed != ""
 	for _, name := range s.Quorum.Voters {
-		if m := s.Member(name); m != nil && m.State == MemberAlive && (m.Formed == s.ID || !hasSiteIDs) {
+		m := s.Member(name)
+		if m == nil || m.State != MemberAlive {
+			continue
+		}
+		if m.Formed == s.ID || !hasSiteIDs {
 			n++
 		}
 	}

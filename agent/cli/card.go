@@ -171,5 +171,7 @@ func newCardMachine() *cobra.Command {
 }
 
 func usesGPIO(b *board.Config) bool {
-	return b.PowerFail.Chip != "" || b.Button.Chip != "" || b.LED.Chip != "" || b.LED.Name != ""
+	hasInput := b.PowerFail.Chip != "" || b.Button.Chip != ""
+	hasLED := b.LED.Chip != "" || b.LED.Name != ""
+	return hasInput || hasLED
 }

@@ -70,7 +70,8 @@ func (v *drainView) run(c *cobra.Command, client *api.Client, _ []string) error 
 	tick := time.NewTicker(watchInterval)
 	defer tick.Stop()
 	out := c.OutOrStdout()
-	screen := (v.watch || v.untilEmpty) && !v.json && onTerminal(out)
+	repeats := v.watch || v.untilEmpty
+	screen := repeats && !v.json && onTerminal(out)
 	for {
 		d, err := client.Status(c.Context())
 		if c.Context().Err() != nil {

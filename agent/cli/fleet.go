@@ -291,7 +291,8 @@ func firstLines(text string, height, width int) string {
 	rows := 2 // for the cursor, and the last line
 	for i, line := range lines {
 		rows += max(0, utf8.RuneCountInString(escapes.ReplaceAllString(line, ""))-2)/max(1, width) + 1
-		if left := len(lines) - i; height > 0 && width > 0 && rows > height && left > 2 {
+		sizeKnown := height > 0 && width > 0
+		if left := len(lines) - i; sizeKnown && rows > height && left > 2 {
 			return strings.Join(lines[:i], "") + fmt.Sprintf("and %s: make the window larger, or choose a site with --site\n", human.Plural(left-1, "more line"))
 		}
 	}

@@ -236,7 +236,8 @@ func siteAddress(s string) (string, error) {
 	if wrong, ok := errors.AsType[*net.AddrError](err); ok && (wrong.Err == "missing port in address" || wrong.Err == "too many colons in address") {
 		host, number, err = strings.Trim(s, "[]"), config.SitePort, nil // without a port, or a bare IPv6 address
 	}
-	if err != nil || host == "" || number == "" || strings.ContainsAny(s, "/ ") {
+	incomplete := host == "" || number == ""
+	if err != nil || incomplete || strings.ContainsAny(s, "/ ") {
 		return "", usageError("addresses look like 10.0.0.11, 10.0.0.11:"+config.SitePort+" or [fd00::11]:"+config.SitePort, "--gateway is %q, which is not an address", s)
 	}
 	return net.JoinHostPort(host, number), nil

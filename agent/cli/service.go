@@ -20,7 +20,9 @@ import (
 // gateway. It returns other errors unchanged.
 func (f *gatewayFlags) explainService(err error) error {
 	denied := errors.Is(err, fs.ErrPermission) && os.Getuid() != 0
-	if !denied && !errors.Is(err, api.ErrNotRunning) || f.data != "" || f.remote.gateway != "" {
+	unreachable := denied || errors.Is(err, api.ErrNotRunning)
+	otherGateway := f.data != "" || f.remote.gateway != ""
+	if !unreachable || otherGateway {
 		return err
 	}
 	s := service.ForConfig(f.config)

@@ -133,7 +133,8 @@ func memberNotes(m *api.Member, all bool) []string {
 		text   string
 	}{
 		{m.Self, "this gateway"}, {m.Fenced, "fenced"}, {m.Evacuated, "evacuated"}, {m.ID == 0, "not registered"},
-		{all && m.QuorumLeader, "leads the quorum"}, {all && m.Voter && !m.QuorumLeader, "votes"},
+		{all && m.QuorumLeader, "leads the quorum"},
+		{all && m.Voter && !m.QuorumLeader, "votes"},
 	} {
 		if n.isTrue {
 			notes = append(notes, n.text)

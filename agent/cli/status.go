@@ -136,7 +136,9 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 	if d.Uplink.Bottleneck != "" {
 		t.add("limit", human.Printable(d.Uplink.Bottleneck))
 	}
-	if p := d.Uplink.Pacing; p != nil && (len(p.Schedule) > 0 || p.DailyBytes > 0) && g.TimeZone != "" {
+	pacing := d.Uplink.Pacing
+	usesLocalTime := pacing != nil && (len(pacing.Schedule) > 0 || pacing.DailyBytes > 0)
+	if usesLocalTime && g.TimeZone != "" {
 		t.add("time zone", human.Printable(g.TimeZone))
 	}
 	t.add("buffer", bufferLine(&d.Storage))

@@ -46,8 +46,9 @@ func (f *namedFile) mayComeFromMosquitto() bool {
 // startup. The password and CA files of [uplink] are reloaded, but changing them through the site config
 // still restarts the gateway, because only a new connection tests them during the rollout.
 func (f *namedFile) isStamped() bool {
-	return !strings.HasPrefix(f.key, "mqtt.") && !strings.HasPrefix(f.key, "kafka.") && !strings.HasPrefix(f.key, "status.") &&
-		!strings.HasSuffix(f.key, ".cert_file") && !strings.HasSuffix(f.key, "tls.key_file")
+	serverFile := strings.HasPrefix(f.key, "mqtt.") || strings.HasPrefix(f.key, "kafka.") || strings.HasPrefix(f.key, "status.")
+	keyPairFile := strings.HasSuffix(f.key, ".cert_file") || strings.HasSuffix(f.key, "tls.key_file")
+	return !serverFile && !keyPairFile
 }
 
 // missingHint returns the hint to show when the file is missing.

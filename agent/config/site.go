@@ -93,7 +93,10 @@ func (d *document) validateVIP(c *Config) {
 	p := c.Site.VIP()
 	a := p.Addr()
 	isBroadcast := a.Is4() && !p.Contains(a.Next())
-	if !a.IsGlobalUnicast() || a.Is4In6() || a == p.Masked().Addr() || isBroadcast || p.Bits() == 0 || p.Bits() > a.BitLen()-2 {
+	unicast := a.IsGlobalUnicast() && !a.Is4In6()
+	hostAddress := a != p.Masked().Addr() && !isBroadcast
+	validLength := p.Bits() != 0 && p.Bits() <= a.BitLen()-2
+	if !unicast || !hostAddress || !validLength {
 		d.fail("site.virtual_ip", `write it like "10.0.0.10/24" or "fd00::10/64"`, "is %q; must be a free address of the devices' network, with its prefix length", c.Site.Address)
 		return
 	}

@@ -235,7 +235,9 @@ func loadSections(files []string, site, kind string, prefixes ...string) (Config
 	d.errors = slices.DeleteFunc(d.errors, func(e *configdata.Error) bool {
 		return e.Key != "" && !slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(e.Key, p) })
 	})
-	if has := c.Uplink.Upstream(); len(d.errors) == 0 && (has == UpstreamNone || kind != UpstreamNone && has != kind) {
+	configured := c.Uplink.Upstream()
+	wrongKind := kind != UpstreamNone && configured != kind
+	if len(d.errors) == 0 && (configured == UpstreamNone || wrongKind) {
 		d.fail("uplink.kafka.brokers", "the addresses of the upstream Kafka cluster, such as [\"kafka.example.com:9092\"]", "is missing")
 	}
 	return c, d.err()

@@ -76,7 +76,10 @@ func (d *document) validateRequired(c *Config) {
 	for path, v := range c.values() {
 		table, key := split(path)
 		wrong := slices.ContainsFunc(d.errors, func(e *configdata.Error) bool { return e.Key == path })
-		if !v.IsZero() || wrong || !strings.HasSuffix(table, "]") && !d.hasKeysIn(table) {
+		if !v.IsZero() || wrong {
+			continue
+		}
+		if listEntry := strings.HasSuffix(table, "]"); !listEntry && !d.hasKeysIn(table) {
 			continue
 		}
 		for _, k := range keysOf(table) {
@@ -149,7 +152,8 @@ func (d *document) validateSite(s *Site) {
 	for _, a := range s.Join {
 		d.validateRemote("site.join", a, example)
 	}
-	isAddress := s.Advertise == "" || !isWildcard(s.Advertise) && (!strings.ContainsAny(s.Advertise, ": ") || net.ParseIP(s.Advertise) != nil)
+	bareHost := !strings.ContainsAny(s.Advertise, ": ") || net.ParseIP(s.Advertise) != nil
+	isAddress := s.Advertise == "" || !isWildcard(s.Advertise) && bareHost
 	d.require(isAddress, "site.advertise", "the ports come from gossip and listen", "is %q; must be the IP address or host name that others connect to", s.Advertise)
 }
 
@@ -413,7 +417,8 @@ func (d *document) validateSASL(k *Kafka) {
 	d.require((s.TokenFile == "") != (s.TokenURL == ""), path, "", "%s needs either token_file or token_url", kafka.OAuthBearer)
 	if s.TokenURL != "" {
 		u, err := url.Parse(s.TokenURL)
-		d.require(err == nil && u.User == nil && u.Host != "" && (u.Scheme == "https" || u.Scheme == "http"), path+".token_url", "",
+		httpURL := err == nil && (u.Scheme == "https" || u.Scheme == "http")
+		d.require(httpURL && u.User == nil && u.Host != "", path+".token_url", "",
 			`must look like "https://login.example.com/oauth2/token", without user and password`)
 	}
 	for _, e := range s.Extensions {

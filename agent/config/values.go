@@ -106,7 +106,9 @@ func (d *document) readValue(path string, v any, into reflect.Value, k declarati
 		d.fail(path, fmt.Sprintf("write [%q]", text), "is a string; must be an array of strings")
 	case got == reflect.Map && (want == reflect.Map || want == reflect.Struct):
 		d.readTable(path, v.(map[string]any), into)
-	case got != want || want == reflect.Struct || k.allowed != "" && !isWord:
+	case got != want || want == reflect.Struct: // wrong type
+		d.failValue(path, v, k)
+	case k.allowed != "" && !isWord: // not one of the allowed values
 		d.failValue(path, v, k)
 	case len(text) > maxText:
 		d.fail(path, "", "is %d bytes long; at most %d are allowed", len(text), maxText)

@@ -42,8 +42,12 @@ func (s scope) headline(p *Problem) string {
 // isNamed reports whether the headline of a problem in a site names the affected gateways. It does not if all
 // gateways have the problem, or if they merely observe it.
 func (s scope) isNamed(p *Problem) bool {
+	if !s.isSite || p.Gateways[0].Name == "" {
+		return false
+	}
 	_, isOfState := predicates[p.Code]
-	return s.isSite && p.Gateways[0].Name != "" && (isOfState || isOfGateway(p.Code) && len(p.Gateways) < s.sums.Alive)
+	affectsOnlySome := isOfGateway(p.Code) && len(p.Gateways) < s.sums.Alive
+	return isOfState || affectsOnlySome
 }
 
 // subject returns the names of one or two gateways of a site, or else the number of gateways.
@@ -136,7 +140,8 @@ func (s scope) facts(p *Problem, isCause bool) []string {
 			isSaid = s.isSite && (g[0].isSubject || len(g) == s.sums.Alive)
 		}
 		var parts []string
-		if !isSaid && g[0].Name != "" && (!s.isSite || len(s.gateways) > 1) {
+		ambiguous := !s.isSite || len(s.gateways) > 1
+		if !isSaid && g[0].Name != "" && ambiguous {
 			parts = append(parts, s.names(g))
 		}
 		if g[0].Detail != "" {

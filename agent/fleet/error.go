@@ -41,7 +41,8 @@ func (e *Error) Unwrap() error { return e.Err }
 
 // isTransient reports whether err is likely to clear within seconds.
 func isTransient(err error) bool {
-	return kafka.Code(err) != "" && kerr.IsRetriable(err) && !errors.Is(err, ErrNoTopic) || errors.Is(err, kafka.ErrUnknownBroker)
+	retriable := kafka.Code(err) != "" && kerr.IsRetriable(err) && !errors.Is(err, ErrNoTopic)
+	return retriable || errors.Is(err, kafka.ErrUnknownBroker)
 }
 
 // explain returns err as an *Error, or nil for nil.

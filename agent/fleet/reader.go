@@ -89,7 +89,8 @@ func (r *Reader) Close() { r.client.Close() }
 func (r *Reader) Load(ctx context.Context) error {
 	for end := time.Now().Add(patience); ; {
 		err := r.poll(ctx)
-		if err == nil || ctx.Err() != nil || !isTransient(err) || time.Now().After(end) {
+		retriable := err != nil && ctx.Err() == nil && isTransient(err)
+		if !retriable || time.Now().After(end) {
 			return r.explain(err)
 		}
 		if err := retry.Sleep(ctx, pollEvery/4); err != nil {
@@ -139,7 +140,8 @@ func (r *Reader) View(_ context.Context, site string) (View, error) {
 	}
 	v := r.fleet.View(now, site, more...)
 	alive := func(g Gateway) bool { return g.State != Unresponsive && g.State != Dead }
-	if site == "" && !measured && len(v.Gateways) > 0 && !slices.ContainsFunc(v.Gateways, alive) {
+	noneAlive := len(v.Gateways) > 0 && !slices.ContainsFunc(v.Gateways, alive)
+	if site == "" && !measured && noneAlive {
 		v = r.fleet.View(now, site, append(more, allSilent(now))...)
 	}
 	v.ReportedBy = "any client that may write to " + r.topic + "; reports are not signed"

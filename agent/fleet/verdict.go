@@ -182,7 +182,12 @@ func (s scope) any(holds func(*Gateway) bool) bool {
 // hasUnlisted reports whether the gateway's report may have omitted a warning about lost records.
 func (g *Gateway) hasUnlisted() bool {
 	r := g.Report
-	return r != nil && r.MoreWarnings > 0 && len(r.Warnings) > 0 && r.Warnings[len(r.Warnings)-1].Code.Rank() < api.RecordsDropped.Rank()
+	truncated := r != nil && r.MoreWarnings > 0 && len(r.Warnings) > 0
+	if !truncated {
+		return false
+	}
+	last := r.Warnings[len(r.Warnings)-1]
+	return last.Code.Rank() < api.RecordsDropped.Rank()
 }
 
 // hasOutOfReach reports whether the gateway is offline with records that no other gateway has, or knows of

@@ -18,7 +18,8 @@ func ListDevices(all iter.Seq[status.Device], problems []problem.Problem, filter
 	for d := range all {
 		one := api.Device{Device: d}
 		// A different address means that a second device is using the client id.
-		if r := rejected[d.Client]; r != nil && (!d.Connected || r.Address == "" || r.Address == d.Address) {
+		sameDevice := func(r *api.Device) bool { return !d.Connected || r.Address == "" || r.Address == d.Address }
+		if r := rejected[d.Client]; r != nil && sameDevice(r) {
 			one.Rejected, one.RejectedCount = r.Rejected, r.RejectedCount
 			delete(rejected, d.Client)
 		}

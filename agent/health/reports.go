@@ -328,7 +328,10 @@ func (r *Reports) collectOthers(ctx context.Context, site *api.Site) (all []repo
 	}
 	for _, reply := range api.Ask(r.cfg.Site, others, func(c *api.Client) ([]byte, error) { return c.Report(ctx) }) {
 		var known api.Report
-		if reply.Err == nil && json.Unmarshal(reply.Response, &known) == nil && known.Gateway == reply.Gateway && !r.isRemoved(&known) {
+		if reply.Err != nil || json.Unmarshal(reply.Response, &known) != nil {
+			continue
+		}
+		if known.Gateway == reply.Gateway && !r.isRemoved(&known) {
 			all = append(all, report{reply.Gateway, known.ID, known.Uplink, reply.Response})
 		}
 	}

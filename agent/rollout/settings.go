@@ -89,7 +89,10 @@ func (s *Settings) choose(key string, old, new []byte) table.Choice {
 		return table.Keep
 	}
 	last, err := configdata.Unpack(old)
-	if err != nil || s.verify(last) != nil || next.IsNewer(last) && (key == keyProposed || next.Continues(last)) {
+	if err != nil || s.verify(last) != nil {
+		return table.Replace
+	}
+	if next.IsNewer(last) && (key == keyProposed || next.Continues(last)) {
 		return table.Replace
 	}
 	return table.Keep
@@ -236,7 +239,8 @@ func (s *Settings) step(ctx context.Context) (idle bool, err error) {
 	reported := s.report(ctx, site.ReportOf(&state, s.missing())) == nil
 	o := site.Outcome()
 	judged := o == nil || o.State != configdata.RollingOut
-	return reported && judged && state.Trial == nil && site.Next(&state) == nil && len(s.altered) == 0, nil
+	upToDate := state.Trial == nil && site.Next(&state) == nil && len(s.altered) == 0
+	return reported && judged && upToDate, nil
 }
 
 // missing returns the reasons this gateway is not yet healthy with the config being rolled out, or "".
@@ -303,7 +307,8 @@ func (s *Settings) apply(needsRestart bool) error {
 
 // prepare validates d and starts its rollout when it is this gateway's turn.
 func (s *Settings) prepare(ctx context.Context, site *configdata.Site, d *configdata.Document) error {
-	if s.checked == nil || s.checked.Revision != d.Revision || s.checked.Site != d.Site || s.checked.Confirmed != d.Confirmed {
+	sameRevision := s.checked != nil && s.checked.Revision == d.Revision && s.checked.Site == d.Site
+	if !sameRevision || s.checked.Confirmed != d.Confirmed {
 		if err := s.check(d); err != nil {
 			s.gateway.Logger.Warn("this gateway can't use the new site config", "revision", d.Revision, "error", err)
 			_, err = s.dir.Reject(d, err.Error())
@@ -577,7 +582,12 @@ func (s *Settings) put(ctx context.Context, key string, d *configdata.Document) 
 	}
 	// Another gateway may have accepted a request for the same revision, in which case the table keeps the
 	// first one. An older document here only means that this gateway's replica of the table is behind.
-	if has := s.document(key); has != nil && (has.Revision > d.Revision || has.Revision == d.Revision && !has.HasSameSettings(d)) {
+	stored := s.document(key)
+	if stored == nil {
+		return nil
+	}
+	conflicts := stored.Revision == d.Revision && !stored.HasSameSettings(d)
+	if stored.Revision > d.Revision || conflicts {
 		return errOtherSettings
 	}
 	return nil
@@ -634,7 +644,9 @@ func (s *Settings) cancel(ctx context.Context, c configdata.Cancellation) error 
 	if err != nil {
 		return err
 	}
-	if site.Proposed == nil || site.Proposed.Revision != c.Revision || site.Committed != nil && site.Committed.Revision >= c.Revision {
+	proposed := site.Proposed != nil && site.Proposed.Revision == c.Revision
+	superseded := site.Committed != nil && site.Committed.Revision >= c.Revision
+	if !proposed || superseded {
 		return fmt.Errorf("revision %d is not being rolled out", c.Revision)
 	}
 	value, err := json.Marshal(c)

@@ -105,7 +105,8 @@ func (s *state) behind() (names []string) {
 		for i := range st.Partitions {
 			p := &st.Partitions[i]
 			moving := slices.Contains(p.Adding, s.node) || slices.Contains(p.Removing, s.node)
-			if p.IsReplica(s.node) && !p.InISR(s.node) && !moving && p.Leader != metadata.NoNode {
+			outOfSync := p.IsReplica(s.node) && !p.InISR(s.node)
+			if outOfSync && !moving && p.Leader != metadata.NoNode {
 				names = append(names, fmt.Sprintf("%s/%d", stream, i))
 			}
 		}

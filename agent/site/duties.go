@@ -101,10 +101,13 @@ func (s *Site) ReplicaError() string { return s.replicaError.Load().(string) }
 // out.
 func (s *Site) dropFenced(before, image *metadata.Image) {
 	for id, was := range before.Members {
-		if m, ok := image.Members[id]; !was.Fenced && (!ok || m.Fenced) || ok && m.Incarnation != was.Incarnation {
+		m, ok := image.Members[id]
+		newlyFenced := !was.Fenced && (!ok || m.Fenced)
+		restarted := ok && m.Incarnation != was.Incarnation
+		if newlyFenced || restarted {
 			s.peers.Drop(id)
 		}
-		if m, ok := image.Members[id]; !was.Fenced && (!ok || m.Fenced) {
+		if newlyFenced {
 			s.server.Drop(was.Name)
 		}
 	}
@@ -128,7 +131,9 @@ func (s *Site) storeIdentity() (r registration, ready bool) {
 // disk, and nothing is changed.
 func (s *Site) skipIncarnations() {
 	want, _ := s.storeIdentity()
-	if m, ok := s.Quorum.Image().Member(s.name); ok && m.Fenced && m.StoreID == want.storeID && m.StoreIncarnation >= want.storeIncarnation {
+	m, ok := s.Quorum.Image().Member(s.name)
+	restored := ok && m.StoreID == want.storeID && m.StoreIncarnation >= want.storeIncarnation
+	if restored && m.Fenced {
 		s.log.Warn("this disk was restored from an older image: the other gateways send the records that it lacks")
 		s.skipped.Add(m.StoreIncarnation - want.storeIncarnation + 1)
 	}
@@ -163,8 +168,10 @@ func (s *Site) mustRegister() bool {
 	}
 	changed := r.storeID != want.storeID || r.storeIncarnation != want.storeIncarnation
 	fenced := isMember && m.Incarnation >= r.incarnation && m.Fenced // another disk of this gateway may have registered later
-	isResponseLost := isMember && m.Incarnation > r.incarnation && m.StoreID == want.storeID && m.StoreIncarnation == want.storeIncarnation
-	return ready && (changed || fenced || isResponseLost)
+	sameStore := m.StoreID == want.storeID && m.StoreIncarnation == want.storeIncarnation
+	responseLost := isMember && m.Incarnation > r.incarnation && sameStore
+	outdated := changed || fenced || responseLost
+	return ready && outdated
 }
 
 // noteRemoved records that the site has removed this gateway.

@@ -259,7 +259,10 @@ func (s *Site) claimLogs() (err error) {
 func (f *Dir) canKeepParked(c metadata.StreamConfig) bool {
 	name, parked := strings.CutPrefix(c.Name, metadata.ParkedPrefix)
 	of, known := f.Config.Stream(name)
-	return parked && known && of.Partitions >= c.Partitions && of.Lane == c.Lane
+	if !parked || !known {
+		return false
+	}
+	return of.Partitions >= c.Partitions && of.Lane == c.Lane
 }
 
 // checkOwner checks that the logs belong to the site with this ID. If they belong to another site, it returns

@@ -138,7 +138,10 @@ func (s *Site) mustMove() bool {
 		return false
 	}
 	_, now, err := Host(s.config)
-	if err != nil || now.Addr == s.choice.Addr || !now.LeadsToPeer && len(s.memory.Load().Gateways) > 0 {
+	if err != nil || now.Addr == s.choice.Addr {
+		return false
+	}
+	if knowsPeers := len(s.memory.Load().Gateways) > 0; knowsPeers && !now.LeadsToPeer {
 		return false
 	}
 	s.log.Warn("this gateway restarts with another address for its site", "address", now.String(), "previous", s.choice.String())

@@ -93,7 +93,8 @@ func (s *Site) members(image *metadata.Image, q quorum.Status) []api.Member {
 	}
 	for _, g := range s.Gossip.Members() {
 		m := byName[g.Name]
-		if m == nil && image.Site != "" && !g.State.Present() && !slices.Contains(q.Voters, g.Name) {
+		outsideSite := m == nil && image.Site != "" && !slices.Contains(q.Voters, g.Name)
+		if outsideSite && !g.State.Present() {
 			continue // it was removed, or has never joined
 		}
 		if m == nil {

@@ -113,7 +113,8 @@ func (c *Cursors) follow(image *metadata.Image, assigned map[metadata.PartitionI
 // isHandedOver reports whether a partition has just been given a new drainer within the same leader epoch,
 // which means that the previous drainer is alive.
 func isHandedOver(x metadata.Drain, now drainEpochs) bool {
-	return x.Epoch > 0 && x.Seq == 0 && len(x.Cursor) > 0 && x.LeaderEpoch == now.leader
+	justReassigned := x.Epoch > 0 && x.Seq == 0
+	return justReassigned && len(x.Cursor) > 0 && x.LeaderEpoch == now.leader
 }
 
 // stop stops a drain. Its last cursor carries the drain's epochs, so the site rejects it if another gateway
@@ -158,7 +159,10 @@ func (c *Cursors) assignedDrains() map[metadata.PartitionID]drainEpochs {
 		for n := range st.Partitions {
 			p := metadata.PartitionID{Stream: name, Partition: int32(n)}
 			by, leader, epoch := image.Drainer(p)
-			if by != self || by == metadata.NoNode || !canDrainForOthers && image.Partition(p).Leader != self {
+			if by != self || by == metadata.NoNode {
+				continue
+			}
+			if !canDrainForOthers && image.Partition(p).Leader != self {
 				continue
 			}
 			if at, ok := c.cfg.Replicas.Drains(p); ok && at == leader {
@@ -188,7 +192,8 @@ func (c *Cursors) canDrainForOthers() bool {
 func (c *Cursors) UpdateReleased(before, image *metadata.Image) {
 	for p, x := range image.Drains {
 		log := c.cfg.Store.Log(p)
-		if log == nil || image.Partition(p) == nil || len(x.Cursor) == 0 || bytes.Equal(before.Drains[p].Cursor, x.Cursor) {
+		hasNewCursor := len(x.Cursor) > 0 && !bytes.Equal(before.Drains[p].Cursor, x.Cursor)
+		if log == nil || image.Partition(p) == nil || !hasNewCursor {
 			continue
 		}
 		if replica.PredatesUncleanElection(log, image.Partition(p)) { // the cursor may refer to different records at the same offsets

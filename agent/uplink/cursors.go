@@ -307,7 +307,8 @@ func (c *Cursors) markWritten(puts []metadata.PutDrain) {
 	defer c.mu.Unlock()
 	for i := range puts {
 		d := c.drains[puts[i].Partition]
-		if d != nil && d.latestSeq == puts[i].Seq && d.leader == puts[i].LeaderEpoch && d.epoch == puts[i].Epoch {
+		sameDrain := d != nil && d.leader == puts[i].LeaderEpoch && d.epoch == puts[i].Epoch
+		if sameDrain && d.latestSeq == puts[i].Seq {
 			d.latest = nil
 		}
 	}

@@ -246,8 +246,12 @@ func (q *dlq) removeUnpassed(log drain.Log, state drain.State) error {
 		return err
 	}
 	for _, n := range s.latestNotes() {
-		isLeft := slices.ContainsFunc(left, func(r drain.Range) bool { return r.From <= n.At && n.At < r.To })
-		if !isLeft || n.Next != s.records.EndOffset() || n.Retry != metadata.IsRetry(log.Partition().Stream) || !isSameRecord(log, n.At, s.records, n.First) {
+		undrained := slices.ContainsFunc(left, func(r drain.Range) bool { return r.From <= n.At && n.At < r.To })
+		if !undrained || n.Next != s.records.EndOffset() {
+			return nil
+		}
+		fromThisLog := n.Retry == metadata.IsRetry(log.Partition().Stream) && isSameRecord(log, n.At, s.records, n.First)
+		if !fromThisLog {
 			return nil
 		}
 		if _, err := q.store.Commit(segstore.Entry{Log: s.records, Truncate: true, Offset: n.First}); err != nil {

@@ -202,5 +202,8 @@ func recordAt(log drain.Log, offset int64) *batch.Record {
 // isSameRecord reports whether two logs have the same record at these offsets.
 func isSameRecord(a drain.Log, inA int64, b drain.Log, inB int64) bool {
 	x, y := recordAt(a, inA), recordAt(b, inB)
-	return x != nil && y != nil && x.Timestamp == y.Timestamp && bytes.Equal(x.Key, y.Key) && bytes.Equal(x.Value, y.Value)
+	if x == nil || y == nil {
+		return false
+	}
+	return x.Timestamp == y.Timestamp && bytes.Equal(x.Key, y.Key) && bytes.Equal(x.Value, y.Value)
 }

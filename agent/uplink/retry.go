@@ -200,7 +200,9 @@ func (o *Upstream) retryHere(order api.RetryOrder) (response api.RetryResponse, 
 	}
 	here := o.dlq.partitions()
 	for p := range here {
-		if order.Stream != "" && order.Stream != p.Stream || order.Partition != api.AllPartitions && order.Partition != p.Partition {
+		streamMatches := order.Stream == "" || order.Stream == p.Stream
+		partitionMatches := order.Partition == api.AllPartitions || order.Partition == p.Partition
+		if !streamMatches || !partitionMatches {
 			delete(here, p)
 		}
 	}

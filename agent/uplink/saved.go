@@ -57,8 +57,8 @@ func SaveCursors(store *segstore.Store, gateway string, before, image *metadata.
 // exist in image.
 func isUnchanged(before, image *metadata.Image, p metadata.PartitionID) bool {
 	was, a, b := before.Partition(p), before.Drains[p], image.Drains[p]
-	return was != nil && was.PartitionEpoch == image.Partition(p).PartitionEpoch && before.Streams[p.Stream].ID == image.Streams[p.Stream].ID &&
-		a.LeaderEpoch == b.LeaderEpoch && bytes.Equal(a.Cursor, b.Cursor)
+	sameState := was != nil && was.PartitionEpoch == image.Partition(p).PartitionEpoch && before.Streams[p.Stream].ID == image.Streams[p.Stream].ID
+	return sameState && a.LeaderEpoch == b.LeaderEpoch && bytes.Equal(a.Cursor, b.Cursor)
 }
 
 // siteCursor returns the site's drain cursor for a partition. If the site has none, it returns a new cursor

@@ -146,7 +146,8 @@ func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) er
 			l.Next = log.StartOffset()
 		}
 		c, _ := s.Store.Stream(id.Stream)
-		if own, ok := log.(*segstore.Log); ok && metadata.IsOrphan(id.Stream) && q.Beginning && c.Drains() { // earlier records are upstream, and may also be in the site's log
+		drainedOrphan := metadata.IsOrphan(id.Stream) && c.Drains()
+		if own, ok := log.(*segstore.Log); ok && drainedOrphan && q.Beginning { // earlier records are upstream, and may also be in the site's log
 			l.Next = own.Released()
 		}
 		t.logs = append(t.logs, l)
@@ -293,7 +294,8 @@ func (t *tail) oldest() (oldest *Range, err error) {
 		if len(l.batches) > t.readBytes() && len(t.logs) > 1 {
 			l.batches, l.large = nil, true
 		}
-		if (len(l.batches) > 0 || l.large) && (oldest == nil || l.time < oldest.time) {
+		hasNext := len(l.batches) > 0 || l.large
+		if hasNext && (oldest == nil || l.time < oldest.time) {
 			oldest = l
 		}
 	}

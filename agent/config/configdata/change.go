@@ -57,14 +57,20 @@ func (v *Derivation) Last() *Change { return &v.Changes[len(v.Changes)-1] }
 // site config.
 func (d *Document) Continues(confirmed *Document) bool {
 	v := d.Derived
-	if v == nil || confirmed == nil || v.Base != nil && v.Base.Revision >= confirmed.Revision {
+	if v == nil || confirmed == nil {
+		return true
+	}
+	if v.Base != nil && v.Base.Revision >= confirmed.Revision {
 		return true
 	}
 	if v.Changes[0].Whole != nil && v.Changes[0].Revision >= confirmed.Revision {
 		return true
 	}
 	was := confirmed.Derived
-	return was != nil && baseRevision(was) == baseRevision(v) && len(was.Changes) <= len(v.Changes) &&
+	if was == nil || baseRevision(was) != baseRevision(v) {
+		return false
+	}
+	return len(was.Changes) <= len(v.Changes) &&
 		slices.EqualFunc(was.Changes, v.Changes[:len(was.Changes)], func(a, b Change) bool { return a.Signature == b.Signature })
 }
 

@@ -170,7 +170,10 @@ func Decompress(packed []byte, v any) error {
 // IsNewer reports whether d supersedes another document, which may be nil. Revisions from different sites are
 // not comparable: a gateway that joins another site adopts that site's config.
 func (d *Document) IsNewer(than *Document) bool {
-	return d != nil && (than == nil || d.Site != than.Site || d.Revision > than.Revision)
+	if d == nil {
+		return false
+	}
+	return than == nil || d.Site != than.Site || d.Revision > than.Revision
 }
 
 // Snapshot is the site-wide part of a gateway's effective configuration, along with the files it references.

@@ -90,7 +90,8 @@ func (r *Rejection) isFinal(d *Document) bool {
 // IsConfirmed reports whether the document that a gateway is rolling out has been committed.
 func (s *Site) IsConfirmed(trial *Document) bool {
 	c := s.Committed
-	return c != nil && c.Site == trial.Site && c.Revision == trial.Revision && c.HasSameSettings(trial)
+	sameRevision := c != nil && c.Site == trial.Site && c.Revision == trial.Revision
+	return sameRevision && c.HasSameSettings(trial)
 }
 
 // IsCanceled reports whether a gateway must abort the rollout of a document because it was canceled or
@@ -111,7 +112,9 @@ func (s *Site) MayStart(name string, d *Document) bool {
 			continue
 		}
 		alive := slices.Contains(s.Alive, other)
-		if r.Phase == Rejected && !d.Confirmed || r.Phase == Starting && (alive || !d.Confirmed) {
+		vetoed := r.Phase == Rejected && !d.Confirmed
+		stillStarting := r.Phase == Starting && (alive || !d.Confirmed)
+		if vetoed || stillStarting {
 			return false
 		}
 	}
@@ -120,7 +123,9 @@ func (s *Site) MayStart(name string, d *Document) bool {
 		if r.Revision == d.Revision && r.Reason != "" && !d.Confirmed {
 			return false
 		}
-		if other != name && (r.Revision < d.Revision || r.Phase == Ready && r.Revision == d.Revision && other < name) {
+		notValidated := r.Revision < d.Revision
+		goesFirst := r.Phase == Ready && r.Revision == d.Revision && other < name
+		if other != name && (notValidated || goesFirst) {
 			return false
 		}
 	}
@@ -163,6 +168,7 @@ func (s *Site) ReportOf(of *State, missing string) Report {
 	if current != nil && current.Site != s.ID {
 		current = nil
 	}
+	rejectedInSite := rejected != nil && rejected.Site == s.ID
 	switch {
 	case of.Trial != nil && missing != "":
 		return Report{of.Trial.Revision, Starting, missing}
@@ -170,7 +176,7 @@ func (s *Site) ReportOf(of *State, missing string) Report {
 		return Report{Revision: of.Trial.Revision, Phase: Running}
 	case next != nil:
 		return Report{next.Revision, Ready, missing}
-	case rejected != nil && rejected.Site == s.ID && (current == nil || rejected.Revision > current.Revision):
+	case rejectedInSite && (current == nil || rejected.Revision > current.Revision):
 		return Report{rejected.Revision, Rejected, rejected.Reason}
 	case current != nil:
 		return Report{Revision: current.Revision, Phase: Running}

@@ -137,13 +137,17 @@ func draftOf(v *configdata.Derivation) (d *Draft, err error) {
 func verifyDerivation(v *configdata.Derivation, d *configdata.Document, operators operator.PublicKeys) error {
 	var revision int64
 	if b := v.Base; b != nil {
-		if b.Derived != nil || !b.Confirmed || b.Site != d.Site || Verify(b, operators) != nil {
+		validBase := b.Derived == nil && b.Confirmed && b.Site == d.Site
+		if !validBase || Verify(b, operators) != nil {
 			return operator.ErrSignature
 		}
 		revision = b.Revision
 	}
 	draft, err := draftOf(v)
-	if err != nil || len(v.Changes) == 0 || d.Revision != v.Last().Revision || d.Trial != v.Last().Trial {
+	if err != nil || len(v.Changes) == 0 {
+		return operator.ErrSignature
+	}
+	if last := v.Last(); d.Revision != last.Revision || d.Trial != last.Trial {
 		return operator.ErrSignature
 	}
 	for _, c := range v.Changes {
@@ -162,7 +166,10 @@ func verifyDerivation(v *configdata.Derivation, d *configdata.Document, operator
 func hasSameValues(a, b *configdata.Document) bool {
 	x, errX := Edit(a)
 	y, errY := Edit(b)
-	return errX == nil && errY == nil && reflect.DeepEqual(x.values, y.values) && maps.EqualFunc(a.Files, b.Files, configdata.IsSameFile)
+	if errX != nil || errY != nil {
+		return false
+	}
+	return reflect.DeepEqual(x.values, y.values) && maps.EqualFunc(a.Files, b.Files, configdata.IsSameFile)
 }
 
 // Verify returns an error if d is not signed by one of the operators. Without operators, every document is valid.

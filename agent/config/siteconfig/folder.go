@@ -350,7 +350,8 @@ func (f *Dir) Begin(d *configdata.Document) (needsRestart bool, err error) {
 	// A bad certificate only shows up on a new connection, and by then the operator could no longer reach the
 	// site to fix it.
 	hasNewFiles := !maps.EqualFunc(d.Files, cmp.Or(s.Current, new(configdata.Document)).Files, configdata.IsSameFile)
-	needsRestart = f.needsRestart(&next) || d.Derived != nil && !d.Confirmed && hasNewFiles
+	proposedViaUpstream := d.Derived != nil && !d.Confirmed
+	needsRestart = f.needsRestart(&next) || proposedViaUpstream && hasNewFiles
 	s.Trial, s.Started = d, !needsRestart
 	return needsRestart, f.save(s)
 }
@@ -390,7 +391,9 @@ func (f *Dir) Reject(d *configdata.Document, reason string) (needsRestart bool, 
 func reject(s *configdata.State, reason string) {
 	d := s.Trial
 	tries := 1
-	if r := s.Rejected; r != nil && r.Site == d.Site && r.Revision == d.Revision && r.Confirmed == d.Confirmed {
+	r := s.Rejected
+	sameRevision := r != nil && r.Site == d.Site && r.Revision == d.Revision
+	if sameRevision && r.Confirmed == d.Confirmed {
 		tries += r.Tries
 	}
 	s.Rejected = &configdata.Rejection{Site: d.Site, Revision: d.Revision, Confirmed: d.Confirmed, Tries: tries, Reason: reason}

@@ -114,7 +114,13 @@ func responsesFor(d *api.Document, p *api.Partition, stops bool) bool {
 	}
 	inTouch := func(name string) bool {
 		m := d.Site.Member(name)
-		return m != nil && (m.Self || m.IsPresent()) && !(m.Self && stops)
+		if m == nil {
+			return false
+		}
+		if m.Self {
+			return !stops
+		}
+		return m.IsPresent()
 	}
 	if inTouch(p.Leader) {
 		return false

@@ -159,7 +159,8 @@ func (s *stall) update(f *status.FlowStatus, now time.Time, up, maybeSlow bool) 
 	if s.failed.IsZero() && f.FailedAt.After(s.since) {
 		s.failed = f.FailedAt
 	}
-	if f.State == status.DrainStopped || up && now.Sub(s.since) >= maxStall && s.hasFailed(f, now, maybeSlow) {
+	stalled := up && now.Sub(s.since) >= maxStall
+	if f.State == status.DrainStopped || stalled && s.hasFailed(f, now, maybeSlow) {
 		s.stopped = true
 	}
 }
@@ -186,6 +187,7 @@ func warnOfPacing(h *Health, d *api.Document) {
 	backlog := d.BacklogTotal()
 	h.Update(api.DailyBytesExhausted, p.IsBudgetSpent() && backlog.Records > 0, "%s of %s; %s in the backlog", human.Bytes(p.BytesToday), human.Bytes(p.DailyBytes), human.Plural(backlog.Records, "record"))
 	old := time.Duration(backlog.OldestSeconds * float64(time.Second))
-	h.Update(api.ScheduleClosed, !p.Open && !p.IsBudgetSpent() && len(p.Schedule) > 0 && old > scheduleGrace,
+	outsideSchedule := !p.Open && !p.IsBudgetSpent() && len(p.Schedule) > 0
+	h.Update(api.ScheduleClosed, outsideSchedule && old > scheduleGrace,
 		"%s in the backlog, the oldest for %s", human.Plural(backlog.Records, "record"), human.Age(old))
 }

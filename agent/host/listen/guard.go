@@ -116,7 +116,10 @@ func Guard(c *config.Config, run func() error) error {
 // listeners.
 func isInUse(c *config.Config) bool {
 	isChosen := func(l mqtt.Listener) bool { return l.Address != config.Default().MQTT.Listeners[0].Address }
-	return segstore.Exists(c.Gateway.Data) && (c.IsSite() || c.Uplink.Upstream() != config.UpstreamNone || slices.ContainsFunc(c.MQTT.Listeners, isChosen))
+	if !segstore.Exists(c.Gateway.Data) {
+		return false
+	}
+	return c.IsSite() || c.Uplink.Upstream() != config.UpstreamNone || slices.ContainsFunc(c.MQTT.Listeners, isChosen)
 }
 
 // managerBoot returns a token that changes with each boot. A container may see its host's boot ID, so the

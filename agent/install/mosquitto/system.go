@@ -58,6 +58,7 @@ func Overlaps(addresses []string, hostPort string) bool {
 	ip, port := split(hostPort)
 	return slices.ContainsFunc(addresses, func(other string) bool {
 		otherIP, otherPort := split(other)
-		return port == otherPort && (ip == nil || otherIP == nil || ip.Equal(otherIP))
+		wildcard := ip == nil || otherIP == nil
+		return port == otherPort && (wildcard || ip.Equal(otherIP))
 	})
 }

@@ -88,7 +88,8 @@ func (m *merger) addFile(name string, content []byte) string {
 		if !isNew {
 			has, err = ReadFile(m.s.Dir, free)
 		}
-		if !strings.HasSuffix(free, ".toml") && (errors.Is(err, fs.ErrNotExist) || err == nil && bytes.Equal(has, content)) {
+		identical := err == nil && bytes.Equal(has, content)
+		if !strings.HasSuffix(free, ".toml") && (errors.Is(err, fs.ErrNotExist) || identical) {
 			m.files[free] = content
 			return free
 		}

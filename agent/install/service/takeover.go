@@ -115,7 +115,8 @@ func (t *takeover) run(ctx context.Context) error {
 	if canSwitch {
 		t.restoreGatewayLater(active)
 	}
-	if canSwitch && t.change != nil && t.config.IsSite() && !active {
+	mustJoinSite := t.change != nil && t.config.IsSite() && !active
+	if canSwitch && mustJoinSite {
 		if err := t.trySite(ctx); err != nil {
 			return err
 		}
@@ -140,7 +141,11 @@ func (t *takeover) run(ctx context.Context) error {
 
 // isComplete reports whether an earlier run left nothing to do.
 func (t *takeover) isComplete(ctx context.Context) bool {
-	if t.change != nil || t.seed != nil || t.broker.PID != 0 || t.hasUnit() || exists(t.seedPath()) {
+	if t.change != nil || t.seed != nil {
+		return false
+	}
+	mosquittoRemains := t.broker.PID != 0 || t.hasUnit()
+	if mosquittoRemains || exists(t.seedPath()) {
 		return false
 	}
 	_, running := t.s.backlog(ctx)

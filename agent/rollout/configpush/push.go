@@ -60,7 +60,9 @@ func (t *push) run(called context.Context) error {
 // isUnclear reports whether a request that failed with err may have been executed anyway.
 func isUnclear(err error) bool {
 	e, isNetwork := errors.AsType[net.Error](err)
-	return isNetwork && e.Timeout() || errors.Is(err, context.Canceled) || errors.Is(err, api.ErrHungUp) || strings.Contains(err.Error(), "may still be made")
+	timedOut := isNetwork && e.Timeout()
+	interrupted := errors.Is(err, context.Canceled) || errors.Is(err, api.ErrHungUp)
+	return timedOut || interrupted || strings.Contains(err.Error(), "may still be made")
 }
 
 // takeBack cancels the rollout and returns reason wrapped in an [*Error] that describes the result. It

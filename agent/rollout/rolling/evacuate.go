@@ -39,7 +39,8 @@ func leadsForOthers(d *api.Document, name string) (n int) {
 	for _, p := range d.Partitions() {
 		if p.Leader == name && slices.ContainsFunc(p.ISR, func(other string) bool {
 			m := d.Site.Member(other)
-			return other != name && m != nil && !m.Fenced && !m.Evacuated
+			canLead := m != nil && !m.Fenced && !m.Evacuated
+			return other != name && canLead
 		}) {
 			n++
 		}

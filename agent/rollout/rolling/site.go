@@ -44,8 +44,12 @@ func (r *Site) Plan(ctx context.Context, client *api.Client, to DialFunc, maxWai
 	deadline := time.Now().Add(maxWait)
 	for reported := false; ; reported = true {
 		lasting, err := r.planNow(ctx, client, to)
-		if err != nil || r.Blocker == "" || lasting || !time.Now().Before(deadline) {
+		if err != nil {
 			return err
+		}
+		worthWaiting := r.Blocker != "" && !lasting && time.Now().Before(deadline)
+		if !worthWaiting {
+			return nil
 		}
 		if !reported {
 			r.Progress.Logf("waiting up to %s: %s", human.Age(maxWait), r.Blocker)

@@ -129,7 +129,8 @@ func (j *Join) chooseName(requested string, files map[string][]byte) (name strin
 	present := j.name
 	taken := func(name string) bool {
 		return slices.ContainsFunc(j.Offer.Members, func(m api.Member) bool {
-			isThis := j.running != nil && j.running.Site != nil && j.running.Site.Self() != nil && j.running.Site.Self().Address == m.Address
+			inSite := j.running != nil && j.running.Site != nil
+			isThis := inSite && j.running.Site.Self() != nil && j.running.Site.Self().Address == m.Address
 			return m.Name == name && m.State == api.MemberAlive && !isThis
 		})
 	}
@@ -175,7 +176,9 @@ func (j *Join) AwaitSync(ctx context.Context, client *api.Client) (Membership, *
 			}
 		case !late && !HasSiteConfig(d, j.Offer.Revision): // it will restart once more to apply it
 		default:
-			if has, lacks := CountInSync(d); late || lacks == 0 && (has > 0 || time.Since(began) > placeWait) {
+			has, lacks := CountInSync(d)
+			placementDone := has > 0 || time.Since(began) > placeWait
+			if late || lacks == 0 && placementDone {
 				return Member, d, nil
 			}
 		}

@@ -91,7 +91,8 @@ func (j *Join) nameFor(written string, taken map[string][]byte) (name string, sa
 	}
 	_, isTaken := taken[name]
 	isFlat := !strings.Contains(name, "/") || j.Service != nil
-	if filepath.IsLocal(name) && isFlat && !strings.HasPrefix(name, ".") && !isTaken {
+	safe := filepath.IsLocal(name) && !strings.HasPrefix(name, ".")
+	if safe && isFlat && !isTaken {
 		return name, true
 	}
 	base := strings.TrimLeft(filepath.Base(name), "./")

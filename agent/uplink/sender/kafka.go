@@ -79,7 +79,11 @@ func isTransient(err error) bool {
 func repeat(ctx context.Context, mayPass func(error) bool, f func() error) error {
 	pause := retry.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
 	for end := time.Now().Add(patience); ; {
-		if err := f(); err == nil || !mayPass(err) || time.Now().After(end) || pause.Sleep(ctx) != nil {
+		err := f()
+		if err == nil || !mayPass(err) {
+			return err
+		}
+		if time.Now().After(end) || pause.Sleep(ctx) != nil {
 			return err
 		}
 	}
@@ -144,7 +148,8 @@ func (k *Sender) newProducer(ctx context.Context) (p batch.Producer, err error) 
 func (k *Sender) produce(ctx context.Context, b kafka.Batch, hasProducer bool) error {
 	mayBeStored := false
 	mayPass := func(err error) bool {
-		return (hasProducer || !mayBeStored) && (kafka.Code(err) == "" || isTransient(err))
+		safeToResend := hasProducer || !mayBeStored
+		return safeToResend && (kafka.Code(err) == "" || isTransient(err))
 	}
 	err := repeat(ctx, mayPass, func() error {
 		partitions, err := k.partitionsOf(ctx, b.Topic)
@@ -158,7 +163,8 @@ func (k *Sender) produce(ctx context.Context, b kafka.Batch, hasProducer bool) e
 		if errors.Is(err, kerr.DuplicateSequenceNumber) {
 			return nil
 		}
-		rejected := kafka.Code(err) != "" && !kerr.IsRetriable(err) && !errors.Is(err, kerr.UnknownServerError) || errors.Is(err, kerr.NotEnoughReplicas)
+		permanent := kafka.Code(err) != "" && !kerr.IsRetriable(err) && !errors.Is(err, kerr.UnknownServerError)
+		rejected := permanent || errors.Is(err, kerr.NotEnoughReplicas)
 		mayBeStored = mayBeStored || !rejected
 		return err
 	})
