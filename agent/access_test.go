@@ -72,12 +72,12 @@ func TestAccessOnSite(t *testing.T) {
 		t.Errorf("got the problems %+v, want one for eve's use of the id", all)
 	}
 
-	if err := a.forgetDevice(ctx, api.DeviceOrder{Client: "plc"}); err != nil {
+	if err := a.forgetDevice(ctx, api.DeviceRequest{Client: "plc"}); err != nil {
 		t.Fatal(err)
 	}
 	awaitEnd(device, "the id was freed")
 	awaitEnd(squatter, "the id was freed at another gateway")
-	if err := a.forgetDevice(ctx, api.DeviceOrder{Client: "plc"}); !errors.Is(err, session.ErrUnknownClient) {
+	if err := a.forgetDevice(ctx, api.DeviceRequest{Client: "plc"}); !errors.Is(err, session.ErrUnknownClient) {
 		t.Errorf("the second time: got %v, want ErrUnknownClient", err)
 	}
 

@@ -42,25 +42,25 @@ import (
 
 // Agent runs one gateway. It cannot be reused after it has stopped.
 type Agent struct {
-	config      config.Config
-	settingsDir *siteconfig.Dir // nil in tests
-	version     string
-	log         *slog.Logger
-	recent      *bundle.Log // the most recent log lines
-	incidents   *incident.Recorder
-	started     time.Time
-	clock       *clock.Clock
-	today       func() time.Time // for the uplink schedule; nil except in tests
-	health      *warn.Health
-	metrics     *metrics.Set
-	logins      certs.CredentialSet
-	board       *board.Board
-	poweroff    func(context.Context) error // powers off the host; nil if the gateway is not allowed to
-	heartbeat   process.Heartbeat
+	config        config.Config
+	siteConfigDir *siteconfig.Dir // nil in tests
+	version       string
+	log           *slog.Logger
+	recent        *bundle.Log // the most recent log lines
+	incidents     *incident.Recorder
+	started       time.Time
+	clock         *clock.Clock
+	today         func() time.Time // for the uplink schedule; nil except in tests
+	health        *warn.Health
+	metrics       *metrics.Set
+	credentials   certs.CredentialSet
+	board         *board.Board
+	poweroff      func(context.Context) error // powers off the host; nil if the gateway is not allowed to
+	heartbeat     process.Heartbeat
 
 	// The parts, in the order in which open creates them.
 	store        *segstore.Store
-	flashShares  *quota.Disk
+	diskQuota    *quota.Disk
 	relay        *relay.Relay  // nil on a standalone gateway
 	instanceID   string        // see newInstanceID
 	dataDisk     hardware.Disk // as found at startup
@@ -68,15 +68,15 @@ type Agent struct {
 	bootTimes    *clock.BootTimes
 	budget       *ingest.Budget      // nil without a write budget
 	ingest       *ingest.Accumulator // for the streams of the site
-	ownIngest    *ingest.Accumulator // for gateway-local streams
+	localIngest  *ingest.Accumulator // for gateway-local streams
 	rejected     *rejectedLog
 	audit        *audit.Log
 	auditedFiles *audit.FileWatch
 	tables       tables
 	retained     *retained.Index
-	caughtUp     chan struct{}     // see runRetained
-	settings     *rollout.Settings // nil without settingsDir
-	updates      *rollout.Updates  // nil unless installed from the Debian package
+	caughtUp     chan struct{}       // see runRetained
+	siteConfig   *rollout.SiteConfig // nil without siteConfigDir
+	upgrades     *rollout.Upgrades   // nil unless installed from the Debian package
 	userStore    *users.Store
 	users        *users.Verifier      // authenticates MQTT and Kafka clients
 	acls         map[string]*acl.File // by path, see config.MQTT.ACLFiles
@@ -101,7 +101,7 @@ func New(c config.Config, version string, log *slog.Logger) *Agent {
 	incidents := new(incident.Recorder)
 	log = incidents.Watch(keepRecent(log, recent))
 	return &Agent{config: c, version: version, log: log, recent: recent, incidents: incidents,
-		clock: clock.New(clock.Machine()), health: &warn.Health{Log: log}, metrics: metrics.NewSet(), board: new(board.Board)}
+		clock: clock.New(clock.System()), health: &warn.Health{Log: log}, metrics: metrics.NewSet(), board: new(board.Board)}
 }
 
 // uplinkName returns the uplink's addresses for the log.

@@ -214,8 +214,8 @@ func (a *Agent) append(t *testing.T, p metadata.PartitionID, r batch.Record) {
 	}
 }
 
-// TestAgentFeedsManager checks that an agent feeds the service manager's watchdog from startup to shutdown.
-func TestAgentFeedsManager(t *testing.T) {
+// TestAgentFeedsWatchdog checks that an agent feeds the service manager's watchdog from startup to shutdown.
+func TestAgentFeedsWatchdog(t *testing.T) {
 	next := fakeManager(t)
 	t.Setenv("WATCHDOG_USEC", "600000")
 	t.Setenv("WATCHDOG_PID", strconv.Itoa(os.Getpid()))

@@ -41,7 +41,7 @@ func (a *Agent) appendAudit(ctx context.Context, value []byte) error {
 	if _, exists := a.site.Stream(metadata.AuditStream); !exists {
 		c, _ := a.config.Stream(metadata.AuditStream)
 		c.FirstTarget = a.config.FirstTarget(&c)
-		if err := a.site.MakeTable(ctx, c); err != nil {
+		if err := a.site.CreateTable(ctx, c); err != nil {
 			return err
 		}
 		if err := a.upstream.AddStream(c.Name); err != nil {

@@ -56,10 +56,10 @@ func (a *Agent) runWithBoard(ctx context.Context) error {
 		case e := <-a.board.Events:
 			reasons.update(e, a.log)
 			if reasons.any() {
-				stop(stopOrder{e})
+				stop(boardStop{e})
 			}
 		case err := <-ended:
-			if _, isForBoard := errors.AsType[stopOrder](context.Cause(running)); !isForBoard {
+			if _, byBoard := errors.AsType[boardStop](context.Cause(running)); !byBoard {
 				return err
 			}
 			if err != nil {

@@ -105,7 +105,7 @@ func connect(t *testing.T, address, name string) paho.Client {
 
 // publishUntilStop publishes until the gateway stops and returns the acknowledged values. It calls the
 // callback for each acknowledgment.
-func publishUntilStop(t *testing.T, address, name string, confirmed func()) []string {
+func publishUntilStop(t *testing.T, address, name string, acked func()) []string {
 	client := connect(t, address, name)
 	defer client.Disconnect(0)
 	var values []string
@@ -116,7 +116,7 @@ func publishUntilStop(t *testing.T, address, name string, confirmed func()) []st
 			return values // the last value may be stored, too
 		}
 		values = append(values, value)
-		confirmed()
+		acked()
 	}
 }
 
@@ -124,9 +124,9 @@ func publishUntilStop(t *testing.T, address, name string, confirmed func()) []st
 // clean, and that the gateway restarts when power returns.
 func TestPowerFails(t *testing.T) {
 	g := startBoardGateway(t, "", nil)
-	confirmed, failedAt := g.failUnderLoad()
+	acked, failedAt := g.failUnderLoad()
 	stored := storedValues(t, g)
-	for _, value := range confirmed {
+	for _, value := range acked {
 		if !stored[value] {
 			t.Errorf("%s was acknowledged, but is not stored", value)
 		}
@@ -140,7 +140,7 @@ func TestPowerFails(t *testing.T) {
 
 // failUnderLoad cuts the power while devices are publishing and waits until the gateway has stopped. It
 // returns the acknowledged values.
-func (g *boardGateway) failUnderLoad() (confirmed []string, failedAt time.Time) {
+func (g *boardGateway) failUnderLoad() (acked []string, failedAt time.Time) {
 	address := g.awaitReady().MQTT.Listeners[0].Address
 	g.awaitLED(board.OK)
 	const devices, recordsBefore = 4, 200
@@ -342,7 +342,7 @@ func TestBoardStopHandsOver(t *testing.T) {
 func (g *restartedGateway) stopFor(k board.EventKind) *api.PowerFail {
 	g.t.Helper()
 	at := time.Now()
-	g.cancel(stopOrder{board.Event{Kind: k, At: at}})
+	g.cancel(boardStop{board.Event{Kind: k, At: at}})
 	g.stop()
 	if _, leads, _ := g.metadata(); leads != 0 {
 		g.t.Errorf("after %s, g1 leads %d partitions, want none", k, leads)

@@ -23,7 +23,7 @@ type stateTopic struct {
 	topic string
 	// state reports whether the broker is connected, and whether this gateway is the one that connects to it
 	// for the site.
-	state func() (up, isOurs bool)
+	state func() (up, active bool)
 	// from is the uplink's URL if the message must not be forwarded there, and empty otherwise.
 	from string
 }
@@ -41,7 +41,7 @@ func (a *Agent) connectionStates() map[string]func() string {
 	}
 	if topic := a.config.Uplink.MQTT.LocalStateTopic; isSysState(topic) {
 		states[topic] = func() string {
-			return stateOf(a.upstream.UplinkState() == status.UplinkUp || a.site.HasPeerWithUplink())
+			return connectionState(a.upstream.UplinkState() == status.UplinkUp || a.site.HasPeerWithUplink())
 		}
 	}
 	return states
@@ -54,10 +54,10 @@ func (r *reader) state() string {
 	if s == nil {
 		return ""
 	}
-	return stateOf(s.Status().Connected)
+	return connectionState(s.Status().Connected)
 }
 
-func stateOf(up bool) string {
+func connectionState(up bool) string {
 	if up {
 		return client.StateUp
 	}
@@ -72,9 +72,9 @@ func (a *Agent) publishState(ctx context.Context, s stateTopic) {
 	}
 	published := ""
 	for {
-		up, isOurs := s.state()
-		state := stateOf(up && ctx.Err() == nil)
-		if !isOurs {
+		up, active := s.state()
+		state := connectionState(up && ctx.Err() == nil)
+		if !active {
 			published = "" // another gateway publishes it now
 		} else if state != published && a.storeState(s, state) {
 			published = state

@@ -18,7 +18,7 @@ func BundleParts(c *config.Config, version string) map[string]func(io.Writer) er
 		"files.txt":  func(w io.Writer) error { return bundle.Files(w, c.Gateway.Data) },
 		"kernel.txt": bundle.Kernel,
 		"system.txt": func(w io.Writer) error {
-			fmt.Fprintf(w, "cistern %s\nclock: %s\n", version, clock.New(clock.Machine()).Check())
+			fmt.Fprintf(w, "cistern %s\nclock: %s\n", version, clock.New(clock.System()).Check())
 			return bundle.System(w, c.Gateway.Data)
 		},
 	}
@@ -33,14 +33,14 @@ func (a *Agent) bundleParts() map[string]func(io.Writer) error {
 
 // keepRecent returns a logger that also writes to recent.
 func keepRecent(log *slog.Logger, recent *bundle.Log) *slog.Logger {
-	return slog.New(slog.NewMultiHandler(log.Handler(), slog.NewTextHandler(recent, &slog.HandlerOptions{Level: levelOf{log.Handler()}})))
+	return slog.New(slog.NewMultiHandler(log.Handler(), slog.NewTextHandler(recent, &slog.HandlerOptions{Level: handlerLevel{log.Handler()}})))
 }
 
-// levelOf reports a handler's current level.
-type levelOf struct{ slog.Handler }
+// handlerLevel reports a handler's current level.
+type handlerLevel struct{ slog.Handler }
 
 // Level implements slog.Leveler.
-func (l levelOf) Level() slog.Level {
+func (l handlerLevel) Level() slog.Level {
 	for _, level := range []slog.Level{slog.LevelDebug, slog.LevelInfo, slog.LevelWarn} {
 		if l.Enabled(context.Background(), level) {
 			return level

@@ -102,20 +102,20 @@ func TryUpstream(ctx context.Context, c config.Config) (preflight.Report, error)
 // read. They are not errors because Mosquitto's files often have such permissions.
 func exposedFiles(c *config.Config) (warnings []string) {
 	uid := os.Getuid()
-	if dataOwner, ok := privdrop.Of(c.Gateway.Data); ok && uid == 0 { // root checks on behalf of the service user
+	if dataOwner, ok := privdrop.OwnerOf(c.Gateway.Data); ok && uid == 0 { // root checks on behalf of the service user
 		uid = dataOwner
 	}
-	note := func(file, danger string) {
+	check := func(file, danger string) {
 		if warning := exposed(file, danger, uid); warning != "" {
 			warnings = append(warnings, warning)
 		}
 	}
-	note(c.MQTT.PasswordFile, "try passwords on its hashes")
+	check(c.MQTT.PasswordFile, "try passwords on its hashes")
 	for _, l := range c.MQTT.Listeners {
-		note(l.KeyFile, "pretend to be this gateway")
+		check(l.KeyFile, "pretend to be this gateway")
 	}
 	if c.Kafka.Address != "" {
-		note(c.Kafka.KeyFile, "pretend to be this gateway")
+		check(c.Kafka.KeyFile, "pretend to be this gateway")
 	}
 	return warnings
 }
@@ -127,10 +127,10 @@ func exposed(file, danger string, uid int) string {
 		return ""
 	}
 	hint := sys.ProtectCommand(file)
-	fileOwner, _ := privdrop.Of(file)
-	dirOwner, _ := privdrop.Of(filepath.Dir(file))
-	isGateways := fileOwner == uid || dirOwner == uid || sys.SameFile(filepath.Dir(file), config.PackageDir)
-	if uid != 0 && !isGateways {
+	fileOwner, _ := privdrop.OwnerOf(file)
+	dirOwner, _ := privdrop.OwnerOf(filepath.Dir(file))
+	ownedByGateway := fileOwner == uid || dirOwner == uid || sys.SameFile(filepath.Dir(file), config.PackageDir)
+	if uid != 0 && !ownedByGateway {
 		hint = fmt.Sprintf("it belongs to another user, so give the gateway a copy (sudo install -m 600 -o %d %s COPY) and use that in the local config", uid, sys.ShellQuote(file))
 	}
 	who := strings.Replace(sys.ExposedTo(info), "others", "other users of this host", 1)
@@ -149,8 +149,8 @@ func CheckStart(c config.Config) (running bool, errs []error) {
 		errs = append(errs, err)
 	}
 	// The service may have the capability to bind low ports, and only root can see which process owns a port.
-	taken, _ := privdrop.AsRoot(func() ([]error, error) { return listen.Try(&a.config, running), nil })
-	return running, slices.DeleteFunc(append(errs, taken...), func(err error) bool { return err == nil })
+	listenErrs, _ := privdrop.AsRoot(func() ([]error, error) { return listen.Try(&a.config, running), nil })
+	return running, slices.DeleteFunc(append(errs, listenErrs...), func(err error) bool { return err == nil })
 }
 
 // checkStore returns an error if the data directory cannot be opened, if a stream stored there has a
@@ -162,7 +162,7 @@ func (a *Agent) checkStore() (running bool, err error) {
 	}
 	defer a.store.Close()
 	if !a.config.IsSite() {
-		if err := a.dataDir().PrepareAlone(); err != nil {
+		if err := a.dataDir().PrepareStandalone(); err != nil {
 			return running, err
 		}
 	}
@@ -178,7 +178,7 @@ func (a *Agent) checkStore() (running bool, err error) {
 // CheckOwner returns an error for each secret file that is unreadable by the owner of the data directory, the
 // user that the gateway runs as. It is needed when the check runs as root, who can read every file.
 func CheckOwner(c *config.Config) []error {
-	uid, ok := privdrop.Of(c.Gateway.Data)
+	uid, ok := privdrop.OwnerOf(c.Gateway.Data)
 	if os.Getuid() != 0 || !ok || uid == 0 {
 		return nil
 	}
@@ -189,7 +189,7 @@ func CheckOwner(c *config.Config) []error {
 func checkReadable(uid int, secrets []string) (errs []error) {
 	for _, file := range secrets {
 		info, err := os.Stat(file)
-		has, ok := privdrop.Of(file)
+		has, ok := privdrop.OwnerOf(file)
 		if err != nil || !ok {
 			continue
 		}
@@ -219,8 +219,8 @@ func (noAppender) Append(context.Context, metadata.PartitionID, *batch.Record, i
 	return ingest.ErrUnavailable
 }
 
-// CheckSettings validates a config that has a site config applied to it.
-func CheckSettings(c config.Config) error {
+// CheckSiteConfig validates a config that has a site config applied to it.
+func CheckSiteConfig(c config.Config) error {
 	_, err := Check(c)
 	return errors.Join(err, c.DownlinkError())
 }

@@ -94,7 +94,7 @@ func TestCheckWarns(t *testing.T) {
 	}
 }
 
-func TestCheckWarnsOfSiteAddress(t *testing.T) {
+func TestCheckWarnsAboutVirtualIP(t *testing.T) {
 	cert, key := certstest.New(t, "plant").Issue("gateways") // for 127.0.0.1
 	for toml, want := range map[string]string{
 		"":                     "no MQTT listener is on all addresses",

@@ -134,7 +134,7 @@ func TestTimesAreCorrected(t *testing.T) {
 // timestamps.
 func TestSiteHasBootTimes(t *testing.T) {
 	var gateways [2]*clockGateway
-	for i, c := range siteOfTwo(t) {
+	for i, c := range twoNodeConfigs(t) {
 		gateways[i] = newClockGateway(t, c, i)
 	}
 	gateways[1].synced.Store(true)

@@ -13,12 +13,12 @@ import (
 // losses until it has dismissed them locally.
 func (a *Agent) dismiss(ctx context.Context, r api.DismissRequest) (api.DismissResponse, error) {
 	if !a.hasPeers() {
-		return a.dismissHere(ctx, r)
+		return a.dismissLocal(ctx, r)
 	}
 	if err := a.site.CheckMajority(); err != nil {
 		return api.DismissResponse{}, err
 	}
-	response, err := a.dismissHere(ctx, r)
+	response, err := a.dismissLocal(ctx, r)
 	if err != nil {
 		return response, err
 	}
@@ -45,8 +45,8 @@ func (a *Agent) dismiss(ctx context.Context, r api.DismissRequest) (api.DismissR
 	return response, a.site.DismissLosses(ctx)
 }
 
-// dismissHere handles api.DismissLocal.
-func (a *Agent) dismissHere(_ context.Context, r api.DismissRequest) (response api.DismissResponse, err error) {
+// dismissLocal handles api.DismissLocal.
+func (a *Agent) dismissLocal(_ context.Context, r api.DismissRequest) (response api.DismissResponse, err error) {
 	response.Warnings = slices.DeleteFunc(a.reporter.Status().Health, func(w api.ActiveWarning) bool { return !w.Code.IsDismissible() })
 	if r.DryRun {
 		return response, nil

@@ -21,7 +21,7 @@ func (a *Agent) openDownlink() (err error) {
 		Site: a.config.Gateway.Site, Allows: a.config.Downlink.Allows, Shared: a.config.Downlink.IsShared(), MayRead: a.upstream.MayReadCommands,
 		Store: a.store, Logs: a.findLog, Partitions: a.partitionsOfTopic, Leader: a.site.Replicas, Records: a.ingest,
 		Table:    a.openTable(table.Config{Name: downlink.TableName, MaxBytes: downlink.TableBytes}),
-		PinBytes: min(a.store.Stats().MaxBytes/pinShare, maxPinBytes),
+		PinBytes: min(a.store.Stats().MaxBytes/pinDivisor, maxPinBytes),
 		Now:      a.timeAndSource, ClockMark: a.clock.Mark, HandleRequest: a.respond, Logger: a.log,
 	}
 	c.RequestTime = func() { a.reporter.Reports.SendSoon() } // the response to a report carries the time
@@ -35,9 +35,9 @@ func (a *Agent) openDownlink() (err error) {
 	return nil
 }
 
-// Pending commands may pin up to 1/pinShare of the store, capped at maxPinBytes.
+// Pending commands may pin up to 1/pinDivisor of the store, capped at maxPinBytes.
 const (
-	pinShare    = 16
+	pinDivisor  = 16
 	maxPinBytes = 64 << 20
 )
 
@@ -87,10 +87,10 @@ func (a *Agent) reliableTime() (now time.Time, known bool) {
 
 // respond implements downlink.Config.HandleRequest.
 func (a *Agent) respond(ctx context.Context, topic string, payload []byte) ([]byte, error) {
-	if topic != downlink.RequestPrefix+siteconfig.OrderTopic || a.settings == nil {
+	if topic != downlink.RequestPrefix+siteconfig.ChangeRequestTopic || a.siteConfig == nil {
 		return nil, errors.New("the gateway knows no such request")
 	}
-	return a.settings.TakeOrder(ctx, payload)
+	return a.siteConfig.HandleChangeRequest(ctx, payload)
 }
 
 // documentsTimeout limits the wait for the status of the other gateways.

@@ -72,7 +72,7 @@ func (s *sender) startWithUsers() *Agent {
 	t := s.t
 	acl := filepath.Join(t.TempDir(), "acl")
 	await.NoError(t, os.WriteFile(acl, []byte("user plant\ntopic readwrite #\nuser display\ntopic read #\nuser cam\ntopic readwrite cam/#\n"), 0o600))
-	a, _ := s.start(fmt.Sprintf("[mqtt]\npassword_file = %q\nacl_file = %q\n", passwordsOf(t, "plant", "display", "cam"), acl))
+	a, _ := s.start(fmt.Sprintf("[mqtt]\npassword_file = %q\nacl_file = %q\n", passwordFileFor(t, "plant", "display", "cam"), acl))
 	return a
 }
 
@@ -156,33 +156,33 @@ func (s *sender) readUntil(id string, done func() bool) {
 	}
 }
 
-// press is an MQTT 5 device. It acknowledges only what a test tells it to.
-type press struct {
+// testDevice is an MQTT 5 device. It acknowledges only what a test tells it to.
+type testDevice struct {
 	t *testing.T
 	*rawClient
 	early []packet.Publish // messages that arrived while waiting for another packet
 }
 
-// pressOptions describes a device's CONNECT and subscription. The password is the user name.
-type pressOptions struct {
+// deviceOptions describes a device's CONNECT and subscription. The password is the user name.
+type deviceOptions struct {
 	id, user, filter string // no SUBSCRIBE without a filter
 	qos0, clean      bool
 	qos2             bool
 	receiveMaximum   uint32
 }
 
-// newPress connects a device with a session, and subscribes with QoS 1 unless filter is "".
-func newPress(t *testing.T, a *Agent, id, filter string) *press {
+// newTestDevice connects a device with a session, and subscribes with QoS 1 unless filter is "".
+func newTestDevice(t *testing.T, a *Agent, id, filter string) *testDevice {
 	t.Helper()
-	return connectPress(t, a, pressOptions{id: id, filter: filter})
+	return connectTestDevice(t, a, deviceOptions{id: id, filter: filter})
 }
 
-func connectPress(t *testing.T, a *Agent, o pressOptions) *press {
+func connectTestDevice(t *testing.T, a *Agent, o deviceOptions) *testDevice {
 	t.Helper()
 	conn, err := net.Dial("tcp", a.awaitMQTT(t))
 	await.NoError(t, err)
 	await.NoError(t, conn.SetDeadline(time.Now().Add(await.Limit)))
-	p := &press{t: t, rawClient: &rawClient{id: o.id, conn: conn, in: packet.NewReader(conn, packet.MaxRemainingLength, nil)}}
+	p := &testDevice{t: t, rawClient: &rawClient{id: o.id, conn: conn, in: packet.NewReader(conn, packet.MaxRemainingLength, nil)}}
 	t.Cleanup(p.close)
 	connect := packet.Connect{Version: packet.V5, CleanStart: o.clean, ClientID: []byte(o.id),
 		HasUserName: o.user != "", UserName: []byte(o.user), HasPassword: o.user != "", Password: []byte(o.user)}
@@ -206,7 +206,7 @@ func connectPress(t *testing.T, a *Agent, o pressOptions) *press {
 	return p
 }
 
-func (p *press) subscribeTo(filter string, qos packet.Options) {
+func (p *testDevice) subscribeTo(filter string, qos packet.Options) {
 	p.t.Helper()
 	subscribe := packet.Subscribe{PacketID: 1}
 	subscribe.Add(filter, qos)
@@ -215,7 +215,7 @@ func (p *press) subscribeTo(filter string, qos packet.Options) {
 }
 
 // await reads until a packet of the given type arrives. It buffers messages and completes QoS 2 deliveries.
-func (p *press) await(want packet.Type) {
+func (p *testDevice) await(want packet.Type) {
 	p.t.Helper()
 	for {
 		h, body, err := p.in.Next()
@@ -237,7 +237,7 @@ func (p *press) await(want packet.Type) {
 }
 
 // receive reads the next message, which must have the given payload. It does not acknowledge it.
-func (p *press) receive(want string) (m packet.Publish) {
+func (p *testDevice) receive(want string) (m packet.Publish) {
 	p.t.Helper()
 	if len(p.early) == 0 {
 		p.await(packet.TypePublish)
@@ -249,29 +249,29 @@ func (p *press) receive(want string) (m packet.Publish) {
 	return m
 }
 
-func (p *press) ack(m packet.Publish, reason packet.Reason) {
+func (p *testDevice) ack(m packet.Publish, reason packet.Reason) {
 	if t, ok := map[byte]packet.Type{1: packet.TypePuback, 2: packet.TypePubrec}[m.QoS]; ok {
 		p.send(packet.AppendAck(nil, packet.V5, t, m.PacketID, reason))
 	}
 }
 
 // expect reads and acknowledges the next messages.
-func (p *press) expect(payloads ...string) {
+func (p *testDevice) expect(payloads ...string) {
 	p.t.Helper()
 	for _, want := range payloads {
 		p.ack(p.receive(want), packet.Success)
 	}
 }
 
-// say publishes a local message, and waits for its PUBACK.
-func (p *press) say(topic, payload string, retain bool) {
+// publishLocal publishes a local message, and waits for its PUBACK.
+func (p *testDevice) publishLocal(topic, payload string, retain bool) {
 	p.t.Helper()
 	p.send((&packet.Publish{Topic: []byte(topic), Payload: []byte(payload), QoS: 1, PacketID: 1, Retain: retain}).AppendTo(nil, packet.V5))
 	p.await(packet.TypePuback)
 }
 
-// off disconnects, and waits until the gateway has closed the connection.
-func (p *press) off() {
+// disconnect disconnects, and waits until the gateway has closed the connection.
+func (p *testDevice) disconnect() {
 	p.send((&packet.Disconnect{}).AppendTo(nil, packet.V5))
 	for err := error(nil); err == nil; {
 		_, _, err = p.in.Next()
@@ -297,8 +297,8 @@ func TestCommandsWaitForSiteAndDevice(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 3)
 	a, stop := s.start("")
-	p := newPress(t, a, "press-7", "press-7/set")
-	newPress(t, a, "press-8", "press-8/set").off()
+	p := newTestDevice(t, a, "press-7", "press-7/set")
+	newTestDevice(t, a, "press-8", "press-8/set").disconnect()
 	s.send(newCommand("press-7/set", "1"))
 	m := p.receive("1")
 	p.ack(m, packet.Success)
@@ -313,7 +313,7 @@ func TestCommandsWaitForSiteAndDevice(t *testing.T) {
 		t.Errorf("got the expiry %s, want the rest of a day", expiry)
 	}
 	s.expect("1", "delivered press-7")
-	p.off()
+	p.disconnect()
 	stop()
 
 	s.send(newCommand("press-7/set", "2"), newCommand("press-8/set", "other"), newCommand("press-7/set", "3", "mqtt.expiry=3600"))
@@ -323,7 +323,7 @@ func TestCommandsWaitForSiteAndDevice(t *testing.T) {
 	stop()
 
 	a, _ = runWithClock(t, a.config, synced())
-	p = newPress(t, a, "press-7", "")
+	p = newTestDevice(t, a, "press-7", "")
 	s.send(newCommand("press-7/set", "4"))
 	p.expect("2", "3", "4")
 	s.expect("4", "delivered press-7")
@@ -336,7 +336,7 @@ func TestCommandsThatAreRejected(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
 	a, _ := s.start("")
-	p := newPress(t, a, "watcher", "#")
+	p := newTestDevice(t, a, "watcher", "#")
 	old, stale, large := newCommand("a/set", "old", "mqtt.expiry=60"), newCommand("a/set", "stale"), newCommand("a/set", "large")
 	old.Timestamp, stale.Timestamp, large.Value = time.Now().Add(-time.Hour), time.Now().Add(-25*time.Hour), make([]byte, 990_000)
 	reasons := map[*kgo.Record]string{
@@ -385,7 +385,7 @@ func TestSharedTopicNeedsTheSite(t *testing.T) {
 	s := newSender(t, 1)
 	a, _ := runWithClock(t, newAgent(t, strings.Replace(s.toml(), "{site}", "plant", 1)).config, synced())
 	a.awaitReading(t)
-	p := newPress(t, a, "press", "a/set")
+	p := newTestDevice(t, a, "press", "a/set")
 	s.send(newCommand("a/set", "no site"), newCommand("a/set", "elsewhere", "cistern.site=plant-9"), newCommand("a/set", "here", "cistern.site=plant"))
 	p.expect("here")
 	s.expect("here", "delivered")
@@ -401,20 +401,20 @@ func TestAddressees(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
 	a := s.startWithUsers()
-	device := func(o pressOptions) *press {
+	device := func(o deviceOptions) *testDevice {
 		t.Helper()
 		if o.user == "" {
 			o.user = "plant"
 		}
-		return connectPress(t, a, o)
+		return connectTestDevice(t, a, o)
 	}
-	logger := device(pressOptions{id: "logger", user: "display", filter: "#", clean: true})
-	device(pressOptions{id: "asleep", filter: "asleep/set"}).off()
-	device(pressOptions{id: "gone", filter: "gone/set", clean: true}).off()
-	device(pressOptions{id: "lazy", filter: "lazy/set", qos0: true}).off()
-	device(pressOptions{id: "renewed", filter: "renewed/set"}).off()
-	quitter := device(pressOptions{id: "quitter", filter: "quitter/set", clean: true})
-	slow := device(pressOptions{id: "slow", filter: "slow/set", clean: true, receiveMaximum: 1})
+	logger := device(deviceOptions{id: "logger", user: "display", filter: "#", clean: true})
+	device(deviceOptions{id: "asleep", filter: "asleep/set"}).disconnect()
+	device(deviceOptions{id: "gone", filter: "gone/set", clean: true}).disconnect()
+	device(deviceOptions{id: "lazy", filter: "lazy/set", qos0: true}).disconnect()
+	device(deviceOptions{id: "renewed", filter: "renewed/set"}).disconnect()
+	quitter := device(deviceOptions{id: "quitter", filter: "quitter/set", clean: true})
+	slow := device(deviceOptions{id: "slow", filter: "slow/set", clean: true, receiveMaximum: 1})
 
 	s.store("asleep/set", "asleep")
 	s.store("misspelled/set", "misspelled")
@@ -422,10 +422,10 @@ func TestAddressees(t *testing.T) {
 	s.store("gone/set", "no session", "cistern.device=gone")
 	s.store("lazy/set", "QoS 0 session")
 	s.store("renewed/set", "session was replaced")
-	device(pressOptions{id: "renewed", filter: "renewed/set", clean: true})
+	device(deviceOptions{id: "renewed", filter: "renewed/set", clean: true})
 	s.store("quitter/set", "left")
 	quitter.receive("left")
-	quitter.off()
+	quitter.disconnect()
 	s.store("slow/set", "slow 1")
 	s.store("slow/set", "slow 2")
 	logger.expect("asleep", "misspelled", "wrong device", "no session", "QoS 0 session", "session was replaced", "left", "slow 1", "slow 2")
@@ -440,15 +440,15 @@ func TestAddressees(t *testing.T) {
 	s.expect("slow 2", "delivered slow plant")
 
 	// A squatter without the permission has no effect, and a QoS 0 subscriber doesn't take the device's receipt.
-	device(pressOptions{id: "robot", user: "cam", filter: "cam/x"})
-	robot, debugger := device(pressOptions{id: "robot", filter: "robot/#"}), device(pressOptions{id: "debugger", filter: "asleep/set", qos0: true, clean: true})
+	device(deviceOptions{id: "robot", user: "cam", filter: "cam/x"})
+	robot, debugger := device(deviceOptions{id: "robot", filter: "robot/#"}), device(deviceOptions{id: "debugger", filter: "asleep/set", qos0: true, clean: true})
 	s.store("robot/set", "wildcard, named", "cistern.device=robot")
 	robot.expect("wildcard, named")
 	s.expect("wildcard, named", "delivered robot plant")
 	s.store("asleep/set", "named", "cistern.device=asleep")
 	s.store("asleep/set", "debugged")
 	debugger.expect("debugged")
-	device(pressOptions{id: "asleep"}).expect("asleep", "named", "debugged")
+	device(deviceOptions{id: "asleep"}).expect("asleep", "named", "debugged")
 	for _, id := range []string{"asleep", "named", "debugged"} {
 		s.expect(id, "delivered asleep plant")
 	}
@@ -458,7 +458,7 @@ func TestOutcomesOfDeliveries(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
 	a, _ := s.start("")
-	p := newPress(t, a, "press", "a/set")
+	p := newTestDevice(t, a, "press", "a/set")
 	s.send(newCommand("a/set", "QoS 0", "mqtt.qos=0"), newCommand("a/set", "declined"))
 	p.expect("QoS 0")
 	p.ack(p.receive("declined"), packet.NotAuthorized)
@@ -468,19 +468,19 @@ func TestOutcomesOfDeliveries(t *testing.T) {
 	// A redelivery after a lost PUBACK completes like any other delivery.
 	s.send(newCommand("a/set", "repeated"))
 	p.receive("repeated")
-	p.off()
-	p = newPress(t, a, "press", "")
+	p.disconnect()
+	p = newTestDevice(t, a, "press", "")
 	p.expect("repeated")
 	s.expect("repeated", "delivered press")
 
 	// Every client subscribed to exactly this topic receives it, even after the first has completed it. A
 	// shared subscription receives it once.
-	newPress(t, a, "second", "a/set").off()
-	worker := connectPress(t, a, pressOptions{id: "worker", filter: "$share/g/b/set", qos2: true})
+	newTestDevice(t, a, "second", "a/set").disconnect()
+	worker := connectTestDevice(t, a, deviceOptions{id: "worker", filter: "$share/g/b/set", qos2: true})
 	s.send(newCommand("a/set", "for both"), newCommand("b/set", "shared", "mqtt.qos=2"))
 	p.expect("for both")
 	s.expect("for both", "delivered press")
-	newPress(t, a, "second", "").expect("for both")
+	newTestDevice(t, a, "second", "").expect("for both")
 	worker.expect("shared")
 	s.expect("shared", "delivered worker")
 }
@@ -491,10 +491,10 @@ func TestExpiredCommandIsNeverDelivered(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
 	a, _ := s.start("")
-	newPress(t, a, "off", "off/set").off()
-	silent := connectPress(t, a, pressOptions{id: "silent", filter: "silent/set", receiveMaximum: 1})
-	twice := connectPress(t, a, pressOptions{id: "twice", filter: "twice/set", qos2: true})
-	stuck := newPress(t, a, "stuck", "stuck/set") // it doesn't read, so most of a large command stays in the gateway's buffers
+	newTestDevice(t, a, "off", "off/set").disconnect()
+	silent := connectTestDevice(t, a, deviceOptions{id: "silent", filter: "silent/set", receiveMaximum: 1})
+	twice := connectTestDevice(t, a, deviceOptions{id: "twice", filter: "twice/set", qos2: true})
+	stuck := newTestDevice(t, a, "stuck", "stuck/set") // it doesn't read, so most of a large command stays in the gateway's buffers
 	await.NoError(t, stuck.conn.(*net.TCPConn).SetReadBuffer(4096))
 	large := newCommand("stuck/set", "in a buffer", "mqtt.expiry=2")
 	large.Value = noise(800_000)
@@ -503,7 +503,7 @@ func TestExpiredCommandIsNeverDelivered(t *testing.T) {
 	s.expect("waiting", "expired")
 	s.expect("queued", "expired")
 
-	for id, p := range map[string]*press{"written": silent, "QoS 2": twice, "in a buffer": stuck} {
+	for id, p := range map[string]*testDevice{"written": silent, "QoS 2": twice, "in a buffer": stuck} {
 		s.send(newCommand(p.id+"/set", "after "+id))
 		switch final := s.final(id); {
 		case strings.HasPrefix(final, "expired"): // on a busy host, before it was written
@@ -513,26 +513,26 @@ func TestExpiredCommandIsNeverDelivered(t *testing.T) {
 			t.Errorf("command %s has ended with %q, want unknown", id, final)
 		case p != stuck:
 			p.receive(id)
-			p.off()
+			p.disconnect()
 		default:
 			if _, body, err := p.in.Next(); err == nil {
 				t.Errorf("the expired command has arrived, with %d bytes", len(body))
 			}
 		}
-		newPress(t, a, p.id, "").expect("after " + id)
+		newTestDevice(t, a, p.id, "").expect("after " + id)
 	}
 }
 
 // A device that was offline receives commands and local messages in the order in which the site accepted
 // them.
-func TestCommandsAndLocalMessagesKeepTheirOrder(t *testing.T) {
+func TestCommandsAndLocalMessagesStayOrdered(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
 	a, _ := s.start(fmt.Sprintf("[kafka]\nlisten = '127.0.0.1:%d'\n[[stream]]\nname = 'mqtt'\npartitions = 3\n", porttest.Number(t)))
-	newPress(t, a, "press", "a/set").off()
-	newPress(t, a, "logger", "#").off()
-	panel := newPress(t, a, "panel", "")
-	producer := clientOf(t, a, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0))
+	newTestDevice(t, a, "press", "a/set").disconnect()
+	newTestDevice(t, a, "logger", "#").disconnect()
+	panel := newTestDevice(t, a, "panel", "")
+	producer := clientFor(t, a, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0))
 	var want []string
 	// c is a command, m an MQTT message, and k a message from a Kafka producer, which may pick any partition.
 	// The latter are ordered only relative to commands.
@@ -543,14 +543,14 @@ func TestCommandsAndLocalMessagesKeepTheirOrder(t *testing.T) {
 		case 'c':
 			s.store("a/set", payload)
 		case 'm':
-			panel.say("a/set", payload, false)
+			panel.publishLocal("a/set", payload, false)
 		case 'k':
 			record := &kgo.Record{Topic: "mqtt", Partition: int32(i % 3), Key: []byte("a/set"), Value: []byte(payload)}
 			await.NoError(t, producer.ProduceSync(await.Context(t), record).FirstErr())
 		}
 	}
-	newPress(t, a, "press", "").expect(want...)
-	newPress(t, a, "logger", "").expect(want...)
+	newTestDevice(t, a, "press", "").expect(want...)
+	newTestDevice(t, a, "logger", "").expect(want...)
 }
 
 // A user who takes over a device's client ID cannot keep commands from the device, whichever connected first.
@@ -559,40 +559,40 @@ func TestSecondUserOfAClientID(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
 	a := s.startWithUsers()
-	connect := func(id, user string, clean bool) *press {
+	connect := func(id, user string, clean bool) *testDevice {
 		t.Helper()
-		return connectPress(t, a, pressOptions{id: id, user: user, filter: id + "/set", clean: clean})
+		return connectTestDevice(t, a, deviceOptions{id: id, user: user, filter: id + "/set", clean: clean})
 	}
-	const unproven = "the client that has responded may not be the device, since user "
+	const inDoubt = "the client that has responded may not be the device, since user "
 
-	connect("gone", "plant", true).off()
+	connect("gone", "plant", true).disconnect()
 	forger := connect("gone", "display", true)
 	s.store("gone/set", "forged", "cistern.device=gone")
 	forger.expect("forged")
 	s.store("gone/set", "declined", "cistern.device=gone")
 	forger.ack(forger.receive("declined"), packet.UnspecifiedError)
 
-	connect("late", "display", true).off()
+	connect("late", "display", true).disconnect()
 	late := connect("late", "plant", false)
 	s.store("late/set", "to the topic")
 	s.store("late/set", "to the device", "cistern.device=late")
 	late.expect("to the topic", "to the device")
 
-	connect("asleep", "plant", false).off()
-	connectPress(t, a, pressOptions{id: "third", user: "cam", clean: true}).off() // the owner, who may not read the commands
-	connect("third", "plant", false).off()
+	connect("asleep", "plant", false).disconnect()
+	connectTestDevice(t, a, deviceOptions{id: "third", user: "cam", clean: true}).disconnect() // the owner, who may not read the commands
+	connect("third", "plant", false).disconnect()
 	for _, id := range []string{"asleep", "third"} {
 		forger := connect(id, "display", true)
 		s.store(id+"/set", id, "cistern.device="+id)
 		forger.expect(id)
 	}
 
-	s.expect("forged", `unknown gone display `+unproven+`"plant"`)
-	s.expect("declined", `unknown gone display `+unproven+`"plant"`)
-	s.expect("to the topic", `unknown late plant `+unproven+`"display"`)
-	s.expect("to the device", `unknown late plant `+unproven+`"display"`)
+	s.expect("forged", `unknown gone display `+inDoubt+`"plant"`)
+	s.expect("declined", `unknown gone display `+inDoubt+`"plant"`)
+	s.expect("to the topic", `unknown late plant `+inDoubt+`"display"`)
+	s.expect("to the device", `unknown late plant `+inDoubt+`"display"`)
 	for _, id := range []string{"asleep", "third"} {
-		connectPress(t, a, pressOptions{id: id, user: "plant"}).expect(id)
+		connectTestDevice(t, a, deviceOptions{id: id, user: "plant"}).expect(id)
 		s.expect(id, "delivered "+id+" plant")
 	}
 }
@@ -615,18 +615,18 @@ func TestTwoSitesWithOneName(t *testing.T) {
 }
 
 // A device that subscribes again doesn't get a retained message after the newer one from its backlog.
-func TestRetainedMessageFollowsNoNewerOne(t *testing.T) {
+func TestRetainedMessageNotSentAfterNewerOne(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
 	a, _ := s.start("")
-	panel, p := newPress(t, a, "panel", ""), newPress(t, a, "press", "a/set")
+	panel, p := newTestDevice(t, a, "panel", ""), newTestDevice(t, a, "press", "a/set")
 	p.subscribeTo("b/set", 1)
-	p.off()
+	p.disconnect()
 	s.store("a/set", "run a", "mqtt.retain=1")
-	panel.say("a/set", "stop a", false)
-	p = newPress(t, a, "press", "")
+	panel.publishLocal("a/set", "stop a", false)
+	p = newTestDevice(t, a, "press", "")
 	p.expect("run a", "stop a")
-	panel.say("b/set", "run b", true)
+	panel.publishLocal("b/set", "run b", true)
 	s.store("b/set", "stop b")
 	p.expect("run b", "stop b")
 	s.store("c/set", "last", "mqtt.retain=1")
@@ -638,11 +638,11 @@ func TestRetainedMessageFollowsNoNewerOne(t *testing.T) {
 
 // The same holds when an unacknowledged command is redelivered. The second redelivery waits for the first
 // PUBACK.
-func TestRetainedMessageFollowsNoRepeat(t *testing.T) {
+func TestRetainedMessageNotSentAfterRedelivery(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
 	a, _ := s.start("")
-	p := newPress(t, a, "press", "press/set")
+	p := newTestDevice(t, a, "press", "press/set")
 	s.store("press/set", "run", "mqtt.retain=1")
 	p.expect("run")
 	p.subscribeTo("lamp/set", 1)
@@ -650,8 +650,8 @@ func TestRetainedMessageFollowsNoRepeat(t *testing.T) {
 	p.receive("on")
 	s.store("press/set", "stop")
 	p.receive("stop")
-	p.off()
-	p = connectPress(t, a, pressOptions{id: "press", filter: "press/set", receiveMaximum: 1})
+	p.disconnect()
+	p = connectTestDevice(t, a, deviceOptions{id: "press", filter: "press/set", receiveMaximum: 1})
 	p.expect("on", "stop")
 	s.store("press/set", "last")
 	p.expect("last")
@@ -665,10 +665,10 @@ func TestRetainedCommands(t *testing.T) {
 	s.reportTime(24 * time.Hour) // so commands have later timestamps than local messages
 	a, stop := s.start("")
 	a.awaitUpstreamTime(t)
-	panel := newPress(t, a, "panel", "")
+	panel := newTestDevice(t, a, "panel", "")
 	s.store("press/set", "run", "mqtt.retain=1")
-	panel.say("press/set", "stop", true)
-	panel.say("lamp/set", "off", true)
+	panel.publishLocal("press/set", "stop", true)
+	panel.publishLocal("lamp/set", "off", true)
 	deletion := newCommand("pump/set", "deletion", "mqtt.retain=1")
 	deletion.Value = nil
 	s.send(deletion)
@@ -684,7 +684,7 @@ func TestRetainedCommands(t *testing.T) {
 
 	a, _ = runWithClock(t, a.config, synced())
 	a.awaitUpstreamTime(t)
-	p := newPress(t, a, "late", "door/set")
+	p := newTestDevice(t, a, "late", "door/set")
 	for _, filter := range []string{"fan/set", "press/set", "lamp/set", "lamp/set"} {
 		p.subscribeTo(filter, 1)
 	}
@@ -726,19 +726,19 @@ func TestCommandsWaitForTheTime(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
 	a, stop := s.start("[status]\nreport = '0s'") // the upstream's time comes with the response to a report
-	newPress(t, a, "door", "door/set").off()
-	newPress(t, a, "press", "press/set").off()
+	newTestDevice(t, a, "door", "door/set").disconnect()
+	newTestDevice(t, a, "press", "press/set").disconnect()
 	s.store("door/set", "open")
 	s.store("press/set", "run")
 	stop()
 
 	synced := new(atomic.Bool)
 	a, _ = runWithClock(t, a.config, synced)
-	door, press := newPress(t, a, "door", "door/state"), newPress(t, a, "press", "")
+	door, press := newTestDevice(t, a, "door", "door/state"), newTestDevice(t, a, "press", "")
 	a.awaitWarning(t, api.CommandsAwaitTime)
-	door.say("door/state", "other topics go on", false)
+	door.publishLocal("door/state", "other topics go on", false)
 	door.expect("other topics go on")
-	door.say("press/set", "stop", false)
+	door.publishLocal("press/set", "stop", false)
 	press.expect("stop")
 	s.expect("run", "rejected it was held up, and a newer message")
 	synced.Store(true)
@@ -755,39 +755,39 @@ func TestUpstreamHasTheTime(t *testing.T) {
 	s := newSender(t, 1)
 	a, stop := runWithClock(t, newAgent(t, s.toml()).config, new(atomic.Bool))
 	a.awaitReading(t)
-	p := newPress(t, a, "door", "door/set")
+	p := newTestDevice(t, a, "door", "door/set")
 	s.send(newCommand("door/set", "live"))
 	p.expect("live")
-	p.off()
+	p.disconnect()
 	stop()
 
 	s.reportTime(time.Hour)
 	s.send(newCommand("door/set", "an hour old", "mqtt.expiry=60"), newCommand("door/set", "has waited"))
 	a, _ = runWithClock(t, a.config, new(atomic.Bool))
-	newPress(t, a, "door", "").expect("has waited")
+	newTestDevice(t, a, "door", "").expect("has waited")
 	s.expect("an hour old", "expired")
 }
 
 // After a crash, the saved session is older than the last acknowledgments. The device must receive neither
 // the command again nor the older local message on its own.
-func TestDeliveredCommandDoesNotComeAgain(t *testing.T) {
+func TestDeliveredCommandIsNotRedelivered(t *testing.T) {
 	t.Parallel()
 	s := newSender(t, 1)
 	a, stop := s.start("")
-	p := newPress(t, a, "press", "a/set")
+	p := newTestDevice(t, a, "press", "a/set")
 	before := a.tables.sessions.Newest("press")
-	p.say("a/set", "start", false)
+	p.publishLocal("a/set", "start", false)
 	s.send(newCommand("a/set", "stop"))
 	p.expect("start", "stop")
 	s.expect("stop", "delivered")
-	p.off()
+	p.disconnect()
 	await.True(t, func() bool { return !slices.Equal(a.tables.sessions.Newest("press"), before) }, "the session to be saved")
 	await.NoError(t, a.tables.sessions.Delete(t.Context(), "press"))
 	await.NoError(t, a.tables.sessions.Put(t.Context(), "press", before))
 	stop()
 
 	a, _ = runWithClock(t, a.config, synced())
-	p = newPress(t, a, "press", "")
+	p = newTestDevice(t, a, "press", "")
 	s.send(newCommand("a/set", "next"))
 	p.expect("next")
 }
@@ -803,19 +803,19 @@ func TestOldCommandsAreHeldBack(t *testing.T) {
 			t.Parallel()
 			s := newSender(t, 1)
 			a, stop := s.start("")
-			newPress(t, a, "press", "a/set").off()
-			newPress(t, a, "door", "door/set").off()
+			newTestDevice(t, a, "press", "a/set").disconnect()
+			newTestDevice(t, a, "door", "door/set").disconnect()
 			s.store("door/set", "pending in the image")
 			s.store("c/set", "retained in the image", "mqtt.retain=1")
 			stop()
-			c := copyCard(t, a.config)
+			c := cloneDisk(t, a.config)
 			if !test.restored {
 				c = newAgent(t, s.toml()).config
 			}
 
 			a, stop = runWithClock(t, a.config, synced())
 			s.send(newCommand("a/set", "done"), newCommand("b/set", "state", "mqtt.retain=1"))
-			newPress(t, a, "press", "").expect("done")
+			newTestDevice(t, a, "press", "").expect("done")
 			s.expect("done", "delivered")
 			s.expect("state", "pending")
 			admin, groups := kadm.NewClient(s.client), []string{"cistern/orders:plant"}
@@ -834,7 +834,7 @@ func TestOldCommandsAreHeldBack(t *testing.T) {
 			s.send(unread)
 
 			a, _ = runWithClock(t, c, synced())
-			p := newPress(t, a, "press", "a/set")
+			p := newTestDevice(t, a, "press", "a/set")
 			p.subscribeTo("b/set", 1)
 			s.expect("unread", "unknown the site has held it back")
 			if test.hasGroup {
@@ -863,24 +863,24 @@ func TestFloodKeepsPendingCommands(t *testing.T) {
 	c.Internal.SegmentBytes, c.Storage.MaxBytes, c.Streams[0].Partitions = 256<<10, 32*256<<10, 1
 	a, stop := runWithClock(t, c, synced())
 	a.awaitReading(t)
-	newPress(t, a, "press", "press/set").off()
-	newPress(t, a, "door", "door/set").off()
+	newTestDevice(t, a, "press", "press/set").disconnect()
+	newTestDevice(t, a, "door", "door/set").disconnect()
 	s.store("press/set", "run")
 	s.store("door/set", "open")
-	camera := newPress(t, a, "camera", "")
-	camera.say("press/set", "stop", false)
+	camera := newTestDevice(t, a, "camera", "")
+	camera.publishLocal("press/set", "stop", false)
 	await.True(t, func() bool { return hasSuccessor(a) }, "the ledger to find the local message")
 	stop()
 
 	a, _ = runWithClock(t, c, synced())
-	camera = newPress(t, a, "camera", "")
+	camera = newTestDevice(t, a, "camera", "")
 	log := a.store.Log(metadata.PartitionID{Stream: metadata.DefaultStream})
 	for log.StartOffset() < 40 { // more than the size of the commands' segment, and of those after it
-		camera.say("cam/1", string(noise(100_000)), false)
+		camera.publishLocal("cam/1", string(noise(100_000)), false)
 		awaitDrained(t, log.HighWatermark(), a)
 	}
-	newPress(t, a, "door", "").expect("open")
-	p := newPress(t, a, "press", "")
+	newTestDevice(t, a, "door", "").expect("open")
+	p := newTestDevice(t, a, "press", "")
 	s.expect("run", "rejected a newer message on its topic was deleted")
 	s.send(newCommand("press/set", "next"))
 	p.expect("next")
@@ -906,8 +906,8 @@ func TestManyCommands(t *testing.T) {
 	a, _ := s.start("")
 	const n = 3200 // with these long topics, more than fit
 	on, off := strings.Repeat("a", 1000)+"/set", strings.Repeat("b", 1000)+"/set"
-	newPress(t, a, "off", off).off()
-	p := newPress(t, a, "on", on)
+	newTestDevice(t, a, "off", off).disconnect()
+	p := newTestDevice(t, a, "on", on)
 	burst := func(topic string) (all []*kgo.Record, payloads []string) {
 		for i := range n {
 			payloads = append(payloads, fmt.Sprint(i))
@@ -931,7 +931,7 @@ func TestCommandsOnASite(t *testing.T) {
 	s := newSender(t, 1)
 	with := newAgent(t, s.toml()+"[status]\nreport = '0s'").config
 	var gateways [2]*Agent
-	for i, c := range siteOfTwo(t) {
+	for i, c := range twoNodeConfigs(t) {
 		c.Gateway.Site, c.Uplink, c.Downlink, c.Status.Report = with.Gateway.Site, with.Uplink, with.Downlink, 0
 		c.Streams = append(c.Streams, with.Streams[1:]...)
 		synced := new(atomic.Bool)
@@ -941,7 +941,7 @@ func TestCommandsOnASite(t *testing.T) {
 	electFirst(t, gateways[0])
 	t.Cleanup(func() { gateways[0].removeG1(t) })
 	for i, g := range gateways {
-		p := connectPress(t, g, pressOptions{id: fmt.Sprint("p", i), filter: "all/set", qos2: true})
+		p := connectTestDevice(t, g, deviceOptions{id: fmt.Sprint("p", i), filter: "all/set", qos2: true})
 		await.True(t, func() bool { return gateways[0].downlink.Status().Reading || gateways[1].downlink.Status().Reading }, "a gateway to read commands")
 		s.send(newCommand("all/set", p.id, "mqtt.qos=2", "cistern.device="+p.id))
 		p.expect(p.id)
@@ -967,15 +967,15 @@ func TestLimitedUpstreamWithFixedTopic(t *testing.T) {
 	toml := strings.Replace(s.toml(), "[downlink]", "topic = 'telemetry'\n[downlink]", 1)
 	a, stop := runWithClock(t, newAgent(t, toml).config, synced())
 	s.expect("early", "unknown the site has held it back")
-	newPress(t, a, "press", "b/set").off()
+	newTestDevice(t, a, "press", "b/set").disconnect()
 	stop()
 	s.send(newCommand("b/set", "1"))
 	a, _ = runWithClock(t, a.config, synced())
-	p := newPress(t, a, "press", "")
+	p := newTestDevice(t, a, "press", "")
 	p.expect("1")
 	s.expect("1", "delivered press")
 
-	p.say("press/speed", "3", false)
+	p.publishLocal("press/speed", "3", false)
 	records := newClient(t, s.address, kgo.ConsumeTopics("telemetry")).PollFetches(await.Context(t)).Records()
 	if len(records) != 1 || string(records[0].Key) != "press/speed" {
 		t.Errorf("got %d records in the fixed topic, want only that of the device", len(records))

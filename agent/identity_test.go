@@ -16,8 +16,8 @@ import (
 	paho "github.com/eclipse/paho.mqtt.golang"
 )
 
-// copyCard returns c with a copy of its data directory.
-func copyCard(t *testing.T, c config.Config) config.Config {
+// cloneDisk returns c with a copy of its data directory.
+func cloneDisk(t *testing.T, c config.Config) config.Config {
 	original := c.Gateway.Data
 	c.Gateway.Data = newAgent(t, "").config.Gateway.Data
 	if err := os.CopyFS(c.Gateway.Data, os.DirFS(original)); err != nil {
@@ -48,7 +48,7 @@ func TestEachGatewayHasOneKey(t *testing.T) {
 		return key
 	}
 	first := newAgent(t, toml).config
-	want := []string{runOnce(first), runOnce(newAgent(t, toml).config), runOnce(copyCard(t, first))}
+	want := []string{runOnce(first), runOnce(newAgent(t, toml).config), runOnce(cloneDisk(t, first))}
 	if again := runOnce(first); again != want[0] {
 		t.Errorf("after a restart the key is %s, want %s", again, want[0])
 	}
@@ -61,7 +61,7 @@ func TestEachGatewayHasOneKey(t *testing.T) {
 }
 
 // On an upstream MQTT broker, gateways with the same name have distinct client IDs and retained reports.
-func TestNamesakesAtMQTTUpstream(t *testing.T) {
+func TestSameNameAtMQTTUpstream(t *testing.T) {
 	t.Parallel()
 	broker := mosquittotest.Start(t, "").Address
 	upstream, topics := observe(t, broker), make(chan string, 100)

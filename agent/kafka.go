@@ -35,7 +35,7 @@ func (a *Agent) openKafka() error {
 		Logs:   func(p metadata.PartitionID) (broker.Log, error) { return a.site.Logs.Open(p) },
 		Shaper: rebatch.New(rebatch.Config{BootAt: a.bootTimes.BootAt, Logger: a.log}),
 		Groups: a.kafka.groups, Offsets: offsets,
-		CreateStream: a.createStream, Dir: a.config.Gateway.Data, Size: a.sizeOf,
+		CreateStream: a.createStream, Dir: a.config.Gateway.Data, Size: a.replicaSize,
 		Logger: a.log,
 	}
 	if a.hasPeers() {
@@ -50,7 +50,7 @@ func (a *Agent) openKafka() error {
 	if path := a.config.MQTT.ACLFile; path != "" {
 		c.Access = a.acls[path]
 	}
-	c.Routes, c.Problems, c.Metrics, c.Disk = a.routes, &a.mqtt, a.metrics, a.flashShares
+	c.Routes, c.Problems, c.Metrics, c.Disk = a.routes, &a.mqtt, a.metrics, a.diskQuota
 	a.kafka.Server = broker.New(c)
 	return nil
 }
@@ -81,8 +81,8 @@ func (a *Agent) serveKafka(parts *supervisor) error {
 	return nil
 }
 
-// sizeOf returns the size of a replica on this gateway.
-func (a *Agent) sizeOf(p metadata.PartitionID) (bytes int64, ok bool) {
+// replicaSize returns the size of a replica on this gateway.
+func (a *Agent) replicaSize(p metadata.PartitionID) (bytes int64, ok bool) {
 	log := a.store.Log(p)
 	if log == nil {
 		return 0, false

@@ -98,10 +98,10 @@ func (m *groupMember) lastGeneration() int32 {
 	return m.generation
 }
 
-// awaitShares waits until each partition has one owner and the members have equally large assignments from
+// awaitBalanced waits until each partition has one owner and the members have equally large assignments from
 // the same generation. A cooperative member has its final assignment a generation earlier, and may be the
 // last to finish the rebalance.
-func awaitShares(t *testing.T, event string, members ...*groupMember) {
+func awaitBalanced(t *testing.T, event string, members ...*groupMember) {
 	t.Helper()
 	await.True(t, func() bool {
 		var all []int32
@@ -130,21 +130,21 @@ func TestKafkaGroupMembers(t *testing.T) {
 			}
 			join := func(o ...kgo.Opt) *groupMember { return joinGroup(t, a, append(o, kgo.Balancers(balancer))...) }
 			first, second := join(), join()
-			awaitShares(t, "two have joined", first, second)
+			awaitBalanced(t, "two have joined", first, second)
 			third := join()
-			awaitShares(t, "another has joined", first, second, third)
+			awaitBalanced(t, "another has joined", first, second, third)
 			second.Close()
-			awaitShares(t, "one has left", first, third)
+			awaitBalanced(t, "one has left", first, third)
 			third.crash()
-			awaitShares(t, "one has crashed", first)
+			awaitBalanced(t, "one has crashed", first)
 
 			static := join(kgo.InstanceID("static"))
-			awaitShares(t, "a static member has joined", first, static)
+			awaitBalanced(t, "a static member has joined", first, static)
 			before, _ := static.state()
 			_, changes := first.state()
 			static.Close()
 			static = join(kgo.InstanceID("static"))
-			awaitShares(t, "the static member has restarted", first, static)
+			awaitBalanced(t, "the static member has restarted", first, static)
 			if after, _ := static.state(); !slices.Equal(slices.Sorted(slices.Values(after)), slices.Sorted(slices.Values(before))) {
 				t.Errorf("the restarted member has partitions %v, want %v as before", after, before)
 			}
@@ -167,7 +167,7 @@ func TestKafkaGroupFailover(t *testing.T) {
 		t.Fatal(err)
 	}
 	members := []*groupMember{joinGroup(t, gateways[0]), joinGroup(t, gateways[1])}
-	awaitShares(t, "both have joined", members...)
+	awaitBalanced(t, "both have joined", members...)
 	var changes [2]int
 	for i, m := range members {
 		_, changes[i] = m.state()

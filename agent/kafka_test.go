@@ -28,10 +28,10 @@ func runWithKafka(t *testing.T) (a *Agent, end func()) {
 }
 
 // adminClient returns an admin client with one gateway as its seed broker.
-func adminClient(t *testing.T, a *Agent) *kadm.Client { return kadm.NewClient(clientOf(t, a)) }
+func adminClient(t *testing.T, a *Agent) *kadm.Client { return kadm.NewClient(clientFor(t, a)) }
 
-// clientOf returns a client with one gateway as its seed broker.
-func clientOf(t *testing.T, a *Agent, options ...kgo.Opt) *kgo.Client {
+// clientFor returns a client with one gateway as its seed broker.
+func clientFor(t *testing.T, a *Agent, options ...kgo.Opt) *kgo.Client {
 	t.Helper()
 	a.awaitMQTT(t)
 	return newClient(t, a.config.Kafka.Address, options...)
@@ -137,7 +137,7 @@ func TestKafkaCreatedOnce(t *testing.T) {
 func TestKafkaProducers(t *testing.T) {
 	t.Parallel()
 	a, _ := runWithKafka(t)
-	client, ctx := clientOf(t, a, kgo.DefaultProduceTopic("mqtt")), await.Context(t)
+	client, ctx := clientFor(t, a, kgo.DefaultProduceTopic("mqtt")), await.Context(t)
 	for range 3 {
 		if err := client.ProduceSync(ctx, kgo.StringRecord("x")).FirstErr(); err != nil {
 			t.Fatal(err)

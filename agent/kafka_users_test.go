@@ -26,7 +26,7 @@ import (
 func TestKafkaUsers(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	passwords, rules := filepath.Join(dir, "users"), filepath.Join(dir, "acl")
+	passwords, aclFile := filepath.Join(dir, "users"), filepath.Join(dir, "acl")
 	err := users.Edit(passwords, func(f *users.File) error {
 		generated, err := users.Hash("generated", true)
 		if err != nil {
@@ -40,11 +40,11 @@ func TestKafkaUsers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(rules, []byte("user admin\ntopic readwrite #\nuser reader\ntopic read plant/#\n"), 0o600); err != nil {
+	if err := os.WriteFile(aclFile, []byte("user admin\ntopic readwrite #\nuser reader\ntopic read plant/#\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	a := newAgent(t, fmt.Sprintf("[[mqtt.route]]\nfilter = 'plant/#'\nstream = 'plant'\n[[stream]]\nname = 'plant'\n[kafka]\nlisten = '127.0.0.1:%d'", porttest.Number(t)))
-	a.config.MQTT.PasswordFile, a.config.MQTT.ACLFile = passwords, rules
+	a.config.MQTT.PasswordFile, a.config.MQTT.ACLFile = passwords, aclFile
 	run(t, a)
 	for name, c := range map[string]struct {
 		login sasl.Mechanism
@@ -58,14 +58,14 @@ func TestKafkaUsers(t *testing.T) {
 		"SCRAM with an unknown user":    {scram.Auth{User: "eve", Pass: "chosen"}.AsSha512Mechanism(), nil},
 		"PLAIN with another's password": {plain.Auth{User: "reader", Pass: "chosen"}.AsMechanism(), nil},
 	} {
-		topics, err := kadm.NewClient(clientOf(t, a, kgo.SASL(c.login), kgo.RequestRetries(0))).ListTopics(await.Context(t))
+		topics, err := kadm.NewClient(clientFor(t, a, kgo.SASL(c.login), kgo.RequestRetries(0))).ListTopics(await.Context(t))
 		if got := topics.Names(); (err != nil) != (c.want == nil) || err == nil && !slices.Equal(got, c.want) {
 			t.Errorf("%s: got topics %v, %v; want %v", name, got, err, c.want)
 		}
 	}
 	// Successful authentication clears the problems of that user and address, so this case comes last.
 	wrong := kgo.SASL(plain.Auth{User: "eve", Pass: "wrong"}.AsMechanism())
-	if _, err := kadm.NewClient(clientOf(t, a, wrong, kgo.RequestRetries(0))).ListTopics(await.Context(t)); err == nil {
+	if _, err := kadm.NewClient(clientFor(t, a, wrong, kgo.RequestRetries(0))).ListTopics(await.Context(t)); err == nil {
 		t.Error("a client with a wrong password got the topics")
 	}
 	if problems := a.Status().MQTT.Problems; len(problems) == 0 {
@@ -77,24 +77,24 @@ func TestKafkaUsers(t *testing.T) {
 // permissions.
 func TestKafkaGroupOwner(t *testing.T) {
 	t.Parallel()
-	passwords, rules := filepath.Join(t.TempDir(), "users"), filepath.Join(t.TempDir(), "acl")
+	passwords, aclFile := filepath.Join(t.TempDir(), "users"), filepath.Join(t.TempDir(), "acl")
 	err := users.Edit(passwords, func(f *users.File) error {
 		hash, err := users.Hash("generated", true)
 		return errors.Join(err, f.SetHash("historian", hash), f.SetHash("eve", hash), f.SetHash("operator", hash), f.SetHash("writer", hash))
 	})
 	const text = "user historian\ntopic read #\nuser eve\ntopic readwrite #\nuser operator\ntopic read #\ntopic readwrite $kafka/groups\nuser writer\ntopic write #\n"
-	if err := errors.Join(err, os.WriteFile(rules, []byte(text), 0o600)); err != nil {
+	if err := errors.Join(err, os.WriteFile(aclFile, []byte(text), 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	gateways := runTwo(t, func(i int, c *config.Config) {
-		c.MQTT.PasswordFile, c.MQTT.ACLFile = passwords, rules
+		c.MQTT.PasswordFile, c.MQTT.ACLFile = passwords, aclFile
 		if i == 0 {
 			c.Kafka.Address = porttest.Reserve(t)
 		}
 	})
 	ctx := await.Context(t)
 	as := func(user string) *kgo.Client {
-		return clientOf(t, gateways[0], kgo.SASL(plain.Auth{User: user, Pass: "generated"}.AsMechanism()))
+		return clientFor(t, gateways[0], kgo.SASL(plain.Auth{User: user, Pass: "generated"}.AsMechanism()))
 	}
 	commit := func(user string, offset int64) error {
 		offsets := kadm.Offsets{}

@@ -22,7 +22,7 @@ func TestKafkaSameView(t *testing.T) {
 		partitions, upstream.ListenAddrs()[0], porttest.Number(t)))
 	run(t, a)
 	ctx := await.Context(t)
-	producer := clientOf(t, a, kgo.DefaultProduceTopic("mqtt"))
+	producer := clientFor(t, a, kgo.DefaultProduceTopic("mqtt"))
 	device := connect(t, a.mqttAddresses(), "device")
 	defer device.Disconnect(0)
 	for i := range rounds {

@@ -28,8 +28,8 @@ func noise(bytes int) []byte {
 	return b
 }
 
-// newPicture returns a payload for a packet of nearly the largest size.
-func newPicture() string { return string(noise(mqtt.MaxPacketBytes - 100)) }
+// newLargePayload returns a payload for a packet of nearly the largest size.
+func newLargePayload() string { return string(noise(mqtt.MaxPacketBytes - 100)) }
 
 func (o *observer) expect(want string) {
 	o.t.Helper()
@@ -40,13 +40,13 @@ func (o *observer) expect(want string) {
 
 // A large message reaches subscribers at every QoS and is still retained after a restart. A stream that
 // drains rejects it with a hint.
-func TestPictures(t *testing.T) {
+func TestLargeMessages(t *testing.T) {
 	t.Parallel()
 	a := newAgent(t, localStream)
 	stop := run(t, a)
 	camera, picture := observe(t, a.awaitMQTT(t)), ""
 	for qos := range byte(3) {
-		picture = newPicture()
+		picture = newLargePayload()
 		camera.wait(camera.client.Publish("plant/door", qos, true, picture))
 		camera.expect(picture)
 	}
@@ -66,12 +66,12 @@ func TestPictures(t *testing.T) {
 
 // Large QoS 0 messages cross a site in both directions, even if together they exceed the memory for records.
 // They are rejected while any gateway cannot accept them.
-func TestPicturesOnSite(t *testing.T) {
+func TestLargeMessagesOnSite(t *testing.T) {
 	t.Parallel()
 	g := startSite(t, func(c *config.Config) { c.Streams[0].SiteOnly = true })
 	defer g.g0.removeG1(t)
 	both := []*observer{observe(t, g.g0.awaitMQTT(t)), observe(t, g.awaitMQTT(t))}
-	picture := newPicture()
+	picture := newLargePayload()
 	for _, camera := range both {
 		for _, token := range []paho.Token{camera.client.Publish("plant/door", 0, false, picture), camera.client.Publish("plant/door", 0, false, picture)} {
 			camera.wait(token)

@@ -30,7 +30,7 @@ func (a *Agent) openUsers() (err error) {
 		return err
 	}
 	a.users = users.NewVerifier(a.userStore)
-	a.users.OnBusy(process.ShareProcessor)
+	a.users.OnBusy(process.ShareCPU)
 	a.users.SaltKey, a.users.CaughtUp = a.site.SaltKey, a.caughtUp
 	return nil
 }
@@ -49,8 +49,8 @@ func (a *Agent) handleUsers(s *admin.Server) {
 	api.PutUsers.Handle(s, func(ctx context.Context, changes api.UserChanges) error { return a.userStore.Put(ctx, changes...) })
 	api.GetUsers.Handle(s, func(context.Context) (*userlist.List, error) { return a.userStore.List(false), nil })
 	api.ExportUsers.Handle(s, func(context.Context, struct{}) (*userlist.List, error) { return a.userStore.List(true), nil })
-	api.GetLogins.Handle(s, func(_ context.Context, q api.UserQuery) (*api.Logins, error) {
-		return a.describeLogins(q.User), nil
+	api.GetAuthInfo.Handle(s, func(_ context.Context, q api.UserQuery) (*api.AuthInfo, error) {
+		return a.describeAuth(q.User), nil
 	})
 }
 
@@ -84,11 +84,11 @@ func isOpen(anonymous, loopback bool, s *certs.Server) bool {
 	return s.CAFile == "" || s.ClientCertificate == certs.Optional
 }
 
-// describeLogins handles api.GetLogins.
-func (a *Agent) describeLogins(user string) *api.Logins {
+// describeAuth handles api.GetAuthInfo.
+func (a *Agent) describeAuth(user string) *api.AuthInfo {
 	c := &a.config
 	m := &c.MQTT
-	l := &api.Logins{ACLFile: m.ACLFile, IsSiteACL: siteconfig.HasFile(c.Gateway.Data, m.ACLFile)}
+	l := &api.AuthInfo{ACLFile: m.ACLFile, IsSiteACL: siteconfig.HasFile(c.Gateway.Data, m.ACLFile)}
 	if acl := a.acls[m.ACLFile]; acl != nil {
 		if err := acl.Problem(); err != nil {
 			l.ACLProblem = err.Error()

@@ -207,10 +207,10 @@ func TestBridgeOfSource(t *testing.T) {
 }
 
 // The retained messages of a source's broker stay retained on the gateway, even after the source is removed.
-func TestRetainedMessagesComeAlong(t *testing.T) {
+func TestRetainedMessagesAreImportedFromSource(t *testing.T) {
 	t.Parallel()
 	broker := mosquittotest.Start(t, "").Address
-	old, picture := observe(t, broker), newPicture()
+	old, picture := observe(t, broker), newLargePayload()
 	old.wait(old.client.Publish("plant/discovery", 0, true, "config"))
 	old.wait(old.client.Publish("plant/door", 1, true, picture))
 	old.wait(old.client.Publish("plant/setpoint", 1, true, "21"))

@@ -174,7 +174,7 @@ func damage(t *testing.T, data, value string) {
 }
 
 // The warning for an incident that may have lost records survives restarts until it is dismissed.
-func TestIncidentOutlastsRestart(t *testing.T) {
+func TestIncidentSurvivesRestart(t *testing.T) {
 	a := newAgent(t, "")
 	restart := func(stop func()) func() {
 		stop()

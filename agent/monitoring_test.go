@@ -74,8 +74,8 @@ func fill(v reflect.Value) {
 	}
 }
 
-// metricsOf returns the text of /metrics.
-func (a *Agent) metricsOf(t *testing.T, d *api.Document) string {
+// metricsText returns the text of /metrics.
+func (a *Agent) metricsText(t *testing.T, d *api.Document) string {
 	t.Helper()
 	var b bytes.Buffer
 	if err := admin.WriteMetrics(&b, d, a.metrics); err != nil {
@@ -84,8 +84,8 @@ func (a *Agent) metricsOf(t *testing.T, d *api.Document) string {
 	return b.String()
 }
 
-// TestMetricsPage compares docs/metrics.md with the metrics of a gateway that has all parts: a site, a board, an uplink.
-func TestMetricsPage(t *testing.T) {
+// TestMetricsDoc compares docs/metrics.md with the metrics of a gateway that has all parts: a site, a board, an uplink.
+func TestMetricsDoc(t *testing.T) {
 	next := fakeManager(t)
 	a := newAgent(t, "[kafka]\nlisten = '127.0.0.1:0'")
 	defer run(t, a)()
@@ -94,7 +94,7 @@ func TestMetricsPage(t *testing.T) {
 	fill(reflect.ValueOf(&d).Elem())
 	d.Board.Disks[0].PreEOL, d.Board.Disks[0].Recent.Seconds = hardware.PreEOLNormal, 1e6
 	d.Storage.Forecast.State = api.ForecastSteady
-	text := a.metricsOf(t, &d)
+	text := a.metricsText(t, &d)
 
 	metrics := regexp.MustCompile(`(?m)^# HELP (\w+) (.*)\n# TYPE \w+ (\w+)\n\w+(?:\{(.*)\})? `).FindAllStringSubmatch(text, -1)
 	slices.SortFunc(metrics, func(a, b []string) int { return cmp.Compare(a[1], b[1]) })
@@ -107,7 +107,7 @@ func TestMetricsPage(t *testing.T) {
 
 	// The table must include every metric that a running gateway serves or that the source names.
 	documented := func(name string) bool { return strings.Contains(page.String(), "| `"+name+"` |") }
-	for _, m := range regexp.MustCompile(`(?m)^(cistern_\w+)`).FindAllStringSubmatch(a.metricsOf(t, a.Status()), -1) {
+	for _, m := range regexp.MustCompile(`(?m)^(cistern_\w+)`).FindAllStringSubmatch(a.metricsText(t, a.Status()), -1) {
 		if !documented(m[1]) {
 			t.Errorf("the gateway serves %s, which has no documentation", m[1])
 		}

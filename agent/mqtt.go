@@ -29,12 +29,12 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 	m := &a.config.MQTT
 	c := mqtt.Config{
 		Listeners: slices.Clone(m.Listeners), ListenerAccess: map[string]auth.Access{}, Router: a.router, Limits: m.Limits,
-		Appender: a.ingest, Rejected: a.rejected, Logs: a.findLogWhenCaughtUp, Retained: a.retained, Shares: a.tables.shares, Version: a.version, Metrics: a.metrics, Logger: a.log,
-		Commands: a.downlink, DiskQuota: a.flashShares, Origin: a.origin, FindLoop: a.loopOf, Revision: a.accessRevision, QueueQoS0: m.QueueQoS0,
+		Appender: a.ingest, Rejected: a.rejected, Logs: a.findLogWhenCaughtUp, Retained: a.retained, Shares: a.tables.sharedSubs, Version: a.version, Metrics: a.metrics, Logger: a.log,
+		Commands: a.downlink, DiskQuota: a.diskQuota, Origin: a.origin, FindLoop: a.findLoop, Revision: a.accessRevision, QueueQoS0: m.QueueQoS0,
 	}
 	c.Retain = a.retained.RetainUnstored
 	c.Connections = a.connectionStates()
-	c.MayBeFull = func() bool { return a.store.IsFull() || a.flashShares.IsLow() || a.site.IsAnyDiskLow() }
+	c.MayBeFull = func() bool { return a.store.IsFull() || a.diskQuota.IsLow() || a.site.IsAnyDiskLow() }
 	c.Full = func(p metadata.PartitionID) bool { return errors.Is(a.site.Forward.CheckWritable(p), ingest.ErrFull) }
 	c.Limits.MemoryBytes = process.DeviceMemory()
 	if a.hasPeers() {
@@ -115,7 +115,7 @@ func (a *Agent) newSessions(server **mqtt.Server) *session.Durable {
 }
 
 // forgetDevice handles api.ForgetDevice.
-func (a *Agent) forgetDevice(ctx context.Context, o api.DeviceOrder) error {
+func (a *Agent) forgetDevice(ctx context.Context, o api.DeviceRequest) error {
 	server := a.mqtt.Load()
 	if server == nil {
 		return errors.New("this gateway does not serve devices yet: try again when `cistern status` shows it running")

@@ -42,7 +42,7 @@ func (a *Agent) openStore() error {
 	if err != nil {
 		return err
 	}
-	a.store, a.flashShares = store, quota.NewDisk(store.Stats().MaxBytes, a.mqtt.reportShortage)
+	a.store, a.diskQuota = store, quota.NewDisk(store.Stats().MaxBytes, a.mqtt.reportShortage)
 	a.instanceID, a.dataDisk = a.newInstanceID(), board.DiskFor(a.config.Gateway.Data)
 	o := store.Opened()
 	a.log.Info("journal open", "segments", o.Segments, "scanned", o.Scanned, "damaged", o.Damaged, "clean", o.Clean,
@@ -63,25 +63,25 @@ func (a *Agent) openSite() (err error) {
 	a.site, err = site.Open(site.Config{Dir: *a.dataDir(), Version: a.version, Started: a.started, ProposeTimeout: proposeTimeout,
 		OnChange: func(before, image *metadata.Image) {
 			a.upstream.Cursors.UpdateReleased(before, image)
-			a.noteKafkaListener(before, image)
+			a.checkKafkaListener(before, image)
 		},
-		OnEvacuated: a.disconnectDevices, IsDiskLow: a.flashShares.IsLow,
-		RejectsForSpace: func() bool { return a.flashShares.IsLow() && a.flashShares.IsFull() },
+		OnEvacuated: a.disconnectDevices, IsDiskLow: a.diskQuota.IsLow,
+		RejectsForSpace: func() bool { return a.diskQuota.IsLow() && a.diskQuota.IsFull() },
 		ListenerFault:   a.listenerFault,
 		Drain: func() site.DrainState {
 			return site.DrainState{Uplink: a.upstream.UplinkState(), Stopped: a.reporter.IsDrainStopped(), DeadLettered: a.upstream.DeadLettered()}
 		},
-		Revision:      func() int64 { return a.settings.Revision() },
+		Revision:      func() int64 { return a.siteConfig.Revision() },
 		OnInvited:     a.auditInvited,
 		UnsignedUsers: func() (old, ignored []string) { return a.userStore.Unsigned() },
-		Changing:      func() bool { return a.settings.IsChanging() },
+		Changing:      func() bool { return a.siteConfig.IsChanging() },
 	})
 	return err
 }
 
 // hasPeers reports whether the gateway's site is open and may contain other gateways. Records follow the same
 // path either way.
-func (a *Agent) hasPeers() bool { return a.site != nil && !a.site.IsAlone() }
+func (a *Agent) hasPeers() bool { return a.site != nil && !a.site.IsStandalone() }
 
 // openBootTimes loads this host's boot times.
 func (a *Agent) openBootTimes() error {
@@ -97,23 +97,23 @@ func (a *Agent) openIngest() error {
 	daily, _ := chooseWriteBudget(a.config.Storage.DailyWriteBudget, a.dataDisk)
 	a.budget = ingest.NewBudget(a.store, daily)
 	c := ingest.Config{Store: a.store, Budget: a.budget, CheckLarge: a.site.CheckLarge, Logger: a.log}
-	a.ownIngest = ingest.New(c)
+	a.localIngest = ingest.New(c)
 	c.Journal = a.site.Forward
-	a.ingest, a.rejected = ingest.New(c), &rejectedLog{store: a.store, records: a.ownIngest}
+	a.ingest, a.rejected = ingest.New(c), &rejectedLog{store: a.store, records: a.localIngest}
 	return nil
 }
 
-func (a *Agent) openTrials() error {
+func (a *Agent) openRollouts() error {
 	g := rollout.Gateway{Config: &a.config, Health: a.health, Stream: a.stream, Listening: func() bool { return a.mqtt.Load() != nil }, Logger: a.log,
 		Now: a.reliableTime, Documents: a.documents, Audit: a.audit.Add}
 	g.RecentTopics = func(ctx context.Context) map[string]string { return a.tailSource().RecentTopics(ctx) }
 	if a.hasPeers() {
 		g.Site = a.site
 	}
-	if a.settingsDir != nil {
-		a.settings = rollout.OpenSettings(g, a.settingsDir, a.openTable)
+	if a.siteConfigDir != nil {
+		a.siteConfig = rollout.OpenSiteConfig(g, a.siteConfigDir, a.openTable)
 	}
-	a.updates = rollout.NewUpdates(g)
+	a.upgrades = rollout.NewUpgrades(g)
 	return nil
 }
 
@@ -124,7 +124,7 @@ func (a *Agent) tailSource() *tail.Source {
 // newUpstream returns this gateway's upstream without opening it.
 func (a *Agent) newUpstream() *uplink.Upstream {
 	c := uplink.Config{File: &a.config, Store: a.store, Journal: a.storeConfig(), Stream: a.stream, BootAt: a.bootTimes.BootAt,
-		Origin: a.origin, Retained: committedRetained{a}, InstanceID: a.instanceID, Logins: &a.logins, Now: a.today, Alone: !a.hasPeers(), Logger: a.log}
+		Origin: a.origin, Retained: committedRetained{a}, InstanceID: a.instanceID, Credentials: &a.credentials, Now: a.today, Standalone: !a.hasPeers(), Logger: a.log}
 	if s := a.site; s != nil {
 		c.Site, c.Replicas, c.Quorum = s, s.Replicas, s.Quorum
 	}
@@ -139,23 +139,23 @@ func (a *Agent) openUpstream() error {
 func (a *Agent) openReporter() error {
 	c := health.Config{
 		File: &a.config, Version: a.version, InstanceID: a.instanceID, Started: a.started, Health: a.health, Metrics: a.metrics, Logger: a.log,
-		Clock: a.clock, Board: a.board, DataDisk: a.dataDisk, Store: a.store, Records: a.ownIngest, Flash: a.flashShares, Budget: a.budget,
-		Upstream: a.upstream, Poster: a.upstream.Poster(), Logins: &a.logins, Retained: a.retained, Kafka: a.kafka.Server, Settings: a.settings.Describe,
+		Clock: a.clock, Board: a.board, DataDisk: a.dataDisk, Store: a.store, Records: a.localIngest, DiskQuota: a.diskQuota, Budget: a.budget,
+		Upstream: a.upstream, Poster: a.upstream.Poster(), Credentials: &a.credentials, Retained: a.retained, Kafka: a.kafka.Server, SiteConfig: a.siteConfig.Describe,
 		Downlink: a.downlinkStatus, Incidents: a.incidents, OpenError: a.site.ReplicaError, AuditError: a.audit.Problem,
 		Servers: func() *health.Servers {
 			server := a.mqtt.Load()
 			if server == nil {
 				return nil
 			}
-			return &health.Servers{MQTT: server, Sessions: a.sessions, Login: a.status.Login, Sources: a.sourceStatus, RejectedKept: a.rejected.count()}
+			return &health.Servers{MQTT: server, Sessions: a.sessions, WebAuth: a.status.Auth, Sources: a.sourceStatus, RejectedStored: a.rejected.count()}
 		},
 	}
 	c.WriteBudget, c.WriteBudgetReason = chooseWriteBudget(a.config.Storage.DailyWriteBudget, a.dataDisk)
 	if a.hasPeers() {
 		c.Site = a.site
 	}
-	if a.updates != nil {
-		c.LastUpdate = a.updates.Last
+	if a.upgrades != nil {
+		c.LastUpgrade = a.upgrades.Last
 	}
 	a.reporter = health.New(c)
 	return nil
@@ -165,7 +165,7 @@ func (a *Agent) openReporter() error {
 func newStatusServer(c *config.Config) (s *admin.Server, err error) {
 	s = &admin.Server{HTTP: c.Status.HTTP, Hosts: c.Status.Hosts}
 	if s.Socket, err = c.SocketPath(); err == nil && c.Status.Files.CertFile != "" {
-		s.Login, err = basicauth.Open(c.Status.Files)
+		s.Auth, err = basicauth.Open(c.Status.Files)
 	}
 	return s, err
 }
@@ -178,7 +178,7 @@ func (a *Agent) openStatus() error {
 	}
 	reports := a.reporter.Reports
 	s.Gateway, s.Sets, s.Bundle, s.Log = a.otherGateway, []*metrics.Set{a.metrics}, a.bundleParts(), a.log
-	s.Page, s.ReportEvery, s.Audit = webui.Handler(reports), reports.Interval(), a.audit
+	s.WebUI, s.ReportEvery, s.Audit = webui.Handler(reports), reports.Interval(), a.audit
 	s.Gatherer = struct {
 		*health.Reporter
 		*tail.Source
@@ -191,18 +191,18 @@ func (a *Agent) openStatus() error {
 	api.ForgetDevice.Handle(s, a.forgetDevice)
 	a.handleUsers(s)
 	api.Dismiss.Handle(s, a.dismiss)
-	api.DismissLocal.Handle(s, a.dismissHere)
-	a.upstream.HandleOrders(s)
+	api.DismissLocal.Handle(s, a.dismissLocal)
+	a.upstream.HandleRequests(s)
 	if a.hasPeers() {
-		a.site.HandleOrders(s)
+		a.site.HandleRequests(s)
 	}
-	if a.settings != nil {
-		a.settings.HandleOrders(s)
+	if a.siteConfig != nil {
+		a.siteConfig.HandleRequests(s)
 		api.GetBackup.Handle(s, a.backup)
 		api.PrepareRestore.Handle(s, a.backup)
 	}
-	if a.updates != nil {
-		a.updates.HandleOrders(s)
+	if a.upgrades != nil {
+		a.upgrades.HandleRequests(s)
 	}
 	a.status = s
 	return nil
@@ -218,8 +218,8 @@ func (a *Agent) otherGateway(name string) (*api.Client, error) {
 
 // backup handles api.GetBackup.
 func (a *Agent) backup(context.Context, struct{}) (*api.Backup, error) {
-	if trial := a.settingsDir.State().Trial; trial != nil {
-		return nil, fmt.Errorf("revision %d of the site config is being rolled out: try again when it is committed or rolled back", trial.Revision)
+	if pending := a.siteConfigDir.State().Candidate; pending != nil {
+		return nil, fmt.Errorf("revision %d of the site config is being rolled out: try again when it is committed or rolled back", pending.Revision)
 	}
-	return backup.New(&a.config.Gateway, a.settingsDir.Layers(), a.userStore.List(true))
+	return backup.New(&a.config.Gateway, a.siteConfigDir.Layers(), a.userStore.List(true))
 }

@@ -75,7 +75,7 @@ func TestExactSubscriberGetsRecordsOfKafkaClients(t *testing.T) {
 			c.Kafka.Address = fmt.Sprint("127.0.0.1:", porttest.Number(t))
 		}
 	})
-	producer := clientOf(t, gateways[0], kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	producer := clientFor(t, gateways[0], kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	for i, g := range gateways {
 		address := g.awaitMQTT(t)
 		await.True(t, func() bool { return hasKafkaListener(g.site.Image()) }, "the Kafka listener to be known")
@@ -109,8 +109,8 @@ func fillDisk(t *testing.T, gateways ...*Agent) {
 			}
 		}
 		hasRoom := func(a *Agent) bool {
-			a.flashShares.Measure() // as the messages of devices would
-			return !a.store.IsFull() || !a.flashShares.IsLow()
+			a.diskQuota.Measure() // as the messages of devices would
+			return !a.store.IsFull() || !a.diskQuota.IsLow()
 		}
 		return errors.Is(err, ingest.ErrFull) && !slices.ContainsFunc(gateways, hasRoom)
 	}, "the disk to be full")

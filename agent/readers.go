@@ -22,25 +22,25 @@ import (
 // one connects with the same client ID and resumes the broker's session, including all unacknowledged
 // messages.
 type reader struct {
-	config source.Config
-	make   func() (*source.Source, error)
-	source atomic.Pointer[source.Source] // nil while another gateway is reading
+	config    source.Config
+	newSource func() (*source.Source, error)
+	source    atomic.Pointer[source.Source] // nil while another gateway is reading
 }
 
 func (a *Agent) newReaders(to source.Appender) (all []*reader, err error) {
 	for _, s := range a.config.MQTT.Sources {
-		login, err := a.logins.Open(s.TLS, s.PasswordFile)
+		creds, err := a.credentials.Open(s.TLS, s.PasswordFile)
 		if err != nil {
 			return nil, fmt.Errorf("mqtt source %s: %w", s.URL, err)
 		}
-		r := &reader{config: s, make: func() (*source.Source, error) {
-			src, err := source.New(s, login, a.router(), to, a.log)
+		r := &reader{config: s, newSource: func() (*source.Source, error) {
+			src, err := source.New(s, creds, a.router(), to, a.log)
 			if err == nil {
 				a.wireSource(src)
 			}
 			return src, err
 		}}
-		if _, err := r.make(); err != nil { // report config errors at startup
+		if _, err := r.newSource(); err != nil { // report config errors at startup
 			return nil, err
 		}
 		all = append(all, r)
@@ -68,7 +68,7 @@ func (a *Agent) runBridge(ctx context.Context) {
 	var state sync.WaitGroup
 	defer state.Wait()
 	state.Go(func() {
-		a.publishState(ctx, stateTopic{topic: m.LocalStateTopic, from: m.URL, state: func() (up, isOurs bool) {
+		a.publishState(ctx, stateTopic{topic: m.LocalStateTopic, from: m.URL, state: func() (up, active bool) {
 			return a.upstream.UplinkState() == status.UplinkUp, a.upstream.HasBridgeID()
 		}})
 	})
@@ -84,18 +84,18 @@ func (a *Agent) runBridge(ctx context.Context) {
 	s.Wait()
 }
 
-// loopOf implements mqtt.Config.FindLoop. It does not matter which gateway of the site reads the source.
-func (a *Agent) loopOf(ctx context.Context, bridge netip.Addr, notice, filter string) string {
+// findLoop implements mqtt.Config.FindLoop. It does not matter which gateway of the site reads the source.
+func (a *Agent) findLoop(ctx context.Context, bridge netip.Addr, notice, filter string) string {
 	sources := a.config.MQTT.Sources
 	if m := &a.config.Uplink.MQTT; m.IsBridge() {
 		sources = append(slices.Clone(sources), m.Inbound())
 	}
 	for _, c := range sources {
-		login, err := c.TLS.Open(c.PasswordFile)
+		creds, err := c.TLS.Open(c.PasswordFile)
 		if err != nil {
 			continue
 		}
-		s, err := source.New(c, login, nil, nil, a.log)
+		s, err := source.New(c, creds, nil, nil, a.log)
 		if err == nil && s.Loops(ctx, source.Bridge{Address: bridge, Notice: notice}, filter) {
 			return c.URL
 		}
@@ -109,7 +109,7 @@ func (a *Agent) readBrokers(ctx context.Context) error {
 	for _, r := range a.readers {
 		group.Go(func() error { return a.site.WhileReader(reading, r.config.URL, r.read) })
 		group.Go(func() error {
-			a.publishState(reading, stateTopic{topic: r.config.LocalStateTopic, state: func() (up, isOurs bool) {
+			a.publishState(reading, stateTopic{topic: r.config.LocalStateTopic, state: func() (up, active bool) {
 				return r.status().Connected, r.source.Load() != nil
 			}})
 			return nil
@@ -125,7 +125,7 @@ func (a *Agent) readBrokers(ctx context.Context) error {
 
 // read reads from the broker until ctx is canceled.
 func (r *reader) read(ctx context.Context) error {
-	s, err := r.make()
+	s, err := r.newSource()
 	if err != nil {
 		return err
 	}

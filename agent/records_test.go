@@ -20,16 +20,16 @@ import (
 // or not) and on site.
 func TestRecordsThatEveryToolReads(t *testing.T) {
 	reading := `{"c":[` + strings.Repeat("71.3,", 100) + `0]}`
-	for settings, want := range map[string]string{
+	for options, want := range map[string]string{
 		"":                             "mqtt.topic cistern.site",
 		"[uplink]\nlinger = '10ms'":    "mqtt.topic cistern.site",
 		"[mqtt]\ntopic_header = false": "cistern.site",
 	} {
 		upstream := newUpstream(t, 1)
-		a := newAgent(t, fmt.Sprintf("%s\n[kafka]\nlisten = '127.0.0.1:%d'\n[uplink.kafka]\nbrokers = ['%s']", settings, porttest.Number(t), upstream.ListenAddrs()[0]))
+		a := newAgent(t, fmt.Sprintf("%s\n[kafka]\nlisten = '127.0.0.1:%d'\n[uplink.kafka]\nbrokers = ['%s']", options, porttest.Number(t), upstream.ListenAddrs()[0]))
 		end := run(t, a)
 		observe(t, a.awaitMQTT(t)).publish(reading, reading, reading)
-		onSite := clientOf(t, a, kgo.ConsumeTopics("mqtt")).PollFetches(await.Context(t)).Records()
+		onSite := clientFor(t, a, kgo.ConsumeTopics("mqtt")).PollFetches(await.Context(t)).Records()
 		if len(onSite) == 0 {
 			t.Fatal("no record on site")
 		}
@@ -45,7 +45,7 @@ func TestRecordsThatEveryToolReads(t *testing.T) {
 				}
 			}
 			if got, codec := strings.Join(names, " "), metadata.Codec(r.Attrs.CompressionType()); got != want || codec != wantCodec {
-				t.Errorf("%q: got %s in %s, want %s in %s", settings, got, codec, want, wantCodec)
+				t.Errorf("%q: got %s in %s, want %s in %s", options, got, codec, want, wantCodec)
 			}
 		}
 		end()

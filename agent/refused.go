@@ -19,8 +19,8 @@ type rejectedLog struct {
 	store   *segstore.Store
 	records *ingest.Accumulator
 
-	mu     sync.Mutex
-	isMade bool
+	mu      sync.Mutex
+	created bool
 }
 
 // rejectedBytes is the size above which the oldest segments of the stream are deleted.
@@ -28,16 +28,16 @@ const rejectedBytes = 1 << 20
 
 // Append implements mqtt.Appender.
 func (l *rejectedLog) Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
-	if err := l.make(); err != nil {
+	if err := l.ensureStream(); err != nil {
 		return err
 	}
 	return l.records.Append(ctx, p, r, c, seq)
 }
 
-func (l *rejectedLog) make() error {
+func (l *rejectedLog) ensureStream() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.isMade {
+	if l.created {
 		return nil
 	}
 	c := metadata.DefaultStreamConfig(metadata.RejectedStream)
@@ -47,7 +47,7 @@ func (l *rejectedLog) make() error {
 	err := l.store.PutStream(c)
 	switch {
 	case err == nil:
-		l.isMade = true
+		l.created = true
 		return nil
 	case errors.Is(err, segstore.ErrFull), errors.Is(err, segstore.ErrFailed), errors.Is(err, segstore.ErrClosed):
 		return fmt.Errorf("%w: %w", ingest.ErrUnavailable, err)

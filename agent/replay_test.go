@@ -107,7 +107,7 @@ func TestReplayOnSite(t *testing.T) {
 	}
 
 	// A gateway that stops during a replay makes it incomplete.
-	_, err = g0.upstream.PauseDrain(t.Context(), api.PauseOrder{Partition: api.AllPartitions, On: true})
+	_, err = g0.upstream.PauseDrain(t.Context(), api.PauseRequest{Partition: api.AllPartitions, On: true})
 	await.NoError(t, err)
 	g0.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Timestamp: began.UnixMilli()})
 	ctx, interrupt := context.WithCancel(await.Context(t))
@@ -148,7 +148,7 @@ func TestReplayEndsAfterTakeover(t *testing.T) {
 
 	// The pause holds the replay until it has started on both gateways.
 	pause := func(on bool) {
-		_, err := g0.upstream.PauseDrain(t.Context(), api.PauseOrder{Partition: api.AllPartitions, On: on})
+		_, err := g0.upstream.PauseDrain(t.Context(), api.PauseRequest{Partition: api.AllPartitions, On: on})
 		await.NoError(t, err)
 	}
 	pause(true)
@@ -420,14 +420,14 @@ func newBadUplink(t *testing.T, broker string) *badUplink {
 	u := &badUplink{Listener: l}
 	go func() {
 		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
-			go pass(u.network.Wrap(c), broker)
+			go proxyConn(u.network.Wrap(c), broker)
 		}
 	}()
 	return u
 }
 
-// pass copies the bytes between a gateway and a broker.
-func pass(gateway net.Conn, address string) {
+// proxyConn copies the bytes between a gateway and a broker.
+func proxyConn(gateway net.Conn, address string) {
 	defer gateway.Close()
 	broker, err := net.Dial("tcp", address)
 	if err != nil {

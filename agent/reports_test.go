@@ -73,7 +73,7 @@ func (r *reportReader) await(condition string, holds func(latest map[string]*api
 
 // Reports reach the upstream ahead of a backlog, even while the uplink schedule blocks records or the disk is
 // full. The last report says that the gateway is stopping.
-func TestReportsPassRecords(t *testing.T) {
+func TestReportsBypassBacklog(t *testing.T) {
 	upstream := newUpstream(t, 1)
 	a := newAgent(t, fmt.Sprintf("[gateway]\nname = 'g'\n[storage]\nmax_bytes = '16MiB'\n[uplink]\nschedule = ['00:00-00:01']\nkafka.brokers = [%q]", upstream.ListenAddrs()[0]))
 	noon := time.Date(2026, 12, 1, 12, 0, 0, 0, time.Local)
@@ -105,7 +105,7 @@ func TestReportsPassRecords(t *testing.T) {
 // from the site, its report is deleted upstream. Each gateway's view shows the state of both.
 func TestReportsOfSite(t *testing.T) {
 	upstream := newUpstream(t, 1)
-	configs := siteOfTwo(t)
+	configs := twoNodeConfigs(t)
 	configs[0].Uplink.Kafka.Brokers = upstream.ListenAddrs()
 	configs[0].Status.Report, configs[1].Status.Report = 100*time.Millisecond, 100*time.Millisecond
 	g0 := New(configs[0], "test", testLog(t))

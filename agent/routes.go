@@ -53,7 +53,7 @@ func (a *Agent) routes() []record.Route {
 		stream := a.stream(r.Stream)
 		r.Acks, r.Local, r.OmitsTopic = stream.Acks, !stream.Drains(), !a.config.MQTT.TopicHeader
 		if a.hasPeers() {
-			r.Partitions = a.site.PartitionsHere(r.Stream)
+			r.Partitions = a.site.LocalPartitions(r.Stream)
 		}
 		routes = append(routes, r)
 	}
@@ -84,9 +84,9 @@ func hasKafkaListener(image *metadata.Image) bool {
 	return false
 }
 
-// noteKafkaListener forces devices to reconnect when the site gains its first Kafka listener, so that their
+// checkKafkaListener forces devices to reconnect when the site gains its first Kafka listener, so that their
 // subscriptions read all partitions; see record.Route.HasKafkaProducers.
-func (a *Agent) noteKafkaListener(before, image *metadata.Image) {
+func (a *Agent) checkKafkaListener(before, image *metadata.Image) {
 	first := hasKafkaListener(image) && !hasKafkaListener(before)
 	if first && a.config.Kafka.Address == "" {
 		a.disconnectDevices()

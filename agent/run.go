@@ -26,17 +26,17 @@ func Run(ctx context.Context, c config.Config, dir *siteconfig.Dir, version stri
 	if err := a.checkDataDir(); err != nil {
 		return err
 	}
-	a.settingsDir = dir
+	a.siteConfigDir = dir
 	a.board = board.Open(c.Board) // before any other file; see board.Open
 	stopHeartbeat := a.heartbeat.Start(a.log)
 	err := listen.Guard(&a.config, func() error { return a.runWithBoard(ctx) }) // calls a.run
 	stopHeartbeat()
 	a.board.Close()
-	trial := dir.State().Trial
+	pending := dir.State().Candidate
 	failed := err != nil && !errors.Is(err, process.ErrRestart)
-	if failed && trial != nil && ctx.Err() == nil {
-		log.Error("the gateway failed with the new site config and is rolling back to the previous one", "revision", trial.Revision, "error", err)
-		if _, rejectErr := dir.Reject(trial, err.Error()); rejectErr == nil {
+	if failed && pending != nil && ctx.Err() == nil {
+		log.Error("the gateway failed with the new site config and is rolling back to the previous one", "revision", pending.Revision, "error", err)
+		if _, rejectErr := dir.Reject(pending, err.Error()); rejectErr == nil {
 			err = process.ErrRestart
 		}
 	}
@@ -96,7 +96,7 @@ func (a *Agent) open() error {
 		a.openIngest,
 		a.openAudit,
 		a.openTables,
-		a.openTrials,
+		a.openRollouts,
 		a.openUsers,
 		a.openKafka,
 		a.openUpstream,
@@ -112,9 +112,9 @@ func (a *Agent) open() error {
 	return nil
 }
 
-// room returns the number of bytes still available for records. Store.AvailableBytes alone omits the journal
+// freeSpace returns the number of bytes still available for records. Store.AvailableBytes alone omits the journal
 // slots that repacking is about to free.
-func (a *Agent) room(ctx context.Context, atMost int64) int64 {
+func (a *Agent) freeSpace(ctx context.Context, atMost int64) int64 {
 	u := a.store.Usage()
 	return max(a.store.AvailableBytes(ctx, atMost), u.CapacityBytes-u.BacklogBytes)
 }
@@ -124,14 +124,14 @@ func (a *Agent) start(parts *supervisor) {
 	parts.start(part.Journal, a.store.Run)
 	a.site.Start(parts.start)
 	parts.start(part.Tables, a.tables.run)
-	parts.start(part.DiskQuotas, func(ctx context.Context) error { return a.flashShares.Run(ctx, a.room) })
+	parts.start(part.DiskQuotas, func(ctx context.Context) error { return a.diskQuota.Run(ctx, a.freeSpace) })
 	parts.start(part.Retained, a.runRetained)
 	a.startRelay(parts)
 	a.startGroups(parts)
 	parts.start(part.Clock, a.bootTimes.Run)
 	a.upstream.Start(parts.start)
-	if a.settings != nil {
-		parts.start(part.SiteConfig, a.settings.Run)
+	if a.siteConfig != nil {
+		parts.start(part.SiteConfig, a.siteConfig.Run)
 	}
 	a.reporter.Start(parts.start)
 	parts.start(part.Watch, a.watch)
@@ -206,7 +206,7 @@ func (a *Agent) watch(ctx context.Context) error {
 	for {
 		a.upstream.Poll()
 		a.auditedFiles.Poll()
-		a.flashShares.Measure()
+		a.diskQuota.Measure()
 		a.reporter.Poll()
 		a.heartbeat.Progress(process.PartWatch)
 		if retry.Sleep(ctx, retry.UntilNext(watchInterval)) != nil {

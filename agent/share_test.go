@@ -19,50 +19,50 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// greed exhausts one shared resource. Its function is called until the gateway reports a shortage, and errors
+// abuse exhausts one shared resource. Its function is called until the gateway reports a shortage, and errors
 // are ignored.
-type greed struct {
-	thing string // a substring of the report
-	take  func(g *greedy)
+type abuse struct {
+	resource string // a substring of the report
+	consume  func(g *greedyClient)
 
 	needsUser bool // the devices are protected only if they use a different user
 }
 
-var greeds = map[string]greed{
-	"connections": {"connections", func(g *greedy) { g.connect(true) }, true},
-	"half-sent packets": {"unfinished messages", func(g *greedy) {
+var abuses = map[string]abuse{
+	"connections": {"connections", func(g *greedyClient) { g.connect(true) }, true},
+	"half-sent packets": {"unfinished messages", func(g *greedyClient) {
 		p := packet.Publish{Topic: []byte("junk"), Payload: make([]byte, 890_000)}
 		go g.connect(true).send(p.AppendTo(nil, packet.V311)[:880_000])
 	}, true},
-	"subscriptions of one client": {"subscriptions", func(g *greedy) {
+	"subscriptions of one client": {"subscriptions", func(g *greedyClient) {
 		g.only().subscribe(filters(100, "%d/%d"+strings.Repeat("/+", 190), g.n)...)
 	}, false},
-	"subscriptions of many clients": {"subscriptions", func(g *greedy) {
+	"subscriptions of many clients": {"subscriptions", func(g *greedyClient) {
 		g.connect(true).subscribe(filters(100, "%d/%d"+strings.Repeat("/+", 190), g.n)...)
 	}, false},
-	"shared subscriptions": {"shared subscriptions", func(g *greedy) {
+	"shared subscriptions": {"shared subscriptions", func(g *greedyClient) {
 		g.only().subscribe(filters(100, "$share/%d-%d/junk", g.n)...)
 	}, false},
-	"shared subscriptions of clients that are offline": {"shared subscriptions", func(g *greedy) {
+	"shared subscriptions of clients that are offline": {"shared subscriptions", func(g *greedyClient) {
 		c := g.connect(false)
 		c.subscribe(filters(100, "$share/%d-%d/junk", g.n)...)
 		c.leave()
 	}, false},
-	"sessions": {"sessions", func(g *greedy) {
+	"sessions": {"sessions", func(g *greedyClient) {
 		c := g.connect(false)
 		c.subscribe(strings.Repeat("x", 20_000))
 		c.leave()
 	}, false},
-	"sessions of connected clients": {"sessions", func(g *greedy) {
+	"sessions of connected clients": {"sessions", func(g *greedyClient) {
 		g.connect(false).subscribe(strings.Repeat("x", 60_000))
 	}, false},
-	"retained messages": {"retained messages", func(g *greedy) {
+	"retained messages": {"retained messages", func(g *greedyClient) {
 		g.only().publish(fmt.Sprint("junk/", g.n), make([]byte, 60_000), true)
 		if g.n%70 == 69 { // the table is updated after some MB were written
 			g.only().publish("junk", noise(890_000), false)
 		}
 	}, false},
-	"flash": {"flash", func(g *greedy) { g.only().publish("junk", noise(890_000), false) }, false},
+	"flash": {"flash", func(g *greedyClient) { g.only().publish("junk", noise(890_000), false) }, false},
 }
 
 func filters(count int, format string, n int) (all []string) {
@@ -75,15 +75,15 @@ func filters(count int, format string, n int) (all []string) {
 // One client exhausts a shared resource, and 50 devices must not notice. Half of them connect before it does
 // and half after. All of them publish, subscribe, disconnect and reconnect, including after a restart. The
 // greedy client uses either its own user or the devices' user.
-func TestOneDeviceNeverHarmsTheOthers(t *testing.T) {
-	for name, greed := range greeds {
+func TestOneDeviceCannotStarveOthers(t *testing.T) {
+	for name, greed := range abuses {
 		for _, user := range []string{"greedy", "devices"} {
 			if user == "devices" && (greed.needsUser || testing.Short()) {
 				continue
 			}
 			t.Run(name+"/as user "+user, func(t *testing.T) {
 				t.Parallel()
-				testGreed(t, greed, user)
+				testAbuse(t, greed, user)
 			})
 		}
 	}
@@ -97,7 +97,7 @@ const fairDevices = 50
 func testSquatter(t *testing.T) {
 	t.Parallel()
 	a := newAgent(t, "")
-	a.config.MQTT.PasswordFile = passwordsOf(t, "greedy", "devices")
+	a.config.MQTT.PasswordFile = passwordFileFor(t, "greedy", "devices")
 	end := run(t, a)
 	address := a.awaitMQTT(t)
 	squat := func(clean bool) func(address, id string) error {
@@ -109,7 +109,7 @@ func testSquatter(t *testing.T) {
 	}
 	eachDevice(t, 0, fairDevices/2, address, squat(false))
 	eachDevice(t, 0, fairDevices, address, announce)
-	eachDevice(t, 0, fairDevices, address, sendOrder)
+	eachDevice(t, 0, fairDevices, address, sendCommand)
 	eachDevice(t, 0, fairDevices, address, squat(true))
 	eachDevice(t, 0, fairDevices, address, squat(false))
 	if d := a.Status(); !has(d, api.ClientIDShared) {
@@ -123,30 +123,30 @@ func testSquatter(t *testing.T) {
 	end()
 	a = New(a.config, "test", a.log)
 	run(t, a)
-	eachDevice(t, 0, fairDevices, a.awaitMQTT(t), comeBack)
+	eachDevice(t, 0, fairDevices, a.awaitMQTT(t), reconnect)
 }
 
-func testGreed(t *testing.T, greed greed, user string) {
+func testAbuse(t *testing.T, greed abuse, user string) {
 	a := newAgent(t, "[storage]\nmax_bytes = '48MiB'\n[internal]\nsegment_bytes = '2MiB'\n[mqtt]\nmax_connections = 200\n")
-	a.config.MQTT.PasswordFile = passwordsOf(t, "greedy", "devices")
+	a.config.MQTT.PasswordFile = passwordFileFor(t, "greedy", "devices")
 	end := run(t, a)
 	address := a.awaitMQTT(t)
 	eachDevice(t, 0, fairDevices/2, address, announce)
 
-	g := &greedy{t: t, address: address, user: user}
-	short := func(p problem.Problem) bool { return strings.Contains(p.Reason, greed.thing) }
+	g := &greedyClient{t: t, address: address, user: user}
+	short := func(p problem.Problem) bool { return strings.Contains(p.Reason, greed.resource) }
 	deadline := time.Now().Add(await.Limit)
 	for more := 3; more > 0; g.n++ { // the last attempts use the space that the shortage freed
-		greed.take(g)
+		greed.consume(g)
 		if slices.ContainsFunc(a.Status().MQTT.Problems, short) {
 			more--
 		} else if time.Now().After(deadline) {
-			t.Fatalf("no shortage of %s after %d attempts", greed.thing, g.n)
+			t.Fatalf("no shortage of %s after %d attempts", greed.resource, g.n)
 		}
 	}
 
 	eachDevice(t, fairDevices/2, fairDevices, address, announce)
-	eachDevice(t, 0, fairDevices, address, sendOrder)
+	eachDevice(t, 0, fairDevices, address, sendCommand)
 	if err := getJob(address); err != nil {
 		t.Error("a new member of a shared subscription:", err)
 	}
@@ -155,7 +155,7 @@ func testGreed(t *testing.T, greed greed, user string) {
 			t.Errorf("another principal was throttled or evicted: %+v", p)
 		}
 	}
-	listed := slices.ContainsFunc(a.reporter.Devices(user).Devices, func(d api.Device) bool { return strings.Contains(d.Rejected, greed.thing) })
+	listed := slices.ContainsFunc(a.reporter.Devices(user).Devices, func(d api.Device) bool { return strings.Contains(d.Rejected, greed.resource) })
 	if d := a.Status(); !has(d, api.QuotaExceeded) || !listed {
 		t.Errorf("the devices name the user: %v, and the warnings are %+v; want %s", listed, d.Health, api.QuotaExceeded)
 	}
@@ -164,7 +164,7 @@ func testGreed(t *testing.T, greed greed, user string) {
 	end()
 	a = New(a.config, "test", a.log)
 	run(t, a)
-	eachDevice(t, 0, fairDevices, a.awaitMQTT(t), comeBack)
+	eachDevice(t, 0, fairDevices, a.awaitMQTT(t), reconnect)
 }
 
 func eachDevice(t *testing.T, from, to int, address string, f func(address, id string) error) {
@@ -186,14 +186,14 @@ func announce(address, id string) error {
 	return c.leave()
 }
 
-func sendOrder(address, id string) error {
+func sendCommand(address, id string) error {
 	c := dialMQTT(address, "devices", "desk-"+id, true)
 	c.publish("orders/"+id, []byte("close"), false)
 	return c.leave()
 }
 
-// comeBack checks that a reconnecting device receives the command it missed and its retained state.
-func comeBack(address, id string) error {
+// reconnect checks that a reconnecting device receives the command it missed and its retained state.
+func reconnect(address, id string) error {
 	c := dialMQTT(address, "devices", id, false)
 	c.expect("orders/" + id)
 	c.subscribe("state/" + id)
@@ -209,8 +209,8 @@ func getJob(address string) error {
 	return c.leave()
 }
 
-// passwordsOf returns a password file. Each password is the user's name.
-func passwordsOf(t *testing.T, names ...string) string {
+// passwordFileFor returns a password file. Each password is the user's name.
+func passwordFileFor(t *testing.T, names ...string) string {
 	path := filepath.Join(t.TempDir(), "users")
 	for _, name := range names {
 		hash, err := users.Hash(name, true)
@@ -224,15 +224,15 @@ func passwordsOf(t *testing.T, names ...string) string {
 	return path
 }
 
-// greedy holds the greedy client's connections.
-type greedy struct {
+// greedyClient holds the greedy client's connections.
+type greedyClient struct {
 	t             *testing.T
 	address, user string
 	conns         []*rawClient
 	n             int // number of attempts
 }
 
-func (g *greedy) connect(clean bool) *rawClient {
+func (g *greedyClient) connect(clean bool) *rawClient {
 	c := dialMQTT(g.address, g.user, fmt.Sprintf("mqtt_%08x", uint32(g.n)*2654435761), clean)
 	g.conns = append(g.conns, c)
 	g.t.Cleanup(c.close)
@@ -240,14 +240,14 @@ func (g *greedy) connect(clean bool) *rawClient {
 }
 
 // only returns the client's single connection, reconnecting after an error.
-func (g *greedy) only() *rawClient {
+func (g *greedyClient) only() *rawClient {
 	if len(g.conns) == 0 || g.conns[len(g.conns)-1].err != nil {
 		return g.connect(true)
 	}
 	return g.conns[len(g.conns)-1]
 }
 
-func (g *greedy) close() {
+func (g *greedyClient) close() {
 	for _, c := range g.conns {
 		c.close()
 	}

@@ -297,7 +297,7 @@ func TestOpenStoppedRejectsSiteMember(t *testing.T) {
 	w := newMoveTest(t).newGateway()
 	_, stop := w.start()
 	stop()
-	if _, err := OpenStopped(w.config); !errors.Is(err, ErrOfSite) {
-		t.Errorf("got error %v, want %v", err, ErrOfSite)
+	if _, err := OpenStopped(w.config); !errors.Is(err, ErrSiteMember) {
+		t.Errorf("got error %v, want %v", err, ErrSiteMember)
 	}
 }

@@ -15,17 +15,17 @@ import (
 	"cistern/segstore/batch"
 )
 
-// In TestThiefCantDeleteRecords, a gateway running from a stolen disk reconfigures the site's streams so that
+// In TestStolenDiskCannotDeleteRecords, a gateway running from a stolen disk reconfigures the site's streams so that
 // records would be deleted before they reach the upstream. The other gateways keep the records, drain them,
 // and report the change.
-func TestThiefCantDeleteRecords(t *testing.T) {
+func TestStolenDiskCannotDeleteRecords(t *testing.T) {
 	t.Parallel()
 	w := newMoveTest(t).newGateway()
 	w.config.Status.Report = 0
 	a, stop := w.start()
 	defer func() { stop() }()
 	made := metadata.DefaultStreamConfig("made-by-a-client")
-	if _, err := a.site.Order(await.Context(t), metadata.Change{PutStream: &metadata.PutStream{Config: made}}); err != nil {
+	if _, err := a.site.Submit(await.Context(t), metadata.Change{PutStream: &metadata.PutStream{Config: made}}); err != nil {
 		t.Fatal(err)
 	}
 	await.True(t, func() bool { return a.store.Log(metadata.PartitionID{Stream: made.Name}) != nil }, "a replica of the new stream")
@@ -34,7 +34,7 @@ func TestThiefCantDeleteRecords(t *testing.T) {
 	for _, name := range names {
 		c := a.site.Image().Streams[name].Config
 		c.SiteOnly, c.DropUndrained, c.WhenFull, c.RetentionTime, c.Acks = true, true, metadata.DropOldest, time.Millisecond, metadata.AcksNone
-		if _, err := a.site.Order(await.Context(t), metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: true}}); err != nil {
+		if _, err := a.site.Submit(await.Context(t), metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: true}}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -65,7 +65,7 @@ func TestCommitBytesOfOldSite(t *testing.T) {
 	await.True(t, func() bool { return a.site.Image().Streams["mqtt"] != nil }, "the stream")
 	c := a.site.Image().Streams["mqtt"].Config
 	c.CommitBytes = 4 << 10
-	_, err := a.site.Order(await.Context(t), metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: true}})
+	_, err := a.site.Submit(await.Context(t), metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: true}})
 	await.NoError(t, err)
 	await.True(t, func() bool { return a.site.Image().Streams["mqtt"].Config == c }, "the change")
 	if got := a.Status().Site.ConfigDiffs; len(got) > 0 {
@@ -80,15 +80,15 @@ func TestElectEvacuated(t *testing.T) {
 	w := newMoveTest(t).newGateway()
 	a, stop := w.start()
 	defer stop()
-	order := api.ElectOrder{Stream: metadata.DefaultStream, To: a.config.Gateway.Name}
-	if response, err := a.site.Elect(await.Context(t), order); err != nil || response.Leader != order.To {
+	req := api.ElectRequest{Stream: metadata.DefaultStream, To: a.config.Gateway.Name}
+	if response, err := a.site.Elect(await.Context(t), req); err != nil || response.Leader != req.To {
 		t.Errorf("before the evacuation: got %+v, %v", response, err)
 	}
-	if err := a.site.Evacuate(await.Context(t), api.MemberOrder{Name: order.To, On: true}); err != nil {
+	if err := a.site.Evacuate(await.Context(t), api.MemberRequest{Name: req.To, On: true}); err != nil {
 		t.Fatal(err)
 	}
-	await.True(t, func() bool { m, _ := a.site.Quorum.Image().Member(order.To); return m.Evacuated }, "the evacuation")
-	if response, err := a.site.Elect(await.Context(t), order); err == nil || !strings.Contains(err.Error(), "--undo") {
+	await.True(t, func() bool { m, _ := a.site.Quorum.Image().Member(req.To); return m.Evacuated }, "the evacuation")
+	if response, err := a.site.Elect(await.Context(t), req); err == nil || !strings.Contains(err.Error(), "--undo") {
 		t.Errorf("after it: got %+v, %v, want an error with a hint", response, err)
 	}
 }
@@ -122,14 +122,14 @@ func TestPauseOnSite(t *testing.T) {
 			return a == first && b == second && pausedA == first && pausedB == second
 		}, "%s: %d and %d partitions to be drained, all paused", when, first, second)
 	}
-	order := func(a *Agent, on bool) {
+	req := func(a *Agent, on bool) {
 		t.Helper()
-		response, err := a.upstream.PauseDrain(t.Context(), api.PauseOrder{Partition: api.AllPartitions, On: on})
+		response, err := a.upstream.PauseDrain(t.Context(), api.PauseRequest{Partition: api.AllPartitions, On: on})
 		if got := fmt.Sprint(response.Done); err != nil || got != "[mqtt/0 mqtt/1 mqtt/2 mqtt/3]" || len(response.Failed) > 0 {
 			t.Fatalf("pause %v at %s: got %+v, %v; want all partitions of mqtt", on, a.config.Gateway.Name, response, err)
 		}
 	}
-	order(g0, true)
+	req(g0, true)
 	wantPaused("by g0", 2, 2)
 	for _, a := range []*Agent{g0, g1.Agent} { // either may hold dead letters from any partition
 		for n := range int32(4) {
@@ -141,7 +141,7 @@ func TestPauseOnSite(t *testing.T) {
 	wantPaused("g1 has stopped", 4, 0)
 	g1.start(2)
 	wantPaused("g1 is back", 2, 2)
-	order(g1.Agent, false)
+	req(g1.Agent, false)
 	for _, a := range []*Agent{g0, g1.Agent} {
 		if _, paused := a.paused(); paused != 0 {
 			t.Errorf("%s has %d paused partitions after g1 has resumed all", a.config.Gateway.Name, paused)

@@ -29,7 +29,7 @@ func TestBacklogFromBeforeTheSite(t *testing.T) {
 	const before, after = 20, 5
 	p, port := metadata.PartitionID{Stream: "mqtt"}, porttest.Number(t)
 	uplink := newAgent(t, fmt.Sprintf("[uplink.kafka]\nbrokers = ['127.0.0.1:%d']\ntopic = '{stream}'\n", port)).config.Uplink
-	configs := siteOfTwo(t)
+	configs := twoNodeConfigs(t)
 	configs[0].Uplink, configs[1].Uplink = uplink, uplink
 	var want []string
 	publish := func(a *Agent, n int) {
@@ -64,7 +64,7 @@ func TestBacklogFromBeforeTheSite(t *testing.T) {
 	await.True(t, func() bool {
 		return digest.Durability(g1.Status()) == api.Durability{Lost: 1} && digest.Durability(g0.Status()) == api.Durability{Lost: 1}
 	}, "both gateways to have all records, and to know of the loss")
-	pause := api.PauseOrder{Stream: "mqtt", Partition: 0, On: true}
+	pause := api.PauseRequest{Stream: "mqtt", Partition: 0, On: true}
 	for _, pause.On = range []bool{true, false} {
 		await.True(t, func() bool { // the drains may not have started
 			response, _ := g0.upstream.PauseDrain(t.Context(), pause)

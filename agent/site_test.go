@@ -28,10 +28,10 @@ func newSiteKey(t *testing.T) string {
 	return file
 }
 
-// siteOfTwo returns the configs of two gateways that form a site. Their addresses stay the same across
+// twoNodeConfigs returns the configs of two gateways that form a site. Their addresses stay the same across
 // restarts, because raft has a race when one changes. Timeouts are long so that a busy host does not trigger
 // an election.
-func siteOfTwo(t *testing.T) (configs [2]config.Config) {
+func twoNodeConfigs(t *testing.T) (configs [2]config.Config) {
 	t.Helper()
 	keyFile := newSiteKey(t)
 	ports := []int{porttest.Number(t), porttest.Number(t)}
@@ -63,7 +63,7 @@ partitions = 4
 // runTwo runs a two-node site until the end of the test. change is called with each gateway's config.
 func runTwo(t *testing.T, change func(i int, c *config.Config)) (gateways [2]*Agent) {
 	t.Helper()
-	for i, c := range siteOfTwo(t) {
+	for i, c := range twoNodeConfigs(t) {
 		change(i, &c)
 		gateways[i] = New(c, "test", testLog(t))
 		run(t, gateways[i])
@@ -95,7 +95,7 @@ func (a *Agent) evacuateAndRemove(t *testing.T, name string) {
 	t.Helper()
 	s, ctx := a.site, context.WithoutCancel(t.Context()) // it may run after the test
 	await.True(t, func() bool {                          // a request that returned an error may still have been applied
-		err := errors.Join(s.Evacuate(ctx, api.MemberOrder{Name: name, On: true}), s.RemoveMember(ctx, api.MemberOrder{Name: name}))
+		err := errors.Join(s.Evacuate(ctx, api.MemberRequest{Name: name, On: true}), s.RemoveMember(ctx, api.MemberRequest{Name: name}))
 		_, isMember := s.Quorum.Image().Member(name)
 		return err == nil || !isMember
 	}, "%s to lead nothing", name)
@@ -113,7 +113,7 @@ type restartedGateway struct {
 
 func startSite(t *testing.T, change ...func(*config.Config)) *restartedGateway {
 	t.Helper()
-	configs := siteOfTwo(t)
+	configs := twoNodeConfigs(t)
 	for i := range configs {
 		for _, f := range change {
 			f(&configs[i])

@@ -30,21 +30,21 @@ var (
 	powerFailStop = stopLimits{part: 200 * time.Millisecond, commit: 1500 * time.Millisecond, site: 150 * time.Millisecond, store: 3 * time.Second}
 )
 
-// stopOrder is the cancellation cause for a shutdown triggered by a board event. The process does not exit in
+// boardStop is the cancellation cause for a shutdown triggered by a board event. The process does not exit in
 // that case.
-type stopOrder struct{ board.Event }
+type boardStop struct{ board.Event }
 
-func (o stopOrder) Error() string { return string(o.Kind) }
+func (o boardStop) Error() string { return string(o.Kind) }
 
 // stop stops all parts in the stages defined by package part. Parts that write to disk stop first, and
 // connections to other gateways close last.
 func (a *Agent) stop(parts *supervisor, cause error) error {
-	order, isForBoard := errors.AsType[stopOrder](cause)
-	if !isForBoard && !a.restartsAfter(cause) { // the process will exit
+	event, byBoard := errors.AsType[boardStop](cause)
+	if !byBoard && !a.restartsAfter(cause) { // the process will exit
 		a.notifyManager("STOPPING=1")
 	}
 	limits := &normalStop
-	if order.Kind == board.PowerFailed {
+	if event.Kind == board.PowerFailed {
 		limits = &powerFailStop
 		a.reporter.Reports.SkipLast()
 	}
@@ -55,7 +55,7 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 	var errs []error
 	stopServers := func() error { return parts.stop(limits.part, part.Servers) }
 	commit := func() error {
-		return within(limits.commit, "the last commit", func() error { a.closeIngest(); return nil })
+		return runWithTimeout(limits.commit, "the last commit", func() error { a.closeIngest(); return nil })
 	}
 	if limits == &powerFailStop {
 		errs = append(errs, commit(), stopServers()) // a slow client must not delay the commit
@@ -65,26 +65,26 @@ func (a *Agent) stop(parts *supervisor, cause error) error {
 	errs = append(errs, a.handOver(parts, limits))
 	errs = append(errs, parts.stop(limits.part, part.Storage))
 	closeErr := a.closeStore(limits.store)
-	took := time.Since(order.At)
+	took := time.Since(event.At)
 	if closeErr == nil {
 		a.board.Show(board.SafeToCut)
 	} else {
 		a.log.Error("the journal was not closed; the next start recovers it", "error", closeErr)
 	}
-	if order.Kind == board.PowerFailed {
+	if event.Kind == board.PowerFailed {
 		a.log.Info("stopped for a power failure", "clean", closeErr == nil, "after", took.String())
-		errs = append(errs, within(limits.store, "saving "+health.PowerFile, func() error {
-			return health.SavePowerFail(a.config.Gateway.Data, &api.PowerFail{At: order.At, Clean: closeErr == nil, CleanSeconds: took.Seconds()})
+		errs = append(errs, runWithTimeout(limits.store, "saving "+health.PowerFile, func() error {
+			return health.SavePowerFail(a.config.Gateway.Data, &api.PowerFail{At: event.At, Clean: closeErr == nil, CleanSeconds: took.Seconds()})
 		}))
 	}
 	// Only the parts of stage part.Final are left.
-	errs = append(errs, closeErr, parts.stopAll(normalStop.part), within(normalStop.part, "the site", a.site.Close))
+	errs = append(errs, closeErr, parts.stopAll(normalStop.part), runWithTimeout(normalStop.part, "the site", a.site.Close))
 	return errors.Join(errs...)
 }
 
 // restartsAfter reports whether the binary is re-executed after a shutdown with the given cause.
 func (a *Agent) restartsAfter(cause error) bool {
-	inRollout := a.settingsDir != nil && a.settingsDir.State().Trial != nil
+	inRollout := a.siteConfigDir != nil && a.siteConfigDir.State().Candidate != nil
 	failed := cause != nil && !errors.Is(cause, context.Canceled)
 	return (inRollout && failed) || errors.Is(cause, process.ErrRestart)
 }
@@ -102,7 +102,7 @@ func (a *Agent) handOver(parts *supervisor, limits *stopLimits) error {
 
 // closeStore closes the journal, which marks the shutdown as clean.
 func (a *Agent) closeStore(limit time.Duration) error {
-	return within(limit, "closing the journal", func() error {
+	return runWithTimeout(limit, "closing the journal", func() error {
 		if a.upstream == nil {
 			return a.store.Close()
 		}
@@ -111,8 +111,8 @@ func (a *Agent) closeStore(limit time.Duration) error {
 	})
 }
 
-// within calls f. If f takes longer than limit, it returns an error and leaves f running.
-func within(limit time.Duration, action string, f func() error) error {
+// runWithTimeout calls f. If f takes longer than limit, it returns an error and leaves f running.
+func runWithTimeout(limit time.Duration, action string, f func() error) error {
 	ended := make(chan error, 1)
 	go func() { ended <- f() }()
 	select {
@@ -137,6 +137,6 @@ func (a *Agent) close() error {
 
 // closeIngest commits the last records.
 func (a *Agent) closeIngest() {
-	a.ownIngest.Close()
+	a.localIngest.Close()
 	a.ingest.Close()
 }

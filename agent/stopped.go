@@ -41,9 +41,9 @@ type StoppedGateway struct {
 	io.Closer
 }
 
-// ErrOfSite is returned for a gateway that is a member of a site, because only the site knows which records
+// ErrSiteMember is returned for a gateway that is a member of a site, because only the site knows which records
 // were acknowledged.
-var ErrOfSite = errors.New("this data directory belongs to a member of a site")
+var ErrSiteMember = errors.New("this data directory belongs to a member of a site")
 
 // OpenStopped opens the data directory of a stopped gateway, recovering the journal if it was not closed
 // cleanly.
@@ -57,7 +57,7 @@ func OpenStopped(c config.Config) (*StoppedGateway, error) {
 		return nil, err
 	}
 	if hasSite, err := a.dataDir().HasSite(); err != nil || hasSite {
-		return nil, errors.Join(cmp.Or(err, ErrOfSite), a.store.Close())
+		return nil, errors.Join(cmp.Or(err, ErrSiteMember), a.store.Close())
 	}
 	err = a.openBootTimes()
 	return &StoppedGateway{a.newUpstream(), a.store}, err

@@ -64,7 +64,7 @@ func (a *Agent) createStream(ctx context.Context, c metadata.StreamConfig, user 
 		return fmt.Errorf("%w: the stream %q %w", metadata.ErrNotAllowed, c.Name, err)
 	}
 	c.FirstTarget = a.config.FirstTarget(&c)
-	if _, err := a.site.Order(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}}); err != nil {
+	if _, err := a.site.Submit(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}}); err != nil {
 		return err
 	}
 	return a.upstream.AddStream(c.Name)

@@ -29,8 +29,8 @@ func newSupervisor(log *slog.Logger) *supervisor {
 	return &supervisor{log: log, failed: make(chan error, 1)}
 }
 
-// errEnded is reported for a part that returns nil before it is told to stop.
-var errEnded = errors.New("exited unexpectedly")
+// errExited is reported for a part that returns nil before it is told to stop.
+var errExited = errors.New("exited unexpectedly")
 
 // start runs a part in a goroutine until it is stopped.
 func (s *supervisor) start(id part.ID, run func(context.Context) error) {
@@ -46,7 +46,7 @@ func (s *supervisor) start(id part.ID, run func(context.Context) error) {
 		}
 		err := p.err
 		if err == nil {
-			err = errEnded
+			err = errExited
 		}
 		select {
 		case s.failed <- fmt.Errorf("%s: %w", id, err):
@@ -78,10 +78,10 @@ func (s *supervisor) stopAll(limit time.Duration) error {
 // limit, it moves on to the next one and returns an error at the end.
 func (s *supervisor) stopMatching(limit time.Duration, matches func(part.ID) bool) error {
 	var errs []error
-	var left []*runningPart
+	var remaining []*runningPart
 	for _, p := range slices.Backward(s.parts) {
 		if !matches(p.id) {
-			left = append(left, p)
+			remaining = append(remaining, p)
 			continue
 		}
 		if err := p.stop(limit); err != nil {
@@ -89,8 +89,8 @@ func (s *supervisor) stopMatching(limit time.Duration, matches func(part.ID) boo
 			errs = append(errs, fmt.Errorf("stopping %s: %w", p.id, err))
 		}
 	}
-	slices.Reverse(left)
-	s.parts = left
+	slices.Reverse(remaining)
+	s.parts = remaining
 	return errors.Join(errs...)
 }
 

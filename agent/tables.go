@@ -19,7 +19,7 @@ type tables struct {
 	parkedSessions *table.Table // see session.Config.Parked; nil on a standalone gateway
 	idOwners       *table.Table // see session.Registry; stored on disk under its original name, "publishers"
 	lastValues     *table.Table // retained messages
-	shares         shares
+	sharedSubs     sharedSubs
 	all            []*table.Table // includes other parts' tables; they all run as one part
 }
 
@@ -28,10 +28,10 @@ func (a *Agent) openTables() error {
 	a.tables.sessions = a.openTable(table.Config{Name: "sessions", MaxBytes: session.TableBytes, Choose: session.Choose})
 	a.tables.idOwners = a.openTable(table.Config{Name: "publishers", MaxBytes: session.IDOwnersBytes})
 	if a.hasPeers() {
-		a.tables.parkedSessions = a.openOwnTable(table.Config{Name: "parked-sessions", MaxBytes: session.TableBytes})
+		a.tables.parkedSessions = a.openLocalTable(table.Config{Name: "parked-sessions", MaxBytes: session.TableBytes})
 	}
 	a.openRetained()
-	a.tables.shares = shares{a.openTable(table.Config{Name: "shares", MaxBytes: fanout.MaxSiteBytes}), a.config.Gateway.Name, a.site}
+	a.tables.sharedSubs = sharedSubs{a.openTable(table.Config{Name: "shares", MaxBytes: fanout.MaxSiteBytes}), a.config.Gateway.Name, a.site}
 	return nil
 }
 
@@ -56,13 +56,13 @@ func (a *Agent) openRetained() {
 // openTable opens a site-wide table. c needs only the table-specific fields. The table's stream is created on
 // the first write.
 func (a *Agent) openTable(c table.Config) *table.Table {
-	c.Records, c.Replicas, c.CreateStream = a.ingest, a.site.Replicas, a.site.MakeTable
+	c.Records, c.Replicas, c.CreateStream = a.ingest, a.site.Replicas, a.site.CreateTable
 	return a.addTable(c)
 }
 
-// openOwnTable opens a gateway-local table.
-func (a *Agent) openOwnTable(c table.Config) *table.Table {
-	c.Records = a.ownIngest
+// openLocalTable opens a gateway-local table.
+func (a *Agent) openLocalTable(c table.Config) *table.Table {
+	c.Records = a.localIngest
 	c.CreateStream = func(_ context.Context, c metadata.StreamConfig) error { return a.store.PutStream(c) }
 	return a.addTable(c)
 }
@@ -85,12 +85,12 @@ func (t *tables) run(ctx context.Context) error {
 	return nil
 }
 
-// shares is the table of shared subscriptions. It implements fanout.Site.
-type shares struct {
+// sharedSubs is the table of shared subscriptions. It implements fanout.Site.
+type sharedSubs struct {
 	*table.Table
 	gateway string
 	site    *site.Site
 }
 
 // Gateways implements fanout.Site.
-func (s shares) Gateways() (self string, alive []string) { return s.gateway, s.site.Alive() }
+func (s sharedSubs) Gateways() (self string, alive []string) { return s.gateway, s.site.Alive() }

@@ -115,7 +115,7 @@ func wantNoTable(t *testing.T, a *Agent) {
 		t.Error(err)
 	}
 	isTable := func(s api.Stream) bool { return metadata.IsTable(s.Name) }
-	if a.site.IsAlone() && slices.ContainsFunc(a.Status().Streams, isTable) {
+	if a.site.IsStandalone() && slices.ContainsFunc(a.Status().Streams, isTable) {
 		t.Error("the status of a gateway without a site has a table")
 	}
 	for _, log := range a.store.Logs() {

@@ -47,14 +47,14 @@ func signedPackage(t *testing.T, dir string) (content []byte, signature string) 
 }
 
 // The agent passes a package to the installer, and raises warnings during the rollout and after a rollback.
-func TestUpdateWarnings(t *testing.T) {
+func TestUpgradeWarnings(t *testing.T) {
 	dir, summary := t.TempDir(), make(chan string, 1)
 	content, signature := signedPackage(t, dir)
 	t.Setenv(upgrade.RootEnv, string(upgradetest.Start(t, "1.0", dir, func(string) string { return <-summary })))
 	t.Cleanup(func() { close(summary) })
 	c := startClient(t, newAgent(t, ""))
 	await.True(t, func() bool {
-		s, err := api.GetUpdateState.Send(t.Context(), c)
+		s, err := api.GetUpgradeState.Send(t.Context(), c)
 		return err == nil && s.Version == "1.0" && len(s.Missing) == 0
 	}, "the agent to be ready")
 	awaitWarnings := func(want string) {
@@ -74,11 +74,11 @@ func TestUpdateWarnings(t *testing.T) {
 		}, "the warnings %q", want)
 	}
 	for _, attempt := range []struct{ reason, want string }{{"no network", "UPGRADE_ROLLED_BACK version 1.1: no network"}, {"", ""}} {
-		if err := errors.Join(c.SendUpdate(t.Context(), bytes.NewReader(content), int64(len(content)), signature), api.InstallUpdate.Send(t.Context(), c, api.InstallOrder{Version: "1.1"})); err != nil {
+		if err := errors.Join(c.SendUpgrade(t.Context(), bytes.NewReader(content), int64(len(content)), signature), api.InstallUpgrade.Send(t.Context(), c, api.InstallRequest{Version: "1.1"})); err != nil {
 			t.Fatal(err)
 		}
 		awaitWarnings("UPGRADE_IN_PROGRESS version 1.1")
-		if s, err := api.GetUpdateState.Send(t.Context(), c); err != nil || len(s.Missing) == 0 {
+		if s, err := api.GetUpgradeState.Send(t.Context(), c); err != nil || len(s.Missing) == 0 {
 			t.Errorf("the process from before the upgrade passes the rollout's health check: %+v, %v", s, err)
 		}
 		summary <- attempt.reason
@@ -102,9 +102,9 @@ func TestUpgradeChecksTheDrain(t *testing.T) {
 	a, stop := g.start()
 	g.publish(a, 1)
 	await.True(t, func() bool { return a.Status().BacklogTotal().Records == 0 }, "the record to be drained")
-	await.NoError(t, c.SendUpdate(ctx, bytes.NewReader(content), int64(len(content)), signature))
-	await.NoError(t, api.InstallUpdate.Send(ctx, c, api.InstallOrder{Version: "1.1"}))
-	await.True(t, func() bool { return a.updates.Last().Result == api.AttemptRunning }, "the installer to begin")
+	await.NoError(t, c.SendUpgrade(ctx, bytes.NewReader(content), int64(len(content)), signature))
+	await.NoError(t, api.InstallUpgrade.Send(ctx, c, api.InstallRequest{Version: "1.1"}))
+	await.True(t, func() bool { return a.upgrades.Last().Result == api.AttemptRunning }, "the installer to begin")
 	stop()
 
 	for _, run := range [][2]string{{"missing.{stream}", "the drain of mqtt/0 is stopped"}, {"{stream}", ""}} { // like a broken version, and a good one
@@ -112,7 +112,7 @@ func TestUpgradeChecksTheDrain(t *testing.T) {
 		a, stop = g.start()
 		g.publish(a, 1)
 		await.True(t, func() bool {
-			s, err := api.GetUpdateState.Send(ctx, c)
+			s, err := api.GetUpgradeState.Send(ctx, c)
 			if err != nil {
 				return false
 			}

@@ -13,8 +13,8 @@ import (
 	"cistern/agent/host/privdrop"
 )
 
-// actionOf returns the name of a route in the audit log, such as site.evacuate.
-func actionOf(pattern string) string {
+// auditAction returns the name of a route in the audit log, such as site.evacuate.
+func auditAction(pattern string) string {
 	_, path, _ := strings.Cut(pattern, " /")
 	return strings.ReplaceAll(path, "/", ".")
 }
@@ -23,18 +23,18 @@ func actionOf(pattern string) string {
 func (s *Server) newRecord(clients audience, r *http.Request, action string) audit.Record {
 	record := audit.Record{Action: action, Who: audit.Anonymous, Via: audit.ViaHTTP, SudoUser: fmt.Sprintf("%.64s", r.Header.Get(api.SudoHeader))}
 	record.From, _, _ = net.SplitHostPort(r.RemoteAddr)
-	switch p := peerOf(r); clients {
+	switch p := requestPeer(r); clients {
 	case dataOwner:
 		record.Via, record.From = audit.ViaSocket, ""
 		if p.uid >= 0 {
 			record.Who = "unix user " + privdrop.Name(p.uid)
 		}
-	case keyHolder:
+	case sitePort:
 		record.Via = audit.ViaSitePort
 		if s.Identify != nil {
 			record.Who = s.Identify(p.tls)
 		}
-	case loggedIn:
+	case authenticated:
 		user, _, _ := r.BasicAuth()
 		record.Who = "web user " + user
 	}
@@ -43,18 +43,18 @@ func (s *Server) newRecord(clients audience, r *http.Request, action string) aud
 
 // auditRoute returns the handler for a route, wrapped with audit logging. The audit record of a change is
 // durable before the change starts.
-func (s *Server) auditRoute(clients audience, o *api.Route) http.Handler {
-	action := actionOf(o.Pattern)
-	serve := s.routeHandler(o)
+func (s *Server) auditRoute(clients audience, route *api.Route) http.Handler {
+	action := auditAction(route.Pattern)
+	serve := s.routeHandler(route)
 	switch {
-	case o.Audit == api.AuditAsExport:
+	case route.Audit == api.AuditAsExport:
 		return s.auditExport(clients, action, serve)
-	case o.Audit == api.AuditNever || strings.HasPrefix(o.Pattern, "GET "):
+	case route.Audit == api.AuditNever || strings.HasPrefix(route.Pattern, "GET "):
 		return serve
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		record := s.newRecord(clients, r, action)
-		if o.Audit == api.AuditInParts {
+		if route.Audit == api.AuditInParts {
 			record.Result = audit.Started
 			s.Audit.AddOnce(record)
 			serve(w, r)
@@ -111,7 +111,7 @@ func requestDetails(request any) any {
 		return revision{r.Revision}
 	case configdata.Cancellation:
 		return revision{r.Revision}
-	case api.InstallOrder:
+	case api.InstallRequest:
 		r.Before = nil
 		return r
 	case api.UserChanges:

@@ -13,7 +13,7 @@ import (
 // devices, so those are deduplicated.
 func mergeDevices(replies []api.Reply[*api.DeviceList]) *api.DeviceList {
 	type key struct{ client, user string } // client ids are scoped by user
-	all, away, present := &api.DeviceList{Devices: []api.Device{}}, map[key]api.Device{}, map[key]bool{}
+	all, offline, present := &api.DeviceList{Devices: []api.Device{}}, map[key]api.Device{}, map[key]bool{}
 	for _, r := range replies {
 		if r.Err != nil || r.Response == nil {
 			all.Unreachable = append(all.Unreachable, r.Gateway)
@@ -22,19 +22,19 @@ func mergeDevices(replies []api.Reply[*api.DeviceList]) *api.DeviceList {
 		all.Total += r.Response.Total - r.Response.Offline
 		all.Offline = max(all.Offline, r.Response.Offline)
 		for _, d := range r.Response.Devices {
-			if k := (key{d.Client, d.User}); !d.IsAway() {
+			if k := (key{d.Client, d.User}); !d.IsOffline() {
 				d.Gateway, present[k] = r.Gateway, true
 				all.Devices = append(all.Devices, d)
-			} else if !d.Seen.Before(away[k].Seen) {
-				away[k] = d
+			} else if !d.Seen.Before(offline[k].Seen) {
+				offline[k] = d
 			}
 		}
 	}
 	all.Total += all.Offline
-	maps.DeleteFunc(away, func(k key, _ api.Device) bool { return present[k] })
-	all.Devices = slices.AppendSeq(all.Devices, maps.Values(away))
+	maps.DeleteFunc(offline, func(k key, _ api.Device) bool { return present[k] })
+	all.Devices = slices.AppendSeq(all.Devices, maps.Values(offline))
 	if len(all.Devices) < api.MaxDevices { // no list was truncated
-		all.Total, all.Offline = len(all.Devices), len(away)
+		all.Total, all.Offline = len(all.Devices), len(offline)
 	}
 	all.Sort()
 	return all
@@ -45,14 +45,14 @@ func (s *Server) devices(w http.ResponseWriter, r *http.Request) {
 	filter := r.FormValue("filter")
 	list := s.Gatherer.Devices(filter)
 	if r.FormValue("site") == "true" {
-		list = mergeDevices(s.askForDevices(r.Context(), filter, list))
+		list = mergeDevices(s.queryDevices(r.Context(), filter, list))
 	}
 	writeJSON(w, http.StatusOK, list)
 }
 
-// askForDevices returns the device lists of all gateways that have not left the site. own is this gateway's
+// queryDevices returns the device lists of all gateways that have not left the site. own is this gateway's
 // list.
-func (s *Server) askForDevices(ctx context.Context, filter string, own *api.DeviceList) []api.Reply[*api.DeviceList] {
+func (s *Server) queryDevices(ctx context.Context, filter string, own *api.DeviceList) []api.Reply[*api.DeviceList] {
 	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
 	defer cancel()
 	d := s.Gatherer.Status()

@@ -44,7 +44,7 @@ func TestForward(t *testing.T) {
 			t.Errorf("%s: got %d %s, want %s", path, code, body, want)
 		}
 	}
-	c := api.NewClient(s.Socket).Of("b")
+	c := api.NewClient(s.Socket).ForGateway("b")
 	if d, err := c.Status(t.Context()); err != nil || d.Gateway.Name != "b" {
 		t.Errorf("status of b through a: got %+v, %v", d, err)
 	}

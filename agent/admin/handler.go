@@ -27,11 +27,11 @@ import (
 type audience int
 
 const (
-	anyNetwork  audience = iota // the TCP address, reachable from other hosts: no records, device names or profiles
-	sameMachine                 // the TCP address on a loopback interface
-	loggedIn                    // the TCP address, for authenticated users
-	dataOwner                   // the unix socket
-	keyHolder                   // the site port, for clients that have the site key
+	anyNetwork    audience = iota // the TCP address, reachable from other hosts: no records, device names or profiles
+	loopback                      // the TCP address on a loopback interface
+	authenticated                 // the TCP address, for authenticated users
+	dataOwner                     // the unix socket
+	sitePort                      // the site port, for clients that have the site key
 )
 
 // handler returns the handler for a listener, with the paths that its clients may use.
@@ -55,17 +55,17 @@ func (s *Server) handler(clients audience) http.Handler {
 		_ = WriteMetrics(w, s.Gatherer.Status(), s.Sets...) // fails only if the client has disconnected
 	}))
 	switch clients {
-	case sameMachine:
-		mux.Handle("/", s.pageHandler(clients))
+	case loopback:
+		mux.Handle("/", s.webUIHandler(clients))
 		return s.requireKnownHost(mux)
-	case loggedIn:
-		mux.Handle("/", s.pageHandler(clients))
-	case dataOwner, keyHolder:
+	case authenticated:
+		mux.Handle("/", s.webUIHandler(clients))
+	case dataOwner, sitePort:
 		s.handleDetails(mux, clients)
 		s.handleBundle(mux, clients)
 		mux.HandleFunc("GET /config/layers", withWriteDeadline(s.forward(clients, s.layers)))
-		s.handleOrders(mux, clients)
-		if clients == keyHolder {
+		s.handleRequests(mux, clients)
+		if clients == sitePort {
 			return s.requireOperator(mux)
 		}
 	default:
@@ -81,23 +81,23 @@ func (s *Server) handleDetails(mux *http.ServeMux, clients audience) {
 	mux.Handle("GET /debug/pprof/", s.auditExport(clients, "profile", http.DefaultServeMux))
 }
 
-// handleOrders registers the admin requests that the given clients may send.
-func (s *Server) handleOrders(mux *http.ServeMux, clients audience) {
-	for _, o := range api.Routes() {
-		if clients == dataOwner || clients == keyHolder || o.FromWebUI {
-			mux.Handle(o.Pattern, s.auditRoute(clients, o))
+// handleRequests registers the admin requests that the given clients may send.
+func (s *Server) handleRequests(mux *http.ServeMux, clients audience) {
+	for _, route := range api.Routes() {
+		if clients == dataOwner || clients == sitePort || route.FromWebUI {
+			mux.Handle(route.Pattern, s.auditRoute(clients, route))
 		}
 	}
 }
 
-// pageHandler returns the handler for browsers, which serves the web UI and the paths that it uses. It
+// webUIHandler returns the handler for browsers, which serves the web UI and the paths that it uses. It
 // rejects cross-origin admin requests.
-func (s *Server) pageHandler(clients audience) http.Handler {
+func (s *Server) webUIHandler(clients audience) http.Handler {
 	mux := http.NewServeMux()
 	s.handleDetails(mux, clients)
-	s.handleOrders(mux, clients)
-	if s.Page != nil {
-		mux.Handle("GET /", s.Page)
+	s.handleRequests(mux, clients)
+	if s.WebUI != nil {
+		mux.Handle("GET /", s.WebUI)
 	}
 	return http.NewCrossOriginProtection().Handler(mux)
 }

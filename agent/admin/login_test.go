@@ -15,8 +15,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// serveWithLogin starts a server with HTTPS and the user anna, whose password is "secret".
-func serveWithLogin(t *testing.T) (s *Server, browser *http.Client, passwordFile string) {
+// serveWithAuth starts a server with HTTPS and the user anna, whose password is "secret".
+func serveWithAuth(t *testing.T) (s *Server, browser *http.Client, passwordFile string) {
 	ca := certstest.New(t, "authority")
 	f := basicauth.Files{PasswordFile: filepath.Join(t.TempDir(), "users")}
 	f.CertFile, f.KeyFile = ca.Issue("gateway-1")
@@ -25,8 +25,8 @@ func serveWithLogin(t *testing.T) (s *Server, browser *http.Client, passwordFile
 	await.NoError(t, users.Edit(f.PasswordFile, func(f *users.File) error { return f.SetHash("anna", hash) }))
 	g := example()
 	g.tails = make(chan api.TailQuery, 1)
-	s = &Server{HTTP: "127.0.0.1:0", Gatherer: g, Page: http.NotFoundHandler()}
-	if s.Login, err = basicauth.Open(f); err != nil {
+	s = &Server{HTTP: "127.0.0.1:0", Gatherer: g, WebUI: http.NotFoundHandler()}
+	if s.Auth, err = basicauth.Open(f); err != nil {
 		t.Fatal(err)
 	}
 	serve(t, s)
@@ -35,8 +35,8 @@ func serveWithLogin(t *testing.T) (s *Server, browser *http.Client, passwordFile
 
 // With authentication, the TCP address serves everything that a loopback address does, but only to known
 // users.
-func TestLogin(t *testing.T) {
-	s, browser, _ := serveWithLogin(t)
+func TestBasicAuth(t *testing.T) {
+	s, browser, _ := serveWithAuth(t)
 	for _, test := range []struct {
 		method, path, password, site string
 		want                         int
@@ -68,14 +68,14 @@ func TestLogin(t *testing.T) {
 }
 
 // An open /tail ends when its user is removed or the password changes.
-func TestTailEndsWithItsLogin(t *testing.T) {
+func TestTailEndsWhenCredentialsAreRevoked(t *testing.T) {
 	for name, change := range map[string]func(*users.File) error{
 		"removed":      func(f *users.File) error { return f.Remove("anna") },
 		"new password": func(f *users.File) error { return f.Set("anna", "other") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s, browser, passwords := serveWithLogin(t)
+			s, browser, passwords := serveWithAuth(t)
 			r, err := http.NewRequestWithContext(await.Context(t), "GET", "https://"+s.Addr().String()+"/tail", nil)
 			await.NoError(t, err)
 			r.SetBasicAuth("anna", "secret")

@@ -15,8 +15,8 @@ func (s *Server) requireOperator(mux *http.ServeMux) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, pattern := mux.Handler(r)
 		if needsOperator(pattern) {
-			if _, err := s.AdmitOperator(peerOf(r).tls); err != nil {
-				denied := s.newRecord(keyHolder, r, actionOf(pattern))
+			if _, err := s.AdmitOperator(requestPeer(r).tls); err != nil {
+				denied := s.newRecord(sitePort, r, auditAction(pattern))
 				denied.Result = audit.Denied
 				s.Audit.AddOnce(denied)
 				writeError(w, http.StatusForbidden, err.Error())
@@ -72,7 +72,7 @@ func withPeer(ctx context.Context, c net.Conn) context.Context {
 	return ctx
 }
 
-func peerOf(r *http.Request) peer {
+func requestPeer(r *http.Request) peer {
 	p, _ := r.Context().Value(peerKey{}).(peer)
 	return p
 }

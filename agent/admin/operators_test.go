@@ -15,9 +15,9 @@ import (
 )
 
 // The site key is on every gateway's disk, so by itself it only authorizes requests between gateways.
-func TestOrdersNeedOperator(t *testing.T) {
+func TestRequestsNeedOperator(t *testing.T) {
 	r := startRemote(t, nil)
-	guest := clientOf(t, r.port.Addr().String(), r.key, nil)
+	guest := newSitePortClient(t, r.port.Addr().String(), r.key, nil)
 	betweenGateways := []string{"POST /drain/pause", "POST /drain/retry", "POST /drain/replayable", "POST /drain/replay", "POST /import", "POST /dismiss/local"}
 	for pattern := range api.Routes() {
 		method, path, _ := strings.Cut(pattern, " ")
@@ -39,7 +39,7 @@ func TestOrdersNeedOperator(t *testing.T) {
 
 // Someone who steals a disk can pose as a gateway and relay an operator's connection to a real gateway. The
 // operator's proof is only valid at the thief's gateway, so the real one rejects the relayed request.
-func TestOperatorBehindThief(t *testing.T) {
+func TestRelayedOperatorIsRejected(t *testing.T) {
 	r := startRemote(t, nil)
 	thief, err := transport.Listen("127.0.0.1:0", r.key, "gateway-1")
 	await.NoError(t, err)
@@ -48,7 +48,7 @@ func TestOperatorBehindThief(t *testing.T) {
 	l := thief.Listener(api.Protocol)
 	sent := make(chan error, 1)
 	go func() {
-		sent <- api.Evacuate.Send(t.Context(), clientOf(t, thief.Addr().String(), r.key, r.operator), api.MemberOrder{Name: "gateway-2", On: true})
+		sent <- api.Evacuate.Send(t.Context(), newSitePortClient(t, thief.Addr().String(), r.key, r.operator), api.MemberRequest{Name: "gateway-2", On: true})
 	}()
 	fromOperator, err := l.Accept()
 	await.NoError(t, err)
@@ -80,7 +80,7 @@ func TestRequestsAreAudited(t *testing.T) {
 	patterns := map[string]string{"GET /export": "export", "GET /tail?n=-1": "tail", "GET /bundle/log.txt": "bundle", "GET /debug/pprof/": "profile"}
 	for pattern := range api.Routes() {
 		if strings.HasPrefix(pattern, "POST ") && pattern != "POST /config/validate" {
-			patterns[pattern] = actionOf(pattern)
+			patterns[pattern] = auditAction(pattern)
 		}
 	}
 	for pattern, action := range patterns {

@@ -57,7 +57,7 @@ func startRemote(t *testing.T, change func(*Server)) *remoteServer {
 	r.Server = &Server{Socket: filepath.Join(t.TempDir(), "s"), Gatherer: g, Remote: r.port.Listener(api.Protocol),
 		AdmitOperator: operators.Admit, Identify: operators.Identify, Log: log,
 		Audit: audit.Open(audit.Config{Data: t.TempDir(), Clock: func() string { return "" }, Logger: log})}
-	api.Evacuate.Handle(r.Server, func(context.Context, api.MemberOrder) error { r.evacuated.Store(true); return nil })
+	api.Evacuate.Handle(r.Server, func(context.Context, api.MemberRequest) error { r.evacuated.Store(true); return nil })
 	if change != nil {
 		change(r.Server)
 	}
@@ -78,11 +78,11 @@ func startRemote(t *testing.T, change func(*Server)) *remoteServer {
 // client returns a client that uses the given site key and the operator's key.
 func (r *remoteServer) client(t *testing.T, key sitekey.Key) *api.Client {
 	t.Helper()
-	return clientOf(t, r.port.Addr().String(), key, r.operator)
+	return newSitePortClient(t, r.port.Addr().String(), key, r.operator)
 }
 
-// clientOf returns a client for the site port at address. by may be nil.
-func clientOf(t *testing.T, address string, key sitekey.Key, by *operator.Key) *api.Client {
+// newSitePortClient returns a client for the site port at address. by may be nil.
+func newSitePortClient(t *testing.T, address string, key sitekey.Key, by *operator.Key) *api.Client {
 	t.Helper()
 	d, err := operator.NewDialer(by, []sitekey.Key{key})
 	await.NoError(t, err)
@@ -104,11 +104,11 @@ func TestRemoteClient(t *testing.T) {
 	}); err != nil || len(seen) != 2 {
 		t.Errorf("tail: got %v, %v; want 2 records", seen, err)
 	}
-	if err := api.Evacuate.Send(t.Context(), c, api.MemberOrder{Name: "gateway-2", On: true}); err != nil {
+	if err := api.Evacuate.Send(t.Context(), c, api.MemberRequest{Name: "gateway-2", On: true}); err != nil {
 		t.Error(err)
 	}
-	_ = api.Evacuate.Send(t.Context(), clientOf(t, r.port.Addr().String(), r.key, nil), api.MemberOrder{})
-	_ = api.RemoveMember.Send(t.Context(), api.NewClient(r.Socket), api.MemberOrder{})
+	_ = api.Evacuate.Send(t.Context(), newSitePortClient(t, r.port.Addr().String(), r.key, nil), api.MemberRequest{})
+	_ = api.RemoveMember.Send(t.Context(), api.NewClient(r.Socket), api.MemberRequest{})
 	got := regexp.MustCompile(`action=.* result=\w+`).FindAllString(r.log.String(), -1)
 	anna := `who="operator ` + r.operator.Public().Label() + `" via="site port" from=127.0.0.1`
 	want := []string{
@@ -152,7 +152,7 @@ func TestRemoteClientWithoutGateway(t *testing.T) {
 	await.NoError(t, err)
 	web := httptest.NewServer(http.NotFoundHandler())
 	defer web.Close()
-	_, err = clientOf(t, web.Listener.Addr().String(), key, nil).Status(t.Context())
+	_, err = newSitePortClient(t, web.Listener.Addr().String(), key, nil).Status(t.Context())
 	if !errors.As(err, new(tls.RecordHeaderError)) {
 		t.Errorf("web server at the address: got %v, want a RecordHeaderError", err)
 	}
@@ -164,13 +164,13 @@ func TestRemoteClientWithoutGateway(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- p.Run(ctx) }()
-	_, err = clientOf(t, p.Addr().String(), key, nil).Status(t.Context())
+	_, err = newSitePortClient(t, p.Addr().String(), key, nil).Status(t.Context())
 	if !errors.Is(err, transport.ErrUnknownProtocol) {
 		t.Errorf("gateway without this protocol: got %v, want ErrUnknownProtocol", err)
 	}
 	cancel()
 	<-done
-	if _, err = clientOf(t, p.Addr().String(), key, nil).Status(t.Context()); !errors.Is(err, api.ErrUnreachable) {
+	if _, err = newSitePortClient(t, p.Addr().String(), key, nil).Status(t.Context()); !errors.Is(err, api.ErrUnreachable) {
 		t.Errorf("closed port: got %v, want ErrUnreachable", err)
 	}
 }

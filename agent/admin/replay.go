@@ -20,7 +20,7 @@ var errReplayStopped = errors.New("the gateway is stopping")
 
 func (s *Server) replay(w http.ResponseWriter, r *http.Request) {
 	var request api.ReplayRequest
-	if err := readOrder(w, r, &request, api.MaxReplayBytes); err != nil {
+	if err := readRequest(w, r, &request, api.MaxReplayBytes); err != nil {
 		writeError(w, http.StatusBadRequest, fmt.Sprintf("bad request: %v", err))
 		return
 	}
@@ -30,9 +30,9 @@ func (s *Server) replay(w http.ResponseWriter, r *http.Request) {
 	}
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
-	control, lines, hasBegun := http.NewResponseController(w), json.NewEncoder(w), false
+	control, lines, started := http.NewResponseController(w), json.NewEncoder(w), false
 	write := func(line api.ReplayLine) {
-		hasBegun = true
+		started = true
 		_ = control.SetWriteDeadline(time.Now().Add(transferTimeout))
 		if lines.Encode(line) != nil || control.Flush() != nil {
 			cancel()
@@ -46,7 +46,7 @@ func (s *Server) replay(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case err == nil:
 		write(api.ReplayLine{})
-	case hasBegun:
+	case started:
 		write(api.ReplayLine{Error: err.Error()})
 	default:
 		writeError(w, http.StatusUnprocessableEntity, err.Error())

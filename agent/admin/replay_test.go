@@ -12,7 +12,7 @@ import (
 
 // A replay needs the data directory's socket or the site's key. No client of the TCP address may start one.
 func TestReplayIsNotServedOverTCP(t *testing.T) {
-	for clients, allowed := range map[audience]bool{anyNetwork: false, sameMachine: false, loggedIn: false, dataOwner: true, keyHolder: true} {
+	for clients, allowed := range map[audience]bool{anyNetwork: false, loopback: false, authenticated: false, dataOwner: true, sitePort: true} {
 		hasRun := false
 		s := &Server{Replay: func(context.Context, api.ReplayRequest, func(api.ReplayProgress)) error { hasRun = true; return nil }}
 		s.handler(clients).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "http://localhost/drain/replay", strings.NewReader("{}")))
@@ -31,7 +31,7 @@ func TestReplayWithBrokenConnection(t *testing.T) {
 		}
 	})
 	reports := 0
-	err := clientOf(t, r.port.Addr().String(), r.key, nil).Replay(t.Context(), api.ReplayRequest{}, func(api.ReplayProgress) { reports++ })
+	err := newSitePortClient(t, r.port.Addr().String(), r.key, nil).Replay(t.Context(), api.ReplayRequest{}, func(api.ReplayProgress) { reports++ })
 	if err == nil || reports != 1 {
 		t.Errorf("got %d reports and error %v, want one report and an error", reports, err)
 	}

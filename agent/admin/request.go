@@ -33,7 +33,7 @@ func (s *Server) routeHandler(route *api.Route) http.HandlerFunc {
 	case api.ReplayRoute:
 		return s.replay
 	case api.UpgradeRoute:
-		return s.serveUpdate
+		return s.serveUpgrade
 	}
 	return func(w http.ResponseWriter, r *http.Request) { s.serveJSON(route, w, r) }
 }
@@ -42,7 +42,7 @@ func (s *Server) routeHandler(route *api.Route) http.HandlerFunc {
 func (s *Server) serveJSON(route *api.Route, w http.ResponseWriter, r *http.Request) {
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(api.RequestTimeout + api.WriteTimeout))
 	maxBytes := cmp.Or(route.MaxBytes, api.DefaultMaxRequestBytes)
-	request, err := route.Decode(func(into any) error { return readOrder(w, r, into, maxBytes) })
+	request, err := route.Decode(func(into any) error { return readRequest(w, r, into, maxBytes) })
 	if err != nil && r.Method == http.MethodPost {
 		writeError(w, http.StatusBadRequest, fmt.Sprintf("bad request: %v", err))
 		return
@@ -67,9 +67,9 @@ func (s *Server) serveJSON(route *api.Route, w http.ResponseWriter, r *http.Requ
 	writeJSON(w, http.StatusOK, response)
 }
 
-// readOrder decodes the body of r into request, within ReadTimeout. An unknown field is an error, because a
+// readRequest decodes the body of r into request, within ReadTimeout. An unknown field is an error, because a
 // newer CLI may be asking for something that this version can't do.
-func readOrder(w http.ResponseWriter, r *http.Request, request any, maxBytes int64) error {
+func readRequest(w http.ResponseWriter, r *http.Request, request any, maxBytes int64) error {
 	control := http.NewResponseController(w)
 	_ = control.SetReadDeadline(time.Now().Add(api.ReadTimeout))
 	body := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxBytes))
@@ -85,7 +85,7 @@ func readOrder(w http.ResponseWriter, r *http.Request, request any, maxBytes int
 
 // needsOperator reports whether clients of the site port need an operator key for the given mux pattern.
 func needsOperator(pattern string) bool {
-	if r := api.RouteOf(pattern); r != nil && r.BetweenGateways {
+	if r := api.RouteFor(pattern); r != nil && r.BetweenGateways {
 		return false
 	}
 	return pattern != "" && !strings.HasPrefix(pattern, "GET ")

@@ -16,7 +16,7 @@ import (
 
 // roundTrip sends request to a handler that returns response, and returns the response that the client
 // receives.
-func roundTrip[Request, Response any](t *testing.T, o api.Order[Request, Response], request Request, response Response) Response {
+func roundTrip[Request, Response any](t *testing.T, o api.Endpoint[Request, Response], request Request, response Response) Response {
 	t.Helper()
 	s, _ := start(t, example(), func(s *Server) {
 		o.Handle(s, func(_ context.Context, got Request) (Response, error) {
@@ -33,36 +33,36 @@ func roundTrip[Request, Response any](t *testing.T, o api.Order[Request, Respons
 	return got
 }
 
-func TestOrders(t *testing.T) {
+func TestRequests(t *testing.T) {
 	want := api.ElectResponse{Leader: "b", Discarded: "from 17 on", Reason: "b has the most complete log"}
-	if got := roundTrip(t, api.Elect, api.ElectOrder{Stream: "mqtt", Partition: 3, To: "b", Unclean: true, DryRun: true}, want); got != want {
+	if got := roundTrip(t, api.Elect, api.ElectRequest{Stream: "mqtt", Partition: 3, To: "b", Unclean: true, DryRun: true}, want); got != want {
 		t.Errorf("elect: got %+v, want %+v", got, want)
 	}
-	roundTrip(t, api.GetLogins, api.UserQuery{User: "anna"}, nil) // GET with a body
+	roundTrip(t, api.GetAuthInfo, api.UserQuery{User: "anna"}, nil) // GET with a body
 	large := configdata.Document{Text: strings.Repeat("#", 2*api.DefaultMaxRequestBytes)}
 	s, _ := start(t, example(), func(s *Server) {
-		api.ConfirmSettings.Handle(s, func(_ context.Context, got configdata.Document) error {
+		api.CommitSiteConfig.Handle(s, func(_ context.Context, got configdata.Document) error {
 			if !reflect.DeepEqual(got, large) {
 				t.Errorf("the handler got %+v, want %+v", got, large)
 			}
 			return nil
 		})
 	})
-	await.NoError(t, api.ConfirmSettings.Send(t.Context(), api.NewClient(s.Socket), large))
+	await.NoError(t, api.CommitSiteConfig.Send(t.Context(), api.NewClient(s.Socket), large))
 
-	paused := roundTrip(t, api.PauseDrain, api.PauseOrder{Stream: "mqtt", Partition: api.AllPartitions, On: true},
+	paused := roundTrip(t, api.PauseDrain, api.PauseRequest{Stream: "mqtt", Partition: api.AllPartitions, On: true},
 		api.PauseResponse{Failed: []api.DrainedAt{{Partition: "mqtt/1", Gateway: "b", Error: "it is stopping"}, {Partition: "mqtt/2"}}})
 	if got := fmt.Sprint(paused.Failed); got != "[mqtt/1 is drained by b mqtt/2 is drained by no gateway now]" {
 		t.Errorf("partitions of other gateways: got %s", got)
 	}
-	retried := roundTrip(t, api.RetryDrain, api.RetryOrder{}, api.RetryResponse{})
+	retried := roundTrip(t, api.RetryDrain, api.RetryRequest{}, api.RetryResponse{})
 	if paused.Done == nil || retried.Done == nil || retried.Failed == nil {
 		t.Errorf("got null in %#v or %#v; want empty lists", paused, retried)
 	}
 }
 
 // CLIs and gateways of other versions rely on these paths and errors.
-func TestOrdersWithoutHandlers(t *testing.T) {
+func TestRequestsWithoutHandlers(t *testing.T) {
 	s, _ := start(t, example())
 	c := api.NewClient(s.Socket)
 	for want, patterns := range map[error]string{
@@ -77,17 +77,17 @@ func TestOrdersWithoutHandlers(t *testing.T) {
 			}
 		}
 	}
-	if _, err := api.GetLogins.Send(t.Context(), c, api.UserQuery{}); err == nil || !strings.Contains(err.Error(), "404") {
+	if _, err := api.GetAuthInfo.Send(t.Context(), c, api.UserQuery{}); err == nil || !strings.Contains(err.Error(), "404") {
 		t.Errorf("logins: got %v, want status 404", err)
 	}
 }
 
-func TestBadOrders(t *testing.T) {
+func TestBadRequests(t *testing.T) {
 	s, _ := start(t, example(), func(s *Server) {
-		api.RemoveMember.Handle(s, func(_ context.Context, o api.MemberOrder) error { return errors.New("no such gateway: " + o.Name) })
+		api.RemoveMember.Handle(s, func(_ context.Context, o api.MemberRequest) error { return errors.New("no such gateway: " + o.Name) })
 	})
 	c := api.NewClient(s.Socket)
-	if err := api.RemoveMember.Send(t.Context(), c, api.MemberOrder{Name: "x"}); err == nil || err.Error() != "no such gateway: x" {
+	if err := api.RemoveMember.Send(t.Context(), c, api.MemberRequest{Name: "x"}); err == nil || err.Error() != "no such gateway: x" {
 		t.Errorf("got %v, want the handler's error", err)
 	}
 	for name, body := range map[string]string{
@@ -104,9 +104,9 @@ func TestBadOrders(t *testing.T) {
 
 // The web UI on the same host can pause the drain. The TCP address accepts no other admin request, and no
 // cross-origin ones.
-func TestOrdersOverTCP(t *testing.T) {
+func TestRequestsOverTCP(t *testing.T) {
 	s, _ := start(t, example(), func(s *Server) {
-		api.PauseDrain.Handle(s, func(context.Context, api.PauseOrder) (api.PauseResponse, error) { return api.PauseResponse{}, nil })
+		api.PauseDrain.Handle(s, func(context.Context, api.PauseRequest) (api.PauseResponse, error) { return api.PauseResponse{}, nil })
 	})
 	own := "http://" + s.Addr().String()
 	expect := func(pattern, origin string, want int) {

@@ -26,14 +26,14 @@ import (
 
 // These limits keep the server from taking much memory or time away from the journal.
 const (
-	maxHeaderBytes = 8 << 10
-	idleTimeout    = 60 * time.Second
-	maxConnections = 64 // per listener
-	maxRemotes     = 16 // connections through the site port; further ones wait in its listener
-	maxTails       = 4
-	maxImports     = 1 // concurrent chunks; each is held in memory
-	maxUpdates     = 1
-	stopTimeout    = time.Second
+	maxHeaderBytes         = 8 << 10
+	idleTimeout            = 60 * time.Second
+	maxConnections         = 64 // per listener
+	maxRemotes             = 16 // connections through the site port; further ones wait in its listener
+	maxTails               = 4
+	maxImports             = 1 // concurrent chunks; each is held in memory
+	maxUpgrades            = 1
+	defaultShutdownTimeout = time.Second
 )
 
 // Gatherer provides the data that a Server serves. It must be safe for concurrent use.
@@ -52,7 +52,7 @@ type Server struct {
 	Socket   string           // path of the unix socket; "" for none
 	HTTP     string           // TCP address; "" for none
 	Hosts    []string         // additional host names for HTTP; see admission.Hosts
-	Login    *basicauth.Guard // authenticates users of the TCP address; nil to disable
+	Auth     *basicauth.Guard // authenticates users of the TCP address; nil to disable
 	Gatherer Gatherer
 	Remote   net.Listener // connections from clients that have proved they have the site key; may be nil
 
@@ -69,12 +69,12 @@ type Server struct {
 	// nil, the server never forwards requests.
 	Gateway func(name string) (*api.Client, error)
 
-	// ReceiveUpdate is upgrade.System.Receive, or nil if the gateway does not run from the Debian package.
-	ReceiveUpdate func(ctx context.Context, file io.Reader, signature string) error
+	// ReceiveUpgrade is upgrade.System.Receive, or nil if the gateway does not run from the Debian package.
+	ReceiveUpgrade func(ctx context.Context, file io.Reader, signature string) error
 
 	Transfer RecordTransfer // for exports and imports
 	Replay   ReplayFunc     // may be nil
-	Page     http.Handler   // the web UI and its data (see package webui); may be nil
+	WebUI    http.Handler   // the web UI and its data (see package webui); may be nil
 	Sets     []*metrics.Set // additional counters for /metrics
 
 	ReportEvery time.Duration // the interval announced in the Reports that the server builds
@@ -83,15 +83,15 @@ type Server struct {
 
 	Log *slog.Logger
 
-	handlers  map[*api.Route]api.Handler // see Register
-	stopWait  time.Duration              // how long to wait for in-flight requests on shutdown; 0 means stopTimeout
-	tails     chan struct{}              // a semaphore, like the next three: one element per in-flight request
-	forwards  chan struct{}
-	imports   chan struct{}
-	updates   chan struct{}
-	tcp       net.Addr // nil if HTTP is ""
-	listeners []net.Listener
-	servers   []*http.Server
+	handlers        map[*api.Route]api.Handler // see Register
+	shutdownTimeout time.Duration              // how long to wait for in-flight requests on shutdown; 0 means defaultShutdownTimeout
+	tails           chan struct{}              // a semaphore, like the next three: one element per in-flight request
+	forwards        chan struct{}
+	imports         chan struct{}
+	upgrades        chan struct{}
+	tcp             net.Addr // nil if HTTP is ""
+	listeners       []net.Listener
+	servers         []*http.Server
 }
 
 // Listen opens the socket and the TCP address. Run closes them.
@@ -99,7 +99,7 @@ func (s *Server) Listen() error {
 	s.tails = make(chan struct{}, maxTails)
 	s.forwards = make(chan struct{}, maxForwards)
 	s.imports = make(chan struct{}, maxImports)
-	s.updates = make(chan struct{}, maxUpdates)
+	s.upgrades = make(chan struct{}, maxUpgrades)
 	if s.Socket != "" {
 		unix, err := listenUnix(s.Socket)
 		if err != nil {
@@ -108,7 +108,7 @@ func (s *Server) Listen() error {
 		s.add(peerListener{unix}, dataOwner, maxConnections)
 	}
 	if s.Remote != nil {
-		s.add(peerListener{s.Remote}, keyHolder, maxRemotes)
+		s.add(peerListener{s.Remote}, sitePort, maxRemotes)
 	}
 	if s.HTTP == "" {
 		return nil
@@ -122,10 +122,10 @@ func (s *Server) Listen() error {
 	}
 	clients := anyNetwork
 	switch {
-	case s.Login != nil:
-		clients = loggedIn
+	case s.Auth != nil:
+		clients = authenticated
 	case tcp.Addr().(*net.TCPAddr).IP.IsLoopback():
-		clients = sameMachine
+		clients = loopback
 	}
 	s.tcp = tcp.Addr()
 	s.add(tcp, clients, maxConnections)
@@ -146,9 +146,9 @@ func (s *Server) add(l net.Listener, clients audience, connections int) {
 		ErrorLog:          slog.NewLogLogger(s.logger().Handler(), slog.LevelDebug),
 	}
 	switch clients {
-	case loggedIn:
-		l = s.Login.Protect(srv, l)
-	case anyNetwork, sameMachine:
+	case authenticated:
+		l = s.Auth.Protect(srv, l)
+	case anyNetwork, loopback:
 		l = &admission.Listener{Listener: l, Table: admission.NewTable(connections, 0, "", "", nil)}
 	default: // these clients are authenticated, so excess connections can wait
 		l = netutil.LimitListener(l, connections)
@@ -182,9 +182,9 @@ func (s *Server) Run(ctx context.Context) error {
 	return fmt.Errorf("status server: %w", err)
 }
 
-// stop waits up to stopWait for in-flight requests, then closes all connections.
+// stop waits up to shutdownTimeout for in-flight requests, then closes all connections.
 func (s *Server) stop(srv *http.Server) {
-	ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(s.stopWait, stopTimeout))
+	ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(s.shutdownTimeout, defaultShutdownTimeout))
 	defer cancel()
 	if srv.Shutdown(ctx) != nil {
 		srv.Close()

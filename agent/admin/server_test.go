@@ -191,7 +191,7 @@ func TestTail(t *testing.T) {
 func TestTailLimit(t *testing.T) {
 	g := example()
 	s, stop := start(t, g)
-	s.stopWait = await.Limit
+	s.shutdownTimeout = await.Limit
 	ended := make(chan error, maxTails)
 	for range maxTails {
 		go func() {
@@ -269,10 +269,10 @@ func TestAccess(t *testing.T) {
 }
 
 // A public address is unauthenticated, so it must not reveal the name of any device.
-func TestOpenAddressNamesNoDevice(t *testing.T) {
+func TestPublicAddressHidesDevices(t *testing.T) {
 	g, h := example(), &warn.Health{}
 	g.doc.MQTT.Problems = []problem.Problem{{Kind: problem.MessagesRejected, Client: "secret", Topic: "secret/x", Reason: "no route", Count: 1}}
-	warn.OfDevices(h, &g.doc.MQTT)
+	warn.CheckDevices(h, &g.doc.MQTT)
 	h.Set(api.RetainedNotStored, "the message of secret/x")
 	g.doc.Health = h.Active()
 	g.doc.Summary.Text, g.doc.LastReports = "secret is refused.", []*api.Report{{Warnings: g.doc.Health}}
@@ -345,7 +345,7 @@ func TestManyConnectionsFromOneAddress(t *testing.T) {
 	}
 }
 
-func TestPanicOfHandlerIsAWarning(t *testing.T) {
+func TestHandlerPanicRaisesWarning(t *testing.T) {
 	var r incident.Recorder
 	s := &Server{Log: r.Watch(slog.New(slog.DiscardHandler))}
 	server := httptest.NewServer(s.reportPanics(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic("a bug") })))

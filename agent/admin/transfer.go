@@ -16,7 +16,7 @@ import (
 
 // RecordTransfer exports stored records, and imports those of another gateway.
 type RecordTransfer interface {
-	Export(ctx context.Context, q transfer.Query, give func(*transfer.Fragment) error) error
+	Export(ctx context.Context, q transfer.Query, emit func(*transfer.Fragment) error) error
 	Import(ctx context.Context, c transfer.Chunk) (transfer.ImportResult, error)
 }
 
@@ -24,8 +24,8 @@ const (
 	// transferTimeout applies to each fragment of an export or chunk of an import. It is long because the
 	// client may be writing a whole file to a slow USB stick in the meantime.
 	transferTimeout = 5 * time.Minute
-	// maxChunkHead is the maximum size of a chunk without its batches.
-	maxChunkHead = 16 << 10
+	// maxChunkHeaderBytes is the maximum size of a chunk without its batches.
+	maxChunkHeaderBytes = 16 << 10
 )
 
 // export writes the records that match the query.
@@ -39,7 +39,7 @@ func (s *Server) export(w http.ResponseWriter, r *http.Request) {
 	last := api.ExportMessage{Ended: true}
 	err := s.Transfer.Export(r.Context(), q, func(p *transfer.Fragment) error {
 		_ = control.SetWriteDeadline(time.Now().Add(transferTimeout))
-		return out.Encode(api.ExportMessage{Piece: p})
+		return out.Encode(api.ExportMessage{Fragment: p})
 	})
 	if err != nil {
 		last.Problem = err.Error()
@@ -60,11 +60,11 @@ func (s *Server) importChunk(w http.ResponseWriter, r *http.Request) {
 	_ = control.SetReadDeadline(time.Now().Add(transferTimeout))
 	_ = control.SetWriteDeadline(time.Now().Add(2 * transferTimeout))
 	var c transfer.Chunk
-	if err := msgpack.NewDecoder(http.MaxBytesReader(w, r.Body, metadata.MaxLargeBatchBytes+maxChunkHead)).Decode(&c); err != nil {
+	if err := msgpack.NewDecoder(http.MaxBytesReader(w, r.Body, metadata.MaxLargeBatchBytes+maxChunkHeaderBytes)).Decode(&c); err != nil {
 		writeError(w, http.StatusBadRequest, fmt.Sprintf("bad chunk: %v", err))
 		return
 	}
-	_ = control.SetReadDeadline(time.Time{}) // see readOrder
+	_ = control.SetReadDeadline(time.Time{}) // see readRequest
 	t, err := s.Transfer.Import(r.Context(), c)
 	if err != nil {
 		writeError(w, http.StatusUnprocessableEntity, err.Error())

@@ -24,15 +24,15 @@ type fakeTransfer struct {
 	leave   chan struct{}
 }
 
-var pieces = []transfer.Fragment{
+var fragments = []transfer.Fragment{
 	{Origin: transfer.Origin{Site: "s", Gateway: "g", Store: "01"}, Partition: metadata.PartitionID{Stream: "mqtt", Partition: 3}, First: 1, Next: 3, Records: 2, Batches: []byte{0, 255}},
 	{Partition: metadata.PartitionID{Stream: "mqtt", Partition: 3}, First: 3, Next: 9, Lost: "a \"bad\" block\non disk"},
 }
 
-func (f *fakeTransfer) Export(_ context.Context, q transfer.Query, give func(*transfer.Fragment) error) error {
+func (f *fakeTransfer) Export(_ context.Context, q transfer.Query, emit func(*transfer.Fragment) error) error {
 	f.query = q
-	for i := range pieces {
-		if err := give(&pieces[i]); err != nil {
+	for i := range fragments {
+		if err := emit(&fragments[i]); err != nil {
 			return err
 		}
 	}
@@ -69,10 +69,10 @@ func TestExport(t *testing.T) {
 	var got []transfer.Fragment
 	collect := func(p *transfer.Fragment) error { got = append(got, *p); return nil }
 	q := transfer.Query{Stream: "a&b", From: export.Undrained, To: 7, Move: true}
-	if err := c.Export(t.Context(), q, collect); err != nil || fake.query != q || !reflect.DeepEqual(got, pieces) {
-		t.Errorf("got query %+v, fragments %+v, %v; want %+v, %+v", fake.query, got, err, q, pieces)
+	if err := c.Export(t.Context(), q, collect); err != nil || fake.query != q || !reflect.DeepEqual(got, fragments) {
+		t.Errorf("got query %+v, fragments %+v, %v; want %+v, %+v", fake.query, got, err, q, fragments)
 	}
-	o := transfer.MoveRequest{Store: "01", Export: "x", Partition: pieces[0].Partition, To: 9}
+	o := transfer.MoveRequest{Store: "01", Export: "x", Partition: fragments[0].Partition, To: 9}
 	if m, err := c.Move(t.Context(), o); err != nil || fake.moved != o || !m.InDoubt || !slices.Equal(m.Skipped, []drain.Range{{From: 1, To: 2}}) {
 		t.Errorf("got %+v, %v for request %+v; want the response to %+v", m, err, fake.moved, o)
 	}
@@ -89,7 +89,7 @@ func TestExport(t *testing.T) {
 func TestImport(t *testing.T) {
 	fake := &fakeTransfer{}
 	c := serveTransfer(t, fake)
-	chunk := transfer.Chunk{Export: "0123456789abcdef", Origin: transfer.Origin{Site: "plant 7/&"}, Partition: pieces[0].Partition, From: 41,
+	chunk := transfer.Chunk{Export: "0123456789abcdef", Origin: transfer.Origin{Site: "plant 7/&"}, Partition: fragments[0].Partition, From: 41,
 		Drained: []transfer.Span{{FirstOffset: 50, LastOffset: 60}}, Batches: slices.Repeat([]byte{0, 255}, export.ChunkBytes/2)}
 	taken, err := c.Import(t.Context(), chunk)
 	if err != nil || taken != (transfer.ImportResult{Bytes: 1, Next: 2, Records: 3, Before: 4}) || !reflect.DeepEqual(fake.chunks, []transfer.Chunk{chunk}) {

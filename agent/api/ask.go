@@ -24,9 +24,9 @@ func (f GatewaysFunc) Client(name string) (*Client, error) { return f(name) }
 // Ask sends a request to several gateways of a site concurrently. The replies are in the same order as names.
 func Ask[T any](site Gateways, names []string, request func(*Client) (T, error)) []Reply[T] {
 	all := make([]Reply[T], len(names))
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, name := range names {
-		asking.Go(func() {
+		wg.Go(func() {
 			c, err := site.Client(name)
 			if err == nil {
 				all[i].Response, err = request(c)
@@ -34,6 +34,6 @@ func Ask[T any](site Gateways, names []string, request func(*Client) (T, error))
 			all[i].Gateway, all[i].Err = name, err
 		})
 	}
-	asking.Wait()
+	wg.Wait()
 	return all
 }

@@ -44,7 +44,7 @@ var (
 // [ErrNoPackage] keep their identity across the connection.
 type Client struct {
 	address string // path of the socket, or host:port
-	of      string // the gateway to forward reads to; see [Client.Of]
+	target  string // the gateway to forward reads to; see [Client.ForGateway]
 	http    http.Client
 }
 
@@ -76,18 +76,18 @@ func newClient(address string, dial func(context.Context) (net.Conn, error)) *Cl
 	}}}
 }
 
-// Of returns a client that reads the status and devices of another gateway in the site, by way of the gateway
+// ForGateway returns a client that reads the status and devices of another gateway in the site, by way of the gateway
 // that c is connected to. If gateway is "", it reads those of the connected gateway.
-func (c *Client) Of(gateway string) *Client {
+func (c *Client) ForGateway(gateway string) *Client {
 	other := *c
-	other.of = gateway
+	other.target = gateway
 	return &other
 }
 
 // read sends a GET request for a path that every gateway in a site serves, and decodes the response.
 func read[T any](ctx context.Context, c *Client, path string, q url.Values) (T, error) {
-	if c.of != "" {
-		q.Set("gateway", c.of)
+	if c.target != "" {
+		q.Set("gateway", c.target)
 	}
 	return call[T](ctx, c, "GET "+path+"?"+q.Encode(), nil)
 }
@@ -98,7 +98,7 @@ func (c *Client) Status(ctx context.Context) (*Document, error) {
 }
 
 // call sends a request with body as JSON, if it is not nil, and decodes the response.
-func call[T any](ctx context.Context, c *Client, methodAndPath string, body any) (answer T, err error) {
+func call[T any](ctx context.Context, c *Client, methodAndPath string, body any) (resp T, err error) {
 	method, path, _ := strings.Cut(methodAndPath, " ")
 	timeout := WriteTimeout
 	if method == http.MethodPost {
@@ -109,15 +109,15 @@ func call[T any](ctx context.Context, c *Client, methodAndPath string, body any)
 	var encoded []byte
 	if body != nil {
 		if encoded, err = json.Marshal(body); err != nil {
-			return answer, err
+			return resp, err
 		}
 	}
 	response, err := c.Request(ctx, method, path, encoded)
 	if err != nil {
-		return answer, err
+		return resp, err
 	}
-	err = c.decode(response, &answer)
-	return answer, err
+	err = c.decode(response, &resp)
+	return resp, err
 }
 
 // decode decodes the JSON of a response, and closes its body.

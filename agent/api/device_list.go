@@ -30,8 +30,8 @@ type Device struct {
 	RejectedCount int64  `json:"rejected_count,omitempty"` // number of rejected connections, messages and subscriptions
 }
 
-// IsAway reports whether the device only has a session: it is neither connected nor rejected.
-func (d *Device) IsAway() bool { return !d.Connected && d.Rejected == "" }
+// IsOffline reports whether the device only has a session: it is neither connected nor rejected.
+func (d *Device) IsOffline() bool { return !d.Connected && d.Rejected == "" }
 
 // Sort sorts the devices and removes those beyond MaxDevices.
 func (l *DeviceList) Sort() {
@@ -42,10 +42,10 @@ func (l *DeviceList) Sort() {
 }
 
 // Devices returns the MQTT clients that match filter: see health.ListDevices. The list covers the whole site,
-// unless c was returned by [Client.Of]. A gateway that does not respond is not an error: see
+// unless c was returned by [Client.ForGateway]. A gateway that does not respond is not an error: see
 // DeviceList.Unreachable. See [Client] for the possible errors.
 func (c *Client) Devices(ctx context.Context, filter string) (*DeviceList, error) {
-	return read[*DeviceList](ctx, c, "/devices", url.Values{"filter": {filter}, "site": {strconv.FormatBool(c.of == "")}})
+	return read[*DeviceList](ctx, c, "/devices", url.Values{"filter": {filter}, "site": {strconv.FormatBool(c.target == "")}})
 }
 
 // OwnDevices is like Devices, but the gateway does not query the others in its site. See [Client] for the
@@ -55,9 +55,9 @@ func (c *Client) OwnDevices(ctx context.Context, filter string) (*DeviceList, er
 }
 
 // ForgetDevice releases a client id on all gateways in the site: see mqtt.Server.Forget.
-var ForgetDevice = action[DeviceOrder](Route{Pattern: "POST /devices/forget"})
+var ForgetDevice = action[DeviceRequest](Route{Pattern: "POST /devices/forget"})
 
-// DeviceOrder is the request of ForgetDevice.
-type DeviceOrder struct {
+// DeviceRequest is the request of ForgetDevice.
+type DeviceRequest struct {
 	Client string `json:"client"`
 }

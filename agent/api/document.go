@@ -30,10 +30,10 @@ type Document struct {
 	Site    *Site           `json:"site,omitempty"`  // nil for a standalone gateway
 
 	Downlink   *status.Downlink `json:"downlink,omitempty"`    // nil without [downlink]
-	SiteConfig *SettingsState   `json:"site_config,omitempty"` // nil if there is no site config
+	SiteConfig *SiteConfigState `json:"site_config,omitempty"` // nil if there is no site config
 	DLQ        *DLQ             `json:"dlq,omitempty"`         // nil if the dead-letter queue is empty
 
-	Unproven status.InDoubtList `json:"possible_duplicates,omitzero"` // records that may have arrived twice, or after newer ones
+	PossibleDuplicates status.InDoubtList `json:"possible_duplicates,omitzero"` // records that may have arrived twice, or after newer ones
 
 	Restamped status.RestampedCounts `json:"timestamps_replaced,omitzero"` // records whose timestamps were replaced upstream
 
@@ -202,8 +202,8 @@ func (d *Document) BacklogTotal() Backlog {
 	return total
 }
 
-// SettingsState is the state of the site config on a gateway.
-type SettingsState struct {
+// SiteConfigState is the state of the site config on a gateway.
+type SiteConfigState struct {
 	Revision   int64                 `json:"revision"`            // in effect on this gateway; 0 for none
 	RollingOut bool                  `json:"rolling_out"`         // the revision is not committed yet
 	Inherited  bool                  `json:"inherited,omitempty"` // the revision predates the site, and the other gateways lack it

@@ -48,7 +48,7 @@ func (d Durability) WithoutCounted() Durability {
 
 // Add adds the counts of another site. Both values must be results of WithoutCounted.
 func (d *Durability) Add(o Durability) {
-	lost, maybeLost, outOfReach := d.Lost+o.Lost, d.MaybeLost.Records+o.MaybeLost.Records, d.Unavailable.Records+o.Unavailable.Records
+	lost, maybeLost, unavailable := d.Lost+o.Lost, d.MaybeLost.Records+o.MaybeLost.Records, d.Unavailable.Records+o.Unavailable.Records
 	d.Merge(o)
-	d.Lost, d.MaybeLost.Records, d.Unavailable.Records = lost, maybeLost, outOfReach
+	d.Lost, d.MaybeLost.Records, d.Unavailable.Records = lost, maybeLost, unavailable
 }

@@ -26,7 +26,7 @@ func ExampleClient() {
 	}
 	fmt.Printf("%s has a backlog of %d records\n", status.Gateway.Name, status.BacklogTotal().Records)
 
-	err = api.Evacuate.Send(ctx, client, api.MemberOrder{Name: "gateway-2", On: true})
+	err = api.Evacuate.Send(ctx, client, api.MemberRequest{Name: "gateway-2", On: true})
 	if errors.Is(err, api.ErrNoSite) {
 		fmt.Println("it is a standalone gateway")
 	}

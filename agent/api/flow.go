@@ -48,7 +48,7 @@ const (
 // to, and over those among them that are sent upstream.
 func (d *Document) Counts() (stored, drained int64) {
 	for s, p := range d.Partitions() {
-		if s.IsOfClients() {
+		if s.IsClientStream() {
 			stored += p.HighWatermark
 			if !s.SiteOnly {
 				drained += p.HighWatermark
@@ -58,8 +58,8 @@ func (d *Document) Counts() (stored, drained int64) {
 	return stored, drained
 }
 
-// IsOfClients reports whether the stream is written by devices and other local clients rather than by the
+// IsClientStream reports whether the stream is written by devices and other local clients rather than by the
 // gateways themselves.
-func (s *Stream) IsOfClients() bool {
+func (s *Stream) IsClientStream() bool {
 	return !metadata.IsReserved(s.Name) && !metadata.IsDownlink(s.Name)
 }

@@ -44,8 +44,8 @@ var routes = map[string]*Route{}
 // Routes yields the pattern and the route of each admin request, in no particular order. Callers must not change the routes.
 func Routes() iter.Seq2[string, *Route] { return maps.All(routes) }
 
-// RouteOf returns the route with the given pattern, or nil if there is none.
-func RouteOf(pattern string) *Route { return routes[pattern] }
+// RouteFor returns the route with the given pattern, or nil if there is none.
+func RouteFor(pattern string) *Route { return routes[pattern] }
 
 // declare adds a route. It is called directly only for routes that do not exchange JSON.
 func declare(r Route) *Route {
@@ -58,72 +58,72 @@ type Handler func(ctx context.Context, request any) (response any, err error)
 
 // Registry accepts handlers for admin requests. admin.Server implements it.
 type Registry interface {
-	// Register sets the handler of a route. [Order.Handle] is the type-safe way to call it.
+	// Register sets the handler of a route. [Endpoint.Handle] is the type-safe way to call it.
 	Register(*Route, Handler)
 }
 
 // Endpoint is one kind of admin request, and provides both its client and its server side. Request and
 // Response are encoded as JSON.
-type Order[Request, Response any] struct{ route *Route }
+type Endpoint[Request, Response any] struct{ route *Route }
 
 // endpoint declares an Endpoint.
-func order[Request, Response any](r Route) Order[Request, Response] {
+func endpoint[Request, Response any](r Route) Endpoint[Request, Response] {
 	r.Decode = func(read func(any) error) (any, error) {
 		var request Request
 		err := read(&request)
 		return request, err
 	}
-	return Order[Request, Response]{declare(r)}
+	return Endpoint[Request, Response]{declare(r)}
 }
 
 // Send sends the request to the client's gateway. After a context error, the request may or may not have been
 // executed. A gateway that does not serve this kind of request returns Route.Unavailable: [ErrNoSite],
 // [ErrNoUplink] or [ErrNoPackage]. See [Client] for the other errors.
-func (o Order[Request, Response]) Send(ctx context.Context, c *Client, request Request) (Response, error) {
+func (o Endpoint[Request, Response]) Send(ctx context.Context, c *Client, request Request) (Response, error) {
 	return call[Response](ctx, c, o.route.Pattern, &request)
 }
 
 // Handle registers do as the endpoint's handler in s. It must be called before s starts serving, and do must
 // be safe for concurrent use.
-func (o Order[Request, Response]) Handle(s Registry, do func(context.Context, Request) (Response, error)) {
+func (o Endpoint[Request, Response]) Handle(s Registry, do func(context.Context, Request) (Response, error)) {
 	s.Register(o.route, func(ctx context.Context, request any) (any, error) { return do(ctx, request.(Request)) })
 }
 
 // Action is an Endpoint with an empty response.
-type Action[Request any] struct{ order Order[Request, struct{}] }
+type Action[Request any] struct{ endpoint Endpoint[Request, struct{}] }
 
 // action declares an Action.
 func action[Request any](r Route) Action[Request] {
-	return Action[Request]{order[Request, struct{}](r)}
+	return Action[Request]{endpoint[Request, struct{}](r)}
 }
 
 // Send is like [Endpoint.Send].
 func (a Action[Request]) Send(ctx context.Context, c *Client, request Request) error {
-	_, err := a.order.Send(ctx, c, request)
+	_, err := a.endpoint.Send(ctx, c, request)
 	return err
 }
 
 // Handle is like [Endpoint.Handle].
 func (a Action[Request]) Handle(s Registry, do func(context.Context, Request) error) {
-	a.order.Handle(s, func(ctx context.Context, r Request) (struct{}, error) { return struct{}{}, do(ctx, r) })
+	a.endpoint.Handle(s, func(ctx context.Context, r Request) (struct{}, error) { return struct{}{}, do(ctx, r) })
 }
 
 // Query is an Endpoint that uses GET and has no request body.
-type Query[Response any] struct{ order Order[struct{}, Response] }
+type Query[Response any] struct{ endpoint Endpoint[struct{}, Response] }
 
 // query declares a Query.
 func query[Response any](r Route) Query[Response] {
-	return Query[Response]{order[struct{}, Response](r)}
+	return Query[Response]{endpoint[struct{}, Response](r)}
 }
 
 // Send is like [Endpoint.Send].
 func (q Query[Response]) Send(ctx context.Context, c *Client) (Response, error) {
-	return call[Response](ctx, c, q.order.route.Pattern, nil)
+	return call[Response](ctx, c, q.endpoint.route.Pattern, nil)
 }
 
 // Handle is like [Endpoint.Handle].
 func (q Query[Response]) Handle(s Registry, do func(context.Context) (Response, error)) {
-	q.order.Handle(s, func(ctx context.Context, _ struct{}) (Response, error) { return do(ctx) })
+	q.endpoint.Handle(s, func(ctx context.Context, _ struct{}) (Response, error) { return do(ctx) })
 }
 
 // list is a slice that is encoded as [] rather than null when it is nil.

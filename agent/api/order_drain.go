@@ -9,11 +9,11 @@ import (
 var (
 	// PauseDrain pauses or resumes the drain of partitions, including those that other gateways in the site
 	// drain.
-	PauseDrain = order[PauseOrder, PauseResponse](Route{Pattern: "POST /drain/pause", Unavailable: ErrNoUplink, BetweenGateways: true, FromWebUI: true})
+	PauseDrain = endpoint[PauseRequest, PauseResponse](Route{Pattern: "POST /drain/pause", Unavailable: ErrNoUplink, BetweenGateways: true, FromWebUI: true})
 	// SkipDrain makes the drain of a partition skip records.
-	SkipDrain = order[SkipOrder, SkipResponse](Route{Pattern: "POST /drain/skip", Unavailable: ErrNoUplink})
+	SkipDrain = endpoint[SkipRequest, SkipResponse](Route{Pattern: "POST /drain/skip", Unavailable: ErrNoUplink})
 	// RetryDrain sends dead-lettered records upstream again.
-	RetryDrain = order[RetryOrder, RetryResponse](Route{Pattern: "POST /drain/retry", Unavailable: ErrNoUplink, BetweenGateways: true})
+	RetryDrain = endpoint[RetryRequest, RetryResponse](Route{Pattern: "POST /drain/retry", Unavailable: ErrNoUplink, BetweenGateways: true})
 )
 
 // ErrNoUplink is returned for a drain request if the gateway has no uplink.
@@ -22,15 +22,15 @@ var ErrNoUplink = errors.New("this gateway has no uplink: it only buffers record
 // AllPartitions selects every partition of the request's stream.
 const AllPartitions = -1
 
-// PauseOrder pauses or resumes the drain of partitions.
-type PauseOrder struct {
+// PauseRequest pauses or resumes the drain of partitions.
+type PauseRequest struct {
 	Stream    string `json:"stream"`          // "": every stream
 	Partition int32  `json:"partition"`       // or AllPartitions
 	On        bool   `json:"on"`              // true pauses, false resumes
 	Local     bool   `json:"local,omitempty"` // only the partitions that this gateway drains; otherwise it asks the other gateways of the site
 }
 
-// PauseResponse is the result of a PauseOrder.
+// PauseResponse is the result of a PauseRequest.
 type PauseResponse struct {
 	Done   list[string]    `json:"done"`   // paused or resumed partitions
 	Failed list[DrainedAt] `json:"failed"` // partitions that could not be paused or resumed
@@ -51,9 +51,9 @@ func (d DrainedAt) String() string {
 	return d.Partition + " is drained by " + d.Gateway
 }
 
-// SkipOrder makes the drain skip all records below offset To. If To falls inside a batch, that batch is still
+// SkipRequest makes the drain skip all records below offset To. If To falls inside a batch, that batch is still
 // drained.
-type SkipOrder struct {
+type SkipRequest struct {
 	Stream    string `json:"stream"`
 	Partition int32  `json:"partition"`
 	To        int64  `json:"to"`                 // or SkipToEnd
@@ -74,14 +74,14 @@ type SkipResponse struct {
 	LastTime  time.Time `json:"last_time,omitzero"`  // of the last record; likewise
 }
 
-// RetryOrder resends the dead-lettered records of partitions.
-type RetryOrder struct {
+// RetryRequest resends the dead-lettered records of partitions.
+type RetryRequest struct {
 	Stream    string `json:"stream"`          // "": every stream
 	Partition int32  `json:"partition"`       // or AllPartitions
 	Local     bool   `json:"local,omitempty"` // only this gateway's dead letters; otherwise it also asks the other gateways in the site
 }
 
-// RetryResponse is the result of a RetryOrder.
+// RetryResponse is the result of a RetryRequest.
 type RetryResponse struct {
 	Done   list[Retry]  `json:"done"`
 	Failed list[string] `json:"failed"` // other gateways with dead letters that did not accept the request, each with the reason

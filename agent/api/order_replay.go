@@ -16,7 +16,7 @@ import (
 // requests to each other.
 var (
 	// ListReplayable returns the partitions that a gateway drains, with the time range that each has stored.
-	ListReplayable = order[ReplayableQuery, []Replayable](Route{Pattern: "POST /drain/replayable", Unavailable: ErrNoUplink, BetweenGateways: true})
+	ListReplayable = endpoint[ReplayableQuery, []Replayable](Route{Pattern: "POST /drain/replayable", Unavailable: ErrNoUplink, BetweenGateways: true})
 	// ReplayRoute is the route of Client.Replay.
 	ReplayRoute = declare(Route{Pattern: "POST /drain/replay", BetweenGateways: true})
 )
@@ -24,8 +24,8 @@ var (
 const (
 	// ReplayInterval is how often a gateway reports the progress of a replay, even if there has been none.
 	ReplayInterval = 500 * time.Millisecond
-	// replaySilence is how long the client waits for a progress report before it considers the gateway down.
-	replaySilence = 30 * time.Second
+	// replayIdleTimeout is how long the client waits for a progress report before it considers the gateway down.
+	replayIdleTimeout = 30 * time.Second
 	// MaxReplayBytes limits a request or a report, which may name every partition.
 	MaxReplayBytes = 4 << 20
 )
@@ -79,7 +79,7 @@ func (c *Client) Replay(ctx context.Context, r ReplayRequest, report func(Replay
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	// Before its first report, the gateway may wait for others that don't respond.
-	silence := time.AfterFunc(2*RequestTimeout+replaySilence, func() { cancel(errors.New("the gateway does not respond")) })
+	silence := time.AfterFunc(2*RequestTimeout+replayIdleTimeout, func() { cancel(errors.New("the gateway does not respond")) })
 	defer silence.Stop()
 	body, err := c.Request(ctx, http.MethodPost, "/drain/replay", request)
 	if err != nil {
@@ -101,7 +101,7 @@ func (c *Client) Replay(ctx context.Context, r ReplayRequest, report func(Replay
 			return nil
 		}
 		report(*line.Progress)
-		silence.Reset(replaySilence)
+		silence.Reset(replayIdleTimeout)
 	}
 	return causeOr(ctx, errors.New("the connection to the gateway was lost"))
 }

@@ -14,33 +14,33 @@ const maxDocumentBytes = 4 << 20
 
 // Admin requests for the site config: see package siteconfig. A standalone gateway accepts them too.
 var (
-	// GetSettings returns the site's config documents, without the contents of their files, and the gateways'
+	// GetSiteConfig returns the site's config documents, without the contents of their files, and the gateways'
 	// reports.
-	GetSettings = query[*configdata.Site](Route{Pattern: "GET /config", Unavailable: ErrNoSiteConfig})
-	// ValidateSettings returns the errors that this gateway's configuration would have with a document. It changes nothing.
-	ValidateSettings = order[configdata.Document, configdata.Errors](Route{Pattern: "POST /config/validate", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes, Audit: AuditNever})
-	// ProposeSettings starts rolling out a document to all gateways. The contents of files that the site
+	GetSiteConfig = query[*configdata.Site](Route{Pattern: "GET /config", Unavailable: ErrNoSiteConfig})
+	// ValidateSiteConfig returns the errors that this gateway's configuration would have with a document. It changes nothing.
+	ValidateSiteConfig = endpoint[configdata.Document, configdata.Errors](Route{Pattern: "POST /config/validate", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes, Audit: AuditNever})
+	// ProposeSiteConfig starts rolling out a document to all gateways. The contents of files that the site
 	// already has may be omitted.
-	ProposeSettings = action[Proposal](Route{Pattern: "POST /config/propose", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes})
+	ProposeSiteConfig = action[Proposal](Route{Pattern: "POST /config/propose", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes})
 	// CheckRollout runs the health check for the proposed document.
 	CheckRollout = query[RolloutHealth](Route{Pattern: "GET /config/health", Unavailable: ErrNoSiteConfig})
-	// ConfirmSettings commits the proposed document if it passes the health check. The request is the same
+	// CommitSiteConfig commits the proposed document if it passes the health check. The request is the same
 	// document, marked as committed and signed in that form.
-	ConfirmSettings = action[configdata.Document](Route{Pattern: "POST /config/commit", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes})
-	// CancelSettings rolls a revision back.
-	CancelSettings = action[configdata.Cancellation](Route{Pattern: "POST /config/cancel", Unavailable: ErrNoSiteConfig})
+	CommitSiteConfig = action[configdata.Document](Route{Pattern: "POST /config/commit", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes})
+	// CancelSiteConfig rolls a revision back.
+	CancelSiteConfig = action[configdata.Cancellation](Route{Pattern: "POST /config/cancel", Unavailable: ErrNoSiteConfig})
 	// GetBackup returns the site's configuration and users, with their secrets.
-	GetBackup = order[struct{}, *Backup](Route{Pattern: "POST /backup", Unavailable: ErrNoSiteConfig})
+	GetBackup = endpoint[struct{}, *Backup](Route{Pattern: "POST /backup", Unavailable: ErrNoSiteConfig})
 	// PrepareRestore is the same as GetBackup, but is used to compare the site with a backup. It has its own
 	// name so that the audit log shows the difference.
-	PrepareRestore = order[struct{}, *Backup](Route{Pattern: "POST /restore/prepare", Unavailable: ErrNoSiteConfig})
+	PrepareRestore = endpoint[struct{}, *Backup](Route{Pattern: "POST /restore/prepare", Unavailable: ErrNoSiteConfig})
 )
 
 // ErrNoSiteConfig is returned by a gateway that does not serve site config requests. A client receives only
 // its text.
 var ErrNoSiteConfig = errors.New("this gateway has no site config")
 
-// Proposal is the request of ProposeSettings.
+// Proposal is the request of ProposeSiteConfig.
 type Proposal struct {
 	configdata.Document
 	Force bool `json:"force,omitempty"` // require only that the gateways run it
@@ -48,8 +48,8 @@ type Proposal struct {
 
 // RolloutHealth is the result of CheckRollout.
 type RolloutHealth struct {
-	Missing             string `json:"missing,omitempty"`            // why the document can't be committed yet; "" if it can
-	IsUpstreamUnchecked bool   `json:"upstream_unchecked,omitempty"` // no gateway was connected to the upstream before the change
+	Missing           string `json:"missing,omitempty"`            // why the document can't be committed yet; "" if it can
+	UpstreamUnchecked bool   `json:"upstream_unchecked,omitempty"` // no gateway was connected to the upstream before the change
 }
 
 // Layers returns the inputs to the gateway's effective configuration. See [Client] for the possible errors.

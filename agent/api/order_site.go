@@ -9,17 +9,17 @@ import (
 var (
 	// Evacuate moves partition leadership away from the named gateway. If On is false, the gateway may lead
 	// again.
-	Evacuate = action[MemberOrder](Route{Pattern: "POST /site/evacuate", Unavailable: ErrNoSite})
+	Evacuate = action[MemberRequest](Route{Pattern: "POST /site/evacuate", Unavailable: ErrNoSite})
 	// RemoveMember permanently removes a gateway from the site. Its replicas move to other gateways.
-	RemoveMember = action[MemberOrder](Route{Pattern: "POST /site/remove", Unavailable: ErrNoSite})
+	RemoveMember = action[MemberRequest](Route{Pattern: "POST /site/remove", Unavailable: ErrNoSite})
 	// Elect makes another gateway the leader of a partition.
-	Elect = order[ElectOrder, ElectResponse](Route{Pattern: "POST /site/elect", Unavailable: ErrNoSite})
+	Elect = endpoint[ElectRequest, ElectResponse](Route{Pattern: "POST /site/elect", Unavailable: ErrNoSite})
 	// Invite opens an invitation to the site: see package invite.
-	Invite = order[Invitation, Invitation](Route{Pattern: "POST /site/invite", Unavailable: ErrNoSite})
+	Invite = endpoint[Invitation, Invitation](Route{Pattern: "POST /site/invite", Unavailable: ErrNoSite})
 )
 
-// ElectOrder requests a new leader for a partition.
-type ElectOrder struct {
+// ElectRequest requests a new leader for a partition.
+type ElectRequest struct {
 	Stream    string `json:"stream"`
 	Partition int32  `json:"partition"`
 	To        string `json:"to,omitempty"` // name of a gateway; "" for the replica with the most records
@@ -27,7 +27,7 @@ type ElectOrder struct {
 	DryRun    bool   `json:"dry_run"`      // only report what the request would do
 }
 
-// ElectResponse is the result of an ElectOrder.
+// ElectResponse is the result of an ElectRequest.
 type ElectResponse struct {
 	Leader    string `json:"leader"`
 	Discarded string `json:"discarded"`        // describes the offsets that the election loses; "" if none
@@ -37,8 +37,8 @@ type ElectResponse struct {
 // ErrNoSite is returned for a site request if the gateway is standalone.
 var ErrNoSite = errors.New("this gateway is standalone: its local config has no [site] with a key_file")
 
-// MemberOrder is the request of Evacuate and RemoveMember.
-type MemberOrder struct {
+// MemberRequest is the request of Evacuate and RemoveMember.
+type MemberRequest struct {
 	Name string `json:"name"` // gateway name
 	On   bool   `json:"on"`   // evacuate; false ends an evacuation
 }

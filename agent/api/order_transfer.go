@@ -17,7 +17,7 @@ import (
 // Admin requests for exports and imports.
 var (
 	// MoveExported makes the drain skip records that were exported.
-	MoveExported = order[transfer.MoveRequest, transfer.MoveResult](Route{Pattern: "POST /export/move"})
+	MoveExported = endpoint[transfer.MoveRequest, transfer.MoveResult](Route{Pattern: "POST /export/move"})
 	// ExportRoute is the route of Client.Export.
 	ExportRoute = declare(Route{Pattern: "GET /export", Audit: AuditAsExport})
 	// ImportRoute is the route of Client.Import.
@@ -26,15 +26,15 @@ var (
 
 // ExportMessage is one message of an export.
 type ExportMessage struct {
-	Piece   *transfer.Fragment // nil in the last message
-	Ended   bool               // this is the last message
-	Problem string             // error that ended the export; "" if it is complete
+	Fragment *transfer.Fragment // nil in the last message
+	Ended    bool               // this is the last message
+	Problem  string             // error that ended the export; "" if it is complete
 }
 
 // Export implements export.Source. It calls yield with the records that match q. It returns the first error
 // from yield, the error with which the gateway ended the export, or one of the errors listed at [Client]. A
 // truncated export is an error.
-func (c *Client) Export(ctx context.Context, q transfer.Query, give func(*transfer.Fragment) error) error {
+func (c *Client) Export(ctx context.Context, q transfer.Query, yield func(*transfer.Fragment) error) error {
 	text, err := json.Marshal(q)
 	if err != nil {
 		return err
@@ -56,7 +56,7 @@ func (c *Client) Export(ctx context.Context, q transfer.Query, give func(*transf
 		case m.Ended:
 			return nil
 		}
-		if err := give(m.Piece); err != nil {
+		if err := yield(m.Fragment); err != nil {
 			return err
 		}
 	}

@@ -11,34 +11,34 @@ import (
 
 // Admin requests for a gateway that runs from the Debian package. See upgrade.System for details.
 var (
-	// GetUpdateState returns the gateway's package and its last upgrade.
-	GetUpdateState = query[*UpdateState](Route{Pattern: "GET /upgrade", Unavailable: ErrNoPackage})
-	// UpgradeRoute is the route of Client.SendUpdate.
+	// GetUpgradeState returns the gateway's package and its last upgrade.
+	GetUpgradeState = query[*UpgradeState](Route{Pattern: "GET /upgrade", Unavailable: ErrNoPackage})
+	// UpgradeRoute is the route of Client.SendUpgrade.
 	UpgradeRoute = declare(Route{Pattern: "POST /upgrade"})
-	// GetFlow returns the site's current traffic, for use as InstallOrder.Before.
+	// GetFlow returns the site's current traffic, for use as InstallRequest.Before.
 	GetFlow = query[*Flow](Route{Pattern: "GET /flow", Unavailable: ErrNoPackage})
-	// InstallUpdate starts the rollout of the uploaded package, which restarts the gateway.
-	InstallUpdate = action[InstallOrder](Route{Pattern: "POST /upgrade/install", Unavailable: ErrNoPackage})
+	// InstallUpgrade starts the rollout of the uploaded package, which restarts the gateway.
+	InstallUpgrade = action[InstallRequest](Route{Pattern: "POST /upgrade/install", Unavailable: ErrNoPackage})
 )
 
-// UpdateState describes the package that a gateway runs from, and its last upgrade.
-type UpdateState struct {
+// UpgradeState describes the package that a gateway runs from, and its last upgrade.
+type UpgradeState struct {
 	Package
 	Gateway string         `json:"gateway"`
 	Last    UpgradeAttempt `json:"last,omitzero"`
 	Missing []string       `json:"missing,omitempty"` // conditions for committing the upgrade that the gateway does not meet
 }
 
-// InstallOrder is the request of InstallUpdate.
-type InstallOrder struct {
+// InstallRequest is the request of InstallUpgrade.
+type InstallRequest struct {
 	Version string `json:"version"`
 	Before  *Flow  `json:"before,omitempty"` // the traffic that the new version must sustain; nil means the current traffic
 }
 
-// SendUpdate uploads a package of size bytes and returns once the gateway has verified it: see
+// SendUpgrade uploads a package of size bytes and returns once the gateway has verified it: see
 // upgrade.System.Receive. It returns [ErrNoPackage] if the gateway does not run from the Debian package, or
 // one of the errors listed at [Client].
-func (c *Client) SendUpdate(ctx context.Context, file io.Reader, size int64, signature string) error {
+func (c *Client) SendUpgrade(ctx context.Context, file io.Reader, size int64, signature string) error {
 	q := url.Values{"signature": {signature}}
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://cistern/upgrade?"+q.Encode(), file)
 	if err != nil {

@@ -11,9 +11,9 @@ var (
 	// GetUsers returns the users without their hashes.
 	GetUsers = query[*userlist.List](Route{Pattern: "GET /users"})
 	// ExportUsers returns the users with their hashes.
-	ExportUsers = order[struct{}, *userlist.List](Route{Pattern: "POST /users/export"})
-	// GetLogins returns the gateway's listeners that need no password, and the ACL rules of a user.
-	GetLogins = order[UserQuery, *Logins](Route{Pattern: "GET /auth"})
+	ExportUsers = endpoint[struct{}, *userlist.List](Route{Pattern: "POST /users/export"})
+	// GetAuthInfo returns the gateway's listeners that need no password, and the ACL rules of a user.
+	GetAuthInfo = endpoint[UserQuery, *AuthInfo](Route{Pattern: "GET /auth"})
 )
 
 // UserChanges is the request of PutUsers.
@@ -22,13 +22,13 @@ type UserChanges []userlist.Change
 // MaxUserChanges is the number of changes that fit into one request, and that a small board can verify in time.
 const MaxUserChanges = 256
 
-// UserQuery is the request of GetLogins.
+// UserQuery is the request of GetAuthInfo.
 type UserQuery struct {
 	User string `json:"user"`
 }
 
-// Logins describes how clients can authenticate to a gateway, and lists the ACL rules for one user.
-type Logins struct {
+// AuthInfo describes how clients can authenticate to a gateway, and lists the ACL rules for one user.
+type AuthInfo struct {
 	Anonymous   []string `json:"anonymous"`   // addresses of listeners that need no user
 	Certificate []string `json:"certificate"` // addresses of listeners that accept client certificates
 	OnNetwork   bool     `json:"on_network"`  // a listener accepts passwords from other hosts

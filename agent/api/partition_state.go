@@ -18,14 +18,14 @@ func (d *Document) Complete() {
 	}
 }
 
-// standstill lists the states in which a partition is not being drained.
-var standstill = []string{status.DrainOff, status.DrainConnecting, status.DrainRetrying, status.DrainStopped, status.DrainPaused, status.DrainRepairing}
+// haltedStates lists the states in which a partition is not being drained.
+var haltedStates = []string{status.DrainOff, status.DrainConnecting, status.DrainRetrying, status.DrainStopped, status.DrainPaused, status.DrainRepairing}
 
 // IsHalted reports whether a partition's drain has stopped or is waiting for the uplink's scheduled hours.
 func (d *Document) IsHalted(p *Partition) bool {
 	pacing := d.Uplink.Pacing
 	pacingClosed := pacing != nil && !pacing.Open
-	return slices.Contains(standstill, p.State) || p.State == status.DrainPaced && pacingClosed
+	return slices.Contains(haltedStates, p.State) || p.State == status.DrainPaced && pacingClosed
 }
 
 // TimeLeft returns the number of seconds needed to drain the current backlog, or nil if that is unknown.

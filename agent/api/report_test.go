@@ -46,7 +46,7 @@ func TestReportDocs(t *testing.T) {
 }
 
 // A stolen gateway could send a huge report, which the others would otherwise store and send upstream.
-func TestGiantReport(t *testing.T) {
+func TestOversizedReport(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
 	l, err := net.Listen("unix", path)
 	await.NoError(t, err)

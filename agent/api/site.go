@@ -19,7 +19,7 @@ type Site struct {
 	Members []Member `json:"members"` // sorted by name; includes this gateway
 	Quorum  Quorum   `json:"quorum"`
 
-	Address *VirtualIP `json:"address,omitempty"` // the virtual IP for devices; nil if this gateway knows of none
+	VirtualIP *VirtualIP `json:"address,omitempty"` // the virtual IP for devices; nil if this gateway knows of none
 
 	ReplaceSeconds float64 `json:"replace_seconds"` // how long a gateway may be offline before others take over its replicas
 
@@ -46,12 +46,12 @@ type Site struct {
 	MayPark bool            `json:"may_park,omitempty"` // a gateway may acknowledge records that no other one knows of
 	Losses  []metadata.Loss `json:"losses,omitempty"`   // not yet dismissed; excludes those in this gateway's Storage and Streams
 
-	Repairing []Repairing `json:"repairing"` // records that the disk lost and that are not repaired yet
+	Repairing []PendingRepair `json:"repairing"` // records that the disk lost and that are not repaired yet
 }
 
-// Repairing is a range of records that this gateway's disk lost, and that the gateway is trying to fetch from
+// PendingRepair is a range of records that this gateway's disk lost, and that the gateway is trying to fetch from
 // other replicas.
-type Repairing struct {
+type PendingRepair struct {
 	Stream     string   `json:"stream"`
 	Partition  int32    `json:"partition"`
 	First      int64    `json:"first"`
@@ -106,26 +106,26 @@ func (m *Member) IsDead() bool {
 // Replication describes the replicas of a partition. It is zero on a standalone gateway. If Role is "", this
 // gateway has no replica and does not know the partition's offsets.
 type Replication struct {
-	Role            string     `json:"role,omitempty"`   // of this gateway: leader, follower or ""
-	Leader          string     `json:"leader,omitempty"` // gateway name; "" if there is no leader
-	Awaits          string     `json:"awaits,omitempty"` // if there is no leader, the gateways or disk that could lead
-	LeaderEpoch     int32      `json:"leader_epoch,omitempty"`
-	Drainer         string     `json:"drainer,omitempty"` // gateway that drains the partition: the leader, or another in-sync replica
-	DrainEpoch      int32      `json:"drain_epoch,omitempty"`
-	Replicas        []string   `json:"replicas,omitempty"` // the preferred leader first
-	ISR             []string   `json:"isr,omitempty"`
-	ELR             []string   `json:"elr,omitempty"` // eligible leader replicas: not in sync, but with every acknowledged record
-	MinInsync       int        `json:"min_insync,omitempty"`
-	WantedCopies    int        `json:"wanted_copies,omitempty"`    // the configured number of replicas, capped at the number of gateways in the site
-	UnderReplicated bool       `json:"under_replicated,omitempty"` // some replicas are not in sync
-	Followers       []Follower `json:"followers,omitempty"`        // nil unless Role is leader
-	MissingRecords  *Starved   `json:"missing_records,omitempty"`  // records that a follower needs next and no replica has; nil unless Role is leader
-	Truncated       int64      `json:"records_truncated,omitempty"`
-	FetchError      string     `json:"fetch_error,omitempty"`         // why the local follower can't fetch from its leader
-	MaybeAcked      int64      `json:"records_maybe_acked,omitempty"` // above the local high watermark, but possibly below that of an earlier or different leader
-	Diverged        int64      `json:"records_diverged,omitempty"`    // undrained records in the local replica, if its leader lacks some of them
-	Stopped         string     `json:"stopped,omitempty"`             // why the local replica is stopped until the next restart
-	Unclean         int32      `json:"elections_unclean,omitempty"`   // total number ever; each may have lost records
+	Role            string        `json:"role,omitempty"`   // of this gateway: leader, follower or ""
+	Leader          string        `json:"leader,omitempty"` // gateway name; "" if there is no leader
+	Awaits          string        `json:"awaits,omitempty"` // if there is no leader, the gateways or disk that could lead
+	LeaderEpoch     int32         `json:"leader_epoch,omitempty"`
+	Drainer         string        `json:"drainer,omitempty"` // gateway that drains the partition: the leader, or another in-sync replica
+	DrainEpoch      int32         `json:"drain_epoch,omitempty"`
+	Replicas        []string      `json:"replicas,omitempty"` // the preferred leader first
+	ISR             []string      `json:"isr,omitempty"`
+	ELR             []string      `json:"elr,omitempty"` // eligible leader replicas: not in sync, but with every acknowledged record
+	MinInsync       int           `json:"min_insync,omitempty"`
+	WantedCopies    int           `json:"wanted_copies,omitempty"`    // the configured number of replicas, capped at the number of gateways in the site
+	UnderReplicated bool          `json:"under_replicated,omitempty"` // some replicas are not in sync
+	Followers       []Follower    `json:"followers,omitempty"`        // nil unless Role is leader
+	MissingRecords  *MissingRange `json:"missing_records,omitempty"`  // records that a follower needs next and no replica has; nil unless Role is leader
+	Truncated       int64         `json:"records_truncated,omitempty"`
+	FetchError      string        `json:"fetch_error,omitempty"`         // why the local follower can't fetch from its leader
+	MaybeAcked      int64         `json:"records_maybe_acked,omitempty"` // above the local high watermark, but possibly below that of an earlier or different leader
+	Diverged        int64         `json:"records_diverged,omitempty"`    // undrained records in the local replica, if its leader lacks some of them
+	Stopped         string        `json:"stopped,omitempty"`             // why the local replica is stopped until the next restart
+	Unclean         int32         `json:"elections_unclean,omitempty"`   // total number ever; each may have lost records
 }
 
 // Values of Replication.Role.
@@ -271,9 +271,9 @@ type ReplicaStats struct {
 	Scrubbed   int64 `json:"scrubbed_bytes"`     // bytes read to verify that the disk still holds the records
 }
 
-// Starved is a range of records that no replica has, and that a follower is therefore stuck at. It mirrors
+// MissingRange is a range of records that no replica has, and that a follower is therefore stuck at. It mirrors
 // replica.StarvedRange.
-type Starved struct {
+type MissingRange struct {
 	First int64 `json:"first"`
 	Last  int64 `json:"last"`
 }
@@ -294,7 +294,7 @@ type Meta struct {
 	Address      string `json:"address"` // host:port of its site port
 	Zone         string `json:"zone"`
 	Version      string `json:"version"`
-	Formed       string `json:"site_id,omitempty"` // the random ID of its site; "" if it has none
+	SiteID       string `json:"site_id,omitempty"` // the random ID of its site; "" if it has none
 	Uplink       string `json:"uplink"`            // state of its upstream connection
 	DiskFree     int64  `json:"disk_free_bytes"`
 	DiskFailed   bool   `json:"disk_failed"`                   // its disk has failed, so it acknowledges no records
@@ -323,30 +323,30 @@ func (s *Site) HasUplink() bool {
 	return slices.ContainsFunc(s.Members, func(m Member) bool { return m.State == MemberAlive && m.Uplink == "up" })
 }
 
-// VotersInTouch returns the number of voters that are alive and able to vote. A voter that has lost its site
+// ReachableVoters returns the number of voters that are alive and able to vote. A voter that has lost its site
 // metadata can't vote, and is recognized by its site ID. If this gateway has no site ID itself, it counts
 // every live voter.
-func (s *Site) VotersInTouch() (n int) {
+func (s *Site) ReachableVoters() (n int) {
 	self := s.Self()
-	hasSiteIDs := self != nil && self.Formed != ""
+	hasSiteIDs := self != nil && self.SiteID != ""
 	for _, name := range s.Quorum.Voters {
 		m := s.Member(name)
 		if m == nil || m.State != MemberAlive {
 			continue
 		}
-		if m.Formed == s.ID || !hasSiteIDs {
+		if m.SiteID == s.ID || !hasSiteIDs {
 			n++
 		}
 	}
 	return n
 }
 
-// IsMajorityInTouch reports whether gossip reaches more than half of the voters.
-func (s *Site) IsMajorityInTouch() bool { return 2*s.VotersInTouch() > len(s.Quorum.Voters) }
+// IsMajorityReachable reports whether gossip reaches more than half of the voters.
+func (s *Site) IsMajorityReachable() bool { return 2*s.ReachableVoters() > len(s.Quorum.Voters) }
 
-// inTouch lists the gateways that are alive, and points out those that can no longer vote.
-func (s *Site) inTouch() string {
-	withoutVote := s.Names(func(m *Member) bool { return m.State == MemberAlive && m.Formed != s.ID })
+// describeReachable lists the gateways that are alive, and points out those that can no longer vote.
+func (s *Site) describeReachable() string {
+	withoutVote := s.Names(func(m *Member) bool { return m.State == MemberAlive && m.SiteID != s.ID })
 	if len(withoutVote) == 0 {
 		return human.Names(s.Alive())
 	}
@@ -365,10 +365,10 @@ func (s *Site) knowsVoters() bool {
 // NoMajority describes the reachable gateways and the voters if the site has no majority. It returns "" if
 // the site has one, or if that is not known yet.
 func (s *Site) NoMajority() string {
-	if !s.HasNoQuorum() || s.IsMajorityInTouch() || !s.knowsVoters() {
+	if !s.HasNoQuorum() || s.IsMajorityReachable() || !s.knowsVoters() {
 		return ""
 	}
-	return fmt.Sprintf("reachable: %s; voters: %s", s.inTouch(), human.Names(s.Quorum.Voters))
+	return fmt.Sprintf("reachable: %s; voters: %s", s.describeReachable(), human.Names(s.Quorum.Voters))
 }
 
 // HasNoQuorum reports whether this gateway is a member of a formed site, and knows of no working Raft leader.

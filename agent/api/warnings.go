@@ -33,8 +33,8 @@ type Warning struct {
 // Warnings lists all warnings in the order of their definitions below, most severe first.
 var Warnings []Warning
 
-func define(code Code, severity Severity, title, advice string) Code {
-	Warnings = append(Warnings, Warning{code, severity, title, advice})
+func define(code Code, severity Severity, title, hint string) Code {
+	Warnings = append(Warnings, Warning{code, severity, title, hint})
 	return code
 }
 
@@ -296,8 +296,8 @@ var (
 	RiskCodes = []Code{RecordsDiscarded, RepairPending, AssertionFailed, DataInMemory, DataInContainer, DiskUnreadable, JournalIncomplete}
 	// RejectionCodes mean that a gateway does not acknowledge messages.
 	RejectionCodes = []Code{PartitionOpenFailed, StoreFailed, DiskFull, MessagesUnacked, SiteForming, GatewayRemoved, CertificateUnusable}
-	// OutOfReachCodes mean that acknowledged messages may exist only on gateways that are offline.
-	OutOfReachCodes = []Code{SiteNoQuorum, PartitionLeaderless, ReplicaMissingRecords}
+	// UnavailableCodes mean that acknowledged messages may exist only on gateways that are offline.
+	UnavailableCodes = []Code{SiteNoQuorum, PartitionLeaderless, ReplicaMissingRecords}
 	// IntakeCodes mean that some devices can't publish or receive messages.
 	IntakeCodes = append([]Code{SourceDown, MessagesMissed, VIPUnassigned, VIPConflict}, DeviceCodes...)
 	// UplinkCodes mean that records are delayed on their way upstream.

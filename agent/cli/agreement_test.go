@@ -48,18 +48,18 @@ partitions = 3
 replicas = 1
 `
 
-// agreeingRecords is the number of records that the devices publish.
-const agreeingRecords = 27
+// agreementRecords is the number of records that the devices publish.
+const agreementRecords = 27
 
-// agreeing is a three-node site in which each gateway has a web UI and a device.
-type agreeing struct {
+// agreementSite is a three-node site in which each gateway has a web UI and a device.
+type agreementSite struct {
 	*testing.T
 	gateways []*script
-	pages    []string // addresses
+	webAddrs []string // addresses
 }
 
-func startAgreeing(t *testing.T) *agreeing {
-	a := &agreeing{T: t}
+func startAgreementSite(t *testing.T) *agreementSite {
+	a := &agreementSite{T: t}
 	gossip, keyFile := porttest.Number(t), filepath.Join(t.TempDir(), "site.key")
 	key, err := sitekey.Generate()
 	if err == nil {
@@ -73,7 +73,7 @@ func startAgreeing(t *testing.T) *agreeing {
 		}
 		page := porttest.Reserve(t)
 		s.write("c.toml", fmt.Sprintf(agreementConfig, fmt.Sprint("g", i), page, keyFile, own, porttest.Reserve(t), gossip))
-		a.gateways, a.pages = append(a.gateways, s), append(a.pages, page)
+		a.gateways, a.webAddrs = append(a.gateways, s), append(a.webAddrs, page)
 	}
 	var starting sync.WaitGroup
 	for _, s := range a.gateways {
@@ -91,7 +91,7 @@ func startAgreeing(t *testing.T) *agreeing {
 }
 
 // command returns the JSON that a command prints at a gateway.
-func (a *agreeing) command(i int, line string, args ...any) (v any) {
+func (a *agreementSite) command(i int, line string, args ...any) (v any) {
 	a.Helper()
 	s := a.gateways[i]
 	if err := s.cistern(succeeds, append(strings.Fields(fmt.Sprintf(line, args...)), "--json")); err != nil {
@@ -100,10 +100,10 @@ func (a *agreeing) command(i int, line string, args ...any) (v any) {
 	return a.decode(s.stdout)
 }
 
-// page returns the JSON that the web UI of a gateway gets.
-func (a *agreeing) page(i int, path string, args ...any) any {
+// webJSON returns the JSON that the web UI of a gateway gets.
+func (a *agreementSite) webJSON(i int, path string, args ...any) any {
 	a.Helper()
-	r, err := http.Get("http://" + a.pages[i] + fmt.Sprintf(path, args...))
+	r, err := http.Get("http://" + a.webAddrs[i] + fmt.Sprintf(path, args...))
 	await.NoError(a, err)
 	defer r.Body.Close()
 	b, err := io.ReadAll(r.Body)
@@ -113,7 +113,7 @@ func (a *agreeing) page(i int, path string, args ...any) any {
 	return a.decode(string(b))
 }
 
-func (a *agreeing) decode(text string) (v any) {
+func (a *agreementSite) decode(text string) (v any) {
 	a.Helper()
 	if err := json.Unmarshal([]byte(text), &v); err != nil {
 		a.Fatal(err, text)
@@ -140,33 +140,33 @@ func withoutTimes(v any) any {
 }
 
 // On every gateway of a site, the commands and the web UI report the same about each gateway.
-func TestCommandsAndPageAgree(t *testing.T) {
+func TestCommandsAndWebUIAgree(t *testing.T) {
 	t.Parallel()
-	a := startAgreeing(t)
+	a := startAgreementSite(t)
 	for i, s := range a.gateways {
 		device, err := s.device()
 		await.NoError(t, err)
 		defer device.Disconnect(0)
-		for n := range agreeingRecords / len(a.gateways) {
+		for n := range agreementRecords / len(a.gateways) {
 			await.NoError(t, awaitResponse(device.Publish(fmt.Sprintf("one/%d/%d", i, n), 1, false, "x")))
 		}
 	}
-	want := fmt.Sprint([]int{agreeingRecords, agreeingRecords, agreeingRecords})
+	want := fmt.Sprint([]int{agreementRecords, agreementRecords, agreementRecords})
 	if !await.Until(func() bool { return a.fleetBacklogs() == want }) {
 		t.Errorf("backlogs of the site in the web UIs: got %s, want %s", a.fleetBacklogs(), want)
 	}
 	for i := range a.gateways {
 		other, name := (i+1)%3, fmt.Sprint("g", i)
-		var wrong string
-		if !await.Until(func() bool { wrong = a.compare(i, other, name); return wrong == "" }) {
-			t.Error(wrong)
+		var invalid string
+		if !await.Until(func() bool { invalid = a.compare(i, other, name); return invalid == "" }) {
+			t.Error(invalid)
 		}
 		s := a.gateways[i]
 		if err := s.cistern(succeeds, strings.Fields("tail one/# --from beginning --follow=false --json")); err != nil {
 			t.Fatal(err, s.stderr)
 		}
-		if n := strings.Count(s.stdout, "\n"); n != agreeingRecords {
-			t.Errorf("tail at %s: got %d records, want those of all partitions: %d", name, n, agreeingRecords)
+		if n := strings.Count(s.stdout, "\n"); n != agreementRecords {
+			t.Errorf("tail at %s: got %d records, want those of all partitions: %d", name, n, agreementRecords)
 		}
 	}
 	a.pauseAndKill()
@@ -174,7 +174,7 @@ func TestCommandsAndPageAgree(t *testing.T) {
 
 // pauseAndKill pauses the drain on one gateway and kills another. Both surviving gateways must show this in
 // all commands and in their web UIs.
-func (a *agreeing) pauseAndKill() {
+func (a *agreementSite) pauseAndKill() {
 	a.Helper()
 	await.NoError(a, a.gateways[0].cistern(succeeds, []string{"drain", "pause"}))
 	for i := range a.gateways {
@@ -187,8 +187,8 @@ func (a *agreeing) pauseAndKill() {
 	for i := range 2 {
 		for view, dead := range map[string]func() []string{
 			"cistern status":         func() []string { return deadGateways(a.command(i, "status").(map[string]any)["health"]) },
-			"/health":                func() []string { return deadGateways(a.page(i, "/health").(map[string]any)["warnings"]) },
-			"the problems of /fleet": func() []string { return deadGateways(a.page(i, "/fleet").(map[string]any)["problems"]) },
+			"/health":                func() []string { return deadGateways(a.webJSON(i, "/health").(map[string]any)["warnings"]) },
+			"the problems of /fleet": func() []string { return deadGateways(a.webJSON(i, "/fleet").(map[string]any)["problems"]) },
 		} {
 			await.True(a.T, func() bool { return slices.Equal(dead(), []string{"g2"}) }, "g2 to be dead once in %s of g%d", view, i)
 		}
@@ -215,30 +215,30 @@ func deadGateways(warnings any) (gateways []string) {
 
 // fleetBacklogs returns the site's backlog as shown by each web UI, and flags it if the gateways' drains add
 // up to a different total.
-func (a *agreeing) fleetBacklogs() string {
+func (a *agreementSite) fleetBacklogs() string {
 	a.Helper()
 	var shown []string
 	left := 0.0
 	for i := range a.gateways {
-		site := a.page(i, "/fleet").(map[string]any)["sites"].([]any)[0].(map[string]any)
+		site := a.webJSON(i, "/fleet").(map[string]any)["sites"].([]any)[0].(map[string]any)
 		shown = append(shown, fmt.Sprint(site["backlog"].(map[string]any)["records"]))
 		left += a.command(i, "drain").(map[string]any)["backlog_records"].(float64)
 	}
-	if left != agreeingRecords {
+	if left != agreementRecords {
 		return fmt.Sprintf("%v, and %v in cistern drain", shown, left)
 	}
 	return fmt.Sprint(shown)
 }
 
 // compare returns a difference between two views of gateway i, or "". Gateway other is asked, too.
-func (a *agreeing) compare(i, other int, name string) string {
+func (a *agreementSite) compare(i, other int, name string) string {
 	a.Helper()
-	status := a.page(i, "/status")
-	devices, siteDevices := a.page(i, "/devices"), a.page(other, "/devices?site=true")
+	status := a.webJSON(i, "/status")
+	devices, siteDevices := a.webJSON(i, "/devices"), a.webJSON(other, "/devices?site=true")
 	if n, all := len(devices.(map[string]any)["devices"].([]any)), len(siteDevices.(map[string]any)["devices"].([]any)); n != 1 || all != 3 {
 		return fmt.Sprintf("%s has %d devices and its site %d, want 1 and 3", name, n, all)
 	}
-	view := a.page(i, "/fleet").(map[string]any)
+	view := a.webJSON(i, "/fleet").(map[string]any)
 	ofSite := maps.Clone(status.(map[string]any)) // the command adds the view of the site
 	ofSite["summary"], ofSite["problems"], ofSite["gateways"] = view["summary"], view["problems"], view["gateways"]
 	var partitions, drained []any
@@ -263,10 +263,10 @@ func (a *agreeing) compare(i, other int, name string) string {
 	for view, values := range map[string][2]any{
 		"cistern status":            {a.command(i, "status"), ofSite},
 		"cistern status --node":     {a.command(other, "status --node %s", name), ofSite},
-		"/status?gateway=":          {a.page(other, "/status?gateway=%s", name), status},
+		"/status?gateway=":          {a.webJSON(other, "/status?gateway=%s", name), status},
 		"cistern devices":           {a.command(i, "devices"), siteDevices},
 		"cistern devices --node":    {a.command(other, "devices --node %s", name), devices},
-		"/devices?gateway=":         {a.page(other, "/devices?gateway=%s", name), devices},
+		"/devices?gateway=":         {a.webJSON(other, "/devices?gateway=%s", name), devices},
 		"cistern partitions":        {a.command(i, "partitions"), partitions},
 		"cistern partitions --node": {a.command(other, "partitions --node %s", name), partitions},
 		"cistern drain":             {drain, drained},

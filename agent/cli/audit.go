@@ -57,7 +57,7 @@ func newAudit() *cobra.Command {
 		return err
 	})
 	c.Flags().BoolVar(&q.Follow, "follow", false, "wait for more records at the end")
-	takeBool(c, "json", &asJSON)
+	globalBool(c, "json", &asJSON)
 	return c
 }
 

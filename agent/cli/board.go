@@ -55,7 +55,7 @@ func showHardware(b *strings.Builder, p colors, h *boardInfo) {
 	var t pairs
 	boardLines(&t, &api.Board{Report: *h.Report})
 	for i := range h.Disks {
-		t.add("disk", cardLine(&h.Disks[i]))
+		t.add("disk", diskLine(&h.Disks[i]))
 	}
 	for _, l := range h.LEDs {
 		t.add("led", fmt.Sprintf("%s, driven by %s", l.Name, orDash(l.Trigger)))
@@ -97,12 +97,12 @@ func boardLines(t *pairs, b *api.Board) {
 	}
 	for i := range b.Disks {
 		if d := &b.Disks[i]; d.Device == b.DataOn {
-			t.add("disk", cardLine(d))
+			t.add("disk", diskLine(d))
 		}
 	}
 }
 
-func cardLine(d *hardware.Disk) string {
+func diskLine(d *hardware.Disk) string {
 	line := strings.TrimSpace(d.Device+" "+strings.TrimPrefix(d.Kind, hardware.Other)+" "+human.Printable(d.Name)) + ", " + human.Bytes(d.Bytes)
 	if d.WriteProtected {
 		line += ", write-protected"

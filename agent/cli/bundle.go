@@ -172,7 +172,7 @@ func runningParts(client *api.Client, d *api.Document) (parts []bundle.Part) {
 			if m.State != api.MemberAlive {
 				return fmt.Errorf("%s is %s", m.Name, m.State)
 			}
-			other, err := client.Of(m.Name).Status(ctx)
+			other, err := client.ForGateway(m.Name).Status(ctx)
 			if err != nil {
 				return err
 			}

@@ -53,7 +53,7 @@ func newCard() *cobra.Command {
 		Args:  arguments(2, 2, "a SITE-DIR and a DRIVE"),
 		RunE:  func(c *cobra.Command, args []string) error { return writeCard(c, args[0], overlay, args[1], downgrade) },
 	}
-	takeString(c, "overlay", &overlay)
+	globalString(c, "overlay", &overlay)
 	downgradeFlag(c, &downgrade)
 	c.AddCommand(newCardNew(), newCardMachine())
 	return c
@@ -101,9 +101,9 @@ func writeCard(c *cobra.Command, dir, overlay, drive, downgrade string) error {
 }
 
 // checkForCard is "check --offline" for a site's directory. It prints the warnings, and returns the results of
-// config.LoadForCard.
+// config.LoadForSDCard.
 func checkForCard(c *cobra.Command, dir, overlay string) (config.Config, map[string]string, error) {
-	conf, files, err := config.LoadForCard(dir, overlay)
+	conf, files, err := config.LoadForSDCard(dir, overlay)
 	if err != nil {
 		return conf, nil, err
 	}

@@ -90,7 +90,7 @@ func newCardNew() *cobra.Command {
 			if existing, _ := os.ReadDir(args[0]); len(existing) > 0 {
 				return usageError("specify another directory", "%s is not empty", args[0])
 			}
-			own, ownPath, err := flag.loadOrMake()
+			own, ownPath, err := flag.loadOrCreate()
 			if err != nil {
 				return err
 			}

@@ -52,7 +52,7 @@ original does not have.
 `
 
 func newCheck() *cobra.Command {
-	var elsewhere bool
+	var offline bool
 	c := localCommand(withJSON(&cobra.Command{
 		Use:   "check [FILE|DIR]",
 		Short: "check the config, the records and the upstream",
@@ -69,17 +69,17 @@ func newCheck() *cobra.Command {
 				gateway.config = args[0]
 			}
 		}
-		return check(c, gateway, len(args) > 0 || elsewhere, elsewhere)
+		return check(c, gateway, len(args) > 0 || offline, offline)
 	})
-	c.Flags().BoolVar(&elsewhere, "offline", false, "the file is for another host: check only the file")
+	c.Flags().BoolVar(&offline, "offline", false, "the file is for another host: check only the file")
 	return c
 }
 
 // check checks the config of a gateway, if it has one, then its records, and then its upstream. With onlyOne it checks
 // either the records or the other two.
-func check(c *cobra.Command, gateway *gatewayFlags, onlyOne, elsewhere bool) error {
+func check(c *cobra.Command, gateway *gatewayFlags, onlyOne, offline bool) error {
 	conf, err := gateway.loadExisting()
-	if !elsewhere && gateway.config != "" { // otherwise the data directory is another gateway's, or only its records are checked
+	if !offline && gateway.config != "" { // otherwise the data directory is another gateway's, or only its records are checked
 		conf, err = config.WithCommitted(conf, err)
 	}
 	if err != nil {
@@ -90,12 +90,12 @@ func check(c *cobra.Command, gateway *gatewayFlags, onlyOne, elsewhere bool) err
 	switch {
 	case asJSON && onlyOne && gateway.config != "":
 		return usageError("remove --json, or specify a data directory", "--json is only for the check of records")
-	case elsewhere && !withConfig:
+	case offline && !withConfig:
 		return usageError("specify the FILE", "--offline needs a config")
 	case !withConfig:
 		return checkData(c, conf.Gateway.Data, false)
 	}
-	if err := checkConfig(c.OutOrStdout(), gateway.config, gateway.overlay, conf, elsewhere); err != nil || elsewhere {
+	if err := checkConfig(c.OutOrStdout(), gateway.config, gateway.overlay, conf, offline); err != nil || offline {
 		return err
 	}
 	var recordsErr error

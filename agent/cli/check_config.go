@@ -16,7 +16,7 @@ import (
 
 // checkConfig checks a config and prints the result. Unless the config is for another host, it also checks
 // whether a gateway could start with it here.
-func checkConfig(out io.Writer, file, overlay string, conf config.Config, elsewhere bool) error {
+func checkConfig(out io.Writer, file, overlay string, conf config.Config, offline bool) error {
 	name := file
 	if overlay = cmp.Or(overlay, config.DefaultOverlay(file)); overlay != "" {
 		name += " with " + overlay
@@ -25,7 +25,7 @@ func checkConfig(out io.Writer, file, overlay string, conf config.Config, elsewh
 		name += " with the site config"
 	}
 	warnings, err := agent.Check(conf)
-	if errors.Is(err, fs.ErrPermission) && !elsewhere { // checkStart knows the fix
+	if errors.Is(err, fs.ErrPermission) && !offline { // checkStart knows the fix
 		if _, errs := checkStart(file, conf); len(errs) > 0 {
 			return startError(name, errs)
 		}
@@ -34,7 +34,7 @@ func checkConfig(out io.Writer, file, overlay string, conf config.Config, elsewh
 		return usageError("", "%s: %w", name, err)
 	}
 	running := false
-	if !elsewhere {
+	if !offline {
 		var errs []error
 		if running, errs = checkStart(file, conf); len(errs) > 0 {
 			return startError(name, errs)
@@ -47,10 +47,10 @@ func checkConfig(out io.Writer, file, overlay string, conf config.Config, elsewh
 	if err := writeLine(out, "%s is fine", name); err != nil {
 		return err
 	}
-	if conf.IsSite() && !elsewhere {
+	if conf.IsSite() && !offline {
 		printSiteAddress(out, &conf)
 	}
-	return printNotes(out, &conf, warnings, running, elsewhere)
+	return printNotes(out, &conf, warnings, running, offline)
 }
 
 // checkStart is agent.CheckStart for the user that will run the gateway with this file.
@@ -75,7 +75,7 @@ func startError(name string, errs []error) error {
 }
 
 // printNotes prints the warnings of a check, and the things that it can't check.
-func printNotes(out io.Writer, c *config.Config, warnings []string, running, elsewhere bool) error {
+func printNotes(out io.Writer, c *config.Config, warnings []string, running, offline bool) error {
 	var b strings.Builder
 	for _, w := range warnings {
 		writeLine(&b, "Warning: %s", w)
@@ -87,7 +87,7 @@ func printNotes(out io.Writer, c *config.Config, warnings []string, running, els
 		writeLine(&b, "The gateway is running. Most changes need a restart, some only a reload: see `cistern run --help`.")
 	}
 	var unchecked []string
-	if elsewhere && c.Uplink.Upstream() != config.UpstreamNone {
+	if offline && c.Uplink.Upstream() != config.UpstreamNone {
 		unchecked = append(unchecked, "the upstream ("+strings.Join(c.Uplink.Addresses(), ", ")+") accepts records")
 	}
 	for _, s := range c.MQTT.Sources {

@@ -58,14 +58,14 @@ func newConfigCancel() *cobra.Command {
 		Long:  configCancelHelp,
 		Args:  arguments(0, 0, "no arguments"),
 	}, func(c *cobra.Command, client *api.Client, _ []string) error {
-		site, err := api.GetSettings.Send(c.Context(), client)
+		site, err := api.GetSiteConfig.Send(c.Context(), client)
 		if err != nil {
 			return err
 		}
 		if site.Proposed == nil || site.Canceled.Revision == site.Proposed.Revision {
 			return errors.New("no rollout is in progress")
 		}
-		if err := api.CancelSettings.Send(c.Context(), client, configdata.Cancellation{Revision: site.Proposed.Revision}); err != nil {
+		if err := api.CancelSiteConfig.Send(c.Context(), client, configdata.Cancellation{Revision: site.Proposed.Revision}); err != nil {
 			return err
 		}
 		return printf(c, "revision %d is canceled: the gateways roll back to their previous config\n", site.Proposed.Revision)

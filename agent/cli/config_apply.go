@@ -17,12 +17,12 @@ directory.
     $ cistern config apply plant-7.toml
 `
 
-// maxSettingsBytes is the maximum size of a site config file.
-const maxSettingsBytes = 1 << 20
+// maxSiteConfigBytes is the maximum size of a site config file.
+const maxSiteConfigBytes = 1 << 20
 
 func newConfigApply() *cobra.Command {
 	read := func(file string) (string, error) {
-		text, err := textfile.Read(file, maxSettingsBytes)
+		text, err := textfile.Read(file, maxSiteConfigBytes)
 		return string(text), err
 	}
 	return configCommand{
@@ -33,12 +33,12 @@ func newConfigApply() *cobra.Command {
 			}
 			return change.Draft.Apply(change.Layers, change.File, change.Text)
 		},
-		changeBlind: func(order siteconfig.Editor, args []string) error {
+		changeViaUpstream: func(editor siteconfig.Editor, args []string) error {
 			text, err := read(args[0])
 			if err != nil {
 				return err
 			}
-			return order.Replace(args[0], text)
+			return editor.Replace(args[0], text)
 		},
 	}.build(&cobra.Command{
 		Use:   "apply FILE",

@@ -22,24 +22,24 @@ import (
 type configCommand struct {
 	// change makes the command's changes in change.Draft.
 	change func(c *cobra.Command, change *configpush.Change, args []string) error
-	// changeBlind makes the same changes without knowing the current config, for --via-upstream. It is nil if
+	// changeViaUpstream makes the same changes without knowing the current config, for --via-upstream. It is nil if
 	// the command needs the current config.
-	changeBlind func(order siteconfig.Editor, args []string) error
+	changeViaUpstream func(editor siteconfig.Editor, args []string) error
 }
 
 // build adds the flags and the run function to c.
 func (cmd configCommand) build(c *cobra.Command) *cobra.Command {
 	var flags rolloutFlags
-	var upstream throughUpstream
+	var upstream viaUpstreamFlags
 	flags.add(c)
-	if cmd.changeBlind != nil {
+	if cmd.changeViaUpstream != nil {
 		upstream.add(c)
 		c.PreRunE = func(c *cobra.Command, _ []string) error { return upstream.checkFlags(c) }
 	}
 	c.RunE = func(c *cobra.Command, args []string) error {
 		if upstream.set {
-			o := &siteconfig.Order{Change: configdata.Change{Trial: flags.within, Force: flags.force}}
-			if err := cmd.changeBlind(o, args); err != nil {
+			o := &siteconfig.ChangeRequest{Change: configdata.Change{Timeout: flags.timeout, Force: flags.force}}
+			if err := cmd.changeViaUpstream(o, args); err != nil {
 				return err
 			}
 			return upstream.send(c, &flags.gatewayFlags, o)
@@ -78,13 +78,13 @@ func unchanged(err error) error {
 // rolloutFlags are the flags of a command that rolls a site config out.
 type rolloutFlags struct {
 	gatewayFlags
-	within time.Duration
-	force  bool
+	timeout time.Duration
+	force   bool
 }
 
 func (f *rolloutFlags) add(c *cobra.Command) {
 	f.addClientFlags(c)
-	c.Flags().DurationVar(&f.within, "timeout", configdata.TrialDefault, "the maximum `TIME` for the rollout")
+	c.Flags().DurationVar(&f.timeout, "timeout", configdata.DefaultTimeout, "the maximum `TIME` for the rollout")
 	c.Flags().BoolVar(&f.force, "force", false, "commit without the health check")
 	withYes(c)
 }
@@ -99,10 +99,10 @@ func (f *rolloutFlags) begin(c *cobra.Command) (change *configpush.Change, err e
 	if err != nil {
 		return nil, err
 	}
-	if change, err = configpush.Begin(c.Context(), client, configpush.Options{Key: key, Timeout: f.within, Force: f.force}); err != nil {
+	if change, err = configpush.Begin(c.Context(), client, configpush.Options{Key: key, Timeout: f.timeout, Force: f.force}); err != nil {
 		return nil, f.explainService(err)
 	}
-	return change, confirmForeign(c, change.Committed(), key)
+	return change, confirmUnsigned(c, change.Committed(), key)
 }
 
 // previewChange has the gateway validate the draft, and prints its effect.
@@ -144,7 +144,7 @@ func explainChange(change *configpush.Change, err error) error {
 	case configpush.RolledBack:
 		return withHint(err, "the gateways roll back to their previous config")
 	case configpush.RollbackPending:
-		return withHint(err, "the gateways automatically roll back to their previous config within "+human.Age(change.Next.Trial))
+		return withHint(err, "the gateways automatically roll back to their previous config within "+human.Age(change.Next.Timeout))
 	case configpush.MaybeCommitted:
 		return withHint(err, "the site may still have committed it: check with `cistern config show` once a gateway responds")
 	}
@@ -163,9 +163,9 @@ func paintDiff(diff string, p colors) string {
 	return b.String()
 }
 
-// confirmForeign asks for confirmation if the current site config is not signed by this operator. A change
+// confirmUnsigned asks for confirmation if the current site config is not signed by this operator. A change
 // signs the whole config, and a stolen gateway may have sent a forged one.
-func confirmForeign(c *cobra.Command, now *configdata.Document, key *operator.Key) error {
+func confirmUnsigned(c *cobra.Command, now *configdata.Document, key *operator.Key) error {
 	if !configpush.NeedsReview(now, key) {
 		return nil
 	}

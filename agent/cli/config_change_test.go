@@ -13,12 +13,12 @@ import (
 )
 
 // A stolen gateway may return a forged site config, which the operator would sign along with the next change.
-func TestConfirmForeign(t *testing.T) {
+func TestConfirmUnsigned(t *testing.T) {
 	own, err := operator.Generate("anna")
 	await.NoError(t, err)
 	other, err := operator.Generate("ben")
 	await.NoError(t, err)
-	if err := confirmForeign(&cobra.Command{}, new(configdata.Document), own); err != nil {
+	if err := confirmUnsigned(&cobra.Command{}, new(configdata.Document), own); err != nil {
 		t.Errorf("no site config yet: %v", err)
 	}
 	for name, test := range map[string]struct {
@@ -45,7 +45,7 @@ func TestConfirmForeign(t *testing.T) {
 		c.SetContext(t.Context())
 		c.SetIn(strings.NewReader(test.response))
 		c.SetErr(&out)
-		if err := confirmForeign(c, d, test.key); (err != nil) != test.wantErr {
+		if err := confirmUnsigned(c, d, test.key); (err != nil) != test.wantErr {
 			t.Errorf("%s: got error %v, want one: %t", name, err, test.wantErr)
 		}
 		isShown := strings.Contains(out.String(), `brokers = ['thief\x1b[2K']`) && strings.Contains(out.String(), "file users, SHA-256 ")

@@ -81,7 +81,7 @@ func revisionLine(change *configpush.Change) string {
 
 // confirmStale asks for confirmation before reusing a saved edit if the site config has changed since.
 func confirmStale(c *cobra.Command, file string, change *configpush.Change) error {
-	text, err := textfile.Read(file, maxSettingsBytes)
+	text, err := textfile.Read(file, maxSiteConfigBytes)
 	if err != nil || !bytes.Contains(text, []byte(revisionPrefix)) || bytes.Contains(text, []byte(revisionLine(change))) {
 		return err
 	}
@@ -97,6 +97,6 @@ func editText(c *cobra.Command, path string) (string, error) {
 	if err := e.Run(); err != nil {
 		return "", fmt.Errorf("the editor %s failed, and nothing was changed: %w", editor, err)
 	}
-	edited, err := textfile.Read(path, maxSettingsBytes)
+	edited, err := textfile.Read(path, maxSiteConfigBytes)
 	return string(edited), err
 }

@@ -91,5 +91,5 @@ func stepsCommand(c *cobra.Command, edit func(d siteconfig.Editor, args []string
 	change := func(_ *cobra.Command, change *configpush.Change, args []string) error {
 		return edit(change.Draft, args)
 	}
-	return configCommand{change: change, changeBlind: edit}.build(c)
+	return configCommand{change: change, changeViaUpstream: edit}.build(c)
 }

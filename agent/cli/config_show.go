@@ -38,14 +38,14 @@ Defaults are printed as comments: those that depend on other options, and with
 func newConfigShow() *cobra.Command {
 	var gateway gatewayFlags
 	var all, siteOnly bool
-	var of string
+	var node string
 	c := withJSON(&cobra.Command{
 		Use:   "show",
 		Short: "print the effective config, with the origin of each value",
 		Long:  configShowHelp,
 		Args:  arguments(0, 0, "no arguments"),
 		RunE: func(c *cobra.Command, _ []string) error {
-			shown, err := readShownConfig(c.Context(), &gateway, of)
+			shown, err := readShownConfig(c.Context(), &gateway, node)
 			if err != nil {
 				return gateway.explainService(err)
 			}
@@ -55,12 +55,12 @@ func newConfigShow() *cobra.Command {
 			shown.Options = slices.DeleteFunc(shown.layers.Options(all), func(o config.Option) bool { return o.Value == nil })
 			return printResult(c, shown, func(b *strings.Builder, _ colors, s *shownConfig) {
 				s.writeHeader(b)
-				b.WriteString(config.Format(s.layers.Options(all), originOf, config.Option.IsDefault))
+				b.WriteString(config.Format(s.layers.Options(all), formatOrigin, config.Option.IsDefault))
 			})
 		},
 	})
 	gateway.addClientFlags(c)
-	takeString(c, "node", &of)
+	globalString(c, "node", &node)
 	c.Flags().BoolVar(&all, "all", false, "also print the defaults")
 	c.Flags().BoolVar(&siteOnly, "site-only", false, "print only the site config")
 	return c
@@ -74,24 +74,24 @@ type shownConfig struct {
 	layers config.Layers
 }
 
-func readShownConfig(ctx context.Context, gateway *gatewayFlags, of string) (*shownConfig, error) {
+func readShownConfig(ctx context.Context, gateway *gatewayFlags, node string) (*shownConfig, error) {
 	client, err := gateway.client()
 	if err != nil {
 		return nil, err
 	}
-	layers, err := configpush.Layers(ctx, client.Of(of))
-	if errors.Is(err, api.ErrNotRunning) && of == "" && gateway.config+gateway.data != "" {
+	layers, err := configpush.Layers(ctx, client.ForGateway(node))
+	if errors.Is(err, api.ErrNotRunning) && node == "" && gateway.config+gateway.data != "" {
 		c, err := gateway.loadEffective()
 		return &shownConfig{layers: c.Layers()}, err
 	}
 	if err != nil {
 		return nil, err
 	}
-	site, _ := api.GetSettings.Send(ctx, client) // a gateway that waits for its site has none
+	site, _ := api.GetSiteConfig.Send(ctx, client) // a gateway that waits for its site has none
 	return &shownConfig{Site: cmp.Or(site, new(configdata.Site)), layers: layers}, nil
 }
 
-func originOf(o config.Option) string {
+func formatOrigin(o config.Option) string {
 	if o.Written != nil {
 		return human.Printable(o.Origin) + ", from " + config.FormatValue(o.Written)
 	}

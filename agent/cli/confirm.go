@@ -60,6 +60,6 @@ func confirmOnTerminal(c *cobra.Command, question string) error {
 
 // withYes adds the flag --yes to c, for confirm.
 func withYes(c *cobra.Command) *cobra.Command {
-	takeBool(c, "yes", new(bool))
+	globalBool(c, "yes", new(bool))
 	return c
 }

@@ -133,7 +133,7 @@ func newDevicesForget() *cobra.Command {
 		Long:  devicesForgetHelp,
 		Args:  arguments(1, 1, "one client ID"),
 	}, func(c *cobra.Command, client *api.Client, args []string) error {
-		if err := api.ForgetDevice.Send(c.Context(), client, api.DeviceOrder{Client: args[0]}); err != nil {
+		if err := api.ForgetDevice.Send(c.Context(), client, api.DeviceRequest{Client: args[0]}); err != nil {
 			return err
 		}
 		return printf(c, "%s is forgotten\n", human.Printable(args[0]))

@@ -61,7 +61,7 @@ func newDrain() *cobra.Command {
 	wideFlag(c, &v.wide)
 	c.Flags().BoolVar(&v.watch, "watch", false, "repeat the output every second")
 	c.Flags().BoolVar(&v.untilEmpty, "until-empty", false, "repeat until the backlog is empty, then exit")
-	takeBool(c, "json", &v.json)
+	globalBool(c, "json", &v.json)
 	c.AddCommand(pauseCommand("pause", drainPauseHelp, true), pauseCommand("resume", drainResumeHelp, false), newDrainSkip(), newDrainRetry(), newDrainReplay())
 	return c
 }
@@ -152,8 +152,8 @@ type drainPartition struct {
 }
 
 func newDrainJSON(d *api.Document) *drainJSON {
-	left := localBacklog(d)
-	out := &drainJSON{Time: time.Now().UTC().Truncate(time.Millisecond), Gateway: d.Gateway.Name, Uplink: d.Uplink, BacklogRecords: left.Records, BacklogBytes: left.Bytes,
+	backlog := localBacklog(d)
+	out := &drainJSON{Time: time.Now().UTC().Truncate(time.Millisecond), Gateway: d.Gateway.Name, Uplink: d.Uplink, BacklogRecords: backlog.Records, BacklogBytes: backlog.Bytes,
 		Rate: d.Uplink.RecordsPerSecond, ByteRate: d.Uplink.BytesPerSecond, SecondsLeft: localSecondsLeft(d)}
 	for _, p := range drainedPartitions(d) {
 		out.Partitions = append(out.Partitions, drainPartition{partitionJSON: p, Assigned: p.drainedHere, State: p.State, Reason: p.Reason,
@@ -265,11 +265,11 @@ func drainState(d *api.Document, p *partitionJSON) string {
 
 // drainBacklogLine returns the backlog of this gateway, the rate of its drain, and the time left.
 func drainBacklogLine(d *api.Document) string {
-	left, u := localBacklog(d), &d.Uplink
-	if left.Records == 0 {
+	backlog, u := localBacklog(d), &d.Uplink
+	if backlog.Records == 0 {
 		return "none"
 	}
-	line := fmt.Sprintf("%s, %s; %s records/s", human.Plural(left.Records, "record"), human.Bytes(left.Bytes), human.Rate(u.RecordsPerSecond))
+	line := fmt.Sprintf("%s, %s; %s records/s", human.Plural(backlog.Records, "record"), human.Bytes(backlog.Bytes), human.Rate(u.RecordsPerSecond))
 	if u.RecordsPerSecond > 0 {
 		line += fmt.Sprintf(", %s/s", human.Bytes(int64(u.BytesPerSecond)))
 	}

@@ -43,21 +43,21 @@ func pauseCommand(name, help string, on bool) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		a, err := api.PauseDrain.Send(c.Context(), client, api.PauseOrder{Stream: stream, Partition: partition, On: on})
+		resp, err := api.PauseDrain.Send(c.Context(), client, api.PauseRequest{Stream: stream, Partition: partition, On: on})
 		if err != nil {
 			return err
 		}
-		if len(a.Done) > 0 {
-			if err := printf(c, "%sd: %s\n", name, strings.Join(a.Done, ", ")); err != nil {
+		if len(resp.Done) > 0 {
+			if err := printf(c, "%sd: %s\n", name, strings.Join(resp.Done, ", ")); err != nil {
 				return err
 			}
 		}
-		return checkFailed(a.Failed, name)
+		return checkFailed(resp.Failed, name)
 	})
 }
 
-// orderAgain is the hint for an admin request that some gateways did not accept.
-const orderAgain = "repeat the command when they are reachable again"
+// retryHint is the hint for an admin request that some gateways did not accept.
+const retryHint = "repeat the command when they are reachable again"
 
 // checkFailed returns an error listing the partitions that could not be paused or resumed, or nil if there
 // are none.
@@ -77,5 +77,5 @@ func checkFailed(failed []api.DrainedAt, command string) error {
 	for reason, partitions := range reasons.All() {
 		all = append(all, fmt.Sprintf("%s (%s)", strings.Join(partitions, ", "), reason))
 	}
-	return withHint(errors.New("not "+command+"d: "+strings.Join(all, "; ")), orderAgain)
+	return withHint(errors.New("not "+command+"d: "+strings.Join(all, "; ")), retryHint)
 }

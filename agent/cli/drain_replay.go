@@ -61,7 +61,7 @@ func newDrainReplay() *cobra.Command {
 	c.Flags().StringVar(&f.until, "until", "", "stop before this `TIME` (default: no limit)")
 	c.Flags().StringArrayVar(&f.streams, "stream", nil, "replay only this `STREAM`")
 	c.Flags().BoolVar(&f.request.Force, "force", false, "even if a part of the range was deleted")
-	takeBool(c, "json", &f.json)
+	globalBool(c, "json", &f.json)
 	return c
 }
 
@@ -192,10 +192,10 @@ type replayMeter struct {
 	out      io.Writer
 	terminal bool
 
-	waiting  string    // the last reason that was printed
-	lastLine time.Time // without a terminal
-	began    time.Time // when the first records had been sent
-	atBegin  int64     // the number of records sent by then
+	waitReason string    // the last reason that was printed
+	lastLine   time.Time // without a terminal
+	startTime  time.Time // when the first records had been sent
+	startCount int64     // the number of records sent by then
 }
 
 const (
@@ -204,11 +204,11 @@ const (
 )
 
 func (m *replayMeter) show(p *api.ReplayProgress, now time.Time) {
-	if p.WaitReason != m.waiting && p.WaitReason != "" {
+	if p.WaitReason != m.waitReason && p.WaitReason != "" {
 		m.clear()
 		writeLine(m.out, "waiting: %s", human.Printable(p.WaitReason))
 	}
-	m.waiting = p.WaitReason
+	m.waitReason = p.WaitReason
 	if m.lastLine.IsZero() {
 		m.lastLine = now
 	}
@@ -231,12 +231,12 @@ func (m *replayMeter) describe(p *api.ReplayProgress, now time.Time) (text strin
 	text = fmt.Sprintf("%d %%, %s of %s", percent, human.Count(done), human.Plural(p.Records, "record"))
 	switch {
 	case p.WaitReason != "":
-		m.began = time.Time{} // the pause says nothing about the rate
+		m.startTime = time.Time{} // the pause says nothing about the rate
 		text += ", waiting"
-	case m.began.IsZero() && done > 0:
-		m.began, m.atBegin = now, done
-	case done > m.atBegin && done < p.Records:
-		left := float64(now.Sub(m.began)) * float64(p.Records-done) / float64(done-m.atBegin)
+	case m.startTime.IsZero() && done > 0:
+		m.startTime, m.startCount = now, done
+	case done > m.startCount && done < p.Records:
+		left := float64(now.Sub(m.startTime)) * float64(p.Records-done) / float64(done-m.startCount)
 		text += ", " + human.Age(time.Duration(left)) + " left"
 	}
 	return text, percent

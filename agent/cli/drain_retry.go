@@ -37,17 +37,17 @@ func newDrainRetry() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		a, err := api.RetryDrain.Send(c.Context(), client, api.RetryOrder{Stream: stream, Partition: partition})
+		resp, err := api.RetryDrain.Send(c.Context(), client, api.RetryRequest{Stream: stream, Partition: partition})
 		if err != nil {
 			return err
 		}
-		for _, r := range a.Done {
+		for _, r := range resp.Done {
 			writeLine(c.OutOrStdout(), "sending again: %s of %s", human.Plural(r.Records, "record"), r.Partition)
 		}
 		switch {
-		case len(a.Failed) > 0:
-			return withHint(errors.New("not all dead-lettered records are being resent; these gateways did not accept the request: "+strings.Join(a.Failed, ", ")), orderAgain)
-		case len(a.Done) == 0:
+		case len(resp.Failed) > 0:
+			return withHint(errors.New("not all dead-lettered records are being resent; these gateways did not accept the request: "+strings.Join(resp.Failed, ", ")), retryHint)
+		case len(resp.Done) == 0:
 			writeLine(c.OutOrStdout(), "there are no dead-lettered records")
 		}
 		return nil

@@ -29,7 +29,7 @@ Skip can also delete all records in this gateway's dead-letter queue:
 
 func newDrainSkip() *cobra.Command {
 	var to string
-	o := api.SkipOrder{}
+	req := api.SkipRequest{}
 	c := gatewayCommand(&cobra.Command{
 		Use:   "skip STREAM/PARTITION --to OFFSET|end",
 		Short: "discard records from the backlog",
@@ -40,20 +40,20 @@ func newDrainSkip() *cobra.Command {
 			if to != "end" {
 				return usageError("add --to end", "dead-lettered records can only be deleted all at once")
 			}
-			return skipDeadLettered(c, client, o)
+			return skipDeadLettered(c, client, req)
 		}
 		id, err := parsePartition(args[0])
 		if err != nil {
 			return err
 		}
-		o.Stream, o.Partition = id.Stream, id.Partition
-		if o.To, err = parseSkipTo(to); err != nil {
+		req.Stream, req.Partition = id.Stream, id.Partition
+		if req.To, err = parseSkipTo(to); err != nil {
 			return err
 		}
-		return skip(c, client, id, o)
+		return skip(c, client, id, req)
 	})
 	c.Flags().StringVar(&to, "to", "", "skip the records below this `OFFSET`, or end")
-	c.Flags().StringVar(&o.Reason, "reason", "by the operator", "a `TEXT` for the log")
+	c.Flags().StringVar(&req.Reason, "reason", "by the operator", "a `TEXT` for the log")
 	return withYes(c)
 }
 
@@ -69,22 +69,22 @@ func parseSkipTo(s string) (int64, error) {
 }
 
 // skip shows the records that would be discarded, asks for confirmation, and skips exactly these.
-func skip(c *cobra.Command, client *api.Client, id metadata.PartitionID, o api.SkipOrder) error {
-	preview := o
+func skip(c *cobra.Command, client *api.Client, id metadata.PartitionID, req api.SkipRequest) error {
+	preview := req
 	preview.DryRun = true
-	a, err := api.SkipDrain.Send(c.Context(), client, preview)
+	resp, err := api.SkipDrain.Send(c.Context(), client, preview)
 	if err != nil {
 		return err
 	}
-	if a.Records <= 0 {
-		return withHint(fmt.Errorf("there is nothing to skip in %s: the drain is at offset %d", id, a.First), "`cistern drain --wide` shows the next offset of each partition")
+	if resp.Records <= 0 {
+		return withHint(fmt.Errorf("there is nothing to skip in %s: the drain is at offset %d", id, resp.First), "`cistern drain --wide` shows the next offset of each partition")
 	}
-	writeLine(c.ErrOrStderr(), "%s: %s will never be sent upstream by this gateway. They stay on disk until retention deletes them.", id, describeRange(&a))
+	writeLine(c.ErrOrStderr(), "%s: %s will never be sent upstream by this gateway. They stay on disk until retention deletes them.", id, describeRange(&resp))
 	if err := confirm(c, id.String()); err != nil {
 		return err
 	}
-	o.To = a.Next // skip no more than was shown
-	done, err := api.SkipDrain.Send(c.Context(), client, o)
+	req.To = resp.Next // skip no more than was shown
+	done, err := api.SkipDrain.Send(c.Context(), client, req)
 	if err != nil {
 		return err
 	}
@@ -92,33 +92,33 @@ func skip(c *cobra.Command, client *api.Client, id metadata.PartitionID, o api.S
 }
 
 // skipDeadLettered is skip for the dead-letter queue.
-func skipDeadLettered(c *cobra.Command, client *api.Client, o api.SkipOrder) error {
-	o.Stream, o.DryRun = metadata.DLQStream, true
-	a, err := api.SkipDrain.Send(c.Context(), client, o)
+func skipDeadLettered(c *cobra.Command, client *api.Client, req api.SkipRequest) error {
+	req.Stream, req.DryRun = metadata.DLQStream, true
+	resp, err := api.SkipDrain.Send(c.Context(), client, req)
 	if err != nil {
 		return err
 	}
-	if a.Records > 0 {
-		writeLine(c.ErrOrStderr(), "%s will be deleted and never sent upstream.", human.Plural(a.Records, "dead-lettered record"))
-		if err := confirm(c, o.Stream); err != nil {
+	if resp.Records > 0 {
+		writeLine(c.ErrOrStderr(), "%s will be deleted and never sent upstream.", human.Plural(resp.Records, "dead-lettered record"))
+		if err := confirm(c, req.Stream); err != nil {
 			return err
 		}
-		o.To, o.DryRun = a.Next, false // delete no more than was shown
-		if a, err = api.SkipDrain.Send(c.Context(), client, o); err != nil {
+		req.To, req.DryRun = resp.Next, false // delete no more than was shown
+		if resp, err = api.SkipDrain.Send(c.Context(), client, req); err != nil {
 			return err
 		}
 	}
-	return writeLine(c.OutOrStdout(), "deleted %s", human.Plural(a.Records, "dead-lettered record"))
+	return writeLine(c.OutOrStdout(), "deleted %s", human.Plural(resp.Records, "dead-lettered record"))
 }
 
 // describeRange describes a range of records: their number, offsets and times.
-func describeRange(a *api.SkipResponse) string {
-	s := fmt.Sprintf("%s, offsets %d to %d", human.Plural(a.Records, "record"), a.First, a.Next-1)
-	if !a.FirstTime.IsZero() {
-		s += ", from " + formatTime(a.FirstTime)
+func describeRange(resp *api.SkipResponse) string {
+	s := fmt.Sprintf("%s, offsets %d to %d", human.Plural(resp.Records, "record"), resp.First, resp.Next-1)
+	if !resp.FirstTime.IsZero() {
+		s += ", from " + formatTime(resp.FirstTime)
 	}
-	if !a.LastTime.IsZero() {
-		s += " to " + formatTime(a.LastTime)
+	if !resp.LastTime.IsZero() {
+		s += " to " + formatTime(resp.LastTime)
 	}
 	return s
 }

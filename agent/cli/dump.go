@@ -76,7 +76,7 @@ func newDump() *cobra.Command {
 		return d.out.Flush()
 	})
 	c.Flags().BoolVar(&d.records, "records", false, "print every record")
-	takeBool(c, "json", &d.json)
+	globalBool(c, "json", &d.json)
 	return c
 }
 

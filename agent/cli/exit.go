@@ -24,7 +24,7 @@ const (
 	exitNotRunning = 3
 	exitDamaged    = 4 // check found damage
 	exitRejected   = 5 // a command has expired, or was rejected
-	exitWaiting    = 6 // a command has no result yet
+	exitPending    = 6 // a command has no result yet
 	exitUpstream   = 7 // check found that the upstream does not work
 	exitUnknown    = 8 // a command may have reached its device, or not
 
@@ -73,7 +73,7 @@ func printError(w io.Writer, err error) int {
 
 // classify returns the exit code of an error, and a hint if it is a known one.
 func classify(err error) *exitError {
-	var wrong configdata.Errors
+	var invalid configdata.Errors
 	var obstacle *config.StartError
 	var format *segstore.FormatError
 	switch {
@@ -81,7 +81,7 @@ func classify(err error) *exitError {
 		return &exitError{err, "nothing was changed. Upgrade in steps: each version opens the data of the two before it", exitFailed}
 	case errors.As(err, &format):
 		return &exitError{err, "nothing was changed. Install that version again, or a later one", exitFailed}
-	case errors.As(err, &wrong):
+	case errors.As(err, &invalid):
 		return &exitError{err, "`cistern config --all` prints every option with its description, its default and the allowed values", exitUsage}
 	case errors.As(err, &obstacle):
 		return &exitError{err, obstacle.Hint, exitFailed}

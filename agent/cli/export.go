@@ -131,7 +131,7 @@ func (f *exportFlags) source(c *cobra.Command) (export.Source, func() error, err
 		return nil, nil, err
 	}
 	stopped, err := agent.OpenStopped(config)
-	if errors.Is(err, agent.ErrOfSite) {
+	if errors.Is(err, agent.ErrSiteMember) {
 		return nil, nil, withHint(err, "start the gateway in its site, which then gets all its records. If the site is permanently gone, remove [site] from the config and start the gateway: it drains its records, and can export them")
 	}
 	if err != nil {
@@ -197,9 +197,9 @@ func (f *exportFlags) listOtherDrainers(c *cobra.Command, from export.Source) er
 func otherDrainers(d *api.Document, stream string) (lines []string) {
 	for s, p := range d.Partitions() {
 		selected := slices.Contains([]string{"", s.Name, s.Origin}, stream)
-		isElsewhere := p.Drainer != "" && p.Drainer != d.Gateway.Name
+		drainedElsewhere := p.Drainer != "" && p.Drainer != d.Gateway.Name
 		mayHaveBacklog := p.Backlog.Records > 0 || !slices.Contains(p.ISR, d.Gateway.Name)
-		if selected && isElsewhere && mayHaveBacklog {
+		if selected && drainedElsewhere && mayHaveBacklog {
 			lines = append(lines, partitionTitle(s.ID(p).String())+" is drained by "+p.Drainer)
 		}
 	}

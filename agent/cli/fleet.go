@@ -71,7 +71,7 @@ type fleetCommand struct {
 
 	serve string          // listen address of the web UI
 	hosts []string        // additional host names of the web UI
-	login basicauth.Files // for the web UI
+	auth  basicauth.Files // for the web UI
 }
 
 func newFleet() *cobra.Command {
@@ -92,9 +92,9 @@ func newFleet() *cobra.Command {
 	wideFlag(c, &f.wide)
 	flags.StringVar(&f.serve, "serve", "", "serve the web UI at this `ADDRESS`")
 	flags.StringSliceVar(&f.hosts, "hosts", nil, "host `NAMES` besides localhost, as for a proxy")
-	flags.StringVar(&f.login.CertFile, "cert-file", "", "the `FILE` with the web UI's certificate")
-	flags.StringVar(&f.login.KeyFile, "cert-key", "", "the `FILE` with the certificate's key")
-	flags.StringVar(&f.login.PasswordFile, "users-file", "", "the `FILE` with the web UI's users")
+	flags.StringVar(&f.auth.CertFile, "cert-file", "", "the `FILE` with the web UI's certificate")
+	flags.StringVar(&f.auth.KeyFile, "cert-key", "", "the `FILE` with the certificate's key")
+	flags.StringVar(&f.auth.PasswordFile, "users-file", "", "the `FILE` with the web UI's users")
 	return c
 }
 
@@ -105,11 +105,11 @@ func (f *fleetCommand) run(c *cobra.Command) error {
 	}
 	r := fleet.NewReader(client, f.topic, f.site)
 	defer r.Close()
-	if err := r.Load(c.Context()); err != nil && !f.waits(err) {
+	if err := r.Load(c.Context()); err != nil && !f.canWait(err) {
 		return fleetError(err)
 	}
 	if f.serve != "" {
-		return f.servePage(c, r)
+		return f.serveWebUI(c, r)
 	}
 	if f.watch {
 		return f.repeat(c, r)
@@ -124,8 +124,8 @@ func (f *fleetCommand) run(c *cobra.Command) error {
 	return f.show(c.OutOrStdout(), &v, false)
 }
 
-// waits reports whether the command can continue despite err by waiting for the first report.
-func (f *fleetCommand) waits(err error) bool {
+// canWait reports whether the command can continue despite err by waiting for the first report.
+func (f *fleetCommand) canWait(err error) bool {
 	return (f.watch || f.serve != "") && errors.Is(err, fleet.ErrNoTopic)
 }
 
@@ -234,9 +234,9 @@ func (f *fleetCommand) show(w io.Writer, v *fleet.View, screen bool) error {
 const headerTimeout = 10 * time.Second
 
 // withMetrics adds /metrics to the web UI.
-func withMetrics(r *fleet.Reader, page http.Handler) http.Handler {
+func withMetrics(r *fleet.Reader, ui http.Handler) http.Handler {
 	mux := http.NewServeMux()
-	mux.Handle("/", page)
+	mux.Handle("/", ui)
 	mux.HandleFunc("GET /metrics", func(w http.ResponseWriter, request *http.Request) {
 		v, err := r.View(request.Context(), "")
 		if err != nil {
@@ -249,8 +249,8 @@ func withMetrics(r *fleet.Reader, page http.Handler) http.Handler {
 	return mux
 }
 
-// servePage serves the web UI until Ctrl-C.
-func (f *fleetCommand) servePage(c *cobra.Command, r *fleet.Reader) error {
+// serveWebUI serves the web UI until Ctrl-C.
+func (f *fleetCommand) serveWebUI(c *cobra.Command, r *fleet.Reader) error {
 	l, err := net.Listen("tcp", f.serve)
 	if err != nil {
 		return err
@@ -259,8 +259,8 @@ func (f *fleetCommand) servePage(c *cobra.Command, r *fleet.Reader) error {
 	server := http.Server{Handler: withMetrics(r, webui.Handler(r)), ReadHeaderTimeout: headerTimeout}
 	url := "http://" + l.Addr().String()
 	switch local := l.Addr().(*net.TCPAddr).IP.IsLoopback(); {
-	case f.login != basicauth.Files{}:
-		guard, err := basicauth.Open(f.login)
+	case f.auth != basicauth.Files{}:
+		guard, err := basicauth.Open(f.auth)
 		if err != nil {
 			return usageError("the web UI needs --cert-file, --cert-key and --users-file", "%w", err)
 		}

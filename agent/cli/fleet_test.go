@@ -122,7 +122,7 @@ func TestFleetWatch(t *testing.T) {
 	}
 }
 
-func TestFleetPage(t *testing.T) {
+func TestFleetWebUI(t *testing.T) {
 	address := startFleet(t)
 	ca := certstest.New(t, "authority")
 	certFile, keyFile := ca.Issue("fleet")

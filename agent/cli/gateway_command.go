@@ -25,10 +25,10 @@ func gatewayCommand(c *cobra.Command, run func(c *cobra.Command, client *api.Cli
 
 // readCommand is gatewayCommand for a command that can also show another gateway of the site.
 func readCommand(c *cobra.Command, run func(c *cobra.Command, client *api.Client, args []string) error) *cobra.Command {
-	var of string
-	takeString(c, "node", &of)
+	var node string
+	globalString(c, "node", &node)
 	return gatewayCommand(c, func(c *cobra.Command, client *api.Client, args []string) error {
-		return run(c, client.Of(of), args)
+		return run(c, client.ForGateway(node), args)
 	})
 }
 

@@ -27,9 +27,9 @@ type gatewayFlags struct {
 }
 
 func (f *gatewayFlags) addFlags(c *cobra.Command) {
-	takeString(c, "config", &f.config)
-	takeString(c, "overlay", &f.overlay)
-	takeString(c, "data", &f.data)
+	globalString(c, "config", &f.config)
+	globalString(c, "overlay", &f.overlay)
+	globalString(c, "data", &f.data)
 }
 
 // load is like read, for a command that uses the gateway's data directory. If root runs the command, load
@@ -166,8 +166,8 @@ func (r *remote) besideSiteKey(name string) string {
 // addClientFlags adds the flags of commands that need a running gateway.
 func (f *gatewayFlags) addClientFlags(c *cobra.Command) {
 	f.addFlags(c)
-	takeString(c, "gateway", &f.remote.gateway)
-	takeString(c, "key-file", &f.remote.keyFile)
+	globalString(c, "gateway", &f.remote.gateway)
+	globalString(c, "key-file", &f.remote.keyFile)
 	f.remote.operator.add(c)
 }
 
@@ -233,7 +233,7 @@ func (f *gatewayFlags) dialer() (*transport.Dialer, error) {
 // siteAddress returns the address in --gateway, with the default port if it has none.
 func siteAddress(s string) (string, error) {
 	host, number, err := net.SplitHostPort(s)
-	if wrong, ok := errors.AsType[*net.AddrError](err); ok && (wrong.Err == "missing port in address" || wrong.Err == "too many colons in address") {
+	if invalid, ok := errors.AsType[*net.AddrError](err); ok && (invalid.Err == "missing port in address" || invalid.Err == "too many colons in address") {
 		host, number, err = strings.Trim(s, "[]"), config.SitePort, nil // without a port, or a bare IPv6 address
 	}
 	incomplete := host == "" || number == ""

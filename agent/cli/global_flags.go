@@ -6,7 +6,7 @@ import (
 )
 
 // globalFlags returns the flags that mean the same for all commands. They are persistent flags of the root
-// command. A command that supports one shadows it with its own flag (see takeString and takeBool), so any
+// command. A command that supports one shadows it with its own flag (see globalString and globalBool), so any
 // that rejectGlobalFlags finds set on the root are unsupported.
 func globalFlags() *pflag.FlagSet {
 	f := pflag.NewFlagSet("global", pflag.ContinueOnError)
@@ -27,13 +27,13 @@ func globalFlags() *pflag.FlagSet {
 // globals is read-only.
 var globals = globalFlags()
 
-// takeString makes c support a global flag, and stores the flag's value in value.
-func takeString(c *cobra.Command, name string, value *string) {
+// globalString makes c support a global flag, and stores the flag's value in value.
+func globalString(c *cobra.Command, name string, value *string) {
 	c.Flags().StringVar(value, name, *value, globals.Lookup(name).Usage)
 }
 
-// takeBool is takeString for a flag without a value.
-func takeBool(c *cobra.Command, name string, value *bool) {
+// globalBool is globalString for a flag without a value.
+func globalBool(c *cobra.Command, name string, value *bool) {
 	c.Flags().BoolVar(value, name, false, globals.Lookup(name).Usage)
 }
 

@@ -45,10 +45,10 @@ func explainSetup(g *setup.Gateway, err error) error {
 			forget = "run `sudo systemctl stop cistern && sudo cistern site remove`"
 		}
 		return withHint(err, forget+", and then repeat this command. Its records are kept")
-	case setup.InvalidUpdateKeys:
+	case setup.InvalidUpgradeKeys:
 		return usageError("`cistern upgrade keygen` creates upgrade.pub", "%w", err)
-	case setup.UpdateKeysDiffer:
-		return withHint(err, "check the end of the code. If it is right, compare the two files. To join with your own: `"+g.InstallUpdateKeysCommand()+"`, then repeat this command")
+	case setup.UpgradeKeysMismatch:
+		return withHint(err, "check the end of the code. If it is right, compare the two files. To join with your own: `"+g.InstallUpgradeKeysCommand()+"`, then repeat this command")
 	case setup.NameTaken:
 		return withHint(err, "give this one another name with --name NAME")
 	case setup.InstallFailed:
@@ -80,7 +80,7 @@ func printMigration(out io.Writer, m setup.Migration) {
 func restartGateway(c *cobra.Command, g *setup.Gateway, in *setup.Installed, then string) (*api.Client, error) {
 	client, err := g.Restart(c.Context(), in)
 	switch {
-	case !errors.Is(err, setup.ErrStartByHand):
+	case !errors.Is(err, setup.ErrManualStart):
 		return client, err
 	case g.WasRunning():
 		return nil, writeLine(c.OutOrStdout(), "Stop the gateway, and start it again: `%s`. Then %s.", g.StartCommand(), then)

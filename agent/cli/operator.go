@@ -46,7 +46,7 @@ const operatorKeyEnv = "CISTERN_OPERATOR_KEY"
 // operatorFlag is the flag for the file with the operator key.
 type operatorFlag struct{ file string }
 
-func (f *operatorFlag) add(c *cobra.Command) { takeString(c, "operator-key", &f.file) }
+func (f *operatorFlag) add(c *cobra.Command) { globalString(c, "operator-key", &f.file) }
 
 // find returns the path of the key file, and whether the user specified it.
 func (f *operatorFlag) find() (path string, named bool) {
@@ -73,8 +73,8 @@ func (f *operatorFlag) load() (*operator.Key, error) {
 	return nil, usageError("`cistern operator` creates a key", "%w", err)
 }
 
-// loadOrMake returns the operator key and its path. If there is no key, it creates one.
-func (f *operatorFlag) loadOrMake() (k *operator.Key, path string, err error) {
+// loadOrCreate returns the operator key and its path. If there is no key, it creates one.
+func (f *operatorFlag) loadOrCreate() (k *operator.Key, path string, err error) {
 	path, _ = f.find()
 	if k, err = operator.Load(path); !errors.Is(err, fs.ErrNotExist) {
 		return k, path, err
@@ -97,7 +97,7 @@ func newOperator() *cobra.Command {
 		Long:  operatorHelp,
 		Args:  arguments(0, 0, "no arguments"),
 		RunE: func(c *cobra.Command, _ []string) error {
-			k, path, err := flag.loadOrMake()
+			k, path, err := flag.loadOrCreate()
 			if err != nil {
 				return err
 			}

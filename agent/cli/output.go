@@ -142,7 +142,7 @@ func wrap(text string, width int) []string {
 	return append(lines, line)
 }
 
-func wideFlag(c *cobra.Command, wide *bool) { takeBool(c, "wide", wide) }
+func wideFlag(c *cobra.Command, wide *bool) { globalBool(c, "wide", wide) }
 
 // printf prints a result of a command. Unlike writeLine it does not wrap.
 func printf(c *cobra.Command, format string, args ...any) error {
@@ -152,7 +152,7 @@ func printf(c *cobra.Command, format string, args ...any) error {
 
 // withJSON adds the flag --json to c, for printResult.
 func withJSON(c *cobra.Command) *cobra.Command {
-	takeBool(c, "json", new(bool))
+	globalBool(c, "json", new(bool))
 	return c
 }
 

@@ -156,8 +156,8 @@ func unreportedReason(d *api.Document, p *partitionJSON) string {
 // partitionTitle returns the display name of a partition. Parked and orphaned logs are marked, because they
 // have their own offsets.
 func partitionTitle(name string) string {
-	if of, parked := strings.CutPrefix(name, metadata.ParkedPrefix); parked {
-		return of + " (parked)"
+	if node, parked := strings.CutPrefix(name, metadata.ParkedPrefix); parked {
+		return node + " (parked)"
 	}
 	if metadata.IsOrphan(name) {
 		return metadata.Origin(name) + " (orphaned)"

@@ -14,8 +14,8 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// of returns s in the color that the web UI uses for severity.
-func (c colors) of(severity api.Severity, s string) string {
+// bySeverity returns s in the color that the web UI uses for severity.
+func (c colors) bySeverity(severity api.Severity, s string) string {
 	switch severity {
 	case api.Failing:
 		return c.red(s)
@@ -30,29 +30,29 @@ func (c colors) of(severity api.Severity, s string) string {
 // showSummary prints the health summary, the message pipeline and the problems.
 func showSummary(b *strings.Builder, p colors, v *fleet.View) {
 	for _, line := range wrap(human.Printable(v.Summary.Text), screenWidth) {
-		fmt.Fprintln(b, p.bold(p.of(v.Summary.Severity, line)))
+		fmt.Fprintln(b, p.bold(p.bySeverity(v.Summary.Severity, line)))
 	}
 	if len(v.Gateways) > 0 {
-		showWay(b, p, &v.Pipeline)
+		showPipeline(b, p, &v.Pipeline)
 	}
 	for i := range v.Problems {
 		showProblem(b, p, &v.Problems[i])
 	}
 }
 
-// showWay prints the message pipeline, such as "7 devices → 3 gateways → Kafka ✓", and below it the rates.
-func showWay(b *strings.Builder, p colors, w *fleet.Pipeline) {
+// showPipeline prints the message pipeline, such as "7 devices → 3 gateways → Kafka ✓", and below it the rates.
+func showPipeline(b *strings.Builder, p colors, w *fleet.Pipeline) {
 	link := func(s fleet.Stage) string {
 		if s.Severity == "" || s.Severity == api.Info {
 			return "→"
 		}
-		return p.of(s.Severity, "✗")
+		return p.bySeverity(s.Severity, "✗")
 	}
 	upstream := w.Upstream.Text + " " + w.Upstream.Note
 	if w.Upstream.Severity == "" {
 		upstream = w.Upstream.Text + " ✓"
 	}
-	fmt.Fprintf(b, "\n%s %s %s %s %s\n", p.of(w.Devices.Severity, w.Devices.Text), link(w.In), p.of(w.Gateways.Severity, w.Gateways.Text), link(w.Out), p.of(w.Upstream.Severity, upstream))
+	fmt.Fprintf(b, "\n%s %s %s %s %s\n", p.bySeverity(w.Devices.Severity, w.Devices.Text), link(w.In), p.bySeverity(w.Gateways.Severity, w.Gateways.Text), link(w.Out), p.bySeverity(w.Upstream.Severity, upstream))
 	writeLine(b, "messages: %s in, %s, %s out", w.In.Text, w.Gateways.Note, w.Out.Text)
 	if w.Buffer != "" {
 		writeLine(b, "%s", human.Printable(w.Buffer))
@@ -63,7 +63,7 @@ func showWay(b *strings.Builder, p colors, w *fleet.Pipeline) {
 func showProblem(b *strings.Builder, p colors, problem *fleet.Problem) {
 	mark := map[api.Severity]string{api.Failing: "error:", api.Warn: "warning:", api.Info: "note:"}[problem.Severity]
 	headline := strings.Join(wrap(human.Printable(problem.Headline), screenWidth-len(mark)-1), "\n    ")
-	fmt.Fprintf(b, "\n%s %s\n", p.of(problem.Severity, mark), p.bold(headline))
+	fmt.Fprintf(b, "\n%s %s\n", p.bySeverity(problem.Severity, mark), p.bold(headline))
 	indent := func(style func(string) string, texts ...string) {
 		for _, text := range texts {
 			for _, line := range wrap(human.Printable(text), screenWidth-4) {
@@ -153,23 +153,23 @@ func showSites(b *strings.Builder, sites []fleet.Site) {
 	t.write(b)
 	if len(sites) > maxSites {
 		more := sites[maxSites:]
-		unwell := sort.Search(len(more), func(i int) bool { return more[i].Summary.Healthy })
-		writeLine(b, "and %s, %s of them with problems: --wide lists all", human.Plural(len(more), "more site"), human.Count(unwell))
+		unhealthy := sort.Search(len(more), func(i int) bool { return more[i].Summary.Healthy })
+		writeLine(b, "and %s, %s of them with problems: --wide lists all", human.Plural(len(more), "more site"), human.Count(unhealthy))
 	}
 }
 
 // gatewayColumn is a column in the table of gateways.
 type gatewayColumn struct {
-	name   string
-	isWide bool // only with --wide
-	isText bool
-	isNow  bool // only shown for a live gateway
-	cell   func(g *fleet.Gateway, r *api.Report) string
+	name      string
+	wideOnly  bool // only with --wide
+	isText    bool
+	aliveOnly bool // only shown for a live gateway
+	cell      func(g *fleet.Gateway, r *api.Report) string
 }
 
 var gatewayColumns = []gatewayColumn{
 	{"DEVICES", false, false, true, func(_ *fleet.Gateway, r *api.Report) string { return human.Count(r.Devices) }},
-	{"BACKLOG", false, false, false, waitingText},
+	{"BACKLOG", false, false, false, backlogText},
 	{"SIZE", true, false, false, func(_ *fleet.Gateway, r *api.Report) string { return human.Bytes(r.Backlog.Bytes) }},
 	{"OLDEST", false, false, false, func(_ *fleet.Gateway, r *api.Report) string { return human.Seconds(r.Backlog.OldestSeconds) }},
 	{"BUFFER", false, false, false, func(g *fleet.Gateway, _ *api.Report) string { return g.Buffer.Text }},
@@ -185,9 +185,9 @@ var gatewayColumns = []gatewayColumn{
 	{"VERSION", false, true, false, func(_ *fleet.Gateway, r *api.Report) string { return shortVersion(r.Software) }},
 }
 
-// waitingText returns the number of records in the backlog, or "" if it is unknown: either the gateway has
+// backlogText returns the number of records in the backlog, or "" if it is unknown: either the gateway has
 // stopped reporting and its last report had no backlog, or other gateways lead its partitions.
-func waitingText(g *fleet.Gateway, r *api.Report) string {
+func backlogText(g *fleet.Gateway, r *api.Report) string {
 	if g.State == fleet.Dead || r.Backlog.Records == 0 && g.EmptySeconds < 0 {
 		return ""
 	}
@@ -196,7 +196,7 @@ func waitingText(g *fleet.Gateway, r *api.Report) string {
 
 // showGateways prints a table of the gateways.
 func showGateways(b *strings.Builder, v *fleet.View, wide bool) {
-	columns := slices.DeleteFunc(slices.Clone(gatewayColumns), func(c gatewayColumn) bool { return c.isWide && !wide })
+	columns := slices.DeleteFunc(slices.Clone(gatewayColumns), func(c gatewayColumn) bool { return c.wideOnly && !wide })
 	t := table{wide: true, left: []int{1}}
 	header := []string{"GATEWAY", "STATE"}
 	for _, c := range columns {
@@ -214,7 +214,7 @@ func showGateways(b *strings.Builder, v *fleet.View, wide bool) {
 		}
 		for _, c := range columns {
 			cell := ""
-			if g.Report != nil && (g.State == fleet.Alive || !c.isNow) {
+			if g.Report != nil && (g.State == fleet.Alive || !c.aliveOnly) {
 				cell = c.cell(g, g.Report)
 			}
 			row = append(row, orDash(cell))

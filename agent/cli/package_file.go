@@ -13,7 +13,7 @@ import (
 )
 
 // read reads a package, and checks that it is complete.
-func (f *updateFlags) read(path string) (*rolling.File, error) {
+func (f *upgradeFlags) read(path string) (*rolling.File, error) {
 	file, err := rolling.ReadFile(path)
 	if errors.Is(err, upgrade.ErrNotPackage) {
 		return nil, withHint(err, "packages have names like cistern_1.3_arm64.deb")
@@ -39,7 +39,7 @@ func (f *updateFlags) read(path string) (*rolling.File, error) {
 }
 
 // signature returns the signature next to a package. With --upgrade-key, or if there is none, it signs the package.
-func (f *updateFlags) signature(path string) (string, error) {
+func (f *upgradeFlags) signature(path string) (string, error) {
 	if f.key == "" {
 		if signature, err := upgrade.ReadSignature(path); !errors.Is(err, fs.ErrNotExist) {
 			return signature, err
@@ -53,7 +53,7 @@ func (f *updateFlags) signature(path string) (string, error) {
 }
 
 // signer returns the key in --upgrade-key, or else that next to the site key.
-func (f *updateFlags) signer() (*upgrade.Signer, error) {
+func (f *upgradeFlags) signer() (*upgrade.Signer, error) {
 	return upgrade.ReadSigner(cmp.Or(f.key, f.remote.besideSiteKey(upgrade.PrivateFile)))
 }
 

@@ -35,7 +35,7 @@ Without an argument, the command applies to all leaderless partitions.
 `
 
 func newElect() *cobra.Command {
-	var o api.ElectOrder
+	var req api.ElectRequest
 	c := gatewayCommand(&cobra.Command{
 		Use:   "elect [STREAM/PARTITION]",
 		Short: "make another gateway the leader of a partition",
@@ -43,21 +43,21 @@ func newElect() *cobra.Command {
 		Args:  arguments(0, 1, "at most one STREAM/PARTITION"),
 	}, func(c *cobra.Command, client *api.Client, args []string) error {
 		if len(args) == 0 {
-			return electAll(c, client, o)
+			return electAll(c, client, req)
 		}
 		id, err := parsePartition(args[0])
 		if err != nil {
 			return err
 		}
-		return elect(c, client, id, o)
+		return elect(c, client, id, req)
 	})
-	c.Flags().StringVar(&o.To, "leader", "", "the `NAME` of the new leader")
-	c.Flags().BoolVar(&o.Unclean, "unclean", false, "elect a gateway that lacks some records")
+	c.Flags().StringVar(&req.To, "leader", "", "the `NAME` of the new leader")
+	c.Flags().BoolVar(&req.Unclean, "unclean", false, "elect a gateway that lacks some records")
 	return withYes(c)
 }
 
 // electAll calls elect for each partition without a leader.
-func electAll(c *cobra.Command, client *api.Client, o api.ElectOrder) error {
+func electAll(c *cobra.Command, client *api.Client, req api.ElectRequest) error {
 	d, err := client.Status(c.Context())
 	if err != nil {
 		return err
@@ -68,7 +68,7 @@ func electAll(c *cobra.Command, client *api.Client, o api.ElectOrder) error {
 			continue
 		}
 		n++
-		if err := elect(c, client, s.ID(p), o); err != nil {
+		if err := elect(c, client, s.ID(p), req); err != nil {
 			return err
 		}
 	}
@@ -80,36 +80,36 @@ func electAll(c *cobra.Command, client *api.Client, o api.ElectOrder) error {
 
 // elect requests an election. Before an unclean one it shows the records that would be discarded and asks for
 // confirmation. If no record would be lost, it requests a clean election instead.
-func elect(c *cobra.Command, client *api.Client, id metadata.PartitionID, o api.ElectOrder) error {
-	o.Stream, o.Partition = id.Stream, id.Partition
-	if o.Unclean {
-		preview := o
+func elect(c *cobra.Command, client *api.Client, id metadata.PartitionID, req api.ElectRequest) error {
+	req.Stream, req.Partition = id.Stream, id.Partition
+	if req.Unclean {
+		preview := req
 		preview.DryRun = true
-		a, err := api.Elect.Send(c.Context(), client, preview)
+		resp, err := api.Elect.Send(c.Context(), client, preview)
 		if err != nil {
 			return err
 		}
-		if a.Discarded == "" {
-			o.Unclean = false
+		if resp.Discarded == "" {
+			req.Unclean = false
 		} else {
-			leader := cmp.Or(a.Leader, "the best remaining gateway")
-			writeLine(c.ErrOrStderr(), "%s will lead %s. Discarded: %s.", leader, id, human.Printable(a.Discarded))
-			if a.Reason != "" {
-				writeLine(c.ErrOrStderr(), "%s.", human.Printable(a.Reason))
+			leader := cmp.Or(resp.Leader, "the best remaining gateway")
+			writeLine(c.ErrOrStderr(), "%s will lead %s. Discarded: %s.", leader, id, human.Printable(resp.Discarded))
+			if resp.Reason != "" {
+				writeLine(c.ErrOrStderr(), "%s.", human.Printable(resp.Reason))
 			}
 			if err := confirm(c, id.String()); err != nil {
 				return err
 			}
-			o.To = a.Leader // a different leader might lack records other than those shown
+			req.To = resp.Leader // a different leader might lack records other than those shown
 		}
 	}
-	a, err := api.Elect.Send(c.Context(), client, o)
+	resp, err := api.Elect.Send(c.Context(), client, req)
 	if err != nil {
 		return err
 	}
-	line := fmt.Sprintf("%s leads %s now", a.Leader, id)
-	if a.Discarded != "" {
-		line += "; discarded: " + human.Printable(a.Discarded)
+	line := fmt.Sprintf("%s leads %s now", resp.Leader, id)
+	if resp.Discarded != "" {
+		line += "; discarded: " + human.Printable(resp.Discarded)
 	}
 	return printf(c, "%s\n", line)
 }

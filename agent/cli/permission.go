@@ -29,7 +29,7 @@ func permissionHint(err error) string {
 // "you" for the user of this process, or "" if the owner is not the reason or not known.
 func deniedOwner(err error) (path, name string) {
 	for path = deniedPath(err); path != ""; path = filepath.Dir(path) {
-		uid, ok := privdrop.Of(path)
+		uid, ok := privdrop.OwnerOf(path)
 		switch me := os.Geteuid(); {
 		case ok && me == 0: // root was denied for another reason
 			return path, ""

@@ -47,7 +47,7 @@ func (m *machine) command(line string) *exec.Cmd {
 	self, err := os.Executable()
 	await.NoError(m, err)
 	c := exec.CommandContext(m.Context(), self, strings.Fields(line)...)
-	c.Dir, c.Env = m.private, append(os.Environ(), runProgram+"=1")
+	c.Dir, c.Env = m.private, append(os.Environ(), runMainEnv+"=1")
 	return c
 }
 
@@ -92,7 +92,7 @@ func TestRootLeavesNoFilesInDataDirectory(t *testing.T) {
 		}
 	}
 	await.NoError(t, filepath.WalkDir(m.data, func(path string, _ fs.DirEntry, err error) error {
-		if uid, _ := privdrop.Of(path); uid != serviceUID {
+		if uid, _ := privdrop.OwnerOf(path); uid != serviceUID {
 			t.Errorf("%s belongs to user %d", path, uid)
 		}
 		return err

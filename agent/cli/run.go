@@ -64,7 +64,7 @@ func newRun() *cobra.Command {
 		Long:       runHelp,
 		Args:       arguments(0, 0, "no arguments"),
 	}, func(c *cobra.Command, gateway *gatewayFlags, _ []string) (err error) {
-		defer func() { err = endService(err) }()
+		defer func() { err = reportServiceExit(err) }()
 		if runtime.GOOS != "linux" {
 			return withHint(errors.New("a gateway only runs on Linux"), "use the container image here; the other commands work with --gateway")
 		}
@@ -79,7 +79,7 @@ func newRun() *cobra.Command {
 		if err := segstore.CheckFormat(conf.Gateway.Data); err != nil { // before opening the site config, which is in that directory
 			return err
 		}
-		dir, err := siteconfig.Open(conf.Gateway.Data, agent.CheckSettings)
+		dir, err := siteconfig.Open(conf.Gateway.Data, agent.CheckSiteConfig)
 		if errors.Is(err, siteconfig.ErrInUse) {
 			err = fmt.Errorf("%s: %w", conf.Gateway.Data, agent.ErrInUse)
 		}
@@ -182,7 +182,7 @@ func (r *reloader) reload() {
 	setLevel(r.level, next.Log.Level)
 	var later []string
 	for _, key := range r.running.Changes(&next) {
-		if key != "log.level" && !r.running.IsReadAgain(key, &next) {
+		if key != "log.level" && !r.running.IsReloaded(key, &next) {
 			later = append(later, key)
 		}
 	}

@@ -25,9 +25,9 @@ import (
 // fakeAgent is a gateway that only has a status server. It returns the status from a script, and
 // records the admin requests that it receives.
 type fakeAgent struct {
-	mu     sync.Mutex
-	doc    *api.Document
-	orders []string
+	mu       sync.Mutex
+	doc      *api.Document
+	requests []string
 }
 
 // startFake starts a fake gateway in ./cistern-data, with the status in file.
@@ -55,7 +55,7 @@ func (s *script) startFake(file string) error {
 		api.RetryDrain.Handle(server, s.fake.RetryDrain)
 	}
 	if s.system != "" {
-		handleUpdates(server, s.system)
+		handleUpgrades(server, s.system)
 	}
 	if s.port != nil {
 		server.Remote = s.port.Listener(api.Protocol)
@@ -92,15 +92,15 @@ func background(t *testing.T, run func(context.Context) error) {
 	})
 }
 
-// allOrders returns the admin requests so far, one per line.
-func (f *fakeAgent) allOrders() string {
+// allRequests returns the admin requests so far, one per line.
+func (f *fakeAgent) allRequests() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return strings.Join(f.orders, "\n")
+	return strings.Join(f.requests, "\n")
 }
 
-func (f *fakeAgent) order(format string, args ...any) {
-	f.orders = append(f.orders, fmt.Sprintf(format, args...))
+func (f *fakeAgent) recordRequest(format string, args ...any) {
+	f.requests = append(f.requests, fmt.Sprintf(format, args...))
 }
 
 // Status implements admin.Gatherer.
@@ -132,46 +132,46 @@ func (f *fakeAgent) Tail(context.Context, api.TailQuery, func(*api.TailRecord) e
 }
 
 // Evacuate handles api.Evacuate. Leadership moves immediately.
-func (f *fakeAgent) Evacuate(_ context.Context, o api.MemberOrder) error {
+func (f *fakeAgent) Evacuate(_ context.Context, req api.MemberRequest) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.order("evacuate %s %t", o.Name, o.On)
-	f.doc.Site.Member(o.Name).Leads = 0
+	f.recordRequest("evacuate %s %t", req.Name, req.On)
+	f.doc.Site.Member(req.Name).Leads = 0
 	return nil
 }
 
 // RemoveMember handles api.RemoveMember.
-func (f *fakeAgent) RemoveMember(_ context.Context, o api.MemberOrder) error {
+func (f *fakeAgent) RemoveMember(_ context.Context, req api.MemberRequest) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.order("remove %s", o.Name)
+	f.recordRequest("remove %s", req.Name)
 	return nil
 }
 
 // Elect handles api.Elect. Partition 0 of each stream can have a clean election, the others
 // only an unclean one.
-func (f *fakeAgent) Elect(_ context.Context, o api.ElectOrder) (api.ElectResponse, error) {
+func (f *fakeAgent) Elect(_ context.Context, req api.ElectRequest) (api.ElectResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.order("elect %s/%d to %q unclean=%t try=%t", o.Stream, o.Partition, o.To, o.Unclean, o.DryRun)
+	f.recordRequest("elect %s/%d to %q unclean=%t try=%t", req.Stream, req.Partition, req.To, req.Unclean, req.DryRun)
 	switch {
-	case o.Partition == 0:
+	case req.Partition == 0:
 		return api.ElectResponse{Leader: "gateway-2"}, nil
-	case !o.Unclean:
+	case !req.Unclean:
 		return api.ElectResponse{}, errors.New("replica is not eligible: no replica is in sync")
 	}
 	return api.ElectResponse{Leader: "gateway-3", Discarded: "offsets from 17 on, of epoch 4", Reason: "gateway-3 has the most complete log"}, nil
 }
 
 // PauseDrain handles api.PauseDrain. Another gateway drains partition 1, and does not respond.
-func (f *fakeAgent) PauseDrain(_ context.Context, o api.PauseOrder) (api.PauseResponse, error) {
+func (f *fakeAgent) PauseDrain(_ context.Context, req api.PauseRequest) (api.PauseResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.order("pause %q/%d %t", o.Stream, o.Partition, o.On)
+	f.recordRequest("pause %q/%d %t", req.Stream, req.Partition, req.On)
 	switch {
-	case o.Stream == "other":
+	case req.Stream == "other":
 		return api.PauseResponse{}, errors.New(`there is no stream "other"`)
-	case o.Partition == 0:
+	case req.Partition == 0:
 		return api.PauseResponse{Done: []string{"mqtt/0"}}, nil
 	}
 	return api.PauseResponse{Done: []string{"mqtt/0", "mqtt/2"}, Failed: []api.DrainedAt{{Partition: "mqtt/1", Gateway: "gateway-2", Error: "it is not in touch"}}}, nil
@@ -179,31 +179,31 @@ func (f *fakeAgent) PauseDrain(_ context.Context, o api.PauseOrder) (api.PauseRe
 
 // RetryDrain handles api.RetryDrain. This gateway has dead letters from mqtt/0. So does gateway-2, which does
 // not respond.
-func (f *fakeAgent) RetryDrain(_ context.Context, o api.RetryOrder) (a api.RetryResponse, err error) {
+func (f *fakeAgent) RetryDrain(_ context.Context, req api.RetryRequest) (a api.RetryResponse, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.order("retry %q/%d", o.Stream, o.Partition)
-	if o.Stream != "alarms" {
+	f.recordRequest("retry %q/%d", req.Stream, req.Partition)
+	if req.Stream != "alarms" {
 		a.Done = []api.Retry{{Partition: "mqtt/0", Records: 2537}}
 	}
-	if o.Stream == "" {
+	if req.Stream == "" {
 		a.Failed = []string{"gateway-2 (it is not in touch)"}
 	}
 	return a, nil
 }
 
 // SkipDrain handles api.SkipDrain. The drain is at offset 5, and batches have ten records.
-func (f *fakeAgent) SkipDrain(_ context.Context, o api.SkipOrder) (api.SkipResponse, error) {
+func (f *fakeAgent) SkipDrain(_ context.Context, req api.SkipRequest) (api.SkipResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.order("skip %s/%d to %d why=%q try=%t", o.Stream, o.Partition, o.To, o.Reason, o.DryRun)
-	if o.Partition == 1 {
+	f.recordRequest("skip %s/%d to %d why=%q try=%t", req.Stream, req.Partition, req.To, req.Reason, req.DryRun)
+	if req.Partition == 1 {
 		return api.SkipResponse{}, errors.New("mqtt/1 is drained by gateway-2; ask there")
 	}
-	if o.To == api.SkipToEnd {
-		o.To = 1240
+	if req.To == api.SkipToEnd {
+		req.To = 1240
 	}
-	a := api.SkipResponse{First: 5, Next: max(5, o.To/10*10), FirstTime: time.UnixMilli(1_700_000_000_000), LastTime: time.UnixMilli(1_700_000_900_000)}
+	a := api.SkipResponse{First: 5, Next: max(5, req.To/10*10), FirstTime: time.UnixMilli(1_700_000_000_000), LastTime: time.UnixMilli(1_700_000_900_000)}
 	a.Records = a.Next - a.First
 	return a, nil
 }

@@ -40,9 +40,9 @@ import (
 //
 // Words are separated by spaces, and may be quoted with '. Lines with # are comments.
 
-// runProgram is an environment variable. If it is set, the test binary runs the CLI instead of the
+// runMainEnv is an environment variable. If it is set, the test binary runs the CLI instead of the
 // tests.
-const runProgram = "CISTERN_TEST_MAIN"
+const runMainEnv = "CISTERN_TEST_MAIN"
 
 // checkMemory is an environment variable. Without it, no directory counts as being in memory: /tmp may be a tmpfs.
 const checkMemory = "CISTERN_TEST_MEMORY"
@@ -51,7 +51,7 @@ func TestMain(m *testing.M) {
 	if os.Getenv(checkMemory) == "" {
 		agent.InMemory = func(string) string { return "" }
 	}
-	if os.Getenv(runProgram) != "" {
+	if os.Getenv(runMainEnv) != "" {
 		// A gateway recognizes another one by its process name. Only Linux has this file.
 		_ = os.WriteFile("/proc/self/comm", []byte("cistern"), 0)
 		os.Exit(Main())
@@ -180,7 +180,7 @@ func (s *script) command(not bool, name string, args []string) error {
 	case "deb":
 		return s.deb(args)
 	case "orders":
-		return matches(s.fake.allOrders(), args[0], not)
+		return matches(s.fake.allRequests(), args[0], not)
 	case "publish":
 		if err := s.publish(args[0], args[1]); (err != nil) != not {
 			return fmt.Errorf("publish: %v", err)
@@ -237,7 +237,7 @@ func (s *script) cistern(wantFailure bool, args []string) error {
 }
 
 func environment(more ...string) []string {
-	return append([]string{runProgram + "=1", "PATH=" + os.Getenv("PATH"), "HOME=/nonexistent", operatorKeyEnv + "=operator.key", "TERM=xterm"}, more...)
+	return append([]string{runMainEnv + "=1", "PATH=" + os.Getenv("PATH"), "HOME=/nonexistent", operatorKeyEnv + "=operator.key", "TERM=xterm"}, more...)
 }
 
 // start starts a gateway, and waits until it reports that it is ready, as systemd does.

@@ -16,15 +16,15 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// handleUpdates lets a fake gateway run from a package.
-func handleUpdates(server *admin.Server, u upgrade.System) {
-	server.ReceiveUpdate = u.Receive
+// handleUpgrades lets a fake gateway run from a package.
+func handleUpgrades(server *admin.Server, u upgrade.System) {
+	server.ReceiveUpgrade = u.Receive
 	api.GetFlow.Handle(server, func(context.Context) (*api.Flow, error) { return new(api.Flow), nil })
-	api.InstallUpdate.Handle(server, func(ctx context.Context, o api.InstallOrder) error { return u.Install(ctx, o.Version) })
-	api.GetUpdateState.Handle(server, func(ctx context.Context) (*api.UpdateState, error) {
+	api.InstallUpgrade.Handle(server, func(ctx context.Context, o api.InstallRequest) error { return u.Install(ctx, o.Version) })
+	api.GetUpgradeState.Handle(server, func(ctx context.Context) (*api.UpgradeState, error) {
 		last := u.Last()
 		installed, err := u.Installed(ctx)
-		return &api.UpdateState{Package: installed, Gateway: "gateway-1", Last: last}, err
+		return &api.UpgradeState{Package: installed, Gateway: "gateway-1", Last: last}, err
 	})
 }
 

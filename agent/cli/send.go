@@ -51,7 +51,7 @@ have received it. With any other status nothing was sent.
 // sendCommand holds the flags of `cistern send`.
 type sendCommand struct {
 	upstream upstreamFlags
-	desk     deskFlags
+	delivery senderFlags
 	command  sender.Command
 	json     bool
 }
@@ -66,23 +66,23 @@ func newSend() *cobra.Command {
 		RunE:  s.run,
 	}
 	s.upstream.add(c)
-	s.desk.add(c)
+	s.delivery.add(c)
 	flags := c.Flags()
 	flags.Var((*durationFlag)(&s.command.Expiry), "expiry", "the `TIME` after which it expires (default 24h)")
 	flags.IntVar(&s.command.QoS, "qos", 1, "the `QOS`: 0, 1 or 2")
 	flags.BoolVar(&s.command.Retain, "retain", false, "keep it for later subscribers, by default forever")
 	flags.StringVar(&s.command.Device, "device", "", "the client `ID` of the device")
-	takeBool(c, "json", &s.json)
+	globalBool(c, "json", &s.json)
 	return c
 }
 
-// deskFlags holds the flags of commands that send something through Kafka.
-type deskFlags struct {
+// senderFlags holds the flags of commands that send something through Kafka.
+type senderFlags struct {
 	site string
 	wait time.Duration
 }
 
-func (f *deskFlags) add(c *cobra.Command) {
+func (f *senderFlags) add(c *cobra.Command) {
 	c.Flags().StringVar(&f.site, "site", "", "the site's `NAME`, if not that of --config")
 	f.wait = time.Minute
 	c.Flags().Var((*durationFlag)(&f.wait), "wait", "the maximum `TIME` to wait, or 0 (default 1m)")
@@ -108,16 +108,16 @@ func (d *durationFlag) Set(text string) error {
 }
 
 func (s *sendCommand) run(c *cobra.Command, args []string) error {
-	o := &s.command
+	cmd := &s.command
 	if err := s.readCommand(c, args[0], args[1]); err != nil {
 		return err
 	}
-	cfg, err := s.upstream.load(s.desk.site)
+	cfg, err := s.upstream.load(s.delivery.site)
 	if err != nil {
 		return err
 	}
-	if cfg.Downlink.Topic != "" && len(cfg.Downlink.Allow) > 0 && !cfg.Downlink.Allows(o.Topic) {
-		fmt.Fprintf(c.ErrOrStderr(), "note: allow in [downlink] of this file has no filter for %s; the site decides\n", human.Printable(o.Topic))
+	if cfg.Downlink.Topic != "" && len(cfg.Downlink.Allow) > 0 && !cfg.Downlink.Allows(cmd.Topic) {
+		fmt.Fprintf(c.ErrOrStderr(), "note: allow in [downlink] of this file has no filter for %s; the site decides\n", human.Printable(cmd.Topic))
 	}
 	producer, err := openSender(&cfg)
 	if err != nil {
@@ -126,16 +126,16 @@ func (s *sendCommand) run(c *cobra.Command, args []string) error {
 	defer producer.Close()
 	line := &receiptLine{w: c.OutOrStdout(), site: cfg.Gateway.Site, json: s.json}
 	line.isTerminal = onTerminal(line.w) && !s.json
-	if err := give(c.Context(), producer, o, s.desk.wait > 0); err != nil {
+	if err := submit(c.Context(), producer, cmd, s.delivery.wait > 0); err != nil {
 		return err
 	}
-	if s.desk.wait <= 0 {
-		return line.printSent(o)
+	if s.delivery.wait <= 0 {
+		return line.printSent(cmd)
 	}
-	ctx, cancel := context.WithTimeout(c.Context(), s.desk.wait)
+	ctx, cancel := context.WithTimeout(c.Context(), s.delivery.wait)
 	defer cancel()
 	defer line.end()
-	return line.follow(ctx, producer, o)
+	return line.follow(ctx, producer, cmd)
 }
 
 // openSender is sender.Open with hints.
@@ -154,42 +154,42 @@ func openSender(cfg *config.Config) (*sender.Sender, error) {
 
 // readCommand completes and checks the command.
 func (s *sendCommand) readCommand(c *cobra.Command, topic, payload string) (err error) {
-	o := &s.command
-	o.ID, o.Topic, o.Payload = sender.NewID(), topic, []byte(payload)
+	cmd := &s.command
+	cmd.ID, cmd.Topic, cmd.Payload = sender.NewID(), topic, []byte(payload)
 	switch {
 	case !record.IsTopic(topic) || topic[0] == '$':
 		return usageError("topics look like press-7/set, without + and #, and without $ in front", "%q is not a topic for a device", topic)
 	case len(topic) > downlink.MaxTopicBytes:
 		return usageError("", "the topic has %s bytes; at most %s are allowed", human.Count(len(topic)), human.Count(downlink.MaxTopicBytes))
-	case c.Flags().Changed("device") && o.Device == "":
+	case c.Flags().Changed("device") && cmd.Device == "":
 		return usageError("omit it to address a client that is subscribed to exactly the topic", "--device is empty")
-	case o.QoS < 0 || o.QoS > 2:
-		return usageError("", "--qos is %d; it must be 0, 1 or 2", o.QoS)
-	case c.Flags().Changed("expiry") && (o.Expiry < time.Second || o.Expiry%time.Second != 0):
-		return usageError("the default is 24h", "--expiry is %s; it must be whole seconds, at least 1s", o.Expiry)
+	case cmd.QoS < 0 || cmd.QoS > 2:
+		return usageError("", "--qos is %d; it must be 0, 1 or 2", cmd.QoS)
+	case c.Flags().Changed("expiry") && (cmd.Expiry < time.Second || cmd.Expiry%time.Second != 0):
+		return usageError("the default is 24h", "--expiry is %s; it must be whole seconds, at least 1s", cmd.Expiry)
 	}
 	if payload == "-" {
-		if o.Payload, err = io.ReadAll(io.LimitReader(c.InOrStdin(), metadata.MaxBatchBytes)); err != nil {
+		if cmd.Payload, err = io.ReadAll(io.LimitReader(c.InOrStdin(), metadata.MaxBatchBytes)); err != nil {
 			return err
 		}
 	}
-	if len(o.Payload) > downlink.MaxCommandBytes {
+	if len(cmd.Payload) > downlink.MaxCommandBytes {
 		return usageError("", "the payload is too large: a command may have %s bytes", human.Count(downlink.MaxCommandBytes))
 	}
 	return nil
 }
 
-// give produces a command to Kafka. If watch is set, the sender's Receipt method then returns its delivery
+// submit produces a command to Kafka. If watch is set, the sender's Receipt method then returns its delivery
 // receipts.
-func give(ctx context.Context, producer *sender.Sender, o *sender.Command, watch bool) (err error) {
+func submit(ctx context.Context, producer *sender.Sender, cmd *sender.Command, watch bool) (err error) {
 	if watch {
-		err = producer.Watch(ctx, o.ID)
+		err = producer.Watch(ctx, cmd.ID)
 	}
 	if err == nil {
-		err = producer.Send(ctx, o)
+		err = producer.Send(ctx, cmd)
 	}
-	if errors.Is(err, sender.ErrUnclear) {
-		return &exitError{err, "if you send it again, it may arrive twice; its id in receipts is " + o.ID, exitWaiting}
+	if errors.Is(err, sender.ErrUnknownOutcome) {
+		return &exitError{err, "if you send it again, it may arrive twice; its id in receipts is " + cmd.ID, exitPending}
 	}
 	return fleetError(err)
 }
@@ -209,25 +209,25 @@ type receiptSource interface {
 }
 
 // follow prints the receipts until one has a final state. It returns nil if the command was delivered.
-func (l *receiptLine) follow(ctx context.Context, receipts receiptSource, o *sender.Command) error {
+func (l *receiptLine) follow(ctx context.Context, receipts receiptSource, cmd *sender.Command) error {
 	l.draw("waiting for " + l.site)
 	for {
 		r, err := receipts.Receipt(ctx)
 		switch pending := len(l.steps) > 0; {
 		case err != nil:
-			return stillWaits(o, l.site, pending, err)
+			return errNoResult(cmd, l.site, pending, err)
 		case r.State == downlink.Pending && !pending:
 			l.print(&r)
-			l.draw("waiting for " + cmp.Or(o.Device, "the device"))
+			l.draw("waiting for " + cmp.Or(cmd.Device, "the device"))
 		case r.State.IsFinal():
 			l.print(&r)
-			return failureOf(&r)
+			return receiptError(&r)
 		}
 	}
 }
 
-// failureOf returns the error for a final state, or nil if the command was delivered.
-func failureOf(r *downlink.Receipt) error {
+// receiptError returns the error for a final state, or nil if the command was delivered.
+func receiptError(r *downlink.Receipt) error {
 	switch reason := human.Printable(r.Reason); r.State {
 	case downlink.Expired:
 		return &exitError{fmt.Errorf("the command has expired: %s", reason), "", exitRejected}
@@ -239,8 +239,8 @@ func failureOf(r *downlink.Receipt) error {
 	return nil
 }
 
-// stillWaits returns the error for a command that has no result yet. cause is the error that ended the wait.
-func stillWaits(o *sender.Command, site string, pending bool, cause error) error {
+// errNoResult returns the error for a command that has no result yet. cause is the error that ended the wait.
+func errNoResult(cmd *sender.Command, site string, pending bool, cause error) error {
 	err := fmt.Errorf("no receipt yet: the command stays in Kafka until %s fetches it", site)
 	if pending {
 		err = fmt.Errorf("not delivered yet: the command is pending at %s", site)
@@ -248,19 +248,19 @@ func stillWaits(o *sender.Command, site string, pending bool, cause error) error
 	if !errors.Is(cause, context.Canceled) && !errors.Is(cause, context.DeadlineExceeded) {
 		err = fmt.Errorf("the command is in Kafka, but its receipts can't be read: %w", cause)
 	}
-	end := "it expires " + human.Age(cmp.Or(o.Expiry, downlink.DefaultExpiry)) + " after it was sent"
-	if o.Retain && o.Expiry == 0 {
+	end := "it expires " + human.Age(cmp.Or(cmd.Expiry, downlink.DefaultExpiry)) + " after it was sent"
+	if cmd.Retain && cmd.Expiry == 0 {
 		end = "it is retained, and doesn't expire"
 	}
-	return &exitError{err, fmt.Sprintf("it may still arrive, so a second one could be carried out too; %s, and its id in receipts is %s", end, o.ID), exitWaiting}
+	return &exitError{err, fmt.Sprintf("it may still arrive, so a second one could be carried out too; %s, and its id in receipts is %s", end, cmd.ID), exitPending}
 }
 
 // printSent prints that Kafka has the command.
-func (l *receiptLine) printSent(o *sender.Command) error {
+func (l *receiptLine) printSent(cmd *sender.Command) error {
 	if l.json {
-		return json.NewEncoder(l.w).Encode(map[string]string{"id": o.ID, "site": l.site, "topic": o.Topic})
+		return json.NewEncoder(l.w).Encode(map[string]string{"id": cmd.ID, "site": l.site, "topic": cmd.Topic})
 	}
-	return writeLine(l.w, "in Kafka for %s, with the id %s", l.site, o.ID)
+	return writeLine(l.w, "in Kafka for %s, with the id %s", l.site, cmd.ID)
 }
 
 func (l *receiptLine) print(r *downlink.Receipt) {

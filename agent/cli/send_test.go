@@ -80,7 +80,7 @@ func TestSend(t *testing.T) {
 	send(exitUsage, `"a/#" is not a topic`, "a/#", "")
 	send(exitUsage, `--expiry is 0s`, "a/set", "", "--expiry", "0")
 	await.NoError(t, s.end(os.Interrupt))
-	send(exitWaiting, `^cistern: no receipt yet: the command stays in Kafka until plant-7 fetches it\nhint: .* expires 1h0m after`, "a/set", "", "--wait", "1ms", "--expiry", "1h")
+	send(exitPending, `^cistern: no receipt yet: the command stays in Kafka until plant-7 fetches it\nhint: .* expires 1h0m after`, "a/set", "", "--wait", "1ms", "--expiry", "1h")
 }
 
 // receipts is a fake upstream that returns a fixed list of delivery receipts.
@@ -113,7 +113,7 @@ func TestReceiptLine(t *testing.T) {
 		"expired":  {[]downlink.Receipt{pending, expired}, first + " · expired at plant-7 14:02:11", exitRejected},
 		"unknown":  {[]downlink.Receipt{unknown}, "unknown at plant-7 14:02:11", exitUnknown},
 		"declined": {[]downlink.Receipt{declined}, "rejected by press-7 14:02:11", exitRejected},
-		"waiting":  {[]downlink.Receipt{pending}, first, exitWaiting},
+		"waiting":  {[]downlink.Receipt{pending}, first, exitPending},
 	} {
 		var b strings.Builder
 		l := &receiptLine{w: &b, site: "plant-7", isTerminal: true}

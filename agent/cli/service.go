@@ -40,7 +40,7 @@ func (f *gatewayFlags) explainService(err error) error {
 		}
 		return withHint(err, "run the same command with sudo: `sudo cistern "+strings.Join(os.Args[1:], " ")+"`\nhint: "+remoteHint)
 	}
-	if obstacle := s.FindObstacle(); obstacle != nil {
+	if obstacle := s.Diagnose(); obstacle != nil {
 		return &exitError{wrapLines(fmt.Errorf("the service does not run, and %w", asObstacles(obstacle))), "", exitNotRunning}
 	}
 	switch {
@@ -48,7 +48,7 @@ func (f *gatewayFlags) explainService(err error) error {
 		return &exitError{fmt.Errorf("the service does not run; its last start has failed: %w", reason),
 			cmp.Or(hint, "`sudo systemctl restart cistern` tries again; `journalctl -u cistern` shows the log"), exitNotRunning}
 	case !s.HasSystemd():
-		return &exitError{err, "systemd is not running, so start the gateway by hand: `" + s.StartByHand() + "`", exitNotRunning}
+		return &exitError{err, "systemd is not running, so start the gateway by hand: `" + s.ManualStartCommand() + "`", exitNotRunning}
 	}
 	return err
 }
@@ -56,7 +56,7 @@ func (f *gatewayFlags) explainService(err error) error {
 // asObstacles returns an error in the form of a list of obstacles.
 func asObstacles(err error) error {
 	list := err.Error()
-	if _, ok := errors.AsType[service.Obstacles](err); ok {
+	if _, ok := errors.AsType[service.StartErrors](err); ok {
 		_, list, _ = strings.Cut(list, "\n  ")
 	}
 	return errors.New("can't start:\n  " + list)
@@ -74,13 +74,13 @@ func wrapLines(err error) error {
 	return errors.New(strings.Join(all, "\n"))
 }
 
-// endService reports a gateway's error to systemd, if it runs under systemd. It attaches exitNoRestart if
+// reportServiceExit reports a gateway's error to systemd, if it runs under systemd. It attaches exitNoRestart if
 // only an operator should restart the service. All other errors may clear by themselves, even config errors:
 // the file or the host name may become available later during boot.
-func endService(err error) error {
+func reportServiceExit(err error) error {
 	var text strings.Builder
 	printError(&text, err)
-	if err == nil || !process.ReportFailure(strings.TrimSpace(text.String())) || !listen.LeavesPort(err) {
+	if err == nil || !process.ReportFailure(strings.TrimSpace(text.String())) || !listen.YieldsPort(err) {
 		return err
 	}
 	return &exitError{err, classify(err).hint, exitNoRestart}

@@ -18,20 +18,20 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// throughUpstream holds the flags for sending a config change to a site via the upstream.
-type throughUpstream struct {
-	set  bool
-	desk deskFlags
+// viaUpstreamFlags holds the flags for sending a config change to a site via the upstream.
+type viaUpstreamFlags struct {
+	set      bool
+	delivery senderFlags
 }
 
-func (t *throughUpstream) add(c *cobra.Command) {
+func (t *viaUpstreamFlags) add(c *cobra.Command) {
 	c.Flags().BoolVar(&t.set, "via-upstream", false, "for a site that you can't reach")
-	t.desk.add(c)
+	t.delivery.add(c)
 }
 
 // checkFlags rejects flags that have no effect in the chosen mode, since they could refer to a different site
 // than the one being changed.
-func (t *throughUpstream) checkFlags(c *cobra.Command) error {
+func (t *viaUpstreamFlags) checkFlags(c *cobra.Command) error {
 	for _, name := range []string{"site", "wait"} {
 		if !t.set && c.Flags().Changed(name) {
 			return usageError("", "--%s needs --via-upstream", name)
@@ -46,11 +46,11 @@ func (t *throughUpstream) checkFlags(c *cobra.Command) error {
 }
 
 // send sends a config change and waits until the site has started to roll it out.
-func (t *throughUpstream) send(c *cobra.Command, gateway *gatewayFlags, o *siteconfig.Order) error {
-	if o.Trial < configdata.MinTrial || o.Trial > configdata.MaxTrial {
-		return usageError("", "--timeout is %s; the allowed range is %s to %s", o.Trial, configdata.MinTrial, human.Age(configdata.MaxTrial))
+func (t *viaUpstreamFlags) send(c *cobra.Command, gateway *gatewayFlags, req *siteconfig.ChangeRequest) error {
+	if req.Timeout < configdata.MinTimeout || req.Timeout > configdata.MaxTimeout {
+		return usageError("", "--timeout is %s; the allowed range is %s to %s", req.Timeout, configdata.MinTimeout, human.Age(configdata.MaxTimeout))
 	}
-	cfg, err := (&upstreamFlags{config: gateway.config}).load(t.desk.site)
+	cfg, err := (&upstreamFlags{config: gateway.config}).load(t.delivery.site)
 	if errors.Is(err, errNoUpstream) {
 		return usageError("specify a file with [uplink] and [downlink] in --config", "%w", err)
 	}
@@ -62,46 +62,46 @@ func (t *throughUpstream) send(c *cobra.Command, gateway *gatewayFlags, o *sitec
 		return err
 	}
 	defer upstream.Close()
-	order, err := seal(c.Context(), &gateway.remote, &cfg, o)
+	command, err := seal(c.Context(), &gateway.remote, &cfg, req)
 	if err != nil {
 		return err
 	}
-	if err := give(c.Context(), upstream, order, t.desk.wait > 0); err != nil {
+	if err := submit(c.Context(), upstream, command, t.delivery.wait > 0); err != nil {
 		return err
 	}
-	newProgress(c).Logf("revision %d was sent upstream", o.Revision)
-	if t.desk.wait <= 0 {
-		return printf(c, "%s\n", whereResultIs(&cfg))
+	newProgress(c).Logf("revision %d was sent upstream", req.Revision)
+	if t.delivery.wait <= 0 {
+		return printf(c, "%s\n", resultHint(&cfg))
 	}
 	return t.awaitResponse(c, upstream, &cfg)
 }
 
-func whereResultIs(cfg *config.Config) string {
+func resultHint(cfg *config.Config) string {
 	return "`cistern fleet --site " + cfg.Gateway.Site + "` shows the result"
 }
 
 // awaitResponse waits for the site's response to the change and prints it.
-func (t *throughUpstream) awaitResponse(c *cobra.Command, upstream *sender.Sender, cfg *config.Config) error {
+func (t *viaUpstreamFlags) awaitResponse(c *cobra.Command, upstream *sender.Sender, cfg *config.Config) error {
 	site := cfg.Gateway.Site
-	ctx, cancel := context.WithTimeout(c.Context(), t.desk.wait)
+	ctx, cancel := context.WithTimeout(c.Context(), t.delivery.wait)
 	defer cancel()
 	r, err := upstream.Receipt(ctx)
 	if err != nil {
 		if errors.Is(err, ctx.Err()) {
 			err = fmt.Errorf("%s has not responded yet", site)
 		}
-		return &exitError{err, "the site fetches the change and rolls it out automatically; " + whereResultIs(cfg), exitWaiting}
+		return &exitError{err, "the site fetches the change and rolls it out automatically; " + resultHint(cfg), exitPending}
 	}
-	if err := failureOf(&r); err != nil {
+	if err := receiptError(&r); err != nil {
 		return err
 	}
 	outcome, err := configpush.UpstreamOutcome(&r)
 	if err != nil {
-		return &exitError{err, whereResultIs(cfg), exitWaiting}
+		return &exitError{err, resultHint(cfg), exitPending}
 	}
 	switch line := site + ": " + describeOutcome(outcome); outcome.State {
 	case configdata.RollingOut:
-		return printf(c, "%s\n%s\n", line, whereResultIs(cfg))
+		return printf(c, "%s\n%s\n", line, resultHint(cfg))
 	case configdata.Committed: // a restart delayed the response
 		return printf(c, "%s\n", line)
 	default:
@@ -110,7 +110,7 @@ func (t *throughUpstream) awaitResponse(c *cobra.Command, upstream *sender.Sende
 }
 
 // seal loads the keys that the flags name, and returns the command that carries o to the site.
-func seal(ctx context.Context, keys *remote, cfg *config.Config, o *siteconfig.Order) (*sender.Command, error) {
+func seal(ctx context.Context, keys *remote, cfg *config.Config, req *siteconfig.ChangeRequest) (*sender.Command, error) {
 	by, err := keys.operator.load()
 	if err != nil {
 		return nil, err
@@ -126,5 +126,5 @@ func seal(ctx context.Context, keys *remote, cfg *config.Config, o *siteconfig.O
 	if err != nil {
 		return nil, usageError("", "%w", err)
 	}
-	return configpush.UpstreamCommand(ctx, o, cfg.Gateway.Site, by, siteKey)
+	return configpush.UpstreamCommand(ctx, req, cfg.Gateway.Site, by, siteKey)
 }

@@ -48,13 +48,13 @@ func (s *remoteSite) awaitReport(outcome string) {
 }
 
 // Two changes are queued upstream while the site is offline. The site commits them automatically.
-func TestSettingsThroughUpstreamAreKept(t *testing.T) {
+func TestConfigViaUpstreamIsCommitted(t *testing.T) {
 	t.Parallel()
 	s := startRemoteSite(t, kafkaUpstream(t))
 	await.NoError(t, s.end(os.Interrupt))
 	rules := filepath.Join(t.TempDir(), "rules")
 	await.NoError(t, os.WriteFile(rules, []byte("topic readwrite a/#\n"), 0o600))
-	s.set(exitWaiting, `^revision \d+ was sent upstream\ncistern: plant-7 has not responded yet\nhint: the site fetches`, "mqtt.acl_file="+rules, "--wait", "1ms")
+	s.set(exitPending, `^revision \d+ was sent upstream\ncistern: plant-7 has not responded yet\nhint: the site fetches`, "mqtt.acl_file="+rules, "--wait", "1ms")
 	s.set(exitOK, "^revision \\d+ was sent upstream\n`cistern fleet --site plant-7` shows the result\n$", "log.level=debug", "--wait", "0")
 	await.NoError(t, s.start(nil))
 	await.True(t, func() bool {
@@ -70,7 +70,7 @@ func TestSettingsThroughUpstreamAreKept(t *testing.T) {
 	await.NoError(t, s.cistern(succeeds, []string{"config", "unset", "log.level"})) // direct changes still work afterwards
 }
 
-func TestSettingsThatCutTheUplinkGoBack(t *testing.T) {
+func TestConfigThatBreaksUplinkIsRolledBack(t *testing.T) {
 	t.Parallel()
 	s := startRemoteSite(t, kafkaUpstream(t))
 	s.set(exitOK, "", "uplink.kafka.brokers=[127.0.0.1:1]", "--timeout", "5s", "--wait", "0")

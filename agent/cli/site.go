@@ -79,8 +79,8 @@ func showSite(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wide
 	showSummary(b, p, v)
 	b.WriteByte('\n')
 	writeLine(b, "%s: %s", p.bold(s.Name), quorumLine(s))
-	if s.Address != nil {
-		writeLine(b, "virtual IP %s", addressLine(s.Address))
+	if s.VirtualIP != nil {
+		writeLine(b, "virtual IP %s", virtualIPLine(s.VirtualIP))
 	}
 	t := table{left: []int{1, 5, 7}}
 	head := []string{"GATEWAY", "STATE", "FOR", "LEADS", "REPLICAS", "UPLINK", "FREE", ""}
@@ -95,7 +95,7 @@ func showSite(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wide
 		if !m.Since.IsZero() {
 			since = human.Age(time.Since(m.Since))
 		}
-		cells := []string{m.Name, m.State, since, human.Count(m.Leads), human.Count(m.Replicas), uplinkState(m), freeFlash(m)}
+		cells := []string{m.Name, m.State, since, human.Count(m.Leads), human.Count(m.Replicas), uplinkState(m), freeDisk(m)}
 		if wide {
 			cells = append(cells, orDash(human.Printable(m.Zone)), orDash(human.Printable(m.Version)), orDash(human.Printable(m.Address)))
 		}
@@ -114,7 +114,7 @@ func uplinkState(m *api.Member) string {
 	return orDash(human.Printable(m.Uplink))
 }
 
-func freeFlash(m *api.Member) string {
+func freeDisk(m *api.Member) string {
 	switch {
 	case m.DiskFailed:
 		return "failed"
@@ -143,14 +143,14 @@ func memberNotes(m *api.Member, all bool) []string {
 	return notes
 }
 
-// addressLine returns the site's virtual IP and its owner.
-func addressLine(a *api.VirtualIP) string {
+// virtualIPLine returns the site's virtual IP and its owner.
+func virtualIPLine(a *api.VirtualIP) string {
 	return human.Printable(a.Address + ", held by " + cmp.Or(a.Owner, "no gateway"))
 }
 
 // quorumLine returns the number of gateways that are alive, and the state of the quorum.
 func quorumLine(s *api.Site) string {
-	alive, voters := len(s.Alive()), s.VotersInTouch()
+	alive, voters := len(s.Alive()), s.ReachableVoters()
 	line := fmt.Sprintf("%d of %s alive", alive, human.Plural(len(s.Members), "gateway"))
 	switch {
 	case !s.Formed:

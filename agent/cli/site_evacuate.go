@@ -36,7 +36,7 @@ func newSiteEvacuate() *cobra.Command {
 		if _, err := findMember(d.Site, args[0]); err != nil {
 			return err
 		}
-		if err := api.Evacuate.Send(c.Context(), client, api.MemberOrder{Name: args[0], On: !undo}); err != nil {
+		if err := api.Evacuate.Send(c.Context(), client, api.MemberRequest{Name: args[0], On: !undo}); err != nil {
 			return err
 		}
 		if undo {

@@ -63,10 +63,10 @@ gateway.
 // siteInit holds the flags of site init.
 type siteInit struct {
 	setup.Spec
-	key       operatorFlag
-	install   bool
-	config    string
-	updatePub string
+	key        operatorFlag
+	install    bool
+	config     string
+	upgradePub string
 }
 
 func newSiteInit() *cobra.Command {
@@ -89,12 +89,12 @@ func newSiteInit() *cobra.Command {
 	c.Flags().StringVar(&f.Name, "site", "", "the site's `NAME`, as seen upstream")
 	c.Flags().IntVar(&f.Gateways, "gateways", config.Default().Site.BootstrapExpect, "the `NUMBER` of gateways")
 	f.KeyFile = setup.KeyFile
-	takeString(c, "key-file", &f.KeyFile)
+	globalString(c, "key-file", &f.KeyFile)
 	f.key.add(c)
 	c.Flags().StringVar(&f.Operator, "operator", "", "the operator's public `KEY`")
 	c.Flags().BoolVar(&f.install, "install", false, "make this gateway the first of the site")
-	takeString(c, "config", &f.config)
-	c.Flags().StringVar(&f.updatePub, "upgrade-pub", "", "for --install: the `FILE` upgrade.pub")
+	globalString(c, "config", &f.config)
+	c.Flags().StringVar(&f.upgradePub, "upgrade-pub", "", "for --install: the `FILE` upgrade.pub")
 	return c
 }
 
@@ -103,16 +103,16 @@ func (i *siteInit) check(c *cobra.Command) error {
 	switch {
 	case i.install && c.Flags().Changed("key-file"):
 		return usageError("remove --key-file", "--install puts the key next to the config")
-	case !i.install && i.config+i.updatePub != "":
+	case !i.install && i.config+i.upgradePub != "":
 		return usageError("add --install", "--config and --upgrade-pub change a gateway")
 	}
 	if _, err := operator.ParsePublic(i.Operator); err != nil && i.Operator != "" {
 		return usageError("`cistern operator` prints it; put it in quotes", "--operator: %w", err)
 	}
 	_, err := config.Parse("", fmt.Appendf(nil, "gateway.site = %q\nsite.key_file = 'k'\nsite.bootstrap_expect = %d", cmp.Or(i.Name, "default"), i.Gateways))
-	if wrong, ok := errors.AsType[configdata.Errors](err); ok {
-		flag := map[string]string{"gateway.site": "--site", "site.bootstrap_expect": "--gateways"}[wrong[0].Key]
-		return usageError(wrong[0].Hint, "%s: %s", cmp.Or(flag, "--site"), wrong[0].Problem)
+	if invalid, ok := errors.AsType[configdata.Errors](err); ok {
+		flag := map[string]string{"gateway.site": "--site", "site.bootstrap_expect": "--gateways"}[invalid[0].Key]
+		return usageError(invalid[0].Hint, "%s: %s", cmp.Or(flag, "--site"), invalid[0].Problem)
 	}
 	return nil
 }
@@ -122,7 +122,7 @@ func (i *siteInit) findOperator() (path string, err error) {
 	if i.Operator != "" {
 		return "", nil
 	}
-	own, path, err := i.key.loadOrMake()
+	own, path, err := i.key.loadOrCreate()
 	if err == nil {
 		i.Operator = own.Public().String()
 	}
@@ -164,14 +164,14 @@ func (i *siteInit) installHere(c *cobra.Command, g *setup.Gateway) error {
 		return err
 	}
 	keyPath, _ := i.key.find()
-	r, err := g.Init(i.Spec, setup.UpdateKeys{PublicFile: i.updatePub, Dir: filepath.Dir(keyPath)})
+	r, err := g.Init(i.Spec, setup.UpgradeKeys{PublicFile: i.upgradePub, Dir: filepath.Dir(keyPath)})
 	if err != nil {
 		return err
 	}
 	out := c.OutOrStdout()
 	writeLine(out, "Added [site] to %s; the site key is %s.", g.File, g.Path(setup.KeyFile))
 	printMigration(out, g.Migration(&r.Config))
-	if secrets := slices.DeleteFunc([]string{operatorPath, r.PrivateUpdateKey}, func(path string) bool { return path == "" }); len(secrets) > 0 {
+	if secrets := slices.DeleteFunc([]string{operatorPath, r.PrivateUpgradeKey}, func(path string) bool { return path == "" }); len(secrets) > 0 {
 		fmt.Fprintf(out, "\nAnyone who steals this disk could control the site with these keys. Move them\nto your workstation, with a copy of %s:\n\n    %s\n\n",
 			setup.KeyFile, strings.Join(secrets, "\n    "))
 	}
@@ -182,5 +182,5 @@ func (i *siteInit) installHere(c *cobra.Command, g *setup.Gateway) error {
 	if err := g.Adopt(c.Context(), client, i.key.load, newProgress(c).Logf); err != nil {
 		writeLine(out, "Warning: other gateways won't get this one's users or site config yet: %s. `cistern status` says what to run.", human.Printable(err.Error()))
 	}
-	return printInvitation(c, client, inviteValid, r.UpdateKeys)
+	return printInvitation(c, client, defaultInviteTTL, r.UpgradeKeys)
 }

@@ -29,11 +29,11 @@ next to --key-file. A new gateway accepts only that file, because it determines
 which packages run as root.
 `
 
-// inviteValid is the default of --ttl.
-const inviteValid = time.Hour
+// defaultInviteTTL is the default of --ttl.
+const defaultInviteTTL = time.Hour
 
 func newSiteInvite() *cobra.Command {
-	var valid time.Duration
+	var ttl time.Duration
 	var gateway gatewayFlags
 	c := &cobra.Command{
 		Use:   "invite",
@@ -45,21 +45,21 @@ func newSiteInvite() *cobra.Command {
 			if err != nil {
 				return gateway.explainService(err)
 			}
-			keys, err := gateway.ownUpdateKeys()
+			keys, err := gateway.trustedUpgradeKeys()
 			if err != nil {
 				keys = nil
 				writeLine(c.ErrOrStderr(), "Warning: new gateways will get no %s: %v", upgrade.PublicFile, err)
 			}
-			return gateway.explainService(printInvitation(c, client, valid, keys))
+			return gateway.explainService(printInvitation(c, client, ttl, keys))
 		},
 	}
 	gateway.addClientFlags(c)
-	c.Flags().DurationVar(&valid, "ttl", inviteValid, "the `TIME` until the code expires")
+	c.Flags().DurationVar(&ttl, "ttl", defaultInviteTTL, "the `TIME` until the code expires")
 	return c
 }
 
-// ownUpdateKeys returns the text of an upgrade.pub that the gateway's service can't have written, or nil if there is none.
-func (f *gatewayFlags) ownUpdateKeys() ([]byte, error) {
+// trustedUpgradeKeys returns the text of an upgrade.pub that the gateway's service can't have written, or nil if there is none.
+func (f *gatewayFlags) trustedUpgradeKeys() ([]byte, error) {
 	path := filepath.Join(filepath.Dir(f.config), upgrade.PublicFile)
 	switch {
 	case f.remote.gateway != "" && f.config == "":
@@ -67,12 +67,12 @@ func (f *gatewayFlags) ownUpdateKeys() ([]byte, error) {
 	case f.config == "":
 		return nil, nil
 	}
-	return setup.ReadUpdateKeys(path)
+	return setup.ReadUpgradeKeys(path)
 }
 
-// printInvitation opens an invitation, and prints its code with a pin of updateKeys, which may be nil.
-func printInvitation(c *cobra.Command, client *api.Client, valid time.Duration, updateKeys []byte) error {
-	invitation, err := api.Invite.Send(c.Context(), client, api.Invitation{TTL: valid})
+// printInvitation opens an invitation, and prints its code with a pin of upgradeKeys, which may be nil.
+func printInvitation(c *cobra.Command, client *api.Client, ttl time.Duration, upgradeKeys []byte) error {
+	invitation, err := api.Invite.Send(c.Context(), client, api.Invitation{TTL: ttl})
 	if err != nil {
 		return err
 	}
@@ -80,7 +80,7 @@ func printInvitation(c *cobra.Command, client *api.Client, valid time.Duration, 
 	if err != nil {
 		return fmt.Errorf("the gateway's response: %w", err)
 	}
-	duration := strings.Replace(strings.Replace(valid.String(), "m0s", "m", 1), "h0m", "h", 1)
+	duration := strings.Replace(strings.Replace(ttl.String(), "m0s", "m", 1), "h0m", "h", 1)
 	return printf(c, "On each new gateway, install the package and run:\n\n    sudo cistern site join %s\n\n"+
-		"Keep the code secret. It expires in %s, or when this gateway restarts.\n", code.Pin(updateKeys).Text(), duration)
+		"Keep the code secret. It expires in %s, or when this gateway restarts.\n", code.Pin(upgradeKeys).Text(), duration)
 }

@@ -58,7 +58,7 @@ func newSiteJoin() *cobra.Command {
 			return withLocalGateway(c, file, func(g *setup.Gateway) error { return joinSite(c, g, code, name) })
 		},
 	}
-	takeString(c, "config", &file)
+	globalString(c, "config", &file)
 	c.Flags().StringVar(&name, "name", "", "this gateway's `NAME` (default: the host name)")
 	return c
 }
@@ -67,7 +67,7 @@ func newSiteJoin() *cobra.Command {
 func joinSite(c *cobra.Command, g *setup.Gateway, code invite.Code, name string) error {
 	j, err := g.BeginJoin(c.Context(), code)
 	switch {
-	case errors.Is(err, invite.ErrEnded):
+	case errors.Is(err, invite.ErrExpired):
 		return withHint(err, "`cistern site invite` on a gateway of the site prints a new code")
 	case errors.Is(err, invite.ErrUnreachable):
 		return &exitError{err, "check that it runs, and that a firewall lets this host reach the port; or get a code from another gateway", exitNotRunning}
@@ -115,7 +115,7 @@ func printJoined(out io.Writer, j *setup.Join, r *setup.Joined) error {
 	}
 	if err := j.InData(&r.Config, func() error {
 		printSiteAddress(out, &r.Config)
-		printUnnamed(out, &r.Config, r.Name, j.Own)
+		printUnnamed(out, &r.Config, r.Name, j.LocalAddr)
 		return nil
 	}); err != nil {
 		return err

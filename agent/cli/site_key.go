@@ -52,11 +52,11 @@ func newSiteKey() *cobra.Command {
 		return printResult(c, d.Site, showKeys)
 	})
 	c.AddCommand(
-		newKeyOrder("add", "add a new key to a key file, before the old ones", func(path string) (string, error) {
+		newKeyFileCommand("add", "add a new key to a key file, before the old ones", func(path string) (string, error) {
 			k, err := sitekey.Add(path)
 			return fmt.Sprintf(keyAddNext, path, k.Fingerprint(), k.Fingerprint()[:sitekey.ShortFingerprintLen]), err
 		}),
-		newKeyOrder("drop", "remove all keys but the newest from a key file", func(path string) (string, error) {
+		newKeyFileCommand("drop", "remove all keys but the newest from a key file", func(path string) (string, error) {
 			k, dropped, err := sitekey.Drop(path)
 			if err == nil && dropped == 0 {
 				return "", fmt.Errorf("%s has only one key; nothing was removed", path)
@@ -66,8 +66,8 @@ func newSiteKey() *cobra.Command {
 	return c
 }
 
-// newKeyOrder returns a command that changes a key file and prints the next step.
-func newKeyOrder(use, short string, change func(path string) (next string, err error)) *cobra.Command {
+// newKeyFileCommand returns a command that changes a key file and prints the next step.
+func newKeyFileCommand(use, short string, change func(path string) (next string, err error)) *cobra.Command {
 	path := setup.KeyFile
 	c := &cobra.Command{
 		Use:   use,
@@ -85,7 +85,7 @@ func newKeyOrder(use, short string, change func(path string) (next string, err e
 			return printf(c, "%s", next)
 		},
 	}
-	takeString(c, "key-file", &path)
+	globalString(c, "key-file", &path)
 	return c
 }
 

@@ -49,7 +49,7 @@ func newSiteRemove() *cobra.Command {
 		},
 	})
 	r.gateway.addClientFlags(c)
-	c.Flags().BoolVar(&r.dry, "dry-run", false, "show the effect, and change nothing")
+	c.Flags().BoolVar(&r.dryRun, "dry-run", false, "show the effect, and change nothing")
 	return c
 }
 
@@ -57,7 +57,7 @@ func newSiteRemove() *cobra.Command {
 type removal struct {
 	gateway gatewayFlags
 	names   []string
-	dry     bool
+	dryRun  bool
 }
 
 // removeCommand returns the command line that removes these gateways, for hints.
@@ -96,14 +96,14 @@ func (r *removal) run(c *cobra.Command) error {
 		return err
 	}
 	writeLine(c.OutOrStdout(), removalNotice, strings.Join(r.names, " and "))
-	if r.dry {
+	if r.dryRun {
 		return nil
 	}
 	if err := confirm(c, strings.Join(r.names, " ")); err != nil {
 		return err
 	}
 	for _, name := range r.names {
-		if err := api.RemoveMember.Send(c.Context(), client, api.MemberOrder{Name: name}); err != nil {
+		if err := api.RemoveMember.Send(c.Context(), client, api.MemberRequest{Name: name}); err != nil {
 			return err
 		}
 		writeLine(c.OutOrStdout(), "%s is removed; other gateways replace its replicas", name)
@@ -123,9 +123,9 @@ func (r *removal) check(s *api.Site) error {
 		}
 	}
 	if reason := s.NoMajority(); reason != "" {
-		away := s.Names(func(m *api.Member) bool { return m.State != api.MemberAlive })
+		offline := s.Names(func(m *api.Member) bool { return m.State != api.MemberAlive })
 		return withHint(fmt.Errorf("the site has no majority (%s)", reason), "bring gateways back. If they are permanently gone: stop this gateway, and run "+
-			removeCommand(away)+" on it. If others remain, first read `cistern site remove --help`")
+			removeCommand(offline)+" on it. If others remain, first read `cistern site remove --help`")
 	}
 	return nil
 }

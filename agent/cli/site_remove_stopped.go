@@ -53,7 +53,7 @@ func (r *removal) leaveSite(c *cobra.Command, s *setup.Stopped) error {
 	name := s.Config.Gateway.Name
 	writeLine(c.OutOrStdout(), "%s will leave the site %s (id %s) and join the next one it finds. If that is another site, %s",
 		name, s.Config.Gateway.Site, orDash(s.Site), recordsNotice)
-	if r.dry {
+	if r.dryRun {
 		return nil
 	}
 	if err := confirm(c, name); err != nil {
@@ -76,7 +76,7 @@ func (r *removal) recoverSite(c *cobra.Command, s *setup.Stopped) error {
 		return r.explainStopped(err)
 	}
 	fmt.Fprint(c.OutOrStdout(), recoveryPlan(s, self))
-	if r.dry {
+	if r.dryRun {
 		return nil
 	}
 	if err := confirm(c, s.Config.Gateway.Site); err != nil {

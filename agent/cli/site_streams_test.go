@@ -9,7 +9,7 @@ import (
 )
 
 // The command that CONFIG_MISMATCH recommclears ends the warning.
-func TestConfigSetEndsConfigDiffers(t *testing.T) {
+func TestConfigSetClearsConfigMismatch(t *testing.T) {
 	t.Parallel()
 	s := newScript(t)
 	awaitWarning := func(want bool) {

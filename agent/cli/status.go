@@ -92,7 +92,7 @@ const othersTimeout = 5 * time.Second
 func siteView(ctx context.Context, client *api.Client, d *api.Document) fleet.View {
 	ctx, cancel := context.WithTimeout(ctx, othersTimeout)
 	defer cancel()
-	through := api.GatewaysFunc(func(name string) (*api.Client, error) { return client.Of(name), nil })
+	through := api.GatewaysFunc(func(name string) (*api.Client, error) { return client.ForGateway(name), nil })
 	names := d.Site.Names(func(m *api.Member) bool { return !m.Self && m.State == api.MemberAlive })
 	var others []*api.Document
 	for _, r := range api.Ask(through, names, func(c *api.Client) (*api.Document, error) { return c.Status(ctx) }) {
@@ -123,8 +123,8 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 	var t pairs
 	if d.Site != nil {
 		t.add("site", quorumLine(d.Site))
-		if d.Site.Address != nil {
-			t.add("virtual IP", addressLine(d.Site.Address))
+		if d.Site.VirtualIP != nil {
+			t.add("virtual IP", virtualIPLine(d.Site.VirtualIP))
 		}
 		t.add("parked", parkedLine(d.ParkedTotal()))
 	}
@@ -142,7 +142,7 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 		t.add("time zone", human.Printable(g.TimeZone))
 	}
 	t.add("buffer", bufferLine(&d.Storage))
-	t.add("disk", flashLine(&d.Storage))
+	t.add("disk", storageLine(&d.Storage))
 	if s := &d.Storage; s.PackedFiles > 0 {
 		t.add("packed", fmt.Sprintf("%s in %s; %s repacked since start", human.Bytes(s.PackedBytes), human.Plural(s.PackedFiles, "file"), human.Plural(s.RepackedSegments, "segment")))
 	}
@@ -223,7 +223,7 @@ func bufferLine(s *api.Storage) string {
 	return fmt.Sprintf("the backlog takes %s of %s; %s", human.Bytes(s.BacklogBytes), human.Bytes(s.CapacityBytes), s.Forecast)
 }
 
-func flashLine(s *api.Storage) string {
+func storageLine(s *api.Storage) string {
 	return fmt.Sprintf("%s of %s used, %s free on the file system; %s written in %s since start",
 		human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes), human.Bytes(s.FreeBytes), human.Bytes(s.BytesWritten), human.Plural(s.Commits, "commit"))
 }

@@ -62,7 +62,7 @@ func newTail() *cobra.Command {
 	c.Flags().StringVar(&q.Stream, "stream", "", "print only this `STREAM`")
 	c.Flags().Int64VarP(&q.Count, "number", "n", 0, "stop after `N` records (0: never)")
 	c.Flags().BoolVar(&q.Follow, "follow", true, "wait for more records at the end")
-	takeBool(c, "json", &asJSON)
+	globalBool(c, "json", &asJSON)
 	return c
 }
 

@@ -17,7 +17,7 @@ import (
 	"cistern/gossip/base/human"
 )
 
-const updateHelp = `Upgrade installs the Debian package FILE on a gateway, or on all gateways of its
+const upgradeHelp = `Upgrade installs the Debian package FILE on a gateway, or on all gateways of its
 site. Without FILE it shows the version and the result of the last upgrade.
 
     $ cistern upgrade keygen
@@ -46,36 +46,36 @@ It skips gateways that already run the version, that have another architecture,
 or that do not run from the package.
 `
 
-func newUpdate() *cobra.Command {
-	var f updateFlags
+func newUpgrade() *cobra.Command {
+	var f upgradeFlags
 	c := withJSON(&cobra.Command{
 		Use:        "upgrade [FILE]",
 		SuggestFor: []string{"update"},
 		Short:      "install another version on a gateway or its whole site",
-		Long:       updateHelp,
+		Long:       upgradeHelp,
 		Args:       arguments(0, 1, "one FILE at most"),
 		RunE:       f.run,
 	})
 	f.addClientFlags(c)
 	c.Flags().StringVar(&f.key, "upgrade-key", "", "sign the package with this key `FILE`")
 	downgradeFlag(c, &f.downgrade)
-	c.Flags().BoolVar(&f.dry, "dry-run", false, "show the order, and change nothing")
+	c.Flags().BoolVar(&f.dryRun, "dry-run", false, "show the order, and change nothing")
 	c.Flags().BoolVar(&f.force, "force", false, "commit the version even if less data flows")
 	c.Flags().BoolVar(&f.only, "only", false, "only this gateway, whatever the state of its site")
-	c.AddCommand(newUpdateKeygen(), newUpdateSign())
+	c.AddCommand(newUpgradeKeygen(), newUpgradeSign())
 	c.AddCommand(installerCommands()...)
 	return c
 }
 
-// updateFlags holds the flags of `cistern upgrade`.
-type updateFlags struct {
+// upgradeFlags holds the flags of `cistern upgrade`.
+type upgradeFlags struct {
 	force bool
 	gatewayFlags
 	key, downgrade string
-	dry, only      bool
+	dryRun, only   bool
 }
 
-func (f *updateFlags) run(c *cobra.Command, args []string) error {
+func (f *upgradeFlags) run(c *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return f.explainService(f.showState(c))
 	}
@@ -97,14 +97,14 @@ func (f *updateFlags) run(c *cobra.Command, args []string) error {
 			return err
 		}
 		if d.Site != nil && len(d.Site.Members) > 1 {
-			return f.updateSite(c, client, file)
+			return f.upgradeSite(c, client, file)
 		}
 	}
-	s, err := api.GetUpdateState.Send(c.Context(), client)
+	s, err := api.GetUpgradeState.Send(c.Context(), client)
 	if err != nil {
 		return err
 	}
-	up := &rolling.Gateway{Name: human.Printable(s.Gateway), Client: client, File: file, Progress: newProgress(c), DryRun: f.dry, Force: f.force}
+	up := &rolling.Gateway{Name: human.Printable(s.Gateway), Client: client, File: file, Progress: newProgress(c), DryRun: f.dryRun, Force: f.force}
 	return explainUpgrade(up.Apply(c.Context(), s))
 }
 
@@ -158,7 +158,7 @@ func installerCommands() []*cobra.Command {
 		return upgrade.System(cmp.Or(os.Getenv(upgrade.RootEnv), "/")).Verify(c.Context(), args[0], signature)
 	}}
 	ready := gatewayCommand(&cobra.Command{Use: "ready", Hidden: true}, func(c *cobra.Command, client *api.Client, _ []string) error {
-		s, err := api.GetUpdateState.Send(c.Context(), client)
+		s, err := api.GetUpgradeState.Send(c.Context(), client)
 		if err == nil && len(s.Missing) > 0 {
 			err = errors.New(strings.Join(s.Missing, "; "))
 		}
@@ -167,7 +167,7 @@ func installerCommands() []*cobra.Command {
 	return []*cobra.Command{verify, ready}
 }
 
-const updateKeygenHelp = `Keygen creates the upgrade signing key in DIR, by default the current directory.
+const upgradeKeygenHelp = `Keygen creates the upgrade signing key in DIR, by default the current directory.
 
     $ cistern upgrade keygen plant-7
 
@@ -180,11 +180,11 @@ These are an SSH private key and an "allowed signers" file, which may have
 several keys: see ssh-keygen(1).
 `
 
-func newUpdateKeygen() *cobra.Command {
+func newUpgradeKeygen() *cobra.Command {
 	return &cobra.Command{
 		Use:   "keygen [DIR]",
 		Short: "create the key that signs upgrades",
-		Long:  updateKeygenHelp,
+		Long:  upgradeKeygenHelp,
 		Args:  arguments(0, 1, "one DIR at most"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if err := upgrade.WriteKeys(append(args, ".")[0]); err != nil {
@@ -196,7 +196,7 @@ func newUpdateKeygen() *cobra.Command {
 	}
 }
 
-const updateSignHelp = `Sign writes a package's signature next to it, as FILE.sig. An operator who has
+const upgradeSignHelp = `Sign writes a package's signature next to it, as FILE.sig. An operator who has
 both files can install the package without the upgrade key.
 
     $ cistern upgrade sign cistern_1.3_arm64.deb --upgrade-key plant-7/upgrade.key
@@ -206,12 +206,12 @@ This does the same, also with a passphrase or a hardware key:
     $ ssh-keygen -Y sign -n cistern-upgrade -f upgrade.key cistern_1.3_arm64.deb
 `
 
-func newUpdateSign() *cobra.Command {
+func newUpgradeSign() *cobra.Command {
 	var key string
 	c := &cobra.Command{
 		Use:   "sign FILE",
 		Short: "sign a package for your gateways",
-		Long:  updateSignHelp,
+		Long:  upgradeSignHelp,
 		Args:  arguments(1, 1, "one FILE"),
 		RunE: func(c *cobra.Command, args []string) error {
 			p, err := upgrade.ReadPackage(args[0])

@@ -11,8 +11,8 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// updateSite installs a package on every gateway of the client's site.
-func (f *updateFlags) updateSite(c *cobra.Command, client *api.Client, file *rolling.File) error {
+// upgradeSite installs a package on every gateway of the client's site.
+func (f *upgradeFlags) upgradeSite(c *cobra.Command, client *api.Client, file *rolling.File) error {
 	dialer, err := f.dialer()
 	if err != nil {
 		return err
@@ -31,7 +31,7 @@ func (f *updateFlags) updateSite(c *cobra.Command, client *api.Client, file *rol
 			"nothing was changed; every gateway has to be alive and every replica in sync: see `cistern site` and `cistern partitions`. "+
 				"--only upgrades a single gateway regardless")
 	}
-	if f.dry {
+	if f.dryRun {
 		return nil
 	}
 	return explainUpgrade(r.Run(c.Context()))

@@ -13,22 +13,22 @@ import (
 )
 
 // showState is `cistern upgrade` without a package.
-func (f *updateFlags) showState(c *cobra.Command) error {
-	if f.key+f.downgrade != "" || f.dry || f.only {
+func (f *upgradeFlags) showState(c *cobra.Command) error {
+	if f.key+f.downgrade != "" || f.dryRun || f.only {
 		return usageError("specify the package", "--upgrade-key, --downgrade, --dry-run and --only need a FILE")
 	}
 	client, err := f.client()
 	if err != nil {
 		return err
 	}
-	s, err := api.GetUpdateState.Send(c.Context(), client)
+	s, err := api.GetUpgradeState.Send(c.Context(), client)
 	if err != nil {
 		return err
 	}
-	return printResult(c, s, showUpdateState)
+	return printResult(c, s, showUpgradeState)
 }
 
-func showUpdateState(b *strings.Builder, p colors, s *api.UpdateState) {
+func showUpgradeState(b *strings.Builder, p colors, s *api.UpgradeState) {
 	last := "none"
 	switch u := s.Last; u.Result {
 	case "":

@@ -65,7 +65,7 @@ func newUser() *cobra.Command {
 		},
 	}
 	flags.add(c)
-	takeBool(c, "json", &asJSON)
+	globalBool(c, "json", &asJSON)
 	c.AddCommand(newUserAdd(), newUserRemove(), newUserImport(), newUserSign())
 	return c
 }
@@ -140,7 +140,7 @@ func printUsers(c *cobra.Command, s *useradmin.Store, asJSON bool) error {
 	if len(ignored) > 0 {
 		writeLine(notes, "These users can't log in, because no operator has signed them: %s.", strings.Join(ignored, ", "))
 	}
-	logins, err := s.Logins(c.Context(), "")
+	logins, err := s.AuthInfo(c.Context(), "")
 	if err != nil || logins == nil {
 		return err
 	}

@@ -82,11 +82,11 @@ func addToStore(c *cobra.Command, flags *userFlags, name string, generate bool) 
 	}
 	writeLine(notes, "%s can connect with this password", name)
 	noteFile(notes, store, name)
-	logins, err := store.Logins(c.Context(), name)
+	logins, err := store.AuthInfo(c.Context(), name)
 	if err != nil || logins == nil {
 		return writeLine(notes, "Its topics depend on acl_file in [mqtt] of the gateway.")
 	}
-	showRules(notes, name, logins)
+	showACL(notes, name, logins)
 	if !logins.OnNetwork {
 		writeLine(notes, "No listener accepts passwords from the network yet. Add one with `cistern config edit`:")
 		fmt.Fprint(notes, "  [[mqtt.listener]]\n  address = \":1883\"\n")
@@ -111,8 +111,8 @@ func setPassword(c *cobra.Command, generate bool, store func(hash string) error)
 	return c.ErrOrStderr(), printf(c, "%s\n", password)
 }
 
-// showRules prints the ACL rules that apply to a user, and how to add one if the user has none of their own.
-func showRules(w io.Writer, name string, in *api.Logins) {
+// showACL prints the ACL rules that apply to a user, and how to add one if the user has none of their own.
+func showACL(w io.Writer, name string, in *api.AuthInfo) {
 	if in.ACLFile == "" {
 		writeLine(w, "It may use all topics: the gateway has no acl_file.")
 		return

@@ -19,31 +19,31 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// falseGateway returns forged users and a forged site config, and records the users that an operator signs.
-type falseGateway struct {
+// maliciousGateway returns forged users and a forged site config, and records the users that an operator signs.
+type maliciousGateway struct {
 	users []userlist.Entry
 	got   map[string]string
 }
 
-func (g *falseGateway) Users(context.Context) (*userlist.List, error) {
+func (g *maliciousGateway) Users(context.Context) (*userlist.List, error) {
 	sorted := slices.SortedFunc(slices.Values(g.users), func(a, b userlist.Entry) int { return strings.Compare(a.Name, b.Name) })
 	return &userlist.List{Site: "plant-7", NeedsSignature: true, Users: sorted}, nil
 }
 
-func (g *falseGateway) PutUsers(_ context.Context, changes api.UserChanges) error {
+func (g *maliciousGateway) PutUsers(_ context.Context, changes api.UserChanges) error {
 	for _, c := range changes {
 		g.got[c.Name] = c.Value
 	}
 	return nil
 }
 
-func (*falseGateway) Settings(context.Context) (*configdata.Site, error) {
+func (*maliciousGateway) Settings(context.Context) (*configdata.Site, error) {
 	return &configdata.Site{Proposed: &configdata.Document{Revision: math.MaxInt64 - 1}}, nil
 }
 
 // An operator signs only users that they have confirmed or named, and none that they have already signed.
 // They never sign a revision that would block all further changes.
-func TestSignForFalseGateway(t *testing.T) {
+func TestSignWithMaliciousGateway(t *testing.T) {
 	dir := newScript(t).dir
 	anna, err := operator.Generate("anna")
 	await.NoError(t, err)
@@ -55,12 +55,12 @@ func TestSignForFalseGateway(t *testing.T) {
 		row := operator.Row{Table: userlist.Table, Site: "plant-7", Key: name, Value: []byte(hash), Revision: revision}
 		return userlist.Entry{Name: name, Hash: hash, Row: string(k.Seal(row)), Revision: revision}
 	}
-	gateway := &falseGateway{}
+	gateway := &maliciousGateway{}
 	server := &admin.Server{Socket: socket, Gatherer: &fakeAgent{doc: &api.Document{}}}
 	api.GetUsers.Handle(server, gateway.Users)
 	api.ExportUsers.Handle(server, func(ctx context.Context, _ struct{}) (*userlist.List, error) { return gateway.Users(ctx) })
 	api.PutUsers.Handle(server, gateway.PutUsers)
-	api.GetSettings.Handle(server, gateway.Settings)
+	api.GetSiteConfig.Handle(server, gateway.Settings)
 	server.Layers = func() config.Layers { return config.Layers{} }
 	serve(t, server)
 

@@ -8,7 +8,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-func TestBoardKeys(t *testing.T) {
+func TestBoardOptions(t *testing.T) {
 	c, err := Parse("f", []byte(`
 [board]
 power_fail = { chip = "gpiochip0", line = 4, active = "high", pull = "down", settle = "1ms", off_after = "0" }
@@ -36,7 +36,7 @@ led = { chip = "gpiochip0", line = 17 }
 }
 
 func TestBoardErrors(t *testing.T) {
-	checkErrors(t, map[string]wrong{
+	checkErrors(t, map[string]errorCase{
 		"no chip":         {"[board.button]\nline = 2", "f:1:8: board.button: chip is missing (`cistern board` lists the available hardware)"},
 		"no line":         {"[board.power_fail]\nchip = 'gpiochip0'", `f:2:1: board.power_fail.chip: names a chip, but line is missing`},
 		"active":          {"[board.button]\nchip = 'c'\nline = 1\nactive = 0", `f:4:1: board.button.active: is 0; allowed values are "low", "high" (for example active = "low")`},

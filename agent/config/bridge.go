@@ -18,8 +18,8 @@ import (
 // false.
 const LocalStream = "local"
 
-// qosOfTable marks a rule without a QoS. validateTopics replaces it with the QoS of the enclosing table.
-const qosOfTable = -1
+// inheritQoS marks a rule without a QoS. validateTopics replaces it with the QoS of the enclosing table.
+const inheritQoS = -1
 
 // IsBridge reports whether the uplink sends only the topics that its rules name, as a Mosquitto bridge does.
 func (m *MQTTUplink) IsBridge() bool { return m.URL != "" && len(m.Topics) > 0 }
@@ -69,7 +69,7 @@ func (d *document) validateTopics(table string, rules topicmap.Rules, direction 
 		if r.Direction == "" {
 			r.Direction = direction
 		}
-		if r.QoS == qosOfTable {
+		if r.QoS == inheritQoS {
 			r.QoS = int(qos)
 		}
 		if problem, hint := RuleProblem(*r); problem != "" {

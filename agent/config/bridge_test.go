@@ -9,7 +9,7 @@ import (
 
 const bridgeTable = "[uplink.mqtt]\nurl = 'mqtt://h'\nclient_id = 'c'\n"
 
-func TestRoutesOfBridge(t *testing.T) {
+func TestBridgeRoutes(t *testing.T) {
 	const alarms = "\n[[stream]]\nname = 'alarms'\n[[mqtt.route]]\nfilter = 'a/alarm/#'\nstream = 'alarms'"
 	for text, want := range map[string]string{
 		`topics = ["#", "a"]`: "#>mqtt; mqtt:true",
@@ -32,7 +32,7 @@ func TestRoutesOfBridge(t *testing.T) {
 	}
 }
 
-func TestDefaultsOfRules(t *testing.T) {
+func TestBridgeRuleDefaults(t *testing.T) {
 	c, err := Parse("f", []byte(bridgeTable+`qos = 2
 prefix = "p/"
 topics = ["a", { filter = "b", qos = 0, remote_prefix = "r/" }]
@@ -51,7 +51,7 @@ report = "1m"`))
 
 func TestBridgeErrors(t *testing.T) {
 	const source = "[[mqtt.source]]\nurl = 'mqtt://h'\nclient_id = 'c'\n"
-	checkErrors(t, map[string]wrong{
+	checkErrors(t, map[string]errorCase{
 		"direction":         {bridgeTable + "topics = [{ filter = 'a', direction = 'up' }]", `f:4:1: uplink.mqtt.topics[0].direction: is "up"`},
 		"misspelled option": {bridgeTable + "topics = [{ filter = 'a', remote_prefx = 'b' }]", `did you mean "remote_prefix"?`},
 		"not an array":      {bridgeTable + "topics = 'a'", `write ["a"]`},

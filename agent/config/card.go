@@ -28,10 +28,10 @@ func DefaultOverlay(file string) string {
 	return overlay
 }
 
-// LoadForCard is like Load for a directory whose MainFile and overlay will be installed in PackageDir on a
+// LoadForSDCard is like Load for a directory whose MainFile and overlay will be installed in PackageDir on a
 // gateway's SD card. It also returns the files that the gateway needs, as a map from their names on the
 // gateway to their paths on this host.
-func LoadForCard(dir, overlay string) (Config, map[string]string, error) {
+func LoadForSDCard(dir, overlay string) (Config, map[string]string, error) {
 	file := filepath.Join(dir, MainFile)
 	inputs, err := readInputs(file, overlay)
 	if err != nil {

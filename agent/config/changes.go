@@ -48,11 +48,11 @@ func (c *Config) Changes(next *Config) (keys []string) {
 	all := maps.Clone(before)
 	maps.Copy(all, after)
 	for key := range all {
-		was, is := before[key], after[key]
+		oldValue, newValue := before[key], after[key]
 		switch {
-		case !was.IsValid() || !is.IsValid(): // a list entry was added or removed
+		case !oldValue.IsValid() || !newValue.IsValid(): // a list entry was added or removed
 			keys = append(keys, key[:strings.LastIndexByte(key, ']')+1])
-		case !reflect.DeepEqual(was.Interface(), is.Interface()) || c.stamps[key] != next.stamps[key]:
+		case !reflect.DeepEqual(oldValue.Interface(), newValue.Interface()) || c.stamps[key] != next.stamps[key]:
 			keys = append(keys, key)
 		}
 	}
@@ -60,8 +60,8 @@ func (c *Config) Changes(next *Config) (keys []string) {
 	return slices.Compact(keys)
 }
 
-// IsReadAgain reports whether key names the same [uplink] file in c and next. A running gateway picks up
+// IsReloaded reports whether key names the same [uplink] file in c and next. A running gateway picks up
 // changes to such a file.
-func (c *Config) IsReadAgain(key string, next *Config) bool {
-	return strings.HasPrefix(key, "uplink.") && IsFileKey(key) && c.values()[key].Equal(next.values()[key])
+func (c *Config) IsReloaded(key string, next *Config) bool {
+	return strings.HasPrefix(key, "uplink.") && IsFileOption(key) && c.values()[key].Equal(next.values()[key])
 }

@@ -70,7 +70,7 @@ key_file = "cert.key"
 		first = load(text)
 	}
 	const key = "uplink.kafka.tls.ca_file"
-	if !first.IsReadAgain(key, load(text)) || first.IsReadAgain(key, load(strings.Replace(text, "ca.pem", "other.pem", 1))) {
+	if !first.IsReloaded(key, load(text)) || first.IsReloaded(key, load(strings.Replace(text, "ca.pem", "other.pem", 1))) {
 		t.Error("want the same file to be reloaded and a different file to need a restart")
 	}
 }

@@ -72,7 +72,7 @@ sasl = { mechanism = "PLAIN", user = "plant-7", password_file = "password" }
 }
 
 // Every field of Config is in the sample, and the examples in the sample have no errors.
-func TestSampleHasEveryKey(t *testing.T) {
+func TestSampleHasEveryOption(t *testing.T) {
 	text := regexp.MustCompile(`(?m)^(# |##   )`).ReplaceAllString(Sample, "")
 	before, bridge, _ := strings.Cut(text, "\n[uplink.mqtt]\n") // its example rule needs a broker
 	text = before + "\n[uplink.mqtt]\n" + strings.Replace(strings.Replace(bridge, `url = ""`, `url = "mqtt://h"`, 1), `client_id = ""`, `client_id = "c"`, 1)
@@ -83,7 +83,7 @@ func TestSampleHasEveryKey(t *testing.T) {
 	}
 	for path := range c.values() {
 		table, key := split(path)
-		known := slices.ContainsFunc(keysOf(table), func(k declaration) bool { return k.key == key })
+		known := slices.ContainsFunc(optionsIn(table), func(k declaration) bool { return k.key == key })
 		known = known || table == "uplink.kafka.tls" && (key == "skip_hostname_check" || key == "min_version")                          // only for MQTT brokers
 		if !known && !strings.HasSuffix(path, "mqtt.tls.enabled") && path != "mqtt.source[0].tls.enabled" && path != "board.led.pull" { // the URL sets enabled; an output has no pull resistor
 			t.Errorf("the sample lacks %s", path)
@@ -215,10 +215,10 @@ func TestDefaultRoute(t *testing.T) {
 	}
 }
 
-// wrong is an invalid configuration and a substring of the expected error.
-type wrong struct{ text, want string }
+// errorCase is an invalid configuration and a substring of the expected error.
+type errorCase struct{ text, want string }
 
-func checkErrors(t *testing.T, tests map[string]wrong) {
+func checkErrors(t *testing.T, tests map[string]errorCase) {
 	t.Helper()
 	for name, test := range tests {
 		if _, err := Parse("f", []byte(test.text)); err == nil || !strings.Contains(err.Error(), test.want) {
@@ -228,7 +228,7 @@ func checkErrors(t *testing.T, tests map[string]wrong) {
 }
 
 func TestErrors(t *testing.T) {
-	checkErrors(t, map[string]wrong{
+	checkErrors(t, map[string]errorCase{
 		"syntax":              {"[log]\nlevel = debug", `f:2:9: `},
 		"unknown section":     {"[storge]", `f:1:2: storge: unknown option (did you mean "storage"?)`},
 		"unknown option":      {"[storage]\nmax_byte = 4", `f:2:1: storage.max_byte: unknown option (did you mean "max_bytes"?)`},
@@ -272,7 +272,7 @@ func TestErrors(t *testing.T) {
 func TestDownlinkErrors(t *testing.T) {
 	const named, kafka = "[gateway]\nsite = 'plant-7'\n", "[uplink.kafka]\nbrokers = ['kafka:9092']\n"
 	const upstream, down = named + kafka, "[downlink]\ntopic = 'commands.{site}'\n"
-	checkErrors(t, map[string]wrong{
+	checkErrors(t, map[string]errorCase{
 		"no upstream":        {named + down, `f:4:1: downlink.topic: needs a Kafka cluster`},
 		"MQTT upstream":      {named + "[uplink.mqtt]\nurl = 'mqtt://h'\n" + down, `needs Kafka as the upstream`},
 		"no site name":       {kafka + down, `gateway.site: is "default", the name of every unnamed site`},

@@ -15,11 +15,11 @@ func (d *document) err() error {
 		return nil
 	}
 	order := func(e *configdata.Error) string { // "false" sorts before "true"
-		return fmt.Sprintf("%t %t %9d %9d %s %s", e.Problem != unknownKey, e.File != d.file, e.Line, e.Column, e.Key, e.Problem)
+		return fmt.Sprintf("%t %t %9d %9d %s %s", e.Problem != unknownOption, e.File != d.file, e.Line, e.Column, e.Key, e.Problem)
 	}
 	slices.SortFunc(d.errors, func(a, b *configdata.Error) int { return strings.Compare(order(a), order(b)) })
 	for _, e := range d.errors {
-		if d.settings != "" && cmp.Or(e.File, d.settings) == d.settings { // users never edit the stored file
+		if d.siteFile != "" && cmp.Or(e.File, d.siteFile) == d.siteFile { // users never edit the stored file
 			e.File, e.Line, e.Column = SiteConfigName, 0, 0
 		}
 	}
@@ -52,11 +52,11 @@ func nearest(at map[string]position, path string) (position, bool) {
 	return position{}, false
 }
 
-const unknownKey = "unknown option"
+const unknownOption = "unknown option"
 
-// failKey records an error for an unknown option. The hint suggests a similarly named option or the table
+// failUnknownOption records an error for an unknown option. The hint suggests a similarly named option or the table
 // where the option belongs.
-func (d *document) failKey(table, key string, known []declaration) {
+func (d *document) failUnknownOption(table, key string, known []declaration) {
 	var names []string
 	for _, k := range known {
 		if k.key != internalTable {
@@ -67,21 +67,21 @@ func (d *document) failKey(table, key string, known []declaration) {
 		d.fail(join(table, key), "put it in a file with mode 0600 and point to it with "+key+"_file", "secrets don't belong in the configuration")
 		return
 	}
-	var elsewhere []string
+	var otherTables []string
 	all, _ := readSample()
 	for _, k := range all {
 		if k.key == key && k.table != internalTable {
-			elsewhere = append(elsewhere, k.table)
+			otherTables = append(otherTables, k.table)
 		}
 	}
 	hint := didYouMean(key, names)
 	if current, ok := renamedOptions[genericPath(join(table, key))]; ok {
 		hint = suggest(current)
 	}
-	if hint == "" && len(elsewhere) == 1 {
-		hint = "it belongs in [" + elsewhere[0] + "]"
+	if hint == "" && len(otherTables) == 1 {
+		hint = "it belongs in [" + otherTables[0] + "]"
 	}
-	d.fail(join(table, key), cmp.Or(hint, "valid options: "+strings.Join(names, ", ")), unknownKey)
+	d.fail(join(table, key), cmp.Or(hint, "valid options: "+strings.Join(names, ", ")), unknownOption)
 }
 
 // failValue records an error for a value that is not allowed.

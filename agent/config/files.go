@@ -22,7 +22,7 @@ type namedFile struct {
 func (c *Config) files() (all []namedFile) {
 	values := c.values()
 	for _, key := range slices.Sorted(maps.Keys(values)) {
-		if v := values[key]; IsFileKey(key) && v.String() != "" {
+		if v := values[key]; IsFileOption(key) && v.String() != "" {
 			all = append(all, namedFile{v.Addr().Interface().(*string), key})
 		}
 	}
@@ -72,7 +72,7 @@ func (c *Config) resolve(d *document) {
 		if _, set := d.written[f.key]; set {
 			at = d.positionOf(f.key)
 		}
-		if name, local := strings.CutPrefix(*f.path, LocalFilePrefix); local && at.file == d.settings {
+		if name, local := strings.CutPrefix(*f.path, LocalFilePrefix); local && at.file == d.siteFile {
 			*f.path, at.file = name, d.file
 		}
 		if *f.path != "" && !filepath.IsAbs(*f.path) {

@@ -18,8 +18,8 @@ type Internal struct {
 
 const internalTable = "internal"
 
-// internalKeys declares the options of Internal in the format of sample.toml. No command prints them.
-const internalKeys = `
+// internalOptions declares the options of Internal in the format of sample.toml. No command prints them.
+const internalOptions = `
 [internal]  # local
 # memory_limit = "28MiB"   # 0 to 1TiB
 # segment_bytes = "4MiB"   # 2MiB to 64MiB

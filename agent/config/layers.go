@@ -35,7 +35,7 @@ func (c *Config) Layers() Layers {
 func (d *document) layers(inputs []input, from Sources) *Layers {
 	l := &Layers{Env: d.env, Data: from.Data}
 	for _, in := range inputs {
-		if in.file == d.settings {
+		if in.file == d.siteFile {
 			l.Site = string(in.text)
 		} else {
 			l.Local = append(l.Local, configdata.Text{Name: in.file, Text: string(in.text)})
@@ -51,7 +51,7 @@ func (l Layers) read() (Config, *document) {
 		inputs = append(inputs, input{t.Name, []byte(t.Text)})
 	}
 	d := newDocument()
-	d.settings, d.stored, d.getenv = SiteConfigName, true, func(name string) string { return l.Env[name] }
+	d.siteFile, d.stored, d.getenv = SiteConfigName, true, func(name string) string { return l.Env[name] }
 	return d.read(append(inputs, input{SiteConfigName, []byte(l.Site)})), d
 }
 
@@ -91,18 +91,18 @@ type walker struct {
 }
 
 // table adds the table at path with the values in v. The last argument holds the table's defaults.
-func (w *walker) table(path string, v, usual reflect.Value) {
+func (w *walker) table(path string, v, defaults reflect.Value) {
 	_, set := w.d.written[path]
 	isEntry := strings.HasSuffix(path, "]")
 	set = set || !isEntry && w.d.isSet(path)
 	start := len(w.options)
 	w.options = append(w.options, Option{Path: path, Origin: w.origin(path, set), Scope: w.c.ScopeOf(path)})
 	var inner []declaration
-	for _, k := range keysOf(path) {
+	for _, k := range optionsIn(path) {
 		if field := member(v, k.key); field.Kind() == reflect.Struct || field.Kind() == reflect.Map || isList(field) {
 			inner = append(inner, k)
 		} else {
-			w.option(join(path, k.key), field, member(usual, k.key), k)
+			w.option(join(path, k.key), field, member(defaults, k.key), k)
 		}
 	}
 	empty := len(w.options) == start+1
@@ -116,7 +116,7 @@ func (w *walker) table(path string, v, usual reflect.Value) {
 		switch {
 		case p == internalTable && !w.d.isSet(p):
 		case !isList(field):
-			w.table(p, field, member(usual, k.key))
+			w.table(p, field, member(defaults, k.key))
 		case field.Len() == 0 && w.d.isSet(p):
 			w.insert(start, path, Option{Path: p, Value: []any{}, Origin: w.origin(p, true)})
 		default:
@@ -139,9 +139,9 @@ func (w *walker) insert(start int, table string, o Option) {
 
 func (w *walker) list(path string, entries reflect.Value) {
 	for i := range entries.Len() {
-		p, usual := fmt.Sprintf("%s[%d]", path, i), reflect.New(entries.Type().Elem()).Elem()
-		newDocument().readTable(p, entryDefaults(p), usual)
-		w.table(p, entries.Index(i), usual)
+		p, defaults := fmt.Sprintf("%s[%d]", path, i), reflect.New(entries.Type().Elem()).Elem()
+		newDocument().readTable(p, entryDefaults(p), defaults)
+		w.table(p, entries.Index(i), defaults)
 	}
 }
 
@@ -156,29 +156,29 @@ func member(table reflect.Value, key string) reflect.Value {
 	return reflect.Zero(table.Type().Elem())
 }
 
-// identifying lists the options that are always shown for a list entry.
-var identifying = []string{"mqtt.listener.address", "mqtt.route.filter", "mqtt.route.stream", "stream.name"}
+// identifyingOptions lists the options that are always shown for a list entry.
+var identifyingOptions = []string{"mqtt.listener.address", "mqtt.route.filter", "mqtt.route.stream", "stream.name"}
 
-func (w *walker) option(path string, v, usual reflect.Value, k declaration) {
+func (w *walker) option(path string, v, defaults reflect.Value, k declaration) {
 	set, isSet := w.d.written[path]
 	o := Option{Path: path, Value: set.expanded, Origin: w.origin(path, isSet), Scope: w.c.ScopeOf(path)}
-	isUsual := reflect.DeepEqual(v.Interface(), usual.Interface()) && !slices.Contains(identifying, entryNumber.ReplaceAllString(path, ""))
+	atDefault := reflect.DeepEqual(v.Interface(), defaults.Interface()) && !slices.Contains(identifyingOptions, entryIndex.ReplaceAllString(path, ""))
 	switch {
-	case !isSet && isUsual && !w.all:
+	case !isSet && atDefault && !w.all:
 		return
 	case !isSet:
 		o.Value = toValue(v, k)
 	case !reflect.DeepEqual(set.written, set.expanded):
 		o.Written = set.written
 	}
-	if IsFileKey(path) && o.Origin == SiteConfigName {
-		o.Value, o.Written = siteFile(o.Value), siteFile(o.Written)
+	if IsFileOption(path) && o.Origin == SiteConfigName {
+		o.Value, o.Written = siteFileValue(o.Value), siteFileValue(o.Written)
 	}
 	w.options = append(w.options, o)
 }
 
-// siteFile converts the value of a file option in the site config to the form that Option uses.
-func siteFile(v any) any {
+// siteFileValue converts the value of a file option in the site config to the form that Option uses.
+func siteFileValue(v any) any {
 	name, _ := v.(string)
 	if path, local := strings.CutPrefix(name, LocalFilePrefix); local {
 		return path
@@ -204,7 +204,7 @@ func (w *walker) origin(path string, set bool) string {
 func toValue(v reflect.Value, k declaration) any {
 	for _, choice := range k.choices() {
 		word, _ := strconv.Unquote(choice)
-		meaning := reflect.ValueOf(words[word])
+		meaning := reflect.ValueOf(keywords[word])
 		comparable := v.Kind() != reflect.String && meaning.IsValid() && meaning.CanConvert(v.Type())
 		if comparable && meaning.Convert(v.Type()).Equal(v) {
 			return word
@@ -241,10 +241,10 @@ func (o Option) IsDefault() bool { return o.Origin == DefaultOrigin }
 // Format renders options as TOML. The first callback returns an option's trailing comment, or "". An option
 // for which isComment returns true is commented out, and so is a table header if isComment is true for the
 // header and all its options. Either callback may be nil.
-func Format(options []Option, note func(Option) string, isComment func(Option) bool) string {
+func Format(options []Option, comment func(Option) string, isComment func(Option) bool) string {
 	var b strings.Builder
 	for i, o := range options {
-		line := "[" + entryNumber.ReplaceAllString(o.Path, "") + "]"
+		line := "[" + entryIndex.ReplaceAllString(o.Path, "") + "]"
 		switch _, key := split(o.Path); {
 		case o.Value != nil:
 			line = key + " = " + FormatValue(o.Value)
@@ -259,8 +259,8 @@ func Format(options []Option, note func(Option) string, isComment func(Option) b
 				line = "# " + line
 			}
 		}
-		if o.Value != nil && note != nil && note(o) != "" {
-			line = fmt.Sprintf("%-38s  # %s", line, strings.Join(strings.Fields(note(o)), " ")) // a file name must not inject lines
+		if o.Value != nil && comment != nil && comment(o) != "" {
+			line = fmt.Sprintf("%-38s  # %s", line, strings.Join(strings.Fields(comment(o)), " ")) // a file name must not inject lines
 		}
 		b.WriteString(line + "\n")
 	}

@@ -19,7 +19,7 @@ func readBoth(file, overlay string) (Config, error) {
 	return c, d.err()
 }
 
-func TestOverlayOverridesKeys(t *testing.T) {
+func TestOverlayOverridesOptions(t *testing.T) {
 	const site = `
 gateway = { name = "nobody", site = "plant-7" }
 [site]

@@ -12,11 +12,11 @@ import (
 // and keys never appear because the configuration only holds the paths of their files.
 func (c *Config) Public() string {
 	defaults := Default()
-	usual, values := defaults.values(), c.values()
+	defaultValues, values := defaults.values(), c.values()
 	var b strings.Builder
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		v := values[key]
-		if d, ok := usual[key]; ok && reflect.DeepEqual(d.Interface(), v.Interface()) {
+		if d, ok := defaultValues[key]; ok && reflect.DeepEqual(d.Interface(), v.Interface()) {
 			continue
 		}
 		text := fmt.Sprintf("%v", v)

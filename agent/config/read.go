@@ -29,17 +29,17 @@ type input struct {
 // document holds the state needed while reading a configuration.
 type document struct {
 	file     string // the first file; named in errors about missing options
-	settings string // path of the site config; "" for none
+	siteFile string // path of the site config; "" for none
 	stored   bool   // the site config is already in use, so unknown options in it are ignored
 	getenv   func(string) string
 	defaults Config
 
-	at        map[string]position // by option path; the last layer that sets the option wins
-	written   map[string]value    // the options and list entries that the layers set, by path
-	env       map[string]string   // the environment variables that the layers reference
-	isInValue bool                // see readOption
-	ignored   []string            // see Config.Ignored
-	errors    configdata.Errors
+	at      map[string]position // by option path; the last layer that sets the option wins
+	written map[string]value    // the options and list entries that the layers set, by path
+	env     map[string]string   // the environment variables that the layers reference
+	inValue bool                // see readOption
+	ignored []string            // see Config.Ignored
+	errors  configdata.Errors
 }
 
 // value is an option's value before and after expanding environment variables.
@@ -98,7 +98,7 @@ func (s Sources) WithSiteConfig(site string, stored bool) (Config, error) {
 		return Config{}, err
 	}
 	d := newDocument()
-	d.settings, d.stored = site, stored
+	d.siteFile, d.stored = site, stored
 	c := d.read(inputs)
 	c.from = s
 	c.layers = d.layers(inputs, s)
@@ -156,7 +156,7 @@ func read(inputs ...input) (Config, *document) {
 // readWithStored is like read but also applies the stored site config in the file site, unless site is "".
 func readWithStored(local []input, site string) (Config, *document, error) {
 	d := newDocument()
-	d.settings, d.stored = site, true
+	d.siteFile, d.stored = site, true
 	inputs, err := readInputs(site)
 	if err != nil {
 		return Config{}, d, err
@@ -168,7 +168,7 @@ func readWithStored(local []input, site string) (Config, *document, error) {
 // The last input may be the site config.
 func (d *document) read(inputs []input) Config {
 	d.defaults = Default()
-	if d.settings != "" {
+	if d.siteFile != "" {
 		site := &inputs[len(inputs)-1]
 		site.text = []byte(MigrateSiteConfig(string(site.text)))
 	}
@@ -183,7 +183,7 @@ func (d *document) read(inputs []input) Config {
 		layers[i].at = positions(in)
 	}
 	var site *layer
-	if last := len(inputs) - 1; d.settings != "" {
+	if last := len(inputs) - 1; d.siteFile != "" {
 		site, layers = &layers[last], layers[:last]
 	}
 	if len(layers) > 0 {
@@ -216,7 +216,7 @@ type layer struct {
 // isInOverlay reports whether the overlay sets the option at path.
 func (d *document) isInOverlay(path string) bool {
 	file := d.at[path].file
-	return file != d.file && file != d.settings
+	return file != d.file && file != d.siteFile
 }
 
 // ParseValues parses a TOML text without validating its values. It returns [configdata.Errors], which refer

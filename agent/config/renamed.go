@@ -85,7 +85,7 @@ func MigrateSiteConfig(text string) string {
 func RejectRenamed(values map[string]any) error {
 	var errs configdata.Errors
 	for _, r := range findRenamed("", values) {
-		e := &configdata.Error{File: SiteConfigName, Key: r.path, Problem: unknownKey, Hint: suggest(r.newKey)}
+		e := &configdata.Error{File: SiteConfigName, Key: r.path, Problem: unknownOption, Hint: suggest(r.newKey)}
 		if r.newKey == r.oldKey {
 			e.Problem, e.Hint = fmt.Sprintf("unknown value %q", r.table[r.oldKey]), suggest(fmt.Sprint(r.newValue))
 		}

@@ -42,7 +42,7 @@ type declaration struct {
 
 // readSample returns the declarations in the order of the sample, and the defaults.
 var readSample = sync.OnceValues(func() (declarations []declaration, defaults map[string]any) {
-	text := regexp.MustCompile(`(?m)^# `).ReplaceAllString(Sample+internalKeys, "")
+	text := regexp.MustCompile(`(?m)^# `).ReplaceAllString(Sample+internalOptions, "")
 	if err := toml.Unmarshal([]byte(text), &defaults); err != nil {
 		panic("config: sample.toml: " + err.Error())
 	}
@@ -62,11 +62,11 @@ var readSample = sync.OnceValues(func() (declarations []declaration, defaults ma
 	return declarations, defaults
 })
 
-var entryNumber = regexp.MustCompile(`\[\d+\]`)
+var entryIndex = regexp.MustCompile(`\[\d+\]`)
 
-// keysOf returns the options that table may contain.
-func keysOf(table string) (keys []declaration) {
-	table = entryNumber.ReplaceAllString(table, "[0]")
+// optionsIn returns the options that table may contain.
+func optionsIn(table string) (keys []declaration) {
+	table = entryIndex.ReplaceAllString(table, "[0]")
 	if table == "mqtt.source[0].topics[0]" { // the sample declares the options of a topic rule only once
 		table = "uplink.mqtt.topics[0]"
 	}
@@ -82,7 +82,7 @@ func keysOf(table string) (keys []declaration) {
 // entryDefaults returns the defaults of an entry in a list of tables.
 func entryDefaults(path string) (values map[string]any) {
 	var text strings.Builder
-	for _, d := range keysOf(path) {
+	for _, d := range optionsIn(path) {
 		if !d.required && !strings.HasPrefix(d.example, "[") {
 			text.WriteString(d.example + "\n")
 		}

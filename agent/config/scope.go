@@ -38,7 +38,7 @@ func cutScope(comment string) (allowed, scope string) {
 func (c *Config) ScopeOf(path string) Scope {
 	for path != "" {
 		table, key := split(path)
-		for _, k := range keysOf(table) {
+		for _, k := range optionsIn(table) {
 			switch {
 			case k.key != key || k.scope == "":
 			case k.scope == withoutTopics && len(c.Uplink.MQTT.Topics) > 0:

@@ -64,8 +64,8 @@ func (c *Config) MoveFiles(from, to string) {
 	}
 }
 
-// IsFileKey reports whether an option, such as mqtt.acl_file, names a file.
-func IsFileKey(key string) bool { return strings.HasSuffix(key, "_file") }
+// IsFileOption reports whether an option, such as mqtt.acl_file, names a file.
+func IsFileOption(key string) bool { return strings.HasSuffix(key, "_file") }
 
 // ignoreLocal removes the options in the site config's IgnoreLocalKey from the layers of the local config.
 func (d *document) ignoreLocal(site *layer, local []layer) {
@@ -149,8 +149,8 @@ func (d *document) readSiteConfig(site *layer, local []layer, c *Config) {
 // mergeStreams overlays the site config's streams on those of the other layers. It returns the merged list
 // and the index in it of each stream from the site config, or nil if the site config has no valid list of
 // streams.
-func mergeStreams(settings any, others []layer) (merged []any, numbers []int) {
-	list, _ := settings.([]any)
+func mergeStreams(siteStreams any, others []layer) (merged []any, indexes []int) {
+	list, _ := siteStreams.([]any)
 	if len(list) == 0 {
 		return nil, nil
 	}
@@ -170,16 +170,16 @@ func mergeStreams(settings any, others []layer) (merged []any, numbers []int) {
 			maps.Copy(both, stream)
 			merged[i] = both
 		}
-		numbers = append(numbers, i)
+		indexes = append(indexes, i)
 	}
-	return merged, numbers
+	return merged, indexes
 }
 
 // renumber returns a copy of at in which the entries of list have their new indexes.
-func renumber(at map[string]position, list string, numbers []int) map[string]position {
+func renumber(at map[string]position, list string, indexes []int) map[string]position {
 	moved := map[string]position{}
 	for path, place := range at {
-		for from, to := range numbers {
+		for from, to := range indexes {
 			entry := fmt.Sprintf("%s[%d]", list, from)
 			if rest, ok := strings.CutPrefix(path, entry); ok {
 				path = fmt.Sprintf("%s[%d]%s", list, to, rest)

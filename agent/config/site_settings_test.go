@@ -10,7 +10,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-const settingsBase = `
+const localConfigBase = `
 [gateway]
 name = "gateway-1"
 [mqtt]
@@ -32,13 +32,13 @@ filter = "a/#"
 stream = "alarms"
 `
 
-func loadWith(t *testing.T, base, settings string) (Config, error) {
+func loadWith(t *testing.T, base, siteConfig string) (Config, error) {
 	t.Helper()
 	dir := t.TempDir()
 	file, own := filepath.Join(dir, "cistern.toml"), filepath.Join(dir, "settings", "site.toml")
 	await.NoError(t, os.Mkdir(filepath.Dir(own), 0o700))
 	write(t, file, base, 0o644)
-	write(t, own, settings, 0o600)
+	write(t, own, siteConfig, 0o600)
 	write(t, filepath.Join(dir, "settings", "rules"), "topic #", 0o600)
 	c, err := Load(file, "")
 	if base == "" {
@@ -50,8 +50,8 @@ func loadWith(t *testing.T, base, settings string) (Config, error) {
 	return c.Sources().WithSiteConfig(own, false)
 }
 
-func TestSettingsOverrideFile(t *testing.T) {
-	c, err := loadWith(t, settingsBase, `
+func TestSiteConfigOverridesLocalConfig(t *testing.T) {
+	c, err := loadWith(t, localConfigBase, `
 mqtt.max_keep_alive = "1h"
 mqtt.acl_file = "rules"
 uplink.bytes_per_second = "64KiB"
@@ -87,15 +87,15 @@ address = "127.0.0.1:3"
 	}
 }
 
-func TestSettingsWithoutFile(t *testing.T) {
+func TestSiteConfigWithoutLocalConfig(t *testing.T) {
 	c, err := loadWith(t, "", "log.level = 'warn'\n[[stream]]\nname = 'a'")
 	if err != nil || c.Log.Level != "warn" || c.Gateway.Data != Default().Gateway.Data || c.Streams[0].Name != "a" {
 		t.Errorf("got %+v, %v", c, err)
 	}
 }
 
-func TestSettingsErrors(t *testing.T) {
-	base := strings.ReplaceAll(settingsBase, "cert_file = \"none\"\nkey_file = \"none\"\n", "")
+func TestSiteConfigErrors(t *testing.T) {
+	base := strings.ReplaceAll(localConfigBase, "cert_file = \"none\"\nkey_file = \"none\"\n", "")
 	for settings, want := range map[string]string{
 		"gateway.name = 'x'":         "site config: gateway.name: belongs to one gateway, and can't be set for the site",
 		"[kafka]\nadvertise = 'x'":   "site config: kafka.advertise: belongs to one gateway",

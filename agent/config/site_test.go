@@ -12,7 +12,7 @@ import (
 // withKey is the minimal configuration of a gateway in a site.
 const withKey = "[site]\nkey_file = 'k'\n"
 
-func TestSiteKeys(t *testing.T) {
+func TestSiteOptions(t *testing.T) {
 	const text = `
 gateway = { name = "gateway-1", site = "plant-7" }
 
@@ -68,7 +68,7 @@ topics = ["#"]
 }
 
 func TestSiteErrors(t *testing.T) {
-	checkErrors(t, map[string]wrong{
+	checkErrors(t, map[string]errorCase{
 		"no key":            {"[site]\njoin = ['10.0.0.5:7610']", "f:1:2: site: a site needs a key (create a key with `cistern site init`"},
 		"open without key":  {"[site]\ngossip = '0.0.0.0:7610'\nkey_file = ''", `f:1:2: site: a site needs a key`},
 		"only defaults":     {"[site]\nmdns = false", `f:1:2: site: a site needs a key`},
@@ -93,15 +93,15 @@ func TestSiteErrors(t *testing.T) {
 	})
 }
 
-func TestSiteAddressErrors(t *testing.T) {
+func TestVirtualIPErrors(t *testing.T) {
 	const address = withKey + "virtual_ip = '10.0.0.10/24'\n"
-	cases := map[string]wrong{
+	cases := map[string]errorCase{
 		"no site":   {"[site]\nvirtual_ip = '10.0.0.10/24'", "f:2:1: site.virtual_ip: moves between the gateways of a site, and this gateway is standalone (give"},
 		"advertise": {address + "advertise = '10.0.0.10'", `f:4:1: site.advertise: is "10.0.0.10"; that is virtual_ip in [site], which moves`},
 		"listener":  {address + "[[mqtt.listener]]\naddress = '10.0.0.10:1883'\nanonymous = true", `f:5:1: mqtt.listener[0].address: is "10.0.0.10:1883"; that is virtual_ip in [site]`},
 	}
 	for _, a := range []string{"10.0.0.10", "10.0.0.10/32", "10.0.0.0/24", "10.0.0.255/24", "127.0.0.2/8", "fe80::1/64", "gateways/24"} {
-		cases[a] = wrong{withKey + "virtual_ip = '" + a + "'", `f:3:1: site.virtual_ip: is "` + a + `"; must be a free address`}
+		cases[a] = errorCase{withKey + "virtual_ip = '" + a + "'", `f:3:1: site.virtual_ip: is "` + a + `"; must be a free address`}
 	}
 	checkErrors(t, cases)
 }

@@ -8,8 +8,8 @@ import (
 	"cistern/agent/config/configdata"
 )
 
-// typographic lists the quotes that word processors, chat apps and web pages substitute for plain ones.
-const typographic = "“”„‟«»‘’‚‛′″"
+// typographicQuotes lists the quotes that word processors, chat apps and web pages substitute for plain ones.
+const typographicQuotes = "“”„‟«»‘’‚‛′″"
 
 // explainCharacter rewrites a syntax error if its line contains a typographic quote, a no-break space or
 // invalid UTF-8.
@@ -26,7 +26,7 @@ func explainCharacter(e *configdata.Error, line string) {
 			hint = "save the file as UTF-8"
 		case r == '\u00a0':
 			e.Problem = "this is a no-break space; only plain spaces are allowed"
-		case strings.ContainsRune(typographic, r):
+		case strings.ContainsRune(typographicQuotes, r):
 			e.Problem = fmt.Sprintf("the curly quote %c is not allowed here; use straight quotes: \"", r)
 		default:
 			continue

@@ -15,7 +15,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-func TestUplinkKeys(t *testing.T) {
+func TestUplinkOptions(t *testing.T) {
 	c, err := Parse("f", []byte(`
 [uplink]
 order = "live_first"
@@ -54,8 +54,8 @@ tls.ca_file = "ca.pem"
 }
 
 func TestNoUpstream(t *testing.T) {
-	if way := (&Uplink{}).Upstream(); way != UpstreamNone {
-		t.Errorf("without an uplink: got upstream %q, want none", way)
+	if kind := (&Uplink{}).Upstream(); kind != UpstreamNone {
+		t.Errorf("without an uplink: got upstream %q, want none", kind)
 	}
 }
 
@@ -71,7 +71,7 @@ func TestRelativePathsOfUplinks(t *testing.T) {
 }
 
 func TestUplinkErrors(t *testing.T) {
-	checkErrors(t, map[string]wrong{
+	checkErrors(t, map[string]errorCase{
 		"moved":         {"[uplink.kafka]\nbytes_per_second = 5000", `f:2:1: uplink.kafka.bytes_per_second: unknown option (it belongs in [uplink])`},
 		"tiny rate":     {"[uplink]\nbytes_per_second = 20", `f:2:1: uplink.bytes_per_second: is 20; allowed values are 0, 128B to 1TiB`},
 		"schedule word": {"[uplink]\nschedule = ['2am']", `f:2:1: uplink.schedule: "2am" is not a time window, such as "02:00-05:00"`},
@@ -120,7 +120,7 @@ func TestHostedErrors(t *testing.T) {
 		alarms = "[[stream]]\nname = 'alarms'\n"
 		iam    = "[uplink.kafka.sasl]\nmechanism = 'AWS_MSK_IAM'\n"
 	)
-	checkErrors(t, map[string]wrong{
+	checkErrors(t, map[string]errorCase{
 		"two streams":         {fixed + alarms, `f:3:1: uplink.kafka.topic: is "telemetry", which is one topic for 2 streams: alarms, mqtt (use topic = "telemetry.{stream}"`},
 		"unknown placeholder": {strings.Replace(fixed, "telemetry", "{sight}.{stream}", 1), `f:3:1: uplink.kafka.topic: is "{sight}.{stream}", which has an unknown placeholder (the placeholders are {site} and {stream})`},
 		"command topic":       {fixed + named + "[downlink]\ntopic = 'telemetry'", `the stream "mqtt" would be drained to the Kafka topic "telemetry", which is named like a command topic`},

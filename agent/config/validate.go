@@ -61,8 +61,8 @@ func (d *document) isSet(path string) bool {
 	return ok
 }
 
-// hasKeysIn reports whether any file sets an option in table.
-func (d *document) hasKeysIn(table string) bool {
+// hasOptionsIn reports whether any file sets an option in table.
+func (d *document) hasOptionsIn(table string) bool {
 	for path := range d.at {
 		if strings.HasPrefix(path, table+".") {
 			return true
@@ -75,14 +75,14 @@ func (d *document) hasKeysIn(table string) bool {
 func (d *document) validateRequired(c *Config) {
 	for path, v := range c.values() {
 		table, key := split(path)
-		wrong := slices.ContainsFunc(d.errors, func(e *configdata.Error) bool { return e.Key == path })
-		if !v.IsZero() || wrong {
+		hasError := slices.ContainsFunc(d.errors, func(e *configdata.Error) bool { return e.Key == path })
+		if !v.IsZero() || hasError {
 			continue
 		}
-		if listEntry := strings.HasSuffix(table, "]"); !listEntry && !d.hasKeysIn(table) {
+		if listEntry := strings.HasSuffix(table, "]"); !listEntry && !d.hasOptionsIn(table) {
 			continue
 		}
-		for _, k := range keysOf(table) {
+		for _, k := range optionsIn(table) {
 			if k.key == key && k.required {
 				d.fail(table, "for example "+k.example, "%s is missing", key)
 			}
@@ -116,7 +116,7 @@ const smallSegmentBytes = 2 << 20
 
 // validateStorage chooses a segment size that leaves every lane enough segments.
 func (d *document) validateStorage(c *Config) {
-	const least = MinSegments * smallSegmentBytes
+	const minBytes = MinSegments * smallSegmentBytes
 	lanes := map[string]bool{metadata.DefaultLane: true}
 	for _, s := range c.Streams {
 		lanes[s.Lane] = true
@@ -127,7 +127,7 @@ func (d *document) validateStorage(c *Config) {
 		return
 	}
 	c.Internal.SegmentBytes = smallSegmentBytes
-	d.require(limit >= least, "storage.max_bytes", "0 uses 80 % of the file system", "is %s; the journal needs at least %s", human.Bytes(limit), human.Bytes(least))
+	d.require(limit >= minBytes, "storage.max_bytes", "0 uses 80 % of the file system", "is %s; the journal needs at least %s", human.Bytes(limit), human.Bytes(minBytes))
 }
 
 func (d *document) validateSite(s *Site) {
@@ -138,7 +138,7 @@ func (d *document) validateSite(s *Site) {
 	if s.KeyFile == "" {
 		// Any other option in [site] shows that the operator wants a site. Without a site key, each gateway
 		// would run standalone and hold the only replica of its records.
-		wantsNoSite := d.isSet("site.key_file") || !d.hasKeysIn("site")
+		wantsNoSite := d.isSet("site.key_file") || !d.hasOptionsIn("site")
 		d.require(wantsNoSite && reflect.DeepEqual(*s, d.defaults.Site), "site",
 			"create a key with `cistern site init`, and set key_file to it on every gateway", "a site needs a key")
 		return
@@ -228,7 +228,7 @@ func (d *document) validateRoutes(c *Config) {
 	for _, s := range c.Streams {
 		names = append(names, s.Name)
 	}
-	takesAll, used := false, false
+	hasCatchAll, used := false, false
 	for i, r := range c.MQTT.Routes {
 		path := fmt.Sprintf("mqtt.route[%d]", i)
 		if r.Filter != "" {
@@ -242,13 +242,13 @@ func (d *document) validateRoutes(c *Config) {
 		s, _ := c.Stream(r.Stream)
 		d.require(!r.Tombstone || s.Partitioner == metadata.PartitionByKey, path+".tombstone", "use the partitioner \"key\" for this stream",
 			"would delete nothing upstream: partitioner = \"gateway\" puts the records of one key into several partitions")
-		takesAll = takesAll || r.Filter == "#"
+		hasCatchAll = hasCatchAll || r.Filter == "#"
 		used = used || r.Stream == metadata.DefaultStream
 	}
-	if !takesAll {
+	if !hasCatchAll {
 		c.MQTT.Routes = append(c.MQTT.Routes, d.defaults.MQTT.Routes...)
 	}
-	if _, declared := c.Stream(metadata.DefaultStream); !declared && (used || !takesAll) {
+	if _, declared := c.Stream(metadata.DefaultStream); !declared && (used || !hasCatchAll) {
 		c.Streams = append(c.Streams, d.defaults.Streams...)
 	}
 }
@@ -277,8 +277,8 @@ func (d *document) validateSources(c *Config) {
 // maxSchedule is the maximum number of time spans in a schedule.
 const maxSchedule = 24
 
-// maxAlpn is the length limit of an ALPN protocol name, in bytes (RFC 7301).
-const maxAlpn = 255
+// maxALPN is the length limit of an ALPN protocol name, in bytes (RFC 7301).
+const maxALPN = 255
 
 func (d *document) validateUplink(u *Uplink) {
 	d.require(len(u.Hours) <= maxSchedule, "uplink.schedule", "", "has %d entries; at most %d are allowed", len(u.Hours), maxSchedule)
@@ -308,7 +308,7 @@ func (d *document) validateUplink(u *Uplink) {
 
 func (d *document) validateALPN(table, alpn string, t certs.Client) {
 	d.require(alpn == "" || t.Enabled, table+".alpn", "use an mqtts:// url", "needs TLS")
-	d.require(len(alpn) <= maxAlpn, table+".alpn", "", "has %d bytes; at most %d are allowed", len(alpn), maxAlpn)
+	d.require(len(alpn) <= maxALPN, table+".alpn", "", "has %d bytes; at most %d are allowed", len(alpn), maxALPN)
 }
 
 // validateFixedTopic checks that a Kafka topic without {stream} receives the records of only one stream and
@@ -355,12 +355,12 @@ func (d *document) validateDownlink(c *Config) {
 			}
 		}
 		topic := down.TopicOf(c.Gateway.Site)
-		taken := topic == metadata.StatusStream || strings.Contains(topic, metadata.ReceiptsStream)
-		d.require(!taken, "downlink.topic", example, "is %q, which is named like a status report or delivery receipt topic", down.Topic)
+		reserved := topic == metadata.StatusStream || strings.Contains(topic, metadata.ReceiptsStream)
+		d.require(!reserved, "downlink.topic", example, "is %q, which is named like a status report or delivery receipt topic", down.Topic)
 	case UpstreamMQTT:
 		const problem = "needs Kafka as the upstream, since an MQTT broker can't keep commands safely"
 		const hint = `remove [downlink], and add a rule with direction = "in" to topics in [uplink.mqtt]: see docs/bridges.md`
-		if d.settings != "" && d.at["downlink.topic"].file == d.settings {
+		if d.siteFile != "" && d.at["downlink.topic"].file == d.siteFile {
 			c.Downlink, c.downlinkError = Downlink{}, &configdata.Error{File: SiteConfigName, Key: "downlink.topic", Problem: problem, Hint: hint}
 			return
 		}
@@ -393,7 +393,7 @@ var saslExtension = regexp.MustCompile(`^[A-Za-z]+=[ -~]+$`)
 // because MSK only offers IAM over TLS.
 func (d *document) validateSASL(k *Kafka) {
 	const path = "uplink.kafka.sasl"
-	if !d.hasKeysIn(path) {
+	if !d.hasOptionsIn(path) {
 		return
 	}
 	s := &k.SASL
@@ -430,7 +430,7 @@ func (d *document) validateBoard(b *board.Config) {
 	d.require(b.LED.Name == "" || b.LED.Chip == "", "board.led.name", "keep one of them", "can't be used together with chip and line")
 	for table, chip := range map[string]string{"board.power_fail": b.PowerFail.Chip, "board.button": b.Button.Chip, "board.led": b.LED.Chip} {
 		named := d.isSet(table+".chip") || d.isSet(table+".name")
-		d.require(named || !d.hasKeysIn(table), table, "`cistern board` lists the available hardware", "chip is missing")
+		d.require(named || !d.hasOptionsIn(table), table, "`cistern board` lists the available hardware", "chip is missing")
 		d.require(chip == "" || d.isSet(table+".line"), table+".chip", "add line = N; `gpioinfo` or the board's manual shows the number", "names a chip, but line is missing")
 	}
 }

@@ -20,14 +20,14 @@ const (
 
 // readTable copies the values of a table into a struct or map. Struct fields are matched by their toml tags.
 func (d *document) readTable(path string, values map[string]any, into reflect.Value) {
-	known := keysOf(path)
+	known := optionsIn(path)
 	for key, v := range values {
 		i := slices.IndexFunc(known, func(k declaration) bool { return k.key == key })
 		switch {
-		case i < 0 && d.stored && d.positionOf(join(path, key)).file == d.settings:
+		case i < 0 && d.stored && d.positionOf(join(path, key)).file == d.siteFile:
 			d.ignored = append(d.ignored, join(path, key))
 		case i < 0:
-			d.failKey(path, key, known)
+			d.failUnknownOption(path, key, known)
 		case into.Kind() == reflect.Map:
 			if into.IsNil() {
 				into.Set(reflect.MakeMap(into.Type()))
@@ -55,8 +55,8 @@ func fieldOf(table reflect.Value, key string) (field reflect.Value) {
 	return field
 }
 
-// words maps config keywords to their values in Config, for fields that are not strings.
-var words = map[string]any{
+// keywords maps config keywords to their values in Config, for fields that are not strings.
+var keywords = map[string]any{
 	"auto": metadata.WindowAuto, "all": metadata.AcksAll, "reject": metadata.Reject, "drop_oldest": metadata.DropOldest,
 	"none": metadata.CodecNone, "gzip": metadata.CodecGzip, "snappy": metadata.CodecSnappy, "lz4": metadata.CodecLZ4, "zstd": metadata.CodecZstd,
 	"key": metadata.PartitionByKey, "gateway": metadata.PartitionByGateway,
@@ -67,7 +67,7 @@ var words = map[string]any{
 // the value for [Layers.Options].
 func (d *document) readOption(path string, v any, into reflect.Value, k declaration) {
 	isTable := into.Kind() == reflect.Struct || into.Kind() == reflect.Map || isList(into)
-	if isTable || d.isInValue { // a rule in topics is a table, but it is part of one value
+	if isTable || d.inValue { // a rule in topics is a table, but it is part of one value
 		d.readValue(path, v, into, k)
 		return
 	}
@@ -79,9 +79,9 @@ func (d *document) readOption(path string, v any, into reflect.Value, k declarat
 	if text, isText := expanded.(string); isText && expanded != v {
 		expanded = convert(text, into)
 	}
-	d.written[path], d.isInValue = value{v, expanded}, true
+	d.written[path], d.inValue = value{v, expanded}, true
 	d.readValue(path, expanded, into, k)
-	d.isInValue = false
+	d.inValue = false
 }
 
 // readValue stores v, the value of the option at path, in into, or reports an error.
@@ -95,7 +95,7 @@ func (d *document) readValue(path string, v any, into reflect.Value, k declarati
 	case into.Type() == reflect.TypeFor[metadata.Inverted]() && got == reflect.Bool:
 		into.SetBool(!v.(bool))
 	case isWord && want != reflect.String:
-		into.Set(reflect.ValueOf(words[text]).Convert(into.Type()))
+		into.Set(reflect.ValueOf(keywords[text]).Convert(into.Type()))
 	case into.CanInt() || into.CanUint():
 		d.readNumber(path, v, into, k)
 	case isList(into) && d.isInOverlay(path):
@@ -124,7 +124,7 @@ func (d *document) readNumber(path string, v any, into reflect.Value, k declarat
 	fits = fits && !isDuration
 	if text, isText := v.(string); isText && (isDuration || strings.HasSuffix(k.allowed, "B")) {
 		var err error
-		if n, err = measure(text, isDuration); err != nil {
+		if n, err = parseQuantity(text, isDuration); err != nil {
 			d.fail(path, "", "%s", err)
 			return
 		}
@@ -153,7 +153,7 @@ func (d *document) readList(path string, values []any, into reflect.Value, k dec
 	for i, v := range values {
 		p, entry := fmt.Sprintf("%s[%d]", path, i), reflect.New(into.Type().Elem()).Elem()
 		if rule, isRule := entry.Addr().Interface().(*topicmap.Rule); isRule {
-			rule.QoS = qosOfTable
+			rule.QoS = inheritQoS
 			if filter, short := v.(string); short {
 				v = map[string]any{"filter": filter}
 			}
@@ -172,8 +172,8 @@ func (d *document) readList(path string, values []any, into reflect.Value, k dec
 	}
 }
 
-// measure parses a duration, a size or a number.
-func measure(text string, isDuration bool) (int64, error) {
+// parseQuantity parses a duration, a size or a number.
+func parseQuantity(text string, isDuration bool) (int64, error) {
 	if isDuration {
 		d, err := ParseDuration(text)
 		return int64(d), err
@@ -191,8 +191,8 @@ func (d declaration) allows(n int64, isDuration bool) bool {
 		if !isRange {
 			high = low
 		}
-		from, err := measure(low, isDuration)
-		to, _ := measure(high, isDuration)
+		from, err := parseQuantity(low, isDuration)
+		to, _ := parseQuantity(high, isDuration)
 		return err == nil && from <= n && n <= to
 	})
 }

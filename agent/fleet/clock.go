@@ -10,17 +10,17 @@ const maxDelay = 5 * time.Second
 // record arrived. Until a record shows otherwise, the estimate is the local time.
 type clock struct {
 	upstream time.Time // the upstream's time
-	here     time.Time // the local time at the same moment, with a monotonic reading
+	local    time.Time // the local time at the same moment, with a monotonic reading
 
 	measured bool // a record has arrived while the topic was being followed
 }
 
 // at converts a local time to the upstream's time.
 func (c *clock) at(here time.Time) time.Time {
-	if c.here.IsZero() {
+	if c.local.IsZero() {
 		return here
 	}
-	return c.upstream.Add(here.Sub(c.here))
+	return c.upstream.Add(here.Sub(c.local))
 }
 
 // observe corrects the clock using a record's upstream arrival time. An arrival time in the future shows that
@@ -30,6 +30,6 @@ func (c *clock) observe(arrived, here time.Time, isNew bool) {
 	now := c.at(here)
 	c.measured = c.measured || isNew
 	if arrived.After(now) || isNew && now.Sub(arrived) > maxDelay {
-		c.upstream, c.here = arrived, here
+		c.upstream, c.local = arrived, here
 	}
 }

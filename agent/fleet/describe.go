@@ -14,9 +14,9 @@ import (
 // predicates replace the titles of problems whose subject is a gateway. Each entry has a singular and a
 // plural form.
 var predicates = map[api.Code][2]string{
-	api.GatewayDown:     {" is down", " are down"},
-	stoppedGateway.Code: {" is stopped", " are stopped"},
-	silentGateway.Code:  {" is not reporting", " are not reporting"},
+	api.GatewayDown:          {" is down", " are down"},
+	stoppedGateway.Code:      {" is stopped", " are stopped"},
+	unresponsiveGateway.Code: {" is not reporting", " are not reporting"},
 }
 
 // headline returns a problem's title, with its subject and location.
@@ -27,9 +27,9 @@ func (s scope) headline(p *Problem) string {
 	} else if !s.isSite && first.Site != "" {
 		place = " (" + first.Site + ")"
 	}
-	predicate, isOfState := predicates[p.Code]
+	predicate, aboutState := predicates[p.Code]
 	switch {
-	case isOfState:
+	case aboutState:
 		return subject(p.Gateways) + predicate[min(len(p.Gateways)-1, 1)] + place
 	case p.Code == api.DevicesRejected && plainName.MatchString(first.device) && p.hasOneDevice():
 		return first.device + " is rejected" + place
@@ -45,9 +45,9 @@ func (s scope) isNamed(p *Problem) bool {
 	if !s.isSite || p.Gateways[0].Name == "" {
 		return false
 	}
-	_, isOfState := predicates[p.Code]
-	affectsOnlySome := isOfGateway(p.Code) && len(p.Gateways) < s.sums.Alive
-	return isOfState || affectsOnlySome
+	_, aboutState := predicates[p.Code]
+	affectsOnlySome := isGatewayFault(p.Code) && len(p.Gateways) < s.sums.Alive
+	return aboutState || affectsOnlySome
 }
 
 // subject returns the names of one or two gateways of a site, or else the number of gateways.
@@ -85,10 +85,10 @@ var plainName = regexp.MustCompile(`^\w[\w.@:-]*$`)
 
 // describe sets the texts of a problem and its consequences.
 func (s scope) describe(p *Problem) {
-	p.Headline, p.Seconds, p.Details = s.headline(p), s.age(p), s.facts(p, true)
+	p.Headline, p.Seconds, p.Details = s.headline(p), s.age(p), s.details(p, true)
 	for i := range p.Consequences {
 		c := &p.Consequences[i]
-		c.Headline, c.Seconds, c.Details = c.Title, s.age(c), s.facts(c, false)
+		c.Headline, c.Seconds, c.Details = c.Title, s.age(c), s.details(c, false)
 	}
 	m := lastCommand.FindStringSubmatch(p.Hint)
 	if m == nil {
@@ -115,19 +115,19 @@ func (s scope) age(p *Problem) float64 {
 }
 
 const (
-	maxFacts = 4 // detail lines per problem
-	maxNames = 3 // gateways named per line
+	maxDetailLines = 4 // detail lines per problem
+	maxNames       = 3 // gateways named per line
 )
 
-// facts returns the detail lines of a problem. Gateways in the same site with the same detail share a line.
-func (s scope) facts(p *Problem, isCause bool) []string {
+// details returns the detail lines of a problem. Gateways in the same site with the same detail share a line.
+func (s scope) details(p *Problem, isCause bool) []string {
 	var groups [][]Affected
 	more := 0
 	for _, a := range p.Gateways {
 		switch i := slices.IndexFunc(groups, func(g []Affected) bool { return g[0].Site == a.Site && g[0].Detail == a.Detail }); {
 		case i >= 0:
 			groups[i] = append(groups[i], a)
-		case len(groups) < maxFacts:
+		case len(groups) < maxDetailLines:
 			groups = append(groups, []Affected{a})
 		default:
 			more++
@@ -135,13 +135,13 @@ func (s scope) facts(p *Problem, isCause bool) []string {
 	}
 	lines := []string{}
 	for _, g := range groups {
-		isSaid := s.isNamed(p) && len(p.Gateways) == 1 // the headline names the gateway
+		alreadyNamed := s.isNamed(p) && len(p.Gateways) == 1 // the headline names the gateway
 		if !isCause {
-			isSaid = s.isSite && (g[0].isSubject || len(g) == s.sums.Alive)
+			alreadyNamed = s.isSite && (g[0].isSubject || len(g) == s.sums.Alive)
 		}
 		var parts []string
 		ambiguous := !s.isSite || len(s.gateways) > 1
-		if !isSaid && g[0].Name != "" && ambiguous {
+		if !alreadyNamed && g[0].Name != "" && ambiguous {
 			parts = append(parts, s.names(g))
 		}
 		if g[0].Detail != "" {

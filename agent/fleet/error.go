@@ -97,13 +97,13 @@ func Explain(c *kafka.Config, topic string, err error) error {
 	return &Error{fmt.Errorf("%s (%w)", fault, err), hint}
 }
 
-// ofTopic returns a problem that concerns the topic rather than a gateway.
-func ofTopic(w api.Warning, detail string) Problem {
+// topicProblem returns a problem that concerns the topic rather than a gateway.
+func topicProblem(w api.Warning, detail string) Problem {
 	return Problem{Warning: w, Gateways: []Affected{{Detail: detail}}}
 }
 
 // behind is the problem reported until the Reader reaches the end of the topic.
-var behind = ofTopic(api.Warning{
+var behind = topicProblem(api.Warning{
 	Code: stillReading, Severity: api.Warn, Title: "the reports are still being read",
 	Hint: "Wait for this to finish. If it persists, check the link to the upstream.",
 }, "")
@@ -114,12 +114,12 @@ func unreadable(err error) Problem {
 	if e, ok := errors.AsType[*Error](err); ok && e.Hint != "" {
 		w.Hint = strings.ToUpper(e.Hint[:1]) + e.Hint[1:] + "."
 	}
-	return ofTopic(w, err.Error())
+	return topicProblem(w, err.Error())
 }
 
 // createTime returns the problem reported when the topic uses producer timestamps.
 func (r *Reader) createTime() Problem {
-	return ofTopic(api.Warning{
+	return topicProblem(api.Warning{
 		Code: reportTimes, Severity: api.Info, Title: "the reports carry the gateways' timestamps, not their arrival times",
 		Hint: fmt.Sprintf("Gateways with a wrong clock may be shown as unresponsive. Fix the topic: `kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config message.timestamp.type=LogAppendTime`.",
 			r.config.Brokers[0], r.topic),
@@ -128,17 +128,17 @@ func (r *Reader) createTime() Problem {
 
 // sampled returns the problem reported when some of the topic's offsets were skipped.
 func (r *Reader) sampled(skipped int64) Problem {
-	return ofTopic(api.Warning{
+	return topicProblem(api.Warning{
 		Code: reportsSampled, Severity: api.Info, Title: "the topic is large, so only samples of its older reports were read",
 		Hint: fmt.Sprintf("A gateway that is unresponsive or removed may be shown with an older report, or be missing if it reported only briefly. Compact the topic: `kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config cleanup.policy=compact`.",
 			r.config.Brokers[0], r.topic),
 	}, "up to "+human.Plural(skipped, "report")+" skipped")
 }
 
-// allSilent returns the problem reported when either all gateways are unresponsive or the local clock is
+// allUnresponsive returns the problem reported when either all gateways are unresponsive or the local clock is
 // ahead.
-func allSilent(now time.Time) Problem {
-	return ofTopic(api.Warning{
+func allUnresponsive(now time.Time) Problem {
+	return topicProblem(api.Warning{
 		Code: clockAhead, Severity: api.Warn, Title: "all gateways are unresponsive, or this host's clock is wrong",
 		Hint: fmt.Sprintf("The clock shows %s UTC. With --watch, it is compared with the upstream's when the next report arrives.", now.UTC().Format(time.DateTime)),
 	}, "")

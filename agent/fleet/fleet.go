@@ -32,15 +32,15 @@ const (
 	maxSensor = 1000 // degrees Celsius, or percent of a disk's life
 )
 
-// A gateway is unresponsive if it has not reported for silentAfter times its announced interval.
-const silentAfter = 3
+// A gateway is unresponsive if it has not reported for unresponsiveAfter times its announced interval.
+const unresponsiveAfter = 3
 
 // Fleet collects gateway reports. The zero value is an empty Fleet. It is safe for concurrent use.
 type Fleet struct {
 	Site string // if not "", reports from other sites are ignored
-	// IsOnSite indicates that all reports come from the gateways of one site. Their names are unique, so
+	// SingleSite indicates that all reports come from the gateways of one site. Their names are unique, so
 	// their IDs are ignored.
-	IsOnSite bool
+	SingleSite bool
 
 	mu       sync.Mutex
 	members  map[string]*member // by key
@@ -52,11 +52,11 @@ type Fleet struct {
 
 // member is the latest report of a gateway.
 type member struct {
-	report *api.Report
-	bytes  int                // size of the report
-	seen   time.Time          // arrival of the latest record
-	others map[string]absence // gateways that the report lists as unreachable or stopped, by name
-	share  share              // its contribution to the history
+	report       *api.Report
+	bytes        int                // size of the report
+	seen         time.Time          // arrival of the latest record
+	others       map[string]absence // gateways that the report lists as unreachable or stopped, by name
+	contribution contribution       // its contribution to the history
 
 	// previous holds the last report of the preceding process. If that process reports again, two gateways
 	// share the key.
@@ -76,7 +76,7 @@ type invalid struct {
 	latest  time.Time
 	err     error
 
-	isOfAnySite bool // the key of the records can't be read either
+	unknownSite bool // the key of the records can't be read either
 }
 
 // Add adds a record from metadata.StatusStream, given its key, value and arrival time. An empty value removes
@@ -114,21 +114,21 @@ func (f *Fleet) Add(key string, value []byte, at time.Time) {
 	delete(f.invalid, key)
 	f.bytes, m.bytes = bytes, len(value)
 	if r == nil {
-		f.history.clear(&m.share, at)
+		f.history.clear(&m.contribution, at)
 		delete(f.members, key)
 		return
 	}
 	m.update(r, at)
-	f.history.add(&m.share, r, at)
+	f.history.add(&m.contribution, r, at)
 	for name, a := range m.others {
-		if other := f.members[api.ReportKey(r.Site, name, r.ID)]; a.isNews(other) {
-			f.history.clear(&other.share, at)
+		if other := f.members[api.ReportKey(r.Site, name, r.ID)]; a.isCurrent(other) {
+			f.history.clear(&other.contribution, at)
 		}
 	}
 }
 
 func (m *member) update(r *api.Report, at time.Time) {
-	m.noteProcess(r)
+	m.trackProcess(r)
 	before := m.others
 	m.report, m.seen, m.others = r, at, nil
 	if len(r.Unreachable)+len(r.Left) == 0 {
@@ -148,9 +148,9 @@ func (m *member) update(r *api.Report, at time.Time) {
 	add(r.Left, Left)
 }
 
-// noteProcess saves the current report in m.previous if r comes from a different process. Without a clock,
+// trackProcess saves the current report in m.previous if r comes from a different process. Without a clock,
 // separate boots may have the same start time.
-func (m *member) noteProcess(r *api.Report) {
+func (m *member) trackProcess(r *api.Report) {
 	switch {
 	case m.report == nil || r.Clock == "unset":
 		m.previous, m.shared = nil, false
@@ -160,8 +160,8 @@ func (m *member) noteProcess(r *api.Report) {
 	}
 }
 
-// isNews reports whether the absence still applies, because gateway m has not reported since. m may be nil.
-func (a absence) isNews(m *member) bool { return m != nil && m.seen.Before(a.since) }
+// isCurrent reports whether the absence still applies, because gateway m has not reported since. m may be nil.
+func (a absence) isCurrent(m *member) bool { return m != nil && m.seen.Before(a.since) }
 
 // AddInvalid counts a record whose key can't be read either. place identifies where the record is.
 func (f *Fleet) AddInvalid(place string, err error, at time.Time) {
@@ -184,14 +184,14 @@ func (f *Fleet) init() {
 	}
 }
 
-func (f *Fleet) countInvalid(key string, err error, at time.Time, isOfAnySite bool) {
+func (f *Fleet) countInvalid(key string, err error, at time.Time, unknownSite bool) {
 	i := f.invalid[key]
 	if i == nil && len(f.invalid) >= maxInvalid {
 		f.overflow++
 		return
 	}
 	if i == nil {
-		i = &invalid{isOfAnySite: isOfAnySite}
+		i = &invalid{unknownSite: unknownSite}
 		f.invalid[strings.Clone(key)] = i
 	}
 	i.records++
@@ -218,7 +218,7 @@ func (f *Fleet) parseReport(key string, value []byte) (*api.Report, error) {
 	if err != nil {
 		return nil, fmt.Errorf("not a valid report: %w", err)
 	}
-	if f.IsOnSite {
+	if f.SingleSite {
 		r.ID = ""
 	}
 	translateOldReport(value, r)
@@ -279,7 +279,7 @@ func checkReport(key string, r *api.Report) error {
 func (f *Fleet) View(now time.Time, site string, more ...Problem) View {
 	site = cmp.Or(f.Site, site)
 	all := f.Gateways(now, site)
-	return NewView(now, site, all, append(more, renameNamesakes(now, all), f.invalidReports(site), f.unread())...)
+	return NewView(now, site, all, append(more, disambiguateNames(now, all), f.invalidReports(site), f.unread())...)
 }
 
 // Gateways returns the gateways in a site, or in all sites if site is "", in no particular order.
@@ -296,7 +296,7 @@ func (f *Fleet) Gateways(now time.Time, site string) []Gateway {
 			continue
 		}
 		all = append(all, m.gateway(now, absent[key]))
-		if m.shared && !f.IsOnSite {
+		if m.shared && !f.SingleSite {
 			all = append(all, m.previous.gateway(now, ""))
 		}
 	}
@@ -312,7 +312,7 @@ func (m *member) gateway(now time.Time, absent string) Gateway {
 		g.State = Left
 	case absent != "":
 		g.State = absent
-	case g.SeenSeconds > float64(silentAfter*r.NextSeconds):
+	case g.SeenSeconds > float64(unresponsiveAfter*r.NextSeconds):
 		g.State = Unresponsive
 	}
 	if g.State != Alive {
@@ -344,7 +344,7 @@ func (f *Fleet) absent() map[string]string {
 	states := map[string]string{}
 	for _, m := range f.members {
 		for name, a := range m.others {
-			if key := api.ReportKey(m.report.Site, name, m.report.ID); a.isNews(f.members[key]) && states[key] != Left {
+			if key := api.ReportKey(m.report.Site, name, m.report.ID); a.isCurrent(f.members[key]) && states[key] != Left {
 				states[key] = a.state
 			}
 		}
@@ -359,12 +359,12 @@ func (f *Fleet) invalidReports(site string) Problem {
 	p := Problem{Warning: invalidReport}
 	for key, i := range f.invalid {
 		a := Affected{Since: i.latest, Detail: fmt.Sprintf("%s: %s", human.Plural(i.records, "record"), i.err)}
-		if i.isOfAnySite {
+		if i.unknownSite {
 			a.Detail = key + ": " + a.Detail
 		} else {
 			a.Site, a.Name, _ = strings.Cut(key, "/")
 		}
-		if site == "" || a.Site == site || i.isOfAnySite {
+		if site == "" || a.Site == site || i.unknownSite {
 			p.Gateways = append(p.Gateways, a)
 		}
 	}

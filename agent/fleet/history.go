@@ -43,19 +43,19 @@ type point struct {
 	change  int64   // change in the backlog
 }
 
-// share is one gateway's contribution to the series.
-type share struct {
+// contribution is one gateway's contribution to the series.
+type contribution struct {
 	site    *series // nil beyond maxSiteSeries
 	slot    int64   // slot of its latest report
 	reports float32 // number of reports in that slot
 	in, out float32 // their mean rates
-	waiting int64
+	backlog int64
 }
 
 func slotOf(t time.Time) int64 { return t.Unix() / int64(HistoryStep/time.Second) }
 
 // add adds a gateway's report, and updates its contribution s.
-func (h *history) add(s *share, r *api.Report, at time.Time) {
+func (h *history) add(s *contribution, r *api.Report, at time.Time) {
 	if h.all == nil {
 		h.all, h.sites = &series{}, map[string]*series{}
 	}
@@ -73,18 +73,18 @@ func (h *history) add(s *share, r *api.Report, at time.Time) {
 		s.slot, s.reports, s.in, s.out = slot, 0, 0, 0
 	}
 	s.reports++
-	p := point{(in - s.in) / s.reports, (out - s.out) / s.reports, r.Backlog.Records - s.waiting}
-	s.in, s.out, s.waiting = s.in+p.in, s.out+p.out, r.Backlog.Records
+	p := point{(in - s.in) / s.reports, (out - s.out) / s.reports, r.Backlog.Records - s.backlog}
+	s.in, s.out, s.backlog = s.in+p.in, s.out+p.out, r.Backlog.Records
 	h.apply(s, slot, p, true)
 }
 
 // clear subtracts a gateway's backlog, because it was removed or other gateways now lead its partitions.
-func (h *history) clear(s *share, at time.Time) {
-	h.apply(s, max(slotOf(at), s.slot), point{change: -s.waiting}, false)
-	s.waiting = 0
+func (h *history) clear(s *contribution, at time.Time) {
+	h.apply(s, max(slotOf(at), s.slot), point{change: -s.backlog}, false)
+	s.backlog = 0
 }
 
-func (h *history) apply(s *share, slot int64, p point, isReport bool) {
+func (h *history) apply(s *contribution, slot int64, p point, isReport bool) {
 	h.all.add(slot, p, isReport)
 	if s.site != nil {
 		s.site.add(slot, p, isReport)
@@ -126,13 +126,13 @@ func (h *history) read(now time.Time, site string) History {
 			continue
 		}
 		p := s.points[slot%int64(n)]
-		day.In[i], day.Out[i], day.Records[i] = new(max(0, p.in)), new(max(0, p.out)), new(s.waiting(slot))
+		day.In[i], day.Out[i], day.Records[i] = new(max(0, p.in)), new(max(0, p.out)), new(s.backlogAt(slot))
 	}
 	return day
 }
 
-// waiting returns the backlog at the end of a slot.
-func (s *series) waiting(slot int64) int64 {
+// backlogAt returns the backlog at the end of a slot.
+func (s *series) backlogAt(slot int64) int64 {
 	records := s.before
 	for ; s.has(slot); slot-- {
 		records += s.points[slot%int64(HistoryPoints)].change

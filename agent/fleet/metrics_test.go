@@ -18,7 +18,7 @@ func TestWriteMetrics(t *testing.T) {
 		{Site: "a", Name: "g1", State: Alive, SeenSeconds: 2.5, Report: worn},
 		{Site: "a", Name: "g2", State: Alive, Report: report("a", "g2", 7)},
 		{Site: "b", Name: "g1", State: Unresponsive, SeenSeconds: 600, Report: report("b", "g1", 9)},
-	}, allSilent(start))
+	}, allUnresponsive(start))
 	var b strings.Builder
 	v.WriteMetrics(&b)
 	for _, want := range []string{

@@ -9,21 +9,21 @@ import (
 	"cistern/agent/api"
 )
 
-// namesake returns a report from the gateway a/pi, whose process started at the given second.
-func namesake(id string, started int) *api.Report {
+// sameNameReport returns a report from the gateway a/pi, whose process started at the given second.
+func sameNameReport(id string, started int) *api.Report {
 	r := report("a", "pi", 0)
 	r.ID, r.Started = id, time.Unix(int64(started), 0)
 	return r
 }
 
 // An unresponsive gateway is not hidden by a live one with the same name.
-func TestNamesakes(t *testing.T) {
+func TestDuplicateNames(t *testing.T) {
 	for name, c := range map[string]struct {
 		dead, living *api.Report
 		want         []string
 	}{
-		"two IDs": {namesake("01", 1), namesake("02", 1), []string{"a/pi@01 unresponsive", "a/pi@02 alive"}},
-		"one ID":  {namesake("01", 1), namesake("01", 2), []string{"a/pi@01 (Jan 1 00:00:01) unresponsive", "a/pi@01 (Jan 1 00:00:02) alive"}},
+		"two IDs": {sameNameReport("01", 1), sameNameReport("02", 1), []string{"a/pi@01 unresponsive", "a/pi@02 alive"}},
+		"one ID":  {sameNameReport("01", 1), sameNameReport("01", 2), []string{"a/pi@01 (Jan 1 00:00:01) unresponsive", "a/pi@01 (Jan 1 00:00:02) alive"}},
 	} {
 		var f Fleet
 		for i, r := range []*api.Report{c.living, c.dead, c.living} {
@@ -44,10 +44,10 @@ func TestNamesakes(t *testing.T) {
 }
 
 // A single gateway is shown as one row under its plain name, even after restarts.
-func TestNoNamesake(t *testing.T) {
+func TestRestartIsNotDuplicateName(t *testing.T) {
 	var f Fleet
 	for started := range 3 {
-		add(t, &f, namesake("01", started), 0)
+		add(t, &f, sameNameReport("01", started), 0)
 	}
 	if v := f.View(start, ""); !slices.Equal(states(v), []string{"a/pi alive"}) || len(v.Problems) > 0 {
 		t.Errorf("got %q with %+v, want a/pi without a problem", states(v), v.Problems)
@@ -56,10 +56,10 @@ func TestNoNamesake(t *testing.T) {
 
 // When a gateway reports a member as dead, that applies only to its own site, not to another site with the
 // same names.
-func TestDeadNamesake(t *testing.T) {
+func TestDeadGatewayWithDuplicateName(t *testing.T) {
 	var f Fleet
-	add(t, &f, namesake("01", 1), 0)
-	add(t, &f, namesake("02", 1), 0)
+	add(t, &f, sameNameReport("01", 1), 0)
+	add(t, &f, sameNameReport("02", 1), 0)
 	peer := report("a", "peer", 0)
 	peer.ID, peer.Unreachable = "02", []string{"pi"}
 	add(t, &f, peer, time.Second)

@@ -34,12 +34,12 @@ type Affected struct {
 
 	device, user string // see api.Subject
 	isSubject    bool   // the warning names the gateway, in Subject.About and in its detail
-	isHearsay    bool   // reported by another gateway
+	secondhand   bool   // reported by another gateway
 }
 
 // Warnings that no gateway reports about itself.
 var (
-	silentGateway = api.Warning{
+	unresponsiveGateway = api.Warning{
 		Code: "GATEWAY_UNRESPONSIVE", Severity: api.Failing, Title: "a gateway is not reporting",
 		Hint: "Check its power, network and uplink. The records that it has acknowledged remain on its disk.",
 	}
@@ -68,27 +68,27 @@ var (
 )
 
 // absences maps each gateway state other than Alive to its warning.
-var absences = map[string]api.Warning{Unresponsive: silentGateway, Dead: api.GatewayDown.Warning(), Left: stoppedGateway}
+var absences = map[string]api.Warning{Unresponsive: unresponsiveGateway, Dead: api.GatewayDown.Warning(), Left: stoppedGateway}
 
-// lastingCodes are the warnings that still count after their gateway has died or left, because only that
+// persistentCodes are the warnings that still count after their gateway has died or left, because only that
 // gateway knows about them. For all other warnings, the remaining gateways have better information.
-var lastingCodes = slices.Concat(api.LossCodes, uncountedRiskCodes, []api.Code{api.RecordsParked})
+var persistentCodes = slices.Concat(api.LossCodes, uncountedRiskCodes, []api.Code{api.RecordsParked})
 
 // unknownCodes are the problems that could be hiding any other problem.
-var unknownCodes = []api.Code{silentGateway.Code, invalidReport.Code, unknownWarning.Code, unreadReports.Code, upstreamUnreadable, stillReading}
+var unknownCodes = []api.Code{unresponsiveGateway.Code, invalidReport.Code, unknownWarning.Code, unreadReports.Code, upstreamUnreadable, stillReading}
 
 // causes lists the warnings that can result from another warning in the same site. If several causes match,
 // the first one wins. A cause is never itself a consequence.
 var causes = func() []cause {
-	ofCard := []api.Code{api.MessagesUnacked, api.RecordsParked, api.UnderReplicated}
-	ofAbsence := append([]api.Code{api.SiteNoQuorum, api.PartitionLeaderless, api.GatewayFenced, api.VIPUnassigned, api.OrphansUnreplicated}, ofCard...)
-	ofUplink := []api.Code{api.DiskNearlyFull, api.TimeLimitNear}
+	diskEffects := []api.Code{api.MessagesUnacked, api.RecordsParked, api.UnderReplicated}
+	absenceEffects := append([]api.Code{api.SiteNoQuorum, api.PartitionLeaderless, api.GatewayFenced, api.VIPUnassigned, api.OrphansUnreplicated}, diskEffects...)
+	uplinkEffects := []api.Code{api.DiskNearlyFull, api.TimeLimitNear}
 	return []cause{
-		{api.StoreFailed, ofCard}, {api.DiskFull, append(ofCard, api.QuotaExceeded)},
-		{api.GatewayDown, ofAbsence}, {stoppedGateway.Code, ofAbsence}, {api.LinkBroken, ofAbsence},
-		{api.DiskSlow, ofCard}, {api.ReplicaStopped, ofCard},
-		{api.UplinkDown, ofUplink}, {api.DrainStopped, ofUplink}, {api.DrainPaused, ofUplink}, {api.DailyBytesExhausted, ofUplink},
-		{api.FallingBehind, ofUplink},
+		{api.StoreFailed, diskEffects}, {api.DiskFull, append(diskEffects, api.QuotaExceeded)},
+		{api.GatewayDown, absenceEffects}, {stoppedGateway.Code, absenceEffects}, {api.LinkBroken, absenceEffects},
+		{api.DiskSlow, diskEffects}, {api.ReplicaStopped, diskEffects},
+		{api.UplinkDown, uplinkEffects}, {api.DrainStopped, uplinkEffects}, {api.DrainPaused, uplinkEffects}, {api.DailyBytesExhausted, uplinkEffects},
+		{api.FallingBehind, uplinkEffects},
 	}
 }()
 
@@ -102,7 +102,7 @@ type cause struct {
 func findProblems(now time.Time, gateways []Gateway, more []Problem) []Problem {
 	flat := more
 	for i := range gateways {
-		flat = gateways[i].addFaults(flat, now, gateways)
+		flat = gateways[i].addProblems(flat, now, gateways)
 	}
 	var all []Problem
 	for _, p := range flat {
@@ -121,7 +121,7 @@ func findProblems(now time.Time, gateways []Gateway, more []Problem) []Problem {
 		for _, c := range p.Consequences {
 			p.Severity = worse(p.Severity, c.Severity)
 		}
-		if p.Code == stoppedGateway.Code && (len(p.Gateways) == len(gateways) || slices.ContainsFunc(gateways, Gateway.hasLeftRecords)) {
+		if p.Code == stoppedGateway.Code && (len(p.Gateways) == len(gateways) || slices.ContainsFunc(gateways, Gateway.stoppedWithBacklog)) {
 			p.Severity = worse(p.Severity, api.Warn)
 		}
 	}
@@ -129,31 +129,31 @@ func findProblems(now time.Time, gateways []Gateway, more []Problem) []Problem {
 	return all
 }
 
-// addFaults adds the problems that result from the gateway's state and its report. site lists the gateways in
+// addProblems adds the problems that result from the gateway's state and its report. site lists the gateways in
 // its site.
-func (g *Gateway) addFaults(all []Problem, now time.Time, site []Gateway) []Problem {
+func (g *Gateway) addProblems(all []Problem, now time.Time, site []Gateway) []Problem {
 	seen := now.Add(-time.Duration(max(0, g.SeenSeconds) * float64(time.Second)))
 	if g.State != Alive {
-		away := Affected{Site: g.Site, Name: g.Name, Detail: lastBacklog(g)}
+		offline := Affected{Site: g.Site, Name: g.Name, Detail: lastBacklog(g)}
 		if g.SeenSeconds >= 0 {
-			away.Since = seen
+			offline.Since = seen
 		}
-		all = addAffected(all, absences[g.State], away)
+		all = addAffected(all, absences[g.State], offline)
 	}
 	if g.Report == nil {
 		return all
 	}
 	for _, w := range g.Report.Warnings {
-		isOutOfDate := (g.State == Left || g.State == Dead) && !slices.Contains(lastingCodes, w.Code)
+		isOutOfDate := (g.State == Left || g.State == Dead) && !slices.Contains(persistentCodes, w.Code)
 		if isOutOfDate || w.Code == api.GatewayDown {
 			continue
 		}
 		age := max(0, g.Report.Time.Sub(w.Since)) // correct even if the gateway's clock is wrong
-		own, detail := ownWarning(&w)
+		own, detail := trustedWarning(&w)
 		a := Affected{Site: g.Site, Name: g.Name, Since: seen.Add(-age), Detail: detail, device: w.Device, user: w.User}
 		for _, name := range w.About {
 			if isMember(site, name) {
-				a.Name, a.isSubject, a.isHearsay = name, true, name != g.Name
+				a.Name, a.isSubject, a.secondhand = name, true, name != g.Name
 				all = addAffected(all, own, a)
 			}
 		}
@@ -195,15 +195,15 @@ func addAffected(all []Problem, w api.Warning, a Affected) []Problem {
 	p := &all[i]
 	if j := p.indexOf(a.Name); j < 0 {
 		p.Gateways = append(p.Gateways, a)
-	} else if p.Gateways[j].isHearsay && !a.isHearsay {
+	} else if p.Gateways[j].secondhand && !a.secondhand {
 		p.Gateways[j] = a
 	}
 	return all
 }
 
 // merge adds the problems of a site to those of other sites.
-func merge(all, ofSite []Problem) []Problem {
-	for _, p := range ofSite {
+func merge(all, perSite []Problem) []Problem {
+	for _, p := range perSite {
 		i := index(all, p.Code)
 		if i < 0 {
 			i, all = len(all), append(all, Problem{Warning: p.Warning})
@@ -217,18 +217,18 @@ func merge(all, ofSite []Problem) []Problem {
 }
 
 // splitBySite returns the parts of these problems that belong to each site, and the problems without a site.
-func splitBySite(problems []Problem) (ofSite map[string][]Problem, rest []Problem) {
-	ofSite, rest = map[string][]Problem{}, []Problem{}
+func splitBySite(problems []Problem) (perSite map[string][]Problem, rest []Problem) {
+	perSite, rest = map[string][]Problem{}, []Problem{}
 	for _, p := range problems {
 		for _, a := range p.Gateways {
 			if a.Site == "" {
 				rest = addAffected(rest, p.Warning, a)
 			} else {
-				ofSite[a.Site] = addAffected(ofSite[a.Site], p.Warning, a)
+				perSite[a.Site] = addAffected(perSite[a.Site], p.Warning, a)
 			}
 		}
 	}
-	return ofSite, rest
+	return perSite, rest
 }
 
 func index(all []Problem, code api.Code) int {
@@ -275,9 +275,9 @@ func worstOf(all []Problem, codes []api.Code) (worst api.Severity) {
 
 func hasAny(all []Problem, codes []api.Code) bool { return worstOf(all, codes) != "" }
 
-// isOfGateway reports whether a warning is about a fault in the gateway itself, as opposed to one that it
+// isGatewayFault reports whether a warning is about a fault in the gateway itself, as opposed to one that it
 // merely observes.
-func isOfGateway(c api.Code) bool {
+func isGatewayFault(c api.Code) bool {
 	return !slices.Contains(api.IntakeCodes, c) && !slices.Contains(api.UplinkCodes, c)
 }
 
@@ -286,7 +286,7 @@ func ownSeverities(problems []Problem) map[string]api.Severity {
 	all := map[string]api.Severity{}
 	for _, p := range problems {
 		for _, a := range p.Gateways {
-			if p.Severity != api.Info && isOfGateway(p.Code) {
+			if p.Severity != api.Info && isGatewayFault(p.Code) {
 				all[a.Name] = worse(all[a.Name], p.Severity)
 			}
 		}
@@ -294,22 +294,22 @@ func ownSeverities(problems []Problem) map[string]api.Severity {
 	return all
 }
 
-// renameNamesakes appends the ID to the name of each gateway that shares its site and name with another one.
+// disambiguateNames appends the ID to the name of each gateway that shares its site and name with another one.
 // If they share the ID too, it also appends the start time. It returns a problem that lists these gateways.
-func renameNamesakes(now time.Time, all []Gateway) Problem {
+func disambiguateNames(now time.Time, all []Gateway) Problem {
 	names, keys := make(map[[2]string]int, len(all)), map[string]int{}
 	for i := range all {
 		names[[2]string{all[i].Site, all[i].Name}]++
 	}
-	var namesakes []*Gateway
+	var duplicates []*Gateway
 	for i := range all {
 		if g := &all[i]; names[[2]string{g.Site, g.Name}] > 1 {
 			keys[g.Report.Key()]++
-			namesakes = append(namesakes, g)
+			duplicates = append(duplicates, g)
 		}
 	}
 	p := Problem{Warning: sameName}
-	for _, g := range namesakes {
+	for _, g := range duplicates {
 		r := g.Report
 		g.Name = strings.TrimPrefix(r.Key(), r.Site+"/")
 		if keys[r.Key()] > 1 {
@@ -321,10 +321,10 @@ func renameNamesakes(now time.Time, all []Gateway) Problem {
 	return p
 }
 
-// ownWarning returns this binary's own text for a reported warning. Otherwise anyone who can write reports
+// trustedWarning returns this binary's own text for a reported warning. Otherwise anyone who can write reports
 // could give the operator advice in Cistern's name, or invent any number of problems. All unknown codes
 // therefore map to a single problem, with their text as its detail.
-func ownWarning(w *api.ActiveWarning) (own api.Warning, detail string) {
+func trustedWarning(w *api.ActiveWarning) (own api.Warning, detail string) {
 	if w.Code.Rank() >= 0 {
 		return w.Code.Warning(), w.Detail
 	}

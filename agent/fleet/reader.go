@@ -18,9 +18,9 @@ import (
 
 // Intervals and timeouts of a Reader.
 const (
-	pollEvery    = time.Second
-	refreshEvery = 5 * time.Minute  // for the metadata, because the topic may gain partitions
-	patience     = 10 * time.Second // failures that last this long are reported; leader elections take less
+	pollInterval    = time.Second
+	refreshInterval = 5 * time.Minute  // for the metadata, because the topic may gain partitions
+	retryTimeout    = 10 * time.Second // failures that last this long are reported; leader elections take less
 )
 
 // An uncompacted topic can hold millions of reports. A Reader reads the first and last ones and samples those
@@ -87,13 +87,13 @@ func (r *Reader) Close() { r.client.Close() }
 
 // Load reads all reports that are currently in the topic. Read failures have type [*Error].
 func (r *Reader) Load(ctx context.Context) error {
-	for end := time.Now().Add(patience); ; {
+	for end := time.Now().Add(retryTimeout); ; {
 		err := r.poll(ctx)
 		retriable := err != nil && ctx.Err() == nil && isTransient(err)
 		if !retriable || time.Now().After(end) {
 			return r.explain(err)
 		}
-		if err := retry.Sleep(ctx, pollEvery/4); err != nil {
+		if err := retry.Sleep(ctx, pollInterval/4); err != nil {
 			return err
 		}
 	}
@@ -101,14 +101,14 @@ func (r *Reader) Load(ctx context.Context) error {
 
 // Follow reads new reports until ctx is canceled. Failures appear as problems in the View.
 func (r *Reader) Follow(ctx context.Context) {
-	pause := retry.Backoff{Min: pollEvery, Max: patience}
+	backoff := retry.Backoff{Min: pollInterval, Max: retryTimeout}
 	for ctx.Err() == nil {
 		if err := r.poll(ctx); err != nil {
-			_ = pause.Sleep(ctx) // returns early only if ctx is canceled
+			_ = backoff.Sleep(ctx) // returns early only if ctx is canceled
 			continue
 		}
-		pause.Reset()
-		_ = retry.Sleep(ctx, pollEvery)
+		backoff.Reset()
+		_ = retry.Sleep(ctx, pollInterval)
 	}
 }
 
@@ -118,7 +118,7 @@ func (r *Reader) View(_ context.Context, site string) (View, error) {
 	r.mu.Lock()
 	read, err, measured, isCreateTime := r.read, r.err, r.clock.measured, r.isCreateTime
 	skipped := r.skipped
-	isBehind := time.Since(read) > patience
+	isBehind := time.Since(read) > retryTimeout
 	if read.IsZero() {
 		read = time.Now()
 	}
@@ -142,7 +142,7 @@ func (r *Reader) View(_ context.Context, site string) (View, error) {
 	alive := func(g Gateway) bool { return g.State != Unresponsive && g.State != Dead }
 	noneAlive := len(v.Gateways) > 0 && !slices.ContainsFunc(v.Gateways, alive)
 	if site == "" && !measured && noneAlive {
-		v = r.fleet.View(now, site, append(more, allSilent(now))...)
+		v = r.fleet.View(now, site, append(more, allUnresponsive(now))...)
 	}
 	v.ReportedBy = "any client that may write to " + r.topic + "; reports are not signed"
 	return v, nil
@@ -173,7 +173,7 @@ func (r *Reader) poll(ctx context.Context) error {
 
 // refresh fetches the topic's metadata if it is stale.
 func (r *Reader) refresh(ctx context.Context) error {
-	if !r.refreshed.IsZero() && time.Since(r.refreshed) < refreshEvery {
+	if !r.refreshed.IsZero() && time.Since(r.refreshed) < refreshInterval {
 		return nil
 	}
 	cluster, err := r.client.Metadata(ctx, r.topic)

@@ -20,11 +20,11 @@ type scope struct {
 }
 
 const (
-	// maxCause is the maximum length of a summary's first sentence if it names two problems.
-	maxCause = 64
-	// minWaiting is the backlog age, in seconds, at which the summary starts to mention it. A younger backlog
+	// maxCauseLength is the maximum length of a summary's first sentence if it names two problems.
+	maxCauseLength = 64
+	// minBacklogAge is the backlog age, in seconds, at which the summary starts to mention it. A younger backlog
 	// is normal.
-	minWaiting = 60
+	minBacklogAge = 60
 )
 
 // summary describes the most severe problem, and what the problems mean for messages. problems must be
@@ -48,7 +48,7 @@ func (s scope) summary(problems []Problem) api.Summary {
 	}
 	if n > 1 {
 		second := ", and " + s.headline(&problems[1])
-		if n > 2 || len(cause+second) > maxCause {
+		if n > 2 || len(cause+second) > maxCauseLength {
 			second = ", and " + human.Plural(n-1, "more problem")
 		}
 		cause += second
@@ -69,7 +69,7 @@ func (s scope) progress() string {
 		return "Some replicas are not in sync yet."
 	case !s.any(func(g *Gateway) bool { return g.Report != nil && g.Report.Uplink != status.UplinkNone }):
 		return "Messages are safe here, but no upstream is configured."
-	case b.Records > 0 && b.OldestSeconds >= minWaiting:
+	case b.Records > 0 && b.OldestSeconds >= minBacklogAge:
 		return messagesAre(b.Records) + " in the backlog."
 	}
 	return "All messages are safe."
@@ -80,21 +80,21 @@ func (s scope) progress() string {
 // each has its configured number of copies.
 func (s scope) effect(problems []Problem) string {
 	durability := s.durability()
-	harm := s.harm(problems, durability)
+	impact := s.impact(problems, durability)
 	switch {
 	case durability.OneCopy > 0:
-		return strings.TrimSpace(harm + " " + oneCopyText(durability.OneCopy))
-	case harm != "":
-		return harm
+		return strings.TrimSpace(impact + " " + oneCopyText(durability.OneCopy))
+	case impact != "":
+		return impact
 	case hasAny(problems, api.IntakeCodes) && durability == api.Durability{}:
 		return "Stored messages are safe."
 	}
 	return "Nothing is lost."
 }
 
-// harm describes the worst that has or may have happened to messages. It returns "" if all are known to be
+// impact describes the worst that has or may have happened to messages. It returns "" if all are known to be
 // available.
-func (s scope) harm(problems []Problem, d api.Durability) string {
+func (s scope) impact(problems []Problem, d api.Durability) string {
 	switch {
 	case hasAny(problems, api.LossCodes) && d.Lost > 1:
 		return "About " + human.Plural(d.Lost, "message") + " were lost."
@@ -105,21 +105,21 @@ func (s scope) harm(problems []Problem, d api.Durability) string {
 	case hasAny(problems, api.RiskCodes), d.MaybeLost != api.Bound{}:
 		return "Messages may be lost."
 	case hasAny(problems, api.RejectionCodes):
-		return strings.TrimSpace("New messages are rejected. " + outOfReachText(d))
+		return strings.TrimSpace("New messages are rejected. " + unavailableText(d))
 	case s.unread, hasAny(problems, unknownCodes), s.any((*Gateway).hasUnlisted):
 		return "The state is not fully known."
 	}
-	isAway := s.sums.Alive < s.sums.Gateways
-	if hasAny(problems, api.OutOfReachCodes) || isAway && s.any((*Gateway).hasOutOfReach) {
+	someOffline := s.sums.Alive < s.sums.Gateways
+	if hasAny(problems, api.UnavailableCodes) || someOffline && s.any((*Gateway).hasUnavailable) {
 		d.Unavailable.Unknown = d.Unavailable.Unknown || d.Unavailable.Records == 0
 	}
-	return outOfReachText(d)
+	return unavailableText(d)
 }
 
 func isCounted(b api.Bound) bool { return b.Records > 0 && !b.Unknown }
 
-// outOfReachText describes the messages that exist only on offline gateways, or returns "" if there are none.
-func outOfReachText(d api.Durability) string {
+// unavailableText describes the messages that exist only on offline gateways, or returns "" if there are none.
+func unavailableText(d api.Durability) string {
 	switch {
 	case isCounted(d.Unavailable) && !d.MaybeUnavailable:
 		return "Up to " + messagesAre(d.Unavailable.Records) + " unavailable."
@@ -143,15 +143,15 @@ func (s scope) durability() (sum api.Durability) {
 		if g.Report == nil {
 			continue
 		}
-		own, ofSite := g.Report.Durability, sites[g.Site]
+		own, perSite := g.Report.Durability, sites[g.Site]
 		if g.State != Alive {
 			own = api.Durability{Lost: own.Lost}
 		}
-		ofSite.Merge(own)
-		sites[g.Site] = ofSite
+		perSite.Merge(own)
+		sites[g.Site] = perSite
 	}
-	for _, ofSite := range sites {
-		sum.Add(ofSite.WithoutCounted())
+	for _, perSite := range sites {
+		sum.Add(perSite.WithoutCounted())
 	}
 	return sum
 }
@@ -190,16 +190,16 @@ func (g *Gateway) hasUnlisted() bool {
 	return last.Code.Rank() < api.RecordsDropped.Rank()
 }
 
-// hasOutOfReach reports whether the gateway is offline with records that no other gateway has, or knows of
+// hasUnavailable reports whether the gateway is offline with records that no other gateway has, or knows of
 // such records.
-func (g *Gateway) hasOutOfReach() bool {
+func (g *Gateway) hasUnavailable() bool {
 	if g.State == Alive {
 		return g.Report != nil && g.Report.Leaderless > 0
 	}
-	return g.hasLeftRecords() || g.warns(api.RecordsParked)
+	return g.stoppedWithBacklog() || g.warns(api.RecordsParked)
 }
 
-// hasLeftRecords reports whether the gateway stopped with a backlog that it could not hand over.
-func (g Gateway) hasLeftRecords() bool {
+// stoppedWithBacklog reports whether the gateway stopped with a backlog that it could not hand over.
+func (g Gateway) stoppedWithBacklog() bool {
 	return g.State == Left && g.Report != nil && g.Report.Backlog.Records > 0
 }

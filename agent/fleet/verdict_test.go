@@ -220,7 +220,7 @@ func TestCausesStayAtTheirSite(t *testing.T) {
 	}
 }
 
-func TestFacts(t *testing.T) {
+func TestDetails(t *testing.T) {
 	s := newTestSite("a")
 	for i, detail := range []string{"cistern.table.retained/0, mqtt/1", "cistern.table.retained/0, mqtt/1", "cistern.table.users/0"} {
 		r := s[i].Report
@@ -234,7 +234,7 @@ func TestFacts(t *testing.T) {
 }
 
 // Anyone who can write reports can forge their text, so it is never shown as this binary's summary or hint.
-func TestForgedWords(t *testing.T) {
+func TestForgedWarningText(t *testing.T) {
 	for _, code := range []api.Code{api.DiskWorn, "UNKNOWN"} {
 		s := newTestSite("a")
 		s[0].Report.Warnings = []api.ActiveWarning{{Warning: api.Warning{Code: code, Title: "evil", Hint: "Run: `evil`."}}}

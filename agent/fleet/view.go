@@ -78,19 +78,19 @@ var stateTexts = map[string]string{Alive: "ok", Dead: "down", Left: "stopped", U
 func NewView(now time.Time, site string, gateways []Gateway, more ...Problem) View {
 	slices.SortFunc(gateways, func(a, b Gateway) int { return cmp.Or(cmp.Compare(a.Site, b.Site), cmp.Compare(a.Name, b.Name)) })
 	v := View{Time: now, Site: site, Gateways: gateways, Sites: []Site{}, Total: Sums{Backlog: api.Backlog{OldestSeconds: -1}}}
-	ofSite, all := splitBySite(more)
+	perSite, all := splitBySite(more)
 	unread := hasAny(all, unknownCodes)
 	for group := range bySite(gateways) {
 		name := group[0].Site
-		problems := findProblems(now, group, ofSite[name])
-		delete(ofSite, name)
+		problems := findProblems(now, group, perSite[name])
+		delete(perSite, name)
 		s := newSite(group, problems)
 		all = merge(all, problems)
 		s.Summary = scope{now: now, isSite: true, unread: unread, gateways: group, sums: s.Sums}.summary(problems)
 		v.Total.add(&s.Sums)
 		v.Sites = append(v.Sites, s)
 	}
-	for _, problems := range ofSite { // sites without a valid report
+	for _, problems := range perSite { // sites without a valid report
 		all = merge(all, problems)
 	}
 	slices.SortStableFunc(v.Sites, func(a, b Site) int {
@@ -101,7 +101,7 @@ func NewView(now time.Time, site string, gateways []Gateway, more ...Problem) Vi
 	for i := range all {
 		s.describe(&all[i])
 	}
-	v.Problems, v.Summary, v.Pipeline = all, s.summary(all), s.way(all)
+	v.Problems, v.Summary, v.Pipeline = all, s.summary(all), s.pipeline(all)
 	if gateways == nil {
 		v.Gateways = []Gateway{}
 	}

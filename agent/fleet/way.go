@@ -30,7 +30,7 @@ type Stage struct {
 
 var upstreamNames = map[string]string{"kafka": "Kafka", "mqtt": "MQTT broker"}
 
-func (s scope) way(problems []Problem) Pipeline {
+func (s scope) pipeline(problems []Problem) Pipeline {
 	sums := &s.sums
 	w := Pipeline{
 		Devices:  Stage{human.Plural(sums.Devices, "device"), "connected", worstOf(problems, api.IntakeCodes)},
@@ -43,14 +43,14 @@ func (s scope) way(problems []Problem) Pipeline {
 	if w.Devices.Severity != "" {
 		w.Devices.Note = "connected, some rejected"
 	}
-	if sums.Backlog.OldestSeconds >= minWaiting && sums.EmptySeconds > 0 {
+	if sums.Backlog.OldestSeconds >= minBacklogAge && sums.EmptySeconds > 0 {
 		w.Gateways.Note += ", done in " + human.Seconds(sums.EmptySeconds)
 	}
 	if sums.Alive < sums.Gateways {
 		w.Gateways.Text = fmt.Sprintf("%s of %s", human.Count(sums.Alive), w.Gateways.Text)
 	}
 	for i := range problems {
-		if p := &problems[i]; p.Severity != api.Info && isOfGateway(p.Code) {
+		if p := &problems[i]; p.Severity != api.Info && isGatewayFault(p.Code) {
 			w.Gateways.Severity = worse(w.Gateways.Severity, p.Severity)
 		}
 	}
@@ -63,7 +63,7 @@ func (s scope) way(problems []Problem) Pipeline {
 // upstream returns the last stage. It counts as working if any gateway is connected to it, unless another
 // gateway in the site warns of an outage, because an idle gateway is slow to notice one.
 func (s scope) upstream(problems []Problem) Stage {
-	cut := s.isSite && s.any((*Gateway).hasOutage)
+	outage := s.isSite && s.any((*Gateway).hasOutage)
 	kind, configured := "", false
 	for i := range s.gateways {
 		g := &s.gateways[i]
@@ -71,7 +71,7 @@ func (s scope) upstream(problems []Problem) Stage {
 			continue
 		}
 		kind, configured = cmp.Or(upstreamNames[g.Report.Upstream], kind), true
-		if g.State == Alive && g.Report.Uplink == status.UplinkUp && !cut {
+		if g.State == Alive && g.Report.Uplink == status.UplinkUp && !outage {
 			return Stage{Text: cmp.Or(kind, "Upstream"), Note: "connected"}
 		}
 	}

@@ -69,7 +69,7 @@ func addDevice(l *api.DeviceList, d *api.Device, filter string) {
 		return
 	}
 	l.Total++
-	if d.IsAway() {
+	if d.IsOffline() {
 		l.Offline++
 	}
 	l.Devices = append(l.Devices, *d)

@@ -28,7 +28,7 @@ const droppingSeconds = 120
 func (r *Reporter) usage() segstore.Usage {
 	u := r.store.Usage()
 	if !r.dropsOnly() {
-		u.CapacityBytes = max(0, u.CapacityBytes-r.cfg.Flash.Reserve())
+		u.CapacityBytes = max(0, u.CapacityBytes-r.cfg.DiskQuota.Reserve())
 	}
 	return u
 }
@@ -58,10 +58,10 @@ func (r *Reporter) checkDisk(d *api.Document) {
 		return slices.ContainsFunc(warnings, func(w api.ActiveWarning) bool { return w.Code == code })
 	}
 	stalled := active(api.UplinkDown) || active(api.NoUplinkConfigured)
-	rejecting := s.Full || r.cfg.Flash.IsFull()
-	littleLeft := s.BacklogFraction() > nearlyFull
+	rejecting := s.Full || r.cfg.DiskQuota.IsFull()
+	lowSpace := s.BacklogFraction() > nearlyFull
 	switch {
-	case rejecting, s.BacklogFraction() == 1, littleLeft && dropping(d, stalled):
+	case rejecting, s.BacklogFraction() == 1, lowSpace && dropping(d, stalled):
 		s.Forecast = api.Forecast{State: api.ForecastFull}
 	case s.RepackError != "": // Usage assumes repacking, without which a trickle takes a hundred times the space
 		s.Forecast = api.Forecast{State: api.ForecastUnknown}
@@ -78,7 +78,7 @@ func (r *Reporter) checkDisk(d *api.Document) {
 	if s.CapacityBytes == 0 {
 		detail = fmt.Sprintf("the file system has %s free, which leaves almost no space for a backlog", human.Bytes(s.FreeBytes))
 	}
-	h.Update(api.DiskNearlyFull, !rejecting && (littleLeft || soon), "%s", detail)
+	h.Update(api.DiskNearlyFull, !rejecting && (lowSpace || soon), "%s", detail)
 	h.Update(api.DiskFull, rejecting, "%s of %s are used, the rest is kept in reserve", human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes))
 	h.Update(api.RepackFailing, s.RepackError != "", "%s", s.RepackError)
 }

@@ -57,7 +57,7 @@ func TestDiskWarnings(t *testing.T) {
 		if step.change != nil {
 			step.change(&d)
 		}
-		r.warnOfGateway(&d)
+		r.updateGatewayWarnings(&d)
 		if got := d.Storage.Forecast.String(); got != step.forecast {
 			t.Errorf("%s: got %q, want %q", step.name, got, step.forecast)
 		}

@@ -39,7 +39,7 @@ func (r *Reporter) Status() *api.Document {
 	if address := r.config.Kafka.Address; address != "" {
 		d.Kafka = &api.Kafka{Address: address, Clients: r.cfg.Kafka.Clients()}
 	}
-	for _, err := range r.cfg.Logins.Problems() {
+	for _, err := range r.cfg.Credentials.Problems() {
 		d.MQTT.Problems = append(d.MQTT.Problems, problem.Problem{Kind: problem.FileInvalid, Reason: err.Error()})
 	}
 	received := d.MQTT.Received
@@ -56,10 +56,10 @@ func (r *Reporter) Status() *api.Document {
 	d.CountLost()
 	d.Traffic, d.AuditError = r.traffic.update(now, d), r.cfg.AuditError()
 	d.Board = r.describeBoard()
-	d.SiteConfig, d.Downlink = r.cfg.Settings(), r.cfg.Downlink()
+	d.SiteConfig, d.Downlink = r.cfg.SiteConfig(), r.cfg.Downlink()
 	r.warn(d)
 	d.Complete()
-	d.LastReports = r.Reports.lastOfAbsent(d.Site)
+	d.LastReports = r.Reports.lastReportsOfAbsent(d.Site)
 	d.Summary = fleet.OwnSummary(d)
 	return d
 }
@@ -85,12 +85,12 @@ func (r *Reporter) mqttStatus(servers *Servers) api.MQTT {
 	for i, addr := range server.Addrs() {
 		out.Listeners = append(out.Listeners, api.Listener{Address: addr.String(), Anonymous: r.config.MQTT.Listeners[i].Anonymous, Clients: clients[addr.String()]})
 	}
-	out.Clients, out.Problems, out.RejectedStored = int64(server.Connections()), server.Problems(), servers.RejectedKept
+	out.Clients, out.Problems, out.RejectedStored = int64(server.Connections()), server.Problems(), servers.RejectedStored
 	if r.config.Kafka.Address != "" {
 		out.Problems = append(out.Problems, r.cfg.Kafka.Warnings()...)
 	}
-	if servers.Login != nil {
-		out.Problems = append(out.Problems, servers.Login.Problems(r.config.Status.HTTP, time.Now())...)
+	if servers.WebAuth != nil {
+		out.Problems = append(out.Problems, servers.WebAuth.Problems(r.config.Status.HTTP, time.Now())...)
 	}
 	for prefix, sum := range map[string]*int64{
 		"cistern_mqtt_received_total": &out.Received, "cistern_mqtt_acked_total": &out.Acked, "cistern_mqtt_rejected_total": &out.Rejected,

@@ -9,10 +9,10 @@ import (
 )
 
 const (
-	reportsTime  = 25 * time.Hour // retention of metadata.StatusStream
-	reportsBytes = 16 << 20
-	// maxStore is how long a report may wait for the journal to accept it before it is dropped.
-	maxStore = time.Second
+	reportsRetention      = 25 * time.Hour // retention of metadata.StatusStream
+	reportsRetentionBytes = 16 << 20
+	// storeTimeout is how long a report may wait for the journal to accept it before it is dropped.
+	storeTimeout = time.Second
 )
 
 // reportsWindow is the commit window for reports, which lets them share a commit with other records in their
@@ -25,9 +25,9 @@ var statusPartition = metadata.PartitionID{Stream: metadata.StatusStream}
 func (r *Reports) store(ctx context.Context, now time.Time, all []report) {
 	c := metadata.DefaultStreamConfig(metadata.StatusStream)
 	c.SiteOnly, c.WhenFull, c.DropUndrained = true, metadata.DropOldest, true
-	c.RetentionTime, c.RetentionBytes, c.CommitWindow = reportsTime, reportsBytes, reportsWindow
+	c.RetentionTime, c.RetentionBytes, c.CommitWindow = reportsRetention, reportsRetentionBytes, reportsWindow
 	err := r.cfg.Store.PutStream(c)
-	ctx, cancel := context.WithTimeout(ctx, maxStore)
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
 	for _, one := range all {
 		record := batch.Record{Timestamp: now.UnixMilli(), Key: []byte(r.key(one.gateway)), Value: one.value}

@@ -7,12 +7,12 @@ import (
 	"cistern/gossip/base/incident"
 )
 
-// incidentsKey is the key of the state entry that stores the incidents of lastingKinds.
+// incidentsKey is the key of the state entry that stores the incidents of persistentKinds.
 const incidentsKey = "incidents"
 
-// lastingKinds are the incidents after which records may be lost or duplicated. Their warnings survive a
+// persistentKinds are the incidents after which records may be lost or duplicated. Their warnings survive a
 // restart.
-var lastingKinds = []incident.Kind{incident.DiskDamage, incident.Duplicates}
+var persistentKinds = []incident.Kind{incident.DiskDamage, incident.Duplicates}
 
 func (r *Reporter) storedIncidents() (all []incident.Incident) {
 	_ = json.Unmarshal(r.store.State().Get(incidentsKey), &all) // there may be none
@@ -24,13 +24,13 @@ func (r *Reporter) storedIncidents() (all []incident.Incident) {
 func (r *Reporter) saveIncidents() {
 	r.savingIncidents.Lock()
 	defer r.savingIncidents.Unlock()
-	lasting := slices.DeleteFunc(r.cfg.Incidents.All(), func(x incident.Incident) bool {
-		return !slices.Contains(lastingKinds, x.Kind) || x.Kind == incident.DiskDamage && r.cfg.Site != nil
+	persistent := slices.DeleteFunc(r.cfg.Incidents.All(), func(x incident.Incident) bool {
+		return !slices.Contains(persistentKinds, x.Kind) || x.Kind == incident.DiskDamage && r.cfg.Site != nil
 	})
-	if len(lasting) <= len(r.storedIncidents()) {
+	if len(persistent) <= len(r.storedIncidents()) {
 		return
 	}
-	if b, err := json.Marshal(lasting); err == nil {
+	if b, err := json.Marshal(persistent); err == nil {
 		r.store.State().Put(incidentsKey, b) // written by the next commit or at shutdown; the disk may be failing now
 	}
 }
@@ -39,7 +39,7 @@ func (r *Reporter) saveIncidents() {
 func (r *Reporter) DismissIncidents() error {
 	r.savingIncidents.Lock()
 	defer r.savingIncidents.Unlock()
-	r.cfg.Incidents.Dismiss(lastingKinds...)
+	r.cfg.Incidents.Dismiss(persistentKinds...)
 	_, err := r.store.State().Drop(incidentsKey, func(string) bool { return true })
 	return err
 }

@@ -21,7 +21,7 @@ func TestMirrorsHaveTheSameJSON(t *testing.T) {
 		{api.StoreStats{}, segstore.Stats{}},
 		{api.Loss{}, segstore.Loss{}},
 		{api.ReplicaStats{}, replica.Stats{}},
-		{api.Starved{}, replica.StarvedRange{}},
+		{api.MissingRange{}, replica.StarvedRange{}},
 		{api.ParkingStats{}, forward.Counts{}},
 		{api.Quorum{}, quorum.Status{}},
 		{api.VirtualIP{}, vip.Status{}},

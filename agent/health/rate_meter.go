@@ -6,7 +6,7 @@ import (
 )
 
 const (
-	rateTime    = 30 * time.Second // the period over which a rate is averaged
+	rateWindow  = 30 * time.Second // the period over which a rate is averaged
 	rateSpacing = 2 * time.Second  // minimum time between samples
 )
 
@@ -21,11 +21,11 @@ type rateSample struct {
 	count int64
 }
 
-// update records the counter's current value and returns the average rate over the last rateTime.
+// update records the counter's current value and returns the average rate over the last rateWindow.
 func (m *rateMeter) update(now time.Time, count int64) (perSecond float64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for len(m.samples) > 1 && now.Sub(m.samples[1].at) >= rateTime {
+	for len(m.samples) > 1 && now.Sub(m.samples[1].at) >= rateWindow {
 		m.samples = m.samples[1:]
 	}
 	if n := len(m.samples); n == 0 || now.Sub(m.samples[n-1].at) >= rateSpacing {

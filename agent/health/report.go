@@ -56,22 +56,22 @@ type Config struct {
 
 	Store             *segstore.Store
 	Records           *ingest.Accumulator // appends the history to Store
-	Flash             *quota.Disk
+	DiskQuota         *quota.Disk
 	Budget            *ingest.Budget // nil without a write budget
 	WriteBudget       int64          // bytes per day; 0 for no limit
 	WriteBudgetReason string
 
-	Site     Site // nil for a standalone gateway
-	Upstream Upstream
-	Poster   drain.Poster // nil without an uplink
-	Logins   *certs.CredentialSet
-	Retained *retained.Index
-	Kafka    *broker.Server  // may be nil without a listener for Kafka clients
-	Servers  func() *Servers // nil until devices can connect
+	Site        Site // nil for a standalone gateway
+	Upstream    Upstream
+	Poster      drain.Poster // nil without an uplink
+	Credentials *certs.CredentialSet
+	Retained    *retained.Index
+	Kafka       *broker.Server  // may be nil without a listener for Kafka clients
+	Servers     func() *Servers // nil until devices can connect
 
-	Settings   func() *api.SettingsState // returns nil if there is no site config
-	Downlink   func() *status.Downlink
-	LastUpdate func() api.UpgradeAttempt // nil if the gateway does not run from the Debian package
+	SiteConfig  func() *api.SiteConfigState // returns nil if there is no site config
+	Downlink    func() *status.Downlink
+	LastUpgrade func() api.UpgradeAttempt // nil if the gateway does not run from the Debian package
 }
 
 // Site is the gateway's site. See site.Site, which implements it, for documentation.
@@ -87,16 +87,16 @@ type Site interface {
 // documentation.
 type Upstream interface {
 	Describe(*api.Document)
-	LosesLarge() bool
+	DropsLargePackets() bool
 }
 
 // Servers are the components that run while devices can connect.
 type Servers struct {
-	MQTT         *mqtt.Server
-	Sessions     *session.Durable
-	Login        *basicauth.Guard // for the web UI; nil if it requires no authentication
-	Sources      func() []api.Source
-	RejectedKept int64 // messages in metadata.RejectedStream
+	MQTT           *mqtt.Server
+	Sessions       *session.Durable
+	WebAuth        *basicauth.Guard // for the web UI; nil if it requires no authentication
+	Sources        func() []api.Source
+	RejectedStored int64 // messages in metadata.RejectedStream
 }
 
 // Reporter builds a gateway's status. It is safe for concurrent use.

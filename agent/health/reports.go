@@ -26,20 +26,20 @@ import (
 const (
 	// reportsPerMinute limits the report rate when warnings are flapping.
 	reportsPerMinute = 4
-	// reportDefault is the interval announced in the web UI's reports when reporting is disabled.
-	reportDefault = time.Minute
+	// defaultReportInterval is the interval announced in the web UI's reports when reporting is disabled.
+	defaultReportInterval = time.Minute
 	// maxReportAge is the maximum age of the reports that the web UI shows.
 	maxReportAge = 2 * time.Second
-	// maxCollect is the timeout for fetching another gateway's report.
-	maxCollect = 2 * time.Second
-	// silentAfter is the report age at which the web UI shows a gateway's state as unknown.
-	silentAfter = 10 * time.Second
-	// maxPost is the timeout for sending one report upstream.
-	maxPost = 30 * time.Second
-	// maxLastReport is the timeout for the final report at shutdown.
-	maxLastReport = time.Second
-	// rejectedPause is how long reports are suspended after the upstream rejects one.
-	rejectedPause = 10 * time.Minute
+	// collectTimeout is the timeout for fetching another gateway's report.
+	collectTimeout = 2 * time.Second
+	// unresponsiveAfter is the report age at which the web UI shows a gateway's state as unknown.
+	unresponsiveAfter = 10 * time.Second
+	// postTimeout is the timeout for sending one report upstream.
+	postTimeout = 30 * time.Second
+	// lastReportTimeout is the timeout for the final report at shutdown.
+	lastReportTimeout = time.Second
+	// rejectedBackoff is how long reports are suspended after the upstream rejects one.
+	rejectedBackoff = 10 * time.Minute
 )
 
 // Reports builds this gateway's reports and collects those of the other gateways in its site. It sends its
@@ -55,9 +55,9 @@ type Reports struct {
 	status           func() *api.Document
 	unsent, unstored *metrics.Counter // lost reports
 	wake             chan struct{}    // signaled when a report is due before the interval ends
-	cut              atomic.Bool      // see SkipLast
+	skipLast         atomic.Bool      // see SkipLast
 
-	signs string // result of signsOf in the last call to check; used only by check
+	fingerprint string // result of fingerprintOf in the last call to check; used only by check
 
 	collecting sync.Mutex  // held by collect
 	collected  time.Time   // end of the last collect; guarded by collecting
@@ -85,7 +85,7 @@ func newReports(c *Config, gather func() *api.Document) *Reports {
 	}
 	return &Reports{
 		cfg: c, status: gather, wake: make(chan struct{}, 1), unsent: lost("not_sent"), unstored: lost("not_stored"),
-		fleet: fleet.Fleet{Site: c.File.Gateway.Site, IsOnSite: true}, removed: map[string]int{},
+		fleet: fleet.Fleet{Site: c.File.Gateway.Site, SingleSite: true}, removed: map[string]int{},
 	}
 }
 
@@ -102,8 +102,8 @@ func (r *Reports) run(ctx context.Context) error {
 	for r.await(ctx, every) {
 		r.report(ctx, every)
 	}
-	if !r.cut.Load() {
-		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxLastReport)
+	if !r.skipLast.Load() {
+		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastReportTimeout)
 		defer cancel()
 		r.report(last, 0)
 	}
@@ -114,7 +114,7 @@ func (r *Reports) run(ctx context.Context) error {
 func (r *Reports) SendSoon() { retry.Wake(r.wake) }
 
 // SkipLast suppresses the final report at shutdown. There is no time for it after a power failure.
-func (r *Reports) SkipLast() { r.cut.Store(true) }
+func (r *Reports) SkipLast() { r.skipLast.Store(true) }
 
 // await waits until the next report is due. It returns false if ctx is canceled.
 func (r *Reports) await(ctx context.Context, every time.Duration) bool {
@@ -139,34 +139,34 @@ func (r *Reports) await(ctx context.Context, every time.Duration) bool {
 // check triggers a report if a warning was raised or cleared, the uplink has come up, or a warning has
 // started to hold up records.
 func (r *Reports) check(d *api.Document) {
-	signs := signsOf(d)
-	if signs == r.signs {
+	fingerprint := fingerprintOf(d)
+	if fingerprint == r.fingerprint {
 		return
 	}
-	r.signs = signs
+	r.fingerprint = fingerprint
 	retry.Wake(r.wake)
 }
 
-// signsOf returns a string that changes whenever a report is due. It covers the codes of the active warnings,
+// fingerprintOf returns a string that changes whenever a report is due. It covers the codes of the active warnings,
 // whether any of them is holding up records, the outcomes of config changes made via the upstream, and
 // whether the uplink is up. While the uplink is up, it also includes the gateway's ID, which changes when its
 // site forms: without a new report, the upstream would not know that the gateway is a member.
-func signsOf(d *api.Document) string {
-	var signs strings.Builder
+func fingerprintOf(d *api.Document) string {
+	var fingerprint strings.Builder
 	waits := d.BacklogTotal().Records > 0
 	for _, w := range d.Health {
-		signs.WriteString(string(w.Code) + " ")
+		fingerprint.WriteString(string(w.Code) + " ")
 		if waits && slices.Contains(api.UplinkCodes, w.Code) {
-			signs.WriteString("waits ")
+			fingerprint.WriteString("waits ")
 		}
 	}
 	if d.SiteConfig != nil {
-		fmt.Fprint(&signs, d.SiteConfig.Changes)
+		fmt.Fprint(&fingerprint, d.SiteConfig.Changes)
 	}
 	if d.Uplink.State == status.UplinkUp {
-		signs.WriteString(status.UplinkUp + d.Gateway.ID)
+		fingerprint.WriteString(status.UplinkUp + d.Gateway.ID)
 	}
-	return signs.String()
+	return fingerprint.String()
 }
 
 // report collects the site's reports, stores them once per fleet.HistoryStep, and sends them upstream. next
@@ -182,8 +182,8 @@ func (r *Reports) report(ctx context.Context, next time.Duration) {
 		r.stored = step
 		r.store(ctx, now, all)
 	}
-	r.noteMembers()
-	if r.cfg.Poster == nil || d.Uplink.State != status.UplinkUp || time.Since(r.rejectedAt) < rejectedPause {
+	r.trackMembers()
+	if r.cfg.Poster == nil || d.Uplink.State != status.UplinkUp || time.Since(r.rejectedAt) < rejectedBackoff {
 		return
 	}
 	for _, one := range all {
@@ -194,7 +194,7 @@ func (r *Reports) report(ctx context.Context, next time.Duration) {
 		if !r.post(ctx, key, one.value) {
 			return
 		}
-		r.notePosted(one, key)
+		r.markPosted(one, key)
 	}
 	for key := range r.removed {
 		if !r.post(ctx, key, nil) {
@@ -205,24 +205,24 @@ func (r *Reports) report(ctx context.Context, next time.Duration) {
 			delete(r.removed, key)
 		}
 	}
-	if own := []byte(r.cfg.InstanceID + api.ReportKey(d.Gateway.Site, d.Gateway.Name, d.Gateway.ID)); !bytes.Equal(own, r.cfg.Store.State().Get(postedFact)) {
-		r.cfg.Store.State().Put(postedFact, own)
+	if own := []byte(r.cfg.InstanceID + api.ReportKey(d.Gateway.Site, d.Gateway.Name, d.Gateway.ID)); !bytes.Equal(own, r.cfg.Store.State().Get(postedStateKey)) {
+		r.cfg.Store.State().Put(postedStateKey, own)
 	}
 }
 
-// postedFact is the key of the state entry that holds this gateway's instance ID, followed by the upstream
+// postedStateKey is the key of the state entry that holds this gateway's instance ID, followed by the upstream
 // key of its reports.
-const postedFact = "reports/key"
+const postedStateKey = "reports/key"
 
-// notePosted records that a report was sent upstream under key, and schedules a tombstone for the gateway's
+// markPosted records that a report was sent upstream under key, and schedules a tombstone for the gateway's
 // previous key. The key changes when the gateway is renamed, and when it joins or leaves a site.
-func (r *Reports) notePosted(one report, key string) {
+func (r *Reports) markPosted(one report, key string) {
 	if one.gateway != r.cfg.File.Gateway.Name {
 		return // it may have been removed since it produced the report
 	}
 	delete(r.removed, key)
 	// A cloned disk holds the original's key, but under a different instance ID.
-	if previous, isOwn := strings.CutPrefix(string(r.cfg.Store.State().Get(postedFact)), r.cfg.InstanceID); isOwn && previous != key {
+	if previous, isOwn := strings.CutPrefix(string(r.cfg.Store.State().Get(postedStateKey)), r.cfg.InstanceID); isOwn && previous != key {
 		r.removed[previous] = 1
 	}
 }
@@ -247,7 +247,7 @@ func sendsFor(d *api.Document, other report) bool {
 
 // post sends a report upstream, or a tombstone if value is nil. It reports whether it succeeded.
 func (r *Reports) post(ctx context.Context, key string, value []byte) bool {
-	ctx, cancel := context.WithTimeout(ctx, maxPost)
+	ctx, cancel := context.WithTimeout(ctx, postTimeout)
 	defer cancel()
 	err := r.cfg.Poster.Post(ctx, metadata.StatusStream, key, value)
 	if err == nil {
@@ -267,8 +267,8 @@ func (r *Reports) post(ctx context.Context, key string, value []byte) bool {
 // removedTombstones is the number of tombstones for a removed gateway. Its last report may arrive after the first one.
 const removedTombstones = 2
 
-// noteMembers schedules tombstones for the gateways that have left the site since the last call.
-func (r *Reports) noteMembers() {
+// trackMembers schedules tombstones for the gateways that have left the site since the last call.
+func (r *Reports) trackMembers() {
 	if r.cfg.Site == nil {
 		return
 	}
@@ -318,7 +318,7 @@ func (r *Reports) collect(ctx context.Context, d *api.Document, next time.Durati
 }
 
 func (r *Reports) collectOthers(ctx context.Context, site *api.Site) (all []report) {
-	ctx, cancel := context.WithTimeout(ctx, maxCollect)
+	ctx, cancel := context.WithTimeout(ctx, collectTimeout)
 	defer cancel()
 	var others []string
 	for _, m := range site.Members {

@@ -106,23 +106,23 @@ func TestReportIsDue(t *testing.T) {
 func TestNewIDIsReported(t *testing.T) {
 	d := &api.Document{}
 	d.Uplink.State, d.Gateway.ID = status.UplinkUp, "its own"
-	before := signsOf(d)
-	if d.Gateway.ID = "the site's"; signsOf(d) == before {
+	before := fingerprintOf(d)
+	if d.Gateway.ID = "the site's"; fingerprintOf(d) == before {
 		t.Error("a site that forms after the uplink is up does not trigger a report")
 	}
 }
 
 // The first record held up by a paused drain is reported immediately, because until then all records appear
 // to be upstream.
-func TestWaitingRecordIsReported(t *testing.T) {
+func TestFirstBacklogRecordIsReported(t *testing.T) {
 	idle, waiting := &api.Document{Streams: []api.Stream{{}}}, &api.Document{Streams: []api.Stream{{Backlog: api.Backlog{Records: 1}}}}
-	if signsOf(idle) != signsOf(waiting) {
+	if fingerprintOf(idle) != fingerprintOf(waiting) {
 		t.Error("a backlog without a warning triggers a report")
 	}
 	for _, d := range []*api.Document{idle, waiting} {
 		d.Health = []api.ActiveWarning{{Warning: api.DrainPaused.Warning()}}
 	}
-	if signsOf(idle) == signsOf(waiting) {
+	if fingerprintOf(idle) == fingerprintOf(waiting) {
 		t.Error("the first record of a paused drain does not trigger a report")
 	}
 }
@@ -176,14 +176,14 @@ func TestRemovedGatewayStaysRemoved(t *testing.T) {
 	file.Gateway.Name = "g0"
 	r := New(Config{File: file, Metrics: metrics.NewSet(), Site: agreedSite{image: image}}).Reports
 	g1 := &api.Report{Gateway: "g1", ID: ShortID("site")}
-	r.noteMembers()
+	r.trackMembers()
 	if r.isRemoved(g1) || r.isRemoved(&api.Report{Gateway: "not joined yet"}) {
 		t.Error("a member or a new gateway counts as removed")
 	}
 	delete(image.Members, 2)
-	r.noteMembers()
+	r.trackMembers()
 	key := api.ReportKey("", g1.Gateway, g1.ID)
-	r.notePosted(report{gateway: g1.Gateway, id: g1.ID}, key)
+	r.markPosted(report{gateway: g1.Gateway, id: g1.ID}, key)
 	if !r.isRemoved(g1) || r.removed[key] != removedTombstones {
 		t.Errorf("removed: %t, with %d tombstones to send; want true and %d", r.isRemoved(g1), r.removed[key], removedTombstones)
 	}

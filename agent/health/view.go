@@ -15,7 +15,9 @@ import (
 var _ webui.Source = (*Reports)(nil)
 
 // Interval returns the interval that reports announce.
-func (r *Reports) Interval() time.Duration { return cmp.Or(r.cfg.File.Status.Report, reportDefault) }
+func (r *Reports) Interval() time.Duration {
+	return cmp.Or(r.cfg.File.Status.Report, defaultReportInterval)
+}
 
 // View implements webui.Source. It returns the site's gateways with their gossip states and current reports.
 func (r *Reports) View(ctx context.Context, _ string) (fleet.View, error) {
@@ -28,7 +30,7 @@ func (r *Reports) View(ctx context.Context, _ string) (fleet.View, error) {
 	now, self := time.Now(), &r.cfg.File.Gateway
 	reported := r.fleet.Gateways(now, self.Site)
 	for i := range reported {
-		if g := &reported[i]; g.SeenSeconds > silentAfter.Seconds() {
+		if g := &reported[i]; g.SeenSeconds > unresponsiveAfter.Seconds() {
 			g.State = fleet.Unresponsive
 		}
 	}
@@ -39,15 +41,15 @@ func (r *Reports) View(ctx context.Context, _ string) (fleet.View, error) {
 	v := fleet.NewView(now, self.Site, fleet.Members(self.Site, members, formed, reported))
 	v.Gateway = self.Name
 	for i := range v.Problems {
-		if p := &v.Problems[i]; r.cfg.LastUpdate != nil && strings.HasPrefix(p.Command, "cistern ") {
+		if p := &v.Problems[i]; r.cfg.LastUpgrade != nil && strings.HasPrefix(p.Command, "cistern ") {
 			p.Command = "sudo " + p.Command // only root may access the packaged service
 		}
 	}
 	return v, nil
 }
 
-// lastOfAbsent returns api.Document.LastReports. site may be nil.
-func (r *Reports) lastOfAbsent(site *api.Site) (all []*api.Report) {
+// lastReportsOfAbsent returns api.Document.LastReports. site may be nil.
+func (r *Reports) lastReportsOfAbsent(site *api.Site) (all []*api.Report) {
 	absent := site.Names(func(m *api.Member) bool { return m.IsDead() || m.State == api.MemberLeft })
 	for _, g := range r.fleet.Gateways(time.Now(), "") {
 		if slices.Contains(absent, g.Name) {

@@ -15,26 +15,26 @@ import (
 // warning.
 func (r *Reporter) warn(d *api.Document) {
 	h := r.health
-	r.warnOfGateway(d)
-	h.Update(api.UplinkLosesLarge, r.cfg.Upstream.LosesLarge(), "packets of 1,280 bytes got no response, but small ones did")
+	r.updateGatewayWarnings(d)
+	h.Update(api.UplinkLosesLarge, r.cfg.Upstream.DropsLargePackets(), "packets of 1,280 bytes got no response, but small ones did")
 	if servers := r.cfg.Servers(); servers != nil {
 		problem := servers.Sessions.Problem()
 		h.Update(api.SessionsNotStored, problem != "", "%s", problem)
 	}
 	problem := r.cfg.Retained.Problem()
 	h.Update(api.RetainedNotStored, problem != "", "%s", problem)
-	warn.OfBoard(h, d)
-	if r.cfg.LastUpdate != nil {
-		warn.OfUpdate(h, r.cfg.LastUpdate())
+	warn.CheckBoard(h, d)
+	if r.cfg.LastUpgrade != nil {
+		warn.CheckUpgrade(h, r.cfg.LastUpgrade())
 	}
-	warn.OfSettings(h, d.SiteConfig)
-	warn.OfDownlink(h, d)
-	warn.OfDevices(h, &d.MQTT)
+	warn.CheckSiteConfig(h, d.SiteConfig)
+	warn.CheckDownlink(h, d)
+	warn.CheckDevices(h, &d.MQTT)
 	d.Health = h.Active()
 }
 
-// warnOfGateway updates the warnings about the disk, the clock, the drain, the site and the sources.
-func (r *Reporter) warnOfGateway(d *api.Document) {
+// updateGatewayWarnings updates the warnings about the disk, the clock, the drain, the site and the sources.
+func (r *Reporter) updateGatewayWarnings(d *api.Document) {
 	h, s := r.health, &d.Storage
 	h.Update(api.StoreFailed, s.Failed, "%s", s.FailureReason)
 	h.Update(api.ClockUnset, d.Gateway.Clock == clock.Unset, "it shows %s", time.Now().UTC().Format(time.DateTime))

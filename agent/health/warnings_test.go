@@ -36,19 +36,19 @@ func TestWarningsOfGateway(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := config.Default()
-			a := New(Config{File: &c, Health: new(warn.Health), Metrics: metrics.NewSet(), Flash: quota.NewDisk(0, nil)})
-			a.warnOfGateway(&test.doc)
+			a := New(Config{File: &c, Health: new(warn.Health), Metrics: metrics.NewSet(), DiskQuota: quota.NewDisk(0, nil)})
+			a.updateGatewayWarnings(&test.doc)
 			active := a.health.Active()
 			switch {
 			case test.want == "" && len(active) > 0, test.want != "" && (len(active) != 1 || active[0].Code != test.want):
 				t.Errorf("got %+v, want %q", active, test.want)
 			}
-			a.warnOfGateway(&api.Document{})
+			a.updateGatewayWarnings(&api.Document{})
 			if left := a.health.Active(); len(left) > 0 {
 				t.Errorf("afterwards: got warnings %+v, want none", left)
 			}
 			a.config.MQTT.Listeners = nil
-			a.warnOfGateway(&api.Document{})
+			a.updateGatewayWarnings(&api.Document{})
 			if active := a.health.Active(); len(active) != 1 || active[0].Code != api.SourceDown {
 				t.Errorf("without a listener and a source: got warnings %+v, want %s", active, api.SourceDown)
 			}

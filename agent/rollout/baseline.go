@@ -24,7 +24,7 @@ type baselines map[int64]api.Flow
 
 // observe measures the baseline for d. It returns an error if d is invalid or would stop a topic from going
 // upstream.
-func (s *Settings) observe(ctx context.Context, site *configdata.Site, d *configdata.Document) (flow api.Flow, err error) {
+func (s *SiteConfig) observe(ctx context.Context, site *configdata.Site, d *configdata.Document) (flow api.Flow, err error) {
 	next, err := s.dir.Validate(d)
 	if err == nil {
 		err = s.gateway.checkTopics(ctx, &next)
@@ -48,7 +48,7 @@ func affectsACL(option string) bool {
 
 // putBaseline stores the baseline of a revision that is about to be proposed. It keeps the baseline of a
 // pending revision, which is still needed if the proposal fails.
-func (s *Settings) putBaseline(ctx context.Context, site *configdata.Site, revision int64, flow api.Flow) error {
+func (s *SiteConfig) putBaseline(ctx context.Context, site *configdata.Site, revision int64, flow api.Flow) error {
 	all := baselines{}
 	if p := site.Pending(); p != nil {
 		all[p.Revision] = s.baseline(p.Revision)
@@ -58,22 +58,22 @@ func (s *Settings) putBaseline(ctx context.Context, site *configdata.Site, revis
 	if err != nil {
 		return err
 	}
-	return s.putOrder(ctx, keyBaseline, value)
+	return s.putWithQuorum(ctx, keyBaseline, value)
 }
 
 // baseline returns the traffic observed before a revision. It is zero if an older version proposed the
 // revision.
-func (s *Settings) baseline(revision int64) api.Flow {
+func (s *SiteConfig) baseline(revision int64) api.Flow {
 	var all baselines
 	value, _ := s.table.Get(keyBaseline)
 	_ = json.Unmarshal(value, &all) // a missing value means no baseline
 	return all[revision]
 }
 
-// obstacle returns the reason a proposed document cannot be committed yet, or "".
-func (s *Settings) obstacle(ctx context.Context, site *configdata.Site, d *configdata.Document) string {
-	s.judging.Lock()
-	defer s.judging.Unlock()
+// commitBlocker returns the reason a proposed document cannot be committed yet, or "".
+func (s *SiteConfig) commitBlocker(ctx context.Context, site *configdata.Site, d *configdata.Document) string {
+	s.healthMu.Lock()
+	defer s.healthMu.Unlock()
 	if missing := site.Missing(d.Revision); len(missing) > 0 {
 		s.health = nil // only what happens after the last restart counts
 		for i, name := range missing {
@@ -83,8 +83,8 @@ func (s *Settings) obstacle(ctx context.Context, site *configdata.Site, d *confi
 		}
 		return strings.Join(missing, ", ") + " did not run it"
 	}
-	if s.health == nil || s.judged != d.Revision {
-		s.health, s.judged = &HealthCheck{Before: s.baseline(d.Revision)}, d.Revision
+	if s.health == nil || s.healthRevision != d.Revision {
+		s.health, s.healthRevision = &HealthCheck{Before: s.baseline(d.Revision)}, d.Revision
 		if d.Derived != nil { // even with --force, since there is no other way to fix a change made via the upstream
 			s.health.Before.ReadsCommands = true
 		}
@@ -93,7 +93,7 @@ func (s *Settings) obstacle(ctx context.Context, site *configdata.Site, d *confi
 }
 
 // checkRollout handles api.CheckRollout.
-func (s *Settings) checkRollout(ctx context.Context) (h api.RolloutHealth, err error) {
+func (s *SiteConfig) checkRollout(ctx context.Context) (h api.RolloutHealth, err error) {
 	site, err := s.get(ctx)
 	if err != nil {
 		return h, err
@@ -102,14 +102,14 @@ func (s *Settings) checkRollout(ctx context.Context) (h api.RolloutHealth, err e
 	if d == nil {
 		return h, errors.New("no rollout is in progress")
 	}
-	h.Missing = s.obstacle(ctx, site, d)
-	h.IsUpstreamUnchecked = s.baseline(d.Revision).Uplinks == 0 && s.gateway.Config.Uplink.Upstream() != config.UpstreamNone
+	h.Missing = s.commitBlocker(ctx, site, d)
+	h.UpstreamUnchecked = s.baseline(d.Revision).Uplinks == 0 && s.gateway.Config.Uplink.Upstream() != config.UpstreamNone
 	return h, nil
 }
 
-// change describes a site config change in the audit log. It omits the values, since a secret may have been
+// auditDetails describes a site config change in the audit log. It omits the values, since a secret may have been
 // entered by mistake.
-type change struct {
+type auditDetails struct {
 	Revision int64    `json:"revision"`
 	Options  []string `json:"options,omitempty"`
 	Force    bool     `json:"force,omitempty"`

@@ -33,9 +33,9 @@ type rejection struct {
 // maxChangeAge limits how long the upstream can hold back a change.
 const maxChangeAge = 30 * 24 * time.Hour
 
-// TakeOrder starts the rollout of a sealed change request and returns its [configdata.Outcome] as JSON. An
+// HandleChangeRequest starts the rollout of a sealed change request and returns its [configdata.Outcome] as JSON. An
 // error gives the reason for rejecting the request. A repeated request has no effect.
-func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error) {
+func (s *SiteConfig) HandleChangeRequest(ctx context.Context, sealed []byte) ([]byte, error) {
 	record := audit.Record{Via: audit.ViaUpstream, Who: audit.Anonymous, Action: "config.propose", Result: audit.Denied}
 	defer func() {
 		if record.Result == audit.Failed && ctx.Err() != nil {
@@ -47,15 +47,15 @@ func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error)
 	if err != nil {
 		return nil, err
 	}
-	record.Who, record.Result, record.Details = "operator "+by.Label(), audit.Failed, change{Revision: o.Revision, Force: o.Force}
-	s.proposing.Lock()
-	defer s.proposing.Unlock()
+	record.Who, record.Result, record.Details = "operator "+by.Label(), audit.Failed, auditDetails{Revision: o.Revision, Force: o.Force}
+	s.proposeMu.Lock()
+	defer s.proposeMu.Unlock()
 	s.table.AwaitInSync(ctx)
 	site, known := s.site()
 	if !known {
-		return nil, errNotInTouch
+		return nil, errNotConnected
 	}
-	rejected := s.rejected()
+	rejected := s.lastRejection()
 	switch last := max(site.NextRevision()-1, rejected.Change.Revision); {
 	case site.Committed.Has(&o.Change):
 		record.Result = audit.Repeated
@@ -82,7 +82,7 @@ func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error)
 		value, _ := json.Marshal(rejection{o.Change, err.Error()}) // cannot fail: only strings and numbers
 		return nil, errors.Join(err, s.table.Put(ctx, keyRejected, value))
 	}
-	record.Details = change{d.Revision, siteconfig.ChangedOptions(site.Committed, d), o.Force}
+	record.Details = auditDetails{d.Revision, siteconfig.ChangedOptions(site.Committed, d), o.Force}
 	if err := s.putBaseline(ctx, site, d.Revision, before); err != nil {
 		return nil, err
 	}
@@ -96,7 +96,7 @@ func (s *Settings) TakeOrder(ctx context.Context, sealed []byte) ([]byte, error)
 
 // open decrypts a request, verifies that an operator signed it for this site, and returns the request and the
 // operator.
-func (s *Settings) open(sealed []byte) (o *siteconfig.Order, by operator.PublicKey, err error) {
+func (s *SiteConfig) open(sealed []byte) (o *siteconfig.ChangeRequest, by operator.PublicKey, err error) {
 	c := s.gateway.Config
 	if len(s.operators) == 0 {
 		return nil, by, errors.New("the site accepts no config changes via the upstream: it has no operators in [site]")
@@ -105,7 +105,7 @@ func (s *Settings) open(sealed []byte) (o *siteconfig.Order, by operator.PublicK
 	if err != nil {
 		return nil, by, err
 	}
-	if o, err = siteconfig.OpenOrder(sealed, keys); err != nil {
+	if o, err = siteconfig.OpenChangeRequest(sealed, keys); err != nil {
 		return nil, by, err
 	}
 	if by, err = o.Verify(s.operators, c.Gateway.Site); err != nil {
@@ -114,8 +114,8 @@ func (s *Settings) open(sealed []byte) (o *siteconfig.Order, by operator.PublicK
 	return o, by, nil
 }
 
-// rejected returns the last rejection, or the zero value.
-func (s *Settings) rejected() (r rejection) {
+// lastRejection returns the last rejection, or the zero value.
+func (s *SiteConfig) lastRejection() (r rejection) {
 	value, _ := s.table.Get(keyRejected)
 	_ = json.Unmarshal(value, &r) // on an error, the signature check below fails
 	if _, err := r.Change.Verify(s.operators, s.gateway.Config.Gateway.Site); err != nil {
@@ -126,18 +126,18 @@ func (s *Settings) rejected() (r rejection) {
 
 // derive returns the document to propose for a request, or the reason to reject it. If an earlier change is
 // still being rolled out, the document includes both.
-func (s *Settings) derive(site *configdata.Site, o *siteconfig.Order) (*configdata.Document, error) {
+func (s *SiteConfig) derive(site *configdata.Site, o *siteconfig.ChangeRequest) (*configdata.Document, error) {
 	if now, known := s.gateway.Now(); known && now.Sub(time.Unix(o.Revision, 0)) > maxChangeAge {
 		return nil, fmt.Errorf("it was signed more than %s ago: send it again", human.Age(maxChangeAge))
 	}
-	if site.Inherited != nil && o.Whole == nil {
+	if site.Inherited != nil && o.Replacement == nil {
 		return nil, errors.New("a gateway has a site config from before the site, which this change would drop: send the whole site config with `cistern config apply`")
 	}
 	from := site.Committed
 	switch p := site.Pending(); {
-	case p != nil && p.Derived == nil && s.isOnTrial(site, p):
+	case p != nil && p.Derived == nil && s.isRollingOut(site, p):
 		return nil, fmt.Errorf("revision %d from an operator on site is being rolled out: send it again", p.Revision)
-	case p != nil && p.Derived != nil && rejectionOf(site, p) == "":
+	case p != nil && p.Derived != nil && rejectionReason(site, p) == "":
 		from = p
 	}
 	d, err := o.Derive(site.ID, from)
@@ -157,8 +157,8 @@ func (s *Settings) derive(site *configdata.Site, o *siteconfig.Order) (*configda
 	return d, s.check(d)
 }
 
-// rejectionOf returns the name and reason of a gateway that rejected d, or "".
-func rejectionOf(site *configdata.Site, d *configdata.Document) string {
+// rejectionReason returns the name and reason of a gateway that rejected d, or "".
+func rejectionReason(site *configdata.Site, d *configdata.Document) string {
 	for _, name := range slices.Sorted(maps.Keys(site.Reports)) {
 		if r := site.Reports[name]; r.Revision == d.Revision && r.Phase == configdata.Rejected {
 			return name + ": " + r.Reason
@@ -167,53 +167,53 @@ func rejectionOf(site *configdata.Site, d *configdata.Document) string {
 	return ""
 }
 
-// judge commits or cancels a change that came via the upstream, as the operator's command does for other
+// decide commits or cancels a change that came via the upstream, as the operator's command does for other
 // changes. It commits the change once the site is healthy, and cancels it if a gateway rejected it or the
 // rollout has timed out here. The table's leader checks on every step, the other gateways only at the
 // timeout.
-func (s *Settings) judge(ctx context.Context, site *configdata.Site, trial *configdata.Document) error {
+func (s *SiteConfig) decide(ctx context.Context, site *configdata.Site, candidate *configdata.Document) error {
 	d := site.Pending()
 	if d == nil || d.Derived == nil {
 		return nil
 	}
-	isOver := trial != nil && trial.Revision == d.Revision && time.Since(s.began) >= d.Trial
+	isOver := candidate != nil && candidate.Revision == d.Revision && time.Since(s.started) >= d.Timeout
 	if !isOver && !s.table.Leads() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*reportTimeout)
 	defer cancel()
-	reason := rejectionOf(site, d)
+	reason := rejectionReason(site, d)
 	if reason == "" {
-		obstacle := s.obstacle(ctx, site, d)
+		blocker := s.commitBlocker(ctx, site, d)
 		switch {
 		case isOver:
-			reason = fmt.Sprintf("after %s %s", human.Age(d.Trial), cmp.Or(obstacle, "the site had not committed it"))
-		case obstacle == "":
-			return s.conclude("config.commit", d, s.commit(ctx, d.WithoutContent()))
+			reason = fmt.Sprintf("after %s %s", human.Age(d.Timeout), cmp.Or(blocker, "the site had not committed it"))
+		case blocker == "":
+			return s.auditOutcome("config.commit", d, s.commit(ctx, d.WithoutContent()))
 		default:
 			return nil
 		}
 	}
 	site.Canceled = configdata.Cancellation{Revision: d.Revision, Reason: reason} // even if the other gateways cannot be notified
-	return s.conclude("config.cancel", d, s.cancel(ctx, site.Canceled))
+	return s.auditOutcome("config.cancel", d, s.cancel(ctx, site.Canceled))
 }
 
-// conclude audits the end of a rollout that the site decided itself, unless err shows that the decision was
+// auditOutcome audits the end of a rollout that the site decided itself, unless err shows that the decision was
 // not stored. It returns err.
-func (s *Settings) conclude(action string, d *configdata.Document, err error) error {
+func (s *SiteConfig) auditOutcome(action string, d *configdata.Document, err error) error {
 	if err == nil {
-		s.gateway.Audit(audit.Record{Via: audit.ViaGateway, Who: "health check", Action: action, Details: change{Revision: d.Revision}, Result: audit.OK})
+		s.gateway.Audit(audit.Record{Via: audit.ViaGateway, Who: "health check", Action: action, Details: auditDetails{Revision: d.Revision}, Result: audit.OK})
 	}
 	return err
 }
 
-// noteOutcomes saves the outcomes of the latest changes via the upstream for Describe.
-func (s *Settings) noteOutcomes(site *configdata.Site) {
+// recordOutcomes saves the outcomes of the latest changes via the upstream for Describe.
+func (s *SiteConfig) recordOutcomes(site *configdata.Site) {
 	var all []configdata.Outcome
 	if o := site.Outcome(); o != nil {
 		all = append(all, *o)
 	}
-	if r := s.rejected(); r.Change.Revision >= site.NextRevision() {
+	if r := s.lastRejection(); r.Change.Revision >= site.NextRevision() {
 		all = append(all, configdata.Outcome{Revision: r.Change.Revision, State: configdata.NotAllowed, Reason: r.Reason})
 	}
 	s.outcomes.Store(&all)

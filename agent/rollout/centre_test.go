@@ -26,7 +26,7 @@ import (
 
 // remoteSite is a single-node site that receives change requests. Its gateway does not apply the documents.
 type remoteSite struct {
-	*Settings
+	*SiteConfig
 	t       *testing.T
 	anna    *operator.Key
 	siteKey sitekey.Key
@@ -44,20 +44,20 @@ func newRemoteSite(t *testing.T) *remoteSite {
 	await.NoError(t, s.siteKey.Save(c.Site.KeyFile))
 	dir, err := siteconfig.Open(t.TempDir(), func(config.Config) error { return nil })
 	await.NoError(t, err)
-	g := Gateway{Config: &c, Site: siteOfOne{}, Logger: slog.New(slog.DiscardHandler),
+	g := Gateway{Config: &c, Site: singleNodeSite{}, Logger: slog.New(slog.DiscardHandler),
 		Now: func() (time.Time, bool) { return s.now, true }, Documents: func(context.Context) []*api.Document { return []*api.Document{s.status} }, RecentTopics: func(context.Context) map[string]string { return nil }, Audit: func(r audit.Record) { s.audited = append(s.audited, r) }}
-	s.Settings = OpenSettings(g, dir, func(c table.Config) *table.Table { return tabletest.New(t, 1, c).Gateways[0].Table })
+	s.SiteConfig = OpenSiteConfig(g, dir, func(c table.Config) *table.Table { return tabletest.New(t, 1, c).Gateways[0].Table })
 	return s
 }
 
-// order returns a request that sets one option, dated the given number of seconds from now.
-func (s *remoteSite) order(seconds int64, key, value string) *siteconfig.Order {
-	o := &siteconfig.Order{Change: configdata.Change{Site: "plant-7", Revision: s.now.Unix() + seconds, Trial: time.Hour}}
+// request returns a request that sets one option, dated the given number of seconds from now.
+func (s *remoteSite) request(seconds int64, key, value string) *siteconfig.ChangeRequest {
+	o := &siteconfig.ChangeRequest{Change: configdata.Change{Site: "plant-7", Revision: s.now.Unix() + seconds, Timeout: time.Hour}}
 	await.NoError(s.t, o.Set(key, value))
 	return o
 }
 
-func (s *remoteSite) seal(o *siteconfig.Order, by *operator.Key, k sitekey.Key) []byte {
+func (s *remoteSite) seal(o *siteconfig.ChangeRequest, by *operator.Key, k sitekey.Key) []byte {
 	sealed, err := o.Seal(by, k)
 	await.NoError(s.t, err)
 	return sealed
@@ -66,13 +66,13 @@ func (s *remoteSite) seal(o *siteconfig.Order, by *operator.Key, k sitekey.Key) 
 // expect sends the site a request. want is a substring of the response or error.
 func (s *remoteSite) expect(sealed []byte, want string) {
 	s.t.Helper()
-	response, err := s.TakeOrder(await.Context(s.t), sealed)
+	response, err := s.HandleChangeRequest(await.Context(s.t), sealed)
 	if got := fmt.Sprint(string(response), err); !strings.Contains(got, want) {
 		s.t.Fatalf("got %s, want %s", got, want)
 	}
 }
 
-func (s *remoteSite) take(o *siteconfig.Order, want string) {
+func (s *remoteSite) submit(o *siteconfig.ChangeRequest, want string) {
 	s.t.Helper()
 	s.expect(s.seal(o, s.anna, s.siteKey), want)
 }
@@ -82,70 +82,70 @@ func (s *remoteSite) content() *configdata.Site {
 	return site
 }
 
-// judgeAfter reports a phase for the proposed document, lets the site decide on it, and returns the state of
+// decideAfter reports a phase for the proposed document, lets the site decide on it, and returns the state of
 // the change.
-func (s *remoteSite) judgeAfter(phase configdata.Phase) string {
+func (s *remoteSite) decideAfter(phase configdata.Phase) string {
 	s.t.Helper()
 	ctx := await.Context(s.t)
 	await.NoError(s.t, s.report(ctx, configdata.Report{Revision: s.content().Proposed.Revision, Phase: phase}))
-	await.NoError(s.t, s.judge(ctx, s.content(), nil))
+	await.NoError(s.t, s.decide(ctx, s.content(), nil))
 	return s.content().Outcome().State
 }
 
-func (s *remoteSite) keep(o *siteconfig.Order) {
+func (s *remoteSite) commit(o *siteconfig.ChangeRequest) {
 	s.t.Helper()
-	s.take(o, configdata.RollingOut)
+	s.submit(o, configdata.RollingOut)
 	s.status.Downlink = &status.Downlink{Reading: true}
-	if got := s.judgeAfter(configdata.Running); got != configdata.Committed {
+	if got := s.decideAfter(configdata.Running); got != configdata.Committed {
 		s.t.Fatalf("the change is %s", got)
 	}
 }
 
-func TestForgedOrdersChangeNothing(t *testing.T) {
+func TestForgedRequestsChangeNothing(t *testing.T) {
 	t.Parallel()
 	s := newRemoteSite(t)
 	thief, err := operator.Generate("thief")
 	await.NoError(t, err)
-	o := s.order(0, "log.level", "warn")
+	o := s.request(0, "log.level", "warn")
 	s.expect(s.seal(o, thief, s.siteKey), "not signed by an operator")
 	s.expect(s.seal(o, s.anna, sitekey.Key{2}), "not encrypted with a key of this site")
 	s.expect(nil, "not encrypted")
-	elsewhere := s.order(0, "log.level", "warn")
+	elsewhere := s.request(0, "log.level", "warn")
 	elsewhere.Site = "plant-9"
-	s.take(elsewhere, `signed for the site "plant-9"`)
-	s.take(s.order(2*24*3600, "log.level", "warn"), "signed in the future")
-	s.take(s.order(-31*24*3600, "log.level", "warn"), "send it again")
+	s.submit(elsewhere, `signed for the site "plant-9"`)
+	s.submit(s.request(2*24*3600, "log.level", "warn"), "signed in the future")
+	s.submit(s.request(-31*24*3600, "log.level", "warn"), "send it again")
 	operators := s.operators
 	s.operators = nil
-	s.take(o, "it has no operators")
+	s.submit(o, "it has no operators")
 	s.operators = operators
 	if p := s.content().Proposed; p != nil {
 		t.Fatalf("got the proposal %+v", p)
 	}
-	s.take(o, configdata.RollingOut)
+	s.submit(o, configdata.RollingOut)
 }
 
-func TestRepeatedOrdersChangeNothing(t *testing.T) {
+func TestRepeatedRequestsChangeNothing(t *testing.T) {
 	t.Parallel()
 	s := newRemoteSite(t)
-	kept, failed, rejected := s.order(1, "log.level", "warn"), s.order(2, "log.format", "json"), s.order(3, "log.colour", "red")
-	s.keep(kept)
-	s.take(failed, configdata.RollingOut)
-	s.take(failed, configdata.RollingOut)
-	s.judgeAfter(configdata.Rejected)
-	s.take(failed, configdata.RolledBack)
-	s.take(rejected, "unknown option")
-	s.take(rejected, "unknown option")
-	s.take(s.order(3, "log.level", "error"), "it is an old request")
-	s.keep(s.order(4, "log.level", "debug"))
-	s.take(kept, configdata.Committed)
-	s.take(failed, "it is an old request")
+	kept, failed, rejected := s.request(1, "log.level", "warn"), s.request(2, "log.format", "json"), s.request(3, "log.colour", "red")
+	s.commit(kept)
+	s.submit(failed, configdata.RollingOut)
+	s.submit(failed, configdata.RollingOut)
+	s.decideAfter(configdata.Rejected)
+	s.submit(failed, configdata.RolledBack)
+	s.submit(rejected, "unknown option")
+	s.submit(rejected, "unknown option")
+	s.submit(s.request(3, "log.level", "error"), "it is an old request")
+	s.commit(s.request(4, "log.level", "debug"))
+	s.submit(kept, configdata.Committed)
+	s.submit(failed, "it is an old request")
 	if site := s.content(); site.Pending() != nil || site.Committed.Text != "[log]\nlevel = 'debug'\n" {
 		t.Errorf("got %+v and %+v", site.Committed, site.Pending())
 	}
 }
 
-func TestSiteConfirmsOnlyWhatWorks(t *testing.T) {
+func TestSiteCommitsOnlyHealthyChanges(t *testing.T) {
 	t.Parallel()
 	s := newRemoteSite(t)
 	state := func(reading bool, drainState string) *api.Document {
@@ -155,17 +155,17 @@ func TestSiteConfirmsOnlyWhatWorks(t *testing.T) {
 	}
 	good := state(true, status.DrainIdle)
 	s.status = good
-	s.take(s.order(0, "log.level", "warn"), configdata.RollingOut)
-	if got := s.judgeAfter(configdata.Starting); got != configdata.RollingOut {
+	s.submit(s.request(0, "log.level", "warn"), configdata.RollingOut)
+	if got := s.decideAfter(configdata.Starting); got != configdata.RollingOut {
 		t.Errorf("before the gateway runs it, the change is %s", got)
 	}
 	for _, s.status = range []*api.Document{state(false, status.DrainIdle), state(true, status.DrainStopped)} {
-		if got := s.judgeAfter(configdata.Running); got != configdata.RollingOut {
+		if got := s.decideAfter(configdata.Running); got != configdata.RollingOut {
 			t.Errorf("with %+v the change is %s", s.status, got)
 		}
 	}
 	s.status = good
-	if got := s.judgeAfter(configdata.Running); got != configdata.Committed {
+	if got := s.decideAfter(configdata.Running); got != configdata.Committed {
 		t.Errorf("the change is %s", got)
 	}
 	if got := s.audited; len(got) != 2 || !strings.HasPrefix(got[0].Who, "operator anna ") || got[1].Action != "config.commit" {
@@ -178,32 +178,32 @@ func TestSecretsAreNotReadableAtTheUpstream(t *testing.T) {
 	s := newRemoteSite(t)
 	file, secret := filepath.Join(t.TempDir(), "users"), []byte("press-7:secret\n")
 	await.NoError(t, os.WriteFile(file, secret, 0o600))
-	o := s.order(0, "mqtt.password_file", file)
+	o := s.request(0, "mqtt.password_file", file)
 	if sealed := s.seal(o, s.anna, s.siteKey); bytes.HasPrefix(sealed, []byte("\x1f\x8b\x08")) || bytes.Contains(sealed, secret) {
 		t.Error("the request is not encrypted")
 	}
-	s.keep(o)
-	s.keep(s.order(1, "log.level", "warn"))
+	s.commit(o)
+	s.commit(s.request(1, "log.level", "warn"))
 	if got := s.content().Committed.Files["users"].Content; !bytes.Equal(got, secret) {
 		t.Errorf("after another change the site has the file %q", got)
 	}
 }
 
 // A stolen gateway has the site key, so it can read the operator's changes and write to the table.
-func TestStolenGatewayCannotBendAChange(t *testing.T) {
+func TestStolenGatewayCannotTamperWithChange(t *testing.T) {
 	t.Parallel()
 	s, ctx := newRemoteSite(t), await.Context(t)
-	signed := func(revision int64, confirmed bool, text string) *configdata.Document {
-		d := &configdata.Document{Site: s.siteID(), Revision: revision, Confirmed: confirmed, Trial: time.Hour, Text: text}
+	signed := func(revision int64, committed bool, text string) *configdata.Document {
+		d := &configdata.Document{Site: s.siteID(), Revision: revision, Committed: committed, Timeout: time.Hour, Text: text}
 		d.Sign(s.anna)
 		return d
 	}
 	old, base := signed(1, true, ""), signed(2, true, "[mqtt]\nmax_keep_alive = '1h'\n")
-	await.NoError(t, s.put(ctx, keyConfirmed, base))
-	s.keep(s.order(1, "log.format", "json"))
-	confirmed := s.content().Committed
+	await.NoError(t, s.put(ctx, keyCommitted, base))
+	s.commit(s.request(1, "log.format", "json"))
+	committed := s.content().Committed
 
-	o := s.order(2, "log.level", "warn")
+	o := s.request(2, "log.level", "warn")
 	s.seal(o, s.anna, s.siteKey)
 	derive := func(from *configdata.Document, change func(*configdata.Document)) *configdata.Document {
 		d, err := o.Derive(s.siteID(), from)
@@ -217,30 +217,30 @@ func TestStolenGatewayCannotBendAChange(t *testing.T) {
 		"no base":          derive(nil, nil),
 		"an old base":      derive(old, nil),
 		"a missing change": derive(base, nil),
-		"a failed base":    derive(signed(confirmed.Revision, false, ""), nil),
-		"another text":     derive(confirmed, func(d *configdata.Document) { d.Text = strings.Replace(d.Text, "warn", "info", 1) }),
-		"another file":     derive(confirmed, func(d *configdata.Document) { d.Files["x"] = configdata.NewFile([]byte("x")) }),
-		"a late revision":  derive(confirmed, func(d *configdata.Document) { d.Revision++ }),
-		"no changes":       derive(confirmed, func(d *configdata.Document) { d.Derived.Changes = nil }),
-		"another step": derive(confirmed, func(d *configdata.Document) {
+		"a failed base":    derive(signed(committed.Revision, false, ""), nil),
+		"another text":     derive(committed, func(d *configdata.Document) { d.Text = strings.Replace(d.Text, "warn", "info", 1) }),
+		"another file":     derive(committed, func(d *configdata.Document) { d.Files["x"] = configdata.NewFile([]byte("x")) }),
+		"a late revision":  derive(committed, func(d *configdata.Document) { d.Revision++ }),
+		"no changes":       derive(committed, func(d *configdata.Document) { d.Derived.Changes = nil }),
+		"another step": derive(committed, func(d *configdata.Document) {
 			d.Text = strings.Replace(d.Text, "warn", "info", 1)
 			d.Derived.Last().Steps = []configdata.Step{{Path: "log.level", Value: "info"}}
 		}),
 	} {
-		for _, key := range []string{keyProposed, keyConfirmed} {
-			d.Confirmed = key == keyConfirmed
+		for _, key := range []string{keyProposed, keyCommitted} {
+			d.Committed = key == keyCommitted
 			value, err := d.Pack()
 			await.NoError(t, err)
 			await.NoError(t, s.table.Put(ctx, key, value))
 		}
-		if site := s.content(); site.Pending() != nil || site.Committed.Revision != confirmed.Revision {
+		if site := s.content(); site.Pending() != nil || site.Committed.Revision != committed.Revision {
 			t.Fatalf("%s: got %+v and %+v", name, site.Committed, site.Pending())
 		}
 	}
 
-	whole := s.order(3, "log.level", "warn")
+	whole := s.request(3, "log.level", "warn")
 	await.NoError(t, whole.Replace("f", "log.level = 'error'"))
-	s.keep(whole)
+	s.commit(whole)
 	if d := s.content().Committed; d.Text != "[log]\nlevel = 'error'\n" || len(d.Derived.Changes) != 1 {
 		t.Errorf("after `config apply` the site has %+v", d)
 	}

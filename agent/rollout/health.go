@@ -82,12 +82,12 @@ func (g *Gateway) checkTopics(ctx context.Context, next *config.Config) error {
 type HealthCheck struct {
 	Before api.Flow
 
-	began time.Time // time of the first call
-	start *marks    // taken applyTime later
+	started time.Time // time of the first call
+	start   *counters // taken applyTime later
 }
 
-// marks is a snapshot of a site's counters.
-type marks struct {
+// counters is a snapshot of a site's counters.
+type counters struct {
 	at               time.Time
 	partitions       map[metadata.PartitionID]partition
 	rejectedConnects int64
@@ -98,12 +98,12 @@ type marks struct {
 // change is in effect.
 func (h *HealthCheck) Missing(now time.Time, documents []*api.Document, linger time.Duration) string {
 	site, before := siteState(documents), &h.Before
-	if h.began.IsZero() {
-		h.began = now
+	if h.started.IsZero() {
+		h.started = now
 	}
 	wasActive := before.Traffic.Stored != api.Silent || len(before.Clients) > 0
-	if h.start == nil && (!wasActive || now.Sub(h.began) >= applyTime) {
-		h.start = &marks{now, site.partitions(), site.rejectedConnects()}
+	if h.start == nil && (!wasActive || now.Sub(h.started) >= applyTime) {
+		h.start = &counters{now, site.partitions(), site.rejectedConnects()}
 	}
 	flow := site.flow()
 	if missing := cmp.Or(h.missingInput(&flow, site), h.missingUplink(&flow, site)); missing != "" {
@@ -142,8 +142,8 @@ func (h *HealthCheck) missingInput(now *api.Flow, site siteState) string {
 		if p.IsDenial() && !before.ChangesACL {
 			continue
 		}
-		if !slices.ContainsFunc(namesOf(p), func(name string) bool { return slices.Contains(before.Rejected, name) }) {
-			return fmt.Sprintf("%s is rejected now: %s", strings.Join(namesOf(p), ", "), p.Reason)
+		if !slices.ContainsFunc(problemNames(p), func(name string) bool { return slices.Contains(before.Rejected, name) }) {
+			return fmt.Sprintf("%s is rejected now: %s", strings.Join(problemNames(p), ", "), p.Reason)
 		}
 	}
 	return ""
@@ -176,7 +176,7 @@ func (h *HealthCheck) drainedBefore(site siteState) (all []partition) {
 		return nil
 	}
 	for _, p := range site.partitions() {
-		if p.isForUpstream && !slices.Contains(h.Before.Stuck, p.id.String()) {
+		if p.drained && !slices.Contains(h.Before.Stuck, p.id.String()) {
 			all = append(all, p)
 		}
 	}
@@ -244,10 +244,10 @@ func (s siteState) flow() api.Flow {
 	maps.DeleteFunc(connected, func(_ string, is bool) bool { return is })
 	f.IdleSources = slices.Sorted(maps.Keys(connected))
 	for _, p := range s.rejections() {
-		f.Rejected = append(f.Rejected, namesOf(p)...)
+		f.Rejected = append(f.Rejected, problemNames(p)...)
 	}
 	for _, p := range s.partitions() {
-		if f.Uplinks > 0 && p.isForUpstream && p.isStuck() {
+		if f.Uplinks > 0 && p.drained && p.isStuck() {
 			f.Stuck = append(f.Stuck, p.id.String())
 		}
 	}
@@ -276,7 +276,7 @@ func (s siteState) listensOn(port string) bool {
 func (s siteState) rejections() (all []problem.Problem) {
 	for _, d := range s {
 		for _, p := range d.MQTT.Problems {
-			if (p.Kind == problem.MessagesRejected || p.Kind == problem.SubscriptionsRejected) && len(namesOf(p)) > 0 {
+			if (p.Kind == problem.MessagesRejected || p.Kind == problem.SubscriptionsRejected) && len(problemNames(p)) > 0 {
 				all = append(all, p)
 			}
 		}
@@ -296,9 +296,9 @@ func (s siteState) limit() string {
 	return ""
 }
 
-// namesOf returns the names used to recognize a problem later. It includes the topic because a client may use
+// problemNames returns the names used to recognize a problem later. It includes the topic because a client may use
 // a new ID for each connection.
-func namesOf(p problem.Problem) (names []string) {
+func problemNames(p problem.Problem) (names []string) {
 	for _, name := range [][2]string{{"client", p.Client}, {"topic", p.Topic}} {
 		if name[1] != "" {
 			names = append(names, fmt.Sprintf("%s %.80q", name[0], name[1]))
@@ -335,9 +335,9 @@ func (s siteState) uplinkError() string {
 
 // partition is the state of a partition across the site.
 type partition struct {
-	id                         metadata.PartitionID
-	isOfClients, isForUpstream bool
-	end                        int64 // the high watermark
+	id                     metadata.PartitionID
+	clientWritten, drained bool
+	end                    int64 // the high watermark
 
 	// Reported by the gateway that drains the partition.
 	cursor        int64
@@ -358,7 +358,7 @@ func (s siteState) partitions() map[metadata.PartitionID]partition {
 			id := stream.ID(p)
 			one, ok := all[id]
 			if !ok {
-				one = partition{id: id, isOfClients: stream.IsOfClients(), isForUpstream: !stream.SiteOnly, state: status.DrainOff}
+				one = partition{id: id, clientWritten: stream.IsClientStream(), drained: !stream.SiteOnly, state: status.DrainOff}
 			}
 			one.end = max(one.end, p.HighWatermark)
 			if d.Drains(p) {
@@ -374,8 +374,8 @@ func (s siteState) partitions() map[metadata.PartitionID]partition {
 // goes upstream.
 func (s siteState) grownSince(earlier map[metadata.PartitionID]partition) (stored, drained bool) {
 	for id, p := range s.partitions() {
-		if p.isOfClients && p.end > earlier[id].end {
-			stored, drained = true, drained || p.isForUpstream
+		if p.clientWritten && p.end > earlier[id].end {
+			stored, drained = true, drained || p.drained
 		}
 	}
 	return stored, drained

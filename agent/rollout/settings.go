@@ -33,55 +33,55 @@ import (
 // Keys in the site config table. They are part of the on-disk format. Each gateway's report is stored under
 // keyReport followed by its name.
 const (
-	keyConfirmed = "confirmed"
+	keyCommitted = "confirmed"
 	keyProposed  = "proposed"
 	keyCanceled  = "cancelled"
 	keyReport    = "gateway/"
 )
 
 const (
-	settingsInterval = time.Second
-	settingsIdle     = time.Minute // while the site config is not changing
-	alterTimeout     = time.Minute
+	stepInterval = time.Second
+	idleInterval = time.Minute // while the site config is not changing
+	alterTimeout = time.Minute
 	// reportTimeout is short because the rollout timeout is only checked between reports.
 	reportTimeout = 3 * time.Second
-	// settingsSettle is how long a gateway must stay healthy after restarting with a new site config, in case
+	// settleTime is how long a gateway must stay healthy after restarting with a new site config, in case
 	// it crashes soon after.
-	settingsSettle = 3 * time.Second
+	settleTime = 3 * time.Second
 )
 
-// Settings applies the documents in the site config table to this gateway. See package siteconfig.
-type Settings struct {
+// SiteConfig applies the documents in the site config table to this gateway. See package siteconfig.
+type SiteConfig struct {
 	gateway   Gateway
 	dir       *siteconfig.Dir
 	table     *table.Table
 	operators operator.PublicKeys // if empty, anyone with the site key may change the site config
 
-	began    time.Time                            // start of the rollout in this process, on the monotonic clock
-	settle   time.Duration                        // 0 if the rollout needed no restart
-	checked  *configdata.Document                 // the last document that passed check
-	altered  []string                             // streams whose new config the site may not have applied yet
-	accepted time.Time                            // when altered was set
-	altering atomic.Bool                          // whether altered is non-empty
-	outcomes atomic.Pointer[[]configdata.Outcome] // see noteOutcomes
+	started     time.Time                            // start of the rollout in this process, on the monotonic clock
+	settle      time.Duration                        // 0 if the rollout needed no restart
+	checked     *configdata.Document                 // the last document that passed check
+	altered     []string                             // streams whose new config the site may not have applied yet
+	committedAt time.Time                            // when altered was set
+	altering    atomic.Bool                          // whether altered is non-empty
+	outcomes    atomic.Pointer[[]configdata.Outcome] // see recordOutcomes
 
-	proposing sync.Mutex // serializes admin requests
+	proposeMu sync.Mutex // serializes admin requests
 
-	judging sync.Mutex   // guards the next two fields
-	health  *HealthCheck // nil until all gateways run the proposed document
-	judged  int64        // the revision that health is checking
+	healthMu       sync.Mutex   // guards the next two fields
+	health         *HealthCheck // nil until all gateways run the proposed document
+	healthRevision int64        // the revision that health is checking
 }
 
-// OpenSettings opens the site config table by calling open.
-func OpenSettings(g Gateway, dir *siteconfig.Dir, open func(table.Config) *table.Table) *Settings {
-	s := &Settings{gateway: g, dir: dir, operators: g.Config.Site.OperatorKeys(), began: time.Now(), settle: settingsSettle}
+// OpenSiteConfig opens the site config table by calling open.
+func OpenSiteConfig(g Gateway, dir *siteconfig.Dir, open func(table.Config) *table.Table) *SiteConfig {
+	s := &SiteConfig{gateway: g, dir: dir, operators: g.Config.Site.OperatorKeys(), started: time.Now(), settle: settleTime}
 	s.table = open(table.Config{Name: "settings", Choose: s.choose})
 	return s
 }
 
 // choose implements table.Config.Choose. A document is only replaced by a newer one from an operator.
-func (s *Settings) choose(key string, old, new []byte) table.Choice {
-	if key != keyConfirmed && key != keyProposed || bytes.Equal(old, new) {
+func (s *SiteConfig) choose(key string, old, new []byte) table.Choice {
+	if key != keyCommitted && key != keyProposed || bytes.Equal(old, new) {
 		return table.Replace
 	}
 	next, err := configdata.Unpack(new)
@@ -99,7 +99,7 @@ func (s *Settings) choose(key string, old, new []byte) table.Choice {
 }
 
 // siteID returns the site's ID. It is "" for a standalone gateway and for one that has not joined yet.
-func (s *Settings) siteID() string {
+func (s *SiteConfig) siteID() string {
 	if s.gateway.Site == nil {
 		return ""
 	}
@@ -107,7 +107,7 @@ func (s *Settings) siteID() string {
 }
 
 // site returns the contents of the table. ok is false until this gateway knows its site.
-func (s *Settings) site() (site *configdata.Site, ok bool) {
+func (s *SiteConfig) site() (site *configdata.Site, ok bool) {
 	site = &configdata.Site{Reports: map[string]configdata.Report{}, Alive: []string{s.gateway.Config.Gateway.Name}}
 	if s.gateway.Site != nil {
 		if site.ID = s.siteID(); site.ID == "" {
@@ -120,7 +120,7 @@ func (s *Settings) site() (site *configdata.Site, ok bool) {
 		}
 		slices.Sort(site.Alive)
 	}
-	site.Committed, site.Proposed = s.document(keyConfirmed), s.document(keyProposed)
+	site.Committed, site.Proposed = s.document(keyCommitted), s.document(keyProposed)
 	if own := s.dir.State().Current; site.Committed == nil && own != nil && own.Site == site.ID {
 		site.Committed = own // its signature became invalid when an operator was removed from the configuration
 	}
@@ -144,7 +144,7 @@ func (s *Settings) site() (site *configdata.Site, ok bool) {
 }
 
 // isMember returns false for gateways that were removed from the site, whose reports remain in the table.
-func (s *Settings) isMember(name string) bool {
+func (s *SiteConfig) isMember(name string) bool {
 	if s.gateway.Site == nil || name == s.gateway.Config.Gateway.Name {
 		return true
 	}
@@ -153,20 +153,20 @@ func (s *Settings) isMember(name string) bool {
 }
 
 // document returns the document stored under key, or nil if it is missing or invalid.
-func (s *Settings) document(key string) *configdata.Document {
+func (s *SiteConfig) document(key string) *configdata.Document {
 	value, ok := s.table.Get(key)
 	if !ok {
 		return nil
 	}
 	d, err := configdata.Unpack(value)
-	if err != nil || s.verify(d) != nil || d.Confirmed != (key == keyConfirmed) {
+	if err != nil || s.verify(d) != nil || d.Committed != (key == keyCommitted) {
 		return nil
 	}
 	return d
 }
 
 // verify returns an error unless d is for this site and comes from one of its operators.
-func (s *Settings) verify(d *configdata.Document) error {
+func (s *SiteConfig) verify(d *configdata.Document) error {
 	if d.Site != s.siteID() {
 		return errors.New("this site config is for another site")
 	}
@@ -181,7 +181,7 @@ func (s *Settings) verify(d *configdata.Document) error {
 
 // Run keeps this gateway up to date with the site config until ctx is canceled. It returns process.ErrRestart
 // if a change requires a restart.
-func (s *Settings) Run(ctx context.Context) error {
+func (s *SiteConfig) Run(ctx context.Context) error {
 	if d := s.dir.RolledBackAtStart(); d != nil {
 		s.auditRollback(d)
 	}
@@ -203,9 +203,9 @@ func (s *Settings) Run(ctx context.Context) error {
 		if err != nil && ctx.Err() == nil {
 			s.gateway.Logger.Warn("the site config can't be applied", "error", err)
 		}
-		wait := settingsInterval
+		wait := stepInterval
 		if idle {
-			wait = settingsIdle
+			wait = idleInterval
 		}
 		select {
 		case <-ctx.Done():
@@ -218,15 +218,15 @@ func (s *Settings) Run(ctx context.Context) error {
 
 // step takes the next step toward the site's current config. idle means that there is nothing to do until the
 // table changes.
-func (s *Settings) step(ctx context.Context) (idle bool, err error) {
+func (s *SiteConfig) step(ctx context.Context) (idle bool, err error) {
 	site, known := s.site()
 	state := s.dir.State()
-	s.noteOutcomes(site)
-	if err := s.judge(ctx, site, state.Trial); err != nil && ctx.Err() == nil {
+	s.recordOutcomes(site)
+	if err := s.decide(ctx, site, state.Candidate); err != nil && ctx.Err() == nil {
 		s.gateway.Logger.Warn("the result of the rollout is not stored yet", "error", err)
 	}
-	if state.Trial != nil {
-		err = s.followTrial(site, &state)
+	if state.Candidate != nil {
+		err = s.followRollout(site, &state)
 	} else if next := site.Next(&state); known && next != nil {
 		err = s.prepare(ctx, site, next)
 	}
@@ -236,49 +236,49 @@ func (s *Settings) step(ctx context.Context) (idle bool, err error) {
 	s.alterStreams(ctx)
 	s.altering.Store(len(s.altered) > 0)
 	state = s.dir.State()
-	reported := s.report(ctx, site.ReportOf(&state, s.missing())) == nil
+	reported := s.report(ctx, site.ReportFor(&state, s.missing())) == nil
 	o := site.Outcome()
-	judged := o == nil || o.State != configdata.RollingOut
-	upToDate := state.Trial == nil && site.Next(&state) == nil && len(s.altered) == 0
-	return reported && judged && upToDate, nil
+	decided := o == nil || o.State != configdata.RollingOut
+	upToDate := state.Candidate == nil && site.Next(&state) == nil && len(s.altered) == 0
+	return reported && decided && upToDate, nil
 }
 
 // missing returns the reasons this gateway is not yet healthy with the config being rolled out, or "".
-func (s *Settings) missing() string {
+func (s *SiteConfig) missing() string {
 	t := s.gateway.state()
-	if trial := s.dir.State().Trial; trial != nil && trial.Confirmed {
+	if candidate := s.dir.State().Candidate; candidate != nil && candidate.Committed {
 		t.mayBeBehind = true // a gateway that was offline for a long time needs time to catch up
 	}
 	missing := t.missing()
-	if len(missing) == 0 && time.Since(s.began) < s.settle {
+	if len(missing) == 0 && time.Since(s.started) < s.settle {
 		return "it has just started"
 	}
 	return strings.Join(missing, "; ")
 }
 
-// followTrial ends the local rollout once it is committed, canceled or timed out.
-func (s *Settings) followTrial(site *configdata.Site, state *configdata.State) error {
-	trial, missing := state.Trial, s.missing()
+// followRollout ends the local rollout once it is committed, canceled or timed out.
+func (s *SiteConfig) followRollout(site *configdata.Site, state *configdata.State) error {
+	candidate, missing := state.Candidate, s.missing()
 	switch {
-	case site.IsConfirmed(trial) && missing == "":
-		s.altered, s.accepted = slices.Concat(slices.Collect(maps.Keys(siteconfig.Streams(state.Current))), slices.Collect(maps.Keys(siteconfig.Streams(trial)))), time.Now()
+	case site.IsCommitted(candidate) && missing == "":
+		s.altered, s.committedAt = slices.Concat(slices.Collect(maps.Keys(siteconfig.Streams(state.Current))), slices.Collect(maps.Keys(siteconfig.Streams(candidate)))), time.Now()
 		s.altering.Store(true)
-		s.gateway.Logger.Info("the site config is committed", "revision", trial.Revision)
-		return s.dir.Accept(site.Committed)
-	case site.IsCanceled(trial):
-		return s.reject(trial, cmp.Or(site.Canceled.Reason, "the change was canceled"))
-	case time.Since(s.began) < trial.Trial:
+		s.gateway.Logger.Info("the site config is committed", "revision", candidate.Revision)
+		return s.dir.Commit(site.Committed)
+	case site.IsCanceled(candidate):
+		return s.rollBack(candidate, cmp.Or(site.Canceled.Reason, "the change was canceled"))
+	case time.Since(s.started) < candidate.Timeout:
 		return nil
-	case trial.Derived != nil && site.Pending().Has(trial.Derived.Last()):
+	case candidate.Derived != nil && site.Pending().Has(candidate.Derived.Last()):
 		return nil // the next step cancels it with a better reason
 	case missing != "":
-		return s.reject(trial, fmt.Sprintf("it did not work within %s: %s", human.Age(trial.Trial), missing))
+		return s.rollBack(candidate, fmt.Sprintf("it did not work within %s: %s", human.Age(candidate.Timeout), missing))
 	}
-	return s.reject(trial, "no operator committed the change within "+human.Age(trial.Trial))
+	return s.rollBack(candidate, "no operator committed the change within "+human.Age(candidate.Timeout))
 }
 
-// reject rolls back to the previous site config.
-func (s *Settings) reject(d *configdata.Document, reason string) error {
+// rollBack rolls back to the previous site config.
+func (s *SiteConfig) rollBack(d *configdata.Document, reason string) error {
 	s.gateway.Logger.Warn("the new site config is rolled back", "revision", d.Revision, "reason", reason)
 	needsRestart, err := s.dir.Reject(d, reason)
 	if err != nil {
@@ -288,12 +288,12 @@ func (s *Settings) reject(d *configdata.Document, reason string) error {
 	return s.apply(needsRestart)
 }
 
-func (s *Settings) auditRollback(d *configdata.Document) {
-	s.gateway.Audit(audit.Record{Via: audit.ViaGateway, Who: "gateway", Action: "config.rollback", Details: change{Revision: d.Revision}, Result: audit.OK})
+func (s *SiteConfig) auditRollback(d *configdata.Document) {
+	s.gateway.Audit(audit.Record{Via: audit.ViaGateway, Who: "gateway", Action: "config.rollback", Details: auditDetails{Revision: d.Revision}, Result: audit.OK})
 }
 
 // apply makes the gateway reload its configuration or restart.
-func (s *Settings) apply(needsRestart bool) error {
+func (s *SiteConfig) apply(needsRestart bool) error {
 	if needsRestart {
 		return process.ErrRestart
 	}
@@ -306,9 +306,9 @@ func (s *Settings) apply(needsRestart bool) error {
 }
 
 // prepare validates d and starts its rollout when it is this gateway's turn.
-func (s *Settings) prepare(ctx context.Context, site *configdata.Site, d *configdata.Document) error {
+func (s *SiteConfig) prepare(ctx context.Context, site *configdata.Site, d *configdata.Document) error {
 	sameRevision := s.checked != nil && s.checked.Revision == d.Revision && s.checked.Site == d.Site
-	if !sameRevision || s.checked.Confirmed != d.Confirmed {
+	if !sameRevision || s.checked.Committed != d.Committed {
 		if err := s.check(d); err != nil {
 			s.gateway.Logger.Warn("this gateway can't use the new site config", "revision", d.Revision, "error", err)
 			_, err = s.dir.Reject(d, err.Error())
@@ -326,13 +326,13 @@ func (s *Settings) prepare(ctx context.Context, site *configdata.Site, d *config
 	if err != nil {
 		return err
 	}
-	s.gateway.Logger.Info("rolling out a new site config", "revision", d.Revision, "restart", needsRestart, "timeout", d.Trial.String())
-	s.began, s.settle = time.Now(), 0
+	s.gateway.Logger.Info("rolling out a new site config", "revision", d.Revision, "restart", needsRestart, "timeout", d.Timeout.String())
+	s.started, s.settle = time.Now(), 0
 	return s.apply(needsRestart)
 }
 
 // report writes this gateway's report to the table, if it has changed.
-func (s *Settings) report(ctx context.Context, r configdata.Report) error {
+func (s *SiteConfig) report(ctx context.Context, r configdata.Report) error {
 	if !s.table.Exists() {
 		return nil // no operator has ever used the site config
 	}
@@ -354,11 +354,11 @@ func (s *Settings) report(ctx context.Context, r configdata.Report) error {
 
 // alterStreams applies newly committed stream configs to the site's metadata. Only the table's leader does
 // so, but the other gateways remember the streams for a while in case one of them becomes the leader.
-func (s *Settings) alterStreams(ctx context.Context) {
+func (s *SiteConfig) alterStreams(ctx context.Context) {
 	if len(s.altered) == 0 {
 		return
 	}
-	if s.gateway.Site == nil || time.Since(s.accepted) > alterTimeout {
+	if s.gateway.Site == nil || time.Since(s.committedAt) > alterTimeout {
 		s.altered = nil
 		return
 	}
@@ -381,33 +381,33 @@ func (s *Settings) alterStreams(ctx context.Context) {
 
 // IsChanging reports whether the site's stream configs may still differ from this gateway's, which is the
 // case during a rollout and until alterStreams has applied them. s may be nil.
-func (s *Settings) IsChanging() bool {
-	return s != nil && (s.dir.State().Trial != nil || s.altering.Load())
+func (s *SiteConfig) IsChanging() bool {
+	return s != nil && (s.dir.State().Candidate != nil || s.altering.Load())
 }
 
 // check returns an error if this gateway or its site can't use a document.
-func (s *Settings) check(d *configdata.Document) error {
+func (s *SiteConfig) check(d *configdata.Document) error {
 	next, err := s.dir.Validate(d)
 	if err != nil {
 		return err
 	}
 	// The health check would not catch a misspelled topic, because the site would create it and read from it.
-	if site := next.Gateway.Site; d.Derived != nil && !d.Confirmed && next.Downlink.TopicOf(site) != s.gateway.Config.Downlink.TopicOf(site) {
+	if site := next.Gateway.Site; d.Derived != nil && !d.Committed && next.Downlink.TopicOf(site) != s.gateway.Config.Downlink.TopicOf(site) {
 		return errors.New("downlink.topic can't be changed via the upstream: a mistake would cut the site off")
 	}
-	for name, keys := range siteconfig.Streams(d) {
+	for name, options := range siteconfig.Streams(d) {
 		was := s.gateway.Stream(name)
 		if was.Partitions == 0 {
 			continue // a new stream
 		}
-		if partitions, set := keys["partitions"].(int64); set && partitions != int64(was.Partitions) {
+		if partitions, set := options["partitions"].(int64); set && partitions != int64(was.Partitions) {
 			i := slices.IndexFunc(next.Streams, func(c metadata.StreamConfig) bool { return c.Name == name })
 			return configdata.Errors{{File: config.SiteConfigName, Key: fmt.Sprintf("stream[%d].partitions", i),
 				Problem: fmt.Sprintf("is %d, but the stream %q has %d: %s", partitions, name, was.Partitions, config.ErrPartitionsFixed), Hint: "declare a new stream, and route the topics to it"}}
 		}
 		c, _ := next.Stream(name)
 		if _, isOwn := s.gateway.Config.Stream(name); !isOwn {
-			if missing := missingKeys(keys, was, c); missing != "" {
+			if missing := missingOptions(options, was, c); missing != "" {
 				return fmt.Errorf("a Kafka client created the stream %s with options that the change would reset: to keep them, also set %s", name, missing)
 			}
 		}
@@ -422,10 +422,10 @@ func (s *Settings) check(d *configdata.Document) error {
 	return nil
 }
 
-// missingKeys returns the stream options that a change would reset to their defaults, formatted as arguments
+// missingOptions returns the stream options that a change would reset to their defaults, formatted as arguments
 // for `cistern config set`. The first argument holds the options that the change sets. The stream is not in
 // the configuration, so it was created by a Kafka client, which can only choose the options listed here.
-func missingKeys(keys map[string]any, was, next metadata.StreamConfig) string {
+func missingOptions(options map[string]any, was, next metadata.StreamConfig) string {
 	var missing []string
 	for _, x := range []struct {
 		key       string
@@ -436,7 +436,7 @@ func missingKeys(keys map[string]any, was, next metadata.StreamConfig) string {
 		{"retention_bytes", was.RetentionBytes, next.RetentionBytes},
 		{"min_insync", was.MinInsync, next.MinInsync},
 	} {
-		if _, set := keys[x.key]; !set && x.was != x.next {
+		if _, set := options[x.key]; !set && x.was != x.next {
 			missing = append(missing, fmt.Sprintf("stream.%s.%s=%v", was.Name, x.key, x.was))
 		}
 	}
@@ -445,13 +445,13 @@ func missingKeys(keys map[string]any, was, next metadata.StreamConfig) string {
 
 // Describe returns the state of the site config for the status document, or nil if there is none. s may be
 // nil.
-func (s *Settings) Describe() *api.SettingsState {
+func (s *SiteConfig) Describe() *api.SiteConfigState {
 	if s == nil {
 		return nil
 	}
 	state := s.dir.State()
 	d := state.InEffect()
-	out := &api.SettingsState{RollingOut: state.Trial != nil, Rejected: state.Rejected, Ignored: s.dir.Ignored()}
+	out := &api.SiteConfigState{RollingOut: state.Candidate != nil, Rejected: state.Rejected, Ignored: s.dir.Ignored()}
 	if outcomes := s.outcomes.Load(); outcomes != nil {
 		out.Changes = *outcomes
 	}
@@ -466,24 +466,24 @@ func (s *Settings) Describe() *api.SettingsState {
 	return out
 }
 
-// HandleOrders registers the handlers for site config requests with server.
-func (s *Settings) HandleOrders(server *admin.Server) {
+// HandleRequests registers the handlers for site config requests with server.
+func (s *SiteConfig) HandleRequests(server *admin.Server) {
 	server.Layers = s.dir.Layers
-	api.GetSettings.Handle(server, s.get)
-	api.ValidateSettings.Handle(server, s.validate)
-	api.ProposeSettings.Handle(server, func(ctx context.Context, p api.Proposal) error { return s.propose(ctx, &p.Document, p.Force) })
+	api.GetSiteConfig.Handle(server, s.get)
+	api.ValidateSiteConfig.Handle(server, s.validate)
+	api.ProposeSiteConfig.Handle(server, func(ctx context.Context, p api.Proposal) error { return s.propose(ctx, &p.Document, p.Force) })
 	api.CheckRollout.Handle(server, s.checkRollout)
-	api.ConfirmSettings.Handle(server, func(ctx context.Context, d configdata.Document) error { return s.confirm(ctx, &d) })
-	api.CancelSettings.Handle(server, s.cancel)
+	api.CommitSiteConfig.Handle(server, func(ctx context.Context, d configdata.Document) error { return s.commitIfHealthy(ctx, &d) })
+	api.CancelSiteConfig.Handle(server, s.cancel)
 }
 
-var errNotInTouch = errors.New("this gateway is not connected to its site yet")
+var errNotConnected = errors.New("this gateway is not connected to its site yet")
 
-// get handles api.GetSettings.
-func (s *Settings) get(context.Context) (*configdata.Site, error) {
+// get handles api.GetSiteConfig.
+func (s *SiteConfig) get(context.Context) (*configdata.Site, error) {
 	site, ok := s.site()
 	if !ok {
-		return nil, errNotInTouch
+		return nil, errNotConnected
 	}
 	if site.Committed != nil {
 		site.Committed = site.Committed.WithoutContent()
@@ -494,8 +494,8 @@ func (s *Settings) get(context.Context) (*configdata.Site, error) {
 	return site, nil
 }
 
-// validate handles api.ValidateSettings.
-func (s *Settings) validate(_ context.Context, d configdata.Document) (configdata.Errors, error) {
+// validate handles api.ValidateSiteConfig.
+func (s *SiteConfig) validate(_ context.Context, d configdata.Document) (configdata.Errors, error) {
 	s.complete(&d)
 	err := d.Validate()
 	if err == nil {
@@ -511,27 +511,27 @@ func (s *Settings) validate(_ context.Context, d configdata.Document) (configdat
 }
 
 // complete fills in the file contents that a request omitted.
-func (s *Settings) complete(d *configdata.Document) {
-	d.Complete(s.document(keyProposed), s.document(keyConfirmed), s.dir.State().Current)
+func (s *SiteConfig) complete(d *configdata.Document) {
+	d.Complete(s.document(keyProposed), s.document(keyCommitted), s.dir.State().Current)
 }
 
-// propose handles api.ProposeSettings.
-func (s *Settings) propose(ctx context.Context, d *configdata.Document, force bool) error {
-	s.proposing.Lock()
-	defer s.proposing.Unlock()
+// propose handles api.ProposeSiteConfig.
+func (s *SiteConfig) propose(ctx context.Context, d *configdata.Document, force bool) error {
+	s.proposeMu.Lock()
+	defer s.proposeMu.Unlock()
 	site, err := s.get(ctx)
 	if err != nil {
 		return err
 	}
-	audit.SetDetails(ctx, change{d.Revision, siteconfig.ChangedOptions(cmp.Or(site.Committed, site.Inherited), d), force})
+	audit.SetDetails(ctx, auditDetails{d.Revision, siteconfig.ChangedOptions(cmp.Or(site.Committed, site.Inherited), d), force})
 	if next := site.NextRevision(); d.Revision != next {
-		return fmt.Errorf("%w: the next revision is %d, not %d", errOtherSettings, next, d.Revision)
+		return fmt.Errorf("%w: the next revision is %d, not %d", errConcurrentChange, next, d.Revision)
 	}
-	if p := site.Pending(); p != nil && s.isOnTrial(site, p) {
+	if p := site.Pending(); p != nil && s.isRollingOut(site, p) {
 		return fmt.Errorf("revision %d is being rolled out: wait for it to finish, or cancel it with `cistern config cancel`", p.Revision)
 	}
-	d.Confirmed = false
-	if err := s.accept(d); err != nil {
+	d.Committed = false
+	if err := s.completeAndVerify(d); err != nil {
 		return err
 	}
 	if err := s.check(d); err != nil {
@@ -549,17 +549,17 @@ func (s *Settings) propose(ctx context.Context, d *configdata.Document, force bo
 	return s.put(ctx, keyProposed, d)
 }
 
-// isOnTrial reports whether a live gateway is running the uncommitted document d. Reports from offline
+// isRollingOut reports whether a live gateway is running the uncommitted document d. Reports from offline
 // gateways may be stale.
-func (s *Settings) isOnTrial(site *configdata.Site, d *configdata.Document) bool {
+func (s *SiteConfig) isRollingOut(site *configdata.Site, d *configdata.Document) bool {
 	return slices.ContainsFunc(site.Alive, func(name string) bool {
 		r := site.Reports[name]
 		return r.Revision == d.Revision && (r.Phase == configdata.Running || r.Phase == configdata.Starting)
 	})
 }
 
-// accept fills in omitted file contents and returns an error unless d is then complete and signed.
-func (s *Settings) accept(d *configdata.Document) error {
+// completeAndVerify fills in omitted file contents and returns an error unless d is then complete and signed.
+func (s *SiteConfig) completeAndVerify(d *configdata.Document) error {
 	s.complete(d)
 	err := errors.Join(d.Validate(), s.verify(d))
 	if errors.Is(err, operator.ErrSignature) {
@@ -569,15 +569,15 @@ func (s *Settings) accept(d *configdata.Document) error {
 }
 
 // put writes a document to the table.
-func (s *Settings) put(ctx context.Context, key string, d *configdata.Document) error {
-	if err := s.accept(d); err != nil {
+func (s *SiteConfig) put(ctx context.Context, key string, d *configdata.Document) error {
+	if err := s.completeAndVerify(d); err != nil {
 		return err
 	}
 	value, err := d.Pack()
 	if err != nil {
 		return err
 	}
-	if err := s.putOrder(ctx, key, value); err != nil {
+	if err := s.putWithQuorum(ctx, key, value); err != nil {
 		return err
 	}
 	// Another gateway may have accepted a request for the same revision, in which case the table keeps the
@@ -586,15 +586,15 @@ func (s *Settings) put(ctx context.Context, key string, d *configdata.Document) 
 	if stored == nil {
 		return nil
 	}
-	conflicts := stored.Revision == d.Revision && !stored.HasSameSettings(d)
+	conflicts := stored.Revision == d.Revision && !stored.HasSameContent(d)
 	if stored.Revision > d.Revision || conflicts {
-		return errOtherSettings
+		return errConcurrentChange
 	}
 	return nil
 }
 
-// putOrder writes an operator's change to the table. It fails immediately if the site has no majority.
-func (s *Settings) putOrder(ctx context.Context, key string, value []byte) error {
+// putWithQuorum writes an operator's change to the table. It fails immediately if the site has no majority.
+func (s *SiteConfig) putWithQuorum(ctx context.Context, key string, value []byte) error {
 	if s.gateway.Site != nil {
 		if err := s.gateway.Site.CheckMajority(); err != nil {
 			return err
@@ -603,22 +603,22 @@ func (s *Settings) putOrder(ctx context.Context, key string, value []byte) error
 	return s.table.Put(ctx, key, value)
 }
 
-var errOtherSettings = errors.New("another operator has changed the site config in the meantime")
+var errConcurrentChange = errors.New("another operator has changed the site config in the meantime")
 
-// confirm handles api.ConfirmSettings.
-func (s *Settings) confirm(ctx context.Context, d *configdata.Document) error {
-	if site, ok := s.site(); ok && site.Pending() != nil && site.Pending().HasSameSettings(d) {
-		if obstacle := s.obstacle(ctx, site, site.Pending()); obstacle != "" {
-			return fmt.Errorf("revision %d can't be committed: %s", d.Revision, obstacle)
+// commitIfHealthy handles api.CommitSiteConfig.
+func (s *SiteConfig) commitIfHealthy(ctx context.Context, d *configdata.Document) error {
+	if site, ok := s.site(); ok && site.Pending() != nil && site.Pending().HasSameContent(d) {
+		if blocker := s.commitBlocker(ctx, site, site.Pending()); blocker != "" {
+			return fmt.Errorf("revision %d can't be committed: %s", d.Revision, blocker)
 		}
 	}
 	return s.commit(ctx, d)
 }
 
 // commit makes the proposed document the committed one.
-func (s *Settings) commit(ctx context.Context, d *configdata.Document) error {
-	s.proposing.Lock()
-	defer s.proposing.Unlock()
+func (s *SiteConfig) commit(ctx context.Context, d *configdata.Document) error {
+	s.proposeMu.Lock()
+	defer s.proposeMu.Unlock()
 	site, err := s.get(ctx)
 	if err != nil {
 		return err
@@ -626,20 +626,20 @@ func (s *Settings) commit(ctx context.Context, d *configdata.Document) error {
 	if site.Proposed == nil || site.Proposed.Revision != d.Revision || site.Canceled.Revision == d.Revision {
 		return fmt.Errorf("revision %d is not being rolled out", d.Revision)
 	}
-	if !site.Proposed.HasSameSettings(d) {
-		return errOtherSettings
+	if !site.Proposed.HasSameContent(d) {
+		return errConcurrentChange
 	}
 	if missing := site.Missing(d.Revision); len(missing) > 0 {
 		return fmt.Errorf("revision %d can't be committed: %s does not run it", d.Revision, strings.Join(missing, ", "))
 	}
-	d.Confirmed = true
-	return s.put(ctx, keyConfirmed, d)
+	d.Committed = true
+	return s.put(ctx, keyCommitted, d)
 }
 
-// cancel handles api.CancelSettings.
-func (s *Settings) cancel(ctx context.Context, c configdata.Cancellation) error {
-	s.proposing.Lock()
-	defer s.proposing.Unlock()
+// cancel handles api.CancelSiteConfig.
+func (s *SiteConfig) cancel(ctx context.Context, c configdata.Cancellation) error {
+	s.proposeMu.Lock()
+	defer s.proposeMu.Unlock()
 	site, err := s.get(ctx)
 	if err != nil {
 		return err
@@ -653,11 +653,11 @@ func (s *Settings) cancel(ctx context.Context, c configdata.Cancellation) error 
 	if err != nil {
 		return err
 	}
-	return s.putOrder(ctx, keyCanceled, value)
+	return s.putWithQuorum(ctx, keyCanceled, value)
 }
 
 // Revision returns the revision of the committed site config, or 0 if there is none. s may be nil.
-func (s *Settings) Revision() int64 {
+func (s *SiteConfig) Revision() int64 {
 	if s == nil {
 		return 0
 	}

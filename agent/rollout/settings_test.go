@@ -16,17 +16,17 @@ import (
 	"cistern/segstore/table/tabletest"
 )
 
-// siteOfOne is a site whose only member is the gateway under test.
-type siteOfOne struct{ Site }
+// singleNodeSite is a site whose only member is the gateway under test.
+type singleNodeSite struct{ Site }
 
-func (siteOfOne) ID() string              { return "a site" }
-func (siteOfOne) Alive() []string         { return nil }
-func (siteOfOne) Agreed() *metadata.Image { return metadata.NewImage() }
-func (siteOfOne) CheckMajority() error    { return nil }
+func (singleNodeSite) ID() string              { return "a site" }
+func (singleNodeSite) Alive() []string         { return nil }
+func (singleNodeSite) Agreed() *metadata.Image { return metadata.NewImage() }
+func (singleNodeSite) CheckMajority() error    { return nil }
 
 // A stolen gateway has the site key and can write to all tables. The other gateways ignore a site config that
 // no operator signed, as well as an operator's older revisions.
-func TestOnlyOperatorsChangeSettings(t *testing.T) {
+func TestOnlyOperatorsChangeSiteConfig(t *testing.T) {
 	t.Parallel()
 	key, err := operator.Generate("anna")
 	if err != nil {
@@ -38,10 +38,10 @@ func TestOnlyOperatorsChangeSettings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := OpenSettings(Gateway{Config: &c, Site: siteOfOne{}}, dir, func(c table.Config) *table.Table { return tabletest.New(t, 1, c).Gateways[0].Table })
+	s := OpenSiteConfig(Gateway{Config: &c, Site: singleNodeSite{}}, dir, func(c table.Config) *table.Table { return tabletest.New(t, 1, c).Gateways[0].Table })
 
-	document := func(revision int64, confirmed bool, text string, signed bool) *configdata.Document {
-		d := &configdata.Document{Site: s.siteID(), Revision: revision, Confirmed: confirmed, Trial: time.Hour, Text: text}
+	document := func(revision int64, committed bool, text string, signed bool) *configdata.Document {
+		d := &configdata.Document{Site: s.siteID(), Revision: revision, Committed: committed, Timeout: time.Hour, Text: text}
 		if signed {
 			d.Sign(key)
 		}
@@ -57,7 +57,7 @@ func TestOnlyOperatorsChangeSettings(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	confirmed := func() int64 {
+	committed := func() int64 {
 		site, err := s.get(t.Context())
 		if err != nil {
 			t.Fatal(err)
@@ -71,30 +71,30 @@ func TestOnlyOperatorsChangeSettings(t *testing.T) {
 	if err := s.propose(await.Context(t), document(1, false, "log.level = 'warn'", false), true); !errors.Is(err, operator.ErrSignature) || !strings.Contains(err.Error(), "--operator-key") {
 		t.Errorf("a request without a signature: got %v, want ErrSignature with a hint", err)
 	}
-	put(keyConfirmed, document(9, true, "log.level = 'warn'", false))
+	put(keyCommitted, document(9, true, "log.level = 'warn'", false))
 	stolen := document(9, false, "log.level = 'warn'", true) // signed for a rollout but never committed
-	stolen.Confirmed = true
-	put(keyConfirmed, stolen)
+	stolen.Committed = true
+	put(keyCommitted, stolen)
 	elsewhere := document(9, true, "log.level = 'warn'", true)
 	elsewhere.Site = "another site"
 	elsewhere.Sign(key)
-	put(keyConfirmed, elsewhere)
-	if got := confirmed(); got != 0 {
+	put(keyCommitted, elsewhere)
+	if got := committed(); got != 0 {
 		t.Errorf("a site config without a valid signature: got revision %d, want none", got)
 	}
-	put(keyConfirmed, document(2, true, "", true))
-	put(keyConfirmed, document(1, true, "log.level = 'warn'", true))
-	put(keyConfirmed, document(3, true, "log.level = 'warn'", false))
-	if got := confirmed(); got != 2 {
+	put(keyCommitted, document(2, true, "", true))
+	put(keyCommitted, document(1, true, "log.level = 'warn'", true))
+	put(keyCommitted, document(3, true, "log.level = 'warn'", false))
+	if got := committed(); got != 2 {
 		t.Errorf("after an old document and one without signature: got revision %d, want 2", got)
 	}
 
 	// Two operators got revision 3 for their changes from different gateways.
 	put(keyProposed, document(3, false, "log.level = 'warn'", true))
-	if err := s.confirm(await.Context(t), document(3, true, "log.level = 'error'", true)); !errors.Is(err, errOtherSettings) {
+	if err := s.commitIfHealthy(await.Context(t), document(3, true, "log.level = 'error'", true)); !errors.Is(err, errConcurrentChange) {
 		t.Errorf("committing a site config that was not rolled out: got %v", err)
 	}
-	if err := s.put(await.Context(t), keyConfirmed, document(2, true, "log.level = 'warn'", true)); !errors.Is(err, errOtherSettings) {
+	if err := s.put(await.Context(t), keyCommitted, document(2, true, "log.level = 'warn'", true)); !errors.Is(err, errConcurrentChange) {
 		t.Errorf("second document with the same revision: got %v", err)
 	}
 
@@ -108,7 +108,7 @@ func TestOnlyOperatorsChangeSettings(t *testing.T) {
 }
 
 // Changing a stream that a Kafka client created must keep the options that the client chose.
-func TestMissingKeys(t *testing.T) {
+func TestMissingOptions(t *testing.T) {
 	usual := metadata.DefaultStreamConfig("history")
 	was := usual
 	was.Partitions, was.RetentionTime, was.MinInsync = 6, 30*24*time.Hour, 2
@@ -123,7 +123,7 @@ func TestMissingKeys(t *testing.T) {
 		{"partitions = 6\nretention = '720h0m0s'\nmin_insync = 2", was, ""},
 	} {
 		d := &configdata.Document{Text: "[[stream]]\nname = 'history'\n" + test.keys}
-		if got := missingKeys(siteconfig.Streams(d)["history"], test.was, usual); got != test.want {
+		if got := missingOptions(siteconfig.Streams(d)["history"], test.was, usual); got != test.want {
 			t.Errorf("%s: got %q, want %q", test.keys, got, test.want)
 		}
 	}

@@ -1,5 +1,5 @@
 // Package rollout decides whether a gateway is healthy after a change, which is either a new site config
-// ([Settings]) or a new version ([Updates]). Both use the same [HealthCheck]. A change that does not pass it
+// ([SiteConfig]) or a new version ([Upgrades]). Both use the same [HealthCheck]. A change that does not pass it
 // in time is rolled back.
 package rollout
 
@@ -55,9 +55,9 @@ type state struct {
 	mayBeBehind bool // replicas need not be in sync
 }
 
-// trialWarnings are the warnings that fail a rollout. A full disk does not, since the upgrade may be the fix
+// fatalWarnings are the warnings that fail a rollout. A full disk does not, since the upgrade may be the fix
 // for it.
-var trialWarnings = []api.Code{api.StoreFailed}
+var fatalWarnings = []api.Code{api.StoreFailed}
 
 func (g *Gateway) state() *state {
 	t := &state{listening: g.Listening(), active: g.Health.Active()}
@@ -74,17 +74,17 @@ func (s *state) missing() (missing []string) {
 		missing = append(missing, "it does not listen for devices yet")
 	}
 	for _, w := range s.active {
-		if slices.Contains(trialWarnings, w.Code) {
+		if slices.Contains(fatalWarnings, w.Code) {
 			missing = append(missing, fmt.Sprintf("%s (%s)", w.Title, w.Code))
 		}
 	}
 	if s.hasSite {
-		missing = append(missing, s.missingOfSite()...)
+		missing = append(missing, s.missingSiteConditions()...)
 	}
 	return missing
 }
 
-func (s *state) missingOfSite() []string {
+func (s *state) missingSiteConditions() []string {
 	m, ok := s.site.Members[s.node]
 	switch {
 	case s.incarnation == 0 || !ok || m.Incarnation != s.incarnation:
@@ -93,7 +93,7 @@ func (s *state) missingOfSite() []string {
 		return []string{"the site has fenced it"}
 	}
 	if behind := s.behind(); len(behind) > 0 && !s.mayBeBehind {
-		return []string{"not in sync yet: " + someOf(behind)}
+		return []string{"not in sync yet: " + abbreviate(behind)}
 	}
 	return nil
 }
@@ -115,11 +115,11 @@ func (s *state) behind() (names []string) {
 	return names
 }
 
-// someOf lists the first few names and counts the rest.
-func someOf(names []string) string {
-	const most = 5
-	if len(names) <= most {
+// abbreviate lists the first few names and counts the rest.
+func abbreviate(names []string) string {
+	const maxNames = 5
+	if len(names) <= maxNames {
 		return strings.Join(names, ", ")
 	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+	return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), len(names)-maxNames)
 }

@@ -8,8 +8,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// goodTrial returns the state of a healthy node 1 in a three-node site.
-func goodTrial() *state {
+// healthyState returns the state of a healthy node 1 in a three-node site.
+func healthyState() *state {
 	site := metadata.NewImage()
 	for n := metadata.NodeID(1); n <= 3; n++ {
 		site.Members[n] = metadata.Member{ID: n, Incarnation: 7}
@@ -21,7 +21,7 @@ func goodTrial() *state {
 	return &state{listening: true, hasSite: true, site: site, node: 1, incarnation: 7}
 }
 
-func TestMissingOnTrial(t *testing.T) {
+func TestMissingDuringRollout(t *testing.T) {
 	partition := func(t *state, n int) *metadata.PartitionState { return &t.site.Streams["mqtt"].Partitions[n] }
 	for name, test := range map[string]struct {
 		change func(*state)
@@ -57,7 +57,7 @@ func TestMissingOnTrial(t *testing.T) {
 			t.active = []api.ActiveWarning{{Warning: api.Warning{Code: api.DiskFull}}}
 		}, ""},
 	} {
-		tr := goodTrial()
+		tr := healthyState()
 		test.change(tr)
 		got := strings.Join(tr.missing(), "; ")
 		if (got == "") != (test.want == "") || !strings.Contains(got, test.want) {
@@ -67,7 +67,7 @@ func TestMissingOnTrial(t *testing.T) {
 }
 
 func TestMissingListsFirstPartitions(t *testing.T) {
-	tr := goodTrial()
+	tr := healthyState()
 	st := tr.site.Streams["mqtt"]
 	for range 20 {
 		st.Partitions = append(st.Partitions, metadata.PartitionState{Replicas: []metadata.NodeID{1, 2}, Leader: 2})

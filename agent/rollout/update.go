@@ -16,31 +16,31 @@ import (
 	"cistern/gossip/base/atomicfile"
 )
 
-// Updates handles admin requests for upgrades.
-type Updates struct {
+// Upgrades handles admin requests for upgrades.
+type Upgrades struct {
 	upgrade.System
-	gateway Gateway
-	atStart string // ID of the last attempt when this process started
+	gateway        Gateway
+	attemptAtStart string // ID of the last attempt when this process started
 
 	mu     sync.Mutex
 	health *HealthCheck // nil before the first check
 }
 
-// NewUpdates returns nil unless this process runs as the Debian package's service.
-func NewUpdates(g Gateway) *Updates {
+// NewUpgrades returns nil unless this process runs as the Debian package's service.
+func NewUpgrades(g Gateway) *Upgrades {
 	system := upgrade.System(os.Getenv(upgrade.RootEnv))
 	if system == "" {
 		return nil
 	}
-	return &Updates{System: system, gateway: g, atStart: system.Last().ID}
+	return &Upgrades{System: system, gateway: g, attemptAtStart: system.Last().ID}
 }
 
-// HandleOrders registers the handlers for upgrade requests with server.
-func (u *Updates) HandleOrders(server *admin.Server) {
-	server.ReceiveUpdate = u.Receive
-	api.GetUpdateState.Handle(server, u.State)
+// HandleRequests registers the handlers for upgrade requests with server.
+func (u *Upgrades) HandleRequests(server *admin.Server) {
+	server.ReceiveUpgrade = u.Receive
+	api.GetUpgradeState.Handle(server, u.State)
 	api.GetFlow.Handle(server, func(ctx context.Context) (*api.Flow, error) { return new(u.gateway.Observe(ctx)), nil })
-	api.InstallUpdate.Handle(server, u.install)
+	api.InstallUpgrade.Handle(server, u.install)
 }
 
 // baselineFile is the file in the data directory that passes an upgradeBaseline to the new version.
@@ -52,12 +52,12 @@ type upgradeBaseline struct {
 	Flow    api.Flow `json:"flow"`
 }
 
-func (u *Updates) baselinePath() string {
+func (u *Upgrades) baselinePath() string {
 	return filepath.Join(u.gateway.Config.Gateway.Data, baselineFile)
 }
 
-// install handles api.InstallUpdate.
-func (u *Updates) install(ctx context.Context, o api.InstallOrder) error {
+// install handles api.InstallUpgrade.
+func (u *Upgrades) install(ctx context.Context, o api.InstallRequest) error {
 	if o.Before == nil {
 		o.Before = new(u.gateway.Observe(ctx))
 	}
@@ -69,7 +69,7 @@ func (u *Updates) install(ctx context.Context, o api.InstallOrder) error {
 }
 
 // missingFlow returns the result of the health check for the version being rolled out.
-func (u *Updates) missingFlow(ctx context.Context, version string) string {
+func (u *Upgrades) missingFlow(ctx context.Context, version string) string {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.health == nil {
@@ -82,14 +82,14 @@ func (u *Updates) missingFlow(ctx context.Context, version string) string {
 	return u.health.Missing(time.Now(), u.gateway.Documents(ctx), u.gateway.Config.Uplink.Linger)
 }
 
-// State handles api.GetUpdateState.
-func (u *Updates) State(ctx context.Context) (*api.UpdateState, error) {
+// State handles api.GetUpgradeState.
+func (u *Upgrades) State(ctx context.Context) (*api.UpgradeState, error) {
 	last := u.Last() // read first, because the installer writes its result after changing the package
 	installed, err := u.Installed(ctx)
-	s := &api.UpdateState{Package: installed, Gateway: u.gateway.Config.Gateway.Name, Last: last, Missing: u.gateway.state().missing()}
+	s := &api.UpgradeState{Package: installed, Gateway: u.gateway.Config.Gateway.Name, Last: last, Missing: u.gateway.state().missing()}
 	switch {
 	case last.Result != api.AttemptRunning:
-	case last.ID != u.atStart:
+	case last.ID != u.attemptAtStart:
 		s.Missing = []string{"the new version has not started yet"}
 	case len(s.Missing) == 0:
 		if missing := u.missingFlow(ctx, last.Version); missing != "" {

@@ -12,12 +12,12 @@ import (
 	"cistern/segstore/replica"
 )
 
-// IsAlone reports whether this is a standalone gateway, that is, one without a [site] section in its config.
-func (s *Site) IsAlone() bool { return s.raft == nil }
+// IsStandalone reports whether this is a standalone gateway, that is, one without a [site] section in its config.
+func (s *Site) IsStandalone() bool { return s.raft == nil }
 
-// openAlone opens a standalone gateway, which leads its partitions immediately.
-func (s *Site) openAlone() error {
-	if err := s.cfg.PrepareAlone(); err != nil {
+// openStandalone opens a standalone gateway, which leads its partitions immediately.
+func (s *Site) openStandalone() error {
+	if err := s.cfg.PrepareStandalone(); err != nil {
 		return err
 	}
 	s.Quorum = standalone.New(standalone.Config{
@@ -34,9 +34,9 @@ func (s *Site) openAlone() error {
 	return nil
 }
 
-// runAlone retries opening any replicas that could not be read at startup, and then waits until ctx is
+// runStandalone retries opening any replicas that could not be read at startup, and then waits until ctx is
 // canceled.
-func (s *Site) runAlone(ctx context.Context) error {
+func (s *Site) runStandalone(ctx context.Context) error {
 	for s.replicaError.Load() != "" && retry.Sleep(ctx, checkInterval) == nil {
 		s.applyToReplicas(s.Quorum.Image())
 	}

@@ -10,27 +10,27 @@ import (
 
 // contact tracks when this gateway was connected to its site.
 type contact struct {
-	mu      sync.Mutex
-	notedAt time.Time
-	awayAt  time.Time // when it was last disconnected
+	mu             sync.Mutex
+	observedAt     time.Time
+	disconnectedAt time.Time // when it was last disconnected
 }
 
-// note records whether the gateway is connected. It is called every checkInterval, so a longer gap means that
+// observe records whether the gateway is connected. It is called every checkInterval, so a longer gap means that
 // the process hung, which counts as being disconnected.
-func (c *contact) note(now time.Time, isInTouch bool) {
-	isAway := !isInTouch || c.wasAway(now)
+func (c *contact) observe(now time.Time, connected bool) {
+	disconnected := !connected || c.wasDisconnected(now)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.notedAt = now
-	if isAway {
-		c.awayAt = now
+	c.observedAt = now
+	if disconnected {
+		c.disconnectedAt = now
 	}
 }
 
-func (c *contact) wasAway(since time.Time) bool {
+func (c *contact) wasDisconnected(since time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.awayAt.After(since) || time.Since(c.notedAt) > 2*checkInterval
+	return c.disconnectedAt.After(since) || time.Since(c.observedAt) > 2*checkInterval
 }
 
 // seesMajority reports whether gossip reaches a majority of the site's gateways. Gossip detects a network
@@ -41,11 +41,11 @@ func (s *Site) seesMajority() bool {
 }
 
 // WasDisconnected implements mqtt.Config.WasDisconnected.
-func (s *Site) WasDisconnected(since time.Time) bool { return s.contact.wasAway(since) }
+func (s *Site) WasDisconnected(since time.Time) bool { return s.contact.wasDisconnected(since) }
 
 // Alive returns the names of the gateways that gossip considers alive or suspect, including this one.
 func (s *Site) Alive() (names []string) {
-	if s.IsAlone() {
+	if s.IsStandalone() {
 		return []string{s.name}
 	}
 	for _, m := range s.Gossip.Members() {

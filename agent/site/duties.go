@@ -35,7 +35,7 @@ func (s *Site) run(ctx context.Context) error {
 	before := metadata.NewImage()
 	for {
 		if s.raft.Removed() { // removed while this gateway was disconnected
-			s.noteRemoved()
+			s.markRemoved()
 		}
 		if image := s.Quorum.Image(); image.Site != "" {
 			if err := s.checkOwner(image.Site); err != nil {
@@ -48,7 +48,7 @@ func (s *Site) run(ctx context.Context) error {
 			}
 		}
 		s.Gossip.UpdateMeta(s.gossipUpdate())
-		s.contact.note(time.Now(), s.seesMajority())
+		s.contact.observe(time.Now(), s.seesMajority())
 		select {
 		case <-ctx.Done():
 			return nil
@@ -163,7 +163,7 @@ func (s *Site) mustRegister() bool {
 		s.joined = true
 		s.removal.clear()
 	case s.joined:
-		s.noteRemoved()
+		s.markRemoved()
 		return false
 	}
 	changed := r.storeID != want.storeID || r.storeIncarnation != want.storeIncarnation
@@ -174,8 +174,8 @@ func (s *Site) mustRegister() bool {
 	return ready && outdated
 }
 
-// noteRemoved records that the site has removed this gateway.
-func (s *Site) noteRemoved() {
+// markRemoved records that the site has removed this gateway.
+func (s *Site) markRemoved() {
 	isNew, err := s.removal.remove(s.ID(), s.raft.RemovedCleanly())
 	if err != nil {
 		s.log.Warn("the removal from the site can't be stored", "error", err)
@@ -255,13 +255,13 @@ func (s *Site) register(ctx context.Context) error {
 	}
 	r := metadata.Register{Name: c.Gateway.Name, Address: s.Address, Zone: c.Site.Zone, Weight: int32(c.Site.Weight), Version: s.cfg.Version,
 		StoreID: want.storeID, StoreIncarnation: want.storeIncarnation, Unclean: s.isUnclean(), Restored: s.skipped.Load() > 0 && s.isFirstRegistration(),
-		Orphans: s.owner.SetAside, Unreplicated: s.unreplicated(), Kafka: c.Kafka.AdvertisedAddress(s.Address)}
+		Orphans: s.owner.Orphans, Unreplicated: s.unreplicated(), Kafka: c.Kafka.AdvertisedAddress(s.Address)}
 	for _, src := range c.MQTT.Sources {
 		r.Sources = append(r.Sources, src.URL)
 	}
 	result, err := s.Propose(ctx, metadata.Change{Register: &r})
 	s.mu.Lock()
-	s.rejected = err
+	s.registerErr = err
 	s.mu.Unlock()
 	if err != nil {
 		return fmt.Errorf("register: %w", err)
@@ -306,16 +306,16 @@ func (s *Site) repairLost() error {
 	return s.store.ForgetUnclean()
 }
 
-// firstStreamsWait is how long a new site waits for bootstrap_expect gateways before it creates its first
+// firstStreamsTimeout is how long a new site waits for bootstrap_expect gateways before it creates its first
 // streams.
-const firstStreamsWait = 30 * time.Second
+const firstStreamsTimeout = 30 * time.Second
 
 // newStreams returns the configured streams that the site does not have. The first streams are held back
 // until the site has bootstrap_expect gateways, so that their replicas are spread evenly. Because a gateway
-// may have failed since the site formed, they are held back for at most firstStreamsWait.
+// may have failed since the site formed, they are held back for at most firstStreamsTimeout.
 func (s *Site) newStreams(image *metadata.Image) (missing []metadata.StreamConfig) {
 	s.mu.Lock()
-	hasWaited := !s.registered.at.IsZero() && time.Since(s.registered.at) > firstStreamsWait
+	hasWaited := !s.registered.at.IsZero() && time.Since(s.registered.at) > firstStreamsTimeout
 	s.mu.Unlock()
 	if len(image.Streams) == 0 && len(image.Members) < s.expect() && !hasWaited {
 		return nil
@@ -340,7 +340,7 @@ func (s *Site) configDiffs() []string {
 		own, ok := s.config.Stream(name)
 		own.FirstTarget, own.CommitBytes = st.Config.FirstTarget, st.Config.CommitBytes // these have no config options
 		if !ok {
-			own = s.SettingsHere(st.Config)
+			own = s.EffectiveConfig(st.Config)
 		}
 		if own != st.Config {
 			names = append(names, name)
@@ -355,7 +355,7 @@ func (s *Site) gossipUpdate() func(*gossip.Meta) {
 	_, incarnation := s.Registration()
 	drain := s.cfg.Drain()
 	free, _ := vfs.OS.Free(s.config.Gateway.Data) // 0 if unknown
-	free = free >> flashFreeShift << flashFreeShift
+	free = free >> diskFreeShift << diskFreeShift
 	stats, fails := s.store.Stats(), s.store.WritesFail()
 	flush := int(max(stats.FlushSeconds, s.raft.FlushTime().Seconds()))
 	formed, noMajority := s.ID(), s.CheckMajority() != nil
@@ -367,6 +367,6 @@ func (s *Site) gossipUpdate() func(*gossip.Meta) {
 	}
 }
 
-// flashFreeShift rounds the free space down to a multiple of 256 MiB, so that the gossiped state does not
+// diskFreeShift rounds the free space down to a multiple of 256 MiB, so that the gossiped state does not
 // change with every write.
-const flashFreeShift = 28
+const diskFreeShift = 28

@@ -8,7 +8,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// A new site creates its first streams once bootstrap_expect gateways have joined, or after firstStreamsWait.
+// A new site creates its first streams once bootstrap_expect gateways have joined, or after firstStreamsTimeout.
 // Later streams are created even with fewer gateways.
 func TestNewStreams(t *testing.T) {
 	c := config.Default()
@@ -21,7 +21,7 @@ func TestNewStreams(t *testing.T) {
 	if got := s.newStreams(image); len(got) != 0 {
 		t.Errorf("two of three gateways of a new site: got streams %v, want none", got)
 	}
-	s.registered.at = time.Now().Add(-2 * firstStreamsWait)
+	s.registered.at = time.Now().Add(-2 * firstStreamsTimeout)
 	if got := s.newStreams(image); len(got) != 1 {
 		t.Errorf("two of three gateways, and the third one has not come: got streams %v, want %s", got, metadata.DefaultStream)
 	}

@@ -12,20 +12,20 @@ import (
 )
 
 // Elect handles an api.Elect request.
-func (s *Site) Elect(ctx context.Context, o api.ElectOrder) (api.ElectResponse, error) {
-	id := metadata.PartitionID{Stream: o.Stream, Partition: o.Partition}
+func (s *Site) Elect(ctx context.Context, req api.ElectRequest) (api.ElectResponse, error) {
+	id := metadata.PartitionID{Stream: req.Stream, Partition: req.Partition}
 	image := s.Quorum.Image()
 	p := image.Partition(id)
 	if p == nil {
 		return api.ElectResponse{}, fmt.Errorf("%s: %w", id, metadata.ErrUnknownPartition)
 	}
 	to := metadata.NoNode
-	if o.To != "" {
-		m, err := s.member(o.To)
+	if req.To != "" {
+		m, err := s.member(req.To)
 		if err != nil {
 			return api.ElectResponse{}, err
 		}
-		if m.Evacuated && !o.Unclean {
+		if m.Evacuated && !req.Unclean {
 			return api.ElectResponse{}, fmt.Errorf("%s is evacuated; `cistern site evacuate %s --undo` lets it lead again", m.Name, m.Name)
 		}
 		to = m.ID
@@ -35,19 +35,19 @@ func (s *Site) Elect(ctx context.Context, o api.ElectOrder) (api.ElectResponse, 
 	case hasEligible && to != metadata.NoNode && to != change.Resume.Node:
 		return api.ElectResponse{}, fmt.Errorf("%s has every acknowledged record of %s, and is about to lead it", image.NameOf(change.Resume.Node), id)
 	case hasEligible:
-	case o.Unclean && len(unfenced(p.ISR, image)) == 0:
-		return s.electUnclean(ctx, id, image, to, o.DryRun)
+	case req.Unclean && len(unfenced(p.ISR, image)) == 0:
+		return s.electUnclean(ctx, id, image, to, req.DryRun)
 	default:
-		change.Elect = &metadata.Elect{Partition: id, Node: to, PartitionEpoch: p.PartitionEpoch, Unclean: o.Unclean}
+		change.Elect = &metadata.Elect{Partition: id, Node: to, PartitionEpoch: p.PartitionEpoch, Unclean: req.Unclean}
 	}
-	response := api.ElectResponse{Leader: o.To}
-	if o.DryRun {
+	response := api.ElectResponse{Leader: req.To}
+	if req.DryRun {
 		if after, r := controller.Apply(image, image.Index+1, change); r.Err() == nil { // Apply does not modify image
 			response.Leader = after.NameOf(after.Partition(id).Leader)
 		}
 		return response, nil
 	}
-	r, err := s.Order(ctx, change)
+	r, err := s.Submit(ctx, change)
 	if err == nil && r.Partition != nil {
 		response.Leader = image.NameOf(r.Partition.Leader)
 	}
@@ -95,7 +95,7 @@ func (s *Site) electUnclean(ctx context.Context, id metadata.PartitionID, image 
 			return response, err
 		}
 	}
-	_, err = s.Order(ctx, metadata.Change{Elect: &metadata.Elect{Partition: id, Node: to, PartitionEpoch: p.PartitionEpoch, Unclean: true}})
+	_, err = s.Submit(ctx, metadata.Change{Elect: &metadata.Elect{Partition: id, Node: to, PartitionEpoch: p.PartitionEpoch, Unclean: true}})
 	return response, err
 }
 
@@ -126,7 +126,7 @@ func describeEnds(p *metadata.PartitionState, image *metadata.Image, ends map[me
 // lost. That gateway may still have records from an earlier replica.
 func (s *Site) addReplica(ctx context.Context, id metadata.PartitionID, p *metadata.PartitionState, to metadata.NodeID) (*metadata.PartitionState, error) {
 	replicas := append(slices.Clone(p.Replicas[:min(len(p.Replicas), metadata.MaxReplicas-1)]), to)
-	r, err := s.Order(ctx, metadata.Change{Reassign: &metadata.Reassign{Partition: id, PartitionEpoch: p.PartitionEpoch, Replicas: replicas}})
+	r, err := s.Submit(ctx, metadata.Change{Reassign: &metadata.Reassign{Partition: id, PartitionEpoch: p.PartitionEpoch, Replicas: replicas}})
 	return r.Partition, err
 }
 

@@ -73,7 +73,7 @@ func (s *Site) RaftLeader() string {
 
 // Fitness implements vip.Site.
 func (s *Site) Fitness() (vip.Fitness, string) {
-	f := fitnessFacts{name: s.name, image: s.Quorum.Image(), raftLeader: s.RaftLeader(), present: s.presentMembers(),
+	f := fitnessInputs{name: s.name, image: s.Quorum.Image(), raftLeader: s.RaftLeader(), present: s.presentMembers(),
 		diskFails: s.store.WritesFail() || s.raft.IsStuck(), pendingFlush: max(s.store.PendingFlush(), s.raft.PendingFlush()),
 		diskFull: s.store.IsFull() || s.cfg.RejectsForSpace(), listenerFault: s.cfg.ListenerFault()}
 	if reached := s.reached.Load(); reached != nil {
@@ -85,9 +85,9 @@ func (s *Site) Fitness() (vip.Fitness, string) {
 // hangingFlush is the time after which a flush counts as hanging. An SD card's garbage collection may take a few seconds.
 const hangingFlush = 5 * time.Second
 
-// fitnessFacts holds the inputs that decide whether a gateway can acknowledge messages. They are states
+// fitnessInputs holds the inputs that decide whether a gateway can acknowledge messages. They are states
 // rather than the outcomes of recent messages, because a gateway without the virtual IP may have no devices.
-type fitnessFacts struct {
+type fitnessInputs struct {
 	name       string
 	image      *metadata.Image
 	raftLeader string          // "" if unknown
@@ -99,7 +99,7 @@ type fitnessFacts struct {
 	listenerFault       string
 }
 
-func (f *fitnessFacts) fitness() (vip.Fitness, string) {
+func (f *fitnessInputs) fitness() (vip.Fitness, string) {
 	unreached := f.unreachedLeader()
 	switch m, isMember := f.image.Member(f.name); {
 	case !isMember || m.Fenced:
@@ -112,7 +112,7 @@ func (f *fitnessFacts) fitness() (vip.Fitness, string) {
 		return vip.Isolated, "this gateway can't reach the quorum"
 	case unreached != "" && slices.ContainsFunc(f.present, f.isSelfCutOff):
 		return vip.Isolated, "this gateway can't connect to most others"
-	case f.diskFull && slices.ContainsFunc(f.present, f.isOtherWithRoom):
+	case f.diskFull && slices.ContainsFunc(f.present, f.isPeerWithSpace):
 		return vip.Impaired, "this gateway's disk is full"
 	case f.listenerFault != "":
 		return vip.Impaired, f.listenerFault
@@ -123,13 +123,13 @@ func (f *fitnessFacts) fitness() (vip.Fitness, string) {
 }
 
 // isSelfCutOff reports whether m is this gateway, and can't connect to a majority of the site.
-func (f *fitnessFacts) isSelfCutOff(m gossip.Member) bool {
+func (f *fitnessInputs) isSelfCutOff(m gossip.Member) bool {
 	return m.Name == f.name && 2*len(m.Meta.Unreachable.List()) > len(f.present)
 }
 
-// isOtherWithRoom reports whether m is another gateway whose disk is far from full. During a long uplink
+// isPeerWithSpace reports whether m is another gateway whose disk is far from full. During a long uplink
 // outage all disks fill at about the same time, and the virtual IP must not chase the last free bytes.
-func (f *fitnessFacts) isOtherWithRoom(m gossip.Member) bool {
+func (f *fitnessInputs) isPeerWithSpace(m gossip.Member) bool {
 	return m.Name != f.name && !m.Meta.DiskLow && m.Meta.FullLanes == 0
 }
 
@@ -138,18 +138,18 @@ func (f *fitnessFacts) isOtherWithRoom(m gossip.Member) bool {
 // A leader at either end of a link that any gateway reports as broken counts as unreachable until it responds
 // to a probe from this gateway. Otherwise the first gateway to notice a dead leader would look less fit than
 // those that have not tried yet.
-func (f *fitnessFacts) unreachedLeader() string {
-	var doubted []string
+func (f *fitnessInputs) unreachedLeader() string {
+	var suspects []string
 	for _, m := range f.present {
 		if unreached := m.Meta.Unreachable.List(); len(unreached) > 0 {
-			doubted = append(append(doubted, m.Name), unreached...)
+			suspects = append(append(suspects, m.Name), unreached...)
 		}
 	}
-	if len(doubted) == 0 {
+	if len(suspects) == 0 {
 		return ""
 	}
 	leads, _ := countReplicas(f.image)
-	for _, name := range doubted {
+	for _, name := range suspects {
 		m, isMember := f.image.Member(name)
 		isOtherLeader := isMember && name != f.name && leads[m.ID] > 0
 		if isOtherLeader && !slices.Contains(f.reached, name) {

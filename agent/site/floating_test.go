@@ -14,30 +14,30 @@ import (
 // The inputs are those of g1, and g2 leads the only partition.
 func TestFitness(t *testing.T) {
 	for name, test := range map[string]struct {
-		change func(*fitnessFacts)
+		change func(*fitnessInputs)
 		want   vip.Fitness
 	}{
-		"no fault":        {func(*fitnessFacts) {}, vip.Fit},
-		"fenced":          {func(f *fitnessFacts) { f.image.Members[1] = metadata.Member{ID: 1, Name: "g1", Fenced: true} }, vip.Unfit},
-		"disk fails":      {func(f *fitnessFacts) { f.diskFails = true }, vip.Unfit},
-		"disk hangs":      {func(f *fitnessFacts) { f.pendingFlush = 5 * time.Second }, vip.Unfit},
-		"disk pauses":     {func(f *fitnessFacts) { f.pendingFlush = 3 * time.Second }, vip.Fit},
-		"no raft leader":  {func(f *fitnessFacts) { f.raftLeader = "" }, vip.Isolated},
-		"bad certificate": {func(f *fitnessFacts) { f.listenerFault = "no certificate" }, vip.Impaired},
-		"disk is full":    {func(f *fitnessFacts) { f.diskFull = true }, vip.Impaired},
-		"all disks are nearly full": {func(f *fitnessFacts) {
+		"no fault":        {func(*fitnessInputs) {}, vip.Fit},
+		"fenced":          {func(f *fitnessInputs) { f.image.Members[1] = metadata.Member{ID: 1, Name: "g1", Fenced: true} }, vip.Unfit},
+		"disk fails":      {func(f *fitnessInputs) { f.diskFails = true }, vip.Unfit},
+		"disk hangs":      {func(f *fitnessInputs) { f.pendingFlush = 5 * time.Second }, vip.Unfit},
+		"disk pauses":     {func(f *fitnessInputs) { f.pendingFlush = 3 * time.Second }, vip.Fit},
+		"no raft leader":  {func(f *fitnessInputs) { f.raftLeader = "" }, vip.Isolated},
+		"bad certificate": {func(f *fitnessInputs) { f.listenerFault = "no certificate" }, vip.Impaired},
+		"disk is full":    {func(f *fitnessInputs) { f.diskFull = true }, vip.Impaired},
+		"all disks are nearly full": {func(f *fitnessInputs) {
 			f.diskFull, f.present[1].Meta.FullLanes, f.present[2].Meta.DiskLow = true, 1, true
 		}, vip.Fit},
-		"partition without a leader":                {func(f *fitnessFacts) { f.image.Streams["s"].Partitions[0].Leader = metadata.NoNode }, vip.Fit},
-		"can't reach anybody":                       {func(f *fitnessFacts) { f.present[0].Meta.Unreachable = "g2,g3" }, vip.Isolated},
-		"can't reach the leader":                    {func(f *fitnessFacts) { f.present[0].Meta.Unreachable = "g2" }, vip.Impaired},
-		"can't reach a follower":                    {func(f *fitnessFacts) { f.present[0].Meta.Unreachable = "g3" }, vip.Fit},
-		"g3 can't reach the leader, not probed yet": {func(f *fitnessFacts) { f.present[2].Meta.Unreachable = "g2" }, vip.Impaired},
-		"only g3 can't reach the leader": {func(f *fitnessFacts) {
+		"partition without a leader":                {func(f *fitnessInputs) { f.image.Streams["s"].Partitions[0].Leader = metadata.NoNode }, vip.Fit},
+		"can't reach anybody":                       {func(f *fitnessInputs) { f.present[0].Meta.Unreachable = "g2,g3" }, vip.Isolated},
+		"can't reach the leader":                    {func(f *fitnessInputs) { f.present[0].Meta.Unreachable = "g2" }, vip.Impaired},
+		"can't reach a follower":                    {func(f *fitnessInputs) { f.present[0].Meta.Unreachable = "g3" }, vip.Fit},
+		"g3 can't reach the leader, not probed yet": {func(f *fitnessInputs) { f.present[2].Meta.Unreachable = "g2" }, vip.Impaired},
+		"only g3 can't reach the leader": {func(f *fitnessInputs) {
 			f.present[2].Meta.Unreachable, f.reached = "g2", []string{"g2"}
 		}, vip.Fit},
 	} {
-		f := fitnessFacts{name: "g1", image: metadata.NewImage(), raftLeader: "g2"}
+		f := fitnessInputs{name: "g1", image: metadata.NewImage(), raftLeader: "g2"}
 		for i, name := range []string{"g1", "g2", "g3"} {
 			f.image.Members[metadata.NodeID(i+1)] = metadata.Member{ID: metadata.NodeID(i + 1), Name: name}
 			f.present = append(f.present, gossip.Member{Name: name})

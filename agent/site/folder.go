@@ -51,9 +51,9 @@ type logOwner struct {
 	// Logs is a random name that changes whenever logs are orphaned. The site then treats the gateway as if
 	// it had a new disk.
 	Logs string `msgpack:"logs"`
-	// SetAside lists the complete logs of a site that are orphaned on this disk, so that the site can tell
+	// Orphans lists the complete logs of a site that are orphaned on this disk, so that the site can tell
 	// that their records are not lost.
-	SetAside []metadata.Logs `msgpack:"aside,omitempty"`
+	Orphans []metadata.Logs `msgpack:"aside,omitempty"`
 }
 
 func loadOwner(state *segstore.State) (o logOwner, err error) {
@@ -73,96 +73,96 @@ func (o *logOwner) save(state *segstore.State) error {
 	return state.PutSync(ownerKey, b)
 }
 
-// PrepareAlone prepares the journal for a standalone gateway. It stores the configured streams, whose options
+// PrepareStandalone prepares the journal for a standalone gateway. It stores the configured streams, whose options
 // replace the stored ones.
-func (f *Dir) PrepareAlone() error {
-	if err := f.claimLogsAlone(); err != nil {
+func (d *Dir) PrepareStandalone() error {
+	if err := d.claimLogsStandalone(); err != nil {
 		return err
 	}
-	for _, s := range f.Config.Streams {
-		s.FirstTarget = f.Config.FirstTarget(&s)
-		if known, ok := f.Store.Stream(s.Name); ok {
+	for _, s := range d.Config.Streams {
+		s.FirstTarget = d.Config.FirstTarget(&s)
+		if known, ok := d.Store.Stream(s.Name); ok {
 			s.FirstTarget = known.FirstTarget
 		}
-		if err := f.Store.PutStream(s); err != nil {
+		if err := d.Store.PutStream(s); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// claimLogsAlone makes a standalone gateway the owner of the logs. It orphans the logs of a previous site.
-func (f *Dir) claimLogsAlone() error {
-	state := f.Store.State()
+// claimLogsStandalone makes a standalone gateway the owner of the logs. It orphans the logs of a previous site.
+func (d *Dir) claimLogsStandalone() error {
+	state := d.Store.State()
 	o, err := loadOwner(state)
 	if err != nil || !o.IsSite {
 		return err
 	}
-	f.saveLastCursors(&o)
-	if err := f.beginLogs(&o, func(metadata.StreamConfig) bool { return false }); err != nil {
+	d.saveLastCursors(&o)
+	if err := d.startNewLogs(&o, func(metadata.StreamConfig) bool { return false }); err != nil {
 		return err
 	}
 	o.IsSite, o.Site = false, ""
 	return o.save(state)
 }
 
-// beginLogs orphans the logs of all streams except those that keep selects, and starts empty ones. The new
+// startNewLogs orphans the logs of all streams except those that keep selects, and starts empty ones. The new
 // logs are registered with the site under a different store ID.
-func (f *Dir) beginLogs(o *logOwner, keep func(metadata.StreamConfig) bool) error {
-	complete := o.IsSite && len(replica.Unclean(f.Store)) == 0
-	if o.IsSite && isRemovedCleanly(f.Store.State(), o.Site) {
-		if err := replica.TruncateUnacked(f.Store); err != nil {
+func (d *Dir) startNewLogs(o *logOwner, keep func(metadata.StreamConfig) bool) error {
+	complete := o.IsSite && len(replica.Unclean(d.Store)) == 0
+	if o.IsSite && isRemovedCleanly(d.Store.State(), o.Site) {
+		if err := replica.TruncateUnacked(d.Store); err != nil {
 			return err
 		}
 	}
-	if err := f.setAside(keep); err != nil {
+	if err := d.orphanStreams(keep); err != nil {
 		return err
 	}
-	if err := f.reportKeptParked(); err != nil {
+	if err := d.reportKeptParked(); err != nil {
 		return err
 	}
 	if complete {
-		all := append(o.SetAside, metadata.Logs{Store: f.storeName(o), Incarnation: f.Store.Incarnation() * metadata.StartStep})
-		o.SetAside = all[max(0, len(all)-metadata.MaxOrphans):]
+		all := append(o.Orphans, metadata.Logs{Store: d.storeName(o), Incarnation: d.Store.Incarnation() * metadata.StartStep})
+		o.Orphans = all[max(0, len(all)-metadata.MaxOrphans):]
 	}
 	o.Logs = rand.Text()[:8]
 	return nil
 }
 
-// setAside orphans all streams except those that keep selects. Streams without records are removed instead.
-func (f *Dir) setAside(keep func(metadata.StreamConfig) bool) error {
-	if err := f.addParkedCursors(); err != nil {
+// orphanStreams orphans all streams except those that keep selects. Streams without records are removed instead.
+func (d *Dir) orphanStreams(keep func(metadata.StreamConfig) bool) error {
+	if err := d.addParkedCursors(); err != nil {
 		return err
 	}
-	for _, c := range f.Store.StreamsByAge() {
+	for _, c := range d.Store.StreamsByAge() {
 		if metadata.IsGatewayLocal(c.Name) || keep(c) {
 			continue
 		}
-		aside, err := replica.FreeStreamName(f.Store, c.Name)
+		orphanName, err := replica.FreeStreamName(d.Store, c.Name)
 		if err != nil {
 			return err
 		}
-		if aside != "" {
-			f.Logger.Warn("records from before this gateway changed its site were orphaned, and will be drained", "stream", metadata.Origin(c.Name), "renamed_to", aside)
+		if orphanName != "" {
+			d.Logger.Warn("records from before this gateway changed its site were orphaned, and will be drained", "stream", metadata.Origin(c.Name), "renamed_to", orphanName)
 		}
 	}
-	_, err := f.Store.State().Drop(forward.PositionKeys, func(key string) bool {
+	_, err := d.Store.State().Drop(forward.PositionKeys, func(key string) bool {
 		stream, _, _ := strings.Cut(strings.TrimPrefix(key, forward.PositionKeys), "/")
-		_, parked := f.Store.Stream(metadata.ParkedPrefix + stream)
+		_, parked := d.Store.Stream(metadata.ParkedPrefix + stream)
 		return !parked
 	})
-	return errors.Join(err, f.Store.ForgetUnclean()) // the new logs are empty, so they lack no records
+	return errors.Join(err, d.Store.ForgetUnclean()) // the new logs are empty, so they lack no records
 }
 
 // addParkedCursors saves a drain cursor for each parked log, at the first record that the partition's leader does not have
 // yet.
-func (f *Dir) addParkedCursors() error {
-	if err := forward.SkipReplicated(f.Store); err != nil {
+func (d *Dir) addParkedCursors() error {
+	if err := forward.SkipReplicated(d.Store); err != nil {
 		return err
 	}
-	for _, log := range f.Store.Logs() {
+	for _, log := range d.Store.Logs() {
 		if p := log.Partition(); strings.HasPrefix(p.Stream, metadata.ParkedPrefix) {
-			if err := f.Store.State().PutSync(drain.StateKey(p), drain.EncodeCursor(drain.NewCursor(log.Released()))); err != nil {
+			if err := d.Store.State().PutSync(drain.StateKey(p), drain.EncodeCursor(drain.NewCursor(log.Released()))); err != nil {
 				return err
 			}
 		}
@@ -172,16 +172,16 @@ func (f *Dir) addParkedCursors() error {
 
 // reportKeptParked reports the parked records that the gateway carries over as possible duplicates, because
 // its next leaders can't recognize the ones that an earlier leader already received.
-func (f *Dir) reportKeptParked() error {
-	for _, log := range f.Store.Logs() {
+func (d *Dir) reportKeptParked() error {
+	for _, log := range d.Store.Logs() {
 		p := log.Partition()
-		c, _ := f.Store.Stream(p.Stream)
+		c, _ := d.Store.Stream(p.Stream)
 		kept := strings.HasPrefix(p.Stream, metadata.ParkedPrefix) && log.Released() < log.EndOffset()
 		if !kept || !c.Drains() || metadata.IsTable(p.Stream) {
 			continue
 		}
 		u := status.InDoubtRange{Stream: p.Stream, Partition: p.Partition, First: log.Released(), Last: log.EndOffset() - 1, Doubt: drain.DoubtParked}
-		if err := drain.AddPossibleDuplicates(f.Store.State(), u); err != nil {
+		if err := drain.AddPossibleDuplicates(d.Store.State(), u); err != nil {
 			return err
 		}
 	}
@@ -190,40 +190,40 @@ func (f *Dir) reportKeptParked() error {
 
 // saveLastCursors calls saveCursors with the metadata in the quorum's file, if that file belongs to the site
 // that owns the logs. The quorum must be stopped.
-func (f *Dir) saveLastCursors(of *logOwner) {
-	r, err := quorum.Inspect(f.quorumDir())
+func (d *Dir) saveLastCursors(of *logOwner) {
+	r, err := quorum.Inspect(d.quorumDir())
 	switch {
 	case err == nil && (r.Site == of.Site || of.Site == ""):
-		f.saveCursors(metadata.NewImage(), r.Image)
+		d.saveCursors(metadata.NewImage(), r.Image)
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
-		f.Logger.Warn("the quorum's file can't be read: this gateway's drain cursors may be a few minutes old", incident.Duplicates.Attr(), "error", err)
+		d.Logger.Warn("the quorum's file can't be read: this gateway's drain cursors may be a few minutes old", incident.Duplicates.Attr(), "error", err)
 	}
 }
 
 // saveCursors calls SaveCursors, and logs an error.
-func (f *Dir) saveCursors(before, image *metadata.Image) {
-	if err := f.SaveCursors(before, image); err != nil {
-		f.Logger.Warn("drain cursors can't be saved: if this gateway leaves the site now, records may arrive twice", incident.Duplicates.Attr(), "error", err)
+func (d *Dir) saveCursors(before, image *metadata.Image) {
+	if err := d.SaveCursors(before, image); err != nil {
+		d.Logger.Warn("drain cursors can't be saved: if this gateway leaves the site now, records may arrive twice", incident.Duplicates.Attr(), "error", err)
 	}
 }
 
-func (f *Dir) quorumDir() string { return filepath.Join(f.Config.Gateway.Data, "quorum") }
+func (d *Dir) quorumDir() string { return filepath.Join(d.Config.Gateway.Data, "quorum") }
 
 // forgetPreviousName removes the quorum's file if it lists this gateway under a different name. That means
 // that the gateway was renamed, or runs from a copy of another gateway's disk, so it joins the site as a new
 // gateway.
-func (f *Dir) forgetPreviousName() error {
-	o, err := loadOwner(f.Store.State())
-	name := f.Config.Gateway.Name
+func (d *Dir) forgetPreviousName() error {
+	o, err := loadOwner(d.Store.State())
+	name := d.Config.Gateway.Name
 	if err != nil || o.Gateway == "" || o.Gateway == name {
 		return err
 	}
-	r, err := quorum.Inspect(f.quorumDir())
+	r, err := quorum.Inspect(d.quorumDir())
 	if err != nil || slices.ContainsFunc(r.Servers, func(x quorum.Server) bool { return x.Name == name }) {
 		return nil // quorum.Open reports errors
 	}
-	f.Logger.Warn("this directory belongs to a gateway with a different name: this one joins the site as a new gateway", "name", name, "previous", o.Gateway)
-	return quorum.Forget(f.quorumDir())
+	d.Logger.Warn("this directory belongs to a gateway with a different name: this one joins the site as a new gateway", "name", name, "previous", o.Gateway)
+	return quorum.Forget(d.quorumDir())
 }
 
 // claimLogs orphans any logs that don't belong to the site. Parked records of the site's streams are kept,
@@ -239,12 +239,12 @@ func (s *Site) claimLogs() (err error) {
 			return err
 		}
 	}
-	left := id == "" && len(state.Get(removedKey)) > 0 // the site has moved on without records that only this gateway has
+	wasRemoved := id == "" && len(state.Get(removedKey)) > 0 // the site has moved on without records that only this gateway has
 	switch {
 	case o.IsSite && o.Site == "" && id != "": // the site was recovered
 		o.Site, o.Gateway = id, name
-	case !o.IsSite || o.Gateway != name || left:
-		if err := s.cfg.beginLogs(o, s.cfg.canKeepParked); err != nil {
+	case !o.IsSite || o.Gateway != name || wasRemoved:
+		if err := s.cfg.startNewLogs(o, s.cfg.canKeepParked); err != nil {
 			return err
 		}
 		o.IsSite, o.Site, o.Gateway = true, "", name
@@ -256,9 +256,9 @@ func (s *Site) claimLogs() (err error) {
 
 // canKeepParked reports whether c is the parked log of a configured stream that has the same lane and at
 // least as many partitions.
-func (f *Dir) canKeepParked(c metadata.StreamConfig) bool {
+func (d *Dir) canKeepParked(c metadata.StreamConfig) bool {
 	name, parked := strings.CutPrefix(c.Name, metadata.ParkedPrefix)
-	of, known := f.Config.Stream(name)
+	of, known := d.Config.Stream(name)
 	if !parked || !known {
 		return false
 	}
@@ -290,8 +290,8 @@ func (s *Site) restartWithoutLogs() error {
 }
 
 // storeName returns the store ID with which this gateway registers its logs.
-func (f *Dir) storeName(o *logOwner) string {
-	name := fmt.Sprintf("%x", f.Store.ID())
+func (d *Dir) storeName(o *logOwner) string {
+	name := fmt.Sprintf("%x", d.Store.ID())
 	if o.Logs != "" {
 		name += "-" + o.Logs
 	}
@@ -299,33 +299,33 @@ func (f *Dir) storeName(o *logOwner) string {
 }
 
 // HasSite reports whether the logs belong to a site.
-func (f *Dir) HasSite() (bool, error) {
-	o, err := loadOwner(f.Store.State())
+func (d *Dir) HasSite() (bool, error) {
+	o, err := loadOwner(d.Store.State())
 	return o.IsSite, err
 }
 
 // Forget makes a stopped gateway leave its site. The logs still belong to that site until the gateway joins
 // another one.
-func (f *Dir) Forget() error {
-	o, err := loadOwner(f.Store.State())
+func (d *Dir) Forget() error {
+	o, err := loadOwner(d.Store.State())
 	if err != nil {
 		return err
 	}
 	if o.IsSite {
-		f.saveLastCursors(&o)
+		d.saveLastCursors(&o)
 	}
-	return errors.Join(os.RemoveAll(filepath.Join(f.Config.Gateway.Data, memoryFile)), quorum.Forget(f.quorumDir()))
+	return errors.Join(os.RemoveAll(filepath.Join(d.Config.Gateway.Data, addressBookFile)), quorum.Forget(d.quorumDir()))
 }
 
 // Recover makes a stopped gateway the only voter of its site.
-func (f *Dir) Recover(self quorum.Server) (quorum.Report, error) {
-	o, err := loadOwner(f.Store.State())
+func (d *Dir) Recover(self quorum.Server) (quorum.Report, error) {
+	o, err := loadOwner(d.Store.State())
 	if err == nil && o.IsSite { // the next start finds the site's new id in the quorum's file
 		o.Site = ""
-		err = o.save(f.Store.State())
+		err = o.save(d.Store.State())
 	}
 	if err != nil {
 		return quorum.Report{}, err
 	}
-	return quorum.Recover(f.quorumDir(), self)
+	return quorum.Recover(d.quorumDir(), self)
 }

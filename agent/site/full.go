@@ -10,8 +10,8 @@ import (
 // segstore.Store.FullLanes.
 type fullDisks map[string]uint8
 
-// noteFullDisks caches the full disks that gossip reports, so that isFull needs no lock.
-func (s *Site) noteFullDisks() {
+// updateFullDisks caches the full disks that gossip reports, so that isFull needs no lock.
+func (s *Site) updateFullDisks() {
 	var all fullDisks
 	isLow := false
 	for _, m := range s.presentMembers() {

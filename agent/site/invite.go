@@ -13,11 +13,11 @@ import (
 )
 
 // invite handles an api.Invite request.
-func (s *Site) invite(_ context.Context, o api.Invitation) (api.Invitation, error) {
+func (s *Site) invite(_ context.Context, req api.Invitation) (api.Invitation, error) {
 	if s.removal.isRemoved() {
 		return api.Invitation{}, errors.New("this gateway was removed from the site: ask another one")
 	}
-	code, err := s.invitations.Open(o.TTL)
+	code, err := s.invitations.Open(req.TTL)
 	return api.Invitation{Code: code.Text()}, err
 }
 
@@ -34,7 +34,7 @@ func (s *Site) offer() (o *invite.Offer, err error) {
 	if o.Config, o.Files, err = c.Shared(); err != nil {
 		return nil, err
 	}
-	o.UnverifiedUpdateKeys, err = os.ReadFile(filepath.Join(c.Dir(), upgrade.PublicFile))
+	o.UnverifiedUpgradeKeys, err = os.ReadFile(filepath.Join(c.Dir(), upgrade.PublicFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}

@@ -13,7 +13,7 @@ import (
 
 // joinState describes a gateway that is not registered with its site yet.
 type joinState struct {
-	rejected    error    // error of the last registration; nil if there was no response yet
+	registerErr error    // error of the last registration; nil if there was no response yet
 	site        string   // site ID in the quorum's file; "" until the gateway has joined a site
 	members     []string // members of a site that gossip sees
 	forming     string   // the reason that it can't form a site
@@ -23,22 +23,22 @@ type joinState struct {
 	siteAddress string   // address of this gateway's site port
 	gossip      string   // address on which this gateway listens for gossip
 
-	inTouch, expect int // gateways that gossip reaches, and that are needed to form a site (0 if invited to one)
-	search          gossip.DiscoveryStatus
-	advertised      string   // the gossip address that this gateway advertises
-	remembered      []string // gossip addresses of other gateways
+	reachable, expect int // gateways that gossip reaches, and that are needed to form a site (0 if invited to one)
+	search            gossip.DiscoveryStatus
+	advertised        string   // the gossip address that this gateway advertises
+	remembered        []string // gossip addresses of other gateways
 }
 
 // joinState returns nil if the gateway is registered, or was removed.
 func (s *Site) joinState(q quorum.Status) *joinState {
 	s.mu.Lock()
-	rejected, incarnation := s.rejected, s.registered.incarnation
+	registerErr, incarnation := s.registerErr, s.registered.incarnation
 	s.mu.Unlock()
-	if s.removal.isRemoved() || incarnation > 0 && rejected == nil {
+	if s.removal.isRemoved() || incarnation > 0 && registerErr == nil {
 		return nil
 	}
-	j := &joinState{rejected: rejected, site: q.Site, forming: q.Forming, leader: q.Leader, seesLeader: s.seesLeader(), siteAddress: s.Address, gossip: s.config.Site.Gossip}
-	j.inTouch, j.expect, j.search, j.advertised, j.remembered = s.inTouch(), s.expect(), s.Gossip.DiscoveryStatus(), s.Gossip.Addr(), s.memory.Load().addresses()
+	j := &joinState{registerErr: registerErr, site: q.Site, forming: q.Forming, leader: q.Leader, seesLeader: s.seesLeader(), siteAddress: s.Address, gossip: s.config.Site.Gossip}
+	j.reachable, j.expect, j.search, j.advertised, j.remembered = s.numReachable(), s.expect(), s.Gossip.DiscoveryStatus(), s.Gossip.Addr(), s.addressBook.Load().addresses()
 	j.noMajority = true
 	for _, m := range s.Gossip.Members() {
 		if m.State == gossip.Alive && m.Meta.SiteID != "" && m.Name != s.name {
@@ -49,7 +49,7 @@ func (s *Site) joinState(q quorum.Status) *joinState {
 	return j
 }
 
-const membersNamed = 3
+const maxNamesListed = 3
 
 // reason explains why the gateway is not registered yet, and includes a hint. It returns "" if another
 // warning covers the case: the site has not formed yet, or has no majority.
@@ -57,10 +57,10 @@ func (j *joinState) reason() string {
 	if j == nil {
 		return ""
 	}
-	unanswered := errors.Is(j.rejected, quorum.ErrUnknownOutcome) || errors.Is(j.rejected, quorum.ErrNoLeader)
+	noResponse := errors.Is(j.registerErr, quorum.ErrUnknownOutcome) || errors.Is(j.registerErr, quorum.ErrNoLeader)
 	switch {
-	case j.rejected != nil && !unanswered:
-		return j.rejected.Error() // already includes a hint
+	case j.registerErr != nil && !noResponse:
+		return j.registerErr.Error() // already includes a hint
 	case j.site == "" && len(j.members) >= metadata.MaxMembers:
 		return fmt.Sprintf("the site has %d gateways, and %d is the limit; remove one that is permanently gone: `cistern site remove NAME`", len(j.members), metadata.MaxMembers)
 	case j.site == "" && len(j.members) > 0 && j.noMajority:
@@ -73,8 +73,8 @@ func (j *joinState) reason() string {
 		return ""
 	case !j.seesLeader:
 		return fmt.Sprintf("gossip does not see %s, which leads the quorum: allow UDP and TCP to %s, there and here", j.leader, j.gossip)
-	case unanswered:
-		return fmt.Sprintf("%s, which leads the quorum, can't get a majority for it now: check that most gateways are reachable, and that no disk is slow or full (%v)", j.leader, j.rejected)
+	case noResponse:
+		return fmt.Sprintf("%s, which leads the quorum, can't get a majority for it now: check that most gateways are reachable, and that no disk is slow or full (%v)", j.leader, j.registerErr)
 	}
 	return fmt.Sprintf("%s, which leads the quorum, has not responded yet", j.leader)
 }
@@ -82,11 +82,11 @@ func (j *joinState) reason() string {
 // tooFewReason explains why too few gateways are reachable, and includes a hint. It returns "" if nothing but
 // their number is known.
 func (j *joinState) tooFewReason() string {
-	count := fmt.Sprintf("%d of %d gateways reachable", j.inTouch, j.expect)
+	count := fmt.Sprintf("%d of %d gateways reachable", j.reachable, j.expect)
 	switch {
 	case j.expect == 0 && len(j.remembered) > 0:
 		return fmt.Sprintf("it was invited to a site, and can't reach %s: allow UDP and TCP to that port, and to %s", strings.Join(j.remembered, ", "), j.advertised)
-	case !j.search.Enabled || j.inTouch >= j.expect:
+	case !j.search.Enabled || j.reachable >= j.expect:
 		return ""
 	case len(j.search.Absent) > 0:
 		return fmt.Sprintf("%s. mDNS has found %s, which is not a member: it needs a unique name, and UDP and TCP to that port", count, strings.Join(j.search.Absent, ", "))
@@ -103,5 +103,5 @@ func joinHint(address string) string {
 
 // names returns the names of the first members.
 func (j *joinState) names() string {
-	return strings.Join(j.members[:min(len(j.members), membersNamed)], ", ")
+	return strings.Join(j.members[:min(len(j.members), maxNamesListed)], ", ")
 }

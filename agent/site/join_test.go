@@ -27,12 +27,12 @@ func TestJoinStateReason(t *testing.T) {
 		"no majority elsewhere": {&joinState{members: []string{"g1"}, noMajority: true}, "the site of g1 has no majority, so no gateway can join it"},
 		"site is full":          {&joinState{members: full}, "cistern site remove NAME"},
 		"gossip blocked":        {&joinState{site: "x", leader: "g1", gossip: "0.0.0.0:7470"}, "allow UDP and TCP to 0.0.0.0:7470"},
-		"leader lacks majority": {&joinState{site: "x", leader: "g1", seesLeader: true, rejected: late}, "check that most gateways are reachable"},
-		"mDNS finds nobody":     {&joinState{inTouch: 1, expect: 3, search: gossip.DiscoveryStatus{Enabled: true}, advertised: "10.0.0.9:7610"}, "multicast is blocked. Instead of mDNS, set `join = [\"10.0.0.9:7610\"]`"},
-		"mDNS fails":            {&joinState{inTouch: 2, expect: 3, search: gossip.DiscoveryStatus{Enabled: true, Err: late}}, "2 of 3 gateways reachable, and mDNS can't search. Instead of mDNS, set `join = ["},
-		"found, port closed":    {&joinState{inTouch: 1, expect: 3, search: gossip.DiscoveryStatus{Enabled: true, Absent: []string{"10.0.0.8:7610"}}}, "mDNS has found 10.0.0.8:7610"},
-		"invited, port closed":  {&joinState{inTouch: 1, remembered: []string{"10.0.0.8:7610"}}, "it was invited to a site, and can't reach 10.0.0.8:7610"},
-		"name taken":            {&joinState{site: "x", leader: "g1", seesLeader: true, rejected: taken.Err()}, "give one of them another name"},
+		"leader lacks majority": {&joinState{site: "x", leader: "g1", seesLeader: true, registerErr: late}, "check that most gateways are reachable"},
+		"mDNS finds nobody":     {&joinState{reachable: 1, expect: 3, search: gossip.DiscoveryStatus{Enabled: true}, advertised: "10.0.0.9:7610"}, "multicast is blocked. Instead of mDNS, set `join = [\"10.0.0.9:7610\"]`"},
+		"mDNS fails":            {&joinState{reachable: 2, expect: 3, search: gossip.DiscoveryStatus{Enabled: true, Err: late}}, "2 of 3 gateways reachable, and mDNS can't search. Instead of mDNS, set `join = ["},
+		"found, port closed":    {&joinState{reachable: 1, expect: 3, search: gossip.DiscoveryStatus{Enabled: true, Absent: []string{"10.0.0.8:7610"}}}, "mDNS has found 10.0.0.8:7610"},
+		"invited, port closed":  {&joinState{reachable: 1, remembered: []string{"10.0.0.8:7610"}}, "it was invited to a site, and can't reach 10.0.0.8:7610"},
+		"name taken":            {&joinState{site: "x", leader: "g1", seesLeader: true, registerErr: taken.Err()}, "give one of them another name"},
 	} {
 		if got := test.state.reason(); !strings.Contains(got, test.want) || got != "" && test.want == "" {
 			t.Errorf("%s: got %q, want %q", name, got, test.want)

@@ -14,20 +14,20 @@ const segmentReserve = 1 << 20
 // CheckLarge implements ingest.Config.CheckLarge. It returns an error if any gateway of the site can't store
 // a batch of this size, because each of them may be assigned a replica.
 func (s *Site) CheckLarge(batchBytes int) error {
-	if err := checkSegment(s.name, s.config.Internal.SegmentBytes, batchBytes); err != nil || s.IsAlone() {
+	if err := checkSegment(s.name, s.config.Internal.SegmentBytes, batchBytes); err != nil || s.IsStandalone() {
 		return err
 	}
 	for _, m := range s.Quorum.Image().Members {
-		if err := s.checkSegmentsOf(m.Name, batchBytes); err != nil {
+		if err := s.checkPeerSegments(m.Name, batchBytes); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// checkSegmentsOf returns an error if gossip shows that a gateway can't store a batch that is larger than
+// checkPeerSegments returns an error if gossip shows that a gateway can't store a batch that is larger than
 // metadata.MaxClientBatchBytes.
-func (s *Site) checkSegmentsOf(gateway string, batchBytes int) error {
+func (s *Site) checkPeerSegments(gateway string, batchBytes int) error {
 	for _, m := range s.Gossip.Members() {
 		if m.Name == gateway {
 			return checkSegment(gateway, m.Meta.SegmentBytes, batchBytes)

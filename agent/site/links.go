@@ -26,17 +26,17 @@ const linkTimeout = 3500 * time.Millisecond
 func (s *Site) reportLinks(ctx context.Context) error {
 	for retry.Sleep(ctx, retry.UntilNext(checkInterval)) == nil {
 		s.Forward.SetRoundTrip(s.longestRoundTrip())
-		doubtful := s.doubtfulMembers()
-		links := make([]transport.Link, len(doubtful))
+		targets := s.membersToProbe()
+		links := make([]transport.Link, len(targets))
 		var probes sync.WaitGroup
-		for i, m := range doubtful {
+		for i, m := range targets {
 			probes.Go(func() { links[i] = s.Port.Probe(ctx, m.Meta.Address, quorum.ProtocolQuorum, linkTimeout+2*m.RoundTrip) })
 		}
 		probes.Wait()
-		var unreached, losesLarge gossip.Names
+		var unreached, dropsLarge gossip.Names
 		var reached []string
 		present := s.presentMembers()
-		for i, m := range doubtful {
+		for i, m := range targets {
 			if ctx.Err() != nil || !slices.ContainsFunc(present, func(o gossip.Member) bool { return o.Name == m.Name }) {
 				continue // the failure says nothing about the link
 			}
@@ -46,11 +46,11 @@ func (s *Site) reportLinks(ctx context.Context) error {
 				reached = append(reached, m.Name)
 			}
 			if links[i].DropsLargePackets {
-				losesLarge = losesLarge.With(m.Name)
+				dropsLarge = dropsLarge.With(m.Name)
 			}
 		}
 		s.reached.Store(&reached)
-		if err := s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.Unreachable, m.DropsLargePackets = unreached, losesLarge }); err != nil {
+		if err := s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.Unreachable, m.DropsLargePackets = unreached, dropsLarge }); err != nil {
 			s.log.Warn("broken links can't be reported to the site", "unreachable", unreached, "error", err)
 		}
 	}
@@ -65,17 +65,17 @@ func (s *Site) longestRoundTrip() (longest time.Duration) {
 	return longest
 }
 
-// isUnreached reports whether this gateway can't connect to another one that is alive.
-func (s *Site) isUnreached(n metadata.NodeID) bool {
+// isUnreachable reports whether this gateway can't connect to another one that is alive.
+func (s *Site) isUnreachable(n metadata.NodeID) bool {
 	name := s.Quorum.Image().NameOf(n)
 	return slices.ContainsFunc(s.Gossip.Members(), func(m gossip.Member) bool {
 		return m.Name == s.name && slices.Contains(m.Meta.Unreachable.List(), name)
 	})
 }
 
-// DrainOf returns a gateway's uplink state according to gossip, and whether its drain has stopped. The uplink
+// PeerDrain returns a gateway's uplink state according to gossip, and whether its drain has stopped. The uplink
 // of a gateway that is not alive is status.UplinkDown.
-func (s *Site) DrainOf(n metadata.NodeID) (uplink string, stopped bool) {
+func (s *Site) PeerDrain(n metadata.NodeID) (uplink string, stopped bool) {
 	name := s.Quorum.Image().NameOf(n)
 	for _, m := range s.presentMembers() {
 		if m.Name == name {
@@ -100,10 +100,10 @@ func (s *Site) presentMembers() []gossip.Member {
 	return slices.DeleteFunc(s.Gossip.Members(), func(m gossip.Member) bool { return !m.State.Present() || m.Meta.Leaving })
 }
 
-// doubtfulMembers returns the gateways to probe: those that don't respond to dials, those that local records
+// membersToProbe returns the gateways to probe: those that don't respond to dials, those that local records
 // are waiting for, and those at either end of a link that any gateway reports as faulty. A healthy site sends
 // no probes.
-func (s *Site) doubtfulMembers() []gossip.Member {
+func (s *Site) membersToProbe() []gossip.Member {
 	present, image := s.presentMembers(), s.Image()
 	var names []string
 	for _, p := range s.Forward.Status().Partitions {
@@ -140,7 +140,7 @@ func (s *Site) reportStalls(ctx context.Context) error {
 			m.FlushStalls, m.RaftFailing, m.FullLanes = stalls, s.raft.IsStuck(), s.store.FullLanes()
 			m.DiskLow = s.cfg.IsDiskLow != nil && s.cfg.IsDiskLow()
 		})
-		s.noteFullDisks()
+		s.updateFullDisks()
 		if retry.Sleep(ctx, retry.UntilNext(stallsInterval)) != nil {
 			return nil
 		}

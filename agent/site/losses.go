@@ -50,16 +50,16 @@ func (s *Site) ownLosses() (all []metadata.Loss) {
 // metadata records that.
 const rollbackKey = "site/rolled-back"
 
-// noteRollback is called when the site has lost changes that this gateway already applied. That means that
+// recordRollback is called when the site has lost changes that this gateway already applied. That means that
 // other gateways were restored from older images, and have lost any records that only they had.
-func (s *Site) noteRollback() error { return s.store.State().PutSync(rollbackKey, []byte{1}) }
+func (s *Site) recordRollback() error { return s.store.State().PutSync(rollbackKey, []byte{1}) }
 
-// pendingRollback returns the loss that noteRollback recorded. ok is false if there is none to report.
+// pendingRollback returns the loss that recordRollback recorded. ok is false if there is none to report.
 func (s *Site) pendingRollback() (l metadata.Loss, ok bool) {
 	return metadata.Loss{Cause: metadata.LossRolledBack, Gateway: s.name, Store: diskID(s.store)}, len(s.store.State().Get(rollbackKey)) > 0
 }
 
-// reportRollback reports the loss that noteRollback recorded to the site. If that fails, the next call
+// reportRollback reports the loss that recordRollback recorded to the site. If that fails, the next call
 // retries.
 func (s *Site) reportRollback(ctx context.Context) {
 	l, ok := s.pendingRollback()
@@ -139,6 +139,6 @@ func (s *Site) DismissLosses(ctx context.Context) error {
 	if len(losses) == 0 {
 		return nil
 	}
-	_, err := s.Order(ctx, metadata.Change{DismissLosses: &metadata.DismissLosses{Losses: losses}})
+	_, err := s.Submit(ctx, metadata.Change{DismissLosses: &metadata.DismissLosses{Losses: losses}})
 	return err
 }

@@ -18,8 +18,8 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// Memory is the file in the data directory that lets a gateway find its site without mDNS or the join option.
-type Memory struct {
+// AddressBook is the file in the data directory that lets a gateway find its site without mDNS or the join option.
+type AddressBook struct {
 	Key      string            `json:"key"`      // fingerprint of the site key; the file is ignored if the key differs
 	Gateways map[string]string `json:"gateways"` // gossip addresses of the other gateways, by name
 	// Expect replaces bootstrap_expect until this gateway is a member: 1 for the first gateway of a site, and 0 for one that
@@ -28,12 +28,12 @@ type Memory struct {
 }
 
 const (
-	memoryFile     = "site.json"
-	maxMemoryBytes = 64 << 10
+	addressBookFile     = "site.json"
+	maxAddressBookBytes = 64 << 10
 )
 
 // Save writes the file for the gateway that c configures. Its data directory and key file must exist.
-func (m Memory) Save(c *config.Config) error {
+func (m AddressBook) Save(c *config.Config) error {
 	key, err := sitekey.Load(c.Site.KeyFile)
 	if err != nil {
 		return err
@@ -42,25 +42,25 @@ func (m Memory) Save(c *config.Config) error {
 	return m.write(c.Gateway.Data)
 }
 
-func (m Memory) write(data string) error {
+func (m AddressBook) write(data string) error {
 	text, err := json.Marshal(m)
 	if err != nil {
 		return err
 	}
-	return atomicfile.WriteBytes(filepath.Join(data, memoryFile), text)
+	return atomicfile.WriteBytes(filepath.Join(data, addressBookFile), text)
 }
 
-// loadMemory returns the zero value if the file is missing, is damaged, or belongs to a site with different
+// loadAddressBook returns the zero value if the file is missing, is damaged, or belongs to a site with different
 // keys.
-func loadMemory(data string, keys []sitekey.Key) (m Memory) {
-	text, _ := textfile.Read(filepath.Join(data, memoryFile), maxMemoryBytes)
+func loadAddressBook(data string, keys []sitekey.Key) (m AddressBook) {
+	text, _ := textfile.Read(filepath.Join(data, addressBookFile), maxAddressBookBytes)
 	if json.Unmarshal(text, &m) != nil || !slices.ContainsFunc(keys, func(k sitekey.Key) bool { return k.Fingerprint() == m.Key }) {
-		return Memory{}
+		return AddressBook{}
 	}
 	return m
 }
 
-func (m *Memory) addresses() []string { return slices.Sorted(maps.Values(m.Gateways)) }
+func (m *AddressBook) addresses() []string { return slices.Sorted(maps.Values(m.Gateways)) }
 
 // Host returns the host at which other gateways reach the gateway that c configures. choice is nil if the
 // config sets the host explicitly.
@@ -69,43 +69,43 @@ func Host(c *config.Config) (host string, choice *gossip.Choice, err error) {
 		return host, nil, nil
 	}
 	keys, _ := sitekey.LoadAll(c.Site.KeyFile) // Check reports an error
-	memory := loadMemory(c.Gateway.Data, keys)
-	chosen, err := gossip.Choose(slices.Concat(c.Site.Join, memory.addresses()), c.Site.VIP().Addr())
+	book := loadAddressBook(c.Gateway.Data, keys)
+	chosen, err := gossip.Choose(slices.Concat(c.Site.Join, book.addresses()), c.Site.VIP().Addr())
 	if err != nil {
 		return "", nil, err
 	}
 	return chosen.Addr.String(), &chosen, nil
 }
 
-// memoryInterval is how often the address book is refreshed while gossip reports no changes.
-const memoryInterval = 5 * time.Second
+// addressBookInterval is how often the address book is refreshed while gossip reports no changes.
+const addressBookInterval = 5 * time.Second
 
-// remember keeps the address book up to date. It returns process.ErrRestart if the gateway has to move to
+// maintainAddressBook keeps the address book up to date. It returns process.ErrRestart if the gateway has to move to
 // another address.
-func (s *Site) remember(ctx context.Context) error {
+func (s *Site) maintainAddressBook(ctx context.Context) error {
 	seen, unwatch := s.Gossip.Watch()
 	defer unwatch()
-	tick := retry.NewTicker(memoryInterval)
+	tick := retry.NewTicker(addressBookInterval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-ctx.Done():
-			s.updateMemory()
+			s.updateAddressBook()
 			return nil
 		case <-seen:
 		case <-tick.C:
-			if s.mustMove() {
+			if s.mustChangeAddress() {
 				return process.ErrRestart
 			}
 		}
-		s.updateMemory()
+		s.updateAddressBook()
 	}
 }
 
-// updateMemory adds reachable gateways, drops removed ones, and writes the file if anything has changed.
-func (s *Site) updateMemory() {
-	before, image := s.memory.Load(), s.Image()
-	next := Memory{Key: s.fingerprint, Gateways: map[string]string{}}
+// updateAddressBook adds reachable gateways, drops removed ones, and writes the file if anything has changed.
+func (s *Site) updateAddressBook() {
+	before, image := s.addressBook.Load(), s.Image()
+	next := AddressBook{Key: s.fingerprint, Gateways: map[string]string{}}
 	if s.IsOutside() {
 		next.Expect = before.Expect
 	}
@@ -124,31 +124,31 @@ func (s *Site) updateMemory() {
 	if reflect.DeepEqual(&next, before) {
 		return
 	}
-	s.memory.Store(&next)
+	s.addressBook.Store(&next)
 	if err := next.write(s.config.Gateway.Data); err != nil {
 		s.log.Warn("the addresses of the other gateways can't be stored: after a restart this one needs mDNS or join", "error", err)
 	}
 }
 
-// mustMove reports whether this gateway has lost its address or can reach no other gateway, and would now
+// mustChangeAddress reports whether this gateway has lost its address or can reach no other gateway, and would now
 // choose a better address. At boot a tunnel or modem may come up before the wired interface, and DHCP may
 // change an address.
-func (s *Site) mustMove() bool {
-	if s.choice == nil || s.inTouch() > 1 && gossip.IsLocal(s.choice.Addr) {
+func (s *Site) mustChangeAddress() bool {
+	if s.choice == nil || s.numReachable() > 1 && gossip.IsLocal(s.choice.Addr) {
 		return false
 	}
 	_, now, err := Host(s.config)
 	if err != nil || now.Addr == s.choice.Addr {
 		return false
 	}
-	if knowsPeers := len(s.memory.Load().Gateways) > 0; knowsPeers && !now.LeadsToPeer {
+	if knowsPeers := len(s.addressBook.Load().Gateways) > 0; knowsPeers && !now.LeadsToPeer {
 		return false
 	}
 	s.log.Warn("this gateway restarts with another address for its site", "address", now.String(), "previous", s.choice.String())
 	return true
 }
 
-// inTouch returns the number of gateways that gossip reaches, including this one.
-func (s *Site) inTouch() int {
+// numReachable returns the number of gateways that gossip reaches, including this one.
+func (s *Site) numReachable() int {
 	return len(slices.DeleteFunc(s.Gossip.Members(), func(m gossip.Member) bool { return !m.State.Present() }))
 }

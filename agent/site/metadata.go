@@ -16,14 +16,14 @@ import (
 // ID returns the site's random ID. It is "" until this gateway has joined a site, and on a standalone
 // gateway.
 func (s *Site) ID() string {
-	if s.IsAlone() {
+	if s.IsStandalone() {
 		return ""
 	}
 	return s.raft.Site()
 }
 
 // IsOutside reports whether this gateway is configured for a site, but has not joined one yet.
-func (s *Site) IsOutside() bool { return !s.IsAlone() && s.ID() == "" }
+func (s *Site) IsOutside() bool { return !s.IsStandalone() && s.ID() == "" }
 
 // Registration returns the node ID and the incarnation that the site has given this process, or zeros.
 func (s *Site) Registration() (node metadata.NodeID, incarnation uint64) {
@@ -48,7 +48,7 @@ func (s *Site) Image() *metadata.Image {
 // Stream returns the site's configuration of a stream, with this gateway's retention.
 func (s *Site) Stream(name string) (metadata.StreamConfig, bool) {
 	if st := s.Image().Streams[name]; st != nil {
-		return s.SettingsHere(st.Config), true
+		return s.EffectiveConfig(st.Config), true
 	}
 	return metadata.StreamConfig{}, false
 }
@@ -62,11 +62,11 @@ func (s *Site) Streams() (all []metadata.StreamConfig) {
 	return all
 }
 
-// SettingsHere returns the config with which this gateway stores one of the site's streams. Records are
+// EffectiveConfig returns the config with which this gateway stores one of the site's streams. Records are
 // deleted only if both the site's options and the local config allow it. Otherwise someone who steals a disk
 // could delete records that are not upstream yet, because any gateway can change the site's options. If the
 // local config does not have the stream, the options from before the change are used instead.
-func (s *Site) SettingsHere(c metadata.StreamConfig) metadata.StreamConfig {
+func (s *Site) EffectiveConfig(c metadata.StreamConfig) metadata.StreamConfig {
 	own, ok := s.config.Stream(c.Name)
 	if !ok {
 		own, ok = s.store.Stream(c.Name)
@@ -77,9 +77,9 @@ func (s *Site) SettingsHere(c metadata.StreamConfig) metadata.StreamConfig {
 	return c.Safest(own)
 }
 
-// PartitionsHere returns the partitions of a stream that receive the records arriving at this gateway. A nil
+// LocalPartitions returns the partitions of a stream that receive the records arriving at this gateway. A nil
 // result means all partitions.
-func (s *Site) PartitionsHere(stream string) []int32 {
+func (s *Site) LocalPartitions(stream string) []int32 {
 	image := s.Image()
 	st := image.Streams[stream]
 	if st == nil {
@@ -132,12 +132,12 @@ func (s *Site) Propose(ctx context.Context, c metadata.Change) (metadata.Result,
 	return r, err
 }
 
-// orderTries is the number of attempts to submit a change while a majority is electing a Raft leader.
-const orderTries = 2
+// submitAttempts is the number of attempts to submit a change while a majority is electing a Raft leader.
+const submitAttempts = 2
 
-// Order proposes a change on behalf of an operator. It fails immediately if there is no majority.
-func (s *Site) Order(ctx context.Context, c metadata.Change) (r metadata.Result, err error) {
-	for range orderTries {
+// Submit proposes a change on behalf of an operator. It fails immediately if there is no majority.
+func (s *Site) Submit(ctx context.Context, c metadata.Change) (r metadata.Result, err error) {
+	for range submitAttempts {
 		if err := s.CheckMajority(); err != nil {
 			return r, err
 		}
@@ -159,14 +159,14 @@ func (s *Site) CheckMajority() error {
 	return nil
 }
 
-// MakeTable creates the stream that backs a table, unless the site already has it.
-func (s *Site) MakeTable(ctx context.Context, c metadata.StreamConfig) error {
+// CreateTable creates the stream that backs a table, unless the site already has it.
+func (s *Site) CreateTable(ctx context.Context, c metadata.StreamConfig) error {
 	if _, ok := s.Stream(c.Name); ok {
 		return nil
 	}
 	changed, cancel := s.Quorum.Watch()
 	defer cancel()
-	if _, err := s.Order(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}}); err != nil {
+	if _, err := s.Submit(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}}); err != nil {
 		return err
 	}
 	for {

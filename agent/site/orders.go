@@ -13,9 +13,9 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// HandleOrders registers the handlers for the site's admin requests with server, and has it serve the site
+// HandleRequests registers the handlers for the site's admin requests with server, and has it serve the site
 // port.
-func (s *Site) HandleOrders(server *admin.Server) {
+func (s *Site) HandleRequests(server *admin.Server) {
 	operators := &operator.Authenticator{Keys: s.config.Site.OperatorKeys(), File: filepath.Join(s.config.Gateway.Data, "operator")}
 	server.Remote, server.AdmitOperator = s.Port.Listener(api.Protocol), operators.Admit
 	server.Identify = operators.Identify
@@ -34,22 +34,22 @@ func (s *Site) member(name string) (metadata.Member, error) {
 }
 
 // Evacuate handles an api.Evacuate request.
-func (s *Site) Evacuate(ctx context.Context, o api.MemberOrder) error {
-	m, err := s.member(o.Name)
+func (s *Site) Evacuate(ctx context.Context, req api.MemberRequest) error {
+	m, err := s.member(req.Name)
 	if err != nil {
 		return err
 	}
-	_, err = s.Order(ctx, metadata.Change{Evacuate: &metadata.Evacuate{Node: m.ID, On: o.On}})
+	_, err = s.Submit(ctx, metadata.Change{Evacuate: &metadata.Evacuate{Node: m.ID, On: req.On}})
 	return err
 }
 
 // RemoveMember handles an api.RemoveMember request.
-func (s *Site) RemoveMember(ctx context.Context, o api.MemberOrder) error {
-	m, err := s.member(o.Name)
+func (s *Site) RemoveMember(ctx context.Context, req api.MemberRequest) error {
+	m, err := s.member(req.Name)
 	if err != nil {
 		return err
 	}
-	_, err = s.Order(ctx, metadata.Change{RemoveMember: &metadata.RemoveMember{Node: m.ID}})
+	_, err = s.Submit(ctx, metadata.Change{RemoveMember: &metadata.RemoveMember{Node: m.ID}})
 	return err
 }
 
@@ -59,7 +59,7 @@ func alterStream(c metadata.StreamConfig) metadata.Change {
 }
 
 // ApplyStreams applies this gateway's options for the named streams to the site, and returns the names of the
-// streams that changed. It stops at the first error from [Site.Order], which is metadata.ErrNotAllowed if the
+// streams that changed. It stops at the first error from [Site.Submit], which is metadata.ErrNotAllowed if the
 // site rejects the options.
 func (s *Site) ApplyStreams(ctx context.Context, names []string) (changed []string, err error) {
 	for _, name := range s.configDiffs() {
@@ -69,7 +69,7 @@ func (s *Site) ApplyStreams(ctx context.Context, names []string) (changed []stri
 		}
 		was, _ := s.Stream(name)
 		c.Partitions = was.Partitions // the partition count never changes
-		if _, err := s.Order(ctx, alterStream(c)); err != nil {
+		if _, err := s.Submit(ctx, alterStream(c)); err != nil {
 			return changed, fmt.Errorf("stream %q: %w", name, err)
 		}
 		changed = append(changed, name)

@@ -77,15 +77,15 @@ func parkedReason(p *forward.PartitionStatus, image *metadata.Image, site *api.S
 		return fmt.Sprintf("%s has no leader", p.Partition)
 	}
 	leader := image.NameOf(state.Leader)
-	away := slices.DeleteFunc(image.NamesOf(state.ISR), func(name string) bool {
+	unreachable := slices.DeleteFunc(image.NamesOf(state.ISR), func(name string) bool {
 		m := site.Member(name)
 		return m != nil && m.State == api.MemberAlive
 	})
 	switch {
-	case slices.Contains(away, leader):
+	case slices.Contains(unreachable, leader):
 		return fmt.Sprintf("%s is led by %s, which is unreachable", p.Partition, leader)
-	case len(away) > 0:
-		return fmt.Sprintf("%s, led by %s, waits for %s: unreachable", p.Partition, leader, strings.Join(away, ", "))
+	case len(unreachable) > 0:
+		return fmt.Sprintf("%s, led by %s, waits for %s: unreachable", p.Partition, leader, strings.Join(unreachable, ", "))
 	case site.NoMajority() != "":
 		return "the site has no majority"
 	case p.Cause != "":
@@ -112,7 +112,7 @@ func (s *Partitions) describePartitions(d *api.Document, image *metadata.Image) 
 			adopted := metadata.IsAdopted(stream.Name) && image.Partition(id) != nil
 			if stream.Origin != "" && !adopted {
 				c, _ := s.Store.Stream(stream.Name)
-				p.Replication = s.asideReplication()
+				p.Replication = s.orphanReplication()
 				p.WantedCopies = controller.Replicas(c, max(len(image.Members), s.Expect))
 				continue
 			}
@@ -135,8 +135,8 @@ func (s *Partitions) describePartitions(d *api.Document, image *metadata.Image) 
 	}
 }
 
-// asideReplication describes an orphaned partition, whose only replica is on this gateway.
-func (s *Partitions) asideReplication() api.Replication {
+// orphanReplication describes an orphaned partition, whose only replica is on this gateway.
+func (s *Partitions) orphanReplication() api.Replication {
 	name := s.Gateway
 	r := api.Replication{Role: api.RoleLeader, Leader: name, Replicas: []string{name}, ISR: []string{name}, MinInsync: 1}
 	if s.HasUplink {
@@ -183,7 +183,7 @@ func (s *Partitions) describeView(p *api.Partition, v *replica.View, image *meta
 		r.Role = v.Role.String()
 	}
 	r.MaybeAcked, r.Diverged = v.MaybeAcked, v.Diverged
-	r.Truncated, r.FetchError, r.MissingRecords, r.Stopped = v.Truncated, v.FetchError, (*api.Starved)(v.Starved), v.Broken
+	r.Truncated, r.FetchError, r.MissingRecords, r.Stopped = v.Truncated, v.FetchError, (*api.MissingRange)(v.Starved), v.Broken
 	for _, f := range v.Followers {
 		one := api.Follower{Name: image.NameOf(f.Node), Lag: f.Lag, CaughtUp: -1}
 		if f.Incarnation != 0 && f.Incarnation < image.Incarnation(f.Node) { // it has restarted, perhaps with an empty disk

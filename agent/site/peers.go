@@ -16,7 +16,7 @@ import (
 
 // Client returns a client for the site port of a reachable member.
 func (s *Site) Client(name string) (*api.Client, error) {
-	if s.IsAlone() {
+	if s.IsStandalone() {
 		return nil, fmt.Errorf("%q: %w", name, api.ErrNoSite)
 	}
 	m, err := s.member(name)
@@ -60,7 +60,7 @@ func (s *Site) checkPeer(to metadata.Member, _ error) {
 		if err := s.Gossip.Probe(ctx, to.Name); !errors.Is(err, gossip.ErrConnRefused) {
 			return
 		}
-		level := s.endedLevel(to)
+		level := s.exitLogLevel(to)
 		s.log.Log(ctx, level, "a gateway's process has exited", "gateway", to.Name, "incarnation", to.Incarnation)
 		s.raft.Suspect(to.Name)
 		if m := s.Quorum.Image().Members[to.ID]; m.Fenced || m.Incarnation != to.Incarnation {
@@ -72,15 +72,15 @@ func (s *Site) checkPeer(to metadata.Member, _ error) {
 	}()
 }
 
-// endedLevel returns the level at which to log that a gateway's process has exited. Without a majority the
+// exitLogLevel returns the level at which to log that a gateway's process has exited. Without a majority the
 // gateway can't be fenced and is probed again every few seconds, so only the first message is a warning.
-func (s *Site) endedLevel(to metadata.Member) slog.Level {
+func (s *Site) exitLogLevel(to metadata.Member) slog.Level {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.ended[to.ID] == to.Incarnation {
+	if s.exited[to.ID] == to.Incarnation {
 		return slog.LevelDebug
 	}
-	s.ended[to.ID] = to.Incarnation
+	s.exited[to.ID] = to.Incarnation
 	return slog.LevelWarn
 }
 

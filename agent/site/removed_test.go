@@ -34,7 +34,7 @@ func openDir(t *testing.T) Dir {
 
 // Site.run may still be working with an image from before the registration when the registrar has already
 // seen a newer one. That must not look like a removal.
-func TestOldImageIsNoRemoval(t *testing.T) {
+func TestStaleImageIsNotRemoval(t *testing.T) {
 	f := openDir(t)
 	c := &f.Config.Site
 	c.KeyFile, c.Listen, c.Gossip, c.BootstrapExpect, c.MDNS = filepath.Join(t.TempDir(), "site.key"), "127.0.0.1:0", porttest.Reserve(t), 1, false
@@ -99,7 +99,7 @@ func TestRemovedGatewayTruncatesUnackedRecords(t *testing.T) {
 		}
 		isNewRemoval(t, r, clean)
 		owner := logOwner{IsSite: true, Site: "x"}
-		if err := errors.Join(owner.save(state), f.claimLogsAlone()); err != nil {
+		if err := errors.Join(owner.save(state), f.claimLogsStandalone()); err != nil {
 			t.Fatal(err)
 		}
 		if !metadata.IsOrphan(log.Partition().Stream) || log.EndOffset() != want {

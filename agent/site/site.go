@@ -90,7 +90,7 @@ type Site struct {
 
 	choice      *gossip.Choice // how the address was chosen; nil if it is set in the config
 	fingerprint string         // of the site's newest key
-	memory      atomic.Pointer[Memory]
+	addressBook atomic.Pointer[AddressBook]
 	firstExpect *int // the address book's Expect at startup
 	invitations *invite.Host
 
@@ -100,12 +100,12 @@ type Site struct {
 	random  uint64        // part of the store incarnation; see storeIdentity
 	skipped atomic.Uint64 // part of the store incarnation; see skipIncarnations
 
-	mu         sync.Mutex
-	registered registration                 // the last one; zero before the first
-	rejected   error                        // error of the last registration attempt; nil if it succeeded
-	joined     bool                         // the site has had this process as a member
-	probing    map[metadata.NodeID]struct{} // gateways that are being probed
-	ended      map[metadata.NodeID]uint64   // incarnations whose exit has been logged
+	mu          sync.Mutex
+	registered  registration                 // the last one; zero before the first
+	registerErr error                        // error of the last registration attempt; nil if it succeeded
+	joined      bool                         // the site has had this process as a member
+	probing     map[metadata.NodeID]struct{} // gateways that are being probed
+	exited      map[metadata.NodeID]uint64   // incarnations whose exit has been logged
 
 	savingCursors sync.Mutex // keeps an older cursor from overwriting a newer one
 
@@ -128,11 +128,11 @@ type registration struct {
 // component.
 func Open(c Config) (*Site, error) {
 	s := &Site{cfg: c, config: c.Config, name: c.Config.Gateway.Name, store: c.Store, log: c.Logger,
-		random: rand.Uint64N(1 << 12), probing: map[metadata.NodeID]struct{}{}, ended: map[metadata.NodeID]uint64{}}
+		random: rand.Uint64N(1 << 12), probing: map[metadata.NodeID]struct{}{}, exited: map[metadata.NodeID]uint64{}}
 	s.replicaError.Store("")
 	open := s.open
 	if !c.Config.IsSite() {
-		open = s.openAlone
+		open = s.openStandalone
 	}
 	if err := open(); err != nil {
 		return nil, errors.Join(err, s.Close())
@@ -162,7 +162,7 @@ func (s *Site) open() error {
 	}
 	if s.Gossip, err = gossip.New(gossip.Config{
 		Name: s.name, Bind: c.Gossip, Advertise: host, Key: keys[0], Older: keys[1:], Join: c.Join, MDNS: c.MDNS, Site: s.config.Gateway.Site,
-		Profile: gossipProfile, Logger: s.log, Busy: s.newActivity(), Remembered: func() []string { return s.memory.Load().addresses() },
+		Profile: gossipProfile, Logger: s.log, Busy: s.newActivity(), Remembered: func() []string { return s.addressBook.Load().addresses() },
 		Meta: gossip.Meta{Address: s.Address, Zone: c.Zone, Version: s.cfg.Version, BootstrapExpect: s.expect(), SiteID: s.ID(), RareHeartbeats: s.allowsRareHeartbeats(),
 			SegmentBytes: s.config.Internal.SegmentBytes},
 	}); err != nil {
@@ -174,9 +174,9 @@ func (s *Site) open() error {
 	override(&policy.DrainBackAfter, s.config.Internal.DrainBackAfter)
 	s.keeper = &quorum.Keeper{Quorum: s.raft, Members: s.Gossip.Members, Changed: s.Gossip.Watch, Policy: policy, Logger: s.log}
 	s.VIP = vip.New(vip.Config{Name: s.name, Prefix: c.VIP(), Site: s, Transport: s.Gossip, Logger: s.log})
-	s.peers = peer.New(peer.Config{Name: s.name, Dial: s.Port.Dial, OnReset: s.checkPeer, CheckLarge: s.checkSegmentsOf, Logger: s.log})
+	s.peers = peer.New(peer.Config{Name: s.name, Dial: s.Port.Dial, OnReset: s.checkPeer, CheckLarge: s.checkPeerSegments, Logger: s.log})
 	s.openReplicas(
-		replica.Config{Peers: s.peers, MinInsync: controller.MinInsync, MaxReplicaLag: c.MaxReplicaLag, Slow: s.isSlow, Unreachable: s.isUnreached, ScrubInterval: s.config.Internal.ScrubEvery},
+		replica.Config{Peers: s.peers, MinInsync: controller.MinInsync, MaxReplicaLag: c.MaxReplicaLag, Slow: s.isSlow, Unreachable: s.isUnreachable, ScrubInterval: s.config.Internal.ScrubEvery},
 		forward.Config{MinInsync: s.minInsync, ParkAfter: s.config.Internal.ParkAfter, InheritedElsewhere: s.inheritedElsewhere, Full: s.isFull})
 	s.server = &peer.Server{Service: s.Replicas, Logger: s.log}
 	inherited := s.Forward.Inherited() // the other gateways must learn this together with this gateway's return
@@ -187,9 +187,9 @@ func (s *Site) open() error {
 // host part of that address.
 func (s *Site) findAddresses(keys []sitekey.Key) (host string, err error) {
 	c := s.config
-	memory := loadMemory(c.Gateway.Data, keys)
-	s.memory.Store(&memory)
-	s.fingerprint, s.firstExpect = keys[0].Fingerprint(), memory.Expect
+	book := loadAddressBook(c.Gateway.Data, keys)
+	s.addressBook.Store(&book)
+	s.fingerprint, s.firstExpect = keys[0].Fingerprint(), book.Expect
 	if host, s.choice, err = Host(c); err != nil {
 		return "", err
 	}
@@ -241,7 +241,7 @@ func (s *Site) allowsRareHeartbeats() bool { return s.config.Uplink.Order != con
 // openReplicas creates the components that every record passes through. The caller sets the fields of r and f
 // that concern other gateways.
 func (s *Site) openReplicas(r replica.Config, f forward.Config) {
-	r.Store, r.Controller, r.EffectiveConfig, r.Logger = s.store, s.Quorum, s.SettingsHere, s.log
+	r.Store, r.Controller, r.EffectiveConfig, r.Logger = s.store, s.Quorum, s.EffectiveConfig, s.log
 	s.Replicas = replica.NewManager(r)
 	s.Logs = sitelog.New(sitelog.Config{Replicas: s.Replicas, Peers: r.Peers, Logger: s.log})
 	f.Store, f.Leader, f.Image, f.Changed, f.Logger = s.store, s.Replicas, s.Image, s.Replicas.Watch, s.log
@@ -279,10 +279,10 @@ func override[T comparable](value *T, by T) {
 
 // Start calls start for each component of the site. Each runs until its context is canceled.
 func (s *Site) Start(start part.StartFunc) {
-	if s.IsAlone() {
+	if s.IsStandalone() {
 		start(part.Replicas, s.Replicas.Run)
 		start(part.Forwarder, s.Forward.Run)
-		start(part.Site, s.runAlone)
+		start(part.Site, s.runStandalone)
 		return
 	}
 	start(part.SitePort, s.Port.Run)
@@ -296,7 +296,7 @@ func (s *Site) Start(start part.StartFunc) {
 	})
 	start(part.Forwarder, s.Forward.Run)
 	start(part.Site, s.run)
-	start(part.Addresses, s.remember)
+	start(part.Addresses, s.maintainAddressBook)
 	start(part.DiskStalls, s.reportStalls)
 	start(part.Links, s.reportLinks)
 	start(part.Losses, s.reportLosses)
@@ -308,7 +308,7 @@ func (s *Site) runQuorum(ctx context.Context) error {
 	err := s.raft.Run(ctx)
 	switch {
 	case errors.Is(err, quorum.ErrDiverged):
-		return errors.Join(err, s.noteRollback(), s.restartWithoutLogs())
+		return errors.Join(err, s.recordRollback(), s.restartWithoutLogs())
 	case errors.Is(err, quorum.ErrShutdownTimeout):
 		return nil
 	}
@@ -357,7 +357,7 @@ func (s *Site) missingStream() string {
 // Leave saves the drain cursors and hands over the partitions that this gateway leads. It waits up to limit
 // for the site. The "site" component must have stopped, or it would register this gateway again.
 func (s *Site) Leave(limit time.Duration) {
-	if s.IsAlone() {
+	if s.IsStandalone() {
 		return
 	}
 	if image := s.Quorum.Image(); image.Site != "" && image.Site == s.owner.Site {

@@ -11,7 +11,7 @@ func (s *Site) WhileReader(ctx context.Context, url string, read func(context.Co
 	changed, cancel := s.Quorum.Watch()
 	defer cancel()
 	var gossiped <-chan struct{} // see isLeftBehind
-	if !s.IsAlone() {
+	if !s.IsStandalone() {
 		gossiped, cancel = s.Gossip.Watch()
 		defer cancel()
 	}
@@ -48,7 +48,7 @@ func (s *Site) WhileReader(ctx context.Context, url string, read func(context.Co
 
 // isAssignedReader reports whether the site assigns an external broker to this gateway.
 func (s *Site) isAssignedReader(url string) bool {
-	if s.IsAlone() {
+	if s.IsStandalone() {
 		return true
 	}
 	node, ok := s.Quorum.Image().Sources[url]

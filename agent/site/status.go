@@ -28,7 +28,7 @@ func (s *Site) Describe(d *api.Document, addStreams func(*api.Document)) {
 	if err := s.Gossip.DiscoveryStatus().Err; err != nil {
 		d.Site.NoMDNS = fmt.Sprintf("%v. %s", err, joinHint(s.Gossip.Addr()))
 	}
-	d.Site.Address = (*api.VirtualIP)(s.vipStatus())
+	d.Site.VirtualIP = (*api.VirtualIP)(s.vipStatus())
 	d.Site.NoOperators = len(s.config.Site.Operators) == 0
 	d.Site.UsersUnsigned, d.Site.UsersIgnored = s.cfg.UnsignedUsers()
 	if d.Site.Quorum.Removed {
@@ -52,17 +52,17 @@ func (s *Site) status(image *metadata.Image) *api.Site {
 
 // repairing returns the ranges of records that were lost on this disk and could not be fetched on the first
 // attempt.
-func (s *Site) repairing(image *metadata.Image) []api.Repairing {
-	all := []api.Repairing{}
+func (s *Site) repairing(image *metadata.Image) []api.PendingRepair {
+	all := []api.PendingRepair{}
 	for _, r := range s.Replicas.Repairer().Pending() {
 		if r.Reason == "" {
 			continue // the first attempt is in progress
 		}
-		m := api.Repairing{Stream: r.Partition.Stream, Partition: r.Partition.Partition, First: r.First, Last: r.Last,
+		m := api.PendingRepair{Stream: r.Partition.Stream, Partition: r.Partition.Partition, First: r.First, Last: r.Last,
 			Seconds: s.Replicas.Since(r.Since).Seconds(), Awaits: image.NamesOf(r.WaitingFor), Unverified: image.NamesOf(r.Unverified), Reason: human.OneLine(r.Reason)}
 		all = append(all, m)
 	}
-	slices.SortFunc(all, func(a, b api.Repairing) int {
+	slices.SortFunc(all, func(a, b api.PendingRepair) int {
 		return cmp.Or(cmp.Compare(a.Stream, b.Stream), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.First, b.First))
 	})
 	return all
@@ -81,8 +81,8 @@ func (s *Site) nameConflict() string {
 // Members returns the site's gateways by name, with their states from gossip.
 func (s *Site) Members() []api.Member { return s.members(s.Image(), s.raft.Status()) }
 
-// WithDLQ returns the names of the other gateways that have dead letters.
-func (s *Site) WithDLQ() []string { return s.status(s.Image()).GatewaysWithDLQ() }
+// PeersWithDeadLetters returns the names of the other gateways that have dead letters.
+func (s *Site) PeersWithDeadLetters() []string { return s.status(s.Image()).GatewaysWithDLQ() }
 
 func (s *Site) members(image *metadata.Image, q quorum.Status) []api.Member {
 	byName := map[string]*api.Member{}
@@ -134,7 +134,7 @@ func metaStatus(m *gossip.Meta) api.Meta {
 		Address:      m.Address,
 		Zone:         m.Zone,
 		Version:      m.Version,
-		Formed:       m.SiteID,
+		SiteID:       m.SiteID,
 		Uplink:       m.Uplink,
 		DiskFree:     m.DiskFree,
 		DiskFailed:   m.DiskFailed,

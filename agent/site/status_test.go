@@ -10,7 +10,7 @@ import (
 )
 
 // The reason names the gateways that the records are waiting for.
-func TestReasonParked(t *testing.T) {
+func TestParkedReason(t *testing.T) {
 	image := metadata.NewImage()
 	for i, name := range []string{"g1", "g2", "g3"} {
 		image.Members[metadata.NodeID(i+1)] = metadata.Member{ID: metadata.NodeID(i + 1), Name: name}
@@ -51,9 +51,9 @@ func TestAwaited(t *testing.T) {
 	last, all := metadata.Logs{Store: "card", Incarnation: metadata.StartStep}, []metadata.NodeID{1, 2, 3}
 	empty := metadata.PartitionState{Replicas: all, LastISR: []metadata.NodeID{1}, LastLost: true, LastLogs: last}
 	for _, test := range []struct {
-		p     metadata.PartitionState
-		aside uint64 // the start at which g2 orphaned the last logs
-		want  string
+		p          metadata.PartitionState
+		orphanedAt uint64 // the start at which g2 orphaned the last logs
+		want       string
 	}{
 		{metadata.PartitionState{Replicas: all, ISR: []metadata.NodeID{3}}, 0, "g3"},
 		{metadata.PartitionState{Replicas: all, ISR: []metadata.NodeID{3}, ELR: []metadata.NodeID{2}}, 0, "g2 or g3"},
@@ -63,10 +63,10 @@ func TestAwaited(t *testing.T) {
 		{metadata.PartitionState{Replicas: all, LastISR: []metadata.NodeID{1}}, 0, "records that the disk of g1 lost"},
 	} {
 		m := image.Members[2]
-		m.Orphans = []metadata.Logs{{Store: "card", Incarnation: test.aside * metadata.StartStep}}
+		m.Orphans = []metadata.Logs{{Store: "card", Incarnation: test.orphanedAt * metadata.StartStep}}
 		image.Members[2] = m
 		if got := awaited(&test.p, image); got != test.want {
-			t.Errorf("%+v, orphaned at start %d: got %q, want %q", test.p, test.aside, got, test.want)
+			t.Errorf("%+v, orphaned at start %d: got %q, want %q", test.p, test.orphanedAt, got, test.want)
 		}
 	}
 }

@@ -17,9 +17,9 @@ import (
 // changes, another gateway may have drained the partition in between.
 type drainEpochs struct{ leader, epoch int32 } // leader epoch and drain epoch
 
-// handOverPause is how long a gateway waits before it starts a drain that it takes over from a live gateway.
+// handoverDelay is how long a gateway waits before it starts a drain that it takes over from a live gateway.
 // By then the previous drainer has stopped, and its last batches have been acknowledged or have timed out.
-const handOverPause = drain.StopGrace
+const handoverDelay = drain.StopGrace
 
 // checkInterval is how often Run checks the assignments and the cursors while the metadata does not change.
 const checkInterval = time.Second
@@ -30,14 +30,14 @@ func (c *Cursors) Run(ctx context.Context) error {
 	defer cancel()
 	tick := retry.NewTicker(checkInterval)
 	defer tick.Stop()
-	defer c.ending.Wait()
+	defer c.stopping.Wait()
 	for {
 		c.update()
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-changed:
-		case <-c.ended:
+		case <-c.stopped:
 		case <-tick.C:
 			c.writeDue(ctx)
 		}
@@ -46,16 +46,16 @@ func (c *Cursors) Run(ctx context.Context) error {
 
 // update starts and stops drains to match the site's assignments.
 func (c *Cursors) update() {
-	c.noteLeader(time.Now())
-	c.follow(c.cfg.Quorum.Image(), c.assignedDrains(), time.Now())
+	c.observeLeader(time.Now())
+	c.reconcile(c.cfg.Quorum.Image(), c.assignedDrains(), time.Now())
 }
 
 // cutOffAfter is how long this gateway can be without a Raft leader before another gateway may be draining
 // its partitions. It is longer than an election.
 const cutOffAfter = 5 * time.Second
 
-// noteLeader records the time if this gateway knows the Raft leader.
-func (c *Cursors) noteLeader(now time.Time) {
+// observeLeader records the time if this gateway knows the Raft leader.
+func (c *Cursors) observeLeader(now time.Time) {
 	if leader, _ := c.cfg.Quorum.Leader(); leader != "" {
 		c.mu.Lock()
 		c.leaderAt = now
@@ -70,43 +70,43 @@ func (c *Cursors) IsCutOff() bool {
 	return time.Since(c.leaderAt) > cutOffAfter
 }
 
-// follow stops the drains that are no longer assigned to this gateway, and starts the newly assigned ones. It
+// reconcile stops the drains that are no longer assigned to this gateway, and starts the newly assigned ones. It
 // does not wait for them.
-func (c *Cursors) follow(image *metadata.Image, assigned map[metadata.PartitionID]drainEpochs, now time.Time) {
-	var begun []*segstore.Log
+func (c *Cursors) reconcile(image *metadata.Image, assigned map[metadata.PartitionID]drainEpochs, now time.Time) {
+	var started []*segstore.Log
 	c.mu.Lock()
 	for p, d := range c.drains {
-		if epochs, isOurs := assigned[p]; (!isOurs || epochs != d.drainEpochs) && !d.ending {
+		if epochs, isOurs := assigned[p]; (!isOurs || epochs != d.drainEpochs) && !d.stopping {
 			c.stop(p, d)
 		}
 	}
 	for p, epochs := range assigned {
 		d, log := c.drains[p], c.cfg.Store.Log(p)
 		if d == nil {
-			d = &draining{drainEpochs: epochs, from: now}
+			d = &activeDrain{drainEpochs: epochs, from: now}
 			if isHandedOver(image.Drains[p], epochs) {
-				d.from = now.Add(handOverPause)
+				d.from = now.Add(handoverDelay)
 			}
 			c.drains[p] = d
 		}
-		if log != nil && !d.begun && !now.Before(d.from) {
-			d.begun, d.seq, d.first = true, image.Drains[p].Seq, isOfEarlierGeneration(image.Drains[p], epochs.leader)
+		if log != nil && !d.started && !now.Before(d.from) {
+			d.started, d.seq, d.first = true, image.Drains[p].Seq, isFromEarlierGeneration(image.Drains[p], epochs.leader)
 			if metadata.IsAdopted(p.Stream) {
 				d.adopted = log
 			}
-			begun = append(begun, log)
+			started = append(started, log)
 		}
 	}
 	c.mu.Unlock()
-	for _, log := range begun {
+	for _, log := range started {
 		session := drain.ProducerSession{Epoch: assigned[log.Partition()].leader}
 		switch p := log.Partition(); {
 		case metadata.IsAdopted(p.Stream): // its records keep the producer IDs of their origin
 			session.Epoch = drain.EpochOrphaned
-		case !c.isOwn(p): // not for local logs, where copies of a disk would share the seed
+		case !c.isLocal(p): // not for local logs, where copies of a disk would share the seed
 			session.Seed = logSeed(image, p)
 		}
-		c.begin(log, session)
+		c.startDrain(log, session)
 	}
 }
 
@@ -119,23 +119,23 @@ func isHandedOver(x metadata.Drain, now drainEpochs) bool {
 
 // stop stops a drain. Its last cursor carries the drain's epochs, so the site rejects it if another gateway
 // has already started. The caller must hold c.mu.
-func (c *Cursors) stop(p metadata.PartitionID, d *draining) {
-	if !d.begun {
+func (c *Cursors) stop(p metadata.PartitionID, d *activeDrain) {
+	if !d.started {
 		delete(c.drains, p)
 		return
 	}
-	d.ending = true
+	d.stopping = true
 	ended := c.cfg.Remove(p)
-	c.ending.Go(func() {
+	c.stopping.Go(func() {
 		<-ended
-		c.end(p)
-		retry.Wake(c.ended)
+		c.forget(p)
+		retry.Wake(c.stopped)
 	})
 }
 
-// begin starts a drain at the site's cursor. The cursor may be below the local released offset if the
+// startDrain starts a drain at the site's cursor. The cursor may be below the local released offset if the
 // previous drainer found that the upstream lost records.
-func (c *Cursors) begin(log *segstore.Log, session drain.ProducerSession) {
+func (c *Cursors) startDrain(log *segstore.Log, session drain.ProducerSession) {
 	p := log.Partition()
 	if at, err := drain.DrainedOffset(c.Get(drain.StateKey(p)), log); err == nil {
 		c.cfg.Replicas.SetCursor(log, at)
@@ -153,7 +153,7 @@ func (c *Cursors) assignedDrains() map[metadata.PartitionID]drainEpochs {
 	self, _ := c.cfg.Replicas.Self()
 	canDrainForOthers := c.canDrainForOthers()
 	for name, st := range image.Streams {
-		if !c.cfg.Settings(st.Config).Drains() {
+		if !c.cfg.EffectiveConfig(st.Config).Drains() {
 			continue
 		}
 		for n := range st.Partitions {
@@ -199,16 +199,16 @@ func (c *Cursors) UpdateReleased(before, image *metadata.Image) {
 		if replica.PredatesUncleanElection(log, image.Partition(p)) { // the cursor may refer to different records at the same offsets
 			continue
 		}
-		if at, err := drain.DrainedOffset(x.Cursor, log); err == nil && !c.isBegun(p) {
+		if at, err := drain.DrainedOffset(x.Cursor, log); err == nil && !c.isStarted(p) {
 			c.cfg.Replicas.SetCursor(log, at)
 		}
 	}
 }
 
-func (c *Cursors) isBegun(p metadata.PartitionID) bool {
+func (c *Cursors) isStarted(p metadata.PartitionID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.drains[p] != nil && c.drains[p].begun
+	return c.drains[p] != nil && c.drains[p].started
 }
 
 // isDraining reports whether any local drain of the stream has not stopped yet.

@@ -40,11 +40,11 @@ func testFollowAssignments(t *testing.T, leader int32) {
 	}
 	step := func(name string, assigned map[metadata.PartitionID]drainEpochs, at time.Duration, want int) {
 		t.Helper()
-		c.follow(image, assigned, now.Add(at))
+		c.reconcile(image, assigned, now.Add(at))
 		if n := countDrains(drainer, partitions); n != want {
 			t.Errorf("%s: %d partitions are drained, want %d", name, n, want)
 		}
-		c.ending.Wait()
+		c.stopping.Wait()
 	}
 	step("this gateway leads all", all(drainEpochs{leader, 0}), 0, partitions)
 	step("another gateway drains all", nil, 0, 0)
@@ -52,9 +52,9 @@ func testFollowAssignments(t *testing.T, leader int32) {
 		image.Drains[p] = metadata.Drain{LeaderEpoch: leader, Epoch: 2, Cursor: []byte("another gateway's")}
 	}
 	step("the other gateway hands over", all(drainEpochs{leader, 2}), 0, 0)
-	step("the other gateway has stopped", all(drainEpochs{leader, 2}), handOverPause, partitions)
-	step("a new leader epoch", all(drainEpochs{leader + 1, 2}), handOverPause, 0)
-	step("the drain of the previous epoch has stopped", all(drainEpochs{leader + 1, 2}), handOverPause, partitions)
+	step("the other gateway has stopped", all(drainEpochs{leader, 2}), handoverDelay, partitions)
+	step("a new leader epoch", all(drainEpochs{leader + 1, 2}), handoverDelay, 0)
+	step("the drain of the previous epoch has stopped", all(drainEpochs{leader + 1, 2}), handoverDelay, partitions)
 }
 
 func countDrains(d *drain.Drainer, partitions int32) (n int) {

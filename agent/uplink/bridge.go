@@ -30,7 +30,7 @@ func (o *Upstream) StartBridge(s client.Subscriber) { o.subscriber.Store(&s) }
 
 // HasBridgeID reports whether this gateway is the one that connects with the bridge's client ID.
 func (o *Upstream) HasBridgeID() bool {
-	return o.cfg.Alone || o.drainsHere(bridgeAnchor) && !o.Cursors.IsCutOff()
+	return o.cfg.Standalone || o.drainsHere(bridgeAnchor) && !o.Cursors.IsCutOff()
 }
 
 // bridgeRole implements mqttsink.Config.Role.
@@ -146,4 +146,4 @@ func (c *Cursors) drainsOtherThan(p metadata.PartitionID) bool {
 }
 
 // isRetrying reports whether any dead letters are being retried.
-func (q *dlq) isRetrying() bool { return len(q.sentSets()) > 0 }
+func (q *dlq) isRetrying() bool { return len(q.retryingSets()) > 0 }

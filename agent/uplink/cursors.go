@@ -25,9 +25,9 @@ const (
 	// over. The next write is then pushed back by an interval, so this causes no additional writes.
 	cursorQuiet = 10 * time.Second
 	// Positions are also written early after cursorRecords records across all partitions, but at most once
-	// per cursorPause. The change is tiny compared with that many records.
-	cursorRecords = 250_000
-	cursorPause   = 10 * time.Second
+	// per minCursorInterval. The change is tiny compared with that many records.
+	cursorRecords     = 250_000
+	minCursorInterval = 10 * time.Second
 )
 
 // CursorsConfig is the configuration of Cursors.
@@ -38,14 +38,14 @@ type CursorsConfig struct {
 	// Propose changes the site's metadata. It returns an error if the change was rejected, or may not have
 	// been applied.
 	Propose func(context.Context, metadata.Change) (metadata.Result, error)
-	// Settings returns the config with which this gateway stores one of the site's streams.
-	Settings func(metadata.StreamConfig) metadata.StreamConfig
+	// EffectiveConfig returns the config with which this gateway stores one of the site's streams.
+	EffectiveConfig func(metadata.StreamConfig) metadata.StreamConfig
 	// Add and Remove are the methods of the drain.Drainer. Only Run calls them.
-	Add       func(drain.Log, drain.ProducerSession) error
-	Remove    func(metadata.PartitionID) (ended <-chan struct{})
-	LiveFirst bool // the drain uses drain.OrderLiveFirst
-	Alone     bool // the gateway is standalone
-	Logger    *slog.Logger
+	Add        func(drain.Log, drain.ProducerSession) error
+	Remove     func(metadata.PartitionID) (ended <-chan struct{})
+	LiveFirst  bool // the drain uses drain.OrderLiveFirst
+	Standalone bool // the gateway is standalone
+	Logger     *slog.Logger
 }
 
 // Cursors stores the drain's cursors in the site's metadata, so that a partition's next drainer resumes where
@@ -57,28 +57,28 @@ type CursorsConfig struct {
 // fetch.
 //
 // A log that no other gateway can ever drain keeps its cursor in the journal, where a write costs nothing;
-// see isOwn.
+// see isLocal.
 type Cursors struct {
-	cfg    CursorsConfig
-	ending sync.WaitGroup // drains that are being stopped
-	ended  chan struct{}  // signaled when one has stopped
+	cfg      CursorsConfig
+	stopping sync.WaitGroup // drains that are being stopped
+	stopped  chan struct{}  // signaled when one has stopped
 
 	mu        sync.Mutex
-	drains    map[metadata.PartitionID]*draining // partitions that this gateway drains
-	leaderAt  time.Time                          // when the raft leader was last known
-	lastWrite time.Time                          // when positions were last written to the site
-	due       time.Time                          // deadline for the next write
-	early     bool                               // this interval's write was made early, while the drains were idle
-	lastPut   time.Time                          // when a drain last called Put
-	drained   int64                              // records since the last write
+	drains    map[metadata.PartitionID]*activeDrain // partitions that this gateway drains
+	leaderAt  time.Time                             // when the raft leader was last known
+	lastWrite time.Time                             // when positions were last written to the site
+	due       time.Time                             // deadline for the next write
+	early     bool                                  // this interval's write was made early, while the drains were idle
+	lastPut   time.Time                             // when a drain last called Put
+	drained   int64                                 // records since the last write
 }
 
-// draining is the state of one partition that this gateway drains.
-type draining struct {
+// activeDrain is the state of one partition that this gateway drains.
+type activeDrain struct {
 	drainEpochs
-	from   time.Time // when the drain may start
-	begun  bool
-	ending bool
+	from     time.Time // when the drain may start
+	started  bool
+	stopping bool
 
 	seq       int64  // sequence number of the last cursor
 	latest    []byte // the newest cursor; nil once the site has it
@@ -93,11 +93,11 @@ type draining struct {
 // NewCursors returns the cursors of a gateway. Nothing is drained until Run is called.
 func NewCursors(cfg CursorsConfig) *Cursors {
 	now := time.Now()
-	return &Cursors{cfg: cfg, ended: make(chan struct{}, 1), drains: map[metadata.PartitionID]*draining{}, leaderAt: now, lastWrite: now, due: now.Add(cursorInterval)}
+	return &Cursors{cfg: cfg, stopped: make(chan struct{}, 1), drains: map[metadata.PartitionID]*activeDrain{}, leaderAt: now, lastWrite: now, due: now.Add(cursorInterval)}
 }
 
-// partitionOf is the inverse of drain.StateKey.
-func partitionOf(key string) (metadata.PartitionID, error) {
+// parseStateKey is the inverse of drain.StateKey.
+func parseStateKey(key string) (metadata.PartitionID, error) {
 	stream, number, ok := strings.Cut(strings.TrimPrefix(key, "drain/"), "/")
 	n, err := strconv.ParseInt(number, 10, 32)
 	if !ok || err != nil {
@@ -106,19 +106,19 @@ func partitionOf(key string) (metadata.PartitionID, error) {
 	return metadata.PartitionID{Stream: stream, Partition: int32(n)}, nil
 }
 
-// isOwn reports whether only this gateway can drain p: its log is orphaned and not adopted, or the gateway is
+// isLocal reports whether only this gateway can drain p: its log is orphaned and not adopted, or the gateway is
 // standalone.
-func (c *Cursors) isOwn(p metadata.PartitionID) bool {
-	return c.cfg.Alone || metadata.IsGatewayLocal(p.Stream)
+func (c *Cursors) isLocal(p metadata.PartitionID) bool {
+	return c.cfg.Standalone || metadata.IsGatewayLocal(p.Stream)
 }
 
 // Get implements drain.State.
 func (c *Cursors) Get(key string) []byte {
-	p, err := partitionOf(key)
+	p, err := parseStateKey(key)
 	switch {
 	case err != nil:
 		return nil
-	case c.isOwn(p):
+	case c.isLocal(p):
 		return c.cfg.Store.State().Get(key)
 	}
 	c.mu.Lock()
@@ -135,8 +135,8 @@ func (c *Cursors) Get(key string) []byte {
 
 // Put implements drain.State.
 func (c *Cursors) Put(key string, value []byte) {
-	p, err := partitionOf(key)
-	if c.isOwn(p) {
+	p, err := parseStateKey(key)
+	if c.isLocal(p) {
 		c.cfg.Store.State().Put(key, value)
 		return
 	}
@@ -157,11 +157,11 @@ func (c *Cursors) Put(key string, value []byte) {
 // PutSync implements drain.State. Cursors carry sequence numbers, so the site rejects an older one that
 // arrives late.
 func (c *Cursors) PutSync(key string, value []byte) error {
-	p, err := partitionOf(key)
+	p, err := parseStateKey(key)
 	if err != nil {
 		return err
 	}
-	if c.isOwn(p) {
+	if c.isLocal(p) {
 		return c.cfg.Store.State().PutSync(key, value)
 	}
 	c.mu.Lock()
@@ -178,12 +178,12 @@ func (c *Cursors) PutSync(key string, value []byte) error {
 	return err
 }
 
-func (d *draining) change(p metadata.PartitionID, value []byte, seq int64) metadata.PutDrain {
+func (d *activeDrain) change(p metadata.PartitionID, value []byte, seq int64) metadata.PutDrain {
 	return metadata.PutDrain{Partition: p, LeaderEpoch: d.leader, Epoch: d.epoch, Cursor: value, Seq: seq, Backlog: d.backlog(value)}
 }
 
 // backlog returns the value of metadata.Drain.Backlog for a cursor.
-func (d *draining) backlog(cursor []byte) int64 {
+func (d *activeDrain) backlog(cursor []byte) int64 {
 	if d.adopted == nil {
 		return 0
 	}
@@ -191,8 +191,8 @@ func (d *draining) backlog(cursor []byte) int64 {
 	return n
 }
 
-// end drops the state of a partition that another gateway now drains.
-func (c *Cursors) end(p metadata.PartitionID) {
+// forget drops the state of a partition that another gateway now drains.
+func (c *Cursors) forget(p metadata.PartitionID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.drains, p)
@@ -201,17 +201,17 @@ func (c *Cursors) end(p metadata.PartitionID) {
 // writeDue writes the positions to the site if a write is due.
 func (c *Cursors) writeDue(ctx context.Context) {
 	c.countDrained()
-	if c.isTime(time.Now()) {
+	if c.shouldWrite(time.Now()) {
 		c.writeAll(ctx, c.writeToSite)
 	}
 }
 
-// isTime reports whether to write positions now. If so, it sets the next deadline.
-func (c *Cursors) isTime(now time.Time) bool {
+// shouldWrite reports whether to write positions now. If so, it sets the next deadline.
+func (c *Cursors) shouldWrite(now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
-	case !now.Before(c.due), c.drained >= cursorRecords && now.Sub(c.lastWrite) >= cursorPause:
+	case !now.Before(c.due), c.drained >= cursorRecords && now.Sub(c.lastWrite) >= minCursorInterval:
 		c.due, c.early = now.Add(cursorInterval), false
 	case !c.early && c.isQuiet(now):
 		c.due, c.early = c.due.Add(cursorInterval), true

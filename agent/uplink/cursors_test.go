@@ -19,13 +19,13 @@ import (
 // Positions are split into changes that stay below the size limits. After a write, only newer positions
 // remain.
 func TestUnwrittenPositions(t *testing.T) {
-	c := &Cursors{drains: map[metadata.PartitionID]*draining{}}
+	c := &Cursors{drains: map[metadata.PartitionID]*activeDrain{}}
 	if changes := c.unwritten(); len(changes) != 0 {
 		t.Fatalf("without a drain: got %d changes, want none", len(changes))
 	}
 	for i := range 3 * metadata.MaxDrains / 2 {
 		p := metadata.PartitionID{Stream: "s", Partition: int32(i)}
-		c.drains[p] = &draining{drainEpochs: drainEpochs{leader: 1, epoch: 2}}
+		c.drains[p] = &activeDrain{drainEpochs: drainEpochs{leader: 1, epoch: 2}}
 	}
 	first := metadata.PartitionID{Stream: "s"}
 	for i := range 2 {
@@ -52,9 +52,9 @@ func TestUnwrittenPositions(t *testing.T) {
 	for _, puts := range changes {
 		c.markWritten(puts)
 	}
-	left := c.unwritten()
-	if len(left) != 1 || len(left[0]) != 1 || left[0][0].Partition != first || left[0][0].Seq != 3 || string(c.Get("drain/s/0")) != "newer" {
-		t.Fatalf("after the write: got %+v, want only the newer position", left)
+	remaining := c.unwritten()
+	if len(remaining) != 1 || len(remaining[0]) != 1 || remaining[0][0].Partition != first || remaining[0][0].Seq != 3 || string(c.Get("drain/s/0")) != "newer" {
+		t.Fatalf("after the write: got %+v, want only the newer position", remaining)
 	}
 	for p := range c.drains {
 		c.drains[p].latest = make([]byte, 4096)
@@ -64,7 +64,7 @@ func TestUnwrittenPositions(t *testing.T) {
 			t.Errorf("a change has %d bytes, want %d at most", size, maxPutBytes)
 		}
 	}
-	c.end(first)
+	c.forget(first)
 	c.Put("drain/s/0", []byte("late"))
 	if c.PutSync("drain/s/0", nil) == nil || c.drains[first] != nil {
 		t.Error("a cursor was stored after the drain stopped")
@@ -74,7 +74,7 @@ func TestUnwrittenPositions(t *testing.T) {
 // The final positions are written once on shutdown. If that fails, they are kept.
 func TestWriteLastPositions(t *testing.T) {
 	p := metadata.PartitionID{Stream: "s"}
-	c := &Cursors{drains: map[metadata.PartitionID]*draining{p: {}}}
+	c := &Cursors{drains: map[metadata.PartitionID]*activeDrain{p: {}}}
 	c.Put("drain/s/0", []byte("at"))
 	writes := 0
 	for _, err := range []error{errors.New("no majority"), nil, nil} {
@@ -115,13 +115,13 @@ func TestPositionIntervals(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := NewCursors(CursorsConfig{})
 				p := metadata.PartitionID{Stream: "s"}
-				c.drains[p] = &draining{}
+				c.drains[p] = &activeDrain{}
 				var writes []time.Duration
 				for at := time.Duration(0); at < all; at += time.Second {
 					if test.puts(at) {
 						c.Put("drain/s/0", []byte("at"))
 					}
-					if c.isTime(time.Now()) {
+					if c.shouldWrite(time.Now()) {
 						c.writeAll(t.Context(), func(context.Context, []metadata.PutDrain) error {
 							writes = append(writes, at)
 							return nil
@@ -173,8 +173,8 @@ func TestSavedSeed(t *testing.T) {
 }
 
 func testSavedSeed(t *testing.T, drained bool) {
-	flash := vfstest.NewPowerCut()
-	store, p := newStore(t, flash, 1), metadata.PartitionID{Stream: "s"}
+	disk := vfstest.NewPowerCut()
+	store, p := newStore(t, disk, 1), metadata.PartitionID{Stream: "s"}
 	image := metadata.NewImage()
 	image.Site = "x"
 	image.Members[1] = metadata.Member{ID: 1, Name: "a"}
@@ -185,7 +185,7 @@ func testSavedSeed(t *testing.T, drained bool) {
 		image.Salt = salt
 		save(t, store, image)
 		stored = drain.LearnSeed(stored, state.Partitions[0].LeaderEpoch, logSeed(image, p))
-		if got := openStore(t, flash.Crash(0, vfstest.Tear{})).State().Get(drain.StateKey(p)); !bytes.Equal(got, stored) {
+		if got := openStore(t, disk.Crash(0, vfstest.Tear{})).State().Get(drain.StateKey(p)); !bytes.Equal(got, stored) {
 			t.Errorf("after the site was formed %d times: got cursor %x, want %x", salt+1, got, stored)
 		}
 		commits := store.Stats().Commits
@@ -207,9 +207,9 @@ func save(t *testing.T, store *segstore.Store, image *metadata.Image) {
 	}
 }
 
-func openStore(t *testing.T, flash *vfstest.PowerCut) *segstore.Store {
+func openStore(t *testing.T, disk *vfstest.PowerCut) *segstore.Store {
 	t.Helper()
-	store, err := segstore.Open(segstore.Config{Dir: "store", FS: flash, MaxBytes: 64 << 20})
+	store, err := segstore.Open(segstore.Config{Dir: "store", FS: disk, MaxBytes: 64 << 20})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -218,9 +218,9 @@ func openStore(t *testing.T, flash *vfstest.PowerCut) *segstore.Store {
 }
 
 // newStore returns a store with the stream "s", whose first partition has a record.
-func newStore(t *testing.T, flash *vfstest.PowerCut, partitions int32) *segstore.Store {
+func newStore(t *testing.T, disk *vfstest.PowerCut, partitions int32) *segstore.Store {
 	t.Helper()
-	store, c, b := openStore(t, flash), metadata.DefaultStreamConfig("s"), batch.NewBuilder(metadata.CodecNone)
+	store, c, b := openStore(t, disk), metadata.DefaultStreamConfig("s"), batch.NewBuilder(metadata.CodecNone)
 	c.Partitions = partitions
 	_, appendErr := b.Append(&batch.Record{Value: []byte("v")})
 	one, err := b.AppendTo(nil, batch.NoProducer)

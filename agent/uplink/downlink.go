@@ -30,7 +30,7 @@ func (o *Upstream) CommandSource() (downlink.Source, error) {
 
 // siteID implements kafkasource.Source.SiteID.
 func (o *Upstream) siteID() string {
-	if o.cfg.Alone {
+	if o.cfg.Standalone {
 		return o.cfg.InstanceID
 	}
 	return o.site.Image().Site

@@ -30,7 +30,7 @@ func (o *Upstream) Export(ctx context.Context, q transfer.Query, emit func(*tran
 	ranges := make([][]drain.Range, len(logs)) // fix all ranges before the first record is read
 	for i, log := range logs {
 		var err error
-		if ranges[i], err = o.rangesOf(log, &q); err != nil {
+		if ranges[i], err = o.exportRanges(log, &q); err != nil {
 			return err
 		}
 	}
@@ -38,7 +38,7 @@ func (o *Upstream) Export(ctx context.Context, q transfer.Query, emit func(*tran
 	for i, log := range logs {
 		stream, _ := o.store.Stream(log.Partition().Stream)
 		for _, r := range ranges[i] {
-			err := export.Read(ctx, log, r, shaper, o.codecOf(log.Partition().Stream), func(p *transfer.Fragment) error {
+			err := export.Read(ctx, log, r, shaper, o.codecFor(log.Partition().Stream), func(p *transfer.Fragment) error {
 				p.Origin, p.SiteOnly = origin, !stream.Drains()
 				return emit(p)
 			})
@@ -67,10 +67,10 @@ func (o *Upstream) exportOrigin() transfer.Origin {
 	return transfer.Origin{Site: o.config.Gateway.Site, Gateway: o.config.Gateway.Name, Store: fmt.Sprintf("%x", o.store.ID())}
 }
 
-// rangesOf returns the ranges of a partition that q includes.
-func (o *Upstream) rangesOf(log *segstore.Log, q *transfer.Query) ([]drain.Range, error) {
+// exportRanges returns the ranges of a partition that q includes.
+func (o *Upstream) exportRanges(log *segstore.Log, q *transfer.Query) ([]drain.Range, error) {
 	p, to := log.Partition(), log.HighWatermark()
-	if !o.Cursors.isOwn(p) {
+	if !o.Cursors.isLocal(p) {
 		if _, role := o.cfg.Replicas.RoleOf(p); role == replica.RoleIdle {
 			return nil, fmt.Errorf("%s has no replica here; `cistern partitions` shows where there is one", p)
 		}
@@ -89,21 +89,21 @@ func (o *Upstream) rangesOf(log *segstore.Log, q *transfer.Query) ([]drain.Range
 }
 
 // Move implements export.Source.
-func (o *Upstream) Move(ctx context.Context, order transfer.MoveRequest) (m transfer.MoveResult, err error) {
-	log := o.store.Log(order.Partition)
-	if log == nil || order.Store != o.exportOrigin().Store {
+func (o *Upstream) Move(ctx context.Context, req transfer.MoveRequest) (m transfer.MoveResult, err error) {
+	log := o.store.Log(req.Partition)
+	if log == nil || req.Store != o.exportOrigin().Store {
 		return m, errors.New("the export contains another gateway's records")
 	}
 	d, err := o.drainerFor(log, true)
 	if err == nil {
-		m.Skipped, m.InDoubt, err = d.Move(ctx, order.Partition, order.To, "moved by export "+order.Export)
+		m.Skipped, m.InDoubt, err = d.Move(ctx, req.Partition, req.To, "moved by export "+req.Export)
 	}
 	return m, err
 }
 
 // canMove reports whether this gateway may change the cursor of a log.
 func (o *Upstream) canMove(log *segstore.Log) bool {
-	return o.drainsHere(log.Partition()) || o.Cursors.isOwn(log.Partition())
+	return o.drainsHere(log.Partition()) || o.Cursors.isLocal(log.Partition())
 }
 
 // drainerFor returns a drainer that has a partition's cursor: this gateway's running drainer, or a new one

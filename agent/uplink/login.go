@@ -17,11 +17,11 @@ func openProxy(l *certs.CredentialSet, p *config.Proxy) (*dialer.Proxy, error) {
 	if p.URL == "" {
 		return nil, nil
 	}
-	login, err := l.Open(certs.Client{}, p.PasswordFile)
+	creds, err := l.Open(certs.Client{}, p.PasswordFile)
 	if err != nil {
 		return nil, fmt.Errorf("proxy: %w", err)
 	}
-	return dialer.NewProxy(p.URL, p.User, login.Password)
+	return dialer.NewProxy(p.URL, p.User, creds.Password)
 }
 
 // KafkaClient returns the client config for the upstream Kafka cluster, for use outside the gateway process.
@@ -39,26 +39,26 @@ func KafkaClient(u *config.Uplink, name string) (kafka.Config, error) {
 func openKafka(l *certs.CredentialSet, k *config.Kafka, name string, dial func(ctx context.Context, network, address string) (net.Conn, error)) (kafka.Config, error) {
 	c := kafka.Config{Brokers: k.Brokers, ClientID: "cistern-" + name, RequestTimeout: k.Timeout, Dial: dial}
 	s := &k.SASL
-	login, err := l.Open(k.TLS, cmp.Or(s.CredentialsFile, s.TokenFile, s.PasswordFile))
+	creds, err := l.Open(k.TLS, cmp.Or(s.CredentialsFile, s.TokenFile, s.PasswordFile))
 	if err != nil {
 		return c, err
 	}
 	if k.TLS.Enabled {
-		c.TLS = login.TLS
+		c.TLS = creds.TLS
 	}
 	if s.Mechanism == "" {
 		return c, nil
 	}
 	c.SASL = &kafka.SASL{Mechanism: s.Mechanism, User: s.User, Extensions: s.Extensions}
 	if s.TokenURL == "" {
-		c.SASL.Secret = func(context.Context) (string, error) { return login.Password(), nil }
+		c.SASL.Secret = func(context.Context) (string, error) { return creds.Password(), nil }
 		return c, nil
 	}
 	trust, err := l.Open(certs.Client{Enabled: true, CAFile: s.CAFile}, "")
 	if err != nil {
 		return c, err
 	}
-	endpoint := &kafka.TokenEndpoint{URL: s.TokenURL, ClientID: s.User, Secret: login.Password, Scope: s.Scope, TLS: trust.TLS, Dial: dial}
+	endpoint := &kafka.TokenEndpoint{URL: s.TokenURL, ClientID: s.User, Secret: creds.Password, Scope: s.Scope, TLS: trust.TLS, Dial: dial}
 	c.SASL.Secret = endpoint.Token
 	return c, nil
 }

@@ -56,7 +56,7 @@ func rewrite(t *testing.T, file, text string) {
 }
 
 // A new CA and a new password take effect without a restart. A missing file causes a warning.
-func TestUplinkFilesAreReadAgain(t *testing.T) {
+func TestUplinkFilesAreReloaded(t *testing.T) {
 	t.Parallel()
 	for name, upstream := range map[string]func(t *testing.T, certFile, keyFile string) (toml string){
 		"kafka": func(t *testing.T, certFile, keyFile string) string {
@@ -88,7 +88,7 @@ func TestUplinkFilesAreReadAgain(t *testing.T) {
 			rewrite(t, password, "second")
 			a.awaitUplink(t, "")
 			os.Remove(password)
-			await.True(t, func() bool { return strings.Contains(fmt.Sprint(a.cfg.Logins.Problems()), password) }, "a problem with the missing file")
+			await.True(t, func() bool { return strings.Contains(fmt.Sprint(a.cfg.Credentials.Problems()), password) }, "a problem with the missing file")
 		})
 	}
 }
@@ -172,7 +172,7 @@ sasl = {mechanism = 'OAUTHBEARER', token_url = %q, ca_file = %q, user = 'u', pas
 }
 
 // Temporary AWS credentials are reloaded after they are rotated, and never appear in an error.
-func TestAWSCredentialsAreReadAgain(t *testing.T) {
+func TestAWSCredentialsAreReloaded(t *testing.T) {
 	t.Setenv("AWS_REGION", "eu-central-1") // the broker's address has none
 	ca := certstest.New(t, "ca")
 	certFile, keyFile := ca.Issue("upstream")

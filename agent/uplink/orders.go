@@ -15,8 +15,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// HandleOrders registers the handlers for the drain's admin requests with server.
-func (o *Upstream) HandleOrders(server *admin.Server) {
+// HandleRequests registers the handlers for the drain's admin requests with server.
+func (o *Upstream) HandleRequests(server *admin.Server) {
 	api.MoveExported.Handle(server, o.Move)
 	api.PauseDrain.Handle(server, o.PauseDrain)
 	api.SkipDrain.Handle(server, o.SkipDrain)
@@ -63,33 +63,33 @@ func (o *Upstream) drainer(p metadata.PartitionID) string {
 // A partition can move to another gateway while it is being paused or resumed, or a gateway may have just
 // failed, so a request is attempted several times.
 const (
-	pauseTries = 5
-	pauseRetry = time.Second
+	pauseAttempts   = 5
+	pauseRetryDelay = time.Second
 )
 
 // PauseDrain handles an api.PauseDrain request. The state is stored in the partition's cursor, so the
 // partition stays paused when another gateway takes over its drain.
-func (o *Upstream) PauseDrain(ctx context.Context, order api.PauseOrder) (response api.PauseResponse, err error) {
-	order.Local = order.Local || o.cfg.Alone
-	if o.Drain == nil && order.Local {
+func (o *Upstream) PauseDrain(ctx context.Context, req api.PauseRequest) (response api.PauseResponse, err error) {
+	req.Local = req.Local || o.cfg.Standalone
+	if o.Drain == nil && req.Local {
 		return response, api.ErrNoUplink
 	}
-	left, err := o.drainedPartitions(order.Stream, order.Partition)
+	remaining, err := o.drainedPartitions(req.Stream, req.Partition)
 	if err != nil {
 		return response, err
 	}
-	tries := pauseTries
-	if order.Local {
+	tries := pauseAttempts
+	if req.Local {
 		tries = 1
 	}
 	hasUplink := func(d api.DrainedAt) bool { return d.Error != api.ErrNoUplink.Error() }
 	for try := range tries {
-		if try > 0 && retry.Sleep(ctx, pauseRetry) != nil {
+		if try > 0 && retry.Sleep(ctx, pauseRetryDelay) != nil {
 			break
 		}
-		done, failed := o.pauseOnce(ctx, order, left)
+		done, failed := o.pauseOnce(ctx, req, remaining)
 		response.Done, response.Failed = append(response.Done, done...), failed
-		left = slices.DeleteFunc(left, func(p metadata.PartitionID) bool { return slices.Contains(done, p.String()) })
+		remaining = slices.DeleteFunc(remaining, func(p metadata.PartitionID) bool { return slices.Contains(done, p.String()) })
 		if !slices.ContainsFunc(failed, hasUplink) {
 			break // another attempt would not help
 		}
@@ -108,11 +108,11 @@ func (o *Upstream) PauseDrain(ctx context.Context, order api.PauseOrder) (respon
 }
 
 // pauseOnce makes one attempt to pause or resume partitions, including those that other gateways drain.
-func (o *Upstream) pauseOnce(ctx context.Context, order api.PauseOrder, all []metadata.PartitionID) (done []string, failed []api.DrainedAt) {
-	done, failed = o.pauseHere(ctx, all, order.On)
-	if !order.Local {
+func (o *Upstream) pauseOnce(ctx context.Context, req api.PauseRequest, all []metadata.PartitionID) (done []string, failed []api.DrainedAt) {
+	done, failed = o.pauseLocal(ctx, all, req.On)
+	if !req.Local {
 		var others []string
-		others, failed = o.pauseElsewhere(ctx, order, failed)
+		others, failed = o.pauseRemote(ctx, req, failed)
 		done = append(done, others...)
 	}
 	for i := range failed {
@@ -143,15 +143,15 @@ func (o *Upstream) isDrained(stream string) bool {
 	return o.cfg.Stream(stream).Drains()
 }
 
-// pauseHere concurrently pauses or resumes the partitions that this gateway drains.
-func (o *Upstream) pauseHere(ctx context.Context, all []metadata.PartitionID, on bool) (done []string, failed []api.DrainedAt) {
+// pauseLocal concurrently pauses or resumes the partitions that this gateway drains.
+func (o *Upstream) pauseLocal(ctx context.Context, all []metadata.PartitionID, on bool) (done []string, failed []api.DrainedAt) {
 	errs := make([]error, len(all))
 	var pausing sync.WaitGroup
 	for i, p := range all {
 		if o.drainsHere(p) {
 			pausing.Go(func() { errs[i] = o.pause(ctx, p, on) })
 		} else {
-			errs[i] = errElsewhere
+			errs[i] = errDrainedRemotely
 		}
 	}
 	pausing.Wait()
@@ -163,7 +163,7 @@ func (o *Upstream) pauseHere(ctx context.Context, all []metadata.PartitionID, on
 			continue
 		case o.Drain == nil && at.Gateway == o.config.Gateway.Name:
 			at.Error = api.ErrNoUplink.Error()
-		case errs[i] != errElsewhere:
+		case errs[i] != errDrainedRemotely:
 			at.Error = errs[i].Error()
 		}
 		failed = append(failed, at)
@@ -182,38 +182,38 @@ func (o *Upstream) pause(ctx context.Context, p metadata.PartitionID, on bool) e
 	return o.Drain.Pause(ctx, p, on)
 }
 
-var errElsewhere = errors.New("another gateway drains the partition")
+var errDrainedRemotely = errors.New("another gateway drains the partition")
 
 // SkipDrain handles an api.SkipDrain request.
-func (o *Upstream) SkipDrain(ctx context.Context, order api.SkipOrder) (api.SkipResponse, error) {
-	if order.To < api.SkipToEnd {
-		return api.SkipResponse{}, fmt.Errorf("no such offset: %d", order.To)
+func (o *Upstream) SkipDrain(ctx context.Context, req api.SkipRequest) (api.SkipResponse, error) {
+	if req.To < api.SkipToEnd {
+		return api.SkipResponse{}, fmt.Errorf("no such offset: %d", req.To)
 	}
-	if order.Stream == metadata.DLQStream {
-		return o.skipDeadLettered(&order)
+	if req.Stream == metadata.DLQStream {
+		return o.skipDeadLettered(&req)
 	}
-	p := metadata.PartitionID{Stream: order.Stream, Partition: order.Partition}
-	if order.Partition < 0 {
-		return api.SkipResponse{}, fmt.Errorf("no such partition: %d", order.Partition)
+	p := metadata.PartitionID{Stream: req.Stream, Partition: req.Partition}
+	if req.Partition < 0 {
+		return api.SkipResponse{}, fmt.Errorf("no such partition: %d", req.Partition)
 	}
-	if _, err := o.selected(order.Stream, order.Partition); err != nil {
+	if _, err := o.selected(req.Stream, req.Partition); err != nil {
 		return api.SkipResponse{}, err
 	}
 	log := o.store.Log(p)
 	switch {
-	case o.Drain == nil && (o.cfg.Alone || o.drainer(p) == o.config.Gateway.Name):
+	case o.Drain == nil && (o.cfg.Standalone || o.drainer(p) == o.config.Gateway.Name):
 		return api.SkipResponse{}, api.ErrNoUplink
 	case !o.drainsHere(p) || log == nil:
 		return api.SkipResponse{}, fmt.Errorf("%s; ask there", api.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)})
 	}
-	to := order.To
+	to := req.To
 	if to == api.SkipToEnd {
 		to = log.HighWatermark()
 	}
 	if to > log.HighWatermark() {
 		return api.SkipResponse{}, fmt.Errorf("%s is acknowledged up to offset %d; later records can't be skipped yet", p, log.HighWatermark()-1)
 	}
-	skipped, err := o.Drain.Skip(ctx, p, to, order.Reason, order.DryRun)
+	skipped, err := o.Drain.Skip(ctx, p, to, req.Reason, req.DryRun)
 	if err != nil {
 		return api.SkipResponse{}, err
 	}
@@ -225,18 +225,18 @@ func (o *Upstream) SkipDrain(ctx context.Context, order api.SkipOrder) (api.Skip
 	return response, nil
 }
 
-// pauseElsewhere pauses or resumes partitions on the gateways that drain them.
-func (o *Upstream) pauseElsewhere(ctx context.Context, order api.PauseOrder, left []api.DrainedAt) (done []string, failed []api.DrainedAt) {
+// pauseRemote pauses or resumes partitions on the gateways that drain them.
+func (o *Upstream) pauseRemote(ctx context.Context, req api.PauseRequest, remaining []api.DrainedAt) (done []string, failed []api.DrainedAt) {
 	var gateways []string
-	for _, p := range left {
+	for _, p := range remaining {
 		if p.Gateway != "" && p.Gateway != o.config.Gateway.Name && !slices.Contains(gateways, p.Gateway) {
 			gateways = append(gateways, p.Gateway)
 		}
 	}
-	order.Local = true
-	for _, r := range api.Ask(o.site, gateways, func(c *api.Client) (api.PauseResponse, error) { return api.PauseDrain.Send(ctx, c, order) }) {
-		for i := range left {
-			p := &left[i]
+	req.Local = true
+	for _, r := range api.Ask(o.site, gateways, func(c *api.Client) (api.PauseResponse, error) { return api.PauseDrain.Send(ctx, c, req) }) {
+		for i := range remaining {
+			p := &remaining[i]
 			if p.Gateway != r.Gateway {
 				continue
 			}
@@ -253,5 +253,5 @@ func (o *Upstream) pauseElsewhere(ctx context.Context, order api.PauseOrder, lef
 			}
 		}
 	}
-	return done, slices.DeleteFunc(left, func(p api.DrainedAt) bool { return slices.Contains(done, p.Partition) })
+	return done, slices.DeleteFunc(remaining, func(p api.DrainedAt) bool { return slices.Contains(done, p.Partition) })
 }

@@ -18,22 +18,22 @@ const threePartitions = "[[stream]]\nname = 'mqtt'\npartitions = 3\n"
 // withUplink configures an uplink that does not connect.
 const withUplink = "[uplink.kafka]\nbrokers = ['127.0.0.1:1']\n" + threePartitions
 
-func TestPauseOrders(t *testing.T) {
+func TestPauseRequests(t *testing.T) {
 	a := open(t, withUplink)
 	for _, test := range []struct {
-		order api.PauseOrder
-		done  int    // partitions
-		want  string // part of the error
+		req  api.PauseRequest
+		done int    // partitions
+		want string // part of the error
 	}{
-		{api.PauseOrder{Partition: api.AllPartitions, On: true}, 3, ""},
-		{api.PauseOrder{Stream: "mqtt", Partition: 1}, 1, ""},
-		{api.PauseOrder{Stream: "mqtt", Partition: api.AllPartitions}, 3, ""},
-		{api.PauseOrder{Stream: "mqtt", Partition: 3}, 0, "no partition 3"},
-		{api.PauseOrder{Stream: "other", Partition: api.AllPartitions}, 0, `no stream "other"`},
+		{api.PauseRequest{Partition: api.AllPartitions, On: true}, 3, ""},
+		{api.PauseRequest{Stream: "mqtt", Partition: 1}, 1, ""},
+		{api.PauseRequest{Stream: "mqtt", Partition: api.AllPartitions}, 3, ""},
+		{api.PauseRequest{Stream: "mqtt", Partition: 3}, 0, "no partition 3"},
+		{api.PauseRequest{Stream: "other", Partition: api.AllPartitions}, 0, `no stream "other"`},
 	} {
-		response, err := a.PauseDrain(t.Context(), test.order)
+		response, err := a.PauseDrain(t.Context(), test.req)
 		if len(response.Done) != test.done || (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), test.want) {
-			t.Errorf("%+v: got %+v, %v; want %d partitions and %q", test.order, response, err, test.done, test.want)
+			t.Errorf("%+v: got %+v, %v; want %d partitions and %q", test.req, response, err, test.done, test.want)
 		}
 		paused := 0
 		for _, p := range a.status().Streams[0].Partitions {
@@ -42,40 +42,40 @@ func TestPauseOrders(t *testing.T) {
 			}
 		}
 		wantPaused := 0
-		if test.order.On {
+		if test.req.On {
 			wantPaused = 3
 		}
 		if test.done == 3 && paused != wantPaused {
-			t.Errorf("%+v: got %d paused partitions, want %d", test.order, paused, wantPaused)
+			t.Errorf("%+v: got %d paused partitions, want %d", test.req, paused, wantPaused)
 		}
 	}
 }
 
-func TestSkipOrders(t *testing.T) {
+func TestSkipRequests(t *testing.T) {
 	a := open(t, withUplink)
 	p := metadata.PartitionID{Stream: "mqtt", Partition: 1}
 	for i := range 5 {
 		a.append(t, p, batch.Record{Timestamp: 1_700_000_000_000 + int64(i)*1000})
 	}
-	order := api.SkipOrder{Stream: "mqtt", Partition: 1, To: 3, DryRun: true, Reason: "a test"}
+	req := api.SkipRequest{Stream: "mqtt", Partition: 1, To: 3, DryRun: true, Reason: "a test"}
 	want := api.SkipResponse{First: 0, Next: 3, Records: 3, FirstTime: time.UnixMilli(1_700_000_000_000).UTC(), LastTime: time.UnixMilli(1_700_000_002_000).UTC()}
 	for range 2 { // a dry run changes nothing
-		if got, err := a.SkipDrain(t.Context(), order); err != nil || got != want {
+		if got, err := a.SkipDrain(t.Context(), req); err != nil || got != want {
 			t.Errorf("dry run: got %+v, %v; want %+v", got, err, want)
 		}
 	}
-	order.DryRun = false
-	if got, err := a.SkipDrain(t.Context(), order); err != nil || got != want {
+	req.DryRun = false
+	if got, err := a.SkipDrain(t.Context(), req); err != nil || got != want {
 		t.Errorf("got %+v, %v; want %+v", got, err, want)
 	}
 	if s := a.status().Streams[0].Partitions[1]; s.Cursor != 3 || s.Skipped != 3 || s.Backlog.Records != 2 {
 		t.Errorf("status after 3 of 5 records were skipped: got %+v, want cursor 3 and 2 records in the backlog", s)
 	}
-	order.To = api.SkipToEnd
-	if got, err := a.SkipDrain(t.Context(), order); err != nil || got.First != 3 || got.Next != 5 {
+	req.To = api.SkipToEnd
+	if got, err := a.SkipDrain(t.Context(), req); err != nil || got.First != 3 || got.Next != 5 {
 		t.Errorf("skip to the end: got %+v, %v; want offsets 3 to 5", got, err)
 	}
-	for _, wrong := range []api.SkipOrder{
+	for _, wrong := range []api.SkipRequest{
 		{Stream: "mqtt", Partition: 1, To: 6}, {Stream: "mqtt", Partition: 3, To: 1}, {Stream: "mqtt", Partition: -1, To: 1}, {Stream: "other"},
 		{Stream: "mqtt", Partition: 1, To: -2},
 	} {
@@ -87,17 +87,17 @@ func TestSkipOrders(t *testing.T) {
 
 // Without an uplink, admin requests for the drain fail. Records can still be moved by an export, and they
 // stay drained after a restart.
-func TestOrdersWithoutUplink(t *testing.T) {
+func TestRequestsWithoutUplink(t *testing.T) {
 	a := open(t, threePartitions)
 	p := metadata.PartitionID{Stream: "mqtt", Partition: 0}
 	for range 5 {
 		a.append(t, p, batch.Record{Value: []byte("v")})
 	}
-	if _, err := a.PauseDrain(t.Context(), api.PauseOrder{Partition: api.AllPartitions, On: true}); !errors.Is(err, api.ErrNoUplink) {
+	if _, err := a.PauseDrain(t.Context(), api.PauseRequest{Partition: api.AllPartitions, On: true}); !errors.Is(err, api.ErrNoUplink) {
 		t.Errorf("pause: got %v, want %v", err, api.ErrNoUplink)
 	}
-	order := api.SkipOrder{Stream: "mqtt", To: 4}
-	if _, err := a.SkipDrain(t.Context(), order); !errors.Is(err, api.ErrNoUplink) {
+	req := api.SkipRequest{Stream: "mqtt", To: 4}
+	if _, err := a.SkipDrain(t.Context(), req); !errors.Is(err, api.ErrNoUplink) {
 		t.Errorf("skip: got %v, want %v", err, api.ErrNoUplink)
 	}
 	move := transfer.MoveRequest{Store: a.exportOrigin().Store, Partition: p, To: 4}

@@ -24,9 +24,9 @@ type OrphansConfig struct {
 	CursorsConfig
 	Cursors *Cursors       // this gateway's cursors
 	Drain   *drain.Drainer // nil without an uplink
-	// DrainOf returns the state of a gateway's uplink, as in status.Uplink.State, and whether its drain has
+	// PeerDrain returns the state of a gateway's uplink, as in status.Uplink.State, and whether its drain has
 	// stopped. For NoNode, or a gateway that is not alive, the state is status.UplinkDown.
-	DrainOf func(metadata.NodeID) (uplink string, stopped bool)
+	PeerDrain func(metadata.NodeID) (uplink string, stopped bool)
 }
 
 // Orphans manages a gateway's orphaned streams: logs from before it joined its site, and logs that the site
@@ -46,7 +46,7 @@ type Orphans struct {
 	offering   string                             // the stream that offer is handing over, and that therefore has no drain
 	image      *metadata.Image                    // the image from which pending was computed
 	pending    []metadata.PartitionID             // adopted partitions with a backlog
-	stuckSince map[metadata.PartitionID]time.Time // see orphanPatience
+	stuckSince map[metadata.PartitionID]time.Time // see orphanWaitTimeout
 }
 
 // NewOrphans returns the orphans of a gateway.
@@ -82,7 +82,7 @@ func (o *Orphans) Update(ctx context.Context) error {
 		case metadata.IsAdopted(c.Name):
 			errs = append(errs, o.updateAdopted(ctx, c))
 		case metadata.IsOrphan(c.Name):
-			errs = append(errs, o.updateOwn(ctx, c))
+			errs = append(errs, o.updateLocal(ctx, c))
 		}
 	}
 	if _, isMember := o.siteImage(); isMember {
@@ -97,7 +97,7 @@ func (o *Orphans) siteImage() (image *metadata.Image, isMember bool) {
 	self, incarnation := o.cfg.Replicas.Self()
 	image = o.cfg.Replicas.Image()
 	registered := incarnation > 0 && image.Incarnation(self) == incarnation
-	return image, registered && !o.cfg.Alone && !image.Members[self].Fenced
+	return image, registered && !o.cfg.Standalone && !image.Members[self].Fenced
 }
 
 func (o *Orphans) logs(c metadata.StreamConfig) []*segstore.Log {
@@ -116,9 +116,9 @@ func hasBacklog(log *segstore.Log) bool {
 	return log != nil && max(log.StartOffset(), log.Released()) < log.EndOffset()
 }
 
-// updateOwn offers an orphaned stream to the site, or else drains it locally. It removes the stream once
+// updateLocal offers an orphaned stream to the site, or else drains it locally. It removes the stream once
 // retention has emptied it.
-func (o *Orphans) updateOwn(ctx context.Context, c metadata.StreamConfig) error {
+func (o *Orphans) updateLocal(ctx context.Context, c metadata.StreamConfig) error {
 	logs := o.logs(c)
 	image, isMember := o.siteImage()
 	mayAdopt := isMember && !o.rejected[c.Name] && controller.CanAdopt(image, c.Partitions)
@@ -209,7 +209,7 @@ func (o *Orphans) AwaitAdoption(ctx context.Context) {
 		isOrphan := metadata.IsOrphan(c.Name) && c.Drains()
 		return isOrphan && o.cfg.Replicas.Image().Streams[c.Name] == nil && slices.ContainsFunc(o.logs(c), hasBacklog)
 	}
-	for !o.cfg.Alone && ctx.Err() == nil && slices.ContainsFunc(o.cfg.Store.Streams(), unknown) {
+	for !o.cfg.Standalone && ctx.Err() == nil && slices.ContainsFunc(o.cfg.Store.Streams(), unknown) {
 		select {
 		case <-applied:
 		case <-ctx.Done():
@@ -308,7 +308,7 @@ func (o *Orphans) isFinished(image *metadata.Image, s *metadata.StreamState) boo
 	if o.drained[name] == nil {
 		o.drained[name] = &drainedStream{since: time.Now()}
 	}
-	return o.drained[name].isOver(s, local, time.Now())
+	return o.drained[name].isExpired(s, local, time.Now())
 }
 
 // localCopies summarizes this gateway's replicas of a stream.
@@ -328,8 +328,8 @@ type drainedStream struct {
 // because an election among eligible leader replicas also leaves the stream briefly without a leader.
 const goneAfter = 10 * time.Second
 
-// isOver reports whether the stream's records have expired or are gone.
-func (d *drainedStream) isOver(s *metadata.StreamState, local localCopies, now time.Time) bool {
+// isExpired reports whether the stream's records have expired or are gone.
+func (d *drainedStream) isExpired(s *metadata.StreamState, local localCopies, now time.Time) bool {
 	if slices.ContainsFunc(s.Partitions, func(p metadata.PartitionState) bool { return p.Leader == metadata.NoNode }) {
 		d.leaderlessSince = cmp.Or(d.leaderlessSince, now)
 		return now.Sub(d.leaderlessSince) >= goneAfter
@@ -342,10 +342,10 @@ func (d *drainedStream) isOver(s *metadata.StreamState, local localCopies, now t
 	return !local.isPartial || retention > 0 && now.Sub(d.since) >= retention // other gateways may still have records
 }
 
-// orphanPatience is how long newer records wait for older ones that can't be drained even though this
+// orphanWaitTimeout is how long newer records wait for older ones that can't be drained even though this
 // gateway's uplink works. It is long enough for an election, for a command to resume both, or for moving
 // their drain to a gateway with an uplink.
-const orphanPatience = time.Minute
+const orphanWaitTimeout = time.Minute
 
 // AwaitsOlder implements drain.Config.AwaitsOlder. A partition waits for all partitions of older adopted streams with the same
 // origin, since the number of partitions may differ. It does not wait long for one that is paused or stuck.
@@ -380,8 +380,8 @@ func (o *Orphans) older() (offering string, image *metadata.Image, pending []met
 func (o *Orphans) canDrain(image *metadata.Image, p metadata.PartitionID) bool {
 	self, _ := o.cfg.Replicas.Self()
 	drainer, _, _ := image.Drainer(p)
-	ownUplink, _ := o.cfg.DrainOf(self)
-	uplink, stopped := o.cfg.DrainOf(drainer)
+	ownUplink, _ := o.cfg.PeerDrain(self)
+	uplink, stopped := o.cfg.PeerDrain(drainer)
 	working := uplink == status.UplinkUp && !stopped && !drain.IsPaused(image.Drains[p].Cursor)
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -392,5 +392,5 @@ func (o *Orphans) canDrain(image *metadata.Image, p metadata.PartitionID) bool {
 	if _, ok := o.stuckSince[p]; !ok {
 		o.stuckSince[p] = time.Now()
 	}
-	return time.Since(o.stuckSince[p]) < orphanPatience
+	return time.Since(o.stuckSince[p]) < orphanWaitTimeout
 }

@@ -30,7 +30,7 @@ func TestAdoptedStreamIsKeptUntilItExpires(t *testing.T) {
 		for _, x := range steps {
 			s := &metadata.StreamState{Partitions: []metadata.PartitionState{{Leader: 1}, {Leader: x.leader}}}
 			s.Config.RetentionTime = retention
-			if got := d.isOver(s, x.local, d.since.Add(x.at)); got != x.want {
+			if got := d.isExpired(s, x.local, d.since.Add(x.at)); got != x.want {
 				t.Errorf("%s, at %s: over is %t, want %t", name, x.at, got, x.want)
 			}
 		}

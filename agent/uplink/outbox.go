@@ -27,19 +27,19 @@ import (
 
 // Config configures an Upstream.
 type Config struct {
-	File       *config.Config // the gateway's configuration
-	Store      *segstore.Store
-	Journal    segstore.Config                         // config of Store; the DLQ's is derived from it
-	Stream     func(name string) metadata.StreamConfig // the configuration in effect; zero if there is no such stream
-	BootAt     func(boot string) (int64, bool)         // see rebatch.Config
-	Origin     func() string                           // see record.Origin
-	InstanceID string                                  // identifies this data directory on this host
-	Retained   Retained                                // not used before Start
-	Logins     *certs.CredentialSet
-	Now        func() time.Time // for the uplink's schedule and daily budget; nil means time.Now
-	Logger     *slog.Logger
+	File        *config.Config // the gateway's configuration
+	Store       *segstore.Store
+	Journal     segstore.Config                         // config of Store; the DLQ's is derived from it
+	Stream      func(name string) metadata.StreamConfig // the configuration in effect; zero if there is no such stream
+	BootAt      func(boot string) (int64, bool)         // see rebatch.Config
+	Origin      func() string                           // see record.Origin
+	InstanceID  string                                  // identifies this data directory on this host
+	Retained    Retained                                // not used before Start
+	Credentials *certs.CredentialSet
+	Now         func() time.Time // for the uplink's schedule and daily budget; nil means time.Now
+	Logger      *slog.Logger
 
-	Alone bool // the gateway is standalone
+	Standalone bool // the gateway is standalone
 
 	// These are nil if the Upstream will not be opened.
 	Site     Site
@@ -52,10 +52,10 @@ type Site interface {
 	api.Gateways
 	Image() *metadata.Image
 	Streams() []metadata.StreamConfig
-	SettingsHere(metadata.StreamConfig) metadata.StreamConfig
+	EffectiveConfig(metadata.StreamConfig) metadata.StreamConfig
 	IsOutside() bool
-	WithDLQ() []string
-	DrainOf(metadata.NodeID) (uplink string, stopped bool)
+	PeersWithDeadLetters() []string
+	PeerDrain(metadata.NodeID) (uplink string, stopped bool)
 	CheckMajority() error
 	Propose(context.Context, metadata.Change) (metadata.Result, error)
 }
@@ -86,16 +86,16 @@ type Upstream struct {
 func New(c Config) *Upstream {
 	o := &Upstream{cfg: c, config: c.File, store: c.Store, site: c.Site, log: c.Logger, replaying: make(chan struct{}, 1)}
 	cursors := CursorsConfig{
-		Store: c.Store, Replicas: c.Replicas, Quorum: c.Quorum, Alone: c.Alone, Logger: c.Logger,
+		Store: c.Store, Replicas: c.Replicas, Quorum: c.Quorum, Standalone: c.Standalone, Logger: c.Logger,
 		Add: o.addDrain, Remove: func(p metadata.PartitionID) <-chan struct{} { return o.Drain.Remove(p) },
 		LiveFirst: c.File.Uplink.Order == config.OrderLiveFirst,
 	}
 	if c.Site != nil {
-		cursors.Propose, cursors.Settings = c.Site.Propose, c.Site.SettingsHere
+		cursors.Propose, cursors.EffectiveConfig = c.Site.Propose, c.Site.EffectiveConfig
 	}
 	o.Cursors = NewCursors(cursors)
 	o.Orphans = NewOrphans(OrphansConfig{CursorsConfig: cursors, Cursors: o.Cursors,
-		DrainOf: func(n metadata.NodeID) (string, bool) { return c.Site.DrainOf(n) }})
+		PeerDrain: func(n metadata.NodeID) (string, bool) { return c.Site.PeerDrain(n) }})
 	return o
 }
 
@@ -105,7 +105,7 @@ func (o *Upstream) Open() error {
 	journal := o.cfg.Journal
 	journal.SegmentBytes = segstore.DefaultSegmentBytes // fits any batch; three of the largest segments would use 192 MiB for one record
 	o.dlq = openDLQ(journal)
-	if err := o.beginSessions(o.store.Logs()); err != nil {
+	if err := o.startSessions(o.store.Logs()); err != nil {
 		return err
 	}
 	if err := o.releaseDrained(); err != nil || o.config.Uplink.Upstream() == config.UpstreamNone {
@@ -121,7 +121,7 @@ func (o *Upstream) openDrain() error {
 	}
 	o.sink, o.limiter = sink, o.newLimiter(sink)
 	o.Drain = drain.New(o.drainConfig())
-	o.advanceRetries() // before other logs can add to the DLQ; see removeUnpassed
+	o.advanceRetries() // before other logs can add to the DLQ; see removeUndrained
 	o.Cursors.update() // a standalone gateway has already assigned its partitions
 	o.Orphans.cfg.Drain = o.Drain
 	return o.Orphans.Update(context.Background()) // before newer logs are drained
@@ -159,7 +159,7 @@ func (o *Upstream) AddStream(name string) error {
 	if o.Drain != nil {
 		return nil
 	}
-	return o.beginSessions(slices.DeleteFunc(o.store.Logs(), func(log *segstore.Log) bool { return log.Partition().Stream != name }))
+	return o.startSessions(slices.DeleteFunc(o.store.Logs(), func(log *segstore.Log) bool { return log.Partition().Stream != name }))
 }
 
 // isForUpstream reports whether a log's records go upstream.
@@ -171,18 +171,18 @@ func (o *Upstream) isForUpstream(log *segstore.Log) bool {
 // addDrain adds a log to the drain, after removing any batches from the dead-letter queue that the drain will
 // send again.
 func (o *Upstream) addDrain(log drain.Log, session drain.ProducerSession) error {
-	if err := o.dlq.removeUnpassed(log, o.Cursors); err != nil {
+	if err := o.dlq.removeUndrained(log, o.Cursors); err != nil {
 		o.log.Warn("a dead-lettered record may be sent twice", incident.Duplicates.Attr(), "partition", log.Partition(), "error", err)
 	}
 	return o.Drain.Add(log, session)
 }
 
-// beginSessions starts a producer session for each log of a standalone gateway, before the log accepts
+// startSessions starts a producer session for each log of a standalone gateway, before the log accepts
 // records. The disk may be a copy, and its new records must not get the same producer IDs as those of another
 // copy. This is done even without an uplink, which may be configured after the disk was copied. All copies
 // then send the records that they share under the same producer IDs.
-func (o *Upstream) beginSessions(logs []*segstore.Log) error {
-	if !o.cfg.Alone {
+func (o *Upstream) startSessions(logs []*segstore.Log) error {
+	if !o.cfg.Standalone {
 		return nil
 	}
 	for _, log := range logs {
@@ -197,20 +197,20 @@ func (o *Upstream) beginSessions(logs []*segstore.Log) error {
 	return nil
 }
 
-// codecOf returns the codec of a stream. An orphaned stream uses the codec of its origin.
-func (o *Upstream) codecOf(stream string) metadata.Codec {
+// codecFor returns the codec of a stream. An orphaned stream uses the codec of its origin.
+func (o *Upstream) codecFor(stream string) metadata.Codec {
 	return o.cfg.Stream(metadata.Origin(stream)).Codec
 }
 
-// addUnproven stores a range of records for the POSSIBLE_DUPLICATES warning. A failed write does not stop the
+// addPossibleDuplicates stores a range of records for the POSSIBLE_DUPLICATES warning. A failed write does not stop the
 // drain; the status still shows the range until the next restart.
-func (o *Upstream) addUnproven(u status.InDoubtRange) {
+func (o *Upstream) addPossibleDuplicates(u status.InDoubtRange) {
 	if err := drain.AddPossibleDuplicates(o.store.State(), u); err != nil {
 		o.log.Warn("possible duplicates can't be stored", "stream", u.Stream, "partition", u.Partition, "first", u.First, "last", u.Last, "error", err)
 	}
 }
 
-// addRestamped counts records for the warning TIMESTAMPS_REPLACED. As in addUnproven, a failed write does not stop the drain.
+// addRestamped counts records for the warning TIMESTAMPS_REPLACED. As in addPossibleDuplicates, a failed write does not stop the drain.
 func (o *Upstream) addRestamped(p metadata.PartitionID, records int64) {
 	if err := drain.AddRestamped(o.store.State(), p, records); err != nil {
 		o.log.Warn("the count of replaced timestamps can't be stored", "partition", p, "records", records, "error", err)
@@ -225,8 +225,8 @@ func (o *Upstream) drainConfig() drain.Config {
 		CutOff: o.Cursors.IsCutOff, AwaitsOlder: o.Orphans.AwaitsOlder, Repairer: o.cfg.Replicas.Repairer(),
 		LaneFor:              func(stream string) string { return o.cfg.Stream(metadata.Origin(stream)).Lane },
 		OnRestamped:          o.addRestamped,
-		CodecFor:             o.codecOf,
-		OnPossibleDuplicates: o.addUnproven,
+		CodecFor:             o.codecFor,
+		OnPossibleDuplicates: o.addPossibleDuplicates,
 		OnCursor: func(p metadata.PartitionID, offset int64) {
 			if metadata.IsRetry(p.Stream) {
 				o.dlq.wake()
@@ -245,11 +245,11 @@ func (o *Upstream) drainConfig() drain.Config {
 // sink's state to ramp up after an outage.
 func (o *Upstream) newLimiter(sink drain.Sink) *pace.Limiter {
 	u := &o.config.Uplink
-	memory := paceMemory{o.store.State(), o.log}
+	counts := paceStore{o.store.State(), o.log}
 	return pace.New(pace.Config{
 		BytesPerSecond: u.BytesPerSecond, Weights: u.Weights, LiveFirst: u.Order == config.OrderLiveFirst,
 		Schedule: u.Schedule, DailyBytes: u.DailyBytes, RampUp: o.config.Internal.RampUp,
-		Load: memory.load, Save: memory.save, Wire: o.network.Traffic, Now: o.cfg.Now,
+		Load: counts.load, Save: counts.save, Wire: o.network.Traffic, Now: o.cfg.Now,
 		Uplink: func() (time.Time, bool) {
 			s := sink.Uplink()
 			return s.Since, s.State == status.UplinkUp
@@ -264,7 +264,7 @@ func (o *Upstream) releaseDrained() error {
 		if !o.isForUpstream(log) {
 			continue
 		}
-		if !o.Cursors.isOwn(log.Partition()) && !o.site.IsOutside() {
+		if !o.Cursors.isLocal(log.Partition()) && !o.site.IsOutside() {
 			if err := RestoreReleased(o.store, log); err != nil {
 				return err
 			}
@@ -277,7 +277,7 @@ func (o *Upstream) releaseDrained() error {
 		next, _ := d.Cursor(log.Partition())
 		log.Release(next)
 	}
-	if !o.cfg.Alone {
+	if !o.cfg.Standalone {
 		return nil
 	}
 	return o.store.SetWithoutReplicas()

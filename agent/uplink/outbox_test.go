@@ -61,9 +61,9 @@ func openWith(t *testing.T, c *config.Config) *gateway {
 		t.Fatal(err)
 	}
 	g := &gateway{records: ingest.New(ingest.Config{Store: store}), Upstream: New(Config{
-		File: c, Store: store, Journal: journal, Logins: new(certs.CredentialSet), Logger: journal.Logger,
-		Stream: func(name string) metadata.StreamConfig { s, _ := c.Stream(name); return s },
-		Alone:  true, Site: s, Replicas: s.Replicas, Quorum: s.Quorum,
+		File: c, Store: store, Journal: journal, Credentials: new(certs.CredentialSet), Logger: journal.Logger,
+		Stream:     func(name string) metadata.StreamConfig { s, _ := c.Stream(name); return s },
+		Standalone: true, Site: s, Replicas: s.Replicas, Quorum: s.Quorum,
 		Origin: func() string { return "test" }, Now: func() time.Time { return today },
 	})}
 	g.close = sync.OnceFunc(func() {
@@ -95,7 +95,7 @@ func (g *gateway) status() *api.Document {
 }
 
 // The options in the uplink section reach the drain, the limiter and the sink.
-func TestUplinkParts(t *testing.T) {
+func TestUplinkOptions(t *testing.T) {
 	a := open(t, `
 [[stream]]
 name = "mqtt"
@@ -171,7 +171,7 @@ func TestModes(t *testing.T) {
 }
 
 // Today's byte count survives a restart.
-func TestPaceMemoryRestart(t *testing.T) {
+func TestPaceStateSurvivesRestart(t *testing.T) {
 	a := open(t, "[uplink]\ndaily_bytes = '1MiB'\nkafka.brokers = ['127.0.0.1:1']")
 	<-a.limiter.Reserve(pace.Class{}, 12_345).Granted()
 	a.close()
@@ -180,7 +180,7 @@ func TestPaceMemoryRestart(t *testing.T) {
 	}
 }
 
-func TestPaceMemory(t *testing.T) {
+func TestPaceEncoding(t *testing.T) {
 	for _, m := range []pace.State{{}, {Day: "2026-11-22", Used: 1 << 50}, {Used: 7, UpAt: time.Unix(1795348800, 0)}} {
 		if got, err := decodePace(encodePace(m)); err != nil || got != m {
 			t.Errorf("got %+v, %v; want %+v", got, err, m)

@@ -15,14 +15,14 @@ import (
 // because each gateway has its own modem.
 const paceKey = "uplink/pace"
 
-// paceMemory stores the limiter's counts, so that they survive a restart.
-type paceMemory struct {
+// paceStore stores the limiter's counts, so that they survive a restart.
+type paceStore struct {
 	state *segstore.State
 	log   *slog.Logger
 }
 
 // load returns the stored counts. If they can't be decoded, the limiter counts from 0.
-func (p paceMemory) load() pace.State {
+func (p paceStore) load() pace.State {
 	stored := p.state.Get(paceKey)
 	if stored == nil {
 		return pace.State{}
@@ -34,7 +34,7 @@ func (p paceMemory) load() pace.State {
 	return m
 }
 
-func (p paceMemory) save(m pace.State, durable bool) {
+func (p paceStore) save(m pace.State, durable bool) {
 	if !durable {
 		p.state.Put(paceKey, []byte(encodePace(m)))
 		return

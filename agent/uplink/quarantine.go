@@ -22,8 +22,8 @@ const (
 	// maxDLQBatches limits the disk space used by small records: each rejection is a commit of at least one
 	// page.
 	maxDLQBatches = 50_000
-	// maxDLQFlash leaves space for a full queue whose records are all rejected again during a retry.
-	maxDLQFlash = 640 << 20
+	// maxDLQDiskBytes leaves space for a full queue whose records are all rejected again during a retry.
+	maxDLQDiskBytes = 640 << 20
 )
 
 // dlqDir is the subdirectory of the data directory that holds the dead-letter queue. Its name is part of the on-disk format.
@@ -36,9 +36,9 @@ const dlqDir = "cistern.quarantine"
 // record would pin a whole segment of drained ones, and a full journal could never be drained past a rejected
 // record.
 type dlq struct {
-	cfg    segstore.Config
-	wakeUp chan struct{} // signaled when retryDeadLettered has work to do
-	turn   chan struct{} // held while retries are advanced or deleted; a mutex would stall virtual time in tests
+	cfg      segstore.Config
+	wakeUp   chan struct{} // signaled when retryDeadLettered has work to do
+	retrySem chan struct{} // held while retries are advanced or deleted; a mutex would stall virtual time in tests
 
 	mu      sync.Mutex
 	store   *segstore.Store // nil until the first record
@@ -50,8 +50,8 @@ type dlq struct {
 // openDLQ opens the dead-letter queue next to the journal with the given config. A queue that can't be opened
 // does not stop the gateway; the error is shown in the status instead.
 func openDLQ(journal segstore.Config) *dlq {
-	q := &dlq{cfg: journal, wakeUp: make(chan struct{}, 1), turn: make(chan struct{}, 1)}
-	q.cfg.Dir, q.cfg.MaxBytes = filepath.Join(journal.Dir, dlqDir), maxDLQFlash
+	q := &dlq{cfg: journal, wakeUp: make(chan struct{}, 1), retrySem: make(chan struct{}, 1)}
+	q.cfg.Dir, q.cfg.MaxBytes = filepath.Join(journal.Dir, dlqDir), maxDLQDiskBytes
 	q.cfg.Logger = journal.Logger.With("stream", metadata.DLQStream)
 	if _, err := journal.FS.List(q.cfg.Dir); !errors.Is(err, fs.ErrNotExist) {
 		q.failure = q.open()
@@ -120,16 +120,16 @@ func (q *dlq) Add(p drain.DeadLetter) error {
 	if damage == nil {
 		damage = h.CheckProduced()
 	}
-	set, err := q.setFor(originOf(p.Partition), damage != nil)
+	set, err := q.setFor(originPartition(p.Partition), damage != nil)
 	if err != nil {
 		return err
 	}
 	n := newRejectionNote(&p)
-	if set.hasRepeat(n) {
+	if set.hasDuplicate(n) {
 		return nil
 	}
 	if !n.Retry { // a retry frees more space than its newly rejected records use
-		if err := q.checkRoom(len(p.Batch)); err != nil {
+		if err := q.checkSpace(len(p.Batch)); err != nil {
 			return err
 		}
 	}
@@ -140,13 +140,13 @@ func (q *dlq) Add(p drain.DeadLetter) error {
 	return err
 }
 
-// originOf returns the partition in which the records of a drained log were first stored.
-func originOf(p metadata.PartitionID) metadata.PartitionID {
+// originPartition returns the partition in which the records of a drained log were first stored.
+func originPartition(p metadata.PartitionID) metadata.PartitionID {
 	return metadata.PartitionID{Stream: metadata.Origin(p.Stream), Partition: p.Partition}
 }
 
-// checkRoom returns an error if the queue has no space for another batch of this size.
-func (q *dlq) checkRoom(size int) error {
+// checkSpace returns an error if the queue has no space for another batch of this size.
+func (q *dlq) checkSpace(size int) error {
 	var bytes, batches int64
 	for _, s := range q.sets() {
 		bytes += s.records.Bytes()
@@ -205,7 +205,7 @@ func (q *dlq) remove(s *rejectedSet) error {
 // discard deletes all records and returns their number. It deletes nothing if there are more than limit. If
 // dryRun is set, it only counts them. Otherwise the caller must first remove every set from the drain,
 // because their logs are deleted.
-func (q *dlq) discard(limit int64, try bool) (records int64, err error) {
+func (q *dlq) discard(limit int64, dryRun bool) (records int64, err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	sets := q.sets()
@@ -213,7 +213,7 @@ func (q *dlq) discard(limit int64, try bool) (records int64, err error) {
 		records += s.count()
 	}
 	switch {
-	case try:
+	case dryRun:
 		return records, nil
 	case records > limit:
 		return 0, fmt.Errorf("the dead-letter queue has %s now: none were deleted; repeat the command", human.Plural(records, "record"))
@@ -224,16 +224,16 @@ func (q *dlq) discard(limit int64, try bool) (records int64, err error) {
 	return records, err
 }
 
-// removeUnpassed removes a partition's last batches from the queue if the drain is going to resend them from
+// removeUndrained removes a partition's last batches from the queue if the drain is going to resend them from
 // log. That happens if power failed after a batch was added but before the cursor in state moved past it. The
 // upstream may accept the batch this time, and a retry would then duplicate it.
-func (q *dlq) removeUnpassed(log drain.Log, state drain.State) error {
+func (q *dlq) removeUndrained(log drain.Log, state drain.State) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.store == nil {
 		return nil
 	}
-	s := findSet(q.store, setName(originOf(log.Partition()), false))
+	s := findSet(q.store, setName(originPartition(log.Partition()), false))
 	if s == nil {
 		return nil
 	}
@@ -241,12 +241,12 @@ func (q *dlq) removeUnpassed(log drain.Log, state drain.State) error {
 	if err := d.Add(log, drain.ProducerSession{Epoch: drain.EpochStored}); err != nil {
 		return err
 	}
-	left, err := d.Undrained(log.Partition(), log.EndOffset())
+	remaining, err := d.Undrained(log.Partition(), log.EndOffset())
 	if err != nil {
 		return err
 	}
 	for _, n := range s.latestNotes() {
-		undrained := slices.ContainsFunc(left, func(r drain.Range) bool { return r.From <= n.At && n.At < r.To })
+		undrained := slices.ContainsFunc(remaining, func(r drain.Range) bool { return r.From <= n.At && n.At < r.To })
 		if !undrained || n.Next != s.records.EndOffset() {
 			return nil
 		}

@@ -20,12 +20,12 @@ import (
 
 // rejectedSet holds the dead letters of one partition. In the DLQ's store it is a stream with two logs.
 type rejectedSet struct {
-	name    string
-	origin  metadata.PartitionID
-	damaged bool          // the record values are the raw bytes of damaged batches, which can't be resent
-	sent    bool          // the stream was orphaned for a retry, and no longer grows
-	records *segstore.Log // the batches as they were stored, with new offsets
-	notes   *segstore.Log // a rejectionNote for each batch
+	name     string
+	origin   metadata.PartitionID
+	damaged  bool          // the record values are the raw bytes of damaged batches, which can't be resent
+	retrying bool          // the stream was orphaned for a retry, and no longer grows
+	records  *segstore.Log // the batches as they were stored, with new offsets
+	notes    *segstore.Log // a rejectionNote for each batch
 }
 
 // damagedMark marks the names of sets that hold damaged batches.
@@ -45,7 +45,7 @@ func findSet(store *segstore.Store, name string) *rejectedSet {
 	number, stream, _ := strings.Cut(strings.TrimPrefix(metadata.Origin(name), metadata.ReservedPrefix), ".")
 	number, damaged := strings.CutSuffix(number, damagedMark)
 	n, err := strconv.ParseInt(number, 10, 32)
-	s := &rejectedSet{name: name, origin: metadata.PartitionID{Stream: stream, Partition: int32(n)}, damaged: damaged, sent: metadata.IsOrphan(name),
+	s := &rejectedSet{name: name, origin: metadata.PartitionID{Stream: stream, Partition: int32(n)}, damaged: damaged, retrying: metadata.IsOrphan(name),
 		records: store.Log(metadata.PartitionID{Stream: name}), notes: store.Log(metadata.PartitionID{Stream: name, Partition: 1})}
 	if err != nil || s.records == nil || s.notes == nil {
 		return nil
@@ -109,9 +109,9 @@ func (s *rejectedSet) lastNote() (int64, *rejectionNote) {
 	return -1, nil
 }
 
-// hasRepeat reports whether the set already contains the batch of a new note. The drain adds a batch again if
+// hasDuplicate reports whether the set already contains the batch of a new note. The drain adds a batch again if
 // it could not save its cursor.
-func (s *rejectedSet) hasRepeat(n *rejectionNote) bool {
+func (s *rejectedSet) hasDuplicate(n *rejectionNote) bool {
 	for _, o := range s.latestNotes() {
 		if o.At == n.At && o.Retry == n.Retry && o.CRC == n.CRC {
 			return true
@@ -149,7 +149,7 @@ func (s *rejectedSet) entriesFor(n *rejectionNote, b []byte) (entries []segstore
 	n.First = s.records.EndOffset()
 	n.Next = n.First + n.Records
 	if s.damaged {
-		if batches, err = batchesOf(slices.Collect(slices.Chunk(b, metadata.MaxBatchBytes))...); err != nil {
+		if batches, err = singleRecordBatches(slices.Collect(slices.Chunk(b, metadata.MaxBatchBytes))...); err != nil {
 			return nil, err
 		}
 		n.Next = n.First + int64(len(batches))
@@ -158,7 +158,7 @@ func (s *rejectedSet) entriesFor(n *rejectionNote, b []byte) (entries []segstore
 	if err != nil {
 		return nil, err
 	}
-	note, err := batchesOf(value)
+	note, err := singleRecordBatches(value)
 	if err != nil {
 		return nil, err
 	}
@@ -169,8 +169,8 @@ func (s *rejectedSet) entriesFor(n *rejectionNote, b []byte) (entries []segstore
 	return entries, nil
 }
 
-// batchesOf returns one single-record batch for each value.
-func batchesOf(values ...[]byte) (all [][]byte, err error) {
+// singleRecordBatches returns one single-record batch for each value.
+func singleRecordBatches(values ...[]byte) (all [][]byte, err error) {
 	for _, value := range values {
 		builder := batch.NewBuilder(metadata.CodecNone)
 		if _, err := builder.Append(&batch.Record{Value: value}); err != nil {

@@ -41,7 +41,7 @@ func (q *dlq) status(running []status.PartitionDrain) *api.DLQ {
 	}
 	for _, s := range q.sets() {
 		records := s.count()
-		if s.sent {
+		if s.retrying {
 			r := api.Retry{Partition: s.origin.String(), Records: records, State: status.DrainWaiting}
 			id := q.retryLog(s).id
 			if i := slices.IndexFunc(running, func(p status.PartitionDrain) bool { return p.Partition == id }); i >= 0 {
@@ -125,9 +125,9 @@ func (o *Upstream) describeDLQ(d *api.Document) {
 	}
 }
 
-// dlqPoll is how often a tail that follows the dead-letter queue checks for new records. It has to poll,
+// dlqPollInterval is how often a tail that follows the dead-letter queue checks for new records. It has to poll,
 // because sets come and go and there is no single log to watch.
-const dlqPoll = 500 * time.Millisecond
+const dlqPollInterval = 500 * time.Millisecond
 
 // TailDLQ emits the dead letters that q selects. It ignores q.Count.
 func (o *Upstream) TailDLQ(ctx context.Context, q api.TailQuery, emit tail.Emit) error {
@@ -150,7 +150,7 @@ func (o *Upstream) TailDLQ(ctx context.Context, q api.TailQuery, emit tail.Emit)
 		if !q.Follow {
 			return nil
 		}
-		if err := retry.Sleep(ctx, dlqPoll); err != nil {
+		if err := retry.Sleep(ctx, dlqPollInterval); err != nil {
 			return err
 		}
 	}

@@ -48,8 +48,8 @@ func rejectedRecord(t *testing.T, offset int64, bytes int) drain.DeadLetter {
 }
 
 // dlqOn opens a dead-letter queue that is closed when the test ends.
-func dlqOn(t *testing.T, card vfs.FS, data string, segmentBytes int64) *dlq {
-	q := openDLQ(segstore.Config{Dir: data, FS: card, SegmentBytes: segmentBytes, Logger: slog.New(slog.DiscardHandler),
+func dlqOn(t *testing.T, disk vfs.FS, data string, segmentBytes int64) *dlq {
+	q := openDLQ(segstore.Config{Dir: data, FS: disk, SegmentBytes: segmentBytes, Logger: slog.New(slog.DiscardHandler),
 		Clock: segstore.Clock{Sleep: func(time.Duration) {}}})
 	t.Cleanup(func() { q.close() })
 	return q
@@ -117,9 +117,9 @@ func TestDLQPowerCuts(t *testing.T) {
 	cuts := 0
 	for cut, ended := int64(0), false; !ended; cut++ {
 		for seed, unsynced := range []vfstest.Outcome{vfstest.Lost, vfstest.Kept, vfstest.Mixed, vfstest.Noisy} {
-			card := vfstest.NewPowerCut()
-			q := dlqOn(t, card, ".", segstore.MinSegmentBytes)
-			card.CutAfter(cut)
+			disk := vfstest.NewPowerCut()
+			q := dlqOn(t, disk, ".", segstore.MinSegmentBytes)
+			disk.CutAfter(cut)
 			offset := int64(0)
 			add := func() error {
 				p := rejectedRecord(t, offset, 12_000) // some notes are in another segment than their batch
@@ -130,19 +130,19 @@ func TestDLQPowerCuts(t *testing.T) {
 				offset++
 			}
 			ended = offset == 9
-			rest := card.Crash(uint64(seed), vfstest.Tear{Sector: 512, Unsynced: unsynced})
+			rest := disk.Crash(uint64(seed), vfstest.Tear{Sector: 512, Unsynced: unsynced})
 			q.close()
 			q = dlqOn(t, rest, ".", segstore.MinSegmentBytes)
 			for ; offset < 12; offset++ {
 				if err := add(); err != nil {
-					t.Fatalf("cut after %d (%s): %v", cut, card.CutAt(), err)
+					t.Fatalf("cut after %d (%s): %v", cut, disk.CutAt(), err)
 				}
 			}
 			if got := deadLettered(t, q); !slices.Equal(got, want) {
-				t.Fatalf("cut after %d (%s), %v: got records %q, want %q", cut, card.CutAt(), unsynced, got, want)
+				t.Fatalf("cut after %d (%s), %v: got records %q, want %q", cut, disk.CutAt(), unsynced, got, want)
 			}
 			if s := q.status(nil); s.Records != 12 || s.Key != "device-11" || len(s.Reasons) != 2 || s.Reasons[0].Records != 6 || s.Reasons[1].Records != 6 {
-				t.Fatalf("cut after %d (%s): got status %+v, want 12 records", cut, card.CutAt(), s)
+				t.Fatalf("cut after %d (%s): got status %+v, want 12 records", cut, disk.CutAt(), s)
 			}
 			q.close()
 			cuts++
@@ -161,9 +161,9 @@ func TestDLQStatus(t *testing.T) {
 	if names, _ := os.ReadDir(data); len(names) > 0 || q.status(nil) != nil {
 		t.Fatalf("new DLQ: got status %+v and files %v; want none", q.status(nil), names)
 	}
-	damaged, aside, other := damagedBatch(10, 12, metadata.MaxLargeBatchBytes), rejectedRecord(t, 20, 500), rejectedRecord(t, 20, 500)
-	aside.Partition.Stream, other.Partition.Stream = metadata.OrphanPrefix+"0000000a.mqtt", strings.Repeat("x", metadata.MaxStreamNameBytes)
-	q.mustAdd(t, damaged, damaged, aside, other, aside) // the drain may add a batch again
+	damaged, orphaned, other := damagedBatch(10, 12, metadata.MaxLargeBatchBytes), rejectedRecord(t, 20, 500), rejectedRecord(t, 20, 500)
+	orphaned.Partition.Stream, other.Partition.Stream = metadata.OrphanPrefix+"0000000a.mqtt", strings.Repeat("x", metadata.MaxStreamNameBytes)
+	q.mustAdd(t, damaged, damaged, orphaned, other, orphaned) // the drain may add a batch again
 	for range 2 {
 		s := q.status(nil)
 		if s == nil || s.Records != 5 || s.Streams["mqtt"] != 4 || s.Streams[other.Partition.Stream] != 1 || s.Reason != damaged.Detail {
@@ -250,8 +250,8 @@ func TestCommandsWithClosedDLQ(t *testing.T) {
 	}
 	a := openWith(t, c)
 	for _, closed := range []bool{true, false} {
-		_, retryErr := a.RetryDrain(t.Context(), api.RetryOrder{Partition: api.AllPartitions})
-		_, skipErr := a.SkipDrain(t.Context(), api.SkipOrder{Stream: metadata.DLQStream, DryRun: true})
+		_, retryErr := a.RetryDrain(t.Context(), api.RetryRequest{Partition: api.AllPartitions})
+		_, skipErr := a.SkipDrain(t.Context(), api.SkipRequest{Stream: metadata.DLQStream, DryRun: true})
 		tailErr := a.TailDLQ(t.Context(), api.TailQuery{Stream: metadata.DLQStream, Filter: "#"}, nil)
 		if (retryErr != nil) != closed || (skipErr != nil) != closed || (tailErr != nil) != closed || (a.status().DLQ != nil) != closed {
 			t.Errorf("closed %v: got %v; %v; %v; and the status %+v", closed, retryErr, skipErr, tailErr, a.status().DLQ)

@@ -29,14 +29,14 @@ import (
 // so that it can reject the request before any record is sent.
 
 var (
-	errReplayRunning = errors.New("another replay is running: wait until it has finished, or stop it")
-	errDrainNotBegun = errors.New("try again when `cistern drain` shows that its drain has started")
+	errReplayRunning   = errors.New("another replay is running: wait until it has finished, or stop it")
+	errDrainNotStarted = errors.New("try again when `cistern drain` shows that its drain has started")
 )
 
 // Replay implements admin.ReplayFunc.
 func (o *Upstream) Replay(ctx context.Context, r api.ReplayRequest, report func(api.ReplayProgress)) error {
 	if len(r.Partitions) > 0 {
-		return o.replayHere(ctx, r, report)
+		return o.replayLocal(ctx, r, report)
 	}
 	plan, err := o.planReplay(ctx, r.Stream)
 	if err != nil {
@@ -66,7 +66,7 @@ type replayPlan struct {
 // planReplay asks all gateways for their partitions. It returns an error unless every partition has a gateway
 // to replay it.
 func (o *Upstream) planReplay(ctx context.Context, stream string) (*replayPlan, error) {
-	if o.Drain == nil && o.cfg.Alone {
+	if o.Drain == nil && o.cfg.Standalone {
 		return nil, api.ErrNoUplink
 	}
 	wanted, err := o.drainedPartitions(stream, api.AllPartitions)
@@ -75,7 +75,7 @@ func (o *Upstream) planReplay(ctx context.Context, stream string) (*replayPlan, 
 	}
 	plan := &replayPlan{map[string][]metadata.PartitionID{}, map[string]status.ReplayableRange{}}
 	planned, failures := map[metadata.PartitionID]bool{}, map[string]error{}
-	for _, reply := range o.askReplayable(ctx, api.ReplayableQuery{Stream: stream}) {
+	for _, reply := range o.queryReplayable(ctx, api.ReplayableQuery{Stream: stream}) {
 		failures[reply.Gateway] = reply.Err
 		for _, x := range reply.Response {
 			if !metadata.IsGatewayLocal(x.Partition.Stream) && (planned[x.Partition] || o.drainer(x.Partition) != reply.Gateway) {
@@ -91,19 +91,19 @@ func (o *Upstream) planReplay(ctx context.Context, stream string) (*replayPlan, 
 	for _, p := range wanted {
 		if !planned[p] && isReplayed(p.Stream, stream) {
 			at := api.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)}
-			return nil, fmt.Errorf("nothing was replayed: %s: %w", at, cmp.Or(failures[at.Gateway], errDrainNotBegun))
+			return nil, fmt.Errorf("nothing was replayed: %s: %w", at, cmp.Or(failures[at.Gateway], errDrainNotStarted))
 		}
 	}
 	return plan, nil
 }
 
-// askReplayable queries all gateways of the site, starting with this one.
-func (o *Upstream) askReplayable(ctx context.Context, q api.ReplayableQuery) []api.Reply[[]api.Replayable] {
+// queryReplayable queries all gateways of the site, starting with this one.
+func (o *Upstream) queryReplayable(ctx context.Context, q api.ReplayableQuery) []api.Reply[[]api.Replayable] {
 	own := api.Reply[[]api.Replayable]{Gateway: o.config.Gateway.Name}
 	own.Response, own.Err = o.ListReplayable(ctx, q)
 	var others []string
 	for _, m := range o.site.Image().Members {
-		if m.Name != own.Gateway && !o.cfg.Alone {
+		if m.Name != own.Gateway && !o.cfg.Standalone {
 			others = append(others, m.Name)
 		}
 	}
@@ -216,7 +216,7 @@ func (o *Upstream) replayAll(ctx context.Context, r api.ReplayRequest, plan *rep
 			mu.Lock()
 			defer mu.Unlock()
 			parts[i] = p.ReplayProgress
-			if p.WaitReason != "" && !o.cfg.Alone {
+			if p.WaitReason != "" && !o.cfg.Standalone {
 				parts[i].WaitReason = fmt.Sprintf("at %s: %s", gateways[i], p.WaitReason)
 			}
 		})
@@ -239,7 +239,7 @@ func (o *Upstream) replayAll(ctx context.Context, r api.ReplayRequest, plan *rep
 
 func (o *Upstream) replayAt(ctx context.Context, gateway string, r api.ReplayRequest, report func(api.ReplayProgress)) error {
 	if gateway == o.config.Gateway.Name {
-		return o.replayHere(ctx, r, report)
+		return o.replayLocal(ctx, r, report)
 	}
 	client, err := o.site.Client(gateway)
 	if err != nil {
@@ -248,9 +248,9 @@ func (o *Upstream) replayAt(ctx context.Context, gateway string, r api.ReplayReq
 	return client.Replay(ctx, r, report)
 }
 
-// replayHere replays r.Partitions, which this gateway must be draining when it starts. If their drains move
+// replayLocal replays r.Partitions, which this gateway must be draining when it starts. If their drains move
 // to another gateway, it continues for as long as its own uplink works; see awaitTakeover.
-func (o *Upstream) replayHere(ctx context.Context, r api.ReplayRequest, report func(api.ReplayProgress)) error {
+func (o *Upstream) replayLocal(ctx context.Context, r api.ReplayRequest, report func(api.ReplayProgress)) error {
 	unlock, err := o.lockReplay(ctx)
 	if err != nil {
 		return err
@@ -293,12 +293,12 @@ func (o *Upstream) replayHere(ctx context.Context, r api.ReplayRequest, report f
 // sequence numbers refer to a view that only this gateway has. awaitTakeover returns nil when ctx is
 // canceled.
 func (o *Upstream) awaitTakeover(ctx context.Context, partitions []metadata.PartitionID) error {
-	patience := cmp.Or(o.config.Site.Timing.DrainAfter, controller.DefaultPolicy().DrainAfter)
+	timeout := cmp.Or(o.config.Site.Timing.DrainAfter, controller.DefaultPolicy().DrainAfter)
 	for lastUp := time.Now(); retry.Sleep(ctx, api.ReplayInterval) == nil; {
 		if (linkedSink{o.sink, o}).Uplink().State == status.UplinkUp {
 			lastUp = time.Now()
 		}
-		if time.Since(lastUp) < patience {
+		if time.Since(lastUp) < timeout {
 			continue
 		}
 		for _, p := range partitions {
@@ -316,7 +316,7 @@ func (o *Upstream) replaySource(p metadata.PartitionID) (s replay.Source, err er
 	if log == nil {
 		return s, fmt.Errorf("%s has no replica here", p)
 	}
-	s = replay.Source{Log: replayLog{log, o.cfg.Replicas}, End: log.HighWatermark(), Codec: o.codecOf(p.Stream)}
+	s = replay.Source{Log: replayLog{log, o.cfg.Replicas}, End: log.HighWatermark(), Codec: o.codecFor(p.Stream)}
 	if live, err := drain.DecodeCursor(o.Cursors.Get(drain.StateKey(p))); err == nil { // otherwise it was never drained
 		s.Target = live.Target
 	}

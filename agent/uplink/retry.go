@@ -46,7 +46,7 @@ func (q *dlq) startRetry(p metadata.PartitionID) (records int64, err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for _, s := range q.sets() {
-		if s.sent && s.origin == p && s.count() > 0 {
+		if s.retrying && s.origin == p && s.count() > 0 {
 			return s.count(), nil
 		}
 	}
@@ -81,16 +81,16 @@ func (o *Upstream) retryDeadLettered(ctx context.Context) error {
 	}
 }
 
-// sentSets returns the sets that are being retried.
-func (q *dlq) sentSets() []*rejectedSet {
-	return slices.DeleteFunc(q.currentSets(), func(s *rejectedSet) bool { return !s.sent })
+// retryingSets returns the sets that are being retried.
+func (q *dlq) retryingSets() []*rejectedSet {
+	return slices.DeleteFunc(q.currentSets(), func(s *rejectedSet) bool { return !s.retrying })
 }
 
 // advanceRetries calls advanceRetry for each set that is being retried.
 func (o *Upstream) advanceRetries() {
-	o.dlq.turn <- struct{}{}
-	defer func() { <-o.dlq.turn }()
-	for _, s := range o.dlq.sentSets() {
+	o.dlq.retrySem <- struct{}{}
+	defer func() { <-o.dlq.retrySem }()
+	for _, s := range o.dlq.retryingSets() {
 		if err := o.advanceRetry(s); err != nil {
 			o.log.Warn("dead-lettered records can't be sent again now", "partition", s.origin, "error", err)
 		}
@@ -167,21 +167,21 @@ func (o *Upstream) retryCursor(s *rejectedSet, id metadata.PartitionID) []byte {
 
 // RetryDrain handles an api.RetryDrain request. In a site it also forwards the request to the other gateways
 // that have dead letters.
-func (o *Upstream) RetryDrain(ctx context.Context, order api.RetryOrder) (response api.RetryResponse, err error) {
+func (o *Upstream) RetryDrain(ctx context.Context, req api.RetryRequest) (response api.RetryResponse, err error) {
 	var others []string
-	if !o.cfg.Alone && !order.Local {
-		others = o.site.WithDLQ()
+	if !o.cfg.Standalone && !req.Local {
+		others = o.site.PeersWithDeadLetters()
 	}
 	if o.Drain == nil && len(others) == 0 {
 		return response, api.ErrNoUplink
 	}
 	if o.Drain != nil {
-		if response, err = o.retryHere(order); err != nil {
+		if response, err = o.retryLocal(req); err != nil {
 			return response, err
 		}
 	}
-	order.Local = true
-	for _, r := range api.Ask(o.site, others, func(c *api.Client) (api.RetryResponse, error) { return api.RetryDrain.Send(ctx, c, order) }) {
+	req.Local = true
+	for _, r := range api.Ask(o.site, others, func(c *api.Client) (api.RetryResponse, error) { return api.RetryDrain.Send(ctx, c, req) }) {
 		response.Done = append(response.Done, r.Response.Done...)
 		if r.Err != nil {
 			response.Failed = append(response.Failed, fmt.Sprintf("%s (%v)", r.Gateway, r.Err))
@@ -190,24 +190,24 @@ func (o *Upstream) RetryDrain(ctx context.Context, order api.RetryOrder) (respon
 	return response, nil
 }
 
-// retryHere resends the records in this gateway's dead-letter queue.
-func (o *Upstream) retryHere(order api.RetryOrder) (response api.RetryResponse, err error) {
-	if order.Stream == metadata.DLQStream {
-		order.Stream = ""
+// retryLocal resends the records in this gateway's dead-letter queue.
+func (o *Upstream) retryLocal(req api.RetryRequest) (response api.RetryResponse, err error) {
+	if req.Stream == metadata.DLQStream {
+		req.Stream = ""
 	}
 	if err := o.dlq.checkOpen(); err != nil {
 		return response, err
 	}
 	here := o.dlq.partitions()
 	for p := range here {
-		streamMatches := order.Stream == "" || order.Stream == p.Stream
-		partitionMatches := order.Partition == api.AllPartitions || order.Partition == p.Partition
+		streamMatches := req.Stream == "" || req.Stream == p.Stream
+		partitionMatches := req.Partition == api.AllPartitions || req.Partition == p.Partition
 		if !streamMatches || !partitionMatches {
 			delete(here, p)
 		}
 	}
 	if len(here) == 0 {
-		_, err := o.selected(order.Stream, order.Partition)
+		_, err := o.selected(req.Stream, req.Partition)
 		return response, err
 	}
 	for _, p := range slices.SortedFunc(maps.Keys(here), metadata.PartitionID.Compare) {
@@ -227,27 +227,27 @@ func (o *Upstream) retryHere(order api.RetryOrder) (response api.RetryResponse, 
 // skipDeadLettered implements SkipDrain for metadata.DLQStream. It deletes all records, so their count takes
 // the place of the offset. It also cancels retries, which might otherwise never finish if the disk has no
 // space for the records that are rejected again.
-func (o *Upstream) skipDeadLettered(order *api.SkipOrder) (api.SkipResponse, error) {
+func (o *Upstream) skipDeadLettered(req *api.SkipRequest) (api.SkipResponse, error) {
 	q := o.dlq
 	if err := q.checkOpen(); err != nil {
 		return api.SkipResponse{}, err
 	}
-	if order.DryRun {
+	if req.DryRun {
 		records, err := q.discard(0, true)
 		return api.SkipResponse{Next: records, Records: records}, err
 	}
-	if order.To == api.SkipToEnd {
-		order.To = math.MaxInt64
+	if req.To == api.SkipToEnd {
+		req.To = math.MaxInt64
 	}
-	q.turn <- struct{}{}
-	defer func() { <-q.turn }()
-	sent := q.sentSets()
+	q.retrySem <- struct{}{}
+	defer func() { <-q.retrySem }()
+	sent := q.retryingSets()
 	for _, s := range sent {
 		o.haltRetry(q.retryLog(s))
 	}
-	records, err := q.discard(order.To, false)
+	records, err := q.discard(req.To, false)
 	if records > 0 {
-		o.log.Error("dead-lettered records deleted manually: they are not drained", "records", records, "reason", order.Reason)
+		o.log.Error("dead-lettered records deleted manually: they are not drained", "records", records, "reason", req.Reason)
 	}
 	if err != nil {
 		return api.SkipResponse{}, err

@@ -345,7 +345,7 @@ func testRetry(t *testing.T, failAt int, raised bool) (steps int) {
 func (r *retrySetup) retry(rejected int64) {
 	r.t.Helper()
 	r.waitUntil("records are sent again", func() bool {
-		_, err := r.gateway.RetryDrain(context.Background(), api.RetryOrder{Partition: api.AllPartitions})
+		_, err := r.gateway.RetryDrain(context.Background(), api.RetryRequest{Partition: api.AllPartitions})
 		return err == nil
 	})
 	r.waitUntil(fmt.Sprintf("%d records are rejected again", rejected), func() bool {
@@ -363,7 +363,7 @@ func TestSkipEndsRetry(t *testing.T) {
 			halt := func(on bool) {
 				if !paused {
 					p.isOffline.Store(on)
-				} else if _, err := a.PauseDrain(t.Context(), api.PauseOrder{Partition: api.AllPartitions, On: on}); err != nil {
+				} else if _, err := a.PauseDrain(t.Context(), api.PauseRequest{Partition: api.AllPartitions, On: on}); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -375,13 +375,13 @@ func TestSkipEndsRetry(t *testing.T) {
 			p.start()
 			reject(1000)
 			halt(true)
-			if _, err := a.RetryDrain(t.Context(), api.RetryOrder{Partition: api.AllPartitions}); err != nil {
+			if _, err := a.RetryDrain(t.Context(), api.RetryRequest{Partition: api.AllPartitions}); err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(time.Minute)
-			key := drain.StateKey(a.dlq.retryLog(a.dlq.sentSets()[0]).id)
+			key := drain.StateKey(a.dlq.retryLog(a.dlq.retryingSets()[0]).id)
 			for _, try := range []bool{true, false} {
-				if got, err := a.SkipDrain(t.Context(), api.SkipOrder{Stream: metadata.DLQStream, To: 1, DryRun: try}); got.Records != 1 || err != nil {
+				if got, err := a.SkipDrain(t.Context(), api.SkipRequest{Stream: metadata.DLQStream, To: 1, DryRun: try}); got.Records != 1 || err != nil {
 					t.Fatalf("paused %v, dry run %v: got %d deleted records, %v; want 1", paused, try, got.Records, err)
 				}
 			}

@@ -38,7 +38,7 @@ func SaveCursors(store *segstore.Store, gateway string, before, image *metadata.
 			continue // the site may have moved on without some of these records, and reused their offsets
 		}
 		cursor := siteCursor(store, image, p, 0)
-		lacksSeed := isOfEarlierGeneration(drained, partition.LeaderEpoch) && !adopted
+		lacksSeed := isFromEarlierGeneration(drained, partition.LeaderEpoch) && !adopted
 		if lacksSeed {
 			cursor = drain.LearnSeed(cursor, partition.LeaderEpoch, logSeed(image, p))
 		}
@@ -71,9 +71,9 @@ func siteCursor(store *segstore.Store, image *metadata.Image, p metadata.Partiti
 	return drain.ResetCheckpoint(store.State().Get(drain.StateKey(p)), start)
 }
 
-// isOfEarlierGeneration reports whether the site has no cursor for a partition, or one from before the site
+// isFromEarlierGeneration reports whether the site has no cursor for a partition, or one from before the site
 // was re-formed. Such a cursor lacks the log's current seed.
-func isOfEarlierGeneration(d metadata.Drain, leaderEpoch int32) bool {
+func isFromEarlierGeneration(d metadata.Drain, leaderEpoch int32) bool {
 	return len(d.Cursor) == 0 || d.LeaderEpoch/metadata.EpochGap < leaderEpoch/metadata.EpochGap
 }
 

@@ -21,7 +21,7 @@ func (o *Upstream) CheckUplink() (err error) {
 
 // newSink returns the sink for the configured kind of upstream. It does not connect yet.
 func (o *Upstream) newSink() (sink drain.Sink, err error) {
-	if o.network.Proxy, err = openProxy(o.cfg.Logins, &o.config.Uplink.Proxy); err != nil {
+	if o.network.Proxy, err = openProxy(o.cfg.Credentials, &o.config.Uplink.Proxy); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
 	if o.config.Uplink.Upstream() == config.UpstreamMQTT {
@@ -45,7 +45,7 @@ func (o *Upstream) newKafkaSink() (drain.Sink, error) {
 
 func (o *Upstream) kafkaConfig() (kafkasink.Config, error) {
 	k := &o.config.Uplink.Kafka
-	client, err := openKafka(o.cfg.Logins, k, o.config.Gateway.Name, o.dial)
+	client, err := openKafka(o.cfg.Credentials, k, o.config.Gateway.Name, o.dial)
 	if err != nil {
 		return kafkasink.Config{}, err
 	}
@@ -60,7 +60,7 @@ func (o *Upstream) kafkaConfig() (kafkasink.Config, error) {
 	}
 	return kafkasink.Config{
 		Client: client, Site: o.config.Gateway.Site, Topic: k.Topic, OnlyStream: onlyStream, Mode: mode,
-		CreateTopics: k.CreateTopics, Partitions: o.topicPartitions, TargetOf: o.targetOf, State: state,
+		CreateTopics: k.CreateTopics, Partitions: o.topicPartitions, TargetOf: o.targetFor, State: state,
 		Logger:       o.log,
 		RequestBytes: metadata.MaxBatchBytes, // some services close the connection after a request of 1 MiB
 	}, err
@@ -81,9 +81,9 @@ func (o *Upstream) topicPartitions(stream string) int32 {
 	return n
 }
 
-// targetOf returns a partition's number upstream; see metadata.FirstTarget. The number stays the same for
+// targetFor returns a partition's number upstream; see metadata.FirstTarget. The number stays the same for
 // orphaned streams and for copies of a disk.
-func (o *Upstream) targetOf(p metadata.PartitionID) int64 {
+func (o *Upstream) targetFor(p metadata.PartitionID) int64 {
 	if metadata.IsRetry(p.Stream) {
 		p.Stream = metadata.Origin(p.Stream)
 	}
@@ -104,11 +104,11 @@ func (o *Upstream) newMQTTSink() (drain.Sink, error) {
 	if m.IsBridge() {
 		c.Role, c.Restorable = o.bridgeRole, o.restorable
 	}
-	login, err := o.cfg.Logins.Open(m.TLS, m.PasswordFile)
+	creds, err := o.cfg.Credentials.Open(m.TLS, m.PasswordFile)
 	if err != nil {
 		return nil, err
 	}
-	c.Password, c.TLS = login.Password, login.TLS
+	c.Password, c.TLS = creds.Password, creds.TLS
 	o.network.DisableKeepAlive = o.config.Downlink.Topic != "" // this saves more than the connection for commands costs
 	return mqttsink.New(c)
 }

@@ -75,7 +75,7 @@ func TestUplinkSecretsMissing(t *testing.T) {
 		"[uplink.mqtt]\nurl = 'mqtt://127.0.0.1:1'\nuser = 'u'\npassword_file = '/nowhere'\n",
 		"[uplink.mqtt]\nurl = 'mqtts://127.0.0.1:1'\n[uplink.mqtt.tls]\nca_file = '/nowhere'\n",
 	} {
-		if err := New(Config{File: newConfig(t, toml), Logins: new(certs.CredentialSet)}).CheckUplink(); err == nil || !strings.Contains(err.Error(), "/nowhere") {
+		if err := New(Config{File: newConfig(t, toml), Credentials: new(certs.CredentialSet)}).CheckUplink(); err == nil || !strings.Contains(err.Error(), "/nowhere") {
 			t.Errorf("%s: got %v, want an error for /nowhere", toml, err)
 		}
 	}

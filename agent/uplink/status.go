@@ -20,7 +20,7 @@ func (o *Upstream) Describe(d *api.Document) {
 	for _, l := range o.dlq.losses() {
 		d.Storage.Lost = append(d.Storage.Lost, api.Loss(l))
 	}
-	d.Unproven = drain.LoadPossibleDuplicates(o.store.State())
+	d.PossibleDuplicates = drain.LoadPossibleDuplicates(o.store.State())
 	d.Restamped = drain.LoadRestamped(o.store.State())
 	o.describeDLQ(d)
 }
@@ -48,8 +48,8 @@ func (o *Upstream) DeadLettered() (records int64) {
 	return records
 }
 
-// LosesLarge reports whether large packets to the upstream get no response although small ones do.
-func (o *Upstream) LosesLarge() bool { return o.network.DropsLargePackets() }
+// DropsLargePackets reports whether large packets to the upstream get no response although small ones do.
+func (o *Upstream) DropsLargePackets() bool { return o.network.DropsLargePackets() }
 
 // uplinkStatus returns the status of the uplink, and of all streams.
 func (o *Upstream) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
@@ -85,7 +85,7 @@ func (o *Upstream) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
 // joins its site.
 func (o *Upstream) streams() (all []metadata.StreamConfig) {
 	all = o.site.Streams()
-	if o.cfg.Alone { // the status of a table is that of its replicas
+	if o.cfg.Standalone { // the status of a table is that of its replicas
 		all = slices.DeleteFunc(all, func(c metadata.StreamConfig) bool { return metadata.IsTable(c.Name) })
 	}
 	for _, c := range o.store.Streams() {
@@ -117,7 +117,7 @@ func (o *Upstream) streamStatus(c metadata.StreamConfig, drains map[metadata.Par
 		if parked := o.store.Log(metadata.PartitionID{Stream: metadata.ParkedPrefix + c.Name, Partition: n}); parked != nil {
 			p.Dropped, p.NewlyDropped = p.Dropped+parked.Dropped(), p.NewlyDropped+parked.NewlyDropped()
 		}
-		if metadata.IsAdopted(c.Name) && !o.hasWholeCopy(id) {
+		if metadata.IsAdopted(c.Name) && !o.hasInSyncCopy(id) {
 			if x, known := o.site.Image().Drains[id]; known {
 				p.Backlog.Records = x.Backlog
 			}
@@ -137,8 +137,8 @@ func (o *Upstream) hasDiverged(stream string) bool {
 	})
 }
 
-// hasWholeCopy reports whether this gateway has an in-sync replica of a partition.
-func (o *Upstream) hasWholeCopy(id metadata.PartitionID) bool {
+// hasInSyncCopy reports whether this gateway has an in-sync replica of a partition.
+func (o *Upstream) hasInSyncCopy(id metadata.PartitionID) bool {
 	_, inSync := o.cfg.Replicas.Readable(id)
 	return inSync
 }
@@ -157,7 +157,7 @@ func (o *Upstream) backlog(log *segstore.Log, p *api.Partition, now time.Time) a
 		return b
 	}
 	b.Bytes = int64(float64(log.Bytes()) * float64(b.Records) / float64(p.HighWatermark-p.StartOffset))
-	if at := o.ageOf(log, first); !at.IsZero() {
+	if at := o.recordTime(log, first); !at.IsZero() {
 		b.OldestSeconds = max(0, now.Sub(at).Seconds())
 	}
 	return b
@@ -169,9 +169,9 @@ type age struct {
 	time   time.Time
 }
 
-// ageOf returns the time of the record at an offset, or zero if it can't be read. It reads the log only if the offset
+// recordTime returns the time of the record at an offset, or zero if it can't be read. It reads the log only if the offset
 // has changed.
-func (o *Upstream) ageOf(log *segstore.Log, offset int64) time.Time {
+func (o *Upstream) recordTime(log *segstore.Log, offset int64) time.Time {
 	if known, ok := o.ages.Load(log.Partition()); ok && known.(age).offset == offset {
 		return known.(age).time
 	}

@@ -161,7 +161,7 @@ func (c *faultyUpstream) checkWarning(t *testing.T, log *sinktest.Log, bytes int
 	var h warn.Health
 	nextWarning := func() (details string) {
 		time.Sleep(5 * time.Second)
-		j.Warn(&h, documentOf(g.Drainer.Status(), int64(bytes)))
+		j.Warn(&h, statusDocument(g.Drainer.Status(), int64(bytes)))
 		for _, a := range h.Active() {
 			details += a.Detail
 		}
@@ -187,8 +187,8 @@ func (c *faultyUpstream) checkWarning(t *testing.T, log *sinktest.Log, bytes int
 	g.Stop()
 }
 
-// documentOf returns a status with the state of a drain. bytes is the size of a record.
-func documentOf(s drain.Status, bytes int64) *api.Document {
+// statusDocument returns a status with the state of a drain. bytes is the size of a record.
+func statusDocument(s drain.Status, bytes int64) *api.Document {
 	d := &api.Document{Uplink: s.Uplink}
 	d.Uplink.Kind = "kafka"
 	for _, p := range s.Partitions {

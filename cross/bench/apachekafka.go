@@ -17,20 +17,20 @@ import (
 	"cistern/cross/internal/rig"
 )
 
-var kafkaEach = flag.Duration("each", time.Minute, "with -kafka: duration of each row, split among its servers")
+var kafkaRowDuration = flag.Duration("each", time.Minute, "with -kafka: duration of each row, split among its servers")
 
 // Each load is one row of a result table.
 var (
 	readLoads = []kafkaLoad{
 		{clients: 1, partitions: 1, batchBytes: 512 << 10},
 		{clients: 1, partitions: 1, batchBytes: 1 << 10},
-		{clients: 1, partitions: 8, batchBytes: 16 << 10, isLZ4: true},
+		{clients: 1, partitions: 8, batchBytes: 16 << 10, lz4: true},
 		{clients: 4, partitions: 8, batchBytes: 16 << 10},
 	}
 	produceLoads = []kafkaLoad{
 		{clients: 1, partitions: 1, batchBytes: 512 << 10},
-		{clients: 4, partitions: 8, batchBytes: 16 << 10, isLZ4: true},
-		{clients: 16, partitions: 1, batchBytes: 1 << 10, waits: true},
+		{clients: 4, partitions: 8, batchBytes: 16 << 10, lz4: true},
+		{clients: 16, partitions: 1, batchBytes: 1 << 10, synchronous: true},
 	}
 )
 
@@ -39,12 +39,12 @@ const (
 	readBatches  = 10_000  // limit on the batches in a topic that consumers read
 )
 
-// kafkaRace compares a gateway with an Apache Kafka broker on the same disk.
-type kafkaRace struct {
+// kafkaBench compares a gateway with an Apache Kafka broker on the same disk.
+type kafkaBench struct {
 	*plan
-	each      time.Duration // duration of each row
-	readBytes int64         // limit on the size of a topic that consumers read
-	topics    int           // number of topics created so far
+	rowDuration time.Duration // duration of each row
+	readBytes   int64         // limit on the size of a topic that consumers read
+	topics      int           // number of topics created so far
 
 	gateway *rig.Gateway
 	address string // the gateway's Kafka listener
@@ -54,9 +54,9 @@ type kafkaRace struct {
 // apacheKafka measures Kafka client throughput against a gateway with the default configuration and against a
 // warmed-up Apache Kafka.
 func apacheKafka(ctx context.Context, p *plan) error {
-	r := &kafkaRace{plan: p, each: *kafkaEach, readBytes: 128 << 20}
+	r := &kafkaBench{plan: p, rowDuration: *kafkaRowDuration, readBytes: 128 << 20}
 	if p.quick {
-		r.each, r.readBytes = time.Second, 4<<20
+		r.rowDuration, r.readBytes = time.Second, 4<<20
 	}
 	libs, err := apachekafka.FetchVersion(ctx, "build/kafka", apachekafka.Version, func(string, ...any) {})
 	if err != nil {
@@ -74,24 +74,24 @@ func apacheKafka(ctx context.Context, p *plan) error {
 	if err := r.warmUp(ctx); err != nil {
 		return fmt.Errorf("warming up Apache Kafka: %w", err)
 	}
-	if err := r.readers(ctx); err != nil {
+	if err := r.measureConsumers(ctx); err != nil {
 		return err
 	}
-	return r.producers(ctx)
+	return r.measureProducers(ctx)
 }
 
 // warmUp sends Apache Kafka many small requests to warm up the JVM's JIT compiler.
-func (r *kafkaRace) warmUp(ctx context.Context) error {
+func (r *kafkaBench) warmUp(ctx context.Context) error {
 	l, topic := kafkaLoad{clients: 2, partitions: 2, batchBytes: 1 << 10}, r.newTopic()
-	if _, err := l.produce(ctx, r.apache.Addr(), topic, r.each/8, r.readBytes); err != nil {
+	if _, err := l.produce(ctx, r.apache.Addr(), topic, r.rowDuration/8, r.readBytes); err != nil {
 		return err
 	}
-	_, err := l.read(r.apache.Addr(), topic, r.each/8)
+	_, err := l.read(r.apache.Addr(), topic, r.rowDuration/8)
 	return err
 }
 
 // withGateway starts a gateway with an empty store, calls use, and then kills the gateway.
-func (r *kafkaRace) withGateway(ctx context.Context, use func() error) (err error) {
+func (r *kafkaBench) withGateway(ctx context.Context, use func() error) (err error) {
 	dir := filepath.Join(r.dir, "gateway")
 	defer os.RemoveAll(dir)
 	if r.address, err = rig.FreeAddress(); err != nil {
@@ -107,7 +107,7 @@ func (r *kafkaRace) withGateway(ctx context.Context, use func() error) (err erro
 	return use()
 }
 
-func (r *kafkaRace) newTopic() string {
+func (r *kafkaBench) newTopic() string {
 	r.topics++
 	return fmt.Sprint("speed-", r.topics)
 }
@@ -115,17 +115,17 @@ func (r *kafkaRace) newTopic() string {
 // turn runs one contestant for the given duration.
 type turn func(time.Duration) (work, error)
 
-// inTurns splits the duration of a row among the contestants, runs them in rotation, and returns the
+// runInTurns splits the duration of a row among the contestants, runs them in rotation, and returns the
 // throughput of each in MB/s. The first tenth of the time goes to warmUp and is not measured.
-func (r *kafkaRace) inTurns(warmUp turn, contestants ...turn) (speeds []float64, err error) {
-	if _, err := warmUp(r.each / 10); err != nil {
+func (r *kafkaBench) runInTurns(warmUp turn, contestants ...turn) (speeds []float64, err error) {
+	if _, err := warmUp(r.rowDuration / 10); err != nil {
 		return nil, err
 	}
 	sums := make([]work, len(contestants))
 	for range r.rounds {
 		for i, run := range contestants {
 			syscall.Sync() // keep the previous contestant's writes from slowing this one down
-			w, err := run(r.each * 9 / 10 / time.Duration(r.rounds*len(contestants)))
+			w, err := run(r.rowDuration * 9 / 10 / time.Duration(r.rounds*len(contestants)))
 			if err != nil {
 				return nil, err
 			}
@@ -133,14 +133,14 @@ func (r *kafkaRace) inTurns(warmUp turn, contestants ...turn) (speeds []float64,
 		}
 	}
 	for _, w := range sums {
-		speeds = append(speeds, w.megabytes())
+		speeds = append(speeds, w.mbPerSecond())
 	}
 	return speeds, nil
 }
 
-func (r *kafkaRace) readers(ctx context.Context) error {
+func (r *kafkaBench) measureConsumers(ctx context.Context) error {
 	t := newTable(r.out, "Kafka consumers", fmt.Sprintf("Compared with Apache Kafka %s, warmed up with each load. The records are in the page cache. Each row takes %s.",
-		apachekafka.Version, r.each), "clients × partitions × batch", "MB/s: gateway", "Apache Kafka", "ratio", "memory, MB: gateway", "Apache Kafka")
+		apachekafka.Version, r.rowDuration), "clients × partitions × batch", "MB/s: gateway", "Apache Kafka", "ratio", "memory, MB: gateway", "Apache Kafka")
 	for i, l := range readLoads {
 		err := r.withGateway(ctx, func() error {
 			topic := r.newTopic()
@@ -151,12 +151,12 @@ func (r *kafkaRace) readers(ctx context.Context) error {
 				}
 				turns = append(turns, func(d time.Duration) (work, error) { return l.read(address, topic, d) })
 			}
-			speeds, err := r.inTurns(turns[1], turns...)
+			speeds, err := r.runInTurns(turns[1], turns...)
 			if err != nil {
 				return err
 			}
-			ours, oursErr := memoryOf(r.gateway.Process().PID())
-			theirs, theirsErr := memoryOf(r.apache.PID())
+			ours, oursErr := anonymousMemory(r.gateway.Process().PID())
+			theirs, theirsErr := anonymousMemory(r.apache.PID())
 			r.comparison.Speed("readers "+l.String(), speeds[0], "Apache Kafka", speeds[1])
 			t.row(l, count(speeds[0]), count(speeds[1]), speeds[0]/speeds[1], count(ours), count(theirs))
 			r.figure("Kafka consumers, "+l.String()+", as a multiple of Apache Kafka", speeds[0]/speeds[1], atLeast(1))
@@ -172,7 +172,7 @@ func (r *kafkaRace) readers(ctx context.Context) error {
 	return nil
 }
 
-func (r *kafkaRace) producers(ctx context.Context) error {
+func (r *kafkaBench) measureProducers(ctx context.Context) error {
 	t := newTable(r.out, "Kafka producers", "franz-go with acks=all; MB/s counts record values. The gateway starts each turn with an empty store and syncs before it acknowledges. Apache Kafka "+
 		"does not sync. The disk column is the upper bound: a loop that appends one batch per client and partition to a file and calls fdatasync.",
 		"clients × partitions × batch", "MB/s: gateway", "Apache Kafka", "ratio", "disk", "ratio")
@@ -195,7 +195,7 @@ func (r *kafkaRace) producers(ctx context.Context) error {
 		disk := func(d time.Duration) (work, error) {
 			return syncLoop(filepath.Join(r.dir, "loop"), l.clients*int(l.partitions*l.batchBytes), d)
 		}
-		speeds, err := r.inTurns(apache, gateway, apache, disk)
+		speeds, err := r.runInTurns(apache, gateway, apache, disk)
 		if err != nil {
 			return fmt.Errorf("producers, %s: %w", l, err)
 		}
@@ -205,15 +205,15 @@ func (r *kafkaRace) producers(ctx context.Context) error {
 	return nil
 }
 
-// memoryOf returns the anonymous resident memory of a process in MB. Memory-mapped files are excluded because
+// anonymousMemory returns the anonymous resident memory of a process in MB. Memory-mapped files are excluded because
 // Linux can evict them under memory pressure and read them back later.
-func memoryOf(pid int) (own float64, err error) {
+func anonymousMemory(pid int) (mb float64, err error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	for line := range strings.Lines(string(text)) {
 		var kb float64
 		if _, err := fmt.Sscanf(line, "RssAnon: %f", &kb); err == nil {
-			own = kb * 1024 / 1e6
+			mb = kb * 1024 / 1e6
 		}
 	}
-	return own, err
+	return mb, err
 }

@@ -30,7 +30,7 @@ func (s filledStore) fill(ctx context.Context) error {
 	if err := os.RemoveAll(s.Dir); err != nil {
 		return err
 	}
-	if _, err := inChild[filledStore, string](ctx, "fill", s); err == nil || ctx.Err() != nil {
+	if _, err := runInChild[filledStore, string](ctx, "fill", s); err == nil || ctx.Err() != nil {
 		return fmt.Errorf("the child that fills the store was not killed: %v", ctx.Err())
 	}
 	return nil
@@ -38,7 +38,7 @@ func (s filledStore) fill(ctx context.Context) error {
 
 // fillStore fills a store and kills its own process during an append.
 func fillStore(s filledStore) (string, error) {
-	j, err := newJournal(Setting{Dir: s.Dir, Partitions: 1}, vfs.OS, s.Bytes+storeSlack)
+	j, err := newJournal(JournalParams{Dir: s.Dir, Partitions: 1}, vfs.OS, s.Bytes+storeSlack)
 	if err != nil {
 		return "", err
 	}
@@ -49,10 +49,10 @@ func fillStore(s filledStore) (string, error) {
 	return "", syscall.Kill(os.Getpid(), syscall.SIGKILL)
 }
 
-// opening measures how long it takes to open a store whose process was killed during an append.
-func opening(ctx context.Context, p *plan) error {
+// startupTime measures how long it takes to open a store whose process was killed during an append.
+func startupTime(ctx context.Context, p *plan) error {
 	t := newTable(p.out, "Startup after kill -9", "When run as root, the page cache is dropped first.", "stored MiB", "ms")
-	for _, bytes := range either(p, []int64{1 << 30, 4 << 30}, []int64{64 << 20}) {
+	for _, bytes := range fullOrQuick(p, []int64{1 << 30, 4 << 30}, []int64{64 << 20}) {
 		s := filledStore{filepath.Join(p.dir, "gateway"), bytes}
 		if err := s.fill(ctx); err != nil {
 			return err
@@ -78,7 +78,7 @@ func opening(ctx context.Context, p *plan) error {
 func memory(ctx context.Context, p *plan) error {
 	t := newTable(p.out, "Memory", "Peak resident memory of the gateway during each step, in MB.",
 		"backlog MiB", "after startup", "16 clients × 100/s", "128 clients × 32 in flight", "draining")
-	for _, bytes := range []int64{0, either[int64](p, 4<<30, 64<<20)} {
+	for _, bytes := range []int64{0, fullOrQuick[int64](p, 4<<30, 64<<20)} {
 		rss, _, err := measureBacklog(ctx, p, bytes, load.Load{Clients: 16, InFlight: 1, Rate: 100}, load.Load{Clients: 128, InFlight: 32})
 		if err != nil {
 			return err
@@ -91,7 +91,7 @@ func memory(ctx context.Context, p *plan) error {
 // drainMemory measures the throughput and resident memory of a gateway while it drains a large backlog.
 func drainMemory(ctx context.Context, p *plan) error {
 	t := newTable(p.out, "A large backlog", "A gateway drains batches of 256 KiB to a stub broker.", "backlog MiB", "MB/s", "memory above idle, MB")
-	backlog := either[int64](p, 4<<30, 64<<20)
+	backlog := fullOrQuick[int64](p, 4<<30, 64<<20)
 	rss, got, err := measureBacklog(ctx, p, backlog)
 	if err != nil {
 		return err
@@ -107,7 +107,7 @@ func drainMemory(ctx context.Context, p *plan) error {
 // measureBacklog starts a gateway with a backlog of the given size and its uplink down. It returns the
 // gateway's peak resident memory in MB for each phase: idle, under each load, and while draining all records
 // to a stub broker.
-func measureBacklog(ctx context.Context, p *plan, bytes int64, loads ...load.Load) (rss []float64, got received, err error) {
+func measureBacklog(ctx context.Context, p *plan, bytes int64, loads ...load.Load) (rss []float64, got brokerStats, err error) {
 	s := filledStore{filepath.Join(p.dir, "gateway"), bytes}
 	defer os.RemoveAll(s.Dir)
 	broker, brokerErr := newStubBroker()
@@ -124,13 +124,13 @@ func measureBacklog(ctx context.Context, p *plan, bytes int64, loads ...load.Loa
 	}
 	defer g.Kill()
 	step := func(do func() error) {
-		highest, failure := residentWhile(g.Process(), do)
-		rss, err = append(rss, float64(highest)/1e6), errors.Join(err, failure)
+		peak, stepErr := peakRSSDuring(g.Process(), do)
+		rss, err = append(rss, float64(peak)/1e6), errors.Join(err, stepErr)
 	}
-	each := either(p, 4*time.Second, 500*time.Millisecond)
-	step(func() error { return retry.Sleep(ctx, each) })
+	phase := fullOrQuick(p, 4*time.Second, 500*time.Millisecond)
+	step(func() error { return retry.Sleep(ctx, phase) })
 	for _, l := range loads {
-		l.Addresses, l.Size, l.Duration = []string{g.Address}, 256, each
+		l.Addresses, l.Size, l.Duration = []string{g.Address}, 256, phase
 		step(func() error { _, err := load.Run(ctx, l); return err })
 	}
 	uplink.Restore(broker.address())
@@ -138,8 +138,8 @@ func measureBacklog(ctx context.Context, p *plan, bytes int64, loads ...load.Loa
 	return rss, broker.take(), err
 }
 
-// residentWhile calls do and returns the peak resident memory of the process during the call.
-func residentWhile(p *rig.Process, do func() error) (highest int64, err error) {
+// peakRSSDuring calls do and returns the peak resident memory of the process during the call.
+func peakRSSDuring(p *rig.Process, do func() error) (peak int64, err error) {
 	done := make(chan error, 1)
 	go func() { done <- do() }()
 	for ticks := time.Tick(20 * time.Millisecond); ; {
@@ -147,10 +147,10 @@ func residentWhile(p *rig.Process, do func() error) (highest int64, err error) {
 		if err != nil {
 			return 0, err
 		}
-		highest = max(highest, u.RSS)
+		peak = max(peak, u.RSS)
 		select {
 		case err := <-done:
-			return highest, err
+			return peak, err
 		case <-ticks:
 		}
 	}

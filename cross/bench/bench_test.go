@@ -9,9 +9,9 @@ import (
 )
 
 // Appends that queue up while the ring is syncing are written together, with one sync.
-func TestRingHasGroupCommits(t *testing.T) {
+func TestRingGroupCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		j, err := openRing(Setting{Dir: t.TempDir()}, slowSync{vfs.OS})
+		j, err := openRing(JournalParams{Dir: t.TempDir()}, slowSync{vfs.OS})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -28,11 +28,11 @@ func onSmallBoard(ctx context.Context, p *plan) error {
 		fmt.Fprintf(p.out, "\n### Small board\n\n--- SKIP: %v.\n", err) // same format as go test, so that make verify notices it
 		return nil
 	}
-	remark := fmt.Sprintf("%s A standalone gateway drains single-record batches over LTE, while devices publish %d readings/s.", board, boardRate)
+	caption := fmt.Sprintf("%s A standalone gateway drains single-record batches over LTE, while devices publish %d readings/s.", board, boardRate)
 	board.Close() // each row creates its own board when it needs one
-	t := newTable(p.out, "Small board", remark, "backlog", "records/s", "peak RSS MiB", "PUBACK p99 ms: uplink down", "draining", "ratio")
+	t := newTable(p.out, "Small board", caption, "backlog", "records/s", "peak RSS MiB", "PUBACK p99 ms: uplink down", "draining", "ratio")
 
-	large := cmp.Or(p.backlog, boardBacklog/either(p, 1, 10))
+	large := cmp.Or(p.backlog, boardBacklog/fullOrQuick(p, 1, 10))
 	var results []boardResult
 	for _, backlog := range []int{(large + 3) / 4, large} {
 		r, err := p.measureBoard(ctx, backlog)
@@ -59,7 +59,7 @@ func (r boardResult) slowdown() float64 { return r.drainingP99.Seconds() / r.idl
 func (p *plan) measureBoard(ctx context.Context, backlog int) (r boardResult, err error) {
 	// The board's SD card can only store 200 single-record commits per second, so build the backlog
 	// elsewhere.
-	c, err := p.newSiteCell(ctx, rig.LTE, 1, p.card)
+	c, err := p.newSiteCell(ctx, rig.LTE, 1, p.ramDir)
 	if err != nil {
 		return r, err
 	}
@@ -82,7 +82,7 @@ func (p *plan) measureBoard(ctx context.Context, backlog int) (r boardResult, er
 	}
 
 	// Ignore the first second, when the gateway has only just started.
-	idle := c.replay.next(boardRate * either(p, 11, 2))
+	idle := c.replay.next(boardRate * fullOrQuick(p, 11, 2))
 	if err := c.replay.publishAt(ctx, boardRate, idle); err != nil {
 		return r, err
 	}
@@ -106,7 +106,7 @@ func (p *plan) measureBoard(ctx context.Context, backlog int) (r boardResult, er
 // drainUnderLoad ends the outage while the devices keep publishing. It returns the transfer and the messages
 // that were published during its measured interval.
 func (c *cell) drainUnderLoad(ctx context.Context) (t transfer, during []*message, err error) {
-	stored, began := len(c.replay.messages), time.Now()
+	stored, start := len(c.replay.messages), time.Now()
 	drained, published := make(chan struct{}), make(chan error)
 	go func() {
 		var err error
@@ -119,7 +119,7 @@ func (c *cell) drainUnderLoad(ctx context.Context) (t transfer, during []*messag
 	close(drained)
 	err = errors.Join(err, <-published)
 	during = slices.DeleteFunc(slices.Clone(c.replay.messages[stored:]), func(m *message) bool {
-		at := m.sent.Sub(began)
+		at := m.sent.Sub(start)
 		return at < t.setup || at > t.setup+t.interval
 	})
 	return t, during, err

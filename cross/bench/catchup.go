@@ -21,22 +21,22 @@ func catchUp(ctx context.Context, p *plan) error {
 		"link, site", "backlog", "sender", "first record after, s", "records/s", "Cistern is", "% of the link's rate", "bytes per reading")
 	for _, link := range p.links {
 		for _, nodes := range p.nodes {
-			name, backlog := link.name+", "+siteName(nodes), cmp.Or(p.backlog, link.backlog/either(p, 1, 10))
+			name, backlog := link.name+", "+siteName(nodes), cmp.Or(p.backlog, link.backlog/fullOrQuick(p, 1, 10))
 			ours, records, err := p.drainBacklog(ctx, link, nodes, backlog)
 			if err != nil {
 				return fmt.Errorf("%s: %w", name, err)
 			}
-			t.row(name, backlog, "Cistern", ours.setup.Seconds(), count(ours.perSecond()), "–", count(ours.percentOf(link.Link)), tenths(ours.bytesEach()))
+			t.row(name, backlog, "Cistern", ours.setup.Seconds(), count(ours.perSecond()), "–", count(ours.percentOf(link.Link)), tenths(ours.bytesPerReading()))
 			theirs, err := p.produceBacklog(ctx, link, records)
 			if err != nil {
 				return fmt.Errorf("%s, franz-go: %w", name, err)
 			}
 			ratio := ours.perSecond() / theirs.perSecond()
-			t.row("", "", "franz-go", theirs.setup.Seconds(), count(theirs.perSecond()), times(ratio), count(theirs.percentOf(link.Link)), tenths(theirs.bytesEach()))
+			t.row("", "", "franz-go", theirs.setup.Seconds(), count(theirs.perSecond()), times(ratio), count(theirs.percentOf(link.Link)), tenths(theirs.bytesPerReading()))
 
 			name = "catch-up, " + name
 			p.figure(name+": % of the link's rate", ours.percentOf(link.Link), atLeast(90))
-			p.figure(name+": bytes per reading", ours.bytesEach(), atMost(30))
+			p.figure(name+": bytes per reading", ours.bytesPerReading(), atMost(30))
 			p.figure(name+": records/s as a multiple of franz-go", ratio, atLeast(0.9))
 			p.comparison.Speed(name, ours.perSecond(), "franz-go", theirs.perSecond())
 		}
@@ -47,7 +47,7 @@ func catchUp(ctx context.Context, p *plan) error {
 // drainBacklog measures how fast Cistern drains a backlog. It also returns the records as they arrived in
 // Kafka.
 func (p *plan) drainBacklog(ctx context.Context, link referenceLink, nodes, backlog int) (transfer, []arrival, error) {
-	c, err := p.newSiteCell(ctx, link.Link, nodes, p.card) // in RAM, because each record costs an fsync
+	c, err := p.newSiteCell(ctx, link.Link, nodes, p.ramDir) // in RAM, because each record costs an fsync
 	if err != nil {
 		return transfer{}, nil, err
 	}
@@ -82,20 +82,20 @@ func (c *cell) buildBacklog(ctx context.Context, n int) error {
 // endOutage restores the uplink and measures the transfer until a total of n records have arrived or limit
 // has elapsed.
 func (c *cell) endOutage(ctx context.Context, n int, limit time.Duration) (transfer, error) {
-	before, began := len(c.observer.seen()), time.Now()
+	before, start := len(c.observer.seen()), time.Now()
 	c.uplink.Restore(c.upstream)
 	if err := c.observer.await(ctx, before+1, hangTimeout); err != nil {
 		return transfer{}, err
 	}
 	arrivals, err := c.awaitArrivals(ctx, n, limit)
-	return newTransfer(began, arrivals[before:]), err
+	return newTransfer(start, arrivals[before:]), err
 }
 
 // produceBacklog measures a fresh franz-go producer that sends the same keys, values, headers and timestamps
 // to the same partitions. The producer uses its defaults, except for gzip compression and a buffer large
 // enough for all records.
 func (p *plan) produceBacklog(ctx context.Context, link referenceLink, backlog []arrival) (transfer, error) {
-	c, err := p.newKafkaCell(ctx, link.Link, p.card)
+	c, err := p.newKafkaCell(ctx, link.Link, p.ramDir)
 	if err != nil {
 		return transfer{}, err
 	}
@@ -110,7 +110,7 @@ func (p *plan) produceBacklog(ctx context.Context, link referenceLink, backlog [
 	for i, a := range backlog {
 		records[i] = &kgo.Record{Topic: a.Topic, Partition: a.Partition, Key: a.Key, Value: a.Value, Headers: a.Headers, Timestamp: a.Timestamp}
 	}
-	began := time.Now()
+	start := time.Now()
 	if err := producer.ProduceSync(ctx, records...).FirstErr(); err != nil {
 		return transfer{}, err
 	}
@@ -121,7 +121,7 @@ func (p *plan) produceBacklog(ctx context.Context, link referenceLink, backlog [
 	if !slices.EqualFunc(arrivals, backlog, func(a, b arrival) bool { return bytes.Equal(a.Value, b.Value) }) {
 		return transfer{}, fmt.Errorf("the %d records in Kafka differ from the %d that were produced", len(arrivals), len(backlog))
 	}
-	t := newTransfer(began, arrivals)
+	t := newTransfer(start, arrivals)
 	if t.records == 0 && !p.quick {
 		return t, fmt.Errorf("all %d records arrived at once, so there is no rate to measure; use a larger -backlog", len(arrivals))
 	}

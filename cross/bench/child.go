@@ -8,9 +8,9 @@ import (
 	"os/exec"
 )
 
-// childArgument is the first argument of a child process, which runs this same binary. It is followed by the
+// childArg is the first argument of a child process, which runs this same binary. It is followed by the
 // name of a task and the task's input as JSON.
-const childArgument = "measure"
+const childArg = "measure"
 
 // tasks lists the tasks that a child process can run. Inputs and results are encoded as JSON.
 var tasks = map[string]func(in string) (any, error){
@@ -29,8 +29,8 @@ func task[In, Out any](do func(In) (Out, error)) func(string) (any, error) {
 	}
 }
 
-// asChild runs a task and prints its result.
-func asChild(name, in string) error {
+// childMain runs a task and prints its result.
+func childMain(name, in string) error {
 	result, err := tasks[name](in)
 	if err != nil {
 		return err
@@ -38,8 +38,8 @@ func asChild(name, in string) error {
 	return json.NewEncoder(os.Stdout).Encode(result)
 }
 
-// inChild runs a task in a child process and returns its result.
-func inChild[In, Out any](ctx context.Context, name string, in In) (out Out, err error) {
+// runInChild runs a task in a child process and returns its result.
+func runInChild[In, Out any](ctx context.Context, name string, in In) (out Out, err error) {
 	text, err := json.Marshal(in)
 	if err != nil {
 		return out, err
@@ -48,7 +48,7 @@ func inChild[In, Out any](ctx context.Context, name string, in In) (out Out, err
 	if err != nil {
 		return out, err
 	}
-	child := exec.CommandContext(ctx, self, childArgument, name, string(text))
+	child := exec.CommandContext(ctx, self, childArg, name, string(text))
 	child.Stderr = os.Stderr
 	printed, err := child.Output()
 	if err != nil {

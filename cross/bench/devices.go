@@ -11,37 +11,37 @@ import (
 	"cistern/cross/internal/load"
 )
 
-// connectingDevices measures the CPU time spent authenticating many devices that connect at the same time, as
+// connectStorm measures the CPU time spent authenticating many devices that connect at the same time, as
 // they do after a power outage.
-func connectingDevices(ctx context.Context, p *plan) error {
+func connectStorm(ctx context.Context, p *plan) error {
 	dir, file := filepath.Join(p.dir, "gateway"), filepath.Join(p.dir, "users")
 	defer os.RemoveAll(dir)
-	logins := make([]load.Login, either(p, 600, 20))
+	credentials := make([]load.ConnectOptions, fullOrQuick(p, 600, 20))
 	err := users.Edit(file, func(f *users.File) (err error) {
-		for i := 0; i < len(logins) && err == nil; i++ {
-			logins[i] = load.Login{User: fmt.Sprint("device-", i), Password: fmt.Sprint("password ", i), HasSession: true}
-			err = f.Set(logins[i].User, logins[i].Password)
+		for i := 0; i < len(credentials) && err == nil; i++ {
+			credentials[i] = load.ConnectOptions{User: fmt.Sprint("device-", i), Password: fmt.Sprint("password ", i), HasSession: true}
+			err = f.Set(credentials[i].User, credentials[i].Password)
 		}
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	t := newTable(p.out, "Authentication", fmt.Sprintf("%d devices, each with its own password, connect at the same time and publish one message each.", len(logins)), "gateway", "CPU s")
+	t := newTable(p.out, "Authentication", fmt.Sprintf("%d devices, each with its own password, connect at the same time and publish one message each.", len(credentials)), "gateway", "CPU s")
 	g, err := p.startGateway(ctx, dir, "", fmt.Sprintf("[mqtt]\npassword_file = %q\n", file))
 	if err != nil {
 		return err
 	}
 	defer g.Kill()
 	var used time.Duration
-	for _, round := range []string{"after startup", "devices reconnect"} {
-		for load.ConnectAll(g.Address, logins) > 0 && ctx.Err() == nil { // rejected devices retry
+	for _, phase := range []string{"after startup", "devices reconnect"} {
+		for load.ConnectAll(g.Address, credentials) > 0 && ctx.Err() == nil { // rejected devices retry
 		}
 		u, err := g.Process().Usage()
 		if err != nil {
 			return err
 		}
-		t.row(round, (u.CPU - used).Seconds())
+		t.row(phase, (u.CPU - used).Seconds())
 		used = u.CPU
 	}
 	return nil

@@ -23,7 +23,7 @@ const peerReadings = 100_000
 type diskLoad struct {
 	rate, perCommit int
 	window          time.Duration
-	when            string
+	label           string
 }
 
 var diskLoads = []diskLoad{
@@ -47,9 +47,9 @@ func diskSpace(ctx context.Context, p *plan) error {
 		}
 		each, readings, err := p.measureDiskSpace(ctx, l)
 		if err != nil {
-			return fmt.Errorf("%d readings/s, %s: %w", l.rate, l.when, err)
+			return fmt.Errorf("%d readings/s, %s: %w", l.rate, l.label, err)
 		}
-		t.row("Cistern", l.rate, fmt.Sprintf("%d (%s)", l.perCommit, l.when), tenths(each), readings)
+		t.row("Cistern", l.rate, fmt.Sprintf("%d (%s)", l.perCommit, l.label), tenths(each), readings)
 		p.figure(fmt.Sprintf("disk bytes per reading at %d/s, %d per commit", l.rate, l.perCommit), each, atMost(40))
 		if l.perCommit == 1 {
 			single = max(single, each)
@@ -69,8 +69,8 @@ func diskSpace(ctx context.Context, p *plan) error {
 	return nil
 }
 
-func (p *plan) measureDiskSpace(ctx context.Context, l diskLoad) (bytesEach float64, readings int64, err error) {
-	dir, err := os.MkdirTemp(p.card, "")
+func (p *plan) measureDiskSpace(ctx context.Context, l diskLoad) (bytesPerReading float64, readings int64, err error) {
+	dir, err := os.MkdirTemp(p.ramDir, "")
 	if err != nil {
 		return 0, 0, err
 	}
@@ -80,13 +80,13 @@ func (p *plan) measureDiskSpace(ctx context.Context, l diskLoad) (bytesEach floa
 		return 0, 0, err
 	}
 	s := simulation{ConfigFile: g.ConfigFile(), Dir: g.Data, PerCommit: l.perCommit, Window: l.window, UntilFull: true, schedule: schedule{
-		DataFile: p.dataFile, Copies: l.rate / shopRate, Readings: either(p, math.MaxInt32, 20_000*l.perCommit), Start: time.Now(), Interval: time.Second / time.Duration(l.rate)}}
+		DataFile: p.dataFile, Copies: l.rate / shopRate, Readings: fullOrQuick(p, math.MaxInt32, 20_000*l.perCommit), Start: time.Now(), Interval: time.Second / time.Duration(l.rate)}}
 	r, err := s.run(ctx)
 	if err != nil {
 		return 0, 0, err
 	}
-	bytesEach, err = packedBytesPerRecord(s.Dir)
-	return bytesEach, r.Readings, err
+	bytesPerReading, err = packedBytesPerRecord(s.Dir)
+	return bytesPerReading, r.Readings, err
 }
 
 // packedBytesPerRecord returns the disk space used by a store's packed files, divided by the number of
@@ -137,10 +137,10 @@ func (p *plan) startNATS(ctx context.Context, c *cell, dir string) (string, erro
 	return address, awaitListening(ctx, address, process)
 }
 
-func (p *plan) measurePeerDiskSpace(ctx context.Context, start startPeer) (bytesEach float64, err error) {
+func (p *plan) measurePeerDiskSpace(ctx context.Context, start startPeer) (bytesPerReading float64, err error) {
 	c := &cell{replay: newReplay(p.data)}
 	defer c.close()
-	if c.dir, err = os.MkdirTemp(p.card, ""); err != nil {
+	if c.dir, err = os.MkdirTemp(p.ramDir, ""); err != nil {
 		return 0, err
 	}
 	dir := filepath.Join(c.dir, "data")
@@ -151,13 +151,13 @@ func (p *plan) measurePeerDiskSpace(ctx context.Context, start startPeer) (bytes
 	if err != nil {
 		return 0, err
 	}
-	if err := subscribeAndLeave(address); err != nil {
+	if err := addOfflineSubscriber(address); err != nil {
 		return 0, err
 	}
 	if err := c.replay.connect(address); err != nil {
 		return 0, err
 	}
-	messages := c.replay.next(either(p, peerReadings, 3000))
+	messages := c.replay.next(fullOrQuick(p, peerReadings, 3000))
 	if err := c.replay.publishSerially(ctx, messages); err != nil {
 		return 0, err
 	}
@@ -165,14 +165,14 @@ func (p *plan) measurePeerDiskSpace(ctx context.Context, start startPeer) (bytes
 		return 0, err
 	}
 	used, err := diskUsage(dir)
-	if bytesEach = float64(used) / float64(len(messages)); err == nil && bytesEach < 10 {
+	if bytesPerReading = float64(used) / float64(len(messages)); err == nil && bytesPerReading < 10 {
 		err = fmt.Errorf("the broker did not store the readings: its directory contains %d bytes", used)
 	}
-	return bytesEach, err
+	return bytesPerReading, err
 }
 
-// subscribeAndLeave creates a persistent session that subscribes to all readings, and then disconnects.
-func subscribeAndLeave(address string) error {
+// addOfflineSubscriber creates a persistent session that subscribes to all readings, and then disconnects.
+func addOfflineSubscriber(address string) error {
 	client := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + address).SetClientID("offline").SetCleanSession(false).SetAutoReconnect(false))
 	if err := wait(client.Connect()); err != nil {
 		return err

@@ -24,7 +24,7 @@ func drainCPU(ctx context.Context, p *plan) error {
 			if large && method == "drain" {
 				maxBytes = 512 << 20 // the drain does not decode them and would finish too quickly to measure
 			}
-			c := DrainSetting{Method: method, Records: records, Codec: metadata.CodecGzip, Bytes: min(maxBytes, int64(records)*8e6) / either[int64](p, 1, 16)}
+			c := DrainParams{Method: method, Records: records, Codec: metadata.CodecGzip, Bytes: min(maxBytes, int64(records)*8e6) / fullOrQuick[int64](p, 1, 16)}
 			for range p.rounds {
 				got, cpu, err := drainToStub(ctx, c, rig.Link{})
 				if err != nil {
@@ -48,17 +48,17 @@ func drainCPU(ctx context.Context, p *plan) error {
 func drainLink(ctx context.Context, p *plan) error {
 	link := rig.Link{RoundTrip: 300 * time.Millisecond, BitsPerSecond: 20_000_000}
 	t := newTable(p.out, "A high-latency link", "20 Mbit/s, 300 ms round trip, simulated by a proxy.", "batches, KiB", "link utilization, %")
-	for _, c := range []DrainSetting{{Records: 4000, Codec: metadata.CodecNone}, {Records: 1000, Codec: metadata.CodecGzip}} {
-		c.Method, c.Bytes = "drain", either[int64](p, 40<<20, 8<<20)
+	for _, c := range []DrainParams{{Records: 4000, Codec: metadata.CodecNone}, {Records: 1000, Codec: metadata.CodecGzip}} {
+		c.Method, c.Bytes = "drain", fullOrQuick[int64](p, 40<<20, 8<<20)
 		got, _, err := drainToStub(ctx, c, link)
 		if err != nil {
 			return err
 		}
-		filled := 100 * 8 * got.bytesPerSecond() / float64(link.BitsPerSecond)
+		utilization := 100 * 8 * got.bytesPerSecond() / float64(link.BitsPerSecond)
 		if c.Codec == metadata.CodecNone {
-			p.figure("utilization of a 20 Mbit/s, 300 ms link with large batches, %", filled, atLeast(90))
+			p.figure("utilization of a 20 Mbit/s, 300 ms link with large batches, %", utilization, atLeast(90))
 		}
-		t.row(got.Stored/got.Batches>>10, count(filled))
+		t.row(got.Stored/got.Batches>>10, count(utilization))
 	}
 	return nil
 }
@@ -67,7 +67,7 @@ func drainLink(ctx context.Context, p *plan) error {
 // link.
 func drainFresh(ctx context.Context, p *plan) error {
 	t := newTable(p.out, "New records behind a backlog", "256 kbit/s, 100 ms round trip, live_first, one record a second.", "records", "median, s", "longest, s")
-	c := DrainSetting{Method: "live first", Records: 250, Codec: metadata.CodecGzip, Bytes: 16 << 20, Duration: either(p, 40*time.Second, 8*time.Second)}
+	c := DrainParams{Method: "live first", Records: 250, Codec: metadata.CodecGzip, Bytes: 16 << 20, Duration: fullOrQuick(p, 40*time.Second, 8*time.Second)}
 	got, _, err := drainToStub(ctx, c, rig.Link{RoundTrip: 100 * time.Millisecond, BitsPerSecond: 256_000})
 	if err != nil {
 		return err
@@ -81,7 +81,7 @@ func drainFresh(ctx context.Context, p *plan) error {
 }
 
 // drainToStub drains a log to a stub broker over link. If link is the zero value, it connects directly.
-func drainToStub(ctx context.Context, c DrainSetting, link rig.Link) (got received, cpu time.Duration, err error) {
+func drainToStub(ctx context.Context, c DrainParams, link rig.Link) (got brokerStats, cpu time.Duration, err error) {
 	s, err := newStubBroker()
 	if err != nil {
 		return got, 0, err
@@ -101,6 +101,6 @@ func drainToStub(ctx context.Context, c DrainSetting, link rig.Link) (got receiv
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
 	defer cancel()
-	cpu, err = inChild[DrainSetting, time.Duration](ctx, "drain", c)
+	cpu, err = runInChild[DrainParams, time.Duration](ctx, "drain", c)
 	return s.take(), cpu, err
 }

@@ -31,12 +31,12 @@ type repeatingLog struct {
 	mu        sync.Mutex
 	repeatEnd int64    // end offset of the repeated batches
 	fresh     [][]byte // single-record batches, starting at repeatEnd
-	moved     chan struct{}
+	changed   chan struct{}
 }
 
 // newRepeatingLog builds the log for one measurement.
-func newRepeatingLog(c DrainSetting) (*repeatingLog, error) {
-	l := &repeatingLog{id: metadata.PartitionID{Stream: benchStream}, batchRecords: int64(c.Records), moved: make(chan struct{}, 1)}
+func newRepeatingLog(c DrainParams) (*repeatingLog, error) {
+	l := &repeatingLog{id: metadata.PartitionID{Stream: benchStream}, batchRecords: int64(c.Records), changed: make(chan struct{}, 1)}
 	var err error
 	if l.mem, err = unix.Mmap(-1, 0, repeatedBytes+metadata.MaxBatchBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON); err != nil {
 		return nil, fmt.Errorf("allocating memory for the log: %w", err)
@@ -57,7 +57,7 @@ func newRepeatingLog(c DrainSetting) (*repeatingLog, error) {
 }
 
 // readings returns a batch with JSON records of about 200 bytes.
-func readings(rng *rand.Rand, c DrainSetting) ([]byte, error) {
+func readings(rng *rand.Rand, c DrainParams) ([]byte, error) {
 	builder := batch.NewBuilder(c.Codec)
 	at := time.Now().Add(-backlogAge).UnixMilli()
 	for i := range c.Records {
@@ -88,7 +88,7 @@ func (l *repeatingLog) EndOffset() int64 { return l.HighWatermark() }
 
 func (l *repeatingLog) EndOffsetForEpoch(epoch int32) (int32, int64) { return epoch, l.EndOffset() }
 
-func (l *repeatingLog) Watch() (<-chan struct{}, func()) { return l.moved, func() {} }
+func (l *repeatingLog) Watch() (<-chan struct{}, func()) { return l.changed, func() {} }
 
 // Read appends the batches starting at offset to buf, and stamps each copy with its offset.
 func (l *repeatingLog) Read(offset int64, buf []byte, maxSize int) ([]byte, error) {
@@ -132,6 +132,6 @@ func (l *repeatingLog) append(now time.Time) error {
 	l.mu.Lock()
 	l.fresh = append(l.fresh, b)
 	l.mu.Unlock()
-	retry.Wake(l.moved)
+	retry.Wake(l.changed)
 	return nil
 }

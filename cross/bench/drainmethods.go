@@ -20,8 +20,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// DrainSetting holds the parameters of one drain measurement.
-type DrainSetting struct {
+// DrainParams holds the parameters of one drain measurement.
+type DrainParams struct {
 	Method   string // a key of drainMethods
 	Broker   string // broker address
 	Records  int    // records per stored batch
@@ -31,7 +31,7 @@ type DrainSetting struct {
 }
 
 // drainMethods maps the name of each method to a function that sends a log to the broker.
-var drainMethods = map[string]func(DrainSetting, *repeatingLog) error{
+var drainMethods = map[string]func(DrainParams, *repeatingLog) error{
 	"drain":      drainDefault,
 	"live first": drainLiveFirst,
 	"franz-go":   decodeAndProduce,
@@ -39,7 +39,7 @@ var drainMethods = map[string]func(DrainSetting, *repeatingLog) error{
 
 // measureDrain returns the CPU time used to send a log. It runs in a child process so that the broker's CPU
 // time is not counted.
-func measureDrain(c DrainSetting) (time.Duration, error) {
+func measureDrain(c DrainParams) (time.Duration, error) {
 	l, err := newRepeatingLog(c)
 	if err != nil {
 		return 0, err
@@ -58,12 +58,12 @@ func cpuTime() time.Duration {
 }
 
 // drainDefault drains the log with a gateway's default settings.
-func drainDefault(c DrainSetting, l *repeatingLog) error {
+func drainDefault(c DrainParams, l *repeatingLog) error {
 	return drainWith(c, l, drain.Config{Limiter: pace.New(pace.Config{}), Shaper: rebatch.New(rebatch.Config{})}, nil)
 }
 
 // drainLiveFirst drains for c.Duration while appending one new record per second.
-func drainLiveFirst(c DrainSetting, l *repeatingLog) error {
+func drainLiveFirst(c DrainParams, l *repeatingLog) error {
 	cfg := drain.Config{Order: drain.OrderLiveFirst, Limiter: pace.New(pace.Config{LiveFirst: true}), Shaper: rebatch.New(rebatch.Config{})}
 	return drainWith(c, l, cfg, func() (err error) {
 		for end := time.Now().Add(c.Duration); err == nil && time.Now().Before(end); {
@@ -76,7 +76,7 @@ func drainLiveFirst(c DrainSetting, l *repeatingLog) error {
 
 // drainWith drains all records that are currently in the log. If meanwhile is not nil, it instead drains
 // until that function returns.
-func drainWith(c DrainSetting, l *repeatingLog, cfg drain.Config, meanwhile func() error) error {
+func drainWith(c DrainParams, l *repeatingLog, cfg drain.Config, meanwhile func() error) error {
 	logger := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	sink, err := kafkasink.New(kafkasink.Config{Client: kafka.Config{Brokers: []string{c.Broker}, ClientID: "bench"}, Logger: logger})
 	if err != nil {
@@ -116,7 +116,7 @@ func (noState) PutSync(string, []byte) error { return nil }
 
 // decodeAndProduce decodes all records and produces them with franz-go, which builds and compresses new
 // batches.
-func decodeAndProduce(c DrainSetting, l *repeatingLog) error {
+func decodeAndProduce(c DrainParams, l *repeatingLog) error {
 	client, err := kgo.NewClient(kgo.SeedBrokers(c.Broker), kgo.ProducerBatchCompression(kgo.ZstdCompression()), // faster than its gzip
 		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0))
 	if err != nil {

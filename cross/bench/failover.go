@@ -15,7 +15,7 @@ import (
 // failover replays the whole data set through a three-node site, cutting the uplink and killing the leader
 // along the way.
 func failover(ctx context.Context, p *plan) error {
-	readings, rate := min(len(p.data.Readings), either(p, len(p.data.Readings), 5000)), cmp.Or(p.rate, 1000)
+	readings, rate := min(len(p.data.Readings), fullOrQuick(p, len(p.data.Readings), 5000)), cmp.Or(p.rate, 1000)
 	t := newTable(p.out, "Outage and failover", fmt.Sprintf("A three-node site receives %d readings/s. The uplink is down from 20 %% to 50 %% of the readings. "+
 		"When the backlog starts to arrive, the leader is killed with SIGKILL; it is restarted at 80 %%. "+
 		"The devices are connected to the other two gateways, so none has to resend, which with QoS 1 could store a reading twice.", rate),
@@ -25,7 +25,7 @@ func failover(ctx context.Context, p *plan) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", link.name, err)
 		}
-		t.row(link.name, r.Published, r.Arrived, r.Lost, r.Duplicated, r.Disordered, r.backlogAtKill, count(millis(r.longestPuback)), r.tail, tenths(r.bytesEach))
+		t.row(link.name, r.Published, r.Arrived, r.Lost, r.Duplicated, r.Reordered, r.backlogAtKill, count(millis(r.longestPuback)), r.tail, tenths(r.bytesPerReading))
 		if err := checkExactlyOnce(r.Result); err != nil {
 			return fmt.Errorf("%s: %w", link.name, err)
 		}
@@ -36,10 +36,10 @@ func failover(ctx context.Context, p *plan) error {
 
 type failoverResult struct {
 	rig.Result
-	backlogAtKill int64
-	longestPuback time.Duration
-	tail          string // seconds from the last PUBACK to the last record in Kafka
-	bytesEach     float64
+	backlogAtKill   int64
+	longestPuback   time.Duration
+	tail            string // seconds from the last PUBACK to the last record in Kafka
+	bytesPerReading float64
 }
 
 func (p *plan) measureFailover(ctx context.Context, link referenceLink, readings, rate int) (r failoverResult, err error) {
@@ -79,23 +79,23 @@ func (p *plan) measureFailover(ctx context.Context, link referenceLink, readings
 	// precedence over its error.
 	_, waitErr := c.awaitArrivals(ctx, readings, hangTimeout)
 	r.tail = tenths(time.Since(published).Seconds())
-	if c.cutShort {
+	if c.timedOut {
 		r.tail = "≥ " + r.tail
 	}
 	if r.Result, err = c.compare(ctx); err != nil {
 		return r, errors.Join(waitErr, err)
 	}
 	r.longestPuback = percentile(c.replay.messages, 100, (*message).pubackTime)
-	r.bytesEach = float64(c.uplink.Traffic().Total()) / float64(readings)
+	r.bytesPerReading = float64(c.uplink.Traffic().Total()) / float64(readings)
 	return r, nil
 }
 
 // injectFaults injects each fault when the devices have made enough progress. It returns the size of the
 // backlog when the leader was killed.
 func (c *cell) injectFaults(ctx context.Context, leader *rig.Gateway, readings int) (backlog int64, err error) {
-	acked := func() int64 { return c.replay.ledger.Tally().Confirmed }
+	acked := func() int64 { return c.replay.ledger.Tally().Acked }
 	awaitPercent := func(percent int) error {
-		return c.replay.ledger.AwaitConfirmed(ctx, int64(readings)*int64(percent)/100-acked())
+		return c.replay.ledger.AwaitAcked(ctx, int64(readings)*int64(percent)/100-acked())
 	}
 	if err := awaitPercent(20); err != nil {
 		return 0, err

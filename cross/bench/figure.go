@@ -4,15 +4,15 @@ import "fmt"
 
 // bound is the goal for a measured figure: an upper or a lower limit.
 type bound struct {
-	word  string // "at most" or "at least"
+	kind  string // "at most" or "at least"
 	value float64
 }
 
 func atMost(value float64) bound  { return bound{"at most", value} }
 func atLeast(value float64) bound { return bound{"at least", value} }
 
-func (b bound) holds(measured float64) bool {
-	if b.word == "at most" {
+func (b bound) isMet(measured float64) bool {
+	if b.kind == "at most" {
 		return measured <= b.value
 	}
 	return measured >= b.value
@@ -25,14 +25,14 @@ func (p *plan) figure(name string, measured float64, goal bound) {
 		return
 	}
 	result := "met"
-	if !goal.holds(measured) {
+	if !goal.isMet(measured) {
 		result = "MISSED"
 	}
-	p.figures = append(p.figures, fmt.Sprintf("figure: %s: %s, goal %s %g: %s", name, format(measured), goal.word, goal.value, result))
+	p.figures = append(p.figures, fmt.Sprintf("figure: %s: %s, goal %s %g: %s", name, formatFigure(measured), goal.kind, goal.value, result))
 }
 
-// format formats n with four significant digits, or in full if it is large.
-func format(n float64) string {
+// formatFigure formats n with four significant digits, or in full if it is large.
+func formatFigure(n float64) string {
 	if n >= 1000 {
 		return count(n)
 	}

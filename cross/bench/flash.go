@@ -10,18 +10,18 @@ import (
 	"cistern/cross/internal/rig"
 )
 
-const cardRemark = "0.2 ms per write, 0.1 ms per 4 KiB, 4 ms per flush."
+const sdCardCaption = "0.2 ms per write, 0.1 ms per 4 KiB, 4 ms per flush."
 
 // throughput compares the journal with the ring, on a simulated SD card and on the host's disk.
 func throughput(ctx context.Context, p *plan) error {
-	for _, device := range []struct{ name, remark, dir string }{
-		{"the simulated SD card", cardRemark, p.card},
+	for _, device := range []struct{ name, caption, dir string }{
+		{"the simulated SD card", sdCardCaption, p.ramDir},
 		{"the disk", "Compression is the bottleneck on a fast disk.", p.dir},
 	} {
-		t := newTable(p.out, "Journal on "+device.name, device.remark, "producers × records × bytes", "records/s: ring", "journal", "ratio")
+		t := newTable(p.out, "Journal on "+device.name, device.caption, "producers × records × bytes", "records/s: ring", "journal", "ratio")
 		for _, shape := range []struct{ batch, size int }{{1, 128}, {16, 128}, {1, 1024}, {16, 1024}} {
 			for _, producers := range []int{1, 8, 64} {
-				s := Setting{Dir: filepath.Join(device.dir, "cell"), Card: device.dir == p.card,
+				s := JournalParams{Dir: filepath.Join(device.dir, "cell"), SimulateSDCard: device.dir == p.ramDir,
 					Producers: producers, Batch: shape.batch, Size: shape.size, Partitions: 1, Duration: p.duration}
 				var rings, journals []float64
 				for range p.rounds {
@@ -33,7 +33,7 @@ func throughput(ctx context.Context, p *plan) error {
 					rings, journals = append(rings, ring.perSecond()), append(journals, journal.perSecond())
 				}
 				name, ring, ours := fmt.Sprint(s, " on ", device.name), median(rings), median(journals)
-				if s.Card {
+				if s.SimulateSDCard {
 					p.figure("journal, "+name+", records/s relative to the ring", ours/ring, atLeast(0.9))
 				}
 				p.comparison.Speed(name, ours, "ring", ring)
@@ -46,9 +46,9 @@ func throughput(ctx context.Context, p *plan) error {
 
 // window measures how a commit window reduces syncs and increases latency.
 func window(ctx context.Context, p *plan) error {
-	t := newTable(p.out, "Commit window on the simulated SD card", cardRemark+" 64 producers of single records.", "window", "records/s", "p50 ms", "p99 ms", "syncs/s")
+	t := newTable(p.out, "Commit window on the simulated SD card", sdCardCaption+" 64 producers of single records.", "window", "records/s", "p50 ms", "p99 ms", "syncs/s")
 	for _, w := range []time.Duration{0, 10 * time.Millisecond, 20 * time.Millisecond, 40 * time.Millisecond} {
-		r, err := measure(ctx, openSegstore, Setting{Dir: filepath.Join(p.card, "cell"), Card: true,
+		r, err := measure(ctx, openSegstore, JournalParams{Dir: filepath.Join(p.ramDir, "cell"), SimulateSDCard: true,
 			Producers: 64, Batch: 1, Size: 128, Partitions: 1, Window: w, Duration: p.duration})
 		if err != nil {
 			return err
@@ -77,16 +77,16 @@ func wear(ctx context.Context, p *plan, disk *rig.Disk) error {
 	t := newTable(p.out, "Writes", "Counted by a loop device with ext4. All segments are preallocated, as in a store that recycles them.",
 		"producers × records × bytes", "partitions", "window", "bytes written per payload byte", "records per commit")
 	for _, row := range []struct {
-		Setting
+		JournalParams
 		goal float64 // bytes written per byte of payload, or 0
 	}{
-		{Setting{Producers: 1, Batch: 1, Size: 128, Partitions: 1}, 4300.0 / 128},
-		{Setting{Producers: 64, Batch: 1, Size: 128, Partitions: 1, Window: 20 * time.Millisecond}, 0.8},
-		{Setting{Producers: 64, Batch: 1, Size: 128, Partitions: 16, Window: 20 * time.Millisecond}, 1.1},
-		{Setting{Producers: 8, Batch: 16, Size: 1024, Partitions: 1, Card: true}, 0.35},
-		{Setting{Producers: 256, Batch: 1, Size: 128, Partitions: 256, Card: true}, 0},
+		{JournalParams{Producers: 1, Batch: 1, Size: 128, Partitions: 1}, 4300.0 / 128},
+		{JournalParams{Producers: 64, Batch: 1, Size: 128, Partitions: 1, Window: 20 * time.Millisecond}, 0.8},
+		{JournalParams{Producers: 64, Batch: 1, Size: 128, Partitions: 16, Window: 20 * time.Millisecond}, 1.1},
+		{JournalParams{Producers: 8, Batch: 16, Size: 1024, Partitions: 1, SimulateSDCard: true}, 0.35},
+		{JournalParams{Producers: 256, Batch: 1, Size: 128, Partitions: 256, SimulateSDCard: true}, 0},
 	} {
-		s := row.Setting
+		s := row.JournalParams
 		s.Dir, s.Disk, s.Duration = filepath.Join(disk.Dir, "cell"), disk, 4*p.duration // run longer, since the final sync is counted too
 		r, err := measure(ctx, openSegstore, s)
 		if err != nil {
@@ -99,7 +99,7 @@ func wear(ctx context.Context, p *plan, disk *rig.Disk) error {
 		}
 		t.row(s, s.Partitions, s.Window, r.amplification(), count(r.Records/r.Commits))
 	}
-	r, err := measure(ctx, openSegstore, Setting{Dir: filepath.Join(disk.Dir, "cell"), Disk: disk, Partitions: 16, Duration: 3 * p.duration})
+	r, err := measure(ctx, openSegstore, JournalParams{Dir: filepath.Join(disk.Dir, "cell"), Disk: disk, Partitions: 16, Duration: 3 * p.duration})
 	if err == nil {
 		fmt.Fprintf(p.out, "\nIdle for %.1f s with 16 partitions: %.0f commits, %d bytes written.\n", r.Seconds, r.Commits, r.Device.BytesWritten)
 	}
@@ -115,7 +115,7 @@ func planning(ctx context.Context, p *plan, disk *rig.Disk) error {
 		cells := []any{rate}
 		for _, window := range []time.Duration{0, 50 * time.Millisecond, 250 * time.Millisecond, time.Second} {
 			// The kernel writes back a file's timestamps about every 30 s.
-			r, err := measure(ctx, openSegstore, Setting{Dir: filepath.Join(disk.Dir, "cell"), Disk: disk, Duration: either(p, 30*time.Second, p.duration),
+			r, err := measure(ctx, openSegstore, JournalParams{Dir: filepath.Join(disk.Dir, "cell"), Disk: disk, Duration: fullOrQuick(p, 30*time.Second, p.duration),
 				Producers: rate * pace, Batch: 1, Size: size, Partitions: 1, Window: window, Pace: pace * time.Second})
 			if err != nil {
 				return err

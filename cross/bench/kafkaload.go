@@ -24,21 +24,21 @@ import (
 
 // kafkaLoad describes a Kafka client workload.
 type kafkaLoad struct {
-	clients    int
-	partitions int32
-	batchBytes int32 // maximum size before compression
-	isLZ4      bool
-	waits      bool // producers wait for each record to be acknowledged
+	clients     int
+	partitions  int32
+	batchBytes  int32 // maximum size before compression
+	lz4         bool
+	synchronous bool // producers wait for each record to be acknowledged
 }
 
 const kafkaRecordBytes = 900 // so that a 1 KiB batch holds one record
 
 func (l kafkaLoad) String() string {
 	name := fmt.Sprintf("%d × %d × %d KiB", l.clients, l.partitions, l.batchBytes>>10)
-	if l.isLZ4 {
+	if l.lz4 {
 		name += ", lz4"
 	}
-	if l.waits {
+	if l.synchronous {
 		name += ", one at a time"
 	}
 	return name
@@ -50,20 +50,20 @@ type work struct {
 	elapsed time.Duration
 }
 
-func (w *work) add(more work)     { w.bytes, w.elapsed = w.bytes+more.bytes, w.elapsed+more.elapsed }
-func (w work) megabytes() float64 { return float64(w.bytes) / 1e6 / w.elapsed.Seconds() } // per second
+func (w *work) add(more work)       { w.bytes, w.elapsed = w.bytes+more.bytes, w.elapsed+more.elapsed }
+func (w work) mbPerSecond() float64 { return float64(w.bytes) / 1e6 / w.elapsed.Seconds() } // per second
 
-// together runs n clients concurrently, waits for all of them, and returns the first error. Each client adds
+// runClients runs n clients concurrently, waits for all of them, and returns the first error. Each client adds
 // the bytes it transfers to done.
-func together(n int, client func(i int, done *atomic.Int64) error) (work, error) {
+func runClients(n int, client func(i int, done *atomic.Int64) error) (work, error) {
 	var g errgroup.Group
 	var done atomic.Int64
-	began := time.Now()
+	start := time.Now()
 	for i := range n {
 		g.Go(func() error { return client(i, &done) })
 	}
 	err := g.Wait()
-	return work{done.Load(), time.Since(began)}, err
+	return work{done.Load(), time.Since(start)}, err
 }
 
 // withAdmin calls use with an admin client for the server at address.
@@ -87,7 +87,7 @@ func (l kafkaLoad) produce(ctx context.Context, address, topic string, d time.Du
 		return work{}, err
 	}
 	codec := kgo.NoCompression()
-	if l.isLZ4 {
+	if l.lz4 {
 		codec = kgo.Lz4Compression()
 	}
 	clients := make([]*kgo.Client, l.clients)
@@ -103,11 +103,11 @@ func (l kafkaLoad) produce(ctx context.Context, address, topic string, d time.Du
 		}
 	}
 	values, end := kafkaValues(), time.Now().Add(d)
-	return together(l.clients, func(i int, done *atomic.Int64) error {
+	return runClients(l.clients, func(i int, done *atomic.Int64) error {
 		results := kgo.AbortingFirstErrPromise(clients[i])
 		for done.Load() < maxBytes && time.Now().Before(end) {
 			r := kgo.SliceRecord(values[rand.N(len(values)-kafkaRecordBytes):][:kafkaRecordBytes])
-			if !l.waits {
+			if !l.synchronous {
 				clients[i].Produce(ctx, r, results.Promise())
 			} else if err := clients[i].ProduceSync(ctx, r).FirstErr(); err != nil {
 				return err
@@ -132,7 +132,7 @@ func kafkaValues() (text []byte) {
 // the server rather than the client.
 func (l kafkaLoad) read(address, topic string, d time.Duration) (work, error) {
 	end := time.Now().Add(d)
-	return together(l.clients, func(_ int, done *atomic.Int64) error {
+	return runClients(l.clients, func(_ int, done *atomic.Int64) error {
 		nc, err := net.Dial("tcp", address)
 		if err != nil {
 			return err
@@ -141,12 +141,12 @@ func (l kafkaLoad) read(address, topic string, d time.Duration) (work, error) {
 		c := consumer{nc: nc}
 		offsets := make([]int64, l.partitions)
 		for time.Now().Before(end) {
-			size, isAtEnd, err := c.fetchAll(topic, offsets)
+			size, atEnd, err := c.fetchAll(topic, offsets)
 			if err != nil {
 				return err
 			}
 			done.Add(int64(size))
-			if isAtEnd {
+			if atEnd {
 				clear(offsets)
 			}
 		}
@@ -161,10 +161,10 @@ func syncLoop(name string, size int, d time.Duration) (work, error) {
 	if err != nil {
 		return work{}, err
 	}
-	piece, end := kafkaValues()[:size], time.Now().Add(d)
-	w, err := together(1, func(_ int, done *atomic.Int64) error {
+	chunk, end := kafkaValues()[:size], time.Now().Add(d)
+	w, err := runClients(1, func(_ int, done *atomic.Int64) error {
 		for done.Load() < maxTurnBytes && time.Now().Before(end) {
-			if _, err := f.WriteAt(piece, done.Add(int64(size))-int64(size)); err != nil {
+			if _, err := f.WriteAt(chunk, done.Add(int64(size))-int64(size)); err != nil {
 				return err
 			}
 			if err := f.Sync(); err != nil {
@@ -184,7 +184,7 @@ type consumer struct {
 
 // fetchAll fetches up to 1 MiB from each partition of a topic and advances offsets past the fetched records.
 // It returns the total size of the complete batches, and whether every partition has been read to its end.
-func (c *consumer) fetchAll(topic string, offsets []int64) (size int, isAtEnd bool, err error) {
+func (c *consumer) fetchAll(topic string, offsets []int64) (size int, atEnd bool, err error) {
 	req := kmsg.NewPtrFetchRequest()
 	req.Version, req.MaxWaitMillis, req.MinBytes, req.MaxBytes = 11, 500, 1, 50<<20
 	req.Topics = []kmsg.FetchRequestTopic{{Topic: topic}}
@@ -207,7 +207,7 @@ func (c *consumer) fetchAll(topic string, offsets []int64) (size int, isAtEnd bo
 	if len(resp.Topics) != 1 {
 		return 0, false, fmt.Errorf("fetch of %s: got %d topics, error code %d", topic, len(resp.Topics), resp.ErrorCode)
 	}
-	isAtEnd = true
+	atEnd = true
 	for _, p := range resp.Topics[0].Partitions {
 		if err := kerr.ErrorForCode(p.ErrorCode); err != nil {
 			return 0, false, fmt.Errorf("fetch of %s/%d at offset %d: %w", topic, p.Partition, offsets[p.Partition], err)
@@ -219,7 +219,7 @@ func (c *consumer) fetchAll(topic string, offsets []int64) (size int, isAtEnd bo
 			}
 			offsets[p.Partition], size, records = h.NextOffset(), size+h.Size(), records[h.Size():]
 		}
-		isAtEnd = isAtEnd && offsets[p.Partition] >= p.HighWatermark
+		atEnd = atEnd && offsets[p.Partition] >= p.HighWatermark
 	}
-	return size, isAtEnd, nil
+	return size, atEnd, nil
 }

@@ -14,7 +14,7 @@ const shopRate = 100
 
 // live measures whether the uplink keeps up with the devices, and how long a reading takes to reach Kafka.
 func live(ctx context.Context, p *plan) error {
-	duration := either(p, 20*time.Second, 2*time.Second)
+	duration := fullOrQuick(p, 20*time.Second, 2*time.Second)
 	t := newTable(p.out, "Live", fmt.Sprintf("Each row takes %s. Latency is the time from the PUBACK until a consumer that bypasses the link receives the record.", duration),
 		"link, site", "readings/s offered", "acknowledged", "backlog growth, readings/s", "p50 ms", "p99 ms", "goal", "bytes per reading")
 	for _, link := range p.links {
@@ -30,7 +30,7 @@ func live(ctx context.Context, p *plan) error {
 					return fmt.Errorf("%s, %d readings/s: %w", name, rate, err)
 				}
 				goal := millis(2*link.RoundTrip + 100*time.Millisecond)
-				t.row(name, rate, count(r.acked), tenths(r.growth), r.latency(50), r.latency(99), count(goal), count(r.bytesEach))
+				t.row(name, rate, count(r.acked), tenths(r.growth), r.latency(50), r.latency(99), count(goal), count(r.bytesPerReading))
 				name = fmt.Sprintf("live, %s, %d/s: ", name, rate)
 				// Check the acknowledged rate too, because a gateway could keep its backlog from growing by
 				// slowing down its devices.
@@ -44,16 +44,16 @@ func live(ctx context.Context, p *plan) error {
 }
 
 type liveResult struct {
-	messages  []*message
-	acked     float64 // readings per second
-	growth    float64 // readings per second
-	bytesEach float64
-	cutShort  bool
+	messages        []*message
+	acked           float64 // readings per second
+	growth          float64 // readings per second
+	bytesPerReading float64
+	timedOut        bool
 }
 
 func (r liveResult) latency(percent int) string {
 	text := count(millis(percentile(r.messages, percent, (*message).uplinkTime)))
-	if r.cutShort {
+	if r.timedOut {
 		return "≥ " + text
 	}
 	return text
@@ -70,30 +70,30 @@ func (p *plan) measureLive(ctx context.Context, link referenceLink, nodes, rate 
 		return r, err
 	}
 	r.messages = c.replay.next(rate * int(duration/time.Second))
-	began, before := time.Now(), c.uplink.Traffic()
+	start, before := time.Now(), c.uplink.Traffic()
 	if err := c.replay.publishAt(ctx, rate, r.messages); err != nil {
 		return r, err
 	}
-	elapsed := max(duration, time.Since(began))
+	elapsed := max(duration, time.Since(start))
 	if _, err := c.awaitArrivals(ctx, len(c.replay.messages), 10*time.Second); err != nil {
 		return r, err
 	}
 	if err := c.verify(ctx); err != nil {
 		return r, err
 	}
-	r.cutShort = c.cutShort
+	r.timedOut = c.timedOut
 	r.acked = float64(len(r.messages)) / elapsed.Seconds()
-	r.growth = backlogGrowth(r.messages, began, elapsed)
-	r.bytesEach = float64(c.uplink.Traffic().Since(before).Total()) / float64(len(r.messages))
+	r.growth = backlogGrowth(r.messages, start, elapsed)
+	r.bytesPerReading = float64(c.uplink.Traffic().Since(before).Total()) / float64(len(r.messages))
 	return r, nil
 }
 
 // backlogGrowth returns the rate at which the backlog grew, in readings per second. It compares the second
 // quarter of the run with the last, because the link is still filling during the first.
-func backlogGrowth(messages []*message, began time.Time, elapsed time.Duration) float64 {
+func backlogGrowth(messages []*message, start time.Time, elapsed time.Duration) float64 {
 	quarter := elapsed / 4
-	early := meanBacklog(messages, began.Add(quarter), quarter)
-	late := meanBacklog(messages, began.Add(3*quarter), quarter)
+	early := meanBacklog(messages, start.Add(quarter), quarter)
+	late := meanBacklog(messages, start.Add(3*quarter), quarter)
 	return (late - early) / (2 * quarter).Seconds()
 }
 

@@ -35,11 +35,11 @@ import (
 type plan struct {
 	out      io.Writer
 	dir      string // directory on the host's disk
-	card     string // directory in RAM, which backs the simulated SD card
+	ramDir   string // directory in RAM, which backs the simulated SD card
 	rounds   int
 	duration time.Duration // duration of each measurement
 	quick    bool
-	program  string // path of the gateway binary; empty until it is built
+	binary   string // path of the gateway binary; empty until it is built
 
 	workload
 
@@ -59,9 +59,9 @@ var journalSections = []section{
 	{"window", window},
 	{"wear", onLoopDevice(wear)},
 	{"planning", onLoopDevice(planning)},
-	{"opening", opening},
+	{"opening", startupTime},
 	{"memory", memory},
-	{"devices", connectingDevices},
+	{"devices", connectStorm},
 }
 
 // drainSections are the drain benchmarks.
@@ -78,8 +78,8 @@ var kafkaSections = []section{{"apache", apacheKafka}}
 func main() { tool.Main("bench", run) }
 
 func run(ctx context.Context, args []string) error {
-	if len(args) == 3 && args[0] == childArgument {
-		return asChild(args[1], args[2])
+	if len(args) == 3 && args[0] == childArg {
+		return childMain(args[1], args[2])
 	}
 	if len(args) == 2 && args[0] == smallboard.CardArgument {
 		return smallboard.ServeCard(args[1])
@@ -89,7 +89,7 @@ func run(ctx context.Context, args []string) error {
 	drain := flag.Bool("drain", false, "measure only the drain instead of the reference workload")
 	kafka := flag.Bool("kafka", false, "compare Kafka client throughput on a gateway and on Apache Kafka")
 	parts := flag.String("part", "", "comma-separated sections; the reference workload has "+names(referenceSections)+" (default: all)")
-	flag.StringVar(&p.program, "cistern", "", "the gateway's binary `file` (default: compiled from this source tree)")
+	flag.StringVar(&p.binary, "cistern", "", "the gateway's binary `file` (default: compiled from this source tree)")
 	p.defineFlags()
 	flag.BoolVar(&p.quick, "quick", false, "run one short round as a smoke test; the results are meaningless")
 	flag.StringVar(&p.dir, "dir", "build/bench-data", "directory on the disk to measure")
@@ -97,7 +97,7 @@ func run(ctx context.Context, args []string) error {
 	if p.quick {
 		p.rounds, p.duration = 1, 50*time.Millisecond
 	}
-	all, isReference := referenceSections, false
+	all, reference := referenceSections, false
 	switch {
 	case *journal:
 		all = journalSections
@@ -106,13 +106,13 @@ func run(ctx context.Context, args []string) error {
 	case *kafka:
 		all = kafkaSections
 	default:
-		isReference = true
+		reference = true
 	}
 	chosen, err := choose(all, *parts)
 	if err != nil {
 		return err
 	}
-	if isReference {
+	if reference {
 		if p.data, err = dataset.Load(p.dataFile); err != nil {
 			return err
 		}
@@ -125,13 +125,13 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 	defer os.RemoveAll(p.dir)
-	if p.card, err = os.MkdirTemp("/dev/shm", "cistern-bench-"); err != nil {
+	if p.ramDir, err = os.MkdirTemp("/dev/shm", "cistern-bench-"); err != nil {
 		return err
 	}
-	defer os.RemoveAll(p.card)
+	defer os.RemoveAll(p.ramDir)
 
 	fmt.Fprintf(p.out, "%s, %s/%s, %s, %d CPUs\n", time.Now().Format(time.DateOnly), runtime.GOOS, runtime.GOARCH, runtime.Version(), runtime.NumCPU())
-	if isReference {
+	if reference {
 		fmt.Fprintln(p.out, &p.workload)
 		defer p.workload.close()
 	}
@@ -170,36 +170,36 @@ func names(sections []section) string {
 	return strings.Join(all, ", ")
 }
 
-// gatewayProgram returns the path of the gateway binary, building it first if necessary.
-func (p *plan) gatewayProgram(ctx context.Context) (string, error) {
-	if p.program == "" {
+// gatewayBinary returns the path of the gateway binary, building it first if necessary.
+func (p *plan) gatewayBinary(ctx context.Context) (string, error) {
+	if p.binary == "" {
 		if err := rig.Build(ctx, ".", p.dir, "cistern/agent/cistern"); err != nil {
 			return "", err
 		}
-		p.program = filepath.Join(p.dir, "cistern")
+		p.binary = filepath.Join(p.dir, "cistern")
 	}
-	return p.program, nil
+	return p.binary, nil
 }
 
 // startGateway starts a gateway whose data directory is dir/data. The remaining arguments are passed to
 // rig.NewGateway.
-func (p *plan) startGateway(ctx context.Context, dir, uplink, more string) (*rig.Gateway, error) {
-	program, err := p.gatewayProgram(ctx)
+func (p *plan) startGateway(ctx context.Context, dir, uplink, extraConfig string) (*rig.Gateway, error) {
+	program, err := p.gatewayBinary(ctx)
 	if err != nil {
 		return nil, err
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
 	}
-	g, err := rig.NewGateway(program, dir, filepath.Join(dir, "data"), uplink, more)
+	g, err := rig.NewGateway(program, dir, filepath.Join(dir, "data"), uplink, extraConfig)
 	if err != nil {
 		return nil, err
 	}
 	return g, g.Start(ctx)
 }
 
-// either returns quick in a quick run, and full otherwise.
-func either[T any](p *plan, full, quick T) T {
+// fullOrQuick returns quick in a quick run, and full otherwise.
+func fullOrQuick[T any](p *plan, full, quick T) T {
 	if p.quick {
 		return quick
 	}

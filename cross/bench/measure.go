@@ -26,21 +26,23 @@ type Journal interface {
 	Close() error
 }
 
-// Setting holds the parameters of one journal measurement.
-type Setting struct {
-	Dir        string    // directory on the device under test; measure creates and removes it
-	Card       bool      // simulate an SD card with vfstest.SlowDisk
-	Disk       *rig.Disk // disk whose I/O counters are read; may be nil
-	Producers  int
-	Batch      int           // records per Append
-	Size       int           // bytes per record
-	Partitions int           // producers are spread evenly over them
-	Window     time.Duration // group-commit delay; the baseline has none
-	Pace       time.Duration // interval between a producer's appends; 0 means back to back
-	Duration   time.Duration // excludes the warm-up, which takes at most 1 s
+// JournalParams holds the parameters of one journal measurement.
+type JournalParams struct {
+	Dir            string    // directory on the device under test; measure creates and removes it
+	SimulateSDCard bool      // simulate an SD card with vfstest.SlowDisk
+	Disk           *rig.Disk // disk whose I/O counters are read; may be nil
+	Producers      int
+	Batch          int           // records per Append
+	Size           int           // bytes per record
+	Partitions     int           // producers are spread evenly over them
+	Window         time.Duration // group-commit delay; the baseline has none
+	Pace           time.Duration // interval between a producer's appends; 0 means back to back
+	Duration       time.Duration // excludes the warm-up, which takes at most 1 s
 }
 
-func (s Setting) String() string { return fmt.Sprintf("%d × %d × %d", s.Producers, s.Batch, s.Size) }
+func (s JournalParams) String() string {
+	return fmt.Sprintf("%d × %d × %d", s.Producers, s.Batch, s.Size)
+}
 
 // Result is the result of measuring a journal.
 type Result struct {
@@ -54,13 +56,13 @@ func (r Result) perSecond() float64     { return r.Records / r.Seconds }
 func (r Result) amplification() float64 { return float64(r.Device.BytesWritten) / r.Payload }
 
 // measure benchmarks the journal that open returns.
-func measure(ctx context.Context, open func(Setting, vfs.FS) (Journal, error), s Setting) (r Result, err error) {
+func measure(ctx context.Context, open func(JournalParams, vfs.FS) (Journal, error), s JournalParams) (r Result, err error) {
 	if err := os.MkdirAll(s.Dir, 0o755); err != nil {
 		return r, err
 	}
 	defer os.RemoveAll(s.Dir)
 	fs := vfs.OS
-	if s.Card {
+	if s.SimulateSDCard {
 		fs = vfstest.NewSlowDisk(fs)
 	}
 	j, err := open(s, fs)
@@ -76,9 +78,9 @@ func measure(ctx context.Context, open func(Setting, vfs.FS) (Journal, error), s
 		return r, err
 	}
 	before, beforeErr := s.counters()
-	commits, began := j.Commits(), time.Now()
+	commits, start := j.Commits(), time.Now()
 	latencies, err := appendFor(ctx, j, s, pool, s.Duration)
-	r.Commits, r.Seconds = float64(j.Commits()-commits), time.Since(began).Seconds()
+	r.Commits, r.Seconds = float64(j.Commits()-commits), time.Since(start).Seconds()
 	after, afterErr := s.counters()
 	r.Records, r.Device = float64(len(latencies)*s.Batch), after.Minus(before)
 	r.Payload = r.Records * float64(s.Size)
@@ -89,7 +91,7 @@ func measure(ctx context.Context, open func(Setting, vfs.FS) (Journal, error), s
 	return r, errors.Join(err, beforeErr, afterErr)
 }
 
-func (s Setting) counters() (rig.Counters, error) {
+func (s JournalParams) counters() (rig.Counters, error) {
 	if s.Disk == nil {
 		return rig.Counters{}, nil
 	}
@@ -99,7 +101,7 @@ func (s Setting) counters() (rig.Counters, error) {
 
 // appendFor runs all producers for the duration d and returns the latency of each append. A producer appends
 // again as soon as its previous append returns, or once per s.Pace if that is set.
-func appendFor(ctx context.Context, j Journal, s Setting, pool [][][]byte, d time.Duration) ([]time.Duration, error) {
+func appendFor(ctx context.Context, j Journal, s JournalParams, pool [][][]byte, d time.Duration) ([]time.Duration, error) {
 	var running sync.WaitGroup
 	each, failed := make([][]time.Duration, s.Producers), make([]error, s.Producers)
 	limited, cancel := context.WithTimeout(ctx, d)

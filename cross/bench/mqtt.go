@@ -24,23 +24,23 @@ const (
 
 // mqttUpstream measures how fast a backlog drains to a Mosquitto, from Cistern and from a Mosquitto bridge.
 func mqttUpstream(ctx context.Context, p *plan) error {
-	limit := either(p, 8*time.Second, time.Second)
+	limit := fullOrQuick(p, 8*time.Second, time.Second)
 	t := newTable(p.out, "MQTT upstream", fmt.Sprintf("A standalone gateway and a Mosquitto bridge each send a backlog to a Mosquitto with QoS 1, for at most %s.", limit),
 		"link", "max_inflight_messages", "sender", "records/s", "Cistern is", "% of the link's rate", "bytes per reading")
 	for _, link := range p.links {
 		for _, inflight := range []int{defaultInflight, raisedInflight} {
 			name := fmt.Sprintf("MQTT upstream, %s, %d in flight", link.name, inflight)
-			m := mqttCase{link: link.Link, inflight: inflight, backlog: cmp.Or(p.backlog, link.mqttBacklog/either(p, 1, 10)), limit: limit}
+			m := mqttCase{link: link.Link, inflight: inflight, backlog: cmp.Or(p.backlog, link.mqttBacklog/fullOrQuick(p, 1, 10)), limit: limit}
 			ours, err := p.measureMQTT(ctx, m, p.startMQTTGateway)
 			if err != nil {
 				return fmt.Errorf("%s: %w", name, err)
 			}
-			t.row(link.name, inflight, "Cistern", count(ours.perSecond()), "–", count(ours.percentOf(link.Link)), count(ours.bytesEach()))
+			t.row(link.name, inflight, "Cistern", count(ours.perSecond()), "–", count(ours.percentOf(link.Link)), count(ours.bytesPerReading()))
 			theirs, err := p.measureMQTT(ctx, m, m.startBridge)
 			if err != nil {
 				return fmt.Errorf("%s, Mosquitto bridge: %w", name, err)
 			}
-			t.row("", "", "Mosquitto bridge", count(theirs.perSecond()), times(ours.perSecond()/theirs.perSecond()), count(theirs.percentOf(link.Link)), count(theirs.bytesEach()))
+			t.row("", "", "Mosquitto bridge", count(theirs.perSecond()), times(ours.perSecond()/theirs.perSecond()), count(theirs.percentOf(link.Link)), count(theirs.bytesPerReading()))
 			p.comparison.Speed(name, ours.perSecond(), "a Mosquitto bridge", theirs.perSecond())
 		}
 	}
@@ -58,7 +58,7 @@ type mqttCase struct {
 func (p *plan) measureMQTT(ctx context.Context, m mqttCase, startSender func(context.Context, *cell) (string, error)) (_ transfer, err error) {
 	c := &cell{replay: newReplay(p.data)}
 	defer c.close()
-	if c.dir, err = os.MkdirTemp(p.card, ""); err != nil {
+	if c.dir, err = os.MkdirTemp(p.ramDir, ""); err != nil {
 		return transfer{}, err
 	}
 	if c.uplink, err = rig.NewUplink(); err != nil {
@@ -103,7 +103,7 @@ func (m mqttCase) startBridge(ctx context.Context, c *cell) (string, error) {
 
 // startMosquitto starts a broker that runs until the cell is closed, and returns its address. Its queues are
 // unlimited, because by default it would drop all but 1,000 messages.
-func (m mqttCase) startMosquitto(ctx context.Context, c *cell, more string) (string, error) {
+func (m mqttCase) startMosquitto(ctx context.Context, c *cell, extraConfig string) (string, error) {
 	program, err := rig.FindMosquitto()
 	if err != nil {
 		return "", fmt.Errorf("%w; ARGS='-part live,catch-up,board,failover,outage' runs without it", err)
@@ -114,7 +114,7 @@ func (m mqttCase) startMosquitto(ctx context.Context, c *cell, more string) (str
 	}
 	host, port, _ := net.SplitHostPort(address)
 	// Stay root: if the broker switched users, it would no longer be killed when this process dies.
-	config := fmt.Sprintf("user root\nmax_queued_messages 0\nmax_inflight_messages %d\nlistener %s %s\nallow_anonymous true\n%s", m.inflight, port, host, more)
+	config := fmt.Sprintf("user root\nmax_queued_messages 0\nmax_inflight_messages %d\nlistener %s %s\nallow_anonymous true\n%s", m.inflight, port, host, extraConfig)
 	file := filepath.Join(c.dir, port+".conf")
 	if err := os.WriteFile(file, []byte(config), 0o644); err != nil {
 		return "", err

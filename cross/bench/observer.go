@@ -92,13 +92,13 @@ func awaitListening(ctx context.Context, address string, p *rig.Process) error {
 }
 
 // awaitArrivals waits until a total of n records have arrived, and returns those that crossed the simulated
-// link. If that takes longer than limit, it sets cutShort and removes the link's delay, so that a slow sender
+// link. If that takes longer than limit, it sets timedOut and removes the link's delay, so that a slow sender
 // can still be verified.
 func (c *cell) awaitArrivals(ctx context.Context, n int, limit time.Duration) ([]arrival, error) {
 	err := c.observer.await(ctx, n, limit)
 	overLink := c.observer.seen()
 	if errors.Is(err, context.DeadlineExceeded) {
-		c.cutShort = true
+		c.timedOut = true
 		c.uplink.SetLink(rig.Link{})
 		err = c.observer.await(ctx, n, hangTimeout)
 	}
@@ -158,11 +158,11 @@ func (c *cell) verify(ctx context.Context) error {
 }
 
 func checkExactlyOnce(r rig.Result) error {
-	if r.Good() && r.Arrived == r.Published {
+	if r.OK() && r.Arrived == r.Published {
 		return nil
 	}
 	return fmt.Errorf("%d readings were published and %d arrived: %d lost, %d duplicated, %d out of order, %d changed; first: %s",
-		r.Published, r.Arrived, r.Lost, r.Duplicated, r.Disordered, r.Invented, r.Example)
+		r.Published, r.Arrived, r.Lost, r.Duplicated, r.Reordered, r.Invented, r.Example)
 }
 
 // transfer is the measurement of a backlog crossing the link.
@@ -177,12 +177,12 @@ type transfer struct {
 	traffic  rig.Traffic
 }
 
-func newTransfer(began time.Time, arrivals []arrival) transfer {
+func newTransfer(start time.Time, arrivals []arrival) transfer {
 	if len(arrivals) == 0 {
 		return transfer{}
 	}
 	first, last := arrivals[0], arrivals[len(arrivals)-1]
-	t := transfer{setup: first.at.Sub(began), interval: last.at.Sub(first.at), traffic: last.traffic.Since(first.traffic)}
+	t := transfer{setup: first.at.Sub(start), interval: last.at.Sub(first.at), traffic: last.traffic.Since(first.traffic)}
 	for _, a := range arrivals {
 		if a.at.After(first.at) {
 			t.records++
@@ -193,8 +193,8 @@ func newTransfer(began time.Time, arrivals []arrival) transfer {
 
 // The following methods return NaN if all records of the transfer arrived at once.
 
-func (t transfer) perSecond() float64 { return float64(t.records) / t.interval.Seconds() }
-func (t transfer) bytesEach() float64 { return float64(t.traffic.Total()) / float64(t.records) }
+func (t transfer) perSecond() float64       { return float64(t.records) / t.interval.Seconds() }
+func (t transfer) bytesPerReading() float64 { return float64(t.traffic.Total()) / float64(t.records) }
 
 // percentOf returns the percentage of the link's upstream bandwidth that the transfer used.
 func (t transfer) percentOf(l rig.Link) float64 {

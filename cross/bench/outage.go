@@ -36,9 +36,9 @@ const (
 // the first is replaced. Kafka therefore receives records that were replicated to other gateways and repacked
 // there.
 func outage(ctx context.Context, p *plan) (err error) {
-	o := &outageRun{plan: p, schedule: schedule{DataFile: p.dataFile, Readings: cmp.Or(p.readings, either(p, outageReadings, 30_000))}}
+	o := &outageRun{plan: p, schedule: schedule{DataFile: p.dataFile, Readings: cmp.Or(p.readings, fullOrQuick(p, outageReadings, 30_000))}}
 	o.Start, o.Interval = time.Now().Add(-outageLength), outageLength/time.Duration(o.Readings)
-	o.maxBytes = either(p, "1GiB", "64MiB")
+	o.maxBytes = fullOrQuick(p, "1GiB", "64MiB")
 	o.table = newTable(p.out, "A 30-day outage", fmt.Sprintf("%d readings, one per commit, on gateways with `max_bytes = %q`.", o.Readings, o.maxBytes), "step", "result")
 	defer o.close()
 	for _, step := range []func(context.Context) error{o.formSite, o.store, o.restart, o.seek, o.addGateways, o.replaceGateway, o.drain} {
@@ -55,7 +55,7 @@ type outageRun struct {
 	maxBytes string
 	table    table
 	site     *rig.Site
-	programs rig.Programs
+	programs rig.Binaries
 	emptyRSS int64 // peak RSS of the first gateway without a backlog
 }
 
@@ -71,7 +71,7 @@ func (o *outageRun) addMember(expect int) (*rig.Gateway, error) {
 
 // formSite forms the site by starting the first gateway with the uplink down, and then stops it.
 func (o *outageRun) formSite(ctx context.Context) (err error) {
-	if o.programs.Cistern, err = o.gatewayProgram(ctx); err != nil {
+	if o.programs.Cistern, err = o.gatewayBinary(ctx); err != nil {
 		return err
 	}
 	upstream, err := o.sharedKafka(ctx)
@@ -106,7 +106,7 @@ func (o *outageRun) formSite(ctx context.Context) (err error) {
 
 func (o *outageRun) store(ctx context.Context) error {
 	g := o.site.Gateway
-	dir, err := os.MkdirTemp(o.card, "")
+	dir, err := os.MkdirTemp(o.ramDir, "")
 	if err != nil {
 		return err
 	}
@@ -152,7 +152,7 @@ func (o *outageRun) restart(ctx context.Context) error {
 	if err := evictDir(g.Data); err != nil {
 		return err
 	}
-	began := time.Now()
+	start := time.Now()
 	if err := g.Start(ctx); err != nil {
 		return err
 	}
@@ -167,13 +167,13 @@ func (o *outageRun) restart(ctx context.Context) error {
 	if err := device.Publish(readings.next()); err != nil {
 		return fmt.Errorf("no PUBACK after the restart: %w\n%s", err, g.Process().Output())
 	}
-	acked := time.Since(began) // the reading may only have been parked so far
+	acked := time.Since(start) // the reading may only have been parked so far
 	ctx, cancel := context.WithTimeout(ctx, hangTimeout)
 	defer cancel()
 	if err := g.AwaitStatus(ctx, func(d *api.Document) bool { return readingsIn(d).HighWatermark > int64(o.Readings) }); err != nil {
 		return err
 	}
-	readable := time.Since(began)
+	readable := time.Since(start)
 	o.report("restart after kill -9, cold page cache", "first PUBACK after %.2f s, its record readable after %.2f s; peak RSS %.0f MiB, %.0f MiB without a backlog",
 		acked.Seconds(), readable.Seconds(), mib(peakRSS(g)), mib(o.emptyRSS))
 	o.figure("outage: restart after kill -9 until a new record is readable, s", readable.Seconds(), atMost(1))
@@ -192,7 +192,7 @@ func (o *outageRun) seek(ctx context.Context) error {
 		if err := evictDir(o.site.Gateway.Data); err != nil {
 			return err
 		}
-		began := time.Now()
+		start := time.Now()
 		offset, err := firstOffsetAt(ctx, o.site.Gateway.Kafka, o.timeOf(i))
 		if err != nil {
 			return fmt.Errorf("seeking to reading %d by timestamp: %w", i, err)
@@ -200,7 +200,7 @@ func (o *outageRun) seek(ctx context.Context) error {
 		if offset != int64(i) {
 			return fmt.Errorf("seeking to reading %d by timestamp: got offset %d", i, offset)
 		}
-		took = append(took, time.Since(began).Seconds())
+		took = append(took, time.Since(start).Seconds())
 	}
 	o.report(fmt.Sprintf("%d seeks by time, cold page cache", outageSeeks), "first record after %.3f s (median), %.3f s at most", median(took), slices.Max(took))
 	o.figure("outage: slowest seek by time, s", slices.Max(took), atMost(1))
@@ -244,7 +244,7 @@ func (o *outageRun) replaceGateway(ctx context.Context) error {
 func (o *outageRun) catchUp(ctx context.Context, step string, empty ...*rig.Gateway) error {
 	ctx, cancel := context.WithTimeout(ctx, outageLimit)
 	defer cancel()
-	began := time.Now()
+	start := time.Now()
 	for _, g := range empty {
 		if err := g.Start(ctx); err != nil {
 			return err
@@ -255,7 +255,7 @@ func (o *outageRun) catchUp(ctx context.Context, step string, empty ...*rig.Gate
 			return fmt.Errorf("%s: %s has not caught up: %w\n%s", step, g.Name, err, g.Process().Output())
 		}
 	}
-	took := time.Since(began)
+	took := time.Since(start)
 	used, err := diskUsage(empty[0].Data)
 	o.report(step, "in sync after %.0f s, with %.0f MiB on disk; peak RSS %.0f MiB", took.Seconds(), mib(used), mib(peakRSS(empty...)))
 	return err
@@ -303,23 +303,23 @@ func (o *outageRun) drain(ctx context.Context) error {
 	}
 	defer stop()
 	total, uplink := o.Readings+1, o.site.Uplink
-	began, before := time.Now(), uplink.Traffic()
+	start, before := time.Now(), uplink.Traffic()
 	uplink.Restore(o.kafka.address)
 	err = poll(ctx, outageLimit, func() bool {
 		arrived, err := check.result()
 		return arrived >= total || err != nil
 	})
-	t := transfer{interval: time.Since(began), records: total, traffic: uplink.Traffic().Since(before)}
-	if _, wrong := check.result(); err == nil && wrong == nil { // duplicates could still follow
+	t := transfer{interval: time.Since(start), records: total, traffic: uplink.Traffic().Since(before)}
+	if _, mismatch := check.result(); err == nil && mismatch == nil { // duplicates could still follow
 		if err = (&cell{site: o.site}).awaitDrained(ctx); err == nil {
 			err = readToEnd(ctx)
 		}
 	}
-	if arrived, wrong := check.result(); err != nil || wrong != nil || arrived != total {
-		return fmt.Errorf("%d of %d readings are in Kafka: %v", arrived, total, cmp.Or(wrong, err))
+	if arrived, mismatch := check.result(); err != nil || mismatch != nil || arrived != total {
+		return fmt.Errorf("%d of %d readings are in Kafka: %v", arrived, total, cmp.Or(mismatch, err))
 	}
 	o.report("drain over LTE", "all in Kafka after %.0f s, exactly once and in order; %.0f %% of the link's rate, %.1f bytes per reading; peak RSS %.0f MiB",
-		t.interval.Seconds(), t.percentOf(rig.LTE), t.bytesEach(), mib(peakRSS(o.site.Gateways...)))
+		t.interval.Seconds(), t.percentOf(rig.LTE), t.bytesPerReading(), mib(peakRSS(o.site.Gateways...)))
 	o.figure("outage: minutes until the backlog is in Kafka", t.interval.Minutes(), atMost(15))
 	return nil
 }
@@ -344,13 +344,13 @@ func (c *sequenceCheck) add(records ...*kgo.Record) {
 		if c.err != nil {
 			return
 		}
-		i := c.want.taken
+		i := c.want.index
 		topic, payload := c.want.next()
 		switch {
 		case string(r.Key) != topic || !bytes.Equal(r.Value, payload):
 			c.err = fmt.Errorf("record %d is %s %s, want %s %s", i, r.Key, r.Value, topic, payload)
-		case i < c.Readings && ownTime(r) != c.timeOf(i):
-			c.err = fmt.Errorf("record %d has timestamp %d, want %d", i, ownTime(r), c.timeOf(i))
+		case i < c.Readings && originalTime(r) != c.timeOf(i):
+			c.err = fmt.Errorf("record %d has timestamp %d, want %d", i, originalTime(r), c.timeOf(i))
 		}
 	}
 }
@@ -358,12 +358,12 @@ func (c *sequenceCheck) add(records ...*kgo.Record) {
 func (c *sequenceCheck) result() (arrived int, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.want.taken, c.err
+	return c.want.index, c.err
 }
 
-// ownTime returns the time at which the gateway received a record, in Unix milliseconds. If the record was
+// originalTime returns the time at which the gateway received a record, in Unix milliseconds. If the record was
 // restamped so that the topic's retention would not delete it, the original time is in a header.
-func ownTime(r *kgo.Record) int64 {
+func originalTime(r *kgo.Record) int64 {
 	for _, h := range r.Headers {
 		if h.Key == record.HeaderTime {
 			ms, _ := strconv.ParseInt(string(h.Value), 10, 64) // a parse error yields 0, which matches no record

@@ -12,7 +12,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if len(os.Args) > 1 && os.Args[1] == childArgument {
+	if len(os.Args) > 1 && os.Args[1] == childArg {
 		main()
 		return
 	}
@@ -27,10 +27,10 @@ func TestOutage(t *testing.T) {
 	}
 	defer os.RemoveAll(dir)
 	p := &plan{out: t.Output(), dir: dir, quick: true, workload: workload{standin: true}}
-	if p.card, err = os.MkdirTemp("/dev/shm", "cistern-bench-"); err != nil {
+	if p.ramDir, err = os.MkdirTemp("/dev/shm", "cistern-bench-"); err != nil {
 		t.Fatal(err)
 	}
-	defer os.RemoveAll(p.card)
+	defer os.RemoveAll(p.ramDir)
 	if p.data, err = dataset.Load(""); err != nil {
 		t.Fatal(err)
 	}

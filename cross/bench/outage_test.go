@@ -13,8 +13,8 @@ func TestSequenceCheck(t *testing.T) {
 	data := &dataset.Set{Readings: []dataset.Reading{{Machine: "m", Item: "a"}, {Machine: "m", Item: "b"}}}
 	s := &schedule{Readings: 4, Start: time.UnixMilli(1e12), Interval: time.Second}
 	var stored []*kgo.Record
-	for readings := newSeries(data); readings.taken < s.Readings; {
-		at := time.UnixMilli(s.timeOf(readings.taken))
+	for readings := newSeries(data); readings.index < s.Readings; {
+		at := time.UnixMilli(s.timeOf(readings.index))
 		topic, payload := readings.next()
 		stored = append(stored, &kgo.Record{Key: []byte(topic), Value: payload, Timestamp: at})
 	}

@@ -127,9 +127,9 @@ type cell struct {
 	replay   *replay
 	brokers  []*rig.Process // third-party MQTT brokers
 
-	// cutShort is set if the transfer timed out and the remaining records were sent with the link's limits
+	// timedOut is set if the transfer timed out and the remaining records were sent with the link's limits
 	// removed.
-	cutShort bool
+	timedOut bool
 }
 
 // sharedKafka returns the shared Kafka upstream, starting it first if necessary.
@@ -172,17 +172,17 @@ func (p *plan) newSiteCell(ctx context.Context, link rig.Link, nodes int, parent
 	if nodes == 1 {
 		return c, p.startStandalone(ctx, c, c.uplink.Address(), "")
 	}
-	program, err := p.gatewayProgram(ctx)
+	program, err := p.gatewayBinary(ctx)
 	if err != nil {
 		return nil, err
 	}
-	c.site, err = rig.StartMembersOn(ctx, rig.Programs{Cistern: program}, nodes, c.uplink, c.dir)
+	c.site, err = rig.StartMembersOn(ctx, rig.Binaries{Cistern: program}, nodes, c.uplink, c.dir)
 	return c, err
 }
 
 // startStandalone starts the cell's only gateway. The last two arguments are passed to rig.NewGateway.
-func (p *plan) startStandalone(ctx context.Context, c *cell, kafka, more string) error {
-	g, err := p.startGateway(ctx, filepath.Join(c.dir, "1"), kafka, more)
+func (p *plan) startStandalone(ctx context.Context, c *cell, kafka, extraConfig string) error {
+	g, err := p.startGateway(ctx, filepath.Join(c.dir, "1"), kafka, extraConfig)
 	if err != nil {
 		return err
 	}

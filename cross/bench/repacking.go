@@ -29,8 +29,8 @@ const (
 
 // contender is one side of the comparison.
 type contender struct {
-	program, config string
-	warmUp          time.Duration
+	binary, config string
+	warmUp         time.Duration
 }
 
 // repacking measures the cost of repacking by comparing against a binary that lacks it. The uplink is down,
@@ -40,7 +40,7 @@ func repacking(ctx context.Context, p *plan) error {
 		fmt.Fprintln(p.out, "\nCost of repacking: not measured (requires -baseline).")
 		return nil
 	}
-	program, err := p.gatewayProgram(ctx)
+	program, err := p.gatewayBinary(ctx)
 	if err != nil {
 		return err
 	}
@@ -57,10 +57,10 @@ func (p *plan) steadyCost(ctx context.Context, program string) error {
 	if p.rate > 0 {
 		rates = []int{p.rate}
 	}
-	for _, m := range []testMachine{{"small board", newBoardMachine}, {"this host", newLoopMachine}} {
+	for _, m := range []hostFactory{{"small board", newBoardHost}, {"this host", newLoopHost}} {
 		for _, rate := range rates {
 			// At either rate the run fills at least 16 segments, enough for two repacking passes.
-			s := steadyLoad{m, rate, either(p, max(90*time.Second, 17_000*time.Second/time.Duration(rate)), 2*time.Second)}
+			s := steadyLoad{m, rate, fullOrQuick(p, max(90*time.Second, 17_000*time.Second/time.Duration(rate)), 2*time.Second)}
 			old, err := p.measureSteady(ctx, s, contender{p.baseline, baselineConfig, baselineWarmUp})
 			if err != nil {
 				return fmt.Errorf("%s, %d readings/s, baseline: %w", m.name, rate, err)
@@ -80,37 +80,37 @@ func (p *plan) steadyCost(ctx context.Context, program string) error {
 	return nil
 }
 
-// testMachine creates a host whose disk has I/O counters.
-type testMachine struct {
+// hostFactory creates a host whose disk has I/O counters.
+type hostFactory struct {
 	name string
-	make func() (*machine, error)
+	make func() (*testHost, error)
 }
 
-type machine struct {
+type testHost struct {
 	dir           string
 	commandPrefix []string
 	counters      func() (rig.Counters, error)
 	close         func()
 }
 
-func newBoardMachine() (*machine, error) {
+func newBoardHost() (*testHost, error) {
 	b, err := smallboard.New()
 	if err != nil {
 		return nil, err
 	}
-	return &machine{b.Dir, b.CommandPrefix, b.Counters, b.Close}, nil
+	return &testHost{b.Dir, b.CommandPrefix, b.Counters, b.Close}, nil
 }
 
-func newLoopMachine() (*machine, error) {
+func newLoopHost() (*testHost, error) {
 	d, err := rig.NewDisk(2000 << 20)
 	if err != nil {
 		return nil, err
 	}
-	return &machine{d.Dir, nil, d.Counters, d.Close}, nil
+	return &testHost{d.Dir, nil, d.Counters, d.Close}, nil
 }
 
 type steadyLoad struct {
-	on       testMachine
+	host     hostFactory
 	rate     int
 	duration time.Duration
 }
@@ -125,12 +125,12 @@ type steadyResult struct {
 }
 
 func (p *plan) measureSteady(ctx context.Context, s steadyLoad, c contender) (r steadyResult, err error) {
-	dir, err := os.MkdirTemp(p.card, "")
+	dir, err := os.MkdirTemp(p.ramDir, "")
 	if err != nil {
 		return r, err
 	}
 	defer os.RemoveAll(dir)
-	g, err := startOffline(ctx, c.program, dir, c.config)
+	g, err := startOffline(ctx, c.binary, dir, c.config)
 	if err != nil {
 		return r, err
 	}
@@ -140,11 +140,11 @@ func (p *plan) measureSteady(ctx context.Context, s steadyLoad, c contender) (r 
 	if err := devices.connect(g.Address); err != nil {
 		return r, err
 	}
-	if err := devices.publishSerially(ctx, devices.next(either(p, prefillReadings, 100))); err != nil {
+	if err := devices.publishSerially(ctx, devices.next(fullOrQuick(p, prefillReadings, 100))); err != nil {
 		return r, err
 	}
 
-	m, err := s.on.make()
+	m, err := s.host.make()
 	if err != nil {
 		return r, err
 	}
@@ -156,7 +156,7 @@ func (p *plan) measureSteady(ctx context.Context, s steadyLoad, c contender) (r 
 	if err := devices.connect(g.Address); err != nil {
 		return r, err
 	}
-	if err := devices.publishAt(ctx, s.rate, devices.next(s.rate*either(p, int(c.warmUp/time.Second), 1))); err != nil {
+	if err := devices.publishAt(ctx, s.rate, devices.next(s.rate*fullOrQuick(p, int(c.warmUp/time.Second), 1))); err != nil {
 		return r, err
 	}
 	messages := devices.next(s.rate * int(s.duration/time.Second))
@@ -178,7 +178,7 @@ func (p *plan) measureSteady(ctx context.Context, s steadyLoad, c contender) (r 
 
 type writeCounts struct{ deviceBytes, commits, repacked, slots int64 }
 
-func countWrites(ctx context.Context, g *rig.Gateway, m *machine) (writeCounts, error) {
+func countWrites(ctx context.Context, g *rig.Gateway, m *testHost) (writeCounts, error) {
 	d, err := g.Status(ctx)
 	if err != nil {
 		return writeCounts{}, err
@@ -191,11 +191,11 @@ func countWrites(ctx context.Context, g *rig.Gateway, m *machine) (writeCounts, 
 
 // startOffline starts a standalone gateway whose uplink is down.
 func startOffline(ctx context.Context, program, dir, config string) (*rig.Gateway, error) {
-	nowhere, err := rig.FreeAddress()
+	unreachable, err := rig.FreeAddress()
 	if err != nil {
 		return nil, err
 	}
-	g, err := rig.NewGateway(program, dir, filepath.Join(dir, "data"), nowhere, config)
+	g, err := rig.NewGateway(program, dir, filepath.Join(dir, "data"), unreachable, config)
 	if err != nil {
 		return nil, err
 	}
@@ -212,7 +212,7 @@ func startOffline(ctx context.Context, program, dir, config string) (*rig.Gatewa
 // saturatedCost compares the maximum throughput of fresh gateways with default settings on the host's disk.
 // The two binaries run alternately.
 func (p *plan) saturatedCost(ctx context.Context, program string) error {
-	rounds, duration := either(p, 5, 1), either(p, 10*time.Second, time.Second/2)
+	rounds, duration := fullOrQuick(p, 5, 1), fullOrQuick(p, 10*time.Second, time.Second/2)
 	t := newTable(p.out, "Saturated throughput", fmt.Sprintf("Messages of 256 bytes; the median of %d rounds of %s.", rounds, duration),
 		"clients × in flight", "messages/s: baseline", "with repacking", "ratio")
 	for _, l := range []load.Load{{Clients: maxDevices, InFlight: 1}, {Clients: 128, InFlight: 32}} {

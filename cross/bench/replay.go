@@ -43,13 +43,13 @@ func newReplay(data *dataset.Set) *replay {
 func (r *replay) connect(brokers ...string) error {
 	r.disconnect()
 	r.deviceOf = map[string]int{}
-	for i, share := range r.data.Split(maxDevices) {
+	for i, subset := range r.data.Split(maxDevices) {
 		d, err := load.Dial(brokers[i%len(brokers)], fmt.Sprint("device-", i))
 		if err != nil {
 			return err
 		}
 		r.devices = append(r.devices, d)
-		for _, reading := range share.Readings {
+		for _, reading := range subset.Readings {
 			r.deviceOf[reading.Topic()] = i
 		}
 	}
@@ -84,7 +84,7 @@ func (r *replay) publish(m *message) error {
 		return fmt.Errorf("device-%d got no PUBACK for %s number %d: %w", device, m.topic, m.seq, err)
 	}
 	m.acked = time.Now()
-	r.ledger.Confirmed(m.topic, m.seq)
+	r.ledger.Acked(m.topic, m.seq)
 	return nil
 }
 
@@ -104,7 +104,7 @@ func (r *replay) publishSerially(ctx context.Context, messages []*message) error
 func (r *replay) publishAt(ctx context.Context, rate int, messages []*message) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	began := time.Now()
+	start := time.Now()
 	var running sync.WaitGroup
 	for device := range r.devices {
 		running.Go(func() {
@@ -112,7 +112,7 @@ func (r *replay) publishAt(ctx context.Context, rate int, messages []*message) e
 				if r.deviceOf[m.topic] != device {
 					continue
 				}
-				due := began.Add(time.Duration(i) * time.Second / time.Duration(rate))
+				due := start.Add(time.Duration(i) * time.Second / time.Duration(rate))
 				if retry.Sleep(ctx, time.Until(due)) != nil {
 					return
 				}

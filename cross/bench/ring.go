@@ -33,7 +33,7 @@ type ringAppend struct {
 	result  chan<- error
 }
 
-func openRing(s Setting, fs vfs.FS) (Journal, error) {
+func openRing(s JournalParams, fs vfs.FS) (Journal, error) {
 	name := filepath.Join(s.Dir, "ring")
 	if err := writeRing(name); err != nil {
 		return nil, err
@@ -87,7 +87,7 @@ func (r *ring) run() {
 	)
 	for first := range r.queue {
 		group, waiting = append(group[:0], make([]byte, ringHeader)...), waiting[:0]
-		for a, ok := first, true; ok; a, ok = r.more(len(group)) {
+		for a, ok := first, true; ok; a, ok = r.nextInGroup(len(group)) {
 			for _, record := range a.records {
 				group = binary.AppendUvarint(group, uint64(len(record)))
 				group = append(group, record...)
@@ -106,9 +106,9 @@ func (r *ring) run() {
 	}
 }
 
-// more returns the next append of the same group, or false if the queue is empty or the group
+// nextInGroup returns the next append of the same group, or false if the queue is empty or the group
 // is full.
-func (r *ring) more(size int) (ringAppend, bool) {
+func (r *ring) nextInGroup(size int) (ringAppend, bool) {
 	if size >= maxRingGroup {
 		return ringAppend{}, false
 	}

@@ -36,7 +36,7 @@ type journal struct {
 }
 
 // openSegstore opens a store that has already allocated all its segments and therefore recycles them.
-func openSegstore(s Setting, fs vfs.FS) (Journal, error) {
+func openSegstore(s JournalParams, fs vfs.FS) (Journal, error) {
 	old, err := newJournal(s, vfs.OS, storeBytes)
 	if err != nil {
 		return nil, err
@@ -47,7 +47,7 @@ func openSegstore(s Setting, fs vfs.FS) (Journal, error) {
 	return newJournal(s, fs, storeBytes)
 }
 
-func newJournal(s Setting, fs vfs.FS, maxBytes int64) (*journal, error) {
+func newJournal(s JournalParams, fs vfs.FS, maxBytes int64) (*journal, error) {
 	store, err := segstore.Open(segstore.Config{Dir: filepath.Join(s.Dir, "data"), MaxBytes: maxBytes, FS: fs})
 	if err != nil {
 		return nil, err
@@ -71,7 +71,7 @@ func newJournal(s Setting, fs vfs.FS, maxBytes int64) (*journal, error) {
 
 func (j *journal) Append(ctx context.Context, p int, records [][]byte) error {
 	producer := j.producers[p]
-	producer.waiting.Store(int32(len(records)))
+	producer.pending.Store(int32(len(records)))
 	partition := metadata.PartitionID{Stream: benchStream, Partition: int32(p % j.partitions)}
 	r := batch.Record{Timestamp: time.Now().UnixMilli()}
 	for i := range records {
@@ -109,7 +109,7 @@ func (j *journal) Close() error {
 
 // producer waits until all records of an append are stored.
 type producer struct {
-	waiting atomic.Int32 // number of records not yet completed
+	pending atomic.Int32 // number of records not yet completed
 	failed  error
 	done    chan error
 }
@@ -118,7 +118,7 @@ func (p *producer) Complete(_ uint64, _ int64, err error) bool {
 	if err != nil {
 		p.failed = err
 	}
-	if p.waiting.Add(-1) == 0 {
+	if p.pending.Add(-1) == 0 {
 		p.done <- p.failed
 	}
 	return false

@@ -54,7 +54,7 @@ func (s *schedule) timeOf(i int) int64 {
 // series iterates over the readings of a data set in order, and numbers them per topic.
 type series struct {
 	data  *dataset.Set
-	taken int
+	index int
 	seq   map[string]int64
 }
 
@@ -66,9 +66,9 @@ func (s *series) next() (topic string, payload []byte) {
 }
 
 func (s *series) advance() (_ dataset.Reading, seq int64) {
-	reading := s.data.At(s.taken)
+	reading := s.data.At(s.index)
 	topic := reading.Topic()
-	s.taken++
+	s.index++
 	s.seq[topic]++
 	return reading, s.seq[topic]
 }
@@ -101,7 +101,7 @@ func (s *simulation) resultFile() string {
 // run runs the simulation in a child process, and returns once the child has stored all readings and been
 // killed with SIGKILL.
 func (s simulation) run(ctx context.Context) (r simulationResult, err error) {
-	_, childErr := inChild[simulation, string](ctx, "simulate", s)
+	_, childErr := runInChild[simulation, string](ctx, "simulate", s)
 	text, err := os.ReadFile(s.resultFile())
 	if err != nil {
 		return r, cmp.Or(childErr, err)
@@ -118,17 +118,17 @@ func simulate(s simulation) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	began := time.Now()
+	start := time.Now()
 	w.appendCommit()
 	var r simulationResult
 	for tenth := int64(1); tenth <= 10 && err == nil; tenth++ {
 		err = w.awaitAcked(int64(s.Readings) * tenth / 10)
 		r.Memory = append(r.Memory, sampleMemory())
 	}
-	if isEnd := s.UntilFull && errors.Is(err, ingest.ErrFull); err != nil && !isEnd {
+	if finished := s.UntilFull && errors.Is(err, ingest.ErrFull); err != nil && !finished {
 		return "", err
 	}
-	r.Readings, r.Commits, r.Seconds = w.acked.Load(), w.store.Stats().Commits, time.Since(began).Seconds()
+	r.Readings, r.Commits, r.Seconds = w.acked.Load(), w.store.Stats().Commits, time.Since(start).Seconds()
 	text, err := json.Marshal(r)
 	if err := errors.Join(err, os.WriteFile(s.resultFile(), text, 0o644)); err != nil {
 		return "", err
@@ -215,12 +215,12 @@ func openWritePath(ctx context.Context, s *simulation, fail context.CancelCauseF
 
 // appendCommit appends the readings of the next commit, if there are any.
 func (w *writePath) appendCommit() {
-	n := min(w.PerCommit, w.Readings-w.series.taken)
-	if w.series.taken == 0 {
+	n := min(w.PerCommit, w.Readings-w.series.index)
+	if w.series.index == 0 {
 		n = 1 // ingest may submit the first reading and re-enter this method before a second is appended
 	}
 	for range n {
-		i := w.series.taken
+		i := w.series.index
 		topic, payload := w.series.next()
 		w.now.Store(w.timeOf(i))
 		publish := packet.Publish{QoS: 1, Topic: []byte(topic), Payload: payload}

@@ -22,12 +22,12 @@ type stubBroker struct {
 	port     int32
 
 	mu       sync.Mutex
-	received received
+	received brokerStats
 	ends     map[string]int64 // end offsets by topic
 }
 
-// received holds statistics on the batches that have arrived.
-type received struct {
+// brokerStats holds statistics on the batches that have arrived.
+type brokerStats struct {
 	Batches  int64
 	Stored   int64 // total size of all batches in bytes
 	Records  int64
@@ -69,11 +69,11 @@ func (s *stubBroker) advertise(address string) {
 func (s *stubBroker) close() { s.listener.Close() }
 
 // take returns the statistics since the previous call and resets them.
-func (s *stubBroker) take() received {
+func (s *stubBroker) take() brokerStats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	counts := s.received
-	s.received = received{}
+	s.received = brokerStats{}
 	return counts
 }
 
@@ -192,6 +192,6 @@ func (s *stubBroker) produced(req *kmsg.ProduceRequest, resp *kmsg.ProduceRespon
 }
 
 // bytesPerSecond returns the throughput between the first and the last batch.
-func (r received) bytesPerSecond() float64 {
+func (r brokerStats) bytesPerSecond() float64 {
 	return float64(r.Stored-r.FirstLen) / r.Last.Sub(r.First).Seconds()
 }

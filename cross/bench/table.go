@@ -11,8 +11,8 @@ import (
 // table prints a Markdown table row by row.
 type table struct{ out io.Writer }
 
-func newTable(out io.Writer, title, remark string, columns ...string) table {
-	fmt.Fprintf(out, "\n### %s\n\n%s\n\n| %s |\n|---|%s\n", title, remark, strings.Join(columns, " | "), strings.Repeat("--:|", len(columns)-1))
+func newTable(out io.Writer, title, caption string, columns ...string) table {
+	fmt.Fprintf(out, "\n### %s\n\n%s\n\n| %s |\n|---|%s\n", title, caption, strings.Join(columns, " | "), strings.Repeat("--:|", len(columns)-1))
 	return table{out}
 }
 

@@ -25,12 +25,12 @@ import (
 
 // The topic is large, shared and busy: other sites write to all of its partitions, bypassing the link.
 const (
-	kafkaTopic      = metadata.DefaultStream
-	kafkaPartitions = 3
-	foreignKey      = "other-site/"
-	foreignHistory  = 200_000 // records written before the first cell starts
-	foreignInterval = 50 * time.Millisecond
-	foreignBurst    = 15 // records per interval
+	kafkaTopic        = metadata.DefaultStream
+	kafkaPartitions   = 3
+	otherSiteKey      = "other-site/"
+	otherSiteHistory  = 200_000 // records written before the first cell starts
+	otherSiteInterval = 50 * time.Millisecond
+	otherSiteBurst    = 15 // records per interval
 )
 
 // kafkaUpstream is the Kafka broker that all cells use in turn.
@@ -52,7 +52,7 @@ func (p *plan) startKafka(ctx context.Context) (_ *kafkaUpstream, err error) {
 	if err := start(ctx, filepath.Join(p.dir, "upstream")); err != nil {
 		return nil, err
 	}
-	if err := k.createTopic(ctx, either(p, foreignHistory, 1000)); err != nil {
+	if err := k.createTopic(ctx, fullOrQuick(p, otherSiteHistory, 1000)); err != nil {
 		k.kill()
 		return nil, err
 	}
@@ -100,12 +100,12 @@ func (k *kafkaUpstream) createTopic(ctx context.Context, records int) error {
 	if _, err := kadm.NewClient(client).CreateTopic(ctx, kafkaPartitions, 1, nil, kafkaTopic); err != nil {
 		return err
 	}
-	return client.ProduceSync(ctx, foreignRecords(records)...).FirstErr()
+	return client.ProduceSync(ctx, otherSiteRecords(records)...).FirstErr()
 }
 
-func foreignRecords(n int) (records []*kgo.Record) {
+func otherSiteRecords(n int) (records []*kgo.Record) {
 	for i, value := range load.Records(0, n, 128) {
-		records = append(records, &kgo.Record{Topic: kafkaTopic, Key: fmt.Append(nil, foreignKey, i), Value: value})
+		records = append(records, &kgo.Record{Topic: kafkaTopic, Key: fmt.Append(nil, otherSiteKey, i), Value: value})
 	}
 	return records
 }
@@ -176,7 +176,7 @@ func (t *topicTail) consume(ctx context.Context, add func(...*kgo.Record)) {
 		fetches := t.client.PollFetches(ctx)
 		t.fail(fetches.Err())
 		all := fetches.Records()
-		add(slices.DeleteFunc(slices.Clone(all), func(r *kgo.Record) bool { return bytes.HasPrefix(r.Key, []byte(foreignKey)) })...)
+		add(slices.DeleteFunc(slices.Clone(all), func(r *kgo.Record) bool { return bytes.HasPrefix(r.Key, []byte(otherSiteKey)) })...)
 		t.mu.Lock()
 		for _, r := range all {
 			t.next[r.Partition] = r.Offset + 1
@@ -186,8 +186,8 @@ func (t *topicTail) consume(ctx context.Context, add func(...*kgo.Record)) {
 }
 
 func (t *topicTail) keepBusy(ctx context.Context) {
-	for retry.Sleep(ctx, foreignInterval) == nil {
-		t.fail(t.client.ProduceSync(ctx, foreignRecords(foreignBurst)...).FirstErr())
+	for retry.Sleep(ctx, otherSiteInterval) == nil {
+		t.fail(t.client.ProduceSync(ctx, otherSiteRecords(otherSiteBurst)...).FirstErr())
 	}
 }
 

@@ -38,8 +38,8 @@ const (
 
 var link = rig.LTE
 
-// configuration is the TOML that is appended to each gateway's local config.
-var configuration = fmt.Sprintf("[[stream]]\nname = %q\npartitions = %d\n", metadata.DefaultStream, partitions)
+// localConfig is the TOML that is appended to each gateway's local config.
+var localConfig = fmt.Sprintf("[[stream]]\nname = %q\npartitions = %d\n", metadata.DefaultStream, partitions)
 
 type demo struct {
 	site     *rig.Site
@@ -47,7 +47,7 @@ type demo struct {
 	screen   *screen
 	ledger   *rig.Ledger
 	devices  []*device
-	began    time.Time
+	started  time.Time
 	killed   *rig.Gateway // nil if all gateways are running
 	upstream int64        // the most recent count of records upstream
 
@@ -61,7 +61,7 @@ type device struct {
 }
 
 func newDemo(site *rig.Site, data *dataset.Set, s *screen) *demo {
-	return &demo{site: site, data: data, screen: s, ledger: rig.NewLedger(), began: time.Now()}
+	return &demo{site: site, data: data, screen: s, ledger: rig.NewLedger(), started: time.Now()}
 }
 
 // run runs all the steps and then compares the records upstream with the acknowledged messages.
@@ -96,24 +96,24 @@ func (d *demo) run(ctx context.Context) (rig.Result, error) {
 // publish starts the devices, which replay the readings until ctx is canceled. The returned function waits
 // for them to stop.
 func (d *demo) publish(ctx context.Context) (wait func() error) {
-	shares := d.data.Split(maxDevices)
+	subsets := d.data.Split(maxDevices)
 	var (
 		running sync.WaitGroup
-		failed  = make([]error, len(shares))
+		failed  = make([]error, len(subsets))
 	)
-	for i, share := range shares {
+	for i, subset := range subsets {
 		dev := &device{home: d.site.Gateways[i%gateways]}
 		dev.Device = rig.Device{
 			ClientID: fmt.Sprint("device-", i),
 			Brokers:  d.brokers(i),
 			Ledger:   d.ledger,
-			Message:  replay(share),
-			Interval: time.Duration(len(shares)) * time.Second / messagesPerSecond,
+			Message:  replay(subset),
+			Interval: time.Duration(len(subsets)) * time.Second / messagesPerSecond,
 		}
 		d.devices = append(d.devices, dev)
 		running.Go(func() { failed[i] = dev.Run(ctx) })
 	}
-	d.screen.note("devices    %s, replaying %d readings per second (%s) with QoS 1", human.Plural(len(shares), "MQTT client"), messagesPerSecond, d.data.Name)
+	d.screen.note("devices    %s, replaying %d readings per second (%s) with QoS 1", human.Plural(len(subsets), "MQTT client"), messagesPerSecond, d.data.Name)
 	return func() error {
 		running.Wait()
 		for _, err := range failed {
@@ -208,7 +208,7 @@ func (d *demo) show(ctx context.Context, now *rig.View) {
 		d.upstream = n
 	}
 	line := fmt.Sprintf("%5.1f s   acknowledged %7s   backlog %6s   in Kafka %7s",
-		time.Since(d.began).Seconds(), count(d.ledger.Tally().Confirmed), count(now.Backlog()), count(d.upstream))
+		time.Since(d.started).Seconds(), formatCount(d.ledger.Tally().Acked), formatCount(now.Backlog()), formatCount(d.upstream))
 	if !d.showProgress {
 		d.screen.live(line)
 		return

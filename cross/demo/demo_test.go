@@ -44,9 +44,9 @@ func TestPlainScreenHasNoEscapeSequences(t *testing.T) {
 	}
 }
 
-func TestCount(t *testing.T) {
+func TestFormatCount(t *testing.T) {
 	for n, want := range map[int64]string{0: "0", 999: "999", 1000: "1,000", 1234567: "1,234,567", -1234: "-1,234"} {
-		if got := count(n); got != want {
+		if got := formatCount(n); got != want {
 			t.Errorf("count(%d) = %s, want %s", n, got, want)
 		}
 	}

@@ -20,10 +20,10 @@ func (d *demo) kill(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	target := d.mainLeader(before)
+	target := d.busiestLeader(before)
 	leads := 0
 	for i, name := range before.Leaders() {
-		if name == target.Name && isOfStream(before.Names[i]) {
+		if name == target.Name && isDataPartition(before.Names[i]) {
 			leads++
 		}
 	}
@@ -50,7 +50,7 @@ func (d *demo) kill(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	after, err := d.await(ctx, "some partitions did not get a new leader", func(v *rig.View) bool { return allLed(v, target) })
+	after, err := d.await(ctx, "some partitions did not get a new leader", func(v *rig.View) bool { return allHaveLeaders(v, target) })
 	if err != nil {
 		return err
 	}
@@ -93,8 +93,8 @@ func (d *demo) rejoin(ctx context.Context) error {
 	return nil
 }
 
-// mainLeader returns the gateway that leads the most partitions. Ties go to the quorum leader.
-func (d *demo) mainLeader(v *rig.View) *rig.Gateway {
+// busiestLeader returns the gateway that leads the most partitions. Ties go to the quorum leader.
+func (d *demo) busiestLeader(v *rig.View) *rig.Gateway {
 	leaders := v.Leaders()
 	rank := func(g *rig.Gateway) int {
 		n := 2 * countOf(leaders, g.Name)
@@ -116,9 +116,9 @@ func countOf(leaders []string, name string) (n int) {
 	return n
 }
 
-// allLed reports whether every partition has a leader other than killed, and that gateway knows it is the
+// allHaveLeaders reports whether every partition has a leader other than killed, and that gateway knows it is the
 // leader.
-func allLed(v *rig.View, killed *rig.Gateway) bool {
+func allHaveLeaders(v *rig.View, killed *rig.Gateway) bool {
 	return !slices.ContainsFunc(v.Partitions, func(p api.Partition) bool {
 		return p.Role != api.RoleLeader || p.Leader == killed.Name
 	})
@@ -132,19 +132,19 @@ func inSync(v *rig.View) bool {
 
 // await returns the first view for which wanted returns true. If there is none within hangTimeout, it returns
 // an error that starts with problem.
-func (d *demo) await(ctx context.Context, problem string, wanted func(*rig.View) bool) (*rig.View, error) {
+func (d *demo) await(ctx context.Context, timeoutMsg string, wanted func(*rig.View) bool) (*rig.View, error) {
 	ctx, cancel := context.WithTimeout(ctx, hangTimeout)
 	defer cancel()
 	v, err := d.site.AwaitView(ctx, pollInterval, wanted, nil)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", problem, err)
+		return nil, fmt.Errorf("%s: %w", timeoutMsg, err)
 	}
 	return v, nil
 }
 
-// isOfStream reports whether a partition belongs to the stream that the devices publish to, rather than to
+// isDataPartition reports whether a partition belongs to the stream that the devices publish to, rather than to
 // one of the site's internal tables.
-func isOfStream(partition string) bool {
+func isDataPartition(partition string) bool {
 	return strings.HasPrefix(partition, metadata.DefaultStream+"/")
 }
 
@@ -152,7 +152,7 @@ func isOfStream(partition string) bool {
 func (d *demo) showLeaders(before, after *rig.View) {
 	oldLeaders, newLeaders := before.Leaders(), after.Leaders()
 	for i := range newLeaders {
-		if oldLeaders[i] != newLeaders[i] && isOfStream(after.Names[i]) {
+		if oldLeaders[i] != newLeaders[i] && isDataPartition(after.Names[i]) {
 			p := &after.Partitions[i]
 			d.screen.note("  %s   %s → %s   epoch %d, in sync: %s",
 				after.Names[i], oldLeaders[i], newLeaders[i], p.LeaderEpoch, strings.Join(p.ISR, ", "))
@@ -168,10 +168,10 @@ func (d *demo) resetWaits() {
 
 // showWaits prints how long the devices had to wait for an acknowledgment.
 func (d *demo) showWaits(target *rig.Gateway) {
-	var own, others []*device
+	var onTarget, others []*device
 	for _, x := range d.devices {
 		if x.home == target {
-			own = append(own, x)
+			onTarget = append(onTarget, x)
 		} else {
 			others = append(others, x)
 		}
@@ -180,8 +180,8 @@ func (d *demo) showWaits(target *rig.Gateway) {
 	if len(others) > 0 {
 		d.screen.note("  %d ms for devices on the other gateways", longestWait(others))
 	}
-	if len(own) > 0 {
-		d.screen.note("  %d ms for devices on %s, which had to reconnect to another gateway", longestWait(own), target.Name)
+	if len(onTarget) > 0 {
+		d.screen.note("  %d ms for devices on %s, which had to reconnect to another gateway", longestWait(onTarget), target.Name)
 	}
 }
 

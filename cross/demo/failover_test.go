@@ -22,7 +22,7 @@ func view(quorum string, isr int, leaders ...string) *rig.View {
 	return v
 }
 
-func TestMainLeader(t *testing.T) {
+func TestBusiestLeader(t *testing.T) {
 	d := &demo{site: &rig.Site{Gateways: []*rig.Gateway{{Name: "a"}, {Name: "b"}, {Name: "c"}}}}
 	for _, c := range []struct {
 		view *rig.View
@@ -33,13 +33,13 @@ func TestMainLeader(t *testing.T) {
 		{view("", 3, "c", "c", "b"), "c"},
 		{view("c", 3, "a", "a", "b", "c"), "a"},
 	} {
-		if got := d.mainLeader(c.view).Name; got != c.want {
+		if got := d.busiestLeader(c.view).Name; got != c.want {
 			t.Errorf("leaders %v and quorum %q: got %s, want %s", c.view.Leaders(), c.view.Quorum, got, c.want)
 		}
 	}
 }
 
-func TestAllLed(t *testing.T) {
+func TestAllHaveLeaders(t *testing.T) {
 	killed := &rig.Gateway{Name: "a"}
 	for _, c := range []struct {
 		view *rig.View
@@ -49,7 +49,7 @@ func TestAllLed(t *testing.T) {
 		{view("", 2, "b", "a"), false},
 		{view("", 2, "b", "c?"), false},
 	} {
-		if got := allLed(c.view, killed); got != c.want {
+		if got := allHaveLeaders(c.view, killed); got != c.want {
 			t.Errorf("leaders %v: got %v, want %v", c.view.Leaders(), got, c.want)
 		}
 	}

@@ -52,13 +52,13 @@ func run(ctx context.Context, s *screen, dataFile string) (ok bool, err error) {
 	defer os.RemoveAll(dir)
 
 	s.heading("Building cistern")
-	programs, err := rig.BuildPrograms(ctx, dir)
+	binaries, err := rig.BuildBinaries(ctx, dir)
 	if err != nil {
 		return false, cause(ctx, err)
 	}
 	s.heading("Starting a three-node site")
 	start := time.Now()
-	site, err := rig.StartMembers(ctx, programs, gateways, configuration)
+	site, err := rig.StartMembers(ctx, binaries, gateways, localConfig)
 	if err != nil {
 		return false, cause(ctx, err)
 	}
@@ -72,10 +72,10 @@ func run(ctx context.Context, s *screen, dataFile string) (ok bool, err error) {
 		return false, cause(ctx, err)
 	}
 	s.table(result)
-	if !result.Good() {
+	if !result.OK() {
 		d.saveLogs()
 	}
-	return result.Good(), nil
+	return result.OK(), nil
 }
 
 // cause returns the context's error if ctx is done, because err is then only a symptom. Otherwise it returns

@@ -26,8 +26,8 @@ type screen struct {
 const plainInterval = 2 * time.Second
 
 func newScreen(f *os.File) *screen {
-	isPlain := os.Getenv("NO_COLOR") != "" || os.Getenv("TERM") == "dumb" || os.Getenv("TERM") == ""
-	terminal := !isPlain && term.IsTerminal(int(f.Fd()))
+	plain := os.Getenv("NO_COLOR") != "" || os.Getenv("TERM") == "dumb" || os.Getenv("TERM") == ""
+	terminal := !plain && term.IsTerminal(int(f.Fd()))
 	return &screen{out: f, terminal: terminal}
 }
 
@@ -100,41 +100,41 @@ func (s *screen) table(v rig.Result) {
 	s.endLine()
 	faults := func(n int64) string {
 		if n == 0 {
-			return s.paint(green, fmt.Sprintf("%10s", count(n)))
+			return s.paint(green, fmt.Sprintf("%10s", formatCount(n)))
 		}
-		return s.paint(red, fmt.Sprintf("%10s", count(n)))
+		return s.paint(red, fmt.Sprintf("%10s", formatCount(n)))
 	}
 	row := func(name, n, remark string) {
 		fmt.Fprintf(s.out, "  │ %-14s │ %s │ %-55s │\n", name, n, remark)
 	}
-	plain := func(n int64) string { return fmt.Sprintf("%10s", count(n)) }
+	plain := func(n int64) string { return fmt.Sprintf("%10s", formatCount(n)) }
 	rule := func(left, cross, right string) {
 		fmt.Fprintf(s.out, "  %s%s%s%s%s%s%s\n", left, strings.Repeat("─", 16), cross, strings.Repeat("─", 12), cross, strings.Repeat("─", 57), right)
 	}
 	fmt.Fprintln(s.out)
 	rule("┌", "┬", "┐")
-	row("acknowledged", plain(v.Confirmed), fmt.Sprintf("messages with a PUBACK, in %d topics", v.Topics))
-	row("unacknowledged", plain(v.Abandoned), fmt.Sprintf("in flight during the kill; %s of them had been stored", count(v.Surplus)))
+	row("acknowledged", plain(v.Acked), fmt.Sprintf("messages with a PUBACK, in %d topics", v.Topics))
+	row("unacknowledged", plain(v.Abandoned), fmt.Sprintf("in flight during the kill; %s of them had been stored", formatCount(v.ArrivedUnacked)))
 	row("in Kafka", plain(v.Arrived), "records that arrived upstream")
 	rule("├", "┼", "┤")
 	row("lost", faults(v.Lost), "acknowledged, but not in Kafka")
 	row("duplicated", faults(v.Duplicated), "in Kafka more than once")
-	row("out of order", faults(v.Disordered), "arrived after a newer message on the same topic")
+	row("out of order", faults(v.Reordered), "arrived after a newer message on the same topic")
 	rule("└", "┴", "┘")
 	switch {
 	case v.Invented > 0:
-		fmt.Fprintf(s.out, "  %s\n", s.paint(red, fmt.Sprintf("✗ %s records in Kafka differ from the published messages; %s", count(v.Invented), v.Example)))
-	case !v.Good():
+		fmt.Fprintf(s.out, "  %s\n", s.paint(red, fmt.Sprintf("✗ %s records in Kafka differ from the published messages; %s", formatCount(v.Invented), v.Example)))
+	case !v.OK():
 		fmt.Fprintf(s.out, "  %s\n", s.paint(red, "✗ messages were lost, duplicated or reordered; "+v.Example))
 	default:
 		fmt.Fprintf(s.out, "  %s\n", s.paint(green, "✓ every acknowledged message reached Kafka exactly once and in order"))
 	}
 }
 
-// count formats n with thousands separators, as in 1,234,567.
-func count(n int64) string {
+// formatCount formats n with thousands separators, as in 1,234,567.
+func formatCount(n int64) string {
 	if n < 0 {
-		return "-" + count(-n)
+		return "-" + formatCount(-n)
 	}
 	s := fmt.Sprint(n)
 	for i := len(s) - 3; i > 0; i -= 3 {

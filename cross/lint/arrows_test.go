@@ -61,7 +61,7 @@ func TestImportsFollowArchitecture(t *testing.T) {
 
 // The agent's components depend on each other only through interfaces that they declare themselves. The
 // compiler already prevents them from importing the agent.
-func TestPartsOfAgentAreApart(t *testing.T) {
+func TestAgentComponentsDoNotImportEachOther(t *testing.T) {
 	parts := []string{module + "/agent/site", module + "/agent/uplink", module + "/agent/health", module + "/agent/rollout"}
 	for _, p := range modulePackages(t) {
 		for _, imported := range p.Imports {

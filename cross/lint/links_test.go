@@ -25,7 +25,7 @@ var (
 
 // Links in Markdown files, and the docs that hints and comments refer to, must point to an existing file and
 // heading.
-func TestLinksLeadSomewhere(t *testing.T) {
+func TestNoBrokenLinks(t *testing.T) {
 	checked := 0
 	await.NoError(t, filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 		switch {

@@ -15,7 +15,7 @@ func TestAgentSyncsNewDirs(t *testing.T) {
 	forbid(t, `\bos\.Mkdir(All)?\(`, "gossip/base/atomicfile", "creates a directory with the os package; use atomicfile.MkdirAll")
 }
 
-func TestAgentWakesInOneWay(t *testing.T) {
+func TestAgentUsesRetryWake(t *testing.T) {
 	forbid(t, `select \{\s*case .* <- struct\{\}\{\}:.*\s*default:.*\n\s*\}`, "gossip/base/retry", "has a hand-written non-blocking send; use retry.Wake")
 }
 

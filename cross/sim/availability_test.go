@@ -66,7 +66,7 @@ func (s *Simulation) stayDead() {
 	s.endFaults()
 
 	began := s.now
-	hadLoss := s.cardsLost || s.LyingCard || s.Counts["unclean elections"] > 0
+	hadLoss := s.disksLost || s.IgnoreFsync || s.Counts["unclean elections"] > 0
 	mayBeExcused := !s.isParking() && (hadLoss || dead >= s.MinInsync)
 	excused := func() bool { return mayBeExcused && !s.hasCompleteSurvivor() }
 	served := func() bool { return len(s.outage.served) == s.Gateways-dead }
@@ -116,13 +116,13 @@ func (s *Simulation) shutDown(order []*gateway) {
 }
 
 func (s *Simulation) hasMajority() bool {
-	inTouch := slices.DeleteFunc(slices.Clone(s.gateways), func(g *gateway) bool { return !s.reachesQuorum(g) })
-	return 2*len(inTouch) > len(s.gateways)
+	connected := slices.DeleteFunc(slices.Clone(s.gateways), func(g *gateway) bool { return !s.reachesQuorum(g) })
+	return 2*len(connected) > len(s.gateways)
 }
 
-// noteServed is called both when a batch is acknowledged to its device and when it is committed. With
+// recordServed is called both when a batch is acknowledged to its device and when it is committed. With
 // parking, either can happen first.
-func (s *Simulation) noteServed(uid int64) {
+func (s *Simulation) recordServed(uid int64) {
 	isNew := s.outage.firstUID > 0 && uid >= s.outage.firstUID
 	stored := s.check.everCommitted[uid] || s.isParking()
 	if isNew && stored && s.check.acked[uid] {
@@ -136,10 +136,10 @@ func (s *Simulation) isParking() bool {
 	return s.Gateways == 2 && len(s.outage.dead) == 1
 }
 
-// noteCompleteDisks tracks the disks that are certain to hold every acknowledged record: those that were in
+// trackCompleteDisks tracks the disks that are certain to hold every acknowledged record: those that were in
 // the ISR when it last had min_insync members, or joined it later. It does not rely on the ELR, because the
 // ELR is what it is checking.
-func (s *Simulation) noteCompleteDisks(was, now *metadata.PartitionState) {
+func (s *Simulation) trackCompleteDisks(was, now *metadata.PartitionState) {
 	img := s.image()
 	isUnclean := was != nil && was.Unclean != now.Unclean
 	if isUnclean || len(now.ISR) >= controller.MinInsync(img.Streams[stream].Config, now.Settled()) {
@@ -156,7 +156,7 @@ func (s *Simulation) noteCompleteDisks(was, now *metadata.PartitionState) {
 // guarantees.AllCompleteReplicasDown.
 func (s *Simulation) hasCompleteSurvivor() bool {
 	return slices.ContainsFunc(s.gateways, func(g *gateway) bool {
-		return g.up && !g.hasLyingCard() && s.completeDisks[s.nodeID(g)] == g.card.storeID
+		return g.up && !g.ignoresFsync() && s.completeDisks[s.nodeID(g)] == g.disk.storeID
 	})
 }
 

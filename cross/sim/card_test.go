@@ -7,8 +7,8 @@ import (
 	"cistern/segstore/forward"
 )
 
-// card is the data on a gateway's disk.
-type card struct {
+// disk is the data on a gateway's disk.
+type disk struct {
 	storeID       string
 	starts        uint64 // number of processes started so far, which is the store's incarnation
 	log           journal
@@ -17,11 +17,11 @@ type card struct {
 	producersEnd  int64  // offset up to which producers is complete
 	parked        parkedLog
 
-	earlier []card // earlier states, if the disk does not honor fsync; a power cut restores one of them
+	earlier []disk // earlier states, if the disk does not honor fsync; a power cut restores one of them
 }
 
 // saveState adds the current state to earlier.
-func (c *card) saveState() {
+func (c *disk) saveState() {
 	was := *c
 	was.earlier, was.log.before, was.log.steps = nil, nil, nil
 	was.log.batches, was.parked.batches = slices.Clip(was.log.batches), slices.Clip(was.parked.batches)
@@ -32,7 +32,7 @@ func (c *card) saveState() {
 }
 
 // emptyLog replaces the replica's log with an empty one.
-func (c *card) emptyLog() {
+func (c *disk) emptyLog() {
 	c.log, c.highWatermark, c.producers, c.producersEnd, c.earlier = journal{}, 0, nil, 0, nil
 }
 
@@ -40,7 +40,7 @@ func (c *card) emptyLog() {
 const maxLostCommits = 30
 
 // loseCommits drops a random number of the most recent commits, even though they were synced.
-func (c *card) loseCommits(l *loop) {
+func (c *disk) loseCommits(l *loop) {
 	if n := len(c.earlier); n > 0 {
 		was := c.earlier[l.random.IntN(n)]
 		was.starts = c.starts
@@ -48,8 +48,8 @@ func (c *card) loseCommits(l *loop) {
 	}
 }
 
-// stored is a batch on disk.
-type stored struct {
+// storedBatch is a batch on disk.
+type storedBatch struct {
 	base, next int64 // the first offset, and the offset after the last one
 	epoch      int32
 	uid        int64 // identifies the batch across all logs
@@ -61,7 +61,7 @@ type stored struct {
 // of that commit survives.
 type journal struct {
 	start   int64
-	batches []stored
+	batches []storedBatch
 	end     int64      // log end offset as of the last sync
 	before  *logState  // state before the commit in progress; nil if there is none
 	steps   []logState // state after each operation of that commit
@@ -70,7 +70,7 @@ type journal struct {
 // logState is an earlier state of a log.
 type logState struct {
 	start   int64
-	batches []stored
+	batches []storedBatch
 }
 
 func (j *journal) StartOffset() int64    { return j.start }
@@ -80,7 +80,7 @@ func (j *journal) state() logState {
 	return logState{j.start, j.batches[:len(j.batches):len(j.batches)]}
 }
 func (j *journal) find(offset int64) int {
-	i, _ := slices.BinarySearchFunc(j.batches, offset, func(b stored, o int64) int {
+	i, _ := slices.BinarySearchFunc(j.batches, offset, func(b storedBatch, o int64) int {
 		switch {
 		case b.next <= o:
 			return -1
@@ -98,7 +98,7 @@ func (j *journal) lost(offset int64) bool {
 	return i < len(j.batches) && j.batches[i].rotten
 }
 
-func endOf(start int64, batches []stored) int64 {
+func endOf(start int64, batches []storedBatch) int64 {
 	if n := len(batches); n > 0 {
 		return batches[n-1].next
 	}
@@ -127,15 +127,15 @@ func (j *journal) begin() {
 	j.before, j.steps = &was, j.steps[:0]
 }
 
-// place appends a batch, without syncing it, and assigns its offset and leader epoch.
-func (j *journal) place(b []byte, epoch int32) stored {
+// appendUnsynced appends a batch, without syncing it, and assigns its offset and leader epoch.
+func (j *journal) appendUnsynced(b []byte, epoch int32) storedBatch {
 	b = slices.Clone(b)
 	batch.Stamp(b, j.UnsyncedOffset(), epoch)
 	h, err := batch.ParseHeader(b)
 	if err != nil {
 		panic("sim: " + err.Error())
 	}
-	s := stored{h.BaseOffset, h.NextOffset(), epoch, h.BaseTimestamp, b, false}
+	s := storedBatch{h.BaseOffset, h.NextOffset(), epoch, h.BaseTimestamp, b, false}
 	j.batches = append(j.batches, s) // leaves earlier states intact, because truncate caps the capacity
 	j.steps = append(j.steps, j.state())
 	return s
@@ -150,7 +150,7 @@ func (j *journal) truncate(to int64) {
 	j.steps = append(j.steps, j.state())
 }
 
-func (j *journal) restart(at int64) {
+func (j *journal) reset(at int64) {
 	j.start, j.batches = at, nil
 	j.steps = append(j.steps, j.state())
 }
@@ -198,7 +198,7 @@ func (j *journal) read(offset int64, n int) (out []byte) {
 
 // parkedLog holds the batches that are waiting on a gateway's disk for the partition's leader.
 type parkedLog struct {
-	batches []stored
+	batches []storedBatch
 	end     int64
 	pos     int64 // the queue's position, as last stored
 	remap   forward.Remap
@@ -211,7 +211,7 @@ func (p *parkedLog) append(b []byte) (base int64) {
 	if err != nil {
 		panic("sim: " + err.Error())
 	}
-	p.batches = append(p.batches, stored{h.BaseOffset, h.NextOffset(), 0, h.BaseTimestamp, b, false})
+	p.batches = append(p.batches, storedBatch{h.BaseOffset, h.NextOffset(), 0, h.BaseTimestamp, b, false})
 	p.end = h.NextOffset()
 	return h.BaseOffset
 }

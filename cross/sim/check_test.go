@@ -23,26 +23,26 @@ import (
 // committed batches, and the producers' sequence numbers with them, so O and U are not checked after one.
 type checker struct {
 	s             *Simulation
-	committed     []position          // by offset
-	offsets       map[int64]int64     // offsets of committed batches, by uid
-	everCommitted map[int64]bool      // uids of all batches that were ever committed, including lost ones
-	origins       map[int64]origin    // by uid
-	acked         map[int64]bool      // uids of batches that were acknowledged to devices
-	parked        map[int64]int       // acknowledged batches that are only parked; maps uid to gateway
-	last          map[origin]int64    // highest committed uid of each origin
-	placed        map[placement]int64 // uid of the batch at an offset and epoch, committed or not
-	writer        map[int32]origin    // by epoch
+	committed     []position            // by offset
+	offsets       map[int64]int64       // offsets of committed batches, by uid
+	everCommitted map[int64]bool        // uids of all batches that were ever committed, including lost ones
+	origins       map[int64]origin      // by uid
+	acked         map[int64]bool        // uids of batches that were acknowledged to devices
+	parked        map[int64]int         // acknowledged batches that are only parked; maps uid to gateway
+	last          map[origin]int64      // highest committed uid of each origin
+	written       map[offsetEpoch]int64 // uid of the batch at an offset and epoch, committed or not
+	writer        map[int32]origin      // by epoch
 
 	unclean      bool  // an unclean election has happened, and its leader has not taken over yet
 	uncleanEpoch int32 // epoch of the last unclean leader that took over
 	lostOffsets  int64 // number of committed offsets lost in unclean elections
 
 	// These fields are used if logs may diverge. See recordDivergence.
-	diverged   bool
-	inSetAside map[int64]bool                 // uids of the batches in orphaned logs
-	mustExist  map[int64]bool                 // uids that must be in the log or in an orphaned log
-	excused    map[int64]guarantees.Exception // batches that may be lost, by uid
-	epoch      int32                          // epoch of the last committed batch
+	diverged  bool
+	orphaned  map[int64]bool                 // uids of the batches in orphaned logs
+	mustExist map[int64]bool                 // uids that must be in the log or in an orphaned log
+	excused   map[int64]guarantees.Exception // batches that may be lost, by uid
+	epoch     int32                          // epoch of the last committed batch
 }
 
 // position is the batch at an offset.
@@ -51,17 +51,17 @@ type position struct {
 	epoch int32
 }
 
-func (p position) is(b *stored) bool { return p == position{b.uid, b.epoch} || p.uid == 0 }
+func (p position) is(b *storedBatch) bool { return p == position{b.uid, b.epoch} || p.uid == 0 }
 
-type placement struct {
+type offsetEpoch struct {
 	offset int64
 	epoch  int32
 }
 
 func newChecker(s *Simulation) *checker {
 	return &checker{s: s, offsets: map[int64]int64{}, everCommitted: map[int64]bool{}, origins: map[int64]origin{}, acked: map[int64]bool{},
-		inSetAside: map[int64]bool{}, mustExist: map[int64]bool{}, excused: map[int64]guarantees.Exception{},
-		parked: map[int64]int{}, last: map[origin]int64{}, placed: map[placement]int64{}, writer: map[int32]origin{}}
+		orphaned: map[int64]bool{}, mustExist: map[int64]bool{}, excused: map[int64]guarantees.Exception{},
+		parked: map[int64]int{}, last: map[origin]int64{}, written: map[offsetEpoch]int64{}, writer: map[int32]origin{}}
 }
 
 func (c *checker) batchPublished(uid int64, by origin) { c.origins[uid] = by }
@@ -75,7 +75,7 @@ func (c *checker) batchResponded(g *gateway, it *forward.Item) {
 		return
 	}
 	c.acked[uid] = true
-	c.s.noteServed(uid)
+	c.s.recordServed(uid)
 	at, committed := c.offsets[uid]
 	switch {
 	case committed && it.Offset >= 0 && at != it.Offset:
@@ -98,13 +98,13 @@ func (c *checker) batchAccepted(g *gateway, uid int64) {
 	}
 }
 
-// batchPlaced checks a batch that is being written to a replica's log.
-func (c *checker) batchPlaced(g *gateway, b stored, leads bool) {
-	at := placement{b.base, b.epoch}
-	if uid, known := c.placed[at]; known && uid != b.uid {
+// batchWritten checks a batch that is being written to a replica's log.
+func (c *checker) batchWritten(g *gateway, b storedBatch, leads bool) {
+	at := offsetEpoch{b.base, b.epoch}
+	if uid, known := c.written[at]; known && uid != b.uid {
 		c.s.violate("M", "%s writes batch %d at offset %d in epoch %d, but that is batch %d", g.name, b.uid, b.base, b.epoch, uid)
 	}
-	c.placed[at] = b.uid
+	c.written[at] = b.uid
 	if !leads {
 		return
 	}
@@ -117,9 +117,9 @@ func (c *checker) batchPlaced(g *gateway, b stored, leads bool) {
 
 // checkHighWatermark checks the batches that a replica's high watermark has newly passed.
 func (c *checker) checkHighWatermark(g *gateway) {
-	log, hw := &g.card.log, g.part.HighWatermark()
+	log, hw := &g.disk.log, g.part.HighWatermark()
 	if (hw < log.start || hw > log.UnsyncedOffset()) && log.before == nil {
-		c.s.violate("R", "%s: high watermark %d is outside of the log %s", g.name, hw, show(log))
+		c.s.violate("R", "%s: high watermark %d is outside of the log %s", g.name, hw, describeLog(log))
 	}
 	if g.part.LeaderEpoch() < c.uncleanEpoch || c.unclean {
 		g.checked = hw // these batches will be lost
@@ -136,7 +136,7 @@ func (c *checker) checkHighWatermark(g *gateway) {
 
 // checkCommitted checks a batch below a replica's high watermark. It must either match the committed batch at
 // its offset or directly follow the last committed batch.
-func (c *checker) checkCommitted(g *gateway, b *stored) {
+func (c *checker) checkCommitted(g *gateway, b *storedBatch) {
 	if b.base < int64(len(c.committed)) {
 		p := c.committed[b.base]
 		if c.s.MayDiverge && !p.is(b) {
@@ -156,7 +156,7 @@ func (c *checker) checkCommitted(g *gateway, b *stored) {
 		c.committed = append(c.committed, position{b.uid, b.epoch})
 	}
 	counted := c.diverged && c.everCommitted[b.uid] // its copies were counted when it was first committed, before the logs diverged
-	mayLackCopies := c.s.cardsLost || c.uncleanEpoch > 0 || counted
+	mayLackCopies := c.s.disksLost || c.uncleanEpoch > 0 || counted
 	if n := c.replicas(b); n < c.s.MinInsync && !mayLackCopies {
 		c.s.violate("D", "%s commits offset %d, which is on %d disks, want %d", g.name, b.base, n, c.s.MinInsync)
 	}
@@ -169,17 +169,17 @@ func (c *checker) checkCommitted(g *gateway, b *stored) {
 		c.s.violate("O", "batch %d of gateway %d comes after batch %d", b.uid, by.gateway, c.last[by])
 	}
 	c.offsets[b.uid], c.everCommitted[b.uid], c.last[by] = b.base, true, b.uid
-	c.s.noteServed(b.uid)
+	c.s.recordServed(b.uid)
 	c.epoch = max(c.epoch, g.part.LeaderEpoch())
 }
 
 // replicas returns the number of disks that have a synced copy of the batch. The disk that does not honor
 // fsync counts as long as it is in sync: it acknowledged the batch, and no other gateway knows yet that a
 // power cut lost it.
-func (c *checker) replicas(b *stored) (n int) {
+func (c *checker) replicas(b *storedBatch) (n int) {
 	for _, g := range c.s.gateways {
-		log := &g.card.log
-		if g.hasLyingCard() && c.s.partitionState().InISR(c.s.nodeID(g)) {
+		log := &g.disk.log
+		if g.ignoresFsync() && c.s.partitionState().InISR(c.s.nodeID(g)) {
 			n++
 		} else if i := log.find(b.base); b.next <= log.end && i < len(log.batches) && log.batches[i].uid == b.uid || log.start > b.base {
 			n++
@@ -191,8 +191,8 @@ func (c *checker) replicas(b *stored) (n int) {
 // leaderChanged checks that a new leader's log contains all committed batches. After an unclean election, the
 // new leader's log instead defines which batches are committed.
 func (c *checker) leaderChanged(g *gateway) {
-	log, epoch := &g.card.log, g.part.LeaderEpoch()
-	c.s.trace("%s leads in epoch %d: hw %d, log %s", g.name, epoch, g.part.HighWatermark(), show(log))
+	log, epoch := &g.disk.log, g.part.LeaderEpoch()
+	c.s.trace("%s leads in epoch %d: hw %d, log %s", g.name, epoch, g.part.HighWatermark(), describeLog(log))
 	if epoch < c.uncleanEpoch || epoch < c.epoch {
 		return // its metadata is stale, and there is a newer leader
 	}
@@ -213,8 +213,8 @@ func (c *checker) leaderChanged(g *gateway) {
 		c.loseFrom(equalUpTo)
 		clear(c.committed[:min(log.start, int64(len(c.committed)))]) // unknown, because the new leader has deleted its batches below log.start
 		c.unclean, c.uncleanEpoch = false, epoch
-	case equalUpTo < int64(len(c.committed)) && !c.unclean && !c.s.LyingCard: // a leader whose disk lost synced data hands over to a replica that has all batches
-		c.s.violate("D", "%s leads in epoch %d with log %s, but offsets up to %d are committed", g.name, epoch, show(log), len(c.committed))
+	case equalUpTo < int64(len(c.committed)) && !c.unclean && !c.s.IgnoreFsync: // a leader whose disk lost synced data hands over to a replica that has all batches
+		c.s.violate("D", "%s leads in epoch %d with log %s, but offsets up to %d are committed", g.name, epoch, describeLog(log), len(c.committed))
 	}
 }
 
@@ -244,27 +244,27 @@ func (c *checker) recordDivergence(from int64) {
 	c.committed = c.committed[:from]
 }
 
-// noteLies excuses the committed batches that are missing from the disk that does not honor fsync while it is
+// excuseLostSyncs excuses the committed batches that are missing from the disk that does not honor fsync while it is
 // the only in-sync replica.
-func (c *checker) noteLies() {
+func (c *checker) excuseLostSyncs() {
 	g, p := c.s.gateways[0], c.s.partitionState()
-	if !g.hasLyingCard() || len(p.ISR) != 1 || !p.InISR(c.s.nodeID(g)) {
+	if !g.ignoresFsync() || len(p.ISR) != 1 || !p.InISR(c.s.nodeID(g)) {
 		return
 	}
-	for _, lost := range c.committed[min(g.card.log.EndOffset(), int64(len(c.committed))):] {
+	for _, lost := range c.committed[min(g.disk.log.EndOffset(), int64(len(c.committed))):] {
 		c.excused[lost.uid] = guarantees.OnlyDiskLied
 	}
 }
 
-// setAside records the uids of the batches in an orphaned log, from which they are drained.
-func (c *checker) setAside(log *journal) {
+// recordOrphaned records the uids of the batches in an orphaned log, from which they are drained.
+func (c *checker) recordOrphaned(log *journal) {
 	for i := range log.batches {
-		c.inSetAside[log.batches[i].uid] = true
+		c.orphaned[log.batches[i].uid] = true
 	}
 }
 
-// cardLost marks the parked batches that existed only on g's disk, so that they may be missing at the end.
-func (c *checker) cardLost(g *gateway) {
+// diskLost marks the parked batches that existed only on g's disk, so that they may be missing at the end.
+func (c *checker) diskLost(g *gateway) {
 	for uid, n := range c.parked {
 		if n == g.n && !c.everCommitted[uid] {
 			c.everCommitted[uid] = true
@@ -277,8 +277,8 @@ func (c *checker) cardLost(g *gateway) {
 func (c *checker) resendOffset() int64 {
 	parked := map[int64]bool{}
 	for _, g := range c.s.gateways {
-		for i := range g.card.parked.batches {
-			if b := &g.card.parked.batches[i]; b.next > g.card.parked.pos {
+		for i := range g.disk.parked.batches {
+			if b := &g.disk.parked.batches[i]; b.next > g.disk.parked.pos {
 				parked[b.uid] = true
 			}
 		}
@@ -301,7 +301,7 @@ func (c *checker) finish() {
 	}
 	for uid := range c.mustExist {
 		switch _, committed := c.offsets[uid]; {
-		case !c.acked[uid] || committed || c.inSetAside[uid]:
+		case !c.acked[uid] || committed || c.orphaned[uid]:
 		case c.excused[uid] != "":
 			c.s.count("batches lost: " + string(c.excused[uid]))
 		default:
@@ -312,9 +312,9 @@ func (c *checker) finish() {
 		if g.part == nil || !c.s.partitionState().IsReplica(g.id) {
 			continue
 		}
-		log := &g.card.log
+		log := &g.disk.log
 		if hw := g.part.HighWatermark(); hw != int64(len(c.committed)) || log.end != hw {
-			c.s.violate("L", "%s: high watermark %d, log %s, want %d for both", g.name, hw, show(log), len(c.committed))
+			c.s.violate("L", "%s: high watermark %d, log %s, want %d for both", g.name, hw, describeLog(log), len(c.committed))
 		}
 		for i := range log.batches {
 			if b := &log.batches[i]; b.base >= int64(len(c.committed)) || !c.committed[b.base].is(b) {

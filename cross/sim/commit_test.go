@@ -39,23 +39,23 @@ func (g *gateway) submit(entries ...entry) {
 func (g *gateway) commit() {
 	entries := g.queued
 	g.queued = nil
-	g.card.log.begin()
+	g.disk.log.begin()
 	for i := range entries {
 		e := &entries[i]
-		e.base, e.end, e.err = g.place(e)
+		e.base, e.end, e.err = g.applyEntry(e)
 	}
 	g.later(g.s.randomTime(g.s.Sync)+time.Millisecond, func() { g.sync(entries) })
 }
 
-func (g *gateway) place(e *entry) (base, end int64, err error) {
-	log := &g.card.log
+func (g *gateway) applyEntry(e *entry) (base, end int64, err error) {
+	log := &g.disk.log
 	if e.truncation != nil {
 		if err := g.part.AdmitTruncation(e.truncation); err != nil {
 			return 0, 0, err
 		}
 		if e.truncation.Reset {
 			g.s.count("log resets")
-			log.restart(e.truncation.Offset)
+			log.reset(e.truncation.Offset)
 		} else {
 			g.s.count("truncations")
 			log.truncate(e.truncation.Offset)
@@ -78,8 +78,8 @@ func (g *gateway) place(e *entry) (base, end int64, err error) {
 		}
 		return 0, 0, err
 	}
-	b := log.place(e.bytes, epoch)
-	g.s.check.batchPlaced(g, b, e.leads)
+	b := log.appendUnsynced(e.bytes, epoch)
+	g.s.check.batchWritten(g, b, e.leads)
 	if g.s.tracing() {
 		g.s.trace("%s writes batch %d (producer %x sequence %d) at offset %d in epoch %d", g.name, b.uid, h.Producer.ID, h.Producer.Sequence, b.base, b.epoch)
 	}
@@ -88,8 +88,8 @@ func (g *gateway) place(e *entry) (base, end int64, err error) {
 
 // sync completes a commit. After a failed sync, the process restarts and reads its log back from disk.
 func (g *gateway) sync(entries []entry) {
-	if g.failing {
-		g.failing = false
+	if g.failNextSync {
+		g.failNextSync = false
 		g.s.count("failed syncs")
 		g.applyEffects(g.part.Failed(g.s.now))
 		for i := range entries {
@@ -100,7 +100,7 @@ func (g *gateway) sync(entries []entry) {
 		g.s.restart(g, true, g.s.randomBetween(10*time.Millisecond, time.Second))
 		return
 	}
-	g.card.log.synced()
+	g.disk.log.synced()
 	for i := range entries {
 		e := &entries[i]
 		switch {
@@ -113,10 +113,10 @@ func (g *gateway) sync(entries []entry) {
 	g.applyEffects(g.part.Synced(g.s.now))
 	if g.s.chance(0.2) { // a commit may also store the high watermark and the producer table
 		table := g.part.Producers()
-		g.card.highWatermark, g.card.producers, g.card.producersEnd = g.part.HighWatermark(), table.Encode(), table.End()
+		g.disk.highWatermark, g.disk.producers, g.disk.producersEnd = g.part.HighWatermark(), table.Encode(), table.End()
 	}
-	if g.hasLyingCard() {
-		g.card.saveState()
+	if g.ignoresFsync() {
+		g.disk.saveState()
 	}
 	for i := range entries {
 		if e := &entries[i]; e.done != nil {

@@ -12,11 +12,11 @@ type fault int
 
 const (
 	kill           fault = iota // a process dies and restarts
-	power                       // like kill, but unsynced data is lost
+	powerCut                    // like kill, but unsynced data is lost
 	reboot                      // like power, but too quick for the failure detector
 	blackout                    // all gateways lose power at the same time
 	pause                       // SIGSTOP, then SIGCONT
-	newCard                     // a gateway's disk is replaced with an empty one
+	newDisk                     // a gateway's disk is replaced with an empty one
 	isolate                     // a gateway is cut off from all others
 	oneWay                      // the link between two gateways is cut in one direction
 	pair                        // the link between two gateways is cut in both directions
@@ -64,7 +64,7 @@ func (s *Simulation) inject(f fault) bool {
 	switch f {
 	case kill:
 		return s.restart(g, false, s.randomBetween(50*time.Millisecond, 6*time.Second))
-	case power:
+	case powerCut:
 		return s.restart(g, true, s.randomBetween(50*time.Millisecond, 6*time.Second))
 	case reboot:
 		return s.restart(g, true, s.randomBetween(time.Millisecond, 250*time.Millisecond))
@@ -74,8 +74,8 @@ func (s *Simulation) inject(f fault) bool {
 		}
 	case pause:
 		return g.pause(s.randomTime(1500 * time.Millisecond))
-	case newCard:
-		return s.replaceCard(g)
+	case newDisk:
+		return s.replaceDisk(g)
 	case isolate:
 		s.cutFor(func(a, b int) bool { return a == g.n || b == g.n })
 	case oneWay:
@@ -91,7 +91,7 @@ func (s *Simulation) inject(f fault) bool {
 	case falseAlarm:
 		g.suspectedUntil = s.now + s.randomTime(3*time.Second)
 	case syncError:
-		g.failing = g.up
+		g.failNextSync = g.up
 		return g.up
 	case retention:
 		return g.expire()
@@ -108,11 +108,11 @@ func (s *Simulation) inject(f fault) bool {
 }
 
 // restart crashes the process and starts it again after down.
-func (s *Simulation) restart(g *gateway, power bool, down time.Duration) bool {
+func (s *Simulation) restart(g *gateway, powerCut bool, down time.Duration) bool {
 	if !g.up {
 		return false
 	}
-	g.crash(power)
+	g.crash(powerCut)
 	process := g.process
 	s.after(down, func() {
 		if g.process == process && !g.up {
@@ -149,17 +149,17 @@ func (g *gateway) resume() {
 	}
 }
 
-// replaceCard restarts a gateway with an empty disk. It usually declines to while another replica is out of
+// replaceDisk restarts a gateway with an empty disk. It usually declines to while another replica is out of
 // sync, because records could then be lost permanently.
-func (s *Simulation) replaceCard(g *gateway) bool {
+func (s *Simulation) replaceDisk(g *gateway) bool {
 	p := s.partitionState()
 	if !g.up || p == nil || s.MinInsync > 1 && len(p.ISR) < 2 && s.chance(0.8) {
 		return false
 	}
 	g.crash(true)
-	s.check.cardLost(g)
-	s.cardsLost = true
-	g.newCard()
+	s.check.diskLost(g)
+	s.disksLost = true
+	g.newDisk()
 	process := g.process
 	s.after(s.randomBetween(100*time.Millisecond, 5*time.Second), func() {
 		if g.process == process && !g.up {
@@ -169,9 +169,9 @@ func (s *Simulation) replaceCard(g *gateway) bool {
 	return true
 }
 
-func (g *gateway) newCard() {
-	g.cards++
-	g.card = &card{storeID: fmt.Sprintf("%s-%d", g.name, g.cards)}
+func (g *gateway) newDisk() {
+	g.disks++
+	g.disk = &disk{storeID: fmt.Sprintf("%s-%d", g.name, g.disks)}
 	g.image = nil
 }
 
@@ -196,12 +196,12 @@ func (s *Simulation) cutFor(cut func(a, b int) bool) {
 // expire deletes old batches from this replica. It keeps batches that are above the high watermark, are not
 // covered by the stored producer table, or may be resent.
 func (g *gateway) expire() bool {
-	if g.part == nil || !g.up || g.card.log.before != nil {
+	if g.part == nil || !g.up || g.disk.log.before != nil {
 		return false
 	}
-	log := &g.card.log
+	log := &g.disk.log
 	before := log.start
-	if to := min(g.part.HighWatermark(), g.card.producersEnd, g.s.check.resendOffset()); to > log.start {
+	if to := min(g.part.HighWatermark(), g.disk.producersEnd, g.s.check.resendOffset()); to > log.start {
 		log.expire(log.start + g.s.random.Int64N(to-log.start+1))
 	}
 	return log.start > before
@@ -226,7 +226,7 @@ func (s *Simulation) endFaults() {
 		clear(s.cut[a])
 	}
 	for _, g := range s.gateways {
-		g.noQuorum, g.suspectedUntil, g.failing = false, 0, false
+		g.noQuorum, g.suspectedUntil, g.failNextSync = false, 0, false
 		evacuate := s.LeaveOne && s.outage.firstUID == 0 && g.n != int(s.Seed/2)%s.Gateways
 		if m, ok := s.image().Member(g.name); ok && m.Evacuated != evacuate {
 			s.commit(metadata.Change{Evacuate: &metadata.Evacuate{Node: m.ID, On: evacuate}})

@@ -53,10 +53,10 @@ func (g *gateway) serve(node metadata.NodeID, incarnation uint64, r replica.Fetc
 	}
 	a, read, fx := g.part.Fetch(g.s.now, node, incarnation, &r)
 	g.applyEffects(fx)
-	if read && g.card.log.lost(r.Offset) {
+	if read && g.disk.log.lost(r.Offset) {
 		a.Records = g.s.findBatch(r.Offset)
 	} else if read {
-		a.Records = g.card.log.read(r.Offset, fetchBatches)
+		a.Records = g.disk.log.read(r.Offset, fetchBatches)
 	}
 	if read || a.Err != nil || a.Diverging != nil || a.HighWatermark > r.HighWatermark || g.s.now >= until {
 		reply(a)
@@ -74,7 +74,7 @@ func (g *gateway) handleFetched(request replica.FetchPartition, a replica.Fetche
 	g.checked = min(g.checked, g.part.HighWatermark())
 	g.applyEffects(step.Effects)
 	if errors.Is(step.Err, replica.ErrDiverged) {
-		if g.setAside(step.Err) {
+		if g.orphanLog(step.Err) {
 			return
 		}
 	} else if step.Err == nil {
@@ -82,7 +82,7 @@ func (g *gateway) handleFetched(request replica.FetchPartition, a replica.Fetche
 	}
 	switch {
 	case step.Truncate || step.Reset:
-		g.s.trace("%s truncates: %+v of %s", g.name, step, show(&g.card.log))
+		g.s.trace("%s truncates: %+v of %s", g.name, step, describeLog(&g.disk.log))
 		g.submit(entry{truncation: &step, done: func(_, _ int64, _ error) { again() }})
 	case step.Records != nil:
 		g.appendFetched(&step, again)
@@ -111,10 +111,10 @@ func (g *gateway) appendFetched(step *replica.FollowerStep, again func()) {
 // divergedTimeout is how long a gateway waits for a leader that has all of the gateway's batches.
 const divergedTimeout = 3 * time.Second
 
-// setAside orphans a gateway's log and gives it an empty one, if the log may hold committed batches that the
+// orphanLog orphans a gateway's log and gives it an empty one, if the log may hold committed batches that the
 // leader lacks. As in replica.Manager, the old log is kept and drained, and the site is not told. It returns
 // false until divergedTimeout has passed.
-func (g *gateway) setAside(reason error) bool {
+func (g *gateway) orphanLog(reason error) bool {
 	s := g.s
 	if !s.MayDiverge && s.partitionState().Unclean == 0 {
 		s.violate("D", "%s: %v", g.name, reason)
@@ -128,9 +128,9 @@ func (g *gateway) setAside(reason error) bool {
 	}
 	s.count("orphaned logs")
 	s.trace("%s orphans its log: %v", g.name, reason)
-	s.check.setAside(&g.card.log)
+	s.check.recordOrphaned(&g.disk.log)
 	g.crash(false) // the simplest way to drop all references to the old log
-	g.card.emptyLog()
+	g.disk.emptyLog()
 	g.boot()
 	return true
 }

@@ -20,11 +20,11 @@ type gateway struct {
 	s              *Simulation
 	n              int
 	name           string
-	card           *card
-	cards          int           // number of disks so far
+	disk           *disk
+	disks          int           // number of disks so far
 	suspectedUntil time.Duration // the failure detector reports it as down until this time
 	noQuorum       bool          // it cannot reach the quorum
-	failing        bool          // the next sync will fail
+	failNextSync   bool          // the next sync will fail
 
 	// The state of the current process.
 	process           int // process number, starting at 1
@@ -37,7 +37,7 @@ type gateway struct {
 	incarnation       uint64
 	registering       bool
 	part              *replica.Partition // nil if it has no replica
-	waiting           []waiting          // ordered by end offset
+	pending           []pendingAppend    // ordered by end offset
 	queued            []entry            // for the next commit
 	committing        bool
 	fetches           int // number of fetch requests
@@ -47,11 +47,11 @@ type gateway struct {
 	divergedSince     time.Duration // when the leader was first found to lack committed batches of this gateway; 0 if it has them all
 }
 
-// hasLyingCard reports whether this is the gateway whose disk does not honor fsync. See Options.LyingCard.
-func (g *gateway) hasLyingCard() bool { return g.s.LyingCard && g.n == 0 }
+// ignoresFsync reports whether this is the gateway whose disk does not honor fsync. See Options.IgnoreFsync.
+func (g *gateway) ignoresFsync() bool { return g.s.IgnoreFsync && g.n == 0 }
 
-// waiting is an append that is waiting for the high watermark to reach it.
-type waiting struct {
+// pendingAppend is an append that is waiting for the high watermark to reach it.
+type pendingAppend struct {
 	base, end int64
 	response  func(base int64, err error)
 }
@@ -62,20 +62,20 @@ func (g *gateway) boot() {
 	if slices.Contains(s.outage.dead, g) {
 		return
 	}
-	if !s.isOff(WithoutIncarnations) || g.card.starts == 0 {
-		g.card.starts++
+	if !s.isDisabled(WithoutIncarnations) || g.disk.starts == 0 {
+		g.disk.starts++
 	}
 	g.process++
 	g.up, g.paused, g.inbox, g.started = true, false, nil, s.now
 	g.id, g.incarnation, g.registering = metadata.NoNode, 0, false
-	g.part, g.waiting, g.queued, g.committing, g.checked, g.divergedSince, g.rebuildsProducers = nil, nil, nil, false, 0, 0, false
+	g.part, g.pending, g.queued, g.committing, g.checked, g.divergedSince, g.rebuildsProducers = nil, nil, nil, false, 0, 0, false
 	g.image = s.quorum.images[s.random.IntN(g.imageIndex()+1)] // the stored metadata may be stale
-	s.trace("%s boots: process %d, start %d, log %s", g.name, g.process, g.card.starts, show(&g.card.log))
+	s.trace("%s boots: process %d, start %d, log %s", g.name, g.process, g.disk.starts, describeLog(&g.disk.log))
 	g.ingress.open(g)
 	g.register()
 	g.fetch()
 	g.tick()
-	g.publishRegularly()
+	g.publishLoop()
 	g.poll()
 }
 
@@ -88,18 +88,18 @@ func (g *gateway) imageIndex() int {
 }
 
 // crash stops the process. A power cut loses unsynced writes, whereas they usually survive a kill.
-func (g *gateway) crash(power bool) {
+func (g *gateway) crash(powerCut bool) {
 	s := g.s
 	g.up = false
 	g.ingress.crash()
-	if g.card.log.crash(&s.loop, !power && s.chance(0.7)) {
+	if g.disk.log.crash(&s.loop, !powerCut && s.chance(0.7)) {
 		s.count("crashes that lost unsynced batches")
 	}
-	if power && g.hasLyingCard() {
-		g.card.loseCommits(&s.loop)
-		s.check.noteLies()
+	if powerCut && g.ignoresFsync() {
+		g.disk.loseCommits(&s.loop)
+		s.check.excuseLostSyncs()
 	}
-	s.trace("%s dies, power cut %v: log %s", g.name, power, show(&g.card.log))
+	s.trace("%s dies, power cut %v: log %s", g.name, powerCut, describeLog(&g.disk.log))
 }
 
 // register registers this process with the quorum, retrying until it succeeds.
@@ -108,7 +108,7 @@ func (g *gateway) register() {
 		return
 	}
 	g.registering = true
-	r := &metadata.Register{Name: g.name, Address: g.name + ":1", StoreID: g.card.storeID, StoreIncarnation: g.card.starts}
+	r := &metadata.Register{Name: g.name, Address: g.name + ":1", StoreID: g.disk.storeID, StoreIncarnation: g.disk.starts}
 	g.propose(metadata.Change{Register: r}, func(r metadata.Result, err error) {
 		g.registering = false
 		if err != nil || r.Error != "" {
@@ -140,7 +140,7 @@ func (g *gateway) apply(img *metadata.Image) {
 		return
 	}
 	m, ok := img.Member(g.name)
-	if ok && m.StoreID == g.card.storeID && m.StoreIncarnation == g.card.starts {
+	if ok && m.StoreID == g.disk.storeID && m.StoreIncarnation == g.disk.starts {
 		g.incarnation = max(g.incarnation, m.Incarnation)
 		if m.Fenced {
 			g.register()
@@ -173,8 +173,8 @@ func (g *gateway) apply(img *metadata.Image) {
 
 // open creates the replica from the data on disk.
 func (g *gateway) open() {
-	c := g.card
-	g.part = replica.NewPartition(partition, &c.log, c.highWatermark, replica.Options{Self: g.id, MaxReplicaLag: g.s.MaxLag, Unreachable: g.isUnreached, Without: g.s.Rules})
+	c := g.disk
+	g.part = replica.NewPartition(partition, &c.log, c.highWatermark, replica.Options{Self: g.id, MaxReplicaLag: g.s.MaxLag, Unreachable: g.isUnreachable, Without: g.s.Rules})
 	producers := replica.NewProducers()
 	if c.producers != nil {
 		var err error
@@ -197,7 +197,7 @@ func (g *gateway) open() {
 
 // observe adds the log's newer batches to a producer table.
 func (g *gateway) observe(table *replica.Producers) *replica.Producers {
-	for _, b := range g.card.log.batches {
+	for _, b := range g.disk.log.batches {
 		if b.base >= table.End() {
 			h, _ := batch.ParseHeader(b.bytes)
 			table.Observe(&h, b.base)
@@ -224,8 +224,8 @@ func (g *gateway) applyEffects(fx replica.Effects) {
 	s.check.checkHighWatermark(g)
 	if fx.Resigned {
 		s.count("resigned leaders")
-		failed := g.waiting
-		g.waiting = nil
+		failed := g.pending
+		g.pending = nil
 		for _, w := range failed {
 			w.response(-1, replica.ErrNotLeader)
 		}
@@ -244,25 +244,25 @@ func (g *gateway) applyEffects(fx replica.Effects) {
 		g.propose(metadata.Change{Elect: fx.Elect}, func(metadata.Result, error) {})
 	}
 	if g.part.Role() == replica.RoleLeader {
-		g.confirm()
+		g.ackCommitted()
 	}
 }
 
-// confirm acknowledges the appends that are below the high watermark.
-func (g *gateway) confirm() {
+// ackCommitted acknowledges the appends that are below the high watermark.
+func (g *gateway) ackCommitted() {
 	n := 0
-	for n < len(g.waiting) && g.waiting[n].end <= g.part.HighWatermark() {
+	for n < len(g.pending) && g.pending[n].end <= g.part.HighWatermark() {
 		n++
 	}
-	done := g.waiting[:n:n]
-	g.waiting = slices.Clone(g.waiting[n:])
+	done := g.pending[:n:n]
+	g.pending = slices.Clone(g.pending[n:])
 	for _, w := range done {
 		w.response(w.base, nil)
 	}
 }
 
-// show describes a log for traces: its offsets, and the first offset of each leader epoch.
-func show(j *journal) string {
+// describeLog describes a log for traces: its offsets, and the first offset of each leader epoch.
+func describeLog(j *journal) string {
 	out := fmt.Sprintf("[%d..%d", j.start, j.UnsyncedOffset())
 	epoch := int32(-1)
 	for _, b := range j.batches {

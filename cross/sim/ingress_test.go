@@ -30,7 +30,7 @@ type ingress struct {
 func (s *Simulation) clockTime() time.Time { return time.Unix(1e6, 0).Add(s.now) }
 
 func (in *ingress) open(g *gateway) {
-	p := &g.card.parked
+	p := &g.disk.parked
 	parkAfter := func() time.Duration { return cmp.Or(g.s.ParkAfter, forward.DefaultParkAfter) }
 	newID := func() int64 { g.s.producers++; return 1<<62 | g.s.producers }
 	*in = ingress{g: g, leader: metadata.NoNode,
@@ -42,17 +42,17 @@ func (in *ingress) open(g *gateway) {
 // crash writes a random portion of the batches that were being parked.
 func (in *ingress) crash() {
 	for _, it := range in.parking[:in.g.s.random.IntN(len(in.parking)+1)] {
-		in.g.card.parked.append(it.Data)
+		in.g.disk.parked.append(it.Data)
 	}
 	in.parking = nil
 }
 
-// publishRegularly publishes batches at random intervals.
-func (g *gateway) publishRegularly() {
+// publishLoop publishes batches at random intervals.
+func (g *gateway) publishLoop() {
 	if g.s.producing && g.ingress.outstanding < maxOutstanding {
 		g.ingress.publish()
 	}
-	g.later(g.s.randomTime(g.s.Produce), g.publishRegularly)
+	g.later(g.s.randomTime(g.s.Produce), g.publishLoop)
 }
 
 // origin is the process that accepted a batch from a device. Batches from the same origin stay in order.
@@ -84,9 +84,9 @@ func (in *ingress) metadataChanged(img *metadata.Image) {
 	if p == nil {
 		return
 	}
-	isOther := p.Leader != in.leader || p.LeaderEpoch != in.epoch
+	changed := p.Leader != in.leader || p.LeaderEpoch != in.epoch
 	in.leader, in.epoch = p.Leader, p.LeaderEpoch
-	if isOther {
+	if changed {
 		in.apply(in.queue.Changed(in.g.s.clockTime(), true))
 	}
 }
@@ -102,7 +102,7 @@ func (in *ingress) apply(e *forward.Effects) {
 		s.check.batchResponded(g, it)
 	}
 	if moved && s.chance(0.3) {
-		g.card.parked.pos, _ = in.queue.Position()
+		g.disk.parked.pos, _ = in.queue.Position()
 	}
 	for _, a := range sends {
 		in.send(a)
@@ -112,16 +112,16 @@ func (in *ingress) apply(e *forward.Effects) {
 	}
 	if save {
 		g.later(s.randomTime(s.Sync), func() {
-			g.card.parked.remap = in.queue.Remap()
-			g.card.parked.pos, _ = in.queue.Position()
-			s.trace("%s remaps %+v", g.name, g.card.parked.remap)
+			g.disk.parked.remap = in.queue.Remap()
+			g.disk.parked.pos, _ = in.queue.Position()
+			s.trace("%s remaps %+v", g.name, g.disk.parked.remap)
 			in.apply(in.queue.Saved(s.clockTime(), nil))
 		})
 	}
 	if read >= 0 {
 		g.later(time.Millisecond, func() {
 			s.count("parked batches read back")
-			in.apply(in.queue.ReadBack(s.clockTime(), g.card.parked.read(read, 4), nil))
+			in.apply(in.queue.ReadBack(s.clockTime(), g.disk.parked.read(read, 4), nil))
 		})
 	}
 	if !wake.IsZero() {
@@ -148,7 +148,7 @@ func (in *ingress) park(items []*forward.Item) {
 		in.parking = nil
 		results := make([]forward.Parked, len(items))
 		for i, it := range items {
-			results[i].Base = g.card.parked.append(it.Data)
+			results[i].Base = g.disk.parked.append(it.Data)
 		}
 		in.apply(in.queue.Parked(s.clockTime(), results))
 	})
@@ -209,14 +209,14 @@ func (g *gateway) produce(bytes []byte, acks metadata.Acks, reply func(int64, er
 }
 
 // wait calls response when the high watermark reaches end.
-func (g *gateway) wait(base, end int64, response func(int64, error)) {
+func (g *gateway) wait(base, end int64, respond func(int64, error)) {
 	switch {
 	case end <= g.part.HighWatermark():
-		response(base, nil)
+		respond(base, nil)
 	case g.part.Role() != replica.RoleLeader:
-		response(-1, replica.ErrNotLeader)
+		respond(-1, replica.ErrNotLeader)
 	default:
-		g.waiting = append(g.waiting, waiting{base, end, response})
-		slices.SortStableFunc(g.waiting, func(a, b waiting) int { return int(a.end - b.end) })
+		g.pending = append(g.pending, pendingAppend{base, end, respond})
+		slices.SortStableFunc(g.pending, func(a, b pendingAppend) int { return int(a.end - b.end) })
 	}
 }

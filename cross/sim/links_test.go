@@ -16,7 +16,7 @@ const WithoutLinkReports Mutation = -1
 // considers it alive. Its proposals and the metadata still get through, as small packets would.
 type linkFault struct {
 	victim   *gateway // nil if there is no fault
-	isOneWay bool     // the victim can still fetch from others
+	oneWay   bool     // the victim can still fetch from others
 	reported time.Duration
 }
 
@@ -28,7 +28,7 @@ const (
 
 // blocks reports whether a gateway can't connect to another one.
 func (f *linkFault) blocks(from, to *gateway) bool {
-	return from != to && (to == f.victim || from == f.victim && !f.isOneWay)
+	return from != to && (to == f.victim || from == f.victim && !f.oneWay)
 }
 
 // request is like send, for a message on a connection that the sender opened.
@@ -41,15 +41,15 @@ func (s *Simulation) request(from, to *gateway, do func()) {
 // unreached returns the gateways that g reports as unreachable.
 func (s *Simulation) unreached(g *gateway) (names []string) {
 	for _, o := range s.gateways {
-		if s.link.blocks(g, o) && s.now >= s.link.reported && !s.isOff(WithoutLinkReports) {
+		if s.link.blocks(g, o) && s.now >= s.link.reported && !s.isDisabled(WithoutLinkReports) {
 			names = append(names, o.name)
 		}
 	}
 	return names
 }
 
-// isUnreached implements replica.Options.Unreachable.
-func (g *gateway) isUnreached(n metadata.NodeID) bool {
+// isUnreachable implements replica.Options.Unreachable.
+func (g *gateway) isUnreachable(n metadata.NodeID) bool {
 	return g.s.link.blocks(g, g.s.byID(n)) && len(g.s.unreached(g)) > 0
 }
 
@@ -62,7 +62,7 @@ func (s *Simulation) breakLinks() {
 	}
 	s.count("leaders with broken links")
 	committed := int64(len(s.check.committed))
-	isBehind := func(n metadata.NodeID) bool { return s.byID(n).card.log.EndOffset() < committed } // a gateway with a new disk that has not registered yet
+	isBehind := func(n metadata.NodeID) bool { return s.byID(n).disk.log.EndOffset() < committed } // a gateway with a new disk that has not registered yet
 	s.until(s.now+insyncWithin, func() bool {
 		return s.Violation != nil || s.insync() && !slices.ContainsFunc(s.partitionState().ISR, isBehind)
 	})
@@ -73,14 +73,14 @@ func (s *Simulation) breakLinks() {
 		s.until(s.now+insyncWithin, func() bool { return s.Violation != nil || s.gateways[0].up && s.insync() })
 	}
 	began, hasViolation := s.now, func() bool { return s.Violation != nil }
-	s.link = linkFault{victim: s.leader(), isOneWay: s.chance(0.5), reported: s.now + s.randomBetween(time.Second, 12*time.Second)}
-	s.trace("links to %s break, one way: %v", s.link.victim.name, s.link.isOneWay)
+	s.link = linkFault{victim: s.leader(), oneWay: s.chance(0.5), reported: s.now + s.randomBetween(time.Second, 12*time.Second)}
+	s.trace("links to %s break, one way: %v", s.link.victim.name, s.link.oneWay)
 	s.until(began+linkSettledFrom, hasViolation)
-	confirmed, epoch := len(s.check.committed), s.partitionState().LeaderEpoch
+	committedBefore, epoch := len(s.check.committed), s.partitionState().LeaderEpoch
 	s.until(began+linkFaultTime, hasViolation)
 	switch {
 	case hasViolation():
-	case len(s.check.committed) == confirmed:
+	case len(s.check.committed) == committedBefore:
 		s.violate("L", "nothing is acknowledged while %s is cut off: %s", s.link.victim.name, s.describeState())
 	case s.partitionState().LeaderEpoch != epoch:
 		s.violate("L", "the leader keeps changing while %s is cut off: %s", s.link.victim.name, s.describeState())

@@ -8,21 +8,21 @@ import (
 	"cistern/segstore/replica"
 )
 
-// lyingCard returns options for a site in which one disk does not honor fsync, so that a power cut loses
+// ignoredFsync returns options for a site in which one disk does not honor fsync, so that a power cut loses
 // synced commits. Every acknowledged record is also on another disk.
-func lyingCard(seed uint64) Options {
+func ignoredFsync(seed uint64) Options {
 	o := RandomOptions(seed)
-	o.Replicas, o.MinInsync, o.Unclean, o.LyingCard, o.MayDiverge = 3, 2, false, true, true
-	o.Intervals[newCard] = 0
+	o.Replicas, o.MinInsync, o.Unclean, o.IgnoreFsync, o.MayDiverge = 3, 2, false, true, true
+	o.Intervals[newDisk] = 0
 	o.Intervals[blackout] = 3 * time.Second
 	return o
 }
 
-// lyingCardAlone is like lyingCard, but the only other faults are short power cuts. Every gateway restarts
+// ignoredFsyncOnly is like ignoredFsync, but the only other faults are short power cuts. Every gateway restarts
 // before its failure is detected, so the logs do not diverge.
-func lyingCardAlone(seed uint64) Options {
-	o := lyingCard(seed)
-	o.MayDiverge, o.Intervals = false, [faultKinds]time.Duration{blackout: 4 * time.Second, power: 6 * time.Second}
+func ignoredFsyncOnly(seed uint64) Options {
+	o := ignoredFsync(seed)
+	o.MayDiverge, o.Intervals = false, [faultKinds]time.Duration{blackout: 4 * time.Second, powerCut: 6 * time.Second}
 	o.Detect, o.MaxLag, o.Replace = 8*time.Second, time.Second, 0
 	o.Loss, o.Lost, o.Late, o.StayDead = 0, 0, 0, false
 	return o
@@ -30,9 +30,9 @@ func lyingCardAlone(seed uint64) Options {
 
 // No acknowledged record is lost when one disk does not honor fsync. Without the succession rule, the
 // simulator must find a lost record.
-func TestLyingCardLosesNothing(t *testing.T) {
+func TestIgnoredFsyncLosesNothing(t *testing.T) {
 	n := env(t, "CISTERN_SIM_SEEDS", 300) / 10
-	for name, options := range map[string]func(uint64) Options{"no other faults": lyingCardAlone, "with other faults": lyingCard} {
+	for name, options := range map[string]func(uint64) Options{"no other faults": ignoredFsyncOnly, "with other faults": ignoredFsync} {
 		t.Run(name, func(t *testing.T) {
 			var sum Report
 			sum.Counts = map[string]int{}
@@ -52,7 +52,7 @@ func TestLyingCardLosesNothing(t *testing.T) {
 	t.Run("without the succession rule", func(t *testing.T) {
 		const known = 73 // a seed that is known to produce a violation
 		for seed := uint64(known); seed < known+mutantSeeds; seed++ {
-			o := lyingCardAlone(seed)
+			o := ignoredFsyncOnly(seed)
 			o.Rules = replica.WithoutSuccession
 			if r := Run(seed, o, nil); r.Violation != nil {
 				t.Logf("seed %d: %.90s", seed, r.Violation)

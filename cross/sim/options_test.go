@@ -31,11 +31,11 @@ type Options struct {
 	ParkAfter     time.Duration // see forward.Config
 	Replace       time.Duration // time until a failed gateway's replicas are reassigned; 0 means never
 	Unclean       bool          // the operator forces an unclean election if the partition has no leader
-	LyingCard     bool          // the first gateway's disk does not honor fsync
+	IgnoreFsync   bool          // the first gateway's disk does not honor fsync
 	BreakLinks    bool          // the leader is cut off after the other faults; see linkFault
 	LeaveOne      bool          // all gateways but one stay evacuated after the faults
 	StayDead      bool          // a minority stays dead after the faults; see stayDead
-	MayDiverge    bool          // with LyingCard, logs may diverge as long as no acknowledged record is lost
+	MayDiverge    bool          // with IgnoreFsync, logs may diverge as long as no acknowledged record is lost
 
 	Intervals [faultKinds]time.Duration // mean time between faults of each kind; 0 means never
 

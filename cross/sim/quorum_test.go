@@ -61,7 +61,7 @@ func (g *gateway) propose(c metadata.Change, done func(metadata.Result, error)) 
 // commit applies a change to the metadata and sends the result to all gateways.
 func (s *Simulation) commit(c metadata.Change) metadata.Result {
 	before := s.image()
-	if a := c.AlterPartition; a != nil && s.isOff(WithoutIncarnations) {
+	if a := c.AlterPartition; a != nil && s.isDisabled(WithoutIncarnations) {
 		b := *a
 		b.Incarnations = slices.Clone(a.Incarnations)
 		for i, n := range b.ISR {
@@ -96,12 +96,12 @@ func (s *Simulation) partitionState() *metadata.PartitionState { return s.image(
 func (s *Simulation) recordElections(before, after *metadata.Image) {
 	now, was := after.Partition(partition), before.Partition(partition)
 	if now != nil {
-		s.noteCompleteDisks(was, now)
+		s.trackCompleteDisks(was, now)
 	}
 	if now == nil || was == nil {
 		return
 	}
-	s.check.noteLies()
+	s.check.excuseLostSyncs()
 	if now.LeaderEpoch != was.LeaderEpoch {
 		s.count("elections")
 	}
@@ -129,7 +129,7 @@ func (s *Simulation) decide() {
 			s.quorum.down[g.name], s.quorum.since[g.name] = !alive, s.now
 		}
 		l := controller.Liveness{Name: g.name, Alive: alive, For: s.now - s.quorum.since[g.name], Unreachable: s.unreached(g)}
-		if m, ok := s.image().Member(g.name); ok && alive && (m.StoreID != g.card.storeID || m.StoreIncarnation != g.card.starts) {
+		if m, ok := s.image().Member(g.name); ok && alive && (m.StoreID != g.disk.storeID || m.StoreIncarnation != g.disk.starts) {
 			l.Unregistered = s.now - g.started
 		}
 		live = append(live, l)
@@ -142,12 +142,12 @@ func (s *Simulation) decide() {
 	if s.Replace > 0 {
 		p.ReplaceAfter = s.Replace
 	}
-	if s.isOff(WithoutRescue) {
+	if s.isDisabled(WithoutRescue) {
 		p.RescueAfter = p.ReplaceAfter
 	}
 	for _, c := range controller.Decide(time.UnixMilli(s.now.Milliseconds()), s.image(), live, p) {
 		if c.Resume != nil && c.Resume.Incarnation != 0 {
-			if s.isOff(WithoutELR) {
+			if s.isDisabled(WithoutELR) {
 				continue
 			}
 			s.count("elections of eligible replicas")
@@ -169,13 +169,13 @@ func (s *Simulation) electUncleanly() {
 	if s.faultsEnded > 0 {
 		timeout = 6 * time.Second
 	}
-	if !s.Unclean && !s.cardsLost || s.now-s.leaderSeen <= timeout {
+	if !s.Unclean && !s.disksLost || s.now-s.leaderSeen <= timeout {
 		return
 	}
 	ends := map[metadata.NodeID]metadata.LogEnd{}
 	for _, n := range p.Replicas {
 		if g := s.byID(n); g.up && !s.image().Members[n].Fenced {
-			ends[n] = metadata.LogEnd{Epoch: g.card.log.LastEpoch(), Offset: g.card.log.EndOffset()}
+			ends[n] = metadata.LogEnd{Epoch: g.disk.log.LastEpoch(), Offset: g.disk.log.EndOffset()}
 		}
 	}
 	if n := controller.MostComplete(p, ends); n != metadata.NoNode {

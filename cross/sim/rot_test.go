@@ -32,7 +32,7 @@ type rot struct {
 	Twice    bool          // several disks may lose the same batch
 	Scrub    time.Duration // maximum time until a gateway notices a lost batch
 	Repair   repair
-	Cards    int           // number of replicas whose disks are replaced simultaneously after the other faults
+	Disks    int           // number of replicas whose disks are replaced simultaneously after the other faults
 	Quiet    time.Duration // fault-free period before the disks are replaced
 }
 
@@ -45,12 +45,12 @@ func (s *Simulation) loseBatches(until time.Duration) {
 		defer s.loseBatches(until)
 		replicas := s.partitionState().Replicas
 		g := s.byID(replicas[s.random.IntN(len(replicas))])
-		n := len(g.card.log.batches)
-		if n == 0 || g.card.log.before != nil {
+		n := len(g.disk.log.batches)
+		if n == 0 || g.disk.log.before != nil {
 			return
 		}
-		b := &g.card.log.batches[s.random.IntN(n)]
-		if at, confirmed := s.check.offsets[b.uid]; confirmed && at == b.base && (s.Rot.Twice || !slices.Contains(s.rotten, at)) {
+		b := &g.disk.log.batches[s.random.IntN(n)]
+		if at, committed := s.check.offsets[b.uid]; committed && at == b.base && (s.Rot.Twice || !slices.Contains(s.rotten, at)) {
 			s.rotten, b.rotten = append(s.rotten, at), true
 			s.trace("%s: the disk loses the batch at offset %d", g.name, at)
 			s.checkRotten()
@@ -59,16 +59,16 @@ func (s *Simulation) loseBatches(until time.Duration) {
 	})
 }
 
-// loseCards waits until all replicas are in sync and then replaces the disks of some of them with empty ones.
+// loseDisks waits until all replicas are in sync and then replaces the disks of some of them with empty ones.
 // It returns once the site has noticed.
-func (s *Simulation) loseCards() {
+func (s *Simulation) loseDisks() {
 	s.until(s.now+s.Rot.Quiet, func() bool { return s.Violation != nil })
 	if !s.until(s.now+insyncWithin, func() bool { return s.Violation != nil || s.insync() }) {
 		s.violate("L", "not in sync before the disks are replaced: %s", s.describeState())
 	}
 	replicas := s.partitionState().Replicas
-	for _, i := range s.random.Perm(len(replicas))[:s.Rot.Cards] {
-		s.replaceCard(s.byID(replicas[i]))
+	for _, i := range s.random.Perm(len(replicas))[:s.Rot.Disks] {
+		s.replaceDisk(s.byID(replicas[i]))
 	}
 	s.checkRotten()
 	s.until(s.now+insyncWithin, func() bool { return s.Violation != nil || !s.insync() })
@@ -77,7 +77,7 @@ func (s *Simulation) loseCards() {
 // findBatch returns the acknowledged batch at an offset from any disk on which it is readable, or nil.
 func (s *Simulation) findBatch(at int64) []byte {
 	for _, g := range s.gateways {
-		log := &g.card.log
+		log := &g.disk.log
 		if i := log.find(at); i < len(log.batches) && !log.batches[i].rotten && s.check.committed[at].is(&log.batches[i]) {
 			return log.batches[i].bytes
 		}
@@ -96,7 +96,7 @@ func (s *Simulation) checkRotten() {
 
 // repair applies the repair strategy to the hole at an offset, retrying until the hole is gone.
 func (g *gateway) repair(at int64) {
-	s, log, p := g.s, &g.card.log, g.s.partitionState()
+	s, log, p := g.s, &g.disk.log, g.s.partitionState()
 	if !log.lost(at) || s.Rot.Repair == readThrough {
 		return
 	}
@@ -112,14 +112,14 @@ func (g *gateway) repair(at int64) {
 		replicas[slices.Index(replicas, id)] = s.nodeID(s.gateways[spare])
 		s.commit(metadata.Change{Reassign: &metadata.Reassign{Partition: partition, PartitionEpoch: p.PartitionEpoch, Replicas: replicas}})
 	case s.Rot.Repair == move:
-		s.replaceCard(g) // deletes the old log, so that this gateway can be the next spare
+		s.replaceDisk(g) // deletes the old log, so that this gateway can be the next spare
 	case p.Leader == id:
 		s.commit(metadata.Change{Elect: &metadata.Elect{Partition: partition, Node: p.ISR[(slices.Index(p.ISR, id)+1)%len(p.ISR)], PartitionEpoch: p.PartitionEpoch}})
 	default:
-		s.commit(metadata.Change{Register: &metadata.Register{Name: g.name, Address: g.name + ":1", StoreID: g.card.storeID, StoreIncarnation: g.card.starts + 1, Unclean: true}})
+		s.commit(metadata.Change{Register: &metadata.Register{Name: g.name, Address: g.name + ":1", StoreID: g.disk.storeID, StoreIncarnation: g.disk.starts + 1, Unclean: true}})
 		g.crash(false)
 		log.batches = log.batches[:i:i]
-		log.end, g.card.highWatermark, g.card.producers, g.card.producersEnd = log.UnsyncedOffset(), min(g.card.highWatermark, at), nil, 0
+		log.end, g.disk.highWatermark, g.disk.producers, g.disk.producersEnd = log.UnsyncedOffset(), min(g.disk.highWatermark, at), nil, 0
 		g.boot()
 	}
 	s.checkRotten()
@@ -155,8 +155,8 @@ func TestRot(t *testing.T) {
 			name string
 			rot  rot
 		}{
-			{"the other disks fail after a scrub", rot{Interval: 2 * week, Scrub: week, Cards: replicas - 1, Quiet: week}},
-			{"the other disks fail immediately", rot{Interval: 2 * week, Scrub: week, Cards: replicas - 1}},
+			{"the other disks fail after a scrub", rot{Interval: 2 * week, Scrub: week, Disks: replicas - 1, Quiet: week}},
+			{"the other disks fail immediately", rot{Interval: 2 * week, Scrub: week, Disks: replicas - 1}},
 			{"a lost batch each day", rot{Interval: week / 7, Scrub: week, Twice: true}},
 		} {
 			t.Run(fmt.Sprintf("%d replicas, %s", replicas, c.name), func(t *testing.T) {

@@ -20,9 +20,9 @@ const WithoutIncarnations Mutation = 1
 
 // Time limits that apply once all faults have been repaired.
 const (
-	insyncWithin    = 20 * time.Second // until all replicas are in sync
-	progressWithin  = 40 * time.Second // until the log grows
-	confirmedWithin = 10 * time.Minute // until the log has all batches
+	insyncWithin   = 20 * time.Second // until all replicas are in sync
+	progressWithin = 40 * time.Second // until the log grows
+	ackedWithin    = 10 * time.Minute // until the log has all batches
 )
 
 // Simulation is the state of one run.
@@ -44,8 +44,8 @@ type Simulation struct {
 	producing            bool
 	faultsEnded          time.Duration // when the fault phase ended; 0 until then
 	leaderSeen           time.Duration // when the partition last had a leader
-	cardsLost            bool
-	completeDisks        map[metadata.NodeID]string // store IDs; see noteCompleteDisks
+	disksLost            bool
+	completeDisks        map[metadata.NodeID]string // store IDs; see trackCompleteDisks
 	rotten               []int64                    // offsets of the batches that a disk has lost
 	cutPowerWhenISRGrows bool                       // see leaderPowerCut
 	traced               func(string)
@@ -58,7 +58,7 @@ type Report struct {
 	Injected       [faultKinds]int // number of faults of each kind
 	Counts         map[string]int  // number of other events, by name
 	UntilInSync    time.Duration   // time from the end of the faults until all replicas were in sync
-	UntilConfirmed time.Duration   // time from the end of the faults until all batches were acknowledged
+	UntilAcked     time.Duration   // time from the end of the faults until all batches were acknowledged
 	UntilAvailable time.Duration   // time from the death of a minority until the others acknowledged batches again; 0 if they did not
 	Events         int
 }
@@ -77,8 +77,8 @@ func Run(seed uint64, o Options, traced func(string)) Report {
 		s.loseBatches(s.now + o.FaultTime)
 	}
 	s.until(s.now+o.FaultTime, hasViolation)
-	if o.Rot.Cards > 0 {
-		s.loseCards()
+	if o.Rot.Disks > 0 {
+		s.loseDisks()
 	}
 	s.stayDead()
 	if !hasViolation() {
@@ -95,7 +95,7 @@ func (s *Simulation) begin() {
 	s.quorum = quorum{images: []*metadata.Image{metadata.NewImage()}, down: map[string]bool{}, since: map[string]time.Duration{}}
 	for n := range s.Gateways {
 		g := &gateway{s: s, n: n, name: string(rune('A' + n))}
-		g.newCard()
+		g.newDisk()
 		s.gateways = append(s.gateways, g)
 		s.cut = append(s.cut, make([]bool, s.Gateways))
 		s.lastArrival = append(s.lastArrival, make([]time.Duration, s.Gateways))
@@ -104,7 +104,7 @@ func (s *Simulation) begin() {
 		g.boot()
 	}
 	s.decide()
-	s.makeStream()
+	s.createStream()
 	s.until(10*time.Second, func() bool { return s.Violation != nil || s.insync() })
 	s.Options = options
 }
@@ -115,10 +115,10 @@ func (s *Simulation) makeReliable() {
 	s.Sync, s.Delay, s.MetadataDelay = min(s.Sync, 10*time.Millisecond), min(s.Delay, 5*time.Millisecond), min(s.MetadataDelay, 20*time.Millisecond)
 }
 
-// makeStream creates the stream once all gateways have registered.
-func (s *Simulation) makeStream() {
+// createStream creates the stream once all gateways have registered.
+func (s *Simulation) createStream() {
 	if len(s.image().Members) < s.Gateways {
-		s.after(10*time.Millisecond, s.makeStream)
+		s.after(10*time.Millisecond, s.createStream)
 		return
 	}
 	c := metadata.DefaultStreamConfig(stream)
@@ -138,23 +138,23 @@ func (s *Simulation) end() {
 	}
 	s.breakLinks()
 	s.producing = false
-	s.awaitAllConfirmed()
-	s.UntilConfirmed = s.now - s.faultsEnded
+	s.awaitAllAcked()
+	s.UntilAcked = s.now - s.faultsEnded
 	if s.Violation == nil {
 		s.check.finish()
 	}
 	s.Counts["records lost by unclean elections"] += int(s.check.lostOffsets)
 }
 
-// awaitAllConfirmed waits until all batches are acknowledged. Taking a long time is not a violation as long
+// awaitAllAcked waits until all batches are acknowledged. Taking a long time is not a violation as long
 // as the log keeps growing, because a gateway may have many parked batches to forward.
-func (s *Simulation) awaitAllConfirmed() {
+func (s *Simulation) awaitAllAcked() {
 	for start := s.now; s.Violation == nil; {
 		before := len(s.check.committed)
-		if s.until(s.now+progressWithin, func() bool { return s.Violation != nil || s.allConfirmed() }) {
+		if s.until(s.now+progressWithin, func() bool { return s.Violation != nil || s.allAcked() }) {
 			return
 		}
-		if len(s.check.committed) == before || s.now-start > confirmedWithin {
+		if len(s.check.committed) == before || s.now-start > ackedWithin {
 			s.violate("L", "some batches were never acknowledged: %s", s.describeState())
 		}
 	}
@@ -170,8 +170,8 @@ func (s *Simulation) insync() bool {
 	return l.part != nil && l.part.Role() == replica.RoleLeader && l.part.LeaderEpoch() == p.LeaderEpoch
 }
 
-// allConfirmed reports whether no gateway has pending batches and every replica has every batch.
-func (s *Simulation) allConfirmed() bool {
+// allAcked reports whether no gateway has pending batches and every replica has every batch.
+func (s *Simulation) allAcked() bool {
 	if !s.insync() {
 		return false
 	}
@@ -182,7 +182,7 @@ func (s *Simulation) allConfirmed() bool {
 		if g.part != nil && s.partitionState().IsReplica(g.id) && g.part.HighWatermark() != int64(len(s.check.committed)) {
 			return false
 		}
-		if g.card.log.UnsyncedOffset() != int64(len(s.check.committed)) && s.partitionState().IsReplica(g.id) {
+		if g.disk.log.UnsyncedOffset() != int64(len(s.check.committed)) && s.partitionState().IsReplica(g.id) {
 			return false
 		}
 	}
@@ -193,7 +193,7 @@ func (s *Simulation) allConfirmed() bool {
 func (s *Simulation) describeState() string {
 	out := fmt.Sprintf("%s; committed up to %d", describePartition(s.image()), len(s.check.committed))
 	for _, g := range s.gateways {
-		out += fmt.Sprintf("\n%s: node %d incarnation %d, %s, queue idle %v", g.name, g.id, g.incarnation, show(&g.card.log), g.ingress.queue.Idle())
+		out += fmt.Sprintf("\n%s: node %d incarnation %d, %s, queue idle %v", g.name, g.id, g.incarnation, describeLog(&g.disk.log), g.ingress.queue.Idle())
 		if g.part != nil {
 			out += fmt.Sprintf(", %+v", g.part.Status())
 		}
@@ -224,7 +224,7 @@ func (s *Simulation) nodeID(g *gateway) metadata.NodeID {
 	return m.ID
 }
 
-func (s *Simulation) isOff(f Mutation) bool { return s.Mutation == f }
+func (s *Simulation) isDisabled(f Mutation) bool { return s.Mutation == f }
 
 func (s *Simulation) count(event string) { s.Counts[event]++ }
 

@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	seedsDefault = 200
-	seedsShort   = 60
+	defaultSeeds = 200
+	shortSeeds   = 60
 	maxFailures  = 5 // number of violations to print
 )
 
@@ -77,25 +77,25 @@ func seedNumbers(t *testing.T, n uint64) []uint64 {
 //	CISTERN_SIM_SEEDS=20000  number of seeds
 //	CISTERN_SIM_BASE=...     first seed, or "fresh"
 func TestSimulation(t *testing.T) {
-	n := uint64(seedsDefault)
+	n := uint64(defaultSeeds)
 	if testing.Short() {
-		n = seedsShort
+		n = shortSeeds
 	}
 	n = env(t, "CISTERN_SIM_SEEDS", n)
 	start := time.Now()
 	reports := runAll(seedNumbers(t, n), RandomOptions)
 	var sum Report
 	sum.Counts = map[string]int{}
-	var untilInSync, untilConfirmed []time.Duration
+	var untilInSync, untilAcked []time.Duration
 	for _, r := range reports {
 		sum.add(r)
-		untilInSync, untilConfirmed = append(untilInSync, r.UntilInSync), append(untilConfirmed, r.UntilConfirmed)
+		untilInSync, untilAcked = append(untilInSync, r.UntilInSync), append(untilAcked, r.UntilAcked)
 	}
 	t.Logf("%d seeds, %d events in %v", n, sum.Events, time.Since(start).Round(time.Millisecond))
-	t.Logf("time from the end of the faults until all replicas are in sync: %s; until all batches are acknowledged: %s", medianAndP99(untilInSync), medianAndP99(untilConfirmed))
+	t.Logf("time from the end of the faults until all replicas are in sync: %s; until all batches are acknowledged: %s", medianAndP99(untilInSync), medianAndP99(untilAcked))
 	for f := range fault(faultKinds) {
 		t.Logf("%8d × %s", sum.Injected[f], f)
-		if sum.Injected[f] == 0 && n >= seedsShort {
+		if sum.Injected[f] == 0 && n >= shortSeeds {
 			t.Errorf("the fault %q never occurred", f)
 		}
 	}
@@ -139,8 +139,8 @@ func reportViolations(t *testing.T, reports []Report) {
 	}
 }
 
-// TestKeptSeeds runs the seeds in testdata/seeds, each of which produced a violation in the past.
-func TestKeptSeeds(t *testing.T) {
+// TestRegressionSeeds runs the seeds in testdata/seeds, each of which produced a violation in the past.
+func TestRegressionSeeds(t *testing.T) {
 	f, err := os.Open("testdata/seeds")
 	if err != nil {
 		t.Fatal(err)

@@ -275,7 +275,7 @@ func (q *Quorum) running() (*raft.Raft, bool) {
 func (q *Quorum) Image() *metadata.Image { return q.fsm.image.Load() }
 
 // Site returns the random ID of this gateway's site, or "" if it does not belong to one yet. Unlike
-// Image().Site, it is available as soon as Open returns. It is announced in gossip.Meta.Meta.Formed.
+// Image().Site, it is available as soon as Open returns. It is announced in gossip.Meta.Meta.SiteID.
 func (q *Quorum) Site() string { return stringOrEmpty(q.fsm.site.Load()) }
 
 // FlushTime returns how long a flush of raft.db has typically taken over the last few minutes.

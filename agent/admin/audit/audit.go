@@ -103,8 +103,8 @@ const (
 	maxInMemory   = 1024 // records that could not be written to Dir
 	scanInterval  = time.Minute
 	retryInterval = time.Second
-	stopWait      = time.Second // wait for the last ack on shutdown, so that the record is not appended again
-	flushWait     = 2 * time.Second
+	stopTimeout   = time.Second // wait for the last ack on shutdown, so that the record is not appended again
+	flushTimeout  = 2 * time.Second
 	maxDelay      = 5 * time.Minute // a record that is queued for longer is reported by Problem
 	repeatWindow  = time.Minute     // see AddOnce
 	maxRepeats    = 256
@@ -211,13 +211,13 @@ func (r Record) encode() []byte {
 	return value
 }
 
-func pathOf(data, id string) string { return filepath.Join(data, Dir, id+".json") }
+func recordPath(data, id string) string { return filepath.Join(data, Dir, id+".json") }
 
 func write(data, id string, value []byte) error {
 	if err := atomicfile.MkdirAll(filepath.Join(data, Dir), 0o700); err != nil {
 		return err
 	}
-	return atomicfile.WriteBytes(pathOf(data, id), value)
+	return atomicfile.WriteBytes(recordPath(data, id), value)
 }
 
 // Add records a finished action, and returns when the record is durable. It sets ID, Time, Clock, Site and Gateway. If the record
@@ -330,7 +330,7 @@ func (l *Log) inMemory() (n int) {
 func (l *Log) Run(ctx context.Context) error {
 	appendCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(stopWait, cancel) })()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(stopTimeout, cancel) })()
 	for ctx.Err() == nil {
 		l.mu.Lock()
 		next := slices.Clone(l.queue[:min(1, len(l.queue))])
@@ -360,7 +360,7 @@ func (l *Log) Run(ctx context.Context) error {
 
 // move appends a record to the stream, and removes its file.
 func (l *Log) move(ctx context.Context, q queued) error {
-	path, value := pathOf(l.config.Data, q.id), q.value
+	path, value := recordPath(l.config.Data, q.id), q.value
 	if value == nil {
 		var r Record
 		text, err := textfile.Read(path, maxRecordBytes)
@@ -390,7 +390,7 @@ func (l *Log) Flush(ctx context.Context) {
 		return
 	}
 	_ = l.scan(spoolSuffix) // as in Run
-	ctx, cancel := context.WithTimeout(ctx, flushWait)
+	ctx, cancel := context.WithTimeout(ctx, flushTimeout)
 	defer cancel()
 	for ctx.Err() == nil {
 		l.mu.Lock()

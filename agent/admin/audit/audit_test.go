@@ -82,7 +82,7 @@ func TestRecordsSurvive(t *testing.T) {
 }
 
 // An unwritable disk does not block an action. The record stays in memory, and that is reported.
-func TestDiskTakesNoFile(t *testing.T) {
+func TestUnwritableDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		data, s := t.TempDir(), &stream{err: errors.New("full")}
 		l := s.open(data)

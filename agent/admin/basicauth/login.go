@@ -27,7 +27,7 @@ const (
 	maxClients         = 64               // authenticated connections
 	failureRate        = 2                // wrong passwords per second from one address (IPv6: /64)
 	failureBurst       = 20               // wrong passwords in a burst
-	passwordTime       = 20 * time.Second // for a password check, which may queue behind others
+	passwordTimeout    = 20 * time.Second // for a password check, which may queue behind others
 )
 
 // Files names the files that a server needs. They are reloaded when they change. The tags are the option
@@ -52,11 +52,11 @@ func Open(f Files) (*Guard, error) {
 	if err != nil {
 		return nil, err
 	}
-	keeper := certs.Server{CertFile: f.CertFile, KeyFile: f.KeyFile}.Open()
-	if _, err := keeper.Certificate(); err != nil {
+	reloader := certs.Server{CertFile: f.CertFile, KeyFile: f.KeyFile}.Open()
+	if _, err := reloader.Certificate(); err != nil {
 		return nil, err
 	}
-	return &Guard{users: users.NewVerifier(file), certs: keeper, table: admission.NewTable(maxUnauthenticated, maxClients, "", "", nil),
+	return &Guard{users: users.NewVerifier(file), certs: reloader, table: admission.NewTable(maxUnauthenticated, maxClients, "", "", nil),
 		failures: admission.NewFailures(failureRate, failureBurst)}, nil
 }
 
@@ -97,7 +97,7 @@ func (g *Guard) requireUser(h http.Handler) http.Handler {
 		status := http.StatusUnauthorized
 		if errors.Is(err, auth.ErrBadCredentials) {
 			g.failures.Add(c.From, time.Now())
-		} else if !errors.Is(err, errNoLogin) {
+		} else if !errors.Is(err, errNoCredentials) {
 			status = http.StatusServiceUnavailable // the password could not be checked
 		}
 		w.Header().Set("WWW-Authenticate", `Basic realm="Cistern", charset="UTF-8"`)
@@ -105,14 +105,14 @@ func (g *Guard) requireUser(h http.Handler) http.Handler {
 	})
 }
 
-var errNoLogin = errors.New("log in with a user name and a password")
+var errNoCredentials = errors.New("log in with a user name and a password")
 
 func (g *Guard) checkUser(r *http.Request, c *admission.NetConn) error {
 	user, password, ok := r.BasicAuth()
 	if !ok {
-		return errNoLogin
+		return errNoCredentials
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), passwordTime)
+	ctx, cancel := context.WithTimeout(r.Context(), passwordTimeout)
 	defer cancel()
 	if err := g.users.Authenticate(ctx, c.From, user, []byte(password)); err != nil {
 		return err

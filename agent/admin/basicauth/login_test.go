@@ -74,7 +74,7 @@ func (s *server) get(from, user, password string) int {
 	return resp.StatusCode
 }
 
-func TestLogin(t *testing.T) {
+func TestAuthentication(t *testing.T) {
 	s := start(t)
 	for _, test := range []struct {
 		user, password string
@@ -100,7 +100,7 @@ func TestWrongPasswords(t *testing.T) {
 }
 
 // Connections that send nothing don't lock out other addresses.
-func TestSilentConnections(t *testing.T) {
+func TestIdleConnections(t *testing.T) {
 	s := start(t)
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP("127.0.0.2")}}
 	first, err := dialer.Dial("tcp", s.address)

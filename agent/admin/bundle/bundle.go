@@ -108,9 +108,9 @@ func (b *buffer) Write(p []byte) (int, error) {
 	if b.closed {
 		return 0, io.ErrClosedPipe
 	}
-	if room := maxPartBytes - b.text.Len(); len(p) > room {
-		b.text.Write(p[:room])
-		return room, errTooLarge
+	if free := maxPartBytes - b.text.Len(); len(p) > free {
+		b.text.Write(p[:free])
+		return free, errTooLarge
 	}
 	return b.text.Write(p)
 }

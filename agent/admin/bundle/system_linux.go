@@ -31,8 +31,8 @@ func System(w io.Writer, data string) error {
 	return errors.Join(errs...)
 }
 
-// aboutHardware matches kernel log lines about SD cards, disks, file systems, power, temperature and memory.
-var aboutHardware = regexp.MustCompile(`(?im)^.*(?:\bmmc|\bnvme|\bsd[a-z]\b|I/O error|ext4|f2fs|voltage|thermal|out of memory|oom-kill).*\n`)
+// hardwareLines matches kernel log lines about SD cards, disks, file systems, power, temperature and memory.
+var hardwareLines = regexp.MustCompile(`(?im)^.*(?:\bmmc|\bnvme|\bsd[a-z]\b|I/O error|ext4|f2fs|voltage|thermal|out of memory|oom-kill).*\n`)
 
 // Kernel writes the hardware-related lines of the kernel log.
 func Kernel(w io.Writer) error {
@@ -45,7 +45,7 @@ func Kernel(w io.Writer) error {
 	if err != nil {
 		return fmt.Errorf("the kernel's log can't be read: %w; `sudo dmesg` shows it", err)
 	}
-	for _, line := range aboutHardware.FindAll(text[:n], -1) {
+	for _, line := range hardwareLines.FindAll(text[:n], -1) {
 		if _, err := w.Write(line); err != nil {
 			return err
 		}

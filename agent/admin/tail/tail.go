@@ -49,10 +49,10 @@ type Range struct {
 	Next      int64
 	End       int64 // where the tail stops; -1 to follow the log
 
-	roundEnd int64  // the offset at which the current pass of tail.run stops
-	batches  []byte // buffered batches, starting at Next
-	time     int64  // timestamp of the first record in batches, in Unix ms
-	large    bool   // the next batch is too large to buffer; only its time is kept
+	passEnd int64  // the offset at which the current pass of tail.run stops
+	batches []byte // buffered batches, starting at Next
+	time    int64  // timestamp of the first record in batches, in Unix ms
+	large   bool   // the next batch is too large to buffer; only its time is kept
 }
 
 // Emit emits the records of the range that match an MQTT topic filter.
@@ -68,16 +68,16 @@ func (r *Range) isSiteLog() bool {
 	return !isOwn
 }
 
-// errEnough ends a tail that has emitted the requested number of records.
-var errEnough = errors.New("enough")
+// errLimitReached ends a tail that has emitted the requested number of records.
+var errLimitReached = errors.New("enough")
 
-// retryPause is the delay before retrying a read that no gateway could serve.
-const retryPause = 5 * time.Second
+// retryDelay is the delay before retrying a read that no gateway could serve.
+const retryDelay = 5 * time.Second
 
 // Tail emits the records that q selects. In a site it covers all partitions, including those without a local
 // replica.
 func (s *Source) Tail(ctx context.Context, q api.TailQuery, emit Emit) error {
-	read, left := s.tailStreams, q.Count
+	read, remaining := s.tailStreams, q.Count
 	if q.Stream == metadata.DLQStream {
 		read = s.DLQ
 	}
@@ -85,13 +85,13 @@ func (s *Source) Tail(ctx context.Context, q api.TailQuery, emit Emit) error {
 		if err := emit(r); err != nil {
 			return err
 		}
-		left--
-		if left == 0 { // never if q.Count is 0
-			return errEnough
+		remaining--
+		if remaining == 0 { // never if q.Count is 0
+			return errLimitReached
 		}
 		return nil
 	})
-	if errors.Is(err, errEnough) {
+	if errors.Is(err, errLimitReached) {
 		return nil
 	}
 	return err
@@ -229,7 +229,7 @@ func forwardSignals(ctx context.Context, from <-chan struct{}, to chan<- struct{
 // so that a busy partition can't starve the others.
 func (t *tail) run(ctx context.Context, follow bool, changed <-chan struct{}) error {
 	for {
-		progress, err := t.round(ctx)
+		progress, err := t.pass(ctx)
 		if err != nil {
 			return err
 		}
@@ -248,12 +248,12 @@ func (t *tail) run(ctx context.Context, follow bool, changed <-chan struct{}) er
 	}
 }
 
-// round makes one pass: it emits the batches that the partitions hold now, oldest first, and reports whether
+// pass makes one pass: it emits the batches that the partitions hold now, oldest first, and reports whether
 // there were any.
-func (t *tail) round(ctx context.Context) (progress bool, err error) {
+func (t *tail) pass(ctx context.Context) (progress bool, err error) {
 	for _, l := range t.logs {
-		if l.roundEnd = l.Log.HighWatermark(); l.End >= 0 {
-			l.roundEnd = min(l.roundEnd, l.End)
+		if l.passEnd = l.Log.HighWatermark(); l.End >= 0 {
+			l.passEnd = min(l.passEnd, l.End)
 		}
 	}
 	for ctx.Err() == nil {
@@ -310,7 +310,7 @@ func (t *tail) readBytes() int {
 // read buffers the next batches of a partition, unless some are buffered already. It skips records that were
 // deleted by retention or lost on disk.
 func (t *tail) read(l *Range) error {
-	for len(l.batches) == 0 && !l.large && l.Next < l.roundEnd {
+	for len(l.batches) == 0 && !l.large && l.Next < l.passEnd {
 		before := l.Next
 		buf, err := l.Log.Read(l.Next, nil, t.readBytes())
 		var lost *segstore.CorruptError
@@ -320,14 +320,14 @@ func (t *tail) read(l *Range) error {
 		case errors.As(err, &lost):
 			l.Next = lost.LastOffset + 1
 		case err != nil && l.End < 0 && l.isSiteLog():
-			t.retry = time.After(retryPause)
+			t.retry = time.After(retryDelay)
 		case err != nil:
 			return err
 		case len(buf) > 0:
 			return l.setBatches(buf)
 		}
 		if l.Next == before {
-			l.roundEnd = l.Next
+			l.passEnd = l.Next
 		}
 	}
 	return nil

@@ -60,9 +60,9 @@ func Open(ctx context.Context, client *api.Client, loadKey KeyFunc, withHashes b
 	return s, err
 }
 
-// Logins returns how clients can authenticate at the gateway, and the ACL of the named user unless name is "".
-func (s *Store) Logins(ctx context.Context, name string) (*api.Logins, error) {
-	return api.GetLogins.Send(ctx, s.client, api.UserQuery{User: name})
+// AuthInfo returns how clients can authenticate at the gateway, and the ACL of the named user unless name is "".
+func (s *Store) AuthInfo(ctx context.Context, name string) (*api.AuthInfo, error) {
+	return api.GetAuthInfo.Send(ctx, s.client, api.UserQuery{User: name})
 }
 
 // SigningKey returns OperatorKey if the site requires signatures, and nil otherwise.

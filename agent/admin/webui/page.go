@@ -91,13 +91,13 @@ func static() http.Handler {
 	server := http.FileServerFS(root)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Cache-Control", "no-cache") // revalidate the ETag on every request
-		w.Header().Set("ETag", tag())
+		w.Header().Set("ETag", etag())
 		server.ServeHTTP(w, r)
 	})
 }
 
-// tag returns the ETag that all files share.
-var tag = sync.OnceValue(func() string {
+// etag returns the ETag that all files share.
+var etag = sync.OnceValue(func() string {
 	sum := sha256.New()
 	if err := fs.WalkDir(files, ".", func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {

@@ -15,7 +15,7 @@ import (
 // maxBytes is the size limit for the whole web UI.
 const maxBytes = 150_000
 
-func TestPageIsSmall(t *testing.T) {
+func TestWebUIIsSmall(t *testing.T) {
 	size := int64(0)
 	if err := fs.WalkDir(files, ".", func(_ string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
@@ -54,7 +54,7 @@ func get(t *testing.T, s Source, path string, header ...string) *httptest.Respon
 	return w
 }
 
-func TestBrowserKeepsFiles(t *testing.T) {
+func TestFilesAreCached(t *testing.T) {
 	first := get(t, source{}, "/page.js")
 	if first.Code != 200 || !strings.Contains(first.Header().Get("Content-Type"), "javascript") {
 		t.Fatalf("got %d, %v; want a script", first.Code, first.Header())
@@ -92,7 +92,7 @@ func TestResponses(t *testing.T) {
 	}
 }
 
-func TestLargeRespondsAreCompressed(t *testing.T) {
+func TestLargeResponsesAreCompressed(t *testing.T) {
 	if w := get(t, source{}, "/fleet", "Accept-Encoding", "gzip, zstd"); w.Header().Get("Content-Encoding") != "gzip" || w.Body.Len() > 1000 {
 		t.Errorf("got %v and %d bytes, want gzip", w.Header(), w.Body.Len())
 	}

@@ -16,11 +16,11 @@ import (
 type Change struct {
 	Site     string        `json:"site"`     // the site's name
 	Revision int64         `json:"revision"` // time of signing, in Unix seconds
-	Trial    time.Duration `json:"trial"`
+	Timeout  time.Duration `json:"trial"`
 	Force    bool          `json:"force,omitempty"` // only check that the site reads commands again
 
-	Whole *Document `json:"whole,omitempty"` // if not nil, its Text and Files replace the entire site config
-	Steps []Step    `json:"steps,omitempty"`
+	Replacement *Document `json:"whole,omitempty"` // if not nil, its Text and Files replace the entire site config
+	Steps       []Step    `json:"steps,omitempty"`
 
 	Signature string `json:"signature,omitempty"`
 }
@@ -55,23 +55,23 @@ func (v *Derivation) Last() *Change { return &v.Changes[len(v.Changes)-1] }
 // Continues reports whether d, which must be valid, includes everything in an older committed document, which
 // may be nil. Without this check, a stolen gateway could apply an operator's change to an outdated or empty
 // site config.
-func (d *Document) Continues(confirmed *Document) bool {
+func (d *Document) Continues(committed *Document) bool {
 	v := d.Derived
-	if v == nil || confirmed == nil {
+	if v == nil || committed == nil {
 		return true
 	}
-	if v.Base != nil && v.Base.Revision >= confirmed.Revision {
+	if v.Base != nil && v.Base.Revision >= committed.Revision {
 		return true
 	}
-	if v.Changes[0].Whole != nil && v.Changes[0].Revision >= confirmed.Revision {
+	if v.Changes[0].Replacement != nil && v.Changes[0].Revision >= committed.Revision {
 		return true
 	}
-	was := confirmed.Derived
-	if was == nil || baseRevision(was) != baseRevision(v) {
+	previous := committed.Derived
+	if previous == nil || baseRevision(previous) != baseRevision(v) {
 		return false
 	}
-	return len(was.Changes) <= len(v.Changes) &&
-		slices.EqualFunc(was.Changes, v.Changes[:len(was.Changes)], func(a, b Change) bool { return a.Signature == b.Signature })
+	return len(previous.Changes) <= len(v.Changes) &&
+		slices.EqualFunc(previous.Changes, v.Changes[:len(previous.Changes)], func(a, b Change) bool { return a.Signature == b.Signature })
 }
 
 func baseRevision(v *Derivation) int64 {

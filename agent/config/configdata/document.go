@@ -24,8 +24,8 @@ import (
 type Document struct {
 	Site      string          `json:"site,omitempty"` // site ID; "" for a standalone gateway
 	Revision  int64           `json:"revision"`       // starts at 1
-	Confirmed bool            `json:"confirmed,omitempty"`
-	Trial     time.Duration   `json:"trial,omitempty"` // roll back unless committed within this time
+	Committed bool            `json:"confirmed,omitempty"`
+	Timeout   time.Duration   `json:"trial,omitempty"` // roll back unless committed within this time
 	Text      string          `json:"text"`            // TOML; paths are names in Files
 	Files     map[string]File `json:"files,omitempty"` // by name
 
@@ -52,9 +52,9 @@ func Checksum(content []byte) string {
 const (
 	maxPackedBytes = 60 << 10 // compressed; a table value can hold 64 KiB
 	MaxPlainBytes  = 1 << 20  // uncompressed
-	MinTrial       = 5 * time.Second
-	MaxTrial       = 24 * time.Hour
-	TrialDefault   = 5 * time.Minute
+	MinTimeout     = 5 * time.Second
+	MaxTimeout     = 24 * time.Hour
+	DefaultTimeout = 5 * time.Minute
 )
 
 // ErrTooLarge is returned if a site config does not fit in the site's table.
@@ -86,9 +86,9 @@ func (d *Document) message() []byte {
 // Sign signs the document.
 func (d *Document) Sign(k *operator.Key) { d.Signature = k.Sign(signatureContext, d.message()) }
 
-// HasSameSettings reports whether two documents have the same text and files.
-func (d *Document) HasSameSettings(as *Document) bool {
-	return d.Text == as.Text && maps.EqualFunc(d.Files, as.Files, IsSameFile)
+// HasSameContent reports whether two documents have the same text and files.
+func (d *Document) HasSameContent(other *Document) bool {
+	return d.Text == other.Text && maps.EqualFunc(d.Files, other.Files, IsSameFile)
 }
 
 // IsSameFile reports whether two files have the same checksum.
@@ -101,9 +101,9 @@ func (d *Document) Complete(known ...*Document) {
 			if k == nil || f.Content != nil {
 				continue
 			}
-			for _, has := range k.Files {
-				if has.SHA256 == f.SHA256 && has.Content != nil {
-					f.Content = has.Content
+			for _, file := range k.Files {
+				if file.SHA256 == f.SHA256 && file.Content != nil {
+					f.Content = file.Content
 				}
 			}
 		}
@@ -118,8 +118,8 @@ func (d *Document) Validate() error {
 	if d.Revision < 1 {
 		return fmt.Errorf("the revision is %d; must be 1 or more", d.Revision)
 	}
-	if d.Trial < MinTrial || d.Trial > MaxTrial {
-		return fmt.Errorf("the rollout timeout is %s; allowed values are %s to %s", d.Trial, MinTrial, human.Age(MaxTrial))
+	if d.Timeout < MinTimeout || d.Timeout > MaxTimeout {
+		return fmt.Errorf("the rollout timeout is %s; allowed values are %s to %s", d.Timeout, MinTimeout, human.Age(MaxTimeout))
 	}
 	for _, name := range slices.Sorted(maps.Keys(d.Files)) {
 		if !validFileName.MatchString(name) || name == TextFile {
@@ -169,11 +169,11 @@ func Decompress(packed []byte, v any) error {
 
 // IsNewer reports whether d supersedes another document, which may be nil. Revisions from different sites are
 // not comparable: a gateway that joins another site adopts that site's config.
-func (d *Document) IsNewer(than *Document) bool {
+func (d *Document) IsNewer(other *Document) bool {
 	if d == nil {
 		return false
 	}
-	return than == nil || d.Site != than.Site || d.Revision > than.Revision
+	return other == nil || d.Site != other.Site || d.Revision > other.Revision
 }
 
 // Snapshot is the site-wide part of a gateway's effective configuration, along with the files it references.

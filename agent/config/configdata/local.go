@@ -16,17 +16,17 @@ type Error struct {
 
 // Error returns the position, problem and hint on one line.
 func (e *Error) Error() string {
-	place, hint := e.File+": ", ""
+	prefix, hint := e.File+": ", ""
 	if e.Line > 0 {
-		place = fmt.Sprintf("%s:%d:%d: ", e.File, e.Line, e.Column)
+		prefix = fmt.Sprintf("%s:%d:%d: ", e.File, e.Line, e.Column)
 	}
 	if e.Key != "" {
-		place += e.Key + ": "
+		prefix += e.Key + ": "
 	}
 	if e.Hint != "" {
 		hint = " (" + e.Hint + ")"
 	}
-	return place + e.Problem + hint
+	return prefix + e.Problem + hint
 }
 
 // Errors lists all errors in a configuration: unknown options first, then the rest in file order.

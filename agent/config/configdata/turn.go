@@ -47,11 +47,11 @@ type Cancellation struct {
 }
 
 // Next returns the document that a gateway in the given state should run next, or nil.
-func (s *Site) Next(of *State) *Document {
-	if s.Committed.IsNewer(of.Current) && !of.Rejected.isFinal(s.Committed) {
+func (s *Site) Next(state *State) *Document {
+	if s.Committed.IsNewer(state.Current) && !state.Rejected.isFinal(s.Committed) {
 		return s.Committed
 	}
-	if p := s.Pending(); p.IsNewer(of.Current) && !of.Rejected.isFinal(p) {
+	if p := s.Pending(); p.IsNewer(state.Current) && !state.Rejected.isFinal(p) {
 		return p
 	}
 	return nil
@@ -70,7 +70,7 @@ func (s *Site) Outcome() *Outcome {
 	switch p := s.Proposed; {
 	case p == nil || p.Derived == nil:
 		return nil
-	case s.IsConfirmed(p):
+	case s.IsCommitted(p):
 		return &Outcome{Revision: p.Revision, State: Committed}
 	case s.Pending() != nil:
 		return &Outcome{Revision: p.Revision, State: RollingOut}
@@ -84,23 +84,23 @@ func (r *Rejection) isFinal(d *Document) bool {
 	if r == nil || r.Site != d.Site || r.Revision != d.Revision {
 		return false
 	}
-	return r.Confirmed == d.Confirmed && (!d.Confirmed || r.Tries >= MaxTries)
+	return r.Committed == d.Committed && (!d.Committed || r.Tries >= MaxTries)
 }
 
-// IsConfirmed reports whether the document that a gateway is rolling out has been committed.
-func (s *Site) IsConfirmed(trial *Document) bool {
+// IsCommitted reports whether the document that a gateway is rolling out has been committed.
+func (s *Site) IsCommitted(candidate *Document) bool {
 	c := s.Committed
-	sameRevision := c != nil && c.Site == trial.Site && c.Revision == trial.Revision
-	return sameRevision && c.HasSameSettings(trial)
+	sameRevision := c != nil && c.Site == candidate.Site && c.Revision == candidate.Revision
+	return sameRevision && c.HasSameContent(candidate)
 }
 
 // IsCanceled reports whether a gateway must abort the rollout of a document because it was canceled or
 // superseded.
-func (s *Site) IsCanceled(trial *Document) bool {
-	if s.Committed != nil && s.Committed.Site == trial.Site && s.Committed.Revision >= trial.Revision {
-		return !s.IsConfirmed(trial)
+func (s *Site) IsCanceled(candidate *Document) bool {
+	if s.Committed != nil && s.Committed.Site == candidate.Site && s.Committed.Revision >= candidate.Revision {
+		return !s.IsCommitted(candidate)
 	}
-	return s.Canceled.Revision == trial.Revision || s.Proposed != nil && s.Proposed.Revision > trial.Revision
+	return s.Canceled.Revision == candidate.Revision || s.Proposed != nil && s.Proposed.Revision > candidate.Revision
 }
 
 // MayStart reports whether it is the named gateway's turn to run d. Gateways start one at a time in name
@@ -112,15 +112,15 @@ func (s *Site) MayStart(name string, d *Document) bool {
 			continue
 		}
 		alive := slices.Contains(s.Alive, other)
-		vetoed := r.Phase == Rejected && !d.Confirmed
-		stillStarting := r.Phase == Starting && (alive || !d.Confirmed)
+		vetoed := r.Phase == Rejected && !d.Committed
+		stillStarting := r.Phase == Starting && (alive || !d.Committed)
 		if vetoed || stillStarting {
 			return false
 		}
 	}
 	for _, other := range s.Alive {
 		r := s.Reports[other]
-		if r.Revision == d.Revision && r.Reason != "" && !d.Confirmed {
+		if r.Revision == d.Revision && r.Reason != "" && !d.Committed {
 			return false
 		}
 		notValidated := r.Revision < d.Revision
@@ -161,19 +161,19 @@ func (s *Site) NextRevision() int64 {
 	return last + 1
 }
 
-// ReportOf returns the report for a gateway in the given state. missing is the reason it is not healthy yet,
+// ReportFor returns the report for a gateway in the given state. missing is the reason it is not healthy yet,
 // or "".
-func (s *Site) ReportOf(of *State, missing string) Report {
-	next, rejected, current := s.Next(of), of.Rejected, of.Current
+func (s *Site) ReportFor(state *State, missing string) Report {
+	next, rejected, current := s.Next(state), state.Rejected, state.Current
 	if current != nil && current.Site != s.ID {
 		current = nil
 	}
 	rejectedInSite := rejected != nil && rejected.Site == s.ID
 	switch {
-	case of.Trial != nil && missing != "":
-		return Report{of.Trial.Revision, Starting, missing}
-	case of.Trial != nil:
-		return Report{Revision: of.Trial.Revision, Phase: Running}
+	case state.Candidate != nil && missing != "":
+		return Report{state.Candidate.Revision, Starting, missing}
+	case state.Candidate != nil:
+		return Report{Revision: state.Candidate.Revision, Phase: Running}
 	case next != nil:
 		return Report{next.Revision, Ready, missing}
 	case rejectedInSite && (current == nil || rejected.Revision > current.Revision):
@@ -188,10 +188,10 @@ func (s *Site) ReportOf(of *State, missing string) Report {
 //
 // Its JSON is stored in settings.json, so the keys must not change.
 type State struct {
-	Current  *Document  `json:"current,omitempty"` // the last committed document that works here, or nil
-	Trial    *Document  `json:"trial,omitempty"`   // being rolled out in place of Current
-	Started  bool       `json:"started,omitempty"` // a process has started running the document being rolled out
-	Rejected *Rejection `json:"refused,omitempty"` // cleared when a later document is committed
+	Current   *Document  `json:"current,omitempty"` // the last committed document that works here, or nil
+	Candidate *Document  `json:"trial,omitempty"`   // being rolled out in place of Current
+	Started   bool       `json:"started,omitempty"` // a process has started running the document being rolled out
+	Rejected  *Rejection `json:"refused,omitempty"` // cleared when a later document is committed
 }
 
 // Rejection records why a gateway rolled back to its previous site config.
@@ -200,7 +200,7 @@ type State struct {
 type Rejection struct {
 	Site      string `json:"site,omitempty"`
 	Revision  int64  `json:"revision"`
-	Confirmed bool   `json:"confirmed"` // the other gateways use this revision
+	Committed bool   `json:"confirmed"` // the other gateways use this revision
 	Tries     int    `json:"tries"`
 	Reason    string `json:"reason"`
 	// Restarts is set between a rollback and the restart that it requires. It tells that restart apart from
@@ -209,7 +209,7 @@ type Rejection struct {
 }
 
 // InEffect returns the document that the gateway runs, or nil.
-func (s State) InEffect() *Document { return cmp.Or(s.Trial, s.Current) }
+func (s State) InEffect() *Document { return cmp.Or(s.Candidate, s.Current) }
 
 // MaxTries is how many times a gateway tries a committed document that fails on it.
 const MaxTries = 3

@@ -13,26 +13,26 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// Order carries a Change and its files to a site via the upstream.
-type Order struct {
+// ChangeRequest carries a Change and its files to a site via the upstream.
+type ChangeRequest struct {
 	configdata.Change
 	Files map[string]configdata.File `json:"contents,omitempty"` // the files that the change references, by checksum
 }
 
-// OrderTopic follows downlink.RequestPrefix in the topic of a change request. It is part of the wire format.
-const OrderTopic = "settings"
+// ChangeRequestTopic follows downlink.RequestPrefix in the topic of a change request. It is part of the wire format.
+const ChangeRequestTopic = "settings"
 
 // Set implements Editor.
-func (o *Order) Set(path, value string) error {
+func (o *ChangeRequest) Set(path, value string) error {
 	step, err := newStep(path, value)
 	if err != nil {
 		return err
 	}
-	alone := newDraft()
-	if err := alone.apply(step); err != nil { // catches malformed option paths
+	scratch := newDraft()
+	if err := scratch.apply(step); err != nil { // catches malformed option paths
 		return err
 	}
-	if err := config.RejectRenamed(alone.values); err != nil {
+	if err := config.RejectRenamed(scratch.values); err != nil {
 		return err
 	}
 	if step.File != nil {
@@ -44,26 +44,26 @@ func (o *Order) Set(path, value string) error {
 }
 
 // Unset implements Editor. It never fails, because only the site knows whether the option is set.
-func (o *Order) Unset(path string) error {
+func (o *ChangeRequest) Unset(path string) error {
 	o.Steps = append(o.Steps, configdata.Step{Path: path, Unset: true})
 	return nil
 }
 
 // Replace implements Editor. All referenced files must be on this host.
-func (o *Order) Replace(file, text string) error {
+func (o *ChangeRequest) Replace(file, text string) error {
 	draft := newDraft()
 	if err := draft.Replace(file, text); err != nil {
 		return err
 	}
 	whole, err := draft.Document("", 0, 0)
-	o.Whole, o.Steps, o.Files = whole.WithoutContent(), nil, nil
+	o.Replacement, o.Steps, o.Files = whole.WithoutContent(), nil, nil
 	for _, f := range whole.Files {
 		o.addFile(f)
 	}
 	return err
 }
 
-func (o *Order) addFile(f configdata.File) {
+func (o *ChangeRequest) addFile(f configdata.File) {
 	if o.Files == nil {
 		o.Files = map[string]configdata.File{}
 	}
@@ -71,17 +71,17 @@ func (o *Order) addFile(f configdata.File) {
 }
 
 // Seal signs the request and returns it encrypted with the site key.
-func (o *Order) Seal(by *operator.Key, siteKey sitekey.Key) ([]byte, error) {
+func (o *ChangeRequest) Seal(by *operator.Key, siteKey sitekey.Key) ([]byte, error) {
 	o.Sign(by)
 	packed, err := configdata.Compress(o)
 	return siteKey.Seal(packed), err
 }
 
-// OpenOrder decrypts a request that Seal encrypted with one of keys. It does not verify the signature.
-func OpenOrder(sealed []byte, keys []sitekey.Key) (*Order, error) {
+// OpenChangeRequest decrypts a request that Seal encrypted with one of keys. It does not verify the signature.
+func OpenChangeRequest(sealed []byte, keys []sitekey.Key) (*ChangeRequest, error) {
 	for _, k := range keys {
 		if packed, ok := k.Open(sealed); ok {
-			o := new(Order)
+			o := new(ChangeRequest)
 			return o, configdata.Decompress(packed, o)
 		}
 	}
@@ -93,28 +93,28 @@ const maxChanges = 100
 
 // Derive applies the request to the document from, which may be nil, and returns the result. site is the
 // site's ID.
-func (o *Order) Derive(site string, from *configdata.Document) (*configdata.Document, error) {
+func (o *ChangeRequest) Derive(site string, from *configdata.Document) (*configdata.Document, error) {
 	v := new(configdata.Derivation)
 	switch {
-	case from == nil || o.Whole != nil:
+	case from == nil || o.Replacement != nil:
 	case from.Derived != nil:
 		v.Base, v.Changes = from.Derived.Base, slices.Clone(from.Derived.Changes)
 	default:
 		v.Base = from.WithoutContent()
 	}
 	v.Changes = append(v.Changes, o.Change)
-	draft, err := draftOf(v)
+	draft, err := replay(v)
 	if err != nil {
 		return nil, err
 	}
-	d, err := draft.Document(site, o.Revision, o.Trial)
+	d, err := draft.Document(site, o.Revision, o.Timeout)
 	d.Derived = v
 	d.Complete(&configdata.Document{Files: o.Files})
 	return d, err
 }
 
-// draftOf applies the changes in v to its base.
-func draftOf(v *configdata.Derivation) (d *Draft, err error) {
+// replay applies the changes in v to its base.
+func replay(v *configdata.Derivation) (d *Draft, err error) {
 	if len(v.Changes) > maxChanges {
 		return nil, fmt.Errorf("the site accepts at most %d incremental changes in a row: send the whole site config with `cistern config apply`", maxChanges)
 	}
@@ -123,8 +123,8 @@ func draftOf(v *configdata.Derivation) (d *Draft, err error) {
 		d, err = Edit(v.Base)
 	}
 	for _, c := range v.Changes {
-		if c.Whole != nil && err == nil {
-			d, err = Edit(c.Whole)
+		if c.Replacement != nil && err == nil {
+			d, err = Edit(c.Replacement)
 		}
 		for i := 0; i < len(c.Steps) && err == nil; i++ {
 			err = d.apply(migrateStep(c.Steps[i]))
@@ -137,17 +137,17 @@ func draftOf(v *configdata.Derivation) (d *Draft, err error) {
 func verifyDerivation(v *configdata.Derivation, d *configdata.Document, operators operator.PublicKeys) error {
 	var revision int64
 	if b := v.Base; b != nil {
-		validBase := b.Derived == nil && b.Confirmed && b.Site == d.Site
+		validBase := b.Derived == nil && b.Committed && b.Site == d.Site
 		if !validBase || Verify(b, operators) != nil {
 			return operator.ErrSignature
 		}
 		revision = b.Revision
 	}
-	draft, err := draftOf(v)
+	draft, err := replay(v)
 	if err != nil || len(v.Changes) == 0 {
 		return operator.ErrSignature
 	}
-	if last := v.Last(); d.Revision != last.Revision || d.Trial != last.Trial {
+	if last := v.Last(); d.Revision != last.Revision || d.Timeout != last.Timeout {
 		return operator.ErrSignature
 	}
 	for _, c := range v.Changes {
@@ -162,7 +162,7 @@ func verifyDerivation(v *configdata.Derivation, d *configdata.Document, operator
 	return nil
 }
 
-// hasSameValues is like HasSameSettings but ignores formatting, which may differ between versions.
+// hasSameValues is like HasSameContent but ignores formatting, which may differ between versions.
 func hasSameValues(a, b *configdata.Document) bool {
 	x, errX := Edit(a)
 	y, errY := Edit(b)

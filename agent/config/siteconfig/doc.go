@@ -22,7 +22,7 @@
 // # Changes via the upstream
 //
 // A site that the operator cannot reach directly may also be offline at the time. The operator therefore
-// signs a [configdata.Change] rather than a document, and sends it in a single [Order] encrypted with the
+// signs a [configdata.Change] rather than a document, and sends it in a single [ChangeRequest] encrypted with the
 // site key. The site applies the change to its document. The result carries a [configdata.Derivation],
 // consisting of the last signed document and the signed changes since, which each gateway verifies in place
 // of a signature. The site then runs the same health check and commits the document itself; see package

@@ -79,7 +79,7 @@ func (d *Draft) Set(path, value string) error {
 func newStep(path, value string) (configdata.Step, error) {
 	key := path[strings.LastIndex(path, ".")+1:]
 	name, _ := parseValue(value).(string)
-	if name == "" || !config.IsFileKey(key) {
+	if name == "" || !config.IsFileOption(key) {
 		return configdata.Step{Path: path, Value: value}, nil
 	}
 	content, err := textfile.Read(name, configdata.MaxPlainBytes)
@@ -245,9 +245,9 @@ type fileSource struct {
 	file, text string // for error positions
 	dir        string // base for relative paths; "" if they are not allowed
 
-	known  map[string]configdata.File // files in the site config, by name
-	local  []string                   // paths referenced by the gateway's local config
-	isEdit bool                       // a path in local means the gateway's file, even if it also exists on this host
+	known   map[string]configdata.File // files in the site config, by name
+	local   []string                   // paths referenced by the gateway's local config
+	editing bool                       // a path in local means the gateway's file, even if it also exists on this host
 
 	read func(path string) (configdata.File, error) // nil to read files on this host
 }
@@ -255,7 +255,7 @@ type fileSource struct {
 // addFiles adds the files that the options in v reference and replaces their paths with names. path is the
 // location of v in the text.
 func (d *Draft) addFiles(path string, v any, from *fileSource) error {
-	for _, k := range fileKeys(path, v) {
+	for _, k := range fileOptions(path, v) {
 		name, err := d.addFile(k.path, from)
 		if err != nil {
 			errs := configdata.Errors{{File: config.SiteConfigName, Key: k.option, Problem: err.Error()}}
@@ -273,17 +273,17 @@ func (d *Draft) addFile(path string, from *fileSource) (string, error) {
 		f, err := from.read(path)
 		return d.nameFile(portableName(path), f), err
 	}
-	name, isOfSite := strings.CutPrefix(path, config.SiteFilePrefix)
+	name, inSiteConfig := strings.CutPrefix(path, config.SiteFilePrefix)
 	known, isKnown := from.known[name]
 	local := slices.Contains(from.local, path)
 	switch {
-	case isOfSite && isKnown:
+	case inSiteConfig && isKnown:
 		return d.nameFile(name, known), nil
-	case isOfSite:
+	case inSiteConfig:
 		return "", fmt.Errorf("the site config has no file %q; write the path of a file on this host", name)
 	case strings.HasPrefix(path, config.LocalFilePrefix):
 		return path, nil
-	case local && from.isEdit:
+	case local && from.editing:
 		return config.LocalFilePrefix + path, nil
 	case !filepath.IsAbs(path) && from.dir == "":
 		return "", fmt.Errorf("the gateway has no file %q; write the full path of a file on this host", path)
@@ -319,7 +319,7 @@ var notInFileName = regexp.MustCompile(`[^A-Za-z0-9._-]`)
 // already has that name.
 func (d *Draft) nameFile(base string, f configdata.File) string {
 	for n, name := 2, base; ; n, name = n+1, fmt.Sprintf("%d-%s", n, base) {
-		if has, taken := d.files[name]; !taken || has.SHA256 == f.SHA256 {
+		if existing, exists := d.files[name]; !exists || existing.SHA256 == f.SHA256 {
 			d.files[name] = f
 			return name
 		}
@@ -328,41 +328,41 @@ func (d *Draft) nameFile(base string, f configdata.File) string {
 
 // dropUnused removes the files that no option references.
 func (d *Draft) dropUnused() {
-	used := fileKeys("", d.values)
+	used := fileOptions("", d.values)
 	maps.DeleteFunc(d.files, func(name string, _ configdata.File) bool {
-		return !slices.ContainsFunc(used, func(k fileKey) bool { return k.path == name })
+		return !slices.ContainsFunc(used, func(k fileOption) bool { return k.path == name })
 	})
 }
 
 // Document returns the draft as the given revision of a site config. Files that are no longer referenced are
 // dropped.
-func (d *Draft) Document(site string, revision int64, trial time.Duration) (*configdata.Document, error) {
+func (d *Draft) Document(site string, revision int64, timeout time.Duration) (*configdata.Document, error) {
 	text, err := toml.Marshal(d.values)
 	d.dropUnused()
-	return &configdata.Document{Site: site, Revision: revision, Trial: trial, Text: string(text), Files: d.files}, cmp.Or(err, config.RejectRenamed(d.values))
+	return &configdata.Document{Site: site, Revision: revision, Timeout: timeout, Text: string(text), Files: d.files}, cmp.Or(err, config.RejectRenamed(d.values))
 }
 
-// fileKey is an option that names a file.
-type fileKey struct {
+// fileOption is an option that names a file.
+type fileOption struct {
 	table     map[string]any
 	key, path string
 	option    string // such as mqtt.listener[0].cert_file
 }
 
-// fileKeys recursively finds the options in v that name a file. at is the path of v.
-func fileKeys(at string, v any) (all []fileKey) {
+// fileOptions recursively finds the options in v that name a file. at is the path of v.
+func fileOptions(at string, v any) (all []fileOption) {
 	switch v := v.(type) {
 	case []any:
 		for i, entry := range v {
-			all = append(all, fileKeys(fmt.Sprintf("%s[%d]", at, i), entry)...)
+			all = append(all, fileOptions(fmt.Sprintf("%s[%d]", at, i), entry)...)
 		}
 	case map[string]any:
 		for _, key := range slices.Sorted(maps.Keys(v)) {
 			option := join(at, key)
-			if path, _ := v[key].(string); path != "" && config.IsFileKey(key) {
-				all = append(all, fileKey{v, key, path, option})
+			if path, _ := v[key].(string); path != "" && config.IsFileOption(key) {
+				all = append(all, fileOption{v, key, path, option})
 			}
-			all = append(all, fileKeys(option, v[key])...)
+			all = append(all, fileOptions(option, v[key])...)
 		}
 	}
 	return all
@@ -388,7 +388,7 @@ func Streams(d *configdata.Document) map[string]map[string]any {
 // ChangedOptions returns the names of the options that differ between two documents, sorted. A list of tables counts as one option,
 // except for streams. Either document may be nil.
 func ChangedOptions(a, b *configdata.Document) (names []string) {
-	before, after := optionsOf(a), optionsOf(b)
+	before, after := optionValues(a), optionValues(b)
 	for _, name := range slices.Concat(slices.Collect(maps.Keys(before)), slices.Collect(maps.Keys(after))) {
 		if !reflect.DeepEqual(before[name], after[name]) {
 			names = append(names, name)
@@ -398,13 +398,13 @@ func ChangedOptions(a, b *configdata.Document) (names []string) {
 	return slices.Compact(names)
 }
 
-// optionsOf returns a document's values by path, with each file's checksum appended to its name.
-func optionsOf(d *configdata.Document) map[string]any {
+// optionValues returns a document's values by path, with each file's checksum appended to its name.
+func optionValues(d *configdata.Document) map[string]any {
 	if d == nil {
 		return nil
 	}
 	values, _ := config.ParseValues("", []byte(config.MigrateSiteConfig(d.Text))) // errors are reported when the document is validated
-	for _, k := range fileKeys("", values) {
+	for _, k := range fileOptions("", values) {
 		k.table[k.key] = k.path + d.Files[k.path].SHA256
 	}
 	all := config.Flatten("", values)

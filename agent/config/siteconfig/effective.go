@@ -27,8 +27,8 @@ func Editable(l config.Layers) string {
 
 // format renders options as TOML without expanding environment variables. Defaults and options that the site
 // config cannot set are commented out. The callback is passed to config.Format.
-func format(options []config.Option, note func(config.Option) string) string {
-	return config.Format(asWritten(options), note, func(o config.Option) bool { return o.Scope != config.SiteWide || o.IsDefault() })
+func format(options []config.Option, comment func(config.Option) string) string {
+	return config.Format(asWritten(options), comment, func(o config.Option) bool { return o.Scope != config.SiteWide || o.IsDefault() })
 }
 
 // asWritten restores the unexpanded environment variables in the values of options.
@@ -45,7 +45,7 @@ func asWritten(options []config.Option) []config.Option {
 // into the site config, so the rest continue to follow each gateway's local config. Changing a list of tables
 // replaces the whole list. It returns [configdata.Errors].
 func (d *Draft) Edit(l config.Layers, file, text string) error {
-	from := &fileSource{file: file, text: text, known: maps.Clone(d.files), local: localFiles(l), isEdit: true}
+	from := &fileSource{file: file, text: text, known: maps.Clone(d.files), local: localFiles(l), editing: true}
 	after, err := config.ParseValues(file, []byte(text))
 	if err != nil {
 		return err
@@ -79,7 +79,7 @@ func localFiles(l config.Layers) (paths []string) {
 	withoutSite := l
 	withoutSite.Site = ""
 	for _, o := range asWritten(slices.Concat(l.Options(false), withoutSite.Options(false))) {
-		if path, _ := o.Value.(string); config.IsFileKey(o.Path) && !strings.HasPrefix(path, config.SiteFilePrefix) {
+		if path, _ := o.Value.(string); config.IsFileOption(o.Path) && !strings.HasPrefix(path, config.SiteFilePrefix) {
 			paths = append(paths, path)
 		}
 	}
@@ -104,8 +104,8 @@ func (d *Draft) change(l config.Layers, before, after map[string]any, from *file
 func mergeInto(table, other map[string]any) {
 	for key, v := range other {
 		inner, isTable := v.(map[string]any)
-		if has, ok := table[key].(map[string]any); ok && isTable {
-			mergeInto(has, inner)
+		if existing, ok := table[key].(map[string]any); ok && isTable {
+			mergeInto(existing, inner)
 		} else {
 			table[key] = v
 		}
@@ -204,7 +204,7 @@ func (c *changer) streams(before, after any) error {
 		case config.StreamIndex(list, name) >= 0:
 		case config.StreamIndex(local, name) < 0:
 			_ = c.unset("stream." + name) // it can only be defined in the draft
-		case c.from.isEdit:
+		case c.from.editing:
 			return c.errorAt("", "put it back; without a route it gets no more records", fmt.Sprintf("the stream %q is missing, but streams can't be deleted or renamed", name))
 		}
 	}
@@ -238,10 +238,10 @@ func NewSnapshot(l config.Layers, data string) (*configdata.Snapshot, error) {
 	options := slices.DeleteFunc(l.Options(false), func(o config.Option) bool { return o.Value != nil && o.Scope != config.SiteWide })
 	for i, o := range options {
 		path, _ := o.Value.(string)
-		if !config.IsFileKey(o.Path) || path == "" {
+		if !config.IsFileOption(o.Path) || path == "" {
 			continue
 		}
-		if name, isOfSite := strings.CutPrefix(path, config.SiteFilePrefix); isOfSite {
+		if name, inSiteConfig := strings.CutPrefix(path, config.SiteFilePrefix); inSiteConfig {
 			path = filepath.Join(data, filesDir, name)
 		} else if !filepath.IsAbs(path) {
 			path = filepath.Join(dir, path)
@@ -287,7 +287,7 @@ func (d *Draft) Restore(l config.Layers, current, want *configdata.Snapshot, fil
 // imply equal files.
 func snapshotValues(s *configdata.Snapshot, file string) (map[string]any, error) {
 	values, err := config.ParseValues(file, []byte(config.MigrateSiteConfig(s.Text)))
-	for _, k := range fileKeys("", values) {
+	for _, k := range fileOptions("", values) {
 		name := filepath.Base(k.path)
 		k.table[k.key] = configdata.Checksum(s.Files[name]) + "/" + name
 	}

@@ -133,7 +133,7 @@ func TestUnsetUndoesRemoval(t *testing.T) {
 	}
 }
 
-func TestErrorsOfEdit(t *testing.T) {
+func TestEditErrors(t *testing.T) {
 	for want, pairs := range map[string][]string{
 		"edited:5:": {`acl_file = "acl"`, `acl_file = acl`},
 		"edited:5:1: mqtt.acl_file: the gateway has no file \"other\"": {`"acl"`, `"other"`},
@@ -197,7 +197,7 @@ func TestEffectiveIsCommitted(t *testing.T) {
 	await.NoError(t, err)
 	committed := "info"
 	for i, level := range []string{"debug", "warn", "error"} {
-		d := &configdata.Document{Revision: int64(i + 1), Trial: configdata.TrialDefault, Text: "log.level = '" + level + "'"}
+		d := &configdata.Document{Revision: int64(i + 1), Timeout: configdata.DefaultTimeout, Text: "log.level = '" + level + "'"}
 		_, err := f.Begin(d)
 		await.NoError(t, err)
 		for _, end := range []func() error{
@@ -205,7 +205,7 @@ func TestEffectiveIsCommitted(t *testing.T) {
 			func() (err error) {
 				if level == "warn" {
 					committed = level
-					return f.Accept(d)
+					return f.Commit(d)
 				}
 				_, err = f.Reject(d, "failed")
 				return err

@@ -23,14 +23,14 @@ import (
 
 // Names in the data directory. They are part of the on-disk format.
 const (
-	stateFile   = "settings.json" // the source of truth; the others are derived from it
-	lockFile    = "settings.lock"
-	filesDir    = config.SiteConfigDir
-	trialDir    = "settings.new"
-	previousDir = config.CommittedConfigDir // kept so that a rollback needs no free space
-	textFile    = config.SiteConfigFile
-	hotKey      = "log.level"
-	endedEarly  = "the gateway stopped during the rollout"
+	stateFile       = "settings.json" // the source of truth; the others are derived from it
+	lockFile        = "settings.lock"
+	filesDir        = config.SiteConfigDir
+	candidateDir    = "settings.new"
+	previousDir     = config.CommittedConfigDir // kept so that a rollback needs no free space
+	textFile        = config.SiteConfigFile
+	hotReloadOption = "log.level"
+	reasonExited    = "the gateway stopped during the rollout"
 )
 
 // Dir stores the site config in a gateway's data directory and applies it to the gateway's configuration. It
@@ -63,7 +63,7 @@ func Open(data string, check func(config.Config) error) (*Dir, error) {
 		err = nil // use recoverState, since without the site config the gateway might have no ACL
 	}
 	if err == nil {
-		err = f.takeLock()
+		err = f.acquireLock()
 	}
 	if err == nil && json.Unmarshal(text, &f.state) != nil {
 		f.state, err = f.recoverState()
@@ -106,9 +106,9 @@ func (f *Dir) recoverState() (configdata.State, error) {
 
 func (f *Dir) path(name string) string { return filepath.Join(f.data, name) }
 
-// takeLock keeps other processes from changing the site config. They would assume that this process had died
+// acquireLock keeps other processes from changing the site config. They would assume that this process had died
 // during its rollout.
-func (f *Dir) takeLock() (err error) {
+func (f *Dir) acquireLock() (err error) {
 	if f.lock == nil {
 		f.lock, err = vfs.OS.Lock(f.path(lockFile))
 	}
@@ -126,7 +126,7 @@ func (f *Dir) State() configdata.State {
 func (f *Dir) save(s configdata.State) error {
 	text, err := json.Marshal(&s)
 	if err == nil {
-		err = f.takeLock()
+		err = f.acquireLock()
 	}
 	if err == nil {
 		err = atomicfile.WriteBytes(f.path(stateFile), text)
@@ -142,7 +142,7 @@ func (f *Dir) save(s configdata.State) error {
 // back, and the gateway starts with its previous config.
 func (f *Dir) saveOrReject(s configdata.State) {
 	if err := f.save(s); err != nil {
-		if s.Trial != nil {
+		if s.Candidate != nil {
 			reject(&s, err.Error())
 		}
 		f.state = s
@@ -156,17 +156,17 @@ func (f *Dir) Start(c config.Sources) (config.Config, error) {
 	defer f.mu.Unlock()
 	f.allowRetry()
 	s := f.state
-	if s.Trial != nil {
+	if s.Candidate != nil {
 		if s.Started {
-			f.rolledBack = s.Trial
-			reject(&s, endedEarly)
+			f.rolledBack = s.Candidate
+			reject(&s, reasonExited)
 		}
-		s.Started = s.Trial != nil
+		s.Started = s.Candidate != nil
 		f.saveOrReject(s)
 	}
 	next, err := f.install(c)
-	if err != nil && f.state.Trial != nil {
-		s, f.rolledBack = f.state, f.state.Trial
+	if err != nil && f.state.Candidate != nil {
+		s, f.rolledBack = f.state, f.state.Candidate
 		reject(&s, err.Error())
 		f.saveOrReject(s)
 		next, err = f.install(c)
@@ -179,7 +179,7 @@ func (f *Dir) Start(c config.Sources) (config.Config, error) {
 // have fixed the local config or the environment.
 func (f *Dir) allowRetry() {
 	s := f.state
-	if s.Trial != nil || s.Rejected == nil || !s.Rejected.Confirmed {
+	if s.Candidate != nil || s.Rejected == nil || !s.Rejected.Committed {
 		return
 	}
 	r := *s.Rejected
@@ -240,12 +240,12 @@ func (f *Dir) install(c config.Sources) (config.Config, error) {
 	if err := writeDocument(d, f.path(filesDir), ""); err != nil && f.usePrevious(d) != nil {
 		return config.Config{}, err
 	}
-	if f.state.Trial == nil {
+	if f.state.Candidate == nil {
 		if err := f.removeDir(previousDir); err != nil {
 			return config.Config{}, err
 		}
 	}
-	return c.WithSiteConfig(filepath.Join(f.path(filesDir), textFile), f.state.Trial == nil)
+	return c.WithSiteConfig(filepath.Join(f.path(filesDir), textFile), f.state.Candidate == nil)
 }
 
 // removeDir removes a subdirectory of the data directory. A missing or unreadable data directory is not an
@@ -271,7 +271,7 @@ func (f *Dir) usePrevious(d *configdata.Document) error {
 
 // writeDocument writes the text and files of d to dir and removes any other files there. A file that has an
 // identical copy in the reference directory, the last argument, is given that copy's modification time.
-func writeDocument(d *configdata.Document, dir, like string) error {
+func writeDocument(d *configdata.Document, dir, reference string) error {
 	if err := atomicfile.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
@@ -281,14 +281,14 @@ func writeDocument(d *configdata.Document, dir, like string) error {
 	}
 	for name, content := range contents {
 		path := filepath.Join(dir, name)
-		if has, err := os.ReadFile(path); err == nil && string(has) == string(content) {
+		if existing, err := os.ReadFile(path); err == nil && string(existing) == string(content) {
 			continue
 		}
 		if err := atomicfile.WriteBytes(path, content); err != nil {
 			return err
 		}
-		old := filepath.Join(like, name)
-		if has, err := os.ReadFile(old); like != "" && err == nil && string(has) == string(content) {
+		old := filepath.Join(reference, name)
+		if existing, err := os.ReadFile(old); reference != "" && err == nil && string(existing) == string(content) {
 			if info, err := os.Stat(old); err == nil {
 				_ = os.Chtimes(path, info.ModTime(), info.ModTime()) // a failure only costs an unnecessary restart
 			}
@@ -307,31 +307,31 @@ func writeDocument(d *configdata.Document, dir, like string) error {
 func (f *Dir) Validate(d *configdata.Document) (config.Config, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.try(d)
+	return f.validateLocked(d)
 }
 
-// try implements Validate. A nil d means no site config.
-func (f *Dir) try(d *configdata.Document) (next config.Config, err error) {
-	defer os.RemoveAll(f.path(trialDir))
+// validateLocked implements Validate. A nil d means no site config.
+func (f *Dir) validateLocked(d *configdata.Document) (next config.Config, err error) {
+	defer os.RemoveAll(f.path(candidateDir))
 	path := ""
 	if d != nil {
-		if err := writeDocument(d, f.path(trialDir), f.path(filesDir)); err != nil {
+		if err := writeDocument(d, f.path(candidateDir), f.path(filesDir)); err != nil {
 			return next, err
 		}
-		path = filepath.Join(f.path(trialDir), textFile)
+		path = filepath.Join(f.path(candidateDir), textFile)
 	}
 	if next, err = f.running.Sources().WithSiteConfig(path, d == f.state.Current); err == nil {
 		if err = f.check(next); err != nil { // report files by name, which is how the operator knows them
-			err = errors.New(strings.ReplaceAll(err.Error(), f.path(trialDir)+string(filepath.Separator), ""))
+			err = errors.New(strings.ReplaceAll(err.Error(), f.path(candidateDir)+string(filepath.Separator), ""))
 		}
 	}
-	next.MoveFiles(f.path(trialDir), f.path(filesDir))
+	next.MoveFiles(f.path(candidateDir), f.path(filesDir))
 	return next, err
 }
 
 // needsRestart reports whether switching to next requires a restart.
 func (f *Dir) needsRestart(next *config.Config) bool {
-	return slices.ContainsFunc(f.running.Changes(next), func(key string) bool { return key != hotKey })
+	return slices.ContainsFunc(f.running.Changes(next), func(key string) bool { return key != hotReloadOption })
 }
 
 // Begin starts the rollout of d on this gateway. If needsRestart is true, the next process runs it. Otherwise
@@ -339,7 +339,7 @@ func (f *Dir) needsRestart(next *config.Config) bool {
 func (f *Dir) Begin(d *configdata.Document) (needsRestart bool, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	next, err := f.try(d)
+	next, err := f.validateLocked(d)
 	if err != nil {
 		return false, err
 	}
@@ -350,17 +350,17 @@ func (f *Dir) Begin(d *configdata.Document) (needsRestart bool, err error) {
 	// A bad certificate only shows up on a new connection, and by then the operator could no longer reach the
 	// site to fix it.
 	hasNewFiles := !maps.EqualFunc(d.Files, cmp.Or(s.Current, new(configdata.Document)).Files, configdata.IsSameFile)
-	proposedViaUpstream := d.Derived != nil && !d.Confirmed
+	proposedViaUpstream := d.Derived != nil && !d.Committed
 	needsRestart = f.needsRestart(&next) || proposedViaUpstream && hasNewFiles
-	s.Trial, s.Started = d, !needsRestart
+	s.Candidate, s.Started = d, !needsRestart
 	return needsRestart, f.save(s)
 }
 
-// Accept ends the rollout and makes the given document the current one.
-func (f *Dir) Accept(confirmed *configdata.Document) error {
+// Commit ends the rollout and makes the given document the current one.
+func (f *Dir) Commit(committed *configdata.Document) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if err := f.save(configdata.State{Current: confirmed}); err != nil {
+	if err := f.save(configdata.State{Current: committed}); err != nil {
 		return err
 	}
 	return os.RemoveAll(f.path(previousDir))
@@ -372,15 +372,15 @@ func (f *Dir) Reject(d *configdata.Document, reason string) (needsRestart bool, 
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	s := f.state
-	wasRunning := s.Trial != nil
+	wasRunning := s.Candidate != nil
 	if !wasRunning {
-		s.Trial = d
+		s.Candidate = d
 	}
 	reject(&s, reason)
 	if !wasRunning {
 		return false, f.save(s)
 	}
-	next, err := f.try(s.Current)
+	next, err := f.validateLocked(s.Current)
 	s.Rejected.Restarts = err != nil || f.needsRestart(&next)
 	_ = f.save(s)
 	f.state = s // even if the disk is full: the next process rolls back the stored rollout
@@ -389,13 +389,13 @@ func (f *Dir) Reject(d *configdata.Document, reason string) (needsRestart bool, 
 
 // reject ends the rollout in s and records the reason.
 func reject(s *configdata.State, reason string) {
-	d := s.Trial
+	d := s.Candidate
 	tries := 1
 	r := s.Rejected
 	sameRevision := r != nil && r.Site == d.Site && r.Revision == d.Revision
-	if sameRevision && r.Confirmed == d.Confirmed {
+	if sameRevision && r.Committed == d.Committed {
 		tries += r.Tries
 	}
-	s.Rejected = &configdata.Rejection{Site: d.Site, Revision: d.Revision, Confirmed: d.Confirmed, Tries: tries, Reason: reason}
-	s.Trial, s.Started = nil, false
+	s.Rejected = &configdata.Rejection{Site: d.Site, Revision: d.Revision, Committed: d.Committed, Tries: tries, Reason: reason}
+	s.Candidate, s.Started = nil, false
 }

@@ -74,14 +74,14 @@ func TestEditMigratesPreviousNames(t *testing.T) {
 func TestDerivationWithPreviousNamesStaysValid(t *testing.T) {
 	key, err := operator.Generate("anna")
 	await.NoError(t, err)
-	base := &configdata.Document{Revision: 1, Confirmed: true, Trial: time.Minute, Text: "[mqtt]\nconnections_max = 77\n"}
+	base := &configdata.Document{Revision: 1, Committed: true, Timeout: time.Minute, Text: "[mqtt]\nconnections_max = 77\n"}
 	base.Sign(key)
-	change := configdata.Change{Site: "plant-7", Revision: 2, Trial: time.Minute, Steps: []configdata.Step{
+	change := configdata.Change{Site: "plant-7", Revision: 2, Timeout: time.Minute, Steps: []configdata.Step{
 		{Path: "mqtt.connections_max", Unset: true},
 		{Path: "stream.a.when_full", Value: "refuse"},
 	}}
 	change.Sign(key)
-	derived := &configdata.Document{Revision: 2, Trial: time.Minute, Text: "[[stream]]\nname = 'a'\nwhen_full = 'refuse'\n",
+	derived := &configdata.Document{Revision: 2, Timeout: time.Minute, Text: "[[stream]]\nname = 'a'\nwhen_full = 'refuse'\n",
 		Derived: &configdata.Derivation{Base: base, Changes: []configdata.Change{change}}}
 	await.NoError(t, Verify(derived, operator.PublicKeys{key.Public()}))
 
@@ -106,8 +106,8 @@ func TestPreviousNamesAreRejected(t *testing.T) {
 		for where, err := range map[string]error{
 			"local config":           localErr,
 			"set":                    setErr,
-			"set via the upstream":   new(Order).Set(c.path, c.value),
-			"apply via the upstream": new(Order).Replace("f", c.toml),
+			"set via the upstream":   new(ChangeRequest).Set(c.path, c.value),
+			"apply via the upstream": new(ChangeRequest).Replace("f", c.toml),
 		} {
 			if err == nil || !strings.Contains(err.Error(), `did you mean "`+c.want+`"?`) {
 				t.Errorf("%s, %s: got %v, want a suggestion of %s", c.path, where, err, c.want)

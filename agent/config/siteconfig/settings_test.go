@@ -25,7 +25,7 @@ func edit(t *testing.T, text string) *Draft {
 // document returns a draft as a valid document.
 func document(t *testing.T, d *Draft, revision int64) *configdata.Document {
 	t.Helper()
-	next, err := d.Document("", revision, configdata.TrialDefault)
+	next, err := d.Document("", revision, configdata.DefaultTimeout)
 	await.NoError(t, err)
 	return next
 }
@@ -75,7 +75,7 @@ func TestSetAndUnset(t *testing.T) {
 	}
 }
 
-func TestFilesGoAlong(t *testing.T) {
+func TestDraftIncludesFiles(t *testing.T) {
 	dir := t.TempDir()
 	write := func(name, content string) string {
 		path := filepath.Join(dir, name)
@@ -122,16 +122,16 @@ func TestFilesGoAlong(t *testing.T) {
 	}
 }
 
-// simulated is a simulated site whose gateways go through the same steps as real ones.
-type simulated struct {
+// simulatedSite is a simulated site whose gateways go through the same steps as real ones.
+type simulatedSite struct {
 	configdata.Site
 	states map[string]*configdata.State
 	broken map[string]bool // gateways that fail with a new site config
 	starts []string        // in order
 }
 
-func newSimulated(names ...string) *simulated {
-	s := &simulated{Site: configdata.Site{Alive: names, Reports: map[string]configdata.Report{}}, states: map[string]*configdata.State{}, broken: map[string]bool{}}
+func newSimulatedSite(names ...string) *simulatedSite {
+	s := &simulatedSite{Site: configdata.Site{Alive: names, Reports: map[string]configdata.Report{}}, states: map[string]*configdata.State{}, broken: map[string]bool{}}
 	for _, n := range names {
 		s.states[n] = &configdata.State{}
 		s.Reports[n] = configdata.Report{Phase: configdata.Running}
@@ -140,28 +140,28 @@ func newSimulated(names ...string) *simulated {
 }
 
 // step lets a gateway take one step, and reports whether anything changed.
-func (s *simulated) step(name string) bool {
+func (s *simulatedSite) step(name string) bool {
 	state, before := s.states[name], s.Reports[name]
-	if state.Trial == nil {
+	if state.Candidate == nil {
 		if d := s.Next(state); d != nil && before.Phase == configdata.Ready && before.Revision == d.Revision && s.MayStart(name, d) {
-			state.Trial = d
+			state.Candidate = d
 			s.starts = append(s.starts, name)
 		}
-	} else if c := s.Committed; c != nil && c.Revision == state.Trial.Revision && !s.broken[name] {
+	} else if c := s.Committed; c != nil && c.Revision == state.Candidate.Revision && !s.broken[name] {
 		*state = configdata.State{Current: c}
-	} else if s.IsCanceled(state.Trial) {
+	} else if s.IsCanceled(state.Candidate) {
 		reject(state, "cancelled")
 	}
 	missing := ""
-	if s.broken[name] && state.Trial != nil {
+	if s.broken[name] && state.Candidate != nil {
 		missing = "broken"
 	}
-	s.Reports[name] = s.ReportOf(state, missing)
+	s.Reports[name] = s.ReportFor(state, missing)
 	return s.Reports[name] != before
 }
 
 // settle steps all live gateways until nothing changes. At most one of them may be starting at a time.
-func (s *simulated) settle(t *testing.T) {
+func (s *simulatedSite) settle(t *testing.T) {
 	t.Helper()
 	for changed := true; changed; {
 		changed = false
@@ -171,8 +171,8 @@ func (s *simulated) settle(t *testing.T) {
 	}
 }
 
-func TestOneGatewayAfterTheOther(t *testing.T) {
-	s := newSimulated("a", "b", "c")
+func TestGatewaysStartOneAtATime(t *testing.T) {
+	s := newSimulatedSite("a", "b", "c")
 	s.Alive = []string{"a", "c"} // b is offline
 	first := &configdata.Document{Revision: s.NextRevision()}
 	s.Proposed = first
@@ -196,12 +196,12 @@ func TestOneGatewayAfterTheOther(t *testing.T) {
 	if s.Proposed.Revision != 2 || !slices.Equal(s.starts, []string{"a", "c"}) || len(s.Missing(2)) > 0 {
 		t.Errorf("second revision %d: started %v, missing %v; want both", s.Proposed.Revision, s.starts, s.Missing(2))
 	}
-	s.Committed = &configdata.Document{Revision: 2, Confirmed: true}
+	s.Committed = &configdata.Document{Revision: 2, Committed: true}
 	s.settle(t)
 	s.Alive = []string{"a", "b", "c"} // b returns
 	s.settle(t)
 	for name, state := range s.states {
-		if state.Current == nil || state.Current.Revision != 2 || state.Trial != nil || s.Reports[name].Phase != configdata.Running {
+		if state.Current == nil || state.Current.Revision != 2 || state.Candidate != nil || s.Reports[name].Phase != configdata.Running {
 			t.Errorf("%s: got %+v, want revision 2", name, state)
 		}
 	}
@@ -209,8 +209,8 @@ func TestOneGatewayAfterTheOther(t *testing.T) {
 
 // While a gateway that was offline is applying the committed site config, no other gateway does.
 func TestLateGatewaysTakeTurns(t *testing.T) {
-	s := newSimulated("a", "b", "c")
-	s.Committed = &configdata.Document{Revision: 4, Confirmed: true}
+	s := newSimulatedSite("a", "b", "c")
+	s.Committed = &configdata.Document{Revision: 4, Committed: true}
 	s.broken["b"] = true
 	s.settle(t)
 	if !slices.Equal(s.starts, []string{"a", "b"}) {
@@ -266,10 +266,10 @@ func TestDir(t *testing.T) {
 	end(f)
 
 	f, c := start() // the process was killed
-	if r := f.State().Rejected; c.Log.Level != "info" || r == nil || r.Reason != endedEarly {
+	if r := f.State().Rejected; c.Log.Level != "info" || r == nil || r.Reason != reasonExited {
 		t.Errorf("after a crash during the rollout: got %s, %+v; want the previous config", c.Log.Level, r)
 	}
-	await.NoError(t, f.Accept(level))
+	await.NoError(t, f.Commit(level))
 	end(f)
 	f, _ = start()
 	if needsRestart, err := f.Begin(limit); !needsRestart || err != nil {
@@ -291,12 +291,12 @@ func TestDir(t *testing.T) {
 
 func TestValidateDocument(t *testing.T) {
 	good := func() *configdata.Document {
-		return &configdata.Document{Revision: 1, Trial: time.Minute, Files: map[string]configdata.File{"a": configdata.NewFile([]byte("x"))}}
+		return &configdata.Document{Revision: 1, Timeout: time.Minute, Files: map[string]configdata.File{"a": configdata.NewFile([]byte("x"))}}
 	}
 	for name, change := range map[string]func(*configdata.Document){
 		"revision":      func(d *configdata.Document) { d.Revision = 0 },
-		"short timeout": func(d *configdata.Document) { d.Trial = time.Second },
-		"long timeout":  func(d *configdata.Document) { d.Trial = 48 * time.Hour },
+		"short timeout": func(d *configdata.Document) { d.Timeout = time.Second },
+		"long timeout":  func(d *configdata.Document) { d.Timeout = 48 * time.Hour },
 		"folder":        func(d *configdata.Document) { d.Files["../a"] = d.Files["a"] },
 		"own name":      func(d *configdata.Document) { d.Files[textFile] = d.Files["a"] },
 		"content": func(d *configdata.Document) {
@@ -316,12 +316,12 @@ func TestValidateDocument(t *testing.T) {
 
 // Two operators may get the same revision from different gateways. A gateway only commits the document that
 // it rolled out.
-func TestConfirmedIsOther(t *testing.T) {
-	trial := &configdata.Document{Revision: 3, Text: "a = 1"}
+func TestDifferentDocumentCommitted(t *testing.T) {
+	candidate := &configdata.Document{Revision: 3, Text: "a = 1"}
 	for text, same := range map[string]bool{"a = 1": true, "a = 2": false} {
-		s := configdata.Site{Committed: &configdata.Document{Revision: 3, Text: text, Confirmed: true}}
-		if s.IsConfirmed(trial) != same || s.IsCanceled(trial) == same {
-			t.Errorf("%s: got committed %t, canceled %t", text, s.IsConfirmed(trial), s.IsCanceled(trial))
+		s := configdata.Site{Committed: &configdata.Document{Revision: 3, Text: text, Committed: true}}
+		if s.IsCommitted(candidate) != same || s.IsCanceled(candidate) == same {
+			t.Errorf("%s: got committed %t, canceled %t", text, s.IsCommitted(candidate), s.IsCanceled(candidate))
 		}
 	}
 }
@@ -351,12 +351,12 @@ func TestFullDisk(t *testing.T) {
 	base := loadEmpty(t)
 	for _, cut := range []bool{false, true} {
 		dir := t.TempDir()
-		trial := document(t, edit(t, "log.format = 'json'"), 2)
+		candidate := document(t, edit(t, "log.format = 'json'"), 2)
 		f, _ := start(t, dir, base)
-		await.NoError(t, f.Accept(document(t, edit(t, "log.level = 'warn'"), 1)))
+		await.NoError(t, f.Commit(document(t, edit(t, "log.level = 'warn'"), 1)))
 		f.lock.Close()
 		f, _ = start(t, dir, base)
-		if _, err := f.Begin(trial); err != nil {
+		if _, err := f.Begin(candidate); err != nil {
 			t.Fatal(err)
 		}
 		f.lock.Close()
@@ -367,13 +367,13 @@ func TestFullDisk(t *testing.T) {
 			await.NoError(t, os.MkdirAll(path, 0o700))
 		}
 		if !cut {
-			if needsRestart, err := f.Reject(trial, "no operator"); !needsRestart || err != nil {
+			if needsRestart, err := f.Reject(candidate, "no operator"); !needsRestart || err != nil {
 				t.Errorf("Reject: got restart %t, %v; want one", needsRestart, err)
 			}
 		}
 		f.lock.Close()
 		f, c := start(t, dir, base)
-		if c.Log.Format == "json" || c.Log.Level != "warn" || f.State().Trial != nil {
+		if c.Log.Format == "json" || c.Log.Level != "warn" || f.State().Candidate != nil {
 			t.Errorf("after the rollout (power cut %t): got %+v, want the previous config", cut, c.Log)
 		}
 		f.lock.Close()
@@ -390,8 +390,8 @@ func TestDamagedState(t *testing.T) {
 		await.NoError(t, os.WriteFile(filepath.Join(dir, stateFile), []byte(`{"current":{"rev`), 0o600))
 	}
 	f, _ := start(t, dir, base)
-	confirmed := document(t, edit(t, "log.level = 'warn'"), 1)
-	await.NoError(t, f.Accept(confirmed))
+	committed := document(t, edit(t, "log.level = 'warn'"), 1)
+	await.NoError(t, f.Commit(committed))
 	f.lock.Close()
 	f, _ = start(t, dir, base)
 	damage(f)
@@ -400,7 +400,7 @@ func TestDamagedState(t *testing.T) {
 		t.Errorf("got level %s, want the config from before the damage", c.Log.Level)
 	}
 	state := f.State()
-	if next := (&configdata.Site{Committed: confirmed}).Next(&state); next != confirmed {
+	if next := (&configdata.Site{Committed: committed}).Next(&state); next != committed {
 		t.Errorf("got next %+v, want the site's config", next)
 	}
 	if _, err := f.Begin(document(t, edit(t, "log.level = 'error'"), 2)); err != nil {
@@ -426,13 +426,13 @@ func TestDamagedState(t *testing.T) {
 func TestRetryAfterRepair(t *testing.T) {
 	base, dir := loadEmpty(t), t.TempDir()
 	site := &configdata.Site{Committed: document(t, edit(t, "uplink.bytes_per_second = '64KiB'"), 1)}
-	site.Committed.Confirmed = true
+	site.Committed.Committed = true
 	f, _ := start(t, dir, base)
 	restart := func(wantRetry bool) {
 		t.Helper()
 		f.lock.Close()
 		f, _ = start(t, dir, base)
-		if state := f.State(); state.Trial == nil && (site.Next(&state) != nil) != wantRetry {
+		if state := f.State(); state.Candidate == nil && (site.Next(&state) != nil) != wantRetry {
 			t.Fatalf("got %+v, want a retry: %t", state.Rejected, wantRetry)
 		}
 	}

@@ -23,10 +23,10 @@ func Durability(d *api.Document) api.Durability {
 		return x
 	}
 	mayHaveParked := d.Site.MayPark && len(d.Site.Dead()) > 0
-	mayHaveContinued := d.Site.HasNoQuorum() && !d.Site.IsMajorityInTouch() // the local metadata may be stale
+	mayHaveContinued := d.Site.HasNoQuorum() && !d.Site.IsMajorityReachable() // the local metadata may be stale
 	x.MaybeUnavailable = mayHaveParked || mayHaveContinued
 	for _, m := range d.Site.Members {
-		if m.Unreplicated > 0 && !isInTouch(d.Site, m.Name) {
+		if m.Unreplicated > 0 && !isReachable(d.Site, m.Name) {
 			addBound(&x.Unavailable, m.Unreplicated)
 		}
 	}
@@ -76,12 +76,12 @@ func countLosses(d *api.Document, x *api.Durability) {
 // countCopies adds the backlog of one partition to x.
 func countCopies(d *api.Document, x *api.Durability, s *api.Stream, p *api.Partition) {
 	complete := slices.Concat(p.ISR, p.ELR)
-	inTouch := slices.DeleteFunc(slices.Clone(complete), func(name string) bool { return !isInTouch(d.Site, name) })
+	reachable := slices.DeleteFunc(slices.Clone(complete), func(name string) bool { return !isReachable(d.Site, name) })
 	isOrphan := s.Origin != ""
 	x.FewCopies, x.OneCopy = x.FewCopies+p.Diverged, x.OneCopy+p.Diverged // an upper bound; they are about to be orphaned
 	switch {
 	case p.WantedCopies == 0, isOrphan && p.Backlog.Records == 0: // the site does not have the partition, or it is drained
-	case len(inTouch) == 0:
+	case len(reachable) == 0:
 		bound, known := &x.Unavailable, int64(0)
 		if len(complete) == 0 {
 			bound = &x.MaybeLost
@@ -90,9 +90,9 @@ func countCopies(d *api.Document, x *api.Durability, s *api.Stream, p *api.Parti
 			known = p.Backlog.Records
 		}
 		addBound(bound, known)
-	case len(inTouch) >= p.WantedCopies:
-	case responsesFor(d, p, false):
-		few, one := lackingCopies(d, p, inTouch)
+	case len(reachable) >= p.WantedCopies:
+	case isResponsibleFor(d, p, false):
+		few, one := lackingCopies(d, p, reachable)
 		x.FewCopies, x.OneCopy = x.FewCopies+few, x.OneCopy+one
 		x.UnderReplicated, x.Counted = x.UnderReplicated+1, x.Counted+1
 	default:
@@ -106,7 +106,7 @@ func lackingCopies(d *api.Document, p *api.Partition, complete []string) (few, o
 	backlog := p.Backlog.Records + p.MaybeAcked
 	lacking := make([]int64, len(complete)) // for each copy, the number of records that it lacks
 	for _, f := range p.Followers {
-		if isInTouch(d.Site, f.Name) && !slices.Contains(complete, f.Name) {
+		if isReachable(d.Site, f.Name) && !slices.Contains(complete, f.Name) {
 			unacknowledged := p.EndOffset - p.HighWatermark - p.MaybeAcked
 			lacking = append(lacking, min(max(0, f.Lag-unacknowledged), backlog))
 		}
@@ -121,7 +121,7 @@ func lackingCopies(d *api.Document, p *api.Partition, complete []string) (few, o
 	return lacking[p.WantedCopies-1], lacking[1]
 }
 
-func isInTouch(s *api.Site, name string) bool {
+func isReachable(s *api.Site, name string) bool {
 	m := s.Member(name)
 	return m != nil && (m.Self || m.IsPresent())
 }

@@ -28,7 +28,7 @@ func NewReport(d *api.Document, next time.Duration) *api.Report {
 	r.Left = d.Site.Names(func(m *api.Member) bool { return m.State == api.MemberLeft })
 	r.Unreachable = d.Site.Names((*api.Member).IsDead)
 	addBoard(r, d.Board)
-	for _, o := range cmp.Or(d.SiteConfig, new(api.SettingsState)).Changes {
+	for _, o := range cmp.Or(d.SiteConfig, new(api.SiteConfigState)).Changes {
 		o.Reason = human.Shorten(o.Reason, api.MaxReportDetail)
 		r.Changes = append(r.Changes, o)
 	}
@@ -52,7 +52,7 @@ func addStreams(r *api.Report, d *api.Document) {
 			continue
 		}
 		backlog := countPartitions(r, d, s)
-		if isKept(s) && len(r.SiteOnly) < api.MaxReportStreams {
+		if isSiteOnlyData(s) && len(r.SiteOnly) < api.MaxReportStreams {
 			r.SiteOnly = append(r.SiteOnly, s.Name)
 		}
 		if s.SiteOnly {
@@ -88,7 +88,7 @@ func countPartitions(r *api.Report, d *api.Document, s *api.Stream) api.Backlog 
 	sum := api.Backlog{OldestSeconds: -1}
 	for i := range s.Partitions {
 		p := &s.Partitions[i]
-		if !responsesFor(d, p, r.NextSeconds == 0) {
+		if !isResponsibleFor(d, p, r.NextSeconds == 0) {
 			continue
 		}
 		sum.Add(p.Backlog)
@@ -105,28 +105,28 @@ func countPartitions(r *api.Report, d *api.Document, s *api.Stream) api.Backlog 
 	return sum
 }
 
-// responsesFor reports whether the gateway counts a partition in its reports. Normally the leader does. If
+// isResponsibleFor reports whether the gateway counts a partition in its reports. Normally the leader does. If
 // the leader is unreachable, the first reachable replica does. A gateway that is shutting down counts only
 // the partitions that it can't hand over.
-func responsesFor(d *api.Document, p *api.Partition, stops bool) bool {
-	if d.Site == nil || p.Leader == d.Gateway.Name && !stops {
+func isResponsibleFor(d *api.Document, p *api.Partition, stopping bool) bool {
+	if d.Site == nil || p.Leader == d.Gateway.Name && !stopping {
 		return true
 	}
-	inTouch := func(name string) bool {
+	reachable := func(name string) bool {
 		m := d.Site.Member(name)
 		if m == nil {
 			return false
 		}
 		if m.Self {
-			return !stops
+			return !stopping
 		}
 		return m.IsPresent()
 	}
-	if inTouch(p.Leader) {
+	if reachable(p.Leader) {
 		return false
 	}
 	candidates := slices.Concat(p.ISR, p.ELR, p.Replicas) // a lagging replica knows only part of the backlog
-	first := slices.IndexFunc(candidates, inTouch)
+	first := slices.IndexFunc(candidates, reachable)
 	if first < 0 {
 		return p.Leader == d.Gateway.Name
 	}
@@ -151,5 +151,5 @@ func addBoard(r *api.Report, b *api.Board) {
 // roundRate rounds to one decimal, which keeps the JSON short.
 func roundRate(r float64) float64 { return math.Round(r*10) / 10 }
 
-// isKept reports whether the stream holds device messages that are never sent upstream.
-func isKept(s *api.Stream) bool { return s.SiteOnly && !metadata.IsReserved(s.Name) }
+// isSiteOnlyData reports whether the stream holds device messages that are never sent upstream.
+func isSiteOnlyData(s *api.Stream) bool { return s.SiteOnly && !metadata.IsReserved(s.Name) }

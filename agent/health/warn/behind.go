@@ -10,9 +10,9 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// warnOfGrowth sets and clears the warning about backlogs that keep growing, and describes the
+// checkGrowth sets and clears the warning about backlogs that keep growing, and describes the
 // fastest-growing partition. Anything that stops the drain altogether has its own warning.
-func warnOfGrowth(h *Health, d *api.Document) {
+func checkGrowth(h *Health, d *api.Document) {
 	var worst *status.BacklogGrowth
 	name, others := "", 0
 	for s, p := range d.Partitions() {

@@ -9,8 +9,8 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// OfBoard sets and clears the warnings about the board.
-func OfBoard(h *Health, d *api.Document) {
+// CheckBoard sets and clears the warnings about the board.
+func CheckBoard(h *Health, d *api.Document) {
 	h.Update(api.WriteBudgetExhausted, d.Storage.WriteBudgetThrottled, "%s a day, %s", human.Bytes(d.Storage.DailyWriteBudget), d.Storage.WriteBudgetReason)
 	b := d.Board
 	if b == nil {

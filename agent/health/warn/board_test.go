@@ -49,7 +49,7 @@ func TestBoardWarnings(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			var h Health
-			OfBoard(&h, &api.Document{Board: test.b, Storage: api.Storage{DailyWriteBudget: budget}})
+			CheckBoard(&h, &api.Document{Board: test.b, Storage: api.Storage{DailyWriteBudget: budget}})
 			var want []api.Code
 			if test.want != "" {
 				want = []api.Code{test.want}
@@ -67,7 +67,7 @@ func TestBoardWarnings(t *testing.T) {
 			if !api.Healthy(h.Active()) {
 				t.Error("a warning about the board has severity error, want a lower one")
 			}
-			OfBoard(&h, &api.Document{Board: &api.Board{}})
+			CheckBoard(&h, &api.Document{Board: &api.Board{}})
 			if test.b != nil && len(h.Active()) > 0 {
 				t.Errorf("warnings did not end: %v", h.Active())
 			}
@@ -90,7 +90,7 @@ func TestWriteBudgetWarnings(t *testing.T) {
 	} {
 		disk := hardware.Disk{Device: "mmcblk0", Recent: &hardware.WriteStats{Seconds: 86400, Bytes: (test.journal + test.others) << 30, Journal: test.journal << 30}}
 		var h Health
-		OfBoard(&h, &api.Document{Board: &api.Board{Report: hardware.Report{Disks: []hardware.Disk{disk}}, DataOn: disk.Device},
+		CheckBoard(&h, &api.Document{Board: &api.Board{Report: hardware.Report{Disks: []hardware.Disk{disk}}, DataOn: disk.Device},
 			Storage: api.Storage{DailyWriteBudget: 8 << 30, WriteAllowance: test.allowance << 30, WriteBudgetThrottled: test.waits}})
 		var got api.Code
 		for _, a := range h.Active() {

@@ -14,9 +14,9 @@ import (
 // problemsShown is the number of problems listed in a warning's detail.
 const problemsShown = 3
 
-// OfDevices sets and clears the warnings about devices that can't connect, and about rejected messages and
+// CheckDevices sets and clears the warnings about devices that can't connect, and about rejected messages and
 // subscriptions.
-func OfDevices(h *Health, m *api.MQTT) {
+func CheckDevices(h *Health, m *api.MQTT) {
 	for _, code := range append([]api.Code{api.FileInvalid, api.CertificateExpiring, api.CertificateUnusable}, api.DeviceCodes...) {
 		var all []string
 		var subject api.Subject

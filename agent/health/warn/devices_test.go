@@ -30,11 +30,11 @@ func TestDeviceWarnings(t *testing.T) {
 				Kind: problem.SubscriptionsRejected, Client: "panel", Address: "10.0.0.8", Topic: "press/#", Reason: "no permission", Count: 2, Last: now},
 		} {
 			var h Health
-			OfDevices(&h, &api.MQTT{Problems: []problem.Problem{p}})
+			CheckDevices(&h, &api.MQTT{Problems: []problem.Problem{p}})
 			if all := h.Active(); len(all) != 1 || all[0].Code != api.Code(p.Kind) || all[0].Detail != want {
 				t.Errorf("got %+v\nwant %s", all, want)
 			}
-			OfDevices(&h, &api.MQTT{})
+			CheckDevices(&h, &api.MQTT{})
 			if all := h.Active(); len(all) != 0 {
 				t.Errorf("got %+v after the end of the problem, want no warning", all)
 			}
@@ -49,7 +49,7 @@ func TestDeviceWarningWithManyDevices(t *testing.T) {
 		m.Problems = append(m.Problems, problem.Problem{Kind: problem.DevicesRejected, Client: id})
 	}
 	var h Health
-	OfDevices(&h, &m)
+	CheckDevices(&h, &m)
 	detail := h.Active()[0].Detail
 	if !strings.Contains(detail, "press-2") || strings.Contains(detail, "press-3") || !strings.HasSuffix(detail, "; and 2 more in `cistern status --json`") {
 		t.Errorf("got %q, want three devices and the number of the others", detail)

@@ -36,8 +36,8 @@ type stall struct {
 	stopped bool      // the warning stays active until the position changes
 }
 
-// warnOfDrain sets and clears the warnings about the uplink and the drain.
-func (w *Warner) warnOfDrain(h *Health, d *api.Document) {
+// checkDrain sets and clears the warnings about the uplink and the drain.
+func (w *Warner) checkDrain(h *Health, d *api.Document) {
 	now := h.now()
 	u := &d.Uplink
 	siteHasUplink := d.Site != nil && d.Site.HasUplink()
@@ -56,12 +56,12 @@ func (w *Warner) warnOfDrain(h *Health, d *api.Document) {
 	h.Update(api.UpstreamMayDrop, u.Drops != "", "%s", u.Drops)
 	stopped := w.stoppedHere(d, now)
 	w.drainStopped.Store(len(stopped) > 0)
-	warnOfOthers(h, api.DrainStopped, stopped, d.Site.OthersAlive(func(m *api.Member) bool { return m.DrainStopped }))
-	warnOfDLQ(h, d)
-	warnOfTimes(h, d)
-	warnOfClock(h, u)
-	warnOfPacing(h, d)
-	warnOfGrowth(h, d)
+	updateSiteWide(h, api.DrainStopped, stopped, d.Site.OthersAlive(func(m *api.Member) bool { return m.DrainStopped }))
+	checkDLQ(h, d)
+	checkTimestamps(h, d)
+	checkClock(h, u)
+	checkPacing(h, d)
+	checkGrowth(h, d)
 }
 
 // hasOutage reports whether the failure of this gateway's uplink is holding up records. In a site another
@@ -173,9 +173,9 @@ func (s *stall) hasFailed(f *status.FlowStatus, now time.Time, maybeSlow bool) b
 	return repeated || !maybeSlow && now.Sub(s.failed) >= failureGrace
 }
 
-// warnOfPacing sets and clears the warnings about records that an operator, the daily budget or the
+// checkPacing sets and clears the warnings about records that an operator, the daily budget or the
 // schedule holds back.
-func warnOfPacing(h *Health, d *api.Document) {
+func checkPacing(h *Health, d *api.Document) {
 	var paused []string
 	for s, p := range d.Partitions() {
 		if p.Paused {

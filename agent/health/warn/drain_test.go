@@ -211,7 +211,7 @@ func TestUplinkOnStandby(t *testing.T) {
 			other string // its uplink
 			down  bool
 		}{{"up", false}, {"up", false}, {"down", false}, {"standby", true}, {"up", false}} {
-			w.warnOfDrain(&h, &api.Document{Uplink: status.Uplink{State: status.UplinkStandby}, Site: &api.Site{Members: []api.Member{{State: api.MemberAlive, Meta: api.Meta{Uplink: step.other}}}}})
+			w.checkDrain(&h, &api.Document{Uplink: status.Uplink{State: status.UplinkStandby}, Site: &api.Site{Members: []api.Member{{State: api.MemberAlive, Meta: api.Meta{Uplink: step.other}}}}})
 			if got := slices.ContainsFunc(h.Active(), func(a api.ActiveWarning) bool { return a.Code == api.UplinkDown }); got != step.down {
 				t.Errorf("step %d: %s is active: %t", i, api.UplinkDown, got)
 			}

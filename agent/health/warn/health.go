@@ -10,8 +10,8 @@ import (
 	"cistern/agent/api"
 )
 
-// cardGrace allows for an SD card's internal garbage collection.
-const cardGrace = 3 * time.Second
+// diskGrace allows for an SD card's internal garbage collection.
+const diskGrace = 3 * time.Second
 
 // linkGrace allows for a second probe of a link, since a single one may fail by chance.
 const linkGrace = 5 * time.Second
@@ -20,7 +20,7 @@ const linkGrace = 5 * time.Second
 func grace(c api.Code) time.Duration {
 	switch c {
 	case api.DiskSlow:
-		return cardGrace
+		return diskGrace
 	case api.LinkBroken, api.LargePacketsLost, api.LinkSlow:
 		return linkGrace
 	case api.SiteForming, api.GatewayUnregistered, api.GatewayBehind, api.GatewayFenced, api.SiteNoQuorum, api.UnderReplicated, api.PartitionLeaderless:
@@ -41,7 +41,7 @@ type entry struct {
 	api.ActiveWarning
 	lastSet  time.Time // time of the last call to Set
 	flapping bool      // it was set again within steadyAfter of being cleared
-	isShown  bool      // its grace period has passed
+	visible  bool      // its grace period has passed
 }
 
 // Health holds the active warnings, and logs when one is raised or cleared. The zero value has no warnings.
@@ -72,8 +72,8 @@ func (h *Health) Set(code api.Code, format string, args ...any) {
 	if a.flapping {
 		a.Detail = "lost repeatedly: " + detail
 	}
-	begins := !a.isShown && now.Sub(a.Since) >= grace(code)
-	a.isShown = a.isShown || begins
+	begins := !a.visible && now.Sub(a.Since) >= grace(code)
+	a.visible = a.visible || begins
 	h.active[code] = a
 	h.mu.Unlock()
 	if begins && h.Log != nil {
@@ -95,7 +95,7 @@ func (h *Health) Clear(code api.Code) {
 		h.ended[code] = now
 	}
 	h.mu.Unlock()
-	if was.isShown && h.Log != nil {
+	if was.visible && h.Log != nil {
 		h.Log.Info("warning ended: "+was.Title, "code", string(code), "after", now.Sub(was.Since).Round(time.Millisecond).String())
 	}
 }
@@ -126,7 +126,7 @@ func (h *Health) Active() []api.ActiveWarning {
 	defer h.mu.Unlock()
 	list := make([]api.ActiveWarning, 0, len(h.active))
 	for _, w := range api.Warnings {
-		if a := h.active[w.Code]; a.isShown {
+		if a := h.active[w.Code]; a.visible {
 			list = append(list, a.ActiveWarning)
 		}
 	}

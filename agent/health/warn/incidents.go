@@ -10,13 +10,13 @@ import (
 	"cistern/gossip/base/incident"
 )
 
-// incidentTime is how long a warning stays active after its last incident, unless it has to be dismissed. The
+// incidentTTL is how long a warning stays active after its last incident, unless it has to be dismissed. The
 // warnings' hints mention this duration.
-const incidentTime = 24 * time.Hour
+const incidentTTL = 24 * time.Hour
 
-// warnOfIncidents sets and clears the warnings that result from events: failed assertions, and log messages
+// checkIncidents sets and clears the warnings that result from events: failed assertions, and log messages
 // marked by package incident.
-func warnOfIncidents(h *Health, d *api.Document) {
+func checkIncidents(h *Health, d *api.Document) {
 	recent := func(kind incident.Kind, within time.Duration) []string {
 		i := slices.IndexFunc(d.Incidents, func(x incident.Incident) bool { return x.Kind == kind })
 		if i < 0 || d.Incidents[i].Seconds >= within.Seconds() {
@@ -39,13 +39,13 @@ func warnOfIncidents(h *Health, d *api.Document) {
 	case d.Site == nil:
 		withoutCopies = recent(incident.DiskDamage, unlimited)
 	case d.Site.Repaired == 0: // otherwise RecordsRepaired reports it
-		withCopies = recent(incident.DiskDamage, incidentTime)
+		withCopies = recent(incident.DiskDamage, incidentTTL)
 	}
 	update(api.JournalIncomplete, withoutCopies)
 	update(api.DiskDamaged, withCopies)
-	update(api.LastCommitDiscarded, recent(incident.TornCommit, incidentTime))
+	update(api.LastCommitDiscarded, recent(incident.TornCommit, incidentTTL))
 	update(api.DuplicateCheckFailed, recent(incident.Duplicates, unlimited))
-	update(api.StateLost, recent(incident.StateLost, incidentTime))
-	update(api.MessagesMissed, recent(incident.MessagesMissed, incidentTime))
-	update(api.TaskFailed, recent(incident.TaskFailed, incidentTime))
+	update(api.StateLost, recent(incident.StateLost, incidentTTL))
+	update(api.MessagesMissed, recent(incident.MessagesMissed, incidentTTL))
+	update(api.TaskFailed, recent(incident.TaskFailed, incidentTTL))
 }

@@ -14,7 +14,7 @@ import (
 
 func incidentCodes(d *api.Document) (codes []api.Code, details string) {
 	h := &Health{Log: slog.New(slog.DiscardHandler)}
-	warnOfIncidents(h, d)
+	checkIncidents(h, d)
 	for _, w := range h.Active() {
 		codes, details = append(codes, w.Code), details+w.Detail
 	}
@@ -45,7 +45,7 @@ func TestIncidentsBecomeWarnings(t *testing.T) {
 			if !slices.Equal(codes, []api.Code{c.want}) || !strings.HasPrefix(details, "it failed; partition=s/0; error=EIO (1 time") {
 				t.Errorf("%s: got %v with %q, want %s with the message", c.kind, codes, details, c.want)
 			}
-			time.Sleep(incidentTime)
+			time.Sleep(incidentTTL)
 			lasts := c.want == api.JournalIncomplete || c.want == api.DuplicateCheckFailed
 			if codes, _ := incidentCodes(&api.Document{Site: c.site, Incidents: r.All()}); (len(codes) > 0) != lasts {
 				t.Errorf("%s: got %v a day later, want a warning: %v", c.kind, codes, lasts)

@@ -54,10 +54,10 @@ func lossText(name string, l *api.Loss) string {
 	return text + fmt.Sprintf("; found %s ago)", human.Seconds(l.Seconds))
 }
 
-// warnOfLost sets and clears the warnings about lost and dropped records.
-func warnOfLost(h *Health, d *api.Document) {
+// checkLosses sets and clears the warnings about lost and dropped records.
+func checkLosses(h *Health, d *api.Document) {
 	lost := lostTexts(d)
-	var dropped, givenUp []string
+	var dropped, discarded []string
 	byOrigin := map[string]int64{}
 	for i := range d.Streams {
 		if s := &d.Streams[i]; s.NewlyDropped() > 0 {
@@ -81,17 +81,17 @@ func warnOfLost(h *Health, d *api.Document) {
 				dropped = append(dropped, records+" on "+l.Gateway)
 			}
 		case metadata.LossUncleanElection:
-			givenUp = append(givenUp, fmt.Sprintf("%s of %s that only %s had before an unclean election", atMost, l.Stream, l.Gateway))
+			discarded = append(discarded, fmt.Sprintf("%s of %s that only %s had before an unclean election", atMost, l.Stream, l.Gateway))
 		case metadata.LossRecovered:
-			givenUp = append(givenUp, atMost+" that only the missing gateways had when the site was recovered at "+l.Gateway)
+			discarded = append(discarded, atMost+" that only the missing gateways had when the site was recovered at "+l.Gateway)
 		case metadata.LossRolledBack:
-			givenUp = append(givenUp, "any records that the site acknowledged without "+l.Gateway+" before it was restored from older images")
+			discarded = append(discarded, "any records that the site acknowledged without "+l.Gateway+" before it was restored from older images")
 		default:
-			givenUp = append(givenUp, atMost+" that only the previous disk of "+l.Gateway+" had")
+			discarded = append(discarded, atMost+" that only the previous disk of "+l.Gateway+" had")
 		}
 	}
 	h.Update(api.DiskUnreadable, len(d.Storage.Unreadable) > 0, "%s", human.Names(d.Storage.Unreadable))
 	h.Update(api.RecordsLost, len(lost) > 0, "%s", human.Names(lost))
 	h.Update(api.RecordsDropped, len(dropped) > 0, "%s so far", human.Names(dropped))
-	h.Update(api.RecordsDiscarded, len(givenUp) > 0, "%s", human.Names(givenUp))
+	h.Update(api.RecordsDiscarded, len(discarded) > 0, "%s", human.Names(discarded))
 }

@@ -14,11 +14,11 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// warnOfSite sets and clears the warnings about the site and this gateway's part in it.
-func warnOfSite(h *Health, d *api.Document) {
+// checkSite sets and clears the warnings about the site and this gateway's part in it.
+func checkSite(h *Health, d *api.Document) {
 	s := d.Site
 	self := s.Self()
-	warnOfRegistration(h, s)
+	checkRegistration(h, s)
 	behind := behindReason(s)
 	h.Update(api.GatewayBehind, behind != "", "%s", behind)
 	h.Update(api.SiteForming, !s.Formed, "%s", cmp.Or(s.WaitsFor, human.Plural(len(s.Alive()), "gateway")+" connected"))
@@ -30,8 +30,8 @@ func warnOfSite(h *Health, d *api.Document) {
 	h.Update(api.SiteKeyMismatch, len(s.KeyMismatch) > 0, "at %s", human.Names(s.KeyMismatch))
 	h.Update(api.MDNSFailing, s.NoMDNS != "", "%s", s.NoMDNS)
 	h.Update(api.SiteConflict, s.Conflict != "", "%s", s.Conflict)
-	stranded := strandedTexts(d)
-	h.Update(api.OrphansUndrained, len(stranded) > 0, "%s", human.Names(stranded))
+	undrained := undrainedOrphanTexts(d)
+	h.Update(api.OrphansUndrained, len(undrained) > 0, "%s", human.Names(undrained))
 	h.Update(api.NameConflict, s.NameConflict != "", "%s", s.NameConflict)
 	h.Update(api.GatewayFenced, self != nil && self.Fenced, "")
 	h.Update(api.GatewayEvacuated, self != nil && self.Evacuated, "")
@@ -39,23 +39,23 @@ func warnOfSite(h *Health, d *api.Document) {
 	h.Update(api.NoOperators, s.NoOperators, "")
 	h.Update(api.UsersIgnored, len(s.UsersIgnored) > 0, "%s", human.Names(s.UsersIgnored))
 	h.Update(api.UsersUnsigned, len(s.UsersUnsigned) > 0, "%s", human.Names(s.UsersUnsigned))
-	warnOfLinks(h, s, d.Gateway.Name)
-	warnOfAddress(h, s.Address)
-	warnOfParked(h, d)
-	warnOfReplicas(h, d)
+	checkLinks(h, s, d.Gateway.Name)
+	checkVirtualIP(h, s.VirtualIP)
+	checkParked(h, d)
+	checkReplicas(h, d)
 	orphans := digest.UnreplicatedOrphans(d)
 	h.Update(api.OrphansUnreplicated, len(orphans) > 0, "%s", human.Names(orphans))
-	h.Update(api.RepairPending, len(s.Repairing) > 0, "%s", human.Names(repairingTexts(s)))
+	h.Update(api.RepairPending, len(s.Repairing) > 0, "%s", human.Names(repairTexts(s)))
 	h.Update(api.RecordsRepaired, s.Repaired > 0, "%s since the start", human.Plural(s.Repaired, "record"))
 }
 
-// vacantAfter is how long the virtual IP may be unassigned. A failover takes less time, even after startup.
-const vacantAfter = 5 * time.Second
+// unassignedAfter is how long the virtual IP may be unassigned. A failover takes less time, even after startup.
+const unassignedAfter = 5 * time.Second
 
-// warnOfAddress sets and clears the warnings about the virtual IP. a is nil if the site has none.
-func warnOfAddress(h *Health, a *api.VirtualIP) {
+// checkVirtualIP sets and clears the warnings about the virtual IP. a is nil if the site has none.
+func checkVirtualIP(h *Health, a *api.VirtualIP) {
 	a = cmp.Or(a, &api.VirtualIP{})
-	h.Update(api.VIPUnassigned, a.UnassignedSeconds >= vacantAfter.Seconds(), "%s: %s", a.Address, cmp.Or(a.Failure, "another gateway is trying to acquire it"))
+	h.Update(api.VIPUnassigned, a.UnassignedSeconds >= unassignedAfter.Seconds(), "%s: %s", a.Address, cmp.Or(a.Failure, "another gateway is trying to acquire it"))
 	h.Update(api.VIPConflict, a.Conflict != "", "%s responds for %s, which %s holds", a.Conflict, a.Address, a.Owner)
 	h.Update(api.VIPUnusable, a.Unusable != "", "%s", a.Unusable)
 }
@@ -63,9 +63,9 @@ func warnOfAddress(h *Health, a *api.VirtualIP) {
 // unackedAfter is how long a message may wait for its acknowledgment. A leader election takes less time.
 const unackedAfter = 10 * time.Second
 
-// warnOfParked sets and clears the warnings about records that are waiting on this gateway for their
+// checkParked sets and clears the warnings about records that are waiting on this gateway for their
 // partition's leader: those on disk, which are acknowledged, and those in memory, which are not.
-func warnOfParked(h *Health, d *api.Document) {
+func checkParked(h *Health, d *api.Document) {
 	var parked, unacked []string
 	for _, s := range d.Streams {
 		p := s.Parked
@@ -81,9 +81,9 @@ func warnOfParked(h *Health, d *api.Document) {
 	h.Update(api.MessagesUnacked, len(unacked) > 0, "%s", strings.Join(unacked, "; "))
 }
 
-// strandedTexts lists the orphaned streams that the site has not adopted, if this gateway has no uplink. No
+// undrainedOrphanTexts lists the orphaned streams that the site has not adopted, if this gateway has no uplink. No
 // other gateway can drain them.
-func strandedTexts(d *api.Document) (all []string) {
+func undrainedOrphanTexts(d *api.Document) (all []string) {
 	for _, s := range d.Streams {
 		if metadata.IsGatewayLocal(s.Name) && s.Origin != "" && d.Uplink.State == status.UplinkNone {
 			all = append(all, fmt.Sprintf("%s of %s, kept as %s", human.Plural(s.Backlog.Records, "record"), s.Origin, s.Name))
@@ -92,9 +92,9 @@ func strandedTexts(d *api.Document) (all []string) {
 	return all
 }
 
-// warnOfPartitions sets and clears the warnings about leaders and stopped replicas.
-func warnOfPartitions(h *Health, d *api.Document) {
-	var leaderless, starved, stopped []string
+// checkPartitions sets and clears the warnings about leaders and stopped replicas.
+func checkPartitions(h *Health, d *api.Document) {
+	var leaderless, missing, stopped []string
 	if d.Site.ReplicaError != "" {
 		stopped = append(stopped, d.Site.ReplicaError)
 	}
@@ -107,7 +107,7 @@ func warnOfPartitions(h *Health, d *api.Document) {
 			stopped = append(stopped, name+": "+p.Stopped)
 		}
 		if s := p.MissingRecords; s != nil {
-			starved = append(starved, fmt.Sprintf("%s offsets %d to %d", name, s.First, s.Last))
+			missing = append(missing, fmt.Sprintf("%s offsets %d to %d", name, s.First, s.Last))
 		}
 		if p.Leader == "" && p.Awaits != "" {
 			name += " waits for " + p.Awaits
@@ -117,12 +117,12 @@ func warnOfPartitions(h *Health, d *api.Document) {
 		}
 	}
 	h.Update(api.ReplicaStopped, len(stopped) > 0, "%s", human.Names(stopped))
-	h.Update(api.ReplicaMissingRecords, len(starved) > 0, "%s", human.Names(starved))
+	h.Update(api.ReplicaMissingRecords, len(missing) > 0, "%s", human.Names(missing))
 	h.Update(api.PartitionLeaderless, len(leaderless) > 0, "%s", human.Names(leaderless))
 }
 
-// warnOfReplicas sets and clears the warning about replicas that are out of sync.
-func warnOfReplicas(h *Health, d *api.Document) {
+// checkReplicas sets and clears the warning about replicas that are out of sync.
+func checkReplicas(h *Health, d *api.Document) {
 	var texts, gateways []string
 	for i := range d.Site.Members {
 		m := &d.Site.Members[i]
@@ -171,14 +171,14 @@ func behindReason(s *api.Site) string {
 		return "the other gateways have a newer version, install it here: " + s.Behind
 	case s.Failure != "":
 		return "the metadata can't be written, free up space on the disk or replace it: " + s.Failure
-	case s.HasNoQuorum() && s.IsMajorityInTouch() && self != nil:
+	case s.HasNoQuorum() && s.IsMajorityReachable() && self != nil:
 		return fmt.Sprintf("%s are reachable by gossip but not by TCP: allow TCP to and from %s, and check advertise in [site]", human.Names(s.Alive()), self.Address)
 	}
 	return ""
 }
 
-// warnOfRegistration sets and clears the warning about gateways that are not registered.
-func warnOfRegistration(h *Health, s *api.Site) {
+// checkRegistration sets and clears the warning about gateways that are not registered.
+func checkRegistration(h *Health, s *api.Site) {
 	var own, others []string
 	switch {
 	case !s.Formed: // SiteForming reports the reason
@@ -187,12 +187,12 @@ func warnOfRegistration(h *Health, s *api.Site) {
 	case !s.Quorum.Removed:
 		others = s.OthersAlive(func(m *api.Member) bool { return m.ID == 0 })
 	}
-	warnOfOthers(h, api.GatewayUnregistered, own, others)
+	updateSiteWide(h, api.GatewayUnregistered, own, others)
 }
 
-// slowCards describes the disks that take seconds to flush, and the partitions that they slow down. In a
+// slowDisks describes the disks that take seconds to flush, and the partitions that they slow down. In a
 // site, it also returns their gateways.
-func slowCards(d *api.Document) (all, gateways []string) {
+func slowDisks(d *api.Document) (all, gateways []string) {
 	if d.Site == nil {
 		if d.Storage.FlushSeconds >= 1 {
 			all = append(all, fmt.Sprintf("%.0f s", d.Storage.FlushSeconds))
@@ -220,8 +220,8 @@ func slowCards(d *api.Document) (all, gateways []string) {
 // docs/limits.md.
 const maxRoundTrip = 600 * time.Millisecond
 
-// warnOfLinks sets and clears the warnings about the network between gateways that are alive.
-func warnOfLinks(h *Health, s *api.Site, self string) {
+// checkLinks sets and clears the warnings about the network between gateways that are alive.
+func checkLinks(h *Health, s *api.Site, self string) {
 	var broken, small, noUDP, slow []string
 	for _, m := range s.Members {
 		if !m.IsPresent() {
@@ -253,27 +253,27 @@ func warnOfLinks(h *Health, s *api.Site, self string) {
 	h.Update(api.LinkSlow, len(slow) > 0, "%s", human.Names(slow))
 }
 
-// repairingTexts describes each range that is being repaired, with a hint.
-func repairingTexts(s *api.Site) (all []string) {
+// repairTexts describes each range that is being repaired, with a hint.
+func repairTexts(s *api.Site) (all []string) {
 	for _, m := range s.Repairing {
-		all = append(all, fmt.Sprintf("%s/%d offsets %d to %d: %s", m.Stream, m.Partition, m.First, m.Last, hint(&m, s)))
+		all = append(all, fmt.Sprintf("%s/%d offsets %d to %d: %s", m.Stream, m.Partition, m.First, m.Last, repairHint(&m, s)))
 	}
 	return all
 }
 
-// hint returns the steps needed to recover the records. If no other gateway can help, the cause is this
+// repairHint returns the steps needed to recover the records. If no other gateway can help, the cause is this
 // gateway's disk.
-func hint(m *api.Repairing, s *api.Site) string {
-	var all, away, alive []string
+func repairHint(m *api.PendingRepair, s *api.Site) string {
+	var all, offline, alive []string
 	for _, name := range m.Awaits {
 		if member := s.Member(name); member != nil && member.State == api.MemberAlive {
 			alive = append(alive, name)
 		} else {
-			away = append(away, name)
+			offline = append(offline, name)
 		}
 	}
-	if len(away) > 0 {
-		all = append(all, "bring "+strings.Join(away, " or ")+" back; `cistern site remove NAME` if one is permanently gone")
+	if len(offline) > 0 {
+		all = append(all, "bring "+strings.Join(offline, " or ")+" back; `cistern site remove NAME` if one is permanently gone")
 	}
 	if len(alive) > 0 {
 		all = append(all, "waiting for "+strings.Join(alive, " or ")+", which is up but has not sent them ("+m.Reason+")")

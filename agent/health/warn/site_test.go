@@ -57,7 +57,9 @@ func TestSiteWarnings(t *testing.T) {
 			d.Site.ReplaceSeconds, d.Site.Members[2].Since = 900, now.Add(-time.Minute)
 		}, []api.Code{api.UnderReplicated}, "1 on c, which other gateways take over in 14m"},
 		{"all in sync", func(d *api.Document) { d.Streams[0].Partitions[0].UnderReplicated = false }, nil, ""},
-		{"replica is missing records", func(d *api.Document) { d.Streams[0].Partitions[0].MissingRecords = &api.Starved{First: 70, Last: 79} }, []api.Code{api.ReplicaMissingRecords}, "mqtt/0 offsets 70 to 79"},
+		{"replica is missing records", func(d *api.Document) {
+			d.Streams[0].Partitions[0].MissingRecords = &api.MissingRange{First: 70, Last: 79}
+		}, []api.Code{api.ReplicaMissingRecords}, "mqtt/0 offsets 70 to 79"},
 		{"replica resumes", func(d *api.Document) { d.Streams[0].Partitions[0].MissingRecords = nil }, nil, ""},
 		{"stopped replica", func(d *api.Document) { d.Streams[0].Partitions[0].Stopped = "the leader's epoch fell" }, []api.Code{api.ReplicaStopped}, "mqtt/0: the leader's epoch fell"},
 		{"replica can't be kept", func(d *api.Document) {
@@ -67,7 +69,7 @@ func TestSiteWarnings(t *testing.T) {
 		{"records restored", func(d *api.Document) { d.Site.ReplicaError = ""; d.Site.Repaired = 12 }, []api.Code{api.RecordsRepaired}, "12 records since the start"},
 		{"records to be restored", func(d *api.Document) {
 			d.Site.Repaired = 0
-			d.Site.Repairing = []api.Repairing{{Stream: "mqtt", First: 20, Last: 29, Awaits: []string{"b", "c"}, Reason: "no response"}}
+			d.Site.Repairing = []api.PendingRepair{{Stream: "mqtt", First: 20, Last: 29, Awaits: []string{"b", "c"}, Reason: "no response"}}
 		}, []api.Code{api.RepairPending}, "mqtt/0 offsets 20 to 29: bring c back; `cistern site remove NAME` if one is permanently gone; waiting for b, which is up but has not sent them (no response)"},
 		{"all restored", func(d *api.Document) { d.Site.Repairing = nil }, nil, ""},
 		{"parked records", func(d *api.Document) { d.Streams[0].Parked = &api.Parked{Records: 5, Unacked: 2, OldestSeconds: 60} }, []api.Code{api.RecordsParked}, "5 records of mqtt"},
@@ -85,10 +87,10 @@ func TestSiteWarnings(t *testing.T) {
 		{"no majority", func(d *api.Document) { d.Site.Members[1].State = api.MemberLeft }, nil, ""},
 		{"no majority after the grace period", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.SiteNoQuorum}, "reachable: a; voters: a, b, c"},
 		{"a voter has lost its data", func(d *api.Document) {
-			d.Site.ID, d.Site.Members[0].Formed, d.Site.Members[1].State = "x", "x", api.MemberAlive
+			d.Site.ID, d.Site.Members[0].SiteID, d.Site.Members[1].State = "x", "x", api.MemberAlive
 		}, []api.Code{api.SiteNoQuorum}, "reachable: a, b (unable to vote after losing their site metadata: b); voters: a, b, c"},
 		{"removed from the site", func(d *api.Document) {
-			d.Site.ID, d.Site.Members[0].Formed, d.Site.Quorum.Removed = "", "", true
+			d.Site.ID, d.Site.Members[0].SiteID, d.Site.Quorum.Removed = "", "", true
 		}, []api.Code{api.GatewayRemoved}, ""},
 		{"removed, old metadata", func(d *api.Document) { d.Streams[0].Partitions[0].UnderReplicated = true }, []api.Code{api.GatewayRemoved}, ""},
 		{"site is forming", func(d *api.Document) {
@@ -173,7 +175,7 @@ func TestSiteWarnings(t *testing.T) {
 }
 
 // Streams from a gateway's previous site can be drained only by that gateway.
-func TestStrandedRecords(t *testing.T) {
+func TestUndrainedOrphans(t *testing.T) {
 	for state, want := range map[string]bool{status.UplinkNone: true, status.UplinkDown: false, status.UplinkUp: false} {
 		h, d := Health{}, apitest.SiteDocument()
 		d.Uplink.State = state
@@ -213,20 +215,20 @@ func TestNoMajority(t *testing.T) {
 }
 
 // The text about lost records names the gateways that can help, and what the operator should do about each.
-func TestRepairingTexts(t *testing.T) {
+func TestRepairTexts(t *testing.T) {
 	for _, c := range []struct {
 		name string
-		m    api.Repairing
+		m    api.PendingRepair
 		want string
 	}{
-		{"unreachable gateways", api.Repairing{Awaits: []string{"b", "c"}, Reason: "r"}, "bring b or c back"},
-		{"records that may differ", api.Repairing{Unverified: []string{"b", "c"}, Reason: "r"}, "let b or c lead (`cistern site evacuate`"},
-		{"both", api.Repairing{Awaits: []string{"b"}, Unverified: []string{"c"}, Reason: "r"}, "bring b back; `cistern site remove NAME` if one is permanently gone; let c lead"},
-		{"no gateway can help", api.Repairing{Reason: "patches are full"}, "patches are full: replace the disk"},
+		{"unreachable gateways", api.PendingRepair{Awaits: []string{"b", "c"}, Reason: "r"}, "bring b or c back"},
+		{"records that may differ", api.PendingRepair{Unverified: []string{"b", "c"}, Reason: "r"}, "let b or c lead (`cistern site evacuate`"},
+		{"both", api.PendingRepair{Awaits: []string{"b"}, Unverified: []string{"c"}, Reason: "r"}, "bring b back; `cistern site remove NAME` if one is permanently gone; let c lead"},
+		{"no gateway can help", api.PendingRepair{Reason: "patches are full"}, "patches are full: replace the disk"},
 	} {
 		c.m.Stream, c.m.First, c.m.Last = "mqtt", 20, 29
-		s := api.Site{Repairing: []api.Repairing{c.m}}
-		if got := repairingTexts(&s); len(got) != 1 || !strings.HasPrefix(got[0], "mqtt/0 offsets 20 to 29: "+c.want) {
+		s := api.Site{Repairing: []api.PendingRepair{c.m}}
+		if got := repairTexts(&s); len(got) != 1 || !strings.HasPrefix(got[0], "mqtt/0 offsets 20 to 29: "+c.want) {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
 		}
 	}
@@ -240,9 +242,9 @@ func TestLinkWarnings(t *testing.T) {
 	a.Address, b.Address = "a:7611", "b:7611"
 	check := func(want map[api.Code]string) {
 		t.Helper()
-		warnOfLinks(&h, s, "a")
+		checkLinks(&h, s, "a")
 		now = now.Add(linkGrace)
-		warnOfLinks(&h, s, "a")
+		checkLinks(&h, s, "a")
 		got := map[api.Code]string{}
 		for _, w := range h.Active() {
 			got[w.Code] = w.Detail
@@ -259,16 +261,16 @@ func TestLinkWarnings(t *testing.T) {
 	check(map[api.Code]string{api.UDPBlocked: "between a and b", api.LinkSlow: "the round trip from a to b takes 1.0 s"})
 }
 
-func TestAddressConflictNamesTheMachine(t *testing.T) {
+func TestVIPConflictNamesTheHost(t *testing.T) {
 	var h Health
 	a := &api.VirtualIP{Address: "10.0.0.10", Owner: "a", Conflict: "02:00:00:00:00:01"}
-	warnOfAddress(&h, a)
+	checkVirtualIP(&h, a)
 	const want = "02:00:00:00:00:01 responds for 10.0.0.10, which a holds"
 	if got := h.Active(); len(got) != 1 || got[0].Code != api.VIPConflict || got[0].Detail != want {
 		t.Errorf("got %+v, want %s with %q", got, api.VIPConflict, want)
 	}
 	a.Conflict = ""
-	if warnOfAddress(&h, a); len(h.Active()) > 0 {
+	if checkVirtualIP(&h, a); len(h.Active()) > 0 {
 		t.Errorf("got %+v after the conflict, want no warning", h.Active())
 	}
 }

@@ -13,10 +13,10 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// warnOfTimes warns about topics that modify or delete old records. An age limit that a long outage would
+// checkTimestamps warns about topics that modify or delete old records. An age limit that a long outage would
 // exceed is reported immediately. Any limit is reported once the oldest undrained record has reached half of
 // it.
-func warnOfTimes(h *Health, d *api.Document) {
+func checkTimestamps(h *Health, d *api.Document) {
 	var short, near human.Groups
 	for s, p := range d.Partitions() {
 		t := &p.Times
@@ -32,11 +32,11 @@ func warnOfTimes(h *Health, d *api.Document) {
 		text := limitTexts(of)
 		h.Update(code, text != "", "%s", text)
 	}
-	warnOfRestamped(h, &d.Restamped)
+	checkRestamped(h, &d.Restamped)
 }
 
-// warnOfRestamped warns about records whose timestamps were replaced.
-func warnOfRestamped(h *Health, r *status.RestampedCounts) {
+// checkRestamped warns about records whose timestamps were replaced.
+func checkRestamped(h *Health, r *status.RestampedCounts) {
 	var all []string
 	unlisted := r.Records
 	for _, stream := range slices.Sorted(maps.Keys(r.Streams)) {
@@ -52,8 +52,8 @@ func warnOfRestamped(h *Health, r *status.RestampedCounts) {
 // minClockError is the smallest difference from the upstream's clock that raises a warning.
 const minClockError = 2 * time.Minute
 
-// warnOfClock warns if the clock differs from the upstream's.
-func warnOfClock(h *Health, u *status.Uplink) {
+// checkClock warns if the clock differs from the upstream's.
+func checkClock(h *Health, u *status.Uplink) {
 	ahead, side := time.Duration(u.ClockAheadSeconds)*time.Second, "ahead of"
 	if ahead < 0 {
 		side = "behind"

@@ -39,7 +39,7 @@ func TestTimeLimits(t *testing.T) {
 		p := api.Partition{Partition: 3, Backlog: api.Backlog{OldestSeconds: test.oldest.Seconds()}}
 		p.Target, p.Times = "plant/7", test.times
 		var h Health
-		warnOfTimes(&h, &api.Document{Uplink: status.Uplink{Brokers: []string{"kafka1:9092"}}, Streams: []api.Stream{{Name: "mqtt", Partitions: []api.Partition{p}}}})
+		checkTimestamps(&h, &api.Document{Uplink: status.Uplink{Brokers: []string{"kafka1:9092"}}, Streams: []api.Stream{{Name: "mqtt", Partitions: []api.Partition{p}}}})
 		active := h.Active()
 		if test.code == "" && len(active) > 0 || test.code != "" && (len(active) != 1 || active[0].Code != test.code) {
 			t.Errorf("%s: got %+v, want %q", name, active, test.code)
@@ -56,7 +56,7 @@ func TestTimeLimits(t *testing.T) {
 func TestClockWarning(t *testing.T) {
 	for seconds, want := range map[int64]string{0: "", 30: "", 7199: "about 2h0m ahead of", -600: "about 10m behind"} {
 		h := new(Health)
-		warnOfClock(h, &status.Uplink{ClockAheadSeconds: seconds})
+		checkClock(h, &status.Uplink{ClockAheadSeconds: seconds})
 		if got := fmt.Sprint(h.Active()); strings.Contains(got, string(api.ClockSkew)) != (want != "") || !strings.Contains(got, want) {
 			t.Errorf("%d s: got %s, want %q", seconds, got, want)
 		}

@@ -18,16 +18,16 @@ var doubtTexts = map[status.DoubtReason]string{
 	drain.DoubtRecreated: "sent while the topic was deleted and recreated",
 }
 
-// warnOfUnproven sets and clears the warning about records that may have been delivered twice or out of
+// checkPossibleDuplicates sets and clears the warning about records that may have been delivered twice or out of
 // order.
-func warnOfUnproven(h *Health, d *api.Document) {
+func checkPossibleDuplicates(h *Health, d *api.Document) {
 	var all []string
-	for _, u := range d.Unproven.Ranges {
+	for _, u := range d.PossibleDuplicates.Ranges {
 		all = append(all, fmt.Sprintf("%s of %s/%d (offsets %d to %d: %s)",
 			human.Plural(u.Records(), "record"), metadata.Origin(u.Stream), u.Partition, u.First, u.Last, doubtTexts[u.Doubt]))
 	}
-	if d.Unproven.Unlisted > 0 {
-		all = append(all, human.Plural(d.Unproven.Unlisted, "earlier record"))
+	if d.PossibleDuplicates.Unlisted > 0 {
+		all = append(all, human.Plural(d.PossibleDuplicates.Unlisted, "earlier record"))
 	}
 	h.Update(api.PossibleDuplicates, len(all) > 0, "up to %s", human.Names(all))
 }

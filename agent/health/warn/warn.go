@@ -32,27 +32,27 @@ type Warner struct {
 func (w *Warner) Warn(h *Health, d *api.Document) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.warnOfDrain(h, d)
-	warnOfLost(h, d)
-	warnOfUnproven(h, d)
-	warnOfIncidents(h, d)
+	w.checkDrain(h, d)
+	checkLosses(h, d)
+	checkPossibleDuplicates(h, d)
+	checkIncidents(h, d)
 	h.Update(api.AuditIncomplete, d.AuditError != "", "%s", d.AuditError)
 	h.Update(api.PartitionOpenFailed, d.OpenError != "", "%s", d.OpenError)
-	slow, gateways := slowCards(d)
+	slow, gateways := slowDisks(d)
 	h.Update(api.DiskSlow, len(slow) > 0, "%s", human.Names(slow))
 	h.SetSubject(api.DiskSlow, api.Subject{About: gateways})
 	if d.Site != nil {
-		warnOfSite(h, d)
-		warnOfPartitions(h, d)
+		checkSite(h, d)
+		checkPartitions(h, d)
 	}
 }
 
-// OfSettings sets and clears the warnings about the site config. s may be nil.
-func OfSettings(h *Health, s *api.SettingsState) {
-	s = cmp.Or(s, new(api.SettingsState))
+// CheckSiteConfig sets and clears the warnings about the site config. s may be nil.
+func CheckSiteConfig(h *Health, s *api.SiteConfigState) {
+	s = cmp.Or(s, new(api.SiteConfigState))
 	r := cmp.Or(s.Rejected, new(configdata.Rejection))
-	h.Update(api.SiteConfigRejected, r.Confirmed, "revision %d: %s", r.Revision, r.Reason)
-	h.Update(api.SiteConfigRolledBack, r.Revision > 0 && !r.Confirmed && !s.RollingOut, "revision %d: %s", r.Revision, r.Reason)
+	h.Update(api.SiteConfigRejected, r.Committed, "revision %d: %s", r.Revision, r.Reason)
+	h.Update(api.SiteConfigRolledBack, r.Revision > 0 && !r.Committed && !s.RollingOut, "revision %d: %s", r.Revision, r.Reason)
 	h.Update(api.SiteConfigInherited, s.Inherited, "revision %d", s.Revision)
 	h.Update(api.OptionsIgnored, len(s.Ignored) > 0, "%s", human.Names(s.Ignored))
 	h.Update(api.SiteConfigRollingOut, s.RollingOut, "revision %d", s.Revision)
@@ -65,10 +65,10 @@ const (
 	commandsMissingFor   = 24 * 3600
 )
 
-// OfDownlink sets and clears the warnings about commands from upstream.
-func OfDownlink(h *Health, d *api.Document) {
+// CheckDownlink sets and clears the warnings about commands from upstream.
+func CheckDownlink(h *Health, d *api.Document) {
 	s := cmp.Or(d.Downlink, new(status.Downlink))
-	warnOfEvent := func(code api.Code, e *status.DownlinkEvent, seconds float64, prefix string) {
+	checkEvent := func(code api.Code, e *status.DownlinkEvent, seconds float64, prefix string) {
 		e = cmp.Or(e, new(status.DownlinkEvent))
 		h.Update(code, e.Text != "" && e.AgeSeconds < seconds, "%s%s", prefix, e.Text)
 	}
@@ -76,20 +76,20 @@ func OfDownlink(h *Health, d *api.Document) {
 	h.Update(api.CommandsStalled, s.StalledSeconds >= commandsFailingAfter, "%s", s.Stalled)
 	h.Update(api.CommandsAwaitTime, s.AwaitsTime, "the clock is %s, and neither Kafka nor another gateway has reported the time", d.Gateway.Clock)
 	h.Update(api.CommandsShared, s.NameConflict, "a gateway that is not part of this site reads the commands for %q too", d.Gateway.Site)
-	warnOfEvent(api.CommandsMissing, s.LastGap, commandsMissingFor, "")
-	warnOfEvent(api.CommandsHeldBack, s.LastHeldBack, commandsMissingFor, "")
-	warnOfEvent(api.CommandsRejected, s.LastRejection, commandsFailedFor, human.Plural(s.Rejected, "command")+" so far; the last one, to ")
-	warnOfEvent(api.CommandsUndelivered, s.LastFailure, commandsFailedFor, fmt.Sprintf("%s expired and %s unknown so far; the last one, to ", human.Count(s.Expired), human.Count(s.Unknown)))
+	checkEvent(api.CommandsMissing, s.LastGap, commandsMissingFor, "")
+	checkEvent(api.CommandsHeldBack, s.LastHeldBack, commandsMissingFor, "")
+	checkEvent(api.CommandsRejected, s.LastRejection, commandsFailedFor, human.Plural(s.Rejected, "command")+" so far; the last one, to ")
+	checkEvent(api.CommandsUndelivered, s.LastFailure, commandsFailedFor, fmt.Sprintf("%s expired and %s unknown so far; the last one, to ", human.Count(s.Expired), human.Count(s.Unknown)))
 }
 
-// OfUpdate sets and clears the warnings about the last upgrade.
-func OfUpdate(h *Health, last api.UpgradeAttempt) {
+// CheckUpgrade sets and clears the warnings about the last upgrade.
+func CheckUpgrade(h *Health, last api.UpgradeAttempt) {
 	h.Update(api.UpgradeInProgress, last.Result == api.AttemptRunning, "version %s", last.Version)
 	h.Update(api.UpgradeRolledBack, last.Result == api.AttemptRolledBack, "version %s: %s", last.Version, last.Reason)
 }
 
-// warnOfDLQ sets and clears the warning about dead-lettered records.
-func warnOfDLQ(h *Health, d *api.Document) {
+// checkDLQ sets and clears the warning about dead-lettered records.
+func checkDLQ(h *Health, d *api.Document) {
 	var all []string
 	q := cmp.Or(d.DLQ, &api.DLQ{})
 	if q.Records > 0 {
@@ -98,12 +98,12 @@ func warnOfDLQ(h *Health, d *api.Document) {
 	if q.Problem != "" {
 		all = append(all, "the dead-letter queue can't be opened: "+q.Problem)
 	}
-	warnOfOthers(h, api.DeadLettersQueued, all, d.Site.GatewaysWithDLQ())
+	updateSiteWide(h, api.DeadLettersQueued, all, d.Site.GatewaysWithDLQ())
 }
 
-// warnOfOthers sets and clears a warning that every gateway in a site shows if any of them has it. own holds
+// updateSiteWide sets and clears a warning that every gateway in a site shows if any of them has it. own holds
 // this gateway's details. If own is empty, the warning is about the gateways in others.
-func warnOfOthers(h *Health, code api.Code, own, others []string) {
+func updateSiteWide(h *Health, code api.Code, own, others []string) {
 	if len(own) > 0 {
 		h.Set(code, "%s", strings.Join(own, "; "))
 		others = nil

@@ -89,9 +89,9 @@ func TestBootTimeIsStored(t *testing.T) {
 		t.Error("a boot without marked records was stored")
 	}
 	b.advance(5 * time.Second)
-	Mark := string(c.clock.Mark(nil, b.wall))
-	if want := "unset " + bootName(1) + " 15000"; Mark != want {
-		t.Errorf("got mark %q, want %q", Mark, want)
+	mark := string(c.clock.Mark(nil, b.wall))
+	if want := "unset " + bootName(1) + " 15000"; mark != want {
+		t.Errorf("got mark %q, want %q", mark, want)
 	}
 	updateTimes(t, c)
 	updateTimes(t, c)
@@ -104,8 +104,8 @@ func TestBootTimeIsStored(t *testing.T) {
 	updateTimes(t, c)
 	updateTimes(t, c)
 	wantBoot(t, c, 1, noon.Add(-20*time.Second))
-	if Mark := c.clock.Mark(nil, b.wall); len(Mark) > 0 || b.state.writes != 2 {
-		t.Errorf("with a set clock: got mark %q and %d writes, want none and 2", Mark, b.state.writes)
+	if mark := c.clock.Mark(nil, b.wall); len(mark) > 0 || b.state.writes != 2 {
+		t.Errorf("with a set clock: got mark %q and %d writes, want none and 2", mark, b.state.writes)
 	}
 
 	// Boot 2 has no marked records, so boot 3 only knows the time of boot 1.
@@ -255,8 +255,8 @@ func TestBootIsStoredAfterError(t *testing.T) {
 	wantBoot(t, b.start(2, nil), 1, noon.Add(-10*time.Second))
 }
 
-func TestMachineBoot(t *testing.T) {
-	name, uptime := machineBoot()
+func TestSystemBoot(t *testing.T) {
+	name, uptime := systemBoot()
 	if !isBootName(name) {
 		t.Errorf("got name %q, want a valid boot name", name)
 	}
@@ -267,7 +267,7 @@ func TestMachineBoot(t *testing.T) {
 	if second := uptime(); first < 0 || second < first {
 		t.Errorf("got uptime %s, and then %s; want it to grow", first, second)
 	}
-	c := New(Machine())
+	c := New(System())
 	c.source.Synced = func() bool { return false }
 	c.state.Store(Unsynced)
 	boot, monotonic, ok := batch.ParseClockMark(c.Mark(nil, time.Now()))
@@ -277,7 +277,7 @@ func TestMachineBoot(t *testing.T) {
 }
 
 func BenchmarkMark(b *testing.B) {
-	c := New(Machine())
+	c := New(System())
 	c.state.Store(Unsynced)
 	var buf [64]byte
 	now := time.Now()

@@ -68,7 +68,7 @@ func TestClockSources(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if b, h, s := batteryAgrees(root, now), hostKeepsTime(root), serviceSynced(root); b != tc.battery || h != tc.host || s != tc.service {
+		if b, h, s := rtcAgrees(root, now), hostKeepsTime(root), serviceSynced(root); b != tc.battery || h != tc.host || s != tc.service {
 			t.Errorf("%s: got battery %v, host %v, time service %v; want %v, %v, %v", name, b, h, s, tc.battery, tc.host, tc.service)
 		}
 	}

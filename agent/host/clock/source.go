@@ -9,14 +9,14 @@ import (
 	"time"
 )
 
-// Machine returns this host's clock.
-func Machine() Source {
+// System returns this host's clock.
+func System() Source {
 	s := Source{
 		Now:    time.Now,
 		Synced: func() bool { return kernelSynced() || serviceSynced("/") },
-		RTC:    func(now time.Time) bool { return hostKeepsTime("/") || batteryAgrees("/", now) },
+		RTC:    func(now time.Time) bool { return hostKeepsTime("/") || rtcAgrees("/", now) },
 	}
-	s.Boot, s.Uptime = machineBoot()
+	s.Boot, s.Uptime = systemBoot()
 	return s
 }
 
@@ -26,19 +26,19 @@ func serviceSynced(root string) bool {
 	return err == nil
 }
 
-// maxBatteryDrift is the allowed difference between a battery-backed clock and the kernel's clock. They drift
+// maxRTCDrift is the allowed difference between a battery-backed clock and the kernel's clock. They drift
 // apart by a few seconds per day, and the kernel may run for weeks. A clock that was never set is off by more
 // than this.
-const maxBatteryDrift = 10 * time.Minute
+const maxRTCDrift = 10 * time.Minute
 
-// batteryAgrees reports whether a battery-backed clock agrees with now. If its battery is dead, it shows an
+// rtcAgrees reports whether a battery-backed clock agrees with now. If its battery is dead, it shows an
 // old time or none at all.
-func batteryAgrees(root string, now time.Time) bool {
+func rtcAgrees(root string, now time.Time) bool {
 	files, _ := filepath.Glob(filepath.Join(root, "sys/class/rtc/rtc*/since_epoch"))
 	for _, file := range files {
 		text, err := os.ReadFile(file)
 		seconds, parseErr := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
-		if err == nil && parseErr == nil && now.Sub(time.Unix(seconds, 0)).Abs() < maxBatteryDrift {
+		if err == nil && parseErr == nil && now.Sub(time.Unix(seconds, 0)).Abs() < maxRTCDrift {
 			return true
 		}
 	}
@@ -53,9 +53,9 @@ func hostKeepsTime(root string) bool {
 	})
 }
 
-// machineBoot returns the name of this boot, as in `journalctl --list-boots`, and a function that returns the
+// systemBoot returns the name of this boot, as in `journalctl --list-boots`, and a function that returns the
 // time since boot, including any time spent suspended.
-func machineBoot() (name string, uptime func() time.Duration) {
+func systemBoot() (name string, uptime func() time.Duration) {
 	id, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	name = strings.ReplaceAll(strings.TrimSpace(string(id)), "-", "")
 	if _, ok := sinceBoot(); err != nil || !ok || !isBootName(name) {

@@ -35,7 +35,7 @@ var ErrMosquittoEnabled = errors.New("it belongs to Mosquitto on this host, whic
 type takenError struct {
 	error
 	hostPort string
-	isLeft   bool // see LeavesPort
+	yielded  bool // see YieldsPort
 }
 
 func (e *takenError) Unwrap() []error { return []error{e.error, ErrPortTaken} }
@@ -48,10 +48,10 @@ func TakenAddress(err error) string {
 	return ""
 }
 
-// LeavesPort reports whether err is an ErrPortTaken after which the service must not be restarted.
-func LeavesPort(err error) bool {
+// YieldsPort reports whether err is an ErrPortTaken after which the service must not be restarted.
+func YieldsPort(err error) bool {
 	taken, ok := errors.AsType[*takenError](err)
-	return ok && taken.isLeft
+	return ok && taken.yielded
 }
 
 // MosquittoHint is the hint for a port conflict between the service and Mosquitto.
@@ -95,7 +95,7 @@ func Guard(c *config.Config, run func() error) error {
 		return err
 	}
 	_ = os.Remove(path)
-	boot := managerBoot(root)
+	boot := bootToken(root)
 	lastBoot, taken, _ := strings.Cut(string(last), " ")
 	all := Addresses(c)
 	var err error
@@ -106,7 +106,7 @@ func Guard(c *config.Config, run func() error) error {
 		err = run()
 	}
 	if taken, ok := errors.AsType[*takenError](err); ok {
-		taken.isLeft = true
+		taken.yielded = true
 		return errors.Join(err, atomicfile.WriteBytes(path, []byte(boot+" "+taken.hostPort)))
 	}
 	return err
@@ -122,13 +122,13 @@ func isInUse(c *config.Config) bool {
 	return c.IsSite() || c.Uplink.Upstream() != config.UpstreamNone || slices.ContainsFunc(c.MQTT.Listeners, isChosen)
 }
 
-// managerBoot returns a token that changes with each boot. A container may see its host's boot ID, so the
+// bootToken returns a token that changes with each boot. A container may see its host's boot ID, so the
 // token also includes the time at which systemd created its notification socket.
-func managerBoot(root string) string {
+func bootToken(root string) string {
 	id, _ := os.ReadFile(filepath.Join(root, "proc/sys/kernel/random/boot_id"))
-	made := int64(0)
+	created := int64(0)
 	if info, err := os.Stat(os.Getenv("NOTIFY_SOCKET")); err == nil {
-		made = info.ModTime().UnixNano()
+		created = info.ModTime().UnixNano()
 	}
-	return fmt.Sprint(strings.TrimSpace(string(id)), "/", made)
+	return fmt.Sprint(strings.TrimSpace(string(id)), "/", created)
 }

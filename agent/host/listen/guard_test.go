@@ -13,7 +13,7 @@ import (
 	"cistern/bridge/mqtt/mosquittotest"
 )
 
-func TestServiceLeavesPortsToOthers(t *testing.T) {
+func TestServiceYieldsPorts(t *testing.T) {
 	root := t.TempDir()
 	t.Setenv(upgrade.RootEnv, root)
 	t.Setenv("INVOCATION_ID", "1")
@@ -33,7 +33,7 @@ func TestServiceLeavesPortsToOthers(t *testing.T) {
 		put("proc/sys/kernel/random/boot_id", boot+"\n")
 		hasTried := false
 		err := Guard(&c, func() error { hasTried = true; return errors.Join(Try(&c, false)...) })
-		if hasTried != wantsTry || LeavesPort(err) != wantsLeft {
+		if hasTried != wantsTry || YieldsPort(err) != wantsLeft {
 			t.Errorf("%s: has tried the port: %t; error %v", when, hasTried, err)
 		}
 	}

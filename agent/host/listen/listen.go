@@ -84,7 +84,7 @@ func (a *Address) listen() (io.Closer, error) {
 // isOwnAddress reports whether the address in err is held by the gateway that uses c's data directory.
 func isOwnAddress(c *config.Config, err error) bool {
 	var op *net.OpError
-	var user portUser
+	var user portOwner
 	return errors.Is(err, syscall.EADDRINUSE) && errors.As(err, &op) &&
 		(!user.find(op.Addr) || user.hasOpen(filepath.Join(c.Gateway.Data, "lock")))
 }
@@ -100,7 +100,7 @@ func Explain(key string, err error) error {
 	case op.Net == "unix":
 		o.Key, o.Hint = "socket in [status]", "create its directory, or omit socket"
 	case errors.Is(err, syscall.EADDRINUSE):
-		var user portUser
+		var user portOwner
 		listening := user.find(op.Addr) // if not, an outgoing connection holds the port temporarily
 		if user.pid == os.Getpid() {
 			o.Err, o.Hint = fmt.Errorf("this gateway uses %s for something else already", op.Addr), "each needs a port of its own"

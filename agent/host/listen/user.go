@@ -15,8 +15,8 @@ import (
 	"cistern/agent/host/privdrop"
 )
 
-// portUser is the process that listens on an address.
-type portUser struct {
+// portOwner is the process that listens on an address.
+type portOwner struct {
 	uid  int    // -1 if unknown
 	pid  int    // 0 if unknown: only root can see the open files of other users' processes
 	name string // process name
@@ -27,7 +27,7 @@ const overflowUID = 65534
 
 // String returns the name of the process, or else that of its user. The result is used as the subject of a
 // sentence, so a relative clause ends with a comma.
-func (p *portUser) String() string {
+func (p *portOwner) String() string {
 	switch {
 	case p.pid != 0:
 		return fmt.Sprintf("%s (process %d)", p.name, p.pid)
@@ -39,8 +39,8 @@ func (p *portUser) String() string {
 
 // hasOpen reports whether the process has file open. If the PID is unknown, it reports whether the process's
 // user owns the file.
-func (p *portUser) hasOpen(file string) bool {
-	if uid, ok := privdrop.Of(file); p.pid == 0 {
+func (p *portOwner) hasOpen(file string) bool {
+	if uid, ok := privdrop.OwnerOf(file); p.pid == 0 {
 		return ok && uid == p.uid
 	}
 	info, err := os.Stat(file)
@@ -53,7 +53,7 @@ func (p *portUser) hasOpen(file string) bool {
 
 // dataFlag returns the --data flag for the gateway that this process runs, or "" if its data directory is
 // unknown.
-func (p *portUser) dataFlag() string {
+func (p *portOwner) dataFlag() string {
 	all, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", p.pid))
 	for _, open := range all {
 		if to, err := os.Readlink(open); err == nil && filepath.Base(to) == "lock" {
@@ -64,7 +64,7 @@ func (p *portUser) dataFlag() string {
 }
 
 // find looks up the process that listens on an address. It reports whether the kernel has such a socket.
-func (p *portUser) find(at net.Addr) bool {
+func (p *portOwner) find(at net.Addr) bool {
 	p.uid = -1
 	text := at.String()
 	if strings.HasPrefix(text, ":") {
@@ -85,7 +85,7 @@ func (p *portUser) find(at net.Addr) bool {
 
 // findSocket searches a kernel socket table for a socket that is bound to this address, or to a wildcard that
 // includes it. It returns the socket's inode.
-func (p *portUser) findSocket(table string, at netip.AddrPort) string {
+func (p *portOwner) findSocket(table string, at netip.AddrPort) string {
 	f, err := os.Open(table)
 	if err != nil {
 		return ""
@@ -120,7 +120,7 @@ func kernelHost(a netip.Addr) (text string) {
 }
 
 // findProcess finds the process that has a socket open.
-func (p *portUser) findProcess(socket string) {
+func (p *portOwner) findProcess(socket string) {
 	all, _ := filepath.Glob("/proc/[0-9]*/fd/*") // empty if there is no /proc
 	for _, file := range all {
 		if to, err := os.Readlink(file); err != nil || to != socket {

@@ -20,15 +20,15 @@ func (u *User) EnterDir(dir string) error {
 	if u == nil || u.UID == 0 || !IsRoot() {
 		return nil
 	}
-	uid, exists := Of(dir)
-	isOwners := exists && uid == u.UID
+	uid, exists := OwnerOf(dir)
+	ownedByUser := exists && uid == u.UID
 	if err := u.Enter(); err != nil {
 		return err
 	}
 	if dir == "" {
 		return nil
 	}
-	if _, err := os.Stat(dir); isOwners && errors.Is(err, fs.ErrPermission) {
+	if _, err := os.Stat(dir); ownedByUser && errors.Is(err, fs.ErrPermission) {
 		return fmt.Errorf("root uses %s only with the permissions of its owner %s, who can't reach it: open the directories above it to that user, "+
 			"or run `sudo mount --bind %s /mnt` and use /mnt", dir, Name(u.UID), sys.ShellQuote(dir))
 	}
@@ -57,8 +57,8 @@ func (u *User) MakeDir(dir string) error {
 	return os.Lchown(dir, u.UID, u.GID)
 }
 
-// ErrForeignSocket is returned by Dial if the socket is not served by the user who controls its directory.
-var ErrForeignSocket = errors.New("the socket is not the gateway's")
+// ErrUntrustedSocket is returned by Dial if the socket is not served by the user who controls its directory.
+var ErrUntrustedSocket = errors.New("the socket is not the gateway's")
 
 // Dial connects to a unix socket. If a user other than root controls the socket's directory, root only talks
 // to a process of that user. Otherwise a symlink could redirect root's requests, with root's credentials, to
@@ -72,7 +72,7 @@ func Dial(ctx context.Context, d *net.Dialer, socket string) (net.Conn, error) {
 	if peer := sys.PeerUID(c.(*net.UnixConn)); peer != u.UID {
 		c.Close()
 		return nil, fmt.Errorf("%w: %s leads to a process of %s, but its directory is controlled by %s: restart the gateway",
-			ErrForeignSocket, socket, Name(peer), Name(u.UID))
+			ErrUntrustedSocket, socket, Name(peer), Name(u.UID))
 	}
 	return c, nil
 }

@@ -8,8 +8,8 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// Of returns the owner of a file or directory.
-func Of(path string) (uid int, ok bool) {
+// OwnerOf returns the owner of a file or directory.
+func OwnerOf(path string) (uid int, ok bool) {
 	info, err := os.Stat(path)
 	if err != nil {
 		return 0, false

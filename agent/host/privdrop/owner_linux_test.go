@@ -68,7 +68,7 @@ func TestDoHasOnlyThePermissionsOfTheUser(t *testing.T) {
 		}
 		return os.WriteFile("data/new", nil, 0o600)
 	}))
-	if uid, _ := Of("data/new"); uid != service {
+	if uid, _ := OwnerOf("data/new"); uid != service {
 		t.Errorf("a new file belongs to user %d, want %d", uid, service)
 	}
 	_, err := readSecret()
@@ -150,7 +150,7 @@ func TestDialOnlyReachesTheUser(t *testing.T) {
 		return err
 	}
 	await.NoError(t, errors.Join(listen("etc/daemon"), os.Symlink("../etc/daemon", "data/link"), Do("data", func() error { return listen("data/own") })))
-	for path, want := range map[string]error{"data/own": nil, "etc/daemon": nil, "data/link": ErrForeignSocket} {
+	for path, want := range map[string]error{"data/own": nil, "etc/daemon": nil, "data/link": ErrUntrustedSocket} {
 		c, err := Dial(t.Context(), new(net.Dialer), path)
 		if !errors.Is(err, want) {
 			t.Errorf("%s: got %v, want %v", path, err, want)
@@ -165,7 +165,7 @@ func TestMakeDirFollowsNoLinkOfTheUser(t *testing.T) {
 	dir := newTree(t)
 	u := Lookup(service)
 	await.NoError(t, errors.Join(os.Symlink("../etc", "data/out"), u.MakeDir(filepath.Join(dir, "new/data"))))
-	if uid, _ := Of("new/data"); uid != service {
+	if uid, _ := OwnerOf("new/data"); uid != service {
 		t.Errorf("the directory belongs to user %d, want %d", uid, service)
 	}
 	if err := u.MakeDir("data/out/x"); !errors.Is(err, fs.ErrPermission) {

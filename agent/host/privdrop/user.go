@@ -52,8 +52,8 @@ func IsRoot() bool { return runtime.GOOS == "linux" && os.Getuid() == 0 }
 // owner of its volume is meaningless.
 func isConfinable() bool { return IsRoot() && os.Getenv("CISTERN_CONTAINER") == "" }
 
-// isPerson reports whether a user ID is in the range of UID_MIN and UID_MAX in login.defs(5).
-func isPerson(uid int) bool { return uid >= 1000 && uid <= 60000 }
+// isRegularUser reports whether a user ID is in the range of UID_MIN and UID_MAX in login.defs(5).
+func isRegularUser(uid int) bool { return uid >= 1000 && uid <= 60000 }
 
 // FindService returns the system user who controls where a path leads: the first one that owns a directory
 // along the path, or the file itself. It returns nil if there is none, or if this process was not started by
@@ -65,10 +65,10 @@ func FindService(path string) *User {
 	if !isConfinable() {
 		return nil
 	}
-	top, _ := Of("/") // in a user namespace, files of the real root appear to belong to nobody
+	top, _ := OwnerOf("/") // in a user namespace, files of the real root appear to belong to nobody
 	for _, step := range walk(path) {
-		isRoots := step.uid == 0 || step.uid == top
-		if !isRoots && !isPerson(step.uid) {
+		rootOwned := step.uid == 0 || step.uid == top
+		if !rootOwned && !isRegularUser(step.uid) {
 			return Lookup(step.uid)
 		}
 	}
@@ -81,7 +81,7 @@ func Find(dir string) *User {
 	if u := FindService(dir); u != nil || !isConfinable() {
 		return u
 	}
-	if uid, ok := Of(dir); ok && uid != 0 {
+	if uid, ok := OwnerOf(dir); ok && uid != 0 {
 		return Lookup(uid)
 	}
 	return nil

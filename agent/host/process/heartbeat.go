@@ -113,10 +113,10 @@ func (h *Heartbeat) CheckJournal(ctx context.Context, check func(context.Context
 
 // Start feeds the service manager's watchdog, as described in sd_notify(3), until the returned function is
 // called. It does nothing if there is no watchdog.
-func (h *Heartbeat) Start(log *slog.Logger) (end func()) {
+func (h *Heartbeat) Start(log *slog.Logger) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var sending sync.WaitGroup
-	if period := managerPeriod(); period > 0 {
+	if period := watchdogPeriod(); period > 0 {
 		sending.Go(func() { h.feed(ctx, log, period/feedsPerPeriod, func() error { return Notify("WATCHDOG=1") }) })
 	}
 	return func() {
@@ -125,8 +125,8 @@ func (h *Heartbeat) Start(log *slog.Logger) (end func()) {
 	}
 }
 
-// managerPeriod returns the timeout of the service manager's watchdog, or 0 if it has none. See sd_watchdog_enabled(3).
-func managerPeriod() time.Duration {
+// watchdogPeriod returns the timeout of the service manager's watchdog, or 0 if it has none. See sd_watchdog_enabled(3).
+func watchdogPeriod() time.Duration {
 	pid := os.Getenv("WATCHDOG_PID")
 	if os.Getenv("NOTIFY_SOCKET") == "" || pid != "" && pid != strconv.Itoa(os.Getpid()) {
 		return 0 // the variables are for another process

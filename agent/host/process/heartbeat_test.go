@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-func TestManagerPeriod(t *testing.T) {
+func TestWatchdogPeriod(t *testing.T) {
 	me := strconv.Itoa(os.Getpid())
 	for _, c := range []struct {
 		socket, usec, pid string
@@ -24,14 +24,14 @@ func TestManagerPeriod(t *testing.T) {
 		t.Setenv("NOTIFY_SOCKET", c.socket)
 		t.Setenv("WATCHDOG_USEC", c.usec)
 		t.Setenv("WATCHDOG_PID", c.pid)
-		if got := managerPeriod(); got != c.want {
+		if got := watchdogPeriod(); got != c.want {
 			t.Errorf("%+v: got %s, want %s", c, got, c.want)
 		}
 	}
 }
 
 // A component is stuck once it has missed its deadline, and not before.
-func TestStuckParts(t *testing.T) {
+func TestStuckComponents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var h Heartbeat
 		stuck := func(after time.Duration, want string) {

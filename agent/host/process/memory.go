@@ -114,12 +114,12 @@ func heapGrowth(limit, live, others uint64) int {
 	if live == 0 || live+others >= limit {
 		return minHeapGrowth
 	}
-	room := (limit - live - others) * 100 / live
-	return int(min(max(room, minHeapGrowth), maxHeapGrowth))
+	headroom := (limit - live - others) * 100 / live
+	return int(min(max(headroom, minHeapGrowth), maxHeapGrowth))
 }
 
-// bufferShare limits the memory for device messages to 1/bufferShare of the host's memory.
-const bufferShare = 8
+// bufferDivisor limits the memory for device messages to 1/bufferDivisor of the host's memory.
+const bufferDivisor = 8
 
 // DeviceMemory returns the memory budget for device messages in bytes, or 0 to use the MQTT server's default.
 func DeviceMemory() int {
@@ -127,7 +127,7 @@ func DeviceMemory() int {
 	if ram == 0 {
 		return 0
 	}
-	return int(min(ram/bufferShare, maxDeviceMemory))
+	return int(min(ram/bufferDivisor, maxDeviceMemory))
 }
 
 const maxDeviceMemory = 64 << 20

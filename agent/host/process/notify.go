@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// maxNotify is the timeout for sending one message.
-const maxNotify = 5 * time.Second
+// notifyTimeout is the timeout for sending one message.
+const notifyTimeout = 5 * time.Second
 
 // Notify sends a state to the service manager, as in sd_notify(3). Without NOTIFY_SOCKET it does nothing.
 func Notify(state string) error {
@@ -25,7 +25,7 @@ func Notify(state string) error {
 		return fmt.Errorf("NOTIFY_SOCKET: %w", err)
 	}
 	defer c.Close()
-	if err := c.SetWriteDeadline(time.Now().Add(maxNotify)); err != nil {
+	if err := c.SetWriteDeadline(time.Now().Add(notifyTimeout)); err != nil {
 		return fmt.Errorf("NOTIFY_SOCKET: %w", err)
 	}
 	if _, err := c.Write([]byte(state)); err != nil {

@@ -45,22 +45,22 @@ var ErrRestart = errors.New("the gateway has to start again")
 
 // Restart re-executes the current binary. It returns only if that fails.
 func Restart() error {
-	program, err := os.Executable()
+	executable, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	return syscall.Exec(program, os.Args, os.Environ())
+	return syscall.Exec(executable, os.Args, os.Environ())
 }
 
 // InContainer reports whether the gateway runs in a dedicated container, meaning that it runs from our image
 // or as PID 1. Markers such as /.dockerenv are ignored, because development and CI containers have them too.
 func InContainer() bool { return os.Getenv("CISTERN_CONTAINER") != "" || os.Getpid() == 1 }
 
-// ShareProcessor keeps a single-CPU host responsive during a long computation. Go would run the computing
+// ShareCPU keeps a single-CPU host responsive during a long computation. Go would run the computing
 // goroutine for 10 ms at a time without polling the network, and each message would be delayed several times.
 // With a second thread, the kernel schedules the message first. That costs some throughput, so call it again
 // with computing set to false afterward.
-func ShareProcessor(computing bool) {
+func ShareCPU(computing bool) {
 	switch {
 	case runtime.NumCPU() > 1:
 	case computing:

@@ -10,7 +10,7 @@ import (
 )
 
 // Restart re-executes the binary in the same process.
-func TestRestartProgram(t *testing.T) {
+func TestRestart(t *testing.T) {
 	const run = "CISTERN_TEST_RUN"
 	switch os.Getenv(run) {
 	case "":

@@ -39,8 +39,8 @@ func (c *converter) convertBridge(s section) {
 	c.convertTopics(b)
 	protected := c.convertBridgeTLS(b)
 	c.convertAddresses(b)
-	machine, _ := os.Hostname()
-	b.clientID = cmp.Or(c.use(s, "remote_clientid").text(), machine+"."+s[0].value) // Mosquitto's default, so that the broker resumes the session
+	hostname, _ := os.Hostname()
+	b.clientID = cmp.Or(c.use(s, "remote_clientid").text(), hostname+"."+s[0].value) // Mosquitto's default, so that the broker resumes the session
 	isConvertible := protected && len(b.urls) > 0 && len(b.rules) > 0
 	if !isConvertible || !c.claimSession(b) {
 		for _, d := range s {
@@ -58,7 +58,7 @@ func (c *converter) convertBridge(s section) {
 	table := "[[mqtt.source]]"
 	if isUplink {
 		table, c.hasUplink = "[uplink.mqtt]", true
-		c.convertSending(b)
+		c.convertOutbound(b)
 	}
 	c.printf("\n## The bridge %s (%s).\n%s\nurl = %s\n", quote(s[0].value), s[0].position(), table, quote(b.urls[0]))
 	if len(b.urls) > 1 {
@@ -76,7 +76,7 @@ func (c *converter) convertBridge(s section) {
 func (c *converter) claimSession(b *bridge) bool {
 	session := [2]string{b.urls[0], b.clientID}
 	if slices.Contains(c.bridgeSessions, session) {
-		c.differ(b.section[0], "this bridge is left out, because another one has the same client id at its broker, and they would disconnect each other: change remote_clientid")
+		c.addDifference(b.section[0], "this bridge is left out, because another one has the same client id at its broker, and they would disconnect each other: change remote_clientid")
 		return false
 	}
 	c.bridgeSessions = append(c.bridgeSessions, session)
@@ -108,11 +108,11 @@ func (c *converter) convertTopics(b *bridge) {
 			continue
 		}
 		if problem, _ := config.RuleProblem(r); problem != "" {
-			c.differ(d, "this line is left out, because %s: %s", problem, topicHint(r))
+			c.addDifference(d, "this line is left out, because %s: %s", problem, topicHint(r))
 			continue
 		}
 		if c.hasUplink && r.Direction != topicmap.In {
-			c.differ(d, "these topics are not sent, because a gateway has only one upstream, and this is a second one: let that broker bridge them "+
+			c.addDifference(d, "these topics are not sent, because a gateway has only one upstream, and this is a second one: let that broker bridge them "+
 				"from the gateway or from the first upstream, or move this bridge to the top to make it the upstream")
 			if r.Direction == topicmap.Out {
 				continue
@@ -120,7 +120,7 @@ func (c *converter) convertTopics(b *bridge) {
 			r.Direction = topicmap.In
 		}
 		if len(b.rules) == source.MaxTopics {
-			c.differ(d, "this line is left out, because a bridge has at most %d: use wildcards", source.MaxTopics)
+			c.addDifference(d, "this line is left out, because a bridge has at most %d: use wildcards", source.MaxTopics)
 			continue
 		}
 		b.rules = append(b.rules, r)
@@ -193,7 +193,7 @@ func (c *converter) convertAddresses(b *bridge) {
 		host = strings.Trim(host, "[]")
 		text := scheme + net.JoinHostPort(strings.Replace(host, "%", "%25", 1), strconv.FormatInt(port, 10))
 		if u, err := url.Parse(text); err != nil || host == "" || u.Hostname() != host {
-			c.differ(d, "%s is left out, because it is not a host name with a port: correct it", quote(address))
+			c.addDifference(d, "%s is left out, because it is not a host name with a port: correct it", quote(address))
 			continue
 		}
 		b.urls = append(b.urls, text)
@@ -202,7 +202,7 @@ func (c *converter) convertAddresses(b *bridge) {
 		c.reject(b.section[0], "the bridge has no address")
 	}
 	if roundRobin := b.find("round_robin"); len(b.urls) > 1 && !roundRobin.isTrue() {
-		c.differ(d, "the gateway tries these addresses in order, but returns to the first one only when a connection ends: add round_robin true if all are equally good")
+		c.addDifference(d, "the gateway tries these addresses in order, but returns to the first one only when a connection ends: add round_robin true if all are equally good")
 	}
 }
 
@@ -221,7 +221,7 @@ func (c *converter) convertCredentials(b *bridge) {
 	}
 	name, err := c.save("bridge-password", []byte(password.value+"\n"))
 	if err != nil {
-		c.differ(password, "the gateway reads passwords from files, and %s: write it into a file with mode 0600, and name that with password_file", err)
+		c.addDifference(password, "the gateway reads passwords from files, and %s: write it into a file with mode 0600, and name that with password_file", err)
 		return
 	}
 	b.set("password_file", quote(name))
@@ -252,14 +252,14 @@ func (c *converter) convertNotifications(b *bridge) {
 	}
 	name := cmp.Or(topic.text(), "$SYS/broker/connection/"+b.clientID+"/state")
 	if !packet.ValidTopic(name) {
-		c.differ(cmp.Or(topic, b.section[0]), "the gateway publishes no state, because %s is not a topic: set notification_topic to one without + and #", quote(name))
+		c.addDifference(cmp.Or(topic, b.section[0]), "the gateway publishes no state, because %s is not a topic: set notification_topic to one without + and #", quote(name))
 		return
 	}
 	if !localOnly.isTrue() {
 		b.set("remote_state_topic", quote(name))
 	}
 	if !config.IsLocalStateTopic(name) {
-		c.differ(topic, "clients on site don't get the state of the bridge on this topic: set notification_topic to one without $, or under $SYS/broker/connection/")
+		c.addDifference(topic, "clients on site don't get the state of the bridge on this topic: set notification_topic to one without $, or under $SYS/broker/connection/")
 		return
 	}
 	b.set("local_state_topic", quote(name))
@@ -268,8 +268,8 @@ func (c *converter) convertNotifications(b *bridge) {
 // minKeepAlive and maxKeepAlive bound keep_alive in [uplink.mqtt], in seconds.
 const minKeepAlive, maxKeepAlive = 30, 18 * 3600
 
-// convertSending converts the directives that only matter to [uplink.mqtt].
-func (c *converter) convertSending(b *bridge) {
+// convertOutbound converts the directives that only matter to [uplink.mqtt].
+func (c *converter) convertOutbound(b *bridge) {
 	if d := c.use(b.section, "bridge_outgoing_retain"); d != nil && !d.isTrue() {
 		b.set("retain", false)
 	}

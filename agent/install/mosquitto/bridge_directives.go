@@ -6,10 +6,10 @@ import (
 )
 
 const (
-	noPSK        = "the gateway does not support pre-shared keys: use certificates, or passwords over TLS"
-	ownReconnect = "the gateway reconnects automatically, and keeps its session at the broker"
-	noLocalLogin = "the gateway does not connect to itself"
-	bridgeTLS    = "the gateway connects with TLS 1.2 or 1.3 and secure cipher suites: check that the broker supports them"
+	noPSK                   = "the gateway does not support pre-shared keys: use certificates, or passwords over TLS"
+	reconnectsAutomatically = "the gateway reconnects automatically, and keeps its session at the broker"
+	noLocalConnection       = "the gateway does not connect to itself"
+	bridgeTLS               = "the gateway connects with TLS 1.2 or 1.3 and secure cipher suites: check that the broker supports them"
 )
 
 // bridgeSpecs lists the bridge directives.
@@ -33,27 +33,27 @@ var bridgeSpecs = map[string]spec{
 	"bridge_protocol_version":        {syntax: protocolVersion},
 	"bridge_psk":                     {syntax: text, repeat: once},
 	"bridge_receive_maximum":         {syntax: numberIn(1, math.MaxUint16), irrelevant: "the gateway has its own flow control"},
-	"bridge_reload_type":             {syntax: oneOf("lazy", "immediate"), irrelevant: ownReconnect},
+	"bridge_reload_type":             {syntax: oneOf("lazy", "immediate"), irrelevant: reconnectsAutomatically},
 	"bridge_require_ocsp":            {syntax: boolean, same: isOff},
-	"bridge_session_expiry_interval": {syntax: numberIn(0, math.MaxUint32), irrelevant: ownReconnect},
-	"bridge_tcp_keepalive":           {syntax: wordList, irrelevant: ownReconnect},
-	"bridge_tcp_user_timeout":        {syntax: number, irrelevant: ownReconnect},
+	"bridge_session_expiry_interval": {syntax: numberIn(0, math.MaxUint32), irrelevant: reconnectsAutomatically},
+	"bridge_tcp_keepalive":           {syntax: wordList, irrelevant: reconnectsAutomatically},
+	"bridge_tcp_user_timeout":        {syntax: number, irrelevant: reconnectsAutomatically},
 	"bridge_tls_use_os_certs":        {syntax: boolean},
 	"bridge_tls_version":             {syntax: text, repeat: once},
 	"cleansession":                   {syntax: boolean},
-	"idle_timeout":                   {syntax: number, irrelevant: ownReconnect},
+	"idle_timeout":                   {syntax: number, irrelevant: reconnectsAutomatically},
 	"keepalive_interval":             {syntax: numberIn(math.MinInt32, math.MaxUint16), irrelevant: "a source has a keep alive of 30 seconds"},
 	"local_cleansession":             {syntax: boolean, irrelevant: "the gateway always keeps messages for the broker while it is unreachable"},
-	"local_clientid":                 {syntax: text, repeat: once, irrelevant: noLocalLogin},
-	"local_password":                 {syntax: text, repeat: once, irrelevant: noLocalLogin},
-	"local_username":                 {syntax: text, repeat: once, irrelevant: noLocalLogin},
+	"local_clientid":                 {syntax: text, repeat: once, irrelevant: noLocalConnection},
+	"local_password":                 {syntax: text, repeat: once, irrelevant: noLocalConnection},
+	"local_username":                 {syntax: text, repeat: once, irrelevant: noLocalConnection},
 	"notification_topic":             {syntax: text, repeat: once},
 	"notifications":                  {syntax: boolean},
 	"notifications_local_only":       {syntax: boolean},
 	"remote_clientid":                {syntax: text, repeat: once},
 	"remote_password":                {syntax: text, repeat: once},
 	"remote_username":                {syntax: text, repeat: once},
-	"restart_timeout":                {syntax: wordList, irrelevant: ownReconnect},
+	"restart_timeout":                {syntax: wordList, irrelevant: reconnectsAutomatically},
 	"round_robin":                    {syntax: boolean, irrelevant: "the gateway tries all addresses in order whenever it connects"},
 	"start_type":                     {syntax: oneOf("automatic", "lazy", "once"), same: []string{"automatic"}, difference: "the gateway is always connected: on a metered link, see schedule and daily_bytes in [uplink]"},
 	"threshold":                      {syntax: number, irrelevant: "it only applies to start_type lazy"},

@@ -176,7 +176,7 @@ func TestBridgesFailClosed(t *testing.T) {
 	}
 }
 
-func TestCAsOfBridge(t *testing.T) {
+func TestBridgeCAs(t *testing.T) {
 	first, second := contentOf(t, certstest.New(t, "first").File), contentOf(t, certstest.New(t, "second").File)
 	dir := writeFiles(t, "0a1b2c3d.0", first, "1a1b2c3d.0", second, "unhashed.pem", contentOf(t, certstest.New(t, "third").File))
 	for lines, want := range map[string]struct{ url, cas string }{

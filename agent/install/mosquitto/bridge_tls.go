@@ -29,7 +29,7 @@ func (b *bridge) usesTLS() bool {
 // options that follow.
 func (c *converter) convertBridgeTLS(b *bridge) (protected bool) {
 	if d := cmp.Or(b.find("bridge_psk"), b.find("bridge_identity")); d != nil {
-		c.differ(d, "this bridge is left out, because %s", noPSK)
+		c.addDifference(d, "this bridge is left out, because %s", noPSK)
 		return false
 	}
 	c.use(b.section, "bridge_tls_use_os_certs")
@@ -39,7 +39,7 @@ func (c *converter) convertBridgeTLS(b *bridge) (protected bool) {
 		return true
 	}
 	if d := b.find("bridge_require_ocsp"); d.isTrue() {
-		c.differ(d, "this bridge is left out, because the gateway does not check OCSP responses: remove this line to connect without that check")
+		c.addDifference(d, "this bridge is left out, because the gateway does not check OCSP responses: remove this line to connect without that check")
 		return false
 	}
 	if d := c.use(b.section, "bridge_alpn"); d != nil {
@@ -53,9 +53,9 @@ func (c *converter) convertBridgeTLS(b *bridge) (protected bool) {
 	case "tlsv1.3":
 		b.set("tls.min_version", quote("1.3"))
 	case "tlsv1.1", "tlsv1":
-		c.differ(d, "the gateway needs TLS 1.2 or later: check that the broker supports it")
+		c.addDifference(d, "the gateway needs TLS 1.2 or later: check that the broker supports it")
 	default:
-		c.differ(d, "this bridge is left out, because Mosquitto can't connect with this version either: write tlsv1.2 or tlsv1.3, with nothing after it")
+		c.addDifference(d, "this bridge is left out, because Mosquitto can't connect with this version either: write tlsv1.2 or tlsv1.3, with nothing after it")
 		return false
 	}
 	return c.convertBridgeCAs(b) && c.convertBridgeCertificate(b)
@@ -67,7 +67,7 @@ func (c *converter) convertBridgeCAs(b *bridge) bool {
 	file, dir := c.use(b.section, "bridge_cafile"), c.use(b.section, "bridge_capath")
 	trustsSystem := isSystemCA(file) || isSystemCA(dir) || b.find("bridge_tls_use_os_certs").isTrue()
 	fail := func(d *directive, err error) bool {
-		c.differ(d, "this bridge is left out, because its CAs can't be used (%s): correct that, or run the import where they can be read", err)
+		c.addDifference(d, "this bridge is left out, because its CAs can't be used (%s): correct that, or run the import where they can be read", err)
 		return false
 	}
 	var files []caFile
@@ -96,7 +96,7 @@ func (c *converter) convertBridgeCAs(b *bridge) bool {
 	}
 	// OpenSSL only trusts chains that end at a root. The gateway trusts every certificate in ca_file.
 	if !trustsSystem && !slices.ContainsFunc(certificatesOf(files), certs.IsRoot) {
-		c.differ(files[0].from, "this bridge is left out, because Mosquitto can't connect without a root certificate either: add the one that signed the broker's chain")
+		c.addDifference(files[0].from, "this bridge is left out, because Mosquitto can't connect without a root certificate either: add the one that signed the broker's chain")
 		return false
 	}
 	if len(files) == 1 && !trustsSystem {
@@ -126,7 +126,7 @@ func (c *converter) convertBridgeCAs(b *bridge) bool {
 func (c *converter) convertBridgeCertificate(b *bridge) bool {
 	certFile, keyFile := c.use(b.section, "bridge_certfile"), c.use(b.section, "bridge_keyfile")
 	if (certFile == nil) != (keyFile == nil) {
-		c.differ(cmp.Or(certFile, keyFile), "this bridge is left out, because a client certificate needs both bridge_certfile and bridge_keyfile: add the other one")
+		c.addDifference(cmp.Or(certFile, keyFile), "this bridge is left out, because a client certificate needs both bridge_certfile and bridge_keyfile: add the other one")
 		return false
 	}
 	if certFile == nil {
@@ -136,7 +136,7 @@ func (c *converter) convertBridgeCertificate(b *bridge) bool {
 	for _, d := range []*directive{certFile, keyFile} {
 		f, err := c.readFile(d)
 		if err != nil {
-			c.differ(d, "this bridge is left out, because %s: run the import where the file can be read", err)
+			c.addDifference(d, "this bridge is left out, because %s: run the import where the file can be read", err)
 			return false
 		}
 		files = append(files, f)
@@ -145,7 +145,7 @@ func (c *converter) convertBridgeCertificate(b *bridge) bool {
 	b.set("tls.cert_file", c.refer(cert, ""))
 	if info, err := os.Stat(key.path); c.Copy == nil && err == nil && sys.IsExposed(info) { // the gateway would not start with it
 		if key.path, err = c.save("bridge-key.pem", key.content); err != nil {
-			c.differ(keyFile, "this bridge is left out, because other users can read its key: run `%s`", sys.ProtectCommand(files[1].path))
+			c.addDifference(keyFile, "this bridge is left out, because other users can read its key: run `%s`", sys.ProtectCommand(files[1].path))
 			return false
 		}
 	}

@@ -43,16 +43,16 @@ func Find(file string) *Broker {
 		if text, _ := os.ReadFile(name); string(text) != "mosquitto\n" {
 			continue
 		}
-		line, _ := os.ReadFile(process + "/cmdline")
-		if len(line) == 0 { // the process has exited
+		cmdline, _ := os.ReadFile(process + "/cmdline")
+		if len(cmdline) == 0 { // the process has exited
 			continue
 		}
-		b := &Broker{File: argument(line, "-c", "--config-file")}
+		b := &Broker{File: flagValue(cmdline, "-c", "--config-file")}
 		b.PID, _ = strconv.Atoi(filepath.Base(process))
 		if cwd, _ := os.Readlink(process + "/cwd"); b.File != "" && !filepath.IsAbs(b.File) {
 			b.File = filepath.Join(cwd, b.File)
 		}
-		theirs := []string{":" + cmp.Or(argument(line, "-p", "--port"), "1883")}
+		theirs := []string{":" + cmp.Or(flagValue(cmdline, "-p", "--port"), "1883")}
 		if b.File != "" {
 			theirs = Addresses(b.File)
 		}
@@ -67,9 +67,9 @@ func Find(file string) *Broker {
 	return &Broker{File: file}
 }
 
-// argument returns the value of a flag in the contents of /proc/PID/cmdline, or "".
-func argument(line []byte, names ...string) string {
-	words := append(strings.Split(string(line), "\x00"), "")
+// flagValue returns the value of a flag in the contents of /proc/PID/cmdline, or "".
+func flagValue(cmdline []byte, names ...string) string {
+	words := append(strings.Split(string(cmdline), "\x00"), "")
 	if i := slices.IndexFunc(words, func(w string) bool { return slices.Contains(names, w) }); i >= 0 {
 		return words[i+1]
 	}
@@ -77,7 +77,7 @@ func argument(line []byte, names ...string) string {
 }
 
 const (
-	maxSave      = 30 * time.Second // allows for a large database on a slow disk
+	saveTimeout  = 30 * time.Second // allows for a large database on a slow disk
 	saveInterval = 200 * time.Millisecond
 	// addedLines marks the start of the lines that Save appends to a mosquitto.conf. removeLines searches for
 	// this exact text.
@@ -142,9 +142,9 @@ func (b *Broker) SavedAt() time.Time {
 // before a reload and be ignored.
 func (b *Broker) awaitSaved(ctx context.Context) error {
 	before := b.SavedAt()
-	for began := time.Now(); b.SavedAt().Equal(before); {
-		if time.Since(began) > maxSave {
-			return fmt.Errorf("it has not written %s within %s: its log has the reason", b.database, maxSave)
+	for start := time.Now(); b.SavedAt().Equal(before); {
+		if time.Since(start) > saveTimeout {
+			return fmt.Errorf("it has not written %s within %s: its log has the reason", b.database, saveTimeout)
 		}
 		if err := errors.Join(signal(b.PID, signalSave), retry.Sleep(ctx, saveInterval)); err != nil {
 			return err

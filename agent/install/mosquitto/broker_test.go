@@ -46,7 +46,7 @@ func TestSave(t *testing.T) {
 			b := Find(writeFile(t, filepath.Join(t.TempDir(), "copy.conf"), "listener "+running.Address[len("127.0.0.1:"):]))
 			before, _ := os.ReadFile(b.File)
 			d, err := b.Save(t.Context())
-			if err != nil || len(d.Retained) != 1499 || !slices.Equal(d.Unfit, []string{"large"}) {
+			if err != nil || len(d.Retained) != 1499 || !slices.Equal(d.Unsupported, []string{"large"}) {
 				t.Fatalf("got %v, want 1499 messages and one that is too large", err)
 			}
 			publish("last", 2, []byte("x"))
@@ -61,7 +61,7 @@ func TestSave(t *testing.T) {
 			if got["last"] != "2 [120]" || got["t/7"] != "0 [0 7]" || len(got) != 1500 {
 				t.Errorf("got %d messages, last is %q, t/7 is %q", len(got), got["last"], got["t/7"])
 			}
-			checkCutOff(t, b.database)
+			checkTruncated(t, b.database)
 			err = b.Close()
 			if after, _ := os.ReadFile(b.File); err != nil || !bytes.Equal(before, after) {
 				t.Errorf("got %v, and the configuration\n%s", err, after)
@@ -70,8 +70,8 @@ func TestSave(t *testing.T) {
 	}
 }
 
-// checkCutOff checks that reading a truncated database, or one with an unknown version, fails.
-func checkCutOff(t *testing.T, path string) {
+// checkTruncated checks that reading a truncated database, or one with an unknown version, fails.
+func checkTruncated(t *testing.T, path string) {
 	whole, _ := os.ReadFile(path)
 	newer := slices.Clone(whole)
 	newer[len(databaseMagic)+7] = maxVersion + 1
@@ -82,7 +82,7 @@ func checkCutOff(t *testing.T, path string) {
 	}
 }
 
-func TestSaveOfStoppedBroker(t *testing.T) {
+func TestSaveStoppedBroker(t *testing.T) {
 	dir := t.TempDir()
 	for lines, isError := range map[string]bool{
 		"": false, "persistence true\npersistence_location " + dir: false,

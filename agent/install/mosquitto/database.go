@@ -17,9 +17,9 @@ import (
 
 // Database holds the parts of a mosquitto.db that matter to a gateway.
 type Database struct {
-	Retained []packet.Publish // expiry intervals are the remaining time
-	Unfit    []string         // topics of retained messages that are too large or invalid for a gateway
-	Queued   int              // messages queued for a client or bridge
+	Retained    []packet.Publish // expiry intervals are the remaining time
+	Unsupported []string         // topics of retained messages that are too large or invalid for a gateway
+	Queued      int              // messages queued for a client or bridge
 }
 
 // The database of Mosquitto 1.6 to 2.x (persist.h) is a header followed by chunks. Each chunk starts with its
@@ -46,10 +46,10 @@ type messageHeader struct {
 	QoS, Retain                         byte
 }
 
-// stored is a message in the database.
-type stored struct {
+// storedMessage is a message in the database.
+type storedMessage struct {
 	packet.Publish
-	unfit, expired bool
+	unsupported, expired bool
 }
 
 // ReadDatabase reads a mosquitto.db.
@@ -82,7 +82,7 @@ func readDatabase(r *bufio.Reader, now time.Time) (*Database, error) {
 	if header.Version < minVersion || header.Version > maxVersion {
 		return nil, fmt.Errorf("the database has format %d; only the formats of Mosquitto 1.6 to 2.0 are supported", header.Version)
 	}
-	d, messages := new(Database), map[[8]byte]*stored{}
+	d, messages := new(Database), map[[8]byte]*storedMessage{}
 	for {
 		var chunk struct{ Type, Length uint32 }
 		if err := binary.Read(r, binary.BigEndian, &chunk); err == io.EOF {
@@ -110,14 +110,14 @@ func readDatabase(r *bufio.Reader, now time.Time) (*Database, error) {
 }
 
 // retain adds the message of a chunkRetain.
-func (d *Database) retain(messages map[[8]byte]*stored, id []byte) error {
+func (d *Database) retain(messages map[[8]byte]*storedMessage, id []byte) error {
 	if len(id) != 8 {
 		return errDamaged
 	}
 	switch m := messages[[8]byte(id)]; {
 	case m == nil || m.expired || bytes.HasPrefix(m.Topic, []byte("$")): // Mosquitto omits its own $SYS topics
-	case m.unfit:
-		d.Unfit = append(d.Unfit, string(m.Topic))
+	case m.unsupported:
+		d.Unsupported = append(d.Unsupported, string(m.Topic))
 	default:
 		d.Retained = append(d.Retained, m.Publish)
 	}
@@ -126,7 +126,7 @@ func (d *Database) retain(messages map[[8]byte]*stored, id []byte) error {
 
 // addMessage adds the message in a chunkMessage if it has the retain flag. For a large message, body may be
 // truncated.
-func addMessage(messages map[[8]byte]*stored, body []byte, now time.Time) error {
+func addMessage(messages map[[8]byte]*storedMessage, body []byte, now time.Time) error {
 	var h messageHeader
 	n, err := binary.Decode(body, binary.BigEndian, &h)
 	if n += int(h.Client) + int(h.User); err != nil || len(body) < n+int(h.Topic) {
@@ -137,7 +137,7 @@ func addMessage(messages map[[8]byte]*stored, body []byte, now time.Time) error 
 	}
 	topic, rest := body[n:n+int(h.Topic)], body[n+int(h.Topic):]
 	if h.Payload > mqtt.MaxPacketBytes {
-		messages[h.ID] = &stored{Publish: packet.Publish{Topic: bytes.Clone(topic)}, unfit: true}
+		messages[h.ID] = &storedMessage{Publish: packet.Publish{Topic: bytes.Clone(topic)}, unsupported: true}
 		return nil
 	}
 	if len(rest) < int(h.Payload) {
@@ -147,9 +147,9 @@ func addMessage(messages map[[8]byte]*stored, body []byte, now time.Time) error 
 	if len(properties) == 0 {
 		properties = []byte{0}
 	}
-	m := new(stored) // decoded as a PUBLISH without a payload, which encodes properties the same way
+	m := new(storedMessage) // decoded as a PUBLISH without a payload, which encodes properties the same way
 	publish := append(append(binary.BigEndian.AppendUint16(nil, h.Topic), topic...), properties...)
-	m.unfit = m.Decode(packet.V5, 0, publish) != nil
+	m.unsupported = m.Decode(packet.V5, 0, publish) != nil
 	m.Topic, m.Payload, m.QoS, m.Retain = topic, rest[:h.Payload], min(h.QoS, 2), true
 	if expires := int64(binary.NativeEndian.Uint64(h.Expires[:])); expires != 0 {
 		m.expired = expires <= now.Unix()

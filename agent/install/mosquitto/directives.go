@@ -74,9 +74,9 @@ const (
 	alwaysStored = "the gateway always stores messages, sessions and retained messages on disk"
 	logsToStderr = "the gateway logs to standard error; with systemd, see `journalctl -u cistern`"
 	noQueueLimit = "the gateway keeps messages for a client until the retention of their stream ends"
-	ofSystemd    = "this is up to the program that starts the gateway, such as systemd"
+	upToSystemd  = "this is up to the program that starts the gateway, such as systemd"
 	obsolete     = "Mosquitto ignores it too"
-	ofPlugin     = "it only configures a plugin"
+	pluginOnly   = "it only configures a plugin"
 	noProxy      = "the gateway does not support the PROXY protocol: turn it off in the proxy"
 )
 
@@ -90,7 +90,7 @@ var (
 var generalSpecs = map[string]spec{
 	"allow_duplicate_messages": {syntax: boolean, same: isOff,
 		difference: "the gateway delivers a message once to a client, even if several of its subscriptions match: check that no client counts on the copies"},
-	"auth_plugin_deny_special_chars": {syntax: boolean, irrelevant: ofPlugin},
+	"auth_plugin_deny_special_chars": {syntax: boolean, irrelevant: pluginOnly},
 	"autosave_interval":              {syntax: number, irrelevant: alwaysStored},
 	"autosave_on_changes":            {syntax: boolean, irrelevant: alwaysStored},
 	"check_retain_source": {syntax: boolean, same: isOff,
@@ -123,9 +123,9 @@ var generalSpecs = map[string]spec{
 	"persistence_file":             {syntax: text, repeat: once, irrelevant: alwaysStored},
 	"persistence_location":         {syntax: text, repeat: once, irrelevant: alwaysStored + ", in the directory that data in [gateway] names"},
 	"persistent_client_expiration": {syntax: optional(period)},
-	"pid_file":                     {syntax: text, repeat: once, irrelevant: ofSystemd},
+	"pid_file":                     {syntax: text, repeat: once, irrelevant: upToSystemd},
 	"plugin_load":                  {syntax: wordList, repeat: adds, irrelevant: "a plugin only has an effect where plugin_use names it"},
-	"plugin_opt_*":                 {syntax: wordList, repeat: adds, irrelevant: ofPlugin},
+	"plugin_opt_*":                 {syntax: wordList, repeat: adds, irrelevant: pluginOnly},
 	"queue_qos0_messages":          {syntax: boolean},
 	"retain_available": {syntax: boolean, same: isOn,
 		difference: "the gateway always supports retained messages: check that no client sets the retain flag by mistake"},
@@ -138,7 +138,7 @@ var generalSpecs = map[string]spec{
 	"trace_output":           {syntax: anything, irrelevant: obsolete},
 	"upgrade_outgoing_qos": {syntax: boolean, same: isOff,
 		difference: "the gateway delivers with the lower QoS of message and subscription, as MQTT requires: publish with the QoS that subscribers need"},
-	"user":                    {syntax: text, irrelevant: ofSystemd},
+	"user":                    {syntax: text, irrelevant: upToSystemd},
 	"websockets_headers_size": {syntax: uint16s, irrelevant: "the gateway accepts WebSocket requests of up to 8 KiB"},
 	"websockets_log_level":    {syntax: number, irrelevant: logsToStderr},
 }

@@ -22,13 +22,13 @@ func (c *converter) convertGeneral() {
 	if d := c.use(c.general, "global_max_connections"); d.number() > 0 {
 		c.setMQTT("max_connections", min(d.number(), maxConnections))
 	} else if d.text() == "0" {
-		c.differ(d, "the gateway can't be limited to no connection at all: remove the listeners instead")
+		c.addDifference(d, "the gateway can't be limited to no connection at all: remove the listeners instead")
 	}
 	if slices.Concat(c.sections()...).find("acl_file") == nil {
 		c.ignoreAll(c.general, "there is no ACL", "check_retain_source")
 	}
 	if d := c.general.find("sys_interval"); d.text() == "0" {
-		c.differ(d, "the gateway always publishes its statistics below $SYS: an ACL without a rule for $SYS hides them")
+		c.addDifference(d, "the gateway always publishes its statistics below $SYS: an ACL without a rule for $SYS hides them")
 	}
 }
 
@@ -54,7 +54,7 @@ func (c *converter) convertSizeLimits() {
 	const minPacketSize = 128 // lower bound of max_packet_bytes
 	if d := c.sizeLimit("max_packet_size"); d != nil {
 		if d.number() < minPacketSize {
-			c.differ(d, "the gateway accepts packets of up to %d bytes in any case", minPacketSize)
+			c.addDifference(d, "the gateway accepts packets of up to %d bytes in any case", minPacketSize)
 		}
 		c.setMQTT("max_packet_bytes", max(d.number(), minPacketSize))
 	}
@@ -68,7 +68,7 @@ func (c *converter) sizeLimit(name string) *directive {
 	switch d := c.use(c.general, name); {
 	case d.number() == 0 || d.number() >= mqttMaxSize: // both mean "no limit"
 	case d.number() > mqtt.MaxPacketBytes:
-		c.differ(d, "the gateway accepts packets of up to %d bytes: check that no client sends larger ones", mqtt.MaxPacketBytes)
+		c.addDifference(d, "the gateway accepts packets of up to %d bytes: check that no client sends larger ones", mqtt.MaxPacketBytes)
 	default:
 		return d
 	}

@@ -121,8 +121,8 @@ func (c *converter) ignore(d *directive, reason string, args ...any) {
 	c.addNote(Irrelevant, d, fmt.Sprintf(reason, args...))
 }
 
-// differ records a difference. The reason says how the gateway differs, and then what the user can do.
-func (c *converter) differ(d *directive, reason string, args ...any) {
+// addDifference records a difference. The reason says how the gateway differs, and then what the user can do.
+func (c *converter) addDifference(d *directive, reason string, args ...any) {
 	c.addNote(Difference, d, fmt.Sprintf(reason, args...))
 }
 
@@ -169,7 +169,7 @@ func (c *converter) classifyRest() {
 			case spec.irrelevant != "":
 				c.ignore(d, "%s", spec.irrelevant)
 			default:
-				c.differ(d, "%s", cmp.Or(spec.difference, unclassified))
+				c.addDifference(d, "%s", cmp.Or(spec.difference, unclassified))
 			}
 		}
 	}

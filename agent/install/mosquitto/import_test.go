@@ -145,7 +145,7 @@ func TestImportDebianConfiguration(t *testing.T) {
 	}
 }
 
-func TestImportGeneralSettings(t *testing.T) {
+func TestImportGeneralDirectives(t *testing.T) {
 	for _, test := range []struct{ line, want, difference string }{
 		{"max_packet_size 1000", "max_packet_bytes = 1000\n", ""},
 		{"max_packet_size 20", "max_packet_bytes = 128\n", "max_packet_size"},

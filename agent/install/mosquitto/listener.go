@@ -93,7 +93,7 @@ func (c *conf) security(l *listener) section {
 // close records a difference and makes the listener reject all clients, because the gateway could not keep
 // out everyone that Mosquitto does.
 func (c *converter) close(l *listener, d *directive, reason string, args ...any) {
-	c.differ(d, "%s. Until then, listeners that depend on this line reject all clients", fmt.Sprintf(reason, args...))
+	c.addDifference(d, "%s. Until then, listeners that depend on this line reject all clients", fmt.Sprintf(reason, args...))
 	l.closedBy = append(l.closedBy, d.position())
 }
 
@@ -106,7 +106,7 @@ func (c *converter) closeForFile(l *listener, d *directive, err error) {
 // that the gateway will have.
 func (c *converter) convertListeners() (served []*listener) {
 	all := c.allListeners()
-	c.ignoreUnusedSettings(all)
+	c.ignoreUnusedDirectives(all)
 	for _, l := range all {
 		if !c.convertAddress(l) {
 			for _, d := range l.section {
@@ -137,14 +137,14 @@ func (c *converter) convertListeners() (served []*listener) {
 	return served
 }
 
-// ignoreUnusedSettings handles the directives that belong to no listener.
-func (c *converter) ignoreUnusedSettings(all []*listener) {
+// ignoreUnusedDirectives handles the directives that belong to no listener.
+func (c *converter) ignoreUnusedDirectives(all []*listener) {
 	if !all[0].isDefault {
 		for _, d := range c.defaults {
 			c.ignore(d, "Mosquitto ignores it too, because no listener line is above it in the same file")
 		}
 	} else if d := cmp.Or(all[0].first, c.defaults.find("acl_file")); all[0].local && d != nil {
-		c.differ(d, "without a listener line, Mosquitto 2.0 serves only localhost and ignores the settings of listeners. "+
+		c.addDifference(d, "without a listener line, Mosquitto 2.0 serves only localhost and ignores the settings of listeners. "+
 			"The gateway applies them on localhost: add a listener line above this one to say where they belong")
 	}
 	if c.perListener() {
@@ -164,11 +164,11 @@ func (c *converter) convertAddress(l *listener) bool {
 	c.use(l.section, "port")
 	c.use(l.section, "bind_address")
 	if l.port == "0" {
-		c.differ(l.first, "the gateway has no Unix sockets for MQTT, so this listener is left out: move its clients to a listener on 127.0.0.1")
+		c.addDifference(l.first, "the gateway has no Unix sockets for MQTT, so this listener is left out: move its clients to a listener on 127.0.0.1")
 		return false
 	}
 	if d := l.find("protocol"); d.text() == "http_api" {
-		c.differ(d, "the gateway does not have Mosquitto's HTTP API, so this listener is left out: see http in [status]")
+		c.addDifference(d, "the gateway does not have Mosquitto's HTTP API, so this listener is left out: see http in [status]")
 		return false
 	}
 	_, notIP := netip.ParseAddr(l.host)
@@ -197,7 +197,7 @@ func (c *converter) convertInterface(l *listener, d *directive) {
 	}
 	wantsIPv6 := l.value("socket_domain") == "ipv6" || l.host == "::"
 	if ip := interfaceAddress(d.value, wantsIPv6); ip != "" {
-		c.differ(d, "the gateway listens on an address, not on an interface. It gets the address that the interface has now: make sure that this stays the same")
+		c.addDifference(d, "the gateway listens on an address, not on an interface. It gets the address that the interface has now: make sure that this stays the same")
 		l.host = ip
 		return
 	}
@@ -287,7 +287,7 @@ func (c *converter) convertAuthentication(l *listener, certificatesNameUsers boo
 		c.close(l, d, "the gateway has no plugins, and can't tell whom this one lets in: move its users to a password_file and its permissions to an acl_file, and remove this line")
 	}
 	for _, d := range l.section {
-		if d.isStray {
+		if d.stray {
 			c.close(l, d, "Mosquitto may ignore this line, since an include_dir above it has added listeners: move it above the include_dir")
 		}
 	}
@@ -312,7 +312,7 @@ func (c *converter) allowsAnonymous(l *listener, certificatesNameUsers bool) boo
 	case l.local:
 		return true
 	case l.isDefault && c.perListener() && checksPasswords:
-		c.differ(l.first, "with per_listener_settings, Mosquitto 2.0 lets anonymous clients into the default listener by mistake, and the gateway does not: add allow_anonymous to say what you want")
+		c.addDifference(l.first, "with per_listener_settings, Mosquitto 2.0 lets anonymous clients into the default listener by mistake, and the gateway does not: add allow_anonymous to say what you want")
 	}
 	return false
 }
@@ -390,7 +390,7 @@ func (c *converter) convertClientIDs(l *listener) {
 			allowsAssigned := strings.HasPrefix(d.value, prefix)
 			requiresID = requiresID || !allowsAssigned
 			if !requiresID && !strings.HasPrefix(mqtt.AssignedIDPrefix, prefix) {
-				c.differ(d, "the ids that the gateway assigns begin with %s, so clientid_prefixes keeps out clients without an id: give them one", mqtt.AssignedIDPrefix)
+				c.addDifference(d, "the ids that the gateway assigns begin with %s, so clientid_prefixes keeps out clients without an id: give them one", mqtt.AssignedIDPrefix)
 			}
 		}
 	}
@@ -408,7 +408,7 @@ func (c *converter) convertProtocol(l *listener) {
 				origins = append(origins, d.value)
 			}
 			c.use(l.section, "websockets_origin")
-			c.differ(all[0], "the gateway also accepts web pages from its own host, and clients that send no Origin header: rely on passwords to keep them out")
+			c.addDifference(all[0], "the gateway also accepts web pages from its own host, and clients that send no Origin header: rely on passwords to keep them out")
 		}
 		l.set("websocket", true)
 		l.set("origins", quoteAll(origins))
@@ -417,7 +417,7 @@ func (c *converter) convertProtocol(l *listener) {
 	}
 	switch d := c.use(l.section, "max_connections"); {
 	case d.number() > 0 && c.general.find("global_max_connections").number() > 0:
-		c.differ(d, "a listener with its own limit would not count toward global_max_connections, so only that limit applies: remove one of the lines")
+		c.addDifference(d, "a listener with its own limit would not count toward global_max_connections, so only that limit applies: remove one of the lines")
 	case d.number() > 0:
 		l.set("max_connections", min(d.number(), maxConnections))
 	}
@@ -460,8 +460,8 @@ func (l *listener) table() string {
 	if len(l.closedBy) == 0 {
 		return text + strings.Join(l.options, "")
 	}
-	causes := strings.Join(slices.Compact(l.closedBy), " and ")
-	text += comment("##", "CLOSED: this listener rejects all clients, because of "+causes+". See the top of this file.")
+	reasons := strings.Join(slices.Compact(l.closedBy), " and ")
+	text += comment("##", "CLOSED: this listener rejects all clients, because of "+reasons+". See the top of this file.")
 	text += "passwords = " + quote(mqtt.RejectPasswords) + "\n"
 	for _, line := range l.options {
 		if !strings.HasPrefix(line, "#") && !strings.HasPrefix(line, "passwords") {

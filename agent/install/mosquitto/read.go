@@ -22,9 +22,9 @@ type directive struct {
 	name    string // the key in specs, which is the same for all aliases
 	value   string // the value that Mosquitto parses from the rest of the line; see the syntax functions
 	handled bool   // it was converted, or has a note
-	// isStray is set if an include_dir added listeners between this line and its own listener. Mosquitto 2.0
+	// stray is set if an include_dir added listeners between this line and its own listener. Mosquitto 2.0
 	// may or may not apply such a line, because it has reallocated its list of listeners.
-	isStray bool
+	stray bool
 }
 
 // section holds the directives of one listener, one bridge or the whole broker, in the order that Mosquitto
@@ -178,7 +178,7 @@ func (p *fileParser) parse(d *directive, rest string) error {
 	if first := s.find(d.name); first != nil && spec.repeat == once {
 		return fmt.Errorf("it is already set at %s", first.position())
 	}
-	d.isStray = p.listener >= 0 && p.listener < len(p.listeners)-1 && s == &p.listeners[p.listener]
+	d.stray = p.listener >= 0 && p.listener < len(p.listeners)-1 && s == &p.listeners[p.listener]
 	*s = append(*s, d)
 	if d.name == "include_dir" && !p.included {
 		return p.include(d)
@@ -202,9 +202,9 @@ func (p *fileParser) begin(d *directive) error {
 	case "listener":
 		p.listener, p.listeners = len(p.listeners), append(p.listeners, nil)
 	case "connection":
-		taken := slices.ContainsFunc(p.bridges, func(b section) bool { return b[0].value == d.value })
+		duplicate := slices.ContainsFunc(p.bridges, func(b section) bool { return b[0].value == d.value })
 		p.bridge, p.bridges = len(p.bridges), append(p.bridges, nil)
-		if taken { // keep the section, so that its other lines are not reported too
+		if duplicate { // keep the section, so that its other lines are not reported too
 			p.invalid = append(p.invalid, invalidLine{d, errors.New("another bridge has this name")})
 		}
 	case "plugin", "global_plugin", "plugin_load":
@@ -218,14 +218,14 @@ func (p *fileParser) begin(d *directive) error {
 			return errors.New("it must follow a listener line")
 		}
 	case "per_listener_settings":
-		if d.isTrue() && slices.ContainsFunc(slices.Concat(p.sections()...), isSecuritySetting) {
+		if d.isTrue() && slices.ContainsFunc(slices.Concat(p.sections()...), isSecurityDirective) {
 			return errors.New("it must come before all other security settings")
 		}
 	}
 	return nil
 }
 
-func isSecuritySetting(d *directive) bool {
+func isSecurityDirective(d *directive) bool {
 	return specs[d.name].scope == scopeSecurity || d.name == "check_retain_source"
 }
 

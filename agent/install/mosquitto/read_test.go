@@ -132,7 +132,7 @@ func FuzzImport(f *testing.F) {
 }
 
 // Mosquitto 2.0.11 drops such a line, so applying it would make the import more permissive than the original.
-func TestListenerDirectiveBehindIncludedListeners(t *testing.T) {
+func TestListenerDirectiveAfterIncludedListeners(t *testing.T) {
 	c, r := importFiles(t, "m.conf", "per_listener_settings true\nlistener 1883\ninclude_dir DIR/conf.d\nallow_anonymous true\n",
 		"conf.d/a.conf", "listener 1884\nallow_anonymous true\n")
 	checkDifferences(t, r, "allow_anonymous")

@@ -121,7 +121,7 @@ func (c *converter) readCAs(l *listener) (files []caFile, ok bool) {
 		if ok = false; l.find("require_certificate").isTrue() {
 			c.closeForFile(l, d, err)
 		} else {
-			c.differ(d, "%s: if it has the intermediate certificates of certfile, clients need it; correct the path, or remove this line", err)
+			c.addDifference(d, "%s: if it has the intermediate certificates of certfile, clients need it; correct the path, or remove this line", err)
 		}
 	}
 	if d := l.find("cafile"); d != nil {
@@ -177,7 +177,7 @@ func (c *converter) referAll(files []caFile) string {
 		return c.refer(joined, "")
 	}
 	if c.Copy == nil {
-		c.differ(files[1].from, "the gateway reads CA certificates from one file, and gets only %s: join them in cafile and remove this line, or use --install, which joins them", joined.path)
+		c.addDifference(files[1].from, "the gateway reads CA certificates from one file, and gets only %s: join them in cafile and remove this line, or use --install, which joins them", joined.path)
 		return c.refer(joined, "")
 	}
 	for _, f := range files[1:] {
@@ -249,7 +249,7 @@ func (c *converter) convertCiphers(l *listener, leaf *x509.Certificate) {
 	case "tlsv1.3":
 		hasTLS12 = false
 	case "tlsv1.1", "tlsv1":
-		c.differ(d, "the gateway needs TLS 1.2 or later: check that no client is older")
+		c.addDifference(d, "the gateway needs TLS 1.2 or later: check that no client is older")
 	default:
 		c.reject(d, "the versions are tlsv1.1, tlsv1.2 and tlsv1.3, with nothing after them")
 	}
@@ -258,7 +258,7 @@ func (c *converter) convertCiphers(l *listener, leaf *x509.Certificate) {
 	}
 	if d := l.find("ciphers_tls1.3"); d != nil && hasTLS13 && !allowsAllTLS13Suites(d.value) {
 		hasTLS13 = false
-		c.differ(d, "the gateway can't restrict the cipher suites of TLS 1.3, so it turns that version off: remove this line, or check that all clients support TLS 1.2")
+		c.addDifference(d, "the gateway can't restrict the cipher suites of TLS 1.3, so it turns that version off: remove this line, or check that all clients support TLS 1.2")
 	}
 	ciphers := l.find("ciphers")
 	suites, err := selectSuites(cmp.Or(ciphers.text(), "DEFAULT"))
@@ -266,10 +266,10 @@ func (c *converter) convertCiphers(l *listener, leaf *x509.Certificate) {
 	case !hasTLS12:
 	case err != nil:
 		hasTLS12 = false
-		c.differ(ciphers, "%s, so the gateway turns TLS 1.2 off: write the names of the cipher suites instead", err)
+		c.addDifference(ciphers, "%s, so the gateway turns TLS 1.2 off: write the names of the cipher suites instead", err)
 	case !slices.ContainsFunc(suites, func(id uint16) bool { return certs.SuiteMatchesKey(id, leaf) }):
 		hasTLS12 = false
-		c.differ(ciphers, "the gateway has none of these cipher suites for its %s certificate, so it turns TLS 1.2 off: add one from docs/secure.md that the clients support", leaf.PublicKeyAlgorithm)
+		c.addDifference(ciphers, "the gateway has none of these cipher suites for its %s certificate, so it turns TLS 1.2 off: add one from docs/secure.md that the clients support", leaf.PublicKeyAlgorithm)
 	}
 	switch {
 	case !hasTLS12 && !hasTLS13:

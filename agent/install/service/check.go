@@ -32,7 +32,7 @@ func (s *Service) check(c config.Config, staged string) (running bool, errs []er
 		return false, []error{err}
 	}
 	for _, f := range c.Files() {
-		if staged == "" || !isBelow(f.Path, staged) {
+		if staged == "" || !isWithin(f.Path, staged) {
 			errs = append(errs, s.checkFile(&c, f))
 		}
 	}
@@ -41,7 +41,7 @@ func (s *Service) check(c config.Config, staged string) (running bool, errs []er
 		errs = append(errs, s.checkDir("socket in [status]", filepath.Dir(c.Status.Socket)))
 	}
 	running, others := agent.CheckStart(c)
-	if uid, exists := privdrop.Of(c.Gateway.Data); !exists || uid != s.uid { // systemd fixes the owner, or checkDir suggests the fix
+	if uid, exists := privdrop.OwnerOf(c.Gateway.Data); !exists || uid != s.uid { // systemd fixes the owner, or checkDir suggests the fix
 		others = slices.DeleteFunc(others, func(err error) bool {
 			_, isFile := errors.AsType[*fs.PathError](err)
 			return isFile && errors.Is(err, fs.ErrPermission)
@@ -72,7 +72,7 @@ func (s *Service) checkFile(c *config.Config, f config.File) error {
 	path, _ := filepath.Abs(f.Path)
 	group, quoted := sys.GroupName(s.gid), sys.ShellQuote(path)
 	hint := fmt.Sprintf("`sudo install -g %s -m 640 %s %s/`, and name this copy", group, quoted, s.Dir)
-	problem := s.findBarrier(path)
+	problem := s.unreachableReason(path)
 	if problem == "" && sys.CheckRead(path) != nil {
 		problem = "the user " + s.User + " may not read it"
 	}
@@ -80,7 +80,7 @@ func (s *Service) checkFile(c *config.Config, f config.File) error {
 		return nil
 	}
 	switch {
-	case isBelow(path, c.Gateway.Data): // it may be a symlink, so do not tell root to copy it
+	case isWithin(path, c.Gateway.Data): // it may be a symlink, so do not tell root to copy it
 		hint = "remove it, and send the file again with `cistern config set`"
 	case filepath.Dir(resolve(path)) == s.Dir:
 		hint = fmt.Sprintf("`sudo chown root:%s %s && sudo chmod 640 %[2]s`", group, quoted)
@@ -88,20 +88,20 @@ func (s *Service) checkFile(c *config.Config, f config.File) error {
 	return &config.StartError{Key: f.Key, Err: fmt.Errorf("the service can't read %s: %s", path, problem), Hint: hint}
 }
 
-// findBarrier returns the reason the service cannot reach path, or "".
-func (s *Service) findBarrier(path string) string {
+// unreachableReason returns the reason the service cannot reach path, or "".
+func (s *Service) unreachableReason(path string) string {
 	for _, p := range []string{path, resolve(path)} {
 		if dir, setting := s.findHidden(p); dir != "" {
 			return fmt.Sprintf("its sandbox hides %s (%s)", dir, setting)
 		}
-		closed := ""
+		blocked := ""
 		for dir := filepath.Dir(p); dir != filepath.Dir(dir) && !canEnter(dir); dir = filepath.Dir(dir) {
 			if exists(dir) {
-				closed = dir
+				blocked = dir
 			}
 		}
-		if closed != "" {
-			return fmt.Sprintf("the user %s may not enter %s", s.User, closed)
+		if blocked != "" {
+			return fmt.Sprintf("the user %s may not enter %s", s.User, blocked)
 		}
 	}
 	return ""
@@ -115,7 +115,7 @@ func (s *Service) findHidden(path string) (dir, setting string) {
 	}
 	for setting, dirs := range map[string][]string{"ProtectHome": {"/home", "/root", "/run/user"}, "PrivateTmp": {"/tmp", "/var/tmp"}} {
 		for _, dir := range dirs {
-			if (s.unit.isOn(setting) || s.unit.last(setting) == "tmpfs") && isBelow(path, s.Path(dir)) {
+			if (s.unit.isOn(setting) || s.unit.last(setting) == "tmpfs") && isWithin(path, s.Path(dir)) {
 				return dir, setting
 			}
 		}
@@ -130,7 +130,7 @@ func (s *Service) isListed(path string, settings ...string) bool {
 		for _, word := range s.unit[setting] {
 			parts := strings.Split(strings.TrimLeft(word, "-+"), ":") // a bind mount may be SOURCE:TARGET
 			dir := s.Path(bases[setting] + parts[min(1, len(parts)-1)])
-			if isBelow(path, dir) || isBelow(path, resolve(dir)) {
+			if isWithin(path, dir) || isWithin(path, resolve(dir)) {
 				return true
 			}
 		}
@@ -149,7 +149,7 @@ func (s *Service) checkDir(key, dir string) error {
 	fail := func(problem, hint string) error {
 		return &config.StartError{Key: key, Err: fmt.Errorf("the service can't write to %s: %s", dir, problem), Hint: hint}
 	}
-	if problem := s.findBarrier(dir); problem != "" {
+	if problem := s.unreachableReason(dir); problem != "" {
 		return fail(problem, "use a directory elsewhere, such as "+config.PackageData)
 	}
 	var problems, hints []string
@@ -242,8 +242,8 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// isBelow reports whether path is dir or inside it.
-func isBelow(path, dir string) bool {
+// isWithin reports whether path is dir or inside it.
+func isWithin(path, dir string) bool {
 	relative, err := filepath.Rel(dir, path)
 	return err == nil && filepath.IsLocal(relative)
 }

@@ -8,15 +8,15 @@ import (
 	"cistern/agent/host/privdrop"
 )
 
-// FindObstacle returns the reason the service could not start right now, or nil. It must be called as root or
+// Diagnose returns the reason the service could not start right now, or nil. It must be called as root or
 // as the service user.
-func (s *Service) FindObstacle() error {
+func (s *Service) Diagnose() error {
 	c, err := privdrop.AsRoot(s.Load)
 	if err != nil {
 		return err
 	}
 	if _, errs := s.Check(c); len(errs) > 0 {
-		return Obstacles(errs)
+		return StartErrors(errs)
 	}
 	return s.AsUser(func() error { _, err := agent.Check(c); return err })
 }
@@ -25,7 +25,7 @@ func (s *Service) FindObstacle() error {
 // failed. Any user may call it.
 func (s *Service) Failure() (hint string, err error) {
 	state := s.State(Unit)
-	if !state.HasEnded || state.Reason == "" {
+	if !state.Exited || state.Reason == "" {
 		return "", nil
 	}
 	reason, hint, _ := strings.Cut(strings.TrimPrefix(state.Reason, "cistern: "), "\nhint: ")

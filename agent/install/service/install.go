@@ -27,10 +27,10 @@ type Change struct {
 	Ignores func(error) bool
 }
 
-// Obstacles lists the reasons the service cannot start. Any [*config.StartError] among them includes a hint.
-type Obstacles []error
+// StartErrors lists the reasons the service cannot start. Any [*config.StartError] among them includes a hint.
+type StartErrors []error
 
-func (o Obstacles) Error() string {
+func (o StartErrors) Error() string {
 	list := "the service can't start with this configuration:"
 	for _, one := range o {
 		list += "\n  " + one.Error()
@@ -43,22 +43,22 @@ func (o Obstacles) Error() string {
 
 // ReadFile reads the named file in dir. It does not follow symlinks that lead out of dir.
 func ReadFile(dir, name string) ([]byte, error) {
-	folder, err := os.OpenRoot(dir)
+	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return nil, err
 	}
-	defer folder.Close()
-	return folder.ReadFile(name)
+	defer root.Close()
+	return root.ReadFile(name)
 }
 
-// Try checks whether the service could start after a change, without changing anything. Like Stage, it
-// returns the resulting configuration. It returns [configdata.Errors], [Obstacles] or an error from
+// Validate checks whether the service could start after a change, without changing anything. Like Stage, it
+// returns the resulting configuration. It returns [configdata.Errors], [StartErrors] or an error from
 // agent.Check. The files may come from another gateway, so the check runs with the service user's
 // permissions.
-func (s *Service) Try(change Change) (config.Config, error) {
+func (s *Service) Validate(change Change) (config.Config, error) {
 	// That user may not have access to root's $TMPDIR.
 	return stage("/tmp", s.Dir, change.Files, func(c config.Config, staged string) error {
-		if err := share(staged, s.gid); err != nil {
+		if err := grantGroupRead(staged, s.gid); err != nil {
 			return err
 		}
 		_, errs := s.check(c, staged)
@@ -66,14 +66,14 @@ func (s *Service) Try(change Change) (config.Config, error) {
 			return errors.Is(err, errLowPort) || change.Ignores != nil && change.Ignores(err)
 		})
 		if len(errs) > 0 {
-			return Obstacles(errs)
+			return StartErrors(errs)
 		}
 		return s.AsUser(func() error { return checkStaged(c, s.Dir, staged) })
 	})
 }
 
-// share makes a new directory and its files readable by the group gid.
-func share(dir string, gid int) error {
+// grantGroupRead makes a new directory and its files readable by the group gid.
+func grantGroupRead(dir string, gid int) error {
 	return filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -96,7 +96,7 @@ func Stage(dir string, files map[string][]byte, try func(c config.Config, staged
 	return stage("", dir, files, func(c config.Config, staged string) error {
 		user := privdrop.Find(c.Gateway.Data)
 		if user != nil { // the user must be able to read the new files, as it will be in dir
-			if err := share(staged, user.GID); err != nil {
+			if err := grantGroupRead(staged, user.GID); err != nil {
 				return err
 			}
 		}
@@ -147,8 +147,8 @@ func stage(parent, dir string, files map[string][]byte, try func(c config.Config
 	return c, try(c, staged)
 }
 
-// keptFile is a file as it was before a change. Its field names are part of the on-disk format.
-type keptFile struct {
+// savedFile is a file as it was before a change. Its field names are part of the on-disk format.
+type savedFile struct {
 	Name     string
 	Exists   bool
 	Content  []byte
@@ -156,25 +156,25 @@ type keptFile struct {
 	UID, GID int
 }
 
-// kept is the state before a change. Its field names are part of the on-disk format.
-type kept struct {
-	Files    []keptFile
+// backup is the state before a change. Its field names are part of the on-disk format.
+type backup struct {
+	Files    []savedFile
 	LowPorts bool // the change added lowPortsFile
 }
 
 // BackupDir holds a file for each change that can be undone. Only root can read it.
 const BackupDir = "/var/backups/cistern"
 
-func (s *Service) keptPath(name string) string { return s.Path(BackupDir + "/" + name + ".json") }
+func (s *Service) backupPath(name string) string { return s.Path(BackupDir + "/" + name + ".json") }
 
-// Install checks a change with [Service.Try] and writes its files, owned by root and readable by the
+// Install checks a change with [Service.Validate] and writes its files, owned by root and readable by the
 // service's group. If the configuration uses a port below 1024, the service is given permission to bind to
 // it. On an error nothing is changed.
 //
 // The replaced files are backed up for Undo, overwriting the backup of any earlier change with the same name.
 // Install requires root and does not restart the service.
 func (s *Service) Install(change Change) error {
-	c, err := s.Try(change)
+	c, err := s.Validate(change)
 	if err != nil {
 		return err
 	}
@@ -183,20 +183,20 @@ func (s *Service) Install(change Change) error {
 		return err
 	}
 	defer dir.Close()
-	before := kept{LowPorts: len(s.checkLowPorts(&c)) > 0}
-	var files []keptFile
+	before := backup{LowPorts: len(s.checkLowPorts(&c)) > 0}
+	var files []savedFile
 	for _, name := range slices.Sorted(maps.Keys(change.Files)) {
-		old, err := readKept(dir, name)
+		old, err := readSavedFile(dir, name)
 		if err != nil {
 			return fmt.Errorf("%s: %w", s.Dir, err)
 		}
 		before.Files = append(before.Files, old)
-		f := keptFile{name, true, change.Files[name], fileMode, 0, s.gid}
+		f := savedFile{name, true, change.Files[name], fileMode, 0, s.gid}
 		if files = append(files, f); name == config.MainFile {
 			files[len(files)-1].Mode = 0o644 // as in the package; it holds no secrets
 		}
 	}
-	if err := s.Keep(change.Name, before); err != nil {
+	if err := s.SaveBackup(change.Name, before); err != nil {
 		return err
 	}
 	err = s.writeFiles(dir, files)
@@ -209,8 +209,8 @@ func (s *Service) Install(change Change) error {
 	return nil
 }
 
-// Keep saves a value as JSON in BackupDir.
-func (s *Service) Keep(name string, value any) error {
+// SaveBackup saves a value as JSON in BackupDir.
+func (s *Service) SaveBackup(name string, value any) error {
 	text, err := json.Marshal(value)
 	if err != nil {
 		return err
@@ -218,27 +218,27 @@ func (s *Service) Keep(name string, value any) error {
 	if err := errors.Join(atomicfile.MkdirAll(filepath.Dir(s.Path(BackupDir)), 0o755), atomicfile.MkdirAll(s.Path(BackupDir), 0o700)); err != nil {
 		return err
 	}
-	return atomicfile.WriteBytes(s.keptPath(name), text)
+	return atomicfile.WriteBytes(s.backupPath(name), text)
 }
 
-// Kept reads a value saved by [Service.Keep]. It returns [fs.ErrNotExist] if there is none.
-func (s *Service) Kept(name string, value any) error {
-	text, err := os.ReadFile(s.keptPath(name))
+// LoadBackup reads a value saved by [Service.SaveBackup]. It returns [fs.ErrNotExist] if there is none.
+func (s *Service) LoadBackup(name string, value any) error {
+	text, err := os.ReadFile(s.backupPath(name))
 	if err != nil {
 		return err
 	}
 	return json.Unmarshal(text, value)
 }
 
-// Forget deletes a value saved by [Service.Keep]. If name is the name of a change, the change can no longer
+// DeleteBackup deletes a value saved by [Service.SaveBackup]. If name is the name of a change, the change can no longer
 // be undone.
-func (s *Service) Forget(name string) error { return os.RemoveAll(s.keptPath(name)) }
+func (s *Service) DeleteBackup(name string) error { return os.RemoveAll(s.backupPath(name)) }
 
 // Undo restores the files that the named change replaced and deletes those it added. It does not restart the
 // service. It returns [fs.ErrNotExist] if there is no such change.
 func (s *Service) Undo(name string) error {
-	var before kept
-	if err := s.Kept(name, &before); err != nil {
+	var before backup
+	if err := s.LoadBackup(name, &before); err != nil {
 		return err
 	}
 	dir, err := os.OpenRoot(s.Dir)
@@ -253,32 +253,32 @@ func (s *Service) Undo(name string) error {
 	if err != nil {
 		return err
 	}
-	return s.Forget(name)
+	return s.DeleteBackup(name)
 }
 
-func readKept(dir *os.Root, name string) (keptFile, error) {
+func readSavedFile(dir *os.Root, name string) (savedFile, error) {
 	info, err := dir.Stat(name)
 	if errors.Is(err, fs.ErrNotExist) {
-		return keptFile{Name: name}, nil
+		return savedFile{Name: name}, nil
 	}
 	if err != nil {
-		return keptFile{}, err
+		return savedFile{}, err
 	}
 	if !info.Mode().IsRegular() {
-		return keptFile{}, fmt.Errorf("%s is not a file", name)
+		return savedFile{}, fmt.Errorf("%s is not a file", name)
 	}
 	content, err := dir.ReadFile(name)
 	stat, _ := sys.StatOf(info)
-	return keptFile{name, true, content, info.Mode().Perm(), stat.UID, stat.GID}, err
+	return savedFile{name, true, content, info.Mode().Perm(), stat.UID, stat.GID}, err
 }
 
 // writeFiles writes or deletes files. The config file is written after the files it references and before any
 // are deleted, so that the service can still start after a power failure.
-func (s *Service) writeFiles(dir *os.Root, files []keptFile) error {
-	rank := func(f keptFile) int {
+func (s *Service) writeFiles(dir *os.Root, files []savedFile) error {
+	rank := func(f savedFile) int {
 		return slices.Index([]bool{f.Exists && f.Name != config.MainFile, f.Exists, true}, true)
 	}
-	for _, f := range slices.SortedStableFunc(slices.Values(files), func(a, b keptFile) int { return rank(a) - rank(b) }) {
+	for _, f := range slices.SortedStableFunc(slices.Values(files), func(a, b savedFile) int { return rank(a) - rank(b) }) {
 		if f.UID != 0 { // backed up when the service user still owned the files
 			f.UID, f.GID, f.Mode = 0, s.gid, fileMode
 		}
@@ -290,29 +290,29 @@ func (s *Service) writeFiles(dir *os.Root, files []keptFile) error {
 }
 
 // write is like atomicfile.Write but does not follow symlinks that lead out of the directory.
-func (f *keptFile) write(folder *os.Root) error {
+func (f *savedFile) write(root *os.Root) error {
 	if !f.Exists {
-		return folder.RemoveAll(f.Name)
+		return root.RemoveAll(f.Name)
 	}
 	dir := filepath.Dir(f.Name)
-	if err := makeDirs(folder, dir, f.UID, f.GID); err != nil {
+	if err := makeDirs(root, dir, f.UID, f.GID); err != nil {
 		return err
 	}
 	temporary := filepath.Join(dir, "."+filepath.Base(f.Name)+".new")
-	_ = folder.Remove(temporary) // left behind by a power failure
-	file, err := folder.OpenFile(temporary, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	_ = root.Remove(temporary) // left behind by a power failure
+	file, err := root.OpenFile(temporary, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
-	defer folder.Remove(temporary)
+	defer root.Remove(temporary)
 	_, err = file.Write(f.Content)
 	if err := errors.Join(err, file.Chown(f.UID, f.GID), file.Chmod(f.Mode), file.Sync(), file.Close()); err != nil {
 		return err
 	}
-	if err := folder.Rename(temporary, f.Name); err != nil {
+	if err := root.Rename(temporary, f.Name); err != nil {
 		return err
 	}
-	return atomicfile.SyncDir(filepath.Join(folder.Name(), dir))
+	return atomicfile.SyncDir(filepath.Join(root.Name(), dir))
 }
 
 // makeDirs creates dir and any missing parents with the given owner.

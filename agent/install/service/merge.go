@@ -83,12 +83,12 @@ func (m *merger) addFile(name string, content []byte) string {
 		content = m.addOwnUsers(content)
 	}
 	for n, free := 1, name; ; n++ {
-		has, isNew := m.files[free]
+		existing, isNew := m.files[free]
 		var err error
 		if !isNew {
-			has, err = ReadFile(m.s.Dir, free)
+			existing, err = ReadFile(m.s.Dir, free)
 		}
-		identical := err == nil && bytes.Equal(has, content)
+		identical := err == nil && bytes.Equal(existing, content)
 		if !strings.HasSuffix(free, ".toml") && (errors.Is(err, fs.ErrNotExist) || identical) {
 			m.files[free] = content
 			return free
@@ -148,22 +148,22 @@ func (m *merger) mergeText(text []byte, r *mosquitto.Result) ([]byte, error) {
 	if err := toml.Unmarshal([]byte(r.Text), &values); err != nil {
 		return nil, err
 	}
-	keys := map[string]any{}
+	options := map[string]any{}
 	if data, _ := Remove(text, "gateway.data"); bytes.Equal(data, plain(text)) {
-		keys["gateway.data"] = m.old.Gateway.Data
+		options["gateway.data"] = m.old.Gateway.Data
 	}
 	for table, values := range map[string]map[string]any{"mqtt.": values.MQTT, "log.": values.Log} {
 		for key, value := range values {
 			if _, isTable := value.([]any); !isTable {
-				keys[table+key] = value
+				options[table+key] = value
 			}
 		}
 	}
 	if len(kept["mqtt.listener"])+len(m.Listeners) == 0 {
-		keys["mqtt.listener"] = []string{} // otherwise the gateway opens its default listener
+		options["mqtt.listener"] = []string{} // otherwise the gateway opens its default listener
 	}
-	for _, key := range slices.Sorted(maps.Keys(keys)) {
-		if text, err = Set(text, key, keys[key]); err != nil {
+	for _, key := range slices.Sorted(maps.Keys(options)) {
+		if text, err = Set(text, key, options[key]); err != nil {
 			return nil, err
 		}
 	}

@@ -20,8 +20,8 @@ import (
 // If Mosquitto fails to start, the gateway remains in its place.
 func (s *Service) RestoreMosquitto(ctx context.Context) (*Report, error) {
 	r := new(Report)
-	var kept record
-	if err := s.Kept(takeoverState, &kept); errors.Is(err, fs.ErrNotExist) || kept.IsUndone {
+	var state takeoverRecord
+	if err := s.LoadBackup(takeoverState, &state); errors.Is(err, fs.ErrNotExist) || state.IsUndone {
 		r.done("Nothing to undo: `cistern import-mosquitto --install` has not replaced a Mosquitto.")
 		return r, nil
 	} else if err != nil {
@@ -31,7 +31,7 @@ func (s *Service) RestoreMosquitto(ctx context.Context) (*Report, error) {
 	if err != nil {
 		return nil, err
 	}
-	beside, err := kept.without(text)
+	remaining, err := state.without(text)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", s.ConfigFile(), err)
 	}
@@ -39,26 +39,26 @@ func (s *Service) RestoreMosquitto(ctx context.Context) (*Report, error) {
 	if err := s.startMosquitto(ctx, r, running); err != nil {
 		return nil, err
 	}
-	restoresAll := kept.RestoresAll && bytes.Equal(text, kept.Text)
-	if err := s.restoreFiles(r, restoresAll, beside); err != nil {
+	restoresAll := state.RestoresAll && bytes.Equal(text, state.Text)
+	if err := s.restoreFiles(r, restoresAll, remaining); err != nil {
 		return nil, err
 	}
-	kept.IsUndone = true
-	if err := s.Keep(takeoverState, kept); err != nil {
+	state.IsUndone = true
+	if err := s.SaveBackup(takeoverState, state); err != nil {
 		return nil, err
 	}
 	c, _ := s.Load()
 	_ = s.removeData(filepath.Join(c.Gateway.Data, agent.SeedFile))
-	s.leavePorts(&c)
-	fate := "They are sent when it runs with an uplink; `cistern export` writes them to files."
-	if s.HasSystemd() && (kept.WasRunning || !restoresAll) {
+	s.yieldPorts(&c)
+	outlook := "They are sent when it runs with an uplink; `cistern export` writes them to files."
+	if s.HasSystemd() && (state.WasRunning || !restoresAll) {
 		if err := s.Restart(ctx, 0); err != nil && !errors.Is(err, ErrWaiting) {
 			r.step("Start the gateway: %v", err)
 		} else if r.done("The gateway runs beside it."); c.Uplink.Upstream() != config.UpstreamNone {
-			fate = "It keeps sending them."
+			outlook = "It keeps sending them."
 		}
 	}
-	r.done("The gateway's records stay in %s. Backlog: %s. %s", c.Gateway.Data, backlog, fate)
+	r.done("The gateway's records stay in %s. Backlog: %s. %s", c.Gateway.Data, backlog, outlook)
 	r.done("The Mosquitto has the users that it had when it was stopped, and with persistence the retained messages of that time.")
 	return r, nil
 }
@@ -96,14 +96,14 @@ func (s *Service) startMosquitto(ctx context.Context, r *Report, running bool) e
 	_, _ = s.Systemctl("reset-failed", mosquitto.Unit)
 	if _, err := s.Systemctl("enable", "--now", mosquitto.Unit); err != nil {
 		_, _ = s.Systemctl("disable", "--now", mosquitto.Unit)
-		return errors.Join(fmt.Errorf("the Mosquitto has not started, so the gateway keeps its place: %w", err), s.Restart(ctx, sitePatience))
+		return errors.Join(fmt.Errorf("the Mosquitto has not started, so the gateway keeps its place: %w", err), s.Restart(ctx, siteWaitTimeout))
 	}
 	r.done("The Mosquitto runs again, and starts at boot.")
 	return nil
 }
 
 // restoreFiles restores all files, or else writes a configuration that can run alongside Mosquitto.
-func (s *Service) restoreFiles(r *Report, restoresAll bool, beside []byte) error {
+func (s *Service) restoreFiles(r *Report, restoresAll bool, remaining []byte) error {
 	if restoresAll {
 		r.done("The files in %s are as before.", s.Dir)
 		return s.Undo(takeoverFiles)
@@ -114,5 +114,5 @@ func (s *Service) restoreFiles(r *Report, restoresAll bool, beside []byte) error
 	}
 	defer dir.Close()
 	r.done("The Mosquitto's listeners and bridges are removed from %s. The rest stays.", s.ConfigFile())
-	return errors.Join(s.writeFiles(dir, []keptFile{{config.MainFile, true, beside, 0o644, 0, s.gid}}), s.Forget(takeoverFiles))
+	return errors.Join(s.writeFiles(dir, []savedFile{{config.MainFile, true, remaining, 0o644, 0, s.gid}}), s.DeleteBackup(takeoverFiles))
 }

@@ -157,10 +157,10 @@ func (s *Service) setEnabled(unit string, enabled bool) error {
 
 // State is the state of a unit.
 type State struct {
-	Active   string // such as active, activating, inactive or failed; "" without systemd
-	HasEnded bool   // it failed, and systemd may be about to restart it
-	PID      int    // 0 without a process
-	Reason   string // why the last start failed, as reported by the gateway; may span several lines
+	Active string // such as active, activating, inactive or failed; "" without systemd
+	Exited bool   // it failed, and systemd may be about to restart it
+	PID    int    // 0 without a process
+	Reason string // why the last start failed, as reported by the gateway; may span several lines
 }
 
 // State returns the state of a unit. Any user may call it.
@@ -175,14 +175,14 @@ func (s *Service) State(unit string) (state State) {
 		values[key] = value
 	}
 	state.Active, state.Reason = values["ActiveState"], strings.ReplaceAll(values["StatusText"], process.StatusLineBreak, "\n")
-	state.HasEnded = state.Active == "failed" || values["SubState"] == "auto-restart"
+	state.Exited = state.Active == "failed" || values["SubState"] == "auto-restart"
 	state.PID, _ = strconv.Atoi(values["MainPID"])
 	return state
 }
 
 const (
 	pollInterval = 100 * time.Millisecond
-	maxResponse  = 5 * time.Minute // allows for opening the journal on a slow disk
+	startTimeout = 5 * time.Minute // allows for opening the journal on a slow disk
 )
 
 // Restart enables the service, starts or restarts it, and waits until devices can connect. If the gateway
@@ -190,8 +190,8 @@ const (
 //
 // A gateway in a site needs the other gateways before it accepts devices. If it is still not ready the given
 // duration after it first responded, Restart returns [ErrWaiting] and leaves it running. Without systemd,
-// Restart only enables the service and returns [ErrNoSystemd], and the next step is [Service.StartByHand].
-func (s *Service) Restart(ctx context.Context, patience time.Duration) error {
+// Restart only enables the service and returns [ErrNoSystemd], and the next step is [Service.ManualStartCommand].
+func (s *Service) Restart(ctx context.Context, siteTimeout time.Duration) error {
 	err := s.setEnabled(Unit, true)
 	if !s.HasSystemd() {
 		return ErrNoSystemd
@@ -203,16 +203,16 @@ func (s *Service) Restart(ctx context.Context, patience time.Duration) error {
 		return err
 	}
 	if c, _ := s.Load(); c.Gateway.Data != "" && exists(filepath.Join(c.Gateway.Data, listen.TakenFile)) {
-		s.leavePorts(&c) // clears the recorded address: an operator is starting the gateway, even if it is the first start since boot
+		s.yieldPorts(&c) // clears the recorded address: an operator is starting the gateway, even if it is the first start since boot
 	}
 	if _, err := s.Systemctl("start", "--no-block", Unit); err != nil {
 		return err
 	}
-	return s.await(ctx, patience)
+	return s.await(ctx, siteTimeout)
 }
 
-// leavePorts makes the gateway yield its ports to other processes until it has started once.
-func (s *Service) leavePorts(c *config.Config) {
+// yieldPorts makes the gateway yield its ports to other processes until it has started once.
+func (s *Service) yieldPorts(c *config.Config) {
 	// Without a data directory it yields them anyway.
 	_ = s.AsUser(func() error { return atomicfile.WriteBytes(filepath.Join(c.Gateway.Data, listen.TakenFile), nil) })
 }
@@ -225,20 +225,20 @@ func (s *Service) Stop() error {
 }
 
 // await waits for the service to start. It returns the same errors as Restart.
-func (s *Service) await(ctx context.Context, patience time.Duration) error {
+func (s *Service) await(ctx context.Context, siteTimeout time.Duration) error {
 	c, _ := s.Load() // the gateway reports any errors
 	socket, _ := c.SocketPath()
-	began, responded := time.Now(), time.Time{}
+	start, responded := time.Now(), time.Time{}
 	for {
 		switch state := s.State(Unit); {
 		case state.Active == "active":
 			return nil
-		case state.HasEnded:
+		case state.Exited:
 			return fmt.Errorf("the gateway has not started: %s", cmp.Or(state.Reason, "`journalctl -u cistern` shows why"))
-		case !responded.IsZero() && time.Since(responded) >= patience:
+		case !responded.IsZero() && time.Since(responded) >= siteTimeout:
 			return ErrWaiting
-		case responded.IsZero() && time.Since(began) > maxResponse:
-			return fmt.Errorf("the gateway has not started within %s: see `journalctl -u cistern`", maxResponse)
+		case responded.IsZero() && time.Since(start) > startTimeout:
+			return fmt.Errorf("the gateway has not started within %s: see `journalctl -u cistern`", startTimeout)
 		case responded.IsZero() && c.IsSite():
 			if _, err := api.NewClient(socket).Status(ctx); err == nil {
 				responded = time.Now()
@@ -250,8 +250,8 @@ func (s *Service) await(ctx context.Context, patience time.Duration) error {
 	}
 }
 
-// StartByHand returns the command that starts the gateway without systemd. The gateway switches to the
+// ManualStartCommand returns the command that starts the gateway without systemd. The gateway switches to the
 // service user itself.
-func (s *Service) StartByHand() string {
+func (s *Service) ManualStartCommand() string {
 	return "sudo cistern run --config " + s.ConfigFile()
 }

@@ -25,21 +25,21 @@ import (
 	"cistern/gossip/base/sys"
 )
 
-// computer is a root directory with the package installed and no running systemd. The service runs as the
+// testHost is a root directory with the package installed and no running systemd. The service runs as the
 // user "nobody".
-type computer struct {
+type testHost struct {
 	*testing.T
 	*Service
 }
 
 const noListener = "[gateway]\ndata = 'ROOT/var/lib/cistern'\n[mqtt]\nlistener = []\n"
 
-func newComputer(t *testing.T) *computer {
+func newTestHost(t *testing.T) *testHost {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root, to act as another user")
 	}
 	root, err := os.MkdirTemp("", "s") // other users cannot enter the parent of t.TempDir
-	c := &computer{t, &Service{root: root}}
+	c := &testHost{t, &Service{root: root}}
 	c.must(err, os.Chmod(root, 0o755))
 	t.Cleanup(func() { os.RemoveAll(root) })
 	t.Setenv(upgrade.RootEnv, root)
@@ -56,7 +56,7 @@ func newComputer(t *testing.T) *computer {
 	return c
 }
 
-func (c *computer) must(errs ...error) {
+func (c *testHost) must(errs ...error) {
 	c.Helper()
 	if err := errors.Join(errs...); err != nil {
 		c.Fatal(err)
@@ -64,22 +64,22 @@ func (c *computer) must(errs ...error) {
 }
 
 // find reads the unit again.
-func (c *computer) find() {
+func (c *testHost) find() {
 	var err error
 	c.Service, err = Find()
 	c.must(err)
 }
 
 // text replaces ROOT with the root directory.
-func (c *computer) text(s string) []byte { return []byte(strings.ReplaceAll(s, "ROOT", c.root)) }
+func (c *testHost) text(s string) []byte { return []byte(strings.ReplaceAll(s, "ROOT", c.root)) }
 
-func (c *computer) put(name, text string, mode fs.FileMode) {
+func (c *testHost) put(name, text string, mode fs.FileMode) {
 	c.Helper()
 	c.must(os.MkdirAll(filepath.Dir(c.Path(name)), 0o755), os.WriteFile(c.Path(name), c.text(text), mode), os.Chmod(c.Path(name), mode))
 }
 
 // files returns the owner, mode and content of the files under /etc.
-func (c *computer) files() map[string]string {
+func (c *testHost) files() map[string]string {
 	all := map[string]string{}
 	c.must(filepath.Walk(c.Path("etc"), func(path string, info fs.FileInfo, err error) error {
 		if content, readErr := os.ReadFile(path); readErr == nil {
@@ -90,7 +90,7 @@ func (c *computer) files() map[string]string {
 	return all
 }
 
-func TestCheckHasTheEyesOfTheService(t *testing.T) {
+func TestCheckRunsAsServiceUser(t *testing.T) {
 	rules := func(path string) string { return noListener + "acl_file = 'ROOT/" + path + "'\n" }
 	data := func(path string) string { return strings.Replace(noListener, "var/lib/cistern", path, 1) }
 	const low = "[gateway]\ndata = 'ROOT/var/lib/cistern'\n[[mqtt.listener]]\naddress = '127.0.0.1:1023'\n"
@@ -109,7 +109,7 @@ func TestCheckHasTheEyesOfTheService(t *testing.T) {
 		{low, "AmbientCapabilities=CAP_NET_BIND_SERVICE", "such a low port"},
 		{low, lowPorts, ""},
 	} {
-		c := newComputer(t)
+		c := newTestHost(t)
 		for name, mode := range map[string]fs.FileMode{"srv/open": 0o644, "srv/of-root": 0o640, "closed/deep/acl": 0o644, "home/pi/acl": 0o644} {
 			c.put(name, "", mode)
 		}
@@ -118,14 +118,14 @@ func TestCheckHasTheEyesOfTheService(t *testing.T) {
 		c.put("etc/cistern/cistern.toml", test.text, 0o644)
 		c.put(dropInDir+"/x.conf", test.dropIn, 0o644)
 		c.find()
-		if err := c.FindObstacle(); (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), string(c.text(test.want))) {
+		if err := c.Diagnose(); (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), string(c.text(test.want))) {
 			t.Errorf("%s%s\ngot %v, want %q", test.text, test.dropIn, err, test.want)
 		}
 	}
 }
 
 func TestInstallAndUndo(t *testing.T) {
-	c := newComputer(t)
+	c := newTestHost(t)
 	c.put("etc/secret", "of root", 0o600)
 	c.must(os.Symlink("../secret", c.Path("etc/cistern/link")), os.Symlink("..", c.Path("etc/cistern/up")))
 	before := c.files()
@@ -141,7 +141,7 @@ func TestInstallAndUndo(t *testing.T) {
 	}
 	c.must(c.Install(Change{Name: "x", Files: map[string][]byte{config.MainFile: c.text(good), "rules/acl": []byte("#")}}))
 	c.find()
-	if err := c.FindObstacle(); err != nil || c.files()["rules/acl"] != "0 640 #" {
+	if err := c.Diagnose(); err != nil || c.files()["rules/acl"] != "0 640 #" {
 		t.Errorf("got %v, and the files %q", err, c.files())
 	}
 	if c.must(c.Undo("x")); !maps.Equal(c.files(), before) {
@@ -152,7 +152,7 @@ func TestInstallAndUndo(t *testing.T) {
 // The rest of the configuration is kept, including its files and users. A source that reads from the
 // Mosquitto is removed.
 func TestMerge(t *testing.T) {
-	c := newComputer(t)
+	c := newTestHost(t)
 	c.put("etc/cistern/users", "both:gateway\nown:gateway\n", 0o600)
 	c.put("etc/cistern/cistern.toml", noListener+`password_file = "users" # ours
 [[mqtt.source]]
@@ -191,8 +191,8 @@ brokers = ["k:9092"]
 
 // The installed configuration contains everything in the printed one, even when it is reinstalled after
 // --undo.
-func TestMergeCarriesEverything(t *testing.T) {
-	c := newComputer(t)
+func TestMergeKeepsEverything(t *testing.T) {
+	c := newTestHost(t)
 	c.put("m.conf", `queue_qos0_messages true
 message_size_limit 9
 persistent_client_expiration 2d
@@ -236,7 +236,7 @@ topic b/# in 1 other/ ""
 // The gateway's ACL still protects its own listener, and each imported listener keeps the ACL it had in
 // Mosquitto.
 func TestMergeKeepsBothACLs(t *testing.T) {
-	c := newComputer(t)
+	c := newTestHost(t)
 	c.put("etc/cistern/acl", "topic own", 0o600)
 	c.put("etc/cistern/cistern.toml", "[mqtt]\nacl_file = 'acl'\n[[mqtt.listener]]\naddress = '127.0.0.1:3'\n", 0o644)
 	c.put("m/acl", "topic theirs", 0o600)
@@ -259,7 +259,7 @@ func TestMergeKeepsBothACLs(t *testing.T) {
 }
 
 func TestTakeoverChangesNothingUntilAllDifferencesAreAccepted(t *testing.T) {
-	c := newComputer(t)
+	c := newTestHost(t)
 	cert, key := certstest.New(t, "authority").Issue("gateway")
 	c.put("m.conf", fmt.Sprintf("listener %d 127.0.0.1\nmax_qos 1\nretain_available false\nallow_anonymous true\ncertfile %s\nkeyfile %s\n", porttest.Number(t), cert, key), 0o600)
 	o, before := Takeover{File: c.Path("m.conf")}, c.files()
@@ -277,7 +277,7 @@ func TestTakeoverChangesNothingUntilAllDifferencesAreAccepted(t *testing.T) {
 }
 
 func TestTakeoverOpensNoListenerThatMosquittoLacks(t *testing.T) {
-	c := newComputer(t)
+	c := newTestHost(t)
 	c.put("m.conf", "listener 0 /run/m.sock\n", 0o600)
 	m, err := c.merge(c.Path("m.conf"), "m.conf:1")
 	c.must(err)
@@ -288,7 +288,7 @@ func TestTakeoverOpensNoListenerThatMosquittoLacks(t *testing.T) {
 }
 
 func TestTakeoverWithoutSystemd(t *testing.T) {
-	c := newComputer(t)
+	c := newTestHost(t)
 	running := mosquittotest.Start(t, "persistence true\npersistence_location "+t.TempDir())
 	_, port, _ := net.SplitHostPort(running.Address)
 	c.put("m.conf", "listener "+port+" 127.0.0.1\n", 0o600)
@@ -298,7 +298,7 @@ func TestTakeoverWithoutSystemd(t *testing.T) {
 		c.must(err)
 		return strings.Join(r.Steps, "\n")
 	}
-	if got := steps(c.ReplaceMosquitto(t.Context(), o)); !strings.HasPrefix(got, "Stop the Mosquitto") || !strings.Contains(got, c.StartByHand()) {
+	if got := steps(c.ReplaceMosquitto(t.Context(), o)); !strings.HasPrefix(got, "Stop the Mosquitto") || !strings.Contains(got, c.ManualStartCommand()) {
 		t.Errorf("got the steps\n%s", got)
 	}
 	installed := c.files()
@@ -306,7 +306,7 @@ func TestTakeoverWithoutSystemd(t *testing.T) {
 	if got := steps(c.ReplaceMosquitto(t.Context(), o)); !strings.HasPrefix(got, "Start the gateway") || !maps.Equal(c.files(), installed) {
 		t.Errorf("the second time: got the steps\n%s", got)
 	}
-	if err := c.FindObstacle(); err != nil || c.AsUser(func() error { return sys.CheckRead(c.Path("var/lib/cistern/" + agent.SeedFile)) }) != nil {
+	if err := c.Diagnose(); err != nil || c.AsUser(func() error { return sys.CheckRead(c.Path("var/lib/cistern/" + agent.SeedFile)) }) != nil {
 		t.Errorf("got %v, or no retained messages for the service", err)
 	}
 	if got := steps(c.RestoreMosquitto(t.Context())); !strings.HasPrefix(got, "Start the Mosquitto") || !maps.Equal(c.files(), before) {
@@ -315,7 +315,7 @@ func TestTakeoverWithoutSystemd(t *testing.T) {
 }
 
 func TestTakeoverLosesNoRetainedMessagesSilently(t *testing.T) {
-	c := newComputer(t)
+	c := newTestHost(t)
 	c.put("m/mosquitto.db", "damaged", 0o600)
 	c.put("m.conf", fmt.Sprintf("listener %d 127.0.0.1\nallow_anonymous true\npersistence true\npersistence_location ROOT/m\n", porttest.Number(t)), 0o600)
 	o, before := Takeover{File: c.Path("m.conf")}, c.files()
@@ -330,13 +330,13 @@ func TestTakeoverLosesNoRetainedMessagesSilently(t *testing.T) {
 
 // In a chroot, systemd's runtime directory exists but systemctl does nothing. Mosquitto is disabled anyway.
 func TestTakeoverWithIdleSystemctl(t *testing.T) {
-	c := newComputer(t)
+	c := newTestHost(t)
 	c.put("run/systemd/system/x", "", 0o644)
 	c.put("lib/systemd/system/"+mosquitto.Unit, "[Service]\nType=notify\n", 0o644)
 	c.put(mosquitto.ConfigFile, fmt.Sprintf("listener %d 127.0.0.1\nallow_anonymous true\n", porttest.Number(t)), 0o644)
 	c.must(c.setEnabled(mosquitto.Unit, true))
 	_, err := c.ReplaceMosquitto(t.Context(), Takeover{File: c.Path(mosquitto.ConfigFile)})
-	if c.must(err, c.FindObstacle()); mosquitto.IsEnabled(c.root) {
+	if c.must(err, c.Diagnose()); mosquitto.IsEnabled(c.root) {
 		t.Error("the Mosquitto is still enabled")
 	}
 	_, err = c.RestoreMosquitto(t.Context())
@@ -346,7 +346,7 @@ func TestTakeoverWithIdleSystemctl(t *testing.T) {
 }
 
 func TestUseEnvironment(t *testing.T) {
-	c := newComputer(t)
+	c := newTestHost(t)
 	t.Setenv("OF_ROOT", "secret")
 	want := map[string]string{"OF_ROOT": "", "A": "one two", "B": `"3"`, "C": "a$b\\n", "D": "x\ny", "E": "long line", "F": "", "PATH": os.Getenv("PATH")}
 	for name := range want {

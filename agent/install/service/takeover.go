@@ -25,14 +25,14 @@ import (
 const (
 	takeoverFiles = "mosquitto-files" // the installed change
 	takeoverState = "mosquitto"       // the state of the takeover
-	siteTrial     = "mosquitto-trial" // a temporary change without listeners
+	siteProbe     = "mosquitto-trial" // a temporary change without listeners
 )
 
-// sitePatience is how long a gateway may wait for its site.
-const sitePatience = time.Minute
+// siteWaitTimeout is how long a gateway may wait for its site.
+const siteWaitTimeout = time.Minute
 
-// record is the state of a takeover. Its field names are part of the on-disk format.
-type record struct {
+// takeoverRecord is the state of a takeover. Its field names are part of the on-disk format.
+type takeoverRecord struct {
 	imported
 	Text        []byte // the installed cistern.toml
 	WasRunning  bool   // the gateway was running before
@@ -75,7 +75,7 @@ type takeover struct {
 	Report
 	s      *Service
 	broker *mosquitto.Broker
-	record record
+	record takeoverRecord
 	config config.Config // after the change
 	change *Change       // nil if an earlier run installed it
 
@@ -117,7 +117,7 @@ func (t *takeover) run(ctx context.Context) error {
 	}
 	mustJoinSite := t.change != nil && t.config.IsSite() && !active
 	if canSwitch && mustJoinSite {
-		if err := t.trySite(ctx); err != nil {
+		if err := t.probeSite(ctx); err != nil {
 			return err
 		}
 	}
@@ -131,7 +131,7 @@ func (t *takeover) run(ctx context.Context) error {
 		return err
 	}
 	if !canSwitch {
-		t.leaveSwitch()
+		t.addManualSteps()
 	} else if err := t.startGateway(ctx); err != nil {
 		return err
 	}
@@ -167,22 +167,22 @@ func (t *takeover) addLastSteps() {
 
 // plan builds and checks the new files, unless an earlier run installed them.
 func (t *takeover) plan() error {
-	err := t.s.Kept(takeoverState, &t.record)
+	err := t.s.LoadBackup(takeoverState, &t.record)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	change := Change{Name: takeoverFiles, Ignores: t.isMosquittos}
+	change := Change{Name: takeoverFiles, Ignores: t.isMosquittoPort}
 	if err != nil || t.record.IsUndone {
 		m, err := t.s.merge(t.File, t.Accept...)
 		if err != nil {
 			return err
 		}
 		active := t.s.State(Unit).Active == "active"
-		t.record = record{imported: m.imported, Text: m.files[config.MainFile], WasRunning: active, Replaces: t.record.IsUndone, Topics: t.record.Topics,
+		t.record = takeoverRecord{imported: m.imported, Text: m.files[config.MainFile], WasRunning: active, Replaces: t.record.IsUndone, Topics: t.record.Topics,
 			RestoresAll: active || !m.old.IsSite() && m.old.Uplink.Upstream() == config.UpstreamNone}
 		change.Files, t.change, t.Notes, t.Steps = m.files, &change, m.notes, m.steps
 	}
-	if t.config, err = t.s.Try(change); err != nil || t.change == nil {
+	if t.config, err = t.s.Validate(change); err != nil || t.change == nil {
 		return err
 	}
 	return t.checkListeners(t.config.MQTT.Addresses(), "remove the listeners from "+filepath.Join(t.s.Dir, config.OverlayFile))
@@ -198,8 +198,8 @@ func (t *takeover) checkListeners(addresses []string, hint string) error {
 	return nil
 }
 
-// isMosquittos reports whether err is about a port held by the Mosquitto that is being replaced.
-func (t *takeover) isMosquittos(err error) bool {
+// isMosquittoPort reports whether err is about a port held by the Mosquitto that is being replaced.
+func (t *takeover) isMosquittoPort(err error) bool {
 	taken := listen.TakenAddress(err)
 	if taken == "" {
 		return false
@@ -226,8 +226,8 @@ func (t *takeover) fetch(ctx context.Context) (err error) {
 	if t.database, err = t.broker.Save(ctx); err == nil && t.database != nil {
 		err = t.makeSeed()
 	}
-	if err == nil && t.database != nil && len(t.database.Unfit) > 0 {
-		err = fmt.Errorf("too large for a gateway, or not valid: %.300q", strings.Join(t.database.Unfit, ", "))
+	if err == nil && t.database != nil && len(t.database.Unsupported) > 0 {
+		err = fmt.Errorf("too large for a gateway, or not valid: %.300q", strings.Join(t.database.Unsupported, ", "))
 	}
 	switch {
 	case err == nil || ctx.Err() != nil:
@@ -244,7 +244,7 @@ func (t *takeover) restoreGatewayLater(active bool) {
 	enabled, _ := t.s.Systemctl("is-enabled", Unit)
 	t.undo = append(t.undo, func() (err error) {
 		if active {
-			err = t.s.Restart(context.Background(), sitePatience)
+			err = t.s.Restart(context.Background(), siteWaitTimeout)
 		}
 		if enabled == "disabled" {
 			_, _ = t.s.Systemctl("disable", Unit)
@@ -253,23 +253,23 @@ func (t *takeover) restoreGatewayLater(active bool) {
 	})
 }
 
-// trySite starts the gateway without listeners. Devices cannot connect until the site has formed, so
+// probeSite starts the gateway without listeners. Devices cannot connect until the site has formed, so
 // Mosquitto keeps serving them in the meantime.
-func (t *takeover) trySite(ctx context.Context) error {
+func (t *takeover) probeSite(ctx context.Context) error {
 	t.Progress("Waiting for the site. The Mosquitto keeps running meanwhile.")
-	trial := Change{Name: siteTrial, Files: maps.Clone(t.change.Files), Ignores: t.isMosquittos}
+	probe := Change{Name: siteProbe, Files: maps.Clone(t.change.Files), Ignores: t.isMosquittoPort}
 	var err error
-	if trial.Files[config.MainFile], err = t.record.without(t.record.Text); err != nil {
+	if probe.Files[config.MainFile], err = t.record.without(t.record.Text); err != nil {
 		return err
 	}
-	if err := t.s.Install(trial); err != nil {
+	if err := t.s.Install(probe); err != nil {
 		return err
 	}
-	if err = t.s.Restart(ctx, sitePatience); err != nil {
+	if err = t.s.Restart(ctx, siteWaitTimeout); err != nil {
 		err = errors.Join(err, t.s.Stop())
 	}
 	t.undo = append(t.undo, t.s.Stop)
-	return errors.Join(err, t.s.Undo(siteTrial))
+	return errors.Join(err, t.s.Undo(siteProbe))
 }
 
 // without returns a version of the configuration text that can run alongside Mosquitto.
@@ -289,19 +289,19 @@ func (t *takeover) install() error {
 	if t.change == nil {
 		return nil
 	}
-	var previous record
-	hadRecord := t.s.Kept(takeoverState, &previous) == nil
+	var previous takeoverRecord
+	hadRecord := t.s.LoadBackup(takeoverState, &previous) == nil
 	if err := t.s.Install(*t.change); err != nil {
 		return err
 	}
 	t.undo = append(t.undo, func() error {
 		if hadRecord {
-			return errors.Join(t.s.Undo(takeoverFiles), t.s.Keep(takeoverState, previous))
+			return errors.Join(t.s.Undo(takeoverFiles), t.s.SaveBackup(takeoverState, previous))
 		}
-		return errors.Join(t.s.Undo(takeoverFiles), t.s.Forget(takeoverState))
+		return errors.Join(t.s.Undo(takeoverFiles), t.s.DeleteBackup(takeoverState))
 	})
 	t.done("Written to %s: %s.", t.s.Dir, strings.Join(slices.Sorted(maps.Keys(t.change.Files)), ", "))
-	return t.s.Keep(takeoverState, t.record)
+	return t.s.SaveBackup(takeoverState, t.record)
 }
 
 // stopMosquitto disables Mosquitto's unit. If stops is set, it also stops the unit and reads the final
@@ -368,7 +368,7 @@ func (t *takeover) writeSeed() error {
 			t.done("No retained messages were imported: the Mosquitto has no database that could be read.")
 		}
 		t.record.Seeded = true
-		return t.s.Keep(takeoverState, t.record)
+		return t.s.SaveBackup(takeoverState, t.record)
 	}
 	data := t.config.Gateway.Data
 	if err := t.s.Owner().MakeDir(data); err != nil {
@@ -390,13 +390,13 @@ func (t *takeover) writeSeed() error {
 	if n := t.database.Queued; n > 0 {
 		t.done("Sessions are not imported: %s for absent clients or bridges stayed in the Mosquitto's database.", human.Plural(n, "message"))
 	}
-	return t.s.Keep(takeoverState, t.record)
+	return t.s.SaveBackup(takeoverState, t.record)
 }
 
 // startGateway starts the service, and checks that it listens.
 func (t *takeover) startGateway(ctx context.Context) error {
 	t.undo = append(t.undo, t.s.Stop)
-	if err := t.s.Restart(ctx, sitePatience); err != nil {
+	if err := t.s.Restart(ctx, siteWaitTimeout); err != nil {
 		return err
 	}
 	client, err := t.s.Client()
@@ -418,9 +418,9 @@ func (t *takeover) startGateway(ctx context.Context) error {
 	return t.checkListeners(addresses, "see `sudo cistern config show`")
 }
 
-// leaveSwitch adds manual steps for what the command cannot do because systemd does not manage Mosquitto.
+// addManualSteps adds manual steps for what the command cannot do because systemd does not manage Mosquitto.
 // They go before all other steps.
-func (t *takeover) leaveSwitch() {
+func (t *takeover) addManualSteps() {
 	others := t.Steps
 	t.Steps = nil
 	if t.broker.PID != 0 {
@@ -429,23 +429,23 @@ func (t *takeover) leaveSwitch() {
 	}
 	if !t.s.HasSystemd() {
 		_ = t.s.setEnabled(Unit, true) // for a later boot with systemd
-		t.step("Start the gateway, since systemd is not running: `%s`. If it is already running, stop it first.", t.s.StartByHand())
+		t.step("Start the gateway, since systemd is not running: `%s`. If it is already running, stop it first.", t.s.ManualStartCommand())
 	}
 	t.Steps = append(t.Steps, others...)
 }
 
 // rollBack undoes the steps taken so far and returns the takeover's error, annotated with the result of the
 // rollback.
-func (t *takeover) rollBack(cause error) error {
+func (t *takeover) rollBack(reason error) error {
 	var errs []error
 	for _, undo := range slices.Backward(t.undo) {
 		errs = append(errs, undo())
 	}
 	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("%w\nsome changes could not be rolled back: %w", cause, err)
+		return fmt.Errorf("%w\nsome changes could not be rolled back: %w", reason, err)
 	}
 	if t.broker.PID == 0 {
-		return fmt.Errorf("%w\nall changes were rolled back", cause)
+		return fmt.Errorf("%w\nall changes were rolled back", reason)
 	}
-	return fmt.Errorf("%w\nall changes were rolled back: the Mosquitto is running", cause)
+	return fmt.Errorf("%w\nall changes were rolled back: the Mosquitto is running", reason)
 }

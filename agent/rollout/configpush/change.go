@@ -49,7 +49,7 @@ type Change struct {
 // Begin reads the current config from a gateway.
 func Begin(ctx context.Context, client *api.Client, o Options) (ch *Change, err error) {
 	ch = &Change{Options: o, Client: client}
-	if ch.Site, err = api.GetSettings.Send(ctx, client); err != nil {
+	if ch.Site, err = api.GetSiteConfig.Send(ctx, client); err != nil {
 		return nil, err
 	}
 	if ch.Layers, err = Layers(ctx, client); err != nil {
@@ -68,7 +68,7 @@ func (ch *Change) Committed() *configdata.Document {
 // NeedsReview reports whether d has options that key has not signed. A change signs the whole site config, so the operator
 // should read it first: a stolen gateway may have returned a forged one.
 func NeedsReview(d *configdata.Document, key *operator.Key) bool {
-	if key == nil || d.HasSameSettings(new(configdata.Document)) {
+	if key == nil || d.HasSameContent(new(configdata.Document)) {
 		return false
 	}
 	return siteconfig.Verify(d, operator.PublicKeys{key.Public()}) != nil
@@ -85,10 +85,10 @@ func (ch *Change) Prepare(ctx context.Context) error {
 	if errs, ok := errors.AsType[configdata.Errors](err); ok {
 		return ch.invalid(next, errs)
 	}
-	if err != nil || next.HasSameSettings(ch.Committed()) && ch.Site.Inherited == nil {
+	if err != nil || next.HasSameContent(ch.Committed()) && ch.Site.Inherited == nil {
 		return err
 	}
-	errs, err := api.ValidateSettings.Send(ctx, ch.Client, *next)
+	errs, err := api.ValidateSiteConfig.Send(ctx, ch.Client, *next)
 	if err != nil {
 		return &Error{Reason: NotValidated, Err: err}
 	}
@@ -128,7 +128,7 @@ func (ch *Change) Diff(ctx context.Context) (own string, others []GatewayDiff) {
 	if len(ch.Site.Alive) < 2 {
 		return own, nil
 	}
-	gateways := api.GatewaysFunc(func(name string) (*api.Client, error) { return ch.Client.Of(name), nil })
+	gateways := api.GatewaysFunc(func(name string) (*api.Client, error) { return ch.Client.ForGateway(name), nil })
 	for _, r := range api.Ask(gateways, ch.Site.Alive, func(c *api.Client) (config.Layers, error) { return Layers(ctx, c) }) {
 		if r.Err != nil {
 			others = append(others, GatewayDiff{Gateway: r.Gateway, Err: r.Err})
@@ -145,8 +145,8 @@ func (ch *Change) diff(l config.Layers) string {
 		l.Site = site
 		return config.Format(l.Options(false), func(o config.Option) string {
 			path, _ := o.Value.(string)
-			name, isOfSite := strings.CutPrefix(path, config.SiteFilePrefix)
-			if isOfSite && d.Files[name].SHA256 != ch.Committed().Files[name].SHA256 {
+			name, inSiteConfig := strings.CutPrefix(path, config.SiteFilePrefix)
+			if inSiteConfig && d.Files[name].SHA256 != ch.Committed().Files[name].SHA256 {
 				return "new content" // a checksum would let a reader of the diff guess a password
 			}
 			return ""

@@ -19,15 +19,15 @@ import (
 
 // push follows the rollout of a document and commits it.
 type push struct {
-	client   *api.Client
-	key      *operator.Key // nil if the operator has none
-	document *configdata.Document
-	logf     Logf
-	printed  map[string]string // the last line printed for each gateway
-	force    bool              // see api.Proposal
-	waitsFor string            // the last reason that was printed
+	client     *api.Client
+	key        *operator.Key // nil if the operator has none
+	document   *configdata.Document
+	logf       Logf
+	printed    map[string]string // the last line printed for each gateway
+	force      bool              // see api.Proposal
+	waitReason string            // the last reason that was printed
 
-	mayBeConfirmed bool // a commit request got no response
+	maybeCommitted bool // a commit request got no response
 }
 
 // cancelTimeout is how long to keep trying to cancel a rollout, even after Ctrl-C.
@@ -37,50 +37,50 @@ const pollInterval = time.Second
 
 // run proposes the document, waits until all gateways run it, and commits it. On an error it cancels the
 // rollout.
-func (t *push) run(called context.Context) error {
+func (t *push) run(parent context.Context) error {
 	t.sign(t.document)
-	if err := api.ProposeSettings.Send(called, t.client, api.Proposal{Document: *t.document, Force: t.force}); err != nil {
-		if isUnclear(err) {
+	if err := api.ProposeSiteConfig.Send(parent, t.client, api.Proposal{Document: *t.document, Force: t.force}); err != nil {
+		if isAmbiguous(err) {
 			return &Error{Reason: MaybeProposed, Err: err}
 		}
 		return &Error{Reason: NotProposed, Err: err}
 	}
-	ctx, done := context.WithTimeout(called, t.document.Trial)
+	ctx, done := context.WithTimeout(parent, t.document.Timeout)
 	defer done()
-	err := t.confirm(ctx)
+	err := t.awaitCommit(ctx)
 	if err == nil {
 		return nil
 	}
-	if called.Err() != nil {
+	if parent.Err() != nil {
 		err = errors.New("interrupted: the change is not committed")
 	}
-	return t.takeBack(context.WithoutCancel(called), err)
+	return t.rollBack(context.WithoutCancel(parent), err)
 }
 
-// isUnclear reports whether a request that failed with err may have been executed anyway.
-func isUnclear(err error) bool {
+// isAmbiguous reports whether a request that failed with err may have been executed anyway.
+func isAmbiguous(err error) bool {
 	e, isNetwork := errors.AsType[net.Error](err)
 	timedOut := isNetwork && e.Timeout()
 	interrupted := errors.Is(err, context.Canceled) || errors.Is(err, api.ErrHungUp)
 	return timedOut || interrupted || strings.Contains(err.Error(), "may still be made")
 }
 
-// takeBack cancels the rollout and returns reason wrapped in an [*Error] that describes the result. It
+// rollBack cancels the rollout and returns reason wrapped in an [*Error] that describes the result. It
 // returns nil if the site committed the change and only the response was lost. Both requests go through the
 // same gateway, so the commit is stored before the cancellation.
-func (t *push) takeBack(ctx context.Context, reason error) error {
+func (t *push) rollBack(ctx context.Context, reason error) error {
 	ctx, done := context.WithTimeout(ctx, cancelTimeout)
 	defer done()
 	for {
-		cancelErr := api.CancelSettings.Send(ctx, t.client, configdata.Cancellation{Revision: t.document.Revision, Reason: reason.Error()})
-		site, err := api.GetSettings.Send(ctx, t.client)
+		cancelErr := api.CancelSiteConfig.Send(ctx, t.client, configdata.Cancellation{Revision: t.document.Revision, Reason: reason.Error()})
+		site, err := api.GetSiteConfig.Send(ctx, t.client)
 		switch {
 		case err == nil && t.isInEffect(site):
 			return nil
 		case err == nil && cancelErr == nil:
 			return &Error{Reason: RolledBack, Err: reason}
 		case retry.Sleep(ctx, pollInterval) == nil:
-		case t.mayBeConfirmed:
+		case t.maybeCommitted:
 			return &Error{Reason: MaybeCommitted, Err: reason}
 		default:
 			return &Error{Reason: RollbackPending, Err: reason}
@@ -97,20 +97,20 @@ func (t *push) isInEffect(site *configdata.Site) bool {
 	return true
 }
 
-// confirm waits until every live gateway runs the document and then commits it. Each request uses a new
+// awaitCommit waits until every live gateway runs the document and then commits it. Each request uses a new
 // connection, which proves that the operator is not locked out.
-func (t *push) confirm(ctx context.Context) error {
+func (t *push) awaitCommit(ctx context.Context) error {
 	revision := t.document.Revision
 	reason := ""
-	note := func(err error) { // the rollout timeout also aborts the request, but that is not the real reason
+	setReason := func(err error) { // the rollout timeout also aborts the request, but that is not the real reason
 		if ctx.Err() == nil || reason == "" {
 			reason = err.Error()
 		}
 	}
 	for {
-		site, err := api.GetSettings.Send(ctx, t.client)
+		site, err := api.GetSiteConfig.Send(ctx, t.client)
 		if err != nil {
-			note(err)
+			setReason(err)
 		} else {
 			if err := t.show(site); err != nil {
 				return err
@@ -119,12 +119,12 @@ func (t *push) confirm(ctx context.Context) error {
 				return nil
 			}
 			if missing := site.Missing(revision); len(missing) > 0 {
-				reason = notInTime(site, missing)
+				reason = describeLaggards(site, missing)
 			} else if err := t.commitIfHealthy(ctx); err != nil {
-				note(err)
+				setReason(err)
 			} else {
 				reason = "the site has not stored the commit"
-				if site, err := api.GetSettings.Send(ctx, t.client); err == nil && t.isInEffect(site) {
+				if site, err := api.GetSiteConfig.Send(ctx, t.client); err == nil && t.isInEffect(site) {
 					return nil
 				}
 			}
@@ -135,8 +135,8 @@ func (t *push) confirm(ctx context.Context) error {
 	}
 }
 
-// notInTime returns an error message naming the gateways that do not run the document.
-func notInTime(site *configdata.Site, missing []string) string {
+// describeLaggards returns an error message naming the gateways that do not run the document.
+func describeLaggards(site *configdata.Site, missing []string) string {
 	var all []string
 	for _, name := range missing {
 		if r := site.Reports[name]; r.Reason != "" {
@@ -159,9 +159,9 @@ func (t *push) commitIfHealthy(ctx context.Context) error {
 		t.printWait(missing)
 		return errors.New(missing)
 	}
-	err = t.sendConfirmation(ctx)
-	t.mayBeConfirmed = t.mayBeConfirmed || err != nil && isUnclear(err)
-	if err == nil && health.IsUpstreamUnchecked && !t.force {
+	err = t.sendCommit(ctx)
+	t.maybeCommitted = t.maybeCommitted || err != nil && isAmbiguous(err)
+	if err == nil && health.UpstreamUnchecked && !t.force {
 		t.logf("not checked: the upstream, since it was not connected before; see `cistern status`")
 	}
 	return err
@@ -169,8 +169,8 @@ func (t *push) commitIfHealthy(ctx context.Context) error {
 
 // printWait prints why the command is waiting, unless the reason is unchanged.
 func (t *push) printWait(reason string) {
-	if reason != t.waitsFor && reason != api.Watching {
-		t.waitsFor = reason
+	if reason != t.waitReason && reason != api.Watching {
+		t.waitReason = reason
 		t.logf("waiting: %s (--force skips this check)", reason)
 	}
 }
@@ -182,12 +182,12 @@ func (t *push) sign(d *configdata.Document) {
 	}
 }
 
-// sendConfirmation asks the gateway to commit the document.
-func (t *push) sendConfirmation(ctx context.Context) error {
-	confirmed := t.document.WithoutContent()
-	confirmed.Confirmed = true
-	t.sign(confirmed)
-	return api.ConfirmSettings.Send(ctx, t.client, *confirmed)
+// sendCommit asks the gateway to commit the document.
+func (t *push) sendCommit(ctx context.Context) error {
+	committed := t.document.WithoutContent()
+	committed.Committed = true
+	t.sign(committed)
+	return api.CommitSiteConfig.Send(ctx, t.client, *committed)
 }
 
 // show prints the gateways' progress. It returns an error if one of them has rejected the document.

@@ -17,32 +17,32 @@ import (
 	"cistern/gossip/base/porttest"
 )
 
-// fakeSettings is a one-gateway site that runs every document immediately. It loses its connection to the
+// fakeSiteConfig is a one-gateway site that runs every document immediately. It loses its connection to the
 // others when asked to commit: it responds with an error, and the request is either lost or executed later.
-type fakeSettings struct {
+type fakeSiteConfig struct {
 	site      configdata.Site
 	lost      bool
-	confirmed *configdata.Document // takes effect before the cancellation
+	committed *configdata.Document // takes effect before the cancellation
 }
 
-func (f *fakeSettings) Settings(context.Context) (*configdata.Site, error) { return &f.site, nil }
+func (f *fakeSiteConfig) Get(context.Context) (*configdata.Site, error) { return &f.site, nil }
 
-func (f *fakeSettings) Propose(_ context.Context, p api.Proposal) error {
+func (f *fakeSiteConfig) Propose(_ context.Context, p api.Proposal) error {
 	d := p.Document
 	f.site.Proposed = &d
 	f.site.Reports = map[string]configdata.Report{"a": {Revision: d.Revision, Phase: configdata.Running}}
 	return nil
 }
 
-func (f *fakeSettings) Confirm(_ context.Context, d configdata.Document) error {
+func (f *fakeSiteConfig) Commit(_ context.Context, d configdata.Document) error {
 	if !f.lost {
-		f.confirmed = &d
+		f.committed = &d
 	}
 	return errors.New("the change is not committed yet, and may still be made")
 }
 
-func (f *fakeSettings) Cancel(_ context.Context, c configdata.Cancellation) error {
-	f.site.Committed = f.confirmed
+func (f *fakeSiteConfig) Cancel(_ context.Context, c configdata.Cancellation) error {
+	f.site.Committed = f.committed
 	if f.site.Committed != nil {
 		return errors.New("not being rolled out")
 	}
@@ -51,22 +51,22 @@ func (f *fakeSettings) Cancel(_ context.Context, c configdata.Cancellation) erro
 }
 
 // If the commit gets no response, the command still reports whether the change is in effect.
-func TestLostConfirmation(t *testing.T) {
+func TestLostCommitResponse(t *testing.T) {
 	for _, lost := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
-			site := &fakeSettings{site: configdata.Site{Alive: []string{"a"}}, lost: lost}
+			site := &fakeSiteConfig{site: configdata.Site{Alive: []string{"a"}}, lost: lost}
 			l := porttest.NewPipe()
 			server := &admin.Server{Remote: l, AdmitOperator: admitAll}
-			api.GetSettings.Handle(server, site.Settings)
-			api.ProposeSettings.Handle(server, site.Propose)
+			api.GetSiteConfig.Handle(server, site.Get)
+			api.ProposeSiteConfig.Handle(server, site.Propose)
 			api.CheckRollout.Handle(server, func(context.Context) (api.RolloutHealth, error) { return api.RolloutHealth{}, nil })
-			api.ConfirmSettings.Handle(server, site.Confirm)
-			api.CancelSettings.Handle(server, site.Cancel)
+			api.CommitSiteConfig.Handle(server, site.Commit)
+			api.CancelSiteConfig.Handle(server, site.Cancel)
 			serve(t, server)
 			var out strings.Builder
-			trial := &push{client: api.NewRemoteClient("a", l.Dial), document: &configdata.Document{Revision: 1, Trial: configdata.TrialDefault},
+			p := &push{client: api.NewRemoteClient("a", l.Dial), document: &configdata.Document{Revision: 1, Timeout: configdata.DefaultTimeout},
 				logf: func(format string, args ...any) { fmt.Fprintf(&out, format+"\n", args...) }, printed: map[string]string{}}
-			err := trial.run(t.Context())
+			err := p.run(t.Context())
 			if isInEffect := strings.Contains(out.String(), "revision 1 is in effect"); isInEffect == lost || (err != nil) != lost {
 				t.Errorf("lost %v: got %v, and the output\n%s", lost, err, out.String())
 			}

@@ -19,7 +19,7 @@ import (
 // site's key. The caller sends the returned command to the upstream cluster.
 //
 // The revision is a Unix time. UpstreamCommand waits up to a second for that time, so that the next change gets a higher one.
-func UpstreamCommand(ctx context.Context, o *siteconfig.Order, site string, by *operator.Key, siteKey sitekey.Key) (*sender.Command, error) {
+func UpstreamCommand(ctx context.Context, o *siteconfig.ChangeRequest, site string, by *operator.Key, siteKey sitekey.Key) (*sender.Command, error) {
 	o.Site, o.Revision = site, time.Now().Unix()+1
 	if err := retry.Sleep(ctx, time.Until(time.Unix(o.Revision, 0))); err != nil {
 		return nil, err
@@ -28,7 +28,7 @@ func UpstreamCommand(ctx context.Context, o *siteconfig.Order, site string, by *
 	if err != nil {
 		return nil, err
 	}
-	return &sender.Command{ID: sender.NewID(), Topic: downlink.RequestPrefix + siteconfig.OrderTopic, Payload: sealed, QoS: 1}, nil
+	return &sender.Command{ID: sender.NewID(), Topic: downlink.RequestPrefix + siteconfig.ChangeRequestTopic, Payload: sealed, QoS: 1}, nil
 }
 
 // ErrBadResponse means that a delivery receipt does not contain the outcome of a change.

@@ -30,9 +30,9 @@ func ledBy(name string) func(*api.Document) int {
 	}
 }
 
-// leadsForOthers counts the partitions that a gateway leads and could hand over. It skips those with no other
+// movableLeaderships counts the partitions that a gateway leads and could hand over. It skips those with no other
 // replica in sync.
-func leadsForOthers(d *api.Document, name string) (n int) {
+func movableLeaderships(d *api.Document, name string) (n int) {
 	if d.Site == nil {
 		return 0
 	}
@@ -49,8 +49,8 @@ func leadsForOthers(d *api.Document, name string) (n int) {
 }
 
 // awaitHandover waits until count, the number of partitions that the gateway has yet to hand over, returns 0.
-func awaitHandover(called context.Context, client *api.Client, name string, count func(*api.Document) int) error {
-	ctx, cancel := context.WithTimeout(called, evacuateWait)
+func awaitHandover(parent context.Context, client *api.Client, name string, count func(*api.Document) int) error {
+	ctx, cancel := context.WithTimeout(parent, evacuateWait)
 	defer cancel()
 	for leads := 0; ; {
 		d, err := client.Status(ctx)
@@ -65,6 +65,6 @@ func awaitHandover(called context.Context, client *api.Client, name string, coun
 		if retry.Sleep(ctx, evacuatePoll) == nil {
 			continue
 		}
-		return &EvacuationError{Gateway: name, Leads: leads, Interrupted: called.Err() != nil}
+		return &EvacuationError{Gateway: name, Leads: leads, Interrupted: parent.Err() != nil}
 	}
 }

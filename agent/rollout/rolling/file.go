@@ -53,5 +53,5 @@ func (u *File) send(ctx context.Context, client *api.Client, installed api.Packa
 		return err
 	}
 	defer f.Close()
-	return client.SendUpdate(ctx, io.TeeReader(f, meter), u.Size, signature)
+	return client.SendUpgrade(ctx, io.TeeReader(f, meter), u.Size, signature)
 }

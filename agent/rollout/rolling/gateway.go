@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	updatePoll = 500 * time.Millisecond
-	// trialTimeout allows for two gateway restarts that each check its data, plus the health check between
+	upgradePollInterval = 500 * time.Millisecond
+	// resultTimeout allows for two gateway restarts that each check its data, plus the health check between
 	// them.
-	trialTimeout = 20 * time.Minute
+	resultTimeout = 20 * time.Minute
 )
 
 // Gateway upgrades one gateway, regardless of the state of its site.
@@ -34,13 +34,13 @@ type Gateway struct {
 
 // Apply installs the package and waits for the result. s is the gateway's current state. If an earlier call was
 // interrupted, Apply resumes it. A failure is an [*Error].
-func (u *Gateway) Apply(ctx context.Context, s *api.UpdateState) error {
-	switch trying := s.Last.Result == api.AttemptRunning; {
+func (u *Gateway) Apply(ctx context.Context, s *api.UpgradeState) error {
+	switch inProgress := s.Last.Result == api.AttemptRunning; {
 	case s.Architecture != u.File.Architecture:
 		return &Error{Reason: WrongArchitecture, Err: fmt.Errorf("the package is for %s, and %s needs %s", u.File.Architecture, u.Name, human.Printable(s.Architecture))}
-	case trying && s.Last.Version == u.File.Version:
+	case inProgress && s.Last.Version == u.File.Version:
 		return u.awaitResult(ctx, "")
-	case trying:
+	case inProgress:
 		return &Error{Reason: OtherUpgradeInProgress, Err: fmt.Errorf("%s is still rolling out version %s", u.Name, human.Printable(s.Last.Version))}
 	case s.Version == u.File.Version:
 		u.Progress.Logf("%s already runs this version", u.Name)
@@ -69,7 +69,7 @@ func (u *Gateway) Apply(ctx context.Context, s *api.UpdateState) error {
 		}
 	}
 	// The gateway stops after this request, so the response may be lost.
-	if err := api.InstallUpdate.Send(ctx, u.Client, api.InstallOrder{Version: u.File.Version, Before: before}); err != nil && !errors.Is(err, api.ErrHungUp) {
+	if err := api.InstallUpgrade.Send(ctx, u.Client, api.InstallRequest{Version: u.File.Version, Before: before}); err != nil && !errors.Is(err, api.ErrHungUp) {
 		return u.installError(ctx, err)
 	}
 	return u.awaitResult(ctx, s.Last.ID)
@@ -77,13 +77,13 @@ func (u *Gateway) Apply(ctx context.Context, s *api.UpdateState) error {
 
 // awaitResult waits until the upgrade is committed or rolled back. previousID is the ID of the previous
 // attempt, or "" if this attempt has already started.
-func (u *Gateway) awaitResult(called context.Context, previousID string) error {
-	ctx, cancel := context.WithTimeout(called, trialTimeout)
+func (u *Gateway) awaitResult(parent context.Context, previousID string) error {
+	ctx, cancel := context.WithTimeout(parent, resultTimeout)
 	defer cancel()
 	u.Progress.Logf("%s: installing version %s", u.Name, u.File.Version)
 	printed := ""
 	for {
-		s, err := api.GetUpdateState.Send(ctx, u.Client)
+		s, err := api.GetUpgradeState.Send(ctx, u.Client)
 		switch {
 		case err != nil || s.Last.ID == previousID: // it is stopping or starting
 		case s.Last.Result == api.AttemptCommitted && s.Version == u.File.Version:
@@ -95,19 +95,19 @@ func (u *Gateway) awaitResult(called context.Context, previousID string) error {
 			printed = DescribeHealth(s)
 			u.Progress.Logf("%s: checking health; %s", u.Name, printed)
 		}
-		if retry.Sleep(ctx, updatePoll) != nil {
-			return u.timeoutError(called, err)
+		if retry.Sleep(ctx, upgradePollInterval) != nil {
+			return u.timeoutError(parent, err)
 		}
 	}
 }
 
 // timeoutError returns the error for an upgrade that timed out or was interrupted. last is the error from the
 // last request, if any.
-func (u *Gateway) timeoutError(called context.Context, last error) error {
-	if called.Err() != nil {
-		return u.installError(called, called.Err())
+func (u *Gateway) timeoutError(parent context.Context, last error) error {
+	if parent.Err() != nil {
+		return u.installError(parent, parent.Err())
 	}
-	err := fmt.Errorf("%s has neither committed nor rolled back after %s", u.Name, human.Age(trialTimeout))
+	err := fmt.Errorf("%s has neither committed nor rolled back after %s", u.Name, human.Age(resultTimeout))
 	if last != nil {
 		err = fmt.Errorf("%w: %w", err, last)
 	}
@@ -124,7 +124,7 @@ func (u *Gateway) installError(ctx context.Context, err error) error {
 }
 
 // DescribeHealth returns the conditions that a new version has yet to meet.
-func DescribeHealth(s *api.UpdateState) string {
+func DescribeHealth(s *api.UpgradeState) string {
 	if len(s.Missing) > 0 {
 		return "waiting for: " + human.Printable(strings.Join(s.Missing, "; "))
 	}

@@ -40,14 +40,14 @@ type DialFunc = func(ctx context.Context, address, protocol string) (net.Conn, e
 
 // Plan fetches every gateway's version and decides the order of the rollout. It waits up to maxWait for
 // temporary blockers to clear, such as a replica that is one batch behind.
-func (r *Site) Plan(ctx context.Context, client *api.Client, to DialFunc, maxWait time.Duration) error {
+func (r *Site) Plan(ctx context.Context, client *api.Client, dial DialFunc, maxWait time.Duration) error {
 	deadline := time.Now().Add(maxWait)
 	for reported := false; ; reported = true {
-		lasting, err := r.planNow(ctx, client, to)
+		permanent, err := r.planNow(ctx, client, dial)
 		if err != nil {
 			return err
 		}
-		worthWaiting := r.Blocker != "" && !lasting && time.Now().Before(deadline)
+		worthWaiting := r.Blocker != "" && !permanent && time.Now().Before(deadline)
 		if !worthWaiting {
 			return nil
 		}
@@ -62,7 +62,7 @@ func (r *Site) Plan(ctx context.Context, client *api.Client, to DialFunc, maxWai
 
 // planNow is like Plan but does not wait. It reports whether waiting would be pointless because a gateway is
 // dead or was stopped.
-func (r *Site) planNow(ctx context.Context, client *api.Client, to DialFunc) (lasting bool, err error) {
+func (r *Site) planNow(ctx context.Context, client *api.Client, dial DialFunc) (permanent bool, err error) {
 	d, err := client.Status(ctx)
 	if err != nil {
 		return false, err
@@ -71,25 +71,25 @@ func (r *Site) planNow(ctx context.Context, client *api.Client, to DialFunc) (la
 		return false, api.ErrNoSite
 	}
 	r.Targets, r.Blocker = nil, findBlocker(d, nil)
-	lasting = !d.Site.Formed || slices.ContainsFunc(d.Site.Members, func(m api.Member) bool {
+	permanent = !d.Site.Formed || slices.ContainsFunc(d.Site.Members, func(m api.Member) bool {
 		return m.State == api.MemberDead || m.State == api.MemberLeft
 	})
-	for _, m := range inOrder(d.Site.Members) {
+	for _, m := range upgradeOrder(d.Site.Members) {
 		t := &Target{Name: m.Name, Zone: m.Zone, WasEvacuated: m.Evacuated, client: client}
 		if !m.Self {
-			t.client = api.NewRemoteClient(m.Address, to)
+			t.client = api.NewRemoteClient(m.Address, dial)
 		}
 		if err := r.inspect(ctx, t, m.State); err != nil {
 			return false, err
 		}
 		r.Targets = append(r.Targets, t)
 	}
-	return lasting, nil
+	return permanent, nil
 }
 
-// inOrder sorts the gateways by zone. Gateways in the same zone share few partitions, so a partition rarely
+// upgradeOrder sorts the gateways by zone. Gateways in the same zone share few partitions, so a partition rarely
 // loses two replicas in a row. The gateway that the command is connected to comes last, as does its zone.
-func inOrder(members []api.Member) []api.Member {
+func upgradeOrder(members []api.Member) []api.Member {
 	all := slices.Clone(members)
 	last := ""
 	for _, m := range all {
@@ -113,7 +113,7 @@ func inOrder(members []api.Member) []api.Member {
 // inspect fetches a gateway's version and sets SkipReason if it should be skipped. An unresponsive gateway is
 // only an error if the site considers it alive. Otherwise it is a blocker, which findBlocker reports.
 func (r *Site) inspect(ctx context.Context, t *Target, state string) error {
-	s, err := api.GetUpdateState.Send(ctx, t.client)
+	s, err := api.GetUpgradeState.Send(ctx, t.client)
 	switch {
 	case errors.Is(err, api.ErrNoPackage):
 		t.SkipReason = "does not run from the package"
@@ -188,37 +188,37 @@ const (
 
 // Run upgrades all targets. It stops at the first failure, and returns a [*StoppedError] for it.
 func (r *Site) Run(ctx context.Context) error {
-	updated := 0
+	upgraded := 0
 	for i, t := range r.Targets {
 		if t.SkipReason != "" {
 			continue
 		}
-		if err := r.update(ctx, i); err != nil {
+		if err := r.upgrade(ctx, i); err != nil {
 			return r.failure(i, err)
 		}
-		updated++
+		upgraded++
 	}
-	if updated == 0 && !slices.ContainsFunc(r.Targets, func(t *Target) bool { return t.Version == r.File.Version }) {
+	if upgraded == 0 && !slices.ContainsFunc(r.Targets, func(t *Target) bool { return t.Version == r.File.Version }) {
 		return errors.New("no gateway of the site can install this package")
 	}
-	if updated == 0 {
+	if upgraded == 0 {
 		r.Progress.Logf("nothing to do")
 		return nil
 	}
 	if err := r.awaitSync(ctx, -1); err != nil {
 		return err
 	}
-	r.Progress.Logf("%s upgraded to version %s; every replica is in sync", human.Plural(updated, "gateway"), r.File.Version)
+	r.Progress.Logf("%s upgraded to version %s; every replica is in sync", human.Plural(upgraded, "gateway"), r.File.Version)
 	return nil
 }
 
-// update upgrades target i, making sure that all other gateways are alive.
-func (r *Site) update(ctx context.Context, i int) (err error) {
+// upgrade upgrades target i, making sure that all other gateways are alive.
+func (r *Site) upgrade(ctx context.Context, i int) (err error) {
 	t := r.Targets[i]
 	if err := r.awaitSync(ctx, -1); err != nil {
 		return err
 	}
-	s, err := api.GetUpdateState.Send(ctx, t.client)
+	s, err := api.GetUpgradeState.Send(ctx, t.client)
 	if err != nil {
 		return fmt.Errorf("can't get the version of %s: %w", t.Name, err)
 	}
@@ -253,14 +253,14 @@ func (r *Site) update(ctx context.Context, i int) (err error) {
 // evacuate moves the leadership of partitions from target i to other gateways.
 func (r *Site) evacuate(ctx context.Context, i int) error {
 	t := r.Targets[i]
-	client, _, err := r.findOther(ctx, i)
+	client, _, err := r.findOtherGateway(ctx, i)
 	if err != nil {
 		return err
 	}
-	if err := api.Evacuate.Send(ctx, client, api.MemberOrder{Name: t.Name, On: true}); err != nil {
+	if err := api.Evacuate.Send(ctx, client, api.MemberRequest{Name: t.Name, On: true}); err != nil {
 		return fmt.Errorf("%s can't hand over its partitions: %w", t.Name, err)
 	}
-	count := func(d *api.Document) int { return leadsForOthers(d, t.Name) }
+	count := func(d *api.Document) int { return movableLeaderships(d, t.Name) }
 	if err := awaitHandover(ctx, client, t.Name, count); err != nil {
 		return &Error{Reason: EvacuationFailed, Err: err}
 	}
@@ -270,14 +270,14 @@ func (r *Site) evacuate(ctx context.Context, i int) error {
 
 // undoEvacuation lets target i lead again, even after Ctrl-C. A gateway may be unreachable or the site may be
 // electing a quorum leader, so it tries every gateway in turn, with target i last.
-func (r *Site) undoEvacuation(called context.Context, i int) error {
+func (r *Site) undoEvacuation(parent context.Context, i int) error {
 	t := r.Targets[i]
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(called), undoTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(parent), undoTimeout)
 	defer cancel()
 	for k := i; ; {
 		k = (k + len(r.Targets) - 1) % len(r.Targets)
 		request, done := context.WithTimeout(ctx, undoRequestTimeout)
-		err := api.Evacuate.Send(request, r.Targets[k].client, api.MemberOrder{Name: t.Name, On: false})
+		err := api.Evacuate.Send(request, r.Targets[k].client, api.MemberRequest{Name: t.Name, On: false})
 		done()
 		if err == nil {
 			r.Progress.Logf("%s: may lead again", t.Name)
@@ -289,10 +289,10 @@ func (r *Site) undoEvacuation(called context.Context, i int) error {
 	}
 }
 
-// findOther returns a gateway that responds, along with its status. It only uses target i if there is no
+// findOtherGateway returns a gateway that responds, along with its status. It only uses target i if there is no
 // other. It tries the targets in reverse upgrade order, so the gateway that the command is connected to is
 // used until its own upgrade.
-func (r *Site) findOther(ctx context.Context, i int) (*api.Client, *api.Document, error) {
+func (r *Site) findOtherGateway(ctx context.Context, i int) (*api.Client, *api.Document, error) {
 	var failed error
 	for k := len(r.Targets) - 1; k >= 0; k-- {
 		if k == i && len(r.Targets) > 1 {
@@ -309,8 +309,8 @@ func (r *Site) findOther(ctx context.Context, i int) (*api.Client, *api.Document
 
 // awaitSync waits until all gateways are alive, every replica is in sync, and no gateway other than target i
 // is being evacuated. It gets the status from a gateway other than target i. Pass -1 for no target.
-func (r *Site) awaitSync(called context.Context, i int) error {
-	ctx, cancel := context.WithTimeout(called, syncTimeout)
+func (r *Site) awaitSync(parent context.Context, i int) error {
+	ctx, cancel := context.WithTimeout(parent, syncTimeout)
 	defer cancel()
 	var names []string
 	for _, t := range r.Targets {
@@ -319,7 +319,7 @@ func (r *Site) awaitSync(called context.Context, i int) error {
 	printed := ""
 	for {
 		blocker := ""
-		if _, d, err := r.findOther(ctx, i); err != nil {
+		if _, d, err := r.findOtherGateway(ctx, i); err != nil {
 			blocker = err.Error()
 		} else if blocker = findBlocker(d, names); blocker == "" {
 			blocker = r.findOtherEvacuation(d, i)
@@ -332,7 +332,7 @@ func (r *Site) awaitSync(called context.Context, i int) error {
 			r.Progress.Logf("waiting: %s", blocker)
 		}
 		if retry.Sleep(ctx, pollInterval) != nil {
-			if called.Err() != nil {
+			if parent.Err() != nil {
 				return fmt.Errorf("interrupted while waiting for the site: %s", blocker)
 			}
 			return fmt.Errorf("the replicas of the site were not in sync within %s: %s", human.Age(syncTimeout), blocker)

@@ -43,7 +43,7 @@ func TestRolloutOrder(t *testing.T) {
 			members = append(members, api.Member{Name: name, Self: self, Meta: api.Meta{Zone: zone}})
 		}
 		var got []string
-		for _, m := range inOrder(members) {
+		for _, m := range upgradeOrder(members) {
 			got = append(got, m.Name)
 		}
 		if fmt.Sprint(got) != test.want {
@@ -97,13 +97,13 @@ type fakeSite struct {
 // fakePackage is one gateway's package. Every upgrade is committed immediately.
 type fakePackage struct {
 	mu        sync.Mutex
-	state     api.UpdateState
+	state     api.UpgradeState
 	onReceive func() // called after a package was received; may be nil
 	onInstall func() // called before the installation; may be nil
 }
 
-// State handles api.GetUpdateState.
-func (f *fakePackage) State(context.Context) (*api.UpdateState, error) {
+// State handles api.GetUpgradeState.
+func (f *fakePackage) State(context.Context) (*api.UpgradeState, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return new(f.state), nil
@@ -117,8 +117,8 @@ func (f *fakePackage) Receive(_ context.Context, file io.Reader, _ string) error
 	return err
 }
 
-// Install handles api.InstallUpdate.
-func (f *fakePackage) Install(_ context.Context, o api.InstallOrder) error {
+// Install handles api.InstallUpgrade.
+func (f *fakePackage) Install(_ context.Context, o api.InstallRequest) error {
 	if f.onInstall != nil {
 		f.onInstall()
 	}
@@ -143,7 +143,7 @@ type fakeGateway struct {
 }
 
 // Evacuate handles api.Evacuate.
-func (g fakeGateway) Evacuate(ctx context.Context, o api.MemberOrder) error {
+func (g fakeGateway) Evacuate(ctx context.Context, o api.MemberRequest) error {
 	if g.name == g.isolated && !o.On {
 		<-ctx.Done()
 		return ctx.Err()
@@ -215,12 +215,12 @@ func newRollout(t *testing.T, gateways int, out io.Writer) (*fakeSite, *Site) {
 		site.doc.Site.Members = append(site.doc.Site.Members, api.Member{Name: name(n), ID: metadata.NodeID(n + 1), State: api.MemberAlive, Leads: 1})
 		site.doc.Streams[0].Partitions = append(site.doc.Streams[0].Partitions,
 			api.Partition{Partition: int32(n), Replication: api.Replication{Leader: name(n), Replicas: both, ISR: both}})
-		installed := &fakePackage{state: api.UpdateState{Package: api.Package{Version: "1.0", Architecture: "arm64"}}}
+		installed := &fakePackage{state: api.UpgradeState{Package: api.Package{Version: "1.0", Architecture: "arm64"}}}
 		l := porttest.NewPipe()
-		server := &admin.Server{Remote: l, AdmitOperator: admitAll, Gatherer: site, ReceiveUpdate: installed.Receive}
+		server := &admin.Server{Remote: l, AdmitOperator: admitAll, Gatherer: site, ReceiveUpgrade: installed.Receive}
 		api.Evacuate.Handle(server, fakeGateway{site, name(n)}.Evacuate)
-		api.GetUpdateState.Handle(server, installed.State)
-		api.InstallUpdate.Handle(server, installed.Install)
+		api.GetUpgradeState.Handle(server, installed.State)
+		api.InstallUpgrade.Handle(server, installed.Install)
 		serve(t, server)
 		site.packages, site.listeners = append(site.packages, installed), append(site.listeners, l)
 		r.Targets = append(r.Targets, &Target{Name: name(n), client: api.NewRemoteClient(name(n), l.Dial)})

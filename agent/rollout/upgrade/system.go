@@ -29,17 +29,17 @@ const MaxBytes = 64 << 20
 
 // Paths relative to a System. They must match those in the installer and its units.
 const (
-	publicPath   = "etc/cistern/" + PublicFile
-	receivedPath = "run/cistern/upgrade.deb"
-	orderPath    = "run/cistern/install"
-	attemptPath  = "var/lib/cistern-upgrade/last"
-	dpkgPath     = "var/lib/dpkg"
-	fileListPath = dpkgPath + "/info/cistern.list" // rewritten by dpkg on every installation
-	machinePath  = "etc/machine-id"
+	publicPath    = "etc/cistern/" + PublicFile
+	receivedPath  = "run/cistern/upgrade.deb"
+	requestPath   = "run/cistern/install"
+	attemptPath   = "var/lib/cistern-upgrade/last"
+	dpkgPath      = "var/lib/dpkg"
+	fileListPath  = dpkgPath + "/info/cistern.list" // rewritten by dpkg on every installation
+	machineIDPath = "etc/machine-id"
 )
 
-// orderInterval is how often Install checks whether the installer has started.
-const orderInterval = 100 * time.Millisecond
+// installPollInterval is how often Install checks whether the installer has started.
+const installPollInterval = 100 * time.Millisecond
 
 // System is the root directory of a system on which the package is installed.
 type System string
@@ -66,7 +66,7 @@ func (s System) installation(version string) string {
 	if err != nil {
 		return ""
 	}
-	machine, _ := os.ReadFile(s.path(machinePath)) // distinguishes clones of one image
+	machine, _ := os.ReadFile(s.path(machineIDPath)) // distinguishes clones of one image
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %d", machine, version, list.ModTime().UnixNano()))
 	return hex.EncodeToString(sum[:16])
 }
@@ -141,22 +141,22 @@ func (s System) Verify(ctx context.Context, file, signature string) error {
 	if err != nil {
 		return err
 	}
-	now, err := s.Installed(ctx)
+	installed, err := s.Installed(ctx)
 	if err != nil {
 		return err
 	}
 	switch {
-	case next.Architecture != now.Architecture:
-		return fmt.Errorf("the package is for %s, and this gateway needs %s", next.Architecture, now.Architecture)
-	case now.Installation != "" && namespace == DowngradeNamespace(now.Installation):
+	case next.Architecture != installed.Architecture:
+		return fmt.Errorf("the package is for %s, and this gateway needs %s", next.Architecture, installed.Architecture)
+	case installed.Installation != "" && namespace == DowngradeNamespace(installed.Installation):
 		return nil
 	case strings.HasPrefix(namespace, downgradePrefix):
 		return errors.New("the signature allows a downgrade of another gateway, or of an earlier installation: sign the package again")
 	case namespace != Namespace:
 		return fmt.Errorf("the signature has the namespace %.80q: sign the package with -n %s", namespace, Namespace)
-	case exec.CommandContext(ctx, "dpkg", "--compare-versions", next.Version, "ge", now.Version).Run() != nil:
+	case exec.CommandContext(ctx, "dpkg", "--compare-versions", next.Version, "ge", installed.Version).Run() != nil:
 		return fmt.Errorf("version %s is older than %s, which is running, and may have bugs that have since been fixed: to install it, add --downgrade %[1]s",
-			next.Version, now.Version)
+			next.Version, installed.Version)
 	}
 	return nil
 }
@@ -172,13 +172,13 @@ func (s System) Install(ctx context.Context, version string) error {
 	if p, err := ReadPackage(s.path(receivedPath)); err != nil || p.Version != version {
 		return fmt.Errorf("the gateway no longer has the package of version %.80s: it has restarted, or got another one", version)
 	}
-	if err := atomicfile.WriteBytes(s.path(orderPath), nil); err != nil {
+	if err := atomicfile.WriteBytes(s.path(requestPath), nil); err != nil {
 		return err
 	}
 	for s.Last().ID == before.ID {
 		// ctx is also canceled when the installer restarts the gateway.
-		if retry.Sleep(ctx, orderInterval) != nil && s.Last().ID == before.ID {
-			_ = os.Remove(s.path(orderPath)) // an error means that the installer has just picked it up
+		if retry.Sleep(ctx, installPollInterval) != nil && s.Last().ID == before.ID {
+			_ = os.Remove(s.path(requestPath)) // an error means that the installer has just picked it up
 			return errors.New("the installer has not started: the disk may be full; see `systemctl status cistern-upgrade.path cistern-upgrade.service` on the gateway")
 		}
 	}

@@ -191,7 +191,7 @@ func TestReceiveRejects(t *testing.T) {
 	good, signature := signed(t, keys, "1.11", "arm64")
 	changed := bytes.Clone(good)
 	changed[len(changed)-1] ^= 1
-	_, unauthenticated := signed(t, newKeys(t), "1.11", "arm64")
+	_, untrusted := signed(t, newKeys(t), "1.11", "arm64")
 	older, olderSignature := signed(t, keys, "1.9", "arm64")
 	armhf, armhfSignature := signed(t, keys, "1.11", "armhf")
 	other := bytes.Replace(good, []byte("Package: cistern"), []byte("Package: openssh"), 1)
@@ -200,7 +200,7 @@ func TestReceiveRejects(t *testing.T) {
 		signature, want string
 	}{
 		"changed":           {bytes.NewReader(changed), signature, upgrade.ErrSignature.Error()},
-		"another key":       {bytes.NewReader(good), unauthenticated, upgrade.ErrSignature.Error()},
+		"another key":       {bytes.NewReader(good), untrusted, upgrade.ErrSignature.Error()},
 		"no signature":      {bytes.NewReader(good), "", "not a signature"},
 		"interrupted":       {iotest.TimeoutReader(bytes.NewReader(good)), signature, "timeout"},
 		"older":             {bytes.NewReader(older), olderSignature, "add --downgrade 1.9"},
@@ -223,8 +223,8 @@ func TestReceiveRejects(t *testing.T) {
 }
 
 func TestInstall(t *testing.T) {
-	keys, summary := newKeys(t), make(chan string)
-	s := upgradetest.Start(t, "1.0", keys, func(string) string { return <-summary })
+	keys, result := newKeys(t), make(chan string)
+	s := upgradetest.Start(t, "1.0", keys, func(string) string { return <-result })
 	file, signature := signed(t, keys, "1.1", "arm64")
 	await.NoError(t, s.Receive(t.Context(), bytes.NewReader(file), signature))
 	if err := s.Install(t.Context(), "1.2"); err == nil {
@@ -234,7 +234,7 @@ func TestInstall(t *testing.T) {
 	if err := s.Install(t.Context(), "1.1"); err == nil || !strings.Contains(err.Error(), "being rolled out") {
 		t.Errorf("during the rollout: got %v, want a rejection", err)
 	}
-	summary <- "no network"
+	result <- "no network"
 	await.True(t, func() bool { return s.Last().Result == api.AttemptRolledBack }, "the rollback")
 	if last := s.Last(); last.Version != "1.1" || last.Reason != "no network" || last.At.IsZero() {
 		t.Errorf("got %+v, want version, reason and time", last)

@@ -41,39 +41,39 @@ type Code struct {
 // pinBytes is the length of a pin. Only a second preimage would help an attacker.
 const pinBytes = 15
 
-func pinOf(updateKeys []byte) string {
-	sum := sha256.Sum256(updateKeys)
-	return letters.EncodeToString(sum[:pinBytes])
+func pinFor(upgradeKeys []byte) string {
+	sum := sha256.Sum256(upgradeKeys)
+	return codeEncoding.EncodeToString(sum[:pinBytes])
 }
 
 // Pin returns the code with a hash of the given upgrade.pub content attached. Passing nil removes the pin.
-func (c Code) Pin(updateKeys []byte) Code {
-	if c.pin = ""; updateKeys != nil {
-		c.pin = pinOf(updateKeys)
+func (c Code) Pin(upgradeKeys []byte) Code {
+	if c.pin = ""; upgradeKeys != nil {
+		c.pin = pinFor(upgradeKeys)
 	}
 	return c
 }
 
-// ErrOtherKeys means that the offered upgrade keys differ from the ones that the code pins.
-var ErrOtherKeys = errors.New("the inviting gateway's upgrade.pub is not the one that the code was made for")
+// ErrKeysMismatch means that the offered upgrade keys differ from the ones that the code pins.
+var ErrKeysMismatch = errors.New("the inviting gateway's upgrade.pub is not the one that the code was made for")
 
-// UpdateKeys returns the offer's upgrade keys if the code pins them, and nil if the code has no pin.
-func (c Code) UpdateKeys(o *Offer) ([]byte, error) {
+// UpgradeKeys returns the offer's upgrade keys if the code pins them, and nil if the code has no pin.
+func (c Code) UpgradeKeys(o *Offer) ([]byte, error) {
 	switch c.pin {
 	case "":
 		return nil, nil
-	case pinOf(o.UnverifiedUpdateKeys):
-		return o.UnverifiedUpdateKeys, nil
+	case pinFor(o.UnverifiedUpgradeKeys):
+		return o.UnverifiedUpgradeKeys, nil
 	}
-	return nil, ErrOtherKeys
+	return nil, ErrKeysMismatch
 }
 
-// checkBytes is the length of the checksum that follows the secret. It detects typos, including in the
+// checksumBytes is the length of the checksum that follows the secret. It detects typos, including in the
 // address.
-const checkBytes = 4
+const checksumBytes = 4
 
-// letters has no capitals, and omits i, l, o and u, which are easily misread.
-var letters = base32.NewEncoding("0123456789abcdefghjkmnpqrstvwxyz").WithPadding(base32.NoPadding)
+// codeEncoding has no capitals, and omits i, l, o and u, which are easily misread.
+var codeEncoding = base32.NewEncoding("0123456789abcdefghjkmnpqrstvwxyz").WithPadding(base32.NoPadding)
 
 func newCode(address string) Code {
 	c := Code{Address: address}
@@ -93,7 +93,7 @@ func (c Code) Text() string {
 		host += "/" + number
 	}
 	sum := sha256.Sum256(append(c.secret[:], strings.ToLower(host)...))
-	text := host + "/" + letters.EncodeToString(append(c.secret[:], sum[:checkBytes]...))
+	text := host + "/" + codeEncoding.EncodeToString(append(c.secret[:], sum[:checksumBytes]...))
 	if c.pin != "" {
 		text += "-" + c.pin
 	}
@@ -115,12 +115,12 @@ func Parse(text string) (c Code, err error) {
 		return c, errors.New("this is not an invitation code, which looks like 10.0.0.11/ and 32 letters and digits")
 	}
 	coded, pin, hasPin := strings.Cut(strings.ToLower(parts[2]), "-")
-	isPinCut := hasPin && len(pin) != letters.EncodedLen(pinBytes)
-	if len(coded) != letters.EncodedLen(len(c.secret)+checkBytes) || isPinCut {
+	isPinCut := hasPin && len(pin) != codeEncoding.EncodedLen(pinBytes)
+	if len(coded) != codeEncoding.EncodedLen(len(c.secret)+checksumBytes) || isPinCut {
 		return c, errors.New("the code is truncated or too long: it ends with 32 letters and digits, and often a dash and 24 more")
 	}
 	c.pin = pin
-	secret, _ := letters.DecodeString(coded) // on error, the checksum won't match
+	secret, _ := codeEncoding.DecodeString(coded) // on error, the checksum won't match
 	c.Address = net.JoinHostPort(parts[0], parts[1])
 	copy(c.secret[:], secret)
 	if !strings.EqualFold(c.Text(), text) {

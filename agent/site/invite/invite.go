@@ -18,11 +18,11 @@ import (
 
 // Limits of invitations.
 const (
-	MaxValid = 24 * time.Hour
-	maxOpen  = 16 // open invitations per gateway
+	MaxTTL  = 24 * time.Hour
+	maxOpen = 16 // open invitations per gateway
 
 	maxOfferBytes = 32 << 20
-	offerTime     = time.Minute // for sending an offer
+	offerTimeout  = time.Minute // for sending an offer
 )
 
 // Offer is the data that a new gateway receives.
@@ -30,7 +30,7 @@ type Offer struct {
 	Config []byte            `json:"config"` // the text of the host's cistern.toml
 	Files  map[string][]byte `json:"files"`  // the files that Config names, keyed by their paths as written there
 
-	UnverifiedUpdateKeys []byte `json:"update_keys"` // the host's upgrade.pub, or nil: see Code.UpdateKeys
+	UnverifiedUpgradeKeys []byte `json:"update_keys"` // the host's upgrade.pub, or nil: see Code.UpgradeKeys
 
 	Site     string            `json:"site"`     // the site's name
 	SiteID   string            `json:"site_id"`  // "" if the site is not formed yet
@@ -54,9 +54,9 @@ type Host struct {
 
 // Open opens an invitation that any number of gateways can use. It calls Offer once and returns its error, so
 // that the operator sees a problem immediately.
-func (h *Host) Open(valid time.Duration) (Code, error) {
-	if valid <= 0 || valid > MaxValid {
-		return Code{}, fmt.Errorf("an invitation can't be valid for %s; the maximum is 24h", valid)
+func (h *Host) Open(ttl time.Duration) (Code, error) {
+	if ttl <= 0 || ttl > MaxTTL {
+		return Code{}, fmt.Errorf("an invitation can't be valid for %s; the maximum is 24h", ttl)
 	}
 	if _, err := h.Offer(); err != nil {
 		return Code{}, err
@@ -71,8 +71,8 @@ func (h *Host) Open(valid time.Duration) (Code, error) {
 		l.Close()
 		return Code{}, fmt.Errorf("%d invitations are open here: use one of them, ask another gateway, or restart this one", maxOpen)
 	}
-	h.Logger.Info("an invitation to the site is open", "ttl", valid.String())
-	expiry := time.AfterFunc(valid, func() { l.Close() })
+	h.Logger.Info("an invitation to the site is open", "ttl", ttl.String())
+	expiry := time.AfterFunc(ttl, func() { l.Close() })
 	go func() {
 		defer h.open.Add(-1)
 		defer expiry.Stop()
@@ -95,7 +95,7 @@ func (h *Host) send(c net.Conn) {
 	} else if h.OnSend != nil {
 		h.OnSend(c.RemoteAddr())
 	}
-	err = errors.Join(err, c.SetDeadline(time.Now().Add(offerTime)), json.NewEncoder(c).Encode(offer))
+	err = errors.Join(err, c.SetDeadline(time.Now().Add(offerTimeout)), json.NewEncoder(c).Encode(offer))
 	if err != nil {
 		h.Logger.Warn("an invited gateway did not receive the site's files", "address", c.RemoteAddr().String(), "error", err)
 		return
@@ -105,7 +105,7 @@ func (h *Host) send(c net.Conn) {
 
 // Errors returned by Fetch.
 var (
-	ErrEnded       = errors.New("the invitation has expired, or its gateway was restarted")
+	ErrExpired     = errors.New("the invitation has expired, or its gateway was restarted")
 	ErrUnreachable = errors.New("the inviting gateway can't be reached")
 )
 
@@ -114,7 +114,7 @@ var (
 func Fetch(ctx context.Context, code Code) (offer *Offer, own string, err error) {
 	c, err := transport.DialGuest(ctx, code.Address, code.key())
 	if errors.Is(err, transport.ErrUnknownProtocol) || errors.Is(err, sitekey.ErrKeyMismatch) {
-		return nil, "", fmt.Errorf("%s: %w", code.Address, ErrEnded)
+		return nil, "", fmt.Errorf("%s: %w", code.Address, ErrExpired)
 	}
 	if op, ok := errors.AsType[*net.OpError](err); ok {
 		err = op.Err // without the protocol's name
@@ -125,7 +125,7 @@ func Fetch(ctx context.Context, code Code) (offer *Offer, own string, err error)
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { c.Close() })()
 	offer = new(Offer)
-	err = errors.Join(c.SetDeadline(time.Now().Add(offerTime)), json.NewDecoder(io.LimitReader(c, maxOfferBytes)).Decode(offer))
+	err = errors.Join(c.SetDeadline(time.Now().Add(offerTimeout)), json.NewDecoder(io.LimitReader(c, maxOfferBytes)).Decode(offer))
 	if err == nil && offer.Error != "" {
 		err = fmt.Errorf("%q", offer.Error)
 	}

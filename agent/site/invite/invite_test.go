@@ -55,7 +55,7 @@ func TestInvitation(t *testing.T) {
 		}
 	}
 	for name, code := range map[string]Code{"expired": short, "made up": newCode(h.Address)} {
-		if _, _, err := Fetch(t.Context(), code); !errors.Is(err, ErrEnded) {
+		if _, _, err := Fetch(t.Context(), code); !errors.Is(err, ErrExpired) {
 			t.Errorf("%s: got %v, want ErrEnded", name, err)
 		}
 	}
@@ -70,18 +70,18 @@ func TestInvitation(t *testing.T) {
 	}
 }
 
-func TestCodeChoosesTheUpdateKeys(t *testing.T) {
-	own, forged := &Offer{UnverifiedUpdateKeys: []byte("own")}, &Offer{UnverifiedUpdateKeys: []byte("forged")}
-	fromHost := newCode("10.0.0.11:7611").Pin(forged.UnverifiedUpdateKeys)
-	code, err := Parse(fromHost.Pin(own.UnverifiedUpdateKeys).Text())
+func TestCodePinsUpgradeKeys(t *testing.T) {
+	own, forged := &Offer{UnverifiedUpgradeKeys: []byte("own")}, &Offer{UnverifiedUpgradeKeys: []byte("forged")}
+	fromHost := newCode("10.0.0.11:7611").Pin(forged.UnverifiedUpgradeKeys)
+	code, err := Parse(fromHost.Pin(own.UnverifiedUpgradeKeys).Text())
 	await.NoError(t, err)
-	if keys, err := code.UpdateKeys(own); string(keys) != "own" || err != nil {
+	if keys, err := code.UpgradeKeys(own); string(keys) != "own" || err != nil {
 		t.Errorf("the pinned keys: got %q, %v", keys, err)
 	}
-	if keys, err := code.UpdateKeys(forged); keys != nil || !errors.Is(err, ErrOtherKeys) {
-		t.Errorf("other keys: got %q, %v, want %v", keys, err, ErrOtherKeys)
+	if keys, err := code.UpgradeKeys(forged); keys != nil || !errors.Is(err, ErrKeysMismatch) {
+		t.Errorf("other keys: got %q, %v, want %v", keys, err, ErrKeysMismatch)
 	}
-	if keys, err := fromHost.Pin(nil).UpdateKeys(forged); keys != nil || err != nil {
+	if keys, err := fromHost.Pin(nil).UpgradeKeys(forged); keys != nil || err != nil {
 		t.Errorf("without a pin: got %q, %v, want none", keys, err)
 	}
 }

@@ -123,7 +123,7 @@ func storedSiteID(c *config.Config) string {
 }
 
 // install validates the files together, then writes them and the address book. It returns the new config.
-func (g *Gateway) install(name string, files map[string][]byte, memory site.Memory) (c config.Config, err error) {
+func (g *Gateway) install(name string, files map[string][]byte, book site.AddressBook) (c config.Config, err error) {
 	if g.Service != nil {
 		err = g.Service.Install(service.Change{Name: name, Files: files})
 	} else {
@@ -144,7 +144,7 @@ func (g *Gateway) install(name string, files map[string][]byte, memory site.Memo
 	}
 	return c, g.InData(&c, func() error {
 		g.hooks.Audit(c.Gateway.Data, strings.ReplaceAll(name, "-", "."))
-		return memory.Save(&c)
+		return book.Save(&c)
 	})
 }
 
@@ -208,8 +208,8 @@ func hasRecords(d *api.Document) bool {
 	})
 }
 
-// sitePatience is how long Restart waits for a gateway that is itself waiting for its site.
-const sitePatience = 5 * time.Second
+// siteTimeout is how long Restart waits for a gateway that is itself waiting for its site.
+const siteTimeout = 5 * time.Second
 
 // Installed is a change to the gateway's files, which takes effect at the next start.
 type Installed struct {
@@ -217,8 +217,8 @@ type Installed struct {
 	change string        // the name under which the service keeps the previous files
 }
 
-// ErrStartByHand means that systemd does not run the gateway, so the operator has to start it: see [Gateway.StartCommand].
-var ErrStartByHand = errors.New("the gateway has to be started manually")
+// ErrManualStart means that systemd does not run the gateway, so the operator has to start it: see [Gateway.StartCommand].
+var ErrManualStart = errors.New("the gateway has to be started manually")
 
 // WasRunning reports whether the gateway was running when Find was called.
 func (g *Gateway) WasRunning() bool { return g.running != nil }
@@ -226,23 +226,23 @@ func (g *Gateway) WasRunning() bool { return g.running != nil }
 // StartCommand returns the shell command that starts the gateway without systemd.
 func (g *Gateway) StartCommand() string {
 	if g.Service != nil {
-		return g.Service.StartByHand()
+		return g.Service.ManualStartCommand()
 	}
 	return "cistern run --config " + g.File
 }
 
 // Restart restarts the service, and returns a client for it. If the gateway does not start, Restart rolls the change back
-// where possible, and returns an [*Error]. Without systemd it returns [ErrStartByHand].
+// where possible, and returns an [*Error]. Without systemd it returns [ErrManualStart].
 func (g *Gateway) Restart(ctx context.Context, in *Installed) (*api.Client, error) {
 	if g.Service == nil {
-		return nil, ErrStartByHand
+		return nil, ErrManualStart
 	}
-	began := time.Now()
-	switch err := g.Service.Restart(ctx, sitePatience); {
+	start := time.Now()
+	switch err := g.Service.Restart(ctx, siteTimeout); {
 	case errors.Is(err, service.ErrNoSystemd):
-		return nil, ErrStartByHand
+		return nil, ErrManualStart
 	case err == nil:
-		g.hooks.Notef("The gateway restarted in %s.", time.Since(began).Round(100*time.Millisecond))
+		g.hooks.Notef("The gateway restarted in %s.", time.Since(start).Round(100*time.Millisecond))
 	case ctx.Err() != nil:
 		return nil, err
 	case !errors.Is(err, service.ErrWaiting):
@@ -260,10 +260,10 @@ func (g *Gateway) undo(ctx context.Context, conf *config.Config, change string, 
 	id := ""
 	err = errors.Join(err, g.InData(conf, func() error { id = storedSiteID(conf); return nil }))
 	if !g.before.IsSite() && id != "" {
-		_ = g.Service.Restart(ctx, sitePatience) // most likely fails with cause again
+		_ = g.Service.Restart(ctx, siteTimeout) // most likely fails with cause again
 		return &Error{Reason: StartFailedAsMember, Err: cause}
 	}
-	if err = errors.Join(err, g.Service.Undo(change), g.Service.Restart(ctx, sitePatience)); err != nil {
+	if err = errors.Join(err, g.Service.Undo(change), g.Service.Restart(ctx, siteTimeout)); err != nil {
 		return &Error{Reason: RollbackFailed, Err: errors.Join(cause, err)}
 	}
 	return &Error{Reason: RolledBack, Err: cause}

@@ -24,8 +24,8 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// siteConfig is the template for the local config that all gateways of a new site share.
-const siteConfig = `# The same file on all gateways of this site. Other options: cistern config --all
+// configTemplate is the template for the local config that all gateways of a new site share.
+const configTemplate = `# The same file on all gateways of this site. Other options: cistern config --all
 # Options for a single gateway go in gateway.toml next to it.
 
 [gateway]
@@ -67,11 +67,11 @@ func (s *Spec) Text(listening bool) string {
 	if listening {
 		comment = ""
 	}
-	return fmt.Sprintf(siteConfig, cmp.Or(s.Name, config.Default().Gateway.Site), filepath.Base(s.KeyFile), s.Operator, s.Gateways, comment)
+	return fmt.Sprintf(configTemplate, cmp.Or(s.Name, config.Default().Gateway.Site), filepath.Base(s.KeyFile), s.Operator, s.Gateways, comment)
 }
 
-// UpdateKeys says where Init finds the public keys that may sign upgrades.
-type UpdateKeys struct {
+// UpgradeKeys says where Init finds the public keys that may sign upgrades.
+type UpgradeKeys struct {
 	PublicFile string // an upgrade.pub to install; "" to keep the gateway's, or else use the one in Dir
 	Dir        string // the operator's key directory, where Init generates a key pair if there is none
 }
@@ -93,13 +93,13 @@ func (g *Gateway) CheckNoSite() error {
 // Initialized is the result of Init.
 type Initialized struct {
 	Installed
-	UpdateKeys       []byte // the content of the gateway's upgrade.pub
-	PrivateUpdateKey string // the path of the matching upgrade.key if it is in UpdateKeys.Dir, or ""
+	UpgradeKeys       []byte // the content of the gateway's upgrade.pub
+	PrivateUpgradeKey string // the path of the matching upgrade.key if it is in UpgradeKeys.Dir, or ""
 }
 
 // Init makes the gateway the first one of a new site: it generates the site's key and adds the site to the local config.
-// It ignores s.KeyFile. Besides the errors of CheckNoSite, it returns an [*Error] with reason InvalidUpdateKeys or InstallFailed.
-func (g *Gateway) Init(s Spec, keys UpdateKeys) (*Initialized, error) {
+// It ignores s.KeyFile. Besides the errors of CheckNoSite, it returns an [*Error] with reason InvalidUpgradeKeys or InstallFailed.
+func (g *Gateway) Init(s Spec, keys UpgradeKeys) (*Initialized, error) {
 	if err := g.CheckNoSite(); err != nil {
 		return nil, err
 	}
@@ -108,11 +108,11 @@ func (g *Gateway) Init(s Spec, keys UpdateKeys) (*Initialized, error) {
 		return nil, err
 	}
 	r := &Initialized{Installed: Installed{change: "site-init"}}
-	if r.UpdateKeys, r.PrivateUpdateKey, err = g.findUpdateKeys(keys); err != nil {
+	if r.UpgradeKeys, r.PrivateUpgradeKey, err = g.findUpgradeKeys(keys); err != nil {
 		return nil, err
 	}
 	text := g.read(config.MainFile)
-	for _, o := range []setting{{"gateway.site", s.Name}, {"site.key_file", KeyFile}, {"site.operators", []string{s.Operator}}, {"site.bootstrap_expect", s.Gateways}} {
+	for _, o := range []option{{"gateway.site", s.Name}, {"site.key_file", KeyFile}, {"site.operators", []string{s.Operator}}, {"site.bootstrap_expect", s.Gateways}} {
 		if o.value == "" {
 			continue
 		}
@@ -120,27 +120,27 @@ func (g *Gateway) Init(s Spec, keys UpdateKeys) (*Initialized, error) {
 			return nil, err
 		}
 	}
-	files := map[string][]byte{config.MainFile: text, KeyFile: k.Line(), upgrade.PublicFile: r.UpdateKeys}
+	files := map[string][]byte{config.MainFile: text, KeyFile: k.Line(), upgrade.PublicFile: r.UpgradeKeys}
 	// The first gateway forms the site by itself, so that its devices don't wait for the others.
-	if r.Config, err = g.install(r.change, files, site.Memory{Expect: new(1)}); err != nil {
+	if r.Config, err = g.install(r.change, files, site.AddressBook{Expect: new(1)}); err != nil {
 		return nil, err
 	}
 	return r, nil
 }
 
-// setting is a config option and its value.
-type setting struct {
+// option is a config option and its value.
+type option struct {
 	key   string
 	value any
 }
 
-// findUpdateKeys returns the content of upgrade.pub from keys.PublicFile, or else from the gateway, or else
+// findUpgradeKeys returns the content of upgrade.pub from keys.PublicFile, or else from the gateway, or else
 // from keys.Dir. In the last case it generates a key pair if there is none, and private is the path of its
 // upgrade.key.
-func (g *Gateway) findUpdateKeys(keys UpdateKeys) (public []byte, private string, err error) {
+func (g *Gateway) findUpgradeKeys(keys UpgradeKeys) (public []byte, private string, err error) {
 	path := keys.PublicFile
 	if path == "" {
-		if public, err = ReadUpdateKeys(g.Path(upgrade.PublicFile)); public != nil || err != nil {
+		if public, err = ReadUpgradeKeys(g.Path(upgrade.PublicFile)); public != nil || err != nil {
 			return public, "", err
 		}
 		dir := keys.Dir
@@ -150,15 +150,15 @@ func (g *Gateway) findUpdateKeys(keys UpdateKeys) (public []byte, private string
 		}
 	}
 	if _, err := upgrade.ReadPublicKeys(path); err != nil {
-		return nil, "", &Error{Reason: InvalidUpdateKeys, Err: err}
+		return nil, "", &Error{Reason: InvalidUpgradeKeys, Err: err}
 	}
 	public, err = os.ReadFile(path)
 	return public, private, err
 }
 
-// ReadUpdateKeys returns the content of an upgrade.pub, or nil if it is missing. It returns
+// ReadUpgradeKeys returns the content of an upgrade.pub, or nil if it is missing. It returns
 // privdrop.ErrNotRootOnly if the caller is root and a service could have written the file.
-func ReadUpdateKeys(path string) ([]byte, error) {
+func ReadUpgradeKeys(path string) ([]byte, error) {
 	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
@@ -181,7 +181,7 @@ func (g *Gateway) Adopt(ctx context.Context, client *api.Client, loadKey useradm
 	if err != nil {
 		return err
 	}
-	change, err := configpush.Begin(ctx, client, configpush.Options{Timeout: configdata.TrialDefault, Force: true}) // no value changes
+	change, err := configpush.Begin(ctx, client, configpush.Options{Timeout: configdata.DefaultTimeout, Force: true}) // no value changes
 	if err != nil {
 		return err
 	}

@@ -25,19 +25,19 @@ import (
 // Join adds the gateway to an existing site. Call [Gateway.BeginJoin], Install, Restart and AwaitSync, in that order.
 type Join struct {
 	*Gateway
-	Offer *invite.Offer
-	Host  api.Member // the inviting gateway
-	Own   string     // the local address from which this host reaches it
+	Offer     *invite.Offer
+	Host      api.Member // the inviting gateway
+	LocalAddr string     // the local address from which this host reaches it
 
-	notCopied  []string // the per-gateway options of the inviting gateway
-	updateKeys []byte   // for a new upgrade.pub; nil for none
+	notCopied   []string // the per-gateway options of the inviting gateway
+	upgradeKeys []byte   // for a new upgrade.pub; nil for none
 }
 
 // BeginJoin fetches the offer for an invitation, and checks that the gateway may join that site. It changes nothing.
-// It returns the errors of [invite.Fetch], or an [*Error] with reason OtherSite or UpdateKeysDiffer.
+// It returns the errors of [invite.Fetch], or an [*Error] with reason OtherSite or UpgradeKeysMismatch.
 func (g *Gateway) BeginJoin(ctx context.Context, code invite.Code) (j *Join, err error) {
 	j = &Join{Gateway: g}
-	if j.Offer, j.Own, err = invite.Fetch(ctx, code); err != nil {
+	if j.Offer, j.LocalAddr, err = invite.Fetch(ctx, code); err != nil {
 		return nil, err
 	}
 	for i := range j.Offer.Members {
@@ -52,32 +52,32 @@ func (g *Gateway) BeginJoin(ctx context.Context, code invite.Code) (j *Join, err
 	case id != "" && id != j.Offer.SiteID:
 		return nil, errOtherSite(fmt.Sprintf("this gateway belongs to another site (%s, id %s)", j.before.Gateway.Site, id))
 	}
-	if err := j.chooseUpdateKeys(code); err != nil {
+	if err := j.chooseUpgradeKeys(code); err != nil {
 		return nil, err
 	}
 	return j, nil
 }
 
-// InstallUpdateKeysCommand returns the shell command that gives the gateway the upgrade.pub in the current directory.
-func (g *Gateway) InstallUpdateKeysCommand() string {
+// InstallUpgradeKeysCommand returns the shell command that gives the gateway the upgrade.pub in the current directory.
+func (g *Gateway) InstallUpgradeKeysCommand() string {
 	return "sudo install -m 644 " + upgrade.PublicFile + " " + sys.ShellQuote(g.Path(upgrade.PublicFile))
 }
 
-// chooseUpdateKeys sets j.updateKeys. These keys authorize installing packages as root, so the inviting
+// chooseUpgradeKeys sets j.upgradeKeys. These keys authorize installing packages as root, so the inviting
 // gateway is not trusted to choose them.
-func (j *Join) chooseUpdateKeys(code invite.Code) (err error) {
+func (j *Join) chooseUpgradeKeys(code invite.Code) (err error) {
 	path := j.Path(upgrade.PublicFile)
 	if own := j.read(upgrade.PublicFile); own != nil {
-		if offered := j.Offer.UnverifiedUpdateKeys; offered != nil && !bytes.Equal(own, offered) {
+		if offered := j.Offer.UnverifiedUpgradeKeys; offered != nil && !bytes.Equal(own, offered) {
 			j.hooks.Notef("%s has a different %s. This gateway keeps its own. To use that one instead, delete %s, and join again.", j.Host.Name, upgrade.PublicFile, path)
 		}
 		return nil
 	}
-	if j.updateKeys, err = code.UpdateKeys(j.Offer); err != nil {
-		return &Error{Reason: UpdateKeysDiffer, Err: fmt.Errorf("%w; nothing was changed", err)}
+	if j.upgradeKeys, err = code.UpgradeKeys(j.Offer); err != nil {
+		return &Error{Reason: UpgradeKeysMismatch, Err: fmt.Errorf("%w; nothing was changed", err)}
 	}
-	if j.updateKeys == nil && j.Offer.UnverifiedUpdateKeys != nil {
-		j.hooks.Notef("Warning: the code was made without %s, so this gateway accepts no upgrades. To change that, copy yours here, and run %s.", upgrade.PublicFile, "`"+j.InstallUpdateKeysCommand()+"`")
+	if j.upgradeKeys == nil && j.Offer.UnverifiedUpgradeKeys != nil {
+		j.hooks.Notef("Warning: the code was made without %s, so this gateway accepts no upgrades. To change that, copy yours here, and run %s.", upgrade.PublicFile, "`"+j.InstallUpgradeKeysCommand()+"`")
 	}
 	return nil
 }
@@ -110,13 +110,13 @@ func (j *Join) Install(name string) (*Joined, error) {
 	if isMember && len(changed) == 0 {
 		return &Joined{Name: name, UpToDate: true}, nil
 	}
-	memory := site.Memory{Gateways: j.Offer.Gateways}
+	book := site.AddressBook{Gateways: j.Offer.Gateways}
 	if j.Offer.SiteID != "" {
-		memory.Expect = new(0)
+		book.Expect = new(0)
 	}
 	r := &Joined{Installed: Installed{change: "site-join"}, Name: name, Changed: changed, HadConfig: j.read(config.MainFile) != nil}
 	r.NotCopied = slices.DeleteFunc(j.notCopied, func(key string) bool { return strings.HasPrefix(key, "gateway.") })
-	if r.Config, err = j.install(r.change, files, memory); err != nil {
+	if r.Config, err = j.install(r.change, files, book); err != nil {
 		return nil, err
 	}
 	return r, nil
@@ -136,7 +136,7 @@ func (j *Join) chooseName(requested string, files map[string][]byte) (name strin
 	}
 	name = cmp.Or(requested, present)
 	if taken(name) && requested == "" && j.before.Gateway.Name == "" {
-		name += "-" + j.Own[strings.LastIndexAny(j.Own, ".:")+1:]
+		name += "-" + j.LocalAddr[strings.LastIndexAny(j.LocalAddr, ".:")+1:]
 		j.hooks.Notef("Another gateway has the name %s, so this one is %s.", present, name)
 	}
 	if taken(name) {
@@ -160,9 +160,9 @@ const (
 // AwaitSync waits up to 30 seconds until the restarted gateway is in sync, and returns its last status. If the gateway does not
 // respond as part of a site in that time, it returns an [*Error] with reason NoStatus.
 func (j *Join) AwaitSync(ctx context.Context, client *api.Client) (Membership, *api.Document, error) {
-	for began := time.Now(); ; {
+	for start := time.Now(); ; {
 		d, err := client.Status(ctx)
-		late := time.Since(began) > syncWait
+		late := time.Since(start) > syncTimeout
 		switch {
 		case err != nil || d.Site == nil:
 			if late {
@@ -176,44 +176,44 @@ func (j *Join) AwaitSync(ctx context.Context, client *api.Client) (Membership, *
 			}
 		case !late && !HasSiteConfig(d, j.Offer.Revision): // it will restart once more to apply it
 		default:
-			has, lacks := CountInSync(d)
-			placementDone := has > 0 || time.Since(began) > placeWait
-			if late || lacks == 0 && placementDone {
+			inSync, outOfSync := CountInSync(d)
+			placementDone := inSync > 0 || time.Since(start) > placementTimeout
+			if late || outOfSync == 0 && placementDone {
 				return Member, d, nil
 			}
 		}
-		if err := retry.Sleep(ctx, syncPoll); err != nil {
+		if err := retry.Sleep(ctx, syncPollInterval); err != nil {
 			return NotJoined, nil, err
 		}
 	}
 }
 
 const (
-	syncPoll = 100 * time.Millisecond
-	syncWait = 30 * time.Second
-	// placeWait is how long a new member waits for its first replica. A site may have enough gateways without it.
-	placeWait = 3 * time.Second
+	syncPollInterval = 100 * time.Millisecond
+	syncTimeout      = 30 * time.Second
+	// placementTimeout is how long a new member waits for its first replica. A site may have enough gateways without it.
+	placementTimeout = 3 * time.Second
 )
 
 // HasSiteConfig reports whether a gateway is running with at least the given revision of the site config, or
 // has rejected it.
 func HasSiteConfig(d *api.Document, revision int64) bool {
-	s := cmp.Or(d.SiteConfig, new(api.SettingsState))
+	s := cmp.Or(d.SiteConfig, new(api.SiteConfigState))
 	return s.Revision >= revision && !s.RollingOut || s.Rejected != nil
 }
 
 // CountInSync returns how many of a gateway's replicas are in sync, and how many are not. The first count
 // excludes tables, which every gateway has.
-func CountInSync(d *api.Document) (has, lacks int) {
+func CountInSync(d *api.Document) (inSync, outOfSync int) {
 	for s, p := range d.Partitions() {
 		switch {
 		case s.Origin != "":
 		case !slices.Contains(p.Replicas, d.Gateway.Name):
 		case !slices.Contains(p.ISR, d.Gateway.Name):
-			lacks++
+			outOfSync++
 		case !metadata.IsReserved(s.Name):
-			has++
+			inSync++
 		}
 	}
-	return has, lacks
+	return inSync, outOfSync
 }

@@ -23,7 +23,7 @@ func (j *Join) makeFiles() (files map[string][]byte, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("the %s of %s: %w", config.MainFile, j.Host.Name, err)
 	}
-	files = map[string][]byte{config.MainFile: nil, config.OverlayFile: nil, upgrade.PublicFile: j.updateKeys} // reserves the names
+	files = map[string][]byte{config.MainFile: nil, config.OverlayFile: nil, upgrade.PublicFile: j.upgradeKeys} // reserves the names
 	if j.Service != nil {
 		for _, file := range j.Service.EnvironmentFiles() { // root's processes take their environment from these
 			files[strings.TrimPrefix(file, j.Service.Dir+"/")] = nil
@@ -43,7 +43,7 @@ func (j *Join) makeFiles() (files map[string][]byte, err error) {
 	}
 	files[config.MainFile] = append([]byte{}, text...)
 	maps.DeleteFunc(files, func(_ string, content []byte) bool { return content == nil })
-	return files, j.keepOwnKeys(files)
+	return files, j.keepLocalOptions(files)
 }
 
 // withoutHost returns the inviting gateway's config without the options and addresses that are specific to
@@ -71,7 +71,7 @@ func (j *Join) withoutHost(text []byte) (_ []byte, err error) {
 	host, _, _ := net.SplitHostPort(j.Host.Address)
 	for _, address := range append([]string{c.Kafka.Address, c.Status.HTTP}, c.MQTT.Addresses()...) {
 		if h, port, err := net.SplitHostPort(address); err == nil && h == host && !net.ParseIP(h).IsLoopback() {
-			text = replaceString(text, address, net.JoinHostPort(j.Own, port))
+			text = replaceString(text, address, net.JoinHostPort(j.LocalAddr, port))
 		}
 	}
 	return text, nil
@@ -106,8 +106,8 @@ func (j *Join) nameFor(written string, taken map[string][]byte) (name string, sa
 	}
 }
 
-// keepOwnKeys moves this gateway's per-gateway options from its current cistern.toml to the overlay in files.
-func (j *Join) keepOwnKeys(files map[string][]byte) (err error) {
+// keepLocalOptions moves this gateway's per-gateway options from its current cistern.toml to the overlay in files.
+func (j *Join) keepLocalOptions(files map[string][]byte) (err error) {
 	c, _ := config.Parse(config.MainFile, files[config.MainFile]) // install reports errors
 	own, shared, overlay := c.PerGatewayOptions(j.read(config.MainFile)), c.PerGatewayOptions(files[config.MainFile]), c.PerGatewayOptions(j.overlay(files))
 	for _, key := range slices.Sorted(maps.Keys(own)) {

@@ -21,7 +21,7 @@ func TestJoinFiles(t *testing.T) {
 	dir := t.TempDir()
 	await.NoError(t, os.WriteFile(filepath.Join(dir, "cistern.toml"), []byte("[gateway]\nname = 'mine'\ndata = '/mnt/usb'\n[site]\nweight = 2\n"), 0o600))
 	await.NoError(t, os.WriteFile(filepath.Join(dir, "gateway.toml"), []byte("status.cert_file = 'own.pem'\n"), 0o600))
-	j := &Join{Gateway: &Gateway{File: filepath.Join(dir, "cistern.toml"), Service: &service.Service{Dir: "/etc/cistern"}}, Own: "10.0.0.12"}
+	j := &Join{Gateway: &Gateway{File: filepath.Join(dir, "cistern.toml"), Service: &service.Service{Dir: "/etc/cistern"}}, LocalAddr: "10.0.0.12"}
 	j.Host.Address = "10.0.0.11:7611"
 	j.Offer = &invite.Offer{Config: []byte(`[gateway]
 name = "host"

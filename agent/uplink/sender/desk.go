@@ -24,8 +24,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// ErrUnclear means that it is unknown whether Kafka has stored a command.
-var ErrUnclear = errors.New("the command may be in Kafka, which has not acknowledged it")
+// ErrUnknownOutcome means that it is unknown whether Kafka has stored a command.
+var ErrUnknownOutcome = errors.New("the command may be in Kafka, which has not acknowledged it")
 
 // Errors returned by Open.
 var (
@@ -48,19 +48,19 @@ type Command struct {
 func NewID() string { return strings.ToLower(rand.Text()[:16]) }
 
 // record encodes the command in the format that downlink.Command describes.
-func (o *Command) record(site string) *batch.Record {
-	r := &batch.Record{Timestamp: time.Now().UnixMilli(), Key: []byte(o.Topic), Value: o.Payload}
+func (c *Command) record(site string) *batch.Record {
+	r := &batch.Record{Timestamp: time.Now().UnixMilli(), Key: []byte(c.Topic), Value: c.Payload}
 	add := func(set bool, name, value string) {
 		if set {
 			r.Headers = append(r.Headers, batch.RecordHeader{Key: name, Value: []byte(value)})
 		}
 	}
-	add(true, record.HeaderReceipt, o.ID)
+	add(true, record.HeaderReceipt, c.ID)
 	add(true, record.HeaderSite, site) // sites may share a topic
-	add(o.QoS != 1, record.HeaderQoS, strconv.Itoa(o.QoS))
-	add(o.Retain, record.HeaderRetain, "1")
-	add(o.Expiry > 0, record.HeaderExpiry, strconv.FormatInt(int64(o.Expiry/time.Second), 10))
-	add(o.Device != "", record.HeaderDevice, o.Device)
+	add(c.QoS != 1, record.HeaderQoS, strconv.Itoa(c.QoS))
+	add(c.Retain, record.HeaderRetain, "1")
+	add(c.Expiry > 0, record.HeaderExpiry, strconv.FormatInt(int64(c.Expiry/time.Second), 10))
+	add(c.Device != "", record.HeaderDevice, c.Device)
 	return r
 }
 

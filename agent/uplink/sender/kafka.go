@@ -20,8 +20,8 @@ import (
 	"cistern/segstore/batch"
 )
 
-// patience is how long a request is retried. It is longer than a leader election.
-const patience = 15 * time.Second
+// retryTimeout is how long a request is retried. It is longer than a leader election.
+const retryTimeout = 15 * time.Second
 
 // Sender sends commands to one site. It is not safe for concurrent use.
 type Sender struct {
@@ -55,11 +55,11 @@ func Open(c *config.Config) (*Sender, error) {
 }
 
 // Close closes the Sender's connections.
-func (k *Sender) Close() { k.client.Close() }
+func (s *Sender) Close() { s.client.Close() }
 
-// partitionsOf returns the partitions of a topic.
-func (k *Sender) partitionsOf(ctx context.Context, name string) ([]kafka.TopicPartition, error) {
-	cluster, err := k.client.Metadata(ctx, name)
+// topicPartitions returns the partitions of a topic.
+func (s *Sender) topicPartitions(ctx context.Context, name string) ([]kafka.TopicPartition, error) {
+	cluster, err := s.client.Metadata(ctx, name)
 	if err != nil {
 		return nil, err
 	}
@@ -75,69 +75,69 @@ func isTransient(err error) bool {
 	return kerr.IsRetriable(err) && !errors.Is(err, kerr.UnknownTopicOrPartition) || errors.Is(err, kafka.ErrUnknownBroker)
 }
 
-// repeat calls f until it succeeds, mayPass returns false for its error, or the retry timeout expires.
-func repeat(ctx context.Context, mayPass func(error) bool, f func() error) error {
-	pause := retry.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
-	for end := time.Now().Add(patience); ; {
+// withRetry calls f until it succeeds, retriable returns false for its error, or the retry timeout expires.
+func withRetry(ctx context.Context, retriable func(error) bool, f func() error) error {
+	backoff := retry.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
+	for end := time.Now().Add(retryTimeout); ; {
 		err := f()
-		if err == nil || !mayPass(err) {
+		if err == nil || !retriable(err) {
 			return err
 		}
-		if time.Now().After(end) || pause.Sleep(ctx) != nil {
+		if time.Now().After(end) || backoff.Sleep(ctx) != nil {
 			return err
 		}
 	}
 }
 
 // Watch selects the command whose receipts Receipt returns. Call it before Send.
-func (k *Sender) Watch(ctx context.Context, id string) error {
-	k.id, k.found = id, nil
-	err := repeat(ctx, isTransient, func() error {
-		partitions, err := k.partitionsOf(ctx, k.receipts)
+func (s *Sender) Watch(ctx context.Context, id string) error {
+	s.id, s.found = id, nil
+	err := withRetry(ctx, isTransient, func() error {
+		partitions, err := s.topicPartitions(ctx, s.receipts)
 		for i := 0; i < len(partitions) && err == nil; i++ {
-			k.next[int32(i)], err = k.client.Offset(ctx, partitions[i].Leader, k.receipts, int32(i), kafka.Latest)
+			s.next[int32(i)], err = s.client.Offset(ctx, partitions[i].Leader, s.receipts, int32(i), kafka.Latest)
 		}
 		if errors.Is(err, kerr.UnknownTopicOrPartition) { // the first receipt creates it
 			return nil
 		}
 		if err == nil {
-			err = k.poll(ctx) // detect a missing read permission before the command is sent
+			err = s.poll(ctx) // detect a missing read permission before the command is sent
 		}
 		return err
 	})
-	return k.explain(err, "Read", k.receipts)
+	return s.explain(err, "Read", s.receipts)
 }
 
 // Send returns once Kafka has stored the command. An error means that the command was not stored, unless the
-// error is ErrUnclear.
-func (k *Sender) Send(ctx context.Context, o *Command) error {
-	b := kafka.Batch{Topic: k.commands}
+// error is ErrUnknownOutcome.
+func (s *Sender) Send(ctx context.Context, cmd *Command) error {
+	b := kafka.Batch{Topic: s.commands}
 	var partitions []kafka.TopicPartition
 	var producer batch.Producer
-	err := repeat(ctx, isTransient, func() (err error) {
-		if partitions, err = k.partitionsOf(ctx, k.commands); err == nil {
-			producer, err = k.newProducer(ctx)
+	err := withRetry(ctx, isTransient, func() (err error) {
+		if partitions, err = s.topicPartitions(ctx, s.commands); err == nil {
+			producer, err = s.newProducer(ctx)
 		}
 		return err
 	})
 	if err != nil {
-		return k.explain(err, "Write", k.commands)
+		return s.explain(err, "Write", s.commands)
 	}
-	b.Partition = metadata.PartitionFor([]byte(k.site), int32(len(partitions)))
+	b.Partition = metadata.PartitionFor([]byte(s.site), int32(len(partitions)))
 	builder := batch.NewBuilder(metadata.CodecNone) // some clusters accept no compression
-	if _, err := builder.Append(o.record(k.site)); err != nil {
+	if _, err := builder.Append(cmd.record(s.site)); err != nil {
 		return err
 	}
 	if b.Bytes, err = builder.AppendTo(nil, producer); err != nil {
 		return err
 	}
-	return k.produce(ctx, b, producer != batch.NoProducer)
+	return s.produce(ctx, b, producer != batch.NoProducer)
 }
 
 // newProducer returns a producer ID, with which the upstream deduplicates a resent batch. It returns
 // batch.NoProducer if the upstream does not grant one to this user.
-func (k *Sender) newProducer(ctx context.Context) (p batch.Producer, err error) {
-	p.ID, p.Epoch, err = k.client.InitProducerID(ctx)
+func (s *Sender) newProducer(ctx context.Context) (p batch.Producer, err error) {
+	p.ID, p.Epoch, err = s.client.InitProducerID(ctx)
 	if rejected := kafka.Code(err) != "" && !kerr.IsRetriable(err); rejected || errors.Is(err, kafka.ErrTooOld) {
 		return batch.NoProducer, nil
 	}
@@ -145,21 +145,21 @@ func (k *Sender) newProducer(ctx context.Context) (p batch.Producer, err error) 
 }
 
 // produce sends a batch. A batch that may already be stored is resent only if it has a producer ID.
-func (k *Sender) produce(ctx context.Context, b kafka.Batch, hasProducer bool) error {
+func (s *Sender) produce(ctx context.Context, b kafka.Batch, hasProducer bool) error {
 	mayBeStored := false
-	mayPass := func(err error) bool {
+	retriable := func(err error) bool {
 		safeToResend := hasProducer || !mayBeStored
 		return safeToResend && (kafka.Code(err) == "" || isTransient(err))
 	}
-	err := repeat(ctx, mayPass, func() error {
-		partitions, err := k.partitionsOf(ctx, b.Topic)
+	err := withRetry(ctx, retriable, func() error {
+		partitions, err := s.topicPartitions(ctx, b.Topic)
 		if err != nil {
 			return err
 		}
 		if int(b.Partition) >= len(partitions) {
 			return kerr.UnknownTopicOrPartition
 		}
-		err = k.client.Produce(ctx, partitions[b.Partition].Leader, b).Err
+		err = s.client.Produce(ctx, partitions[b.Partition].Leader, b).Err
 		if errors.Is(err, kerr.DuplicateSequenceNumber) {
 			return nil
 		}
@@ -169,66 +169,66 @@ func (k *Sender) produce(ctx context.Context, b kafka.Batch, hasProducer bool) e
 		return err
 	})
 	if err != nil && mayBeStored {
-		return fmt.Errorf("%w: %w", ErrUnclear, err)
+		return fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
 	}
-	return k.explain(err, "Write", b.Topic)
+	return s.explain(err, "Write", b.Topic)
 }
 
 // Receipt waits for the next receipt of the watched command, retrying after errors. Receipts may be
 // duplicated. If ctx is canceled while reads are failing, it returns the read error.
-func (k *Sender) Receipt(ctx context.Context) (r downlink.Receipt, err error) {
-	pause := retry.Backoff{Min: 20 * time.Millisecond, Max: 500 * time.Millisecond}
-	var fault error
-	for len(k.found) == 0 {
-		if err := pause.Sleep(ctx); err != nil {
-			return r, cmp.Or(k.explain(fault, "Read", k.receipts), err)
+func (s *Sender) Receipt(ctx context.Context) (r downlink.Receipt, err error) {
+	backoff := retry.Backoff{Min: 20 * time.Millisecond, Max: 500 * time.Millisecond}
+	var lastErr error
+	for len(s.found) == 0 {
+		if err := backoff.Sleep(ctx); err != nil {
+			return r, cmp.Or(s.explain(lastErr, "Read", s.receipts), err)
 		}
-		err := k.poll(ctx)
+		err := s.poll(ctx)
 		if errors.Is(err, kerr.UnknownTopicOrPartition) {
 			err = nil
 		}
 		if ctx.Err() == nil {
-			fault = err
+			lastErr = err
 		}
 	}
-	r, k.found = k.found[0], k.found[1:]
+	r, s.found = s.found[0], s.found[1:]
 	return r, nil
 }
 
 // poll reads every partition of the receipts topic to its end.
-func (k *Sender) poll(ctx context.Context) (err error) {
-	if len(k.partitions) == 0 {
-		if k.partitions, err = k.partitionsOf(ctx, k.receipts); err != nil {
+func (s *Sender) poll(ctx context.Context) (err error) {
+	if len(s.partitions) == 0 {
+		if s.partitions, err = s.topicPartitions(ctx, s.receipts); err != nil {
 			return err
 		}
 	}
-	for i, p := range k.partitions {
-		if err := k.readPartition(ctx, p.Leader, int32(i)); err != nil {
-			k.partitions = nil
+	for i, p := range s.partitions {
+		if err := s.readPartition(ctx, p.Leader, int32(i)); err != nil {
+			s.partitions = nil
 			return err
 		}
 	}
 	return nil
 }
 
-func (k *Sender) readPartition(ctx context.Context, leader, partition int32) (err error) {
-	next, known := k.next[partition]
+func (s *Sender) readPartition(ctx context.Context, leader, partition int32) (err error) {
+	next, known := s.next[partition]
 	if !known {
-		if next, err = k.client.Offset(ctx, leader, k.receipts, partition, kafka.Earliest); err != nil {
+		if next, err = s.client.Offset(ctx, leader, s.receipts, partition, kafka.Earliest); err != nil {
 			return err
 		}
 	}
 	for {
-		f, err := k.client.Fetch(ctx, leader, k.receipts, partition, next, kafka.MaxFetchBytes)
+		f, err := s.client.Fetch(ctx, leader, s.receipts, partition, next, kafka.MaxFetchBytes)
 		if errors.Is(err, kerr.OffsetOutOfRange) { // deleted, or lost by the upstream
-			delete(k.next, partition)
+			delete(s.next, partition)
 		}
 		if err != nil {
 			return err
 		}
 		before := next
-		next = max(next, k.readBatches(f.Batches))
-		k.next[partition] = next
+		next = max(next, s.readBatches(f.Batches))
+		s.next[partition] = next
 		if next >= f.HighWatermark || next == before {
 			return nil
 		}
@@ -237,7 +237,7 @@ func (k *Sender) readPartition(ctx context.Context, leader, partition int32) (er
 
 // readBatches collects the receipts of the watched command. It returns the offset after the last complete
 // batch, or 0.
-func (k *Sender) readBatches(rest []byte) (next int64) {
+func (s *Sender) readBatches(rest []byte) (next int64) {
 	for {
 		h, encoded, after, err := batch.Cut(rest)
 		if err != nil {
@@ -245,11 +245,11 @@ func (k *Sender) readBatches(rest []byte) (next int64) {
 		}
 		next, rest = h.NextOffset(), after
 		for record, err := range batch.Records(encoded, batch.MaxDecodedBytes) {
-			if err != nil || string(record.Key) != downlink.ReceiptKey(k.site, k.id) {
+			if err != nil || string(record.Key) != downlink.ReceiptKey(s.site, s.id) {
 				continue
 			}
 			if r, ok := parseReceipt(record.Value); ok {
-				k.found = append(k.found, r)
+				s.found = append(s.found, r)
 			}
 		}
 	}
@@ -257,16 +257,16 @@ func (k *Sender) readBatches(rest []byte) (next int64) {
 
 // explain converts err to a *fleet.Error, or returns nil if err is nil. operation is the permission that was
 // needed on the topic.
-func (k *Sender) explain(err error, operation, topic string) error {
-	user, principal := k.config.Principal()
+func (s *Sender) explain(err error, operation, topic string) error {
+	user, principal := s.config.Principal()
 	switch {
 	case errors.Is(err, kerr.UnknownTopicOrPartition):
-		return &fleet.Error{Err: fmt.Errorf("the Kafka cluster has no topic %q for the commands of site %q", topic, k.site),
+		return &fleet.Error{Err: fmt.Errorf("the Kafka cluster has no topic %q for the commands of site %q", topic, s.site),
 			Hint: "check --site, and topic in [downlink]; a site with [downlink] creates the topic when it first reaches the upstream"}
 	case errors.Is(err, kerr.TopicAuthorizationFailed):
 		return &fleet.Error{Err: fmt.Errorf("%s lacks the %s permission on upstream topic %q", user, operation, topic),
-			Hint: k.config.PermissionHint(fmt.Sprintf("allow it: `kafka-acls.sh --bootstrap-server %s --add --allow-principal %s --operation %s --topic %s`",
-				k.config.Brokers[0], principal, operation, topic))}
+			Hint: s.config.PermissionHint(fmt.Sprintf("allow it: `kafka-acls.sh --bootstrap-server %s --add --allow-principal %s --operation %s --topic %s`",
+				s.config.Brokers[0], principal, operation, topic))}
 	}
-	return fleet.Explain(&k.config, topic, err)
+	return fleet.Explain(&s.config, topic, err)
 }

@@ -90,7 +90,7 @@ func (k *fakeKafka) loseResponse() {
 	k.client = kafka.New(k.config)
 }
 
-func TestOrdersOfASiteShareAPartition(t *testing.T) {
+func TestCommandsOfASiteShareAPartition(t *testing.T) {
 	k := newKafka(t)
 	for i := range 10 {
 		await.NoError(t, k.Send(await.Context(t), &Command{ID: "id", Topic: fmt.Sprint("press-", i), QoS: 2, Retain: true, Expiry: time.Minute, Device: "d"}))
@@ -105,12 +105,12 @@ func TestOrdersOfASiteShareAPartition(t *testing.T) {
 	}
 }
 
-func TestLostResponseRepeatsNoOrder(t *testing.T) {
+func TestLostResponseDoesNotDuplicateCommand(t *testing.T) {
 	for _, hasProducer := range []bool{true, false} {
 		k := newKafka(t)
 		var want error
 		if !hasProducer {
-			want = ErrUnclear
+			want = ErrUnknownOutcome
 			k.cluster.ControlKey(int16(kmsg.InitProducerID), func(req kmsg.Request) (kmsg.Response, error, bool) {
 				resp := req.ResponseKind().(*kmsg.InitProducerIDResponse)
 				resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code

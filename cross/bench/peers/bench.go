@@ -17,7 +17,7 @@ const payloadBytes = 256
 // bench holds the settings shared by all measurements, and the resulting comparison.
 type bench struct {
 	dir        string
-	programs   map[string]string // path of each binary, by name
+	binaries   map[string]string // path of each binary, by name
 	warmup     time.Duration     // warm-up time for a cell that publishes messages
 	settle     time.Duration     // delay before measuring a cell that publishes no messages
 	duration   time.Duration     // duration of each cell
@@ -56,8 +56,8 @@ func (r *result) failure() string {
 // run measures and prints a table. It continues after a cell fails, and returns the errors of all cells.
 func (b *bench) run(ctx context.Context, t table) (err error) {
 	fmt.Printf("\n### %s\n\n", t.title)
-	on := machine{dir: b.dir}
-	if t.isBoard {
+	h := host{dir: b.dir}
+	if t.onBoard {
 		board, err := smallboard.New()
 		if err != nil {
 			fmt.Printf("--- SKIP: %v.\n", err) // same format as go test, so that make verify notices it
@@ -65,27 +65,27 @@ func (b *bench) run(ctx context.Context, t table) (err error) {
 		}
 		defer board.Close()
 		fmt.Println(board)
-		on = machine{dir: board.Dir, commandPrefix: board.CommandPrefix}
+		h = host{dir: board.Dir, commandPrefix: board.CommandPrefix}
 	}
-	fmt.Println(t.remark)
+	fmt.Println(t.caption)
 	t.printHeader()
 	for _, row := range t.rows {
 		if ctx.Err() != nil {
 			break
 		}
-		err = errors.Join(err, b.runRow(ctx, on, t, row))
+		err = errors.Join(err, b.runRow(ctx, h, t, row))
 	}
 	return err
 }
 
-func (b *bench) runRow(ctx context.Context, on machine, t table, row row) (err error) {
+func (b *bench) runRow(ctx context.Context, h host, t table, row row) (err error) {
 	var results []*result
 	for _, s := range row.servers {
 		r := &result{cell: row.cell, server: s}
 		if row.cell.clients == 0 {
-			r.err = inOwnNetwork(on, func(on machine) error { return b.measure(ctx, on, r) })
+			r.err = inNetworkNamespace(h, func(h host) error { return b.measure(ctx, h, r) })
 		} else {
-			r.err = b.measure(ctx, on, r)
+			r.err = b.measure(ctx, h, r)
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -98,7 +98,7 @@ func (b *bench) runRow(ctx context.Context, on machine, t table, row row) (err e
 	}
 	for _, ours := range results {
 		for _, peer := range results {
-			if ours.server.program == cistern && peer.server.program != cistern && peer.err == nil {
+			if ours.server.binary == cistern && peer.server.binary != cistern && peer.err == nil {
 				b.compare(t, ours, peer)
 			}
 		}
@@ -135,17 +135,17 @@ func (b *bench) compare(t table, ours, peer *result) {
 
 // measure starts r.server, runs the load r.cell against it, and stores the measurements in r. It removes the
 // server's data afterward.
-func (b *bench) measure(ctx context.Context, on machine, r *result) error {
-	p, err := newProcesses(on, b.programs[r.server.program])
+func (b *bench) measure(ctx context.Context, h host, r *result) error {
+	p, err := newProcesses(h, b.binaries[r.server.binary])
 	if err != nil {
 		return err
 	}
 	defer p.stop()
-	began := time.Now()
+	start := time.Now()
 	if err := r.server.start(ctx, p); err != nil {
-		return p.explain(fmt.Errorf("starting: %w", err))
+		return p.annotate(fmt.Errorf("starting: %w", err))
 	}
-	r.startTime = time.Since(began)
+	r.startTime = time.Since(start)
 
 	// This is called twice. The second call moves the counters from the first into r.before.
 	atStartAndEnd := func() { r.before, r.after = r.after, p.counters() }
@@ -163,5 +163,5 @@ func (b *bench) measure(ctx context.Context, on machine, r *result) error {
 			Rate: float64(c.rate), Warmup: b.warmup, Duration: b.duration, AtStartAndEnd: atStartAndEnd,
 		})
 	}
-	return p.explain(errors.Join(err, r.after.err))
+	return p.annotate(errors.Join(err, r.after.err))
 }

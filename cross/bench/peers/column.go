@@ -9,14 +9,14 @@ import (
 // column is a table column. Its text function formats the value for the result r, given the result of the
 // first server in the same row.
 type column struct {
-	head string
-	text func(r, first *result) string
+	heading string
+	text    func(r, first *result) string
 }
 
 // number returns a numeric column with the given number of decimal places. A negative value means "not
 // measured".
-func number(head string, places int, value func(*result) float64) column {
-	return column{head, func(r, _ *result) string {
+func number(heading string, places int, value func(*result) float64) column {
+	return column{heading, func(r, _ *result) string {
 		if value(r) < 0 {
 			return "–"
 		}
@@ -27,14 +27,14 @@ func number(head string, places int, value func(*result) float64) column {
 const mib = 1 << 20
 
 var (
-	rate    = number("messages/s", 0, (*result).PerSecond)
-	lasting = number("last sixth ÷ first", 2, (*result).Lasting)
-	p50     = column{"p50 ms", func(r, _ *result) string { return millis(r.Percentile(50)) }}
-	p99     = column{"p99 ms", func(r, _ *result) string { return millis(r.Percentile(99)) }}
-	cpu     = number("CPU s per million", 1, func(r *result) float64 { return r.cpu() * 1e6 / float64(max(1, r.Messages)) })
-	core    = number("% of a core", 2, func(r *result) float64 { return 100 * r.cpu() / r.seconds() })
-	packets = number("packets/s", 1, (*result).packetsPerSecond)
-	start   = number("first PUBACK after start, s", 2, func(r *result) float64 { return r.startTime.Seconds() })
+	rate      = number("messages/s", 0, (*result).PerSecond)
+	sustained = number("last sixth ÷ first", 2, (*result).SustainedRatio)
+	p50       = column{"p50 ms", func(r, _ *result) string { return millis(r.Percentile(50)) }}
+	p99       = column{"p99 ms", func(r, _ *result) string { return millis(r.Percentile(99)) }}
+	cpu       = number("CPU s per million", 1, func(r *result) float64 { return r.cpu() * 1e6 / float64(max(1, r.Messages)) })
+	core      = number("% of a core", 2, func(r *result) float64 { return 100 * r.cpu() / r.seconds() })
+	packets   = number("packets/s", 1, (*result).packetsPerSecond)
+	start     = number("first PUBACK after start, s", 2, func(r *result) float64 { return r.startTime.Seconds() })
 
 	firstRSS  = number("RSS MiB, 5 s after connecting", 0, func(r *result) float64 { return float64(r.before.RSS) / mib })
 	lastRSS   = number("RSS MiB at the end", 0, func(r *result) float64 { return float64(r.after.RSS) / mib })
@@ -49,7 +49,7 @@ var (
 	})
 
 	ratio = column{"cistern is", func(r, first *result) string {
-		hasCisternResult := first.server.program == cistern && first.err == nil
+		hasCisternResult := first.server.binary == cistern && first.err == nil
 		hasMaxThroughput := r.Messages != 0 && r.cell.rate <= 0
 		if r == first || !hasCisternResult || !hasMaxThroughput {
 			return "–"
@@ -63,7 +63,7 @@ func millis(d time.Duration) string { return fmt.Sprintf("%.2f", d.Seconds()*100
 func (t table) printHeader() {
 	fmt.Print("\n| clients × in flight | server |")
 	for _, c := range t.columns {
-		fmt.Printf(" %s |", c.head)
+		fmt.Printf(" %s |", c.heading)
 	}
 	fmt.Printf("\n|---|---|%s\n", strings.Repeat("--:|", len(t.columns)))
 }

@@ -41,7 +41,7 @@ func run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	if err := b.findPrograms(ctx, all); err != nil {
+	if err := b.findBinaries(ctx, all); err != nil {
 		return err
 	}
 	if err := raiseFileLimit(); err != nil {
@@ -64,7 +64,7 @@ func run(ctx context.Context, args []string) error {
 }
 
 func parseFlags() (b *bench, s selection, err error) {
-	b = &bench{programs: map[string]string{}}
+	b = &bench{binaries: map[string]string{}}
 	list := func(into *[]string) func(string) error {
 		return func(s string) error {
 			*into = strings.Split(s, ",")
@@ -87,7 +87,7 @@ func parseFlags() (b *bench, s selection, err error) {
 		b.warmup, b.settle, b.duration = 200*time.Millisecond, 200*time.Millisecond, 600*time.Millisecond
 	}
 	if *binary != "" {
-		b.programs[cistern] = *binary
+		b.binaries[cistern] = *binary
 	}
 	if b.dir, err = filepath.Abs(*dir); err != nil {
 		return nil, s, err

@@ -35,9 +35,9 @@ func startNATSUpstream(t *testing.T) *natsUpstream {
 	c := &natsUpstream{t: t, dir: t.TempDir()}
 	rigtest.Must(t, rig.Build(t.Context(), "../../..", c.dir, "cistern/agent/cistern"))
 	rigtest.Must(t, rig.Build(t.Context(), ".", c.dir, "github.com/nats-io/nats-server/v2"))
-	page, err := os.ReadFile("../../../docs/upstream.md")
+	doc, err := os.ReadFile("../../../docs/upstream.md")
 	rigtest.Must(t, err)
-	_, section, _ := strings.Cut(string(page), "### A nats-server")
+	_, section, _ := strings.Cut(string(doc), "### A nats-server")
 	blocks := regexp.MustCompile("(?s)```\\w*\n(.*?)```").FindAllStringSubmatch(section, 3) // server, stream, gateway
 	clients, err := rig.FreeAddress()
 	rigtest.Must(t, err)
@@ -111,11 +111,11 @@ func TestNATSLosesNothing(t *testing.T) {
 		before := c.count()
 		await.True(t, func() bool { return c.count() > before+100 }, "records to arrive upstream")
 		c.server.Kill()
-		rigtest.Must(t, ledger.AwaitConfirmed(await.Context(t), 200))
+		rigtest.Must(t, ledger.AwaitAcked(await.Context(t), 200))
 		c.start()
 	}
 	c.setStream("UPDATE", int64(c.count())+1000)
-	rigtest.Must(t, ledger.AwaitConfirmed(await.Context(t), 1500))
+	rigtest.Must(t, ledger.AwaitAcked(await.Context(t), 1500))
 	rigtest.Must(t, fleet.Stop())
 	await.True(t, func() bool { return strings.Contains(c.server.Output(), "maximum messages exceeded") }, "a full stream")
 	c.setStream("UPDATE", -1)
@@ -125,7 +125,7 @@ func TestNATSLosesNothing(t *testing.T) {
 		return nil
 	})
 	rigtest.Must(t, err)
-	t.Logf("%d messages acknowledged, %d arrived twice", r.Confirmed, r.Duplicated)
+	t.Logf("%d messages acknowledged, %d arrived twice", r.Acked, r.Duplicated)
 	if r.Lost > 0 || r.Invented > 0 {
 		t.Errorf("%d lost, %d invented, want none; %s", r.Lost, r.Invented, r.Example)
 	}

@@ -7,21 +7,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// inOwnNetwork calls do in a new network namespace that has only a loopback interface. The namespace belongs
+// inNetworkNamespace calls do in a new network namespace that has only a loopback interface. The namespace belongs
 // to a single thread, so do must start processes and open connections from the calling goroutine. Without
 // root, do runs in the host's network namespace.
-func inOwnNetwork(on machine, do func(machine) error) error {
+func inNetworkNamespace(h host, do func(host) error) error {
 	done := make(chan error)
 	go func() {
 		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
-		on.hasOwnNetwork = unix.Unshare(unix.CLONE_NEWNET) == nil
-		if on.hasOwnNetwork {
+		h.inNamespace = unix.Unshare(unix.CLONE_NEWNET) == nil
+		if h.inNamespace {
 			if err := setLoopbackUp(); err != nil {
 				done <- fmt.Errorf("bringing up the loopback interface of a new network namespace: %w", err)
 				return
 			}
 		}
-		done <- do(on)
+		done <- do(h)
 	}()
 	return <-done
 }

@@ -24,21 +24,21 @@ const (
 
 // server is a server under test. It consists of one or more processes of the same binary.
 type server struct {
-	name    string
-	program string
-	start   func(context.Context, *processes) error // returns when the server is ready
+	name   string
+	binary string
+	start  func(context.Context, *processes) error // returns when the server is ready
 }
 
-// findPrograms fills in b.programs for the servers in the tables. It builds Cistern and nats-server from
+// findBinaries fills in b.programs for the servers in the tables. It builds Cistern and nats-server from
 // source.
-func (b *bench) findPrograms(ctx context.Context, all []table) (err error) {
+func (b *bench) findBinaries(ctx context.Context, all []table) (err error) {
 	for _, t := range all {
 		for _, s := range t.rows[len(t.rows)-1].servers {
-			if b.programs[s.program] != "" {
+			if b.binaries[s.binary] != "" {
 				continue
 			}
-			path := filepath.Join(b.dir, s.program)
-			switch s.program {
+			path := filepath.Join(b.dir, s.binary)
+			switch s.binary {
 			case cistern:
 				err = rig.Build(ctx, "../../..", b.dir, "cistern/agent/cistern")
 			case nats:
@@ -51,31 +51,31 @@ func (b *bench) findPrograms(ctx context.Context, all []table) (err error) {
 			if err != nil {
 				return err
 			}
-			b.programs[s.program] = path
+			b.binaries[s.binary] = path
 		}
 	}
 	return nil
 }
 
-// machine is the environment in which servers run.
-type machine struct {
+// host is the environment in which servers run.
+type host struct {
 	dir           string   // parent of the servers' data directories
 	commandPrefix []string // see rig.Gateway
-	hasOwnNetwork bool     // all packets on the loopback interface belong to the servers
+	inNamespace   bool     // all packets on the loopback interface belong to the servers
 }
 
 // processes are the running processes of a server.
 type processes struct {
-	machine
+	host
 	binary    string
 	all       []*rig.Process
 	addresses []string // MQTT address of each process
 	oomKills  int64    // host-wide count before the server started
 }
 
-func newProcesses(on machine, binary string) (p *processes, err error) {
-	on.dir, err = os.MkdirTemp(on.dir, "data-")
-	return &processes{machine: on, binary: binary, oomKills: oomKills()}, err
+func newProcesses(h host, binary string) (p *processes, err error) {
+	h.dir, err = os.MkdirTemp(h.dir, "data-")
+	return &processes{host: h, binary: binary, oomKills: oomKills()}, err
 }
 
 // add starts another process. config generates the process's config file from its MQTT address and data
@@ -103,8 +103,8 @@ func (p *processes) data(process int) string { return filepath.Join(p.dir, fmt.S
 // startTimeout is long enough for a cluster to form on a busy host.
 const startTimeout = time.Minute
 
-// awaitConfirm waits until each process has acknowledged a message.
-func (p *processes) awaitConfirm(ctx context.Context) error {
+// awaitAck waits until each process has acknowledged a message.
+func (p *processes) awaitAck(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	for _, process := range p.all {
@@ -117,7 +117,7 @@ func (p *processes) awaitConfirm(ctx context.Context) error {
 		}()
 	}
 	for _, address := range p.addresses {
-		if err := load.AwaitConfirm(ctx, address); err != nil {
+		if err := load.AwaitAck(ctx, address); err != nil {
 			return err
 		}
 	}
@@ -126,9 +126,9 @@ func (p *processes) awaitConfirm(ctx context.Context) error {
 
 var errOutOfMemory = errors.New("killed: out of memory")
 
-// explain appends the tail of each process's output to err, unless err is nil. It returns errOutOfMemory
+// annotate appends the tail of each process's output to err, unless err is nil. It returns errOutOfMemory
 // instead if the OOM killer has run since the server started.
-func (p *processes) explain(err error) error {
+func (p *processes) annotate(err error) error {
 	if err == nil {
 		return nil
 	}
@@ -173,7 +173,7 @@ func (p *processes) counters() counters {
 			c.written = disk.BytesWritten
 		}
 	}
-	if p.hasOwnNetwork {
+	if p.inNamespace {
 		c.packets = readCounter(fmt.Sprintf("/proc/%d/net/dev", p.all[0].PID()), "lo:", 1)
 	}
 	return c

@@ -19,7 +19,7 @@ func single(config func(address, data string) string, args ...string) func(conte
 		if err := p.add(config, args...); err != nil {
 			return err
 		}
-		return p.awaitConfirm(ctx)
+		return p.awaitAck(ctx)
 	}
 }
 

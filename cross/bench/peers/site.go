@@ -42,13 +42,13 @@ func cisternSite(name string, partitions int, partitioner string) server {
 		}
 		gossip, listen := addresses[:members], addresses[members:]
 		for i := range members {
-			more := fmt.Sprintf("name = \"gateway-%d\"\n[site]\nkey_file = %q\ngossip = %q\nlisten = %q\njoin = [\"%s\"]\n%s",
+			extraConfig := fmt.Sprintf("name = \"gateway-%d\"\n[site]\nkey_file = %q\ngossip = %q\nlisten = %q\njoin = [\"%s\"]\n%s",
 				i+1, key, gossip[i], listen[i], strings.Join(gossip, `", "`), streamsConfig(partitions, partitioner))
-			if err := p.add(func(address, data string) string { return cisternConfig(address, data) + more }, "run", "--config"); err != nil {
+			if err := p.add(func(address, data string) string { return cisternConfig(address, data) + extraConfig }, "run", "--config"); err != nil {
 				return err
 			}
 		}
-		if err := p.awaitConfirm(ctx); err != nil {
+		if err := p.awaitAck(ctx); err != nil {
 			return err
 		}
 		return awaitSync(ctx, filepath.Join(p.data(0), "cistern.sock"), partitions)
@@ -77,7 +77,7 @@ func awaitSync(ctx context.Context, socket string, partitions int) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	client := api.NewClient(socket)
-	var cause error
+	var lastErr error
 	for {
 		d, err := client.Status(ctx)
 		if err == nil {
@@ -86,10 +86,10 @@ func awaitSync(ctx context.Context, socket string, partitions int) error {
 			}
 		}
 		if ctx.Err() == nil {
-			cause = err
+			lastErr = err
 		}
 		if err := retry.Sleep(ctx, 100*time.Millisecond); err != nil {
-			return errors.Join(err, cause)
+			return errors.Join(err, lastErr)
 		}
 	}
 }
@@ -122,10 +122,10 @@ var natsCluster = server{"nats", nats, func(ctx context.Context, p *processes) e
 		return err
 	}
 	for _, route := range routes {
-		more := fmt.Sprintf("cluster { name: bench, listen: %q, routes: [nats://%s] }\n", route, strings.Join(routes, ", nats://"))
-		if err := p.add(func(address, data string) string { return natsConfig(members)(address, data) + more }, "-c"); err != nil {
+		extraConfig := fmt.Sprintf("cluster { name: bench, listen: %q, routes: [nats://%s] }\n", route, strings.Join(routes, ", nats://"))
+		if err := p.add(func(address, data string) string { return natsConfig(members)(address, data) + extraConfig }, "-c"); err != nil {
 			return err
 		}
 	}
-	return p.awaitConfirm(ctx)
+	return p.awaitAck(ctx)
 }}

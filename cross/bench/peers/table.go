@@ -9,10 +9,10 @@ import (
 type table struct {
 	name    string
 	title   string
-	remark  string
+	caption string
 	rows    []row
 	columns []column
-	isBoard bool // the servers run on the small board
+	onBoard bool // the servers run on the small board
 }
 
 type row struct {
@@ -67,36 +67,36 @@ func tables(partitions int) []table {
 	site, byGateway := cisternSite("cistern", 1, ""), cisternSite("cistern-gateway", members, "gateway")
 	return []table{{
 		name: "single", title: "One gateway",
-		remark:  "Cistern and NATS (`sync_interval: always`) sync each message before they acknowledge it. Mosquitto acknowledges from memory.",
+		caption: "Cistern and NATS (`sync_interval: always`) sync each message before they acknowledge it. Mosquitto acknowledges from memory.",
 		rows:    rows([]server{singleCistern, singleNATS, singleMosquitto}, one, few, many),
-		columns: []column{rate, ratio, lasting, p50, p99, cpu, peakRSS, anonymous},
+		columns: []column{rate, ratio, sustained, p50, p99, cpu, peakRSS, anonymous},
 	}, {
 		name: "idle", title: "Connections that only ping",
-		remark:  "Each client publishes one message, and then pings once a minute.",
+		caption: "Each client publishes one message, and then pings once a minute.",
 		rows:    rows([]server{singleCistern, singleMosquitto}, cell{clients: 10_000}),
 		columns: []column{firstRSS, lastRSS, peakRSS, anonymous, core},
 	}, {
 		name: "site", title: "A three-node site",
-		remark: "Three replicas, compared with NATS R3 with `sync_interval: always`. cistern-gateway has `partitions = 3` and `partitioner = \"gateway\"`.\n" +
+		caption: "Three replicas, compared with NATS R3 with `sync_interval: always`. cistern-gateway has `partitions = 3` and `partitioner = \"gateway\"`.\n" +
 			"The single client sends to each server in turn. CPU is the sum of the three processes, RSS that of the largest.\n" +
 			"Bytes written are counted at the disk, so they include writes by other processes.",
 		rows:    slices.Concat(rows([]server{site, natsCluster}, one), rows([]server{site, byGateway, natsCluster}, few, many)),
-		columns: []column{rate, ratio, lasting, p50, p99, cpu, written, peakRSS, anonymous},
+		columns: []column{rate, ratio, sustained, p50, p99, cpu, written, peakRSS, anonymous},
 	}, {
 		name: "partitions", title: "A site with few and with many partitions",
-		remark:  fmt.Sprintf("Each client has one topic. Their stream has at most %d partitions, and idle streams have the rest.", maxStreamPartitions),
+		caption: fmt.Sprintf("Each client has one topic. Their stream has at most %d partitions, and idle streams have the rest.", maxStreamPartitions),
 		rows:    rows([]server{cisternSite("16 partitions", 16, ""), cisternSite(fmt.Sprint(partitions, " partitions"), partitions, "")}, few),
-		columns: []column{rate, lasting, p50, p99, cpu, peakRSS, anonymous},
+		columns: []column{rate, sustained, p50, p99, cpu, peakRSS, anonymous},
 	}, {
 		name: "rest", title: "An idle site",
-		remark:  "Packets and CPU are the sums of the three processes, RSS is that of the largest. Counting packets needs root.",
+		caption: "Packets and CPU are the sums of the three processes, RSS is that of the largest. Counting packets needs root.",
 		rows:    rows([]server{site, natsCluster}, cell{}),
 		columns: []column{packets, core, lastRSS, anonymous},
 	}, {
-		name: "board", title: "A small board", isBoard: true,
-		remark:  "Cistern syncs each message before it acknowledges it. Mosquitto acknowledges from memory.",
+		name: "board", title: "A small board", onBoard: true,
+		caption: "Cistern syncs each message before it acknowledges it. Mosquitto acknowledges from memory.",
 		rows:    rows([]server{singleCistern, singleMosquitto}, few, many, cell{1000, 1, 1}),
-		columns: []column{rate, ratio, lasting, p50, p99, core, peakRSS, anonymous, start},
+		columns: []column{rate, ratio, sustained, p50, p99, core, peakRSS, anonymous, start},
 	}}
 }
 

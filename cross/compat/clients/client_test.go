@@ -42,7 +42,7 @@ func startClient(t *testing.T, l library, version string, publishAt, subscribeAt
 	cmd.Dir = "programs"
 	cmd.Env = append(os.Environ(), "NODE_PATH="+libraries+"/node_modules", "PYTHONPATH="+libraries+"/python", "PYTHONDONTWRITEBYTECODE=1", "TMPDIR="+t.TempDir())
 	cmd.SysProcAttr = rig.ChildAttributes()
-	cmd.Stderr = &prefixed{t, name}
+	cmd.Stderr = &logWriter{t, name}
 	output, err := cmd.StdoutPipe()
 	rigtest.Must(t, err)
 	c.input, err = cmd.StdinPipe()
@@ -99,13 +99,13 @@ func (c *client) hasReadingInTransit() bool {
 	})
 }
 
-// prefixed writes a program's stderr to the test log, prefixed with the program's name.
-type prefixed struct {
+// logWriter writes a program's stderr to the test log, prefixed with the program's name.
+type logWriter struct {
 	t    *testing.T
 	name string
 }
 
-func (p *prefixed) Write(b []byte) (int, error) {
+func (p *logWriter) Write(b []byte) (int, error) {
 	p.t.Logf("%s: %s", p.name, b)
 	return len(b), nil
 }

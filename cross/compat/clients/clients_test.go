@@ -48,7 +48,7 @@ func java(program string) []string {
 
 var (
 	libraries, _ = filepath.Abs("../../../build/clients")
-	programs     rig.Programs
+	programs     rig.Binaries
 )
 
 func TestMain(m *testing.M) {
@@ -57,7 +57,7 @@ func TestMain(m *testing.M) {
 		if err != nil {
 			return fmt.Errorf("building the program for the Go libraries: %w\n%s", err, out)
 		}
-		programs, err = rig.BuildPrograms(ctx, dir)
+		programs, err = rig.BuildBinaries(ctx, dir)
 		return err
 	}, nil)
 }
@@ -107,7 +107,7 @@ func TestLibrariesLoseNothing(t *testing.T) {
 	s, err := rig.StartMembers(t.Context(), programs, 3, "")
 	rigtest.Must(t, err)
 	t.Cleanup(s.Close)
-	publishAt, subscribeAt := movingAddress(t, s.Gateways[0]), movingAddress(t, s.Gateways[1])
+	publishAt, subscribeAt := newRedirectProxy(t, s.Gateways[0]), newRedirectProxy(t, s.Gateways[1])
 	var clients []*client
 	for _, l := range testedLibraries {
 		for _, version := range l.versions {
@@ -123,7 +123,7 @@ func TestLibrariesLoseNothing(t *testing.T) {
 		for n := range readings {
 			if n == readingsBefore {
 				for _, c := range clients {
-					c.noteFault()
+					c.recordAckedBeforeFault()
 				}
 				publishAt.Restore(next.Address) // new connections go to the next gateway
 				fault.begin(t, g, next)
@@ -145,9 +145,9 @@ func TestLibrariesLoseNothing(t *testing.T) {
 	}
 }
 
-// movingAddress returns a proxy to a gateway, which gives clients a stable address. Calling Restore on it
+// newRedirectProxy returns a proxy to a gateway, which gives clients a stable address. Calling Restore on it
 // redirects new connections to another gateway.
-func movingAddress(t *testing.T, g *rig.Gateway) *rig.Uplink {
+func newRedirectProxy(t *testing.T, g *rig.Gateway) *rig.Uplink {
 	u, err := rig.NewUplink()
 	rigtest.Must(t, err)
 	u.Restore(g.Address)
@@ -169,8 +169,8 @@ func readStored(t *testing.T, g *rig.Gateway) map[string]map[string]int {
 	return stored
 }
 
-// noteFault records which readings were acknowledged before a fault started.
-func (c *client) noteFault() {
+// recordAckedBeforeFault records which readings were acknowledged before a fault started.
+func (c *client) recordAckedBeforeFault() {
 	c.ackedBefore = slices.DeleteFunc(slices.Clone(c.sent), func(r string) bool { return c.count("acked", r) == 0 })
 }
 

@@ -25,13 +25,13 @@ import (
 // scriptTimeout limits the run time of one script of a suite. The slowest takes a minute.
 const scriptTimeout = 5 * time.Minute
 
-// program is the path of the gateway binary.
-var program string
+// binary is the path of the gateway binary.
+var binary string
 
 func TestMain(m *testing.M) {
 	rigtest.Main(m, func(ctx context.Context, dir string) error {
-		program = filepath.Join(dir, "cistern")
-		out, err := exec.CommandContext(ctx, "go", "build", "-o", program, "cistern/agent/cistern").CombinedOutput()
+		binary = filepath.Join(dir, "cistern")
+		out, err := exec.CommandContext(ctx, "go", "build", "-o", binary, "cistern/agent/cistern").CombinedOutput()
 		if err != nil {
 			return fmt.Errorf("building cistern: %w\n%s", err, out)
 		}
@@ -80,7 +80,7 @@ max_keep_alive = "60s"
 address = "127.0.0.1:$1"
 END
 exec '%s' run --config "$dir/cistern.toml"
-`, dir, more, program)
+`, dir, more, binary)
 	path := filepath.Join(dir, "gateway")
 	rigtest.Must(t, os.WriteFile(path, []byte(script), 0o755))
 	return path
@@ -115,9 +115,9 @@ const pahoAttempts = 3
 
 func TestPahoSuite(t *testing.T) {
 	from := filepath.Join(suite(t, "paho.mqtt.testing"), "interoperability")
-	rules := filepath.Join(t.TempDir(), "rules")
-	rigtest.Must(t, os.WriteFile(rules, []byte("topic readwrite #\ntopic deny test/nosubscribe\n"), 0o644))
-	gateway, dir := launcher(t, fmt.Sprintf("acl_file = %q", rules)), t.TempDir()
+	aclFile := filepath.Join(t.TempDir(), "rules")
+	rigtest.Must(t, os.WriteFile(aclFile, []byte("topic readwrite #\ntopic deny test/nosubscribe\n"), 0o644))
+	gateway, dir := launcher(t, fmt.Sprintf("acl_file = %q", aclFile)), t.TempDir()
 	rigtest.Must(t, os.CopyFS(dir, os.DirFS(from)))
 	for _, name := range []string{"client_test5.py", "mqtt/formats/MQTTV5/MQTTV5.py"} {
 		text, err := os.ReadFile(filepath.Join(dir, name))
@@ -141,11 +141,11 @@ func TestPahoSuite(t *testing.T) {
 	}
 }
 
-// sameMeaning is Python code that is appended to the Mosquitto suite to make it compare packets semantically
+// semanticCompare is Python code that is appended to the Mosquitto suite to make it compare packets semantically
 // rather than byte by byte.
 //
 //go:embed same_meaning.py
-var sameMeaning string
+var semanticCompare string
 
 // needsConfig matches scripts that need a Mosquitto config file or plugin.
 var needsConfig = regexp.MustCompile(`write_config|use_conf|start_broker\(.*cmd=|plugin|clean-session-core`)
@@ -173,7 +173,7 @@ func TestMosquittoSuite(t *testing.T) {
 	rigtest.Must(t, os.CopyFS(filepath.Join(root, "test"), os.DirFS(filepath.Join(from, "test"))))
 	library, err := os.OpenFile(filepath.Join(root, "test/mosq_test.py"), os.O_APPEND|os.O_WRONLY, 0)
 	rigtest.Must(t, err)
-	_, err = library.WriteString(sameMeaning)
+	_, err = library.WriteString(semanticCompare)
 	rigtest.Must(t, errors.Join(err, library.Close()))
 
 	dir := filepath.Join(root, "test/broker")

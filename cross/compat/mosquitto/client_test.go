@@ -17,8 +17,8 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// login holds the parameters with which a client connects.
-type login struct {
+// connectParams holds the parameters with which a client connects.
+type connectParams struct {
 	listener       int
 	host           string // may be an address that the listener is not bound to
 	version        packet.Version
@@ -26,7 +26,7 @@ type login struct {
 	user, password string // "" for none
 	cert           string // a key of files.certs, or ""
 	maxTLS         uint16 // 0 for the latest TLS version
-	keepsSession   bool
+	persistent     bool
 	will           *message
 }
 
@@ -72,15 +72,15 @@ type client struct {
 	closed  chan struct{}
 	changed chan struct{} // signaled after each packet
 
-	mu        sync.Mutex // also serializes writes to conn
-	events    []event
-	responses int // number of responses received to this client's requests
-	requests  int
-	syncs     map[string]bool // the payloads and topics of sync messages that have arrived
-	leaving   bool
+	mu            sync.Mutex // also serializes writes to conn
+	events        []event
+	responses     int // number of responses received to this client's requests
+	requests      int
+	syncs         map[string]bool // the payloads and topics of sync messages that have arrived
+	disconnecting bool
 }
 
-func dial(l *listener, port int, f *files, in login) (net.Conn, error) {
+func dial(l *listener, port int, f *files, in connectParams) (net.Conn, error) {
 	address := net.JoinHostPort(in.host, fmt.Sprint(port))
 	conn, err := net.DialTimeout("tcp", address, await.Limit)
 	if err != nil {
@@ -109,7 +109,7 @@ func dial(l *listener, port int, f *files, in login) (net.Conn, error) {
 }
 
 // connect connects and authenticates. It returns a nil client if the connection was rejected at any layer.
-func connect(l *listener, port int, f *files, in login) (*client, event) {
+func connect(l *listener, port int, f *files, in connectParams) (*client, event) {
 	rejected := event{kind: packet.TypeConnack, result: "rejected"}
 	conn, err := dial(l, port, f, in)
 	if err != nil {
@@ -129,10 +129,10 @@ func connect(l *listener, port int, f *files, in login) (*client, event) {
 	return c, event{kind: packet.TypeConnack, result: fmt.Sprint("accepted, session ", ack.SessionPresent)}
 }
 
-func (in login) packet() []byte {
-	p := packet.Connect{Version: in.version, ClientID: []byte(in.id), CleanStart: !in.keepsSession,
+func (in connectParams) packet() []byte {
+	p := packet.Connect{Version: in.version, ClientID: []byte(in.id), CleanStart: !in.persistent,
 		HasUserName: in.user != "", UserName: []byte(in.user), HasPassword: in.password != "", Password: []byte(in.password)}
-	if in.keepsSession && in.version == packet.V5 {
+	if in.persistent && in.version == packet.V5 {
 		p.Properties.SetNumber(packet.SessionExpiryInterval, 3600)
 	}
 	if w := in.will; w != nil {
@@ -150,7 +150,7 @@ func (c *client) read(in *packet.Reader) {
 		if err == nil {
 			err = c.handle(h, body)
 		}
-		if err != nil && !c.leaving {
+		if err != nil && !c.disconnecting {
 			c.events = append(c.events, event{kind: packet.TypeDisconnect})
 		}
 		c.mu.Unlock()
@@ -231,13 +231,13 @@ func (c *client) send(packets []byte, responses int) bool {
 	return c.await(func() bool { return c.responses >= c.requests })
 }
 
-// patience is how long a client waits for an expected packet from a broker.
-var patience = await.Limit
+// responseTimeout is how long a client waits for an expected packet from a broker.
+var responseTimeout = await.Limit
 
 // await waits until condition is true or the connection closes, and returns false on timeout. It calls
 // condition with mu held.
 func (c *client) await(condition func() bool) bool {
-	timeout := time.After(patience)
+	timeout := time.After(responseTimeout)
 	for {
 		c.mu.Lock()
 		ok := condition()
@@ -295,12 +295,12 @@ func (c *client) unsubscribe(filter string) bool {
 	return c.send(p.AppendTo(nil, c.version), 1)
 }
 
-// leave closes the connection and waits for the broker to close its side. If no DISCONNECT is sent, the
+// disconnect closes the connection and waits for the broker to close its side. If no DISCONNECT is sent, the
 // broker publishes the will.
-func (c *client) leave(isPolite bool) bool {
+func (c *client) disconnect(graceful bool) bool {
 	c.mu.Lock()
-	c.leaving = true
-	if half, ok := c.conn.(interface{ CloseWrite() error }); ok && !isPolite {
+	c.disconnecting = true
+	if half, ok := c.conn.(interface{ CloseWrite() error }); ok && !graceful {
 		_ = half.CloseWrite()
 	} else {
 		_, _ = c.conn.Write((&packet.Disconnect{}).AppendTo(nil, c.version))

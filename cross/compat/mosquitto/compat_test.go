@@ -50,12 +50,12 @@ func TestThreeNodes(t *testing.T) { forSeeds(t, 3, 12) }
 // overrides the seeds with a single one, and CISTERN_COMPAT_SEEDS with that many random ones.
 func forSeeds(t *testing.T, gateways int, seeds ...uint64) {
 	if n, _ := strconv.Atoi(os.Getenv("CISTERN_COMPAT_SEEDS")); n > 0 {
-		for seeds, patience = nil, 20*time.Second; len(seeds) < n; {
+		for seeds, responseTimeout = nil, 20*time.Second; len(seeds) < n; {
 			seeds = append(seeds, rand.Uint64N(1e9))
 		}
 	}
 	if seed, err := strconv.ParseUint(os.Getenv("CISTERN_SEED"), 10, 64); err == nil {
-		seeds, patience = []uint64{seed}, 10*time.Second
+		seeds, responseTimeout = []uint64{seed}, 10*time.Second
 	}
 	for _, seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -72,7 +72,7 @@ func compare(t *testing.T, seed uint64, gateways int) {
 	original := startMosquitto(t, s, files)
 	imported, same := startImport(t, s, files, gateways)
 	if !same {
-		checkNotMoreOpen(t, probes, &runner{t: t, broker: original, scenario: s, files: files}, &runner{t: t, broker: imported, scenario: s, files: files})
+		checkNotMorePermissive(t, probes, &runner{t: t, broker: original, scenario: s, files: files}, &runner{t: t, broker: imported, scenario: s, files: files})
 		return
 	}
 	mosquitto, cistern := startRunner(t, original, s, files), startRunner(t, imported, s, files)
@@ -105,7 +105,7 @@ func lines[T any](all []T, more ...T) (text string) {
 	return text
 }
 
-func checkNotMoreOpen(t *testing.T, probes []step, mosquitto, cistern *runner) {
+func checkNotMorePermissive(t *testing.T, probes []step, mosquitto, cistern *runner) {
 	for _, step := range probes {
 		want, got := mosquitto.run(step, nil)[step.client], cistern.run(step, nil)[step.client]
 		if want[0].result == "rejected" && got[0] != want[0] {
@@ -132,11 +132,11 @@ func newBroker(t *testing.T, name string, s *scenario, gateways int) (b *broker,
 }
 
 func startMosquitto(t *testing.T, s *scenario, f *files) *broker {
-	program, err := rig.FindMosquitto()
+	path, err := rig.FindMosquitto()
 	await.NoError(t, err)
 	b, remote := newBroker(t, "Mosquitto", s, 1)
 	conf := s.write(t, f.dir, b.ports[0], remote)
-	p, err := rig.Start(nil, program, "-c", conf)
+	p, err := rig.Start(nil, path, "-c", conf)
 	await.NoError(t, err)
 	t.Cleanup(func() {
 		if p.Kill(); t.Failed() {

@@ -84,9 +84,9 @@ func boolean(rng *rand.Rand, directive string, value bool) string {
 	return fmt.Sprint(directive, pick(rng, " ", "  "), value, pick(rng, "", "", " # a remark", " "))
 }
 
-func newSecurity(rng *rand.Rand, admitsObserver bool) (lines []string) {
+func newSecurity(rng *rand.Rand, acceptsObserver bool) (lines []string) {
 	hasPasswords, anonymous := !oneIn(rng, 3), oneIn(rng, 2)
-	if !hasPasswords && (admitsObserver || !oneIn(rng, 4)) {
+	if !hasPasswords && (acceptsObserver || !oneIn(rng, 4)) {
 		anonymous = true
 	}
 	if hasPasswords {
@@ -278,8 +278,8 @@ func (s *scenario) writeFiles(t *testing.T) *files {
 func (s *scenario) mayDiffer() bool {
 	for i, l := range s.listeners {
 		text := strings.Join(slices.Concat(l.lines, s.security(i)), "\n")
-		admitsSomebody := strings.Contains(text, "password_file") || strings.Contains(text, "allow_anonymous")
-		if !admitsSomebody || strings.Contains(text, "mount_point") || strings.Contains(text, "max_qos") {
+		acceptsClients := strings.Contains(text, "password_file") || strings.Contains(text, "allow_anonymous")
+		if !acceptsClients || strings.Contains(text, "mount_point") || strings.Contains(text, "max_qos") {
 			return true
 		}
 	}
@@ -295,7 +295,7 @@ func (s *scenario) security(listener int) []string {
 }
 
 // hasNoPermissions reports whether a client is subject to an ACL that denies it every topic.
-func (s *scenario) hasNoPermissions(in login) bool {
+func (s *scenario) hasNoPermissions(in connectParams) bool {
 	for i, acl := range s.acls {
 		if slices.Contains(s.security(in.listener), fmt.Sprint("acl_file DIR/acl", i)) {
 			return !slices.ContainsFunc(append(slices.Clone(topics), in.user+"/out", "status/"+in.id), func(topic string) bool { return allows(acl, in, topic) })
@@ -306,7 +306,7 @@ func (s *scenario) hasNoPermissions(in login) bool {
 
 // allows reports whether a generated ACL lets a client read or write a topic. It assumes that a matching deny
 // rule overrides all others.
-func allows(acl string, in login, topic string) (allowed bool) {
+func allows(acl string, in connectParams, topic string) (allowed bool) {
 	section, names := "", strings.NewReplacer("%u", in.user, "%c", in.id)
 	for line := range strings.Lines(acl) {
 		words := strings.Fields(line)

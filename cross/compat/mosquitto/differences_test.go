@@ -39,12 +39,12 @@ func movedWills(steps []step, gateways int) (wills []message) {
 		}
 		previous, known := last[s.client]
 		last[s.client] = s
-		if !known || previous.login.will == nil || previous.gateway%gateways == s.gateway%gateways {
+		if !known || previous.params.will == nil || previous.gateway%gateways == s.gateway%gateways {
 			continue
 		}
 		wasLost := func(earlier step) bool { return earlier.client == s.client && earlier.action == drop }
 		if slices.ContainsFunc(steps[max(0, i-3):i], wasLost) {
-			wills = append(wills, *previous.login.will)
+			wills = append(wills, *previous.params.will)
 		}
 	}
 	return wills
@@ -122,14 +122,14 @@ var differences = []struct {
 	{"session of a client without permissions", func(c *comparison) {
 		c.each(func(m, got *event) {
 			hasNoSession := m.result == "accepted, session true" && got.result == "accepted, session false"
-			if hasNoSession && c.scenario.hasNoPermissions(c.step.login) {
+			if hasNoSession && c.scenario.hasNoPermissions(c.step.params) {
 				m.result = got.result
 			}
 		})
 	}},
 	{"address of a WebSocket listener", func(c *comparison) {
-		l := c.scenario.listeners[c.step.login.listener]
-		if c.step.action == probe && l.websocket && c.step.login.host != l.host {
+		l := c.scenario.listeners[c.step.params.listener]
+		if c.step.action == probe && l.websocket && c.step.params.host != l.host {
 			c.mosquitto[0].result = "rejected"
 		}
 	}},

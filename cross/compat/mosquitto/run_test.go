@@ -43,11 +43,11 @@ func startRunner(t *testing.T, b *broker, s *scenario, f *files) *runner {
 	r := &runner{t: t, broker: b, scenario: s, files: f, clients: map[string]*client{}, gateways: map[string]int{}}
 	t.Cleanup(r.close)
 	for gateway := range 3 {
-		in := login{host: "127.0.0.1", version: packet.V5, id: observerAt(gateway), user: observer, password: observer}
+		in := connectParams{host: "127.0.0.1", version: packet.V5, id: observerAt(gateway), user: observer, password: observer}
 		r.observe(in, r.ports[gateway%len(r.ports)][0])
 	}
 	if s.bridge != nil {
-		r.observe(login{host: "127.0.0.1", version: packet.V5, id: remoteClient}, b.remote)
+		r.observe(connectParams{host: "127.0.0.1", version: packet.V5, id: remoteClient}, b.remote)
 		r.awaitBridge()
 	}
 	for _, c := range r.clients {
@@ -62,7 +62,7 @@ func (r *runner) close() {
 	}
 }
 
-func (r *runner) observe(in login, port int) {
+func (r *runner) observe(in connectParams, port int) {
 	c, result := connect(&listener{}, port, r.files, in)
 	if c == nil {
 		r.t.Fatalf("%s: %s got %s", r.name, in.id, result)
@@ -104,9 +104,9 @@ func (r *runner) awaitBridge() {
 // crossBridge waits until the bridge has forwarded all earlier messages and any echoes of them.
 func (r *runner) crossBridge() {
 	for range 2 {
-		for _, way := range [][3]string{{observerAt(0), syncOut, remoteClient}, {remoteClient, syncIn, observerAt(0)}} {
-			payload, to := r.sync(way[0], way[1]), r.clients[way[2]]
-			r.must(to.await(func() bool { return to.syncs[payload] }), "the bridge to forward "+way[1])
+		for _, direction := range [][3]string{{observerAt(0), syncOut, remoteClient}, {remoteClient, syncIn, observerAt(0)}} {
+			payload, to := r.sync(direction[0], direction[1]), r.clients[direction[2]]
+			r.must(to.await(func() bool { return to.syncs[payload] }), "the bridge to forward "+direction[1])
 		}
 	}
 }
@@ -144,16 +144,16 @@ func (r *runner) act(s step, got outcome) {
 	c := r.clients[s.client]
 	switch {
 	case s.action == probe || s.action == join:
-		c, result := connect(&r.scenario.listeners[s.login.listener], r.ports[s.gateway%len(r.ports)][s.login.listener], r.files, s.login)
+		c, result := connect(&r.scenario.listeners[s.params.listener], r.ports[s.gateway%len(r.ports)][s.params.listener], r.files, s.params)
 		got[s.client] = []event{result}
 		if c != nil && s.action == probe {
-			r.must(c.leave(true), "the connection to close")
+			r.must(c.disconnect(true), "the connection to close")
 		} else if c != nil {
 			r.clients[s.client], r.gateways[s.client] = c, s.gateway
 		}
 	case c == nil: // the client was rejected
 	case s.action == leave || s.action == drop:
-		r.must(c.leave(s.action == leave), "the connection to close")
+		r.must(c.disconnect(s.action == leave), "the connection to close")
 	case s.action == subscribe:
 		r.must(c.subscribe(s.filter, s.options), "a SUBACK")
 	case s.action == unsubscribe:

@@ -32,7 +32,7 @@ type step struct {
 	client   string
 	action   action
 	gateway  int // for probe and join; taken modulo the broker's number of gateways
-	login    login
+	params   connectParams
 	filter   string
 	options  packet.Options
 	messages []message // sent in one write
@@ -41,7 +41,7 @@ type step struct {
 func (s step) String() string {
 	switch s.action {
 	case probe, join:
-		return fmt.Sprintf("%s: %s at gateway %d with %+v, will %+v", s.client, s.action, s.gateway, s.login, s.login.will)
+		return fmt.Sprintf("%s: %s at gateway %d with %+v, will %+v", s.client, s.action, s.gateway, s.params, s.params.will)
 	case subscribe, unsubscribe:
 		return fmt.Sprintf("%s: %s %s, options %#x", s.client, s.action, s.filter, byte(s.options))
 	case publish:
@@ -58,16 +58,16 @@ func newProbes(rng *rand.Rand, s *scenario) (steps []step) {
 		if l.tls != nil {
 			certs = []string{"", "alice", "revoked", "foreign"}
 		}
-		add := func(in login) {
+		add := func(in connectParams) {
 			in.listener, in.version, in.id = i, pick(rng, packet.V31, packet.V311, packet.V5), fmt.Sprint("probe", len(steps))
-			steps = append(steps, step{client: "probe", action: probe, gateway: rng.IntN(3), login: in})
+			steps = append(steps, step{client: "probe", action: probe, gateway: rng.IntN(3), params: in})
 		}
 		for _, cert := range certs {
 			for _, c := range credentials {
-				add(login{host: l.host, user: c[0], password: c[1], cert: cert, maxTLS: pick[uint16](rng, 0, tls.VersionTLS12)})
+				add(connectParams{host: l.host, user: c[0], password: c[1], cert: cert, maxTLS: pick[uint16](rng, 0, tls.VersionTLS12)})
 			}
 		}
-		add(login{host: "127.0.0.3", user: "alice", password: "alice", cert: "alice"})
+		add(connectParams{host: "127.0.0.3", user: "alice", password: "alice", cert: "alice"})
 	}
 	return steps
 }
@@ -75,7 +75,7 @@ func newProbes(rng *rand.Rand, s *scenario) (steps []step) {
 // device is the generator's view of one client in a script. The broker may have rejected any of the client's
 // actions.
 type device struct {
-	login     login
+	params    connectParams
 	connected bool
 	filters   []string
 	flags     packet.Options // No Local and Retain As Published; never changed (see changedOptions)
@@ -85,12 +85,12 @@ type device struct {
 func newScript(rng *rand.Rand, s *scenario, length int) (steps []step) {
 	var devices []*device
 	for i, user := range append(slices.Clone(users), "", "") {
-		in := login{listener: rng.IntN(len(s.listeners)), version: pick(rng, packet.V311, packet.V5), id: fmt.Sprint("c", i), user: user, password: user, cert: user}
+		in := connectParams{listener: rng.IntN(len(s.listeners)), version: pick(rng, packet.V311, packet.V5), id: fmt.Sprint("c", i), user: user, password: user, cert: user}
 		if s.listeners[in.listener].websocket { // Mosquitto serves WebSockets in a separate loop, so a ping does not wait for them
 			in.listener = 0
 		}
-		in.host, in.keepsSession = s.listeners[in.listener].host, !oneIn(rng, 3)
-		devices = append(devices, &device{login: in, flags: packet.Options(pick(rng, 0, 0, 0, 1, 2, 3) << 2)})
+		in.host, in.persistent = s.listeners[in.listener].host, !oneIn(rng, 3)
+		devices = append(devices, &device{params: in, flags: packet.Options(pick(rng, 0, 0, 0, 1, 2, 3) << 2)})
 	}
 	number := 0
 	newMessage := func(from string, topics []string) message {
@@ -107,11 +107,11 @@ func newScript(rng *rand.Rand, s *scenario, length int) (steps []step) {
 			continue
 		}
 		d := pick(rng, devices...)
-		steps = append(steps, d.next(rng, func() message { return newMessage(d.login.id, topics) }))
+		steps = append(steps, d.next(rng, func() message { return newMessage(d.params.id, topics) }))
 	}
 	for _, d := range devices { // reconnect to receive the messages queued in their sessions
 		if !d.connected {
-			steps = append(steps, step{client: d.login.id, action: join, gateway: rng.IntN(3), login: d.login})
+			steps = append(steps, step{client: d.params.id, action: join, gateway: rng.IntN(3), params: d.params})
 		}
 	}
 	// Resubscribe to receive all retained messages.
@@ -123,27 +123,27 @@ func newScript(rng *rand.Rand, s *scenario, length int) (steps []step) {
 }
 
 func (d *device) next(rng *rand.Rand, newMessage func() message) step {
-	s := step{client: d.login.id}
+	s := step{client: d.params.id}
 	switch n := rng.IntN(100); {
 	case !d.connected:
-		s.action, s.gateway, s.login, d.connected = join, rng.IntN(3), d.login, true
+		s.action, s.gateway, s.params, d.connected = join, rng.IntN(3), d.params, true
 		if oneIn(rng, 2) {
-			s.login.will = new(newMessage())
+			s.params.will = new(newMessage())
 		}
-		if !d.login.keepsSession {
+		if !d.params.persistent {
 			d.filters = nil
 		}
 	case n < 20:
 		s.action, d.connected = pick(rng, leave, drop), false
 	case n < 45:
 		s.action, s.filter, s.options = subscribe, d.newFilter(rng), packet.Options(rng.IntN(3))
-		if d.login.version == packet.V5 {
+		if d.params.version == packet.V5 {
 			s.options |= d.flags | packet.Options(pick(rng, 0, 0, 1, 2)<<4) // Retain Handling
 		}
 	case n < 50 && len(d.filters) > 0:
 		s.action, s.filter, d.filters = unsubscribe, d.filters[0], d.filters[1:]
 	default:
-		s.action, s.messages = publish, newBurst(rng, d.login.version, newMessage)
+		s.action, s.messages = publish, newBurst(rng, d.params.version, newMessage)
 	}
 	return s
 }

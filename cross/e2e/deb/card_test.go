@@ -17,7 +17,7 @@ import (
 // version, and an invalid one changes nothing.
 func TestCard(t *testing.T) {
 	deb := debFile(t, older, "amd64")
-	d := newDesk(t, 1, deb)
+	d := newWorkstation(t, 1, deb)
 	c := newContainer(d, 1)
 	putFiles(t, d.site, map[string]string{"wifi.nmconnection": "[connection]\nid=plant\ntype=wifi\n[wifi]\nssid=plant\n"})
 	c.card()
@@ -26,7 +26,7 @@ func TestCard(t *testing.T) {
 		t.Fatal(log)
 	}
 	c.checkOutput("systemctl is-enabled cistern; hostname; getent hosts gateway-1; ls /run/imager-was-here; nmcli -g NAME connection; cat /etc/systemd/timesyncd.conf.d/*",
-		"enabled\ngateway-1\n127.0.1.1", "plant\n", "NTP="+deskAddress)
+		"enabled\ngateway-1\n127.0.1.1", "plant\n", "NTP="+workstationAddress)
 	c.checkOutput("systemd-analyze cat-config systemd/system.conf", "\nRuntimeWatchdogSec=15\n")
 	c.checkOutput("cd /etc/cistern; stat -c '%U:%G %a %n' site.key users gateway.toml upgrade.pub; test ! -e upgrade.key; test ! -e wifi.nmconnection",
 		"root:cistern 640 site.key\nroot:cistern 640 users\n")
@@ -67,7 +67,7 @@ func TestCard(t *testing.T) {
 // The first boot is killed at four points in the setup script. The card has no host name and no Imager
 // customization.
 func TestInterruptedSetup(t *testing.T) {
-	d := newDesk(t, 1, debFile(t, older, "amd64"))
+	d := newWorkstation(t, 1, debFile(t, older, "amd64"))
 	c := newContainer(d, 1)
 	putFiles(t, c.drive(), map[string]string{"user-data": "#cloud-config\n"})
 	d.run("sed -i /^hostname/d plant-7/10.7.0.11.toml")
@@ -82,9 +82,9 @@ func TestInterruptedSetup(t *testing.T) {
 }
 
 // Three gateways get new versions from "cistern upgrade". Each kind of broken package is rolled back.
-func TestSiteUpdate(t *testing.T) {
+func TestSiteUpgrade(t *testing.T) {
 	deb := debFile(t, older, "amd64")
-	d := newDesk(t, 3, deb)
+	d := newWorkstation(t, 3, deb)
 	var site []*container
 	for n := range 3 {
 		site = append(site, newContainer(d, n+1))
@@ -97,21 +97,21 @@ func TestSiteUpdate(t *testing.T) {
 	site[0].publish(0)
 	first := site[1] // upgraded first in a rollout through gateway-1
 	configuration := first.run("sha256sum /etc/cistern/*.toml")
-	update := func(version, script string) string {
+	upgradeCmd := func(version, script string) string {
 		return "cistern upgrade --gateway 10.7.0.11 " + variant(t, deb, version, script)
 	}
 	first.run("echo Environment=ROLLOUT_SECONDS=20 >>/etc/systemd/system/cistern-upgrade.service.d/test.conf; systemctl daemon-reload")
 	for script, want := range map[string]string{
-		endsAtOnce: "it has ended 5 times: no such luck",
+		exitsImmediately: "it has ended 5 times: no such luck",
 		"echo exit 7 >DEBIAN/postinst; rm usr/lib/cistern/upgrade":                                             "post-installation script subprocess returned error exit status 7",
 		`sed -i 's|^ExecStart=.*|ExecStart=sleep infinity|; s|=notify|=exec|' lib/systemd/*/cistern.service`:   "not ready within 20 s: /var/lib/cistern/cistern.sock: no gateway is running there\n",
 		`sed -i 's|^Depends:.*|Depends: no-such-package|' DEBIAN/control; echo '#' >>etc/cistern/cistern.toml`: "dependency problems",
 	} {
-		d.runFailing(update("1.1.0", script), "gateway-2 went back to version 1.0.0: ", want, "not updated: gateway-3, gateway-1")
+		d.runFailing(upgradeCmd("1.1.0", script), "gateway-2 went back to version 1.0.0: ", want, "not updated: gateway-3, gateway-1")
 		first.checkOutput("dpkg --audit; dpkg --verify cistern | grep -v /etc/cistern || echo intact; cistern status", "intact", "UPGRADE_ROLLED_BACK")
 	}
 	first.run("sed -i /ROLLOUT_SECONDS/d /etc/systemd/system/cistern-upgrade.service.d/test.conf; systemctl daemon-reload")
-	d.run(update("1.2.0", "echo '# new' >>etc/cistern/cistern.toml"), "3 gateways updated to version 1.2.0")
+	d.run(upgradeCmd("1.2.0", "echo '# new' >>etc/cistern/cistern.toml"), "3 gateways updated to version 1.2.0")
 	first.checkOutput("sha256sum /etc/cistern/*.toml; cistern status | grep -c UPDATE_ || true; ls /var/lib/cistern-upgrade", configuration+"0\nlast\n")
 	site[2].publish(1)
 	site[2].checkRecords(2)
@@ -120,13 +120,13 @@ func TestSiteUpdate(t *testing.T) {
 	for _, file := range []string{"cp /root/unsigned.deb", "ln -s /etc/shadow", "ln -s /dev/zero"} {
 		tool(t, "cp", variant(t, deb, "6.6.6", unchanged), filepath.Join(first.root, "root/unsigned.deb"))
 		first.checkOutput(`cd /run/cistern; rm -f upgrade.deb /var/lib/cistern-upgrade/last; `+file+` upgrade.deb
-echo '`+signatureOf(d, deb)+`' >upgrade.deb.sig; touch install
+echo '`+signPackage(d, deb)+`' >upgrade.deb.sig; touch install
 until grep -qs rolled /var/lib/cistern-upgrade/last; do sleep 0.2; done; cistern upgrade --json`, `"version": "1.2.0"`, `"why": "not installed`)
 	}
 }
 
-// signatureOf returns a valid signature.
-func signatureOf(d *desk, deb string) string {
+// signPackage returns a valid signature.
+func signPackage(d *workstation, deb string) string {
 	return strings.TrimSpace(d.run("cp " + deb + " p.deb; cistern upgrade sign p.deb --upgrade-key plant-7/upgrade.key >/dev/null; cat p.deb.sig"))
 }
 
@@ -157,7 +157,7 @@ mke2fs -q -t ext4 -E offset=$((%[3]d << 20)) -d %[7]s %[1]s $((%[4]d - %[3]d))M`
 func TestImageOnARM64(t *testing.T) {
 	t.Parallel()
 	deb, image := debFile(t, older, "arm64"), raspiosImage(t)
-	d := newDesk(t, 1, deb)
+	d := newWorkstation(t, 1, deb)
 	putFiles(t, d.site, map[string]string{"gateway-1.toml": "board.button = { chip = 'none', line = 1 }\n[machine]\nhostname = 'gateway-1'\naddress = '10.0.2.15/24'\n"})
 	// Without a cable, a gateway starts only if its address for other gateways is on loopback.
 	d.run(`sed -i '/^bootstrap_expect/a gossip = "127.0.0.1:7610"\nlisten = "0.0.0.0:7611"' plant-7/cistern.toml`)
@@ -189,7 +189,7 @@ func TestImageOnARM64(t *testing.T) {
 	apply := func(version, script string) string {
 		return fmt.Sprintf("nsenter --net=/proc/%d/ns/net cistern upgrade --only --gateway %s %s", os.Getpid(), b.vm.Address(sitePort), variant(t, deb, version, script))
 	}
-	d.runFailing(apply("1.1.0", endsAtOnce), "gateway-1 went back to version 1.0.0: it has ended 5 times")
+	d.runFailing(apply("1.1.0", exitsImmediately), "gateway-1 went back to version 1.0.0: it has ended 5 times")
 
 	b.run("echo Environment=SETTLE_SECONDS=290 >>/etc/systemd/system/cistern-upgrade.service.d/test.conf; systemctl daemon-reload")
 	interrupted := d.command("sh", "-c", "exec "+apply("1.2.0", unchanged))
@@ -205,7 +205,7 @@ func TestImageOnARM64(t *testing.T) {
 
 	t.Log("the power-off request for a held button")
 	_, _ = b.try(`. <(tr '\0' '\n' </proc/$(` + mainPID + `)/environ | grep ^CISTERN_); touch $CISTERN_POWEROFF`) // the shell may exit first
-	if end, err := b.vm.AwaitEnd(within(t, maxStep)); err != nil || end != vm.PowerOff {
+	if end, err := b.vm.AwaitStop(within(t, maxStep)); err != nil || end != vm.PowerOff {
 		t.Errorf("the machine stopped: got %s, %v, want %s", end, err, vm.PowerOff)
 	}
 }

@@ -50,7 +50,7 @@ func (c *upstream) compare(t *testing.T, l *rig.Ledger) rig.Result {
 	v, err := c.Compare(within(t, maxStep), l, stream)
 	must(t, err)
 	t.Logf("acknowledged %d, abandoned %d (%d of them stored), upstream %d in %d topics; lost %d, duplicated %d, out of order %d, invented %d %s",
-		v.Confirmed, v.Abandoned, v.Surplus, v.Arrived, v.Topics, v.Lost, v.Duplicated, v.Disordered, v.Invented, v.Example)
+		v.Acked, v.Abandoned, v.ArrivedUnacked, v.Arrived, v.Topics, v.Lost, v.Duplicated, v.Reordered, v.Invented, v.Example)
 	return v
 }
 

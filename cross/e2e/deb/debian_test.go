@@ -33,7 +33,7 @@ func TestPackageInDebian(t *testing.T) {
 		{"upgrade", upgrade},
 		{"watchdog", checkWatchdog},
 		{"gpio", checkGPIO},
-		{"address", checkAddress},
+		{"address", checkVirtualIP},
 		{"remove", remove},
 		{"install again", installAgain},
 		{"purge", purge},
@@ -48,7 +48,7 @@ func TestPackageInDebian(t *testing.T) {
 		}
 	}
 	_, _ = g.try("systemctl poweroff") // the shell may exit before it sends the exit status
-	end, err := g.vm.AwaitEnd(within(t, maxStep))
+	end, err := g.vm.AwaitStop(within(t, maxStep))
 	must(t, err)
 	if end != vm.PowerOff {
 		t.Errorf("the machine stopped: got %s, want %s", end, vm.PowerOff)
@@ -162,9 +162,9 @@ systemctl daemon-reload && systemctl restart cistern`)
 	g.run("rm -r /run/systemd/system/cistern.service.d /etc/systemd/system/cistern.service.d; systemctl daemon-reload")
 }
 
-// checkAddress checks that a one-node site can hold its virtual IP inside the unit's sandbox. The networks
+// checkVirtualIP checks that a one-node site can hold its virtual IP inside the unit's sandbox. The networks
 // are the emulator's.
-func checkAddress(g *guest) {
+func checkVirtualIP(g *guest) {
 	g.run("cp -p " + etc + "/cistern.toml /root/")
 	for _, prefix := range []string{"10.0.2.100/24", "fec0::100/64"} {
 		address, _, _ := strings.Cut(prefix, "/")

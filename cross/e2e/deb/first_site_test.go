@@ -27,32 +27,32 @@ import (
 
 // firstSite is the site described in docs/first-site.md.
 type firstSite struct {
-	t       *testing.T
-	desk    *desk
-	deb     string
-	kafka   *kgo.Client // reads the topic mqtt
-	records string      // read so far
-	pis     map[string]*container
-	session string // a script that restores the workstation's directory and variables
-	code    string // of the last invitation
+	t           *testing.T
+	workstation *workstation
+	deb         string
+	kafka       *kgo.Client // reads the topic mqtt
+	records     string      // read so far
+	pis         map[string]*container
+	session     string // a script that restores the workstation's directory and variables
+	code        string // of the last invitation
 }
 
 var (
-	pageParts = regexp.MustCompile("(?s)```(toml)?\n(.*?)```|Pull the plug")
-	prompt    = regexp.MustCompile(`(?m)^(pi-\d|workstation)\$ (.*)\n`)
-	joinCode  = regexp.MustCompile(`[0-9.]+/[0-9a-z]{32}-[0-9a-z]{24}`)
+	guideParts = regexp.MustCompile("(?s)```(toml)?\n(.*?)```|Pull the plug")
+	prompt     = regexp.MustCompile(`(?m)^(pi-\d|workstation)\$ (.*)\n`)
+	joinCode   = regexp.MustCompile(`[0-9.]+/[0-9a-z]{32}-[0-9a-z]{24}`)
 	// reads matches read-only commands. They are retried until their output matches the guide.
 	reads  = regexp.MustCompile(`cistern (status|site)$|kcat `)
 	varies = regexp.MustCompile(`(led by pi-|term |process )\d+`)
 )
 
 // Runs the guide's commands in three Debian 12 containers and compares their output with the guide.
-func TestFirstSitePage(t *testing.T) {
+func TestFirstSiteGuide(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile("../../../docs/first-site.md")
 	must(t, err)
 	s := startFirstSite(t)
-	for _, part := range pageParts.FindAllStringSubmatch(strings.ReplaceAll(string(page), "10.0.0.", "10.7.0."), -1) {
+	for _, part := range guideParts.FindAllStringSubmatch(strings.ReplaceAll(string(page), "10.0.0.", "10.7.0."), -1) {
 		switch block := part[2]; {
 		case block == "":
 			s.pis["pi-1"].kill()
@@ -74,10 +74,10 @@ func TestFirstSitePage(t *testing.T) {
 // startFirstSite starts Kafka, and pi-1 with its Mosquitto.
 func startFirstSite(t *testing.T) *firstSite {
 	s := &firstSite{t: t, deb: debFile(t, newer, "amd64"), pis: map[string]*container{}}
-	s.desk = newDesk(t, 3, s.deb)
+	s.workstation = newWorkstation(t, 3, s.deb)
 	const certificate = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes "
-	s.desk.run(`rm -r plant-7; ` + certificate + `-keyout kafka.key -out kafka.pem -subj /CN=kafka -addext subjectAltName=DNS:kafka.example.com,IP:` + deskAddress)
-	dir := filepath.Dir(s.desk.site)
+	s.workstation.run(`rm -r plant-7; ` + certificate + `-keyout kafka.key -out kafka.pem -subj /CN=kafka -addext subjectAltName=DNS:kafka.example.com,IP:` + workstationAddress)
+	dir := filepath.Dir(s.workstation.site)
 	s.startKafka(dir)
 	first := s.pi("pi-1")
 	tool(t, "cp", dir+"/kafka.pem", first.root+"/root/kafka-ca.pem")
@@ -90,7 +90,7 @@ mosquitto_pub -u press-7 -P PASSWORD -q 1 -r -t plant/1/cmd -m stop; mosquitto_p
 }
 
 // inNetwork calls f in the workstation's network namespace.
-func (d *desk) inNetwork(f func() error) error {
+func (d *workstation) inNetwork(f func() error) error {
 	// The thread must not exit, or the containers it started would lose their systemd-nspawn.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -113,19 +113,19 @@ func (d *desk) inNetwork(f func() error) error {
 // startKafka runs a fake broker with TLS and authentication on the workstation, along with a reader.
 // cross/e2e/kafka tests authentication against a real broker.
 func (s *firstSite) startKafka(dir string) {
-	const address = deskAddress + ":9093"
-	s.desk.run("ip link set lo up")
+	const address = workstationAddress + ":9093"
+	s.workstation.run("ip link set lo up")
 	pair, err := tls.LoadX509KeyPair(dir+"/kafka.pem", dir+"/kafka.key")
 	must(s.t, err)
 	listen := func(string, string) (l net.Listener, err error) {
-		err = s.desk.inNetwork(func() error {
+		err = s.workstation.inNetwork(func() error {
 			l, err = tls.Listen("tcp", address, &tls.Config{Certificates: []tls.Certificate{pair}})
 			return err
 		})
 		return l, err
 	}
 	dial := func(context.Context, string, string) (c net.Conn, err error) {
-		err = s.desk.inNetwork(func() error {
+		err = s.workstation.inNetwork(func() error {
 			c, err = tls.Dial("tcp", address, &tls.Config{InsecureSkipVerify: true})
 			return err
 		})
@@ -146,9 +146,9 @@ func (s *firstSite) pi(name string) *container {
 	if s.pis[name] == nil {
 		root := mosquittoRoot(s.t)
 		tool(s.t, "systemctl", "--root", root, "disable", "mosquitto")
-		putFiles(s.t, root, map[string]string{"etc/hostname": name, "etc/hosts": "127.0.0.1 localhost " + name + "\n" + deskAddress + " kafka.example.com\n"})
+		putFiles(s.t, root, map[string]string{"etc/hostname": name, "etc/hosts": "127.0.0.1 localhost " + name + "\n" + workstationAddress + " kafka.example.com\n"})
 		tool(s.t, "cp", s.deb, root+"/root/cistern.deb")
-		c := &container{guest: guest{t: s.t, shell: filepath.Join(root, shellPath)}, desk: s.desk, root: root, ip: "10.7.0.1" + name[len("pi-"):]}
+		c := &container{guest: guest{t: s.t, shell: filepath.Join(root, shellPath)}, workstation: s.workstation, root: root, ip: "10.7.0.1" + name[len("pi-"):]}
 		s.t.Cleanup(c.kill)
 		c.boot(true)
 		c.run(awaitBoot + "; ip address add " + c.ip + "/24 dev host0; ip link set host0 up")
@@ -206,5 +206,5 @@ func (s *firstSite) run(machine, command string) (string, error) {
 	} else if strings.HasPrefix(command, "export ") {
 		s.session += command + "\n"
 	}
-	return s.desk.try(script)
+	return s.workstation.try(script)
 }

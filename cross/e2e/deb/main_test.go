@@ -22,7 +22,7 @@ const (
 )
 
 var (
-	programs rig.Programs // built for this host
+	programs rig.Binaries // built for this host
 	boots    atomic.Int64 // of containers
 
 	debsDir string
@@ -32,7 +32,7 @@ var (
 func TestMain(m *testing.M) {
 	rigtest.Main(m, func(ctx context.Context, dir string) (err error) {
 		debsDir = dir
-		programs, err = rig.BuildPrograms(ctx, dir)
+		programs, err = rig.BuildBinaries(ctx, dir)
 		return err
 	}, nil)
 }

@@ -68,13 +68,13 @@ func (p plant) checkFailure(script string, want ...string) string {
 }
 
 // The package is installed alongside a plant's Mosquitto, replaces it, and then hands back to it.
-func TestInThePlaceOfMosquitto(t *testing.T) {
+func TestReplaceMosquitto(t *testing.T) {
 	t.Parallel()
 	root := mosquittoRoot(t)
 	putFiles(t, root, plantFiles)
 	deb := debFile(t, newer, "amd64")
 	tool(t, "cp", deb, filepath.Join(root, "root/cistern.deb"))
-	p := plant{&container{guest: guest{t: t, shell: filepath.Join(root, shellPath)}, desk: newDesk(t, 1, deb), root: root, ip: "10.7.0.11"}}
+	p := plant{&container{guest: guest{t: t, shell: filepath.Join(root, shellPath)}, workstation: newWorkstation(t, 1, deb), root: root, ip: "10.7.0.11"}}
 	t.Cleanup(p.kill)
 	p.boot(false)
 	p.run(awaitBoot + `; cd /etc/mosquitto; touch passwd; mosquitto_passwd -b passwd panel secret; mosquitto_passwd -b passwd press secret
@@ -82,7 +82,7 @@ openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout cer
 chown root:mosquitto passwd certs/gw.key; chmod 640 passwd certs/gw.key
 systemctl reset-failed; systemctl restart mosquitto
 for n in $(seq 1100); do ` + pressPublishes + `-t plant/$n -m old; done`)
-	for _, step := range []func(plant){installBeside, failTakeover, takeOverPlant, checkWithServiceEyes, removeAfterTakeover, undoTakeover, leavePortAtBoot, failSiteInit} {
+	for _, step := range []func(plant){installBeside, failTakeover, takeOverPlant, checkAsServiceUser, removeAfterTakeover, undoTakeover, leavePortAtBoot, failSiteInit} {
 		if step(p); t.Failed() {
 			t.Fatal(p.run("journalctl -n 40 -u cistern -u mosquitto"))
 		}
@@ -129,9 +129,9 @@ func takeOverPlant(p plant) {
 	p.checkOutput(portUser+";"+panelReads+"-t plant/1 -t plant/last -C 2", `"cistern"`, "plant/1 new", "plant/last old")
 }
 
-// checkWithServiceEyes introduces mistakes that affect the service user but not root. The printed command
+// checkAsServiceUser introduces mistakes that affect the service user but not root. The printed command
 // must fix each one.
-func checkWithServiceEyes(p plant) {
+func checkAsServiceUser(p plant) {
 	p.run("cp -p /etc/cistern/cistern.toml /root/")
 	for _, c := range []struct{ mistake, problem string }{
 		{"chown root: /etc/cistern/users", "the user cistern may not read it"},

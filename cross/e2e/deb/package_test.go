@@ -106,7 +106,7 @@ func TestArmhfPackageRunsOnARMv6(t *testing.T) {
 	log, err := agent.StderrPipe()
 	must(t, err)
 	must(t, agent.Start())
-	must(t, load.AwaitConfirm(within(t, time.Minute), readAddress(t, log)))
+	must(t, load.AwaitAck(within(t, time.Minute), readAddress(t, log)))
 	must(t, agent.Process.Signal(syscall.SIGTERM))
 	if err := agent.Wait(); err != nil {
 		t.Errorf("after SIGTERM: %v", err)

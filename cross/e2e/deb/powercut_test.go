@@ -17,12 +17,12 @@ import (
 )
 
 const (
-	rounds         = 3
-	confirmedFirst = 200 // messages acknowledged before a cut
-	// confirmedUnflushed messages need at least twelve commits, because the devices have at most 320 in
+	rounds     = 3
+	ackedFirst = 200 // messages acknowledged before a cut
+	// ackedUnflushed messages need at least twelve commits, because the devices have at most 320 in
 	// flight. A cut keeps a quarter of all blocks, so with fewer commits all of them could survive by chance.
-	confirmedUnflushed = 4000
-	maxWrites          = 60 // the cut follows within this many writes
+	ackedUnflushed = 4000
+	maxWrites      = 60 // the cut follows within this many writes
 )
 
 // seed returns the seed for the cuts. CISTERN_CARD_SEED repeats the cuts of an earlier run.
@@ -66,21 +66,21 @@ func TestPowerCuts(t *testing.T) {
 		if round > 0 {
 			c.connect() // from now on a cut can also interrupt the drain
 		}
-		must(t, l.AwaitConfirmed(within(t, maxBoot), confirmedFirst))
+		must(t, l.AwaitAcked(within(t, maxBoot), ackedFirst))
 		b.card.CutAfter(1+random.Int64N(maxWrites), random.Uint64())
 		select {
 		case <-b.card.PowerLost():
 		case <-within(t, maxStep).Done():
 			t.Fatalf("too few writes to the disk for the power cut\n%s", b.tail())
 		}
-		t.Logf("round %d: power cut with %d messages acknowledged: %v", round+1, l.Tally().Confirmed, b.cutPower(0))
+		t.Logf("round %d: power cut with %d messages acknowledged: %v", round+1, l.Tally().Acked, b.cutPower(0))
 		b.boot()
 	}
-	must(t, l.AwaitConfirmed(within(t, maxBoot), confirmedFirst))
+	must(t, l.AwaitAcked(within(t, maxBoot), ackedFirst))
 	stop()
 	b.run(awaitDrained)
-	if v := c.compare(t, l); !v.Good() {
-		t.Errorf("%d lost, %d duplicated, %d out of order, %d invented, want none; %s", v.Lost, v.Duplicated, v.Disordered, v.Invented, v.Example)
+	if v := c.compare(t, l); !v.OK() {
+		t.Errorf("%d lost, %d duplicated, %d out of order, %d invented, want none; %s", v.Lost, v.Duplicated, v.Reordered, v.Invented, v.Example)
 	}
 }
 
@@ -92,7 +92,7 @@ func TestCardThatIgnoresFlushesLosesMessages(t *testing.T) {
 	b := startGateway(t, debFile(t, older, "arm64"), c)
 	b.run("sync")
 	b.card.IgnoreFlushes(true)
-	checkLoss(t, c, b, confirmedUnflushed)
+	checkLoss(t, c, b, ackedUnflushed)
 }
 
 // Another control for TestPowerCuts. The agent does not call fdatasync, so messages must be lost.
@@ -112,18 +112,18 @@ func TestAgentWithoutSyncLosesMessages(t *testing.T) {
 	})
 	tool(t, "env", "GOARCH=arm64", "go", "build", "-trimpath", "-overlay="+dir+"/overlay.json", "-o", dir, "cistern/agent/cistern")
 	c := startUpstream(t)
-	checkLoss(t, c, startGateway(t, variant(t, debFile(t, older, "arm64"), "0.1", "cp "+dir+"/cistern usr/bin/"), c), confirmedFirst)
+	checkLoss(t, c, startGateway(t, variant(t, debFile(t, older, "arm64"), "0.1", "cp "+dir+"/cistern usr/bin/"), c), ackedFirst)
 }
 
 // checkLoss publishes, cuts the power and reboots, this time with a card that honors flushes. The test fails
 // if all acknowledged messages reach the upstream. Any other outcome indicates a loss: the system does not
 // boot, or the gateway rejects its data, leads no partition, or drains only some of the messages.
-func checkLoss(t *testing.T, c *upstream, b *board, confirmed int64) {
+func checkLoss(t *testing.T, c *upstream, b *board, acked int64) {
 	t.Helper()
 	l := rig.NewLedger()
 	stop := publish(t, b, l)
-	must(t, l.AwaitConfirmed(within(t, maxBoot), confirmed))
-	t.Logf("power cut with %d messages acknowledged: %v", l.Tally().Confirmed, b.cutPower(1))
+	must(t, l.AwaitAcked(within(t, maxBoot), acked))
+	t.Logf("power cut with %d messages acknowledged: %v", l.Tally().Acked, b.cutPower(1))
 	stop()
 	b.card.IgnoreFlushes(false)
 	b.powerOn(b.ports, "")

@@ -12,7 +12,7 @@ import (
 const asService = "setpriv --reuid=cistern --regid=cistern --clear-groups "
 
 // The service's user attacks root's commands and the installer, under systemd.
-func TestServiceHasNoWayToRoot(t *testing.T) {
+func TestServiceCannotEscalateToRoot(t *testing.T) {
 	t.Parallel()
 	root := mosquittoRoot(t)
 	tool(t, "systemctl", "--root", root, "disable", "mosquitto")
@@ -26,7 +26,7 @@ func TestServiceHasNoWayToRoot(t *testing.T) {
 	} {
 		tool(t, "cp", file, filepath.Join(root, "root", name))
 	}
-	p := plant{&container{guest: guest{t: t, shell: filepath.Join(root, shellPath)}, desk: newDesk(t, 1, deb), root: root, ip: "10.7.0.11"}}
+	p := plant{&container{guest: guest{t: t, shell: filepath.Join(root, shellPath)}, workstation: newWorkstation(t, 1, deb), root: root, ip: "10.7.0.11"}}
 	t.Cleanup(p.kill)
 	p.boot(false)
 	p.run(awaitBoot + ";" + dpkgInstall + "cistern.deb; cd /root; cistern upgrade keygen; echo TOP-SECRET >/etc/victim; chmod 600 /etc/victim")

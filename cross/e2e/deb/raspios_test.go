@@ -56,9 +56,9 @@ func raspiosRoot(t *testing.T, arch string) string {
 	return root
 }
 
-// desk is an operator's workstation, holding a site's directory. It has its own network, with no DHCP server
+// workstation is an operator's workstation, holding a site's directory. It has its own network, with no DHCP server
 // or router.
-type desk struct {
+type workstation struct {
 	t       *testing.T
 	site    string // the site's directory
 	network string // the name of the namespace
@@ -66,24 +66,24 @@ type desk struct {
 
 // Paths and addresses on the workstation.
 const (
-	siteDir     = "plant-7"
-	deskAddress = "10.7.0.1"
+	siteDir            = "plant-7"
+	workstationAddress = "10.7.0.1"
 )
 
-// newDesk creates a site's directory as docs/install.md describes. The user press-7 gets the password
+// newWorkstation creates a site's directory as docs/install.md describes. The user press-7 gets the password
 // "secret".
-func newDesk(t *testing.T, gateways int, deb string) *desk {
+func newWorkstation(t *testing.T, gateways int, deb string) *workstation {
 	t.Helper()
-	d := &desk{t, filepath.Join(t.TempDir(), siteDir), fmt.Sprintf("cistern-%d-%s", os.Getpid(), t.Name())}
+	d := &workstation{t, filepath.Join(t.TempDir(), siteDir), fmt.Sprintf("cistern-%d-%s", os.Getpid(), t.Name())}
 	tool(t, "ip", "netns", "add", d.network)
 	t.Cleanup(func() { _ = exec.Command("ip", "netns", "delete", d.network).Run() })
-	d.run("ip link add br0 type bridge; ip address add " + deskAddress + "/24 dev br0; ip link set br0 up")
+	d.run("ip link add br0 type bridge; ip address add " + workstationAddress + "/24 dev br0; ip link set br0 up")
 	d.run("cistern card new plant-7; echo secret | cistern user add press-7 --file plant-7/users; cp " + deb + " plant-7/")
 	d.run(fmt.Sprintf("sed -i 's/bootstrap_expect = 3/bootstrap_expect = %d/' plant-7/cistern.toml", gateways))
 	return d
 }
 
-func (d *desk) command(args ...string) *exec.Cmd {
+func (d *workstation) command(args ...string) *exec.Cmd {
 	c := exec.CommandContext(within(d.t, maxTool), "nsenter", append([]string{"--net=/run/netns/" + d.network}, args...)...)
 	c.Dir, c.SysProcAttr = filepath.Dir(d.site), rig.ChildAttributes()
 	c.Env = append(os.Environ(), "PATH="+filepath.Dir(programs.Cistern)+":"+os.Getenv("PATH"), "XDG_CONFIG_HOME="+c.Dir,
@@ -92,12 +92,12 @@ func (d *desk) command(args ...string) *exec.Cmd {
 }
 
 // try runs a script, and returns its output.
-func (d *desk) try(script string) (string, error) {
+func (d *workstation) try(script string) (string, error) {
 	out, err := d.command("sh", "-ec", script).CombinedOutput()
 	return string(out), err
 }
 
-func (d *desk) run(script string, want ...string) string {
+func (d *workstation) run(script string, want ...string) string {
 	d.t.Helper()
 	out, err := d.try(script)
 	if err != nil {
@@ -107,7 +107,7 @@ func (d *desk) run(script string, want ...string) string {
 	return out
 }
 
-func (d *desk) runFailing(script string, want ...string) {
+func (d *workstation) runFailing(script string, want ...string) {
 	d.t.Helper()
 	d.run("! "+script, want...)
 }
@@ -115,18 +115,18 @@ func (d *desk) runFailing(script string, want ...string) {
 // container is a gateway in a container on the workstation's network. It boots in seconds.
 type container struct {
 	guest
-	desk    *desk
-	root    string
-	ip      string
-	process *exec.Cmd
+	workstation *workstation
+	root        string
+	ip          string
+	process     *exec.Cmd
 }
 
 // newContainer returns gateway n of the workstation's site, with an SD card as Raspberry Pi Imager leaves it.
-func newContainer(d *desk, n int) *container {
-	c := &container{desk: d, root: raspiosRoot(d.t, "amd64"), ip: fmt.Sprint("10.7.0.1", n)}
+func newContainer(d *workstation, n int) *container {
+	c := &container{workstation: d, root: raspiosRoot(d.t, "amd64"), ip: fmt.Sprint("10.7.0.1", n)}
 	c.guest = guest{t: d.t, shell: filepath.Join(c.root, shellPath)}
 	putFiles(d.t, c.drive(), imagerFiles)
-	putFiles(d.t, d.site, map[string]string{c.ip + ".toml": fmt.Sprintf("[machine]\nhostname = 'gateway-%d'\naddress = '%s/24'\nntp = ['%s']\n", n, c.ip, deskAddress)})
+	putFiles(d.t, d.site, map[string]string{c.ip + ".toml": fmt.Sprintf("[machine]\nhostname = 'gateway-%d'\naddress = '%s/24'\nntp = ['%s']\n", n, c.ip, workstationAddress)})
 	d.t.Cleanup(func() {
 		if d.t.Failed() {
 			out, _ := c.try("cat /boot/firmware/cistern/log.txt || true; journalctl -b -n 60 -u 'cistern*'")
@@ -142,7 +142,7 @@ func (c *container) drive() string { return filepath.Join(c.root, "boot/firmware
 // card runs "cistern card" for this gateway.
 func (c *container) card(flags ...string) {
 	c.t.Helper()
-	c.desk.run(fmt.Sprintf("cistern card plant-7 --overlay plant-7/%s.toml %s %s", c.ip, c.drive(), strings.Join(flags, " ")))
+	c.workstation.run(fmt.Sprintf("cistern card plant-7 --overlay plant-7/%s.toml %s %s", c.ip, c.drive(), strings.Join(flags, " ")))
 }
 
 // boot restarts the container. With hasCable it is on the workstation's network; otherwise it has no network.
@@ -153,7 +153,7 @@ func (c *container) boot(hasCable bool) {
 	if hasCable {
 		network = "--network-bridge=br0"
 	}
-	c.process = c.desk.command("systemd-nspawn", "--quiet", "--register=no", "--keep-unit", "--resolv-conf=off", "--kill-signal=SIGKILL", network,
+	c.process = c.workstation.command("systemd-nspawn", "--quiet", "--register=no", "--keep-unit", "--resolv-conf=off", "--kill-signal=SIGKILL", network,
 		fmt.Sprintf("--machine=%s-%d", strings.ReplaceAll(c.ip, ".", ""), boots.Add(1)), "--setenv=SYSTEMD_CGROUP_ENABLE_LEGACY_FORCE=1", "--boot", "--directory", c.root)
 	process := c.process
 	process.Cancel = func() error { return process.Process.Signal(os.Interrupt) } // after SIGKILL the container would keep running
@@ -189,8 +189,8 @@ func (c *container) awaitReady() {
 // publish publishes message n from the workstation.
 func (c *container) publish(n int) {
 	c.t.Helper()
-	await.True(c.t, func() bool { _, err := c.desk.try("cistern status --gateway " + c.ip); return err == nil }, "the address %s", c.ip)
-	c.desk.run(fmt.Sprintf(`mosquitto_pub -h %s -u press-7 -P secret -q 1 -t plant/press -m '{"n":%d}'`, c.ip, n))
+	await.True(c.t, func() bool { _, err := c.workstation.try("cistern status --gateway " + c.ip); return err == nil }, "the address %s", c.ip)
+	c.workstation.run(fmt.Sprintf(`mosquitto_pub -h %s -u press-7 -P secret -q 1 -t plant/press -m '{"n":%d}'`, c.ip, n))
 }
 
 // variant returns a package with another version. A script can change its files.
@@ -205,8 +205,8 @@ func variant(t *testing.T, deb, version, script string) string {
 
 // Scripts for variant.
 const (
-	endsAtOnce = `printf '#!/bin/sh\necho no such luck\nexit 1\n' >usr/bin/cistern`
-	unchanged  = ":"
+	exitsImmediately = `printf '#!/bin/sh\necho no such luck\nexit 1\n' >usr/bin/cistern`
+	unchanged        = ":"
 )
 
 // awaitReady is a script that waits until the gateway accepts devices.

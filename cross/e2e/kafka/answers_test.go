@@ -27,8 +27,8 @@ func setTopicConfig(t *testing.T, b *apachekafka.Broker, topic, key, value strin
 	must(t, altered[0].Err)
 }
 
-// ageSetting returns the name of the topic config that limits the age of records.
-func ageSetting() string {
+// ageConfigKey returns the name of the topic config that limits the age of records.
+func ageConfigKey() string {
 	if strings.HasPrefix(cmp.Or(os.Getenv("KAFKA_VERSION"), apachekafka.Version), "2.") {
 		return "message.timestamp.difference.max.ms"
 	}
@@ -40,7 +40,7 @@ func TestErrorCodesAreHandled(t *testing.T) {
 	b := sharedBroker(t)
 	for code, setting := range map[string][2]string{
 		"MESSAGE_TOO_LARGE": {"max.message.bytes", "130"}, // enough for a batch with one record
-		"INVALID_TIMESTAMP": {ageSetting(), "3600000"},
+		"INVALID_TIMESTAMP": {ageConfigKey(), "3600000"},
 	} {
 		t.Run(code, func(t *testing.T) {
 			log := newBacklog(newTopic(t, b, "answers"), 0)
@@ -64,7 +64,7 @@ func TestClockAhead(t *testing.T) {
 	const ahead = 5 * 365 * day
 	b := sharedBroker(t)
 	log := newBacklog(newTopic(t, b, "ahead"), 0)
-	setTopicConfig(t, b, log.id.Stream, strings.Replace(ageSetting(), "before", "after", 1), "3600000")
+	setTopicConfig(t, b, log.id.Stream, strings.Replace(ageConfigKey(), "before", "after", 1), "3600000")
 	g := drainTo(t, b, log, newState(), func(c *kafkasink.Config) { c.Now = func() time.Time { return time.Now().Add(ahead) } })
 	await.True(t, func() bool { // the broker applies the change some time after acknowledging it
 		log.fillAged(t, 1, 15_000, -ahead)

@@ -26,7 +26,7 @@ func startCluster(t *testing.T, brokers int, properties map[string]string) []*ap
 	for _, b := range all {
 		t.Cleanup(b.Kill)
 	}
-	together(t, all, func(b *apachekafka.Broker) error { return b.Start(t.Context()) })
+	forAllBrokers(t, all, func(b *apachekafka.Broker) error { return b.Start(t.Context()) })
 	return all
 }
 
@@ -129,7 +129,7 @@ func TestQuotasAndRollingRestarts(t *testing.T) {
 	awaitMoreInCluster(t, brokers[0])
 	for key, value := range map[string]float64{"producer_byte_rate": 2000, "request_percentage": 0.5} {
 		setQuotas(t, brokers[0], map[string]float64{key: value})
-		must(t, l.AwaitConfirmed(await.Context(t), 1000))
+		must(t, l.AwaitAcked(await.Context(t), 1000))
 		setQuotas(t, brokers[0], map[string]float64{key: 0})
 		awaitMoreInCluster(t, brokers[0])
 	}
@@ -151,8 +151,8 @@ func TestQuotasAndRollingRestarts(t *testing.T) {
 		return nil
 	})
 	must(t, err)
-	t.Logf("%d messages acknowledged, %d records upstream", v.Confirmed, v.Arrived)
-	if !v.Good() {
-		t.Errorf("%d lost, %d duplicated, %d out of order, %d invented, want none; %s", v.Lost, v.Duplicated, v.Disordered, v.Invented, v.Example)
+	t.Logf("%d messages acknowledged, %d records upstream", v.Acked, v.Arrived)
+	if !v.OK() {
+		t.Errorf("%d lost, %d duplicated, %d out of order, %d invented, want none; %s", v.Lost, v.Duplicated, v.Reordered, v.Invented, v.Example)
 	}
 }

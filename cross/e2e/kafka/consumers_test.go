@@ -17,8 +17,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// program returns the path of an installed binary, and fails the test if it is missing.
-func program(t *testing.T, name, debian string) string {
+// lookPath returns the path of an installed binary, and fails the test if it is missing.
+func lookPath(t *testing.T, name, debian string) string {
 	t.Helper()
 	path, err := exec.LookPath(name)
 	if err != nil {
@@ -29,7 +29,7 @@ func program(t *testing.T, name, debian string) string {
 
 // kcat and Kafka's console consumer read the keys, values and headers that a device has published.
 func TestConsumersReadPublishedMessages(t *testing.T) {
-	pub, kcat := program(t, "mosquitto_pub", "mosquitto-clients"), program(t, "kcat", "kcat")
+	pub, kcat := lookPath(t, "mosquitto_pub", "mosquitto-clients"), lookPath(t, "kcat", "kcat")
 	g := startGateway(t, sharedBroker(t), "")
 	host, port, err := net.SplitHostPort(g.Address)
 	must(t, err)
@@ -93,7 +93,7 @@ func TestKillsWhileDrainingLoseNothing(t *testing.T) {
 	l := rig.NewLedger()
 	fleet := rig.StartFleet(t.Context(), g.Address, l, 4, 2*time.Millisecond)
 	for i, process := range kills {
-		must(t, l.AwaitConfirmed(await.Context(t), 500))
+		must(t, l.AwaitAcked(await.Context(t), 500))
 		if i > 0 {
 			awaitMoreRecords(t, b) // the gateway is draining now
 		}
@@ -103,7 +103,7 @@ func TestKillsWhileDrainingLoseNothing(t *testing.T) {
 			continue
 		}
 		b.Kill()
-		must(t, l.AwaitConfirmed(await.Context(t), 1000))
+		must(t, l.AwaitAcked(await.Context(t), 1000))
 		must(t, b.Start(t.Context()))
 	}
 	must(t, fleet.Stop())
@@ -117,15 +117,15 @@ func TestKillsWhileDrainingLoseNothing(t *testing.T) {
 		return nil
 	})
 	must(t, err)
-	t.Logf("kills %q: %d messages acknowledged, %d records upstream in %d topics", kills, v.Confirmed, v.Arrived, v.Topics)
-	if !v.Good() {
-		t.Errorf("%d lost, %d duplicated, %d out of order, %d invented, want none; %s", v.Lost, v.Duplicated, v.Disordered, v.Invented, v.Example)
+	t.Logf("kills %q: %d messages acknowledged, %d records upstream in %d topics", kills, v.Acked, v.Arrived, v.Topics)
+	if !v.OK() {
+		t.Errorf("%d lost, %d duplicated, %d out of order, %d invented, want none; %s", v.Lost, v.Duplicated, v.Reordered, v.Invented, v.Example)
 	}
 }
 
 // Kafka's DumpLogSegments can read the files of "cistern export".
 func TestDumpLogSegmentsReadsExport(t *testing.T) {
-	pub := program(t, "mosquitto_pub", "mosquitto-clients")
+	pub := lookPath(t, "mosquitto_pub", "mosquitto-clients")
 	dir := t.TempDir()
 	g, err := rig.NewGateway(programs.Cistern, dir, filepath.Join(dir, "data"), "", "")
 	must(t, err)

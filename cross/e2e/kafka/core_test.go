@@ -17,14 +17,14 @@ import (
 // The gateway is killed while it has requests in flight to a paused broker, and once more while it is
 // draining. After each restart it continues without losing or duplicating records. This test runs for every
 // change.
-func TestKillWithUnansweredRequests(t *testing.T) {
+func TestKillWithRequestsInFlight(t *testing.T) {
 	b := startBroker(t, apachekafka.LongSessions)
 	g := startGateway(t, b, "mode = \"sequence\"\n") // in the table [uplink.kafka]
 	l := rig.NewLedger()
 	fleet := rig.StartFleet(t.Context(), g.Address, l, 4, 20*time.Millisecond)
 	awaitConfirmed := func(n int64) {
 		t.Helper()
-		must(t, l.AwaitConfirmed(await.Context(t), n))
+		must(t, l.AwaitAcked(await.Context(t), n))
 	}
 	awaitMoreRecords(t, b)
 
@@ -46,8 +46,8 @@ func TestKillWithUnansweredRequests(t *testing.T) {
 		return fakekafka.NewReader(b.Addr()).Each(await.Context(t), metadata.DefaultStream, func(r fakekafka.Record) { visit(r.Key, r.Value) })
 	})
 	must(t, err)
-	t.Logf("%d messages acknowledged, %d records upstream", v.Confirmed, v.Arrived)
-	if !v.Good() {
-		t.Errorf("%d lost, %d duplicated, %d out of order, %d invented, want none; %s", v.Lost, v.Duplicated, v.Disordered, v.Invented, v.Example)
+	t.Logf("%d messages acknowledged, %d records upstream", v.Acked, v.Arrived)
+	if !v.OK() {
+		t.Errorf("%d lost, %d duplicated, %d out of order, %d invented, want none; %s", v.Lost, v.Duplicated, v.Reordered, v.Invented, v.Example)
 	}
 }

@@ -23,7 +23,7 @@ const libsDir = "../../../build/kafka"
 
 var (
 	libs          *apachekafka.Libs
-	programs      rig.Programs
+	programs      rig.Binaries
 	sharedDir     string              // directory of startedBroker
 	startedBroker *apachekafka.Broker // nil until the first call of sharedBroker
 )
@@ -41,7 +41,7 @@ func prepare(ctx context.Context, dir string) (err error) {
 	if libs, err = apachekafka.FetchVersion(ctx, libsDir, cmp.Or(os.Getenv("KAFKA_VERSION"), apachekafka.Version), func(f string, a ...any) { fmt.Printf(f+"\n", a...) }); err != nil {
 		return err
 	}
-	programs, err = rig.BuildPrograms(ctx, dir)
+	programs, err = rig.BuildBinaries(ctx, dir)
 	return err
 }
 

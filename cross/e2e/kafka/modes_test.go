@@ -50,7 +50,7 @@ func drainWithCrashes(t *testing.T, log *backlog, mode kafkasink.Mode) {
 func TestCrashesDuplicateNothing(t *testing.T) {
 	log := newBacklog(newTopic(t, sharedBroker(t), "mode"), 0)
 	drainWithCrashes(t, log, kafkasink.ModeSequence)
-	if got, want := values(readRecords(t, sharedBroker(t), log.id.Stream)), offsetsOf(log); !slices.Equal(got, want) {
+	if got, want := values(readRecords(t, sharedBroker(t), log.id.Stream)), logOffsets(log); !slices.Equal(got, want) {
 		t.Errorf("got %d records, want %d in order", len(got), len(want))
 	}
 }
@@ -78,7 +78,7 @@ func TestAtLeastOnceRecordsHaveIDs(t *testing.T) {
 		}
 	}
 	t.Logf("%d records at the broker, %d different", len(all), len(different))
-	if got, want := values(different), offsetsOf(log); !slices.Equal(got, want) {
+	if got, want := values(different), logOffsets(log); !slices.Equal(got, want) {
 		t.Errorf("got %d different records, want %d in order", len(got), len(want))
 	}
 	if len(all) == len(different) {
@@ -94,7 +94,7 @@ func values(records []*kgo.Record) []string {
 	return all
 }
 
-func offsetsOf(log *backlog) []string {
+func logOffsets(log *backlog) []string {
 	var all []string
 	for o := log.StartOffset(); o < log.HighWatermark(); o++ {
 		all = append(all, string(value(o)))

@@ -17,12 +17,12 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// TestOrdersFromTheUpstream checks that a device receives each command exactly once and in order, whatever
+// TestCommandsFromUpstream checks that a device receives each command exactly once and in order, whatever
 // happens to the topic.
-func TestOrdersFromTheUpstream(t *testing.T) {
+func TestCommandsFromUpstream(t *testing.T) {
 	b := startBroker(t, nil)
 	g := startGateway(t, b, rigtest.DownlinkTOML)
-	desk, press := rigtest.NewDesk(t, b.Addr()), rigtest.ConnectPress(t, g.Address, nil)
+	desk, press := rigtest.NewCommander(t, b.Addr()), rigtest.ConnectPress(t, g.Address, nil)
 	awaitStatus := func(wanted func(*status.Downlink) bool) {
 		t.Helper()
 		must(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return wanted(d.Downlink) }))
@@ -31,7 +31,7 @@ func TestOrdersFromTheUpstream(t *testing.T) {
 	// given commands.
 	whileOff := func(change func(), gap string, ids ...string) {
 		t.Helper()
-		press.Off()
+		press.Disconnect()
 		must(t, g.Terminate())
 		change()
 		must(t, g.Start(await.Context(t)))
@@ -44,7 +44,7 @@ func TestOrdersFromTheUpstream(t *testing.T) {
 	}
 	send := func(ids ...string) {
 		for _, id := range ids {
-			desk.Send(rigtest.Order(id, "mqtt.expiry=3600"))
+			desk.Send(rigtest.Command(id, "mqtt.expiry=3600"))
 		}
 	}
 	awaitStatus(func(s *status.Downlink) bool { return s.Reading }) // it has created the topic
@@ -55,7 +55,7 @@ func TestOrdersFromTheUpstream(t *testing.T) {
 		for _, end := range []kgo.TransactionEndTry{kgo.TryAbort, kgo.TryCommit, kgo.TryAbort} {
 			id := map[kgo.TransactionEndTry]string{kgo.TryAbort: "aborted", kgo.TryCommit: "committed"}[end]
 			must(t, client.BeginTransaction())
-			must(t, client.ProduceSync(await.Context(t), rigtest.Order(id, "padding="+strings.Repeat("x", 1000))).FirstErr())
+			must(t, client.ProduceSync(await.Context(t), rigtest.Command(id, "padding="+strings.Repeat("x", 1000))).FirstErr())
 			must(t, client.EndTransaction(await.Context(t), end))
 		}
 		client.Close()
@@ -82,19 +82,19 @@ func TestOrdersFromTheUpstream(t *testing.T) {
 	}, "perhaps from a backup", "4", "5", "6")
 	whileOff(func() {
 		send("deleted")
-		deleteRecords(t, b, rigtest.OrdersTopic)
+		deleteRecords(t, b, rigtest.CommandsTopic)
 		send("7")
 	}, "has deleted up to 1 command", "7")
 
 	// Kafka deletes the group's offset along with the topic, so the site cannot distinguish this from an old
 	// image of its own disk.
-	press.Off()
+	press.Disconnect()
 	must(t, g.Terminate())
 	a := admin(t, b)
-	_, err := a.DeleteTopic(await.Context(t), rigtest.OrdersTopic)
+	_, err := a.DeleteTopic(await.Context(t), rigtest.CommandsTopic)
 	must(t, err)
 	await.True(t, func() bool {
-		_, err = a.CreateTopic(await.Context(t), 2, 1, nil, rigtest.OrdersTopic)
+		_, err = a.CreateTopic(await.Context(t), 2, 1, nil, rigtest.CommandsTopic)
 		return err == nil
 	}, "the new topic")
 	send("unproven")

@@ -24,7 +24,7 @@ import (
 )
 
 // The broker and the password in the first section of docs/upstream.md.
-const pageBroker, pagePassword = "kafka.example.com:9093", "PASSWORD"
+const guideBroker, guidePassword = "kafka.example.com:9093", "PASSWORD"
 
 // secureBroker is a broker with TLS, SCRAM and ACLs. Its plain listener is for the administrator.
 type secureBroker struct {
@@ -106,13 +106,13 @@ func (s *secureBroker) startGateway(t *testing.T, uplink, password string) (*rig
 	must(t, err)
 	must(t, os.WriteFile(filepath.Join(dir, "kafka-ca.pem"), ca, 0o600))
 	must(t, os.WriteFile(filepath.Join(dir, "kafka-password"), []byte(password+"\n"), 0o600))
-	g, err := rig.NewGateway(programs.Cistern, dir, filepath.Join(dir, "data"), "", strings.Replace(uplink, pageBroker, s.secure, 1))
+	g, err := rig.NewGateway(programs.Cistern, dir, filepath.Join(dir, "data"), "", strings.Replace(uplink, guideBroker, s.secure, 1))
 	must(t, err)
 	must(t, g.Start(await.Context(t)))
 	t.Cleanup(g.Kill)
 	ledger := rig.NewLedger()
 	f := rig.StartFleet(t.Context(), g.Address, ledger, 1, 10*time.Millisecond)
-	must(t, ledger.AwaitConfirmed(await.Context(t), 20))
+	must(t, ledger.AwaitAcked(await.Context(t), 20))
 	must(t, f.Stop())
 	return g, ledger
 }
@@ -145,7 +145,7 @@ func expectCheck(t *testing.T, g *rig.Gateway, fails bool, pattern string) {
 
 // The config and admin commands in the first section of docs/upstream.md work as written. For each common
 // mistake, the status shows the text from the guide's table. It takes about 60 s.
-func TestUplinkPage(t *testing.T) {
+func TestUplinkGuide(t *testing.T) {
 	text, err := os.ReadFile("../../../docs/upstream.md")
 	must(t, err)
 	page, _, _ := strings.Cut(string(text), "\n## Check the upstream")
@@ -153,7 +153,7 @@ func TestUplinkPage(t *testing.T) {
 	s := startSecureBroker(t)
 	s.runScripts(t, page, "kafka-configs.sh")
 	change := func(pattern, to string) string { return regexp.MustCompile(pattern).ReplaceAllString(uplink, to) }
-	g, ledger := s.startGateway(t, uplink, pagePassword)
+	g, ledger := s.startGateway(t, uplink, guidePassword)
 	awaitWarning(t, g, page, "no permission to")
 	expectCheck(t, g, true, `(?s)FAILED +topic mqtt .*kafka-acls.sh .*warning +lease groups .*Guarantee: none`)
 
@@ -164,12 +164,12 @@ func TestUplinkPage(t *testing.T) {
 		"signed by a CA that this gateway does not know": change(`ca_file.*`, ""),
 		"the upstream's certificate is for":              change(`ca_file.*`, "$0\nserver_name = 'other'"),
 		"the upstream requires TLS":                      change(`\[uplink.kafka.tls\]\nca_file.*`, ""),
-		"this port does not appear to use TLS":           change(pageBroker, s.Addr()),
+		"this port does not appear to use TLS":           change(guideBroker, s.Addr()),
 		"it may require a user":                          change(`(?s)\[uplink.kafka.sasl\].*`, ""),
 		"set another mechanism":                          change(`SCRAM-SHA-512`, "PLAIN"),
-		"advertised address":                             change(pageBroker, s.hidden),
+		"advertised address":                             change(guideBroker, s.hidden),
 	} {
-		mistakes[warning], _ = s.startGateway(t, wrong, pagePassword)
+		mistakes[warning], _ = s.startGateway(t, wrong, guidePassword)
 	}
 	mistakes["or the password"], _ = s.startGateway(t, uplink, "wrong")
 	for warning, g := range mistakes {
@@ -180,8 +180,8 @@ func TestUplinkPage(t *testing.T) {
 
 	must(t, g.AwaitDrained(await.Context(t), nil))
 	reader := fakekafka.NewReader(s.Addr())
-	if n, err := reader.Count(await.Context(t), metadata.DefaultStream); err != nil || n != ledger.Tally().Confirmed {
-		t.Errorf("got %d records upstream, %v; want %d", n, err, ledger.Tally().Confirmed)
+	if n, err := reader.Count(await.Context(t), metadata.DefaultStream); err != nil || n != ledger.Tally().Acked {
+		t.Errorf("got %d records upstream, %v; want %d", n, err, ledger.Tally().Acked)
 	}
 	must(t, g.Terminate()) // after a rejection, reports back off for ten minutes
 	must(t, g.Start(await.Context(t)))

@@ -51,8 +51,8 @@ func newSharedTopic(t *testing.T, brokers []*apachekafka.Broker, name string) {
 	awaitInSync(t, brokers[0])
 }
 
-// leaderOf returns the leader of a topic's partition, and its followers.
-func leaderOf(t *testing.T, brokers []*apachekafka.Broker, topic string) (leader *apachekafka.Broker, followers []*apachekafka.Broker) {
+// findLeader returns the leader of a topic's partition, and its followers.
+func findLeader(t *testing.T, brokers []*apachekafka.Broker, topic string) (leader *apachekafka.Broker, followers []*apachekafka.Broker) {
 	t.Helper()
 	a := admin(t, brokers[0])
 	await.True(t, func() bool {
@@ -66,8 +66,8 @@ func leaderOf(t *testing.T, brokers []*apachekafka.Broker, topic string) (leader
 	return leader, followers
 }
 
-// together calls do for all brokers concurrently.
-func together(t *testing.T, brokers []*apachekafka.Broker, do func(*apachekafka.Broker) error) {
+// forAllBrokers calls do for all brokers concurrently.
+func forAllBrokers(t *testing.T, brokers []*apachekafka.Broker, do func(*apachekafka.Broker) error) {
 	t.Helper()
 	failures := make([]error, len(brokers))
 	var calls sync.WaitGroup
@@ -98,8 +98,8 @@ func TestLeaderDiesWithUnreplicatedBatch(t *testing.T) {
 	brokers := startCluster(t, 3, map[string]string{"broker.session.timeout.ms": "40000"}) // longer than the followers are stopped
 	log := newBacklog("unreplicated", 0)
 	newSharedTopic(t, brokers, log.id.Stream)
-	leader, followers := leaderOf(t, brokers, log.id.Stream)
-	together(t, followers, func(b *apachekafka.Broker) error { return syscall.Kill(b.PID(), syscall.SIGSTOP) })
+	leader, followers := findLeader(t, brokers, log.id.Stream)
+	forAllBrokers(t, followers, func(b *apachekafka.Broker) error { return syscall.Kill(b.PID(), syscall.SIGSTOP) })
 	othersWrite(t, leader, log.id.Stream, 1, kgo.LeaderAck()) // the response to the followers' last Fetch
 
 	first := drainTo(t, leader, log, newState(), nil)
@@ -121,7 +121,7 @@ func TestLeaderDiesWithUnreplicatedBatch(t *testing.T) {
 	}
 
 	leader.Kill()
-	together(t, followers, func(b *apachekafka.Broker) error { return syscall.Kill(b.PID(), syscall.SIGCONT) })
+	forAllBrokers(t, followers, func(b *apachekafka.Broker) error { return syscall.Kill(b.PID(), syscall.SIGCONT) })
 	log.fill(t, 1, 10)
 	next.awaitDrained()
 	checkOwnRecords(t, followers[0], log)
@@ -138,9 +138,9 @@ func TestClusterIsRestoredAfterCrashes(t *testing.T) {
 	g.awaitDrained()
 	othersWrite(t, brokers[0], log.id.Stream, manyRecords, kgo.AllISRAcks())
 	whileDown := func(do func(*apachekafka.Broker) error) {
-		together(t, brokers, func(b *apachekafka.Broker) error { b.Kill(); return nil })
-		together(t, brokers, do)
-		together(t, brokers, func(b *apachekafka.Broker) error { return b.Start(t.Context()) })
+		forAllBrokers(t, brokers, func(b *apachekafka.Broker) error { b.Kill(); return nil })
+		forAllBrokers(t, brokers, do)
+		forAllBrokers(t, brokers, func(b *apachekafka.Broker) error { return b.Start(t.Context()) })
 		awaitInSync(t, brokers[0])
 	}
 	whileDown(func(b *apachekafka.Broker) error { return os.CopyFS(b.Data()+".backup", os.DirFS(b.Data())) })
@@ -181,7 +181,7 @@ func TestLeadersAndGatewayAreKilled(t *testing.T) {
 	fleet := rig.StartFleet(t.Context(), g.Address, l, 4, 20*time.Millisecond)
 	for range 3 {
 		awaitMoreInCluster(t, brokers[0])
-		leader, followers := leaderOf(t, brokers, metadata.DefaultStream)
+		leader, followers := findLeader(t, brokers, metadata.DefaultStream)
 		leader.Kill()
 		g.Kill()
 		othersWrite(t, followers[0], metadata.DefaultStream, manyRecords, kgo.AllISRAcks())
@@ -201,13 +201,13 @@ func TestLeadersAndGatewayAreKilled(t *testing.T) {
 		return nil
 	})
 	must(t, err)
-	t.Logf("%d messages acknowledged, %d records upstream", v.Confirmed, v.Arrived)
-	if !v.Good() {
-		t.Errorf("%d lost, %d duplicated, %d out of order, %d invented, want none; %s", v.Lost, v.Duplicated, v.Disordered, v.Invented, v.Example)
+	t.Logf("%d messages acknowledged, %d records upstream", v.Acked, v.Arrived)
+	if !v.OK() {
+		t.Errorf("%d lost, %d duplicated, %d out of order, %d invented, want none; %s", v.Lost, v.Duplicated, v.Reordered, v.Invented, v.Example)
 	}
 	d, err := g.Status(t.Context())
 	must(t, err)
-	if d.Unproven.Records() > 0 {
-		t.Errorf("got the possible duplicates %+v, want none", d.Unproven)
+	if d.PossibleDuplicates.Records() > 0 {
+		t.Errorf("got the possible duplicates %+v, want none", d.PossibleDuplicates)
 	}
 }

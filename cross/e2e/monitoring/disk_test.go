@@ -27,7 +27,7 @@ func TestFullDisk(t *testing.T) {
 	const alert, usedPanel, timePanel = "CisternDiskFullSoon", "Disk used by the backlog", "Time until the disk is full"
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	programs, err := rig.BuildPrograms(ctx, t.TempDir())
+	programs, err := rig.BuildBinaries(ctx, t.TempDir())
 	rigtest.Must(t, err)
 	dir := t.TempDir()
 	g, err := rig.NewGateway(programs.Cistern, dir, filepath.Join(dir, "data"), "", "[storage]\nmax_bytes = '32MiB'\ndaily_write_budget = 0\n")
@@ -78,7 +78,7 @@ func TestFullDisk(t *testing.T) {
 func scrape(t *testing.T, g *rig.Gateway) string {
 	t.Helper()
 	client := http.Client{Timeout: time.Minute}
-	response, err := client.Get("http://" + g.Page + "/metrics")
+	response, err := client.Get("http://" + g.WebAddress + "/metrics")
 	rigtest.Must(t, err)
 	defer response.Body.Close()
 	text, err := io.ReadAll(response.Body)

@@ -32,7 +32,7 @@ func moveDir(from, to string) error {
 	return os.RemoveAll(from)
 }
 
-func copyCard(ctx context.Context, w *walk, args []string) error {
+func cloneDisk(ctx context.Context, w *walk, args []string) error {
 	from := w.gateway(args[0])
 	to, err := w.newGateway(args[1])
 	if err != nil {
@@ -56,18 +56,18 @@ func restoreImage(ctx context.Context, w *walk, args []string) error {
 	if err != nil {
 		return err
 	}
-	return w.gateway(args[0]).replaceCard(ctx, func(data string) error { return copyDir(w.images[n-1], data) })
+	return w.gateway(args[0]).replaceDisk(ctx, func(data string) error { return copyDir(w.images[n-1], data) })
 }
 
 func wipe(ctx context.Context, g *gateway) error {
-	return g.replaceCard(ctx, func(string) error { return nil })
+	return g.replaceDisk(ctx, func(string) error { return nil })
 }
 
-// replaceCard deletes all of a gateway's data and calls fill with the empty data directory.
-func (g *gateway) replaceCard(ctx context.Context, fill func(data string) error) error {
+// replaceDisk deletes all of a gateway's data and calls fill with the empty data directory.
+func (g *gateway) replaceDisk(ctx context.Context, fill func(data string) error) error {
 	return g.whileOff(ctx, func() error {
 		err := g.w.trackDestroyed(ctx, guarantees.AllCopiesDestroyed, func() error {
-			g.noteErasure()
+			g.recordErasure()
 			reported, err := g.takeInventory()
 			g.w.reported = append(g.w.reported, reported...)
 			if err := errors.Join(err, os.RemoveAll(g.data())); err != nil {
@@ -81,7 +81,7 @@ func (g *gateway) replaceCard(ctx context.Context, fill func(data string) error)
 		if err != nil {
 			return err
 		}
-		g.card++
+		g.diskGeneration++
 		return g.replaceDevice()
 	})
 }
@@ -97,7 +97,7 @@ func swap(ctx context.Context, w *walk, args []string) error {
 				}
 			}
 			for _, g := range []*gateway{a, b} {
-				g.card++
+				g.diskGeneration++
 				if err := g.replaceDevice(); err != nil {
 					return err
 				}

@@ -86,7 +86,7 @@ func replaceUpstream(ctx context.Context, w *walk, _ []string) error {
 	clear(w.seenAtUpstream)
 	w.backup = ""
 	w.upstreams++
-	w.ledger.EachConfirmed(func(topic string, _ int64) { w.firstAtNewUpstream[topic] = 0 })
+	w.ledger.EachAcked(func(topic string, _ int64) { w.firstAtNewUpstream[topic] = 0 })
 	for topic := range w.firstAtNewUpstream {
 		w.firstAtNewUpstream[topic] = w.ledger.Next(topic)
 	}

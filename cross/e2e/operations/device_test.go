@@ -44,7 +44,7 @@ func (d *device) stop() error {
 
 // topic returns the topic of the gateway's device. Each disk has its own, because ordering is guaranteed only
 // for records on the same disk.
-func (g *gateway) topic() string { return fmt.Sprint(g.id, g.card) }
+func (g *gateway) topic() string { return fmt.Sprint(g.id, g.diskGeneration) }
 
 // replaceDevice starts a new device with the current disk's topic.
 func (g *gateway) replaceDevice() error {
@@ -60,7 +60,7 @@ func (g *gateway) awaitRecords(ctx context.Context, n int) error {
 	first := g.w.ledger.Next(topic)
 	warnings := time.NewTicker(warningInterval)
 	defer warnings.Stop()
-	for g.w.confirmedSince(topic, first) < n {
+	for g.w.ackedSince(topic, first) < n {
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("%s acknowledges nothing: %w\n%s", g.Name, context.Cause(ctx), g.w.allStatus())
@@ -81,9 +81,9 @@ func (g *gateway) awaitRecords(ctx context.Context, n int) error {
 // warningInterval is the time between two calls of followWarnings.
 const warningInterval = time.Second
 
-func (w *walk) confirmedSince(topic string, first int64) (n int) {
+func (w *walk) ackedSince(topic string, first int64) (n int) {
 	for seq := first; seq < w.ledger.Next(topic); seq++ {
-		if w.ledger.IsConfirmed(topic, seq) {
+		if w.ledger.IsAcked(topic, seq) {
 			n++
 		}
 	}

@@ -53,7 +53,7 @@ func (w *walk) finish(ctx context.Context) ([]rig.Fault, error) {
 		if err := g.AwaitStatus(ctx, func(d *api.Document) bool { last[g.topic()] = d; return true }); err != nil {
 			return nil, err
 		}
-		w.noteReports(last[g.topic()])
+		w.recordReports(last[g.topic()])
 	}
 	for _, g := range w.gateways {
 		if err := g.cutPower(); err != nil {
@@ -81,10 +81,10 @@ func (w *walk) finish(ctx context.Context) ([]rig.Fault, error) {
 	return nil, err
 }
 
-// noteReports records the possible duplicates that a gateway warns about.
-func (w *walk) noteReports(d *api.Document) {
+// recordReports records the possible duplicates that a gateway warns about.
+func (w *walk) recordReports(d *api.Document) {
 	if slices.ContainsFunc(d.Health, func(a api.ActiveWarning) bool { return a.Code == api.PossibleDuplicates }) {
-		w.reported = append(w.reported, d.Unproven.Ranges...)
+		w.reported = append(w.reported, d.PossibleDuplicates.Ranges...)
 	}
 }
 
@@ -132,7 +132,7 @@ func (w *walk) hasBacklog(ctx context.Context) bool {
 
 // kinds returns the kinds of the faults, the worst first.
 func kinds(faults []rig.Fault) []string {
-	return slices.DeleteFunc([]string{rig.Lost, rig.Invented, rig.Duplicated, rig.Disordered, moved}, func(kind string) bool {
+	return slices.DeleteFunc([]string{rig.Lost, rig.Invented, rig.Duplicated, rig.Reordered, moved}, func(kind string) bool {
 		return !slices.ContainsFunc(faults, func(f rig.Fault) bool { return f.Kind == kind })
 	})
 }

@@ -13,9 +13,9 @@ import (
 	"cistern/cross/internal/rig"
 )
 
-// settings is the config for a small disk. Records are not compressed, so that the test can search for their
+// gatewayTOML is the config for a small disk. Records are not compressed, so that the test can search for their
 // bytes.
-const settings = `
+const gatewayTOML = `
 [storage]
 max_bytes = "64MiB"
 
@@ -36,15 +36,15 @@ const diskSize = 128 << 20
 // gateway is a gateway with a disk, and a device that publishes to it.
 type gateway struct {
 	*rig.Gateway
-	w       *walk
-	id      string
-	renamed int    // number of renames
-	card    int    // number of times the disk was replaced
-	site    string // name of its site, or "" if it has none
-	expect  int    // bootstrap_expect
-	isOn    bool
-	disk    *rig.Disk // holds its data directory; nil without CISTERN_OPERATIONS_DISKS
-	device  *device
+	w              *walk
+	id             string
+	renamed        int    // number of renames
+	diskGeneration int    // number of times the disk was replaced
+	site           string // name of its site, or "" if it has none
+	expect         int    // bootstrap_expect
+	isOn           bool
+	disk           *rig.Disk // holds its data directory; nil without CISTERN_OPERATIONS_DISKS
+	device         *device
 
 	address, gossip, listen string // for devices, site.gossip and site.listen
 }
@@ -97,7 +97,7 @@ func (g *gateway) configure() error {
 	if g.renamed > 0 {
 		name += fmt.Sprint("-", g.renamed)
 	}
-	more := settings
+	more := gatewayTOML
 	if g.site != "" {
 		key, err := g.w.key(g.site)
 		if err != nil {
@@ -171,7 +171,7 @@ func (g *gateway) shutDown() error {
 func (g *gateway) keepLog() {
 	output := g.Process().Output()
 	g.w.log = append(g.w.log, fmt.Sprintf("%s:\n%s", g.Name, output))
-	for _, match := range keptAs.FindAllStringSubmatch(output, -1) {
+	for _, match := range renamedTo.FindAllStringSubmatch(output, -1) {
 		g.w.orphaned = append(g.w.orphaned, match[1])
 	}
 }

@@ -121,7 +121,7 @@ func (w *walk) awaitService(ctx context.Context, gateways []*gateway) error {
 			return err
 		}
 		for r := range arrived {
-			if from, ok := first[r.Topic]; ok && r.Seq >= from && w.ledger.IsConfirmed(r.Topic, r.Seq) {
+			if from, ok := first[r.Topic]; ok && r.Seq >= from && w.ledger.IsAcked(r.Topic, r.Seq) {
 				delete(first, r.Topic)
 			}
 		}

@@ -81,5 +81,5 @@ func (g *gateway) takeInventory() ([]status.InDoubtRange, error) {
 	return drain.LoadPossibleDuplicates(store.State()).Ranges, g.w.inventory.readLogs(g.topic(), store)
 }
 
-// keptAs finds the name of an orphaned stream in a gateway's log.
-var keptAs = regexp.MustCompile(`level=WARN .* renamed_to=(\S+)`)
+// renamedTo finds the name of an orphaned stream in a gateway's log.
+var renamedTo = regexp.MustCompile(`level=WARN .* renamed_to=(\S+)`)

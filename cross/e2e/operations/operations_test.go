@@ -25,7 +25,7 @@ const (
 	maxParallel  = 8  // seeds run concurrently; they mostly wait for timeouts
 )
 
-var programs rig.Programs
+var programs rig.Binaries
 
 func TestMain(m *testing.M) {
 	flag.Parse()
@@ -37,14 +37,14 @@ func TestMain(m *testing.M) {
 		panic(err)
 	}
 	rigtest.Main(m, func(ctx context.Context, dir string) (err error) {
-		programs, err = rig.BuildPrograms(ctx, dir)
+		programs, err = rig.BuildBinaries(ctx, dir)
 		return err
 	}, nil)
 }
 
 // number returns the number in an environment variable, or the given default if it is not set.
-func number(t *testing.T, name string, standard int) int {
-	n, err := strconv.Atoi(cmp.Or(os.Getenv(name), strconv.Itoa(standard)))
+func number(t *testing.T, name string, fallback int) int {
+	n, err := strconv.Atoi(cmp.Or(os.Getenv(name), strconv.Itoa(fallback)))
 	if err != nil {
 		t.Fatalf("%s: %v", name, err)
 	}
@@ -146,13 +146,13 @@ const (
 
 // outcome is the result of a sequence of steps.
 type outcome struct {
-	steps     []step                       // steps that were performed
-	confirmed int64                        // number of acknowledged records
-	excused   map[guarantees.Exception]int // number of faults by exception
-	notes     []string
-	kinds     []string // of err, the worst first; nil without an error
-	err       error
-	log       string // output of the gateways, after an error
+	steps   []step                       // steps that were performed
+	acked   int64                        // number of acknowledged records
+	excused map[guarantees.Exception]int // number of faults by exception
+	notes   []string
+	kinds   []string // of err, the worst first; nil without an error
+	err     error
+	log     string // output of the gateways, after an error
 }
 
 // runUntilNil performs steps until next returns nil, then checks the upstream's records.
@@ -204,7 +204,7 @@ func runUntilNil(t *testing.T, next func(*walk) step) *outcome {
 		o.log = w.allOutput()
 	}
 	o.notes = w.notes
-	o.confirmed, o.excused = w.ledger.Tally().Confirmed, w.excused
+	o.acked, o.excused = w.ledger.Tally().Acked, w.excused
 	return o
 }
 
@@ -230,7 +230,7 @@ func (o *outcome) report(t *testing.T) {
 	for _, n := range o.notes {
 		fmt.Fprintf(&list, "     %s\n", n)
 	}
-	t.Logf("%d records acknowledged; exceptions: %v\n%s", o.confirmed, o.excused, &list)
+	t.Logf("%d records acknowledged; exceptions: %v\n%s", o.acked, o.excused, &list)
 	if o.err != nil {
 		t.Errorf("%v\n\nto repeat: CISTERN_OPERATIONS_STEPS='%s' go test -run TestSteps -v ./cross/e2e/operations\n%s", o.err, strings.TrimSuffix(script.String(), "; "), o.log)
 	}

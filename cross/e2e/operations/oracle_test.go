@@ -46,7 +46,7 @@ func (o *oracle) judge(ledger *rig.Ledger, upstream []fakekafka.Record) (faults 
 		}
 		return nil
 	})
-	all := slices.DeleteFunc(v.Faults, func(f rig.Fault) bool { return f.Kind == rig.Disordered }) // the ledger knows no partitions
+	all := slices.DeleteFunc(v.Faults, func(f rig.Fault) bool { return f.Kind == rig.Reordered }) // the ledger knows no partitions
 	excused = map[guarantees.Exception]int{}
 	for _, f := range append(all, orderFaults(upstream)...) {
 		if e := o.exception(f); e != "" {
@@ -70,7 +70,7 @@ func orderFaults(upstream []fakekafka.Record) (faults []rig.Fault) {
 		r, _ := parseRecord(u.Value)
 		from := source{r.Topic, u.Partition}
 		if len(partitions[r]) == 0 && r.Seq < newest[from] {
-			faults = append(faults, rig.Fault{Kind: rig.Disordered, Topic: r.Topic, Seq: r.Seq, After: newest[from]})
+			faults = append(faults, rig.Fault{Kind: rig.Reordered, Topic: r.Topic, Seq: r.Seq, After: newest[from]})
 		}
 		newest[from], partitions[r] = max(newest[from], r.Seq), append(partitions[r], u.Partition)
 	}
@@ -94,13 +94,13 @@ func (o *oracle) exception(f rig.Fault) guarantees.Exception {
 		}
 		return o.gone[r]
 	case rig.Duplicated:
-		if o.isDoubted(r) && o.hasTwoIdentities(r) {
+		if o.isInDoubt(r) && o.hasTwoIdentities(r) {
 			return guarantees.OrphanedDuplicates
 		}
 		if o.isReported(r, drain.DoubtRecreated) {
 			return guarantees.TopicRecreated
 		}
-	case rig.Disordered:
+	case rig.Reordered:
 		return o.lateness(r, newer)
 	case moved:
 		if !o.shareLog(r, newer) {
@@ -119,9 +119,9 @@ func (o *oracle) lateness(r, newer record) guarantees.Exception {
 		return guarantees.ResentOrder
 	case o.isReported(r, drain.DoubtRecreated):
 		return guarantees.TopicRecreated
-	case o.isDoubted(r):
+	case o.isInDoubt(r):
 		return guarantees.OrphanedDuplicates
-	case o.isOrphanedWithout(r, newer) && len(o.disksOf(r, newer)) > 1: // a single gateway drains its older logs first
+	case o.isOrphanedWithout(r, newer) && len(o.disksWith(r, newer)) > 1: // a single gateway drains its older logs first
 		return guarantees.OrphanedOrder
 	case o.wasLeftBehind(r, newer):
 		return guarantees.LeftSiteOrder
@@ -151,7 +151,7 @@ func (o *oracle) isReported(r record, reason status.DoubtReason) bool {
 	return false
 }
 
-func (o *oracle) isDoubted(r record) bool {
+func (o *oracle) isInDoubt(r record) bool {
 	return o.isReported(r, drain.DoubtOrphaned) || o.isReported(r, drain.DoubtParked)
 }
 
@@ -211,7 +211,7 @@ func (o *oracle) shareLog(a, b record) bool {
 	return isWith(a, b) && isWith(b, a)
 }
 
-func (o *oracle) disksOf(all ...record) map[string]bool {
+func (o *oracle) disksWith(all ...record) map[string]bool {
 	disks := map[string]bool{}
 	for _, r := range all {
 		for _, at := range o.inventory[r] {
@@ -258,7 +258,7 @@ func TestOracle(t *testing.T) {
 	lost := func(seq int64) rig.Fault { return rig.Fault{Kind: rig.Lost, Topic: "t", Seq: seq} }
 	twice := func(seq int64) rig.Fault { return rig.Fault{Kind: rig.Duplicated, Topic: "t", Seq: seq} }
 	late := func(seq, after int64) rig.Fault {
-		return rig.Fault{Kind: rig.Disordered, Topic: "t", Seq: seq, After: after}
+		return rig.Fault{Kind: rig.Reordered, Topic: "t", Seq: seq, After: after}
 	}
 	unreported := func(o *oracle) { o.reported, o.orphaned = nil, nil }
 	deleted := func(o *oracle) { o.deleted[record{"t", 1}] = struct{}{} }
@@ -289,7 +289,7 @@ func TestOracle(t *testing.T) {
 			o, ledger := newOracle(), rig.NewLedger()
 			for seq := int64(1); seq <= 5; seq++ {
 				ledger.Published("t", seq, payload("t", seq))
-				ledger.Confirmed("t", seq)
+				ledger.Acked("t", seq)
 				r, inSite := record{"t", seq}, location{disk: "a0", log: metadata.PartitionID{Stream: stream}, offset: seq - 1}
 				if seq >= 4 {
 					inSite.epoch = 1

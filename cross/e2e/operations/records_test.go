@@ -126,10 +126,10 @@ func (w *walk) trackDestroyed(ctx context.Context, e guarantees.Exception, do fu
 	return nil
 }
 
-// noteUncleanElection marks the records that an unclean election may have discarded: those that a replaced
+// recordUncleanElection marks the records that an unclean election may have discarded: those that a replaced
 // disk held in a replica of the partition. An out-of-sync gateway may still have their bytes, either unsynced
 // or in a parked log that it has handed over.
-func (w *walk) noteUncleanElection(p metadata.PartitionID) {
+func (w *walk) recordUncleanElection(p metadata.PartitionID) {
 	for r, locations := range w.inventory {
 		if w.gone[r] == "" && slices.ContainsFunc(locations, func(at location) bool { return at.log == p }) {
 			w.gone[r] = guarantees.UncleanElection

@@ -27,8 +27,8 @@ func (w *walk) members(site string) []*gateway {
 	return slices.DeleteFunc(slices.Clone(w.gateways), func(g *gateway) bool { return g.site != site })
 }
 
-// noteDeparture is called when a stopped gateway leaves its site.
-func (g *gateway) noteDeparture() {
+// recordDeparture is called when a stopped gateway leaves its site.
+func (g *gateway) recordDeparture() {
 	g.w.departures[g.topic()] = append(g.w.departures[g.topic()], g.w.ledger.Next(g.topic()))
 }
 
@@ -44,7 +44,7 @@ func formSite(ctx context.Context, w *walk, args []string) error {
 			return err
 		}
 	}
-	return confirmRecords(ctx, w, []string{"1"}) // the first acknowledgment shows that the site has formed
+	return ackRecords(ctx, w, []string{"1"}) // the first acknowledgment shows that the site has formed
 }
 
 func join(ctx context.Context, w *walk, args []string) error {
@@ -62,7 +62,7 @@ func join(ctx context.Context, w *walk, args []string) error {
 
 func leave(ctx context.Context, g *gateway) error {
 	return g.whileOff(ctx, func() error {
-		g.noteDeparture()
+		g.recordDeparture()
 		g.site = ""
 		return nil
 	})

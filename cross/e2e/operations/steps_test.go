@@ -21,7 +21,7 @@ type operation struct {
 }
 
 var operations = []operation{
-	{"records", 12, "each running gateway acknowledges %s more records", counts, confirmRecords},
+	{"records", 12, "each running gateway acknowledges %s more records", counts, ackRecords},
 	{"uplink-down", 4, "the uplink is cut", whenConnected, func(_ context.Context, w *walk, _ []string) error {
 		w.connected = false
 		w.uplink.Cut()
@@ -34,7 +34,7 @@ var operations = []operation{
 	{"power-off", 3, "gateway %s loses power", running, each(func(_ context.Context, g *gateway) error { return g.cutPower() })},
 	{"shut-down", 1, "gateway %s is shut down", running, each(func(_ context.Context, g *gateway) error { return g.shutDown() })},
 	{"start", 6, "gateway %s is started", stopped, each(func(ctx context.Context, g *gateway) error { return g.start(ctx) })},
-	{"copy-card", 3, "the disk of gateway %s is copied for a new gateway, %s", cardCopies, copyCard},
+	{"copy-card", 3, "the disk of gateway %s is copied for a new gateway, %s", diskClones, cloneDisk},
 	{"save-image", 3, "an image of the disk of gateway %s is saved", all, each(saveImage)},
 	{"restore-image", 3, "the disk of gateway %s is replaced by image %s", imagesFor, restoreImage},
 	{"empty-card", 1, "gateway %s gets an empty disk", all, each(wipe)},
@@ -133,7 +133,7 @@ func running(w *walk) [][]string { return w.choose(func(g *gateway) bool { retur
 
 func stopped(w *walk) [][]string { return w.choose(func(g *gateway) bool { return !g.isOn }) }
 
-func cardCopies(w *walk) (args [][]string) {
+func diskClones(w *walk) (args [][]string) {
 	if len(w.gateways) == maxGateways {
 		return nil
 	}
@@ -203,7 +203,7 @@ func each(do func(ctx context.Context, g *gateway) error) func(context.Context, 
 	return func(ctx context.Context, w *walk, args []string) error { return do(ctx, w.gateway(args[0])) }
 }
 
-func confirmRecords(ctx context.Context, w *walk, args []string) error {
+func ackRecords(ctx context.Context, w *walk, args []string) error {
 	n, err := strconv.Atoi(args[0])
 	if err != nil {
 		return err

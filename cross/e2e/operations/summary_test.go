@@ -17,11 +17,11 @@ import (
 // erasure records the erasure of a disk that belonged to a site.
 type erasure struct {
 	disk, siteID string
-	witnesses    []string // the disks of the site's other gateways at that time
+	peerDisks    []string // the disks of the site's other gateways at that time
 }
 
-// noteErasure is called before the disk of a stopped gateway is erased.
-func (g *gateway) noteErasure() {
+// recordErasure is called before the disk of a stopped gateway is erased.
+func (g *gateway) recordErasure() {
 	r, err := quorum.Inspect(filepath.Join(g.data(), "quorum"))
 	if err != nil || r.Site == "" || g.site == "" {
 		return // no other gateway relied on this disk
@@ -29,7 +29,7 @@ func (g *gateway) noteErasure() {
 	e := erasure{disk: g.topic(), siteID: r.Site}
 	for _, other := range g.w.members(g.site) {
 		if other != g {
-			e.witnesses = append(e.witnesses, other.topic())
+			e.peerDisks = append(e.peerDisks, other.topic())
 		}
 	}
 	g.w.erasures = append(g.w.erasures, e)
@@ -45,7 +45,7 @@ func (o *oracle) checkSummary(disk string, d *api.Document, lost []record) error
 		return nil
 	}
 	for _, e := range o.erasures {
-		if e.siteID != d.Site.ID || !slices.Contains(e.witnesses, disk) {
+		if e.siteID != d.Site.ID || !slices.Contains(e.peerDisks, disk) {
 			continue
 		}
 		for _, r := range lost {
@@ -65,7 +65,7 @@ func (o *oracle) checkSummary(disk string, d *api.Document, lost []record) error
 
 // lostRecords returns the acknowledged records that no upstream cluster has ever had.
 func lostRecords(ledger *rig.Ledger, arrived ...records) (lost []record) {
-	ledger.EachConfirmed(func(topic string, seq int64) {
+	ledger.EachAcked(func(topic string, seq int64) {
 		r := record{topic, seq}
 		if !slices.ContainsFunc(arrived, func(at records) bool { return at.has(r) }) {
 			lost = append(lost, r)

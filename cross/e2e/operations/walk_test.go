@@ -16,7 +16,7 @@ const stream = metadata.DefaultStream
 
 // walk is a sequence of random operations, with its gateways, upstream and devices.
 type walk struct {
-	programs  rig.Programs
+	programs  rig.Binaries
 	dir       string
 	disks     bool // each gateway has its own file system, for power cuts; needs root
 	uplink    *rig.Uplink
@@ -38,7 +38,7 @@ type walk struct {
 	log    []string // output of all processes that have exited
 }
 
-func newWalk(p rig.Programs, dir string) *walk {
+func newWalk(p rig.Binaries, dir string) *walk {
 	return &walk{programs: p, dir: dir, disks: os.Getenv("CISTERN_OPERATIONS_DISKS") != "", ledger: rig.NewLedger(), keys: map[string]int{},
 		oracle: newOracle(), seenAtUpstream: records{}}
 }

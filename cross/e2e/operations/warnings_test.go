@@ -47,8 +47,8 @@ func (g *gateway) followWarnings(ctx context.Context) error {
 				g.w.note("%s waits for the site of a gateway that has left: restart", g.Name)
 				return g.restart(ctx)
 			}
-			isInVain := slices.ContainsFunc(d.Site.Quorum.Voters, g.hasLeft) || g.seesAll(d.Site) // there is no gateway left to start
-			if strings.Contains(d.Site.WaitsFor, "`cistern site remove` without a name") && isInVain {
+			hopeless := slices.ContainsFunc(d.Site.Quorum.Voters, g.hasLeft) || g.seesAll(d.Site) // there is no gateway left to start
+			if strings.Contains(d.Site.WaitsFor, "`cistern site remove` without a name") && hopeless {
 				g.w.note("%s began to form a site with a gateway that has left or forgotten it: cistern site remove", g.Name)
 				return forget(ctx, g)
 			}
@@ -107,7 +107,7 @@ func (g *gateway) electLeaders(d *api.Document) error {
 			id := fmt.Sprintf("%s/%d", s.Name, p.Partition)
 			if _, err := g.Run("partitions", "elect", id, "--unclean", "--yes"); err == nil { // after an error, the next call tries again
 				if !strings.HasSuffix(p.Awaits, api.AwaitsElection) { // an orphaned log is drained, so this election excuses no loss
-					g.w.noteUncleanElection(s.ID(&p))
+					g.w.recordUncleanElection(s.ID(&p))
 				}
 				g.w.note("%s has no leader: cistern partitions elect --unclean", id)
 			}
@@ -149,7 +149,7 @@ func (w *walk) recoverSite(ctx context.Context, site string) error {
 			if err := g.forgetSite(); err != nil {
 				return err
 			}
-		} else if err := g.recoverAlone(newest.Servers); err != nil {
+		} else if err := g.recoverAsSoleVoter(newest.Servers); err != nil {
 			return err
 		}
 	}
@@ -161,8 +161,8 @@ func (w *walk) recoverSite(ctx context.Context, site string) error {
 	return nil
 }
 
-// recoverAlone makes a stopped gateway the only voter among servers, unless it is that already.
-func (g *gateway) recoverAlone(servers []quorum.Server) error {
+// recoverAsSoleVoter makes a stopped gateway the only voter among servers, unless it is that already.
+func (g *gateway) recoverAsSoleVoter(servers []quorum.Server) error {
 	var others []string
 	for _, s := range servers {
 		if s.Voter && s.Name != g.Name {
@@ -179,7 +179,7 @@ func (g *gateway) recoverAlone(servers []quorum.Server) error {
 // forgetSite runs cistern site remove without a name. It is not an error if the gateway has no site or has
 // never been started with its disk.
 func (g *gateway) forgetSite() error {
-	g.noteDeparture()
+	g.recordDeparture()
 	_, err := g.Run("site", "remove", "--yes")
 	if err != nil && (strings.Contains(err.Error(), "does not belong to a site") || strings.Contains(err.Error(), "holds no store")) {
 		return nil

@@ -22,7 +22,7 @@ const (
 func TestRelease(t *testing.T) {
 	shell(t, root, "make release VERSION="+version)
 	t.Run("signature", checkSignature)
-	t.Run("programs", checkPrograms)
+	t.Run("programs", checkBinaries)
 	t.Run("licences", checkLicenses)
 	t.Run("images", checkImages)
 	t.Run("reproducible", checkReproducible)
@@ -42,8 +42,8 @@ func checkSignature(t *testing.T) {
 	}
 }
 
-// checkPrograms runs each binary on the oldest CPU that it supports.
-func checkPrograms(t *testing.T) {
+// checkBinaries runs each binary on the oldest CPU that it supports.
+func checkBinaries(t *testing.T) {
 	for arch, emulator := range map[string]string{
 		"armv6": "qemu-arm-static -cpu arm1176", "armv7": "qemu-arm-static -cpu cortex-a7",
 		"arm64": "qemu-aarch64-static -cpu cortex-a53", "amd64": "qemu-x86_64-static -cpu qemu64",

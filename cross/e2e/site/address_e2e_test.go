@@ -16,7 +16,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-var floating4 = netip.MustParsePrefix("10.77.0.100/24")
+var vip4 = netip.MustParsePrefix("10.77.0.100/24")
 
 // prepareVIP creates a three-node site with a virtual IP, without starting it. The gateways run as the user
 // nobody with only CAP_NET_ADMIN.
@@ -69,42 +69,42 @@ func (g *Gateway) has(a netip.Addr) bool {
 	}) == nil
 }
 
-// awaitHolder waits until one of the given gateways owns the address.
-func awaitHolder(t *testing.T, a netip.Addr, among ...*Gateway) (holder *Gateway) {
+// awaitVIPOwner waits until one of the given gateways owns the address.
+func awaitVIPOwner(t *testing.T, a netip.Addr, among ...*Gateway) (owner *Gateway) {
 	t.Helper()
 	await.True(t, func() bool {
 		if i := slices.IndexFunc(among, func(g *Gateway) bool { return g.has(a) }); i >= 0 {
-			holder = among[i]
+			owner = among[i]
 		}
-		return holder != nil
+		return owner != nil
 	}, "a gateway to have %s", a)
-	return holder
+	return owner
 }
 
 // awaitAnnouncement waits until the devices' neighbor entry points to one of the given gateways, and that
 // gateway owns the address.
-func awaitAnnouncement(t *testing.T, s *Site, a netip.Addr, among ...*Gateway) (holder *Gateway) {
+func awaitAnnouncement(t *testing.T, s *Site, a netip.Addr, among ...*Gateway) (owner *Gateway) {
 	t.Helper()
 	await.True(t, func() bool {
-		holder = awaitHolder(t, a, among...)
-		hardware := strings.TrimSpace(inHost(t, holder.Host, "cat /sys/class/net/eth0/address"))
+		owner = awaitVIPOwner(t, a, among...)
+		hardware := strings.TrimSpace(inHost(t, owner.Host, "cat /sys/class/net/eth0/address"))
 		return strings.Contains(inHost(t, s.DeviceHost, "ip neighbour show "+a.String()), hardware)
 	}, "the owner to announce %s", a)
-	return holder
+	return owner
 }
 
 // A hung gateway loses the virtual IP, and another one announces it. On a busy host the address may also move
 // at other times, so the test does not assume that an owner it has seen is still the owner.
-func TestAddressLeavesHangingGateway(t *testing.T) {
+func TestVIPLeavesHangingGateway(t *testing.T) {
 	t.Parallel()
 	s := &Site{siteTOML: longTimeouts, internalTOML: longProbes}
-	prepareVIP(t, s, floating4)
-	pauseHolder(t, s, floating4.Addr())
+	prepareVIP(t, s, vip4)
+	pauseVIPOwner(t, s, vip4.Addr())
 }
 
-// pauseHolder starts a site and pauses the owner of its virtual IP until a device has connected to the next
+// pauseVIPOwner starts a site and pauses the owner of its virtual IP until a device has connected to the next
 // owner.
-func pauseHolder(t *testing.T, s *Site, a netip.Addr) {
+func pauseVIPOwner(t *testing.T, s *Site, a netip.Addr) {
 	// Only an announcement changes this entry, until the device sends to the address.
 	inHost(t, s.DeviceHost, fmt.Sprintf("ip neighbour replace %s dev eth0 lladdr 02:00:00:00:00:01 nud stale", a))
 	startAll(t, s, s.Gateways...)
@@ -114,9 +114,9 @@ func pauseHolder(t *testing.T, s *Site, a netip.Addr) {
 	awaitAnnouncement(t, s, a, s.Others(first)...)
 	await.True(t, func() bool { return !first.has(a) }, "the kernel to remove the address")
 	await.True(t, func() bool {
-		holder := awaitHolder(t, a, s.Others(first)...)
-		text := fmt.Sprint(holder.Run("status")) // fails if there are warnings, but the error includes the output
-		return strings.Contains(text, a.String()+", held by "+holder.Gateway.Name)
+		owner := awaitVIPOwner(t, a, s.Others(first)...)
+		text := fmt.Sprint(owner.Run("status")) // fails if there are warnings, but the error includes the output
+		return strings.Contains(text, a.String()+", held by "+owner.Gateway.Name)
 	}, "the status to name the owner")
 	await.True(t, func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)

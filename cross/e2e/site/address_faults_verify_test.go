@@ -20,36 +20,36 @@ import (
 	"cistern/gossip/base/await"
 )
 
-var bothVersions = map[string]netip.Prefix{"IPv4": floating4, "IPv6": netip.MustParsePrefix("fd77::100/64")}
+var bothVersions = map[string]netip.Prefix{"IPv4": vip4, "IPv6": netip.MustParsePrefix("fd77::100/64")}
 
 // startVIP starts a site created by prepareVIP and returns the owner of its virtual IP.
 func startVIP(t *testing.T, s *Site, a netip.Addr) *Gateway {
 	t.Helper()
-	watchHolders(t, s, a)
+	watchVIPOwners(t, s, a)
 	startAll(t, s, s.Gateways...)
 	must(t, s.AwaitInSync(t.Context()))
-	return awaitHolder(t, a, s.Gateways...)
+	return awaitVIPOwner(t, a, s.Gateways...)
 }
 
 // moveUntil restarts the virtual IP's owner until a wanted gateway owns it.
 func moveUntil(t *testing.T, s *Site, a netip.Addr, wanted func(*Gateway) bool) *Gateway {
 	t.Helper()
 	for range 10 {
-		holder := awaitHolder(t, a, s.Gateways...)
-		if wanted(holder) {
-			return holder
+		owner := awaitVIPOwner(t, a, s.Gateways...)
+		if wanted(owner) {
+			return owner
 		}
-		must(t, holder.Terminate())
-		awaitHolder(t, a, s.Others(holder)...)
-		must(t, holder.Start(t.Context()))
+		must(t, owner.Terminate())
+		awaitVIPOwner(t, a, s.Others(owner)...)
+		must(t, owner.Start(t.Context()))
 		must(t, s.AwaitInSync(t.Context()))
 	}
 	t.Fatal("the address does not reach the wanted gateway")
 	return nil
 }
 
-// logIn connects an MQTT 3.1.1 client without a keep-alive. The connection times out with ctx.
-func logIn(ctx context.Context, h *Host, a netip.Addr, id string) (net.Conn, *packet.Reader, error) {
+// connectMQTT connects an MQTT 3.1.1 client without a keep-alive. The connection times out with ctx.
+func connectMQTT(ctx context.Context, h *Host, a netip.Addr, id string) (net.Conn, *packet.Reader, error) {
 	nc, err := h.dial(ctx, net.JoinHostPort(a.String(), mqttPort))
 	if err != nil {
 		return nil, nil, err
@@ -67,7 +67,7 @@ func logIn(ctx context.Context, h *Host, a netip.Addr, id string) (net.Conn, *pa
 func isAcknowledged(t *testing.T, s *Site, a netip.Addr) bool {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()
-	nc, in, err := logIn(ctx, s.DeviceHost, a, "")
+	nc, in, err := connectMQTT(ctx, s.DeviceHost, a, "")
 	for i := 0; i < 20 && err == nil; i++ {
 		p := packet.Publish{QoS: 1, PacketID: uint16(i + 1), Topic: fmt.Append(nil, "probe/", i)}
 		if _, err = nc.Write(p.AppendTo(nil, packet.V311)); err == nil {
@@ -86,11 +86,11 @@ func awaitHandover(t *testing.T, s *Site, a netip.Addr, from *Gateway) {
 }
 
 // checkStays fails the test if the address leaves a gateway in the next 20 s.
-func checkStays(t *testing.T, a netip.Addr, holder *Gateway) {
+func checkStays(t *testing.T, a netip.Addr, owner *Gateway) {
 	t.Helper()
 	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		if !holder.has(a) {
-			t.Fatalf("the address has left %s", holder.Gateway.Name)
+		if !owner.has(a) {
+			t.Fatalf("the address has left %s", owner.Gateway.Name)
 		}
 	}
 }
@@ -104,28 +104,28 @@ func cutSitePort(t *testing.T, s *Site, from, to []*Gateway) {
 	}
 }
 
-func TestAddressLeavesGatewayWithoutSitePort(t *testing.T) {
+func TestVIPLeavesGatewayWithoutSitePort(t *testing.T) {
 	for name, cut := range map[string]struct{ outbound, inbound bool }{"both ways": {true, true}, "outbound": {true, false}, "inbound": {false, true}} {
 		t.Run(name, func(t *testing.T) {
-			s, a := &Site{}, floating4.Addr()
-			prepareVIP(t, s, floating4)
-			holder := startVIP(t, s, a)
+			s, a := &Site{}, vip4.Addr()
+			prepareVIP(t, s, vip4)
+			owner := startVIP(t, s, a)
 			if !cut.outbound { // the raft leader would still learn of new partition leaders, and reach them
-				holder = moveUntil(t, s, a, func(g *Gateway) bool { return g != leader(t, s) })
+				owner = moveUntil(t, s, a, func(g *Gateway) bool { return g != leader(t, s) })
 			}
 			if cut.outbound {
-				cutSitePort(t, s, []*Gateway{holder}, s.Others(holder))
+				cutSitePort(t, s, []*Gateway{owner}, s.Others(owner))
 			}
 			if cut.inbound {
-				cutSitePort(t, s, s.Others(holder), []*Gateway{holder})
+				cutSitePort(t, s, s.Others(owner), []*Gateway{owner})
 			}
-			awaitHandover(t, s, a, holder)
-			checkStays(t, a, awaitHolder(t, a, s.Others(holder)...))
+			awaitHandover(t, s, a, owner)
+			checkStays(t, a, awaitVIPOwner(t, a, s.Others(owner)...))
 		})
 	}
 }
 
-func TestAddressStaysIfMovingDoesNotHelp(t *testing.T) {
+func TestVIPStaysIfMovingDoesNotHelp(t *testing.T) {
 	for name, fault := range map[string]func(t *testing.T, s *Site, other *Gateway){
 		"no gateway reaches another":  func(t *testing.T, s *Site, _ *Gateway) { cutSitePort(t, s, s.Gateways, s.Gateways) },
 		"another gateway loses power": func(t *testing.T, _ *Site, other *Gateway) { must(t, other.Unplug()) },
@@ -135,21 +135,21 @@ func TestAddressStaysIfMovingDoesNotHelp(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s, a := &Site{}, floating4.Addr()
-			prepareVIP(t, s, floating4)
-			holder := startVIP(t, s, a)
+			s, a := &Site{}, vip4.Addr()
+			prepareVIP(t, s, vip4)
+			owner := startVIP(t, s, a)
 			other := leader(t, s)
-			if other == holder {
-				other = s.Others(holder)[0]
+			if other == owner {
+				other = s.Others(owner)[0]
 			}
-			s.StartFleet(t.Context(), 4, interval, devicesStay, holder)
+			s.StartFleet(t.Context(), 4, interval, devicesStay, owner)
 			fault(t, s, other)
-			checkStays(t, a, holder)
+			checkStays(t, a, owner)
 		})
 	}
 }
 
-func TestAddressLeavesGatewayWithBadDisk(t *testing.T) {
+func TestVIPLeavesGatewayWithBadDisk(t *testing.T) {
 	for name, fail := range map[string]func(*testing.T, *rig.Disk){
 		"I/O errors":       func(t *testing.T, d *rig.Disk) { must(t, d.Abort()) },
 		"full file system": func(t *testing.T, d *rig.Disk) { fillFileSystem(t, filepath.Join(d.Dir, "foreign")) },
@@ -165,8 +165,8 @@ func TestAddressLeavesGatewayWithBadDisk(t *testing.T) {
 			}
 			t.Cleanup(d.Close)
 			must(t, os.Chown(d.Dir, 65534, 65534))
-			s, a := &Site{data: filepath.Join(d.Dir, "data"), sendsNoise: true, internalTOML: "segment_bytes = '2MiB'"}, floating4.Addr()
-			prepareVIP(t, s, floating4)
+			s, a := &Site{data: filepath.Join(d.Dir, "data"), sendsNoise: true, internalTOML: "segment_bytes = '2MiB'"}, vip4.Addr()
+			prepareVIP(t, s, vip4)
 			bad := s.Gateways[0]
 			startVIP(t, s, a)
 			moveUntil(t, s, a, func(g *Gateway) bool { return g == bad })
@@ -179,7 +179,7 @@ func TestAddressLeavesGatewayWithBadDisk(t *testing.T) {
 }
 
 // A host that was off when the site claimed its address comes back. The owner keeps the virtual IP.
-func TestAddressConflictIsReported(t *testing.T) {
+func TestVIPConflictIsReported(t *testing.T) {
 	for name, prefix := range bothVersions {
 		t.Run(name, func(t *testing.T) {
 			s, a := &Site{}, prefix.Addr()
@@ -195,7 +195,7 @@ func TestAddressConflictIsReported(t *testing.T) {
 			inHost(t, other, add)
 			began := time.Now()
 			for _, g := range s.Gateways {
-				awaitAddressWarning(t, api.VIPConflict, hardware, g)
+				awaitVIPWarning(t, api.VIPConflict, hardware, g)
 			}
 			figure(t, "until all gateways warn", time.Since(began), 30*time.Second)
 			must(t, other.Unplug())
@@ -210,17 +210,17 @@ func TestAddressConflictIsReported(t *testing.T) {
 
 // Idle clients without a keep-alive notice that the virtual IP's owner has lost power. Those that reconnect
 // from the same port keep their new connections.
-func TestAddressMoveResetsIdleClients(t *testing.T) {
+func TestVIPMoveResetsIdleClients(t *testing.T) {
 	for name, prefix := range bothVersions {
 		t.Run(name, func(t *testing.T) {
 			s, a := &Site{}, prefix.Addr()
 			prepareVIP(t, s, prefix)
 			const clients = 2000
 			inHost(t, s.DeviceHost, fmt.Sprintf("echo 40000 %d >/proc/sys/net/ipv4/ip_local_port_range", 40000+clients+200)) // so that ports are reused
-			holder := startVIP(t, s, a)
+			owner := startVIP(t, s, a)
 			connect := func() (all []net.Conn) {
 				for i := range clients {
-					nc, _, err := logIn(await.Context(t), s.DeviceHost, a, fmt.Sprint("idle-", i))
+					nc, _, err := connectMQTT(await.Context(t), s.DeviceHost, a, fmt.Sprint("idle-", i))
 					must(t, err)
 					all = append(all, nc)
 				}
@@ -229,8 +229,8 @@ func TestAddressMoveResetsIdleClients(t *testing.T) {
 			idle := connect()
 			time.Sleep(2 * time.Second) // the other gateways learn of a connection with the next renewal
 			began := time.Now()
-			must(t, holder.Unplug())
-			holder.Kill()
+			must(t, owner.Unplug())
+			owner.Kill()
 			var noticed []float64
 			for _, nc := range idle {
 				if _, err := nc.Read(make([]byte, 1)); !strings.Contains(fmt.Sprint(err), "connection reset") {

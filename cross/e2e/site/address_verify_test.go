@@ -25,8 +25,8 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// watchHolders fails the test if two gateways ever own the address at the same time.
-func watchHolders(t *testing.T, s *Site, a netip.Addr) {
+// watchVIPOwners fails the test if two gateways ever own the address at the same time.
+func watchVIPOwners(t *testing.T, s *Site, a netip.Addr) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	t.Cleanup(func() { cancel(); <-done })
@@ -42,8 +42,8 @@ func watchHolders(t *testing.T, s *Site, a netip.Addr) {
 	}()
 }
 
-// awaitAddressWarning waits until one of the given gateways has a warning that contains text.
-func awaitAddressWarning(t *testing.T, code api.Code, text string, among ...*Gateway) {
+// awaitVIPWarning waits until one of the given gateways has a warning that contains text.
+func awaitVIPWarning(t *testing.T, code api.Code, text string, among ...*Gateway) {
 	t.Helper()
 	await.True(t, func() bool {
 		return slices.ContainsFunc(among, func(g *Gateway) bool {
@@ -55,64 +55,64 @@ func awaitAddressWarning(t *testing.T, code api.Code, text string, among ...*Gat
 
 // The virtual IP leaves a hung gateway, and then one that is cut off from its peers but not from the devices.
 // No probe crosses the cut. Two gateways never own the address at once.
-func TestAddressIsNeverTwice(t *testing.T) {
+func TestVIPNeverHasTwoOwners(t *testing.T) {
 	for name, prefix := range bothVersions {
 		t.Run(name, func(t *testing.T) {
 			s, a := &Site{}, prefix.Addr()
 			prepareVIP(t, s, prefix)
-			watchHolders(t, s, a)
-			pauseHolder(t, s, a)
-			holder := awaitHolder(t, a, s.Gateways...)
+			watchVIPOwners(t, s, a)
+			pauseVIPOwner(t, s, a)
+			owner := awaitVIPOwner(t, a, s.Gateways...)
 			await.True(t, func() bool { // it briefly does during an announcement
-				routes := inHost(t, holder.Host, "ip route get "+a.Next().String()+"; ip route get 224.0.0.251 oif eth0")
-				return !strings.Contains(routes, "src "+a.String()) && holder.has(a)
+				routes := inHost(t, owner.Host, "ip route get "+a.Next().String()+"; ip route get 224.0.0.251 oif eth0")
+				return !strings.Contains(routes, "src "+a.String()) && owner.has(a)
 			}, "the owner not to send from the virtual IP")
-			must(t, s.Net.CutOff(holder.Host, Hosts(s.Others(holder)...)...))
-			awaitHolder(t, a, s.Others(holder)...)
-			awaitAddressWarning(t, api.VIPUnassigned, "", holder)
+			must(t, s.Net.CutOff(owner.Host, Hosts(s.Others(owner)...)...))
+			awaitVIPOwner(t, a, s.Others(owner)...)
+			awaitVIPWarning(t, api.VIPUnassigned, "", owner)
 		})
 	}
 }
 
 // An operator changes the site's virtual IP. Kafka clients can bootstrap from it, and then get the gateways'
 // own addresses.
-func TestAddressIsSetForTheSite(t *testing.T) {
-	s, next := &Site{}, floating4.Addr().Next()
-	prepareVIP(t, s, floating4)
+func TestVIPIsSetForTheSite(t *testing.T) {
+	s, next := &Site{}, vip4.Addr().Next()
+	prepareVIP(t, s, vip4)
 	startAll(t, s, s.Gateways...)
 	must(t, s.AwaitInSync(t.Context()))
 	_, err := s.Gateways[0].Run("config", "set", "site.virtual_ip="+next.String()+"/24", "kafka.listen=:9092", "kafka.anonymous=true")
 	must(t, err)
-	holder := awaitHolder(t, next, s.Gateways...)
-	if slices.ContainsFunc(s.Gateways, func(g *Gateway) bool { return g.has(floating4.Addr()) }) {
+	owner := awaitVIPOwner(t, next, s.Gateways...)
+	if slices.ContainsFunc(s.Gateways, func(g *Gateway) bool { return g.has(vip4.Addr()) }) {
 		t.Error("a gateway still has the previous address")
 	}
-	if brokers := inHost(t, s.DeviceHost, "kcat -L -b "+next.String()); !strings.Contains(brokers, " at "+holder.IP+":9092") {
-		t.Errorf("got %s, want the owner at %s", brokers, holder.IP)
+	if brokers := inHost(t, s.DeviceHost, "kcat -L -b "+next.String()); !strings.Contains(brokers, " at "+owner.IP+":9092") {
+		t.Errorf("got %s, want the owner at %s", brokers, owner.IP)
 	}
 }
 
 // Another host has the address, and two gateways could not own it anyway. The third claims it once it is
 // free.
-func TestAddressFaultsAreNamed(t *testing.T) {
-	s, a := &Site{}, floating4.Addr()
-	prepareVIP(t, s, floating4)
+func TestVIPFaultsAreReported(t *testing.T) {
+	s, a := &Site{}, vip4.Addr()
+	prepareVIP(t, s, vip4)
 	withoutPermissions, able := s.Gateways[0], s.Gateways[2]
 	runAsNobody(withoutPermissions, "-all")
-	inHost(t, s.Gateways[1].Host, "ip address add "+floating4.String()+" dev eth0") // as keepalived would
+	inHost(t, s.Gateways[1].Host, "ip address add "+vip4.String()+" dev eth0") // as keepalived would
 	startAll(t, s, s.Gateways...)
-	awaitAddressWarning(t, api.VIPUnusable, "CAP_NET_ADMIN", withoutPermissions)
-	awaitAddressWarning(t, api.VIPUnusable, "has 10.77.0.100/24 already", s.Gateways[1])
-	awaitAddressWarning(t, api.VIPUnassigned, "another machine has it", able)
+	awaitVIPWarning(t, api.VIPUnusable, "CAP_NET_ADMIN", withoutPermissions)
+	awaitVIPWarning(t, api.VIPUnusable, "has 10.77.0.100/24 already", s.Gateways[1])
+	awaitVIPWarning(t, api.VIPUnassigned, "another machine has it", able)
 	if able.has(a) {
 		t.Error("a gateway has taken the address of another host")
 	}
-	inHost(t, s.Gateways[1].Host, "ip address del "+floating4.String()+" dev eth0")
+	inHost(t, s.Gateways[1].Host, "ip address del "+vip4.String()+" dev eth0")
 	s.Gateways[1].Kill()
-	awaitHolder(t, a, able)
+	awaitVIPOwner(t, a, able)
 
 	withoutPermissions.Kill()
-	awaitAddressWarning(t, api.VIPUnassigned, "no majority", able)
+	awaitVIPWarning(t, api.VIPUnassigned, "no majority", able)
 	if able.has(a) {
 		t.Error("a gateway without a majority has the address")
 	}
@@ -124,13 +124,13 @@ const (
 	maxCleanMove = 500 * time.Millisecond
 )
 
-// TestAddressFailoverTimes measures the figures in docs/devices.md. (7 min)
-func TestAddressFailoverTimes(t *testing.T) {
-	s, a := &Site{}, floating4.Addr()
-	prepareVIP(t, s, floating4)
-	watchHolders(t, s, a)
+// TestVIPFailoverTimes measures the figures in docs/devices.md. (7 min)
+func TestVIPFailoverTimes(t *testing.T) {
+	s, a := &Site{}, vip4.Addr()
+	prepareVIP(t, s, vip4)
+	watchVIPOwners(t, s, a)
 	startAll(t, s, s.Gateways...)
-	clients := startAddressClients(t, s)
+	clients := startVIPClients(t, s)
 	restart := func(g *Gateway) error { return g.Start(t.Context()) }
 	for _, fault := range []struct {
 		name       string
@@ -147,20 +147,20 @@ func TestAddressFailoverTimes(t *testing.T) {
 		for range normalOrLong(11, 31) {
 			must(t, s.AwaitInSync(t.Context()))
 			time.Sleep(2*time.Second + time.Duration(r.Int64N(int64(time.Second)))) // a gateway does not vote until 1.65 s after it starts
-			holder := awaitHolder(t, a, s.Gateways...)
+			owner := awaitVIPOwner(t, a, s.Gateways...)
 			for name, c := range clients {
-				c.awaitConfirmations(t, name)
+				c.awaitAcks(t, name)
 				c.longest.Store(0)
 			}
 			began := time.Now()
-			must(t, fault.begin(holder))
-			awaitHolder(t, a, s.Others(holder)...)
+			must(t, fault.begin(owner))
+			awaitVIPOwner(t, a, s.Others(owner)...)
 			times["the address"] = append(times["the address"], time.Since(began).Seconds())
 			for name, c := range clients {
-				c.awaitConfirmations(t, name)
+				c.awaitAcks(t, name)
 				times[name] = append(times[name], time.Duration(c.longest.Load()).Seconds())
 			}
-			must(t, fault.end(holder))
+			must(t, fault.end(owner))
 		}
 		for name, all := range times {
 			slices.Sort(all)
@@ -176,21 +176,21 @@ type gapMeter struct {
 	count, longest atomic.Int64
 }
 
-func (m *gapMeter) confirm() {
+func (m *gapMeter) ack() {
 	m.longest.Store(max(m.longest.Load(), int64(time.Since(m.last))))
 	m.last = time.Now()
 	m.count.Add(1)
 }
 
-func (m *gapMeter) awaitConfirmations(t *testing.T, client string) {
+func (m *gapMeter) awaitAcks(t *testing.T, client string) {
 	t.Helper()
 	want := m.count.Load() + 3
 	await.True(t, func() bool { return m.count.Load() >= want }, "acknowledgments at %s", client)
 }
 
-// startAddressClients starts clients that know only the virtual IP. Each has its own host and publishes ten
+// startVIPClients starts clients that know only the virtual IP. Each has its own host and publishes ten
 // messages per second.
-func startAddressClients(t *testing.T, s *Site) map[string]*gapMeter {
+func startVIPClients(t *testing.T, s *Site) map[string]*gapMeter {
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	t.Cleanup(func() { cancel(); running.Wait() })
@@ -218,26 +218,26 @@ const publishInterval = 100 * time.Millisecond
 
 // publishByPaho publishes with paho for Go, relying on its automatic reconnect.
 func publishByPaho(ctx context.Context, h *Host, m *gapMeter) error {
-	o := mqtt.NewClientOptions().AddBroker("tcp://" + net.JoinHostPort(floating4.Addr().String(), mqttPort)).SetClientID(h.IP).
+	o := mqtt.NewClientOptions().AddBroker("tcp://" + net.JoinHostPort(vip4.Addr().String(), mqttPort)).SetClientID(h.IP).
 		SetKeepAlive(10 * time.Second).SetCleanSession(false).SetConnectRetry(true).SetConnectRetryInterval(time.Second).
 		SetMaxReconnectInterval(time.Second) // otherwise its backoff doubles with each fault in the test
 	o.SetCustomOpenConnectionFn(func(u *url.URL, _ mqtt.ClientOptions) (net.Conn, error) { return h.dial(ctx, u.Host) })
 	client := mqtt.NewClient(o)
 	client.Connect()
 	defer client.Disconnect(0)
-	confirmed := make(chan struct{})
+	acked := make(chan struct{})
 	for tick := time.Tick(publishInterval); ; {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-confirmed:
-			m.confirm()
+		case <-acked:
+			m.ack()
 		case <-tick:
 			token := client.Publish("paho/"+h.IP, 1, false, "1")
 			go func() {
 				if retry.Await(ctx, token.Done()) == nil && token.Error() == nil {
 					select {
-					case confirmed <- struct{}{}:
+					case acked <- struct{}{}:
 					case <-ctx.Done():
 					}
 				}
@@ -248,11 +248,11 @@ func publishByPaho(ctx context.Context, h *Host, m *gapMeter) error {
 
 // publishByMosquitto runs one mosquitto_pub, which publishes lines and reconnects automatically.
 func publishByMosquitto(ctx context.Context, h *Host, m *gapMeter) error {
-	awaitPort := fmt.Sprintf("until mosquitto_pub -h %s -q 1 -t first -n; do sleep 0.1; done", floating4.Addr())
+	awaitPort := fmt.Sprintf("until mosquitto_pub -h %s -q 1 -t first -n; do sleep 0.1; done", vip4.Addr())
 	if err := exec.CommandContext(ctx, "ip", "netns", "exec", h.name, "sh", "-c", awaitPort).Run(); err != nil {
 		return err
 	}
-	c := exec.CommandContext(ctx, "ip", "netns", "exec", h.name, "stdbuf", "-oL", "mosquitto_pub", "-h", floating4.Addr().String(), "-k", "10", "-q", "1", "-t", "lines", "-l", "-d")
+	c := exec.CommandContext(ctx, "ip", "netns", "exec", h.name, "stdbuf", "-oL", "mosquitto_pub", "-h", vip4.Addr().String(), "-k", "10", "-q", "1", "-t", "lines", "-l", "-d")
 	in, _ := c.StdinPipe() // they fail only after Start
 	out, _ := c.StdoutPipe()
 	if err := c.Start(); err != nil {
@@ -265,7 +265,7 @@ func publishByMosquitto(ctx context.Context, h *Host, m *gapMeter) error {
 	}()
 	for lines := bufio.NewScanner(out); lines.Scan(); {
 		if strings.Contains(lines.Text(), "received PUBACK") {
-			m.confirm()
+			m.ack()
 		}
 	}
 	return c.Wait()

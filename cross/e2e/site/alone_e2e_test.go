@@ -11,32 +11,32 @@ import (
 // A standalone gateway is killed at random moments, and stopped with SIGTERM and SIGINT. Its uplink is cut
 // repeatedly before the backlog is drained. After a clean stop the exit status is 0 and the store has no
 // errors. (10 s)
-func TestGatewayAloneLosesNothing(t *testing.T) {
+func TestStandaloneGatewayLosesNothing(t *testing.T) {
 	t.Parallel()
-	restartAlone(t, 24, 5*time.Millisecond)
+	restartStandalone(t, 24, 5*time.Millisecond)
 }
 
-func restartAlone(t *testing.T, rounds int, interval time.Duration) {
-	s := startSiteWith(t, 1, &Site{alone: true})
+func restartStandalone(t *testing.T, rounds int, interval time.Duration) {
+	s := startSiteWith(t, 1, &Site{standalone: true})
 	g, r := s.Gateways[0], newRand(0)
 	f := s.StartFleet(t.Context(), 4, interval, devicesStay, g)
 	stop := func(signal syscall.Signal) {
 		t.Helper()
 		must(t, g.Process().Stop(signal))
-		g.ended = true
+		g.stopped = true
 		if out, err := g.Run("check", "--json"); err != nil {
 			t.Errorf("cistern check: %v\n%s", err, out)
 		}
 	}
 	for i := range rounds {
 		s.Uplink.Cut()
-		awaitConfirmed(t, s, 50)
+		awaitAcked(t, s, 50)
 		if i%10 == 4 {
 			g.Kill()
 			must(t, g.Start(t.Context()))
 		}
 		s.Uplink.Restore(s.Upstream.Address())
-		awaitConfirmed(t, s, 1+r.Int64N(100))
+		awaitAcked(t, s, 1+r.Int64N(100))
 		time.Sleep(time.Duration(r.Int64N(int64(10 * time.Millisecond)))) // stop at a random moment
 		switch i % 6 {
 		case 0:

@@ -19,7 +19,7 @@ func TestLastGatewayToStopStaysOff(t *testing.T) {
 	s := startWithLongTimeouts(t, 3, Stream(0, 0))
 	f := buildBacklog(t, s)
 	shutDown(t, s, s.Gateways[0])
-	awaitConfirmed(t, s, 50) // the first gateway lacks these
+	awaitAcked(t, s, 50) // the first gateway lacks these
 	must(t, f.Stop())
 	must(t, s.Gateways[1].Terminate())
 	must(t, s.Gateways[2].Terminate())
@@ -32,7 +32,7 @@ func TestLastGatewayToStopStaysOff(t *testing.T) {
 func buildBacklog(t *testing.T, s *Site) *Fleet {
 	s.Uplink.Cut()
 	f := s.StartFleet(t.Context(), 2*partitions, slowInterval, devicesMove, s.Gateways...)
-	awaitConfirmed(t, s, 100)
+	awaitAcked(t, s, 100)
 	return f
 }
 
@@ -64,9 +64,9 @@ func awaitAvailable(t *testing.T, s *Site, f *Fleet, survivors []*Gateway) time.
 		}
 		return len(Partitions(d)) > 0
 	}))
-	awaitConfirmed(t, s, 1)
+	awaitAcked(t, s, 1)
 	writable := time.Since(began)
-	awaitConfirmed(t, s, 100)
+	awaitAcked(t, s, 100)
 	must(t, f.Stop())
 	awaitDrained(t, s)
 	t.Logf("writable after %s, drained after %s", writable.Round(100*time.Millisecond), time.Since(began).Round(100*time.Millisecond))

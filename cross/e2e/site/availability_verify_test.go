@@ -25,7 +25,7 @@ func TestMinorityStaysDead(t *testing.T) {
 	running := func(*testing.T, *Site) {}
 	oneByOne := func(t *testing.T, s *Site) {
 		shutDown(t, s, s.Gateways[0])
-		awaitConfirmed(t, s, 100)
+		awaitAcked(t, s, 100)
 		s.Gateways[1].Kill()
 		s.Gateways[2].Kill()
 	}
@@ -132,7 +132,7 @@ func TestUncleanElectionTakesMostCompleteReplica(t *testing.T) {
 	s.Uplink.Cut()
 	shutDown(t, s, behind)
 	f := s.StartFleet(t.Context(), 6*partitions, interval, devicesStay, lost)
-	awaitConfirmed(t, s, 500)
+	awaitAcked(t, s, 500)
 	must(t, f.Stop())
 	must(t, ahead.Terminate())
 	lost.Kill()
@@ -161,9 +161,9 @@ func TestOneOfTwoStaysOff(t *testing.T) {
 			must(t, survivor.Start(t.Context()))
 			began := time.Now()
 			f := s.StartFleet(t.Context(), 2*partitions, slowInterval, devicesStay, survivor)
-			awaitConfirmed(t, s, 1)
+			awaitAcked(t, s, 1)
 			figure(t, "until one gateway of two acknowledges", time.Since(began), availableWithin)
-			awaitConfirmed(t, s, 100)
+			awaitAcked(t, s, 100)
 			finishAndCheck(t, s, f)
 		})
 	}

@@ -18,13 +18,13 @@ func TestFourthGatewayGetsReplicas(t *testing.T) {
 	s := startSite(t, 3, Stream(3, 2))
 	ctx := t.Context()
 	f := s.StartFleet(ctx, 9, 5*interval, devicesStay, s.Gateways...)
-	awaitConfirmed(t, s, 300)
+	awaitAcked(t, s, 300)
 	fourth, err := s.Add(3, "")
 	must(t, err)
 	joined := time.Now()
 	must(t, fourth.Start(ctx))
 	atFourth := s.StartFleet(ctx, 3, 5*interval, devicesStay, fourth)
-	awaitConfirmed(t, s, 100)
+	awaitAcked(t, s, 100)
 	replicas := func(d *api.Document) (n int) {
 		for _, p := range Partitions(d) {
 			if slices.Contains(p.ISR, fourth.Gateway.Name) {
@@ -48,15 +48,15 @@ func TestFourthGatewayGetsReplicas(t *testing.T) {
 }
 
 // A gateway comes back with its old name and an empty disk. It replicates all records again. (10 s)
-func TestEmptyCardIsFilled(t *testing.T) {
+func TestEmptyDiskIsRefilled(t *testing.T) {
 	s := startSite(t, 3, Stream(3, 2))
 	ctx := t.Context()
 	f := s.StartFleet(ctx, 9, interval, devicesMove, s.Gateways...)
-	awaitConfirmed(t, s, 2000)
+	awaitAcked(t, s, 2000)
 	g := s.Gateways[0]
 	g.Kill()
 	must(t, os.RemoveAll(g.Data))
-	awaitConfirmed(t, s, 200)
+	awaitAcked(t, s, 200)
 	began := time.Now()
 	must(t, g.Start(ctx))
 	must(t, s.AwaitInSync(t.Context()))
@@ -74,7 +74,7 @@ func TestReplicasMoveAfterReplaceAfter(t *testing.T) {
 	must(t, err)
 	down := s.byName(Partitions(d)[0].Replicas[0])
 	f := s.StartFleet(ctx, 3, 10*interval, devicesMove, s.Others(down)...)
-	awaitConfirmed(t, s, 50)
+	awaitAcked(t, s, 50)
 	down.Kill()
 	killed := time.Now()
 	awaitPartitions(t, s, func(p *api.Partition) bool {

@@ -33,10 +33,10 @@ func TestPairSurvivesEitherCrash(t *testing.T) {
 	s := startWithLongTimeouts(t, 2, Stream(2, 1))
 	f := s.StartFleet(t.Context(), 8, slowInterval, devicesStay, s.Gateways...)
 	for _, g := range s.Gateways {
-		awaitConfirmed(t, s, 100)
+		awaitAcked(t, s, 100)
 		must(t, s.AwaitInSync(t.Context()))
 		g.Kill()
-		awaitConfirmed(t, s, 100)
+		awaitAcked(t, s, 100)
 		must(t, g.Start(t.Context()))
 		must(t, s.AwaitInSync(t.Context()))
 	}
@@ -54,7 +54,7 @@ func killFollowerThenLeader(t *testing.T, rounds int) {
 	s := startWithLongTimeouts(t, 3, Stream(3, 2))
 	f := s.StartFleet(t.Context(), 9, slowInterval, devicesMove, s.Gateways...)
 	for range rounds {
-		awaitConfirmed(t, s, 100)
+		awaitAcked(t, s, 100)
 		first := leader(t, s)
 		led := ledBy(t, s, first)
 		follower := s.Others(first)[0]
@@ -82,7 +82,7 @@ func killAllRepeatedly(t *testing.T, rounds int) {
 	f := s.StartFleet(t.Context(), 9, slowInterval, devicesMove, s.Gateways...)
 	r := newRand(21)
 	for range rounds {
-		awaitConfirmed(t, s, 100)
+		awaitAcked(t, s, 100)
 		time.Sleep(time.Duration(r.Int64N(int64(300 * time.Millisecond)))) // crash at a random moment
 		was := epochs(t, s)
 		killAll(s.Gateways...)
@@ -99,13 +99,13 @@ func TestLeaderCutOffLosesNothing(t *testing.T) {
 	t.Parallel()
 	s := startWithLongTimeouts(t, 3, Stream(3, 2))
 	f := s.StartFleet(t.Context(), 9, slowInterval, devicesStay, s.Gateways...)
-	awaitConfirmed(t, s, 100)
+	awaitAcked(t, s, 100)
 	first := leader(t, s)
 	led := ledBy(t, s, first)
 	must(t, s.Net.CutOff(first.Host, Hosts(s.Others(first)...)...))
 	first.unreachable = true // AnyStatus must skip it, because it does not know the new leaders
 	awaitEpochs(t, s, led)
-	awaitConfirmed(t, s, 100)
+	awaitAcked(t, s, 100)
 	if dropped(t, s) == 0 {
 		t.Error("no frame was dropped, want some")
 	}

@@ -29,7 +29,7 @@ func startOnSmallDisk(t *testing.T, maxBytes, toml string) (*Site, *rig.Disk) {
 	}
 	t.Cleanup(d.Close)
 	toml = fmt.Sprintf("[storage]\nmax_bytes = %q\n%s", maxBytes, toml)
-	s := startSiteWith(t, 1, &Site{alone: true, sendsNoise: true, data: filepath.Join(d.Dir, "data"), toml: toml, internalTOML: "segment_bytes = '2MiB'"})
+	s := startSiteWith(t, 1, &Site{standalone: true, sendsNoise: true, data: filepath.Join(d.Dir, "data"), toml: toml, internalTOML: "segment_bytes = '2MiB'"})
 	s.Uplink.Cut()
 	return s, d
 }
@@ -38,9 +38,9 @@ func startOnSmallDisk(t *testing.T, maxBytes, toml string) (*Site, *rig.Disk) {
 // problem.
 func awaitRejection(t *testing.T, s *Site) {
 	t.Helper()
-	last, since := s.Ledger.Tally().Confirmed, time.Now()
+	last, since := s.Ledger.Tally().Acked, time.Now()
 	await.True(t, func() bool {
-		if n := s.Ledger.Tally().Confirmed; n != last {
+		if n := s.Ledger.Tally().Acked; n != last {
 			last, since = n, time.Now()
 		}
 		return time.Since(since) > 3*time.Second
@@ -59,7 +59,7 @@ func TestFullStoreLosesNothing(t *testing.T) {
 	f := s.StartFleet(t.Context(), 256, 0, devicesStay, s.Gateways...)
 	awaitRejection(t, s)
 	s.Uplink.Restore(s.Upstream.Address())
-	awaitConfirmed(t, s, 1000)
+	awaitAcked(t, s, 1000)
 	checkUpstream(t, s, f)
 }
 
@@ -68,7 +68,7 @@ func TestFullStoreLosesNothing(t *testing.T) {
 func TestFullFileSystemLosesNothing(t *testing.T) {
 	s, d := startOnSmallDisk(t, "64MiB", uncompressed)
 	f := s.StartFleet(t.Context(), 256, 0, devicesStay, s.Gateways...)
-	awaitConfirmed(t, s, 1000)
+	awaitAcked(t, s, 1000)
 	foreign := filepath.Join(d.Dir, "foreign")
 	fillFileSystem(t, foreign)
 	awaitRejection(t, s)
@@ -78,7 +78,7 @@ func TestFullFileSystemLosesNothing(t *testing.T) {
 	startAll(t, s, s.Gateways...)
 	must(t, os.Remove(foreign))
 	s.Uplink.Restore(s.Upstream.Address())
-	awaitConfirmed(t, s, 1000)
+	awaitAcked(t, s, 1000)
 	checkUpstream(t, s, f)
 }
 
@@ -103,13 +103,13 @@ func TestLeaderWithBadDiskIsReplaced(t *testing.T) {
 			}))
 			s.Uplink.Cut()
 			f := s.StartFleet(t.Context(), 256, 0, devicesStay, others...)
-			awaitConfirmed(t, s, 1000)
+			awaitAcked(t, s, 1000)
 			fail(t, d)
 			began := time.Now()
 			must(t, others[0].AwaitStatus(await.Context(t), func(d *api.Document) bool {
 				return !slices.ContainsFunc(Partitions(d), func(p api.Partition) bool { return slices.Contains(p.ISR, bad.Gateway.Name) })
 			}))
-			awaitConfirmed(t, s, 1000)
+			awaitAcked(t, s, 1000)
 			figure(t, "until all partitions are writable", time.Since(began), availableWithin)
 			s.Uplink.Restore(s.Upstream.Address())
 			bad.Kill()
@@ -142,12 +142,12 @@ func fillFileSystem(t *testing.T, name string) {
 func TestReadOnlyFileSystemLosesNothing(t *testing.T) {
 	s, d := startOnSmallDisk(t, "64MiB", "")
 	f := s.StartFleet(t.Context(), 4, time.Millisecond, devicesStay, s.Gateways...)
-	awaitConfirmed(t, s, 1000)
+	awaitAcked(t, s, 1000)
 	must(t, d.Abort())
 	awaitRejection(t, s)
 	s.Gateways[0].Kill()
 	must(t, d.Reattach())
 	startAll(t, s, s.Gateways...)
-	awaitConfirmed(t, s, 1000)
+	awaitAcked(t, s, 1000)
 	checkUpstream(t, s, f)
 }

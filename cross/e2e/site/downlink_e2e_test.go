@@ -17,8 +17,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// awaitOrderReader waits until one of the given gateways is reading commands, and returns it.
-func awaitOrderReader(t *testing.T, among ...*Gateway) (reader *Gateway) {
+// awaitCommandReader waits until one of the given gateways is reading commands, and returns it.
+func awaitCommandReader(t *testing.T, among ...*Gateway) (reader *Gateway) {
 	t.Helper()
 	await.True(t, func() bool {
 		i := slices.IndexFunc(among, func(g *Gateway) bool {
@@ -33,19 +33,19 @@ func awaitOrderReader(t *testing.T, among ...*Gateway) (reader *Gateway) {
 	return reader
 }
 
-// In TestOrdersFromTheUpstream, the reading gateway loses its uplink, is killed, and hangs. Then the site
+// In TestCommandsFromUpstream, the reading gateway loses its uplink, is killed, and hangs. Then the site
 // loses its uplink, the device goes offline, and the upstream is restored from a backup. The device receives
 // each command exactly once and in order. (60 s)
-func TestOrdersFromTheUpstream(t *testing.T) {
+func TestCommandsFromUpstream(t *testing.T) {
 	s := startSiteWith(t, 3, &Site{separateUplink: true, uplinkTOML: "timeout = '2s'\n", toml: Stream(3, 2) + rigtest.DownlinkTOML,
 		siteTOML: "[site.timing]\ndrain_after = '1s'\n", internalTOML: "drain_back_after = '3s'"})
-	ctx, desk := t.Context(), rigtest.NewDesk(t, s.Upstream.Address())
+	ctx, desk := t.Context(), rigtest.NewCommander(t, s.Upstream.Address())
 	sent := 0
 	send := func() (ids []string) {
 		for range 10 {
 			sent++
 			ids = append(ids, fmt.Sprint(sent))
-			desk.Send(rigtest.Order(fmt.Sprint(sent)))
+			desk.Send(rigtest.Command(fmt.Sprint(sent)))
 		}
 		return ids
 	}
@@ -54,7 +54,7 @@ func TestOrdersFromTheUpstream(t *testing.T) {
 		t.Helper()
 		p.Expect(ids...)
 		desk.Expect(ids[len(ids)-1], downlink.Delivered)
-		p.Off()
+		p.Disconnect()
 	}
 
 	for _, fault := range []struct {
@@ -66,7 +66,7 @@ func TestOrdersFromTheUpstream(t *testing.T) {
 		{"SIGSTOP", (*Gateway).Pause, (*Gateway).Resume}, // it wakes up with a response from the upstream and a stale position
 	} {
 		must(t, s.AwaitInSync(ctx))
-		reader := awaitOrderReader(t, s.Gateways...)
+		reader := awaitCommandReader(t, s.Gateways...)
 		t.Logf("%s: %s", reader.Gateway.Name, fault.name)
 		press, ids := connect(s.Others(reader)[0]), send()
 		must(t, fault.begin(reader))
@@ -76,7 +76,7 @@ func TestOrdersFromTheUpstream(t *testing.T) {
 	}
 
 	s.Uplink.Cut()
-	late := rigtest.Order("late", "mqtt.expiry=60")
+	late := rigtest.Command("late", "mqtt.expiry=60")
 	late.Timestamp = time.Now().Add(-time.Hour)
 	desk.Send(late)
 	ids := send()
@@ -91,7 +91,7 @@ func TestOrdersFromTheUpstream(t *testing.T) {
 		s.Upstream.Kill()
 		meanwhile()
 		must(t, s.Upstream.Start())
-		desk = rigtest.NewDesk(t, s.Upstream.Address())
+		desk = rigtest.NewCommander(t, s.Upstream.Address())
 	}
 	restartUpstream(func() { must(t, os.CopyFS(backup, os.DirFS(dir))) })
 	s.Uplink.Restore(s.Upstream.Address())

@@ -172,7 +172,7 @@ const lateTimeout = 2 * time.Second
 // them over. It returns the number of bytes that arrived from it after that.
 func pauseDrainer(ctx context.Context, t *testing.T, s *Site) int64 {
 	t.Helper()
-	awaitConfirmed(t, s, 300)
+	awaitAcked(t, s, 300)
 	must(t, s.AwaitInSync(ctx))
 	g, _ := mainDrainer(ctx, t, s)
 	must(t, g.Pause())
@@ -237,7 +237,7 @@ func TestDrainerAndUpstreamCrashes(t *testing.T) {
 	noUplink := s.Gateways[2]
 	f := s.StartFleet(ctx, 12, 5*time.Millisecond, devicesMove, s.Gateways...)
 	s.Listener.SetRate(3 * slowUplink)
-	awaitConfirmed(t, s, 300)
+	awaitAcked(t, s, 300)
 	cutting, stop := context.WithCancel(ctx)
 	defer stop()
 	var cuts atomic.Int32

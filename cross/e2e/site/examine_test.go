@@ -13,13 +13,13 @@ import (
 var p0 = metadata.PartitionID{Stream: metadata.DefaultStream, Partition: 0}
 
 // message adds a message to the ledger and returns its record.
-func message(l *rig.Ledger, by string, confirmed bool) Record {
+func message(l *rig.Ledger, by string, acked bool) Record {
 	const topic = "t"
 	seq := l.Next(topic)
 	payload := fmt.Appendf(nil, `{"seq":%d,"by":%q}`, seq, by)
 	l.Published(topic, seq, payload)
-	if confirmed {
-		l.Confirmed(topic, seq)
+	if acked {
+		l.Acked(topic, seq)
 	} else {
 		l.Abandoned()
 	}
@@ -128,7 +128,7 @@ func TestTruncateLog(t *testing.T) {
 	if n := log.truncate(9, false); n != 0 || log.Next != 4 {
 		t.Errorf("truncated past the log end: got %d and log end offset %d, want 0 and 4", n, log.Next)
 	}
-	if n := log.truncate(2, false); n != 1 || log.Next != 2 || len(log.Batches) != 2 || len(log.OnFlash) != 4 {
+	if n := log.truncate(2, false); n != 1 || log.Next != 2 || len(log.Batches) != 2 || len(log.OnDisk) != 4 {
 		t.Errorf("truncated at 2: got %+v, want 2 batches in the log and 4 on disk", log)
 	}
 	if err := log.append(oneBatch(1, 0, Record{})); err == nil {

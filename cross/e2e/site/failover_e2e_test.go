@@ -12,13 +12,13 @@ import (
 )
 
 // repetitions returns CISTERN_SITE_REPEAT, or the given default if it is not set.
-func repetitions(t *testing.T, standard int) int {
+func repetitions(t *testing.T, fallback int) int {
 	if text := os.Getenv("CISTERN_SITE_REPEAT"); text != "" {
 		n, err := strconv.Atoi(text)
 		must(t, err)
 		return n
 	}
-	return standard
+	return fallback
 }
 
 // failure is a kind of failure of the gateway that leads the most partitions.
@@ -105,7 +105,7 @@ func measure(t *testing.T, s *Site, f *Fleet, fault *failure) waits {
 	t.Helper()
 	ctx := t.Context()
 	must(t, s.AwaitInSync(ctx))
-	f.awaitEachConfirmed(t, time.Now())
+	f.awaitEachAcked(t, time.Now())
 	g := leader(t, s)
 	led := ledBy(t, s, g)
 	s.Ledger.ResetWait()
@@ -116,7 +116,7 @@ func measure(t *testing.T, s *Site, f *Fleet, fault *failure) waits {
 	}
 	g.unreachable = true
 	awaitEpochs(t, s, led)
-	f.awaitEachConfirmed(t, time.Now().Add(10*interval)) // long enough for a message to each partition
+	f.awaitEachAcked(t, time.Now().Add(10*interval)) // long enough for a message to each partition
 	w := waits{site: s.Ledger.LongestWait(), own: f.LongestWait(g)}
 	for _, other := range s.Others(g) {
 		w.other = max(w.other, f.LongestWait(other))
@@ -126,15 +126,15 @@ func measure(t *testing.T, s *Site, f *Fleet, fault *failure) waits {
 	return w
 }
 
-// awaitEachConfirmed waits until every device has received an acknowledgment after the given time.
-func (f *Fleet) awaitEachConfirmed(t *testing.T, after time.Time) {
+// awaitEachAcked waits until every device has received an acknowledgment after the given time.
+func (f *Fleet) awaitEachAcked(t *testing.T, after time.Time) {
 	t.Helper()
 	await.True(t, func() bool { return f.CurrentWait() < time.Since(after) }, "an acknowledgment for every device")
 }
 
 // With min_insync 1, devices on the other gateways get acknowledgments throughout the failover, because their
 // gateways park the records. (20 s)
-func TestParkingConfirmsDuringFailover(t *testing.T) {
+func TestParkingAcksDuringFailover(t *testing.T) {
 	s := startSite(t, 3, Stream(3, 1))
 	ctx := t.Context()
 	// Devices stay at their gateway: messages to another one could overtake parked ones.
@@ -146,7 +146,7 @@ func TestParkingConfirmsDuringFailover(t *testing.T) {
 		var others []time.Duration
 		for range repetitions(t, 2) {
 			must(t, s.AwaitInSync(ctx))
-			f.awaitEachConfirmed(t, time.Now())
+			f.awaitEachAcked(t, time.Now())
 			g := leader(t, s)
 			f.ResetWaits()
 			fault.begin(t, s, g)

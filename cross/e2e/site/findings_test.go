@@ -101,7 +101,7 @@ func (f *Findings) checkReused(journals []*Journal) {
 			if metadata.IsReserved(id.Stream) {
 				continue // parked batches are only in this gateway's journal
 			}
-			for _, b := range log.OnFlash {
+			for _, b := range log.OnDisk {
 				for offset := b.Base; offset < b.Next; offset++ {
 					at := position{id, offset, b.Epoch}
 					if sum, ok := seen[at]; ok && sum != b.Sum {
@@ -149,7 +149,7 @@ func (j *Journal) log(id metadata.PartitionID) *Log {
 
 // compareWithLedger compares replica n of each partition with the ledger.
 func (f *Findings) compareWithLedger(n int, insync map[metadata.PartitionID][]string, byName map[string]*Journal, l *rig.Ledger) error {
-	order := newOrder(l, f)
+	order := newOrderChecker(l, f)
 	v, err := l.Compare(func(visit func(string, []byte)) error {
 		for id, names := range insync {
 			name := names[n%len(names)]
@@ -203,7 +203,7 @@ func (f *Findings) AddUpstream(records []Record, l *rig.Ledger) error {
 		return err
 	}
 	f.addResult("centre", v)
-	order := newOrder(l, &Findings{}) // overtaken messages were counted in the journals
+	order := newOrderChecker(l, &Findings{}) // overtaken messages were counted in the journals
 	for _, r := range records {
 		order.add("centre", r)
 	}
@@ -212,24 +212,24 @@ func (f *Findings) AddUpstream(records []Record, l *rig.Ledger) error {
 	return nil
 }
 
-// order checks the ordering of each topic's messages. All acknowledged messages must be in order, and so must
+// orderChecker checks the ordering of each topic's messages. All acknowledged messages must be in order, and so must
 // all messages sent to the same gateway. An unacknowledged message may come after newer ones that were sent
 // to another gateway.
-type order struct {
-	f               *Findings
-	confirmed       map[string][]int64  // by topic, sorted
-	newestBy        map[[2]string]int64 // by topic and gateway
-	newest          map[string]int64    // by topic
-	newestConfirmed map[string]int64    // by topic
+type orderChecker struct {
+	f           *Findings
+	acked       map[string][]int64  // by topic, sorted
+	newestBy    map[[2]string]int64 // by topic and gateway
+	newest      map[string]int64    // by topic
+	newestAcked map[string]int64    // by topic
 }
 
-func newOrder(l *rig.Ledger, f *Findings) *order {
-	o := &order{f: f, confirmed: map[string][]int64{}, newestBy: map[[2]string]int64{}, newest: map[string]int64{}, newestConfirmed: map[string]int64{}}
-	l.EachConfirmed(func(topic string, seq int64) { o.confirmed[topic] = append(o.confirmed[topic], seq) })
+func newOrderChecker(l *rig.Ledger, f *Findings) *orderChecker {
+	o := &orderChecker{f: f, acked: map[string][]int64{}, newestBy: map[[2]string]int64{}, newest: map[string]int64{}, newestAcked: map[string]int64{}}
+	l.EachAcked(func(topic string, seq int64) { o.acked[topic] = append(o.acked[topic], seq) })
 	return o
 }
 
-func (o *order) add(where string, r Record) {
+func (o *orderChecker) add(where string, r Record) {
 	var m struct {
 		Seq int64  `json:"seq"`
 		By  string `json:"by"`
@@ -238,18 +238,18 @@ func (o *order) add(where string, r Record) {
 		return // counted as invented
 	}
 	path := [2]string{r.Topic, m.By}
-	_, confirmed := slices.BinarySearch(o.confirmed[r.Topic], m.Seq)
+	_, acked := slices.BinarySearch(o.acked[r.Topic], m.Seq)
 	switch {
 	case m.Seq < o.newestBy[path]:
 		o.f.Disorder.add("%s: %s number %d after %d, both sent to %s", where, r.Topic, m.Seq, o.newestBy[path], m.By)
-	case confirmed && m.Seq < o.newestConfirmed[r.Topic]:
-		o.f.Disorder.add("%s: %s number %d after %d, both acknowledged", where, r.Topic, m.Seq, o.newestConfirmed[r.Topic])
+	case acked && m.Seq < o.newestAcked[r.Topic]:
+		o.f.Disorder.add("%s: %s number %d after %d, both acknowledged", where, r.Topic, m.Seq, o.newestAcked[r.Topic])
 	case m.Seq < o.newest[r.Topic]:
 		o.f.Overtaken++
 	}
 	o.newestBy[path] = max(o.newestBy[path], m.Seq)
 	o.newest[r.Topic] = max(o.newest[r.Topic], m.Seq)
-	if confirmed {
-		o.newestConfirmed[r.Topic] = max(o.newestConfirmed[r.Topic], m.Seq)
+	if acked {
+		o.newestAcked[r.Topic] = max(o.newestAcked[r.Topic], m.Seq)
 	}
 }

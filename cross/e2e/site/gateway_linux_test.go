@@ -15,36 +15,36 @@ type Gateway struct {
 	*Host
 	dir         string
 	unreachable bool     // paused by SIGSTOP, or cut off: AnyStatus skips it
-	ended       bool     // by the test
+	stopped     bool     // by the test
 	crashes     []string // output of processes that exited unexpectedly
 }
 
 // Start runs the gateway's binary and returns once it responds.
 func (g *Gateway) Start(ctx context.Context) error {
 	g.checkCrash()
-	g.ended = false
+	g.stopped = false
 	return g.Gateway.Start(ctx)
 }
 
 // Kill kills the gateway with SIGKILL.
 func (g *Gateway) Kill() {
 	g.checkCrash()
-	g.ended = true
+	g.stopped = true
 	g.Gateway.Kill()
 }
 
 // Terminate stops the gateway with SIGTERM.
 func (g *Gateway) Terminate() error {
 	g.checkCrash()
-	g.ended = true
+	g.stopped = true
 	return g.Gateway.Terminate()
 }
 
 // checkCrash saves the output of a process that exited unexpectedly.
 func (g *Gateway) checkCrash() {
-	if g.Process() != nil && !g.Running() && !g.ended {
+	if g.Process() != nil && !g.Running() && !g.stopped {
 		g.crashes = append(g.crashes, g.Process().Output())
-		g.ended = true
+		g.stopped = true
 	}
 }
 

@@ -44,7 +44,7 @@ func TestIdle(t *testing.T) {
 	}
 	must(t, s.AwaitInSync(ctx))
 	f := s.StartFleet(ctx, 3, interval, devicesStay, s.Gateways...)
-	awaitConfirmed(t, s, 100)
+	awaitAcked(t, s, 100)
 	must(t, f.Stop())
 	stopped := time.Now()
 	awaitIdle(t, s)

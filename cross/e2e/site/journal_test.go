@@ -29,7 +29,7 @@ type Journal struct {
 type Log struct {
 	Start, Next int64   // log start offset and log end offset
 	Batches     []Batch // current content, in order
-	OnFlash     []Batch // all batches on disk, including truncated ones
+	OnDisk      []Batch // all batches on disk, including truncated ones
 }
 
 // Batch is a record batch on disk.
@@ -104,10 +104,10 @@ func (j *Journal) addRepacked(dir string) error {
 		for _, b := range inSegments.Batches {
 			current[b.Base] = b.Sum
 		}
-		for _, b := range inSegments.OnFlash {
+		for _, b := range inSegments.OnDisk {
 			onFlash[b.Sum] = true
 		}
-		l := &Log{Start: log.StartOffset(), Next: log.StartOffset(), OnFlash: inSegments.OnFlash}
+		l := &Log{Start: log.StartOffset(), Next: log.StartOffset(), OnDisk: inSegments.OnDisk}
 		for l.Next < log.EndOffset() {
 			raw, err := log.Read(l.Next, nil, 1)
 			if err != nil {
@@ -118,7 +118,7 @@ func (j *Journal) addRepacked(dir string) error {
 				return errors.Join(fmt.Errorf("%s: %s: the batch at offset %d is not the one in the journal", j.Name, id, l.Next), err)
 			}
 			if l.Next, l.Batches = b.Next, append(l.Batches, b); !onFlash[b.Sum] {
-				l.OnFlash = append(l.OnFlash, b)
+				l.OnDisk = append(l.OnDisk, b)
 			}
 		}
 		j.Logs[id] = l
@@ -170,15 +170,15 @@ func (l *Log) append(b Batch) error {
 		l.Start, l.Batches = b.Base, nil
 	}
 	l.Next = b.Next
-	l.Batches, l.OnFlash = append(l.Batches, b), append(l.OnFlash, b)
+	l.Batches, l.OnDisk = append(l.Batches, b), append(l.OnDisk, b)
 	return nil
 }
 
 // truncate removes the batches from end on, or all batches if the log is being reset. It returns 1 if it
 // removed any, and 0 otherwise.
-func (l *Log) truncate(end int64, restart bool) int {
+func (l *Log) truncate(end int64, reset bool) int {
 	before := len(l.Batches)
-	if restart {
+	if reset {
 		l.Start, l.Next, l.Batches = end, end, nil
 	} else {
 		l.Batches = slices.DeleteFunc(l.Batches, func(b Batch) bool { return b.Next > end })

@@ -14,7 +14,7 @@ func TestChangeKeyLosesNothing(t *testing.T) {
 	for _, command := range []string{"add", "drop"} {
 		must(t, run("", s.programs.Cistern, "site", "key", command, "--key-file", s.key()))
 		for _, g := range s.Gateways {
-			awaitConfirmed(t, s, 100)
+			awaitAcked(t, s, 100)
 			must(t, s.copyKey(g))
 			must(t, g.Terminate())
 			must(t, g.Start(ctx))

@@ -62,7 +62,7 @@ func TestStatefulSetIsASite(t *testing.T) {
 	for _, pods := range [][]int{{0, 1, 2}, {0}, {1}, {2}, {0, 1, 2}} {
 		restart(pods...)
 		f := s.StartFleet(t.Context(), 3, interval, devicesMove, s.Gateways...)
-		awaitConfirmed(t, s, 100)
+		awaitAcked(t, s, 100)
 		must(t, f.Stop())
 	}
 	finishAndCheck(t, s)

@@ -46,7 +46,7 @@ func TestLinksThatPassOnlySomePackets(t *testing.T) {
 				victim.Kill()
 				must(t, victim.Start(t.Context()))
 			}
-			awaitConfirmed(t, s, 1000)
+			awaitAcked(t, s, 1000)
 			await.True(t, func() bool { return f.CurrentWait() < time.Second }, "acknowledgments for all devices")
 			finishAndCheck(t, s, f)
 		})

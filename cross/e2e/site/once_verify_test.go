@@ -42,7 +42,7 @@ const strictWindow = 8 // unfinished messages of a device
 
 func (m strictMessage) id() uint16 { return uint16(m.number%60_000 + 1) }
 
-func (d *strictDevice) packetOf(m strictMessage, repeated bool) []byte {
+func (d *strictDevice) packetFor(m strictMessage, repeated bool) []byte {
 	if m.received {
 		return packet.AppendAck(nil, packet.V311, packet.TypePubrel, m.id(), packet.Success)
 	}
@@ -87,13 +87,13 @@ func (d *strictDevice) handle(h packet.Header, body []byte) (out []byte) {
 		return p.AppendTo(nil, packet.V311)
 	case h.Type == packet.TypeConnack:
 		for _, m := range d.unfinished {
-			out = append(out, d.packetOf(m, true)...)
+			out = append(out, d.packetFor(m, true)...)
 		}
 	case h.Type == packet.TypeSuback:
 		d.subscribed = body[2] == 2
 	case h.Type == packet.TypePubrec && i >= 0:
 		d.unfinished[i].received = true
-		out = d.packetOf(d.unfinished[i], false)
+		out = d.packetFor(d.unfinished[i], false)
 	case h.Type == packet.TypePubcomp && i >= 0:
 		d.unfinished = slices.Delete(d.unfinished, i, i+1)
 		d.completed.Add(1)
@@ -107,7 +107,7 @@ func (d *strictDevice) handle(h packet.Header, body []byte) (out []byte) {
 		m := strictMessage{number: d.sent}
 		d.sent++
 		d.unfinished = append(d.unfinished, m)
-		out = append(out, d.packetOf(m, false)...)
+		out = append(out, d.packetFor(m, false)...)
 	}
 	return out
 }

@@ -32,7 +32,7 @@ func TestOnlyReplicaIsLost(t *testing.T) {
 	}
 	s.Uplink.Cut()
 	f := s.StartFleet(t.Context(), 3, interval, devicesStay, a)
-	awaitConfirmed(t, s, 100)
+	awaitAcked(t, s, 100)
 	must(t, f.Stop())
 
 	run("site", "evacuate", a.Gateway.Name)
@@ -46,20 +46,20 @@ func TestOnlyReplicaIsLost(t *testing.T) {
 	checkUpstream(t, s, f)
 }
 
-// TestOrdersWithoutMajority leaves one of three gateways running. Admin requests that change the site fail
+// TestAdminRequestsWithoutMajority leaves one of three gateways running. Admin requests that change the site fail
 // with a hint instead of timing out.
-func TestOrdersWithoutMajority(t *testing.T) {
+func TestAdminRequestsWithoutMajority(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, 3, "")
 	last := s.Gateways[0]
 	s.Gateways[1].Kill()
 	s.Gateways[2].Kill()
 	must(t, last.AwaitStatus(await.Context(t), func(d *api.Document) bool { return d.Site.NoMajority() != "" }))
-	for _, order := range []string{
+	for _, command := range []string{
 		"user add press-7 --generate", "config set log.level=warn", "drain pause", "site evacuate gateway-2",
 	} {
-		if _, err := last.Run(strings.Fields(order)...); err == nil || !strings.Contains(err.Error(), "the site has no raft leader, since it has no majority") {
-			t.Errorf("%s: got %v, want that the site has no majority", order, err)
+		if _, err := last.Run(strings.Fields(command)...); err == nil || !strings.Contains(err.Error(), "the site has no raft leader, since it has no majority") {
+			t.Errorf("%s: got %v, want that the site has no majority", command, err)
 		}
 	}
 	must(t, last.AwaitStatus(await.Context(t), func(d *api.Document) bool { return len(d.Site.Alive()) == 1 }))

@@ -37,7 +37,7 @@ func TestDrainersOverlapBriefly(t *testing.T) {
 		{"one gateway cut off from the others", func() { must(t, s.Net.CutOff(g.Host, Hosts(s.Others(g)...)...)) }, time.Minute, 0},
 	} {
 		t.Run(fault.name, func(t *testing.T) {
-			awaitConfirmed(t, s, 300)
+			awaitAcked(t, s, 300)
 			must(t, s.AwaitInSync(ctx))
 			s.Listener.Reset()
 			fault.begin()

@@ -15,7 +15,7 @@ import (
 func TestPartitionerGatewayKeepsDevicesTogether(t *testing.T) {
 	s := startWithLongTimeouts(t, 3, Stream(3, 2)+"partitioner = \"gateway\"\n")
 	f := s.StartFleet(t.Context(), 9, slowInterval, devicesStay, s.Gateways...)
-	awaitConfirmed(t, s, 100)
+	awaitAcked(t, s, 100)
 	restarted := s.Gateways[0]
 	led := ledBy(t, s, restarted)
 	if len(led) != partitions/3 {
@@ -25,7 +25,7 @@ func TestPartitionerGatewayKeepsDevicesTogether(t *testing.T) {
 	must(t, restarted.Start(t.Context()))
 	awaitEpochs(t, s, led)
 	must(t, s.AwaitInSync(t.Context()))
-	awaitConfirmed(t, s, 100)
+	awaitAcked(t, s, 100)
 	seen := allPartitions(t, s)
 	finishAndCheck(t, s, f)
 

@@ -21,7 +21,7 @@ func TestPausedLeaderLosesNothing(t *testing.T) {
 	ctx := t.Context()
 	f := s.StartFleet(ctx, 12, 5*time.Millisecond, devicesMove, s.Gateways...)
 	for _, pause := range pauses {
-		awaitConfirmed(t, s, 200)
+		awaitAcked(t, s, 200)
 		g := leader(t, s)
 		before := elections(t, s)
 		f.ResetWaits()
@@ -36,7 +36,7 @@ func TestPausedLeaderLosesNothing(t *testing.T) {
 			}
 		}
 		must(t, g.Resume())
-		awaitConfirmed(t, s, 100)
+		awaitAcked(t, s, 100)
 		must(t, s.AwaitInSync(ctx))
 		t.Logf("paused for %s: %d elections, no acknowledgment for %s, waits of devices: %s", pause, elections(t, s)-before, rounded(s.Ledger.LongestWait()), quantiles(f.Waits()))
 	}
@@ -67,16 +67,16 @@ func TestPartialCutsCauseFewElections(t *testing.T) {
 		{"between a and b", func() error { return s.Net.Cut(a.Host, b.Host) }},
 	} {
 		f := s.StartFleet(ctx, 12, interval, devicesMove, s.Gateways...)
-		awaitConfirmed(t, s, 200)
+		awaitAcked(t, s, 200)
 		must(t, s.AwaitInSync(ctx))
 		was, frames := epochs(t, s), dropped(t, s)
 		f.ResetWaits()
 		s.Ledger.ResetWait()
 		must(t, cut.make())
 		time.Sleep(time.Duration(normalOrLong(10, 60)) * time.Second) // time for needless elections
-		awaitConfirmed(t, s, 100)
-		now := epochsOf(t, b)
-		for p, epoch := range epochsOf(t, c) {
+		awaitAcked(t, s, 100)
+		now := epochsSeenBy(t, b)
+		for p, epoch := range epochsSeenBy(t, c) {
 			now[p] = max(now[p], epoch)
 		}
 		maxElections := int32(0)
@@ -97,8 +97,8 @@ func TestPartialCutsCauseFewElections(t *testing.T) {
 	finishAndCheck(t, s)
 }
 
-// epochsOf returns the leader epochs in the status of one gateway.
-func epochsOf(t *testing.T, g *Gateway) map[int32]int32 {
+// epochsSeenBy returns the leader epochs in the status of one gateway.
+func epochsSeenBy(t *testing.T, g *Gateway) map[int32]int32 {
 	t.Helper()
 	d, err := g.quickStatus(t.Context())
 	must(t, err)
@@ -111,13 +111,13 @@ func epochsOf(t *testing.T, g *Gateway) map[int32]int32 {
 
 // Five gateways are split three to two, with devices on both sides. The two have min_insync replicas but no
 // quorum, so they must not acknowledge anything. (40 s)
-func TestMinorityConfirmsNothing(t *testing.T) {
+func TestMinorityAcksNothing(t *testing.T) {
 	s := startSite(t, 5, Stream(5, 2))
 	major, minor := s.Gateways[:3], s.Gateways[3:]
 	ctx := t.Context()
 	inMajor := s.StartFleet(ctx, 9, interval, devicesStay, major...)
 	inMinor := s.StartFleet(ctx, 6, interval, devicesStay, minor...)
-	awaitConfirmed(t, s, 300)
+	awaitAcked(t, s, 300)
 	was := elections(t, s)
 	for _, g := range minor {
 		must(t, s.Net.CutOff(g.Host, Hosts(major...)...))
@@ -152,7 +152,7 @@ func TestMembersChangeDuringCut(t *testing.T) {
 	a, b, c, d := s.Gateways[0], s.Gateways[1], s.Gateways[2], s.Gateways[3]
 	ctx := t.Context()
 	f := s.StartFleet(ctx, 10, interval, devicesMove, a, b, c, s.Gateways[4])
-	awaitConfirmed(t, s, 300)
+	awaitAcked(t, s, 300)
 	was := elections(t, s)
 	first, err := d.quickStatus(ctx)
 	must(t, err)
@@ -176,7 +176,7 @@ func TestMembersChangeDuringCut(t *testing.T) {
 	}
 	a.Kill()
 	must(t, a.Start(ctx))
-	awaitConfirmed(t, s, 100)
+	awaitAcked(t, s, 100)
 	if dropped(t, s) == 0 {
 		t.Error("no frame was dropped, want some")
 	}

@@ -17,22 +17,22 @@ import (
 // Both followers are cut off, so the ISR falls below min_insync. The leader acknowledges nothing, and its
 // high watermark does not move. Then it is killed. Other gateways take over, and it truncates its
 // unacknowledged records. (15 s)
-func TestLeaderAloneConfirmsNothing(t *testing.T) {
+func TestIsolatedLeaderAcksNothing(t *testing.T) {
 	s := startSite(t, 3, Stream(3, 2))
 	ctx := t.Context()
 	alone := s.Gateways[0]
 	f := s.StartFleet(ctx, 6, interval, devicesStay, alone)
-	awaitConfirmed(t, s, 300)
+	awaitAcked(t, s, 300)
 	before := elections(t, s)
 	must(t, s.Net.CutOff(alone.Host, Hosts(s.Others(alone)...)...))
 	time.Sleep(3 * time.Second) // longer than max_replica_lag, so the ISR shrinks
 	was, err := alone.quickStatus(ctx)
 	must(t, err)
-	confirmed := s.Ledger.Tally().Confirmed
+	acked := s.Ledger.Tally().Acked
 	time.Sleep(2 * time.Second)
 	now, err := alone.quickStatus(ctx)
 	must(t, err)
-	if n := s.Ledger.Tally().Confirmed - confirmed; n > 0 {
+	if n := s.Ledger.Tally().Acked - acked; n > 0 {
 		t.Errorf("%d messages were acknowledged with 1 replica in sync and min_insync 2, want 0", n)
 	}
 	partitionsBefore := Partitions(was)
@@ -46,7 +46,7 @@ func TestLeaderAloneConfirmsNothing(t *testing.T) {
 	alone.Kill()
 	must(t, s.Net.EndCuts())
 	must(t, alone.Start(ctx))
-	awaitConfirmed(t, s, 100)
+	awaitAcked(t, s, 100)
 	n := elections(t, s) - before
 	t.Logf("%d records above the high watermark, %d more in memory; %d elections", unacked, now.Site.Parked.Unacked, n)
 	if n == 0 || dropped(t, s) == 0 || unacked+now.Site.Parked.Unacked == 0 {
@@ -69,7 +69,7 @@ func TestUncleanElectionReportsLostRecords(t *testing.T) {
 	others := []*Gateway{s.byName(p.Replicas[1]), s.byName(p.Replicas[2])}
 	s.Uplink.Cut()
 	f := s.StartFleet(ctx, 12, interval, devicesStay, last)
-	awaitConfirmed(t, s, 300)
+	awaitAcked(t, s, 300)
 	others[0].Kill()
 	awaitPartitions(t, s, func(q *api.Partition) bool {
 		return q.Partition != p.Partition || !slices.Contains(q.ISR, others[0].Gateway.Name)
@@ -81,12 +81,12 @@ func TestUncleanElectionReportsLostRecords(t *testing.T) {
 	awaitPartitions(t, s, func(q *api.Partition) bool {
 		return q.Partition != p.Partition || len(q.ISR) == 1 && q.ISR[0] == last.Gateway.Name
 	})
-	awaitConfirmed(t, s, 300)   // with one replica
+	awaitAcked(t, s, 300)       // with one replica
 	time.Sleep(3 * time.Second) // until its checkpoint has some of them: segstore/replica/DESIGN.md 12
 	must(t, f.Stop())
 	last.Kill()
 	lastBeforeElection := map[string]int64{}
-	s.Ledger.EachConfirmed(func(topic string, seq int64) { lastBeforeElection[topic] = seq })
+	s.Ledger.EachAcked(func(topic string, seq int64) { lastBeforeElection[topic] = seq })
 	must(t, s.Net.EndCuts())
 	must(t, others[1].Start(ctx))
 	must(t, others[0].AwaitStatus(await.Context(t), func(d *api.Document) bool {
@@ -109,7 +109,7 @@ func TestUncleanElectionReportsLostRecords(t *testing.T) {
 
 	s.Uplink.Restore(s.Upstream.Address())
 	f = s.StartFleet(ctx, 12, interval, devicesStay, others[0])
-	awaitConfirmed(t, s, 300) // some reuse the offsets of discarded records
+	awaitAcked(t, s, 300) // some reuse the offsets of discarded records
 	must(t, f.Stop())
 	must(t, last.Start(ctx))
 	await.True(t, func() bool {
@@ -121,7 +121,7 @@ func TestUncleanElectionReportsLostRecords(t *testing.T) {
 	must(t, err)
 	for _, f := range v.Faults {
 		isOrphan := f.Seq <= lastBeforeElection[f.Topic] && f.After > lastBeforeElection[f.Topic]
-		if f.Kind != rig.Disordered || !isOrphan {
+		if f.Kind != rig.Reordered || !isOrphan {
 			t.Fatalf("got the fault %+v, want none but %s, for records from before the election", f, guarantees.OrphanedOrder)
 		}
 	}

@@ -26,8 +26,8 @@ import (
 // simulated is the number of gateways that exist only as reports upstream.
 const simulated = 500
 
-// startAlone starts a standalone gateway that drains to the upstream of s.
-func startAlone(t *testing.T, s *rig.Site, site string) *rig.Gateway {
+// startStandalone starts a standalone gateway that drains to the upstream of s.
+func startStandalone(t *testing.T, s *rig.Site, site string) *rig.Gateway {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "cistern-") // short, for the path of the socket
 	must(t, err)
@@ -65,14 +65,14 @@ func simulate(t *testing.T, upstream string) {
 	must(t, client.Flush(await.Context(t)))
 }
 
-// fleetPage is a running `cistern fleet --serve`.
-type fleetPage struct {
+// fleetUI is a running `cistern fleet --serve`.
+type fleetUI struct {
 	*testing.T
 	*rig.Process
 	url string
 }
 
-func servePage(t *testing.T, upstream string) *fleetPage {
+func serveFleetUI(t *testing.T, upstream string) *fleetUI {
 	t.Helper()
 	first := make(chan string, 1)
 	p, err := rig.Start(first, programs.Cistern, "fleet", "--brokers", upstream, "--serve", "127.0.0.1:0")
@@ -83,10 +83,10 @@ func servePage(t *testing.T, upstream string) *fleetPage {
 		<-p.Exited()
 		t.Fatal(p.Output())
 	}
-	return &fleetPage{t, p, url}
+	return &fleetUI{t, p, url}
 }
 
-func (p *fleetPage) view() (v fleet.View) {
+func (p *fleetUI) view() (v fleet.View) {
 	p.Helper()
 	resp, err := http.Get(p.url + "/fleet")
 	must(p.T, err)
@@ -96,7 +96,7 @@ func (p *fleetPage) view() (v fleet.View) {
 }
 
 // states returns the state of each gateway, by site and name.
-func (p *fleetPage) states() map[string]string {
+func (p *fleetUI) states() map[string]string {
 	p.Helper()
 	states := map[string]string{}
 	for _, g := range p.view().Gateways {
@@ -106,7 +106,7 @@ func (p *fleetPage) states() map[string]string {
 }
 
 // awaitState waits until a gateway has a state, and returns the time that this took.
-func (p *fleetPage) awaitState(gateway, state string) time.Duration {
+func (p *fleetUI) awaitState(gateway, state string) time.Duration {
 	p.Helper()
 	start := time.Now()
 	await.True(p.T, func() bool { return p.states()[gateway] == state }, "%s to be %s", gateway, state)
@@ -115,7 +115,7 @@ func (p *fleetPage) awaitState(gateway, state string) time.Duration {
 
 // `cistern fleet` shows three real sites and 500 simulated gateways. It notices a killed gateway and an
 // unresponsive one. (30 s)
-func TestFleetAtTheUpstream(t *testing.T) {
+func TestFleetViewUpstream(t *testing.T) {
 	t.Parallel()
 	s, err := rig.StartMembers(t.Context(), programs, 3, "") // on loopback, where the test can reach the upstream and the web UI
 	must(t, err)
@@ -127,8 +127,8 @@ func TestFleetAtTheUpstream(t *testing.T) {
 		}
 		s.Close()
 	})
-	pumphouse := startAlone(t, s, "pumphouse")
-	startAlone(t, s, "harbour")
+	pumphouse := startStandalone(t, s, "pumphouse")
+	startStandalone(t, s, "harbour")
 	upstream := s.Upstream.Address()
 	await.True(t, func() bool {
 		n, err := s.Upstream.Count(t.Context(), metadata.StatusStream)
@@ -136,7 +136,7 @@ func TestFleetAtTheUpstream(t *testing.T) {
 	}, "the first report")
 	simulate(t, upstream)
 
-	p := servePage(t, upstream)
+	p := serveFleetUI(t, upstream)
 	await.True(t, func() bool { return len(p.states()) == simulated+5 }, "all gateways")
 	p.awaitState(fmt.Sprintf("plant-%d/gateway-%d", (simulated-1)/3, (simulated-1)%3+1), fleet.Unresponsive)
 

@@ -12,7 +12,7 @@ import (
 
 // Runs tests from core_e2e_test.go and standalone_e2e_test.go with more repetitions.
 func TestRepeatedCrashes(t *testing.T) {
-	t.Run("alone", func(t *testing.T) { restartAlone(t, 102, time.Millisecond) })
+	t.Run("alone", func(t *testing.T) { restartStandalone(t, 102, time.Millisecond) })
 	t.Run("follower, then leader", func(t *testing.T) { killFollowerThenLeader(t, normalOrLong(5, 30)) })
 	t.Run("all at once", func(t *testing.T) { killAllRepeatedly(t, normalOrLong(10, 100)) })
 }
@@ -24,7 +24,7 @@ func TestFastRestartBeginsNewEpoch(t *testing.T) {
 	ctx := t.Context()
 	f := s.StartFleet(ctx, 9, 5*time.Millisecond, devicesMove, s.Gateways...)
 	for range normalOrLong(3, 30) {
-		awaitConfirmed(t, s, 300)
+		awaitAcked(t, s, 300)
 		must(t, s.AwaitInSync(ctx))
 		g := leader(t, s)
 		led := ledBy(t, s, g)
@@ -47,7 +47,7 @@ func TestRestartDuringPausesLosesNothing(t *testing.T) {
 	before := elections(t, s)
 	r := newRand(22)
 	for range normalOrLong(2, 20) {
-		awaitConfirmed(t, s, 300)
+		awaitAcked(t, s, 300)
 		order := r.Perm(len(s.Gateways))
 		restarted, first, second := s.Gateways[order[0]], s.Gateways[order[1]], s.Gateways[order[2]]
 		must(t, first.Pause())
@@ -87,7 +87,7 @@ func TestRandomKillsLoseNothing(t *testing.T) {
 		t.Error("got no elections, want some")
 	}
 	finishAndCheck(t, s, f)
-	if n := s.Ledger.Tally().Confirmed; n < 1000 {
+	if n := s.Ledger.Tally().Acked; n < 1000 {
 		t.Errorf("%d messages were acknowledged in %s, want 1000 or more", n, span)
 	}
 }

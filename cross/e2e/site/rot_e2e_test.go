@@ -126,7 +126,7 @@ func finishAndCheckExcept(t *testing.T, s *Site, damaged *Gateway) {
 		arrived = append(arrived, Record{r.Key, r.Value})
 	}))
 	must(t, f.AddUpstream(arrived, s.Ledger))
-	t.Logf("%d messages acknowledged, %d records upstream", s.Ledger.Tally().Confirmed, len(arrived))
+	t.Logf("%d messages acknowledged, %d records upstream", s.Ledger.Tally().Acked, len(arrived))
 	for _, p := range f.Problems() {
 		t.Error(p)
 	}
@@ -136,7 +136,7 @@ func finishAndCheckExcept(t *testing.T, s *Site, damaged *Gateway) {
 func publish(t *testing.T, s *Site, n int64) {
 	t.Helper()
 	f := s.StartFleet(t.Context(), 12, 0, devicesMove, s.Gateways...)
-	awaitConfirmed(t, s, n)
+	awaitAcked(t, s, n)
 	must(t, f.Stop())
 	awaitReplicated(t, s)
 }
@@ -259,7 +259,7 @@ func TestRestartRepairsRecords(t *testing.T) {
 
 // Records on a leader's disk are corrupted while the gateway with the other replica is down. The leader
 // raises a warning and waits for that gateway, without discarding any record. (30 s)
-func TestRepairingWaitsForReplica(t *testing.T) {
+func TestRepairWaitsForReplica(t *testing.T) {
 	s := startWithUplinkCut(t, 3)
 	publish(t, s, 30_000)
 	g := leader(t, s)
@@ -270,7 +270,7 @@ func TestRepairingWaitsForReplica(t *testing.T) {
 	damageBatches(t, g, damageInterval)
 	s.Uplink.Restore(s.Upstream.Address())
 	awaitState(t, g, "waiting for "+other.Gateway.Name, func(d *api.Document) bool {
-		hasWrong := slices.ContainsFunc(d.Site.Repairing, func(m api.Repairing) bool {
+		hasWrong := slices.ContainsFunc(d.Site.Repairing, func(m api.PendingRepair) bool {
 			return !slices.Equal(m.Awaits, []string{other.Gateway.Name}) || m.Reason == ""
 		})
 		return len(d.Site.Repairing) > 0 && !hasWrong && hasWarning(d, api.RepairPending)

@@ -112,7 +112,7 @@ func storedPayloads(t *testing.T, g *Gateway, filter string) map[string]int {
 
 // In a two-node site with one gateway down, a new session is stored the way a message is. Its subscriber gets
 // the messages that were acknowledged in the meantime, even though its gateway is killed. (8 s)
-func TestSessionInSiteOfTwo(t *testing.T) {
+func TestSessionInTwoNodeSite(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, 2, Stream(2, 1))
 	here, away := s.Gateways[0], s.Gateways[1]

@@ -18,19 +18,19 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// settingsSite is a site of three gateways, with devices that publish to any of them.
-type settingsSite struct {
+// configSite is a site of three gateways, with devices that publish to any of them.
+type configSite struct {
 	*Site
 	*testing.T
 }
 
-func (s *settingsSite) client(g *Gateway) *api.Client {
+func (s *configSite) client(g *Gateway) *api.Client {
 	return api.NewClient(filepath.Join(g.dir, "s"))
 }
 
-// settings returns the site config as a gateway sees it.
-func (s *settingsSite) settings(g *Gateway) *configdata.Site {
-	site, err := api.GetSettings.Send(s.Context(), s.client(g))
+// siteConfig returns the site config as a gateway sees it.
+func (s *configSite) siteConfig(g *Gateway) *configdata.Site {
+	site, err := api.GetSiteConfig.Send(s.Context(), s.client(g))
 	if err != nil {
 		return &configdata.Site{}
 	}
@@ -38,7 +38,7 @@ func (s *settingsSite) settings(g *Gateway) *configdata.Site {
 }
 
 // awaitRevision waits until the gateways have a committed revision in effect and no rollout in progress.
-func (s *settingsSite) awaitRevision(revision int64, gateways ...*Gateway) {
+func (s *configSite) awaitRevision(revision int64, gateways ...*Gateway) {
 	s.Helper()
 	for _, g := range gateways {
 		await.True(s, func() bool {
@@ -49,22 +49,22 @@ func (s *settingsSite) awaitRevision(revision int64, gateways ...*Gateway) {
 }
 
 // awaitReport waits until a gateway has reported a phase of a revision.
-func (s *settingsSite) awaitReport(g *Gateway, revision int64, phase configdata.Phase) {
+func (s *configSite) awaitReport(g *Gateway, revision int64, phase configdata.Phase) {
 	s.Helper()
 	await.True(s, func() bool {
-		r := s.settings(s.Gateways[0]).Reports[g.Gateway.Name]
+		r := s.siteConfig(s.Gateways[0]).Reports[g.Gateway.Name]
 		return r.Revision == revision && r.Phase == phase
 	}, "%s to be %s with revision %d", g.Gateway.Name, phase, revision)
 }
 
-// TestSettings changes the site config while devices publish. A good config reaches all gateways, including
+// TestSiteConfigRollout changes the site config while devices publish. A good config reaches all gateways, including
 // one that was down. A bad one is rolled back, even after a power cut or when the operator has disconnected.
 // No message is lost. (2 min)
-func TestSettings(t *testing.T) {
-	s := &settingsSite{startSite(t, 3, ""), t}
+func TestSiteConfigRollout(t *testing.T) {
+	s := &configSite{startSite(t, 3, ""), t}
 	a, b, c := s.Gateways[0], s.Gateways[1], s.Gateways[2]
 	f := s.StartFleet(t.Context(), 6, interval, devicesMove, a, b, c)
-	awaitConfirmed(t, s.Site, 100)
+	awaitAcked(t, s.Site, 100)
 
 	out, err := a.Run("config", "set", "uplink.bytes_per_second=1MiB", "stream.mqtt.min_insync=2")
 	if err != nil || !strings.Contains(out, "revision 1 is in effect on 3 gateways") {
@@ -77,7 +77,7 @@ func TestSettings(t *testing.T) {
 	must(t, a.AwaitStatus(await.Context(t), func(d *api.Document) bool {
 		return len(Partitions(d)) > 0 && Partitions(d)[0].MinInsync == 2 && len(d.Site.ConfigDiffs) == 0
 	}))
-	awaitConfirmed(t, s.Site, 100)
+	awaitAcked(t, s.Site, 100)
 
 	// Only the first gateway tries to start with a listener that can't be opened.
 	lockout := filepath.Join(t.TempDir(), "lockout.toml")
@@ -86,7 +86,7 @@ func TestSettings(t *testing.T) {
 		t.Errorf("lockout: got %v, want the gateway that rejects the site config\n%s", err, out)
 	}
 	s.awaitRevision(1, a, b, c)
-	awaitConfirmed(t, s.Site, 100)
+	awaitAcked(t, s.Site, 100)
 
 	// The devices can't find their gateways at other addresses.
 	must(t, os.WriteFile(lockout, []byte("[[mqtt.listener]]\naddress = '127.0.0.1:0'\nanonymous = true"), 0o600))
@@ -95,15 +95,15 @@ func TestSettings(t *testing.T) {
 	}
 	s.awaitRevision(1, a, b, c)
 	s.awaitReport(a, 3, configdata.Rejected)
-	if reason := s.settings(a).Reports[a.Gateway.Name].Reason; !strings.Contains(reason, "no device has connected to port") {
+	if reason := s.siteConfig(a).Reports[a.Gateway.Name].Reason; !strings.Contains(reason, "no device has connected to port") {
 		t.Errorf("the site config was rolled back, and the reason is %q", reason)
 	}
-	awaitConfirmed(t, s.Site, 100)
+	awaitAcked(t, s.Site, 100)
 
 	// The operator disconnects, and a gateway loses power during its rollout.
-	now := s.settings(a)
-	proposed := configdata.Document{Site: now.ID, Revision: now.NextRevision(), Trial: 40 * time.Second, Text: "log.format = 'json'"}
-	must(t, api.ProposeSettings.Send(t.Context(), s.client(a), api.Proposal{Document: proposed}))
+	now := s.siteConfig(a)
+	proposed := configdata.Document{Site: now.ID, Revision: now.NextRevision(), Timeout: 40 * time.Second, Text: "log.format = 'json'"}
+	must(t, api.ProposeSiteConfig.Send(t.Context(), s.client(a), api.Proposal{Document: proposed}))
 	s.awaitReport(a, 4, configdata.Running)
 	s.awaitReport(b, 4, configdata.Running)
 	b.Kill()
@@ -121,26 +121,26 @@ func TestSettings(t *testing.T) {
 	must(t, c.Start(await.Context(t)))
 	s.awaitRevision(5, a, b, c)
 
-	awaitConfirmed(t, s.Site, 100)
+	awaitAcked(t, s.Site, 100)
 	must(t, f.Stop())
 	must(t, s.AwaitInSync(await.Context(t)))
 	checkUpstream(t, s.Site, f)
 }
 
-// TestSettingsThroughUpstream checks that a three-node site finishes each rollout on its own. A change that
+// TestSiteConfigViaUpstream checks that a three-node site finishes each rollout on its own. A change that
 // cuts the uplink is rolled back. A change that works is committed, along with another that joins its
 // rollout. No message is lost. (1 min)
-func TestSettingsThroughUpstream(t *testing.T) {
+func TestSiteConfigViaUpstream(t *testing.T) {
 	key, err := operator.Generate("anna")
 	must(t, err)
 	keyFile := filepath.Join(t.TempDir(), "operator.key")
 	must(t, key.Save(keyFile))
-	s := &settingsSite{startSiteWith(t, 3, &Site{siteTOML: fmt.Sprintf("operators = [%q]", key.Public()),
+	s := &configSite{startSiteWith(t, 3, &Site{siteTOML: fmt.Sprintf("operators = [%q]", key.Public()),
 		toml: Stream(3, 1) + "[downlink]\ntopic = 'cistern.commands.{site}'\n"}), t}
 	a := s.Gateways[0]
 	// With min_insync = 1, the records of a device that moves could overtake its parked ones: see parked-order in docs/guarantees.md.
 	f := s.StartFleet(t.Context(), 6, interval, devicesStay, s.Gateways...)
-	awaitConfirmed(t, s.Site, 100)
+	awaitAcked(t, s.Site, 100)
 	await.True(t, func() bool {
 		return slices.ContainsFunc(s.Gateways, func(g *Gateway) bool {
 			d, err := g.Status(t.Context())
@@ -160,7 +160,7 @@ func TestSettingsThroughUpstream(t *testing.T) {
 	awaitOutcome := func(revision int64, state string) (o *configdata.Outcome) {
 		t.Helper()
 		await.True(t, func() bool {
-			o = s.settings(a).Outcome()
+			o = s.siteConfig(a).Outcome()
 			return o != nil && o.Revision == revision && o.State != configdata.RollingOut
 		}, "the end of the rollout")
 		if o.State != state {
@@ -182,7 +182,7 @@ func TestSettingsThroughUpstream(t *testing.T) {
 	last := set("stream.mqtt.min_insync=2") // it joins the rollout
 	awaitOutcome(last, configdata.Committed)
 	s.awaitRevision(last, s.Gateways...)
-	if text := s.settings(a).Committed.Text; !strings.Contains(text, "2MiB") || strings.Contains(text, "brokers") {
+	if text := s.siteConfig(a).Committed.Text; !strings.Contains(text, "2MiB") || strings.Contains(text, "brokers") {
 		t.Errorf("the site config is\n%s", text)
 	}
 	must(t, f.Stop())

@@ -42,7 +42,7 @@ func TestSilentUplink(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := startSiteWith(t, test.gateways, &Site{alone: test.gateways == 1, separateUplink: true, toml: onePartition})
+			s := startSiteWith(t, test.gateways, &Site{standalone: test.gateways == 1, separateUplink: true, toml: onePartition})
 			f := s.StartFleet(t.Context(), 1, interval, devicesStay, s.Gateways[0])
 			awaitArrivals(t, s)
 			connected := func(g *Gateway) bool { return shows(t, g, "Kafka ✓") || !shows(t, g, "can't be reached") }

@@ -22,11 +22,11 @@ import (
 // stream is the stream of all messages.
 const stream = metadata.DefaultStream
 
-var programs rig.Programs
+var programs rig.Binaries
 
 func TestMain(m *testing.M) {
 	rigtest.Main(m, func(ctx context.Context, dir string) (err error) {
-		programs, err = rig.BuildPrograms(ctx, dir)
+		programs, err = rig.BuildBinaries(ctx, dir)
 		return err
 	}, nil)
 }
@@ -90,10 +90,10 @@ func checkCrashes(t *testing.T, s *Site) {
 
 var must = rigtest.Must
 
-// awaitConfirmed waits until n more messages are acknowledged.
-func awaitConfirmed(t *testing.T, s *Site, n int64) {
+// awaitAcked waits until n more messages are acknowledged.
+func awaitAcked(t *testing.T, s *Site, n int64) {
 	t.Helper()
-	must(t, s.Ledger.AwaitConfirmed(await.Context(t), n))
+	must(t, s.Ledger.AwaitAcked(await.Context(t), n))
 }
 
 // finishAndCheck clears all faults, waits until all records are drained, stops the site, and checks the
@@ -126,7 +126,7 @@ func finishAndCheck(t *testing.T, s *Site, fleets ...*Fleet) *Findings {
 	must(t, f.AddUpstream(arrived, s.Ledger))
 	n := s.Ledger.Tally()
 	t.Logf("%d messages acknowledged, %d not; %d records in each replica, %d upstream; %d truncations, %d overtaken",
-		n.Confirmed, n.Abandoned, f.Records, len(arrived), f.Truncated, f.Overtaken)
+		n.Acked, n.Abandoned, f.Records, len(arrived), f.Truncated, f.Overtaken)
 	for _, p := range f.Problems() {
 		t.Error(p)
 	}
@@ -141,7 +141,7 @@ func checkUpstream(t *testing.T, s *Site, f *Fleet) {
 	s.Uplink.Restore(s.Upstream.Address())
 	must(t, s.Gateways[0].AwaitDrained(await.Context(t), nil))
 	r, err := s.Upstream.Compare(await.Context(t), s.Ledger, stream)
-	if err != nil || !r.Good() {
+	if err != nil || !r.OK() {
 		t.Errorf("got %+v, %v; want each acknowledged record upstream exactly once and in order", r, err)
 	}
 }

@@ -41,7 +41,7 @@ type Site struct {
 	Gateways   []*Gateway
 	Ledger     *rig.Ledger
 
-	programs rig.Programs
+	programs rig.Binaries
 	dir      string
 	fleets   int // number of fleets so far
 
@@ -52,7 +52,7 @@ type Site struct {
 	internalTOML   string // for the [internal] section
 	isPrevious     bool   // the binary is an earlier release that may not know [internal]
 	uplinkTOML     string // for the uplink
-	alone          bool   // the gateway has no [site] section
+	standalone     bool   // the gateway has no [site] section
 	data           string // the data directory of the first gateway; if "", a temporary one
 	separateUplink bool   // with an UplinkHost
 	noUplink       string // name of a gateway without an uplink
@@ -63,7 +63,7 @@ type Site struct {
 
 // start starts a site of n gateways with the options in s. It returns when all replicas
 // are in sync.
-func start(ctx context.Context, p rig.Programs, n int, s *Site) (*Site, error) {
+func start(ctx context.Context, p rig.Binaries, n int, s *Site) (*Site, error) {
 	err := s.prepare(p)
 	for range n {
 		if err == nil {
@@ -75,7 +75,7 @@ func start(ctx context.Context, p rig.Programs, n int, s *Site) (*Site, error) {
 			err = g.Start(ctx)
 		}
 	}
-	if err == nil && !s.alone {
+	if err == nil && !s.standalone {
 		err = s.AwaitInSync(ctx)
 	}
 	if err != nil {
@@ -86,7 +86,7 @@ func start(ctx context.Context, p rig.Programs, n int, s *Site) (*Site, error) {
 }
 
 // prepare creates the network, the upstream, the uplink and the site's key.
-func (s *Site) prepare(p rig.Programs) (err error) {
+func (s *Site) prepare(p rig.Binaries) (err error) {
 	s.Site, s.Ledger, s.programs = &rig.Site{}, rig.NewLedger(), p
 	if s.dir, err = os.MkdirTemp("", "cistern-"); err != nil {
 		return err
@@ -166,7 +166,7 @@ profile = "wired"
 replace_after = "1m"
 %s
 `, s.toml, filepath.Join(g.dir, "site.key"), h.IP, gossipPort, h.IP, sitePort, strings.Join(join, ", "), expect, siteTOML)
-	if s.alone {
+	if s.standalone {
 		toml = s.toml
 	}
 	if !s.isPrevious {

@@ -70,8 +70,8 @@ func TestSourceFailsOverWithoutLoss(t *testing.T) {
 		return v.Lost == 0
 	})
 	t.Logf("%d messages, %d duplicates after %d kills", v.Published, v.Duplicated, sourceKills)
-	if v.Lost != 0 || v.Disordered != 0 || v.Invented != 0 || v.Confirmed != sourceMessages {
-		t.Errorf("%d published, %d lost, %d out of order, %d invented; %s", v.Confirmed, v.Lost, v.Disordered, v.Invented, v.Example)
+	if v.Lost != 0 || v.Reordered != 0 || v.Invented != 0 || v.Acked != sourceMessages {
+		t.Errorf("%d published, %d lost, %d out of order, %d invented; %s", v.Acked, v.Lost, v.Reordered, v.Invented, v.Example)
 	}
 	if numbers := notInFlight(v.Faults, publishedAtKill); len(numbers) > 0 {
 		t.Errorf("the messages %v arrived twice, which %s does not cover; the kills were after %v messages", numbers, guarantees.SourceResends, publishedAtKill)
@@ -167,7 +167,7 @@ func publishTo(ctx context.Context, s *Site, broker string) error {
 		if !t.WaitTimeout(20*time.Second) || t.Error() != nil {
 			return fmt.Errorf("message %d of %s: %w", seq, topic, t.Error())
 		}
-		s.Ledger.Confirmed(topic, seq)
+		s.Ledger.Acked(topic, seq)
 	}
 	return nil
 }

@@ -44,9 +44,9 @@ func TestSubscriberMissesNothingDuringFaults(t *testing.T) {
 		for _, g := range s.Others(home) {
 			t.Logf("%s: %s", g.Gateway.Name, fault.name)
 			must(t, s.AwaitInSync(ctx))
-			awaitConfirmed(t, s, 100)
+			awaitAcked(t, s, 100)
 			fault.begin(t, s, g)
-			awaitConfirmed(t, s, 100)
+			awaitAcked(t, s, 100)
 			time.Sleep(3 * time.Second) // time for failure detection and elections
 			fault.end(t, s, g)
 		}
@@ -58,18 +58,18 @@ func TestSubscriberMissesNothingDuringFaults(t *testing.T) {
 // checkReceived stops the devices and checks that every subscriber receives all acknowledged messages.
 func checkReceived(t *testing.T, s *Site, f *Fleet, subscribers ...*Subscriber) {
 	t.Helper()
-	if !s.alone {
+	if !s.standalone {
 		must(t, s.AwaitInSync(t.Context()))
 	}
 	must(t, f.Stop())
 	for _, x := range subscribers {
 		if !await.Until(func() bool { missing, _, _ := x.Missing(s.Ledger); return missing == 0 }) {
 			missing, example, _ := x.Missing(s.Ledger)
-			t.Errorf("%s misses %d of %d messages, for example %s", x.name, missing, s.Ledger.Tally().Confirmed, example)
+			t.Errorf("%s misses %d of %d messages, for example %s", x.name, missing, s.Ledger.Tally().Acked, example)
 		}
 		_, _, repeated := x.Missing(s.Ledger)
 		x.Stop()
-		t.Logf("%s: %d messages, %d of them more than once; %d connections, %d new sessions", x.name, s.Ledger.Tally().Confirmed, repeated, x.connections, x.newSessions)
+		t.Logf("%s: %d messages, %d of them more than once; %d connections, %d new sessions", x.name, s.Ledger.Tally().Acked, repeated, x.connections, x.newSessions)
 		if x.newSessions > 1 {
 			t.Errorf("%s lost its session %d times, want 0", x.name, x.newSessions-1)
 		}

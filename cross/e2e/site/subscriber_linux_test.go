@@ -114,7 +114,7 @@ func key(topic string, seq int64) string { return fmt.Sprint(topic, " ", seq) }
 func (s *Subscriber) Missing(l *rig.Ledger) (missing int, example string, repeated int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	l.EachConfirmed(func(topic string, seq int64) {
+	l.EachAcked(func(topic string, seq int64) {
 		k := key(topic, seq)
 		if s.received[k] == 0 {
 			missing, example = missing+1, k

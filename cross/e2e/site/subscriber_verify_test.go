@@ -23,9 +23,9 @@ func TestSubscribersMoveWithTheirSessions(t *testing.T) {
 		for _, g := range s.Gateways {
 			t.Logf("%s: %s", g.Gateway.Name, fault.name)
 			must(t, s.AwaitInSync(ctx))
-			awaitConfirmed(t, s, 100)
+			awaitAcked(t, s, 100)
 			fault.begin(t, s, g)
-			awaitConfirmed(t, s, 100)
+			awaitAcked(t, s, 100)
 			time.Sleep(3 * time.Second)
 			fault.end(t, s, g)
 		}

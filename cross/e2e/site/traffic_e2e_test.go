@@ -149,7 +149,7 @@ func respond(t *testing.T, h *Host, address string, requestBytes int) {
 // The drain stops when IP has carried daily_bytes, although the payload is much less.
 func TestDailyBytesAreThoseOfTheCarrier(t *testing.T) {
 	const budget = 100_000
-	s := startSiteWith(t, 1, &Site{alone: true, separateUplink: true, toml: fmt.Sprintf("[uplink]\ndaily_bytes = %d\n", budget)})
+	s := startSiteWith(t, 1, &Site{standalone: true, separateUplink: true, toml: fmt.Sprintf("[uplink]\ndaily_bytes = %d\n", budget)})
 	g := s.Gateways[0]
 	counted := func() int64 {
 		d, err := g.Status(t.Context())

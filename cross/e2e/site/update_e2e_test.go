@@ -24,10 +24,10 @@ type packageSite struct {
 	systems []upgrade.System
 	keys    string // directory holding the upgrade key
 
-	mu        sync.Mutex
-	restarts  []string       // gateway and version, in order
-	problems  []string       // found at a restart
-	badTrials map[string]int // by gateway: how many of its next rollouts fail
+	mu          sync.Mutex
+	restarts    []string       // gateway and version, in order
+	problems    []string       // found at a restart
+	badRollouts map[string]int // by gateway: how many of its next rollouts fail
 }
 
 // startPackages starts three gateways in two zones with version 1.0.
@@ -36,7 +36,7 @@ func startPackages(t *testing.T) *packageSite {
 	if err := checkRequirements(); err != nil {
 		t.Skip(err)
 	}
-	ps := &packageSite{keys: t.TempDir(), badTrials: map[string]int{}, site: &Site{toml: Stream(3, 2)}}
+	ps := &packageSite{keys: t.TempDir(), badRollouts: map[string]int{}, site: &Site{toml: Stream(3, 2)}}
 	closeAtEnd(t, ps.site)
 	must(t, ps.site.prepare(programs))
 	must(t, upgrade.WriteKeys(ps.keys))
@@ -71,10 +71,10 @@ func (ps *packageSite) try(ctx context.Context, i int, version string) (reason s
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	ps.restarts = append(ps.restarts, g.Gateway.Name+" "+version)
-	if ps.badTrials[g.Gateway.Name] == 0 {
+	if ps.badRollouts[g.Gateway.Name] == 0 {
 		return ""
 	}
-	ps.badTrials[g.Gateway.Name]--
+	ps.badRollouts[g.Gateway.Name]--
 	return "it has ended 5 times"
 }
 
@@ -126,8 +126,8 @@ func (ps *packageSite) takeRestarts() (restarts, problems []string) {
 	return restarts, problems
 }
 
-// update runs "cistern upgrade" through gateway-1, and returns its output and exit code.
-func (ps *packageSite) update(t *testing.T, file string, flags ...string) (string, int) {
+// upgrade runs "cistern upgrade" through gateway-1, and returns its output and exit code.
+func (ps *packageSite) upgrade(t *testing.T, file string, flags ...string) (string, int) {
 	t.Helper()
 	s := ps.site
 	line := append(s.DeviceHost.commandPrefix(), s.programs.Cistern, "upgrade", file, "--gateway", s.Gateways[0].IP,
@@ -165,18 +165,18 @@ func TestRolloutLosesNothing(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "cistern_1.1_arm64.deb")
 	upgradetest.WritePackage(t, file, "1.1", "arm64")
 	f := s.StartFleet(t.Context(), 6, interval, devicesMove, s.Gateways...)
-	awaitConfirmed(t, s, 300)
+	awaitAcked(t, s, 300)
 
-	out, code := ps.update(t, file, "--dry-run")
+	out, code := ps.upgrade(t, file, "--dry-run")
 	if order := []string{"gateway-2", "gateway-3", "gateway-1"}; code != 0 || !inThisOrder(out, order) {
 		t.Errorf("dry run: got exit code %d and the output above, want 0 and the order %v", code, order)
 	}
 	checkRestarts(t, ps)
 
 	ps.mu.Lock()
-	ps.badTrials["gateway-3"] = 1
+	ps.badRollouts["gateway-3"] = 1
 	ps.mu.Unlock()
-	out, code = ps.update(t, file)
+	out, code = ps.upgrade(t, file)
 	if code != 1 || !strings.Contains(out, "gateway-3 went back to version 1.0: it has ended 5 times") ||
 		!strings.Contains(out, "updated: gateway-2; not updated: gateway-1") {
 		t.Errorf("rollback: got exit code %d and the output above, want 1 and the reason", code)
@@ -185,7 +185,7 @@ func TestRolloutLosesNothing(t *testing.T) {
 	must(t, s.AwaitInSync(t.Context()))
 	awaitNoneEvacuated(t, s)
 
-	out, code = ps.update(t, file)
+	out, code = ps.upgrade(t, file)
 	if code != 0 || !strings.Contains(out, "2 gateways updated to version 1.1; every replica is in sync") {
 		t.Errorf("second upgrade: got exit code %d and the output above, want 0 and 2 gateways updated", code)
 	}
@@ -196,11 +196,11 @@ func TestRolloutLosesNothing(t *testing.T) {
 			t.Errorf("gateway-%d: got %+v, want version 1.1 and a good upgrade", i+1, now)
 		}
 	}
-	if out, code = ps.update(t, file); code != 0 || !strings.Contains(out, "nothing to do") {
+	if out, code = ps.upgrade(t, file); code != 0 || !strings.Contains(out, "nothing to do") {
 		t.Errorf("third upgrade: got exit code %d and the output above, want 0 and nothing to do", code)
 	}
 	checkRestarts(t, ps)
-	awaitConfirmed(t, s, 300)
+	awaitAcked(t, s, 300)
 	finishAndCheck(t, s, f)
 }
 

@@ -45,10 +45,10 @@ func buildPrevious(t *testing.T) (program string, isRelease bool) {
 	return filepath.Join(dir, "cistern"), len(tags) > 0
 }
 
-// loginPort is the port of a listener that requires authentication.
-const loginPort = "1884"
+// authPort is the port of a listener that requires authentication.
+const authPort = "1884"
 
-const loginListener = "\n[[mqtt.listener]]\naddress = ':" + loginPort + "'\n"
+const authListener = "\n[[mqtt.listener]]\naddress = ':" + authPort + "'\n"
 
 // Gateways are upgraded from the previous release to this version and back, one at a time, while devices
 // publish. Each version drains the other's backlog and preserves its sessions, retained messages and users.
@@ -58,17 +58,17 @@ func TestUpgradeAndBack(t *testing.T) {
 		t.Skip(err)
 	}
 	program, isRelease := buildPrevious(t)
-	previous := rig.Programs{Cistern: program, Upstream: programs.Upstream}
+	previous := rig.Binaries{Cistern: program, Upstream: programs.Upstream}
 	t.Run("alone", func(t *testing.T) {
 		users := filepath.Join(t.TempDir(), "users")
 		must(t, os.WriteFile(users, nil, 0o600))
-		s, err := start(t.Context(), previous, 1, &Site{isPrevious: true, alone: true, toml: fmt.Sprintf("[mqtt]\npassword_file = %q\n", users) + loginListener})
+		s, err := start(t.Context(), previous, 1, &Site{isPrevious: true, standalone: true, toml: fmt.Sprintf("[mqtt]\npassword_file = %q\n", users) + authListener})
 		must(t, err)
 		closeAtEnd(t, s)
 		checkUpstream(t, s, upgradeAndBack(t, s, isRelease, users))
 	})
 	t.Run("site", func(t *testing.T) {
-		s, err := start(t.Context(), previous, 3, &Site{isPrevious: true, toml: Stream(3, 2) + loginListener})
+		s, err := start(t.Context(), previous, 3, &Site{isPrevious: true, toml: Stream(3, 2) + authListener})
 		must(t, err)
 		closeAtEnd(t, s)
 		finishAndCheck(t, s, upgradeAndBack(t, s, isRelease, ""))
@@ -82,7 +82,7 @@ func upgradeAndBack(t *testing.T, s *Site, isRelease bool, passwordFile string) 
 	ctx := t.Context()
 	subscriber := s.Subscribe(ctx, "subscriber", 1, s.Gateways...)
 	f := s.StartFleet(ctx, 6, interval, devicesMove, s.Gateways...)
-	kept := &keptState{retained: map[string]string{}, passwords: map[string]string{}, passwordFile: passwordFile}
+	kept := &persistedState{retained: map[string]string{}, passwords: map[string]string{}, passwordFile: passwordFile}
 	awaitUpstream(t, s)
 	versions, atOnce := []string{programs.Cistern}, len(s.Gateways)
 	if isRelease {
@@ -93,9 +93,9 @@ func upgradeAndBack(t *testing.T, s *Site, isRelease bool, passwordFile string) 
 		for group := range slices.Chunk(s.Gateways, atOnce) {
 			g := group[0]
 			kept.add(t, s, g)
-			awaitConfirmed(t, s, 200)
-			changeProgram(t, s, group, program)
-			awaitConfirmed(t, s, 200)
+			awaitAcked(t, s, 200)
+			switchBinary(t, s, group, program)
+			awaitAcked(t, s, 200)
 			kept.add(t, s, g) // so each version also reads the changes of a peer running the other one
 			kept.check(t, s)
 			s.Uplink.Restore(s.Upstream.Address())
@@ -109,17 +109,17 @@ func upgradeAndBack(t *testing.T, s *Site, isRelease bool, passwordFile string) 
 // awaitUpstream waits until the upstream has as many records as are currently acknowledged.
 func awaitUpstream(t *testing.T, s *Site) {
 	t.Helper()
-	awaitConfirmed(t, s, 100)
-	confirmed := s.Ledger.Tally().Confirmed
+	awaitAcked(t, s, 100)
+	acked := s.Ledger.Tally().Acked
 	await.True(t, func() bool {
 		n, err := s.Upstream.Count(t.Context(), stream)
-		return err == nil && n >= confirmed
-	}, "%d records upstream", confirmed)
+		return err == nil && n >= acked
+	}, "%d records upstream", acked)
 }
 
-// changeProgram restarts gateways with another binary. For a single gateway out of several, it follows the
+// switchBinary restarts gateways with another binary. For a single gateway out of several, it follows the
 // steps of `cistern upgrade`.
-func changeProgram(t *testing.T, s *Site, group []*Gateway, program string) {
+func switchBinary(t *testing.T, s *Site, group []*Gateway, program string) {
 	t.Helper()
 	rolling := len(group) < len(s.Gateways)
 	if rolling {
@@ -127,13 +127,13 @@ func changeProgram(t *testing.T, s *Site, group []*Gateway, program string) {
 	}
 	for _, g := range group {
 		must(t, g.Terminate())
-		g.SetProgram(program)
+		g.SetBinary(program)
 		if out, err := g.Run("check", "--json"); err != nil {
 			t.Errorf("%s: %v\n%s", g.Gateway.Name, err, out)
 		}
 	}
 	startAll(t, s, group...)
-	if !s.alone {
+	if !s.standalone {
 		must(t, s.AwaitInSync(t.Context()))
 	}
 	if rolling {
@@ -141,8 +141,8 @@ func changeProgram(t *testing.T, s *Site, group []*Gateway, program string) {
 	}
 }
 
-// keptState holds the retained messages and users that all gateways must have.
-type keptState struct {
+// persistedState holds the retained messages and users that all gateways must have.
+type persistedState struct {
 	retained  map[string]string // by topic
 	passwords map[string]string // by user
 
@@ -150,7 +150,7 @@ type keptState struct {
 }
 
 // add adds a retained message and a user at a gateway.
-func (k *keptState) add(t *testing.T, s *Site, g *Gateway) {
+func (k *persistedState) add(t *testing.T, s *Site, g *Gateway) {
 	t.Helper()
 	name := fmt.Sprint("kept-", len(k.retained))
 	topic := "plant/" + name // the subscriber has to get all messages in the ledger
@@ -160,7 +160,7 @@ func (k *keptState) add(t *testing.T, s *Site, g *Gateway) {
 	c := s.connect(t, g, name)
 	awaitToken(t, c.Publish(topic, 1, true, k.retained[topic]))
 	c.Disconnect(0)
-	s.Ledger.Confirmed(topic, seq)
+	s.Ledger.Acked(topic, seq)
 
 	if k.passwordFile != "" {
 		out, err := exec.CommandContext(t.Context(), s.programs.Cistern, "user", "add", name, "--generate", "--file", k.passwordFile).Output()
@@ -173,21 +173,21 @@ func (k *keptState) add(t *testing.T, s *Site, g *Gateway) {
 	k.passwords[name], _, _ = strings.Cut(out, "\n")
 }
 
-func (k *keptState) check(t *testing.T, s *Site) {
+func (k *persistedState) check(t *testing.T, s *Site) {
 	t.Helper()
 	for _, g := range s.Gateways {
 		s.expectRetained(t, g, "plant/+", k.retained)
 		for user, password := range k.passwords {
-			await.True(t, func() bool { return canLogIn(s, g, user, password) }, "%s to authenticate at %s", user, g.Gateway.Name)
+			await.True(t, func() bool { return canAuthenticate(s, g, user, password) }, "%s to authenticate at %s", user, g.Gateway.Name)
 		}
-		if canLogIn(s, g, "kept-0", "wrong") {
+		if canAuthenticate(s, g, "kept-0", "wrong") {
 			t.Errorf("%s accepts a wrong password", g.Gateway.Name)
 		}
 	}
 }
 
-func canLogIn(s *Site, g *Gateway, user, password string) bool {
-	c := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + net.JoinHostPort(g.IP, loginPort)).SetClientID(user).
+func canAuthenticate(s *Site, g *Gateway, user, password string) bool {
+	c := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + net.JoinHostPort(g.IP, authPort)).SetClientID(user).
 		SetUsername(user).SetPassword(password).SetAutoReconnect(false).SetCustomOpenConnectionFn((&Subscriber{site: s}).dial))
 	defer c.Disconnect(0)
 	token := c.Connect()

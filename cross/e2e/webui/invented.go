@@ -34,11 +34,11 @@ func (p *plant) backlog(number int, at time.Time) int64 {
 	const outage, up = 6 * time.Hour, 18 * time.Minute
 	const received, drained = 4.2, 38 // records per second
 	recovered := p.started.Add(-up)
-	waiting := 20 + 10*math.Sin(float64(at.Unix())/7+float64(number))
+	pending := 20 + 10*math.Sin(float64(at.Unix())/7+float64(number))
 	if down := at.Sub(recovered.Add(-outage)); down > 0 && number < perSite {
-		waiting += received*min(down, outage).Seconds() - drained*max(0, at.Sub(recovered).Seconds())
+		pending += received*min(down, outage).Seconds() - drained*max(0, at.Sub(recovered).Seconds())
 	}
-	return int64(max(waiting, float64(number%7)))
+	return int64(max(pending, float64(number%7)))
 }
 
 // View implements webui.Source.
@@ -186,7 +186,7 @@ func (p *plant) Tail(ctx context.Context, q api.TailQuery, emit func(*api.TailRe
 }
 
 // PauseDrain handles api.PauseDrain.
-func (p *plant) PauseDrain(_ context.Context, o api.PauseOrder) (api.PauseResponse, error) {
+func (p *plant) PauseDrain(_ context.Context, o api.PauseRequest) (api.PauseResponse, error) {
 	p.paused.Store(o.On)
 	return api.PauseResponse{Done: []string{"mqtt/0"}}, nil
 }

@@ -26,7 +26,7 @@ func TestLogin(t *testing.T) {
 	guard, err := basicauth.Open(f)
 	rigtest.Must(t, err)
 	p := newPlant(3)
-	s := &admin.Server{HTTP: "127.0.0.1:0", Gatherer: p, Page: webui.Handler(p), Login: guard}
+	s := &admin.Server{HTTP: "127.0.0.1:0", Gatherer: p, WebUI: webui.Handler(p), Auth: guard}
 	api.PauseDrain.Handle(s, p.PauseDrain)
 	rigtest.Must(t, s.Listen())
 	ctx, cancel := context.WithCancel(context.Background())

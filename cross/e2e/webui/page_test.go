@@ -98,7 +98,7 @@ func TestPauseAsksFirst(t *testing.T) {
 		eval[int](b, "new Promise(done => setTimeout(done, 0, 0))") // the page has handled all events
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		return b.orders
+		return b.posts
 	}
 	b.do(chromedp.Click(chromedp.CSS("#drain [name=pause]")), chromedp.Click(chromedp.CSS("#pause .danger")))
 	b.awaitText("h1", "The drain is paused")

@@ -39,7 +39,7 @@ max_bytes = "16MiB"
 `
 
 func startSite(t *testing.T) *site {
-	programs, err := rig.BuildPrograms(t.Context(), t.TempDir())
+	programs, err := rig.BuildBinaries(t.Context(), t.TempDir())
 	rigtest.Must(t, err)
 	passwords := filepath.Join(t.TempDir(), "users")
 	hash, err := users.Hash("secret", true)
@@ -54,7 +54,7 @@ func startSite(t *testing.T) *site {
 		rigtest.Must(t, err)
 		go s.publish(t.Context(), press, fmt.Sprintf("plant/line%d/temp", i+1))
 	}
-	s.tab = open(t, s.Gateway.Page)
+	s.tab = open(t, s.Gateway.WebAddress)
 	return s
 }
 

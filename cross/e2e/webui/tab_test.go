@@ -28,7 +28,7 @@ type tab struct {
 	mu       sync.Mutex
 	problems []string // errors and warnings of the page
 	hosts    []string // to which the page has sent requests
-	orders   int      // POST requests
+	posts    int      // POST requests
 }
 
 // open opens a page in a new Chromium.
@@ -62,7 +62,7 @@ func (b *tab) record(event any) {
 	switch e := event.(type) {
 	case *network.EventRequestWillBeSent:
 		if e.Request.Method == "POST" {
-			b.orders++
+			b.posts++
 		}
 		if u, err := url.Parse(e.Request.URL); err != nil || !slices.Contains(b.hosts, u.Host) {
 			b.hosts = append(b.hosts, u.Host)

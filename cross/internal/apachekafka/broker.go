@@ -31,8 +31,8 @@ const pollInterval = 20 * time.Millisecond
 
 // After a signal, Java exits with status 128 plus the signal number.
 const (
-	interrupted = 128 + int(syscall.SIGINT)
-	terminated  = 128 + int(syscall.SIGTERM)
+	exitInterrupted = 128 + int(syscall.SIGINT)
+	exitTerminated  = 128 + int(syscall.SIGTERM)
 )
 
 // Options configures a broker.
@@ -72,8 +72,8 @@ func NewCluster(ctx context.Context, libs *Libs, o Options, brokers int) ([]*Bro
 	}
 	var all []*Broker
 	for node := 1; node <= brokers; node++ {
-		own := Options{Dir: filepath.Join(o.Dir, strconv.Itoa(node)), Properties: o.Properties}
-		b, err := newBroker(ctx, libs, own, node, q)
+		brokerOpts := Options{Dir: filepath.Join(o.Dir, strconv.Itoa(node)), Properties: o.Properties}
+		b, err := newBroker(ctx, libs, brokerOpts, node, q)
 		if err != nil {
 			return nil, err
 		}
@@ -166,10 +166,10 @@ func (b *Broker) Start(ctx context.Context) error {
 	if err := b.quorum.zookeeper.start(); err != nil {
 		return err
 	}
-	line := b.libs.line("kafka.Kafka", b.config())
+	argv := b.libs.javaArgs("kafka.Kafka", b.config())
 	// JVM options must come before the class name.
-	line = append([]string{"-Dorg.slf4j.simpleLogger.logFile=" + filepath.Join(b.dir, "broker.log")}, line...)
-	p, err := rig.Start(nil, b.libs.java, line...)
+	argv = append([]string{"-Dorg.slf4j.simpleLogger.logFile=" + filepath.Join(b.dir, "broker.log")}, argv...)
+	p, err := rig.Start(nil, b.libs.java, argv...)
 	if err != nil {
 		return err
 	}
@@ -249,7 +249,7 @@ func (b *Broker) Stop() error {
 		return fmt.Errorf("the broker in %s did not stop within %s: %w", b.dir, stopTimeout, err)
 	}
 	var status *exec.ExitError
-	if errors.As(err, &status) && (status.ExitCode() == terminated || status.ExitCode() == interrupted) {
+	if errors.As(err, &status) && (status.ExitCode() == exitTerminated || status.ExitCode() == exitInterrupted) {
 		return nil
 	}
 	return err

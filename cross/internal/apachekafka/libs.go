@@ -23,8 +23,8 @@ var pom []byte
 // minJava is the oldest Java version that can run every tested version of Kafka.
 const minJava = 17
 
-// install is the command that installs Java and Maven.
-const install = "apt install openjdk-17-jre-headless maven"
+// installCommand is the command that installs Java and Maven.
+const installCommand = "apt install openjdk-17-jre-headless maven"
 
 // copyDependencies is the Maven goal that downloads the jars in pom.xml.
 const copyDependencies = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies"
@@ -74,7 +74,7 @@ func FetchVersion(ctx context.Context, dir, version string, logf func(format str
 func (l *Libs) fetch(ctx context.Context, dir string, logf func(string, ...any)) error {
 	mvn, err := exec.LookPath("mvn")
 	if err != nil {
-		return fmt.Errorf("mvn is needed to download Kafka, but is not in PATH: %s", install)
+		return fmt.Errorf("mvn is needed to download Kafka, but is not in PATH: %s", installCommand)
 	}
 	work, err := os.MkdirTemp(dir, "fetch-")
 	if err != nil {
@@ -107,28 +107,28 @@ func (l *Libs) Tool(ctx context.Context, class string, args ...string) *exec.Cmd
 	if l.version >= "4" && slices.Contains(movedTools, class) {
 		class = "org.apache.kafka.tools" + path.Ext(class)
 	}
-	return exec.CommandContext(ctx, l.java, l.line(class, args...)...)
+	return exec.CommandContext(ctx, l.java, l.javaArgs(class, args...)...)
 }
 
 // DefaultJVM holds the JVM options from Kafka's own start script.
 var DefaultJVM = []string{"-Xms1G", "-Xmx1G", "-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35",
 	"-XX:+ExplicitGCInvokesConcurrent"}
 
-// line returns the java arguments that run class.
-func (l *Libs) line(class string, args ...string) []string {
+// javaArgs returns the java arguments that run class.
+func (l *Libs) javaArgs(class string, args ...string) []string {
 	options := l.JVM
 	if options == nil {
 		options = []string{"-Xms64m", "-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"}
 	}
-	line := append(slices.Clone(options), "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-Dorg.slf4j.simpleLogger.showDateTime=true",
+	argv := append(slices.Clone(options), "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-Dorg.slf4j.simpleLogger.showDateTime=true",
 		"-Dorg.slf4j.simpleLogger.dateTimeFormat=HH:mm:ss.SSS", "-cp", filepath.Join(l.dir, "*"), class)
-	return append(line, args...)
+	return append(argv, args...)
 }
 
 var javaVersion = regexp.MustCompile(`version "(\d+)`)
 
 func findJava(ctx context.Context) (string, error) {
-	const need = "the broker needs Java %d or newer: " + install + " (%s)"
+	const need = "the broker needs Java %d or newer: " + installCommand + " (%s)"
 	java, err := exec.LookPath("java")
 	if err != nil {
 		return "", fmt.Errorf(need, minJava, "java is not in PATH")

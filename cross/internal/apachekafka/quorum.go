@@ -92,6 +92,6 @@ func (z *zookeeper) start() error {
 	if err := os.WriteFile(file, []byte(config), 0o644); err != nil {
 		return err
 	}
-	z.process, err = rig.Start(nil, z.libs.java, z.libs.line("org.apache.zookeeper.server.ZooKeeperServerMain", file)...)
+	z.process, err = rig.Start(nil, z.libs.java, z.libs.javaArgs("org.apache.zookeeper.server.ZooKeeperServerMain", file)...)
 	return err
 }

@@ -93,7 +93,7 @@ func TestLoadExplainsBadPaths(t *testing.T) {
 	}
 }
 
-func TestPayloadQuotesAllButNumbers(t *testing.T) {
+func TestPayloadQuotesNonNumbers(t *testing.T) {
 	for value, want := range map[string]string{
 		"1.5": `1.5`, "-2e3": `-2e3`, "": `""`, "007": `"007"`, "1 2": `"1 2"`, " 1": `" 1"`, "NaN": `"NaN"`, "null": `"null"`, `"1"`: `"\"1\""`,
 	} {

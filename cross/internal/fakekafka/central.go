@@ -23,10 +23,10 @@ type Options struct {
 	Advertise  string // host:port to advertise in the metadata; defaults to the listener's address
 	Dir        string // data directory; if empty, the data is kept in memory
 	Partitions int    // partition count for automatically created topics
-	Cluster    string // cluster ID; defaults to clusterDefault
+	Cluster    string // cluster ID; defaults to defaultClusterID
 }
 
-const clusterDefault = "cistern-central"
+const defaultClusterID = "cistern-central"
 
 // Serve runs a broker until ctx is canceled. Once the broker is listening, it calls ready with the address.
 func Serve(ctx context.Context, o Options, ready func(address string)) error {
@@ -38,19 +38,19 @@ func Serve(ctx context.Context, o Options, ready func(address string)) error {
 		return fmt.Errorf("fakekafka: listen address %q is not on loopback; this broker has no authentication", o.Listen)
 	}
 
-	var listener *advertised
+	var listener *advertisedListener
 	opts := []kfake.Opt{
 		kfake.NumBrokers(1),
 		kfake.AllowAutoTopicCreation(),
 		kfake.DefaultNumPartitions(max(1, o.Partitions)),
-		kfake.ClusterID(cmp.Or(o.Cluster, clusterDefault)),
+		kfake.ClusterID(cmp.Or(o.Cluster, defaultClusterID)),
 		kfake.MaxVersions(kversion.V4_2_0()), // the latest release
 		kfake.ListenFn(func(network, _ string) (net.Listener, error) {
 			l, err := net.Listen(network, o.Listen)
 			if err != nil {
 				return nil, err
 			}
-			listener = &advertised{Listener: l, as: o.Advertise}
+			listener = &advertisedListener{Listener: l, advertise: o.Advertise}
 			return listener, nil
 		}),
 	}
@@ -70,18 +70,18 @@ func Serve(ctx context.Context, o Options, ready func(address string)) error {
 	return nil
 }
 
-// advertised is a listener that reports an address other than its own, because kfake advertises its
+// advertisedListener is a listener that reports an address other than its own, because kfake advertises its
 // listener's address in the metadata.
-type advertised struct {
+type advertisedListener struct {
 	net.Listener
-	as string
+	advertise string
 }
 
-func (a *advertised) Addr() net.Addr {
-	if a.as == "" {
+func (a *advertisedListener) Addr() net.Addr {
+	if a.advertise == "" {
 		return a.Listener.Addr()
 	}
-	return address(a.as)
+	return address(a.advertise)
 }
 
 type address string

@@ -102,7 +102,7 @@ func TestClientsUseAdvertisedAddress(t *testing.T) {
 	<-accepted
 }
 
-func TestServeRejectsOtherAddressesThanLoopback(t *testing.T) {
+func TestServeRejectsNonLoopbackAddress(t *testing.T) {
 	err := Serve(t.Context(), Options{Listen: "0.0.0.0:0"}, func(string) { t.Error("the broker is listening on 0.0.0.0") })
 	if err == nil {
 		t.Error("got no error for 0.0.0.0")

@@ -7,13 +7,13 @@ import (
 	"testing"
 )
 
-func TestExceptionsAreTheRowsOfThePage(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/guarantees.md")
+func TestExceptionsMatchDocs(t *testing.T) {
+	doc, err := os.ReadFile("../../../docs/guarantees.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	var rows []Exception
-	for _, match := range regexp.MustCompile("(?m)^\\| `([a-z0-9-]+)` \\|").FindAllSubmatch(page, -1) {
+	for _, match := range regexp.MustCompile("(?m)^\\| `([a-z0-9-]+)` \\|").FindAllSubmatch(doc, -1) {
 		row := Exception(match[1])
 		rows = append(rows, row)
 		if !slices.Contains(All, row) {

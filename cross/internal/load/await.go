@@ -13,9 +13,9 @@ const (
 	awaitTimeout = 5 * time.Second // per attempt
 )
 
-// AwaitConfirm publishes a message repeatedly until the server acknowledges it. A server may start listening
+// AwaitAck publishes a message repeatedly until the server acknowledges it. A server may start listening
 // before it is able to store messages.
-func AwaitConfirm(ctx context.Context, address string) error {
+func AwaitAck(ctx context.Context, address string) error {
 	for {
 		err := publishOne(address)
 		if err == nil {
@@ -30,7 +30,7 @@ func AwaitConfirm(ctx context.Context, address string) error {
 }
 
 func publishOne(address string) error {
-	c, err := connectAndPublish(Login{}, address, "load-await", awaitTimeout, Records(0, 1, 128))
+	c, err := connectAndPublish(ConnectOptions{}, address, "load-await", awaitTimeout, Records(0, 1, 128))
 	if err == nil {
 		c.conn.Close()
 	}

@@ -9,20 +9,20 @@ import (
 
 // ConnectAll connects all clients at the same time, as happens after a power cut, and publishes one message
 // from each. It returns the number of connections that were rejected or lost.
-func ConnectAll(address string, logins []Login) (rejected int) {
-	clients, failed := connectAll(address, logins, len(logins))
+func ConnectAll(address string, opts []ConnectOptions) (rejected int) {
+	clients, failed := connectAll(address, opts, len(opts))
 	closeAll(clients)
 	return len(failed)
 }
 
 // connectAll is like ConnectAll, but limits how many clients connect concurrently and leaves the connections
 // open.
-func connectAll(address string, logins []Login, atOnce int) (clients []*client, failed []error) {
+func connectAll(address string, opts []ConnectOptions, concurrency int) (clients []*client, failed []error) {
 	pool := Records(0, 1, 128)
 	var running sync.WaitGroup
 	var mu sync.Mutex
-	slots := make(chan struct{}, atOnce)
-	for i, l := range logins {
+	slots := make(chan struct{}, concurrency)
+	for i, l := range opts {
 		slots <- struct{}{}
 		running.Go(func() {
 			c, err := connectAndPublish(l, address, fmt.Sprintf("storm-%d", i), connectTimeout, pool)
@@ -49,7 +49,7 @@ func closeAll(clients []*client) {
 // connectTimeout bounds the wait for each response from the server.
 const connectTimeout = time.Minute
 
-func connectAndPublish(l Login, address, id string, timeout time.Duration, pool [][]byte) (*client, error) {
+func connectAndPublish(l ConnectOptions, address, id string, timeout time.Duration, pool [][]byte) (*client, error) {
 	conn, err := net.DialTimeout("tcp", address, timeout)
 	if err != nil {
 		return nil, err

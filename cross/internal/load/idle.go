@@ -9,14 +9,14 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// idleAtOnce is the number of clients that connect concurrently. It matches Mosquitto's listen backlog.
-const idleAtOnce = 100
+// idleConcurrency is the number of clients that connect concurrently. It matches Mosquitto's listen backlog.
+const idleConcurrency = 100
 
 // Idle connects the clients, publishes one message from each, and waits for settle. After that, each client
 // only sends one PINGREQ per keep-alive interval. Idle calls atStartAndEnd at the start and at the end of
 // duration.
 func Idle(ctx context.Context, address string, clients int, settle, duration time.Duration, atStartAndEnd func()) error {
-	connected, failed := connectAll(address, make([]Login, clients), idleAtOnce)
+	connected, failed := connectAll(address, make([]ConnectOptions, clients), idleConcurrency)
 	defer closeAll(connected)
 	if len(failed) > 0 {
 		return fmt.Errorf("%d of %d clients could not connect: %w", len(failed), clients, failed[0])

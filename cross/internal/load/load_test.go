@@ -89,7 +89,7 @@ func TestRateLimitsMessages(t *testing.T) {
 }
 
 // A server that can't keep up must not be credited with the requested rate.
-func TestRateCountsOnlyConfirmedMessages(t *testing.T) {
+func TestRateCountsOnlyAckedMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, err := Run(t.Context(), Load{Addresses: []string{"a"}, dial: broker(100*time.Millisecond, false),
 			Clients: 1, InFlight: 1, Size: 256, Rate: 100, Warmup: time.Second, Duration: time.Second})
@@ -99,14 +99,14 @@ func TestRateCountsOnlyConfirmedMessages(t *testing.T) {
 	})
 }
 
-func TestLastingComparesLastSixthWithFirst(t *testing.T) {
+func TestSustainedRatioComparesLastSixthWithFirst(t *testing.T) {
 	from := time.Now()
 	client := tally{from: from, until: from.Add(time.Minute)}
 	for _, second := range []time.Duration{-1, 0, 1, 2, 9, 10, 30, 49, 59, 60} {
 		client.add(from.Add(second*time.Second), time.Millisecond)
 	}
-	if r := sum([]tally{client, client}, time.Minute); r.Lasting() != 0.25 || r.Messages != 16 {
-		t.Errorf("got %.2f and %d messages, want 0.25 and 16", r.Lasting(), r.Messages)
+	if r := sum([]tally{client, client}, time.Minute); r.SustainedRatio() != 0.25 || r.Messages != 16 {
+		t.Errorf("got %.2f and %d messages, want 0.25 and 16", r.SustainedRatio(), r.Messages)
 	}
 }
 
@@ -132,7 +132,7 @@ func TestWrongPubackIsAnError(t *testing.T) {
 	})
 }
 
-func TestAwaitConfirmEndsWithPubackOrContext(t *testing.T) {
+func TestAwaitAckReturnsOnPubackOrCancel(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -147,17 +147,17 @@ func TestAwaitConfirmEndsWithPubackOrContext(t *testing.T) {
 			go serveBroker(c, 0, false)
 		}
 	}()
-	if err := AwaitConfirm(await.Context(t), l.Addr().String()); err != nil {
+	if err := AwaitAck(await.Context(t), l.Addr().String()); err != nil {
 		t.Error(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := AwaitConfirm(ctx, "127.0.0.1:1"); !errors.Is(err, context.Canceled) {
+	if err := AwaitAck(ctx, "127.0.0.1:1"); !errors.Is(err, context.Canceled) {
 		t.Errorf("without a server: got %v, want %v", err, context.Canceled)
 	}
 }
 
-func TestClientsUseAddressesInTurn(t *testing.T) {
+func TestClientsUseAddressesRoundRobin(t *testing.T) {
 	l := Load{Addresses: []string{"a", "b"}}
 	for i, want := range []string{"a", "b", "a"} {
 		if got := l.address(i); got != want {

@@ -29,7 +29,7 @@ const (
 // client is a single MQTT connection. It uses the packet IDs from 1 to its window size.
 type client struct {
 	conn  net.Conn
-	login Login
+	opts  ConnectOptions
 	in    *bufio.Reader
 	topic string
 
@@ -41,8 +41,8 @@ type client struct {
 	timeout time.Duration // bounds the wait for each response
 }
 
-// Login holds the fields of a CONNECT packet that differ between clients.
-type Login struct {
+// ConnectOptions holds the fields of a CONNECT packet that differ between clients.
+type ConnectOptions struct {
 	User, Password string // if User is empty, neither is sent
 	HasSession     bool   // connect with clean session = 0
 
@@ -51,11 +51,11 @@ type Login struct {
 
 // connect sends CONNECT and waits for the CONNACK. It closes conn on error.
 func connect(conn net.Conn, timeout time.Duration, id, topic string, window int, pool [][]byte) (*client, error) {
-	return connectAs(Login{}, conn, timeout, id, topic, window, pool)
+	return connectAs(ConnectOptions{}, conn, timeout, id, topic, window, pool)
 }
 
-func connectAs(l Login, conn net.Conn, timeout time.Duration, id, topic string, window int, pool [][]byte) (*client, error) {
-	c := &client{conn: conn, login: l, in: bufio.NewReader(conn), topic: topic, pool: pool, sent: make([]time.Time, window+1), timeout: timeout}
+func connectAs(l ConnectOptions, conn net.Conn, timeout time.Duration, id, topic string, window int, pool [][]byte) (*client, error) {
+	c := &client{conn: conn, opts: l, in: bufio.NewReader(conn), topic: topic, pool: pool, sent: make([]time.Time, window+1), timeout: timeout}
 	if err := c.handshake(id); err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("connecting %s to %s: %w", id, conn.RemoteAddr(), err)
@@ -66,21 +66,21 @@ func connectAs(l Login, conn net.Conn, timeout time.Duration, id, topic string, 
 func (c *client) handshake(id string) error {
 	body := appendString(nil, "MQTT")
 	flags := byte(0)
-	if !c.login.HasSession {
+	if !c.opts.HasSession {
 		flags |= 0x02 // clean session
 	}
-	if c.login.User != "" {
+	if c.opts.User != "" {
 		flags |= 0xc0
 	}
 	body = append(body, 4 /* 3.1.1 */, flags)
 	seconds := uint16(keepAlive)
-	if c.login.noKeepAlive {
+	if c.opts.noKeepAlive {
 		seconds = 0
 	}
 	body = binary.BigEndian.AppendUint16(body, seconds)
 	body = appendString(body, id)
-	if c.login.User != "" {
-		body = appendString(appendString(body, c.login.User), c.login.Password)
+	if c.opts.User != "" {
+		body = appendString(appendString(body, c.opts.User), c.opts.Password)
 	}
 	packet := appendLength([]byte{connectPacket}, len(body))
 	if _, err := c.conn.Write(append(packet, body...)); err != nil {

@@ -16,7 +16,7 @@ func Dial(address, clientID string) (*Publisher, error) {
 	if err != nil {
 		return nil, err
 	}
-	c, err := connectAs(Login{noKeepAlive: true}, conn, connectTimeout, clientID, "", 1, nil)
+	c, err := connectAs(ConnectOptions{noKeepAlive: true}, conn, connectTimeout, clientID, "", 1, nil)
 	if err != nil {
 		return nil, err
 	}

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestRecordsAreDifferentJSONOfGivenSize(t *testing.T) {
+func TestRecordsAreDistinctJSONOfGivenSize(t *testing.T) {
 	for _, size := range []int{128, 256, 1024} {
 		seen := make(map[string]bool)
 		for _, r := range Records(3, 50, size) {

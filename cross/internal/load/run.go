@@ -38,8 +38,8 @@ type Result struct {
 	sixths    [6]int64        // messages in each sixth of the run
 }
 
-// Lasting returns the ratio of the rate in the last sixth of the run to the rate in the first sixth.
-func (r Result) Lasting() float64 { return float64(r.sixths[5]) / float64(max(1, r.sixths[0])) }
+// SustainedRatio returns the ratio of the rate in the last sixth of the run to the rate in the first sixth.
+func (r Result) SustainedRatio() float64 { return float64(r.sixths[5]) / float64(max(1, r.sixths[0])) }
 
 // PerSecond returns the number of messages acknowledged per second.
 func (r Result) PerSecond() float64 { return float64(r.Messages) / r.Elapsed.Seconds() }
@@ -58,14 +58,14 @@ func (l Load) payloads() int { return max(1, min(512, 1<<16/max(1, l.Clients))) 
 
 // Run connects all clients, publishes, and returns the measured rate and latencies.
 func Run(ctx context.Context, l Load) (Result, error) {
-	connectionsEach := 1
+	connsPerClient := 1
 	if l.Clients == 1 && l.InFlight == 1 && l.Rate == 0 {
-		connectionsEach = len(l.Addresses)
+		connsPerClient = len(l.Addresses)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var connections []*client
-	for i := range l.Clients * connectionsEach {
+	for i := range l.Clients * connsPerClient {
 		c, err := l.connect(i)
 		if err != nil {
 			return Result{}, err
@@ -87,7 +87,7 @@ func Run(ctx context.Context, l Load) (Result, error) {
 				offset := time.Duration(float64(time.Second) / l.Rate * float64(i) / float64(l.Clients))
 				failed[i] = connections[i].publishAtRate(l.Rate, offset, &tallies[i])
 			} else {
-				failed[i] = publishAll(connections[i:i+connectionsEach], &tallies[i])
+				failed[i] = publishAll(connections[i:i+connsPerClient], &tallies[i])
 			}
 		})
 	}
@@ -104,12 +104,12 @@ type tally struct {
 	sixths      [6]int64
 }
 
-func (t *tally) add(confirmed time.Time, latency time.Duration) {
-	if confirmed.Before(t.from) || !confirmed.Before(t.until) {
+func (t *tally) add(ackedAt time.Time, latency time.Duration) {
+	if ackedAt.Before(t.from) || !ackedAt.Before(t.until) {
 		return
 	}
 	t.latencies = append(t.latencies, latency)
-	t.sixths[6*confirmed.Sub(t.from)/t.until.Sub(t.from)]++
+	t.sixths[6*ackedAt.Sub(t.from)/t.until.Sub(t.from)]++
 }
 
 func sum(tallies []tally, elapsed time.Duration) Result {

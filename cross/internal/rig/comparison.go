@@ -26,13 +26,13 @@ func (c *Comparison) Cost(name, kind string, ours float64, peer string, theirs f
 	c.add(ours > theirs, name, kind+" ", ours/theirs, peer)
 }
 
-func (c *Comparison) add(isBehind bool, name, kind string, ratio float64, peer string) {
+func (c *Comparison) add(worse bool, name, kind string, ratio float64, peer string) {
 	c.compared++
 	text := fmt.Sprintf("%.2f", ratio)
 	if ratio < 0.01 {
 		text = fmt.Sprintf("%.1g", ratio)
 	}
-	if isBehind && text != "1.00" {
+	if worse && text != "1.00" {
 		c.slower = append(c.slower, fmt.Sprintf("%s (%s%s × %s)", name, kind, text, peer))
 	}
 }

@@ -2,7 +2,7 @@ package rig
 
 import "testing"
 
-func TestComparisonNamesOnlyWorseResults(t *testing.T) {
+func TestComparisonListsOnlyWorseResults(t *testing.T) {
 	var c Comparison
 	check := func(want string) {
 		t.Helper()

@@ -23,20 +23,20 @@ type Device struct {
 	// called from one goroutine.
 	Message  func(number func(topic string) int64) (topic string, seq int64, payload []byte)
 	Interval time.Duration // time between messages; if 0, as fast as the window allows
-	Window   int           // maximum number of unacknowledged messages; defaults to windowDefault
+	Window   int           // maximum number of unacknowledged messages; defaults to defaultWindow
 
 	Dial       func(address string) (net.Conn, error) // defaults to TCP
-	KeepAlive  time.Duration                          // defaults to keepAliveDefault
+	KeepAlive  time.Duration                          // defaults to defaultKeepAlive
 	AckTimeout time.Duration                          // bounds the wait for each PUBACK; defaults to hangTimeout
 
 	waits waitMeter
 }
 
 const (
-	windowDefault    = 64
+	defaultWindow    = 64
 	redialDelay      = 20 * time.Millisecond
 	dialTimeout      = 2 * time.Second
-	keepAliveDefault = 10 * time.Second
+	defaultKeepAlive = 10 * time.Second
 )
 
 // Run publishes until ctx is canceled, then waits for the outstanding acknowledgments.
@@ -70,8 +70,8 @@ func (d *Device) connect(broker string, lost chan struct{}) (mqtt.Client, error)
 		SetCleanSession(true).
 		SetAutoReconnect(false).
 		SetConnectTimeout(dialTimeout).
-		SetKeepAlive(cmp.Or(d.KeepAlive, keepAliveDefault)).
-		SetPingTimeout(cmp.Or(d.KeepAlive, keepAliveDefault)).
+		SetKeepAlive(cmp.Or(d.KeepAlive, defaultKeepAlive)).
+		SetPingTimeout(cmp.Or(d.KeepAlive, defaultKeepAlive)).
 		SetWriteTimeout(3 * time.Second).
 		SetConnectionLostHandler(func(mqtt.Client, error) { close(lost) })
 	if d.Dial != nil {
@@ -93,7 +93,7 @@ func (d *Device) LongestWait() time.Duration { return d.waits.longest() }
 // CurrentWait returns the time since the last acknowledgment.
 func (d *Device) CurrentWait() time.Duration { return d.waits.current() }
 
-type sent struct {
+type sentMessage struct {
 	topic string
 	seq   int64
 	token mqtt.Token
@@ -104,21 +104,21 @@ type sent struct {
 func (d *Device) session(ctx context.Context, client mqtt.Client, lost <-chan struct{}) error {
 	window := d.Window
 	if window == 0 {
-		window = windowDefault
+		window = defaultWindow
 	}
 	var (
-		inFlight  = make(chan sent, window)
+		inFlight  = make(chan sentMessage, window)
 		err       error
-		confirmer sync.WaitGroup
+		ackWaiter sync.WaitGroup
 	)
-	confirmer.Go(func() { err = d.awaitConfirmations(inFlight, lost) })
+	ackWaiter.Go(func() { err = d.awaitAcks(inFlight, lost) })
 	d.publish(ctx, client, lost, inFlight)
 	close(inFlight)
-	confirmer.Wait()
+	ackWaiter.Wait()
 	return err
 }
 
-func (d *Device) publish(ctx context.Context, client mqtt.Client, lost <-chan struct{}, inFlight chan<- sent) {
+func (d *Device) publish(ctx context.Context, client mqtt.Client, lost <-chan struct{}, inFlight chan<- sentMessage) {
 	next, stop := tick(d.Interval)
 	defer stop()
 	for {
@@ -134,14 +134,14 @@ func (d *Device) publish(ctx context.Context, client mqtt.Client, lost <-chan st
 		}
 		topic, seq, payload := d.Message(d.Ledger.Next)
 		d.Ledger.Published(topic, seq, payload)
-		inFlight <- sent{topic, seq, client.Publish(topic, 1, false, payload)}
+		inFlight <- sentMessage{topic, seq, client.Publish(topic, 1, false, payload)}
 	}
 }
 
-// awaitConfirmations waits for the PUBACK of each message in turn. When the connection is lost, paho first
+// awaitAcks waits for the PUBACK of each message in turn. When the connection is lost, paho first
 // fails all tokens and then closes lost. The token of a message that is published between those two steps
 // never completes.
-func (d *Device) awaitConfirmations(inFlight <-chan sent, lost <-chan struct{}) error {
+func (d *Device) awaitAcks(inFlight <-chan sentMessage, lost <-chan struct{}) error {
 	var err error
 	timeout := cmp.Or(d.AckTimeout, hangTimeout)
 	for s := range inFlight {
@@ -151,9 +151,9 @@ func (d *Device) awaitConfirmations(inFlight <-chan sent, lost <-chan struct{}) 
 		case <-time.After(timeout):
 			err = fmt.Errorf("rig: %s: connected, but no PUBACK for %s", d.ClientID, timeout)
 		}
-		if isConfirmed(s.token) {
-			d.Ledger.Confirmed(s.topic, s.seq)
-			d.waits.confirmed()
+		if isAcked(s.token) {
+			d.Ledger.Acked(s.topic, s.seq)
+			d.waits.acked()
 		} else {
 			d.Ledger.Abandoned()
 		}
@@ -161,7 +161,7 @@ func (d *Device) awaitConfirmations(inFlight <-chan sent, lost <-chan struct{}) 
 	return err
 }
 
-func isConfirmed(t mqtt.Token) bool {
+func isAcked(t mqtt.Token) bool {
 	select {
 	case <-t.Done():
 		return t.Error() == nil

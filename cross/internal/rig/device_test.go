@@ -45,10 +45,10 @@ func TestDeviceReconnectsAfterBrokerIsKilled(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	must(ledger.AwaitConfirmed(await.Context(t), 50))
+	must(ledger.AwaitAcked(await.Context(t), 50))
 	broker.Kill()
 	start()
-	must(ledger.AwaitConfirmed(await.Context(t), 50))
+	must(ledger.AwaitAcked(await.Context(t), 50))
 	cancel()
 	if err := <-done; err != nil {
 		t.Error(err)

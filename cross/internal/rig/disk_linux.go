@@ -34,14 +34,14 @@ func NewDiskIn(dir string, size int64) (*Disk, error) {
 	}
 	defer backing.Close()
 	d := &Disk{backing: backing.Name()}
-	if err := d.make(backing, size); err != nil {
+	if err := d.create(backing, size); err != nil {
 		d.Close()
 		return nil, err
 	}
 	return d, nil
 }
 
-func (d *Disk) make(backing *os.File, size int64) error {
+func (d *Disk) create(backing *os.File, size int64) error {
 	if err := backing.Truncate(size); err != nil {
 		return err
 	}

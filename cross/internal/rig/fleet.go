@@ -58,13 +58,13 @@ func numberedMessages(device int) func(number func(string) int64) (string, int64
 	}
 }
 
-// AwaitConfirmed waits until n more messages have been acknowledged.
-func (l *Ledger) AwaitConfirmed(ctx context.Context, n int64) error {
-	target := l.Tally().Confirmed + n
-	for l.Tally().Confirmed < target {
+// AwaitAcked waits until n more messages have been acknowledged.
+func (l *Ledger) AwaitAcked(ctx context.Context, n int64) error {
+	target := l.Tally().Acked + n
+	for l.Tally().Acked < target {
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("%d of %d messages were acknowledged: %w", l.Tally().Confirmed, target, ctx.Err())
+			return fmt.Errorf("%d of %d messages were acknowledged: %w", l.Tally().Acked, target, ctx.Err())
 		case <-time.After(time.Millisecond):
 		}
 	}

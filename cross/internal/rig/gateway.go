@@ -23,11 +23,11 @@ const hangTimeout = 2 * time.Minute
 // Gateway is a gateway process that can be started, killed and restarted. It keeps its directory and address
 // across restarts.
 type Gateway struct {
-	Name    string
-	Address string // where devices connect
-	Kafka   string // where Kafka clients connect, if the local config uses this address
-	Page    string // address of the web UI and the metrics
-	Data    string // data directory
+	Name       string
+	Address    string // where devices connect
+	Kafka      string // where Kafka clients connect, if the local config uses this address
+	WebAddress string // address of the web UI and the metrics
+	Data       string // data directory
 
 	// CommandPrefix is prepended to the gateway's command line, as in "ip netns exec NAME". The prefix
 	// command must exec the binary, because signals are sent to the process that was started.
@@ -72,7 +72,7 @@ func NewGatewayAt(binary, name, address, dir, data, uplink, more string) (*Gatew
 	g := &Gateway{Name: name, Address: address, Data: data, binary: binary, dir: dir}
 	g.client = api.NewClient(g.socket())
 	var err error
-	if g.Page, err = FreeAddress(); err != nil {
+	if g.WebAddress, err = FreeAddress(); err != nil {
 		return nil, err
 	}
 	var c strings.Builder
@@ -82,7 +82,7 @@ func NewGatewayAt(binary, name, address, dir, data, uplink, more string) (*Gatew
 	}
 	c.WriteString("\n")
 	fmt.Fprintf(&c, "[[mqtt.listener]]\naddress = %q\nanonymous = true\n\n", address)
-	fmt.Fprintf(&c, "[status]\nsocket = %q\nhttp = %q\n\n", g.socket(), g.Page)
+	fmt.Fprintf(&c, "[status]\nsocket = %q\nhttp = %q\n\n", g.socket(), g.WebAddress)
 	if uplink != "" {
 		fmt.Fprintf(&c, "[uplink.kafka]\nbrokers = [%q]\ncreate_topics = true\n\n", uplink)
 	}
@@ -101,8 +101,8 @@ func (g *Gateway) Set(table, key string, value any) error {
 	return os.WriteFile(g.ConfigFile(), []byte(changed), 0o644)
 }
 
-// SetProgram replaces the binary that Start and Run execute, as an upgrade would.
-func (g *Gateway) SetProgram(binary string) { g.binary = binary }
+// SetBinary replaces the binary that Start and Run execute, as an upgrade would.
+func (g *Gateway) SetBinary(binary string) { g.binary = binary }
 
 func (g *Gateway) socket() string { return filepath.Join(g.dir, "s") }
 
@@ -111,8 +111,8 @@ func (g *Gateway) ConfigFile() string { return filepath.Join(g.dir, "cistern.tom
 
 // Start starts the gateway and waits until it responds to a status request.
 func (g *Gateway) Start(ctx context.Context) error {
-	line := append(slices.Clone(g.CommandPrefix), g.binary, "run", "--config", g.ConfigFile())
-	p, err := Start(nil, line[0], line[1:]...)
+	argv := append(slices.Clone(g.CommandPrefix), g.binary, "run", "--config", g.ConfigFile())
+	p, err := Start(nil, argv[0], argv[1:]...)
 	if err != nil {
 		return err
 	}

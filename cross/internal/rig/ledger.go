@@ -20,15 +20,15 @@ type Ledger struct {
 	mu     sync.Mutex
 	topics map[string][]entry // entry i has the sequence number i+1
 
-	published, confirmed, abandoned int64
+	published, acked, abandoned int64
 
 	waits waitMeter // time between acknowledgments, across all devices
 }
 
 type entry struct {
-	hash      uint64 // of the payload
-	confirmed bool
-	arrived   uint32 // number of copies upstream
+	hash    uint64 // of the payload
+	acked   bool
+	arrived uint32 // number of copies upstream
 }
 
 // NewLedger returns an empty ledger.
@@ -56,30 +56,30 @@ func (l *Ledger) Published(topic string, seq int64, payload []byte) {
 	l.published++
 }
 
-// Confirmed marks a message as acknowledged after its PUBACK has arrived.
-func (l *Ledger) Confirmed(topic string, seq int64) {
+// Acked marks a message as acknowledged after its PUBACK has arrived.
+func (l *Ledger) Acked(topic string, seq int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.topics[topic][seq-1].confirmed = true
-	l.confirmed++
-	l.waits.confirmed()
+	l.topics[topic][seq-1].acked = true
+	l.acked++
+	l.waits.acked()
 }
 
-// IsConfirmed reports whether a message was published and acknowledged.
-func (l *Ledger) IsConfirmed(topic string, seq int64) bool {
+// IsAcked reports whether a message was published and acknowledged.
+func (l *Ledger) IsAcked(topic string, seq int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	entries := l.topics[topic]
-	return seq >= 1 && seq <= int64(len(entries)) && entries[seq-1].confirmed
+	return seq >= 1 && seq <= int64(len(entries)) && entries[seq-1].acked
 }
 
-// EachConfirmed calls visit for each acknowledged message, in order within each topic.
-func (l *Ledger) EachConfirmed(visit func(topic string, seq int64)) {
+// EachAcked calls visit for each acknowledged message, in order within each topic.
+func (l *Ledger) EachAcked(visit func(topic string, seq int64)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for topic, entries := range l.topics {
 		for i := range entries {
-			if entries[i].confirmed {
+			if entries[i].acked {
 				visit(topic, int64(i)+1)
 			}
 		}
@@ -101,15 +101,15 @@ func (l *Ledger) Abandoned() {
 
 // Tally counts the published, acknowledged and abandoned messages.
 type Tally struct {
-	Published, Confirmed, Abandoned int64
+	Published, Acked, Abandoned int64
 }
 
 // InFlight returns the number of messages that are waiting for a PUBACK.
-func (t Tally) InFlight() int64 { return t.Published - t.Confirmed - t.Abandoned }
+func (t Tally) InFlight() int64 { return t.Published - t.Acked - t.Abandoned }
 
 // Tally returns the message counts so far.
 func (l *Ledger) Tally() Tally {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return Tally{l.published, l.confirmed, l.abandoned}
+	return Tally{l.published, l.acked, l.abandoned}
 }

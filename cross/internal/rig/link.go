@@ -70,7 +70,7 @@ func (m *modem) currentLink() Link {
 // enqueue reserves the link for n bytes. It returns the time at which they arrive at the far end and the time
 // at which the queue has space for more. Both are computed from the schedule, so a timer that fires late does
 // not cost any bandwidth.
-func (m *modem) enqueue(n int) (arrival, room time.Time) {
+func (m *modem) enqueue(n int) (arrival, writableAt time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if now := time.Now(); m.freeAt.Before(now) {
@@ -127,9 +127,9 @@ func (m *modem) transmit(inTransit chan<- packet, from io.Reader, cut <-chan str
 		if err != nil {
 			return
 		}
-		arrival, room := m.enqueue(n)
+		arrival, writableAt := m.enqueue(n)
 		inTransit <- packet{bytes.Clone(buf[:n]), arrival}
-		if !sleepUntil(room, cut) {
+		if !sleepUntil(writableAt, cut) {
 			return
 		}
 	}

@@ -17,7 +17,7 @@ import (
 // StartMembers starts a site of n gateways, each with its own loopback address, and waits until all replicas
 // are in sync. more is TOML to add to each gateway's local config. Any KAFKA_ADDRESS in it is replaced with
 // Gateway.Kafka.
-func StartMembers(ctx context.Context, p Programs, n int, more string) (*Site, error) {
+func StartMembers(ctx context.Context, p Binaries, n int, more string) (*Site, error) {
 	s := &Site{}
 	err := s.startUpstream(p)
 	if err == nil {
@@ -32,7 +32,7 @@ func StartMembers(ctx context.Context, p Programs, n int, more string) (*Site, e
 
 // StartMembersOn is like StartMembers, but the caller runs the upstream behind uplink, so Site.Upstream is
 // nil. The gateways' directories are created in dir. Site.Close closes uplink and removes dir.
-func StartMembersOn(ctx context.Context, p Programs, n int, uplink *Uplink, dir string) (*Site, error) {
+func StartMembersOn(ctx context.Context, p Binaries, n int, uplink *Uplink, dir string) (*Site, error) {
 	s := &Site{Uplink: uplink, dir: dir}
 	if err := s.startMembers(ctx, p, n, ""); err != nil {
 		s.Close()
@@ -43,7 +43,7 @@ func StartMembersOn(ctx context.Context, p Programs, n int, uplink *Uplink, dir 
 
 // NewSiteOn is like StartMembersOn, but leaves it to the caller to add the n gateways with AddMember and
 // start them.
-func NewSiteOn(p Programs, n int, uplink *Uplink, dir string) (*Site, error) {
+func NewSiteOn(p Binaries, n int, uplink *Uplink, dir string) (*Site, error) {
 	s := &Site{Uplink: uplink, dir: dir}
 	if err := s.prepare(p, n); err != nil {
 		s.Close()
@@ -53,7 +53,7 @@ func NewSiteOn(p Programs, n int, uplink *Uplink, dir string) (*Site, error) {
 }
 
 // prepare creates the keys and reserves the gossip addresses for a site of n gateways.
-func (s *Site) prepare(p Programs, n int) error {
+func (s *Site) prepare(p Binaries, n int) error {
 	if out, err := command(p.Cistern, "site", "init", "--key-file", s.key(), "--operator-key", filepath.Join(s.dir, "operator.key")); err != nil {
 		return fmt.Errorf("cistern site init: %w\n%s", err, out)
 	}
@@ -67,7 +67,7 @@ func (s *Site) prepare(p Programs, n int) error {
 	return nil
 }
 
-func (s *Site) startMembers(ctx context.Context, p Programs, n int, more string) error {
+func (s *Site) startMembers(ctx context.Context, p Binaries, n int, more string) error {
 	if err := s.prepare(p, n); err != nil {
 		return err
 	}
@@ -94,7 +94,7 @@ func (s *Site) key() string { return filepath.Join(s.dir, "site.key") }
 
 // AddMember adds a gateway to the site without starting it. Its bootstrap_expect is set to expect, and its
 // site.join lists the first three gateways.
-func (s *Site) AddMember(p Programs, expect int, more string) (*Gateway, error) {
+func (s *Site) AddMember(p Binaries, expect int, more string) (*Gateway, error) {
 	number := len(s.Gateways) + 1
 	host := host(number)
 	dir := filepath.Join(s.dir, fmt.Sprint(number))

@@ -64,7 +64,7 @@ func (p *Process) wait(stdout io.Reader, first chan<- string) {
 }
 
 // Kill terminates the process with SIGKILL and waits for it to exit.
-func (p *Process) Kill() { p.end(syscall.SIGKILL) }
+func (p *Process) Kill() { p.signalAndWait(syscall.SIGKILL) }
 
 // Interrupt stops the process with SIGINT, as Ctrl-C does, and waits for it to exit.
 func (p *Process) Interrupt() error { return p.Stop(os.Interrupt) }
@@ -72,14 +72,14 @@ func (p *Process) Interrupt() error { return p.Stop(os.Interrupt) }
 // Stop sends a signal and waits for the process to exit. If the exit status is not 0, it returns an error
 // that includes the tail of the output.
 func (p *Process) Stop(sig os.Signal) error {
-	p.end(sig)
+	p.signalAndWait(sig)
 	if p.err != nil {
 		return fmt.Errorf("%s after %v: %w\n%s", p.cmd.Path, sig, p.err, p.Output())
 	}
 	return nil
 }
 
-func (p *Process) end(sig os.Signal) {
+func (p *Process) signalAndWait(sig os.Signal) {
 	if err := p.cmd.Process.Signal(sig); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		_ = p.cmd.Process.Kill()
 	}

@@ -9,15 +9,15 @@ import (
 // Result is the outcome of comparing a ledger with the records upstream.
 type Result struct {
 	Tally
-	Topics     int
-	Arrived    int64   // records upstream
-	Surplus    int64   // messages that arrived upstream without having been acknowledged
-	Lost       int64   // acknowledged messages that are missing upstream
-	Duplicated int64   // copies of a message beyond the first
-	Disordered int64   // messages that arrived after a newer one on the same topic
-	Invented   int64   // records that were never published, or were altered
-	Example    string  // describes the first fault
-	Faults     []Fault // every message that was lost, duplicated, reordered or invented
+	Topics         int
+	Arrived        int64   // records upstream
+	ArrivedUnacked int64   // messages that arrived upstream without having been acknowledged
+	Lost           int64   // acknowledged messages that are missing upstream
+	Duplicated     int64   // copies of a message beyond the first
+	Reordered      int64   // messages that arrived after a newer one on the same topic
+	Invented       int64   // records that were never published, or were altered
+	Example        string  // describes the first fault
+	Faults         []Fault // every message that was lost, duplicated, reordered or invented
 }
 
 // Fault is a message that was lost, duplicated, reordered or invented.
@@ -32,14 +32,14 @@ type Fault struct {
 const (
 	Lost       = "lost"
 	Duplicated = "duplicated"
-	Disordered = "out of order"
+	Reordered  = "out of order"
 	Invented   = "invented"
 )
 
-// Good reports whether there were no faults.
-func (r Result) Good() bool {
+// OK reports whether there were no faults.
+func (r Result) OK() bool {
 	exactlyOnce := r.Lost == 0 && r.Duplicated == 0
-	return exactlyOnce && r.Disordered == 0 && r.Invented == 0
+	return exactlyOnce && r.Reordered == 0 && r.Invented == 0
 }
 
 // Compare compares the ledger with the records upstream. The each function must call visit for every record,
@@ -47,7 +47,7 @@ func (r Result) Good() bool {
 func (l *Ledger) Compare(each func(visit func(topic string, payload []byte)) error) (Result, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	r := Result{Tally: Tally{l.published, l.confirmed, l.abandoned}, Topics: len(l.topics)}
+	r := Result{Tally: Tally{l.published, l.acked, l.abandoned}, Topics: len(l.topics)}
 	for _, entries := range l.topics {
 		for i := range entries {
 			entries[i].arrived = 0
@@ -61,11 +61,11 @@ func (l *Ledger) Compare(each func(visit func(topic string, payload []byte)) err
 	for topic, entries := range l.topics {
 		for i, e := range entries {
 			switch {
-			case e.confirmed && e.arrived == 0:
+			case e.acked && e.arrived == 0:
 				r.Lost++
 				r.addFault(Lost, topic, int64(i)+1)
-			case !e.confirmed && e.arrived > 0:
-				r.Surplus++
+			case !e.acked && e.arrived > 0:
+				r.ArrivedUnacked++
 			}
 		}
 	}
@@ -91,8 +91,8 @@ func (l *Ledger) addRecord(r *Result, newest map[string]int64, topic string, pay
 		r.Duplicated++
 		r.addFault(Duplicated, topic, seq)
 	case seq < newest[topic]:
-		r.Disordered++
-		r.addFault(Disordered, topic, seq)
+		r.Reordered++
+		r.addFault(Reordered, topic, seq)
 		r.Faults[len(r.Faults)-1].After = newest[topic]
 	default:
 		newest[topic] = seq

@@ -18,13 +18,13 @@ type Site struct {
 	join     []string // gossip addresses listed in every gateway's local config
 }
 
-// Programs holds the paths of the two binaries that a site runs.
-type Programs struct{ Cistern, Upstream string }
+// Binaries holds the paths of the two binaries that a site runs.
+type Binaries struct{ Cistern, Upstream string }
 
-// BuildPrograms compiles both binaries into dir.
-func BuildPrograms(ctx context.Context, dir string) (Programs, error) {
+// BuildBinaries compiles both binaries into dir.
+func BuildBinaries(ctx context.Context, dir string) (Binaries, error) {
 	err := Build(ctx, root(), dir, "cistern/agent/cistern", "cistern/cross/internal/fakekafka/standin")
-	return Programs{filepath.Join(dir, "cistern"), filepath.Join(dir, "standin")}, err
+	return Binaries{filepath.Join(dir, "cistern"), filepath.Join(dir, "standin")}, err
 }
 
 // root returns the root directory of the main module. Tests run in their own package directories.
@@ -38,7 +38,7 @@ func root() string {
 
 // StartSite starts an upstream, an uplink and one gateway. data is the gateway's data directory; if it is
 // empty, a temporary one is used. more is TOML to append to the gateway's local config.
-func StartSite(ctx context.Context, p Programs, data, more string) (*Site, error) {
+func StartSite(ctx context.Context, p Binaries, data, more string) (*Site, error) {
 	s := &Site{}
 	if err := s.startOne(ctx, p, data, more); err != nil {
 		s.Close()
@@ -47,7 +47,7 @@ func StartSite(ctx context.Context, p Programs, data, more string) (*Site, error
 	return s, nil
 }
 
-func (s *Site) startOne(ctx context.Context, p Programs, data, more string) error {
+func (s *Site) startOne(ctx context.Context, p Binaries, data, more string) error {
 	if err := s.startUpstream(p); err != nil {
 		return err
 	}
@@ -66,7 +66,7 @@ func (s *Site) startOne(ctx context.Context, p Programs, data, more string) erro
 }
 
 // startUpstream starts the upstream and the uplink to it.
-func (s *Site) startUpstream(p Programs) (err error) {
+func (s *Site) startUpstream(p Binaries) (err error) {
 	if s.dir, err = os.MkdirTemp("", "cistern-"); err != nil {
 		return err
 	}

@@ -19,7 +19,7 @@ func (w *waitMeter) start() {
 	w.last, w.max = time.Now(), 0
 }
 
-func (w *waitMeter) confirmed() {
+func (w *waitMeter) acked() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := time.Now()

@@ -19,14 +19,14 @@ func TestLongestWait(t *testing.T) {
 		w.start()
 		time.Sleep(3 * time.Second)
 		check(3 * time.Second) // the current wait counts
-		w.confirmed()
+		w.acked()
 		time.Sleep(time.Second)
-		w.confirmed()
+		w.acked()
 		check(3 * time.Second)
 		time.Sleep(time.Second)
 		w.reset()
 		time.Sleep(time.Second)
-		w.confirmed()
+		w.acked()
 		check(2 * time.Second) // includes the one second before the reset
 	})
 }

@@ -94,19 +94,19 @@ func (b *Board) pinToCore() error {
 // limit limits the board's CPU time and memory. With cgroup v2 it has systemd create the cgroup, because a
 // cgroup that contains processes can't have children with limits.
 func (b *Board) limit() error {
-	own, err := os.ReadFile("/proc/self/cgroup")
+	selfCgroup, err := os.ReadFile("/proc/self/cgroup")
 	if err != nil {
 		return err
 	}
-	if !strings.Contains(string(own), ":memory:") {
+	if !strings.Contains(string(selfCgroup), ":memory:") {
 		scope := []string{"systemd-run", "--scope", "--quiet", "--collect", "-p", "CPUQuota=25%", "-p", fmt.Sprint("CPUQuotaPeriodSec=", boardPeriod),
 			"-p", fmt.Sprint("MemoryMax=", boardBytes), "-p", "MemorySwapMax=0"}
 		b.CommandPrefix = append(b.CommandPrefix, scope...)
 		return runCommand(append(scope, "true")...)
 	}
 	return errors.Join(
-		b.addGroup(string(own), "memory", limit{"limit_in_bytes", boardBytes}, limit{"swappiness", 0}),
-		b.addGroup(string(own), "cpu", limit{"cfs_period_us", boardPeriod.Microseconds()}, limit{"cfs_quota_us", boardPeriod.Microseconds() / 4},
+		b.addGroup(string(selfCgroup), "memory", limit{"limit_in_bytes", boardBytes}, limit{"swappiness", 0}),
+		b.addGroup(string(selfCgroup), "cpu", limit{"cfs_period_us", boardPeriod.Microseconds()}, limit{"cfs_quota_us", boardPeriod.Microseconds() / 4},
 			limit{"shares", boardShares}))
 }
 
@@ -117,9 +117,9 @@ type limit struct {
 }
 
 // addGroup creates a v1 cgroup as a child of this process's cgroup. own is the contents of /proc/self/cgroup.
-func (b *Board) addGroup(own, controller string, limits ...limit) error {
+func (b *Board) addGroup(selfCgroup, controller string, limits ...limit) error {
 	parent := ""
-	for line := range strings.Lines(own) {
+	for line := range strings.Lines(selfCgroup) {
 		if f := strings.SplitN(strings.TrimSpace(line), ":", 3); len(f) == 3 && slices.Contains(strings.Split(f[1], ","), controller) {
 			parent = f[2]
 		}
@@ -165,9 +165,9 @@ func (b *Board) mountCard() error {
 	return err
 }
 
-func runCommand(line ...string) error {
-	if out, err := exec.Command(line[0], line[1:]...).CombinedOutput(); err != nil {
-		return fmt.Errorf("%s: %w: %s", line[0], err, strings.TrimSpace(string(out)))
+func runCommand(argv ...string) error {
+	if out, err := exec.Command(argv[0], argv[1:]...).CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w: %s", argv[0], err, strings.TrimSpace(string(out)))
 	}
 	return nil
 }

@@ -60,8 +60,8 @@ func (*cardFile) Allocate(context.Context, fs.FileHandle, uint64, uint64, uint32
 
 // Fsync sleeps in the kernel, because time.Sleep can overshoot by up to a millisecond.
 func (*cardFile) Fsync(context.Context, fs.FileHandle, uint32) unix.Errno {
-	left := unix.NsecToTimespec(int64(cardFlush))
-	for unix.Nanosleep(&left, &left) == unix.EINTR {
+	remaining := unix.NsecToTimespec(int64(cardFlush))
+	for unix.Nanosleep(&remaining, &remaining) == unix.EINTR {
 	}
 	return 0
 }

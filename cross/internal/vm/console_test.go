@@ -17,8 +17,8 @@ func TestAwaitReturnsCompleteLine(t *testing.T) {
 		}
 		got <- line
 	}()
-	for _, piece := range []string{"booting\r\nthe agent is re", "ady after 3", " s\r\nmore"} {
-		_, _ = c.Write([]byte(piece))
+	for _, chunk := range []string{"booting\r\nthe agent is re", "ady after 3", " s\r\nmore"} {
+		_, _ = c.Write([]byte(chunk))
 	}
 	if line, want := <-got, "the agent is ready after 3 s"; line != want {
 		t.Errorf("got line %q, want %q", line, want)
@@ -32,7 +32,7 @@ func TestAwaitReturnsCompleteLine(t *testing.T) {
 	}
 }
 
-func TestAwaitEndsWithItsContext(t *testing.T) {
+func TestAwaitReturnsWhenContextIsCanceled(t *testing.T) {
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cause := errors.New("enough")
 	cancel(cause)

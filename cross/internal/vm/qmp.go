@@ -9,8 +9,8 @@ import (
 // greeting is the first command that a client must send to QMP, the emulator's monitor.
 const greeting = `{"execute":"qmp_capabilities"}` + "\n"
 
-// maxQmpLine is the maximum size of a message from the emulator, in bytes.
-const maxQmpLine = 1 << 20
+// maxQMPLine is the maximum size of a message from the emulator, in bytes.
+const maxQMPLine = 1 << 20
 
 // event is a QMP message that reports a change in the machine's state.
 type event struct {
@@ -22,23 +22,23 @@ type event struct {
 
 // readEvents reads QMP messages until r is exhausted. It calls report for each one that explains why the
 // machine stopped.
-func readEvents(r io.Reader, report func(End)) {
+func readEvents(r io.Reader, report func(StopReason)) {
 	lines := bufio.NewScanner(r)
-	lines.Buffer(nil, maxQmpLine)
+	lines.Buffer(nil, maxQMPLine)
 	for lines.Scan() {
 		var e event
 		if json.Unmarshal(lines.Bytes(), &e) != nil {
 			continue // not an event
 		}
-		if end := e.end(); end != "" {
-			report(end)
+		if reason := e.stopReason(); reason != "" {
+			report(reason)
 		}
 	}
 	_, _ = io.Copy(io.Discard, r) // lines.Scan also stops at an overlong line, and the emulator must not block
 }
 
-// end returns the reason the machine stopped, or "" if the event is about something else.
-func (e event) end() End {
+// stopReason returns the reason the machine stopped, or "" if the event is about something else.
+func (e event) stopReason() StopReason {
 	switch e.Event {
 	case "GUEST_PANICKED":
 		return Panicked

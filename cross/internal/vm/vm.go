@@ -35,27 +35,27 @@ func KernelDir(ctx context.Context) (string, error) {
 
 // VM is a single machine, from power-on until it stops.
 type VM struct {
-	cmd      *exec.Cmd
-	monitor  io.WriteCloser // the emulator's stdin, for QMP commands
-	console  *console       // the machine's serial console
-	errorOut *console       // the emulator's stderr
-	forward  map[int]string
+	cmd     *exec.Cmd
+	monitor io.WriteCloser // the emulator's stdin, for QMP commands
+	console *console       // the machine's serial console
+	stderr  *console       // the emulator's stderr
+	forward map[int]string
 
-	mu    sync.Mutex
-	end   End
-	ended chan struct{}
+	mu         sync.Mutex
+	stopReason StopReason
+	stopped    chan struct{}
 }
 
-// End is the reason that a machine stopped.
-type End string
+// StopReason is the reason that a machine stopped.
+type StopReason string
 
 // Reasons for a machine to stop. Killed is also used if the emulator did not report a reason.
 const (
-	Killed    End = "killed"
-	Reset     End = "reset by the guest"
-	PoweredOn End = "still on"
-	PowerOff  End = "switched off by the guest"
-	Panicked  End = "panicked"
+	Killed    StopReason = "killed"
+	Reset     StopReason = "reset by the guest"
+	PoweredOn StopReason = "still on"
+	PowerOff  StopReason = "switched off by the guest"
+	Panicked  StopReason = "panicked"
 )
 
 // Start starts a machine. It runs until ctx is canceled, Kill is called, or the guest resets or powers off.
@@ -64,14 +64,14 @@ func Start(ctx context.Context, c Config) (*VM, error) {
 		return nil, err
 	}
 	v := &VM{
-		console:  newConsole(),
-		errorOut: newConsole(),
-		forward:  c.Forward,
-		end:      PoweredOn,
-		ended:    make(chan struct{}),
+		console:    newConsole(),
+		stderr:     newConsole(),
+		forward:    c.Forward,
+		stopReason: PoweredOn,
+		stopped:    make(chan struct{}),
 	}
 	v.cmd = exec.CommandContext(ctx, emulator, c.arguments()...)
-	v.cmd.Stderr = v.errorOut
+	v.cmd.Stderr = v.stderr
 	v.cmd.SysProcAttr = rig.ChildAttributes()
 	if err := v.run(); err != nil {
 		return nil, err
@@ -105,7 +105,7 @@ func (v *VM) run() error {
 		return fmt.Errorf("vm: starting %s: %w", emulator, err)
 	}
 	if _, err := io.WriteString(commands, greeting); err != nil {
-		v.errorOut.addLine("vm: cannot send commands to the emulator: " + err.Error())
+		v.stderr.addLine("vm: cannot send commands to the emulator: " + err.Error())
 	}
 	go v.wait(events, serial)
 	return nil
@@ -115,26 +115,26 @@ func (v *VM) run() error {
 func (v *VM) wait(events, serial io.ReadCloser) {
 	var reading sync.WaitGroup
 	reading.Go(func() { _, _ = io.Copy(v.console, serial) })
-	reading.Go(func() { readEvents(events, v.setEnd) })
+	reading.Go(func() { readEvents(events, v.setStopReason) })
 	reading.Wait() // both pipes close when the process exits
 	serial.Close()
 	err := v.cmd.Wait()
 	v.mu.Lock()
-	if v.end == PoweredOn {
-		v.end = Killed
-		v.errorOut.addLine(fmt.Sprint("vm: the emulator exited: ", err))
+	if v.stopReason == PoweredOn {
+		v.stopReason = Killed
+		v.stderr.addLine(fmt.Sprint("vm: the emulator exited: ", err))
 	}
 	v.mu.Unlock()
 	v.console.close()
-	close(v.ended)
+	close(v.stopped)
 }
 
-// setEnd records why the machine stopped. Only the first reason is kept.
-func (v *VM) setEnd(e End) {
+// setStopReason records why the machine stopped. Only the first reason is kept.
+func (v *VM) setStopReason(e StopReason) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.end == PoweredOn {
-		v.end = e
+	if v.stopReason == PoweredOn {
+		v.stopReason = e
 	}
 }
 
@@ -143,24 +143,24 @@ func (v *VM) setEnd(e End) {
 // first.
 func (v *VM) Kill() {
 	_ = v.cmd.Process.Kill() // an error means that the process has already exited
-	<-v.ended
+	<-v.stopped
 }
 
-// Ended returns a channel that is closed when the machine stops.
-func (v *VM) Ended() <-chan struct{} { return v.ended }
+// Stopped returns a channel that is closed when the machine stops.
+func (v *VM) Stopped() <-chan struct{} { return v.stopped }
 
 // Reason returns the reason the machine stopped, or PoweredOn while it is running.
-func (v *VM) Reason() End {
+func (v *VM) Reason() StopReason {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return v.end
+	return v.stopReason
 }
 
-// AwaitEnd waits for the machine to stop and returns the reason. If ctx is done first, the error includes the
+// AwaitStop waits for the machine to stop and returns the reason. If ctx is done first, the error includes the
 // machine's most recent output.
-func (v *VM) AwaitEnd(ctx context.Context) (End, error) {
+func (v *VM) AwaitStop(ctx context.Context) (StopReason, error) {
 	select {
-	case <-v.ended:
+	case <-v.stopped:
 		return v.Reason(), nil
 	case <-ctx.Done():
 		return PoweredOn, fmt.Errorf("vm: the machine is still on: %w\n%s", context.Cause(ctx), v.Tail())
@@ -180,7 +180,7 @@ func (v *VM) Await(ctx context.Context, text string) (string, error) {
 // Tail returns the most recent output of the machine and the emulator, for use in test failures.
 func (v *VM) Tail() string {
 	return fmt.Sprintf("--- last output of the machine (pid %d, %s):\n%s\n--- last output of the emulator:\n%s",
-		v.PID(), v.Reason(), v.console.tail(tailBytes), v.errorOut.tail(tailBytes))
+		v.PID(), v.Reason(), v.console.tail(tailBytes), v.stderr.tail(tailBytes))
 }
 
 // Address returns the host address that is forwarded to the given guest port.

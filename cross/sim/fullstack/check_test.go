@@ -47,7 +47,7 @@ func (s *site) settle() (err error) {
 		s.repair()
 		synctest.Wait()
 		s.checkDrained()
-		if err = s.busyReason(); err != nil {
+		if err = s.busyErr(); err != nil {
 			idleSince = time.Now()
 		}
 		if err != nil && time.Now().After(limit) {
@@ -57,13 +57,13 @@ func (s *site) settle() (err error) {
 	return nil
 }
 
-// busyReason returns an error unless all replicas have all records and know that they have been drained.
-func (s *site) busyReason() error {
+// busyErr returns an error unless all replicas have all records and know that they have been drained.
+func (s *site) busyErr() error {
 	image := s.image()
 	if !s.isInSync() {
 		return fmt.Errorf("replicas are not in sync: %+v, %+v", image.Streams[s.stream.Name].Partitions, image.Streams[metadata.TablePrefix+tableName].Partitions)
 	}
-	errs := []error{s.commandsWaitReason()}
+	errs := []error{s.pendingCommandsErr()}
 	for _, g := range s.gateways {
 		p := g.running()
 		if p == nil {
@@ -86,7 +86,7 @@ func (s *site) busyReason() error {
 			}
 		}
 	}
-	return errors.Join(append(errs, s.orphansStayReason())...)
+	return errors.Join(append(errs, s.leftoverOrphansErr())...)
 }
 
 func indexOf(value []byte) int {
@@ -99,7 +99,7 @@ func (s *site) check() {
 	s.ledger.mu.Lock()
 	defer s.ledger.mu.Unlock()
 	arrived := s.upstream.read(s.stream.Name)
-	s.checkOnce(arrived)
+	s.checkExactlyOnceInOrder(arrived)
 	s.checkNoneLost(arrived)
 	s.checkBacklogFirst(arrived)
 	s.checkTable()
@@ -159,17 +159,17 @@ func (s *site) scrub(p *process, id metadata.PartitionID, at int64) (all []byte)
 	return all
 }
 
-// checkOnce checks that no record arrived upstream twice, or after a later record from the same origin.
-func (s *site) checkOnce(arrived []*kgo.Record) {
+// checkExactlyOnceInOrder checks that no record arrived upstream twice, or after a later record from the same origin.
+func (s *site) checkExactlyOnceInOrder(arrived []*kgo.Record) {
 	seen, last := map[int]*kgo.Record{}, map[source]int{}
 	for _, r := range arrived {
 		n := indexOf(r.Value)
 		from := s.ledger.records[n].source
 		switch first := seen[n]; {
-		case first != nil && !s.accept(s.twiceReason(n)):
+		case first != nil && !s.accept(s.duplicateException(n)):
 			s.t.Errorf("record %d appears twice in partition %d, at offsets %d and %d, from producers %d and %d: %+v", n, r.Partition, first.Offset, r.Offset, first.ProducerID, r.ProducerID, s.ledger.records[n])
 			return
-		case first == nil && n < last[from] && !s.accept(s.lateReason(n)):
+		case first == nil && n < last[from] && !s.accept(s.reorderException(n)):
 			s.t.Errorf("record %d arrived after record %d, at offset %d: %+v", n, last[from], r.Offset, s.ledger.records[n])
 			return
 		}
@@ -179,17 +179,17 @@ func (s *site) checkOnce(arrived []*kgo.Record) {
 
 // checkNoneLost checks that every acknowledged record is upstream.
 func (s *site) checkNoneLost(arrived []*kgo.Record) {
-	isThere, onFlash := map[int]bool{}, s.recordsOnAllReplicas()
+	present, onDisk := map[int]bool{}, s.recordsOnAllReplicas()
 	for _, r := range arrived {
-		isThere[indexOf(r.Value)] = true
+		present[indexOf(r.Value)] = true
 	}
 	var missing []int
 	for n, r := range s.ledger.records {
-		if !r.confirmed {
+		if !r.acked {
 			continue
 		}
 		s.count("acknowledged records")
-		if !isThere[n] && !s.accept(s.lostReason(n, onFlash[n])) {
+		if !present[n] && !s.accept(s.lossException(n, onDisk[n])) {
 			missing = append(missing, n)
 		}
 	}
@@ -241,7 +241,7 @@ func (s *site) checkTable() {
 		for _, p := range puts {
 			switch {
 			case p.value <= got:
-			case s.onlyDiskLied(id, p.span):
+			case s.onlyDiskLostWrites(id, p.span):
 				s.accept(guarantees.OnlyDiskLied)
 			default:
 				s.t.Errorf("key %s has the value %d, but %+v was acknowledged", key, got, p)

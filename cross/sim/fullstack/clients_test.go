@@ -18,17 +18,17 @@ import (
 	"cistern/segstore/replica"
 )
 
-// published is a message that a client has sent. Its value is its index in the ledger.
-type published struct {
+// publishedRecord is a message that a client has sent. Its value is its index in the ledger.
+type publishedRecord struct {
 	source
 	span
-	confirmed bool // acknowledged with acks=all
+	acked bool // acknowledged with acks=all
 
 	// Events that can justify an exception.
-	lostUpstream   bool                 // it was in the upstream topic when the topic was deleted
-	orphaned       bool                 // it was in an orphaned log
-	wasParkedAtLie bool                 // it was parked when its disk stopped honoring fsync, so the disk may forget that it was handed off
-	doubts         []status.DoubtReason // the reasons for which gateways reported it as a possible duplicate
+	lostUpstream          bool                 // it was in the upstream topic when the topic was deleted
+	orphaned              bool                 // it was in an orphaned log
+	parkedDuringFsyncLoss bool                 // it was parked when its disk stopped honoring fsync, so the disk may forget that it was handed off
+	doubts                []status.DoubtReason // the reasons for which gateways reported it as a possible duplicate
 }
 
 // source identifies a group of records that must stay in order.
@@ -46,7 +46,7 @@ type put struct {
 // ledger records everything that the clients have sent.
 type ledger struct {
 	mu      sync.Mutex
-	records []published
+	records []publishedRecord
 	values  map[string][]put // writes to the table by key, oldest first
 }
 
@@ -54,21 +54,21 @@ type ledger struct {
 func (l *ledger) add(origin string, p metadata.PartitionID) (*batch.Record, int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.records = append(l.records, published{source: source{origin, p}, span: span{from: time.Now()}})
+	l.records = append(l.records, publishedRecord{source: source{origin, p}, span: span{from: time.Now()}})
 	n := len(l.records) - 1
 	return &batch.Record{Timestamp: time.Now().UnixMilli(), Value: []byte(strconv.Itoa(n))}, n
 }
 
-// confirm records an acknowledgment, unless the process died before it could have sent it.
-func (p *process) confirm(n int, acks metadata.Acks) {
+// recordAck records an acknowledgment, unless the process died before it could have sent it.
+func (p *process) recordAck(n int, acks metadata.Acks) {
 	if p.g.running() != p || acks.Stronger(p.s.stream.Acks) != metadata.AcksAll {
 		return
 	}
 	l := &p.s.ledger
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if r := &l.records[n]; !r.confirmed {
-		r.confirmed, r.to = true, time.Now()
+	if r := &l.records[n]; !r.acked {
+		r.acked, r.to = true, time.Now()
 	}
 }
 
@@ -117,7 +117,7 @@ func (d device) Flush() {}
 
 func (d device) Complete(n uint64, _ int64, err error) bool {
 	if err == nil {
-		d.p.confirm(int(n), metadata.AcksNone)
+		d.p.recordAck(int(n), metadata.AcksNone)
 	}
 	return false
 }
@@ -186,7 +186,7 @@ func (p *process) deliver(id metadata.PartitionID, one []byte, n int, acks metad
 	done := make(chan error, 1)
 	p.forward.Deliver([]*replica.Append{{Partition: id, Batch: slices.Clone(one), Acks: acks, Done: func(a *replica.Append) {
 		if a.Err == nil && acks != metadata.AcksNone { // acks=0 has no response
-			p.confirm(n, acks)
+			p.recordAck(n, acks)
 		}
 		done <- a.Err
 	}}})

@@ -40,12 +40,12 @@ const (
 	sessionsTable = "sessions"
 )
 
-// sent is a command from the upstream or a message from the local panel. Its index serves as its payload and,
+// sentMessage is a command from the upstream or a message from the local panel. Its index serves as its payload and,
 // for a command, as its ID.
-type sent struct {
+type sentMessage struct {
 	topic     string
 	local     bool
-	addressee *subscriber // nil if no one may acknowledge it
+	recipient *subscriber // nil if no one may acknowledge it
 	expires   time.Time
 	lost      bool // lost when the upstream was restored from a backup
 
@@ -54,20 +54,20 @@ type sent struct {
 	receipts   []downlink.Receipt
 }
 
-func (m *sent) String() string {
+func (m *sentMessage) String() string {
 	text := fmt.Sprintf("{%s local=%t lost=%t, sent %s, accepted by %s, ended %s, expires %s", m.topic, m.local, m.lost,
-		clockOf(m.from), clockOf(m.acceptedBy), clockOf(m.to), m.expires.Format(time.StampMilli))
+		formatClock(m.from), formatClock(m.acceptedBy), formatClock(m.to), m.expires.Format(time.StampMilli))
 	for _, r := range m.receipts {
-		text += fmt.Sprintf("; offset %d %s %s %s %s", r.Offset, r.State, clockOf(r.Time), r.Client, r.Reason)
+		text += fmt.Sprintf("; offset %d %s %s %s %s", r.Offset, r.State, formatClock(r.Time), r.Client, r.Reason)
 	}
 	return text + "}"
 }
 
-// clockOf formats a time the way the gateways' logs do.
-func clockOf(t time.Time) string { return t.Local().Format("15:04:05.000") }
+// formatClock formats a time the way the gateways' logs do.
+func formatClock(t time.Time) string { return t.Local().Format("15:04:05.000") }
 
 // final returns the command's first final receipt.
-func (m *sent) final() (r downlink.Receipt, ok bool) {
+func (m *sentMessage) final() (r downlink.Receipt, ok bool) {
 	i := slices.IndexFunc(m.receipts, func(r downlink.Receipt) bool { return r.State.IsFinal() })
 	if i < 0 {
 		return r, false
@@ -80,13 +80,13 @@ type traffic struct {
 	busy chan struct{} // a semaphore held while the topic is modified; a mutex would stall virtual time
 
 	mu             sync.Mutex
-	sent           []*sent
+	sent           []*sentMessage
 	devices        []*subscriber
 	firstReceiptAt time.Time
-	isCalm         bool // the devices stay online
+	stayOnline     bool // the devices stay online
 }
 
-func (c *traffic) add(m *sent) (payload []byte) {
+func (c *traffic) add(m *sentMessage) (payload []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	m.from = time.Now()
@@ -123,7 +123,7 @@ func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) err
 	p.must(err)
 	c := downlink.Config{
 		Site: "site", Allows: func(topic string) bool { return strings.HasSuffix(topic, "/set") },
-		Source: &kafkasource.Source{Client: sink.Client(), ClientConfig: p.upstreamLogin(), Topic: commandsTopic, Group: "site", SiteID: func() string { return "site" }, Fallbacks: sink.Fallbacks(),
+		Source: &kafkasource.Source{Client: sink.Client(), ClientConfig: p.upstreamConfig(), Topic: commandsTopic, Group: "site", SiteID: func() string { return "site" }, Fallbacks: sink.Fallbacks(),
 			Wait: 5 * time.Second, OnResponse: sink.RecordResponse, Logger: p.log},
 		MayRead: func() bool {
 			_, drains := p.drain.Cursor(metadata.PartitionID{Stream: metadata.ReceiptsStream})
@@ -132,7 +132,7 @@ func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) err
 		Store: p.store, Logs: logs, Partitions: router.Partitions, Leader: p.replicas, Records: p.ingest, Table: ledger, PinBytes: 1 << 20,
 		Now: p.newClock(sink), ClockMark: func(dst []byte, _ time.Time) []byte { return dst }, Logger: p.log,
 	}
-	if !s.isStandalone {
+	if !s.standalone {
 		c.Gateway = p.g.name
 	}
 	p.downlink, p.sessions = downlink.New(c), sessions
@@ -151,14 +151,14 @@ func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) err
 // learn the time from the upstream.
 func (p *process) newClock(sink *kafkasink.Sink) func() (time.Time, downlink.TimeSource) {
 	s := p.s
-	wrong, learns := s.upTo(96*time.Hour)-48*time.Hour, p.g == s.gateways[0] || s.pick(2) == 0
+	skew, learns := s.upTo(96*time.Hour)-48*time.Hour, p.g == s.gateways[0] || s.pick(2) == 0
 	var hasLearned atomic.Bool
 	return func() (time.Time, downlink.TimeSource) {
 		if hasLearned.Load() || learns && sink.Uplink().State == status.UplinkUp {
 			hasLearned.Store(true)
 			return time.Now(), downlink.UpstreamTime
 		}
-		return time.Now().Add(wrong), downlink.NoTime
+		return time.Now().Add(skew), downlink.NoTime
 	}
 }
 
@@ -187,14 +187,14 @@ func (s *site) startCommands(ctx, sending context.Context) {
 
 // sendCommand sends a command that expires after the given number of seconds. An expiry of 0 selects a long
 // one.
-func (s *site) sendCommand(topic string, to *subscriber, expiry int) *sent {
+func (s *site) sendCommand(topic string, to *subscriber, expiry int) *sentMessage {
 	c := &s.traffic
 	c.busy <- struct{}{}
 	defer func() { <-c.busy }()
 	if expiry == 0 && to != nil && !to.hasSession {
 		expiry = 60 // otherwise, if its gateway dies, the command would not finish during the run
 	}
-	m, r := &sent{topic: topic, addressee: to, expires: time.Now().Add(downlink.DefaultExpiry)}, &kgo.Record{Topic: commandsTopic, Key: []byte(topic), Timestamp: time.Now()}
+	m, r := &sentMessage{topic: topic, recipient: to, expires: time.Now().Add(downlink.DefaultExpiry)}, &kgo.Record{Topic: commandsTopic, Key: []byte(topic), Timestamp: time.Now()}
 	addHeader := func(name, value string) {
 		r.Headers = append(r.Headers, kgo.RecordHeader{Key: name, Value: []byte(value)})
 	}
@@ -259,10 +259,10 @@ func (s *site) readReceipts(ctx context.Context) {
 
 // isExcused reports whether a message, or the state of a command, was in flight when the only in-sync disk
 // lost synced writes.
-func (s *site) isExcused(m *sent) bool {
+func (s *site) isExcused(m *sentMessage) bool {
 	for _, c := range s.commandStreams() {
 		for n := range c.Partitions {
-			if s.onlyDiskLied(metadata.PartitionID{Stream: c.Name, Partition: n}, m.span) {
+			if s.onlyDiskLostWrites(metadata.PartitionID{Stream: c.Name, Partition: n}, m.span) {
 				return s.accept(guarantees.OnlyDiskLied)
 			}
 		}
@@ -270,9 +270,9 @@ func (s *site) isExcused(m *sent) bool {
 	return false
 }
 
-// commandsWaitReason returns an error unless every command either has its final receipt or was lost by the
+// pendingCommandsErr returns an error unless every command either has its final receipt or was lost by the
 // upstream before the site read it.
-func (s *site) commandsWaitReason() error {
+func (s *site) pendingCommandsErr() error {
 	s.traffic.mu.Lock()
 	defer s.traffic.mu.Unlock()
 	for n, m := range s.traffic.sent {
@@ -290,11 +290,11 @@ func (s *site) checkCommandsWork() {
 	if !s.hasCommands {
 		return
 	}
-	var last []*sent
+	var last []*sentMessage
 	for _, d := range s.traffic.devices[:3] {
 		last = append(last, s.sendCommand(d.topic(), d, 0))
 	}
-	for limit := time.Now().Add(s.settleWithin); s.commandsWaitReason() != nil && time.Now().Before(limit); {
+	for limit := time.Now().Add(s.settleWithin); s.pendingCommandsErr() != nil && time.Now().Before(limit); {
 		time.Sleep(time.Second)
 	}
 	s.traffic.mu.Lock()
@@ -319,7 +319,7 @@ func (s *site) checkCommands() {
 		for i, x := range d.seen {
 			m := s.traffic.sent[x.n]
 			if err := s.checkArrival(d, i); err != nil && !s.isExcused(m) {
-				s.t.Errorf("%s received message %d at %s: %v; %v", d.id, x.n, clockOf(x.at), err, m)
+				s.t.Errorf("%s received message %d at %s: %v; %v", d.id, x.n, formatClock(x.at), err, m)
 			}
 		}
 	}
@@ -327,7 +327,7 @@ func (s *site) checkCommands() {
 
 // checkReceipts checks that a command has exactly one final state, and that this state claims no more than
 // what actually happened.
-func (s *site) checkReceipts(n int, m *sent) error {
+func (s *site) checkReceipts(n int, m *sentMessage) error {
 	final, ok := m.final()
 	if !ok {
 		return nil
@@ -339,13 +339,13 @@ func (s *site) checkReceipts(n int, m *sent) error {
 		}
 	}
 	var wasSeen, wasAcked bool
-	if m.addressee != nil {
-		wasSeen = slices.ContainsFunc(m.addressee.seen, func(x sighting) bool { return x.n == n })
-		wasAcked = slices.ContainsFunc(m.addressee.seen, func(x sighting) bool { return x.n == n && x.acked })
+	if m.recipient != nil {
+		wasSeen = slices.ContainsFunc(m.recipient.seen, func(x delivery) bool { return x.n == n })
+		wasAcked = slices.ContainsFunc(m.recipient.seen, func(x delivery) bool { return x.n == n && x.acked })
 	}
-	kept := m.addressee != nil && m.addressee.hasSession && m.from.After(m.addressee.subscribedAt) && !m.addressee.subscribedAt.IsZero()
+	hadSession := m.recipient != nil && m.recipient.hasSession && m.from.After(m.recipient.subscribedAt) && !m.recipient.subscribedAt.IsZero()
 	switch {
-	case final.State == downlink.Delivered && (!wasAcked || final.Client != m.addressee.id):
+	case final.State == downlink.Delivered && (!wasAcked || final.Client != m.recipient.id):
 		return fmt.Errorf("reported as delivered to %q, but its recipient did not acknowledge it", final.Client)
 	case wasSeen && (final.State == downlink.Expired || final.State == downlink.Rejected):
 		return fmt.Errorf("reported as %s, but its recipient received it", final.State)
@@ -353,8 +353,8 @@ func (s *site) checkReceipts(n int, m *sent) error {
 		return fmt.Errorf("expired %s too early", m.expires.Sub(m.to))
 	case strings.Contains(final.Reason, "held it back") && m.from.After(s.traffic.firstReceiptAt) && !s.hasCounted(commandsRestored):
 		return errors.New("held back, although both the site and the upstream have the position")
-	case kept && final.State == downlink.Rejected && strings.Contains(final.Reason, "persistent session"):
-		return fmt.Errorf("rejected for lack of a recipient, although the recipient has had a session since %s", m.addressee.subscribedAt)
+	case hadSession && final.State == downlink.Rejected && strings.Contains(final.Reason, "persistent session"):
+		return fmt.Errorf("rejected for lack of a recipient, although the recipient has had a session since %s", m.recipient.subscribedAt)
 	}
 	return nil
 }
@@ -376,15 +376,15 @@ const (
 func (s *site) checkArrival(d *subscriber, i int) error {
 	x := d.seen[i]
 	m := s.traffic.sent[x.n]
-	isRepeat := slices.ContainsFunc(d.seen[:i], func(earlier sighting) bool { return earlier.n == x.n })
+	isRepeat := slices.ContainsFunc(d.seen[:i], func(earlier delivery) bool { return earlier.n == x.n })
 	switch {
 	case !m.local && !strings.HasSuffix(m.topic, "/set"):
 		return errors.New("its topic is not allowed")
 	case !m.local && x.id != strconv.Itoa(x.n):
 		return fmt.Errorf("it has the wrong ID %q", x.id)
-	case m.addressee == d && !m.local && x.at.After(m.expires.Add(maxLateness)):
+	case m.recipient == d && !m.local && x.at.After(m.expires.Add(maxLateness)):
 		return fmt.Errorf("it had expired %s earlier", x.at.Sub(m.expires))
-	case m.addressee == d && !m.local && !m.to.IsZero() && x.connectedAt.After(m.to):
+	case m.recipient == d && !m.local && !m.to.IsZero() && x.connectedAt.After(m.to):
 		if s.followsOlderRepeat(d, i) && s.accept(guarantees.CommandRepeated) {
 			return nil
 		}
@@ -398,43 +398,43 @@ func (s *site) checkArrival(d *subscriber, i int) error {
 		if !s.isNewer(earlier.n, x.n) || s.isExcused(other) {
 			continue
 		}
-		if !s.accept(s.followsReason(d, i, earlier)) {
-			return fmt.Errorf("it arrived after the newer message %d, %v at %s", earlier.n, other, clockOf(earlier.at))
+		if !s.accept(s.commandReorderException(d, i, earlier)) {
+			return fmt.Errorf("it arrived after the newer message %d, %v at %s", earlier.n, other, formatClock(earlier.at))
 		}
 	}
 	return nil
 }
 
-// followsReason returns the exception that allows a device's i-th message to arrive after a newer one, or ""
+// commandReorderException returns the exception that allows a device's i-th message to arrive after a newer one, or ""
 // if there is none.
-func (s *site) followsReason(d *subscriber, i int, newer sighting) guarantees.Exception {
+func (s *site) commandReorderException(d *subscriber, i int, newer delivery) guarantees.Exception {
 	x := d.seen[i]
 	m, isOtherConnection := s.traffic.sent[x.n], newer.connectedAt != x.connectedAt
 	predatesSubscription := isOtherConnection && !d.hasSession && m.from.Before(x.connectedAt)
-	isOfOlderSession := isOtherConnection && d.hasSession && newer.hasSubscribed
+	fromOlderSession := isOtherConnection && d.hasSession && newer.hasSubscribed
 	switch {
-	case isOfOlderSession && m.local && m.from.Before(newer.connectedAt):
+	case fromOlderSession && m.local && m.from.Before(newer.connectedAt):
 		return guarantees.SessionStale
 	case predatesSubscription && (m.local || x.lacksCommands):
 		return guarantees.CommandUnordered
-	case m.local && !s.traffic.sent[newer.n].local && s.anyDiskLied(m.span): // the command's barrier is the end of that disk's log
+	case m.local && !s.traffic.sent[newer.n].local && s.anyDiskLostWrites(m.span): // the command's barrier is the end of that disk's log
 		return guarantees.CommandUnordered
 	case m.local:
-	case m.addressee != d && (isOtherConnection || newer.isDup): // nothing records that a connection has skipped a copy
+	case m.recipient != d && (isOtherConnection || newer.dup): // nothing records that a connection has skipped a copy
 		return guarantees.CommandUnordered
-	case s.wasPassedInStall(d, i):
+	case s.overtakenDuringStall(d, i):
 		return guarantees.CommandUnordered
 	}
 	return ""
 }
 
-// wasPassedInStall reports whether a local message overtook the command at index i after the site had been
+// overtakenDuringStall reports whether a local message overtook the command at index i after the site had been
 // stalled for 30 s.
-func (s *site) wasPassedInStall(d *subscriber, i int) bool {
+func (s *site) overtakenDuringStall(d *subscriber, i int) bool {
 	x := d.seen[i]
-	return slices.ContainsFunc(d.seen[:i], func(earlier sighting) bool {
-		hasPassed := s.traffic.sent[earlier.n].local && s.isNewer(earlier.n, x.n)
-		return hasPassed && earlier.connectedAt != x.connectedAt && earlier.at.Sub(earlier.connectedAt) >= 30*time.Second
+	return slices.ContainsFunc(d.seen[:i], func(earlier delivery) bool {
+		overtook := s.traffic.sent[earlier.n].local && s.isNewer(earlier.n, x.n)
+		return overtook && earlier.connectedAt != x.connectedAt && earlier.at.Sub(earlier.connectedAt) >= 30*time.Second
 	})
 }
 
@@ -463,7 +463,7 @@ func (s *site) checkRepeat(d *subscriber, i int) error {
 		if !settled || !s.isNewer(earlier.n, x.n) || s.isExcused(m) {
 			continue
 		}
-		if !slices.ContainsFunc(d.seen[i:], func(later sighting) bool { return later.n == earlier.n || s.isNewer(later.n, earlier.n) }) {
+		if !slices.ContainsFunc(d.seen[i:], func(later delivery) bool { return later.n == earlier.n || s.isNewer(later.n, earlier.n) }) {
 			if x.at.After(m.expires.Add(-maxClockError)) && s.accept(guarantees.CommandRepeated) {
 				continue
 			}
@@ -477,7 +477,7 @@ func (s *site) checkRepeat(d *subscriber, i int) error {
 // same connection.
 func (s *site) followsOlderRepeat(d *subscriber, i int) bool {
 	x := d.seen[i]
-	return slices.ContainsFunc(d.seen[:i], func(earlier sighting) bool {
+	return slices.ContainsFunc(d.seen[:i], func(earlier delivery) bool {
 		m := s.traffic.sent[earlier.n]
 		return m.local && m.topic == s.traffic.sent[x.n].topic && earlier.connectedAt == x.connectedAt && !s.isNewer(earlier.n, x.n)
 	})

@@ -25,16 +25,16 @@ type subscriber struct {
 
 	subscribedAt time.Time // when its current session was saved with the subscription, or zero
 	hasForked    bool      // it connected to a gateway that lacked its subscription, so the site may have two versions of its session
-	seen         []sighting
+	seen         []delivery
 }
 
-// sighting is the arrival of a message at a device.
-type sighting struct {
+// delivery is the arrival of a message at a device.
+type delivery struct {
 	connection
 	n     int    // index in traffic.sent
 	id    string // the user property that carries a command's ID
 	at    time.Time
-	isDup bool // it was also sent on an earlier connection
+	dup   bool // it was also sent on an earlier connection
 	acked bool // the device has started to send its PUBACK
 }
 
@@ -59,7 +59,7 @@ func (s *site) startDevices(ctx, sending context.Context) {
 	context.AfterFunc(sending, func() {
 		s.traffic.mu.Lock()
 		defer s.traffic.mu.Unlock()
-		s.traffic.isCalm = true
+		s.traffic.stayOnline = true
 	})
 	for _, d := range s.traffic.devices {
 		s.running.Go(func() {
@@ -149,7 +149,7 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 	conn := connection{connectedAt: time.Now(), lacksCommands: p.lacksCommands()}
 	if s.hasStaleSession(p, d) && s.accept(guarantees.SessionStale) {
 		d.hasForked = true
-		s.noteSession(d, false)
+		s.recordSession(d, false)
 	}
 	c, present, err := s.connect(ctx, p, d.id, d.hasSession)
 	if c != nil {
@@ -158,19 +158,19 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 	if err != nil {
 		return err
 	}
-	if conn.hasSubscribed = !s.noteSession(d, present); conn.hasSubscribed {
+	if conn.hasSubscribed = !s.recordSession(d, present); conn.hasSubscribed {
 		subscribe := packet.Subscribe{PacketID: 1}
 		subscribe.Add(d.filter, 1)
 		_, _ = c.Write(subscribe.AppendTo(nil, packet.V5)) // the next read returns the error
 	}
 	for leaveAt := time.Now().Add(s.upTo(15 * time.Second)); ; {
 		s.traffic.mu.Lock()
-		isCalm := s.traffic.isCalm
+		stayOnline := s.traffic.stayOnline
 		s.traffic.mu.Unlock()
-		if !isCalm && time.Now().After(leaveAt) {
+		if !stayOnline && time.Now().After(leaveAt) {
 			return errors.New("the device was switched off")
 		}
-		if !isCalm && !c.in.Ready() && s.pick(25) == 0 {
+		if !stayOnline && !c.in.Ready() && s.pick(25) == 0 {
 			_ = retry.Sleep(ctx, s.upTo(10*time.Second)) // simulate a network outage
 		}
 		c.SetReadDeadline(time.Now().Add(time.Second))
@@ -181,7 +181,7 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 		if err != nil {
 			return err
 		}
-		if ackID := s.notePacket(d, h, body, conn, isCalm); ackID != 0 {
+		if ackID := s.recordPacket(d, h, body, conn, stayOnline); ackID != 0 {
 			_, _ = c.Write(packet.AppendAck(nil, packet.V5, packet.TypePuback, ackID, packet.Success))
 		} else if h.Type == packet.TypePublish {
 			return errors.New("the device crashed before sending the PUBACK")
@@ -203,7 +203,7 @@ func (s *site) hasStaleSession(p *process, d *subscriber) bool {
 
 // lacksCommands reports whether the commands stream has no leader, or the process is cut off from it.
 func (p *process) lacksCommands() bool {
-	if p.s.isStandalone {
+	if p.s.standalone {
 		return false
 	}
 	image := p.s.image()
@@ -211,9 +211,9 @@ func (p *process) lacksCommands() bool {
 	return leader == metadata.NoNode || !p.hasQuorum() || p.reach(p.s.gatewayOf(image.Members[leader])) == nil
 }
 
-// noteSession records whether the gateway found the device's session, and reports whether the device is still
+// recordSession records whether the gateway found the device's session, and reports whether the device is still
 // subscribed.
-func (s *site) noteSession(d *subscriber, present bool) bool {
+func (s *site) recordSession(d *subscriber, present bool) bool {
 	s.traffic.mu.Lock()
 	defer s.traffic.mu.Unlock()
 	if !present {
@@ -225,9 +225,9 @@ func (s *site) noteSession(d *subscriber, present bool) bool {
 	return !d.subscribedAt.IsZero()
 }
 
-// notePacket records a packet that a device received. It returns the packet ID to acknowledge, or 0.
-func (s *site) notePacket(d *subscriber, h packet.Header, body []byte, conn connection, isCalm bool) uint16 {
-	acks := isCalm || s.pick(20) > 0
+// recordPacket records a packet that a device received. It returns the packet ID to acknowledge, or 0.
+func (s *site) recordPacket(d *subscriber, h packet.Header, body []byte, conn connection, stayOnline bool) uint16 {
+	acks := stayOnline || s.pick(20) > 0
 	s.traffic.mu.Lock()
 	defer s.traffic.mu.Unlock()
 	var suback packet.Suback
@@ -238,7 +238,7 @@ func (s *site) notePacket(d *subscriber, h packet.Header, body []byte, conn conn
 	if h.Type != packet.TypePublish || p.Decode(packet.V5, h.Flags, body) != nil {
 		return 0
 	}
-	x := sighting{n: indexOf(p.Payload), at: time.Now(), connection: conn, isDup: p.Dup, acked: acks}
+	x := delivery{n: indexOf(p.Payload), at: time.Now(), connection: conn, dup: p.Dup, acked: acks}
 	for name, value := range p.Properties.UserProperties() {
 		if string(name) == record.HeaderCommand {
 			x.id = string(value)
@@ -262,7 +262,7 @@ func (s *site) publishLocally(ctx context.Context) error {
 	}
 	for id := uint16(1); err == nil && id < 8; id++ {
 		d := s.traffic.devices[s.pick(3)]
-		m := &sent{topic: d.topic(), local: true, addressee: d}
+		m := &sentMessage{topic: d.topic(), local: true, recipient: d}
 		p := packet.Publish{Topic: []byte(m.topic), QoS: 1, PacketID: id, Payload: s.traffic.add(m)}
 		var body []byte
 		var ack packet.Ack

@@ -24,37 +24,37 @@ func (s *site) accept(e guarantees.Exception) bool {
 	return e != ""
 }
 
-// lostReason returns the exception under which an acknowledged record may be missing upstream. The caller
+// lossException returns the exception under which an acknowledged record may be missing upstream. The caller
 // must hold the ledger's lock.
-func (s *site) lostReason(n int, isOnAllReplicas bool) guarantees.Exception {
+func (s *site) lossException(n int, isOnAllReplicas bool) guarantees.Exception {
 	switch r := &s.ledger.records[n]; {
 	case r.lostUpstream && !isOnAllReplicas: // retention freed it before the drain found out
 		return guarantees.UpstreamLostRecords
-	case s.onlyDiskLied(r.partition, r.span):
+	case s.onlyDiskLostWrites(r.partition, r.span):
 		return guarantees.OnlyDiskLied
 	}
 	return ""
 }
 
-// twiceReason returns the exception under which a record may appear upstream twice. The caller must hold the
+// duplicateException returns the exception under which a record may appear upstream twice. The caller must hold the
 // ledger's lock.
-func (s *site) twiceReason(n int) guarantees.Exception {
+func (s *site) duplicateException(n int) guarantees.Exception {
 	switch r := &s.ledger.records[n]; {
 	case slices.Contains(r.doubts, drain.DoubtOrphaned):
 		return guarantees.OrphanedDuplicates
 	case slices.Contains(r.doubts, drain.DoubtRecreated):
 		return guarantees.TopicRecreated
-	case s.onlyDiskLied(r.partition, r.span): // it was drained, and then the leader lost it along with its sequence number
+	case s.onlyDiskLostWrites(r.partition, r.span): // it was drained, and then the leader lost it along with its sequence number
 		return guarantees.LeaderForgotProducer
-	case r.wasParkedAtLie:
+	case r.parkedDuringFsyncLoss:
 		return guarantees.DiskRolledBack
 	}
 	return ""
 }
 
-// lateReason returns the exception under which a record may arrive upstream after a later one from the same
+// reorderException returns the exception under which a record may arrive upstream after a later one from the same
 // origin. The caller must hold the ledger's lock.
-func (s *site) lateReason(n int) guarantees.Exception {
+func (s *site) reorderException(n int) guarantees.Exception {
 	switch r := &s.ledger.records[n]; {
 	case slices.Contains(r.doubts, drain.DoubtResent), slices.Contains(r.doubts, drain.DoubtRecreated):
 		return guarantees.ResentOrder
@@ -69,7 +69,7 @@ func (s *site) lateReason(n int) guarantees.Exception {
 // its disk has lost; see "The health summary" in docs/guarantees.md.
 func (s *site) isTornRoll(l segstore.Loss) bool {
 	isOneSegment := l.Records == 0 && l.Unknown == segstore.MinSegmentBytes
-	if !s.isStandalone || !isOneSegment || !s.hasCounted(tornFlush) {
+	if !s.standalone || !isOneSegment || !s.hasCounted(tornFlush) {
 		return false
 	}
 	s.count("false alarms for a torn segment")
@@ -79,46 +79,46 @@ func (s *site) isTornRoll(l segstore.Loss) bool {
 // span is the period during which a record was in flight. to is zero if it was not acknowledged.
 type span struct{ from, to time.Time }
 
-// lie is a power cut in which the first gateway's disk lost writes that it had reported as flushed.
-type lie struct {
+// fsyncLoss is a power cut in which the first gateway's disk lost writes that it had reported as flushed.
+type fsyncLoss struct {
 	flushed, cut time.Time // the lost writes fall between these times; cut is zero until the power is cut
-	partitions   map[metadata.PartitionID]*liedPartition
+	partitions   map[metadata.PartitionID]*lossPartition
 }
 
-type liedPartition struct {
-	epoch  int32 // the leader epoch at the power cut
-	isOver bool  // a record from a later epoch was acknowledged, so the replicas agree on what survived
-	alone  bool  // before that, the gateway was the leader and the only in-sync replica
+type lossPartition struct {
+	epoch      int32 // the leader epoch at the power cut
+	resolved   bool  // a record from a later epoch was acknowledged, so the replicas agree on what survived
+	onlyInSync bool  // before that, the gateway was the leader and the only in-sync replica
 }
 
-// beginLie records that the first gateway's disk has stopped honoring fsync. The returned function must be
+// beginFsyncLoss records that the first gateway's disk has stopped honoring fsync. The returned function must be
 // called when the power is cut.
-func (s *site) beginLie() (cut func()) {
-	l := &lie{flushed: time.Now()}
+func (s *site) beginFsyncLoss() (cut func()) {
+	l := &fsyncLoss{flushed: time.Now()}
 	return func() {
-		l.cut, l.partitions = time.Now(), map[metadata.PartitionID]*liedPartition{}
+		l.cut, l.partitions = time.Now(), map[metadata.PartitionID]*lossPartition{}
 		for name, stream := range s.image().Streams {
 			for n, p := range stream.Partitions {
-				l.partitions[metadata.PartitionID{Stream: name, Partition: int32(n)}] = &liedPartition{epoch: p.LeaderEpoch}
+				l.partitions[metadata.PartitionID{Stream: name, Partition: int32(n)}] = &lossPartition{epoch: p.LeaderEpoch}
 			}
 		}
 		s.mu.Lock()
-		s.lies = append(s.lies, l)
+		s.fsyncLosses = append(s.fsyncLosses, l)
 		s.mu.Unlock()
-		s.watchLies(s.image())
+		s.updateFsyncLosses(s.image())
 	}
 }
 
-// watchLies updates the partition states of every fsync failure so far. It is called on each metadata change.
-func (s *site) watchLies(image *metadata.Image) {
+// updateFsyncLosses updates the partition states of every fsync failure so far. It is called on each metadata change.
+func (s *site) updateFsyncLosses(image *metadata.Image) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, l := range s.lies {
-		liar, _ := image.Member(s.gateways[0].name)
+	for _, l := range s.fsyncLosses {
+		faulty, _ := image.Member(s.gateways[0].name)
 		for id, x := range l.partitions {
 			p := image.Partition(id)
-			if x.isOver = x.isOver || p == nil || s.hasAckedAfter(id, x.epoch); !x.isOver {
-				x.alone = x.alone || p.Leader == liar.ID && len(p.ISR) == 1
+			if x.resolved = x.resolved || p == nil || s.hasAckedAfter(id, x.epoch); !x.resolved {
+				x.onlyInSync = x.onlyInSync || p.Leader == faulty.ID && len(p.ISR) == 1
 			}
 		}
 	}
@@ -140,35 +140,35 @@ func (s *site) hasAckedAfter(id metadata.PartitionID, epoch int32) bool {
 	})
 }
 
-// onlyDiskLied reports whether a record was in flight while a disk that was the only one in sync was losing
+// onlyDiskLostWrites reports whether a record was in flight while a disk that was the only one in sync was losing
 // its writes.
-func (s *site) onlyDiskLied(id metadata.PartitionID, during span) bool {
+func (s *site) onlyDiskLostWrites(id metadata.PartitionID, during span) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.ContainsFunc(s.lies, func(l *lie) bool {
+	return slices.ContainsFunc(s.fsyncLosses, func(l *fsyncLoss) bool {
 		x := l.partitions[id]
-		return x != nil && x.alone && l.mayHaveLost(during)
+		return x != nil && x.onlyInSync && l.mayHaveLost(during)
 	})
 }
 
-// anyDiskLied reports whether a record was in flight while any disk was losing its writes.
-func (s *site) anyDiskLied(during span) bool {
+// anyDiskLostWrites reports whether a record was in flight while any disk was losing its writes.
+func (s *site) anyDiskLostWrites(during span) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.ContainsFunc(s.lies, func(l *lie) bool { return l.mayHaveLost(during) })
+	return slices.ContainsFunc(s.fsyncLosses, func(l *fsyncLoss) bool { return l.mayHaveLost(during) })
 }
 
-func (l *lie) mayHaveLost(during span) bool {
+func (l *fsyncLoss) mayHaveLost(during span) bool {
 	wasAcked := !during.to.IsZero() && during.to.Before(l.flushed)
 	return !wasAcked && !during.from.After(l.cut)
 }
 
-// noteUnproven implements drain.Config.OnPossibleDuplicates. It marks the records that the gateway reports as possible
+// markPossibleDuplicates implements drain.Config.OnPossibleDuplicates. It marks the records that the gateway reports as possible
 // duplicates.
-func (p *process) noteUnproven(u status.InDoubtRange) {
+func (p *process) markPossibleDuplicates(u status.InDoubtRange) {
 	p.log.Info("drain: unproven", "range", u)
 	p.s.running.Go(func() {
-		mark := func(r *published) { r.doubts = append(r.doubts, u.Doubt) }
+		mark := func(r *publishedRecord) { r.doubts = append(r.doubts, u.Doubt) }
 		for !p.markRecords(metadata.PartitionID{Stream: u.Stream, Partition: u.Partition}, u.First, u.Last+1, mark) {
 			time.Sleep(faultStep)
 		}
@@ -180,7 +180,7 @@ func (p *process) markParked() {
 	for _, id := range p.s.partitions() {
 		id.Stream = metadata.ParkedPrefix + id.Stream
 		if log := p.store.Log(id); log != nil {
-			p.markRecords(id, log.Released(), log.EndOffset(), func(r *published) { r.wasParkedAtLie = true })
+			p.markRecords(id, log.Released(), log.EndOffset(), func(r *publishedRecord) { r.parkedDuringFsyncLoss = true })
 		}
 	}
 }
@@ -190,14 +190,14 @@ func (p *process) markOrphans() {
 	for _, log := range p.store.Logs() {
 		if id := log.Partition(); metadata.IsOrphan(id.Stream) && !p.markedOrphans[id] {
 			p.s.count("orphaned logs")
-			p.markedOrphans[id] = p.markRecords(id, 0, log.EndOffset(), func(r *published) { r.orphaned = true })
+			p.markedOrphans[id] = p.markRecords(id, 0, log.EndOffset(), func(r *publishedRecord) { r.orphaned = true })
 		}
 	}
 }
 
 // markRecords calls mark for each record of the run's main stream in the given range of a log. It returns
 // false if the disk is currently failing.
-func (p *process) markRecords(id metadata.PartitionID, from, to int64, mark func(*published)) bool {
+func (p *process) markRecords(id metadata.PartitionID, from, to int64, mark func(*publishedRecord)) bool {
 	log := p.store.Log(id)
 	if log == nil || metadata.Origin(id.Stream) != p.s.stream.Name {
 		return true

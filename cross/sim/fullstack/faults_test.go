@@ -12,9 +12,9 @@ import (
 
 // Names of the faults that the checks refer to.
 const (
-	lyingCard        = "blackout with fsync ignored"
+	ignoredFsync     = "blackout with fsync ignored"
 	tornFlush        = "power cut during a flush"
-	newCard          = "new disk"
+	newDisk          = "new disk"
 	bitRot           = "bit rot in a packed file"
 	commandsRestored = "commands from a backup"
 	upstreamLost     = "topic recreated"
@@ -23,9 +23,9 @@ const (
 // fault is a kind of fault. Its inject function returns a function that clears the fault, or nil if the fault
 // is not possible right now.
 type fault struct {
-	name   string
-	lasts  time.Duration // maximum duration
-	inject func(s *site, g *gateway) (end func())
+	name        string
+	maxDuration time.Duration // maximum duration
+	inject      func(s *site, g *gateway) (end func())
 }
 
 var faults = []fault{
@@ -33,14 +33,14 @@ var faults = []fault{
 	{"power cut", 12 * time.Second, func(_ *site, g *gateway) func() { g.crash(true); return g.boot }},
 	{tornFlush, 2 * time.Second, (*site).cutPowerDuringFlush},
 	{"blackout", 3 * time.Second, func(s *site, _ *gateway) func() { return s.blackout() }},
-	{lyingCard, 3 * time.Second, (*site).lie},
-	{newCard, 3 * time.Second, (*site).replaceCard},
+	{ignoredFsync, 3 * time.Second, (*site).blackoutIgnoringFsync},
+	{newDisk, 3 * time.Second, (*site).replaceDisk},
 	{"isolation", 8 * time.Second, func(s *site, g *gateway) func() { return s.cut(g, s.gateways...) }},
 	{"pair cut", 8 * time.Second, func(s *site, g *gateway) func() { return s.cut(g, s.anyGateway()) }},
 	{"uplink of a gateway", 15 * time.Second, func(s *site, g *gateway) func() { return s.cutUplinks(g) }},
 	{"uplink of the site", 15 * time.Second, func(s *site, _ *gateway) func() { return s.cutUplinks(s.gateways...) }},
-	{"unreadable disk", 25 * time.Second, func(s *site, g *gateway) func() { return g.breakFlash(vfstest.Rule{Op: vfstest.OpRead}) }},
-	{"failed flush", time.Second, func(s *site, g *gateway) func() { return g.breakFlash(vfstest.Rule{Op: vfstest.OpSync, Fail: 1}) }},
+	{"unreadable disk", 25 * time.Second, func(s *site, g *gateway) func() { return g.breakDisk(vfstest.Rule{Op: vfstest.OpRead}) }},
+	{"failed flush", time.Second, func(s *site, g *gateway) func() { return g.breakDisk(vfstest.Rule{Op: vfstest.OpSync, Fail: 1}) }},
 	{"leader moved", time.Second, (*site).moveLeader},
 	{upstreamLost, 15 * time.Second, (*site).loseUpstream},
 	{commandsRestored, 10 * time.Second, (*site).restoreCommands},
@@ -69,18 +69,18 @@ func (s *site) injectFaults() {
 			s.log.Info("fault", "kind", f.name, "gateway", g.name)
 			if end := f.inject(s, g); end != nil {
 				s.count(f.name)
-				all = append(all, active{time.Now().Add(s.upTo(f.lasts)), end})
+				all = append(all, active{time.Now().Add(s.upTo(f.maxDuration)), end})
 			}
 		}
 		if s.upTo(summaryInterval) <= faultStep {
 			s.checkSummary()
 		}
 		all = slices.DeleteFunc(all, func(a active) bool {
-			isOver := time.Now().After(a.until)
-			if isOver {
+			expired := time.Now().After(a.until)
+			if expired {
 				a.end()
 			}
-			return isOver
+			return expired
 		})
 		synctest.Wait()
 		s.checkDrained()
@@ -126,41 +126,41 @@ func (s *site) beginGeneration() {
 	s.commit(metadata.Change{BeginGeneration: &metadata.BeginGeneration{Generation: s.image().Generation + 1, Salt: salt, Spread: uint16(salt % metadata.EpochSpread)}})
 }
 
-// lie is a blackout in which the first gateway's disk loses its most recent commits, although it had reported
+// blackoutIgnoringFsync is a blackout in which the first gateway's disk loses its most recent commits, although it had reported
 // them as flushed.
-func (s *site) lie(*gateway) func() {
+func (s *site) blackoutIgnoringFsync(*gateway) func() {
 	g := s.gateways[0]
 	p := g.running()
 	if p == nil || s.stream.MinInsync < 2 || !s.isInSync() {
 		return nil
 	}
 	s.mu.Lock()
-	flushed := g.card.Crash(0, vfstest.Tear{})
+	flushed := g.disk.Crash(0, vfstest.Tear{})
 	s.mu.Unlock()
-	cut := s.beginLie()
+	cut := s.beginFsyncLoss()
 	p.markParked()
 	time.Sleep(s.upTo(time.Second))
 	end := s.blackout()
 	cut()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	g.card = flushed
+	g.disk = flushed
 	return end
 }
 
-// replaceCard gives a gateway an empty disk, provided that two others have all acknowledged records and can
+// replaceDisk gives a gateway an empty disk, provided that two others have all acknowledged records and can
 // continue without it.
-func (s *site) replaceCard(g *gateway) func() {
-	_, lies := s.intervals[lyingCard]
-	isAway := func(g *gateway) bool {
+func (s *site) replaceDisk(g *gateway) func() {
+	_, ignoresFsync := s.intervals[ignoredFsync]
+	isOffline := func(g *gateway) bool {
 		m, _ := s.image().Member(g.name)
 		p := g.running()
 		if p == nil || s.hasUnknownOrphan(g) {
 			return true
 		}
-		return !p.hasQuorum() || !p.isRegisteredAs(m) || time.Now().Before(p.dialled)
+		return !p.hasQuorum() || !p.isRegisteredAs(m) || time.Now().Before(p.dialDoneAt)
 	}
-	if lies || s.stream.Replicas < 3 || s.stream.MinInsync < 2 || s.hasCounted(newCard) || !s.isInSync() || slices.ContainsFunc(s.gateways, isAway) {
+	if ignoresFsync || s.stream.Replicas < 3 || s.stream.MinInsync < 2 || s.hasCounted(newDisk) || !s.isInSync() || slices.ContainsFunc(s.gateways, isOffline) {
 		return nil
 	}
 	g.crash(true)
@@ -170,20 +170,20 @@ func (s *site) replaceCard(g *gateway) func() {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	g.card, g.lastImage = vfstest.NewPowerCut(), metadata.NewImage()
-	g.logs++
+	g.disk, g.lastImage = vfstest.NewPowerCut(), metadata.NewImage()
+	g.disksReplaced++
 	return g.boot
 }
 
 // rot corrupts a block of a packed file on the first gateway's disk. The other gateways' copies stay intact.
 func (s *site) rot(*gateway) func() {
-	_, lies := s.intervals[lyingCard]
-	_, replaces := s.intervals[newCard]
-	if lies || replaces || s.stream.MinInsync < 2 || s.stream.Acks != metadata.AcksAll || !s.isInSync() {
+	_, ignoresFsync := s.intervals[ignoredFsync]
+	_, replaces := s.intervals[newDisk]
+	if ignoresFsync || replaces || s.stream.MinInsync < 2 || s.stream.Acks != metadata.AcksAll || !s.isInSync() {
 		return nil
 	}
 	s.mu.Lock()
-	disk := s.gateways[0].card
+	disk := s.gateways[0].disk
 	s.mu.Unlock()
 	names, _ := disk.List("store/segments")
 	if names = slices.DeleteFunc(names, func(name string) bool { return !strings.HasSuffix(name, ".pack") }); len(names) == 0 {
@@ -256,14 +256,14 @@ func (s *site) cutUplinks(gateways ...*gateway) func() {
 	return func() { add(-1) }
 }
 
-func (g *gateway) breakFlash(rule vfstest.Rule) func() {
+func (g *gateway) breakDisk(rule vfstest.Rule) func() {
 	p := g.running()
 	if p == nil {
 		return nil
 	}
 	rule.Path = "0*" // segments and packed files
-	p.flash.Inject(rule)
-	return p.flash.Clear
+	p.faultyFS.Inject(rule)
+	return p.faultyFS.Clear
 }
 
 func (s *site) moveLeader(g *gateway) func() {

@@ -38,17 +38,17 @@ type gateway struct {
 	s    *site
 	name string
 
-	process   *process          // nil while it is down
-	card      *vfstest.PowerCut // the disk of the running process, or of the next one
-	logs      int               // number of disk replacements
-	starts    uint64
-	lastImage *metadata.Image
-	cut       map[*gateway]bool
-	outages   int // number of uplink outages in progress
+	process       *process          // nil while it is down
+	disk          *vfstest.PowerCut // the disk of the running process, or of the next one
+	disksReplaced int               // number of disk replacements
+	starts        uint64
+	lastImage     *metadata.Image
+	cut           map[*gateway]bool
+	outages       int // number of uplink outages in progress
 }
 
 func newGateway(s *site, name string) *gateway {
-	return &gateway{s: s, name: name, card: vfstest.NewPowerCut(), lastImage: metadata.NewImage(), cut: map[*gateway]bool{}}
+	return &gateway{s: s, name: name, disk: vfstest.NewPowerCut(), lastImage: metadata.NewImage(), cut: map[*gateway]bool{}}
 }
 
 // running returns the gateway's process, or nil if it is down.
@@ -67,10 +67,10 @@ type process struct {
 	log  *slog.Logger
 
 	stopping      atomic.Bool                   // the process no longer registers
-	ended         chan struct{}                 // closed once the store has been closed
+	done          chan struct{}                 // closed once the store has been closed
 	markedOrphans map[metadata.PartitionID]bool // used only by follow
 
-	flash      *vfstest.Faulty
+	faultyFS   *vfstest.Faulty
 	duringSync atomic.Pointer[func()] // called once, during the next flush
 	store      *segstore.Store
 	replicas   *replica.Manager
@@ -86,12 +86,12 @@ type process struct {
 	downlink   *downlink.Downlink
 	parts      []func(context.Context) error
 
-	storeID  string
-	start    uint64
-	booted   time.Time
-	dialled  time.Time // requests to other gateways are delayed until this time
-	lastStop *metadata.Image
-	lost     []metadata.PartitionID // partitions with lost records that the site does not know about yet
+	storeID    string
+	start      uint64
+	booted     time.Time
+	dialDoneAt time.Time // requests to other gateways are delayed until this time
+	lastStop   *metadata.Image
+	lost       []metadata.PartitionID // partitions with lost records that the site does not know about yet
 
 	mu       sync.Mutex
 	image    *metadata.Image
@@ -109,18 +109,18 @@ func (g *gateway) boot() {
 		return
 	}
 	g.starts++
-	p := &process{s: s, g: g, log: s.log.With("gateway", g.name), flash: vfstest.NewFaulty(g.card), storeID: fmt.Sprint(g.name, g.logs), start: g.starts,
+	p := &process{s: s, g: g, log: s.log.With("gateway", g.name), faultyFS: vfstest.NewFaulty(g.disk), storeID: fmt.Sprint(g.name, g.disksReplaced), start: g.starts,
 		lastStop: g.lastImage, image: metadata.NewImage(), arrivals: map[*gateway]time.Time{},
-		ended: make(chan struct{}), markedOrphans: map[metadata.PartitionID]bool{}}
+		done: make(chan struct{}), markedOrphans: map[metadata.PartitionID]bool{}}
 	s.mu.Unlock()
 	p.ctx, p.stop = context.WithCancel(context.Background())
-	p.booted, p.dialled = time.Now(), time.Now().Add(s.upTo(2500*time.Millisecond))
+	p.booted, p.dialDoneAt = time.Now(), time.Now().Add(s.upTo(2500*time.Millisecond))
 	p.log.Info("boots")
 	p.openStore()
 	p.openReplicas()
 	sink := p.openDrain()
 	p.parts = []func(context.Context) error{p.store.Run, p.replicas.Run, p.forward.Run, p.table.Run, p.drain.Run, p.cursors.Run, p.orphans.Run}
-	if !s.isStandalone {
+	if !s.standalone {
 		p.parts = append(p.parts, p.follow)
 	}
 	if s.hasCommands {
@@ -140,22 +140,22 @@ func (p *process) must(err error) {
 
 func (p *process) openStore() {
 	var err error
-	p.store, err = segstore.Open(segstore.Config{Dir: "store", FS: watchedFlash{p.flash, p}, MaxBytes: p.s.flash, SegmentBytes: segstore.MinSegmentBytes,
+	p.store, err = segstore.Open(segstore.Config{Dir: "store", FS: watchedFS{p.faultyFS, p}, MaxBytes: p.s.diskBytes, SegmentBytes: segstore.MinSegmentBytes,
 		Clock: segstore.Clock{Sleep: func(time.Duration) {}}, Logger: p.log})
 	if err != nil {
 		panic(fmt.Sprintf("%s, gateway %s: %v", p.s.stream.Name, p.g.name, err))
 	}
 	p.lost = slices.DeleteFunc(replica.Unclean(p.store), func(id metadata.PartitionID) bool { return metadata.IsGatewayLocal(id.Stream) })
-	if _, lies := p.s.intervals[lyingCard]; len(p.lost) > 0 && !lies && !p.s.hasCounted(bitRot) {
+	if _, ignoresFsync := p.s.intervals[ignoredFsync]; len(p.lost) > 0 && !ignoresFsync && !p.s.hasCounted(bitRot) {
 		p.s.t.Errorf("gateway %s lost acknowledged records of %v, although its disk kept all synced writes", p.g.name, p.lost)
 	}
 }
 
 func (p *process) openReplicas() {
-	p.replicas = replica.NewManager(replica.Config{Store: p.store, Peers: p, Controller: p, MinInsync: controller.MinInsync, Standalone: p.s.isStandalone, Logger: p.log})
+	p.replicas = replica.NewManager(replica.Config{Store: p.store, Peers: p, Controller: p, MinInsync: controller.MinInsync, Standalone: p.s.standalone, Logger: p.log})
 	p.forward = forward.New(forward.Config{Store: p.store, Leader: p.replicas, Image: p.latestImage, Changed: p.replicas.Watch, MinInsync: p.minInsync,
-		Standalone: p.s.isStandalone, Logger: p.log})
-	if p.s.isStandalone {
+		Standalone: p.s.standalone, Logger: p.log})
+	if p.s.standalone {
 		p.openStandalone()
 	}
 	p.ingest = ingest.New(ingest.Config{Store: p.store, Journal: p.forward, Logger: p.log})
@@ -180,7 +180,7 @@ func (p *process) minInsync(id metadata.PartitionID) int {
 	return p.s.stream.MinInsync
 }
 
-func (p *process) upstreamLogin() kafka.Config {
+func (p *process) upstreamConfig() kafka.Config {
 	return kafka.Config{Brokers: p.s.upstream.cluster.ListenAddrs(), ClientID: p.g.name, Dial: p.dialUpstream}
 }
 
@@ -192,15 +192,15 @@ func (p *process) batchBytes() int {
 }
 
 func (p *process) openDrain() *kafkasink.Sink {
-	sink, err := kafkasink.New(kafkasink.Config{Client: p.upstreamLogin(), Site: "site", Logger: p.log})
+	sink, err := kafkasink.New(kafkasink.Config{Client: p.upstreamConfig(), Site: "site", Logger: p.log})
 	p.must(err)
-	cursors := uplink.CursorsConfig{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.order, Alone: p.s.isStandalone, Logger: p.log,
-		Settings: func(c metadata.StreamConfig) metadata.StreamConfig { return c },
-		Add:      func(log drain.Log, session drain.ProducerSession) error { return p.drain.Add(log, session) },
-		Remove:   func(id metadata.PartitionID) <-chan struct{} { return p.drain.Remove(id) }}
+	cursors := uplink.CursorsConfig{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.proposeChecked, Standalone: p.s.standalone, Logger: p.log,
+		EffectiveConfig: func(c metadata.StreamConfig) metadata.StreamConfig { return c },
+		Add:             func(log drain.Log, session drain.ProducerSession) error { return p.drain.Add(log, session) },
+		Remove:          func(id metadata.PartitionID) <-chan struct{} { return p.drain.Remove(id) }}
 	p.cursors = uplink.NewCursors(cursors)
 	p.drain = drain.New(drain.Config{Sink: sinktest.Preferring(sink, p.batchBytes()), State: p.cursors, DLQ: &sinktest.DLQ{}, CutOff: p.cursors.IsCutOff, Repairer: p.replicas.Repairer(), Logger: p.log,
-		OnPossibleDuplicates: p.noteUnproven,
+		OnPossibleDuplicates: p.markPossibleDuplicates,
 		AwaitsOlder:          func(id metadata.PartitionID) bool { return p.orphans.AwaitsOlder(id) },
 		OnCursor:             func(id metadata.PartitionID, offset int64) { p.replicas.SetCursor(p.store.Log(id), offset) }})
 	for _, log := range p.store.Logs() {
@@ -208,10 +208,10 @@ func (p *process) openDrain() *kafkasink.Sink {
 			p.must(uplink.RestoreReleased(p.store, log))
 		}
 	}
-	if p.s.isStandalone {
+	if p.s.standalone {
 		p.must(p.store.SetWithoutReplicas())
 	}
-	p.orphans = uplink.NewOrphans(uplink.OrphansConfig{CursorsConfig: cursors, Cursors: p.cursors, Drain: p.drain, DrainOf: p.drainOf})
+	p.orphans = uplink.NewOrphans(uplink.OrphansConfig{CursorsConfig: cursors, Cursors: p.cursors, Drain: p.drain, PeerDrain: p.drainOf})
 	p.must(p.orphans.Update(p.ctx))
 	return sink
 }
@@ -240,7 +240,7 @@ func (p *process) run() {
 	parts.Wait()
 	p.ingest.Close()
 	_ = p.store.Close() // fails after a crash, because the disk has no power
-	close(p.ended)
+	close(p.done)
 }
 
 // follow registers the process and applies the site's metadata.
@@ -264,8 +264,8 @@ func (p *process) follow(ctx context.Context) error {
 		before = image
 		m, r := image.Members[node], p.registration()
 		due := r.StoreIncarnation != storeIncarnation || m.Incarnation > incarnation || m.Incarnation == incarnation && m.Fenced
-		isAble := !p.store.Stats().Failed && !p.stopping.Load()
-		if due && isAble && image.Index > 0 {
+		healthy := !p.store.Stats().Failed && !p.stopping.Load()
+		if due && healthy && image.Index > 0 {
 			if result, err := p.register(ctx, r); err == nil {
 				node, incarnation, storeIncarnation = result.Node, result.Incarnation, r.StoreIncarnation
 				continue
@@ -291,7 +291,7 @@ func (p *process) isRegisteredAs(m metadata.Member) bool {
 
 func (p *process) register(ctx context.Context, r metadata.Register) (metadata.Result, error) {
 	r.Unclean = len(p.lost) > 0
-	result, err := p.order(ctx, metadata.Change{Register: &r})
+	result, err := p.proposeChecked(ctx, metadata.Change{Register: &r})
 	if err == nil && r.Unclean {
 		p.s.count("unclean starts")
 		if err = repair.MarkMissing(p.store, p.lost); err == nil {
@@ -322,8 +322,8 @@ func (p *process) crash(isPowerCut bool) bool {
 	p.s.mu.Lock()
 	running := g.process == p
 	if running {
-		g.card.CutAfter(0)
-		g.process, g.card, g.lastImage = nil, g.card.Crash(p.s.rng.Uint64(), tear), image
+		g.disk.CutAfter(0)
+		g.process, g.disk, g.lastImage = nil, g.disk.Crash(p.s.rng.Uint64(), tear), image
 	}
 	p.s.mu.Unlock()
 	p.stop()
@@ -331,13 +331,13 @@ func (p *process) crash(isPowerCut bool) bool {
 	return running
 }
 
-// watchedFlash is a file system that calls process.duringSync when a file is synced.
-type watchedFlash struct {
+// watchedFS is a file system that calls process.duringSync when a file is synced.
+type watchedFS struct {
 	vfs.FS
 	p *process
 }
 
-func (w watchedFlash) Open(name string) (vfs.File, error) {
+func (w watchedFS) Open(name string) (vfs.File, error) {
 	f, err := w.FS.Open(name)
 	return watchedFile{f, w.p}, err
 }

@@ -16,10 +16,10 @@ import (
 
 // Time limits for a site that has permanently lost a minority of its gateways.
 const (
-	ackWithin = 40 * time.Second // from when the remaining gateways start; a stalled leader is avoided for stallsFor
-	// promptAck bounds the latency of an acknowledgment while another partition is stuck. It covers a commit
+	ackWithin = 40 * time.Second // from when the remaining gateways start; a stalled leader is avoided for stallDuration
+	// maxAckLatency bounds the latency of an acknowledgment while another partition is stuck. It covers a commit
 	// window, ingest's wait for a late partition, and the slowest round trip to the leader and its followers.
-	promptAck = time.Second
+	maxAckLatency = time.Second
 )
 
 // strictStream needs every gateway in order to acknowledge a record, so it is stuck whenever one is dead.
@@ -49,7 +49,7 @@ func (s *site) checkLiveness(ctx context.Context) {
 			continue
 		}
 		s.count("gateways that stay up with a failed disk")
-		defer g.breakFlash(vfstest.Rule{Op: vfstest.OpWrite})()
+		defer g.breakDisk(vfstest.Rule{Op: vfstest.OpWrite})()
 	}
 	live := slices.DeleteFunc(slices.Clone(s.gateways), func(g *gateway) bool { return slices.Contains(dead, g) })
 	for _, g := range live {
@@ -67,7 +67,7 @@ func (s *site) checkLiveness(ctx context.Context) {
 		err = s.awaitUpstream(probes)
 	}
 	if err == nil && s.hasStrictStream {
-		err = s.checkPromptness(live, due)
+		err = s.checkAckLatency(live, due)
 	}
 	if err != nil {
 		s.t.Errorf("%v are dead: %v; %+v", dead, err, s.image().Streams[s.stream.Name].Partitions)
@@ -90,7 +90,7 @@ func (s *site) shuffled() []*gateway {
 }
 
 func (s *site) ackWithin() time.Duration {
-	if s.flash <= 1<<20 { // a full disk rejects records until its backlog is freed
+	if s.diskBytes <= 1<<20 { // a full disk rejects records until its backlog is freed
 		return s.settleWithin
 	}
 	return ackWithin
@@ -100,7 +100,7 @@ func (s *site) ackWithin() time.Duration {
 // case if each record is acknowledged by more gateways than are dead, unless another disk has also failed.
 func (s *site) mustSurvive(id metadata.PartitionID, dead []*gateway) bool {
 	isRedundant := s.stream.MinInsync > len(dead) && s.stream.Acks == metadata.AcksAll
-	hasFailedDisk := s.hasCounted(lyingCard) || s.hasCounted(newCard) || s.hasCounted(bitRot)
+	hasFailedDisk := s.hasCounted(ignoredFsync) || s.hasCounted(newDisk) || s.hasCounted(bitRot)
 	if len(s.gateways) == 2 || isRedundant && !hasFailedDisk {
 		return true
 	}
@@ -132,7 +132,7 @@ func (s *site) probe(gateways []*gateway, partitions []metadata.PartitionID, wit
 					return nil, fmt.Errorf("gateway %s acknowledged nothing for %s within %s: %v, %+v", g.name, id, within, err, p.forward.Status().Partitions)
 				}
 				if err == nil {
-					p.confirm(n, metadata.AcksNone)
+					p.recordAck(n, metadata.AcksNone)
 					acked = append(acked, n)
 					break
 				}
@@ -191,9 +191,9 @@ func (s *site) publishStrict(ctx context.Context, gateways []*gateway) {
 	}
 }
 
-// checkPromptness checks that the stuck stream does not delay any other. It tolerates a few slow records,
+// checkAckLatency checks that the stuck stream does not delay any other. It tolerates a few slow records,
 // which may have run into a leader change.
-func (s *site) checkPromptness(gateways []*gateway, partitions []metadata.PartitionID) error {
+func (s *site) checkAckLatency(gateways []*gateway, partitions []metadata.PartitionID) error {
 	const rounds, maxSlow = 8, 2
 	var slow []time.Duration
 	for range rounds {
@@ -202,7 +202,7 @@ func (s *site) checkPromptness(gateways []*gateway, partitions []metadata.Partit
 			if _, err := s.probe([]*gateway{gateways[s.pick(len(gateways))]}, []metadata.PartitionID{id}, s.ackWithin()); err != nil {
 				return err
 			}
-			if took := time.Since(began); took > promptAck {
+			if took := time.Since(began); took > maxAckLatency {
 				slow = append(slow, took)
 			}
 		}
@@ -237,6 +237,6 @@ func (g *gateway) shutDown() {
 		_, _ = p.Propose(p.ctx, metadata.Change{Fence: &metadata.Fence{Node: node, Incarnation: incarnation}}) // as in agent/site
 	}
 	p.stop()
-	<-p.ended
+	<-p.done
 	p.crash(true)
 }

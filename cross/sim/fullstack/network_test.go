@@ -34,7 +34,7 @@ func (s *site) gatewayOf(m metadata.Member) *gateway {
 // call sends a request to another gateway and returns its response.
 func call[T any](ctx context.Context, p *process, to metadata.Member, serve func(context.Context, *replica.Manager) *T) (*T, error) {
 	s, g := p.s, p.s.gatewayOf(to)
-	if err := retry.Sleep(ctx, max(s.upTo(s.delay), time.Until(p.dialled))); err != nil {
+	if err := retry.Sleep(ctx, max(s.upTo(s.delay), time.Until(p.dialDoneAt))); err != nil {
 		return nil, err
 	}
 	if other := p.reach(g); other != nil {

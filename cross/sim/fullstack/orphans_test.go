@@ -23,11 +23,11 @@ const (
 	backlogReplicated = "backlogs from before the site that were replicated before the faults"
 )
 
-// bringBacklog gives a gateway that has not started yet an orphaned log of acknowledged records, as if it had
+// seedBacklog gives a gateway that has not started yet an orphaned log of acknowledged records, as if it had
 // been running standalone.
-func (g *gateway) bringBacklog() {
+func (g *gateway) seedBacklog() {
 	s := g.s
-	store, err := segstore.Open(segstore.Config{Dir: "store", FS: g.card, MaxBytes: s.flash, SegmentBytes: segstore.MinSegmentBytes})
+	store, err := segstore.Open(segstore.Config{Dir: "store", FS: g.disk, MaxBytes: s.diskBytes, SegmentBytes: segstore.MinSegmentBytes})
 	if err == nil {
 		err = store.PutStream(s.stream)
 	}
@@ -39,7 +39,7 @@ func (g *gateway) bringBacklog() {
 		id := s.anyPartition()
 		r, n := s.ledger.add(standaloneOrigin+g.name, id)
 		err = cmp.Or(err, ingesttest.Append(s.t.Context(), records, id, *r))
-		s.ledger.records[n].confirmed, s.ledger.records[n].to = true, time.Now()
+		s.ledger.records[n].acked, s.ledger.records[n].to = true, time.Now()
 	}
 	records.Close()
 	_, orphanErr := replica.FreeStreamName(store, s.stream.Name)
@@ -54,7 +54,7 @@ func (g *gateway) bringBacklog() {
 // replicated or kills the gateway while the backlog is being adopted.
 func (s *site) joinWithBacklog() (next func()) {
 	g := s.gateways[len(s.gateways)-1]
-	g.bringBacklog()
+	g.seedBacklog()
 	endOutage, endOwnOutage := s.cutUplinks(s.gateways[:len(s.gateways)-1]...), s.cutUplinks(g)
 	return func() {
 		if s.pick(2) == 0 {
@@ -109,11 +109,11 @@ func (s *site) checkBacklogFirst(arrived []*kgo.Record) {
 	}
 }
 
-// orphansStayReason returns an error while a gateway has an adopted stream that the site has deleted, or whose records have expired
+// leftoverOrphansErr returns an error while a gateway has an adopted stream that the site has deleted, or whose records have expired
 // on all gateways. An idle gateway keeps expired records until their segment is sealed.
-func (s *site) orphansStayReason() error {
+func (s *site) leftoverOrphansErr() error {
 	var errs []error
-	kept := false
+	retained := false
 	for _, g := range s.gateways {
 		for _, log := range g.running().store.Logs() {
 			id := log.Partition()
@@ -121,11 +121,11 @@ func (s *site) orphansStayReason() error {
 				continue
 			}
 			state := s.image().Partition(id)
-			kept = kept || state != nil && log.StartOffset() < log.EndOffset()
+			retained = retained || state != nil && log.StartOffset() < log.EndOffset()
 			errs = append(errs, fmt.Errorf("gateway %s still has %s, from offset %d to %d; the site has %+v", g.name, id, log.StartOffset(), log.EndOffset(), state))
 		}
 	}
-	if kept {
+	if retained {
 		return nil
 	}
 	return errors.Join(errs...)

@@ -14,12 +14,12 @@ import (
 )
 
 const (
-	proposeTimeout = 2 * time.Second
-	controlEvery   = 200 * time.Millisecond
-	rebalanceAfter = 5 * time.Second
-	// stallsFor is how long a gateway that is unable to lead is excluded from elections. Real sites use
+	proposeTimeout  = 2 * time.Second
+	controlInterval = 200 * time.Millisecond
+	rebalanceAfter  = 5 * time.Second
+	// stallDuration is how long a gateway that is unable to lead is excluded from elections. Real sites use
 	// RebalanceAfter. A drain needs a stable leader for drain.QuietTime to get past a gap.
-	stallsFor = 2 * drain.QuietTime
+	stallDuration = 2 * drain.QuietTime
 )
 
 // quorum stands in for Raft by applying all changes in a single order.
@@ -36,7 +36,7 @@ func (s *site) image() *metadata.Image {
 
 // commit applies a change. Each gateway receives the new metadata after its own delay.
 func (s *site) commit(c metadata.Change) metadata.Result {
-	if s.isStandalone {
+	if s.standalone {
 		return metadata.Result{} // a standalone gateway has no elections, generations or registrations
 	}
 	s.quorum.mu.Lock()
@@ -52,7 +52,7 @@ func (s *site) commit(c metadata.Change) metadata.Result {
 			time.AfterFunc(s.upTo(3*s.delay), func() { p.receive(after) })
 		}
 	}
-	s.watchLies(after)
+	s.updateFsyncLosses(after)
 	return r
 }
 
@@ -62,7 +62,7 @@ func (s *site) control(ctx context.Context) {
 	policy.FenceAfter, policy.RegisterWithin, policy.RebalanceAfter, policy.ReplaceAfter = time.Second, 2*time.Second, rebalanceAfter, 8*time.Second
 	policy.DrainAfter, policy.DrainBackAfter = 2*time.Second, 3*time.Second
 	live := make([]controller.Liveness, len(s.gateways))
-	for retry.Sleep(ctx, controlEvery) == nil {
+	for retry.Sleep(ctx, controlInterval) == nil {
 		hasMajority := false
 		for i, g := range s.gateways {
 			live[i] = g.liveness(live[i])
@@ -77,27 +77,27 @@ func (s *site) control(ctx context.Context) {
 	}
 }
 
-// liveness returns the gateway's state as the controller sees it. before is the state from controlEvery ago.
+// liveness returns the gateway's state as the controller sees it. before is the state from controlInterval ago.
 func (g *gateway) liveness(before controller.Liveness) controller.Liveness {
 	p := g.running()
 	now := controller.Liveness{Name: g.name, Alive: p != nil && p.hasQuorum(), Uplink: controller.UplinkDown}
 	switch {
 	case now.Alive && p.store.WritesFail():
 		now.Disk = controller.DiskFailing
-	case now.Alive && p.replicas.IsUnfitToLead(stallsFor):
+	case now.Alive && p.replicas.IsUnfitToLead(stallDuration):
 		now.Disk = controller.DiskStalling
 	}
 	if now.Alive && p.drain.Status().Uplink.State == status.UplinkUp {
 		now.Uplink = controller.UplinkUp
 	}
-	if now.Alive == before.Alive && (p == nil || time.Since(p.booted) > controlEvery) {
-		now.For = before.For + controlEvery
+	if now.Alive == before.Alive && (p == nil || time.Since(p.booted) > controlInterval) {
+		now.For = before.For + controlInterval
 	}
 	if now.Uplink == before.Uplink {
-		now.UplinkFor = before.UplinkFor + controlEvery
+		now.UplinkFor = before.UplinkFor + controlInterval
 	}
 	if m, ok := g.s.image().Member(g.name); ok && now.Alive && !p.isRegisteredAs(m) {
-		now.Unregistered = before.Unregistered + controlEvery
+		now.Unregistered = before.Unregistered + controlInterval
 	}
 	return now
 }
@@ -166,8 +166,8 @@ func (p *process) Propose(ctx context.Context, c metadata.Change) (r metadata.Re
 	return metadata.Result{}, errors.New("no response from the quorum")
 }
 
-// order is like Propose, but also returns an error if the change was rejected.
-func (p *process) order(ctx context.Context, c metadata.Change) (metadata.Result, error) {
+// proposeChecked is like Propose, but also returns an error if the change was rejected.
+func (p *process) proposeChecked(ctx context.Context, c metadata.Change) (metadata.Result, error) {
 	r, err := p.Propose(ctx, c)
 	if err == nil {
 		err = r.Err()

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	seedsDefault = 24
-	seedsShort   = 6
+	defaultSeeds = 24
+	shortSeeds   = 6
 )
 
 // env returns the number in an environment variable, or value if it is not set.
@@ -34,11 +34,11 @@ func env(t *testing.T, name string, value uint64) uint64 {
 	}
 }
 
-func TestSeams(t *testing.T) {
+func TestFullStack(t *testing.T) {
 	debug.SetGCPercent(400) // speeds up the test, since runs are short
-	first, n := env(t, "CISTERN_SIM_BASE", 1), uint64(seedsDefault)
+	first, n := env(t, "CISTERN_SIM_BASE", 1), uint64(defaultSeeds)
 	if testing.Short() {
-		n = seedsShort
+		n = shortSeeds
 	}
 	n = env(t, "CISTERN_SIM_SEEDS", n)
 	if os.Getenv("CISTERN_SIM_SEED") != "" {
@@ -52,7 +52,7 @@ func TestSeams(t *testing.T) {
 			t.Logf("%8d × %s", counts[event], event)
 		}
 		for _, f := range faults {
-			if counts[f.name] == 0 && n >= 10*seedsDefault && os.Getenv("CISTERN_SIM_FAULT") == "" {
+			if counts[f.name] == 0 && n >= 10*defaultSeeds && os.Getenv("CISTERN_SIM_FAULT") == "" {
 				t.Errorf("the fault %q never occurred", f.name)
 			}
 		}

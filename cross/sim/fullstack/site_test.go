@@ -24,10 +24,10 @@ const tableName = "values"
 type options struct {
 	gateways        int
 	stream          metadata.StreamConfig
-	flash           int64         // size of each disk in bytes
+	diskBytes       int64         // size of each disk in bytes
 	delay           time.Duration // maximum message delay
 	hasCommands     bool
-	isStandalone    bool // a single gateway without a [site] section
+	standalone      bool // a single gateway without a [site] section
 	hasStrictStream bool
 	hasBacklog      bool // one gateway joins the site with a backlog
 	faultTime       time.Duration
@@ -43,7 +43,7 @@ func randomOptions(seed uint64) options {
 	c.Codec = metadata.CodecNone                                 // encoders are pooled and can't be shared between synctest bubbles
 	c.Partitions, c.Replicas, c.MinInsync = 1+r.Int32N(2), 3, 2
 	c.CommitWindow, c.RetentionTime = ms(0, 40), ms(1000, 20000)
-	o := options{gateways: 3 + r.IntN(2), flash: 64 << 20, delay: ms(1, 60), faultTime: ms(15000, 30000), intervals: map[string]time.Duration{}}
+	o := options{gateways: 3 + r.IntN(2), diskBytes: 64 << 20, delay: ms(1, 60), faultTime: ms(15000, 30000), intervals: map[string]time.Duration{}}
 	o.settleWithin = 3 * time.Minute
 	switch r.IntN(8) {
 	case 0:
@@ -53,25 +53,25 @@ func randomOptions(seed uint64) options {
 	case 2:
 		c.Acks = metadata.AcksLeader
 	case 3: // a full gateway frees a previous replica based on the site's cursors, which can take ten minutes to be written
-		o.flash, o.settleWithin = 1<<20, 11*time.Minute
+		o.diskBytes, o.settleWithin = 1<<20, 11*time.Minute
 	}
 	for _, f := range faults {
 		if r.IntN(3) == 0 || slices.Contains(strings.Split(os.Getenv("CISTERN_SIM_FAULT"), ","), f.name) {
 			o.intervals[f.name] = ms(3000, 15000)
 		}
 	}
-	o.hasCommands = o.flash > 1<<20 && r.IntN(2) == 0 // a small disk would delete local messages that are still pending
+	o.hasCommands = o.diskBytes > 1<<20 && r.IntN(2) == 0 // a small disk would delete local messages that are still pending
 	if o.hasCommands {
 		// Each ledger waits two minutes for a dead gateway's claim to expire, and a gateway whose disk has
 		// failed reclaims the ledger two minutes after it is repaired.
 		o.settleWithin = 5 * time.Minute
 	}
 	if !o.hasCommands && r.IntN(4) > 0 { // the records are retained, most of them only in packed files
-		o.flash, c.RetentionTime = min(o.flash, 2<<20), time.Hour
+		o.diskBytes, c.RetentionTime = min(o.diskBytes, 2<<20), time.Hour
 		if r.IntN(2) == 0 { // at most one disk fails per run
 			o.intervals[bitRot] = ms(1000, 5000)
-			delete(o.intervals, lyingCard)
-			delete(o.intervals, newCard)
+			delete(o.intervals, ignoredFsync)
+			delete(o.intervals, newDisk)
 		}
 	}
 	switch r.IntN(8) {
@@ -82,9 +82,9 @@ func randomOptions(seed uint64) options {
 	case 2:
 		o.gateways, c.Replicas, c.MinInsync = 5, 5, metadata.DefaultMinInsync(5)
 	}
-	o.hasStrictStream = o.gateways >= 3 && o.flash > 2<<20 && r.IntN(2) == 0
+	o.hasStrictStream = o.gateways >= 3 && o.diskBytes > 2<<20 && r.IntN(2) == 0
 	o.hasBacklog = r.IntN(3) == 0
-	if o.isStandalone = o.gateways == 1 && r.IntN(3) > 0; o.isStandalone {
+	if o.standalone = o.gateways == 1 && r.IntN(3) > 0; o.standalone {
 		o.hasBacklog = false
 	}
 	o.stream = c
@@ -103,11 +103,11 @@ type site struct {
 	log      *slog.Logger
 	running  sync.WaitGroup // all goroutines that close waits for
 
-	mu     sync.Mutex // guards the fields below and those of the gateways
-	rng    *rand.Rand
-	counts map[string]int
-	lies   []*lie
-	trace  bytes.Buffer
+	mu          sync.Mutex // guards the fields below and those of the gateways
+	rng         *rand.Rand
+	counts      map[string]int
+	fsyncLosses []*fsyncLoss
+	trace       bytes.Buffer
 }
 
 // run simulates one seed.
@@ -155,7 +155,7 @@ func (s *site) form(ctx context.Context) {
 	for _, g := range s.gateways {
 		g.boot()
 	}
-	if s.isStandalone {
+	if s.standalone {
 		return
 	}
 	s.running.Go(func() { s.control(ctx) })

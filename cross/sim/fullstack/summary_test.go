@@ -24,7 +24,7 @@ import (
 func (s *site) checkSummary() {
 	synctest.Wait()
 	observer := s.anyGateway().running()
-	if s.isStandalone { // the document method only describes sites
+	if s.standalone { // the document method only describes sites
 		return
 	}
 	if observer == nil || s.stream.Acks != metadata.AcksAll { // weaker acks don't guarantee any copies
@@ -76,7 +76,7 @@ func (s *site) countCopies(observer *process) (copies map[int]int, seesAll, ok b
 	copies, seesAll = map[int]int{}, true
 	s.ledger.mu.Lock()
 	for n, r := range s.ledger.records {
-		if r.confirmed {
+		if r.acked {
 			copies[n] = 0
 		}
 	}
@@ -137,17 +137,17 @@ func (s *site) undrained(copies map[int]int) map[int]int {
 	defer s.ledger.mu.Unlock()
 	maps.DeleteFunc(copies, func(n, _ int) bool {
 		r := &s.ledger.records[n]
-		return r.lostUpstream || s.wasLiedAbout(r.span)
+		return r.lostUpstream || s.inFlightDuringFsyncLoss(r.span)
 	})
 	return copies
 }
 
-// wasLiedAbout reports whether a record was in flight while a disk was losing its writes. Until that replica
+// inFlightDuringFsyncLoss reports whether a record was in flight while a disk was losing its writes. Until that replica
 // refetches the record, nobody knows that it is missing; see "The health summary" in docs/guarantees.md.
-func (s *site) wasLiedAbout(during span) bool {
+func (s *site) inFlightDuringFsyncLoss(during span) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.ContainsFunc(s.lies, func(l *lie) bool { return !during.to.Before(l.flushed) && !during.from.After(l.cut) })
+	return slices.ContainsFunc(s.fsyncLosses, func(l *fsyncLoss) bool { return !during.to.Before(l.flushed) && !during.from.After(l.cut) })
 }
 
 // document returns the part of the gateway's status that the summary uses to count copies. Gossip is assumed

@@ -44,7 +44,7 @@ func controlFile(version, architecture string) string {
 // Start returns an arm64 system with the given version installed, which trusts the public key in the
 // directory keys. Its installer runs until the test ends. For each upgrade it calls the last argument, which
 // returns the reason to roll back, or "". Start skips the test if dpkg is not available.
-func Start(t testing.TB, version, keys string, trial func(version string) (reason string)) upgrade.System {
+func Start(t testing.TB, version, keys string, healthCheck func(version string) (reason string)) upgrade.System {
 	t.Helper()
 	if _, err := exec.LookPath("dpkg-query"); err != nil {
 		t.Skip(err)
@@ -59,7 +59,7 @@ func Start(t testing.TB, version, keys string, trial func(version string) (reaso
 	running.Go(func() {
 		for retry.Sleep(t.Context(), 10*time.Millisecond) == nil {
 			if os.Remove(filepath.Join(s.root, "run/cistern/install")) == nil {
-				version = s.try(version, trial)
+				version = s.try(version, healthCheck)
 			}
 		}
 	})
@@ -74,7 +74,7 @@ type system struct {
 
 // try installs the received package, rolls it back if the health check fails, and returns the version that
 // remains.
-func (s *system) try(previous string, trial func(string) string) string {
+func (s *system) try(previous string, healthCheck func(string) string) string {
 	p, err := upgrade.ReadPackage(filepath.Join(s.root, "run/cistern/upgrade.deb"))
 	if err != nil {
 		s.t.Error(err)
@@ -85,7 +85,7 @@ func (s *system) try(previous string, trial func(string) string) string {
 	}
 	record(api.AttemptRunning, "")
 	s.install(p.Version)
-	if reason := trial(p.Version); reason != "" {
+	if reason := healthCheck(p.Version); reason != "" {
 		s.install(previous)
 		record(api.AttemptRolledBack, reason)
 		return previous

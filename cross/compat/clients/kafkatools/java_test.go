@@ -29,7 +29,7 @@ func init() {
 		tool{name: "sarama", program: libraries + "/kafka sarama"},
 		tool{name: "librdkafka", program: "python3 confluent.py"},
 		tool{name: "kafka-python", program: "python3 kafka_python.py"},
-		tool{name: "KafkaJS", program: "node kafkajs.js", repeats: true},
+		tool{name: "KafkaJS", program: "node kafkajs.js", mayDuplicate: true},
 		tool{name: "Java client", program: java("JavaClient.java")},
 		tool{
 			name:    "console tools",
@@ -108,7 +108,7 @@ func TestConnectLosesNothing(t *testing.T) {
 	tools := []tool{
 		{name: "sink", list: franz + "list BOOTSTRAP TOPIC", produce: franz + "produce BOOTSTRAP TOPIC"},
 		{name: "mirror", list: franz + "list BOOTSTRAP TOPIC", produce: franz + "produce BOOTSTRAP TOPIC",
-			consume: franz + "consume " + upstream.Addr() + " site.TOPIC GROUP", repeats: true},
+			consume: franz + "consume " + upstream.Addr() + " site.TOPIC GROUP", mayDuplicate: true},
 	}
 	s := startSite(t, tools)
 	dir := writeProperties(t,
@@ -124,15 +124,15 @@ func TestConnectLosesNothing(t *testing.T) {
 	mirrorMaker.start(t, "consume", func(string) {})
 	t.Cleanup(func() {
 		if t.Failed() {
-			t.Logf("MirrorMaker 2: %s", &mirrorMaker.errors)
+			t.Logf("MirrorMaker 2: %s", &mirrorMaker.stderr)
 		}
 	})
-	useTools(t, s, tools)
+	exerciseTools(t, s, tools)
 }
 
 // Apache Kafka's admin tools can show topics, offsets and groups, reset a group's offsets, and delete a
 // group.
-func TestAdministrativeTools(t *testing.T) {
+func TestAdminTools(t *testing.T) {
 	l := tool{name: "admin", program: libraries + "/kafka franz-go"}
 	s := startSite(t, []tool{l})
 	c := newClient(&l, s)
@@ -156,13 +156,13 @@ func TestAdministrativeTools(t *testing.T) {
 		c.tool = tool{list: java("org.apache.kafka.tools." + test.command + " --bootstrap-server BOOTSTRAP")}
 		out, err := c.prepare(t, "list").Output()
 		if !regexp.MustCompile(test.want).Match(out) {
-			t.Errorf("%s: want %s: %v\n%s%s", test.command, test.want, err, out, &c.errors)
+			t.Errorf("%s: want %s: %v\n%s%s", test.command, test.want, err, out, &c.stderr)
 		}
 	}
 }
 
 // Java clients can authenticate over TLS with the configuration in docs/kafka.md.
-func TestJavaLogsIn(t *testing.T) {
+func TestJavaAuthenticates(t *testing.T) {
 	a := certstest.New(t, "authority")
 	certFile, keyFile := a.Issue("gateway", func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.IPv4(127, 0, 0, 11)} })
 	passwords := filepath.Join(t.TempDir(), "users")

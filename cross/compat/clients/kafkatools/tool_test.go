@@ -27,7 +27,7 @@ type tool struct {
 	name                   string
 	program                string // see doc.go
 	list, produce, consume string
-	repeats                bool // its producer may write duplicates after an error
+	mayDuplicate           bool // its producer may write duplicates after an error
 }
 
 // command returns the command for a mode: list, produce or consume.
@@ -48,7 +48,7 @@ type client struct {
 	consumer *process
 	restarts int // number of consumer restarts
 
-	errors output // stderr of its processes
+	stderr tailBuffer // stderr of its processes
 
 	mu       sync.Mutex
 	records  []record
@@ -72,7 +72,7 @@ type record struct {
 type process struct {
 	cmd   *exec.Cmd
 	input io.WriteCloser
-	ended chan struct{} // closed when the process closes its stdout
+	done  chan struct{} // closed when the process closes its stdout
 }
 
 // prepare returns the command for a mode, without starting it.
@@ -86,28 +86,28 @@ func (c *client) prepare(t *testing.T, mode string) *exec.Cmd {
 	cmd.Dir = "../programs/kafka"
 	cmd.Env = append(os.Environ(), "NODE_PATH="+libraries+"/node_modules", "PYTHONPATH="+libraries+"/python", "PYTHONDONTWRITEBYTECODE=1")
 	cmd.SysProcAttr = rig.ChildAttributes()
-	cmd.Stderr = &c.errors
+	cmd.Stderr = &c.stderr
 	return cmd
 }
 
 // start runs the command for a mode, and calls read for each line of its output.
 func (c *client) start(t *testing.T, mode string, read func(line string)) *process {
 	t.Helper()
-	p := &process{cmd: c.prepare(t, mode), ended: make(chan struct{})}
+	p := &process{cmd: c.prepare(t, mode), done: make(chan struct{})}
 	output, err := p.cmd.StdoutPipe()
 	rigtest.Must(t, err)
 	p.input, err = p.cmd.StdinPipe()
 	rigtest.Must(t, err)
 	rigtest.Must(t, p.cmd.Start())
 	go func() {
-		defer close(p.ended)
+		defer close(p.done)
 		for lines := bufio.NewScanner(output); lines.Scan(); {
 			read(lines.Text())
 		}
 	}()
 	t.Cleanup(func() {
 		_ = syscall.Kill(-p.cmd.Process.Pid, syscall.SIGKILL) // the whole process group
-		<-p.ended
+		<-p.done
 		_ = p.cmd.Wait()
 	})
 	return p
@@ -116,7 +116,7 @@ func (c *client) start(t *testing.T, mode string, read func(line string)) *proce
 // wait waits for the process to exit.
 func (p *process) wait(t *testing.T, name string) error {
 	t.Helper()
-	await.Value(t, p.ended, "%s to exit", name)
+	await.Value(t, p.done, "%s to exit", name)
 	return p.cmd.Wait()
 }
 
@@ -125,7 +125,7 @@ func (c *client) checkList(t *testing.T) {
 	t.Helper()
 	out, err := c.prepare(t, "list").Output()
 	if err != nil || !strings.Contains(string(out), c.topic) {
-		t.Errorf("%s: want %s in the list of topics: %v\n%s%s", c.name, c.topic, err, out, &c.errors)
+		t.Errorf("%s: want %s in the list of topics: %v\n%s%s", c.name, c.topic, err, out, &c.stderr)
 	}
 }
 
@@ -233,7 +233,7 @@ func (c *client) check(t *testing.T) {
 			reread++ // expected if a gateway failed before the latest offsets were committed
 		default:
 			number := c.number(r.value)
-			if !c.repeats && number <= p.lastSent {
+			if !c.mayDuplicate && number <= p.lastSent {
 				t.Errorf("%s: partition %d, offset %d: %q follows number %d", c.name, r.partition, r.offset, r.value, p.lastSent)
 			}
 			p.lastSent = max(p.lastSent, number)
@@ -252,15 +252,15 @@ func (c *client) number(value string) int {
 	return n
 }
 
-// output retains the last maxOutput bytes written to it.
-type output struct {
+// tailBuffer retains the last maxOutput bytes written to it.
+type tailBuffer struct {
 	mu   sync.Mutex
 	last []byte
 }
 
 const maxOutput = 4 << 10
 
-func (o *output) Write(b []byte) (int, error) {
+func (o *tailBuffer) Write(b []byte) (int, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.last = append(o.last, b...)
@@ -268,7 +268,7 @@ func (o *output) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-func (o *output) String() string {
+func (o *tailBuffer) String() string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return string(o.last)

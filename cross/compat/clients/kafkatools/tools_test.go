@@ -24,7 +24,7 @@ import (
 var testedTools = []tool{
 	{name: "kcat", program: "bash kcat.sh"},
 	{name: "franz-go", program: libraries + "/kafka franz-go"},
-	{name: "kafka-go", program: libraries + "/kafka kafka-go", repeats: true},
+	{name: "kafka-go", program: libraries + "/kafka kafka-go", mayDuplicate: true},
 }
 
 // The "verify" build tag overrides these.
@@ -35,7 +35,7 @@ var (
 
 var (
 	libraries, _ = filepath.Abs("../../../../build/clients")
-	programs     rig.Programs
+	programs     rig.Binaries
 )
 
 func TestMain(m *testing.M) {
@@ -44,7 +44,7 @@ func TestMain(m *testing.M) {
 		if err != nil {
 			return fmt.Errorf("building the program for the Go libraries: %w\n%s", err, out)
 		}
-		programs, err = rig.BuildPrograms(ctx, dir)
+		programs, err = rig.BuildBinaries(ctx, dir)
 		return err
 	}, nil)
 }
@@ -64,7 +64,7 @@ const (
 // Every record that a tool produces is read exactly once and in order while each gateway is killed in turn. A
 // restarted consumer resumes at its committed offset.
 func TestToolsLoseNothing(t *testing.T) {
-	useTools(t, startSite(t, testedTools), testedTools)
+	exerciseTools(t, startSite(t, testedTools), testedTools)
 }
 
 // startSite starts a site that has a stream for each tool.
@@ -88,7 +88,7 @@ func startSite(t *testing.T, tools []tool) *site {
 // topic returns the topic that a tool uses.
 func topic(l *tool) string { return strings.ReplaceAll(l.name, " ", "-") }
 
-func useTools(t *testing.T, s *site, tools []tool) {
+func exerciseTools(t *testing.T, s *site, tools []tool) {
 	var clients []*client
 	for _, l := range tools {
 		c := newClient(&l, s)
@@ -107,7 +107,7 @@ func useTools(t *testing.T, s *site, tools []tool) {
 		if !await.Until(func() bool { return !slices.ContainsFunc(clients, (*client).hasMissing) }) {
 			for _, c := range clients {
 				if missing := c.missing(); len(missing) > 0 {
-					t.Errorf("%s: %s: %d of %d records were not read within %s\n%s", event, c.name, len(missing), len(c.sent), await.Limit, &c.errors)
+					t.Errorf("%s: %s: %d of %d records were not read within %s\n%s", event, c.name, len(missing), len(c.sent), await.Limit, &c.stderr)
 				}
 			}
 			t.FailNow()
@@ -147,12 +147,12 @@ func awaitCommits(t *testing.T, s *site, clients []*client) {
 		await.True(t, func() bool {
 			committed, err := admin.FetchOffsets(ctx, c.topic+"-group")
 			ends, endsErr := admin.ListEndOffsets(ctx, c.topic)
-			isBehind := err != nil || endsErr != nil
+			behind := err != nil || endsErr != nil
 			committed.Each(func(o kadm.OffsetResponse) {
 				end, ok := ends.Lookup(o.Topic, o.Partition)
-				isBehind = isBehind || !ok || end.Err != nil || o.At < end.Offset
+				behind = behind || !ok || end.Err != nil || o.At < end.Offset
 			})
-			return !isBehind
+			return !behind
 		}, "the offsets of %s", c.name)
 	}
 }

@@ -33,10 +33,10 @@ func main() {
 	} else {
 		err = run(ctx, *dir, *version, *listen, *fresh, flag.Args())
 	}
-	var ended commandEnded
+	var exit exitStatus
 	switch {
-	case errors.As(err, &ended):
-		os.Exit(int(ended))
+	case errors.As(err, &exit):
+		os.Exit(int(exit))
 	case err != nil:
 		logf("%v", err)
 		os.Exit(1)
@@ -63,7 +63,7 @@ func run(ctx context.Context, dir, version, listen string, fresh bool, command [
 		return err
 	}
 	defer inUse.Close()
-	begin := time.Now()
+	start := time.Now()
 	b, err := apachekafka.NewBroker(ctx, libs, o)
 	if err != nil {
 		return err
@@ -72,13 +72,13 @@ func run(ctx context.Context, dir, version, listen string, fresh bool, command [
 		return err
 	}
 	logf("Apache Kafka is listening on %s after %.1f s (%s, pid %d); data in %s, log in %s", b.Addr(),
-		time.Since(begin).Seconds(), version, b.PID(), b.Data(), filepath.Join(o.Dir, "broker.log"))
+		time.Since(start).Seconds(), version, b.PID(), b.Data(), filepath.Join(o.Dir, "broker.log"))
 	if len(command) == 0 {
-		fate := "kept"
+		outcome := "kept"
 		if fresh {
-			fate = "deleted"
+			outcome = "deleted"
 		}
-		logf("press Ctrl-C to stop it; the data will be %s", fate)
+		logf("press Ctrl-C to stop it; the data will be %s", outcome)
 		err = wait(ctx, b)
 	} else {
 		err = runCommand(ctx, b, command)
@@ -110,10 +110,10 @@ func wait(ctx context.Context, b *apachekafka.Broker) error {
 	}
 }
 
-// commandEnded is the exit status of a command that failed. The command has already printed its own error.
-type commandEnded int
+// exitStatus is the exit status of a command that failed. The command has already printed its own error.
+type exitStatus int
 
-func (c commandEnded) Error() string { return fmt.Sprintf("exit status %d", int(c)) }
+func (c exitStatus) Error() string { return fmt.Sprintf("exit status %d", int(c)) }
 
 // runCommand runs a command with the broker's address in UPSTREAM.
 func runCommand(ctx context.Context, b *apachekafka.Broker, command []string) error {
@@ -123,7 +123,7 @@ func runCommand(ctx context.Context, b *apachekafka.Broker, command []string) er
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	err := cmd.Run()
 	if status := (*exec.ExitError)(nil); errors.As(err, &status) {
-		return commandEnded(status.ExitCode())
+		return exitStatus(status.ExitCode())
 	}
 	return err
 }

@@ -19,27 +19,29 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// OrdersTopic is the upstream topic that a [Desk] sends commands to. DownlinkTOML is the config section that
+// CommandsTopic is the upstream topic that a [Commander] sends commands to. DownlinkTOML is the config section that
 // makes gateways read it.
 const (
-	OrdersTopic  = "cistern.commands." + rig.CommandSite
-	DownlinkTOML = "[downlink]\ntopic = 'cistern.commands.{site}'\nallow = ['press/set']\n"
+	CommandsTopic = "cistern.commands." + rig.CommandSite
+	DownlinkTOML  = "[downlink]\ntopic = 'cistern.commands.{site}'\nallow = ['press/set']\n"
 )
 
-// Desk sends commands through an upstream Kafka broker and reads their delivery receipts. A command's payload
+// Commander sends commands through an upstream Kafka broker and reads their delivery receipts. A command's payload
 // doubles as its ID.
-type Desk struct {
+type Commander struct {
 	t        *testing.T
 	upstream *fakekafka.Reader
 }
 
-// NewDesk returns a [Desk] for the broker at address. It opens a new connection for each step, so the broker
+// NewCommander returns a [Commander] for the broker at address. It opens a new connection for each step, so the broker
 // may restart in between.
-func NewDesk(t *testing.T, address string) *Desk { return &Desk{t, fakekafka.NewReader(address)} }
+func NewCommander(t *testing.T, address string) *Commander {
+	return &Commander{t, fakekafka.NewReader(address)}
+}
 
-// Order returns a command for the Press. Each header has the form name=value.
-func Order(id string, headers ...string) *kgo.Record {
-	r := &kgo.Record{Topic: OrdersTopic, Key: []byte("press/set"), Value: []byte(id)}
+// Command returns a command for the Press. Each header has the form name=value.
+func Command(id string, headers ...string) *kgo.Record {
+	r := &kgo.Record{Topic: CommandsTopic, Key: []byte("press/set"), Value: []byte(id)}
 	for _, h := range append(headers, "cistern.receipt="+id) {
 		name, value, _ := strings.Cut(h, "=")
 		r.Headers = append(r.Headers, kgo.RecordHeader{Key: name, Value: []byte(value)})
@@ -48,16 +50,16 @@ func Order(id string, headers ...string) *kgo.Record {
 }
 
 // Send produces the commands and waits until the upstream has acknowledged them.
-func (d *Desk) Send(orders ...*kgo.Record) {
+func (d *Commander) Send(commands ...*kgo.Record) {
 	d.t.Helper()
 	client, err := d.upstream.Client(kgo.AllowAutoTopicCreation())
 	Must(d.t, err)
 	defer client.Close()
-	Must(d.t, client.ProduceSync(await.Context(d.t), orders...).FirstErr())
+	Must(d.t, client.ProduceSync(await.Context(d.t), commands...).FirstErr())
 }
 
 // Expect waits for a receipt with the given state for the command id.
-func (d *Desk) Expect(id string, want downlink.State) {
+func (d *Commander) Expect(id string, want downlink.State) {
 	d.t.Helper()
 	await.True(d.t, func() bool {
 		var got []downlink.State
@@ -72,7 +74,7 @@ func (d *Desk) Expect(id string, want downlink.State) {
 	}, "the receipt %q for command %s", want, id)
 }
 
-// Press is a device with a persistent session that receives the commands from a [Desk].
+// Press is a device with a persistent session that receives the commands from a [Commander].
 type Press struct {
 	t      *testing.T
 	client paho.Client
@@ -89,7 +91,7 @@ func ConnectPress(t *testing.T, address string, dial func(ctx context.Context, a
 		o.SetCustomOpenConnectionFn(func(*url.URL, paho.ClientOptions) (net.Conn, error) { return dial(t.Context(), address) })
 	}
 	p.client = paho.NewClient(o)
-	t.Cleanup(p.Off)
+	t.Cleanup(p.Disconnect)
 	connected := p.client.Connect().(*paho.ConnectToken)
 	await.Value(t, connected.Done(), "CONNACK")
 	Must(t, connected.Error())
@@ -101,8 +103,8 @@ func ConnectPress(t *testing.T, address string, dial func(ctx context.Context, a
 	return p
 }
 
-// Off disconnects the device.
-func (p *Press) Off() { p.client.Disconnect(1000) }
+// Disconnect disconnects the device.
+func (p *Press) Disconnect() { p.client.Disconnect(1000) }
 
 // Expect checks the IDs of the next commands that the device receives.
 func (p *Press) Expect(ids ...string) {

@@ -12,18 +12,18 @@ import (
 
 // Main implements TestMain. It calls prepare with a temporary directory, runs the tests, calls the cleanup
 // function and removes the directory. The cleanup function may be nil, and is called even if prepare fails.
-func Main(m *testing.M, prepare func(ctx context.Context, dir string) error, clear func()) {
-	os.Exit(run(m, prepare, clear))
+func Main(m *testing.M, prepare func(ctx context.Context, dir string) error, cleanup func()) {
+	os.Exit(run(m, prepare, cleanup))
 }
 
-func run(m *testing.M, prepare func(ctx context.Context, dir string) error, clear func()) int {
+func run(m *testing.M, prepare func(ctx context.Context, dir string) error, cleanup func()) int {
 	dir, err := os.MkdirTemp("", "cistern-test-")
 	if err == nil {
 		defer os.RemoveAll(dir)
 		err = prepare(context.Background(), dir)
 	}
-	if clear != nil {
-		defer clear()
+	if cleanup != nil {
+		defer cleanup()
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)

@@ -97,19 +97,19 @@ func (c *Card) ReadAt(p []byte, off int64) (int, error) {
 	if n, err := c.file.ReadAt(p, off); err != nil {
 		return n, err
 	}
-	forEachBlock(p, off, func(number int64, at int, piece []byte) {
+	forEachBlock(p, off, func(number int64, at int, chunk []byte) {
 		if b := c.cache[number]; b != nil {
-			b.copyNew(piece, at)
+			b.copyDirty(chunk, at)
 		}
 	})
 	return len(p), nil
 }
 
-// copyNew copies the block's dirty sectors into p, which starts at byte offset at within the block.
-func (b *block) copyNew(piece []byte, at int) {
-	for i := range piece {
+// copyDirty copies the block's dirty sectors into p, which starts at byte offset at within the block.
+func (b *block) copyDirty(p []byte, at int) {
+	for i := range p {
 		if b.mask&(1<<((at+i)/sectorBytes)) != 0 {
-			piece[i] = b.data[at+i]
+			p[i] = b.data[at+i]
 		}
 	}
 }
@@ -128,8 +128,8 @@ func (c *Card) write(p []byte, off int64, through bool) (int, error) {
 	}
 	c.writes++
 	var failed error
-	forEachBlock(p, off, func(number int64, at int, piece []byte) {
-		failed = errors.Join(failed, c.writeToCache(number, at, piece))
+	forEachBlock(p, off, func(number int64, at int, chunk []byte) {
+		failed = errors.Join(failed, c.writeToCache(number, at, chunk))
 	})
 	if c.writes == c.cutAt {
 		c.cutPower(c.cutSeed)
@@ -153,24 +153,24 @@ func (c *Card) write(p []byte, off int64, through bool) (int, error) {
 
 // writeToCache writes part of a block into the cache. If the data covers only part of a sector, that sector
 // is first read from the medium, because the cache holds whole sectors.
-func (c *Card) writeToCache(number int64, at int, piece []byte) error {
+func (c *Card) writeToCache(number int64, at int, chunk []byte) error {
 	b := c.cache[number]
 	if b == nil {
 		b = &block{}
 		c.cache[number] = b
 		c.order = append(c.order, number)
 	}
-	end := at + len(piece)
+	end := at + len(chunk)
 	for s := at / sectorBytes; s*sectorBytes < end; s++ {
 		begin := s * sectorBytes
-		if isPartial := at > begin || end < begin+sectorBytes; isPartial && b.mask&(1<<s) == 0 {
+		if partial := at > begin || end < begin+sectorBytes; partial && b.mask&(1<<s) == 0 {
 			if _, err := c.file.ReadAt(b.data[begin:begin+sectorBytes], number*blockBytes+int64(begin)); err != nil {
 				return err
 			}
 		}
 		b.mask |= 1 << s
 	}
-	copy(b.data[at:], piece)
+	copy(b.data[at:], chunk)
 	return nil
 }
 
@@ -247,7 +247,7 @@ func (c *Card) checkAccess(n int, off int64) error {
 
 // forEachBlock splits p, which is at offset off on the card, at block boundaries. It calls visit for each
 // chunk with the block number and the chunk's offset within that block.
-func forEachBlock(p []byte, off int64, visit func(number int64, at int, piece []byte)) {
+func forEachBlock(p []byte, off int64, visit func(number int64, at int, chunk []byte)) {
 	for len(p) > 0 {
 		at := int(off % blockBytes)
 		n := min(len(p), blockBytes-at)

@@ -111,7 +111,7 @@ func TestCutLosesOnlyUnflushedBlocks(t *testing.T) {
 	}
 }
 
-func TestSameSeedMakesSameCut(t *testing.T) {
+func TestSameSeedGivesSameCut(t *testing.T) {
 	contentAfterCut := func(seed uint64) []byte {
 		c, name := newCard(t, testBlocks)
 		write(t, c, 0, filled(testBlocks*blockBytes, 'x'))
