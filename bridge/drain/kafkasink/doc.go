@@ -5,7 +5,7 @@
 //
 // Start with [Sink]: Open returns a sender for a partition, and Run maintains the uplink. [ModeAuto] picks
 // sequence or at_least_once based on the requests that the brokers support. DESIGN.md compares the modes, and
-// bridge/drain/ANSWERS.md lists the effect of each Kafka error code.
+// bridge/drain/RESPONSES.md lists the effect of each Kafka error code.
 //
 // # Sequence mode
 //

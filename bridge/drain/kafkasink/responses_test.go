@@ -29,7 +29,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// row is a table row of ANSWERS.md: an error code and its effect.
+// row is a table row of RESPONSES.md: an error code and its effect.
 type row struct {
 	line      string
 	codes     []string   // empty for any code
@@ -51,7 +51,7 @@ var sequenceRequests = []kmsg.Key{kmsg.Produce, kmsg.Metadata, kmsg.InitProducer
 // readRows returns the Kafka rows that TestResponses covers.
 func readRows(t *testing.T) (rows []row) {
 	t.Helper()
-	document, err := os.ReadFile("../ANSWERS.md")
+	document, err := os.ReadFile("../RESPONSES.md")
 	await.NoError(t, err)
 	_, document, _ = bytes.Cut(document, []byte("\n## Kafka\n"))
 	document, _, _ = bytes.Cut(document, []byte("\n## "))
@@ -119,7 +119,7 @@ func namesOf(holds func(*kerr.Error) bool) (names []string) {
 }
 
 func TestDocumentedTestsExist(t *testing.T) {
-	document, err := os.ReadFile("../ANSWERS.md")
+	document, err := os.ReadFile("../RESPONSES.md")
 	await.NoError(t, err)
 	sinks, err := filepath.Glob("../*sink/*_test.go")
 	await.NoError(t, err)
@@ -133,12 +133,12 @@ func TestDocumentedTestsExist(t *testing.T) {
 	}
 	for _, name := range regexp.MustCompile("`(Test[A-Za-z0-9]+)").FindAllSubmatch(document, -1) {
 		if !bytes.Contains(tests, fmt.Appendf(nil, "func %s(", name[1])) {
-			t.Errorf("ANSWERS.md names %s, which does not exist", name[1])
+			t.Errorf("RESPONSES.md names %s, which does not exist", name[1])
 		}
 	}
 }
 
-// TestResponses checks the effect of each error code against ANSWERS.md. The upstream returns the code for one
+// TestResponses checks the effect of each error code against RESPONSES.md. The upstream returns the code for one
 // request type for a while. Afterwards, every record that the upstream accepts must have arrived exactly
 // once, in order, and with its original timestamp.
 func TestResponses(t *testing.T) {
@@ -148,7 +148,7 @@ func TestResponses(t *testing.T) {
 		for i, e := range codes() {
 			found := rowsFor(rows, key, e.Message)
 			if len(found) == 0 {
-				t.Errorf("ANSWERS.md has no row for %s to %s", e.Message, key.Name())
+				t.Errorf("RESPONSES.md has no row for %s to %s", e.Message, key.Name())
 			}
 			isQuick := !isThorough && (testing.Short() || key != kmsg.Produce)
 			for _, r := range found {

@@ -35,7 +35,7 @@ func ageConfigKey() string {
 	return "message.timestamp.before.max.ms"
 }
 
-// The drain handles error codes of a real broker as described in bridge/drain/ANSWERS.md.
+// The drain handles error codes of a real broker as described in bridge/drain/RESPONSES.md.
 func TestErrorCodesAreHandled(t *testing.T) {
 	b := sharedBroker(t)
 	for code, setting := range map[string][2]string{
