@@ -26,8 +26,8 @@ func chooseWriteBudget(configured int64, disk hardware.Disk) (daily int64, reaso
 	case disk.Device == "":
 		return 0, "no SD card was found under the data directory"
 	case !disk.IsLowEndurance():
-		return 0, disk.Device + " is not a card"
+		return 0, disk.Device + " is not an SD card, eMMC or USB stick"
 	}
 	return disk.Bytes * cardEraseCycles / (cardAmplification * cardYears * 365),
-		fmt.Sprintf("so that the card %s (%s) lasts %d years", disk.Device, human.Bytes(disk.Bytes), cardYears)
+		fmt.Sprintf("so that the disk %s (%s) lasts %d years", disk.Device, human.Bytes(disk.Bytes), cardYears)
 }

@@ -20,8 +20,8 @@ func TestWriteBudgetDependsOnTheDisk(t *testing.T) {
 		{auto, card, 8219, "mmcblk0 (30G) lasts 8 years"},
 		{auto, hardware.Disk{Device: "mmcblk1", Kind: hardware.EMMC, Bytes: 8e9}, 2054, "mmcblk1"},
 		{auto, hardware.Disk{Device: "sda", Kind: hardware.Other, Stick: true, Bytes: 64e9}, 16438, "sda"},
-		{auto, ssd, 0, "nvme0n1 is not a card"},
-		{auto, hardware.Disk{}, 0, "no card"},
+		{auto, ssd, 0, "nvme0n1 is not an SD card, eMMC or USB stick"},
+		{auto, hardware.Disk{}, 0, "no SD card"},
 		{5e9, ssd, 5000, "daily_write_budget"},
 		{0, card, 0, "daily_write_budget"},
 	} {

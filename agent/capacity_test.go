@@ -11,7 +11,7 @@ import (
 
 // The status counts space only up to the first rejected record. Streams that drop their oldest records reject none.
 func TestCapacityEndsAtFirstRejection(t *testing.T) {
-	for whenFull, reserve := range map[string]int64{"refuse": 8 << 20, "drop_oldest": 0} {
+	for whenFull, reserve := range map[string]int64{"reject": 8 << 20, "drop_oldest": 0} {
 		t.Run(whenFull, func(t *testing.T) {
 			next := fakeManager(t)
 			a := newAgent(t, "[storage]\nmax_bytes = '64MiB'\n[[stream]]\nname = 'mqtt'\nwhen_full = '"+whenFull+"'")

@@ -61,7 +61,7 @@ func TestCheckStart(t *testing.T) {
 		"data is a file":              {file, quiet, "not a directory"},
 		"an address in use":           {t.TempDir(), quiet + fmt.Sprintf("status.http = '%s'", taken.Addr()), "http in [status]: this gateway uses " + taken.Addr().String()},
 		"an address twice":            {t.TempDir(), strings.Repeat("[[mqtt.listener]]\naddress = '"+porttest.Reserve(t)+"'\n", 2), "for something else already"},
-		"another host's address":      {t.TempDir(), "[[mqtt.listener]]\naddress = '192.0.2.1:0'\nanonymous = true", "this computer has no such address"},
+		"another host's address":      {t.TempDir(), "[[mqtt.listener]]\naddress = '192.0.2.1:0'\nanonymous = true", "this host currently has no such address"},
 		"no directory for the socket": {t.TempDir(), quiet + "status.socket = '/nowhere/s'", "socket in [status]"},
 	} {
 		running, err := checkStart(t, tc.data, tc.toml)
@@ -99,7 +99,7 @@ func TestCheckWarnsAboutVirtualIP(t *testing.T) {
 	for toml, want := range map[string]string{
 		"":                     "no MQTT listener is on all addresses",
 		"bootstrap_expect = 2": "only while both gateways run",
-		fmt.Sprintf("[[mqtt.listener]]\naddress = ':8883'\ncert_file = %q\nkey_file = %q", cert, key): "lacks the site's address 203.0.113.10",
+		fmt.Sprintf("[[mqtt.listener]]\naddress = ':8883'\ncert_file = %q\nkey_file = %q", cert, key): "lacks the virtual IP 203.0.113.10",
 	} {
 		c, err := config.Parse("test", fmt.Appendf(nil, "[site]\nkey_file = %q\nvirtual_ip = '203.0.113.10/24'\n%s", key, toml))
 		if err != nil {

@@ -435,7 +435,7 @@ func TestAddressees(t *testing.T) {
 	s.expect("no session", `rejected the client "gone" was not connected`)
 	s.expect("QoS 0 session", "rejected no client was subscribed")
 	s.expect("session was replaced", "rejected no client was subscribed")
-	s.expect("left", "unknown it was sent to the device, which has not acknowledged it: its connection has ended")
+	s.expect("left", "unknown it was sent to the device, which has not acknowledged it: its connection was closed")
 	slow.expect("slow 1", "slow 2")
 	s.expect("slow 2", "delivered slow plant")
 
@@ -463,7 +463,7 @@ func TestOutcomesOfDeliveries(t *testing.T) {
 	p.expect("QoS 0")
 	p.ack(p.receive("declined"), packet.NotAuthorized)
 	s.expect("QoS 0", "unknown press it was sent with QoS 0")
-	s.expect("declined", "rejected press the device has responded")
+	s.expect("declined", "rejected press the device responded")
 
 	// A redelivery after a lost PUBACK completes like any other delivery.
 	s.send(newCommand("a/set", "repeated"))
@@ -563,7 +563,7 @@ func TestSecondUserOfAClientID(t *testing.T) {
 		t.Helper()
 		return connectTestDevice(t, a, deviceOptions{id: id, user: user, filter: id + "/set", clean: clean})
 	}
-	const inDoubt = "the client that has responded may not be the device, since user "
+	const inDoubt = "the client that responded may not be the device, since user "
 
 	connect("gone", "plant", true).disconnect()
 	forger := connect("gone", "display", true)
@@ -678,8 +678,8 @@ func TestRetainedCommands(t *testing.T) {
 	expiring.Timestamp = time.Now().Add(24 * time.Hour)
 	s.send(expiring)
 	s.expect("open", "expired")
-	s.expect("run", "unknown no device has acknowledged it: a newer retained message has replaced it")
-	s.expect("deletion", "unknown no device has acknowledged it: it has deleted")
+	s.expect("run", "unknown no device has acknowledged it: a newer retained message replaced it")
+	s.expect("deletion", "unknown no device has acknowledged it: it deleted")
 	stop()
 
 	a, _ = runWithClock(t, a.config, synced())
@@ -836,7 +836,7 @@ func TestOldCommandsAreHeldBack(t *testing.T) {
 			a, _ = runWithClock(t, c, synced())
 			p := newTestDevice(t, a, "press", "a/set")
 			p.subscribeTo("b/set", 1)
-			s.expect("unread", "unknown the site has held it back")
+			s.expect("unread", "unknown the site held it back")
 			if test.hasGroup {
 				p.subscribeTo("c/set", 1)
 			}
@@ -845,7 +845,7 @@ func TestOldCommandsAreHeldBack(t *testing.T) {
 			s.expect("new", "delivered")
 			a.awaitWarning(t, api.CommandsHeldBack)
 			if test.restored && test.hasGroup {
-				s.expect("pending in the image", "unknown the site's disk is an old image")
+				s.expect("pending in the image", "unknown the site's disk was restored from an old image")
 			}
 			if got := s.receipts["done"]; slices.ContainsFunc(got, func(r string) bool { return strings.HasPrefix(r, "expired") || strings.HasPrefix(r, "rejected") }) {
 				t.Errorf("a delivered command has the receipts %q", got)
@@ -920,7 +920,7 @@ func TestManyCommands(t *testing.T) {
 	p.expect(payloads...)
 	all, _ = burst(off)
 	s.send(append(all, newCommand(off, "too many"), newCommand(on, "other"))...)
-	s.expect("too many", "rejected the site has no room")
+	s.expect("too many", "rejected the site has no space")
 	p.expect("other")
 	s.expect("other", "delivered")
 }
@@ -966,7 +966,7 @@ func TestLimitedUpstreamWithFixedTopic(t *testing.T) {
 	s.send(early)
 	toml := strings.Replace(s.toml(), "[downlink]", "topic = 'telemetry'\n[downlink]", 1)
 	a, stop := runWithClock(t, newAgent(t, toml).config, synced())
-	s.expect("early", "unknown the site has held it back")
+	s.expect("early", "unknown the site held it back")
 	newTestDevice(t, a, "press", "b/set").disconnect()
 	stop()
 	s.send(newCommand("b/set", "1"))

@@ -62,7 +62,7 @@ var abuses = map[string]abuse{
 			g.only().publish("junk", noise(890_000), false)
 		}
 	}, false},
-	"flash": {"flash", func(g *greedyClient) { g.only().publish("junk", noise(890_000), false) }, false},
+	"disk": {"nearly full disk", func(g *greedyClient) { g.only().publish("junk", noise(890_000), false) }, false},
 }
 
 func filters(count int, format string, n int) (all []string) {
@@ -181,21 +181,21 @@ func eachDevice(t *testing.T, from, to int, address string, f func(address, id s
 // announce starts a session with a subscription and publishes a retained state.
 func announce(address, id string) error {
 	c := dialMQTT(address, "devices", id, false)
-	c.subscribe("orders/" + id)
+	c.subscribe("commands/" + id)
 	c.publish("state/"+id, []byte(id+strings.Repeat(" ", 20_000)), true)
 	return c.leave()
 }
 
 func sendCommand(address, id string) error {
-	c := dialMQTT(address, "devices", "desk-"+id, true)
-	c.publish("orders/"+id, []byte("close"), false)
+	c := dialMQTT(address, "devices", "workstation-"+id, true)
+	c.publish("commands/"+id, []byte("close"), false)
 	return c.leave()
 }
 
 // reconnect checks that a reconnecting device receives the command it missed and its retained state.
 func reconnect(address, id string) error {
 	c := dialMQTT(address, "devices", id, false)
-	c.expect("orders/" + id)
+	c.expect("commands/" + id)
 	c.subscribe("state/" + id)
 	c.expect("state/" + id)
 	return c.leave()

@@ -66,7 +66,7 @@ func TestUpgradeWarnings(t *testing.T) {
 			}
 			got := ""
 			for _, w := range d.Health {
-				if strings.HasPrefix(string(w.Code), "UPDATE_") {
+				if strings.HasPrefix(string(w.Code), "UPGRADE_") {
 					got += fmt.Sprint(w.Code, " ", w.Detail)
 				}
 			}

@@ -17,7 +17,7 @@ import (
 
 // serveWithAuth starts a server with HTTPS and the user anna, whose password is "secret".
 func serveWithAuth(t *testing.T) (s *Server, browser *http.Client, passwordFile string) {
-	ca := certstest.New(t, "authority")
+	ca := certstest.New(t, "ca")
 	f := basicauth.Files{PasswordFile: filepath.Join(t.TempDir(), "users")}
 	f.CertFile, f.KeyFile = ca.Issue("gateway-1")
 	hash, err := users.Hash("secret", true)

@@ -17,17 +17,17 @@ func TestMergeDevices(t *testing.T) {
 	list := func(problems []problem.Problem, all ...status.Device) *api.DeviceList {
 		return health.ListDevices(slices.Values(all), problems, "")
 	}
-	away, rejected := status.Device{Client: "away"}, status.Device{Client: "refused"}
+	offline, rejected := status.Device{Client: "offline"}, status.Device{Client: "rejected"}
 	l := mergeDevices([]api.Reply[*api.DeviceList]{
-		{Gateway: "a", Response: list(nil, away, rejected, status.Device{Client: "here", Connected: true})},
-		{Gateway: "b", Response: list([]problem.Problem{{Kind: problem.DevicesRejected, Client: "refused", Reason: "wrong password", Count: 1}}, away, rejected)},
+		{Gateway: "a", Response: list(nil, offline, rejected, status.Device{Client: "here", Connected: true})},
+		{Gateway: "b", Response: list([]problem.Problem{{Kind: problem.DevicesRejected, Client: "rejected", Reason: "wrong password", Count: 1}}, offline, rejected)},
 		{Gateway: "c", Err: api.ErrUnreachable},
 	})
 	got := fmt.Sprint(l.Total, l.Unreachable)
 	for _, d := range l.Devices {
 		got += " " + d.Client + "@" + d.Gateway
 	}
-	if want := "3 [c] refused@b away@ here@a"; got != want {
+	if want := "3 [c] rejected@b offline@ here@a"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -52,7 +52,7 @@ func TestRequests(t *testing.T) {
 
 	paused := roundTrip(t, api.PauseDrain, api.PauseRequest{Stream: "mqtt", Partition: api.AllPartitions, On: true},
 		api.PauseResponse{Failed: []api.DrainedAt{{Partition: "mqtt/1", Gateway: "b", Error: "it is stopping"}, {Partition: "mqtt/2"}}})
-	if got := fmt.Sprint(paused.Failed); got != "[mqtt/1 is drained by b mqtt/2 is drained by no gateway now]" {
+	if got := fmt.Sprint(paused.Failed); got != "[mqtt/1 is drained by b mqtt/2 is not being drained by any gateway]" {
 		t.Errorf("partitions of other gateways: got %s", got)
 	}
 	retried := roundTrip(t, api.RetryDrain, api.RetryRequest{}, api.RetryResponse{})

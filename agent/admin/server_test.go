@@ -275,7 +275,7 @@ func TestPublicAddressHidesDevices(t *testing.T) {
 	warn.CheckDevices(h, &g.doc.MQTT)
 	h.Set(api.RetainedNotStored, "the message of secret/x")
 	g.doc.Health = h.Active()
-	g.doc.Summary.Text, g.doc.LastReports = "secret is refused.", []*api.Report{{Warnings: g.doc.Health}}
+	g.doc.Summary.Text, g.doc.LastReports = "secret is rejected.", []*api.Report{{Warnings: g.doc.Health}}
 	s := &Server{Gatherer: g}
 	for _, path := range []string{"/status", "/report", "/health"} {
 		for _, clients := range []audience{anyNetwork, dataOwner} {

@@ -36,6 +36,6 @@ type AuthInfo struct {
 	ACLFile     string   `json:"acl_file"`      // "" if the gateway has none
 	IsSiteACL   bool     `json:"is_site_acl"`   // ACLFile is the gateway's copy of a file in the site config
 	ACLProblem  string   `json:"acl_problem"`   // "" if the whole file can be read
-	Rules       []string `json:"rules"`         // see access.File.RulesFor
+	Rules       []string `json:"rules"`         // see acl.File.RulesFor
 	HasOwnRules bool     `json:"has_own_rules"` // the user has rules other than patterns
 }

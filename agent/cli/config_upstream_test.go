@@ -62,7 +62,7 @@ func TestConfigViaUpstreamIsCommitted(t *testing.T) {
 	}, "both changes to be committed")
 	s.awaitReport("committed")
 
-	s.set(exitRejected, `the command is rejected: downlink.topic can't be changed through the centre`, "downlink.topic=other")
+	s.set(exitRejected, `the command is rejected: downlink.topic can't be changed via the upstream`, "downlink.topic=other")
 	s.awaitReport("rejected: downlink.topic")
 	s.set(exitUsage, "mutually exclusive", "log.level=warn", "--gateway", "10.0.0.1")
 	expectRun(t, "", exitUsage, "--site needs --via-upstream", "config", "set", "log.level=warn", "--site", "plant-9")

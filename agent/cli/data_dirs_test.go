@@ -24,13 +24,13 @@ import (
 	"cistern/segstore"
 )
 
-// testdata/folders contains data directories as written by past releases. To add those of a release:
+// testdata/data_dirs contains data directories as written by past releases. To add those of a release:
 //
 //	go test -ldflags='-X cistern/agent/cli.version=0.10.0' ./agent/cli -run TestDirsOfReleases -release 0.10.0
 //
 // Never regenerate the files of a published release. Those of the third release before the next one may be
 // deleted.
-var release = flag.String("release", "", "add the data folders of this `VERSION` to testdata/folders")
+var release = flag.String("release", "", "add the data directories of this `VERSION` to testdata/data_dirs")
 
 // dirKinds has the config for each kind of directory, without an uplink.
 var dirKinds = map[string]string{
@@ -46,10 +46,10 @@ const dirRecords, dirTopics = 60, 5
 func TestDirsOfReleases(t *testing.T) {
 	for kind := range dirKinds {
 		if *release != "" {
-			packDir(t, writeDir(t, kind).dir, filepath.Join("testdata", "folders", *release+"-"+kind+".tar.gz"))
+			packDir(t, writeDir(t, kind).dir, filepath.Join("testdata", "data_dirs", *release+"-"+kind+".tar.gz"))
 		}
 	}
-	files, err := filepath.Glob("testdata/folders/*.tar.gz")
+	files, err := filepath.Glob("testdata/data_dirs/*.tar.gz")
 	if err != nil || len(files) < len(dirKinds) {
 		t.Fatalf("got the directories %q, %v; want one of each kind at least", files, err)
 	}
@@ -184,7 +184,7 @@ func unpackDir(t *testing.T, file, dir string) {
 func TestLaterFormatIsRejected(t *testing.T) {
 	t.Parallel()
 	s := newScript(t)
-	files, err := filepath.Glob("testdata/folders/*-site.tar.gz")
+	files, err := filepath.Glob("testdata/data_dirs/*-site.tar.gz")
 	if len(files) == 0 {
 		t.Fatal("there is no data directory of a site", err)
 	}
@@ -210,13 +210,13 @@ func TestFilesBeforeFirstReleaseAreRejected(t *testing.T) {
 	t.Parallel()
 	for _, file := range []string{"meta.db", "quarantine/mqtt-3@1.batch"} {
 		s := newScript(t)
-		unpackDir(t, "testdata/folders/0.9.0-site.tar.gz", s.dir)
+		unpackDir(t, "testdata/data_dirs/0.9.0-site.tar.gz", s.dir)
 		path := filepath.Join(s.dir, "cistern-data", file)
 		await.NoError(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte("records"), 0o600)))
 		s.write("cistern-data/settings.json", "a start would repair this")
 		before := readFiles(t, s.dir)
 		for _, command := range []string{"run", "check", "dump", "export --out out", "site remove --yes"} {
-			s.run(command, "! cistern "+command+"\nstderr '"+file+": this version can.t read its format: let the version that wrote'")
+			s.run(command, "! cistern "+command+"\nstderr '"+file+": this version can.t read its format: drain or export the records with the version that wrote'")
 			if !maps.Equal(before, readFiles(t, s.dir)) {
 				t.Fatalf("%s has changed the directory with %s", command, file)
 			}

@@ -100,10 +100,10 @@ func TestExportedRecordsArriveOnce(t *testing.T) {
 			const n, topics = 600, 11
 			address := startUpstream(t)
 			a, b := newScript(t), newScript(t)
-			a.write("alone.toml", listener+"[[stream]]\nname = 'mqtt'\npartitions = 4\n")
+			a.write("standalone.toml", listener+"[[stream]]\nname = 'mqtt'\npartitions = 4\n")
 			a.write("linked.toml", listener+uplinkTo(address)+"[[stream]]\nname = 'mqtt'\npartitions = 4\n")
 			b.write("linked.toml", listener+uplinkTo(address)+"[[stream]]\nname = 'mqtt'\npartitions = 3\n")
-			a.run("a", "start --config alone.toml\n")
+			a.run("a", "start --config standalone.toml\n")
 			a.publishMany(0, n, topics)
 			a.run("a", how+"\ncistern export --out carried --move\nstdout '^exported "+fmt.Sprint(n)+" records of 4 partitions'\nstdout 'will not drain them'\n")
 			b.run("b", fmt.Sprintf("start --config linked.toml\ncistern import %s/carried\nstdout '^imported %d records$'\n"+
@@ -168,16 +168,16 @@ func TestMoveFromRunningGateway(t *testing.T) {
 // A move was interrupted after the export, and the gateway drained the exported records. The
 // same command completes the move, and an import then skips these records.
 func TestImportSkipsRecordsDrainedDuringMove(t *testing.T) {
-	for _, how := range []string{"folder", "live"} {
+	for _, how := range []string{"stopped", "live"} {
 		t.Run(how, func(t *testing.T) {
 			t.Parallel()
 			const n, topics = 300, 7
 			address := startUpstream(t)
 			a, b := newScript(t), newScript(t)
-			a.write("alone.toml", listener+"[[stream]]\nname = 'mqtt'\npartitions = 2\n")
+			a.write("standalone.toml", listener+"[[stream]]\nname = 'mqtt'\npartitions = 2\n")
 			a.write("up.toml", listener+uplinkTo(address)+"[[stream]]\nname = 'mqtt'\npartitions = 2\n")
 			b.write("up.toml", listener+uplinkTo(address))
-			a.run("a", "start --config alone.toml\n")
+			a.run("a", "start --config standalone.toml\n")
 			a.publishMany(0, n, topics)
 			a.run("a", "stop\ncistern export --out carried\n")
 			name := filepath.Join(a.dir, "carried", "manifest.json")

@@ -57,15 +57,15 @@ func TestFleet(t *testing.T) {
 		stdout string // regular expressions
 		stderr string
 	}{
-		"table": {args: []string{"--brokers", address}, stdout: `(?s)^The card is almost worn out \(plant-7\)\. Nothing is lost\.\n\n0 devices → 3 gateways → Centre ✓\n` +
+		"table": {args: []string{"--brokers", address}, stdout: `(?s)^The disk is almost worn out \(plant-7\)\. Nothing is lost\.\n\n0 devices → 3 gateways → Upstream ✓\n` +
 			`.*\ncould buffer about 14 months \(pumphouse\)\n.*\n    DISK_WORN for .*: plant-7/gateway-2: 95 percent\n.*` +
-			`\nplant-7 +0 +1,204 +-  The card is almost worn out \(gateway-2\)\..*\npumphouse +0 +0 +14 months  ok\n` +
+			`\nplant-7 +0 +1,204 +-  The disk is almost worn out \(gateway-2\)\..*\npumphouse +0 +0 +14 months  ok\n` +
 			`\ngateways +3 at 2 sites\n.*\nreports +by any client that may write to cistern\.status; `},
 		"site":         {args: []string{"--brokers", address, "--site", "pumphouse"}, stdout: `(?s)^All is well\. .*\ngateway-1  ok .*\ngateways  1 at 1 site\n`},
 		"wide":         {args: []string{"--brokers", address, "--wide"}, stdout: `\nplant-7/gateway-1 +ok +0 +1,204 +0B +3s +- +6s +102 +200 `},
 		"unknown site": {args: []string{"--brokers", address, "--site", "plant"}, exit: 1, stderr: `^cistern: no gateway of a site "plant" has reported\nhint: `},
-		"JSON":         {args: []string{"--brokers", address, "--json"}, stdout: `(?s)^{\n.*"summary": {\n    "text": "The card .*"healthy": false\n`},
-		"no topic":     {args: []string{"--brokers", address, "--topic", "other"}, exit: 1, stderr: `does not exist at the centre: no gateway has reported yet .*\nhint: .*kafka-topics\.sh .* --config cleanup\.policy=compact `},
+		"JSON":         {args: []string{"--brokers", address, "--json"}, stdout: `(?s)^{\n.*"summary": {\n    "text": "The disk .*"healthy": false\n`},
+		"no topic":     {args: []string{"--brokers", address, "--topic", "other"}, exit: 1, stderr: `does not exist upstream: no gateway has reported yet .*\nhint: .*kafka-topics\.sh .* --config cleanup\.policy=compact `},
 		"no upstream":  {args: nil, exit: 2, stderr: `is missing\nhint: specify it with --brokers`},
 		"wrong":        {args: []string{"--brokers", "kafka"}, exit: 2, stderr: `has "kafka", which is not an address\n`},
 		"no password":  {args: []string{"--brokers", address, "--user", "a"}, exit: 2, stderr: `one of --user and --password-file is missing`},
@@ -110,7 +110,7 @@ func runFleet(t *testing.T, args ...string) string {
 
 func TestFleetWatch(t *testing.T) {
 	address := startFleet(t)
-	if got := runFleet(t, "--brokers", address, "--watch"); !strings.Contains(got, "  The card is almost worn out") {
+	if got := runFleet(t, "--brokers", address, "--watch"); !strings.Contains(got, "  The disk is almost worn out") {
 		t.Errorf("got %q", got)
 	}
 	var v fleet.View
@@ -124,7 +124,7 @@ func TestFleetWatch(t *testing.T) {
 
 func TestFleetWebUI(t *testing.T) {
 	address := startFleet(t)
-	ca := certstest.New(t, "authority")
+	ca := certstest.New(t, "ca")
 	certFile, keyFile := ca.Issue("fleet")
 	usersFile := filepath.Join(t.TempDir(), "users")
 	hash, err := users.Hash("secret", true)

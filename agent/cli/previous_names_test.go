@@ -14,7 +14,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// The data directories in testdata/folders/previous-names were written by the last build before internal streams,
+// The data directories in testdata/data_dirs/previous-names were written by the last build before internal streams,
 // headers and options were renamed, which was then killed. They cannot be regenerated. Each contains:
 //
 //   - the values 0 to 19 in an orphaned stream and 20 to 59 in the stream mqtt, all undrained (see publishMany)
@@ -61,7 +61,7 @@ func openPrevious(t *testing.T, kind string) (s *script, upstream string) {
 	t.Cleanup(c.Close)
 	s, upstream = newScript(t), c.ListenAddrs()[0]
 	produceCommands(t, upstream, previousCommands()...)
-	unpackDir(t, filepath.Join("testdata", "folders", "previous-names", kind+".tar.gz"), s.dir)
+	unpackDir(t, filepath.Join("testdata", "data_dirs", "previous-names", kind+".tar.gz"), s.dir)
 	return s, upstream
 }
 

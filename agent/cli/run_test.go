@@ -65,7 +65,7 @@ func TestDataDirInMemory(t *testing.T) {
 	s.run("service", `
 ! cistern run --config c.toml
 stderr 'is in memory, on tmpfs: a power cut would delete acknowledged records'
-stderr 'hint: A power cut deletes its records'
+stderr 'hint: A power cut erases its records'
 cistern check c.toml
 stdout 'Warning: .* is in memory, on tmpfs'
 -- c.toml --
@@ -77,7 +77,7 @@ address = '`+porttest.Reserve(t)+`'
 	s.run("by hand", `
 start --config c.toml
 cistern status --config c.toml
-stdout '^The data folder is in memory. Messages may be lost'
+stdout '^The data directory is in memory. Messages may be lost'
 stdout DATA_IN_MEMORY
 stop
 `)

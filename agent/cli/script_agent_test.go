@@ -153,7 +153,7 @@ func (f *fakeAgent) RemoveMember(_ context.Context, req api.MemberRequest) error
 func (f *fakeAgent) Elect(_ context.Context, req api.ElectRequest) (api.ElectResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.recordRequest("elect %s/%d to %q unclean=%t try=%t", req.Stream, req.Partition, req.To, req.Unclean, req.DryRun)
+	f.recordRequest("elect %s/%d to %q unclean=%t dry_run=%t", req.Stream, req.Partition, req.To, req.Unclean, req.DryRun)
 	switch {
 	case req.Partition == 0:
 		return api.ElectResponse{Leader: "gateway-2"}, nil
@@ -174,7 +174,7 @@ func (f *fakeAgent) PauseDrain(_ context.Context, req api.PauseRequest) (api.Pau
 	case req.Partition == 0:
 		return api.PauseResponse{Done: []string{"mqtt/0"}}, nil
 	}
-	return api.PauseResponse{Done: []string{"mqtt/0", "mqtt/2"}, Failed: []api.DrainedAt{{Partition: "mqtt/1", Gateway: "gateway-2", Error: "it is not in touch"}}}, nil
+	return api.PauseResponse{Done: []string{"mqtt/0", "mqtt/2"}, Failed: []api.DrainedAt{{Partition: "mqtt/1", Gateway: "gateway-2", Error: "it is unreachable"}}}, nil
 }
 
 // RetryDrain handles api.RetryDrain. This gateway has dead letters from mqtt/0. So does gateway-2, which does
@@ -187,7 +187,7 @@ func (f *fakeAgent) RetryDrain(_ context.Context, req api.RetryRequest) (a api.R
 		a.Done = []api.Retry{{Partition: "mqtt/0", Records: 2537}}
 	}
 	if req.Stream == "" {
-		a.Failed = []string{"gateway-2 (it is not in touch)"}
+		a.Failed = []string{"gateway-2 (it is unreachable)"}
 	}
 	return a, nil
 }
@@ -196,7 +196,7 @@ func (f *fakeAgent) RetryDrain(_ context.Context, req api.RetryRequest) (a api.R
 func (f *fakeAgent) SkipDrain(_ context.Context, req api.SkipRequest) (api.SkipResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.recordRequest("skip %s/%d to %d why=%q try=%t", req.Stream, req.Partition, req.To, req.Reason, req.DryRun)
+	f.recordRequest("skip %s/%d to %d reason=%q dry_run=%t", req.Stream, req.Partition, req.To, req.Reason, req.DryRun)
 	if req.Partition == 1 {
 		return api.SkipResponse{}, errors.New("mqtt/1 is drained by gateway-2; ask there")
 	}

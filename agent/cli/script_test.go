@@ -29,7 +29,7 @@ import (
 //	start ARGS         run a gateway (cistern run ARGS), and wait until it is ready
 //	stop | kill        end the gateway with SIGTERM and exit code 0, or with SIGKILL
 //	fake FILE          start a fake gateway that only returns the status in FILE
-//	orders REGEXP      expect that the admin requests to the fake gateway match, one per line
+//	requests REGEXP    expect that the admin requests to the fake gateway match, one per line
 //	port KEY           the next fake gateway has a site port with this key, at $GATEWAY
 //	installed VERSION  the next fake gateway runs from a package; versions with "broken" are rolled back
 //	deb FILE VERSION ARCH [BYTES]  write a package, truncated to BYTES
@@ -179,7 +179,7 @@ func (s *script) command(not bool, name string, args []string) error {
 		return s.installed(args[0])
 	case "deb":
 		return s.deb(args)
-	case "orders":
+	case "requests":
 		return matches(s.fake.allRequests(), args[0], not)
 	case "publish":
 		if err := s.publish(args[0], args[1]); (err != nil) != not {

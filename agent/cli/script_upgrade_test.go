@@ -44,7 +44,7 @@ func (s *script) openPort(keyFile string) error {
 func (s *script) installed(version string) error {
 	s.system = upgradetest.Start(s, version, s.dir, func(next string) string {
 		if strings.Contains(next, "broken") {
-			return "it has ended 5 times"
+			return "it has exited 5 times"
 		}
 		return ""
 	})

@@ -130,7 +130,7 @@ func TestInitAndJoin(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(d.dir, "upgrade.pub")); err == nil {
 		t.Error("a new gateway has taken the inviting gateway's upgrade.pub")
 	}
-	if b.run("b", join+"\nstdout '^a has another upgrade.pub'"); b.content("upgrade.pub") != own {
+	if b.run("b", join+"\nstdout '^a has a different upgrade.pub'"); b.content("upgrade.pub") != own {
 		t.Error("the inviting gateway has replaced upgrade.pub")
 	}
 	a.unpack("-- upgrade.pub --\n" + own)

@@ -46,7 +46,7 @@ site = "plant-7"
 ! cistern site remove gateway-2
 exit 1
 stderr 'the site has no gateway "'
-stderr '^hint: it has gateway-1, gateway-2, gateway-3; name this gateway.s configuration with --config. If this gateway was still joining'
+stderr '^hint: it has gateway-1, gateway-2, gateway-3; specify this gateway.s config with --config. If this gateway was still joining'
 ! cistern site remove gateway-2 gateway-9 --config c.toml --yes
 stderr 'the site has no gateway "gateway-9"'
 ! cistern site remove gateway-2 gateway-1 --config c.toml --yes
@@ -95,7 +95,7 @@ func (isolatedPort) Dial(context.Context, string, string) (net.Conn, error) {
 	return nil, os.ErrDeadlineExceeded
 }
 
-// makeSite writes the metadata of a site of three gateways into dir, as gateway-1 has it. Each of
+// makeSite writes the metadata of a three-node site into dir, as gateway-1 has it. Each of
 // the three has the only replica of one partition.
 func makeSite(t *testing.T, dir string) {
 	t.Helper()

@@ -37,7 +37,7 @@ func (g *maliciousGateway) PutUsers(_ context.Context, changes api.UserChanges) 
 	return nil
 }
 
-func (*maliciousGateway) Settings(context.Context) (*configdata.Site, error) {
+func (*maliciousGateway) SiteConfig(context.Context) (*configdata.Site, error) {
 	return &configdata.Site{Proposed: &configdata.Document{Revision: math.MaxInt64 - 1}}, nil
 }
 
@@ -60,7 +60,7 @@ func TestSignWithMaliciousGateway(t *testing.T) {
 	api.GetUsers.Handle(server, gateway.Users)
 	api.ExportUsers.Handle(server, func(ctx context.Context, _ struct{}) (*userlist.List, error) { return gateway.Users(ctx) })
 	api.PutUsers.Handle(server, gateway.PutUsers)
-	api.GetSiteConfig.Handle(server, gateway.Settings)
+	api.GetSiteConfig.Handle(server, gateway.SiteConfig)
 	server.Layers = func() config.Layers { return config.Layers{} }
 	serve(t, server)
 

@@ -96,7 +96,7 @@ func TestSiteConfigWithoutLocalConfig(t *testing.T) {
 
 func TestSiteConfigErrors(t *testing.T) {
 	base := strings.ReplaceAll(localConfigBase, "cert_file = \"none\"\nkey_file = \"none\"\n", "")
-	for settings, want := range map[string]string{
+	for siteConfig, want := range map[string]string{
 		"gateway.name = 'x'":         "site config: gateway.name: belongs to one gateway, and can't be set for the site",
 		"[kafka]\nadvertise = 'x'":   "site config: kafka.advertise: belongs to one gateway",
 		"[status]\nsocket = '/x'":    "site config: status.socket: belongs",
@@ -110,8 +110,8 @@ func TestSiteConfigErrors(t *testing.T) {
 		"[site]\nvirtual_ip = '10.0.0.10/24'\nzone = 'x'":                   "site config: site.zone: belongs",
 		"log = [": "site config: ",
 	} {
-		if _, err := loadWith(t, base, settings); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s:\n got %v\nwant %s", settings, err, want)
+		if _, err := loadWith(t, base, siteConfig); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s:\n got %v\nwant %s", siteConfig, err, want)
 		}
 	}
 }
@@ -119,7 +119,7 @@ func TestSiteConfigErrors(t *testing.T) {
 // An earlier version accepted commands through an MQTT upstream. A gateway with such a site config must still
 // start.
 func TestStoredDownlinkWithMQTTUpstream(t *testing.T) {
-	c, err := loadWith(t, "", "[uplink.mqtt]\nurl = 'mqtt://127.0.0.1:1'\n[downlink]\ntopic = 'orders/{site}'\nallow = ['+/set']")
+	c, err := loadWith(t, "", "[uplink.mqtt]\nurl = 'mqtt://127.0.0.1:1'\n[downlink]\ntopic = 'commands/{site}'\nallow = ['+/set']")
 	await.NoError(t, err)
 	if c.Downlink.Topic != "" || c.Downlink.Allows("press/set") {
 		t.Errorf("the downlink is in effect: %+v", c.Downlink)

@@ -22,7 +22,7 @@ func TestWarningsOfGateway(t *testing.T) {
 	}{
 		"no problem":       {api.Document{}, ""},
 		"full, drained":    {api.Document{Storage: api.Storage{StoreStats: api.StoreStats{UsedBytes: 90, MaxBytes: 100}, CapacityBytes: 90, BacklogBytes: 9}}, ""},
-		"latched":          {api.Document{Storage: api.Storage{StoreStats: api.StoreStats{Failed: true}}}, api.StoreFailed},
+		"store failed":     {api.Document{Storage: api.Storage{StoreStats: api.StoreStats{Failed: true}}}, api.StoreFailed},
 		"uplink down":      {api.Document{Uplink: status.Uplink{State: status.UplinkDown}}, api.UplinkDown},
 		"uplink connects":  {api.Document{Uplink: status.Uplink{State: status.UplinkConnecting, Since: time.Now()}}, ""},
 		"upstream too old": {api.Document{Uplink: status.Uplink{State: status.UplinkUp, TooOld: "the brokers lack Fetch"}}, api.UpstreamTooOld},

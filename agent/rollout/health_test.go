@@ -44,7 +44,7 @@ func TestHealthCheck(t *testing.T) {
 		d.Uplink.State, p.Cursor, p.State = status.UplinkDown, 0, status.DrainConnecting
 	}
 	deny := func(d *api.Document, _ *api.Partition) {
-		d.MQTT.Problems[0] = problem.Problem{Kind: problem.MessagesRejected, Client: "stranger", Topic: "other", Reason: "the ACL does not allow it"}
+		d.MQTT.Problems[0] = problem.Problem{Kind: problem.MessagesRejected, Client: "unknown", Topic: "other", Reason: "the ACL does not allow it"}
 	}
 	limit := func(d *api.Document, _ *api.Partition) {
 		d.MQTT.Listeners[0].Clients, d.MQTT.Problems[0] = 1, problem.Problem{Kind: problem.QuotaExceeded, Reason: "it has the most connections"}
@@ -86,7 +86,7 @@ func TestHealthCheck(t *testing.T) {
 		"a limit stops one device": {after: func(d *api.Document, _ *api.Partition) {
 			d.MQTT.Problems[0] = problem.Problem{Kind: problem.MessagesRejected, Client: "press", Topic: "plant/a", Reason: "too large"}
 		}, want: `client "press", topic "plant/a" is rejected now`},
-		"ACL stops one device":             {after: deny, changesACL: true, want: `client "stranger", topic "other" is rejected now`},
+		"ACL stops one device":             {after: deny, changesACL: true, want: `client "unknown", topic "other" is rejected now`},
 		"denied by the same ACL":           {after: deny},
 		"too few connections":              {after: limit, want: "a limit keeps devices out now"},
 		"at the limit before, too":         {before: limit, after: limit},

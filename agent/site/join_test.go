@@ -14,7 +14,7 @@ import (
 func TestJoinStateReason(t *testing.T) {
 	full := make([]string, metadata.MaxMembers)
 	late := fmt.Errorf("%w: %w", quorum.ErrUnknownOutcome, context.DeadlineExceeded)
-	taken := metadata.Rejection(metadata.ErrNotAllowed, `"g9" is registered with the store 17; give one of them another name`)
+	taken := metadata.Rejection(metadata.ErrNotAllowed, `"g9" is registered with store 17; rename one of them`)
 	for name, test := range map[string]struct {
 		state *joinState
 		want  string
@@ -32,7 +32,7 @@ func TestJoinStateReason(t *testing.T) {
 		"mDNS fails":            {&joinState{reachable: 2, expect: 3, search: gossip.DiscoveryStatus{Enabled: true, Err: late}}, "2 of 3 gateways reachable, and mDNS can't search. Instead of mDNS, set `join = ["},
 		"found, port closed":    {&joinState{reachable: 1, expect: 3, search: gossip.DiscoveryStatus{Enabled: true, Absent: []string{"10.0.0.8:7610"}}}, "mDNS has found 10.0.0.8:7610"},
 		"invited, port closed":  {&joinState{reachable: 1, remembered: []string{"10.0.0.8:7610"}}, "it was invited to a site, and can't reach 10.0.0.8:7610"},
-		"name taken":            {&joinState{site: "x", leader: "g1", seesLeader: true, registerErr: taken.Err()}, "give one of them another name"},
+		"name taken":            {&joinState{site: "x", leader: "g1", seesLeader: true, registerErr: taken.Err()}, "rename one of them"},
 	} {
 		if got := test.state.reason(); !strings.Contains(got, test.want) || got != "" && test.want == "" {
 			t.Errorf("%s: got %q, want %q", name, got, test.want)

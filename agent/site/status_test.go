@@ -48,7 +48,7 @@ func TestAwaited(t *testing.T) {
 	for i, name := range []string{"g1", "g2", "g3"} {
 		image.Members[metadata.NodeID(i+1)] = metadata.Member{ID: metadata.NodeID(i + 1), Name: name, StoreID: "store " + name, Fenced: i == 2}
 	}
-	last, all := metadata.Logs{Store: "card", Incarnation: metadata.StartStep}, []metadata.NodeID{1, 2, 3}
+	last, all := metadata.Logs{Store: "disk", Incarnation: metadata.StartStep}, []metadata.NodeID{1, 2, 3}
 	empty := metadata.PartitionState{Replicas: all, LastISR: []metadata.NodeID{1}, LastLost: true, LastLogs: last}
 	for _, test := range []struct {
 		p          metadata.PartitionState
@@ -63,7 +63,7 @@ func TestAwaited(t *testing.T) {
 		{metadata.PartitionState{Replicas: all, LastISR: []metadata.NodeID{1}}, 0, "records that the disk of g1 lost"},
 	} {
 		m := image.Members[2]
-		m.Orphans = []metadata.Logs{{Store: "card", Incarnation: test.orphanedAt * metadata.StartStep}}
+		m.Orphans = []metadata.Logs{{Store: "disk", Incarnation: test.orphanedAt * metadata.StartStep}}
 		image.Members[2] = m
 		if got := awaited(&test.p, image); got != test.want {
 			t.Errorf("%+v, orphaned at start %d: got %q, want %q", test.p, test.orphanedAt, got, test.want)

@@ -75,7 +75,7 @@ func TestUplinkFilesAreReloaded(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			previous, ca, password := certstest.New(t, "former"), certstest.New(t, "ca"), secretFile(t, "first")
+			previous, ca, password := certstest.New(t, "previous"), certstest.New(t, "ca"), secretFile(t, "first")
 			certFile, keyFile := ca.Issue("upstream")
 			toml := strings.Replace(upstream(t, certFile, keyFile), "'CA'", "'"+previous.File+"'", 1)
 			a := open(t, fmt.Sprintf("[[stream]]\nname = 'mqtt'\n%suser = 'u'\npassword_file = %q\n", toml, password))

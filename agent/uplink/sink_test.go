@@ -61,11 +61,11 @@ func TestMQTTUplink(t *testing.T) {
 	c := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + address).SetUsername("cistern").SetPassword("s3cret").SetAutoReconnect(false))
 	await.True(t, func() bool { token := c.Connect(); token.Wait(); return token.Error() == nil }, "the broker")
 	defer c.Disconnect(0)
-	c.Subscribe("central/#", 1, func(_ mqtt.Client, m mqtt.Message) { received <- m.Topic() + " " + string(m.Payload()) }).Wait()
-	a := open(t, fmt.Sprintf("[[stream]]\nname = 'mqtt'\n[uplink.mqtt]\nurl = 'mqtt://%s'\nuser = 'cistern'\npassword_file = %q\nprefix = 'central/'\n", address, secretFile(t, "s3cret")))
+	c.Subscribe("upstream/#", 1, func(_ mqtt.Client, m mqtt.Message) { received <- m.Topic() + " " + string(m.Payload()) }).Wait()
+	a := open(t, fmt.Sprintf("[[stream]]\nname = 'mqtt'\n[uplink.mqtt]\nurl = 'mqtt://%s'\nuser = 'cistern'\npassword_file = %q\nprefix = 'upstream/'\n", address, secretFile(t, "s3cret")))
 	a.drainRecord(t)
-	if got := await.Value(t, received, "the record"); got != "central/plant/t 21.5" {
-		t.Errorf("got %q, want topic central/plant/t and value 21.5", got)
+	if got := await.Value(t, received, "the record"); got != "upstream/plant/t 21.5" {
+		t.Errorf("got %q, want topic upstream/plant/t and value 21.5", got)
 	}
 }
 

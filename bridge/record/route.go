@@ -16,7 +16,7 @@ type Route struct {
 	Key string `toml:"key"`
 
 	Tombstone bool          `toml:"tombstone"` // an empty payload becomes a null value
-	Acks      metadata.Acks // with AcksNone, messages are confirmed before their commit
+	Acks      metadata.Acks // with AcksNone, messages are acknowledged before their commit
 
 	// Local means that the stream does not drain. Its records take no room from the backlog, so no quota applies to them.
 	Local bool

@@ -26,7 +26,7 @@ type server struct {
 
 func start(t *testing.T) *server {
 	t.Helper()
-	s := &server{t: t, ca: certstest.New(t, "authority")}
+	s := &server{t: t, ca: certstest.New(t, "ca")}
 	f := Files{PasswordFile: filepath.Join(t.TempDir(), "users")}
 	f.CertFile, f.KeyFile = s.ca.Issue("gateway-1")
 	if err := users.Edit(f.PasswordFile, func(f *users.File) error {

@@ -66,13 +66,13 @@ func TestWrite(t *testing.T) {
 func TestRedact(t *testing.T) {
 	for text, want := range map[string]string{
 		"can't reach mqtt://gateway:hunter2@upstream:1883":                        "can't reach mqtt://…@upstream:1883",
-		"mqtt://gateway:hun/t@er2@centre:1883":                                    "mqtt://…@centre:1883",
+		"mqtt://gateway:hun/t@er2@upstream:1883":                                  "mqtt://…@upstream:1883",
 		`site.operators = ["cistern-operator-key-1:KFQ5yUi9_Z-W anna"]`:           `site.operators = ["cistern-operator-key… anna"]`,
 		"cistern-site-key-1:bdiUNH2nfNw":                                          "cistern-site-key…",
-		`msg="mqtt: client refused" user=press-7 client=a`:                        `msg="mqtt: client refused" user="…" client=a`,
+		`msg="mqtt: client rejected" user=press-7 client=a`:                       `msg="mqtt: client rejected" user="…" client=a`,
 		`msg=x user="press 7" client=a`:                                           `msg=x user="…" client=a`,
 		`{"user": "press-7", "client_id": "a"}`:                                   `{"user": "…", "client_id": "a"}`,
-		`"detail": "a (user \"press7\", 10.0.0.17): refused"`:                     `"detail": "a (user \"…\", 10.0.0.17): refused"`,
+		`"detail": "a (user \"press7\", 10.0.0.17): rejected"`:                    `"detail": "a (user \"…\", 10.0.0.17): rejected"`,
 		`password = 'hunter 2' # comment`:                                         `password = "…" # comment`,
 		`sasl.jaas.password: hunter2`:                                             `sasl.jaas.password: "…"`,
 		`mqtt.password_file = "/etc/cistern/users"`:                               `mqtt.password_file = "/etc/cistern/users"`,

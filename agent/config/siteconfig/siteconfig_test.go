@@ -297,7 +297,7 @@ func TestValidateDocument(t *testing.T) {
 		"revision":      func(d *configdata.Document) { d.Revision = 0 },
 		"short timeout": func(d *configdata.Document) { d.Timeout = time.Second },
 		"long timeout":  func(d *configdata.Document) { d.Timeout = 48 * time.Hour },
-		"folder":        func(d *configdata.Document) { d.Files["../a"] = d.Files["a"] },
+		"directory":     func(d *configdata.Document) { d.Files["../a"] = d.Files["a"] },
 		"own name":      func(d *configdata.Document) { d.Files[textFile] = d.Files["a"] },
 		"content": func(d *configdata.Document) {
 			d.Files["a"] = configdata.File{SHA256: d.Files["a"].SHA256, Content: []byte("y")}

@@ -15,8 +15,8 @@ func TestDurability(t *testing.T) {
 			d.Site.Member(name).State = api.MemberDead
 		}
 	}
-	orphan := func(d *api.Document, p *api.Partition, holder string) {
-		d.Streams[0].Origin, p.Leader, p.ISR, p.Followers = "mqtt", holder, []string{holder}, nil
+	orphan := func(d *api.Document, p *api.Partition, owner string) {
+		d.Streams[0].Origin, p.Leader, p.ISR, p.Followers = "mqtt", owner, []string{owner}, nil
 	}
 	for name, test := range map[string]struct {
 		change func(*api.Document, *api.Partition)

@@ -149,7 +149,7 @@ func TestSiteWarnings(t *testing.T) {
 			d.Site.Behind = "at change 7"
 		}, nil, ""},
 		{"version too old", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayBehind}, "the other gateways have a newer version, install it here: at change 7"},
-		{"updated", func(d *api.Document) { d.Site.Behind = "" }, nil, ""},
+		{"upgraded", func(d *api.Document) { d.Site.Behind = "" }, nil, ""},
 		{"metadata not written once", func(d *api.Document) { d.Site.Failure = "no space left" }, nil, ""},
 		{"metadata not written", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayBehind}, "the metadata can't be written, free up space on the disk or replace it: no space left"},
 		{"no leader within the grace period", func(d *api.Document) { d.Site.Failure, d.Streams[0].Partitions[1].Leader = "", "" }, nil, ""},

@@ -23,8 +23,8 @@ func TestTimeLimits(t *testing.T) {
 		"no limit":                         {status.TimestampPolicy{}, 300 * day, "", nil},
 		"Kafka's defaults, no backlog":     {status.TimestampPolicy{MaxAge: 7 * day, Setting: "retention.ms"}, 0, api.TimestampsNotPreserved, []string{"retention.ms=-1`"}},
 		"a long limit":                     {status.TimestampPolicy{MaxAge: 90 * day, Setting: "retention.ms"}, 3 * day, "", nil},
-		"unreadable settings":              {status.TimestampPolicy{MaxAge: 7 * day}, 0, api.TimestampsNotPreserved, []string{"can't be read", "DescribeConfigs"}},
-		"unreadable settings, an outage":   {status.TimestampPolicy{MaxAge: 7 * day}, 4 * day, api.TimeLimitNear, nil},
+		"unreadable config":                {status.TimestampPolicy{MaxAge: 7 * day}, 0, api.TimestampsNotPreserved, []string{"can't be read", "DescribeConfigs"}},
+		"unreadable config, an outage":     {status.TimestampPolicy{MaxAge: 7 * day}, 4 * day, api.TimeLimitNear, nil},
 		"Kafka's defaults, a short outage": {status.TimestampPolicy{MaxAge: 7 * day, Setting: "retention.ms"}, 3 * day, api.TimestampsNotPreserved, nil},
 		"Kafka's defaults, a long outage": {status.TimestampPolicy{MaxAge: 7 * day, Setting: "retention.ms"}, 4 * day, api.TimeLimitNear,
 			[]string{`topic "plant" deletes records that are older than 7d`, "mqtt/3, oldest 4d", "--entity-name plant --add-config retention.ms="}},
@@ -33,7 +33,7 @@ func TestTimeLimits(t *testing.T) {
 		"a short limit, and an outage": {status.TimestampPolicy{MaxAge: day, Setting: "message.timestamp.difference.max.ms"}, 13 * time.Hour, api.TimeLimitNear, nil},
 		"timestamps are replaced": {status.TimestampPolicy{Replaced: true, Setting: "message.timestamp.type"}, 0, api.TimestampsNotPreserved,
 			[]string{`topic "plant" replaces the timestamp of each record with its arrival time`, "message.timestamp.type=CreateTime"}},
-		"settings not known yet":              {status.TimestampPolicy{Replaced: true}, 0, "", nil},
+		"config not known yet":                {status.TimestampPolicy{Replaced: true}, 0, "", nil},
 		"a limit of another kind of upstream": {status.TimestampPolicy{MaxAge: day, Setting: "max_age"}, 0, api.TimestampsNotPreserved, []string{`topic "plant" rejects records older than 1d0h (mqtt)`}},
 	} {
 		p := api.Partition{Partition: 3, Backlog: api.Backlog{OldestSeconds: test.oldest.Seconds()}}

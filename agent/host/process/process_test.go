@@ -14,7 +14,7 @@ func TestRestart(t *testing.T) {
 	const run = "CISTERN_TEST_RUN"
 	switch os.Getenv(run) {
 	case "":
-		c := exec.Command(os.Args[0], "-test.run=^TestRestartProgram$")
+		c := exec.Command(os.Args[0], "-test.run=^TestRestart$")
 		c.Env = append(os.Environ(), run+"=first")
 		out, err := c.CombinedOutput()
 		if want := "process " + strconv.Itoa(c.ProcessState.Pid()); err != nil || !strings.Contains(string(out), want) {

@@ -27,7 +27,7 @@ func tlsFiles(t *testing.T) []string {
 	return slices.Concat(securityFiles, []string{
 		"root", read(root.File), "middle", read(middle.File), "both", read(root.File) + read(middle.File),
 		"cert", read(cert), "fullchain", read(cert) + read(middle.File), "key", read(key), "otherkey", read(otherKey),
-		"expired", read(root.Revoke()), "crl", read(root.RevokeUntil(time.Now().Add(time.Hour))), "foreign", read(middle.Revoke()),
+		"expired", read(root.Revoke()), "crl", read(root.RevokeUntil(time.Now().Add(time.Hour))), "other-ca", read(middle.Revoke()),
 		"hashed/0123abcd.0", read(root.File), "unhashed/root.pem", read(root.File), "chain/0123abcd.0", read(middle.File),
 		"two/0123abcd.0", read(root.File), "two/0123abce.0", read(middle.File),
 	})
@@ -60,7 +60,7 @@ func TestImportClientCertificates(t *testing.T) {
 		{withIdentity + "cafile root; crlfile crl", ":1 tls certificate=common_name crl", ""},
 		{withIdentity + "cafile root; crlfile nowhere", ":1 closed", "crlfile"},
 		{withIdentity + "cafile root; crlfile expired", ":1 closed", "crlfile"},
-		{withIdentity + "cafile root; crlfile foreign", ":1 closed", "crlfile"},
+		{withIdentity + "cafile root; crlfile other-ca", ":1 closed", "crlfile"},
 		{anonymous + "listener 1; certfile nowhere; keyfile key", ":1 closed", "certfile"},
 		{anonymous + "listener 1; certfile cert; keyfile otherkey", ":1 closed", "keyfile"},
 		{anonymous + "listener 1; cafile root; require_certificate true", ":1 closed", "cafile"},

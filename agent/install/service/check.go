@@ -168,7 +168,7 @@ func (s *Service) checkDir(key, dir string) error {
 	}
 	if readOnly {
 		problems = append(problems, "it is read-only in the sandbox (ProtectSystem)")
-		hints = append(hints, dropInCommand(filepath.Base(dir)+"-folder.conf", "[Service]\nReadWritePaths="+dir+"\n"))
+		hints = append(hints, dropInCommand(filepath.Base(dir)+"-directory.conf", "[Service]\nReadWritePaths="+dir+"\n"))
 	}
 	if len(problems) == 0 {
 		return nil

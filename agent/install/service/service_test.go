@@ -260,7 +260,7 @@ func TestMergeKeepsBothACLs(t *testing.T) {
 
 func TestTakeoverChangesNothingUntilAllDifferencesAreAccepted(t *testing.T) {
 	c := newTestHost(t)
-	cert, key := certstest.New(t, "authority").Issue("gateway")
+	cert, key := certstest.New(t, "ca").Issue("gateway")
 	c.put("m.conf", fmt.Sprintf("listener %d 127.0.0.1\nmax_qos 1\nretain_available false\nallow_anonymous true\ncertfile %s\nkeyfile %s\n", porttest.Number(t), cert, key), 0o600)
 	o, before := Takeover{File: c.Path("m.conf")}, c.files()
 	for _, id := range []string{"m.conf:2", "m.conf:3"} {

@@ -38,7 +38,7 @@ func (f *fakeSiteConfig) Commit(_ context.Context, d configdata.Document) error 
 	if !f.lost {
 		f.committed = &d
 	}
-	return errors.New("the change is not committed yet, and may still be made")
+	return errors.New("the change is not acknowledged yet, but may still be made")
 }
 
 func (f *fakeSiteConfig) Cancel(_ context.Context, c configdata.Cancellation) error {

@@ -45,7 +45,7 @@ func Open(c *config.Config) (*Sender, error) {
 	case !c.HasSiteName():
 		return nil, ErrNoSite
 	}
-	client, err := uplink.KafkaClient(&c.Uplink, "desk")
+	client, err := uplink.KafkaClient(&c.Uplink, "send")
 	if err != nil {
 		return nil, err
 	}

@@ -33,18 +33,18 @@ type fakeKafka struct {
 	other   *kgo.Client
 }
 
-// newKafka starts an upstream whose sites share the commands topic "orders".
+// newKafka starts an upstream whose sites share the commands topic "commands".
 func newKafka(t *testing.T, opts ...kfake.Opt) *fakeKafka {
-	cluster, err := kfake.NewCluster(append(opts, kfake.NumBrokers(1), kfake.SeedTopics(5, "orders"))...)
+	cluster, err := kfake.NewCluster(append(opts, kfake.NumBrokers(1), kfake.SeedTopics(5, "commands"))...)
 	await.NoError(t, err)
 	t.Cleanup(cluster.Close)
 	c := config.Default()
-	c.Gateway.Site, c.Downlink.Topic = "plant-7", "orders"
+	c.Gateway.Site, c.Downlink.Topic = "plant-7", "commands"
 	c.Uplink.Kafka.Brokers, c.Uplink.Kafka.Topic = cluster.ListenAddrs(), "{site}.{stream}"
 	upstream, err := Open(&c)
 	await.NoError(t, err)
 	t.Cleanup(upstream.Close)
-	other, err := kgo.NewClient(kgo.SeedBrokers(cluster.ListenAddrs()...), kgo.ConsumeTopics("orders"), kgo.FetchMaxWait(10*time.Millisecond))
+	other, err := kgo.NewClient(kgo.SeedBrokers(cluster.ListenAddrs()...), kgo.ConsumeTopics("commands"), kgo.FetchMaxWait(10*time.Millisecond))
 	await.NoError(t, err)
 	t.Cleanup(other.Close)
 	return &fakeKafka{upstream, t, cluster, other}
@@ -165,7 +165,7 @@ func TestReceiptsAreFound(t *testing.T) {
 		short, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
 		defer cancel()
 		_, err := k.Receipt(short)
-		return strings.Contains(err.Error(), "the centre can't be reached")
+		return strings.Contains(err.Error(), "the upstream is unreachable")
 	}, "the read error instead of the timeout")
 }
 

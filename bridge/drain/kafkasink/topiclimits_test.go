@@ -68,7 +68,7 @@ func TestProduceShowsReplacedTimes(t *testing.T) {
 
 func TestChangedTopicConfigIsRead(t *testing.T) {
 	for _, rejected := range []bool{false, true} {
-		run(t, map[bool]string{false: "after settingsAgeMax", true: "after a rejection"}[rejected], func(t *testing.T) {
+		run(t, map[bool]string{false: "after the cached config expires", true: "after a rejection"}[rejected], func(t *testing.T) {
 			c, log := fakeTopic(t, 3)
 			g := c.gateway(setup{}, log)
 			g.AwaitDrained(nil, log)

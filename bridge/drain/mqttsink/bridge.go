@@ -129,8 +129,8 @@ func (c *conn) restoreRetained() {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for f := range flights {
-			if refused, ok := errors.AsType[*rejection](c.await(f)); ok {
-				rejected = fmt.Errorf("topic %.200q: %w", f.topic, refused)
+			if rej, ok := errors.AsType[*rejection](c.await(f)); ok {
+				rejected = fmt.Errorf("topic %.200q: %w", f.topic, rej)
 			}
 			c.window.release(f.credit)
 		}

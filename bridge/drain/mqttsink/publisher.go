@@ -172,8 +172,8 @@ func (p *publisher) handleResponses(q *queue, flights <-chan *inflightMsg, stop 
 // countResend updates the counters for a record that will be resent because it or an earlier record failed.
 // result is the record's own result. failedTopics accumulates the topics of the failed records.
 func (p *publisher) countResend(f *inflightMsg, result error, failedTopics map[string]bool) {
-	refused, _ := result.(*rejection)
-	published, rejected := f.number > 0, refused != nil && refused.Packet != packet.TypeDisconnect
+	rej, _ := result.(*rejection)
+	published, rejected := f.number > 0, rej != nil && rej.Packet != packet.TypeDisconnect
 	if published && !rejected {
 		p.conn.sink.repeated.Add(1)
 	}

@@ -22,7 +22,7 @@ const Epoch = 1
 type Setup struct {
 	State      *State
 	DLQ        *DLQ
-	Config     drain.Config // Start sets Sink, State and Quarantine
+	Config     drain.Config // Start sets Sink, State and DLQ
 	Standalone bool         // see drain.ProducerSession
 	// PreferredBytes caps the value in the sink's traits, so that even a small log yields several merged
 	// batches.

@@ -159,7 +159,7 @@ var differences = []struct {
 
 const (
 	overlappingSubscriptions = "overlapping subscriptions"
-	changedOptions           = "subscribing again with other options"
+	changedOptions           = "resubscribing with other options"
 )
 
 // matches reports whether the events are the same, except for the intended differences.

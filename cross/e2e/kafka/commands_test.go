@@ -22,7 +22,7 @@ import (
 func TestCommandsFromUpstream(t *testing.T) {
 	b := startBroker(t, nil)
 	g := startGateway(t, b, rigtest.DownlinkTOML)
-	desk, press := rigtest.NewCommander(t, b.Addr()), rigtest.ConnectPress(t, g.Address, nil)
+	commander, press := rigtest.NewCommander(t, b.Addr()), rigtest.ConnectPress(t, g.Address, nil)
 	awaitStatus := func(wanted func(*status.Downlink) bool) {
 		t.Helper()
 		must(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return wanted(d.Downlink) }))
@@ -37,20 +37,20 @@ func TestCommandsFromUpstream(t *testing.T) {
 		must(t, g.Start(await.Context(t)))
 		press = rigtest.ConnectPress(t, g.Address, nil)
 		press.Expect(ids...)
-		desk.Expect(ids[len(ids)-1], downlink.Delivered)
+		commander.Expect(ids[len(ids)-1], downlink.Delivered)
 		awaitStatus(func(s *status.Downlink) bool {
 			return s.LastGap == nil && gap == "" || s.LastGap != nil && strings.Contains(s.LastGap.Text, gap) && gap != ""
 		})
 	}
 	send := func(ids ...string) {
 		for _, id := range ids {
-			desk.Send(rigtest.Command(id, "mqtt.expiry=3600"))
+			commander.Send(rigtest.Command(id, "mqtt.expiry=3600"))
 		}
 	}
 	awaitStatus(func(s *status.Downlink) bool { return s.Reading }) // it has created the topic
 
 	for _, codec := range []kgo.CompressionCodec{kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()} {
-		client, err := kgo.NewClient(kgo.SeedBrokers(b.Addr()), kgo.TransactionalID("desk"), kgo.ProducerBatchCompression(codec))
+		client, err := kgo.NewClient(kgo.SeedBrokers(b.Addr()), kgo.TransactionalID("commander"), kgo.ProducerBatchCompression(codec))
 		must(t, err)
 		for _, end := range []kgo.TransactionEndTry{kgo.TryAbort, kgo.TryCommit, kgo.TryAbort} {
 			id := map[kgo.TransactionEndTry]string{kgo.TryAbort: "aborted", kgo.TryCommit: "committed"}[end]
@@ -63,7 +63,7 @@ func TestCommandsFromUpstream(t *testing.T) {
 	}
 	send("0")
 	press.Expect("0")
-	desk.Expect("0", downlink.Delivered)
+	commander.Expect("0", downlink.Delivered)
 
 	backup := filepath.Join(t.TempDir(), "backup")
 	restart := func(meanwhile func()) {
@@ -79,12 +79,12 @@ func TestCommandsFromUpstream(t *testing.T) {
 	whileOff(func() {
 		restart(func() { must(t, os.RemoveAll(b.Data())); must(t, os.CopyFS(b.Data(), os.DirFS(backup))) })
 		send("4", "5", "6")
-	}, "perhaps from a backup", "4", "5", "6")
+	}, "restored from a backup", "4", "5", "6")
 	whileOff(func() {
 		send("deleted")
 		deleteRecords(t, b, rigtest.CommandsTopic)
 		send("7")
-	}, "has deleted up to 1 command", "7")
+	}, "deleted up to 1 command", "7")
 
 	// Kafka deletes the group's offset along with the topic, so the site cannot distinguish this from an old
 	// image of its own disk.
@@ -102,8 +102,8 @@ func TestCommandsFromUpstream(t *testing.T) {
 	press = rigtest.ConnectPress(t, g.Address, nil)
 	send("8")
 	press.Expect("8")
-	desk.Expect("unproven", downlink.Unknown)
+	commander.Expect("unproven", downlink.Unknown)
 	awaitStatus(func(s *status.Downlink) bool {
-		return s.HeldBack == 1 && strings.Contains(s.LastGap.Text, "goes on at offset 0")
+		return s.HeldBack == 1 && strings.Contains(s.LastGap.Text, "resumes at offset 0")
 	})
 }

@@ -22,23 +22,23 @@ func TestKillWithRequestsInFlight(t *testing.T) {
 	g := startGateway(t, b, "mode = \"sequence\"\n") // in the table [uplink.kafka]
 	l := rig.NewLedger()
 	fleet := rig.StartFleet(t.Context(), g.Address, l, 4, 20*time.Millisecond)
-	awaitConfirmed := func(n int64) {
+	awaitAcked := func(n int64) {
 		t.Helper()
 		must(t, l.AwaitAcked(await.Context(t), n))
 	}
 	awaitMoreRecords(t, b)
 
 	must(t, syscall.Kill(b.PID(), syscall.SIGSTOP))
-	awaitConfirmed(200)
+	awaitAcked(200)
 	g.Kill()
 	must(t, syscall.Kill(b.PID(), syscall.SIGCONT))
 	must(t, g.Start(await.Context(t)))
-	awaitConfirmed(100)
+	awaitAcked(100)
 
 	awaitMoreRecords(t, b)
 	g.Kill()
 	must(t, g.Start(await.Context(t)))
-	awaitConfirmed(100)
+	awaitAcked(100)
 
 	must(t, fleet.Stop())
 	must(t, g.AwaitDrained(await.Context(t), nil))

@@ -43,7 +43,7 @@ func TestErrorCodesAreHandled(t *testing.T) {
 		"INVALID_TIMESTAMP": {ageConfigKey(), "3600000"},
 	} {
 		t.Run(code, func(t *testing.T) {
-			log := newBacklog(newTopic(t, b, "answers"), 0)
+			log := newBacklog(newTopic(t, b, "responses"), 0)
 			log.fill(t, 5, 10)
 			g := drainTo(t, b, log, newState(), nil)
 			g.awaitDrained()

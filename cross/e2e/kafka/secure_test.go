@@ -45,7 +45,7 @@ func startSecureBroker(t *testing.T) *secureBroker {
 	}
 	b, err := apachekafka.NewBroker(t.Context(), jars, apachekafka.Options{Dir: t.TempDir()})
 	must(t, err)
-	s := &secureBroker{b, jars, certstest.New(t, "data centre"), freeAddress(t), freeAddress(t)}
+	s := &secureBroker{b, jars, certstest.New(t, "data center"), freeAddress(t), freeAddress(t)}
 	certFile, keyFile := s.ca.Issue("kafka")
 	pair := certstest.Load(t, certFile, keyFile)
 	key, err := x509.MarshalPKCS8PrivateKey(pair.PrivateKey)

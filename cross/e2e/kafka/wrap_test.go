@@ -18,7 +18,7 @@ func TestSequenceNumbersWrap(t *testing.T) {
 	// this one.
 	key, st := "drain/"+log.id.String(), newState()
 	c := drain.NewCursor(0)
-	c.Position, c.LogEpoch, c.Fresh, c.Target = start, 3, false, drain.Target{Cluster: "former", Topic: log.id.Stream}
+	c.Position, c.LogEpoch, c.Fresh, c.Target = start, 3, false, drain.Target{Cluster: "previous", Topic: log.id.Stream}
 	must(t, st.PutSync(key, drain.EncodeCursor(c)))
 
 	for _, batches := range []int{16, 4, 2, 20} { // the third round passes the highest number

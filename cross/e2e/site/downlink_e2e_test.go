@@ -39,13 +39,13 @@ func awaitCommandReader(t *testing.T, among ...*Gateway) (reader *Gateway) {
 func TestCommandsFromUpstream(t *testing.T) {
 	s := startSiteWith(t, 3, &Site{separateUplink: true, uplinkTOML: "timeout = '2s'\n", toml: Stream(3, 2) + rigtest.DownlinkTOML,
 		siteTOML: "[site.timing]\ndrain_after = '1s'\n", internalTOML: "drain_back_after = '3s'"})
-	ctx, desk := t.Context(), rigtest.NewCommander(t, s.Upstream.Address())
+	ctx, commander := t.Context(), rigtest.NewCommander(t, s.Upstream.Address())
 	sent := 0
 	send := func() (ids []string) {
 		for range 10 {
 			sent++
 			ids = append(ids, fmt.Sprint(sent))
-			desk.Send(rigtest.Command(fmt.Sprint(sent)))
+			commander.Send(rigtest.Command(fmt.Sprint(sent)))
 		}
 		return ids
 	}
@@ -53,7 +53,7 @@ func TestCommandsFromUpstream(t *testing.T) {
 	take := func(p *rigtest.Press, ids []string) {
 		t.Helper()
 		p.Expect(ids...)
-		desk.Expect(ids[len(ids)-1], downlink.Delivered)
+		commander.Expect(ids[len(ids)-1], downlink.Delivered)
 		p.Disconnect()
 	}
 
@@ -78,20 +78,20 @@ func TestCommandsFromUpstream(t *testing.T) {
 	s.Uplink.Cut()
 	late := rigtest.Command("late", "mqtt.expiry=60")
 	late.Timestamp = time.Now().Add(-time.Hour)
-	desk.Send(late)
+	commander.Send(late)
 	ids := send()
 	s.Uplink.Restore(s.Upstream.Address())
-	desk.Expect("late", downlink.Expired)
-	desk.Expect(ids[9], downlink.Pending)
+	commander.Expect("late", downlink.Expired)
+	commander.Expect(ids[9], downlink.Pending)
 	take(connect(s.Gateways[0]), ids)
 
-	dir, backup := filepath.Join(s.dir, "centre"), filepath.Join(s.dir, "backup")
+	dir, backup := filepath.Join(s.dir, "upstream"), filepath.Join(s.dir, "backup")
 	restartUpstream := func(meanwhile func()) {
 		s.Uplink.Cut()
 		s.Upstream.Kill()
 		meanwhile()
 		must(t, s.Upstream.Start())
-		desk = rigtest.NewCommander(t, s.Upstream.Address())
+		commander = rigtest.NewCommander(t, s.Upstream.Address())
 	}
 	restartUpstream(func() { must(t, os.CopyFS(backup, os.DirFS(dir))) })
 	s.Uplink.Restore(s.Upstream.Address())

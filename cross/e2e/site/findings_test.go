@@ -202,10 +202,10 @@ func (f *Findings) AddUpstream(records []Record, l *rig.Ledger) error {
 	if err != nil {
 		return err
 	}
-	f.addResult("centre", v)
+	f.addResult("upstream", v)
 	order := newOrderChecker(l, &Findings{}) // overtaken messages were counted in the journals
 	for _, r := range records {
-		order.add("centre", r)
+		order.add("upstream", r)
 	}
 	f.Disorder.Count += order.f.Disorder.Count
 	f.Disorder.Example = cmp.Or(f.Disorder.Example, order.f.Disorder.Example)

@@ -99,7 +99,7 @@ func TestUncleanElectionReportsLostRecords(t *testing.T) {
 	out, err := others[0].Run("partitions", "elect", partitionName(p.Partition), "--unclean", "--yes")
 	must(t, err)
 	t.Logf("%s", out)
-	if !strings.Contains(out, "Given up") || !strings.Contains(out, "offset") {
+	if !strings.Contains(out, "Discarded") || !strings.Contains(out, "offset") {
 		t.Errorf("the output of an unclean election does not name the lost records:\n%s", out)
 	}
 	led := awaitPartitions(t, s, func(q *api.Partition) bool { return q.Partition != p.Partition || q.Leader != "" })

@@ -177,8 +177,8 @@ func TestRolloutLosesNothing(t *testing.T) {
 	ps.badRollouts["gateway-3"] = 1
 	ps.mu.Unlock()
 	out, code = ps.upgrade(t, file)
-	if code != 1 || !strings.Contains(out, "gateway-3 went back to version 1.0: it has ended 5 times") ||
-		!strings.Contains(out, "updated: gateway-2; not updated: gateway-1") {
+	if code != 1 || !strings.Contains(out, "gateway-3 rolled back to version 1.0: it has ended 5 times") ||
+		!strings.Contains(out, "upgraded: gateway-2; not upgraded: gateway-1") {
 		t.Errorf("rollback: got exit code %d and the output above, want 1 and the reason", code)
 	}
 	checkRestarts(t, ps, "gateway-2 1.1", "gateway-3 1.1")
@@ -186,8 +186,8 @@ func TestRolloutLosesNothing(t *testing.T) {
 	awaitNoneEvacuated(t, s)
 
 	out, code = ps.upgrade(t, file)
-	if code != 0 || !strings.Contains(out, "2 gateways updated to version 1.1; every replica is in sync") {
-		t.Errorf("second upgrade: got exit code %d and the output above, want 0 and 2 gateways updated", code)
+	if code != 0 || !strings.Contains(out, "2 gateways upgraded to version 1.1; every replica is in sync") {
+		t.Errorf("second upgrade: got exit code %d and the output above, want 0 and 2 gateways upgraded", code)
 	}
 	checkRestarts(t, ps, "gateway-3 1.1", "gateway-1 1.1")
 	awaitNoneEvacuated(t, s)

@@ -45,7 +45,7 @@ func TestSilentUplink(t *testing.T) {
 			s := startSiteWith(t, test.gateways, &Site{standalone: test.gateways == 1, separateUplink: true, toml: onePartition})
 			f := s.StartFleet(t.Context(), 1, interval, devicesStay, s.Gateways[0])
 			awaitArrivals(t, s)
-			connected := func(g *Gateway) bool { return shows(t, g, "Kafka ✓") || !shows(t, g, "can't be reached") }
+			connected := func(g *Gateway) bool { return shows(t, g, "Kafka ✓") || !shows(t, g, "unreachable") }
 			repair, began := test.fail(s), time.Now()
 			var lastConnected time.Duration
 			for ; time.Since(began) < outage; time.Sleep(500 * time.Millisecond) {

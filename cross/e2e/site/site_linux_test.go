@@ -110,7 +110,7 @@ func (s *Site) prepare(p rig.Binaries) (err error) {
 	}
 	s.Listener = &SlowListener{Listener: l}
 	s.Uplink = rig.NewUplinkOn(s.Listener)
-	s.Upstream = rig.NewUpstream(s.programs.Upstream, filepath.Join(s.dir, "centre"), s.Uplink.Address())
+	s.Upstream = rig.NewUpstream(s.programs.Upstream, filepath.Join(s.dir, "upstream"), s.Uplink.Address())
 	if err := s.Upstream.Start(); err != nil {
 		return err
 	}

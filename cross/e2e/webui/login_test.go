@@ -19,7 +19,7 @@ import (
 // TestLogin uses the web UI on a status address with HTTPS and authentication.
 func TestLogin(t *testing.T) {
 	f := basicauth.Files{PasswordFile: filepath.Join(t.TempDir(), "users")}
-	f.CertFile, f.KeyFile = certstest.New(t, "authority").Issue("gateway-1")
+	f.CertFile, f.KeyFile = certstest.New(t, "ca").Issue("gateway-1")
 	hash, err := users.Hash("secret", false)
 	rigtest.Must(t, err)
 	rigtest.Must(t, users.Edit(f.PasswordFile, func(f *users.File) error { return f.SetHash("anna", hash) }))

@@ -77,8 +77,8 @@ func TestSite(t *testing.T) {
 		t.Fatal("a wrong password was accepted")
 	}
 	s.awaitText("#problems .command", "cistern user add valve-3")
-	s.awaitText("#devices tbody tr", "refused")
-	s.expect("device-rejected", "valve-3 is refused. Stored messages are safe.", "warning", "", "devices")
+	s.awaitText("#devices tbody tr", "rejected")
+	s.expect("device-rejected", "valve-3 is rejected. Stored messages are safe.", "warning", "", "devices")
 	_, err := connect(t, s.Gateways[1], "valve-3", "secret")
 	rigtest.Must(t, err)
 	s.do(chromedp.SendKeys(chromedp.CSS("#devices input"), "valve"))
@@ -88,22 +88,22 @@ func TestSite(t *testing.T) {
 	s.Gateways[2].Kill()
 	t.Logf("figure: page: a killed gateway is shown: %s, goal 3s", s.awaitText("#gateways tbody", "down").Round(time.Millisecond))
 	s.awaitText("#problems", "Replicas are out of sync: ")
-	s.awaitText("#devices", "No answer from gateway-3")
+	s.awaitText("#devices", "No response from gateway-3")
 	s.expect("gateway-down", "gateway-3 is down. Nothing is lost.", "warning", "gateway-3", "gateways")
 	rigtest.Must(t, s.Gateways[2].Start(t.Context()))
 	rigtest.Must(t, s.AwaitInSync(t.Context()))
 
 	s.Uplink.Cut()
-	s.expect("uplink-down", "The centre can't be reached. Nothing is lost.", "warning", "", "out", "upstream")
+	s.expect("uplink-down", "The upstream is unreachable. Nothing is lost.", "warning", "", "out", "upstream")
 
 	s.sendsPictures.Store(true)
 	s.awaitText("#gateways tbody", "error")
-	s.await(`document.querySelector("h1").innerText.match(/^The card is full.*\. New messages are refused\.$/)`)
+	s.await(`document.querySelector("h1").innerText.match(/^The disk is full.*\. New messages are rejected\.$/)`)
 	s.shoot("disk-full")
 	s.check()
 
 	s.Gateway.Kill()
-	t.Logf("figure: page: its own gateway was killed: %s, goal 3s", s.awaitText("#unreachable", "gateway-1 does not answer, since ").Round(time.Millisecond))
+	t.Logf("figure: page: its own gateway was killed: %s, goal 3s", s.awaitText("#unreachable", "gateway-1 does not respond since ").Round(time.Millisecond))
 	s.await(`document.title.includes("The state is unknown.") && document.querySelector("[rel=icon]").href.endsWith("icon-error.svg")`)
 }
 

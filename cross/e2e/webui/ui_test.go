@@ -94,7 +94,7 @@ func TestUpdatesKeepFocusAndSelection(t *testing.T) {
 
 func TestPauseAsksFirst(t *testing.T) {
 	b := open(t, start(t, 3))
-	orders := func() int {
+	requests := func() int {
 		eval[int](b, "new Promise(done => setTimeout(done, 0, 0))") // the page has handled all events
 		b.mu.Lock()
 		defer b.mu.Unlock()
@@ -102,10 +102,10 @@ func TestPauseAsksFirst(t *testing.T) {
 	}
 	b.do(chromedp.Click(chromedp.CSS("#drain [name=pause]")), chromedp.Click(chromedp.CSS("#pause .danger")))
 	b.awaitText("h1", "The drain is paused")
-	before := orders()
+	before := requests()
 	b.do(chromedp.Click(chromedp.CSS("#drain [name=pause]")), chromedp.KeyEvent(kb.Escape))
 	b.await(`!document.querySelector("#pause").open`)
-	if after := orders(); before != 1 || after != 1 {
+	if after := requests(); before != 1 || after != 1 {
 		t.Errorf("%d admin requests after a confirmation, and %d after Escape; want 1", before, after)
 	}
 }

@@ -3,6 +3,7 @@ package fullstack
 import (
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"testing/synctest"
@@ -18,6 +19,8 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
+
+var saysUnavailable = regexp.MustCompile(`messages? (is|are|may be) unavailable\.`)
 
 // checkSummary compares one gateway's health summary with the records on the disks of all running gateways.
 // The health checks start fresh each time, so the summary cannot rely on warnings that have a grace period.
@@ -50,7 +53,7 @@ func (s *site) checkSummary() {
 	}
 	fewest := slices.Min(append(slices.Collect(maps.Keys(byCopies)), s.stream.Replicas))
 	saysSafe, saysAllThere := strings.Contains(summary, " safe"), strings.HasSuffix(summary, "Nothing is lost.")
-	admitsWorse := strings.Contains(summary, "out of reach") || strings.Contains(summary, "be lost")
+	admitsWorse := saysUnavailable.MatchString(summary) || strings.Contains(summary, "be lost")
 	hidesOneCopy := s.stream.Replicas > 1 && int64(len(byCopies[1])) > counted.OneCopy
 	claimsAll := saysAllThere || seesAll && !admitsWorse
 	switch {
