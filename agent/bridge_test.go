@@ -140,7 +140,8 @@ func (a *Agent) storedIn(t *testing.T, stream string) (all []string) {
 	return all
 }
 
-// Each kind of rule works with each protocol, and no message crosses twice, comes back, or leaves the site without a rule.
+// Each kind of rule works with each protocol, and no message crosses twice, comes back, or leaves the site
+// without a rule.
 func TestBridgeRules(t *testing.T) {
 	t.Parallel()
 	const rules = `topics = [

@@ -67,7 +67,8 @@ func (s *sender) start(more string) (a *Agent, stop func()) {
 	return a, stop
 }
 
-// startWithUsers is start with three users: plant may do anything, display may read everything, and cam has only its own topics.
+// startWithUsers is start with three users: plant may do anything, display may read everything, and cam has
+// only its own topics.
 func (s *sender) startWithUsers() *Agent {
 	t := s.t
 	acl := filepath.Join(t.TempDir(), "acl")

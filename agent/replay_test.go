@@ -59,7 +59,8 @@ func wantError(t *testing.T, err error, parts ...string) {
 	}
 }
 
-// One command replays the partitions of all gateways, each to its target. Records differ from the originals only in one header.
+// One command replays the partitions of all gateways, each to its target. Records differ from the originals
+// only in one header.
 func TestReplayOnSite(t *testing.T) {
 	upstream := newUpstream(t, 4)
 	broker := upstream.ListenAddrs()[0]

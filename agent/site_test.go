@@ -151,8 +151,8 @@ func (g *restartedGateway) start(leads int) {
 	g.awaitRegistration(before.Incarnation, leads)
 }
 
-// awaitRegistration waits until g1 is registered with an incarnation after before, has all replicas in sync, and leads the
-// given number of partitions.
+// awaitRegistration waits until g1 is registered with an incarnation after before, has all replicas in sync,
+// and leads the given number of partitions.
 func (g *restartedGateway) awaitRegistration(before uint64, leads int) {
 	g.t.Helper()
 	await.True(g.t, func() bool {

@@ -1,5 +1,6 @@
-// Package admin is a gateway's HTTP server: it serves the status and the Prometheus metrics, carries out admin requests, and records
-// them in the audit log. Package api has the types of all requests and responses, and the client.
+// Package admin is a gateway's HTTP server: it serves the status and the Prometheus metrics, carries out admin
+// requests, and records them in the audit log. Package api has the types of all requests and responses, and
+// the client.
 //
 // [Server] serves HTTP on a unix socket that only the owner of the data directory can open, and on a TCP
 // address if one is configured:

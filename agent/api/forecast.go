@@ -6,8 +6,8 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// Forecast is the time until a gateway's disk is full: until it rejects new records, or drops the oldest ones of streams
-// with when_full = "drop_oldest". The zero value is ForecastUnknown.
+// Forecast is the time until a gateway's disk is full: until it rejects new records, or drops the oldest ones
+// of streams with when_full = "drop_oldest". The zero value is ForecastUnknown.
 type Forecast struct {
 	State   ForecastState `json:"state"`
 	Seconds int64         `json:"seconds,omitempty"` // 0 unless HasTime
@@ -23,8 +23,8 @@ const (
 	ForecastSteady  ForecastState = "steady"  // the backlog does not grow; Seconds is the longest outage that the disk could buffer
 	ForecastFilling ForecastState = "filling" // the backlog grows, and fills the disk in Seconds
 	ForecastFull    ForecastState = "full"
-	// ForecastPresumed is ForecastFilling for a gateway that has stopped reporting, assuming that only its uplink is down.
-	// Only package fleet sets it.
+	// ForecastPresumed is ForecastFilling for a gateway that has stopped reporting, assuming that only its
+	// uplink is down. Only package fleet sets it.
 	ForecastPresumed ForecastState = "presumed"
 )
 

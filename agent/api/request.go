@@ -41,7 +41,8 @@ const (
 // routes maps patterns to routes. It is fully populated during package initialization.
 var routes = map[string]*Route{}
 
-// Routes yields the pattern and the route of each admin request, in no particular order. Callers must not change the routes.
+// Routes yields the pattern and the route of each admin request, in no particular order. Callers must not
+// change the routes.
 func Routes() iter.Seq2[string, *Route] { return maps.All(routes) }
 
 // RouteFor returns the route with the given pattern, or nil if there is none.

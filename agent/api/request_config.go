@@ -17,7 +17,8 @@ var (
 	// GetSiteConfig returns the site's config documents, without the contents of their files, and the gateways'
 	// reports.
 	GetSiteConfig = query[*configdata.Site](Route{Pattern: "GET /config", Unavailable: ErrNoSiteConfig})
-	// ValidateSiteConfig returns the errors that this gateway's configuration would have with a document. It changes nothing.
+	// ValidateSiteConfig returns the errors that this gateway's configuration would have with a document. It
+	// changes nothing.
 	ValidateSiteConfig = endpoint[configdata.Document, configdata.Errors](Route{Pattern: "POST /config/validate", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes, Audit: AuditNever})
 	// ProposeSiteConfig starts rolling out a document to all gateways. The contents of files that the site
 	// already has may be omitted.

@@ -57,7 +57,8 @@ func (c *Client) SendUpgrade(ctx context.Context, file io.Reader, size int64, si
 type Package struct {
 	Version      string `json:"version"`      // in Debian's format
 	Architecture string `json:"architecture"` // armhf, arm64 or amd64
-	// Installation is only set by upgrade.System.Installed. It differs on each gateway, and after each installation or rollback.
+	// Installation is only set by upgrade.System.Installed. It differs on each gateway, and after each
+	// installation or rollback.
 	Installation string `json:"installation,omitempty"`
 }
 

@@ -19,9 +19,9 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// everySecret returns a config with every key of the sample that names a file with a secret, and the secrets: lines
-// of these files. The sample has the keys, so a new one can't be forgotten. The options of AWS_MSK_IAM and OAUTHBEARER exclude
-// each other, so mechanism selects one of them.
+// everySecret returns a config with every key of the sample that names a file with a secret, and the secrets:
+// lines of these files. The sample has the keys, so a new one can't be forgotten. The options of AWS_MSK_IAM
+// and OAUTHBEARER exclude each other, so mechanism selects one of them.
 func (s *script) everySecret(mechanism string) (toml string, secrets []string) {
 	ca := certstest.New(s, "plant")
 	needed := map[string]string{

@@ -115,7 +115,8 @@ stdout '"partition":"cistern.parked.mqtt/0"'
 `))
 }
 
-// The check tries the upstream of the file, or that of the site's config. A failure there has an exit status of its own.
+// The check tries the upstream of the file, or that of the site's config. A failure there has an exit status
+// of its own.
 func TestCheckTriesUpstream(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

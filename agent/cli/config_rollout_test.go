@@ -20,7 +20,8 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// startFlowing starts a gateway with an upstream that has these topics, and a device that publishes through each restart.
+// startFlowing starts a gateway with an upstream that has these topics, and a device that publishes through
+// each restart.
 func startFlowing(t *testing.T, topics ...string) (s *script, broker string) {
 	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, topics...))
 	await.NoError(t, err)
@@ -60,7 +61,8 @@ func TestRolloutChecksTheFlow(t *testing.T) {
 		t.Run(change, func(t *testing.T) {
 			t.Parallel()
 			s, _ := startFlowing(t, "mqtt")
-			// The rollout has no time limit that could be too short for a busy machine: the test cancels it when it has seen the reason.
+			// The rollout has no time limit that could be too short for a busy machine: the test cancels it
+			// when it has seen the reason.
 			var out await.Buffer
 			ctx, cancel := context.WithCancel(await.Context(t))
 			defer cancel()

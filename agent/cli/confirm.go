@@ -43,7 +43,8 @@ func confirm(c *cobra.Command, word string) error {
 	return withHint(errors.New("nothing was changed"), fmt.Sprintf("%q is not %s", human.Printable(line), word))
 }
 
-// confirmOnTerminal asks a question about a change that can be undone, unless the command has --yes or runs in a script.
+// confirmOnTerminal asks a question about a change that can be undone, unless the command has --yes or runs in
+// a script.
 func confirmOnTerminal(c *cobra.Command, question string) error {
 	in, isFile := c.InOrStdin().(*os.File)
 	if yes, _ := c.Flags().GetBool("yes"); yes || !isFile || !term.IsTerminal(int(in.Fd())) {

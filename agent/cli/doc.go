@@ -15,9 +15,9 @@
 //	output*.go, exit.go, permission.go              tables, progress, errors with hints
 //	config_change.go, config_upstream.go            flags and output of commands that change the site config
 //
-// Work that takes more than a request or two belongs in another package, which knows nothing of flags or terminals. It reports
-// progress and asks for confirmation through callbacks, and returns typed errors. The explain functions here, such as
-// explainUpgrade, turn those into hints and exit codes.
+// Work that takes more than a request or two belongs in another package, which knows nothing of flags or
+// terminals. It reports progress and asks for confirmation through callbacks, and returns typed errors. The
+// explain functions here, such as explainUpgrade, turn those into hints and exit codes.
 //
 //	agent/rollout/rolling       upgrade a gateway or a whole site
 //	agent/rollout/configpush    change the site config, directly or through the upstream cluster

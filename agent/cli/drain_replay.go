@@ -93,8 +93,8 @@ func (f *replayFlags) check(now time.Time) error {
 	return nil
 }
 
-// parseTime parses "now", an age before now, a date with an optional time and zone, or a Unix time in seconds or milliseconds.
-// The default zone is that of now.
+// parseTime parses "now", an age before now, a date with an optional time and zone, or a Unix time in seconds
+// or milliseconds. The default zone is that of now.
 func parseTime(s string, now time.Time) (t time.Time, ok bool) {
 	if s == "now" {
 		return now, true

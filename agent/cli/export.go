@@ -193,7 +193,8 @@ func (f *exportFlags) listOtherDrainers(c *cobra.Command, from export.Source) er
 	return nil
 }
 
-// otherDrainers describes the partitions that other gateways drain, and that may have a backlog. stream is "" for all streams.
+// otherDrainers describes the partitions that other gateways drain, and that may have a backlog. stream is ""
+// for all streams.
 func otherDrainers(d *api.Document, stream string) (lines []string) {
 	for s, p := range d.Partitions() {
 		selected := slices.Contains([]string{"", s.Name, s.Origin}, stream)

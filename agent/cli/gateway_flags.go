@@ -62,8 +62,8 @@ func serviceAs(u *privdrop.User) *service.Service {
 // dataError is an error of load after which the data directory must not be used at all.
 type dataError struct{ error }
 
-// read reads the local config that the flags name. The flag --data overrides the file's data directory. The caller must not use
-// that directory, except through an api.Client: see load.
+// read reads the local config that the flags name. The flag --data overrides the file's data directory. The
+// caller must not use that directory, except through an api.Client: see load.
 func (f *gatewayFlags) read() (config.Config, error) {
 	if _, err := os.Stat(config.MainFile); err == nil && f.config == "" && f.data == "" {
 		f.config = config.MainFile
@@ -91,8 +91,8 @@ func checkNotPlanted(file string) error {
 // packagedConfig is the config of the installed package.
 var packagedConfig = config.PackageDir + "/" + config.MainFile
 
-// loadExisting is load for commands that need an existing gateway. Without flags, and without a gateway in this directory, it loads
-// packagedConfig.
+// loadExisting is load for commands that need an existing gateway. Without flags, and without a gateway in
+// this directory, it loads packagedConfig.
 func (f *gatewayFlags) loadExisting() (config.Config, error) {
 	f.chooseExisting()
 	return f.load()

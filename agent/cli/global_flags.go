@@ -37,8 +37,8 @@ func globalBool(c *cobra.Command, name string, value *bool) {
 	c.Flags().BoolVar(value, name, false, globals.Lookup(name).Usage)
 }
 
-// addGlobalFlags adds the global flags to the root. They are hidden, so that completion and manual pages offer only those
-// that a command supports.
+// addGlobalFlags adds the global flags to the root. They are hidden, so that completion and manual pages offer
+// only those that a command supports.
 func addGlobalFlags(root *cobra.Command) {
 	globalFlags().VisitAll(func(f *pflag.Flag) {
 		f.Hidden = true

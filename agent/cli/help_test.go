@@ -14,7 +14,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// mention matches a command line in a message or a help text: between quotes, or after a prompt. It ends before a pipe or the like.
+// mention matches a command line in a message or a help text: between quotes, or after a prompt. It ends
+// before a pipe or the like.
 var mention = regexp.MustCompile(`(?m)(?:\x60|(?:^|[\w.:] )"|\$ |sudo )cistern ([a-z][^\x60"|&<>#;%\\\n]*)`)
 
 // Every command mentioned in the binary's messages, the package's files or the guides exists and has the

@@ -75,8 +75,8 @@ func printMigration(out io.Writer, m setup.Migration) {
 	}
 }
 
-// restartGateway restarts the service, and returns a client for it. Without systemd it prints the command that starts the
-// gateway, followed by the next step in then, and returns nil, nil.
+// restartGateway restarts the service, and returns a client for it. Without systemd it prints the command that
+// starts the gateway, followed by the next step in then, and returns nil, nil.
 func restartGateway(c *cobra.Command, g *setup.Gateway, in *setup.Installed, then string) (*api.Client, error) {
 	client, err := g.Restart(c.Context(), in)
 	switch {

@@ -21,8 +21,8 @@ import (
 
 const serviceUID = 65534
 
-// machine has a root-owned config, a data directory owned by the service user, and a root-owned directory with the file "secret".
-// Commands run in processes of their own, since they change their user.
+// machine has a root-owned config, a data directory owned by the service user, and a root-owned directory with
+// the file "secret". Commands run in processes of their own, since they change their user.
 type machine struct {
 	*testing.T
 	config, data, private string

@@ -293,7 +293,8 @@ func (l *receiptLine) end() {
 	}
 }
 
-// describeReceipt returns a text like "delivered to press-7 14:02:12". The time is by the site's clock. It has a date if that is not today.
+// describeReceipt returns a text like "delivered to press-7 14:02:12". The time is by the site's clock. It has
+// a date if that is not today.
 func describeReceipt(r *downlink.Receipt, now time.Time) string {
 	step := fmt.Sprintf("%s at %s", r.State, r.Site)
 	if r.Client != "" {

@@ -58,7 +58,8 @@ func newSiteInvite() *cobra.Command {
 	return c
 }
 
-// trustedUpgradeKeys returns the text of an upgrade.pub that the gateway's service can't have written, or nil if there is none.
+// trustedUpgradeKeys returns the text of an upgrade.pub that the gateway's service can't have written, or nil
+// if there is none.
 func (f *gatewayFlags) trustedUpgradeKeys() ([]byte, error) {
 	path := filepath.Join(filepath.Dir(f.config), upgrade.PublicFile)
 	switch {

@@ -146,7 +146,8 @@ func printMember(out io.Writer, j *setup.Join, d *api.Document) error {
 	return err
 }
 
-// printUnnamed prints a warning for each listener whose certificate has neither the gateway's name, in any domain, nor its address.
+// printUnnamed prints a warning for each listener whose certificate has neither the gateway's name, in any
+// domain, nor its address.
 func printUnnamed(out io.Writer, c *config.Config, name, address string) {
 	for _, l := range c.MQTT.Listeners {
 		if l.CertFile == "" {

@@ -160,7 +160,8 @@ func TestInitAndJoin(t *testing.T) {
 	a.awaitRetained(map[string]string{"both": "a", "only/a": "a", "only/b": "b"})
 }
 
-// A user from a password file is removed on all gateways, and a restart with a copy of that file does not bring it back.
+// A user from a password file is removed on all gateways, and a restart with a copy of that file does not
+// bring it back.
 func TestRemoveUserOfCopiedFile(t *testing.T) {
 	t.Parallel()
 	a, b := newMember(t, "a"), newMember(t, "b")

@@ -59,15 +59,16 @@ func newStatus() *cobra.Command {
 	}, showStatus)
 }
 
-// statusJSON is the JSON of `cistern status`: the document of one gateway, with the summary, problems and gateways of its site.
+// statusJSON is the JSON of `cistern status`: the document of one gateway, with the summary, problems and
+// gateways of its site.
 type statusJSON struct {
 	*api.Document
 	Problems []fleet.Problem `json:"problems"`
 	Gateways []fleet.Gateway `json:"gateways"`
 }
 
-// viewCommand returns c as a command that prints the view of a site, and the document of one of its gateways. The function
-// choose returns the part that is printed as JSON.
+// viewCommand returns c as a command that prints the view of a site, and the document of one of its gateways.
+// The function choose returns the part that is printed as JSON.
 func viewCommand(c *cobra.Command, choose func(*api.Document, *fleet.View) (any, error), show func(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wide bool)) *cobra.Command {
 	var wide bool
 	wideFlag(c, &wide)

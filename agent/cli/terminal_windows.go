@@ -6,7 +6,8 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// enableEscapes makes a console interpret escape sequences, and reports whether it does. x/term does that only for input.
+// enableEscapes makes a console interpret escape sequences, and reports whether it does. x/term does that only
+// for input.
 func enableEscapes(f *os.File) bool {
 	var mode uint32
 	h := windows.Handle(f.Fd())

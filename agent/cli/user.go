@@ -184,7 +184,8 @@ func openPasswordFile(file string) (*users.File, error) {
 	return users.Open(file)
 }
 
-// checkPasswordFile returns an error if the directory of a password file is missing, or if the file holds something else.
+// checkPasswordFile returns an error if the directory of a password file is missing, or if the file holds
+// something else.
 func checkPasswordFile(file string) error {
 	dir := filepath.Dir(file)
 	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {

@@ -94,8 +94,8 @@ func addToStore(c *cobra.Command, flags *userFlags, name string, generate bool) 
 	return nil
 }
 
-// setPassword calls store with the hash of a new password. It prints a generated password alone on stdout, and returns the writer
-// for all further output.
+// setPassword calls store with the hash of a new password. It prints a generated password alone on stdout, and
+// returns the writer for all further output.
 func setPassword(c *cobra.Command, generate bool, store func(hash string) error) (notes io.Writer, err error) {
 	password, err := newPassword(c, generate)
 	if err != nil {

@@ -81,7 +81,8 @@ func MigrateSiteConfig(text string) string {
 	return string(migrated)
 }
 
-// RejectRenamed returns [configdata.Errors] if the parsed values of a new site config use a previous option name or value.
+// RejectRenamed returns [configdata.Errors] if the parsed values of a new site config use a previous option
+// name or value.
 func RejectRenamed(values map[string]any) error {
 	var errs configdata.Errors
 	for _, r := range findRenamed("", values) {

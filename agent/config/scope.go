@@ -34,7 +34,8 @@ func cutScope(comment string) (allowed, scope string) {
 	return allowed, scope
 }
 
-// ScopeOf returns the scope of an option or a table in this configuration, such as site.zone. Unknown ones are SiteWide.
+// ScopeOf returns the scope of an option or a table in this configuration, such as site.zone. Unknown ones are
+// SiteWide.
 func (c *Config) ScopeOf(path string) Scope {
 	for path != "" {
 		table, key := split(path)

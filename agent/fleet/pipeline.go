@@ -17,7 +17,8 @@ type Pipeline struct {
 	Out      Stage `json:"out"`
 	Upstream Stage `json:"upstream"`
 
-	// Buffer is the most urgent forecast of the gateways, such as "could buffer about 14 months"; "" if none has a time.
+	// Buffer is the most urgent forecast of the gateways, such as "could buffer about 14 months"; "" if none
+	// has a time.
 	Buffer string `json:"buffer,omitempty"`
 }
 

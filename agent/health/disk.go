@@ -50,7 +50,8 @@ func (r *Reporter) dropsOnly() bool {
 	return drops
 }
 
-// checkDisk sets d.Storage.Forecast, and updates the warnings about disk space. The uplink's warnings must be up to date.
+// checkDisk sets d.Storage.Forecast, and updates the warnings about disk space. The uplink's warnings must be
+// up to date.
 func (r *Reporter) checkDisk(d *api.Document) {
 	h, s := r.health, &d.Storage
 	warnings := h.Active()

@@ -21,7 +21,8 @@ const (
 	growthStep     = 2        // the backlog counts as growing after two such steps
 )
 
-// minGrowth is the fraction of new bytes that must stay in the backlog for it to count as growing. Less may be records in flight.
+// minGrowth is the fraction of new bytes that must stay in the backlog for it to count as growing. Less may be
+// records in flight.
 const minGrowth = 0.05
 
 // forecaster predicts when the disk will be full, based on the store's usage in each minute of the last four
@@ -97,8 +98,8 @@ func (f *forecaster) forecast(stalled bool) api.Forecast {
 	return api.Forecast{State: state, Seconds: max(1, int64(min(free/rate, float64(api.MaxForecastSeconds))))}
 }
 
-// sinceRise returns the minutes since traffic rose to more than twice its usual peak, if it is still there. Otherwise it
-// returns all of them. A daily mean would take a day to notice new devices.
+// sinceRise returns the minutes since traffic rose to more than twice its usual peak, if it is still there.
+// Otherwise it returns all of them. A daily mean would take a day to notice new devices.
 func sinceRise(minutes []int64) []int64 {
 	level := slices.Min(lastN(minutes, minRise))
 	start := len(minutes)

@@ -15,7 +15,8 @@ import (
 	"cistern/segstore/replica"
 )
 
-// Package api mirrors some types of the engines. The compiler checks their fields where they are converted, but it ignores tags.
+// Package api mirrors some types of the engines. The compiler checks their fields where they are converted,
+// but it ignores tags.
 func TestMirrorsHaveTheSameJSON(t *testing.T) {
 	for _, pair := range [][2]any{
 		{api.StoreStats{}, segstore.Stats{}},

@@ -11,8 +11,8 @@ type Stage int
 
 // The stages, in shutdown order.
 const (
-	// Servers are the parts that accept records, and those that serve their clients. The last commit follows them, except
-	// after a power failure: then it comes first, so that a slow client cannot delay it.
+	// Servers are the parts that accept records, and those that serve their clients. The last commit follows
+	// them, except after a power failure: then it comes first, so that a slow client cannot delay it.
 	Servers Stage = iota + 1
 	// Uplink is the drain. After it has stopped, the agent writes the last drain positions to the site.
 	Uplink

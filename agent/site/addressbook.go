@@ -22,8 +22,8 @@ import (
 type AddressBook struct {
 	Key      string            `json:"key"`      // fingerprint of the site key; the file is ignored if the key differs
 	Gateways map[string]string `json:"gateways"` // gossip addresses of the other gateways, by name
-	// Expect replaces bootstrap_expect until this gateway is a member: 1 for the first gateway of a site, and 0 for one that
-	// was invited to an existing site, and must not form another. Nil keeps bootstrap_expect.
+	// Expect replaces bootstrap_expect until this gateway is a member: 1 for the first gateway of a site, and
+	// 0 for one that was invited to an existing site, and must not form another. Nil keeps bootstrap_expect.
 	Expect *int `json:"expect,omitempty"`
 }
 

@@ -154,8 +154,8 @@ func (d *Dir) orphanStreams(keep func(metadata.StreamConfig) bool) error {
 	return errors.Join(err, d.Store.ForgetUnclean()) // the new logs are empty, so they lack no records
 }
 
-// addParkedCursors saves a drain cursor for each parked log, at the first record that the partition's leader does not have
-// yet.
+// addParkedCursors saves a drain cursor for each parked log, at the first record that the partition's leader
+// does not have yet.
 func (d *Dir) addParkedCursors() error {
 	if err := forward.SkipReplicated(d.Store); err != nil {
 		return err

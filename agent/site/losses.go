@@ -71,8 +71,8 @@ func (s *Site) reportRollback(ctx context.Context) {
 	}
 }
 
-// reportLosses copies this gateway's losses, and the number of records that only it has, to the site's metadata. The usual response to
-// a damaged disk is to replace it, and the warning has to survive that.
+// reportLosses copies this gateway's losses, and the number of records that only it has, to the site's
+// metadata. The usual response to a damaged disk is to replace it, and the warning has to survive that.
 func (s *Site) reportLosses(ctx context.Context) error {
 	reportedAt := map[metadata.LossCause]time.Time{}
 	var countedAt time.Time

@@ -82,7 +82,8 @@ func (s *Site) Fitness() (vip.Fitness, string) {
 	return f.fitness()
 }
 
-// hangingFlush is the time after which a flush counts as hanging. An SD card's garbage collection may take a few seconds.
+// hangingFlush is the time after which a flush counts as hanging. An SD card's garbage collection may take a
+// few seconds.
 const hangingFlush = 5 * time.Second
 
 // fitnessInputs holds the inputs that decide whether a gateway can acknowledge messages. They are states

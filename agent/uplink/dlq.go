@@ -26,7 +26,8 @@ const (
 	maxDLQDiskBytes = 640 << 20
 )
 
-// dlqDir is the subdirectory of the data directory that holds the dead-letter queue. Its name is part of the on-disk format.
+// dlqDir is the subdirectory of the data directory that holds the dead-letter queue. Its name is part of the
+// on-disk format.
 const dlqDir = "cistern.quarantine"
 
 // dlq is the dead-letter queue, metadata.DLQStream, which holds the records that the upstream rejects

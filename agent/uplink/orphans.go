@@ -194,7 +194,8 @@ func (o *Orphans) setOffering(stream string) {
 	o.offering = stream
 }
 
-// maxAdoptionWait limits AwaitAdoption. A registration and an adoption take well below a second if the site has a majority.
+// maxAdoptionWait limits AwaitAdoption. A registration and an adoption take well below a second if the site
+// has a majority.
 const maxAdoptionWait = 5 * time.Second
 
 // AwaitAdoption waits up to a few seconds for the site to adopt this gateway's orphaned backlog. Devices
@@ -217,7 +218,8 @@ func (o *Orphans) AwaitAdoption(ctx context.Context) {
 	}
 }
 
-// updateAdopted proposes the adoption of a stream that the site does not have yet, or removes one that it no longer has.
+// updateAdopted proposes the adoption of a stream that the site does not have yet, or removes one that it no
+// longer has.
 func (o *Orphans) updateAdopted(ctx context.Context, c metadata.StreamConfig) error {
 	image, isMember := o.siteImage()
 	if !isMember || image.Streams[c.Name] != nil || o.cfg.Cursors.isDraining(c.Name) {
@@ -347,8 +349,9 @@ func (d *drainedStream) isExpired(s *metadata.StreamState, local localCopies, no
 // their drain to a gateway with an uplink.
 const orphanWaitTimeout = time.Minute
 
-// AwaitsOlder implements drain.Config.AwaitsOlder. A partition waits for all partitions of older adopted streams with the same
-// origin, since the number of partitions may differ. It does not wait long for one that is paused or stuck.
+// AwaitsOlder implements drain.Config.AwaitsOlder. A partition waits for all partitions of older adopted
+// streams with the same origin, since the number of partitions may differ. It does not wait long for one that
+// is paused or stuck.
 func (o *Orphans) AwaitsOlder(p metadata.PartitionID) bool {
 	offering, image, pending := o.older()
 	waits := drain.IsOlderStream(offering, p.Stream)

@@ -169,8 +169,8 @@ type age struct {
 	time   time.Time
 }
 
-// recordTime returns the time of the record at an offset, or zero if it can't be read. It reads the log only if the offset
-// has changed.
+// recordTime returns the time of the record at an offset, or zero if it can't be read. It reads the log only
+// if the offset has changed.
 func (o *Upstream) recordTime(log *segstore.Log, offset int64) time.Time {
 	if known, ok := o.ages.Load(log.Partition()); ok && known.(age).offset == offset {
 		return known.(age).time

@@ -210,7 +210,8 @@ func (o *Upstream) addPossibleDuplicates(u status.InDoubtRange) {
 	}
 }
 
-// addRestamped counts records for the warning TIMESTAMPS_REPLACED. As in addPossibleDuplicates, a failed write does not stop the drain.
+// addRestamped counts records for the warning TIMESTAMPS_REPLACED. As in addPossibleDuplicates, a failed write
+// does not stop the drain.
 func (o *Upstream) addRestamped(p metadata.PartitionID, records int64) {
 	if err := drain.AddRestamped(o.store.State(), p, records); err != nil {
 		o.log.Warn("the count of replaced timestamps can't be stored", "partition", p, "records", records, "error", err)

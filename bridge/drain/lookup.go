@@ -300,8 +300,8 @@ func (l *lookup) hasAnchor(ctx context.Context, r *flowState) (bool, error) {
 	return s.next >= r.Position || r.UpstreamOffset <= l.start, err
 }
 
-// cannotIdentifyBatches reports whether the lookup has no way to tell the flow's batches from others, because the upstream
-// lacks or denies the necessary requests.
+// cannotIdentifyBatches reports whether the lookup has no way to tell the flow's batches from others, because
+// the upstream lacks or denies the necessary requests.
 func (l *lookup) cannotIdentifyBatches() bool { return !l.canList || l.cannotScan }
 
 // moveToEnd makes later scans for a flow with no present records start at the current end of the upstream

@@ -401,7 +401,8 @@ func (s *simulation) stepCatchUp() {
 	s.onBroker(func(br *broker) { br.lagging, br.hw = false, br.end })
 }
 
-// stepUnreplicated lets the gateway look up its position while only the leader has its last batch. Then the leader dies.
+// stepUnreplicated lets the gateway look up its position while only the leader has its last batch. Then the
+// leader dies.
 func (s *simulation) stepUnreplicated() {
 	n := s.current()
 	if !s.plan.lags || n == nil {

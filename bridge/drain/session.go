@@ -34,7 +34,8 @@ type ProducerSession struct {
 	// Private is true if this process generated the cursor's seed and the cursor will not outlive the
 	// process. No one else can have sent records under its producer IDs, so lookups don't search for any.
 	Private bool
-	// Acked is the offset below which the records of an orphaned log are known to have been acknowledged by its previous site.
+	// Acked is the offset below which the records of an orphaned log are known to have been acknowledged by
+	// its previous site.
 	Acked int64
 }
 

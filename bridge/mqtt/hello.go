@@ -85,7 +85,8 @@ func recordLimit(hello cryptobyte.String) (limit uint32) {
 	return limit
 }
 
-// extensionsOf returns the extensions of a ClientHello (RFC 8446, section 4.1.2), or nil if it has none or is malformed.
+// extensionsOf returns the extensions of a ClientHello (RFC 8446, section 4.1.2), or nil if it has none or is
+// malformed.
 func extensionsOf(hello cryptobyte.String) (extensions cryptobyte.String) {
 	const versionAndRandom = 2 + 32
 	var sessionID, suites, compressions cryptobyte.String

@@ -62,8 +62,8 @@ const (
 	propertyOrigin = "cistern.origin" // the marker of an Origin
 )
 
-// CurrentName returns the current name of a header in a stored record, which an earlier version may have written. Use it
-// to find HeaderRejected and HeaderPosition; no other header has been renamed.
+// CurrentName returns the current name of a header in a stored record, which an earlier version may have
+// written. Use it to find HeaderRejected and HeaderPosition; no other header has been renamed.
 func CurrentName(header string) string {
 	switch header {
 	case "cistern.refused":

@@ -10,22 +10,24 @@ type Route struct {
 	Filter string `toml:"filter"` // MQTT topic filter
 	Stream string `toml:"stream"`
 
-	// Key is the template for the key of the record. It may contain {topic}, {clientid}, {sparkplug} for the edge node of
-	// a Sparkplug topic, and {1}, {2}, ... for a level of the topic, which is empty if the topic has fewer levels. ""
-	// means {topic}. Records with the same key keep their order.
+	// Key is the template for the key of the record. It may contain {topic}, {clientid}, {sparkplug} for the
+	// edge node of a Sparkplug topic, and {1}, {2}, ... for a level of the topic, which is empty if the topic
+	// has fewer levels. "" means {topic}. Records with the same key keep their order.
 	Key string `toml:"key"`
 
 	Tombstone bool          `toml:"tombstone"` // an empty payload becomes a null value
 	Acks      metadata.Acks // with AcksNone, messages are acknowledged before their commit
 
-	// Local means that the stream does not drain. Its records take no room from the backlog, so no quota applies to them.
+	// Local means that the stream does not drain. Its records take no room from the backlog, so no quota
+	// applies to them.
 	Local bool
 
 	// OmitsTopic leaves the header mqtt.topic out if the key is the topic.
 	OmitsTopic bool
 
-	// HasKafkaProducers means that Kafka clients may write to the stream. They choose stream and partition by rules of their
-	// own (librdkafka hashes keys with CRC-32), so a record with any topic may be in any of its partitions.
+	// HasKafkaProducers means that Kafka clients may write to the stream. They choose stream and partition by
+	// rules of their own (librdkafka hashes keys with CRC-32), so a record with any topic may be in any of its
+	// partitions.
 	HasKafkaProducers bool
 
 	// Partitions are the partitions of the stream that are used. If it is nil, all are.

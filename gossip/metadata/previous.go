@@ -2,8 +2,8 @@ package metadata
 
 import "strings"
 
-// Names that earlier versions gave to internal streams. Existing streams keep them, because state entries, drain cursors
-// and the site's metadata refer to streams by name.
+// Names that earlier versions gave to internal streams. Existing streams keep them, because state entries,
+// drain cursors and the site's metadata refer to streams by name.
 const (
 	previousRejectedStream = ReservedPrefix + "refused"
 	// previousOrphanPrefix sorts before OrphanPrefix, so orphaned streams still sort by age.
@@ -25,9 +25,9 @@ func cutOrphanPrefix(name string) (rest string, ok bool) {
 	return strings.CutPrefix(name, OrphanPrefix)
 }
 
-// KeepOrphanPrefix returns name, which must start with OrphanPrefix, with the prefix of the stream from which it was derived.
-// It returns name unchanged if that stream is not orphaned. An orphaned stream must keep its prefix when it is renamed, or
-// it would be drained after newer ones.
+// KeepOrphanPrefix returns name, which must start with OrphanPrefix, with the prefix of the stream from which
+// it was derived. It returns name unchanged if that stream is not orphaned. An orphaned stream must keep its
+// prefix when it is renamed, or it would be drained after newer ones.
 func KeepOrphanPrefix(name, derivedFrom string) string {
 	if strings.HasPrefix(derivedFrom, previousOrphanPrefix) {
 		return previousOrphanPrefix + strings.TrimPrefix(name, OrphanPrefix)

@@ -48,8 +48,9 @@ const (
 // The downlink streams, with one partition each. They are ordinary streams of the site, but only gateways
 // write to them.
 //
-// The name of CommandsStream is part of the on-disk format and cannot change: the site's metadata, the positions of MQTT
-// sessions, retained messages and the site config all refer to it, and they cannot be updated atomically.
+// The name of CommandsStream is part of the on-disk format and cannot change: the site's metadata, the
+// positions of MQTT sessions, retained messages and the site config all refer to it, and they cannot be
+// updated atomically.
 const (
 	CommandsStream = "cistern-orders"   // commands from the upstream to devices; never drained
 	ReceiptsStream = "cistern-receipts" // delivery receipts for the senders of those commands
@@ -111,9 +112,10 @@ func IsAdopted(name string) bool {
 	return isOrphan && strings.IndexAny(rest, "-.") == orphanDigits && rest[orphanDigits] == '-'
 }
 
-// RetryName returns the name under which the drain resends dead letters of the stream origin. orphan is the orphaned
-// stream that holds them in the dead-letter queue's store, and store is that store's ID. No store contains a stream with
-// this name, but a drain cursor is saved under it, so the result for given arguments must never change.
+// RetryName returns the name under which the drain resends dead letters of the stream origin. orphan is the
+// orphaned stream that holds them in the dead-letter queue's store, and store is that store's ID. No store
+// contains a stream with this name, but a drain cursor is saved under it, so the result for given arguments
+// must never change.
 func RetryName(store []byte, orphan, origin string) string {
 	rest, _ := cutOrphanPrefix(orphan)
 	number, _, _ := strings.Cut(rest, ".")

@@ -67,8 +67,9 @@ import (
 // # Recovery
 //
 // A disk can lose writes that it reported as synced. A leader that has just started therefore appends nothing
-// until every in-sync follower has either fetched or left the ISR (isAwaitingFollowers), and it hands leadership over to
-// a follower that turns out to have a more complete log (followerIsAhead). A leader whose journal fails resigns.
+// until every in-sync follower has either fetched or left the ISR (isAwaitingFollowers), and it hands
+// leadership over to a follower that turns out to have a more complete log (followerIsAhead). A leader whose
+// journal fails resigns.
 //
 // The rest of the file follows the same order. Calls to p.without always return false in production. The
 // simulator uses them to disable individual safety rules and demonstrate the failure that each one prevents;
@@ -1154,9 +1155,10 @@ func (p *Partition) ResetSynced(at int64) Effects {
 // Until a replica has compared its log with the others, it must assume that the disk has lost the tail of
 // that log.
 
-// isAwaitingFollowers reports whether a recovering leader is still waiting for the first fetch from an in-sync follower,
-// which may have more records than it does. While it waits, the leader appends nothing, because a record in
-// the new epoch would be taken as proof that its log is complete. Nor does it tell any follower to truncate.
+// isAwaitingFollowers reports whether a recovering leader is still waiting for the first fetch from an in-sync
+// follower, which may have more records than it does. While it waits, the leader appends nothing, because a
+// record in the new epoch would be taken as proof that its log is complete. Nor does it tell any follower to
+// truncate.
 func (p *Partition) isAwaitingFollowers() bool {
 	return p.recovering && !p.without(WithoutSuccession) && p.followerMayDiffer()
 }

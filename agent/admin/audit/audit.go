@@ -1,4 +1,5 @@
-// Package audit keeps the audit log: a [Record] of who did what, and when, for each administrative action and each data export.
+// Package audit keeps the audit log: a [Record] of who did what, and when, for each administrative action and
+// each data export.
 //
 // The records are stored in the stream metadata.AuditStream, which is replicated and can be drained like any
 // other. However, operators often act when the site has no majority, the disk is full, or the gateway is
@@ -220,8 +221,8 @@ func write(data, id string, value []byte) error {
 	return atomicfile.WriteBytes(recordPath(data, id), value)
 }
 
-// Add records a finished action, and returns when the record is durable. It sets ID, Time, Clock, Site and Gateway. If the record
-// can't be written, it stays in memory, and Problem reports that.
+// Add records a finished action, and returns when the record is durable. It sets ID, Time, Clock, Site and
+// Gateway. If the record can't be written, it stays in memory, and Problem reports that.
 func (l *Log) Add(r Record) {
 	if l != nil {
 		l.complete(&r)
@@ -272,8 +273,8 @@ func (l *Log) Begin(ctx context.Context, r Record) (_ context.Context, finish fu
 	}
 }
 
-// SetDetails sets the Details of the action that ctx belongs to, if any, and makes its record durable. Only the goroutine that has
-// called Begin may call it.
+// SetDetails sets the Details of the action that ctx belongs to, if any, and makes its record durable. Only
+// the goroutine that has called Begin may call it.
 func SetDetails(ctx context.Context, details any) {
 	if p, ok := ctx.Value(pendingKey{}).(*pending); ok {
 		p.record.Details = details

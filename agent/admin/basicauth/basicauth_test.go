@@ -55,8 +55,8 @@ func start(t *testing.T) *server {
 	return s
 }
 
-// get sends a request from a loopback address on a new connection, and returns the status of the response. It returns 0 if
-// the connection was closed.
+// get sends a request from a loopback address on a new connection, and returns the status of the response. It
+// returns 0 if the connection was closed.
 func (s *server) get(from, user, password string) int {
 	s.t.Helper()
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}

@@ -9,8 +9,9 @@ import (
 	"cistern/bridge/auth/userlist"
 )
 
-// Sign signs the named users with the operator's key, and returns how many lacked that signature. The store must have been
-// opened with hashes. Sign returns [ErrNoKey] without a key, and an [*UnknownUserError] for an unknown name.
+// Sign signs the named users with the operator's key, and returns how many lacked that signature. The store
+// must have been opened with hashes. Sign returns [ErrNoKey] without a key, and an [*UnknownUserError] for an
+// unknown name.
 //
 // If names is empty, Sign signs all users that need it, but first passes them to confirm, because a stolen
 // gateway may have added users of its own. An error from confirm aborts the change. Users that currently

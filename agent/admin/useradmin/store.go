@@ -1,5 +1,5 @@
-// Package useradmin changes the users of a running gateway from the operator's side: it adds, removes, imports and signs
-// them through the admin API. Package users is the store on the gateway.
+// Package useradmin changes the users of a running gateway from the operator's side: it adds, removes, imports
+// and signs them through the admin API. Package users is the store on the gateway.
 package useradmin
 
 import (
@@ -46,7 +46,8 @@ type Store struct {
 	readAt  time.Time
 }
 
-// Open reads the users of a gateway. Reading their hashes is an export, which needs an operator's key on a remote gateway.
+// Open reads the users of a gateway. Reading their hashes is an export, which needs an operator's key on a
+// remote gateway.
 func Open(ctx context.Context, client *api.Client, loadKey KeyFunc, withHashes bool) (s *Store, err error) {
 	s = &Store{client: client, loadKey: loadKey, readAt: time.Now()}
 	if withHashes {

@@ -126,7 +126,8 @@ func (d *Draft) Unset(path string) error {
 	return nil
 }
 
-// stopIgnoring removes an option, or a table with its options, from config.IgnoreLocalKey. It reports whether one was there.
+// stopIgnoring removes an option, or a table with its options, from config.IgnoreLocalKey. It reports whether
+// one was there.
 func (d *Draft) stopIgnoring(path string) bool {
 	list, _ := d.values[config.IgnoreLocalKey].([]any)
 	rest := slices.DeleteFunc(slices.Clone(list), func(v any) bool { return strings.HasPrefix(fmt.Sprint(v, "."), path+".") })
@@ -385,8 +386,8 @@ func Streams(d *configdata.Document) map[string]map[string]any {
 	return all
 }
 
-// ChangedOptions returns the names of the options that differ between two documents, sorted. A list of tables counts as one option,
-// except for streams. Either document may be nil.
+// ChangedOptions returns the names of the options that differ between two documents, sorted. A list of tables
+// counts as one option, except for streams. Either document may be nil.
 func ChangedOptions(a, b *configdata.Document) (names []string) {
 	before, after := optionValues(a), optionValues(b)
 	for _, name := range slices.Concat(slices.Collect(maps.Keys(before)), slices.Collect(maps.Keys(after))) {

@@ -1,5 +1,6 @@
-// Package digest condenses a gateway's full status into its short report ([NewReport]), and counts the records that lack copies
-// ([Durability]). Both are pure functions of an api.Document, so they also work on the status of another gateway.
+// Package digest condenses a gateway's full status into its short report ([NewReport]), and counts the records
+// that lack copies ([Durability]). Both are pure functions of an api.Document, so they also work on the status
+// of another gateway.
 package digest
 
 import (

@@ -125,8 +125,8 @@ func TestBootTimeIsStored(t *testing.T) {
 	}
 }
 
-// TestNextProcessStoresBootTime: if the clock is set after the process has restarted, the new process stores the time of
-// the boot.
+// TestNextProcessStoresBootTime: if the clock is set after the process has restarted, the new process stores
+// the time of the boot.
 func TestNextProcessStoresBootTime(t *testing.T) {
 	b := newTestBoard()
 	b.reboot()

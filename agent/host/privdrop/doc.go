@@ -14,9 +14,10 @@
 // should. CLI commands get this by default: gatewayFlags.load in agent/cli calls Enter before it returns the
 // path of a data directory.
 //
-// Only the effective IDs change. The real user ID stays 0 and the process is not dumpable, so the user can't trace or signal it,
-// or use its /proc/PID/root, fd or environ. That is why this package starts no child process as the user: the user could take
-// over such a child, and with it a view of the system without the service's sandbox, root's environment, and root's terminal.
+// Only the effective IDs change. The real user ID stays 0 and the process is not dumpable, so the user can't
+// trace or signal it, or use its /proc/PID/root, fd or environ. That is why this package starts no child
+// process as the user: the user could take over such a child, and with it a view of the system without the
+// service's sandbox, root's environment, and root's terminal.
 //
 // Files that root does rely on, such as the upgrade keys, must pass [CheckRootOnly].
 //

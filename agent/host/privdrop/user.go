@@ -199,7 +199,8 @@ func Restore() func() {
 	return Leave
 }
 
-// Do calls f with the permissions of u. That affects all goroutines. Calls may be nested, but must not overlap otherwise.
+// Do calls f with the permissions of u. That affects all goroutines. Calls may be nested, but must not overlap
+// otherwise.
 func (u *User) Do(f func() error) error {
 	defer Restore()()
 	if err := u.Enter(); err != nil {
@@ -211,8 +212,8 @@ func (u *User) Do(f func() error) error {
 // Do calls f with the permissions of the user who controls a directory: see Find.
 func Do(dir string, f func() error) error { return Find(dir).Do(f) }
 
-// AsRoot calls f with root's permissions, if the process has entered a user. Only the calling goroutine and the child processes
-// that it starts have them. f must not use a path that the user controls, or has chosen.
+// AsRoot calls f with root's permissions, if the process has entered a user. Only the calling goroutine and
+// the child processes that it starts have them. f must not use a path that the user controls, or has chosen.
 func AsRoot[T any](f func() (T, error)) (T, error) {
 	e := entered.Load()
 	if e == nil {

@@ -125,7 +125,8 @@ func (h *Heartbeat) Start(log *slog.Logger) (stop func()) {
 	}
 }
 
-// watchdogPeriod returns the timeout of the service manager's watchdog, or 0 if it has none. See sd_watchdog_enabled(3).
+// watchdogPeriod returns the timeout of the service manager's watchdog, or 0 if it has none. See
+// sd_watchdog_enabled(3).
 func watchdogPeriod() time.Duration {
 	pid := os.Getenv("WATCHDOG_PID")
 	if os.Getenv("NOTIFY_SOCKET") == "" || pid != "" && pid != strconv.Itoa(os.Getpid()) {

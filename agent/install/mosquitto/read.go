@@ -157,7 +157,8 @@ func words(text string) []string {
 	return strings.FieldsFunc(text, func(r rune) bool { return r == ' ' })
 }
 
-// parse sets the value of a directive, and adds it to its section. It returns an error if Mosquitto would reject the line.
+// parse sets the value of a directive, and adds it to its section. It returns an error if Mosquitto would
+// reject the line.
 func (p *fileParser) parse(d *directive, rest string) error {
 	spec, ok := specs[d.name]
 	if !ok {

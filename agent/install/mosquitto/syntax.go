@@ -120,7 +120,8 @@ func optional(s syntax) syntax {
 	}
 }
 
-// portAndHost is the syntax of a listener line. The value is the port in decimal, and then a host or the path of a Unix socket.
+// portAndHost is the syntax of a listener line. The value is the port in decimal, and then a host or the path
+// of a Unix socket.
 func portAndHost(rest string) (string, error) {
 	port, err := numberIn(0, math.MaxUint16)(rest)
 	if err != nil {

@@ -58,8 +58,8 @@ func (c *converter) convertTLS(l *listener) (certificatesNameUsers bool) {
 	return namesUsers
 }
 
-// convertCertificate converts the listener's own certificate, and returns the content of certfile. If the gateway can't serve
-// the listener's TLS, it closes the listener and returns nil.
+// convertCertificate converts the listener's own certificate, and returns the content of certfile. If the
+// gateway can't serve the listener's TLS, it closes the listener and returns nil.
 func (c *converter) convertCertificate(l *listener) []*x509.Certificate {
 	certFile, keyFile := l.find("certfile"), l.find("keyfile")
 	if d := l.find("psk_hint"); d != nil {

@@ -1,4 +1,5 @@
-// Package configpush drives a change of the site config from the operator's side. Package rollout is the gateway's side.
+// Package configpush drives a change of the site config from the operator's side. Package rollout is the
+// gateway's side.
 //
 // With a connection to a gateway, a [Change] validates the new config, proposes it, waits until all gateways run it and
 // pass the health check, and commits it. After a failure it rolls the change back.
@@ -65,8 +66,8 @@ func (ch *Change) Committed() *configdata.Document {
 	return cmp.Or(ch.Site.Committed, ch.Site.Inherited, new(configdata.Document))
 }
 
-// NeedsReview reports whether d has options that key has not signed. A change signs the whole site config, so the operator
-// should read it first: a stolen gateway may have returned a forged one.
+// NeedsReview reports whether d has options that key has not signed. A change signs the whole site config, so
+// the operator should read it first: a stolen gateway may have returned a forged one.
 func NeedsReview(d *configdata.Document, key *operator.Key) bool {
 	if key == nil || d.HasSameContent(new(configdata.Document)) {
 		return false

@@ -15,10 +15,11 @@ import (
 	"cistern/gossip/transport/sitekey"
 )
 
-// UpstreamCommand sets the site and revision of an admin request, signs it with the operator's key, and encrypts it with the
-// site's key. The caller sends the returned command to the upstream cluster.
+// UpstreamCommand sets the site and revision of an admin request, signs it with the operator's key, and
+// encrypts it with the site's key. The caller sends the returned command to the upstream cluster.
 //
-// The revision is a Unix time. UpstreamCommand waits up to a second for that time, so that the next change gets a higher one.
+// The revision is a Unix time. UpstreamCommand waits up to a second for that time, so that the next change
+// gets a higher one.
 func UpstreamCommand(ctx context.Context, o *siteconfig.ChangeRequest, site string, by *operator.Key, siteKey sitekey.Key) (*sender.Command, error) {
 	o.Site, o.Revision = site, time.Now().Unix()+1
 	if err := retry.Sleep(ctx, time.Until(time.Unix(o.Revision, 0))); err != nil {

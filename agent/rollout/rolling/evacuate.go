@@ -14,8 +14,8 @@ const (
 	evacuatePoll = 100 * time.Millisecond
 )
 
-// AwaitEvacuated waits until an evacuated gateway leads no partition. It returns an [*EvacuationError] if that takes too long
-// or ctx is canceled.
+// AwaitEvacuated waits until an evacuated gateway leads no partition. It returns an [*EvacuationError] if that
+// takes too long or ctx is canceled.
 func AwaitEvacuated(ctx context.Context, client *api.Client, name string) error {
 	return awaitHandover(ctx, client, name, ledBy(name))
 }

@@ -1,7 +1,7 @@
 // Package invite gives a new gateway the key and the files of its site.
 //
-// A gateway of the site opens an invitation ([Host.Open]), and an operator takes its [Code] to the new gateway, which calls
-// [Fetch]:
+// A gateway of the site opens an invitation ([Host.Open]), and an operator takes its [Code] to the new
+// gateway, which calls [Fetch]:
 //
 //	10.0.0.11/k3v9...   the address of the site port, and a random secret
 //

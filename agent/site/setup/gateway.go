@@ -26,7 +26,8 @@ import (
 type Hooks struct {
 	// Notef reports a step or a warning, as full sentences.
 	Notef func(format string, args ...any)
-	// Audit records an action in the audit log of the data directory. It is called with the permissions of the gateway's user.
+	// Audit records an action in the audit log of the data directory. It is called with the permissions of the
+	// gateway's user.
 	Audit func(data, action string)
 	// StartError combines the reasons why the gateway cannot start with a config file into one error.
 	StartError func(file string, errs []error) error
@@ -217,7 +218,8 @@ type Installed struct {
 	change string        // the name under which the service keeps the previous files
 }
 
-// ErrManualStart means that systemd does not run the gateway, so the operator has to start it: see [Gateway.StartCommand].
+// ErrManualStart means that systemd does not run the gateway, so the operator has to start it: see
+// [Gateway.StartCommand].
 var ErrManualStart = errors.New("the gateway has to be started manually")
 
 // WasRunning reports whether the gateway was running when Find was called.
@@ -231,8 +233,8 @@ func (g *Gateway) StartCommand() string {
 	return "cistern run --config " + g.File
 }
 
-// Restart restarts the service, and returns a client for it. If the gateway does not start, Restart rolls the change back
-// where possible, and returns an [*Error]. Without systemd it returns [ErrManualStart].
+// Restart restarts the service, and returns a client for it. If the gateway does not start, Restart rolls the
+// change back where possible, and returns an [*Error]. Without systemd it returns [ErrManualStart].
 func (g *Gateway) Restart(ctx context.Context, in *Installed) (*api.Client, error) {
 	if g.Service == nil {
 		return nil, ErrManualStart

@@ -97,8 +97,9 @@ type Initialized struct {
 	PrivateUpgradeKey string // the path of the matching upgrade.key if it is in UpgradeKeys.Dir, or ""
 }
 
-// Init makes the gateway the first one of a new site: it generates the site's key and adds the site to the local config.
-// It ignores s.KeyFile. Besides the errors of CheckNoSite, it returns an [*Error] with reason InvalidUpgradeKeys or InstallFailed.
+// Init makes the gateway the first one of a new site: it generates the site's key and adds the site to the
+// local config. It ignores s.KeyFile. Besides the errors of CheckNoSite, it returns an [*Error] with reason
+// InvalidUpgradeKeys or InstallFailed.
 func (g *Gateway) Init(s Spec, keys UpgradeKeys) (*Initialized, error) {
 	if err := g.CheckNoSite(); err != nil {
 		return nil, err

@@ -92,8 +92,8 @@ type Joined struct {
 	NotCopied []string // the per-gateway options of the inviting gateway, other than those in [gateway]
 }
 
-// Install writes the files of the offer into the gateway's config directory. name is the gateway's new name, or "" to keep the
-// current one if possible. It returns an [*Error] with reason NameTaken or InstallFailed.
+// Install writes the files of the offer into the gateway's config directory. name is the gateway's new name,
+// or "" to keep the current one if possible. It returns an [*Error] with reason NameTaken or InstallFailed.
 func (j *Join) Install(name string) (*Joined, error) {
 	files, err := j.makeFiles()
 	if err != nil {
@@ -157,8 +157,8 @@ const (
 	Member                      // it has joined; some of its replicas may still be catching up
 )
 
-// AwaitSync waits up to 30 seconds until the restarted gateway is in sync, and returns its last status. If the gateway does not
-// respond as part of a site in that time, it returns an [*Error] with reason NoStatus.
+// AwaitSync waits up to 30 seconds until the restarted gateway is in sync, and returns its last status. If the
+// gateway does not respond as part of a site in that time, it returns an [*Error] with reason NoStatus.
 func (j *Join) AwaitSync(ctx context.Context, client *api.Client) (Membership, *api.Document, error) {
 	for start := time.Now(); ; {
 		d, err := client.Status(ctx)
@@ -191,7 +191,8 @@ func (j *Join) AwaitSync(ctx context.Context, client *api.Client) (Membership, *
 const (
 	syncPollInterval = 100 * time.Millisecond
 	syncTimeout      = 30 * time.Second
-	// placementTimeout is how long a new member waits for its first replica. A site may have enough gateways without it.
+	// placementTimeout is how long a new member waits for its first replica. A site may have enough gateways
+	// without it.
 	placementTimeout = 3 * time.Second
 )
 

@@ -24,8 +24,9 @@ type Stopped struct {
 	quorum.Report
 }
 
-// InspectStopped reads the metadata of the stopped gateway with config c. It returns an [*Error] with reason NoStore, Running
-// or NotMember. With NoStore, the error wraps [fs.ErrNotExist] if the data directory is missing.
+// InspectStopped reads the metadata of the stopped gateway with config c. It returns an [*Error] with reason
+// NoStore, Running or NotMember. With NoStore, the error wraps [fs.ErrNotExist] if the data directory is
+// missing.
 func InspectStopped(c config.Config) (*Stopped, error) {
 	c.Gateway.Name = agent.Name(&c.Gateway)
 	n, err := segstore.Inspect(c.Gateway.Data)

@@ -43,7 +43,8 @@ func subjectName(c *x509.Certificate) string {
 	return strings.Join(parts, ",")
 }
 
-// escapeAttribute escapes a value (RFC 2253, section 2.4). Like OpenSSL, it also escapes all bytes that are not printable ASCII.
+// escapeAttribute escapes a value (RFC 2253, section 2.4). Like OpenSSL, it also escapes all bytes that are
+// not printable ASCII.
 func escapeAttribute(value string) string {
 	var b strings.Builder
 	for i, c := range []byte(value) {

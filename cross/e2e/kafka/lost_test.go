@@ -149,8 +149,8 @@ func TestRecreatedTopicGetsNewRecords(t *testing.T) {
 	await.True(t, func() bool { return len(received(t, sharedBroker(t), log)) >= 200 }, "the old and the new records")
 	g.awaitDrained()
 	g.stop()
-	// The broker may reject the first batches because it does not know the topic yet, and accept later ones. So the records that were
-	// in flight may arrive twice, and ahead of the older ones.
+	// The broker may reject the first batches because it does not know the topic yet, and accept later ones.
+	// So the records that were in flight may arrive twice, and ahead of the older ones.
 	const firstNew = 100
 	got := received(t, sharedBroker(t), log)
 	isNew := func(v string) bool { return slices.Contains(sent(log, firstNew), v) }

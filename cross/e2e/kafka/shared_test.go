@@ -128,7 +128,8 @@ func TestLeaderDiesWithUnreplicatedBatch(t *testing.T) {
 	next.expectNoReport()
 }
 
-// The drainer crashes twice. Then the whole cluster is restored from a backup, and other sites are the first to write to it.
+// The drainer crashes twice. Then the whole cluster is restored from a backup, and other sites are the first
+// to write to it.
 func TestClusterIsRestoredAfterCrashes(t *testing.T) {
 	brokers := startCluster(t, 3, nil)
 	log := newBacklog("restored", 0)

@@ -33,7 +33,8 @@ func (w *walk) startAll(ctx context.Context) error {
 	return nil
 }
 
-// finish starts and connects all gateways, and waits until all records have arrived. It returns the faults that no exception covers.
+// finish starts and connects all gateways, and waits until all records have arrived. It returns the faults
+// that no exception covers.
 func (w *walk) finish(ctx context.Context) ([]rig.Fault, error) {
 	if err := w.startAll(ctx); err != nil {
 		return nil, err

@@ -38,7 +38,8 @@ func newOracle() oracle {
 		firstAtNewUpstream: map[string]int64{}, departures: map[string][]int64{}}
 }
 
-// judge compares the records upstream with the ledger. It returns the faults that no exception covers, and the number of the others.
+// judge compares the records upstream with the ledger. It returns the faults that no exception covers, and the
+// number of the others.
 func (o *oracle) judge(ledger *rig.Ledger, upstream []fakekafka.Record) (faults []rig.Fault, excused map[guarantees.Exception]int) {
 	v, _ := ledger.Compare(func(visit func(string, []byte)) error {
 		for _, r := range upstream {
@@ -129,7 +130,8 @@ func (o *oracle) lateness(r, newer record) guarantees.Exception {
 	return ""
 }
 
-// wasLeftBehind reports whether the device's gateway left its site between two records, without a copy of the older one.
+// wasLeftBehind reports whether the device's gateway left its site between two records, without a copy of the
+// older one.
 func (o *oracle) wasLeftBehind(r, newer record) bool {
 	hasLeft := slices.ContainsFunc(o.departures[r.Topic], func(at int64) bool { return r.Seq < at && at <= newer.Seq })
 	hasOrphan := slices.ContainsFunc(o.inventory[r], func(at location) bool { return at.disk == r.Topic && metadata.IsOrphan(at.log.Stream) })
@@ -194,7 +196,8 @@ func (o *oracle) isOrphanedWithout(r, newer record) bool {
 	})
 }
 
-// isNamed reports whether a gateway has named an orphaned stream in its log. An adoption changes the name, but keeps its number.
+// isNamed reports whether a gateway has named an orphaned stream in its log. An adoption changes the name, but
+// keeps its number.
 func (o *oracle) isNamed(stream string) bool {
 	number, previous, isOrphan := metadata.ParseOrphanName(stream)
 	return isOrphan && slices.Contains(o.orphaned, metadata.OrphanName(number, previous))
@@ -250,8 +253,9 @@ func (o *oracle) explain(faults []rig.Fault, upstream []fakekafka.Record) string
 	return text.String()
 }
 
-// The oracle accepts a fault only for the records that an exception has affected. In each case gateway b has left its site with an
-// orphaned log of the records 1 to 4. The site has stored 4 again, and then 5. Gateway b has warned of 3 and 4.
+// The oracle accepts a fault only for the records that an exception has affected. In each case gateway b has
+// left its site with an orphaned log of the records 1 to 4. The site has stored 4 again, and then 5. Gateway b
+// has warned of 3 and 4.
 func TestOracle(t *testing.T) {
 	const orphan = metadata.OrphanPrefix + "00000002." + stream
 	type upstream = []int64 // sequence numbers; negative ones are in another partition

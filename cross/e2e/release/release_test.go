@@ -68,7 +68,8 @@ func checkBinaries(t *testing.T) {
 	}
 }
 
-// allowedLicenses matches the texts of Apache-2.0, BSD, EPL-2.0, MIT and MPL-2.0. These allow distribution with Cistern.
+// allowedLicenses matches the texts of Apache-2.0, BSD, EPL-2.0, MIT and MPL-2.0. These allow distribution
+// with Cistern.
 var allowedLicenses = regexp.MustCompile(`(?i)Apache License\s+Version 2.0|Redistribution and use in source and binary forms|` +
 	`Eclipse Public License - v 2.0|Permission is hereby granted, free of charge|Mozilla Public License,? Version 2.0`)
 

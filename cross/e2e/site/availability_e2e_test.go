@@ -12,8 +12,8 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// A three-node site with default replication is shut down cleanly, and the gateway that stopped last does not boot. The other two
-// acknowledge and drain. (19 s, mostly idle)
+// A three-node site with default replication is shut down cleanly, and the gateway that stopped last does not
+// boot. The other two acknowledge and drain. (19 s, mostly idle)
 func TestLastGatewayToStopStaysOff(t *testing.T) {
 	t.Parallel()
 	s := startWithLongTimeouts(t, 3, Stream(0, 0))
@@ -48,8 +48,9 @@ func shutDown(t *testing.T, s *Site, order ...*Gateway) {
 	}
 }
 
-// awaitAvailable restores the uplink, and waits until the survivors acknowledge and have drained every acknowledged record. Every
-// stream of the site must be writable, tables included. It stops f, and returns the time until all partitions were writable.
+// awaitAvailable restores the uplink, and waits until the survivors acknowledge and have drained every
+// acknowledged record. Every stream of the site must be writable, tables included. It stops f, and returns the
+// time until all partitions were writable.
 func awaitAvailable(t *testing.T, s *Site, f *Fleet, survivors []*Gateway) time.Duration {
 	t.Helper()
 	began := time.Now()

@@ -63,7 +63,8 @@ func connectMQTT(ctx context.Context, h *Host, a netip.Addr, id string) (net.Con
 	return nc, in, err
 }
 
-// isAcknowledged reports whether a new client of an address gets a PUBACK for topics of all partitions within two seconds.
+// isAcknowledged reports whether a new client of an address gets a PUBACK for topics of all partitions within
+// two seconds.
 func isAcknowledged(t *testing.T, s *Site, a netip.Addr) bool {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()

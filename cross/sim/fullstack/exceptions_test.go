@@ -163,8 +163,8 @@ func (l *fsyncLoss) mayHaveLost(during span) bool {
 	return !wasAcked && !during.from.After(l.cut)
 }
 
-// markPossibleDuplicates implements drain.Config.OnPossibleDuplicates. It marks the records that the gateway reports as possible
-// duplicates.
+// markPossibleDuplicates implements drain.Config.OnPossibleDuplicates. It marks the records that the gateway
+// reports as possible duplicates.
 func (p *process) markPossibleDuplicates(u status.InDoubtRange) {
 	p.log.Info("drain: unproven", "range", u)
 	p.s.running.Go(func() {

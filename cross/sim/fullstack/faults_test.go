@@ -126,8 +126,8 @@ func (s *site) beginGeneration() {
 	s.commit(metadata.Change{BeginGeneration: &metadata.BeginGeneration{Generation: s.image().Generation + 1, Salt: salt, Spread: uint16(salt % metadata.EpochSpread)}})
 }
 
-// blackoutIgnoringFsync is a blackout in which the first gateway's disk loses its most recent commits, although it had reported
-// them as flushed.
+// blackoutIgnoringFsync is a blackout in which the first gateway's disk loses its most recent commits,
+// although it had reported them as flushed.
 func (s *site) blackoutIgnoringFsync(*gateway) func() {
 	g := s.gateways[0]
 	p := g.running()

@@ -224,7 +224,8 @@ func (s *site) shutDownAll() {
 	s.beginGeneration()
 }
 
-// shutDown stops the gateway's process as the agent does: it commits, hands over its partitions, and closes its journal.
+// shutDown stops the gateway's process as the agent does: it commits, hands over its partitions, and closes
+// its journal.
 func (g *gateway) shutDown() {
 	p := g.running()
 	if p == nil {

@@ -109,8 +109,9 @@ func (s *site) checkBacklogFirst(arrived []*kgo.Record) {
 	}
 }
 
-// leftoverOrphansErr returns an error while a gateway has an adopted stream that the site has deleted, or whose records have expired
-// on all gateways. An idle gateway keeps expired records until their segment is sealed.
+// leftoverOrphansErr returns an error while a gateway has an adopted stream that the site has deleted, or
+// whose records have expired on all gateways. An idle gateway keeps expired records until their segment is
+// sealed.
 func (s *site) leftoverOrphansErr() error {
 	var errs []error
 	retained := false

@@ -103,7 +103,8 @@ func (s *site) countCopies(observer *process) (copies map[int]int, seesAll, ok b
 	return copies, seesAll, true
 }
 
-// storedRecords returns the records in this gateway's replicas, parked logs and orphaned logs. ok is false if a read fails.
+// storedRecords returns the records in this gateway's replicas, parked logs and orphaned logs. ok is false if
+// a read fails.
 func (p *process) storedRecords() (all map[int]bool, ok bool) {
 	all = map[int]bool{}
 	for _, log := range p.store.Logs() {
