@@ -17,7 +17,7 @@ func TestMergeDevices(t *testing.T) {
 	list := func(problems []problem.Problem, all ...status.Device) *api.DeviceList {
 		return health.ListDevices(slices.Values(all), problems, "")
 	}
-	offline, rejected := status.Device{Client: "offline"}, status.Device{Client: "rejected"}
+	offline, rejected := status.Device{Client: "disconnected"}, status.Device{Client: "rejected"}
 	l := mergeDevices([]api.Reply[*api.DeviceList]{
 		{Gateway: "a", Response: list(nil, offline, rejected, status.Device{Client: "here", Connected: true})},
 		{Gateway: "b", Response: list([]problem.Problem{{Kind: problem.DevicesRejected, Client: "rejected", Reason: "wrong password", Count: 1}}, offline, rejected)},
@@ -27,7 +27,7 @@ func TestMergeDevices(t *testing.T) {
 	for _, d := range l.Devices {
 		got += " " + d.Client + "@" + d.Gateway
 	}
-	if want := "3 [c] rejected@b offline@ here@a"; got != want {
+	if want := "3 [c] rejected@b disconnected@ here@a"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

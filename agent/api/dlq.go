@@ -103,5 +103,5 @@ func (q *DLQ) String() string {
 
 // GatewaysWithDLQ returns the names of the other gateways whose dead-letter queue is not empty.
 func (s *Site) GatewaysWithDLQ() []string {
-	return s.OthersAlive(func(m *Member) bool { return m.HasDLQ })
+	return s.OthersAlive(func(m *Member) bool { return m.HasDeadLetters })
 }

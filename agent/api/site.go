@@ -291,19 +291,19 @@ type ParkingStats struct {
 
 // Meta is what a gateway gossips about itself. It is the part of gossip.Meta that is useful to operators.
 type Meta struct {
-	Address      string `json:"address"` // host:port of its site port
-	Zone         string `json:"zone"`
-	Version      string `json:"version"`
-	SiteID       string `json:"site_id,omitempty"` // the random ID of its site; "" if it has none
-	Uplink       string `json:"uplink"`            // state of its upstream connection
-	DiskFree     int64  `json:"disk_free_bytes"`
-	DiskFailed   bool   `json:"disk_failed"`                   // its disk has failed, so it acknowledges no records
-	FlushSeconds int    `json:"flush_seconds"`                 // duration of a flush, rounded down; 0 for a healthy disk
-	DrainStopped bool   `json:"drain_stopped"`                 // the records that it drains are not reaching the upstream
-	HasDLQ       bool   `json:"has_dead_letters"`              // its dead-letter queue is not empty
-	Keys         string `json:"keys"`                          // fingerprint prefixes of the site keys that it accepts
-	Unreachable  Names  `json:"unreachable,omitempty"`         // gateways that are alive, but to whose site port it can't connect
-	LosesLarge   Names  `json:"loses_large_packets,omitempty"` // gateways whose link drops large packets
+	Address           string `json:"address"` // host:port of its site port
+	Zone              string `json:"zone"`
+	Version           string `json:"version"`
+	SiteID            string `json:"site_id,omitempty"` // the random ID of its site; "" if it has none
+	Uplink            string `json:"uplink"`            // state of its upstream connection
+	DiskFree          int64  `json:"disk_free_bytes"`
+	DiskFailed        bool   `json:"disk_failed"`                   // its disk has failed, so it acknowledges no records
+	FlushSeconds      int    `json:"flush_seconds"`                 // duration of a flush, rounded down; 0 for a healthy disk
+	DrainStopped      bool   `json:"drain_stopped"`                 // the records that it drains are not reaching the upstream
+	HasDeadLetters    bool   `json:"has_dead_letters"`              // its dead-letter queue is not empty
+	Keys              string `json:"keys"`                          // fingerprint prefixes of the site keys that it accepts
+	Unreachable       Names  `json:"unreachable,omitempty"`         // gateways that are alive, but to whose site port it can't connect
+	DropsLargePackets Names  `json:"loses_large_packets,omitempty"` // gateways whose link drops large packets
 }
 
 // Names is a list of gateway names, separated by commas.

@@ -97,7 +97,7 @@ func boardLines(t *pairs, b *api.Board) {
 	}
 	for i := range b.Disks {
 		if d := &b.Disks[i]; d.Device == b.DataOn {
-			t.add("disk", diskLine(d))
+			t.add("drive", diskLine(d))
 		}
 	}
 }

@@ -28,10 +28,10 @@ func TestBoardLines(t *testing.T) {
 		"no report yet":       {nil, ""},
 		"data disk not known": {boardWith("", disk), ""},
 		"every value": {all, "board    Raspberry Pi CM4, 51 °C, under-voltage, power failed 3h0m ago, clean stop after 31 ms\n" +
-			"disk     mmcblk0 eMMC BJTD4R, 32G, 1.0G written since boot, up to 20 % of its life used\n"},
-		"writes of the last day": {boardWith("mmcblk0", counted), "disk     mmcblk0 eMMC BJTD4R, 32G, 9.0G written since this gateway first used it, 5.0G in the last 1d1h of uptime (4.0G by the journal), up to 20 % of its life used\n"},
+			"drive    mmcblk0 eMMC BJTD4R, 32G, 1.0G written since boot, up to 20 % of its life used\n"},
+		"writes of the last day": {boardWith("mmcblk0", counted), "drive    mmcblk0 eMMC BJTD4R, 32G, 9.0G written since this gateway first used it, 5.0G in the last 1d1h of uptime (4.0G by the journal), up to 20 % of its life used\n"},
 		"no clean stop":          {&api.Board{PowerFail: &api.PowerFail{At: time.Now().Add(-90 * time.Second)}}, "board    power failed 1m ago, no clean stop in time\n"},
-		"write-protected disk":   {boardWith("sda", protected), "disk     sda, 0B, write-protected, 0B written since boot\n"},
+		"write-protected disk":   {boardWith("sda", protected), "drive    sda, 0B, write-protected, 0B written since boot\n"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var lines pairs

@@ -131,18 +131,18 @@ func countReplicas(image *metadata.Image) (leaders, replicas map[metadata.NodeID
 // metaStatus returns the part of m that the status shows.
 func metaStatus(m *gossip.Meta) api.Meta {
 	return api.Meta{
-		Address:      m.Address,
-		Zone:         m.Zone,
-		Version:      m.Version,
-		SiteID:       m.SiteID,
-		Uplink:       m.Uplink,
-		DiskFree:     m.DiskFree,
-		DiskFailed:   m.DiskFailed,
-		FlushSeconds: m.FlushSeconds,
-		DrainStopped: m.DrainStopped,
-		HasDLQ:       m.HasDeadLetters,
-		Keys:         m.Keys,
-		Unreachable:  api.Names(m.Unreachable),
-		LosesLarge:   api.Names(m.DropsLargePackets),
+		Address:           m.Address,
+		Zone:              m.Zone,
+		Version:           m.Version,
+		SiteID:            m.SiteID,
+		Uplink:            m.Uplink,
+		DiskFree:          m.DiskFree,
+		DiskFailed:        m.DiskFailed,
+		FlushSeconds:      m.FlushSeconds,
+		DrainStopped:      m.DrainStopped,
+		HasDeadLetters:    m.HasDeadLetters,
+		Keys:              m.Keys,
+		Unreachable:       api.Names(m.Unreachable),
+		DropsLargePackets: api.Names(m.DropsLargePackets),
 	}
 }

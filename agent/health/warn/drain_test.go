@@ -302,7 +302,7 @@ func TestDLQDetail(t *testing.T) {
 	detail("the dead-letter queue can't be opened: no permission")
 	d.DLQ = nil
 	detail("")
-	d.Site = &api.Site{Members: []api.Member{{Name: "gateway-1", Self: true, State: api.MemberAlive, Meta: api.Meta{HasDLQ: true}},
-		{Name: "gateway-2", State: api.MemberAlive, Meta: api.Meta{HasDLQ: true}}, {Name: "gateway-3", State: api.MemberDead, Meta: api.Meta{HasDLQ: true}}}}
+	d.Site = &api.Site{Members: []api.Member{{Name: "gateway-1", Self: true, State: api.MemberAlive, Meta: api.Meta{HasDeadLetters: true}},
+		{Name: "gateway-2", State: api.MemberAlive, Meta: api.Meta{HasDeadLetters: true}}, {Name: "gateway-3", State: api.MemberDead, Meta: api.Meta{HasDeadLetters: true}}}}
 	detail("at gateway-2")
 }

@@ -234,7 +234,7 @@ func checkLinks(h *Health, s *api.Site, self string) {
 			slow = append(slow, fmt.Sprintf("the round trip from %s to %s takes %.1f s", self, m.Name, m.RoundTripSeconds))
 		}
 		for _, to := range s.Members {
-			isBroken, losesLarge := slices.Contains(m.Unreachable.List(), to.Name), slices.Contains(m.LosesLarge.List(), to.Name)
+			isBroken, losesLarge := slices.Contains(m.Unreachable.List(), to.Name), slices.Contains(m.DropsLargePackets.List(), to.Name)
 			link := fmt.Sprintf("from %s to %s (%s)", m.Name, to.Name, to.Address)
 			switch {
 			case !to.IsPresent():

@@ -255,9 +255,9 @@ func TestLinkWarnings(t *testing.T) {
 	}
 	a.Unreachable, dead.Unreachable, dead.UDPBlocked, b.RoundTripSeconds = "c", "a", true, 0.5
 	check(nil)
-	a.Unreachable, a.LosesLarge, b.LosesLarge = "b,c", "b", "a"
+	a.Unreachable, a.DropsLargePackets, b.DropsLargePackets = "b,c", "b", "a"
 	check(map[api.Code]string{api.LinkBroken: "from a to b (b:7611): large packets are dropped", api.LargePacketsLost: "from b to a (a:7611)"})
-	a.Unreachable, a.LosesLarge, b.LosesLarge, b.UDPBlocked, b.RoundTripSeconds = "", "", "", true, 1.02
+	a.Unreachable, a.DropsLargePackets, b.DropsLargePackets, b.UDPBlocked, b.RoundTripSeconds = "", "", "", true, 1.02
 	check(map[api.Code]string{api.UDPBlocked: "between a and b", api.LinkSlow: "the round trip from a to b takes 1.0 s"})
 }
 

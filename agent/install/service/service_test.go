@@ -323,7 +323,7 @@ func TestTakeoverLosesNoRetainedMessagesSilently(t *testing.T) {
 		t.Errorf("got %v, and the files %q", err, c.files())
 	}
 	o.LoseRetained = true
-	if r, err := c.ReplaceMosquitto(t.Context(), o); err != nil || !strings.Contains(strings.Join(r.Steps, ""), "not a database") {
+	if r, err := c.ReplaceMosquitto(t.Context(), o); err != nil || !strings.Contains(strings.Join(r.Steps, ""), "not a Mosquitto database") {
 		t.Errorf("got %v, %v", r, err)
 	}
 }

@@ -132,6 +132,6 @@ func TestImageIsUnprivilegedAndAsksForAVolume(t *testing.T) {
 		t.Errorf("got %+v, want an ordinary user, and a health check without a shell", got)
 	}
 	run(t, "grep", "-q", "BEGIN CERTIFICATE", c.root+"/etc/ssl/certs/ca-certificates.crt")
-	start(t, c.line(true, "", "run"), "hint: the data folder needs a volume that user 65532 can write to")
+	start(t, c.line(true, "", "run"), "hint: the data directory needs a volume that user 65532 can write to")
 	start(t, append([]string{"unshare", "--net"}, c.line(false, "", "run")...), "DATA_IN_CONTAINER")
 }

@@ -107,12 +107,12 @@ func TestSiteUpgrade(t *testing.T) {
 		`sed -i 's|^ExecStart=.*|ExecStart=sleep infinity|; s|=notify|=exec|' lib/systemd/*/cistern.service`:   "not ready within 20 s: /var/lib/cistern/cistern.sock: no gateway is running there\n",
 		`sed -i 's|^Depends:.*|Depends: no-such-package|' DEBIAN/control; echo '#' >>etc/cistern/cistern.toml`: "dependency problems",
 	} {
-		d.runFailing(upgradeCmd("1.1.0", script), "gateway-2 went back to version 1.0.0: ", want, "not updated: gateway-3, gateway-1")
+		d.runFailing(upgradeCmd("1.1.0", script), "gateway-2 rolled back to version 1.0.0: ", want, "not upgraded: gateway-3, gateway-1")
 		first.checkOutput("dpkg --audit; dpkg --verify cistern | grep -v /etc/cistern || echo intact; cistern status", "intact", "UPGRADE_ROLLED_BACK")
 	}
 	first.run("sed -i /ROLLOUT_SECONDS/d /etc/systemd/system/cistern-upgrade.service.d/test.conf; systemctl daemon-reload")
-	d.run(upgradeCmd("1.2.0", "echo '# new' >>etc/cistern/cistern.toml"), "3 gateways updated to version 1.2.0")
-	first.checkOutput("sha256sum /etc/cistern/*.toml; cistern status | grep -c UPDATE_ || true; ls /var/lib/cistern-upgrade", configuration+"0\nlast\n")
+	d.run(upgradeCmd("1.2.0", "echo '# new' >>etc/cistern/cistern.toml"), "3 gateways upgraded to version 1.2.0")
+	first.checkOutput("sha256sum /etc/cistern/*.toml; cistern status | grep -c UPGRADE_ || true; ls /var/lib/cistern-upgrade", configuration+"0\nlast\n")
 	site[2].publish(1)
 	site[2].checkRecords(2)
 
@@ -189,7 +189,7 @@ func TestImageOnARM64(t *testing.T) {
 	apply := func(version, script string) string {
 		return fmt.Sprintf("nsenter --net=/proc/%d/ns/net cistern upgrade --only --gateway %s %s", os.Getpid(), b.vm.Address(sitePort), variant(t, deb, version, script))
 	}
-	d.runFailing(apply("1.1.0", exitsImmediately), "gateway-1 went back to version 1.0.0: it has ended 5 times")
+	d.runFailing(apply("1.1.0", exitsImmediately), "gateway-1 rolled back to version 1.0.0: it has ended 5 times")
 
 	b.run("echo Environment=SETTLE_SECONDS=290 >>/etc/systemd/system/cistern-upgrade.service.d/test.conf; systemctl daemon-reload")
 	interrupted := d.command("sh", "-c", "exec "+apply("1.2.0", unchanged))

@@ -27,7 +27,7 @@ func TestPackageInDebian(t *testing.T) {
 		run  func(*guest)
 	}{
 		{"install", install},
-		{"rights", checkPermissions},
+		{"permissions", checkPermissions},
 		{"unit", checkUnit},
 		{"configure", configure},
 		{"upgrade", upgrade},
@@ -65,7 +65,7 @@ func install(g *guest) {
 	g.run(dpkgInstall + "older.deb")
 	g.checkOutput("systemctl is-active cistern; systemctl is-enabled cistern", "active\nenabled")
 	g.checkOutput("cistern version", "cistern "+older)
-	g.checkOutput(status, "waiting  none")
+	g.checkOutput(status, "backlog  none")
 	g.checkOutput("stat -c '%U:%G %a %n' /etc/cistern /etc/cistern/cistern.toml /var/lib/cistern /var/lib/cistern/cistern.sock",
 		"root:cistern 750 /etc/cistern\n", "cistern:cistern 750 /var/lib/cistern\n", "cistern:cistern 600 /var/lib/cistern/cistern.sock\n")
 }
@@ -105,7 +105,7 @@ cistern check ` + etc + `/cistern.toml
 systemctl restart cistern`)
 	g.publish(password, 0, beforeUpgrade)
 	g.checkRecords(beforeUpgrade)
-	g.checkOutput(status, "waiting  20 records")
+	g.checkOutput(status, "backlog  20 records")
 	g.run(`systemctl reload cistern
 until journalctl -u cistern | grep -q "SIGHUP: log level, users"; do sleep 1; done`)
 	g.checkOutput("systemctl is-active cistern", "active")
@@ -182,7 +182,7 @@ for i in $(seq 60); do (: </dev/tcp/`+address+`/1883) 2>/dev/null && echo connec
 
 // remove removes the package. Records, config and secrets must be preserved.
 func remove(g *guest) {
-	g.checkOutput("dpkg -r cistern", "records that are waiting on this gateway: 40 records", "they stay in /var/lib/cistern")
+	g.checkOutput("dpkg -r cistern", "the backlog on this gateway: 40 records", "its records stay in /var/lib/cistern")
 	g.runFailing("pidof cistern")
 	g.runFailing("test -e /usr/bin/cistern")
 	g.checkOutput("ls "+etc, "cistern.toml", "site.key", "users")
@@ -200,7 +200,7 @@ func installAgain(g *guest) {
 
 // purge purges the package. Nothing must be left but the user.
 func purge(g *guest) {
-	g.checkOutput("dpkg -P cistern", "deleting records that are waiting: 41 records", "deleting /var/lib/cistern: ", "deleting /etc/cistern: ", "site.key")
+	g.checkOutput("dpkg -P cistern", "deleting the backlog: 41 records", "deleting /var/lib/cistern: ", "deleting /etc/cistern: ", "site.key")
 	g.run("test ! -e " + etc + " && test ! -e /var/lib/cistern && test ! -e /var/lib/misc/cistern.undrained && test ! -e /lib/systemd/system/cistern.service")
 	if out := g.run("find /etc/systemd /var/lib/systemd /usr -xdev -name '*cistern*'; systemctl --failed --plain --no-legend"); out != "" {
 		g.t.Errorf("left behind: %s", out)

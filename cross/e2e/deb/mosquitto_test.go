@@ -109,7 +109,7 @@ func failTakeover(p plant) {
 cp /etc/mosquitto/mosquitto.conf /root/; sed -i /^persistence/d /etc/mosquitto/mosquitto.conf; systemctl daemon-reload; systemctl restart mosquitto
 ` + pressPublishes + "-q 1 -t plant/memory -m only")
 	before := p.run(files)
-	p.checkFailure(takeOver, "the gateway has not started", "all is as before")
+	p.checkFailure(takeOver, "the gateway has not started", "all changes were rolled back")
 	p.checkOutput(files+";"+unitStates, before, "mosquitto active enabled")
 	p.checkOutput(panelReads+"-t plant/memory -C 1", "plant/memory only")
 	p.run("rm -r /run/systemd/system/cistern.service.d; cp /root/mosquitto.conf /etc/mosquitto/; systemctl daemon-reload; systemctl restart mosquitto")
@@ -121,7 +121,7 @@ func takeOverPlant(p plant) {
 		p.t.Errorf("the steps are not first:\n%s", out)
 	}
 	p.checkOutput(unitStates+"; cat /etc/cistern/bridge-password; cistern check", "cistern active enabled", "mosquitto inactive disabled", "s3cret", "is fine")
-	p.checkOutput(panelReads+"-t 'plant/#' -C 1101 | grep -c ' old$'; cistern status", "1101\n", "waiting  none")
+	p.checkOutput(panelReads+"-t 'plant/#' -C 1101 | grep -c ' old$'; cistern status", "1101\n", "backlog  none")
 	p.runFailing("mosquitto_pub -u press -P wrong -t plant/1 -m x")
 	p.run(pressPublishes + "-q 1 -h localhost -p 443 --cafile /etc/mosquitto/certs/gw.pem -t plant/1 -m new")
 	p.checkOutput(takeOver, "Nothing was changed")
@@ -163,7 +163,7 @@ func removeAfterTakeover(p plant) {
 
 // undoTakeover restores Mosquitto, whose messages are then the newer ones at the next takeover.
 func undoTakeover(p plant) {
-	p.checkOutput("cistern import-mosquitto --undo | tr -s ' \n' ' '; ls /etc/cistern | tr '\n' /", "Waiting for the centre: 1 record.", " cistern.toml/")
+	p.checkOutput("cistern import-mosquitto --undo | tr -s ' \n' ' '; ls /etc/cistern | tr '\n' /", "Backlog: 1 record.", " cistern.toml/")
 	p.checkOutput(portUser+";"+unitStates, `"mosquitto"`, "mosquitto active enabled")
 	p.run(pressPublishes + "-q 1 -t plant/1 -m newest;" + pressPublishes + "-q 1 -t plant/2 -n;" + takeOver)
 	p.checkOutput(panelReads+"-t plant/2 -t plant/1 -C 1", "plant/1 newest") // the deleted one would come first
@@ -189,7 +189,7 @@ systemd-run --unit=other --socket-property=ListenStream=1883 true`, etc))
 func failSiteInit(p plant) {
 	const dropIn = "/run/systemd/system/cistern.service.d"
 	p.run("ip address replace 10.8.0.1/32 dev lo; mosquitto_pub -q 1 -r -t own -m kept; mkdir -p " + dropIn)
-	for _, c := range []struct{ key, result string }{{"ExecStartPre", "its former files again"}, {"ExecStartPost", "keeps the new files"}} {
+	for _, c := range []struct{ key, result string }{{"ExecStartPre", "its previous files again"}, {"ExecStartPost", "keeps the new files"}} {
 		p.run(fmt.Sprintf(`printf '[Service]\n%s=/usr/bin/test ! -e /etc/cistern/site.key\n' >%s/fail.conf; systemctl daemon-reload`, c.key, dropIn))
 		p.checkFailure("cistern site init --install", c.result)
 	}

@@ -85,11 +85,11 @@ const undrained = "var/lib/misc/cistern.undrained"
 
 func TestPurgeReportsDeletedRecords(t *testing.T) {
 	r := newFakeRoot(t)
-	r.replace("cistern", `echo "waiting  40 records"`)
-	r.checkOutput(r.run("prerm", "remove"), "waiting on this gateway: 40 records")
+	r.replace("cistern", `echo "backlog  40 records"`)
+	r.checkOutput(r.run("prerm", "remove"), "the backlog on this gateway: 40 records")
 	r.run("postrm", "remove")
 	out := r.run("postrm", "purge")
-	r.checkOutput(out, "deleting records that are waiting: 40 records")
+	r.checkOutput(out, "deleting the backlog: 40 records")
 	r.checkOutput(out, "etc/cistern: site.key")
 	r.checkDeleted("var/lib/cistern", "etc/cistern", undrained)
 	r.run("postrm", "purge") // again
@@ -98,7 +98,7 @@ func TestPurgeReportsDeletedRecords(t *testing.T) {
 func TestRemoveReportsBacklog(t *testing.T) {
 	r := newFakeRoot(t)
 	r.checkOutput(r.run("prerm", "remove"), "unknown, because the agent was not running")
-	r.replace("cistern", `printf 'waiting for another gateway. Nothing is lost.\nwaiting  none\n'`)
+	r.replace("cistern", `printf 'backlog is growing. Nothing is lost.\nbacklog  none\n'`)
 	if out := r.run("prerm", "remove"); out != "" {
 		t.Errorf("without a backlog: got output %q", out)
 	}
@@ -124,7 +124,7 @@ func TestRemoveFollowsNoLinkOfService(t *testing.T) {
 func TestRemoveAndPurgeIgnoreFileErrors(t *testing.T) {
 	r := newFakeRoot(t)
 	r.must(os.RemoveAll(r.path("var/lib/misc"))) // writing fails, as on a full disk
-	r.checkOutput(r.run("prerm", "remove"), "are waiting")
+	r.checkOutput(r.run("prerm", "remove"), "the backlog on this gateway")
 	r.replace("rm", `case "$*" in -f*) exec /bin/rm "$@" ;; esac; echo "rm: Device or resource busy" >&2; exit 1`)
 	r.checkOutput(r.run("postrm", "purge"), "var/lib/cistern could not be deleted")
 }

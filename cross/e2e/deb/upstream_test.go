@@ -35,7 +35,7 @@ func startUpstream(t *testing.T) *upstream {
 	t.Cleanup(uplink.Close)
 	_, port, err := net.SplitHostPort(uplink.Address())
 	must(t, err)
-	c := &upstream{rig.NewUpstream(programs.Upstream, filepath.Join(t.TempDir(), "centre"), net.JoinHostPort(vm.Host, port)), uplink, port}
+	c := &upstream{rig.NewUpstream(programs.Upstream, filepath.Join(t.TempDir(), "upstream"), net.JoinHostPort(vm.Host, port)), uplink, port}
 	must(t, c.Start())
 	t.Cleanup(c.Kill)
 	return c

@@ -170,7 +170,7 @@ func TestLibrariesReadCompressedBatches(t *testing.T) {
 		"kafka-python": {"python3", "-SB", programs + "kafka_python.py"}, // -S: without the host's packages
 		"aiokafka":     {"python3", "-SB", programs + "aiokafka_.py"},
 	} {
-		for place, address := range map[string]string{"centre": "kafka:9092", "gateway": "127.0.0.1:9192"} {
+		for place, address := range map[string]string{"upstream": "kafka:9092", "gateway": "127.0.0.1:9192"} {
 			for _, topic := range []string{"readings", "mqtt"} {
 				t.Run(library+"/"+place+"/"+topic, func(t *testing.T) {
 					p := start(t, line[0], append(line[1:], "consume", address, topic, library+"-"+topic)...)

@@ -18,7 +18,7 @@
 //
 // To reproduce a failed seed, use the command that it prints. To run your own steps:
 //
-//	CISTERN_OPERATIONS_STEPS='copy-card a b; records 20' go test -run TestSteps -v ./cross/e2e/operations
+//	CISTERN_OPERATIONS_STEPS='copy-disk a b; records 20' go test -run TestSteps -v ./cross/e2e/operations
 //
 // Other environment variables:
 //

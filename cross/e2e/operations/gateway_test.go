@@ -49,7 +49,7 @@ type gateway struct {
 	address, gossip, listen string // for devices, site.gossip and site.listen
 }
 
-// newGateway adds a gateway with an empty card, without starting it.
+// newGateway adds a gateway with an empty disk, without starting it.
 func (w *walk) newGateway(id string) (*gateway, error) {
 	g := &gateway{w: w, id: id}
 	if w.disks {

@@ -34,11 +34,11 @@ var operations = []operation{
 	{"power-off", 3, "gateway %s loses power", running, each(func(_ context.Context, g *gateway) error { return g.cutPower() })},
 	{"shut-down", 1, "gateway %s is shut down", running, each(func(_ context.Context, g *gateway) error { return g.shutDown() })},
 	{"start", 6, "gateway %s is started", stopped, each(func(ctx context.Context, g *gateway) error { return g.start(ctx) })},
-	{"copy-card", 3, "the disk of gateway %s is copied for a new gateway, %s", diskClones, cloneDisk},
+	{"copy-disk", 3, "the disk of gateway %s is copied for a new gateway, %s", diskClones, cloneDisk},
 	{"save-image", 3, "an image of the disk of gateway %s is saved", all, each(saveImage)},
 	{"restore-image", 3, "the disk of gateway %s is replaced by image %s", imagesFor, restoreImage},
-	{"empty-card", 1, "gateway %s gets an empty disk", all, each(wipe)},
-	{"swap-cards", 2, "gateways %s and %s get each other's disks", pairs, swap},
+	{"empty-disk", 1, "gateway %s gets an empty disk", all, each(wipe)},
+	{"swap-disks", 2, "gateways %s and %s get each other's disks", pairs, swap},
 	{"rename", 1, "gateway %s gets another name", all, each(rename)},
 	{"new-address", 1, "gateway %s gets another address", all, each(changeAddress)},
 	{"new-gateway", 2, "a new gateway, %s, is set up", newID, func(ctx context.Context, w *walk, args []string) error {
@@ -53,14 +53,14 @@ var operations = []operation{
 	{"leave-site", 1, "the [site] table is removed from the configuration of gateway %s", members, each(leave)},
 	{"forget-site", 1, "cistern site remove is run on gateway %s", members, each(forget)},
 	{"delete-raft", 1, "quorum/raft.db is deleted from the disk of gateway %s", members, each(removeRaft)},
-	{"back-up-centre", 2, "a backup of the upstream is made", always, backUp},
-	{"restore-centre", 2, "the upstream is restored from its backup", whenBackedUp, restoreUpstream},
-	{"replace-centre", 1, "the upstream is replaced by another, empty cluster", always, replaceUpstream},
+	{"back-up-upstream", 2, "a backup of the upstream is made", always, backUp},
+	{"restore-upstream", 2, "the upstream is restored from its backup", whenBackedUp, restoreUpstream},
+	{"replace-upstream", 1, "the upstream is replaced by another, empty cluster", always, replaceUpstream},
 	{"change-key", 1, "the key of site %s is changed, one gateway after the other", sites, changeKey},
 	{"delete-topic", 1, "the upstream Kafka topic is deleted, and created again", always, deleteTopic},
 }
 
-// step is the name of an operation with its arguments, like "copy-card a b".
+// step is the name of an operation with its arguments, like "copy-disk a b".
 type step []string
 
 func (s step) String() string { return strings.Join(s, " ") }

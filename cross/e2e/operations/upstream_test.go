@@ -19,11 +19,13 @@ const upstreamPartitions = 5
 
 func (w *walk) newUpstream() *rig.Upstream {
 	c := rig.NewUpstream(w.programs.Upstream, w.upstreamData(), w.uplink.Address())
-	c.Cluster, c.Partitions = fmt.Sprint("centre-", w.upstreams), upstreamPartitions
+	c.Cluster, c.Partitions = fmt.Sprint("upstream-", w.upstreams), upstreamPartitions
 	return c
 }
 
-func (w *walk) upstreamData() string { return filepath.Join(w.dir, fmt.Sprint("centre", w.upstreams)) }
+func (w *walk) upstreamData() string {
+	return filepath.Join(w.dir, fmt.Sprint("upstream", w.upstreams))
+}
 
 func (w *walk) connect() {
 	w.connected = true

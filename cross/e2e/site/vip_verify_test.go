@@ -102,7 +102,7 @@ func TestVIPFaultsAreReported(t *testing.T) {
 	inHost(t, s.Gateways[1].Host, "ip address add "+vip4.String()+" dev eth0") // as keepalived would
 	startAll(t, s, s.Gateways...)
 	awaitVIPWarning(t, api.VIPUnusable, "CAP_NET_ADMIN", withoutPermissions)
-	awaitVIPWarning(t, api.VIPUnusable, "has 10.77.0.100/24 already", s.Gateways[1])
+	awaitVIPWarning(t, api.VIPUnusable, "already has 10.77.0.100/24", s.Gateways[1])
 	awaitVIPWarning(t, api.VIPUnassigned, "another host has it", able)
 	if able.has(a) {
 		t.Error("a gateway has taken the address of another host")

@@ -172,7 +172,7 @@ func TestFleet(t *testing.T) {
 	b := open(t, start(t, 3000))
 	const rows = `document.querySelectorAll("#sites tbody tr").length`
 	b.awaitText("#sites h2", "1,000")
-	b.awaitText("#sites tbody tr", "does not report")
+	b.awaitText("#sites tbody tr", "is not reporting")
 	b.do(chromedp.Click(chromedp.CSS("#sites .more")))
 	b.await(rows + " === 220")
 	b.do(chromedp.SendKeys(chromedp.CSS("#sites input"), "plant-999"))

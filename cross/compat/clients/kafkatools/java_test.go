@@ -163,7 +163,7 @@ func TestAdminTools(t *testing.T) {
 
 // Java clients can authenticate over TLS with the configuration in docs/kafka.md.
 func TestJavaAuthenticates(t *testing.T) {
-	a := certstest.New(t, "authority")
+	a := certstest.New(t, "ca")
 	certFile, keyFile := a.Issue("gateway", func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.IPv4(127, 0, 0, 11)} })
 	passwords := filepath.Join(t.TempDir(), "users")
 	rigtest.Must(t, users.Edit(passwords, func(f *users.File) error { return f.Set("adam", "apple") }))
