@@ -34,7 +34,7 @@ type attemptQueue struct {
 	wrong   map[digest]struct{}
 
 	failures      map[origin]int // failed attempts per address and user, and per address
-	failuresSince time.Time      // time of the first failure counted in failed
+	failuresSince time.Time      // time of the first failure counted in failures
 }
 
 // attempt is one password in the queue.
