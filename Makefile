@@ -131,7 +131,7 @@ libraries: ## build/clients: these libraries, and the example's Telegraf and Kaf
 test-example: ## docs/example with Kafka, Telegraf, PostgreSQL, InfluxDB and Kafka Connect (root, make libraries)
 	$(GO) test -tags verify -count=1 -timeout 30m -v ./cross/e2e/example
 
-test-nats: ## the recipe of docs/upstream.md for a nats-server as the upstream, with a real one
+test-nats: ## the recipe of docs/guides/upstream.md for a nats-server as the upstream, with a real one
 	cd cross/bench/peers && $(GO) test -count=1 -run TestNATS -v .
 
 UPLOT        = 1.6.32

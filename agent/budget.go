@@ -9,7 +9,7 @@ import (
 )
 
 // The "auto" budget spreads an SD card's endurance over cardYears. Cards do not report their endurance, so
-// these figures assume a high-endurance card; see docs/limits.md.
+// these figures assume a high-endurance card; see docs/reference/limits.md.
 const (
 	cardYears         = 8
 	cardEraseCycles   = 3000

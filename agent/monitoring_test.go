@@ -19,7 +19,7 @@ import (
 	"cistern/firmware/hardware"
 )
 
-var updateDocs = flag.Bool("update", false, "write the generated parts of docs/metrics.md and docs/monitoring/alerts.yml")
+var updateDocs = flag.Bool("update", false, "write the generated parts of docs/reference/metrics.md and docs/monitoring/alerts.yml")
 
 // compareGenerated compares the end of a file, starting at the line begin, with want. With -update it
 // rewrites that part instead.
@@ -84,7 +84,7 @@ func (a *Agent) metricsText(t *testing.T, d *api.Document) string {
 	return b.String()
 }
 
-// TestMetricsDoc compares docs/metrics.md with the metrics of a gateway that has all parts: a site, a board, an uplink.
+// TestMetricsDoc compares docs/reference/metrics.md with the metrics of a gateway that has all parts: a site, a board, an uplink.
 func TestMetricsDoc(t *testing.T) {
 	next := fakeManager(t)
 	a := newAgent(t, "[kafka]\nlisten = '127.0.0.1:0'")
@@ -103,7 +103,7 @@ func TestMetricsDoc(t *testing.T) {
 		name, help, kind, labels := m[1], m[2], m[3], regexp.MustCompile(`="[^"]*",?`).ReplaceAllString(m[4], " ")
 		fmt.Fprintf(&page, "| `%s` | %s | %s | %s | %s |\n", name, kind, unit(name, help), strings.Join(strings.Fields(labels), ", "), help)
 	}
-	compareGenerated(t, "../docs/metrics.md", "|:--|:--|:--|:--|:--|", page.String())
+	compareGenerated(t, "../docs/reference/metrics.md", "|:--|:--|:--|:--|:--|", page.String())
 
 	// The table must include every metric that a running gateway serves or that the source names.
 	documented := func(name string) bool { return strings.Contains(page.String(), "| `"+name+"` |") }
@@ -112,13 +112,13 @@ func TestMetricsDoc(t *testing.T) {
 			t.Errorf("the gateway serves %s, which has no documentation", m[1])
 		}
 	}
-	handwritten, err := os.ReadFile("../docs/metrics.md")
+	handwritten, err := os.ReadFile("../docs/reference/metrics.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, m := range regexp.MustCompile("(?m)^\\| `((?:go|process)_\\w+)`").FindAllSubmatch(handwritten, -1) {
 		if !strings.Contains(text, "\n"+string(m[1])+" ") {
-			t.Errorf("docs/metrics.md has %s, which the gateway does not serve", m[1])
+			t.Errorf("docs/reference/metrics.md has %s, which the gateway does not serve", m[1])
 		}
 	}
 	for _, name := range metricsInSource(t) {

@@ -145,7 +145,7 @@ func (e *exposition) downlink(s *status.Downlink) {
 	e.Add("cistern_commands_reading", "1 while this gateway reads the commands from Kafka.", s.Reading)
 }
 
-// discarded adds the number of records that a partition has discarded for a reason. docs/metrics.md explains
+// discarded adds the number of records that a partition has discarded for a reason. docs/reference/metrics.md explains
 // the reasons.
 func (e *exposition) discarded(reason string, records int64, labels []string) {
 	const help = "Records that were discarded, by reason. Do not sum over all reasons: " +

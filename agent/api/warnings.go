@@ -95,7 +95,7 @@ var (
 	VIPConflict = define("VIP_CONFLICT", Warn, "another host is using the site's virtual IP",
 		"Find the host with this MAC address, and turn it off or change its IP address. Until then, devices may send their messages to it instead of the site.")
 	VIPUnusable = define("VIP_UNUSABLE", Warn, "a gateway can't hold the virtual IP",
-		"Fix the reported cause. Until then, only the other gateways can hold it: see docs/devices.md.")
+		"Fix the reported cause. Until then, only the other gateways can hold it: see docs/guides/devices.md.")
 	LinkSlow = define("LINK_SLOW", Warn, "gateways are too far apart for one site",
 		"Check whether other traffic saturates this link, or make each location its own site. With round trips above 0.5 s, replicas fall out of sync and acknowledgments arrive late or not at all.")
 	UDPBlocked = define("UDP_BLOCKED", Warn, "UDP is blocked between gateways",
@@ -135,7 +135,7 @@ var (
 	GatewayBehind = define("GATEWAY_BEHIND", Warn, "a gateway's site metadata is out of date",
 		"Fix the reported cause. Until then, this gateway does not count toward the site's quorum.")
 	SiteKeyMismatch = define("SITE_KEY_MISMATCH", Warn, "a gateway has a different site key",
-		"Copy one gateway's key file to all others in the site, and restart those whose key changed. A gateway that you don't recognize may be using a stolen disk: see docs/secure.md.")
+		"Copy one gateway's key file to all others in the site, and restart those whose key changed. A gateway that you don't recognize may be using a stolen disk: see docs/guides/secure.md.")
 	SiteConflict = define("SITE_CONFLICT", Warn, "two sites have the same key",
 		"Move the gateways of one site to the other: stop them, run `cistern site remove` on each, and start them. Or give one site its own key.")
 	OrphansUndrained = define("ORPHANS_UNDRAINED", Warn, "records from a previous site have no uplink",
@@ -173,9 +173,9 @@ var (
 	UnderVoltage = define("UNDER_VOLTAGE", Warn, "the board's supply voltage is too low",
 		"Use a power supply made for this board and a short cable, and unplug power-hungry USB devices. An SD card can lose data if it is written at low voltage.")
 	DiskWorn = define("DISK_WORN", Warn, "the disk is almost worn out",
-		"Order a replacement, preferably industrial grade; a longer commit_window reduces wear. docs/limits.md shows how long SD cards last.")
+		"Order a replacement, preferably industrial grade; a longer commit_window reduces wear. docs/reference/limits.md shows how long SD cards last.")
 	DiskWritesHigh = define("DISK_WRITES_HIGH", Warn, "disk writes exceed the daily budget",
-		"Give streams a longer commit_window or fewer replicas, and check which other processes write to the disk. docs/limits.md explains how to choose daily_write_budget.")
+		"Give streams a longer commit_window or fewer replicas, and check which other processes write to the disk. docs/reference/limits.md explains how to choose daily_write_budget.")
 	BoardHot = define("BOARD_HOT", Warn, "the board is too hot",
 		"Improve its ventilation, add a heat sink, or move it out of the sun. A hot board runs slower, and its flash wears faster.")
 	BoardHardwareFailed = define("BOARD_HARDWARE_FAILED", Warn, "a board component is not working",
@@ -201,7 +201,7 @@ var (
 	DevicesLimited = define(problem.DevicesLimited, Warn, "devices can't connect: a limit was reached",
 		"Fix the reported cause. If an address is shown, check what is running there.")
 	QuotaExceeded = define(problem.QuotaExceeded, Warn, "a device exceeds its quota",
-		"Check the listed devices; other users and addresses are not affected. docs/limits.md describes each limit and what to do about it.")
+		"Check the listed devices; other users and addresses are not affected. docs/reference/limits.md describes each limit and what to do about it.")
 	ClientIDShared = define(problem.ClientIDShared, Warn, "two devices have the same client id",
 		"Give each device a unique client id, or they will disconnect each other or miss commands. If a device has changed its user, run `cistern devices forget ID`.")
 	SessionsNotStored = define("SESSIONS_NOT_STORED", Warn, "device sessions are not being stored",
@@ -231,7 +231,7 @@ var (
 	CommandsHeldBack = define("COMMANDS_HELD_BACK", Warn, "commands are held back because they may not be new",
 		"This is expected for a new site, or a new or restored disk; otherwise another site has this name. Check the devices and resend what is still needed; the warning clears after a day.")
 	CommandsRejected = define("COMMANDS_REJECTED", Warn, "commands are rejected",
-		"Fix the sender, the device's subscription, or allow in [downlink]: see docs/commands.md. The warning clears after an hour.")
+		"Fix the sender, the device's subscription, or allow in [downlink]: see docs/guides/commands.md. The warning clears after an hour.")
 	CommandsUndelivered = define("COMMANDS_UNDELIVERED", Warn, "commands expired or were not acknowledged",
 		"Check the device and the uplink. A command whose state is unknown may have been executed; the warning clears after an hour.")
 	SourceDown = define("SOURCE_DOWN", Warn, "nothing is being read from an external MQTT broker",
@@ -253,7 +253,7 @@ var (
 	UpgradeRolledBack = define("UPGRADE_ROLLED_BACK", Warn, "the last upgrade failed and was rolled back",
 		"Fix the reported cause, then retry the upgrade or install another version. The gateway is running its previous version normally.")
 	WriteBudgetExhausted = define("WRITE_BUDGET_EXHAUSTED", Info, "acknowledgments are throttled by the write budget",
-		"This reduces flash wear, because more records share a commit. For more throughput, have devices send several messages at a time, or raise daily_write_budget in [storage] (docs/limits.md).")
+		"This reduces flash wear, because more records share a commit. For more throughput, have devices send several messages at a time, or raise daily_write_budget in [storage] (docs/reference/limits.md).")
 	UpgradeInProgress = define("UPGRADE_IN_PROGRESS", Info, "an upgrade is in progress",
 		"No action is needed. The upgrade is committed if the gateway rejoins its site in time; otherwise the gateway rolls back to its previous version automatically.")
 	SiteConfigRollingOut = define("SITE_CONFIG_ROLLING_OUT", Info, "a new site config is being rolled out",
@@ -273,7 +273,7 @@ var (
 	ClockUnsynced = define("CLOCK_UNSYNCED", Info, "the clock is not synchronized",
 		"Check with `timedatectl` that a time service is running. If the time is wrong, the timestamps of records that are still here are corrected once the clock is set.")
 	NoUplinkConfigured = define("NO_UPLINK_CONFIGURED", Info, "no upstream is configured",
-		"Set the upstream's address in [uplink.kafka] or [uplink.mqtt]: see docs/upstream.md. By default, records are buffered until then, and new messages are rejected once the disk is full.")
+		"Set the upstream's address in [uplink.kafka] or [uplink.mqtt]: see docs/guides/upstream.md. By default, records are buffered until then, and new messages are rejected once the disk is full.")
 	ReportsRejected = define("REPORTS_REJECTED", Info, "the upstream rejects the gateway's reports",
 		"Allow them as shown so that `cistern fleet` lists this gateway, or set report = \"0s\" in [status]. Records are drained as usual.")
 	TimestampsNotPreserved = define("TIMESTAMPS_NOT_PRESERVED", Info, "an upstream topic does not preserve all record timestamps",
@@ -283,7 +283,7 @@ var (
 	UpstreamTooOld = define("UPSTREAM_TOO_OLD", Info, "the upstream Kafka lacks a feature that exactly-once needs",
 		"Upgrade to Kafka 2.8 or later if you can. Or set mode = \"at_least_once\" in [uplink.kafka], and have consumers deduplicate by the cistern.id header.")
 	UpstreamLimited = define("UPSTREAM_LIMITED", Info, "the upstream lacks features, so the gateway uses fallbacks",
-		"This is usual with hosted services: see docs/hosted.md. To see the cause and the effect of each fallback: `cistern drain`.")
+		"This is usual with hosted services: see docs/guides/hosted.md. To see the cause and the effect of each fallback: `cistern drain`.")
 	UpstreamMayDrop = define("UPSTREAM_MAY_DROP", Info, "the upstream broker may drop records that it has acknowledged",
 		"Check that its ACL grants this gateway all topics under the prefix. Have subscribers use persistent sessions.")
 )

@@ -41,7 +41,7 @@ A PAYLOAD of - is read from stdin.
 Kafka is located in the same way as for "cistern fleet". The --config file may
 also set the site in [gateway], and contain the gateways' [downlink] section.
 Otherwise the Kafka topic is cistern.commands.SITE. You need permission to write
-to this topic and to read cistern-receipts.SITE. See docs/commands.md.
+to this topic and to read cistern-receipts.SITE. See docs/guides/commands.md.
 
 Exit status: 0 delivered (with --wait 0: stored by Kafka); 5 expired or
 rejected; 6 no result yet, so it may still arrive; 8 unknown: the device may
@@ -145,7 +145,7 @@ func openSender(cfg *config.Config) (*sender.Sender, error) {
 	case errors.Is(err, sender.ErrNoSite):
 		return nil, usageError(`specify it with --site, matching the site option under [gateway] on its gateways; "default" does not count as a name`, "%w", err)
 	case errors.Is(err, sender.ErrNotKafka):
-		return nil, usageError("to reach devices through an MQTT broker, see docs/bridges.md", "%w", err)
+		return nil, usageError("to reach devices through an MQTT broker, see docs/guides/bridges.md", "%w", err)
 	case err != nil:
 		return nil, usageError("", "%w", err)
 	}

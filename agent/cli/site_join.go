@@ -160,7 +160,7 @@ func printUnnamed(out io.Writer, c *config.Config, name, address string) {
 		}) {
 			continue
 		}
-		writeLine(out, "Warning: %s names neither %s nor %s. Devices that connect to %s by one of these will reject it: see docs/secure.md.",
+		writeLine(out, "Warning: %s names neither %s nor %s. Devices that connect to %s by one of these will reject it: see docs/guides/secure.md.",
 			l.CertFile, name, address, l.Address)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -17,8 +18,10 @@ func TestConfigurationsInDocs(t *testing.T) {
 	root := filepath.Join("..", "..")
 	pages, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
 	await.NoError(t, err)
+	sections, err := filepath.Glob(filepath.Join(root, "docs", "*", "*.md"))
+	await.NoError(t, err)
 	found := 0
-	for _, page := range append(pages, filepath.Join(root, "README.md")) {
+	for _, page := range slices.Concat(pages, sections, []string{filepath.Join(root, "README.md")}) {
 		text, err := os.ReadFile(page)
 		await.NoError(t, err)
 		for _, m := range tomlBlock.FindAllStringSubmatchIndex(string(text), -1) {
@@ -41,7 +44,7 @@ func TestConfigurationsInDocs(t *testing.T) {
 
 // Each service in the guide has a complete configuration, with TLS and site-specific topics.
 func TestHostedGuide(t *testing.T) {
-	text, err := os.ReadFile(filepath.Join("..", "..", "docs", "hosted.md"))
+	text, err := os.ReadFile(filepath.Join("..", "..", "docs", "guides", "hosted.md"))
 	await.NoError(t, err)
 	for _, service := range []string{"Confluent Cloud", "Amazon MSK", "Azure Event Hubs", "Redpanda", "AWS IoT Core"} {
 		_, section, _ := strings.Cut(string(text), "\n## "+service+"\n")

@@ -213,7 +213,7 @@ func (d *document) validateListener(path, addressPath, address, example string, 
 		d.fail(path+".tls_versions", "", "%s", err)
 	}
 	if _, err := certs.Suites(s.CipherSuites); err != nil {
-		d.fail(path+".cipher_suites", "docs/secure.md lists the cipher suites", "%s", err)
+		d.fail(path+".cipher_suites", "docs/guides/secure.md lists the cipher suites", "%s", err)
 	}
 	d.require(s.CAFile == "" || s.CertFile != "", path+".ca_file", "", "is for client certificates, which need cert_file and key_file as well")
 	d.require(s.CRLFile == "" || s.CAFile != "", path+".crl_file", "add ca_file, the CAs that sign client certificates", "has no effect without ca_file")
@@ -359,7 +359,7 @@ func (d *document) validateDownlink(c *Config) {
 		d.require(!reserved, "downlink.topic", example, "is %q, which is named like a status report or delivery receipt topic", down.Topic)
 	case UpstreamMQTT:
 		const problem = "needs Kafka as the upstream, since an MQTT broker can't keep commands safely"
-		const hint = `remove [downlink], and add a rule with direction = "in" to topics in [uplink.mqtt]: see docs/bridges.md`
+		const hint = `remove [downlink], and add a rule with direction = "in" to topics in [uplink.mqtt]: see docs/guides/bridges.md`
 		if d.siteFile != "" && d.at["downlink.topic"].file == d.siteFile {
 			c.Downlink, c.downlinkError = Downlink{}, &configdata.Error{File: SiteConfigName, Key: "downlink.topic", Problem: problem, Hint: hint}
 			return

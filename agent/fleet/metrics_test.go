@@ -37,11 +37,11 @@ func TestWriteMetrics(t *testing.T) {
 			t.Errorf("there is no line %s in\n%s", want, b.String())
 		}
 	}
-	docs, err := os.ReadFile("../../docs/metrics.md")
+	docs, err := os.ReadFile("../../docs/reference/metrics.md")
 	await.NoError(t, err)
 	for _, m := range regexp.MustCompile(`(?m)^# HELP (\w+)`).FindAllStringSubmatch(b.String(), -1) {
 		if !strings.Contains(string(docs), "`"+m[1]+"`") {
-			t.Errorf("docs/metrics.md lacks %s", m[1])
+			t.Errorf("docs/reference/metrics.md lacks %s", m[1])
 		}
 	}
 }

@@ -45,7 +45,7 @@ var (
 	}
 	stoppedGateway = api.Warning{
 		Code: "GATEWAY_STOPPED", Severity: api.Info, Title: "a gateway is stopped",
-		Hint: "Start it again, or replace it: see docs/replace.md.",
+		Hint: "Start it again, or replace it: see docs/guides/replace.md.",
 	}
 	sameName = api.Warning{
 		Code: "GATEWAYS_SAME_NAME", Severity: api.Warn, Title: "gateways have the same name",

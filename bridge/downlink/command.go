@@ -20,7 +20,7 @@ import (
 const DefaultExpiry = 24 * time.Hour
 
 // Command is a record read from the upstream. Its MQTT topic is the record key or the mqtt.topic header. The
-// other headers are described in docs/commands.md.
+// other headers are described in docs/guides/commands.md.
 type Command struct {
 	batch.Record // Offset and Timestamp are not used
 	Origin       Origin
@@ -213,7 +213,7 @@ func (p *parsedCommand) add(h batch.RecordHeader) error {
 		p.retain, h.Value = true, []byte("1")
 	default:
 		if record.IsReserved(strings.ToLower(h.Key)) && record.PropertyFor(h.Key) == 0 {
-			return errors.New("commands have no such header; docs/commands.md lists the valid ones, which are all lowercase")
+			return errors.New("commands have no such header; docs/guides/commands.md lists the valid ones, which are all lowercase")
 		}
 	}
 	p.headers = append(p.headers, h)

@@ -1,5 +1,5 @@
 // Package downlink delivers commands from the upstream to a site's devices and sends delivery receipts back.
-// Start with [Downlink]. The user documentation is in docs/commands.md.
+// Start with [Downlink]. The user documentation is in docs/guides/commands.md.
 //
 //	Kafka ─▶ Source ─▶ Inbox ─▶ commands stream ─▶ gate ─▶ addressee, on any gateway
 //	                                   │            ▲ │ notices: claimed, acknowledged, ...

@@ -8,7 +8,7 @@ import (
 	"cistern/bridge/status"
 )
 
-// Fallback names. docs/hosted.md describes each one.
+// Fallback names. docs/guides/hosted.md describes each one.
 const (
 	NoCompression   = "no-compression"    // a topic rejects compressed batches
 	NoLeases        = "no-leases"         // old records are sent without a lease

@@ -62,7 +62,7 @@ func (c *Config) UsesIAM() bool { return c.SASL != nil && c.SASL.Mechanism == AW
 // IAM and so ignores Kafka ACLs.
 func (c *Config) PermissionHint(aclHint string) string {
 	if c.UsesIAM() {
-		return "allow it in the IAM policy, as in docs/hosted.md"
+		return "allow it in the IAM policy, as in docs/guides/hosted.md"
 	}
 	return aclHint
 }

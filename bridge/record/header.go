@@ -12,7 +12,7 @@ import (
 )
 
 // All record headers that Cistern sets are declared here. Their names are part of the record format. When
-// adding one, also add a row to docs/records.md.
+// adding one, also add a row to docs/reference/records.md.
 
 // Headers that Mapper sets. A header is omitted if it has its default value.
 const (

@@ -106,7 +106,7 @@ func wear(ctx context.Context, p *plan, disk *rig.Disk) error {
 	return err
 }
 
-// planning measures how many bytes a gateway writes per day, for docs/limits.md.
+// planning measures how many bytes a gateway writes per day, for docs/reference/limits.md.
 func planning(ctx context.Context, p *plan, disk *rig.Disk) error {
 	const size, pace = 256, 2 // bytes per message; seconds between a device's messages (longer than any window)
 	t := newTable(p.out, "GB written per gateway per day", "Counted by a loop device with ext4. One partition, 256-byte JSON messages.",

@@ -196,7 +196,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a gateway can't hold the virtual IP"
-          description: "Fix the reported cause. Until then, only the other gateways can hold it: see docs/devices.md. `cistern status` has the details."
+          description: "Fix the reported cause. Until then, only the other gateways can hold it: see docs/guides/devices.md. `cistern status` has the details."
       - alert: CisternLinkSlow
         expr: cistern_warning{code="LINK_SLOW"} == 1
         for: 15m
@@ -336,7 +336,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a gateway has a different site key"
-          description: "Copy one gateway's key file to all others in the site, and restart those whose key changed. A gateway that you don't recognize may be using a stolen disk: see docs/secure.md. `cistern status` has the details."
+          description: "Copy one gateway's key file to all others in the site, and restart those whose key changed. A gateway that you don't recognize may be using a stolen disk: see docs/guides/secure.md. `cistern status` has the details."
       - alert: CisternSiteConflict
         expr: cistern_warning{code="SITE_CONFLICT"} == 1
         for: 15m
@@ -469,14 +469,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the disk is almost worn out"
-          description: "Order a replacement, preferably industrial grade; a longer commit_window reduces wear. docs/limits.md shows how long SD cards last. `cistern status` has the details."
+          description: "Order a replacement, preferably industrial grade; a longer commit_window reduces wear. docs/reference/limits.md shows how long SD cards last. `cistern status` has the details."
       - alert: CisternDiskWritesHigh
         expr: cistern_warning{code="DISK_WRITES_HIGH"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: disk writes exceed the daily budget"
-          description: "Give streams a longer commit_window or fewer replicas, and check which other processes write to the disk. docs/limits.md explains how to choose daily_write_budget. `cistern status` has the details."
+          description: "Give streams a longer commit_window or fewer replicas, and check which other processes write to the disk. docs/reference/limits.md explains how to choose daily_write_budget. `cistern status` has the details."
       - alert: CisternBoardHot
         expr: cistern_warning{code="BOARD_HOT"} == 1
         for: 15m
@@ -567,7 +567,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a device exceeds its quota"
-          description: "Check the listed devices; other users and addresses are not affected. docs/limits.md describes each limit and what to do about it. `cistern status` has the details."
+          description: "Check the listed devices; other users and addresses are not affected. docs/reference/limits.md describes each limit and what to do about it. `cistern status` has the details."
       - alert: CisternClientIdShared
         expr: cistern_warning{code="CLIENT_ID_SHARED"} == 1
         for: 15m
@@ -672,7 +672,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: commands are rejected"
-          description: "Fix the sender, the device's subscription, or allow in [downlink]: see docs/commands.md. The warning clears after an hour. `cistern status` has the details."
+          description: "Fix the sender, the device's subscription, or allow in [downlink]: see docs/guides/commands.md. The warning clears after an hour. `cistern status` has the details."
       - alert: CisternCommandsUndelivered
         expr: cistern_warning{code="COMMANDS_UNDELIVERED"} == 1
         for: 15m

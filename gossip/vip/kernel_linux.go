@@ -80,10 +80,10 @@ func (k *kernel) check() error {
 	// The kernel checks the capability before it rejects interface 0, so this tests for the capability
 	// without changing anything.
 	if err := changeNeighbor(unix.RTM_DELNEIGH, 0, k.prefix.Addr()); errors.Is(err, unix.EPERM) {
-		return errors.New("the process lacks the capability CAP_NET_ADMIN: see docs/devices.md")
+		return errors.New("the process lacks the capability CAP_NET_ADMIN: see docs/guides/devices.md")
 	}
 	if path := ipv6SysctlDir + i.Name; k.prefix.Addr().Is6() && isReadOnly(path) {
-		return fmt.Errorf("%s is read-only, so the address can't be announced: see docs/devices.md", path)
+		return fmt.Errorf("%s is read-only, so the address can't be announced: see docs/guides/devices.md", path)
 	}
 	return nil
 }

@@ -217,7 +217,7 @@ func slowDisks(d *api.Document) (all, gateways []string) {
 }
 
 // maxRoundTrip is the longest round trip between gateways at which a site works well, plus a margin: see
-// docs/limits.md.
+// docs/reference/limits.md.
 const maxRoundTrip = 600 * time.Millisecond
 
 // checkLinks sets and clears the warnings about the network between gateways that are alive.

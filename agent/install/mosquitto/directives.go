@@ -99,7 +99,7 @@ var generalSpecs = map[string]spec{
 	"connection_messages":          {syntax: boolean, irrelevant: logsToStderr},
 	"enable_control_api":           {syntax: boolean, same: isOff, difference: "the gateway has no $CONTROL topics: use `cistern status` and `cistern user`"},
 	"ffdc_output":                  {syntax: anything, irrelevant: obsolete},
-	"global_max_clients":           {syntax: number, same: []string{"-1"}, difference: "the gateway limits sessions by their size, not by their number: see docs/limits.md"},
+	"global_max_clients":           {syntax: number, same: []string{"-1"}, difference: "the gateway limits sessions by their size, not by their number: see docs/reference/limits.md"},
 	"global_max_connections":       {syntax: number},
 	"global_plugin":                {syntax: text, repeat: adds},
 	"include_dir":                  {syntax: verbatim, repeat: adds, irrelevant: "Mosquitto ignores it in an included file"},

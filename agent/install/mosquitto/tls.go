@@ -269,7 +269,7 @@ func (c *converter) convertCiphers(l *listener, leaf *x509.Certificate) {
 		c.addDifference(ciphers, "%s, so the gateway turns TLS 1.2 off: write the names of the cipher suites instead", err)
 	case !slices.ContainsFunc(suites, func(id uint16) bool { return certs.SuiteMatchesKey(id, leaf) }):
 		hasTLS12 = false
-		c.addDifference(ciphers, "the gateway has none of these cipher suites for its %s certificate, so it turns TLS 1.2 off: add one from docs/secure.md that the clients support", leaf.PublicKeyAlgorithm)
+		c.addDifference(ciphers, "the gateway has none of these cipher suites for its %s certificate, so it turns TLS 1.2 off: add one from docs/guides/secure.md that the clients support", leaf.PublicKeyAlgorithm)
 	}
 	switch {
 	case !hasTLS12 && !hasTLS13:

@@ -26,7 +26,7 @@
 //
 // # Bridges
 //
-// If [Config.Topics] is set, the sink acts as a bridge (docs/bridges.md). The topic rules determine each
+// If [Config.Topics] is set, the sink acts as a bridge (docs/guides/bridges.md). The topic rules determine each
 // record's topic and QoS, based on its MQTT topic rather than its key. A record that matches no rule goes to
 // the dead-letter queue. Messages carry only the device's properties, and expired messages are not sent. A
 // source may read on the same connection, and the gateways of a site take turns using it; see [Role].

@@ -10,7 +10,7 @@ import (
 )
 
 // envelope is the value of a record when Options.Envelope is set. It is documented for consumers in
-// docs/records.md.
+// docs/reference/records.md.
 type envelope struct {
 	Topic  string `json:"topic"`
 	Time   string `json:"time"`            // the record's original timestamp, in timeLayout

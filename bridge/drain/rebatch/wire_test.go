@@ -62,7 +62,7 @@ func TestWireBytes(t *testing.T) {
 	t.Logf("bytes sent for each byte of payload (%d records)\n%s", total, table)
 }
 
-// This test logs the table in docs/records.md, which shows the bytes on the uplink with non-default options.
+// This test logs the table in docs/reference/records.md, which shows the bytes on the uplink with non-default options.
 func TestCostOfDefaults(t *testing.T) {
 	const total = 1000
 	for _, short := range []bool{false, true} {

@@ -39,7 +39,7 @@ func TestKcatSkipsLostRecords(t *testing.T) {
 	}
 }
 
-// librdkafka authenticates over TLS with the options from docs/kafka.md.
+// librdkafka authenticates over TLS with the options from docs/reference/kafka.md.
 func TestKcatAuthenticates(t *testing.T) {
 	t.Parallel()
 	kcat, err := exec.LookPath("kcat")

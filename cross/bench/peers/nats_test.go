@@ -21,7 +21,7 @@ import (
 // natsStream is the JetStream stream whose response a nats-server waits for before it sends each PUBACK.
 const natsStream = "$MQTT_msgs"
 
-// natsUpstream is a nats-server and a gateway that drains to it, both configured as in docs/upstream.md.
+// natsUpstream is a nats-server and a gateway that drains to it, both configured as in docs/guides/upstream.md.
 type natsUpstream struct {
 	t       *testing.T
 	dir     string
@@ -35,7 +35,7 @@ func startNATSUpstream(t *testing.T) *natsUpstream {
 	c := &natsUpstream{t: t, dir: t.TempDir()}
 	rigtest.Must(t, rig.Build(t.Context(), "../../..", c.dir, "cistern/agent/cistern"))
 	rigtest.Must(t, rig.Build(t.Context(), ".", c.dir, "github.com/nats-io/nats-server/v2"))
-	doc, err := os.ReadFile("../../../docs/upstream.md")
+	doc, err := os.ReadFile("../../../docs/guides/upstream.md")
 	rigtest.Must(t, err)
 	_, section, _ := strings.Cut(string(doc), "### A nats-server")
 	blocks := regexp.MustCompile("(?s)```\\w*\n(.*?)```").FindAllStringSubmatch(section, 3) // server, stream, gateway

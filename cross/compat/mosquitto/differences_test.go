@@ -84,7 +84,7 @@ func (c *comparison) sort(key func(event) string) {
 }
 
 // differences lists the intended differences from Mosquitto, each identified by the first column of its row
-// in docs/mqtt.md. The remove function removes exactly that difference from a comparison. It is nil if the
+// in docs/reference/mqtt.md. The remove function removes exactly that difference from a comparison. It is nil if the
 // generator avoids the case.
 var differences = []struct {
 	row    string
@@ -184,13 +184,13 @@ func matches(original *comparison) bool {
 
 // Every difference that the test tolerates must be documented for users.
 func TestDifferencesAreDocumented(t *testing.T) {
-	text, err := os.ReadFile("../../../docs/mqtt.md")
+	text, err := os.ReadFile("../../../docs/reference/mqtt.md")
 	await.NoError(t, err)
 	_, table, _ := strings.Cut(string(text), "## Differences from Mosquitto")
 	table, _, _ = strings.Cut(table, "\n## ")
 	for _, d := range differences {
 		if !strings.Contains(table, "\n| "+d.row+" |") {
-			t.Errorf("docs/mqtt.md has no row %q", d.row)
+			t.Errorf("docs/reference/mqtt.md has no row %q", d.row)
 		}
 	}
 }

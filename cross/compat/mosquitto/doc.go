@@ -4,7 +4,7 @@
 // script for several clients. It runs the script against a real Mosquitto and against the result of `cistern
 // import-mosquitto`, both standalone and as a three-node site. The two must accept the same clients and
 // deliver the same messages in the same order. The only exceptions are the rows of "Differences from
-// Mosquitto" in docs/mqtt.md (see differences_test.go). If the importer reports a difference, the test only
+// Mosquitto" in docs/reference/mqtt.md (see differences_test.go). If the importer reports a difference, the test only
 // requires that Cistern accept no client that Mosquitto rejects.
 //
 // `make e2e` runs a few fixed seeds, and `make compat` runs many random ones. Both require Mosquitto. To

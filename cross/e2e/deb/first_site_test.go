@@ -25,7 +25,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// firstSite is the site described in docs/first-site.md.
+// firstSite is the site described in docs/guides/first-site.md.
 type firstSite struct {
 	t           *testing.T
 	workstation *workstation
@@ -49,7 +49,7 @@ var (
 // Runs the guide's commands in three Debian 12 containers and compares their output with the guide.
 func TestFirstSiteGuide(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../../docs/first-site.md")
+	page, err := os.ReadFile("../../../docs/guides/first-site.md")
 	must(t, err)
 	s := startFirstSite(t)
 	for _, part := range guideParts.FindAllStringSubmatch(strings.ReplaceAll(string(page), "10.0.0.", "10.7.0."), -1) {

@@ -70,7 +70,7 @@ const (
 	workstationAddress = "10.7.0.1"
 )
 
-// newWorkstation creates a site's directory as docs/install.md describes. The user press-7 gets the password
+// newWorkstation creates a site's directory as docs/guides/install.md describes. The user press-7 gets the password
 // "secret".
 func newWorkstation(t *testing.T, gateways int, deb string) *workstation {
 	t.Helper()

@@ -23,7 +23,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// The broker and the password in the first section of docs/upstream.md.
+// The broker and the password in the first section of docs/guides/upstream.md.
 const guideBroker, guidePassword = "kafka.example.com:9093", "PASSWORD"
 
 // secureBroker is a broker with TLS, SCRAM and ACLs. Its plain listener is for the administrator.
@@ -121,7 +121,7 @@ func (s *secureBroker) startGateway(t *testing.T, uplink, password string) (*rig
 func awaitWarning(t *testing.T, g *rig.Gateway, page, text string) {
 	t.Helper()
 	if !strings.Contains(page, text) {
-		t.Errorf("docs/upstream.md does not have %q", text)
+		t.Errorf("docs/guides/upstream.md does not have %q", text)
 	}
 	var last string
 	if !await.Until(func() bool {
@@ -143,10 +143,10 @@ func expectCheck(t *testing.T, g *rig.Gateway, fails bool, pattern string) {
 	}
 }
 
-// The config and admin commands in the first section of docs/upstream.md work as written. For each common
+// The config and admin commands in the first section of docs/guides/upstream.md work as written. For each common
 // mistake, the status shows the text from the guide's table. It takes about 60 s.
 func TestUplinkGuide(t *testing.T) {
-	text, err := os.ReadFile("../../../docs/upstream.md")
+	text, err := os.ReadFile("../../../docs/guides/upstream.md")
 	must(t, err)
 	page, _, _ := strings.Cut(string(text), "\n## Check the upstream")
 	uplink := regexp.MustCompile("(?s)```toml\n(.*?)```").FindStringSubmatch(page)[1]

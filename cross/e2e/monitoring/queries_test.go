@@ -14,10 +14,10 @@ import (
 // targetLabels are the labels that Prometheus adds to all metrics of a gateway.
 var targetLabels = []string{"job", "site", "instance"}
 
-// documented returns the labels of all metrics in docs/metrics.md.
+// documented returns the labels of all metrics in docs/reference/metrics.md.
 func documented(t *testing.T) map[string][]string {
 	t.Helper()
-	page, err := os.ReadFile("../../../docs/metrics.md")
+	page, err := os.ReadFile("../../../docs/reference/metrics.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -26,7 +26,7 @@ func documented(t *testing.T) map[string][]string {
 		all[m[1]] = strings.Fields(strings.ReplaceAll(m[2], ",", " "))
 	}
 	if len(all) < 80 {
-		t.Fatalf("found only %d metrics in docs/metrics.md", len(all))
+		t.Fatalf("found only %d metrics in docs/reference/metrics.md", len(all))
 	}
 	return all
 }

@@ -30,7 +30,7 @@ func TestRelease(t *testing.T) {
 
 // checkSignature runs the commands of the guide.
 func checkSignature(t *testing.T) {
-	commands := regexp.MustCompile(`(?m)^\$ ((?:ssh-keygen -Y|sha256sum) .*)`).FindAllStringSubmatch(read(t, root+"/docs/install.md"), -1)
+	commands := regexp.MustCompile(`(?m)^\$ ((?:ssh-keygen -Y|sha256sum) .*)`).FindAllStringSubmatch(read(t, root+"/docs/guides/install.md"), -1)
 	if len(commands) != 2 {
 		t.Fatalf("got %q in the guide, want ssh-keygen and sha256sum", commands)
 	}

@@ -36,8 +36,9 @@ func read(t *testing.T, path string) string {
 func TestGuidesNameTheNewestRelease(t *testing.T) {
 	want := regexp.MustCompile(`(?m)^## ([0-9]\S*)`).FindStringSubmatch(read(t, root+"/CHANGELOG.md"))[1]
 	named := regexp.MustCompile(`(?:cistern[_: ]|commit = ")([0-9]+\.[0-9]+\.[0-9]+)`)
-	guides, _ := filepath.Glob(root + "/docs/*.md") // the pattern is valid
-	for _, path := range append(guides, root+"/README.md", root+"/agent/cli/version.go") {
+	pages, _ := filepath.Glob(root + "/docs/*.md") // the patterns are valid
+	sections, _ := filepath.Glob(root + "/docs/*/*.md")
+	for _, path := range append(append(pages, sections...), root+"/README.md", root+"/agent/cli/version.go") {
 		found := named.FindAllStringSubmatch(read(t, path), -1)
 		if len(found) == 0 && !strings.Contains(path, "/docs/") {
 			t.Errorf("%s has no version, want %s", path, want)

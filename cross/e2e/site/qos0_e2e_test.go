@@ -11,7 +11,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// Messages at QoS 0 wait for a new leader, and none is lost: see docs/mqtt.md. Each gateway is killed once, so
+// Messages at QoS 0 wait for a new leader, and none is lost: see docs/reference/mqtt.md. Each gateway is killed once, so
 // one of them is the leader. A subscriber at the third gateway gets only stored messages. (2 s)
 func TestQoS0SurvivesOtherGateways(t *testing.T) {
 	t.Parallel()

@@ -1,4 +1,4 @@
-# The image of a gateway: see docs/install.md. In the root of the repository:
+# The image of a gateway: see docs/guides/install.md. In the root of the repository:
 #
 #     docker build -f cross/packaging/container/Dockerfile -t cistern .
 #

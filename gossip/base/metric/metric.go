@@ -14,7 +14,7 @@ import (
 var help sync.Map
 
 // Counter returns the counter in set with the given name and labels, creating it if needed. text is the help
-// text shown at /metrics and in docs/metrics.md. labels alternates names and values.
+// text shown at /metrics and in docs/reference/metrics.md. labels alternates names and values.
 func Counter(set *metrics.Set, name, text string, labels ...string) *metrics.Counter {
 	help.LoadOrStore(name, text)
 	return set.GetOrCreateCounter(name + Labels(labels))

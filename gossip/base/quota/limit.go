@@ -1,6 +1,6 @@
 // Package quota decides which client is throttled or evicted when a shared resource reaches its limit:
 // connections, memory, table entries or disk space. [Limit] is the main type. [Pool] is for resources that
-// clients wait for, and [Disk] is for records, which can't be evicted. docs/limits.md lists the limits that
+// clients wait for, and [Disk] is for records, which can't be evicted. docs/reference/limits.md lists the limits that
 // users can run into.
 //
 // Each use of a resource is a [Claim] by a [Principal]. Below the limit there is no per-principal accounting. At

@@ -47,11 +47,11 @@ func java(line string) string {
 
 var propertiesBlock = regexp.MustCompile("(?s)```properties\n# (\\S+)\n(.*?)```")
 
-// writeProperties writes the example properties files from docs/kafka.md to a temporary directory and returns
+// writeProperties writes the example properties files from docs/reference/kafka.md to a temporary directory and returns
 // its path. The oldnew pairs are substituted as by strings.NewReplacer.
 func writeProperties(t *testing.T, oldnew ...string) string {
 	t.Helper()
-	text, err := os.ReadFile("../../../../docs/kafka.md")
+	text, err := os.ReadFile("../../../../docs/reference/kafka.md")
 	rigtest.Must(t, err)
 	dir := t.TempDir()
 	for _, m := range propertiesBlock.FindAllStringSubmatch(string(text), -1) {
@@ -90,7 +90,7 @@ heartbeats.topic.replication.factor=1
 `
 
 // Connect's file sink and MirrorMaker 2 read every record while gateways are killed, and resume where they
-// left off. Both use the configurations in docs/kafka.md.
+// left off. Both use the configurations in docs/reference/kafka.md.
 func TestConnectLosesNothing(t *testing.T) {
 	libs, err := apachekafka.FetchLibs(t.Context(), "../../../../build/kafka", t.Logf)
 	rigtest.Must(t, err)
@@ -161,7 +161,7 @@ func TestAdminTools(t *testing.T) {
 	}
 }
 
-// Java clients can authenticate over TLS with the configuration in docs/kafka.md.
+// Java clients can authenticate over TLS with the configuration in docs/reference/kafka.md.
 func TestJavaAuthenticates(t *testing.T) {
 	a := certstest.New(t, "ca")
 	certFile, keyFile := a.Issue("gateway", func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.IPv4(127, 0, 0, 11)} })
