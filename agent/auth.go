@@ -1,9 +1,11 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 
 	"cistern/agent/admin"
+	"cistern/agent/admin/basicauth"
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
@@ -74,6 +76,26 @@ func (a *Agent) accessRevision() (sum uint64) {
 		sum += acl.Revision()
 	}
 	return sum
+}
+
+// webAccess returns the rules for the web UI, which follow those of MQTT. Where listeners differ, it requires
+// a login if any of them does, and ignores those without an ACL: they are usually meant for one trusted
+// service.
+func (a *Agent) webAccess() admin.WebAccess {
+	m := &a.config.MQTT
+	w := admin.WebAccess{Users: basicauth.NewUsers(a.users), LoginRequired: a.config.NeedsAuthentication()}
+	paths := map[string]bool{m.ACLFile: len(m.Listeners) == 0}
+	for _, l := range m.Listeners {
+		if !l.SkipACL {
+			paths[cmp.Or(l.ACLFile, m.ACLFile)] = true
+		}
+	}
+	for path, acl := range a.acls {
+		if paths[path] {
+			w.ACLs = append(w.ACLs, acl)
+		}
+	}
+	return w
 }
 
 // isOpen reports whether anyone on the network can use a listener without authenticating.

@@ -11,11 +11,13 @@ import (
 	"cistern/agent/admin/backup"
 	"cistern/agent/admin/basicauth"
 	"cistern/agent/admin/tail"
+	"cistern/agent/admin/topics"
 	"cistern/agent/admin/webui"
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/health"
 	"cistern/agent/host/clock"
+	"cistern/agent/host/process"
 	"cistern/agent/rollout"
 	"cistern/agent/site"
 	"cistern/agent/uplink"
@@ -147,7 +149,7 @@ func (a *Agent) openReporter() error {
 			if server == nil {
 				return nil
 			}
-			return &health.Servers{MQTT: server, Sessions: a.sessions, WebAuth: a.status.Auth, Sources: a.sourceStatus, RejectedStored: a.rejected.count()}
+			return &health.Servers{MQTT: server, Sessions: a.sessions, WebAuth: a.status.Auth, WebUI: a.status.URL(), Sources: a.sourceStatus, RejectedStored: a.rejected.count()}
 		},
 	}
 	c.WriteBudget, c.WriteBudgetReason = chooseWriteBudget(a.config.Storage.DailyWriteBudget, a.dataDisk)
@@ -178,11 +180,16 @@ func (a *Agent) openStatus() error {
 	}
 	reports := a.reporter.Reports
 	s.Gateway, s.Sets, s.Bundle, s.Log = a.otherGateway, []*metrics.Set{a.metrics}, a.bundleParts(), a.log
-	s.WebUI, s.ReportEvery, s.Audit = webui.Handler(reports), reports.Interval(), a.audit
+	s.ReportEvery, s.Audit = reports.Interval(), a.audit
+	records := a.tailSource()
+	records.Throttle = tail.NewThrottle()
+	s.Web, s.WebUI, s.WebUIWithoutDevices = a.webAccess(), webui.Handler(reports), webui.Handler(reports.WithoutDevices())
+	s.Topics = topics.New(topics.Config{Stored: records.Stored, Retained: a.retained, Throttle: records.Throttle,
+		MaxBytes: min(process.DeviceMemory(), topics.DefaultMaxBytes)})
 	s.Gatherer = struct {
 		*health.Reporter
 		*tail.Source
-	}{a.reporter, a.tailSource()}
+	}{a.reporter, records}
 	s.Transfer = struct {
 		*uplink.Upstream
 		*export.Destination

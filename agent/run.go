@@ -1,12 +1,14 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
 	"os"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/host/listen"
@@ -70,7 +72,7 @@ func (a *Agent) run(ctx context.Context) error {
 	}
 	a.notifyManager("READY=1")
 	a.log.Info("ready", "after", time.Since(a.started).Round(time.Millisecond).String(),
-		"mqtt", a.mqttAddresses(), "data", a.config.Gateway.Data, "uplink", a.uplinkName())
+		"mqtt", a.mqttAddresses(), "web_ui", cmp.Or(a.status.URL(), "none"), "data", a.config.Gateway.Data, "uplink", a.uplinkName())
 
 	var failure error
 	select {
@@ -148,6 +150,10 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	a.log.Info("status: listening", "socket", a.status.Socket)
 	if addr := a.status.Addr(); addr != nil {
 		a.log.Info("status: listening", "http", addr.String())
+	}
+	if err := a.status.HTTPError(); err != nil {
+		// It is not retried, because the gateway would take the port when its owner restarts.
+		a.health.Set(api.WebUIUnavailable, "%s", listen.Cause(err))
 	}
 	if err := a.awaitSite(ctx, parts); err != nil {
 		return err

@@ -34,9 +34,9 @@ func (s *Server) newRecord(clients audience, r *http.Request, action string) aud
 		if s.Identify != nil {
 			record.Who = s.Identify(p.tls)
 		}
-	case authenticated:
-		user, _, _ := r.BasicAuth()
-		record.Who = "web user " + user
+	}
+	if v := viewerOf(r); v != nil && v.user != "" {
+		record.Who = "web user " + v.user
 	}
 	return record
 }
@@ -68,7 +68,7 @@ func (s *Server) auditRoute(clients audience, route *api.Route) http.Handler {
 }
 
 // auditExport returns a handler that records each request before h returns any data. The parts of a support
-// bundle are recorded as a single export.
+// bundle, and the web UI's repeated requests for topics, are recorded once a minute.
 func (s *Server) auditExport(clients audience, action string, h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		record := s.newRecord(clients, r, action)
@@ -76,7 +76,7 @@ func (s *Server) auditExport(clients audience, action string, h http.Handler) ht
 		if query := queryDetails(r); len(query) > 0 {
 			record.Details = query
 		}
-		if action == "bundle" {
+		if action == "bundle" || action == "topics" {
 			s.Audit.AddOnce(record)
 		} else {
 			s.Audit.Add(record)
@@ -88,7 +88,7 @@ func (s *Server) auditExport(clients audience, action string, h http.Handler) ht
 // queryDetails returns the parameters that select the records of a tail or an export.
 func queryDetails(r *http.Request) map[string]string {
 	details := map[string]string{}
-	for _, name := range []string{"stream", "filter", "from", "q"} {
+	for _, name := range []string{"stream", "filter", "topic", "from", "q"} {
 		if value := r.URL.Query().Get(name); value != "" {
 			details[name] = fmt.Sprintf("%.512s", value)
 		}

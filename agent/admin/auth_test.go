@@ -46,7 +46,7 @@ func TestBasicAuth(t *testing.T) {
 		{"GET", "/health", "wrong", "", 401},
 		{"GET", "/status", "secret", "", 200},
 		{"GET", "/metrics", "secret", "", 200},
-		{"GET", "/tail?n=-1", "secret", "", 400},
+		{"GET", "/tail?last=-1", "secret", "", 400},
 		{"POST", "/drain/pause", "", "", 401},
 		{"POST", "/drain/pause", "secret", "same-origin", 409}, // there is no uplink
 		{"POST", "/drain/pause", "secret", "cross-site", 403},

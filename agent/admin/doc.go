@@ -11,6 +11,9 @@
 //	/report        the api.Report as JSON
 //	/devices       the MQTT clients as JSON (api.DeviceList); filter=TEXT filters them, site=true queries all gateways
 //	/tail          committed records as they arrive, one JSON object per line
+//	/topics        the topic tree (topics.Tree); parameters: search, depth, expand, collapse; only over TCP
+//	/topics/messages  a page of a topic's messages (topics.History); topic, since, until, after, before; only over TCP
+//	/viewer        what the client may see and do in the web UI; only over TCP
 //	/debug/pprof/  net/http/pprof, for go tool pprof
 //	/bundle/...    parts of a support bundle; only on the unix socket and the site port
 //
@@ -22,7 +25,7 @@
 // Unless authentication is configured, the TCP address only accepts requests for known host names; see
 // admission.Hosts.
 //
-// Over TCP, /devices, /tail and /debug/pprof/ are served only on a loopback address or to authenticated
-// users, because they expose device data. The same applies to the web UI and its only admin request,
-// /drain/pause.
+// Over TCP, the web UI and the paths that expose device data (/devices, /tail, /topics and /debug/pprof/) are
+// served only on a loopback address or with HTTPS and authentication. The same applies to the web UI's only
+// admin request, /drain/pause. On top of that, [WebAccess] applies MQTT's authentication and ACLs.
 package admin

@@ -44,21 +44,28 @@ func (s *Server) forward(clients audience, h http.HandlerFunc) http.HandlerFunc 
 		if len(q) > 0 {
 			path += "?" + q.Encode()
 		}
-		if err := s.copyResponse(r.Context(), w, to, path); err != nil {
+		if err := s.copyResponse(w, r, to, path); err != nil {
 			writeError(w, http.StatusBadGateway, fmt.Sprintf("%s does not respond: %v", name, err))
 		}
 	}
 }
 
 // copyResponse copies another gateway's response to w. If it returns an error, nothing has been written.
-func (s *Server) copyResponse(ctx context.Context, w http.ResponseWriter, from *api.Client, path string) error {
-	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
+func (s *Server) copyResponse(w http.ResponseWriter, r *http.Request, from *api.Client, path string) error {
+	ctx, cancel := context.WithTimeout(r.Context(), forwardTimeout)
 	defer cancel()
 	select {
 	case s.forwards <- struct{}{}:
 		defer func() { <-s.forwards }()
 	case <-ctx.Done():
 		return ctx.Err()
+	}
+	if hidesDevices(r) { // the status is the only forwarded path that such a viewer may request
+		d, err := from.Status(ctx)
+		if err == nil {
+			writeJSON(w, http.StatusOK, withoutDevices(*d))
+		}
+		return err
 	}
 	body, err := from.Get(ctx, path)
 	if err != nil {

@@ -10,7 +10,6 @@ import (
 	_ "net/http/pprof" // on http.DefaultServeMux, which nothing else uses
 	"net/url"
 	"runtime/debug"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -37,19 +36,19 @@ const (
 // handler returns the handler for a listener, with the paths that its clients may use.
 func (s *Server) handler(clients audience) http.Handler {
 	mux := http.NewServeMux()
-	document := func() *api.Document {
-		if clients == anyNetwork {
+	document := func(r *http.Request) *api.Document {
+		if hidesDevices(r) {
 			return withoutDevices(*s.Gatherer.Status())
 		}
 		return s.Gatherer.Status()
 	}
-	status := s.forward(clients, func(w http.ResponseWriter, _ *http.Request) { writeJSON(w, http.StatusOK, document()) })
-	report := func(w http.ResponseWriter, _ *http.Request) {
-		writeJSON(w, http.StatusOK, digest.NewReport(document(), s.ReportEvery))
+	status := s.forward(clients, func(w http.ResponseWriter, r *http.Request) { writeJSON(w, http.StatusOK, document(r)) })
+	report := func(w http.ResponseWriter, r *http.Request) {
+		writeJSON(w, http.StatusOK, digest.NewReport(document(r), s.ReportEvery))
 	}
 	mux.HandleFunc("GET /status", withWriteDeadline(status))
 	mux.HandleFunc("GET /report", withWriteDeadline(report))
-	mux.HandleFunc("GET /health", withWriteDeadline(func(w http.ResponseWriter, _ *http.Request) { writeHealth(w, document().Health) }))
+	mux.HandleFunc("GET /health", withWriteDeadline(func(w http.ResponseWriter, r *http.Request) { writeHealth(w, document(r).Health) }))
 	mux.HandleFunc("GET /metrics", withWriteDeadline(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 		_ = WriteMetrics(w, s.Gatherer.Status(), s.Sets...) // fails only if the client has disconnected
@@ -57,9 +56,10 @@ func (s *Server) handler(clients audience) http.Handler {
 	switch clients {
 	case loopback:
 		mux.Handle("/", s.webUIHandler(clients))
-		return s.requireKnownHost(mux)
+		return s.requireKnownHost(s.identify(clients, mux))
 	case authenticated:
 		mux.Handle("/", s.webUIHandler(clients))
+		return s.identify(clients, mux)
 	case dataOwner, sitePort:
 		s.handleDetails(mux, clients)
 		s.handleBundle(mux, clients)
@@ -69,23 +69,23 @@ func (s *Server) handler(clients audience) http.Handler {
 			return s.requireOperator(mux)
 		}
 	default:
-		return s.requireKnownHost(http.MaxBytesHandler(mux, 0))
+		return s.requireKnownHost(s.identify(clients, http.MaxBytesHandler(mux, 0)))
 	}
 	return mux
 }
 
 // handleDetails registers the paths that expose device data.
 func (s *Server) handleDetails(mux *http.ServeMux, clients audience) {
-	mux.HandleFunc("GET /devices", withWriteDeadline(s.forward(clients, s.devices)))
-	mux.Handle("GET /tail", s.auditExport(clients, "tail", http.HandlerFunc(s.tail)))
-	mux.Handle("GET /debug/pprof/", s.auditExport(clients, "profile", http.DefaultServeMux))
+	mux.Handle("GET /devices", seeDevices.require(withWriteDeadline(s.forward(clients, s.devices))))
+	mux.Handle("GET /tail", readMessages.require(s.auditExport(clients, "tail", http.HandlerFunc(s.tail))))
+	mux.Handle("GET /debug/pprof/", act.require(s.auditExport(clients, "profile", http.DefaultServeMux)))
 }
 
 // handleRequests registers the admin requests that the given clients may send.
 func (s *Server) handleRequests(mux *http.ServeMux, clients audience) {
 	for _, route := range api.Routes() {
 		if clients == dataOwner || clients == sitePort || route.FromWebUI {
-			mux.Handle(route.Pattern, s.auditRoute(clients, route))
+			mux.Handle(route.Pattern, act.require(s.auditRoute(clients, route)))
 		}
 	}
 }
@@ -96,9 +96,15 @@ func (s *Server) webUIHandler(clients audience) http.Handler {
 	mux := http.NewServeMux()
 	s.handleDetails(mux, clients)
 	s.handleRequests(mux, clients)
-	if s.WebUI != nil {
-		mux.Handle("GET /", s.WebUI)
-	}
+	s.handleTopics(mux, clients)
+	mux.HandleFunc("GET /viewer", withWriteDeadline(describeViewer(clients)))
+	mux.HandleFunc("GET /", func(w http.ResponseWriter, r *http.Request) {
+		ui := s.WebUI
+		if hidesDevices(r) {
+			ui = s.WebUIWithoutDevices
+		}
+		cmp.Or(ui, http.NotFoundHandler()).ServeHTTP(w, r)
+	})
 	return http.NewCrossOriginProtection().Handler(mux)
 }
 
@@ -131,9 +137,17 @@ func (s *Server) tail(w http.ResponseWriter, r *http.Request) {
 		writeError(w, http.StatusBadRequest, err.Error())
 		return
 	}
+	tails := s.tails
+	if v := viewerOf(r); v != nil {
+		if metadata.IsReserved(q.Stream) {
+			writeError(w, http.StatusForbidden, "the web UI does not serve internal streams; use `cistern tail`")
+			return
+		}
+		q.Viewer, tails = v, s.viewerTails
+	}
 	select {
-	case s.tails <- struct{}{}:
-		defer func() { <-s.tails }()
+	case tails <- struct{}{}:
+		defer func() { <-tails }()
 	default:
 		writeError(w, http.StatusServiceUnavailable, "too many tails are running; stop one of them first")
 		return
@@ -183,22 +197,18 @@ func (s *Server) reportPanics(next http.Handler) http.Handler {
 	})
 }
 
-// withoutDevices returns d without client IDs, user names and topics. Knowing a client ID is enough to
-// disrupt its device.
+// withoutDevices returns d without client IDs, user names and topics; see api.WithoutDevices.
 func withoutDevices(d api.Document) *api.Document {
-	d.MQTT.Problems, d.LastReports, d.Health = nil, nil, slices.Clone(d.Health)
-	for i, w := range d.Health {
-		if slices.Contains(api.DeviceCodes, w.Code) || slices.Contains([]api.Code{api.SessionsNotStored, api.RetainedNotStored, api.UsersIgnored, api.UsersUnsigned}, w.Code) {
-			d.Health[i].Detail, d.Health[i].Subject = "`cistern status` shows the names", api.Subject{}
-		}
+	for _, w := range d.Health {
 		if w.Device != "" && strings.Contains(d.Summary.Text, w.Device) {
 			d.Summary.Text = "`cistern status` shows the health summary."
 		}
 	}
+	d.MQTT.Problems, d.LastReports, d.Health = nil, nil, api.WithoutDevices(d.Health)
 	return &d
 }
 
-// errQuery is returned for a TailQuery that can't be parsed.
+// errQuery is returned for a query that can't be parsed.
 var errQuery = errors.New("bad query")
 
 func parseTailQuery(v url.Values) (api.TailQuery, error) {
@@ -214,10 +224,13 @@ func parseTailQuery(v url.Values) (api.TailQuery, error) {
 		return q, fmt.Errorf("%w: from is %q; must be beginning or end", errQuery, v.Get("from"))
 	}
 	var err error
-	if n := v.Get("n"); n != "" {
-		if q.Count, err = strconv.ParseInt(n, 10, 64); err != nil || q.Count < 0 {
-			return q, fmt.Errorf("%w: n is %q; must be a non-negative integer", errQuery, n)
+	for name, n := range map[string]*int64{"last": &q.Last, "limit": &q.Limit} {
+		if *n, err = strconv.ParseInt(cmp.Or(v.Get(name), "0"), 10, 64); err != nil || *n < 0 {
+			return q, fmt.Errorf("%w: %s is %q; must be a non-negative integer", errQuery, name, v.Get(name))
 		}
+	}
+	if q.Since, err = parseTime(v, "since"); err != nil {
+		return q, err
 	}
 	if f := v.Get("follow"); f != "" {
 		if q.Follow, err = strconv.ParseBool(f); err != nil {

@@ -77,7 +77,7 @@ func TestRequestsAreAudited(t *testing.T) {
 	r := startRemote(t, func(s *Server) {
 		s.Bundle = map[string]func(io.Writer) error{"log.txt": func(io.Writer) error { return nil }}
 	})
-	patterns := map[string]string{"GET /export": "export", "GET /tail?n=-1": "tail", "GET /bundle/log.txt": "bundle", "GET /debug/pprof/": "profile"}
+	patterns := map[string]string{"GET /export": "export", "GET /tail?last=-1": "tail", "GET /bundle/log.txt": "bundle", "GET /debug/pprof/": "profile"}
 	for pattern := range api.Routes() {
 		if strings.HasPrefix(pattern, "POST ") && pattern != "POST /config/validate" {
 			patterns[pattern] = auditAction(pattern)

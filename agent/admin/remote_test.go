@@ -98,7 +98,7 @@ func TestRemoteClient(t *testing.T) {
 		t.Fatalf("status: got %+v, %v; want the gateway's status", d, err)
 	}
 	var seen []string
-	if err := c.Tail(t.Context(), api.TailQuery{Filter: "#", Count: 2}, func(r *api.TailRecord) error {
+	if err := c.Tail(t.Context(), api.TailQuery{Filter: "#", Limit: 2}, func(r *api.TailRecord) error {
 		seen = append(seen, r.Topic)
 		return nil
 	}); err != nil || len(seen) != 2 {

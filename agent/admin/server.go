@@ -10,7 +10,10 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/url"
 	"os"
+	"strconv"
+	"syscall"
 	"time"
 
 	"github.com/VictoriaMetrics/metrics"
@@ -18,6 +21,7 @@ import (
 
 	"cistern/agent/admin/audit"
 	"cistern/agent/admin/basicauth"
+	"cistern/agent/admin/topics"
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/bridge/auth/operator"
@@ -26,12 +30,12 @@ import (
 
 // These limits keep the server from taking much memory or time away from the journal.
 const (
-	maxHeaderBytes         = 8 << 10
+	maxHeaderBytes         = 32 << 10 // the cursors of /topics/messages have an offset for each partition
 	idleTimeout            = 60 * time.Second
 	maxConnections         = 64 // per listener
 	maxRemotes             = 16 // connections through the site port; further ones wait in its listener
-	maxTails               = 4
-	maxImports             = 1 // concurrent chunks; each is held in memory
+	maxTails               = 4  // for administrators, and as many for the web UI
+	maxImports             = 1  // concurrent chunks; each is held in memory
 	maxUpgrades            = 1
 	defaultShutdownTimeout = time.Second
 )
@@ -43,7 +47,7 @@ type Gatherer interface {
 	// Devices returns the MQTT clients that match a filter; see health.ListDevices.
 	Devices(filter string) *api.DeviceList
 	// Tail calls emit for each committed record that matches q, in order per partition, until ctx is done,
-	// emit fails, or q.Count is reached.
+	// emit fails, or q.Limit is reached.
 	Tail(ctx context.Context, q api.TailQuery, emit func(*api.TailRecord) error) error
 }
 
@@ -53,6 +57,7 @@ type Server struct {
 	HTTP     string           // TCP address; "" for none
 	Hosts    []string         // additional host names for HTTP; see admission.Hosts
 	Auth     *basicauth.Guard // authenticates users of the TCP address; nil to disable
+	Web      WebAccess        // what the users of the TCP address may see and do
 	Gatherer Gatherer
 	Remote   net.Listener // connections from clients that have proved they have the site key; may be nil
 
@@ -74,8 +79,12 @@ type Server struct {
 
 	Transfer RecordTransfer // for exports and imports
 	Replay   ReplayFunc     // may be nil
-	WebUI    http.Handler   // the web UI and its data (see package webui); may be nil
 	Sets     []*metrics.Set // additional counters for /metrics
+
+	// WebUI serves the web UI and its data; see package webui. WebUIWithoutDevices does the same for viewers
+	// that may not see the names of devices. Any of these may be nil.
+	WebUI, WebUIWithoutDevices http.Handler
+	Topics                     *topics.Browser
 
 	ReportEvery time.Duration // the interval announced in the Reports that the server builds
 
@@ -85,18 +94,24 @@ type Server struct {
 
 	handlers        map[*api.Route]api.Handler // see Register
 	shutdownTimeout time.Duration              // how long to wait for in-flight requests on shutdown; 0 means defaultShutdownTimeout
-	tails           chan struct{}              // a semaphore, like the next three: one element per in-flight request
+	tails           chan struct{}              // a semaphore, like the next five: one element per in-flight request
+	viewerTails     chan struct{}
+	topicQueries    chan struct{}
 	forwards        chan struct{}
 	imports         chan struct{}
 	upgrades        chan struct{}
-	tcp             net.Addr // nil if HTTP is ""
+	tcp             net.Addr // nil if HTTP is "" or in use
+	tcpErr          error
+	hasWebUI        bool
 	listeners       []net.Listener
 	servers         []*http.Server
 }
 
-// Listen opens the socket and the TCP address. Run closes them.
+// Listen opens the socket and the TCP address. Run closes them. If the TCP address is in use, the server runs
+// without it, and HTTPError returns the reason.
 func (s *Server) Listen() error {
-	s.tails = make(chan struct{}, maxTails)
+	s.tails, s.viewerTails = make(chan struct{}, maxTails), make(chan struct{}, maxTails)
+	s.topicQueries = make(chan struct{}, maxTopicQueries)
 	s.forwards = make(chan struct{}, maxForwards)
 	s.imports = make(chan struct{}, maxImports)
 	s.upgrades = make(chan struct{}, maxUpgrades)
@@ -114,6 +129,10 @@ func (s *Server) Listen() error {
 		return nil
 	}
 	tcp, err := net.Listen("tcp", s.HTTP)
+	if errors.Is(err, syscall.EADDRINUSE) {
+		s.tcpErr = err
+		return nil
+	}
 	if err != nil {
 		for _, l := range s.listeners {
 			l.Close()
@@ -127,13 +146,31 @@ func (s *Server) Listen() error {
 	case tcp.Addr().(*net.TCPAddr).IP.IsLoopback():
 		clients = loopback
 	}
-	s.tcp = tcp.Addr()
+	s.tcp, s.hasWebUI = tcp.Addr(), clients != anyNetwork
 	s.add(tcp, clients, maxConnections)
 	return nil
 }
 
 // Addr returns the address of the TCP listener, or nil if the server has only the unix socket.
 func (s *Server) Addr() net.Addr { return s.tcp }
+
+// HTTPError returns the error from opening a TCP address that is in use, or nil.
+func (s *Server) HTTPError() error { return s.tcpErr }
+
+// URL returns the address of the web UI for a browser on this host, or "" if the server has none.
+func (s *Server) URL() string {
+	if !s.hasWebUI {
+		return ""
+	}
+	u := url.URL{Scheme: "http", Host: s.tcp.String()}
+	if s.Auth != nil {
+		u.Scheme = "https"
+	}
+	if a := s.tcp.(*net.TCPAddr); a.IP.IsUnspecified() {
+		u.Host = net.JoinHostPort("localhost", strconv.Itoa(a.Port))
+	}
+	return u.String()
+}
 
 // add creates an HTTP server for l. Run starts it.
 func (s *Server) add(l net.Listener, clients audience, connections int) {

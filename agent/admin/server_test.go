@@ -47,7 +47,7 @@ func (g *gateway) Tail(ctx context.Context, q api.TailQuery, emit func(*api.Tail
 			return err
 		}
 	}
-	if q.Count == int64(len(g.records)) {
+	if q.Limit == int64(len(g.records)) {
 		return nil
 	}
 	if q.Filter == "broken" {
@@ -174,7 +174,7 @@ func TestTail(t *testing.T) {
 	g := example()
 	s, _ := start(t, g)
 	var got []api.TailRecord
-	q := api.TailQuery{Filter: "plant/#", Beginning: true, Count: 2, Follow: true}
+	q := api.TailQuery{Filter: "plant/#", Beginning: true, Limit: 2, Follow: true}
 	err := api.NewClient(s.Socket).Tail(t.Context(), q, func(r *api.TailRecord) error { got = append(got, *r); return nil })
 	if err != nil || len(got) != 2 || *got[0].Value != `{"c":71.3}` || got[1].Value != nil || got[1].ValueBase64[0] != 0xff {
 		t.Fatalf("got %+v, %v; want both records", got, err)
@@ -238,7 +238,7 @@ func TestAccess(t *testing.T) {
 		body.Close()
 	}
 	local := "http://" + s.Addr().String()
-	for path, want := range map[string]int{"/debug/pprof/goroutine": 200, "/debug/pprof/heap?debug=1": 200, "/debug/pprof/profile?seconds=1": 200, "/debug/pprof/nothing": 404, "/tail?n=-1": 400, "/tail?filter=a/%23/b": 400, "/tail?from=middle": 400, "/tail?follow=maybe": 400} {
+	for path, want := range map[string]int{"/debug/pprof/goroutine": 200, "/debug/pprof/heap?debug=1": 200, "/debug/pprof/profile?seconds=1": 200, "/debug/pprof/nothing": 404, "/tail?last=-1": 400, "/tail?filter=a/%23/b": 400, "/tail?from=middle": 400, "/tail?follow=maybe": 400} {
 		if code, body := get(t, local+path); code != want {
 			t.Errorf("loopback address, %s: got %d, want %d: %s", path, code, want, body)
 		}
@@ -247,9 +247,9 @@ func TestAccess(t *testing.T) {
 		host, path string
 		want       int
 	}{
-		{"evil.example:80", "/tail?n=-1", 403}, {"evil.example", "/status", 403}, {"evil.example", "/report", 403}, {"evil.example", "/health", 403},
+		{"evil.example:80", "/tail?last=-1", 403}, {"evil.example", "/status", 403}, {"evil.example", "/report", 403}, {"evil.example", "/health", 403},
 		{"evil.example", "/metrics", 403}, {"evil.example", "/", 403},
-		{"localhost:8080", "/tail?n=-1", 400}, {"[::1]:8080", "/tail?n=-1", 400}, {"127.0.0.1", "/status", 200},
+		{"localhost:8080", "/tail?last=-1", 400}, {"[::1]:8080", "/tail?last=-1", 400}, {"127.0.0.1", "/status", 200},
 	} {
 		req, err := http.NewRequest("GET", local+test.path, nil)
 		await.NoError(t, err)

@@ -156,7 +156,7 @@ func escapeControls(text []byte) []byte {
 // maxLineBytes limits one line of a tail. Escaped JSON can be six times as long as the record.
 const maxLineBytes = 7 * metadata.MaxLargeBatchBytes
 
-// Tail calls show for each record that matches q. It returns nil when q.Count is reached or the gateway
+// Tail calls show for each record that matches q. It returns nil when q.Limit is reached or the gateway
 // stops. Otherwise it returns the first error from show, the error with which the gateway ended the tail, or
 // one of the errors listed at [Client].
 func (c *Client) Tail(ctx context.Context, q TailQuery, show func(*TailRecord) error) error {

@@ -61,8 +61,9 @@ type Gateway struct {
 	Data          string    `json:"data"`
 	Started       time.Time `json:"started"`
 	UptimeSeconds float64   `json:"uptime_seconds"`
-	Clock         string    `json:"clock"`     // synced, kept (by a battery or a host), unsynced or unset
-	TimeZone      string    `json:"time_zone"` // such as "Europe/Berlin, UTC+01:00"
+	Clock         string    `json:"clock"`            // synced, kept (by a battery or a host), unsynced or unset
+	TimeZone      string    `json:"time_zone"`        // such as "Europe/Berlin, UTC+01:00"
+	WebUI         string    `json:"web_ui,omitempty"` // its URL on the gateway's own host; "" if it is off
 }
 
 // Stream is one stream and its partitions.

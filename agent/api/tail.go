@@ -7,13 +7,25 @@ import (
 	"unicode/utf8"
 )
 
-// TailQuery selects committed records.
+// TailQuery selects committed records. A tail starts with the next new record, unless Beginning, Since or
+// Last selects an earlier one.
 type TailQuery struct {
-	Filter    string // MQTT topic filter
-	Stream    string // "" for all streams except internal ones
-	Beginning bool   // start at the oldest stored record instead of the next new one
-	Count     int64  // stop after that many records; 0 for no limit
-	Follow    bool   // wait for new records at the end
+	Filter    string    // MQTT topic filter
+	Stream    string    // "" for all streams except internal ones
+	Beginning bool      // start at the oldest stored record
+	Since     time.Time // if not zero, omit the stored records with an earlier timestamp, and start with the others
+	Last      int64     // if not 0, start with this many of the newest stored records
+	Limit     int64     // stop after this many records; 0 for no limit
+	Follow    bool      // wait for new records at the end
+
+	// Viewer is set by the server for a user of the web UI, and nil for an administrator. A viewer receives
+	// only the topics that it may read, at a limited speed.
+	Viewer Viewer
+}
+
+// Viewer decides which topics a user of the web UI may read.
+type Viewer interface {
+	MayReceive(topic string) bool
 }
 
 // TailRecord is one committed record. The payload is in Value if it is valid UTF-8, and in ValueBase64
@@ -49,12 +61,16 @@ func (r *TailRecord) SetValue(b []byte) {
 }
 
 func (q TailQuery) encode() string {
-	v := url.Values{"filter": {q.Filter}, "from": {"end"}, "n": {strconv.FormatInt(q.Count, 10)}, "follow": {strconv.FormatBool(q.Follow)}}
+	v := url.Values{"filter": {q.Filter}, "from": {"end"}, "follow": {strconv.FormatBool(q.Follow)},
+		"last": {strconv.FormatInt(q.Last, 10)}, "limit": {strconv.FormatInt(q.Limit, 10)}}
 	if q.Stream != "" {
 		v.Set("stream", q.Stream)
 	}
 	if q.Beginning {
 		v.Set("from", "beginning")
+	}
+	if !q.Since.IsZero() {
+		v.Set("since", q.Since.UTC().Format(time.RFC3339Nano))
 	}
 	return v.Encode()
 }

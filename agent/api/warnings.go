@@ -274,6 +274,8 @@ var (
 		"Check with `timedatectl` that a time service is running. If the time is wrong, the timestamps of records that are still here are corrected once the clock is set.")
 	NoUplinkConfigured = define("NO_UPLINK_CONFIGURED", Info, "no upstream is configured",
 		"Set the upstream's address in [uplink.kafka] or [uplink.mqtt]: see docs/guides/upstream.md. By default, records are buffered until then, and new messages are rejected once the disk is full.")
+	WebUIUnavailable = define("WEB_UI_UNAVAILABLE", Info, "the web UI is off because its port is taken",
+		"Set http in [status] to another address, or to \"\" if you need neither the web UI nor /metrics, and restart the gateway. Messages are stored and drained as usual.")
 	ReportsRejected = define("REPORTS_REJECTED", Info, "the upstream rejects the gateway's reports",
 		"Allow them as shown so that `cistern fleet` lists this gateway, or set report = \"0s\" in [status]. Records are drained as usual.")
 	TimestampsNotPreserved = define("TIMESTAMPS_NOT_PRESERVED", Info, "an upstream topic does not preserve all record timestamps",

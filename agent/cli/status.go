@@ -142,6 +142,9 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 	if usesLocalTime && g.TimeZone != "" {
 		t.add("time zone", human.Printable(g.TimeZone))
 	}
+	if g.WebUI != "" {
+		t.add("web UI", human.Printable(g.WebUI))
+	}
 	t.add("buffer", bufferLine(&d.Storage))
 	t.add("disk", storageLine(&d.Storage))
 	if s := &d.Storage; s.PackedFiles > 0 {

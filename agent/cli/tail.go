@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -21,9 +22,16 @@ const tailHelp = `Tail prints the records of the running gateway as they are sto
 MQTT topic filter. Without it all records are printed.
 
     $ cistern tail 'plant/+/temp'
-    $ cistern tail 'alarm/#' --from beginning -n 10
+    $ cistern tail -n 3 --follow=false
+    $ cistern tail 'alarm/#' --since 2h
     $ cistern tail --from beginning --follow=false --json > all.ndjson
     $ cistern tail --stream cistern.rejected --from beginning
+
+By default it starts with the next new record. -n starts with the last N that
+match, --since with those since a time, and --from beginning with the oldest.
+With --follow=false and none of these, it prints the last 10. TIME is an age
+such as 10m or 2d, or a date and time such as "2026-03-01 14:00". It is compared
+with the records' timestamps, which come from the gateways' clocks.
 
 The stream cistern.rejected holds the messages that this gateway rejected, each
 with the reason: the topic begins with $, the client has no permission to
@@ -40,8 +48,11 @@ key, headers and value. A value that is not text is in value_base64. A null
 value has neither field.
 `
 
+// defaultTailRecords is the default of -n with --follow=false, as in tail(1).
+const defaultTailRecords = 10
+
 func newTail() *cobra.Command {
-	var from string
+	var from, since string
 	var asJSON bool
 	q := api.TailQuery{Filter: "#"}
 	c := gatewayCommand(&cobra.Command{
@@ -53,26 +64,44 @@ func newTail() *cobra.Command {
 		if len(args) > 0 {
 			q.Filter = args[0]
 		}
-		if err := checkTail(&q, from); err != nil {
+		if err := checkTail(&q, from, since); err != nil {
 			return err
+		}
+		hasStart := q.Beginning || since != "" || c.Flags().Changed("last")
+		if !hasStart && !q.Follow {
+			q.Last = defaultTailRecords
 		}
 		return runTail(c, client, q, asJSON)
 	})
-	c.Flags().StringVar(&from, "from", "end", "where to begin: beginning or `end`")
+	c.Flags().StringVar(&from, "from", "end", "`WHERE` to begin: beginning or end")
+	c.Flags().StringVar(&since, "since", "", "begin with the records since this `TIME`")
+	c.Flags().Int64VarP(&q.Last, "last", "n", 0, "begin with the last `N` records")
 	c.Flags().StringVar(&q.Stream, "stream", "", "print only this `STREAM`")
-	c.Flags().Int64VarP(&q.Count, "number", "n", 0, "stop after `N` records (0: never)")
+	c.Flags().Int64Var(&q.Limit, "limit", 0, "stop after `N` records (0: never)")
 	c.Flags().BoolVar(&q.Follow, "follow", true, "wait for more records at the end")
 	globalBool(c, "json", &asJSON)
 	return c
 }
 
-func checkTail(q *api.TailQuery, from string) error {
+func checkTail(q *api.TailQuery, from, since string) error {
 	q.Beginning = from == "beginning"
+	if since != "" {
+		var ok bool
+		if q.Since, ok = parseTime(since, time.Now()); !ok {
+			return usageError(timeHint, "--since is %q, which is not a time", since)
+		}
+	}
 	switch {
 	case !q.Beginning && from != "end":
 		return usageError("", "--from is %q; it must be beginning or end", from)
-	case q.Count < 0:
-		return usageError("", "-n is %d; it must not be negative", q.Count)
+	case q.Last < 0:
+		return usageError("", "-n is %d; it must not be negative", q.Last)
+	case q.Limit < 0:
+		return usageError("", "--limit is %d; it must not be negative", q.Limit)
+	case q.Beginning && q.Last > 0:
+		return usageError("to print the first N records, use --limit N", "-n begins with the last records, so it can't be used with --from beginning")
+	case q.Beginning && since != "":
+		return usageError("remove one of them", "--since can't be used with --from beginning")
 	case !packet.ValidFilter(q.Filter):
 		return usageError("+ stands for one level, # for all the rest, each alone between slashes", "%q is not a topic filter", q.Filter)
 	}

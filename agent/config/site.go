@@ -132,6 +132,27 @@ func (c *Config) KafkaHasUsers() bool {
 	return c.MQTTHasUsers() || k.Address != "" && needsUser(k.Anonymous, k.Loopback(), &k.Server)
 }
 
+// NeedsAuthentication reports whether the gateway's messages are not meant for everyone on its host: some
+// clients need a password or a certificate, or there is no MQTT listener at all.
+func (c *Config) NeedsAuthentication() bool {
+	hasUsers := c.MQTTHasUsers()
+	isClosed := func(l mqtt.Listener) bool {
+		localWithoutUsers := l.Loopback() && !hasUsers && l.Passwords != mqtt.RejectPasswords
+		return requiresCertificate(&l.Server) || !l.Anonymous && !localWithoutUsers
+	}
+	if len(c.MQTT.Listeners) == 0 || slices.ContainsFunc(c.MQTT.Listeners, isClosed) {
+		return true
+	}
+	k := &c.Kafka
+	return k.Address != "" && (requiresCertificate(&k.Server) || !k.Anonymous && c.KafkaHasUsers())
+}
+
+// requiresCertificate reports whether a listener rejects clients without a certificate, whether or not that
+// names their user.
+func requiresCertificate(s *certs.Server) bool {
+	return s.CAFile != "" && s.ClientCertificate != certs.Optional
+}
+
 // needsUser reports whether a listener's clients need a user name and password.
 func needsUser(anonymous, loopback bool, s *certs.Server) bool {
 	return !anonymous && !loopback && !s.NeedsCertificate()

@@ -96,7 +96,7 @@ func (d *document) validateGateway(c *Config) {
 	err := sitekey.CheckName(c.Gateway.Name)
 	d.require(err == nil || c.Gateway.Name == "" || !c.IsSite(), "gateway.name", "on a site this name is part of the gateway's certificate", "%s", err)
 	if c.Status.HTTP != "" {
-		d.validateAddress("status.http", c.Status.HTTP, "127.0.0.1:8080")
+		d.validateAddress("status.http", c.Status.HTTP, "127.0.0.1:7612")
 	}
 	for _, name := range c.Status.Hosts {
 		d.require(name != "" && !strings.ContainsAny(name, "/*: "), "status.hosts", "", "has %q; must look like \"gateway-1.plant.example\"", name)

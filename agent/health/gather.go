@@ -35,6 +35,7 @@ func (r *Reporter) Status() *api.Document {
 	}
 	if servers := r.cfg.Servers(); servers != nil {
 		d.MQTT, d.Sources = r.mqttStatus(servers), servers.Sources()
+		d.Gateway.WebUI = servers.WebUI
 	}
 	if address := r.config.Kafka.Address; address != "" {
 		d.Kafka = &api.Kafka{Address: address, Clients: r.cfg.Kafka.Clients()}

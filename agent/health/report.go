@@ -94,6 +94,7 @@ type Upstream interface {
 type Servers struct {
 	MQTT           *mqtt.Server
 	Sessions       *session.Durable
+	WebUI          string           // see api.Gateway.WebUI
 	WebAuth        *basicauth.Guard // for the web UI; nil if it requires no authentication
 	Sources        func() []api.Source
 	RejectedStored int64 // messages in metadata.RejectedStream

@@ -21,6 +21,19 @@ func (r *Reports) Interval() time.Duration {
 
 // View implements webui.Source. It returns the site's gateways with their gossip states and current reports.
 func (r *Reports) View(ctx context.Context, _ string) (fleet.View, error) {
+	return r.view(ctx, false), nil
+}
+
+// WithoutDevices returns a webui.Source whose views do not name devices; see api.WithoutDevices.
+func (r *Reports) WithoutDevices() webui.Source { return withoutDevices{r} }
+
+type withoutDevices struct{ *Reports }
+
+func (r withoutDevices) View(ctx context.Context, _ string) (fleet.View, error) {
+	return r.view(ctx, true), nil
+}
+
+func (r *Reports) view(ctx context.Context, hidesDevices bool) fleet.View {
 	r.collecting.Lock()
 	old := time.Since(r.collected) > maxReportAge
 	r.collecting.Unlock()
@@ -30,8 +43,13 @@ func (r *Reports) View(ctx context.Context, _ string) (fleet.View, error) {
 	now, self := time.Now(), &r.cfg.File.Gateway
 	reported := r.fleet.Gateways(now, self.Site)
 	for i := range reported {
-		if g := &reported[i]; g.SeenSeconds > unresponsiveAfter.Seconds() {
+		g := &reported[i]
+		if g.SeenSeconds > unresponsiveAfter.Seconds() {
 			g.State = fleet.Unresponsive
+		}
+		if hidesDevices && g.Report != nil {
+			g.Report = new(*g.Report)
+			g.Report.Warnings = api.WithoutDevices(g.Report.Warnings)
 		}
 	}
 	members, formed := []api.Member{{Name: self.Name, Self: true}}, false
@@ -45,7 +63,7 @@ func (r *Reports) View(ctx context.Context, _ string) (fleet.View, error) {
 			p.Command = "sudo " + p.Command // only root may access the packaged service
 		}
 	}
-	return v, nil
+	return v
 }
 
 // lastReportsOfAbsent returns api.Document.LastReports. site may be nil.

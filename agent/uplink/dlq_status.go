@@ -129,7 +129,7 @@ func (o *Upstream) describeDLQ(d *api.Document) {
 // because sets come and go and there is no single log to watch.
 const dlqPollInterval = 500 * time.Millisecond
 
-// TailDLQ emits the dead letters that q selects. It ignores q.Count.
+// TailDLQ emits the dead letters that q selects. It ignores q.Since, q.Last and q.Limit.
 func (o *Upstream) TailDLQ(ctx context.Context, q api.TailQuery, emit tail.Emit) error {
 	from := o.dlq
 	if err := from.checkOpen(); err != nil {

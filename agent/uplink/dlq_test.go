@@ -212,7 +212,7 @@ func TestTailFollowsDLQ(t *testing.T) {
 		var got []string
 		ended := make(chan error)
 		go func() {
-			query := api.TailQuery{Stream: metadata.DLQStream, Filter: "#", Follow: true, Count: 2}
+			query := api.TailQuery{Stream: metadata.DLQStream, Filter: "#", Follow: true, Limit: 2}
 			ended <- tailOf(q).Tail(t.Context(), query, func(r *api.TailRecord) error { got = append(got, r.Key); return nil })
 		}()
 		for _, p := range []drain.DeadLetter{rejectedRecord(t, 1, 1), rejectedRecord(t, 2, 1)} {

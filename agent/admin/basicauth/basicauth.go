@@ -1,4 +1,5 @@
-// Package basicauth protects an HTTP server with TLS and HTTP Basic authentication.
+// Package basicauth checks HTTP Basic credentials ([Users]), and protects a whole server with them and TLS
+// ([Guard]).
 //
 // An unauthenticated client can consume only limited resources. It has a few seconds to send its request.
 // Connections are limited by package admission: an address with too many connections loses its own, so others
@@ -11,6 +12,7 @@ import (
 	"errors"
 	"net"
 	"net/http"
+	"net/netip"
 	"time"
 
 	"cistern/bridge/auth"
@@ -18,6 +20,7 @@ import (
 	"cistern/bridge/auth/users"
 	"cistern/bridge/netutil/admission"
 	"cistern/bridge/problem"
+	"cistern/gossip/base/quota"
 	"cistern/gossip/base/retry"
 )
 
@@ -38,12 +41,73 @@ type Files struct {
 	PasswordFile string `toml:"password_file"` // as for MQTT users
 }
 
+// Errors of Users.Check, besides those of auth.Authenticator.
+var (
+	ErrNoCredentials = errors.New("log in with a user name and a password")
+	ErrThrottled     = errors.New("too many wrong passwords; try again in a few seconds")
+)
+
+// Users checks the credentials of requests. It is safe for concurrent use.
+type Users struct {
+	verifier *users.Verifier
+	failures *admission.Failures
+}
+
+// NewUsers returns a Users for the users of v.
+func NewUsers(v *users.Verifier) *Users {
+	return &Users{verifier: v, failures: admission.NewFailures(failureRate, failureBurst)}
+}
+
+// Check authenticates a request. It returns a context that is canceled when the user is removed or gets a new
+// password: responses such as /tail last for hours, and must not outlive the credentials that authorized
+// them. The request's own context must end eventually.
+//
+// It returns ErrNoCredentials, ErrThrottled or auth.ErrBadCredentials. Any other error means that the
+// password could not be checked.
+func (u *Users) Check(r *http.Request) (user string, whileValid context.Context, err error) {
+	user, password, ok := r.BasicAuth()
+	if !ok {
+		return "", nil, ErrNoCredentials
+	}
+	remote, _ := netip.ParseAddrPort(r.RemoteAddr)
+	from := quota.Network(remote.Addr())
+	if !u.failures.Allows(from, time.Now()) {
+		return "", nil, ErrThrottled
+	}
+	account := u.verifier.Account(user) // read before the password check, which may be slow
+	checking, cancel := context.WithTimeout(r.Context(), passwordTimeout)
+	defer cancel()
+	if err := u.verifier.Authenticate(checking, from, user, []byte(password)); err != nil {
+		if errors.Is(err, auth.ErrBadCredentials) {
+			u.failures.Add(from, time.Now())
+		}
+		return "", nil, err
+	}
+	ctx, revoke := context.WithCancel(r.Context())
+	go func() {
+		defer revoke()
+		for retry.Sleep(ctx, auth.RecheckInterval) == nil && u.verifier.Account(user) == account {
+		}
+	}()
+	return user, ctx, nil
+}
+
+// StatusOf returns the HTTP status for an error of Users.Check.
+func StatusOf(err error) int {
+	switch {
+	case errors.Is(err, ErrNoCredentials), errors.Is(err, auth.ErrBadCredentials):
+		return http.StatusUnauthorized
+	case errors.Is(err, ErrThrottled):
+		return http.StatusTooManyRequests
+	}
+	return http.StatusServiceUnavailable
+}
+
 // Guard admits users to an HTTP server.
 type Guard struct {
-	users    *users.Verifier
-	certs    *certs.Reloader
-	table    *admission.Table
-	failures *admission.Failures
+	users *Users
+	certs *certs.Reloader
+	table *admission.Table
 }
 
 // Open reads the files.
@@ -56,14 +120,13 @@ func Open(f Files) (*Guard, error) {
 	if _, err := reloader.Certificate(); err != nil {
 		return nil, err
 	}
-	return &Guard{users: users.NewVerifier(file), certs: reloader, table: admission.NewTable(maxUnauthenticated, maxClients, "", "", nil),
-		failures: admission.NewFailures(failureRate, failureBurst)}, nil
+	return &Guard{users: NewUsers(users.NewVerifier(file)), certs: reloader, table: admission.NewTable(maxUnauthenticated, maxClients, "", "", nil)}, nil
 }
 
 // Problems returns any problems with the files. address names the listener.
 func (g *Guard) Problems(address string, now time.Time) []problem.Problem {
 	list := auth.CertificateProblems(address, g.certs, now)
-	if err := g.users.Problem(); err != nil {
+	if err := g.users.verifier.Problem(); err != nil {
 		list = append(list, problem.Problem{Kind: problem.FileInvalid, Reason: err.Error()})
 	}
 	return list
@@ -76,7 +139,7 @@ func (g *Guard) Protect(s *http.Server, l net.Listener) net.Listener {
 	s.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
 		return context.WithValue(ctx, connKey{}, c.(*tls.Conn).NetConn())
 	}
-	return tls.NewListener(&admission.Listener{Listener: l, Table: g.table, Failures: g.failures}, g.certs.Config())
+	return tls.NewListener(&admission.Listener{Listener: l, Table: g.table, Failures: g.users.failures}, g.certs.Config())
 }
 
 // connKey is the key of a request's *admission.NetConn in its context.
@@ -84,53 +147,15 @@ type connKey struct{}
 
 func (g *Guard) requireUser(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		c := r.Context().Value(connKey{}).(*admission.NetConn)
-		user, _, _ := r.BasicAuth()
-		account := g.users.Account(user) // read before the password check, which may be slow
-		err := g.checkUser(r, c)
-		if err == nil {
-			ctx, cancel := g.whileValid(r.Context(), user, account)
-			defer cancel()
-			h.ServeHTTP(w, r.WithContext(ctx))
+		user, ctx, err := g.users.Check(r)
+		if err != nil {
+			w.Header().Set("WWW-Authenticate", `Basic realm="Cistern", charset="UTF-8"`)
+			http.Error(w, err.Error(), StatusOf(err))
 			return
 		}
-		status := http.StatusUnauthorized
-		if errors.Is(err, auth.ErrBadCredentials) {
-			g.failures.Add(c.From, time.Now())
-		} else if !errors.Is(err, errNoCredentials) {
-			status = http.StatusServiceUnavailable // the password could not be checked
+		if c := r.Context().Value(connKey{}).(*admission.NetConn); !c.Slot.Authenticate(user, false) {
+			c.Close()
 		}
-		w.Header().Set("WWW-Authenticate", `Basic realm="Cistern", charset="UTF-8"`)
-		http.Error(w, err.Error(), status)
+		h.ServeHTTP(w, r.WithContext(ctx))
 	})
-}
-
-var errNoCredentials = errors.New("log in with a user name and a password")
-
-func (g *Guard) checkUser(r *http.Request, c *admission.NetConn) error {
-	user, password, ok := r.BasicAuth()
-	if !ok {
-		return errNoCredentials
-	}
-	ctx, cancel := context.WithTimeout(r.Context(), passwordTimeout)
-	defer cancel()
-	if err := g.users.Authenticate(ctx, c.From, user, []byte(password)); err != nil {
-		return err
-	}
-	if !c.Slot.Authenticate(user, false) {
-		c.Close()
-	}
-	return nil
-}
-
-// whileValid returns a context that is canceled when the user's account no longer matches account. Responses
-// such as /tail last for hours, and must not outlive the credentials that authorized them.
-func (g *Guard) whileValid(ctx context.Context, user string, account auth.Account) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(ctx)
-	go func() {
-		defer cancel()
-		for retry.Sleep(ctx, auth.RecheckInterval) == nil && g.users.Account(user) == account {
-		}
-	}()
-	return ctx, cancel
 }

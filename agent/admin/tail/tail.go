@@ -1,4 +1,6 @@
-// Package tail reads committed records for `cistern tail`. It reads from the logs, so ingest never waits for it.
+// Package tail reads committed records for people: oldest first for `cistern tail` ([Source.Tail]), and newest
+// first for the web UI ([Backward]). It reads from the logs, so ingest never waits for it, and it limits the
+// CPU time that the web UI's readers take together ([Throttle]).
 package tail
 
 import (
@@ -32,27 +34,40 @@ type Source struct {
 	SiteStreams func() []metadata.StreamConfig
 	Log         func(metadata.PartitionID) (fanout.Log, error)
 	DLQ         func(context.Context, api.TailQuery, Emit) error // the tail of metadata.DLQStream
+	Throttle    *Throttle                                        // for queries with a Viewer
 }
 
 // tail is the state of one tail request.
 type tail struct {
 	filter string
+	viewer api.Viewer // nil if all topics may be read
+	since  time.Time  // see api.TailQuery.Since
+	meter  *Meter     // nil to read at full speed
 	emit   Emit
 	logs   []*Range
 	retry  <-chan time.Time // fires when it is time to retry a failed read; nil if none has failed
 }
 
-// Range is the records of a partition that have yet to be emitted.
+// Range is the records of a partition that have yet to be read: those from Next to End-1.
 type Range struct {
 	Log       fanout.Log
 	Partition metadata.PartitionID
 	Next      int64
-	End       int64 // where the tail stops; -1 to follow the log
+	End       int64 // -1 to follow the log
 
-	passEnd int64  // the offset at which the current pass of tail.run stops
-	batches []byte // buffered batches, starting at Next
-	time    int64  // timestamp of the first record in batches, in Unix ms
-	large   bool   // the next batch is too large to buffer; only its time is kept
+	storedEnd int64  // the high watermark when the tail began
+	passEnd   int64  // the offset at which the current pass of tail.run stops
+	batches   []byte // buffered batches, starting at Next
+	time      int64  // timestamp of the first record in batches, in Unix ms
+	large     bool   // the next batch is too large to buffer; only its time is kept
+}
+
+// read is like Log.Read, but always gives commits priority on the disk. A site's logs do so themselves.
+func (r *Range) read(offset int64, buf []byte, maxBytes int) ([]byte, error) {
+	if own, ok := r.Log.(*segstore.Log); ok {
+		return own.ReadPaced(offset, buf, maxBytes)
+	}
+	return r.Log.Read(offset, buf, maxBytes)
 }
 
 // Emit emits the records of the range that match an MQTT topic filter.
@@ -77,16 +92,16 @@ const retryDelay = 5 * time.Second
 // Tail emits the records that q selects. In a site it covers all partitions, including those without a local
 // replica.
 func (s *Source) Tail(ctx context.Context, q api.TailQuery, emit Emit) error {
-	read, remaining := s.tailStreams, q.Count
+	read, remaining := s.tailStreams, q.Limit
 	if q.Stream == metadata.DLQStream {
-		read = s.DLQ
+		read = s.tailDLQ
 	}
 	err := read(ctx, q, func(r *api.TailRecord) error {
 		if err := emit(r); err != nil {
 			return err
 		}
 		remaining--
-		if remaining == 0 { // never if q.Count is 0
+		if remaining == 0 { // never if q.Limit is 0
 			return errLimitReached
 		}
 		return nil
@@ -95,6 +110,36 @@ func (s *Source) Tail(ctx context.Context, q api.TailQuery, emit Emit) error {
 		return nil
 	}
 	return err
+}
+
+// tailDLQ implements Tail for the dead-letter queue. That is small, so it finds the last records by counting
+// all of them first.
+func (s *Source) tailDLQ(ctx context.Context, q api.TailQuery, emit Emit) error {
+	q.Beginning = q.Beginning || q.Last > 0 || !q.Since.IsZero()
+	skip := -q.Last
+	if q.Last > 0 {
+		stored := q
+		stored.Follow = false
+		if err := s.DLQ(ctx, stored, omitBefore(q.Since, func(*api.TailRecord) error { skip++; return nil })); err != nil {
+			return err
+		}
+	}
+	return s.DLQ(ctx, q, omitBefore(q.Since, func(r *api.TailRecord) error {
+		if skip > 0 {
+			skip--
+			return nil
+		}
+		return emit(r)
+	}))
+}
+
+func omitBefore(since time.Time, emit Emit) Emit {
+	return func(r *api.TailRecord) error {
+		if r.Time.Before(since) {
+			return nil
+		}
+		return emit(r)
+	}
 }
 
 // Limits of RecentTopics.
@@ -111,7 +156,7 @@ const (
 func (s *Source) RecentTopics(ctx context.Context) map[string]string {
 	ctx, cancel := context.WithTimeout(ctx, recentTimeout)
 	defer cancel()
-	logs, _ := s.tailedLogs(&api.TailQuery{Follow: true}) // never fails when Follow is set
+	logs, _ := s.tailedLogs("")
 	topics := map[string]string{}
 	for id, log := range logs {
 		if metadata.IsReserved(id.Stream) || metadata.IsDownlink(id.Stream) {
@@ -131,43 +176,107 @@ func (s *Source) RecentTopics(ctx context.Context) map[string]string {
 
 // tailStreams implements Tail for the streams in the journal.
 func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) error {
-	t := &tail{filter: q.Filter, emit: emit}
-	logs, err := s.tailedLogs(&q)
-	if err != nil {
+	t := &tail{filter: q.Filter, viewer: q.Viewer, since: q.Since, emit: emit}
+	if q.Viewer != nil {
+		t.meter = s.Throttle.NewMeter()
+	}
+	var err error
+	if t.logs, err = s.Stored(ctx, q.Stream); err != nil && !q.Follow {
 		return err
 	}
-	changed := make(chan struct{}, 1) // signaled when a partition has new records
-	for id, log := range logs {
-		l := &Range{Log: log, Partition: id, Next: log.HighWatermark(), End: -1}
-		if !q.Follow {
-			l.End = l.Next
-		}
-		if q.Beginning {
-			l.Next = log.StartOffset()
-		}
-		c, _ := s.Store.Stream(id.Stream)
-		drainedOrphan := metadata.IsOrphan(id.Stream) && c.Drains()
-		if own, ok := log.(*segstore.Log); ok && drainedOrphan && q.Beginning { // earlier records are upstream, and may also be in the site's log
-			l.Next = own.Released()
-		}
-		t.logs = append(t.logs, l)
-		signal, unwatch := log.Watch()
-		defer unwatch()
-		if q.Follow {
-			go forwardSignals(ctx, signal, changed)
-		}
+	if err := t.seek(ctx, &q); err != nil {
+		return err
 	}
-	slices.SortFunc(t.logs, func(a, b *Range) int { return a.Partition.Compare(b.Partition) })
-	return t.run(ctx, q.Follow, changed)
+	if !q.Follow {
+		return t.run(ctx, false, nil)
+	}
+	changed := make(chan struct{}, 1) // signaled when a partition has new records
+	for _, l := range t.logs {
+		l.End = -1
+		signal, unwatch := l.Log.Watch()
+		defer unwatch()
+		go forwardSignals(ctx, signal, changed)
+	}
+	return t.run(ctx, true, changed)
 }
 
-// tailedLogs returns the logs of the partitions that q selects. It opens the site's logs concurrently,
-// because another gateway's first response can be slow. If q.Follow is set, it skips partitions that no
-// gateway can read instead of failing.
-func (s *Source) tailedLogs(q *api.TailQuery) (map[metadata.PartitionID]fanout.Log, error) {
+// seek moves the start of each range to the first record that q asks for.
+func (t *tail) seek(ctx context.Context, q *api.TailQuery) error {
+	for _, l := range t.logs {
+		l.storedEnd = l.End
+		switch {
+		case !q.Since.IsZero():
+			l.SkipBefore(q.Since)
+		case !q.Beginning && q.Last == 0:
+			l.Next = l.End
+		}
+	}
+	if q.Last == 0 {
+		return nil
+	}
+	newest := NewBackward(t.logs, Selection{Meter: t.meter, Match: func(r *batch.Record) bool { return t.matches(r) && !t.isTooOld(r) }})
+	first := map[metadata.PartitionID]int64{}
+	for found := int64(0); found < q.Last; {
+		m, more, err := newest.Next(ctx)
+		if err != nil {
+			return err
+		}
+		if !more {
+			break
+		}
+		if m != nil {
+			first[m.Partition] = m.Offset
+			found++
+		}
+	}
+	for _, l := range t.logs {
+		if offset, ok := first[l.Partition]; ok {
+			l.Next = offset
+		} else {
+			l.Next = l.End
+		}
+	}
+	if q.Follow {
+		return nil // like the tail itself, skip partitions that are unavailable
+	}
+	return newest.Skipped()
+}
+
+// Stored returns the ranges of all stored records of a stream, or of all streams except internal ones if
+// stream is "". They are sorted by partition, and include every record that was acknowledged before the call.
+// If no gateway can read some partitions, it returns the other ranges along with an error that names them.
+func (s *Source) Stored(ctx context.Context, stream string) (all []*Range, err error) {
+	logs, err := s.tailedLogs(stream)
+	var refreshes []<-chan struct{}
+	for _, log := range logs {
+		if r, ok := log.(fanout.Refresher); ok {
+			refreshes = append(refreshes, r.Refresh())
+		}
+	}
+	for _, done := range refreshes {
+		if done != nil {
+			_ = retry.Await(ctx, done) // the first read reports a canceled ctx
+		}
+	}
+	for id, log := range logs {
+		l := &Range{Log: log, Partition: id, End: log.HighWatermark(), Next: log.StartOffset()}
+		c, _ := s.Store.Stream(id.Stream)
+		drainedOrphan := metadata.IsOrphan(id.Stream) && c.Drains()
+		if own, ok := log.(*segstore.Log); ok && drainedOrphan { // earlier records are upstream, and may also be in the site's log
+			l.Next = own.Released()
+		}
+		all = append(all, l)
+	}
+	slices.SortFunc(all, func(a, b *Range) int { return a.Partition.Compare(b.Partition) })
+	return all, err
+}
+
+// tailedLogs returns the logs for Stored, with the same error. It opens the site's logs concurrently, because
+// another gateway's first response can be slow.
+func (s *Source) tailedLogs(stream string) (map[metadata.PartitionID]fanout.Log, error) {
 	logs := map[metadata.PartitionID]fanout.Log{}
 	for _, log := range s.Store.Logs() {
-		if isTailed(log.Partition().Stream, q) {
+		if isTailed(log.Partition().Stream, stream) {
 			logs[log.Partition()] = log
 		}
 	}
@@ -178,7 +287,7 @@ func (s *Source) tailedLogs(q *api.TailQuery) (map[metadata.PartitionID]fanout.L
 	)
 	for _, c := range s.SiteStreams() {
 		for n := range c.Partitions {
-			if !isTailed(c.Name, q) || metadata.IsAdopted(c.Name) { // orphaned records are only read from a local copy
+			if !isTailed(c.Name, stream) || metadata.IsAdopted(c.Name) { // orphaned records are only read from a local copy
 				continue
 			}
 			opening.Go(func() {
@@ -194,21 +303,19 @@ func (s *Source) tailedLogs(q *api.TailQuery) (map[metadata.PartitionID]fanout.L
 		}
 	}
 	opening.Wait()
-	if q.Follow {
-		return logs, nil
-	}
 	return logs, failed
 }
 
-// isTailed reports whether q includes the named stream. Orphaned streams match by their original names.
-func isTailed(name string, q *api.TailQuery) bool {
+// isTailed reports whether a tail of the wanted stream includes the named one. Orphaned streams match by
+// their original names.
+func isTailed(name, wanted string) bool {
 	switch {
 	case metadata.IsTable(name):
 		return false
-	case q.Stream == metadata.RejectedStream:
+	case wanted == metadata.RejectedStream:
 		return metadata.IsRejected(name)
-	case q.Stream != "":
-		return name == q.Stream || metadata.IsOrphan(name) && metadata.Origin(name) == q.Stream
+	case wanted != "":
+		return name == wanted || metadata.IsOrphan(name) && metadata.Origin(name) == wanted
 	}
 	return !metadata.IsReserved(name) || metadata.IsOrphan(name) && metadata.Origin(name) != metadata.AuditStream
 }
@@ -245,6 +352,7 @@ func (t *tail) run(ctx context.Context, follow bool, changed <-chan struct{}) er
 		case <-changed:
 		case <-t.retry:
 		}
+		t.meter.Restart()
 	}
 }
 
@@ -276,6 +384,9 @@ func (t *tail) pass(ctx context.Context) (progress bool, err error) {
 		}
 		if err == nil {
 			err = oldest.setBatches(rest)
+		}
+		if err == nil {
+			err = t.meter.Pause(ctx)
 		}
 		if err != nil {
 			return false, err
@@ -312,7 +423,7 @@ func (t *tail) readBytes() int {
 func (t *tail) read(l *Range) error {
 	for len(l.batches) == 0 && !l.large && l.Next < l.passEnd {
 		before := l.Next
-		buf, err := l.Log.Read(l.Next, nil, t.readBytes())
+		buf, err := l.read(l.Next, nil, t.readBytes())
 		var lost *segstore.CorruptError
 		switch {
 		case errors.Is(err, segstore.ErrOffsetOutOfRange):
@@ -353,15 +464,12 @@ func (t *tail) emitBatch(l *Range, b []byte) error {
 		if err != nil {
 			return err
 		}
-		if r.Offset < l.Next {
+		isOmitted := r.Offset < l.storedEnd && t.isTooOld(&r)
+		if r.Offset < l.Next || isOmitted || !t.matches(&r) {
 			continue
 		}
 		rec := Record(l.Partition, &r)
 		rec.Stream = metadata.Origin(rec.Stream)
-		isAll := t.filter == "#" // also matches rejected messages with an invalid topic, and Kafka records with none
-		if !isAll && (rec.Topic == "" || !packet.Match(t.filter, rec.Topic)) {
-			continue
-		}
 		if err := t.emit(rec); err != nil {
 			return err
 		}
@@ -369,6 +477,20 @@ func (t *tail) emitBatch(l *Range, b []byte) error {
 	l.Next = h.NextOffset()
 	return nil
 }
+
+// matches reports whether a record's topic matches the filter, and the viewer may read it.
+func (t *tail) matches(r *batch.Record) bool {
+	if t.filter == "#" && t.viewer == nil {
+		return true // also for rejected messages with an invalid topic, and Kafka records with none
+	}
+	topic := record.TopicOf(r)
+	if topic == "" || !packet.Match(t.filter, topic) {
+		return false
+	}
+	return t.viewer == nil || t.viewer.MayReceive(topic)
+}
+
+func (t *tail) isTooOld(r *batch.Record) bool { return time.UnixMilli(r.Timestamp).Before(t.since) }
 
 // Record converts a stored record for output. It copies the record's bytes.
 func Record(p metadata.PartitionID, r *batch.Record) *api.TailRecord {

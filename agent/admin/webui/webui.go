@@ -54,8 +54,11 @@ func Handler(s Source) http.Handler {
 		h, err := s.History(r.Context(), r.FormValue("site"))
 		respond(w, h, err)
 	})
-	return compress(withPolicy(mux))
+	return Wrap(mux)
 }
+
+// Wrap adds compression and the web UI's security headers to the responses of h.
+func Wrap(h http.Handler) http.Handler { return compress(withPolicy(h)) }
 
 // compress compresses large responses. It uses the fastest level, which achieves most of the savings, because
 // a gateway's CPU is slow.

@@ -36,18 +36,15 @@ const (
 var addressHints = map[string]string{
 	KeyMQTT:     "set a different address, or read that broker with [[mqtt.source]], and set listener = [] in [mqtt] in place of all [[mqtt.listener]]",
 	KeyKafka:    "set a different port, or omit listen",
-	KeyHTTP:     "set a different address, or omit http",
 	KeySitePort: "set a different port; the other gateways find it automatically",
 	KeyGossip:   "set a different port, and update join on the gateways that list this one",
 }
 
-// Addresses returns the addresses that a gateway listens on.
+// Addresses returns the addresses that a gateway needs. That of the web UI is not among them, because the
+// gateway also runs if it is taken.
 func Addresses(c *config.Config) (all []Address) {
 	for _, l := range c.MQTT.Listeners {
 		all = append(all, Address{KeyMQTT, l.Network(), l.Address})
-	}
-	if c.Status.HTTP != "" {
-		all = append(all, Address{KeyHTTP, "tcp", c.Status.HTTP})
 	}
 	if c.Kafka.Address != "" {
 		all = append(all, Address{KeyKafka, "tcp", c.Kafka.Address})
@@ -58,13 +55,24 @@ func Addresses(c *config.Config) (all []Address) {
 	return all
 }
 
+// WithWebUI is like Addresses, but includes the address of the web UI. It comes first, as it does at startup.
+func WithWebUI(c *config.Config) []Address {
+	if c.Status.HTTP == "" {
+		return Addresses(c)
+	}
+	return append([]Address{{KeyHTTP, "tcp", c.Status.HTTP}}, Addresses(c)...)
+}
+
 // Try returns an error for each address that the gateway can't listen on. running indicates that the gateway
 // is already running, so that addresses that it holds itself are not errors.
 func Try(c *config.Config, running bool) (errs []error) {
-	for _, address := range Addresses(c) {
+	for _, address := range WithWebUI(c) {
 		l, err := address.listen()
 		if err == nil {
 			defer l.Close() // keep it open until the end, to detect an address that is listed twice
+			continue
+		}
+		if address.Key == KeyHTTP && errors.Is(err, syscall.EADDRINUSE) {
 			continue
 		}
 		if !running || !isOwnAddress(c, err) {
@@ -87,6 +95,14 @@ func isOwnAddress(c *config.Config, err error) bool {
 	var user portOwner
 	return errors.Is(err, syscall.EADDRINUSE) && errors.As(err, &op) &&
 		(!user.find(op.Addr) || user.hasOpen(filepath.Join(c.Gateway.Data, "lock")))
+}
+
+// Cause is like Explain, but without the option and the hint.
+func Cause(err error) error {
+	if explained, ok := errors.AsType[*config.StartError](Explain("", err)); ok {
+		return explained.Err
+	}
+	return err
 }
 
 // Explain adds the cause and a hint to an error from a listen call. It returns other errors unchanged.

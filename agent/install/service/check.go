@@ -202,7 +202,7 @@ func (s *Service) checkLowPorts(c *config.Config) (errs []error) {
 	if text, err := os.ReadFile(s.Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")); err == nil {
 		first, _ = strconv.Atoi(strings.TrimSpace(string(text)))
 	}
-	for _, a := range listen.Addresses(c) {
+	for _, a := range listen.WithWebUI(c) {
 		_, port, _ := net.SplitHostPort(a.HostPort)
 		if n, _ := strconv.Atoi(port); n > 0 && n < first {
 			errs = append(errs, &config.StartError{Key: a.Key, Err: fmt.Errorf("%s: %w", a.HostPort, errLowPort),

@@ -290,24 +290,47 @@ func (i *Index) latest(topic string) value {
 // and counts the message as missed, so that it does not hold up the subscriber's other messages.
 func (i *Index) Get(topic string) *record.Message { return i.load(topic, i.latest(topic)) }
 
+// Peek is like Get, but for an observer: it never counts a message as missed.
+func (i *Index) Peek(topic string) *record.Message {
+	m, _ := i.read(topic, i.latest(topic))
+	return m
+}
+
+// Has reports whether a topic has a retained message. It never reads a log, so it may return true for a
+// large message that has expired.
+func (i *Index) Has(topic string) bool {
+	v := i.latest(topic)
+	if p, _ := v.header(); p.kind == kindInLog {
+		return true
+	}
+	m, _ := i.read(topic, v)
+	return m != nil
+}
+
 // load returns the message for a value, with the same behavior as Get.
-func (i *Index) load(topic string, v value) (m *record.Message) {
+func (i *Index) load(topic string, v value) *record.Message {
+	m, err := i.read(topic, v)
+	if err != nil && !errors.Is(err, segstore.ErrUnknownStream) {
+		i.missed.Inc()
+	}
+	return m
+}
+
+// read returns the message for a value, or nil if there is none. Errors come from reading its log.
+func (i *Index) read(topic string, v value) (m *record.Message, err error) {
 	switch p, _ := v.header(); p.kind {
 	case kindInline:
 		m = v.message(topic)
 	case kindInLog:
-		log, err := i.c.Logs(p.partition)
-		if err == nil {
+		var log fanout.Log
+		if log, err = i.c.Logs(p.partition); err == nil {
 			m, err = fanout.Find(log, p.partition, p.offset)
-		}
-		if err != nil && !errors.Is(err, segstore.ErrUnknownStream) {
-			i.missed.Inc()
 		}
 	}
 	if m == nil || m.Topic != topic || m.Expired(time.Now()) {
-		return nil
+		return nil, err
 	}
-	return m
+	return m, nil
 }
 
 // Match implements fanout.Retained.

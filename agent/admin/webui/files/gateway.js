@@ -40,7 +40,7 @@ addEventListener('hashchange', () => {
   if (!home) return
   choose()
   update()
-  if (document.activeElement === select) return
+  if (document.activeElement === select || !choice('gateway')) return
   section.scrollIntoView()
   title.focus({preventScroll: true})
 })

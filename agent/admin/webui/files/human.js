@@ -53,3 +53,14 @@ export function clock(time, withSeconds = true) {
 export function rate(perSecond) {
   return perSecond > 0 && perSecond < 10 ? perSecond.toFixed(1) : count(Math.round(perSecond))
 }
+
+// moment returns a time with its date, unless that is today: 14:07:09, or 2026-03-01 14:07:09.
+export function moment(time) {
+  const t = new Date(time)
+  return t.toDateString() === new Date().toDateString() ? clock(t) : `${date(t)} ${clock(t)}`
+}
+
+// date returns the local date of a Date: 2026-03-01.
+export function date(t) {
+  return [t.getFullYear(), t.getMonth() + 1, t.getDate()].map(n => String(n).padStart(2, '0')).join('-')
+}

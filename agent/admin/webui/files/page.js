@@ -1,5 +1,5 @@
-// The page shows a fleet.View: of all sites, or of one. On a gateway it also shows the devices, the details of each gateway, and
-// messages. The server makes all texts that the commands have, too; see the Go packages agent/admin/webui and agent/fleet.
+// The page shows a fleet.View: of all sites, or of one. On a gateway it also shows the devices and the details of each gateway,
+// and has a second tab for topics and messages. The server makes all texts that the commands have, too; see the Go packages agent/admin/webui and agent/fleet.
 
 import {choice, fill, setText, showText} from './dom.js'
 import {get, repeat, Unreachable} from './server.js'
@@ -10,7 +10,9 @@ import {showDevices} from './devices.js'
 import {showDay} from './day.js'
 import {showDrain} from './drain.js'
 import {showGateway} from './gateway.js'
-import {allowTail} from './tail.js'
+import {showTail} from './tail.js'
+import {showLogin, updateViewer, viewer} from './login.js'
+import {showTopics} from './topics.js'
 
 const staleAfter = 3000       // milliseconds until a missing response is shown
 const hiddenInterval = 20_000 // a tab in the background still shows its title and its icon
@@ -27,6 +29,7 @@ async function update() {
   try {
     const site = choice('site')
     const view = await get('fleet', {site, ...siteQuery()})
+    if (view.gateway) await updateViewer()
     responded = new Date()
     asked = failure = undefined
     if (site === choice('site')) show(view)
@@ -47,12 +50,23 @@ function show(view) {
   showSites(view)
   showGateways(view)
   showDay(view)
-  if (view.gateway) {
-    showDevices()
-    showDrain(view)
-    showGateway(view)
-    allowTail()
-  }
+  if (!view.gateway) return
+  if (viewer.devices) showDevices()
+  if (viewer.actions) showDrain(view)
+  showGateway(view)
+  showTab()
+}
+
+// showTab shows the tab that the page's address names. The style sheet hides the sections of the other one.
+function showTab() {
+  if (!latest?.gateway) return
+  const tab = choice('tab') === 'topics' ? 'topics' : 'overview'
+  document.body.dataset.tab = tab
+  page('tabs').hidden = false
+  for (const a of page('tabs').children) a.ariaCurrent = a.dataset.tab === tab ? 'page' : null
+  showLogin(tab === 'topics')
+  showTopics(tab === 'topics' && viewer.messages)
+  showTail(tab === 'topics' && viewer.messages)
 }
 
 // showSummary shows the health summary in the first line, the title and the icon. While the server does not respond, the summary is unknown.
@@ -87,5 +101,7 @@ function showPipeline(view) {
 
 const updateNow = repeat(1000, update, hiddenInterval)
 addEventListener('hashchange', updateNow)
+addEventListener('hashchange', showTab)
+addEventListener('login', updateNow)
 onSiteQuery(updateNow)
 setInterval(showSummary, 1000)

@@ -7,19 +7,29 @@ export function address(path) {
   return new URL(path, location.origin + location.pathname).href
 }
 
-// get returns the JSON at a path, with these parameters. Without a response it throws an Unreachable,
-// and the error's text if the server rejects the request.
-export function get(path, parameters = {}) {
-  const query = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value))
-  return request(query.size ? `${path}?${query}` : path)
+// headers are added to every request. They hold the credentials of the login form, which are never stored.
+export const headers = {}
+
+// get returns the JSON at a path, with these parameters. An array repeats its parameter. Without a response it throws an
+// Unreachable, and a Rejected with the error's text if the server rejects the request.
+export function get(path, parameters = {}, withHeaders = headers) {
+  const pairs = Object.entries(parameters).flatMap(([name, value]) => Array.isArray(value) ? value.map(v => [name, v]) : value ? [[name, value]] : [])
+  return request(pairs.length ? `${path}?${new URLSearchParams(pairs)}` : path, {headers: withHeaders})
 }
 
 // post sends an admin request.
-export function post(path, order) {
-  return request(path, {method: 'POST', headers: {'Content-Type': 'application/json'}, body: JSON.stringify(order)})
+export function post(path, body) {
+  return request(path, {method: 'POST', headers: {...headers, 'Content-Type': 'application/json'}, body: JSON.stringify(body)})
 }
 
 export class Unreachable extends Error {}
+
+export class Rejected extends Error {
+  constructor(status, text) {
+    super(text.startsWith('{') ? JSON.parse(text).error : `${status} ${text}`)
+    this.status = status
+  }
+}
 
 async function request(path, options) {
   let response, text
@@ -30,7 +40,7 @@ async function request(path, options) {
     throw new Unreachable('no response', {cause})
   }
   if (response.ok) return JSON.parse(text)
-  throw new Error(text.startsWith('{') ? JSON.parse(text).error : `${response.status} ${text}`)
+  throw new Rejected(response.status, text)
 }
 
 // A request takes at most this part of the time, so that a slow connection is not kept busy.

@@ -1,7 +1,7 @@
 // A live view of the acknowledged messages that match a topic filter.
 
 import {field, fill, make, setText, showText} from './dom.js'
-import {address} from './server.js'
+import {address, headers} from './server.js'
 import * as human from './human.js'
 
 const linesMax = 200
@@ -15,8 +15,9 @@ const lines = section.querySelector('ol')
 let running // the AbortController of the request, or undefined
 let shown   // the filter of the messages in the list
 
-export function allowTail() {
-  section.hidden = false
+export function showTail(isShown) {
+  section.hidden = !isShown
+  if (!isShown && running) stop()
 }
 
 form.addEventListener('submit', event => {
@@ -46,7 +47,7 @@ async function start() {
   shown = filter
   let problem
   try {
-    const response = await fetch(address(`tail?${new URLSearchParams({filter})}`), {signal: request.signal})
+    const response = await fetch(address(`tail?${new URLSearchParams({filter})}`), {headers, signal: request.signal})
     if (!response.ok) throw new Error((await response.json()).error)
     await read(response.body.pipeThrough(new TextDecoderStream()).getReader(), request)
     problem = 'The gateway has ended the list.'

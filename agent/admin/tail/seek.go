@@ -1,0 +1,61 @@
+package tail
+
+import (
+	"time"
+
+	"cistern/segstore"
+	"cistern/segstore/batch"
+	"cistern/segstore/replica/sitelog"
+)
+
+// disorder is how far the timestamps in a log may be out of order without misleading a binary search. Each
+// record has the time of the gateway that received it.
+const disorder = time.Minute
+
+// SkipBefore moves Next past records that are older than t. Some older ones may remain.
+//
+// With a local replica that is in sync, it uses the log's time index, which holds for any order of
+// timestamps. Otherwise it relies on their order.
+func (r *Range) SkipBefore(t time.Time) {
+	offset, isIndexed := int64(0), false
+	switch log := r.Log.(type) {
+	case *segstore.Log:
+		offset, isIndexed = log.OffsetForTime(r.Next, t.UnixMilli()), true
+	case *sitelog.Log:
+		offset, isIndexed = log.OffsetForTime(r.Next, t.UnixMilli())
+	}
+	if !isIndexed {
+		offset = r.search(func(h *batch.Header) bool {
+			return h == nil || h.ClockUnset() || h.MaxTimestamp >= t.Add(-disorder).UnixMilli()
+		})
+	}
+	r.Next = min(max(r.Next, offset), r.End)
+}
+
+// SkipAfter moves End before records that are newer than t. Some newer ones may remain. It relies on the
+// order of the timestamps.
+func (r *Range) SkipAfter(t time.Time) {
+	r.End = r.search(func(h *batch.Header) bool { return h != nil && h.BaseTimestamp > t.Add(disorder).UnixMilli() })
+}
+
+// search returns the offset of the first batch in the range for which isLate is true, or End, by binary
+// search. isLate gets nil for a batch that can't be read.
+func (r *Range) search(isLate func(*batch.Header) bool) int64 {
+	low, high := r.Next, r.End
+	for low < high {
+		middle := low + (high-low)/2
+		first, next := middle, middle+1
+		var header *batch.Header
+		if b, err := r.read(middle, nil, 1); err == nil {
+			if h, err := batch.ParseHeader(b); err == nil {
+				header, first, next = &h, min(h.BaseOffset, first), max(h.NextOffset(), next)
+			}
+		}
+		if isLate(header) {
+			high = max(first, low)
+		} else {
+			low = min(next, high)
+		}
+	}
+	return low
+}

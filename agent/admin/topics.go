@@ -1,0 +1,117 @@
+package admin
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strconv"
+	"time"
+
+	"cistern/agent/admin/topics"
+	"cistern/agent/admin/webui"
+	"cistern/agent/api"
+	"cistern/bridge/record"
+)
+
+// maxTopicQueries limits the concurrent requests for topics, each of which has its own buffers. Further ones
+// wait.
+const maxTopicQueries = 3
+
+// handleTopics registers the paths of the topic tree and of a topic's history.
+func (s *Server) handleTopics(mux *http.ServeMux, clients audience) {
+	if s.Topics == nil {
+		return
+	}
+	mux.Handle("GET /topics", s.topicQuery(clients, func(ctx context.Context, v url.Values, viewer api.Viewer) (any, error) {
+		q, err := parseTreeQuery(v)
+		if err != nil {
+			return nil, err
+		}
+		q.Viewer = viewer
+		return s.Topics.Tree(ctx, q)
+	}))
+	mux.Handle("GET /topics/messages", s.topicQuery(clients, func(ctx context.Context, v url.Values, viewer api.Viewer) (any, error) {
+		q, err := parseHistoryQuery(v, time.Now())
+		if err != nil {
+			return nil, err
+		}
+		q.Viewer = viewer
+		return s.Topics.History(ctx, q)
+	}))
+}
+
+// topicQuery returns a handler that authorizes and audits a query, runs it, and writes its result as JSON.
+func (s *Server) topicQuery(clients audience, run func(context.Context, url.Values, api.Viewer) (any, error)) http.Handler {
+	serve := func(w http.ResponseWriter, r *http.Request) {
+		select {
+		case s.topicQueries <- struct{}{}:
+			defer func() { <-s.topicQueries }()
+		case <-r.Context().Done():
+			return
+		}
+		result, err := run(r.Context(), r.URL.Query(), viewerOf(r))
+		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(api.WriteTimeout))
+		w.Header().Set("Cache-Control", "no-store")
+		switch {
+		case errors.Is(err, errQuery):
+			writeError(w, http.StatusBadRequest, err.Error())
+		case errors.Is(err, topics.ErrForbidden):
+			writeError(w, http.StatusForbidden, err.Error())
+		case err != nil:
+			writeError(w, http.StatusServiceUnavailable, err.Error())
+		default:
+			w.Header().Set("Content-Type", "application/json")
+			_ = json.NewEncoder(w).Encode(result) // fails only if the client has disconnected
+		}
+	}
+	return readMessages.require(s.auditExport(clients, "topics", webui.Wrap(http.HandlerFunc(serve))))
+}
+
+func parseTreeQuery(v url.Values) (q topics.TreeQuery, err error) {
+	q.Search, q.Expanded = v.Get("search"), map[string]bool{}
+	for _, path := range v["expand"] {
+		q.Expanded[path] = true
+	}
+	for _, path := range v["collapse"] {
+		q.Expanded[path] = false
+	}
+	if depth := v.Get("depth"); depth != "" {
+		if q.Depth, err = strconv.Atoi(depth); err != nil {
+			return q, fmt.Errorf("%w: depth is %q; must be a number of levels", errQuery, depth)
+		}
+	}
+	return q, nil
+}
+
+// parseHistoryQuery parses a query for a topic's messages. since may be an age, because the browser's clock
+// can differ from the gateway's.
+func parseHistoryQuery(v url.Values, now time.Time) (q topics.HistoryQuery, err error) {
+	q.Topic, q.After, q.Before = v.Get("topic"), v.Get("after"), v.Get("before")
+	if !record.IsTopic(q.Topic) {
+		return q, fmt.Errorf("%w: topic is %q; must be one MQTT topic, without wildcards", errQuery, q.Topic)
+	}
+	if q.Until, err = parseTime(v, "until"); err != nil {
+		return q, err
+	}
+	if age, err := time.ParseDuration(v.Get("since")); err == nil {
+		q.Since = now.Add(-age)
+		return q, nil
+	}
+	q.Since, err = parseTime(v, "since")
+	return q, err
+}
+
+// parseTime parses a parameter in RFC 3339 format. It returns the zero time if the parameter is missing.
+func parseTime(v url.Values, name string) (time.Time, error) {
+	if v.Get(name) == "" {
+		return time.Time{}, nil
+	}
+	t, err := time.Parse(time.RFC3339, v.Get(name))
+	if err != nil {
+		return t, fmt.Errorf("%w: %s is %q; must be a time such as 2026-03-01T14:00:00Z", errQuery, name, v.Get(name))
+	}
+	return t, nil
+}

@@ -1,0 +1,49 @@
+package topics
+
+import "unicode/utf8"
+
+// Payload is the beginning of a message's payload. It is in Text if it is valid UTF-8, and in Binary
+// otherwise.
+type Payload struct {
+	Text      string `json:"text,omitempty"`
+	Binary    []byte `json:"base64,omitempty"`
+	Size      int    `json:"size"`                // of the whole payload, in bytes
+	Truncated bool   `json:"truncated,omitempty"` // only the beginning is included
+}
+
+// newPayload returns the Payload for the first bytes of a payload of the given size.
+func newPayload(start string, size int) Payload {
+	p := Payload{Size: size, Truncated: len(start) < size}
+	text := start
+	if p.Truncated {
+		text = trimPartialRune(start)
+	}
+	if utf8.ValidString(text) {
+		p.Text = text
+	} else {
+		p.Binary = []byte(start)
+	}
+	return p
+}
+
+// truncate returns at most n bytes of a text.
+func truncate(text string, n int) string {
+	if len(text) <= n {
+		return text
+	}
+	return trimPartialRune(text[:n])
+}
+
+// trimPartialRune removes an incomplete UTF-8 sequence from the end of s.
+func trimPartialRune(s string) string {
+	for i := len(s) - 1; i >= max(0, len(s)-utf8.UTFMax); i-- {
+		if !utf8.RuneStart(s[i]) {
+			continue
+		}
+		if !utf8.FullRuneInString(s[i:]) {
+			return s[:i]
+		}
+		break
+	}
+	return s
+}

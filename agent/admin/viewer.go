@@ -1,0 +1,138 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"slices"
+
+	"cistern/agent/admin/basicauth"
+	"cistern/bridge/auth"
+)
+
+// WebAccess decides what the users of the web UI may see and do. It mirrors MQTT's rules, because the web UI
+// is on by default, and any process on the host can reach it. The zero value allows everything.
+type WebAccess struct {
+	// Users can log in on a loopback address without HTTPS. With HTTPS, Server.Auth has the users. It may be
+	// nil.
+	Users *basicauth.Users
+	// LoginRequired hides messages, devices and actions from clients that have not logged in.
+	LoginRequired bool
+	// ACLs restrict the topics that a user may read to those that at least one of them allows. Without any,
+	// there is no restriction.
+	ACLs []auth.Access
+}
+
+// viewer is the client of a request to the web UI. It implements api.Viewer.
+type viewer struct {
+	user        string
+	rejection   error              // why it may not see any messages; nil if it may
+	permissions []auth.Permissions // one for each ACL
+}
+
+// MayReceive implements api.Viewer.
+func (v *viewer) MayReceive(topic string) bool {
+	return v.allows(func(p auth.Permissions) bool { return p.MayReceive(topic) })
+}
+
+// maySeeDevices reports whether the viewer may see client IDs, user names and the topics that they use.
+func (v *viewer) maySeeDevices() bool {
+	return v.allows(func(p auth.Permissions) bool { return p.MayReceiveAll("#") })
+}
+
+// mayAct reports whether the viewer may send admin requests. A sensor's password must not be enough for that.
+func (v *viewer) mayAct() bool {
+	return v.maySeeDevices() && v.allows(func(p auth.Permissions) bool { return p.MayPublishAll("#") })
+}
+
+func (v *viewer) allows(check func(auth.Permissions) bool) bool {
+	return v.rejection == nil && (len(v.permissions) == 0 || slices.ContainsFunc(v.permissions, check))
+}
+
+// viewerKey is the context key for a *viewer.
+type viewerKey struct{}
+
+// viewerOf returns the viewer of a request, or nil if it came through the unix socket or the site port.
+func viewerOf(r *http.Request) *viewer {
+	v, _ := r.Context().Value(viewerKey{}).(*viewer)
+	return v
+}
+
+// hidesDevices reports whether the response to a request must not name devices.
+func hidesDevices(r *http.Request) bool {
+	v := viewerOf(r)
+	return v != nil && !v.maySeeDevices()
+}
+
+var errNotOnNetwork = errors.New("this address does not serve messages or devices")
+
+// identify adds the viewer to the context of each request. It rejects none, because the health of the site is
+// visible without a login.
+func (s *Server) identify(clients audience, h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		v, ctx := &viewer{}, r.Context()
+		_, _, hasCredentials := r.BasicAuth()
+		switch {
+		case clients == anyNetwork:
+			v.rejection = errNotOnNetwork
+		case clients == authenticated:
+			v.user, _, _ = r.BasicAuth() // Server.Auth has checked them
+		case hasCredentials && s.Web.Users != nil:
+			var whileValid context.Context
+			if v.user, whileValid, v.rejection = s.Web.Users.Check(r); v.rejection == nil {
+				ctx = whileValid
+			}
+		case s.Web.LoginRequired:
+			v.rejection = basicauth.ErrNoCredentials
+		}
+		for _, acl := range s.Web.ACLs {
+			v.permissions = append(v.permissions, acl.Permissions(v.user, ""))
+		}
+		h.ServeHTTP(w, r.WithContext(context.WithValue(ctx, viewerKey{}, v)))
+	})
+}
+
+// privilege is something that a viewer needs for a path.
+type privilege struct {
+	isGranted func(*viewer) bool
+	denial    string // the error if the viewer has logged in, or does not have to
+}
+
+var (
+	readMessages = privilege{isGranted: func(v *viewer) bool { return v.rejection == nil }} // the ACL applies to each topic
+	seeDevices   = privilege{(*viewer).maySeeDevices, "only a user whom the ACL allows to read all topics (topic read #) may see this"}
+	act          = privilege{(*viewer).mayAct, "only a user whom the ACL allows to use all topics (topic readwrite #) may do this"}
+)
+
+// require rejects viewers that lack the privilege. A 401 has no WWW-Authenticate header, which would make the
+// browser show its own login dialog instead of the web UI's.
+func (p privilege) require(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch v := viewerOf(r); {
+		case v == nil || p.isGranted(v):
+			h.ServeHTTP(w, r)
+		case v.rejection != nil:
+			writeError(w, basicauth.StatusOf(v.rejection), v.rejection.Error())
+		default:
+			writeError(w, http.StatusForbidden, p.denial)
+		}
+	})
+}
+
+// describeViewer tells the web UI what to offer. It rejects wrong credentials, so it also serves to log in.
+func describeViewer(clients audience) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		v := viewerOf(r)
+		if v.rejection != nil && !errors.Is(v.rejection, basicauth.ErrNoCredentials) {
+			writeError(w, basicauth.StatusOf(v.rejection), v.rejection.Error())
+			return
+		}
+		writeJSON(w, http.StatusOK, struct {
+			User         string `json:"user"`
+			HasLoginForm bool   `json:"has_login_form"` // false if the browser has asked for the password
+			Messages     bool   `json:"messages"`
+			Devices      bool   `json:"devices"`
+			Actions      bool   `json:"actions"`
+		}{v.user, clients == loopback, v.rejection == nil, v.maySeeDevices(), v.mayAct()})
+	}
+}

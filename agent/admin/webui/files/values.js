@@ -1,0 +1,78 @@
+// The plot of one numeric field of a topic, drawn by uPlot.
+
+/* global uPlot */
+import {fill} from './dom.js'
+import * as human from './human.js'
+
+const height = 240
+const minSpan = 10_000 // milliseconds
+const maxDots = 60     // up to this many values, each has a dot
+
+let chart
+let shown // the arguments of plotValues
+
+// plotValues plots [time, value] pairs, with times in Unix milliseconds. The time axis fits them, and extends to now if that
+// is given. onZoom is called with two times if the user drags across the plot.
+export function plotValues(figure, name, points, now, onZoom) {
+  shown = {name, points, now, onZoom}
+  chart ??= draw(figure)
+  chart.setData([points.map(p => p[0]), points.map(p => p[1])])
+  caption(figure)
+}
+
+function number(value) {
+  const size = Math.abs(value)
+  if (size >= 1e15 || size > 0 && size < 1e-4) return value.toExponential(3)
+  return value.toLocaleString('en-US', {maximumSignificantDigits: size < 1e8 ? 8 : 15})
+}
+
+// caption shows the value at the pointer or else the newest one, and the extremes.
+function caption(figure) {
+  const [times, values] = chart.data, i = Math.min(chart.cursor.idx ?? Infinity, times.length - 1)
+  const range = times.length ? `min ${number(Math.min(...values))}, max ${number(Math.max(...values))}` : ''
+  fill(figure, {reading: times.length ? number(values[i]) : '', at: times.length ? `at ${human.moment(times[i])}` : '', range})
+  figure.querySelector('.values').ariaLabel = `Plot of ${shown.name}: ${range}`
+}
+
+function timeRange(_, first, last) {
+  const end = Math.max(last ?? 0, shown.now ?? 0), start = Math.min(first ?? end, end - minSpan)
+  const margin = (end - start) / 100 // for the dots
+  return [start - margin, end + margin]
+}
+
+// timeLabels labels the ticks with as much of the date and time as their spacing needs.
+function timeLabels(_, times, _axis, _space, step) {
+  return times.map(t => {
+    const isDay = step >= 86_400_000 || step >= 3_600_000 && human.clock(t, false) === '00:00'
+    return isDay ? human.date(new Date(t)).slice(step >= 28 * 86_400_000 ? 0 : 5) : human.clock(t, step < 60_000)
+  })
+}
+
+function draw(figure) {
+  const box = figure.querySelector('.values')
+  const color = name => () => getComputedStyle(box).getPropertyValue(name)
+  const axis = {stroke: color('--muted'), grid: {stroke: color('--line'), width: 1}, ticks: {show: false}, font: `12px ${getComputedStyle(box).fontFamily}`}
+  const chart = new uPlot({
+    width: box.clientWidth, height, ms: 1,
+    legend: {show: false},
+    cursor: {y: false, drag: {x: true, y: false, setScale: false, dist: 8}},
+    scales: {x: {range: timeRange}},
+    series: [{}, {stroke: color('--accent'), width: 1.75, points: {show: ({data}) => data[0].length <= maxDots, size: 6, fill: color('--accent')}}],
+    axes: [
+      {...axis, size: 24, space: 80, values: timeLabels},
+      {...axis, size: (_, labels) => 14 + 7 * Math.max(2, ...(labels ?? []).map(text => text.length)), values: (_, values) => values.map(number)},
+    ],
+    hooks: {
+      setCursor: [({data}) => data[0].length && caption(figure)],
+      setSelect: [u => {
+        const {left, width} = u.select
+        if (!width) return
+        u.setSelect({width: 0, height: 0}, false)
+        shown.onZoom(u.posToVal(left, 'x'), u.posToVal(left + width, 'x'))
+      }],
+    },
+  }, [[], []], box)
+  new ResizeObserver(() => box.clientWidth && chart.setSize({width: box.clientWidth, height})).observe(box)
+  matchMedia('(prefers-color-scheme: dark)').addEventListener('change', () => chart.redraw())
+  return chart
+}
