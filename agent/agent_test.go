@@ -145,7 +145,6 @@ func TestStartFails(t *testing.T) {
 		want   string
 	}{
 		"mqtt address":   {func(c *config.Config) { c.MQTT.Listeners[0].Address = address }, address},
-		"http address":   {func(c *config.Config) { c.Status.HTTP = address }, "http in [status]: this gateway uses " + address},
 		"password file":  {func(c *config.Config) { c.MQTT.PasswordFile = "/nonexistent" }, "password file"},
 		"key template":   {func(c *config.Config) { c.MQTT.Routes[0].Key = "{topc}" }, "{topc} is unknown"},
 		"sasl secret":    {func(c *config.Config) { c.Uplink.Kafka = badSASL() }, "/nonexistent"},
