@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"strconv"
 
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kversion"
@@ -24,6 +25,10 @@ type Options struct {
 	Dir        string // data directory; if empty, the data is kept in memory
 	Partitions int    // partition count for automatically created topics
 	Cluster    string // cluster ID; defaults to defaultClusterID
+
+	// RetentionBytes limits the size of each partition: once a minute, the oldest records above it are deleted.
+	// That also bounds the index, which is in memory even with Dir. 0 means no limit.
+	RetentionBytes int
 }
 
 const defaultClusterID = "cistern-central"
@@ -56,6 +61,13 @@ func Serve(ctx context.Context, o Options, ready func(address string)) error {
 	}
 	if o.Dir != "" {
 		opts = append(opts, kfake.DataDir(o.Dir))
+	}
+	if o.RetentionBytes > 0 {
+		opts = append(opts, kfake.BrokerConfigs(map[string]string{
+			"log.retention.bytes":    strconv.Itoa(o.RetentionBytes),
+			"log.segment.bytes":      strconv.Itoa(o.RetentionBytes / 8), // space is freed a segment at a time
+			"log.cleaner.backoff.ms": "60000",
+		}))
 	}
 	cluster, err := kfake.NewCluster(opts...)
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 type Device struct {
 	ClientID string
 	Brokers  []string // host:port addresses
-	Ledger   *Ledger
+	Ledger   *Ledger  // if nil, nothing is recorded, and Message must not call number
 
 	// Message builds the next message, calling number to get the next sequence number of a topic. It is only
 	// called from one goroutine.
@@ -29,14 +29,17 @@ type Device struct {
 	KeepAlive  time.Duration                          // defaults to defaultKeepAlive
 	AckTimeout time.Duration                          // bounds the wait for each PUBACK; defaults to hangTimeout
 
+	RedialDelay time.Duration             // the pause after a failed connection attempt; defaults to defaultRedialDelay
+	Configure   func(*mqtt.ClientOptions) // if not nil, it changes the options of each connection, for example to add a will
+
 	waits waitMeter
 }
 
 const (
-	defaultWindow    = 64
-	redialDelay      = 20 * time.Millisecond
-	dialTimeout      = 2 * time.Second
-	defaultKeepAlive = 10 * time.Second
+	defaultWindow      = 64
+	defaultRedialDelay = 20 * time.Millisecond
+	dialTimeout        = 2 * time.Second
+	defaultKeepAlive   = 10 * time.Second
 )
 
 // Run publishes until ctx is canceled, then waits for the outstanding acknowledgments.
@@ -48,7 +51,7 @@ func (d *Device) Run(ctx context.Context) error {
 		if err != nil {
 			select {
 			case <-ctx.Done():
-			case <-time.After(redialDelay): // the gateway is down
+			case <-time.After(cmp.Or(d.RedialDelay, defaultRedialDelay)): // the gateway is down
 			}
 			continue
 		}
@@ -76,6 +79,9 @@ func (d *Device) connect(broker string, lost chan struct{}) (mqtt.Client, error)
 		SetConnectionLostHandler(func(mqtt.Client, error) { close(lost) })
 	if d.Dial != nil {
 		o.SetCustomOpenConnectionFn(func(u *url.URL, _ mqtt.ClientOptions) (net.Conn, error) { return d.Dial(u.Host) })
+	}
+	if d.Configure != nil {
+		d.Configure(o)
 	}
 	client := mqtt.NewClient(o)
 	t := client.Connect()
@@ -133,7 +139,9 @@ func (d *Device) publish(ctx context.Context, client mqtt.Client, lost <-chan st
 			return
 		}
 		topic, seq, payload := d.Message(d.Ledger.Next)
-		d.Ledger.Published(topic, seq, payload)
+		if d.Ledger != nil {
+			d.Ledger.Published(topic, seq, payload)
+		}
 		inFlight <- sentMessage{topic, seq, client.Publish(topic, 1, false, payload)}
 	}
 }
@@ -151,14 +159,24 @@ func (d *Device) awaitAcks(inFlight <-chan sentMessage, lost <-chan struct{}) er
 		case <-time.After(timeout):
 			err = fmt.Errorf("rig: %s: connected, but no PUBACK for %s", d.ClientID, timeout)
 		}
-		if isAcked(s.token) {
-			d.Ledger.Acked(s.topic, s.seq)
-			d.waits.acked()
-		} else {
-			d.Ledger.Abandoned()
-		}
+		d.record(s)
 	}
 	return err
+}
+
+// record notes whether a message that is no longer in flight was acknowledged.
+func (d *Device) record(s sentMessage) {
+	acked := isAcked(s.token)
+	switch {
+	case d.Ledger == nil:
+	case acked:
+		d.Ledger.Acked(s.topic, s.seq)
+	default:
+		d.Ledger.Abandoned()
+	}
+	if acked {
+		d.waits.acked()
+	}
 }
 
 func isAcked(t mqtt.Token) bool {

@@ -70,7 +70,7 @@ const CommandSite = "plant"
 // NewGatewayAt is like NewGateway, but also takes the gateway's name and the address that devices connect to.
 func NewGatewayAt(binary, name, address, dir, data, uplink, more string) (*Gateway, error) {
 	g := &Gateway{Name: name, Address: address, Data: data, binary: binary, dir: dir}
-	g.client = api.NewClient(g.socket())
+	g.client = api.NewClient(g.Socket())
 	var err error
 	if g.WebAddress, err = FreeAddress(); err != nil {
 		return nil, err
@@ -82,7 +82,7 @@ func NewGatewayAt(binary, name, address, dir, data, uplink, more string) (*Gatew
 	}
 	c.WriteString("\n")
 	fmt.Fprintf(&c, "[[mqtt.listener]]\naddress = %q\nanonymous = true\n\n", address)
-	fmt.Fprintf(&c, "[status]\nsocket = %q\nhttp = %q\n\n", g.socket(), g.WebAddress)
+	fmt.Fprintf(&c, "[status]\nsocket = %q\nhttp = %q\n\n", g.Socket(), g.WebAddress)
 	if uplink != "" {
 		fmt.Fprintf(&c, "[uplink.kafka]\nbrokers = [%q]\ncreate_topics = true\n\n", uplink)
 	}
@@ -104,7 +104,8 @@ func (g *Gateway) Set(table, key string, value any) error {
 // SetBinary replaces the binary that Start and Run execute, as an upgrade would.
 func (g *Gateway) SetBinary(binary string) { g.binary = binary }
 
-func (g *Gateway) socket() string { return filepath.Join(g.dir, "s") }
+// Socket returns the path of the Unix socket for admin requests.
+func (g *Gateway) Socket() string { return filepath.Join(g.dir, "s") }
 
 // ConfigFile returns the path of the local config.
 func (g *Gateway) ConfigFile() string { return filepath.Join(g.dir, "cistern.toml") }

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"strconv"
 	"strings"
 	"time"
@@ -44,7 +45,16 @@ func StartMembersOn(ctx context.Context, p Binaries, n int, uplink *Uplink, dir 
 // NewSiteOn is like StartMembersOn, but leaves it to the caller to add the n gateways with AddMember and
 // start them.
 func NewSiteOn(p Binaries, n int, uplink *Uplink, dir string) (*Site, error) {
-	s := &Site{Uplink: uplink, dir: dir}
+	return newSite(&Site{Uplink: uplink, dir: dir}, p, n)
+}
+
+// NewLocalSite is like NewSiteOn, but all gateways listen on 127.0.0.1, and the site has no uplink. The caller
+// configures the upstream in the TOML that it passes to AddMember.
+func NewLocalSite(p Binaries, n int, dir string) (*Site, error) {
+	return newSite(&Site{dir: dir, oneHost: true}, p, n)
+}
+
+func newSite(s *Site, p Binaries, n int) (*Site, error) {
 	if err := s.prepare(p, n); err != nil {
 		s.Close()
 		return nil, err
@@ -58,7 +68,7 @@ func (s *Site) prepare(p Binaries, n int) error {
 		return fmt.Errorf("cistern site init: %w\n%s", err, out)
 	}
 	for number := range min(maxJoin, n) {
-		gossip, err := freeAddress(host(number + 1))
+		gossip, err := freeAddress(s.host(number + 1))
 		if err != nil {
 			return err
 		}
@@ -88,7 +98,12 @@ func (s *Site) startMembers(ctx context.Context, p Binaries, n int, more string)
 const maxJoin = 3
 
 // host returns the IP address of the gateway with the given number. Numbers start at 1.
-func host(number int) string { return fmt.Sprintf("127.0.0.%d", 10+number) }
+func (s *Site) host(number int) string {
+	if s.oneHost || runtime.GOOS != "linux" { // macOS has only one loopback address
+		return "127.0.0.1"
+	}
+	return fmt.Sprintf("127.0.0.%d", 10+number)
+}
 
 func (s *Site) key() string { return filepath.Join(s.dir, "site.key") }
 
@@ -96,7 +111,7 @@ func (s *Site) key() string { return filepath.Join(s.dir, "site.key") }
 // site.join lists the first three gateways.
 func (s *Site) AddMember(p Binaries, expect int, more string) (*Gateway, error) {
 	number := len(s.Gateways) + 1
-	host := host(number)
+	host := s.host(number)
 	dir := filepath.Join(s.dir, fmt.Sprint(number))
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
@@ -125,7 +140,11 @@ func (s *Site) AddMember(p Binaries, expect int, more string) (*Gateway, error) 
 		return nil, err
 	}
 	more = strings.ReplaceAll(more, "KAFKA_ADDRESS", kafka)
-	g, err := newGateway(p.Cistern, fmt.Sprintf("gateway-%d", number), host, dir, filepath.Join(dir, "data"), s.Uplink.Address(), more+site)
+	uplink := ""
+	if s.Uplink != nil {
+		uplink = s.Uplink.Address()
+	}
+	g, err := newGateway(p.Cistern, fmt.Sprintf("gateway-%d", number), host, dir, filepath.Join(dir, "data"), uplink, more+site)
 	if err != nil {
 		return nil, err
 	}

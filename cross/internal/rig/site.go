@@ -16,6 +16,7 @@ type Site struct {
 	Uplink   *Uplink
 	dir      string
 	join     []string // gossip addresses listed in every gateway's local config
+	oneHost  bool     // all gateways listen on 127.0.0.1
 }
 
 // Binaries holds the paths of the two binaries that a site runs.

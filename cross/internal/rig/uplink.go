@@ -1,8 +1,11 @@
 package rig
 
 import (
+	"bufio"
+	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"sync"
 	"time"
 )
@@ -13,11 +16,10 @@ import (
 type Uplink struct {
 	listener net.Listener
 
-	mu     sync.Mutex
-	target string
-	up     bool
-	open   map[net.Conn]struct{}
-	cut    chan struct{} // closed and replaced by Cut
+	mu    sync.Mutex
+	route Route // nil while the uplink is cut
+	open  map[net.Conn]struct{}
+	cut   chan struct{} // closed and replaced by Cut
 
 	outbound, inbound modem // as seen from the gateways
 
@@ -47,16 +49,48 @@ func (u *Uplink) Address() string { return u.listener.Addr().String() }
 
 // Restore lets connections through to target.
 func (u *Uplink) Restore(target string) {
+	u.RestoreRoute(func(net.Conn) (net.Conn, error) { return net.Dial("tcp", target) })
+}
+
+// Route opens the far end for a connection that an [Uplink] has accepted.
+type Route func(near net.Conn) (far net.Conn, err error)
+
+// RestoreRoute is like Restore, but route chooses the target of each connection.
+func (u *Uplink) RestoreRoute(route Route) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.target, u.up = target, true
+	u.route = route
+}
+
+// HTTPProxy returns the [Route] of an HTTP proxy, which calls dial with the host:port of each CONNECT request.
+// An error from dial becomes the text of the response. Gateways that have the proxy in [uplink.proxy] stay
+// behind the uplink whichever addresses the Kafka brokers advertise.
+func HTTPProxy(dial func(address string) (net.Conn, error)) Route {
+	const maxRequestBytes = 4 << 10
+	return func(near net.Conn) (net.Conn, error) {
+		// The client sends nothing more until it has the response, so no data stays behind in the buffer.
+		request, err := http.ReadRequest(bufio.NewReader(io.LimitReader(near, maxRequestBytes)))
+		if err != nil {
+			return nil, err
+		}
+		if request.Method != http.MethodConnect {
+			return nil, fmt.Errorf("rig: got a %s request, want CONNECT", request.Method)
+		}
+		far, err := dial(request.Host)
+		if err != nil {
+			fmt.Fprintf(near, "HTTP/1.1 502 %v\r\n\r\n", err)
+			return nil, err
+		}
+		fmt.Fprint(near, "HTTP/1.1 200 OK\r\n\r\n") // if this fails, so does the next read
+		return far, nil
+	}
 }
 
 // Cut closes every connection and rejects new ones.
 func (u *Uplink) Cut() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.up = false
+	u.route = nil
 	for c := range u.open {
 		_ = c.Close()
 	}
@@ -130,20 +164,21 @@ func (u *Uplink) accept() {
 func (u *Uplink) proxy(near net.Conn) {
 	defer near.Close()
 	u.mu.Lock()
-	target, up, cut := u.target, u.up, u.cut
+	route, cut := u.route, u.cut
 	u.mu.Unlock()
-	if !up {
+	if route == nil || !u.register(near) { // registered first, so that Cut also ends a route's read
 		return
 	}
-	far, err := net.Dial("tcp", target)
+	defer u.unregister(near)
+	far, err := route(near)
 	if err != nil {
 		return
 	}
 	defer far.Close()
-	if !u.register(near, far) {
+	if !u.register(far) {
 		return
 	}
-	defer u.unregister(near, far)
+	defer u.unregister(far)
 
 	link := u.outbound.currentLink()
 	if tcp, ok := near.(*net.TCPConn); ok && link.BitsPerSecond > 0 {
@@ -163,24 +198,20 @@ func (u *Uplink) proxy(near net.Conn) {
 	back.Wait()
 }
 
-// register adds conns to the open connections. It returns false if the uplink was cut while they were being
+// register adds c to the open connections. It returns false if the uplink was cut while c was being
 // established.
-func (u *Uplink) register(conns ...net.Conn) bool {
+func (u *Uplink) register(c net.Conn) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if !u.up {
+	if u.route == nil {
 		return false
 	}
-	for _, c := range conns {
-		u.open[c] = struct{}{}
-	}
+	u.open[c] = struct{}{}
 	return true
 }
 
-func (u *Uplink) unregister(conns ...net.Conn) {
+func (u *Uplink) unregister(c net.Conn) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	for _, c := range conns {
-		delete(u.open, c)
-	}
+	delete(u.open, c)
 }
