@@ -1,4 +1,4 @@
-# build, demo and test need Go and make, and nothing else.
+# build, playground, demo, docs and test need Go and make, and nothing else.
 # e2e, bench-journal and bench-peers do more where there is root, Mosquitto and kcat;
 # kafka, bench and test-kafka need Java 17 and Maven; bench also Mosquitto, and test-kafka kcat and mosquitto_pub.
 
@@ -36,14 +36,26 @@ install: build ## cistern on the PATH, in PREFIX=/usr/local; asks for root by su
 # A CSV file of readings for demo and bench. The shell does not expand the ~ in DATA=~/file everywhere.
 DATA_FLAG = $(if $(DATA),-data "$(DATA:~/%=$(HOME)/%)")
 
+# Compiles the packages $(1), and reports progress: the first time, silence would look like a hang.
+compile = $(GO) build -v $(1) 2>&1 | awk '/^[A-Za-z0-9.\/_-]+$$/ { if (++n % 50 == 0) { printf "  %d packages compiled\n", n; fflush() }; next } { print }'
+
+playground: ## three gateways, Kafka and sensors to play with, until Ctrl-C; KAFKA=host:port or KAFKA_CONFIG=file for your own Kafka
+	@echo 'compiling the gateway and the playground: about 2 minutes on two cores the first time, seconds after that'
+	@$(call compile,./agent/cistern ./cross/demo/playground)
+	@$(GO) build -ldflags='$(LINKER)' -o build/ ./agent/cistern ./cross/demo/playground
+	@exec build/playground -cistern build/cistern -kafka '$(KAFKA)' -kafka-config '$(KAFKA_CONFIG:~/%=$(HOME)/%)'
+
 demo: ## three gateways, a cut uplink, a kill -9, and a table with the results; DATA=file replays a CSV of readings
 	@echo 'compiling the gateway, a stand-in for Kafka and the demo. On two cores this takes about'
 	@echo '2 minutes the first time, and seconds after that.'
-	@$(GO) build -v ./agent/cistern ./cross/internal/fakekafka/standin ./cross/demo 2>&1 | awk '/^[A-Za-z0-9.\/_-]+$$/ { if (++n % 50 == 0) { printf "  %d packages compiled\n", n; fflush() }; next } { print }'
+	@$(call compile,./agent/cistern ./cross/internal/fakekafka/standin ./cross/demo)
 	@$(GO) build -o build/ ./cross/demo && build/demo $(DATA_FLAG)
 
 test: ## all tests that need nothing but Go
 	$(GO) test ./...
+
+docs: ## regenerate the options, commands, warnings and metrics in docs/reference, and the alert rules
+	$(GO) test -count=1 -run '^Test(OptionsDoc|CLIDoc|WarningsDoc|MetricsDoc|WarningRules)$$' ./agent/config ./agent/cli ./agent/api ./agent -update
 
 # The packages that a record passes between its device and the upstream.
 CORE = ./gossip/... ./segstore/... ./bridge/mqtt/... ./bridge/drain
