@@ -3,7 +3,6 @@ package agent
 import (
 	"bytes"
 	"cmp"
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -17,33 +16,8 @@ import (
 	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/firmware/hardware"
+	"cistern/gossip/base/docgen"
 )
-
-var updateDocs = flag.Bool("update", false, "write the generated parts of docs/reference/metrics.md and docs/monitoring/alerts.yml")
-
-// compareGenerated compares the end of a file, starting at the line begin, with want. With -update it
-// rewrites that part instead.
-func compareGenerated(t *testing.T, path, begin, want string) {
-	t.Helper()
-	text, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	written, generated, found := strings.Cut(string(text), begin+"\n")
-	if !found {
-		t.Fatalf("%s lacks the line %s", path, begin)
-	}
-	if generated == want {
-		return
-	}
-	if !*updateDocs {
-		t.Errorf("%s is out of date. To regenerate it: go test ./agent -run %s -update", filepath.Base(path), t.Name())
-		return
-	}
-	if err := os.WriteFile(path, []byte(written+begin+"\n"+want), 0o644); err != nil {
-		t.Fatal(err)
-	}
-}
 
 // fill sets every field of v: pointers to a value, slices to one element, numbers to 1.
 func fill(v reflect.Value) {
@@ -103,7 +77,7 @@ func TestMetricsDoc(t *testing.T) {
 		name, help, kind, labels := m[1], m[2], m[3], regexp.MustCompile(`="[^"]*",?`).ReplaceAllString(m[4], " ")
 		fmt.Fprintf(&page, "| `%s` | %s | %s | %s | %s |\n", name, kind, unit(name, help), strings.Join(strings.Fields(labels), ", "), help)
 	}
-	compareGenerated(t, "../docs/reference/metrics.md", "|:--|:--|:--|:--|:--|", page.String())
+	docgen.Compare(t, "../docs/reference/metrics.md", "|:--|:--|:--|:--|:--|", page.String())
 
 	// The table must include every metric that a running gateway serves or that the source names.
 	documented := func(name string) bool { return strings.Contains(page.String(), "| `"+name+"` |") }
@@ -152,7 +126,7 @@ func TestWarningRules(t *testing.T) {
           description: %q
 `, name, w.Code, wait, severity, "{{ $labels.instance }}: "+w.Title, w.Hint+" `cistern status` has the details.")
 	}
-	compareGenerated(t, "../docs/monitoring/alerts.yml", "  - name: cistern-warnings\n    rules:", rules.String())
+	docgen.Compare(t, "../docs/monitoring/alerts.yml", "  - name: cistern-warnings\n    rules:", rules.String())
 }
 
 // metricsInSource returns the names of metrics in the source of the packages that count or serve them.
