@@ -55,7 +55,6 @@ func main() {
 
 // run runs the playground until ctx is canceled or the user quits.
 func run(ctx context.Context, o options) error {
-	fmt.Println("starting three gateways")
 	p := &playground{options: o}
 	defer p.close()
 	if err := p.start(ctx); err != nil {

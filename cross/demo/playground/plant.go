@@ -95,7 +95,7 @@ func startPlant(site []*rig.Gateway) *plant {
 		for j := range site {
 			d.brokers = append(d.brokers, site[(i+j)%len(site)].Address)
 		}
-		d.plugIn()
+		d.plugIn(time.Duration(i) * time.Second / time.Duration(len(models))) // so that they don't all publish at once
 		p.devices = append(p.devices, d)
 	}
 	return p
@@ -125,7 +125,8 @@ func (d *device) statusTopic() string { return path.Dir(d.topic) + "/status" }
 
 func (d *device) running() bool { return d.cancel != nil }
 
-func (d *device) plugIn() {
+// plugIn starts the device after a delay.
+func (d *device) plugIn(delay time.Duration) {
 	// The connection ends first, without a DISCONNECT, so that the gateway publishes the will.
 	var conn connection
 	ctx, cancel := context.WithCancel(context.Background())
@@ -144,11 +145,11 @@ func (d *device) plugIn() {
 			return d.topic, 0, []byte(d.payload(time.Since(d.started).Seconds()))
 		},
 	}
-	go func() {
+	time.AfterFunc(delay, func() {
 		for ctx.Err() == nil {
 			_ = client.Run(ctx) // it fails if PUBACKs were overdue, which is expected with two gateways down
 		}
-	}()
+	})
 }
 
 func (d *device) configure(o *mqtt.ClientOptions) {

@@ -20,10 +20,11 @@ import (
 )
 
 const (
-	gateways   = 3
-	partitions = 3
-	siteName   = "playground"
-	dirPrefix  = "cistern-playground-"
+	gateways    = 3
+	partitions  = 3
+	siteName    = "playground"
+	dirPrefix   = "cistern-playground-"
+	adminSocket = "cistern.sock" // where `cistern --data DIR` looks for a gateway
 
 	refreshInterval  = time.Second
 	kafkaDialTimeout = 5 * time.Second
@@ -82,7 +83,7 @@ func (p *playground) start(ctx context.Context) error {
 		return err
 	}
 	p.mqtt, p.web = mqtt.Addr().String(), web.Addr().String()
-	admin, err := net.Listen("unix", filepath.Join(dir, "cistern.sock")) // where `cistern --data` looks for it
+	admin, err := net.Listen("unix", filepath.Join(dir, adminSocket))
 	if err != nil {
 		return fmt.Errorf("%w (if the path is too long, set TMPDIR=/var/tmp)", err)
 	}
@@ -125,6 +126,7 @@ func tempDir() string {
 }
 
 func (p *playground) startSite(ctx context.Context, dir string) (err error) {
+	fmt.Println("starting three gateways")
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
 	}
@@ -159,9 +161,8 @@ func (p *playground) linkData(dir string) {
 	if port := portOf(p.mqtt); port != strconv.Itoa(defaultMQTTPort) {
 		link += "-" + port
 	}
-	// This process has the port that the name stands for, so an existing link is that of a killed playground.
-	if stale, err := os.Readlink(link); err == nil && strings.HasPrefix(filepath.Base(stale), dirPrefix) {
-		os.RemoveAll(stale)
+	if previous, err := os.Readlink(link); err == nil && isAbandoned(previous) {
+		os.RemoveAll(previous)
 		os.Remove(link)
 	}
 	if target, err := filepath.Abs(dir); err == nil && os.Symlink(target, link) == nil {
@@ -170,9 +171,18 @@ func (p *playground) linkData(dir string) {
 	}
 }
 
+// isAbandoned reports whether dir is the directory of a playground that was killed before it could remove it.
+func isAbandoned(dir string) bool {
+	c, err := net.Dial("unix", filepath.Join(dir, adminSocket))
+	if err == nil {
+		c.Close()
+	}
+	return err != nil && strings.HasPrefix(filepath.Base(dir), dirPrefix)
+}
+
 // play refreshes the screen and acts on keys, until ctx is canceled or the user quits.
 func (p *playground) play(ctx context.Context, s *screen, keys <-chan byte) error {
-	s.print(p.intro())
+	s.printIntro(p.intro())
 	p.event = "Open the web UI and publish a value. Then try to lose it."
 	ticks := time.NewTicker(refreshInterval)
 	defer ticks.Stop()
@@ -272,7 +282,7 @@ func (p *playground) toggleSensor() string {
 		d.unplug()
 		return fmt.Sprintf("Unplugged the sensor %s. Its will sets %s to \"offline\". Press s again to plug it in.", d.id, d.statusTopic())
 	}
-	d.plugIn()
+	d.plugIn(0)
 	return fmt.Sprintf("Plugged in the sensor %s. It reconnects and publishes again.", d.id)
 }
 

@@ -48,6 +48,17 @@ func (l line) render(color bool) string {
 	return b.String()
 }
 
+// truncate returns the first width characters of l.
+func (l line) truncate(width int) (short line) {
+	for _, s := range l {
+		text := []rune(s.text)
+		text = text[:min(len(text), width)]
+		width -= len(text)
+		short = append(short, span{s.style, string(text)})
+	}
+	return short
+}
+
 // Escape sequences of xterm and compatible terminals.
 const (
 	enterScreen = "\x1b[?25l\x1b[?2004h" // hide the cursor, and mark pasted text
@@ -55,7 +66,7 @@ const (
 	wrapOff     = "\x1b[?7l"
 	wrapOn      = "\x1b[?7h"
 	eraseLine   = "\x1b[2K"
-	eraseBelow  = "\x1b[J"
+	eraseAll    = "\x1b[H\x1b[2J"
 	pasteStart  = "[200~" // after ESC
 	pasteEnd    = "[201~"
 )
@@ -71,6 +82,7 @@ type screen struct {
 	color   bool
 	err     error // of the first write that failed
 
+	intro      []line
 	shown      []string  // the lines of the previous frame
 	size       [2]int    // the terminal's width and height at that frame
 	event      string    // the latest event
@@ -108,6 +120,12 @@ func (s *screen) write(text string) {
 	if s.err == nil {
 		_, s.err = io.WriteString(s.out, text)
 	}
+}
+
+// printIntro prints the lines above the frames.
+func (s *screen) printIntro(lines []line) {
+	s.intro = lines
+	s.print(lines)
 }
 
 // print prints lines that stay as they are.
@@ -173,21 +191,25 @@ func (s *screen) redraw(f frame) {
 	})
 	lines = lines[max(0, len(lines)-height):] // the cursor can't move above the top row
 
+	size := [2]int{width, height}
+	if s.shown != nil && size != s.size { // the terminal may have rewrapped the lines
+		s.write(eraseAll)
+		s.print(s.intro)
+		s.shown = nil
+	}
+	s.size = size
+
 	var b strings.Builder
-	b.WriteString(wrapOff + "\r") // a long line must not take a second row
+	b.WriteString(wrapOff + "\r") // a line with wide characters must not take a second row
 	if len(s.shown) > 1 {
 		fmt.Fprintf(&b, "\x1b[%dA", len(s.shown)-1)
-	}
-	if size := [2]int{width, height}; size != s.size {
-		b.WriteString(eraseBelow)
-		s.size, s.shown = size, nil
 	}
 	texts := make([]string, len(lines))
 	for i, l := range lines {
 		if i > 0 {
 			b.WriteString("\r\n")
 		}
-		if texts[i] = l.render(s.color); s.shown == nil || texts[i] != s.shown[i] {
+		if texts[i] = l.truncate(width).render(s.color); s.shown == nil || texts[i] != s.shown[i] {
 			b.WriteString(eraseLine + texts[i])
 		}
 	}

@@ -134,11 +134,12 @@ func checkOwnKafka(ctx context.Context, o options, dir string) (*upstream, error
 		secured: k.TLS.Enabled || k.SASL.Mechanism != "",
 	}
 	fmt.Println("checking Kafka at", u.brokers)
-	if out, err := exec.CommandContext(ctx, o.cistern, "check", "--config", file).CombinedOutput(); err != nil {
-		return nil, fmt.Errorf("can't use Kafka at %s (%w):\n\n%s\n\nWithout KAFKA and KAFKA_CONFIG, the playground uses a stand-in for Kafka",
-			u.brokers, err, upstreamReport(string(out)))
+	out, err := exec.CommandContext(ctx, o.cistern, "check", "--config", file).CombinedOutput()
+	if _, failed := errors.AsType[*exec.ExitError](err); failed {
+		return nil, fmt.Errorf("can't use Kafka at %s:\n\n%s\n\nFor TLS or SASL, use KAFKA_CONFIG=FILE with an [uplink.kafka] section. Without either\nvariable, the playground uses a stand-in for Kafka",
+			u.brokers, upstreamReport(string(out)))
 	}
-	return u, nil
+	return u, err
 }
 
 // upstreamReport returns the findings about the upstream in the output of `cistern check`, or all of the output
