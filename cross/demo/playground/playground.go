@@ -248,10 +248,11 @@ func (p *playground) toggleGateway(ctx context.Context, i int) string {
 			return fmt.Sprintf("%s did not start: %s", g.Name, lastLine(err.Error()))
 		}
 		if p.running() < gateways {
-			return fmt.Sprintf("Restarted %s from its disk. To continue, the site needs two gateways, including the one that was killed last.", g.Name)
+			return fmt.Sprintf("Restarted %s from its disk. To continue, the site needs two gateways, one of them with the newest data.", g.Name)
 		}
 		return fmt.Sprintf("Restarted %s from its disk. It copies what it missed from the others.", g.Name)
 	}
+	p.observe(ctx) // its last offsets: the others learn them only after the failover
 	g.Kill()
 	p.state.gateways[i] = killed
 	var effect string

@@ -136,7 +136,9 @@ func checkOwnKafka(ctx context.Context, o options, dir string) (*upstream, error
 	fmt.Println("checking Kafka at", u.brokers)
 	out, err := exec.CommandContext(ctx, o.cistern, "check", "--config", file).CombinedOutput()
 	if _, failed := errors.AsType[*exec.ExitError](err); failed {
-		return nil, fmt.Errorf("can't use Kafka at %s:\n\n%s\n\nFor TLS or SASL, use KAFKA_CONFIG=FILE with an [uplink.kafka] section. Without either\nvariable, the playground uses a stand-in for Kafka",
+		return nil, fmt.Errorf("can't use Kafka at %s:\n\n%s\n\n"+
+			"For TLS or SASL, use KAFKA_CONFIG=FILE with an [uplink.kafka] section.\n"+
+			"Without KAFKA and KAFKA_CONFIG, the playground uses a stand-in for Kafka",
 			u.brokers, upstreamReport(string(out)))
 	}
 	return u, err
