@@ -40,6 +40,7 @@ DATA_FLAG = $(if $(DATA),-data "$(DATA:~/%=$(HOME)/%)")
 compile = $(GO) build -v $(1) 2>&1 | awk '/^[A-Za-z0-9.\/_-]+$$/ { if (++n % 50 == 0) { printf "  %d packages compiled\n", n; fflush() }; next } { print }'
 
 playground: ## three gateways, Kafka and sensors to play with, until Ctrl-C; KAFKA=host:port or KAFKA_CONFIG=file for your own Kafka
+	@test "$$(uname)" = Linux || { echo 'Gateways run only on Linux. On macOS or Windows, run make playground in a Linux VM.' >&2; exit 1; }
 	@echo 'compiling the gateway and the playground: about 2 minutes on two cores the first time, seconds after that'
 	@$(call compile,./agent/cistern ./cross/demo/playground)
 	@$(GO) build -ldflags='$(LINKER)' -o build/ ./agent/cistern ./cross/demo/playground

@@ -52,7 +52,7 @@ func (p *playground) choosePort(preferred int, open func(address string) error) 
 }
 
 // isServed reports whether another program accepts connections on a port of localhost. Listening on 127.0.0.1
-// can succeed even then: if that program uses ::1, or on macOS if it uses all addresses.
+// succeeds even then if that program uses ::1, where clients would find it first.
 func isServed(port string) bool {
 	c, err := net.DialTimeout("tcp", net.JoinHostPort("localhost", port), probeTimeout)
 	if err == nil {

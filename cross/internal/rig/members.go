@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"strconv"
 	"strings"
 	"time"
@@ -99,7 +98,7 @@ const maxJoin = 3
 
 // host returns the IP address of the gateway with the given number. Numbers start at 1.
 func (s *Site) host(number int) string {
-	if s.oneHost || runtime.GOOS != "linux" { // macOS has only one loopback address
+	if s.oneHost {
 		return "127.0.0.1"
 	}
 	return fmt.Sprintf("127.0.0.%d", 10+number)
