@@ -34,6 +34,9 @@ func newAgent(t *testing.T, toml string) *Agent {
 	}
 	c.Internal.MemoryLimit = 0 // it would apply to the whole test
 	c.MQTT.ConnectTimeout = await.Limit
+	if c.Status.HTTP == config.Default().Status.HTTP {
+		c.Status.HTTP = "127.0.0.1:0" // or else only one test would get the port
+	}
 	if c.Gateway.Data, err = os.MkdirTemp("", "a"); err != nil {
 		t.Fatal(err)
 	}

@@ -46,6 +46,9 @@ func TestTail(t *testing.T) {
 		{api.TailQuery{Filter: "#", Beginning: true}, []string{"0/0 a/x=1", "0/1 a/y=3", "1/0 b/x=2"}},
 		{api.TailQuery{Filter: "+/x", Beginning: true}, []string{"0/0 a/x=1", "1/0 b/x=2"}},
 		{api.TailQuery{Filter: "#", Beginning: true, Limit: 2, Follow: true}, []string{"0/0 a/x=1", "0/1 a/y=3"}},
+		{api.TailQuery{Filter: "a/#", Last: 1}, []string{"0/1 a/y=3"}},
+		{api.TailQuery{Filter: "a/#", Last: 9}, []string{"0/0 a/x=1", "0/1 a/y=3"}},
+		{api.TailQuery{Filter: "b/x", Last: 1, Limit: 1, Follow: true}, []string{"1/0 b/x=2"}},
 		{api.TailQuery{Filter: "#"}, nil},
 		{api.TailQuery{Filter: "c", Beginning: true}, nil},
 	} {

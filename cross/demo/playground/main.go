@@ -35,7 +35,7 @@ func main() {
 	flag.StringVar(&o.kafka, "kafka", "", "your own Kafka brokers, as `host:port,...` (default: an embedded stand-in)")
 	flag.StringVar(&o.kafkaConfig, "kafka-config", "", "a config `file` whose [uplink.kafka] section describes your own Kafka")
 	flag.IntVar(&o.mqttPort, "mqtt-port", defaultMQTTPort, "the preferred `port` for MQTT; 0 for any")
-	flag.IntVar(&o.webPort, "web-port", 8080, "the preferred `port` of the web UI; 0 for any")
+	flag.IntVar(&o.webPort, "web-port", 7612, "the preferred `port` of the web UI; 0 for any")
 	flag.IntVar(&o.kafkaPort, "kafka-port", 9092, "the preferred `port` of the stand-in for Kafka; 0 for any")
 	flag.Parse()
 

@@ -1,0 +1,181 @@
+package tail
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cistern/agent/admin/tail/tailtest"
+	"cistern/agent/api"
+	"cistern/gossip/base/await"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+)
+
+func rangesOf(logs ...*tailtest.Log) (all []*Range) {
+	for i, l := range logs {
+		all = append(all, &Range{Log: l, Partition: metadata.PartitionID{Stream: "mqtt", Partition: int32(i)}, Next: l.StartOffset(), End: l.HighWatermark()})
+	}
+	return all
+}
+
+func onTopic(topic string) Selection {
+	return Selection{Match: func(r *batch.Record) bool { return string(r.Key) == topic }, Contains: []byte(topic), ValueBytes: 64 << 10}
+}
+
+// randomLogs returns partitions with batches and payloads of very different sizes, and the timestamps of the
+// messages on the topic "wanted", oldest first.
+func randomLogs(random *rand.Rand) (logs []*tailtest.Log, wanted []int64) {
+	for range 1 + random.IntN(4) {
+		logs = append(logs, &tailtest.Log{Codec: []metadata.Codec{metadata.CodecNone, metadata.CodecLZ4}[random.IntN(2)]})
+	}
+	share, now := random.Float64(), int64(1)
+	for range 150 {
+		count, size := 1, 20
+		switch random.IntN(20) {
+		case 0:
+			count = 2000
+		case 1:
+			size = 200 << 10
+		}
+		var records []batch.Record
+		for range count {
+			now++
+			topic := "other"
+			if random.Float64() < share {
+				topic, wanted = "wanted", append(wanted, now)
+			}
+			records = append(records, tailtest.Record(now, topic, strings.Repeat("x", size)))
+		}
+		logs[random.IntN(len(logs))].Append(records...)
+	}
+	return logs, wanted
+}
+
+// Backward returns each match exactly once, newest first and in bounded memory, also if it is stopped at any
+// point and resumed from Remaining.
+func TestBackward(t *testing.T) {
+	for seed := range uint64(10) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		logs, want := randomLogs(random)
+		var got []int64
+		for b, more := NewBackward(rangesOf(logs...), onTopic("wanted")), true; more; {
+			var m *Message
+			var err error
+			m, more, err = b.Next(t.Context())
+			await.NoError(t, errors.Join(err, b.Skipped()))
+			if m != nil {
+				got = append(got, m.Time)
+			} else if held := b.heldBytes(); held > 2*readBytesTotal {
+				t.Fatalf("seed %d: the reader holds %d bytes", seed, held)
+			}
+			if random.IntN(500) == 0 {
+				b = NewBackward(b.Remaining(), onTopic("wanted"))
+			}
+		}
+		if slices.Reverse(got); !slices.Equal(got, want) {
+			t.Errorf("seed %d: got %d messages, want %d in order of time", seed, len(got), len(want))
+		}
+	}
+}
+
+func (b *Backward) heldBytes() (n int) {
+	for _, l := range b.logs {
+		for _, m := range l.found {
+			n += messageOverhead + len(m.Value)
+		}
+	}
+	return n
+}
+
+// readAll returns the timestamps of the remaining matches.
+func readAll(t *testing.T, b *Backward) (times []int64) {
+	t.Helper()
+	for {
+		m, more, err := b.Next(t.Context())
+		await.NoError(t, err)
+		if !more {
+			return times
+		}
+		if m != nil {
+			times = append(times, m.Time)
+		}
+	}
+}
+
+// An unavailable partition is reported and does not stop the others. Retention during a search is no error.
+func TestBackwardSkips(t *testing.T) {
+	logs := []*tailtest.Log{{}, {}}
+	for i := range int64(6) {
+		logs[i%2].Append(tailtest.Record(i+1, "a", ""))
+	}
+	b := NewBackward(rangesOf(logs...), onTopic("a"))
+	logs[0].DeleteBefore(1)
+	logs[1].Fail(errors.New("no gateway responds"))
+	if got, want := readAll(t, b), []int64{5, 3}; !slices.Equal(got, want) {
+		t.Errorf("got the times %v, want %v", got, want)
+	}
+	if got, want := fmt.Sprint(b.Skipped()), "mqtt/1: no gateway responds"; got != want {
+		t.Errorf("got the error %q, want %q", got, want)
+	}
+}
+
+// The last records, and those of the last minutes, are found without reading the whole log, even that of a
+// partition without any match.
+func TestSeekReadsLittle(t *testing.T) {
+	const records = 20_000
+	for name, q := range map[string]api.TailQuery{
+		"last":           {Last: 3},
+		"since":          {Since: time.UnixMilli((records - 3) * 1000)},
+		"last and since": {Last: 10, Since: time.UnixMilli((records - 3) * 1000)},
+	} {
+		logs := []*tailtest.Log{{}, {}}
+		for i := range int64(records) {
+			logs[0].Append(tailtest.Record(i*1000, "a", fmt.Sprint(i)))
+			logs[1].Append(tailtest.Record(i*1000, "b", ""))
+		}
+		var got []string
+		all := &tail{filter: "a", since: q.Since, logs: rangesOf(logs...), emit: func(r *api.TailRecord) error {
+			got = append(got, *r.Value)
+			return nil
+		}}
+		await.NoError(t, all.seek(t.Context(), &q))
+		await.NoError(t, all.run(t.Context(), false, nil))
+		if want := []string{"19997", "19998", "19999"}; !slices.Equal(got, want) {
+			t.Errorf("%s: got %q, want %q", name, got, want)
+		}
+		if read := logs[0].ReadBytes() + logs[1].ReadBytes(); read > 100<<10 {
+			t.Errorf("%s: %d bytes were read", name, read)
+		}
+	}
+}
+
+// However many readers there are, they get a quarter of the time together.
+func TestThrottle(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const readers, steps, step = 4, 500, 2 * time.Millisecond
+		throttle, began := NewThrottle(), time.Now()
+		var all sync.WaitGroup
+		for range readers {
+			all.Go(func() {
+				meter := throttle.NewMeter()
+				for range steps {
+					time.Sleep(step) // the work
+					if err := meter.Pause(t.Context()); err != nil {
+						t.Error(err)
+					}
+				}
+			})
+		}
+		all.Wait()
+		if share := (readers * steps * step).Seconds() / time.Since(began).Seconds(); share < 0.24 || share > 0.26 {
+			t.Errorf("the readers worked for %.0f %% of the time, want 25 %%", 100*share)
+		}
+	})
+}

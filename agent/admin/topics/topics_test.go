@@ -1,0 +1,325 @@
+package topics
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"math/rand/v2"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cistern/agent/admin/tail"
+	"cistern/agent/admin/tail/tailtest"
+	"cistern/bridge/record"
+	"cistern/gossip/base/await"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+)
+
+// site has two partitions and some retained messages. It implements Retained.
+type site struct {
+	*Browser
+	t        *testing.T
+	logs     [2]tailtest.Log
+	retained map[string]*record.Message
+}
+
+func newSite(t *testing.T, maxBytes int) *site {
+	s := &site{t: t, retained: map[string]*record.Message{}}
+	s.Browser = New(Config{Retained: s, MaxBytes: maxBytes, Stored: func(context.Context, string) (all []*tail.Range, _ error) {
+		for i := range s.logs {
+			l := &s.logs[i]
+			all = append(all, &tail.Range{Log: l, Partition: metadata.PartitionID{Stream: "mqtt", Partition: int32(i)}, Next: l.StartOffset(), End: l.HighWatermark()})
+		}
+		return all, nil
+	}})
+	return s
+}
+
+func (s *site) CatchUp(metadata.PartitionID) error { return nil }
+func (s *site) Match(string) []string              { return slices.Collect(maps.Keys(s.retained)) }
+func (s *site) Has(topic string) bool              { return s.retained[topic] != nil }
+func (s *site) Peek(topic string) *record.Message  { return s.retained[topic] }
+
+func (s *site) publish(topic, payload string) {
+	s.logs[len(topic)%2].Append(tailtest.Record(time.Now().UnixMilli(), topic, payload))
+}
+
+// publishMany publishes one message on each of n topics. format has a verb for the topic's number.
+func (s *site) publishMany(n int, format, payload string) {
+	for first := 0; first < n; first += 500 {
+		var records []batch.Record
+		for i := first; i < min(first+500, n); i++ {
+			records = append(records, tailtest.Record(time.Now().UnixMilli(), fmt.Sprintf(format, i), payload))
+		}
+		s.logs[0].Append(records...)
+	}
+}
+
+// tree asks until the search is finished.
+func (s *site) tree(q TreeQuery) *Tree {
+	s.t.Helper()
+	for {
+		tree, err := s.Tree(s.t.Context(), q)
+		await.NoError(s.t, err)
+		if !tree.Searching {
+			return tree
+		}
+	}
+}
+
+// outline returns a node's children in one line, such as "a(b=1 c[2])". [2] is a collapsed node with two
+// topics, and * marks a retained message.
+func outline(n *Node) string {
+	var parts []string
+	for _, c := range n.Children {
+		text := c.Name
+		if c.Last != nil {
+			text += "=" + c.Last.Text + map[bool]string{true: "*"}[c.Last.Retained]
+		}
+		if len(c.Children) > 0 {
+			text += "(" + outline(c) + ")"
+		} else if c.Last == nil || c.Topics > 1 {
+			text += fmt.Sprintf("[%d]", c.Topics)
+		}
+		parts = append(parts, text)
+	}
+	return strings.Join(parts, " ")
+}
+
+// prefixViewer may read the topics that start with it.
+type prefixViewer string
+
+func (v prefixViewer) MayReceive(topic string) bool { return strings.HasPrefix(topic, string(v)) }
+
+func TestTree(t *testing.T) {
+	s := newSite(t, 0)
+	s.retained["old"] = &record.Message{Topic: "old", Payload: []byte("kept"), Time: time.Now().Add(-time.Hour)}
+	for _, m := range []string{"a/b=1", "a-1=2", "a=3", "a/c/d=4", "a/c/E=5", "/x=6", "a/b=7"} {
+		topic, payload, _ := strings.Cut(m, "=")
+		s.publish(topic, payload)
+	}
+	s.publish("not/+/a topic", "from a Kafka client")
+	imported := tailtest.Record(time.Now().UnixMilli(), "a/b", "imported")
+	imported.Headers = []batch.RecordHeader{{Key: record.HeaderImported, Value: []byte("x")}}
+	s.logs[1].Append(imported)
+
+	for _, test := range []struct {
+		q      TreeQuery
+		want   string
+		topics int
+	}{
+		{TreeQuery{Depth: 9}, "(x=6) a=3(b=7 c(E=5 d=4)) a-1=2 old=kept*", 7},
+		{TreeQuery{}, "[1] a=3[4] a-1=2 old=kept*", 7},
+		{TreeQuery{Expanded: map[string]bool{"a": true, "": true}}, "(x=6) a=3(b=7 c[2]) a-1=2 old=kept*", 7},
+		{TreeQuery{Depth: 9, Expanded: map[string]bool{"a/c": false}, Search: "a/#"}, "a=3(b=7 c[2])", 4},
+		{TreeQuery{Depth: 9, Search: "C/e"}, "a(c(E=5))", 1},
+		{TreeQuery{Viewer: prefixViewer("a/c/")}, "a[2]", 2},
+		{TreeQuery{Depth: 9, Viewer: prefixViewer("nothing"), Search: "a"}, "", 0},
+	} {
+		tree := s.tree(test.q)
+		if got := outline(&tree.Node); got != test.want || tree.Topics != test.topics {
+			t.Errorf("%+v: got %d topics in %q, want %d in %q", test.q, tree.Topics, got, test.topics, test.want)
+		}
+		if !tree.Since.IsZero() || tree.Omitted {
+			t.Errorf("%+v: the tree claims to be incomplete: since %v, omitted %t", test.q, tree.Since, tree.Omitted)
+		}
+	}
+
+	// The order in a partition decides which message is the last, even if a clock went backward.
+	s.logs[1].Append(tailtest.Record(1000, "a/b", "8"))
+	delete(s.retained, "old")
+	s.publish("new", "9")
+	if got, want := outline(&s.tree(TreeQuery{Depth: 1}).Node), "(x=6) a=3(b=8 c[2]) a-1=2 new=9 old=kept"; got != want {
+		t.Errorf("after new messages: got %q, want %q", got, want)
+	}
+}
+
+// The messages of a partition that could not be read are reported as missing, and appear once it is back.
+func TestTreeWithUnavailablePartition(t *testing.T) {
+	s := newSite(t, 0)
+	s.publish("a", "1")
+	s.publish("bb", "2")
+	s.tree(TreeQuery{})
+	s.publish("c", "3")
+	s.logs[1].Fail(errors.New("no gateway responds"))
+	if tree := s.tree(TreeQuery{}); tree.Problem != "mqtt/1: no gateway responds" || outline(&tree.Node) != "bb=2" {
+		t.Errorf("got %q with the problem %q; want the other partition's topic, and the error", outline(&tree.Node), tree.Problem)
+	}
+	s.logs[1].Fail(nil)
+	if tree := s.tree(TreeQuery{}); tree.Problem != "" || outline(&tree.Node) != "a=1 bb=2 c=3" {
+		t.Errorf("got %q with the problem %q; want all topics", outline(&tree.Node), tree.Problem)
+	}
+}
+
+func liveHeap() int {
+	runtime.GC()
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return int(m.HeapAlloc)
+}
+
+// 100,000 topics fit into the default memory, and a response has only a part of them.
+func TestManyTopics(t *testing.T) {
+	s := newSite(t, 0)
+	s.publishMany(100_000, "plant-7/hall-2/line-3/machines/sensor-%06d/value", strings.Repeat("x", 150))
+	before := liveHeap()
+	tree := s.tree(TreeQuery{Depth: 99})
+	if used := liveHeap() - before; used > DefaultMaxBytes {
+		t.Errorf("the index takes %d bytes, want at most %d", used, DefaultMaxBytes)
+	}
+	machines := tree.Children[0].Children[0].Children[0].Children[0]
+	if tree.Topics != 100_000 || tree.Omitted || len(machines.Children)+machines.More != 100_000 || len(machines.Children) != maxChildren {
+		t.Errorf("got %d topics (omitted: %t), of which %d are listed and %d are not", tree.Topics, tree.Omitted, len(machines.Children), machines.More)
+	}
+	if found := s.tree(TreeQuery{Search: "099999"}).Topics; found != 1 {
+		t.Errorf("a search found %d topics, want 1", found)
+	}
+}
+
+// A client that invents topics neither exceeds the memory nor displaces a slow sensor, and the tree says that
+// it is incomplete.
+func TestTopicFlood(t *testing.T) {
+	const maxBytes = 1 << 20
+	s := newSite(t, maxBytes)
+	s.publish("sensor", "1")
+	s.publish("sensor", "2")
+	s.tree(TreeQuery{})
+	s.publishMany(5000, strings.Repeat("long/", 150)+"%d", "")
+	s.publish(strings.Repeat("x", 60_000), "")
+	for range 2 { // with the flood among the new records, and then among the old ones
+		before := liveHeap()
+		tree := s.tree(TreeQuery{Search: "sensor"})
+		if used := liveHeap() - before; used > 3*maxBytes || s.index.bytes > maxBytes || !tree.Omitted {
+			t.Errorf("the index takes %d bytes and counts %d, omitted: %t; want about %d, and true", used, s.index.bytes, tree.Omitted, maxBytes)
+		}
+		if isNew := tree.Since.IsZero(); isNew && outline(&tree.Node) != "sensor=2" {
+			t.Errorf("got %q, want the sensor", outline(&tree.Node))
+		}
+		s.index = nil
+	}
+}
+
+func TestIdleIndexIsFreed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 0)
+		hasIndex := func() bool {
+			s.turn <- struct{}{}
+			defer func() { <-s.turn }()
+			return s.index != nil
+		}
+		for range 3 {
+			s.tree(TreeQuery{})
+			if time.Sleep(idleTime - time.Second); !hasIndex() {
+				t.Fatal("the index was freed while it was in use")
+			}
+		}
+		if time.Sleep(2 * time.Second); hasIndex() {
+			t.Error("the index was not freed")
+		}
+	})
+}
+
+func TestRate(t *testing.T) {
+	now := time.Date(2026, 3, 1, 14, 0, 3, 0, time.UTC)
+	for _, test := range []struct {
+		name             string
+		every, silentFor time.Duration
+		times, burst     int
+		want             float64
+	}{
+		{"steady", time.Second, 0, 600, 1, 1},
+		{"fast", 10 * time.Millisecond, 0, 10_000, 1, 100},
+		{"new", time.Second, 400 * time.Millisecond, 4, 1, 1},
+		{"bursts", 5 * time.Second, 2 * time.Second, 100, 50, 10},
+		{"slow", 30 * time.Second, 20 * time.Second, 10, 1, 1.0 / 30},
+		{"hourly", time.Hour, 50 * time.Minute, 10, 1, 1.0 / 3600},
+		{"stopped", time.Second, 2 * time.Minute, 600, 1, 0},
+		{"overdue", time.Hour, 3 * time.Hour, 10, 1, 0},
+		{"once", time.Second, 0, 1, 1, 0},
+		{"clock ahead", time.Second, -time.Hour, 600, 1, 1},
+	} {
+		var times []int64
+		for i := range test.times * test.burst {
+			times = append(times, now.Add(-test.silentFor-time.Duration(i/test.burst)*test.every).UnixMilli())
+		}
+		rand.Shuffle(len(times), func(i, j int) { times[i], times[j] = times[j], times[i] })
+		var a arrivals
+		for _, at := range times {
+			a.add(at)
+		}
+		if got := a.rate(now); math.Abs(got-test.want) > test.want/10 {
+			t.Errorf("%s: got %g messages per second, want %g", test.name, got, test.want)
+		}
+	}
+}
+
+// history returns the payloads of all pages, and the first page's End.
+func (s *site) history(q HistoryQuery) (payloads []string, end string) {
+	s.t.Helper()
+	for {
+		h, err := s.History(s.t.Context(), q)
+		await.NoError(s.t, err)
+		for _, m := range h.Messages {
+			payloads = append(payloads, m.Text)
+		}
+		if q.Before == "" {
+			end = h.End
+		}
+		if q.Before = h.Next; h.Next == "" {
+			return payloads, end
+		}
+		s.publish("other", "") // the log grows between the pages
+	}
+}
+
+func TestHistory(t *testing.T) {
+	const messages = 3*maxPageMessages + 1
+	s := newSite(t, 0)
+	at := func(i int) time.Time { return time.Unix(1_700_000_000+int64(i), 0) }
+	var all []string
+	for i := range messages { // in both partitions, as after a change of its route
+		s.logs[i/1000%2].Append(tailtest.Record(at(i).UnixMilli(), "a", fmt.Sprint(i)), tailtest.Record(at(i).UnixMilli(), "a/b", "a"))
+		all = append(all, fmt.Sprint(messages-1-i))
+	}
+	got, end := s.history(HistoryQuery{Topic: "a"})
+	if !slices.Equal(got, all) {
+		t.Errorf("got %d messages, want %d, newest first", len(got), len(all))
+	}
+	if got, _ := s.history(HistoryQuery{Topic: "a", Since: at(2998), Until: at(3001)}); !slices.Equal(got, []string{"3001", "3000", "2999", "2998"}) {
+		t.Errorf("by time: got %q, want 3001 to 2998", got)
+	}
+	s.publish("a", "new")
+	if got, _ := s.history(HistoryQuery{Topic: "a", After: end}); !slices.Equal(got, []string{"new"}) {
+		t.Errorf("after the first query: got %q, want only the new message", got)
+	}
+	if _, err := s.History(t.Context(), HistoryQuery{Topic: "a", Viewer: prefixViewer("a/b")}); !errors.Is(err, ErrForbidden) {
+		t.Errorf("a topic that the viewer may not read: got %v, want %v", err, ErrForbidden)
+	}
+}
+
+// A page has a limited size, whatever devices have sent.
+func TestHistoryOfLargeMessages(t *testing.T) {
+	s := newSite(t, 0)
+	for range 20 {
+		s.publish("a", strings.Repeat("€", 300_000))
+	}
+	s.publish("a", "\xff\x00")
+	h, err := s.History(t.Context(), HistoryQuery{Topic: "a"})
+	await.NoError(t, err)
+	if n := len(h.Messages); n < 2 || n > 2+maxPageBytes/maxPayloadBytes || h.Next == "" {
+		t.Fatalf("got %d messages and the cursor %q, want a part of them", n, h.Next)
+	}
+	if m := h.Messages[0]; string(m.Binary) != "\xff\x00" || m.Text != "" {
+		t.Errorf("a binary payload: got %+v", m)
+	}
+	if m := h.Messages[1]; m.Text != strings.Repeat("€", maxPayloadBytes/3) || !m.Truncated || m.Size != 900_000 {
+		t.Errorf("a large payload: got %d bytes of text, size %d, truncated %t; want whole characters", len(m.Text), m.Size, m.Truncated)
+	}
+}

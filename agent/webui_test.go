@@ -1,0 +1,188 @@
+package agent
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"cistern/agent/api"
+	"cistern/agent/config"
+	"cistern/bridge/auth/certs"
+	"cistern/bridge/mqtt"
+	"cistern/bridge/netutil/admission"
+	"cistern/bridge/problem"
+	"cistern/gossip/base/await"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+)
+
+// browse sends a request such as "GET /topics" to the web UI. login is "USER:PASSWORD", or "" for none.
+func (a *Agent) browse(t *testing.T, login, request string) (status int, body string) {
+	t.Helper()
+	method, path, _ := strings.Cut(request, " ")
+	r, err := http.NewRequestWithContext(await.Context(t), method, a.Status().Gateway.WebUI+path, strings.NewReader(map[string]string{"POST": "{}"}[method]))
+	await.NoError(t, err)
+	if user, password, ok := strings.Cut(login, ":"); ok {
+		r.SetBasicAuth(user, password)
+	}
+	response, err := http.DefaultClient.Do(r)
+	await.NoError(t, err)
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	await.NoError(t, err)
+	return response.StatusCode, string(text)
+}
+
+func TestWebUIIsOnByDefault(t *testing.T) {
+	if address := config.Default().Status.HTTP; !admission.IsLoopback(address) {
+		t.Fatalf("the default address is %q, want a loopback address", address)
+	}
+	a := newAgent(t, "")
+	run(t, a)
+	a.awaitMQTT(t)
+	a.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Timestamp: 1, Key: []byte("a/b"), Value: []byte("21.5"),
+		Headers: []batch.RecordHeader{{Key: "mqtt.retain", Value: []byte("1")}}})
+	for request, want := range map[string]string{
+		"GET /":                            "<title>Cistern</title>",
+		"GET /topics?depth=1":              `"path":"a/b"`,
+		"GET /topics?expand=a":             `"retained":true`,
+		"GET /topics/messages?topic=a/b":   `"text":"21.5"`,
+		"GET /topics/messages?topic=a/%2B": "without wildcards",
+		"GET /viewer":                      `"actions": true`,
+	} {
+		if status, body := a.browse(t, "", request); !strings.Contains(body, want) {
+			t.Errorf("%s: got status %d and %q, want %s", request, status, body, want)
+		}
+	}
+}
+
+func TestTakenWebUIPortIsANote(t *testing.T) {
+	taken, err := net.Listen("tcp", "127.0.0.1:0")
+	await.NoError(t, err)
+	defer taken.Close()
+	a := newAgent(t, fmt.Sprintf("[status]\nhttp = '%s'", taken.Addr()))
+	if _, errs := CheckStart(a.config); len(errs) > 0 {
+		t.Errorf("CheckStart: got %v, want no error", errs)
+	}
+	run(t, a)
+	a.awaitMQTT(t)
+	d := a.Status()
+	i := slices.IndexFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.WebUIUnavailable })
+	if i < 0 || d.Health[i].Severity != api.Info || !strings.Contains(d.Health[i].Detail, taken.Addr().String()) {
+		t.Errorf("got the warnings %+v, want a note with the address", d.Health)
+	}
+	if d.Gateway.WebUI != "" {
+		t.Errorf("the status has the web UI at %s, want none", d.Gateway.WebUI)
+	}
+}
+
+const webUIACL = `
+user anna
+topic readwrite #
+user watcher
+topic read #
+user press
+topic readwrite public/#
+`
+
+// No path reveals a message or a device to a client that could not get it through MQTT, whichever gateway of
+// the site it asks, and only a user with all permissions may act.
+func TestWebUIFollowsMQTTAccess(t *testing.T) {
+	t.Parallel()
+	passwords, acl := newPasswordFile(t), filepath.Join(t.TempDir(), "acl")
+	passwords.write("anna=a", "watcher=w", "press=p")
+	await.NoError(t, os.WriteFile(acl, []byte(webUIACL), 0o600))
+	gateways := runTwo(t, func(_ int, c *config.Config) {
+		c.MQTT.Listeners = []mqtt.Listener{{Address: "127.0.0.1:0"}}
+		c.MQTT.PasswordFile, c.MQTT.ACLFile, c.Status.HTTP = passwords.path, acl, "127.0.0.1:0"
+	})
+	a := gateways[0]
+	for _, g := range gateways {
+		g.awaitMQTT(t)
+		awaitStored(t, g, "press")
+		g.mqtt.Report(problem.Problem{Kind: problem.DevicesRejected, Client: "secret-valve", Reason: "wrong password"})
+	}
+	a.publish(t, 0, "public/temp", "open-value")
+	a.publish(t, 0, "secret/recipe", "secret-value")
+
+	const (
+		tree, history = "GET /topics?depth=9", "GET /topics/messages?topic=secret/recipe"
+		tail, devices = "GET /tail?from=beginning&follow=false", "GET /devices?site=true"
+		pause         = "POST /drain/pause"
+		noUplink      = http.StatusConflict // the request was allowed
+	)
+	revealing := []string{tree, history, tail, "GET /tail?last=9&follow=false&stream=mqtt", devices, "GET /devices?gateway=g1",
+		"GET /status", "GET /status?gateway=g1", "GET /report", "GET /health", "GET /fleet"}
+	for _, request := range revealing {
+		await.True(t, func() bool { _, body := a.browse(t, "watcher:w", request); return strings.Contains(body, "secret") }, "the secret in %s", request)
+		for _, login := range []string{"", "press:p", "anna:wrong"} {
+			if _, body := a.browse(t, login, request); strings.Contains(body, "secret") {
+				t.Errorf("%s as %q reveals a secret:\n%s", request, login, body)
+			}
+		}
+	}
+	for _, test := range []struct {
+		login, request string
+		want           int
+	}{
+		{"", "GET /", 200}, {"", "GET /fleet", 200}, {"", "GET /metrics", 200}, {"", "GET /viewer", 200}, {"anna:wrong", "GET /viewer", 401},
+		{"", tree, 401}, {"", history, 401}, {"", tail, 401}, {"", devices, 401}, {"", pause, 401}, {"", "GET /debug/pprof/", 401},
+		{"press:p", history, 403}, {"press:p", devices, 403}, {"press:p", pause, 403}, {"press:p", "GET /debug/pprof/", 403},
+		{"watcher:w", pause, 403}, {"anna:a", pause, noUplink}, {"anna:a", "GET /tail?stream=cistern.audit", 403},
+	} {
+		if got, body := a.browse(t, test.login, test.request); got != test.want {
+			t.Errorf("%s as %q: got status %d, want %d:\n%s", test.request, test.login, got, test.want, body)
+		}
+	}
+	for _, request := range []string{tree, tail, "GET /tail?last=1&follow=false", "GET /topics/messages?topic=public/temp"} {
+		if _, body := a.browse(t, "press:p", request); !strings.Contains(body, "open-value") {
+			t.Errorf("%s lacks the message that the user may read:\n%s", request, body)
+		}
+	}
+	await.True(t, func() bool {
+		audit := tailed(t, a, api.TailQuery{Filter: "#", Stream: metadata.AuditStream, Beginning: true})
+		return slices.ContainsFunc(audit, func(line string) bool {
+			return strings.Contains(line, "web user press") && strings.Contains(line, "public/temp")
+		})
+	}, "the query in the audit log")
+	await.True(t, func() bool {
+		status, _ := a.browse(t, "anna:guess", "GET /viewer")
+		return status == http.StatusTooManyRequests
+	}, "throttling of wrong passwords")
+}
+
+func TestWebUINeedsLoginWhereMQTTDoes(t *testing.T) {
+	local, network := mqtt.Listener{Address: "127.0.0.1:1883"}, mqtt.Listener{Address: ":1883"}
+	anonymous := mqtt.Listener{Address: ":1884", Anonymous: true}
+	certified := mqtt.Listener{Address: ":8883", Server: certs.Server{CAFile: "ca.pem"}}
+	unnamed := mqtt.Listener{Address: ":8883", Anonymous: true, Server: certs.Server{CAFile: "ca.pem", CertificateUser: certs.NoUser}}
+	for _, test := range []struct {
+		name                string
+		listeners           []mqtt.Listener
+		passwordFile, kafka string
+		want                bool
+	}{
+		{"the default", []mqtt.Listener{local}, "", "", false},
+		{"anonymous on the network", []mqtt.Listener{local, anonymous}, "", "", false},
+		{"Kafka clients on loopback", []mqtt.Listener{local}, "", "127.0.0.1:9092", false},
+		{"a password file", []mqtt.Listener{local}, "users", "", true},
+		{"users on the network", []mqtt.Listener{network}, "", "", true},
+		{"users on one of two listeners", []mqtt.Listener{anonymous, network}, "", "", true},
+		{"certificates", []mqtt.Listener{local, certified}, "", "", true},
+		{"certificates without names", []mqtt.Listener{unnamed}, "", "", true},
+		{"Kafka users", []mqtt.Listener{local}, "", ":9092", true},
+		{"no listener", nil, "", "", true},
+	} {
+		c := config.Default()
+		c.MQTT.Listeners, c.MQTT.PasswordFile, c.Kafka.Address = test.listeners, test.passwordFile, test.kafka
+		if got := c.NeedsAuthentication(); got != test.want {
+			t.Errorf("%s: got %t, want %t", test.name, got, test.want)
+		}
+	}
+}
