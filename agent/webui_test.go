@@ -115,7 +115,7 @@ func TestWebUIFollowsMQTTAccess(t *testing.T) {
 		tree, history = "GET /topics?depth=9", "GET /topics/messages?topic=secret/recipe"
 		tail, devices = "GET /tail?from=beginning&follow=false", "GET /devices?site=true"
 		pause         = "POST /drain/pause"
-		noUplink      = http.StatusConflict // the request was allowed
+		noUplink      = http.StatusUnprocessableEntity // the request was allowed
 	)
 	revealing := []string{tree, history, tail, "GET /tail?last=9&follow=false&stream=mqtt", devices, "GET /devices?gateway=g1",
 		"GET /status", "GET /status?gateway=g1", "GET /report", "GET /health", "GET /fleet"}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"math"
 	"math/rand/v2"
 	"runtime"
@@ -22,17 +21,17 @@ import (
 	"cistern/segstore/batch"
 )
 
-// site has two partitions and some retained messages. It implements Retained.
+// site has two partitions and some retained messages.
 type site struct {
 	*Browser
 	t        *testing.T
 	logs     [2]tailtest.Log
-	retained map[string]*record.Message
+	retained tailtest.Retained
 }
 
 func newSite(t *testing.T, maxBytes int) *site {
-	s := &site{t: t, retained: map[string]*record.Message{}}
-	s.Browser = New(Config{Retained: s, MaxBytes: maxBytes, Stored: func(context.Context, string) (all []*tail.Range, _ error) {
+	s := &site{t: t, retained: tailtest.Retained{}}
+	s.Browser = New(Config{Retained: s.retained, MaxBytes: maxBytes, Stored: func(context.Context, string) (all []*tail.Range, _ error) {
 		for i := range s.logs {
 			l := &s.logs[i]
 			all = append(all, &tail.Range{Log: l, Partition: metadata.PartitionID{Stream: "mqtt", Partition: int32(i)}, Next: l.StartOffset(), End: l.HighWatermark()})
@@ -41,11 +40,6 @@ func newSite(t *testing.T, maxBytes int) *site {
 	}})
 	return s
 }
-
-func (s *site) CatchUp(metadata.PartitionID) error { return nil }
-func (s *site) Match(string) []string              { return slices.Collect(maps.Keys(s.retained)) }
-func (s *site) Has(topic string) bool              { return s.retained[topic] != nil }
-func (s *site) Peek(topic string) *record.Message  { return s.retained[topic] }
 
 func (s *site) publish(topic, payload string) {
 	s.logs[len(topic)%2].Append(tailtest.Record(time.Now().UnixMilli(), topic, payload))

@@ -19,6 +19,10 @@ func TestImages(t *testing.T) {
 		return
 	}
 	open(t, start(t, 3)).shootAt("page", "light", 1180, 1330)
+	b := open(t, start(t, 3))
+	b.openTab("topics")
+	b.openTopic("bremen/line1/press2/temp")
+	b.shootAt("topics", "light", 1180, 900)
 	open(t, start(t, 500)).shootAt("page-fleet", "light", 1180, 1100)
 }
 
@@ -37,7 +41,7 @@ func (b *tab) shoot(name string) {
 func (b *tab) shootAt(name, scheme string, width, height int64) {
 	b.show(scheme, width, height)
 	eval[int](b, `document.body.style.fontFamily = "Inter, system-ui", scrollTo(0, 0), 0`) // Debian's package fonts-inter
-	b.await(`document.querySelector(".plot canvas")?.clientWidth === document.querySelector(".plot").clientWidth`)
+	b.await(`[...document.querySelectorAll(".plot, .values")].filter(e => e.checkVisibility()).every(e => e.querySelector("canvas")?.clientWidth === e.clientWidth)`)
 	shot := call(b, page.CaptureScreenshot, page.CaptureScreenshotParams{Format: page.CaptureScreenshotFormatWebp, Quality: new(int64(80))})
 	path := filepath.Join(*imageDir, name+".webp")
 	rigtest.Must(b.t, os.MkdirAll(filepath.Dir(path), 0o755))

@@ -26,7 +26,7 @@ func TestLogin(t *testing.T) {
 	guard, err := basicauth.Open(f)
 	rigtest.Must(t, err)
 	p := newPlant(3)
-	s := &admin.Server{HTTP: "127.0.0.1:0", Gatherer: p, WebUI: webui.Handler(p), Auth: guard}
+	s := &admin.Server{HTTP: "127.0.0.1:0", Gatherer: p, WebUI: webui.Handler(p), Topics: p.topics(), Auth: guard}
 	api.PauseDrain.Handle(s, p.PauseDrain)
 	rigtest.Must(t, s.Listen())
 	ctx, cancel := context.WithCancel(context.Background())
@@ -40,8 +40,10 @@ func TestLogin(t *testing.T) {
 	b := openURL(t, "https://anna:secret@"+s.Addr().String())
 	b.await(`document.querySelector("#devices tbody tr")`)
 	clock := eval[string](b, `document.querySelector("#connection").innerText`)
+	b.openTab("topics")
 	b.do(chromedp.SendKeys(chromedp.CSS("#tail input"), "#"), chromedp.Click(chromedp.CSS("#tail button")))
 	b.awaitText("#tail ol", "bremen/line1/")
+	b.openTab("overview")
 	b.do(chromedp.Click(chromedp.CSS("#drain [name=pause]")), chromedp.Click(chromedp.CSS("#pause .danger")))
 	b.awaitText("h1", "The drain is paused")
 	b.do(chromedp.Click(chromedp.CSS("#drain [name=resume]")))

@@ -35,7 +35,7 @@ func main() {
 
 // serve returns a server for the web UI of p. Call its Run method to start serving.
 func serve(p *plant, address string) (*admin.Server, error) {
-	s := &admin.Server{HTTP: address, Gatherer: p, WebUI: webui.Handler(p)}
+	s := &admin.Server{HTTP: address, Gatherer: p, WebUI: webui.Handler(p), Topics: p.topics()}
 	api.PauseDrain.Handle(s, p.PauseDrain)
 	return s, s.Listen()
 }

@@ -65,9 +65,11 @@ func TestSite(t *testing.T) {
 	s.awaitText("#pipeline", "7 devices")
 	s.expect("healthy", "All is well. All messages are safe.", "", "")
 
+	s.openTab("topics")
+	s.awaitText("#topics h2", "7") // from all three gateways
 	s.do(chromedp.SendKeys(chromedp.CSS("#tail input"), "plant/#"), chromedp.Click(chromedp.CSS("#tail button")))
 	s.awaitText("#tail ol", "plant/line3/temp <b>71.3</b>")
-	s.do(chromedp.Click(chromedp.CSS("#tail button"))) // pause
+	s.openTab("overview")
 	s.do(chromedp.Click(chromedp.CSS("#drain [name=pause]")), chromedp.Click(chromedp.CSS("#pause .danger")))
 	s.awaitText("#problems", "cistern drain resume")
 	s.awaitText("#partitions tbody", "paused")

@@ -6,6 +6,7 @@ import (
 	"net/url"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -63,6 +64,9 @@ func (b *tab) record(event any) {
 	case *network.EventRequestWillBeSent:
 		if e.Request.Method == "POST" {
 			b.posts++
+		}
+		if strings.HasPrefix(e.Request.URL, "data:") {
+			return // an icon of Chromium's own date picker
 		}
 		if u, err := url.Parse(e.Request.URL); err != nil || !slices.Contains(b.hosts, u.Host) {
 			b.hosts = append(b.hosts, u.Host)

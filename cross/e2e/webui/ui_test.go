@@ -119,6 +119,7 @@ func TestCopyTheCommand(t *testing.T) {
 
 func TestEnterAppliesTheFilterOfMessages(t *testing.T) {
 	b := open(t, start(t, 3))
+	b.openTab("topics")
 	b.do(chromedp.SendKeys(chromedp.CSS("#tail input"), "bremen/line1/#"), chromedp.Click(chromedp.CSS("#tail button")))
 	b.awaitText("#tail ol", "bremen/line1/")
 	b.do(chromedp.SendKeys(chromedp.CSS("#tail input"), strings.Repeat(kb.Backspace, 3)+"2/#"+kb.Enter))
@@ -128,8 +129,9 @@ func TestEnterAppliesTheFilterOfMessages(t *testing.T) {
 	}
 }
 
-// tooWide returns the elements that are wider than the page.
-const tooWide = `[...document.querySelectorAll("body *")].filter(e => e.getBoundingClientRect().right > innerWidth + 1).map(e => e.outerHTML.slice(0, 80))`
+// tooWide returns the elements that are wider than the page, unless their parent shortens them with an ellipsis.
+const tooWide = `[...document.querySelectorAll("body *")].filter(e => e.getBoundingClientRect().right > innerWidth + 1)
+  .filter(e => getComputedStyle(e.parentElement).textOverflow !== "ellipsis").map(e => e.outerHTML.slice(0, 80))`
 
 // faint returns the texts whose contrast with their background is too low for WCAG 2.2 AA.
 const faint = `(() => {
@@ -147,23 +149,35 @@ func TestReadable(t *testing.T) {
 	for _, gateways := range []int{3, 500} {
 		b := open(t, start(t, gateways))
 		b.await(`document.querySelector(".plot canvas")`)
-		for _, scheme := range []string{"light", "dark"} {
-			for _, width := range []int64{320, 360, 768, 1280} {
-				b.show(scheme, width, 740)
-				var wide []string
-				fits := func() bool { // the plot gets the new width some time after the page
-					wide = eval[[]string](b, tooWide)
-					return len(wide) == 0 && eval[int64](b, "document.documentElement.scrollWidth") <= width
-				}
-				if !await.Until(fits) {
-					t.Errorf("%d gateways, %d pixels: too wide are %q", gateways, width, wide)
-				}
-				if texts := eval[[]string](b, faint); len(texts) > 0 {
-					t.Errorf("%d gateways, %s, %d pixels: too little contrast in %q", gateways, scheme, width, texts)
-				}
-			}
+		b.checkReadable(fmt.Sprint(gateways, " gateways"))
+		if gateways == 3 {
+			b.openTab("topics")
+			b.awaitText(".tree", "retained")
+			b.checkReadable("topic tree")
+			b.openTopic("bremen/line1/press1/temp")
+			b.checkReadable("topic")
 		}
 		b.check()
+	}
+}
+
+// checkReadable checks the width and the contrast of the page in both color schemes and at several sizes.
+func (b *tab) checkReadable(name string) {
+	for _, scheme := range []string{"light", "dark"} {
+		for _, width := range []int64{320, 360, 768, 1280} {
+			b.show(scheme, width, 740)
+			var wide []string
+			fits := func() bool { // the plot gets the new width some time after the page
+				wide = eval[[]string](b, tooWide)
+				return len(wide) == 0 && eval[int64](b, "document.documentElement.scrollWidth") <= width
+			}
+			if !await.Until(fits) {
+				b.t.Fatalf("%s, %d pixels: too wide are %q", name, width, wide)
+			}
+			if texts := eval[[]string](b, faint); len(texts) > 0 {
+				b.t.Errorf("%s, %s, %d pixels: too little contrast in %q", name, scheme, width, texts)
+			}
+		}
 	}
 }
 

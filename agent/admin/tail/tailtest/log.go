@@ -1,4 +1,4 @@
-// Package tailtest provides an in-memory log for the tests of its readers.
+// Package tailtest provides an in-memory log and retained messages for the tests of their readers.
 package tailtest
 
 import (
