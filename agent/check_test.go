@@ -59,7 +59,7 @@ func TestCheckStart(t *testing.T) {
 		"a new directory":             {filepath.Join(t.TempDir(), "a", "b"), quiet, ""},
 		"fewer partitions":            {data, quiet + fmt.Sprintf(stream, 1), "keep partitions = 3"},
 		"data is a file":              {file, quiet, "not a directory"},
-		"an address in use":           {t.TempDir(), quiet + fmt.Sprintf("status.http = '%s'", taken.Addr()), "http in [status]: this gateway uses " + taken.Addr().String()},
+		"an address in use":           {t.TempDir(), quiet + fmt.Sprintf("kafka.listen = '%s'", taken.Addr()), "listen in [kafka]: this gateway uses " + taken.Addr().String()},
 		"an address twice":            {t.TempDir(), strings.Repeat("[[mqtt.listener]]\naddress = '"+porttest.Reserve(t)+"'\n", 2), "for something else already"},
 		"another host's address":      {t.TempDir(), "[[mqtt.listener]]\naddress = '192.0.2.1:0'\nanonymous = true", "this host currently has no such address"},
 		"no directory for the socket": {t.TempDir(), quiet + "status.socket = '/nowhere/s'", "socket in [status]"},

@@ -145,12 +145,17 @@ func TestWebUIFollowsMQTTAccess(t *testing.T) {
 			t.Errorf("%s lacks the message that the user may read:\n%s", request, body)
 		}
 	}
+	a.audit.Flush(t.Context())
+	var audited []string
 	await.True(t, func() bool {
-		audit := tailed(t, a, api.TailQuery{Filter: "#", Stream: metadata.AuditStream, Beginning: true})
-		return slices.ContainsFunc(audit, func(line string) bool {
-			return strings.Contains(line, "web user press") && strings.Contains(line, "public/temp")
+		audited = slices.DeleteFunc(tailed(t, a, api.TailQuery{Filter: "#", Stream: metadata.AuditStream, Beginning: true}), func(line string) bool {
+			return !strings.Contains(line, "web user press") || !strings.Contains(line, `"topics"`)
 		})
-	}, "the query in the audit log")
+		return len(audited) > 0
+	}, "the queries in the audit log")
+	if len(audited) > 1 {
+		t.Errorf("the audit log has %q, want one record for all queries", audited)
+	}
 	await.True(t, func() bool {
 		status, _ := a.browse(t, "anna:guess", "GET /viewer")
 		return status == http.StatusTooManyRequests

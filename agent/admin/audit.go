@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"time"
 
 	"cistern/agent/admin/audit"
 	"cistern/agent/api"
@@ -35,8 +36,11 @@ func (s *Server) newRecord(clients audience, r *http.Request, action string) aud
 			record.Who = s.Identify(p.tls)
 		}
 	}
-	if v := viewerOf(r); v != nil && v.user != "" {
-		record.Who = "web user " + v.user
+	if v := viewerOf(r); v != nil {
+		record.SudoUser = "" // only the CLI sets it
+		if v.user != "" {
+			record.Who = "web user " + v.user
+		}
 	}
 	return record
 }
@@ -67,18 +71,28 @@ func (s *Server) auditRoute(clients audience, route *api.Route) http.Handler {
 	})
 }
 
+// viewerAuditInterval is how often the audit log notes that a user of the web UI is reading data.
+const viewerAuditInterval = time.Hour
+
 // auditExport returns a handler that records each request before h returns any data. The parts of a support
-// bundle, and the web UI's repeated requests for topics, are recorded once a minute.
+// bundle are recorded as a single export.
+//
+// A viewer's requests are recorded without their details, and only from time to time. Otherwise a web UI that
+// is left open, or any process on the host, could push older records out of the audit log.
 func (s *Server) auditExport(clients audience, action string, h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		record := s.newRecord(clients, r, action)
 		record.Result = audit.Started
-		if query := queryDetails(r); len(query) > 0 {
+		isViewer := viewerOf(r) != nil
+		if query := queryDetails(r); len(query) > 0 && !isViewer {
 			record.Details = query
 		}
-		if action == "bundle" || action == "topics" {
+		switch {
+		case isViewer:
+			s.Audit.AddEvery(viewerAuditInterval, record)
+		case action == "bundle":
 			s.Audit.AddOnce(record)
-		} else {
+		default:
 			s.Audit.Add(record)
 		}
 		h.ServeHTTP(w, r)
@@ -88,7 +102,7 @@ func (s *Server) auditExport(clients audience, action string, h http.Handler) ht
 // queryDetails returns the parameters that select the records of a tail or an export.
 func queryDetails(r *http.Request) map[string]string {
 	details := map[string]string{}
-	for _, name := range []string{"stream", "filter", "topic", "from", "q"} {
+	for _, name := range []string{"stream", "filter", "from", "since", "q"} {
 		if value := r.URL.Query().Get(name); value != "" {
 			details[name] = fmt.Sprintf("%.512s", value)
 		}

@@ -47,6 +47,7 @@ func TestBasicAuth(t *testing.T) {
 		{"GET", "/status", "secret", "", 200},
 		{"GET", "/metrics", "secret", "", 200},
 		{"GET", "/tail?last=-1", "secret", "", 400},
+		{"GET", "/tail?last=-1", "secret", "cross-site", 403},
 		{"POST", "/drain/pause", "", "", 401},
 		{"POST", "/drain/pause", "secret", "same-origin", 409}, // there is no uplink
 		{"POST", "/drain/pause", "secret", "cross-site", 403},

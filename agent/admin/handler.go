@@ -98,14 +98,18 @@ func (s *Server) webUIHandler(clients audience) http.Handler {
 	s.handleRequests(mux, clients)
 	s.handleTopics(mux, clients)
 	mux.HandleFunc("GET /viewer", withWriteDeadline(describeViewer(clients)))
-	mux.HandleFunc("GET /", func(w http.ResponseWriter, r *http.Request) {
-		ui := s.WebUI
-		if hidesDevices(r) {
-			ui = s.WebUIWithoutDevices
-		}
-		cmp.Or(ui, http.NotFoundHandler()).ServeHTTP(w, r)
-	})
+	if s.WebUI != nil {
+		mux.HandleFunc("GET /", s.serveWebUI)
+	}
 	return http.NewCrossOriginProtection().Handler(mux)
+}
+
+func (s *Server) serveWebUI(w http.ResponseWriter, r *http.Request) {
+	ui := s.WebUI
+	if hidesDevices(r) {
+		ui = cmp.Or(s.WebUIWithoutDevices, http.NotFoundHandler())
+	}
+	ui.ServeHTTP(w, r)
 }
 
 // requireKnownHost rejects requests for unknown host names; see admission.Hosts.

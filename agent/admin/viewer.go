@@ -108,7 +108,9 @@ var (
 // browser show its own login dialog instead of the web UI's.
 func (p privilege) require(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		switch v := viewerOf(r); {
+		switch v, site := viewerOf(r), r.Header.Get("Sec-Fetch-Site"); {
+		case site == "cross-site" || site == "same-site": // another page can't read the response, but could keep the gateway busy
+			writeError(w, http.StatusForbidden, "this request came from another website")
 		case v == nil || p.isGranted(v):
 			h.ServeHTTP(w, r)
 		case v.rejection != nil:

@@ -45,7 +45,8 @@ gateway with it.
 Any line for which the gateway would behave differently is an error. Fix it in
 the Mosquitto config, or accept the difference with --accept FILE:LINE. Until
 then --install changes nothing. Accepting never admits more clients: a listener
-whose protection can't be converted rejects all clients. See docs/guides/mosquitto.md.
+whose protection can't be converted rejects all clients. See
+docs/guides/mosquitto.md.
 `
 
 func newImportMosquitto() *cobra.Command {

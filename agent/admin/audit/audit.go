@@ -128,15 +128,14 @@ type Log struct {
 	wake   chan struct{}
 
 	mu           sync.Mutex
-	queue        []queued        // finished records that are not in the stream yet, oldest first
-	moved        chan struct{}   // closed and replaced when the queue gets shorter
-	writeErr     error           // of the last record that is only in memory
-	appendErr    error           // of the last append
-	waitingSince time.Time       // when the first record reached the head of the queue
-	lost         int             // records dropped for lack of space
-	recent       map[string]bool // see AddOnce
-	spooled      map[string]bool // IDs of spooled records that have been queued
-	recentSince  time.Time
+	queue        []queued             // finished records that are not in the stream yet, oldest first
+	moved        chan struct{}        // closed and replaced when the queue gets shorter
+	writeErr     error                // of the last record that is only in memory
+	appendErr    error                // of the last append
+	waitingSince time.Time            // when the first record reached the head of the queue
+	lost         int                  // records dropped for lack of space
+	recent       map[string]time.Time // until when each record counts as a repeat; see AddEvery
+	spooled      map[string]bool      // IDs of spooled records that have been queued
 }
 
 // queued is a record that is waiting to be appended to the stream.
@@ -147,7 +146,7 @@ type queued struct {
 
 // Open returns the log of a gateway, with the records that earlier processes have left in Dir.
 func Open(c Config) *Log {
-	l := &Log{config: c, wake: make(chan struct{}, 1), moved: make(chan struct{}), recent: map[string]bool{}, spooled: map[string]bool{}}
+	l := &Log{config: c, wake: make(chan struct{}, 1), moved: make(chan struct{}), recent: map[string]time.Time{}, spooled: map[string]bool{}}
 	if err := l.scan(""); err != nil {
 		c.Logger.Error("the audit records of earlier runs can't be read", incident.StateLost.Attr(), "error", err)
 	}
@@ -231,17 +230,22 @@ func (l *Log) Add(r Record) {
 }
 
 // AddOnce is like Add, but does nothing if it has added an identical record in the last minute.
-func (l *Log) AddOnce(r Record) {
+func (l *Log) AddOnce(r Record) { l.AddEvery(repeatWindow, r) }
+
+// AddEvery is like Add, but adds identical records at most once per interval.
+func (l *Log) AddEvery(interval time.Duration, r Record) {
 	if l == nil {
 		return
 	}
-	key := string(r.encode())
+	key, now := string(r.encode()), time.Now()
 	l.mu.Lock()
-	if time.Since(l.recentSince) > repeatWindow || len(l.recent) >= maxRepeats {
-		l.recent, l.recentSince = map[string]bool{}, time.Now()
+	if len(l.recent) >= maxRepeats {
+		l.recent = map[string]time.Time{}
 	}
-	isRepeat := l.recent[key]
-	l.recent[key] = true
+	isRepeat := now.Before(l.recent[key])
+	if !isRepeat {
+		l.recent[key] = now.Add(interval)
+	}
 	l.mu.Unlock()
 	if !isRepeat {
 		l.Add(r)
