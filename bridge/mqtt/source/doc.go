@@ -59,7 +59,7 @@
 //
 // # Broker configuration
 //
-// The broker can lose messages before the gateway receives them. docs/guides/devices.md lists the broker options to
+// The broker can lose messages before the gateway receives them. docs/guides/sources.md lists the broker options to
 // change. Status.SessionsLost counts how often the broker has lost the session.
 //
 // Only one gateway may use a given client ID, because a broker closes the older of two connections with the

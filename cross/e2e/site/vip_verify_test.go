@@ -124,7 +124,7 @@ const (
 	maxCleanMove = 500 * time.Millisecond
 )
 
-// TestVIPFailoverTimes measures the figures in docs/guides/devices.md. (7 min)
+// TestVIPFailoverTimes measures the figures in docs/reference/virtual-ip.md. (7 min)
 func TestVIPFailoverTimes(t *testing.T) {
 	s, a := &Site{}, vip4.Addr()
 	prepareVIP(t, s, vip4)
