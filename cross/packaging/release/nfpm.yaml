@@ -39,6 +39,7 @@ contents:
   - {src: cross/packaging/deb/copyright, dst: /usr/share/doc/cistern/, file_info: *text}
   - {src: CHANGELOG.md, dst: /usr/share/doc/cistern/, file_info: *text}
   - {src: docs/*.md, dst: /usr/share/doc/cistern/docs/, file_info: *text}
+  - {src: docs/concepts/*.md, dst: /usr/share/doc/cistern/docs/concepts/, file_info: *text}
   - {src: docs/guides/*.md, dst: /usr/share/doc/cistern/docs/guides/, file_info: *text}
   - {src: docs/reference/*.md, dst: /usr/share/doc/cistern/docs/reference/, file_info: *text}
   - {src: agent/config/sample.toml, dst: /usr/share/doc/cistern/examples/cistern.toml, file_info: *text}
