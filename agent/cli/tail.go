@@ -73,7 +73,7 @@ func newTail() *cobra.Command {
 		}
 		return runTail(c, client, q, asJSON)
 	})
-	c.Flags().StringVar(&from, "from", "end", "the `POSITION` to begin at: beginning or end")
+	c.Flags().StringVar(&from, "from", "end", "begin at this `POSITION`: beginning or end")
 	c.Flags().StringVar(&since, "since", "", "begin with the records since this `TIME`")
 	c.Flags().Int64VarP(&q.Last, "last", "n", 0, "begin with the last `N` records")
 	c.Flags().StringVar(&q.Stream, "stream", "", "print only this `STREAM`")
