@@ -293,8 +293,8 @@ func (s *Server) connectedClients() []*conn {
 }
 
 // Forget frees a client ID on all gateways. It ends every user's session and connection with that ID,
-// discards their wills, and clears the ID's owner. A connection to another gateway stays open if it has
-// neither a session nor a will.
+// discards their wills, clears the ID's owner, and removes it from the roster. A connection to another gateway
+// stays open if it has neither a session nor a will.
 //
 // It returns [session.ErrUnknownClient] if the ID is not in use, or ctx's error if ctx is canceled first.
 func (s *Server) Forget(ctx context.Context, client string) error {
@@ -310,7 +310,8 @@ func (s *Server) Forget(ctx context.Context, client string) error {
 	}
 	err := s.registry.Forget(ctx, client)
 	s.problems.remove(problem.ClientIDShared, client)
-	if len(conns) > 0 && errors.Is(err, session.ErrUnknownClient) {
+	wasListed := s.roster.Forget(client)
+	if (len(conns) > 0 || wasListed) && errors.Is(err, session.ErrUnknownClient) {
 		return nil
 	}
 	return err

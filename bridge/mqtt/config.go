@@ -12,6 +12,7 @@ import (
 	"cistern/bridge/auth"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/mqtt/fanout"
+	"cistern/bridge/mqtt/roster"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/record"
 	"cistern/gossip/base/quota"
@@ -123,6 +124,8 @@ type Config struct {
 	// listener's port. TrackVIP must not block.
 	VirtualIP netip.Addr
 	TrackVIP  func(client netip.AddrPort, port uint16, open bool)
+
+	Roster *roster.Roster // remembers the clients that have disconnected; nil for a new one
 
 	QueueQoS0 bool // see fanout.Config.QueueQoS0
 

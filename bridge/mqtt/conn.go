@@ -14,6 +14,7 @@ import (
 	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/roster"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/netutil/admission"
 	"cistern/bridge/netutil/progress"
@@ -107,17 +108,19 @@ type conn struct {
 	descriptor    int32            // idle.mu
 
 	// Readable from any goroutine. Once set, a flag is never cleared.
-	authenticated  atomic.Bool          // the client has authenticated, so its names and principal no longer change
-	ended          atomic.Bool          // set with mu held; see end.go
-	closing        atomic.Bool          // see Server.DisconnectClients
-	usedLocally    atomic.Bool          // see resendIfDue
-	stalled        atomic.Bool          // see numbered.Withdraws
-	revoked        atomic.Bool          // its credentials are no longer valid, or it was forgotten; its will is discarded
-	successor      atomic.Pointer[conn] // the connection that took over the client ID
-	keepsIDUntil   atomic.Int64         // ns since Server.startTime; 0 unless c took its ID from an open connection, see keepID
-	chunkWrittenAt atomic.Int64         // when a chunk of a large message was last written, since Server.startTime; see updateProgress
-	bytes          atomic.Int64         // reserved from Server.memory
-	grownAt        atomic.Int64         // when bytes last increased, in Unix ns
+	authenticated  atomic.Bool                  // the client has authenticated, so its names and principal no longer change
+	ended          atomic.Bool                  // set with mu held; see end.go
+	closing        atomic.Bool                  // see Server.DisconnectClients
+	usedLocally    atomic.Bool                  // see resendIfDue
+	stalled        atomic.Bool                  // see numbered.Withdraws
+	revoked        atomic.Bool                  // its credentials are no longer valid, or it was forgotten; its will is discarded
+	listed         atomic.Pointer[roster.Entry] // nil before the CONNACK
+	persistent     atomic.Bool                  // expiry was not 0 at the CONNACK
+	successor      atomic.Pointer[conn]         // the connection that took over the client ID
+	keepsIDUntil   atomic.Int64                 // ns since Server.startTime; 0 unless c took its ID from an open connection, see keepID
+	chunkWrittenAt atomic.Int64                 // when a chunk of a large message was last written, since Server.startTime; see updateProgress
+	bytes          atomic.Int64                 // reserved from Server.memory
+	grownAt        atomic.Int64                 // when bytes last increased, in Unix ns
 }
 
 // scratch is working memory for decoding packets. Idle connections have none.

@@ -199,6 +199,7 @@ func (c *conn) connected(p *packet.Connect, present bool) {
 	c.clock.handshakeDeadline = time.Time{}
 	c.clock.packetSince = time.Time{}
 	c.s.count.connects.Inc()
+	c.addToRoster(keepAlive, p.HasWill)
 	c.s.problems.connected(c.client, c.user, c.address())
 	c.s.log.Debug("mqtt: client connected", "client", c.client, "remote", c.net.RemoteAddr().String(), "version", p.Version.String())
 

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"cistern/bridge/mqtt/roster"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/status"
 )
@@ -70,34 +71,70 @@ func (a *activity) qos() (all []int) {
 	return all
 }
 
+// addToRoster records that the client has connected.
+func (c *conn) addToRoster(keepAlive time.Duration, hasWill bool) {
+	c.activity.update(time.Since(c.s.startTime))
+	c.persistent.Store(c.expiry != 0)
+	c.listed.Store(c.s.roster.Connect(roster.Client{ID: c.client, User: c.user, Address: c.address(), Principal: c.principal,
+		Protocol: c.version.String(), KeepAlive: keepAlive, HasWill: hasWill}))
+}
+
 // Devices returns, in no particular order, the clients that are connected to this gateway, and those that
-// have a session but are not connected to any gateway in the site. A client that connects during the
-// iteration may appear twice.
+// are not connected to any gateway in the site but are in the roster or have a session. A client that has
+// connected to another gateway in the last few seconds may still be listed as offline.
 func (s *Server) Devices() iter.Seq[status.Device] {
 	return func(yield func(status.Device) bool) {
-		connected, now := s.connectedClients(), time.Now()
-		for _, c := range connected {
-			if !yield(c.device(now)) {
-				return
-			}
+		s.eachDevice(func(d status.Device, _ *conn) bool { return yield(d) })
+	}
+}
+
+// eachDevice implements Devices. It also yields each device's connection, which is nil if it is offline.
+func (s *Server) eachDevice(yield func(status.Device, *conn) bool) {
+	type key struct{ client, user string }
+	now, offline := time.Now(), map[key]status.Device{}
+	var connected []*conn
+	for _, c := range s.connectedClients() {
+		if c.listed.Load() != nil {
+			connected = append(connected, c)
 		}
-		if offline, ok := s.sessions.(session.Lister); ok {
-			for a := range offline.OfflineClients() {
-				d := status.Device{Client: a.Client, User: a.User}
-				if a.OfflineFor >= 0 {
-					d.Seen = now.Add(-a.OfflineFor)
-				}
-				if !yield(d) {
-					return
-				}
+	}
+	for _, d := range s.roster.Offline() {
+		offline[key{d.Client, d.User}] = d
+	}
+	if sessions, ok := s.sessions.(session.Lister); ok {
+		for a := range sessions.OfflineClients() {
+			d, known := offline[key{a.Client, a.User}]
+			if !known {
+				d = status.Device{Client: a.Client, User: a.User, Absence: status.AbsenceExpected}
 			}
+			if !known && a.OfflineFor >= 0 {
+				d.Seen = now.Add(-a.OfflineFor).UTC()
+			}
+			d.Persistent = true
+			offline[key{a.Client, a.User}] = d
+		}
+	}
+	for _, c := range connected {
+		d := c.device(now)
+		if !d.Connected { // it is closing
+			continue
+		}
+		delete(offline, key{d.Client, d.User})
+		if !yield(d, c) {
+			return
+		}
+	}
+	for _, d := range offline {
+		if !yield(d, nil) {
+			return
 		}
 	}
 }
 
-// device returns c's entry for Devices. After authentication it may be called from any goroutine.
+// device returns c's entry for Devices. After addToRoster it may be called from any goroutine.
 func (c *conn) device(now time.Time) status.Device {
-	elapsed := now.Sub(c.s.startTime)
-	return status.Device{Client: c.client, User: c.user, Address: c.address(), Connected: true, Messages: c.activity.messages.Load(),
-		QoS: c.activity.qos(), Rate: c.activity.rate(elapsed), Seen: now.Add(time.Duration(c.activity.seen.Load()) - elapsed).UTC()}
+	d, elapsed := c.s.roster.Describe(c.listed.Load()), now.Sub(c.s.startTime)
+	d.Messages, d.QoS, d.Rate = c.activity.messages.Load(), c.activity.qos(), c.activity.rate(elapsed)
+	d.Seen, d.Persistent = now.Add(time.Duration(c.activity.seen.Load())-elapsed).UTC(), c.persistent.Load()
+	return d
 }

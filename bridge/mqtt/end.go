@@ -10,7 +10,9 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/roster"
 	"cistern/bridge/mqtt/session"
+	"cistern/gossip/base/human"
 	"cistern/gossip/base/sys"
 )
 
@@ -30,7 +32,7 @@ import (
 //	2  findDisconnect     after a takeover, an unread DISCONNECT still discards the will
 //	3  setEndReason       calls endLocked, unless a reason is already set
 //	4  registerUnsettled  before 6, so that the client's next connection sees the pending records
-//	5  closeSession       ends the subscriptions, and hands the session and will to the store
+//	5  closeSession       ends the subscriptions, and hands the session and will to the store; then the roster is told
 //	6  Server.releaseID   after 5, so that the client's next connection finds the session
 //	7  close              after 6, because a slow client may take a long time to read the DISCONNECT
 //	8  Server.removeConn  frees the connection's slot
@@ -114,6 +116,7 @@ func (c *conn) finish(err error) {
 	c.setEndReason(err)
 	unsettled := c.registerUnsettled()
 	c.closeSession(err)
+	c.s.roster.Disconnect(c.listed.Load(), c.describeEnd(err))
 	c.s.releaseID(c)
 	c.s.count.disconnects(c.reason).Inc()
 	successor := c.successor.Load()
@@ -241,6 +244,35 @@ func (c *conn) setEndReason(err error) {
 		c.skipDisconnect = true
 	}
 }
+
+// describeEnd explains to an operator why the connection ended. err is the error that stopped serve.
+func (c *conn) describeEnd(err error) roster.End {
+	end := roster.End{Reason: c.detail, Expected: c.revoked.Load()}
+	silence := time.Since(c.s.startTime) - time.Duration(c.activity.seen.Load())
+	switch {
+	case errors.Is(err, errDisconnect):
+		end.Reason, end.Expected = "clean disconnect", true
+	case errors.Is(err, errDisconnectWithWill):
+		end.Reason = "it disconnected with an error, or asked for its will to be published"
+	case c.reason == packet.Success:
+		end.Reason = "connection lost: closed without a DISCONNECT"
+	case c.reason == packet.KeepAliveTimeout:
+		end.Reason, end.Silence = "keep-alive timeout: "+c.detail, silence
+	case c.reason == packet.SessionTakenOver:
+		end.Reason, end.Silence = "taken over: "+c.detail, silence
+	case c.reason == packet.ServerShuttingDown:
+		end.Reason = "its gateway was shutting down"
+	case isProtocolViolation(c.reason):
+		end.Reason = "protocol error: " + c.detail
+	default:
+		end.Reason = "disconnected by the gateway: " + cmp.Or(c.detail, c.reason.String())
+	}
+	end.Reason = human.Shorten(end.Reason, maxReasonBytes)
+	return end
+}
+
+// maxReasonBytes limits a disconnect reason in the roster. It may quote what the client sent.
+const maxReasonBytes = 200
 
 // unsettledConn is a connection that ended before its QoS 2 messages were committed. The client's next
 // connection waits for the results, because a message may be stored again only if it was not committed.

@@ -11,6 +11,7 @@ import (
 
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/roster"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/netutil/admission"
 	"cistern/bridge/problem"
@@ -29,6 +30,8 @@ type Server struct {
 	log           *slog.Logger
 	limiter       *retry.LogLimiter
 	problems      *problemTable
+	roster        *roster.Roster
+	counting      chan struct{} // holds a value while a queue is being counted; see countQueue
 	failures      *admission.Failures
 	connections   *admission.Table
 	rejectedBytes rejectedBytes
@@ -71,6 +74,8 @@ func New(config Config) *Server {
 		log:       log,
 		limiter:   retry.NewLogLimiter(log),
 		problems:  &problemTable{all: map[problemKey]*problem.Problem{}},
+		roster:    cmp.Or(config.Roster, roster.New("")),
+		counting:  make(chan struct{}, 1),
 		failures:  admission.NewFailures(limits.FailureRate, limits.FailureBurst),
 		memory:    &memory{max: int64(limits.MemoryBytes)},
 		conns:     map[*conn]struct{}{},

@@ -4,16 +4,62 @@ import (
 	"time"
 )
 
-// Device is an MQTT client that is connected to this gateway, or that is offline but has a session.
+// Device is an MQTT client that is connected to this gateway, or that is not connected to any gateway in the site.
+// If only its session is known, as after a restart, it has just Client, User, Seen, Absence and Persistent.
 type Device struct {
 	Client    string    `json:"client"`
 	User      string    `json:"user,omitempty"`
 	Address   string    `json:"address,omitempty"`
 	Connected bool      `json:"connected"`
-	Seen      time.Time `json:"seen,omitzero"` // time of the last packet or disconnect; zero if unknown
+	Seen      time.Time `json:"seen,omitzero"` // time of the last packet or disconnect, so an offline device is offline since then; zero if unknown
 	Messages  int64     `json:"messages"`      // received on this connection
 	QoS       []int     `json:"qos,omitempty"` // QoS levels of those messages, ascending
 	Rate      float64   `json:"rate"`          // messages per second over roughly the last minute
+
+	Since            time.Time `json:"since,omitzero"`     // start of the current or last connection
+	Protocol         string    `json:"protocol,omitempty"` // its MQTT version: 3.1, 3.1.1 or 5.0
+	KeepAliveSeconds int       `json:"keep_alive_seconds"` // 0 if it has none
+	Persistent       bool      `json:"persistent"`         // it has a session that outlives the connection
+
+	Absence        string     `json:"absence,omitempty"`        // one of the Absence constants; "" while connected
+	LastGateway    string     `json:"last_gateway,omitempty"`   // of an offline device
+	LastDisconnect Disconnect `json:"last_disconnect,omitzero"` // also for a device that has reconnected; zero if none is known
+	SleepSeconds   int64      `json:"sleep_seconds,omitempty"`  // usual time between its connections, if it keeps a schedule
+
+	Session *Session `json:"session,omitempty"` // set only if the device's details were requested
+}
+
+// Values of Device.Absence.
+const (
+	AbsenceUnexpected = "unexpected" // it died, or has missed its schedule
+	AbsenceExpected   = "expected"   // it said goodbye, is asleep, or was dismissed
+	AbsenceTransient  = "transient"  // likewise, but it stayed only briefly or had a generated client ID
+)
+
+// Disconnect is the end of a connection.
+type Disconnect struct {
+	Time   time.Time `json:"time"`
+	Reason string    `json:"reason"` // in plain words, such as "keep-alive timeout"; details may follow a colon
+}
+
+// Session holds the subscriptions and the queue of a device.
+type Session struct {
+	Unknown bool `json:"unknown,omitempty"` // the session can't be read right now, so the other fields are meaningless
+
+	Subscriptions []Subscription `json:"subscriptions"` // sorted by filter
+	InFlight      int            `json:"in_flight"`     // messages that were sent to the device, but not acknowledged
+
+	// Queued counts the messages that have yet to be sent to the device, except retained messages and those of
+	// shared subscriptions. If Incomplete is set, there may be more: the count stopped early, or a partition is
+	// unavailable.
+	Queued     int64 `json:"queued"`
+	Incomplete bool  `json:"incomplete,omitempty"`
+}
+
+// Subscription is one of a device's topic filters.
+type Subscription struct {
+	Filter string `json:"filter"`
+	QoS    byte   `json:"qos"`
 }
 
 // MQTTSource is the state of an MQTT source, as shown by `cistern status --json`. The counters are reset

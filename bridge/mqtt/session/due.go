@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"maps"
@@ -44,7 +45,7 @@ func (d *Durable) offlineClient(id string) (a OfflineClient, ok bool) {
 	if e == nil || d.validSession(e) == nil {
 		return a, false
 	}
-	a = OfflineClient{Client: ClientID(id), User: e.User, OfflineFor: -1}
+	a = OfflineClient{Client: ClientID(id), User: cmp.Or(e.User, e.Claimed), OfflineFor: -1}
 	ended := e.EndedAt
 	if p := d.processes[e.Process]; e.Connected && p != nil { // its gateway has died
 		ended = p.diedAt
@@ -70,6 +71,20 @@ func (d *Durable) Stored(ctx context.Context) (iter.Seq[Stored], error) {
 			}
 		}
 	}, nil
+}
+
+// StoredFor implements Lister.
+func (d *Durable) StoredFor(ctx context.Context, id string) (all []Stored, err error) {
+	if err := d.c.Table.AwaitCaughtUp(ctx); err != nil {
+		return nil, err
+	}
+	d.loadProcesses() // see Stored
+	for _, key := range d.keys.lookup(id) {
+		if s, ok := d.storedSession(key); ok {
+			all = append(all, s)
+		}
+	}
+	return all, nil
 }
 
 // allKeys returns the sorted keys of the table and of the clients whose entries have not been written yet.

@@ -236,11 +236,13 @@ type Registry interface {
 // Lister is a Store that can list the offline clients that have a session.
 type Lister interface {
 	OfflineClients() iter.Seq[OfflineClient]
+	// StoredFor is like [Durable.Stored], but returns only the sessions with one client ID.
+	StoredFor(ctx context.Context, id string) ([]Stored, error)
 }
 
 // OfflineClient is a client that has a session but is not connected to any gateway.
 type OfflineClient struct {
-	Client, User string
+	Client, User string        // User may be unverified
 	OfflineFor   time.Duration // time since the last connection closed; negative if unknown
 }
 

@@ -1,0 +1,171 @@
+package roster
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"cistern/bridge/status"
+	"cistern/gossip/base/quota"
+)
+
+// Client describes a connection. A client is identified by its ID together with its user.
+type Client struct {
+	ID        string          `json:"id"`
+	User      string          `json:"user,omitempty"`
+	Address   string          `json:"address,omitempty"`
+	Principal quota.Principal `json:"principal"`
+	Protocol  string          `json:"protocol"`             // such as "3.1.1"
+	KeepAlive time.Duration   `json:"keep_alive,omitempty"` // 0 if it has none
+	HasWill   bool            `json:"will,omitempty"`
+}
+
+type key struct{ id, user string }
+
+func (c *Client) key() key { return key{c.ID, c.User} }
+
+// End describes how a connection ended.
+type End struct {
+	Reason   string        // in plain words
+	Expected bool          // the client said goodbye, or an operator locked it out
+	Silence  time.Duration // how long the client had already been gone, as after a keep-alive timeout
+}
+
+// Entry is the state of one client. Its fields are exported only so that a Snapshot can be encoded. Times count
+// from the start of the roster that holds the entry, and may be negative.
+type Entry struct {
+	Client
+	Connection uint32 `json:"connection"` // random; identifies the latest connection
+	Gateway    string `json:"gateway"`    // of that connection
+	Connected  bool   `json:"connected,omitempty"`
+	Topic      uint32 `json:"topic,omitempty"` // checksum of a connection's first topic; 0 if the client has never published
+
+	First time.Duration `json:"first"` // start of the first connection
+	Since time.Duration `json:"since"` // start of the latest connection
+	Seen  time.Duration `json:"seen"`  // last sign of life before Ended
+	Ended time.Duration `json:"ended"` // the last disconnect
+
+	Reason    string `json:"reason,omitempty"`    // for the last disconnect; "" if there was none
+	Expected  bool   `json:"expected,omitempty"`  // as in End
+	Presumed  bool   `json:"presumed,omitempty"`  // nobody saw the connection end, because its gateway went away
+	Excused   bool   `json:"excused,omitempty"`   // dismissed or replaced, so it is not missing
+	Forgotten bool   `json:"forgotten,omitempty"` // not listed; the entry remains so that no snapshot brings it back
+	Stays     bool   `json:"stays,omitempty"`     // one of its connections has lasted for establishedAfter
+
+	Sleep   time.Duration `json:"sleep,omitempty"`   // usual time between two connections
+	Regular uint8         `json:"regular,omitempty"` // how often it has slept for about that long, up to maxRegular
+}
+
+const (
+	// minActive separates devices from one-shot scripts, many of which exit without a DISCONNECT.
+	minActive = 3 * time.Second
+	// establishedAfter is how long a client must stay connected to count as more than a newcomer.
+	establishedAfter = time.Minute
+
+	minSleep   = 5 * time.Second // a shorter absence is just a reconnect
+	minRegular = 3               // for a schedule; a person does not repeat a command that evenly
+	maxRegular = 5
+	lateSleeps = 3 // a client on a schedule is missing after this many times its usual sleep
+
+	keepFor          = 7 * 24 * time.Hour
+	keepGeneratedFor = 10 * time.Minute // for a transient client whose ID will not be used again
+)
+
+// generatedPrefixes begin the client IDs that the server and common tools make up for each run.
+var generatedPrefixes = []string{"auto-", "mosq-", "mosqpub", "mosqsub", "mqttjs_", "mqttx_", "mqtt-explorer-", "paho"}
+
+func (e *Entry) hasGeneratedID() bool {
+	return slices.ContainsFunc(generatedPrefixes, func(prefix string) bool { return strings.HasPrefix(e.ID, prefix) })
+}
+
+// isObserver reports whether the client is an application that someone runs to watch messages.
+func (e *Entry) isObserver() bool { return e.Topic == 0 && e.hasGeneratedID() }
+
+// wasActive reports whether an offline client meant to stay connected.
+func (e *Entry) wasActive() bool { return e.HasWill || e.Stays || e.Seen-e.Since >= minActive }
+
+// isEstablished reports whether the client has shown that it is more than a passing client ID.
+func (e *Entry) isEstablished() bool { return e.Stays || e.Regular >= minRegular }
+
+// isUnexpected reports whether the client is offline although it should be connected by now.
+func (e *Entry) isUnexpected(now time.Duration) bool {
+	if e.Connected || e.Excused || e.isObserver() {
+		return false
+	}
+	died, overdue := !e.Expected && e.wasActive(), now-e.Seen > lateSleeps*e.Sleep
+	switch {
+	case e.Regular >= minRegular:
+		return overdue
+	case e.Regular > 0: // it may be a sleeping device that does not say goodbye
+		return died && overdue
+	}
+	return died
+}
+
+// isMissing reports whether the client is unexpectedly offline, and has had the time to reconnect.
+func (e *Entry) isMissing(now, grace time.Duration) bool {
+	if e.Presumed { // the client itself may need this long to notice
+		grace += e.KeepAlive * 3 / 2
+	}
+	return e.isUnexpected(now) && now-e.Ended >= grace
+}
+
+// absence returns status.Device.Absence for an offline client.
+func (e *Entry) absence(now time.Duration) string {
+	switch {
+	case e.isUnexpected(now):
+		return status.AbsenceUnexpected
+	case e.hasGeneratedID(), !e.wasActive() && !e.isEstablished():
+		return status.AbsenceTransient
+	}
+	return status.AbsenceExpected
+}
+
+// isDisposable reports whether the client is offline, and will neither be missed nor return under its ID.
+func (e *Entry) isDisposable(now time.Duration) bool {
+	return !e.Connected && e.hasGeneratedID() && !e.Excused && !e.isUnexpected(now)
+}
+
+func (e *Entry) isExpired(now time.Duration) bool {
+	if e.isDisposable(now) {
+		return now-e.Ended > keepGeneratedFor
+	}
+	return !e.Connected && now-e.Ended > keepFor
+}
+
+// follow copies the client's history from its previous entry to that of its new connection.
+func (e *Entry) follow(previous *Entry) {
+	e.First, e.Topic, e.Stays = previous.First, previous.Topic, previous.Stays
+	e.Sleep, e.Regular = previous.Sleep, previous.Regular
+	if previous.Connected {
+		e.Reason, e.Ended = "taken over: it was still connected to "+previous.Gateway, e.Since
+		e.Stays = e.Stays || e.Since-previous.Since >= establishedAfter
+		return
+	}
+	e.Reason, e.Ended = previous.Reason, previous.Ended
+	e.learnSleep(e.Since - previous.Seen)
+}
+
+// learnSleep updates the schedule with the length of an absence. A well-known schedule survives one exception.
+func (e *Entry) learnSleep(slept time.Duration) {
+	switch asUsual := slept >= minSleep && (slept-e.Sleep).Abs() <= e.Sleep/4; {
+	case asUsual:
+		e.Regular = min(e.Regular+1, maxRegular)
+	case e.Regular > minRegular:
+		e.Regular = minRegular
+	default:
+		e.Sleep, e.Regular = slept, 0
+	}
+}
+
+// end marks the client as offline.
+func (e *Entry) end(now time.Duration, how End) {
+	e.Connected, e.Ended, e.Seen = false, now, max(e.Since, now-how.Silence)
+	e.Reason, e.Expected = how.Reason, how.Expected
+	e.Stays = e.Stays || e.Seen-e.Since >= establishedAfter
+}
+
+// shift converts the entry's times to those of another roster.
+func (e *Entry) shift(by time.Duration) {
+	e.First, e.Since, e.Seen, e.Ended = e.First+by, e.Since+by, e.Seen+by, e.Ended+by
+}

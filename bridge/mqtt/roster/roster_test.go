@@ -1,0 +1,423 @@
+package roster
+
+import (
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"cistern/bridge/status"
+	"cistern/gossip/base/quota"
+)
+
+var (
+	lost    = End{Reason: "lost"}
+	goodbye = End{Reason: "goodbye", Expected: true}
+)
+
+const (
+	step = 5 * time.Second
+	day  = 24 * time.Hour
+)
+
+// site runs the rosters of the gateways a, b and c as the agent does.
+type site struct {
+	t        *testing.T
+	rosters  map[string]*Roster // of the running gateways
+	a, b, c  *Roster
+	received map[*Roster]int64
+}
+
+func inSite(t *testing.T, name string, test func(s *site)) {
+	t.Run(name, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			s := &site{t: t, rosters: map[string]*Roster{}, received: map[*Roster]int64{}}
+			s.a, s.b, s.c = s.start("a"), s.start("b"), s.start("c")
+			test(s)
+		})
+	})
+}
+
+// start starts or restarts a gateway. No two have the same time scale.
+func (s *site) start(name string) *Roster {
+	time.Sleep(time.Second)
+	s.rosters[name] = New(name)
+	return s.rosters[name]
+}
+
+// pass lets time pass, with an exchange after each step. Long times take longer steps.
+func (s *site) pass(d time.Duration) {
+	for end := time.Now().Add(d); time.Now().Before(end); {
+		time.Sleep(min(max(step, d/20), time.Until(end)))
+		s.exchange()
+	}
+}
+
+func (s *site) exchange() {
+	for _, r := range s.rosters {
+		r.SetRunning(func(name string) bool { return s.rosters[name] != nil })
+		for name, other := range s.rosters {
+			if other == r {
+				continue
+			}
+			known := r.Known(name)
+			var snapshot Snapshot
+			b, err := json.Marshal(other.Snapshot(known))
+			if err != nil || json.Unmarshal(b, &snapshot) != nil {
+				s.t.Fatalf("a snapshot does not survive JSON: %v", err)
+			}
+			r.Merge(name, known, snapshot)
+		}
+		r.Poll(s.received[r])
+	}
+}
+
+// sensor connects a client that publishes to a topic of its own. All clients have the same address.
+func sensor(r *Roster, id string) *Entry { return publisher(r, id, id) }
+
+func publisher(r *Roster, id, topic string) *Entry {
+	e := subscriber(r, id)
+	r.Publish(e, []byte(topic))
+	return e
+}
+
+func subscriber(r *Roster, id string) *Entry {
+	return r.Connect(Client{ID: id, Address: "10.0.0.1", Principal: quota.Principal{Address: "10.0.0.1"}, KeepAlive: time.Minute})
+}
+
+// wantMissing checks the missing clients on every gateway.
+func (s *site) wantMissing(want ...string) {
+	s.t.Helper()
+	for name, r := range s.rosters {
+		var got []string
+		_, all := r.Missing(100)
+		for _, d := range all {
+			got = append(got, d.Client)
+		}
+		if !slices.Equal(got, want) {
+			s.t.Fatalf("gateway %s misses %q, want %q", name, got, want)
+		}
+	}
+}
+
+// wantOffline checks the offline clients on every gateway. Each is described as "ID: absence, reason".
+func (s *site) wantOffline(want ...string) {
+	s.t.Helper()
+	for name, r := range s.rosters {
+		var got []string
+		for _, d := range r.Offline() {
+			got = append(got, fmt.Sprintf("%s: %s, %s", d.Client, d.Absence, d.LastDisconnect.Reason))
+		}
+		if slices.Sort(got); !slices.Equal(got, want) {
+			s.t.Fatalf("gateway %s lists %q, want %q", name, got, want)
+		}
+	}
+}
+
+func TestDeadDevice(t *testing.T) {
+	die := func(s *site) {
+		e := sensor(s.a, "press")
+		s.pass(time.Hour)
+		s.a.Disconnect(e, End{Reason: "timeout", Silence: 90 * time.Second})
+		since := time.Now().Add(-90 * time.Second)
+		s.pass(step)
+		s.wantOffline("press: unexpected, timeout")
+		s.wantMissing()
+		s.pass(20 * time.Second)
+		s.wantMissing("press")
+		if d := s.c.Offline()[0]; !d.Seen.Equal(since) || d.LastGateway != "a" {
+			s.t.Fatalf("offline since %s at %q, want %s at a", d.Seen, d.LastGateway, since)
+		}
+	}
+	inSite(t, "reconnects to another gateway", func(s *site) {
+		die(s)
+		e := sensor(s.b, "press")
+		s.pass(step)
+		s.wantOffline()
+		if got := s.b.Describe(e).LastDisconnect.Reason; got != "timeout" {
+			s.t.Errorf("the last disconnect is %q, want timeout", got)
+		}
+	})
+	inSite(t, "crashes again right after it reconnects", func(s *site) {
+		die(s)
+		s.b.Disconnect(sensor(s.b, "press"), lost)
+		s.pass(time.Minute)
+		s.wantMissing("press")
+	})
+	inSite(t, "ages out", func(s *site) {
+		die(s)
+		s.pass(6 * day)
+		s.wantMissing("press")
+		s.pass(day)
+		s.wantOffline()
+	})
+	inSite(t, "is dismissed until it dies again", func(s *site) {
+		die(s)
+		s.b.Dismiss()
+		s.pass(2 * step)
+		s.wantOffline("press: expected, timeout")
+		die(s)
+	})
+	inSite(t, "is forgotten", func(s *site) {
+		die(s)
+		if !s.b.Forget("press") || s.b.Forget("press") {
+			s.t.Error("Forget must find the client exactly once")
+		}
+		s.pass(time.Minute)
+		s.wantOffline()
+		s.wantMissing()
+	})
+	inSite(t, "outlasts a rolling restart", func(s *site) {
+		die(s)
+		for _, name := range []string{"a", "b", "c"} {
+			s.start(name)
+			s.pass(step)
+		}
+		s.wantMissing("press")
+	})
+	inSite(t, "is not replaced by a test message or by another device", func(s *site) {
+		die(s)
+		s.a.Disconnect(publisher(s.a, "auto-1", "press"), goodbye)
+		sensor(s.a, "press-2")
+		s.pass(time.Minute)
+		s.wantMissing("press")
+	})
+}
+
+func TestNoFalseAlarm(t *testing.T) {
+	stay := func(s *site, e *Entry, d time.Duration, how End) {
+		s.pass(d)
+		s.a.Disconnect(e, how)
+	}
+	for name, scenario := range map[string]func(s *site){
+		"new site":                  func(*site) {},
+		"goodbye":                   func(s *site) { stay(s, sensor(s.a, "app"), time.Hour, goodbye) },
+		"script without DISCONNECT": func(s *site) { stay(s, sensor(s.a, "cron"), time.Second, lost) },
+		"closed browser tab":        func(s *site) { stay(s, subscriber(s.a, "mqttjs_1f"), time.Hour, lost) },
+		"commands typed by hand": func(s *site) {
+			for _, seconds := range []time.Duration{8, 20, 11, 12, 60, 7, 15} {
+				s.pass(seconds * time.Second)
+				stay(s, sensor(s.a, "test"), 0, goodbye)
+			}
+		},
+		"failover, and the stale connection times out later": func(s *site) {
+			stale := sensor(s.a, "press")
+			s.pass(time.Hour)
+			sensor(s.b, "press")
+			stay(s, stale, 90*time.Second, End{Reason: "timeout", Silence: 90 * time.Second})
+		},
+		"its ID is briefly used at another gateway": func(s *site) {
+			sensor(s.a, "press")
+			s.pass(time.Hour)
+			e := sensor(s.b, "press")
+			s.pass(time.Minute)
+			s.b.Disconnect(e, lost)
+		},
+		"a new random ID for each connection": func(s *site) {
+			stay(s, publisher(s.a, "ESP8266Client-1f", "temp"), time.Hour, lost)
+			s.pass(step)
+			publisher(s.b, "ESP8266Client-c7", "temp")
+		},
+		"a new user": func(s *site) {
+			stay(s, subscriber(s.a, "valve"), time.Hour, lost)
+			s.pass(step)
+			s.a.Connect(Client{ID: "valve", User: "valve", Address: "10.0.0.1"})
+		},
+		"the gateways were cut off from each other": func(s *site) {
+			sensor(s.a, "press")
+			s.pass(time.Hour)
+			s.b.SetRunning(func(string) bool { return false })
+		},
+	} {
+		inSite(t, name, func(s *site) {
+			scenario(s)
+			for range 30 {
+				s.pass(step)
+				s.wantMissing()
+			}
+			s.pass(day)
+			s.wantMissing()
+		})
+	}
+}
+
+func TestDevicesOfALostGateway(t *testing.T) {
+	for reason, lose := range map[string]func(s *site){
+		"went down": func(s *site) { delete(s.rosters, "a") },
+		"restarted": func(s *site) { s.start("a") },
+	} {
+		inSite(t, reason, func(s *site) {
+			sensor(s.a, "moves")
+			sensor(s.a, "stays")
+			s.pass(time.Hour)
+			lose(s)
+			s.pass(90 * time.Second) // until their keep-alive tells them
+			s.wantMissing()
+			sensor(s.b, "moves")
+			s.pass(time.Minute)
+			s.wantOffline("stays: unexpected, a " + reason)
+			s.wantMissing("stays")
+		})
+	}
+}
+
+func TestSleepingDevice(t *testing.T) {
+	for _, how := range []End{goodbye, lost} {
+		inSite(t, how.Reason, func(s *site) {
+			for i := range 12 {
+				r := []*Roster{s.a, s.b, s.c}[i%3]
+				e := sensor(r, "meter")
+				time.Sleep(time.Second)
+				r.Disconnect(e, how)
+				s.pass(10*time.Minute + time.Duration(i)*time.Second)
+				if i == 8 { // it misses a turn
+					s.pass(10 * time.Minute)
+				}
+				s.wantMissing()
+			}
+			s.wantOffline("meter: expected, " + how.Reason)
+			s.pass(21 * time.Minute)
+			s.wantMissing("meter")
+		})
+	}
+}
+
+// A flood of client IDs, even from the devices' own address, evicts none of them.
+func TestChurn(t *testing.T) {
+	for name, visit := range map[string]func(r *Roster){
+		"mosquitto_pub": func(r *Roster) { r.Disconnect(sensor(r, fmt.Sprint("auto-", rand.Uint64())), goodbye) },
+		"random IDs":    func(r *Roster) { r.Disconnect(sensor(r, fmt.Sprintf("%x", rand.Uint64())), lost) },
+		"long IDs with wills": func(r *Roster) {
+			c := Client{ID: fmt.Sprintf("%x", rand.Uint64()), User: strings.Repeat("u", 1024), Principal: quota.Principal{Address: "10.0.0.1"}, HasWill: true}
+			r.Disconnect(r.Connect(c), lost)
+		},
+		"many addresses": func(r *Roster) {
+			id := fmt.Sprintf("%x", rand.Uint64())
+			r.Disconnect(r.Connect(Client{ID: id, Principal: quota.Principal{Address: id}}), lost)
+		},
+	} {
+		inSite(t, name, func(s *site) {
+			old := sensor(s.a, "old")
+			s.pass(time.Hour)
+			young := sensor(s.a, "young")
+			s.pass(step)
+			s.a.Disconnect(old, lost)
+			s.a.Disconnect(young, lost)
+			for range 3 {
+				time.Sleep(time.Second)
+				for range 1000 {
+					visit(s.a)
+					if n := len(s.a.entries); n > int(poolSizes[newcomers])+trimEvery+1 {
+						s.t.Fatalf("the roster has %d entries", n)
+					}
+				}
+				s.pass(step)
+			}
+			for name, r := range s.rosters {
+				for _, id := range []string{"old", "young"} {
+					if !slices.ContainsFunc(r.Offline(), func(d status.Device) bool { return d.Client == id }) {
+						s.t.Errorf("gateway %s has evicted %s", name, id)
+					}
+				}
+				if n := len(r.entries); n > int(poolSizes[newcomers])+1 {
+					s.t.Errorf("gateway %s has %d entries", name, n)
+				}
+			}
+		})
+	}
+}
+
+func TestEstablishedClientsAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := New("a")
+		all := []*Entry{sensor(r, "press")}
+		time.Sleep(time.Second)
+		for range 2 * poolSizes[established] {
+			all = append(all, sensor(r, fmt.Sprintf("%x", rand.Uint64())))
+		}
+		time.Sleep(establishedAfter)
+		for _, e := range all {
+			r.Disconnect(e, lost)
+		}
+		r.Poll(0)
+		if n, kept := len(r.entries), r.entries[key{id: "press"}] != nil; n != int(poolSizes[established]) || !kept {
+			t.Errorf("got %d entries, and the device is kept: %t", n, kept)
+		}
+	})
+}
+
+func TestUnchangedRostersAreNotSentAgain(t *testing.T) {
+	inSite(t, "site", func(s *site) {
+		sensor(s.a, "press")
+		e := sensor(s.b, "valve")
+		s.pass(time.Minute)
+		s.b.Disconnect(e, lost)
+		s.pass(3 * step)
+		if got := s.a.Snapshot(s.b.Known("a")); len(got.Entries) > 0 {
+			s.t.Errorf("got %d entries again", len(got.Entries))
+		}
+	})
+}
+
+// send makes a gateway receive n messages, each after a pause.
+func (s *site) send(r *Roster, n int, pause time.Duration) {
+	for range n {
+		s.pass(pause)
+		s.received[r]++
+	}
+	s.pass(2 * step)
+}
+
+func (s *site) wantSilent(after time.Duration, want bool) {
+	s.t.Helper()
+	s.pass(after)
+	for name, r := range s.rosters {
+		if length, usual, got := r.Silence(); got != want {
+			s.t.Fatalf("gateway %s: silent is %t after %s, with a usual pause of %s", name, got, length, usual)
+		}
+	}
+}
+
+func TestSilence(t *testing.T) {
+	inSite(t, "a few test messages", func(s *site) {
+		s.wantSilent(day, false)
+		s.send(s.a, 15, 10*time.Second)
+		s.wantSilent(day, false)
+	})
+	inSite(t, "sensors hang", func(s *site) {
+		sensor(s.a, "press")
+		s.send(s.a, 12, step)
+		s.wantSilent(30*time.Second, false)
+		s.wantSilent(time.Minute, true)
+		s.wantSilent(30*day, true)
+		s.send(s.a, 1, step)
+		s.wantSilent(0, false)
+		s.send(s.a, 3, step)
+		s.wantSilent(2*time.Minute, true) // one outage is no habit
+		for _, r := range s.rosters {
+			r.Dismiss()
+		}
+		s.wantSilent(day, false)
+	})
+	inSite(t, "the traffic moves to another gateway", func(s *site) {
+		s.send(s.a, 40, step)
+		s.send(s.b, 40, step)
+		s.wantSilent(0, false)
+	})
+	inSite(t, "a cron job stops", func(s *site) {
+		s.send(s.a, 30, 10*time.Minute)
+		s.wantSilent(25*time.Minute, false)
+		s.wantSilent(10*time.Minute, true)
+	})
+	inSite(t, "nights become usual", func(s *site) {
+		for night := range 3 {
+			s.send(s.a, 40, step)
+			s.wantSilent(14*time.Hour, night < 2)
+		}
+		s.wantSilent(2*time.Hour, true)
+	})
+}
