@@ -54,5 +54,6 @@ func (a *Agent) dismissLocal(_ context.Context, r api.DismissRequest) (response 
 	for _, w := range response.Warnings {
 		a.log.Warn("an operator has dismissed a warning", "code", string(w.Code), "detail", w.Detail)
 	}
+	a.reporter.Roster.Dismiss()
 	return response, errors.Join(a.store.DismissLosses(), a.upstream.Dismiss(), a.reporter.DismissIncidents())
 }

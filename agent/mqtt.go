@@ -32,6 +32,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 		Appender: a.ingest, Rejected: a.rejected, Logs: a.findLogWhenCaughtUp, Retained: a.retained, Shares: a.tables.sharedSubs, Version: a.version, Metrics: a.metrics, Logger: a.log,
 		Commands: a.downlink, DiskQuota: a.diskQuota, Origin: a.origin, FindLoop: a.findLoop, Revision: a.accessRevision, QueueQoS0: m.QueueQoS0,
 	}
+	c.Roster = a.reporter.Roster
 	c.Retain = a.retained.RetainUnstored
 	c.Connections = a.connectionStates()
 	c.MayBeFull = func() bool { return a.store.IsFull() || a.diskQuota.IsLow() || a.site.IsAnyDiskLow() }

@@ -196,6 +196,7 @@ func (a *Agent) openStatus() error {
 	}{a.upstream, &export.Destination{Store: a.store, Records: a.ingest, Stream: a.stream, IsOnSite: a.hasPeers()}}
 
 	api.ForgetDevice.Handle(s, a.forgetDevice)
+	api.GetRoster.Handle(s, a.reporter.RosterSnapshot)
 	a.handleUsers(s)
 	api.Dismiss.Handle(s, a.dismiss)
 	api.DismissLocal.Handle(s, a.dismissLocal)

@@ -115,7 +115,7 @@ func testSquatter(t *testing.T) {
 	if d := a.Status(); !has(d, api.ClientIDShared) {
 		t.Errorf("got the warnings %+v, want %s", d.Health, api.ClientIDShared)
 	}
-	for _, d := range a.reporter.Devices("").Devices {
+	for _, d := range a.reporter.Devices(t.Context(), api.DeviceQuery{}).Devices {
 		if strings.Contains(d.Client, "\x00") || d.Rejected != "" {
 			t.Errorf("got the device %+v, want a plain client id and no rejection", d)
 		}
@@ -155,7 +155,7 @@ func testAbuse(t *testing.T, greed abuse, user string) {
 			t.Errorf("another principal was throttled or evicted: %+v", p)
 		}
 	}
-	listed := slices.ContainsFunc(a.reporter.Devices(user).Devices, func(d api.Device) bool { return strings.Contains(d.Rejected, greed.resource) })
+	listed := slices.ContainsFunc(a.reporter.Devices(t.Context(), api.DeviceQuery{Filter: user}).Devices, func(d api.Device) bool { return strings.Contains(d.Rejected, greed.resource) })
 	if d := a.Status(); !has(d, api.QuotaExceeded) || !listed {
 		t.Errorf("the devices name the user: %v, and the warnings are %+v; want %s", listed, d.Health, api.QuotaExceeded)
 	}

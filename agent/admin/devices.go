@@ -1,31 +1,35 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"net/http"
 	"slices"
+	"time"
 
 	"cistern/agent/api"
 )
 
-// mergeDevices merges the device lists of a site's gateways into one. Every gateway lists all offline
-// devices, so those are deduplicated.
-func mergeDevices(replies []api.Reply[*api.DeviceList]) *api.DeviceList {
+// mergeDevices merges the device lists of a site's gateways into one, with its times by the clock that shows now.
+// Every gateway lists all offline devices, so those are deduplicated.
+func mergeDevices(now time.Time, replies []api.Reply[*api.DeviceList]) *api.DeviceList {
 	type key struct{ client, user string } // client ids are scoped by user
-	all, offline, present := &api.DeviceList{Devices: []api.Device{}}, map[key]api.Device{}, map[key]bool{}
+	all, offline, present := &api.DeviceList{Time: now, Devices: []api.Device{}}, map[key]api.Device{}, map[key]bool{}
 	for _, r := range replies {
 		if r.Err != nil || r.Response == nil {
 			all.Unreachable = append(all.Unreachable, r.Gateway)
 			continue
 		}
+		skew := now.Sub(cmp.Or(r.Response.Time, now)) // earlier versions do not send their time
 		all.Total += r.Response.Total - r.Response.Offline
 		all.Offline = max(all.Offline, r.Response.Offline)
 		for _, d := range r.Response.Devices {
+			correctSkew(&d, skew)
 			if k := (key{d.Client, d.User}); !d.IsOffline() {
 				d.Gateway, present[k] = r.Gateway, true
 				all.Devices = append(all.Devices, d)
-			} else if !d.Seen.Before(offline[k].Seen) {
+			} else if known, ok := offline[k]; !ok || isBetter(&d, &known) {
 				offline[k] = d
 			}
 		}
@@ -40,23 +44,47 @@ func mergeDevices(replies []api.Reply[*api.DeviceList]) *api.DeviceList {
 	return all
 }
 
+// correctSkew adds the difference between two gateways' clocks to a device's times. A small difference may just be
+// the time that the request took.
+func correctSkew(d *api.Device, skew time.Duration) {
+	if skew.Abs() < minSkew {
+		return
+	}
+	for _, t := range []*time.Time{&d.Seen, &d.Since, &d.LastDisconnect.Time} {
+		if !t.IsZero() {
+			*t = t.Add(skew)
+		}
+	}
+}
+
+const minSkew = 2 * time.Second
+
+// isBetter reports whether a describes an offline device better than b, which comes from another gateway. The
+// other gateways learn of a disconnect a few seconds after the one that had the connection.
+func isBetter(a, b *api.Device) bool {
+	if aKnown, bKnown := a.LastGateway != "", b.LastGateway != ""; aKnown != bKnown {
+		return aKnown
+	}
+	return a.Seen.After(b.Seen)
+}
+
 // devices serves the devices of this gateway, or with site=true those of all gateways of the site.
 func (s *Server) devices(w http.ResponseWriter, r *http.Request) {
-	filter := r.FormValue("filter")
-	list := s.Gatherer.Devices(filter)
+	q := api.DeviceQuery{Filter: r.FormValue("filter"), Client: r.FormValue("client")}
+	list := s.Gatherer.Devices(r.Context(), q)
 	if r.FormValue("site") == "true" {
-		list = mergeDevices(s.queryDevices(r.Context(), filter, list))
+		list = mergeDevices(list.Time, s.queryDevices(r.Context(), q, list))
 	}
 	writeJSON(w, http.StatusOK, list)
 }
 
 // queryDevices returns the device lists of all gateways that have not left the site. own is this gateway's
 // list.
-func (s *Server) queryDevices(ctx context.Context, filter string, own *api.DeviceList) []api.Reply[*api.DeviceList] {
+func (s *Server) queryDevices(ctx context.Context, q api.DeviceQuery, own *api.DeviceList) []api.Reply[*api.DeviceList] {
 	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
 	defer cancel()
 	d := s.Gatherer.Status()
 	others := d.Site.Names(func(m *api.Member) bool { return !m.Self && m.State != api.MemberLeft })
-	replies := api.Ask(api.GatewaysFunc(s.Gateway), others, func(c *api.Client) (*api.DeviceList, error) { return c.OwnDevices(ctx, filter) })
+	replies := api.Ask(api.GatewaysFunc(s.Gateway), others, func(c *api.Client) (*api.DeviceList, error) { return c.OwnDevices(ctx, q) })
 	return append(replies, api.Reply[*api.DeviceList]{Gateway: d.Gateway.Name, Response: own})
 }

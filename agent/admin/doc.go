@@ -9,7 +9,8 @@
 //	/health        200 unless a warning has severity error, else 503; active warnings as JSON
 //	/metrics       Prometheus text
 //	/report        the api.Report as JSON
-//	/devices       the MQTT clients as JSON (api.DeviceList); filter=TEXT filters them, site=true queries all gateways
+//	/devices       the MQTT clients as JSON (api.DeviceList); filter=TEXT filters them, site=true queries all gateways,
+//	               and client=ID selects one client ID and adds its subscriptions and queue
 //	/tail          committed records as they arrive, one JSON object per line
 //	/topics        the topic tree (topics.Tree); parameters: search, depth, expand, collapse; only over TCP
 //	/topics/messages  a page of a topic's messages (topics.History); topic, since, until, after, before; only over TCP

@@ -48,7 +48,7 @@ func TestForward(t *testing.T) {
 	if d, err := c.Status(t.Context()); err != nil || d.Gateway.Name != "b" {
 		t.Errorf("status of b through a: got %+v, %v", d, err)
 	}
-	if l, err := c.Devices(t.Context(), "valve"); err != nil || !slices.ContainsFunc(l.Devices, func(d api.Device) bool { return d.Client == "valve" }) {
+	if l, err := c.Devices(t.Context(), api.DeviceQuery{Filter: "valve"}); err != nil || !slices.ContainsFunc(l.Devices, func(d api.Device) bool { return d.Client == "valve" }) {
 		t.Errorf("devices of b through a: got %+v, %v", l, err)
 	}
 }

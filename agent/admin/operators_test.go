@@ -18,7 +18,8 @@ import (
 func TestRequestsNeedOperator(t *testing.T) {
 	r := startRemote(t, nil)
 	guest := newSitePortClient(t, r.port.Addr().String(), r.key, nil)
-	betweenGateways := []string{"POST /drain/pause", "POST /drain/retry", "POST /drain/replayable", "POST /drain/replay", "POST /import", "POST /dismiss/local"}
+	betweenGateways := []string{"POST /drain/pause", "POST /drain/retry", "POST /drain/replayable", "POST /drain/replay", "POST /import", "POST /dismiss/local",
+		"POST /devices/roster"}
 	for pattern := range api.Routes() {
 		method, path, _ := strings.Cut(pattern, " ")
 		for name, c := range map[string]*api.Client{"site's key": guest, "operator's key": r.client(t, r.key)} {
@@ -79,7 +80,7 @@ func TestRequestsAreAudited(t *testing.T) {
 	})
 	patterns := map[string]string{"GET /export": "export", "GET /tail?last=-1": "tail", "GET /bundle/log.txt": "bundle", "GET /debug/pprof/": "profile"}
 	for pattern := range api.Routes() {
-		if strings.HasPrefix(pattern, "POST ") && pattern != "POST /config/validate" {
+		if strings.HasPrefix(pattern, "POST ") && pattern != "POST /config/validate" && pattern != "POST /devices/roster" {
 			patterns[pattern] = auditAction(pattern)
 		}
 	}

@@ -44,8 +44,8 @@ const (
 type Gatherer interface {
 	// Status returns the gateway's current state.
 	Status() *api.Document
-	// Devices returns the MQTT clients that match a filter; see health.ListDevices.
-	Devices(filter string) *api.DeviceList
+	// Devices returns the MQTT clients that match q.
+	Devices(ctx context.Context, q api.DeviceQuery) *api.DeviceList
 	// Tail calls emit for each committed record that matches q, in order per partition, until ctx is done,
 	// emit fails, or q.Limit is reached.
 	Tail(ctx context.Context, q api.TailQuery, emit func(*api.TailRecord) error) error

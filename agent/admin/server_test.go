@@ -36,8 +36,8 @@ type gateway struct {
 
 func (g *gateway) Status() *api.Document { return &g.doc }
 
-func (g *gateway) Devices(filter string) *api.DeviceList {
-	return health.ListDevices(slices.Values(g.devices), nil, filter)
+func (g *gateway) Devices(_ context.Context, q api.DeviceQuery) *api.DeviceList {
+	return health.ListDevices(slices.Values(g.devices), nil, q)
 }
 
 func (g *gateway) Tail(ctx context.Context, q api.TailQuery, emit func(*api.TailRecord) error) error {
@@ -274,6 +274,7 @@ func TestPublicAddressHidesDevices(t *testing.T) {
 	g.doc.MQTT.Problems = []problem.Problem{{Kind: problem.MessagesRejected, Client: "secret", Topic: "secret/x", Reason: "no route", Count: 1}}
 	warn.CheckDevices(h, &g.doc.MQTT)
 	h.Set(api.RetainedNotStored, "the message of secret/x")
+	h.Set(api.DevicesOffline, "secret (connection lost)")
 	g.doc.Health = h.Active()
 	g.doc.Summary.Text, g.doc.LastReports = "secret is rejected.", []*api.Report{{Warnings: g.doc.Health}}
 	s := &Server{Gatherer: g}

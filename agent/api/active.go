@@ -34,7 +34,7 @@ const ElectionGrace = 10 * time.Second
 func WithoutDevices(warnings []ActiveWarning) []ActiveWarning {
 	warnings = slices.Clone(warnings)
 	for i, w := range warnings {
-		if slices.Contains(DeviceCodes, w.Code) || slices.Contains([]Code{SessionsNotStored, RetainedNotStored, UsersIgnored, UsersUnsigned}, w.Code) {
+		if slices.Contains(DeviceCodes, w.Code) || slices.Contains([]Code{DevicesOffline, SessionsNotStored, RetainedNotStored, UsersIgnored, UsersUnsigned}, w.Code) {
 			warnings[i].Detail, warnings[i].Subject = "`cistern status` shows the names", Subject{}
 		}
 	}

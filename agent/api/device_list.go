@@ -6,6 +6,7 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
+	"time"
 
 	"cistern/bridge/status"
 )
@@ -14,12 +15,19 @@ import (
 const MaxDevices = 1000
 
 // DeviceList lists the MQTT clients of one gateway or of a whole site. It includes connected clients,
-// rejected clients, and clients that have a session but are not connected to any gateway in the site.
+// rejected clients, and offline clients, which are not connected to any gateway in the site.
 type DeviceList struct {
-	Devices     []Device `json:"devices"`               // rejected devices first, then by client id; at most MaxDevices
-	Total       int      `json:"total"`                 // number of devices that match the filter
-	Offline     int      `json:"offline"`               // how many of those are offline but have a session
-	Unreachable []string `json:"unreachable,omitempty"` // gateways that did not respond, and whose devices are missing
+	Time        time.Time `json:"time"`                  // by the gateway's clock, like all times in Devices
+	Devices     []Device  `json:"devices"`               // those with problems first: see Sort; at most MaxDevices
+	Total       int       `json:"total"`                 // number of devices that match the query
+	Offline     int       `json:"offline"`               // how many of those are offline
+	Unreachable []string  `json:"unreachable,omitempty"` // gateways that did not respond, and whose connected devices are missing
+}
+
+// DeviceQuery selects the devices of a DeviceList. The zero value selects all.
+type DeviceQuery struct {
+	Filter string // part of the client id, user, address or rejection reason; ignores case
+	Client string // a whole client id; if set, the list includes each device's status.Session
 }
 
 // Device is one MQTT client.
@@ -30,29 +38,64 @@ type Device struct {
 	RejectedCount int64  `json:"rejected_count,omitempty"` // number of rejected connections, messages and subscriptions
 }
 
-// IsOffline reports whether the device only has a session: it is neither connected nor rejected.
+// IsOffline reports whether the device is neither connected nor rejected.
 func (d *Device) IsOffline() bool { return !d.Connected && d.Rejected == "" }
 
-// Sort sorts the devices and removes those beyond MaxDevices.
+// Groups of devices, in the order in which they are listed.
+const (
+	groupRejected = iota
+	groupUnexpected
+	groupConnected
+	groupExpected
+	groupTransient
+)
+
+func (d *Device) group() int {
+	switch {
+	case d.Rejected != "":
+		return groupRejected
+	case d.Absence == status.AbsenceUnexpected:
+		return groupUnexpected
+	case d.Connected:
+		return groupConnected
+	case d.Absence == status.AbsenceTransient:
+		return groupTransient
+	}
+	return groupExpected
+}
+
+// Sort sorts the devices and removes those beyond MaxDevices. Rejected devices come first, then those that are
+// unexpectedly offline, then connected ones, and transient clients last. Each group is sorted by client id,
+// except that unexpectedly offline devices are sorted by when they connected: a flood of new client ids must not
+// push a real device out of view.
 func (l *DeviceList) Sort() {
 	slices.SortFunc(l.Devices, func(a, b Device) int {
-		return cmp.Or(cmp.Compare(min(1, b.RejectedCount), min(1, a.RejectedCount)), cmp.Compare(a.Client, b.Client), cmp.Compare(a.Gateway, b.Gateway), b.Seen.Compare(a.Seen))
+		order := cmp.Compare(a.group(), b.group())
+		if order == 0 && a.group() == groupUnexpected {
+			order = a.Since.Compare(b.Since)
+		}
+		return cmp.Or(order, cmp.Compare(a.Client, b.Client), cmp.Compare(a.Gateway, b.Gateway), cmp.Compare(a.User, b.User), b.Seen.Compare(a.Seen))
 	})
 	l.Devices = l.Devices[:min(len(l.Devices), MaxDevices)]
 }
 
-// Devices returns the MQTT clients that match filter: see health.ListDevices. The list covers the whole site,
+// Devices returns the MQTT clients that match q. The list covers the whole site,
 // unless c was returned by [Client.ForGateway]. A gateway that does not respond is not an error: see
 // DeviceList.Unreachable. See [Client] for the possible errors.
-func (c *Client) Devices(ctx context.Context, filter string) (*DeviceList, error) {
-	return read[*DeviceList](ctx, c, "/devices", url.Values{"filter": {filter}, "site": {strconv.FormatBool(c.target == "")}})
+func (c *Client) Devices(ctx context.Context, q DeviceQuery) (*DeviceList, error) {
+	return read[*DeviceList](ctx, c, "/devices", url.Values{"filter": {q.Filter}, "client": {q.Client}, "site": {strconv.FormatBool(c.target == "")}})
 }
 
 // OwnDevices is like Devices, but the gateway does not query the others in its site. See [Client] for the
 // possible errors.
-func (c *Client) OwnDevices(ctx context.Context, filter string) (*DeviceList, error) {
-	return read[*DeviceList](ctx, c, "/devices", url.Values{"filter": {filter}})
+func (c *Client) OwnDevices(ctx context.Context, q DeviceQuery) (*DeviceList, error) {
+	return read[*DeviceList](ctx, c, "/devices", url.Values{"filter": {q.Filter}, "client": {q.Client}})
 }
+
+// GetRoster returns a gateway's roster to another gateway of its site, which sends the version that it already has.
+// The request is a roster.Version and the response a roster.Snapshot, both as JSON. They travel as bytes, so that
+// Client does not escape the control characters in a client id.
+var GetRoster = endpoint[[]byte, []byte](Route{Pattern: "POST /devices/roster", BetweenGateways: true, Audit: AuditNever})
 
 // ForgetDevice releases a client id on all gateways in the site: see mqtt.Server.Forget.
 var ForgetDevice = action[DeviceRequest](Route{Pattern: "POST /devices/forget"})

@@ -150,6 +150,8 @@ type MQTT struct {
 	Rejected  int64      `json:"messages_rejected"`  // permanently, because they can't be stored
 	Lost      int64      `json:"messages_qos0_lost"` // QoS 0 messages that could not be stored at that moment
 
+	DevicesOffline int64 `json:"devices_offline,omitempty"` // in the whole site: the devices that DevicesOffline warns about
+
 	ReceivedPerSecond float64 `json:"received_per_second"` // from devices and external brokers, in the last 30 seconds
 
 	RejectedStored   int64             `json:"rejected_stored"` // messages in this gateway's stream cistern.rejected

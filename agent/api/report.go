@@ -38,15 +38,16 @@ type Report struct {
 	NextSeconds int       `json:"next_seconds"` // the next report is due within this time; 0 if the gateway is stopping
 	Started     time.Time `json:"started"`
 
-	Backlog     Backlog        `json:"backlog"`                // of all streams
-	Streams     []ReportStream `json:"streams"`                // the largest backlog first, at most MaxReportStreams
-	MoreStreams int            `json:"more_streams,omitempty"` // number of streams omitted
-	SiteOnly    []string       `json:"site_only,omitempty"`    // streams that are never sent upstream; at most MaxReportStreams
-	Durability  Durability     `json:"durability,omitzero"`
-	Rates       Rates          `json:"rates"`
-	Uplink      string         `json:"uplink"`             // as in status.Uplink.State
-	Upstream    string         `json:"upstream,omitempty"` // as in status.Uplink.Kind
-	Devices     int64          `json:"devices"`            // connected MQTT clients
+	Backlog        Backlog        `json:"backlog"`                // of all streams
+	Streams        []ReportStream `json:"streams"`                // the largest backlog first, at most MaxReportStreams
+	MoreStreams    int            `json:"more_streams,omitempty"` // number of streams omitted
+	SiteOnly       []string       `json:"site_only,omitempty"`    // streams that are never sent upstream; at most MaxReportStreams
+	Durability     Durability     `json:"durability,omitzero"`
+	Rates          Rates          `json:"rates"`
+	Uplink         string         `json:"uplink"`                    // as in status.Uplink.State
+	Upstream       string         `json:"upstream,omitempty"`        // as in status.Uplink.Kind
+	Devices        int64          `json:"devices"`                   // connected MQTT clients
+	DevicesOffline int64          `json:"devices_offline,omitempty"` // as in MQTT; every gateway counts those of the whole site
 
 	Leads           int      `json:"leads"`                      // number of partitions that it leads
 	UnderReplicated int      `json:"under_replicated,omitempty"` // among the partitions that this gateway is responsible for

@@ -33,7 +33,7 @@ type Auditing int
 // Values of Route.Audit.
 const (
 	AuditByMethod Auditing = iota // each POST is recorded, so a new admin request is audited by default; a GET changes nothing
-	AuditNever                    // a POST that changes nothing, and returns no data
+	AuditNever                    // a POST that changes nothing, and returns no records or secrets
 	AuditAsExport                 // a GET that returns data
 	AuditInParts                  // one action spans many requests, of which one per minute is logged
 )

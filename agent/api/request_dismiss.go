@@ -1,7 +1,7 @@
 package api
 
-// Dismiss clears the warnings about records that were lost, or may have been lost or duplicated: see
-// Code.IsDismissible.
+// Dismiss clears the warnings about records that were lost, or may have been lost or duplicated, and about devices
+// that have stopped: see Code.IsDismissible.
 var Dismiss = endpoint[DismissRequest, DismissResponse](Route{Pattern: "POST /dismiss"})
 
 // DismissLocal is the part of Dismiss that each of the site's other gateways executes for the losses on its

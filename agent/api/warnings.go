@@ -46,10 +46,10 @@ func (c Code) Rank() int {
 	return slices.IndexFunc(Warnings, func(w Warning) bool { return w.Code == c })
 }
 
-// IsDismissible reports whether the warning is about a past event, and stays until an operator dismisses it.
+// IsDismissible reports whether the warning is about an event that an operator can acknowledge, which clears it.
 func (c Code) IsDismissible() bool {
 	return slices.Contains([]Code{RecordsDiscarded, RecordsLost, RecordsDropped, JournalIncomplete, DiskDamaged, PossibleDuplicates, DuplicateCheckFailed,
-		TimestampsReplaced}, c)
+		TimestampsReplaced, DevicesOffline, DevicesSilent}, c)
 }
 
 // Codes of all warnings.
@@ -192,6 +192,10 @@ var (
 		"Records are accumulating on disk. To send them: `cistern drain resume`.")
 	DevicesRejected = define(problem.DevicesRejected, Warn, "devices are rejected",
 		"Fix the device's credentials or TLS setup; the warning clears when it connects, or in ten minutes. If its password is lost, a new one locks out all who use the old one: `cistern user add USER`.")
+	DevicesOffline = define("DEVICES_OFFLINE", Warn, "devices are offline",
+		"Check their power and network; the warning clears when they reconnect, or after a week. If they are retired: `cistern dismiss`.")
+	DevicesSilent = define("DEVICES_SILENT", Warn, "no messages are arriving",
+		"Check that the devices are running and can reach the gateways; the warning clears with the next message. If they were stopped on purpose: `cistern dismiss`.")
 	AccessRevoked = define(problem.AccessRevoked, Warn, "device credentials are no longer valid",
 		"Unless you meant to lock these devices out, give them the new password or certificate. The warning clears after ten minutes.")
 	UsersIgnored = define("USERS_IGNORED", Warn, "users can't log in: no operator has signed them",
@@ -301,7 +305,9 @@ var (
 	// UnavailableCodes mean that acknowledged messages may exist only on gateways that are offline.
 	UnavailableCodes = []Code{SiteNoQuorum, PartitionLeaderless, ReplicaMissingRecords}
 	// IntakeCodes mean that some devices can't publish or receive messages.
-	IntakeCodes = append([]Code{SourceDown, MessagesMissed, VIPUnassigned, VIPConflict}, DeviceCodes...)
+	IntakeCodes = slices.Concat([]Code{SourceDown, MessagesMissed, VIPUnassigned, VIPConflict}, AbsenceCodes, DeviceCodes)
+	// AbsenceCodes mean that devices have stopped. They describe the whole site, whichever gateway reports them.
+	AbsenceCodes = []Code{DevicesOffline, DevicesSilent}
 	// UplinkCodes mean that records are delayed on their way upstream.
 	UplinkCodes = []Code{DrainStopped, DeadLettersQueued, OrphansUndrained, UplinkDown, FallingBehind, DailyBytesExhausted, ScheduleClosed, DrainPaused}
 )

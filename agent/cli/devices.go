@@ -1,27 +1,38 @@
 package cli
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"cistern/agent/api"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 )
 
 const devicesHelp = `Devices lists the MQTT clients of the whole site: those that are connected,
-those that are offline but have a session, and those that were rejected, with
-the reason.
+those that are offline, and those that were rejected. Devices with a problem
+come first, and the reasons follow the table.
 
     $ cistern devices press-7
     $ cistern devices 10.0.0.17
-    $ cistern devices --json | jq '.devices[] | select(.rejected)'
+    $ cistern devices --json | jq '.devices[] | select(.absence == "unexpected")'
 
-FILTER matches part of the client id, user, address or reason. --node NAME lists
-only the devices of one gateway.
+FILTER matches part of the client id, user, address or rejection reason. If it
+matches one device, or is a whole client id, the command also shows that
+device's connection, last disconnect, subscriptions and queue. --node NAME
+omits the devices that are connected to other gateways.
+
+A device is "offline" if it died or has missed its schedule. It has "left" if it
+said goodbye, stayed only for a moment, or was dismissed, and is "asleep" if it
+connects at regular intervals. It stays listed for a week, or until the whole
+site restarts.
 
 SEEN is the time since the device's last packet. PER MIN is its message rate
 over roughly the last minute. QoS lists the levels it uses: at QoS 0 the device
@@ -37,7 +48,7 @@ func newDevices() *cobra.Command {
 		Long:  devicesHelp,
 		Args:  arguments(0, 1, "one FILTER at most"),
 	}, func(c *cobra.Command, client *api.Client, args []string) error {
-		list, err := client.Devices(c.Context(), strings.Join(args, ""))
+		list, err := findDevices(c.Context(), client, strings.Join(args, ""))
 		if err != nil {
 			return err
 		}
@@ -46,6 +57,28 @@ func newDevices() *cobra.Command {
 	wideFlag(c, &wide)
 	c.AddCommand(newDevicesForget())
 	return withJSON(c)
+}
+
+// findDevices returns the devices that match filter. If it singles out a client id, those with the id have a Session.
+func findDevices(ctx context.Context, client *api.Client, filter string) (*api.DeviceList, error) {
+	list, err := client.Devices(ctx, api.DeviceQuery{Filter: filter})
+	if err != nil || filter == "" {
+		return list, err
+	}
+	id := filter // "press-1" also matches press-10
+	if len(list.Devices) == 1 {
+		id = list.Devices[0].Client
+	}
+	if id == "" || !slices.ContainsFunc(list.Devices, func(d api.Device) bool { return d.Client == id }) {
+		return list, nil
+	}
+	details, err := client.Devices(ctx, api.DeviceQuery{Filter: filter, Client: id})
+	if err != nil || len(details.Devices) == 0 {
+		return list, err
+	}
+	others := slices.DeleteFunc(list.Devices, func(d api.Device) bool { return d.Client == id })
+	list.Time, list.Devices = details.Time, slices.Concat(details.Devices, others)
+	return list, nil
 }
 
 // Maximum lengths of a client id and a gateway name in an 80-column table.
@@ -60,19 +93,16 @@ func showDevices(b *strings.Builder, list *api.DeviceList, wide bool) {
 	t.row(head...)
 	var notes human.Groups
 	for _, d := range list.Devices {
-		state, messages, rate := "offline", "-", "-"
-		switch {
-		case d.Connected:
-			state, messages, rate = "connected", human.Count(d.Messages), human.Count(int64(math.Round(d.Rate*60)))
-		case d.Rejected != "":
-			state = "rejected"
+		messages, rate := "-", "-"
+		if d.Connected {
+			messages, rate = human.Count(d.Messages), human.Count(int64(math.Round(d.Rate*60)))
 		}
 		seen := "-"
 		if !d.Seen.IsZero() {
-			seen = human.Age(max(0, time.Since(d.Seen)))
+			seen = human.Age(max(0, list.Time.Sub(d.Seen)))
 		}
 		name := orDash(human.Printable(d.Client))
-		cells := []string{name, state, orDash(d.Gateway), orDash(d.Address), seen, rate, qosText(d.QoS)}
+		cells := []string{name, deviceState(&d), orDash(cmp.Or(d.Gateway, d.LastGateway)), orDash(d.Address), seen, rate, qosText(d.QoS)}
 		if wide {
 			cells = append(cells, orDash(human.Printable(d.User)), messages)
 		} else {
@@ -80,9 +110,12 @@ func showDevices(b *strings.Builder, list *api.DeviceList, wide bool) {
 		}
 		t.row(cells...)
 		notes.Add(name, rejection(&d))
+		if d.Absence == status.AbsenceUnexpected && d.Session == nil {
+			notes.Add(name, "offline since "+clockText(d.Seen, list.Time)+", "+human.Printable(d.LastDisconnect.Reason))
+		}
 	}
 	if len(list.Devices) == 0 {
-		writeLine(b, "no such device is connected, is rejected, or has a session")
+		writeLine(b, "no such device is connected, offline or rejected")
 	} else {
 		t.write(b)
 	}
@@ -91,8 +124,104 @@ func showDevices(b *strings.Builder, list *api.DeviceList, wide bool) {
 		writeLine(b, "and %s; use a filter to find them", human.Plural(int64(more), "more device"))
 	}
 	if len(list.Unreachable) > 0 {
-		writeLine(b, "no response from %s: devices there are not listed", strings.Join(list.Unreachable, ", "))
+		writeLine(b, "no response from %s: devices connected there are not listed", strings.Join(list.Unreachable, ", "))
 	}
+	for i := range list.Devices {
+		if d := &list.Devices[i]; d.Session != nil {
+			showDevice(b, d, list.Time)
+		}
+	}
+}
+
+func deviceState(d *api.Device) string {
+	switch {
+	case d.Connected:
+		return "connected"
+	case d.Rejected != "":
+		return "rejected"
+	case d.Absence == status.AbsenceUnexpected, d.LastDisconnect.Reason == "":
+		return "offline"
+	case d.SleepSeconds > 0:
+		return "asleep"
+	}
+	return "left"
+}
+
+// clockText returns a time in the local zone, with its date unless that is the date of now.
+func clockText(t, now time.Time) string {
+	if t, now = t.Local(), now.Local(); t.Format(time.DateOnly) == now.Format(time.DateOnly) {
+		return t.Format(time.TimeOnly)
+	}
+	return t.Format(time.DateTime)
+}
+
+// showDevice prints the details of a device that has a Session.
+func showDevice(b *strings.Builder, d *api.Device, now time.Time) {
+	fmt.Fprintf(b, "\n%s\n", human.Printable(d.Client))
+	const labelWidth = 20
+	field := func(label, text string) {
+		for _, line := range wrap(human.Printable(text), screenWidth-labelWidth) {
+			fmt.Fprintf(b, "%-*s%s\n", labelWidth, "  "+label, line)
+			label = ""
+		}
+	}
+	when := func(t time.Time) string {
+		return fmt.Sprintf("%s (%s ago)", clockText(t, now), human.Age(max(0, now.Sub(t))))
+	}
+	switch {
+	case d.Connected:
+		field("connected since", when(d.Since))
+	case !d.Seen.IsZero():
+		field("offline since", when(d.Seen))
+	}
+	if last := d.LastDisconnect; last.Reason != "" {
+		field("last disconnect", when(last.Time)+", "+last.Reason)
+	} else {
+		field("last disconnect", "none known")
+	}
+	if d.SleepSeconds > 0 {
+		field("schedule", "usually back within "+human.Seconds(float64(d.SleepSeconds)))
+	}
+	if d.User != "" {
+		field("user", d.User)
+	}
+	if d.Protocol != "" {
+		keepAlive := "none"
+		if d.KeepAliveSeconds > 0 {
+			keepAlive = fmt.Sprintf("%ds", d.KeepAliveSeconds)
+		}
+		field("protocol", "MQTT "+d.Protocol)
+		field("keep-alive", keepAlive)
+	}
+	if d.Persistent {
+		field("session", "persistent")
+	} else {
+		field("session", "clean: it ends with the connection")
+	}
+	if d.Session.Unknown {
+		field("queue", "unknown")
+		field("subscriptions", "unknown")
+		return
+	}
+	field("queue", queuedText(d.Session)+", "+human.Count(d.Session.InFlight)+" in flight")
+	label := "subscriptions"
+	for _, s := range d.Session.Subscriptions {
+		field(label, fmt.Sprintf("%s (QoS %d)", s.Filter, s.QoS))
+		label = ""
+	}
+	if len(d.Session.Subscriptions) == 0 {
+		field(label, "none")
+	}
+}
+
+func queuedText(s *status.Session) string {
+	switch {
+	case !s.Incomplete:
+		return human.Count(s.Queued) + " waiting"
+	case s.Queued > 0:
+		return "at least " + human.Count(s.Queued) + " waiting"
+	}
+	return "an unknown number waiting"
 }
 
 // clip returns at most n characters of s. The last one is an ellipsis if s is longer.
@@ -119,7 +248,7 @@ func rejection(d *api.Device) string {
 const devicesForgetHelp = `Forget deletes the sessions of all users with a client id, on all gateways of
 the site. The device does not receive the messages it has missed, and its will
 is not published. If it is connected, it is disconnected. The next user to
-connect with the id becomes its owner.
+connect with the id becomes its owner. An offline device is no longer listed.
 
     $ cistern devices forget press-7
 

@@ -16,6 +16,9 @@ records, and a new loss raises the warning again.
 
     $ cistern dismiss
 
+It also clears the warnings about devices that are offline or silent, for when
+they are retired or were stopped on purpose. They stay in "cistern devices".
+
 In a site it applies to all gateways. One that is down keeps the warnings about
 its own disk: run the command again when it is back.
 `
@@ -23,7 +26,7 @@ its own disk: run the command again when it is back.
 func newDismiss() *cobra.Command {
 	return withYes(gatewayCommand(&cobra.Command{
 		Use:   "dismiss",
-		Short: "clear the warnings about lost or duplicated records",
+		Short: "clear the warnings about lost records or retired devices",
 		Long:  dismissHelp,
 		Args:  arguments(0, 0, "no arguments"),
 	}, func(c *cobra.Command, client *api.Client, _ []string) error {

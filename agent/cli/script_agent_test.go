@@ -117,13 +117,20 @@ func (f *fakeAgent) Status() *api.Document {
 }
 
 // Devices implements admin.Gatherer.
-func (f *fakeAgent) Devices(filter string) *api.DeviceList {
+func (f *fakeAgent) Devices(_ context.Context, q api.DeviceQuery) *api.DeviceList {
 	all := []status.Device{
-		{Client: "press-7", User: "hall-1", Address: "10.0.0.17", Connected: true, Seen: time.Now().Add(-12 * time.Second), Messages: 48211, QoS: []int{0, 1}, Rate: 2.5},
-		{Client: "valve-3", Seen: time.Now().Add(-26 * time.Hour)},
+		{Client: "press-7", User: "hall-1", Address: "10.0.0.17", Connected: true, Seen: time.Now().Add(-12 * time.Second), Messages: 48211, QoS: []int{0, 1}, Rate: 2.5,
+			Since: time.Now().Add(-time.Hour), Protocol: "5.0", KeepAliveSeconds: 60},
+		{Client: "valve-3", Seen: time.Now().Add(-26 * time.Hour), Persistent: true},
 		{Client: "meter", Address: "10.0.0.18", Connected: true, Seen: time.Now()},
+		{Client: "meter-2", Seen: time.Now().Add(-time.Hour), Absence: status.AbsenceUnexpected, LastGateway: "gateway-2",
+			LastDisconnect: status.Disconnect{Time: time.Now().Add(-time.Hour), Reason: "connection lost"}},
 	}
-	return health.ListDevices(slices.Values(all), f.doc.MQTT.Problems, filter)
+	if q.Client != "" {
+		all[0].Session = &status.Session{Subscriptions: []status.Subscription{{Filter: "press/\x1b[2J", QoS: 1}}, InFlight: 2, Queued: 1204}
+		all[1].Session, all[2].Session = &status.Session{Incomplete: true}, &status.Session{Unknown: true}
+	}
+	return health.ListDevices(slices.Values(all), f.doc.MQTT.Problems, q)
 }
 
 // Tail implements admin.Gatherer.

@@ -33,10 +33,23 @@ func (s scope) headline(p *Problem) string {
 		return subject(p.Gateways) + predicate[min(len(p.Gateways)-1, 1)] + place
 	case p.Code == api.DevicesRejected && plainName.MatchString(first.device) && p.hasOneDevice():
 		return first.device + " is rejected" + place
+	case p.Code == api.DevicesOffline && s.sums.DevicesOffline > 0:
+		return offlineText(s.sums.DevicesOffline, first.device) + place
 	case s.isNamed(p):
 		place = " (" + subject(p.Gateways) + ")"
 	}
 	return p.Title + place
+}
+
+// offlineText says that n devices are offline. device is the client id of one of them, or "".
+func offlineText(n int64, device string) string {
+	switch {
+	case n > 1:
+		return human.Plural(n, "device") + " are offline"
+	case plainName.MatchString(device):
+		return device + " is offline"
+	}
+	return "1 device is offline"
 }
 
 // isNamed reports whether the headline of a problem in a site names the affected gateways. It does not if all
@@ -136,7 +149,7 @@ func (s scope) details(p *Problem, isCause bool) []string {
 	lines := []string{}
 	for _, g := range groups {
 		alreadyNamed := s.isNamed(p) && len(p.Gateways) == 1 // the headline names the gateway
-		if !isCause {
+		if !isCause || slices.Contains(api.AbsenceCodes, p.Code) {
 			alreadyNamed = s.isSite && (g[0].isSubject || len(g) == s.sums.Alive)
 		}
 		var parts []string

@@ -251,7 +251,7 @@ func checkReport(key string, r *api.Report) error {
 		return fmt.Errorf("next_seconds is %d", r.NextSeconds)
 	}
 	var streams api.Backlog
-	numbers := []int64{r.Backlog.Records, r.Backlog.Bytes, r.Devices, r.FreeBytes, int64(r.Leads), int64(r.UnderReplicated)}
+	numbers := []int64{r.Backlog.Records, r.Backlog.Bytes, r.Devices, r.DevicesOffline, r.FreeBytes, int64(r.Leads), int64(r.UnderReplicated)}
 	for _, s := range r.Streams {
 		streams.Add(s.Backlog)
 		numbers = append(numbers, s.Backlog.Records, s.Backlog.Bytes, streams.Records, streams.Bytes)

@@ -34,15 +34,12 @@ var upstreamNames = map[string]string{"kafka": "Kafka", "mqtt": "MQTT broker"}
 func (s scope) pipeline(problems []Problem) Pipeline {
 	sums := &s.sums
 	w := Pipeline{
-		Devices:  Stage{human.Plural(sums.Devices, "device"), "connected", worstOf(problems, api.IntakeCodes)},
+		Devices:  s.devices(problems),
 		In:       Stage{Text: human.Rate(sums.Rates.Received) + "/s", Severity: worstOf(problems, api.RejectionCodes)},
 		Gateways: Stage{Text: human.Plural(sums.Gateways, "gateway"), Note: human.Count(sums.Backlog.Records) + " in backlog"},
 		Out:      Stage{Text: human.Rate(sums.Rates.Drained) + "/s", Severity: worstOf(problems, api.UplinkCodes)},
 		Upstream: s.upstream(problems),
 		Buffer:   s.bufferText(),
-	}
-	if w.Devices.Severity != "" {
-		w.Devices.Note = "connected, some rejected"
 	}
 	if sums.Backlog.OldestSeconds >= minBacklogAge && sums.EmptySeconds > 0 {
 		w.Gateways.Note += ", done in " + human.Seconds(sums.EmptySeconds)
@@ -59,6 +56,26 @@ func (s scope) pipeline(problems []Problem) Pipeline {
 		w.Out = Stage{Text: "0/s", Severity: worse(w.Out.Severity, w.Upstream.Severity)}
 	}
 	return w
+}
+
+// devices returns the first stage.
+func (s scope) devices(problems []Problem) Stage {
+	connected, offline := s.sums.Devices, s.sums.DevicesOffline
+	stage := Stage{human.Plural(connected, "device"), "connected", worstOf(problems, api.IntakeCodes)}
+	switch {
+	case offline > 0:
+		stage.Text = fmt.Sprintf("%s, %s offline", human.Plural(connected+offline, "device"), human.Count(offline))
+		stage.Note, stage.Severity = human.Count(connected)+" connected", worse(stage.Severity, api.Warn)
+	case hasAny(problems, []api.Code{api.DevicesOffline}): // from a gateway that no longer reports
+		stage.Note = "connected, some offline"
+	case hasAny(problems, []api.Code{api.DevicesSilent}):
+		stage.Note = "connected, no messages"
+	case stage.Severity != "":
+		stage.Note = "connected, some rejected"
+	case connected == 0:
+		stage.Severity = api.Info
+	}
+	return stage
 }
 
 // upstream returns the last stage. It counts as working if any gateway is connected to it, unless another

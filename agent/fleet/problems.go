@@ -83,12 +83,14 @@ var causes = func() []cause {
 	diskEffects := []api.Code{api.MessagesUnacked, api.RecordsParked, api.UnderReplicated}
 	absenceEffects := append([]api.Code{api.SiteNoQuorum, api.PartitionLeaderless, api.GatewayFenced, api.VIPUnassigned, api.OrphansUnreplicated}, diskEffects...)
 	uplinkEffects := []api.Code{api.DiskNearlyFull, api.TimeLimitNear}
+	silence := []api.Code{api.DevicesSilent}
 	return []cause{
-		{api.StoreFailed, diskEffects}, {api.DiskFull, append(diskEffects, api.QuotaExceeded)},
+		{api.StoreFailed, append(diskEffects, api.DevicesSilent)}, {api.DiskFull, append(diskEffects, api.QuotaExceeded, api.DevicesSilent)},
 		{api.GatewayDown, absenceEffects}, {stoppedGateway.Code, absenceEffects}, {api.LinkBroken, absenceEffects},
 		{api.DiskSlow, diskEffects}, {api.ReplicaStopped, diskEffects},
 		{api.UplinkDown, uplinkEffects}, {api.DrainStopped, uplinkEffects}, {api.DrainPaused, uplinkEffects}, {api.DailyBytesExhausted, uplinkEffects},
 		{api.FallingBehind, uplinkEffects},
+		{api.SourceDown, silence}, {api.DevicesRejected, silence}, {api.DevicesOffline, silence},
 	}
 }()
 

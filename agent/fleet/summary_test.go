@@ -52,6 +52,14 @@ func (s site) reject(user string) {
 	s.warn(api.DevicesRejected, api.Subject{Device: "valve-3", User: user}, 2)
 }
 
+// lose makes all gateways report the same offline devices.
+func (s site) lose(n int64, subject api.Subject) {
+	for _, g := range s {
+		g.Report.DevicesOffline = n
+	}
+	s.warn(api.DevicesOffline, subject, 1, 2, 3)
+}
+
 func (s site) cut() {
 	for _, g := range s {
 		g.Report.Uplink = status.UplinkDown
@@ -121,7 +129,7 @@ func TestSummary(t *testing.T) {
 		"stopped with records": {func(s site) { s[2].State, s[2].Report.Backlog.Records = Left, 7 },
 			"g3 is stopped. Some messages are unavailable.", "warning GATEWAY_STOPPED; g3 warning; ..!.."},
 		"all stopped": {func(s site) { s[0].State, s[1].State, s[2].State = Left, Left, Left },
-			"3 gateways are stopped. Nothing is lost.", "warning GATEWAY_STOPPED; g1 warning; g2 warning; g3 warning; ..!--"},
+			"3 gateways are stopped. Nothing is lost.", "warning GATEWAY_STOPPED; g1 warning; g2 warning; g3 warning; -.!--"},
 		"rejected, with a sentence for a name": {func(s site) { s.warn(api.DevicesRejected, api.Subject{Device: "All is well. A test"}, 1) },
 			"Devices are rejected. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add USER; !...."},
 		"about gateways that do not exist": {func(s site) { s.warn(api.DiskSlow, about("x", "y"), 1) },
@@ -130,6 +138,14 @@ func TestSummary(t *testing.T) {
 		"rejected":     {func(s site) { s.reject("valve") }, "valve-3 is rejected. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add valve; !...."},
 		"rejected, with a script for a name": {func(s site) { s.reject("$(reboot)") },
 			"valve-3 is rejected. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add USER; !...."},
+		"a device is offline": {func(s site) { s.lose(1, api.Subject{Device: "press-7"}) },
+			"press-7 is offline. Stored messages are safe.", "warning DEVICES_OFFLINE $ cistern dismiss; !...."},
+		"all devices are offline": {func(s site) { s.lose(4, own); s.warn(api.DevicesSilent, own, 1, 2, 3) },
+			"4 devices are offline. Stored messages are safe.", "warning DEVICES_OFFLINE +DEVICES_SILENT $ cistern dismiss; !...."},
+		"devices are silent": {func(s site) { s.warn(api.DevicesSilent, own, 1, 2, 3) },
+			"No messages are arriving. Stored messages are safe.", "warning DEVICES_SILENT $ cistern dismiss; !...."},
+		"no devices yet": {func(s site) { s[0].Report.Devices, s[1].Report.Devices, s[2].Report.Devices = 0, 0, 0 },
+			"All is well. All messages are safe.", "-...."},
 		"dead and rejected": {func(s site) { s.kill(); s.reject("--file") },
 			"g3 is down, and valve-3 is rejected. Stored messages are safe.", dead + "warning DEVICES_REJECTED $ cistern user add USER; g3 warning; !.!.."},
 		"uplink": {func(s site) { s.cut(); s.warn(api.DiskNearlyFull, own, 1) },
@@ -289,5 +305,16 @@ func TestSiteView(t *testing.T) {
 	d.Site = &api.Site{}
 	if got, want := OwnSummary(d).Text, "The site has not formed yet. New messages are rejected."; got != want {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+// Each gateway reports the offline devices of its whole site, so they add up only across sites.
+func TestOfflineDevicesAreCountedOnce(t *testing.T) {
+	a, b := newTestSite("a"), newTestSite("b")
+	a.lose(2, own)
+	b.lose(1, own)
+	want := Stage{"15 devices, 3 offline", "12 connected", api.Warn}
+	if got := NewView(start, "", append(a, b...)).Pipeline.Devices; got != want {
+		t.Errorf("got %+v, want %+v", got, want)
 	}
 }

@@ -38,12 +38,13 @@ type Site struct {
 // Sums are totals over several gateways. A dead gateway's records are not counted, because other gateways
 // lead its partitions.
 type Sums struct {
-	Gateways     int         `json:"gateways"`
-	Alive        int         `json:"alive"`
-	Devices      int64       `json:"devices"` // connected
-	Backlog      api.Backlog `json:"backlog"`
-	Rates        api.Rates   `json:"rates"`
-	EmptySeconds float64     `json:"empty_seconds"` // time to drain the backlog at the current rate; -1 if unknown
+	Gateways       int         `json:"gateways"`
+	Alive          int         `json:"alive"`
+	Devices        int64       `json:"devices"`                   // connected
+	DevicesOffline int64       `json:"devices_offline,omitempty"` // as in api.MQTT
+	Backlog        api.Backlog `json:"backlog"`
+	Rates          api.Rates   `json:"rates"`
+	EmptySeconds   float64     `json:"empty_seconds"` // time to drain the backlog at the current rate; -1 if unknown
 }
 
 // States of a Gateway. They are derived from the reports upstream, and from gossip within a site.
@@ -147,6 +148,7 @@ func newSite(gateways []Gateway, problems []Problem) Site {
 		if g.State == Alive {
 			s.Rates.Add(r.Rates)
 			s.Devices += r.Devices
+			s.DevicesOffline = max(s.DevicesOffline, r.DevicesOffline)
 		}
 		s.Backlog.Add(r.Backlog)
 		s.Streams = append(s.Streams, r.Streams...)
@@ -160,6 +162,7 @@ func (s *Sums) add(o *Sums) {
 	s.Gateways += o.Gateways
 	s.Alive += o.Alive
 	s.Devices += o.Devices
+	s.DevicesOffline += o.DevicesOffline
 	s.Backlog.Add(o.Backlog)
 	s.Rates.Add(o.Rates)
 	if s.EmptySeconds < 0 || o.EmptySeconds < 0 {

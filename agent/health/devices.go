@@ -4,17 +4,17 @@ import (
 	"iter"
 	"slices"
 	"strings"
+	"time"
 
 	"cistern/agent/api"
 	"cistern/bridge/problem"
 	"cistern/bridge/status"
 )
 
-// ListDevices returns the devices whose client id, user, address or rejection reason contains filter,
-// ignoring case.
-func ListDevices(all iter.Seq[status.Device], problems []problem.Problem, filter string) *api.DeviceList {
-	list, rejected := &api.DeviceList{Devices: []api.Device{}}, rejectedDevices(problems)
-	filter = strings.ToLower(filter)
+// ListDevices returns the devices that match q, including those that are known only from their problems.
+func ListDevices(all iter.Seq[status.Device], problems []problem.Problem, q api.DeviceQuery) *api.DeviceList {
+	list, rejected := &api.DeviceList{Time: time.Now().UTC(), Devices: []api.Device{}}, rejectedDevices(problems)
+	q.Filter = strings.ToLower(q.Filter)
 	for d := range all {
 		one := api.Device{Device: d}
 		// A different address means that a second device is using the client id.
@@ -23,10 +23,10 @@ func ListDevices(all iter.Seq[status.Device], problems []problem.Problem, filter
 			one.Rejected, one.RejectedCount = r.Rejected, r.RejectedCount
 			delete(rejected, d.Client)
 		}
-		addDevice(list, &one, filter)
+		addDevice(list, &one, q)
 	}
 	for _, r := range rejected {
-		addDevice(list, r, filter)
+		addDevice(list, r, q)
 	}
 	list.Sort()
 	return list
@@ -61,11 +61,18 @@ func rejectedDevices(problems []problem.Problem) map[string]*api.Device {
 	return all
 }
 
-// addDevice adds d to l if it matches filter, which must be lowercase.
-func addDevice(l *api.DeviceList, d *api.Device, filter string) {
-	if filter != "" && !slices.ContainsFunc([]string{d.Client, d.User, d.Address, d.Rejected}, func(text string) bool {
-		return strings.Contains(strings.ToLower(text), filter)
-	}) {
+// matches reports whether q, whose Filter must be lowercase, selects d.
+func matches(q api.DeviceQuery, d *api.Device) bool {
+	if q.Client != "" && d.Client != q.Client {
+		return false
+	}
+	texts := []string{d.Client, d.User, d.Address, d.Rejected}
+	return q.Filter == "" || slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(strings.ToLower(text), q.Filter) })
+}
+
+// addDevice adds d to l if it matches q.
+func addDevice(l *api.DeviceList, d *api.Device, q api.DeviceQuery) {
+	if !matches(q, d) {
 		return
 	}
 	l.Total++

@@ -2,6 +2,7 @@ package health
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -39,7 +40,7 @@ func TestListDevices(t *testing.T) {
 		"0.0.4":    "meter 10.0.0.4 0",
 		"none":     "",
 	} {
-		list := ListDevices(all, problems, filter)
+		list := ListDevices(all, problems, api.DeviceQuery{Filter: filter})
 		var got []string
 		for _, d := range list.Devices {
 			got = append(got, fmt.Sprintf("%s %s %d", d.Client, d.Address, d.RejectedCount))
@@ -57,7 +58,7 @@ func TestLongListOfDevices(t *testing.T) {
 		for i := range n {
 			yield(status.Device{Client: fmt.Sprintf("d%05d", i*7919%n), Seen: time.Now()})
 		}
-	}, nil, "")
+	}, nil, api.DeviceQuery{})
 	if len(list.Devices) != api.MaxDevices || list.Total != n {
 		t.Fatalf("got %d devices of %d, want %d of %d", len(list.Devices), list.Total, api.MaxDevices, n)
 	}
@@ -65,5 +66,24 @@ func TestLongListOfDevices(t *testing.T) {
 		if want := fmt.Sprintf("d%05d", i); d.Client != want {
 			t.Fatalf("device %d is %s, want %s", i, d.Client, want)
 		}
+	}
+}
+
+// Neither transient clients nor a flood of dead ones push a real device out of the list.
+func TestDevicesWithProblemsComeFirst(t *testing.T) {
+	now := time.Now()
+	all := []status.Device{
+		{Client: "x-left", Absence: status.AbsenceExpected}, {Client: "y-connected", Connected: true},
+		{Client: "z-dead", Absence: status.AbsenceUnexpected, Since: now.Add(-time.Hour)}, {Client: "a-flood", Absence: status.AbsenceUnexpected, Since: now},
+	}
+	for i := range 3 * api.MaxDevices {
+		all = append(all, status.Device{Client: fmt.Sprint("auto-", i), Absence: status.AbsenceTransient})
+	}
+	var got []string
+	for _, d := range ListDevices(slices.Values(all), nil, api.DeviceQuery{}).Devices[:5] {
+		got = append(got, d.Client)
+	}
+	if want := []string{"z-dead", "a-flood", "y-connected", "x-left", "auto-0"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

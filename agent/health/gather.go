@@ -1,8 +1,10 @@
 package health
 
 import (
+	"context"
 	"crypto/sha256"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -12,7 +14,6 @@ import (
 	"cistern/agent/host/process"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/problem"
-	"cistern/bridge/status"
 	"cistern/gossip/base/invariant"
 	"cistern/segstore/vfs"
 )
@@ -43,11 +44,7 @@ func (r *Reporter) Status() *api.Document {
 	for _, err := range r.cfg.Credentials.Problems() {
 		d.MQTT.Problems = append(d.MQTT.Problems, problem.Problem{Kind: problem.FileInvalid, Reason: err.Error()})
 	}
-	received := d.MQTT.Received
-	for i := range d.Sources {
-		received += d.Sources[i].Received
-	}
-	d.MQTT.ReceivedPerSecond = r.received.update(now, received)
+	d.MQTT.ReceivedPerSecond = r.received.update(now, receivedBy(d))
 	if r.cfg.Site == nil {
 		r.cfg.Upstream.Describe(d)
 		d.OpenError = r.cfg.OpenError()
@@ -63,6 +60,15 @@ func (r *Reporter) Status() *api.Document {
 	d.LastReports = r.Reports.lastReportsOfAbsent(d.Site)
 	d.Summary = fleet.OwnSummary(d)
 	return d
+}
+
+// receivedBy returns the number of messages that a gateway has received from devices and external brokers.
+func receivedBy(d *api.Document) int64 {
+	received := d.MQTT.Received
+	for i := range d.Sources {
+		received += d.Sources[i].Received
+	}
+	return received
 }
 
 func (r *Reporter) storageStatus() api.Storage {
@@ -107,12 +113,15 @@ func (r *Reporter) mqttStatus(servers *Servers) api.MQTT {
 }
 
 // Devices implements admin.Gatherer.
-func (r *Reporter) Devices(filter string) *api.DeviceList {
-	servers := r.cfg.Servers()
-	if servers == nil {
-		return ListDevices(func(func(status.Device) bool) {}, nil, filter)
+func (r *Reporter) Devices(ctx context.Context, q api.DeviceQuery) *api.DeviceList {
+	switch servers := r.cfg.Servers(); {
+	case servers == nil:
+		return ListDevices(slices.Values(r.Roster.Offline()), nil, q)
+	case q.Client != "":
+		return ListDevices(slices.Values(servers.MQTT.DeviceDetails(ctx, q.Client)), servers.MQTT.Problems(), q)
+	default:
+		return ListDevices(servers.MQTT.Devices(), servers.MQTT.Problems(), q)
 	}
-	return ListDevices(servers.MQTT.Devices(), servers.MQTT.Problems(), filter)
 }
 
 // reportID returns api.Report.ID. Names are unique within a site, so a member with a new disk keeps its row

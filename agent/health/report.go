@@ -2,6 +2,7 @@
 // api.Document (gather.go) and derives the warnings from it (warnings.go and package warn). It also predicts
 // when the disk will be full (forecast.go), inspects the board, and shows the most severe warning on the
 // board's LED (board.go). [Reports] sends a summary upstream and keeps the site's history for the web UI.
+// It also exchanges the roster of devices with the site's other gateways (roster.go).
 //
 // The package only reads from the other components.
 package health
@@ -25,6 +26,7 @@ import (
 	"cistern/bridge/kafka/broker"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/retained"
+	"cistern/bridge/mqtt/roster"
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/status"
 	"cistern/firmware/board"
@@ -103,6 +105,7 @@ type Servers struct {
 // Reporter builds a gateway's status. It is safe for concurrent use.
 type Reporter struct {
 	Reports *Reports
+	Roster  *roster.Roster // the MQTT server must record its clients here
 
 	cfg        Config
 	config     *config.Config
@@ -119,7 +122,7 @@ type Reporter struct {
 
 // New returns a Reporter.
 func New(c Config) *Reporter {
-	r := &Reporter{cfg: c, config: c.File, store: c.Store, health: c.Health}
+	r := &Reporter{cfg: c, config: c.File, store: c.Store, health: c.Health, Roster: roster.New(c.File.Gateway.Name)}
 	r.Reports = newReports(&r.cfg, r.Status)
 	return r
 }
@@ -129,6 +132,9 @@ func (r *Reporter) Start(start part.StartFunc) {
 	r.cfg.Incidents.Restore(r.storedIncidents())
 	start(part.Reports, r.Reports.run)
 	start(part.Board, r.inspectBoard)
+	if r.cfg.Site != nil {
+		start(part.Roster, r.syncRoster)
+	}
 }
 
 // Poll updates the warnings and the LED, and triggers a report if the warnings have changed. It must be
@@ -136,6 +142,7 @@ func (r *Reporter) Start(start part.StartFunc) {
 func (r *Reporter) Poll() {
 	r.saveIncidents()
 	d := r.Status()
+	r.Roster.Poll(receivedBy(d))
 	r.cfg.Board.Show(patternOf(d.Health))
 	r.Reports.check(d)
 }

@@ -30,6 +30,7 @@ func (r *Reporter) warn(d *api.Document) {
 	warn.CheckSiteConfig(h, d.SiteConfig)
 	warn.CheckDownlink(h, d)
 	warn.CheckDevices(h, &d.MQTT)
+	warn.CheckRoster(h, &d.MQTT, r.Roster)
 	d.Health = h.Active()
 }
 

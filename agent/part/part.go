@@ -37,6 +37,7 @@ var (
 	CommandReader   = ID{name: "command reader", stage: Servers, cancelEarly: true}
 	Kafka           = ID{name: "kafka", stage: Servers, cancelEarly: true}
 	Reports         = ID{name: "reports", stage: Servers, cancelEarly: true}
+	Roster          = ID{name: "roster", stage: Servers, cancelEarly: true}
 	Relay           = ID{name: "relay", stage: Servers}
 	Retained        = ID{name: "retained messages", stage: Servers}
 

@@ -533,6 +533,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: devices are rejected"
           description: "Fix the device's credentials or TLS setup; the warning clears when it connects, or in ten minutes. If its password is lost, a new one locks out all who use the old one: `cistern user add USER`. `cistern status` has the details."
+      - alert: CisternDevicesOffline
+        expr: cistern_warning{code="DEVICES_OFFLINE"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: devices are offline"
+          description: "Check their power and network; the warning clears when they reconnect, or after a week. If they are retired: `cistern dismiss`. `cistern status` has the details."
+      - alert: CisternDevicesSilent
+        expr: cistern_warning{code="DEVICES_SILENT"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: no messages are arriving"
+          description: "Check that the devices are running and can reach the gateways; the warning clears with the next message. If they were stopped on purpose: `cistern dismiss`. `cistern status` has the details."
       - alert: CisternAccessRevoked
         expr: cistern_warning{code="ACCESS_REVOKED"} == 1
         for: 15m

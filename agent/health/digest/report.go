@@ -24,6 +24,7 @@ func NewReport(d *api.Document, next time.Duration) *api.Report {
 		Uplink:  d.Uplink.State, Upstream: d.Uplink.Kind, Devices: d.MQTT.Clients, FreeBytes: d.Storage.FreeBytes, Forecast: d.Storage.Forecast,
 		Rates: api.Rates{Received: roundRate(d.MQTT.ReceivedPerSecond), Drained: roundRate(d.Uplink.RecordsPerSecond), DrainedBytes: roundRate(d.Uplink.BytesPerSecond)},
 	}
+	r.DevicesOffline = d.MQTT.DevicesOffline
 	addStreams(r, d)
 	r.Durability = Durability(d)
 	r.Left = d.Site.Names(func(m *api.Member) bool { return m.State == api.MemberLeft })

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
+	"cistern/bridge/mqtt/roster"
 	"cistern/bridge/problem"
 	"cistern/gossip/base/human"
 )
@@ -35,6 +36,34 @@ func CheckDevices(h *Health, m *api.MQTT) {
 		h.Update(code, len(all) > 0, "%s", strings.Join(all, "; "))
 		h.SetSubject(code, subject)
 	}
+}
+
+// CheckRoster sets and clears the warnings about devices that have stopped, and sets m.DevicesOffline.
+func CheckRoster(h *Health, m *api.MQTT, r *roster.Roster) {
+	total, first := r.Missing(problemsShown)
+	m.DevicesOffline = int64(total)
+	var all []string // without ages, so that all gateways of a site have the same detail
+	var subject api.Subject
+	for _, d := range first {
+		name := human.Shorten(human.Printable(d.Client), api.MaxReportName)
+		reason, _, _ := strings.Cut(d.LastDisconnect.Reason, ":")
+		if d.SleepSeconds > 0 {
+			reason = "usually back within " + human.Seconds(float64(d.SleepSeconds))
+		}
+		all = append(all, fmt.Sprintf("%s (%s)", name, reason))
+		if total == 1 {
+			subject.Device = name
+		}
+	}
+	if more := total - len(first); more > 0 {
+		all = append(all, fmt.Sprintf("and %s more in `cistern devices`", human.Count(more)))
+	}
+	h.Update(api.DevicesOffline, total > 0, "%s", strings.Join(all, ", "))
+	h.SetSubject(api.DevicesOffline, subject)
+
+	length, usual, silent := r.Silence()
+	h.Update(api.DevicesSilent, silent, "none for %s, although this site rarely pauses for more than %s",
+		human.Age(length.Truncate(time.Minute)), human.Age(usual.Round(5*time.Second)))
 }
 
 // problemText describes a problem in one sentence.

@@ -1,12 +1,14 @@
 package warn
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"cistern/agent/api"
+	"cistern/bridge/mqtt/roster"
 	"cistern/bridge/problem"
 )
 
@@ -54,4 +56,34 @@ func TestDeviceWarningWithManyDevices(t *testing.T) {
 	if !strings.Contains(detail, "press-2") || strings.Contains(detail, "press-3") || !strings.HasSuffix(detail, "; and 2 more in `cistern status --json`") {
 		t.Errorf("got %q, want three devices and the number of the others", detail)
 	}
+}
+
+func TestDevicesThatHaveStopped(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, h := roster.New("g1"), &Health{}
+		check := func(offline int64, want ...string) {
+			t.Helper()
+			var m api.MQTT
+			CheckRoster(h, &m, r)
+			var got []string
+			for _, w := range h.Active() {
+				got = append(got, string(w.Code)+" "+w.Detail)
+			}
+			if !slices.Equal(got, want) || m.DevicesOffline != offline {
+				t.Errorf("got %d offline and %q, want %d and %q", m.DevicesOffline, got, offline, want)
+			}
+		}
+		press := r.Connect(roster.Client{ID: "press-7"})
+		r.Publish(press, []byte("temp"))
+		for i := range int64(10) {
+			time.Sleep(5 * time.Second)
+			r.Poll(i)
+		}
+		check(0)
+		r.Disconnect(press, roster.End{Reason: "connection lost: more"})
+		time.Sleep(2 * time.Minute)
+		check(1, "DEVICES_OFFLINE press-7 (connection lost)", "DEVICES_SILENT none for 2m, although this site rarely pauses for more than 5s")
+		r.Dismiss()
+		check(0)
+	})
 }

@@ -166,7 +166,9 @@ func (s *fakeSite) Status() *api.Document {
 }
 
 // Devices implements admin.Gatherer.
-func (s *fakeSite) Devices(string) *api.DeviceList { return new(api.DeviceList) }
+func (s *fakeSite) Devices(context.Context, api.DeviceQuery) *api.DeviceList {
+	return new(api.DeviceList)
+}
 
 // Tail implements admin.Gatherer.
 func (s *fakeSite) Tail(context.Context, api.TailQuery, func(*api.TailRecord) error) error {

@@ -151,20 +151,31 @@ func (p *plant) Status() *api.Document {
 }
 
 // Devices implements admin.Gatherer.
-func (p *plant) Devices(filter string) *api.DeviceList {
+func (p *plant) Devices(_ context.Context, q api.DeviceQuery) *api.DeviceList {
 	now := time.Now()
 	return health.ListDevices(func(yield func(status.Device) bool) {
 		for n := range 121 {
 			name := fmt.Sprintf("press-%d", n+1)
 			d := status.Device{Client: name, User: "press", Address: fmt.Sprintf("10.0.0.%d", n+11), Connected: n%17 != 3, Seen: now.Add(-time.Duration(n%9) * time.Second), Rate: float64(n%5) / 3}
+			d.Since, d.Protocol, d.KeepAliveSeconds, d.Persistent = now.Add(-9*time.Hour), "3.1.1", 60, true
 			if !d.Connected {
-				d.Address, d.Seen = "", now.Add(-3*time.Hour)
+				d.Seen, d.Absence, d.LastGateway = now.Add(-3*time.Hour), status.AbsenceExpected, "gateway-2"
+				d.LastDisconnect = status.Disconnect{Time: d.Seen, Reason: "clean disconnect"}
+			}
+			if name == "press-4" {
+				d.Absence, d.LastDisconnect.Reason = status.AbsenceUnexpected, "keep-alive timeout: it sent nothing for 1.5 times its keep alive"
+			}
+			if q.Client != "" {
+				d.Session = &status.Session{Subscriptions: []status.Subscription{{Filter: "bremen/<b>press</b>/#", QoS: 1}}, Queued: 1204}
+			}
+			if q.Client != "" && d.Connected {
+				d.Session.Queued, d.Session.Incomplete = 0, true
 			}
 			if !yield(d) {
 				return
 			}
 		}
-	}, []problem.Problem{{Kind: problem.DevicesRejected, Client: "valve-3", User: "valve-3", Address: "10.0.0.217", Reason: "wrong password", Count: 12, Last: now.Add(-20 * time.Second)}}, filter)
+	}, []problem.Problem{{Kind: problem.DevicesRejected, Client: "valve-3", User: "valve-3", Address: "10.0.0.217", Reason: "wrong password", Count: 12, Last: now.Add(-20 * time.Second)}}, q)
 }
 
 // Tail implements admin.Gatherer.
