@@ -3,8 +3,10 @@
 import {field, fill, list, setText, showText} from './dom.js'
 import {get, repeat} from './server.js'
 import * as human from './human.js'
+import {age, deviceLink, showDevice, showState} from './device.js'
 
-const rowsMax = 5 // devices that are shown at first
+const rowsMax = 5         // devices that are shown at first
+const problemRowsMax = 20 // or this many, if they have problems
 
 const section = document.getElementById('devices')
 const filter = section.querySelector('input')
@@ -22,6 +24,7 @@ more.addEventListener('click', () => {
 export function showDevices() {
   section.hidden = false
   update ??= repeat(5000, search)
+  showDevice()
 }
 
 async function search() {
@@ -34,18 +37,18 @@ async function search() {
   }
 }
 
-function show({devices, total, unreachable}, wanted) {
-  const shown = showsAll ? devices : devices.slice(0, rowsMax)
-  list(section.querySelector('tbody'), shown, d => `${d.client} ${d.gateway} ${d.user} ${d.address}`, 'device-row', (row, d) => {
-    field(row, 'state').dataset.severity = d.rejected ? 'warning' : d.connected ? '' : 'info'
+function show({time, devices, total, unreachable}, wanted) {
+  const problems = devices.filter(d => d.rejected || d.absence === 'unexpected').length
+  const shown = showsAll ? devices : devices.slice(0, Math.max(rowsMax, Math.min(problems, problemRowsMax)))
+  list(section.querySelector('tbody'), shown, d => JSON.stringify([d.client, d.user, d.gateway, d.rejected && d.address]), 'device-row', (row, d) => {
+    showState(row, d, time)
+    if (d.client) field(row, 'client').href = deviceLink(d)
     fill(row, {
       client: d.client || '(no client id)',
-      state: d.connected ? 'connected' : d.rejected ? 'rejected' : 'offline',
-      rejected: d.rejected && (d.rejected_count > 1 ? `${d.rejected}, ${human.plural(d.rejected_count, 'time')}` : d.rejected),
-      gateway: d.gateway ?? '-',
+      gateway: d.gateway ?? d.last_gateway ?? '-',
       user: d.user ?? '-',
       address: d.address ?? '-',
-      seen: d.seen ? `${human.since(d.seen)} ago` : '-',
+      seen: d.seen ? `${age(d.seen, time)} ago` : '-',
       rate: d.connected ? human.rate(d.rate) : '-',
       qos: d.qos?.join(', ') ?? '-',
     })
@@ -53,7 +56,7 @@ function show({devices, total, unreachable}, wanted) {
   setText(field(section, 'count'), human.count(total))
   showText(more, devices.length > shown.length && `Show ${total > devices.length ? 'the first' : 'all'} ${human.count(devices.length)}`)
   showText(field(section, 'note'), [
-    !devices.length && `No ${wanted ? 'such ' : ''}device is connected, was rejected, or has a session.`,
-    unreachable && `No response from ${unreachable.join(', ')}: devices there are not listed.`,
+    !devices.length && `No ${wanted ? 'such ' : ''}device is connected, offline or rejected.`,
+    unreachable && `No response from ${unreachable.join(', ')}: devices connected there are not listed.`,
   ].filter(Boolean).join(' '))
 }

@@ -1,0 +1,39 @@
+package main
+
+import (
+	"testing"
+
+	"github.com/chromedp/chromedp"
+	"github.com/chromedp/chromedp/kb"
+)
+
+// TestDeviceDetails opens a dead device with the keyboard, and others by their links.
+func TestDeviceDetails(t *testing.T) {
+	b := open(t, start(t, 3))
+	const row, dialog = "#devices tbody tr:nth-child(2)", `document.querySelector("#device")`
+	b.awaitText(row, "offline since ")
+	b.awaitText(row, "keep-alive timeout")
+	b.do(chromedp.Focus(chromedp.CSS(row+" a")), chromedp.KeyEvent(kb.Enter))
+	for _, text := range []string{"press-4", "keep-alive timeout: it sent nothing", "MQTT 3.1.1", "persistent", "bremen/<b>press</b>/#", "QoS 1"} {
+		b.awaitText("#device", text)
+	}
+	b.awaitText("#device [data-field=queued]", "1,204")
+	for _, scheme := range []string{"light", "dark"} {
+		b.show(scheme, 320, 740)
+		b.await(dialog + ".scrollWidth <= " + dialog + ".clientWidth && " + dialog + ".getBoundingClientRect().right <= innerWidth")
+		if texts := eval[[]string](b, faint); len(texts) > 0 {
+			t.Errorf("%s: too little contrast in %q", scheme, texts)
+		}
+	}
+	b.do(chromedp.KeyEvent(kb.Escape))
+	b.await(`!location.hash && document.activeElement.innerText === "press-4"`)
+	eval[int](b, "history.back(), 0")
+	b.await(dialog + ".open")
+
+	eval[int](b, `location.hash = "device=press-2", 0`)
+	b.awaitText("#device", "connected since ")
+	b.awaitText("#device [data-field=queued]", "unknown")
+	eval[int](b, `location.hash = "device=nothing", 0`)
+	b.awaitText("#device", "No such device")
+	b.check()
+}
