@@ -198,7 +198,10 @@ func (e *exposition) replication(r *api.Replication, labels []string) {
 	e.Add("cistern_partition_isr", "In-sync replicas of the partition.", len(r.ISR), labels...)
 	e.Add("cistern_partition_under_replicated", "1 while a replica of the partition is out of sync.", r.UnderReplicated, labels...)
 	for _, f := range r.Followers {
-		e.Add("cistern_follower_lag_records", "Records that a follower of this gateway does not have yet.", f.Lag, append(labels, "follower", f.Name)...)
+		if f.Lag >= 0 {
+			e.Add("cistern_follower_lag_records", "Records that a follower of this gateway does not have yet. An upper bound if it has not fetched since the last election. Absent if unknown.",
+				f.Lag, append(labels, "follower", f.Name)...)
+		}
 	}
 }
 

@@ -134,20 +134,29 @@ const (
 	RoleFollower = "follower"
 )
 
-// Follower describes how far a follower is behind its leader.
+// Follower describes how far a follower is behind its leader. A follower that has not fetched from this leader,
+// for example because it died before the election, has an upper bound as its lag, or an unknown one.
 type Follower struct {
-	Name     string  `json:"name"`
-	Lag      int64   `json:"lag_records"`
-	CaughtUp float64 `json:"caught_up_seconds"` // time since it was last caught up; -1 if it never was
+	Name       string  `json:"name"`
+	Lag        int64   `json:"lag_records"`                  // -1 if it is unknown
+	LagIsBound bool    `json:"lag_is_upper_bound,omitempty"` // it lacks at most Lag records
+	CaughtUp   float64 `json:"caught_up_seconds"`            // time since it was last caught up; -1 if that is unknown
 }
 
-// MaxLag returns the highest lag of a follower in records, or -1 if no follower is known.
-func (r *Replication) MaxLag() int64 {
-	lag := int64(-1)
-	for _, f := range r.Followers {
-		lag = max(lag, f.Lag)
+// LagText returns the highest lag of a follower for display: "17", "≤17" or "unknown". It returns "" if no
+// follower is known.
+func (r *Replication) LagText() string {
+	if len(r.Followers) == 0 {
+		return ""
 	}
-	return lag
+	if slices.ContainsFunc(r.Followers, func(f Follower) bool { return f.Lag < 0 }) {
+		return "unknown"
+	}
+	worst := slices.MaxFunc(r.Followers, func(a, b Follower) int { return cmp.Compare(a.Lag, b.Lag) })
+	if worst.LagIsBound {
+		return "≤" + human.Count(worst.Lag)
+	}
+	return human.Count(worst.Lag)
 }
 
 // Parked counts the records that wait on this gateway for the leader of their partition.

@@ -32,14 +32,21 @@ func TestSiteHelpers(t *testing.T) {
 	if d.Site.Member("c").State != api.MemberDead || d.Site.Member("x") != nil {
 		t.Error("Member returned the wrong member")
 	}
-	if lag := d.Streams[0].Partitions[0].MaxLag(); lag != 17 {
-		t.Errorf("MaxLag: got %d, want 17", lag)
-	}
-	if lag := d.Streams[0].Partitions[1].MaxLag(); lag != -1 {
-		t.Errorf("MaxLag without followers: got %d, want -1", lag)
-	}
 	d.Streams = append(d.Streams, api.Stream{Parked: &api.Parked{2, 20, 4, 5, ""}}, api.Stream{Parked: &api.Parked{2, 20, 4, 6, "no leader"}}, api.Stream{})
 	if got := d.ParkedTotal(); got != (api.Parked{4, 40, 8, 6, "no leader"}) {
 		t.Errorf("ParkedTotal: got %+v, want the sum of both streams", got)
+	}
+}
+
+func TestLagText(t *testing.T) {
+	for want, followers := range map[string][]api.Follower{
+		"":        nil,
+		"1,700":   {{Lag: 3, LagIsBound: true}, {Lag: 1700}},
+		"≤17":     {{Lag: 3}, {Lag: 17, LagIsBound: true}},
+		"unknown": {{Lag: 3}, {Lag: -1}},
+	} {
+		if got := (&api.Replication{Followers: followers}).LagText(); got != want {
+			t.Errorf("%+v: got %q, want %q", followers, got, want)
+		}
 	}
 }

@@ -61,7 +61,7 @@ var cells = map[string]func(p *partitionJSON) string{
 	"REPLICAS":  func(p *partitionJSON) string { return strings.Join(p.Replicas, ", ") },
 	"ISR":       func(p *partitionJSON) string { return strings.Join(p.ISR, ", ") },
 	"IN SYNC":   inSyncCell,
-	"LAG":       lagCell,
+	"LAG":       func(p *partitionJSON) string { return p.LagText() },
 	"START":     func(p *partitionJSON) string { return human.Count(p.StartOffset) },
 	"HW":        func(p *partitionJSON) string { return human.Count(p.HighWatermark) },
 	"END":       func(p *partitionJSON) string { return human.Count(p.EndOffset) },
@@ -133,13 +133,6 @@ func inSyncCell(p *partitionJSON) string {
 		return ""
 	}
 	return fmt.Sprintf("%d of %d", len(p.ISR), len(p.Replicas))
-}
-
-func lagCell(p *partitionJSON) string {
-	if lag := p.MaxLag(); lag >= 0 {
-		return human.Count(lag)
-	}
-	return ""
 }
 
 // unreportedReason returns the reason for a partition's state, or "" if a warning already reports it.

@@ -185,9 +185,9 @@ func (s *Partitions) describeView(p *api.Partition, v *replica.View, image *meta
 	r.MaybeAcked, r.Diverged = v.MaybeAcked, v.Diverged
 	r.Truncated, r.FetchError, r.MissingRecords, r.Stopped = v.Truncated, v.FetchError, (*api.MissingRange)(v.Starved), v.Broken
 	for _, f := range v.Followers {
-		one := api.Follower{Name: image.NameOf(f.Node), Lag: f.Lag, CaughtUp: -1}
-		if f.Incarnation != 0 && f.Incarnation < image.Incarnation(f.Node) { // it has restarted, perhaps with an empty disk
-			one.Lag = p.EndOffset
+		one := api.Follower{Name: image.NameOf(f.Node), Lag: f.Lag, LagIsBound: f.LagIsBound, CaughtUp: -1}
+		if f.Incarnation < image.Incarnation(f.Node) { // it has restarted, perhaps with an empty disk
+			one.Lag, one.LagIsBound = -1, false
 		}
 		if f.CaughtUp > 0 {
 			one.CaughtUp = max(0, s.Replicas.Since(f.CaughtUp).Seconds())

@@ -107,6 +107,8 @@ type Partition struct {
 	undo           *truncationUndo // nil once the last truncation is known to be on disk
 	resetProducers []byte          // the encoded producer table to install when the pending reset completes
 
+	knownEnds map[metadata.NodeID]knownEnd // only for Status; no decision depends on it
+
 	leaderState   // valid while role is RoleLeader
 	followerState // valid while role is RoleFollower
 }
@@ -233,6 +235,7 @@ func (p *Partition) Registered(incarnation uint64) { p.incarnation = incarnation
 // ApplyImage applies the partition's state from a metadata image. A nil state means that no replica is
 // assigned to this gateway. A state older than the current one is ignored.
 func (p *Partition) ApplyImage(now time.Duration, state *metadata.PartitionState, incarnation func(metadata.NodeID) uint64, minInsync int) Effects {
+	p.rememberEnds()
 	if state == nil {
 		p.hasState, p.state = false, metadata.PartitionState{}
 		return p.updateRole(now)
@@ -736,7 +739,7 @@ func (p *Partition) assertReplicated() {
 // ResetHighWatermark moves the high watermark back to the log's start offset. It is called when an unclean
 // election has replaced the records that the stored high watermark referred to, so that it is unknown which
 // of the new records are committed. Normal replication then raises it again.
-func (p *Partition) ResetHighWatermark() { p.hw = p.log.StartOffset() }
+func (p *Partition) ResetHighWatermark() { p.hw, p.knownEnds = p.log.StartOffset(), nil }
 
 // ---- Leader: ISR changes ----
 //

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"maps"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -21,12 +22,15 @@ type Status struct {
 
 // FollowerStatus is a follower's progress as seen by the leader.
 type FollowerStatus struct {
-	Node     metadata.NodeID
-	Lag      int64         // number of offsets by which it trails the leader
-	CaughtUp time.Duration // when it was last known to have reached the leader's end
+	Node metadata.NodeID
+	// Lag is the number of offsets by which it trails the leader, or -1 if that is unknown. It is exact once
+	// the follower has fetched in this leader epoch. Until then it is at best an upper bound.
+	Lag        int64
+	LagIsBound bool
+	CaughtUp   time.Duration // when it was last known to have reached the leader's end; 0 if it has not fetched
 
-	// Incarnation identifies the follower process that Lag refers to. It is 0 until the follower's first
-	// request. The partition learns of a new incarnation later than the gateway's metadata does.
+	// Incarnation identifies the follower process that Lag refers to. The partition learns of a new
+	// incarnation later than the gateway's metadata does.
 	Incarnation uint64
 }
 
@@ -37,12 +41,56 @@ func (p *Partition) Status() Status {
 	if p.role == RoleLeader {
 		s.MaybeAcked = max(0, p.epochStart-p.hw)
 	}
-	end := p.log.UnsyncedOffset()
 	for n, f := range p.followers {
-		s.Followers = append(s.Followers, FollowerStatus{Node: n, Lag: end - max(f.end, 0), CaughtUp: f.lastCaughtUp, Incarnation: f.incarnation})
+		s.Followers = append(s.Followers, p.followerStatus(n, f))
 	}
 	slices.SortFunc(s.Followers, func(a, b FollowerStatus) int { return int(a.Node) - int(b.Node) })
 	return s
+}
+
+func (p *Partition) followerStatus(n metadata.NodeID, f *followerProgress) FollowerStatus {
+	end := p.log.UnsyncedOffset()
+	if f.end >= 0 {
+		return FollowerStatus{Node: n, Lag: end - f.end, CaughtUp: f.lastCaughtUp, Incarnation: f.incarnation}
+	}
+	s := FollowerStatus{Node: n, Lag: -1, Incarnation: p.incarnations[n]}
+	if known, ok := p.knownEnds[n]; ok && known.incarnation == s.Incarnation { // a new process may have an empty disk
+		s.Lag = max(0, end-known.end)
+		s.LagIsBound = s.Lag > 0
+	}
+	return s
+}
+
+// knownEnd is an offset below which one incarnation of another replica is known to have every record.
+type knownEnd struct {
+	incarnation uint64
+	end         int64
+}
+
+// rememberEnds saves what this gateway knows about the logs of the other replicas, before an election discards
+// it. A dead replica never tells a new leader where its log ends.
+//
+// A leader knows the ends of its followers, and a follower knows that its leader has the committed records. A
+// follower knows nothing about other followers: its copy of the ISR can be older than its high watermark.
+func (p *Partition) rememberEnds() {
+	maps.DeleteFunc(p.knownEnds, func(n metadata.NodeID, _ knownEnd) bool {
+		advancesUnseen := p.role == RoleFollower && p.state.InISR(n)
+		return advancesUnseen || !p.state.IsReplica(n)
+	})
+	remember := func(n metadata.NodeID, incarnation uint64, end int64) {
+		if p.knownEnds == nil {
+			p.knownEnds = map[metadata.NodeID]knownEnd{}
+		}
+		p.knownEnds[n] = knownEnd{incarnation, min(end, p.hw)} // later records may be truncated
+	}
+	if p.role == RoleFollower {
+		remember(p.state.Leader, p.incarnations[p.state.Leader], p.hw)
+	}
+	for n, f := range p.followers {
+		if f.end >= 0 {
+			remember(n, f.incarnation, f.end)
+		}
+	}
 }
 
 // Role, LeaderEpoch and HighWatermark return the partition's current values.

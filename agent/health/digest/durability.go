@@ -106,6 +106,9 @@ func lackingCopies(d *api.Document, p *api.Partition, complete []string) (few, o
 	backlog := p.Backlog.Records + p.MaybeAcked
 	lacking := make([]int64, len(complete)) // for each copy, the number of records that it lacks
 	for _, f := range p.Followers {
+		if f.Lag < 0 || f.LagIsBound {
+			continue // it counts as lacking the whole backlog
+		}
 		if isReachable(d.Site, f.Name) && !slices.Contains(complete, f.Name) {
 			unacknowledged := p.EndOffset - p.HighWatermark - p.MaybeAcked
 			lacking = append(lacking, min(max(0, f.Lag-unacknowledged), backlog))

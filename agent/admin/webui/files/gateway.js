@@ -76,6 +76,14 @@ function show(d) {
   list(document.querySelector('#partitions tbody'), partitions, p => p.name, 'partition-row', (row, p) => showPartition(row, p, d))
 }
 
+// lagText returns the highest lag of the followers, as api.Replication.LagText does.
+function lagText(followers) {
+  if (!followers?.length) return '-'
+  if (followers.some(f => f.lag_records < 0)) return 'unknown'
+  const worst = followers.reduce((a, b) => b.lag_records > a.lag_records ? b : a)
+  return (worst.lag_is_upper_bound ? '≤' : '') + human.count(worst.lag_records)
+}
+
 // showPartition leaves out what this gateway does not know: followers and drains are known only where they are.
 function showPartition(row, p, d) {
   const isHere = !d.site || p.role
@@ -90,7 +98,7 @@ function showPartition(row, p, d) {
     reason: p.error,
     leader: p.leader || '-',
     isr: p.replicas ? `${p.isr?.length ?? 0} of ${p.replicas.length}` : '-',
-    lag: p.followers?.length ? human.count(Math.max(...p.followers.map(f => f.lag_records))) : '-',
+    lag: lagText(p.followers),
     records: isHere ? human.count(p.backlog.records) : '-',
     oldest: isHere ? human.seconds(p.backlog.oldest_seconds) : '-',
     rate: isDrainedHere ? human.rate(p.records_per_second) : '-',
