@@ -118,7 +118,7 @@ func TestWarningRules(t *testing.T) {
 			name += word[:1] + strings.ToLower(word[1:])
 		}
 		fmt.Fprintf(&rules, `      - alert: %s
-        expr: cistern_warning{code=%q} == 1
+        expr: cistern_warning{code=%q} == 1 unless on (report_key) cistern_info{report_key!=""}
         for: %s
         labels: {severity: %s}
         annotations:

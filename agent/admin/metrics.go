@@ -5,6 +5,7 @@ import (
 	"io"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/VictoriaMetrics/metrics"
 
@@ -64,7 +65,11 @@ func WriteMetrics(w io.Writer, d *api.Document, sets ...*metrics.Set) error {
 }
 
 func (e *exposition) gateway(d *api.Document) {
-	e.Add("cistern_info", "Always 1; the labels identify the gateway.", 1, "name", d.Gateway.Name, "site", d.Gateway.Site, "version", d.Gateway.Version)
+	e.Add("cistern_info", "Always 1; the labels identify the gateway.", 1, "name", d.Gateway.Name, "site", d.Gateway.Site, "version", d.Gateway.Version,
+		digest.KeyLabel, api.ReportKey(d.Gateway.Site, d.Gateway.Name, d.Gateway.ID))
+	report := digest.NewReport(d, time.Minute)
+	digest.AddBacklogMetrics(&e.Exposition, report)
+	digest.AddReportMetrics(&e.Exposition, report)
 	e.Add("cistern_uptime_seconds", "Time since the gateway started.", d.Gateway.UptimeSeconds)
 	for _, w := range api.Warnings { // including inactive ones, so that alerts can refer to every code
 		on := slices.ContainsFunc(d.Health, func(a api.ActiveWarning) bool { return a.Code == w.Code })

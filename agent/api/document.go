@@ -194,6 +194,15 @@ type Process struct {
 	CPUSeconds     float64 `json:"cpu_seconds"`
 }
 
+// Received returns the number of messages from devices and external brokers since the process started.
+func (d *Document) Received() int64 {
+	received := d.MQTT.Received
+	for i := range d.Sources {
+		received += d.Sources[i].Received
+	}
+	return received
+}
+
 // BacklogTotal returns the sum over all streams.
 func (d *Document) BacklogTotal() Backlog {
 	total := Backlog{OldestSeconds: -1}

@@ -44,20 +44,25 @@ type Report struct {
 	SiteOnly    []string       `json:"site_only,omitempty"`    // streams that are never sent upstream; at most MaxReportStreams
 	Durability  Durability     `json:"durability,omitzero"`
 	Rates       Rates          `json:"rates"`
+	Counters    *Counters      `json:"counters,omitempty"` // nil from versions that also lack OutOfSync, BacklogPercent and MemoryBytes
 	Uplink      string         `json:"uplink"`             // as in status.Uplink.State
 	Upstream    string         `json:"upstream,omitempty"` // as in status.Uplink.Kind
 	Devices     int64          `json:"devices"`            // connected MQTT clients
 
-	Leads           int      `json:"leads"`                      // number of partitions that it leads
-	UnderReplicated int      `json:"under_replicated,omitempty"` // among the partitions that this gateway is responsible for
-	Leaderless      int      `json:"leaderless,omitempty"`       // likewise
-	Unreachable     []string `json:"unreachable,omitempty"`      // gateways of the site that this one can't reach
-	Left            []string `json:"left,omitempty"`             // gateways of the site that were shut down deliberately
+	Leads           int      `json:"leads"`                          // number of partitions that it leads
+	UnderReplicated int      `json:"under_replicated,omitempty"`     // among the partitions that this gateway is responsible for
+	OutOfSync       int      `json:"replicas_out_of_sync,omitempty"` // replicas of those partitions
+	Leaderless      int      `json:"leaderless,omitempty"`           // likewise
+	Unreachable     []string `json:"unreachable,omitempty"`          // gateways of the site that this one can't reach
+	Left            []string `json:"left,omitempty"`                 // gateways of the site that were shut down deliberately
 
-	FreeBytes    int64    `json:"free_bytes"` // on the journal's file system
-	Forecast     Forecast `json:"forecast,omitzero"`
-	DiskLifeUsed *float64 `json:"disk_life_used_percent,omitempty"` // percent; nil if the disk does not report it
-	Celsius      *float64 `json:"celsius,omitempty"`                // of the hottest sensor; nil without a sensor
+	FreeBytes         int64    `json:"free_bytes"`                    // on the journal's file system
+	BacklogPercent    float64  `json:"backlog_percent,omitempty"`     // Storage.BacklogBytes of Storage.CapacityBytes
+	DailyWrittenBytes int64    `json:"daily_written_bytes,omitempty"` // to the journal's disk; 0 if unknown
+	MemoryBytes       int64    `json:"memory_bytes,omitempty"`        // RSS
+	Forecast          Forecast `json:"forecast,omitzero"`
+	DiskLifeUsed      *float64 `json:"disk_life_used_percent,omitempty"` // percent; nil if the disk does not report it
+	Celsius           *float64 `json:"celsius,omitempty"`                // of the hottest sensor; nil without a sensor
 
 	Changes []configdata.Outcome `json:"config_changes,omitempty"` // as in SiteConfigState
 
@@ -85,6 +90,15 @@ func (r *Rates) Add(o Rates) {
 	r.Received += o.Received
 	r.Drained += o.Drained
 	r.DrainedBytes += o.DrainedBytes
+}
+
+// Counters are totals, from which a reader can compute what happened between two reports. All but Discarded restart
+// with the process.
+type Counters struct {
+	Received         int64 `json:"received"` // as in Rates
+	Drained          int64 `json:"drained"`
+	ConnectsRejected int64 `json:"connects_rejected,omitempty"`
+	Discarded        int64 `json:"discarded,omitempty"` // undrained records that this gateway's replicas lost or dropped
 }
 
 // Key returns the key of the report's record.

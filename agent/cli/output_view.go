@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sort"
 	"strings"
+	"time"
 
 	"cistern/agent/api"
 	"cistern/agent/config/configdata"
@@ -34,6 +35,7 @@ func showSummary(b *strings.Builder, p colors, v *fleet.View) {
 	}
 	if len(v.Gateways) > 0 {
 		showPipeline(b, p, &v.Pipeline)
+		showOffline(b, v)
 	}
 	for i := range v.Problems {
 		showProblem(b, p, &v.Problems[i])
@@ -58,6 +60,28 @@ func showPipeline(b *strings.Builder, p colors, w *fleet.Pipeline) {
 		writeLine(b, "%s", human.Printable(w.Buffer))
 	}
 }
+
+// showOffline prints since when all gateways are offline, and which figures are only the last known ones.
+func showOffline(b *strings.Builder, v *fleet.View) {
+	text := v.Pipeline.LastKnown
+	if since := v.Total.OfflineSince; !since.IsZero() {
+		text = "Offline since " + timeOfDay(since, v.Time) + ". " + text
+	}
+	if text != "" {
+		fmt.Fprintln(b, strings.Join(wrap(strings.TrimSpace(text), screenWidth), "\n"))
+	}
+}
+
+// timeOfDay returns t in the local time zone: "14:07", or "Dec 24 14:07" if now is on another day.
+func timeOfDay(t, now time.Time) string {
+	if t, now = t.Local(), now.Local(); t.Format(time.DateOnly) == now.Format(time.DateOnly) {
+		return t.Format("15:04")
+	}
+	return t.Format("Jan 2 15:04")
+}
+
+// lastKnownMark follows a figure from a gateway that is not reporting.
+const lastKnownMark = "*"
 
 // showProblem prints a problem with its details, consequences and hint.
 func showProblem(b *strings.Builder, p colors, problem *fleet.Problem) {
@@ -107,7 +131,7 @@ func showFleet(b *strings.Builder, p colors, v *fleet.View, wide bool) {
 	if v.Site != "" || wide {
 		showGateways(b, v, wide)
 	} else {
-		showSites(b, v.Sites)
+		showSites(b, v.Sites, v.Time)
 	}
 	b.WriteByte('\n')
 	var t pairs
@@ -140,17 +164,29 @@ func latestChanges(gateways []fleet.Gateway) []configdata.Outcome {
 const maxSites, maxSite = 30, 20
 
 // showSites prints a table of the first sites, which are those with problems.
-func showSites(b *strings.Builder, sites []fleet.Site) {
+func showSites(b *strings.Builder, sites []fleet.Site, now time.Time) {
 	t := table{left: []int{4}}
 	t.row("SITE", "DEVICES", "BACKLOG", "BUFFER", "STATE")
+	marked := false
 	for _, s := range sites[:min(len(sites), maxSites)] {
 		state := s.Summary.Text
 		if s.Summary.Healthy {
 			state = "ok"
 		}
-		t.row(clip(human.Printable(s.Name), maxSite), human.Count(s.Devices), human.Count(s.Backlog.Records), s.Buffer.Text, human.Printable(state))
+		if !s.OfflineSince.IsZero() {
+			state = "offline since " + timeOfDay(s.OfflineSince, now) + ". " + state
+		}
+		devices, backlog := human.Count(s.Devices), human.Count(s.Backlog.Records)
+		if s.LastKnown.Gateways > 0 {
+			marked = true
+			devices, backlog = human.Count(s.Devices+s.LastKnown.Devices)+lastKnownMark, backlog+lastKnownMark
+		}
+		t.row(clip(human.Printable(s.Name), maxSite), devices, backlog, s.Buffer.Text, human.Printable(state))
 	}
 	t.write(b)
+	if marked {
+		writeLine(b, "%s includes last known values", lastKnownMark)
+	}
 	if len(sites) > maxSites {
 		more := sites[maxSites:]
 		unhealthy := sort.Search(len(more), func(i int) bool { return more[i].Summary.Healthy })
@@ -163,7 +199,7 @@ type gatewayColumn struct {
 	name      string
 	wideOnly  bool // only with --wide
 	isText    bool
-	aliveOnly bool // only shown for a live gateway
+	aliveOnly bool // not shown for a gateway that is down or stopped
 	cell      func(g *fleet.Gateway, r *api.Report) string
 }
 
@@ -185,10 +221,12 @@ var gatewayColumns = []gatewayColumn{
 	{"VERSION", false, true, false, func(_ *fleet.Gateway, r *api.Report) string { return shortVersion(r.Software) }},
 }
 
-// backlogText returns the number of records in the backlog, or "" if it is unknown: either the gateway has
-// stopped reporting and its last report had no backlog, or other gateways lead its partitions.
+// currentColumns are brought up to date, or do not change, while a gateway is not reporting.
+var currentColumns = []string{"OLDEST", "BUFFER", "SEEN", "VERSION"}
+
+// backlogText returns the number of records in the backlog, or "" if other gateways lead the gateway's partitions.
 func backlogText(g *fleet.Gateway, r *api.Report) string {
-	if g.State == fleet.Dead || r.Backlog.Records == 0 && g.EmptySeconds < 0 {
+	if g.State == fleet.Dead || g.State == fleet.Left && r.Backlog.Records == 0 {
 		return ""
 	}
 	return human.Count(r.Backlog.Records)
@@ -212,16 +250,26 @@ func showGateways(b *strings.Builder, v *fleet.View, wide bool) {
 		if v.Site == "" {
 			row[0] = human.Printable(g.Site + "/" + g.Name)
 		}
+		if !g.OfflineSince.IsZero() {
+			row[1] += " since " + timeOfDay(g.OfflineSince, v.Time)
+		}
+		isLastKnown := g.State == fleet.Unresponsive
 		for _, c := range columns {
 			cell := ""
-			if g.Report != nil && (g.State == fleet.Alive || !c.aliveOnly) {
+			if g.Report != nil && (g.State == fleet.Alive || isLastKnown || !c.aliveOnly) {
 				cell = c.cell(g, g.Report)
+			}
+			if isLastKnown && orDash(cell) != "-" && !slices.Contains(currentColumns, c.name) {
+				cell += lastKnownMark
 			}
 			row = append(row, orDash(cell))
 		}
 		t.row(row...)
 	}
 	t.write(b)
+	if v.Total.LastKnown.Gateways > 0 {
+		writeLine(b, "%s last known value", lastKnownMark)
+	}
 }
 
 func numberText(n *float64, unit string) string {

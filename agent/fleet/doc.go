@@ -14,6 +14,8 @@
 //     shortened details. This costs one request per gateway, and up to 5 s if one hangs.
 //   - The suggested command never removes a gateway, because an operator might run it for one that is only
 //     rebooting.
-//   - The history holds per-site sums, and nothing per stream or gateway. Otherwise it would need 460 MB for
+//   - The history holds per-site sums, and nothing per stream or gateway. Otherwise it would need 600 MB for
 //     100,000 gateways.
+//   - The devices and rates of a gateway that is not reporting are kept apart from the totals ([LastKnown]): its
+//     devices may have moved to another gateway. Its backlog stays in the totals, because it is still on its disk.
 package fleet

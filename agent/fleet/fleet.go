@@ -52,11 +52,11 @@ type Fleet struct {
 
 // member is the latest report of a gateway.
 type member struct {
-	report       *api.Report
-	bytes        int                // size of the report
-	seen         time.Time          // arrival of the latest record
-	others       map[string]absence // gateways that the report lists as unreachable or stopped, by name
-	contribution contribution       // its contribution to the history
+	report        *api.Report
+	bytes         int                // size of the report
+	seen          time.Time          // arrival of the latest record
+	others        map[string]absence // gateways that the report lists as unreachable or stopped, by name
+	contributions contributions      // to the history
 
 	// previous holds the last report of the preceding process. If that process reports again, two gateways
 	// share the key.
@@ -81,7 +81,13 @@ type invalid struct {
 
 // Add adds a record from metadata.StatusStream, given its key, value and arrival time. An empty value removes
 // the gateway. Invalid records are counted and listed in the View.
-func (f *Fleet) Add(key string, value []byte, at time.Time) {
+func (f *Fleet) Add(key string, value []byte, at time.Time) { f.add(key, value, at, true) }
+
+// Restore is like Add, for a report that an earlier process stored. Those are HistoryStep apart, so they are left
+// out of the finer history of the last hour.
+func (f *Fleet) Restore(key string, value []byte, at time.Time) { f.add(key, value, at, false) }
+
+func (f *Fleet) add(key string, value []byte, at time.Time, isRecent bool) {
 	if f.Site != "" && !strings.HasPrefix(key, f.Site+"/") {
 		return
 	}
@@ -114,16 +120,32 @@ func (f *Fleet) Add(key string, value []byte, at time.Time) {
 	delete(f.invalid, key)
 	f.bytes, m.bytes = bytes, len(value)
 	if r == nil {
-		f.history.clear(&m.contribution, at)
+		f.history.clear(&m.contributions, at)
 		delete(f.members, key)
 		return
 	}
+	f.history.day.add(&m.contributions.day, m.report, r, at)
+	if isRecent {
+		f.followClock(at)
+		f.history.hour.add(&m.contributions.hour, m.report, r, at)
+	}
 	m.update(r, at)
-	f.history.add(&m.contribution, r, at)
 	for name, a := range m.others {
 		if other := f.members[api.ReportKey(r.Site, name, r.ID)]; a.isCurrent(other) {
-			f.history.clear(&other.contribution, at)
+			f.history.clear(&other.contributions, at)
 		}
+	}
+}
+
+// followClock restarts a gateway's history of the last hour if its clock was set back. The history would otherwise
+// stand still until the clock has caught up.
+func (f *Fleet) followClock(now time.Time) {
+	if hour := &f.history.hour; !f.SingleSite || now.UnixMilli()/hour.step >= hour.all.last {
+		return
+	}
+	f.history.hour = newTimeline(SiteStep, time.Hour)
+	for _, m := range f.members {
+		m.contributions.hour = contribution{}
 	}
 }
 
@@ -179,9 +201,15 @@ func (f *Fleet) size() int {
 }
 
 func (f *Fleet) init() {
-	if f.members == nil {
-		f.members, f.invalid = map[string]*member{}, map[string]*invalid{}
+	if f.members != nil {
+		return
 	}
+	f.members, f.invalid = map[string]*member{}, map[string]*invalid{}
+	step := upstreamStep
+	if f.SingleSite {
+		step = SiteStep
+	}
+	f.history = history{day: newTimeline(HistoryStep, 24*time.Hour), hour: newTimeline(step, time.Hour)}
 }
 
 func (f *Fleet) countInvalid(key string, err error, at time.Time, unknownSite bool) {
@@ -251,7 +279,11 @@ func checkReport(key string, r *api.Report) error {
 		return fmt.Errorf("next_seconds is %d", r.NextSeconds)
 	}
 	var streams api.Backlog
-	numbers := []int64{r.Backlog.Records, r.Backlog.Bytes, r.Devices, r.FreeBytes, int64(r.Leads), int64(r.UnderReplicated)}
+	numbers := []int64{r.Backlog.Records, r.Backlog.Bytes, r.Devices, r.FreeBytes, int64(r.Leads), int64(r.UnderReplicated),
+		int64(r.OutOfSync), r.MemoryBytes, r.DailyWrittenBytes}
+	if c := r.Counters; c != nil {
+		numbers = append(numbers, c.Received, c.Drained, c.ConnectsRejected, c.Discarded)
+	}
 	for _, s := range r.Streams {
 		streams.Add(s.Backlog)
 		numbers = append(numbers, s.Backlog.Records, s.Backlog.Bytes, streams.Records, streams.Bytes)
@@ -313,7 +345,7 @@ func (m *member) gateway(now time.Time, absent string) Gateway {
 	case absent != "":
 		g.State = absent
 	case g.SeenSeconds > float64(unresponsiveAfter*r.NextSeconds):
-		g.State = Unresponsive
+		g.State, g.OfflineSince = Unresponsive, m.seen
 	}
 	if g.State != Alive {
 		g.Report = aged(r, g.SeenSeconds)
@@ -382,11 +414,4 @@ func (f *Fleet) unread() Problem {
 			human.Plural(f.overflow, "record"), human.Count(maxGateways), maxInvalid, human.Bytes(int64(maxReports)))}}
 	}
 	return p
-}
-
-// History returns the 24 hours before now for a site, or for all sites if site is "".
-func (f *Fleet) History(now time.Time, site string) History {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.history.read(now, site)
 }

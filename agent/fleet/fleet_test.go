@@ -265,56 +265,6 @@ func mustMarshal(t *testing.T, v any) []byte {
 	return b
 }
 
-// points formats the last n points of a history, each as in/out/backlog.
-func points(h History, n int) string {
-	var all []string
-	for i := HistoryPoints - n; i < HistoryPoints; i++ {
-		if h.In[i] == nil {
-			all = append(all, "-")
-		} else {
-			all = append(all, fmt.Sprintf("%g/%g/%d", *h.In[i], *h.Out[i], *h.Records[i]))
-		}
-	}
-	return strings.Join(all, " ")
-}
-
-func TestHistory(t *testing.T) {
-	var f Fleet
-	send := func(site, gateway string, slot int, in, out float64, waiting int64, change ...func(*api.Report)) {
-		r := report(site, gateway, waiting)
-		r.Rates = api.Rates{Received: in, Drained: out}
-		for _, c := range change {
-			c(r)
-		}
-		add(t, &f, r, time.Duration(slot)*HistoryStep)
-	}
-	seldom := func(r *api.Report) { r.NextSeconds = 900 }
-	send("a", "g1", 0, 1, 1, 99)
-	send("a", "g1", 0, 3, 1, 10) // the rates are averaged, and the latest backlog is used
-	send("b", "g1", 0, 7, 0, 5)  // its last report: the backlog remains, but the rates don't
-	send("c", "g1", 0, 1, 1, 0, seldom)
-	send("a", "g1", 3, 2, 0, 20)
-	send("a", "g2", 3, 2, 0, 100)
-	send("c", "g1", 3, 1, 1, 0, seldom)
-	send("a", "g1", 4, 4, 0, 120, func(r *api.Report) { r.Unreachable = []string{"g2"} }) // it leads the partitions of g2 now
-	now := start.Add(5 * HistoryStep)
-	for site, want := range map[string]string{
-		"":     "- 10/2/15 1/1/15 1/1/15 5/1/125 4/0/125",
-		"a":    "- 2/1/10 - - 4/0/120 4/0/120",
-		"none": "- - - - - -",
-	} {
-		h := f.History(now, site)
-		if got := points(h, 6); got != want || h.Times[HistoryPoints-1] != now.Unix() || h.Times[0] != now.Add(HistoryStep-24*time.Hour).Unix() {
-			t.Errorf("%q: got %s from %d, want %s", site, got, h.Times[0], want)
-		}
-	}
-	send("a", "g1", 2*HistoryPoints, 1, 1, 7)
-	send("d", "g1", 1, 9, 9, 1000) // another partition of the topic has an old report
-	if got, want := points(f.History(start.Add(48*time.Hour+HistoryStep), ""), 2), "- 1/1/1012"; got != want {
-		t.Errorf("after two days: got %s, want %s", got, want)
-	}
-}
-
 // BenchmarkFleet reads the reports of 100,000 gateways and builds the view for the web UI.
 func BenchmarkFleet(b *testing.B) {
 	for b.Loop() {

@@ -1,141 +1,294 @@
 package fleet
 
 import (
+	"math"
+	"slices"
 	"time"
 
 	"cistern/agent/api"
 )
 
-// Limits of the history. A series takes 4.6 kB.
+// The history covers a day in slots of HistoryStep, and the last hour in shorter slots. Both together take 6 kB
+// for a site that reports upstream.
 const (
-	HistoryStep   = 5 * time.Minute
-	HistoryPoints = int(24 * time.Hour / HistoryStep)
+	HistoryStep = 5 * time.Minute
+	// SiteStep is the length of the shorter slots on a gateway, which can ask for reports whenever it likes.
+	SiteStep = 5 * time.Second
 
-	maxSiteSeries = 10_000 // additional sites get no history of their own
+	upstreamStep  = time.Minute // the same upstream: the default interval of reports
+	maxSiteSeries = 10_000      // additional sites get no history of their own
 )
 
-// History describes a day of message traffic, with one point per HistoryStep. Unknown values are nil.
+// History describes up to a day of message traffic. Each point covers the time since the previous one, which is
+// shorter for recent points. The first point is the first known one, and the last is the present. Values are nil
+// where no gateway reported.
 type History struct {
-	Times   []int64    `json:"times"`   // Unix seconds, ascending
-	In      []*float32 `json:"in"`      // messages per second from devices
-	Out     []*float32 `json:"out"`     // records per second sent upstream
-	Records []*int64   `json:"records"` // backlog
+	Times   []int64    `json:"times"`   // Unix seconds, ascending; empty if nothing is known
+	In      []*float32 `json:"in"`      // mean messages per second from devices
+	Out     []*float32 `json:"out"`     // mean records per second sent upstream
+	Records []*int64   `json:"records"` // backlog at the end
+	// Partial is true where some gateways were not reporting. The rates lack them, and the backlog includes their
+	// last known one.
+	Partial []bool `json:"partial"`
 }
 
-// history holds one series per site and one for all sites combined, so its size does not depend on the number
-// of gateways.
-type history struct {
+// history holds the traffic at two resolutions. Its size does not depend on the number of gateways.
+type history struct{ day, hour timeline }
+
+// contributions are one gateway's contributions to the timelines of a history.
+type contributions struct{ day, hour contribution }
+
+// timeline holds one series per site and one for all sites combined, at one resolution. Its times are Unix
+// milliseconds, and its slots are numbered from the Unix epoch.
+type timeline struct {
+	step  int64 // length of a slot
 	all   *series
 	sites map[string]*series
 }
 
-// series is a ring of slots of HistoryStep each, numbered from the Unix epoch. The backlog is stored as
-// deltas, because a gateway's backlog remains while it is not reporting.
+// series is a ring of slots. The backlog is stored as deltas, because a gateway's backlog remains while it is not
+// reporting.
 type series struct {
-	last    int64 // newest slot
-	before  int64 // backlog before the oldest slot
-	points  [HistoryPoints]point
-	reports [HistoryPoints]bool // the slot has a report
+	last   int64 // newest slot
+	before int64 // backlog before the oldest slot
+	points []point
+	marks  []mark // separate from points, which would otherwise be padded
 }
 
 type point struct {
-	in, out float32 // sums of the gateways' rates
+	in, out float32 // sums of the gateways' mean rates
 	change  int64   // change in the backlog
 }
 
-// contribution is one gateway's contribution to the series.
+// mark is a set of facts about a slot.
+type mark uint8
+
+const (
+	reported mark = 1 << iota // a gateway's report covers the slot
+	missed                    // a gateway should have reported, but did not
+)
+
+// contribution is what one gateway's latest report has added to a timeline. The rates count until the end of the
+// report's slot; the next report corrects that.
 type contribution struct {
 	site    *series // nil beyond maxSiteSeries
-	slot    int64   // slot of its latest report
-	reports float32 // number of reports in that slot
-	in, out float32 // their mean rates
+	at      int64   // when the report arrived; 0 if the timeline has none
+	due     int64   // when the next one is overdue; 0 if none is expected
+	in, out float32
 	backlog int64
 }
 
-func slotOf(t time.Time) int64 { return t.Unix() / int64(HistoryStep/time.Second) }
+const (
+	// minRateInterval is the shortest time between two reports from which a rate is computed.
+	minRateInterval = time.Second
+	// sampleDelay is how soon after the end of a slot a report must arrive for its backlog to count as that slot's.
+	// A gateway asks for reports when a slot ends.
+	sampleDelay = 500 * time.Millisecond
+)
 
-// add adds a gateway's report, and updates its contribution s.
-func (h *history) add(s *contribution, r *api.Report, at time.Time) {
-	if h.all == nil {
-		h.all, h.sites = &series{}, map[string]*series{}
+func newTimeline(step, span time.Duration) timeline {
+	return timeline{step: step.Milliseconds(), all: newSeries(int(span / step)), sites: map[string]*series{}}
+}
+
+func newSeries(slots int) *series {
+	return &series{points: make([]point, slots), marks: make([]mark, slots)}
+}
+
+// add adds report r to the timeline, and updates the gateway's contribution c. previous is the gateway's preceding
+// report, or nil.
+func (t *timeline) add(c *contribution, previous, r *api.Report, arrival time.Time) {
+	if t.sites[r.Site] == nil && len(t.sites) < maxSiteSeries {
+		t.sites[r.Site] = newSeries(len(t.all.points))
 	}
-	if h.sites[r.Site] == nil && len(h.sites) < maxSiteSeries {
-		h.sites[r.Site] = &series{}
+	c.site = t.sites[r.Site]
+	at := max(arrival.UnixMilli(), c.at)
+	slot, previousSlot := at/t.step, c.at/t.step
+	sameProcess := previous != nil && previous.Started.Equal(r.Started)
+	continues := sameProcess && at <= c.due
+	backlogSlot := slot
+	if continues {
+		backlogSlot = max(previousSlot, (at-sampleDelay.Milliseconds())/t.step)
 	}
-	s.site = h.sites[r.Site]
-	slot, in, out := max(slotOf(at), s.slot), float32(r.Rates.Received), float32(r.Rates.Drained)
-	if slot > s.slot {
-		if announced := int64(r.NextSeconds)/int64(HistoryStep/time.Second) + 1; slot-s.slot <= announced {
-			for skipped := s.slot + 1; skipped < slot; skipped++ { // it reports less than once per slot
-				h.apply(s, skipped, point{in: in, out: out}, true)
-			}
+	t.apply(c, backlogSlot, point{change: r.Backlog.Records - c.backlog}, reported)
+
+	from := slot * t.step
+	if continues || slot == previousSlot {
+		from = c.at
+		t.spread(c, from, (previousSlot+1)*t.step, -c.in, -c.out)
+	} else if c.due != 0 {
+		for gap := max(previousSlot+1, t.all.first()); gap < slot; gap++ {
+			t.apply(c, gap, point{}, missed)
 		}
-		s.slot, s.reports, s.in, s.out = slot, 0, 0, 0
 	}
-	s.reports++
-	p := point{(in - s.in) / s.reports, (out - s.out) / s.reports, r.Backlog.Records - s.backlog}
-	s.in, s.out, s.backlog = s.in+p.in, s.out+p.out, r.Backlog.Records
-	h.apply(s, slot, p, true)
-}
+	in, out := float32(r.Rates.Received), float32(r.Rates.Drained)
+	if continues {
+		in, out = c.ratesSince(previous, r, time.Duration(at-c.at)*time.Millisecond)
+	}
+	t.spread(c, from, (slot+1)*t.step, in, out)
 
-// clear subtracts a gateway's backlog, because it was removed or other gateways now lead its partitions.
-func (h *history) clear(s *contribution, at time.Time) {
-	h.apply(s, max(slotOf(at), s.slot), point{change: -s.backlog}, false)
-	s.backlog = 0
-}
-
-func (h *history) apply(s *contribution, slot int64, p point, isReport bool) {
-	h.all.add(slot, p, isReport)
-	if s.site != nil {
-		s.site.add(slot, p, isReport)
+	c.at, c.due, c.in, c.out, c.backlog = at, 0, in, out, r.Backlog.Records
+	if r.NextSeconds > 0 {
+		c.due = at + int64(r.NextSeconds)*1500 + maxDelay.Milliseconds() // half an interval late
 	}
 }
 
-// add adds p to a slot.
-func (s *series) add(slot int64, p point, isReport bool) {
-	for reused := max(s.last+1, slot-int64(HistoryPoints)+1); reused <= slot; reused++ {
-		i := reused % int64(HistoryPoints)
+// ratesSince returns the mean rates between two reports of one process. Those in a report are means over 30
+// seconds, which would blur a short outage and miss a burst between two reports.
+func (c *contribution) ratesSince(previous, r *api.Report, elapsed time.Duration) (in, out float32) {
+	a, b := previous.Counters, r.Counters
+	switch {
+	case a == nil || b == nil, b.Received < a.Received, b.Drained < a.Drained:
+		return float32(r.Rates.Received), float32(r.Rates.Drained)
+	case elapsed < minRateInterval:
+		return c.in, c.out
+	}
+	return float32(float64(b.Received-a.Received) / elapsed.Seconds()), float32(float64(b.Drained-a.Drained) / elapsed.Seconds())
+}
+
+// spread adds rates that held between two times to the means of the slots.
+func (t *timeline) spread(c *contribution, from, to int64, in, out float32) {
+	for slot := max(from/t.step, t.all.first()); slot*t.step < to; slot++ {
+		share := float32(min(to, (slot+1)*t.step)-max(from, slot*t.step)) / float32(t.step)
+		t.apply(c, slot, point{in: in * share, out: out * share}, reported)
+	}
+}
+
+// clear subtracts a gateway's backlog, and expects no more reports from it, because it was removed or other
+// gateways now lead its partitions.
+func (h *history) clear(c *contributions, at time.Time) {
+	h.day.clear(&c.day, at)
+	h.hour.clear(&c.hour, at)
+}
+
+func (t *timeline) clear(c *contribution, at time.Time) {
+	t.apply(c, max(at.UnixMilli(), c.at)/t.step, point{change: -c.backlog}, 0)
+	c.backlog, c.due = 0, 0
+}
+
+func (t *timeline) apply(c *contribution, slot int64, p point, m mark) {
+	t.all.add(slot, p, m)
+	if c.site != nil {
+		c.site.add(slot, p, m)
+	}
+}
+
+// add adds p and m to a slot.
+func (s *series) add(slot int64, p point, m mark) {
+	size := int64(len(s.points))
+	for reused := max(s.last+1, slot-size+1); reused <= slot; reused++ {
+		i := reused % size
 		s.before += s.points[i].change
-		s.points[i], s.reports[i] = point{}, false
+		s.points[i], s.marks[i] = point{}, 0
 	}
 	s.last = max(s.last, slot)
-	if !s.has(slot) {
+	if slot < s.first() {
 		s.before += p.change
 		return
 	}
-	i := slot % int64(HistoryPoints)
+	i := slot % size
 	s.points[i] = point{s.points[i].in + p.in, s.points[i].out + p.out, s.points[i].change + p.change}
-	s.reports[i] = s.reports[i] || isReport
+	s.marks[i] |= m
 }
 
-func (s *series) has(slot int64) bool {
-	return slot >= 0 && slot <= s.last && slot > s.last-int64(HistoryPoints)
+// first returns the oldest slot.
+func (s *series) first() int64 { return max(0, s.last-int64(len(s.points))+1) }
+
+// sample is one slot of a series, with its absolute backlog.
+type sample struct {
+	end     int64 // Unix milliseconds
+	in, out float64
+	backlog int64
+	mark    mark
 }
 
-// read returns the slots that ended in the 24 hours before now, for a site or for all sites if site is "".
-func (h *history) read(now time.Time, site string) History {
-	s, n := h.all, HistoryPoints
+// read returns the slots up to now, from the first one with a report, for a site or for all sites if site is "".
+// latest lists the contributions of its gateways.
+func (t *timeline) read(now int64, site string, latest []*contribution) []sample {
+	s := t.all
 	if site != "" {
-		s = h.sites[site]
+		s = t.sites[site]
 	}
-	day := History{make([]int64, n), make([]*float32, n), make([]*float32, n), make([]*int64, n)}
-	for i := range n {
-		slot := slotOf(now) - int64(n-i)
-		day.Times[i] = (slot + 1) * int64(HistoryStep/time.Second)
-		if s == nil || !s.has(slot) || !s.reports[slot%int64(n)] {
-			continue
+	if s == nil {
+		return nil
+	}
+	size := int64(len(s.points))
+	first := now/t.step - size + 1
+	all := t.sinceLatest(first, now, latest)
+	backlog, next := s.before, s.first()
+	for i := range all {
+		slot, x := first+int64(i), &all[i]
+		for ; next <= min(slot, s.last); next++ {
+			backlog += s.points[next%size].change
 		}
-		p := s.points[slot%int64(n)]
-		day.In[i], day.Out[i], day.Records[i] = new(max(0, p.in)), new(max(0, p.out)), new(s.backlogAt(slot))
+		x.end, x.backlog = min(now, (slot+1)*t.step), backlog
+		if slot >= s.first() && slot <= s.last {
+			p := s.points[slot%size]
+			x.in, x.out, x.mark = x.in+float64(p.in), x.out+float64(p.out), x.mark|s.marks[slot%size]
+		}
 	}
-	return day
+	start := slices.IndexFunc(all, func(x sample) bool { return x.mark&reported != 0 })
+	if start < 0 {
+		return nil
+	}
+	return all[start:]
 }
 
-// backlogAt returns the backlog at the end of a slot.
-func (s *series) backlogAt(slot int64) int64 {
-	records := s.before
-	for ; s.has(slot); slot-- {
-		records += s.points[slot%int64(HistoryPoints)].change
+// sinceLatest returns what gateways add to the slots from first until now, after the slots of their latest reports.
+// A gateway keeps its rates until its next report is overdue; otherwise the sum would dip between reports. After
+// that, all of these slots are missed.
+func (t *timeline) sinceLatest(first, now int64, latest []*contribution) []sample {
+	all := make([]sample, len(t.all.points))
+	for _, c := range latest {
+		i := max(0, c.at/t.step+1-first)
+		switch {
+		case c.due == 0 || i >= int64(len(all)):
+		case now > c.due:
+			all[i].mark |= missed
+		default:
+			all[i].in, all[i].out, all[i].mark = all[i].in+float64(c.in), all[i].out+float64(c.out), all[i].mark|reported
+		}
 	}
-	return records
+	for i := 1; i < len(all); i++ {
+		all[i].in, all[i].out, all[i].mark = all[i].in+all[i-1].in, all[i].out+all[i-1].out, all[i].mark|all[i-1].mark
+	}
+	return all
 }
+
+// History returns the 24 hours before now for a site, or for all sites if site is "".
+func (f *Fleet) History(now time.Time, site string) History {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.init()
+	var ofDay, ofHour []*contribution
+	for _, m := range f.members {
+		if site == "" || m.report.Site == site {
+			ofDay, ofHour = append(ofDay, &m.contributions.day), append(ofHour, &m.contributions.hour)
+		}
+	}
+	day, hour := f.history.day.read(now.UnixMilli(), site, ofDay), f.history.hour.read(now.UnixMilli(), site, ofHour)
+	if len(hour) > 0 {
+		day = slices.DeleteFunc(day, func(x sample) bool { return x.end >= hour[0].end })
+	}
+	h := History{[]int64{}, []*float32{}, []*float32{}, []*int64{}, []bool{}} // [] in JSON, not null
+	for _, x := range slices.Concat(day, hour) {
+		h.add(x)
+	}
+	return h
+}
+
+// add appends a point, unless it has the time of the previous one, as a slot does that has only just begun.
+func (h *History) add(x sample) {
+	if n := len(h.Times); n > 0 && h.Times[n-1] == x.end/1000 {
+		return
+	}
+	var in, out *float32
+	var backlog *int64
+	if x.mark&reported != 0 {
+		in, out, backlog = cleanRate(x.in), cleanRate(x.out), new(x.backlog)
+	}
+	h.Times, h.In, h.Out, h.Records = append(h.Times, x.end/1000), append(h.In, in), append(h.Out, out), append(h.Records, backlog)
+	h.Partial = append(h.Partial, x.mark == reported|missed)
+}
+
+// cleanRate removes the rounding errors that corrections leave in a sum.
+func cleanRate(r float64) *float32 { return new(float32(max(0, math.Round(r*100)/100))) }

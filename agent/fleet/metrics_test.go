@@ -13,6 +13,7 @@ import (
 func TestWriteMetrics(t *testing.T) {
 	worn := report("a", "g1", 5)
 	worn.Warnings = []api.ActiveWarning{{Warning: api.DiskWorn.Warning()}}
+	worn.Counters, worn.DiskLifeUsed, worn.Celsius, worn.DailyWrittenBytes = new(api.Counters), new(90.0), new(50.0), 1e9
 	worn.Forecast = api.Forecast{State: api.ForecastFilling, Seconds: 900}
 	v := NewView(start, "", []Gateway{
 		{Site: "a", Name: "g1", State: Alive, SeenSeconds: 2.5, Report: worn},
@@ -25,13 +26,13 @@ func TestWriteMetrics(t *testing.T) {
 		`cistern_gateways{condition="warning"} 1`,
 		`cistern_gateways{condition="alive"} 1`,
 		`cistern_gateways{condition="dead"} 0`,
-		`cistern_warning{code="DISK_WORN",severity="warning",site="a",gateway="g1"} 1`,
-		`cistern_warning{code="GATEWAY_UNRESPONSIVE",severity="error",site="b",gateway="g1"} 1`,
-		`cistern_warning{code="CLOCK_AHEAD",severity="warning",site="",gateway=""} 1`,
-		`cistern_report_age_seconds{site="a",gateway="g1"} 2.5`,
+		`cistern_warning{code="DISK_WORN",severity="warning",site="a",gateway="g1",report_key="a/g1"} 1`,
+		`cistern_warning{code="GATEWAY_UNRESPONSIVE",severity="error",site="b",gateway="g1",report_key="b/g1"} 1`,
+		`cistern_warning{code="CLOCK_AHEAD",severity="warning",site="",gateway="",report_key=""} 1`,
+		`cistern_report_age_seconds{site="a",gateway="g1",report_key="a/g1"} 2.5`,
 		`cistern_backlog_records{site="a"} 12`,
-		`cistern_storage_time_until_full_seconds{site="a",gateway="g1"} 900`,
-		`cistern_storage_filling{site="a",gateway="g1"} 1`,
+		`cistern_storage_time_until_full_seconds{site="a",gateway="g1",report_key="a/g1"} 900`,
+		`cistern_storage_filling{site="a",gateway="g1",report_key="a/g1"} 1`,
 	} {
 		if !strings.Contains(b.String(), "\n"+want+"\n") {
 			t.Errorf("there is no line %s in\n%s", want, b.String())

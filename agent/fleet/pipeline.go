@@ -20,6 +20,8 @@ type Pipeline struct {
 	// Buffer is the most urgent forecast of the gateways, such as "could buffer about 14 months"; "" if none
 	// has a time.
 	Buffer string `json:"buffer,omitempty"`
+	// LastKnown explains how the stages count gateways that are not reporting; "" if there are none.
+	LastKnown string `json:"last_known,omitempty"`
 }
 
 // Stage is a node or a link in a Pipeline.
@@ -58,6 +60,7 @@ func (s scope) pipeline(problems []Problem) Pipeline {
 	if w.Upstream.Severity != "" { // the rate is an average, so it stays above zero for a while
 		w.Out = Stage{Text: "0/s", Severity: worse(w.Out.Severity, w.Upstream.Severity)}
 	}
+	w.markLastKnown(sums)
 	return w
 }
 

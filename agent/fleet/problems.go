@@ -35,6 +35,8 @@ type Affected struct {
 	device, user string // see api.Subject
 	isSubject    bool   // the warning names the gateway, in Subject.About and in its detail
 	secondhand   bool   // reported by another gateway
+
+	source *api.Report // the report that shows the problem; nil if there is none
 }
 
 // Warnings that no gateway reports about itself.
@@ -134,7 +136,10 @@ func findProblems(now time.Time, gateways []Gateway, more []Problem) []Problem {
 func (g *Gateway) addProblems(all []Problem, now time.Time, site []Gateway) []Problem {
 	seen := now.Add(-time.Duration(max(0, g.SeenSeconds) * float64(time.Second)))
 	if g.State != Alive {
-		offline := Affected{Site: g.Site, Name: g.Name, Detail: lastBacklog(g)}
+		offline := Affected{Site: g.Site, Name: g.Name, Detail: lastBacklog(g), source: g.Report}
+		if g.State == Dead {
+			offline.source = witnessOf(g, site)
+		}
 		if g.SeenSeconds >= 0 {
 			offline.Since = seen
 		}
@@ -150,7 +155,7 @@ func (g *Gateway) addProblems(all []Problem, now time.Time, site []Gateway) []Pr
 		}
 		age := max(0, g.Report.Time.Sub(w.Since)) // correct even if the gateway's clock is wrong
 		own, detail := trustedWarning(&w)
-		a := Affected{Site: g.Site, Name: g.Name, Since: seen.Add(-age), Detail: detail, device: w.Device, user: w.User}
+		a := Affected{Site: g.Site, Name: g.Name, Since: seen.Add(-age), Detail: detail, device: w.Device, user: w.User, source: g.Report}
 		for _, name := range w.About {
 			if isMember(site, name) {
 				a.Name, a.isSubject, a.secondhand = name, true, name != g.Name
@@ -162,6 +167,16 @@ func (g *Gateway) addProblems(all []Problem, now time.Time, site []Gateway) []Pr
 		}
 	}
 	return all
+}
+
+// witnessOf returns the report of the first gateway in a site that lists g as unreachable, or nil.
+func witnessOf(g *Gateway, site []Gateway) *api.Report {
+	for i := range site[:min(len(site), metadata.MaxMembers)] {
+		if r := site[i].Report; site[i].State != Dead && r != nil && slices.Contains(r.Unreachable, g.Name) {
+			return r
+		}
+	}
+	return nil
 }
 
 // isMember reports whether site, which must be sorted, contains a gateway with the given name. Without this

@@ -16,7 +16,7 @@ func Members(site string, members []api.Member, formed bool, reported []Gateway)
 		g := Gateway{Site: site, Name: m.Name, State: Unresponsive, SeenSeconds: -1}
 		if i := slices.IndexFunc(reported, func(o Gateway) bool { return o.Name == m.Name }); i >= 0 {
 			g = reported[i]
-			g.Site = site
+			g.Site, g.OfflineSince = site, time.Time{}
 		} else if m.ID == 0 && !m.Self && formed {
 			continue
 		}

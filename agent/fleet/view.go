@@ -40,11 +40,33 @@ type Site struct {
 type Sums struct {
 	Gateways     int         `json:"gateways"`
 	Alive        int         `json:"alive"`
-	Devices      int64       `json:"devices"` // connected
-	Backlog      api.Backlog `json:"backlog"`
-	Rates        api.Rates   `json:"rates"`
+	Devices      int64       `json:"devices"`       // connected to live gateways
+	Backlog      api.Backlog `json:"backlog"`       // includes LastKnown.Records
+	Rates        api.Rates   `json:"rates"`         // of live gateways
 	EmptySeconds float64     `json:"empty_seconds"` // time to drain the backlog at the current rate; -1 if unknown
+
+	LastKnown    LastKnown `json:"last_known,omitzero"`
+	OfflineSince time.Time `json:"offline_since,omitzero"` // arrival of the last report; zero if any gateway is alive
 }
+
+// LastKnown sums the last reports of unresponsive gateways. They may still be running, without an uplink.
+type LastKnown struct {
+	Gateways int       `json:"gateways"`
+	Devices  int64     `json:"devices"`
+	Records  int64     `json:"records"` // in the backlog
+	Rates    api.Rates `json:"rates"`
+}
+
+func (l *LastKnown) add(o LastKnown) {
+	l.Gateways += o.Gateways
+	l.Devices += o.Devices
+	l.Records += o.Records
+	l.Rates.Add(o.Rates)
+}
+
+// IsLastKnown reports whether there are only last known figures, because no gateway is reporting and some may
+// still be running.
+func (s *Sums) IsLastKnown() bool { return s.Alive == 0 && s.LastKnown.Gateways > 0 }
 
 // States of a Gateway. They are derived from the reports upstream, and from gossip within a site.
 const (
@@ -59,11 +81,12 @@ type Gateway struct {
 	Site         string       `json:"site"`
 	Name         string       `json:"name"` // NAME@ID if another gateway has the same site and name
 	State        string       `json:"state"`
-	Condition    string       `json:"condition"`          // State, or Severity if the gateway is alive and has one
-	Severity     api.Severity `json:"severity,omitempty"` // of its own worst problem; "" if it has none, or only notes
-	StateText    string       `json:"state_text"`         // for display: ok, down, stopped, unknown, warning or error
-	SeenSeconds  float64      `json:"seen_seconds"`       // since it was last seen; -1 if it never was
-	EmptySeconds float64      `json:"empty_seconds"`      // as in Sums
+	Condition    string       `json:"condition"`              // State, or Severity if the gateway is alive and has one
+	Severity     api.Severity `json:"severity,omitempty"`     // of its own worst problem; "" if it has none, or only notes
+	StateText    string       `json:"state_text"`             // for display: ok, down, stopped, offline, unknown, warning or error
+	SeenSeconds  float64      `json:"seen_seconds"`           // since it was last seen; -1 if it never was
+	OfflineSince time.Time    `json:"offline_since,omitzero"` // arrival of its last report upstream; zero unless it is Unresponsive
+	EmptySeconds float64      `json:"empty_seconds"`          // as in Sums
 	Buffer       Buffer       `json:"buffer"`
 	Report       *api.Report  `json:"report"` // nil if none has arrived yet
 }
@@ -84,7 +107,7 @@ func NewView(now time.Time, site string, gateways []Gateway, more ...Problem) Vi
 		name := group[0].Site
 		problems := findProblems(now, group, perSite[name])
 		delete(perSite, name)
-		s := newSite(group, problems)
+		s := newSite(now, group, problems)
 		all = merge(all, problems)
 		s.Summary = scope{now: now, isSite: true, unread: unread, gateways: group, sums: s.Sums}.summary(problems)
 		v.Total.add(&s.Sums)
@@ -97,6 +120,7 @@ func NewView(now time.Time, site string, gateways []Gateway, more ...Problem) Vi
 		return cmp.Compare(severityRank(a.Summary.Severity), severityRank(b.Summary.Severity))
 	})
 	sortProblems(all)
+	v.Total.OfflineSince = offlineSince(now, gateways)
 	s := scope{now: now, isSite: site != "", gateways: gateways, sums: v.Total}
 	for i := range all {
 		s.describe(&all[i])
@@ -125,7 +149,7 @@ func bySite(all []Gateway) iter.Seq[[]Gateway] {
 }
 
 // newSite returns the sums of a site's gateways, and sets their conditions.
-func newSite(gateways []Gateway, problems []Problem) Site {
+func newSite(now time.Time, gateways []Gateway, problems []Problem) Site {
 	s := Site{Name: gateways[0].Site, Streams: []api.ReportStream{}, Sums: Sums{Gateways: len(gateways), Backlog: api.Backlog{OldestSeconds: -1}}}
 	s.Buffer = setBuffers(gateways)
 	severities := ownSeverities(problems)
@@ -134,6 +158,9 @@ func newSite(gateways []Gateway, problems []Problem) Site {
 		g.Severity, g.Condition, g.StateText, g.EmptySeconds = severities[g.Name], g.State, stateTexts[g.State], -1
 		if g.State == Alive && g.Severity != "" {
 			g.Condition, g.StateText = string(g.Severity), string(g.Severity)
+		}
+		if !g.OfflineSince.IsZero() {
+			g.StateText = "offline"
 		}
 		if g.State == Alive {
 			s.Alive++
@@ -148,12 +175,33 @@ func newSite(gateways []Gateway, problems []Problem) Site {
 			s.Rates.Add(r.Rates)
 			s.Devices += r.Devices
 		}
+		if g.State == Unresponsive {
+			s.LastKnown.add(LastKnown{1, r.Devices, r.Backlog.Records, r.Rates})
+		}
 		s.Backlog.Add(r.Backlog)
 		s.Streams = append(s.Streams, r.Streams...)
 	}
 	s.sumStreams()
 	s.EmptySeconds = emptySeconds(s.Backlog, gateways)
+	if s.IsLastKnown() { // it may have received records since
+		s.EmptySeconds = -1
+	}
+	s.OfflineSince = offlineSince(now, gateways)
 	return s
+}
+
+// offlineSince returns Sums.OfflineSince.
+func offlineSince(now time.Time, gateways []Gateway) (since time.Time) {
+	for i := range gateways {
+		g := &gateways[i]
+		if g.State == Alive {
+			return time.Time{}
+		}
+		if seen := now.Add(-time.Duration(g.SeenSeconds * float64(time.Second))); g.SeenSeconds >= 0 && seen.After(since) {
+			since = seen.Round(time.Millisecond)
+		}
+	}
+	return since
 }
 
 func (s *Sums) add(o *Sums) {
@@ -162,6 +210,7 @@ func (s *Sums) add(o *Sums) {
 	s.Devices += o.Devices
 	s.Backlog.Add(o.Backlog)
 	s.Rates.Add(o.Rates)
+	s.LastKnown.add(o.LastKnown)
 	if s.EmptySeconds < 0 || o.EmptySeconds < 0 {
 		s.EmptySeconds = -1
 	} else {
@@ -218,12 +267,16 @@ func (g *Gateway) warns(codes ...api.Code) bool {
 }
 
 // Shorten removes what the web UI does not display, so that the view's size does not depend on the number of
-// gateways. It keeps the first maxSites sites whose name or summary contains filter, ignoring case. A
+// gateways. It keeps the first maxSites sites whose name or state contains filter, ignoring case. A
 // single-site view keeps its gateways.
 func (v *View) Shorten(filter string, maxSites int) {
 	filter = strings.ToLower(filter)
 	v.Sites = slices.DeleteFunc(v.Sites, func(s Site) bool {
-		return filter != "" && !strings.Contains(strings.ToLower(s.Name+" "+s.Summary.Text), filter)
+		text := s.Name + " " + s.Summary.Text
+		if !s.OfflineSince.IsZero() {
+			text += " offline"
+		}
+		return !strings.Contains(strings.ToLower(text), filter)
 	})
 	v.MoreSites = max(0, len(v.Sites)-maxSites)
 	v.Sites = v.Sites[:len(v.Sites)-v.MoreSites]

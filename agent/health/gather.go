@@ -43,11 +43,7 @@ func (r *Reporter) Status() *api.Document {
 	for _, err := range r.cfg.Credentials.Problems() {
 		d.MQTT.Problems = append(d.MQTT.Problems, problem.Problem{Kind: problem.FileInvalid, Reason: err.Error()})
 	}
-	received := d.MQTT.Received
-	for i := range d.Sources {
-		received += d.Sources[i].Received
-	}
-	d.MQTT.ReceivedPerSecond = r.received.update(now, received)
+	d.MQTT.ReceivedPerSecond = r.received.update(now, d.Received())
 	if r.cfg.Site == nil {
 		r.cfg.Upstream.Describe(d)
 		d.OpenError = r.cfg.OpenError()

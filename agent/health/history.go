@@ -4,6 +4,8 @@ import (
 	"context"
 	"time"
 
+	"cistern/agent/fleet"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -20,6 +22,36 @@ const (
 var reportsWindow = 10 * time.Second
 
 var statusPartition = metadata.PartitionID{Stream: metadata.StatusStream}
+
+// peersPerStep is the number of other gateways that a gateway asks for their reports per fleet.SiteStep, on
+// average. Large sites are sampled less often, because the total cost grows with the square of their size.
+const peersPerStep = 4
+
+// sample collects the site's reports every few seconds until ctx is canceled, so that the web UI can plot what
+// happened before it was opened.
+func (r *Reports) sample(ctx context.Context) {
+	for {
+		every := fleet.SiteStep
+		if r.cfg.Site != nil {
+			peers := max(1, len(r.cfg.Site.Members())-1)
+			every *= time.Duration((peers + peersPerStep - 1) / peersPerStep)
+		}
+		if retry.Sleep(ctx, retry.UntilNext(min(every, r.Interval()))) != nil {
+			return
+		}
+		r.refresh(ctx)
+	}
+}
+
+// refresh collects the site's reports, unless that has just been done.
+func (r *Reports) refresh(ctx context.Context) {
+	r.collecting.Lock()
+	old := time.Since(r.collected) > maxReportAge
+	r.collecting.Unlock()
+	if old {
+		r.collect(ctx, r.status(), r.Interval())
+	}
+}
 
 // store appends reports to the status stream. It never waits for the disk.
 func (r *Reports) store(ctx context.Context, now time.Time, all []report) {
@@ -75,6 +107,6 @@ func (r *Reports) addBatch(b []byte) {
 		if err != nil {
 			return
 		}
-		r.fleet.Add(string(record.Key), record.Value, time.UnixMilli(record.Timestamp))
+		r.fleet.Restore(string(record.Key), record.Value, time.UnixMilli(record.Timestamp))
 	}
 }

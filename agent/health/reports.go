@@ -91,14 +91,19 @@ func newReports(c *Config, gather func() *api.Document) *Reports {
 
 // run produces reports until ctx is canceled.
 func (r *Reports) run(ctx context.Context) error {
+	now := time.Now()
+	r.stored = now.Truncate(fleet.HistoryStep)
+	r.loadHistory(now)
+	if r.cfg.File.Status.HTTP != "" { // only the web UI needs the samples
+		var sampler sync.WaitGroup
+		defer sampler.Wait()
+		sampler.Go(func() { r.sample(ctx) })
+	}
 	every := r.cfg.File.Status.Report
 	if every == 0 {
 		<-ctx.Done()
 		return nil
 	}
-	now := time.Now()
-	r.stored = now.Truncate(fleet.HistoryStep)
-	r.loadHistory(now)
 	for r.await(ctx, every) {
 		r.report(ctx, every)
 	}

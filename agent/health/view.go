@@ -34,12 +34,7 @@ func (r withoutDevices) View(ctx context.Context, _ string) (fleet.View, error) 
 }
 
 func (r *Reports) view(ctx context.Context, hidesDevices bool) fleet.View {
-	r.collecting.Lock()
-	old := time.Since(r.collected) > maxReportAge
-	r.collecting.Unlock()
-	if old {
-		r.collect(ctx, r.status(), r.Interval())
-	}
+	r.refresh(ctx)
 	now, self := time.Now(), &r.cfg.File.Gateway
 	reported := r.fleet.Gateways(now, self.Site)
 	for i := range reported {

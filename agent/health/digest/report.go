@@ -24,6 +24,14 @@ func NewReport(d *api.Document, next time.Duration) *api.Report {
 		Uplink:  d.Uplink.State, Upstream: d.Uplink.Kind, Devices: d.MQTT.Clients, FreeBytes: d.Storage.FreeBytes, Forecast: d.Storage.Forecast,
 		Rates: api.Rates{Received: roundRate(d.MQTT.ReceivedPerSecond), Drained: roundRate(d.Uplink.RecordsPerSecond), DrainedBytes: roundRate(d.Uplink.BytesPerSecond)},
 	}
+	r.Counters = &api.Counters{Received: d.Received(), Drained: d.Uplink.Records, ConnectsRejected: d.MQTT.ConnectsRejected}
+	for _, p := range d.Partitions() {
+		r.Counters.Discarded += p.Dropped + p.Lost
+	}
+	if s := &d.Storage; s.BacklogBytes > 0 {
+		r.BacklogPercent = roundRate(100 * float64(s.BacklogBytes) / float64(max(s.CapacityBytes, 1)))
+	}
+	r.MemoryBytes = d.Process.RSSBytes
 	addStreams(r, d)
 	r.Durability = Durability(d)
 	r.Left = d.Site.Names(func(m *api.Member) bool { return m.State == api.MemberLeft })
@@ -98,6 +106,7 @@ func countPartitions(r *api.Report, d *api.Document, s *api.Stream) api.Backlog 
 		}
 		if p.UnderReplicated {
 			r.UnderReplicated++
+			r.OutOfSync += max(0, len(p.Replicas)-len(p.ISR))
 		}
 		if d.Site != nil && p.Leader == "" {
 			r.Leaderless++
@@ -134,15 +143,20 @@ func isResponsibleFor(d *api.Document, p *api.Partition, stopping bool) bool {
 	return candidates[first] == d.Gateway.Name
 }
 
-// addBoard adds the wear of the journal's disk and the highest temperature.
+// addBoard adds the wear and the writes of the journal's disk and the highest temperature.
 func addBoard(r *api.Report, b *api.Board) {
 	if b == nil {
 		return
 	}
 	for i := range b.Disks {
-		if used := b.Disks[i].LifeUsed(); b.Disks[i].Device == b.DataOn && used > 0 {
+		disk := &b.Disks[i]
+		if disk.Device != b.DataOn {
+			continue
+		}
+		if used := disk.LifeUsed(); used > 0 {
 			r.DiskLifeUsed = new(float64(used))
 		}
+		r.DailyWrittenBytes = int64(max(0, disk.Recent.PerDay()))
 	}
 	if len(b.Temperatures) > 0 {
 		r.Celsius = new(b.Hottest())

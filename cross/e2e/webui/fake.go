@@ -92,6 +92,7 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 		r.Warnings[len(r.Warnings)-1].Subject = api.Subject{Device: "valve-3", User: "valve-3"}
 	case n%71 == 16:
 		g.State, g.SeenSeconds = fleet.Unresponsive, 5200
+		g.OfflineSince = now.Add(-5200 * time.Second)
 	case n%53 == 20:
 		warn(api.UplinkDown, "uplink.kafka: dial tcp 203.0.113.9:9093: i/o timeout")
 		r.Uplink, r.Rates.Drained, r.Forecast.State = status.UplinkDown, 0, api.ForecastFilling
@@ -110,6 +111,7 @@ func (p *plant) History(_ context.Context, site string) (h fleet.History, _ erro
 		in := float32(gateways) * float32(4.2+math.Sin(float64(at.Unix())/9000)/3)
 		out := max(0, in-float32(records-before)/float32(fleet.HistoryStep.Seconds()))
 		h.Times, h.Records, h.In, h.Out = append(h.Times, at.Unix()), append(h.Records, &records), append(h.In, &in), append(h.Out, &out)
+		h.Partial = append(h.Partial, false)
 	}
 	return h, nil
 }

@@ -3,7 +3,6 @@
 package metric
 
 import (
-	"strconv"
 	"strings"
 	"sync"
 
@@ -27,6 +26,9 @@ func Help(name string) string {
 	return s
 }
 
+// labelEscaper applies the only escapes that Prometheus knows. Label values can come from untrusted reports.
+var labelEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
+
 // Labels formats alternating label names and values in Prometheus syntax: {stream="mqtt",partition="0"}.
 func Labels(labels []string) string {
 	if len(labels) == 0 {
@@ -34,7 +36,7 @@ func Labels(labels []string) string {
 	}
 	var all []string
 	for i := 0; i < len(labels); i += 2 {
-		all = append(all, labels[i]+"="+strconv.Quote(labels[i+1]))
+		all = append(all, labels[i]+`="`+labelEscaper.Replace(strings.ToValidUTF8(labels[i+1], "\uFFFD"))+`"`)
 	}
 	return "{" + strings.Join(all, ",") + "}"
 }

@@ -1,4 +1,4 @@
-// The messages of the last day, and the current backlog.
+// The traffic of up to a day, and the current backlog.
 
 import {fill, list} from './dom.js'
 import {get, repeat} from './server.js'
@@ -6,27 +6,38 @@ import * as human from './human.js'
 import {plot} from './plot.js'
 
 const minBacklogAge = 60 // seconds after which a stream with a backlog is listed
+const historyInterval = 5000 // milliseconds; fleet.SiteStep
 
 const section = document.getElementById('day')
+const ranges = document.querySelectorAll('#ranges button')
 
 let latest  // the fleet.View that is shown
 let history // the fleet.History of its site
 let update  // asks for that at once
+let range   // seconds that the plot shows; undefined to fit the history
+
+for (const button of ranges) {
+  button.addEventListener('click', () => {
+    range = Number(button.value) || undefined
+    for (const other of ranges) other.ariaPressed = other === button
+    draw()
+  })
+}
 
 export function showDay(view) {
   const isOther = latest?.site !== view.site
   latest = view
   section.hidden = !view.total.gateways
-  if (!update) update = repeat(60_000, getHistory)
+  if (!update) update = repeat(historyInterval, getHistory)
   else if (isOther) {
     history = undefined
+    draw()
     update()
   }
-  draw()
 
   const streams = view.site ? view.sites.flatMap(s => s.streams).filter(s => s.backlog.oldest_seconds >= minBacklogAge) : []
   list(section.querySelector('tbody'), streams, s => s.name, 'stream-row', (row, {name, backlog}) => fill(row, {
-    name, records: human.count(backlog.records), bytes: human.bytes(backlog.bytes), oldest: human.seconds(backlog.oldest_seconds),
+    name, records: human.count(backlog.records) + (view.total.last_known ? ' (last known)' : ''), bytes: human.bytes(backlog.bytes), oldest: human.seconds(backlog.oldest_seconds),
   }))
 }
 
@@ -41,12 +52,6 @@ async function getHistory() {
   }
 }
 
-// draw draws the history, with the present as its last point.
 function draw() {
-  if (!history) return
-  const {rates, backlog} = latest.total
-  const now = Math.max(Date.parse(latest.time) / 1000, history.times.at(-1) + 1)
-  plot(section.querySelector('figure'), [
-    [...history.times, now], [...history.records, backlog.records], [...history.in, rates.received], [...history.out, rates.drained],
-  ])
+  plot(section.querySelector('figure'), history, range)
 }

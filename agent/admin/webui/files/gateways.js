@@ -32,13 +32,16 @@ export function showSites(view) {
   list(sites.querySelector('tbody'), view.sites, s => s.name, 'site-row', (row, s) => {
     field(row, 'name').href = link({site: s.name})
     field(row, 'state').dataset.severity = s.summary.severity ?? ''
+    const last = s.last_known
+    markLastKnown(row, last && (s.alive ? 'partly last known' : 'last known'))
     fill(row, {
       name: s.name,
-      state: s.summary.healthy ? 'ok' : s.summary.text,
+      state: s.offline_since ? `offline since ${human.moment(s.offline_since)}` : s.summary.healthy ? 'ok' : s.summary.text,
+      summary: s.offline_since && s.summary.text,
       gateways: s.alive < s.gateways ? `${s.alive} of ${s.gateways}` : s.gateways,
-      devices: s.alive ? human.count(s.devices) : '-',
-      received: s.alive ? human.rate(s.rates.received) : '-',
-      backlog: s.alive || s.backlog.records ? human.count(s.backlog.records) : '-',
+      devices: human.count(s.devices + (last?.devices ?? 0)),
+      received: human.rate(s.rates.received + (last?.rates.received ?? 0)),
+      backlog: human.count(s.backlog.records),
       buffer: s.buffer.text,
     })
   })
@@ -50,18 +53,34 @@ export function showGateways(view) {
   gateways.hidden = !view.gateways.length
   list(gateways.querySelector('tbody'), view.gateways, g => g.name, 'gateway-row', (row, g) => {
     const r = g.report, isAlive = g.state === 'alive'
-    const isKnown = r && g.state !== 'dead' && (r.backlog.records || g.empty_seconds >= 0)
+    const isLastKnown = r && g.state === 'unresponsive'
+    const hasTraffic = r && isAlive || isLastKnown
+    const hasBacklog = hasTraffic || g.state === 'left' && r?.backlog.records // otherwise other gateways lead its partitions
+    markLastKnown(row, isLastKnown && 'last known')
     if (view.gateway) field(row, 'name').href = link({gateway: g.name})
     field(row, 'state').dataset.severity = g.severity ?? (isAlive ? '' : 'info')
     fill(row, {
       name: g.name,
-      state: g.state_text + (!isAlive && g.seen_seconds >= 0 ? ` for ${human.seconds(g.seen_seconds)}` : ''),
-      devices: r && isAlive ? human.count(r.devices) : '-',
-      received: r && isAlive ? human.rate(r.rates.received) : '-',
-      backlog: isKnown ? human.count(r.backlog.records) : '-',
-      oldest: isKnown ? human.seconds(r.backlog.oldest_seconds) : '-',
+      state: stateText(g),
+      devices: hasTraffic ? human.count(r.devices) : '-',
+      received: hasTraffic ? human.rate(r.rates.received) : '-',
+      backlog: hasBacklog ? human.count(r.backlog.records) : '-',
+      oldest: hasBacklog ? human.seconds(r.backlog.oldest_seconds) : '-',
       buffer: g.buffer.text,
       version: r ? human.version(r.software) : '-',
     })
   })
+}
+
+function stateText(g) {
+  if (g.offline_since) return `${g.state_text} since ${human.moment(g.offline_since)}`
+  return g.state_text + (g.state !== 'alive' && g.seen_seconds >= 0 ? ` for ${human.seconds(g.seen_seconds)}` : '')
+}
+
+// markLastKnown writes a mark below the figures of a row that come from gateways that are not reporting, or removes it.
+function markLastKnown(row, mark) {
+  for (const name of ['devices', 'received', 'backlog']) {
+    if (mark) field(row, name).dataset.lastKnown = mark
+    else delete field(row, name).dataset.lastKnown
+  }
 }

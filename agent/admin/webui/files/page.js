@@ -90,6 +90,9 @@ function showSummary() {
 
 function showPipeline(view) {
   page('pipeline').hidden = !view.total.gateways
+  const since = view.total.offline_since, note = view.pipeline.last_known
+  page('offline').hidden = !since && !note
+  fill(page('offline'), {since: since && `Offline since ${human.moment(since)}.`, note})
   showText(page('buffer'), view.pipeline.buffer)
   for (const item of page('pipeline').children) {
     const stage = view.pipeline[item.dataset.stage]

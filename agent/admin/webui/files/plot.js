@@ -1,38 +1,67 @@
-// The plot of a day, drawn by uPlot: messages in and out, and the backlog if there was one.
+// The plot of the traffic, drawn by uPlot: messages in and out, and the backlog.
 
 /* global uPlot */
 import {fill} from './dom.js'
 import * as human from './human.js'
 
 const height = 200
-const day = 24 * 3600 // seconds
-const fewSeconds = 60 // of messages: that many are on their way at any time
+const minRange = 30   // seconds
+const inFlight = 10   // seconds of messages: a smaller backlog is normal, and must not look like a peak
 
 const incrs = [...Array(15).keys()].flatMap(i => [1, 2, 5].map(n => n * 10 ** i)) // steps of the axes: not 2.5
+const timeIncrs = [5, 10, 15, 30, ...[1, 2, 5, 10, 15, 30, 60, 120, 180, 360, 720].map(minutes => minutes * 60)]
 
 let chart
+let from, to    // the time range, in Unix seconds
+let unreported  // for each point, whether some or all gateways were not reporting
 
-// plot draws four arrays: Unix seconds, the backlog, and messages a second in and out.
-export function plot(figure, data) {
+// plot draws the last seconds of a fleet.History, or all of it without seconds. history is undefined while it is loading.
+export function plot(figure, history, seconds) {
+  const {times = [], records = [], in: received = [], out: sent = [], partial = []} = history ?? {}
+  to = times.at(-1) ?? Date.now() / 1000
+  from = seconds ? to - seconds : Math.min(times[0] ?? to, to - minRange)
+  const first = Math.max(0, times.findLastIndex(t => t <= from)) // its line leads into the range
+  unreported = records.map((n, i) => n === null || partial[i]).slice(first)
   chart ??= draw(figure)
-  const [times, backlog, received, sent] = data
-  const hasBacklog = Math.max(...backlog) > fewSeconds * Math.max(...received)
-  chart.setData([times, hasBacklog ? backlog : backlog.map(() => null), received, sent])
+  chart.setData([times, records, received, sent].map(values => values.slice(first)))
   caption(figure)
+  figure.querySelector('.plot').ariaLabel = description()
+}
+
+const highest = values => Math.max(0, ...values)
+
+function description() {
+  const [times, backlog, received] = chart.data
+  if (!times.length) return 'Plot of the traffic, without data'
+  return `Plot of the last ${human.seconds(to - from)}. At most ${human.rate(highest(received))}/s in, and ${human.count(highest(backlog))} in the backlog`
 }
 
 // caption shows the values at the pointer, or the present ones.
 function caption(figure) {
   const [times, backlog, received, sent] = chart.data
-  const i = chart.cursor.idx ?? times.length - 1
-  const rate = r => r === null ? 'unknown' : `${human.rate(r)}/s`
+  if (!times.length) return fill(figure, {time: 'no data', in: '', out: '', backlog: '', unreported: ''})
+  const last = times.length - 1, i = Math.min(chart.cursor.idx ?? last, last)
+  const isKnown = backlog[i] !== null, isPartial = isKnown && unreported[i]
+  const text = (name, value) => `${name} ${isKnown ? value : 'unknown'}`
   fill(figure, {
-    time: i < times.length - 1 ? human.clock(times[i] * 1000, false) : 'now',
-    in: `in ${rate(received[i])}`,
-    out: `out ${rate(sent[i])}`,
-    backlog: backlog[i] === null ? '' : `backlog ${human.count(backlog[i])}`,
+    time: i < last ? human.clock(times[i] * 1000, times[i] % 60 !== 0) : 'now',
+    in: text('in', `${human.rate(received[i])}/s`),
+    out: text('out', `${human.rate(sent[i])}/s`),
+    backlog: text('backlog', human.count(backlog[i])),
+    unreported: isPartial ? 'some gateways not reporting' : unreported.includes(true) ? 'reports missing' : '',
   })
-  figure.querySelector('.plot').ariaLabel = `Plot of the last 24 hours. At most ${rate(Math.max(...received))} in, and ${human.count(Math.max(...backlog))} in the backlog`
+}
+
+// shade marks the periods in which reports are missing. A point covers the time since the previous one.
+function shade(chart, color) {
+  const {ctx, bbox, data: [times]} = chart
+  const x = i => Math.round(Math.max(bbox.left, chart.valToPos(times[i], 'x', true)))
+  ctx.save()
+  ctx.fillStyle = color
+  for (let i = 1; i < times.length; i++) {
+    if (unreported[i]) ctx.fillRect(x(i - 1), bbox.top, x(i) - x(i - 1), bbox.height)
+  }
+  ctx.restore()
 }
 
 // labelWidth returns the width of an axis with these labels, in pixels.
@@ -44,14 +73,17 @@ function draw(figure) {
   const box = figure.querySelector('.plot')
   const color = name => () => getComputedStyle(box).getPropertyValue(name)
   const axis = {stroke: color('--muted'), grid: {stroke: color('--line'), width: 1}, ticks: {show: false}, font: `12px ${getComputedStyle(box).fontFamily}`}
-  const fromZero = {range: (_, low, high) => [0, Math.max(1, high * 1.1)]}
   // A value between two gaps has no line, so it gets a dot.
   const points = {show: false, size: 5, filter: ({data}, s) => [...data[s].keys()].filter(i => data[s][i] !== null && data[s][i - 1] == null && data[s][i + 1] == null)}
   const chart = new uPlot({
     width: box.clientWidth, height,
     legend: {show: false},
     cursor: {y: false, drag: {x: false, y: false}},
-    scales: {x: {range: (_, first, last) => [last - day, last]}, y: fromZero, backlog: fromZero},
+    scales: {
+      x: {range: () => [from, to]},
+      y: {range: (_, low, high) => [0, Math.max(1, high * 1.1)]},
+      backlog: {range: ({data}, low, high) => [0, Math.max(10, high * 1.1, inFlight * highest(data[2]))]},
+    },
     series: [
       {},
       {scale: 'backlog', stroke: color('--backlog'), fill: color('--backlog'), points},
@@ -59,11 +91,11 @@ function draw(figure) {
       {stroke: color('--text'), width: 1.5, dash: [5, 4], points},
     ],
     axes: [
-      {...axis, size: 24, values: (_, times) => times.map(t => human.clock(t * 1000, false))},
+      {...axis, size: 24, space: 72, incrs: timeIncrs, values: (_, times, axis, space, incr) => times.map(t => human.clock(t * 1000, incr < 60))},
       {...axis, size: labelWidth, incrs, values: (_, rates) => rates.map(r => `${human.count(r)}/s`)},
-      {...axis, size: labelWidth, incrs, scale: 'backlog', side: 1, grid: {show: false}, values: ({data}, counts) => counts.map(n => data[1].at(-1) === null ? '' : human.count(n))},
+      {...axis, size: labelWidth, incrs, scale: 'backlog', side: 1, grid: {show: false}, values: (_, counts) => counts.map(human.count)},
     ],
-    hooks: {setCursor: [({data}) => data[0].length && caption(figure)]},
+    hooks: {setCursor: [({data}) => data[0].length && caption(figure)], drawAxes: [chart => shade(chart, color('--unreported')())]},
   }, [[], [], [], []], box)
   new ResizeObserver(() => chart.setSize({width: box.clientWidth, height})).observe(box)
   matchMedia('(prefers-color-scheme: dark)').addEventListener('change', () => chart.redraw())
