@@ -25,6 +25,11 @@ func documented(t *testing.T) map[string][]string {
 	for _, m := range regexp.MustCompile("(?m)^\\| `(\\w+)` \\| \\w+ \\|[^|]*\\|([^|]*)\\|").FindAllStringSubmatch(string(page), -1) {
 		all[m[1]] = strings.Fields(strings.ReplaceAll(m[2], ",", " "))
 	}
+	for _, row := range regexp.MustCompile(`(?m)^\| (.*) \| (?:live )?gateway \|`).FindAllStringSubmatch(string(page), -1) { // of `cistern fleet`
+		for name := range strings.SplitSeq(strings.ReplaceAll(row[1], "`", ""), ", ") {
+			all[name] = append(all[name], "gateway", "report_key", "last_known")
+		}
+	}
 	if len(all) < 80 {
 		t.Fatalf("found only %d metrics in docs/reference/metrics.md", len(all))
 	}
@@ -42,6 +47,7 @@ func dashboardQueries(t *testing.T) map[string][]string {
 		Panels []struct {
 			Title, Type string
 			Targets     []struct{ Expr string }
+			FieldConfig struct{ Defaults struct{ NoValue string } }
 		}
 		Templating struct {
 			List []struct{ Name, Definition string }
@@ -57,6 +63,9 @@ func dashboardQueries(t *testing.T) map[string][]string {
 		}
 		if p.Type != "row" && len(p.Targets) == 0 {
 			t.Errorf("panel %q has no query", p.Title)
+		}
+		if p.Type != "row" && p.FieldConfig.Defaults.NoValue == "" {
+			t.Errorf("panel %q does not say why it is empty", p.Title)
 		}
 	}
 	for _, v := range dashboard.Templating.List {
@@ -97,9 +106,13 @@ func unknown(expr parser.Expr, metrics map[string][]string) (problems []string) 
 	parser.Inspect(expr, func(node parser.Node, _ []parser.Node) error {
 		switch n := node.(type) {
 		case *parser.VectorSelector:
-			labels, exists := metrics[n.Name]
-			if !exists {
-				problems = append(problems, "no such metric: "+n.Name)
+			var labels []string
+			for _, name := range namesOf(n) {
+				own, exists := metrics[name]
+				if !exists {
+					problems = append(problems, "no such metric: "+name)
+				}
+				labels = append(labels, own...)
 			}
 			known = append(known, labels...)
 			for _, m := range n.LabelMatchers {
@@ -122,6 +135,16 @@ func unknown(expr parser.Expr, metrics map[string][]string) (problems []string) 
 		}
 	}
 	return problems
+}
+
+// namesOf returns the metrics that a selector names, as a{} or as {__name__=~"a|b"}.
+func namesOf(s *parser.VectorSelector) []string {
+	for _, m := range s.LabelMatchers {
+		if m.Name == "__name__" {
+			return strings.Split(m.Value, "|")
+		}
+	}
+	return []string{""}
 }
 
 func TestUnknown(t *testing.T) {

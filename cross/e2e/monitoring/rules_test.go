@@ -83,9 +83,15 @@ func TestAlerts(t *testing.T) {
 // every minute of the preceding rule.For.
 func fires(t *testing.T, rule rulefmt.Rule, series string, at time.Duration) bool {
 	t.Helper()
+	return len(firing(t, rule, database(t, series), at)) == 1
+}
+
+// firing returns the labels of each alert that the rule fires at the given time.
+func firing(t *testing.T, rule rulefmt.Rule, db storage.Queryable, at time.Duration) (all []labels.Labels) {
+	t.Helper()
 	engine := promql.NewEngine(promql.EngineOpts{MaxSamples: 1e6, Timeout: time.Minute, Parser: language})
 	end := time.Unix(0, 0).Add(at)
-	q, err := engine.NewRangeQuery(context.Background(), database(t, series), nil, rule.Expr, end.Add(-time.Duration(rule.For)), end, time.Minute)
+	q, err := engine.NewRangeQuery(context.Background(), db, nil, rule.Expr, end.Add(-time.Duration(rule.For)), end, time.Minute)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,13 +101,18 @@ func fires(t *testing.T, rule rulefmt.Rule, series string, at time.Duration) boo
 		t.Fatal(err)
 	}
 	steps := int(time.Duration(rule.For)/time.Minute) + 1
-	return len(result) == 1 && len(result[0].Floats) == steps
+	for _, s := range result {
+		if len(s.Floats) == steps {
+			all = append(all, s.Metric)
+		}
+	}
+	return all
 }
 
 // database parses series in the notation of Prometheus's own tests, such as up{job="cistern"} 1x5 0x3.
 func database(t *testing.T, text string) storage.Queryable {
 	t.Helper()
-	var all []storage.Series
+	var all []promql.Series
 	for line := range strings.Lines(text) {
 		l, values, err := language.ParseSeriesDesc(strings.TrimSpace(line))
 		if err != nil {
@@ -111,14 +122,18 @@ func database(t *testing.T, text string) storage.Queryable {
 		for i, v := range values {
 			s.Floats = append(s.Floats, promql.FPoint{T: int64(i) * time.Minute.Milliseconds(), F: v.Value})
 		}
-		all = append(all, promql.NewStorageSeries(s))
+		all = append(all, s)
 	}
+	return queryable(all)
+}
+
+func queryable(all []promql.Series) storage.Queryable {
 	return &storage.MockQueryable{MockQuerier: &storage.MockQuerier{
 		SelectMockFunction: func(_ bool, _ *storage.SelectHints, matchers ...*labels.Matcher) storage.SeriesSet {
 			found := &seriesSet{next: -1}
 			for _, s := range all {
-				if !slices.ContainsFunc(matchers, func(m *labels.Matcher) bool { return !m.Matches(s.Labels().Get(m.Name)) }) {
-					found.all = append(found.all, s)
+				if !slices.ContainsFunc(matchers, func(m *labels.Matcher) bool { return !m.Matches(s.Metric.Get(m.Name)) }) {
+					found.all = append(found.all, promql.NewStorageSeries(s))
 				}
 			}
 			return found
