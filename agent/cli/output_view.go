@@ -72,12 +72,12 @@ func showOffline(b *strings.Builder, v *fleet.View) {
 	}
 }
 
-// timeOfDay returns t in the local time zone: "14:07", or "Dec 24 14:07" if now is on another day.
+// timeOfDay returns t in the local time zone: "14:07:09", or "2026-12-24 14:07:09" if now is on another day.
 func timeOfDay(t, now time.Time) string {
 	if t, now = t.Local(), now.Local(); t.Format(time.DateOnly) == now.Format(time.DateOnly) {
-		return t.Format("15:04")
+		return t.Format(time.TimeOnly)
 	}
-	return t.Format("Jan 2 15:04")
+	return t.Format(time.DateTime)
 }
 
 // lastKnownMark follows a figure from a gateway that is not reporting.

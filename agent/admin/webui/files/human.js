@@ -49,12 +49,6 @@ export function clock(time, withSeconds = true) {
   return new Date(time).toTimeString().slice(0, withSeconds ? 8 : 5)
 }
 
-// moment returns an RFC 3339 time in the local time zone: 14:07, or Dec 24 14:07 if it is not today.
-export function moment(time) {
-  const date = new Date(time), isToday = date.toDateString() === new Date().toDateString()
-  return (isToday ? '' : date.toLocaleDateString('en-US', {month: 'short', day: 'numeric'}) + ' ') + clock(date, false)
-}
-
 // rate returns a number a second: 0, 3.5, 1,200.
 export function rate(perSecond) {
   return perSecond > 0 && perSecond < 10 ? perSecond.toFixed(1) : count(Math.round(perSecond))
