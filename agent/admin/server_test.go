@@ -155,7 +155,7 @@ func TestMetrics(t *testing.T) {
 		t.Fatal(code, body)
 	}
 	expectMetrics(t, body,
-		`cistern_info{name="g\"1",site="",version="v"} 1`,
+		`cistern_info{name="g\"1",site="",version="v",report_key="/g\"1"} 1`,
 		`cistern_high_watermark{stream="mqtt",partition="3"} 17`,
 		`cistern_backlog_oldest_age_seconds{stream="mqtt",partition="3"} 2.5`,
 		`cistern_warning{code="UPLINK_DOWN",severity="warning"} 1`,
