@@ -254,6 +254,20 @@ func (t *timeline) sinceLatest(first, now int64, latest []*contribution) []sampl
 	return all
 }
 
+// AddIdle tells the history of the last hour that no messages have flowed since the latest reports. Those that the
+// next reports count are then not spread over the idle time.
+func (f *Fleet) AddIdle(now time.Time) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, m := range f.members {
+		if c := &m.contributions.hour; now.UnixMilli() <= c.due {
+			due := c.due
+			f.history.hour.add(c, m.report, m.report, now)
+			c.due = due // this is no sign of life
+		}
+	}
+}
+
 // History returns the 24 hours before now for a site, or for all sites if site is "".
 func (f *Fleet) History(now time.Time, site string) History {
 	f.mu.Lock()

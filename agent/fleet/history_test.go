@@ -52,6 +52,16 @@ func TestHistoryOfShortOutage(t *testing.T) {
 	wantPoints(t, f, 36*time.Second, "", "10/10/0 10/10/0 10/0/50 10/0/100 10/0/150 10/40/0 10/10/0 10/10/0")
 }
 
+func TestHistoryAfterIdleTime(t *testing.T) {
+	f, r := &Fleet{SingleSite: true}, report("a", "g", 0)
+	r.Counters = new(api.Counters)
+	add(t, f, r, 0)
+	f.AddIdle(start.Add(3 * SiteStep))
+	r.Counters = &api.Counters{Received: 50, Drained: 50}
+	add(t, f, r, 4*SiteStep)
+	wantPoints(t, f, 4*SiteStep, "", "0/0/0 0/0/0 0/0/0 10/10/0")
+}
+
 // The sum is steady, wherever in a slot the gateways report and however seldom.
 func TestHistoryHasNoFalseDips(t *testing.T) {
 	f := new(Fleet)

@@ -2,10 +2,11 @@ package health
 
 import (
 	"context"
+	"slices"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/agent/fleet"
-	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -27,30 +28,59 @@ var statusPartition = metadata.PartitionID{Stream: metadata.StatusStream}
 // average. Large sites are sampled less often, because the total cost grows with the square of their size.
 const peersPerStep = 4
 
-// sample collects the site's reports every few seconds until ctx is canceled, so that the web UI can plot what
-// happened before it was opened.
+// sample collects the site's reports for each status that check passes on, until ctx is canceled, so that the web UI
+// can plot what happened before it was opened. While no messages flow it asks the other gateways only once per
+// Interval, so that an idle site stays quiet.
 func (r *Reports) sample(ctx context.Context) {
+	var before activity
 	for {
-		every := fleet.SiteStep
-		if r.cfg.Site != nil {
-			peers := max(1, len(r.cfg.Site.Members())-1)
-			every *= time.Duration((peers + peersPerStep - 1) / peersPerStep)
-		}
-		if retry.Sleep(ctx, retry.UntilNext(min(every, r.Interval()))) != nil {
+		var d *api.Document
+		select {
+		case <-ctx.Done():
 			return
+		case d = <-r.polled:
 		}
-		r.refresh(ctx)
+		now, peers := activityOf(d), 0
+		if d.Site != nil {
+			peers = len(d.Site.Members) - 1
+		}
+		isIdle := peers > 0 && now == before && now.backlog == 0
+		every := fleet.SiteStep * time.Duration((peers+peersPerStep-1)/peersPerStep)
+		if isIdle {
+			every = r.Interval()
+		}
+		switch {
+		case r.sinceCollected() > every-fleet.SiteStep: // the next status would be too late
+			r.collect(ctx, d, r.Interval())
+			before = now
+		case isIdle && hasAllPartitions(d):
+			r.fleet.AddIdle(time.Now())
+		}
 	}
 }
 
-// refresh collects the site's reports, unless that has just been done.
-func (r *Reports) refresh(ctx context.Context) {
-	r.collecting.Lock()
-	old := time.Since(r.collected) > maxReportAge
-	r.collecting.Unlock()
-	if old {
-		r.collect(ctx, r.status(), r.Interval())
+// activity holds the numbers of a gateway's status that change when messages flow.
+type activity struct{ received, stored, backlog int64 }
+
+func activityOf(d *api.Document) activity {
+	stored, _ := d.Counts()
+	return activity{d.Received(), stored, d.BacklogTotal().Records}
+}
+
+// hasAllPartitions reports whether a gateway in a site would notice any message that another one stores.
+func hasAllPartitions(d *api.Document) bool {
+	for _, p := range d.Partitions() {
+		if !slices.Contains(p.ISR, d.Gateway.Name) {
+			return false
+		}
 	}
+	return true
+}
+
+func (r *Reports) sinceCollected() time.Duration {
+	r.collecting.Lock()
+	defer r.collecting.Unlock()
+	return time.Since(r.collected)
 }
 
 // store appends reports to the status stream. It never waits for the disk.

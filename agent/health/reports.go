@@ -53,9 +53,10 @@ const (
 type Reports struct {
 	cfg              *Config
 	status           func() *api.Document
-	unsent, unstored *metrics.Counter // lost reports
-	wake             chan struct{}    // signaled when a report is due before the interval ends
-	skipLast         atomic.Bool      // see SkipLast
+	unsent, unstored *metrics.Counter   // lost reports
+	wake             chan struct{}      // signaled when a report is due before the interval ends
+	polled           chan *api.Document // from check to sample
+	skipLast         atomic.Bool        // see SkipLast
 
 	fingerprint string // result of fingerprintOf in the last call to check; used only by check
 
@@ -84,7 +85,7 @@ func newReports(c *Config, gather func() *api.Document) *Reports {
 		return metric.Counter(c.Metrics, "cistern_reports_lost_total", "Gateway reports that were not sent upstream or not stored.", "reason", reason)
 	}
 	return &Reports{
-		cfg: c, status: gather, wake: make(chan struct{}, 1), unsent: lost("not_sent"), unstored: lost("not_stored"),
+		cfg: c, status: gather, wake: make(chan struct{}, 1), polled: make(chan *api.Document), unsent: lost("not_sent"), unstored: lost("not_stored"),
 		fleet: fleet.Fleet{Site: c.File.Gateway.Site, SingleSite: true}, removed: map[string]int{},
 	}
 }
@@ -142,8 +143,12 @@ func (r *Reports) await(ctx context.Context, every time.Duration) bool {
 }
 
 // check triggers a report if a warning was raised or cleared, the uplink has come up, or a warning has
-// started to hold up records.
+// started to hold up records. It also triggers a sample for the history.
 func (r *Reports) check(d *api.Document) {
+	select {
+	case r.polled <- d:
+	default: // the previous sample is still being taken, or there is no web UI
+	}
 	fingerprint := fingerprintOf(d)
 	if fingerprint == r.fingerprint {
 		return

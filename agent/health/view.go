@@ -34,7 +34,9 @@ func (r withoutDevices) View(ctx context.Context, _ string) (fleet.View, error) 
 }
 
 func (r *Reports) view(ctx context.Context, hidesDevices bool) fleet.View {
-	r.refresh(ctx)
+	if r.sinceCollected() > maxReportAge {
+		r.collect(ctx, r.status(), r.Interval())
+	}
 	now, self := time.Now(), &r.cfg.File.Gateway
 	reported := r.fleet.Gateways(now, self.Site)
 	for i := range reported {
