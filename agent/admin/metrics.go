@@ -5,6 +5,7 @@ import (
 	"io"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/VictoriaMetrics/metrics"
 
@@ -64,7 +65,11 @@ func WriteMetrics(w io.Writer, d *api.Document, sets ...*metrics.Set) error {
 }
 
 func (e *exposition) gateway(d *api.Document) {
-	e.Add("cistern_info", "Always 1; the labels identify the gateway.", 1, "name", d.Gateway.Name, "site", d.Gateway.Site, "version", d.Gateway.Version)
+	e.Add("cistern_info", "Always 1; the labels identify the gateway.", 1, "name", d.Gateway.Name, "site", d.Gateway.Site, "version", d.Gateway.Version,
+		digest.KeyLabel, api.ReportKey(d.Gateway.Site, d.Gateway.Name, d.Gateway.ID))
+	report := digest.NewReport(d, time.Minute)
+	digest.AddBacklogMetrics(&e.Exposition, report)
+	digest.AddReportMetrics(&e.Exposition, report)
 	e.Add("cistern_uptime_seconds", "Time since the gateway started.", d.Gateway.UptimeSeconds)
 	for _, w := range api.Warnings { // including inactive ones, so that alerts can refer to every code
 		on := slices.ContainsFunc(d.Health, func(a api.ActiveWarning) bool { return a.Code == w.Code })
@@ -198,7 +203,10 @@ func (e *exposition) replication(r *api.Replication, labels []string) {
 	e.Add("cistern_partition_isr", "In-sync replicas of the partition.", len(r.ISR), labels...)
 	e.Add("cistern_partition_under_replicated", "1 while a replica of the partition is out of sync.", r.UnderReplicated, labels...)
 	for _, f := range r.Followers {
-		e.Add("cistern_follower_lag_records", "Records that a follower of this gateway does not have yet.", f.Lag, append(labels, "follower", f.Name)...)
+		if f.Lag >= 0 {
+			e.Add("cistern_follower_lag_records", "Records that a follower of this gateway does not have yet. An upper bound if it has not fetched since the last election. Absent if unknown.",
+				f.Lag, append(labels, "follower", f.Name)...)
+		}
 	}
 }
 

@@ -111,7 +111,7 @@ func showDevices(b *strings.Builder, list *api.DeviceList, wide bool) {
 		t.row(cells...)
 		notes.Add(name, rejection(&d))
 		if d.Absence == status.AbsenceUnexpected && d.Session == nil {
-			notes.Add(name, "offline since "+clockText(d.Seen, list.Time)+", "+human.Printable(d.LastDisconnect.Reason))
+			notes.Add(name, "offline since "+timeOfDay(d.Seen, list.Time)+", "+human.Printable(d.LastDisconnect.Reason))
 		}
 	}
 	if len(list.Devices) == 0 {
@@ -147,14 +147,6 @@ func deviceState(d *api.Device) string {
 	return "left"
 }
 
-// clockText returns a time in the local zone, with its date unless that is the date of now.
-func clockText(t, now time.Time) string {
-	if t, now = t.Local(), now.Local(); t.Format(time.DateOnly) == now.Format(time.DateOnly) {
-		return t.Format(time.TimeOnly)
-	}
-	return t.Format(time.DateTime)
-}
-
 // showDevice prints the details of a device that has a Session.
 func showDevice(b *strings.Builder, d *api.Device, now time.Time) {
 	fmt.Fprintf(b, "\n%s\n", human.Printable(d.Client))
@@ -166,7 +158,7 @@ func showDevice(b *strings.Builder, d *api.Device, now time.Time) {
 		}
 	}
 	when := func(t time.Time) string {
-		return fmt.Sprintf("%s (%s ago)", clockText(t, now), human.Age(max(0, now.Sub(t))))
+		return fmt.Sprintf("%s (%s ago)", timeOfDay(t, now), human.Age(max(0, now.Sub(t))))
 	}
 	switch {
 	case d.Connected:

@@ -44,7 +44,7 @@ func (r *Reporter) Status() *api.Document {
 	for _, err := range r.cfg.Credentials.Problems() {
 		d.MQTT.Problems = append(d.MQTT.Problems, problem.Problem{Kind: problem.FileInvalid, Reason: err.Error()})
 	}
-	d.MQTT.ReceivedPerSecond = r.received.update(now, receivedBy(d))
+	d.MQTT.ReceivedPerSecond = r.received.update(now, d.Received())
 	if r.cfg.Site == nil {
 		r.cfg.Upstream.Describe(d)
 		d.OpenError = r.cfg.OpenError()
@@ -60,15 +60,6 @@ func (r *Reporter) Status() *api.Document {
 	d.LastReports = r.Reports.lastReportsOfAbsent(d.Site)
 	d.Summary = fleet.OwnSummary(d)
 	return d
-}
-
-// receivedBy returns the number of messages that a gateway has received from devices and external brokers.
-func receivedBy(d *api.Document) int64 {
-	received := d.MQTT.Received
-	for i := range d.Sources {
-		received += d.Sources[i].Received
-	}
-	return received
 }
 
 func (r *Reporter) storageStatus() api.Storage {

@@ -2,8 +2,11 @@ package health
 
 import (
 	"context"
+	"slices"
 	"time"
 
+	"cistern/agent/api"
+	"cistern/agent/fleet"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -20,6 +23,65 @@ const (
 var reportsWindow = 10 * time.Second
 
 var statusPartition = metadata.PartitionID{Stream: metadata.StatusStream}
+
+// peersPerStep is the number of other gateways that a gateway asks for their reports per fleet.SiteStep, on
+// average. Large sites are sampled less often, because the total cost grows with the square of their size.
+const peersPerStep = 4
+
+// sample collects the site's reports for each status that check passes on, until ctx is canceled, so that the web UI
+// can plot what happened before it was opened. While no messages flow it asks the other gateways only once per
+// Interval, so that an idle site stays quiet.
+func (r *Reports) sample(ctx context.Context) {
+	var before activity
+	for {
+		var d *api.Document
+		select {
+		case <-ctx.Done():
+			return
+		case d = <-r.polled:
+		}
+		now, peers := activityOf(d), 0
+		if d.Site != nil {
+			peers = len(d.Site.Members) - 1
+		}
+		isIdle := peers > 0 && now == before && now.backlog == 0
+		every := fleet.SiteStep * time.Duration((peers+peersPerStep-1)/peersPerStep)
+		if isIdle {
+			every = r.Interval()
+		}
+		switch {
+		case r.sinceCollected() > every-fleet.SiteStep: // the next status would be too late
+			r.collect(ctx, d, r.Interval())
+			before = now
+		case isIdle && hasAllPartitions(d):
+			r.fleet.AddIdle(time.Now())
+		}
+	}
+}
+
+// activity holds the numbers of a gateway's status that change when messages flow.
+type activity struct{ received, stored, backlog int64 }
+
+func activityOf(d *api.Document) activity {
+	stored, _ := d.Counts()
+	return activity{d.Received(), stored, d.BacklogTotal().Records}
+}
+
+// hasAllPartitions reports whether a gateway in a site would notice any message that another one stores.
+func hasAllPartitions(d *api.Document) bool {
+	for _, p := range d.Partitions() {
+		if !slices.Contains(p.ISR, d.Gateway.Name) {
+			return false
+		}
+	}
+	return true
+}
+
+func (r *Reports) sinceCollected() time.Duration {
+	r.collecting.Lock()
+	defer r.collecting.Unlock()
+	return time.Since(r.collected)
+}
 
 // store appends reports to the status stream. It never waits for the disk.
 func (r *Reports) store(ctx context.Context, now time.Time, all []report) {
@@ -75,6 +137,6 @@ func (r *Reports) addBatch(b []byte) {
 		if err != nil {
 			return
 		}
-		r.fleet.Add(string(record.Key), record.Value, time.UnixMilli(record.Timestamp))
+		r.fleet.Restore(string(record.Key), record.Value, time.UnixMilli(record.Timestamp))
 	}
 }

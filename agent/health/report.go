@@ -142,7 +142,7 @@ func (r *Reporter) Start(start part.StartFunc) {
 func (r *Reporter) Poll() {
 	r.saveIncidents()
 	d := r.Status()
-	r.Roster.Poll(receivedBy(d))
+	r.Roster.Poll(d.Received())
 	r.cfg.Board.Show(patternOf(d.Health))
 	r.Reports.check(d)
 }

@@ -34,10 +34,7 @@ func (r withoutDevices) View(ctx context.Context, _ string) (fleet.View, error) 
 }
 
 func (r *Reports) view(ctx context.Context, hidesDevices bool) fleet.View {
-	r.collecting.Lock()
-	old := time.Since(r.collected) > maxReportAge
-	r.collecting.Unlock()
-	if old {
+	if r.sinceCollected() > maxReportAge {
 		r.collect(ctx, r.status(), r.Interval())
 	}
 	now, self := time.Now(), &r.cfg.File.Gateway

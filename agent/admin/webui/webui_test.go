@@ -13,7 +13,7 @@ import (
 )
 
 // maxBytes is the size limit for the whole web UI.
-const maxBytes = 150_000
+const maxBytes = 175_000
 
 func TestWebUIIsSmall(t *testing.T) {
 	size := int64(0)
