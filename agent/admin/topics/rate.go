@@ -1,6 +1,9 @@
 package topics
 
-import "time"
+import (
+	"math"
+	"time"
+)
 
 const (
 	bucketMillis = 10_000
@@ -50,10 +53,12 @@ func (a *arrivals) rate(now time.Time) float64 {
 		}
 	}
 	interval := a.last - a.previous
+	// Whether one more message falls into the window is chance, so a regular interval is the better measure.
+	isRegular := interval > 0 && math.Abs(count-float64(end-start)/float64(interval)) <= 1
 	switch {
 	case a.first >= start: // the topic is new, or has only been read this far back
 		return (count - 1) * 1000 / float64(max(end-a.first-interval/2, a.last-a.first, 1000))
-	case count >= minCounted || interval < bucketMillis:
+	case !isRegular && (count >= minCounted || interval < bucketMillis):
 		return count * 1000 / float64(end-start)
 	case end-a.last > 2*interval:
 		return 0

@@ -232,6 +232,7 @@ func TestRate(t *testing.T) {
 		{"fast", 10 * time.Millisecond, 0, 10_000, 1, 100},
 		{"new", time.Second, 400 * time.Millisecond, 4, 1, 1},
 		{"bursts", 5 * time.Second, 2 * time.Second, 100, 50, 10},
+		{"every 10 s", 10 * time.Second, 2 * time.Second, 100, 1, 0.1},
 		{"slow", 30 * time.Second, 20 * time.Second, 10, 1, 1.0 / 30},
 		{"hourly", time.Hour, 50 * time.Minute, 10, 1, 1.0 / 3600},
 		{"stopped", time.Second, 2 * time.Minute, 600, 1, 0},
@@ -248,7 +249,7 @@ func TestRate(t *testing.T) {
 		for _, at := range times {
 			a.add(at)
 		}
-		if got := a.rate(now); math.Abs(got-test.want) > test.want/10 {
+		if got := a.rate(now); math.Abs(got-test.want) > test.want/20 {
 			t.Errorf("%s: got %g messages per second, want %g", test.name, got, test.want)
 		}
 	}

@@ -106,7 +106,7 @@ func (p *plant) History(_ context.Context, site string) (h fleet.History, _ erro
 	if site != "" {
 		gateways = min(gateways, perSite)
 	}
-	for at := now.Add(-24 * time.Hour); at.Before(now); at = at.Add(fleet.HistoryStep) {
+	for at := now.Add(-24 * time.Hour); !at.After(now); at = at.Add(fleet.HistoryStep) {
 		records, before := perSite*p.backlog(0, at), perSite*p.backlog(0, at.Add(-fleet.HistoryStep))
 		in := float32(gateways) * float32(4.2+math.Sin(float64(at.Unix())/9000)/3)
 		out := max(0, in-float32(records-before)/float32(fleet.HistoryStep.Seconds()))

@@ -18,7 +18,7 @@ func TestImages(t *testing.T) {
 	if *imageDir == "" {
 		return
 	}
-	open(t, start(t, 3)).shootAt("page", "light", 1180, 1330)
+	open(t, start(t, 3)).shootAt("page", "light", 1180, 1500)
 	b := open(t, start(t, 3))
 	b.openTab("topics")
 	b.openTopic("bremen/line1/press2/temp")
