@@ -83,7 +83,10 @@ func (a *Agent) accessRevision() (sum uint64) {
 // service.
 func (a *Agent) webAccess() admin.WebAccess {
 	m := &a.config.MQTT
-	w := admin.WebAccess{Users: basicauth.NewUsers(a.users), LoginRequired: a.config.NeedsAuthentication()}
+	// A lower limit than MQTT's would not protect these passwords any better, and on a loopback address one
+	// script with an old password would lock out everyone.
+	logins := basicauth.NewUsers(a.users, cmp.Or(m.FailureRate, mqtt.DefaultFailureRate), cmp.Or(m.FailureBurst, mqtt.DefaultFailureBurst))
+	w := admin.WebAccess{Users: logins, LoginRequired: a.config.NeedsAuthentication()}
 	paths := map[string]bool{m.ACLFile: len(m.Listeners) == 0}
 	for _, l := range m.Listeners {
 		if !l.SkipACL {

@@ -101,6 +101,7 @@ func TestWebUIFollowsMQTTAccess(t *testing.T) {
 	gateways := runTwo(t, func(_ int, c *config.Config) {
 		c.MQTT.Listeners = []mqtt.Listener{{Address: "127.0.0.1:0"}}
 		c.MQTT.PasswordFile, c.MQTT.ACLFile, c.Status.HTTP = passwords.path, acl, "127.0.0.1:0"
+		c.MQTT.FailureRate, c.MQTT.FailureBurst = 1, 30
 	})
 	a := gateways[0]
 	for _, g := range gateways {

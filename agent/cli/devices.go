@@ -124,7 +124,7 @@ func showDevices(b *strings.Builder, list *api.DeviceList, wide bool) {
 		writeLine(b, "and %s; use a filter to find them", human.Plural(int64(more), "more device"))
 	}
 	if len(list.Unreachable) > 0 {
-		writeLine(b, "no response from %s: devices connected there are not listed", strings.Join(list.Unreachable, ", "))
+		writeLine(b, "no response from %s: its devices may be missing from this list", strings.Join(list.Unreachable, ", "))
 	}
 	for i := range list.Devices {
 		if d := &list.Devices[i]; d.Session != nil {

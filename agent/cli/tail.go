@@ -94,6 +94,8 @@ func checkTail(q *api.TailQuery, from, since string) error {
 	switch {
 	case !q.Beginning && from != "end":
 		return usageError("", "--from is %q; it must be beginning or end", from)
+	case q.Follow && q.Since.After(time.Now()):
+		return usageError("for a time in the past, give an age such as --since 10m", "--since is %s, which is in the future", formatTime(q.Since))
 	case q.Last < 0:
 		return usageError("", "-n is %d; it must not be negative", q.Last)
 	case q.Limit < 0:

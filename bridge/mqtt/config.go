@@ -144,6 +144,9 @@ type Config struct {
 // header.
 const MaxPacketBytes = 3_000_000
 
+// The defaults of Limits.FailureRate and Limits.FailureBurst.
+const DefaultFailureRate, DefaultFailureBurst = 200, 2000
+
 // Limits that are not configurable.
 const (
 	maxConnectBytes = 16 << 10 // size of a CONNECT
@@ -192,8 +195,8 @@ type Limits struct {
 func (l Limits) withDefaults() Limits {
 	return Limits{
 		Connections:    cmp.Or(l.Connections, 12_000),
-		FailureRate:    cmp.Or(l.FailureRate, 200),
-		FailureBurst:   cmp.Or(l.FailureBurst, 2000),
+		FailureRate:    cmp.Or(l.FailureRate, DefaultFailureRate),
+		FailureBurst:   cmp.Or(l.FailureBurst, DefaultFailureBurst),
 		ConnectTimeout: cmp.Or(l.ConnectTimeout, 30*time.Second),
 		KeepAlive:      l.KeepAlive,
 		TakeoverDelay:  cmp.Or(l.TakeoverDelay, session.TakeoverDelay),

@@ -247,7 +247,7 @@ func (c *conn) setEndReason(err error) {
 
 // describeEnd explains to an operator why the connection ended. err is the error that stopped serve.
 func (c *conn) describeEnd(err error) roster.End {
-	end := roster.End{Reason: c.detail, Expected: c.revoked.Load()}
+	end := roster.End{Reason: c.detail, Expected: c.revoked.Load(), Messages: c.activity.count}
 	silence := time.Since(c.s.startTime) - time.Duration(c.activity.seen.Load())
 	switch {
 	case errors.Is(err, errDisconnect):

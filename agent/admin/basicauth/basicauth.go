@@ -53,8 +53,9 @@ type Users struct {
 	failures *admission.Failures
 }
 
-// NewUsers returns a Users for the users of v.
-func NewUsers(v *users.Verifier) *Users {
+// NewUsers returns a Users for the users of v. It throttles an address that exceeds failureRate wrong
+// passwords per second, after a burst of failureBurst.
+func NewUsers(v *users.Verifier, failureRate, failureBurst int) *Users {
 	return &Users{verifier: v, failures: admission.NewFailures(failureRate, failureBurst)}
 }
 
@@ -120,7 +121,7 @@ func Open(f Files) (*Guard, error) {
 	if _, err := reloader.Certificate(); err != nil {
 		return nil, err
 	}
-	return &Guard{users: NewUsers(users.NewVerifier(file)), certs: reloader, table: admission.NewTable(maxUnauthenticated, maxClients, "", "", nil)}, nil
+	return &Guard{users: NewUsers(users.NewVerifier(file), failureRate, failureBurst), certs: reloader, table: admission.NewTable(maxUnauthenticated, maxClients, "", "", nil)}, nil
 }
 
 // Problems returns any problems with the files. address names the listener.

@@ -6,6 +6,7 @@ package tail
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -183,6 +184,9 @@ func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) er
 	var err error
 	if t.logs, err = s.Stored(ctx, q.Stream); err != nil && !q.Follow {
 		return err
+	}
+	if isMissing := q.Stream != "" && err == nil && len(t.logs) == 0; isMissing && !metadata.IsReserved(q.Stream) {
+		return fmt.Errorf("there is no stream %q; `cistern status` lists the streams", q.Stream)
 	}
 	if err := t.seek(ctx, &q); err != nil {
 		return err

@@ -38,10 +38,10 @@ func (a *arrivals) add(t int64) {
 	}
 }
 
-// rate returns the messages per second in about the last minute. For a slow topic it returns one per its last
-// interval, or 0 once the next message is overdue.
+// rate returns the messages per second in about the last minute, or since the first one if that is later. For
+// a slow topic it returns one per its last interval, or 0 once the next message is overdue.
 func (a *arrivals) rate(now time.Time) float64 {
-	if a.previous == 0 {
+	if hasThirdMessage := a.first < a.previous; !hasThirdMessage { // one interval is not a rate yet
 		return 0
 	}
 	end := max(now.UnixMilli(), a.last) // another gateway's clock may be ahead

@@ -237,6 +237,7 @@ func TestRate(t *testing.T) {
 		{"hourly", time.Hour, 50 * time.Minute, 10, 1, 1.0 / 3600},
 		{"stopped", time.Second, 2 * time.Minute, 600, 1, 0},
 		{"overdue", time.Hour, 3 * time.Hour, 10, 1, 0},
+		{"twice", 12 * time.Millisecond, 2 * time.Second, 2, 1, 0},
 		{"once", time.Second, 0, 1, 1, 0},
 		{"clock ahead", time.Second, -time.Hour, 600, 1, 1},
 	} {

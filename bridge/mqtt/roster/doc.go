@@ -6,7 +6,8 @@
 // Most disconnects are harmless, so a client is missing only if it was expected to be connected:
 //
 //   - It had a will or was active for a few seconds, and its connection ended without a DISCONNECT. Applications
-//     that only subscribe under a generated client ID, such as a browser tab, do not count.
+//     that only subscribe under a generated client ID, such as a browser tab, do not count, and neither do
+//     brief publishers under one.
 //   - Or it connects on a regular schedule, and has missed its turn twice.
 //
 // It stops being missing when it connects to any gateway, when a new client ID takes over its address and its

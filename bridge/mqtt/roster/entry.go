@@ -29,6 +29,7 @@ type End struct {
 	Reason   string        // in plain words
 	Expected bool          // the client said goodbye, or an operator locked it out
 	Silence  time.Duration // how long the client had already been gone, as after a keep-alive timeout
+	Messages int64         // the number that it published on this connection
 }
 
 // Entry is the state of one client. Its fields are exported only so that a Snapshot can be encoded. Times count
@@ -82,7 +83,13 @@ func (e *Entry) hasGeneratedID() bool {
 func (e *Entry) isObserver() bool { return e.Topic == 0 && e.hasGeneratedID() }
 
 // wasActive reports whether an offline client meant to stay connected.
-func (e *Entry) wasActive() bool { return e.HasWill || e.Stays || e.Seen-e.Since >= minActive }
+// A generated ID takes longer to count, since it is usually someone's experiment in a terminal.
+func (e *Entry) wasActive() bool {
+	if e.HasWill || e.Stays {
+		return true
+	}
+	return e.Seen-e.Since >= minActive && !e.hasGeneratedID()
+}
 
 // isEstablished reports whether the client has shown that it is more than a passing client ID.
 func (e *Entry) isEstablished() bool { return e.Stays || e.Regular >= minRegular }
@@ -161,7 +168,9 @@ func (e *Entry) learnSleep(slept time.Duration) {
 // end marks the client as offline.
 func (e *Entry) end(now time.Duration, how End) {
 	e.Connected, e.Ended, e.Seen = false, now, max(e.Since, now-how.Silence)
-	e.Reason, e.Expected = how.Reason, how.Expected
+	// Such as a mosquitto_pub that was interrupted while it waited for its PUBACK.
+	wasOneShot := how.Messages == 1 && e.hasGeneratedID() && !e.HasWill
+	e.Reason, e.Expected = how.Reason, how.Expected || wasOneShot
 	e.Stays = e.Stays || e.Seen-e.Since >= establishedAfter
 }
 

@@ -198,6 +198,10 @@ func TestNoFalseAlarm(t *testing.T) {
 		"goodbye":                   func(s *site) { stay(s, sensor(s.a, "app"), time.Hour, goodbye) },
 		"script without DISCONNECT": func(s *site) { stay(s, sensor(s.a, "cron"), time.Second, lost) },
 		"closed browser tab":        func(s *site) { stay(s, subscriber(s.a, "mqttjs_1f"), time.Hour, lost) },
+		"interrupted mosquitto_pub": func(s *site) {
+			stay(s, sensor(s.a, "auto-1f"), time.Hour, End{Reason: "lost", Messages: 1})
+		},
+		"a short experiment": func(s *site) { stay(s, sensor(s.a, "auto-2e"), 30*time.Second, lost) },
 		"commands typed by hand": func(s *site) {
 			for _, seconds := range []time.Duration{8, 20, 11, 12, 60, 7, 15} {
 				s.pass(seconds * time.Second)

@@ -57,6 +57,6 @@ function show({time, devices, total, unreachable}, wanted) {
   showText(more, devices.length > shown.length && `Show ${total > devices.length ? 'the first' : 'all'} ${human.count(devices.length)}`)
   showText(field(section, 'note'), [
     !devices.length && `No ${wanted ? 'such ' : ''}device is connected, offline or rejected.`,
-    unreachable && `No response from ${unreachable.join(', ')}: devices connected there are not listed.`,
+    unreachable && `No response from ${unreachable.join(', ')}: its devices may be missing from this list.`,
   ].filter(Boolean).join(' '))
 }

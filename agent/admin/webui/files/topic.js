@@ -43,6 +43,7 @@ form.addEventListener('change', () => start())
 form.addEventListener('submit', event => event.preventDefault())
 form.live.addEventListener('click', () => {
   form.until.value = ''
+  if (form.range.value === '') form.reset() // the range was a selection in the plot
   start()
 })
 fieldChoice.addEventListener('change', draw)
