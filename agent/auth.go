@@ -78,25 +78,17 @@ func (a *Agent) accessRevision() (sum uint64) {
 	return sum
 }
 
-// webAccess returns the rules for the web UI, which follow those of MQTT. Where listeners differ, it requires
-// a login if any of them does, and ignores those without an ACL: they are usually meant for one trusted
-// service.
+// webAccess returns the rules for the web UI, which follow those of MQTT.
 func (a *Agent) webAccess() admin.WebAccess {
 	m := &a.config.MQTT
 	// A lower limit than MQTT's would not protect these passwords any better, and on a loopback address one
 	// script with an old password would lock out everyone.
 	logins := basicauth.NewUsers(a.users, cmp.Or(m.FailureRate, mqtt.DefaultFailureRate), cmp.Or(m.FailureBurst, mqtt.DefaultFailureBurst))
 	w := admin.WebAccess{Users: logins, LoginRequired: a.config.NeedsAuthentication()}
-	paths := map[string]bool{m.ACLFile: len(m.Listeners) == 0}
-	for _, l := range m.Listeners {
-		if !l.SkipACL {
-			paths[cmp.Or(l.ACLFile, m.ACLFile)] = true
-		}
-	}
-	for path, acl := range a.acls {
-		if paths[path] {
-			w.ACLs = append(w.ACLs, acl)
-		}
+	var paths []string
+	paths, w.NeedsAllACLs = m.WebUIACLs()
+	for _, path := range paths {
+		w.ACLs = append(w.ACLs, a.acls[path])
 	}
 	return w
 }

@@ -153,7 +153,8 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	}
 	if err := a.status.HTTPError(); err != nil {
 		// It is not retried, because the gateway would take the port when its owner restarts.
-		a.health.Set(api.WebUIUnavailable, "%s", listen.Cause(err))
+		// Finding that owner is slow, so it waits until devices are served.
+		defer func() { a.health.Set(api.WebUIUnavailable, "%s", listen.Cause(err)) }()
 	}
 	if err := a.awaitSite(ctx, parts); err != nil {
 		return err

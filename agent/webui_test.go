@@ -1,6 +1,8 @@
 package agent
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -26,7 +28,7 @@ import (
 func (a *Agent) browse(t *testing.T, login, request string) (status int, body string) {
 	t.Helper()
 	method, path, _ := strings.Cut(request, " ")
-	r, err := http.NewRequestWithContext(await.Context(t), method, a.Status().Gateway.WebUI+path, strings.NewReader(map[string]string{"POST": "{}"}[method]))
+	r, err := http.NewRequestWithContext(await.Context(t), method, a.status.URL()+path, strings.NewReader(map[string]string{"POST": "{}"}[method]))
 	await.NoError(t, err)
 	if user, password, ok := strings.Cut(login, ":"); ok {
 		r.SetBasicAuth(user, password)
@@ -72,9 +74,14 @@ func TestTakenWebUIPortIsANote(t *testing.T) {
 	}
 	run(t, a)
 	a.awaitMQTT(t)
-	d := a.Status()
-	i := slices.IndexFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.WebUIUnavailable })
-	if i < 0 || d.Health[i].Severity != api.Info || !strings.Contains(d.Health[i].Detail, taken.Addr().String()) {
+	var d *api.Document
+	var i int
+	await.True(t, func() bool {
+		d = a.Status()
+		i = slices.IndexFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.WebUIUnavailable })
+		return i >= 0
+	}, "the note")
+	if d.Health[i].Severity != api.Info || !strings.Contains(d.Health[i].Detail, taken.Addr().String()) {
 		t.Errorf("got the warnings %+v, want a note with the address", d.Health)
 	}
 	if d.Gateway.WebUI != "" {
@@ -190,5 +197,45 @@ func TestWebUINeedsLoginWhereMQTTDoes(t *testing.T) {
 		if got := c.NeedsAuthentication(); got != test.want {
 			t.Errorf("%s: got %t, want %t", test.name, got, test.want)
 		}
+	}
+}
+
+// A user of the web UI gets nothing from the ACL of a listener at which its password is not enough.
+func TestWebUIACLOfListeners(t *testing.T) {
+	dir := t.TempDir()
+	own, all := filepath.Join(dir, "own"), filepath.Join(dir, "all")
+	await.NoError(t, errors.Join(os.WriteFile(own, []byte("pattern readwrite dev/%u/#"), 0o600), os.WriteFile(all, []byte("pattern readwrite #"), 0o600)))
+	passwords := newPasswordFile(t)
+	passwords.write("press=p")
+	certified := mqtt.Listener{ACLFile: all, Server: certs.Server{CAFile: "ca.pem"}}
+	for _, test := range []struct {
+		name, acl string
+		listeners []mqtt.Listener
+		want      int
+	}{
+		{"certificates have more", own, []mqtt.Listener{{}, certified}, 403},
+		{"unverified names have more", own, []mqtt.Listener{{}, {ACLFile: all, Passwords: mqtt.IgnorePasswords}}, 403},
+		{"a listener without an ACL", own, []mqtt.Listener{{}, {SkipACL: true}}, 403},
+		{"the main ACL is overridden", all, []mqtt.Listener{{ACLFile: own}}, 403},
+		{"no listener for passwords", own, []mqtt.Listener{certified}, 403},
+		{"no listener for passwords, and one ACL", "", []mqtt.Listener{certified}, 200},
+		{"another listener for passwords has more", own, []mqtt.Listener{{}, {ACLFile: all}}, 200},
+		{"only anonymous clients are restricted", "", []mqtt.Listener{{}, {ACLFile: own, Anonymous: true, Passwords: mqtt.RejectPasswords}}, 200},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			a := newAgent(t, "")
+			a.config.MQTT.PasswordFile, a.config.MQTT.ACLFile, a.config.MQTT.Listeners = passwords.path, test.acl, test.listeners
+			a.openFor(t)
+			close(a.caughtUp)
+			await.NoError(t, a.status.Listen())
+			ctx, stop := context.WithCancel(t.Context())
+			stopped := make(chan error)
+			go func() { stopped <- a.status.Run(ctx) }()
+			if got, body := a.browse(t, "press:p", "GET /topics/messages?topic=dev/other"); got != test.want {
+				t.Errorf("got status %d, want %d:\n%s", got, test.want, body)
+			}
+			stop()
+			await.NoError(t, <-stopped)
+		})
 	}
 }

@@ -18,9 +18,10 @@ type WebAccess struct {
 	Users *basicauth.Users
 	// LoginRequired hides messages, devices and actions from clients that have not logged in.
 	LoginRequired bool
-	// ACLs restrict the topics that a user may read to those that at least one of them allows. Without any,
-	// there is no restriction.
-	ACLs []auth.Access
+	// ACLs restrict the topics that a user may read to those that at least one of them allows, or all of them
+	// if NeedsAllACLs is set. Without any, there is no restriction.
+	ACLs         []auth.Access
+	NeedsAllACLs bool
 }
 
 // viewer is the client of a request to the web UI. It implements api.Viewer.
@@ -28,6 +29,7 @@ type viewer struct {
 	user        string
 	rejection   error              // why it may not see any messages; nil if it may
 	permissions []auth.Permissions // one for each ACL
+	needsAll    bool               // see WebAccess.NeedsAllACLs
 }
 
 // MayReceive implements api.Viewer.
@@ -46,7 +48,13 @@ func (v *viewer) mayAct() bool {
 }
 
 func (v *viewer) allows(check func(auth.Permissions) bool) bool {
-	return v.rejection == nil && (len(v.permissions) == 0 || slices.ContainsFunc(v.permissions, check))
+	switch {
+	case v.rejection != nil:
+		return false
+	case v.needsAll || len(v.permissions) == 0:
+		return !slices.ContainsFunc(v.permissions, func(p auth.Permissions) bool { return !check(p) })
+	}
+	return slices.ContainsFunc(v.permissions, check)
 }
 
 // viewerKey is the context key for a *viewer.
@@ -70,7 +78,7 @@ var errNotOnNetwork = errors.New("this address does not serve messages or device
 // visible without a login.
 func (s *Server) identify(clients audience, h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		v, ctx := &viewer{}, r.Context()
+		v, ctx := &viewer{needsAll: s.Web.NeedsAllACLs}, r.Context()
 		_, _, hasCredentials := r.BasicAuth()
 		switch {
 		case clients == anyNetwork:

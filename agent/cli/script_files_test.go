@@ -15,7 +15,12 @@ import (
 
 // device returns an MQTT client that is connected to the running gateway.
 func (s *script) device() (mqtt.Client, error) {
-	d, err := s.status()
+	var d *api.Document
+	var err error
+	// After a restart for a site config, the status is available before the listeners are.
+	if !await.Until(func() bool { d, err = s.status(); return err != nil || len(d.MQTT.Listeners) > 0 }) {
+		return nil, errors.New("the gateway has no listener")
+	}
 	if err != nil {
 		return nil, err
 	}

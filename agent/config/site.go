@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"net/netip"
@@ -145,6 +146,30 @@ func (c *Config) NeedsAuthentication() bool {
 	}
 	k := &c.Kafka
 	return k.Address != "" && (requiresCertificate(&k.Server) || !k.Anonymous && c.KafkaHasUsers())
+}
+
+// WebUIACLs returns the ACL files for the users of the web UI. These are the ACLs of the listeners at which a
+// password is enough to log in, one of which must allow an access. Listeners without an ACL are left out,
+// since they are usually meant for one trusted service.
+//
+// If there is no listener for passwords, nothing says which ACL fits. Then it returns all of them, and
+// needsAll is true: each must allow the access.
+func (m *MQTT) WebUIACLs() (paths []string, needsAll bool) {
+	needsAll = true
+	for _, l := range m.Listeners {
+		if cmp.Or(l.Passwords, mqtt.VerifyPasswords) != mqtt.VerifyPasswords || requiresCertificate(&l.Server) {
+			continue
+		}
+		needsAll = false
+		if path := cmp.Or(l.ACLFile, m.ACLFile); path != "" && !l.SkipACL {
+			paths = append(paths, path)
+		}
+	}
+	if needsAll {
+		paths = m.ACLFiles()
+	}
+	slices.Sort(paths)
+	return slices.Compact(paths), needsAll
 }
 
 // requiresCertificate reports whether a listener rejects clients without a certificate, whether or not that

@@ -259,7 +259,7 @@ func (c *conn) describeEnd(err error) roster.End {
 	case c.reason == packet.KeepAliveTimeout:
 		end.Reason, end.Silence = "keep-alive timeout: "+c.detail, silence
 	case c.reason == packet.SessionTakenOver:
-		end.Reason, end.Silence = "taken over: "+c.detail, silence
+		end.Reason, end.Silence, end.TakenOver = "taken over: "+c.detail, silence, true
 	case c.reason == packet.ServerShuttingDown:
 		end.Reason = "its gateway was shutting down"
 	case isProtocolViolation(c.reason):

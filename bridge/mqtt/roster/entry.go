@@ -1,6 +1,7 @@
 package roster
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -26,10 +27,11 @@ func (c *Client) key() key { return key{c.ID, c.User} }
 
 // End describes how a connection ended.
 type End struct {
-	Reason   string        // in plain words
-	Expected bool          // the client said goodbye, or an operator locked it out
-	Silence  time.Duration // how long the client had already been gone, as after a keep-alive timeout
-	Messages int64         // the number that it published on this connection
+	Reason    string        // in plain words
+	Expected  bool          // the client said goodbye, or an operator locked it out
+	Silence   time.Duration // how long the client had already been gone, as after a keep-alive timeout
+	Messages  int64         // the number that it published on this connection
+	TakenOver bool          // by another connection with its client ID
 }
 
 // Entry is the state of one client. Its fields are exported only so that a Snapshot can be encoded. Times count
@@ -145,7 +147,7 @@ func (e *Entry) follow(previous *Entry) {
 	e.First, e.Topic, e.Stays = previous.First, previous.Topic, previous.Stays
 	e.Sleep, e.Regular = previous.Sleep, previous.Regular
 	if previous.Connected {
-		e.Reason, e.Ended = "taken over: it was still connected to "+previous.Gateway, e.Since
+		e.Reason, e.Ended = "reconnected: "+previous.Gateway+" had failed, or had not noticed that it was gone", e.Since
 		e.Stays = e.Stays || e.Since-previous.Since >= establishedAfter
 		return
 	}
@@ -167,6 +169,12 @@ func (e *Entry) learnSleep(slept time.Duration) {
 
 // end marks the client as offline.
 func (e *Entry) end(now time.Duration, how End) {
+	// During a failover, a client may give up waiting for its CONNACK and try again. The operator needs the
+	// reason why it had to connect at all.
+	wasAttempt := how.TakenOver && how.Messages == 0 && now-e.Since < minActive
+	if wasAttempt {
+		how.Reason = cmp.Or(e.Reason, how.Reason)
+	}
 	e.Connected, e.Ended, e.Seen = false, now, max(e.Since, now-how.Silence)
 	// Such as a mosquitto_pub that was interrupted while it waited for its PUBACK.
 	wasOneShot := how.Messages == 1 && e.hasGeneratedID() && !e.HasWill

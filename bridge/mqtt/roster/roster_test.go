@@ -425,3 +425,13 @@ func TestSilence(t *testing.T) {
 		s.wantSilent(2*time.Hour, true)
 	})
 }
+
+// An attempt that the client abandoned does not hide why it had to reconnect.
+func TestReasonSurvivesAnAbandonedAttempt(t *testing.T) {
+	r := New("a")
+	r.Disconnect(sensor(r, "press"), lost)
+	r.Disconnect(r.Connect(Client{ID: "press"}), End{Reason: "taken over", TakenOver: true})
+	if got := r.Describe(r.Connect(Client{ID: "press"})).LastDisconnect.Reason; got != lost.Reason {
+		t.Errorf("got the reason %q, want %q", got, lost.Reason)
+	}
+}

@@ -38,7 +38,8 @@ func (p *playground) intro() []line {
 		nil,
 		line{{plain, fmt.Sprintf("  mosquitto_pub %s -q 1 -t %s -m 21.5", mqtt, ownTopic)}},
 		line{{plain, fmt.Sprintf("  mosquitto_sub %s -v -t '%s#'", mqtt, plantPrefix)}},
-		line{{plain, fmt.Sprintf(`  %s -C -t %s -e -q -f '%%k %%s\n' | grep %s`, kcat, u.topic, ownTopic)}},
+		// kcat exits after an empty fetch. With its default wait of 500 ms, the sensors rarely allow one.
+		line{{plain, fmt.Sprintf(`  %s -Ceqt %s -X fetch.wait.max.ms=10 -K= | grep %s`, kcat, u.topic, ownTopic)}},
 		line{{plain, fmt.Sprintf("  %s status --data %s", p.cistern, p.data)}, {dim, "    # or tail, or devices"}},
 		nil,
 	)
