@@ -182,7 +182,7 @@ func (a *Agent) openStatus() error {
 	s.Gateway, s.Sets, s.Bundle, s.Log = a.otherGateway, []*metrics.Set{a.metrics}, a.bundleParts(), a.log
 	s.ReportEvery, s.Audit = reports.Interval(), a.audit
 	records := a.tailSource()
-	records.Throttle = tail.NewThrottle()
+	records.Throttle = tail.NewThrottle(a.store.IsCommitting)
 	s.Web, s.WebUI, s.WebUIWithoutDevices = a.webAccess(), webui.Handler(reports), webui.Handler(reports.WithoutDevices())
 	s.Topics = topics.New(topics.Config{Stored: records.Stored, Retained: a.retained, Throttle: records.Throttle,
 		MaxBytes: min(process.DeviceMemory(), topics.DefaultMaxBytes)})

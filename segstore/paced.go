@@ -45,7 +45,7 @@ func (s *Store) readAt(f vfs.File, b []byte, off int64, paced bool) error {
 	s.pacer.sem <- struct{}{}
 	defer func() { <-s.pacer.sem }()
 	for len(b) > 0 {
-		if s.isCommitting() {
+		if s.IsCommitting() {
 			time.Sleep(time.Until(s.pacer.pauseUntil))
 			s.awaitCommits()
 		}
@@ -60,8 +60,8 @@ func (s *Store) readAt(f vfs.File, b []byte, off int64, paced bool) error {
 	return nil
 }
 
-// isCommitting reports whether a commit is being written.
-func (s *Store) isCommitting() bool {
+// IsCommitting reports whether a commit is being written.
+func (s *Store) IsCommitting() bool {
 	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.flushDone.Load() != nil })
 }
 

@@ -161,8 +161,12 @@ func (h *history) clear(c *contributions, at time.Time) {
 }
 
 func (t *timeline) clear(c *contribution, at time.Time) {
-	t.apply(c, max(at.UnixMilli(), c.at)/t.step, point{change: -c.backlog}, 0)
-	c.backlog, c.due = 0, 0
+	end := max(at.UnixMilli(), c.at)
+	t.apply(c, end/t.step, point{change: -c.backlog}, 0)
+	if slotEnd := (c.at/t.step + 1) * t.step; end < slotEnd { // its devices now count at the other gateways
+		t.spread(c, end, slotEnd, -c.in, -c.out)
+	}
+	c.backlog, c.due, c.in, c.out = 0, 0, 0, 0
 }
 
 func (t *timeline) apply(c *contribution, slot int64, p point, m mark) {

@@ -111,6 +111,19 @@ func TestHistoryOfDeadGateway(t *testing.T) {
 	wantPoints(t, f, 4*time.Minute, "a", "4/4/120 2/2/120 2/2/120 2/2/120")
 }
 
+// Devices that fail over count once in the minute of the failure.
+func TestHistoryOfFailover(t *testing.T) {
+	f := new(Fleet)
+	add(t, f, steady("a", "g1", 0, 0), 0)
+	add(t, f, steady("a", "g2", 6, 0), 0)
+	r := steady("a", "g1", 0, 0)
+	r.Unreachable = []string{"g2"}
+	add(t, f, r, 30*time.Second)
+	r.Rates = api.Rates{Received: 6, Drained: 6}
+	add(t, f, r, 90*time.Second)
+	wantPoints(t, f, 2*time.Minute, "a", "6/6/0 6/6/0")
+}
+
 func TestHistoryOfDays(t *testing.T) {
 	f := new(Fleet)
 	const end = 48 * time.Hour

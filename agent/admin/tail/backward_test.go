@@ -3,6 +3,7 @@ package tail
 import (
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -156,26 +157,28 @@ func TestSeekReadsLittle(t *testing.T) {
 	}
 }
 
-// However many readers there are, they get a quarter of the time together.
+// However many readers there are, they get a quarter of the time together, and less while commits need it.
 func TestThrottle(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const readers, steps, step = 4, 500, 2 * time.Millisecond
-		throttle, began := NewThrottle(), time.Now()
-		var all sync.WaitGroup
-		for range readers {
-			all.Go(func() {
-				meter := throttle.NewMeter()
-				for range steps {
-					time.Sleep(step) // the work
-					if err := meter.Pause(t.Context()); err != nil {
-						t.Error(err)
+	for isCommitting, want := range map[bool]float64{false: 0.25, true: 0.025} {
+		synctest.Test(t, func(t *testing.T) {
+			const readers, steps, step = 4, 500, 2 * time.Millisecond
+			throttle, began := NewThrottle(func() bool { return isCommitting }), time.Now()
+			var all sync.WaitGroup
+			for range readers {
+				all.Go(func() {
+					meter := throttle.NewMeter()
+					for range steps {
+						time.Sleep(step) // the work
+						if err := meter.Pause(t.Context()); err != nil {
+							t.Error(err)
+						}
 					}
-				}
-			})
-		}
-		all.Wait()
-		if share := (readers * steps * step).Seconds() / time.Since(began).Seconds(); share < 0.24 || share > 0.26 {
-			t.Errorf("the readers worked for %.0f %% of the time, want 25 %%", 100*share)
-		}
-	})
+				})
+			}
+			all.Wait()
+			if share := (readers * steps * step).Seconds() / time.Since(began).Seconds(); math.Abs(share-want) > want/20 {
+				t.Errorf("committing %t: the readers worked for %.3f of the time, want %g", isCommitting, share, want)
+			}
+		})
+	}
 }
