@@ -39,7 +39,7 @@ max_bytes = "16MiB"
 `
 
 func startSite(t *testing.T) *site {
-	programs, err := rig.BuildBinaries(t.Context(), t.TempDir())
+	programs, err := binaries()
 	rigtest.Must(t, err)
 	passwords := filepath.Join(t.TempDir(), "users")
 	hash, err := users.Hash("secret", true)

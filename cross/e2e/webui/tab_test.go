@@ -18,10 +18,11 @@ import (
 	"github.com/chromedp/cdproto/runtime"
 	"github.com/chromedp/chromedp"
 
+	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
 )
 
-// tab is a page in its own Chromium instance.
+// tab is a page in Chromium.
 type tab struct {
 	t   *testing.T
 	ctx context.Context
@@ -32,23 +33,46 @@ type tab struct {
 	posts    int      // POST requests
 }
 
-// open opens a page in a new Chromium.
-func open(t *testing.T, address string) *tab { return openURL(t, "http://"+address) }
+// chromium is the context of the browser that all tests share, since starting one takes seconds.
+var chromium context.Context
 
-func openURL(t *testing.T, url string) *tab {
-	t.Helper()
-	b := &tab{t: t}
+// binaries builds the gateway once for all tests.
+var binaries func() (rig.Binaries, error)
+
+func TestMain(m *testing.M) {
+	dir, err := os.MkdirTemp("", "webui")
+	if err != nil {
+		panic(err)
+	}
+	defer os.RemoveAll(dir)
+	binaries = sync.OnceValues(func() (rig.Binaries, error) { return rig.BuildBinaries(context.Background(), dir) })
+
 	options := append(slices.Clone(chromedp.DefaultExecAllocatorOptions[:]),
 		chromedp.DisableGPU, chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true),
 		chromedp.Flag("ignore-certificate-errors", true))
 	if os.Geteuid() == 0 {
 		options = append(options, chromedp.NoSandbox) // Chromium does not start as root without it
 	}
-	allocator, cancel := chromedp.NewExecAllocator(t.Context(), options...)
-	t.Cleanup(cancel)
-	b.ctx, cancel = chromedp.NewContext(allocator, chromedp.WithListener(b.record))
-	t.Cleanup(cancel)
-	b.do(chromedp.Evaluate[chromedp.Void]("0")) // starts Chromium
+	allocator, stop := chromedp.NewExecAllocator(context.Background(), options...)
+	defer stop()
+	chromium, stop = chromedp.NewContext(allocator)
+	defer stop()
+	if err := chromedp.Do(chromium, chromedp.Evaluate[chromedp.Void]("0")); err != nil { // starts Chromium
+		panic(err)
+	}
+	m.Run()
+}
+
+// open opens a page in a new tab, which shares no state with other tabs.
+func open(t *testing.T, address string) *tab { return openURL(t, "http://"+address) }
+
+func openURL(t *testing.T, url string) *tab {
+	t.Helper()
+	b := &tab{t: t}
+	var closeTab func()
+	b.ctx, closeTab = chromedp.NewContext(chromium, chromedp.WithNewBrowserContext(), chromedp.WithListener(b.record))
+	t.Cleanup(closeTab)
+	b.do(chromedp.Evaluate[chromedp.Void]("0")) // opens the tab
 	call(b, network.Enable, network.EnableParams{})
 	call(b, log.Enable, cdp.Empty{})
 	b.show("light", 1280, 900)

@@ -49,7 +49,7 @@ topic read plant/#
 
 // startGateway starts a standalone gateway with two users, whose password is "secret".
 func startGateway(t *testing.T) (g *rig.Gateway, passwords string) {
-	programs, err := rig.BuildBinaries(t.Context(), t.TempDir())
+	programs, err := binaries()
 	rigtest.Must(t, err)
 	passwords, acl := filepath.Join(t.TempDir(), "users"), filepath.Join(t.TempDir(), "acl")
 	hash, err := users.Hash("secret", true)
