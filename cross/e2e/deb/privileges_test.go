@@ -114,6 +114,6 @@ until grep -Eqs '^(good|rolled back)' /var/lib/cistern-upgrade/last; do sleep 0.
 	offer("older.deb", "good")
 	p.run(dpkgInstall + "cistern.deb")
 	offer("older.deb", "an earlier installation")
-	p.checkOutput("cd /root; cistern upgrade older.deb --downgrade "+older, "good: it runs version "+older)
+	p.checkOutput("cd /root; cistern upgrade older.deb --downgrade "+older, "committed: it runs version "+older)
 	checkNothingWritable(p)
 }
