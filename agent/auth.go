@@ -98,7 +98,7 @@ func isOpen(anonymous, loopback bool, s *certs.Server) bool {
 	if !anonymous || loopback {
 		return false
 	}
-	return s.CAFile == "" || s.ClientCertificate == certs.Optional
+	return !s.VerifiesAllClients()
 }
 
 // describeAuth handles api.GetAuthInfo.

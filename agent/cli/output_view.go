@@ -254,9 +254,10 @@ func showGateways(b *strings.Builder, v *fleet.View, wide bool) {
 			row[1] += " since " + timeOfDay(g.OfflineSince, v.Time)
 		}
 		isLastKnown := g.State == fleet.Unresponsive
+		mayBeRunning := g.State == fleet.Alive || isLastKnown
 		for _, c := range columns {
 			cell := ""
-			if g.Report != nil && (g.State == fleet.Alive || isLastKnown || !c.aliveOnly) {
+			if g.Report != nil && (mayBeRunning || !c.aliveOnly) {
 				cell = c.cell(g, g.Report)
 			}
 			if isLastKnown && orDash(cell) != "-" && !slices.Contains(currentColumns, c.name) {

@@ -139,13 +139,14 @@ func (c *Config) NeedsAuthentication() bool {
 	hasUsers := c.MQTTHasUsers()
 	isClosed := func(l mqtt.Listener) bool {
 		localWithoutUsers := l.Loopback() && !hasUsers && l.Passwords != mqtt.RejectPasswords
-		return requiresCertificate(&l.Server) || !l.Anonymous && !localWithoutUsers
+		return l.VerifiesAllClients() || !l.Anonymous && !localWithoutUsers
 	}
 	if len(c.MQTT.Listeners) == 0 || slices.ContainsFunc(c.MQTT.Listeners, isClosed) {
 		return true
 	}
 	k := &c.Kafka
-	return k.Address != "" && (requiresCertificate(&k.Server) || !k.Anonymous && c.KafkaHasUsers())
+	needsPassword := !k.Anonymous && c.KafkaHasUsers()
+	return k.Address != "" && (needsPassword || k.VerifiesAllClients())
 }
 
 // WebUIACLs returns the ACL files for the users of the web UI. These are the ACLs of the listeners at which a
@@ -157,7 +158,7 @@ func (c *Config) NeedsAuthentication() bool {
 func (m *MQTT) WebUIACLs() (paths []string, needsAll bool) {
 	needsAll = true
 	for _, l := range m.Listeners {
-		if cmp.Or(l.Passwords, mqtt.VerifyPasswords) != mqtt.VerifyPasswords || requiresCertificate(&l.Server) {
+		if cmp.Or(l.Passwords, mqtt.VerifyPasswords) != mqtt.VerifyPasswords || l.VerifiesAllClients() {
 			continue
 		}
 		needsAll = false
@@ -170,12 +171,6 @@ func (m *MQTT) WebUIACLs() (paths []string, needsAll bool) {
 	}
 	slices.Sort(paths)
 	return slices.Compact(paths), needsAll
-}
-
-// requiresCertificate reports whether a listener rejects clients without a certificate, whether or not that
-// names their user.
-func requiresCertificate(s *certs.Server) bool {
-	return s.CAFile != "" && s.ClientCertificate != certs.Optional
 }
 
 // needsUser reports whether a listener's clients need a user name and password.

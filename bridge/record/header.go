@@ -153,3 +153,9 @@ func IsGatewayHeader(h *batch.RecordHeader, site string) bool {
 // until the argument's memory is modified.
 func UnsafeString(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
 func UnsafeBytes(s string) []byte  { return unsafe.Slice(unsafe.StringData(s), len(s)) }
+
+// IsPublished reports whether subscribers may receive a record. It must be an original (see IsCopy), and have
+// a topic that a client could have published to. topic must be TopicOf(r).
+func IsPublished(r *batch.Record, topic string) bool {
+	return IsTopic(topic) && topic[0] != '$' && !IsCopy(r)
+}

@@ -185,7 +185,9 @@ func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) er
 	if t.logs, err = s.Stored(ctx, q.Stream); err != nil && !q.Follow {
 		return err
 	}
-	if isMissing := q.Stream != "" && err == nil && len(t.logs) == 0; isMissing && !metadata.IsReserved(q.Stream) {
+	mustExist := q.Stream != "" && !metadata.IsReserved(q.Stream) // internal streams are created on first use
+	hasNoPartitions := err == nil && len(t.logs) == 0
+	if mustExist && hasNoPartitions {
 		return fmt.Errorf("there is no stream %q; `cistern status` lists the streams", q.Stream)
 	}
 	if err := t.seek(ctx, &q); err != nil {

@@ -69,8 +69,7 @@ func (b *Browser) stored(ctx context.Context) (ranges []*tail.Range, err error) 
 // isMessage reports whether subscribers would have received a record. That excludes imported records, and
 // those from Kafka clients whose key is not a topic.
 func isMessage(r *batch.Record) bool {
-	topic := record.UnsafeString(record.TopicBytes(r))
-	return record.IsTopic(topic) && !record.IsCopy(r)
+	return record.IsPublished(r, record.UnsafeString(record.TopicBytes(r)))
 }
 
 func mayRead(v api.Viewer, topic string) bool { return v == nil || v.MayReceive(topic) }

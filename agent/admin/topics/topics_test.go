@@ -100,6 +100,7 @@ func TestTree(t *testing.T) {
 		s.publish(topic, payload)
 	}
 	s.publish("not/+/a topic", "from a Kafka client")
+	s.publish("$SYS/forged", "from a Kafka client")
 	imported := tailtest.Record(time.Now().UnixMilli(), "a/b", "imported")
 	imported.Headers = []batch.RecordHeader{{Key: record.HeaderImported, Value: []byte("x")}}
 	s.logs[1].Append(imported)

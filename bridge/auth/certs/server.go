@@ -50,8 +50,12 @@ const maxFileBytes = 1 << 20
 
 // NeedsCertificate reports whether every client must present a certificate that contains its user name.
 func (s Server) NeedsCertificate() bool {
-	return s.CAFile != "" && s.ClientCertificate != Optional && s.CertificateUser != NoUser
+	return s.VerifiesAllClients() && s.CertificateUser != NoUser
 }
+
+// VerifiesAllClients reports whether clients without a certificate are rejected, whether or not the
+// certificate names their user.
+func (s Server) VerifiesAllClients() bool { return s.CAFile != "" && s.ClientCertificate != Optional }
 
 // User returns the user name in a client's certificate. It returns "" if there is no certificate or
 // CertificateUser is [NoUser], and an error if the certificate lacks the configured field.

@@ -51,7 +51,7 @@ func (f *Fanout) Scan(ctx context.Context, p metadata.PartitionID, position int6
 			}
 			next = r.Offset + 1
 			topic := record.UnsafeString(record.TopicBytes(&r))
-			if isPublished(&r, topic) && matches(topic) {
+			if record.IsPublished(&r, topic) && matches(topic) {
 				visit(record.FromRecord(p, &r, strings.Clone(topic)))
 			}
 		}

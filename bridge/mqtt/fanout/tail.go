@@ -172,7 +172,7 @@ func (t *tail) offerRecord(r *batch.Record) {
 	if len(t.matched) == 0 && !observe {
 		return
 	}
-	if !isPublished(r, topic) {
+	if !record.IsPublished(r, topic) {
 		return
 	}
 	m := record.FromRecord(t.p.id, r, strings.Clone(topic))
@@ -197,12 +197,6 @@ func (t *tail) offerRecord(r *batch.Record) {
 	if qos0 && t == t.p.live {
 		t.startEarly()
 	}
-}
-
-// isPublished reports whether subscribers may receive a record. It must be an original, and have a topic that a
-// client could have published to.
-func isPublished(r *batch.Record, topic string) bool {
-	return record.IsTopic(topic) && topic[0] != '$' && !record.IsCopy(r)
 }
 
 // addMatch adds a matching subscription to the offers if it belongs to a member that needs the record.

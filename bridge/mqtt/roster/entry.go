@@ -132,7 +132,8 @@ func (e *Entry) absence(now time.Duration) string {
 
 // isDisposable reports whether the client is offline, and will neither be missed nor return under its ID.
 func (e *Entry) isDisposable(now time.Duration) bool {
-	return !e.Connected && e.hasGeneratedID() && !e.Excused && !e.isUnexpected(now)
+	isOrWasMissed := e.Excused || e.isUnexpected(now)
+	return !e.Connected && e.hasGeneratedID() && !isOrWasMissed
 }
 
 func (e *Entry) isExpired(now time.Duration) bool {
