@@ -326,18 +326,6 @@ led = { name = "nonexistent" }
 	}
 }
 
-// TestBoardStopHandsOver checks that after a power failure or a button press, the gateway hands over its
-// leaderships before it stops. Otherwise the other gateway could not take over, since one of two is not a
-// majority.
-func TestBoardStopHandsOver(t *testing.T) {
-	g := startSite(t)
-	defer g.g0.removeG1(t)
-	g.stopFor(board.ButtonHeld)
-	g.start(2)
-	g.stopFor(board.PowerFailed)
-	g.start(2)
-}
-
 // stopFor stops g1 with a board event and returns the saved power failure.
 func (g *restartedGateway) stopFor(k board.EventKind) *api.PowerFail {
 	g.t.Helper()

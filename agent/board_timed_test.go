@@ -1,4 +1,4 @@
-//go:build timed
+//go:build e2e && verify
 
 package agent
 

@@ -264,7 +264,7 @@ func TestPowerCutAtEveryOperationOfRepacking(t *testing.T) {
 }
 
 // Long random scripts run across power cuts and clean shutdowns. CISTERN_SIM_SEEDS sets the number of
-// scripts.
+// scripts, and CISTERN_SIM_BASE the seed of the first.
 func TestRepackingModel(t *testing.T) {
 	t.Parallel()
 	seeds, _ := strconv.ParseUint(os.Getenv("CISTERN_SIM_SEEDS"), 10, 64)
@@ -273,7 +273,8 @@ func TestRepackingModel(t *testing.T) {
 			seeds = 2
 		}
 	}
-	for seed := range seeds {
+	base, _ := strconv.ParseUint(os.Getenv("CISTERN_SIM_BASE"), 10, 64)
+	for seed := base; seed < base+seeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			r, disk := newRepackScript(t, seed, &repackModel{}), vfstest.NewPowerCut()
 			for range 12 {

@@ -165,7 +165,7 @@ func (b *backlog) repair(lost ...offsets) {
 // race detector.
 func runLong(t *testing.T) {
 	if testing.Short() {
-		t.Skip("long test with no concurrency")
+		t.Skip("not applicable with -short: it is long, and has no concurrency")
 	}
 	t.Parallel()
 }

@@ -1,3 +1,5 @@
+//go:build e2e
+
 package uplink
 
 import (
@@ -25,16 +27,6 @@ import (
 	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 )
-
-func startKafka(t *testing.T, opts ...kfake.Opt) *kfake.Cluster {
-	t.Helper()
-	fake, err := kfake.NewCluster(append(opts, kfake.NumBrokers(1))...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(fake.Close)
-	return fake
-}
 
 // awaitUplink waits until the uplink is down with text in its error, or until it is up if text is "".
 func (g *gateway) awaitUplink(t *testing.T, text string) {

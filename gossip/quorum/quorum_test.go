@@ -162,7 +162,7 @@ func TestNewGatewayGetsSnapshot(t *testing.T) {
 // Two gateways restart with each other's addresses.
 func TestAddressesSwap(t *testing.T) {
 	if underRace {
-		t.Skip("hashicorp/raft has a data race here")
+		t.Skip("not applicable with the race detector: hashicorp/raft has a data race when a server's address changes. make test runs this test")
 	}
 	inBubble(t, addressesSwap)
 }

@@ -192,7 +192,7 @@ func TestPooledBuffersAreNotShared(t *testing.T) {
 
 func TestBuildAllocatesNothing(t *testing.T) {
 	if raceEnabled {
-		t.Skip("the race detector empties pools at random")
+		t.Skip("not applicable with the race detector, which empties pools at random")
 	}
 	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a garbage collection would empty the pools
 	for _, records := range [][]Record{readings(100), readings(3000)} {

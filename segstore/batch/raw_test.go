@@ -145,7 +145,7 @@ func TestRawHeader(t *testing.T) {
 
 func TestMoveAllocatesNothing(t *testing.T) {
 	if raceEnabled {
-		t.Skip("the race detector drops pooled buffers at random")
+		t.Skip("not applicable with the race detector, which empties pools at random")
 	}
 	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // a garbage collection would empty the pools
 	encoded := build(t, metadata.CodecZstd, NoProducer, readings(1000))

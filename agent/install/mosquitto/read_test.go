@@ -7,7 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/gossip/base/await"
 )
 
@@ -73,14 +72,6 @@ func TestSyntax(t *testing.T) {
 	}
 }
 
-func TestMosquittoRejectsTheSameLines(t *testing.T) {
-	for lines, value := range syntaxTests {
-		if err := mosquittotest.Try(t, lines); (err == nil) != (value != "") {
-			t.Errorf("%q: Mosquitto says %v, the importer has the value %q", lines, err, value)
-		}
-	}
-}
-
 func TestInvalidLineClosesAllListeners(t *testing.T) {
 	for _, lines := range []string{"acl_fil acl", "require_certificate yes", "include_dir DIR/nowhere", "listener 1 127.0.0.1", "port 1", "bind_address 127.0.0.1 # local"} {
 		c, r := importFiles(t, "m.conf", "allow_anonymous true\nlistener 1\nlistener 2 127.0.0.1\n"+lines+"\n")
@@ -125,7 +116,7 @@ func FuzzImport(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, text string) {
 		if strings.Contains(text, "/") {
-			t.Skip("it could read any file")
+			t.Skip("not applicable: the input could read any file")
 		}
 		importFiles(t, "m.conf", text)
 	})

@@ -1,4 +1,4 @@
-//go:build linux
+//go:build e2e && linux
 
 package service
 
@@ -7,22 +7,18 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
 
-	"cistern/agent"
 	"cistern/agent/config"
 	"cistern/agent/host/privdrop"
 	"cistern/agent/install/mosquitto"
 	"cistern/agent/rollout/upgrade"
 	"cistern/bridge/auth/certs/certstest"
-	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/gossip/base/porttest"
-	"cistern/gossip/base/sys"
 )
 
 // testHost is a root directory with the package installed and no running systemd. The service runs as the
@@ -284,33 +280,6 @@ func TestTakeoverOpensNoListenerThatMosquittoLacks(t *testing.T) {
 	got, err := config.Parse("merged", m.files[config.MainFile])
 	if c.must(err); len(got.MQTT.Listeners) > 0 {
 		t.Errorf("got the listeners %+v, want none", got.MQTT.Listeners)
-	}
-}
-
-func TestTakeoverWithoutSystemd(t *testing.T) {
-	c := newTestHost(t)
-	running := mosquittotest.Start(t, "persistence true\npersistence_location "+t.TempDir())
-	_, port, _ := net.SplitHostPort(running.Address)
-	c.put("m.conf", "listener "+port+" 127.0.0.1\n", 0o600)
-	o, before := Takeover{File: mosquitto.Find(c.Path("m.conf")).File}, c.files()
-	steps := func(r *Report, err error) string {
-		t.Helper()
-		c.must(err)
-		return strings.Join(r.Steps, "\n")
-	}
-	if got := steps(c.ReplaceMosquitto(t.Context(), o)); !strings.HasPrefix(got, "Stop the Mosquitto") || !strings.Contains(got, c.ManualStartCommand()) {
-		t.Errorf("got the steps\n%s", got)
-	}
-	installed := c.files()
-	running.Stop(syscall.SIGTERM)
-	if got := steps(c.ReplaceMosquitto(t.Context(), o)); !strings.HasPrefix(got, "Start the gateway") || !maps.Equal(c.files(), installed) {
-		t.Errorf("the second time: got the steps\n%s", got)
-	}
-	if err := c.Diagnose(); err != nil || c.AsUser(func() error { return sys.CheckRead(c.Path("var/lib/cistern/" + agent.SeedFile)) }) != nil {
-		t.Errorf("got %v, or no retained messages for the service", err)
-	}
-	if got := steps(c.RestoreMosquitto(t.Context())); !strings.HasPrefix(got, "Start the Mosquitto") || !maps.Equal(c.files(), before) {
-		t.Errorf("after undoing: got the files %q, and the steps\n%s", c.files(), got)
 	}
 }
 

@@ -287,7 +287,7 @@ func FuzzParse(f *testing.F) {
 	f.Add("user a\ntopic read b/#\npattern deny %c/%u\n", "c/+")
 	f.Fuzz(func(t *testing.T, text, name string) {
 		if name == "" {
-			t.Skip("every client has an ID")
+			t.Skip("not applicable: every client has an ID")
 		}
 		rules, _ := parse("f", []byte(text))
 		c := rules.forClient(name, name)

@@ -163,7 +163,7 @@ func TestCheckTLS(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			if realUpstream != "" {
-				t.Skip("needs kfake, UPSTREAM is set")
+				t.Skip("not applicable to a real broker (UPSTREAM is set)")
 			}
 			test.run(t, tcpUpstream(t, test.opts...))
 		})

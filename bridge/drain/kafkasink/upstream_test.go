@@ -121,7 +121,7 @@ func withoutZstd() *kversion.Versions {
 func fakeUpstream(t testing.TB, opts ...kfake.Opt) *testUpstream {
 	t.Helper()
 	if realUpstream != "" {
-		t.Skip("needs kfake, UPSTREAM is set")
+		t.Skip("not applicable to a real broker (UPSTREAM is set)")
 	}
 	var network kfake.VirtualNetwork
 	dial := func(ctx context.Context, protocol, address string) (net.Conn, error) {

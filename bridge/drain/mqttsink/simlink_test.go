@@ -28,7 +28,7 @@ var isThorough = os.Getenv("CISTERN_THOROUGH") != ""
 // skipUnless skips a case that is not among the quick ones, except in a thorough run.
 func skipUnless(t *testing.T, quick bool) {
 	if !quick && !isThorough {
-		t.Skip("set CISTERN_THOROUGH to run this case")
+		t.Skip("not applicable without CISTERN_THOROUGH, which make verify sets")
 	}
 }
 

@@ -268,7 +268,7 @@ func TestConcurrentUse(t *testing.T) {
 // After the first few batches, a Shaper allocates almost no memory.
 func TestAllocations(t *testing.T) {
 	if raceEnabled {
-		t.Skip("the race detector empties pools at random")
+		t.Skip("not applicable with the race detector, which empties pools at random")
 	}
 	s := New(config())
 	run, _ := runOf(t, 100, 20)

@@ -47,11 +47,13 @@ func TestStandalone(t *testing.T) { forSeeds(t, 1, 1, 3, 5, 4) }
 func TestThreeNodes(t *testing.T) { forSeeds(t, 3, 12) }
 
 // forSeeds compares a site with the given number of gateways against Mosquitto, once per seed. CISTERN_SEED
-// overrides the seeds with a single one, and CISTERN_COMPAT_SEEDS with that many random ones.
+// overrides the seeds with a single one, and CISTERN_COMPAT_SEEDS with that many, starting at CISTERN_COMPAT_BASE.
 func forSeeds(t *testing.T, gateways int, seeds ...uint64) {
 	if n, _ := strconv.Atoi(os.Getenv("CISTERN_COMPAT_SEEDS")); n > 0 {
-		for seeds, responseTimeout = nil, 20*time.Second; len(seeds) < n; {
-			seeds = append(seeds, rand.Uint64N(1e9))
+		base, _ := strconv.ParseUint(os.Getenv("CISTERN_COMPAT_BASE"), 10, 64)
+		seeds = nil
+		for i := range uint64(n) {
+			seeds = append(seeds, base+i)
 		}
 	}
 	if seed, err := strconv.ParseUint(os.Getenv("CISTERN_SEED"), 10, 64); err == nil {

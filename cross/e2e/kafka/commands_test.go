@@ -1,4 +1,4 @@
-//go:build kafka && verify
+//go:build e2e && verify
 
 package kafka
 

@@ -1,4 +1,4 @@
-//go:build timed
+//go:build verify
 
 package mqtt
 
@@ -22,14 +22,14 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// TestTimedRandomClients runs twelve goroutines that share four client IDs and send random packets, including
+// TestRandomClients runs twelve goroutines that share four client IDs and send random packets, including
 // invalid ones, while commits are delayed or fail. Every acknowledged QoS 1 and 2 message must be stored, and
 // every QoS 2 message only once. A subscriber whose connection keeps breaking must receive all of them. The
 // server must shut down in time and release all memory.
 //
 // The environment variable CISTERN_SEEDS sets the number of seeds. CISTERN_SEED runs a single seed, which is
 // the name of a failed subtest.
-func TestTimedRandomClients(t *testing.T) {
+func TestRandomClients(t *testing.T) {
 	first, seeds := uint64(0), uint64(100)
 	if n, err := strconv.ParseUint(os.Getenv("CISTERN_SEEDS"), 10, 64); err == nil {
 		seeds = n

@@ -1,0 +1,43 @@
+# Looks for problems that appear without a change: known vulnerabilities, and faults that only new seeds reach.
+# A failed run ends with the SEEDS value that repeats it. See .github/CONTRIBUTING.md.
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  govulncheck:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+        with: {persist-credentials: false}
+      - uses: actions/setup-go@v5
+        with: {go-version: "1.26.x", check-latest: true}
+      - run: go run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./agent/cistern
+
+  new-seeds:
+    strategy:
+      fail-fast: false
+      matrix:
+        check: [sim-replication, sim-fullstack, sim-drain, sim-storage, operations, mosquitto, fuzz]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container: {image: "golang:1.26-bookworm", options: --privileged --init --volume /dev:/dev}
+    steps:
+      - uses: actions/checkout@v4
+        with: {persist-credentials: false}
+      - run: git config --global --add safe.directory "$PWD"
+      - run: make verify CHECKS=${{ matrix.check }} SEEDS=new FUZZTIME=1m
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.check }}
+          path: |
+            build/checks/*.log
+            **/testdata/fuzz

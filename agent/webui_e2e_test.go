@@ -1,0 +1,134 @@
+//go:build e2e
+
+package agent
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"cistern/agent/api"
+	"cistern/agent/config"
+	"cistern/bridge/auth/certs"
+	"cistern/bridge/mqtt"
+	"cistern/bridge/problem"
+	"cistern/gossip/base/await"
+	"cistern/gossip/metadata"
+)
+
+// No path reveals a message or a device to a client that could not get it through MQTT, whichever gateway of
+// the site it asks, and only a user with all permissions may act.
+func TestWebUIFollowsMQTTAccess(t *testing.T) {
+	t.Parallel()
+	passwords, acl := newPasswordFile(t), filepath.Join(t.TempDir(), "acl")
+	passwords.write("anna=a", "watcher=w", "press=p")
+	await.NoError(t, os.WriteFile(acl, []byte(webUIACL), 0o600))
+	gateways := runTwo(t, func(_ int, c *config.Config) {
+		c.MQTT.Listeners = []mqtt.Listener{{Address: "127.0.0.1:0"}}
+		c.MQTT.PasswordFile, c.MQTT.ACLFile, c.Status.HTTP = passwords.path, acl, "127.0.0.1:0"
+		c.MQTT.FailureRate, c.MQTT.FailureBurst = 1, 30
+	})
+	a := gateways[0]
+	for _, g := range gateways {
+		g.awaitMQTT(t)
+		awaitStored(t, g, "press")
+		g.mqtt.Report(problem.Problem{Kind: problem.DevicesRejected, Client: "secret-valve", Reason: "wrong password"})
+	}
+	a.publish(t, 0, "public/temp", "open-value")
+	a.publish(t, 0, "secret/recipe", "secret-value")
+
+	const (
+		tree, history = "GET /topics?depth=9", "GET /topics/messages?topic=secret/recipe"
+		tail, devices = "GET /tail?from=beginning&follow=false", "GET /devices?site=true"
+		pause         = "POST /drain/pause"
+		noUplink      = http.StatusUnprocessableEntity // the request was allowed
+	)
+	revealing := []string{tree, history, tail, "GET /tail?last=9&follow=false&stream=mqtt", devices, "GET /devices?gateway=g1",
+		"GET /status", "GET /status?gateway=g1", "GET /report", "GET /health", "GET /fleet"}
+	for _, request := range revealing {
+		await.True(t, func() bool { _, body := a.browse(t, "watcher:w", request); return strings.Contains(body, "secret") }, "the secret in %s", request)
+		for _, login := range []string{"", "press:p", "anna:wrong"} {
+			if _, body := a.browse(t, login, request); strings.Contains(body, "secret") {
+				t.Errorf("%s as %q reveals a secret:\n%s", request, login, body)
+			}
+		}
+	}
+	for _, test := range []struct {
+		login, request string
+		want           int
+	}{
+		{"", "GET /", 200}, {"", "GET /fleet", 200}, {"", "GET /metrics", 200}, {"", "GET /viewer", 200}, {"anna:wrong", "GET /viewer", 401},
+		{"", tree, 401}, {"", history, 401}, {"", tail, 401}, {"", devices, 401}, {"", pause, 401}, {"", "GET /debug/pprof/", 401},
+		{"press:p", history, 403}, {"press:p", devices, 403}, {"press:p", pause, 403}, {"press:p", "GET /debug/pprof/", 403},
+		{"watcher:w", pause, 403}, {"anna:a", pause, noUplink}, {"anna:a", "GET /tail?stream=cistern.audit", 403},
+	} {
+		if got, body := a.browse(t, test.login, test.request); got != test.want {
+			t.Errorf("%s as %q: got status %d, want %d:\n%s", test.request, test.login, got, test.want, body)
+		}
+	}
+	for _, request := range []string{tree, tail, "GET /tail?last=1&follow=false", "GET /topics/messages?topic=public/temp"} {
+		if _, body := a.browse(t, "press:p", request); !strings.Contains(body, "open-value") {
+			t.Errorf("%s lacks the message that the user may read:\n%s", request, body)
+		}
+	}
+	a.audit.Flush(t.Context())
+	var audited []string
+	await.True(t, func() bool {
+		audited = slices.DeleteFunc(tailed(t, a, api.TailQuery{Filter: "#", Stream: metadata.AuditStream, Beginning: true}), func(line string) bool {
+			return !strings.Contains(line, "web user press") || !strings.Contains(line, `"topics"`)
+		})
+		return len(audited) > 0
+	}, "the queries in the audit log")
+	if len(audited) > 1 {
+		t.Errorf("the audit log has %q, want one record for all queries", audited)
+	}
+	await.True(t, func() bool {
+		status, _ := a.browse(t, "anna:guess", "GET /viewer")
+		return status == http.StatusTooManyRequests
+	}, "throttling of wrong passwords")
+}
+
+// A user of the web UI gets nothing from the ACL of a listener at which its password is not enough.
+func TestWebUIACLOfListeners(t *testing.T) {
+	dir := t.TempDir()
+	own, all := filepath.Join(dir, "own"), filepath.Join(dir, "all")
+	await.NoError(t, errors.Join(os.WriteFile(own, []byte("pattern readwrite dev/%u/#"), 0o600), os.WriteFile(all, []byte("pattern readwrite #"), 0o600)))
+	passwords := newPasswordFile(t)
+	passwords.write("press=p")
+	certified := mqtt.Listener{ACLFile: all, Server: certs.Server{CAFile: "ca.pem"}}
+	for _, test := range []struct {
+		name, acl string
+		listeners []mqtt.Listener
+		want      int
+	}{
+		{"certificates have more", own, []mqtt.Listener{{}, certified}, 403},
+		{"unverified names have more", own, []mqtt.Listener{{}, {ACLFile: all, Passwords: mqtt.IgnorePasswords}}, 403},
+		{"a listener without an ACL", own, []mqtt.Listener{{}, {SkipACL: true}}, 403},
+		{"the main ACL is overridden", all, []mqtt.Listener{{ACLFile: own}}, 403},
+		{"no listener for passwords", own, []mqtt.Listener{certified}, 403},
+		{"no listener for passwords, and one ACL", "", []mqtt.Listener{certified}, 200},
+		{"another listener for passwords has more", own, []mqtt.Listener{{}, {ACLFile: all}}, 200},
+		{"only anonymous clients are restricted", "", []mqtt.Listener{{}, {ACLFile: own, Anonymous: true, Passwords: mqtt.RejectPasswords}}, 200},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			a := newAgent(t, "")
+			a.config.MQTT.PasswordFile, a.config.MQTT.ACLFile, a.config.MQTT.Listeners = passwords.path, test.acl, test.listeners
+			a.openFor(t)
+			close(a.caughtUp)
+			await.NoError(t, a.status.Listen())
+			ctx, stop := context.WithCancel(t.Context())
+			stopped := make(chan error)
+			go func() { stopped <- a.status.Run(ctx) }()
+			if got, body := a.browse(t, "press:p", "GET /topics/messages?topic=dev/other"); got != test.want {
+				t.Errorf("got status %d, want %d:\n%s", got, test.want, body)
+			}
+			stop()
+			await.NoError(t, <-stopped)
+		})
+	}
+}
