@@ -1,4 +1,4 @@
-# Makes the draft of a release for a tag such as v0.9.0. See cross/packaging/release/README.md.
+# Makes the draft of a release for a tag such as v0.10.0. See cross/packaging/release/README.md.
 name: release
 
 on:

@@ -18,8 +18,8 @@ func (b bound) isMet(measured float64) bool {
 	return measured >= b.value
 }
 
-// figure records a measured value and its goal. Figures are printed after the tables, where `make verify`
-// collects them. A quick run records none.
+// figure records a measured value and its goal. Figures are printed after the tables. A quick run
+// records none.
 func (p *plan) figure(name string, measured float64, goal bound) {
 	if p.quick {
 		return

@@ -27,27 +27,35 @@ var (
 // heading.
 func TestNoBrokenLinks(t *testing.T) {
 	checked := 0
-	await.NoError(t, filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
-		switch {
-		case err != nil:
-			return err
-		case d.Name() == "testdata" || d.IsDir() && (d.Name() == ".git" || path == filepath.Join(root, "build")):
-			return fs.SkipDir
-		case !slices.Contains([]string{".md", ".go", ".toml", ".yml", ".yaml"}, filepath.Ext(path)):
-			return nil
-		}
+	for _, path := range textFiles(t) {
 		text, err := os.ReadFile(path)
+		await.NoError(t, err)
 		for _, target := range targets(path, string(text)) {
 			checked++
 			if !exists(target) {
 				t.Errorf("%s refers to %s, which does not exist", path, target)
 			}
 		}
-		return err
-	}))
+	}
 	if checked < 100 {
 		t.Errorf("found %d links, want 100 or more", checked)
 	}
+}
+
+// textFiles returns the paths of the repository's docs, Go sources and configuration files.
+func textFiles(t *testing.T) (paths []string) {
+	await.NoError(t, filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case d.Name() == "testdata" || d.IsDir() && (d.Name() == ".git" || path == filepath.Join(root, "build")):
+			return fs.SkipDir
+		case slices.Contains([]string{".md", ".go", ".toml", ".yml", ".yaml"}, filepath.Ext(path)):
+			paths = append(paths, path)
+		}
+		return nil
+	}))
+	return paths
 }
 
 // targets returns the paths that a file refers to, including any anchors.

@@ -4,7 +4,7 @@
 // devices, records, admin requests and the details of each gateway in its site; see package admin.
 //
 // The files directory holds the UI: HTML, CSS and JavaScript modules that are served without a build step.
-// The entry point is page.js. Plots are drawn by uPlot, which `make vendor-webui` updates.
+// The entry point is page.js. Plots are drawn by uPlot, which the script update-uplot updates.
 package webui
 
 import (

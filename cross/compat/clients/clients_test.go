@@ -101,7 +101,7 @@ const (
 func TestLibrariesLoseNothing(t *testing.T) {
 	for _, dir := range []string{"python", "node_modules", "java"} {
 		if _, err := os.Stat(filepath.Join(libraries, dir)); err != nil {
-			t.Skipf("%v: run `make libraries`", err)
+			t.Skipf("%v: `make verify CHECKS=mqtt-clients` installs it", err)
 		}
 	}
 	s, err := rig.StartMembers(t.Context(), programs, 3, "")

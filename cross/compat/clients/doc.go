@@ -16,5 +16,5 @@
 //	rejected READING REASON the library reports an error for it
 //	got READING             the subscriber received it
 //
-// The test requires the "verify" build tag. `make libraries` downloads the libraries to build/clients.
+// The test requires the "verify" build tag. `make verify CHECKS=mqtt-clients` downloads the libraries to build/clients.
 package clients

@@ -49,7 +49,7 @@ func suite(t *testing.T, name string) string {
 	dir, err := filepath.Abs(filepath.Join(all, name))
 	rigtest.Must(t, err)
 	if _, err := os.Stat(dir); err != nil {
-		t.Skipf("%s has no checkout of github.com/eclipse/%s: run `make suites`, or set CISTERN_SUITES to the directory that contains the suites", dir, name)
+		t.Skipf("%s has no checkout of github.com/eclipse/%s: run `make verify CHECKS=conformance`, or set CISTERN_SUITES to the directory that contains the suites", dir, name)
 	}
 	return dir
 }

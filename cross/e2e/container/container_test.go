@@ -50,7 +50,7 @@ func build(t *testing.T, platform, emulator string) *container {
 	c.root = run(t, "buildah", "mount", c.name)
 	run(t, "sh", "-c", `cd "$0" && mkdir dev proc sys run && touch run/.containerenv etc/hosts etc/hostname etc/resolv.conf`, c.root)
 	if emulator != "" {
-		t.Setenv("GODEBUG", "asyncpreemptoff=1") // see test-arm in the Makefile
+		t.Setenv("GODEBUG", "asyncpreemptoff=1") // see check_arm in .ci/checks
 		run(t, "cp", "/usr/bin/"+emulator, c.root+"/usr/bin/")
 	}
 	return c

@@ -3,6 +3,6 @@
 // libraries can read the records with their default configuration.
 //
 // The tests run in their own namespaces, so the files can keep their host names and ports. They need root,
-// the Debian packages in .ci/run, and `make libraries`. Grafana itself is not run: the tests send the panel's
+// the programs that `make verify CHECKS=example` installs. Grafana itself is not run: the tests send the panel's
 // query to PostgreSQL.
 package example

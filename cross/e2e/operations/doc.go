@@ -13,12 +13,12 @@
 // every record before and after each destructive operation. A gateway that could know of a loss must not
 // claim in its health summary that all data is safe; see summary_test.go.
 //
-//	go test ./cross/e2e/operations    12 fixed seeds
-//	make operations               300 new seeds, with power cuts that lose unsynced data
+//	go test -tags e2e ./cross/e2e/operations    12 seeds
+//	make verify CHECKS=operations               300 seeds, with power cuts that lose unsynced data
 //
 // To reproduce a failed seed, use the command that it prints. To run your own steps:
 //
-//	CISTERN_OPERATIONS_STEPS='copy-disk a b; records 20' go test -run TestSteps -v ./cross/e2e/operations
+//	CISTERN_OPERATIONS_STEPS='copy-disk a b; records 20' go test -tags e2e -run TestSteps -v ./cross/e2e/operations
 //
 // Other environment variables:
 //

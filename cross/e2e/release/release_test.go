@@ -50,7 +50,7 @@ func checkBinaries(t *testing.T) {
 	} {
 		dir := t.TempDir()
 		shell(t, ".", "tar -xf "+prefix+"linux_"+arch+".tar.gz -C "+dir)
-		got := shell(t, dir, "GODEBUG=asyncpreemptoff=1 "+emulator+" cistern version") // see test-arm in the Makefile
+		got := shell(t, dir, "GODEBUG=asyncpreemptoff=1 "+emulator+" cistern version") // see check_arm in .ci/checks
 		if want := "cistern " + version + " (" + shell(t, root, "git rev-parse HEAD")[:12] + ")"; !strings.HasPrefix(got, want) {
 			t.Errorf("%s: got %q, want %s", arch, got, want)
 		}

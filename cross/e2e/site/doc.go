@@ -23,8 +23,7 @@
 // cross/sim.
 //
 // The tests need root and nft (Debian package nftables). Tests with the build tag "e2e"
-// run for every change (make e2e), those that also have the tag "verify" before a release
-// (make e2e-all). The former run in parallel; the latter don't, since some measure time.
+// run for every change, and those that also have the tag "verify" before a release.
 // CISTERN_SITE_LONG=1 makes them run for hours. CISTERN_SITE_LOGS=1 prints the output of all gateways.
 //
 // Start reading at core_e2e_test.go, which has the most important tests.

@@ -11,5 +11,5 @@
 //
 // kcat and Apache Kafka's console tools need no test program.
 //
-// With only the "e2e" build tag, just the fast tools are tested. `make libraries` downloads the others.
+// With only the "e2e" build tag, just the fast tools are tested. `make verify CHECKS=kafka-clients` downloads the others.
 package kafkatools
