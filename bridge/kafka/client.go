@@ -9,6 +9,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -20,6 +21,8 @@ import (
 // documentation lists the request errors that its methods have in common.
 type Client struct {
 	cfg Config
+
+	hasUsedTLS atomic.Bool // a TLS handshake has succeeded
 
 	mu         sync.Mutex
 	brokers    map[int32]string        // node ID to address, from the latest metadata
@@ -151,14 +154,18 @@ func (c *Client) startTLS(ctx context.Context, nc net.Conn, addr string) (net.Co
 	if err := tc.HandshakeContext(ctx); err != nil {
 		nc.Close()
 		timedOut := errors.Is(ctx.Err(), context.DeadlineExceeded)
+		noResponse := timedOut || retry.HungUp(err)
 		switch {
 		case ctx.Err() != nil && !timedOut:
 			return nil, ctx.Err()
-		case timedOut, retry.HungUp(err), errors.As(err, new(tls.RecordHeaderError)):
+		case noResponse && c.hasUsedTLS.Load(): // an outage, behind a proxy or a load balancer that still accepts connections
+			return nil, fmt.Errorf("TLS handshake: %w", err)
+		case noResponse, errors.As(err, new(tls.RecordHeaderError)):
 			return nil, fmt.Errorf("%w: TLS handshake: %w", ErrNoTLS, err)
 		}
 		return nil, fmt.Errorf("%w: TLS: %w", ErrAuth, err)
 	}
+	c.hasUsedTLS.Store(true)
 	return tc, nil
 }
 
