@@ -72,6 +72,11 @@ docs: ## regenerate the pages in docs/reference that come from the source, and t
 verify: ## the release gate: all checks, or CHECKS='site kafka' (root, Debian; installs what it needs)
 	@.ci/run verify $(CHECKS)
 
+DURATION ?= 1h
+SEED     ?= 0
+soak: ## a site with random failures for DURATION=1h: it must lose nothing, and leak nothing (Java, Maven)
+	$(GO) test -tags e2e,verify -count=1 -timeout 0 -v -run TestSoak ./cross/e2e/soak -args -duration $(DURATION) -seed $(SEED)
+
 bench: ## the reference workload on slow links (root, Java, Maven, Mosquitto); DATA=file, and ARGS=-help for other benchmarks
 	@$(GO) build -o build/ ./cross/bench && build/bench $(DATA_FLAG) $(ARGS)
 

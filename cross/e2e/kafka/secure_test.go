@@ -3,8 +3,6 @@
 package kafka
 
 import (
-	"crypto/x509"
-	"encoding/pem"
 	"fmt"
 	"maps"
 	"os"
@@ -46,28 +44,21 @@ func startSecureBroker(t *testing.T) *secureBroker {
 	b, err := apachekafka.NewBroker(t.Context(), jars, apachekafka.Options{Dir: t.TempDir()})
 	must(t, err)
 	s := &secureBroker{b, jars, certstest.New(t, "data center"), freeAddress(t), freeAddress(t)}
-	certFile, keyFile := s.ca.Issue("kafka")
-	pair := certstest.Load(t, certFile, keyFile)
-	key, err := x509.MarshalPKCS8PrivateKey(pair.PrivateKey)
+	keystore, err := apachekafka.Keystore(s.ca.Issue("kafka"))
 	must(t, err)
-	oneLine := func(kind string, der []byte) string {
-		return strings.ReplaceAll(string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})), "\n", " ")
-	}
 	const scram = "org.apache.kafka.common.security.scram.ScramLoginModule required;"
 	properties := map[string]string{
 		"listeners":                      fmt.Sprintf("%s,SECURE://%s,HIDDEN://%s", b.Listeners(), s.secure, s.hidden),
 		"advertised.listeners":           fmt.Sprintf("PLAINTEXT://%s,SECURE://%s,HIDDEN://%s", b.Addr(), s.secure, freeAddress(t)),
 		"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SECURE:SASL_SSL,HIDDEN:SASL_SSL",
 		"sasl.enabled.mechanisms":        "SCRAM-SHA-512",
-		"ssl.keystore.type":              "PEM",
-		"ssl.keystore.key":               oneLine("PRIVATE KEY", key),
-		"ssl.keystore.certificate.chain": oneLine("CERTIFICATE", pair.Certificate[0]),
 		"authorizer.class.name":          "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
 		"super.users":                    "User:ANONYMOUS",
 
 		"listener.name.secure.scram-sha-512.sasl.jaas.config": scram,
 		"listener.name.hidden.scram-sha-512.sasl.jaas.config": scram,
 	}
+	maps.Copy(properties, keystore)
 	maps.Copy(properties, apachekafka.LongSessions)
 	must(t, b.SetProperties(properties))
 	t.Cleanup(b.Kill)

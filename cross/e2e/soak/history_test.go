@@ -1,0 +1,109 @@
+package soak
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"testing"
+	"text/tabwriter"
+)
+
+// The resources that must stay flat.
+const (
+	anonymousMemory = iota
+	heap
+	goroutines
+	descriptors
+	disk
+	storedReadings
+	resourceCount
+)
+
+// resources has the name of each resource, and by how much its median varies without a leak.
+var resources = [resourceCount]struct {
+	name  string
+	noise float64
+}{
+	anonymousMemory: {"anonymous MiB", 4},
+	heap:            {"heap MiB", 2},
+	goroutines:      {"goroutines", 10},
+	descriptors:     {"descriptors", 8},
+	disk:            {"disk MiB", 16},
+	storedReadings:  {"stored readings", 10_000},
+}
+
+// usage is one gateway's use of each resource.
+type usage [resourceCount]float64
+
+func (u usage) String() string {
+	var parts []string
+	for r, value := range u {
+		parts = append(parts, fmt.Sprintf("%.5g %s", math.Round(10*value)/10, resources[r].name))
+	}
+	return strings.Join(parts, ", ")
+}
+
+// history has the usage of each gateway after each round.
+type history [][]usage
+
+// medians returns a gateway's median use of a resource in each quarter of the rounds.
+func (h history) medians(gateway, resource int) (medians [4]float64) {
+	for quarter := range medians {
+		var values []float64
+		for _, round := range h[quarter*len(h)/4 : (quarter+1)*len(h)/4] {
+			values = append(values, round[gateway][resource])
+		}
+		slices.Sort(values)
+		medians[quarter] = values[len(values)/2]
+	}
+	return medians
+}
+
+// growth returns an error for each resource that a gateway uses more of in the last quarter than in the second. In the first quarter,
+// caches and the journal are still filling. Medians ignore the single rounds in which a gateway happens to lead more or is repacking.
+func (h history) growth() (errs []error) {
+	for gateway := range h[0] {
+		for r, resource := range resources {
+			if m := h.medians(gateway, r); m[3] > m[1]+resource.noise {
+				errs = append(errs, fmt.Errorf("gateway-%d: %s grew from %.1f to %.1f, want at most %g more", gateway+1, resource.name, m[1], m[3], resource.noise))
+			}
+		}
+	}
+	return errs
+}
+
+func (h history) table() string {
+	var b strings.Builder
+	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', tabwriter.AlignRight)
+	fmt.Fprintf(w, "\tmedians of %d rounds\t1st quarter\t2nd\t3rd\t4th\t\n", len(h))
+	for gateway := range h[0] {
+		for r, resource := range resources {
+			m := h.medians(gateway, r)
+			fmt.Fprintf(w, "gateway-%d\t%s\t%.1f\t%.1f\t%.1f\t%.1f\t\n", gateway+1, resource.name, m[0], m[1], m[2], m[3])
+		}
+	}
+	w.Flush()
+	return b.String()
+}
+
+func TestGrowthFindsOnlyLeaks(t *testing.T) {
+	const rounds = 80 // about an hour
+	for name, test := range map[string]struct {
+		goroutines func(round int) int
+		isLeak     bool
+	}{
+		"flat":                  {func(int) int { return 100 }, false},
+		"warming up":            {func(round int) int { return 10 * min(round, rounds/4) }, false},
+		"single peaks":          {func(round int) int { return 100 + 500*(round%8/7)*(round/40) }, false},
+		"one every third round": {func(round int) int { return 100 + round/3 }, true},
+	} {
+		var h history
+		for round := range rounds {
+			h = append(h, []usage{{}, {goroutines: float64(test.goroutines(round))}})
+		}
+		if errs := h.growth(); (len(errs) > 0) != test.isLeak {
+			t.Errorf("%s: got %v, want a leak: %t", name, errs, test.isLeak)
+		}
+	}
+}
