@@ -1,18 +1,24 @@
-# See https://golangci-lint.run. `make lint` runs it.
+# The configuration of `make lint`: see https://golangci-lint.run.
 version: "2"
 
 run:
   build-tags: [e2e, verify, docs]
+  allow-parallel-runners: true
 
 linters:
-  default: standard # errcheck, govet, ineffassign, staticcheck, unused
-  enable: [durationcheck, errorlint, misspell, nilnesserr, nolintlint]
+  default: standard # errcheck, govet, ineffassign, staticcheck and unused
+  enable: [misspell, nilnesserr, nolintlint]
   settings:
-    misspell: {locale: US}
+    errcheck:
+      exclude-functions: [cistern/agent/cli.writeLine] # like fmt.Fprintf
+    misspell: {ignore-rules: [mosquitto]}
+    nolintlint: {require-explanation: true, require-specific: true}
+    staticcheck: {checks: [all, -QF*, -ST1000, -ST1003, -ST1016, -ST1020, -ST1021, -ST1022]} # QF are refactorings for editors
   exclusions:
     presets: [std-error-handling]
     rules:
-      - {path: _test\.go, linters: [errcheck]}
+      - {linters: [errcheck], path: _test\.go}
+      - {linters: [errcheck], text: "Set(Read|Write)?Deadline"} # it only fails on a closed connection, as the next read or write does
 
 formatters:
   enable: [goimports]

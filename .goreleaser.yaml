@@ -43,7 +43,7 @@ archives:
     files:
       - {src: README.md, info: *root}
       - {src: CHANGELOG.md, info: *root}
-      - {src: build/documents/licences.txt, strip_parent: true, info: *root}
+      - {src: build/documents/licenses.txt, strip_parent: true, info: *root}
 
 sboms:
   - artifacts: binary

@@ -70,7 +70,7 @@ func (m *Membership) discoverLoop(ctx context.Context) {
 	iface := interfaceFor(self.Addr())
 	stop, announceErr := m.announce(iface)
 	if announceErr == nil {
-		defer stop()
+		defer stop() //nolint:errcheck // like Close
 	}
 	for failures := 0; ; {
 		responded, err := m.discover(ctx, iface)

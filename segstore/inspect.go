@@ -84,7 +84,9 @@ func inspect(fsys vfs.FS, dir string) (*Inspector, error) {
 	if n.slots, err = s.listSlots(); err != nil {
 		return nil, err
 	}
-	s.findLanes(n.slots)
+	if err := s.findLanes(n.slots); err != nil {
+		return nil, err
+	}
 	s.markUnusable(n.slots)
 	slices.SortFunc(n.slots, func(a, b slotInfo) int {
 		return cmp.Or(cmp.Compare(a.lane, b.lane), cmp.Compare(a.id, b.id), cmp.Compare(a.slot, b.slot))

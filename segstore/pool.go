@@ -407,7 +407,7 @@ func (p *pool) write(ctx context.Context, slot uint32, pause time.Duration) (err
 			tmp, err = p.path(slot), p.fs.SyncDir(p.dir)
 		}
 		if err != nil {
-			p.fs.Remove(tmp)
+			_ = p.fs.Remove(tmp)
 		}
 	}()
 	if a, ok := f.(vfs.Allocator); ok && p.largeCommits.Load() && a.Allocate(p.size) == nil {

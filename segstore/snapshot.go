@@ -181,7 +181,7 @@ func (l *lane) listLive() error {
 func (s *Store) listLiveInAnyLane() {
 	for _, l := range s.lanes {
 		l.writeMu.Lock()
-		l.listLive() // an error marks the lane as failed
+		_ = l.listLive() // an error marks the lane as failed
 		l.writeMu.Unlock()
 	}
 }

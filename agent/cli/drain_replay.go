@@ -68,7 +68,8 @@ func newDrainReplay() *cobra.Command {
 const timeHint = `times look like 90m, 7d, 2026-03-01, "2026-03-01 08:00" or 2026-03-01T08:00:00Z`
 
 func (f *replayFlags) check(now time.Time) error {
-	r, ok := &f.request, true
+	r := &f.request
+	var ok bool
 	if len(f.streams) > 1 {
 		return usageError("run one replay for each stream, or remove --stream to replay all", "--stream can be given only once")
 	}

@@ -333,7 +333,7 @@ func (l Layers) Locate(errs configdata.Errors, file string, text []byte) {
 	for _, e := range errs {
 		path := e.Key
 		if i := -1; strings.HasPrefix(path, "stream[") {
-			fmt.Sscanf(path, "stream[%d]", &i)
+			_, _ = fmt.Sscanf(path, "stream[%d]", &i) // after an error, i is still -1
 			if i >= 0 && i < len(c.Streams) && StreamIndex(streams, c.Streams[i].Name) >= 0 {
 				path = fmt.Sprintf("stream[%d%s", StreamIndex(streams, c.Streams[i].Name), path[strings.IndexByte(path, ']'):])
 			}

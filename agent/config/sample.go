@@ -87,6 +87,8 @@ func entryDefaults(path string) (values map[string]any) {
 			text.WriteString(d.example + "\n")
 		}
 	}
-	toml.Unmarshal([]byte(text.String()), &values)
+	if err := toml.Unmarshal([]byte(text.String()), &values); err != nil {
+		panic(err) // the text is part of the binary
+	}
 	return values
 }

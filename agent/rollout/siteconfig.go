@@ -301,7 +301,7 @@ func (s *SiteConfig) apply(needsRestart bool) error {
 	if err != nil {
 		return err
 	}
-	defer self.Release()
+	defer self.Release() //nolint:errcheck // like Close
 	return self.Signal(syscall.SIGHUP)
 }
 

@@ -47,7 +47,7 @@ func (s *Site) run(ctx context.Context) error {
 				retry.Wake(register)
 			}
 		}
-		s.Gossip.UpdateMeta(s.gossipUpdate())
+		_ = s.Gossip.UpdateMeta(s.gossipUpdate()) // if it does not fit, the next round tries again
 		s.contact.observe(time.Now(), s.seesMajority())
 		select {
 		case <-ctx.Done():

@@ -162,7 +162,7 @@ func (c *ServerConn) read() error {
 				return err
 			}
 		}
-		c.in.Discard(headerLen) // can't fail, because the bytes are buffered
+		_, _ = c.in.Discard(headerLen) // can't fail, because the bytes are buffered
 		var ok bool
 		if r.number, ok = c.responses.push(r.correlation, int(size)); !ok {
 			return net.ErrClosed

@@ -69,7 +69,7 @@ func (c *conn) rejectLoop(p *packet.Subscribe) error {
 			continue
 		}
 		if c.removeSubscription(filter) { // otherwise the session would resume delivering after every CONNECT
-			c.saveSubscriptions()
+			_ = c.saveSubscriptions() // it logs its error
 		}
 		reason := fmt.Sprintf("it subscribes to %q, and [[mqtt.source]] reads such topics from its broker, %s", displayName(filter), url)
 		c.report(problem.Problem{Kind: problem.BridgeLoop, Reason: reason})
@@ -129,7 +129,7 @@ func (c *conn) rejectMessage(p *packet.Publish, rejectErr error, size int, seq u
 		return
 	}
 	if p.QoS == 0 {
-		c.s.storeRejected(noWait, c.router, p, &from, nil, 0)
+		_ = c.s.storeRejected(noWait, c.router, p, &from, nil, 0) // it logs its error
 		return
 	}
 	err := c.s.storeRejected(c.ctx, c.router, p, &from, &rejectedCompletion{c, reason}, seq)
@@ -216,7 +216,7 @@ func (s *Server) rejectWill(client string, o session.Owner, w *session.Will, rej
 	reason := "its will: " + reasonText(rejectErr)
 	s.problems.add(problem.Problem{Kind: problem.MessagesRejected, Client: client, User: o.User, Topic: displayName(w.Message.Topic), Reason: reason})
 	if s.mayStoreRejected(o.Principal(), &w.Message) {
-		s.storeRejected(noWait, s.config.Router(), &w.Message, &record.Rejection{Reason: reason, Client: client, User: o.User, Size: len(w.Message.Payload)}, nil, 0)
+		_ = s.storeRejected(noWait, s.config.Router(), &w.Message, &record.Rejection{Reason: reason, Client: client, User: o.User, Size: len(w.Message.Payload)}, nil, 0)
 	}
 }
 

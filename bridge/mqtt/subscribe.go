@@ -156,7 +156,7 @@ func (c *conn) unsubscribe(body []byte) error {
 		ack.Reasons = append(ack.Reasons, byte(reason))
 	}
 	if changed {
-		c.saveSubscriptions()
+		_ = c.saveSubscriptions() // it logs its error
 	}
 	c.queueSuback(&ack, packet.TypeUnsuback, "")
 	return nil

@@ -118,7 +118,7 @@ func closedByClient(nc net.Conn) bool {
 		return false
 	}
 	closed := false
-	socket.Control(func(fd uintptr) { // reads only bytes that have already arrived
+	_ = socket.Control(func(fd uintptr) { // reads only bytes that have already arrived
 		b := make([]byte, 4<<10)
 		for range maxEOFScanBytes / len(b) {
 			if n, err := sys.Read(fd, b); n <= 0 {

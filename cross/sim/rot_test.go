@@ -143,8 +143,8 @@ func lossyRuns(t *testing.T, seeds []uint64, replicas int, r rot) (n int) {
 }
 
 // A patched replica is a full copy again, so after a scrub all the other disks can fail. That is not true of
-// a replica that keeps its hole, and a refill can itself lose records. `make sim` prints the figures for
-// decision 15 in segstore/replica/DESIGN.md.
+// a replica that keeps its hole, and a refill can itself lose records. With -v and CISTERN_SIM_SEEDS=20000, it prints
+// the figures for decision 15 in segstore/replica/DESIGN.md.
 func TestRot(t *testing.T) {
 	var seeds []uint64 // fixed, because some of the runs must lose a batch
 	for seed := range min(max(env(t, "CISTERN_SIM_SEEDS", 0)/100, 10), 200) {

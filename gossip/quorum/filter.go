@@ -27,7 +27,7 @@ func (t *raftTransport) rejects(rpc *raft.RPC) bool {
 		}
 	case *raft.InstallSnapshotRequest:
 		if err := errors.Join(checkConfiguration(r.Configuration), t.checkDiverged(t.filter.compareSnapshot(r))); err != nil {
-			io.Copy(io.Discard, rpc.Reader)
+			_, _ = io.Copy(io.Discard, rpc.Reader)
 			rpc.Respond(&raft.InstallSnapshotResponse{RPCHeader: rpcHeader, Term: r.Term}, err)
 			return true
 		}

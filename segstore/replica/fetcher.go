@@ -273,7 +273,7 @@ func (f *fetcher) handleResponse(resp *FetchResponse) {
 		}
 		if len(entries) == 0 { // otherwise the result is recorded after the commit
 			f.recordResult(l.id, nil)
-			l.fetchWritten(c, nil)
+			_ = l.fetchWritten(c, nil) // only entries can fail
 			continue
 		}
 		b := commits[l.committer]
@@ -321,7 +321,7 @@ func (l *localReplica) fetched(requested FetchPartition, response *FetchedPartit
 	case step.Err != nil:
 		return c, nil, fmt.Errorf("%s: %w", l.id, step.Err)
 	case len(step.Records) > 0 && !l.m.reserveSpace(l.id, step.Records):
-		l.fetchWritten(c, nil) // learning the released offset may free up space
+		_ = l.fetchWritten(c, nil) // learning the released offset may free up space
 		return c, nil, fmt.Errorf("%s: %w", l.id, errNoSpaceForOrphans)
 	case step.Truncate:
 		l.m.log.Warn("log truncated: the leader has different records at these offsets", "partition", l.id, "to", step.Offset, "records", l.log.EndOffset()-step.Offset, "epoch", step.LeaderEpoch)

@@ -150,7 +150,7 @@ func (s *simulatedSite) step(name string) bool {
 	} else if c := s.Committed; c != nil && c.Revision == state.Candidate.Revision && !s.broken[name] {
 		*state = configdata.State{Current: c}
 	} else if s.IsCanceled(state.Candidate) {
-		reject(state, "cancelled")
+		reject(state, "canceled")
 	}
 	missing := ""
 	if s.broken[name] && state.Candidate != nil {

@@ -235,6 +235,6 @@ func signal(pid int, s os.Signal) error {
 	if err != nil {
 		return err
 	}
-	defer p.Release()
+	defer p.Release() //nolint:errcheck // like Close
 	return p.Signal(s)
 }

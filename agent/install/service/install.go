@@ -304,7 +304,7 @@ func (f *savedFile) write(root *os.Root) error {
 	if err != nil {
 		return err
 	}
-	defer root.Remove(temporary)
+	defer root.Remove(temporary) //nolint:errcheck // it is gone after the rename
 	_, err = file.Write(f.Content)
 	if err := errors.Join(err, file.Chown(f.UID, f.GID), file.Chmod(f.Mode), file.Sync(), file.Close()); err != nil {
 		return err

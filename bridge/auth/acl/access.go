@@ -50,7 +50,7 @@ var _ auth.Access = (*File)(nil)
 func Open(path string) *File {
 	f := &File{path: path, watch: textfile.NewWatch(path)}
 	f.rules.Store(&rules{})
-	f.refresh()
+	_ = f.refresh() // the error stays in f.readErr
 	return f
 }
 

@@ -76,13 +76,13 @@ func parseRevocations(file string, text []byte, cas []*x509.Certificate) (all re
 
 // add adds the certificates in one CRL and returns the time of its next update.
 func (r revocations) add(der []byte, cas []*x509.Certificate) (nextUpdate time.Time, err error) {
-	//lint:ignore SA1019 ParseRevocationList rejects version 1, which `openssl ca -gencrl` writes by default
+	//nolint:staticcheck // deprecated, but ParseRevocationList rejects version 1, which `openssl ca -gencrl` writes by default
 	list, err := x509.ParseDERCRL(der)
 	if err != nil {
 		return nextUpdate, err
 	}
 	i := slices.IndexFunc(cas, func(a *x509.Certificate) bool {
-		//lint:ignore SA1019 as above
+		//nolint:staticcheck // as above
 		return a.CheckCRLSignature(list) == nil
 	})
 	if i < 0 {

@@ -70,7 +70,7 @@ func (n *Network) Cut() {
 	defer n.mu.Unlock()
 	for _, nc := range n.conns {
 		if tcp, ok := nc.(*net.TCPConn); ok {
-			tcp.SetLinger(0)
+			_ = tcp.SetLinger(0)
 		}
 		nc.Close()
 	}

@@ -35,7 +35,7 @@ func (s *State) Put(key string, value []byte) {
 	s.mu.Lock()
 	s.latest[key] = value
 	s.mu.Unlock()
-	s.Step()
+	_ = s.Step()
 }
 
 // PutSync implements drain.State.

@@ -104,6 +104,6 @@ func (b *Broker) run() error {
 
 // Stop sends a signal to the broker and waits for it to exit.
 func (b *Broker) Stop(s syscall.Signal) {
-	b.process.Process.Signal(s)
-	b.process.Wait()
+	_ = b.process.Process.Signal(s)
+	_ = b.process.Wait()
 }

@@ -48,7 +48,7 @@ func TestPackageHasAllFiles(t *testing.T) {
 		"-rwxr-xr-x root/root ", "/usr/bin/cistern\n", "/lib/systemd/system/cistern.service\n", "/usr/lib/sysusers.d/cistern.conf\n",
 		"./etc/cistern/cistern.toml\n", "/man1/cistern.1.gz\n", "/man1/cistern-site-init.1.gz\n", "/man5/cistern.toml.5.gz\n",
 		"/completions/cistern\n", "/_cistern\n", "/cistern.fish\n", "/examples/gpio.conf\n", "/doc/cistern/copyright\n",
-		"/doc/cistern/licences.txt\n", "/doc/cistern/docs/guides/operate.md\n", "/system/cistern-upgrade.path\n", "/usr/lib/sysctl.d/60-cistern.conf\n", "/slot-shared.d/cistern.conf\n",
+		"/doc/cistern/licenses.txt\n", "/doc/cistern/docs/guides/operate.md\n", "/system/cistern-upgrade.path\n", "/usr/lib/sysctl.d/60-cistern.conf\n", "/slot-shared.d/cistern.conf\n",
 	} {
 		if !strings.Contains(list, want) {
 			t.Errorf("%q is not in the package:\n%s", want, list)
@@ -56,7 +56,7 @@ func TestPackageHasAllFiles(t *testing.T) {
 	}
 	root := t.TempDir()
 	tool(t, "dpkg-deb", "-x", deb, root)
-	licenses, err := os.ReadFile(filepath.Join(root, "usr/share/doc/cistern/licences.txt"))
+	licenses, err := os.ReadFile(filepath.Join(root, "usr/share/doc/cistern/licenses.txt"))
 	must(t, err)
 	for _, want := range []string{"= cistern " + older, "= go1.", "= uPlot", "Eclipse Public License", "Permission is hereby granted, free of charge"} {
 		if !strings.Contains(string(licenses), want) {

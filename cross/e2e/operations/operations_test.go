@@ -234,7 +234,7 @@ func (o *outcome) report(t *testing.T) {
 	}
 	t.Logf("%d records acknowledged; exceptions: %v\n%s", o.acked, o.excused, &list)
 	if o.err != nil {
-		t.Errorf("%v\n\nto repeat: CISTERN_OPERATIONS_STEPS='%s' go test -run TestSteps -v ./cross/e2e/operations\n%s", o.err, strings.TrimSuffix(script.String(), "; "), o.log)
+		t.Errorf("%v\n\nto repeat: CISTERN_OPERATIONS_STEPS='%s' go test -tags e2e -run TestSteps -v ./cross/e2e/operations\n%s", o.err, strings.TrimSuffix(script.String(), "; "), o.log)
 	}
 }
 

@@ -23,7 +23,7 @@ func TestRelease(t *testing.T) {
 	shell(t, root, "make release VERSION="+version)
 	t.Run("signature", checkSignature)
 	t.Run("programs", checkBinaries)
-	t.Run("licences", checkLicenses)
+	t.Run("licenses", checkLicenses)
 	t.Run("images", checkImages)
 	t.Run("reproducible", checkReproducible)
 }
@@ -81,12 +81,12 @@ func checkLicenses(t *testing.T) {
 	if err := json.Unmarshal([]byte(read(t, prefix+"linux_armv6.cdx.json")), &sbom); err != nil || len(sbom.Components) < 20 {
 		t.Fatalf("got %d components, %v; want 20 or more", len(sbom.Components), err)
 	}
-	texts := shell(t, ".", "tar -xOf "+prefix+"linux_armv6.tar.gz licences.txt")
+	texts := shell(t, ".", "tar -xOf "+prefix+"linux_armv6.tar.gz licenses.txt")
 	for _, c := range sbom.Components {
 		_, text, _ := strings.Cut(texts, strings.TrimPrefix(c.Name+" ", "std ")+c.Version+" ========")
 		text, _, _ = strings.Cut(text, "\n======== ")
 		if !allowedLicenses.MatchString(text) {
-			t.Errorf("%s: licences.txt has no license that is known to allow its distribution: %.200q", c.Name, text)
+			t.Errorf("%s: licenses.txt has no license that is known to allow its distribution: %.200q", c.Name, text)
 		}
 	}
 }

@@ -35,7 +35,7 @@ contents:
   - {src: build/documents/zsh/_cistern, dst: /usr/share/zsh/vendor-completions/_cistern, file_info: *text}
   - {src: build/documents/man1/*, dst: /usr/share/man/man1/, file_info: *text}
   - {src: build/documents/man5/*, dst: /usr/share/man/man5/, file_info: *text}
-  - {src: build/documents/licences.txt, dst: /usr/share/doc/cistern/, file_info: *text}
+  - {src: build/documents/licenses.txt, dst: /usr/share/doc/cistern/, file_info: *text}
   - {src: cross/packaging/deb/copyright, dst: /usr/share/doc/cistern/, file_info: *text}
   - {src: CHANGELOG.md, dst: /usr/share/doc/cistern/, file_info: *text}
   - {src: docs/*.md, dst: /usr/share/doc/cistern/docs/, file_info: *text}
