@@ -3,13 +3,10 @@ package gossip
 import (
 	"context"
 	"errors"
-	"flag"
-	"fmt"
 	"log/slog"
 	"net"
 	"net/netip"
 	"os"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -18,6 +15,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/leaktest"
 	"cistern/gossip/base/porttest"
 )
 
@@ -27,21 +25,11 @@ const childEnv = "CISTERN_GOSSIP_TEST_CHILD"
 
 var childMain func() int
 
-// TestMain fails if the tests leak a goroutine.
 func TestMain(m *testing.M) {
 	if childMain != nil && os.Getenv(childEnv) != "" {
 		os.Exit(childMain())
 	}
-	code := m.Run()
-	if flag.Lookup("test.fuzz").Value.String() != "" {
-		os.Exit(code) // fuzzing runs its own goroutines
-	}
-	if code == 0 && !await.Until(func() bool { return runtime.NumGoroutine() == 1 }) {
-		buf := make([]byte, 1<<16)
-		fmt.Printf("leaked goroutines:\n%s\n", buf[:runtime.Stack(buf, true)])
-		code = 1
-	}
-	os.Exit(code)
+	leaktest.Main(m)
 }
 
 func TestJoinAndMeta(t *testing.T) {

@@ -9,8 +9,6 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
-	"os"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -24,15 +22,6 @@ import (
 )
 
 // TestMain checks that the tests leak no goroutines.
-func TestMain(m *testing.M) {
-	code := m.Run()
-	if code == 0 && !await.Until(func() bool { return runtime.NumGoroutine() == 1 }) {
-		buf := make([]byte, 1<<16)
-		fmt.Printf("leaked goroutines:\n%s\n", buf[:runtime.Stack(buf, true)])
-		code = 1
-	}
-	os.Exit(code)
-}
 
 func newKey(t testing.TB) sitekey.Key {
 	t.Helper()

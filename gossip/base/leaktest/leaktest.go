@@ -1,46 +1,33 @@
-// Package leaktest fails a package's tests if they leak a goroutine. It checks only the goroutines of Cistern
-// and of the MQTT client.
+// Package leaktest fails a package's tests if they leak a goroutine. It is goleak with a limit that suits a busy
+// host.
 package leaktest
 
 import (
+	"flag"
 	"fmt"
 	"os"
-	"runtime"
-	"strings"
 	"testing"
+
+	"go.uber.org/goleak"
 
 	"cistern/gossip/base/await"
 )
 
 // Main runs the tests and exits, with a failure if a goroutine is still running afterward. Call it from
-// TestMain.
-func Main(m *testing.M) {
+// TestMain, with a comment for each goroutine that it is told to ignore.
+//
+// It differs from goleak.VerifyTestMain in how long it waits. That function gives up after half a second, in
+// which a goroutine that is about to return may not even be scheduled. Main waits for [await.Limit].
+func Main(m *testing.M, ignored ...goleak.Option) {
 	code := m.Run()
-	if stacks := leaked(); code == 0 && stacks != "" {
-		fmt.Fprintf(os.Stderr, "goroutines are still running:\n%s\n", stacks)
-		code = 1
+	isFuzzing := flag.Lookup("test.fuzz").Value.String() != "" // the fuzzer leaves goroutines of its own
+	if code != 0 || isFuzzing {
+		os.Exit(code)
 	}
-	os.Exit(code)
-}
-
-// leaked waits for goroutines to exit and returns the stacks of those that do not.
-func leaked() (stacks string) {
-	await.Until(func() bool {
-		stacks = running()
-		return stacks == ""
-	})
-	return stacks
-}
-
-// running returns the stacks of the checked goroutines, except the one that runs the tests.
-func running() string {
-	var checked []string
-	buf := make([]byte, 4<<20)
-	for _, stack := range strings.Split(string(buf[:runtime.Stack(buf, true)]), "\n\n") {
-		isChecked := strings.Contains(stack, "cistern/") || strings.Contains(stack, "paho.mqtt.golang.")
-		if isChecked && !strings.Contains(stack, "TestMain") && !strings.Contains(stack, "leaktest.Main") {
-			checked = append(checked, stack)
-		}
+	var leaks error
+	if !await.Until(func() bool { leaks = goleak.Find(ignored...); return leaks == nil }) {
+		fmt.Fprintf(os.Stderr, "%s after the last test: %v\n", await.Limit, leaks)
+		os.Exit(1)
 	}
-	return strings.Join(checked, "\n\n")
+	os.Exit(0)
 }

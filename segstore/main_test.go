@@ -1,0 +1,9 @@
+package segstore
+
+import (
+	"testing"
+
+	"cistern/gossip/base/leaktest"
+)
+
+func TestMain(m *testing.M) { leaktest.Main(m) }
