@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/bridge/mqtt/client"
@@ -99,7 +101,7 @@ func (p *peer) expect(want ...string) {
 	byTopic := func(a, b string) int { return strings.Compare(a[:strings.Index(a, "=")], b[:strings.Index(b, "=")]) }
 	slices.SortStableFunc(got, byTopic)
 	if want = slices.SortedStableFunc(slices.Values(want), byTopic); !slices.Equal(got, want) {
-		p.t.Fatalf("messages:\n got %q\nwant %q", got, want)
+		p.t.Fatalf("messages (-want +got):\n%s", cmp.Diff(want, got))
 	}
 }
 

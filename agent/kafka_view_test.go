@@ -10,6 +10,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
 )
@@ -41,7 +43,7 @@ func TestKafkaSameView(t *testing.T) {
 	onSite, atUpstream := readView(t, a.config.Kafka.Address, 2*rounds), readView(t, upstream.ListenAddrs()[0], 2*rounds)
 	for partition := range int32(partitions) {
 		if !slices.Equal(onSite[partition], atUpstream[partition]) {
-			t.Errorf("partition %d\non site:   %q\nupstream: %q", partition, onSite[partition], atUpstream[partition])
+			t.Errorf("partition %d on site, compared with the upstream (-want +got):\n%s", partition, cmp.Diff(atUpstream[partition], onSite[partition]))
 		}
 	}
 }

@@ -16,6 +16,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/bridge/drain/preflight"
@@ -105,8 +107,8 @@ func TestReplayOnSite(t *testing.T) {
 		}
 		list[r.Partition] = append(list[r.Partition], fmt.Sprintf("%s %s %d %s", r.Key, r.Value, r.Timestamp.UnixMilli(), r.Headers))
 	}
-	if !reflect.DeepEqual(replayed, want) {
-		t.Errorf("replayed records by partition:\ngot  %v\nwant %v", replayed, want)
+	if diff := cmp.Diff(want, replayed); diff != "" {
+		t.Errorf("replayed records by partition (-want +got):\n%s", diff)
 	}
 
 	// A gateway that stops during a replay makes it incomplete.

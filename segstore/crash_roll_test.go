@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/base/await"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
@@ -106,7 +108,7 @@ func (r *tornRoll) check() {
 	}
 	g := r.s.Log(pid(0))
 	if got, want := readValues(r.t, g, g.StartOffset()), r.confirmed[g.StartOffset():]; !slices.Equal(got, want) {
-		r.t.Errorf("the log has %d records, want the %d acknowledged ones", len(got), len(want))
+		r.t.Errorf("acknowledged records in the log (-want +got):\n%s", cmp.Diff(want, got))
 	}
 }
 

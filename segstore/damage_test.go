@@ -12,6 +12,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs"
@@ -257,7 +259,7 @@ func (c *diskImage) check() (problems []string, missing, before int) {
 	files := c.files()
 	defer func() {
 		if !maps.Equal(files, c.files()) {
-			c.t.Error("Verify modified files")
+			c.t.Errorf("Verify modified files (-want +got):\n%s", cmp.Diff(files, c.files()))
 		}
 	}()
 	r := verifyStore(c.t, vfs.OS, c.dir)

@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs/vfstest"
@@ -130,7 +132,7 @@ func TestFailedCommitsCostNoSpace(t *testing.T) {
 		after := openStore(t, crashConfig(disk.Crash(1, vfstest.Tear{})))
 		defer after.Close()
 		if got := readValues(t, after.Log(g.Partition()), 0); !slices.Equal(got, acked) || len(after.Damage()) > 0 {
-			t.Errorf("after a power cut: %d of %d records, damage %v", len(got), len(acked), after.Damage())
+			t.Errorf("after a power cut: damage %v; records (-want +got):\n%s", after.Damage(), cmp.Diff(acked, got))
 		}
 		return len(acked)
 	}
@@ -185,7 +187,7 @@ func TestListedSegmentIDsAreNotReused(t *testing.T) {
 	s = reopen(t, s)
 	defer s.Close()
 	if got := readValues(t, s.Log(a.Partition()), 0); !slices.Equal(got, acked) {
-		t.Errorf("%d of %d records are left", len(got), len(acked))
+		t.Errorf("records (-want +got):\n%s", cmp.Diff(acked, got))
 	}
 }
 

@@ -3,12 +3,13 @@ package segstore
 import (
 	"errors"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
 	"testing"
 
 	"github.com/vmihailenco/msgpack/v5"
+
+	"github.com/google/go-cmp/cmp"
 
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
@@ -72,8 +73,8 @@ func TestOtherFormatsAreRejected(t *testing.T) {
 			if !errors.Is(err, ErrFormat) {
 				t.Errorf("check: got %v, want ErrFormat", err)
 			}
-			if !maps.Equal(before, readDir(t, cfg.Dir)) {
-				t.Error("Open modified the directory")
+			if diff := cmp.Diff(before, readDir(t, cfg.Dir)); diff != "" {
+				t.Errorf("Open modified the directory (-want +got):\n%s", diff)
 			}
 		})
 	}
@@ -110,8 +111,8 @@ func TestOtherFormatInManifest(t *testing.T) {
 					t.Errorf("format %d in half %d: got %v, want a FormatError with its writer", format, half, err)
 				}
 			}
-			if !maps.Equal(before, readDir(t, cfg.Dir)) {
-				t.Errorf("format %d in half %d: the directory was modified", format, half)
+			if diff := cmp.Diff(before, readDir(t, cfg.Dir)); diff != "" {
+				t.Errorf("format %d in half %d: the directory was modified (-want +got):\n%s", format, half, diff)
 			}
 		}
 	}

@@ -10,11 +10,12 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 
 	"cistern/agent/admin/audit"
 	"cistern/agent/api"
@@ -117,8 +118,8 @@ func TestRemoteClient(t *testing.T) {
 		`action=site.evacuate who="holder of the site key" via="site port" from=127.0.0.1 result=denied`,
 		`action=site.remove who="unix user ` + privdrop.Name(os.Getuid()) + `" via=socket from="" result=failed`,
 	}
-	if !slices.Equal(got, want) {
-		t.Errorf("got the audit records\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("audit records (-want +got):\n%s", diff)
 	}
 }
 

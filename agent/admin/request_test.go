@@ -5,9 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"reflect"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 
 	"cistern/agent/api"
 	"cistern/agent/config/configdata"
@@ -20,8 +21,8 @@ func roundTrip[Request, Response any](t *testing.T, o api.Endpoint[Request, Resp
 	t.Helper()
 	s, _ := start(t, example(), func(s *Server) {
 		o.Handle(s, func(_ context.Context, got Request) (Response, error) {
-			if !reflect.DeepEqual(got, request) {
-				t.Errorf("the handler got %+v, want %+v", got, request)
+			if diff := cmp.Diff(request, got); diff != "" {
+				t.Errorf("the handler's request (-want +got):\n%s", diff)
 			}
 			return response, nil
 		})
@@ -42,8 +43,8 @@ func TestRequests(t *testing.T) {
 	large := configdata.Document{Text: strings.Repeat("#", 2*api.DefaultMaxRequestBytes)}
 	s, _ := start(t, example(), func(s *Server) {
 		api.CommitSiteConfig.Handle(s, func(_ context.Context, got configdata.Document) error {
-			if !reflect.DeepEqual(got, large) {
-				t.Errorf("the handler got %+v, want %+v", got, large)
+			if diff := cmp.Diff(large, got); diff != "" {
+				t.Errorf("the handler's request (-want +got):\n%s", diff)
 			}
 			return nil
 		})

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/export"
@@ -69,8 +71,9 @@ func TestExport(t *testing.T) {
 	var got []transfer.Fragment
 	collect := func(p *transfer.Fragment) error { got = append(got, *p); return nil }
 	q := transfer.Query{Stream: "a&b", From: export.Undrained, To: 7, Move: true}
-	if err := c.Export(t.Context(), q, collect); err != nil || fake.query != q || !reflect.DeepEqual(got, fragments) {
-		t.Errorf("got query %+v, fragments %+v, %v; want %+v, %+v", fake.query, got, err, q, fragments)
+	err := c.Export(t.Context(), q, collect)
+	if diff := cmp.Diff(fragments, got); err != nil || fake.query != q || diff != "" {
+		t.Errorf("got query %+v, %v, want %+v; fragments (-want +got):\n%s", fake.query, err, q, diff)
 	}
 	o := transfer.MoveRequest{Store: "01", Export: "x", Partition: fragments[0].Partition, To: 9}
 	if m, err := c.Move(t.Context(), o); err != nil || fake.moved != o || !m.InDoubt || !slices.Equal(m.Skipped, []drain.Range{{From: 1, To: 2}}) {

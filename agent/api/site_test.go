@@ -2,9 +2,10 @@ package api_test
 
 import (
 	"encoding/json"
-	"reflect"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 
 	"cistern/agent/api"
 	"cistern/agent/api/apitest"
@@ -16,8 +17,9 @@ func TestSiteJSONRoundTrip(t *testing.T) {
 	b, err := json.Marshal(d)
 	await.NoError(t, err)
 	got := new(api.Document)
-	if err := json.Unmarshal(b, got); err != nil || !reflect.DeepEqual(got, d) {
-		t.Errorf("%v\n got %+v\nwant %+v", err, got, d)
+	err = json.Unmarshal(b, got)
+	if diff := cmp.Diff(d, got); err != nil || diff != "" {
+		t.Errorf("error %v; document (-want +got):\n%s", err, diff)
 	}
 	if b, err = json.Marshal(api.Partition{}); err != nil || strings.Contains(string(b), "leader") || strings.Contains(string(b), "isr") {
 		t.Errorf("partition without a site: got %s, %v; want no replication fields", b, err)

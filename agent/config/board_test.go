@@ -4,6 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/firmware/board"
 	"cistern/gossip/base/await"
 )
@@ -24,8 +26,8 @@ led = { chip = "gpiochip0", line = 17 }
 		Button:    board.Button{Line: board.Line{Chip: "pinctrl-bcm2711", Offset: 3, ActiveLow: true, Pull: "up"}},
 		LED:       board.LED{Line: board.Line{Chip: "gpiochip0", Offset: 17}},
 	}
-	if got := c.Board; got != want {
-		t.Errorf("\n got %+v\nwant %+v", got, want)
+	if diff := cmp.Diff(want, c.Board); diff != "" {
+		t.Errorf("board (-want +got):\n%s", diff)
 	}
 	if c, err = Parse("f", []byte("board.led.name = 'ACT'")); err != nil || c.Board.LED != (board.LED{Name: "ACT"}) {
 		t.Errorf("LED by name: got %+v, %v", c.Board.LED, err)

@@ -10,12 +10,17 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/agent/config/configdata"
 	"cistern/bridge/mqtt/source"
 	"cistern/bridge/record"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 )
+
+// allFields lets cmp compare unexported fields, too.
+var allFields = cmp.Exporter(func(reflect.Type) bool { return true })
 
 // Uncommenting the options in the sample changes nothing.
 func TestSampleHasTheDefaults(t *testing.T) {
@@ -24,12 +29,14 @@ func TestSampleHasTheDefaults(t *testing.T) {
 	for name, text := range map[string]string{"empty": "", "sample": Sample, "short": ShortSample(), "uncommented": uncommented} {
 		got, err := Parse(name, []byte(text))
 		await.NoError(t, err)
-		if want := Default(); !reflect.DeepEqual(got, want) {
-			t.Errorf("%s:\n got %+v\nwant %+v", name, got, want)
+		want := Default()
+		if diff := cmp.Diff(want, got, allFields); diff != "" {
+			t.Errorf("%s (-want +got):\n%s", name, diff)
 		}
 	}
-	if got, want := Default().Streams, []metadata.StreamConfig{metadata.DefaultStreamConfig(metadata.DefaultStream)}; !slices.Equal(got, want) {
-		t.Errorf("streams of the sample:\n got %+v\nwant %+v", got, want)
+	got, want := Default().Streams, []metadata.StreamConfig{metadata.DefaultStreamConfig(metadata.DefaultStream)}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("streams of the sample (-want +got):\n%s", diff)
 	}
 }
 
@@ -160,8 +167,8 @@ ca_file = "ca.pem"
 		CommitWindow: 20 * time.Millisecond, MaxCommitLatency: time.Second, CommitBytes: metadata.DefaultCommitBytes,
 		RetentionTime: 14 * day, RetentionBytes: 2 << 30, DropUndrained: true, WhenFull: metadata.DropOldest,
 	}
-	if got := c.Streams[0]; got != want {
-		t.Errorf("stream:\n got %+v\nwant %+v", got, want)
+	if diff := cmp.Diff(want, c.Streams[0]); diff != "" {
+		t.Errorf("stream (-want +got):\n%s", diff)
 	}
 	if c.Streams[1].Partitioner != metadata.PartitionByGateway || c.Streams[1].Drains() || !c.Streams[0].Drains() {
 		t.Errorf("stream: got %+v, want partitioner gateway and no drain", c.Streams[1])
@@ -201,8 +208,8 @@ func TestDefaultRoute(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c, err := Parse("f", []byte(test.text))
 			await.NoError(t, err)
-			if !reflect.DeepEqual(c.MQTT.Routes, test.routes) {
-				t.Errorf("routes: %+v, want %+v", c.MQTT.Routes, test.routes)
+			if diff := cmp.Diff(test.routes, c.MQTT.Routes); diff != "" {
+				t.Errorf("routes (-want +got):\n%s", diff)
 			}
 			var streams []string
 			for _, s := range c.Streams {

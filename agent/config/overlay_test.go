@@ -3,10 +3,11 @@ package config
 import (
 	"errors"
 	"path/filepath"
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 
 	"cistern/agent/config/configdata"
 	"cistern/gossip/base/await"
@@ -65,8 +66,8 @@ brokers = ["a:9092"]
 	await.NoError(t, err)
 	want, err := Parse("f", []byte(merged))
 	await.NoError(t, err)
-	if !reflect.DeepEqual(got, want) {
-		t.Errorf("\n got %+v\nwant %+v", got, want)
+	if diff := cmp.Diff(want, got, allFields); diff != "" {
+		t.Errorf("config (-want +got):\n%s", diff)
 	}
 }
 

@@ -2,9 +2,10 @@ package config
 
 import (
 	"fmt"
-	"reflect"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"cistern/gossip/base/await"
 )
@@ -56,8 +57,8 @@ topics = ["#"]
 		ReplaceAfter: time.Hour, MaxReplicaLag: 5 * time.Second,
 		Timing: Timing{DrainAfter: time.Minute, RaftHeartbeat: 2 * time.Second},
 	}
-	if !reflect.DeepEqual(c.Site, want) || !c.IsSite() {
-		t.Errorf("site:\n got %+v\nwant %+v", c.Site, want)
+	if diff := cmp.Diff(want, c.Site, allFields); diff != "" || !c.IsSite() {
+		t.Errorf("IsSite is %t; site (-want +got):\n%s", c.IsSite(), diff)
 	}
 	if s := c.Streams[0]; s.Replicas != 5 || s.MinInsync != 3 {
 		t.Errorf("stream: got %+v, want 5 replicas, 3 in sync", s)

@@ -4,11 +4,12 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/drain/pace"
@@ -45,8 +46,8 @@ tls.ca_file = "ca.pem"
 	want.MQTT = MQTTUplink{URL: "mqtts://upstream.example:8883", ClientID: "g1", User: "u", PasswordFile: "p",
 		Prefix: "plant-7/", QoS: 2, Window: 7, Retain: true, Unsubscribe: true, Protocol: "auto", KeepAlive: 10 * time.Minute,
 		TLS: certs.Client{Enabled: true, MinVersion: "1.2", CAFile: "ca.pem"}}
-	if !reflect.DeepEqual(u, want) {
-		t.Errorf("\n got %+v\nwant %+v", u, want)
+	if diff := cmp.Diff(want, u, allFields); diff != "" {
+		t.Errorf("uplink (-want +got):\n%s", diff)
 	}
 	if u.Upstream() != UpstreamMQTT || u.Addresses()[0] != u.MQTT.URL {
 		t.Errorf("got upstream %q, addresses %q; want mqtt, %s", u.Upstream(), u.Addresses(), u.MQTT.URL)

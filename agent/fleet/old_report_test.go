@@ -1,8 +1,9 @@
 package fleet
 
 import (
-	"reflect"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 
 	"cistern/agent/api"
 )
@@ -23,8 +24,8 @@ func TestOldReport(t *testing.T) {
 		Durability: api.Durability{OneCopy: 1, Unavailable: api.Bound{Records: 7}, MaybeUnavailable: true},
 		Warnings:   []api.ActiveWarning{down},
 	}
-	if !reflect.DeepEqual(got, want) {
-		t.Errorf("got %+v, want %+v", got, want)
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("report (-want +got):\n%s", diff)
 	}
 	for old, code := range oldCodes {
 		if code.Rank() < 0 || old.Rank() >= 0 {

@@ -2,8 +2,9 @@ package health
 
 import (
 	"reflect"
-	"slices"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 
 	"cistern/agent/api"
 	"cistern/agent/config"
@@ -29,8 +30,9 @@ func TestMirrorsHaveTheSameJSON(t *testing.T) {
 		{api.Meta{}, gossip.Meta{}},
 		{api.Layers{}, config.Layers{}},
 	} {
-		if mirror, original := jsonFields(pair[0]), jsonFields(pair[1]); !slices.Equal(mirror, original) {
-			t.Errorf("%T has the fields\n%q\nbut %T has\n%q", pair[0], mirror, pair[1], original)
+		mirror, original := jsonFields(pair[0]), jsonFields(pair[1])
+		if diff := cmp.Diff(original, mirror); diff != "" {
+			t.Errorf("fields of %T, which mirrors %T (-want +got):\n%s", pair[0], pair[1], diff)
 		}
 	}
 }

@@ -21,6 +21,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/bridge/drain"
@@ -334,7 +336,7 @@ func testRetry(t *testing.T, failAt int, raised bool) (steps int) {
 		slices.Sort(got)
 		slices.Sort(want)
 		if !slices.Equal(got, want) {
-			t.Errorf("power failed %q\n got %q\nwant %q", p.where, got, want)
+			t.Errorf("power failed %q: records (-want +got):\n%s", p.where, cmp.Diff(want, got))
 		}
 		steps = p.steps
 	})

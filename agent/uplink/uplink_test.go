@@ -2,10 +2,11 @@ package uplink
 
 import (
 	"errors"
-	"reflect"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"cistern/agent/api"
 	"cistern/agent/config"
@@ -131,8 +132,8 @@ mode = "at_least_once"
 		Open: true, Schedule: []string{"00:00-12:00", "12:00-24:00"}, BytesToday: 20, DailyBytes: 1 << 20, BytesPerSecond: 20_000, InFlight: 20,
 		Classes: []status.PacingClass{{Lane: "alarm", Weight: 8, InFlight: 10, Sent: 10}, {Lane: "normal", Weight: 1, InFlight: 10, Sent: 10}},
 	}
-	if !reflect.DeepEqual(s, want) {
-		t.Errorf("\n got %+v\nwant %+v", s, want)
+	if diff := cmp.Diff(want, s); diff != "" {
+		t.Errorf("status (-want +got):\n%s", diff)
 	}
 	k, err := a.kafkaConfig()
 	if err != nil || k.Mode != kafkasink.ModeAtLeastOnce || k.Client.Dial == nil || k.RequestBytes != metadata.MaxBatchBytes {

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"math"
 	"os"
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -12,6 +11,8 @@ import (
 	"time"
 
 	"github.com/vmihailenco/msgpack/v5"
+
+	"github.com/google/go-cmp/cmp"
 
 	"cistern/bridge/status"
 	"cistern/gossip/controller"
@@ -81,8 +82,8 @@ func TestCheckpointEncoding(t *testing.T) {
 	r.Live.BeginAssigned(time.Unix(1, 0), Target{Cluster: "c", Topic: "t", TopicID: [16]byte{1, 2}, Partition: 4}, 5, 6, 7)
 	r.Live.Position, r.Live.InDoubt, r.Counts.Gaps, r.Counts.DeadLettered = 9, true, Tally{1, 2}, Tally{3, 4}
 	got, err := decodeCheckpoint(r.encode())
-	if err != nil || !reflect.DeepEqual(got, r) {
-		t.Errorf("one flow: got %+v, %v; want %+v", got, err, r)
+	if diff := cmp.Diff(r, got); err != nil || diff != "" {
+		t.Errorf("one flow: error %v; checkpoint (-want +got):\n%s", err, diff)
 	}
 	if n := len(r.encode()); n > 320 {
 		t.Errorf("a checkpoint with one flow has %d bytes, want at most 320", n)
@@ -96,8 +97,9 @@ func TestCheckpointEncoding(t *testing.T) {
 		r.Live.Target = older.Target
 	}
 	r.Paused = true
-	if got, err = decodeCheckpoint(r.encode()); err != nil || !reflect.DeepEqual(got, r) {
-		t.Errorf("all ranges: got %+v, %v; want %+v", got, err, r)
+	got, err = decodeCheckpoint(r.encode())
+	if diff := cmp.Diff(r, got); err != nil || diff != "" {
+		t.Errorf("all ranges: error %v; checkpoint (-want +got):\n%s", err, diff)
 	}
 	r.Older = []flowState{r.Older[1], r.Older[0]}
 	if _, err = decodeCheckpoint(r.encode()); err == nil {
@@ -121,8 +123,9 @@ func TestLegacyCheckpoint(t *testing.T) {
 		Drained: []flowState{{From: 5, End: 20,
 			Cursor: Cursor{Position: 20, Base: 10, Target: deleted, Producer: 3, Seed: 4, UpstreamOffset: 99, Anchored: true, Merged: true, AckedAt: 11, LogEpoch: 1}}}}
 	for _, b := range [][]byte{stored, want.encode()} {
-		if got, err := decodeCheckpoint(b); err != nil || !reflect.DeepEqual(got, want) {
-			t.Errorf("got %+v, %v; want %+v", got, err, want)
+		got, err := decodeCheckpoint(b)
+		if diff := cmp.Diff(want, got); err != nil || diff != "" {
+			t.Errorf("error %v; checkpoint (-want +got):\n%s", err, diff)
 		}
 	}
 }

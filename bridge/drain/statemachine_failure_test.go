@@ -12,6 +12,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/record"
 	"cistern/bridge/status"
@@ -237,8 +239,8 @@ func TestTooLarge(t *testing.T) {
 				}
 				return nil
 			})
-			if got := d.offsets(); !slices.Equal(got, numbers(0, 5000, 4500)) {
-				t.Errorf("%d records arrived, want 4999", len(got))
+			if diff := cmp.Diff(numbers(0, 5000, 4500), d.offsets()); diff != "" {
+				t.Errorf("offsets that arrived (-want +got):\n%s", diff)
 			}
 			if got := q.offsets(t); !slices.Equal(got, []int64{4500}) {
 				t.Errorf("dead-lettered: got records %v, want 4500", got)
@@ -333,8 +335,8 @@ func TestTimes(t *testing.T) {
 						}
 						return nil
 					})
-					if got := d.offsets(); !slices.Equal(got, numbers(0, 480)) {
-						t.Fatalf("%d records arrived, want 480", len(got))
+					if diff := cmp.Diff(numbers(0, 480), d.offsets()); diff != "" {
+						t.Fatalf("offsets that arrived (-want +got):\n%s", diff)
 					}
 					if n := d.checkTimes(t, own); n < c.least || n > c.most || d.rejected > c.rejections {
 						t.Errorf("%d records have a header, want %d to %d; %d batches were rejected, want at most %d", n, c.least, c.most, d.rejected, c.rejections)

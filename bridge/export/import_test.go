@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/transfer"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -123,8 +125,9 @@ func TestImportPicture(t *testing.T) {
 	}
 	export(t, newGateway(l), Options{Dir: dir})
 	var g fakeImporter
-	if all, err := g.importDir(t, dir); err != nil || !slices.Equal(g.values, values) {
-		t.Errorf("got %+v, %v; want 3 records", all, err)
+	all, err := g.importDir(t, dir)
+	if diff := cmp.Diff(values, g.values); err != nil || diff != "" {
+		t.Errorf("got %+v, %v; values (-want +got):\n%s", all, err, diff)
 	}
 }
 
@@ -146,8 +149,9 @@ func TestImportResumes(t *testing.T) {
 		if !errors.Is(err, errNoResponse) {
 			t.Fatal(err)
 		}
-		if _, err := g.importDir(t, dir); err != nil || !slices.Equal(g.values, values) {
-			t.Errorf("response %d lost: got %d values, %v; want %d", fail, len(g.values), err, len(values))
+		_, err = g.importDir(t, dir)
+		if diff := cmp.Diff(values, g.values); err != nil || diff != "" {
+			t.Errorf("response %d lost: error %v; values (-want +got):\n%s", fail, err, diff)
 		}
 	}
 	m, err := ReadManifest(dir)
@@ -166,8 +170,9 @@ func TestImportResumes(t *testing.T) {
 	if err := os.Rename(last+"x", last); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := g.importDir(t, dir); err != nil || !slices.Equal(g.values, values) {
-		t.Errorf("after the stick was pulled: got %d values, %v; want %d", len(g.values), err, len(values))
+	_, err := g.importDir(t, dir)
+	if diff := cmp.Diff(values, g.values); err != nil || diff != "" {
+		t.Errorf("after the stick was pulled: error %v; values (-want +got):\n%s", err, diff)
 	}
 }
 

@@ -8,6 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
 )
@@ -92,7 +94,7 @@ func (c *client) expectMessages(want ...string) {
 	c.t.Helper()
 	slices.Sort(want)
 	if got := c.messages(); !slices.Equal(got, want) {
-		c.t.Errorf("got\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+		c.t.Errorf("messages (-want +got):\n%s", cmp.Diff(want, got))
 	}
 }
 

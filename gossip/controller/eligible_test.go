@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/metadata"
 )
 
@@ -243,7 +245,7 @@ func TestApplyDoesNotDependOnELR(t *testing.T) {
 			}
 			w.apply(c)
 			if got, _ := Apply(before, before.Index+1, c); !reflect.DeepEqual(withoutELR(got), withoutELR(w.img)) {
-				t.Fatalf("seed %d: %s has a different result without the ELR", seed, describe(c))
+				t.Fatalf("seed %d: %s has a different result without the ELR (-want +got):\n%s", seed, describe(c), cmp.Diff(withoutELR(w.img), withoutELR(got)))
 			}
 		}
 	}

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/metadata"
 
 	"github.com/vmihailenco/msgpack/v5"
@@ -124,7 +126,7 @@ func TestRandomChanges(t *testing.T) {
 				continue
 			}
 			if a, b := stored(t, w.img), stored(t, copied); !reflect.DeepEqual(a, b) {
-				t.Fatalf("seed %d, change %d (%s): the images differ:\n%+v\n%+v", seed, i, describe(c), a, b)
+				t.Fatalf("seed %d, change %d (%s): the copy of the image (-want +got):\n%s", seed, i, describe(c), cmp.Diff(a, b))
 			}
 			copied = stored(t, copied)
 			if i%100 == 99 {

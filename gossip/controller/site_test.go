@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/metadata"
 )
 
@@ -35,7 +37,7 @@ func (s *site) apply(c metadata.Change) metadata.Result {
 	before, frozen := s.img, deepClone(s.img)
 	after, r := Apply(before, before.Index+1, c)
 	if !reflect.DeepEqual(before, frozen) {
-		s.t.Fatalf("%+v modified the previous image", c)
+		s.t.Fatalf("%+v modified the previous image (-want +got):\n%s", c, cmp.Diff(frozen, before))
 	}
 	if err := errors.Join(ValidateImage(after), ValidateStep(before, after)); err != nil {
 		s.t.Fatalf("after %s: %v", describe(c), err)
@@ -46,7 +48,7 @@ func (s *site) apply(c metadata.Change) metadata.Result {
 	if r.Error != "" {
 		frozen.Index++
 		if !reflect.DeepEqual(after, frozen) {
-			s.t.Fatalf("%s was rejected (%v), but changed the image", describe(c), r.Err())
+			s.t.Fatalf("%s was rejected (%v), but changed the image (-want +got):\n%s", describe(c), r.Err(), cmp.Diff(frozen, after))
 		}
 	}
 	s.img = after

@@ -10,6 +10,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/base/retry"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
@@ -40,8 +42,8 @@ func TestImageEncoding(t *testing.T) {
 		t.Fatal(err)
 	}
 	got, err := decodeImage(b)
-	if err != nil || !reflect.DeepEqual(got, img) {
-		t.Fatalf("got %+v, %v, want %+v", got, err, img)
+	if diff := cmp.Diff(img, got); err != nil || diff != "" {
+		t.Fatalf("error %v; image (-want +got):\n%s", err, diff)
 	}
 	again, _ := encodeImage(got)
 	if !bytes.Equal(b, again) {
@@ -58,8 +60,9 @@ func TestImageVersions(t *testing.T) {
 	img.Generation, img.Salt = 1, 2
 	b, _ := encodeImage(img)
 	for b[0] = 1; b[0] <= imageVersion; b[0]++ {
-		if got, err := decodeImage(b); err != nil || !reflect.DeepEqual(got, img) {
-			t.Errorf("version %d: got %+v, %v, want %+v", b[0], got, err, img)
+		got, err := decodeImage(b)
+		if diff := cmp.Diff(img, got); err != nil || diff != "" {
+			t.Errorf("version %d: error %v; image (-want +got):\n%s", b[0], err, diff)
 		}
 	}
 	for _, all := range []reflect.Value{reflect.ValueOf(*img), reflect.ValueOf(img.Drains[metadata.PartitionID{Stream: "two"}]), reflect.ValueOf(img.Losses[0])} {

@@ -12,6 +12,8 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -149,7 +151,7 @@ func TestModel(t *testing.T) {
 					await.True(t, func() bool { return g.mirror.equals(want) }, "the mirror to have all changes")
 				}
 				if got := content(g.table); !maps.Equal(got, want) {
-					t.Fatalf("step %d:\n%v\nwant\n%v", n, got, want)
+					t.Fatalf("step %d: table (-want +got):\n%s", n, cmp.Diff(want, got))
 				}
 			}
 			if log := g.store.Log(g.table.id); log.StartOffset() == 0 || log.Dropped() > 0 {

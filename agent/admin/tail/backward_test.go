@@ -12,6 +12,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/agent/admin/tail/tailtest"
 	"cistern/agent/api"
 	"cistern/gossip/base/await"
@@ -81,7 +83,7 @@ func TestBackward(t *testing.T) {
 			}
 		}
 		if slices.Reverse(got); !slices.Equal(got, want) {
-			t.Errorf("seed %d: got %d messages, want %d in order of time", seed, len(got), len(want))
+			t.Errorf("seed %d: messages in order of time (-want +got):\n%s", seed, cmp.Diff(want, got))
 		}
 	}
 }

@@ -13,6 +13,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/agent/admin/tail"
 	"cistern/agent/admin/tail/tailtest"
 	"cistern/bridge/record"
@@ -286,8 +288,8 @@ func TestHistory(t *testing.T) {
 		all = append(all, fmt.Sprint(messages-1-i))
 	}
 	got, end := s.history(HistoryQuery{Topic: "a"})
-	if !slices.Equal(got, all) {
-		t.Errorf("got %d messages, want %d, newest first", len(got), len(all))
+	if diff := cmp.Diff(all, got); diff != "" {
+		t.Errorf("messages, newest first (-want +got):\n%s", diff)
 	}
 	if got, _ := s.history(HistoryQuery{Topic: "a", Since: at(2998), Until: at(3001)}); !slices.Equal(got, []string{"3001", "3000", "2999", "2998"}) {
 		t.Errorf("by time: got %q, want 3001 to 2998", got)

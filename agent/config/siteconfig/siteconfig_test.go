@@ -4,11 +4,12 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"cistern/agent/config"
 	"cistern/agent/config/configdata"
@@ -117,8 +118,9 @@ func TestDraftIncludesFiles(t *testing.T) {
 	}
 	packed, err := three.Pack()
 	await.NoError(t, err)
-	if same, err := configdata.Unpack(packed); err != nil || !reflect.DeepEqual(same, three) {
-		t.Errorf("Unpack: got %+v, %v", same, err)
+	same, err := configdata.Unpack(packed)
+	if diff := cmp.Diff(three, same); err != nil || diff != "" {
+		t.Errorf("Unpack: error %v; document (-want +got):\n%s", err, diff)
 	}
 }
 

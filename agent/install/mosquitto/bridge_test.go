@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"reflect"
-	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"cistern/agent/config"
 	"cistern/bridge/auth/certs"
@@ -105,8 +105,8 @@ topic shadow/# both 1 aws/ $aws/things/7/
 	want.Unsubscribe = false
 	want.TLS = certs.Client{Enabled: true, CAFile: ca.File, CertFile: cert, KeyFile: got.TLS.KeyFile, MinVersion: "1.3", SkipHostnameCheck: true}
 	want.Topics = topicmap.Rules{rule("shadow/#", "both", 1, "aws/", "$aws/things/7/"), rule("#", "out", 0, "", "")} // prefixes win
-	if !reflect.DeepEqual(got, want) {
-		t.Errorf("the uplink:\n got %+v\nwant %+v", got, want)
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("uplink (-want +got):\n%s", diff)
 	}
 	if password := contentOf(t, got.PasswordFile); password != "two words # and this\n" || strings.Contains(r.Text, "two words") {
 		t.Errorf("got the password %q, and this configuration:\n%s", password, r.Text)
@@ -144,8 +144,8 @@ topic b/# both 2
 	want := strings.Split(strings.ReplaceAll(`mqtt://[::1]:1884 HOST.hall auto $SYS/broker/connection/HOST.hall/state [{# in 1 hall/ }]
 mqtt://10.0.0.10:1883 HOST.second auto  [{b/# in 2  }]
 mqtt://10.0.0.9:1883 HOST.first 3.1.1-bridge $SYS/broker/connection/HOST.first/state [{hall/# out 1  }]`, "HOST", host), "\n")
-	if !slices.Equal(got, want) {
-		t.Errorf("the sources and the uplink:\n got %q\nwant %q", got, want)
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("sources and uplink (-want +got):\n%s", diff)
 	}
 	if s := c.MQTT.Sources[0]; s.LocalStateTopic != s.RemoteStateTopic || u.LocalStateTopic != u.RemoteStateTopic {
 		t.Errorf("got the local state topics %q and %q, want the remote ones", s.LocalStateTopic, u.LocalStateTopic)

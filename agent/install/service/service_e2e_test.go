@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/agent"
 	"cistern/agent/install/mosquitto"
 	"cistern/bridge/mqtt/mosquittotest"
@@ -32,12 +34,12 @@ func TestTakeoverWithoutSystemd(t *testing.T) {
 	installed := c.files()
 	running.Stop(syscall.SIGTERM)
 	if got := steps(c.ReplaceMosquitto(t.Context(), o)); !strings.HasPrefix(got, "Start the gateway") || !maps.Equal(c.files(), installed) {
-		t.Errorf("the second time: got the steps\n%s", got)
+		t.Errorf("the second time: got the steps\n%s\nfiles (-want +got):\n%s", got, cmp.Diff(installed, c.files()))
 	}
 	if err := c.Diagnose(); err != nil || c.AsUser(func() error { return sys.CheckRead(c.Path("var/lib/cistern/" + agent.SeedFile)) }) != nil {
 		t.Errorf("got %v, or no retained messages for the service", err)
 	}
 	if got := steps(c.RestoreMosquitto(t.Context())); !strings.HasPrefix(got, "Start the Mosquitto") || !maps.Equal(c.files(), before) {
-		t.Errorf("after undoing: got the files %q, and the steps\n%s", c.files(), got)
+		t.Errorf("after undoing: got the steps\n%s\nfiles (-want +got):\n%s", got, cmp.Diff(before, c.files()))
 	}
 }

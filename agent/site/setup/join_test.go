@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/agent/config"
 	"cistern/agent/install/service"
 	"cistern/agent/site/invite"
@@ -61,8 +63,8 @@ address = "10.0.0.12:1883"
 cert_file = "certs/a.pem"
 key_file = "2-site.key"
 `
-	if got := string(files["cistern.toml"]); got != want {
-		t.Errorf("got\n%s\nwant\n%s", got, want)
+	if diff := cmp.Diff(want, string(files["cistern.toml"])); diff != "" {
+		t.Errorf("cistern.toml (-want +got):\n%s", diff)
 	}
 	overlay, err := config.ParseValues("", files["gateway.toml"])
 	await.NoError(t, err)

@@ -18,6 +18,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/status"
@@ -107,7 +109,7 @@ func TestCrashWithTwoFlows(t *testing.T) {
 func (c *testUpstream) expectAnyOrder(topic string, want []string) {
 	c.t.Helper()
 	if got := c.read(topic, 0); !slices.Equal(slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(want))) {
-		c.t.Errorf("%s: the upstream has %d records, want %d, each once", topic, len(got), len(want))
+		c.t.Errorf("%s: sorted records upstream (-want +got):\n%s", topic, cmp.Diff(slices.Sorted(slices.Values(want)), slices.Sorted(slices.Values(got))))
 	}
 }
 

@@ -22,6 +22,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	gocmp "github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/status"
@@ -344,7 +346,7 @@ func (c *testUpstream) expectReported(log *sinktest.Log, g *gateway, except ...i
 		return excused || strings.HasPrefix(v, othersValue)
 	})
 	if want := log.Values(except...); !slices.Equal(got, want) {
-		c.t.Errorf("%s: got %d records besides reported duplicates, want %d in order; the reports are %+v", log.ID, len(got), len(want), g.Reported())
+		c.t.Errorf("%s: the reports are %+v; records besides reported duplicates (-want +got):\n%s", log.ID, g.Reported(), gocmp.Diff(want, got))
 	}
 }
 

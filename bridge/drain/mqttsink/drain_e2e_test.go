@@ -15,6 +15,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/gossip/base/await"
@@ -159,7 +161,7 @@ func TestMosquittoRejects(t *testing.T) {
 			for log, want := range map[*sinktest.Log][]string{a: a.Values(31, 34, 35, 37), b: b.Values()} {
 				got := l.await("plant/"+log.ID.Stream, want[len(want)-1])
 				if once := withoutRepeats(got); !slices.Equal(once, want) || queue > 0 && (len(got) != len(want) || up.LastError != "") {
-					t.Errorf("%s: %d records arrived, %d of them repeated, want %d; last error: %s", log.ID, len(got), len(got)-len(once), len(want), up.LastError)
+					t.Errorf("%s: %d records were repeated; last error: %s; records without repeats (-want +got):\n%s", log.ID, len(got)-len(once), up.LastError, cmp.Diff(want, once))
 				}
 			}
 		})

@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/mqtt/packet"
@@ -322,7 +324,7 @@ func TestDeniedTopic(t *testing.T) {
 	}
 	slices.Sort(deadLetters)
 	if got, want := b.values(), log.Values(denied...); !slices.Equal(got, want) {
-		t.Errorf("the broker has %d records, want %d, exactly once and in order", len(got), len(want))
+		t.Errorf("records at the broker (-want +got):\n%s", cmp.Diff(want, got))
 	}
 	if q := g.DLQ.Names(); !slices.Equal(q, deadLetters) {
 		t.Errorf("dead-lettered: got %v, want %v", q, deadLetters)

@@ -17,6 +17,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/pace"
@@ -125,8 +127,8 @@ func (r *rig) arrived() (original, replayed []string) {
 
 func (r *rig) want(what string, want, got any) {
 	r.t.Helper()
-	if diff := difference(want, got); diff != "" {
-		r.t.Errorf("%s: %s", what, diff)
+	if diff := cmp.Diff(want, got); diff != "" {
+		r.t.Errorf("%s (-want +got):\n%s", what, diff)
 	}
 }
 

@@ -5,11 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"reflect"
 	"slices"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
@@ -60,25 +61,6 @@ func (l *testLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, error) {
 		maxBytes = 1 // so that the read ends before the hole
 	}
 	return l.Log.Read(offset, buf, min(maxBytes, 4<<10))
-}
-
-// difference describes how two values differ, or the first line at which two lists differ. It returns "" if
-// they are equal.
-func difference(want, got any) string {
-	wantLines, _ := want.([]string)
-	gotLines, _ := got.([]string)
-	for i := range min(len(wantLines), len(gotLines)) {
-		if wantLines[i] != gotLines[i] {
-			return fmt.Sprintf("line %d is %q, want %q", i, gotLines[i], wantLines[i])
-		}
-	}
-	switch {
-	case len(wantLines) != len(gotLines):
-		return fmt.Sprintf("got %d lines, want %d", len(gotLines), len(wantLines))
-	case !reflect.DeepEqual(want, got):
-		return fmt.Sprintf("got %+v, want %+v", got, want)
-	}
-	return ""
 }
 
 // searched returns the view of a log and the result of its search.
@@ -153,8 +135,8 @@ func TestViewNumbersRecordsOfRange(t *testing.T) {
 		}
 		return all
 	}
-	if diff := difference(want, readAll()); diff != "" {
-		t.Fatalf("in sequence: %s", diff)
+	if diff := cmp.Diff(want, readAll()); diff != "" {
+		t.Fatalf("in sequence (-want +got):\n%s", diff)
 	}
 	for range 100 {
 		index := random.IntN(len(want))
@@ -169,8 +151,8 @@ func TestViewNumbersRecordsOfRange(t *testing.T) {
 			want[i] = "gone"
 		}
 	}
-	if diff := difference(want, readAll()); diff != "" {
-		t.Errorf("after retention and damage: %s", diff)
+	if diff := cmp.Diff(want, readAll()); diff != "" {
+		t.Errorf("after retention and damage (-want +got):\n%s", diff)
 	}
 }
 
@@ -246,8 +228,8 @@ func TestDescribe(t *testing.T) {
 			log.AppendRecords(t, 1, func(r *batch.Record) { r.Timestamp = at(hour).UnixMilli() })
 		}
 		log.start, log.deletedAt = c.start, c.deletedAt
-		if diff := difference(c.want, Describe(log, nil)); diff != "" {
-			t.Errorf("%s: %s", name, diff)
+		if diff := cmp.Diff(c.want, Describe(log, nil)); diff != "" {
+			t.Errorf("%s (-want +got):\n%s", name, diff)
 		}
 	}
 }

@@ -7,11 +7,12 @@ import (
 	"os"
 	"regexp"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/google/go-cmp/cmp"
 
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
@@ -52,7 +53,7 @@ func TestDocumentedRequests(t *testing.T) {
 	documented := regexp.MustCompile(`(?m)^\| [A-Za-z]+ \| [0-9–]+ \|`).FindAllString(string(doc), -1)
 	slices.Sort(offered)
 	slices.Sort(documented)
-	if !slices.Equal(offered, documented) {
-		t.Errorf("REQUESTS.md lists\n%s\nthe server offers\n%s", strings.Join(documented, "\n"), strings.Join(offered, "\n"))
+	if diff := cmp.Diff(offered, documented); diff != "" {
+		t.Errorf("requests in REQUESTS.md (-want +got):\n%s", diff)
 	}
 }

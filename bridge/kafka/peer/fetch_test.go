@@ -7,12 +7,13 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"reflect"
 	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"cistern/bridge/kafka"
 	"cistern/gossip/metadata"
@@ -36,16 +37,16 @@ func TestFetch(t *testing.T) {
 			{Partition: s1, LeaderEpoch: -1, Released: -1, Diverging: &replica.Divergence{Epoch: 4, EndOffset: 1 << 41}},
 		}}
 		local, remote := startTLS(t, &service{fetch: func(_ context.Context, r *replica.FetchRequest) *replica.FetchResponse {
-			if !reflect.DeepEqual(r, request) {
-				t.Errorf("got request %+v\nwant %+v", r, request)
+			if diff := cmp.Diff(request, r); diff != "" {
+				t.Errorf("request (-want +got):\n%s", diff)
 			}
 			return want
 		}})
 		p := startPeers(t, Config{Dial: local})
 		for range 2 {
 			got, err := p.Fetch(context.Background(), remote, request)
-			if err != nil || !reflect.DeepEqual(got, want) {
-				t.Fatalf("got response %+v, %v\nwant %+v", got, err, want)
+			if diff := cmp.Diff(want, got); err != nil || diff != "" {
+				t.Fatalf("error %v; response (-want +got):\n%s", err, diff)
 			}
 		}
 	})

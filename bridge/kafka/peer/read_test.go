@@ -4,10 +4,11 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"reflect"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"cistern/gossip/metadata"
 	"cistern/segstore/replica"
@@ -40,8 +41,8 @@ func TestRead(t *testing.T) {
 			if err != nil {
 				t.Fatal(name, err)
 			}
-			if !reflect.DeepEqual(request, want) {
-				t.Errorf("%s: got request %+v, want %+v", name, request, want)
+			if diff := cmp.Diff(want, request); diff != "" {
+				t.Errorf("%s: request (-want +got):\n%s", name, diff)
 			}
 			if len(got.Partitions) != len(results) {
 				t.Fatalf("%s: got %+v, want %d partitions", name, got, len(results))
@@ -52,8 +53,8 @@ func TestRead(t *testing.T) {
 					t.Errorf("%s: got error %v and %d bytes, want %v and %d bytes", name, x.Err, len(x.Records), want.Err, len(want.Records))
 				}
 				x.Err, x.Records = want.Err, want.Records // compared above
-				if !reflect.DeepEqual(x, want) {
-					t.Errorf("%s: got %+v, want %+v", name, x, want)
+				if diff := cmp.Diff(want, x); diff != "" {
+					t.Errorf("%s (-want +got):\n%s", name, diff)
 				}
 			}
 		}

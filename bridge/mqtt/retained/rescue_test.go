@@ -5,13 +5,14 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"maps"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
@@ -209,8 +210,8 @@ func TestRescueFilesStaySmall(t *testing.T) {
 		g.stop()
 		restarted := s.start("a")
 		defer restarted.stop()
-		if !maps.Equal(restarted.retained("#"), want) {
-			t.Error("the topics don't have their last values after a restart")
+		if diff := cmp.Diff(want, restarted.retained("#")); diff != "" {
+			t.Errorf("last values after a restart (-want +got):\n%s", diff)
 		}
 	})
 }

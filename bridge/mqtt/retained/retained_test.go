@@ -13,6 +13,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
@@ -151,7 +153,7 @@ func runModel(t *testing.T, s *site, rng *rand.Rand) {
 	check := func(g *gateway, when string) {
 		t.Helper()
 		if got := g.retained("#"); !maps.Equal(got, want) {
-			t.Fatalf("%s: got\n%v\nwant\n%v", when, got, want)
+			t.Fatalf("%s: retained messages (-want +got):\n%s", when, cmp.Diff(want, got))
 		}
 	}
 	cut := ""

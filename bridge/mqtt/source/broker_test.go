@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/mqtt/client"
@@ -110,7 +112,7 @@ func TestMosquittoKeepsMessagesWhileGatewayIsFull(t *testing.T) {
 	a.set(func(a *fakeAppender) { a.appendErr = nil })
 	await.True(t, func() bool { return len(withoutDuplicates(a.stored())) == 600 }, "all 600 messages")
 	if got := withoutDuplicates(a.stored()); !slices.Equal(got, numbers(1, 600)) {
-		t.Error("the records are not in order")
+		t.Errorf("records without duplicates (-want +got):\n%s", cmp.Diff(numbers(1, 600), got))
 	}
 }
 

@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
@@ -80,7 +82,7 @@ func compare(t *testing.T, out string, want []string) {
 		got[i], _, _ = strings.Cut(got[i], ",cistern.clock=") // the last header, present only if the host's clock is not synchronized
 	}
 	if !slices.Equal(got, want) {
-		t.Errorf("got %d lines, want %d; the first one is %q, want %q", len(got), len(want), got[0], want[0])
+		t.Errorf("lines (-want +got):\n%s", cmp.Diff(want, got))
 	}
 }
 

@@ -9,6 +9,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/drain/kafkasink"
 	"cistern/cross/internal/apachekafka"
 	"cistern/gossip/base/await"
@@ -51,7 +53,7 @@ func TestCrashesDuplicateNothing(t *testing.T) {
 	log := newBacklog(newTopic(t, sharedBroker(t), "mode"), 0)
 	drainWithCrashes(t, log, kafkasink.ModeSequence)
 	if got, want := values(readRecords(t, sharedBroker(t), log.id.Stream)), logOffsets(log); !slices.Equal(got, want) {
-		t.Errorf("got %d records, want %d in order", len(got), len(want))
+		t.Errorf("records (-want +got):\n%s", cmp.Diff(want, got))
 	}
 }
 
@@ -79,7 +81,7 @@ func TestAtLeastOnceRecordsHaveIDs(t *testing.T) {
 	}
 	t.Logf("%d records at the broker, %d different", len(all), len(different))
 	if got, want := values(different), logOffsets(log); !slices.Equal(got, want) {
-		t.Errorf("got %d different records, want %d in order", len(got), len(want))
+		t.Errorf("distinct records (-want +got):\n%s", cmp.Diff(want, got))
 	}
 	if len(all) == len(different) {
 		t.Error("got no duplicates, want some after the crashes")

@@ -2,8 +2,9 @@ package rig
 
 import (
 	"fmt"
-	"reflect"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 // In each case, messages 1 to 4 on topic t are published, and 1 to 3 are acknowledged.
@@ -51,8 +52,8 @@ func TestCompare(t *testing.T) {
 				t.Errorf("got %d faults in the list, want %d", len(got.Faults), n)
 			}
 			got.Faults = nil
-			if !reflect.DeepEqual(got, c.want) {
-				t.Errorf("got  %+v\nwant %+v", got, c.want)
+			if diff := cmp.Diff(c.want, got); diff != "" {
+				t.Errorf("result (-want +got):\n%s", diff)
 			}
 			if got.OK() != (c.want.Example == "") {
 				t.Errorf("OK() = %v, want %v", got.OK(), !got.OK())
