@@ -24,6 +24,7 @@ import (
 type gatewayFlags struct {
 	config, overlay, data string
 	remote                remote
+	isConfigImplied       bool // no flag names config: read has found it in the current directory
 }
 
 func (f *gatewayFlags) addFlags(c *cobra.Command) {
@@ -66,7 +67,7 @@ type dataError struct{ error }
 // caller must not use that directory, except through an api.Client: see load.
 func (f *gatewayFlags) read() (config.Config, error) {
 	if _, err := os.Stat(config.MainFile); err == nil && f.config == "" && f.data == "" {
-		f.config = config.MainFile
+		f.config, f.isConfigImplied = config.MainFile, true
 		if err := checkNotPlanted(f.config); err != nil {
 			return config.Config{}, err
 		}

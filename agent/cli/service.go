@@ -17,7 +17,7 @@ import (
 )
 
 // explainService adds the reason and the next step to the error of a command that can't reach the package's
-// gateway. It returns other errors unchanged.
+// gateway, or that has missed it because of a config in the current directory. It returns other errors unchanged.
 func (f *gatewayFlags) explainService(err error) error {
 	denied := errors.Is(err, fs.ErrPermission) && os.Getuid() != 0
 	unreachable := denied || errors.Is(err, api.ErrNotRunning)
@@ -26,6 +26,9 @@ func (f *gatewayFlags) explainService(err error) error {
 		return err
 	}
 	s := service.ForConfig(f.config)
+	if s == nil && f.isConfigImplied && !denied {
+		return explainImpliedConfig(err)
+	}
 	if s == nil || filepath.Base(f.config) != config.MainFile {
 		return err
 	}
@@ -51,6 +54,20 @@ func (f *gatewayFlags) explainService(err error) error {
 		return &exitError{err, "systemd is not running, so start the gateway by hand: `" + s.ManualStartCommand() + "`", exitNotRunning}
 	}
 	return err
+}
+
+// explainImpliedConfig adds a first hint to an api.ErrNotRunning: the command has used the config in the current
+// directory, which the operator may not have meant.
+func explainImpliedConfig(err error) error {
+	other := "choose another config with --config FILE"
+	if _, missing := os.Stat(packagedConfig); missing == nil {
+		other = "for the installed gateway add --config " + packagedConfig
+	}
+	e, ok := errors.AsType[*exitError](err)
+	if !ok {
+		e = classify(err)
+	}
+	return &exitError{err, "that path is from ./" + config.MainFile + "; " + other + "\nhint: " + e.hint, e.code}
 }
 
 // asObstacles returns an error in the form of a list of obstacles.

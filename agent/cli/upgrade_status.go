@@ -14,8 +14,10 @@ import (
 
 // showState is `cistern upgrade` without a package.
 func (f *upgradeFlags) showState(c *cobra.Command) error {
-	if f.key+f.downgrade != "" || f.dryRun || f.only {
-		return usageError("specify the package", "--upgrade-key, --downgrade, --dry-run and --only need a FILE")
+	for _, name := range []string{"upgrade-key", "downgrade", "dry-run", "force", "only"} {
+		if c.Flags().Changed(name) {
+			return usageError("specify the package", "--%s needs a FILE", name)
+		}
 	}
 	client, err := f.client()
 	if err != nil {
