@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/agent/api"
 	"cistern/firmware/board"
 	"cistern/firmware/hardware"
@@ -38,7 +40,7 @@ func TestBoardLines(t *testing.T) {
 			boardLines(&lines, test.b)
 			var b strings.Builder
 			lines.write(&b, colors{})
-			if got := wrappedLine.ReplaceAllString(b.String(), " "); got != test.want {
+			if got := joinWrapped(b.String()); got != test.want {
 				t.Errorf("\n got %q\nwant %q", got, test.want)
 			}
 		})
@@ -53,13 +55,14 @@ func TestHardwareOutput(t *testing.T) {
 	}
 	var b strings.Builder
 	showHardware(&b, colors{}, &h)
-	if want := `board    Raspberry Pi CM4
+	want := `board    Raspberry Pi CM4
 disk     mmcblk0 SD, 1.0G, 0B written since boot
 led      ACT, driven by mmc0
 led      PWR, driven by -
 gpio     gpiochip0: pinctrl-bcm2711, 58 lines
 gpio     open /dev/gpiochip1: permission denied
-`; b.String() != want {
-		t.Errorf("got\n%swant\n%s", b.String(), want)
+`
+	if diff := cmp.Diff(want, b.String()); diff != "" {
+		t.Errorf("output (-want +got):\n%s", diff)
 	}
 }

@@ -47,6 +47,8 @@ func TestGatewayEnvironment(t *testing.T) {
 	await.NoError(t, k.Save(key))
 	t.Setenv(gatewayEnv, "10.0.0.11")
 	t.Setenv(keyFileEnv, key)
+	t.Setenv("HOME", t.TempDir()) // without an operator key
+	t.Setenv("XDG_CONFIG_HOME", "")
 	for name, test := range map[string]struct {
 		flags gatewayFlags
 		want  string

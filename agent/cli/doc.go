@@ -4,8 +4,8 @@
 // Each command lives in one file with its help, flags and output, such as site_join.go for `cistern site
 // join`. A very small subcommand shares a file with its parent or its opposite. To add a command, create such
 // a file and pass its constructor to the parent's AddCommand. Use gatewayCommand to reach a running gateway
-// and send it the admin requests that package api declares, and test it with a script in testdata. The
-// remaining files are shared by several commands:
+// and send it the admin requests that package api declares, and test it with a script (see TestScripts).
+// The remaining files are shared by several commands:
 //
 //	gateway_*.go, local_gateway.go, service.go      finding a gateway, running or stopped
 //	as_root.go                                      accessing the administrator's files after dropping privileges

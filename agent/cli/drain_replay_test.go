@@ -102,10 +102,6 @@ func TestReplayMeter(t *testing.T) {
 	}
 }
 
-func TestReplayOfTwoStreams(t *testing.T) {
-	expectRun(t, "", exitUsage, `only once`, "drain", "replay", "--since", "1h", "--stream", "a", "--stream", "b")
-}
-
 // The end of the session interrupts a replay like Ctrl-C.
 func TestReplayAfterHangup(t *testing.T) {
 	if runtime.GOOS == "windows" || signal.Ignored(syscall.SIGHUP) {

@@ -8,9 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kgo"
-
 	"cistern/agent/api"
 	"cistern/bridge/status"
 	"cistern/gossip/base/await"
@@ -98,37 +95,4 @@ func TestPacingLine(t *testing.T) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
-}
-
-// An operator can see the records that the upstream rejects, even after a kill, and delete them.
-func TestDLQCommands(t *testing.T) {
-	address := startUpstream(t)
-	client, err := kgo.NewClient(kgo.SeedBrokers(address))
-	await.NoError(t, err)
-	defer client.Close()
-	limit := []kadm.AlterConfig{{Name: "max.message.bytes", Value: new("10")}}
-	if _, err := kadm.NewClient(client).AlterTopicConfigs(await.Context(t), limit, "mqtt"); err != nil {
-		t.Fatal(err)
-	}
-	s := newScript(t)
-	s.write("up.toml", listener+uplinkTo(address))
-	s.run("dlq", `start --config up.toml
-publish a/b one
-publish a/c two
-cistern drain --until-empty
-kill
-start --config up.toml
-cistern drain --until-empty
-cistern tail a/c --stream cistern.dlq --from beginning --follow=false
-stdout '  a/c  rejected: mqtt/0: MESSAGE_TOO_LARGE: .*  two$'
-! stdout a/b
-! cistern drain skip cistern.dlq --to 1 --yes
-exit 2
-cistern drain skip cistern.dlq --to end --yes
-stdout '^deleted 2 dead-lettered records$'
-cistern status
-! stdout DEAD_LETTERS
-cistern drain retry
-stdout '^there are no dead-lettered records$'
-`)
 }

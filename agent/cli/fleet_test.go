@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -26,7 +25,7 @@ import (
 )
 
 // startFleet starts a Kafka cluster with the reports of three gateways.
-func startFleet(t *testing.T) (address string) {
+func startFleet(t testing.TB) (address string) {
 	t.Helper()
 	address = startUpstream(t)
 	client, err := kgo.NewClient(kgo.SeedBrokers(address), kgo.DefaultProduceTopic(metadata.StatusStream))
@@ -47,38 +46,6 @@ func startFleet(t *testing.T) (address string) {
 		await.NoError(t, client.ProduceSync(await.Context(t), kgo.KeyStringRecord(r.Key(), string(value))).FirstErr())
 	}
 	return address
-}
-
-func TestFleet(t *testing.T) {
-	address := startFleet(t)
-	for name, test := range map[string]struct {
-		args   []string
-		exit   int
-		stdout string // regular expressions
-		stderr string
-	}{
-		"table": {args: []string{"--brokers", address}, stdout: `(?s)^The disk is almost worn out \(plant-7\)\. Nothing is lost\.\n\n0 devices → 3 gateways → Upstream ✓\n` +
-			`.*\ncould buffer about 14 months \(pumphouse\)\n.*\n    DISK_WORN for .*: plant-7/gateway-2: 95 percent\n.*` +
-			`\nplant-7 +0 +1,204 +-  The disk is almost worn out \(gateway-2\)\..*\npumphouse +0 +0 +14 months  ok\n` +
-			`\ngateways +3 at 2 sites\n.*\nreports +by any client that may write to cistern\.status; `},
-		"site":         {args: []string{"--brokers", address, "--site", "pumphouse"}, stdout: `(?s)^All is well\. .*\ngateway-1  ok .*\ngateways  1 at 1 site\n`},
-		"wide":         {args: []string{"--brokers", address, "--wide"}, stdout: `\nplant-7/gateway-1 +ok +0 +1,204 +0B +3s +- +6s +102 +200 `},
-		"unknown site": {args: []string{"--brokers", address, "--site", "plant"}, exit: 1, stderr: `^cistern: no gateway of a site "plant" has reported\nhint: `},
-		"JSON":         {args: []string{"--brokers", address, "--json"}, stdout: `(?s)^{\n.*"summary": {\n    "text": "The disk .*"healthy": false\n`},
-		"no topic":     {args: []string{"--brokers", address, "--topic", "other"}, exit: 1, stderr: `does not exist upstream: no gateway has reported yet .*\nhint: .*kafka-topics\.sh .* --config cleanup\.policy=compact `},
-		"no upstream":  {args: nil, exit: 2, stderr: `is missing\nhint: specify it with --brokers`},
-		"wrong":        {args: []string{"--brokers", "kafka"}, exit: 2, stderr: `has "kafka", which is not an address\n`},
-		"no password":  {args: []string{"--brokers", address, "--user", "a"}, exit: 2, stderr: `one of --user and --password-file is missing`},
-		"no auth":      {args: []string{"--brokers", address, "--serve", "0.0.0.0:0"}, exit: 2, stderr: `so the web UI requires authentication\nhint: add --cert-file`},
-	} {
-		t.Run(name, func(t *testing.T) {
-			var out, errors bytes.Buffer
-			exit := execute(await.Context(t), append([]string{"fleet"}, test.args...), stdio{strings.NewReader(""), &out, &errors})
-			if exit != test.exit || !regexp.MustCompile(test.stdout).MatchString(out.String()) || !regexp.MustCompile(test.stderr).MatchString(errors.String()) {
-				t.Errorf("got exit code %d\n%s%s\nwant %d, %s, %s", exit, out.String(), errors.String(), test.exit, test.stdout, test.stderr)
-			}
-		})
-	}
 }
 
 // runFleet runs `cistern fleet` until the test ends, and returns its first line.

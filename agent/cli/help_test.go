@@ -18,6 +18,19 @@ import (
 // before a pipe or the like.
 var mention = regexp.MustCompile(`(?m)(?:\x60|(?:^|[\w.:] )"|\$ |sudo )cistern ([a-z][^\x60"|&<>#;%\\\n]*)`)
 
+// findMentions returns the command lines in a text, without the word cistern.
+func findMentions(text string) (all []string) {
+	for line := range strings.Lines(text) {
+		if !strings.Contains(line, "cistern ") { // far faster than the regular expression
+			continue
+		}
+		for _, m := range mention.FindAllStringSubmatch(line, -1) {
+			all = append(all, m[1])
+		}
+	}
+	return all
+}
+
 // Every command mentioned in the binary's messages, the package's files or the guides exists and has the
 // flags mentioned.
 func TestMentionedCommandsExist(t *testing.T) {
@@ -29,10 +42,10 @@ func TestMentionedCommandsExist(t *testing.T) {
 			return err
 		}
 		text, err := os.ReadFile(path)
-		for _, m := range mention.FindAllSubmatch(text, -1) {
+		for _, line := range findMentions(string(text)) {
 			mentions++
-			if problem := checkMention(root, strings.Fields(string(m[1]))); problem != "" {
-				t.Errorf("%s: `cistern %s`: %s", path, m[1], problem)
+			if problem := checkMention(root, strings.Fields(line)); problem != "" {
+				t.Errorf("%s: `cistern %s`: %s", path, line, problem)
 			}
 		}
 		return err

@@ -1,283 +1,180 @@
 package cli
 
 import (
-	"bytes"
+	"flag"
 	"fmt"
-	"net"
 	"os"
-	"os/exec"
-	"path/filepath"
-	"regexp"
-	"slices"
-	"strings"
+	"strconv"
 	"testing"
-	"time"
 
-	"cistern/agent"
-	"cistern/agent/rollout/upgrade"
-	"cistern/gossip/base/await"
-	"cistern/gossip/transport"
+	"github.com/rogpeppe/go-internal/testscript"
+
+	"cistern/agent/rollout/upgrade/upgradetest"
+	"cistern/segstore"
 )
 
-// The scripts in testdata test the binary itself. Each runs in a directory of its own, with the files
-// from the end of the script. A line is a command:
+// TestScripts runs the scripts in testdata/script, none of which starts a real gateway. To run one of them:
 //
-//	cistern ARGS       run the binary, and expect exit code 0; "! cistern" expects another one
-//	exit N             expect that the last exit code was N
-//	stdout REGEXP      expect that its stdout matches, with "!" that it does not; stderr likewise
-//	stdin FILE         the stdin of the next cistern command
-//	start ARGS         run a gateway (cistern run ARGS), and wait until it is ready
-//	stop | kill        end the gateway with SIGTERM and exit code 0, or with SIGKILL
-//	fake FILE          start a fake gateway that only returns the status in FILE
-//	requests REGEXP    expect that the admin requests to the fake gateway match, one per line
-//	port KEY           the next fake gateway has a site port with this key, at $GATEWAY
-//	installed VERSION  the next fake gateway runs from a package; versions with "broken" are rolled back
-//	deb FILE VERSION ARCH [BYTES]  write a package, truncated to BYTES
-//	publish TOPIC TEXT publish a message with QoS 1, and wait for the PUBACK
-//	mode FILE MODE     expect these permissions
-//	chmod FILE MODE    set these permissions
-//	flip FILE OFFSET   flip one bit
+//	go test ./agent/cli -run TestScripts/usage
 //
-// Words are separated by spaces, and may be quoted with '. Lines with # are comments.
-
-// runMainEnv is an environment variable. If it is set, the test binary runs the CLI instead of the
-// tests.
-const runMainEnv = "CISTERN_TEST_MAIN"
-
-// checkMemory is an environment variable. Without it, no directory counts as being in memory: /tmp may be a tmpfs.
-const checkMemory = "CISTERN_TEST_MEMORY"
-
-func TestMain(m *testing.M) {
-	if os.Getenv(checkMemory) == "" {
-		agent.InMemory = func(string) string { return "" }
-	}
-	if os.Getenv(runMainEnv) != "" {
-		// A gateway recognizes another one by its process name. Only Linux has this file.
-		_ = os.WriteFile("/proc/self/comm", []byte("cistern"), 0)
-		os.Exit(Main())
-	}
-	os.Exit(m.Run())
-}
-
+// `go doc github.com/rogpeppe/go-internal/testscript` describes the language. The methods of [script] add these
+// commands:
+//
+//	[!] cistern ARGS       run the command, and check that its stdout fits the screen
+//	exit CODE              expect that the last cistern command had this exit code
+//	unwrap                 join the wrapped lines in stdout and stderr, for patterns that may span a line break
+//	fake [FLAGS] FILE      start a fake gateway that returns the status in FILE
+//	[!] requests REGEXP    expect a match in the admin requests to the fake gateway, one per line
+//	fixture NAME           prepare what commands can't: see fixtures
+//	deb FILE VERSION ARCH [BYTES]   write a package, truncated to BYTES
+//	mode FILE MODE         expect these permissions
+//	flip FILE OFFSET       flip one bit
 func TestScripts(t *testing.T) {
-	files, err := filepath.Glob("testdata/*.txt")
-	if err != nil || len(files) == 0 {
-		t.Fatal("no scripts", err)
-	}
-	for _, file := range files {
-		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
-			t.Parallel()
-			text, err := os.ReadFile(file)
-			await.NoError(t, err)
-			newScript(t).run(file, string(text))
-		})
+	testscript.Run(t, scriptParams("testdata/script"))
+}
+
+func scriptParams(dir string) testscript.Params {
+	return testscript.Params{
+		Dir:                dir,
+		RequireUniqueNames: true,
+		Setup: func(env *testscript.Env) error {
+			env.Vars = append(env.Vars, commandEnv...)
+			env.Values[scriptKey{}] = &script{t: env.T().(testing.TB)}
+			return nil
+		},
+		Cmds: map[string]func(*testscript.TestScript, bool, []string){
+			"cistern":  negatable((*script).cistern),
+			"exit":     plain((*script).exit),
+			"unwrap":   plain((*script).unwrap),
+			"fake":     plain((*script).fake),
+			"requests": negatable((*script).requests),
+			"fixture":  plain((*script).fixture),
+			"deb":      plain((*script).deb),
+			"mode":     plain((*script).mode),
+			"flip":     plain((*script).flip),
+		},
 	}
 }
 
-// script is a running script.
+// script is a running script, with the state that its commands share.
 type script struct {
-	*testing.T
-	dir            string   // short, since the path of a unix socket has a limit
-	env            []string // for all commands
-	stdin          string   // of the next command
-	stdout, stderr string   // of the last command
-	exit           int      // code of the last command
-	agent          *exec.Cmd
-	log            bytes.Buffer // of the agent
-	fake           *fakeAgent
-	port           *transport.Port // of the fake agent
-	system         upgrade.System  // of the fake agent
+	*testscript.TestScript
+	t           testing.TB
+	exitCode    int             // of the last cistern command
+	fakeGateway *fakeGateway    // see fake
+	store       *segstore.Store // see fixtures
 }
 
-func newScript(t *testing.T) *script {
-	dir, err := os.MkdirTemp("", "c")
-	await.NoError(t, err)
-	s := &script{T: t, dir: dir}
-	t.Cleanup(func() {
-		s.end(os.Kill)
-		if t.Failed() && s.log.Len() > 0 {
-			t.Logf("the gateway's log:\n%s", s.log.String())
-		}
-		os.RemoveAll(dir)
-	})
+type scriptKey struct{}
+
+func scriptOf(ts *testscript.TestScript) *script {
+	s := ts.Value(scriptKey{}).(*script)
+	s.TestScript = ts
 	return s
 }
 
-func (s *script) run(file, text string) {
-	lines := s.unpack(text)
-	for n, line := range lines {
-		words := split(line)
-		if len(words) == 0 {
-			continue
+// negatable makes a method of script a command that may follow a "!".
+func negatable(command func(s *script, neg bool, args []string)) func(*testscript.TestScript, bool, []string) {
+	return func(ts *testscript.TestScript, neg bool, args []string) { command(scriptOf(ts), neg, args) }
+}
+
+// plain makes a method of script a command that may not.
+func plain(command func(s *script, args []string)) func(*testscript.TestScript, bool, []string) {
+	return negatable(func(s *script, neg bool, args []string) {
+		if neg {
+			s.Fatalf("this command does not support !")
 		}
-		not := words[0] == "!"
-		if not {
-			words = words[1:]
-		}
-		if err := s.command(not, words[0], words[1:]); err != nil {
-			s.Fatalf("%s:%d: %s\n%v\nstdout:\n%s\nstderr:\n%s", file, n+1, line, err, s.stdout, s.stderr)
-		}
+		command(s, args)
+	})
+}
+
+// require fails the script unless a command is used correctly.
+func (s *script) require(isCorrect bool, usage string) {
+	if !isCorrect {
+		s.Fatalf("usage: %s", usage)
 	}
 }
 
-// unpack writes the files that follow "-- name --" lines, and returns the lines above them.
-func (s *script) unpack(text string) []string {
-	parts := regexp.MustCompile(`(?m)^-- (\S+) --\n`).Split(text, -1)
-	names := regexp.MustCompile(`(?m)^-- (\S+) --\n`).FindAllStringSubmatch(text, -1)
-	for i, name := range names {
-		path := filepath.Join(s.dir, name[1])
-		await.NoError(s, os.MkdirAll(filepath.Dir(path), 0o755))
-		await.NoError(s, os.WriteFile(path, []byte(parts[i+1]), 0o644))
-	}
-	return strings.Split(parts[0], "\n")
+func (s *script) number(text string) int64 {
+	n, err := strconv.ParseInt(text, 10, 64)
+	s.Check(err)
+	return n
 }
 
-var word = regexp.MustCompile(`'([^']*)'|[^\s']+`)
-
-func split(line string) (words []string) {
-	if strings.HasPrefix(strings.TrimSpace(line), "#") {
-		return nil
+func (s *script) cistern(neg bool, args []string) {
+	var err error
+	s.exitCode, err = exitCode(s.Exec(testBinary(s.t), args...))
+	s.Check(err)
+	if failed := s.exitCode != exitOK; failed != neg {
+		s.Fatalf("unexpected exit code %d", s.exitCode)
 	}
-	for _, m := range word.FindAllStringSubmatch(line, -1) {
-		w := m[0]
-		if w[0] == '\'' {
-			w = m[1]
-		}
-		words = append(words, w)
+	if hasBoundedOutput(args) {
+		s.Check(checkWidth(s.ReadFile("stdout")))
 	}
-	return words
 }
 
-func (s *script) command(not bool, name string, args []string) error {
-	switch name {
-	case "cistern":
-		return s.cistern(not, args)
-	case "exit":
-		if fmt.Sprint(s.exit) != args[0] {
-			return fmt.Errorf("the exit code was %d", s.exit)
-		}
-		return nil
-	case "stdout":
-		return matches(s.stdout, args[0], not)
-	case "stderr":
-		return matches(s.stderr, args[0], not)
-	case "stdin":
-		b, err := os.ReadFile(filepath.Join(s.dir, args[0]))
-		s.stdin = string(b)
-		return err
-	case "start":
-		return s.start(args)
-	case "stop":
-		return s.end(os.Interrupt)
-	case "kill":
-		return s.end(os.Kill)
-	case "fake":
-		return s.startFake(args[0])
-	case "port":
-		return s.openPort(args[0])
-	case "installed":
-		return s.installed(args[0])
-	case "deb":
-		return s.deb(args)
-	case "requests":
-		return matches(s.fake.allRequests(), args[0], not)
-	case "publish":
-		if err := s.publish(args[0], args[1]); (err != nil) != not {
-			return fmt.Errorf("publish: %v", err)
-		}
-		return nil
+func (s *script) exit(args []string) {
+	s.require(len(args) == 1, "exit CODE")
+	if int64(s.exitCode) != s.number(args[0]) {
+		s.Fatalf("the exit code was %d", s.exitCode)
 	}
-	return s.file(name, filepath.Join(s.dir, args[0]), args[1])
 }
 
-// wrappedLine matches the places at which writeLine, table and pairs have wrapped a line.
-var wrappedLine = regexp.MustCompile(`\n {4,}`)
-
-// matches returns an error unless the pattern matches text, or with not if it does. The text is
-// matched both as it is and with its wrapped lines joined.
-func matches(text, pattern string, not bool) error {
-	text += "\n" + wrappedLine.ReplaceAllString(text, " ")
-	re, err := regexp.Compile("(?m)" + pattern)
-	if err != nil {
-		return err
-	}
-	if re.MatchString(text) == not {
-		return fmt.Errorf("matched: got %v, want %v", not, !not)
-	}
-	return nil
+func (s *script) unwrap(args []string) {
+	s.require(len(args) == 0, "unwrap")
+	fmt.Fprint(s.Stdout(), joinWrapped(s.ReadFile("stdout")))
+	fmt.Fprint(s.Stderr(), joinWrapped(s.ReadFile("stderr")))
 }
 
-// unbounded lists the commands and flags whose output may be wider than 80 columns.
-var unbounded = []string{"--json", "--wide", "--records", "tail", "audit", "config", "init", "operator"}
-
-// Values of wantFailure.
-const succeeds, fails = false, true
-
-// cistern runs one command, and waits for its end. It returns an error unless the command succeeds, or with
-// wantFailure fails.
-func (s *script) cistern(wantFailure bool, args []string) error {
-	if s.port != nil {
-		for i := range args {
-			args[i] = strings.ReplaceAll(args[i], "$GATEWAY", s.port.Addr().String())
-		}
+func (s *script) fake(args []string) {
+	flags := flag.NewFlagSet("fake", flag.ContinueOnError)
+	keyFile := flags.String("key-file", "", "open a site port with the key in this `FILE`, and set $GATEWAY to its address")
+	version := flags.String("package", "", "run from a package of this `VERSION`, and trust ./upgrade.pub")
+	s.Check(flags.Parse(args))
+	s.require(flags.NArg() == 1, "fake [-key-file FILE] [-package VERSION] FILE")
+	s.fakeGateway = newFakeGateway(s.t, s.ReadFile(flags.Arg(0)))
+	server := s.fakeGateway.server(s.t, s.MkAbs("cistern-data"))
+	if *version != "" {
+		handleUpgrades(s.t, server, *version, s.MkAbs("."))
 	}
-	var out, err bytes.Buffer
-	c := exec.CommandContext(await.Context(s), os.Args[0], args...)
-	c.Dir, c.Stdin, c.Stdout, c.Stderr = s.dir, strings.NewReader(s.stdin), &out, &err
-	c.Env = environment(s.env...)
-	failure := c.Run()
-	s.stdin, s.stdout, s.stderr, s.exit = "", out.String(), err.String(), c.ProcessState.ExitCode()
-	if (failure != nil) != wantFailure {
-		return fmt.Errorf("exit code %d (%v)", s.exit, failure)
+	if *keyFile != "" {
+		s.Setenv("GATEWAY", openSitePort(s.t, server, s.MkAbs(*keyFile)))
 	}
-	if !slices.ContainsFunc(args, func(a string) bool { return slices.Contains(unbounded, a) }) {
-		checkWidth(s.T, s.stdout)
-	}
-	return nil
+	serve(s.t, server)
 }
 
-func environment(more ...string) []string {
-	return append([]string{runMainEnv + "=1", "PATH=" + os.Getenv("PATH"), "HOME=/nonexistent", operatorKeyEnv + "=operator.key", "TERM=xterm"}, more...)
+func (s *script) requests(neg bool, args []string) {
+	s.require(len(args) == 1 && s.fakeGateway != nil, "requests REGEXP, after fake")
+	if all := s.fakeGateway.allRequests(); matches(args[0], all) == neg {
+		s.Fatalf("the requests are:\n%s", all)
+	}
 }
 
-// start starts a gateway, and waits until it reports that it is ready, as systemd does.
-func (s *script) start(args []string) error {
-	notify, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: filepath.Join(s.dir, "n"), Net: "unixgram"})
-	if err != nil {
-		return err
-	}
-	defer os.Remove(filepath.Join(s.dir, "n"))
-	defer notify.Close()
-	s.agent = exec.Command(os.Args[0], append([]string{"run"}, args...)...)
-	s.agent.Dir, s.agent.Stderr = s.dir, &s.log
-	s.agent.Env = append(environment(s.env...), "NOTIFY_SOCKET="+filepath.Join(s.dir, "n"))
-	if err := s.agent.Start(); err != nil {
-		return err
-	}
-	message := make([]byte, 64)
-	if err := notify.SetReadDeadline(time.Now().Add(await.Limit)); err != nil {
-		return err
-	}
-	n, err := notify.Read(message)
-	if err != nil || string(message[:n]) != "READY=1" {
-		return fmt.Errorf("notification of the gateway: got %q, %v; want READY=1", message[:n], err)
-	}
-	return nil
+func (s *script) fixture(args []string) {
+	s.require(len(args) == 1 && fixtures[args[0]] != nil, "fixture NAME, with a name in fixture_test.go")
+	fixtures[args[0]](s)
 }
 
-// end sends a signal to the gateway and waits for its end. The exit code has to be 0, except after a
-// kill.
-func (s *script) end(signal os.Signal) error {
-	if s.agent == nil {
-		return nil
+func (s *script) deb(args []string) {
+	s.require(len(args) == 3 || len(args) == 4, "deb FILE VERSION ARCH [BYTES]")
+	upgradetest.WritePackage(s.t, s.MkAbs(args[0]), args[1], args[2])
+	if len(args) == 4 {
+		s.Check(os.Truncate(s.MkAbs(args[0]), s.number(args[3])))
 	}
-	a := s.agent
-	s.agent = nil
-	if err := a.Process.Signal(signal); err != nil {
-		return err
+}
+
+func (s *script) mode(args []string) {
+	s.require(len(args) == 2, "mode FILE MODE")
+	info, err := os.Stat(s.MkAbs(args[0]))
+	s.Check(err)
+	if got := fmt.Sprintf("%04o", info.Mode().Perm()); got != args[1] {
+		s.Fatalf("the mode is %s", got)
 	}
-	if err := a.Wait(); err != nil && signal != os.Kill {
-		return fmt.Errorf("the gateway ended with %w", err)
-	}
-	return nil
+}
+
+func (s *script) flip(args []string) {
+	s.require(len(args) == 2, "flip FILE OFFSET")
+	content := []byte(s.ReadFile(args[0]))
+	content[s.number(args[1])] ^= 1
+	s.Check(os.WriteFile(s.MkAbs(args[0]), content, 0o600))
 }

@@ -44,7 +44,7 @@ func (*maliciousGateway) SiteConfig(context.Context) (*configdata.Site, error) {
 // An operator signs only users that they have confirmed or named, and none that they have already signed.
 // They never sign a revision that would block all further changes.
 func TestSignWithMaliciousGateway(t *testing.T) {
-	dir := newScript(t).dir
+	dir := newHost(t).dir
 	anna, err := operator.Generate("anna")
 	await.NoError(t, err)
 	ben, err := operator.Generate("ben")
@@ -56,7 +56,7 @@ func TestSignWithMaliciousGateway(t *testing.T) {
 		return userlist.Entry{Name: name, Hash: hash, Row: string(k.Seal(row)), Revision: revision}
 	}
 	gateway := &maliciousGateway{}
-	server := &admin.Server{Socket: socket, Gatherer: &fakeAgent{doc: &api.Document{}}}
+	server := &admin.Server{Socket: socket, Gatherer: &fakeGateway{doc: &api.Document{}}}
 	api.GetUsers.Handle(server, gateway.Users)
 	api.ExportUsers.Handle(server, func(ctx context.Context, _ struct{}) (*userlist.List, error) { return gateway.Users(ctx) })
 	api.PutUsers.Handle(server, gateway.PutUsers)

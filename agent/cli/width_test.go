@@ -118,22 +118,22 @@ func TestTablesFitTheScreen(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			var b bytes.Buffer
 			await.NoError(t, show(&b))
-			checkWidth(t, b.String())
+			await.NoError(t, checkWidth(b.String()))
 		})
 	}
 }
 
-// checkWidth checks that no line is wider than the screen. Only examples in help texts, and single
+// checkWidth returns an error if a line is wider than the screen. Only examples in help texts, and single
 // words and command lines, may be.
-func checkWidth(t *testing.T, text string) {
-	t.Helper()
+func checkWidth(text string) error {
 	for line := range strings.Lines(text) {
 		line = strings.TrimRight(line, "\n")
 		isCommand := strings.HasPrefix(line, "    $ ") || strings.HasPrefix(line, "    sudo cistern ") || len(unbreakable.FindAllString(line, -1)) == 1
 		if n := utf8.RuneCountInString(line); n > screenWidth && !isCommand {
-			t.Errorf("got a line of %d columns, want at most %d: %s\nin\n%s", n, screenWidth, line, text)
+			return fmt.Errorf("got a line of %d columns, want at most %d: %s\nin\n%s", n, screenWidth, line, text)
 		}
 	}
+	return nil
 }
 
 func TestHelpFitsTheScreen(t *testing.T) {
@@ -144,7 +144,7 @@ func TestHelpFitsTheScreen(t *testing.T) {
 		if err := c.Help(); err != nil {
 			t.Error(err)
 		}
-		checkWidth(t, b.String())
+		await.NoError(t, checkWidth(b.String()))
 		for _, sub := range c.Commands() {
 			check(sub)
 		}

@@ -1,0 +1,248 @@
+//go:build e2e
+
+package cli
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	mqtt "github.com/eclipse/paho.mqtt.golang"
+
+	"github.com/google/go-cmp/cmp"
+
+	"cistern/agent/api"
+	"cistern/agent/config"
+	"cistern/agent/site/setup"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
+)
+
+// newMember returns the directory of a gateway with a name of its own.
+func newMember(t *testing.T, name string) *realGateway {
+	g := newGateway(t)
+	g.write("gateway.toml", fmt.Sprintf("[gateway]\nname = %q\n", name))
+	return g
+}
+
+func (g *realGateway) content(name string) string {
+	text, err := os.ReadFile(filepath.Join(g.dir, name))
+	await.NoError(g, err)
+	return string(text)
+}
+
+// addPorts adds ports of its own to the overlay. A gateway without a site can't have them.
+func (g *realGateway) addPorts() {
+	g.write("gateway.toml", g.content("gateway.toml")+fmt.Sprintf("[site]\ngossip = '127.0.0.1:%d'\nlisten = %q\n", porttest.Number(g), porttest.Reserve(g)))
+}
+
+// invitation returns the arguments with which another gateway joins the site.
+func (g *realGateway) invitation() string {
+	g.Helper()
+	return regexp.MustCompile(`cistern (site join \S+)`).FindStringSubmatch(g.run("site invite").stdout)[1] + " --config cistern.toml"
+}
+
+func (g *realGateway) checkSiteKeyIsPrivate() {
+	g.Helper()
+	info, err := os.Stat(filepath.Join(g.dir, "site.key"))
+	await.NoError(g, err)
+	if got := info.Mode().Perm(); got != 0o600 {
+		g.Errorf("site.key has the mode %04o, want 0600", got)
+	}
+}
+
+func (g *realGateway) retain(topic, payload string) {
+	g.Helper()
+	client := g.device()
+	g.mustRespond(client.Publish(topic, 1, true, payload))
+	client.Disconnect(0)
+}
+
+// awaitRetained waits until a new subscriber gets these retained messages.
+func (g *realGateway) awaitRetained(want map[string]string) {
+	g.Helper()
+	client := g.device()
+	defer client.Disconnect(0)
+	var mu sync.Mutex
+	got := map[string]string{}
+	await.True(g, func() bool {
+		_ = awaitResponse(client.Subscribe("#", 0, func(_ mqtt.Client, m mqtt.Message) {
+			mu.Lock()
+			defer mu.Unlock()
+			got[m.Topic()] = string(m.Payload())
+		}))
+		mu.Lock()
+		defer mu.Unlock()
+		return maps.Equal(got, want)
+	}, "the retained messages %v", want)
+}
+
+func (g *realGateway) awaitInSync(gateways int) {
+	g.Helper()
+	g.awaitStatus(func(d *api.Document) bool {
+		has, lacks := setup.CountInSync(d)
+		return has > 0 && lacks == 0 && strings.HasPrefix(quorumLine(d.Site), fmt.Sprintf("%d of %[1]d ", gateways))
+	}, "the gateway to be in sync")
+}
+
+// Two standalone gateways become a site and keep their retained messages. They find each other without mDNS
+// or the join option, even after a restart. An empty gateway replaces a third one. In the end one remains.
+func TestInitAndJoin(t *testing.T) {
+	t.Parallel()
+	a, b := newMember(t, "a"), newMember(t, "b")
+	a.write("cistern.toml", "# a comment\n[mqtt]\nacl_file = 'rules/acl'\n"+listener)
+	a.write("rules/acl", "topic readwrite #\n")
+	a.start()
+	b.write("cistern.toml", listener)
+	b.start()
+	a.retain("both", "a")
+	a.retain("only/a", "a")
+	b.retain("both", "b")
+	b.retain("only/b", "b")
+
+	a.addPorts()
+	a.kill()
+	a.run("site init --install --config cistern.toml --site plant-7").wantStdout("^Users and retained messages go to the site")
+	a.checkSiteKeyIsPrivate()
+	a.start()
+	a.try("site init --install --config cistern.toml").wantExit(exitFailed).wantStderr(`has a \[site\] already`)
+	a.awaitRetained(map[string]string{"both": "a", "only/a": "a"})
+
+	join := a.invitation()
+	b.addPorts()
+	b.stop()
+	b.run(join).wantStdout("acl, cistern.toml, site.key, upgrade.pub")
+	b.checkSiteKeyIsPrivate()
+	b.start()
+	b.awaitInSync(2)
+	b.awaitRetained(map[string]string{"both": "a", "only/a": "a", "only/b": "b"})
+	want := strings.Replace(a.content("cistern.toml"), "'rules/acl'", `"acl"`, 1)
+	if diff := cmp.Diff(want, b.content("cistern.toml")); diff != "" {
+		t.Errorf("the config of b (-want +got):\n%s", diff)
+	}
+	b.run(join).wantStdout("has the same files as a")
+	a.write("rules/acl", "topic read #\n")
+	b.run(join).wantStdout(": acl.$")
+
+	// The inviting gateway can't give others its upgrade key.
+	own := b.content("upgrade.pub")
+	a.write("upgrade.pub", "of a thief\n")
+	d := newMember(t, "d")
+	d.addPorts()
+	d.try(join).wantExit(exitFailed).wantStderr("is not the one that the code was made for")
+	unpinned := regexp.MustCompile(`-\w{24}`).ReplaceAllString(join, "")
+	d.run(unpinned).wantStdout("^Warning: the code was made without upgrade.pub")
+	if _, err := os.Stat(filepath.Join(d.dir, "upgrade.pub")); err == nil {
+		t.Error("a new gateway has taken the inviting gateway's upgrade.pub")
+	}
+	b.run(join).wantStdout("^a has a different upgrade.pub")
+	if b.content("upgrade.pub") != own {
+		t.Error("the inviting gateway has replaced upgrade.pub")
+	}
+	a.write("upgrade.pub", own)
+
+	for range 2 {
+		c := newMember(t, "c")
+		c.addPorts()
+		c.try(join + " --name b").wantExit(exitFailed).wantStderr("the site has a gateway b, and it is running")
+		c.run(join)
+		c.start()
+		c.awaitInSync(3)
+		c.stop()
+		a.awaitStatus(func(d *api.Document) bool { return d.Site.Member("c").State != api.MemberAlive }, "c to be offline")
+	}
+
+	a.run("site remove c --yes")
+	b.stop()
+	a.restart()
+	b.try(join).wantExit(exitFailed).wantStderr("the invitation has expired, or its gateway was restarted")
+	b.start()
+	b.awaitInSync(2)
+
+	// Without b there is no majority. The recovered site keeps its records.
+	b.stop()
+	a.stop()
+	a.run("site remove b --yes").wantStdout("the only voter a")
+	a.start()
+	await.True(t, func() bool { return a.try("site remove b --yes").exit == exitOK }, "b to be removed")
+	a.awaitRetained(map[string]string{"both": "a", "only/a": "a", "only/b": "b"})
+}
+
+// A user from a password file is removed on all gateways, and a restart with a copy of that file does not
+// bring it back.
+func TestRemoveUserOfCopiedFile(t *testing.T) {
+	t.Parallel()
+	a, b := newMember(t, "a"), newMember(t, "b")
+	a.addPorts()
+	b.addPorts()
+	a.write("cistern.toml", "[mqtt]\npassword_file = 'users'\nlistener = []\n")
+	a.run("user add press --file users --generate")
+	a.run("site init --install --config cistern.toml")
+	a.start()
+	b.run(a.invitation())
+	b.start()
+	b.awaitInSync(2)
+	a.run("user remove press").wantStdout("press is removed")
+	b.restart()
+	b.awaitInSync(2)
+	b.run("user").wantNoStdout("press")
+	a.try("user remove press").wantExit(exitFailed).wantStderr("no such user")
+}
+
+// The printed config works as it is. A gateway leaves its site for another only after site remove.
+func TestInitPrintsConfiguration(t *testing.T) {
+	t.Parallel()
+	a, other := newMember(t, "a"), newMember(t, "other")
+	for _, g := range []*realGateway{a, other} {
+		printed := g.run("site init --site plant-7 --gateways 1").stdout
+		c, err := config.Parse("", []byte(printed))
+		if err != nil || c.Gateway.Site != "plant-7" || c.Site.BootstrapExpect != 1 || !c.Site.MDNS || len(c.Site.Operators) != 1 {
+			t.Fatalf("got %+v, %v from\n%s", c.Site, err, printed)
+		}
+		g.addPorts()
+		g.write("cistern.toml", printed+"[mqtt]\nlistener = []\n")
+		g.start()
+	}
+	join := a.invitation()
+	other.try(join).wantExit(exitFailed).wantStderr("belongs to another site")
+	other.stop()
+	other.try(join).wantExit(exitFailed).wantStderr("cistern site remove")
+	other.run("site remove --yes")
+	other.run(join)
+	other.start()
+	other.awaitInSync(2) // although bootstrap_expect = 1 would let it form a site of its own
+}
+
+// The site config and the users of a standalone gateway stay when it becomes a site, and reach the other gateways.
+func TestSiteInheritsConfigAndUsers(t *testing.T) {
+	t.Parallel()
+	a, b := newMember(t, "a"), newMember(t, "b")
+	a.write("cistern.toml", listener)
+	a.run("operator")
+	a.start()
+	a.run("config set log.level=warn")
+	a.run("user add press-7 --generate")
+	a.stop()
+
+	a.addPorts()
+	a.run("site init --install --config cistern.toml --site plant-7")
+	a.start()
+	a.run("status").wantStdout("SITE_CONFIG_INHERITED")
+	a.awaitStatus(func(d *api.Document) bool { return slices.Equal(d.Site.UsersUnsigned, []string{"press-7"}) }, "the user to be stored")
+	a.run("user sign --yes")
+	a.write("acl", "topic #")
+	a.run("config set mqtt.acl_file=acl --yes").wantNoStdout("^-level")
+
+	b.addPorts()
+	b.run(a.invitation())
+	b.start()
+	b.awaitStatus(func(d *api.Document) bool { return setup.HasSiteConfig(d, 1) }, "the site config at the new gateway")
+	b.run("config show").wantStdout(`^level = "warn" +# site config$`)
+	b.run("user").wantStdout("^press-7$")
+}
