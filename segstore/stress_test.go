@@ -53,6 +53,7 @@ func TestReadDuringRecycling(t *testing.T) {
 // ErrOffsetOutOfRange rather than an error about a lost record.
 func TestReadOfExpiredRecord(t *testing.T) {
 	s := openStore(t, crashConfig(vfstest.NewPowerCut()))
+	defer s.Close()
 	c := testStream("bulk", 1)
 	c.Lane, c.WhenFull = "bulk", metadata.DropOldest
 	await.NoError(t, s.PutStream(c))

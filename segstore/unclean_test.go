@@ -19,6 +19,7 @@ func TestLostSyncsMakeUnclean(t *testing.T) {
 			mustAppend(t, s.Log(pid(0)), "kept")
 			s.Close()
 			s = openStore(t, crashConfig(noSync{p}))
+			defer s.Close() // without stop, only after the power cut
 			for epoch := range int32(2) {
 				for i := range 2 {
 					g := s.Log(pid(i))

@@ -52,27 +52,20 @@ func startFleet(t testing.TB) (address string) {
 func runFleet(t *testing.T, args ...string) string {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
-	r, w := io.Pipe()
-	done := make(chan int)
-	go func() { done <- execute(ctx, append([]string{"fleet"}, args...), stdio{strings.NewReader(""), w, w}) }()
+	var out await.Buffer
+	done := make(chan int, 1)
+	go func() {
+		done <- execute(ctx, append([]string{"fleet"}, args...), stdio{strings.NewReader(""), &out, &out})
+	}()
 	t.Cleanup(func() {
 		cancel()
 		if exit := await.Value(t, done, "the end of the command"); exit != 0 {
 			t.Errorf("got exit code %d", exit)
 		}
 	})
-	lines := make(chan string, 1)
-	go func() {
-		var line []byte
-		for b := make([]byte, 1); ; line = append(line, b[0]) {
-			if _, err := r.Read(b); err != nil || b[0] == '\n' {
-				lines <- string(line)
-				break
-			}
-		}
-		io.Copy(io.Discard, r)
-	}()
-	return await.Value(t, lines, "the first line")
+	await.True(t, func() bool { return strings.Contains(out.String(), "\n") }, "the first line")
+	line, _, _ := strings.Cut(out.String(), "\n")
+	return line
 }
 
 func TestFleetWatch(t *testing.T) {

@@ -38,7 +38,7 @@ func TestOnlyOperatorsChangeSiteConfig(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := OpenSiteConfig(Gateway{Config: &c, Site: singleNodeSite{}}, dir, func(c table.Config) *table.Table { return tabletest.New(t, 1, c).Gateways[0].Table })
+	s := OpenSiteConfig(Gateway{Config: &c, Site: singleNodeSite{}}, dir, tableOpener(t))
 
 	document := func(revision int64, committed bool, text string, signed bool) *configdata.Document {
 		d := &configdata.Document{Site: s.siteID(), Revision: revision, Committed: committed, Timeout: time.Hour, Text: text}
@@ -126,5 +126,14 @@ func TestMissingOptions(t *testing.T) {
 		if got := missingOptions(siteconfig.Streams(d)["history"], test.was, usual); got != test.want {
 			t.Errorf("%s: got %q, want %q", test.keys, got, test.want)
 		}
+	}
+}
+
+// tableOpener returns a function that opens a table on a single-node site, which runs until the test ends.
+func tableOpener(t *testing.T) func(table.Config) *table.Table {
+	return func(c table.Config) *table.Table {
+		site := tabletest.New(t, 1, c)
+		t.Cleanup(func() { site.Stop(site.Gateways[0]) })
+		return site.Gateways[0].Table
 	}
 }

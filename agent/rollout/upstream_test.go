@@ -20,8 +20,6 @@ import (
 	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 	"cistern/gossip/transport/sitekey"
-	"cistern/segstore/table"
-	"cistern/segstore/table/tabletest"
 )
 
 // remoteSite is a single-node site that receives change requests. Its gateway does not apply the documents.
@@ -46,7 +44,7 @@ func newRemoteSite(t *testing.T) *remoteSite {
 	await.NoError(t, err)
 	g := Gateway{Config: &c, Site: singleNodeSite{}, Logger: slog.New(slog.DiscardHandler),
 		Now: func() (time.Time, bool) { return s.now, true }, Documents: func(context.Context) []*api.Document { return []*api.Document{s.status} }, RecentTopics: func(context.Context) map[string]string { return nil }, Audit: func(r audit.Record) { s.audited = append(s.audited, r) }}
-	s.SiteConfig = OpenSiteConfig(g, dir, func(c table.Config) *table.Table { return tabletest.New(t, 1, c).Gateways[0].Table })
+	s.SiteConfig = OpenSiteConfig(g, dir, tableOpener(t))
 	return s
 }
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"math"
 	"os"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -19,6 +20,9 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 )
+
+// allFields lets cmp compare unexported fields, too.
+var allFields = cmp.Exporter(func(reflect.Type) bool { return true })
 
 func TestCursorSequence(t *testing.T) {
 	c := NewCursor(1000)
@@ -82,7 +86,7 @@ func TestCheckpointEncoding(t *testing.T) {
 	r.Live.BeginAssigned(time.Unix(1, 0), Target{Cluster: "c", Topic: "t", TopicID: [16]byte{1, 2}, Partition: 4}, 5, 6, 7)
 	r.Live.Position, r.Live.InDoubt, r.Counts.Gaps, r.Counts.DeadLettered = 9, true, Tally{1, 2}, Tally{3, 4}
 	got, err := decodeCheckpoint(r.encode())
-	if diff := cmp.Diff(r, got); err != nil || diff != "" {
+	if diff := cmp.Diff(r, got, allFields); err != nil || diff != "" {
 		t.Errorf("one flow: error %v; checkpoint (-want +got):\n%s", err, diff)
 	}
 	if n := len(r.encode()); n > 320 {
@@ -98,7 +102,7 @@ func TestCheckpointEncoding(t *testing.T) {
 	}
 	r.Paused = true
 	got, err = decodeCheckpoint(r.encode())
-	if diff := cmp.Diff(r, got); err != nil || diff != "" {
+	if diff := cmp.Diff(r, got, allFields); err != nil || diff != "" {
 		t.Errorf("all ranges: error %v; checkpoint (-want +got):\n%s", err, diff)
 	}
 	r.Older = []flowState{r.Older[1], r.Older[0]}
@@ -124,7 +128,7 @@ func TestLegacyCheckpoint(t *testing.T) {
 			Cursor: Cursor{Position: 20, Base: 10, Target: deleted, Producer: 3, Seed: 4, UpstreamOffset: 99, Anchored: true, Merged: true, AckedAt: 11, LogEpoch: 1}}}}
 	for _, b := range [][]byte{stored, want.encode()} {
 		got, err := decodeCheckpoint(b)
-		if diff := cmp.Diff(want, got); err != nil || diff != "" {
+		if diff := cmp.Diff(want, got, allFields); err != nil || diff != "" {
 			t.Errorf("error %v; checkpoint (-want +got):\n%s", err, diff)
 		}
 	}

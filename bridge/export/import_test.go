@@ -170,7 +170,7 @@ func TestImportResumes(t *testing.T) {
 	if err := os.Rename(last+"x", last); err != nil {
 		t.Fatal(err)
 	}
-	_, err := g.importDir(t, dir)
+	_, err = g.importDir(t, dir)
 	if diff := cmp.Diff(values, g.values); err != nil || diff != "" {
 		t.Errorf("after the stick was pulled: error %v; values (-want +got):\n%s", err, diff)
 	}

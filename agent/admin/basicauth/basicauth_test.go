@@ -84,8 +84,11 @@ func TestAuthentication(t *testing.T) {
 			t.Errorf("%q with password %q: got %d, want %d", test.user, test.password, got, test.want)
 		}
 	}
-	if resp, err := http.Get("http://" + s.address); err == nil && resp.StatusCode == 200 {
-		t.Error("an unencrypted request was served")
+	if resp, err := http.Get("http://" + s.address); err == nil {
+		defer resp.Body.Close()
+		if resp.StatusCode == 200 {
+			t.Error("an unencrypted request was served")
+		}
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"cistern/gossip/metadata"
 	"cistern/segstore/replica"
@@ -53,7 +54,7 @@ func TestRead(t *testing.T) {
 					t.Errorf("%s: got error %v and %d bytes, want %v and %d bytes", name, x.Err, len(x.Records), want.Err, len(want.Records))
 				}
 				x.Err, x.Records = want.Err, want.Records // compared above
-				if diff := cmp.Diff(want, x); diff != "" {
+				if diff := cmp.Diff(want, x, cmpopts.EquateErrors()); diff != "" {
 					t.Errorf("%s (-want +got):\n%s", name, diff)
 				}
 			}
