@@ -57,7 +57,7 @@ func (g *realGateway) launch(args ...string) (awaitReady func()) {
 	path := filepath.Join(g.dir, "notify")
 	notify, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	await.NoError(g, err)
-	process := g.command(append([]string{"run"}, args...)...)
+	process := g.command(g.Context(), append([]string{"run"}, args...)...)
 	process.Stderr, process.Env = &g.log, append(process.Env, "NOTIFY_SOCKET="+path)
 	await.NoError(g, process.Start())
 	g.process = process

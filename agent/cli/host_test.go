@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -39,8 +40,8 @@ func (h *host) write(name, text string) {
 }
 
 // command returns the command `cistern ARGS`, which has not been started.
-func (h *host) command(args ...string) *exec.Cmd {
-	c := exec.CommandContext(h.Context(), testBinary(h), args...)
+func (h *host) command(ctx context.Context, args ...string) *exec.Cmd {
+	c := exec.CommandContext(ctx, testBinary(h), args...)
 	c.Dir, c.Env = h.dir, slices.Concat(commandEnv, []string{"PATH=" + os.Getenv("PATH"), "HOME=/no-home"}, h.env)
 	return c
 }
@@ -56,7 +57,7 @@ func (h *host) try(line string, more ...string) result {
 	h.Helper()
 	var stdout, stderr strings.Builder
 	args := append(strings.Fields(line), more...)
-	c := h.command(args...)
+	c := h.command(await.Context(h), args...)
 	c.Stdin, c.Stdout, c.Stderr = strings.NewReader(h.stdin), &stdout, &stderr
 	h.stdin = ""
 	exit, err := exitCode(c.Run())

@@ -95,7 +95,7 @@ listener = []
 `
 	g.write("c.toml", text)
 	g.run("site init --key-file site.key")
-	gateway := g.command("run", "--config", "c.toml")
+	gateway := g.command(await.Context(t), "run", "--config", "c.toml")
 	stderr, err := gateway.StderrPipe()
 	await.NoError(t, err)
 	await.NoError(t, gateway.Start())

@@ -226,7 +226,7 @@ func TestSiteInheritsConfigAndUsers(t *testing.T) {
 	a.write("cistern.toml", listener)
 	a.run("operator")
 	a.start()
-	a.run("config set log.level=warn")
+	a.run("config set log.level=warn --force")
 	a.run("user add press-7 --generate")
 	a.stop()
 
