@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -24,6 +25,7 @@ import (
 	"cistern/gossip/quorum"
 	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/vfs"
 )
 
 // fixtures has the arguments of the script command fixture. Those for a store work on ./cistern-data.
@@ -67,7 +69,17 @@ func openStore(s *script, stream string) *segstore.Log {
 	return s.store.Log(metadata.PartitionID{Stream: stream})
 }
 
-func closeStore(s *script) { s.Check(s.store.Close()) }
+// closeStore closes s.store, and waits until its lock is free. A process that another script is starting shares the
+// lock between its fork and its exec.
+func closeStore(s *script) {
+	s.Check(s.store.Close())
+	await.True(s.t, func() bool {
+		syscall.ForkLock.RLock() // so that no process shares this attempt's lock
+		defer syscall.ForkLock.RUnlock()
+		lock, err := vfs.OS.Lock(s.MkAbs("cistern-data/lock"))
+		return err == nil && lock.Close() == nil
+	}, "the store's lock to be free")
+}
 
 // commitRecord commits a batch with one record of the topic a/b.
 func commitRecord(t testing.TB, store *segstore.Store, log *segstore.Log, value string) {
