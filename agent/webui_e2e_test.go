@@ -43,13 +43,13 @@ func TestWebUIFollowsMQTTAccess(t *testing.T) {
 	a.publish(t, 0, "secret/recipe", "secret-value")
 
 	const (
-		tree, history = "GET /topics?depth=9", "GET /topics/messages?topic=secret/recipe"
-		tail, devices = "GET /tail?from=beginning&follow=false", "GET /devices?site=true"
-		pause         = "POST /drain/pause"
+		tree, history = "GET /api/v1/topics?depth=9", "GET /api/v1/topics/messages?topic=secret/recipe"
+		tail, devices = "GET /api/v1/tail?from=beginning&follow=false", "GET /api/v1/devices?site=true"
+		pause         = "POST /api/v1/drain/pause"
 		noUplink      = http.StatusUnprocessableEntity // the request was allowed
 	)
-	revealing := []string{tree, history, tail, "GET /tail?last=9&follow=false&stream=mqtt", devices, "GET /devices?gateway=g1",
-		"GET /status", "GET /status?gateway=g1", "GET /report", "GET /health", "GET /fleet"}
+	revealing := []string{tree, history, tail, "GET /api/v1/tail?last=9&follow=false&stream=mqtt", devices, "GET /api/v1/devices?gateway=g1",
+		"GET /api/v1/status", "GET /api/v1/status?gateway=g1", "GET /api/v1/report", "GET /health", "GET /api/v1/fleet"}
 	for _, request := range revealing {
 		await.True(t, func() bool { _, body := a.browse(t, "watcher:w", request); return strings.Contains(body, "secret") }, "the secret in %s", request)
 		for _, login := range []string{"", "press:p", "anna:wrong"} {
@@ -62,16 +62,16 @@ func TestWebUIFollowsMQTTAccess(t *testing.T) {
 		login, request string
 		want           int
 	}{
-		{"", "GET /", 200}, {"", "GET /fleet", 200}, {"", "GET /metrics", 200}, {"", "GET /viewer", 200}, {"anna:wrong", "GET /viewer", 401},
+		{"", "GET /", 200}, {"", "GET /api/v1/fleet", 200}, {"", "GET /metrics", 200}, {"", "GET /api/v1/viewer", 200}, {"anna:wrong", "GET /api/v1/viewer", 401},
 		{"", tree, 401}, {"", history, 401}, {"", tail, 401}, {"", devices, 401}, {"", pause, 401}, {"", "GET /debug/pprof/", 401},
 		{"press:p", history, 403}, {"press:p", devices, 403}, {"press:p", pause, 403}, {"press:p", "GET /debug/pprof/", 403},
-		{"watcher:w", pause, 403}, {"anna:a", pause, noUplink}, {"anna:a", "GET /tail?stream=cistern.audit", 403},
+		{"watcher:w", pause, 403}, {"anna:a", pause, noUplink}, {"anna:a", "GET /api/v1/tail?stream=cistern.audit", 403},
 	} {
 		if got, body := a.browse(t, test.login, test.request); got != test.want {
 			t.Errorf("%s as %q: got status %d, want %d:\n%s", test.request, test.login, got, test.want, body)
 		}
 	}
-	for _, request := range []string{tree, tail, "GET /tail?last=1&follow=false", "GET /topics/messages?topic=public/temp"} {
+	for _, request := range []string{tree, tail, "GET /api/v1/tail?last=1&follow=false", "GET /api/v1/topics/messages?topic=public/temp"} {
 		if _, body := a.browse(t, "press:p", request); !strings.Contains(body, "open-value") {
 			t.Errorf("%s lacks the message that the user may read:\n%s", request, body)
 		}
@@ -88,7 +88,7 @@ func TestWebUIFollowsMQTTAccess(t *testing.T) {
 		t.Errorf("the audit log has %q, want one record for all queries", audited)
 	}
 	await.True(t, func() bool {
-		status, _ := a.browse(t, "anna:guess", "GET /viewer")
+		status, _ := a.browse(t, "anna:guess", "GET /api/v1/viewer")
 		return status == http.StatusTooManyRequests
 	}, "throttling of wrong passwords")
 }
@@ -124,7 +124,7 @@ func TestWebUIACLOfListeners(t *testing.T) {
 			ctx, stop := context.WithCancel(t.Context())
 			stopped := make(chan error)
 			go func() { stopped <- a.status.Run(ctx) }()
-			if got, body := a.browse(t, "press:p", "GET /topics/messages?topic=dev/other"); got != test.want {
+			if got, body := a.browse(t, "press:p", "GET /api/v1/topics/messages?topic=dev/other"); got != test.want {
 				t.Errorf("got status %d, want %d:\n%s", got, test.want, body)
 			}
 			stop()

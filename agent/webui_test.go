@@ -19,7 +19,7 @@ import (
 	"cistern/segstore/batch"
 )
 
-// browse sends a request such as "GET /topics" to the web UI. login is "USER:PASSWORD", or "" for none.
+// browse sends a request such as "GET /api/v1/topics" to the web UI. login is "USER:PASSWORD", or "" for none.
 func (a *Agent) browse(t *testing.T, login, request string) (status int, body string) {
 	t.Helper()
 	method, path, _ := strings.Cut(request, " ")
@@ -46,12 +46,12 @@ func TestWebUIIsOnByDefault(t *testing.T) {
 	a.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Timestamp: 1, Key: []byte("a/b"), Value: []byte("21.5"),
 		Headers: []batch.RecordHeader{{Key: "mqtt.retain", Value: []byte("1")}}})
 	for request, want := range map[string]string{
-		"GET /":                            "<title>Cistern</title>",
-		"GET /topics?depth=1":              `"path":"a/b"`,
-		"GET /topics?expand=a":             `"retained":true`,
-		"GET /topics/messages?topic=a/b":   `"text":"21.5"`,
-		"GET /topics/messages?topic=a/%2B": "without wildcards",
-		"GET /viewer":                      `"actions": true`,
+		"GET /":                                   "<title>Cistern</title>",
+		"GET /api/v1/topics?depth=1":              `"path":"a/b"`,
+		"GET /api/v1/topics?expand=a":             `"retained":true`,
+		"GET /api/v1/topics/messages?topic=a/b":   `"text":"21.5"`,
+		"GET /api/v1/topics/messages?topic=a/%2B": "without wildcards",
+		"GET /api/v1/viewer":                      `"actions": true`,
 	} {
 		if status, body := a.browse(t, "", request); !strings.Contains(body, want) {
 			t.Errorf("%s: got status %d and %q, want %s", request, status, body, want)

@@ -16,7 +16,7 @@ import (
 
 // auditAction returns the name of a route in the audit log, such as site.evacuate.
 func auditAction(pattern string) string {
-	_, path, _ := strings.Cut(pattern, " /")
+	_, path, _ := strings.Cut(pattern, api.BasePath)
 	return strings.ReplaceAll(path, "/", ".")
 }
 

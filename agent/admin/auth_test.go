@@ -41,17 +41,17 @@ func TestBasicAuth(t *testing.T) {
 		method, path, password, site string
 		want                         int
 	}{
-		{"GET", "/status", "", "", 401},
+		{"GET", "/api/v1/status", "", "", 401},
 		{"GET", "/metrics", "", "", 401},
 		{"GET", "/health", "wrong", "", 401},
-		{"GET", "/status", "secret", "", 200},
+		{"GET", "/api/v1/status", "secret", "", 200},
 		{"GET", "/metrics", "secret", "", 200},
-		{"GET", "/tail?last=-1", "secret", "", 400},
-		{"GET", "/tail?last=-1", "secret", "cross-site", 403},
-		{"POST", "/drain/pause", "", "", 401},
-		{"POST", "/drain/pause", "secret", "same-origin", 409}, // there is no uplink
-		{"POST", "/drain/pause", "secret", "cross-site", 403},
-		{"POST", "/reboot", "secret", "same-origin", 405},
+		{"GET", "/api/v1/tail?last=-1", "secret", "", 400},
+		{"GET", "/api/v1/tail?last=-1", "secret", "cross-site", 403},
+		{"POST", "/api/v1/drain/pause", "", "", 401},
+		{"POST", "/api/v1/drain/pause", "secret", "same-origin", 409}, // there is no uplink
+		{"POST", "/api/v1/drain/pause", "secret", "cross-site", 403},
+		{"POST", "/reboot", "secret", "same-origin", 404},
 	} {
 		r, err := http.NewRequest(test.method, "https://"+s.Addr().String()+test.path, strings.NewReader("{}"))
 		await.NoError(t, err)
@@ -77,7 +77,7 @@ func TestTailEndsWhenCredentialsAreRevoked(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s, browser, passwords := serveWithAuth(t)
-			r, err := http.NewRequestWithContext(await.Context(t), "GET", "https://"+s.Addr().String()+"/tail", nil)
+			r, err := http.NewRequestWithContext(await.Context(t), "GET", "https://"+s.Addr().String()+"/api/v1/tail", nil)
 			await.NoError(t, err)
 			r.SetBasicAuth("anna", "secret")
 			response, err := browser.Do(r)

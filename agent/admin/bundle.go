@@ -5,16 +5,18 @@ import (
 	"net/http"
 )
 
-// handleBundle registers a handler for each part of a support bundle.
-func (s *Server) handleBundle(mux *http.ServeMux, clients audience) {
-	for name, get := range s.Bundle {
-		mux.Handle("GET /bundle/"+name, s.auditExport(clients, "bundle", withWriteDeadline(func(w http.ResponseWriter, _ *http.Request) {
-			var b bytes.Buffer
-			if err := get(&b); err != nil {
-				writeError(w, http.StatusInternalServerError, err.Error())
-				return
-			}
-			_, _ = b.WriteTo(w) // fails only if the client has disconnected
-		})))
+// bundlePart serves one part of a support bundle.
+func (s *Server) bundlePart(w http.ResponseWriter, r *http.Request) {
+	get, ok := s.Bundle[r.PathValue("part")]
+	if !ok {
+		notFound(w, r)
+		return
 	}
+	var b bytes.Buffer
+	if err := get(&b); err != nil {
+		writeError(w, http.StatusInternalServerError, err.Error())
+		return
+	}
+	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	_, _ = b.WriteTo(w) // fails only if the client has disconnected
 }

@@ -2,23 +2,12 @@
 // requests, and records them in the audit log. Package api has the types of all requests and responses, and
 // the client.
 //
-// [Server] serves HTTP on a unix socket that only the owner of the data directory can open, and on a TCP
-// address if one is configured:
+// [Server] serves HTTP on a unix socket that only the owner of the data directory can open, on the site port,
+// and on a TCP address if one is configured. The API is under /api/v1/. Only the paths that other tools expect
+// at a fixed place are outside of it: /health, /metrics, /debug/pprof/ and the web UI's files.
 //
-//	/status        the api.Document as JSON
-//	/health        200 unless a warning has severity error, else 503; active warnings as JSON
-//	/metrics       Prometheus text
-//	/report        the api.Report as JSON
-//	/devices       the MQTT clients as JSON (api.DeviceList); filter=TEXT filters them, site=true queries all gateways,
-//	               and client=ID selects one client ID and adds its subscriptions and queue
-//	/tail          committed records as they arrive, one JSON object per line
-//	/topics        the topic tree (topics.Tree); parameters: search, depth, expand, collapse; only over TCP
-//	/topics/messages  a page of a topic's messages (topics.History); topic, since, until, after, before; only over TCP
-//	/viewer        what the client may see and do in the web UI; only over TCP
-//	/debug/pprof/  net/http/pprof, for go tool pprof
-//	/bundle/...    parts of a support bundle; only on the unix socket and the site port
-//
-// Requests for /status and /devices with gateway=NAME are forwarded to that gateway of the site.
+// Server.routes lists what each listener serves, and docs/reference/openapi.yaml describes it. That file is
+// generated from the routes and from the Go types: see TestOpenAPIDoc.
 //
 // The unix socket and the site port (Server.Remote) also serve admin requests. Clients of the site port must
 // have the site key, and most requests that change something also require an operator key.
@@ -26,7 +15,7 @@
 // Unless authentication is configured, the TCP address only accepts requests for known host names; see
 // admission.Hosts.
 //
-// Over TCP, the web UI and the paths that expose device data (/devices, /tail, /topics and /debug/pprof/) are
-// served only on a loopback address or with HTTPS and authentication. The same applies to the web UI's only
-// admin request, /drain/pause. On top of that, [WebAccess] applies MQTT's authentication and ACLs.
+// Over TCP, the web UI and the paths that expose device data (devices, tails, topics and profiles) are served
+// only on a loopback address or with HTTPS and authentication. The same applies to the web UI's only admin
+// request, api.PauseDrain. On top of that, [WebAccess] applies MQTT's authentication and ACLs.
 package admin

@@ -33,12 +33,12 @@ func TestForward(t *testing.T) {
 		return nil, errors.New("no such gateway")
 	}
 	for path, want := range map[string]string{
-		"/status?gateway=a":               `"name": "g\"1"`,
-		"/status?gateway=b":               `"name": "b"`,
-		"/devices?gateway=a":              `"total": 0`,
-		"/devices?gateway=b&filter=press": `"total": 1`,
-		"/status?gateway=c":               `c does not respond: /none: no gateway is running there`,
-		"/status?gateway=d":               "no such gateway",
+		"/api/v1/status?gateway=a":               `"name": "g\"1"`,
+		"/api/v1/status?gateway=b":               `"name": "b"`,
+		"/api/v1/devices?gateway=a":              `"total": 0`,
+		"/api/v1/devices?gateway=b&filter=press": `"total": 1`,
+		"/api/v1/status?gateway=c":               `c does not respond: /none: no gateway is running there`,
+		"/api/v1/status?gateway=d":               "no such gateway",
 	} {
 		if code, body := get(t, "http://"+s.Addr().String()+path); !strings.Contains(body, want) || (code == http.StatusOK) != !strings.Contains(body, `"error"`) {
 			t.Errorf("%s: got %d %s, want %s", path, code, body, want)

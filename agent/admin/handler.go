@@ -10,10 +10,12 @@ import (
 	_ "net/http/pprof" // on http.DefaultServeMux, which nothing else uses
 	"net/url"
 	"runtime/debug"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"cistern/agent/admin/webui"
 	"cistern/agent/api"
 	"cistern/agent/health/digest"
 	"cistern/bridge/mqtt/packet"
@@ -33,81 +35,103 @@ const (
 	sitePort                      // the site port, for clients that have the site key
 )
 
-// handler returns the handler for a listener, with the paths that its clients may use.
+// isAdministrator reports whether the clients have proved that they own the data directory or have the site key.
+func (a audience) isAdministrator() bool { return a == dataOwner || a == sitePort }
+
+// hasWebUI reports whether the clients may use the web UI.
+func (a audience) hasWebUI() bool { return a == loopback || a == authenticated }
+
+// routeTable maps the patterns of an http.ServeMux to their handlers.
+type routeTable map[string]http.Handler
+
+// handler returns the handler for a listener.
 func (s *Server) handler(clients audience) http.Handler {
-	mux := http.NewServeMux()
-	document := func(r *http.Request) *api.Document {
-		if hidesDevices(r) {
-			return withoutDevices(*s.Gatherer.Status())
-		}
-		return s.Gatherer.Status()
+	routes, mux := s.routes(clients), http.NewServeMux()
+	for pattern, h := range routes {
+		mux.Handle(pattern, h)
 	}
-	status := s.forward(clients, func(w http.ResponseWriter, r *http.Request) { writeJSON(w, http.StatusOK, document(r)) })
-	report := func(w http.ResponseWriter, r *http.Request) {
-		writeJSON(w, http.StatusOK, digest.NewReport(document(r), s.ReportEvery))
-	}
-	mux.HandleFunc("GET /status", withWriteDeadline(status))
-	mux.HandleFunc("GET /report", withWriteDeadline(report))
-	mux.HandleFunc("GET /health", withWriteDeadline(func(w http.ResponseWriter, r *http.Request) { writeHealth(w, document(r).Health) }))
-	mux.HandleFunc("GET /metrics", withWriteDeadline(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
-		_ = WriteMetrics(w, s.Gatherer.Status(), s.Sets...) // fails only if the client has disconnected
-	}))
+	mux.Handle("/", s.unmatched(clients, routes))
 	switch clients {
-	case loopback:
-		mux.Handle("/", s.webUIHandler(clients))
-		return s.requireKnownHost(s.identify(clients, mux))
+	case dataOwner:
+		return mux
+	case sitePort:
+		return s.requireOperator(mux)
 	case authenticated:
-		mux.Handle("/", s.webUIHandler(clients))
-		return s.identify(clients, mux)
-	case dataOwner, sitePort:
-		s.handleDetails(mux, clients)
-		s.handleBundle(mux, clients)
-		mux.HandleFunc("GET /config/layers", withWriteDeadline(s.forward(clients, s.layers)))
-		s.handleRequests(mux, clients)
-		if clients == sitePort {
-			return s.requireOperator(mux)
-		}
-	default:
-		return s.requireKnownHost(s.identify(clients, http.MaxBytesHandler(mux, 0)))
+		return s.identify(clients, http.NewCrossOriginProtection().Handler(mux))
+	case loopback:
+		return s.requireKnownHost(s.identify(clients, http.NewCrossOriginProtection().Handler(mux)))
 	}
-	return mux
+	return s.requireKnownHost(s.identify(clients, http.MaxBytesHandler(mux, 0)))
 }
 
-// handleDetails registers the paths that expose device data.
-func (s *Server) handleDetails(mux *http.ServeMux, clients audience) {
-	mux.Handle("GET /devices", seeDevices.require(withWriteDeadline(s.forward(clients, s.devices))))
-	mux.Handle("GET /tail", readMessages.require(s.auditExport(clients, "tail", http.HandlerFunc(s.tail))))
-	mux.Handle("GET /debug/pprof/", act.require(s.auditExport(clients, "profile", http.DefaultServeMux)))
-}
-
-// handleRequests registers the admin requests that the given clients may send.
-func (s *Server) handleRequests(mux *http.ServeMux, clients audience) {
-	for _, route := range api.Routes() {
-		if clients == dataOwner || clients == sitePort || route.FromWebUI {
-			mux.Handle(route.Pattern, act.require(s.auditRoute(clients, route)))
+// routes returns everything that the clients of a listener may request, except for the web UI's files.
+// TestOpenAPIDoc describes each of these routes.
+func (s *Server) routes(clients audience) routeTable {
+	routes := routeTable{
+		"GET /api/v1/status": withWriteDeadline(s.forward(clients, s.status)),
+		"GET /api/v1/report": withWriteDeadline(s.report),
+		"GET /health":        withWriteDeadline(s.health),
+		"GET /metrics":       withWriteDeadline(s.metrics),
+	}
+	if clients == anyNetwork {
+		return routes
+	}
+	routes["GET /api/v1/devices"] = seeDevices.require(withWriteDeadline(s.forward(clients, s.devices)))
+	routes["GET /api/v1/tail"] = readMessages.require(s.auditExport(clients, "tail", http.HandlerFunc(s.tail)))
+	routes["GET /debug/pprof/{profile...}"] = act.require(s.auditExport(clients, "profile", http.DefaultServeMux))
+	for pattern, route := range api.Routes() {
+		if clients.isAdministrator() || route.FromWebUI {
+			routes[pattern] = act.require(s.auditRoute(clients, route))
 		}
 	}
-}
-
-// webUIHandler returns the handler for browsers, which serves the web UI and the paths that it uses. It
-// rejects cross-origin admin requests.
-func (s *Server) webUIHandler(clients audience) http.Handler {
-	mux := http.NewServeMux()
-	s.handleDetails(mux, clients)
-	s.handleRequests(mux, clients)
-	s.handleTopics(mux, clients)
-	mux.HandleFunc("GET /viewer", withWriteDeadline(describeViewer(clients)))
+	if clients.isAdministrator() {
+		routes["GET /api/v1/bundle/{part}"] = s.auditExport(clients, "bundle", withWriteDeadline(s.bundlePart))
+		routes["GET /api/v1/config/layers"] = withWriteDeadline(s.forward(clients, s.layers))
+		return routes
+	}
+	routes["GET /api/v1/viewer"] = withWriteDeadline(describeViewer(clients))
+	if s.Topics != nil {
+		routes["GET /api/v1/topics"] = s.topicQuery(clients, s.topicTree)
+		routes["GET /api/v1/topics/messages"] = s.topicQuery(clients, s.topicHistory)
+	}
 	if s.WebUI != nil {
-		mux.HandleFunc("GET /", s.serveWebUI)
+		for _, pattern := range webui.Patterns() {
+			routes[pattern] = http.HandlerFunc(s.serveWebUI)
+		}
 	}
-	return http.NewCrossOriginProtection().Handler(mux)
+	return routes
+}
+
+// unmatched returns the handler for the requests that match none of the routes.
+func (s *Server) unmatched(clients audience, routes routeTable) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		allowed := slices.DeleteFunc([]string{http.MethodGet, http.MethodPost}, func(method string) bool {
+			return routes[method+" "+r.URL.Path] == nil
+		})
+		switch {
+		case len(allowed) > 0:
+			w.Header().Set("Allow", strings.Join(allowed, ", "))
+			writeError(w, http.StatusMethodNotAllowed, fmt.Sprintf("%s only accepts %s", r.URL.Path, strings.Join(allowed, " and ")))
+		case clients.hasWebUI():
+			s.serveWebUI(w, r)
+		default:
+			notFound(w, r)
+		}
+	}
+}
+
+func notFound(w http.ResponseWriter, r *http.Request) {
+	writeJSON(w, http.StatusNotFound, api.UnknownPath(r))
 }
 
 func (s *Server) serveWebUI(w http.ResponseWriter, r *http.Request) {
 	ui := s.WebUI
 	if hidesDevices(r) {
-		ui = cmp.Or(s.WebUIWithoutDevices, http.NotFoundHandler())
+		ui = s.WebUIWithoutDevices
+	}
+	if ui == nil {
+		notFound(w, r)
+		return
 	}
 	ui.ServeHTTP(w, r)
 }
@@ -126,12 +150,34 @@ func withWriteDeadline(h http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-func writeHealth(w http.ResponseWriter, active []api.ActiveWarning) {
+// document returns the status, without what the client of r may not see.
+func (s *Server) document(r *http.Request) *api.Document {
+	if hidesDevices(r) {
+		return withoutDevices(*s.Gatherer.Status())
+	}
+	return s.Gatherer.Status()
+}
+
+func (s *Server) status(w http.ResponseWriter, r *http.Request) {
+	writeJSON(w, http.StatusOK, s.document(r))
+}
+
+func (s *Server) report(w http.ResponseWriter, r *http.Request) {
+	writeJSON(w, http.StatusOK, digest.NewReport(s.document(r), s.ReportEvery))
+}
+
+func (s *Server) health(w http.ResponseWriter, r *http.Request) {
+	active := s.document(r).Health
 	code, healthy := http.StatusOK, api.Healthy(active)
 	if !healthy {
 		code = http.StatusServiceUnavailable
 	}
-	writeJSON(w, code, map[string]any{"healthy": healthy, "warnings": active})
+	writeJSON(w, code, api.HealthResponse{Healthy: healthy, Warnings: active})
+}
+
+func (s *Server) metrics(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
+	_ = WriteMetrics(w, s.Gatherer.Status(), s.Sets...) // fails only if the client has disconnected
 }
 
 // tail streams committed records as they arrive, one JSON object per line.

@@ -134,14 +134,14 @@ func TestRemoteClientWithoutKey(t *testing.T) {
 	c, err := tls.Dial("tcp", r.port.Addr().String(), &tls.Config{InsecureSkipVerify: true, NextProtos: []string{api.Protocol}})
 	if err == nil {
 		defer c.Close()
-		if _, err = c.Write([]byte("GET /status HTTP/1.0\r\n\r\n")); err == nil {
+		if _, err = c.Write([]byte("GET /api/v1/status HTTP/1.0\r\n\r\n")); err == nil {
 			_, err = c.Read(make([]byte, 1))
 		}
 	}
 	if err == nil || !strings.Contains(err.Error(), "certificate required") {
 		t.Errorf("no key: got %v, want a TLS error", err)
 	}
-	if _, err := http.Get("http://" + r.port.Addr().String() + "/status"); err == nil {
+	if _, err := http.Get("http://" + r.port.Addr().String() + "/api/v1/status"); err == nil {
 		t.Error("request without TLS: got a response, want an error")
 	}
 }
@@ -201,7 +201,7 @@ func TestRemoteConnectionLimit(t *testing.T) {
 		c, err := d.Dial(t.Context(), r.port.Addr().String(), api.Protocol)
 		await.NoError(t, err)
 		t.Cleanup(func() { c.Close() })
-		c.Write([]byte("GET /status HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"))
+		c.Write([]byte("GET /api/v1/status HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"))
 		go func() {
 			if n, _ := c.Read(make([]byte, 1)); n > 0 {
 				responded.Add(1)

@@ -25,7 +25,7 @@ func (s *Server) replay(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if s.Replay == nil {
-		http.NotFound(w, r)
+		notFound(w, r)
 		return
 	}
 	ctx, cancel := context.WithCancel(r.Context())

@@ -15,7 +15,7 @@ func TestReplayIsNotServedOverTCP(t *testing.T) {
 	for clients, allowed := range map[audience]bool{anyNetwork: false, loopback: false, authenticated: false, dataOwner: true, sitePort: true} {
 		hasRun := false
 		s := &Server{Replay: func(context.Context, api.ReplayRequest, func(api.ReplayProgress)) error { hasRun = true; return nil }}
-		s.handler(clients).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "http://localhost/drain/replay", strings.NewReader("{}")))
+		s.handler(clients).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "http://localhost/api/v1/drain/replay", strings.NewReader("{}")))
 		if hasRun != allowed {
 			t.Errorf("audience %d: the replay has run: %v, want %v", clients, hasRun, allowed)
 		}

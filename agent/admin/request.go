@@ -50,7 +50,7 @@ func (s *Server) serveJSON(route *api.Route, w http.ResponseWriter, r *http.Requ
 	do, ok := s.handlers[route]
 	switch {
 	case !ok && route.Unavailable == nil:
-		http.NotFound(w, r)
+		notFound(w, r)
 		return
 	case !ok:
 		writeError(w, http.StatusConflict, route.Unavailable.Error())
@@ -88,5 +88,6 @@ func needsOperator(pattern string) bool {
 	if r := api.RouteFor(pattern); r != nil && r.BetweenGateways {
 		return false
 	}
-	return pattern != "" && !strings.HasPrefix(pattern, "GET ")
+	hasMethod := strings.Contains(pattern, " ") // otherwise the request matches no route
+	return hasMethod && !strings.HasPrefix(pattern, "GET ")
 }

@@ -2,13 +2,16 @@ package admin
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"reflect"
 	"strings"
 	"testing"
 
+	"cistern/agent/admin/webui"
 	"cistern/agent/api"
 	"cistern/agent/config/configdata"
 	"cistern/gossip/base/await"
@@ -38,7 +41,6 @@ func TestRequests(t *testing.T) {
 	if got := roundTrip(t, api.Elect, api.ElectRequest{Stream: "mqtt", Partition: 3, To: "b", Unclean: true, DryRun: true}, want); got != want {
 		t.Errorf("elect: got %+v, want %+v", got, want)
 	}
-	roundTrip(t, api.GetAuthInfo, api.UserQuery{User: "anna"}, nil) // GET with a body
 	large := configdata.Document{Text: strings.Repeat("#", 2*api.DefaultMaxRequestBytes)}
 	s, _ := start(t, example(), func(s *Server) {
 		api.CommitSiteConfig.Handle(s, func(_ context.Context, got configdata.Document) error {
@@ -66,9 +68,9 @@ func TestRequestsWithoutHandlers(t *testing.T) {
 	s, _ := start(t, example())
 	c := api.NewClient(s.Socket)
 	for want, patterns := range map[error]string{
-		api.ErrNoSite:    "POST /site/evacuate, POST /site/remove, POST /site/elect, POST /site/invite",
-		api.ErrNoUplink:  "POST /drain/pause, POST /drain/skip, POST /drain/retry",
-		api.ErrNoPackage: "GET /upgrade, POST /upgrade, POST /upgrade/install",
+		api.ErrNoSite:    "POST /api/v1/site/evacuate, POST /api/v1/site/remove, POST /api/v1/site/elect, POST /api/v1/site/invite",
+		api.ErrNoUplink:  "POST /api/v1/drain/pause, POST /api/v1/drain/skip, POST /api/v1/drain/retry",
+		api.ErrNoPackage: "GET /api/v1/upgrade, POST /api/v1/upgrade, POST /api/v1/upgrade/install",
 	} {
 		for pattern := range strings.SplitSeq(patterns, ", ") {
 			method, path, _ := strings.Cut(pattern, " ")
@@ -77,8 +79,8 @@ func TestRequestsWithoutHandlers(t *testing.T) {
 			}
 		}
 	}
-	if _, err := api.GetAuthInfo.Send(t.Context(), c, api.UserQuery{}); err == nil || !strings.Contains(err.Error(), "404") {
-		t.Errorf("logins: got %v, want status 404", err)
+	if _, err := api.GetAuthInfo.Send(t.Context(), c, api.UserQuery{}); err == nil || !strings.Contains(err.Error(), "does not serve POST /api/v1/auth") {
+		t.Errorf("a request without an Unavailable error: got %v, want an unknown path", err)
 	}
 }
 
@@ -93,12 +95,28 @@ func TestBadRequests(t *testing.T) {
 	for name, body := range map[string]string{
 		"not JSON": "name=a", "too long": `{"name":"` + strings.Repeat("a", api.DefaultMaxRequestBytes) + `"}`, "unknown field": `{"name":"a","soon":true}`, "empty": "",
 	} {
-		if _, err := c.Request(t.Context(), http.MethodPost, "/site/remove", []byte(body)); err == nil || !strings.HasPrefix(err.Error(), "bad request: ") {
+		if _, err := c.Request(t.Context(), http.MethodPost, "/api/v1/site/remove", []byte(body)); err == nil || !strings.HasPrefix(err.Error(), "bad request: ") {
 			t.Errorf("%s: got %v, want a bad request", name, err)
 		}
 	}
-	if _, err := c.Get(t.Context(), "/site/remove"); err == nil || !strings.Contains(err.Error(), "405") {
-		t.Errorf("GET: got %v, want status 405", err)
+	if _, err := c.Get(t.Context(), "/api/v1/site/remove"); err == nil || !strings.Contains(err.Error(), "only accepts POST") {
+		t.Errorf("GET: got %v, want a wrong method", err)
+	}
+}
+
+func TestUnknownPathsPointToTheAPI(t *testing.T) {
+	s, _ := start(t, example(), func(s *Server) { s.WebUI = webui.Handler(nil) })
+	for _, clients := range []audience{anyNetwork, loopback, authenticated, dataOwner, sitePort} {
+		for _, request := range []string{"GET /status", "POST /drain/pause", "GET /api/v2/status", "GET /api/v1/nothing", "POST /page.js"} {
+			method, path, _ := strings.Cut(request, " ")
+			w := httptest.NewRecorder()
+			s.handler(clients).ServeHTTP(w, httptest.NewRequest(method, "http://localhost"+path, nil))
+			var got api.ErrorResponse
+			_ = json.Unmarshal(w.Body.Bytes(), &got)
+			if w.Code != http.StatusNotFound || !strings.Contains(got.Error, "is under /api/v1/") {
+				t.Errorf("%s from audience %d: got %d %s, want 404 and the API's path", request, clients, w.Code, w.Body)
+			}
+		}
 	}
 }
 
@@ -123,11 +141,11 @@ func TestRequestsOverTCP(t *testing.T) {
 			t.Errorf("%s from %q: got %s, want %d", pattern, origin, response.Status, want)
 		}
 	}
-	expect("POST /drain/pause", "", http.StatusOK)
-	expect("POST /drain/pause", own, http.StatusOK)
-	expect("POST /drain/pause", "http://evil.example", http.StatusForbidden)
+	expect("POST /api/v1/drain/pause", "", http.StatusOK)
+	expect("POST /api/v1/drain/pause", own, http.StatusOK)
+	expect("POST /api/v1/drain/pause", "http://evil.example", http.StatusForbidden)
 	for pattern := range api.Routes() {
-		if pattern != "POST /drain/pause" {
+		if pattern != "POST /api/v1/drain/pause" {
 			expect(pattern, "", http.StatusNotFound)
 		}
 	}

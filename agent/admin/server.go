@@ -30,7 +30,7 @@ import (
 
 // These limits keep the server from taking much memory or time away from the journal.
 const (
-	maxHeaderBytes         = 32 << 10 // the cursors of /topics/messages have an offset for each partition
+	maxHeaderBytes         = 32 << 10 // the cursors of /api/v1/topics/messages have an offset for each partition
 	idleTimeout            = 60 * time.Second
 	maxConnections         = 64 // per listener
 	maxRemotes             = 16 // connections through the site port; further ones wait in its listener
@@ -146,7 +146,7 @@ func (s *Server) Listen() error {
 	case tcp.Addr().(*net.TCPAddr).IP.IsLoopback():
 		clients = loopback
 	}
-	s.tcp, s.hasWebUI = tcp.Addr(), clients != anyNetwork
+	s.tcp, s.hasWebUI = tcp.Addr(), clients.hasWebUI()
 	s.add(tcp, clients, maxConnections)
 	return nil
 }

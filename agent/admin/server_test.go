@@ -220,7 +220,7 @@ func TestAccess(t *testing.T) {
 	await.NoError(t, err)
 	go public.Serve(l)
 	defer public.Close()
-	for path, want := range map[string]int{"/tail": 404, "/debug/pprof/heap": 404, "/status": 200, "/nothing": 404} {
+	for path, want := range map[string]int{"/api/v1/tail": 404, "/debug/pprof/heap": 404, "/api/v1/status": 200, "/nothing": 404} {
 		if code, _ := get(t, "http://"+l.Addr().String()+path); code != want {
 			t.Errorf("public address, %s: got %d, want %d", path, code, want)
 		}
@@ -238,7 +238,7 @@ func TestAccess(t *testing.T) {
 		body.Close()
 	}
 	local := "http://" + s.Addr().String()
-	for path, want := range map[string]int{"/debug/pprof/goroutine": 200, "/debug/pprof/heap?debug=1": 200, "/debug/pprof/profile?seconds=1": 200, "/debug/pprof/nothing": 404, "/tail?last=-1": 400, "/tail?filter=a/%23/b": 400, "/tail?from=middle": 400, "/tail?follow=maybe": 400} {
+	for path, want := range map[string]int{"/debug/pprof/goroutine": 200, "/debug/pprof/heap?debug=1": 200, "/debug/pprof/profile?seconds=1": 200, "/debug/pprof/nothing": 404, "/api/v1/tail?last=-1": 400, "/api/v1/tail?filter=a/%23/b": 400, "/api/v1/tail?from=middle": 400, "/api/v1/tail?follow=maybe": 400} {
 		if code, body := get(t, local+path); code != want {
 			t.Errorf("loopback address, %s: got %d, want %d: %s", path, code, want, body)
 		}
@@ -247,9 +247,9 @@ func TestAccess(t *testing.T) {
 		host, path string
 		want       int
 	}{
-		{"evil.example:80", "/tail?last=-1", 403}, {"evil.example", "/status", 403}, {"evil.example", "/report", 403}, {"evil.example", "/health", 403},
+		{"evil.example:80", "/api/v1/tail?last=-1", 403}, {"evil.example", "/api/v1/status", 403}, {"evil.example", "/api/v1/report", 403}, {"evil.example", "/health", 403},
 		{"evil.example", "/metrics", 403}, {"evil.example", "/", 403},
-		{"localhost:8080", "/tail?last=-1", 400}, {"[::1]:8080", "/tail?last=-1", 400}, {"127.0.0.1", "/status", 200},
+		{"localhost:8080", "/api/v1/tail?last=-1", 400}, {"[::1]:8080", "/api/v1/tail?last=-1", 400}, {"127.0.0.1", "/api/v1/status", 200},
 	} {
 		req, err := http.NewRequest("GET", local+test.path, nil)
 		await.NoError(t, err)
@@ -261,8 +261,8 @@ func TestAccess(t *testing.T) {
 			t.Errorf("host %s, %s: got %d, want %d", test.host, test.path, r.StatusCode, test.want)
 		}
 	}
-	r, err := http.Post(local+"/status", "", strings.NewReader("x"))
-	if err != nil || r.StatusCode != http.StatusNotFound {
+	r, err := http.Post(local+"/api/v1/status", "", strings.NewReader("x"))
+	if err != nil || r.StatusCode != http.StatusMethodNotAllowed {
 		t.Errorf("POST: %v, %v", r.StatusCode, err)
 	}
 	r.Body.Close()
@@ -278,7 +278,7 @@ func TestPublicAddressHidesDevices(t *testing.T) {
 	g.doc.Health = h.Active()
 	g.doc.Summary.Text, g.doc.LastReports = "secret is rejected.", []*api.Report{{Warnings: g.doc.Health}}
 	s := &Server{Gatherer: g}
-	for _, path := range []string{"/status", "/report", "/health"} {
+	for _, path := range []string{"/api/v1/status", "/api/v1/report", "/health"} {
 		for _, clients := range []audience{anyNetwork, dataOwner} {
 			w := httptest.NewRecorder()
 			s.handler(clients).ServeHTTP(w, httptest.NewRequest("GET", "http://10.0.0.1"+path, nil))
@@ -325,7 +325,7 @@ func TestSocketFile(t *testing.T) {
 func TestManyConnectionsFromOneAddress(t *testing.T) {
 	for name, sent := range map[string]string{
 		"silent": "", "slow": "GET /metr", "idle": "GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n",
-		"body": "POST /drain/pause HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100\r\n\r\n{",
+		"body": "POST /api/v1/drain/pause HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100\r\n\r\n{",
 	} {
 		t.Run(name, func(t *testing.T) {
 			s, _ := start(t, example())

@@ -20,27 +20,22 @@ import (
 // wait.
 const maxTopicQueries = 3
 
-// handleTopics registers the paths of the topic tree and of a topic's history.
-func (s *Server) handleTopics(mux *http.ServeMux, clients audience) {
-	if s.Topics == nil {
-		return
+func (s *Server) topicTree(ctx context.Context, v url.Values, viewer api.Viewer) (any, error) {
+	q, err := parseTreeQuery(v)
+	if err != nil {
+		return nil, err
 	}
-	mux.Handle("GET /topics", s.topicQuery(clients, func(ctx context.Context, v url.Values, viewer api.Viewer) (any, error) {
-		q, err := parseTreeQuery(v)
-		if err != nil {
-			return nil, err
-		}
-		q.Viewer = viewer
-		return s.Topics.Tree(ctx, q)
-	}))
-	mux.Handle("GET /topics/messages", s.topicQuery(clients, func(ctx context.Context, v url.Values, viewer api.Viewer) (any, error) {
-		q, err := parseHistoryQuery(v, time.Now())
-		if err != nil {
-			return nil, err
-		}
-		q.Viewer = viewer
-		return s.Topics.History(ctx, q)
-	}))
+	q.Viewer = viewer
+	return s.Topics.Tree(ctx, q)
+}
+
+func (s *Server) topicHistory(ctx context.Context, v url.Values, viewer api.Viewer) (any, error) {
+	q, err := parseHistoryQuery(v, time.Now())
+	if err != nil {
+		return nil, err
+	}
+	q.Viewer = viewer
+	return s.Topics.History(ctx, q)
 }
 
 // topicQuery returns a handler that authorizes and audits a query, runs it, and writes its result as JSON.

@@ -35,6 +35,7 @@ func (s *Server) export(w http.ResponseWriter, r *http.Request) {
 		writeError(w, http.StatusBadRequest, fmt.Sprintf("bad query: %v", err))
 		return
 	}
+	w.Header().Set("Content-Type", api.MessagePackType)
 	control, out := http.NewResponseController(w), msgpack.NewEncoder(w)
 	last := api.ExportMessage{Ended: true}
 	err := s.Transfer.Export(r.Context(), q, func(p *transfer.Fragment) error {

@@ -129,6 +129,15 @@ func (p privilege) require(h http.Handler) http.Handler {
 	})
 }
 
+// viewerResponse describes what a user of the web UI may see and do.
+type viewerResponse struct {
+	User         string `json:"user"`           // "" without a login
+	HasLoginForm bool   `json:"has_login_form"` // false if the browser has asked for the password
+	Messages     bool   `json:"messages"`       // may read the messages that the ACL allows
+	Devices      bool   `json:"devices"`        // may see client IDs and user names
+	Actions      bool   `json:"actions"`        // may pause and resume the drain
+}
+
 // describeViewer tells the web UI what to offer. It rejects wrong credentials, so it also serves to log in.
 func describeViewer(clients audience) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
@@ -137,12 +146,6 @@ func describeViewer(clients audience) http.HandlerFunc {
 			writeError(w, basicauth.StatusOf(v.rejection), v.rejection.Error())
 			return
 		}
-		writeJSON(w, http.StatusOK, struct {
-			User         string `json:"user"`
-			HasLoginForm bool   `json:"has_login_form"` // false if the browser has asked for the password
-			Messages     bool   `json:"messages"`
-			Devices      bool   `json:"devices"`
-			Actions      bool   `json:"actions"`
-		}{v.user, clients == loopback, v.rejection == nil, v.maySeeDevices(), v.mayAct()})
+		writeJSON(w, http.StatusOK, viewerResponse{v.user, clients == loopback, v.rejection == nil, v.maySeeDevices(), v.mayAct()})
 	}
 }

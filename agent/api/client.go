@@ -94,7 +94,7 @@ func read[T any](ctx context.Context, c *Client, path string, q url.Values) (T, 
 
 // Status returns the gateway's state. See [Client] for the possible errors.
 func (c *Client) Status(ctx context.Context) (*Document, error) {
-	return read[*Document](ctx, c, "/status", url.Values{})
+	return read[*Document](ctx, c, "/api/v1/status", url.Values{})
 }
 
 // call sends a request with body as JSON, if it is not nil, and decodes the response.
@@ -160,7 +160,7 @@ const maxLineBytes = 7 * metadata.MaxLargeBatchBytes
 // stops. Otherwise it returns the first error from show, the error with which the gateway ended the tail, or
 // one of the errors listed at [Client].
 func (c *Client) Tail(ctx context.Context, q TailQuery, show func(*TailRecord) error) error {
-	body, err := c.Get(ctx, "/tail?"+q.encode())
+	body, err := c.Get(ctx, "/api/v1/tail?"+q.encode())
 	if err != nil {
 		return err
 	}
@@ -195,11 +195,20 @@ func (c *Client) Get(ctx context.Context, path string) (io.ReadCloser, error) {
 }
 
 // Request sends a raw HTTP request and returns the response body, which the caller must close. path may
-// include a query. There is no timeout other than ctx. Any status but 200 is an error: see [Client].
+// include a query, and body is JSON or nil. There is no timeout other than ctx. Any status but 200 is an
+// error: see [Client].
 func (c *Client) Request(ctx context.Context, method, path string, body []byte) (io.ReadCloser, error) {
+	return c.send(ctx, method, path, "application/json", body)
+}
+
+// send is [Client.Request] for a body of any media type.
+func (c *Client) send(ctx context.Context, method, path, mediaType string, body []byte) (io.ReadCloser, error) {
 	r, err := http.NewRequestWithContext(ctx, method, "http://cistern"+path, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
+	}
+	if body != nil {
+		r.Header.Set("Content-Type", mediaType)
 	}
 	return c.do(r)
 }

@@ -83,22 +83,22 @@ func (l *DeviceList) Sort() {
 // unless c was returned by [Client.ForGateway]. A gateway that does not respond is not an error: see
 // DeviceList.Unreachable. See [Client] for the possible errors.
 func (c *Client) Devices(ctx context.Context, q DeviceQuery) (*DeviceList, error) {
-	return read[*DeviceList](ctx, c, "/devices", url.Values{"filter": {q.Filter}, "client": {q.Client}, "site": {strconv.FormatBool(c.target == "")}})
+	return read[*DeviceList](ctx, c, "/api/v1/devices", url.Values{"filter": {q.Filter}, "client": {q.Client}, "site": {strconv.FormatBool(c.target == "")}})
 }
 
 // OwnDevices is like Devices, but the gateway does not query the others in its site. See [Client] for the
 // possible errors.
 func (c *Client) OwnDevices(ctx context.Context, q DeviceQuery) (*DeviceList, error) {
-	return read[*DeviceList](ctx, c, "/devices", url.Values{"filter": {q.Filter}, "client": {q.Client}})
+	return read[*DeviceList](ctx, c, "/api/v1/devices", url.Values{"filter": {q.Filter}, "client": {q.Client}})
 }
 
 // GetRoster returns a gateway's roster to another gateway of its site, which sends the version that it already has.
 // The request is a roster.Version and the response a roster.Snapshot, both as JSON. They travel as bytes, so that
 // Client does not escape the control characters in a client id.
-var GetRoster = endpoint[[]byte, []byte](Route{Pattern: "POST /devices/roster", BetweenGateways: true, Audit: AuditNever})
+var GetRoster = endpoint[[]byte, []byte](Route{Pattern: "POST /api/v1/devices/roster", BetweenGateways: true, Audit: AuditNever})
 
 // ForgetDevice releases a client id on all gateways in the site: see mqtt.Server.Forget.
-var ForgetDevice = action[DeviceRequest](Route{Pattern: "POST /devices/forget"})
+var ForgetDevice = action[DeviceRequest](Route{Pattern: "POST /api/v1/devices/forget"})
 
 // DeviceRequest is the request of ForgetDevice.
 type DeviceRequest struct {

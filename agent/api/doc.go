@@ -1,7 +1,7 @@
 // Package api defines the types of a gateway's admin API and provides a [Client] for it. The server is in
 // package admin.
 //
-// A [Document] holds a gateway's complete state. `cistern status`, GET /status and the metrics are all
+// A [Document] holds a gateway's complete state. `cistern status`, GET /api/v1/status and the metrics are all
 // derived from it, so they can't disagree. A [Report] is the short form that is sent upstream: see REPORT.md.
 // [Warnings] lists every warning with its code, severity, title and hint; their conditions are in package
 // warn.

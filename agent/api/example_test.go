@@ -48,10 +48,10 @@ func startGateway() (socket string, stop func()) {
 		log.Fatal(err)
 	}
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /status", func(w http.ResponseWriter, _ *http.Request) {
+	mux.HandleFunc("GET /api/v1/status", func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprint(w, `{"gateway": {"name": "gateway-1"}, "streams": [{"name": "mqtt", "backlog": {"records": 42}}]}`)
 	})
-	mux.HandleFunc("POST /site/evacuate", func(w http.ResponseWriter, _ *http.Request) {
+	mux.HandleFunc("POST /api/v1/site/evacuate", func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusConflict)
 		_ = json.NewEncoder(w).Encode(api.ErrorResponse{Error: api.ErrNoSite.Error()})
 	})

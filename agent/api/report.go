@@ -126,7 +126,7 @@ func (d *Document) Warnings() []ActiveWarning {
 // Report returns the gateway's report as JSON, which may contain fields that this version does not know. It
 // returns an error if the report exceeds MaxReportBytes, or one of the errors listed at [Client].
 func (c *Client) Report(ctx context.Context) ([]byte, error) {
-	value, err := call[json.RawMessage](ctx, c, "GET /report", nil)
+	value, err := call[json.RawMessage](ctx, c, "GET /api/v1/report", nil)
 	if err != nil {
 		return nil, err
 	}

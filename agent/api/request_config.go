@@ -16,25 +16,25 @@ const maxDocumentBytes = 4 << 20
 var (
 	// GetSiteConfig returns the site's config documents, without the contents of their files, and the gateways'
 	// reports.
-	GetSiteConfig = query[*configdata.Site](Route{Pattern: "GET /config", Unavailable: ErrNoSiteConfig})
+	GetSiteConfig = query[*configdata.Site](Route{Pattern: "GET /api/v1/config", Unavailable: ErrNoSiteConfig})
 	// ValidateSiteConfig returns the errors that this gateway's configuration would have with a document. It
 	// changes nothing.
-	ValidateSiteConfig = endpoint[configdata.Document, configdata.Errors](Route{Pattern: "POST /config/validate", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes, Audit: AuditNever})
+	ValidateSiteConfig = endpoint[configdata.Document, configdata.Errors](Route{Pattern: "POST /api/v1/config/validate", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes, Audit: AuditNever})
 	// ProposeSiteConfig starts rolling out a document to all gateways. The contents of files that the site
 	// already has may be omitted.
-	ProposeSiteConfig = action[Proposal](Route{Pattern: "POST /config/propose", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes})
+	ProposeSiteConfig = action[Proposal](Route{Pattern: "POST /api/v1/config/propose", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes})
 	// CheckRollout runs the health check for the proposed document.
-	CheckRollout = query[RolloutHealth](Route{Pattern: "GET /config/health", Unavailable: ErrNoSiteConfig})
+	CheckRollout = query[RolloutHealth](Route{Pattern: "GET /api/v1/config/health", Unavailable: ErrNoSiteConfig})
 	// CommitSiteConfig commits the proposed document if it passes the health check. The request is the same
 	// document, marked as committed and signed in that form.
-	CommitSiteConfig = action[configdata.Document](Route{Pattern: "POST /config/commit", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes})
+	CommitSiteConfig = action[configdata.Document](Route{Pattern: "POST /api/v1/config/commit", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes})
 	// CancelSiteConfig rolls a revision back.
-	CancelSiteConfig = action[configdata.Cancellation](Route{Pattern: "POST /config/cancel", Unavailable: ErrNoSiteConfig})
+	CancelSiteConfig = action[configdata.Cancellation](Route{Pattern: "POST /api/v1/config/cancel", Unavailable: ErrNoSiteConfig})
 	// GetBackup returns the site's configuration and users, with their secrets.
-	GetBackup = endpoint[struct{}, *Backup](Route{Pattern: "POST /backup", Unavailable: ErrNoSiteConfig})
+	GetBackup = endpoint[struct{}, *Backup](Route{Pattern: "POST /api/v1/backup", Unavailable: ErrNoSiteConfig})
 	// PrepareRestore is the same as GetBackup, but is used to compare the site with a backup. It has its own
 	// name so that the audit log shows the difference.
-	PrepareRestore = endpoint[struct{}, *Backup](Route{Pattern: "POST /restore/prepare", Unavailable: ErrNoSiteConfig})
+	PrepareRestore = endpoint[struct{}, *Backup](Route{Pattern: "POST /api/v1/restore/prepare", Unavailable: ErrNoSiteConfig})
 )
 
 // ErrNoSiteConfig is returned by a gateway that does not serve site config requests. A client receives only
@@ -55,7 +55,7 @@ type RolloutHealth struct {
 
 // Layers returns the inputs to the gateway's effective configuration. See [Client] for the possible errors.
 func (c *Client) Layers(ctx context.Context) (Layers, error) {
-	return read[Layers](ctx, c, "/config/layers", url.Values{})
+	return read[Layers](ctx, c, "/api/v1/config/layers", url.Values{})
 }
 
 // Layers are the inputs from which a gateway computed its configuration. Convert them to config.Layers to

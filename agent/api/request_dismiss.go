@@ -2,11 +2,11 @@ package api
 
 // Dismiss clears the warnings about records that were lost, or may have been lost or duplicated, and about devices
 // that have stopped: see Code.IsDismissible.
-var Dismiss = endpoint[DismissRequest, DismissResponse](Route{Pattern: "POST /dismiss"})
+var Dismiss = endpoint[DismissRequest, DismissResponse](Route{Pattern: "POST /api/v1/dismiss"})
 
 // DismissLocal is the part of Dismiss that each of the site's other gateways executes for the losses on its
 // own disk.
-var DismissLocal = endpoint[DismissRequest, DismissResponse](Route{Pattern: "POST /dismiss/local", BetweenGateways: true})
+var DismissLocal = endpoint[DismissRequest, DismissResponse](Route{Pattern: "POST /api/v1/dismiss/local", BetweenGateways: true})
 
 // DismissRequest is the request of Dismiss.
 type DismissRequest struct {

@@ -9,11 +9,11 @@ import (
 var (
 	// PauseDrain pauses or resumes the drain of partitions, including those that other gateways in the site
 	// drain.
-	PauseDrain = endpoint[PauseRequest, PauseResponse](Route{Pattern: "POST /drain/pause", Unavailable: ErrNoUplink, BetweenGateways: true, FromWebUI: true})
+	PauseDrain = endpoint[PauseRequest, PauseResponse](Route{Pattern: "POST /api/v1/drain/pause", Unavailable: ErrNoUplink, BetweenGateways: true, FromWebUI: true})
 	// SkipDrain makes the drain of a partition skip records.
-	SkipDrain = endpoint[SkipRequest, SkipResponse](Route{Pattern: "POST /drain/skip", Unavailable: ErrNoUplink})
+	SkipDrain = endpoint[SkipRequest, SkipResponse](Route{Pattern: "POST /api/v1/drain/skip", Unavailable: ErrNoUplink})
 	// RetryDrain sends dead-lettered records upstream again.
-	RetryDrain = endpoint[RetryRequest, RetryResponse](Route{Pattern: "POST /drain/retry", Unavailable: ErrNoUplink, BetweenGateways: true})
+	RetryDrain = endpoint[RetryRequest, RetryResponse](Route{Pattern: "POST /api/v1/drain/retry", Unavailable: ErrNoUplink, BetweenGateways: true})
 )
 
 // ErrNoUplink is returned for a drain request if the gateway has no uplink.
@@ -56,10 +56,9 @@ func (d DrainedAt) String() string {
 type SkipRequest struct {
 	Stream    string `json:"stream"`
 	Partition int32  `json:"partition"`
-	To        int64  `json:"to"`                 // or SkipToEnd
-	Reason    string `json:"reason"`             // for the log
-	DryRun    bool   `json:"dry_run"`            // only report what the request would do
-	Exported  bool   `json:"exported,omitempty"` // ignored; older versions of the CLI send it
+	To        int64  `json:"to"`      // or SkipToEnd
+	Reason    string `json:"reason"`  // for the log
+	DryRun    bool   `json:"dry_run"` // only report what the request would do
 }
 
 // SkipToEnd stands for the high watermark at the time of the request.

@@ -16,9 +16,9 @@ import (
 // requests to each other.
 var (
 	// ListReplayable returns the partitions that a gateway drains, with the time range that each has stored.
-	ListReplayable = endpoint[ReplayableQuery, []Replayable](Route{Pattern: "POST /drain/replayable", Unavailable: ErrNoUplink, BetweenGateways: true})
+	ListReplayable = endpoint[ReplayableQuery, []Replayable](Route{Pattern: "POST /api/v1/drain/replayable", Unavailable: ErrNoUplink, BetweenGateways: true})
 	// ReplayRoute is the route of Client.Replay.
-	ReplayRoute = declare(Route{Pattern: "POST /drain/replay", BetweenGateways: true})
+	ReplayRoute = declare(Route{Pattern: "POST /api/v1/drain/replay", BetweenGateways: true})
 )
 
 const (
@@ -81,7 +81,7 @@ func (c *Client) Replay(ctx context.Context, r ReplayRequest, report func(Replay
 	// Before its first report, the gateway may wait for others that don't respond.
 	silence := time.AfterFunc(2*RequestTimeout+replayIdleTimeout, func() { cancel(errors.New("the gateway does not respond")) })
 	defer silence.Stop()
-	body, err := c.Request(ctx, http.MethodPost, "/drain/replay", request)
+	body, err := c.Request(ctx, http.MethodPost, "/api/v1/drain/replay", request)
 	if err != nil {
 		return causeOr(ctx, err)
 	}

@@ -9,13 +9,13 @@ import (
 var (
 	// Evacuate moves partition leadership away from the named gateway. If On is false, the gateway may lead
 	// again.
-	Evacuate = action[MemberRequest](Route{Pattern: "POST /site/evacuate", Unavailable: ErrNoSite})
+	Evacuate = action[MemberRequest](Route{Pattern: "POST /api/v1/site/evacuate", Unavailable: ErrNoSite})
 	// RemoveMember permanently removes a gateway from the site. Its replicas move to other gateways.
-	RemoveMember = action[MemberRequest](Route{Pattern: "POST /site/remove", Unavailable: ErrNoSite})
+	RemoveMember = action[MemberRequest](Route{Pattern: "POST /api/v1/site/remove", Unavailable: ErrNoSite})
 	// Elect makes another gateway the leader of a partition.
-	Elect = endpoint[ElectRequest, ElectResponse](Route{Pattern: "POST /site/elect", Unavailable: ErrNoSite})
+	Elect = endpoint[ElectRequest, ElectResponse](Route{Pattern: "POST /api/v1/site/elect", Unavailable: ErrNoSite})
 	// Invite opens an invitation to the site: see package invite.
-	Invite = endpoint[Invitation, Invitation](Route{Pattern: "POST /site/invite", Unavailable: ErrNoSite})
+	Invite = endpoint[Invitation, Invitation](Route{Pattern: "POST /api/v1/site/invite", Unavailable: ErrNoSite})
 )
 
 // ElectRequest requests a new leader for a partition.

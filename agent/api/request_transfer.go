@@ -17,11 +17,11 @@ import (
 // Admin requests for exports and imports.
 var (
 	// MoveExported makes the drain skip records that were exported.
-	MoveExported = endpoint[transfer.MoveRequest, transfer.MoveResult](Route{Pattern: "POST /export/move"})
+	MoveExported = endpoint[transfer.MoveRequest, transfer.MoveResult](Route{Pattern: "POST /api/v1/export/move"})
 	// ExportRoute is the route of Client.Export.
-	ExportRoute = declare(Route{Pattern: "GET /export", Audit: AuditAsExport})
+	ExportRoute = declare(Route{Pattern: "GET /api/v1/export", Audit: AuditAsExport})
 	// ImportRoute is the route of Client.Import.
-	ImportRoute = declare(Route{Pattern: "POST /import", BetweenGateways: true, Audit: AuditInParts})
+	ImportRoute = declare(Route{Pattern: "POST /api/v1/import", BetweenGateways: true, Audit: AuditInParts})
 )
 
 // ExportMessage is one message of an export.
@@ -39,7 +39,7 @@ func (c *Client) Export(ctx context.Context, q transfer.Query, yield func(*trans
 	if err != nil {
 		return err
 	}
-	body, err := c.Get(ctx, "/export?q="+url.QueryEscape(string(text)))
+	body, err := c.Get(ctx, "/api/v1/export?q="+url.QueryEscape(string(text)))
 	if err != nil {
 		return err
 	}
@@ -74,7 +74,7 @@ func (c *Client) Import(ctx context.Context, chunk transfer.Chunk) (t transfer.I
 	if err != nil {
 		return t, err
 	}
-	body, err := c.Request(ctx, http.MethodPost, "/import", b)
+	body, err := c.send(ctx, http.MethodPost, "/api/v1/import", MessagePackType, b)
 	if err != nil {
 		return t, err
 	}

@@ -12,13 +12,13 @@ import (
 // Admin requests for a gateway that runs from the Debian package. See upgrade.System for details.
 var (
 	// GetUpgradeState returns the gateway's package and its last upgrade.
-	GetUpgradeState = query[*UpgradeState](Route{Pattern: "GET /upgrade", Unavailable: ErrNoPackage})
+	GetUpgradeState = query[*UpgradeState](Route{Pattern: "GET /api/v1/upgrade", Unavailable: ErrNoPackage})
 	// UpgradeRoute is the route of Client.SendUpgrade.
-	UpgradeRoute = declare(Route{Pattern: "POST /upgrade"})
+	UpgradeRoute = declare(Route{Pattern: "POST /api/v1/upgrade"})
 	// GetFlow returns the site's current traffic, for use as InstallRequest.Before.
-	GetFlow = query[*Flow](Route{Pattern: "GET /flow", Unavailable: ErrNoPackage})
+	GetFlow = query[*Flow](Route{Pattern: "GET /api/v1/flow", Unavailable: ErrNoPackage})
 	// InstallUpgrade starts the rollout of the uploaded package, which restarts the gateway.
-	InstallUpgrade = action[InstallRequest](Route{Pattern: "POST /upgrade/install", Unavailable: ErrNoPackage})
+	InstallUpgrade = action[InstallRequest](Route{Pattern: "POST /api/v1/upgrade/install", Unavailable: ErrNoPackage})
 )
 
 // UpgradeState describes the package that a gateway runs from, and its last upgrade.
@@ -40,11 +40,12 @@ type InstallRequest struct {
 // one of the errors listed at [Client].
 func (c *Client) SendUpgrade(ctx context.Context, file io.Reader, size int64, signature string) error {
 	q := url.Values{"signature": {signature}}
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://cistern/upgrade?"+q.Encode(), file)
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://cistern/api/v1/upgrade?"+q.Encode(), file)
 	if err != nil {
 		return err
 	}
 	r.ContentLength = size
+	r.Header.Set("Content-Type", "application/octet-stream")
 	r.Header.Set("Expect", "100-continue") // don't upload the file if the server rejects the upgrade
 	body, err := c.do(r)
 	if err != nil {

@@ -7,13 +7,13 @@ import (
 // Admin requests for the user store: see package users.
 var (
 	// PutUsers adds, changes or removes users on all gateways in the site.
-	PutUsers = action[UserChanges](Route{Pattern: "POST /users", MaxBytes: MaxUserChanges * (4 << 10)})
+	PutUsers = action[UserChanges](Route{Pattern: "POST /api/v1/users", MaxBytes: MaxUserChanges * (4 << 10)})
 	// GetUsers returns the users without their hashes.
-	GetUsers = query[*userlist.List](Route{Pattern: "GET /users"})
+	GetUsers = query[*userlist.List](Route{Pattern: "GET /api/v1/users"})
 	// ExportUsers returns the users with their hashes.
-	ExportUsers = endpoint[struct{}, *userlist.List](Route{Pattern: "POST /users/export"})
+	ExportUsers = endpoint[struct{}, *userlist.List](Route{Pattern: "POST /api/v1/users/export"})
 	// GetAuthInfo returns the gateway's listeners that need no password, and the ACL rules of a user.
-	GetAuthInfo = endpoint[UserQuery, *AuthInfo](Route{Pattern: "GET /auth"})
+	GetAuthInfo = endpoint[UserQuery, *AuthInfo](Route{Pattern: "POST /api/v1/auth", BetweenGateways: true, Audit: AuditNever})
 )
 
 // UserChanges is the request of PutUsers.

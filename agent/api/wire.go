@@ -1,8 +1,17 @@
 package api
 
 import (
+	"fmt"
+	"net/http"
 	"time"
 )
+
+// BasePath starts every path of the admin API. docs/reference/admin-api.md says which changes need a new
+// version.
+const BasePath = "/api/v1/"
+
+// MessagePackType is the media type of exports and imports.
+const MessagePackType = "application/vnd.msgpack"
 
 // SudoHeader carries the name of the user who ran a command with sudo. The client supplies it, and the
 // gateway can't verify it.
@@ -13,10 +22,22 @@ type ErrorResponse struct {
 	Error string `json:"error"`
 }
 
+// UnknownPath returns the response to a request for a path that the server does not have, or not at the
+// address that the request came to.
+func UnknownPath(r *http.Request) ErrorResponse {
+	return ErrorResponse{Error: fmt.Sprintf("this address does not serve %s %.200s. The admin API is under %s: see docs/reference/admin-api.md", r.Method, r.URL.Path, BasePath)}
+}
+
+// HealthResponse is the result of a health check.
+type HealthResponse struct {
+	Healthy  bool            `json:"healthy"`  // no warning has the severity error
+	Warnings []ActiveWarning `json:"warnings"` // all active warnings
+}
+
 // Timeouts that the client and the server share. Tests set longer ones.
 var (
 	ReadTimeout  = 5 * time.Second  // for a connection, and for the header or the JSON of a request
-	WriteTimeout = 10 * time.Second // for one response, or one line of /tail
+	WriteTimeout = 10 * time.Second // for one response, or one line of a tail
 )
 
 // RequestTimeout is how long a gateway may take to execute an admin request. It allows for the election of a

@@ -186,9 +186,9 @@ func (a *agreementSite) pauseAndKill() {
 	await.NoError(a, a.gateways[2].end(os.Kill))
 	for i := range 2 {
 		for view, dead := range map[string]func() []string{
-			"cistern status":         func() []string { return deadGateways(a.command(i, "status").(map[string]any)["health"]) },
-			"/health":                func() []string { return deadGateways(a.webJSON(i, "/health").(map[string]any)["warnings"]) },
-			"the problems of /fleet": func() []string { return deadGateways(a.webJSON(i, "/fleet").(map[string]any)["problems"]) },
+			"cistern status":                func() []string { return deadGateways(a.command(i, "status").(map[string]any)["health"]) },
+			"/health":                       func() []string { return deadGateways(a.webJSON(i, "/health").(map[string]any)["warnings"]) },
+			"the problems of /api/v1/fleet": func() []string { return deadGateways(a.webJSON(i, "/api/v1/fleet").(map[string]any)["problems"]) },
 		} {
 			await.True(a.T, func() bool { return slices.Equal(dead(), []string{"g2"}) }, "g2 to be dead once in %s of g%d", view, i)
 		}
@@ -220,7 +220,7 @@ func (a *agreementSite) fleetBacklogs() string {
 	var shown []string
 	left := 0.0
 	for i := range a.gateways {
-		site := a.webJSON(i, "/fleet").(map[string]any)["sites"].([]any)[0].(map[string]any)
+		site := a.webJSON(i, "/api/v1/fleet").(map[string]any)["sites"].([]any)[0].(map[string]any)
 		shown = append(shown, fmt.Sprint(site["backlog"].(map[string]any)["records"]))
 		left += a.command(i, "drain").(map[string]any)["backlog_records"].(float64)
 	}
@@ -233,12 +233,12 @@ func (a *agreementSite) fleetBacklogs() string {
 // compare returns a difference between two views of gateway i, or "". Gateway other is asked, too.
 func (a *agreementSite) compare(i, other int, name string) string {
 	a.Helper()
-	status := a.webJSON(i, "/status")
-	devices, siteDevices := a.webJSON(i, "/devices"), a.webJSON(other, "/devices?site=true")
+	status := a.webJSON(i, "/api/v1/status")
+	devices, siteDevices := a.webJSON(i, "/api/v1/devices"), a.webJSON(other, "/api/v1/devices?site=true")
 	if n, all := len(devices.(map[string]any)["devices"].([]any)), len(siteDevices.(map[string]any)["devices"].([]any)); n != 1 || all != 3 {
 		return fmt.Sprintf("%s has %d devices and its site %d, want 1 and 3", name, n, all)
 	}
-	view := a.webJSON(i, "/fleet").(map[string]any)
+	view := a.webJSON(i, "/api/v1/fleet").(map[string]any)
 	ofSite := maps.Clone(status.(map[string]any)) // the command adds the view of the site
 	ofSite["summary"], ofSite["problems"], ofSite["gateways"] = view["summary"], view["problems"], view["gateways"]
 	var partitions, drained []any
@@ -263,10 +263,10 @@ func (a *agreementSite) compare(i, other int, name string) string {
 	for view, values := range map[string][2]any{
 		"cistern status":            {a.command(i, "status"), ofSite},
 		"cistern status --node":     {a.command(other, "status --node %s", name), ofSite},
-		"/status?gateway=":          {a.webJSON(other, "/status?gateway=%s", name), status},
+		"/api/v1/status?gateway=":   {a.webJSON(other, "/api/v1/status?gateway=%s", name), status},
 		"cistern devices":           {a.command(i, "devices"), siteDevices},
 		"cistern devices --node":    {a.command(other, "devices --node %s", name), devices},
-		"/devices?gateway=":         {a.webJSON(other, "/devices?gateway=%s", name), devices},
+		"/api/v1/devices?gateway=":  {a.webJSON(other, "/api/v1/devices?gateway=%s", name), devices},
 		"cistern partitions":        {a.command(i, "partitions"), partitions},
 		"cistern partitions --node": {a.command(other, "partitions --node %s", name), partitions},
 		"cistern drain":             {drain, drained},

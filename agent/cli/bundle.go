@@ -144,7 +144,7 @@ func servedPart(client *api.Client, path, name, content string) bundle.Part {
 }
 
 func logPart(client *api.Client) bundle.Part {
-	return servedPart(client, "/bundle/log.txt", "log.txt", "latest lines of the log since the start")
+	return servedPart(client, "/api/v1/bundle/log.txt", "log.txt", "latest lines of the log since the start")
 }
 
 func goroutinesPart(client *api.Client) bundle.Part {
@@ -158,7 +158,7 @@ func runningParts(client *api.Client, d *api.Document) (parts []bundle.Part) {
 	}
 	add("status.json", "state of the gateway", func(_ context.Context, w io.Writer) error { return writeJSON(w, d) })
 	for _, p := range commonParts {
-		parts = append(parts, servedPart(client, "/bundle/"+p.name, p.name, p.content))
+		parts = append(parts, servedPart(client, "/api/v1/bundle/"+p.name, p.name, p.content))
 	}
 	parts = append(parts, servedPart(client, "/metrics", "metrics.txt", "metrics"), logPart(client), goroutinesPart(client))
 	if d.Site == nil {

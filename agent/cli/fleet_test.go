@@ -133,7 +133,7 @@ func TestFleetWebUI(t *testing.T) {
 	browser := http.Client{Timeout: await.Limit, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: ca.Pool}}}
 	get := func(url, password string) (int, fleet.View) {
 		t.Helper()
-		r, err := http.NewRequest("GET", url+"/fleet", nil)
+		r, err := http.NewRequest("GET", url+"/api/v1/fleet", nil)
 		await.NoError(t, err)
 		r.SetBasicAuth("anna", password)
 		resp, err := browser.Do(r)
@@ -147,7 +147,7 @@ func TestFleetWebUI(t *testing.T) {
 
 	local := url(runFleet(t, "--brokers", address, "--serve", "127.0.0.1:0", "--hosts", "proxy.example"))
 	for host, want := range map[string]int{"proxy.example": http.StatusOK, "evil.example": http.StatusForbidden} {
-		for _, path := range []string{"/", "/fleet", "/metrics"} {
+		for _, path := range []string{"/", "/api/v1/fleet", "/metrics"} {
 			r := httptest.NewRequest("GET", local+path, nil)
 			r.Host, r.RequestURI = host, ""
 			resp, err := browser.Do(r)

@@ -106,7 +106,7 @@ func TestCommandsDistrustResponses(t *testing.T) {
 	defer l.Close()
 	go http.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
-		case "/upgrade":
+		case "/api/v1/upgrade":
 			http.Redirect(w, r, "/containers/create", http.StatusTemporaryRedirect)
 		case "/containers/create":
 			t.Error("the command has followed a redirect")

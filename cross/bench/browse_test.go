@@ -80,7 +80,7 @@ func BenchmarkPublishWhileBrowsing(b *testing.B) {
 // browse requests the topic tree, and the pages of a topic's whole history, until a request fails.
 func browse(ctx context.Context, address string) error {
 	for next := ""; ; {
-		for _, path := range []string{"/topics?depth=1", "/topics/messages?topic=plant/line-0/sensor-7&before=" + url.QueryEscape(next)} {
+		for _, path := range []string{"/api/v1/topics?depth=1", "/api/v1/topics/messages?topic=plant/line-0/sensor-7&before=" + url.QueryEscape(next)} {
 			r, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+path, nil)
 			if err != nil {
 				return err

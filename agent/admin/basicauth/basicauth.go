@@ -60,7 +60,7 @@ func NewUsers(v *users.Verifier, failureRate, failureBurst int) *Users {
 }
 
 // Check authenticates a request. It returns a context that is canceled when the user is removed or gets a new
-// password: responses such as /tail last for hours, and must not outlive the credentials that authorized
+// password: responses such as a tail last for hours, and must not outlive the credentials that authorized
 // them. The request's own context must end eventually.
 //
 // It returns ErrNoCredentials, ErrThrottled or auth.ErrBadCredentials. Any other error means that the

@@ -14,13 +14,17 @@ import (
 	"encoding/json"
 	"fmt"
 	"io/fs"
+	"maps"
 	"net/http"
+	"path"
+	"slices"
 	"strconv"
 	"sync"
 
 	"github.com/klauspost/compress/gzhttp"
 	"github.com/klauspost/compress/gzip"
 
+	"cistern/agent/api"
 	"cistern/agent/fleet"
 )
 
@@ -37,25 +41,40 @@ type Source interface {
 
 // Handler serves the web UI at /, and its data:
 //
-//	/fleet?site=                a fleet.View
-//	/fleet?site=&rows=&filter=  the same for display, limited to this many sites; see fleet.View.Shorten
-//	/fleet/history?site=        a fleet.History
+//	/api/v1/fleet?site=                a fleet.View
+//	/api/v1/fleet?site=&rows=&filter=  the same for display, limited to this many sites; see fleet.View.Shorten
+//	/api/v1/fleet/history?site=        a fleet.History
 func Handler(s Source) http.Handler {
 	mux := http.NewServeMux()
-	mux.Handle("GET /", static())
-	mux.HandleFunc("GET /fleet", func(w http.ResponseWriter, r *http.Request) {
+	mux.Handle("/", static())
+	for pattern, query := range queries {
+		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
+			if result, err := query(s, r); err != nil {
+				respond(w, http.StatusServiceUnavailable, api.ErrorResponse{Error: err.Error()})
+			} else {
+				respond(w, http.StatusOK, result)
+			}
+		})
+	}
+	return Wrap(mux)
+}
+
+// queries are the requests for data, by their pattern.
+var queries = map[string]func(Source, *http.Request) (any, error){
+	"GET /api/v1/fleet": func(s Source, r *http.Request) (any, error) {
 		v, err := s.View(r.Context(), r.FormValue("site"))
 		if rows, _ := strconv.Atoi(r.FormValue("rows")); rows > 0 {
 			v.Shorten(r.FormValue("filter"), rows)
 		}
-		respond(w, v, err)
-	})
-	mux.HandleFunc("GET /fleet/history", func(w http.ResponseWriter, r *http.Request) {
-		h, err := s.History(r.Context(), r.FormValue("site"))
-		respond(w, h, err)
-	})
-	return Wrap(mux)
+		return v, err
+	},
+	"GET /api/v1/fleet/history": func(s Source, r *http.Request) (any, error) {
+		return s.History(r.Context(), r.FormValue("site"))
+	},
 }
+
+// Patterns returns the http.ServeMux patterns of the data that [Handler] serves, in no particular order.
+func Patterns() []string { return slices.Collect(maps.Keys(queries)) }
 
 // Wrap adds compression and the web UI's security headers to the responses of h.
 func Wrap(h http.Handler) http.Handler { return compress(withPolicy(h)) }
@@ -93,6 +112,11 @@ func static() http.Handler {
 	}
 	server := http.FileServerFS(root)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
+		if _, err := fs.Stat(root, path.Join(".", r.URL.Path)); err != nil || !isRead {
+			respond(w, http.StatusNotFound, api.UnknownPath(r))
+			return
+		}
 		w.Header().Set("Cache-Control", "no-cache") // revalidate the ETag on every request
 		w.Header().Set("ETag", etag())
 		server.ServeHTTP(w, r)
@@ -102,11 +126,11 @@ func static() http.Handler {
 // etag returns the ETag that all files share.
 var etag = sync.OnceValue(func() string {
 	sum := sha256.New()
-	if err := fs.WalkDir(files, ".", func(path string, d fs.DirEntry, err error) error {
+	if err := fs.WalkDir(files, ".", func(name string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err
 		}
-		content, err := files.ReadFile(path)
+		content, err := files.ReadFile(name)
 		sum.Write(content)
 		return err
 	}); err != nil {
@@ -115,12 +139,9 @@ var etag = sync.OnceValue(func() string {
 	return fmt.Sprintf(`W/"%x"`, sum.Sum(nil)[:8])
 })
 
-// respond writes v as JSON, or the error.
-func respond(w http.ResponseWriter, v any, err error) {
+// respond writes v as JSON.
+func respond(w http.ResponseWriter, code int, v any) {
 	w.Header().Set("Content-Type", "application/json")
-	if err != nil {
-		w.WriteHeader(http.StatusServiceUnavailable)
-		v = map[string]string{"error": err.Error()}
-	}
+	w.WriteHeader(code)
 	_ = json.NewEncoder(w).Encode(v) // fails only if the client has disconnected
 }

@@ -73,12 +73,12 @@ func TestResponses(t *testing.T) {
 		code int
 		body string
 	}{
-		"/":                       {nil, 200, "<!doctype html>"},
-		"/nothing":                {nil, 404, ""},
-		"/fleet":                  {nil, 200, `"site":"plant `},
-		"/fleet?":                 {errors.New("no Kafka"), 503, `{"error":"no Kafka"}`},
-		"/fleet/history?site=abc": {nil, 200, `"times":[3]`},
-		"/fleet/history":          {errors.New("no Kafka"), 503, `{"error":"no Kafka"}`},
+		"/":                              {nil, 200, "<!doctype html>"},
+		"/nothing":                       {nil, 404, ""},
+		"/api/v1/fleet":                  {nil, 200, `"site":"plant `},
+		"/api/v1/fleet?":                 {errors.New("no Kafka"), 503, `{"error":"no Kafka"}`},
+		"/api/v1/fleet/history?site=abc": {nil, 200, `"times":[3]`},
+		"/api/v1/fleet/history":          {errors.New("no Kafka"), 503, `{"error":"no Kafka"}`},
 	} {
 		w := get(t, source{test.err}, path)
 		if w.Code != test.code || !strings.Contains(w.Body.String(), test.body) {
@@ -93,7 +93,7 @@ func TestResponses(t *testing.T) {
 }
 
 func TestLargeResponsesAreCompressed(t *testing.T) {
-	if w := get(t, source{}, "/fleet", "Accept-Encoding", "gzip, zstd"); w.Header().Get("Content-Encoding") != "gzip" || w.Body.Len() > 1000 {
+	if w := get(t, source{}, "/api/v1/fleet", "Accept-Encoding", "gzip, zstd"); w.Header().Get("Content-Encoding") != "gzip" || w.Body.Len() > 1000 {
 		t.Errorf("got %v and %d bytes, want gzip", w.Header(), w.Body.Len())
 	}
 }

@@ -88,7 +88,7 @@ func serveFleetUI(t *testing.T, upstream string) *fleetUI {
 
 func (p *fleetUI) view() (v fleet.View) {
 	p.Helper()
-	resp, err := http.Get(p.url + "/fleet")
+	resp, err := http.Get(p.url + "/api/v1/fleet")
 	must(p.T, err)
 	defer resp.Body.Close()
 	must(p.T, json.NewDecoder(resp.Body).Decode(&v))

@@ -9,7 +9,7 @@ const section = document.getElementById('login')
 const form = section.querySelector('form')
 const button = document.getElementById('account')
 
-// viewer is the server's response to /viewer: the user, and whether messages, devices and actions are allowed.
+// viewer is the server's response to /api/v1/viewer: the user, and whether messages, devices and actions are allowed.
 export let viewer = {}
 
 let checked = -Infinity // when viewer was updated

@@ -2,9 +2,9 @@
 
 const responseTimeout = 10_000 // milliseconds
 
-// address returns the URL of a path. If the page was opened with a user and a password in its URL, fetch rejects relative paths.
+// address returns the URL of a path of the admin API. If the page was opened with a user and a password in its URL, fetch rejects relative paths.
 export function address(path) {
-  return new URL(path, location.origin + location.pathname).href
+  return new URL(`api/v1/${path}`, location.origin + location.pathname).href
 }
 
 // headers are added to every request. They hold the credentials of the login form, which are never stored.
