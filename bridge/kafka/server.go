@@ -60,8 +60,7 @@ type Handler func(ctx context.Context, conn *ServerConn, req kmsg.Request, respo
 
 // Route describes a request type that a server supports.
 type Route struct {
-	// New returns an empty request. Identifying the request by kmsg.Key instead would link every kmsg message
-	// type into the binary.
+	// New returns an empty request: see [Factory].
 	New      func() kmsg.Request
 	Versions VersionRange
 	MaxBytes int // maximum request size; MaxRequestBytes if 0
@@ -75,6 +74,12 @@ type Route struct {
 	Memory *RequestMemory
 
 	Serve Handler
+}
+
+// Factory converts a constructor such as kmsg.NewPtrFetchRequest to a Route.New. kmsg.Fetch.Request has the
+// right type already, but would link every Kafka message into the binary.
+func Factory[R kmsg.Request](newRequest func() R) func() kmsg.Request {
+	return func() kmsg.Request { return newRequest() }
 }
 
 // Server serves Kafka requests. It handles ApiVersions itself and dispatches everything else to its routes.

@@ -257,7 +257,7 @@ type client struct {
 func route[R kmsg.Request](new func() R, min, max int16, maxElements int,
 	handle func(ctx context.Context, c *client, req R, respond func(kmsg.Response))) kafka.Route {
 	return kafka.Route{
-		New:         func() kmsg.Request { return new() },
+		New:         kafka.Factory(new),
 		Versions:    kafka.VersionRange{Min: min, Max: max},
 		MaxBytes:    maxAdminBytes,
 		MaxElements: maxElements,

@@ -13,15 +13,15 @@ const maxRequestBytes = 1 << 20
 // fields.
 func Routes() []kafka.Route {
 	return []kafka.Route{
-		{New: kmsg.JoinGroup.Request, Versions: kafka.VersionRange{Min: 0, Max: 7}, MaxBytes: 2 * MaxMetadataBytes, MaxElements: maxProtocols},
-		{New: kmsg.SyncGroup.Request, Versions: kafka.VersionRange{Min: 0, Max: 5}, MaxBytes: maxRequestBytes, MaxElements: MaxMembers},
-		{New: kmsg.Heartbeat.Request, Versions: kafka.VersionRange{Min: 0, Max: 4}},
-		{New: kmsg.LeaveGroup.Request, Versions: kafka.VersionRange{Min: 0, Max: 4}, MaxElements: MaxMembers},
-		{New: kmsg.OffsetCommit.Request, Versions: kafka.VersionRange{Min: 0, Max: 8}, MaxBytes: maxRequestBytes, MaxElements: 2 * MaxPartitions},
-		{New: kmsg.OffsetFetch.Request, Versions: kafka.VersionRange{Min: 0, Max: 7}, MaxElements: 2 * MaxPartitions},
-		{New: kmsg.OffsetDelete.Request, Versions: kafka.VersionRange{Min: 0, Max: 0}, MaxElements: 2 * MaxPartitions},
-		{New: kmsg.DescribeGroups.Request, Versions: kafka.VersionRange{Min: 0, Max: 5}, MaxElements: MaxGroups},
-		{New: kmsg.ListGroups.Request, Versions: kafka.VersionRange{Min: 0, Max: 4}},
-		{New: kmsg.DeleteGroups.Request, Versions: kafka.VersionRange{Min: 0, Max: 2}, MaxElements: MaxGroups},
+		{New: kafka.Factory(kmsg.NewPtrJoinGroupRequest), Versions: kafka.VersionRange{Min: 0, Max: 7}, MaxBytes: 2 * MaxMetadataBytes, MaxElements: maxProtocols},
+		{New: kafka.Factory(kmsg.NewPtrSyncGroupRequest), Versions: kafka.VersionRange{Min: 0, Max: 5}, MaxBytes: maxRequestBytes, MaxElements: MaxMembers},
+		{New: kafka.Factory(kmsg.NewPtrHeartbeatRequest), Versions: kafka.VersionRange{Min: 0, Max: 4}},
+		{New: kafka.Factory(kmsg.NewPtrLeaveGroupRequest), Versions: kafka.VersionRange{Min: 0, Max: 4}, MaxElements: MaxMembers},
+		{New: kafka.Factory(kmsg.NewPtrOffsetCommitRequest), Versions: kafka.VersionRange{Min: 0, Max: 8}, MaxBytes: maxRequestBytes, MaxElements: 2 * MaxPartitions},
+		{New: kafka.Factory(kmsg.NewPtrOffsetFetchRequest), Versions: kafka.VersionRange{Min: 0, Max: 7}, MaxElements: 2 * MaxPartitions},
+		{New: kafka.Factory(kmsg.NewPtrOffsetDeleteRequest), Versions: kafka.VersionRange{Min: 0, Max: 0}, MaxElements: 2 * MaxPartitions},
+		{New: kafka.Factory(kmsg.NewPtrDescribeGroupsRequest), Versions: kafka.VersionRange{Min: 0, Max: 5}, MaxElements: MaxGroups},
+		{New: kafka.Factory(kmsg.NewPtrListGroupsRequest), Versions: kafka.VersionRange{Min: 0, Max: 4}},
+		{New: kafka.Factory(kmsg.NewPtrDeleteGroupsRequest), Versions: kafka.VersionRange{Min: 0, Max: 2}, MaxElements: MaxGroups},
 	}
 }

@@ -41,14 +41,14 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 		Logger:          s.Logger,
 	})
 	k.Handle(kafka.Route{
-		New:         kmsg.Produce.Request,
+		New:         kafka.Factory(kmsg.NewPtrProduceRequest),
 		Versions:    versions[kmsg.Produce],
 		MaxBytes:    maxProduceFrame,
 		MaxElements: maxProduceElements,
 		Serve:       s.produce,
 	})
 	k.Handle(kafka.Route{
-		New:         kmsg.Fetch.Request,
+		New:         kafka.Factory(kmsg.NewPtrFetchRequest),
 		Versions:    versions[kmsg.Fetch],
 		MaxBytes:    maxFetchFrame,
 		MaxElements: maxFetchElements,
