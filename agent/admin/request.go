@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"reflect"
 	"strings"
 	"time"
 
@@ -41,12 +42,14 @@ func (s *Server) routeHandler(route *api.Route) http.HandlerFunc {
 // serveJSON decodes a request, passes it to the registered handler, and writes the response.
 func (s *Server) serveJSON(route *api.Route, w http.ResponseWriter, r *http.Request) {
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(api.RequestTimeout + api.WriteTimeout))
-	maxBytes := cmp.Or(route.MaxBytes, api.DefaultMaxRequestBytes)
-	request, err := route.Decode(func(into any) error { return readRequest(w, r, into, maxBytes) })
-	if err != nil && r.Method == http.MethodPost {
-		writeError(w, http.StatusBadRequest, fmt.Sprintf("bad request: %v", err))
-		return
+	into := reflect.New(route.Request)
+	if r.Method == http.MethodPost {
+		if err := readRequest(w, r, into.Interface(), cmp.Or(route.MaxBytes, api.DefaultMaxRequestBytes)); err != nil {
+			writeError(w, http.StatusBadRequest, fmt.Sprintf("bad request: %v", err))
+			return
+		}
 	}
+	request := into.Elem().Interface()
 	do, ok := s.handlers[route]
 	switch {
 	case !ok && route.Unavailable == nil:

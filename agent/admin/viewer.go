@@ -112,21 +112,28 @@ var (
 	act          = privilege{(*viewer).mayAct, "only a user whom the ACL allows to use all topics (topic readwrite #) may do this"}
 )
 
-// require rejects viewers that lack the privilege. A 401 has no WWW-Authenticate header, which would make the
-// browser show its own login dialog instead of the web UI's.
-func (p privilege) require(h http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		switch v, site := viewerOf(r), r.Header.Get("Sec-Fetch-Site"); {
-		case site == "cross-site" || site == "same-site": // another page can't read the response, but could keep the gateway busy
-			writeError(w, http.StatusForbidden, "this request came from another website")
-		case v == nil || p.isGranted(v):
-			h.ServeHTTP(w, r)
-		case v.rejection != nil:
-			writeError(w, basicauth.StatusOf(v.rejection), v.rejection.Error())
-		default:
-			writeError(w, http.StatusForbidden, p.denial)
-		}
-	})
+// require returns a handler that passes only the viewers with the privilege on to h.
+func (p privilege) require(h http.Handler) guarded { return guarded{p, h} }
+
+// guarded is a handler that needs a privilege.
+type guarded struct {
+	privilege
+	next http.Handler
+}
+
+// ServeHTTP implements http.Handler. A 401 has no WWW-Authenticate header, which would make the browser show
+// its own login dialog instead of the web UI's.
+func (g guarded) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	switch v, site := viewerOf(r), r.Header.Get("Sec-Fetch-Site"); {
+	case site == "cross-site" || site == "same-site": // another page can't read the response, but could keep the gateway busy
+		writeError(w, http.StatusForbidden, "this request came from another website")
+	case v == nil || g.isGranted(v):
+		g.next.ServeHTTP(w, r)
+	case v.rejection != nil:
+		writeError(w, basicauth.StatusOf(v.rejection), v.rejection.Error())
+	default:
+		writeError(w, http.StatusForbidden, g.denial)
+	}
 }
 
 // viewerResponse describes what a user of the web UI may see and do.

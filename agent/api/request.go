@@ -5,12 +5,13 @@ import (
 	"encoding/json"
 	"iter"
 	"maps"
+	"reflect"
 )
 
 // Route describes how an admin request is served. Every route is available on both the unix socket and the
 // site port.
 type Route struct {
-	Pattern string // method and path; a GET changes nothing and needs no operator key
+	Pattern string // method and path, which starts with BasePath; a GET changes nothing and needs no operator key
 	// Unavailable is the error returned by a gateway that has no handler for the request. If it is nil, the
 	// gateway responds with 404.
 	Unavailable     error
@@ -19,9 +20,9 @@ type Route struct {
 	MaxBytes        int64 // request size limit; 0 means DefaultMaxRequestBytes
 	Audit           Auditing
 
-	// Decode allocates a request, has read decode into it, and returns it, even after an error. Decode is nil
-	// for routes that stream their data instead of exchanging a single JSON value, such as ExportRoute.
-	Decode func(read func(into any) error) (request any, err error)
+	// Request and Response are the types of the JSON values. They are nil for routes that stream their data
+	// instead, such as ExportRoute.
+	Request, Response reflect.Type
 }
 
 // DefaultMaxRequestBytes limits the size of a JSON request, unless its Route sets a different limit.
@@ -54,7 +55,7 @@ func declare(r Route) *Route {
 	return &r
 }
 
-// Handler executes an admin request. request comes from Route.Decode, and response is sent as JSON.
+// Handler executes an admin request. request has the type Route.Request, and response is sent as JSON.
 type Handler func(ctx context.Context, request any) (response any, err error)
 
 // Registry accepts handlers for admin requests. admin.Server implements it.
@@ -69,11 +70,7 @@ type Endpoint[Request, Response any] struct{ route *Route }
 
 // endpoint declares an Endpoint.
 func endpoint[Request, Response any](r Route) Endpoint[Request, Response] {
-	r.Decode = func(read func(any) error) (any, error) {
-		var request Request
-		err := read(&request)
-		return request, err
-	}
+	r.Request, r.Response = reflect.TypeFor[Request](), reflect.TypeFor[Response]()
 	return Endpoint[Request, Response]{declare(r)}
 }
 

@@ -32,7 +32,7 @@ var (
 	CancelSiteConfig = action[configdata.Cancellation](Route{Pattern: "POST /api/v1/config/cancel", Unavailable: ErrNoSiteConfig})
 	// GetBackup returns the site's configuration and users, with their secrets.
 	GetBackup = endpoint[struct{}, *Backup](Route{Pattern: "POST /api/v1/backup", Unavailable: ErrNoSiteConfig})
-	// PrepareRestore is the same as GetBackup, but is used to compare the site with a backup. It has its own
+	// PrepareRestore returns the same as GetBackup, in order to compare the site with a backup. It has its own
 	// name so that the audit log shows the difference.
 	PrepareRestore = endpoint[struct{}, *Backup](Route{Pattern: "POST /api/v1/restore/prepare", Unavailable: ErrNoSiteConfig})
 )

@@ -1,11 +1,11 @@
 package api
 
 // Dismiss clears the warnings about records that were lost, or may have been lost or duplicated, and about devices
-// that have stopped: see Code.IsDismissible.
+// that have stopped. Code.IsDismissible selects them.
 var Dismiss = endpoint[DismissRequest, DismissResponse](Route{Pattern: "POST /api/v1/dismiss"})
 
-// DismissLocal is the part of Dismiss that each of the site's other gateways executes for the losses on its
-// own disk.
+// DismissLocal clears the warnings about losses on the gateway's own disk. Dismiss sends it to the site's
+// other gateways.
 var DismissLocal = endpoint[DismissRequest, DismissResponse](Route{Pattern: "POST /api/v1/dismiss/local", BetweenGateways: true})
 
 // DismissRequest is the request of Dismiss.

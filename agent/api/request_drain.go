@@ -25,7 +25,7 @@ const AllPartitions = -1
 // PauseRequest pauses or resumes the drain of partitions.
 type PauseRequest struct {
 	Stream    string `json:"stream"`          // "": every stream
-	Partition int32  `json:"partition"`       // or AllPartitions
+	Partition int32  `json:"partition"`       // or AllPartitions for all of them
 	On        bool   `json:"on"`              // true pauses, false resumes
 	Local     bool   `json:"local,omitempty"` // only the partitions that this gateway drains; otherwise it asks the other gateways of the site
 }
@@ -56,7 +56,7 @@ func (d DrainedAt) String() string {
 type SkipRequest struct {
 	Stream    string `json:"stream"`
 	Partition int32  `json:"partition"`
-	To        int64  `json:"to"`      // or SkipToEnd
+	To        int64  `json:"to"`      // an offset, or SkipToEnd for the high watermark
 	Reason    string `json:"reason"`  // for the log
 	DryRun    bool   `json:"dry_run"` // only report what the request would do
 }
@@ -76,7 +76,7 @@ type SkipResponse struct {
 // RetryRequest resends the dead-lettered records of partitions.
 type RetryRequest struct {
 	Stream    string `json:"stream"`          // "": every stream
-	Partition int32  `json:"partition"`       // or AllPartitions
+	Partition int32  `json:"partition"`       // or AllPartitions for all of them
 	Local     bool   `json:"local,omitempty"` // only this gateway's dead letters; otherwise it also asks the other gateways in the site
 }
 

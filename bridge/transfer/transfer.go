@@ -11,7 +11,7 @@ import (
 // Query selects the records to export.
 type Query struct {
 	Stream string `json:"stream"` // "" selects all streams
-	From   int64  `json:"from"`   // an offset, or export.Undrained
+	From   int64  `json:"from"`   // an offset, or -1 (export.Undrained) for the drain's cursor
 	To     int64  `json:"to"`     // exclusive end offset; 0 means the high watermark
 	Move   bool   `json:"move"`   // make the drain skip the exported records
 }
