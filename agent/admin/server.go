@@ -30,7 +30,7 @@ import (
 
 // These limits keep the server from taking much memory or time away from the journal.
 const (
-	maxHeaderBytes         = 32 << 10 // the cursors of /api/v1/topics/messages have an offset for each partition
+	maxHeaderBytes         = 32 << 10 // the cursors of a topic's history have an offset for each partition
 	idleTimeout            = 60 * time.Second
 	maxConnections         = 64 // per listener
 	maxRemotes             = 16 // connections through the site port; further ones wait in its listener

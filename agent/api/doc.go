@@ -10,6 +10,8 @@
 // gateway calls [Endpoint.Handle], and a client calls [Endpoint.Send]. The server records every request that
 // changes state in the audit log.
 //
+// docs/reference/openapi.yaml is generated from these declarations, their types and their doc comments.
+//
 // # Imports
 //
 // This package links no server and no engine; a test in cross/lint lists its allowed imports. Where the

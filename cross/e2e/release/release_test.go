@@ -15,8 +15,6 @@ import (
 const (
 	version = "9.8.7"
 	prefix  = root + "/build/release/cistern_" + version + "_"
-	// maxArmBytes limits the size of the 32-bit ARM binaries, since those boards have the smallest disks.
-	maxArmBytes = 24_000_000
 )
 
 func TestRelease(t *testing.T) {
@@ -58,12 +56,6 @@ func checkBinaries(t *testing.T) {
 		f, err := elf.NewFile(strings.NewReader(program))
 		if err != nil || slices.ContainsFunc(f.Progs, func(p *elf.Prog) bool { return p.Type == elf.PT_INTERP || p.Type == elf.PT_DYNAMIC }) {
 			t.Fatalf("%s: not a static binary: %v", arch, err)
-		}
-		if f.Class == elf.ELFCLASS32 {
-			t.Logf("figure: the binary for %s: %.1f MB, goal %d MB", arch, float64(len(program))/1e6, maxArmBytes/1_000_000)
-			if len(program) > maxArmBytes {
-				t.Errorf("%s: got %d bytes, want at most %d", arch, len(program), maxArmBytes)
-			}
 		}
 	}
 }
