@@ -43,5 +43,6 @@ contents:
   - {src: docs/guides/*.md, dst: /usr/share/doc/cistern/docs/guides/, file_info: *text}
   - {src: docs/recipes/*.md, dst: /usr/share/doc/cistern/docs/recipes/, file_info: *text}
   - {src: docs/reference/*.md, dst: /usr/share/doc/cistern/docs/reference/, file_info: *text}
+  - {src: docs/reference/openapi.yaml, dst: /usr/share/doc/cistern/docs/reference/openapi.yaml, file_info: *text}
   - {src: agent/config/sample.toml, dst: /usr/share/doc/cistern/examples/cistern.toml, file_info: *text}
   - {src: cross/packaging/deb/gpio.conf, dst: /usr/share/doc/cistern/examples/, file_info: *text}
