@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
+	"net/url"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -25,6 +26,7 @@ import (
 	"github.com/getkin/kin-openapi/routers/legacy"
 	"go.yaml.in/yaml/v3"
 
+	"cistern/agent/admin/topics"
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/config/configdata"
@@ -209,8 +211,14 @@ func exerciseWebUI(t *testing.T, c *contract) {
 	a.publish(t, 0, "plant/press", `{"bar":2.5}`)
 	client := c.client(t, "tcp", a.status.Addr().String())
 	const history = "/api/v1/topics/messages?topic=plant/press"
-	get(t, client, "/api/v1/viewer", "/api/v1/topics?search=press&depth=2&expand=plant&collapse=other", history+"&after=&before=", history+"&since=1h&until=2100-01-01T00:00:00Z",
-		"/api/v1/fleet", "/api/v1/fleet?rows=1&filter=&site="+a.config.Gateway.Site, "/api/v1/fleet/history?site="+a.config.Gateway.Site)
+	var text bytes.Buffer
+	var page topics.History
+	await.NoError(t, client.Copy(await.Context(t), history, &text))
+	await.NoError(t, json.Unmarshal(text.Bytes(), &page))
+	cursor, site := url.QueryEscape(page.End), a.config.Gateway.Site
+	get(t, client, history+"&after="+cursor, history+"&before="+cursor, history+"&since=1h&until=2100-01-01T00:00:00Z",
+		"/api/v1/viewer", "/api/v1/topics?search=press&depth=2&expand=plant&collapse=other",
+		"/api/v1/fleet", "/api/v1/fleet?rows=1&filter="+site+"&site="+site, "/api/v1/fleet/history?site="+site)
 	expectErrors(t, client, "GET /api/v1/topics?depth=deep", "GET /api/v1/topics/messages", "GET /api/v1/tail?stream="+metadata.AuditStream)
 
 	passwords := newPasswordFile(t)
