@@ -67,7 +67,7 @@ lint: ## golangci-lint, including formatting
 	set -e; for module in $(MODULES); do (cd $$module && $(GOLANGCI_LINT) run); done
 
 docs: ## regenerate the pages in docs/reference that come from the source, and the alert rules
-	$(GO) test -count=1 -run '^Test(OptionsDoc|CLIDoc|WarningsDoc|MetricsDoc|WarningRules)$$' ./agent/config ./agent/cli ./agent/api ./agent -update
+	$(GO) test -count=1 -run '^Test(OptionsDoc|CLIDoc|WarningsDoc|MetricsDoc|WarningRules|OpenAPIDoc)$$' ./agent/admin ./agent/config ./agent/cli ./agent/api ./agent -update
 
 verify: ## the release gate: all checks, or CHECKS='site kafka' (root, Debian; installs what it needs)
 	@.ci/run verify $(CHECKS)

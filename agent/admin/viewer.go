@@ -112,21 +112,37 @@ var (
 	act          = privilege{(*viewer).mayAct, "only a user whom the ACL allows to use all topics (topic readwrite #) may do this"}
 )
 
-// require rejects viewers that lack the privilege. A 401 has no WWW-Authenticate header, which would make the
-// browser show its own login dialog instead of the web UI's.
-func (p privilege) require(h http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		switch v, site := viewerOf(r), r.Header.Get("Sec-Fetch-Site"); {
-		case site == "cross-site" || site == "same-site": // another page can't read the response, but could keep the gateway busy
-			writeError(w, http.StatusForbidden, "this request came from another website")
-		case v == nil || p.isGranted(v):
-			h.ServeHTTP(w, r)
-		case v.rejection != nil:
-			writeError(w, basicauth.StatusOf(v.rejection), v.rejection.Error())
-		default:
-			writeError(w, http.StatusForbidden, p.denial)
-		}
-	})
+// require returns a handler that passes only the viewers with the privilege on to h.
+func (p privilege) require(h http.Handler) guarded { return guarded{p, h} }
+
+// guarded is a handler that needs a privilege.
+type guarded struct {
+	privilege
+	next http.Handler
+}
+
+// ServeHTTP implements http.Handler. A 401 has no WWW-Authenticate header, which would make the browser show
+// its own login dialog instead of the web UI's.
+func (g guarded) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	switch v, site := viewerOf(r), r.Header.Get("Sec-Fetch-Site"); {
+	case site == "cross-site" || site == "same-site": // another page can't read the response, but could keep the gateway busy
+		writeError(w, http.StatusForbidden, "this request came from another website")
+	case v == nil || g.isGranted(v):
+		g.next.ServeHTTP(w, r)
+	case v.rejection != nil:
+		writeError(w, basicauth.StatusOf(v.rejection), v.rejection.Error())
+	default:
+		writeError(w, http.StatusForbidden, g.denial)
+	}
+}
+
+// viewerResponse describes what a user of the web UI may see and do.
+type viewerResponse struct {
+	User         string `json:"user"`           // "" without a login
+	HasLoginForm bool   `json:"has_login_form"` // false if the browser has asked for the password
+	Messages     bool   `json:"messages"`       // may read the messages that the ACL allows
+	Devices      bool   `json:"devices"`        // may see client IDs and user names
+	Actions      bool   `json:"actions"`        // may pause and resume the drain
 }
 
 // describeViewer tells the web UI what to offer. It rejects wrong credentials, so it also serves to log in.
@@ -137,12 +153,6 @@ func describeViewer(clients audience) http.HandlerFunc {
 			writeError(w, basicauth.StatusOf(v.rejection), v.rejection.Error())
 			return
 		}
-		writeJSON(w, http.StatusOK, struct {
-			User         string `json:"user"`
-			HasLoginForm bool   `json:"has_login_form"` // false if the browser has asked for the password
-			Messages     bool   `json:"messages"`
-			Devices      bool   `json:"devices"`
-			Actions      bool   `json:"actions"`
-		}{v.user, clients == loopback, v.rejection == nil, v.maySeeDevices(), v.mayAct()})
+		writeJSON(w, http.StatusOK, viewerResponse{v.user, clients == loopback, v.rejection == nil, v.maySeeDevices(), v.mayAct()})
 	}
 }

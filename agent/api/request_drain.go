@@ -9,11 +9,11 @@ import (
 var (
 	// PauseDrain pauses or resumes the drain of partitions, including those that other gateways in the site
 	// drain.
-	PauseDrain = endpoint[PauseRequest, PauseResponse](Route{Pattern: "POST /drain/pause", Unavailable: ErrNoUplink, BetweenGateways: true, FromWebUI: true})
+	PauseDrain = endpoint[PauseRequest, PauseResponse](Route{Pattern: "POST /api/v1/drain/pause", Unavailable: ErrNoUplink, BetweenGateways: true, FromWebUI: true})
 	// SkipDrain makes the drain of a partition skip records.
-	SkipDrain = endpoint[SkipRequest, SkipResponse](Route{Pattern: "POST /drain/skip", Unavailable: ErrNoUplink})
+	SkipDrain = endpoint[SkipRequest, SkipResponse](Route{Pattern: "POST /api/v1/drain/skip", Unavailable: ErrNoUplink})
 	// RetryDrain sends dead-lettered records upstream again.
-	RetryDrain = endpoint[RetryRequest, RetryResponse](Route{Pattern: "POST /drain/retry", Unavailable: ErrNoUplink, BetweenGateways: true})
+	RetryDrain = endpoint[RetryRequest, RetryResponse](Route{Pattern: "POST /api/v1/drain/retry", Unavailable: ErrNoUplink, BetweenGateways: true})
 )
 
 // ErrNoUplink is returned for a drain request if the gateway has no uplink.
@@ -25,7 +25,7 @@ const AllPartitions = -1
 // PauseRequest pauses or resumes the drain of partitions.
 type PauseRequest struct {
 	Stream    string `json:"stream"`          // "": every stream
-	Partition int32  `json:"partition"`       // or AllPartitions
+	Partition int32  `json:"partition"`       // or AllPartitions for all of them
 	On        bool   `json:"on"`              // true pauses, false resumes
 	Local     bool   `json:"local,omitempty"` // only the partitions that this gateway drains; otherwise it asks the other gateways of the site
 }
@@ -56,10 +56,9 @@ func (d DrainedAt) String() string {
 type SkipRequest struct {
 	Stream    string `json:"stream"`
 	Partition int32  `json:"partition"`
-	To        int64  `json:"to"`                 // or SkipToEnd
-	Reason    string `json:"reason"`             // for the log
-	DryRun    bool   `json:"dry_run"`            // only report what the request would do
-	Exported  bool   `json:"exported,omitempty"` // ignored; older versions of the CLI send it
+	To        int64  `json:"to"`      // an offset, or SkipToEnd for the high watermark
+	Reason    string `json:"reason"`  // for the log
+	DryRun    bool   `json:"dry_run"` // only report what the request would do
 }
 
 // SkipToEnd stands for the high watermark at the time of the request.
@@ -77,7 +76,7 @@ type SkipResponse struct {
 // RetryRequest resends the dead-lettered records of partitions.
 type RetryRequest struct {
 	Stream    string `json:"stream"`          // "": every stream
-	Partition int32  `json:"partition"`       // or AllPartitions
+	Partition int32  `json:"partition"`       // or AllPartitions for all of them
 	Local     bool   `json:"local,omitempty"` // only this gateway's dead letters; otherwise it also asks the other gateways in the site
 }
 
