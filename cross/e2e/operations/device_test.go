@@ -20,6 +20,16 @@ type device struct {
 // operation.
 const publishInterval = 4 * time.Millisecond
 
+// trickleInterval is added to publishInterval while the walk only waits for a site's timers. The full rate would cost most of the
+// test's CPU time, and there is no operation for the records to overlap with.
+const trickleInterval = 50 * time.Millisecond
+
+// trickle slows the devices down until resume is called.
+func (w *walk) trickle() (resume func()) {
+	w.isTrickling.Store(true)
+	return func() { w.isTrickling.Store(false) }
+}
+
 // startDevice starts a device, which keeps trying to connect until its gateway responds.
 func startDevice(g *gateway) *device {
 	ctx, cancel := context.WithCancel(context.Background())
@@ -28,6 +38,9 @@ func startDevice(g *gateway) *device {
 	publisher := &rig.Device{
 		ClientID: topic, Brokers: []string{g.address}, Ledger: g.w.ledger, Interval: publishInterval,
 		Message: func(number func(string) int64) (string, int64, []byte) {
+			if g.w.isTrickling.Load() {
+				time.Sleep(trickleInterval)
+			}
 			seq := number(topic)
 			return topic, seq, payload(topic, seq)
 		},

@@ -49,6 +49,7 @@ func (w *walk) checkLiveness(t *testing.T, n int) error {
 
 // awaitRedundancy acts on warnings until a site has recovered from the earlier steps.
 func (w *walk) awaitRedundancy(ctx context.Context, members []*gateway) error {
+	defer w.trickle()()
 	warnings := time.NewTicker(warningInterval)
 	defer warnings.Stop()
 	for {
@@ -105,6 +106,7 @@ func (g *gateway) checkRedundancy(ctx context.Context) error {
 
 // awaitService starts gateways, and waits until a new record of each one is acknowledged and upstream.
 func (w *walk) awaitService(ctx context.Context, gateways []*gateway) error {
+	defer w.trickle()()
 	first := map[string]int64{}
 	for _, g := range gateways {
 		first[g.topic()] = w.ledger.Next(g.topic())

@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"cistern/cross/internal/guarantees"
 	"cistern/cross/internal/rig"
@@ -30,6 +31,8 @@ type walk struct {
 	backup    string         // directory holding the upstream's backup, or ""
 	upstreams int            // number of times the upstream was replaced
 	keys      map[string]int // number of key changes by site
+
+	isTrickling atomic.Bool // see trickle
 
 	oracle
 	seenAtUpstream records // at the current upstream, now or earlier

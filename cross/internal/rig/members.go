@@ -238,7 +238,7 @@ func incarnationOf(d *api.Document) (incarnation, bool) {
 // running.
 func (g *Gateway) AwaitStatus(ctx context.Context, wanted func(*api.Document) bool) error {
 	var last *api.Document
-	for g.Running() {
+	for start := time.Now(); g.Running(); {
 		if d, err := g.Status(ctx); err == nil {
 			last = d
 			if wanted(d) {
@@ -248,10 +248,16 @@ func (g *Gateway) AwaitStatus(ctx context.Context, wanted func(*api.Document) bo
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("%w; last status: %s\n%s", ctx.Err(), summary(last), g.process.Output())
-		case <-time.After(10 * time.Millisecond):
+		case <-time.After(pollDelay(start)):
 		}
 	}
 	return nil
+}
+
+// pollDelay returns the time until the next status request of a wait that began at start. A status costs the gateway about a
+// millisecond, so long waits poll less often. They notice their event at most 5 % late.
+func pollDelay(start time.Time) time.Duration {
+	return min(max(time.Since(start)/20, 10*time.Millisecond), 250*time.Millisecond)
 }
 
 // Running reports whether the gateway has been started and has not exited.
