@@ -14,7 +14,8 @@ const (
 	anonymousMemory = iota
 	heap
 	goroutines
-	descriptors
+	sockets
+	files
 	disk
 	storedReadings
 	resourceCount
@@ -26,11 +27,12 @@ var resources = [resourceCount]struct {
 	noise float64
 }{
 	anonymousMemory: {"anonymous MiB", 4},
-	heap:            {"heap MiB", 2},
+	heap:            {"heap MiB", 4}, // includes garbage
 	goroutines:      {"goroutines", 10},
-	descriptors:     {"descriptors", 8},
-	disk:            {"disk MiB", 16},
-	storedReadings:  {"stored readings", 10_000},
+	sockets:         {"sockets", 8},
+	files:           {"other descriptors", 24},   // a segment stays open until it is freed, and many are freed at once
+	disk:            {"disk MiB", 16},            // four segments
+	storedReadings:  {"stored readings", 60_000}, // retention waits for the drain's position, which is saved at least every 10 minutes
 }
 
 // usage is one gateway's use of each resource.

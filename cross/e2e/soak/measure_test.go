@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"cistern/gossip/metadata"
 )
@@ -15,13 +16,11 @@ import (
 func (s *site) measure() (all []usage) {
 	for _, g := range s.Gateways {
 		d := s.status(g)
-		files, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", g.Process().PID()))
-		must(s.t, err)
 		var u usage
 		u[anonymousMemory] = float64(d.Process.AnonymousBytes) / mebibyte
 		u[heap] = float64(d.Process.HeapBytes) / mebibyte
 		u[goroutines] = float64(d.Process.Goroutines)
-		u[descriptors] = float64(len(files))
+		u[sockets], u[files] = s.countDescriptors(g.Process().PID())
 		u[disk] = float64(sizeOfDir(g.Data)) / mebibyte
 		for _, stream := range d.Streams {
 			for _, p := range stream.Partitions {
@@ -33,6 +32,23 @@ func (s *site) measure() (all []usage) {
 		all = append(all, u)
 	}
 	return all
+}
+
+func (s *site) countDescriptors(pid int) (sockets, others float64) {
+	dir := fmt.Sprintf("/proc/%d/fd", pid)
+	entries, err := os.ReadDir(dir)
+	must(s.t, err)
+	for _, entry := range entries {
+		target, err := os.Readlink(filepath.Join(dir, entry.Name()))
+		switch {
+		case err != nil: // it was closed meanwhile
+		case strings.HasPrefix(target, "socket:"):
+			sockets++
+		default:
+			others++
+		}
+	}
+	return sockets, others
 }
 
 const mebibyte = 1 << 20

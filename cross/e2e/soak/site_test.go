@@ -105,7 +105,7 @@ func (s *site) start(g *rig.Gateway) {
 func (s *site) close() {
 	for _, g := range s.Gateways {
 		if s.t.Failed() && g.Process() != nil {
-			s.t.Logf("the last output of %s:\n%s", g.Name, lastLines(g.Process().Output(), 60))
+			s.t.Logf("the last output of %s:\n%s", g.Name, lastLines(g.Process().Output(), 30))
 		}
 	}
 	s.Close()

@@ -19,7 +19,7 @@ var (
 )
 
 // minDuration gives retention and repacking the time to settle, and leaves enough rounds to see a trend.
-const minDuration = 15 * time.Minute
+const minDuration = 20 * time.Minute
 
 // calm is how long a round runs without a failure before it is measured.
 const calm = 10 * time.Second

@@ -279,12 +279,13 @@ func (w *workload) checkReceipts() {
 	})
 	var wrong []string
 	for number := range w.commands {
-		if receipts := final[strconv.Itoa(number)]; len(receipts) != 1 || receipts[0].State != downlink.Delivered {
+		receipts := final[strconv.Itoa(number)] // a receipt may repeat: see docs/guides/commands.md
+		if len(receipts) == 0 || slices.ContainsFunc(receipts, func(r downlink.Receipt) bool { return r.State != downlink.Delivered }) {
 			wrong = append(wrong, fmt.Sprintf("command %d has the final receipts %+v", number, receipts))
 		}
 	}
 	if len(wrong) > 0 {
-		w.t.Errorf("%d of %d commands lack a single receipt that says delivered. For example, %s", len(wrong), w.commands, wrong[0])
+		w.t.Errorf("%d of %d commands are not reported as delivered. For example, %s", len(wrong), w.commands, wrong[0])
 	}
 }
 
