@@ -32,7 +32,7 @@ var resources = [resourceCount]struct {
 	sockets:         {"sockets", 8},
 	files:           {"other descriptors", 24},   // a segment stays open until it is freed, and many are freed at once
 	disk:            {"disk MiB", 16},            // four segments
-	storedReadings:  {"stored readings", 60_000}, // retention waits for the drain's position, which is saved at least every 10 minutes
+	storedReadings:  {"stored readings", 60_000}, // 10 minutes of them: segments are freed in bursts
 }
 
 // usage is one gateway's use of each resource.
