@@ -273,3 +273,31 @@ func TestMostComplete(t *testing.T) {
 		}
 	}
 }
+
+// A replica is being moved while another is out of sync. The departing replica fails just after the new one
+// has caught up, and the new one fails next. They are the only two with all acknowledged records.
+func TestDepartingReplicaStaysEligible(t *testing.T) {
+	s := newThreeNodeSite(t) // min_insync 2
+	s.start("d")
+	s.do(s.alter(s0, 1))
+	s.fence(3)
+	d := &decider{img: s.img, policy: DefaultPolicy()}
+	d.reassign(s0, s.img.Partition(s0), []metadata.NodeID{4, 2, 3})
+	s.do(d.changes[0])
+	s.do(s.alter(s0, 1, 4))
+	s.fence(1)
+	s.want(s0, "4/1 [4 2 3 1] [4]")
+	s.wantELR(s0, 1)
+
+	s.fence(4)
+	s.start("a")
+	s.start("c")
+	s.decide(time.Minute, 4)
+	s.wantAvailable("without the new replica")
+
+	s.start("d")
+	s.catchUp()
+	if p := s.img.Partition(s0); p.IsReplica(1) || p.AwaitMinInsync {
+		t.Errorf("got %+v, want the reassignment to be complete", p)
+	}
+}

@@ -34,16 +34,21 @@ func (d *draft) withLeader(p metadata.PartitionState) metadata.PartitionState {
 	return p
 }
 
-// completeReassignment completes p's reassignment once all new replicas are in sync. Enough of the remaining
-// replicas must be in sync too: MinInsync, or as many as are in sync now if that is fewer.
+// completeReassignment completes p's reassignment once all new replicas are in sync, and MinInsync of the
+// remaining replicas are. Until then a departing replica may be one of only MinInsync that have all
+// acknowledged records, even after it has left the ISR.
 func completeReassignment(c metadata.StreamConfig, p metadata.PartitionState) metadata.PartitionState {
 	if len(p.Adding)+len(p.Removing) == 0 || len(without(p.Adding, p.ISR...)) > 0 {
 		return p
 	}
 	final, stay := finalReplicas(&p), without(p.ISR, p.Removing...)
-	if need := min(len(p.ISR), MinInsync(c, max(len(final), p.Settled())), len(final)); len(stay) == 0 || len(stay) < need {
+	need := min(MinInsync(c, max(len(final), p.Settled())), len(final))
+	if !p.AwaitMinInsync { // no replica departs, or an earlier version began the reassignment
+		need = min(need, len(p.ISR))
+	}
+	if len(stay) == 0 || len(stay) < need {
 		return p
 	}
-	p.Replicas, p.ISR, p.Adding, p.Removing = final, stay, nil, nil
+	p.Replicas, p.ISR, p.Adding, p.Removing, p.AwaitMinInsync = final, stay, nil, nil, false
 	return p
 }

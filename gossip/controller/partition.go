@@ -82,6 +82,7 @@ func (d *draft) reassign(r *metadata.Reassign) metadata.Result {
 	}
 	next.Replicas = slices.Concat(r.Replicas, next.Removing)
 	next.Adding = without(r.Replicas, origin...)
+	next.AwaitMinInsync = r.AwaitMinInsync && len(next.Removing) > 0
 	d.put(r.Partition, next, false)
 	return d.withPartition(r.Partition, metadata.Result{})
 }

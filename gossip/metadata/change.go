@@ -180,6 +180,10 @@ type Reassign struct {
 	Partition      PartitionID
 	PartitionEpoch int32
 	Replicas       []NodeID
+	// AwaitMinInsync keeps the departing replicas until min_insync of the others are in sync, even if the ISR
+	// has shrunk below that. Gateways always set it. It exists because changes in raft logs from earlier
+	// versions lack it, and must replay as they did then.
+	AwaitMinInsync bool `msgpack:",omitempty"`
 }
 
 // PutDrain stores how far a partition has been drained. It is rejected unless LeaderEpoch and Epoch are

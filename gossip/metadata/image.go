@@ -98,6 +98,8 @@ type PartitionState struct {
 	// Adding lists the replicas that a reassignment is adding. Removing lists those that will be removed once
 	// all of Adding are in sync. Both are subsets of Replicas.
 	Adding, Removing []NodeID
+	// AwaitMinInsync is [Reassign.AwaitMinInsync] of the reassignment in progress.
+	AwaitMinInsync bool `msgpack:",omitempty"`
 	// Unclean counts the unclean elections, which operators request.
 	Unclean int32
 	// UncleanEpoch is the leader epoch that began with the last unclean election. A replica whose log ends in
