@@ -446,3 +446,59 @@ func TestStateLimits(t *testing.T) {
 		t.Errorf("a long key: %v, want errStateLimits", err)
 	}
 }
+
+// failSync fails the sync of one commit. With isFirst, that is the first commit of a segment.
+func failSync(t *testing.T, f *vfstest.Faulty, g *Log, isFirst bool) {
+	t.Helper()
+	f.Inject(vfstest.Rule{Op: vfstest.OpSync, Path: "*.seg", Fail: 1})
+	if err := appendValue(g.store, g, t, "rejected"); !errors.Is(err, ErrFailed) {
+		t.Fatalf("append while a sync fails: %v, want ErrFailed", err)
+	}
+	if isFirst {
+		g.lane.repair()
+		failSync(t, f, g, false)
+	}
+}
+
+// wantNoLoss checks that no power cut makes the store lose the acknowledged values of stream "a", or report a loss.
+func wantNoLoss(t *testing.T, disk *vfstest.PowerCut, acked ...string) {
+	t.Helper()
+	for seed := range uint64(20) {
+		s := openStore(t, crashConfig(disk.Crash(seed, vfstest.Tear{Unsynced: vfstest.Mixed})))
+		defer s.Close()
+		if unclean := s.Unclean(); len(unclean) > 0 {
+			t.Fatalf("seed %d: %v are unclean, want none; damage: %v", seed, unclean, s.Damage())
+		}
+		got := slices.DeleteFunc(readValues(t, s.Log(pid(0)), 0), func(v string) bool { return v == "rejected" })
+		if !slices.Equal(got, acked) {
+			t.Fatalf("seed %d: read %v, want %v", seed, got, acked)
+		}
+	}
+}
+
+// The store is closed right after a failed sync. The commit may or may not be on the device, and neither is a
+// loss. If the next process starts without a reboot, the commit may be only in the page cache, which no sync
+// will write.
+func TestStopAfterFailedSync(t *testing.T) {
+	for _, c := range []struct{ isFirst, isRepaired bool }{{false, false}, {false, true}, {true, false}, {true, true}} {
+		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
+			s, f, g := faultyStore(t)
+			disk := f.FS.(*vfstest.PowerCut)
+			mustAppend(t, g, "before")
+			await.NoError(t, s.SaveState()) // so that Close has nothing to commit
+			failSync(t, f, g, c.isFirst)
+			if c.isRepaired {
+				g.lane.repair()
+			}
+			await.NoError(t, s.Close())
+			t.Run("power cut", func(t *testing.T) { wantNoLoss(t, disk, "before") })
+
+			t.Run("restart, then power cut", func(t *testing.T) {
+				s := openStore(t, crashConfig(disk))
+				defer s.Close()
+				mustAppend(t, s.Log(pid(0)), "after")
+				wantNoLoss(t, disk, "before", "after")
+			})
+		})
+	}
+}

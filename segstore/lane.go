@@ -71,6 +71,7 @@ type lane struct {
 	// Any goroutine may read these without a lock.
 	full          [forState]atomic.Bool         // indexed by space class; see isFullFor
 	failed        atomic.Bool                   // mirrors failure != nil
+	inDoubt       atomic.Bool                   // the last commit failed, so the next Open may or may not find it
 	failureReason atomic.Pointer[string]        // reason for the most recent failure
 	damaged       atomic.Bool                   // the disk lost commits in this lane; see Store.Unclean
 	syncedSeq     atomic.Uint64                 // sequence number of the last synced commit
@@ -370,6 +371,7 @@ func (l *lane) write() (stateKeys []string, err error) {
 	l.pos += int64(len(data))
 	l.store.activeRemaining.Store(int64(l.header.SizeBytes) - l.pos)
 	l.syncedSeq.Store(l.seq)
+	l.inDoubt.Store(false) // this commit has reused the failed one's sequence number
 	l.seq++
 	return stateKeys, nil
 }
@@ -419,6 +421,7 @@ func (l *lane) markFailed(cause error) {
 	reason := fmt.Sprintf("%s: %v", slotName(l.slot), cause)
 	l.failureReason.Store(&reason)
 	l.failed.Store(true)
+	l.inDoubt.Store(true)
 	l.store.stats.failures.Add(1)
 	l.store.log.Error("journal failed: nothing is acknowledged until its tail has been read back from the device",
 		"lane", l.name(), "segment", l.header.ID, "position", l.pos, "reason", cause)

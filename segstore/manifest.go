@@ -29,7 +29,7 @@ type manifest struct {
 	Store   segment.StoreID
 	Starts  uint64   // number of times the store has been opened
 	Commits []uint64 // last commit on disk, by lane
-	Clean   bool     // the store was closed after these commits
+	Clean   bool     // the store was closed after these commits, and the journal has no others
 	Logs    []logEnd
 
 	// Repacking deletes slots, so slot numbers have gaps. Both fields are zero in format 1.
@@ -137,26 +137,26 @@ func (s *Store) readManifest() (w *manifest, err error) {
 // maxManifest is an upper bound on the size of a manifest, in bytes.
 const maxManifest = MaxPartitions * 512
 
-// writeManifest writes the end offset of every log and the last commit of each lane. clean is set when the
+// writeManifest writes the end offset of every log and the last commit of each lane. isLast is set when the
 // store is being closed.
-func (s *Store) writeManifest(clean bool) error {
+func (s *Store) writeManifest(isLast bool) error {
 	s.manifestMu.Lock()
 	defer s.manifestMu.Unlock()
-	if !clean && s.closing.Load() {
+	if !isLast && s.closing.Load() {
 		return nil
 	}
 	s.manifestNumber++
 	s.bytesAtManifest = s.stats.bytesWritten.Load()
+	// After a failed commit it is unknown where the logs end on disk, just as after a crash.
+	clean := isLast && !slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.inDoubt.Load() })
 	w := manifest{Version: Format, Writer: s.writer, Number: s.manifestNumber, Store: s.id, Starts: s.incarnation, Clean: clean}
 	w.Slots, w.NextSlot = s.pool.slotFiles()
 	s.mu.RLock()
 	w.Logs = slices.Clone(s.lostLogs)
 	s.mu.RUnlock()
 	for _, g := range s.Logs() {
-		if !g.lane.failed.Load() { // after a failed commit, the log's end on disk is unknown
-			id := g.Partition()
-			w.Logs = append(w.Logs, logEnd{Ref: g.ref, Stream: id.Stream, Partition: id.Partition, End: g.EndOffset()})
-		}
+		id := g.Partition()
+		w.Logs = append(w.Logs, logEnd{Ref: g.ref, Stream: id.Stream, Partition: id.Partition, End: g.EndOffset()})
 	}
 	for _, l := range s.lanes { // after the logs, so that these commits include all records counted above
 		w.Commits = append(w.Commits, l.syncedSeq.Load())

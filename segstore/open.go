@@ -433,7 +433,15 @@ func (s *Store) readSlotHead(f *slotInfo, file vfs.File) error {
 		f.damaged = fmt.Errorf("the file has only %d bytes", f.size)
 		return nil
 	}
-	if footer, err := readFooter(file, f.size, false); err == nil {
+	footer, err := readFooter(file, f.size, false)
+	followsCrash := s.manifest != nil && !s.manifest.Clean // an Inspector lists the slots without a manifest
+	if err != nil && followsCrash {
+		// If the previous process saw a sync fail, the page cache may hold a commit that will never reach the
+		// device. Not every kernel has fadvise, and that is no reason not to start.
+		_ = file.DropCache()
+		footer, err = readFooter(file, f.size, false)
+	}
+	if err == nil {
 		f.id, f.first, f.last, f.age, f.lane, f.sealed = footer.SegmentID, footer.FirstSeq, footer.LastSeq, footer.AgeMillis, footer.Lane, true
 		f.logs = summarize(footer.Index)
 		return nil
