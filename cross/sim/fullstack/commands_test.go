@@ -413,7 +413,9 @@ func (s *site) commandReorderException(d *subscriber, i int, newer delivery) gua
 	predatesSubscription := isOtherConnection && !d.hasSession && m.from.Before(x.connectedAt)
 	fromOlderSession := isOtherConnection && d.hasSession && newer.hasSubscribed
 	switch {
-	case fromOlderSession && m.local && m.from.Before(newer.connectedAt):
+	case fromOlderSession && m.from.Before(newer.connectedAt):
+		// The newer message went to a second session, which the site has discarded. Nothing else records that
+		// delivery, so the first session delivers what it holds, commands as well as local messages.
 		return guarantees.SessionStale
 	case predatesSubscription && (m.local || x.lacksCommands):
 		return guarantees.CommandUnordered
