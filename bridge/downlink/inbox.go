@@ -292,8 +292,14 @@ func (in *Inbox) awaitLog(id metadata.PartitionID) (fanout.Log, error) {
 }
 
 // currentWatermark returns a high watermark that covers all records acknowledged before the call, unless the
-// partition has no working leader for watermarkTimeout.
+// partition has no working leader for watermarkTimeout, or this gateway is cut off from its other replicas.
 func currentWatermark(log fanout.Log) int64 {
+	replicated, isReplicated := log.(replicatedLog)
+	if isReplicated { // Refresh trusts a local replica that was in sync when this gateway last heard from the site
+		if done := replicated.Verify(); done != nil {
+			<-done
+		}
+	}
 	if lagging, ok := log.(fanout.Refresher); ok {
 		if done := lagging.Refresh(); done != nil {
 			<-done
@@ -301,7 +307,7 @@ func currentWatermark(log fanout.Log) int64 {
 	}
 	// A failed leader may have acknowledged records that the other replicas have but do not yet know to be
 	// committed.
-	if replicated, ok := log.(replicatedLog); ok {
+	if isReplicated {
 		ctx, cancel := context.WithTimeout(context.Background(), watermarkTimeout)
 		defer cancel()
 		end, backoff := replicated.AckedBelow(), retry.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}

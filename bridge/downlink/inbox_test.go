@@ -3,6 +3,7 @@ package downlink
 import (
 	"log/slog"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -39,7 +40,8 @@ type laggingLog struct {
 	committedAt time.Time
 }
 
-func (laggingLog) AckedBelow() int64 { return 8 }
+func (laggingLog) AckedBelow() int64       { return 8 }
+func (laggingLog) Verify() <-chan struct{} { return nil }
 
 func (l laggingLog) HighWatermark() int64 {
 	if time.Now().Before(l.committedAt) {
@@ -135,4 +137,30 @@ func TestOriginHeaderRoundTrip(t *testing.T) {
 			t.Errorf("got %+v, %t; want %+v", got, ok, want)
 		}
 	}
+}
+
+// staleLog is a replica that believes it is in sync, while the others have committed one more record.
+type staleLog struct {
+	fanout.Log
+	replicatedLog
+	hw atomic.Int64
+}
+
+func (l *staleLog) HighWatermark() int64 { return l.hw.Load() }
+func (l *staleLog) AckedBelow() int64    { return l.hw.Load() }
+
+func (l *staleLog) Verify() <-chan struct{} {
+	done := make(chan struct{})
+	time.AfterFunc(time.Millisecond, func() { l.hw.Add(1); close(done) })
+	return done
+}
+
+// A gateway that was frozen or cut off until a moment ago does not know yet that it has left the ISR. Its
+// barriers must still cover the local messages that the site has acknowledged without it.
+func TestBarrierOfStaleReplica(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		if got := currentWatermark(&staleLog{}); got != 1 {
+			t.Errorf("the barrier is at offset %d, want 1", got)
+		}
+	})
 }

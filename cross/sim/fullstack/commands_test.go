@@ -1,6 +1,7 @@
 package fullstack
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -26,6 +27,8 @@ import (
 	"cistern/cross/internal/guarantees"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+	"cistern/segstore/replica"
 	"cistern/segstore/replica/sitelog"
 	"cistern/segstore/table"
 )
@@ -48,6 +51,7 @@ type sentMessage struct {
 	recipient *subscriber // nil if no one may acknowledge it
 	expires   time.Time
 	lost      bool // lost when the upstream was restored from a backup
+	wasCutOff bool // the gateway that stored the command was cut off when it read it
 
 	span                 // from the start of sending until the PUBACK or the final receipt
 	acceptedBy time.Time // a time by which the site is known to have accepted it; zero if unknown
@@ -121,6 +125,7 @@ func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) err
 			return map[string]int32{controlStream: 2, metadata.CommandsStream: 1}[stream]
 		}, "site", nil)
 	p.must(err)
+	reader := &commandReader{p: p, router: router}
 	c := downlink.Config{
 		Site: "site", Allows: func(topic string) bool { return strings.HasSuffix(topic, "/set") },
 		Source: &kafkasource.Source{Client: sink.Client(), ClientConfig: p.upstreamConfig(), Topic: commandsTopic, Group: "site", SiteID: func() string { return "site" }, Fallbacks: sink.Fallbacks(),
@@ -129,7 +134,7 @@ func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) err
 			_, drains := p.drain.Cursor(metadata.PartitionID{Stream: metadata.ReceiptsStream})
 			return drains && sink.Uplink().State != status.UplinkDown // unlike the agent, this needs no quorum, so two gateways may read concurrently
 		},
-		Store: p.store, Logs: logs, Partitions: router.Partitions, Leader: p.replicas, Records: p.ingest, Table: ledger, PinBytes: 1 << 20,
+		Store: p.store, Logs: logs, Partitions: reader.partitions, Leader: reader, Records: p.ingest, Table: ledger, PinBytes: 1 << 20,
 		Now: p.newClock(sink), ClockMark: func(dst []byte, _ time.Time) []byte { return dst }, Logger: p.log,
 	}
 	if !s.standalone {
@@ -145,6 +150,33 @@ func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) err
 	p.mqtt = mqtt.New(mqtt.Config{Router: func() *mqtt.Router { return router }, Appender: p.ingest, Logs: logs, Sessions: store, Commands: p.downlink, Logger: p.log})
 	return []func(context.Context) error{ledger.Run, sessions.Run, store.Run, p.mqtt.Run, p.downlink.Read,
 		func(ctx context.Context) error { return p.downlink.Run(ctx, p.mqtt) }}
+}
+
+// commandReader passes on the calls that the downlink makes to store commands, and sets sentMessage.wasCutOff.
+type commandReader struct {
+	p         *process
+	router    *mqtt.Router
+	wasCutOff bool // while it built a barrier of the next batch
+}
+
+func (r *commandReader) partitions(topic string) []metadata.PartitionID {
+	r.wasCutOff = r.wasCutOff || !r.p.hasQuorum()
+	return r.router.Partitions(topic)
+}
+
+func (r *commandReader) Deliver(batches []*replica.Append) {
+	if r.wasCutOff && r.p.hasQuorum() {
+		c := &r.p.s.traffic
+		c.mu.Lock()
+		for command, err := range batch.Records(batches[0].Batch, 1<<20) {
+			if err == nil && !bytes.HasPrefix(command.Key, []byte("$")) { // not a control record
+				c.sent[indexOf(command.Value)].wasCutOff = true
+			}
+		}
+		c.mu.Unlock()
+	}
+	r.wasCutOff = false
+	r.p.replicas.Deliver(batches)
 }
 
 // newClock returns a clock for a process. It starts out wrong by hours or days, and only some processes ever
@@ -420,6 +452,8 @@ func (s *site) commandReorderException(d *subscriber, i int, newer delivery) gua
 	case predatesSubscription && (m.local || x.lacksCommands):
 		return guarantees.CommandUnordered
 	case m.local && !s.traffic.sent[newer.n].local && s.anyDiskLostWrites(m.span): // the command's barrier is the end of that disk's log
+		return guarantees.CommandUnordered
+	case m.local && s.traffic.sent[newer.n].wasCutOff: // the command's barrier is the end of a stale replica
 		return guarantees.CommandUnordered
 	case m.local:
 	case m.recipient != d && (isOtherConnection || newer.dup): // nothing records that a connection has skipped a copy
