@@ -74,7 +74,7 @@ type replicatedLog interface {
 // Subscribers finds the addressees of commands. [*mqtt.Server] implements it.
 type Subscribers interface {
 	IsAwaitedHere(*mqtt.PendingCommand) bool
-	FindSessions(context.Context) (func(*mqtt.PendingCommand) bool, error)
+	FindSessions(context.Context) (func(*mqtt.PendingCommand) mqtt.SessionMatch, error)
 }
 
 // Downlink is one gateway's part of the downlink. It implements [mqtt.Commands].

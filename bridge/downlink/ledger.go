@@ -117,7 +117,7 @@ type ledger struct {
 	changed             bool              // the checkpoint needs to be written
 	freeBytes           int               // free bytes in the table; with none, no command is registered or withdrawn
 	nextStepIn          time.Duration     // time until the next step is due
-	willDeliver         func(*mqtt.PendingCommand) bool
+	matchSessions       func(*mqtt.PendingCommand) mqtt.SessionMatch
 	sessionsUnavailable bool
 }
 
@@ -242,7 +242,7 @@ func (l *ledger) await(ctx context.Context, ok func() bool) error {
 
 // step updates the entries in response to notices, the passage of time and new records.
 func (l *ledger) step(ctx context.Context) error {
-	l.nextStepIn, l.willDeliver, l.sessionsUnavailable = recheckInterval, nil, false
+	l.nextStepIn, l.matchSessions, l.sessionsUnavailable = recheckInterval, nil, false
 	used, limit := l.d.c.Table.Usage()
 	l.freeBytes = limit - used - reservedBytes
 	notices := l.readNotices()
@@ -429,10 +429,10 @@ func (l *ledger) checkAddressee(ctx context.Context, e *trackedEntry, n *noticeS
 	if n.inconclusive != nil {
 		p.ExceptClient, p.ExceptUser = n.inconclusive.By.Client, n.inconclusive.By.User
 	}
-	switch kept, ok := l.isHeldBySession(ctx, p); {
+	switch match, ok := l.findSession(ctx, p); {
 	case !ok:
 		l.wakeAfter(checkInterval)
-	case kept:
+	case match == mqtt.SessionHolds:
 		e.checkedAt = time.Now()
 	case n.inconclusive != nil:
 		l.finishInconclusive(e, n)
@@ -442,6 +442,8 @@ func (l *ledger) checkAddressee(ctx context.Context, e *trackedEntry, n *noticeS
 		l.withdraw(e, Rejected, "its connection was closed, and no session keeps the command")
 	case e.Empty:
 		l.withdraw(e, Rejected, "it deleted the topic's retained message, and no addressee was subscribed")
+	case match == mqtt.SessionIsPast: // a gate that skips a command says why, but its notice may be late or lost
+		l.withdraw(e, Rejected, "the device's session does not keep it: the device subscribed after it arrived, or received a newer message on its topic first")
 	case e.Device != "":
 		l.withdraw(e, Rejected, fmt.Sprintf("the client %q was not connected with a subscription to the topic, and has no session that keeps the command. "+
 			"Check the client ID, the topic and the ACL. A device that may be offline needs a persistent session and QoS 1", e.Device))
@@ -454,17 +456,20 @@ func (l *ledger) checkAddressee(ctx context.Context, e *trackedEntry, n *noticeS
 // sessionsTimeout is how long to wait for the sessions table.
 const sessionsTimeout = 200 * time.Millisecond
 
-// isHeldBySession reports whether a stored session will deliver a command. ok is false if the sessions are
+// findSession returns how close the stored sessions come to delivering a command. ok is false if the sessions are
 // currently unavailable on this gateway.
-func (l *ledger) isHeldBySession(ctx context.Context, p *mqtt.PendingCommand) (kept, ok bool) {
-	if l.willDeliver == nil && !l.sessionsUnavailable {
+func (l *ledger) findSession(ctx context.Context, p *mqtt.PendingCommand) (match mqtt.SessionMatch, ok bool) {
+	if l.matchSessions == nil && !l.sessionsUnavailable {
 		ctx, cancel := context.WithTimeout(ctx, sessionsTimeout)
 		defer cancel()
 		var err error
-		l.willDeliver, err = l.subscribers.FindSessions(ctx)
+		l.matchSessions, err = l.subscribers.FindSessions(ctx)
 		l.sessionsUnavailable = err != nil
 	}
-	return !l.sessionsUnavailable && l.willDeliver(p), !l.sessionsUnavailable
+	if l.sessionsUnavailable {
+		return mqtt.NoSession, false
+	}
+	return l.matchSessions(p), true
 }
 
 // withdraw stops further deliveries of a command. state becomes its final state if it turns out never to have

@@ -335,10 +335,18 @@ func (s *Server) IsAwaitedHere(p *PendingCommand) bool {
 	})
 }
 
-// FindSessions reads the site's stored sessions. The returned function reports whether one of them belongs to
-// an addressee of a command and will deliver it. FindSessions returns ctx's error if ctx is canceled before
-// this gateway has caught up with the sessions.
-func (s *Server) FindSessions(ctx context.Context) (func(*PendingCommand) bool, error) {
+// SessionMatch says how close the stored sessions come to delivering a command. Higher values are closer.
+type SessionMatch uint8
+
+const (
+	NoSession     SessionMatch = iota // no addressee has a session that queues commands on the topic
+	SessionIsPast                     // an addressee has one, but its position is past the command
+	SessionHolds                      // an addressee's session will deliver the command when it is resumed
+)
+
+// FindSessions reads the site's stored sessions. The returned function returns their best match for a command.
+// FindSessions returns ctx's error if ctx is canceled before this gateway has caught up with the sessions.
+func (s *Server) FindSessions(ctx context.Context) (func(*PendingCommand) SessionMatch, error) {
 	byClient, byFilter := map[string][]*session.Stored{}, map[string][]*session.Stored{}
 	if store, ok := s.sessions.(*session.Durable); ok {
 		all, err := store.Stored(ctx)
@@ -354,28 +362,35 @@ func (s *Server) FindSessions(ctx context.Context) (func(*PendingCommand) bool, 
 			}
 		}
 	}
-	return func(p *PendingCommand) bool {
+	return func(p *PendingCommand) (best SessionMatch) {
 		candidates := byFilter[p.Topic]
 		if p.Device != "" {
 			candidates = byClient[p.Device]
 		}
-		return slices.ContainsFunc(candidates, func(stored *session.Stored) bool { return s.willDeliver(stored, p) })
+		for _, stored := range candidates {
+			if best = max(best, s.matchSession(stored, p)); best == SessionHolds {
+				break
+			}
+		}
+		return best
 	}, nil
 }
 
-// willDeliver reports whether the stored session belongs to an addressee of p and will deliver p when it is
-// resumed.
-func (s *Server) willDeliver(stored *session.Stored, p *PendingCommand) bool {
+// matchSession returns how close one stored session comes to delivering p.
+func (s *Server) matchSession(stored *session.Stored, p *PendingCommand) (match SessionMatch) {
 	unacked := slices.ContainsFunc(stored.State.Unacked, func(u session.Delivery) bool { return u.Partition == commandsPartition && u.Offset == p.Offset })
 	pending := unacked || stored.State.Positions[commandsPartition] <= p.Offset
 	for _, sub := range stored.State.Subscriptions {
 		filter := topicFilter(sub.Filter)
 		shared := filter != sub.Filter // the session does not hold the position of a shared subscription
 		queued := s.config.QueueQoS0 || min(p.QoS, sub.Options.QoS()) > 0
-		delivers := queued && (pending || shared)
-		if delivers && packet.Match(filter, p.Topic) && s.isFor(p, stored.Owner, stored.Client, filter == p.Topic) {
-			return true
+		if !queued || !packet.Match(filter, p.Topic) || !s.isFor(p, stored.Owner, stored.Client, filter == p.Topic) {
+			continue
 		}
+		if pending || shared {
+			return SessionHolds
+		}
+		match = SessionIsPast
 	}
-	return false
+	return match
 }

@@ -46,12 +46,13 @@ const (
 // sentMessage is a command from the upstream or a message from the local panel. Its index serves as its payload and,
 // for a command, as its ID.
 type sentMessage struct {
-	topic     string
-	local     bool
-	recipient *subscriber // nil if no one may acknowledge it
-	expires   time.Time
-	lost      bool // lost when the upstream was restored from a backup
-	wasCutOff bool // the gateway that stored the command was cut off when it read it
+	topic      string
+	local      bool
+	recipient  *subscriber // nil if no one may acknowledge it
+	expires    time.Time
+	lost       bool // lost when the upstream was restored from a backup
+	wasCutOff  bool // the gateway that stored the command was cut off when it read it
+	wasSkipped bool // a gate decided not to send it to its recipient
 
 	span                 // from the start of sending until the PUBACK or the final receipt
 	acceptedBy time.Time // a time by which the site is known to have accepted it; zero if unknown
@@ -147,7 +148,7 @@ func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) err
 			m, ok := p.Image().Member(gateway)
 			return ok && !m.Fenced
 		}})
-	p.mqtt = mqtt.New(mqtt.Config{Router: func() *mqtt.Router { return router }, Appender: p.ingest, Logs: logs, Sessions: store, Commands: p.downlink, Logger: p.log})
+	p.mqtt = mqtt.New(mqtt.Config{Router: func() *mqtt.Router { return router }, Appender: p.ingest, Logs: logs, Sessions: store, Commands: watchedCommands{p.downlink, s}, Logger: p.log})
 	return []func(context.Context) error{ledger.Run, sessions.Run, store.Run, p.mqtt.Run, p.downlink.Read,
 		func(ctx context.Context) error { return p.downlink.Run(ctx, p.mqtt) }}
 }
@@ -177,6 +178,42 @@ func (r *commandReader) Deliver(batches []*replica.Append) {
 	}
 	r.wasCutOff = false
 	r.p.replicas.Deliver(batches)
+}
+
+// watchedCommands creates gates that set sentMessage.wasSkipped.
+type watchedCommands struct {
+	mqtt.Commands
+	s *site
+}
+
+func (w watchedCommands) NewGate(c mqtt.CommandSubscriber) mqtt.CommandGate {
+	return watchedGate{w.Commands.NewGate(c), w.s, c.Client}
+}
+
+type watchedGate struct {
+	mqtt.CommandGate
+	s      *site
+	client string
+}
+
+func (g watchedGate) Admit(m *record.Message, d fanout.Delivery) mqtt.Admission {
+	return g.record(m, g.CommandGate.Admit(m, d))
+}
+
+func (g watchedGate) AdmitRedelivery(m *record.Message, d fanout.Delivery) mqtt.Admission {
+	return g.record(m, g.CommandGate.AdmitRedelivery(m, d))
+}
+
+func (g watchedGate) record(m *record.Message, a mqtt.Admission) mqtt.Admission {
+	if a.Message != nil || a.MustWait {
+		return a
+	}
+	g.s.traffic.mu.Lock()
+	defer g.s.traffic.mu.Unlock()
+	if sent := g.s.traffic.sent[indexOf(m.Payload)]; sent.recipient != nil && sent.recipient.id == g.client {
+		sent.wasSkipped = true
+	}
+	return a
 }
 
 // newClock returns a clock for a process. It starts out wrong by hours or days, and only some processes ever
@@ -387,6 +424,8 @@ func (s *site) checkReceipts(n int, m *sentMessage) error {
 		return errors.New("held back, although both the site and the upstream have the position")
 	case hadSession && final.State == downlink.Rejected && strings.Contains(final.Reason, "persistent session"):
 		return fmt.Errorf("rejected for lack of a recipient, although the recipient has had a session since %s", m.recipient.subscribedAt)
+	case hadSession && final.State == downlink.Rejected && strings.Contains(final.Reason, "session does not keep it") && !m.wasSkipped:
+		return errors.New("its recipient's session has moved past it, although no gate skipped it")
 	}
 	return nil
 }
