@@ -156,11 +156,13 @@ func (c *checker) checkCommitted(g *gateway, b *storedBatch) {
 		c.committed = append(c.committed, position{b.uid, b.epoch})
 	}
 	counted := c.diverged && c.everCommitted[b.uid] // its copies were counted when it was first committed, before the logs diverged
+	// A follower's disk may be replaced between its acknowledgment and the commit, and an unclean election
+	// commits whatever its leader has.
 	mayLackCopies := c.s.disksLost || c.uncleanEpoch > 0 || counted
 	if n := c.replicas(b); n < c.s.MinInsync && !mayLackCopies {
 		c.s.violate("D", "%s commits offset %d, which is on %d disks, want %d", g.name, b.base, n, c.s.MinInsync)
 	}
-	exact := c.uncleanEpoch == 0 && !c.diverged
+	exact := c.uncleanEpoch == 0 && !c.diverged // otherwise a leader has lost sequence numbers: guarantees.LeaderForgotProducer
 	if at, isDuplicate := c.offsets[b.uid]; isDuplicate && exact {
 		c.s.violate("U", "batch %d is at offsets %d and %d", b.uid, at, b.base)
 	}

@@ -20,8 +20,9 @@
 // logger, a local publisher, and clocks that are off by days. Each delivery receipt is compared with what the
 // device saw; see commands_test.go.
 //
-// Unlike in package sim, the components run in their own goroutines. It may therefore take several attempts
-// to reproduce a violation from its seed, so every violation saves the gateways' logs to a file.
+// Unlike in package sim, the components run in their own goroutines. It may therefore take hundreds of
+// attempts to reproduce a violation from its seed (use -count and -failfast), so every violation saves the
+// gateways' logs to a file.
 //
 //	go test ./cross/sim/fullstack                                              a fixed set of seeds
 //	CISTERN_SIM_BASE=fresh CISTERN_SIM_SEEDS=3000 go test ./cross/sim/fullstack   3,000 new ones

@@ -117,7 +117,7 @@ func (s *site) updateFsyncLosses(image *metadata.Image) {
 		faulty, _ := image.Member(s.gateways[0].name)
 		for id, x := range l.partitions {
 			p := image.Partition(id)
-			if x.resolved = x.resolved || p == nil || s.hasAckedAfter(id, x.epoch); !x.resolved {
+			if x.resolved = x.resolved || p == nil || s.hasAckedAfter(image, id, x.epoch); !x.resolved {
 				x.onlyInSync = x.onlyInSync || p.Leader == faulty.ID && len(p.ISR) == 1
 			}
 		}
@@ -126,9 +126,11 @@ func (s *site) updateFsyncLosses(image *metadata.Image) {
 
 // hasAckedAfter reports whether a running gateway has an acknowledged record from a later epoch. The caller
 // must hold s.mu.
-func (s *site) hasAckedAfter(id metadata.PartitionID, epoch int32) bool {
+func (s *site) hasAckedAfter(image *metadata.Image, id metadata.PartitionID, epoch int32) bool {
 	return slices.ContainsFunc(s.gateways, func(g *gateway) bool {
-		if g.process == nil {
+		// Until a replica has been opened, the store reports its log's end as the high watermark.
+		m, _ := image.Member(g.name)
+		if g.process == nil || !g.process.hasReplicas.Load() || !image.Partition(id).IsReplica(m.ID) {
 			return false
 		}
 		log := g.process.store.Log(id)

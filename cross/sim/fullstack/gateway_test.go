@@ -67,6 +67,7 @@ type process struct {
 	log  *slog.Logger
 
 	stopping      atomic.Bool                   // the process no longer registers
+	hasReplicas   atomic.Bool                   // the process has registered, and opened its replicas
 	done          chan struct{}                 // closed once the store has been closed
 	markedOrphans map[metadata.PartitionID]bool // used only by follow
 
@@ -254,6 +255,8 @@ func (p *process) follow(ctx context.Context) error {
 		image := p.Image()
 		if err := p.replicas.Apply(image); err != nil {
 			p.log.Warn("cannot open replica", "error", err)
+		} else if incarnation > 0 {
+			p.hasReplicas.Store(true)
 		}
 		p.markOrphans()
 		p.cursors.UpdateReleased(before, image)

@@ -63,7 +63,7 @@ func (s *site) checkLiveness(ctx context.Context) {
 	time.Sleep(time.Second) // let the dead gateways' last requests arrive
 	due := slices.DeleteFunc(s.partitions(), func(id metadata.PartitionID) bool { return !s.mustSurvive(id, dead) })
 	probes, err := s.probe(live, due, s.ackWithin())
-	if err == nil && len(s.gateways) != 2 {
+	if err == nil && len(s.gateways) != 2 { // parked records are not drained
 		err = s.awaitUpstream(probes)
 	}
 	if err == nil && s.hasStrictStream {
@@ -98,6 +98,7 @@ func (s *site) ackWithin() time.Duration {
 
 // mustSurvive reports whether a partition must keep working without the dead gateways. That is always the
 // case if each record is acknowledged by more gateways than are dead, unless another disk has also failed.
+// Otherwise it may stop under guarantees.AllCompleteReplicasDown.
 func (s *site) mustSurvive(id metadata.PartitionID, dead []*gateway) bool {
 	isRedundant := s.stream.MinInsync > len(dead) && s.stream.Acks == metadata.AcksAll
 	hasFailedDisk := s.hasCounted(ignoredFsync) || s.hasCounted(newDisk) || s.hasCounted(bitRot)

@@ -52,8 +52,18 @@ func (s *site) commit(c metadata.Change) metadata.Result {
 			time.AfterFunc(s.upTo(3*s.delay), func() { p.receive(after) })
 		}
 	}
+	s.tracePartitions(before, after)
 	s.updateFsyncLosses(after)
 	return r
+}
+
+// tracePartitions logs the changes to the partitions of the main stream. The gateways' own logs lack the ISR.
+func (s *site) tracePartitions(before, after *metadata.Image) {
+	for _, id := range s.partitions() {
+		if was, p := before.Partition(id), after.Partition(id); was != nil && p.PartitionEpoch != was.PartitionEpoch {
+			s.log.Info("committed", "partition", id, "leader", after.NameOf(p.Leader), "epoch", p.LeaderEpoch, "isr", after.NamesOf(p.ISR), "elr", after.NamesOf(p.ELR))
+		}
+	}
 }
 
 // control runs the failure detector and the controller.

@@ -44,7 +44,7 @@ func (s *site) checkSummary() {
 	}
 	summary := fleet.SiteView(own, others).Summary.Text
 	copies, seesAll, ok := s.countCopies(observer)
-	if !ok {
+	if !ok { // an unreadable disk's copies can't be counted
 		return
 	}
 	byCopies := map[int][]int{}
