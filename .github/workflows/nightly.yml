@@ -41,3 +41,4 @@ jobs:
           path: |
             build/checks/*.log
             **/testdata/fuzz
+            /tmp/cistern-seed-*.log
