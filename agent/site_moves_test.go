@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 	"time"
 
@@ -102,7 +103,8 @@ func (m *moveTest) checkUpstream() {
 	}
 }
 
-// start starts the gateway, restarting it on process.ErrRestart, and waits until devices can connect.
+// start starts the gateway, restarting it on process.ErrRestart, and waits until devices can connect. It runs
+// until stop is called or the test ends.
 func (m *movingGateway) start() (a *Agent, stop func()) {
 	m.t.Helper()
 	for {
@@ -112,12 +114,14 @@ func (m *movingGateway) start() (a *Agent, stop func()) {
 		go func() { ended <- a.run(ctx) }()
 		await.True(m.t, func() bool { return a.mqtt.Load() != nil || len(ended) > 0 }, "devices to be able to connect")
 		if len(ended) == 0 {
-			return a, func() {
+			stop = sync.OnceFunc(func() {
 				cancel()
 				if err := <-ended; err != nil {
 					m.t.Errorf("Run: %v", err)
 				}
-			}
+			})
+			m.t.Cleanup(stop)
+			return a, stop
 		}
 		cancel()
 		if err := <-ended; !errors.Is(err, process.ErrRestart) {
