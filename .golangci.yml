@@ -9,8 +9,6 @@ linters:
   default: standard # errcheck, govet, ineffassign, staticcheck and unused
   enable: [misspell, nilnesserr, nolintlint]
   settings:
-    errcheck:
-      exclude-functions: [cistern/agent/cli.writeLine] # like fmt.Fprintf
     misspell: {ignore-rules: [mosquitto]}
     nolintlint: {require-explanation: true, require-specific: true}
     staticcheck: {checks: [all, -QF*, -ST1000, -ST1003, -ST1016, -ST1020, -ST1021, -ST1022]} # QF are refactorings for editors
@@ -18,6 +16,7 @@ linters:
     presets: [std-error-handling]
     rules:
       - {linters: [errcheck], path: _test\.go}
+      - {linters: [errcheck], path: agent/cli/, source: 'writeLine\('} # like fmt.Fprintf
       - {linters: [errcheck], text: "Set(Read|Write)?Deadline"} # it only fails on a closed connection, as the next read or write does
 
 formatters:
