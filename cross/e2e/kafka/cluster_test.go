@@ -121,6 +121,7 @@ func setQuotas(t *testing.T, b *apachekafka.Broker, quotas map[string]float64) {
 // Quotas throttle the drain, and then the brokers go through a rolling restart. Each record arrives exactly
 // once and in order, and the gateway raises no warnings.
 func TestQuotasAndRollingRestarts(t *testing.T) {
+	t.Parallel()
 	brokers := startCluster(t, 3, nil)
 	g := startGateway(t, brokers[0], "")
 	warnings := collectWarnings(t, g)

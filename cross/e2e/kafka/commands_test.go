@@ -20,6 +20,7 @@ import (
 // TestCommandsFromUpstream checks that a device receives each command exactly once and in order, whatever
 // happens to the topic.
 func TestCommandsFromUpstream(t *testing.T) {
+	t.Parallel()
 	b := startBroker(t, nil)
 	g := startGateway(t, b, rigtest.DownlinkTOML)
 	commander, press := rigtest.NewCommander(t, b.Addr()), rigtest.ConnectPress(t, g.Address, nil)

@@ -31,6 +31,7 @@ func lookPath(t *testing.T, name, debian string) string {
 
 // kcat and Kafka's console consumer read the keys, values and headers that a device has published.
 func TestConsumersReadPublishedMessages(t *testing.T) {
+	t.Parallel()
 	pub, kcat := lookPath(t, "mosquitto_pub", "mosquitto-clients"), lookPath(t, "kcat", "kcat")
 	g := startGateway(t, sharedBroker(t), "")
 	host, port, err := net.SplitHostPort(g.Address)
@@ -127,6 +128,7 @@ func TestKillsWhileDrainingLoseNothing(t *testing.T) {
 
 // Kafka's DumpLogSegments can read the files of "cistern export".
 func TestDumpLogSegmentsReadsExport(t *testing.T) {
+	t.Parallel()
 	pub := lookPath(t, "mosquitto_pub", "mosquitto-clients")
 	dir := t.TempDir()
 	g, err := rig.NewGateway(programs.Cistern, dir, filepath.Join(dir, "data"), "", "")

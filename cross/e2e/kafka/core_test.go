@@ -18,6 +18,7 @@ import (
 // draining. After each restart it continues without losing or duplicating records. This test runs for every
 // change.
 func TestKillWithRequestsInFlight(t *testing.T) {
+	t.Parallel()
 	b := startBroker(t, apachekafka.LongSessions)
 	g := startGateway(t, b, "mode = \"sequence\"\n") // in the table [uplink.kafka]
 	l := rig.NewLedger()

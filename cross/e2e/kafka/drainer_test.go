@@ -218,14 +218,18 @@ func sent(log *backlog, from int64) (values []string) {
 // sharedBroker returns a broker for all tests that neither kill nor configure it. The first call starts it.
 func sharedBroker(t *testing.T) *apachekafka.Broker {
 	t.Helper()
-	if startedBroker == nil {
-		b, err := apachekafka.NewBroker(t.Context(), libs, apachekafka.Options{Dir: sharedDir, Properties: apachekafka.LongSessions})
-		must(t, err)
-		must(t, b.Start(t.Context()))
-		startedBroker = b
-	}
-	return startedBroker
+	b, err := startSharedBroker()
+	must(t, err)
+	return b
 }
+
+var startSharedBroker = sync.OnceValues(func() (_ *apachekafka.Broker, err error) {
+	ctx := context.Background() // the broker outlives the test that starts it
+	if startedBroker, err = apachekafka.NewBroker(ctx, libs, apachekafka.Options{Dir: sharedDir, Properties: apachekafka.LongSessions}); err != nil {
+		return nil, err
+	}
+	return startedBroker, startedBroker.Start(ctx)
+})
 
 // topics is the number of topics so far.
 var topics atomic.Int64

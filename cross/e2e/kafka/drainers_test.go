@@ -31,6 +31,7 @@ func expireAfter(d time.Duration) map[string]string {
 // Several gateways drain the same backlog concurrently. Each record arrives exactly once, even if the records
 // are so old that the broker forgets their producer immediately (see bridge/drain/lease).
 func TestDrainersOfOldBacklogDuplicateNothing(t *testing.T) {
+	t.Parallel()
 	b := startBroker(t, expireAfter(day))
 	for _, c := range []struct {
 		name    string
@@ -51,6 +52,7 @@ func TestDrainersOfOldBacklogDuplicateNothing(t *testing.T) {
 // Two gateways send the same new records in batches with different boundaries. Kafka recognizes neither as a retry of
 // the other, and rejects the one that overlaps.
 func TestDrainersThatCutDifferentlyDuplicateNothing(t *testing.T) {
+	t.Parallel()
 	b := sharedBroker(t)
 	log := newBacklog(newTopic(t, b, "cuts"), 0)
 	log.fill(t, 1, 1)
@@ -72,6 +74,7 @@ func TestDrainersThatCutDifferentlyDuplicateNothing(t *testing.T) {
 
 // Several gateways drain the same backlog to a broker that forgets producers after an hour.
 func TestDrainersWithShortProducerExpiryDuplicateNothing(t *testing.T) {
+	t.Parallel()
 	drainTogether(t, startBroker(t, expireAfter(time.Hour)), 2*time.Hour, 2, true)
 }
 
@@ -103,6 +106,7 @@ func drainTogether(t *testing.T, b *apachekafka.Broker, age time.Duration, other
 
 // A gateway is replaced, and then the broker is killed, while an old backlog is drained.
 func TestKillsWithOldBacklogLoseNothing(t *testing.T) {
+	t.Parallel()
 	b := startBroker(t, expireAfter(day))
 	log := newBacklog(newTopic(t, b, "backlog"), 0)
 	log.fillAged(t, 20000, 10, 5*day)

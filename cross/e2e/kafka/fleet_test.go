@@ -19,6 +19,7 @@ import (
 // `cistern fleet` reads the reports of gateways from a compacted topic. Compaction leaves gaps between the
 // offsets, and batches without records.
 func TestReportsInCompactedTopic(t *testing.T) {
+	t.Parallel()
 	b := sharedBroker(t)
 	topic := newTopic(t, b, "status")
 	for setting, value := range map[string]string{"cleanup.policy": "compact", "message.timestamp.type": "LogAppendTime",

@@ -11,8 +11,10 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"cistern/bridge/drain"
 	"cistern/cross/internal/apachekafka"
 	"cistern/cross/internal/guarantees"
 	"cistern/gossip/base/await"
@@ -127,6 +129,7 @@ func TestRecordsLostByBrokerAreSentAgain(t *testing.T) {
 
 // If a topic is deleted and created again, it gets the old records once more, and the new ones.
 func TestRecreatedTopicGetsNewRecords(t *testing.T) {
+	t.Parallel()
 	log := newBacklog(newTopic(t, sharedBroker(t), "again"), 0)
 	log.fill(t, 10, 10)
 	g := drainTo(t, sharedBroker(t), log, newState(), nil)
@@ -150,22 +153,29 @@ func TestRecreatedTopicGetsNewRecords(t *testing.T) {
 	g.awaitDrained()
 	g.stop()
 	// The broker may reject the first batches because it does not know the topic yet, and accept later ones.
-	// So the records that were in flight may arrive twice, and ahead of the older ones.
+	// So the records that were in flight may arrive twice, and ahead of the older ones. The drain reports them.
 	const firstNew = 100
-	got := received(t, sharedBroker(t), log)
-	isNew := func(v string) bool { return slices.Contains(sent(log, firstNew), v) }
-	if old, want := slices.DeleteFunc(slices.Clone(got), isNew), sent(log, 0)[:firstNew]; !slices.Equal(old, want) {
-		t.Errorf("got the old records %q, want %q: %s covers only new ones", old, want, guarantees.TopicRecreated)
+	var reported []string
+	for _, r := range drain.LoadPossibleDuplicates(g.state).Ranges {
+		for offset := max(r.First, firstNew); offset <= r.Last && r.Doubt == drain.DoubtRecreated; offset++ {
+			reported = append(reported, string(value(offset)))
+		}
 	}
-	for _, want := range sent(log, firstNew) {
+	got := received(t, sharedBroker(t), log)
+	for _, want := range reported {
 		if !slices.Contains(got, want) {
 			t.Errorf("record %s is not among the %d records at the broker", want, len(got))
 		}
+	}
+	isReported := func(v string) bool { return slices.Contains(reported, v) }
+	if diff := cmp.Diff(slices.DeleteFunc(sent(log, 0), isReported), slices.DeleteFunc(got, isReported)); diff != "" {
+		t.Errorf("records other than the %d that %s covers (-want +got):\n%s", len(reported), guarantees.TopicRecreated, diff)
 	}
 }
 
 // If the records at the broker are deleted, the drain does not send them again.
 func TestDeletedRecordsAreNotSentAgain(t *testing.T) {
+	t.Parallel()
 	log := newBacklog(newTopic(t, sharedBroker(t), "deleted"), 0)
 	log.fill(t, 10, 10)
 	g := drainTo(t, sharedBroker(t), log, newState(), nil)

@@ -18,6 +18,7 @@ import (
 
 // By default the drain uses the "sequence" mode, and its status gives the reason.
 func TestAutoChoosesSequence(t *testing.T) {
+	t.Parallel()
 	log := newBacklog(newTopic(t, sharedBroker(t), "auto"), 0)
 	log.fill(t, 1, 10)
 	g := drainTo(t, sharedBroker(t), log, newState(), nil)
@@ -50,6 +51,7 @@ func drainWithCrashes(t *testing.T, log *backlog, mode kafkasink.Mode) {
 
 // The drain crashes repeatedly. Each record arrives exactly once.
 func TestCrashesDuplicateNothing(t *testing.T) {
+	t.Parallel()
 	log := newBacklog(newTopic(t, sharedBroker(t), "mode"), 0)
 	drainWithCrashes(t, log, kafkasink.ModeSequence)
 	if got, want := values(readRecords(t, sharedBroker(t), log.id.Stream)), logOffsets(log); !slices.Equal(got, want) {
@@ -60,6 +62,7 @@ func TestCrashesDuplicateNothing(t *testing.T) {
 // With at-least-once delivery, records carry an ID. A consumer that skips IDs it has seen gets each record
 // exactly once and in order.
 func TestAtLeastOnceRecordsHaveIDs(t *testing.T) {
+	t.Parallel()
 	log := newBacklog(newTopic(t, sharedBroker(t), "ids"), 0)
 	drainWithCrashes(t, log, kafkasink.ModeAtLeastOnce)
 	all := readRecords(t, sharedBroker(t), log.id.Stream)

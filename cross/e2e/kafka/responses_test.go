@@ -37,6 +37,7 @@ func ageConfigKey() string {
 
 // The drain handles error codes of a real broker as described in bridge/drain/RESPONSES.md.
 func TestErrorCodesAreHandled(t *testing.T) {
+	t.Parallel()
 	b := sharedBroker(t)
 	for code, setting := range map[string][2]string{
 		"MESSAGE_TOO_LARGE": {"max.message.bytes", "130"}, // enough for a batch with one record
@@ -61,6 +62,7 @@ func TestErrorCodesAreHandled(t *testing.T) {
 // A gateway whose clock is years ahead learns the broker's time from a rejection. The broker returns an error
 // message for each record.
 func TestClockAhead(t *testing.T) {
+	t.Parallel()
 	const ahead = 5 * 365 * day
 	b := sharedBroker(t)
 	log := newBacklog(newTopic(t, b, "ahead"), 0)
@@ -79,6 +81,7 @@ func TestClockAhead(t *testing.T) {
 
 // If a topic uses the arrival time as its timestamp (LogAppendTime), a record's original time is in a header.
 func TestReplacedTimestampIsInHeader(t *testing.T) {
+	t.Parallel()
 	b := sharedBroker(t)
 	log := newBacklog(newTopic(t, b, "replaced"), 0)
 	setTopicConfig(t, b, log.id.Stream, "message.timestamp.type", "LogAppendTime")

@@ -137,6 +137,7 @@ func expectCheck(t *testing.T, g *rig.Gateway, fails bool, pattern string) {
 // The config and admin commands in the first section of docs/guides/upstream.md work as written. For each common
 // mistake, the status shows the text from the guide's table. It takes about 60 s.
 func TestUplinkGuide(t *testing.T) {
+	t.Parallel()
 	text, err := os.ReadFile("../../../docs/guides/upstream.md")
 	must(t, err)
 	page, _, _ := strings.Cut(string(text), "\n## Check the upstream")

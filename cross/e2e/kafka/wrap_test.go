@@ -11,6 +11,7 @@ import (
 // A producer's sequence numbers are 31 bits wide. The drain wraps around to 0 after the highest one, even if
 // it crashes at that point.
 func TestSequenceNumbersWrap(t *testing.T) {
+	t.Parallel()
 	const start = 1<<31 - 206
 	log := newBacklog(newTopic(t, sharedBroker(t), "wrap"), start)
 

@@ -33,7 +33,7 @@ func run(m *testing.M, prepare func(ctx context.Context, dir string) error, clea
 }
 
 // Must fails the test immediately if err is not nil.
-func Must(t *testing.T, err error) {
+func Must(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
