@@ -72,7 +72,8 @@ func awaitAvailable(t *testing.T, s *Site, f *Fleet, survivors []*Gateway) time.
 	awaitDrained(t, s)
 	t.Logf("writable after %s, drained after %s", writable.Round(100*time.Millisecond), time.Since(began).Round(100*time.Millisecond))
 	r, err := s.Upstream.Compare(await.Context(t), s.Ledger, stream)
-	if err != nil || r.Lost+r.Duplicated > 0 {
+	// Order is not checked: devices move, and with min_insync 1 their records may overtake parked ones (parked-order).
+	if err != nil || r.Lost+r.Duplicated+r.Invented > 0 {
 		t.Errorf("got %+v, %v; want each acknowledged record upstream once", r, err)
 	}
 	return writable

@@ -17,9 +17,18 @@ import (
 // availableWithin is the bound in docs/guarantees.md: from the last start or failure until every partition is writable.
 const availableWithin = 30 * time.Second
 
+// checkAvailableInTime fails the test if it took longer than availableWithin until messages were acknowledged.
+func checkAvailableInTime(t *testing.T, took time.Duration) {
+	t.Helper()
+	if took > availableWithin {
+		t.Errorf("available after %s, want %s or less", rounded(took), availableWithin)
+	}
+}
+
 // After each scenario, a minority of the gateways stays down. The others acknowledge and drain without an
 // operator's help. When the missing gateways return, all replicas converge. (5 min)
 func TestMinorityStaysDead(t *testing.T) {
+	t.Parallel()
 	cleanly := func(t *testing.T, s *Site) { shutDown(t, s, s.Gateways...) }
 	atOnce := func(_ *testing.T, s *Site) { killAll(s.Gateways...) }
 	running := func(*testing.T, *Site) {}
@@ -56,6 +65,7 @@ func TestMinorityStaysDead(t *testing.T) {
 		{"shutdown", cleanly, 5, 0, []int{3, 4}},
 	} {
 		t.Run(fmt.Sprintf("%d gateways, replicas %d, %s, dead %v", c.gateways, c.replicas, c.history, c.dead), func(t *testing.T) {
+			t.Parallel()
 			s := startSite(t, c.gateways, Stream(c.replicas, 0))
 			f := buildBacklog(t, s)
 			c.stop(t, s)
@@ -70,14 +80,15 @@ func TestMinorityStaysDead(t *testing.T) {
 				}
 			}
 			startAll(t, s, stopped...)
-			figure(t, "until all partitions are writable", awaitAvailable(t, s, f, s.Others(dead...)), availableWithin)
+			checkAvailableInTime(t, awaitAvailable(t, s, f, s.Others(dead...)))
 			finishAndCheck(t, s)
 		})
 	}
 }
 
 // Packed files are missing when a site starts: either on the gateway that stopped last, or on each gateway
-// for a different partition. The replicas repair each other, and no election needs an operator. (60 s)
+// for a different partition. The replicas repair each other, and no election needs an operator. The test
+// is not parallel, because its devices publish as fast as they can. (60 s)
 func TestMissingPackedFilesStopNoPartition(t *testing.T) {
 	for name, c := range map[string]struct {
 		gateways int
@@ -127,6 +138,7 @@ func removePackedFiles(t *testing.T, g *Gateway, partition int32) {
 // With min_insync 1, no replica is eligible. The unclean election picks the one that stopped later, and says
 // why. (20 s)
 func TestUncleanElectionTakesMostCompleteReplica(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 3, Stream(3, 1))
 	behind, ahead, lost := s.Gateways[0], s.Gateways[1], s.Gateways[2]
 	s.Uplink.Cut()
@@ -152,8 +164,10 @@ func TestUncleanElectionTakesMostCompleteReplica(t *testing.T) {
 // A two-node site is shut down, and only one gateway boots. It has no majority, but acknowledges and parks
 // records. (20 s)
 func TestOneOfTwoStaysOff(t *testing.T) {
+	t.Parallel()
 	for off := range 2 {
 		t.Run(fmt.Sprint("dead ", off), func(t *testing.T) {
+			t.Parallel()
 			s := startSite(t, 2, Stream(0, 0))
 			must(t, buildBacklog(t, s).Stop())
 			shutDown(t, s, s.Gateways...)
@@ -162,7 +176,7 @@ func TestOneOfTwoStaysOff(t *testing.T) {
 			began := time.Now()
 			f := s.StartFleet(t.Context(), 2*partitions, slowInterval, devicesStay, survivor)
 			awaitAcked(t, s, 1)
-			figure(t, "until one gateway of two acknowledges", time.Since(began), availableWithin)
+			checkAvailableInTime(t, time.Since(began))
 			awaitAcked(t, s, 100)
 			finishAndCheck(t, s, f)
 		})

@@ -15,6 +15,7 @@ import (
 // A fourth gateway joins a three-node site under load. It gets its share of the replicas, and all of them
 // catch up. (45 s)
 func TestFourthGatewayGetsReplicas(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 3, Stream(3, 2))
 	ctx := t.Context()
 	f := s.StartFleet(ctx, 9, 5*interval, devicesStay, s.Gateways...)
@@ -49,6 +50,7 @@ func TestFourthGatewayGetsReplicas(t *testing.T) {
 
 // A gateway comes back with its old name and an empty disk. It replicates all records again. (10 s)
 func TestEmptyDiskIsRefilled(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 3, Stream(3, 2))
 	ctx := t.Context()
 	f := s.StartFleet(ctx, 9, interval, devicesMove, s.Gateways...)
@@ -67,6 +69,7 @@ func TestEmptyDiskIsRefilled(t *testing.T) {
 // If a gateway is down for longer than replace_after, other gateways get its replicas. It
 // may come back after that. (90 s)
 func TestReplicasMoveAfterReplaceAfter(t *testing.T) {
+	t.Parallel()
 	const after = time.Minute // the lowest value allowed
 	s := startSite(t, 4, Stream(3, 2))
 	ctx := t.Context()
@@ -89,6 +92,7 @@ func TestReplicasMoveAfterReplaceAfter(t *testing.T) {
 // The first gateway has no addresses in site.join. After a fast restart the others have to
 // contact it. (8 s)
 func TestGatewayWithoutJoinAddressesRestarts(t *testing.T) {
+	t.Parallel()
 	s := startSiteWith(t, 3, &Site{toml: Stream(3, 2), joinEarlier: true})
 	first := s.Gateways[0]
 	for range normalOrLong(3, 30) {

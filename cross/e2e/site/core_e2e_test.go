@@ -26,6 +26,9 @@ func startWithLongTimeouts(t *testing.T, n int, toml string) *Site {
 // slowInterval is the interval between two messages of a device.
 const slowInterval = 50 * time.Millisecond
 
+// Numbers of rounds. The build tag "verify" raises them.
+var followerCrashes, simultaneousCrashes = 2, 2
+
 // Each of two gateways is killed in turn. The other keeps acknowledging messages by parking their records
 // until the first one is back.
 func TestPairSurvivesEitherCrash(t *testing.T) {
@@ -47,13 +50,9 @@ func TestPairSurvivesEitherCrash(t *testing.T) {
 // The next leader must not truncate acknowledged records.
 func TestFollowerThenLeaderCrashLosesNothing(t *testing.T) {
 	t.Parallel()
-	killFollowerThenLeader(t, 2)
-}
-
-func killFollowerThenLeader(t *testing.T, rounds int) {
 	s := startWithLongTimeouts(t, 3, Stream(3, 2))
 	f := s.StartFleet(t.Context(), 9, slowInterval, devicesMove, s.Gateways...)
-	for range rounds {
+	for range followerCrashes {
 		awaitAcked(t, s, 100)
 		first := leader(t, s)
 		led := ledBy(t, s, first)
@@ -74,14 +73,10 @@ func killFollowerThenLeader(t *testing.T, rounds int) {
 // Their logs then end at different offsets.
 func TestSimultaneousCrashesLoseNothing(t *testing.T) {
 	t.Parallel()
-	killAllRepeatedly(t, 2)
-}
-
-func killAllRepeatedly(t *testing.T, rounds int) {
 	s := startWithLongTimeouts(t, 3, Stream(3, 2))
 	f := s.StartFleet(t.Context(), 9, slowInterval, devicesMove, s.Gateways...)
 	r := newRand(21)
-	for range rounds {
+	for range simultaneousCrashes {
 		awaitAcked(t, s, 100)
 		time.Sleep(time.Duration(r.Int64N(int64(300 * time.Millisecond)))) // crash at a random moment
 		was := epochs(t, s)

@@ -29,9 +29,16 @@ func startOnSmallDisk(t *testing.T, maxBytes, toml string) (*Site, *rig.Disk) {
 	}
 	t.Cleanup(d.Close)
 	toml = fmt.Sprintf("[storage]\nmax_bytes = %q\n%s", maxBytes, toml)
-	s := startSiteWith(t, 1, &Site{standalone: true, sendsNoise: true, data: filepath.Join(d.Dir, "data"), toml: toml, internalTOML: "segment_bytes = '2MiB'"})
+	s := startSiteWith(t, 1, &Site{standalone: true, data: filepath.Join(d.Dir, "data"), toml: toml, internalTOML: "segment_bytes = '2MiB'"})
 	s.Uplink.Cut()
 	return s, d
+}
+
+// startFillingFleet starts devices that send 4 MB a second. Their messages are large, so that filling a disk
+// takes little CPU time.
+func startFillingFleet(t *testing.T, s *Site, homes ...*Gateway) *Fleet {
+	s.noiseBytes = 8000
+	return s.StartFleet(t.Context(), 256, 500*time.Millisecond, devicesStay, homes...)
 }
 
 // awaitRejection waits until the gateway has acknowledged nothing for 3 s, and checks that it reports a
@@ -55,8 +62,9 @@ func awaitRejection(t *testing.T, s *Site) {
 // When the store reaches storage.max_bytes, the gateway stops acknowledging messages and raises a warning. It
 // resumes once records are drained.
 func TestFullStoreLosesNothing(t *testing.T) {
+	t.Parallel()
 	s, _ := startOnSmallDisk(t, "32MiB", uncompressed)
-	f := s.StartFleet(t.Context(), 256, 0, devicesStay, s.Gateways...)
+	f := startFillingFleet(t, s, s.Gateways...)
 	awaitRejection(t, s)
 	s.Uplink.Restore(s.Upstream.Address())
 	awaitAcked(t, s, 1000)
@@ -66,8 +74,9 @@ func TestFullStoreLosesNothing(t *testing.T) {
 // Another process fills the file system. The gateway stops acknowledging messages, and resumes when there is
 // space again.
 func TestFullFileSystemLosesNothing(t *testing.T) {
+	t.Parallel()
 	s, d := startOnSmallDisk(t, "64MiB", uncompressed)
-	f := s.StartFleet(t.Context(), 256, 0, devicesStay, s.Gateways...)
+	f := startFillingFleet(t, s, s.Gateways...)
 	awaitAcked(t, s, 1000)
 	foreign := filepath.Join(d.Dir, "foreign")
 	fillFileSystem(t, foreign)
@@ -85,24 +94,26 @@ func TestFullFileSystemLosesNothing(t *testing.T) {
 // The disk of one of three gateways fails or fills up while its process keeps running. The others take over
 // its partitions, even though it cannot write its own resignation.
 func TestLeaderWithBadDiskIsReplaced(t *testing.T) {
+	t.Parallel()
 	for name, fail := range map[string]func(*testing.T, *rig.Disk){
 		"I/O errors":       func(t *testing.T, d *rig.Disk) { must(t, d.Abort()) },
 		"full file system": func(t *testing.T, d *rig.Disk) { fillFileSystem(t, filepath.Join(d.Dir, "foreign")) },
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			d, err := rig.NewDisk(96 << 20)
 			if err != nil {
 				t.Skip("no loop-mounted disk here: ", err)
 			}
 			t.Cleanup(d.Close)
-			s := startSiteWith(t, 3, &Site{toml: Stream(0, 0), sendsNoise: true, data: filepath.Join(d.Dir, "data"), rebalanceAfter: "10m",
+			s := startSiteWith(t, 3, &Site{toml: Stream(0, 0), data: filepath.Join(d.Dir, "data"), rebalanceAfter: "10m",
 				internalTOML: "segment_bytes = '2MiB'"})
 			bad, others := s.Gateways[0], s.Gateways[1:]
 			must(t, others[0].AwaitStatus(await.Context(t), func(d *api.Document) bool {
 				return slices.ContainsFunc(Partitions(d), func(p api.Partition) bool { return p.Leader == bad.Gateway.Name })
 			}))
 			s.Uplink.Cut()
-			f := s.StartFleet(t.Context(), 256, 0, devicesStay, others...)
+			f := startFillingFleet(t, s, others...)
 			awaitAcked(t, s, 1000)
 			fail(t, d)
 			began := time.Now()
@@ -110,7 +121,9 @@ func TestLeaderWithBadDiskIsReplaced(t *testing.T) {
 				return !slices.ContainsFunc(Partitions(d), func(p api.Partition) bool { return slices.Contains(p.ISR, bad.Gateway.Name) })
 			}))
 			awaitAcked(t, s, 1000)
-			figure(t, "until all partitions are writable", time.Since(began), availableWithin)
+			took := time.Since(began)
+			t.Logf("writable after %s", rounded(took))
+			checkAvailableInTime(t, took)
 			s.Uplink.Restore(s.Upstream.Address())
 			bad.Kill()
 			awaitAvailable(t, s, f, others)
@@ -139,9 +152,11 @@ func fillFileSystem(t *testing.T, name string) {
 
 // The file system becomes read-only, as ext4 does after an I/O error. The gateway stops acknowledging
 // messages. After a repair and a restart it still has all acknowledged ones.
+//
+// The test is not parallel: other tests' gateways would inherit the mount, and keep the disk busy during the repair.
 func TestReadOnlyFileSystemLosesNothing(t *testing.T) {
 	s, d := startOnSmallDisk(t, "64MiB", "")
-	f := s.StartFleet(t.Context(), 4, time.Millisecond, devicesStay, s.Gateways...)
+	f := startFillingFleet(t, s, s.Gateways...)
 	awaitAcked(t, s, 1000)
 	must(t, d.Abort())
 	awaitRejection(t, s)

@@ -37,6 +37,7 @@ func awaitCommandReader(t *testing.T, among ...*Gateway) (reader *Gateway) {
 // loses its uplink, the device goes offline, and the upstream is restored from a backup. The device receives
 // each command exactly once and in order. (60 s)
 func TestCommandsFromUpstream(t *testing.T) {
+	t.Parallel()
 	s := startSiteWith(t, 3, &Site{separateUplink: true, uplinkTOML: "timeout = '2s'\n", toml: Stream(3, 2) + rigtest.DownlinkTOML,
 		siteTOML: "[site.timing]\ndrain_after = '1s'\n", internalTOML: "drain_back_after = '3s'"})
 	ctx, commander := t.Context(), rigtest.NewCommander(t, s.Upstream.Address())

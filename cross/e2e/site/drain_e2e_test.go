@@ -80,6 +80,7 @@ func awaitArrivals(t *testing.T, s *Site) {
 // Of three gateways, one has a working uplink, one has an uplink that is cut, and one has none. The one with
 // the working uplink drains all partitions. Then the two uplinks swap roles. (25 s)
 func TestGatewayWithUplinkDrainsForAll(t *testing.T) {
+	t.Parallel()
 	s := startWithShortDrainTimeouts(t, "gateway-3")
 	a, b, c := s.Gateways[0], s.Gateways[1], s.Gateways[2]
 	ctx := t.Context()
@@ -140,6 +141,7 @@ const slowUplink = 20_000
 // unaware that it was replaced. Next it is cut off from the other gateways but not from the upstream, so that
 // two gateways drain the same partitions. The upstream must still get each record exactly once. (45 s)
 func TestTwoDrainersDuplicateNothing(t *testing.T) {
+	t.Parallel()
 	s := startWithShortDrainTimeouts(t, "")
 	ctx := t.Context()
 	f := s.StartFleet(ctx, 12, 5*time.Millisecond, devicesMove, s.Gateways...)
@@ -232,6 +234,7 @@ func cutDrainerOneWay(ctx context.Context, t *testing.T, s *Site, canSend bool) 
 // The draining gateway is killed ten times while the uplink is cut repeatedly and one gateway has no uplink.
 // Then the upstream is paused for longer than all timeouts, killed and restarted. (45 s)
 func TestDrainerAndUpstreamCrashes(t *testing.T) {
+	t.Parallel()
 	s := startWithShortDrainTimeouts(t, "gateway-3")
 	ctx := t.Context()
 	noUplink := s.Gateways[2]

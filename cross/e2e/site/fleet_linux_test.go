@@ -3,6 +3,7 @@ package site
 import (
 	"context"
 	"crypto/rand"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"net"
@@ -16,7 +17,6 @@ import (
 // gateway i mod n.
 type Fleet struct {
 	Devices []*rig.Device
-	homes   []*Gateway // first gateway of each device
 	stop    context.CancelFunc
 	running sync.WaitGroup
 	failed  []error
@@ -26,6 +26,9 @@ const (
 	topicsPerDevice = 2
 	deviceWindow    = 4
 	deviceKeepAlive = time.Second
+
+	// maxInFlight is a device's window, the message whose PUBACK it awaits, and the one that waits for the window.
+	maxInFlight = deviceWindow + 2
 )
 
 // Values for canMove of StartFleet.
@@ -47,7 +50,7 @@ func (s *Site) StartFleet(ctx context.Context, n int, interval time.Duration, ca
 		for k := 1; canMove && k < len(homes); k++ {
 			d.Brokers = append(d.Brokers, homes[(i+k)%len(homes)].Address)
 		}
-		f.Devices, f.homes = append(f.Devices, d), append(f.homes, home)
+		f.Devices = append(f.Devices, d)
 		f.running.Go(func() { f.failed[i] = d.Run(ctx) })
 	}
 	return f
@@ -72,12 +75,19 @@ func (s *Site) device(name string, interval time.Duration) *rig.Device {
 			topic := fmt.Sprintf("plant/%s/value%d", name, sent%topicsPerDevice)
 			seq := number(topic)
 			payload := fmt.Appendf(nil, `{"seq":%d,"by":%q,"c":%d.%d`, seq, gateway, 20+seq%60, seq%10)
-			if s.sendsNoise {
-				payload = fmt.Appendf(payload, `,"noise":"%s%s%s%s"`, rand.Text(), rand.Text(), rand.Text(), rand.Text())
+			if s.noiseBytes > 0 {
+				payload = fmt.Appendf(payload, `,"noise":"%s"`, noise(s.noiseBytes))
 			}
 			return topic, seq, append(payload, '}')
 		},
 	}
+}
+
+// noise returns n random characters, of 6 bits each.
+func noise(n int) string {
+	b := make([]byte, n)
+	rand.Read(b)
+	return base64.StdEncoding.EncodeToString(b)[:n]
 }
 
 // Stop stops the devices once their messages in flight are acknowledged.
@@ -87,22 +97,19 @@ func (f *Fleet) Stop() error {
 	return errors.Join(f.failed...)
 }
 
-// ResetWaits starts a new measurement of LongestWait and Waits.
+// ResetWaits starts a new measurement of Waits.
 func (f *Fleet) ResetWaits() {
 	for _, d := range f.Devices {
 		d.ResetWait()
 	}
 }
 
-// LongestWait returns the longest time without an acknowledgment among the devices whose first gateway is
-// home, or among all devices if home is nil.
-func (f *Fleet) LongestWait(home *Gateway) (longest time.Duration) {
-	for i, d := range f.Devices {
-		if home == nil || f.homes[i] == home {
-			longest = max(longest, d.LongestWait())
-		}
+// Acks returns the number of acknowledgments of each device.
+func (f *Fleet) Acks() (all []int64) {
+	for _, d := range f.Devices {
+		all = append(all, d.Acks())
 	}
-	return longest
+	return all
 }
 
 // CurrentWait returns the longest time since any device's last acknowledgment.

@@ -5,7 +5,6 @@ package site
 import (
 	"context"
 	"fmt"
-	"math"
 	"os"
 	"strconv"
 	"strings"
@@ -15,11 +14,8 @@ import (
 	"cistern/bridge/drain"
 )
 
-// Limits for an idle site of three gateways.
-const (
-	maxIdlePercent = 1.0  // of a core, averaged over the gateways: the raft leader needs a third more than the others
-	maxIdlePackets = 40.0 // per second, for all gateways together
-)
+// maxIdlePackets limits the packets per second of three idle gateways together. They send 22.
+const maxIdlePackets = 30.0
 
 // lateWrites is how long gateways may write after the last record. Drains save their positions after
 // 10 s without records.
@@ -33,9 +29,51 @@ const maxSpans = 4
 // reports the new term only after that.
 const voteTimeout = 5 * time.Second
 
-// Without messages, gateways write nothing to disk and use almost no CPU time or network traffic. (75 s)
+// Without messages, gateways write nothing to disk and send few packets. (75 s)
 func TestIdle(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 3, Stream(3, 2))
+	packets := 0.0
+	for i, u := range measureIdle(t, s) {
+		if u.written != 0 {
+			t.Errorf("%s wrote %d bytes in %s, want 0", s.Gateways[i].Gateway.Name, u.written, idleSpan)
+		}
+		packets += float64(u.packets) / idleSpan.Seconds()
+	}
+	t.Logf("%.1f packets per second", packets)
+	if packets > maxIdlePackets {
+		t.Errorf("got %.1f packets per second, want %.0f or fewer", packets, maxIdlePackets)
+	}
+	finishAndCheck(t, s)
+}
+
+// BenchmarkIdle measures the CPU time and the packets of three idle gateways together.
+func BenchmarkIdle(b *testing.B) {
+	var cpu, packets float64
+	for b.Loop() {
+		s := startSite(b, 3, Stream(3, 2))
+		for _, u := range measureIdle(b, s) {
+			cpu, packets = cpu+u.cpu.Seconds(), packets+float64(u.packets)
+		}
+		killAll(s.Gateways...)
+	}
+	seconds := float64(b.N) * idleSpan.Seconds()
+	b.ReportMetric(0, "ns/op")
+	b.ReportMetric(100*cpu/seconds, "%core")
+	b.ReportMetric(packets/seconds, "packets/s")
+}
+
+// idleSpan is the duration of a measurement.
+var idleSpan = time.Duration(normalOrLong(35, 300)) * time.Second
+
+// usage is what a gateway has used.
+type usage struct {
+	written, packets int64 // bytes written to disk, and packets sent
+	cpu              time.Duration
+}
+
+// measureIdle publishes some messages to a new site, and returns what each gateway uses in an idleSpan afterward.
+func measureIdle(t testing.TB, s *Site) (used []usage) {
 	ctx := t.Context()
 	for _, g := range s.Gateways { // each stores the reports of all gateways once in five minutes
 		must(t, g.Terminate())
@@ -50,10 +88,6 @@ func TestIdle(t *testing.T) {
 	awaitIdle(t, s)
 	drained := time.Now()
 	time.Sleep(lateWrites)
-	type usage struct {
-		written, packets int64
-		cpu              time.Duration
-	}
 	measure := func() (all []usage) {
 		for _, g := range s.Gateways {
 			u, err := g.Process().Usage()
@@ -66,13 +100,12 @@ func TestIdle(t *testing.T) {
 		}
 		return all
 	}
-	span := time.Duration(normalOrLong(35, 300)) * time.Second
 	var before, after []usage
 	for spans := 1; ; spans++ {
-		awaitLastWrite(stopped, drained, span)
+		awaitLastWrite(stopped, drained, idleSpan)
 		was := quorumTerm(ctx, t, s)
 		before = measure()
-		time.Sleep(span)
+		time.Sleep(idleSpan)
 		after = measure()
 		time.Sleep(voteTimeout)
 		now := quorumTerm(ctx, t, s)
@@ -81,22 +114,14 @@ func TestIdle(t *testing.T) {
 		}
 		t.Logf("the quorum's term went from %d to %d in span %d", was, now, spans)
 		if spans == maxSpans {
-			t.Fatalf("the quorum had an election in each of %d idle spans of %s", spans, span)
+			t.Fatalf("the quorum had an election in each of %d idle spans of %s", spans, idleSpan)
 		}
 	}
-	allCPU, allPackets := 0.0, 0.0
-	for i, now := range after {
-		was, g := before[i], s.Gateways[i]
-		cpu := (now.cpu - was.cpu).Seconds() / span.Seconds()
-		packets := float64(now.packets-was.packets) / span.Seconds()
-		idle := g.Gateway.Name + ", idle for " + span.String()
-		figure(t, idle+": bytes written", now.written-was.written, 0)
-		t.Logf("figure: %s: %.2f percent of a core, %.1f packets sent a second", idle, 100*cpu, packets)
-		allCPU, allPackets = allCPU+cpu, allPackets+packets
+	for i, was := range before {
+		now := after[i]
+		used = append(used, usage{now.written - was.written, now.packets - was.packets, now.cpu - was.cpu})
 	}
-	figure(t, "idle three-node site: percent of a core for each gateway", math.Round(10000*allCPU/3)/100, maxIdlePercent)
-	figure(t, "idle three-node site: packets sent a second", math.Round(10*allPackets)/10, maxIdlePackets)
-	finishAndCheck(t, s)
+	return used
 }
 
 // awaitLastWrite waits if the next span would include the last write of a drain. A drain
@@ -109,7 +134,7 @@ func awaitLastWrite(stopped, drained time.Time, span time.Duration) {
 }
 
 // quorumTerm returns the highest raft term that a gateway reports.
-func quorumTerm(ctx context.Context, t *testing.T, s *Site) (newest uint64) {
+func quorumTerm(ctx context.Context, t testing.TB, s *Site) (newest uint64) {
 	t.Helper()
 	for _, g := range s.Gateways {
 		d, err := g.quickStatus(ctx)

@@ -22,6 +22,7 @@ const asPod = `hostname "$0" && mount --bind "$1" /etc/hosts && shift && CISTERN
 // gateway a new address, to which its name then resolves. The gateways restart first one at a time, then all
 // at once.
 func TestStatefulSetIsASite(t *testing.T) {
+	t.Parallel()
 	s := &Site{}
 	must(t, s.prepare(programs))
 	closeAtEnd(t, s)

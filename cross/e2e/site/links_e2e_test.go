@@ -14,6 +14,7 @@ import (
 // The network drops some of the raft leader's packets while gossip still considers it alive. Devices are
 // served, and the status names the fault. (60 s)
 func TestLinksThatPassOnlySomePackets(t *testing.T) {
+	t.Parallel()
 	for name, test := range map[string]struct {
 		match   string   // for nft
 		served  bool     // that gateway's devices are served too
@@ -25,6 +26,7 @@ func TestLinksThatPassOnlySomePackets(t *testing.T) {
 		"UDP":                  {"meta l4proto udp", true, api.UDPBlocked},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			s := startSite(t, 3, Stream(3, 2))
 			victim := leader(t, s)
 			homes := s.Others(victim)

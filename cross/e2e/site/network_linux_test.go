@@ -26,6 +26,7 @@ func newNetwork(t *testing.T) *Network {
 }
 
 func TestCutsDropOnlyTheirFrames(t *testing.T) {
+	t.Parallel()
 	n := newNetwork(t)
 	var hosts []*Host
 	for _, name := range []string{"a", "b", "c"} {

@@ -168,9 +168,7 @@ func checkOnce(t *testing.T, s *Site, fault func(g *Gateway)) (repeated int) {
 	}
 	sent, received := 0, map[string]int{}
 	for _, d := range devices {
-		for end := time.Now().Add(30 * time.Second); !d.isDone() && time.Now().Before(end); {
-			time.Sleep(50 * time.Millisecond)
-		}
+		await.Until(d.isDone) // missing messages are reported below
 		d.mu.Lock()
 		sent, repeated = sent+d.sent, repeated+d.repeated
 		maps.Copy(received, d.received)
@@ -191,6 +189,7 @@ func checkOnce(t *testing.T, s *Site, fault func(g *Gateway)) (repeated int) {
 // QoS 2 messages are stored and received exactly once when gateways stop. No PUBLISH is repeated, since some
 // libraries would deliver it again. (10 s)
 func TestQoS2OnceAfterStop(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 3, Stream(3, 2))
 	repeated := checkOnce(t, s, func(g *Gateway) {
 		must(t, g.Terminate())
@@ -203,8 +202,10 @@ func TestQoS2OnceAfterStop(t *testing.T) {
 
 // QoS 2 messages are stored and received exactly once when gateways are killed. (20 s)
 func TestQoS2OnceAfterKill(t *testing.T) {
+	t.Parallel()
 	for _, n := range []int{1, 3} {
 		t.Run(fmt.Sprint("site of ", n), func(t *testing.T) {
+			t.Parallel()
 			s := startSite(t, n, Stream(n, min(n, 2)))
 			checkOnce(t, s, func(g *Gateway) {
 				g.Kill()
@@ -218,8 +219,10 @@ func TestQoS2OnceAfterKill(t *testing.T) {
 // QoS 2 messages are stored and received exactly once when a gateway's cable is unplugged, both briefly and
 // for long enough that its connections to the other gateways close. (90 s)
 func TestQoS2OnceAfterCableIsOut(t *testing.T) {
+	t.Parallel()
 	for _, outage := range []time.Duration{12 * time.Second, 6 * time.Second} {
 		t.Run(outage.String(), func(t *testing.T) {
+			t.Parallel()
 			s := startSite(t, 3, Stream(3, 2))
 			checkOnce(t, s, func(g *Gateway) {
 				must(t, s.Net.CutOff(g.Host, append(Hosts(s.Others(g)...), s.DeviceHost)...))

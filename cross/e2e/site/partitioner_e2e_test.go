@@ -13,6 +13,7 @@ import (
 // With partitioner = "gateway", the records of a device go to partitions that prefer its
 // gateway as their leader, even while other gateways lead them.
 func TestPartitionerGatewayKeepsDevicesTogether(t *testing.T) {
+	t.Parallel()
 	s := startWithLongTimeouts(t, 3, Stream(3, 2)+"partitioner = \"gateway\"\n")
 	f := s.StartFleet(t.Context(), 9, slowInterval, devicesStay, s.Gateways...)
 	awaitAcked(t, s, 100)

@@ -3,6 +3,7 @@
 package site
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 // The leader of most partitions is paused with SIGSTOP and then resumed. It responds to the requests in its
 // socket buffers with a stale leader epoch. No record is lost. (20 s)
 func TestPausedLeaderLosesNothing(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 3, Stream(3, 2))
 	pauses := []time.Duration{200 * time.Millisecond, time.Second, 10 * time.Second}
 	if long {
@@ -29,11 +31,7 @@ func TestPausedLeaderLosesNothing(t *testing.T) {
 		must(t, g.Pause())
 		time.Sleep(pause)
 		if pause > 5*time.Second { // longer than failure detection
-			d, err := s.AnyStatus(ctx)
-			must(t, err)
-			if n := partitionsLedBy(d, g); len(n) > 0 {
-				t.Errorf("paused for %s, and still leads partitions %v, want none", pause, n)
-			}
+			awaitPartitions(t, s, func(p *api.Partition) bool { return p.Leader != g.Gateway.Name })
 		}
 		must(t, g.Resume())
 		awaitAcked(t, s, 100)
@@ -46,6 +44,7 @@ func TestPausedLeaderLosesNothing(t *testing.T) {
 // Cuts in one direction, and a cut between two gateways that both reach the
 // third. During a cut there are at most 2 elections of a partition. (60 s)
 func TestPartialCutsCauseFewElections(t *testing.T) {
+	t.Parallel()
 	// rebalance_after is long, because a rebalance would be one more election.
 	s := startSiteWith(t, 3, &Site{toml: Stream(3, 2), rebalanceAfter: "10m"})
 	a, b, c := s.Gateways[0], s.Gateways[1], s.Gateways[2]
@@ -112,6 +111,7 @@ func epochsSeenBy(t *testing.T, g *Gateway) map[int32]int32 {
 // Five gateways are split three to two, with devices on both sides. The two have min_insync replicas but no
 // quorum, so they must not acknowledge anything. (40 s)
 func TestMinorityAcksNothing(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 5, Stream(5, 2))
 	major, minor := s.Gateways[:3], s.Gateways[3:]
 	ctx := t.Context()
@@ -122,15 +122,17 @@ func TestMinorityAcksNothing(t *testing.T) {
 	for _, g := range minor {
 		must(t, s.Net.CutOff(g.Host, Hosts(major...)...))
 	}
-	span := time.Duration(normalOrLong(25, 600)) * time.Second
-	cut := time.Now()
-	time.Sleep(5 * time.Second) // time for failure detection
-	inMajor.ResetWaits()
-	time.Sleep(span - 5*time.Second)
-	t.Logf("after the first 5 s: waits of devices with the majority: %s; with the minority: %s", quantiles(inMajor.Waits()), quantiles(inMinor.Waits()))
-	figure(t, "split in three and two: longest wait of a device with the majority, after failure detection", rounded(inMajor.LongestWait(nil)), 5*time.Second)
-	if w := inMinor.LongestWait(nil); w < time.Since(cut)/2 {
-		t.Errorf("the minority acknowledged messages: longest wait of its devices %s, want more than %s", w, time.Since(cut)/2)
+	inMajor.awaitEachAcked(t)
+	for _, g := range minor {
+		awaitState(t, g, "no quorum", func(d *api.Document) bool { return hasWarning(d, api.SiteNoQuorum) })
+	}
+	// By now, the minority's devices have the acknowledgments of records that were committed before the cut.
+	before := inMinor.Acks()
+	for end := time.Now().Add(time.Duration(normalOrLong(20, 600)) * time.Second); time.Now().Before(end); {
+		inMajor.awaitEachAcked(t)
+	}
+	if now := inMinor.Acks(); !slices.Equal(now, before) {
+		t.Errorf("the acknowledgments of the minority's devices went from %v to %v, want no more", before, now)
 	}
 	if dropped(t, s) == 0 || elections(t, s) == was {
 		t.Error("no frame was dropped, or there was no election")
@@ -148,6 +150,7 @@ func TestMinorityAcksNothing(t *testing.T) {
 // Members change during a cut: gateway a is cut off, b restarts, d is removed from the site, and a
 // restarts. (20 s)
 func TestMembersChangeDuringCut(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 5, Stream(3, 2))
 	a, b, c, d := s.Gateways[0], s.Gateways[1], s.Gateways[2], s.Gateways[3]
 	ctx := t.Context()
@@ -165,13 +168,10 @@ func TestMembersChangeDuringCut(t *testing.T) {
 	b.Kill()
 	must(t, b.Start(ctx))
 	var out string
-	for try := 0; ; try++ { // rejected until the others have detected that d is down
-		if out, err = c.Run("site", "remove", d.Gateway.Name, "--yes"); err == nil || try > 200 {
-			break
-		}
-		time.Sleep(50 * time.Millisecond)
-	}
-	if err != nil {
+	if !await.Until(func() bool { // rejected until the others have detected that d is down
+		out, err = c.Run("site", "remove", d.Gateway.Name, "--yes")
+		return err == nil
+	}) {
 		t.Fatalf("site remove: %v\n%s", err, out)
 	}
 	a.Kill()

@@ -18,6 +18,7 @@ import (
 // high watermark does not move. Then it is killed. Other gateways take over, and it truncates its
 // unacknowledged records. (15 s)
 func TestIsolatedLeaderAcksNothing(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 3, Stream(3, 2))
 	ctx := t.Context()
 	alone := s.Gateways[0]
@@ -59,6 +60,7 @@ func TestIsolatedLeaderAcksNothing(t *testing.T) {
 // operator elects another replica in an unclean election. The command prints the lost records, and the
 // election is counted. When the lost gateway comes back, it drains those records. (30 s)
 func TestUncleanElectionReportsLostRecords(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 4, Stream(3, 1))
 	ctx := t.Context()
 	// The fourth gateway has no replica of this partition. It is needed for the quorum.
@@ -81,8 +83,7 @@ func TestUncleanElectionReportsLostRecords(t *testing.T) {
 	awaitPartitions(t, s, func(q *api.Partition) bool {
 		return q.Partition != p.Partition || len(q.ISR) == 1 && q.ISR[0] == last.Gateway.Name
 	})
-	awaitAcked(t, s, 300)       // with one replica
-	time.Sleep(3 * time.Second) // until its checkpoint has some of them: segstore/replica/DESIGN.md 12
+	awaitAcked(t, s, 300) // with one replica
 	must(t, f.Stop())
 	last.Kill()
 	lastBeforeElection := map[string]int64{}

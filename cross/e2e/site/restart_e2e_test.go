@@ -10,16 +10,16 @@ import (
 	"cistern/agent/api"
 )
 
-// Runs tests from core_e2e_test.go and standalone_e2e_test.go with more repetitions.
-func TestRepeatedCrashes(t *testing.T) {
-	t.Run("alone", func(t *testing.T) { restartStandalone(t, 102, time.Millisecond) })
-	t.Run("follower, then leader", func(t *testing.T) { killFollowerThenLeader(t, normalOrLong(5, 30)) })
-	t.Run("all at once", func(t *testing.T) { killAllRepeatedly(t, normalOrLong(10, 100)) })
+// Before a release, the tests in core_e2e_test.go and standalone_e2e_test.go have more rounds.
+func init() {
+	followerCrashes, simultaneousCrashes = normalOrLong(5, 30), normalOrLong(10, 100)
+	standaloneRounds, standaloneInterval = 102, time.Millisecond
 }
 
 // The leader restarts before its failure is detected. It must not continue in
 // the leader epoch of its previous incarnation. (5 s)
 func TestFastRestartBeginsNewEpoch(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 3, Stream(3, 2))
 	ctx := t.Context()
 	f := s.StartFleet(ctx, 9, 5*time.Millisecond, devicesMove, s.Gateways...)
@@ -41,6 +41,7 @@ func TestFastRestartBeginsNewEpoch(t *testing.T) {
 // Of five gateways, one is killed and restarted while two others are paused. No record is lost, even if
 // the next leader of the quorum is the restarted gateway or one that was paused. (10 s)
 func TestRestartDuringPausesLosesNothing(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 5, Stream(3, 2))
 	ctx := t.Context()
 	f := s.StartFleet(ctx, 10, 5*time.Millisecond, devicesMove, s.Gateways...)
@@ -67,6 +68,7 @@ func TestRestartDuringPausesLosesNothing(t *testing.T) {
 
 // Random gateways are killed for a minute. (60 s)
 func TestRandomKillsLoseNothing(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 3, Stream(3, 2))
 	span := time.Duration(normalOrLong(45, 600)) * time.Second
 	ctx := t.Context()

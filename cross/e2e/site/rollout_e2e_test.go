@@ -160,6 +160,7 @@ func checkRestarts(t *testing.T, ps *packageSite, want ...string) {
 // "cistern upgrade" upgrades one gateway at a time while devices publish. No record is lost. The rollout
 // stops if a gateway rolls back, and resumes on the next invocation. (35 s)
 func TestRolloutLosesNothing(t *testing.T) {
+	t.Parallel()
 	ps := startPackages(t)
 	s := ps.site
 	file := filepath.Join(t.TempDir(), "cistern_1.1_arm64.deb")

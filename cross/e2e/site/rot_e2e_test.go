@@ -19,6 +19,8 @@ import (
 	"cistern/segstore/segment"
 )
 
+// The tests in this file are not parallel: to fill segments, their devices publish as fast as they can.
+
 // damageInterval is for damageBatches: every 7th batch is damaged.
 const damageInterval = 7
 

@@ -10,24 +10,46 @@ import (
 
 	"cistern/agent/api"
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/retry"
 )
 
 const onePartition = "[[stream]]\nname = \"mqtt\"\npartitions = 1\n"
 
-// shows reports whether `cistern status` prints text.
-func shows(t *testing.T, g *Gateway, text string) bool {
+// statusText returns the output of `cistern status`.
+func statusText(t *testing.T, g *Gateway) string {
 	t.Helper()
 	out, _ := g.Run("status") // its exit status depends on the warnings
 	if !strings.Contains(out, "messages:") {
 		t.Fatalf("cistern status: %s", out)
 	}
-	return strings.Contains(out, text)
+	return out
 }
+
+// awaitStatusText waits until wanted returns true for the output of `cistern status`. It polls rarely, because each
+// poll starts a process.
+func awaitStatusText(t *testing.T, g *Gateway, event string, wanted func(text string) bool) {
+	t.Helper()
+	for ctx := await.Context(t); ; {
+		text := statusText(t, g)
+		if wanted(text) {
+			return
+		}
+		if retry.Sleep(ctx, statusInterval) != nil {
+			t.Fatalf("still waiting for %s at %s:\n%s", event, g.Gateway.Name, text)
+		}
+	}
+}
+
+const statusInterval = time.Second
+
+func showsConnected(text string) bool { return strings.Contains(text, "Kafka ✓") }
 
 // An uplink that fails silently shows up on every gateway within 15 s, and for as long as the failure lasts.
 // (55 s each)
 func TestSilentUplink(t *testing.T) {
-	const goal, outage = 15 * time.Second, 45 * time.Second
+	t.Parallel()
+	// The limit follows from the gateway's timeouts, not from the host's speed. TCP alone would take minutes.
+	const limit, outage = 15 * time.Second, 45 * time.Second
 	dropPackets := func(s *Site) (repair func()) {
 		must(t, s.Net.CutOff(s.UplinkHost, Hosts(s.Gateways...)...))
 		return func() { must(t, s.Net.EndCuts()) }
@@ -45,23 +67,23 @@ func TestSilentUplink(t *testing.T) {
 			s := startSiteWith(t, test.gateways, &Site{standalone: test.gateways == 1, separateUplink: true, toml: onePartition})
 			f := s.StartFleet(t.Context(), 1, interval, devicesStay, s.Gateways[0])
 			awaitArrivals(t, s)
-			connected := func(g *Gateway) bool { return shows(t, g, "Kafka ✓") || !shows(t, g, "unreachable") }
 			repair, began := test.fail(s), time.Now()
 			var lastConnected time.Duration
-			for ; time.Since(began) < outage; time.Sleep(500 * time.Millisecond) {
+			for ; time.Since(began) < outage; time.Sleep(statusInterval) {
 				for _, g := range s.Gateways {
-					if at := time.Since(began); connected(g) {
+					at := time.Since(began) // before the command, so that its run time does not count
+					if text := statusText(t, g); showsConnected(text) || !strings.Contains(text, "unreachable") {
 						lastConnected = at
 					}
 				}
 			}
 			repair()
-			t.Logf("figure: silent uplink shown after: %s, goal %s", lastConnected.Round(100*time.Millisecond), goal)
-			if lastConnected > goal {
-				t.Error("the goal is missed")
+			t.Logf("last shown as connected after %s", rounded(lastConnected))
+			if lastConnected > limit {
+				t.Errorf("shown as connected after %s, want a warning within %s", rounded(lastConnected), limit)
 			}
 			began = time.Now()
-			await.True(t, func() bool { return shows(t, s.Gateways[0], "Kafka ✓") }, "the end of the outage")
+			awaitStatusText(t, s.Gateways[0], "the end of the outage", showsConnected)
 			t.Logf("connected again after %s", time.Since(began).Round(100*time.Millisecond))
 			checkUpstream(t, s, f)
 		})
@@ -70,6 +92,7 @@ func TestSilentUplink(t *testing.T) {
 
 // With default timeouts, another gateway takes over from one whose uplink drops all packets. (45 s)
 func TestTakeoverFromSilentUplink(t *testing.T) {
+	t.Parallel()
 	s := startSiteWith(t, 3, &Site{separateUplink: true, toml: onePartition})
 	f := s.StartFleet(t.Context(), 3, interval, devicesStay, s.Gateways...)
 	awaitArrivals(t, s)
@@ -81,14 +104,14 @@ func TestTakeoverFromSilentUplink(t *testing.T) {
 	silent, began := s.Gateways[i], time.Now()
 	must(t, s.Net.Cut(silent.Host, s.UplinkHost))
 	awaitDrainers(t, silent, "no other gateway takes over", func(by map[string]int) bool { return by[silent.Gateway.Name] == 0 })
-	const goal = 25 * time.Second
-	took := time.Since(began).Round(100 * time.Millisecond)
-	t.Logf("figure: takeover from a silent uplink: %s, goal %s", took, goal)
-	if took > goal {
-		t.Error("the goal is missed")
+	const limit = 25 * time.Second // two timers of 10 s: until the uplink counts as down, and drain_after
+	took := rounded(time.Since(began))
+	t.Logf("taken over after %s", took)
+	if took > limit {
+		t.Errorf("taken over after %s, want %s or less", took, limit)
 	}
 	awaitArrivals(t, s)
-	await.True(t, func() bool { return shows(t, silent, "Kafka ✓") }, "the end of the warning")
+	awaitStatusText(t, silent, "the end of the warning", showsConnected)
 	must(t, s.Net.EndCuts())
 	checkUpstream(t, s, f)
 }
@@ -96,22 +119,22 @@ func TestTakeoverFromSilentUplink(t *testing.T) {
 // All gateways in a site show that the leader is falling behind on a slow link, and none mistakes the link
 // for a dead one. (60 s)
 func TestFallingBehindOnASite(t *testing.T) {
+	t.Parallel()
 	s := startSiteWith(t, 3, &Site{separateUplink: true, toml: onePartition})
 	f := s.StartFleet(t.Context(), 12, interval, devicesStay, s.Gateways...)
 	awaitArrivals(t, s)
 	shape := []string{"-n", s.Net.bridge.name, "qdisc", "add", "dev", s.UplinkHost.port, "root", "tbf", "rate", "32kbit", "burst", "2k", "latency", "2s"}
 	must(t, run("", "tc", shape...))
 	for _, g := range s.Gateways {
-		await.True(t, func() bool {
-			if !shows(t, g, "Kafka ✓") {
-				t.Fatalf("%s reports the slow link as dead", g.Gateway.Name)
+		awaitStatusText(t, g, "the warning", func(text string) bool {
+			if !showsConnected(text) {
+				t.Fatalf("%s reports the slow link as dead:\n%s", g.Gateway.Name, text)
 			}
-			return shows(t, g, string(api.FallingBehind)) && shows(t, g, "bandwidth")
-		}, "the warning")
+			return strings.Contains(text, string(api.FallingBehind)) && strings.Contains(text, "bandwidth")
+		})
 	}
-	out, _ := s.Gateways[0].Run("status")
-	t.Log(out)
+	t.Log(statusText(t, s.Gateways[0]))
 	must(t, run("", "tc", "-n", s.Net.bridge.name, "qdisc", "del", "dev", s.UplinkHost.port, "root"))
-	await.True(t, func() bool { return !shows(t, s.Gateways[0], string(api.FallingBehind)) }, "the end of the warning")
+	awaitStatusText(t, s.Gateways[0], "the end of the warning", func(text string) bool { return !strings.Contains(text, string(api.FallingBehind)) })
 	checkUpstream(t, s, f)
 }

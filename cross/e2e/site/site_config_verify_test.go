@@ -61,6 +61,7 @@ func (s *configSite) awaitReport(g *Gateway, revision int64, phase configdata.Ph
 // one that was down. A bad one is rolled back, even after a power cut or when the operator has disconnected.
 // No message is lost. (2 min)
 func TestSiteConfigRollout(t *testing.T) {
+	t.Parallel()
 	s := &configSite{startSite(t, 3, ""), t}
 	a, b, c := s.Gateways[0], s.Gateways[1], s.Gateways[2]
 	f := s.StartFleet(t.Context(), 6, interval, devicesMove, a, b, c)
@@ -131,6 +132,7 @@ func TestSiteConfigRollout(t *testing.T) {
 // cuts the uplink is rolled back. A change that works is committed, along with another that joins its
 // rollout. No message is lost. (1 min)
 func TestSiteConfigViaUpstream(t *testing.T) {
+	t.Parallel()
 	key, err := operator.Generate("anna")
 	must(t, err)
 	keyFile := filepath.Join(t.TempDir(), "operator.key")

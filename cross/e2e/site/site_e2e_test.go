@@ -45,13 +45,13 @@ func normalOrLong(normal, ifLong int) int {
 const interval = 20 * time.Millisecond
 
 // startSite starts a site of n gateways for one test.
-func startSite(t *testing.T, n int, toml string) *Site {
+func startSite(t testing.TB, n int, toml string) *Site {
 	t.Helper()
 	return startSiteWith(t, n, &Site{toml: toml})
 }
 
 // startSiteWith starts a site with the options in s.
-func startSiteWith(t *testing.T, n int, s *Site) *Site {
+func startSiteWith(t testing.TB, n int, s *Site) *Site {
 	t.Helper()
 	if err := checkRequirements(); err != nil {
 		t.Skip(err)
@@ -64,7 +64,7 @@ func startSiteWith(t *testing.T, n int, s *Site) *Site {
 
 // closeAtEnd closes the site at the end of the test. If the test failed, it logs the
 // gateways' output.
-func closeAtEnd(t *testing.T, s *Site) {
+func closeAtEnd(t testing.TB, s *Site) {
 	t.Cleanup(func() {
 		checkCrashes(t, s)
 		for _, g := range s.Gateways {
@@ -77,7 +77,7 @@ func closeAtEnd(t *testing.T, s *Site) {
 }
 
 // checkCrashes fails the test if a gateway's process exited unexpectedly.
-func checkCrashes(t *testing.T, s *Site) {
+func checkCrashes(t testing.TB, s *Site) {
 	t.Helper()
 	for _, g := range s.Gateways {
 		g.checkCrash()
@@ -91,14 +91,14 @@ func checkCrashes(t *testing.T, s *Site) {
 var must = rigtest.Must
 
 // awaitAcked waits until n more messages are acknowledged.
-func awaitAcked(t *testing.T, s *Site, n int64) {
+func awaitAcked(t testing.TB, s *Site, n int64) {
 	t.Helper()
 	must(t, s.Ledger.AwaitAcked(await.Context(t), n))
 }
 
 // finishAndCheck clears all faults, waits until all records are drained, stops the site, and checks the
 // records on disk and upstream.
-func finishAndCheck(t *testing.T, s *Site, fleets ...*Fleet) *Findings {
+func finishAndCheck(t testing.TB, s *Site, fleets ...*Fleet) *Findings {
 	t.Helper()
 	endFaults(t, s)
 	for _, f := range fleets {
@@ -147,7 +147,7 @@ func checkUpstream(t *testing.T, s *Site, f *Fleet) {
 }
 
 // awaitDrained waits until all of the site's records are upstream.
-func awaitDrained(t *testing.T, s *Site) {
+func awaitDrained(t testing.TB, s *Site) {
 	t.Helper()
 	_, err := s.AwaitView(await.Context(t), 20*time.Millisecond, (*rig.View).Drained, nil)
 	must(t, err)
@@ -156,7 +156,7 @@ func awaitDrained(t *testing.T, s *Site) {
 // awaitIdle waits until all records are replicated and drained, and returns the in-sync
 // replicas of each partition. It checks twice: a batch that was forwarded between two
 // status requests of the first check is found by the second.
-func awaitIdle(t *testing.T, s *Site) (insync map[metadata.PartitionID][]string) {
+func awaitIdle(t testing.TB, s *Site) (insync map[metadata.PartitionID][]string) {
 	t.Helper()
 	for range 2 {
 		awaitDrained(t, s)
@@ -166,7 +166,7 @@ func awaitIdle(t *testing.T, s *Site) (insync map[metadata.PartitionID][]string)
 }
 
 // endFaults clears all faults and waits until all replicas are in sync.
-func endFaults(t *testing.T, s *Site) {
+func endFaults(t testing.TB, s *Site) {
 	t.Helper()
 	checkCrashes(t, s)
 	must(t, s.Net.EndCuts())
@@ -187,7 +187,7 @@ func endFaults(t *testing.T, s *Site) {
 
 // awaitReplicated waits until all replicas are in sync and have the same log end offset. It
 // returns the in-sync replicas of each partition.
-func awaitReplicated(t *testing.T, s *Site) map[metadata.PartitionID][]string {
+func awaitReplicated(t testing.TB, s *Site) map[metadata.PartitionID][]string {
 	t.Helper()
 	last := "a running gateway did not respond"
 	var r replicaState
@@ -266,7 +266,7 @@ func dropped(t *testing.T, s *Site) int64 {
 func newRand(n uint64) *rand.Rand { return rand.New(rand.NewPCG(20261122, n)) }
 
 // allPartitions returns the partitions from the status of a running gateway.
-func allPartitions(t *testing.T, s *Site) []api.Partition {
+func allPartitions(t testing.TB, s *Site) []api.Partition {
 	t.Helper()
 	var all []api.Partition
 	await.True(t, func() bool {
@@ -280,7 +280,7 @@ func allPartitions(t *testing.T, s *Site) []api.Partition {
 }
 
 // epochs returns the leader epoch of each partition.
-func epochs(t *testing.T, s *Site) map[int32]int32 {
+func epochs(t testing.TB, s *Site) map[int32]int32 {
 	t.Helper()
 	all := map[int32]int32{}
 	for _, p := range allPartitions(t, s) {
@@ -290,7 +290,7 @@ func epochs(t *testing.T, s *Site) map[int32]int32 {
 }
 
 // leader waits for a leader and returns the gateway that leads the most partitions.
-func leader(t *testing.T, s *Site) (g *Gateway) {
+func leader(t testing.TB, s *Site) (g *Gateway) {
 	t.Helper()
 	await.True(t, func() bool {
 		var err error
@@ -301,7 +301,7 @@ func leader(t *testing.T, s *Site) (g *Gateway) {
 }
 
 // ledBy returns the leader epochs of the partitions that a gateway leads.
-func ledBy(t *testing.T, s *Site, g *Gateway) map[int32]int32 {
+func ledBy(t testing.TB, s *Site, g *Gateway) map[int32]int32 {
 	t.Helper()
 	led := map[int32]int32{}
 	for _, p := range allPartitions(t, s) {
@@ -313,7 +313,7 @@ func ledBy(t *testing.T, s *Site, g *Gateway) map[int32]int32 {
 }
 
 // awaitEpochs waits until every partition in was has a newer leader epoch.
-func awaitEpochs(t *testing.T, s *Site, was map[int32]int32) {
+func awaitEpochs(t testing.TB, s *Site, was map[int32]int32) {
 	t.Helper()
 	await.True(t, func() bool {
 		now := epochs(t, s)
@@ -337,7 +337,7 @@ func killAll(gateways ...*Gateway) {
 	}
 }
 
-func startAll(t *testing.T, s *Site, gateways ...*Gateway) {
+func startAll(t testing.TB, s *Site, gateways ...*Gateway) {
 	t.Helper()
 	done := make(chan error)
 	for _, g := range gateways {

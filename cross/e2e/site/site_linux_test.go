@@ -48,7 +48,7 @@ type Site struct {
 	// Options
 	toml           string // for every gateway, before its [site] section
 	siteTOML       string // appended to every [site] section
-	sendsNoise     bool   // the devices' messages compress poorly, so they fill a disk despite repacking
+	noiseBytes     int    // random text in each message; it compresses poorly, so it fills a disk despite repacking
 	internalTOML   string // for the [internal] section
 	isPrevious     bool   // the binary is an earlier release that may not know [internal]
 	uplinkTOML     string // for the uplink

@@ -37,6 +37,7 @@ const (
 // order. A message may be there twice: QoS 1 allows that if the gateway was killed before
 // its PUBACK arrived. (15 s)
 func TestSourceFailsOverWithoutLoss(t *testing.T) {
+	t.Parallel()
 	if err := checkRequirements(); err != nil {
 		t.Skip(err)
 	}

@@ -8,18 +8,17 @@ import (
 	"time"
 )
 
+// The build tag "verify" raises the number of rounds and the load.
+var standaloneRounds, standaloneInterval = 24, 5 * time.Millisecond
+
 // A standalone gateway is killed at random moments, and stopped with SIGTERM and SIGINT. Its uplink is cut
 // repeatedly before the backlog is drained. After a clean stop the exit status is 0 and the store has no
 // errors. (10 s)
 func TestStandaloneGatewayLosesNothing(t *testing.T) {
 	t.Parallel()
-	restartStandalone(t, 24, 5*time.Millisecond)
-}
-
-func restartStandalone(t *testing.T, rounds int, interval time.Duration) {
 	s := startSiteWith(t, 1, &Site{standalone: true})
 	g, r := s.Gateways[0], newRand(0)
-	f := s.StartFleet(t.Context(), 4, interval, devicesStay, g)
+	f := s.StartFleet(t.Context(), 4, standaloneInterval, devicesStay, g)
 	stop := func(signal syscall.Signal) {
 		t.Helper()
 		must(t, g.Process().Stop(signal))
@@ -28,7 +27,7 @@ func restartStandalone(t *testing.T, rounds int, interval time.Duration) {
 			t.Errorf("cistern check: %v\n%s", err, out)
 		}
 	}
-	for i := range rounds {
+	for i := range standaloneRounds {
 		s.Uplink.Cut()
 		awaitAcked(t, s, 50)
 		if i%10 == 4 {

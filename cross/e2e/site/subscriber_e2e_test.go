@@ -3,9 +3,10 @@
 package site
 
 import (
+	"slices"
 	"testing"
-	"time"
 
+	"cistern/agent/api"
 	"cistern/gossip/base/await"
 )
 
@@ -30,8 +31,18 @@ func evacuate(t *testing.T, s *Site, g *Gateway, flags ...string) {
 	}
 }
 
+// awaitReplaced waits until another gateway shows g as dead or evacuated, and as the leader of no partition.
+func awaitReplaced(t *testing.T, s *Site, g *Gateway) {
+	t.Helper()
+	must(t, s.Others(g)[0].AwaitStatus(await.Context(t), func(d *api.Document) bool {
+		gone := d.Site.Names(func(m *api.Member) bool { return m.State == api.MemberDead || m.Evacuated })
+		leads := slices.ContainsFunc(Partitions(d), func(p api.Partition) bool { return p.Leader == g.Gateway.Name })
+		return slices.Contains(gone, g.Gateway.Name) && !leads
+	}))
+}
+
 // A subscriber receives every acknowledged message in the site while the other gateways are killed, cut off
-// and evacuated in turn. A third of the partitions have no replica on its gateway. (60 s)
+// and evacuated in turn. A third of the partitions have no replica on its gateway.
 func TestSubscriberMissesNothingDuringFaults(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, 3, Stream(2, 1))
@@ -46,8 +57,8 @@ func TestSubscriberMissesNothingDuringFaults(t *testing.T) {
 			must(t, s.AwaitInSync(ctx))
 			awaitAcked(t, s, 100)
 			fault.begin(t, s, g)
+			awaitReplaced(t, s, g)
 			awaitAcked(t, s, 100)
-			time.Sleep(3 * time.Second) // time for failure detection and elections
 			fault.end(t, s, g)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/url"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
@@ -28,6 +29,8 @@ type Subscriber struct {
 	subscribed  bool          // the session has the subscription
 	connections int
 	newSessions int // connections for which the gateway had no session
+
+	connectedTo atomic.Pointer[string] // the gateway's address, or nil
 
 	mu       sync.Mutex
 	received map[string]int // deliveries by topic and number
@@ -51,8 +54,8 @@ func (s *Site) Subscribe(ctx context.Context, name string, qos byte, homes ...*G
 func (s *Subscriber) run(ctx context.Context) {
 	store := mqtt.NewMemoryStore() // keeps unfinished QoS 2 deliveries between connections
 	for attempt := 0; ctx.Err() == nil; attempt++ {
-		lost := make(chan struct{})
-		o := mqtt.NewClientOptions().AddBroker("tcp://" + s.brokers[attempt%len(s.brokers)]).SetClientID(s.name).SetCleanSession(false).SetStore(store).
+		broker, lost := s.brokers[attempt%len(s.brokers)], make(chan struct{})
+		o := mqtt.NewClientOptions().AddBroker("tcp://" + broker).SetClientID(s.name).SetCleanSession(false).SetStore(store).
 			SetAutoReconnect(false).SetConnectRetry(false).SetKeepAlive(deviceKeepAlive).SetPingTimeout(dialTimeout).SetConnectTimeout(2 * dialTimeout).
 			SetConnectionLostHandler(func(mqtt.Client, error) { close(lost) }).
 			SetDefaultPublishHandler(func(_ mqtt.Client, m mqtt.Message) { s.add(m) }).
@@ -63,10 +66,12 @@ func (s *Subscriber) run(ctx context.Context) {
 			time.Sleep(20 * time.Millisecond)
 			continue
 		}
+		s.connectedTo.Store(&broker)
 		select {
 		case <-lost:
 		case <-ctx.Done():
 		}
+		s.connectedTo.Store(nil)
 		client.Disconnect(0)
 	}
 }

@@ -5,12 +5,20 @@ package site
 import (
 	"fmt"
 	"testing"
-	"time"
+
+	"cistern/gossip/base/await"
 )
 
+// isConnectedElsewhere reports whether the subscriber is connected to another gateway than g.
+func (s *Subscriber) isConnectedElsewhere(g *Gateway) bool {
+	at := s.connectedTo.Load()
+	return at != nil && *at != g.Address
+}
+
 // Subscribers continue their sessions at another gateway when their own is killed, cut off or
-// evacuated. They miss no message. (90 s)
+// evacuated. They miss no message.
 func TestSubscribersMoveWithTheirSessions(t *testing.T) {
+	t.Parallel()
 	s := startSite(t, 3, Stream(2, 1))
 	ctx := t.Context()
 	var subscribers []*Subscriber
@@ -25,8 +33,13 @@ func TestSubscribersMoveWithTheirSessions(t *testing.T) {
 			must(t, s.AwaitInSync(ctx))
 			awaitAcked(t, s, 100)
 			fault.begin(t, s, g)
+			awaitReplaced(t, s, g)
+			if fault.name != "evacuated" { // an evacuated gateway keeps its clients
+				for _, x := range subscribers {
+					await.True(t, func() bool { return x.isConnectedElsewhere(g) }, "%s to leave %s", x.name, g.Gateway.Name)
+				}
+			}
 			awaitAcked(t, s, 100)
-			time.Sleep(3 * time.Second)
 			fault.end(t, s, g)
 		}
 	}

@@ -58,6 +58,7 @@ func TestUpgradeAndBack(t *testing.T) {
 		t.Skip(err)
 	}
 	program, isRelease := buildPrevious(t)
+	t.Parallel() // only now, because the compiler uses all cores
 	previous := rig.Binaries{Cistern: program, Upstream: programs.Upstream}
 	t.Run("alone", func(t *testing.T) {
 		users := filepath.Join(t.TempDir(), "users")

@@ -20,7 +20,7 @@ var vip4 = netip.MustParsePrefix("10.77.0.100/24")
 
 // prepareVIP creates a three-node site with a virtual IP, without starting it. The gateways run as the user
 // nobody with only CAP_NET_ADMIN.
-func prepareVIP(t *testing.T, s *Site, prefix netip.Prefix) {
+func prepareVIP(t testing.TB, s *Site, prefix netip.Prefix) {
 	t.Helper()
 	if err := checkRequirements(); err != nil {
 		t.Skip(err)
@@ -51,7 +51,7 @@ func runAsNobody(g *Gateway, capability string) {
 }
 
 // inHost runs a shell command in a host, and returns its output.
-func inHost(t *testing.T, h *Host, command string) string {
+func inHost(t testing.TB, h *Host, command string) string {
 	t.Helper()
 	text, err := output("", "ip", "netns", "exec", h.name, "sh", "-ec", command)
 	must(t, err)
@@ -70,7 +70,7 @@ func (g *Gateway) has(a netip.Addr) bool {
 }
 
 // awaitVIPOwner waits until one of the given gateways owns the address.
-func awaitVIPOwner(t *testing.T, a netip.Addr, among ...*Gateway) (owner *Gateway) {
+func awaitVIPOwner(t testing.TB, a netip.Addr, among ...*Gateway) (owner *Gateway) {
 	t.Helper()
 	await.True(t, func() bool {
 		if i := slices.IndexFunc(among, func(g *Gateway) bool { return g.has(a) }); i >= 0 {

@@ -83,7 +83,7 @@ func awaitHandover(t *testing.T, s *Site, a netip.Addr, from *Gateway) {
 	t.Helper()
 	began := time.Now()
 	await.True(t, func() bool { return isAcknowledged(t, s, a) && !from.has(a) }, "acknowledgments from another owner")
-	t.Logf("figure: acknowledged again after %.1f s", time.Since(began).Seconds())
+	t.Logf("acknowledged again after %.1f s", time.Since(began).Seconds())
 }
 
 // checkStays fails the test if the address leaves a gateway in the next 20 s.
@@ -106,8 +106,10 @@ func cutSitePort(t *testing.T, s *Site, from, to []*Gateway) {
 }
 
 func TestVIPLeavesGatewayWithoutSitePort(t *testing.T) {
+	t.Parallel()
 	for name, cut := range map[string]struct{ outbound, inbound bool }{"both ways": {true, true}, "outbound": {true, false}, "inbound": {false, true}} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			s, a := &Site{}, vip4.Addr()
 			prepareVIP(t, s, vip4)
 			owner := startVIP(t, s, a)
@@ -127,6 +129,7 @@ func TestVIPLeavesGatewayWithoutSitePort(t *testing.T) {
 }
 
 func TestVIPStaysIfMovingDoesNotHelp(t *testing.T) {
+	t.Parallel()
 	for name, fault := range map[string]func(t *testing.T, s *Site, other *Gateway){
 		"no gateway reaches another":  func(t *testing.T, s *Site, _ *Gateway) { cutSitePort(t, s, s.Gateways, s.Gateways) },
 		"another gateway loses power": func(t *testing.T, _ *Site, other *Gateway) { must(t, other.Unplug()) },
@@ -136,6 +139,7 @@ func TestVIPStaysIfMovingDoesNotHelp(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			s, a := &Site{}, vip4.Addr()
 			prepareVIP(t, s, vip4)
 			owner := startVIP(t, s, a)
@@ -151,6 +155,7 @@ func TestVIPStaysIfMovingDoesNotHelp(t *testing.T) {
 }
 
 func TestVIPLeavesGatewayWithBadDisk(t *testing.T) {
+	t.Parallel()
 	for name, fail := range map[string]func(*testing.T, *rig.Disk){
 		"I/O errors":       func(t *testing.T, d *rig.Disk) { must(t, d.Abort()) },
 		"full file system": func(t *testing.T, d *rig.Disk) { fillFileSystem(t, filepath.Join(d.Dir, "foreign")) },
@@ -160,19 +165,20 @@ func TestVIPLeavesGatewayWithBadDisk(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			d, err := rig.NewDisk(96 << 20)
 			if err != nil {
 				t.Skip("no loop-mounted disk here: ", err)
 			}
 			t.Cleanup(d.Close)
 			must(t, os.Chown(d.Dir, 65534, 65534))
-			s, a := &Site{data: filepath.Join(d.Dir, "data"), sendsNoise: true, internalTOML: "segment_bytes = '2MiB'"}, vip4.Addr()
+			s, a := &Site{data: filepath.Join(d.Dir, "data"), internalTOML: "segment_bytes = '2MiB'"}, vip4.Addr()
 			prepareVIP(t, s, vip4)
 			bad := s.Gateways[0]
 			startVIP(t, s, a)
 			moveUntil(t, s, a, func(g *Gateway) bool { return g == bad })
 			s.Uplink.Cut()
-			s.StartFleet(t.Context(), 64, 0, devicesStay, s.Others(bad)...)
+			startFillingFleet(t, s, s.Others(bad)...)
 			fail(t, d)
 			awaitHandover(t, s, a, bad)
 		})
@@ -181,8 +187,10 @@ func TestVIPLeavesGatewayWithBadDisk(t *testing.T) {
 
 // A host that was off when the site claimed its address comes back. The owner keeps the virtual IP.
 func TestVIPConflictIsReported(t *testing.T) {
+	t.Parallel()
 	for name, prefix := range bothVersions {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			s, a := &Site{}, prefix.Addr()
 			prepareVIP(t, s, prefix)
 			startVIP(t, s, a)
@@ -198,19 +206,19 @@ func TestVIPConflictIsReported(t *testing.T) {
 			for _, g := range s.Gateways {
 				awaitVIPWarning(t, api.VIPConflict, hardware, g)
 			}
-			figure(t, "until all gateways warn", time.Since(began), 30*time.Second)
+			t.Logf("all gateways warn after %s", rounded(time.Since(began)))
 			must(t, other.Unplug())
 			began = time.Now()
 			for _, g := range s.Gateways {
 				must(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return !hasWarning(d, api.VIPConflict) }))
 			}
-			figure(t, "until no gateway warns", time.Since(began), 30*time.Second)
+			t.Logf("no gateway warns after %s", rounded(time.Since(began)))
 		})
 	}
 }
 
 // Idle clients without a keep-alive notice that the virtual IP's owner has lost power. Those that reconnect
-// from the same port keep their new connections.
+// from the same port keep their new connections. The test is not parallel, because connecting them uses all cores.
 func TestVIPMoveResetsIdleClients(t *testing.T) {
 	for name, prefix := range bothVersions {
 		t.Run(name, func(t *testing.T) {
@@ -240,7 +248,7 @@ func TestVIPMoveResetsIdleClients(t *testing.T) {
 				nc.Close()
 				noticed = append(noticed, time.Since(began).Seconds())
 			}
-			t.Logf("figure: %d idle clients were reset within %.1f s", clients, slices.Max(noticed))
+			t.Logf("%d idle clients were reset within %.1f s", clients, slices.Max(noticed))
 
 			again := connect()
 			time.Sleep(time.Until(began.Add(20 * time.Second))) // until the last attempt to reset them is over

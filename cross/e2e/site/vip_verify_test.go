@@ -6,7 +6,6 @@ import (
 	"bufio"
 	"context"
 	"fmt"
-	"math"
 	"net"
 	"net/netip"
 	"net/url"
@@ -26,7 +25,7 @@ import (
 )
 
 // watchVIPOwners fails the test if two gateways ever own the address at the same time.
-func watchVIPOwners(t *testing.T, s *Site, a netip.Addr) {
+func watchVIPOwners(t testing.TB, s *Site, a netip.Addr) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	t.Cleanup(func() { cancel(); <-done })
@@ -56,8 +55,10 @@ func awaitVIPWarning(t *testing.T, code api.Code, text string, among ...*Gateway
 // The virtual IP leaves a hung gateway, and then one that is cut off from its peers but not from the devices.
 // No probe crosses the cut. Two gateways never own the address at once.
 func TestVIPNeverHasTwoOwners(t *testing.T) {
+	t.Parallel()
 	for name, prefix := range bothVersions {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			s, a := &Site{}, prefix.Addr()
 			prepareVIP(t, s, prefix)
 			watchVIPOwners(t, s, a)
@@ -77,6 +78,7 @@ func TestVIPNeverHasTwoOwners(t *testing.T) {
 // An operator changes the site's virtual IP. Kafka clients can bootstrap from it, and then get the gateways'
 // own addresses.
 func TestVIPIsSetForTheSite(t *testing.T) {
+	t.Parallel()
 	s, next := &Site{}, vip4.Addr().Next()
 	prepareVIP(t, s, vip4)
 	startAll(t, s, s.Gateways...)
@@ -95,6 +97,7 @@ func TestVIPIsSetForTheSite(t *testing.T) {
 // Another host has the address, and two gateways could not own it anyway. The third claims it once it is
 // free.
 func TestVIPFaultsAreReported(t *testing.T) {
+	t.Parallel()
 	s, a := &Site{}, vip4.Addr()
 	prepareVIP(t, s, vip4)
 	withoutPermissions, able := s.Gateways[0], s.Gateways[2]
@@ -118,56 +121,80 @@ func TestVIPFaultsAreReported(t *testing.T) {
 	}
 }
 
-// Limits on the time from a fault until another gateway owns the virtual IP.
-const (
-	maxMove      = 2 * time.Second
-	maxCleanMove = 500 * time.Millisecond
-)
+// vipFailures are the ways in which the owner of the virtual IP fails.
+var vipFailures = []failure{killed, paused,
+	{"power cut",
+		func(t testing.TB, _ *Site, g *Gateway) { must(t, g.Unplug()); g.Kill() },
+		func(t testing.TB, _ *Site, g *Gateway) { must(t, g.Plug()); must(t, g.Start(t.Context())) }},
+	{"cut off from its site",
+		func(t testing.TB, s *Site, g *Gateway) { must(t, s.Net.CutOff(g.Host, Hosts(s.Others(g)...)...)) },
+		cutOff.end},
+	{"stopped",
+		func(t testing.TB, _ *Site, g *Gateway) { must(t, g.Terminate()) },
+		killed.end},
+}
 
-// TestVIPFailoverTimes measures the figures in docs/reference/virtual-ip.md. (7 min)
-func TestVIPFailoverTimes(t *testing.T) {
-	s, a := &Site{}, vip4.Addr()
-	prepareVIP(t, s, vip4)
-	watchVIPOwners(t, s, a)
-	startAll(t, s, s.Gateways...)
-	clients := startVIPClients(t, s)
-	restart := func(g *Gateway) error { return g.Start(t.Context()) }
-	for _, fault := range []struct {
-		name       string
-		begin, end func(*Gateway) error
-		limit      time.Duration
-	}{
-		{"killed", func(g *Gateway) error { g.Kill(); return nil }, restart, maxMove},
-		{"power cut", func(g *Gateway) error { defer g.Kill(); return g.Unplug() }, func(g *Gateway) error { must(t, g.Plug()); return restart(g) }, maxMove},
-		{"hangs", (*Gateway).Pause, (*Gateway).Resume, maxMove},
-		{"cut off", func(g *Gateway) error { return s.Net.CutOff(g.Host, Hosts(s.Others(g)...)...) }, func(*Gateway) error { return s.Net.EndCuts() }, maxMove},
-		{"stopped", (*Gateway).Terminate, restart, maxCleanMove},
-	} {
-		times, r := map[string][]float64{}, newRand(38)
-		for range normalOrLong(11, 31) {
-			must(t, s.AwaitInSync(t.Context()))
-			time.Sleep(2*time.Second + time.Duration(r.Int64N(int64(time.Second)))) // a gateway does not vote until 1.65 s after it starts
-			owner := awaitVIPOwner(t, a, s.Gateways...)
-			for name, c := range clients {
-				c.awaitAcks(t, name)
-				c.longest.Store(0)
-			}
-			began := time.Now()
-			must(t, fault.begin(owner))
-			awaitVIPOwner(t, a, s.Others(owner)...)
-			times["the address"] = append(times["the address"], time.Since(began).Seconds())
-			for name, c := range clients {
-				c.awaitAcks(t, name)
-				times[name] = append(times[name], time.Duration(c.longest.Load()).Seconds())
-			}
-			must(t, fault.end(owner))
-		}
-		for name, all := range times {
-			slices.Sort(all)
-			t.Logf("figure: owner %s, %s: median %.2f s, worst %.2f s of %d", fault.name, name, all[len(all)/2], slices.Max(all), len(all))
-		}
-		figure(t, "owner "+fault.name+": seconds until the address has moved", math.Round(100*slices.Max(times["the address"]))/100, fault.limit.Seconds())
+// The owner of the virtual IP fails in each way. Another gateway takes the address, and clients that know only
+// that address get acknowledgments again. TestMovesInTime in gossip/vip limits the times.
+func TestClientsFollowVIP(t *testing.T) {
+	t.Parallel()
+	s, clients := startWithVIPClients(t)
+	for _, fault := range vipFailures {
+		t.Log(fault.name)
+		must(t, s.AwaitInSync(t.Context()))
+		failVIPOwner(t, s, fault, clients)
 	}
+}
+
+// BenchmarkVIPFailover measures the times in docs/reference/virtual-ip.md: until another gateway has the address,
+// and the longest time without an acknowledgment for each client.
+func BenchmarkVIPFailover(b *testing.B) {
+	for _, fault := range vipFailures {
+		b.Run(fault.name, func(b *testing.B) {
+			s, clients := startWithVIPClients(b)
+			times, r := map[string][]time.Duration{}, newRand(38)
+			for b.Loop() {
+				must(b, s.AwaitInSync(b.Context()))
+				// A gateway does not vote until 1.65 s after it starts. The rest varies the time since the last renewal.
+				time.Sleep(2*time.Second + time.Duration(r.Int64N(int64(time.Second))))
+				for name, took := range failVIPOwner(b, s, fault, clients) {
+					times[name] = append(times[name], took)
+				}
+			}
+			for name, all := range times {
+				reportTimes(b, name, all)
+			}
+		})
+	}
+}
+
+// startWithVIPClients starts a site with a virtual IP that must never have two owners, and its clients.
+func startWithVIPClients(t testing.TB) (*Site, map[string]*gapMeter) {
+	s := &Site{}
+	prepareVIP(t, s, vip4)
+	watchVIPOwners(t, s, vip4.Addr())
+	startAll(t, s, s.Gateways...)
+	return s, startVIPClients(t, s)
+}
+
+// failVIPOwner makes the owner of the virtual IP fail, and repairs it once all clients get acknowledgments from
+// another. It returns each client's longest wait, and under "address" the time until the address had moved.
+func failVIPOwner(t testing.TB, s *Site, fault failure, clients map[string]*gapMeter) map[string]time.Duration {
+	t.Helper()
+	for name, c := range clients {
+		c.awaitAcks(t, name)
+		c.longest.Store(0)
+	}
+	owner, began := awaitVIPOwner(t, vip4.Addr(), s.Gateways...), time.Now()
+	fault.begin(t, s, owner)
+	awaitVIPOwner(t, vip4.Addr(), s.Others(owner)...)
+	times := map[string]time.Duration{"address": time.Since(began)}
+	for name, c := range clients {
+		c.awaitAcks(t, name)
+		times[name] = time.Duration(c.longest.Load())
+	}
+	fault.end(t, s, owner)
+	return times
 }
 
 // gapMeter measures the longest gap between two acknowledgments to a client.
@@ -182,7 +209,7 @@ func (m *gapMeter) ack() {
 	m.count.Add(1)
 }
 
-func (m *gapMeter) awaitAcks(t *testing.T, client string) {
+func (m *gapMeter) awaitAcks(t testing.TB, client string) {
 	t.Helper()
 	want := m.count.Load() + 3
 	await.True(t, func() bool { return m.count.Load() >= want }, "acknowledgments at %s", client)
@@ -190,7 +217,7 @@ func (m *gapMeter) awaitAcks(t *testing.T, client string) {
 
 // startVIPClients starts clients that know only the virtual IP. Each has its own host and publishes ten
 // messages per second.
-func startVIPClients(t *testing.T, s *Site) map[string]*gapMeter {
+func startVIPClients(t testing.TB, s *Site) map[string]*gapMeter {
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	t.Cleanup(func() { cancel(); running.Wait() })

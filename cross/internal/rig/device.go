@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/url"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
@@ -33,6 +34,7 @@ type Device struct {
 	Configure   func(*mqtt.ClientOptions) // if not nil, it changes the options of each connection, for example to add a will
 
 	waits waitMeter
+	acks  atomic.Int64
 }
 
 const (
@@ -88,6 +90,9 @@ func (d *Device) connect(broker string, lost chan struct{}) (mqtt.Client, error)
 	t.Wait()
 	return client, t.Error()
 }
+
+// Acks returns the number of messages that have been acknowledged.
+func (d *Device) Acks() int64 { return d.acks.Load() }
 
 // ResetWait starts a new measurement for LongestWait. The wait that is in progress still counts in full.
 func (d *Device) ResetWait() { d.waits.reset() }
@@ -176,6 +181,7 @@ func (d *Device) record(s sentMessage) {
 	}
 	if acked {
 		d.waits.acked()
+		d.acks.Add(1)
 	}
 }
 
