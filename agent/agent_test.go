@@ -26,7 +26,7 @@ import (
 )
 
 // newAgent returns an agent with a new data directory, whose path is short enough for a Unix socket.
-func newAgent(t *testing.T, toml string) *Agent {
+func newAgent(t testing.TB, toml string) *Agent {
 	t.Helper()
 	c, err := config.Parse("test", []byte("[[mqtt.listener]]\naddress = '127.0.0.1:0'\n"+toml))
 	if err != nil {
@@ -45,7 +45,7 @@ func newAgent(t *testing.T, toml string) *Agent {
 }
 
 // testLog returns a logger whose output is printed if the test fails.
-func testLog(t *testing.T) *slog.Logger {
+func testLog(t testing.TB) *slog.Logger {
 	l := &await.Buffer{}
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -56,7 +56,7 @@ func testLog(t *testing.T) *slog.Logger {
 }
 
 // run runs an agent until end is called or the test finishes. end waits for the agent to stop.
-func run(t *testing.T, a *Agent) (end func()) {
+func run(t testing.TB, a *Agent) (end func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- a.run(ctx) }()
@@ -248,7 +248,7 @@ func TestAgentFeedsWatchdog(t *testing.T) {
 }
 
 // awaitMQTT waits until devices can connect, and returns the addresses of the listeners.
-func (a *Agent) awaitMQTT(t *testing.T) string {
+func (a *Agent) awaitMQTT(t testing.TB) string {
 	t.Helper()
 	await.True(t, func() bool { return a.mqtt.Load() != nil }, "devices to be able to connect")
 	return a.mqttAddresses()

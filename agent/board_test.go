@@ -27,16 +27,16 @@ import (
 
 // boardGateway is a gateway with a fake board. A restart creates a new agent rather than a new process.
 type boardGateway struct {
-	*testing.T
+	testing.TB
 	*Agent  // the first agent; later ones use the same config
 	events  chan board.Event
 	current atomic.Pointer[Agent]
 	stop    func() error // stops the gateway, and returns its error
 }
 
-func startBoardGateway(t *testing.T, toml string, poweroff func(context.Context) error) *boardGateway {
+func startBoardGateway(t testing.TB, toml string, poweroff func(context.Context) error) *boardGateway {
 	t.Helper()
-	g := &boardGateway{T: t, Agent: newAgent(t, toml), events: make(chan board.Event)}
+	g := &boardGateway{TB: t, Agent: newAgent(t, toml), events: make(chan board.Event)}
 	g.current.Store(g.Agent)
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
@@ -81,7 +81,7 @@ func (g *boardGateway) awaitReady() (d *api.Document) {
 	if err != nil {
 		g.Fatal(err)
 	}
-	await.True(g.T, func() bool {
+	await.True(g, func() bool {
 		d, err = api.NewClient(socket).Status(g.Context())
 		return err == nil && len(d.MQTT.Listeners) > 0 && d.Board != nil
 	}, "the gateway to be up")
@@ -90,11 +90,11 @@ func (g *boardGateway) awaitReady() (d *api.Document) {
 
 func (g *boardGateway) awaitLED(p board.Pattern) {
 	g.Helper()
-	await.True(g.T, func() bool { return g.current.Load().board.Shown() == p }, "the LED to show %s", p)
+	await.True(g, func() bool { return g.current.Load().board.Shown() == p }, "the LED to show %s", p)
 }
 
 // connect connects a device. Keep-alive is off, so it never disconnects on its own.
-func connect(t *testing.T, address, name string) paho.Client {
+func connect(t testing.TB, address, name string) paho.Client {
 	options := paho.NewClientOptions().AddBroker("tcp://" + address).SetClientID(name)
 	client := paho.NewClient(options.SetConnectTimeout(await.Limit).SetKeepAlive(0).SetAutoReconnect(false))
 	if token := client.Connect(); !token.WaitTimeout(await.Limit) || token.Error() != nil {
@@ -105,7 +105,7 @@ func connect(t *testing.T, address, name string) paho.Client {
 
 // publishUntilStop publishes until the gateway stops and returns the acknowledged values. It calls the
 // callback for each acknowledgment.
-func publishUntilStop(t *testing.T, address, name string, acked func()) []string {
+func publishUntilStop(t testing.TB, address, name string, acked func()) []string {
 	client := connect(t, address, name)
 	defer client.Disconnect(0)
 	var values []string
@@ -155,7 +155,7 @@ func (g *boardGateway) failUnderLoad() (acked []string, failedAt time.Time) {
 	values := make([][]string, devices)
 	for i := range devices {
 		publishers.Go(func() {
-			values[i] = publishUntilStop(g.T, address, fmt.Sprint("d", i), func() {
+			values[i] = publishUntilStop(g, address, fmt.Sprint("d", i), func() {
 				retry.Wake(counted)
 			})
 		})
@@ -305,7 +305,7 @@ led = { name = "nonexistent" }
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- Run(ctx, a.config, new(siteconfig.Dir), "test", slog.New(slog.DiscardHandler)) }()
-	g := &boardGateway{T: t, Agent: a}
+	g := &boardGateway{TB: t, Agent: a}
 	var detail string
 	await.True(t, func() bool {
 		for _, w := range g.awaitReady().Health {

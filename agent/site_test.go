@@ -18,7 +18,7 @@ import (
 )
 
 // newSiteKey returns the path of a new key file.
-func newSiteKey(t *testing.T) string {
+func newSiteKey(t testing.TB) string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "site.key")
 	key, err := sitekey.Generate()
@@ -31,7 +31,7 @@ func newSiteKey(t *testing.T) string {
 // twoNodeConfigs returns the configs of two gateways that form a site. Their addresses stay the same across
 // restarts, because raft has a race when one changes. Timeouts are long so that a busy host does not trigger
 // an election.
-func twoNodeConfigs(t *testing.T) (configs [2]config.Config) {
+func twoNodeConfigs(t testing.TB) (configs [2]config.Config) {
 	t.Helper()
 	keyFile := newSiteKey(t)
 	ports := []int{porttest.Number(t), porttest.Number(t)}
@@ -75,7 +75,7 @@ func runTwo(t *testing.T, change func(i int, c *config.Config)) (gateways [2]*Ag
 
 // electFirst immediately makes g0 the raft leader of a new site, instead of waiting for the heartbeat
 // timeout.
-func electFirst(t *testing.T, g0 *Agent) *Agent {
+func electFirst(t testing.TB, g0 *Agent) *Agent {
 	t.Helper()
 	await.True(t, func() bool { return len(g0.health.Active()) > 0 }, "g0 to be open")
 	s := g0.site
@@ -88,10 +88,10 @@ func electFirst(t *testing.T, g0 *Agent) *Agent {
 }
 
 // removeG1 removes g1 from its site. Otherwise the last gateway would wait for a majority when it stops.
-func (a *Agent) removeG1(t *testing.T) { a.evacuateAndRemove(t, "g1") }
+func (a *Agent) removeG1(t testing.TB) { a.evacuateAndRemove(t, "g1") }
 
 // evacuateAndRemove removes a gateway from a two-node site.
-func (a *Agent) evacuateAndRemove(t *testing.T, name string) {
+func (a *Agent) evacuateAndRemove(t testing.TB, name string) {
 	t.Helper()
 	s, ctx := a.site, context.WithoutCancel(t.Context()) // it may run after the test
 	await.True(t, func() bool {                          // a request that returned an error may still have been applied
@@ -105,13 +105,13 @@ func (a *Agent) evacuateAndRemove(t *testing.T, name string) {
 // restartedGateway is g1 in a two-node site, which the test stops and starts. g0 is the raft leader.
 type restartedGateway struct {
 	*Agent
-	t      *testing.T
+	t      testing.TB
 	g0     *Agent
 	cancel context.CancelCauseFunc // starts a shutdown
 	stop   func()                  // stops g1 and waits for it to exit
 }
 
-func startSite(t *testing.T, change ...func(*config.Config)) *restartedGateway {
+func startSite(t testing.TB, change ...func(*config.Config)) *restartedGateway {
 	t.Helper()
 	configs := twoNodeConfigs(t)
 	for i := range configs {

@@ -21,7 +21,7 @@ func init() {
 }
 
 // useReleasedLimits sets the given limits to their production values for the duration of the test.
-func useReleasedLimits(t *testing.T, limits ...*time.Duration) {
+func useReleasedLimits(t testing.TB, limits ...*time.Duration) {
 	for _, d := range limits {
 		*d = releasedLimits[d]
 		t.Cleanup(func() { *d = await.Limit })

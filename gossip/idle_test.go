@@ -131,8 +131,8 @@ func TestLostHeartbeat(t *testing.T) {
 	})
 }
 
-// Measures the mean time until both other gateways declare an unresponsive one dead. A single run may take
-// 1.6 s.
+// Measures the time until both other gateways declare an unresponsive one dead. It varies, because probes are
+// random, so the limit for the mean is lower than that for a single run.
 func TestFailureDetectionTime(t *testing.T) {
 	for name, c := range map[string]struct {
 		busy bool
@@ -140,10 +140,16 @@ func TestFailureDetectionTime(t *testing.T) {
 	}{"busy": {true, 1250 * time.Millisecond}, "idle": {false, 1400 * time.Millisecond}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			const times = 12
+			const times, longest = 12, 2 * time.Second
 			var all time.Duration
 			for range times {
-				synctest.Test(t, func(t *testing.T) { all += detectionTime(t, c.busy) })
+				synctest.Test(t, func(t *testing.T) {
+					took := detectionTime(t, c.busy)
+					if took > longest {
+						t.Errorf("an unresponsive gateway was declared dead after %s, want at most %s", took, longest)
+					}
+					all += took
+				})
 			}
 			t.Logf("%s on average", all/times)
 			if all > times*c.most {

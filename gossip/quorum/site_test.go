@@ -175,7 +175,7 @@ func (n *node) run(c Config) {
 	s.nodes[name] = n
 }
 
-// announce publishes the site ID and FlushStalls to gossip as often as the agent does. TestTimedIdle includes
+// announce publishes the site ID and FlushStalls to gossip as often as the agent does. BenchmarkIdle includes
 // its wakeups in the measurement.
 func (n *node) announce(ctx context.Context, q *Quorum) {
 	for site, stalls := "", false; ctx.Err() == nil; _ = retry.Sleep(ctx, retry.UntilNext(250*time.Millisecond)) {

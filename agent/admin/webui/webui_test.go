@@ -12,8 +12,9 @@ import (
 	"cistern/agent/fleet"
 )
 
-// maxBytes is the size limit for the whole web UI.
-const maxBytes = 175_000
+// maxBytes limits the web UI, which is part of the binary and is loaded over slow links. The files have 157,000
+// bytes, a third of them uPlot. The rest is room for small changes.
+const maxBytes = 165_000
 
 func TestWebUIIsSmall(t *testing.T) {
 	size := int64(0)

@@ -31,6 +31,7 @@ func TestDialBackoff(t *testing.T) {
 				t.Fatalf("got error %v, want ECONNREFUSED", a.Err)
 			}
 		}
+		// Each backoff is a random 50 to 100 % of its limit, so there are one or two dials a second, and more at first.
 		if n := len(dials); n < 60 || n > 127 || resets != n {
 			t.Errorf("got %d dials in a minute and %d calls of OnReset, want the same number, 60 to 127", n, resets)
 		}
