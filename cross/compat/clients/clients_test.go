@@ -41,6 +41,9 @@ var testedLibraries = []library{
 	{"Node-RED", "45", []string{"node", "nodered.js"}},
 }
 
+// repeatQoS2 lists the libraries that do not recognize a resent QoS 2 PUBLISH: see docs/reference/mqtt.md.
+var repeatQoS2 = []string{"paho for Go"}
+
 // java returns the command that compiles and runs a Java source file.
 func java(program string) []string {
 	return []string{"java", "-XX:TieredStopAtLevel=1", "-Xmx64m", "-cp", libraries + "/java/*", program + ".java"}
@@ -96,8 +99,8 @@ const (
 )
 
 // Every reading that a library accepts is stored and delivered to its subscriber. With QoS 2 it is stored
-// exactly once. Clients use a single address, which is redirected to another gateway after each fault. The
-// test takes 3 minutes.
+// and received exactly once. Clients use a single address, which is redirected to another gateway after each
+// fault. The test takes 3 minutes.
 func TestLibrariesLoseNothing(t *testing.T) {
 	for _, dir := range []string{"python", "node_modules", "java"} {
 		if _, err := os.Stat(filepath.Join(libraries, dir)); err != nil {
@@ -213,7 +216,10 @@ func (c *client) check(t *testing.T, fault string, stored map[string]int) {
 	t.Logf("%-22s %-9s of %d readings: missing %d, stored twice %d, not received %d, received twice %d; rejected %d (not stored %d) %s",
 		c.name, fault, len(c.sent), len(problems["missing"]), len(problems["stored twice"]), len(problems["not received"]),
 		len(problems["received twice"]), len(problems["rejected"]), len(problems["rejected and not stored"]), reason)
-	for _, problem := range []string{"missing", "acknowledged but missing", "stored twice", "not received"} {
+	for _, problem := range []string{"missing", "acknowledged but missing", "stored twice", "not received", "received twice"} {
+		if problem == "received twice" && slices.Contains(repeatQoS2, c.library) {
+			continue
+		}
 		if readings := problems[problem]; len(readings) > 0 {
 			t.Errorf("%s, %s: %s: %.300s", c.name, fault, problem, fmt.Sprint(readings))
 		}

@@ -31,11 +31,7 @@ var binary string
 func TestMain(m *testing.M) {
 	rigtest.Main(m, func(ctx context.Context, dir string) error {
 		binary = filepath.Join(dir, "cistern")
-		out, err := exec.CommandContext(ctx, "go", "build", "-o", binary, "cistern/agent/cistern").CombinedOutput()
-		if err != nil {
-			return fmt.Errorf("building cistern: %w\n%s", err, out)
-		}
-		return nil
+		return rig.Build(ctx, "../../..", dir, "cistern/agent/cistern")
 	}, nil)
 }
 
@@ -109,9 +105,31 @@ var paho string
 // (Not authorized).
 var notAuthorized = strings.NewReplacer("value in [0, 1, 2, 0x80]", "value in [0, 1, 2, 0x87]", "[0].value == 0x80", "[0].value == 0x87")
 
-// pahoAttempts is the maximum number of times a script of the suite is run. The suite waits only 0.2 s for
-// some responses, which is too short on a busy host.
-const pahoAttempts = 3
+// shortSleep matches a line with a sleep of 0.1 or 0.2 s, and the line before it.
+var shortSleep = regexp.MustCompile(`(.*\n *time\.sleep)\(0?\.[12]\)`)
+
+// waitLonger gives responses a second where a script gives them 0.1 or 0.2 s, which is too short on a busy host. It
+// leaves the loops that poll, since they measure the will delay.
+func waitLonger(script string) string {
+	return shortSleep.ReplaceAllStringFunc(script, func(lines string) string {
+		if strings.HasPrefix(strings.TrimSpace(lines), "while ") {
+			return lines
+		}
+		return shortSleep.ReplaceAllString(lines, "$1(1)")
+	})
+}
+
+// patch changes a file of a suite's copy. It fails the test if the change no longer applies.
+func patch(t *testing.T, file string, change func(string) string) {
+	t.Helper()
+	text, err := os.ReadFile(file)
+	rigtest.Must(t, err)
+	changed := change(string(text))
+	if changed == string(text) {
+		t.Fatalf("found nothing to change in %s", file)
+	}
+	rigtest.Must(t, os.WriteFile(file, []byte(changed), 0o644))
+}
 
 func TestPahoSuite(t *testing.T) {
 	from := filepath.Join(suite(t, "paho.mqtt.testing"), "interoperability")
@@ -120,22 +138,15 @@ func TestPahoSuite(t *testing.T) {
 	gateway, dir := launcher(t, fmt.Sprintf("acl_file = %q", aclFile)), t.TempDir()
 	rigtest.Must(t, os.CopyFS(dir, os.DirFS(from)))
 	for _, name := range []string{"client_test5.py", "mqtt/formats/MQTTV5/MQTTV5.py"} {
-		text, err := os.ReadFile(filepath.Join(dir, name))
-		rigtest.Must(t, err)
-		rigtest.Must(t, os.WriteFile(filepath.Join(dir, name), []byte(notAuthorized.Replace(string(text))), 0o644))
+		patch(t, filepath.Join(dir, name), notAuthorized.Replace)
 	}
 	for script, tests := range map[string]int{"client_test.py": 10, "client_test5.py": 27} {
+		patch(t, filepath.Join(dir, script), waitLonger)
 		t.Run(strings.TrimSuffix(script, ".py"), func(t *testing.T) {
 			t.Parallel()
-			for attempt := 1; ; attempt++ {
-				out, err := python(t, gateway, dir, "-c", paho, script, fmt.Sprint(porttest.Number(t)))
-				if err == nil && strings.Contains(out, fmt.Sprintf("Ran %d tests", tests)) {
-					return
-				}
-				if attempt == pahoAttempts {
-					t.Fatalf("got %v, want %d successful tests\n%s", err, tests, out)
-				}
-				t.Logf("attempt %d failed: %v\n%s", attempt, err, out)
+			out, err := python(t, gateway, dir, "-c", paho, script, fmt.Sprint(porttest.Number(t)))
+			if err != nil || !strings.Contains(out, fmt.Sprintf("Ran %d tests", tests)) {
+				t.Errorf("got %v, want %d successful tests\n%s", err, tests, out)
 			}
 		})
 	}
@@ -154,7 +165,6 @@ var needsConfig = regexp.MustCompile(`write_config|use_conf|start_broker\(.*cmd=
 var skipped = map[string]string{
 	"01-connect-575314":                        "uses a client id of 65,000 bytes; the gateway allows 256",
 	"02-subpub-qos0-long-topic":                "expects an error for topics with more than 200 levels; the gateway limits only filters",
-	"02-subpub-recover-subscriptions":          "expects a fixed order across a shared and a regular subscription; MQTT 5 defines none (4.6), and the gateway reads them separately",
 	"02-subscribe-long-topic":                  "same as 02-subpub-qos0-long-topic",
 	"03-publish-long-topic":                    "same as 02-subpub-qos0-long-topic",
 	"03-publish-qos1-queued-bytes":             "needs Python 2, and Mosquitto does not run it either",
@@ -167,6 +177,13 @@ var skipped = map[string]string{
 	"12-prop-maximum-packet-size-publish-qos2": "same as 12-prop-maximum-packet-size-publish-qos1",
 }
 
+// oneAtATime makes 02-subpub-recover-subscriptions publish its second message only after the first has arrived. The
+// script expects a fixed order across a shared and a regular subscription, and MQTT 5 defines none (4.6).
+var oneAtATime = strings.NewReplacer(
+	"def publish_helper(port):", "def publish_helper(port, second=False):",
+	"sock.send(publish1_packet)\n    sock.send(publish2_packet)", "sock.send(publish2_packet if second else publish1_packet)",
+	`mosq_test.expect_packet(sock, "publish2"`, `publish_helper(port, True); mosq_test.expect_packet(sock, "publish2"`)
+
 func TestMosquittoSuite(t *testing.T) {
 	from, gateway := suite(t, "mosquitto"), launcher(t, "")
 	root := t.TempDir()
@@ -177,14 +194,19 @@ func TestMosquittoSuite(t *testing.T) {
 	rigtest.Must(t, errors.Join(err, library.Close()))
 
 	dir := filepath.Join(root, "test/broker")
+	patch(t, filepath.Join(dir, "02-subpub-recover-subscriptions.py"), oneAtATime.Replace)
 	scripts, err := filepath.Glob(filepath.Join(dir, "[01]*.py"))
 	rigtest.Must(t, err)
-	run, unused := 0, maps.Clone(skipped)
+	run, configured, unused := 0, 0, maps.Clone(skipped)
 	for _, script := range scripts {
 		text, err := os.ReadFile(script)
 		rigtest.Must(t, err)
 		name := strings.TrimSuffix(filepath.Base(script), ".py")
-		if !strings.Contains(string(text), "start_broker(") || needsConfig.Match(text) {
+		if !strings.Contains(string(text), "start_broker(") {
+			continue
+		}
+		if needsConfig.Match(text) {
+			configured++
 			continue
 		}
 		if skipped[name] != "" {
@@ -199,7 +221,7 @@ func TestMosquittoSuite(t *testing.T) {
 			}
 		})
 	}
-	t.Logf("ran %d of %d scripts; for the others see skipped", run, run+len(skipped))
+	t.Logf("ran %d scripts; %d others are in skipped, and %d need Mosquitto's config or a plugin", run, len(skipped), configured)
 	if len(unused) > 0 {
 		t.Errorf("no such scripts: %v", unused)
 	}

@@ -27,7 +27,7 @@ type tool struct {
 	name                   string
 	program                string // see doc.go
 	list, produce, consume string
-	mayDuplicate           bool // its producer may write duplicates after an error
+	mayDuplicate           bool // its producer is not idempotent, so after an error it may repeat records, also after newer ones
 }
 
 // command returns the command for a mode: list, produce or consume.
