@@ -18,7 +18,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// startCluster starts a cluster of several brokers.
+// startCluster starts a cluster of several brokers. Its tests are not parallel: starting the brokers takes all cores.
 func startCluster(t *testing.T, brokers int, properties map[string]string) []*apachekafka.Broker {
 	t.Helper()
 	all, err := apachekafka.NewCluster(t.Context(), libs, apachekafka.Options{Dir: t.TempDir(), Properties: properties}, brokers)
@@ -121,7 +121,6 @@ func setQuotas(t *testing.T, b *apachekafka.Broker, quotas map[string]float64) {
 // Quotas throttle the drain, and then the brokers go through a rolling restart. Each record arrives exactly
 // once and in order, and the gateway raises no warnings.
 func TestQuotasAndRollingRestarts(t *testing.T) {
-	t.Parallel()
 	brokers := startCluster(t, 3, nil)
 	g := startGateway(t, brokers[0], "")
 	warnings := collectWarnings(t, g)

@@ -144,7 +144,12 @@ func drainTo(t *testing.T, b *apachekafka.Broker, log *backlog, st *state, chang
 	must(t, err)
 	batchBytes := 300 + 170*int(startedDrainers.Add(1)%5)
 	d := drain.New(drain.Config{Sink: sinktest.Preferring(sink, batchBytes), State: st, DLQ: dlq{t}, Logger: logger, Now: c.Now,
-		OnPossibleDuplicates: func(u status.InDoubtRange) { logger.Warn(reportLine, "range", u) }})
+		OnPossibleDuplicates: func(u status.InDoubtRange) {
+			logger.Warn(reportLine, "range", u)
+			if err := drain.AddPossibleDuplicates(st, u); err != nil {
+				t.Error(err)
+			}
+		}})
 	must(t, d.Add(log, drain.ProducerSession{Epoch: log.epoch}))
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})

@@ -91,7 +91,6 @@ func checkOwnRecords(t *testing.T, b *apachekafka.Broker, log *backlog) {
 // The leader lists a producer's first batch, which its followers don't have, and then dies. The drain must
 // not have counted the batch as delivered, and sends it to the next leader.
 func TestLeaderDiesWithUnreplicatedBatch(t *testing.T) {
-	t.Parallel()
 	if isKafka2() {
 		t.Log("not checked: ZooKeeper would take the stopped followers out of the ISR")
 		return
@@ -132,7 +131,6 @@ func TestLeaderDiesWithUnreplicatedBatch(t *testing.T) {
 // The drainer crashes twice. Then the whole cluster is restored from a backup, and other sites are the first
 // to write to it.
 func TestClusterIsRestoredAfterCrashes(t *testing.T) {
-	t.Parallel()
 	brokers := startCluster(t, 3, nil)
 	log := newBacklog("restored", 0)
 	newSharedTopic(t, brokers, log.id.Stream)
@@ -173,7 +171,6 @@ func TestClusterIsRestoredAfterCrashes(t *testing.T) {
 // Devices publish and other sites write while the partition's leader and the gateway are killed in turn. Each
 // record arrives exactly once and in order, and none is reported as a possible duplicate.
 func TestLeadersAndGatewayAreKilled(t *testing.T) {
-	t.Parallel()
 	brokers := startCluster(t, 3, nil)
 	newSharedTopic(t, brokers, metadata.DefaultStream)
 	g := startGateway(t, brokers[0], "")

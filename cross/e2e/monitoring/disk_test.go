@@ -63,8 +63,10 @@ func TestFullDisk(t *testing.T) {
 	}))
 
 	full := scrape(t, g)
+	// The capacity ends where the heaviest senders are rejected. Others may still use the reserve beyond it, so a full
+	// disk can show more than 100 %.
 	if used := panelValue(t, usedPanel, full); used < 0.8 || used > 1.2 {
-		t.Errorf("full disk: %q shows %.0f %%, want a value from the panel's red line at 80 %% to about 100 %%", usedPanel, 100*used)
+		t.Errorf("full disk: %q shows %.0f %%, want a value from the panel's red line at 80 %% to 120 %%", usedPanel, 100*used)
 	}
 	if seconds := panelValue(t, timePanel, full); seconds != 0 {
 		t.Errorf("full disk: %q shows %.0f s, want 0", timePanel, seconds)

@@ -129,8 +129,9 @@ func (w *walk) trackDestroyed(ctx context.Context, e guarantees.Exception, do fu
 }
 
 // recordUncleanElection marks the records that an unclean election may have discarded: those that a replaced
-// disk held in a replica of the partition. An out-of-sync gateway may still have their bytes, either unsynced
-// or in a parked log that it has handed over.
+// disk held in a replica of the partition. This also excuses a record whose bytes are still on a running gateway:
+// one that has handed a parked record over to the replaced gateway does not send it again. That cause is inferred
+// from one run of 300, which did not repeat.
 func (w *walk) recordUncleanElection(p metadata.PartitionID) {
 	for r, locations := range w.inventory {
 		if w.gone[r] == "" && slices.ContainsFunc(locations, func(at location) bool { return at.log == p }) {

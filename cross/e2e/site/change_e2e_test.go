@@ -36,7 +36,7 @@ func TestFourthGatewayGetsReplicas(t *testing.T) {
 	}
 	share := normalOrLong(2, partitions*3/4)
 	maxReplicas := 0
-	await.True(t, func() bool {
+	poll(t, func() bool {
 		d, err := s.AnyStatus(ctx)
 		must(t, err)
 		if n := replicas(d); n > maxReplicas {

@@ -20,7 +20,7 @@ import (
 // awaitCommandReader waits until one of the given gateways is reading commands, and returns it.
 func awaitCommandReader(t *testing.T, among ...*Gateway) (reader *Gateway) {
 	t.Helper()
-	await.True(t, func() bool {
+	poll(t, func() bool {
 		i := slices.IndexFunc(among, func(g *Gateway) bool {
 			d, err := g.quickStatus(t.Context())
 			return err == nil && d.Downlink.Reading

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
+	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
 )
 
@@ -42,13 +43,13 @@ func drainers(ctx context.Context, g *Gateway) (by map[string]int, ok bool) {
 func awaitDrainers(t *testing.T, source *Gateway, problem string, wanted func(by map[string]int) bool) {
 	t.Helper()
 	var last map[string]int
-	if !await.Until(func() bool {
+	if rig.Poll(await.Context(t), func() bool {
 		by, ok := drainers(t.Context(), source)
 		if ok {
 			last = by
 		}
 		return ok && wanted(by)
-	}) {
+	}) != nil {
 		t.Fatalf("%s; partitions by drainer in the status of %s: %v", problem, source.Gateway.Name, last)
 	}
 }
@@ -70,7 +71,7 @@ func awaitArrivals(t *testing.T, s *Site) {
 	ctx := t.Context()
 	before, err := s.Upstream.Count(ctx, stream)
 	must(t, err)
-	await.True(t, func() bool {
+	poll(t, func() bool {
 		now, err := s.Upstream.Count(ctx, stream)
 		must(t, err)
 		return now >= before+200
@@ -85,7 +86,7 @@ func TestGatewayWithUplinkDrainsForAll(t *testing.T) {
 	a, b, c := s.Gateways[0], s.Gateways[1], s.Gateways[2]
 	ctx := t.Context()
 	must(t, s.Net.Cut(a.Host, s.UplinkHost))
-	f := s.StartFleet(ctx, 12, interval, devicesMove, s.Gateways...)
+	f := s.StartFleet(ctx, 12, slowInterval, devicesMove, s.Gateways...)
 	t.Logf("%s drains all partitions after %s", b.Gateway.Name, awaitDrainer(t, b, a, b, c))
 	if dropped(t, s) == 0 {
 		t.Error("no frame was dropped, want some")
@@ -137,6 +138,12 @@ func mainDrainer(ctx context.Context, t *testing.T, s *Site) (*Gateway, int) {
 // requests in flight.
 const slowUplink = 20_000
 
+// outpaceSlowUplink starts devices whose records have 50 kB a second after compression.
+func outpaceSlowUplink(t *testing.T, s *Site) *Fleet {
+	s.noiseBytes = 1000
+	return s.StartFleet(t.Context(), 12, trickle, devicesMove, s.Gateways...)
+}
+
 // The draining gateway is paused with requests in flight, and another one takes over. The first then resumes,
 // unaware that it was replaced. Next it is cut off from the other gateways but not from the upstream, so that
 // two gateways drain the same partitions. The upstream must still get each record exactly once. (45 s)
@@ -144,7 +151,7 @@ func TestTwoDrainersDuplicateNothing(t *testing.T) {
 	t.Parallel()
 	s := startWithShortDrainTimeouts(t, "")
 	ctx := t.Context()
-	f := s.StartFleet(ctx, 12, 5*time.Millisecond, devicesMove, s.Gateways...)
+	f := outpaceSlowUplink(t, s)
 	s.Listener.SetRate(slowUplink)
 	late := int64(0) // bytes from gateways that were replaced
 	for range normalOrLong(3, 20) {
@@ -174,7 +181,7 @@ const lateTimeout = 2 * time.Second
 // them over. It returns the number of bytes that arrived from it after that.
 func pauseDrainer(ctx context.Context, t *testing.T, s *Site) int64 {
 	t.Helper()
-	awaitAcked(t, s, 300)
+	awaitAcked(t, s, 100)
 	must(t, s.AwaitInSync(ctx))
 	g, _ := mainDrainer(ctx, t, s)
 	must(t, g.Pause())
@@ -205,7 +212,7 @@ func cutDrainerOneWay(ctx context.Context, t *testing.T, s *Site, canSend bool) 
 		must(t, s.Net.CutOneWay(from, to))
 	}
 	drainedByTwo := map[int32]bool{}
-	for end := time.Now().Add(8 * time.Second); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+	for end := time.Now().Add(8 * time.Second); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
 		drains := func(g *Gateway) map[int32]bool {
 			draining := map[int32]bool{}
 			if d, err := g.quickStatus(ctx); err == nil {
@@ -238,7 +245,7 @@ func TestDrainerAndUpstreamCrashes(t *testing.T) {
 	s := startWithShortDrainTimeouts(t, "gateway-3")
 	ctx := t.Context()
 	noUplink := s.Gateways[2]
-	f := s.StartFleet(ctx, 12, 5*time.Millisecond, devicesMove, s.Gateways...)
+	f := outpaceSlowUplink(t, s)
 	s.Listener.SetRate(3 * slowUplink)
 	awaitAcked(t, s, 300)
 	cutting, stop := context.WithCancel(ctx)

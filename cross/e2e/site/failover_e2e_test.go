@@ -22,6 +22,9 @@ var (
 	killed = failure{"kill -9",
 		func(_ testing.TB, _ *Site, g *Gateway) { g.Kill() },
 		func(t testing.TB, _ *Site, g *Gateway) { must(t, g.Start(t.Context())) }}
+	terminated = failure{"stopped",
+		func(t testing.TB, _ *Site, g *Gateway) { must(t, g.Terminate()) },
+		killed.end}
 	paused = failure{"SIGSTOP",
 		func(t testing.TB, _ *Site, g *Gateway) { must(t, g.Pause()) },
 		func(t testing.TB, _ *Site, g *Gateway) { must(t, g.Resume()) }}

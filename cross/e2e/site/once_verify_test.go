@@ -22,6 +22,7 @@ type strictDevice struct {
 	name      string
 	silence   time.Duration
 	paused    atomic.Bool  // it publishes no new messages
+	slow      atomic.Bool  // it handles a packet per slowInterval
 	completed atomic.Int64 // messages with a PUBCOMP
 
 	mu         sync.Mutex
@@ -68,6 +69,9 @@ func (d *strictDevice) serve(ctx context.Context, s *Site, g *Gateway) {
 		h, body, err := in.Next()
 		if err != nil {
 			return
+		}
+		if d.slow.Load() {
+			time.Sleep(slowInterval)
 		}
 		out = d.handle(h, body)
 	}
@@ -133,10 +137,10 @@ func (d *strictDevice) isDone() bool {
 	return len(d.unfinished) == 0 && len(d.received) == d.sent
 }
 
-// checkOnce applies a fault to each gateway in turn while devices send and receive QoS 2 messages. Each
-// message must be stored and received exactly once. It returns the number of repeated PUBLISHes that the
-// devices detected.
-func checkOnce(t *testing.T, s *Site, fault func(g *Gateway)) (repeated int) {
+// checkOnce makes each gateway fail in turn for the duration of outage, while devices send and receive QoS 2
+// messages. Each message must be stored and received exactly once. It returns the number of repeated PUBLISHes
+// that the devices detected.
+func checkOnce(t *testing.T, s *Site, fault failure, outage time.Duration) (repeated int) {
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -157,9 +161,19 @@ func checkOnce(t *testing.T, s *Site, fault func(g *Gateway)) (repeated int) {
 			await.True(t, func() bool { return d.completed.Load() >= want }, "messages of %s", d.name)
 		}
 	}
+	setSlow := func(slow bool) {
+		for _, d := range devices {
+			d.slow.Store(slow)
+		}
+	}
 	for n := range normalOrLong(3, 15) {
 		awaitProgress()
-		fault(s.Gateways[n%len(s.Gateways)])
+		g := s.Gateways[n%len(s.Gateways)]
+		fault.begin(t, s, g)
+		setSlow(true) // at full speed, the outage would take both cores
+		time.Sleep(outage)
+		setSlow(false)
+		fault.end(t, s, g)
 		must(t, s.AwaitInSync(ctx))
 	}
 	awaitProgress()
@@ -191,11 +205,7 @@ func checkOnce(t *testing.T, s *Site, fault func(g *Gateway)) (repeated int) {
 func TestQoS2OnceAfterStop(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, 3, Stream(3, 2))
-	repeated := checkOnce(t, s, func(g *Gateway) {
-		must(t, g.Terminate())
-		must(t, g.Start(t.Context()))
-	})
-	if repeated > 0 {
+	if repeated := checkOnce(t, s, terminated, 0); repeated > 0 {
 		t.Errorf("%d PUBLISHes were repeated, want 0", repeated)
 	}
 }
@@ -207,11 +217,7 @@ func TestQoS2OnceAfterKill(t *testing.T) {
 		t.Run(fmt.Sprint("site of ", n), func(t *testing.T) {
 			t.Parallel()
 			s := startSite(t, n, Stream(n, min(n, 2)))
-			checkOnce(t, s, func(g *Gateway) {
-				g.Kill()
-				time.Sleep(time.Second) // the devices go to other gateways
-				must(t, g.Start(t.Context()))
-			})
+			checkOnce(t, s, killed, time.Second) // the devices go to other gateways
 		})
 	}
 }
@@ -224,11 +230,7 @@ func TestQoS2OnceAfterCableIsOut(t *testing.T) {
 		t.Run(outage.String(), func(t *testing.T) {
 			t.Parallel()
 			s := startSite(t, 3, Stream(3, 2))
-			checkOnce(t, s, func(g *Gateway) {
-				must(t, s.Net.CutOff(g.Host, append(Hosts(s.Others(g)...), s.DeviceHost)...))
-				time.Sleep(outage)
-				must(t, s.Net.EndCuts())
-			})
+			checkOnce(t, s, cutOff, outage)
 		})
 	}
 }

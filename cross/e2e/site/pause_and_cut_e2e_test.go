@@ -65,7 +65,7 @@ func TestPartialCutsCauseFewElections(t *testing.T) {
 		}},
 		{"between a and b", func() error { return s.Net.Cut(a.Host, b.Host) }},
 	} {
-		f := s.StartFleet(ctx, 12, interval, devicesMove, s.Gateways...)
+		f := s.StartFleet(ctx, 12, trickle, devicesMove, s.Gateways...)
 		awaitAcked(t, s, 200)
 		must(t, s.AwaitInSync(ctx))
 		was, frames := epochs(t, s), dropped(t, s)
@@ -115,8 +115,8 @@ func TestMinorityAcksNothing(t *testing.T) {
 	s := startSite(t, 5, Stream(5, 2))
 	major, minor := s.Gateways[:3], s.Gateways[3:]
 	ctx := t.Context()
-	inMajor := s.StartFleet(ctx, 9, interval, devicesStay, major...)
-	inMinor := s.StartFleet(ctx, 6, interval, devicesStay, minor...)
+	inMajor := s.StartFleet(ctx, 9, trickle, devicesStay, major...)
+	inMinor := s.StartFleet(ctx, 6, trickle, devicesStay, minor...)
 	awaitAcked(t, s, 300)
 	was := elections(t, s)
 	for _, g := range minor {

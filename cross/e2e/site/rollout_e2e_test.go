@@ -165,7 +165,7 @@ func TestRolloutLosesNothing(t *testing.T) {
 	s := ps.site
 	file := filepath.Join(t.TempDir(), "cistern_1.1_arm64.deb")
 	upgradetest.WritePackage(t, file, "1.1", "arm64")
-	f := s.StartFleet(t.Context(), 6, interval, devicesMove, s.Gateways...)
+	f := s.StartFleet(t.Context(), 6, slowInterval, devicesMove, s.Gateways...)
 	awaitAcked(t, s, 300)
 
 	out, code := ps.upgrade(t, file, "--dry-run")

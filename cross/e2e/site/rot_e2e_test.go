@@ -13,6 +13,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/cross/internal/fakekafka"
+	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -169,13 +170,13 @@ func openBatches(t *testing.T, g *Gateway) (batches int) {
 func awaitState(t *testing.T, g *Gateway, state string, wanted func(d *api.Document) bool) {
 	t.Helper()
 	var last api.Document
-	if !await.Until(func() bool {
+	if rig.Poll(await.Context(t), func() bool {
 		d, err := g.quickStatus(t.Context())
 		if err == nil {
 			last = *d
 		}
 		return err == nil && wanted(d)
-	}) {
+	}) != nil {
 		t.Fatalf("%s: want %s; health %+v, site %+v", g.Gateway.Name, state, last.Health, last.Site)
 	}
 }

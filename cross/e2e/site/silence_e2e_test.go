@@ -94,7 +94,7 @@ func TestSilentUplink(t *testing.T) {
 func TestTakeoverFromSilentUplink(t *testing.T) {
 	t.Parallel()
 	s := startSiteWith(t, 3, &Site{separateUplink: true, toml: onePartition})
-	f := s.StartFleet(t.Context(), 3, interval, devicesStay, s.Gateways...)
+	f := s.StartFleet(t.Context(), 3, slowInterval, devicesStay, s.Gateways...)
 	awaitArrivals(t, s)
 	by, _ := drainers(t.Context(), s.Gateways[0])
 	i := slices.IndexFunc(s.Gateways, func(g *Gateway) bool { return by[g.Gateway.Name] > 0 })
@@ -120,8 +120,8 @@ func TestTakeoverFromSilentUplink(t *testing.T) {
 // for a dead one. (60 s)
 func TestFallingBehindOnASite(t *testing.T) {
 	t.Parallel()
-	s := startSiteWith(t, 3, &Site{separateUplink: true, toml: onePartition})
-	f := s.StartFleet(t.Context(), 12, interval, devicesStay, s.Gateways...)
+	s := startSiteWith(t, 3, &Site{separateUplink: true, toml: onePartition, noiseBytes: 250})
+	f := s.StartFleet(t.Context(), 12, trickle, devicesStay, s.Gateways...)
 	awaitArrivals(t, s)
 	shape := []string{"-n", s.Net.bridge.name, "qdisc", "add", "dev", s.UplinkHost.port, "root", "tbf", "rate", "32kbit", "burst", "2k", "latency", "2s"}
 	must(t, run("", "tc", shape...))

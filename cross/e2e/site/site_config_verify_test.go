@@ -41,7 +41,7 @@ func (s *configSite) siteConfig(g *Gateway) *configdata.Site {
 func (s *configSite) awaitRevision(revision int64, gateways ...*Gateway) {
 	s.Helper()
 	for _, g := range gateways {
-		await.True(s, func() bool {
+		poll(s, func() bool {
 			d, err := g.Status(s.Context())
 			return err == nil && d.SiteConfig != nil && d.SiteConfig.Revision == revision && !d.SiteConfig.RollingOut
 		}, "%s to have revision %d", g.Gateway.Name, revision)
@@ -51,7 +51,7 @@ func (s *configSite) awaitRevision(revision int64, gateways ...*Gateway) {
 // awaitReport waits until a gateway has reported a phase of a revision.
 func (s *configSite) awaitReport(g *Gateway, revision int64, phase configdata.Phase) {
 	s.Helper()
-	await.True(s, func() bool {
+	poll(s, func() bool {
 		r := s.siteConfig(s.Gateways[0]).Reports[g.Gateway.Name]
 		return r.Revision == revision && r.Phase == phase
 	}, "%s to be %s with revision %d", g.Gateway.Name, phase, revision)
@@ -64,7 +64,7 @@ func TestSiteConfigRollout(t *testing.T) {
 	t.Parallel()
 	s := &configSite{startSite(t, 3, ""), t}
 	a, b, c := s.Gateways[0], s.Gateways[1], s.Gateways[2]
-	f := s.StartFleet(t.Context(), 6, interval, devicesMove, a, b, c)
+	f := s.StartFleet(t.Context(), 6, trickle, devicesMove, a, b, c)
 	awaitAcked(t, s.Site, 100)
 
 	out, err := a.Run("config", "set", "uplink.bytes_per_second=1MiB", "stream.mqtt.min_insync=2")
@@ -142,9 +142,9 @@ func TestSiteConfigViaUpstream(t *testing.T) {
 	a := s.Gateways[0]
 	// With min_insync = 1, the records of a device that moves could overtake its parked ones: see parked-order
 	// in docs/guarantees.md.
-	f := s.StartFleet(t.Context(), 6, interval, devicesStay, s.Gateways...)
+	f := s.StartFleet(t.Context(), 6, trickle, devicesStay, s.Gateways...)
 	awaitAcked(t, s.Site, 100)
-	await.True(t, func() bool {
+	poll(t, func() bool {
 		return slices.ContainsFunc(s.Gateways, func(g *Gateway) bool {
 			d, err := g.Status(t.Context())
 			return err == nil && d.Downlink.Reading
@@ -162,7 +162,7 @@ func TestSiteConfigViaUpstream(t *testing.T) {
 	}
 	awaitOutcome := func(revision int64, state string) (o *configdata.Outcome) {
 		t.Helper()
-		await.True(t, func() bool {
+		poll(t, func() bool {
 			o = s.siteConfig(a).Outcome()
 			return o != nil && o.Revision == revision && o.State != configdata.RollingOut
 		}, "the end of the rollout")

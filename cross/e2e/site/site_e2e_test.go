@@ -44,6 +44,10 @@ func normalOrLong(normal, ifLong int) int {
 // interval between two messages of a device.
 const interval = 20 * time.Millisecond
 
+// trickle is the interval for tests that mostly wait for timers. With twelve devices, three gateways then need a fifth
+// of a core instead of three quarters.
+const trickle = 200 * time.Millisecond
+
 // startSite starts a site of n gateways for one test.
 func startSite(t testing.TB, n int, toml string) *Site {
 	t.Helper()
@@ -89,6 +93,14 @@ func checkCrashes(t testing.TB, s *Site) {
 }
 
 var must = rigtest.Must
+
+// poll is await.True for a condition that requests a status. It polls less often, which saves CPU time.
+func poll(t testing.TB, condition func() bool, event string, args ...any) {
+	t.Helper()
+	if rig.Poll(await.Context(t), condition) != nil {
+		t.Fatalf("after %s still waiting for %s", await.Limit, fmt.Sprintf(event, args...))
+	}
+}
 
 // awaitAcked waits until n more messages are acknowledged.
 func awaitAcked(t testing.TB, s *Site, n int64) {
@@ -149,7 +161,7 @@ func checkUpstream(t *testing.T, s *Site, f *Fleet) {
 // awaitDrained waits until all of the site's records are upstream.
 func awaitDrained(t testing.TB, s *Site) {
 	t.Helper()
-	_, err := s.AwaitView(await.Context(t), 20*time.Millisecond, (*rig.View).Drained, nil)
+	_, err := s.AwaitView(await.Context(t), 100*time.Millisecond, (*rig.View).Drained, nil)
 	must(t, err)
 }
 
@@ -315,7 +327,7 @@ func ledBy(t testing.TB, s *Site, g *Gateway) map[int32]int32 {
 // awaitEpochs waits until every partition in was has a newer leader epoch.
 func awaitEpochs(t testing.TB, s *Site, was map[int32]int32) {
 	t.Helper()
-	await.True(t, func() bool {
+	poll(t, func() bool {
 		now := epochs(t, s)
 		for p, epoch := range was {
 			if now[p] <= epoch {
@@ -352,7 +364,7 @@ func startAll(t testing.TB, s *Site, gateways ...*Gateway) {
 // running gateway.
 func awaitPartitions(t *testing.T, s *Site, wanted func(p *api.Partition) bool) (d *api.Document) {
 	t.Helper()
-	await.True(t, func() bool {
+	poll(t, func() bool {
 		var err error
 		d, err = s.AnyStatus(t.Context())
 		return err == nil && len(Partitions(d)) > 0 &&

@@ -26,7 +26,7 @@ func TestSubscribersMoveWithTheirSessions(t *testing.T) {
 		homes := append(append([]*Gateway{}, s.Gateways[i:]...), s.Gateways[:i]...)
 		subscribers = append(subscribers, s.Subscribe(ctx, fmt.Sprint("qos-1 of ", i+1), 1, homes...), s.Subscribe(ctx, fmt.Sprint("qos-2 of ", i+1), 2, homes...))
 	}
-	f := s.StartFleet(ctx, 12, interval, devicesStay, s.Gateways...)
+	f := s.StartFleet(ctx, 12, slowInterval, devicesStay, s.Gateways...)
 	for _, fault := range faults {
 		for _, g := range s.Gateways {
 			t.Logf("%s: %s", g.Gateway.Name, fault.name)

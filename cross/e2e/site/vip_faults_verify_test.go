@@ -147,7 +147,7 @@ func TestVIPStaysIfMovingDoesNotHelp(t *testing.T) {
 			if other == owner {
 				other = s.Others(owner)[0]
 			}
-			s.StartFleet(t.Context(), 4, interval, devicesStay, owner)
+			s.StartFleet(t.Context(), 4, trickle, devicesStay, owner)
 			fault(t, s, other)
 			checkStays(t, a, owner)
 		})

@@ -44,7 +44,7 @@ func watchVIPOwners(t testing.TB, s *Site, a netip.Addr) {
 // awaitVIPWarning waits until one of the given gateways has a warning that contains text.
 func awaitVIPWarning(t *testing.T, code api.Code, text string, among ...*Gateway) {
 	t.Helper()
-	await.True(t, func() bool {
+	poll(t, func() bool {
 		return slices.ContainsFunc(among, func(g *Gateway) bool {
 			d, err := g.quickStatus(t.Context())
 			return err == nil && slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == code && strings.Contains(w.Detail, text) })
@@ -122,16 +122,13 @@ func TestVIPFaultsAreReported(t *testing.T) {
 }
 
 // vipFailures are the ways in which the owner of the virtual IP fails.
-var vipFailures = []failure{killed, paused,
+var vipFailures = []failure{terminated, killed, paused,
 	{"power cut",
 		func(t testing.TB, _ *Site, g *Gateway) { must(t, g.Unplug()); g.Kill() },
 		func(t testing.TB, _ *Site, g *Gateway) { must(t, g.Plug()); must(t, g.Start(t.Context())) }},
 	{"cut off from its site",
 		func(t testing.TB, s *Site, g *Gateway) { must(t, s.Net.CutOff(g.Host, Hosts(s.Others(g)...)...)) },
 		cutOff.end},
-	{"stopped",
-		func(t testing.TB, _ *Site, g *Gateway) { must(t, g.Terminate()) },
-		killed.end},
 }
 
 // The owner of the virtual IP fails in each way. Another gateway takes the address, and clients that know only

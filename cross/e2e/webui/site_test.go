@@ -88,7 +88,7 @@ func TestSite(t *testing.T) {
 	s.do(chromedp.SendKeys(chromedp.CSS("#devices input"), strings.Repeat(kb.Backspace, len("valve"))))
 
 	s.Gateways[2].Kill()
-	t.Logf("figure: page: a killed gateway is shown: %s, goal 3s", s.awaitText("#gateways tbody", "down").Round(time.Millisecond))
+	t.Logf("the killed gateway is shown after %s", s.awaitText("#gateways tbody", "down").Round(time.Millisecond))
 	s.awaitText("#problems", "Replicas are out of sync: ")
 	s.awaitText("#devices", "No response from gateway-3")
 	s.expect("gateway-down", "gateway-3 is down. Nothing is lost.", "warning", "gateway-3", "gateways")
@@ -105,7 +105,7 @@ func TestSite(t *testing.T) {
 	s.check()
 
 	s.Gateway.Kill()
-	t.Logf("figure: page: its own gateway was killed: %s, goal 3s", s.awaitText("#unreachable", "gateway-1 does not respond since ").Round(time.Millisecond))
+	t.Logf("the loss of the page's own gateway is shown after %s", s.awaitText("#unreachable", "gateway-1 does not respond since ").Round(time.Millisecond))
 	s.await(`document.title.includes("The state is unknown.") && document.querySelector("[rel=icon]").href.endsWith("icon-error.svg")`)
 }
 

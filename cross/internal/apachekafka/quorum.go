@@ -56,6 +56,8 @@ func (q *quorum) properties(b *Broker) map[string]string {
 		"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT",
 		"broker.session.timeout.ms":      "2000", // short for the same reason as with ZooKeeper
 		"broker.heartbeat.interval.ms":   "400",
+
+		"initial.broker.registration.timeout.ms": fmt.Sprint(startTimeout.Milliseconds()), // by default it exits after a minute
 	}
 }
 

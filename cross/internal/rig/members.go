@@ -238,24 +238,37 @@ func incarnationOf(d *api.Document) (incarnation, bool) {
 // running.
 func (g *Gateway) AwaitStatus(ctx context.Context, wanted func(*api.Document) bool) error {
 	var last *api.Document
-	for start := time.Now(); g.Running(); {
-		if d, err := g.Status(ctx); err == nil {
-			last = d
-			if wanted(d) {
-				return nil
-			}
+	err := Poll(ctx, func() bool {
+		if !g.Running() {
+			return true
 		}
+		d, err := g.Status(ctx)
+		if err == nil {
+			last = d
+		}
+		return err == nil && wanted(d)
+	})
+	if err != nil {
+		return fmt.Errorf("%w; last status: %s\n%s", err, summary(last), g.process.Output())
+	}
+	return nil
+}
+
+// Poll calls condition until it returns true, or returns the error of ctx. It is for conditions that request a status,
+// which costs a gateway about a millisecond.
+func Poll(ctx context.Context, condition func() bool) error {
+	for start := time.Now(); !condition(); {
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("%w; last status: %s\n%s", ctx.Err(), summary(last), g.process.Output())
+			return ctx.Err()
 		case <-time.After(pollDelay(start)):
 		}
 	}
 	return nil
 }
 
-// pollDelay returns the time until the next status request of a wait that began at start. A status costs the gateway about a
-// millisecond, so long waits poll less often. They notice their event at most 5 % late.
+// pollDelay returns the time until the next status request of a wait that began at start. Long waits poll less often, and
+// notice their event at most 5 % late.
 func pollDelay(start time.Time) time.Duration {
 	return min(max(time.Since(start)/20, 10*time.Millisecond), 250*time.Millisecond)
 }

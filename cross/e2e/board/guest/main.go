@@ -106,11 +106,12 @@ func testLines(chip string, line int, led string) error {
 }
 
 // A fast-blinking LED toggles every 150 ms, so blinkChanges toggles take at least minBlinkTime, and longer on
-// a busy host.
+// a busy host. maxBlinkTime only ends the wait for an LED that does not blink: TestPatterns in firmware/board
+// checks the periods.
 const (
 	blinkChanges = 14
 	minBlinkTime = 1500 * time.Millisecond
-	maxBlinkTime = 7 * time.Second
+	maxBlinkTime = time.Minute
 )
 
 // checkBlinking reads the LED's state until it has changed often enough.
