@@ -3,6 +3,7 @@
 package site
 
 import (
+	"strings"
 	"testing"
 	"time"
 )
@@ -15,16 +16,18 @@ const maxOverlap = 12 * time.Second
 // Two gateways drain the same partition only briefly during a handover, even with a backlog and a slow
 // uplink. First the upstream is unreachable for all gateways, then for just one, so that its partitions move
 // to another gateway and back. Finally, a gateway is cut off from the other gateways but not from the
-// upstream. (3.5 min)
+// upstream. (4 min)
 func TestDrainersOverlapBriefly(t *testing.T) {
 	t.Parallel()
-	s := startSiteWith(t, 3, &Site{separateUplink: true, toml: Stream(3, 2), uplinkTOML: "timeout = \"10s\"\n", internalTOML: "drain_back_after = '20s'"})
+	// The final check reads all records from disk. At worst each takes a page, or 2.3 GB in total.
+	toml := strings.Replace(Stream(3, 2), "512MiB", "4GiB", 1)
+	s := startSiteWith(t, 3, &Site{separateUplink: true, toml: toml, uplinkTOML: "timeout = \"10s\"\n", internalTOML: "drain_back_after = '45s'"})
 	ctx := t.Context()
 	g := s.Gateways[0]
 	s.Listener.SetRate(slowUplink)
 	s.Uplink.Cut() // the rate is only for new connections
 	s.Uplink.Restore(s.Upstream.Address())
-	f := outpaceSlowUplink(t, s)
+	f := s.StartFleet(ctx, 12, 5*time.Millisecond, devicesMove, s.Gateways...)
 	for _, fault := range []struct {
 		name     string
 		begin    func()
@@ -32,7 +35,7 @@ func TestDrainersOverlapBriefly(t *testing.T) {
 		wait     time.Duration // after the fault
 	}{
 		{"upstream unreachable", s.Uplink.Cut, 30 * time.Second, 20 * time.Second},
-		{"upstream unreachable for one gateway", func() { must(t, s.Net.Cut(g.Host, s.UplinkHost)) }, 30 * time.Second, 40 * time.Second}, // they move back after 20 s
+		{"upstream unreachable for one gateway", func() { must(t, s.Net.Cut(g.Host, s.UplinkHost)) }, 30 * time.Second, time.Minute},
 		{"one gateway cut off from the others", func() { must(t, s.Net.CutOff(g.Host, Hosts(s.Others(g)...)...)) }, time.Minute, 0},
 	} {
 		t.Run(fault.name, func(t *testing.T) {
