@@ -76,6 +76,14 @@ func newClient(address string, dial func(context.Context) (net.Conn, error)) *Cl
 	}}}
 }
 
+// KeepConnection makes c reuse its connection, which saves a TLS handshake for each request to a site port. Call it
+// before the first request, and call release after the last.
+func (c *Client) KeepConnection() (release func()) {
+	t := c.http.Transport.(*http.Transport)
+	t.DisableKeepAlives = false
+	return t.CloseIdleConnections
+}
+
 // ForGateway returns a client that reads the status and devices of another gateway in the site, by way of the gateway
 // that c is connected to. If gateway is "", it reads those of the connected gateway.
 func (c *Client) ForGateway(gateway string) *Client {

@@ -1,6 +1,7 @@
 package health
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"slices"
@@ -11,8 +12,36 @@ import (
 	"cistern/gossip/base/retry"
 )
 
+// maxKeptPeers is the number of other gateways up to which their connections stay open. A gateway serves only 16 admin
+// connections through its site port, and those of a large site would leave none for operators.
+const maxKeptPeers = 4
+
+// rosterPeer is the connection to another gateway. It stays open, because a TLS handshake for each exchange would
+// double the packets of an idle site.
+type rosterPeer struct {
+	client  *api.Client // nil while there is no connection
+	release func()
+}
+
+func (p *rosterPeer) close() {
+	if p.client != nil {
+		p.release()
+		p.client = nil
+	}
+}
+
 // syncRoster merges the rosters of the site's other gateways into this gateway's until ctx is canceled.
 func (r *Reporter) syncRoster(ctx context.Context) error {
+	peers := map[string]*rosterPeer{}
+	closeExcept := func(running []string) {
+		for gateway, p := range peers {
+			if !slices.Contains(running, gateway) {
+				p.close()
+				delete(peers, gateway)
+			}
+		}
+	}
+	defer closeExcept(nil)
 	for retry.Sleep(ctx, r.Roster.SyncInterval()) == nil {
 		var running []string
 		for _, m := range r.cfg.Site.Members() {
@@ -21,11 +50,18 @@ func (r *Reporter) syncRoster(ctx context.Context) error {
 			}
 		}
 		r.Roster.SetRunning(func(gateway string) bool { return slices.Contains(running, gateway) })
+		closeExcept(running)
 		var asking sync.WaitGroup
 		for _, gateway := range running {
+			p := cmp.Or(peers[gateway], new(rosterPeer))
+			peers[gateway] = p
 			asking.Go(func() {
-				if err := r.mergeRosterOf(ctx, gateway); err != nil {
+				err := r.mergeRosterOf(ctx, gateway, p)
+				if err != nil {
 					r.cfg.Logger.Debug("a gateway did not send its devices", "gateway", gateway, "error", err)
+				}
+				if err != nil || len(running) > maxKeptPeers { // after an error, the gateway may have another address
+					p.close()
 				}
 			})
 		}
@@ -34,19 +70,22 @@ func (r *Reporter) syncRoster(ctx context.Context) error {
 	return nil
 }
 
-func (r *Reporter) mergeRosterOf(ctx context.Context, gateway string) error {
+func (r *Reporter) mergeRosterOf(ctx context.Context, gateway string, p *rosterPeer) error {
 	ctx, cancel := context.WithTimeout(ctx, r.Roster.SyncInterval())
 	defer cancel()
-	client, err := r.cfg.Site.Client(gateway)
-	if err != nil {
-		return err
+	if p.client == nil {
+		client, err := r.cfg.Site.Client(gateway)
+		if err != nil {
+			return err
+		}
+		p.client, p.release = client, client.KeepConnection()
 	}
 	known := r.Roster.Known(gateway)
 	request, err := json.Marshal(known)
 	if err != nil {
 		return err
 	}
-	response, err := api.GetRoster.Send(ctx, client, request)
+	response, err := api.GetRoster.Send(ctx, p.client, request)
 	if err != nil {
 		return err
 	}
