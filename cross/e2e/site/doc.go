@@ -26,5 +26,7 @@
 // run for every change, and those that also have the tag "verify" before a release.
 // CISTERN_SITE_LONG=1 makes them run for hours. CISTERN_SITE_LOGS=1 prints the output of all gateways.
 //
+// Tests are parallel unless their comment says why not. The benchmarks are described in cross/bench/README.md.
+//
 // Start reading at core_e2e_test.go, which has the most important tests.
 package site

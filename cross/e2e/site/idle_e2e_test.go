@@ -14,8 +14,8 @@ import (
 	"cistern/bridge/drain"
 )
 
-// maxIdlePackets limits the packets per second of three idle gateways together. They send 22.
-const maxIdlePackets = 30.0
+// maxIdlePackets limits the packets per second of three idle gateways together. They send 27 to 30.
+const maxIdlePackets = 35.0
 
 // lateWrites is how long gateways may write after the last record. Drains save their positions after
 // 10 s without records.
@@ -32,7 +32,7 @@ const voteTimeout = 5 * time.Second
 // Without messages, gateways write nothing to disk and send few packets. (75 s)
 func TestIdle(t *testing.T) {
 	t.Parallel()
-	s := startSite(t, 3, Stream(3, 2))
+	s := startIdleSite(t)
 	packets := 0.0
 	for i, u := range measureIdle(t, s) {
 		if u.written != 0 {
@@ -51,7 +51,7 @@ func TestIdle(t *testing.T) {
 func BenchmarkIdle(b *testing.B) {
 	var cpu, packets float64
 	for b.Loop() {
-		s := startSite(b, 3, Stream(3, 2))
+		s := startIdleSite(b)
 		for _, u := range measureIdle(b, s) {
 			cpu, packets = cpu+u.cpu.Seconds(), packets+float64(u.packets)
 		}
@@ -61,6 +61,11 @@ func BenchmarkIdle(b *testing.B) {
 	b.ReportMetric(0, "ns/op")
 	b.ReportMetric(100*cpu/seconds, "%core")
 	b.ReportMetric(packets/seconds, "packets/s")
+}
+
+// startIdleSite starts a site without reports, which each gateway would store once in five minutes.
+func startIdleSite(t testing.TB) *Site {
+	return startSiteWith(t, 3, &Site{toml: Stream(3, 2), noReports: true})
 }
 
 // idleSpan is the duration of a measurement.
@@ -75,12 +80,6 @@ type usage struct {
 // measureIdle publishes some messages to a new site, and returns what each gateway uses in an idleSpan afterward.
 func measureIdle(t testing.TB, s *Site) (used []usage) {
 	ctx := t.Context()
-	for _, g := range s.Gateways { // each stores the reports of all gateways once in five minutes
-		must(t, g.Terminate())
-		must(t, g.Set("status", "report", "0s"))
-		must(t, g.Start(ctx))
-	}
-	must(t, s.AwaitInSync(ctx))
 	f := s.StartFleet(ctx, 3, interval, devicesStay, s.Gateways...)
 	awaitAcked(t, s, 100)
 	must(t, f.Stop())

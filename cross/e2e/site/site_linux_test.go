@@ -56,6 +56,7 @@ type Site struct {
 	data           string // the data directory of the first gateway; if "", a temporary one
 	separateUplink bool   // with an UplinkHost
 	noUplink       string // name of a gateway without an uplink
+	noReports      bool   // status.report is 0
 	joinEarlier    bool   // site.join has only gateways with a lower number
 	listensOnAll   bool   // the MQTT listener is on all addresses
 	rebalanceAfter string // if "", 10s
@@ -185,6 +186,9 @@ replace_after = "1m"
 		data = cmp.Or(s.data, data)
 	}
 	g.Gateway, err = rig.NewGatewayAt(s.programs.Cistern, name, listener, g.dir, data, uplink, toml)
+	if err == nil && s.noReports {
+		err = g.Gateway.Set("status", "report", "0s")
+	}
 	if err != nil {
 		return nil, err
 	}
