@@ -48,7 +48,7 @@ func TestBinarySize(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("figure: the binary for armv6: %.1f MB, goal 20 MB", float64(info.Size())/1e6)
+	t.Logf("the binary for armv6 has %.1f MB", float64(info.Size())/1e6)
 	if info.Size() > maxARMv6Bytes {
 		t.Errorf("the binary has %d bytes, want at most %d", info.Size(), maxARMv6Bytes)
 	}

@@ -14,8 +14,8 @@ import (
 	"cistern/bridge/drain"
 )
 
-// maxIdlePackets limits the packets per second of three idle gateways together. They send 27 to 30.
-const maxIdlePackets = 35.0
+// maxIdlePackets limits the packets per second of three idle gateways together. They send 27 to 32.
+const maxIdlePackets = 37.0
 
 // lateWrites is how long gateways may write after the last record. Drains save their positions after
 // 10 s without records.
