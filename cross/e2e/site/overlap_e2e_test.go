@@ -9,8 +9,8 @@ import (
 )
 
 // maxOverlap is the longest that two gateways may drain the same partition. A gateway that is cut off
-// continues until its own backlog, which is small here, is drained. Measured: 2 s at a handover, and 5 s when
-// cut off. Without the handover protocol it was 17 s or more.
+// continues until its own backlog, which is small here, is drained. Measured: up to 2 s at a handover, and up to 5 s
+// when cut off. Without the handover protocol it was 17 s or more.
 const maxOverlap = 12 * time.Second
 
 // Two gateways drain the same partition only briefly during a handover, even with a backlog and a slow

@@ -80,9 +80,9 @@ func checkReceived(t *testing.T, s *Site, f *Fleet, subscribers ...*Subscriber) 
 		}
 		_, _, repeated := x.Missing(s.Ledger)
 		x.Stop()
-		t.Logf("%s: %d messages, %d of them more than once; %d connections, %d new sessions", x.name, s.Ledger.Tally().Acked, repeated, x.connections, x.newSessions)
-		if x.newSessions > 1 {
-			t.Errorf("%s lost its session %d times, want 0", x.name, x.newSessions-1)
+		t.Logf("%s: %d messages, %d of them more than once; %d connections, %d new sessions", x.name, s.Ledger.Tally().Acked, repeated, x.connections, len(x.newSessions))
+		if len(x.newSessions) > 1 {
+			t.Errorf("%s got the new sessions %q, want only the first", x.name, x.newSessions)
 		}
 		if x.qos == 2 && x.connections == 1 && repeated > 0 {
 			t.Errorf("%s received %d messages more than once, want 0", x.name, repeated)

@@ -28,7 +28,7 @@ type Subscriber struct {
 	ready       chan struct{} // closed once the first SUBSCRIBE is acknowledged
 	subscribed  bool          // the session has the subscription
 	connections int
-	newSessions int // connections for which the gateway had no session
+	newSessions []string // gateway and time of each connection for which there was no session
 
 	connectedTo atomic.Pointer[string] // the gateway's address, or nil
 
@@ -61,7 +61,7 @@ func (s *Subscriber) run(ctx context.Context) {
 			SetDefaultPublishHandler(func(_ mqtt.Client, m mqtt.Message) { s.add(m) }).
 			SetCustomOpenConnectionFn(s.dial)
 		client := mqtt.NewClient(o)
-		if !s.subscribe(client) {
+		if !s.subscribe(client, broker) {
 			client.Disconnect(0)
 			time.Sleep(20 * time.Millisecond)
 			continue
@@ -82,7 +82,7 @@ func (s *Subscriber) dial(u *url.URL, _ mqtt.ClientOptions) (net.Conn, error) {
 	return s.site.DeviceHost.dial(ctx, u.Host)
 }
 
-func (s *Subscriber) subscribe(client mqtt.Client) bool {
+func (s *Subscriber) subscribe(client mqtt.Client, broker string) bool {
 	connected := client.Connect().(*mqtt.ConnectToken)
 	if !connected.WaitTimeout(10*time.Second) || connected.Error() != nil {
 		return false
@@ -93,7 +93,7 @@ func (s *Subscriber) subscribe(client mqtt.Client) bool {
 			return false
 		}
 		s.subscribed = true
-		s.newSessions++
+		s.newSessions = append(s.newSessions, broker+" at "+time.Now().UTC().Format(time.StampMilli))
 	}
 	s.connections++
 	if s.connections == 1 {
