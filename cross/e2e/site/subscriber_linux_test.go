@@ -60,6 +60,7 @@ func (s *Subscriber) run(ctx context.Context) {
 			SetConnectionLostHandler(func(mqtt.Client, error) { close(lost) }).
 			SetDefaultPublishHandler(func(_ mqtt.Client, m mqtt.Message) { s.add(m) }).
 			SetCustomOpenConnectionFn(s.dial)
+		o.SetProtocolVersion(4) // or paho retries after a timeout with MQTT 3.1, whose CONNACK has no Session Present flag
 		client := mqtt.NewClient(o)
 		if !s.subscribe(client, broker) {
 			client.Disconnect(0)
