@@ -154,8 +154,8 @@ func TestVIPStaysIfMovingDoesNotHelp(t *testing.T) {
 	}
 }
 
+// The cases are not parallel: beside each other's devices, isAcknowledged takes too long on a busy host.
 func TestVIPLeavesGatewayWithBadDisk(t *testing.T) {
-	t.Parallel()
 	for name, fail := range map[string]func(*testing.T, *rig.Disk){
 		"I/O errors":       func(t *testing.T, d *rig.Disk) { must(t, d.Abort()) },
 		"full file system": func(t *testing.T, d *rig.Disk) { fillFileSystem(t, filepath.Join(d.Dir, "foreign")) },
@@ -165,7 +165,6 @@ func TestVIPLeavesGatewayWithBadDisk(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
 			d, err := rig.NewDisk(96 << 20)
 			if err != nil {
 				t.Skip("no loop-mounted disk here: ", err)
