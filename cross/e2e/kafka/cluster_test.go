@@ -18,7 +18,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// startCluster starts a cluster of several brokers.
+// startCluster starts a cluster of several brokers. Its tests are not parallel: starting the brokers takes all cores.
 func startCluster(t *testing.T, brokers int, properties map[string]string) []*apachekafka.Broker {
 	t.Helper()
 	all, err := apachekafka.NewCluster(t.Context(), libs, apachekafka.Options{Dir: t.TempDir(), Properties: properties}, brokers)

@@ -144,7 +144,12 @@ func drainTo(t *testing.T, b *apachekafka.Broker, log *backlog, st *state, chang
 	must(t, err)
 	batchBytes := 300 + 170*int(startedDrainers.Add(1)%5)
 	d := drain.New(drain.Config{Sink: sinktest.Preferring(sink, batchBytes), State: st, DLQ: dlq{t}, Logger: logger, Now: c.Now,
-		OnPossibleDuplicates: func(u status.InDoubtRange) { logger.Warn(reportLine, "range", u) }})
+		OnPossibleDuplicates: func(u status.InDoubtRange) {
+			logger.Warn(reportLine, "range", u)
+			if err := drain.AddPossibleDuplicates(st, u); err != nil {
+				t.Error(err)
+			}
+		}})
 	must(t, d.Add(log, drain.ProducerSession{Epoch: log.epoch}))
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
@@ -218,14 +223,18 @@ func sent(log *backlog, from int64) (values []string) {
 // sharedBroker returns a broker for all tests that neither kill nor configure it. The first call starts it.
 func sharedBroker(t *testing.T) *apachekafka.Broker {
 	t.Helper()
-	if startedBroker == nil {
-		b, err := apachekafka.NewBroker(t.Context(), libs, apachekafka.Options{Dir: sharedDir, Properties: apachekafka.LongSessions})
-		must(t, err)
-		must(t, b.Start(t.Context()))
-		startedBroker = b
-	}
-	return startedBroker
+	b, err := startSharedBroker()
+	must(t, err)
+	return b
 }
+
+var startSharedBroker = sync.OnceValues(func() (_ *apachekafka.Broker, err error) {
+	ctx := context.Background() // the broker outlives the test that starts it
+	if startedBroker, err = apachekafka.NewBroker(ctx, libs, apachekafka.Options{Dir: sharedDir, Properties: apachekafka.LongSessions}); err != nil {
+		return nil, err
+	}
+	return startedBroker, startedBroker.Start(ctx)
+})
 
 // topics is the number of topics so far.
 var topics atomic.Int64

@@ -160,11 +160,12 @@ func checkRestarts(t *testing.T, ps *packageSite, want ...string) {
 // "cistern upgrade" upgrades one gateway at a time while devices publish. No record is lost. The rollout
 // stops if a gateway rolls back, and resumes on the next invocation. (35 s)
 func TestRolloutLosesNothing(t *testing.T) {
+	t.Parallel()
 	ps := startPackages(t)
 	s := ps.site
 	file := filepath.Join(t.TempDir(), "cistern_1.1_arm64.deb")
 	upgradetest.WritePackage(t, file, "1.1", "arm64")
-	f := s.StartFleet(t.Context(), 6, interval, devicesMove, s.Gateways...)
+	f := s.StartFleet(t.Context(), 6, slowInterval, devicesMove, s.Gateways...)
 	awaitAcked(t, s, 300)
 
 	out, code := ps.upgrade(t, file, "--dry-run")

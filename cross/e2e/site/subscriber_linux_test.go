@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/url"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	mqtt "github.com/eclipse/paho.mqtt.golang"
@@ -27,7 +28,9 @@ type Subscriber struct {
 	ready       chan struct{} // closed once the first SUBSCRIBE is acknowledged
 	subscribed  bool          // the session has the subscription
 	connections int
-	newSessions int // connections for which the gateway had no session
+	newSessions []string // gateway and time of each connection for which there was no session
+
+	connectedTo atomic.Pointer[string] // the gateway's address, or nil
 
 	mu       sync.Mutex
 	received map[string]int // deliveries by topic and number
@@ -51,22 +54,25 @@ func (s *Site) Subscribe(ctx context.Context, name string, qos byte, homes ...*G
 func (s *Subscriber) run(ctx context.Context) {
 	store := mqtt.NewMemoryStore() // keeps unfinished QoS 2 deliveries between connections
 	for attempt := 0; ctx.Err() == nil; attempt++ {
-		lost := make(chan struct{})
-		o := mqtt.NewClientOptions().AddBroker("tcp://" + s.brokers[attempt%len(s.brokers)]).SetClientID(s.name).SetCleanSession(false).SetStore(store).
+		broker, lost := s.brokers[attempt%len(s.brokers)], make(chan struct{})
+		o := mqtt.NewClientOptions().AddBroker("tcp://" + broker).SetClientID(s.name).SetCleanSession(false).SetStore(store).
 			SetAutoReconnect(false).SetConnectRetry(false).SetKeepAlive(deviceKeepAlive).SetPingTimeout(dialTimeout).SetConnectTimeout(2 * dialTimeout).
 			SetConnectionLostHandler(func(mqtt.Client, error) { close(lost) }).
 			SetDefaultPublishHandler(func(_ mqtt.Client, m mqtt.Message) { s.add(m) }).
 			SetCustomOpenConnectionFn(s.dial)
+		o.SetProtocolVersion(4) // or paho retries after a timeout with MQTT 3.1, whose CONNACK has no Session Present flag
 		client := mqtt.NewClient(o)
-		if !s.subscribe(client) {
+		if !s.subscribe(client, broker) {
 			client.Disconnect(0)
 			time.Sleep(20 * time.Millisecond)
 			continue
 		}
+		s.connectedTo.Store(&broker)
 		select {
 		case <-lost:
 		case <-ctx.Done():
 		}
+		s.connectedTo.Store(nil)
 		client.Disconnect(0)
 	}
 }
@@ -77,7 +83,7 @@ func (s *Subscriber) dial(u *url.URL, _ mqtt.ClientOptions) (net.Conn, error) {
 	return s.site.DeviceHost.dial(ctx, u.Host)
 }
 
-func (s *Subscriber) subscribe(client mqtt.Client) bool {
+func (s *Subscriber) subscribe(client mqtt.Client, broker string) bool {
 	connected := client.Connect().(*mqtt.ConnectToken)
 	if !connected.WaitTimeout(10*time.Second) || connected.Error() != nil {
 		return false
@@ -88,7 +94,7 @@ func (s *Subscriber) subscribe(client mqtt.Client) bool {
 			return false
 		}
 		s.subscribed = true
-		s.newSessions++
+		s.newSessions = append(s.newSessions, broker+" at "+time.Now().UTC().Format(time.StampMilli))
 	}
 	s.connections++
 	if s.connections == 1 {
