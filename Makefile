@@ -56,9 +56,10 @@ kafka: ## an Apache Kafka broker on 127.0.0.1:9092, until Ctrl-C (Java, Maven)
 
 ## Develop
 
+# The tests and the linker allocate much and keep little, so fewer collections save time.
 GO_TEST ?= $(GO) test
 test: ## the fast tests; run them before each commit
-	$(GO_TEST) ./...
+	GOGC=400 $(GO_TEST) ./...
 
 GOLANGCI_LINT_VERSION = 2.12.2
 GOLANGCI_LINT ?= $(GO) run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v$(GOLANGCI_LINT_VERSION)
