@@ -95,6 +95,7 @@ type throttle struct {
 
 	closedAt    time.Time // time of the last call to closed that suggested a limit
 	closedAfter int64     // messages that this connection had delivered
+	noGain      bool      // it was paced, and delivered no more than the one before it
 }
 
 // beginBurst takes a token for the first message of a burst. If none is available, it returns how long to
@@ -202,7 +203,8 @@ func (t *throttle) dropped(now time.Time) {
 //
 // One such close may be a coincidence, so pacing only starts after the second. Under a rate limit, a slower
 // connection delivers more messages before it is closed. On a bad link it does not, and pacing is turned off
-// again.
+// after two such connections in a row. One proves nothing: where a broker counts per calendar second, a fast
+// connection that starts just before a full second gets two allowances.
 func (t *throttle) closed(now time.Time, age time.Duration, acked int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -218,8 +220,9 @@ func (t *throttle) closed(now time.Time, age time.Duration, acked int64) {
 		return
 	}
 	repeated := now.Sub(t.closedAt) < 2*throttleHorizon
-	ineffective := t.limit > 0 && repeated && acked <= t.closedAfter
-	t.closedAt, t.closedAfter = now, acked
+	noGain := t.limit > 0 && repeated && acked <= t.closedAfter
+	ineffective := noGain && t.noGain
+	t.closedAt, t.closedAfter, t.noGain = now, acked, noGain
 	switch {
 	case ineffective && !t.explicit:
 		t.limit, t.closedAt = 0, time.Time{}
