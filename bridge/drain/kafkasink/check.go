@@ -223,7 +223,7 @@ func (c *checker) reachableOnly() kafka.Config {
 func (c *checker) requestFailed(subject string, err error, topic string) preflight.Finding {
 	f := preflight.Finding{Result: preflight.Failed, Subject: subject, Text: human.OneLine(err.Error()),
 		Fix: "check the link and the brokers' logs, and run the check again"}
-	info := requestInfo{topic: topic, mode: c.choice.mode}
+	info := requestInfo{topic: topic, blameIDs: c.choice.mode != ModeAtLeastOnce}
 	if a, ok := info.hint(err); ok {
 		f.Text, f.Fix = c.sink.expandHint(a.problem, info), c.sink.expandHint(a.fix, info)
 	}

@@ -53,7 +53,7 @@ var hintsByCode = map[int16]errorHint{
 // requestInfo describes a failed request, for use in a hint.
 type requestInfo struct {
 	topic       string
-	mode        Mode
+	blameIDs    bool   // the request's producer ID may be the reason why it failed
 	timeSetting string // the topic limit that caused INVALID_TIMESTAMP, or "" if unknown
 }
 
@@ -136,7 +136,7 @@ func (s *Sink) connectError(err error) error {
 // unsupported returns the hint for brokers that reject a request type without giving a reason. By this point
 // they have also rejected uncompressed batches; see mayBeCodecError.
 func (info requestInfo) unsupported() errorHint {
-	if info.mode == ModeAtLeastOnce {
+	if !info.blameIDs {
 		return errorHint{"the upstream brokers reject this gateway's requests", "read their log, or use Kafka 2.8 or later"}
 	}
 	return errorHint{"the upstream brokers don't seem to accept producer ids", `set mode = "at_least_once" in [uplink.kafka]`}

@@ -48,11 +48,12 @@ const produceZstd = 7
 
 // choice is the mode that was selected for a cluster.
 type choice struct {
-	mode     Mode
-	reason   string
-	tooOld   string  // see drain.Uplink.TooOld
-	cluster  string  // cluster ID
-	replaced *choice // the choice before tryOtherMode, or nil if this one is based on the brokers' API versions
+	mode            Mode
+	reason          string
+	tooOld          string  // see drain.Uplink.TooOld
+	cluster         string  // cluster ID
+	replaced        *choice // the choice before tryOtherMode, or nil if this one is based on the brokers' API versions
+	triedWithoutIDs bool    // the brokers have also rejected a batch without a producer ID
 }
 
 // selectMode selects the mode for brokers that support the given API versions. configured is the mode set in
@@ -96,12 +97,19 @@ func rejectsProducerIDs(err error) bool {
 	return errors.Is(err, kerr.UnsupportedForMessageFormat) || errors.Is(err, kerr.UnsupportedVersion)
 }
 
+// ruledOutProducerIDs reports whether producer IDs are known not to be the reason for a rejected batch.
+func (s *Sink) ruledOutProducerIDs() bool {
+	return s.acceptsProducerIDs.Load() || s.uplink.chosen.Load().triedWithoutIDs
+}
+
 // tryOtherMode is called when an uncompressed batch was rejected with an error that matches
 // rejectsProducerIDs. In ModeAuto the sink then tries at_least_once, unless the cluster has already stored a
-// batch with a producer ID. If that is rejected too, it switches back to sequence mode. The result reports
-// whether the batch should be resent immediately.
+// batch with a producer ID. The result reports whether the batch should be resent immediately.
+//
+// If a batch without a producer ID is rejected too, the sink returns to sequence mode and stays there. If it kept
+// alternating, whichever mode it tried last would seem to be the cure when the brokers recover.
 func (s *Sink) tryOtherMode(used Mode, cause error) bool {
-	if s.cfg.Mode != ModeAuto || s.acceptsProducerIDs.Load() {
+	if s.cfg.Mode != ModeAuto || s.ruledOutProducerIDs() {
 		return false
 	}
 	before := s.uplink.chosen.Load()
@@ -111,7 +119,9 @@ func (s *Sink) tryOtherMode(used Mode, cause error) bool {
 		s.uplink.choose(&choice{mode: ModeAtLeastOnce, reason: lacks + ", each with the same cistern.id", tooOld: lacks, cluster: before.cluster, replaced: before})
 		s.cfg.Logger.Warn("trying at_least_once mode", "reason", lacks)
 	case used == ModeAtLeastOnce && before.replaced != nil:
-		s.uplink.choose(before.replaced)
+		original := *before.replaced
+		original.triedWithoutIDs = true
+		s.uplink.choose(&original)
 	}
 	return used == ModeSequence
 }

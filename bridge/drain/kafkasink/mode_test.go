@@ -159,3 +159,29 @@ func TestBrokerRejectsProducerIDs(t *testing.T) {
 		c.expectAll(log)
 	})
 }
+
+// For a while, a broker rejects every batch, with a code that could also mean that it rejects producer IDs.
+// Whenever that ends, the gateway is in sequence mode.
+func TestTemporaryRejectionKeepsTheMode(t *testing.T) {
+	t.Parallel()
+	for rejected := 1; rejected < 16; rejected++ {
+		for _, hasDrained := range []bool{true, false} {
+			if !hasDrained && rejected < 6 {
+				continue // a new gateway can't tell a fault that ends during its one try from a broker without producer IDs
+			}
+			run(t, fmt.Sprintf("%d batches, has drained: %v", rejected, hasDrained), func(t *testing.T) {
+				c, log := fakeTopic(t, 3)
+				var s setup
+				if hasDrained {
+					s.state = c.drainAndCrash(s, log)
+				}
+				c.failProduce(kerr.UnsupportedForMessageFormat, rejected, nil)
+				g := c.drain(s, log.Fill(t, 1, 10))
+				if mode := g.sink.Uplink().Mode; mode != ModeSequence.String() {
+					t.Errorf("got mode %q, want sequence", mode)
+				}
+				c.expectAll(log)
+			})
+		}
+	}
+}

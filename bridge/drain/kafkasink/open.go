@@ -38,7 +38,7 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 	newSender, err := target.open(ctx, c, opening, mode)
 	if err != nil {
 		s.topics.setStale(name) // the partition may have a new leader
-		return nil, classify(s.withHint(err, requestInfo{topic: name, mode: mode}))
+		return nil, classify(s.withHint(err, requestInfo{topic: name, blameIDs: mode == ModeSequence}))
 	}
 	return newSender, nil
 }

@@ -35,7 +35,7 @@ func (s *Sink) Post(ctx context.Context, topic, key string, value []byte) error 
 	if err != nil {
 		s.posts.Delete(topic) // a partition may have a new leader
 	}
-	return classifyProduce(s.withHint(err, requestInfo{topic: topic, mode: ModeAtLeastOnce}))
+	return classifyProduce(s.withHint(err, requestInfo{topic: topic}))
 }
 
 // postTarget is a topic that Post writes to.

@@ -84,6 +84,9 @@ func (p upstreamPartition) Headers(ctx context.Context, offset int64, maxBytes i
 		if err != nil { // for example an older message format
 			return nil, len(batches), fmt.Errorf("%w: reading %s at offset %d: %w", drain.ErrUnavailable, p.to, offset, err)
 		}
+		if h.Producer.ID >= 0 {
+			p.sink.acceptsProducerIDs.Store(true)
+		}
 		if rest = tail; h.NextOffset() > offset {
 			headers = append(headers, h)
 		}

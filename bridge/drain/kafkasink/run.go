@@ -89,7 +89,7 @@ func (s *Sink) chooseMode(ctx context.Context, cluster *kafka.Cluster) error {
 	}
 	c := selectMode(s.cfg.Mode, versions)
 	c.cluster = cluster.ID
-	if isChosen && (c == *before || c.mode != before.mode) { // open senders still use the previous mode
+	if isChosen && (c.reason == before.reason || c.mode != before.mode) { // open senders still use the previous mode
 		return nil
 	}
 	s.cfg.Logger.Info("uplink mode chosen", "mode", c.mode.String(), "reason", c.reason, "cluster", cluster.ID)

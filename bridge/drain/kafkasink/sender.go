@@ -177,7 +177,7 @@ func (p *producerBatch) rejectionError(r kafka.ProduceResult) error {
 	if rejectsProducerIDs(r.Err) && sink.tryOtherMode(p.sender.mode, r.Err) {
 		return &drain.Error{Kind: drain.Retry, Reason: kafka.Code(r.Err), Err: r.Err}
 	}
-	info := requestInfo{topic: topic, mode: p.sender.mode}
+	info := requestInfo{topic: topic, blameIDs: p.sender.mode == ModeSequence && !sink.ruledOutProducerIDs()}
 	var timeLimits *drain.TimeLimits
 	if errors.Is(r.Err, kerr.InvalidTimestamp) {
 		info.timeSetting, timeLimits = sink.learnTime(p, r.Accepted)
