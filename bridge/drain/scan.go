@@ -19,6 +19,10 @@ const (
 	MaxScanBytes = 32 << 20
 	MaxScanTime  = time.Minute
 	ScanPeriod   = time.Hour
+	// maxFailedScanTime is a separate budget for fetches that fail. It is large, because a link that is down for
+	// a while is no reason for duplicates. It is finite, because a slow link may never deliver another
+	// producer's large batch in time, and still carry our small ones.
+	maxFailedScanTime = 20 * time.Minute
 	// dailyDivisor stops scans once they have read 1/dailyDivisor of the uplink's remaining daily budget.
 	dailyDivisor = 4
 	// shortScanBytes limits a scan whose only benefit is to avoid resending records. See lookup.short.
@@ -44,20 +48,21 @@ const (
 // scanBudget tracks what a partition's scans have used in the current period. It outlives attempts, so that a
 // scan that a flaky link keeps interrupting still comes to an end.
 type scanBudget struct {
-	mu    sync.Mutex
-	since time.Time
-	bytes int64
-	time  time.Duration
+	mu     sync.Mutex
+	since  time.Time
+	bytes  int64
+	time   time.Duration
+	failed time.Duration
 }
 
-// isSpent reports whether scans have used up MaxScanTime or maxBytes.
+// isSpent reports whether scans have used up MaxScanTime, maxFailedScanTime or maxBytes.
 func (b *scanBudget) isSpent(maxBytes int64) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if time.Since(b.since) >= ScanPeriod {
-		b.since, b.bytes, b.time = time.Now(), 0, 0
+		b.since, b.bytes, b.time, b.failed = time.Now(), 0, 0, 0
 	}
-	return b.bytes >= maxBytes || b.time >= MaxScanTime
+	return b.bytes >= maxBytes || b.time >= MaxScanTime || b.failed >= maxFailedScanTime
 }
 
 // errPaced ends an attempt whose lookup needs a scan while the limiter is closed.
@@ -90,6 +95,13 @@ func (b *scanBudget) spend(c *Cursor, headers []batch.Header, all int, took time
 	defer b.mu.Unlock()
 	b.bytes += int64(all - own)
 	b.time += took - time.Duration(float64(took)*float64(own)/float64(max(all, 1)))
+}
+
+// spendFailed charges a fetch that has failed to the budget.
+func (b *scanBudget) spendFailed(took time.Duration) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.failed += took
 }
 
 // hasSent reports whether an upstream batch was written by the cursor's producer.
@@ -204,12 +216,14 @@ func (l *lookup) fetch(ctx context.Context, c *Cursor, offset int64, single bool
 			break
 		}
 	}
-	if errors.Is(err, ErrUnavailable) {
+	switch took := time.Since(start); {
+	case errors.Is(err, ErrUnavailable):
 		l.cannotRead, l.cannotScan = true, true
 		return nil, nil
-	}
-	if !single {
-		took := time.Since(start)
+	case single:
+	case err != nil:
+		l.scanned.spendFailed(took)
+	default:
 		l.scanned.spend(c, headers, bytes, took)
 		l.read += int64(bytes)
 		if took < fastFetch {

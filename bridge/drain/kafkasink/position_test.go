@@ -84,7 +84,7 @@ func TestListedRecordsAreLost(t *testing.T) {
 			g = c.gateway(setup{state: state}, log)
 			g.Until("40 records are sent", func(s drain.Status) bool { return s.Uplink.Records == 40 })
 			g.Stop()
-			c.expectReported(log, g)
+			c.expectReported(log, g.Reported())
 			g.expectNoReport()
 		})
 	}
@@ -110,7 +110,7 @@ func TestCrashWithoutLookup(t *testing.T) {
 				restore := blind(c)
 				g := c.drain(setup{state: crashed}, log.Fill(t, 10, 10))
 				restore()
-				c.expectReported(log, g)
+				c.expectReported(log, g.Reported())
 				if test.exact && blindness != emptyList { // with an empty list, the gateway has no batch yet that would let it tell
 					g.expectNoReport()
 				}
@@ -203,8 +203,34 @@ func TestScanEndsOnSlowLink(t *testing.T) {
 		if got := g.Reported(); !slices.Equal(got, want) {
 			t.Errorf("got the reports %+v, want %+v", got, want)
 		}
-		c.expectReported(log, g)
+		c.expectReported(log, g.Reported())
 	})
+}
+
+// A scan outlasts minutes without a response to Fetch. If it never gets one, the drain continues after all, and
+// reports the records in doubt.
+func TestScanWithoutResponse(t *testing.T) {
+	t.Parallel()
+	for silence, wantReports := range map[time.Duration]int{10 * time.Minute: 0, 24 * time.Hour: 1} {
+		run(t, silence.String(), func(t *testing.T) {
+			c, log := fakeTopic(t, 0)
+			appendAt(t, log, 20, time.Now().AddDate(0, 0, -30))
+			crashed := c.drainAndCrash(setup{}, log)
+			end := time.Now().Add(silence)
+			c.fake.ControlKey(int16(kmsg.Fetch), func(kmsg.Request) (kmsg.Response, error, bool) {
+				c.fake.KeepControl()
+				return nil, nil, time.Now().Before(end)
+			})
+			g := c.gateway(setup{state: crashed}, log)
+			time.Sleep(time.Hour)
+			if cursor, reports := g.Cursor(log), g.Reported(); cursor != log.EndOffset() || len(reports) != wantReports {
+				t.Errorf("after an hour: got cursor %d and the reports %+v, want %d and %d reports", cursor, reports, log.EndOffset(), wantReports)
+			}
+			g.Stop()
+			time.Sleep(silence)
+			c.expectReported(log, g.Reported())
+		})
+	}
 }
 
 // A lost response does not stop a gateway that lacks the READ permission. It resends its merged batch with

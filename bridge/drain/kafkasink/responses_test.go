@@ -343,7 +343,8 @@ func TestNoResponse(t *testing.T) {
 
 // For an hour, the upstream has random faults and the gateway crashes occasionally. One record is always
 // rejected. Afterwards, all the others must have arrived exactly once, in order, and with their original
-// timestamps.
+// timestamps. The exception is the one in RESPONSES.md: if the upstream has denied a lookup, records may
+// arrive twice, provided that they were reported.
 func TestRandomFaults(t *testing.T) {
 	t.Parallel()
 	seeds := 8
@@ -359,6 +360,8 @@ func TestRandomFaults(t *testing.T) {
 			appendAt(t, log, 20, time.Now().AddDate(0, 0, -30))
 			c.failProduce(kerr.InvalidRecord, -1, hasRecord(t, log, rejectedAt))
 			g := c.gateway(setup{}, log)
+			var deniedLookups int
+			var reported []status.InDoubtRange
 			for end := time.Now().Add(time.Hour); time.Now().Before(end); {
 				removeFault := c.addRandomFault(random)
 				time.Sleep(time.Duration(random.Int64N(int64(5 * time.Minute))))
@@ -366,13 +369,18 @@ func TestRandomFaults(t *testing.T) {
 				if random.IntN(4) == 0 {
 					crashed := g.State.Survive(random.IntN(2) == 0)
 					g.Stop()
+					reported = append(reported, g.Reported()...)
 					g = c.gateway(setup{state: crashed, dlq: g.DLQ}, log)
 				}
-				removeFault()
+				deniedLookups += removeFault()
 			}
 			g.Drainer.RetryNow()
 			g.finish(log)
-			c.expectAll(log, rejectedAt)
+			if deniedLookups > 0 {
+				c.expectReported(log, append(reported, g.Reported()...), rejectedAt)
+			} else {
+				c.expectAll(log, rejectedAt)
+			}
 			c.expectTimes(log)
 			g.expectDeadLetters("t/0@45-45 INVALID_RECORD")
 		})
@@ -381,7 +389,8 @@ func TestRandomFaults(t *testing.T) {
 
 // addRandomFault makes the upstream handle one request type by returning an error code, closing the
 // connection, or not responding. It skips the codes that permanently reject or acknowledge a record.
-func (c *testUpstream) addRandomFault(random *rand.Rand) (remove func()) {
+// remove returns how many requests of a lookup the fault has denied.
+func (c *testUpstream) addRandomFault(random *rand.Rand) (remove func() int) {
 	key := sequenceRequests[random.IntN(len(sequenceRequests))]
 	kind := random.IntN(6)
 	if kind > 1 {
@@ -390,7 +399,14 @@ func (c *testUpstream) addRandomFault(random *rand.Rand) (remove func()) {
 		for key == kmsg.Produce && (produceKinds[e.Code] == drain.Rejected || e == kerr.DuplicateSequenceNumber) {
 			e = all[random.IntN(len(all))]
 		}
-		return c.fail(e, key).Remove
+		fault := c.fail(e, key)
+		return func() int {
+			fault.Remove()
+			if (key == kmsg.Fetch || key == kmsg.ListOffsets) && denied[e.Code] == drain.Denied {
+				return fault.Hits()
+			}
+			return 0
+		}
 	}
 	var removed atomic.Bool
 	c.fake.ControlKey(int16(key), func(kmsg.Request) (kmsg.Response, error, bool) {
@@ -404,5 +420,8 @@ func (c *testUpstream) addRandomFault(random *rand.Rand) (remove func()) {
 		}
 		return nil, errors.New("closed"), true
 	})
-	return func() { removed.Store(true) }
+	return func() int {
+		removed.Store(true)
+		return 0
+	}
 }

@@ -331,10 +331,10 @@ func (c *testUpstream) writeOthers(batches, bytes int) {
 // expectReported checks that a log's upstream partition contains its records in order, except for those at
 // the given offsets, and that the gateway has reported every duplicate. It ignores records written by
 // writeOthers.
-func (c *testUpstream) expectReported(log *sinktest.Log, g *gateway, except ...int64) {
+func (c *testUpstream) expectReported(log *sinktest.Log, reported []status.InDoubtRange, except ...int64) {
 	c.t.Helper()
 	mayRepeat := map[string]bool{}
-	for _, u := range g.Reported() {
+	for _, u := range reported {
 		for offset := u.First; offset <= u.Last; offset++ {
 			mayRepeat[string(log.Value(offset))] = true
 		}
@@ -346,7 +346,7 @@ func (c *testUpstream) expectReported(log *sinktest.Log, g *gateway, except ...i
 		return excused || strings.HasPrefix(v, othersValue)
 	})
 	if want := log.Values(except...); !slices.Equal(got, want) {
-		c.t.Errorf("%s: the reports are %+v; records besides reported duplicates (-want +got):\n%s", log.ID, g.Reported(), gocmp.Diff(want, got))
+		c.t.Errorf("%s: the reports are %+v; records besides reported duplicates (-want +got):\n%s", log.ID, reported, gocmp.Diff(want, got))
 	}
 }
 
