@@ -78,9 +78,6 @@ func runRandomClients(t *testing.T, seed uint64) {
 		t.Errorf("the server took %s to stop, want at most %s", took, 2*g.limits.StopTimeout)
 	}
 	stopCommits()
-	if left := g.memory.used.Load() + g.memory.longLived.used.Load(); left != 0 {
-		t.Errorf("%d bytes are still reserved, want 0", left)
-	}
 	stored, rejected := map[string]int{}, map[string]int{}
 	for _, r := range g.store.records(metadata.DefaultStream) {
 		stored[string(r.Value)]++
@@ -105,6 +102,13 @@ func runRandomClients(t *testing.T, seed uint64) {
 	}
 	if acked == 0 {
 		t.Error("no message was acknowledged")
+	}
+
+	// The server does not wait for QoS 0 messages when it stops. Their copies are released with their results.
+	g.store.commit(-1)
+	synctest.Wait()
+	if left := g.memory.used.Load() + g.memory.longLived.used.Load(); left != 0 {
+		t.Errorf("%d bytes are still reserved, want 0", left)
 	}
 }
 
