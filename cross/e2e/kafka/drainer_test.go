@@ -185,11 +185,12 @@ func (d *drainer) awaitCursor(wanted func(cursor int64) bool) int64 {
 	return s.Partitions[0].Cursor
 }
 
-// awaitDrained waits until the whole backlog is drained.
+// awaitDrained waits until the whole backlog is drained. That may take any time, as long as the cursor moves.
 func (d *drainer) awaitDrained() {
 	d.t.Helper()
-	end := d.log.HighWatermark()
-	d.awaitCursor(func(cursor int64) bool { return cursor == end })
+	for at, end := int64(-1), d.log.HighWatermark(); at != end; {
+		at = d.awaitCursor(func(cursor int64) bool { return cursor > at })
+	}
 }
 
 // checkReceived checks that the broker has the log's records from the given offset on, exactly once and in

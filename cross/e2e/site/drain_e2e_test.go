@@ -4,6 +4,7 @@ package site
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -101,13 +102,11 @@ func TestGatewayWithUplinkDrainsForAll(t *testing.T) {
 	}
 	awaitArrivals(t, s)
 	// Retention needs the drain's position at every gateway.
-	d, err := b.quickStatus(ctx)
-	must(t, err)
-	for _, p := range Partitions(d) {
-		if p.Role == api.RoleLeader && p.Backlog.Records == p.HighWatermark {
-			t.Errorf("%s leads partition %d, but its cursor does not move: %+v", b.Gateway.Name, p.Partition, p)
-		}
-	}
+	must(t, b.AwaitStatus(await.Context(t), func(d *api.Document) bool {
+		return !slices.ContainsFunc(Partitions(d), func(p api.Partition) bool {
+			return p.Role == api.RoleLeader && p.Backlog.Records == p.HighWatermark
+		})
+	}))
 	finishAndCheck(t, s, f)
 }
 

@@ -3,10 +3,12 @@ package rigtest
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"net"
 	"net/url"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	paho "github.com/eclipse/paho.mqtt.golang"
@@ -92,8 +94,12 @@ func ConnectPress(t *testing.T, address string, dial func(ctx context.Context, a
 	}
 	p.client = paho.NewClient(o)
 	t.Cleanup(p.Disconnect)
-	connected := p.client.Connect().(*paho.ConnectToken)
-	await.Value(t, connected.Done(), "CONNACK")
+	var connected *paho.ConnectToken
+	await.True(t, func() bool { // a gateway serves its status before it listens for devices
+		connected = p.client.Connect().(*paho.ConnectToken)
+		await.Value(t, connected.Done(), "CONNACK")
+		return !errors.Is(connected.Error(), syscall.ECONNREFUSED)
+	}, "the MQTT listener")
 	Must(t, connected.Error())
 	if !connected.SessionPresent() {
 		subscribed := p.client.Subscribe("press/set", 1, nil)
