@@ -97,7 +97,7 @@ func (o *oracle) exception(f rig.Fault) guarantees.Exception {
 		}
 		return o.gone[r]
 	case rig.Duplicated:
-		if o.isInDoubt(r) && o.hasTwoIdentities(r) {
+		if (o.isInDoubt(r) || o.isResentByTwoOrphans(r)) && o.hasTwoIdentities(r) {
 			return guarantees.OrphanedDuplicates
 		}
 		if o.isReported(r, drain.DoubtRecreated) {
@@ -157,6 +157,18 @@ func (o *oracle) isReported(r record, reason status.DoubtReason) bool {
 
 func (o *oracle) isInDoubt(r record) bool {
 	return o.isReported(r, drain.DoubtOrphaned) || o.isReported(r, drain.DoubtParked)
+}
+
+// isResentByTwoOrphans reports whether the upstream has lost r while two orphaned logs had it. If these are copies of a
+// standalone gateway's log, the warning gives the loss as its reason.
+func (o *oracle) isResentByTwoOrphans(r record) bool {
+	orphans := map[string]bool{}
+	for _, at := range o.inventory[r] {
+		if metadata.IsOrphan(at.log.Stream) {
+			orphans[at.log.Stream] = true
+		}
+	}
+	return len(orphans) > 1 && o.deleted.has(r) && o.isReported(r, drain.DoubtResent)
 }
 
 // hasTwoIdentities reports whether there is a reason for r to be sent under two producer IDs. Otherwise the
@@ -268,6 +280,11 @@ func TestOracle(t *testing.T) {
 	}
 	unreported := func(o *oracle) { o.reported, o.orphaned = nil, nil }
 	deleted := func(o *oracle) { o.deleted[record{"t", 1}] = struct{}{} }
+	resent := func(o *oracle) { o.deleted[record{"t", 4}], o.reported[0].Doubt = struct{}{}, drain.DoubtResent }
+	resentByTwo := func(o *oracle) {
+		resent(o)
+		o.inventory[record{"t", 4}][0].log.Stream = metadata.OrphanPrefix + "00000001." + stream
+	}
 	for name, c := range map[string]struct {
 		arrived upstream
 		change  func(*oracle)
@@ -279,6 +296,8 @@ func TestOracle(t *testing.T) {
 		"duplicate outside the range":  {upstream{1, 2, 3, 4, 2, 4, 5}, nil, []rig.Fault{twice(2)}},
 		"reported, but without cause":  {upstream{1, 2, 3, 3, 4, 5}, nil, []rig.Fault{twice(3)}},
 		"duplicate of a site's record": {upstream{1, 2, 3, 4, 5, 5}, nil, []rig.Fault{twice(5)}},
+		"resent by one orphan":         {upstream{1, 2, 3, 4, 4, 5}, resent, []rig.Fault{twice(4)}},
+		"resent by two orphans":        {upstream{1, 2, 3, 4, 4, 5}, resentByTwo, nil},
 		"orphan behind the site":       {arrived: upstream{5, 1, 2, 3, 4}},
 		"unreported orphan behind it":  {upstream{1, 2, 3, 5, 4}, unreported, []rig.Fault{late(4, 5)}},
 		"reordered within a log":       {upstream{2, 1, 3, 4, 5}, nil, []rig.Fault{late(1, 2)}},
