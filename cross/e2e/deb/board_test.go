@@ -38,6 +38,10 @@ func newBoard(t *testing.T, disk, options string) *board {
 	return b
 }
 
+// emulatorFriendly are kernel options that save the emulator from flushing its TLB in each system call, and from translating
+// a library again in each process.
+const emulatorFriendly = "mitigations=off nokaslr norandmaps"
+
 // powerOn starts the machine. Without ports it has no network adapter.
 func (b *board) powerOn(ports map[int]string, options string) {
 	b.t.Helper()
@@ -49,8 +53,8 @@ func (b *board) powerOn(ports map[int]string, options string) {
 	b.server, err = nbd.Listen(b.card, filepath.Join(dir, "s"))
 	must(b.t, err)
 	b.vm, err = vm.Start(b.t.Context(), vm.Config{
-		Machine: vm.Virt, Kernel: filepath.Join(kernel, "vmlinuz"), Disk: b.server.Address(), Forward: ports,
-		CommandLine: "rw console=ttyAMA0 loglevel=3 panic=-1 " + b.options + " " + options,
+		Machine: vm.Virt, CPUs: 1, Kernel: filepath.Join(kernel, "vmlinuz"), Disk: b.server.Address(), Forward: ports,
+		CommandLine: "rw console=ttyAMA0 loglevel=3 panic=-1 " + emulatorFriendly + " " + b.options + " " + options,
 	})
 	must(b.t, err)
 }

@@ -25,13 +25,15 @@ const debianRelease = "bookworm"
 // host.
 const nobody = 65534
 
-// cached returns the path of an archive of a Debian system. create is called only once; the archive is cached
-// in the build directory.
+// cached returns the path of an archive of a Debian system. create is called only once: the archive stays in
+// ~/.cache/cistern, beside Go's build cache.
 func cached(t *testing.T, name, packages string, create func(archive string)) string {
 	t.Helper()
 	cacheMu.Lock()
 	defer cacheMu.Unlock()
-	path := filepath.Join("..", "..", "..", "build", fmt.Sprintf("debian-%s-%.6x.tar", name, sha256.Sum256([]byte(packages))))
+	dir, err := os.UserCacheDir()
+	must(t, err)
+	path := filepath.Join(dir, "cistern", fmt.Sprintf("debian-%s-%.6x.tar", name, sha256.Sum256([]byte(packages))))
 	if _, err := os.Stat(path); err != nil {
 		must(t, os.MkdirAll(filepath.Dir(path), 0o755))
 		create(path + ".new.tar")

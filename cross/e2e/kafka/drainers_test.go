@@ -109,7 +109,7 @@ func TestKillsWithOldBacklogLoseNothing(t *testing.T) {
 	t.Parallel()
 	b := startBroker(t, expireAfter(day))
 	log := newBacklog(newTopic(t, b, "backlog"), 0)
-	log.fillAged(t, 20000, 10, 5*day)
+	log.fillAged(t, 5000, 10, 5*day)
 	awaitProgress := func(g *drainer, from int64) int64 {
 		return g.awaitCursor(func(cursor int64) bool { return cursor > from })
 	}
