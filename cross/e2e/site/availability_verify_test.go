@@ -52,6 +52,7 @@ func TestMinorityStaysDead(t *testing.T) {
 	}{
 		{"shutdown", cleanly, 1, 0, nil},
 		{"shutdown", cleanly, 2, 0, nil},
+		{"running", running, 3, 0, []int{0}},
 		{"shutdown", cleanly, 3, 0, []int{0}},
 		{"shutdown", cleanly, 3, 0, []int{1}},
 		{"shutdown", cleanly, 3, 0, []int{2}},
@@ -176,7 +177,9 @@ func TestOneOfTwoStaysOff(t *testing.T) {
 			began := time.Now()
 			f := s.StartFleet(t.Context(), 2*partitions, slowInterval, devicesStay, survivor)
 			awaitAcked(t, s, 1)
-			checkAvailableInTime(t, time.Since(began))
+			took := time.Since(began)
+			t.Logf("writable after %s", rounded(took))
+			checkAvailableInTime(t, took)
 			awaitAcked(t, s, 100)
 			finishAndCheck(t, s, f)
 		})
