@@ -11,12 +11,12 @@ import (
 	"cistern/cross/internal/load"
 )
 
-// connectStorm measures the CPU time spent authenticating many devices that connect at the same time, as
-// they do after a power outage.
+// connectStorm measures how long it takes to authenticate many devices that connect at the same time, as
+// they do after a power outage. docs/reference/security.md quotes the result.
 func connectStorm(ctx context.Context, p *plan) error {
 	dir, file := filepath.Join(p.dir, "gateway"), filepath.Join(p.dir, "users")
 	defer os.RemoveAll(dir)
-	credentials := make([]load.ConnectOptions, fullOrQuick(p, 600, 20))
+	credentials := make([]load.ConnectOptions, fullOrQuick(p, 3000, 20))
 	err := users.Edit(file, func(f *users.File) (err error) {
 		for i := 0; i < len(credentials) && err == nil; i++ {
 			credentials[i] = load.ConnectOptions{User: fmt.Sprint("device-", i), Password: fmt.Sprint("password ", i), HasSession: true}
@@ -27,7 +27,7 @@ func connectStorm(ctx context.Context, p *plan) error {
 	if err != nil {
 		return err
 	}
-	t := newTable(p.out, "Authentication", fmt.Sprintf("%d devices, each with its own password, connect at the same time and publish one message each.", len(credentials)), "gateway", "CPU s")
+	t := newTable(p.out, "Authentication", fmt.Sprintf("%d devices, each with its own password, connect at the same time and publish one message each.", len(credentials)), "gateway", "all done after, s", "CPU s")
 	g, err := p.startGateway(ctx, dir, "", fmt.Sprintf("[mqtt]\npassword_file = %q\n", file))
 	if err != nil {
 		return err
@@ -35,13 +35,15 @@ func connectStorm(ctx context.Context, p *plan) error {
 	defer g.Kill()
 	var used time.Duration
 	for _, phase := range []string{"after startup", "devices reconnect"} {
+		began := time.Now()
 		for load.ConnectAll(g.Address, credentials) > 0 && ctx.Err() == nil { // rejected devices retry
 		}
+		took := time.Since(began)
 		u, err := g.Process().Usage()
 		if err != nil {
 			return err
 		}
-		t.row(phase, (u.CPU - used).Seconds())
+		t.row(phase, took.Seconds(), (u.CPU - used).Seconds())
 		used = u.CPU
 	}
 	return nil
