@@ -80,7 +80,7 @@ func (p *plan) measureDiskSpace(ctx context.Context, l diskLoad) (bytesPerReadin
 		return 0, 0, err
 	}
 	s := simulation{ConfigFile: g.ConfigFile(), Dir: g.Data, PerCommit: l.perCommit, Window: l.window, UntilFull: true, schedule: schedule{
-		DataFile: p.dataFile, Copies: l.rate / shopRate, Readings: fullOrQuick(p, math.MaxInt32, 20_000*l.perCommit), Start: time.Now(), Interval: time.Second / time.Duration(l.rate)}}
+		DataFile: p.dataFile, Copies: l.rate / shopRate, Readings: fullOrQuick(p, math.MaxInt32, 50_000*l.perCommit), Start: time.Now(), Interval: time.Second / time.Duration(l.rate)}}
 	r, err := s.run(ctx)
 	if err != nil {
 		return 0, 0, err
