@@ -117,6 +117,7 @@ type Reporter struct {
 	traffic    trafficMeter
 	forecaster forecaster
 
+	polling         sync.Mutex
 	savingIncidents sync.Mutex
 }
 
@@ -138,8 +139,10 @@ func (r *Reporter) Start(start part.StartFunc) {
 }
 
 // Poll updates the warnings and the LED, and triggers a report if the warnings have changed. It must be
-// called every few seconds.
+// called every few seconds, and is safe for concurrent use.
 func (r *Reporter) Poll() {
+	r.polling.Lock()
+	defer r.polling.Unlock()
 	r.saveIncidents()
 	d := r.Status()
 	r.Roster.Poll(d.Received())
