@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io/fs"
 	"math"
@@ -80,31 +79,32 @@ func (p *plan) measureDiskSpace(ctx context.Context, l diskLoad) (bytesPerReadin
 		return 0, 0, err
 	}
 	s := simulation{ConfigFile: g.ConfigFile(), Dir: g.Data, PerCommit: l.perCommit, Window: l.window, UntilFull: true, schedule: schedule{
-		DataFile: p.dataFile, Copies: l.rate / shopRate, Readings: fullOrQuick(p, math.MaxInt32, 50_000*l.perCommit), Start: time.Now(), Interval: time.Second / time.Duration(l.rate)}}
+		DataFile: p.dataFile, Copies: l.rate / shopRate, Readings: fullOrQuick(p, math.MaxInt32, 20_000*l.perCommit), Start: time.Now(), Interval: time.Second / time.Duration(l.rate)}}
 	r, err := s.run(ctx)
 	if err != nil {
 		return 0, 0, err
 	}
-	bytesPerReading, err = packedBytesPerRecord(s.Dir)
+	bytesPerReading, err = bytesPerRecord(s.Dir, r.Readings)
 	return bytesPerReading, r.Readings, err
 }
 
-// packedBytesPerRecord returns the disk space used by a store's packed files, divided by the number of
-// records in them.
-func packedBytesPerRecord(dir string) (float64, error) {
-	var bytes, records int64
+// bytesPerRecord returns the disk space used by a store's packed files, divided by the number of records in them.
+// If repacking was not worth it, the whole store counts, with all of its stored records.
+func bytesPerRecord(dir string, stored int64) (float64, error) {
+	var allBytes, packedBytes, packedRecords int64
 	err := eachFile(dir, func(f *os.File, info fs.FileInfo) error {
+		allBytes += allocated(info)
 		if filepath.Ext(f.Name()) != ".pack" {
 			return nil
 		}
 		h, err := packed.ReadHeader(f, info.Size())
-		bytes, records = bytes+allocated(info), records+h.Next-h.First
+		packedBytes, packedRecords = packedBytes+allocated(info), packedRecords+h.Next-h.First
 		return err
 	})
-	if err == nil && records == 0 {
-		err = errors.New("nothing was repacked")
+	if packedRecords == 0 {
+		return float64(allBytes) / float64(stored), err
 	}
-	return float64(bytes) / float64(records), err
+	return float64(packedBytes) / float64(packedRecords), err
 }
 
 // startPeer starts a broker that stores its messages in dir and returns its MQTT address. It must be the
