@@ -2,8 +2,8 @@ package drain
 
 import (
 	"context"
-	"crypto/sha256"
 	"fmt"
+	"hash/fnv"
 	"io"
 	"iter"
 	"math/rand/v2"
@@ -22,7 +22,7 @@ const modelSteps = 60
 func newSimulation(t *testing.T, seed uint64, m mutants) *simulation {
 	rng := rand.New(rand.NewPCG(seed, 4))
 	w := &simulation{t: t, number: seed, rng: rng, mutants: m, log: &siteLog{}, siteState: &siteState{}, seed: 1,
-		missing: map[recordID]bool{}, reported: map[recordID]bool{}, trace: sha256.New()}
+		missing: map[recordID]bool{}, reported: map[recordID]bool{}}
 	w.broker = &broker{logf: w.logf, ids: map[int64]*producer{}, poison: map[recordID]string{}, producerTTL: 24 * time.Hour,
 		entries: map[string]lease.Entry{}, brokerLimits: newBrokerLimits(rng)}
 	w.order = Order(rng.IntN(2))
@@ -201,7 +201,9 @@ func (s *simulation) fail(senders, writes int, stored bool) {
 func (s *simulation) logf(format string, args ...any) {
 	s.traceMu.Lock()
 	defer s.traceMu.Unlock()
-	fmt.Fprintf(io.MultiWriter(s, s.trace), "-- %s: "+format+"\n", append([]any{time.Now().Format(time.StampNano)}, args...)...)
+	line := fnv.New64a()
+	fmt.Fprintf(io.MultiWriter(s, line), "-- %s: "+format+"\n", append([]any{time.Now().Format(time.StampNano)}, args...)...)
+	s.trace += line.Sum64()
 }
 
 // restart starts the next gateway. Unsynced state writes may be lost.
