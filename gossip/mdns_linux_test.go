@@ -35,7 +35,10 @@ func TestMDNS(t *testing.T) {
 	cmd.Env = append(os.Environ(), childEnv+"=mdns")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
 	out, err := cmd.CombinedOutput()
-	if errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EINVAL) { // EINVAL: in an emulator
+	if errors.Is(err, syscall.EINVAL) && os.Getenv("CISTERN_EMULATOR") != "" {
+		t.Skip("not applicable in an emulator, which can't create a network namespace")
+	}
+	if errors.Is(err, syscall.EPERM) {
 		t.Skipf("no network namespace here: %v", err)
 	}
 	if err != nil || !strings.HasSuffix(string(out), "found each other\n") {

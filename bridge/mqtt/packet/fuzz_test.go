@@ -13,6 +13,7 @@ func FuzzDecode(f *testing.F) {
 	for _, s := range samples() {
 		f.Add(s.b)
 	}
+	f.Add([]byte("\x20\x02\x01\x87")) // a CONNACK of MQTT 3.1.1 with a reason code of MQTT 5
 	f.Fuzz(func(t *testing.T, b []byte) {
 		for _, v := range []Version{V311, V5} {
 			once, err := decode(v, b)

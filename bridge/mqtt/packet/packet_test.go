@@ -25,6 +25,10 @@ func decode(v Version, b []byte) ([]byte, error) {
 	case TypeConnack:
 		var p Connack
 		err := p.Decode(v, body)
+		if v != V5 { // Decode leaves the return code in Reason, but AppendTo expects a reason code
+			reasons := []Reason{Success, UnsupportedProtocolVersion, ClientIdentifierNotValid, ServerUnavailable, BadUserNameOrPassword, NotAuthorized}
+			p.Reason = reasons[min(int(p.Reason), len(reasons)-1)]
+		}
 		return p.AppendTo(nil, v), err
 	case TypePublish:
 		var p Publish
