@@ -21,6 +21,19 @@ jobs:
         with: {go-version: "1.26.x", check-latest: true}
       - run: go run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./agent/cistern
 
+  # Only that they still run, and that their records arrive exactly once. Their figures mean nothing here.
+  benchmarks:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container: {image: "golang:1.26-bookworm", options: --privileged --init --volume /dev:/dev}
+    steps:
+      - uses: actions/checkout@v4
+        with: {persist-credentials: false}
+      - run: git config --global --add safe.directory "$PWD"
+      - run: make verify CHECKS=outage # also installs what the benchmarks need
+      - run: for benchmark in '' -journal -drain -kafka; do make bench ARGS="$benchmark -quick"; done
+      - run: make bench-peers ARGS=-quick
+
   new-seeds:
     strategy:
       fail-fast: false
