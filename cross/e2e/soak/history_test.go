@@ -62,13 +62,18 @@ func (h history) medians(gateway, resource int) (medians [4]float64) {
 	return medians
 }
 
-// growth returns an error for each resource that a gateway uses more of in the last quarter than in the second. In the first quarter,
-// caches and the journal are still filling. Medians ignore the single rounds in which a gateway happens to lead more or is repacking.
+// growth returns an error for each resource that a gateway uses more of in the last quarter than any gateway did in the second. In the
+// first quarter, caches and the journal are still filling, and they fill again in a gateway that has restarted or lost its disk.
+// Medians ignore the single rounds in which a gateway happens to lead more or is repacking.
 func (h history) growth() (errs []error) {
-	for gateway := range h[0] {
-		for r, resource := range resources {
-			if m := h.medians(gateway, r); m[3] > m[1]+resource.noise {
-				errs = append(errs, fmt.Errorf("gateway-%d: %s grew from %.1f to %.1f, want at most %g more", gateway+1, resource.name, m[1], m[3], resource.noise))
+	for r, resource := range resources {
+		var before float64
+		for gateway := range h[0] {
+			before = max(before, h.medians(gateway, r)[1])
+		}
+		for gateway := range h[0] {
+			if last := h.medians(gateway, r)[3]; last > before+resource.noise {
+				errs = append(errs, fmt.Errorf("gateway-%d: %s grew from %.1f to %.1f, want at most %g more", gateway+1, resource.name, before, last, resource.noise))
 			}
 		}
 	}
@@ -97,12 +102,13 @@ func TestGrowthFindsOnlyLeaks(t *testing.T) {
 	}{
 		"flat":                  {func(int) int { return 100 }, false},
 		"warming up":            {func(round int) int { return 10 * min(round, rounds/4) }, false},
+		"restarted":             {func(round int) int { return min(100, 2*round) }, false},
 		"single peaks":          {func(round int) int { return 100 + 500*(round%8/7)*(round/40) }, false},
 		"one every third round": {func(round int) int { return 100 + round/3 }, true},
 	} {
 		var h history
 		for round := range rounds {
-			h = append(h, []usage{{}, {goroutines: float64(test.goroutines(round))}})
+			h = append(h, []usage{{goroutines: 100}, {goroutines: float64(test.goroutines(round))}})
 		}
 		if errs := h.growth(); (len(errs) > 0) != test.isLeak {
 			t.Errorf("%s: got %v, want a leak: %t", name, errs, test.isLeak)
