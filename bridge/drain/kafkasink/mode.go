@@ -107,7 +107,7 @@ func (s *Sink) ruledOutProducerIDs() bool {
 // batch with a producer ID. The result reports whether the batch should be resent immediately.
 //
 // If a batch without a producer ID is rejected too, the sink returns to sequence mode and stays there. If it kept
-// alternating, whichever mode it tried last would seem to be the cure when the brokers recover.
+// alternating, it would stay in whichever mode it happened to try when the brokers recovered.
 func (s *Sink) tryOtherMode(used Mode, cause error) bool {
 	if s.cfg.Mode != ModeAuto || s.ruledOutProducerIDs() {
 		return false
