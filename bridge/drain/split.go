@@ -87,7 +87,7 @@ func (p *partition) ranges() int {
 // split splits the live flow at splitAt. The records below that offset become a range that keeps the producer
 // ID, and the live flow continues from there under a new one. Both are stored in a single write.
 func (f *flow) split() error {
-	at := f.splitAt
+	first, at := f.cursor.Position, f.splitAt
 	next := f.cursor.next(at)
 	older := newFlow(f.partition, Backfill, flowState{From: f.from, End: at, Cursor: f.cursor})
 	older.senders, older.sent = f.senders, f.sent
@@ -109,7 +109,7 @@ func (f *flow) split() error {
 	f.mu.Unlock()
 	f.begin(next)
 	f.backoff.Reset()
-	f.logger.Info("draining new records concurrently with a backlog", "first", f.cursor.Position, "next", at)
+	f.logger.Info("draining new records concurrently with a backlog", "first", first, "next", at)
 	retry.Wake(f.rangeAdded)
 	return nil
 }
