@@ -3,9 +3,11 @@ package admin
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"net/http"
 	"slices"
+	"strconv"
 	"time"
 
 	"cistern/agent/api"
@@ -71,8 +73,13 @@ func isBetter(a, b *api.Device) bool {
 // devices serves the devices of this gateway, or with site=true those of all gateways of the site.
 func (s *Server) devices(w http.ResponseWriter, r *http.Request) {
 	q := api.DeviceQuery{Filter: r.FormValue("filter"), Client: r.FormValue("client")}
+	wholeSite, err := strconv.ParseBool(cmp.Or(r.FormValue("site"), "false"))
+	if err != nil {
+		writeError(w, http.StatusBadRequest, fmt.Sprintf("%v: site must be true or false", errQuery))
+		return
+	}
 	list := s.Gatherer.Devices(r.Context(), q)
-	if r.FormValue("site") == "true" {
+	if wholeSite {
 		list = mergeDevices(list.Time, s.queryDevices(r.Context(), q, list))
 	}
 	writeJSON(w, http.StatusOK, list)

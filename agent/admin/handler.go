@@ -48,6 +48,9 @@ type routeTable map[string]http.Handler
 func (s *Server) handler(clients audience) http.Handler {
 	routes, mux := s.routes(clients), http.NewServeMux()
 	for pattern, h := range routes {
+		if isVersioned(pattern) {
+			h = requireKnownParameters(pattern, h)
+		}
 		mux.Handle(pattern, h)
 	}
 	mux.Handle("/", s.unmatched(clients, routes))

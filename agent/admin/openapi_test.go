@@ -206,6 +206,15 @@ func TestOpenAPIDoc(t *testing.T) {
 	for pattern := range handlers {
 		operations[pattern] = types.operation(pattern)
 		types.content(operations[pattern].request, inRequest) // first, for the types that are also part of a response
+		var described []string
+		for _, p := range operations[pattern].parameters {
+			if !strings.Contains(pattern, "{"+p.name) {
+				described = append(described, p.name)
+			}
+		}
+		if isVersioned(pattern) && !slices.Equal(described, queryParameters[pattern]) {
+			t.Errorf("%s accepts the query parameters %v, but %v are described", pattern, queryParameters[pattern], described)
+		}
 	}
 	paths := map[string]object{}
 	for pattern, o := range operations {
@@ -264,6 +273,9 @@ func (s *schemas) describe(pattern string, o operation) object {
 	responses := object{"200": success}
 	for _, status := range o.errors {
 		addError(responses, status)
+	}
+	if isVersioned(pattern) {
+		addError(responses, http.StatusBadRequest) // see requireKnownParameters
 	}
 	if pattern == "GET /health" {
 		responses["503"] = object{"description": "A warning has the severity `error`.", "content": success["content"]}

@@ -70,20 +70,31 @@ func (s *Server) serveJSON(route *api.Route, w http.ResponseWriter, r *http.Requ
 	writeJSON(w, http.StatusOK, response)
 }
 
-// readRequest decodes the body of r into request, within ReadTimeout. An unknown field is an error, because a
-// newer CLI may be asking for something that this version can't do.
+// readRequest decodes the body of r into request, within ReadTimeout.
 func readRequest(w http.ResponseWriter, r *http.Request, request any, maxBytes int64) error {
 	control := http.NewResponseController(w)
 	_ = control.SetReadDeadline(time.Now().Add(api.ReadTimeout))
-	body := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxBytes))
-	body.DisallowUnknownFields()
-	err := body.Decode(request)
+	err := decodeStrictly(http.MaxBytesReader(w, r.Body, maxBytes), request)
 	if err == nil || errors.Is(err, io.EOF) {
 		// Clear the deadline. net/http keeps reading to detect when the client closes the connection, and
 		// would cancel the request if that read timed out.
 		_ = control.SetReadDeadline(time.Time{})
 	}
 	return err
+}
+
+// decodeStrictly decodes the only JSON value in r. An unknown field is an error, because a newer CLI may be
+// asking for something that this version can't do.
+func decodeStrictly(r io.Reader, into any) error {
+	d := json.NewDecoder(r)
+	d.DisallowUnknownFields()
+	if err := d.Decode(into); err != nil {
+		return err
+	}
+	if _, err := d.Token(); !errors.Is(err, io.EOF) {
+		return errors.New("the JSON value must be followed by the end of the input")
+	}
+	return nil
 }
 
 // needsOperator reports whether clients of the site port need an operator key for the given mux pattern.

@@ -105,6 +105,31 @@ func TestBadRequests(t *testing.T) {
 	}
 }
 
+// No part of a request is ignored.
+func TestMalformedRequestsAreRejected(t *testing.T) {
+	s, _ := start(t, example(), func(s *Server) {
+		api.PauseDrain.Handle(s, func(context.Context, api.PauseRequest) (api.PauseResponse, error) { return api.PauseResponse{}, nil })
+	})
+	for _, c := range []struct{ request, body, want string }{
+		{"GET /api/v1/tail?filter=a/%&follow=false", "", "percent-encode"},
+		{"GET /api/v1/tail?filter=a;b&follow=false", "", "percent-encode"},
+		{"GET /api/v1/tail?filtr=a&follow=false", "", "accepts filter, stream"},
+		{"GET /api/v1/report?gateway=b", "", "has no query parameters"},
+		{"GET /api/v1/devices?site=banana", "", "true or false"},
+		{`GET /api/v1/export?q={"zz":1}`, "", "unknown field"},
+		{"POST /api/v1/drain/pause?on=true", "{}", "unknown parameter"},
+		{"POST /api/v1/drain/pause", `{"on":true} junk`, "end of the input"},
+		{"POST /api/v1/drain/pause", `{"on":true}{"on":false}`, "end of the input"},
+	} {
+		method, path, _ := strings.Cut(c.request, " ")
+		w := httptest.NewRecorder()
+		s.handler(dataOwner).ServeHTTP(w, httptest.NewRequest(method, "http://localhost"+path, strings.NewReader(c.body)))
+		if w.Code != http.StatusBadRequest || !strings.Contains(w.Body.String(), c.want) {
+			t.Errorf("%s %s: got %d %s, want 400 and %q", c.request, c.body, w.Code, w.Body, c.want)
+		}
+	}
+}
+
 func TestUnknownPathsPointToTheAPI(t *testing.T) {
 	s, _ := start(t, example(), func(s *Server) { s.WebUI = webui.Handler(nil) })
 	for _, clients := range []audience{anyNetwork, loopback, authenticated, dataOwner, sitePort} {

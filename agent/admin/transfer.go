@@ -2,9 +2,9 @@ package admin
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/vmihailenco/msgpack/v5"
@@ -31,7 +31,7 @@ const (
 // export writes the records that match the query.
 func (s *Server) export(w http.ResponseWriter, r *http.Request) {
 	var q transfer.Query
-	if err := json.Unmarshal([]byte(r.URL.Query().Get("q")), &q); err != nil {
+	if err := decodeStrictly(strings.NewReader(r.URL.Query().Get("q")), &q); err != nil {
 		writeError(w, http.StatusBadRequest, fmt.Sprintf("bad query: %v", err))
 		return
 	}

@@ -15,7 +15,8 @@ var (
 	GetUpgradeState = query[*UpgradeState](Route{Pattern: "GET /api/v1/upgrade", Unavailable: ErrNoPackage})
 	// UpgradeRoute is the route of Client.SendUpgrade.
 	UpgradeRoute = declare(Route{Pattern: "POST /api/v1/upgrade"})
-	// GetFlow returns the site's current traffic, for use as InstallRequest.Before.
+	// GetFlow returns the site's current traffic, for use as InstallRequest.Before. Like the other requests for
+	// upgrades, it needs a gateway that runs as the service of the Debian package.
 	GetFlow = query[*Flow](Route{Pattern: "GET /api/v1/flow", Unavailable: ErrNoPackage})
 	// InstallUpgrade starts the rollout of the uploaded package, which restarts the gateway.
 	InstallUpgrade = action[InstallRequest](Route{Pattern: "POST /api/v1/upgrade/install", Unavailable: ErrNoPackage})

@@ -44,6 +44,8 @@ func (o *Upstream) selected(stream string, partition int32) (ids []metadata.Part
 		return nil, fmt.Errorf("there is no stream %q; `cistern status` lists them", stream)
 	case len(ids) == 0 && stream != "":
 		return nil, fmt.Errorf("stream %q has no partition %d", stream, partition)
+	case len(ids) == 0 && known:
+		return nil, fmt.Errorf("no stream has a partition %d", partition)
 	}
 	return ids, nil
 }

@@ -29,6 +29,7 @@ func TestPauseRequests(t *testing.T) {
 		{api.PauseRequest{Stream: "mqtt", Partition: 1}, 1, ""},
 		{api.PauseRequest{Stream: "mqtt", Partition: api.AllPartitions}, 3, ""},
 		{api.PauseRequest{Stream: "mqtt", Partition: 3}, 0, "no partition 3"},
+		{api.PauseRequest{Partition: 99}, 0, "no stream has a partition 99"},
 		{api.PauseRequest{Stream: "other", Partition: api.AllPartitions}, 0, `no stream "other"`},
 	} {
 		response, err := a.PauseDrain(t.Context(), test.req)

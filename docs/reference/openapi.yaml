@@ -4362,6 +4362,8 @@ paths:
               schema:
                 type: string
           description: Success.
+        "400":
+          $ref: '#/components/responses/BadRequest'
         "404":
           $ref: '#/components/responses/NotFound'
         "500":
@@ -4386,6 +4388,8 @@ paths:
               schema:
                 $ref: '#/components/schemas/configdata.Site'
           description: Success.
+        "400":
+          $ref: '#/components/responses/BadRequest'
         "409":
           $ref: '#/components/responses/Conflict'
         "422":
@@ -4484,6 +4488,8 @@ paths:
               schema:
                 $ref: '#/components/schemas/RolloutHealth'
           description: Success.
+        "400":
+          $ref: '#/components/responses/BadRequest'
         "409":
           $ref: '#/components/responses/Conflict'
         "422":
@@ -4514,6 +4520,8 @@ paths:
               schema:
                 $ref: '#/components/schemas/Layers'
           description: Success.
+        "400":
+          $ref: '#/components/responses/BadRequest'
         "409":
           $ref: '#/components/responses/Conflict'
         "502":
@@ -4638,6 +4646,8 @@ paths:
               schema:
                 $ref: '#/components/schemas/DeviceList'
           description: Success.
+        "400":
+          $ref: '#/components/responses/BadRequest'
         "401":
           $ref: '#/components/responses/Unauthorized'
         "403":
@@ -5081,6 +5091,8 @@ paths:
               schema:
                 $ref: '#/components/schemas/fleet.View'
           description: Success.
+        "400":
+          $ref: '#/components/responses/BadRequest'
         "401":
           $ref: '#/components/responses/Unauthorized'
         "403":
@@ -5121,6 +5133,8 @@ paths:
               schema:
                 $ref: '#/components/schemas/fleet.History'
           description: Success.
+        "400":
+          $ref: '#/components/responses/BadRequest'
         "401":
           $ref: '#/components/responses/Unauthorized'
         "403":
@@ -5142,7 +5156,7 @@ paths:
   /api/v1/flow:
     get:
       description: |-
-        Returns the site's current traffic, for use as InstallRequest.Before.
+        Returns the site's current traffic, for use as InstallRequest.Before. Like the other requests for upgrades, it needs a gateway that runs as the service of the Debian package.
 
         Served on `socket`, `site-port`.
       operationId: GetFlow
@@ -5153,6 +5167,8 @@ paths:
               schema:
                 $ref: '#/components/schemas/Flow'
           description: Success.
+        "400":
+          $ref: '#/components/responses/BadRequest'
         "409":
           $ref: '#/components/responses/Conflict'
         "422":
@@ -5208,6 +5224,8 @@ paths:
               schema:
                 $ref: '#/components/schemas/Report'
           description: Success.
+        "400":
+          $ref: '#/components/responses/BadRequest'
         "401":
           $ref: '#/components/responses/Unauthorized'
         "403":
@@ -5431,6 +5449,8 @@ paths:
               schema:
                 $ref: '#/components/schemas/Document'
           description: Success.
+        "400":
+          $ref: '#/components/responses/BadRequest'
         "401":
           $ref: '#/components/responses/Unauthorized'
         "403":
@@ -5678,6 +5698,8 @@ paths:
               schema:
                 $ref: '#/components/schemas/UpgradeState'
           description: Success.
+        "400":
+          $ref: '#/components/responses/BadRequest'
         "409":
           $ref: '#/components/responses/Conflict'
         "422":
@@ -5716,6 +5738,8 @@ paths:
                 properties: {}
                 type: object
           description: Success.
+        "400":
+          $ref: '#/components/responses/BadRequest'
         "403":
           $ref: '#/components/responses/Forbidden'
         "409":
@@ -5784,6 +5808,8 @@ paths:
               schema:
                 $ref: '#/components/schemas/userlist.List'
           description: Success.
+        "400":
+          $ref: '#/components/responses/BadRequest'
         "422":
           $ref: '#/components/responses/UnprocessableEntity'
       summary: Returns the users without their hashes.
@@ -5880,6 +5906,8 @@ paths:
               schema:
                 $ref: '#/components/schemas/admin.viewerResponse'
           description: Success.
+        "400":
+          $ref: '#/components/responses/BadRequest'
         "401":
           $ref: '#/components/responses/Unauthorized'
         "403":
