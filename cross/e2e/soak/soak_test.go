@@ -6,6 +6,7 @@ import (
 	"context"
 	"flag"
 	"math/rand/v2"
+	"strconv"
 	"testing"
 	"time"
 
@@ -14,8 +15,8 @@ import (
 )
 
 var (
-	duration = flag.Duration("duration", time.Hour, "how long to cause failures")
-	seed     = flag.Uint64("seed", 0, "selects the failures; 0 for a random seed")
+	durationFlag = flag.String("duration", "1h", "how long to cause failures")
+	seedFlag     = flag.String("seed", "0", "selects the failures; 0 for a random seed")
 )
 
 // minDuration gives retention and repacking the time to settle, and leaves enough rounds to see a trend.
@@ -36,17 +37,26 @@ func TestMain(m *testing.M) {
 }
 
 func TestSoak(t *testing.T) {
-	if *seed == 0 {
-		*seed = rand.Uint64N(1e9) + 1
+	// The flags are parsed here, since package flag would follow an error with all of go test's own flags.
+	duration, err := time.ParseDuration(*durationFlag)
+	if err != nil || duration <= 0 {
+		t.Fatalf("DURATION=%s must be a positive duration, such as 30m or 8h", *durationFlag)
 	}
-	t.Logf("%s with SEED=%d", *duration, *seed)
-	random := rand.New(rand.NewPCG(*seed, 0))
+	seed, err := strconv.ParseUint(*seedFlag, 10, 64)
+	if err != nil {
+		t.Fatalf("SEED=%s must be a number, as printed by an earlier run", *seedFlag)
+	}
+	if seed == 0 {
+		seed = rand.Uint64N(1e9) + 1
+	}
+	t.Logf("%s with SEED=%d", duration, seed)
+	random := rand.New(rand.NewPCG(seed, 0))
 
 	s := startSite(t)
 	w := startWorkload(t, s)
 	var history history
 	var failures []failure
-	for start := time.Now(); time.Since(start) < *duration && !t.Failed(); {
+	for start := time.Now(); time.Since(start) < duration && !t.Failed(); {
 		if len(failures) == 0 {
 			failures = shuffledFailures(random)
 		}
@@ -60,12 +70,12 @@ func TestSoak(t *testing.T) {
 		t.Logf("%8s  %-44s %s", time.Since(start).Round(time.Second), what, history[len(history)-1][0])
 	}
 
-	w.finishAndCheck()
+	w.finishAndCheck(duration)
 	s.checkNoWarnings()
 	if t.Failed() {
 		return // the rounds may have ended early
 	}
-	if *duration < minDuration {
+	if duration < minDuration {
 		t.Logf("resource use is only checked in runs of at least %s", minDuration)
 		return
 	}

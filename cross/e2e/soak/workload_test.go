@@ -249,14 +249,14 @@ func (w *workload) produce(r *kgo.Record) {
 }
 
 // finishAndCheck stops the workload and accounts for each message and command.
-func (w *workload) finishAndCheck() {
+func (w *workload) finishAndCheck(duration time.Duration) {
 	w.stopKafka()
 	must(w.t, w.kafka.Flush(await.Context(w.t)))
 	w.checkReceipts()
 	w.checkCommands()
 	w.stopDevices()
 	w.checkSubscriber()
-	w.checkKafka()
+	w.checkKafka(duration)
 }
 
 // eachRecord reads a topic. There is no timeout, because the topic may have the records of days.
@@ -320,7 +320,7 @@ func (w *workload) checkSubscriber() {
 	}
 }
 
-func (w *workload) checkKafka() {
+func (w *workload) checkKafka(duration time.Duration) {
 	w.site.awaitView("all records to be drained", (*rig.View).Drained)
 	r, err := w.ledger.Compare(func(visit func(string, []byte)) error {
 		return w.eachRecord(metadata.DefaultStream, func(record fakekafka.Record) {
