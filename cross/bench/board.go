@@ -25,7 +25,7 @@ const (
 func onSmallBoard(ctx context.Context, p *plan) error {
 	board, err := smallboard.New()
 	if err != nil {
-		fmt.Fprintf(p.out, "\n### Small board\n\n--- SKIP: %v.\n", err) // same format as go test, so that make verify notices it
+		fmt.Fprintf(p.out, "\n### Small board\n\n--- SKIP: %v.\n", err)
 		return nil
 	}
 	caption := fmt.Sprintf("%s A standalone gateway drains single-record batches over LTE, while devices publish %d readings/s.", board, boardRate)

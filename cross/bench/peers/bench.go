@@ -60,7 +60,7 @@ func (b *bench) run(ctx context.Context, t table) (err error) {
 	if t.onBoard {
 		board, err := smallboard.New()
 		if err != nil {
-			fmt.Printf("--- SKIP: %v.\n", err) // same format as go test, so that make verify notices it
+			fmt.Printf("--- SKIP: %v.\n", err)
 			return nil
 		}
 		defer board.Close()
