@@ -64,6 +64,8 @@ test: ## the fast tests; run them before each commit
 GOLANGCI_LINT_VERSION = 2.12.2
 GOLANGCI_LINT ?= $(GO) run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v$(GOLANGCI_LINT_VERSION)
 MODULES = .
+# golangci-lint's cache has absolute paths, so the entries of another clone would cause false findings.
+lint: export GOLANGCI_LINT_CACHE ?= $(HOME)/.cache/golangci-lint$(CURDIR)
 lint: ## golangci-lint, including formatting
 	set -e; for module in $(MODULES); do (cd $$module && $(GOLANGCI_LINT) run); done
 
