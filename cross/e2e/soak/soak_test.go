@@ -70,8 +70,8 @@ func TestSoak(t *testing.T) {
 		t.Logf("%8s  %-44s %s", time.Since(start).Round(time.Second), what, history[len(history)-1][0])
 	}
 
+	s.checkNoWarnings() // first, because the site warns about the devices once they are stopped
 	w.finishAndCheck(duration)
-	s.checkNoWarnings()
 	if t.Failed() {
 		return // the rounds may have ended early
 	}
