@@ -144,11 +144,13 @@ func (s *site) status(g *rig.Gateway) *api.Document {
 }
 
 // checkNoWarnings waits for the warnings of the last failure to end. Those that report a loss or a duplicate would stay.
-func (s *site) checkNoWarnings() {
+func (s *site) checkNoWarnings(except ...api.Code) {
 	for _, g := range s.Gateways {
 		var warnings []api.ActiveWarning
 		if !await.Until(func() bool {
-			warnings = slices.DeleteFunc(s.status(g).Health, func(w api.ActiveWarning) bool { return w.Severity == api.Info })
+			warnings = slices.DeleteFunc(s.status(g).Health, func(w api.ActiveWarning) bool {
+				return w.Severity == api.Info || slices.Contains(except, w.Code)
+			})
 			return len(warnings) == 0
 		}) {
 			s.t.Errorf("%s still has the warnings %+v", g.Name, warnings)

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/cross/internal/rig"
 	"cistern/cross/internal/rig/rigtest"
 )
@@ -70,8 +71,9 @@ func TestSoak(t *testing.T) {
 		t.Logf("%8s  %-44s %s", time.Since(start).Round(time.Second), what, history[len(history)-1][0])
 	}
 
-	s.checkNoWarnings() // first, because the site warns about the devices once they are stopped
+	s.checkNoWarnings()
 	w.finishAndCheck(duration)
+	s.checkNoWarnings(api.DevicesOffline, api.DevicesSilent) // the devices have been stopped
 	if t.Failed() {
 		return // the rounds may have ended early
 	}
