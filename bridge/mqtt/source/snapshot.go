@@ -53,7 +53,7 @@ type snapshots struct {
 	stored map[uint64]uint64 // by local topic, the last retained payload appended, possibly uncommitted; used only by feed
 
 	waitUntil        time.Time   // deadline for awaitDeletion; used only by feed
-	waitingForUplink atomic.Bool // awaitDeletion was called, so CatchUp must let the uplink start
+	waitingForUplink atomic.Bool // the oldest message waits in awaitDeletion, so CatchUp must let the uplink start
 }
 
 var hashSeed = maphash.MakeSeed()
@@ -152,12 +152,15 @@ func (c *connection) awaitDeletion(local string, remote []byte) {
 	if c.snapshots.waitUntil.IsZero() {
 		c.snapshots.waitUntil = time.Now().Add(catchUpTimeout)
 	}
-	c.snapshots.waitingForUplink.Store(true)
 	ctx, cancel := context.WithDeadline(c.ctx, c.snapshots.waitUntil)
 	defer cancel()
 	for !c.snapshots.isPublished(remote) && retry.Sleep(ctx, catchUpInterval) == nil {
 		if _, isInBacklog := c.retained(local); !isInBacklog {
 			return
+		}
+		// Until the earlier messages are committed, the uplink would overwrite them at the broker.
+		if c.window.isFeedingOldest() {
+			c.snapshots.waitingForUplink.Store(true)
 		}
 	}
 }

@@ -1,15 +1,20 @@
 package source
 
 import (
+	"context"
 	"fmt"
+	"log/slog"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/eclipse/paho.mqtt.golang/packets"
 
+	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/topicmap"
 	"cistern/bridge/record"
+	"cistern/gossip/base/await"
 )
 
 // With MQTT 3.1.1, only a topic's first retained message after SUBACK can be skipped, and only if the site
@@ -64,4 +69,35 @@ func TestEchoes(t *testing.T) {
 	if n := max(len(e.queue), len(e.queued), len(e.pending)); n > maxEchoes+1 {
 		t.Errorf("got %d expected echoes, want at most %d", n, maxEchoes+1)
 	}
+}
+
+// An old value of the broker may have to wait until the uplink has sent its deletion. The uplink must still not start
+// before the messages ahead of that value are committed, or its backlog would replace them at the broker.
+func TestCatchUpWhileAwaitingDeletion(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		config, a := testConfig, &fakeAppender{manual: true}
+		config.Topics = topicmap.Rules{{Filter: "#", Direction: topicmap.Both, QoS: 1}}
+		s := NewShared(t.Context(), config, nil, fakeRouter{}, a, slog.New(slog.DiscardHandler))
+		s.SetRetained(func(string) (*record.Message, bool) { return nil, true })
+		conn := &client.Conn{Protocol: client.V311Bridge, In: packet.NewReader(nil, 0, nil)}
+		r := s.Attach(client.Shared{Conn: conn, Send: func([]byte) error { return nil }, Fail: func(error) {}})
+		defer r.Detach(context.Canceled)
+		receive := func(raw []byte) {
+			synctest.Wait()
+			h, n, _ := packet.ParseHeader(raw)
+			await.NoError(t, r.Receive(h, raw[n:]))
+		}
+		receive((&packet.Publish{QoS: 1, PacketID: 1, Retain: true, Topic: []byte("lamp"), Payload: []byte("queued")}).AppendTo(nil, packet.V311))
+		receive((&packet.Suback{PacketID: lastSubscribeID, Reasons: []byte{1}}).AppendTo(nil, packet.V311, packet.TypeSuback))
+		receive((&packet.Publish{QoS: 1, PacketID: 2, Retain: true, Topic: []byte("deleted"), Payload: []byte("old")}).AppendTo(nil, packet.V311))
+
+		const commitTime = catchUpTimeout / 5
+		start := time.Now()
+		time.AfterFunc(commitTime, func() { a.commit(nil) })
+		r.CatchUp()
+		if took := time.Since(start); took < commitTime || took > 2*commitTime {
+			t.Errorf("CatchUp returned after %v, want just after the commit at %v", took, commitTime)
+		}
+		a.expectStored(t, []string{"queued"})
+	})
 }

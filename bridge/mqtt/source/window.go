@@ -124,6 +124,13 @@ func (w *window) take() (uint64, *inbound, bool) {
 	return 0, nil, false
 }
 
+// isFeedingOldest reports whether all messages before the one that next has just returned are acknowledged.
+func (w *window) isFeedingOldest() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.fed == w.acked+1
+}
+
 // allowAck marks a message as ready to be acknowledged. Call Flush afterward.
 func (w *window) allowAck(seq uint64) {
 	w.mu.Lock()
