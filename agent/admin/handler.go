@@ -53,7 +53,7 @@ func (s *Server) handler(clients audience) http.Handler {
 		}
 		mux.Handle(pattern, h)
 	}
-	mux.Handle("/", s.unmatched(clients, routes))
+	mux.Handle("/", s.unmatched(clients, mux))
 	switch clients {
 	case dataOwner:
 		return mux
@@ -105,11 +105,12 @@ func (s *Server) routes(clients audience) routeTable {
 	return routes
 }
 
-// unmatched returns the handler for the requests that match none of the routes.
-func (s *Server) unmatched(clients audience, routes routeTable) http.HandlerFunc {
+// unmatched returns the handler for the requests that match no pattern of mux other than "/".
+func (s *Server) unmatched(clients audience, mux *http.ServeMux) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		allowed := slices.DeleteFunc([]string{http.MethodGet, http.MethodPost}, func(method string) bool {
-			return routes[method+" "+r.URL.Path] == nil
+			_, pattern := mux.Handler(&http.Request{Method: method, URL: r.URL})
+			return pattern == "/"
 		})
 		switch {
 		case len(allowed) > 0:

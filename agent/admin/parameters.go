@@ -24,12 +24,15 @@ var queryParameters = map[string][]string{
 	"GET /api/v1/fleet/history":   {"site"},
 }
 
+// listParameters are the query parameters that may be repeated.
+var listParameters = []string{"expand", "collapse"}
+
 // isVersioned reports whether a pattern is part of the versioned API. The other paths follow the conventions
 // of the tools that request them.
 func isVersioned(pattern string) bool { return strings.Contains(pattern, " /api/") }
 
-// requireKnownParameters rejects a request whose query can't be parsed or has an unknown parameter. net/http
-// would drop such a parameter, and a tail with a mistyped filter would return every record.
+// requireKnownParameters rejects a request whose query can't be parsed, or has an unknown or repeated
+// parameter. net/http would drop such a parameter, and a tail with a mistyped filter would return every record.
 func requireKnownParameters(pattern string, next http.Handler) http.Handler {
 	known := queryParameters[pattern]
 	accepted := "has no query parameters"
@@ -45,6 +48,10 @@ func requireKnownParameters(pattern string, next http.Handler) http.Handler {
 		for _, name := range slices.Sorted(maps.Keys(query)) {
 			if !slices.Contains(known, name) {
 				writeError(w, http.StatusBadRequest, fmt.Sprintf("%v: unknown parameter %q; this operation %s", errQuery, name, accepted))
+				return
+			}
+			if len(query[name]) > 1 && !slices.Contains(listParameters, name) {
+				writeError(w, http.StatusBadRequest, fmt.Sprintf("%v: parameter %q may be given only once", errQuery, name))
 				return
 			}
 		}

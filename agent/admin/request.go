@@ -88,8 +88,12 @@ func readRequest(w http.ResponseWriter, r *http.Request, request any, maxBytes i
 func decodeStrictly(r io.Reader, into any) error {
 	d := json.NewDecoder(r)
 	d.DisallowUnknownFields()
-	if err := d.Decode(into); err != nil {
+	target := into // null sets this to nil; decoded directly, it would pass for an object without fields
+	if err := d.Decode(&target); err != nil {
 		return err
+	}
+	if target == nil && reflect.TypeOf(into).Elem().Kind() == reflect.Struct {
+		return errors.New("the JSON value must be an object, not null")
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
 		return errors.New("the JSON value must be followed by the end of the input")

@@ -114,6 +114,10 @@ func TestMalformedRequestsAreRejected(t *testing.T) {
 		{"GET /api/v1/tail?filter=a/%&follow=false", "", "percent-encode"},
 		{"GET /api/v1/tail?filter=a;b&follow=false", "", "percent-encode"},
 		{"GET /api/v1/tail?filtr=a&follow=false", "", "accepts filter, stream"},
+		{"GET /api/v1/tail?filter=a&filter=b&follow=false", "", "only once"},
+		{"GET /api/v1/export", "", "q must be a JSON object"},
+		{"GET /api/v1/export?q=null", "", "not null"},
+		{"POST /api/v1/drain/pause", "null", "not null"},
 		{"GET /api/v1/report?gateway=b", "", "has no query parameters"},
 		{"GET /api/v1/devices?site=banana", "", "true or false"},
 		{`GET /api/v1/export?q={"zz":1}`, "", "unknown field"},
@@ -126,6 +130,21 @@ func TestMalformedRequestsAreRejected(t *testing.T) {
 		s.handler(dataOwner).ServeHTTP(w, httptest.NewRequest(method, "http://localhost"+path, strings.NewReader(c.body)))
 		if w.Code != http.StatusBadRequest || !strings.Contains(w.Body.String(), c.want) {
 			t.Errorf("%s %s: got %d %s, want 400 and %q", c.request, c.body, w.Code, w.Body, c.want)
+		}
+	}
+}
+
+func TestWrongMethodOnEveryPath(t *testing.T) {
+	s, _ := start(t, example(), func(*Server) {})
+	for pattern := range s.routes(dataOwner) {
+		method, path, _ := strings.Cut(pattern, " ")
+		if prefix, _, hasWildcard := strings.Cut(path, "{"); hasWildcard {
+			path = prefix + "name"
+		}
+		w := httptest.NewRecorder()
+		s.handler(dataOwner).ServeHTTP(w, httptest.NewRequest(http.MethodPut, path, nil))
+		if allow := w.Header().Get("Allow"); w.Code != http.StatusMethodNotAllowed || !strings.Contains(allow, method) {
+			t.Errorf("PUT %s: got %d and Allow %q, want 405 and %s", path, w.Code, allow, method)
 		}
 	}
 }

@@ -32,7 +32,7 @@ const (
 func (s *Server) export(w http.ResponseWriter, r *http.Request) {
 	var q transfer.Query
 	if err := decodeStrictly(strings.NewReader(r.URL.Query().Get("q")), &q); err != nil {
-		writeError(w, http.StatusBadRequest, fmt.Sprintf("bad query: %v", err))
+		writeError(w, http.StatusBadRequest, fmt.Sprintf("bad query: q must be a JSON object: %v", err))
 		return
 	}
 	w.Header().Set("Content-Type", api.MessagePackType)

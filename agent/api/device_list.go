@@ -97,7 +97,7 @@ func (c *Client) OwnDevices(ctx context.Context, q DeviceQuery) (*DeviceList, er
 // Client does not escape the control characters in a client id.
 var GetRoster = endpoint[[]byte, []byte](Route{Pattern: "POST /api/v1/devices/roster", BetweenGateways: true, Audit: AuditNever})
 
-// ForgetDevice releases a client id on all gateways in the site. See mqtt.Server.Forget.
+// ForgetDevice releases a client id on all gateways in the site.
 var ForgetDevice = action[DeviceRequest](Route{Pattern: "POST /api/v1/devices/forget"})
 
 // DeviceRequest is the request of ForgetDevice.

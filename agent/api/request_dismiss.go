@@ -1,7 +1,7 @@
 package api
 
 // Dismiss clears the warnings about records that were lost, or may have been lost or duplicated, and about devices
-// that have stopped. Code.IsDismissible selects them.
+// that have stopped.
 var Dismiss = endpoint[DismissRequest, DismissResponse](Route{Pattern: "POST /api/v1/dismiss"})
 
 // DismissLocal clears the warnings about losses on the gateway's own disk. Dismiss sends it to the site's

@@ -54,7 +54,7 @@ func (d DrainedAt) String() string {
 // SkipRequest makes the drain skip all records below offset To. If To falls inside a batch, that batch is still
 // drained.
 type SkipRequest struct {
-	Stream    string `json:"stream"`
+	Stream    string `json:"stream"` // must not be empty
 	Partition int32  `json:"partition"`
 	To        int64  `json:"to"`      // an offset, or SkipToEnd for the high watermark
 	Reason    string `json:"reason"`  // for the log

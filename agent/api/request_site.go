@@ -14,7 +14,7 @@ var (
 	RemoveMember = action[MemberRequest](Route{Pattern: "POST /api/v1/site/remove", Unavailable: ErrNoSite})
 	// Elect makes another gateway the leader of a partition.
 	Elect = endpoint[ElectRequest, ElectResponse](Route{Pattern: "POST /api/v1/site/elect", Unavailable: ErrNoSite})
-	// Invite opens an invitation, whose code lets a new gateway join the site. See package invite.
+	// Invite opens an invitation, whose code lets a new gateway join the site.
 	Invite = endpoint[Invitation, Invitation](Route{Pattern: "POST /api/v1/site/invite", Unavailable: ErrNoSite})
 )
 

@@ -188,6 +188,9 @@ var errDrainedRemotely = errors.New("another gateway drains the partition")
 
 // SkipDrain handles an api.SkipDrain request.
 func (o *Upstream) SkipDrain(ctx context.Context, req api.SkipRequest) (api.SkipResponse, error) {
+	if req.Stream == "" {
+		return api.SkipResponse{}, errors.New("the request must name a stream; `cistern status` lists them")
+	}
 	if req.To < api.SkipToEnd {
 		return api.SkipResponse{}, fmt.Errorf("no such offset: %d", req.To)
 	}

@@ -2107,6 +2107,7 @@ components:
           description: for the log
           type: string
         stream:
+          description: must not be empty
           type: string
         to:
           description: an offset, or `-1` for the high watermark
@@ -2680,32 +2681,32 @@ components:
     configdata.Error:
       description: Error is one error in a configuration.
       properties:
-        Column:
-          description: 1-based; 0 if the error applies to the whole file
+        column:
+          description: 1-based; 0 without a line
           format: int64
           type: integer
-        File:
+        file:
           type: string
-        Hint:
+        hint:
           description: how to fix it; may be empty
           type: string
-        Key:
+        key:
           description: an option path such as stream[1].commit_window; may be empty
           type: string
-        Line:
+        line:
           description: 1-based; 0 if the error applies to the whole file
           format: int64
           type: integer
-        Problem:
+        problem:
           description: includes the allowed values
           type: string
       required:
-        - File
-        - Line
-        - Column
-        - Key
-        - Problem
-        - Hint
+        - file
+        - line
+        - column
+        - key
+        - problem
+        - hint
       type: object
     configdata.File:
       description: File is a file referenced by the site config.
@@ -3425,10 +3426,10 @@ components:
     metadata.PartitionID:
       description: PartitionID identifies one partition of one stream.
       properties:
-        Partition:
+        partition:
           format: int32
           type: integer
-        Stream:
+        stream:
           type: string
       type: object
     problem.Problem:
@@ -4672,7 +4673,7 @@ paths:
   /api/v1/devices/forget:
     post:
       description: |-
-        Releases a client id on all gateways in the site. See mqtt.Server.Forget.
+        Releases a client id on all gateways in the site.
 
         Served on `socket`, `site-port`. On the site port, it needs an operator key.
       operationId: ForgetDevice
@@ -4745,7 +4746,7 @@ paths:
   /api/v1/dismiss:
     post:
       description: |-
-        Clears the warnings about records that were lost, or may have been lost or duplicated, and about devices that have stopped. Code.IsDismissible selects them.
+        Clears the warnings about records that were lost, or may have been lost or duplicated, and about devices that have stopped.
 
         Served on `socket`, `site-port`. On the site port, it needs an operator key.
       operationId: Dismiss
@@ -5359,7 +5360,7 @@ paths:
   /api/v1/site/invite:
     post:
       description: |-
-        Opens an invitation, whose code lets a new gateway join the site. See package invite.
+        Opens an invitation, whose code lets a new gateway join the site.
 
         Served on `socket`, `site-port`. On the site port, it needs an operator key.
       operationId: Invite

@@ -38,8 +38,8 @@ var Lanes = []string{"alarm", DefaultLane, "bulk"}
 
 // PartitionID identifies one partition of one stream.
 type PartitionID struct {
-	Stream    string
-	Partition int32
+	Stream    string `json:"stream"`
+	Partition int32  `json:"partition"`
 }
 
 // String returns "stream/partition", the form used in logs and on the command line.

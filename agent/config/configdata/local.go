@@ -7,11 +7,12 @@ import (
 
 // Error is one error in a configuration.
 type Error struct {
-	File         string
-	Line, Column int    // 1-based; 0 if the error applies to the whole file
-	Key          string // an option path such as stream[1].commit_window; may be empty
-	Problem      string // includes the allowed values
-	Hint         string // how to fix it; may be empty
+	File    string `json:"file"`
+	Line    int    `json:"line"`    // 1-based; 0 if the error applies to the whole file
+	Column  int    `json:"column"`  // 1-based; 0 without a line
+	Key     string `json:"key"`     // an option path such as stream[1].commit_window; may be empty
+	Problem string `json:"problem"` // includes the allowed values
+	Hint    string `json:"hint"`    // how to fix it; may be empty
 }
 
 // Error returns the position, problem and hint on one line.
