@@ -77,9 +77,10 @@ func TestUncleanElectionReportsLostRecords(t *testing.T) {
 		return q.Partition != p.Partition || !slices.Contains(q.ISR, others[0].Gateway.Name)
 	})
 	others[1].Kill()
-	// Two of four gateways are not a quorum: without a third, the ISR can't shrink.
-	must(t, others[0].Start(ctx))
+	// Two of four gateways are not a quorum: without a third, the ISR can't shrink. It is cut off from the
+	// leader before it starts, or it could catch up, rejoin the ISR and win a clean election.
 	must(t, s.Net.CutOff(others[0].Host, last.Host))
+	must(t, others[0].Start(ctx))
 	awaitPartitions(t, s, func(q *api.Partition) bool {
 		return q.Partition != p.Partition || len(q.ISR) == 1 && q.ISR[0] == last.Gateway.Name
 	})
