@@ -114,14 +114,23 @@ func (l *Libs) Tool(ctx context.Context, class string, args ...string) *exec.Cmd
 var DefaultJVM = []string{"-Xms1G", "-Xmx1G", "-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35",
 	"-XX:+ExplicitGCInvokesConcurrent"}
 
+// fastStartJVM holds the JVM options for short-lived brokers and tools.
+var fastStartJVM = []string{"-Xms64m", "-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"}
+
+func (l *Libs) classPath() string { return filepath.Join(l.dir, "*") }
+
 // javaArgs returns the java arguments that run class.
 func (l *Libs) javaArgs(class string, args ...string) []string {
 	options := l.JVM
 	if options == nil {
-		options = []string{"-Xms64m", "-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"}
+		options = slices.Clone(fastStartJVM)
+		if l.hasArchive() {
+			// Another version of Java ignores the archive. Its warning must not end up in a tool's output.
+			options = append(options, "-XX:SharedArchiveFile="+l.archive(), "-Xlog:cds*=off")
+		}
 	}
 	argv := append(slices.Clone(options), "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-Dorg.slf4j.simpleLogger.showDateTime=true",
-		"-Dorg.slf4j.simpleLogger.dateTimeFormat=HH:mm:ss.SSS", "-cp", filepath.Join(l.dir, "*"), class)
+		"-Dorg.slf4j.simpleLogger.dateTimeFormat=HH:mm:ss.SSS", "-cp", l.classPath(), class)
 	return append(argv, args...)
 }
 

@@ -61,7 +61,7 @@ func (q *quorum) properties(b *Broker) map[string]string {
 	}
 }
 
-// zookeeper is a ZooKeeper process. It runs until the current process exits.
+// zookeeper is a ZooKeeper process. Unless it is killed, it runs until the current process exits.
 type zookeeper struct {
 	libs        *Libs
 	dir, listen string
@@ -96,4 +96,17 @@ func (z *zookeeper) start() error {
 	}
 	z.process, err = rig.Start(nil, z.libs.java, z.libs.javaArgs("org.apache.zookeeper.server.ZooKeeperServerMain", file)...)
 	return err
+}
+
+// kill ends ZooKeeper if it is running. It does nothing if z is nil.
+func (z *zookeeper) kill() {
+	if z == nil {
+		return
+	}
+	z.mu.Lock()
+	defer z.mu.Unlock()
+	if z.process != nil {
+		z.process.Kill()
+		z.process = nil
+	}
 }

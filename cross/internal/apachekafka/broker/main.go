@@ -22,14 +22,14 @@ func main() {
 	dir := flag.String("dir", "build/kafka", "directory for the jars, data and log")
 	listen := flag.String("listen", "127.0.0.1:9092", "host:port on loopback; port 0 picks a free port")
 	fresh := flag.Bool("fresh", false, "use a new data directory and remove it on exit")
-	fetch := flag.Bool("fetch", false, "only download the jars")
+	fetch := flag.Bool("fetch", false, "only download the jars, and archive their classes so that brokers start faster")
 	version := flag.String("version", apachekafka.Version, "version of Apache Kafka")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	var err error
 	if *fetch {
-		_, err = apachekafka.FetchVersion(ctx, *dir, *version, logf)
+		err = prepare(ctx, *dir, *version)
 	} else {
 		err = run(ctx, *dir, *version, *listen, *fresh, flag.Args())
 	}
@@ -126,4 +126,13 @@ func runCommand(ctx context.Context, b *apachekafka.Broker, command []string) er
 		return exitStatus(status.ExitCode())
 	}
 	return err
+}
+
+// prepare does everything that only the first broker of a version needs.
+func prepare(ctx context.Context, dir, version string) error {
+	libs, err := apachekafka.FetchVersion(ctx, dir, version, logf)
+	if err != nil {
+		return err
+	}
+	return libs.ArchiveClasses(ctx)
 }
