@@ -120,7 +120,7 @@ func (w *walk) awaitArrival(ctx context.Context) error {
 					return err
 				}
 			}
-		case <-time.After(checkInterval):
+		case <-time.After(5 * checkInterval): // each check reads and judges the whole topic
 		}
 	}
 }
