@@ -301,3 +301,30 @@ func TestDepartingReplicaStaysEligible(t *testing.T) {
 		t.Errorf("got %+v, want the reassignment to be complete", p)
 	}
 }
+
+// Of two new replicas, one catches up, acknowledges records with the leader, and fails. A second reassignment
+// replaces it, and then the leader fails too.
+func TestReplacedNewReplicaStaysEligible(t *testing.T) {
+	s := newThreeNodeSite(t) // min_insync 2
+	reassign := func(to ...metadata.NodeID) {
+		d := &decider{img: s.img, policy: DefaultPolicy()}
+		d.reassign(s0, s.img.Partition(s0), to)
+		s.do(d.changes[0])
+	}
+	s.start("d")
+	s.start("e")
+	reassign(1, 4, 5)
+	s.do(s.alter(s0, 1, 4))
+	s.fence(4)
+	s.wantELR(s0, 4)
+	reassign(1, 2, 5)
+	s.wantELR(s0, 4)
+
+	s.fence(1)
+	s.start("d")
+	s.decide(time.Minute, 1)
+	s.wantAvailable("without the old leader")
+	if p := s.img.Partition(s0); p.IsReplica(4) {
+		t.Errorf("got %+v, want the reassignment to be complete", p)
+	}
+}

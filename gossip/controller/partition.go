@@ -72,11 +72,11 @@ func (d *draft) reassign(r *metadata.Reassign) metadata.Result {
 	}
 	next := *p
 	// A replica that an earlier reassignment was still adding is dropped immediately if it is no longer
-	// wanted. If it is in sync it stays for now, because it may be the last such replica.
+	// wanted. If it has all acknowledged records it stays for now, because it may be the last such replica.
 	origin := without(p.Replicas, p.Adding...)
 	next.Removing = nil
 	for _, n := range without(p.Replicas, r.Replicas...) {
-		if slices.Contains(origin, n) || p.InISR(n) || slices.Contains(p.LastISR, n) {
+		if slices.Contains(origin, n) || p.InISR(n) || slices.Contains(p.LastISR, n) || slices.Contains(r.Eligible, n) {
 			next.Removing = append(next.Removing, n)
 		}
 	}

@@ -104,7 +104,9 @@ func (r *randomChanges) change() metadata.Change {
 	if r.IntN(8) == 0 {
 		return metadata.Change{BeginGeneration: &metadata.BeginGeneration{Generation: r.img.Generation + uint64(r.IntN(3)), Spread: uint16(r.IntN(metadata.EpochSpread))}}
 	}
-	return metadata.Change{Reassign: &metadata.Reassign{Partition: id, PartitionEpoch: r.version(p), Replicas: r.nodes(), AwaitMinInsync: r.IntN(4) > 0}}
+	return metadata.Change{Reassign: &metadata.Reassign{
+		Partition: id, PartitionEpoch: r.version(p), Replicas: r.nodes(), AwaitMinInsync: r.IntN(4) > 0, Eligible: r.nodes(),
+	}}
 }
 
 // TestRandomChanges also applies every change to an image that was encoded and decoded, as on a gateway that

@@ -184,6 +184,9 @@ type Reassign struct {
 	// has shrunk below that. Gateways always set it. It exists because changes in raft logs from earlier
 	// versions lack it, and must replay as they did then.
 	AwaitMinInsync bool `msgpack:",omitempty"`
+	// Eligible is the partition's ELR as the proposer saw it. These replicas have all acknowledged records, so
+	// they stay until the reassignment completes, even if an earlier one was still adding them.
+	Eligible []NodeID `msgpack:",omitempty"`
 }
 
 // PutDrain stores how far a partition has been drained. It is rejected unless LeaderEpoch and Epoch are
