@@ -221,7 +221,8 @@ func exerciseWebUI(t *testing.T, c *contract) {
 	get(t, client, history+"&after="+cursor, history+"&before="+cursor, history+"&since=1h&until=2100-01-01T00:00:00Z",
 		"/api/v1/viewer", "/api/v1/topics?search=press&depth=2&expand=plant&collapse=other",
 		"/api/v1/fleet", "/api/v1/fleet?rows=1&filter="+site+"&site="+site, "/api/v1/fleet/history?site="+site)
-	expectErrors(t, client, "GET /api/v1/topics?depth=deep", "GET /api/v1/topics/messages", "GET /api/v1/tail?stream="+metadata.AuditStream)
+	expectErrors(t, client, "GET /api/v1/topics?depth=deep", "GET /api/v1/topics?depth=-1", "GET /api/v1/fleet?rows=-1",
+		"GET /api/v1/topics/messages", "GET /api/v1/tail?stream="+metadata.AuditStream)
 
 	passwords := newPasswordFile(t)
 	passwords.write("anna=a")

@@ -277,8 +277,11 @@ func (s *schemas) describe(pattern string, o operation) object {
 	if isVersioned(pattern) {
 		addError(responses, http.StatusBadRequest) // see requireKnownParameters
 	}
-	if pattern == "GET /health" {
+	switch pattern {
+	case "GET /health":
 		responses["503"] = object{"description": "A warning has the severity `error`.", "content": success["content"]}
+	case "GET /debug/pprof/{profile...}":
+		responses["404"] = object{"description": "There is no such profile.", "content": success["content"]}
 	}
 	group, _, _ := strings.Cut(auditAction(pattern), ".")
 	d := object{"operationId": o.id, "summary": firstSentence(o.text), "description": o.text, "tags": []string{cmp.Or(group, "monitoring")}, "responses": responses}

@@ -74,7 +74,7 @@ func parseTreeQuery(v url.Values) (q topics.TreeQuery, err error) {
 		q.Expanded[path] = false
 	}
 	if depth := v.Get("depth"); depth != "" {
-		if q.Depth, err = strconv.Atoi(depth); err != nil {
+		if q.Depth, err = strconv.Atoi(depth); err != nil || q.Depth < 0 {
 			return q, fmt.Errorf("%w: depth is %q; must be a number of levels", errQuery, depth)
 		}
 	}

@@ -78,7 +78,7 @@ func TestSkipRequests(t *testing.T) {
 	}
 	for _, wrong := range []api.SkipRequest{
 		{Stream: "mqtt", Partition: 1, To: 6}, {Stream: "mqtt", Partition: 3, To: 1}, {Stream: "mqtt", Partition: -1, To: 1}, {Stream: "other"},
-		{Stream: "mqtt", Partition: 1, To: -2},
+		{Stream: "mqtt", Partition: 1, To: -2}, {Partition: 1, To: api.SkipToEnd},
 	} {
 		if got, err := a.SkipDrain(t.Context(), wrong); err == nil {
 			t.Errorf("%+v: got %+v, want an error", wrong, got)

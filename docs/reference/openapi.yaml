@@ -5960,6 +5960,13 @@ paths:
           $ref: '#/components/responses/Unauthorized'
         "403":
           $ref: '#/components/responses/Forbidden'
+        "404":
+          content:
+            '*/*':
+              schema:
+                format: binary
+                type: string
+          description: There is no such profile.
         "429":
           $ref: '#/components/responses/TooManyRequests'
         "503":

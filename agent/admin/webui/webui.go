@@ -8,10 +8,12 @@
 package webui
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"embed"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
@@ -49,9 +51,12 @@ func Handler(s Source) http.Handler {
 	mux.Handle("/", static())
 	for pattern, query := range queries {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
-			if result, err := query(s, r); err != nil {
+			switch result, err := query(s, r); {
+			case errors.Is(err, errRows):
+				respond(w, http.StatusBadRequest, api.ErrorResponse{Error: err.Error()})
+			case err != nil:
 				respond(w, http.StatusServiceUnavailable, api.ErrorResponse{Error: err.Error()})
-			} else {
+			default:
 				respond(w, http.StatusOK, result)
 			}
 		})
@@ -59,11 +64,17 @@ func Handler(s Source) http.Handler {
 	return Wrap(mux)
 }
 
+var errRows = errors.New("rows must be a number of sites, or 0 for all")
+
 // queries are the requests for data, by their pattern.
 var queries = map[string]func(Source, *http.Request) (any, error){
 	"GET /api/v1/fleet": func(s Source, r *http.Request) (any, error) {
+		rows, err := strconv.Atoi(cmp.Or(r.FormValue("rows"), "0"))
+		if err != nil || rows < 0 {
+			return nil, fmt.Errorf("%w; got %q", errRows, r.FormValue("rows"))
+		}
 		v, err := s.View(r.Context(), r.FormValue("site"))
-		if rows, _ := strconv.Atoi(r.FormValue("rows")); rows > 0 {
+		if rows > 0 {
 			v.Shorten(r.FormValue("filter"), rows)
 		}
 		return v, err

@@ -78,6 +78,8 @@ func TestResponses(t *testing.T) {
 		"/nothing":                       {nil, 404, ""},
 		"/api/v1/fleet":                  {nil, 200, `"site":"plant `},
 		"/api/v1/fleet?":                 {errors.New("no Kafka"), 503, `{"error":"no Kafka"}`},
+		"/api/v1/fleet?rows=many":        {nil, 400, "rows must be a number"},
+		"/api/v1/fleet?rows=-1":          {nil, 400, "rows must be a number"},
 		"/api/v1/fleet/history?site=abc": {nil, 200, `"times":[3]`},
 		"/api/v1/fleet/history":          {errors.New("no Kafka"), 503, `{"error":"no Kafka"}`},
 	} {
