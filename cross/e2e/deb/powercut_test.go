@@ -110,7 +110,8 @@ func TestAgentWithoutSyncLosesMessages(t *testing.T) {
 	putFiles(t, dir, map[string]string{
 		"other.go": strings.Replace(string(text), syncs, "error(nil)", 1), "overlay.json": fmt.Sprintf(`{"Replace": {%q: %q}}`, file, dir+"/other.go"),
 	})
-	tool(t, "env", "GOARCH=arm64", "go", "build", "-trimpath", "-overlay="+dir+"/overlay.json", "-o", dir, "cistern/agent/cistern")
+	// With the flags of make deb, only the packages that depend on this file are compiled again.
+	tool(t, "env", "GOARCH=arm64", "GOFLAGS=-buildvcs=false", "go", "build", "-trimpath", "-overlay="+dir+"/overlay.json", "-o", dir, "cistern/agent/cistern")
 	c := startUpstream(t)
 	checkLoss(t, c, startGateway(t, variant(t, debFile(t, older, "arm64"), "0.1", "cp "+dir+"/cistern usr/bin/"), c), ackedFirst)
 }
