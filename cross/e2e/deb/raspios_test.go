@@ -47,7 +47,9 @@ func raspiosRoot(t *testing.T, arch string) string {
 		if arch == "arm64" && exec.Command("arch-test", arch).Run() != nil { // the packages' scripts run in an emulator
 			tool(t, "sh", "-c", "mount -t binfmt_misc none /proc/sys/fs/binfmt_misc; /lib/systemd/systemd-binfmt qemu-aarch64.conf")
 		}
-		tool(t, "mmdebstrap", "--arch="+arch, "--variant=minbase", "--aptopt=Acquire::Retries 5", "--include="+raspiosPackages, "trixie", archive)
+		// The emulator's default CPU has pointer authentication, which Debian 13 uses, and which is very slow to emulate.
+		tool(t, "env", "QEMU_CPU=cortex-a72",
+			"mmdebstrap", "--arch="+arch, "--variant=minbase", "--aptopt=Acquire::Retries 5", "--include="+raspiosPackages, "trixie", archive)
 	}))
 	putFiles(t, root, raspiosFiles)
 	enable(t, root, "userconfig.service", "multi-user.target")
