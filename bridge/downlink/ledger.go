@@ -98,10 +98,11 @@ type ledger struct {
 	log         fanout.Log
 
 	checkpoint
-	entries                   []*trackedEntry       // sorted by offset
-	topics                    map[string]*topicLoad // for topics with pending commands
-	activeBytes, historyBytes int
-	ackedAt                   time.Time // time of the last acknowledgment on any topic
+	entries     []*trackedEntry // sorted by offset; each step moves the inactive ones to history
+	history     history
+	topics      map[string]*topicLoad // for topics with pending commands
+	activeBytes int
+	ackedAt     time.Time // time of the last acknowledgment on any topic
 
 	// Receipts, admin requests and searches are handled in the background, so that neither a full disk nor a
 	// slow request delays commands.
@@ -209,10 +210,14 @@ func (l *ledger) open(ctx context.Context) (err error) {
 	}
 	for key, value := range l.d.c.Table.Range(entryPrefix) {
 		offset, _ := parseOffset(key, entryPrefix)
-		if e := decodeEntry(offset, value); e != nil {
-			l.resize(l.track(e), table.SizeOf(key, value))
-		} else {
+		switch e := decodeEntry(offset, value); {
+		case e == nil:
 			l.changes[key] = nil
+		case e.isActive():
+			l.resize(l.track(e), table.SizeOf(key, value))
+		default:
+			l.noteRetained(e)
+			l.history.add(offset, table.SizeOf(key, value))
 		}
 	}
 	for key, value := range l.d.c.Table.Range(legacyPrefix) {
@@ -263,7 +268,8 @@ func (l *ledger) step(ctx context.Context) error {
 	if next != l.Next {
 		l.Next, l.changed = next, true
 	}
-	l.evictOldest()
+	l.moveToHistory()
+	l.evict(l.history.trim())
 	return err
 }
 
@@ -594,7 +600,8 @@ func (l *ledger) checkBounds(ctx context.Context) {
 			return // new commands will reuse these offsets, so the receipts must be written first
 		}
 		l.reportGap(fmt.Sprintf("the site lost %s along with the gateways that stored them; they will not be read again", human.Plural(l.Next-end, "command")))
-		l.evict(func(e *trackedEntry) bool { return e.offset >= end })
+		l.moveToHistory()
+		l.evict(l.history.removeFrom(end))
 		for key := range l.d.c.Table.Range(noticePrefix) {
 			if offset, _ := parseOffset(key, noticePrefix); offset >= end {
 				l.changes[key] = nil
@@ -631,7 +638,7 @@ func (l *ledger) register(r *batch.Record) bool {
 	key, text := string(r.Key), string(r.Value)
 	id, _ := header(r, record.HeaderReceipt)
 	switch {
-	case key == keySkipped, l.find(r.Offset) != nil: // a write failed between the entry and the checkpoint
+	case key == keySkipped, l.isRegistered(r.Offset): // a write failed between the entry and the checkpoint
 	case key == keyGap:
 		l.reportGap(text)
 	case key == keyRestored && !l.withdrawAll(0, r.Offset, "the site's disk was restored from an old image, or another site has the same name, so it may have been delivered since"):
@@ -705,7 +712,7 @@ func (l *ledger) registerCommand(r *batch.Record, id string) bool {
 
 // addFinal adds an entry for a command that was never pending.
 func (l *ledger) addFinal(offset int64, id, topic string, state State, reason string) {
-	if l.find(offset) == nil {
+	if !l.isRegistered(offset) {
 		l.finish(l.track(&entry{offset: offset, ID: id, Topic: topic, Withdrawn: state}), state, reason)
 	}
 }
@@ -714,18 +721,20 @@ func (l *ledger) addFinal(offset int64, id, topic string, state State, reason st
 func (l *ledger) track(e *entry) *trackedEntry {
 	t := &trackedEntry{entry: *e, since: time.Now()}
 	l.entries = slices.Insert(l.entries, l.indexOf(e.offset), t)
-	load := l.topics[e.Topic]
-	if load == nil && e.State == Pending {
-		load = &topicLoad{}
-		l.topics[e.Topic] = load
-	}
 	if e.State == Pending {
+		load := cmp.Or(l.topics[e.Topic], &topicLoad{})
+		l.topics[e.Topic] = load
 		load.pending++
 	}
-	if load != nil && e.Retain {
+	l.noteRetained(e)
+	return t
+}
+
+// noteRetained records that a retained command replaces the older ones that are pending on its topic.
+func (l *ledger) noteRetained(e *entry) {
+	if load := l.topics[e.Topic]; load != nil && e.Retain {
 		load.lastRetained = e.offset
 	}
-	return t
 }
 
 // indexOf returns the index of the first entry at or above offset.
@@ -734,7 +743,13 @@ func (l *ledger) indexOf(offset int64) int {
 	return i
 }
 
-// find returns the entry at offset, or nil.
+// isRegistered reports whether the record at offset has an entry, active or not.
+func (l *ledger) isRegistered(offset int64) bool {
+	_, isInHistory := l.history.search(offset)
+	return isInHistory || l.find(offset) != nil
+}
+
+// find returns the entry at offset, or nil if there is none or it is in the history.
 func (l *ledger) find(offset int64) *trackedEntry {
 	if i := l.indexOf(offset); i < len(l.entries) && l.entries[i].offset == offset {
 		return l.entries[i]
@@ -749,42 +764,37 @@ func (l *ledger) save(e *trackedEntry) {
 	l.resize(e, table.SizeOf(key, l.changes[key]))
 }
 
-// resize updates an entry's size and counts it toward either the active or the history bytes.
+// resize updates an entry's size, which counts toward activeBytes while the entry is active.
 func (l *ledger) resize(e *trackedEntry, size int) {
-	count := func(n int) {
-		if e.wasActive {
-			l.activeBytes += n
-		} else {
-			l.historyBytes += n
-		}
-	}
 	l.freeBytes -= max(0, size-e.size)
-	count(-e.size)
+	if e.wasActive {
+		l.activeBytes -= e.size
+	}
 	e.size, e.wasActive = size, e.isActive()
-	count(e.size)
-}
-
-// evictOldest keeps the history within its size limit. The history tells a lagging session which commands it
-// has already received.
-func (l *ledger) evictOldest() {
-	if l.historyBytes > historyBytes {
-		l.evict(func(e *trackedEntry) bool { return !e.isActive() && l.historyBytes > historyBytes-historyBytes/32 })
+	if e.wasActive {
+		l.activeBytes += e.size
 	}
 }
 
-// evict deletes the entries that match the predicate, oldest first. They must not be pending.
-func (l *ledger) evict(match func(*trackedEntry) bool) {
-	kept := l.entries[:0]
+// moveToHistory stops tracking the inactive entries.
+func (l *ledger) moveToHistory() {
+	active := l.entries[:0]
 	for _, e := range l.entries {
-		if match(e) {
-			l.resize(e, 0)
-			l.changes[entryKey(e.offset)] = nil
+		if e.isActive() {
+			active = append(active, e)
 		} else {
-			kept = append(kept, e)
+			l.history.add(e.offset, e.size)
 		}
 	}
-	clear(l.entries[len(kept):])
-	l.entries = kept
+	clear(l.entries[len(active):])
+	l.entries = active
+}
+
+// evict deletes entries that were removed from the history.
+func (l *ledger) evict(offsets []int64) {
+	for _, offset := range offsets {
+		l.changes[entryKey(offset)] = nil
+	}
 }
 
 // startRequest starts executing the oldest admin request, unless one is already running.
