@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 )
 
@@ -18,7 +19,8 @@ func (s *site) measure() (all []usage) {
 		d := s.status(g)
 		var u usage
 		u[anonymousMemory] = float64(d.Process.AnonymousBytes) / mebibyte
-		u[heap] = float64(d.Process.HeapBytes) / mebibyte
+		must(s.t, g.CollectGarbage(await.Context(s.t)))
+		u[heap] = float64(s.status(g).Process.HeapBytes) / mebibyte
 		u[goroutines] = float64(d.Process.Goroutines)
 		u[sockets], u[files] = s.countDescriptors(g.Process().PID())
 		u[disk] = float64(sizeOfDir(g.Data)) / mebibyte

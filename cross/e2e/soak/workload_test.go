@@ -83,6 +83,7 @@ func startWorkload(t *testing.T, s *site) *workload {
 		w.devices = append(w.devices, w.newDevice(i, readings))
 	}
 	w.startDevices()
+	w.fillCommandHistory()
 	w.stopKafka = background(t, w.sendCommands, w.writeForOtherSites)
 	return w
 }
@@ -221,13 +222,41 @@ func (w *workload) reconnectDevices() {
 	w.startDevices()
 }
 
-// sendCommands sends numbered commands to each device in turn.
-func (w *workload) sendCommands(ctx context.Context) {
-	for ; retry.Sleep(ctx, commandInterval) == nil; w.commands++ {
-		command := rigtest.Command(strconv.Itoa(w.commands))
-		command.Key = []byte(commandTopic(w.commands % len(w.devices)))
-		w.produce(command)
+// fillCommandHistory sends more commands than a site remembers. At the usual rate, the history would grow for hours, which looks
+// like a leak, and shorter runs would never evict from it.
+func (w *workload) fillCommandHistory() {
+	const commands, burst = 15_000, 500
+	for w.commands < commands {
+		for range burst {
+			w.sendCommand()
+		}
+		if !await.Until(func() bool { return w.receivedCommands() == w.commands }) {
+			w.t.Fatalf("the devices received %d of the first %d commands", w.receivedCommands(), w.commands)
+		}
 	}
+}
+
+func (w *workload) receivedCommands() (n int) {
+	for _, d := range w.devices {
+		d.mu.Lock()
+		n += len(d.commands)
+		d.mu.Unlock()
+	}
+	return n
+}
+
+func (w *workload) sendCommands(ctx context.Context) {
+	for retry.Sleep(ctx, commandInterval) == nil {
+		w.sendCommand()
+	}
+}
+
+// sendCommand sends the next numbered command. The devices take turns.
+func (w *workload) sendCommand() {
+	command := rigtest.Command(strconv.Itoa(w.commands))
+	command.Key = []byte(commandTopic(w.commands % len(w.devices)))
+	w.produce(command)
+	w.commands++
 }
 
 func (w *workload) writeForOtherSites(ctx context.Context) {

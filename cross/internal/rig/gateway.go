@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -104,6 +105,21 @@ func (g *Gateway) Set(table, key string, value any) error {
 
 // SetBinary replaces the binary that Start and Run execute, as an upgrade would.
 func (g *Gateway) SetBinary(binary string) { g.binary = binary }
+
+// CollectGarbage makes the gateway collect garbage twice, which also empties its sync.Pools.
+func (g *Gateway) CollectGarbage(ctx context.Context) error {
+	for range 2 {
+		profile, err := g.client.Get(ctx, "/debug/pprof/heap?gc=1")
+		if err != nil {
+			return err
+		}
+		_, err = io.Copy(io.Discard, profile)
+		if err := errors.Join(err, profile.Close()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
 
 // Socket returns the path of the Unix socket for admin requests.
 func (g *Gateway) Socket() string { return filepath.Join(g.dir, "s") }
