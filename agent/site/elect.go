@@ -126,7 +126,9 @@ func describeEnds(p *metadata.PartitionState, image *metadata.Image, ends map[me
 // lost. That gateway may still have records from an earlier replica.
 func (s *Site) addReplica(ctx context.Context, id metadata.PartitionID, p *metadata.PartitionState, to metadata.NodeID) (*metadata.PartitionState, error) {
 	replicas := append(slices.Clone(p.Replicas[:min(len(p.Replicas), metadata.MaxReplicas-1)]), to)
-	r, err := s.Submit(ctx, metadata.Change{Reassign: &metadata.Reassign{Partition: id, PartitionEpoch: p.PartitionEpoch, Replicas: replicas, AwaitMinInsync: true}})
+	r, err := s.Submit(ctx, metadata.Change{Reassign: &metadata.Reassign{
+		Partition: id, PartitionEpoch: p.PartitionEpoch, Replicas: replicas, AwaitMinInsync: true, Eligible: p.ELR,
+	}})
 	return r.Partition, err
 }
 
