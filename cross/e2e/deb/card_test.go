@@ -143,7 +143,7 @@ func raspiosImage(t *testing.T) string {
 		"etc/systemd/system/report.service": `[Unit]
 ConditionKernelCommandLine=report
 [Service]
-ExecStart=sh -c 'until [ ! -e /boot/firmware/cistern ] && systemctl -q is-active cistern; do sleep 1; done; sync; echo "installed, with" $(ls /sys/class/net | grep -c ^e) cables >/dev/console'
+ExecStart=sh -c 'until [ ! -e /boot/firmware/cistern ] && systemctl -q is-active cistern; do sleep 5; done; sync; echo "installed, with" $(ls /sys/class/net | grep -c ^e) cables >/dev/console'
 `})
 	enable(t, root, "report.service", "basic.target")
 	tool(t, "sh", "-ec", fmt.Sprintf(`truncate -s %[4]dM %[1]s; printf 'start=%[2]dMiB, size=%[5]dMiB, type=c\nstart=%[3]dMiB\n' | sfdisk -q %[1]s
@@ -194,12 +194,12 @@ func TestImageOnARM64(t *testing.T) {
 	b.run("echo Environment=SETTLE_SECONDS=290 >>/etc/systemd/system/cistern-upgrade.service.d/test.conf; systemctl daemon-reload")
 	interrupted := d.command("sh", "-c", "exec "+apply("1.2.0", unchanged))
 	must(t, interrupted.Start())
-	b.run("until cistern upgrade 2>&1 | grep -q 'has version 1.2.0'; do sleep 1; done")
+	b.run("until cistern upgrade 2>&1 | grep -q 'has version 1.2.0'; do " + backoff + "; done")
 	b.cutPower(2)
 	must(t, interrupted.Process.Kill())
 	_ = interrupted.Wait()
 	b.boot()
-	b.checkOutput("until cistern upgrade 2>&1 | grep -q 'rolled back'; do sleep 1; done; "+awaitReady+"; cistern upgrade; cistern upgrade --json",
+	b.checkOutput("until cistern upgrade 2>&1 | grep -q 'rolled back'; do "+backoff+"; done; "+awaitReady+"; cistern upgrade; cistern upgrade --json",
 		"has version 1.0.0", "version 1.2.0: rolled back", "the gateway lost its power")
 	b.checkRecords(20)
 

@@ -212,4 +212,7 @@ const (
 )
 
 // awaitReady is a script that waits until the gateway accepts devices.
-const awaitReady = "until cistern upgrade ready 2>/dev/null && systemctl -q is-active cistern && ! systemctl list-jobs | grep -q cistern.service; do sleep 0.2; done"
+const awaitReady = "until cistern upgrade ready 2>/dev/null && systemctl -q is-active cistern && ! systemctl list-jobs | grep -q cistern.service; do " + backoff + "; done"
+
+// backoff sleeps for a tenth of the time that the script has run. In an emulator each poll takes seconds, and delays what it waits for.
+const backoff = "sleep $((SECONDS / 10)).2"
