@@ -8,7 +8,9 @@
 // commands travel from Kafka to the devices. The configuration is the default, except for a short retention: otherwise
 // the disks would rightly fill for a week.
 //
-// The test runs in rounds. Each has one random failure, waits until the site has recovered, and then measures each
+// A burst of commands first fills the site's command history, so that its size limit applies from the start.
+//
+// The test then runs in rounds. Each has one random failure, waits until the site has recovered, and then measures each
 // gateway. The first gateway is never restarted, because a restart would hide a leak. The test fails unless
 //
 //   - memory, goroutines, file descriptors and disk use stay flat;
