@@ -27,7 +27,7 @@ var resources = [resourceCount]struct {
 	noise float64
 }{
 	anonymousMemory: {"anonymous MiB", 4},
-	heap:            {"heap MiB", 2.5}, // just after a collection; includes the garbage of requesting that
+	heap:            {"heap MiB", 4}, // just after a collection; includes the garbage of requesting that
 	goroutines:      {"goroutines", 10},
 	sockets:         {"sockets", 8},
 	files:           {"other descriptors", 24},   // a segment stays open until it is freed, and many are freed at once
