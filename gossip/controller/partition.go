@@ -76,7 +76,8 @@ func (d *draft) reassign(r *metadata.Reassign) metadata.Result {
 	origin := without(p.Replicas, p.Adding...)
 	next.Removing = nil
 	for _, n := range without(p.Replicas, r.Replicas...) {
-		if slices.Contains(origin, n) || p.InISR(n) || slices.Contains(p.LastISR, n) || slices.Contains(r.Eligible, n) {
+		mayHaveAllRecords := p.InISR(n) || slices.Contains(p.LastISR, n) || slices.Contains(r.Eligible, n)
+		if slices.Contains(origin, n) || mayHaveAllRecords {
 			next.Removing = append(next.Removing, n)
 		}
 	}
