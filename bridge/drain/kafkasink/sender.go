@@ -136,13 +136,24 @@ func (s *sender) observeOffsets(base, end int64) {
 	s.ackedEnd = end
 }
 
+// timestampOutcome interprets the log append time of a successful response. For a duplicate, Kafka returns the
+// batch's own timestamp there.
+func (p *producerBatch) timestampOutcome(r kafka.ProduceResult) timestampOutcome {
+	isEcho := r.LogAppendTime == p.latest
+	switch {
+	case r.LogAppendTime == 0, isEcho && !p.current:
+		return timestampsKept
+	case isEcho:
+		return timestampsUnclear
+	}
+	return timestampsReplaced
+}
+
 // finish reports the broker's result to the drain.
 func (p *producerBatch) finish(r kafka.ProduceResult) {
 	switch {
 	case r.Err == nil:
-		// In the response to a duplicate, Kafka returns the batch's own timestamp as the log append time.
-		isEcho := r.LogAppendTime == p.latest && !p.current
-		p.sender.sink.topics.setStored(p.sender.to.Topic, r.LogAppendTime > 0 && !isEcho)
+		p.sender.sink.topics.setStored(p.sender.to.Topic, p.timestampOutcome(r))
 		p.sender.sink.clock.markVerified()
 		if p.sender.mode == ModeSequence {
 			p.sender.sink.acceptsProducerIDs.Store(true)

@@ -215,6 +215,41 @@ func TestLogAppendTimeIsReportedAfterOutage(t *testing.T) {
 	}
 }
 
+// When a topic changes to LogAppendTime, the drain finds out from the next response, long before it reads the config
+// again. Only that batch lacks the header, and all are reported.
+func TestChangeToLogAppendTime(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c, log := fakeTopic(t, 0)
+		replaces := []bool{false, true, true, false, false} // for each batch
+		var hasHeader []bool
+		c.control(kmsg.Produce, func(r kmsg.Request) kmsg.Response { // kfake ignores the topic's timestamp type
+			response := kmsg.ProduceResponseTopicPartition{BaseOffset: int64(len(hasHeader)), LogAppendTime: -1}
+			if replaces[len(hasHeader)] {
+				response.LogAppendTime = time.Now().UnixMilli()
+			}
+			for sent := range batch.Records(r.(*kmsg.ProduceRequest).Topics[0].Partitions[0].Records, batch.MaxDecodedBytes) {
+				hasHeader = append(hasHeader, slices.ContainsFunc(sent.Headers, func(h batch.RecordHeader) bool { return h.Key == record.HeaderTime }))
+			}
+			return produceResponse(r, response)
+		})
+		own := sinktest.NewState()
+		g := c.gateway(setup{drain: countRestamped(t, own)}, log)
+		for i := range replaces {
+			appendAged(t, log, time.Hour)
+			g.AwaitDrained(nil, log)
+			if got := g.sink.topics.traits("t", produceZstd).Times.MaxAge; got != 7*day {
+				t.Errorf("after batch %d, got the age limit %v, want the 7 days of the config", i, got)
+			}
+		}
+		if want := []bool{false, false, true, true, false}; !slices.Equal(hasHeader, want) {
+			t.Errorf("records with the header %s: got %v, want %v", record.HeaderTime, hasHeader, want)
+		}
+		if got := drain.LoadRestamped(own).Records; got != 2 {
+			t.Errorf("%d records are reported as restamped, want 2", got)
+		}
+	})
+}
+
 // The limits of a deleted topic don't apply to its successor, which would delete the old records immediately.
 func TestRecreatedTopicHasItsOwnLimits(t *testing.T) {
 	virtual(t, func(t *testing.T) {

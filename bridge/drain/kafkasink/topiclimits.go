@@ -36,6 +36,7 @@ type topicLimits struct {
 	config   kafka.TopicConfig
 	reported bool      // config was reported by the brokers rather than assumed
 	hasBatch bool      // the topic has stored a batch, so config.LogAppendTime is known from the response
+	replaced bool      // the last response showed a replaced timestamp, even if the reported config disagrees
 	due      time.Time // when to read the config again
 	read     time.Time // when the config was last read, zero if never
 
@@ -58,6 +59,9 @@ func (t *topics) traits(name string, version int16) (traits drain.Traits) {
 	if !limits.hasBatch && !limits.reported { // the topic may keep timestamps after all, and delete old records
 		traits.Times.MaxAge, traits.Times.Setting = limits.config.MaxAge, ""
 	}
+	if limits.replaced { // the age limit stays in force until the config confirms the change
+		traits.Times.Replaced, traits.Times.Setting = true, timestampType
+	}
 	switch {
 	case now.Before(limits.plainUntil):
 		traits.Codecs = []metadata.Codec{metadata.CodecNone}
@@ -77,16 +81,28 @@ func (t *topics) replacesTimes(name string) bool {
 	return state.limits.reported && state.limits.config.LogAppendTime
 }
 
-// setStored records that a topic has stored a batch, and whether the response says that the timestamps were
-// replaced. A reported config takes precedence, because the response to a duplicate batch always says so.
-func (t *topics) setStored(name string, replaced bool) {
+// timestampOutcome is what a Produce response shows about the timestamps of its batch.
+type timestampOutcome int
+
+const (
+	timestampsKept timestampOutcome = iota
+	timestampsReplaced
+	timestampsUnclear // the batch is either a duplicate, or arrived in the millisecond of its own timestamp
+)
+
+// setStored records that a topic has stored a batch. The outcome does not change a reported config, because the
+// response to a duplicate of a restamped batch also looks like timestampsReplaced.
+func (t *topics) setStored(name string, outcome timestampOutcome) {
 	state := t.state(name)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	limits := &state.limits
 	limits.hasBatch = true
-	if !limits.reported {
-		limits.config.LogAppendTime = replaced
+	switch {
+	case !limits.reported:
+		limits.config.LogAppendTime = outcome != timestampsKept
+	case outcome != timestampsUnclear:
+		limits.replaced = outcome == timestampsReplaced
 	}
 }
 
@@ -96,7 +112,7 @@ func (t *topics) markTimesRejected(name string) kafka.TopicConfig {
 	state := t.state(name)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	state.limits.config.LogAppendTime = false
+	state.limits.config.LogAppendTime, state.limits.replaced = false, false
 	return state.limits.config
 }
 

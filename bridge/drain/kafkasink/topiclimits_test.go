@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/kafka"
 	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
@@ -58,10 +59,24 @@ func TestProduceShowsReplacedTimes(t *testing.T) {
 	if !replaced() {
 		t.Error("Times.Replaced before a response: got false, want true")
 	}
-	for _, want := range []bool{false, true, false} {
-		topics.setStored("any", want)
-		if got := replaced(); got != want {
-			t.Errorf("Times.Replaced after setStored(%t): got %t", want, got)
+	for _, outcome := range []timestampOutcome{timestampsKept, timestampsReplaced, timestampsKept, timestampsUnclear} {
+		topics.setStored("any", outcome)
+		if got, want := replaced(), outcome != timestampsKept; got != want {
+			t.Errorf("Times.Replaced after the outcome %d: got %t, want %t", outcome, got, want)
+		}
+	}
+}
+
+// The response to a duplicate does not look like a change of the topic to LogAppendTime.
+func TestDuplicateDoesNotShowReplacedTimes(t *testing.T) {
+	var topics topics
+	topics.init()
+	topics.state("any").limits = topicLimits{reported: true}
+	for _, current := range []bool{false, true} {
+		p := producerBatch{latest: 1000, current: current}
+		topics.setStored("any", p.timestampOutcome(kafka.ProduceResult{LogAppendTime: p.latest}))
+		if topics.traits("any", 9).Times.Replaced {
+			t.Errorf("Times.Replaced after a duplicate with current=%t: got true, want false", current)
 		}
 	}
 }

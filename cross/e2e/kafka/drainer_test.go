@@ -249,11 +249,16 @@ func admin(t *testing.T, b *apachekafka.Broker) *kadm.Client {
 	return kadm.NewClient(client)
 }
 
-// newTopic creates a topic with one partition and a unique name.
-func newTopic(t *testing.T, b *apachekafka.Broker, prefix string) string {
+// newTopic creates a topic with one partition and a unique name. Each setting has the form "name=value".
+func newTopic(t *testing.T, b *apachekafka.Broker, prefix string, settings ...string) string {
 	t.Helper()
+	config := map[string]*string{}
+	for _, setting := range settings {
+		key, value, _ := strings.Cut(setting, "=")
+		config[key] = &value
+	}
 	name := fmt.Sprintf("%s-%d", prefix, topics.Add(1))
-	_, err := admin(t, b).CreateTopic(await.Context(t), 1, 1, nil, name)
+	_, err := admin(t, b).CreateTopic(await.Context(t), 1, 1, config, name)
 	must(t, err)
 	return name
 }

@@ -21,11 +21,7 @@ import (
 func TestReportsInCompactedTopic(t *testing.T) {
 	t.Parallel()
 	b := sharedBroker(t)
-	topic := newTopic(t, b, "status")
-	for setting, value := range map[string]string{"cleanup.policy": "compact", "message.timestamp.type": "LogAppendTime",
-		"segment.ms": "1000", "min.cleanable.dirty.ratio": "0.01"} {
-		setTopicConfig(t, b, topic, setting, value)
-	}
+	topic := newTopic(t, b, "status", "cleanup.policy=compact", "message.timestamp.type=LogAppendTime", "segment.ms=1000", "min.cleanable.dirty.ratio=0.01")
 	client, err := kgo.NewClient(kgo.SeedBrokers(b.Addr()), kgo.DefaultProduceTopic(topic))
 	must(t, err)
 	defer client.Close()

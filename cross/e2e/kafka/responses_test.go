@@ -5,12 +5,14 @@ package kafka
 import (
 	"cmp"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/record"
@@ -18,8 +20,8 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// setTopicConfig changes a topic's config. The drain still has the old value, so the broker may reject its
-// batches.
+// setTopicConfig changes a topic's config. The broker applies it some time later. The drain still has the old value,
+// so the broker may reject its batches.
 func setTopicConfig(t *testing.T, b *apachekafka.Broker, topic, key, value string) {
 	t.Helper()
 	altered, err := admin(t, b).AlterTopicConfigs(await.Context(t), []kadm.AlterConfig{{Name: key, Value: &value}}, topic)
@@ -83,8 +85,7 @@ func TestClockAhead(t *testing.T) {
 func TestReplacedTimestampIsInHeader(t *testing.T) {
 	t.Parallel()
 	b := sharedBroker(t)
-	log := newBacklog(newTopic(t, b, "replaced"), 0)
-	setTopicConfig(t, b, log.id.Stream, "message.timestamp.type", "LogAppendTime")
+	log := newBacklog(newTopic(t, b, "replaced", "message.timestamp.type=LogAppendTime"), 0)
 	const age = 3 * time.Hour
 	log.fillAged(t, 5, 10, age)
 	g := drainTo(t, b, log, newState(), nil)
@@ -101,5 +102,29 @@ func TestReplacedTimestampIsInHeader(t *testing.T) {
 		if since := r.Timestamp.Sub(time.UnixMilli(own)); since < age || since > age+time.Hour {
 			t.Fatalf("got timestamp %s and %s in the header, want a difference of about %s", r.Timestamp, time.UnixMilli(own), age)
 		}
+	}
+}
+
+// If a topic changes to LogAppendTime during the drain, only the batch that reveals this lacks the header.
+func TestChangeToLogAppendTime(t *testing.T) {
+	t.Parallel()
+	b := sharedBroker(t)
+	log := newBacklog(newTopic(t, b, "changed"), 0)
+	g := drainTo(t, b, log, newState(), nil)
+	const age = 3 * time.Hour
+	send := func() *kgo.Record {
+		log.fillAged(t, 1, 1, age)
+		g.awaitDrained()
+		all := readRecords(t, b, log.id.Stream)
+		return all[len(all)-1]
+	}
+	send()
+	setTopicConfig(t, b, log.id.Stream, "message.timestamp.type", "LogAppendTime")
+	await.True(t, func() bool { return time.Since(send().Timestamp) < age }, "a replaced timestamp")
+	if got := send().Headers; !slices.ContainsFunc(got, func(h kgo.RecordHeader) bool { return h.Key == record.HeaderTime }) {
+		t.Errorf("the next record has the headers %v, want %s", got, record.HeaderTime)
+	}
+	if got := g.d.Status().Partitions[0].Restamped; got != 2 {
+		t.Errorf("%d records are reported as restamped, want 2", got)
 	}
 }
