@@ -31,13 +31,14 @@ type oracle struct {
 	atOldUpstreams     records                         // at an upstream cluster that was replaced
 	firstAtNewUpstream map[string]int64                // by topic: the next sequence number at the last replacement
 	deleted            records                         // that were upstream when the topic was deleted
+	lostByRestore      records                         // that were upstream before a restore, but not in the backup
 	departures         map[string][]int64              // by topic: the next sequence number each time its gateway left the logs of a site
 	erasures           []erasure
 }
 
 func newOracle() oracle {
 	return oracle{inventory: inventory{}, gone: map[record]guarantees.Exception{}, atOldUpstreams: records{}, deleted: records{},
-		firstAtNewUpstream: map[string]int64{}, departures: map[string][]int64{}}
+		lostByRestore: records{}, firstAtNewUpstream: map[string]int64{}, departures: map[string][]int64{}}
 }
 
 // judge compares the records upstream with the ledger. It returns the faults that no exception covers, and the
@@ -120,6 +121,8 @@ func (o *oracle) lateness(r, newer record) guarantees.Exception {
 		return guarantees.UpstreamReplaced
 	case o.deleted.has(r) && o.isReported(r, drain.DoubtResent):
 		return guarantees.ResentOrder
+	case o.lostByRestore.has(r) && o.isReported(r, drain.DoubtResent) && o.isOrphanedWithout(r, newer):
+		return guarantees.ResentOrder // the newer log does not wait for an orphaned one that was already drained
 	case o.isReported(r, drain.DoubtRecreated):
 		return guarantees.TopicRecreated
 	case o.isInDoubt(r):
@@ -265,6 +268,34 @@ func (o *oracle) explain(faults []rig.Fault, upstream []fakekafka.Record) string
 	}
 	fmt.Fprintf(&text, "reported as possible duplicates: %+v\n", o.reported)
 	return text.String()
+}
+
+// A gateway has the records 1 and 2 in an orphaned log, and 3 in its current one. Record 1 may arrive late only if a
+// restore has lost it, the gateway has reported it, and the newer record is in the other log.
+func TestOracleAfterRestore(t *testing.T) {
+	const orphan = metadata.OrphanPrefix + "00000001." + stream
+	for name, c := range map[string]struct {
+		lost, reported, newer int64
+		want                  guarantees.Exception
+	}{
+		"lost and reported":      {1, 1, 3, guarantees.ResentOrder},
+		"another one is lost":    {2, 1, 3, ""},
+		"another is reported":    {1, 2, 3, ""},
+		"reordered within a log": {1, 1, 2, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			o := newOracle()
+			for seq, log := range map[int64]string{1: orphan, 2: orphan, 3: stream} {
+				o.inventory[record{"t", seq}] = []location{{disk: "a0", log: metadata.PartitionID{Stream: log}, offset: seq}}
+			}
+			o.orphaned = []string{orphan}
+			o.lostByRestore[record{"t", c.lost}] = struct{}{}
+			o.reported = []status.InDoubtRange{{Stream: orphan, First: c.reported, Last: c.reported, Doubt: drain.DoubtResent}}
+			if got := o.lateness(record{"t", 1}, record{"t", c.newer}); got != c.want {
+				t.Errorf("got the exception %q, want %q", got, c.want)
+			}
+		})
+	}
 }
 
 // The oracle accepts a fault only for the records that an exception has affected. In each case gateway b has

@@ -4,6 +4,7 @@ package operations
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -64,37 +65,51 @@ func backUp(_ context.Context, w *walk, _ []string) error {
 func restoreUpstream(ctx context.Context, w *walk, _ []string) error {
 	return w.trackDestroyed(ctx, guarantees.UpstreamLostRecords, func() error {
 		return w.whileUpstreamIsOff(func() error {
+			lost, err := w.atStoppedUpstream(ctx)
+			if err != nil {
+				return err
+			}
 			if err := os.RemoveAll(w.upstreamData()); err != nil {
 				return err
 			}
-			return copyDir(w.backup, w.upstreamData())
+			if err := copyDir(w.backup, w.upstreamData()); err != nil {
+				return err
+			}
+			restored, err := w.atStoppedUpstream(ctx)
+			maps.DeleteFunc(lost, func(r record, _ struct{}) bool { return restored.has(r) })
+			maps.Copy(w.lostByRestore, lost)
+			return err
 		})
 	})
 }
 
-// replaceUpstream replaces the upstream with an empty one. The old one's records do not count as lost.
-func replaceUpstream(ctx context.Context, w *walk, _ []string) error {
+// atStoppedUpstream returns the records of an upstream that is shut down. It cuts the uplink, so that no gateway adds
+// any while the upstream runs to be read.
+func (w *walk) atStoppedUpstream(ctx context.Context) (records, error) {
 	w.uplink.Cut()
-	if err := w.upstream.Process().Stop(syscall.SIGTERM); err != nil { // finishes requests in progress
-		return err
-	}
 	if err := w.upstream.Start(); err != nil {
-		return err
+		return nil, err
 	}
 	stored, err := w.atUpstream(ctx)
-	if err != nil {
-		return err
-	}
-	maps.Copy(w.atOldUpstreams, stored)
-	maps.Copy(w.atOldUpstreams, w.seenAtUpstream) // gateways do not resend records that the old upstream once had
-	clear(w.seenAtUpstream)
-	w.backup = ""
-	w.upstreams++
-	w.ledger.EachAcked(func(topic string, _ int64) { w.firstAtNewUpstream[topic] = 0 })
-	for topic := range w.firstAtNewUpstream {
-		w.firstAtNewUpstream[topic] = w.ledger.Next(topic)
-	}
+	return stored, errors.Join(err, w.upstream.Process().Stop(syscall.SIGTERM))
+}
+
+// replaceUpstream replaces the upstream with an empty one. The old one's records do not count as lost.
+func replaceUpstream(ctx context.Context, w *walk, _ []string) error {
 	return w.whileUpstreamIsOff(func() error {
+		stored, err := w.atStoppedUpstream(ctx)
+		if err != nil {
+			return err
+		}
+		maps.Copy(w.atOldUpstreams, stored)
+		maps.Copy(w.atOldUpstreams, w.seenAtUpstream) // gateways do not resend records that the old upstream once had
+		clear(w.seenAtUpstream)
+		w.backup = ""
+		w.upstreams++
+		w.ledger.EachAcked(func(topic string, _ int64) { w.firstAtNewUpstream[topic] = 0 })
+		for topic := range w.firstAtNewUpstream {
+			w.firstAtNewUpstream[topic] = w.ledger.Next(topic)
+		}
 		w.upstream = w.newUpstream()
 		return nil
 	})
