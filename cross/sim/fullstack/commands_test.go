@@ -488,6 +488,10 @@ func (s *site) commandReorderException(d *subscriber, i int, newer delivery) gua
 		// The newer message went to a second session, which the site has discarded. Nothing else records that
 		// delivery, so the first session delivers what it holds, commands as well as local messages.
 		return guarantees.SessionStale
+	case fromOlderSession && d.hasForked && m.from.Before(newer.subscribedBy):
+		// The same for a message between the CONNECT and the subscription. They are seconds apart if the sessions table
+		// has no leader.
+		return guarantees.SessionStale
 	case predatesSubscription && (m.local || x.lacksCommands): // a gateway that lags starts a new subscription too early in the log
 		return guarantees.CommandUnordered
 	case m.local && !s.traffic.sent[newer.n].local && s.anyDiskLostWrites(m.span): // the command's barrier is the end of that disk's log

@@ -2,6 +2,7 @@ package fullstack
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -36,6 +37,8 @@ type delivery struct {
 	at    time.Time
 	dup   bool // it was also sent on an earlier connection
 	acked bool // the device has started to send its PUBACK
+
+	subscribedBy time.Time // the arrival of the SUBACK, or of this message if it came first
 }
 
 // connection describes the circumstances in which a device connected.
@@ -233,12 +236,14 @@ func (s *site) recordPacket(d *subscriber, h packet.Header, body []byte, conn co
 	var suback packet.Suback
 	if h.Type == packet.TypeSuback && suback.Decode(packet.V5, body) == nil && suback.Reasons[0] == 1 {
 		d.subscribedAt = time.Now()
+		s.log.Info("client subscribed", "client", d.id)
 	}
 	var p packet.Publish
 	if h.Type != packet.TypePublish || p.Decode(packet.V5, h.Flags, body) != nil {
 		return 0
 	}
 	x := delivery{n: indexOf(p.Payload), at: time.Now(), connection: conn, dup: p.Dup, acked: acks}
+	x.subscribedBy = cmp.Or(d.subscribedAt, x.at)
 	for name, value := range p.Properties.UserProperties() {
 		if string(name) == record.HeaderCommand {
 			x.id = string(value)
