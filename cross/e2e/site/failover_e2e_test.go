@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/gossip/base/await"
 )
 
@@ -123,6 +124,14 @@ func (f *Fleet) awaitEachAcked(t testing.TB) {
 	}
 }
 
+// awaitPreferredLeaders waits until each partition is led by its preferred leader.
+func awaitPreferredLeaders(t testing.TB, s *Site) {
+	t.Helper()
+	poll(t, func() bool {
+		return !slices.ContainsFunc(allPartitions(t, s), func(p api.Partition) bool { return slices.Index(p.Replicas, p.Leader) != 0 })
+	}, "the preferred leaders")
+}
+
 // With min_insync 1, devices on the other gateways get acknowledgments before there is a new leader, because
 // their gateways park the records.
 func TestParkingAcksDuringFailover(t *testing.T) {
@@ -131,6 +140,7 @@ func TestParkingAcksDuringFailover(t *testing.T) {
 	s := startSiteWith(t, 3, &Site{toml: Stream(3, 1), siteTOML: longTimeouts, internalTOML: "probe_interval = '3s'\nprobe_timeout = '2s'\n"})
 	for _, fault := range []failure{killed, paused, cutOff} { // for these devices, unplugged is the same as cutOff
 		must(t, s.AwaitInSync(t.Context()))
+		awaitPreferredLeaders(t, s) // a leadership that moves back after the previous failure would look like an election
 		g := leader(t, s)
 		// Devices stay at their gateway: messages to another one could overtake parked ones.
 		f := s.StartFleet(t.Context(), 12, interval, devicesStay, s.Others(g)...)
