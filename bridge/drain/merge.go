@@ -140,6 +140,8 @@ type batchBoundaries []batchBoundary
 type batchBoundary struct {
 	end   int64 // offset after the batch's last record
 	merge rebatch.Merge
+	// hasTimes is rebatch.Options.OriginalTime. The header counts toward the limits in merge.
+	hasTimes bool
 }
 
 // containing returns the batch that contains offset. Offsets before the first batch count as part of it.
@@ -153,9 +155,9 @@ func (c batchBoundaries) containing(offset int64) (batchBoundary, bool) {
 }
 
 // add records a batch, unless its records have been sent before.
-func (c *batchBoundaries) add(end int64, m rebatch.Merge) {
-	if _, sent := c.containing(end - 1); !sent {
-		*c = append(*c, batchBoundary{end, m})
+func (c *batchBoundaries) add(b batchBoundary) {
+	if _, sent := c.containing(b.end - 1); !sent {
+		*c = append(*c, b)
 	}
 }
 

@@ -65,6 +65,21 @@ func TestResentBatchesKeepTheirBoundaries(t *testing.T) {
 	})
 }
 
+// A full batch is resent with the same records, even though the upstream now asks for a header that would not fit.
+func TestResentBatchesKeepTheirHeaders(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		sink := mergingSink(1 << 10)
+		b := startDrainWith(t, newFakeLog(t, 0, 500), nil, ProducerSession{}, Config{Sink: sink})
+		first := b.sink.take()
+		traits := sink.Traits()
+		traits.Times.Replaced = true
+		sink.setTraits(traits)
+		fail(first, errCut)
+		time.Sleep(time.Minute)
+		wantRanges(t, "after the failure", b.respondAll()[:1], Range{From: 0, To: first[0].next})
+	})
+}
+
 // segmentedLog returns at most three batches per read, as the journal does at the end of a segment.
 type segmentedLog struct{ *fakeLog }
 

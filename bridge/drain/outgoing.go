@@ -19,6 +19,7 @@ type outBatch struct {
 	stored     batch.Header  // header of the first stored batch it was built from
 	oldest     int64         // lowest MaxTimestamp of its stored batches, as sent
 	merge      rebatch.Merge // the limits it was built with
+	hasTimes   bool          // it was built with rebatch.Options.OriginalTime
 	full       bool          // it had no space for more records
 	used       int           // bytes of the chunk that no later batch needs
 	timeStats  rebatch.TimeStats
@@ -83,17 +84,18 @@ func (a *attempt) options() rebatch.Options {
 	o.Flow, o.Identified, o.Envelope = a.name, a.traits.Identified, a.d.cfg.Envelope
 	o.Codecs, o.Uncompressed = a.traits.Codecs, a.traits.Unbatched
 	o.StreamCodec = a.d.cfg.CodecFor(a.log.Partition().Stream)
-	o.OriginalTime, o.Times = a.traits.Times.Replaced, a.acceptedTimes()
+	o.Times = a.acceptedTimes()
 	return o
 }
 
 // bounds returns the options that determine where the next batch starts and ends. A batch never crosses the
 // end of the flow or either boundary of the suspect records, and a resent batch ends where it did before.
 func (a *attempt) bounds() rebatch.Options {
-	o := rebatch.Options{From: a.next, MaxBytes: minLimit(a.traits.MaxBytes, a.sizeLimit.size())}
+	o := rebatch.Options{From: a.next, MaxBytes: minLimit(a.traits.MaxBytes, a.sizeLimit.size()), OriginalTime: a.traits.Times.Replaced}
 	end := a.end
 	if sent, ok := a.unacked.containing(a.next); ok {
 		end, o.Merge = min(end, sent.end), sent.merge
+		o.OriginalTime = o.OriginalTime && sent.hasTimes // with an added header, fewer records would fit
 	} else {
 		o.Merge = a.merge(o.MaxBytes)
 	}
@@ -131,7 +133,7 @@ func (a *attempt) buildFromChunk(h *batch.Header) (bool, error) {
 	if err != nil {
 		return a.handleDamage(err)
 	}
-	a.ready = &outBatch{bytes: out.Bytes, header: out.Header, stored: *h, merge: o.Merge, full: full, used: out.Used,
+	a.ready = &outBatch{bytes: out.Bytes, header: out.Header, stored: *h, merge: o.Merge, hasTimes: o.OriginalTime, full: full, used: out.Used,
 		timeStats: out.TimeStats, stampedAt: o.Times.Now, builtAt: a.d.cfg.Now(), clockAhead: a.traits.ClockAhead, memory: c}
 	if out.Copied {
 		a.ready.memory = a.accountFor(out.Bytes)

@@ -852,7 +852,7 @@ func (a *attempt) send() {
 	f.memory.inFlight++
 	a.next = f.next()
 	a.sent = max(a.sent, a.next)
-	a.unacked.add(a.next, p.merge)
+	a.unacked.add(batchBoundary{a.next, p.merge, p.hasTimes})
 	a.onSent(p)
 	a.consume(p)
 	responses := a.responses

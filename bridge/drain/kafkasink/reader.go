@@ -67,7 +67,7 @@ func (p upstreamPartition) Offset(ctx context.Context, which drain.Bound) (int64
 }
 
 func (p upstreamPartition) OffsetForTime(ctx context.Context, timestamp int64) (int64, error) {
-	if p.sink.topics.replacesTimes(p.to.Topic) { // the broker's timestamps may be earlier than the gateway's
+	if p.sink.topics.mayReplaceTimes(p.to.Topic) { // the broker's timestamps may be earlier than the gateway's
 		return 0, drain.ErrUnavailable
 	}
 	offset, err := p.sink.client.OffsetForTime(ctx, p.leader, p.to.Topic, p.to.Partition, timestamp)

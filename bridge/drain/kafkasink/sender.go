@@ -137,13 +137,12 @@ func (s *sender) observeOffsets(base, end int64) {
 }
 
 // timestampOutcome interprets the log append time of a successful response. For a duplicate, Kafka returns the
-// batch's own timestamp there.
+// timestamp of the stored batch there. That is an earlier one if the drain has restamped the batch again.
 func (p *producerBatch) timestampOutcome(r kafka.ProduceResult) timestampOutcome {
-	isEcho := r.LogAppendTime == p.latest
 	switch {
-	case r.LogAppendTime == 0, isEcho && !p.current:
+	case r.LogAppendTime == 0, r.LogAppendTime == p.latest && !p.current:
 		return timestampsKept
-	case isEcho:
+	case r.LogAppendTime <= p.latest && p.current:
 		return timestampsUnclear
 	}
 	return timestampsReplaced

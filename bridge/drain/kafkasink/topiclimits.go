@@ -36,7 +36,7 @@ type topicLimits struct {
 	config   kafka.TopicConfig
 	reported bool      // config was reported by the brokers rather than assumed
 	hasBatch bool      // the topic has stored a batch, so config.LogAppendTime is known from the response
-	replaced bool      // the last response showed a replaced timestamp, even if the reported config disagrees
+	replaced bool      // a response since the config was reported shows that the topic replaces timestamps
 	due      time.Time // when to read the config again
 	read     time.Time // when the config was last read, zero if never
 
@@ -81,17 +81,25 @@ func (t *topics) replacesTimes(name string) bool {
 	return state.limits.reported && state.limits.config.LogAppendTime
 }
 
+// mayReplaceTimes is like replacesTimes, but also true if only a response has shown it so far.
+func (t *topics) mayReplaceTimes(name string) bool {
+	state := t.state(name)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return state.limits.reported && (state.limits.config.LogAppendTime || state.limits.replaced)
+}
+
 // timestampOutcome is what a Produce response shows about the timestamps of its batch.
 type timestampOutcome int
 
 const (
 	timestampsKept timestampOutcome = iota
 	timestampsReplaced
-	timestampsUnclear // the batch is either a duplicate, or arrived in the millisecond of its own timestamp
+	timestampsUnclear // either the batch is a duplicate, or the gateway's clock is slightly ahead
 )
 
-// setStored records that a topic has stored a batch. The outcome does not change a reported config, because the
-// response to a duplicate of a restamped batch also looks like timestampsReplaced.
+// setStored records that a topic has stored a batch. The outcome does not change a reported config, which is more
+// reliable, and on which the lease for old records depends.
 func (t *topics) setStored(name string, outcome timestampOutcome) {
 	state := t.state(name)
 	t.mu.Lock()
@@ -197,7 +205,7 @@ func (s *Sink) readConfigs(ctx context.Context, cluster *kafka.Cluster) {
 		limits := &s.topics.states[name].limits
 		limits.read, limits.due = now, now.Add(delay)
 		if config, ok := configs[name]; ok {
-			limits.config, limits.reported = config, true
+			limits.config, limits.reported, limits.replaced = config, true, false
 		}
 	}
 }

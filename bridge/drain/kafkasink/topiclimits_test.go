@@ -72,11 +72,15 @@ func TestDuplicateDoesNotShowReplacedTimes(t *testing.T) {
 	var topics topics
 	topics.init()
 	topics.state("any").limits = topicLimits{reported: true}
-	for _, current := range []bool{false, true} {
-		p := producerBatch{latest: 1000, current: current}
-		topics.setStored("any", p.timestampOutcome(kafka.ProduceResult{LogAppendTime: p.latest}))
+	const stored = 1000
+	for name, p := range map[string]*producerBatch{
+		"old":       {latest: stored},
+		"current":   {latest: stored, current: true},
+		"restamped": {latest: stored + 500, current: true},
+	} {
+		topics.setStored("any", p.timestampOutcome(kafka.ProduceResult{LogAppendTime: stored}))
 		if topics.traits("any", 9).Times.Replaced {
-			t.Errorf("Times.Replaced after a duplicate with current=%t: got true, want false", current)
+			t.Errorf("Times.Replaced after a duplicate of %s records: got true, want false", name)
 		}
 	}
 }
