@@ -488,9 +488,9 @@ func (s *site) commandReorderException(d *subscriber, i int, newer delivery) gua
 		// The newer message went to a second session, which the site has discarded. Nothing else records that
 		// delivery, so the first session delivers what it holds, commands as well as local messages.
 		return guarantees.SessionStale
-	case fromOlderSession && d.hasForked && m.from.Before(newer.subscribedBy):
-		// The same for a message between the CONNECT and the subscription. They are seconds apart if the sessions table
-		// has no leader.
+	case fromOlderSession && x.forks > newer.forks && m.from.Before(newer.subscribedBy):
+		// A later session at a stale gateway starts earlier in the log. It can therefore have a message from between
+		// the CONNECT and the SUBSCRIBE of the first session, which are seconds apart if the table has no leader.
 		return guarantees.SessionStale
 	case predatesSubscription && (m.local || x.lacksCommands): // a gateway that lags starts a new subscription too early in the log
 		return guarantees.CommandUnordered

@@ -2,7 +2,6 @@ package fullstack
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -25,7 +24,7 @@ type subscriber struct {
 	hasSession bool
 
 	subscribedAt time.Time // when its current session was saved with the subscription, or zero
-	hasForked    bool      // it connected to a gateway that lacked its subscription, so the site may have two versions of its session
+	forks        int       // how often it connected to a gateway that lacked its subscription, which may create a second version of its session
 	seen         []delivery
 }
 
@@ -37,15 +36,15 @@ type delivery struct {
 	at    time.Time
 	dup   bool // it was also sent on an earlier connection
 	acked bool // the device has started to send its PUBACK
-
-	subscribedBy time.Time // the arrival of the SUBACK, or of this message if it came first
 }
 
 // connection describes the circumstances in which a device connected.
 type connection struct {
 	connectedAt   time.Time
-	hasSubscribed bool // the device sent a SUBSCRIBE
-	lacksCommands bool // the gateway could not know the end offset of the commands stream
+	subscribedBy  time.Time // when its SUBSCRIBE reaches the gateway, if it sent one
+	forks         int       // subscriber.forks, including this connection
+	hasSubscribed bool      // the device sent a SUBSCRIBE
+	lacksCommands bool      // the gateway could not know the end offset of the commands stream
 }
 
 func (d *subscriber) topic() string { return d.id + "/set" }
@@ -151,9 +150,10 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 	}
 	conn := connection{connectedAt: time.Now(), lacksCommands: p.lacksCommands()}
 	if s.hasStaleSession(p, d) && s.accept(guarantees.SessionStale) {
-		d.hasForked = true
+		d.forks++
 		s.recordSession(d, false)
 	}
+	conn.forks = d.forks
 	c, present, err := s.connect(ctx, p, d.id, d.hasSession)
 	if c != nil {
 		defer c.Close()
@@ -162,6 +162,7 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 		return err
 	}
 	if conn.hasSubscribed = !s.recordSession(d, present); conn.hasSubscribed {
+		conn.subscribedBy = time.Now().Add(s.delay)
 		subscribe := packet.Subscribe{PacketID: 1}
 		subscribe.Add(d.filter, 1)
 		_, _ = c.Write(subscribe.AppendTo(nil, packet.V5)) // the next read returns the error
@@ -200,7 +201,7 @@ func (s *site) hasStaleSession(p *process, d *subscriber) bool {
 		return other == nil || bytes.Contains(other.sessions.Newest(d.id), []byte(d.filter))
 	}
 	subscribed := d.hasSession && !d.subscribedAt.IsZero()
-	explained := d.hasForked || slices.ContainsFunc(s.gateways, mayHaveIt)
+	explained := d.forks > 0 || slices.ContainsFunc(s.gateways, mayHaveIt)
 	return subscribed && !mayHaveIt(p.g) && explained
 }
 
@@ -243,7 +244,6 @@ func (s *site) recordPacket(d *subscriber, h packet.Header, body []byte, conn co
 		return 0
 	}
 	x := delivery{n: indexOf(p.Payload), at: time.Now(), connection: conn, dup: p.Dup, acked: acks}
-	x.subscribedBy = cmp.Or(d.subscribedAt, x.at)
 	for name, value := range p.Properties.UserProperties() {
 		if string(name) == record.HeaderCommand {
 			x.id = string(value)
