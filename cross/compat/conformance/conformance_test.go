@@ -119,6 +119,15 @@ func waitLonger(script string) string {
 	})
 }
 
+// readsConnack matches the line of the suite's clients that reads a CONNACK, and the one that sends the CONNECT.
+var readsConnack = regexp.MustCompile(`(connect\.pack\(\)\)\s+)(response = .*getPacket\(self\.sock\)\))`)
+
+// awaitConnack gives a CONNACK 5 s instead of 0.5 s. For a new persistent session it follows a flush, which takes
+// longer than that while other checks write disk images. MQTT sets no limit.
+func awaitConnack(client string) string {
+	return readsConnack.ReplaceAllString(client, "${1}self.sock.settimeout(5); $2; self.sock.settimeout(.5)")
+}
+
 // patch changes a file of a suite's copy. It fails the test if the change no longer applies.
 func patch(t *testing.T, file string, change func(string) string) {
 	t.Helper()
@@ -139,6 +148,9 @@ func TestPahoSuite(t *testing.T) {
 	rigtest.Must(t, os.CopyFS(dir, os.DirFS(from)))
 	for _, name := range []string{"client_test5.py", "mqtt/formats/MQTTV5/MQTTV5.py"} {
 		patch(t, filepath.Join(dir, name), notAuthorized.Replace)
+	}
+	for _, name := range []string{"mqtt/clients/V311/main.py", "mqtt/clients/V5/main.py"} {
+		patch(t, filepath.Join(dir, name), awaitConnack)
 	}
 	for script, tests := range map[string]int{"client_test.py": 10, "client_test5.py": 27} {
 		patch(t, filepath.Join(dir, script), waitLonger)
