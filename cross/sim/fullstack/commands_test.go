@@ -421,6 +421,10 @@ func (s *site) checkReceipts(n int, m *sentMessage) error {
 	case final.State == downlink.Expired && m.to.Before(m.expires.Add(-maxClockError)):
 		return fmt.Errorf("expired %s too early", m.expires.Sub(m.to))
 	case strings.Contains(final.Reason, "held it back") && m.from.After(s.traffic.firstReceiptAt) && !s.hasCounted(commandsRestored):
+		// The position is stored with the commands, so it is lost with any earlier one.
+		if s.onlyDiskLostWrites(metadata.PartitionID{Stream: metadata.CommandsStream}, span{to: m.to}) && s.accept(guarantees.OnlyDiskLied) {
+			return nil
+		}
 		return errors.New("held back, although both the site and the upstream have the position")
 	case hadSession && final.State == downlink.Rejected && strings.Contains(final.Reason, "persistent session"):
 		return fmt.Errorf("rejected for lack of a recipient, although the recipient has had a session since %s", m.recipient.subscribedAt)
