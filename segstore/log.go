@@ -63,7 +63,7 @@ type Log struct {
 	unclean    atomic.Bool // see Store.Unclean
 	replicated atomic.Bool
 	onUnsynced atomic.Pointer[func()]
-	beforeFree atomic.Pointer[func(start int64)]
+	beforeFree atomic.Pointer[func()]
 
 	// The state the log will have after the open commit. Guarded by lane.writeMu.
 	next          int64

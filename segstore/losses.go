@@ -357,7 +357,7 @@ func (s *Store) saveLosses() error {
 	if !s.lossesNew.Swap(false) {
 		return nil
 	}
-	err := s.state.sync(lossesKey)
+	err := s.state.Sync(lossesKey)
 	if err != nil {
 		s.lossesNew.Store(true)
 	}

@@ -33,10 +33,10 @@ func (l *Log) Replicate(onUnsynced func()) {
 	}
 }
 
-// BeforeFree registers fn to be called before retention advances the log's start offset to start. If fn puts
+// BeforeFree registers fn to be called before retention advances the log's start offset. If fn puts
 // the replica's checkpoint into State, the checkpoint is durable no later than the new start offset. fn must
 // not block.
-func (l *Log) BeforeFree(fn func(start int64)) { l.beforeFree.Store(&fn) }
+func (l *Log) BeforeFree(fn func()) { l.beforeFree.Store(&fn) }
 
 // SetHighWatermark is called when every in-sync replica has the records below offset. It never moves the high
 // watermark backward or beyond the log's end offset.

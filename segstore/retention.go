@@ -447,7 +447,7 @@ func (l *Log) dropBelow(start, age int64) (dropped int64) {
 		fn(l, start)
 	}
 	if fn := l.beforeFree.Load(); fn != nil {
-		(*fn)(start)
+		(*fn)()
 	}
 	return l.advanceStart(start, age)
 }

@@ -114,11 +114,14 @@ func (s *State) PutSync(key string, value []byte) error {
 	return s.save(&change{put: []stateEntry{e}})
 }
 
-// sync waits until the current value of key is durable.
-func (s *State) sync(key string) error {
+// Sync waits until the current value of key is durable. It fails like [State.PutSync].
+func (s *State) Sync(key string) error {
 	s.mu.Lock()
-	e := s.entries[key]
+	e, exists := s.entries[key]
 	s.mu.Unlock()
+	if !exists {
+		return nil
+	}
 	return s.save(&change{put: []stateEntry{e}})
 }
 

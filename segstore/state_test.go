@@ -268,7 +268,7 @@ func TestLogStartWaitsForCheckpoint(t *testing.T) {
 	}
 	s.pool.sleep = func(time.Duration) {}
 	s.pool.refill(t.Context(), s.spareSlots()) // without a spare slot, a commit gets extra pages for state entries
-	g.BeforeFree(func(int64) { s.State().Put(key, make([]byte, 2000)) })
+	g.BeforeFree(func() { s.State().Put(key, make([]byte, 2000)) })
 	g.Release(g.EndOffset())
 	s.retain()
 	for _, step := range []struct {

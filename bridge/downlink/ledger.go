@@ -191,15 +191,11 @@ func (l *ledger) run(ctx context.Context) error {
 	return nil
 }
 
-// open loads the table. It first waits until the table is committed, because a receipt must not report a
-// state that a truncation could still undo.
+// open loads the table. It first waits for the changes of earlier leaders.
 func (l *ledger) open(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, appendTimeout)
 	defer cancel()
 	if err := l.d.c.Table.AwaitEnd(ctx); err != nil {
-		return err
-	}
-	if err := l.await(ctx, l.d.c.Table.IsCommitted); err != nil {
 		return err
 	}
 	if l.checkpoint, err = l.d.checkpoint(); err != nil {

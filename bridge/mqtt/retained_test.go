@@ -22,7 +22,6 @@ type emptyTable struct{}
 func (emptyTable) Get(string) ([]byte, bool)              { return nil, false }
 func (emptyTable) Range(string) iter.Seq2[string, []byte] { return maps.All(map[string][]byte(nil)) }
 func (emptyTable) PutAll(context.Context, []table.Change) {}
-func (emptyTable) IsCommitted() bool                      { return true }
 
 func retain(p *packet.Publish) { p.Retain = true }
 

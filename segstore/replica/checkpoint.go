@@ -53,6 +53,31 @@ func StoredHighWatermark(s *segstore.Store, id metadata.PartitionID) int64 {
 	return c.HighWatermark
 }
 
+// RestoreHighWatermark hides the records of a log that this gateway did not know to be committed when it
+// stopped. Otherwise a log is readable up to its end until the site's metadata arrives. Call it before
+// [segstore.Store.Run].
+func (m *Manager) RestoreHighWatermark(id metadata.PartitionID) {
+	log := m.cfg.Store.Log(id)
+	if log == nil || m.cfg.Standalone {
+		return
+	}
+	log.Replicate(nil)
+	log.SetHighWatermark(StoredHighWatermark(m.cfg.Store, id))
+}
+
+// SyncHighWatermark waits until the high watermark of the local replica is durable, which costs a commit.
+// Errors come from [segstore.State.Sync].
+func (m *Manager) SyncHighWatermark(id metadata.PartitionID) error {
+	l := m.local(id)
+	if l == nil || m.cfg.Standalone {
+		return nil
+	}
+	l.mu.Lock()
+	l.save()
+	l.mu.Unlock()
+	return m.cfg.Store.State().Sync(checkpointKey(id))
+}
+
 // Unclean returns the partitions for which this gateway's disk has lost committed records, meaning that the
 // log is damaged or ends below the stored high watermark. See [MayHaveLostTail] for which of them the gateway must
 // report when it registers.

@@ -35,7 +35,6 @@ type localReplica struct {
 	releasedSent       map[metadata.NodeID]int64           // the released offset last sent to each follower
 	drainer            metadata.NodeID                     // from the site's metadata; see releasedSource
 	saved              time.Duration                       // when the checkpoint was last stored
-	savedHW            int64                               // high watermark in the last checkpoint stored by this process
 	unsaved            bool
 	broken             bool          // the partition has stopped and the error has been logged
 	closed             bool          // the log has been orphaned, so its checkpoint is no longer stored
@@ -81,7 +80,7 @@ func newLocalReplica(m *Manager, id metadata.PartitionID, log *segstore.Log) (*l
 	if err := l.replay(stored.producers); err != nil {
 		return nil, err
 	}
-	log.BeforeFree(l.saveBelow)
+	log.BeforeFree(l.saveBeforeFree)
 	log.SetHighWatermark(l.p.HighWatermark())
 	retry.Wake(m.busy)
 	l.mustRepair = repair.MayLackRecords(m.cfg.Store.State(), id)
@@ -333,16 +332,16 @@ func (l *localReplica) save() {
 	if l.closed {
 		return
 	}
-	l.saved, l.savedHW, l.unsaved = l.m.now(), l.p.HighWatermark(), false
-	checkpoint{HighWatermark: l.savedHW, producers: l.p.Producers().Encode()}.put(l.m.cfg.Store.State(), l.id)
+	l.saved, l.unsaved = l.m.now(), false
+	checkpoint{HighWatermark: l.p.HighWatermark(), producers: l.p.Producers().Encode()}.put(l.m.cfg.Store.State(), l.id)
 }
 
-// saveBelow stores the checkpoint unless the last one already covers the batches below start. Retention is
-// about to delete those batches, so after a restart their producers could not be recovered from the log.
-func (l *localReplica) saveBelow(start int64) {
+// saveBeforeFree brings the checkpoint up to date before retention deletes batches. After a restart, their
+// producers could not be recovered from the log, and a table needs the records that have superseded them.
+func (l *localReplica) saveBeforeFree() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.unsaved && l.savedHW < start {
+	if l.unsaved {
 		l.save()
 	}
 }

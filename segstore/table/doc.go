@@ -12,6 +12,13 @@
 // The value of a key is determined by its last record in the log. If a Put's context is canceled, its record
 // may still reach the leader and overwrite a newer value.
 //
+// # Restarts
+//
+// Get returns only committed values. After a restart, a table is read up to the high watermark in its
+// replica's checkpoint, and the rest follows once the site confirms it. A crash may lose the latest
+// checkpoints, so a gateway that restarts alone may have older values than before, unless the table is
+// Config.Monotonic.
+//
 // # Compaction
 //
 // A table holds at most [MaxBytes] of keys and values, beyond which Put fails. Each gateway enforces this

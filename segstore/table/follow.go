@@ -165,6 +165,7 @@ func (t *Table) follow() bool {
 			}
 			continue
 		}
+		t.syncHighWatermark()
 		if err := t.read(v, buf); err != nil {
 			t.c.Logger.Error("the log of a table can't be read", incident.TaskFailed.Attr(), "table", t.c.Name, "offset", v.next, "error", err)
 			return false
@@ -182,6 +183,17 @@ func (t *Table) follow() bool {
 		t.notifyChange()
 	}
 	return true
+}
+
+// syncHighWatermark implements Config.Monotonic. An error does not hold the new values back, because a
+// failing disk must not keep a removed user valid.
+func (t *Table) syncHighWatermark() {
+	if !t.c.Monotonic || t.c.Replicas == nil {
+		return
+	}
+	if err := t.c.Replicas.SyncHighWatermark(t.id); err != nil {
+		t.c.Logger.Warn("the high watermark of a table can't be stored", "table", t.c.Name, "error", err)
+	}
 }
 
 // notifyChange wakes the goroutines that are waiting for a change. t.mu must be held.

@@ -30,16 +30,19 @@ func (t *Table) WatchLead() (changed <-chan struct{}, end func()) {
 	return t.c.Replicas.Watch()
 }
 
-// AwaitEnd waits until Get reflects all records that are currently in the log. A new leader calls it because
-// its log has all acknowledged records, but it may not yet know that they are acknowledged. It returns the
-// context's error if ctx is canceled first.
+// AwaitEnd waits until each record that is currently in the log is reflected by Get, or has been truncated. A
+// new leader calls it because its log has all acknowledged records, but it may not yet know that they are
+// acknowledged. It returns the context's error if ctx is canceled first.
 func (t *Table) AwaitEnd(ctx context.Context) error {
 	log := t.c.Store.Log(t.id)
 	if log == nil {
 		return nil
 	}
 	end := log.EndOffset()
-	return t.await(ctx, func(v *values) bool { return v.log == log && v.next >= end })
+	return t.await(ctx, func(v *values) bool {
+		current := t.c.Store.Log(t.id) // a log that has diverged is replaced
+		return current != nil && v.log == current && v.next >= min(end, current.EndOffset())
+	})
 }
 
 // Write applies changes and waits until all are acknowledged. It fails unless this gateway leads the table in

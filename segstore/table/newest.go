@@ -84,22 +84,6 @@ func (u *unread) read() error {
 	return nil
 }
 
-// IsCommitted reports whether all values visible to Get are committed. After a restart, Get reflects every
-// record on this gateway's disk so that it works without the site, and a truncation may still remove the last
-// of them.
-func (t *Table) IsCommitted() bool {
-	t.mu.Lock()
-	log, truncations, next := t.values.log, t.values.truncations, t.values.next
-	t.mu.Unlock()
-	if log == nil || t.c.Replicas == nil || t.siteLacksStream() {
-		return true
-	}
-	if replica, _ := t.c.Replicas.Readable(t.id); replica != log { // only a replica knows the high watermark
-		return false
-	}
-	return next <= log.HighWatermark() && truncations == log.Truncations()
-}
-
 // AwaitInSync waits as long as the table has a leader that the local replica is not in sync with, or until
 // ctx is canceled.
 func (t *Table) AwaitInSync(ctx context.Context) {
@@ -132,9 +116,8 @@ func (t *Table) AwaitCaughtUp(ctx context.Context) error {
 	changed, unwatch := t.c.Replicas.Watch()
 	defer unwatch()
 	for {
-		if log, inSync := t.c.Replicas.Readable(t.id); inSync {
-			end := log.EndOffset()
-			return t.await(ctx, func(v *values) bool { return v.next >= end })
+		if _, inSync := t.c.Replicas.Readable(t.id); inSync {
+			return t.AwaitEnd(ctx)
 		}
 		if t.siteLacksStream() {
 			return nil

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"cistern/gossip/base/await"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 	"cistern/segstore/replica"
@@ -175,42 +176,73 @@ func TestNewest(t *testing.T) {
 	})
 }
 
-// A leader stops with a record that no follower has. After it restarts, Get returns that value until the log
-// is truncated.
+// A leader loses power with a record that no follower has. It never shows that value, not even alone.
 func TestUncommittedValueAfterRestart(t *testing.T) {
+	for _, monotonic := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			s := tabletest.New(t, 3, table.Config{Name: "test", Monotonic: monotonic})
+			defer s.Close()
+			await.NoError(t, put(t, s.Gateways[0].Table, "a", "committed"))
+			time.Sleep(time.Minute) // the next commit carries the checkpoint
+			leader := s.Gateways[s.Image().Partition(s.Partition()).Leader-1]
+			others := slices.DeleteFunc(slices.Clone(s.Gateways), func(g *tabletest.Gateway) bool { return g == leader })
+			s.Cut(leader)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			if err := leader.Table.Put(ctx, "a", []byte("uncommitted")); err == nil {
+				t.Fatal("a leader without followers has committed a value")
+			}
+			s.Crash(leader, 1)
+			s.Decide()
+			for _, g := range others {
+				s.Stop(g)
+			}
+			s.Start(leader)
+			if got := leader.Table.Newest("a"); string(got) != "uncommitted" {
+				t.Fatalf("on disk: got %q, want the uncommitted value", got)
+			}
+			expectValue(t, leader, "a", "committed")
+
+			ended := make(chan error)
+			go func() { ended <- leader.Table.AwaitEnd(await.Context(t)) }()
+			synctest.Wait()
+			for _, g := range others {
+				s.Start(g)
+			}
+			s.Decide()
+			await.NoError(t, <-ended) // by a truncation
+			expectValue(t, leader, "a", "committed")
+		})
+	}
+}
+
+// A monotonic table keeps a change that it has shown, although no later commit carried its checkpoint.
+func TestMonotonicAfterPowerCut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := tabletest.New(t, 3, table.Config{Name: "test"})
+		s := tabletest.New(t, 3, table.Config{Name: "test", Monotonic: true})
 		defer s.Close()
-		if err := put(t, s.Gateways[0].Table, "a", "committed"); err != nil {
-			t.Fatal(err)
+		for _, value := range []string{"valid", "removed"} {
+			await.NoError(t, put(t, s.Gateways[0].Table, "a", value))
+			time.Sleep(time.Minute)
 		}
-		leader := s.Gateways[s.Image().Partition(s.Partition()).Leader-1]
-		others := slices.DeleteFunc(slices.Clone(s.Gateways), func(g *tabletest.Gateway) bool { return g == leader })
-		s.Cut(leader)
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		if err := leader.Table.Put(ctx, "a", []byte("uncommitted")); err == nil {
-			t.Fatal("a leader without followers has committed a value")
+		for _, g := range s.Gateways {
+			s.Cut(g)
 		}
-		s.Stop(leader)
-		s.Decide()
-		for _, g := range others {
+		for _, g := range s.Gateways {
+			s.Crash(g, 1)
+		}
+		for _, g := range s.Gateways {
+			s.Start(g)
+			expectValue(t, g, "a", "removed")
 			s.Stop(g)
 		}
-		s.Start(leader)
-		expect := func(want string, wantCommitted bool) {
-			t.Helper()
-			synctest.Wait()
-			if got, _ := leader.Table.Get("a"); string(got) != want || leader.Table.IsCommitted() != wantCommitted {
-				t.Errorf("got %q and IsCommitted %t, want %q and %t", got, leader.Table.IsCommitted(), want, wantCommitted)
-			}
-		}
-		expect("uncommitted", false)
-		for _, g := range others {
-			s.Start(g)
-		}
-		s.Decide()
-		time.Sleep(time.Second) // less than the table's own interval
-		expect("committed", true)
 	})
+}
+
+func expectValue(t *testing.T, g *tabletest.Gateway, key, want string) {
+	t.Helper()
+	synctest.Wait()
+	if got, _ := g.Table.Get(key); string(got) != want {
+		t.Errorf("%s: got %q, want %q", g.Name, got, want)
+	}
 }

@@ -64,6 +64,10 @@ type Config struct {
 
 	MaxValueBytes int // 0 means the package constant MaxValueBytes
 
+	// Monotonic keeps the table from going back to older values after a crash, at the cost of a second commit
+	// for each change. See Restarts in the package documentation.
+	Monotonic bool
+
 	// CreateStream creates the table's stream before the first value is stored, and does nothing if the stream
 	// already exists. It may be nil if the stream is created elsewhere.
 	CreateStream func(ctx context.Context, c metadata.StreamConfig) error
@@ -108,13 +112,16 @@ type Table struct {
 	lastRequestAt time.Time
 }
 
-// New returns a table loaded with the values on this gateway's disk.
+// New returns a table loaded with the values that this gateway knows to be committed.
 func New(c Config) *Table {
 	c.MaxBytes = cmp.Or(c.MaxBytes, MaxBytes)
 	c.MaxValueBytes = cmp.Or(c.MaxValueBytes, MaxValueBytes)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	t := &Table{c: c, id: metadata.PartitionID{Stream: metadata.TablePrefix + c.Name}, values: &values{}, changed: make(chan struct{}),
 		watchers: map[*watcher]struct{}{}, creating: make(chan struct{}, 1), created: make(chan struct{}, 1), storeBytes: c.Store.Stats().MaxBytes}
+	if c.Replicas != nil {
+		c.Replicas.RestoreHighWatermark(t.id)
+	}
 	if t.follow() {
 		t.releaseUnneeded()
 	}

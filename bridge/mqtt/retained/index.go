@@ -49,7 +49,6 @@ type Table interface {
 	Get(key string) (value []byte, ok bool)
 	Range(prefix string) iter.Seq2[string, []byte]
 	PutAll(ctx context.Context, changes []table.Change)
-	IsCommitted() bool
 }
 
 // Config configures an Index.
@@ -150,9 +149,6 @@ func (i *Index) position(p metadata.PartitionID) (offset int64, known bool) {
 // committedPosition returns the offset below which a partition's messages are committed to the table, or -1
 // if that is not known.
 func (i *Index) committedPosition(p metadata.PartitionID) int64 {
-	if !i.c.Table.IsCommitted() {
-		return -1
-	}
 	if offset, known := i.position(p); known {
 		return offset
 	}

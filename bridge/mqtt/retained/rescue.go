@@ -51,7 +51,7 @@ func (i *Index) Rescue(log *segstore.Log, start int64) {
 	if metadata.IsReserved(p.Stream) {
 		return
 	}
-	first := max(i.safelyCoveredOffset(log), log.StartOffset())
+	first := max(i.From(p), log.StartOffset())
 	if first >= start {
 		return
 	}
@@ -81,16 +81,6 @@ func (i *Index) Rescue(log *segstore.Log, start int64) {
 	}
 	i.rescued.setRange(r)
 	i.saveRescued()
-}
-
-// safelyCoveredOffset returns the offset below which a log needs no rescue. Just after startup, the table's last
-// update may not be committed. That update concerns only the newest records, so there is no need to read the
-// days' worth of records that may have expired in the meantime.
-func (i *Index) safelyCoveredOffset(log *segstore.Log) int64 {
-	if i.c.Table.IsCommitted() {
-		return i.From(log.Partition())
-	}
-	return min(i.From(log.Partition()), log.TailOffset(MaxTableBytes))
 }
 
 // cleanUpRescued removes the messages that the table covers from memory and from the files.

@@ -340,32 +340,3 @@ func TestLostRescueIsReported(t *testing.T) {
 		})
 	}
 }
-
-// After a restart, a gateway's table contains an update that was never committed. The gateway trusts neither
-// its messages nor its position.
-func TestUncommittedUpdate(t *testing.T) {
-	inSmallSite(t, func(t *testing.T, s *site) {
-		a, b := s.start("a"), s.start("b")
-		defer b.stop()
-		s.publish(0, "valve", "open")
-		time.Sleep(2 * updateInterval)
-		committed := s.snapshot()
-		s.publish(0, "valve", "closed")
-		time.Sleep(2 * updateInterval)
-		a.stop()
-		b.table.show(s.snapshot(), false)
-		s.mu.Lock()
-		s.values = committed
-		s.mu.Unlock()
-
-		s.lead("b")
-		s.publish(0, "lamp", "on")
-		s.displaceAll()
-		time.Sleep(2 * updateInterval)
-		b.table.show(nil, true)
-		time.Sleep(time.Minute)
-		reader := s.start("c")
-		defer reader.stop()
-		reader.expect(t, map[string]string{"valve": "closed", "lamp": "on"})
-	})
-}

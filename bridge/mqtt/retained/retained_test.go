@@ -540,7 +540,7 @@ func TestNewLeaderWithOlderTable(t *testing.T) {
 		defer b.stop()
 		s.publish(0, "valve", "open")
 		time.Sleep(2 * updateInterval)
-		b.table.show(s.snapshot(), true)
+		b.table.show(s.snapshot())
 		s.publish(0, "valve", "closed")
 		time.Sleep(2 * updateInterval)
 		s.publish(0, "valve", "open")

@@ -219,9 +219,8 @@ type fakeTable struct {
 	disconnected bool           // the gateway is disconnected
 	parked       []table.Change // its changes since then
 
-	view        map[string][]byte // if not nil, Get reads from this instead of the table until the next write
-	uncommitted bool
-	failures    int // number of upcoming writes that fail
+	view     map[string][]byte // if not nil, Get reads from this instead of the table until the next write
+	failures int               // number of upcoming writes that fail
 
 	afterRange func(prefix string) // called after Range has read the table
 }
@@ -238,17 +237,11 @@ func (f *fakeTable) Get(key string) ([]byte, bool) {
 	return v, ok
 }
 
-func (f *fakeTable) IsCommitted() bool {
+// show makes Get return values from view instead of the table.
+func (f *fakeTable) show(view map[string][]byte) {
 	f.s.mu.Lock()
 	defer f.s.mu.Unlock()
-	return !f.uncommitted
-}
-
-// show makes Get return values from view instead of the table. Pass nil to undo it.
-func (f *fakeTable) show(view map[string][]byte, committed bool) {
-	f.s.mu.Lock()
-	defer f.s.mu.Unlock()
-	f.view, f.uncommitted = view, !committed
+	f.view = view
 }
 
 // snapshot returns a copy of the table.

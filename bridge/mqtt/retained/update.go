@@ -78,7 +78,7 @@ func (i *Index) Run(ctx context.Context) error {
 		}
 		now := i.positions()
 		isPruneDue := !bytes.Equal(now, positions) || time.Since(pruned) >= pruneInterval
-		if isPruneDue && i.c.Table.IsCommitted() {
+		if isPruneDue {
 			positions, pruned = now, time.Now()
 			i.prune()
 		}
@@ -147,7 +147,7 @@ func (i *Index) updateIfDue(ctx context.Context, log *segstore.Log) {
 
 func (i *Index) isDue(log *segstore.Log, g *progress) bool {
 	now := time.Now()
-	if now.Before(g.retryAt) || !i.c.Table.IsCommitted() { // an update would omit messages that a truncation later removes
+	if now.Before(g.retryAt) {
 		return false
 	}
 	position, known := i.position(log.Partition())

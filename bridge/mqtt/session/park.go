@@ -59,7 +59,6 @@ func (d *Durable) park(ctx context.Context) {
 // takeUnparked returns the pending changes to Config.Parked. The clients' entries come first, with the
 // sequence numbers of their changes, followed by deletions of the entries that have reached the site's table.
 func (d *Durable) takeUnparked(mayPark bool) (clients []*client, numbers []int, changes []table.Change) {
-	committed := d.c.Table.IsCommitted()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if mayPark && !d.stalledAt.IsZero() {
@@ -71,7 +70,7 @@ func (d *Durable) takeUnparked(mayPark bool) (clients []*client, numbers []int, 
 		}
 	}
 	for id := range d.c.Parked.Range("") {
-		isObsolete := committed // the entry has been superseded in the table
+		isObsolete := true // the entry has been superseded in the table
 		if cl := d.clients[id]; cl != nil {
 			isObsolete = cl.written == cl.changes || cl.written >= cl.parked && d.stalledAt.IsZero()
 		}
@@ -94,16 +93,13 @@ func (d *Durable) hasSession(cl *client) bool {
 
 // loadParked restores the entries that an earlier process parked.
 func (d *Durable) loadParked() {
-	committed := d.c.Table.IsCommitted()
 	for id, value := range d.c.Parked.Range("") {
 		e, ok := decodeEntry(value)
 		if !ok { // the session has ended
 			e = &entry{}
 			e.version, _, _ = splitVersion(value)
 		}
-		// A previous leader also has the entry in its replica of the table, but that replica may be truncated
-		// when the site is reachable again.
-		if stored, ok := d.stored(id); ok && !stored.isOlder(e.version) && committed {
+		if stored, ok := d.stored(id); ok && !stored.isOlder(e.version) {
 			continue
 		}
 		d.clock.observe(max(e.opened, e.EndedAt))

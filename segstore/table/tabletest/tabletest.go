@@ -44,7 +44,7 @@ type Gateway struct {
 	cut  bool   // the gateway can't reach the others
 }
 
-// New returns a site with running gateways. c must set the table's Name and may set MaxBytes and Choose.
+// New returns a site with running gateways. c must set the table's Name and may set MaxBytes, Monotonic and Choose.
 func New(t testing.TB, gateways int, c table.Config) *Site {
 	s := &Site{t: t, config: c, image: metadata.NewImage()}
 	for i := range gateways {
