@@ -22,12 +22,12 @@ func (d *decider) replicas() {
 		if p.Leader == metadata.NoNode {
 			return // new replicas would have nobody to fetch from
 		}
-		pl := streams
-		if metadata.IsTable(id.Stream) {
-			pl = tables
+		pl, moves := streams, budget-repaired
+		if metadata.IsTable(id.Stream) { // a new gateway admits no clients without them, so they don't wait for a backlog
+			pl, moves = tables, metadata.MaxMembers
 		}
 		current := finalReplicas(p)
-		next := d.wantedReplicas(pl, id, p, current, budget-repaired)
+		next := d.wantedReplicas(pl, id, p, current, moves)
 		if !slices.Equal(next, current) && d.reassign(id, p, next) {
 			repaired += len(without(next, p.Replicas...))
 		}

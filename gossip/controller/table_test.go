@@ -46,3 +46,20 @@ func TestTableOfEvacuatedGateway(t *testing.T) {
 		t.Errorf("got %+v, want 2 replicas", p)
 	}
 }
+
+// A new gateway admits no clients without the tables, so they don't wait for backlogs to be copied.
+func TestTableDoesNotWaitForOtherMoves(t *testing.T) {
+	s := newSite(t, "a")
+	name := metadata.TablePrefix + "users"
+	s.stream(name, 1, 0, 0)
+	s.stream("s", 24, 0, 0)
+	for _, gateway := range []string{"b", "c"} {
+		node := s.start(gateway).Node
+		for _, c := range Decide(time.UnixMilli(1), s.img, s.alive(time.Second), DefaultPolicy()) {
+			s.do(c)
+		}
+		if p := s.img.Partition(part(name, 0)); !p.IsReplica(node) {
+			t.Errorf("got %+v, want a replica on %s", p, gateway)
+		}
+	}
+}
