@@ -92,6 +92,8 @@ type Agent struct {
 	readers  []*reader                     // one per external broker
 	bridge   atomic.Pointer[source.Source] // reads a bridge's inbound topics; nil if there are none
 	mqtt     mqttServer
+
+	refusesClients atomic.Bool // this process opens no listeners; see awaitAdmission
 }
 
 // New returns an agent. Nothing is opened until it runs.

@@ -25,7 +25,7 @@ func (a *Agent) openUsers() (err error) {
 		return err
 	}
 	a.userStore, err = users.OpenStore(users.Config{
-		Data: a.config.Gateway.Data, PasswordFile: m.PasswordFile, Site: a.config.Gateway.Site, Operators: a.config.Site.OperatorKeys(),
+		Journal: a.store, Data: a.config.Gateway.Data, PasswordFile: m.PasswordFile, Site: a.config.Gateway.Site, Operators: a.config.Site.OperatorKeys(),
 		SiteID: a.site.ID, CheckMajority: a.site.CheckMajority, OnImport: a.auditImport, Logger: a.log,
 	}, a.openTable)
 	if err != nil {
@@ -33,13 +33,12 @@ func (a *Agent) openUsers() (err error) {
 	}
 	a.users = users.NewVerifier(a.userStore)
 	a.users.OnBusy(process.ShareCPU)
-	a.users.SaltKey, a.users.CaughtUp = a.site.SaltKey, a.caughtUp
+	a.users.SaltKey = a.site.SaltKey
 	return nil
 }
 
 // verifierIfUsers implements mqtt.Config.LateAuth.
 func (a *Agent) verifierIfUsers() auth.Authenticator {
-	<-a.caughtUp // the site's first user may have been added while this gateway was down
 	if a.userStore.IsEmpty() {
 		return nil
 	}
@@ -84,7 +83,7 @@ func (a *Agent) webAccess() admin.WebAccess {
 	// A lower limit than MQTT's would not protect these passwords any better, and on a loopback address one
 	// script with an old password would lock out everyone.
 	logins := basicauth.NewUsers(a.users, cmp.Or(m.FailureRate, mqtt.DefaultFailureRate), cmp.Or(m.FailureBurst, mqtt.DefaultFailureBurst))
-	w := admin.WebAccess{Users: logins, LoginRequired: a.config.NeedsAuthentication()}
+	w := admin.WebAccess{Admits: a.admitsClients, Users: logins, LoginRequired: a.config.NeedsAuthentication()}
 	var paths []string
 	paths, w.NeedsAllACLs = m.WebUIACLs()
 	for _, path := range paths {

@@ -70,7 +70,7 @@ func (a *Agent) startGroups(parts *supervisor) {
 
 // serveKafka starts serving Kafka clients if a listener is configured.
 func (a *Agent) serveKafka(parts *supervisor) error {
-	if a.config.Kafka.Address == "" {
+	if a.config.Kafka.Address == "" || a.refusesClients.Load() {
 		return nil
 	}
 	if err := a.kafka.Listen(); err != nil {

@@ -62,6 +62,9 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 			c.ListenerAccess[l.ACLFile] = a.acls[l.ACLFile]
 		}
 	}
+	if a.refusesClients.Load() {
+		c.Listeners = nil
+	}
 	var open []string
 	for _, l := range m.Listeners {
 		if isOpen(l.Anonymous, l.Loopback(), &l.Server) {

@@ -4,27 +4,22 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"time"
 
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 
-// catchUpTimeout is how long subscriptions wait for the site after startup. After that, an isolated gateway
-// serves the retained messages that it has.
-const catchUpTimeout = 5 * time.Second
-
-// runRetained closes caughtUp once users and retained messages are up to date, then runs the retained message
+// runRetained closes caughtUp once the retained messages are up to date, then runs the retained message
 // index. With a stale table, the index would treat records that retention has since deleted as lost.
 func (a *Agent) runRetained(ctx context.Context) error {
 	if a.hasPeers() {
 		catchUp, cancel := context.WithTimeout(ctx, catchUpTimeout)
 		_ = a.tables.lastValues.AwaitCaughtUp(catchUp)
-		_ = a.userStore.AwaitCaughtUp(catchUp)
 		cancel()
 	}
 	close(a.caughtUp)
+	_ = a.tables.lastValues.AwaitEnd(ctx) // if ctx is canceled, Run only cleans up
 	return a.retained.Run(ctx)
 }
 

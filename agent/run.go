@@ -156,7 +156,7 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 		// Finding that owner is slow, so it waits until devices are served.
 		defer func() { a.health.Set(api.WebUIUnavailable, "%s", listen.Cause(err)) }()
 	}
-	if err := a.awaitSite(ctx, parts); err != nil {
+	if err := parts.await(ctx, a.awaitAdmission); err != nil {
 		return err
 	}
 	a.upstream.Orphans.AwaitAdoption(ctx)
@@ -187,23 +187,6 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	parts.start(part.MQTT, a.site.WhileMember(server.Run))
 	parts.start(part.ExternalBrokers, a.site.WhileMember(a.readBrokers))
 	return nil
-}
-
-// awaitSite waits until the site has the streams that devices publish to. It returns an error if a part
-// fails.
-func (a *Agent) awaitSite(ctx context.Context, parts *supervisor) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	ended := make(chan error, 1)
-	go func() { ended <- a.site.Await(ctx) }()
-	select {
-	case err := <-ended:
-		return err
-	case failure := <-parts.failed:
-		cancel(failure)
-		<-ended
-		return failure
-	}
 }
 
 const watchInterval = 5 * time.Second

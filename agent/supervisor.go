@@ -55,6 +55,22 @@ func (s *supervisor) start(id part.ID, run func(context.Context) error) {
 	}()
 }
 
+// await returns the result of wait. If a part fails first, it cancels wait and returns that part's error.
+func (s *supervisor) await(ctx context.Context, wait func(context.Context) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	ended := make(chan error, 1)
+	go func() { ended <- wait(ctx) }()
+	select {
+	case err := <-ended:
+		return err
+	case failure := <-s.failed:
+		cancel(failure)
+		<-ended
+		return failure
+	}
+}
+
 // cancelEarly cancels the parts that bring in new work, without waiting for them.
 func (s *supervisor) cancelEarly() {
 	for _, p := range s.parts {

@@ -119,7 +119,7 @@ func TestWebUIACLOfListeners(t *testing.T) {
 			a := newAgent(t, "")
 			a.config.MQTT.PasswordFile, a.config.MQTT.ACLFile, a.config.MQTT.Listeners = passwords.path, test.acl, test.listeners
 			a.openFor(t)
-			close(a.caughtUp)
+			a.status.Web.Admits = nil // the listeners of this test can't be opened
 			await.NoError(t, a.status.Listen())
 			ctx, stop := context.WithCancel(t.Context())
 			stopped := make(chan error)

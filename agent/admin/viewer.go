@@ -13,6 +13,9 @@ import (
 // WebAccess decides what the users of the web UI may see and do. It mirrors MQTT's rules, because the web UI
 // is on by default, and any process on the host can reach it. The zero value allows everything.
 type WebAccess struct {
+	// Admits reports whether the gateway admits clients. If not, its users and ACLs may be missing or
+	// outdated, so only the health is visible. It may be nil.
+	Admits func() bool
 	// Users can log in on a loopback address without HTTPS. With HTTPS, Server.Auth has the users. It may be
 	// nil.
 	Users *basicauth.Users
@@ -72,7 +75,10 @@ func hidesDevices(r *http.Request) bool {
 	return v != nil && !v.maySeeDevices()
 }
 
-var errNotOnNetwork = errors.New("this address does not serve messages or devices")
+var (
+	errNotOnNetwork = errors.New("this address does not serve messages or devices")
+	errNotAdmitting = errors.New("this gateway admits no clients until it runs the site config: see `cistern status`")
+)
 
 // identify adds the viewer to the context of each request. It rejects none, because the health of the site is
 // visible without a login.
@@ -83,6 +89,8 @@ func (s *Server) identify(clients audience, h http.Handler) http.Handler {
 		switch {
 		case clients == anyNetwork:
 			v.rejection = errNotOnNetwork
+		case s.Web.Admits != nil && !s.Web.Admits():
+			v.rejection = errNotAdmitting
 		case clients == authenticated:
 			v.user, _, _ = r.BasicAuth() // Server.Auth has checked them
 		case hasCredentials && s.Web.Users != nil:

@@ -76,6 +76,8 @@ var (
 		"Rename one of them and restart it: `sudo hostnamectl set-hostname gateway-2`, then `sudo systemctl restart --no-block cistern`. Or set name in [gateway] of its gateway.toml.")
 	GatewayRemoved = define("GATEWAY_REMOVED", Failing, "a gateway was removed from the site",
 		"Turn it off, or have it rejoin with its records: stop it, run `cistern site remove` on it, and start it. Until then, its devices must use another gateway.")
+	SiteConfigRejected = define("SITE_CONFIG_REJECTED", Failing, "a gateway can't use the site config, and admits no clients",
+		"Fix the reported cause in the site config, or in this gateway's local config or environment and restart it. Until then it keeps replicating, but devices must use another gateway.")
 	CertificateUnusable = define(problem.CertificateUnusable, Failing, "the certificate for devices can't be used",
 		"Put a valid certificate and its key in the files that cert_file and key_file point to. The gateway picks them up immediately.")
 	AssertionFailed = define("ASSERTION_FAILED", Warn, "Cistern detected an internal error",
@@ -158,8 +160,6 @@ var (
 		"Restore an uplink: the replica resumes once the drain has passed these offsets. Skipping them also skips all earlier records: `cistern drain skip STREAM/PARTITION --to OFFSET`.")
 	ConfigMismatch = define("CONFIG_MISMATCH", Warn, "a gateway's streams differ from the site's",
 		"Until they agree, it deletes records only if both allow it. Fix the gateway's local config and restart it, or change the site config: `cistern config set stream.NAME.OPTION=VALUE`.")
-	SiteConfigRejected = define("SITE_CONFIG_REJECTED", Warn, "a gateway can't use the site config",
-		"Fix the cause with `cistern config set`, or in this gateway's local config or environment and restart it. Until then, it runs with its previous config and ACL.")
 	SiteConfigInherited = define("SITE_CONFIG_INHERITED", Warn, "a gateway has a site config that the others lack",
 		"It predates this gateway's site. Run `cistern config edit` on this gateway and save, which applies the result to all gateways.")
 	OptionsIgnored = define("OPTIONS_IGNORED", Warn, "the site config has options that this version does not know",
@@ -301,7 +301,7 @@ var (
 	// RiskCodes mean that acknowledged messages may be lost.
 	RiskCodes = []Code{RecordsDiscarded, RepairPending, AssertionFailed, DataInMemory, DataInContainer, DiskUnreadable, JournalIncomplete}
 	// RejectionCodes mean that a gateway does not acknowledge messages.
-	RejectionCodes = []Code{PartitionOpenFailed, StoreFailed, DiskFull, MessagesUnacked, SiteForming, GatewayRemoved, CertificateUnusable}
+	RejectionCodes = []Code{PartitionOpenFailed, StoreFailed, DiskFull, MessagesUnacked, SiteForming, GatewayRemoved, SiteConfigRejected, CertificateUnusable}
 	// UnavailableCodes mean that acknowledged messages may exist only on gateways that are offline.
 	UnavailableCodes = []Code{SiteNoQuorum, PartitionLeaderless, ReplicaMissingRecords}
 	// IntakeCodes mean that some devices can't publish or receive messages.

@@ -91,7 +91,7 @@ func newRun() *cobra.Command {
 		}
 		if dir != nil && err != nil {
 			return usageError("correct the local config or the environment. As a last resort, remove "+dir.Pattern()+
-				": the gateway then runs without the site config and its ACL, until another gateway sends it", "%w", err)
+				": the gateway then starts, but admits no clients until it can use the site config", "%w", err)
 		}
 		if err != nil {
 			return explainStart(err, gateway)

@@ -6,17 +6,18 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/config/configdata"
 	"cistern/bridge/auth/userlist"
 	"cistern/gossip/base/human"
 )
 
-const userSignHelp = `Sign signs the users of a site with your operator key. Run it when the site gets
-its first operators, and before you remove another operator key.
+const userSignHelp = `Sign signs the users and the site config with your operator key. Run it when the
+site gets its first operators, and before you remove another operator key.
 
     $ cistern user sign
 
-It lists the users without your signature, and asks before it signs them (--yes
-skips this). The gateway sends these users with their passwords, and a stolen
+It shows everything that lacks your signature, and asks before it signs (--yes
+skips this). The gateway sends the users with their passwords, and a stolen
 one may have added its own. So run this on a gateway that you trust.
 
 It leaves out the users that follow the gateway's password_file, because changes
@@ -31,7 +32,7 @@ func newUserSign() *cobra.Command {
 	var flags userFlags
 	c := &cobra.Command{
 		Use:   "sign [NAME...]",
-		Short: "sign the users of a site",
+		Short: "sign the users and the site config",
 		Long:  userSignHelp,
 		RunE: func(c *cobra.Command, names []string) error {
 			store, err := flags.open(c.Context(), true)
@@ -45,11 +46,31 @@ func newUserSign() *cobra.Command {
 			if len(ignored) > 0 {
 				fmt.Fprintf(c.OutOrStdout(), "not signed, since they can't log in now: %s\n", human.Printable(strings.Join(ignored, ", ")))
 			}
-			return printf(c, "%s signed\n", human.Plural(signed, "user"))
+			if err := printf(c, "%s signed\n", human.Plural(signed, "user")); err != nil || len(names) > 0 {
+				return err
+			}
+			return signSiteConfig(c, &flags.gatewayFlags)
 		},
 	}
 	flags.addClientFlags(c)
 	return withYes(c)
+}
+
+// signSiteConfig rolls the site config out again if it lacks the operator's signature. No option changes, so it
+// skips the health check.
+func signSiteConfig(c *cobra.Command, gateway *gatewayFlags) error {
+	flags := rolloutFlags{gatewayFlags: *gateway, timeout: configdata.DefaultTimeout, force: true}
+	change, err := flags.begin(c)
+	if err != nil || !change.LacksSignature() {
+		return err
+	}
+	if err := change.Prepare(c.Context()); err != nil {
+		return explainChange(change, err)
+	}
+	if err := rollOutChange(c, change); err != nil {
+		return err
+	}
+	return printf(c, "site config signed\n")
 }
 
 // confirmUsers shows users and asks whether to sign them. A stolen gateway may have added its own.

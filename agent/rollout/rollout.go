@@ -38,6 +38,7 @@ type Site interface {
 	ID() string
 	Alive() []string
 	Agreed() *metadata.Image
+	Image() *metadata.Image
 	Registration() (metadata.NodeID, uint64)
 	CheckMajority() error
 	CheckStream(metadata.StreamConfig) error
@@ -52,7 +53,6 @@ type state struct {
 	node        metadata.NodeID
 	incarnation uint64 // from the site; 0 before the gateway is registered
 	active      []api.ActiveWarning
-	mayBeBehind bool // replicas need not be in sync
 }
 
 // fatalWarnings are the warnings that fail a rollout. A full disk does not, since the upgrade may be the fix
@@ -92,7 +92,7 @@ func (s *state) missingSiteConditions() []string {
 	case m.Fenced:
 		return []string{"the site has fenced it"}
 	}
-	if behind := s.behind(); len(behind) > 0 && !s.mayBeBehind {
+	if behind := s.behind(); len(behind) > 0 {
 		return []string{"not in sync yet: " + abbreviate(behind)}
 	}
 	return nil

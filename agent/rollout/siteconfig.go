@@ -64,6 +64,7 @@ type SiteConfig struct {
 	committedAt time.Time                            // when altered was set
 	altering    atomic.Bool                          // whether altered is non-empty
 	outcomes    atomic.Pointer[[]configdata.Outcome] // see recordOutcomes
+	admits      atomic.Pointer[bool]                 // the result of DecideAdmission; nil before that
 
 	proposeMu sync.Mutex // serializes admin requests
 
@@ -75,22 +76,26 @@ type SiteConfig struct {
 // OpenSiteConfig opens the site config table by calling open.
 func OpenSiteConfig(g Gateway, dir *siteconfig.Dir, open func(table.Config) *table.Table) *SiteConfig {
 	s := &SiteConfig{gateway: g, dir: dir, operators: g.Config.Site.OperatorKeys(), started: time.Now(), settle: settleTime}
-	s.table = open(table.Config{Name: "settings", Choose: s.choose})
+	s.table = open(table.Config{Name: "settings", Monotonic: true, Choose: s.choose})
 	return s
 }
 
-// choose implements table.Config.Choose. A document is only replaced by a newer one from an operator.
+// choose implements table.Config.Choose. An operator's document is only replaced by a newer one from an
+// operator. Any other document is never run, but shows that the site has a config: see checkAdmission.
 func (s *SiteConfig) choose(key string, old, new []byte) table.Choice {
 	if key != keyCommitted && key != keyProposed || bytes.Equal(old, new) {
 		return table.Replace
 	}
 	next, err := configdata.Unpack(new)
-	if err != nil || s.verify(next) != nil {
+	if err != nil {
 		return table.Keep
 	}
 	last, err := configdata.Unpack(old)
 	if err != nil || s.verify(last) != nil {
 		return table.Replace
+	}
+	if s.verify(next) != nil {
+		return table.Keep
 	}
 	if next.IsNewer(last) && (key == keyProposed || next.Continues(last)) {
 		return table.Replace
@@ -120,8 +125,23 @@ func (s *SiteConfig) site() (site *configdata.Site, ok bool) {
 		}
 		slices.Sort(site.Alive)
 	}
-	site.Committed, site.Proposed = s.document(keyCommitted), s.document(keyProposed)
-	if own := s.dir.State().Current; site.Committed == nil && own != nil && own.Site == site.ID {
+	// The reports are read first, so that the documents that they refer to have arrived.
+	for key, value := range s.table.Range(keyReport) {
+		var r configdata.Report
+		name := strings.TrimPrefix(key, keyReport)
+		if s.isMember(name) && json.Unmarshal(value, &r) == nil {
+			site.Reports[name] = r
+		}
+	}
+	// If this gateway can't verify the latest document, the table shows an earlier one in its place.
+	latest, _ := site.Latest()
+	if d := s.document(keyCommitted); d != nil && d.Revision >= latest {
+		site.Committed = d
+	}
+	if d := s.document(keyProposed); d != nil && d.Revision >= latest {
+		site.Proposed = d
+	}
+	if own := s.dir.State().Current; own.IsNewer(site.Committed) && own.Site == site.ID {
 		site.Committed = own // its signature became invalid when an operator was removed from the configuration
 	}
 	if own := s.dir.State().Current; site.Committed == nil && own != nil && own.Text != "" {
@@ -133,13 +153,6 @@ func (s *SiteConfig) site() (site *configdata.Site, ok bool) {
 	if value, ok := s.table.Get(keyCanceled); ok {
 		_ = json.Unmarshal(value, &site.Canceled)
 	}
-	for key, value := range s.table.Range(keyReport) {
-		var r configdata.Report
-		name := strings.TrimPrefix(key, keyReport)
-		if s.isMember(name) && json.Unmarshal(value, &r) == nil {
-			site.Reports[name] = r
-		}
-	}
 	return site, true
 }
 
@@ -148,7 +161,7 @@ func (s *SiteConfig) isMember(name string) bool {
 	if s.gateway.Site == nil || name == s.gateway.Config.Gateway.Name {
 		return true
 	}
-	_, ok := s.gateway.Site.Agreed().Member(name)
+	_, ok := s.gateway.Site.Image().Member(name)
 	return ok
 }
 
@@ -230,6 +243,9 @@ func (s *SiteConfig) step(ctx context.Context) (idle bool, err error) {
 	} else if next := site.Next(&state); known && next != nil {
 		err = s.prepare(ctx, site, next)
 	}
+	if !errors.Is(err, process.ErrRestart) {
+		err = errors.Join(err, s.enforceAdmission())
+	}
 	if err != nil || !known {
 		return false, err
 	}
@@ -240,14 +256,15 @@ func (s *SiteConfig) step(ctx context.Context) (idle bool, err error) {
 	o := site.Outcome()
 	decided := o == nil || o.State != configdata.RollingOut
 	upToDate := state.Candidate == nil && site.Next(&state) == nil && len(s.altered) == 0
-	return reported && decided && upToDate, nil
+	settled := decided && upToDate && s.admitsClients() // a refusal may also end when a gateway is removed
+	return reported && settled, nil
 }
 
 // missing returns the reasons this gateway is not yet healthy with the config being rolled out, or "".
 func (s *SiteConfig) missing() string {
 	t := s.gateway.state()
 	if candidate := s.dir.State().Candidate; candidate != nil && candidate.Committed {
-		t.mayBeBehind = true // a gateway that was offline for a long time needs time to catch up
+		t.hasSite = false // it may be alone or far behind, and a rollback would lock its clients out
 	}
 	missing := t.missing()
 	if len(missing) == 0 && time.Since(s.started) < s.settle {
@@ -319,10 +336,13 @@ func (s *SiteConfig) prepare(ctx context.Context, site *configdata.Site, d *conf
 	if !site.MayStart(s.gateway.Config.Gateway.Name, d) {
 		return nil
 	}
-	if err := s.report(ctx, configdata.Report{Revision: d.Revision, Phase: configdata.Starting}); err != nil {
-		return err
+	if !d.Committed {
+		if err := s.report(ctx, configdata.Report{Revision: d.Revision, Phase: configdata.Starting}); err != nil {
+			return err
+		}
 	}
-	needsRestart, err := s.dir.Begin(d)
+	// A reload opens no listeners, and leaves an outdated ACL in effect for a moment.
+	needsRestart, err := s.dir.Begin(d, d.Committed || !s.admitsClients())
 	if err != nil {
 		return err
 	}
@@ -335,6 +355,9 @@ func (s *SiteConfig) prepare(ctx context.Context, site *configdata.Site, d *conf
 func (s *SiteConfig) report(ctx context.Context, r configdata.Report) error {
 	if !s.table.Exists() {
 		return nil // no operator has ever used the site config
+	}
+	if current := s.dir.State().Current; current != nil {
+		r.CurrentSite, r.CurrentRevision = current.Site, current.Revision
 	}
 	value, err := json.Marshal(r)
 	if err != nil {
@@ -524,6 +547,9 @@ func (s *SiteConfig) propose(ctx context.Context, d *configdata.Document, force 
 		return err
 	}
 	audit.SetDetails(ctx, auditDetails{d.Revision, siteconfig.ChangedOptions(cmp.Or(site.Committed, site.Inherited), d), force})
+	if err := checkLatest(site, site.Committed); err != nil { // the change would drop the options of that revision
+		return err
+	}
 	if next := site.NextRevision(); d.Revision != next {
 		return fmt.Errorf("%w: the next revision is %d, not %d", errConcurrentChange, next, d.Revision)
 	}

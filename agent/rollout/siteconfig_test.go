@@ -19,10 +19,10 @@ import (
 // singleNodeSite is a site whose only member is the gateway under test.
 type singleNodeSite struct{ Site }
 
-func (singleNodeSite) ID() string              { return "a site" }
-func (singleNodeSite) Alive() []string         { return nil }
-func (singleNodeSite) Agreed() *metadata.Image { return metadata.NewImage() }
-func (singleNodeSite) CheckMajority() error    { return nil }
+func (singleNodeSite) ID() string             { return "a site" }
+func (singleNodeSite) Alive() []string        { return nil }
+func (singleNodeSite) Image() *metadata.Image { return metadata.NewImage() }
+func (singleNodeSite) CheckMajority() error   { return nil }
 
 // A stolen gateway has the site key and can write to all tables. The other gateways ignore a site config that
 // no operator signed, as well as an operator's older revisions.
@@ -135,5 +135,29 @@ func tableOpener(t *testing.T) func(table.Config) *table.Table {
 		site := tabletest.New(t, 1, c)
 		t.Cleanup(func() { site.Stop(site.Gateways[0]) })
 		return site.Gateways[0].Table
+	}
+}
+
+// A committed document can't be verified, and no gateway reports it: the site was recovered under a new ID.
+func TestAdmissionAfterRecovery(t *testing.T) {
+	t.Parallel()
+	c := config.Default()
+	dir, err := siteconfig.Open(t.TempDir(), nil)
+	await.NoError(t, err)
+	s := OpenSiteConfig(Gateway{Config: &c, Site: singleNodeSite{}}, dir, tableOpener(t))
+	if !s.DecideAdmission() {
+		t.Error("a site without a config admits no clients")
+	}
+	d := &configdata.Document{Site: "the previous ID", Revision: 3, Committed: true, Timeout: time.Hour}
+	value, err := d.Pack()
+	await.NoError(t, err)
+	await.NoError(t, s.table.Put(await.Context(t), keyCommitted, value))
+	await.NoError(t, s.AwaitCaughtUp(await.Context(t)))
+	if s.DecideAdmission() {
+		t.Error("a new gateway admits clients without the site config")
+	}
+	await.NoError(t, dir.Commit(d))
+	if !s.DecideAdmission() {
+		t.Error("the surviving gateway admits no clients")
 	}
 }

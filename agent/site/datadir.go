@@ -298,6 +298,20 @@ func (d *Dir) storeName(o *logOwner) string {
 	return name
 }
 
+// caughtUpKey is the state key for the store ID of the logs that SetCaughtUp was last called for.
+const caughtUpKey = "site/caught-up"
+
+// HasCaughtUp reports whether SetCaughtUp was ever called for the gateway's current logs.
+func (s *Site) HasCaughtUp() bool {
+	return string(s.store.State().Get(caughtUpKey)) == s.cfg.storeName(&s.owner)
+}
+
+// SetCaughtUp records that the logs have the site's users and its site config. Errors come from
+// [segstore.State.PutSync].
+func (s *Site) SetCaughtUp() error {
+	return s.store.State().PutSync(caughtUpKey, []byte(s.cfg.storeName(&s.owner)))
+}
+
 // HasSite reports whether the logs belong to a site.
 func (d *Dir) HasSite() (bool, error) {
 	o, err := loadOwner(d.Store.State())

@@ -171,7 +171,8 @@ func (s *Site) mustRegister() bool {
 	sameStore := m.StoreID == want.storeID && m.StoreIncarnation == want.storeIncarnation
 	responseLost := isMember && m.Incarnation > r.incarnation && sameStore
 	outdated := changed || fenced || responseLost
-	return ready && outdated
+	newlyRefusing := s.cfg.RefusesClients() && !r.refusesClients
+	return ready && (outdated || newlyRefusing)
 }
 
 // markRemoved records that the site has removed this gateway.
@@ -255,9 +256,13 @@ func (s *Site) register(ctx context.Context) error {
 	}
 	r := metadata.Register{Name: c.Gateway.Name, Address: s.Address, Zone: c.Site.Zone, Weight: int32(c.Site.Weight), Version: s.cfg.Version,
 		StoreID: want.storeID, StoreIncarnation: want.storeIncarnation, Unclean: s.isUnclean(), Restored: s.skipped.Load() > 0 && s.isFirstRegistration(),
-		Orphans: s.owner.Orphans, Unreplicated: s.unreplicated(), Kafka: c.Kafka.AdvertisedAddress(s.Address)}
-	for _, src := range c.MQTT.Sources {
-		r.Sources = append(r.Sources, src.URL)
+		Orphans: s.owner.Orphans, Unreplicated: s.unreplicated()}
+	want.refusesClients = s.cfg.RefusesClients()
+	if !want.refusesClients { // otherwise the other gateways take over its Kafka clients and sources
+		r.Kafka = c.Kafka.AdvertisedAddress(s.Address)
+		for _, src := range c.MQTT.Sources {
+			r.Sources = append(r.Sources, src.URL)
+		}
 	}
 	result, err := s.Propose(ctx, metadata.Change{Register: &r})
 	s.mu.Lock()

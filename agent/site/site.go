@@ -45,6 +45,8 @@ type Config struct {
 	IsDiskLow   func() bool  // this gateway may soon have no space for its backlog; may be nil
 	Changing    func() bool  // stream options may temporarily differ from the site's
 
+	RefusesClients func() bool // the gateway opens no listeners, because it can't run the site config
+
 	OnInvited     func(to net.Addr)              // see invite.Host.OnSend
 	UnsignedUsers func() (old, ignored []string) // see users.Store.Unsigned
 
@@ -122,6 +124,7 @@ type registration struct {
 	node             metadata.NodeID
 	incarnation      uint64 // assigned by the site
 	at               time.Time
+	refusesClients   bool // see Config.RefusesClients
 }
 
 // Open opens the ports and the quorum's file, and orphans any logs of another site. It does not start any

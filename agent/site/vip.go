@@ -59,6 +59,8 @@ func (s *Site) CheckServing() error {
 		return errNoListener
 	case !isMember || s.raft.Removed() || s.removal.isRemoved():
 		return errors.New("this gateway is not a member of the site")
+	case s.cfg.RefusesClients():
+		return errors.New("this gateway can't use the site config")
 	case m.Evacuated:
 		return errors.New("this gateway is evacuated")
 	}

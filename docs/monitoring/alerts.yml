@@ -131,6 +131,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a gateway was removed from the site"
           description: "Turn it off, or have it rejoin with its records: stop it, run `cistern site remove` on it, and start it. Until then, its devices must use another gateway. `cistern status` has the details."
+      - alert: CisternSiteConfigRejected
+        expr: cistern_warning{code="SITE_CONFIG_REJECTED"} == 1 unless on (report_key) cistern_info{report_key!=""}
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: a gateway can't use the site config, and admits no clients"
+          description: "Fix the reported cause in the site config, or in this gateway's local config or environment and restart it. Until then it keeps replicating, but devices must use another gateway. `cistern status` has the details."
       - alert: CisternCertificateUnusable
         expr: cistern_warning{code="CERTIFICATE_UNUSABLE"} == 1 unless on (report_key) cistern_info{report_key!=""}
         for: 5m
@@ -418,13 +425,6 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a gateway's streams differ from the site's"
           description: "Until they agree, it deletes records only if both allow it. Fix the gateway's local config and restart it, or change the site config: `cistern config set stream.NAME.OPTION=VALUE`. `cistern status` has the details."
-      - alert: CisternSiteConfigRejected
-        expr: cistern_warning{code="SITE_CONFIG_REJECTED"} == 1 unless on (report_key) cistern_info{report_key!=""}
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }}: a gateway can't use the site config"
-          description: "Fix the cause with `cistern config set`, or in this gateway's local config or environment and restart it. Until then, it runs with its previous config and ACL. `cistern status` has the details."
       - alert: CisternSiteConfigInherited
         expr: cistern_warning{code="SITE_CONFIG_INHERITED"} == 1 unless on (report_key) cistern_info{report_key!=""}
         for: 15m

@@ -2768,6 +2768,12 @@ components:
     configdata.Report:
       description: Report is the state of one gateway. Each gateway writes its own to the site's table.
       properties:
+        current_revision:
+          format: int64
+          type: integer
+        current_site:
+          description: The gateway's State.Current. It tells a gateway that can't verify this document that it lacks one.
+          type: string
         phase:
           $ref: '#/components/schemas/configdata.Phase'
         reason:

@@ -2,6 +2,7 @@ package configdata
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 )
 
@@ -23,6 +24,10 @@ type Report struct {
 	Revision int64  `json:"revision"` // 0 for a gateway without a site config
 	Phase    Phase  `json:"phase"`
 	Reason   string `json:"reason,omitempty"` // why the gateway rejected the document or is not healthy yet
+
+	// The gateway's State.Current. It tells a gateway that can't verify this document that it lacks one.
+	CurrentSite     string `json:"current_site,omitempty"`
+	CurrentRevision int64  `json:"current_revision,omitempty"`
 }
 
 // Site is the content of the site's table.
@@ -55,6 +60,17 @@ func (s *Site) Next(state *State) *Document {
 		return p
 	}
 	return nil
+}
+
+// Latest returns the highest revision that a gateway reports as committed, and that gateway. It is 0 if there
+// is none.
+func (s *Site) Latest() (revision int64, gateway string) {
+	for _, name := range slices.Sorted(maps.Keys(s.Reports)) {
+		if r := s.Reports[name]; r.CurrentSite == s.ID && r.CurrentRevision > revision {
+			revision, gateway = r.CurrentRevision, name
+		}
+	}
+	return revision, gateway
 }
 
 // Pending returns the proposed document, or nil if it has been committed or canceled.
@@ -103,24 +119,24 @@ func (s *Site) IsCanceled(candidate *Document) bool {
 	return s.Canceled.Revision == candidate.Revision || s.Proposed != nil && s.Proposed.Revision > candidate.Revision
 }
 
-// MayStart reports whether it is the named gateway's turn to run d. Gateways start one at a time in name
-// order, and only after all of them have validated the document. A proposed document also waits until all
-// gateways are in sync, and once one gateway has rejected it, no other starts it.
+// MayStart reports whether it is the named gateway's turn to run d. Gateways start a proposed document one at
+// a time in name order, and only after all of them have validated it and are in sync. Once one gateway has
+// rejected it, no other starts it. A committed document never waits, since a gateway admits no clients without it.
 func (s *Site) MayStart(name string, d *Document) bool {
+	if d.Committed {
+		return true
+	}
 	for other, r := range s.Reports {
 		if other == name || r.Revision != d.Revision {
 			continue
 		}
-		alive := slices.Contains(s.Alive, other)
-		vetoed := r.Phase == Rejected && !d.Committed
-		stillStarting := r.Phase == Starting && (alive || !d.Committed)
-		if vetoed || stillStarting {
+		if r.Phase == Rejected || r.Phase == Starting {
 			return false
 		}
 	}
 	for _, other := range s.Alive {
 		r := s.Reports[other]
-		if r.Revision == d.Revision && r.Reason != "" && !d.Committed {
+		if r.Revision == d.Revision && r.Reason != "" {
 			return false
 		}
 		notValidated := r.Revision < d.Revision
@@ -171,13 +187,13 @@ func (s *Site) ReportFor(state *State, missing string) Report {
 	rejectedInSite := rejected != nil && rejected.Site == s.ID
 	switch {
 	case state.Candidate != nil && missing != "":
-		return Report{state.Candidate.Revision, Starting, missing}
+		return Report{Revision: state.Candidate.Revision, Phase: Starting, Reason: missing}
 	case state.Candidate != nil:
 		return Report{Revision: state.Candidate.Revision, Phase: Running}
 	case next != nil:
-		return Report{next.Revision, Ready, missing}
+		return Report{Revision: next.Revision, Phase: Ready, Reason: missing}
 	case rejectedInSite && (current == nil || rejected.Revision > current.Revision):
-		return Report{rejected.Revision, Rejected, rejected.Reason}
+		return Report{Revision: rejected.Revision, Phase: Rejected, Reason: rejected.Reason}
 	case current != nil:
 		return Report{Revision: current.Revision, Phase: Running}
 	}

@@ -335,8 +335,8 @@ func (f *Dir) needsRestart(next *config.Config) bool {
 }
 
 // Begin starts the rollout of d on this gateway. If needsRestart is true, the next process runs it. Otherwise
-// the gateway must reload its configuration.
-func (f *Dir) Begin(d *configdata.Document) (needsRestart bool, err error) {
+// the gateway must reload its configuration. With forceRestart, needsRestart is always true.
+func (f *Dir) Begin(d *configdata.Document, forceRestart bool) (needsRestart bool, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	next, err := f.validateLocked(d)
@@ -351,7 +351,8 @@ func (f *Dir) Begin(d *configdata.Document) (needsRestart bool, err error) {
 	// site to fix it.
 	hasNewFiles := !maps.EqualFunc(d.Files, cmp.Or(s.Current, new(configdata.Document)).Files, configdata.IsSameFile)
 	proposedViaUpstream := d.Derived != nil && !d.Committed
-	needsRestart = f.needsRestart(&next) || proposedViaUpstream && hasNewFiles
+	mustReconnect := proposedViaUpstream && hasNewFiles
+	needsRestart = forceRestart || mustReconnect || f.needsRestart(&next)
 	s.Candidate, s.Started = d, !needsRestart
 	return needsRestart, f.save(s)
 }

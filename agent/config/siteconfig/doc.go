@@ -16,8 +16,9 @@
 //   - the process exits during the rollout, for example in a crash or power failure. This is why no deadline
 //     has to be stored.
 //
-// A gateway that was offline finds the committed document when it returns. It rolls that document out in the
-// same way and commits it locally as soon as it works.
+// A gateway that was offline finds the committed document when it returns. It restarts with that document
+// at once, and commits it locally as soon as it works. If it does not work, the gateway rolls back so that it
+// can go on replicating, but admits no clients.
 //
 // # Changes via the upstream
 //

@@ -198,7 +198,7 @@ func TestEffectiveIsCommitted(t *testing.T) {
 	committed := "info"
 	for i, level := range []string{"debug", "warn", "error"} {
 		d := &configdata.Document{Revision: int64(i + 1), Timeout: configdata.DefaultTimeout, Text: "log.level = '" + level + "'"}
-		_, err := f.Begin(d)
+		_, err := f.Begin(d, false)
 		await.NoError(t, err)
 		for _, end := range []func() error{
 			func() error { return nil },

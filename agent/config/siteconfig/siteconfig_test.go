@@ -209,21 +209,21 @@ func TestGatewaysStartOneAtATime(t *testing.T) {
 	}
 }
 
-// While a gateway that was offline is applying the committed site config, no other gateway does.
-func TestLateGatewaysTakeTurns(t *testing.T) {
+// A gateway admits no clients without the committed site config, so it does not wait for one that fails with it.
+func TestLateGatewaysStartAtOnce(t *testing.T) {
 	s := newSimulatedSite("a", "b", "c")
 	s.Committed = &configdata.Document{Revision: 4, Committed: true}
 	s.broken["b"] = true
 	s.settle(t)
-	if !slices.Equal(s.starts, []string{"a", "b"}) {
-		t.Errorf("started %v, want c to wait for b", s.starts)
+	if !slices.Equal(s.starts, []string{"a", "b", "c"}) {
+		t.Errorf("started %v, want all", s.starts)
 	}
 	for range configdata.MaxTries {
 		reject(s.states["b"], "broken")
 		s.settle(t)
 	}
-	if got := s.starts; !slices.Equal(got[len(got)-1:], []string{"c"}) || s.Reports["b"].Phase != configdata.Rejected || s.states["b"].Rejected.Tries != configdata.MaxTries {
-		t.Errorf("started %v, reports %v; want b to give up, and c to start", s.starts, s.Reports)
+	if s.Reports["b"].Phase != configdata.Rejected || s.states["b"].Rejected.Tries != configdata.MaxTries {
+		t.Errorf("reports %v; want b to give up", s.Reports)
 	}
 }
 
@@ -253,10 +253,10 @@ func TestDir(t *testing.T) {
 	limit := document(t, edit(t, "uplink.bytes_per_second = '64KiB'"), 2)
 
 	f, _ := start()
-	if _, err := f.Begin(document(t, edit(t, "log.format = 'json'"), 1)); err == nil {
+	if _, err := f.Begin(document(t, edit(t, "log.format = 'json'"), 1), false); err == nil {
 		t.Error("a document that the check rejects: got no error")
 	}
-	if needsRestart, err := f.Begin(level); needsRestart || err != nil {
+	if needsRestart, err := f.Begin(level, false); needsRestart || err != nil {
 		t.Errorf("a log level: got restart %t, %v; want none", needsRestart, err)
 	}
 	if c, err := f.Reload(); err != nil || c.Log.Level != "warn" {
@@ -274,7 +274,7 @@ func TestDir(t *testing.T) {
 	await.NoError(t, f.Commit(level))
 	end(f)
 	f, _ = start()
-	if needsRestart, err := f.Begin(limit); !needsRestart || err != nil {
+	if needsRestart, err := f.Begin(limit, false); !needsRestart || err != nil {
 		t.Errorf("a limit of the uplink: got restart %t, %v; want one", needsRestart, err)
 	}
 	end(f)
@@ -358,7 +358,7 @@ func TestFullDisk(t *testing.T) {
 		await.NoError(t, f.Commit(document(t, edit(t, "log.level = 'warn'"), 1)))
 		f.lock.Close()
 		f, _ = start(t, dir, base)
-		if _, err := f.Begin(candidate); err != nil {
+		if _, err := f.Begin(candidate, false); err != nil {
 			t.Fatal(err)
 		}
 		f.lock.Close()
@@ -405,7 +405,7 @@ func TestDamagedState(t *testing.T) {
 	if next := (&configdata.Site{Committed: committed}).Next(&state); next != committed {
 		t.Errorf("got next %+v, want the site's config", next)
 	}
-	if _, err := f.Begin(document(t, edit(t, "log.level = 'error'"), 2)); err != nil {
+	if _, err := f.Begin(document(t, edit(t, "log.level = 'error'"), 2), false); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := f.Reload(); err != nil {
@@ -443,7 +443,7 @@ func TestRetryAfterRepair(t *testing.T) {
 		await.NoError(t, err)
 	}
 	restart(true)
-	_, err := f.Begin(site.Committed)
+	_, err := f.Begin(site.Committed, false)
 	await.NoError(t, err)
 	restart(false)
 	_, err = f.Reject(site.Committed, "the port is taken")

@@ -51,7 +51,6 @@ func (w *Warner) Warn(h *Health, d *api.Document) {
 func CheckSiteConfig(h *Health, s *api.SiteConfigState) {
 	s = cmp.Or(s, new(api.SiteConfigState))
 	r := cmp.Or(s.Rejected, new(configdata.Rejection))
-	h.Update(api.SiteConfigRejected, r.Committed, "revision %d: %s", r.Revision, r.Reason)
 	h.Update(api.SiteConfigRolledBack, r.Revision > 0 && !r.Committed && !s.RollingOut, "revision %d: %s", r.Revision, r.Reason)
 	h.Update(api.SiteConfigInherited, s.Inherited, "revision %d", s.Revision)
 	h.Update(api.OptionsIgnored, len(s.Ignored) > 0, "%s", human.Names(s.Ignored))

@@ -75,6 +75,13 @@ func NeedsReview(d *configdata.Document, key *operator.Key) bool {
 	return siteconfig.Verify(d, operator.PublicKeys{key.Public()}) != nil
 }
 
+// LacksSignature reports whether the committed site config depends on the key of another operator, or is not
+// signed at all. Prepare then counts signing it as a change.
+func (ch *Change) LacksSignature() bool {
+	d := ch.Site.Committed
+	return d != nil && ch.Key != nil && siteconfig.Verify(d, operator.PublicKeys{ch.Key.Public()}) != nil
+}
+
 // Prepare has the gateway validate the draft and sets ch.Next. If validation fails, it returns an [*Error]
 // with reason NotValidated, which wraps [configdata.Errors] if the draft is invalid.
 func (ch *Change) Prepare(ctx context.Context) error {
@@ -86,8 +93,11 @@ func (ch *Change) Prepare(ctx context.Context) error {
 	if errs, ok := errors.AsType[configdata.Errors](err); ok {
 		return ch.invalid(next, errs)
 	}
-	if err != nil || next.HasSameContent(ch.Committed()) && ch.Site.Inherited == nil {
+	if err != nil {
 		return err
+	}
+	if next.HasSameContent(ch.Committed()) && ch.Site.Inherited == nil && !ch.LacksSignature() {
+		return nil
 	}
 	errs, err := api.ValidateSiteConfig.Send(ctx, ch.Client, *next)
 	if err != nil {

@@ -43,7 +43,6 @@ func (h hash) scramText(password string) string {
 // SCRAM returns a user's SCRAM keys, for the Kafka server. If the user is unknown or has no SCRAM keys, it
 // returns a fake salt and iteration count, so that the response does not reveal whether the user exists.
 func (v *Verifier) SCRAM(user string) auth.SCRAMKeys {
-	v.awaitCaughtUp()
 	h, _ := v.lookup(user)
 	_, text, _ := strings.Cut(h.text, scramPrefix)
 	storedText, serverText, _ := strings.Cut(text, "$")

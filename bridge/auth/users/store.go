@@ -18,6 +18,7 @@ import (
 
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/userlist"
+	"cistern/segstore"
 	"cistern/segstore/table"
 )
 
@@ -30,6 +31,7 @@ const unsignedFile = "users-without-signature"
 
 // Config configures a [Store].
 type Config struct {
+	Journal      *segstore.Store     // holds the table
 	Data         string              // the data directory
 	PasswordFile string              // "" for none
 	Site         string              // the site name, which signatures cover
@@ -69,15 +71,19 @@ type checkedRow struct {
 // OpenStore opens the users table by calling open, and reads the password file. The caller must run the table
 // to keep the store up to date.
 //
-// It returns [fs.ErrNotExist] if the password file is missing. Other errors come from the file system.
+// It returns [fs.ErrNotExist] if the password file is missing, and an error if an operator was removed too
+// early (see checkRevocations). Other errors come from the file system.
 func OpenStore(c Config, open func(table.Config) *table.Table) (*Store, error) {
 	s := &Store{config: c, checked: map[string]checkedRow{}}
-	s.table = open(table.Config{Name: userlist.Table, MaxBytes: tableBytes, Choose: chooseRow(c.Operators, c.Site)})
+	s.table = open(table.Config{Name: userlist.Table, MaxBytes: tableBytes, Monotonic: true, Choose: chooseRow(c.Operators, c.Site)})
 	_ = os.Remove(s.path("passwords")) // earlier versions cached password digests in this file
 	if err := s.openInputs(); err != nil {
 		return nil, err
 	}
-	return s, s.openUnsigned()
+	if err := s.openUnsigned(); err != nil {
+		return nil, err
+	}
+	return s, s.checkRevocations()
 }
 
 func (s *Store) path(name string) string { return filepath.Join(s.config.Data, name) }

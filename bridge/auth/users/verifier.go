@@ -31,9 +31,6 @@ type Directory interface {
 type Verifier struct {
 	Directory
 	SaltKey []byte // key for fake SCRAM salts; nil for a random key
-	// CaughtUp is closed once Directory is up to date. Authentication waits for it, because a gateway that
-	// has just started may not know yet that a user was removed. It may be nil.
-	CaughtUp <-chan struct{}
 
 	checks *attemptQueue
 	key    [32]byte // HMAC key for password digests; random per process
@@ -66,7 +63,6 @@ func (v *Verifier) Has(user string) bool {
 
 // Account implements [auth.Accounts].
 func (v *Verifier) Account(user string) auth.Account {
-	v.awaitCaughtUp()
 	text := v.Get(user)
 	if text == "" || text == userlist.Removed {
 		return auth.Account{Removed: text == userlist.Removed}
@@ -79,7 +75,6 @@ var passwordSeed = maphash.MakeSeed()
 // Authenticate implements [auth.Authenticator]. It returns [auth.ErrBadCredentials] if the user is unknown or
 // the password is wrong, and a different error if ctx is canceled before the check finishes.
 func (v *Verifier) Authenticate(ctx context.Context, from netip.Addr, user string, password []byte) error {
-	v.awaitCaughtUp()
 	h, known := v.lookup(user)
 	if !known {
 		h = decoy()
@@ -92,12 +87,6 @@ func (v *Verifier) Authenticate(ctx context.Context, from netip.Addr, user strin
 		return auth.ErrBadCredentials
 	}
 	return nil
-}
-
-func (v *Verifier) awaitCaughtUp() {
-	if v.CaughtUp != nil {
-		<-v.CaughtUp
-	}
 }
 
 // digest returns a keyed hash of a password and its stored hash. The caches hold this value instead of the
