@@ -76,7 +76,7 @@ var (
 		"Rename one of them and restart it: `sudo hostnamectl set-hostname gateway-2`, then `sudo systemctl restart --no-block cistern`. Or set name in [gateway] of its gateway.toml.")
 	GatewayRemoved = define("GATEWAY_REMOVED", Failing, "a gateway was removed from the site",
 		"Turn it off, or have it rejoin with its records: stop it, run `cistern site remove` on it, and start it. Until then, its devices must use another gateway.")
-	SiteConfigRejected = define("SITE_CONFIG_REJECTED", Failing, "a gateway can't use the site config, and admits no clients",
+	SiteConfigRejected = define("SITE_CONFIG_REJECTED", Failing, "a gateway without the site config admits no clients",
 		"Fix the reported cause in the site config, or in this gateway's local config or environment and restart it. Until then it keeps replicating, but devices must use another gateway.")
 	CertificateUnusable = define(problem.CertificateUnusable, Failing, "the certificate for devices can't be used",
 		"Put a valid certificate and its key in the files that cert_file and key_file point to. The gateway picks them up immediately.")

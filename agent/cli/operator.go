@@ -24,8 +24,8 @@ That key is not enough to upgrade or configure other gateways, or to add users.
 Those require an operator key, which is not stored on any gateway.
 
 Add the public key to operators in [site] on every gateway, and restart them one
-at a time. Each operator has their own key. To revoke one, remove the public key
-and sign the users again: see "cistern user sign".
+at a time. Each operator has their own key. To revoke one, first run
+"cistern user sign" with another key, and then remove the public key.
 
 Commands read the key from ~/.config/cistern/operator.key, from the file in the
 environment variable CISTERN_OPERATOR_KEY, or from --operator-key.

@@ -42,7 +42,8 @@ func TestStaleImageIsNotRemoval(t *testing.T) {
 	if err := errors.Join(err, key.Save(c.KeyFile)); err != nil {
 		t.Fatal(err)
 	}
-	s, err := Open(Config{Dir: f, ProposeTimeout: await.Limit, OnChange: func(_, _ *metadata.Image) {}, Drain: func() DrainState { return DrainState{} }})
+	s, err := Open(Config{Dir: f, ProposeTimeout: await.Limit, OnChange: func(_, _ *metadata.Image) {}, Drain: func() DrainState { return DrainState{} },
+		RefusesClients: func() bool { return false }})
 	if err != nil {
 		t.Fatal(err)
 	}
