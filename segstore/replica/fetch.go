@@ -145,6 +145,10 @@ func (l *localReplica) fetch(r *FetchRequest, fp *FetchPartition, maxSize int) (
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.p.LeaderEpoch() != response.LeaderEpoch { // another leader's records may have replaced these during the read
+		response.Records, response.Err = nil, ErrFencedLeaderEpoch
+		return response, false
+	}
 	if read {
 		l.p.SetReadState(r.Node, readState)
 	}

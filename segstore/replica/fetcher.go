@@ -245,12 +245,23 @@ type pendingFetch struct {
 	l       *localReplica
 	step    FollowerStep
 	entries int
+	err     error // the result of fetchWritten
 }
 
 // laneCommit holds the records from one response that belong to the same lane.
 type laneCommit struct {
 	group segstore.Group
 	parts []pendingFetch
+}
+
+// written passes the results to the replicas. It runs on the lane's goroutine, so that they learn of a failure
+// before the lane admits anything else; see [Partition.Failed].
+func (b *laneCommit) written() {
+	entries := b.group.Entries
+	for i, c := range b.parts {
+		b.parts[i].err = c.l.fetchWritten(c, entries[:c.entries])
+		entries = entries[c.entries:]
+	}
 }
 
 // handleResponse applies a response and returns once its records are on disk. If one partition fails, the
@@ -293,19 +304,19 @@ func (f *fetcher) commit(commits map[*groupCommitter]*laneCommit) {
 	done := make(chan *laneCommit, len(commits))
 	for committer, b := range commits {
 		committer.pauseIfSlow(b.parts[0].l.log.FlushTime())
-		b.group.Done = func(*segstore.Group) { done <- b }
+		b.group.Done = func(*segstore.Group) {
+			b.written()
+			done <- b
+		}
 		f.m.cfg.Store.Submit(&b.group)
 	}
 	for range commits {
 		b := <-done
-		at := 0
 		for _, c := range b.parts {
-			err := c.l.fetchWritten(c, b.group.Entries[at:at+c.entries])
-			f.recordResult(c.l.id, err)
-			if err != nil {
-				f.m.log.Debug("failed to append a batch from the leader", "leader", f.m.Image().NameOf(f.leader), "error", err)
+			f.recordResult(c.l.id, c.err)
+			if c.err != nil {
+				f.m.log.Debug("failed to append a batch from the leader", "leader", f.m.Image().NameOf(f.leader), "error", c.err)
 			}
-			at += c.entries
 		}
 	}
 }

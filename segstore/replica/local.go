@@ -288,8 +288,9 @@ func (l *localReplica) applyAndUnlock(e Effects) {
 	if len(l.pending) == 0 {
 		l.pending = nil
 	}
+	epoch := l.p.LeaderEpoch()
 	l.mu.Unlock()
-	if restoreProducers && !l.m.Go(l.restoreProducers) {
+	if restoreProducers && !l.m.Go(func(ctx context.Context) { l.restoreProducers(ctx, epoch) }) {
 		l.mu.Lock()
 		l.restoringProducers = false
 		l.mu.Unlock()

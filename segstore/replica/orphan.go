@@ -291,9 +291,15 @@ func (l *localReplica) truncateTail() {
 		defer l.mu.Unlock()
 		return 0, l.p.AdmitRemoval()
 	}}
-	l.m.cfg.Store.Submit(&segstore.Group{Entries: []segstore.Entry{entry}, Done: func(*segstore.Group) {
+	l.m.cfg.Store.Submit(&segstore.Group{Entries: []segstore.Entry{entry}, Done: func(g *segstore.Group) {
 		l.mu.Lock()
-		defer l.mu.Unlock()
 		l.truncating = false
+		var e Effects
+		if err := g.Entries[0].Err; err == nil {
+			e = l.p.TruncationSynced(l.log.EndOffset())
+		} else if errors.Is(err, segstore.ErrFailed) {
+			e = l.p.Failed(l.m.now())
+		}
+		l.applyAndUnlock(e)
 	}})
 }

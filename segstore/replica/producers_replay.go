@@ -75,11 +75,8 @@ func (l *localReplica) replayIncomplete(known *Producers) error {
 }
 
 // restoreProducers rereads the whole log after all known batches of a producer have been truncated. This can
-// take a long time, so it reads without holding the lock.
-func (l *localReplica) restoreProducers(ctx context.Context) {
-	l.mu.Lock()
-	epoch := l.p.LeaderEpoch()
-	l.mu.Unlock()
+// take a long time, so it reads without holding the lock. The result applies only in the given leader epoch.
+func (l *localReplica) restoreProducers(ctx context.Context, epoch int32) {
 	all := NewProducers()
 	err := l.eachBatch(l.log.StartOffset(), func() int64 {
 		if ctx.Err() != nil {

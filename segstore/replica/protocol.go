@@ -64,6 +64,9 @@ import (
 // the logs match (KIP-279). It never truncates records that may have been acknowledged, and reports
 // ErrDiverged instead (checkTruncation).
 //
+// The role can change while a truncation is being written, and the journal may admit the next batch before it
+// reports the truncation as synced. Whichever of the two comes first updates the state (settleTruncation).
+//
 // # Recovery
 //
 // A disk can lose writes that it reported as synced. A leader that has just started therefore appends nothing
@@ -101,11 +104,9 @@ type Partition struct {
 	broken        string
 	producers     *Producers
 
-	truncating bool  // a truncation or reset has been admitted but not yet synced
-	truncateTo int64 // upper bound on the synced end while truncating is set
-
-	undo           *truncationUndo // nil once the last truncation is known to be on disk
-	resetProducers []byte          // the encoded producer table to install when the pending reset completes
+	truncating bool          // a truncation or reset has been admitted but not yet reported as synced
+	truncateTo int64         // upper bound on the synced end while truncating is set
+	unsettled  *FollowerStep // that truncation or reset, until settleTruncation has seen its outcome
 
 	knownEnds map[metadata.NodeID]knownEnd // only for Status; no decision depends on it
 
@@ -374,13 +375,17 @@ func (p *Partition) hasEarlierEpochs() bool {
 func (p *Partition) HasReplica() bool { return p.hasState }
 
 // AdmitRemoval is called by the journal just before it truncates a replica that is no longer assigned to this
-// gateway to its high watermark. It returns [ErrFencedLeaderEpoch] if the replica has been assigned to this
-// gateway again in the meantime.
+// gateway to its high watermark. The caller must then call TruncationSynced or Failed. It returns
+// [ErrFencedLeaderEpoch] if the replica has been assigned to this gateway again in the meantime, or if
+// another truncation is in progress.
 func (p *Partition) AdmitRemoval() error {
 	if p.hasState {
 		return fmt.Errorf("%s: the replica is assigned to this gateway again: %w", p.id, ErrFencedLeaderEpoch)
 	}
-	p.rollbackForTruncation(p.hw)
+	if p.truncating {
+		return fmt.Errorf("%s: another truncation is in progress: %w", p.id, ErrFencedLeaderEpoch)
+	}
+	p.beginTruncation(&FollowerStep{Truncate: true, Offset: p.hw})
 	return nil
 }
 
@@ -393,10 +398,10 @@ func (p *Partition) Synced(now time.Duration) Effects { return p.computeEffects(
 
 // Failed is called when admitted batches or truncations could not be written. A leader resigns, because
 // followers may already have fetched those batches, and an offset must never be reused for a different batch
-// within the same epoch.
+// within the same epoch. Failed must be called before the journal starts its next commit.
 func (p *Partition) Failed(now time.Duration) Effects {
 	p.truncating = false
-	p.undoFailedTruncation()
+	p.settleTruncation(p.log.UnsyncedOffset())
 	p.producers.Rollback(p.log.UnsyncedOffset())
 	if p.opt.Standalone {
 		return p.computeEffects(now, Effects{})
@@ -405,11 +410,9 @@ func (p *Partition) Failed(now time.Duration) Effects {
 }
 
 // NotAppended is called when the journal has rejected fetched batches or a truncation without applying them,
-// because they were stale or invalid. Batches that were appended earlier remain in the log.
-func (p *Partition) NotAppended(now time.Duration) Effects {
-	p.truncating = false
-	return p.computeEffects(now, Effects{})
-}
+// because they were stale or invalid. Earlier batches remain in the log, and a truncation that another
+// leader has asked for may still be in progress.
+func (p *Partition) NotAppended(now time.Duration) Effects { return p.computeEffects(now, Effects{}) }
 
 // Tick must be called a few times per MaxReplicaLag. It shrinks the ISR, requests a new leader if this
 // gateway is unable to lead, and retries requests that got no response.
@@ -480,6 +483,7 @@ func (p *Partition) Admit(h *batch.Header, base int64, acks metadata.Acks) (epoc
 	if p.isAwaitingFollowers() {
 		return 0, p.errRecovering()
 	}
+	p.settleTruncation(base)
 	p.rollback(base)
 	if !p.without(WithoutProducerCheck) {
 		err = cmp.Or(checkBase(h, base), p.producers.checkSequence(h))
@@ -524,7 +528,7 @@ func (p *Partition) countLagging(now time.Duration) {
 // requested offset to the response.
 //
 // The response's Err is [ErrNotLeader] if this gateway is not the leader or should not be, [ErrNoLeader] if
-// it is still recovering, [ErrFencedLeaderEpoch] or [ErrUnknownLeaderEpoch] if the request's epoch is older
+// it is recovering or truncating, [ErrFencedLeaderEpoch] or [ErrUnknownLeaderEpoch] if the request's epoch is older
 // or newer than the leader's (KIP-320), [ErrUnknownPartition] if node is not a replica, [ErrStaleIncarnation]
 // if incarnation is not the node's current one, and [ErrOffsetOutOfRange] if the follower must reset its log.
 func (p *Partition) Fetch(now time.Duration, node metadata.NodeID, incarnation uint64, req *FetchPartition) (resp FetchedPartition, read bool, fx Effects) {
@@ -577,6 +581,8 @@ func (p *Partition) validateFetch(node metadata.NodeID, incarnation uint64, req 
 		return ErrUnknownPartition
 	case incarnation != p.incarnations[node] && !p.without(WithoutIncarnation):
 		return ErrStaleIncarnation
+	case p.unsettled != nil: // the follower would acknowledge offsets that are about to get other records
+		return fmt.Errorf("%s: the leader is still truncating its log: %w", p.id, ErrNoLeader)
 	}
 	return nil
 }
@@ -656,7 +662,8 @@ func (p *Partition) updateHighWatermark(fx Effects) Effects {
 	before := p.hw
 	p.advanceHighWatermark()
 	p.maybeEndRecovery()
-	if p.hw > p.log.EndOffset() {
+	resetting := p.unsettled != nil && p.unsettled.Reset // an empty log may be reset to a lower offset
+	if p.hw > p.log.EndOffset() && !resetting {
 		p.markBroken("the high watermark %d is above the synced end %d", p.hw, p.log.EndOffset())
 	}
 	if p.broken != "" {
@@ -1038,6 +1045,7 @@ func (p *Partition) AdmitFetched(h *batch.Header, base int64, leaderEpoch int32)
 	case h.LeaderEpoch > leaderEpoch && !p.without(WithoutEpochCheck) || h.LeaderEpoch < p.log.LastEpoch():
 		return 0, fmt.Errorf("%s: the fetched batch has epoch %d, but the log's last epoch is %d and the leader's is %d: %w", p.id, h.LeaderEpoch, p.log.LastEpoch(), leaderEpoch, ErrCorrupt)
 	}
+	p.settleTruncation(base)
 	p.rollback(base)
 	p.producers.Observe(h, base)
 	return h.LeaderEpoch, nil
@@ -1126,32 +1134,51 @@ func (p *Partition) AdmitTruncation(s *FollowerStep) error {
 	if !p.without(WithoutTruncationCheck) && (p.role != RoleFollower || !p.isCurrent(s.request)) {
 		return fmt.Errorf("%s: the truncation to %d from epoch %d is stale: %w", p.id, s.Offset, s.LeaderEpoch, ErrFencedLeaderEpoch)
 	}
-	p.truncating, p.truncateTo, p.resetProducers = true, s.Offset, s.producers
-	p.rollbackForTruncation(s.Offset)
+	p.beginTruncation(s)
 	return nil
 }
 
-// TruncationSynced is called once a truncation is on disk.
-func (p *Partition) TruncationSynced(to int64) Effects {
-	p.truncating, p.undo = false, nil
-	p.rollback(to)
-	return p.updateHighWatermark(Effects{})
+func (p *Partition) beginTruncation(s *FollowerStep) {
+	p.truncating, p.truncateTo, p.unsettled = true, s.Offset, s
+}
+
+// settleTruncation updates the state that depends on the log, once the journal has either applied a truncation
+// or reset or failed to write it. end is the offset at which the log then ends. Only the first call has an
+// effect, since a later one would discard what has been admitted in the meantime.
+func (p *Partition) settleTruncation(end int64) {
+	s := p.unsettled
+	if s == nil {
+		return
+	}
+	p.unsettled = nil
+	if wasReset := s.Reset && end == s.Offset && p.log.StartOffset() == end; wasReset {
+		p.producers = NewProducers()
+		if t, err := DecodeProducers(s.producers); err == nil && t.End() <= end {
+			p.producers = t
+		}
+		if !p.without(WithoutAtomicReset) {
+			p.hw = end
+		}
+	}
+	p.rollback(end)
+	if p.role == RoleLeader { // becomeLeader may have seen the log before the truncation
+		p.epochStart, p.prevEpoch, p.admittedBefore = end, p.log.LastEpoch(), end
+	}
+}
+
+// TruncationSynced is called once a truncation is on disk. end is the log's synced end.
+func (p *Partition) TruncationSynced(end int64) Effects {
+	before := p.hw
+	p.truncating = false
+	p.settleTruncation(end)
+	if p.without(WithoutSettleOnce) {
+		p.rollback(end)
+	}
+	return p.updateHighWatermark(Effects{HighWatermarkMoved: p.hw != before})
 }
 
 // ResetSynced is called once a reset is on disk.
-func (p *Partition) ResetSynced(at int64) Effects {
-	p.truncating, p.undo = false, nil
-	p.producers = NewProducers()
-	if t, err := DecodeProducers(p.resetProducers); err == nil && t.End() <= at {
-		p.producers = t
-	}
-	fx := Effects{}
-	if !p.without(WithoutAtomicReset) {
-		fx.HighWatermarkMoved = p.hw != at
-		p.hw = at
-	}
-	return p.updateHighWatermark(fx)
-}
+func (p *Partition) ResetSynced(at int64) Effects { return p.TruncationSynced(at) }
 
 // ---- Recovery after startup ----
 //
@@ -1313,35 +1340,8 @@ func (p *Partition) isBlockedOnRead(now time.Duration, f *followerProgress) bool
 // rollback removes the batches at or after offset base from the producer table, because they were never
 // written or have been truncated.
 func (p *Partition) rollback(base int64) {
-	p.undoFailedTruncation()
 	if !p.without(WithoutProducerRollback) && p.producers.End() > base {
 		p.producers.Rollback(base)
-	}
-}
-
-// truncationUndo is a snapshot of the producer table and the end of the log, taken just before a truncation.
-type truncationUndo struct {
-	producers *Producers
-	end       int64
-	epoch     int32
-}
-
-// rollbackForTruncation is like rollback, but for batches that are already on disk. Those remain in the log
-// if the truncation cannot be written, so it saves a snapshot to undo the rollback.
-func (p *Partition) rollbackForTruncation(to int64) {
-	p.undoFailedTruncation()
-	end := p.log.UnsyncedOffset()
-	before := &truncationUndo{p.producers.upTo(end), end, p.log.LastEpoch()}
-	p.rollback(to)
-	p.undo = before
-}
-
-// undoFailedTruncation restores the producer table if the last truncation did not take effect, that is, if
-// the log still ends where it did before. Otherwise a retry of one of the last batches would be appended a
-// second time.
-func (p *Partition) undoFailedTruncation() {
-	if u := p.undo; u != nil && u.end == p.log.UnsyncedOffset() && u.epoch == p.log.LastEpoch() {
-		p.producers, p.undo = u.producers, nil
 	}
 }
 
@@ -1357,9 +1357,10 @@ func (p *Partition) AddRepairedBatch(h *batch.Header) {
 }
 
 // HasIncompleteProducers reports whether this is a leader that rejects some producer's batches until
-// RestoreProducers is called. See [Producers.IsIncomplete].
+// RestoreProducers is called. See [Producers.IsIncomplete]. It returns false while the log may still have
+// batches that are being truncated, since those must not be restored.
 func (p *Partition) HasIncompleteProducers() bool {
-	return p.role == RoleLeader && p.producers.IsIncomplete()
+	return p.role == RoleLeader && p.unsettled == nil && p.producers.IsIncomplete()
 }
 
 // RestoreProducers completes the producer table from one that was built from the whole log. It does nothing

@@ -19,6 +19,7 @@ const (
 	WithoutTruncationCheck                    // apply stale truncations, and trust a sync that started before a truncation
 	WithoutProducerCheck                      // append duplicates
 	WithoutProducerRollback                   // keep truncated batches in the producer table
+	WithoutSettleOnce                         // roll the producer table back when a truncation is reported as synced, however late that is
 	WithoutSuccession                         // keep leading after losing the log's tail or failing to read the log
 	WithoutSuccessors                         // let an isolated leader remove all followers from the ISR, so that none can replace it
 	WithoutAssertions                         // continue after an invariant is violated, leaving it to the simulator to notice
