@@ -554,8 +554,9 @@ func (p *Partition) Fetch(now time.Duration, node metadata.NodeID, incarnation u
 		return resp, false, p.computeEffects(now, fx)
 	}
 	if resp.Diverging, resp.Err = p.checkDivergence(req); resp.Diverging != nil || resp.Err != nil {
-		f.end = -1
+		// Logs that have matched in this epoch can't diverge, so such a request is late, and f.end stays valid.
 		if resp.Err != nil {
+			f.end = -1
 			resp.Producers = p.producers.below(resp.LogStart).Encode()
 		}
 		return resp, false, p.computeEffects(now, fx)

@@ -160,3 +160,21 @@ func TestLateCompletionOfBackwardReset(t *testing.T) {
 		t.Errorf("high watermark %d, want 0", hw)
 	}
 }
+
+// Two old requests of B arrive again, one from before its truncation and one from after it. B must not count
+// as having lost the records that it has fetched since.
+func TestLateDivergingRequestKeepsFollower(t *testing.T) {
+	site := newManualSite(t, 0)
+	diverge(site)
+	diverging := site.request(B)
+	site.fetch(A, B)
+	truncated := site.request(B)
+	site.follow(A, B)
+	site.elect(A, allGateways, allGateways...)
+	site.gateways[A].requestedISR = nil
+	site.respond(A, B, diverging)
+	site.respond(A, B, truncated)
+	if r := site.gateways[A].requestedISR; r != nil {
+		t.Errorf("A requests %+v, want no ISR change", r)
+	}
+}
