@@ -118,7 +118,7 @@ func (c *checker) batchWritten(g *gateway, b storedBatch, leads bool) {
 // checkHighWatermark checks the batches that a replica's high watermark has newly passed.
 func (c *checker) checkHighWatermark(g *gateway) {
 	log, hw := &g.disk.log, g.part.HighWatermark()
-	if (hw < log.start || hw > log.UnsyncedOffset()) && log.before == nil {
+	if (hw < log.start || hw > log.UnsyncedOffset()) && !g.resetting {
 		c.s.violate("R", "%s: high watermark %d is outside of the log %s", g.name, hw, describeLog(log))
 	}
 	if g.part.LeaderEpoch() < c.uncleanEpoch || c.unclean {

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"errors"
+	"slices"
 	"time"
 
 	"cistern/gossip/metadata"
@@ -26,8 +27,8 @@ type entry struct {
 
 var errSync = errors.New("the sync failed")
 
-// submit queues entries. As in the real journal, a commit writes all queued entries, and the next commit
-// starts once it has been synced.
+// submit queues entries. As in the real journal, a commit writes either the queued batches or one
+// truncation, and the next commit starts once it has been synced.
 func (g *gateway) submit(entries ...entry) {
 	g.queued = append(g.queued, entries...)
 	if !g.committing {
@@ -37,8 +38,12 @@ func (g *gateway) submit(entries ...entry) {
 }
 
 func (g *gateway) commit() {
-	entries := g.queued
-	g.queued = nil
+	n := len(g.queued)
+	if i := slices.IndexFunc(g.queued, func(e entry) bool { return e.truncation != nil }); i >= 0 {
+		n = max(i, 1)
+	}
+	entries := g.queued[:n:n]
+	g.queued = g.queued[n:]
 	g.disk.log.begin()
 	for i := range entries {
 		e := &entries[i]
@@ -55,11 +60,13 @@ func (g *gateway) applyEntry(e *entry) (base, end int64, err error) {
 		}
 		if e.truncation.Reset {
 			g.s.count("log resets")
+			g.resetting = true
 			log.reset(e.truncation.Offset)
 		} else {
 			g.s.count("truncations")
 			log.truncate(e.truncation.Offset)
 		}
+		g.s.truncationStarted(g)
 		return 0, 0, nil
 	}
 	h, err := batch.ParseHeader(e.bytes)
@@ -101,16 +108,9 @@ func (g *gateway) sync(entries []entry) {
 		return
 	}
 	g.disk.log.synced()
-	for i := range entries {
-		e := &entries[i]
-		switch {
-		case e.truncation != nil && e.err == nil && e.truncation.Reset:
-			g.applyEffects(g.part.ResetSynced(e.truncation.Offset))
-		case e.truncation != nil && e.err == nil:
-			g.applyEffects(g.part.TruncationSynced(e.truncation.Offset))
-		}
+	if slices.ContainsFunc(entries, func(e entry) bool { return e.leads }) {
+		g.applyEffects(g.part.Synced(g.s.now))
 	}
-	g.applyEffects(g.part.Synced(g.s.now))
 	if g.s.chance(0.2) { // a commit may also store the high watermark and the producer table
 		table := g.part.Producers()
 		g.disk.highWatermark, g.disk.producers, g.disk.producersEnd = g.part.HighWatermark(), table.Encode(), table.End()
@@ -119,12 +119,43 @@ func (g *gateway) sync(entries []entry) {
 		g.disk.saveState()
 	}
 	for i := range entries {
-		if e := &entries[i]; e.done != nil {
+		switch e := &entries[i]; {
+		case e.leads:
 			e.done(e.base, e.end, e.err)
+		case e.done != nil:
+			g.later(g.s.randomTime(g.s.CompletionDelay), func() { g.completeFetch(e) })
 		}
 	}
 	g.committing = false
 	if len(g.queued) > 0 {
 		g.submit()
 	}
+}
+
+// repeatLastBatch delivers the leader's newest batch to it again, as the network may do at any time.
+func (g *gateway) repeatLastBatch() {
+	if log := &g.disk.log; log.LastEpoch() == g.part.LeaderEpoch() {
+		g.produce(log.batches[len(log.batches)-1].bytes, metadata.AcksAll, func(int64, error) {})
+	}
+}
+
+// completeFetch tells the replica that the journal is done with a fetch response, whose last entry is e. By
+// now the role may have changed, and later commits may have been written.
+func (g *gateway) completeFetch(e *entry) {
+	if g.part.Role() == replica.RoleLeader {
+		g.s.count("fetches completed after an election")
+		g.repeatLastBatch()
+	}
+	switch {
+	case e.err != nil:
+		g.applyEffects(g.part.NotAppended(g.s.now))
+	case e.truncation == nil:
+		g.applyEffects(g.part.Synced(g.s.now))
+	case e.truncation.Reset:
+		g.resetting = false
+		g.applyEffects(g.part.ResetSynced(e.truncation.Offset))
+	default:
+		g.applyEffects(g.part.TruncationSynced(g.disk.log.EndOffset()))
+	}
+	e.done(e.base, e.end, e.err)
 }

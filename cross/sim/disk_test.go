@@ -65,6 +65,8 @@ type journal struct {
 	end     int64      // log end offset as of the last sync
 	before  *logState  // state before the commit in progress; nil if there is none
 	steps   []logState // state after each operation of that commit
+
+	truncating bool // that commit is a truncation or reset
 }
 
 // logState is an earlier state of a log.
@@ -124,7 +126,7 @@ func (j *journal) EndOffsetForEpoch(epoch int32) (int32, int64) {
 // begin starts a commit.
 func (j *journal) begin() {
 	was := j.state()
-	j.before, j.steps = &was, j.steps[:0]
+	j.before, j.steps, j.truncating = &was, j.steps[:0], false
 }
 
 // appendUnsynced appends a batch, without syncing it, and assigns its offset and leader epoch.
@@ -141,22 +143,26 @@ func (j *journal) appendUnsynced(b []byte, epoch int32) storedBatch {
 	return s
 }
 
+// truncate adds a truncation to the commit. Like a reset, it becomes visible only when it is synced.
 func (j *journal) truncate(to int64) {
 	n := len(j.batches)
 	for n > 0 && j.batches[n-1].next > to {
 		n--
 	}
-	j.batches = j.batches[:n:n]
-	j.steps = append(j.steps, j.state())
+	j.steps = append(j.steps, logState{j.start, j.batches[:n:n]})
+	j.truncating = true
 }
 
 func (j *journal) reset(at int64) {
-	j.start, j.batches = at, nil
-	j.steps = append(j.steps, j.state())
+	j.steps = append(j.steps, logState{start: at})
+	j.truncating = true
 }
 
 // synced completes a commit.
 func (j *journal) synced() {
+	if j.truncating {
+		j.start, j.batches = j.steps[0].start, j.steps[0].batches
+	}
 	j.before, j.end = nil, j.UnsyncedOffset()
 }
 

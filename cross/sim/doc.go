@@ -6,7 +6,7 @@
 //
 // A run has one to five gateways and one partition. Devices publish while gateways crash, pause or have their
 // disks replaced; while messages are lost, duplicated, delayed and reordered; and while power cuts discard
-// unsynced data.
+// unsynced data. A follower may learn of its own sync late, even after it has become the leader.
 //
 //	devices ─ forward.Queue ─┐
 //	                         ├─ gateway ─ disk: log, parked log

@@ -98,13 +98,24 @@ func (s *Simulation) inject(f fault) bool {
 	case evacuate:
 		s.evacuate(g)
 	case handOver:
-		if p := s.partitionState(); p != nil {
-			s.commit(metadata.Change{Elect: &metadata.Elect{Partition: partition, Node: s.nodeID(g), PartitionEpoch: p.PartitionEpoch}})
-		}
+		s.handOverTo(g)
 	case leaderPowerCut:
 		s.cutPowerWhenISRGrows = true
 	}
 	return true
+}
+
+func (s *Simulation) handOverTo(g *gateway) {
+	if p := s.partitionState(); p != nil {
+		s.commit(metadata.Change{Elect: &metadata.Elect{Partition: partition, Node: s.nodeID(g), PartitionEpoch: p.PartitionEpoch}})
+	}
+}
+
+// truncationStarted may make g the leader. Elections at random times would rarely coincide with a truncation.
+func (s *Simulation) truncationStarted(g *gateway) {
+	if s.chance(s.ElectTruncating) {
+		s.handOverTo(g)
+	}
 }
 
 // restart crashes the process and starts it again after down.

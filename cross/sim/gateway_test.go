@@ -40,7 +40,8 @@ type gateway struct {
 	pending           []pendingAppend    // ordered by end offset
 	queued            []entry            // for the next commit
 	committing        bool
-	fetches           int // number of fetch requests
+	resetting         bool // the replica has not yet been told that its reset is synced
+	fetches           int  // number of fetch requests
 	ingress           ingress
 	checked           int64 // offset up to which the checker has read its log
 	rebuildsProducers bool
@@ -69,6 +70,7 @@ func (g *gateway) boot() {
 	g.up, g.paused, g.inbox, g.started = true, false, nil, s.now
 	g.id, g.incarnation, g.registering = metadata.NoNode, 0, false
 	g.part, g.pending, g.queued, g.committing, g.checked, g.divergedSince, g.rebuildsProducers = nil, nil, nil, false, 0, 0, false
+	g.resetting = false
 	g.image = s.quorum.images[s.random.IntN(g.imageIndex()+1)] // the stored metadata may be stale
 	s.trace("%s boots: process %d, start %d, log %s", g.name, g.process, g.disk.starts, describeLog(&g.disk.log))
 	g.ingress.open(g)

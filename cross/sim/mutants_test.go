@@ -17,20 +17,21 @@ type mutant struct {
 
 // segstore/replica also has a test for each of these rules.
 var mutants = []mutant{
-	{"KIP-101: replica truncates to its own high watermark", replica.WithoutEpochTruncation, 0, false, 2},
-	{"KIP-279: only one epoch comparison", replica.WithoutEpochWalk, 0, false, 12},
-	{"KIP-320: responses from any epoch accepted", replica.WithoutEpochCheck, 0, true, 804},
-	{"KIP-497: only the old ISR counted", replica.WithoutUnion, 0, false, 247},
-	{"KIP-380 and KIP-903: restarts ignored", replica.WithoutIncarnation, WithoutIncarnations, false, 1},
-	{"Kip320.tla: ISR joined at the high watermark", replica.WithoutEpochStart, 0, false, 383},
-	{"KIP-966: high watermark moves with too few in sync", replica.WithoutMinISRWatermark, 0, false, 12},
+	{"KIP-101: replica truncates to its own high watermark", replica.WithoutEpochTruncation, 0, false, 4},
+	{"KIP-279: only one epoch comparison", replica.WithoutEpochWalk, 0, false, 17},
+	{"KIP-320: responses from any epoch accepted", replica.WithoutEpochCheck, 0, true, 1280},
+	{"KIP-497: only the old ISR counted", replica.WithoutUnion, 0, false, 586},
+	{"KIP-380 and KIP-903: restarts ignored", replica.WithoutIncarnation, WithoutIncarnations, false, 3},
+	{"Kip320.tla: ISR joined at the high watermark", replica.WithoutEpochStart, 0, false, 760},
+	{"KIP-966: high watermark moves with too few in sync", replica.WithoutMinISRWatermark, 0, false, 25},
 	{"KAFKA-14704: high watermark moves before the truncation", replica.WithoutTruncateFirst, 0, false, 14},
-	{"KAFKA-9491: log start moves without the high watermark", replica.WithoutAtomicReset, 0, false, 48},
-	{"records counted before they are synced", replica.WithoutSyncedEnd, 0, false, 4},
-	{"responses to older requests accepted", replica.WithoutPositionCheck, 0, false, 12},
-	{"late truncations applied", replica.WithoutTruncationCheck, 0, true, 310},
+	{"KAFKA-9491: log start moves without the high watermark", replica.WithoutAtomicReset, 0, false, 53},
+	{"records counted before they are synced", replica.WithoutSyncedEnd, 0, false, 10},
+	{"responses to older requests accepted", replica.WithoutPositionCheck, 0, false, 16},
+	{"late truncations applied", replica.WithoutTruncationCheck, 0, true, 353},
 	{"duplicates appended", replica.WithoutProducerCheck, 0, false, 1},
-	{"truncated batches remembered", replica.WithoutProducerRollback, 0, false, 5},
+	{"truncated batches remembered", replica.WithoutProducerRollback, 0, false, 12},
+	{"late completion of a truncation forgets newer batches", replica.WithoutSettleOnce, 0, false, 43},
 }
 
 // mutantSeeds is the number of seeds to try if the known seed no longer produces a violation.

@@ -37,6 +37,9 @@ type Options struct {
 	StayDead      bool          // a minority stays dead after the faults; see stayDead
 	MayDiverge    bool          // with IgnoreFsync, logs may diverge as long as no acknowledged record is lost
 
+	CompletionDelay time.Duration // mean time from a follower's sync until its replica is told
+	ElectTruncating float64       // probability that leadership moves to a gateway when it starts a truncation
+
 	Intervals [faultKinds]time.Duration // mean time between faults of each kind; 0 means never
 
 	Rot      rot           // bit rot on the disks
@@ -80,6 +83,11 @@ func RandomOptions(seed uint64) Options {
 	if r.IntN(6) == 0 {
 		o.setLongDelays()
 	}
+	if r.IntN(6) == 0 {
+		o.setFastElections()
+	} else if r.IntN(2) == 0 {
+		o.CompletionDelay = ms(20, 300)
+	}
 	o.StayDead = seed/2%2 == 1
 	return o
 }
@@ -89,6 +97,14 @@ func (o *Options) setLongDelays() {
 	*o = Options{Gateways: 3, Replicas: 3, MinInsync: 2, FaultTime: o.FaultTime, Delay: o.Delay, Sync: 4 * o.Sync, MetadataDelay: o.MetadataDelay, Detect: o.Detect,
 		Duplicate: 0.5, Late: 0.5, MaxLate: 4 * time.Second, Produce: o.Produce, MaxLag: 2 * time.Second, ParkAfter: o.ParkAfter}
 	o.Intervals[handOver], o.Intervals[falseAlarm], o.Intervals[reboot] = 500*time.Millisecond, 3*time.Second, 3*time.Second
+}
+
+// setFastElections configures frequent leader changes that take less time than a sync.
+func (o *Options) setFastElections() {
+	*o = Options{Gateways: 3, Replicas: 3, MinInsync: o.MinInsync, FaultTime: o.FaultTime, Delay: o.Delay, Sync: 40*time.Millisecond + o.Sync, Detect: o.Detect,
+		MetadataDelay: 10 * time.Millisecond, Produce: o.Produce, MaxLag: 2 * time.Second, ParkAfter: o.ParkAfter,
+		CompletionDelay: 400 * time.Millisecond, ElectTruncating: 0.7}
+	o.Intervals[handOver], o.Intervals[retention] = time.Second, time.Second
 }
 
 // String returns all options on one line.

@@ -112,6 +112,7 @@ func (s *Simulation) begin() {
 // makeReliable configures short delays and no message loss.
 func (s *Simulation) makeReliable() {
 	s.Loss, s.Duplicate, s.Late, s.Lost = 0, 0, 0, 0
+	s.CompletionDelay, s.ElectTruncating = 0, 0
 	s.Sync, s.Delay, s.MetadataDelay = min(s.Sync, 10*time.Millisecond), min(s.Delay, 5*time.Millisecond), min(s.MetadataDelay, 20*time.Millisecond)
 }
 
