@@ -28,7 +28,7 @@ import (
 func (a *Agent) newMQTT() (server *mqtt.Server) {
 	m := &a.config.MQTT
 	c := mqtt.Config{
-		Listeners: slices.Clone(m.Listeners), ListenerAccess: map[string]auth.Access{}, Router: a.router, Limits: m.Limits,
+		Listeners: slices.Clone(m.Listeners), ListenerAccess: map[string]auth.Access{}, Router: a.router, Routable: a.routablePartitions, Limits: m.Limits,
 		Appender: a.ingest, Rejected: a.rejected, Logs: a.findLogWhenCaughtUp, Retained: a.retained, Shares: a.tables.sharedSubs, Version: a.version, Metrics: a.metrics, Logger: a.log,
 		Commands: a.downlink, DiskQuota: a.diskQuota, Origin: a.origin, FindLoop: a.findLoop, Revision: a.accessRevision, QueueQoS0: m.QueueQoS0,
 	}

@@ -67,11 +67,29 @@ func (a *Agent) routes() []record.Route {
 	}
 	for _, c := range a.site.Streams() {
 		routed := slices.ContainsFunc(routes, func(r record.Route) bool { return r.Stream == c.Name })
-		if !routed && !metadata.IsReserved(c.Name) && c.Name != metadata.ReceiptsStream {
+		if !routed && isForSubscribers(c.Name) {
 			routes = append(routes, record.Route{Filter: "#", Stream: c.Name, Acks: c.Acks})
 		}
 	}
 	return routes
+}
+
+// routablePartitions implements mqtt.Config.Routable.
+func (a *Agent) routablePartitions() (all []metadata.PartitionID) {
+	for _, c := range a.site.Streams() {
+		if !isForSubscribers(c.Name) {
+			continue
+		}
+		for n := range c.Partitions {
+			all = append(all, metadata.PartitionID{Stream: c.Name, Partition: n})
+		}
+	}
+	return all
+}
+
+// isForSubscribers reports whether a stream may hold messages for MQTT subscribers.
+func isForSubscribers(stream string) bool {
+	return !metadata.IsReserved(stream) && stream != metadata.ReceiptsStream
 }
 
 // hasKafkaListener reports whether any gateway of a site serves Kafka clients.

@@ -77,7 +77,10 @@ type Config struct {
 	Revision func() uint64
 	// Router is called for each CONNECT. A connection keeps the same Router for its lifetime, so that all of
 	// its records with a given key go to the same partition.
-	Router   func() *Router
+	Router func() *Router
+	// Routable returns the partitions of all streams that a route could name, whether or not one does. It may
+	// be nil if the routes never change.
+	Routable func() []metadata.PartitionID
 	Appender Appender
 	// Rejected stores messages that cannot be stored in their own stream. They go to partition 0 of
 	// metadata.RejectedStream. If Rejected is nil, they are only counted.

@@ -3,7 +3,6 @@ package mqtt
 import (
 	"cmp"
 	"context"
-	"maps"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -115,7 +114,8 @@ func (s *Server) countQueue(ctx context.Context, q *queue) (n int64, incomplete 
 	go func() { // a read from another gateway may outlast ctx
 		defer func() { <-s.counting }()
 		ok := true
-		for p, position := range q.positions(s.config.Router()) {
+		for _, p := range s.queuePartitions(q) {
+			position := q.state.Positions[p] // 0 if the partition is newer than the session
 			err := s.fanout.Scan(ctx, p, position, q.matches, func(m *record.Message) {
 				if q.holds(m) {
 					count.Add(1)
@@ -133,16 +133,17 @@ func (s *Server) countQueue(ctx context.Context, q *queue) (n int64, incomplete 
 	}
 }
 
-// positions returns where the session would resume in each partition, as in fanout.Reader.Restore.
-func (q *queue) positions(router *Router) map[metadata.PartitionID]int64 {
-	all := maps.Clone(q.state.Positions)
-	if len(all) == 0 {
+// queuePartitions returns the partitions that the session would read if it resumed.
+func (s *Server) queuePartitions(q *queue) (all []metadata.PartitionID) {
+	if len(q.state.Positions) == 0 {
 		return nil
 	}
+	router, seen := s.config.Router(), map[metadata.PartitionID]bool{}
 	for _, sub := range q.state.Subscriptions {
-		for _, p := range router.Partitions(sub.Filter) {
-			if _, saved := all[p]; !saved {
-				all[p] = -1 // the partition is newer than the session
+		for _, p := range s.partitionsForAnyRoute(router, sub.Filter) {
+			if !seen[p] {
+				seen[p] = true
+				all = append(all, p)
 			}
 		}
 	}
@@ -162,7 +163,8 @@ func (q *queue) holds(m *record.Message) bool {
 	wanted, exact := false, false
 	for _, sub := range q.state.Subscriptions {
 		isOwn := sub.Options.NoLocal() && m.Client == q.client
-		if !isOwn && packet.Match(sub.Filter, m.Topic) {
+		isOlder := m.Offset < q.state.Starts[sub.Filter][m.Partition]
+		if !isOwn && !isOlder && packet.Match(sub.Filter, m.Topic) {
 			wanted, exact = true, exact || sub.Filter == m.Topic
 		}
 	}

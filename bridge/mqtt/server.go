@@ -18,6 +18,7 @@ import (
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/base/retry"
+	"cistern/gossip/metadata"
 )
 
 // Server is an MQTT server. [Server.Listen] opens its listeners, and [Server.Run] serves clients until its
@@ -98,7 +99,8 @@ func New(config Config) *Server {
 	}
 	s.registry, _ = s.sessions.(session.Registry)
 	s.sysTopics = newSysTopics(s)
-	s.fanout = fanout.New(fanout.Config{Logs: config.Logs, Retained: s.retained(), Site: config.Shares, Seconds: s.sessions.Seconds, Memory: (*fanoutMemory)(s.memory),
+	routed := func(filter string) []metadata.PartitionID { return config.Router().Partitions(filter) }
+	s.fanout = fanout.New(fanout.Config{Logs: config.Logs, Routed: routed, Retained: s.retained(), Site: config.Shares, Seconds: s.sessions.Seconds, Memory: (*fanoutMemory)(s.memory),
 		Report: s.reportShortage, Lists: &s.memory.queues, Missed: s.count.deliveryMissed, QueueQoS0: config.QueueQoS0, Logger: log})
 	return s
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -126,6 +127,7 @@ func (c *conn) restoreState(s *session.State) error {
 		}
 		c.noLocal = c.noLocal || sub.Options.NoLocal()
 	}
+	c.reader.RestoreStarts(s.Starts)
 	c.reader.Restored()
 	if len(s.Unacked) > 0 {
 		c.s.serving.Go(func() { c.resend(s.Subscriptions) })
@@ -249,6 +251,7 @@ func (c *conn) state() *session.State {
 	}
 	if d != nil {
 		s.Subscriptions, s.Positions = d.reader.Subscriptions(), d.reader.Positions()
+		s.Starts = d.reader.Starts()
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -271,7 +274,18 @@ func (c *conn) state() *session.State {
 			lowerPosition(s.Positions, q.message)
 		}
 	}
+	dropPassedStarts(s)
 	return s
+}
+
+// dropPassedStarts keeps a session small by removing the starts that its positions have reached.
+func dropPassedStarts(s *session.State) {
+	for filter, starts := range s.Starts {
+		maps.DeleteFunc(starts, func(id metadata.PartitionID, start int64) bool { return start <= s.Positions[id] })
+		if len(starts) == 0 {
+			delete(s.Starts, filter)
+		}
+	}
 }
 
 // lowerPosition rewinds the position in m's partition to m, which was queued but not sent.

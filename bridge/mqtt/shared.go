@@ -102,5 +102,26 @@ func topicFilter(filter string) string { return cmp.Or(fanout.SharedFilter(filte
 
 // partitions returns the partitions that a subscription reads.
 func (c *conn) partitions(filter string) []metadata.PartitionID {
-	return c.router.Partitions(topicFilter(filter))
+	persistent := c.expiry != 0 || c.restoring != nil
+	if persistent || fanout.SharedFilter(filter) != "" {
+		return c.s.partitionsForAnyRoute(c.router, topicFilter(filter))
+	}
+	return c.router.Partitions(filter)
+}
+
+// partitionsForAnyRoute returns the partitions for a subscription that may outlive the current routes, starting
+// with those that router selects. It needs a position in every partition that its topics could move to, because
+// nothing else tells reliably which records there are older than the subscription.
+func (s *Server) partitionsForAnyRoute(router *Router, filter string) []metadata.PartitionID {
+	routed := router.Partitions(filter)
+	if s.config.Routable == nil || filter[0] == '$' {
+		return routed
+	}
+	all := routed
+	for _, id := range s.config.Routable() {
+		if !slices.Contains(routed, id) {
+			all = append(all, id)
+		}
+	}
+	return all
 }

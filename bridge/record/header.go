@@ -102,6 +102,11 @@ func IsTopic(topic string) bool { return packet.ValidTopic(topic) && utf8.ValidS
 // isText reports whether b is valid as a string in an MQTT packet.
 func isText(b []byte) bool { return utf8.Valid(b) && bytes.IndexByte(b, 0) < 0 }
 
+// IsFromMQTT reports whether a record has a header that gateways add to MQTT messages.
+func IsFromMQTT(r *batch.Record) bool {
+	return header(r, HeaderTopic) != nil || header(r, HeaderSite) != nil
+}
+
 // IsRetained reports whether a record was published with the retain flag.
 func IsRetained(r *batch.Record) bool { return header(r, HeaderRetain) != nil }
 

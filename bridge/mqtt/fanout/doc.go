@@ -26,6 +26,14 @@
 // skipped and counted. After an unclean leader election, new records may reuse offsets that subscribers have
 // already passed. Those subscribers miss the records, and the loss is not counted.
 //
+// # Route changes
+//
+// A route change moves a topic to a partition that may still hold messages from an earlier route. Clocks can't
+// tell whether those predate a subscription. So the caller lets persistent sessions and shared subscriptions
+// read all partitions, not only those that the routes select ([Config.Routed]). A partition in which they have
+// no position is then newer than they are, and is read from its start. The cost is that they read past the
+// records of unrelated streams.
+//
 // # QoS 0
 //
 // Subscribers on the publisher's gateway receive a QoS 0 message early, before it is committed; see

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -110,6 +111,9 @@ type Config struct {
 	Report   func(quota.Shortage) // called when the limit on shared subscriptions is reached; may be nil
 	Logger   *slog.Logger
 
+	// Routed returns the partitions that the current routes select for a filter. If it is nil, they select all.
+	Routed func(filter string) []metadata.PartitionID
+
 	// QueueQoS0 makes a session that was offline receive the QoS 0 deliveries that it missed, which MQTT
 	// leaves optional (section 4.1). Leaving it off prevents a device from acting on a stale command that was
 	// sent at QoS 0.
@@ -162,6 +166,17 @@ func New(c Config) *Fanout {
 	return &Fanout{c: c, limits: defaultTailLimits, partitions: map[metadata.PartitionID]*partition{}, limiter: retry.NewLogLimiter(c.Logger), resumed: map[*Reader]struct{}{},
 		shares: map[string]*Share{}, finds: make(chan struct{}, maxConcurrentFinds), sharesDue: make(chan struct{}, 1),
 		shareLimit: quota.Limit{Resource: "shared subscriptions (about 1,000 per gateway)", Max: maxSharesBytes, Report: c.Report}}
+}
+
+// isRouted reports whether the current routes select a partition for a filter.
+func (f *Fanout) isRouted(filter string, id metadata.PartitionID) bool {
+	return f.c.Routed == nil || slices.Contains(f.c.Routed(filter), id)
+}
+
+// isForSubscribers reports whether subscribers may receive a record. From a stream without a route, they receive
+// the messages of earlier routes, but not what Kafka clients keep there.
+func isForSubscribers(r *batch.Record, topic string, hasRoute bool) bool {
+	return record.IsPublished(r, topic) && (hasRoute || record.IsFromMQTT(r))
 }
 
 // Wait blocks until all goroutines have exited, which they do shortly after the last Reader leaves.

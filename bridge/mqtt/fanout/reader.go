@@ -46,6 +46,8 @@ type subscription struct {
 	share       *Share // nil unless the subscription is shared, in which case it has no scopes
 	member      string // its member name in share; see Reader.memberName
 
+	starts map[metadata.PartitionID]int64 // earlier records do not match; see RestoreStarts
+
 	wantsRetained bool // redeliver the retained messages of unavailable partitions once they can be read
 }
 
@@ -119,6 +121,16 @@ func (r *Reader) Restore(s packet.Subscription, partitions []metadata.PartitionI
 	defer r.f.mu.Unlock()
 	r.insert(sub)
 	return nil
+}
+
+// RestoreStarts keeps the restored subscriptions from receiving records that predate them. starts comes from
+// [Reader.Starts]. It must be called before Restored.
+func (r *Reader) RestoreStarts(starts map[string]map[metadata.PartitionID]int64) {
+	r.f.mu.Lock()
+	defer r.f.mu.Unlock()
+	for _, sub := range r.subscriptions {
+		sub.starts = starts[sub.Filter]
+	}
 }
 
 // Restored starts delivery to a resumed session. It must be called after all calls to Restore. Of the
@@ -289,6 +301,7 @@ func (r *Reader) insert(sub *subscription) {
 	r.subscriptions = append(r.subscriptions, sub)
 	r.shapes.add(sub.Filter, 1)
 	if old != nil {
+		sub.starts = old.starts
 		r.remove(old)
 	}
 }
@@ -431,6 +444,22 @@ func (r *Reader) positions() map[metadata.PartitionID]int64 {
 		if _, known := all[pr.partition.id]; !known { // otherwise a subscription still needs older records
 			all[pr.partition.id] = pr.position()
 		}
+	}
+	return all
+}
+
+// Starts returns the first offsets that each subscription may receive, by filter.
+func (r *Reader) Starts() map[string]map[metadata.PartitionID]int64 {
+	r.f.mu.RLock()
+	defer r.f.mu.RUnlock()
+	all := make(map[string]map[metadata.PartitionID]int64, len(r.subscriptions))
+	for _, sub := range r.subscriptions {
+		starts := make(map[metadata.PartitionID]int64, len(sub.scopes))
+		maps.Copy(starts, sub.starts)
+		for _, s := range sub.scopes {
+			starts[s.partition.id] = max(starts[s.partition.id], s.from)
+		}
+		all[sub.Filter] = starts
 	}
 	return all
 }

@@ -33,6 +33,7 @@ func (f *Fanout) Scan(ctx context.Context, p metadata.PartitionID, position int6
 		return err
 	}
 	next = max(next, log.StartOffset())
+	hasRoute := f.isRouted("#", p)
 	var buf []byte
 	for end := log.HighWatermark(); next < end; {
 		if err := ctx.Err(); err != nil {
@@ -51,7 +52,7 @@ func (f *Fanout) Scan(ctx context.Context, p metadata.PartitionID, position int6
 			}
 			next = r.Offset + 1
 			topic := record.UnsafeString(record.TopicBytes(&r))
-			if record.IsPublished(&r, topic) && matches(topic) {
+			if isForSubscribers(&r, topic, hasRoute) && matches(topic) {
 				visit(record.FromRecord(p, &r, strings.Clone(topic)))
 			}
 		}

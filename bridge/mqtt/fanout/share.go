@@ -238,9 +238,13 @@ func (r *Reader) joinShare(sub packet.Subscription, partitions []metadata.Partit
 	s := r.f.getOrCreateShare(sub.Filter, by)
 	first := s.isEmpty()
 	s.positionsMu.Lock()
+	existed := len(s.positions) > 0
 	for id, next := range ends {
 		if s.positions[id] == nil {
 			s.positions[id] = &sharePosition{next: next, unacked: map[int64]deliveryState{}}
+			if existed { // the partition is newer than the subscription
+				s.positions[id].next = 0
+			}
 		}
 		if first {
 			s.positions[id].reconnectedAt = next

@@ -589,3 +589,40 @@ func TestRestrictedMemberDestroysNothing(t *testing.T) {
 		})
 	}
 }
+
+// A partition is added while the only member is offline. The member receives its records once, whether it
+// returns to the restarted gateway or to another one.
+func TestShareReadsNewPartition(t *testing.T) {
+	for _, gateways := range [][2]string{{"a", "b"}, {"b", "a"}} {
+		synctest.Test(t, func(t *testing.T) {
+			site, unshared := newFakeSite(1)
+			table := newTestTable("a", "b")
+			visit := func(gateway string, want ...string) {
+				t.Helper()
+				c := unshared.c
+				c.Site = &testSite{table, gateway}
+				f, b := New(c), &ackingInbox{}
+				r := f.Join(b, "c", nil)
+				mustSubscribe(t, r, packet.Subscription{Filter: "$share/g/#", Options: 1}, site.partitions())
+				b.wantPayloads(t, "at gateway "+gateway, want...)
+				r.SetExpiry(3600)
+				r.Leave()
+				f.Wait()
+			}
+			site.commit("old")
+			visit("a")
+			site.logs = append(site.logs, newTestLog())
+			site.commit("new")
+			visit(gateways[0], "new0", "new1")
+			visit(gateways[1])
+		})
+	}
+}
+
+// ackingInbox is an inbox that acknowledges the messages of shared subscriptions.
+type ackingInbox struct{ inbox }
+
+func (i *ackingInbox) Deliver(m *record.Message, delivery Delivery) bool {
+	delivery.Share.Done(m)
+	return i.inbox.Deliver(m, delivery)
+}

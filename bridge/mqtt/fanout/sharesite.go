@@ -74,6 +74,15 @@ func (e *shareEntry) find(id metadata.PartitionID) *partEntry {
 	return nil
 }
 
+// position is like find, but returns the start of a partition that is newer than the entry.
+func (e *shareEntry) position(id metadata.PartitionID) *partEntry {
+	x := e.find(id)
+	if x == nil && len(e.Parts) > 0 {
+		return &partEntry{}
+	}
+	return x
+}
+
 // signalShares asks runShares to update all shared subscriptions, starting it if necessary. It never blocks,
 // and may be called with any lock held.
 func (f *Fanout) signalShares() {
@@ -292,7 +301,7 @@ func (s *Share) restore(e *shareEntry) {
 	defer s.positionsMu.Unlock()
 	maps.Copy(s.offline, e.Offline)
 	for id, p := range s.positions {
-		p.continueFrom(e.find(id))
+		p.continueFrom(e.position(id))
 	}
 }
 
@@ -388,7 +397,7 @@ func (s *Share) takeOver(id metadata.PartitionID, p *sharePosition, others map[s
 	s.positionsMu.Lock()
 	defer s.positionsMu.Unlock()
 	for _, e := range others {
-		p.continueFrom(e.find(id))
+		p.continueFrom(e.position(id))
 	}
 	return p.next
 }

@@ -28,6 +28,8 @@ type tail struct {
 	p    *partition
 	next atomic.Int64 // the next offset; written only by the tail's goroutine, under the read lock on Fanout.mu
 
+	hasRoute bool // some route names the partition's stream
+
 	// Used only by catch-up tails; see catchup.go.
 	members     []*partitionReader
 	reads       int
@@ -83,6 +85,7 @@ func (t *tail) runLive() {
 // readNext reads the next batches and offers their records. After an error, the caller must retry the same
 // records.
 func (t *tail) readNext() error {
+	t.hasRoute = t.hasRoute || t.f.isRouted("#", t.p.id)
 	before := t.next.Load()
 	buf := buffers.Get().(*[]byte)
 	err := t.read(buf)
@@ -152,10 +155,28 @@ func (t *tail) advance(next int64) {
 
 // skip advances the tail past records that have been deleted or lost.
 func (t *tail) skip(next int64, err error) {
-	first := t.next.Load()
-	t.f.c.Missed.Add(int(min(next-first, math.MaxInt32)))
-	t.f.c.Logger.Warn("mqtt: subscribers missed records", incident.MessagesMissed.Attr(), "partition", t.p.id.String(), "first", first, "last", next-1, "error", err)
+	if t.expectsMessages() {
+		first := t.next.Load()
+		t.f.c.Missed.Add(int(min(next-first, math.MaxInt32)))
+		t.f.c.Logger.Warn("mqtt: subscribers missed records", incident.MessagesMissed.Attr(), "partition", t.p.id.String(), "first", first, "last", next-1, "error", err)
+	}
 	t.advance(next)
+}
+
+// expectsMessages reports whether the routes send messages for the tail's members to its partition. Otherwise
+// the retention of any stream would raise a warning for every session that was offline.
+func (t *tail) expectsMessages() bool {
+	if t == t.p.live { // it has no list of members
+		return t.hasRoute
+	}
+	for _, pr := range t.members {
+		for _, sub := range pr.reader.Subscriptions() {
+			if t.f.isRouted(sub.Filter, t.p.id) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // offerRecord offers one record to the members with a matching subscription.
@@ -172,7 +193,7 @@ func (t *tail) offerRecord(r *batch.Record) {
 	if len(t.matched) == 0 && !observe {
 		return
 	}
-	if !record.IsPublished(r, topic) {
+	if !isForSubscribers(r, topic, t.hasRoute) {
 		return
 	}
 	m := record.FromRecord(t.p.id, r, strings.Clone(topic))
@@ -202,7 +223,7 @@ func (t *tail) offerRecord(r *batch.Record) {
 // addMatch adds a matching subscription to the offers if it belongs to a member that needs the record.
 func (t *tail) addMatch(sub *subscription, m *record.Message) {
 	s := sub.in(t.p)
-	if s == nil || s.tail.Load() != t || m.Offset < max(s.next, s.from) {
+	if s == nil || s.tail.Load() != t || m.Offset < max(s.next, s.from, sub.starts[t.p.id]) {
 		return
 	}
 	if m.Offset < s.reconnectedAt && min(m.QoS, sub.Options.QoS()) == 0 { // see Config.QueueQoS0

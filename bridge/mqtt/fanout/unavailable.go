@@ -72,8 +72,8 @@ func (f *Fanout) warnUnavailable(id metadata.PartitionID, err error) {
 
 // firstOffsets returns where a new subscription starts in each partition, encoded as in unavailablePartition.from.
 // If the reader already has a subscription with the same filter that is waiting for the partition, both start
-// at the same place. A session that was offline receives all records of any partitions that were added in the
-// meantime.
+// at the same place. A session has a position in every partition that existed when it subscribed, so it receives
+// all records of any other partition; see "Route changes" in the package comment.
 func (r *Reader) firstOffsets(filter string, ids []metadata.PartitionID, logs []Log) []int64 {
 	r.f.mu.RLock()
 	saved, old := r.saved, map[metadata.PartitionID]int64{}
@@ -140,8 +140,8 @@ func firstOffset(log Log, from int64) (int64, error) {
 	return low, nil
 }
 
-// withSaved adds the partitions in which a resumed session has a saved position. If the routes changed while
-// it was offline, it may have missed messages there.
+// withSaved adds the partitions in which a resumed session has a saved position. It may have missed messages
+// there, even if the caller no longer lists them.
 func (r *Reader) withSaved(partitions []metadata.PartitionID) []metadata.PartitionID {
 	r.f.mu.RLock()
 	defer r.f.mu.RUnlock()

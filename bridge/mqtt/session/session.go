@@ -31,6 +31,10 @@ type State struct {
 	// Positions are the next offsets that the client needs.
 	Positions map[metadata.PartitionID]int64
 
+	// Starts are the first offsets of the subscriptions that were added while the client was behind, by filter.
+	// The records between Positions and these offsets are only for its older subscriptions.
+	Starts map[string]map[metadata.PartitionID]int64
+
 	// Unacked are the unacknowledged deliveries, oldest first. They are redelivered with the same packet IDs.
 	// Positions point past them.
 	Unacked []Delivery

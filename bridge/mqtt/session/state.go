@@ -16,6 +16,7 @@ import (
 type storedState struct {
 	Subscriptions []storedSubscription `msgpack:"s,omitempty"`
 	Positions     []storedOffsets      `msgpack:"p,omitempty"`
+	Starts        []storedStart        `msgpack:"f,omitempty"`
 	Unacked       []storedDelivery     `msgpack:"u,omitempty"`
 	Received      []storedReceived     `msgpack:"r,omitempty"`
 	Number        uint32               `msgpack:"n,omitempty"`
@@ -28,6 +29,12 @@ type storedSubscription struct {
 	Filter   string
 	Options  packet.Options
 	ID       uint32
+}
+
+type storedStart struct {
+	_msgpack struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
+	Filter   string
+	Offsets  []storedOffsets
 }
 
 type storedReceived struct {
@@ -74,6 +81,9 @@ func encodeState(s *State) []byte {
 		o.Subscriptions = append(o.Subscriptions, storedSubscription{Filter: sub.Filter, Options: sub.Options, ID: sub.ID})
 	}
 	slices.SortFunc(o.Subscriptions, func(a, b storedSubscription) int { return cmp.Compare(a.Filter, b.Filter) })
+	for _, filter := range slices.Sorted(maps.Keys(s.Starts)) {
+		o.Starts = append(o.Starts, storedStart{Filter: filter, Offsets: storeOffsets(s.Starts[filter])})
+	}
 	for _, d := range s.Unacked {
 		o.Unacked = append(o.Unacked, storedDelivery{PacketID: d.PacketID, QoS: d.QoS, Retain: d.Retain, Received: d.Received,
 			Stream: d.Partition.Stream, Partition: d.Partition.Partition, Offset: d.Offset})
@@ -94,6 +104,12 @@ func decodeState(b []byte) *State {
 	s := &State{Positions: loadOffsets(o.Positions), Published: loadOffsets(o.Published), Number: o.Number, Interrupted: o.Interrupted}
 	for _, sub := range o.Subscriptions {
 		s.Subscriptions = append(s.Subscriptions, packet.Subscription{Filter: sub.Filter, Options: sub.Options, ID: sub.ID})
+	}
+	if len(o.Starts) > 0 {
+		s.Starts = map[string]map[metadata.PartitionID]int64{}
+	}
+	for _, start := range o.Starts {
+		s.Starts[start.Filter] = loadOffsets(start.Offsets)
 	}
 	for _, r := range o.Received {
 		s.Received = append(s.Received, Received{PacketID: r.PacketID, Content: r.Content})

@@ -1,0 +1,167 @@
+package mqtt
+
+import (
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+
+	"github.com/google/go-cmp/cmp"
+
+	"cistern/bridge/mqtt/fanout"
+	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/record"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/batch"
+)
+
+// reroutedGateway is a gateway whose only route changes.
+type reroutedGateway struct {
+	*gateway
+	t *testing.T
+
+	mu       sync.Mutex
+	router   *Router
+	routable []metadata.PartitionID
+}
+
+func startRerouted(t *testing.T, change ...func(*setup)) *reroutedGateway {
+	g := &reroutedGateway{t: t}
+	g.route("a", "")
+	g.gateway = autoCommit(start(t, append(change, inMemory, func(c *setup) {
+		c.Router = func() *Router {
+			g.mu.Lock()
+			defer g.mu.Unlock()
+			return g.router
+		}
+		c.Routable = func() []metadata.PartitionID {
+			g.mu.Lock()
+			defer g.mu.Unlock()
+			return g.routable
+		}
+	})...))
+	return g
+}
+
+// route sends all topics to a stream, which it creates if necessary.
+func (g *reroutedGateway) route(stream, key string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.router = newTestRouter(g.t, []record.Route{{Filter: "#", Stream: stream, Key: key, Acks: metadata.AcksAll}})
+	if added := g.router.Partitions("#"); !slices.Contains(g.routable, added[0]) {
+		g.routable = slices.Concat(g.routable, added)
+	}
+}
+
+func (g *reroutedGateway) send(topic, payload string) {
+	c := g.connect(packet.V5, "publisher")
+	c.publishAcked(topic, 1, func(p *packet.Publish) { p.Payload = []byte(payload) })
+	c.leave(packet.Disconnect{})
+}
+
+// visit resumes the valve's session, subscribes unless filter is "", checks what arrives, and disconnects.
+func (g *reroutedGateway) visit(filter string, want ...string) {
+	g.t.Helper()
+	c, _ := g.resume(packet.V311, "valve")
+	if filter != "" {
+		c.sendSubscribe(1, filter)
+		c.collect(packet.TypeSuback)
+	}
+	if diff := cmp.Diff(want, c.messages()); diff != "" {
+		g.t.Errorf("messages (-want +got):\n%s", diff)
+	}
+	c.leave(packet.Disconnect{})
+	synctest.Wait()
+}
+
+// Wherever its topic moves, a session receives each message since its subscription once, and no other. The clock
+// stands still, so timestamps are of no help.
+func TestSessionAcrossRouteChanges(t *testing.T) {
+	for _, filter := range []string{"valve/1", "valve/+", "$share/g/valve/1"} {
+		t.Run(filter, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				g := startRerouted(t)
+				g.send("valve/1", "old")
+				g.route("b", "{2}")
+				g.send("valve/1", "old, with another key")
+				g.route("b", "")
+				g.visit(filter)
+
+				for _, to := range []record.Route{{Stream: "a"}, {Stream: "b"}, {Stream: "b", Key: "{2}"}, {Stream: "new"}, {Stream: "a"}} {
+					g.send("valve/1", "before")
+					g.route(to.Stream, to.Key)
+					g.send("valve/1", "after")
+					g.visit(filter, "valve/1 after", "valve/1 before")
+				}
+				for _, stream := range []string{"b", "newer"} {
+					g.route(stream, "")
+					g.send("valve/1", "before the rollback")
+					g.route("a", "")
+					g.visit("", "valve/1 before the rollback")
+				}
+				g.visit("")
+			})
+		})
+	}
+}
+
+// A subscription that is added while the session is behind does not share the backlog of the older ones.
+func TestLaterSubscriptionStartsLater(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := startRerouted(t)
+		g.route("a", "same")
+		log := g.store.log(g.router.PartitionOf("valve/1"))
+		g.visit("valve/1")
+		g.send("valve/1", "missed")
+		g.send("valve/2", "old")
+		log.setReadError(segstore.ErrClosed)
+		g.route("b", "")
+		g.visit("valve/2")
+		g.visit("valve/2")
+		log.setReadError(nil)
+		g.route("a", "same")
+		g.send("valve/2", "new")
+		g.visit("", "valve/1 missed", "valve/2 new")
+	})
+}
+
+func TestSessionIgnoresKafkaRecordsWithoutRoute(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := startRerouted(t)
+		g.route("b", "")
+		g.visit("#")
+		for _, stream := range []string{"a", "b"} {
+			g.store.log(metadata.PartitionID{Stream: stream}).append(batch.Record{Key: []byte("valve/1"), Value: []byte(stream)})
+		}
+		g.visit("", "valve/1 b")
+	})
+}
+
+// expiredLog is a log whose records have all been deleted.
+type expiredLog struct{ fanout.Log }
+
+func (l expiredLog) StartOffset() int64 { return l.HighWatermark() }
+
+func (expiredLog) Read(int64, []byte, int) ([]byte, error) { return nil, segstore.ErrOffsetOutOfRange }
+
+// Deleted records count as missed only in the partitions that a session's topics are routed to.
+func TestUnrelatedRecordsAreNotMissed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := startRerouted(t, func(c *setup) {
+			logs := c.Logs
+			c.Logs = func(p metadata.PartitionID) (fanout.Log, error) {
+				log, err := logs(p)
+				return expiredLog{log}, err
+			}
+		})
+		g.visit("valve/1")
+		for _, p := range g.routable {
+			g.store.log(p).append(batch.Record{})
+		}
+		g.visit("")
+		if n := g.count.deliveryMissed.Get(); n != 1 {
+			t.Errorf("%d missed records, want 1", n)
+		}
+	})
+}
