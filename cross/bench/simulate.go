@@ -193,7 +193,7 @@ func openWritePath(ctx context.Context, s *simulation, fail context.CancelCauseF
 		Dir: site.Dir{Config: &c, Store: w.store, Logger: log,
 			SaveTables: func() error { return nil }, SaveCursors: func(_, _ *metadata.Image) error { return nil }},
 		OnChange: func(_, _ *metadata.Image) {}, OnEvacuated: func() {}, Drain: func() site.DrainState { return site.DrainState{} },
-		Revision: func() int64 { return 0 }, Changing: func() bool { return false },
+		Revision: func() int64 { return 0 }, Changing: func() bool { return false }, RefusesClients: func() bool { return false },
 		Started: time.Now(), ProposeTimeout: hangTimeout,
 	})
 	if err != nil {
