@@ -82,6 +82,9 @@ func mayReceiveRouted(permissions auth.Permissions, routes []record.Route, strea
 	var earlier []string // filters for topics that are routed to other streams
 	routed := false
 	for _, r := range routes {
+		if slices.Contains(earlier, "#") { // a later route gets no messages, and would except every topic
+			break
+		}
 		if r.Stream != stream {
 			earlier = append(earlier, r.Filter)
 			continue
@@ -91,7 +94,7 @@ func mayReceiveRouted(permissions auth.Permissions, routes []record.Route, strea
 			return false
 		}
 	}
-	return routed || permissions.MayReceiveAll("#") // without a route, all records come from Kafka clients
+	return routed || permissions.MayReceiveAll("#") // without a route, its records can have any topic
 }
 
 // MayReadMore reports whether user may read some stream that other may not. An empty name means anonymous

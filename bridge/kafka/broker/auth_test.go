@@ -258,6 +258,9 @@ func TestPermissionsWithEarlierRoute(t *testing.T) {
 	if mayReceiveRouted(allButSecret{}, []record.Route{rest, secret}, "rest") {
 		t.Error("the user may read a stream with secret topics")
 	}
+	if mayReceiveRouted(allButSecret{}, []record.Route{secret, rest, {Filter: "#", Stream: "unrouted"}}, "unrouted") {
+		t.Error("the user may read a stream that has a route only for subscribers")
+	}
 }
 
 // A command can have any topic, regardless of the routes.
