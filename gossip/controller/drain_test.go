@@ -2,6 +2,7 @@ package controller
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"strings"
 	"testing"
 
@@ -114,6 +115,24 @@ func TestPutDrains(t *testing.T) {
 	}
 	s.rejected(many(0), metadata.ErrInvalid)
 	s.rejected(many(metadata.MaxDrains+1), metadata.ErrInvalid)
+}
+
+// The time of one boot dates all boots that are related to it, in whatever order the site learns of them.
+func TestRelativeClocks(t *testing.T) {
+	times := map[string]int64{"": 0, "a": 1000, "b": 700, "c": 1500, "d": 90}
+	pairs := [][2]string{{"a", "b"}, {"b", "a"}, {"a", "a"}, {"c", "d"}, {"c", "a"}, {"d", ""}}
+	for seed := range uint64(100) {
+		s := newThreeNodeSite(t)
+		for _, i := range rand.New(rand.NewPCG(seed, 0)).Perm(len(pairs)) {
+			boot, base := pairs[i][0], pairs[i][1]
+			s.do(metadata.Change{PutClock: &metadata.PutClock{Boot: boot, Node: 1, Base: base, BootAt: times[boot] - times[base]}})
+		}
+		for boot, want := range times {
+			if got := s.img.ClockOf(boot); got.Base != "" || got.BootAt != want {
+				t.Fatalf("seed %d, boot %q: got %+v, want time %d", seed, boot, got, want)
+			}
+		}
+	}
 }
 
 // If there are more than MaxClocks clocks, the one that was added first is deleted.

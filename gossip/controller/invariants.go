@@ -81,6 +81,9 @@ func checkClocks(img *metadata.Image) error {
 	indexes := map[uint64]bool{}
 	for boot, c := range img.Clocks {
 		badIndex := c.Index > img.Index || indexes[c.Index]
+		if _, chained := img.Clocks[c.Base]; chained {
+			return fmt.Errorf("the base of clock %q has a clock of its own", boot)
+		}
 		if len(img.Clocks) > metadata.MaxClocks || boot == "" || badIndex {
 			return fmt.Errorf("invalid clock, or too many (%d): %q, created at %d", len(img.Clocks), boot, c.Index)
 		}

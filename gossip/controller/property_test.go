@@ -99,7 +99,9 @@ func (r *randomChanges) change() metadata.Change {
 		if r.IntN(2) == 0 {
 			return metadata.Change{Resume: &metadata.Resume{Partition: id, PartitionEpoch: r.version(p), Node: n}}
 		}
-		return metadata.Change{PutClock: &metadata.PutClock{Boot: fmt.Sprint("boot-", r.IntN(9)), Node: n, BootAt: int64(r.IntN(3))}}
+		boot, at := fmt.Sprint("boot-", r.IntN(9)), r.IntN(3)
+		base := []string{"", "boot-1", "boot-2"}[at]
+		return metadata.Change{PutClock: &metadata.PutClock{Boot: boot, Node: n, Base: base, BootAt: int64(at)}}
 	}
 	if r.IntN(8) == 0 {
 		return metadata.Change{BeginGeneration: &metadata.BeginGeneration{Generation: r.img.Generation + uint64(r.IntN(3)), Spread: uint16(r.IntN(metadata.EpochSpread))}}

@@ -36,28 +36,51 @@ func (d *draft) assignSource(a *metadata.AssignSource) metadata.Result {
 	return metadata.Result{}
 }
 
-// putClock stores the time of a boot. If there are too many entries it deletes the oldest, because the
-// records from that boot have probably been drained.
+// putClock stores the time of a boot, which also dates all boots that share a base with it. A relative time never
+// replaces one that is already known.
 func (d *draft) putClock(c *metadata.PutClock) metadata.Result {
 	if err := checkText("boot ID", c.Boot, MaxNameBytes, true); err != nil {
+		return reject(metadata.ErrInvalid, "%s", err)
+	}
+	if err := checkText("boot ID", c.Base, MaxNameBytes, false); err != nil {
 		return reject(metadata.ErrInvalid, "%s", err)
 	}
 	if _, ok := d.img.Members[c.Node]; !ok {
 		return unknownMember(c.Node)
 	}
-	old, known := d.img.Clocks[c.Boot]
-	next := metadata.Clock{Node: c.Node, BootAt: c.BootAt, Index: d.img.Index}
-	if known {
-		next.Index = old.Index
-	}
-	if known && next == old {
-		return metadata.Result{}
-	}
-	d.clocks()[c.Boot] = next
-	if len(d.img.Clocks) > metadata.MaxClocks {
-		delete(d.clocks(), oldestClock(d.img))
+	own, other := d.img.ClockOf(c.Boot), d.img.ClockOf(c.Base)
+	distance := other.BootAt + c.BootAt - own.BootAt // from other.Base to own.Base
+	switch {
+	case own.Base == "" && c.Base == "":
+		if distance != 0 {
+			own.BootAt = c.BootAt
+			d.clocks()[c.Boot] = own
+		}
+	case own.Base == other.Base:
+	case own.Base == "":
+		d.addClock(other.Base, metadata.Clock{Node: c.Node, BootAt: -distance})
+	default:
+		d.addClock(own.Base, metadata.Clock{Node: c.Node, Base: other.Base, BootAt: distance})
 	}
 	return metadata.Result{}
+}
+
+// addClock adds the clock of a boot, and moves the clocks that were relative to that boot to its base. If there are
+// too many entries it deletes the oldest, because the records from that boot have probably been drained.
+func (d *draft) addClock(boot string, added metadata.Clock) {
+	clocks := d.clocks()
+	for name, c := range clocks {
+		if c.Base == boot {
+			c.Base = added.Base
+			c.BootAt += added.BootAt
+			clocks[name] = c
+		}
+	}
+	added.Index = d.img.Index
+	clocks[boot] = added
+	if len(clocks) > metadata.MaxClocks {
+		delete(clocks, oldestClock(d.img))
+	}
 }
 
 // oldestClock returns the boot ID with the lowest index. Indexes are unique.

@@ -223,7 +223,8 @@ type AssignDrain struct {
 type PutClock struct {
 	Boot   string // the kernel's random boot ID
 	Node   NodeID // the gateway that booted
-	BootAt int64  // boot time in Unix ms
+	Base   string `msgpack:",omitempty"` // another boot, or "" for the Unix epoch
+	BootAt int64  // ms after Base
 }
 
 // PutUnreplicated updates Member.Unreplicated.

@@ -165,12 +165,20 @@ type Drain struct {
 	Backlog int64 `msgpack:",omitempty"`
 }
 
-// Clock is the time at which a gateway booted. It is determined after the fact, once the gateway's clock is
-// set.
+// Clock is the time at which a gateway booted. While no gateway knows the time, it is relative to another boot.
 type Clock struct {
-	Node   NodeID
-	BootAt int64  // Unix ms
+	Node   NodeID // the gateway that reported it
+	Base   string `msgpack:",omitempty"` // a boot that has no Clock of its own, or "" for the Unix epoch
+	BootAt int64  // ms after Base
 	Index  uint64 // raft index of the change that created the entry; the lowest is deleted beyond MaxClocks
+}
+
+// ClockOf returns the Clock of a boot. A boot without one is its own base.
+func (img *Image) ClockOf(boot string) Clock {
+	if c, ok := img.Clocks[boot]; ok {
+		return c
+	}
+	return Clock{Base: boot}
 }
 
 // LossCause is the reason for a Loss.

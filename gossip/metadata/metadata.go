@@ -34,7 +34,10 @@ const (
 
 // Lanes lists the retention priority classes, highest first. Each lane has its own journal. When the disk is
 // full, records in the last lane are deleted first.
-var Lanes = []string{"alarm", DefaultLane, "bulk"}
+var Lanes = []string{AlarmLane, DefaultLane, "bulk"}
+
+// AlarmLane is the lane with the highest priority.
+const AlarmLane = "alarm"
 
 // PartitionID identifies one partition of one stream.
 type PartitionID struct {
