@@ -77,7 +77,13 @@ func Serve(ctx context.Context, o Options, ready func(address string)) error {
 	if listener == nil {
 		return errors.New("fakekafka: kfake did not open a listener")
 	}
-	ready(listener.Listener.Addr().String())
+	address := listener.Listener.Addr().String()
+	forwarder, err := reportAppendTime(ctx, cluster, address)
+	if err != nil {
+		return fmt.Errorf("fakekafka: %w", err)
+	}
+	defer forwarder.Close()
+	ready(address)
 	<-ctx.Done()
 	return nil
 }
