@@ -33,7 +33,7 @@ func (a *Agent) openKafka() error {
 		Image: a.site.Image, Leader: a.site.Forward, Producers: a.site.Replicas.Producers,
 		Self:   func() metadata.NodeID { self, _ := a.site.Replicas.Self(); return self },
 		Logs:   func(p metadata.PartitionID) (broker.Log, error) { return a.site.Logs.Open(p) },
-		Shaper: rebatch.New(rebatch.Config{BootAt: a.bootTimes.BootAt, Logger: a.log}),
+		Shaper: rebatch.New(rebatch.Config{BootAt: a.bootTimes.BootAt}),
 		Groups: a.kafka.groups, Offsets: offsets,
 		CreateStream: a.createStream, Dir: a.config.Gateway.Data, Size: a.replicaSize,
 		Logger: a.log,

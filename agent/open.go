@@ -16,7 +16,6 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/health"
-	"cistern/agent/host/clock"
 	"cistern/agent/host/process"
 	"cistern/agent/rollout"
 	"cistern/agent/site"
@@ -86,16 +85,6 @@ func (a *Agent) openSite() (err error) {
 // path either way.
 func (a *Agent) hasPeers() bool { return a.site != nil && !a.site.IsStandalone() }
 
-// openBootTimes loads this host's boot times.
-func (a *Agent) openBootTimes() error {
-	var s clock.Site
-	if a.hasPeers() {
-		s = a.site
-	}
-	a.bootTimes = clock.NewBootTimes(a.clock, a.store.State(), s, a.log)
-	return nil
-}
-
 func (a *Agent) openIngest() error {
 	daily, _ := chooseWriteBudget(a.config.Storage.DailyWriteBudget, a.dataDisk)
 	a.budget = ingest.NewBudget(a.store, daily)
@@ -126,7 +115,7 @@ func (a *Agent) tailSource() *tail.Source {
 
 // newUpstream returns this gateway's upstream without opening it.
 func (a *Agent) newUpstream() *uplink.Upstream {
-	c := uplink.Config{File: &a.config, Store: a.store, Journal: a.storeConfig(), Stream: a.stream, BootAt: a.bootTimes.BootAt,
+	c := uplink.Config{File: &a.config, Store: a.store, Journal: a.storeConfig(), Stream: a.stream, BootAt: a.bootTimes.BootAt, ExpectsTime: a.expectsTime,
 		Origin: a.origin, Retained: committedRetained{a}, InstanceID: a.instanceID, Credentials: &a.credentials, Now: a.today, Standalone: !a.hasPeers(), Logger: a.log}
 	if s := a.site; s != nil {
 		c.Site, c.Replicas, c.Quorum = s, s.Replicas, s.Quorum
@@ -197,6 +186,7 @@ func (a *Agent) openStatus() error {
 	}{a.upstream, &export.Destination{Store: a.store, Records: a.ingest, Stream: a.stream, IsOnSite: a.hasPeers()}}
 
 	api.ForgetDevice.Handle(s, a.forgetDevice)
+	api.GetClock.Handle(s, a.readClock)
 	api.GetRoster.Handle(s, a.reporter.RosterSnapshot)
 	a.handleUsers(s)
 	api.Dismiss.Handle(s, a.dismiss)

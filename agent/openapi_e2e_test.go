@@ -103,6 +103,7 @@ func exerciseRecords(t *testing.T, c *contract) {
 	await.NoError(t, err)
 	device.Disconnect(0)
 	await.True(t, func() bool { return api.ForgetDevice.Send(ctx, client, api.DeviceRequest{Client: "press"}) == nil }, "the device to be forgotten")
+	get(t, client, "/api/v1/clock")
 	send(t, client, api.GetRoster, []byte("{}"))
 	send(t, client, api.Dismiss, api.DismissRequest{DryRun: true})
 	send(t, client, api.DismissLocal, api.DismissRequest{})

@@ -35,7 +35,7 @@ type Document struct {
 
 	PossibleDuplicates status.InDoubtList `json:"possible_duplicates,omitzero"` // records that may have arrived twice, or after newer ones
 
-	Restamped status.RestampedCounts `json:"timestamps_replaced,omitzero"` // records whose timestamps were replaced upstream
+	Restamped status.RestampedCounts `json:"timestamps_replaced,omitzero"` // records whose timestamps were replaced, or could not be corrected
 
 	LastReports []*Report `json:"last_reports,omitempty"` // from gateways that are dead or have left, if known here
 

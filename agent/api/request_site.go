@@ -48,3 +48,13 @@ type Invitation struct {
 	TTL  time.Duration `json:"ttl,omitempty"`
 	Code string        `json:"code,omitempty"` // set in the response
 }
+
+// GetClock tells another gateway of the site when this one booted.
+var GetClock = query[ClockReading](Route{Pattern: "GET /api/v1/clock"})
+
+// ClockReading is the response of GetClock.
+type ClockReading struct {
+	Boot   string `json:"boot"`              // name of the gateway's current boot
+	Uptime int64  `json:"uptime_ms"`         // time since that boot
+	BootAt int64  `json:"boot_at,omitempty"` // in Unix ms; 0 if neither its clock nor its upstream can tell
+}

@@ -132,8 +132,8 @@ var (
 		"`cistern tail --stream cistern.dlq --from beginning` shows them; `cistern drain skip cistern.dlq --to end` deletes them. Fix the cause, then resend them: `cistern drain retry`.")
 	TimeLimitNear = define("TIME_LIMIT_NEAR", Warn, "the backlog is almost too old for the upstream",
 		"Restore the uplink, or configure the topic to accept older records. Records that are too old get a newer timestamp and keep the original in the cistern.time header.")
-	TimestampsReplaced = define("TIMESTAMPS_REPLACED", Warn, "records were delivered with new timestamps",
-		"The originals are in the cistern.time header; unless the clock was wrong, `cistern check` shows which topic setting to change. This warning stays until you dismiss it: `cistern dismiss`.")
+	TimestampsReplaced = define("TIMESTAMPS_REPLACED", Warn, "records were delivered with new or uncorrected timestamps",
+		"See their headers: cistern.time has the original, and `cistern check` shows the fix; cistern.uncorrected means that the clock was not set. This warning stays until you dismiss it: `cistern dismiss`.")
 	GatewayBehind = define("GATEWAY_BEHIND", Warn, "a gateway's site metadata is out of date",
 		"Fix the reported cause. Until then, this gateway does not count toward the site's quorum.")
 	SiteKeyMismatch = define("SITE_KEY_MISMATCH", Warn, "a gateway has a different site key",

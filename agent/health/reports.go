@@ -55,6 +55,8 @@ type Reports struct {
 	status           func() *api.Document
 	unsent, unstored *metrics.Counter   // lost reports
 	wake             chan struct{}      // signaled when a report is due before the interval ends
+	first            chan struct{}      // signaled by SendFirst
+	hasPosted        atomic.Bool        // the upstream has accepted a report from this process
 	polled           chan *api.Document // from check to sample
 	skipLast         atomic.Bool        // see SkipLast
 
@@ -86,7 +88,7 @@ func newReports(c *Config, gather func() *api.Document) *Reports {
 	}
 	return &Reports{
 		cfg: c, status: gather, wake: make(chan struct{}, 1), polled: make(chan *api.Document), unsent: lost("not_sent"), unstored: lost("not_stored"),
-		fleet: fleet.Fleet{Site: c.File.Gateway.Site, SingleSite: true}, removed: map[string]int{},
+		fleet: fleet.Fleet{Site: c.File.Gateway.Site, SingleSite: true}, removed: map[string]int{}, first: make(chan struct{}, 1),
 	}
 }
 
@@ -119,6 +121,14 @@ func (r *Reports) run(ctx context.Context) error {
 // SendSoon makes the next report due now. It does not block.
 func (r *Reports) SendSoon() { retry.Wake(r.wake) }
 
+// SendFirst makes the next report due now, regardless of reportsPerMinute, unless the upstream has already
+// accepted one. It does not block.
+func (r *Reports) SendFirst() {
+	if r.cfg.Poster != nil && !r.hasPosted.Load() {
+		retry.Wake(r.first)
+	}
+}
+
 // SkipLast suppresses the final report at shutdown. There is no time for it after a power failure.
 func (r *Reports) SkipLast() { r.skipLast.Store(true) }
 
@@ -130,10 +140,14 @@ func (r *Reports) await(ctx context.Context, every time.Duration) bool {
 	case <-ctx.Done():
 		return false
 	case <-interval.C:
+	case <-r.first:
 	case <-r.wake:
 		if len(r.latest) == reportsPerMinute {
-			if retry.Sleep(ctx, time.Until(r.latest[0].Add(time.Minute))) != nil {
+			select {
+			case <-ctx.Done():
 				return false
+			case <-r.first:
+			case <-time.After(time.Until(r.latest[0].Add(time.Minute))):
 			}
 			r.latest = r.latest[1:]
 		}
@@ -262,6 +276,7 @@ func (r *Reports) post(ctx context.Context, key string, value []byte) bool {
 	err := r.cfg.Poster.Post(ctx, metadata.StatusStream, key, value)
 	if err == nil {
 		r.rejectedAt = time.Time{}
+		r.hasPosted.Store(true)
 		r.cfg.Health.Clear(api.ReportsRejected)
 		return true
 	}

@@ -15,6 +15,7 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/health/digest"
+	"cistern/bridge/drain"
 	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/incident"
@@ -98,6 +99,13 @@ func TestReportIsDue(t *testing.T) {
 		due(3 * time.Hour)
 		flap()
 		due(3*time.Hour + time.Minute)
+
+		// The report that fetches the time is exempt.
+		r.cfg.Poster = struct{ drain.Poster }{}
+		r.latest = slices.Repeat([]time.Time{time.Now()}, reportsPerMinute)
+		flap()
+		time.AfterFunc(time.Second, r.SendFirst)
+		due(3*time.Hour + time.Minute + time.Second)
 	})
 }
 

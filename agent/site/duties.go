@@ -60,6 +60,7 @@ func (s *Site) run(ctx context.Context) error {
 
 // apply passes a metadata change on to this gateway's components.
 func (s *Site) apply(before, image *metadata.Image) {
+	s.noteArrivals(before, image)
 	s.applyToReplicas(image)
 	s.dropFenced(before, image) // after Apply, so that the aborted requests are retried on the new leader
 	s.cfg.OnChange(before, image)

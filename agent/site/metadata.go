@@ -180,19 +180,3 @@ func (s *Site) CreateTable(ctx context.Context, c metadata.StreamConfig) error {
 		}
 	}
 }
-
-// BootAt implements clock.Site.
-func (s *Site) BootAt(name string) (int64, bool) {
-	c, ok := s.Image().Clocks[name]
-	return c.BootAt, ok
-}
-
-// PutBoot implements clock.Site.
-func (s *Site) PutBoot(ctx context.Context, name string, at int64) error {
-	node, incarnation := s.Registration()
-	if incarnation == 0 {
-		return errors.New("this gateway is not registered with the site yet")
-	}
-	_, err := s.Propose(ctx, metadata.Change{PutClock: &metadata.PutClock{Boot: name, Node: node, BootAt: at}})
-	return err
-}

@@ -106,6 +106,7 @@ type Site struct {
 	registered  registration                 // the last one; zero before the first
 	registerErr error                        // error of the last registration attempt; nil if it succeeded
 	joined      bool                         // the site has had this process as a member
+	lastArrival time.Time                    // see LastArrival
 	probing     map[metadata.NodeID]struct{} // gateways that are being probed
 	exited      map[metadata.NodeID]uint64   // incarnations whose exit has been logged
 

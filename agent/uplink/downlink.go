@@ -61,3 +61,14 @@ func (o *Upstream) UpstreamTime() (now time.Time, ok bool) {
 	}
 	return now, false
 }
+
+// UpFor returns how long the uplink has been up, or 0 and false if it is not.
+func (o *Upstream) UpFor() (time.Duration, bool) {
+	if o.sink == nil {
+		return 0, false
+	}
+	if u := o.sink.Uplink(); u.State == status.UplinkUp {
+		return time.Since(u.Since), true
+	}
+	return 0, false
+}

@@ -32,6 +32,7 @@ type Config struct {
 	Journal     segstore.Config                         // config of Store; the DLQ's is derived from it
 	Stream      func(name string) metadata.StreamConfig // the configuration in effect; zero if there is no such stream
 	BootAt      func(boot string) (int64, bool)         // see rebatch.Config
+	ExpectsTime func() bool                             // see drain.Config
 	Origin      func() string                           // see record.Origin
 	InstanceID  string                                  // identifies this data directory on this host
 	Retained    Retained                                // not used before Start
@@ -221,7 +222,7 @@ func (o *Upstream) addRestamped(p metadata.PartitionID, records int64) {
 func (o *Upstream) drainConfig() drain.Config {
 	c := drain.Config{
 		Sink: o.sink, State: o.Cursors, DLQ: o.dlq, Limiter: o.limiter,
-		Shaper: rebatch.New(rebatch.Config{BootAt: o.cfg.BootAt, Logger: o.log}),
+		Shaper: rebatch.New(rebatch.Config{BootAt: o.cfg.BootAt}), ExpectsTime: o.cfg.ExpectsTime,
 		Linger: o.config.Uplink.Linger, Envelope: o.config.Uplink.Envelope, Site: o.config.Gateway.Site, Logger: o.log,
 		CutOff: o.Cursors.IsCutOff, AwaitsOlder: o.Orphans.AwaitsOlder, Repairer: o.cfg.Replicas.Repairer(),
 		LaneFor:              func(stream string) string { return o.cfg.Stream(metadata.Origin(stream)).Lane },

@@ -51,8 +51,12 @@ type Config struct {
 	// Envelope wraps each value in a JSON object with its topic, time and site. See rebatch.Options.
 	Envelope bool
 
-	// OnRestamped is called after records have been delivered without their original timestamps. See
-	// AddRestamped. It may be nil.
+	// ExpectsTime reports whether Shaper may be about to learn the time of a boot. While it is true, records that
+	// can't be corrected yet are held back, unless they are alarms. It may be nil.
+	ExpectsTime func() bool
+
+	// OnRestamped is called after records have been delivered without their original timestamps, or sent with
+	// uncorrected ones. See AddRestamped. It may be nil.
 	OnRestamped func(p metadata.PartitionID, records int64)
 	// IsReplay indicates that the records have been sent before. If the topic overwrites timestamps, all of
 	// them then count as restamped, not just those delayed by more than rebatch.DelayedAfter.
@@ -89,6 +93,12 @@ func (c Config) withDefaults() Config {
 	}
 	if c.AwaitsOlder == nil {
 		c.AwaitsOlder = func(metadata.PartitionID) bool { return false }
+	}
+	if c.ExpectsTime == nil {
+		c.ExpectsTime = func() bool { return false }
+	}
+	if c.OnRestamped == nil {
+		c.OnRestamped = func(metadata.PartitionID, int64) {}
 	}
 	if c.OnCursor == nil {
 		c.OnCursor = func(metadata.PartitionID, int64) {}

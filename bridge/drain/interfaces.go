@@ -210,6 +210,8 @@ type Traits struct {
 	Codecs []metadata.Codec
 	// Times describes how the upstream treats record timestamps.
 	Times status.TimestampPolicy
+	// Untimed is true if neither timestamps nor headers reach the upstream.
+	Untimed bool
 	// ClockAhead is the gateway's time minus the upstream's, or 0 if unknown. Timestamp limits are relative
 	// to the upstream's clock.
 	ClockAhead time.Duration

@@ -336,6 +336,7 @@ func (l *lookup) searchInDoubt(ctx context.Context, f *lookupResult, d doubtScop
 	if recent && unsent && l.listsProducerAsOldAs(first.Timestamp) {
 		return l.moveToEnd(ctx, f)
 	}
+	recent = recent && (unsent || l.isRecent(first.earliest)) // the producer expires by the timestamp that was sent
 	if err := l.readBounds(ctx); err != nil {
 		return err
 	}
@@ -454,10 +455,18 @@ func (l *lookup) reportUnknown(f *lookupResult, end int64) {
 	}
 }
 
+// storedRecord is a record from the log.
+type storedRecord struct {
+	batch.Record
+	// earliest is the lowest timestamp that the record may have been sent with. If its clock was not set, it may
+	// have been sent uncorrected, or with an earlier estimate of the boot time.
+	earliest int64
+}
+
 // recordAt returns the stored record at offset, with its timestamp corrected. It waits until the record is
 // committed, because a new leader learns the high watermark only shortly after its election. ok is false if
 // the record can't be read or ctx is canceled.
-func (l *lookup) recordAt(ctx context.Context, offset int64) (r batch.Record, ok bool) {
+func (l *lookup) recordAt(ctx context.Context, offset int64) (r storedRecord, ok bool) {
 	if offset < l.log.StartOffset() || offset >= l.log.EndOffset() {
 		return r, false
 	}
@@ -471,7 +480,11 @@ func (l *lookup) recordAt(ctx context.Context, offset int64) (r batch.Record, ok
 		}
 	}
 	stored, err := l.log.Read(offset, nil, 1)
-	if err != nil || len(stored) == 0 {
+	if err != nil {
+		return r, false
+	}
+	original, err := batch.ParseHeader(stored)
+	if err != nil {
 		return r, false
 	}
 	l.d.cfg.Shaper.Correct(stored)
@@ -479,5 +492,10 @@ func (l *lookup) recordAt(ctx context.Context, offset int64) (r batch.Record, ok
 	if err != nil {
 		return r, false
 	}
-	return batch.RecordAt(single.Bytes, offset)
+	r.Record, ok = batch.RecordAt(single.Bytes, offset)
+	r.earliest = r.Timestamp
+	if original.ClockUnset() {
+		r.earliest = min(r.Timestamp, original.BaseTimestamp) - maxClockSkew.Milliseconds()
+	}
+	return r, ok
 }

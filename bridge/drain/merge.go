@@ -142,6 +142,8 @@ type batchBoundary struct {
 	merge rebatch.Merge
 	// hasTimes is rebatch.Options.OriginalTime. The header counts toward the limits in merge.
 	hasTimes bool
+	// uncorrected is true if its timestamps could not be corrected; see attempt.correctTimes.
+	uncorrected bool
 }
 
 // containing returns the batch that contains offset. Offsets before the first batch count as part of it.

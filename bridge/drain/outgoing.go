@@ -33,10 +33,13 @@ type outBatch struct {
 const lateAfter = time.Second
 
 // isLate reports whether the next batch must be rebuilt because, while it waited, its new timestamps went
-// stale or one of its records passed the age limit.
+// stale, one of its records passed the age limit, or the time of its boot may have become known.
 func (a *attempt) isLate() bool {
 	p := a.ready
-	return a.d.cfg.Now().Sub(p.builtAt) > lateAfter && (p.timeStats.Restamped > 0 || p.timeStats.Earliest < a.acceptedTimes().Oldest)
+	if a.d.cfg.Now().Sub(p.builtAt) <= lateAfter {
+		return false
+	}
+	return p.timeStats.Restamped > 0 || p.timeStats.Earliest < a.acceptedTimes().Oldest || p.stored.ClockUnset()
 }
 
 // acceptedTimes returns the range of timestamps that can currently be sent unchanged.
@@ -58,7 +61,7 @@ func (a *attempt) prepare() (bool, error) {
 }
 
 func (a *attempt) tryPrepare() (bool, error) {
-	if a.isAccumulating() || a.repairWait.isWaiting() {
+	if a.isAccumulating() || a.isAwaitingClock() || a.repairWait.isWaiting() {
 		return false, nil
 	}
 	a.traits = a.sender.Traits()
@@ -74,6 +77,9 @@ func (a *attempt) tryPrepare() (bool, error) {
 	}
 	if h.BaseOffset > a.next {
 		return false, a.omitMissing(h.BaseOffset, "they are missing from the log")
+	}
+	if a.awaitClock(&h) {
+		return false, nil
 	}
 	return a.buildFromChunk(&h)
 }
@@ -119,6 +125,7 @@ func (a *attempt) buildFromChunk(h *batch.Header) (bool, error) {
 	a.setTimes(a.traits.Times)
 	c := a.chunk
 	run, o := c.rest, a.options()
+	o.Uncorrected = h.ClockUnset() && !a.traits.Untimed // all batches of a span have the same ClockUnset
 	span := o.Span(run)
 	full := span.Full
 	if !full && c.isPartlySent() && c.next < a.highWatermark() {

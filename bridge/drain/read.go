@@ -27,7 +27,7 @@ func (a *attempt) nextStored() (h batch.Header, ok bool, err error) {
 			return h, false, err
 		}
 	}
-	a.d.cfg.Shaper.Correct(a.chunk.rest)
+	a.correctTimes()
 	if h, _, _, err = batch.Cut(a.chunk.rest); err == nil {
 		err = h.CheckProduced()
 	}

@@ -259,9 +259,9 @@ func (l *lookup) scanFloor(ctx context.Context, offset int64) (floor int64, trun
 	}
 	floor = l.start
 	r, ok := l.recordAt(ctx, offset)
-	inFuture := r.Timestamp > l.upstreamTime().Add(maxClockSkew).UnixMilli() // it may have been sent with an earlier timestamp
-	if ok && r.Timestamp > 0 && !inFuture {
-		switch at, err := l.up.Reader.OffsetForTime(ctx, r.Timestamp); {
+	inFuture := r.earliest > l.upstreamTime().Add(maxClockSkew).UnixMilli() // it may have been sent with an earlier timestamp
+	if ok && r.earliest > 0 && !inFuture {
+		switch at, err := l.up.Reader.OffsetForTime(ctx, r.earliest); {
 		case err == nil:
 			floor = max(floor, min(at, l.end))
 		case !errors.Is(err, ErrUnavailable):

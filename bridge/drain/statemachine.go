@@ -339,6 +339,10 @@ type flow struct {
 	lateUntil   time.Time // requests that got no response may still arrive until this time
 	logged      string    // the reason that was logged last
 
+	// The same, for unsetclock.go.
+	clockWait      clockWait
+	uncorrectedEnd int64 // offset after the last record that countUncorrected has reported
+
 	// Copies for other goroutines, guarded by partition.mu. They lag behind cursor until the owner calls
 	// flow.updateView and flow.store.
 	view   flowView  // for the status
@@ -604,6 +608,7 @@ type inFlightBatch struct {
 	header      batch.Header
 	bytes       int
 	isolated    bool // no other batch was in flight when this one was sent
+	uncorrected bool // see attempt.isUncorrected
 	sentAt      time.Time
 	timeStats   rebatch.TimeStats
 	stampedAt   int64         // see outBatch
@@ -839,6 +844,7 @@ func (a *attempt) send() {
 		header:      p.header,
 		bytes:       len(p.bytes),
 		isolated:    len(a.inFlight) == 0,
+		uncorrected: a.isUncorrected(&p.stored),
 		sentAt:      time.Now(),
 		timeStats:   p.timeStats,
 		stampedAt:   p.stampedAt,
@@ -852,13 +858,14 @@ func (a *attempt) send() {
 	f.memory.inFlight++
 	a.next = f.next()
 	a.sent = max(a.sent, a.next)
-	a.unacked.add(batchBoundary{a.next, p.merge, p.hasTimes})
+	a.unacked.add(batchBoundary{a.next, p.merge, p.hasTimes, f.uncorrected})
 	a.onSent(p)
 	a.consume(p)
 	responses := a.responses
 	a.sender.Send(p.bytes, &p.header, a.cursor.Sequence(f.first()), func(upstreamOffset int64, err error) {
 		responses <- response{upstreamOffset, err}
 	})
+	a.countUncorrected(&f)
 }
 
 // ---- Attempt: acknowledgments ----

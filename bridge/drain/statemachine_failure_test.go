@@ -369,8 +369,9 @@ func TestUnsetClock(t *testing.T) {
 			b := startDrainWith(t, &fakeLog{batches: [][]byte{stored}, hw: 1}, nil, ProducerSession{}, c)
 			d := b.deliver(t, func([]byte) error { return nil })
 			want := map[bool]int64{true: booted + 1000, false: booted + time.Hour.Milliseconds()}[known]
-			if len(d.records) != 1 || d.records[0].Timestamp != want || len(d.records[0].Headers) != 1 {
-				t.Errorf("got %+v, want one record with time %d", d.records, want)
+			headers := map[bool]int{true: 1, false: 2}[known] // the second is record.HeaderUncorrected
+			if len(d.records) != 1 || d.records[0].Timestamp != want || len(d.records[0].Headers) != headers {
+				t.Errorf("got %+v, want one record with time %d and %d headers", d.records, want, headers)
 			}
 		})
 	}

@@ -190,8 +190,8 @@ func (a *attempt) countRestamped(f *inFlightBatch) {
 	a.mu.Lock()
 	a.counts.Restamped.add(oneRange(records), 1)
 	a.mu.Unlock()
-	if report := a.d.cfg.OnRestamped; report != nil {
-		report(a.id, records)
+	if !f.uncorrected { // otherwise countUncorrected has reported them
+		a.d.cfg.OnRestamped(a.id, records)
 	}
 }
 

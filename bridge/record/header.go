@@ -43,6 +43,8 @@ const (
 	HeaderReplayed = "cistern.replayed" // ID of the replay that resent the record upstream
 	HeaderID       = "cistern.id"       // site/stream/partition/flow/leader epoch/offset; unchanged if the drain resends the record
 	HeaderTime     = "cistern.time"     // when the record was stored, in Unix milliseconds
+
+	HeaderUncorrected = "cistern.uncorrected" // "1" if the record has cistern.clock, and its true time was unknown when it was drained
 )
 
 // Headers of commands from the upstream; see package downlink.

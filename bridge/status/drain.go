@@ -130,7 +130,7 @@ type TimestampPolicy struct {
 	Setting string `msgpack:"s,omitempty"`
 }
 
-// RestampedCounts counts the records that were given a new timestamp upstream since an operator last dismissed the
+// RestampedCounts counts the records that were sent with a new or uncorrected timestamp since an operator last dismissed the
 // warning.
 type RestampedCounts struct {
 	Records int64 `json:"records" msgpack:"n"`

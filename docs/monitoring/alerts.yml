@@ -332,8 +332,8 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: records were delivered with new timestamps"
-          description: "The originals are in the cistern.time header; unless the clock was wrong, `cistern check` shows which topic setting to change. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
+          summary: "{{ $labels.instance }}: records were delivered with new or uncorrected timestamps"
+          description: "See their headers: cistern.time has the original, and `cistern check` shows the fix; cistern.uncorrected means that the clock was not set. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
       - alert: CisternGatewayBehind
         expr: cistern_warning{code="GATEWAY_BEHIND"} == 1 unless on (report_key) cistern_info{report_key!=""}
         for: 15m

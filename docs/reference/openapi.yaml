@@ -255,6 +255,24 @@ components:
           description: there may be any number in addition to `records`
           type: boolean
       type: object
+    ClockReading:
+      description: ClockReading is the response of GetClock.
+      properties:
+        boot:
+          description: name of the gateway's current boot
+          type: string
+        boot_at:
+          description: in Unix ms; 0 if neither its clock nor its upstream can tell
+          format: int64
+          type: integer
+        uptime_ms:
+          description: time since that boot
+          format: int64
+          type: integer
+      required:
+        - boot
+        - uptime_ms
+      type: object
     Counters:
       description: Counters are totals, from which a reader can compute what happened between two reports. All but `discarded` restart with the process.
       properties:
@@ -546,7 +564,7 @@ components:
         timestamps_replaced:
           allOf:
             - $ref: '#/components/schemas/status.RestampedCounts'
-          description: records whose timestamps were replaced upstream
+          description: records whose timestamps were replaced, or could not be corrected
         traffic:
           $ref: '#/components/schemas/Traffic'
         uplink:
@@ -3795,7 +3813,7 @@ components:
         - has_records
       type: object
     status.RestampedCounts:
-      description: RestampedCounts counts the records that were given a new timestamp upstream since an operator last dismissed the warning.
+      description: RestampedCounts counts the records that were sent with a new or uncorrected timestamp since an operator last dismissed the warning.
       properties:
         records:
           format: int64
@@ -4378,6 +4396,33 @@ paths:
       summary: Returns one file of a support bundle.
       tags:
         - bundle
+      x-listeners:
+        - socket
+        - site-port
+  /api/v1/clock:
+    get:
+      description: |-
+        Tells another gateway of the site when this one booted.
+
+        Internal: this operation may change in any release.
+
+        Served on `socket`, `site-port`.
+      operationId: GetClock
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: '#/components/schemas/ClockReading'
+          description: Success.
+        "400":
+          $ref: '#/components/responses/BadRequest'
+        "422":
+          $ref: '#/components/responses/UnprocessableEntity'
+      summary: Tells another gateway of the site when this one booted.
+      tags:
+        - clock
+      x-internal: true
       x-listeners:
         - socket
         - site-port

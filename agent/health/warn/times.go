@@ -35,7 +35,7 @@ func checkTimestamps(h *Health, d *api.Document) {
 	checkRestamped(h, &d.Restamped)
 }
 
-// checkRestamped warns about records whose timestamps were replaced.
+// checkRestamped warns about records whose timestamps were replaced, or could not be corrected.
 func checkRestamped(h *Health, r *status.RestampedCounts) {
 	var all []string
 	unlisted := r.Records

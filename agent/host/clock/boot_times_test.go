@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"cistern/segstore"
@@ -16,11 +17,12 @@ import (
 
 // testBoard is a board whose clock the test sets.
 type testBoard struct {
-	up     time.Duration
-	wall   time.Time
-	synced bool
-	state  fakeState
-	log    bytes.Buffer
+	up       time.Duration
+	wall     time.Time
+	synced   bool
+	upstream time.Time // zero if unknown
+	state    fakeState
+	log      bytes.Buffer
 }
 
 // fakeState implements State.
@@ -51,7 +53,8 @@ func bootName(n int) string { return fmt.Sprintf("%032x", n) }
 func (b *testBoard) start(n int, site Site) *BootTimes {
 	c := New(Source{Now: func() time.Time { return b.wall }, Synced: func() bool { return b.synced }, Uptime: func() time.Duration { return b.up }, Boot: bootName(n)})
 	c.Check()
-	return NewBootTimes(c, &b.state, site, slog.New(slog.NewTextHandler(&b.log, nil)))
+	upstream := func() (time.Time, bool) { return b.upstream, !b.upstream.IsZero() }
+	return NewBootTimes(c, upstream, &b.state, site, slog.New(slog.NewTextHandler(&b.log, nil)))
 }
 
 // reboot resets the clock.
@@ -194,12 +197,17 @@ func TestDecodeBootsSkipsInvalidLines(t *testing.T) {
 type fakeSite struct {
 	boots map[string]int64
 	puts  int
+	peers []PeerBoot
 	err   error // of PutBoot
 }
 
 func (s *fakeSite) BootAt(name string) (int64, bool) { at, ok := s.boots[name]; return at, ok }
 
-func (s *fakeSite) PutBoot(_ context.Context, name string, at int64) error {
+func (s *fakeSite) PeerBoots(context.Context, func() time.Duration) []PeerBoot { return s.peers }
+
+func (s *fakeSite) LastArrival() time.Time { return time.Now() }
+
+func (s *fakeSite) PutBoot(_ context.Context, name, _ string, at int64) error {
 	if s.err == nil {
 		s.boots[name], s.puts = at, s.puts+1
 	}
@@ -235,6 +243,54 @@ func TestBootIsReportedToSite(t *testing.T) {
 	updateTimes(t, b.start(3, site))
 	if site.puts != 1 {
 		t.Errorf("the boot was reported %d times, want once", site.puts)
+	}
+}
+
+// The upstream's time dates a boot. It follows a drifting uptime, but neither jitter nor a slow response.
+func TestBootTimeFromUpstream(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newTestBoard()
+		c := b.start(1, nil)
+		c.clock.Mark(nil, b.wall)
+		for _, step := range []struct{ after, measured, want time.Duration }{
+			{0, 0, 0},
+			{time.Hour, tolerance / 2, 0},
+			{time.Hour, -20 * time.Second, 0},
+			{time.Minute, 0, 0},
+			{time.Hour, -3 * time.Second, 0},
+			{confirmAfter, -3 * time.Second, -3 * time.Second},
+			{time.Minute, 2 * time.Second, 2 * time.Second},
+		} {
+			time.Sleep(step.after)
+			b.advance(step.after)
+			b.upstream = noon.Add(b.up + step.measured)
+			updateTimes(t, c)
+			wantBoot(t, c, 1, noon.Add(step.want))
+		}
+		if b.state.writes != 3 {
+			t.Errorf("got %d writes, want 3", b.state.writes)
+		}
+		b.setClock(noon.Add(b.up)) // a time service has the last word
+		updateTimes(t, c)
+		b.reboot()
+		wantBoot(t, b.start(2, nil), 1, noon)
+	})
+}
+
+// A gateway without an uplink gets the time from another, and uses it once the site has stored it.
+func TestBootTimeFromPeer(t *testing.T) {
+	site := &fakeSite{boots: map[string]int64{}, err: errors.New("no leader")}
+	site.peers = []PeerBoot{{Name: bootName(2)}, {Name: bootName(3), At: noon.UnixMilli(), Earlier: 60_000}}
+	c := newTestBoard().start(1, site)
+	if err := c.update(t.Context()); err != site.err {
+		t.Fatalf("update: got %v, want %v", err, site.err)
+	}
+	wantBoot(t, c, 1, time.Time{})
+	site.err, c.nextReport = nil, time.Time{}
+	for range 2 {
+		updateTimes(t, c)
+		wantBoot(t, c, 1, noon.Add(time.Minute))
+		clear(site.boots) // as after a move to another site
 	}
 }
 

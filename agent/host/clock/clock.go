@@ -101,6 +101,9 @@ func (c *Clock) Mark(dst []byte, now time.Time) []byte {
 	return batch.AppendClockMark(dst, c.source.Boot, up.Milliseconds())
 }
 
+// Boot returns the name of the current boot, and the time since then.
+func (c *Clock) Boot() (name string, uptime time.Duration) { return c.source.Boot, c.source.Uptime() }
+
 // bootAt returns the boot time according to the wall clock, in Unix milliseconds.
 func (c *Clock) bootAt() int64 {
 	at := c.at.Load()

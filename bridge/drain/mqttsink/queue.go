@@ -41,6 +41,7 @@ type queuedRecord struct {
 type queue struct {
 	sink      *Sink
 	partition metadata.PartitionID
+	untimed   bool            // see drain.Traits
 	open      context.Context // canceled by Close
 	close     context.CancelFunc
 	more      chan struct{} // signaled by Send
@@ -82,7 +83,7 @@ func (q *queue) Target() string { return q.sink.cfg.URL }
 
 // Traits reports the window, and that sequence numbers may be reused.
 func (q *queue) Traits() drain.Traits {
-	return drain.Traits{Window: windowBatches, Unnumbered: true, Unbatched: true, PreferredBytes: q.sink.batchBytes()}
+	return drain.Traits{Window: windowBatches, Unnumbered: true, Unbatched: true, Untimed: q.untimed, PreferredBytes: q.sink.batchBytes()}
 }
 
 // Close withdraws the records that have not been published yet, even in the middle of a batch.

@@ -266,7 +266,9 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 	if opening.Flow == drain.Replay {
 		l.log.Stream = l.name
 	}
-	return s.startQueue(l.log, l.Publish), nil
+	q := s.startQueue(l.log, l.Publish)
+	q.untimed = s.cfg.isBridge() || conn.version != packet.V5
+	return q, nil
 }
 
 // IsV311 reports whether the broker supports only MQTT 3.1.1.

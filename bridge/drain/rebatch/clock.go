@@ -2,20 +2,13 @@ package rebatch
 
 import (
 	"sync"
-	"sync/atomic"
-	"time"
 
 	"cistern/segstore/batch"
 )
 
-const (
-	// A corrected timestamp may be up to maxAhead in the future. Anything later means that the recorded boot
-	// time is wrong.
-	maxAhead = time.Minute
-	// maxClocks is the maximum number of cached clocks. A gateway has one for each of its processes and, in a
-	// site, one for each partition as well.
-	maxClocks = 1024
-)
+// maxClocks is the maximum number of cached clocks. A gateway has one for each of its processes and, in a
+// site, one for each partition as well.
+const maxClocks = 1024
 
 // Correct fixes, in place, the timestamps of the records in run that were stored before the clock was set.
 // Only batch headers change, because record timestamps are relative to the header's base timestamp. If the
@@ -46,29 +39,13 @@ func (s *Shaper) correct(b []byte, h *batch.Header) {
 	}
 	bootAt, ok := s.cfg.BootAt(c.boot)
 	if !ok {
-		s.logUncorrected(&s.loggedUnknown, "the time of that boot is not known", h)
 		return
 	}
 	shift := bootAt - c.timeAtBoot
-	// If the current time is before that boot, the clock is still unset.
-	now := s.cfg.Now().UnixMilli()
-	if now >= bootAt && h.MaxTimestamp+shift > now+maxAhead.Milliseconds() {
-		s.logUncorrected(&s.loggedFuture, "the corrected times would be in the future", h)
-		return
-	}
 	var buf [batch.HeaderLen]byte
 	if header, err := shiftTimestamps(h, shift).AppendHeader(buf[:0], b); err == nil {
 		copy(b, header)
 	}
-}
-
-// logUncorrected logs that timestamps can't be corrected, once per reason.
-func (s *Shaper) logUncorrected(logged *atomic.Bool, reason string, h *batch.Header) {
-	if logged.Swap(true) {
-		return
-	}
-	s.cfg.Logger.Warn("records that were stored before the clock was set are sent with wrong times: "+reason,
-		"first_offset", h.BaseOffset, "last_offset", h.LastOffset(), "first_time_ms", h.BaseTimestamp)
 }
 
 // readClock decodes the first record of b and returns its clock. A damaged batch may not yield one; the

@@ -2,9 +2,7 @@ package rebatch
 
 import (
 	"bytes"
-	"log/slog"
 	"strconv"
-	"strings"
 	"testing"
 	"time"
 
@@ -37,45 +35,27 @@ func TestTimesAreCorrected(t *testing.T) {
 	}
 }
 
-// Timestamps that can't be corrected are left unchanged, and the reason is logged once.
+// Timestamps that can't be corrected are left unchanged. The drainer's own clock has no say, since it may be wrong too.
 func TestUncorrectedTimes(t *testing.T) {
-	marked := unsetClock(readings(0, 3), boot, 0)
-	strange := unsetClock(readings(0, 3), "other", 0)
 	odd := readings(0, 3)
 	odd[0].Headers = append(odd[0].Headers, batch.RecordHeader{Key: batch.HeaderClock, Value: []byte("unsynced")})
+	marked := unsetClock(readings(0, 3), boot, 0)
 	for name, tc := range map[string]struct {
-		records []batch.Record
-		bootAt  int64
-		now     int64
-		want    string // the logged reason, or "" if the timestamps are corrected
+		records   []batch.Record
+		corrected bool
 	}{
-		"known boot":                       {marked, bootAt, now, ""},
-		"unknown boot":                     {strange, bootAt, now, "the time of that boot is not known"},
-		"no clock header":                  {readings(0, 3), bootAt, now, "the time of that boot is not known"},
-		"invalid clock header":             {odd, bootAt, now, "the time of that boot is not known"},
-		"less than a minute in the future": {marked, bootAt, bootAt + 1, ""},
-		"boot in the future":               {marked, bootAt + 2*3_600_000, bootAt + 2*3_600_000 - maxAhead.Milliseconds(), ""},
-		"corrected time in the future":     {unsetAt(marked, 100_000), bootAt, bootAt + 1, "the corrected times would be in the future"},
-		"clock not set now":                {unsetAt(marked, 100_000), bootAt, 1000, ""},
+		"known boot":               {marked, true},
+		"ahead of the local clock": {unsetAt(marked, 3_600_000), true},
+		"unknown boot":             {unsetClock(readings(0, 3), "other", 0), false},
+		"no clock header":          {readings(0, 3), false},
+		"invalid clock header":     {odd, false},
 	} {
-		t.Run(name, func(t *testing.T) {
-			var log bytes.Buffer
-			s := New(Config{
-				BootAt: func(name string) (int64, bool) { return tc.bootAt, name == boot },
-				Now:    func() time.Time { return time.UnixMilli(tc.now) },
-				Logger: slog.New(slog.NewTextHandler(&log, nil)),
-			})
-			run := stored(t, metadata.CodecLZ4, 0, 1, true, tc.records)
-			for range 2 {
-				all := outBatches(t, s, run, Options{})
-				if h := all[0].Header; all[0].Copied || h.ClockUnset() != (tc.want != "") {
-					t.Errorf("got copied %v and header %+v, want no copy, and times corrected %v", all[0].Copied, h, tc.want == "")
-				}
-			}
-			if warnings := strings.Count(log.String(), "level=WARN"); !strings.Contains(log.String(), tc.want) || tc.want == "" && warnings > 0 || warnings > 1 {
-				t.Errorf("got %d warnings, want %q once:\n%s", warnings, tc.want, &log)
-			}
-		})
+		booted := time.Now().Add(-time.Minute).UnixMilli()
+		s := New(Config{BootAt: func(name string) (int64, bool) { return booted, name == boot }})
+		out := outBatches(t, s, stored(t, metadata.CodecLZ4, 0, 1, true, tc.records), Options{})[0]
+		if out.Copied || out.Header.ClockUnset() == tc.corrected {
+			t.Errorf("%s: got copied %v and header %+v, want no copy, and times corrected %v", name, out.Copied, out.Header, tc.corrected)
+		}
 	}
 }
 

@@ -27,7 +27,7 @@ func known(name string) (int64, bool) { return bootAt, name == boot }
 var merging = Options{Merge: Merge{Bytes: MaxMergedBytes}}
 
 func config() Config {
-	return Config{BootAt: known, Now: func() time.Time { return time.UnixMilli(now) }}
+	return Config{BootAt: known}
 }
 
 func newRand(seed uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, 17)) }

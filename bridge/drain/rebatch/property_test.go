@@ -9,7 +9,6 @@ import (
 	"runtime/debug"
 	"slices"
 	"testing"
-	"time"
 
 	"cistern/bridge/record"
 	"cistern/gossip/metadata"
@@ -133,9 +132,7 @@ func randomBytes(rng *rand.Rand) []byte {
 // With random options, the outgoing batches contain each undamaged record exactly once and in order. For a
 // damaged batch, either Next returns an error or the outgoing batch has a wrong checksum.
 func TestOutBatchesHaveEachRecordOnce(t *testing.T) {
-	c := config()
-	c.Now = func() time.Time { return time.UnixMilli(now + 1e12) }
-	s := New(c)
+	s := New(config())
 	for seed := range uint64(150) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := newRand(seed)

@@ -41,7 +41,7 @@ type worker struct {
 
 	originalTimes []int64 // the stored timestamp of each record that was added to builder
 
-	extra    [2]batch.RecordHeader
+	extra    [3]batch.RecordHeader
 	id, time []byte // their values
 	prefix   int    // length of id, excluding the offset
 
@@ -252,6 +252,8 @@ func (w *worker) begin(h *batch.Header, o *Options) {
 	w.prefix = len(w.id)
 }
 
+var uncorrectedHeader = batch.RecordHeader{Key: record.HeaderUncorrected, Value: []byte("1")}
+
 // headers returns the headers to add to the record in w.raw.
 func (w *worker) headers(o *Options) []batch.RecordHeader {
 	all := w.extra[:0]
@@ -264,6 +266,9 @@ func (w *worker) headers(o *Options) []batch.RecordHeader {
 			w.time = strconv.AppendInt(w.time[:0], w.raw.Timestamp, 10)
 			all = append(all, batch.RecordHeader{Key: record.HeaderTime, Value: w.time})
 		}
+	}
+	if o.Uncorrected {
+		all = append(all, uncorrectedHeader)
 	}
 	return all
 }
@@ -288,7 +293,7 @@ func (w *worker) finish(codec metadata.Codec, level int, o *Options) (err error)
 			w.builder.Truncate(n / 2)
 		case codec != o.bestCodec() || level != batch.MaxLevel:
 			codec, level = o.bestCodec(), batch.MaxLevel
-		case o.Identified || o.addsTime(w.originalTimes[0]):
+		case o.Identified || o.Uncorrected || o.addsTime(w.originalTimes[0]):
 			return errHeaders
 		default:
 			return nil

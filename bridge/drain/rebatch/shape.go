@@ -24,10 +24,7 @@ package rebatch
 import (
 	"cmp"
 	"fmt"
-	"log/slog"
 	"slices"
-	"sync/atomic"
-	"time"
 
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -38,11 +35,6 @@ type Config struct {
 	// BootAt returns the time of a boot in Unix milliseconds, or false if it is not known yet. It is called
 	// for records that were stored before the clock was set. If it is nil, no boot time is known.
 	BootAt func(boot string) (unixMs int64, ok bool)
-
-	// Now is used to detect corrected timestamps that are in the future. It defaults to time.Now.
-	Now func() time.Time
-
-	Logger *slog.Logger // if nil, nothing is logged
 }
 
 // Shaper builds outgoing batches. It is safe for concurrent use. A nil Shaper works too, but does not correct
@@ -51,8 +43,6 @@ type Shaper struct {
 	cfg     Config
 	workers workers
 	clocks  clocks
-
-	loggedUnknown, loggedFuture atomic.Bool // which reasons for uncorrected timestamps have been logged
 }
 
 // New returns a Shaper.
@@ -60,10 +50,6 @@ func New(c Config) *Shaper {
 	if c.BootAt == nil {
 		c.BootAt = func(string) (int64, bool) { return 0, false }
 	}
-	if c.Now == nil {
-		c.Now = time.Now
-	}
-	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	s := &Shaper{cfg: c, clocks: clocks{byID: map[batch.ClockID]clock{}}}
 	s.workers.init()
 	return s
@@ -85,8 +71,7 @@ type Options struct {
 	// From is the first offset of the outgoing batch, if the first batch of the run starts before it.
 	From int64
 	// MaxRecords and MaxBytes limit the outgoing batch as it is sent, and 0 means no limit. A single record
-	// may exceed MaxBytes. If it only does so because of the headers added for Identified, OriginalTime and Times,
-	// those are omitted.
+	// may exceed MaxBytes. If it only does so because of added headers, those are omitted.
 	MaxRecords int32
 	MaxBytes   int
 	// Codecs lists the codecs that the upstream supports, best first. nil means all of them. Every upstream
@@ -99,6 +84,8 @@ type Options struct {
 	Uncompressed bool
 	// OriginalTime adds the header message.HeaderTime to every record.
 	OriginalTime bool
+	// Uncorrected adds the header record.HeaderUncorrected to every record.
+	Uncorrected bool
 	// Envelope wraps each value in a JSON object with its topic, time and site; see envelope.
 	Envelope bool
 	// Times determines which records keep their timestamps.
@@ -109,8 +96,8 @@ type Options struct {
 
 // mustRebuild reports whether the records of a stored batch have to change, apart from their timestamps.
 func (o *Options) mustRebuild(h *batch.Header) bool {
-	changesRecords := o.Identified || o.OriginalTime || o.Envelope
-	if changesRecords || !o.supportsCodec(h.Codec()) {
+	addsHeaders := o.Identified || o.OriginalTime || o.Uncorrected
+	if addsHeaders || o.Envelope || !o.supportsCodec(h.Codec()) {
 		return true
 	}
 	startsInside := o.From > h.BaseOffset
@@ -193,7 +180,8 @@ func (s *Shaper) Next(run, scratch []byte, o Options) (OutBatch, error) {
 	if n := o.Span(run).Batches; n > 1 || needed || o.needsCompression(&h) {
 		p, err := s.rebuild(run, scratch, n, &h, needed, &o)
 		if err == errHeaders {
-			o.Identified, o.OriginalTime, o.omitsHeaders, o.MaxRecords = false, false, true, 1
+			o.Identified, o.OriginalTime, o.Uncorrected = false, false, false
+			o.omitsHeaders, o.MaxRecords = true, 1
 			return s.Next(run, scratch, o)
 		}
 		if err != errVerbatim {

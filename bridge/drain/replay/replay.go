@@ -223,8 +223,8 @@ func (r *Replay) newReader(ctx context.Context) *reader {
 	}
 	// Both passes must select the same records even if the clock is set in between, so the first result for
 	// each boot is cached.
-	began, boots := time.Now(), map[string]func() (int64, bool){}
-	shared.shaper = rebatch.New(rebatch.Config{Now: func() time.Time { return began }, BootAt: func(boot string) (int64, bool) {
+	boots := map[string]func() (int64, bool){}
+	shared.shaper = rebatch.New(rebatch.Config{BootAt: func(boot string) (int64, bool) {
 		if r.cfg.BootAt == nil {
 			return 0, false
 		}
