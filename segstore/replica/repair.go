@@ -140,6 +140,9 @@ func (l *localReplica) rejectRead(fp *FetchPartition, response *FetchedPartition
 	}
 	if next := c.LastOffset + 1; l.mayReset(fp, response, next) {
 		response.Err, response.LogStart = ErrOffsetOutOfRange, next
+		l.mu.Lock()
+		response.Producers = l.p.producers.below(next).Encode() // so that it recognizes retries if it ever leads
+		l.mu.Unlock()
 	} else if next > fp.Offset {
 		l.recordStarved(c)
 	}

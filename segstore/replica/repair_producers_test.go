@@ -146,3 +146,23 @@ func TestRepairedBatchesBeyondTruncation(t *testing.T) {
 		}
 	})
 }
+
+// A follower that is reset past lost records still recognizes a retry of them, which may have been drained.
+func TestResetPastLostRecordsKeepsProducers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site := newFakeSite(t, 2, 1, 1)
+		lost := site.fill(&fakeProducer{id: gatewayIDBit + 7}, 1)[0]
+		site.fill(&fakeProducer{id: gatewayIDBit + 8}, 29)
+		site.awaitEqualLogs(testPartition, 300)
+		lead := site.leader(testPartition)
+		fresh := site.others(lead)[0]
+		fresh.fail()
+		lead.damage(lost)
+		fresh.startEmpty()
+		site.awaitInSync(fresh)
+		lead.fail()
+		await.True(t, func() bool { return site.leader(testPartition) == fresh }, "the follower to lead")
+		await.NoError(t, fresh.deliver(lost, testPartition))
+		fresh.wantBounds(10, 300)
+	})
+}
