@@ -8,6 +8,8 @@ import (
 	"io"
 	"math/rand/v2"
 	"net"
+	"os"
+	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
@@ -291,6 +293,7 @@ func TestReplayThroughAnotherGateway(t *testing.T) {
 				second, _ = startReading(t, upstream, "[[stream]]\nname = 'mqtt'\npartitions = 1")
 			} else {
 				second = newAgent(t, "[[stream]]\nname = 'mqtt'\npartitions = 1")
+				second.allowMirrors(t)
 				run(t, second)
 				upstream = second.awaitMQTT(t)
 			}
@@ -327,6 +330,12 @@ func TestReplayThroughAnotherGateway(t *testing.T) {
 	}
 }
 
+// allowMirrors lets anonymous clients mark their messages as copies.
+func (a *Agent) allowMirrors(t *testing.T) {
+	a.config.MQTT.ACLFile = filepath.Join(t.TempDir(), "acl")
+	await.NoError(t, os.WriteFile(a.config.MQTT.ACLFile, []byte("topic readwrite #\ntopic write $kafka/mirror\n"), 0o600))
+}
+
 // payload returns the payload of the next message, which has QoS 1.
 func (c *rawClient) payload() string {
 	body := c.next(packet.TypePublish)
@@ -340,6 +349,7 @@ func (c *rawClient) payload() string {
 // kind. They neither set nor delete a retained message, even after a restart.
 func TestCopiesReachNoDevice(t *testing.T) {
 	a := newAgent(t, "[[stream]]\nname = 'mqtt'\npartitions = 1")
+	a.allowMirrors(t)
 	end := run(t, a)
 	address := a.awaitMQTT(t)
 	publisher := dialMQTT(address, "", "publisher", true)

@@ -44,3 +44,7 @@ type Permissions interface {
 	// IsEmpty reports whether the client has no access to any topic.
 	IsEmpty() bool
 }
+
+// MirrorTopic is a pseudo-topic in the ACL. A client that may write to it may copy records from another site,
+// with headers that only gateways set. It must be granted explicitly: the filter # does not match it.
+const MirrorTopic = "$kafka/mirror"

@@ -1,12 +1,17 @@
 package mqtt
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	"cistern/bridge/auth"
+	"cistern/bridge/auth/acl"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/session"
 	"cistern/bridge/problem"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 )
 
@@ -82,4 +87,40 @@ func (g *gateway) publishAs(user string, change func(*packet.Publish)) {
 	c := g.connect(packet.V5, "publisher", asUser(user))
 	c.publishAcked("x", 1, change)
 	c.nc.Close()
+}
+
+// The marks of a copy hide a message from subscribers, so only a mirror may set them. Nobody may set any other
+// reserved header.
+func TestReservedHeadersNeedPermission(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "acl")
+	await.NoError(t, os.WriteFile(path, []byte("pattern write #\npattern write %c/#\nuser mirror\ntopic write $kafka/mirror\n"), 0o600))
+	forge := func(p *packet.Publish) {
+		for _, name := range []string{"cistern.imported", "cistern.replayed", "cistern.source", "cistern.clock", "cistern.future", "mqtt.client"} {
+			p.Properties.AddUserProperty(name, "forged")
+		}
+	}
+	for _, test := range []struct{ user, client, want string }{
+		{"device", "c", ""},
+		{"device", "$kafka", ""},
+		{"mirror", "c", "cistern.imported cistern.replayed"},
+	} {
+		g := autoCommit(start(t, func(c *setup) { c.Access = acl.Open(path) }))
+		g.connect(packet.V5, test.client, asUser(test.user)).publishAcked("t", 1, forge)
+		will := &session.Will{Message: packet.Publish{Topic: []byte("t")}}
+		forge(&will.Message)
+		done := make(chan error, 1)
+		g.PublishWill(test.client, session.Owner{User: test.user}, will, func(err error) { done <- err })
+		await.NoError(t, <-done)
+		var kept []string
+		for _, r := range g.store.records("mqtt") {
+			for _, h := range r.Headers {
+				if string(h.Value) == "forged" {
+					kept = append(kept, h.Key)
+				}
+			}
+		}
+		if got := strings.Join(kept, " "); got != test.want {
+			t.Errorf("%s as %s: got the headers %q, want %q", test.user, test.client, got, test.want)
+		}
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"path/filepath"
+	"strings"
 
 	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/session"
@@ -81,3 +82,11 @@ func (noPermissions) IsEmpty() bool                        { return true }
 
 // hasNoPermissions reports whether the client is denied every topic.
 func (c *conn) hasNoPermissions() bool { return c.permissions != nil && c.permissions.IsEmpty() }
+
+// mayMirror reports whether the ACL grants the client [auth.MirrorTopic].
+func (c *conn) mayMirror() bool {
+	if strings.HasPrefix(c.client, "$") { // with `pattern write %c/#`, it would grant that to itself
+		return false
+	}
+	return c.permissions != nil && c.permissions.MayPublish(auth.MirrorTopic)
+}

@@ -203,6 +203,7 @@ func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, 
 	m := &c.scratch.mapper
 	opts := c.router.recordOptions(d, client)
 	opts.Principal = c.principal
+	opts.MayBeCopy = !p.Properties.Empty() && c.mayMirror()
 	if p.QoS == 2 && c.expiry != 0 {
 		opts.Client, opts.Number, opts.Numbered = c.client, c.incoming.next-1, true
 	}

@@ -259,7 +259,7 @@ func TestHeaders(t *testing.T) {
 		`t "x" [mqtt.topic=t cistern.site=north]`,
 		`t "x" [mqtt.qos=2 mqtt.retain=1 mqtt.dup=1 mqtt.topic=t cistern.address=127.0.0.1 cistern.site=north]`,
 		`dev null [mqtt.topic=keyed/x cistern.site=north]`,
-		"t \"\" [mqtt.topic=t content-type=text/plain mqtt.response-topic=r/t mqtt.correlation-data=\x01 mqtt.payload-format=1 mqtt.expiry=4294967295 b=1 a=2 cistern.imported=x cistern.replayed=x b=3 cistern.site=north]",
+		"t \"\" [mqtt.topic=t content-type=text/plain mqtt.response-topic=r/t mqtt.correlation-data=\x01 mqtt.payload-format=1 mqtt.expiry=4294967295 b=1 a=2 b=3 cistern.site=north]",
 		`t "x" [mqtt.qos=0 mqtt.topic=t cistern.site=north cistern.clock=unset b007 12345]`,
 	}
 	g.store.commit(-1)
@@ -275,8 +275,8 @@ func TestHeaders(t *testing.T) {
 			t.Errorf("record %d: timestamp %d", i, r.Timestamp)
 		}
 	}
-	if got := g.count.reservedNames.Get(); got != 2 {
-		t.Errorf("%d reserved names counted, want 2", got)
+	if got := g.count.reservedNames.Get(); got != 4 {
+		t.Errorf("%d reserved names counted, want 4", got)
 	}
 }
 

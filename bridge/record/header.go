@@ -114,9 +114,6 @@ func IsRetained(r *batch.Record) bool { return header(r, HeaderRetain) != nil }
 
 // IsCopy reports whether a record was imported or replayed. Such a record repeats a past message, so it must
 // not reach subscribers or change a retained message, or a device might execute an old command.
-//
-// The headers that mark a copy are preserved when a message passes through MQTT to another gateway. Any MQTT
-// client can therefore set them, but that only hides its own message from subscribers.
 func IsCopy(r *batch.Record) bool {
 	return slices.ContainsFunc(r.Headers, func(h batch.RecordHeader) bool { return isCopyMark(h.Key) })
 }
@@ -137,7 +134,7 @@ func header(r *batch.Record, name string) []byte {
 }
 
 // IsReserved reports whether a header name is reserved for Cistern. User properties with such names are
-// dropped, except for those that mark a copy; see [IsCopy].
+// dropped; but see [Options.MayBeCopy].
 func IsReserved(name string) bool {
 	return strings.HasPrefix(name, "mqtt.") || strings.HasPrefix(name, "cistern.")
 }

@@ -43,6 +43,10 @@ type Options struct {
 
 	Principal quota.Principal // written to a header if the message is retained
 
+	// MayBeCopy keeps the user properties that mark a copy; see [IsCopy]. They hide a message from the site, so
+	// it is only for publishers that are trusted to forward another site's records.
+	MayBeCopy bool
+
 	Rejection *Rejection // nil unless the message was rejected
 
 	// ClockMark appends the value of the cistern.clock header. It is nil if the clock is correct.
@@ -76,7 +80,7 @@ func (m *Mapper) ToRecord(p *packet.Publish, f *Options, now time.Time) *batch.R
 		m.add(headerID, appendID(m.id[:0], p.PacketID, f.Number))
 	}
 	if !p.Properties.Empty() {
-		m.addProperties(&p.Properties)
+		m.addProperties(&p.Properties, f.MayBeCopy)
 	}
 	if f.Rejection != nil {
 		m.addRejection(f.Rejection)
@@ -133,7 +137,7 @@ func (m *Mapper) addText(name, value string) {
 	}
 }
 
-func (m *Mapper) addProperties(p *packet.Properties) {
+func (m *Mapper) addProperties(p *packet.Properties, mayBeCopy bool) {
 	for _, f := range [...]struct {
 		id   packet.Property
 		name string
@@ -153,7 +157,9 @@ func (m *Mapper) addProperties(p *packet.Properties) {
 		m.add(HeaderExpiry, strconv.AppendUint(m.number[:0], uint64(p.Number(packet.MessageExpiryInterval, 0)), 10))
 	}
 	for name, value := range p.UserProperties() {
-		if key := UnsafeString(name); IsReserved(key) && !isCopyMark(key) {
+		key := UnsafeString(name)
+		isTrustedMark := mayBeCopy && isCopyMark(key)
+		if IsReserved(key) && !isTrustedMark {
 			m.Dropped++
 		} else {
 			m.add(key, value)

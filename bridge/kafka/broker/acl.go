@@ -24,12 +24,9 @@ import (
 // Metadata also describes streams that the client may not read if it asks for them by name, because producers
 // need that.
 
-// Pseudo-topics that represent Kafka permissions in the ACL. They must be granted explicitly by an ACL rule,
-// and the filter # does not match them.
-const (
-	mirrorTopic = "$kafka/mirror" // write: copy records along with the headers set by gateways
-	groupsTopic = "$kafka/groups" // read: see every user's consumer groups; write: modify and delete them
-)
+// groupsTopic is a pseudo-topic in the ACL, like [auth.MirrorTopic]. Read permission lets a client see every
+// user's consumer groups, and write permission lets it modify and delete them.
+const groupsTopic = "$kafka/groups"
 
 // permissions returns the permissions of the client's user, or nil if it may use every topic.
 func (c *client) permissions() auth.Permissions { return c.auth.identity.Load().permissions }

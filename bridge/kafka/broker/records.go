@@ -10,6 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/kafka"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
@@ -139,8 +140,8 @@ func (c *batchCheck) checkNames(stream string, r *batch.Record) error {
 	hasTopic := false
 	for i := range r.Headers {
 		h := &r.Headers[i]
-		if record.IsGatewayHeader(h, c.site) && (c.permissions == nil || !c.permissions.MayPublish(mirrorTopic)) {
-			return reject(kerr.InvalidRecord, "only gateways set the header %.64q: omit it, or grant the user `topic write %s` in acl_file", h.Key, mirrorTopic)
+		if record.IsGatewayHeader(h, c.site) && (c.permissions == nil || !c.permissions.MayPublish(auth.MirrorTopic)) {
+			return reject(kerr.InvalidRecord, "only gateways set the header %.64q: omit it, or grant the user `topic write %s` in acl_file", h.Key, auth.MirrorTopic)
 		}
 		if h.Key != record.HeaderTopic {
 			continue
