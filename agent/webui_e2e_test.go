@@ -15,10 +15,12 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/bridge/auth/certs"
+	"cistern/bridge/downlink"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/problem"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
 )
 
 // No path reveals a message or a device to a client that could not get it through MQTT, whichever gateway of
@@ -26,12 +28,13 @@ import (
 func TestWebUIFollowsMQTTAccess(t *testing.T) {
 	t.Parallel()
 	passwords, acl := newPasswordFile(t), filepath.Join(t.TempDir(), "acl")
-	passwords.write("anna=a", "watcher=w", "press=p")
-	await.NoError(t, os.WriteFile(acl, []byte(webUIACL), 0o600))
+	passwords.write("anna=a", "watcher=w", "press=p", "most=m")
+	await.NoError(t, os.WriteFile(acl, []byte(webUIACL+"user most\ntopic read #\ntopic deny secret/#\n"), 0o600))
 	gateways := runTwo(t, func(_ int, c *config.Config) {
 		c.MQTT.Listeners = []mqtt.Listener{{Address: "127.0.0.1:0"}}
 		c.MQTT.PasswordFile, c.MQTT.ACLFile, c.Status.HTTP = passwords.path, acl, "127.0.0.1:0"
 		c.MQTT.FailureRate, c.MQTT.FailureBurst = 1, 30
+		c.Streams = append(c.Streams, metadata.DefaultStreamConfig(metadata.ReceiptsStream))
 	})
 	a := gateways[0]
 	for _, g := range gateways {
@@ -41,6 +44,8 @@ func TestWebUIFollowsMQTTAccess(t *testing.T) {
 	}
 	a.publish(t, 0, "public/temp", "open-value")
 	a.publish(t, 0, "secret/recipe", "secret-value")
+	a.append(t, metadata.PartitionID{Stream: metadata.ReceiptsStream},
+		batch.Record{Timestamp: 1, Key: []byte(downlink.ReceiptKey("default", "1")), Value: []byte(`{"topic":"secret/set"}`)})
 
 	const (
 		tree, history = "GET /api/v1/topics?depth=9", "GET /api/v1/topics/messages?topic=secret/recipe"
@@ -49,10 +54,11 @@ func TestWebUIFollowsMQTTAccess(t *testing.T) {
 		noUplink      = http.StatusUnprocessableEntity // the request was allowed
 	)
 	revealing := []string{tree, history, tail, "GET /api/v1/tail?last=9&follow=false&stream=mqtt", devices, "GET /api/v1/devices?gateway=g1",
-		"GET /api/v1/status", "GET /api/v1/status?gateway=g1", "GET /api/v1/report", "GET /health", "GET /api/v1/fleet"}
+		"GET /api/v1/status", "GET /api/v1/status?gateway=g1", "GET /api/v1/report", "GET /health", "GET /api/v1/fleet",
+		tail + "&stream=cistern-receipts", tail + "&filter=cistern-receipts/%2B/1"}
 	for _, request := range revealing {
 		await.True(t, func() bool { _, body := a.browse(t, "watcher:w", request); return strings.Contains(body, "secret") }, "the secret in %s", request)
-		for _, login := range []string{"", "press:p", "anna:wrong"} {
+		for _, login := range []string{"", "press:p", "most:m", "anna:wrong"} {
 			if _, body := a.browse(t, login, request); strings.Contains(body, "secret") {
 				t.Errorf("%s as %q reveals a secret:\n%s", request, login, body)
 			}

@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"fmt"
 	"net"
 	"net/http"
@@ -66,12 +65,13 @@ func (s *Server) auditRoute(clients audience, route *api.Route) http.Handler {
 		}
 		ctx, finish := s.Audit.Begin(r.Context(), record)
 		result := &resultWriter{ResponseWriter: w}
-		defer func() { finish(cmp.Or(result.text, audit.Unknown)) }()
+		defer func() { finish(result.text()) }()
 		serve(result, r.WithContext(ctx))
 	})
 }
 
-// viewerAuditInterval is how often the audit log notes that a user of the web UI is reading data.
+// viewerAuditInterval is how often the audit log notes that a user of the web UI is reading data, or is
+// being denied.
 const viewerAuditInterval = time.Hour
 
 // auditExport returns a handler that records each request before h returns any data. The parts of a support
@@ -96,6 +96,40 @@ func (s *Server) auditExport(clients audience, action string, h http.Handler) ht
 			s.Audit.Add(record)
 		}
 		h.ServeHTTP(w, r)
+	})
+}
+
+// auditDenials returns a handler that records the requests to the web UI that h denies. It goes by the
+// response, so it covers every check. A client can't choose the text of a record, so there are few distinct ones.
+func (s *Server) auditDenials(clients audience, h http.Handler) http.Handler {
+	privileged := http.NewServeMux()
+	for pattern, route := range s.routes(clients) {
+		if _, ok := route.(guarded); ok {
+			privileged.Handle(pattern, route)
+		}
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		result := &resultWriter{ResponseWriter: w}
+		r = withViewer(r) // so that the user whom h identifies is known here
+		h.ServeHTTP(result, r)
+		if result.text() != audit.Denied {
+			return
+		}
+		record := s.newRecord(clients, r, "")
+		record.Result = audit.Denied
+		_, pattern := privileged.Handler(r)
+		_, _, hasCredentials := r.BasicAuth()
+		switch {
+		case pattern == profilePattern:
+			record.Action = "profile"
+		case pattern != "":
+			record.Action = auditAction(pattern)
+		case hasCredentials && record.Who == audit.Anonymous:
+			record.Action = "login"
+		default:
+			return // such as a browser's first request, before it asks for the password
+		}
+		s.Audit.AddEvery(viewerAuditInterval, record)
 	})
 }
 
@@ -145,14 +179,25 @@ func requestDetails(request any) any {
 // resultWriter records whether a response reported success or failure.
 type resultWriter struct {
 	http.ResponseWriter
-	text string // the audit.Record.Result; "" before the response
+	code int // 0 before the response
+}
+
+// text returns the audit.Record.Result.
+func (w *resultWriter) text() string {
+	switch w.code {
+	case 0:
+		return audit.Unknown
+	case http.StatusOK:
+		return audit.OK
+	case http.StatusUnauthorized, http.StatusForbidden, http.StatusTooManyRequests:
+		return audit.Denied
+	}
+	return audit.Failed
 }
 
 // WriteHeader implements http.ResponseWriter.
 func (w *resultWriter) WriteHeader(code int) {
-	if w.text = audit.Failed; code == http.StatusOK {
-		w.text = audit.OK
-	}
+	w.code = code
 	w.ResponseWriter.WriteHeader(code)
 }
 

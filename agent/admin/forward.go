@@ -63,7 +63,7 @@ func (s *Server) copyResponse(w http.ResponseWriter, r *http.Request, from *api.
 	if hidesDevices(r) { // the status is the only forwarded path that such a viewer may request
 		d, err := from.Status(ctx)
 		if err == nil {
-			writeJSON(w, http.StatusOK, withoutDevices(*d))
+			writeJSON(w, http.StatusOK, d.WithoutDevices())
 		}
 		return err
 	}

@@ -44,6 +44,8 @@ func (a audience) hasWebUI() bool { return a == loopback || a == authenticated }
 // routeTable maps the patterns of an http.ServeMux to their handlers.
 type routeTable map[string]http.Handler
 
+const profilePattern = "GET /debug/pprof/{profile...}"
+
 // handler returns the handler for a listener.
 func (s *Server) handler(clients audience) http.Handler {
 	routes, mux := s.routes(clients), http.NewServeMux()
@@ -81,7 +83,7 @@ func (s *Server) routes(clients audience) routeTable {
 	}
 	routes["GET /api/v1/devices"] = seeDevices.require(withWriteDeadline(s.forward(clients, s.devices)))
 	routes["GET /api/v1/tail"] = readMessages.require(s.auditExport(clients, "tail", http.HandlerFunc(s.tail)))
-	routes["GET /debug/pprof/{profile...}"] = act.require(s.auditExport(clients, "profile", http.DefaultServeMux))
+	routes[profilePattern] = act.require(s.auditExport(clients, "profile", http.DefaultServeMux))
 	for pattern, route := range api.Routes() {
 		if clients.isAdministrator() || route.FromWebUI {
 			routes[pattern] = act.require(s.auditRoute(clients, route))
@@ -157,7 +159,7 @@ func withWriteDeadline(h http.HandlerFunc) http.HandlerFunc {
 // document returns the status, without what the client of r may not see.
 func (s *Server) document(r *http.Request) *api.Document {
 	if hidesDevices(r) {
-		return withoutDevices(*s.Gatherer.Status())
+		return s.Gatherer.Status().WithoutDevices()
 	}
 	return s.Gatherer.Status()
 }
@@ -249,17 +251,6 @@ func (s *Server) reportPanics(next http.Handler) http.Handler {
 		}()
 		next.ServeHTTP(w, r)
 	})
-}
-
-// withoutDevices returns d without client IDs, user names and topics; see api.WithoutDevices.
-func withoutDevices(d api.Document) *api.Document {
-	for _, w := range d.Health {
-		if w.Device != "" && strings.Contains(d.Summary.Text, w.Device) {
-			d.Summary.Text = "`cistern status` shows the health summary."
-		}
-	}
-	d.MQTT.Problems, d.LastReports, d.Health = nil, nil, api.WithoutDevices(d.Health)
-	return &d
 }
 
 // errQuery is returned for a query that can't be parsed.

@@ -190,6 +190,9 @@ func (s *Server) add(l net.Listener, clients audience, connections int) {
 	default: // these clients are authenticated, so excess connections can wait
 		l = netutil.LimitListener(l, connections)
 	}
+	if clients.hasWebUI() {
+		srv.Handler = s.auditDenials(clients, srv.Handler)
+	}
 	s.listeners, s.servers = append(s.listeners, l), append(s.servers, srv)
 }
 

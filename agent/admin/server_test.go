@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"io"
 	"log/slog"
@@ -275,6 +276,13 @@ func TestPublicAddressHidesDevices(t *testing.T) {
 	warn.CheckDevices(h, &g.doc.MQTT)
 	h.Set(api.RetainedNotStored, "the message of secret/x")
 	h.Set(api.DevicesOffline, "secret (connection lost)")
+	await.NoError(t, json.Unmarshal([]byte(statusWithSecrets), &g.doc))
+	new(warn.Warner).Warn(h, &g.doc)
+	warn.CheckDownlink(h, &g.doc)
+	warn.CheckSiteConfig(h, g.doc.SiteConfig)
+	for _, code := range []api.Code{api.SourceDown, api.FileInvalid, api.FallingBehind} {
+		h.Set(code, "secret/x")
+	}
 	g.doc.Health = h.Active()
 	g.doc.Summary.Text, g.doc.LastReports = "secret is rejected.", []*api.Report{{Warnings: g.doc.Health}}
 	s := &Server{Gatherer: g}
@@ -282,12 +290,25 @@ func TestPublicAddressHidesDevices(t *testing.T) {
 		for _, clients := range []audience{anyNetwork, dataOwner} {
 			w := httptest.NewRecorder()
 			s.handler(clients).ServeHTTP(w, httptest.NewRequest("GET", "http://10.0.0.1"+path, nil))
-			if body := w.Body.String(); !strings.Contains(body, problem.MessagesRejected) || strings.Contains(body, "secret") != (clients == dataOwner) {
+			if body := w.Body.String(); !strings.Contains(body, string(api.DevicesOffline)) || strings.Contains(body, "secret") != (clients == dataOwner) {
 				t.Errorf("%s for audience %d: got %s", path, clients, body)
 			}
 		}
 	}
 }
+
+// statusWithSecrets has "secret" in the fields that can name a topic, a client ID or a user.
+const statusWithSecrets = `{
+	"downlink": {"last_rejection": {"text": "secret"}, "last_failure": {"text": "secret"}, "last_held_back": {"text": "secret"}},
+	"dlq": {"records": 1, "key": "secret", "reason": "secret", "reasons": [{"detail": "secret"}], "retries": [{"error": "secret"}]},
+	"sources": [{"error": "secret", "last_rejected": "secret", "subscriptions": [{"filter": "secret"}]}],
+	"site": {"users_unsigned": ["secret"], "users_ignored": ["secret"], "members": [{"self": true}]},
+	"site_config": {"rejected": {"revision": 1, "reason": "secret"}, "changes": [{"reason": "secret"}]},
+	"assertions_failed": [{"first": "secret"}],
+	"uplink": {"kind": "mqtt", "state": "down", "error": "secret", "drops": "secret"},
+	"streams": [{"partitions": [{"error": "secret", "falling_behind": {"failure": "secret"},
+		"drain_flows": [{"state": "stopped", "position": 99, "reason": "secret"}]}]}]
+}`
 
 func TestSocketFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")

@@ -5,9 +5,11 @@ import (
 	"errors"
 	"net/http"
 	"slices"
+	"strings"
 
 	"cistern/agent/admin/basicauth"
 	"cistern/bridge/auth"
+	"cistern/gossip/metadata"
 )
 
 // WebAccess decides what the users of the web UI may see and do. It mirrors MQTT's rules, because the web UI
@@ -37,6 +39,9 @@ type viewer struct {
 
 // MayReceive implements api.Viewer.
 func (v *viewer) MayReceive(topic string) bool {
+	if strings.HasPrefix(topic, metadata.ReceiptsStream+"/") { // a receipt's key; its value can name any topic and device
+		return v.maySeeDevices()
+	}
 	return v.allows(func(p auth.Permissions) bool { return p.MayReceive(topic) })
 }
 
@@ -69,6 +74,14 @@ func viewerOf(r *http.Request) *viewer {
 	return v
 }
 
+// withViewer returns r with a viewer for identify to fill in, unless it has one.
+func withViewer(r *http.Request) *http.Request {
+	if viewerOf(r) != nil {
+		return r
+	}
+	return r.WithContext(context.WithValue(r.Context(), viewerKey{}, new(viewer)))
+}
+
 // hidesDevices reports whether the response to a request must not name devices.
 func hidesDevices(r *http.Request) bool {
 	v := viewerOf(r)
@@ -84,7 +97,9 @@ var (
 // visible without a login.
 func (s *Server) identify(clients audience, h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		v, ctx := &viewer{needsAll: s.Web.NeedsAllACLs}, r.Context()
+		r = withViewer(r)
+		v, ctx := viewerOf(r), r.Context()
+		v.needsAll = s.Web.NeedsAllACLs
 		_, _, hasCredentials := r.BasicAuth()
 		switch {
 		case clients == anyNetwork:
@@ -104,7 +119,7 @@ func (s *Server) identify(clients audience, h http.Handler) http.Handler {
 		for _, acl := range s.Web.ACLs {
 			v.permissions = append(v.permissions, acl.Permissions(v.user, ""))
 		}
-		h.ServeHTTP(w, r.WithContext(context.WithValue(ctx, viewerKey{}, v)))
+		h.ServeHTTP(w, r.WithContext(ctx))
 	})
 }
 

@@ -28,15 +28,3 @@ func Healthy(active []ActiveWarning) bool {
 // ElectionGrace is the time allowed for a leader election, and for a replica to catch up after a restart.
 // Without it, every gateway restart would raise warnings.
 const ElectionGrace = 10 * time.Second
-
-// WithoutDevices returns a copy of the warnings without client IDs, user names and topics, for clients that
-// have not authenticated. Knowing a client ID is enough to disrupt its device.
-func WithoutDevices(warnings []ActiveWarning) []ActiveWarning {
-	warnings = slices.Clone(warnings)
-	for i, w := range warnings {
-		if slices.Contains(DeviceCodes, w.Code) || slices.Contains([]Code{DevicesOffline, SessionsNotStored, RetainedNotStored, UsersIgnored, UsersUnsigned}, w.Code) {
-			warnings[i].Detail, warnings[i].Subject = "`cistern status` shows the names", Subject{}
-		}
-	}
-	return warnings
-}

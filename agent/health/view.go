@@ -24,7 +24,7 @@ func (r *Reports) View(ctx context.Context, _ string) (fleet.View, error) {
 	return r.view(ctx, false), nil
 }
 
-// WithoutDevices returns a webui.Source whose views do not name devices; see api.WithoutDevices.
+// WithoutDevices returns a webui.Source whose views do not name devices; see api.Report.WithoutDevices.
 func (r *Reports) WithoutDevices() webui.Source { return withoutDevices{r} }
 
 type withoutDevices struct{ *Reports }
@@ -45,8 +45,7 @@ func (r *Reports) view(ctx context.Context, hidesDevices bool) fleet.View {
 			g.State = fleet.Unresponsive
 		}
 		if hidesDevices && g.Report != nil {
-			g.Report = new(*g.Report)
-			g.Report.Warnings = api.WithoutDevices(g.Report.Warnings)
+			g.Report = g.Report.WithoutDevices()
 		}
 	}
 	members, formed := []api.Member{{Name: self.Name, Self: true}}, false

@@ -232,12 +232,15 @@ func (l *Log) Add(r Record) {
 // AddOnce is like Add, but does nothing if it has added an identical record in the last minute.
 func (l *Log) AddOnce(r Record) { l.AddEvery(repeatWindow, r) }
 
-// AddEvery is like Add, but adds identical records at most once per interval.
+// AddEvery is like Add, but adds identical records at most once per interval. From is not compared,
+// because one client can have any number of addresses.
 func (l *Log) AddEvery(interval time.Duration, r Record) {
 	if l == nil {
 		return
 	}
-	key, now := string(r.encode()), time.Now()
+	anywhere := r
+	anywhere.From = ""
+	key, now := string(anywhere.encode()), time.Now()
 	l.mu.Lock()
 	if len(l.recent) >= maxRepeats {
 		l.recent = map[string]time.Time{}

@@ -1,0 +1,109 @@
+package api
+
+import (
+	"slices"
+	"strings"
+
+	"cistern/agent/config/configdata"
+	"cistern/bridge/status"
+)
+
+// redacted replaces a text that may name a client ID, a user or a topic.
+const redacted = "`cistern status` shows the details"
+
+var (
+	// namingCodes are the warnings whose detail may be such a text.
+	namingCodes = slices.Concat(DeviceCodes, []Code{DevicesOffline, SessionsNotStored, RetainedNotStored, UsersIgnored, UsersUnsigned, FileInvalid,
+		CommandsRejected, CommandsUndelivered, CommandsHeldBack, DeadLettersQueued, SourceDown, SiteConfigRejected, SiteConfigRolledBack, AssertionFailed})
+	// upstreamCodes are the warnings that quote errors of the upstream; see namesTopics.
+	upstreamCodes = []Code{UplinkDown, DrainStopped, FallingBehind, UpstreamMayDrop, ReportsRejected}
+)
+
+// namesTopics reports whether the errors of this kind of upstream may name the MQTT topic of a record.
+func namesTopics(upstream string) bool { return upstream == "mqtt" }
+
+// WithoutDevices returns a copy of d without client IDs, user names and topics, for clients that may not read
+// all topics. Knowing a client ID is enough to disrupt its device.
+func (d *Document) WithoutDevices() *Document {
+	d = new(*d)
+	for _, w := range d.Health {
+		if w.Device != "" && strings.Contains(d.Summary.Text, w.Device) {
+			d.Summary.Text = "`cistern status` shows the health summary."
+		}
+	}
+	d.Health = redactWarnings(d.Health, d.Uplink.Kind)
+	d.MQTT.Problems, d.LastReports, d.Violations = nil, nil, nil
+	d.Site = edited(d.Site, func(s *Site) { s.UsersUnsigned, s.UsersIgnored = nil, nil })
+	d.Downlink = edited(d.Downlink, func(l *status.Downlink) { l.LastRejection, l.LastFailure, l.LastHeldBack = nil, nil, nil })
+	d.DLQ = edited(d.DLQ, func(q *DLQ) {
+		redact(&q.Key, &q.Reason)
+		q.Reasons = allEdited(q.Reasons, func(r *Rejection) { redact(&r.Detail) })
+		q.Retries = allEdited(q.Retries, func(r *Retry) { redact(&r.Error) })
+	})
+	d.Sources = allEdited(d.Sources, func(s *Source) {
+		redact(&s.Error, &s.LastRejected)
+		s.Subscriptions = allEdited(s.Subscriptions, func(s *status.SourceSubscription) { redact(&s.Filter) })
+	})
+	d.SiteConfig = edited(d.SiteConfig, func(c *SiteConfigState) {
+		c.Rejected = edited(c.Rejected, func(r *configdata.Rejection) { redact(&r.Reason) })
+		c.Changes = allEdited(c.Changes, redactOutcome)
+	})
+	if namesTopics(d.Uplink.Kind) {
+		redact(&d.Uplink.LastError, &d.Uplink.Drops)
+		d.Streams = allEdited(d.Streams, func(s *Stream) { s.Partitions = allEdited(s.Partitions, redactDrain) })
+	}
+	return d
+}
+
+// WithoutDevices is like [Document.WithoutDevices].
+func (r *Report) WithoutDevices() *Report {
+	r = new(*r)
+	r.Warnings = redactWarnings(r.Warnings, r.Upstream)
+	r.Changes = allEdited(r.Changes, redactOutcome)
+	return r
+}
+
+func redactWarnings(all []ActiveWarning, upstream string) []ActiveWarning {
+	return allEdited(all, func(w *ActiveWarning) {
+		w.Device, w.User = "", ""
+		quotesTopics := namesTopics(upstream) && slices.Contains(upstreamCodes, w.Code)
+		if quotesTopics || slices.Contains(namingCodes, w.Code) {
+			redact(&w.Detail)
+		}
+	})
+}
+
+func redactOutcome(o *configdata.Outcome) { redact(&o.Reason) }
+
+func redactDrain(p *Partition) {
+	redact(&p.Reason)
+	p.Flows = allEdited(p.Flows, func(f *status.FlowStatus) { redact(&f.Reason) })
+	p.Behind = edited(p.Behind, func(g *status.BacklogGrowth) { redact(&g.Failure) })
+}
+
+// redact replaces the texts that are not empty, so that an error still shows as one.
+func redact(texts ...*string) {
+	for _, text := range texts {
+		if *text != "" {
+			*text = redacted
+		}
+	}
+}
+
+// edited returns an edited copy of *v, or nil if v is nil.
+func edited[T any](v *T, edit func(*T)) *T {
+	if v != nil {
+		v = new(*v)
+		edit(v)
+	}
+	return v
+}
+
+// allEdited returns a copy of all in which each element is edited.
+func allEdited[T any](all []T, edit func(*T)) []T {
+	all = slices.Clone(all)
+	for i := range all {
+		edit(&all[i])
+	}
+	return all
+}
