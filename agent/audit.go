@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"net"
 	"slices"
 	"strings"
@@ -39,6 +40,9 @@ func auditedFiles(c *config.Config) (paths []string) {
 // appendAudit implements audit.Config.Append. It creates the stream on first use.
 func (a *Agent) appendAudit(ctx context.Context, value []byte) error {
 	if _, exists := a.site.Stream(metadata.AuditStream); !exists {
+		if len(a.site.Image().Streams) == 0 { // any stream would end its wait for bootstrap_expect gateways
+			return errors.New("the site is still forming")
+		}
 		c, _ := a.config.Stream(metadata.AuditStream)
 		c.FirstTarget = a.config.FirstTarget(&c)
 		if err := a.site.CreateTable(ctx, c); err != nil {
@@ -80,4 +84,10 @@ func (a *Agent) auditImport(set, removed []string) {
 func (a *Agent) auditInvited(to net.Addr) {
 	from, _, _ := net.SplitHostPort(to.String())
 	a.audit.Add(audit.Record{Via: audit.ViaSitePort, Who: "holder of an invitation", From: from, Action: "site.invite.fetch", Result: audit.Started})
+}
+
+// auditJoin records that a gateway has become a member, with or without an invitation.
+func (a *Agent) auditJoin(m metadata.Member) {
+	from, _, _ := net.SplitHostPort(m.Address)
+	a.audit.Add(audit.Record{Via: audit.ViaSitePort, Who: "gateway " + m.Name, From: from, Action: "site.join", Result: audit.OK})
 }

@@ -74,6 +74,7 @@ func (a *Agent) openSite() (err error) {
 			return site.DrainState{Uplink: a.upstream.UplinkState(), Stopped: a.reporter.IsDrainStopped(), DeadLettered: a.upstream.DeadLettered()}
 		},
 		Revision:      func() int64 { return a.siteConfig.Revision() },
+		OnJoined:      a.auditJoin,
 		OnInvited:     a.auditInvited,
 		UnsignedUsers: func() (old, ignored []string) { return a.userStore.Unsigned() },
 		Changing:      func() bool { return a.siteConfig.IsChanging() },

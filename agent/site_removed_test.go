@@ -40,7 +40,11 @@ func TestRemovedGatewayRejectsDevices(t *testing.T) {
 	}
 	g.Agent = New(g.config, "test", testLog(t))
 	g.stop = run(t, g.Agent)
-	g.awaitRegistration(0, 2)
+	await.True(t, func() bool {
+		_, leads, inSync := g.metadata()
+		return leads > 0 && inSync == 4 // its share of the leaderships may include the audit log
+	}, "g1 to lead again")
+	g.awaitMQTT(t)
 	if d := g.Status(); slices.ContainsFunc(d.Health, isRemoved) || len(d.MQTT.Listeners) != 1 {
 		t.Errorf("after it has joined again: got warnings %+v, listeners %+v; want no warning for a removal, 1 listener", d.Health, d.MQTT.Listeners)
 	}

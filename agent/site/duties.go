@@ -70,6 +70,27 @@ func (s *Site) apply(before, image *metadata.Image) {
 	}
 	if image != before {
 		s.saveCursors(before)
+		s.reportJoins(before, image)
+	}
+}
+
+// reportJoins calls OnJoined for each gateway that has become a member since before, or has replaced one. The
+// Raft leader reports it, because an intruder would not report itself. So does the new gateway, because the
+// leader may fail at that moment.
+func (s *Site) reportJoins(before, image *metadata.Image) {
+	if image.Index <= s.lastStop.Index {
+		return // Raft is replaying its log after a restart
+	}
+	if before.Index < s.lastStop.Index {
+		before = s.lastStop
+	}
+	_, leads := s.Quorum.Leader()
+	ownStore := s.cfg.storeName(&s.owner)
+	for id, m := range image.Members {
+		isNew := before.Members[id].StoreID != m.StoreID
+		if isNew && (leads || m.StoreID == ownStore) {
+			s.cfg.OnJoined(m)
+		}
 	}
 }
 

@@ -43,7 +43,7 @@ func TestStaleImageIsNotRemoval(t *testing.T) {
 		t.Fatal(err)
 	}
 	s, err := Open(Config{Dir: f, ProposeTimeout: await.Limit, OnChange: func(_, _ *metadata.Image) {}, Drain: func() DrainState { return DrainState{} },
-		RefusesClients: func() bool { return false }})
+		OnJoined: func(metadata.Member) {}, RefusesClients: func() bool { return false }})
 	if err != nil {
 		t.Fatal(err)
 	}

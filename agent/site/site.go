@@ -39,6 +39,7 @@ type Config struct {
 	ProposeTimeout time.Duration // for one metadata change
 
 	OnChange    func(before, image *metadata.Image) // the replicas have applied image
+	OnJoined    func(metadata.Member)               // see reportJoins
 	OnEvacuated func()                              // an operator has evacuated this gateway
 	Drain       func() DrainState
 	Revision    func() int64 // revision of the site config in effect; 0 if there is none

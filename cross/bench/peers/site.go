@@ -97,7 +97,7 @@ func awaitSync(ctx context.Context, socket string, partitions int) error {
 // checkSync returns an error that names the first partition that awaitSync is still waiting for.
 func checkSync(d *api.Document, partitions int) error {
 	for _, s := range d.Streams {
-		if metadata.IsTable(s.Name) {
+		if metadata.IsReserved(s.Name) {
 			continue // not declared in the config; the site creates these later
 		}
 		for _, p := range s.Partitions {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
+	"cistern/gossip/metadata"
 )
 
 // StartMembers starts a site of n gateways, each with its own loopback address, and waits until all replicas
@@ -294,6 +295,9 @@ func (g *Gateway) Leads(ctx context.Context) (map[string]int, error) {
 	}
 	leads := map[string]int{}
 	for _, st := range d.Streams {
+		if st.Name == metadata.AuditStream {
+			continue
+		}
 		for _, p := range st.Partitions {
 			leads[p.Leader]++
 		}

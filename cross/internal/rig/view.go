@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
+	"cistern/gossip/metadata"
 	"cistern/segstore/forward"
 )
 
@@ -52,6 +53,9 @@ func (v *View) add(d *api.Document) {
 	}
 	n := 0
 	for _, st := range d.Streams {
+		if st.Name == metadata.AuditStream {
+			continue
+		}
 		for _, p := range st.Partitions {
 			if n == len(v.Partitions) {
 				v.Partitions = append(v.Partitions, p)
