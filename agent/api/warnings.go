@@ -161,7 +161,7 @@ var (
 	ConfigMismatch = define("CONFIG_MISMATCH", Warn, "a gateway's streams differ from the site's",
 		"Until they agree, it deletes records only if both allow it. Fix the gateway's local config and restart it, or change the site config: `cistern config set stream.NAME.OPTION=VALUE`.")
 	SiteConfigInherited = define("SITE_CONFIG_INHERITED", Warn, "a gateway has a site config that the others lack",
-		"It predates this gateway's site. Run `cistern config edit` on this gateway and save, which applies the result to all gateways.")
+		"It predates this gateway's site. Run `cistern config edit` against this gateway and save, which applies the result to all gateways.")
 	OptionsIgnored = define("OPTIONS_IGNORED", Warn, "the site config has options that this version does not know",
 		"They have no effect. Remove each with `cistern config unset OPTION`, or with `cistern config edit` if it is in a list.")
 	AuditIncomplete = define("AUDIT_INCOMPLETE", Warn, "the audit log is missing records",
@@ -269,7 +269,7 @@ var (
 	MDNSFailing = define("MDNS_FAILING", Info, "mDNS can't discover gateways",
 		"Gateways that have connected before remember each other, and `cistern site join` does not need mDNS. To clear this note, set join or mdns = false in [site].")
 	NoOperators = define("NO_OPERATORS", Info, "this site has no operators, so a stolen disk gives control of it",
-		"Create your key, and add the printed line to each gateway's local config: `cistern operator`.")
+		"Create your key on your workstation, and add the printed line to each gateway's local config: `cistern operator`.")
 	LastCommitDiscarded = define("LAST_COMMIT_DISCARDED", Info, "the journal's last commit was unreadable at startup",
 		"This is normal after a power cut: its messages were not acknowledged. Otherwise replace the disk, which may have lost acknowledged records; the note clears after a day.")
 	UnderVoltageOnce = define("UNDER_VOLTAGE_ONCE", Info, "the board's supply voltage was too low at times",

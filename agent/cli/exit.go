@@ -33,7 +33,7 @@ const (
 
 // remoteHint lists everything that a command needs to reach a gateway on another host.
 const remoteHint = "for a gateway on another host add --gateway HOST --key-file site.key, with a copy of its " + config.PackageDir + "/site.key. " +
-	"Changes also need the operator key from `cistern site init`: --operator-key FILE"
+	"Changes also need the operator key: --operator-key FILE"
 
 // exitError is an error with an exit code, and a hint for the operator.
 type exitError struct {
@@ -109,7 +109,7 @@ func classify(err error) *exitError {
 	case errors.Is(err, fs.ErrPermission):
 		return &exitError{err, permissionHint(err), exitFailed}
 	case errors.Is(err, api.ErrNoSite):
-		return &exitError{err, "`cistern site init` creates a site", exitFailed}
+		return &exitError{err, "`cistern site init --install` creates a site", exitFailed}
 	}
 	return &exitError{err: err, code: exitFailed}
 }

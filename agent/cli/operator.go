@@ -70,7 +70,7 @@ func (f *operatorFlag) load() (*operator.Key, error) {
 	case !named && errors.Is(err, fs.ErrNotExist):
 		return nil, nil
 	}
-	return nil, usageError("`cistern operator` creates a key", "%w", err)
+	return nil, usageError("`cistern operator` creates a key on your workstation", "%w", err)
 }
 
 // loadOrCreate returns the operator key and its path. If there is no key, it creates one.

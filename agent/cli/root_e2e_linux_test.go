@@ -69,7 +69,7 @@ func TestRootFollowsNoLinkInDataDirectory(t *testing.T) {
 	lock := filepath.Join(m.data, "lock")
 	await.NoError(t, errors.Join(os.Remove(lock), os.Symlink(created, lock), os.Symlink(secret, filepath.Join(m.data, "name")),
 		os.Symlink(secret, filepath.Join(m.data, "x.log"))))
-	for _, line := range []string{"check", "dump", "bundle", "export --out out", "site remove --yes", "site init --install --operator-key o.key"} {
+	for _, line := range []string{"check", "dump", "bundle", "export --out out", "site remove --yes", "site init --install"} {
 		if out, _ := m.command(line + " --config " + m.config).CombinedOutput(); bytes.Contains(out, []byte("TOP-SECRET")) {
 			t.Errorf("%s has read a file of root:\n%s", line, out)
 		}

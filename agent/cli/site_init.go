@@ -6,11 +6,10 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
-	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/admin/useradmin"
 	"cistern/agent/config"
 	"cistern/agent/config/configdata"
 	"cistern/agent/site/setup"
@@ -32,13 +31,12 @@ reconnect immediately, before the others join. Retained messages are preserved,
 but device sessions are not. Without the package, pass the gateway's config with
 --config.
 
-    $ sudo cistern site init --install --site plant-7
+    $ sudo cistern site init --install --site plant-7 --operator 'PUBLIC KEY'
 
-Init creates your operator key if you have none, and with --install also the key
-that signs upgrades. Neither should stay on a gateway. To create them on your
-workstation instead, pass their public keys to --install: --operator takes the
-output of "cistern operator", and --upgrade-pub the file from
-"cistern upgrade keygen".
+Without --install, init creates your operator key if you have none. With it,
+init never does, because even a deleted key can be read from a stolen disk. Run
+"cistern operator" on your workstation, and pass its output to --operator.
+Likewise, --upgrade-pub takes the file from "cistern upgrade keygen".
 `
 
 const siteInitNext = `
@@ -58,6 +56,20 @@ const operatorKeyNote = `
 Your operator key is %s
 It can upgrade gateways and add users. Keep it on your workstation, not on a
 gateway.
+`
+
+const noOperatorWarning = `
+Warning: the site has no operator, so a stolen disk gives control of it. Run
+"cistern operator" on your workstation, and add its line to the config of each
+gateway.
+
+`
+
+const keyOnGatewayWarning = `
+Warning: your operator key is %s
+If that is on this gateway's disk, a thief can read it even after you delete it.
+Replace it with one from your workstation: see "cistern operator --help".
+
 `
 
 // siteInit holds the flags of site init.
@@ -117,16 +129,24 @@ func (i *siteInit) check(c *cobra.Command) error {
 	return nil
 }
 
-// findOperator sets the operator's public key. It returns the path of the private key, or "" with --operator.
+// findOperator sets the operator's public key, if there is one. It returns the path of the private key, or ""
+// if it has not used one.
 func (i *siteInit) findOperator() (path string, err error) {
 	if i.Operator != "" {
 		return "", nil
 	}
-	own, path, err := i.key.loadOrCreate()
-	if err == nil {
-		i.Operator = own.Public().String()
+	var own *operator.Key
+	if i.install {
+		path, _ = i.key.find()
+		own, err = i.key.load()
+	} else {
+		own, path, err = i.key.loadOrCreate()
 	}
-	return path, err
+	if err != nil || own == nil {
+		return "", err
+	}
+	i.Operator = own.Public().String()
+	return path, nil
 }
 
 // print creates the key, and prints the config and the next steps.
@@ -156,30 +176,31 @@ func (i *siteInit) print(c *cobra.Command) error {
 
 // installHere makes the gateway on this host the first one of a new site.
 func (i *siteInit) installHere(c *cobra.Command, g *setup.Gateway) error {
-	if err := g.CheckNoSite(); err != nil {
-		return err
-	}
 	operatorPath, err := i.findOperator()
 	if err != nil {
 		return err
 	}
-	keyPath, _ := i.key.find()
-	r, err := g.Init(i.Spec, setup.UpgradeKeys{PublicFile: i.upgradePub, Dir: filepath.Dir(keyPath)})
+	r, err := g.Init(i.Spec, i.upgradePub)
 	if err != nil {
 		return err
 	}
 	out := c.OutOrStdout()
 	writeLine(out, "Added [site] to %s; the site key is %s.", g.File, g.Path(setup.KeyFile))
 	printMigration(out, g.Migration(&r.Config))
-	if secrets := slices.DeleteFunc([]string{operatorPath, r.PrivateUpgradeKey}, func(path string) bool { return path == "" }); len(secrets) > 0 {
-		fmt.Fprintf(out, "\nAnyone who steals this disk could control the site with these keys. Move them\nto your workstation, with a copy of %s:\n\n    %s\n\n",
-			setup.KeyFile, strings.Join(secrets, "\n    "))
+	switch {
+	case i.Operator == "":
+		fmt.Fprint(out, noOperatorWarning)
+	case operatorPath != "":
+		fmt.Fprintf(out, keyOnGatewayWarning, operatorPath)
 	}
 	client, err := restartGateway(c, g, &r.Installed, "`cistern site invite` prints the command for the other gateways")
 	if client == nil {
 		return err
 	}
-	if err := g.Adopt(c.Context(), client, i.key.load, newProgress(c).Logf); err != nil {
+	switch err := g.Adopt(c.Context(), client, i.key.load, newProgress(c).Logf); {
+	case errors.Is(err, useradmin.ErrNoKey):
+		writeLine(out, "Users from `cistern user add` can't log in at other gateways until you run `cistern user sign` on your workstation.")
+	case err != nil:
 		writeLine(out, "Warning: other gateways won't get this one's users or site config yet: %s. `cistern status` says what to run.", human.Printable(err.Error()))
 	}
 	return printInvitation(c, client, defaultInviteTTL, r.UpgradeKeys)

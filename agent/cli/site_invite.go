@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
 	"path/filepath"
 	"strings"
@@ -73,6 +74,14 @@ func (f *gatewayFlags) trustedUpgradeKeys() ([]byte, error) {
 
 // printInvitation opens an invitation, and prints its code with a pin of upgradeKeys, which may be nil.
 func printInvitation(c *cobra.Command, client *api.Client, ttl time.Duration, upgradeKeys []byte) error {
+	d, err := client.Status(c.Context())
+	if err != nil {
+		return err
+	}
+	if d.SiteConfig != nil && d.SiteConfig.Inherited {
+		return withHint(errors.New("new gateways would run without this gateway's site config, and any ACL in it, because it predates the site"),
+			"run `cistern config edit --gateway ADDRESS` on your workstation and save; then run `cistern site invite`")
+	}
 	invitation, err := api.Invite.Send(c.Context(), client, api.Invitation{TTL: ttl})
 	if err != nil {
 		return err

@@ -3,6 +3,7 @@
 package cli
 
 import (
+	"encoding/json"
 	"fmt"
 	"maps"
 	"os"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"cistern/agent/admin/audit"
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/site/setup"
@@ -108,6 +110,8 @@ func TestInitAndJoin(t *testing.T) {
 
 	a.addPorts()
 	a.kill()
+	a.run("operator")
+	a.run("upgrade keygen")
 	a.run("site init --install --config cistern.toml --site plant-7").wantStdout("^Users and retained messages go to the site")
 	a.checkSiteKeyIsPrivate()
 	a.start()
@@ -168,7 +172,7 @@ func TestInitAndJoin(t *testing.T) {
 	// Without b there is no majority. The recovered site keeps its records.
 	b.stop()
 	a.stop()
-	a.run("site remove b --yes").wantStdout("the only voter a")
+	a.run("site remove b --yes").wantStdout("the only voter a").wantStdout("site key works until it is rotated")
 	a.start()
 	await.True(t, func() bool { return a.try("site remove b --yes").exit == exitOK }, "b to be removed")
 	a.awaitRetained(map[string]string{"both": "a", "only/a": "a", "only/b": "b"})
@@ -183,6 +187,7 @@ func TestRemoveUserOfCopiedFile(t *testing.T) {
 	b.addPorts()
 	a.write("cistern.toml", "[mqtt]\npassword_file = 'users'\nlistener = []\n")
 	a.run("user add press --file users --generate")
+	a.run("operator")
 	a.run("site init --install --config cistern.toml")
 	a.start()
 	b.run(a.invitation())
@@ -213,7 +218,7 @@ func TestInitPrintsConfiguration(t *testing.T) {
 	other.try(join).wantExit(exitFailed).wantStderr("belongs to another site")
 	other.stop()
 	other.try(join).wantExit(exitFailed).wantStderr("cistern site remove")
-	other.run("site remove --yes")
+	other.run("site remove --yes").wantStdout("site key works until it is rotated")
 	other.run(join)
 	other.start()
 	other.awaitInSync(2) // although bootstrap_expect = 1 would let it form a site of its own
@@ -234,6 +239,7 @@ func TestSiteInheritsConfigAndUsers(t *testing.T) {
 	a.run("site init --install --config cistern.toml --site plant-7")
 	a.start()
 	a.run("status").wantStdout("SITE_CONFIG_INHERITED")
+	a.try("site invite").wantExit(exitFailed).wantStderr("new gateways would run without")
 	a.awaitStatus(func(d *api.Document) bool { return slices.Equal(d.Site.UsersUnsigned, []string{"press-7"}) }, "the user to be stored")
 	a.run("user sign --yes")
 	a.write("acl", "topic #")
@@ -245,4 +251,46 @@ func TestSiteInheritsConfigAndUsers(t *testing.T) {
 	b.awaitStatus(func(d *api.Document) bool { return setup.HasSiteConfig(d, 1) }, "the site config at the new gateway")
 	b.run("config show").wantStdout(`^level = "warn" +# site config$`)
 	b.run("user").wantStdout("^press-7$")
+}
+
+// A gateway needs only the site key to join, so the audit log can't rely on invitations. A replaced disk is a
+// join too, and a restart is not.
+func TestJoinsAreAudited(t *testing.T) {
+	t.Parallel()
+	a := newMember(t, "a")
+	a.addPorts()
+	a.write("cistern.toml", a.run("site init --gateways 1").stdout+"[mqtt]\nlistener = []\n")
+	a.start()
+	joins := func(name string) int {
+		ids := map[string]bool{} // a record may be in the stream twice
+		for line := range strings.Lines(a.try("audit --json").stdout) {
+			var r audit.Record
+			await.NoError(t, json.Unmarshal([]byte(line), &r))
+			if r.Action == "site.join" && r.Who == "gateway "+name {
+				ids[r.ID] = true
+			}
+		}
+		return len(ids)
+	}
+	await.True(t, func() bool { return joins("a") == 1 }, "the record of the first gateway")
+	a.restart()
+
+	gossip := regexp.MustCompile(`gossip = (.*)`).FindStringSubmatch(a.content("gateway.toml"))[1]
+	join := func(name string) *realGateway {
+		before := joins(name)
+		g := newMember(t, name)
+		g.addPorts()
+		g.write("site.key", a.content("site.key"))
+		g.write("cistern.toml", "[mqtt]\nlistener = []\n[site]\nkey_file = 'site.key'\njoin = ["+gossip+"]\n")
+		g.start()
+		await.True(t, func() bool { return joins(name) >= before+2 }, "the records of %s and of the leader", name)
+		return g
+	}
+	join("b")
+	join("c").stop()
+	a.awaitStatus(func(d *api.Document) bool { return d.Site.Member("c").State != api.MemberAlive }, "c to be offline")
+	join("c")
+	if got := joins("a"); got != 1 {
+		t.Errorf("got %d records for the first gateway, want 1", got)
+	}
 }

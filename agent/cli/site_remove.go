@@ -14,7 +14,8 @@ import (
 
 const siteRemoveHelp = `Remove takes gateways that are not coming back out of the site. The others
 replace their replicas immediately. Acknowledged records that no other gateway
-has remain on the removed gateway's disk.
+has remain on the removed gateway's disk. So does the site key, which works
+until it is rotated: see "cistern site key".
 
     $ cistern site remove gateway-2
 
@@ -69,6 +70,10 @@ func removeCommand(names []string) string {
 const removalNotice = "%s may only be restarting. A removed gateway does not rejoin automatically: it accepts no devices, and " +
 	"records that only it has are not drained until `cistern site remove` is run on it."
 
+// siteKeyNotice is printed after each kind of removal, because none of them revokes anything.
+const siteKeyNotice = "A removed gateway's site key works until it is rotated: whoever has its disk can join the site and read its records. " +
+	"To rotate the key, see `cistern site key --help`."
+
 // run asks the running gateway to remove the others. Only a stopped gateway can leave or recover its site.
 func (r *removal) run(c *cobra.Command) error {
 	if len(r.names) == 0 {
@@ -108,7 +113,7 @@ func (r *removal) run(c *cobra.Command) error {
 		}
 		writeLine(c.OutOrStdout(), "%s is removed; other gateways replace its replicas", name)
 	}
-	return nil
+	return writeLine(c.OutOrStdout(), siteKeyNotice)
 }
 
 // check returns an error if the running site can't remove all of the gateways.

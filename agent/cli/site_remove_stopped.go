@@ -63,6 +63,7 @@ func (r *removal) leaveSite(c *cobra.Command, s *setup.Stopped) error {
 	if err := s.Leave(); err != nil {
 		return err
 	}
+	writeLine(c.OutOrStdout(), siteKeyNotice)
 	return writeLine(c.OutOrStdout(), "Done. Start the gateway. If it does not return to this site, run %s on a gateway there.", removeCommand([]string{name}))
 }
 
@@ -87,6 +88,7 @@ func (r *removal) recoverSite(c *cobra.Command, s *setup.Stopped) error {
 	if err != nil {
 		return err
 	}
+	writeLine(c.OutOrStdout(), siteKeyNotice)
 	return writeLine(c.OutOrStdout(), "The site now has the id %s and the only voter %s. Start the gateway, and run %s again.", id, self.Name, removeCommand(r.names))
 }
 

@@ -57,7 +57,7 @@ func (f *namedFile) missingHint() string {
 	case f.key == "mqtt.password_file", f.key == "status.password_file":
 		return "`cistern user add NAME --file " + *f.path + "` creates it"
 	case f.key == "site.key_file":
-		return "copy it from another gateway of the site; for a new site `cistern site init --key-file " + *f.path + "` creates it"
+		return "copy it from another gateway of the site; for a new site, `cistern site init` on your workstation creates it"
 	case strings.HasSuffix(f.key, ".password_file"):
 		return "write the password into this file, and set its mode to 0600"
 	}

@@ -132,7 +132,7 @@ func (d *document) validateStorage(c *Config) {
 
 func (d *document) validateSite(s *Site) {
 	if s.KeyFile == "" && s.Address != "" {
-		d.fail("site.virtual_ip", "give this host the address in its network settings, or create a site with `cistern site init`", "moves between the gateways of a site, and this gateway is standalone")
+		d.fail("site.virtual_ip", "give this host the address in its network settings, or create a site with `cistern site init --install`", "moves between the gateways of a site, and this gateway is standalone")
 		return
 	}
 	if s.KeyFile == "" {
@@ -140,7 +140,7 @@ func (d *document) validateSite(s *Site) {
 		// would run standalone and hold the only replica of its records.
 		wantsNoSite := d.isSet("site.key_file") || !d.hasOptionsIn("site")
 		d.require(wantsNoSite && reflect.DeepEqual(*s, d.defaults.Site), "site",
-			"create a key with `cistern site init`, and set key_file to it on every gateway", "a site needs a key")
+			"create a key with `cistern site init` on your workstation, and set key_file to it on every gateway", "a site needs a key")
 		return
 	}
 	d.completeSite(s)

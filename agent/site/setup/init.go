@@ -20,7 +20,6 @@ import (
 	"cistern/agent/rollout/upgrade"
 	"cistern/agent/site"
 	"cistern/bridge/auth/userlist"
-	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/transport/sitekey"
 )
 
@@ -56,7 +55,7 @@ const KeyFile = "site.key"
 type Spec struct {
 	Name     string // "" for the default
 	KeyFile  string
-	Operator string // the public key
+	Operator string // the public key; Init accepts "" for none
 	Gateways int
 }
 
@@ -70,15 +69,8 @@ func (s *Spec) Text(listening bool) string {
 	return fmt.Sprintf(configTemplate, cmp.Or(s.Name, config.Default().Gateway.Site), filepath.Base(s.KeyFile), s.Operator, s.Gateways, comment)
 }
 
-// UpgradeKeys says where Init finds the public keys that may sign upgrades.
-type UpgradeKeys struct {
-	PublicFile string // an upgrade.pub to install; "" to keep the gateway's, or else use the one in Dir
-	Dir        string // the operator's key directory, where Init generates a key pair if there is none
-}
-
-// CheckNoSite returns an [*Error] with reason HasSite, HasKeyFile or OtherSite if the gateway cannot start a new site.
-// Init checks this too, but a caller can fail before it generates an operator's key.
-func (g *Gateway) CheckNoSite() error {
+// checkNoSite returns an error if the gateway cannot start a new site.
+func (g *Gateway) checkNoSite() error {
 	switch {
 	case g.before.IsSite():
 		return &Error{Reason: HasSite, Err: fmt.Errorf("%s has a [site] already", g.File)}
@@ -93,15 +85,14 @@ func (g *Gateway) CheckNoSite() error {
 // Initialized is the result of Init.
 type Initialized struct {
 	Installed
-	UpgradeKeys       []byte // the content of the gateway's upgrade.pub
-	PrivateUpgradeKey string // the path of the matching upgrade.key if it is in UpgradeKeys.Dir, or ""
+	UpgradeKeys []byte // the content of the gateway's upgrade.pub; nil if it has none
 }
 
 // Init makes the gateway the first one of a new site: it generates the site's key and adds the site to the
-// local config. It ignores s.KeyFile. Besides the errors of CheckNoSite, it returns an [*Error] with reason
-// InvalidUpgradeKeys or InstallFailed.
-func (g *Gateway) Init(s Spec, keys UpgradeKeys) (*Initialized, error) {
-	if err := g.CheckNoSite(); err != nil {
+// local config. It ignores s.KeyFile. upgradePub is the path of an upgrade.pub to install, or "". It returns
+// an [*Error] with reason HasSite, HasKeyFile, OtherSite, InvalidUpgradeKeys or InstallFailed.
+func (g *Gateway) Init(s Spec, upgradePub string) (*Initialized, error) {
+	if err := g.checkNoSite(); err != nil {
 		return nil, err
 	}
 	k, err := sitekey.Generate()
@@ -109,11 +100,15 @@ func (g *Gateway) Init(s Spec, keys UpgradeKeys) (*Initialized, error) {
 		return nil, err
 	}
 	r := &Initialized{Installed: Installed{change: "site-init"}}
-	if r.UpgradeKeys, r.PrivateUpgradeKey, err = g.findUpgradeKeys(keys); err != nil {
+	if r.UpgradeKeys, err = g.findUpgradeKeys(upgradePub); err != nil {
 		return nil, err
 	}
 	text := g.read(config.MainFile)
-	for _, o := range []option{{"gateway.site", s.Name}, {"site.key_file", KeyFile}, {"site.operators", []string{s.Operator}}, {"site.bootstrap_expect", s.Gateways}} {
+	options := []option{{"gateway.site", s.Name}, {"site.key_file", KeyFile}, {"site.bootstrap_expect", s.Gateways}}
+	if s.Operator != "" {
+		options = append(options, option{"site.operators", []string{s.Operator}})
+	}
+	for _, o := range options {
 		if o.value == "" {
 			continue
 		}
@@ -121,7 +116,10 @@ func (g *Gateway) Init(s Spec, keys UpgradeKeys) (*Initialized, error) {
 			return nil, err
 		}
 	}
-	files := map[string][]byte{config.MainFile: text, KeyFile: k.Line(), upgrade.PublicFile: r.UpgradeKeys}
+	files := map[string][]byte{config.MainFile: text, KeyFile: k.Line()}
+	if r.UpgradeKeys != nil {
+		files[upgrade.PublicFile] = r.UpgradeKeys
+	}
 	// The first gateway forms the site by itself, so that its devices don't wait for the others.
 	if r.Config, err = g.install(r.change, files, site.AddressBook{Expect: new(1)}); err != nil {
 		return nil, err
@@ -135,26 +133,16 @@ type option struct {
 	value any
 }
 
-// findUpgradeKeys returns the content of upgrade.pub from keys.PublicFile, or else from the gateway, or else
-// from keys.Dir. In the last case it generates a key pair if there is none, and private is the path of its
-// upgrade.key.
-func (g *Gateway) findUpgradeKeys(keys UpgradeKeys) (public []byte, private string, err error) {
-	path := keys.PublicFile
+// findUpgradeKeys returns the content of the upgrade.pub at path. If path is "", it returns the gateway's, or
+// nil.
+func (g *Gateway) findUpgradeKeys(path string) ([]byte, error) {
 	if path == "" {
-		if public, err = ReadUpgradeKeys(g.Path(upgrade.PublicFile)); public != nil || err != nil {
-			return public, "", err
-		}
-		dir := keys.Dir
-		path, private = filepath.Join(dir, upgrade.PublicFile), filepath.Join(dir, upgrade.PrivateFile)
-		if err := errors.Join(atomicfile.MkdirAll(dir, 0o700), upgrade.WriteKeys(dir)); err != nil && !errors.Is(err, fs.ErrExist) {
-			return nil, "", err
-		}
+		return ReadUpgradeKeys(g.Path(upgrade.PublicFile))
 	}
 	if _, err := upgrade.ReadPublicKeys(path); err != nil {
-		return nil, "", &Error{Reason: InvalidUpgradeKeys, Err: err}
+		return nil, &Error{Reason: InvalidUpgradeKeys, Err: err}
 	}
-	public, err = os.ReadFile(path)
-	return public, private, err
+	return os.ReadFile(path)
 }
 
 // ReadUpgradeKeys returns the content of an upgrade.pub, or nil if it is missing. It returns
@@ -176,7 +164,8 @@ func ReadUpgradeKeys(path string) ([]byte, error) {
 }
 
 // Adopt signs the users and the site config that the gateway had while standalone, which joining gateways
-// would otherwise ignore. Call it after Init and Restart.
+// would otherwise ignore. Call it after Init and Restart. It returns [useradmin.ErrNoKey] if that has to be
+// done from the operator's workstation.
 func (g *Gateway) Adopt(ctx context.Context, client *api.Client, loadKey useradmin.KeyFunc, logf configpush.Logf) error {
 	store, err := useradmin.Open(ctx, client, loadKey, true)
 	if err != nil {
@@ -190,7 +179,7 @@ func (g *Gateway) Adopt(ctx context.Context, client *api.Client, loadKey useradm
 	if len(own) == 0 && change.Site.Inherited == nil {
 		return nil
 	}
-	if change.Key, err = store.OperatorKey(); err != nil {
+	if change.Key, err = store.SigningKey(); err != nil {
 		return err
 	}
 	if len(own) > 0 {

@@ -35,12 +35,14 @@ type firstSite struct {
 	pis         map[string]*container
 	session     string // a script that restores the workstation's directory and variables
 	code        string // of the last invitation
+	operator    string // the public key
 }
 
 var (
 	guideParts = regexp.MustCompile("(?s)```(toml)?\n(.*?)```|Pull the plug")
 	prompt     = regexp.MustCompile(`(?m)^(pi-\d|workstation)\$ (.*)\n`)
-	joinCode   = regexp.MustCompile(`[0-9.]+/[0-9a-z]{32}-[0-9a-z]{24}`)
+	joinCode   = regexp.MustCompile(`[0-9.]+/[0-9a-z]{32}`)
+	publicKey  = regexp.MustCompile(`cistern-operator[^'"\n]+`)
 	// reads matches read-only commands. They are retried until their output matches the guide.
 	reads  = regexp.MustCompile(`cistern (status|site)$|kcat `)
 	varies = regexp.MustCompile(`(led by pi-|term |process )\d+`)
@@ -55,6 +57,7 @@ func TestFirstSiteGuide(t *testing.T) {
 	for _, part := range guideParts.FindAllStringSubmatch(strings.ReplaceAll(string(page), "10.0.0.", "10.7.0."), -1) {
 		switch block := part[2]; {
 		case block == "":
+			s.pis["pi-1"].run("test ! -e /root/.config/cistern") // no private keys
 			s.pis["pi-1"].kill()
 			delete(s.pis, "pi-1")
 		case part[1] == "toml":
@@ -76,7 +79,7 @@ func startFirstSite(t *testing.T) *firstSite {
 	s := &firstSite{t: t, deb: debFile(t, newer, "amd64"), pis: map[string]*container{}}
 	s.workstation = newWorkstation(t, 3, s.deb)
 	const certificate = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes "
-	s.workstation.run(`rm -r plant-7; ` + certificate + `-keyout kafka.key -out kafka.pem -subj /CN=kafka -addext subjectAltName=DNS:kafka.example.com,IP:` + workstationAddress)
+	s.workstation.run(`rm -r plant-7 cistern; ` + certificate + `-keyout kafka.key -out kafka.pem -subj /CN=kafka -addext subjectAltName=DNS:kafka.example.com,IP:` + workstationAddress)
 	dir := filepath.Dir(s.workstation.site)
 	s.startKafka(dir)
 	first := s.pi("pi-1")
@@ -172,11 +175,13 @@ func (s *firstSite) runBlock(block string) {
 			s.t.Fatalf("%sgot %v\n%s\nwant\n%s", m[0], err, out, outputs[i])
 		}
 		s.code = cmp.Or(joinCode.FindString(out), s.code)
+		s.operator = cmp.Or(publicKey.FindString(out), s.operator)
 	}
 }
 
 func hasParts(out, page string) bool {
 	plain := func(text string) string {
+		text = publicKey.ReplaceAllString(text, "KEY")
 		return strings.Join(strings.Fields(varies.ReplaceAllString(joinCode.ReplaceAllString(text, "CODE"), "$1")), " ")
 	}
 	parts := strings.Split(regexp.QuoteMeta(plain(page)), "…")
@@ -188,6 +193,7 @@ func hasParts(out, page string) bool {
 
 func (s *firstSite) run(machine, command string) (string, error) {
 	command = joinCode.ReplaceAllString(command, s.code)
+	command = publicKey.ReplaceAllString(command, s.operator)
 	if machine != "workstation" {
 		return s.pi(machine).try("cd; " + regexp.MustCompile(`cistern_\S+\.deb`).ReplaceAllString(command, "cistern.deb"))
 	}
