@@ -56,14 +56,14 @@ func newUserSign() *cobra.Command {
 	return withYes(c)
 }
 
-// signSiteConfig rolls the site config out again if it lacks the operator's signature. No option changes, so it
-// skips the health check.
+// signSiteConfig rolls the site config out again if it lacks the operator's signature.
 func signSiteConfig(c *cobra.Command, gateway *gatewayFlags) error {
-	flags := rolloutFlags{gatewayFlags: *gateway, timeout: configdata.DefaultTimeout, force: true}
+	flags := rolloutFlags{gatewayFlags: *gateway, timeout: configdata.DefaultTimeout}
 	change, err := flags.begin(c)
 	if err != nil || !change.LacksSignature() {
 		return err
 	}
+	change.Force = change.Site.Inherited == nil // no option changes, so the health check could only fail by chance
 	if err := change.Prepare(c.Context()); err != nil {
 		return explainChange(change, err)
 	}

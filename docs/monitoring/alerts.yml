@@ -136,7 +136,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: a gateway can't use the site config, and admits no clients"
+          summary: "{{ $labels.instance }}: a gateway without the site config admits no clients"
           description: "Fix the reported cause in the site config, or in this gateway's local config or environment and restart it. Until then it keeps replicating, but devices must use another gateway. `cistern status` has the details."
       - alert: CisternCertificateUnusable
         expr: cistern_warning{code="CERTIFICATE_UNUSABLE"} == 1 unless on (report_key) cistern_info{report_key!=""}

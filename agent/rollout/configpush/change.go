@@ -75,9 +75,12 @@ func NeedsReview(d *configdata.Document, key *operator.Key) bool {
 	return siteconfig.Verify(d, operator.PublicKeys{key.Public()}) != nil
 }
 
-// LacksSignature reports whether the committed site config depends on the key of another operator, or is not
-// signed at all. Prepare then counts signing it as a change.
+// LacksSignature reports whether the site config in effect is not signed for this site with the operator's key.
+// Prepare then counts signing it as a change.
 func (ch *Change) LacksSignature() bool {
+	if ch.Site.Inherited != nil {
+		return true
+	}
 	d := ch.Site.Committed
 	return d != nil && ch.Key != nil && siteconfig.Verify(d, operator.PublicKeys{ch.Key.Public()}) != nil
 }
@@ -96,7 +99,7 @@ func (ch *Change) Prepare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if next.HasSameContent(ch.Committed()) && ch.Site.Inherited == nil && !ch.LacksSignature() {
+	if next.HasSameContent(ch.Committed()) && !ch.LacksSignature() {
 		return nil
 	}
 	errs, err := api.ValidateSiteConfig.Send(ctx, ch.Client, *next)
