@@ -13,7 +13,6 @@ import (
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/record"
 	"cistern/bridge/status"
-	"cistern/gossip/metadata"
 )
 
 // detailsTimeout limits the time that DeviceDetails spends reading logs.
@@ -101,7 +100,7 @@ func (s *Server) countQueue(ctx context.Context, q *queue) (n int64, incomplete 
 	q.state.Subscriptions = slices.DeleteFunc(q.state.Subscriptions, func(sub packet.Subscription) bool {
 		return fanout.SharedFilter(sub.Filter) != "" || sub.Options.QoS() == 0 && !q.hasQoS0
 	})
-	if len(q.state.Subscriptions) == 0 {
+	if len(q.state.Subscriptions) == 0 || len(q.state.Positions) == 0 {
 		return 0, false
 	}
 	select {
@@ -114,7 +113,7 @@ func (s *Server) countQueue(ctx context.Context, q *queue) (n int64, incomplete 
 	go func() { // a read from another gateway may outlast ctx
 		defer func() { <-s.counting }()
 		ok := true
-		for _, p := range s.queuePartitions(q) {
+		for _, p := range s.partitionsForAnyRoute(s.config.Router(), "#") {
 			position := q.state.Positions[p] // 0 if the partition is newer than the session
 			err := s.fanout.Scan(ctx, p, position, q.matches, func(m *record.Message) {
 				if q.holds(m) {
@@ -131,23 +130,6 @@ func (s *Server) countQueue(ctx context.Context, q *queue) (n int64, incomplete 
 	case <-ctx.Done():
 		return count.Load(), true
 	}
-}
-
-// queuePartitions returns the partitions that the session would read if it resumed.
-func (s *Server) queuePartitions(q *queue) (all []metadata.PartitionID) {
-	if len(q.state.Positions) == 0 {
-		return nil
-	}
-	router, seen := s.config.Router(), map[metadata.PartitionID]bool{}
-	for _, sub := range q.state.Subscriptions {
-		for _, p := range s.partitionsForAnyRoute(router, sub.Filter) {
-			if !seen[p] {
-				seen[p] = true
-				all = append(all, p)
-			}
-		}
-	}
-	return all
 }
 
 func (q *queue) matches(topic string) bool {
