@@ -25,7 +25,7 @@ func (a *Agent) openUsers() (err error) {
 		return err
 	}
 	a.userStore, err = users.OpenStore(users.Config{
-		Journal: a.store, Data: a.config.Gateway.Data, PasswordFile: m.PasswordFile, Site: a.config.Gateway.Site, Operators: a.config.Site.OperatorKeys(),
+		Data: a.config.Gateway.Data, PasswordFile: m.PasswordFile, Site: a.config.Gateway.Site, Operators: a.config.Site.OperatorKeys(),
 		SiteID: a.site.ID, CheckMajority: a.site.CheckMajority, OnImport: a.auditImport, Logger: a.log,
 	}, a.openTable)
 	if err != nil {

@@ -65,3 +65,40 @@ func TestUsersNeedSignature(t *testing.T) {
 		t.Errorf("the warning names %q, want imported, press-9 and thief", ignored)
 	}
 }
+
+// Revoking an operator brings back neither a user that they removed nor a password that they changed.
+func TestRevocationDoesNotReviveUsers(t *testing.T) {
+	anna, err := operator.Generate("anna")
+	await.NoError(t, err)
+	ben, err := operator.Generate("ben")
+	await.NoError(t, err)
+	hash, err := users.Hash("secret", true)
+	await.NoError(t, err)
+	g := newMoveTest(t).newGateway()
+	g.config.Gateway.Site, g.config.Site.Operators = "plant-7", []string{anna.Public().String(), ben.Public().String()}
+	a, stop := g.start()
+	put := func(by *operator.Key, name string, revision uint64, value string) {
+		row := by.Seal(operator.Row{Table: userlist.Table, Site: "plant-7", Key: name, Revision: revision, Value: []byte(value)})
+		await.NoError(t, a.userStore.Put(await.Context(t), userlist.Change{Name: name, Value: string(row)}))
+	}
+	put(anna, "changed", 1, hash)
+	put(anna, "removed", 1, hash)
+	put(ben, "changed", 2, hash)
+	put(ben, "removed", 2, "")
+	stop()
+
+	g.config.Site.Operators = g.config.Site.Operators[:1]
+	a, stop = g.start()
+	defer stop()
+	if a.users.Has("changed") {
+		t.Error("the old password is valid again")
+	}
+	if !a.users.Account("removed").Removed {
+		t.Error("the removed user is back")
+	}
+	if ignored := a.Status().Site.UsersIgnored; !slices.Equal(ignored, []string{"changed", "removed"}) {
+		t.Errorf("the warning names %q, want changed and removed", ignored)
+	}
+	put(anna, "changed", 3, hash)
+	await.True(t, func() bool { return a.users.Has("changed") }, "the user to be valid once it is signed")
+}

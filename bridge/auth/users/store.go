@@ -18,7 +18,6 @@ import (
 
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/userlist"
-	"cistern/segstore"
 	"cistern/segstore/table"
 )
 
@@ -31,7 +30,6 @@ const unsignedFile = "users-without-signature"
 
 // Config configures a [Store].
 type Config struct {
-	Journal      *segstore.Store     // holds the table
 	Data         string              // the data directory
 	PasswordFile string              // "" for none
 	Site         string              // the site name, which signatures cover
@@ -56,11 +54,19 @@ type Store struct {
 	unsigned *File        // see unsignedFile; nil without operators
 	file     *WatchedFile // nil without a password file
 	revision atomic.Uint64
+	disputes sync.Map // of dispute, by name; mu can't guard it, because the table calls choose with its own lock held
 
 	mu      sync.Mutex
 	checked map[string]checkedRow // by name
 	inputs
 }
+
+// dispute is a row that the table has kept, although a later one is signed with an unknown key. That may be a
+// forgery, but also a removal by an operator whom this gateway no longer lists, so the user can't log in.
+type dispute struct{ kept, later []byte }
+
+// maxDisputeBytes is more than any genuine row has. It limits the memory for forged ones.
+const maxDisputeBytes = 2 << 10
 
 // checkedRow caches the result of verifying a row's signature.
 type checkedRow struct {
@@ -71,22 +77,38 @@ type checkedRow struct {
 // OpenStore opens the users table by calling open, and reads the password file. The caller must run the table
 // to keep the store up to date.
 //
-// It returns [fs.ErrNotExist] if the password file is missing, and an error if an operator was removed too
-// early (see checkRevocations). Other errors come from the file system.
+// It returns [fs.ErrNotExist] if the password file is missing. Other errors come from the file system.
 func OpenStore(c Config, open func(table.Config) *table.Table) (*Store, error) {
 	s := &Store{config: c, checked: map[string]checkedRow{}}
-	s.table = open(table.Config{Name: userlist.Table, MaxBytes: tableBytes, Monotonic: true, Choose: chooseRow(c.Operators, c.Site)})
+	s.table = open(table.Config{Name: userlist.Table, MaxBytes: tableBytes, Monotonic: true, Choose: s.choose})
 	_ = os.Remove(s.path("passwords")) // earlier versions cached password digests in this file
 	if err := s.openInputs(); err != nil {
 		return nil, err
 	}
-	if err := s.openUnsigned(); err != nil {
-		return nil, err
-	}
-	return s, s.checkRevocations()
+	return s, s.openUnsigned()
 }
 
 func (s *Store) path(name string) string { return filepath.Join(s.config.Data, name) }
+
+// choose implements table.Config.Choose, and records disputes.
+func (s *Store) choose(name string, old, new []byte) table.Choice {
+	choice := chooseRow(s.config.Operators, s.config.Site)(name, old, new)
+	isLater := operator.Revision(new) > operator.Revision(old)
+	if choice == table.Keep && isLater && len(new) <= maxDisputeBytes {
+		s.disputes.Store(name, dispute{old, bytes.Clone(new)})
+		s.revision.Add(1)
+	}
+	return choice
+}
+
+// latestRow returns the row that disputes a user's row in the table, or else that row itself.
+func (s *Store) latestRow(name string, row []byte) []byte {
+	value, _ := s.disputes.Load(name)
+	if d, ok := value.(dispute); ok && bytes.Equal(d.kept, row) {
+		return d.later
+	}
+	return row
+}
 
 // chooseRow returns the Choose function for the table's [table.Config].
 func chooseRow(operators operator.PublicKeys, site string) func(name string, old, new []byte) table.Choice {
@@ -136,13 +158,17 @@ func (s *Store) openUnsigned() (err error) {
 // that devices can authenticate while the site has no majority or the disk is full.
 func (s *Store) Get(name string) (hash string) {
 	row, _ := s.table.Get(name)
+	row = s.latestRow(name, row)
+	if isSignedRemoval(row) { // even with an unknown key, because a certificate with an unknown name is accepted
+		return userlist.Removed
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.refresh()
 	return s.resolve(name, row)
 }
 
-// resolve returns the result of Get for a name and its row, which is empty if there is none. s.mu must be
+// resolve returns the valid hash for a name and its row, which is empty if there is none. s.mu must be
 // held.
 func (s *Store) resolve(name string, row []byte) (hash string) {
 	if next := s.nextRow(name, row); next != "" {
@@ -163,6 +189,11 @@ func (s *Store) resolve(name string, row []byte) (hash string) {
 
 // rowHash returns the hash in a row that was not imported, or [userlist.Removed].
 func rowHash(row []byte) string { return cmp.Or(string(operator.Value(row)), userlist.Removed) }
+
+// isSignedRemoval reports whether a row removes its user and has a signature, which may be invalid.
+func isSignedRemoval(row []byte) bool {
+	return operator.Revision(row) > 0 && rowHash(row) == userlist.Removed
+}
 
 // isValid reports whether a row that was not imported is signed by an operator or needs no signature. s.mu
 // must be held.
@@ -261,7 +292,7 @@ func (s *Store) List(withHashes bool) *userlist.List {
 	slices.Sort(names)
 	l := &userlist.List{Site: s.config.Site, NeedsSignature: len(s.config.Operators) > 0, Users: []userlist.Entry{}}
 	for _, name := range slices.Compact(names) {
-		e := s.entry(name, rows[name])
+		e := s.entry(name, s.latestRow(name, rows[name]))
 		if !withHashes {
 			e.Hash, e.Row = "", ""
 		}
@@ -302,6 +333,7 @@ func (s *Store) Unsigned() (old, ignored []string) {
 	}
 	checks := 0
 	for name, row := range s.table.Range("") {
+		row = s.latestRow(name, row)
 		s.mu.Lock()
 		checked := isImported(row) || bytes.Equal(s.checked[name].value, row)
 		s.mu.Unlock()
@@ -311,7 +343,7 @@ func (s *Store) Unsigned() (old, ignored []string) {
 			}
 		}
 		switch e := s.entry(name, row); {
-		case e.Ignored && e.Removed: // cannot authenticate either way
+		case e.Ignored && e.Removed && !isSignedRemoval(row): // cannot authenticate either way
 		case e.Ignored, isImported(row) && e.Row != importedPrefix+e.Hash:
 			ignored = append(ignored, name)
 		case e.Revision == 0 && !e.FollowsFile:
