@@ -161,7 +161,7 @@ var (
 	ConfigMismatch = define("CONFIG_MISMATCH", Warn, "a gateway's streams differ from the site's",
 		"Until they agree, it deletes records only if both allow it. Fix the gateway's local config and restart it, or change the site config: `cistern config set stream.NAME.OPTION=VALUE`.")
 	SiteConfigInherited = define("SITE_CONFIG_INHERITED", Warn, "a gateway has a site config that the others lack",
-		"It predates this gateway's site. Run `cistern config edit` against this gateway and save, which applies the result to all gateways.")
+		"It predates this gateway's site, so its ACL applies only here. Run `cistern config edit` against this gateway and save, which applies the result to all gateways.")
 	OptionsIgnored = define("OPTIONS_IGNORED", Warn, "the site config has options that this version does not know",
 		"They have no effect. Remove each with `cistern config unset OPTION`, or with `cistern config edit` if it is in a list.")
 	AuditIncomplete = define("AUDIT_INCOMPLETE", Warn, "the audit log is missing records",
@@ -199,7 +199,7 @@ var (
 	AccessRevoked = define(problem.AccessRevoked, Warn, "device credentials are no longer valid",
 		"Unless you meant to lock these devices out, give them the new password or certificate. The warning clears after ten minutes.")
 	UsersIgnored = define("USERS_IGNORED", Warn, "users can't log in: no operator has signed them",
-		"Check that you know these users: someone may have added them using a stolen disk. If you do, sign them with `cistern user sign NAME`; otherwise rotate the site key.")
+		"Check that you know these users: a revoked operator or a disk thief may have changed them. If you do, sign them with `cistern user sign NAME`; otherwise rotate the site key.")
 	UsersUnsigned = define("USERS_UNSIGNED", Warn, "users are not signed by an operator yet",
 		"They predate the site's operators and can't log in at a new gateway. Sign them once: `cistern user sign`.")
 	DevicesLimited = define(problem.DevicesLimited, Warn, "devices can't connect: a limit was reached",
@@ -275,7 +275,7 @@ var (
 	UnderVoltageOnce = define("UNDER_VOLTAGE_ONCE", Info, "the board's supply voltage was too low at times",
 		"Use a stronger power supply or a shorter cable. The note clears when the gateway restarts.")
 	ClockUnsynced = define("CLOCK_UNSYNCED", Info, "the clock is not synchronized",
-		"Check with `timedatectl` that a time service is running. If the time is wrong, the timestamps of records that are still here are corrected once the clock is set.")
+		"Check with `timedatectl` that a time service is running. If the time is wrong, the timestamps of records that are still here are corrected once the time is known.")
 	NoUplinkConfigured = define("NO_UPLINK_CONFIGURED", Info, "no upstream is configured",
 		"Set the upstream's address in [uplink.kafka] or [uplink.mqtt]: see docs/guides/upstream.md. By default, records are buffered until then, and new messages are rejected once the disk is full.")
 	WebUIUnavailable = define("WEB_UI_UNAVAILABLE", Info, "the web UI is off because its port is taken",
@@ -301,7 +301,7 @@ var (
 	// RiskCodes mean that acknowledged messages may be lost.
 	RiskCodes = []Code{RecordsDiscarded, RepairPending, AssertionFailed, DataInMemory, DataInContainer, DiskUnreadable, JournalIncomplete}
 	// RejectionCodes mean that a gateway does not acknowledge messages.
-	RejectionCodes = []Code{PartitionOpenFailed, StoreFailed, DiskFull, MessagesUnacked, SiteForming, GatewayRemoved, SiteConfigRejected, CertificateUnusable}
+	RejectionCodes = []Code{PartitionOpenFailed, StoreFailed, DiskFull, MessagesUnacked, SiteForming, GatewayRemoved, CertificateUnusable}
 	// UnavailableCodes mean that acknowledged messages may exist only on gateways that are offline.
 	UnavailableCodes = []Code{SiteNoQuorum, PartitionLeaderless, ReplicaMissingRecords}
 	// IntakeCodes mean that some devices can't publish or receive messages.

@@ -48,6 +48,9 @@ func (s *SiteConfig) enforceAdmission() error {
 
 // checkAdmission returns the reason that this process must not admit clients, or nil.
 func (s *SiteConfig) checkAdmission(site *configdata.Site) error {
+	if err := s.dir.LoadError(); err != nil {
+		return err
+	}
 	state := s.dir.State()
 	running := state.Current
 	if state.Started {
@@ -59,29 +62,44 @@ func (s *SiteConfig) checkAdmission(site *configdata.Site) error {
 		}
 		return fmt.Errorf("revision %d is not applied: see the gateway's log", d.Revision)
 	}
-	if err := checkLatest(site, running); err != nil || revisionIn(site, running) > 0 {
+	if err := s.checkLatest(site, running); err != nil || revisionIn(site.ID, running) > 0 {
 		return err
 	}
-	// No gateway reports a revision after a recovery, which changes the site ID, or if none that had it is left.
-	value, _ := s.table.Get(keyCommitted)
-	if d, err := configdata.Unpack(value); err == nil && d.IsNewer(running) {
-		return fmt.Errorf("revision %d is not signed for this site by one of its operators: run `cistern config edit` on a gateway that has it and save, or restore a backup", d.Revision)
+	if d := s.unverifiedCommitted(); d.IsNewer(running) {
+		return fmt.Errorf("revision %d can't be verified, and no gateway reports that it runs it: restore a backup, or run `cistern config apply`", d.Revision)
 	}
 	return nil
 }
 
 // checkLatest returns an error if a gateway reports a later committed revision than that of d, which may be nil.
-func checkLatest(site *configdata.Site, d *configdata.Document) error {
-	latest, gateway := site.Latest()
-	if latest <= revisionIn(site, d) {
+func (s *SiteConfig) checkLatest(site *configdata.Site, d *configdata.Document) error {
+	if latest, gateway := site.Latest(site.ID); latest > revisionIn(site.ID, d) {
+		return fmt.Errorf("%s runs revision %d, which this gateway can't verify: add its signer to operators in [site], or run `cistern user sign` against %s", gateway, latest, gateway)
+	}
+	previous := s.unverifiedCommitted()
+	if previous == nil || revisionIn(site.ID, d) > 0 {
 		return nil
 	}
-	return fmt.Errorf("%s runs revision %d, which this gateway can't verify: add its signer to operators in [site], or run `cistern user sign` on %s", gateway, latest, gateway)
+	if latest, gateway := site.Latest(previous.Site); latest > revisionIn(previous.Site, d) {
+		return fmt.Errorf("%s runs revision %d from before the site was recovered: run `cistern config edit` against %s, and save", gateway, latest, gateway)
+	}
+	return nil
+}
+
+// unverifiedCommitted returns the committed document in the table, or nil. Its signer may be unknown, and after a
+// recovery it has the site's previous ID.
+func (s *SiteConfig) unverifiedCommitted() *configdata.Document {
+	value, _ := s.table.Get(keyCommitted)
+	d, err := configdata.Unpack(value)
+	if err != nil {
+		return nil
+	}
+	return d
 }
 
 // revisionIn returns the revision of d, or 0 if d is nil or belongs to another site.
-func revisionIn(site *configdata.Site, d *configdata.Document) int64 {
-	if d == nil || d.Site != site.ID {
+func revisionIn(siteID string, d *configdata.Document) int64 {
+	if d == nil || d.Site != siteID {
 		return 0
 	}
 	return d.Revision

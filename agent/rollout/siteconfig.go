@@ -134,7 +134,7 @@ func (s *SiteConfig) site() (site *configdata.Site, ok bool) {
 		}
 	}
 	// If this gateway can't verify the latest document, the table shows an earlier one in its place.
-	latest, _ := site.Latest()
+	latest, _ := site.Latest(site.ID)
 	if d := s.document(keyCommitted); d != nil && d.Revision >= latest {
 		site.Committed = d
 	}
@@ -547,7 +547,7 @@ func (s *SiteConfig) propose(ctx context.Context, d *configdata.Document, force 
 		return err
 	}
 	audit.SetDetails(ctx, auditDetails{d.Revision, siteconfig.ChangedOptions(cmp.Or(site.Committed, site.Inherited), d), force})
-	if err := checkLatest(site, site.Committed); err != nil { // the change would drop the options of that revision
+	if err := s.checkLatest(site, cmp.Or(site.Committed, s.dir.State().Current)); err != nil { // the change would drop the options of that revision
 		return err
 	}
 	if next := site.NextRevision(); d.Revision != next {

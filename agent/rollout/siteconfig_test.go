@@ -138,7 +138,7 @@ func tableOpener(t *testing.T) func(table.Config) *table.Table {
 	}
 }
 
-// A committed document can't be verified, and no gateway reports it: the site was recovered under a new ID.
+// A committed document can't be verified, because the site was recovered under a new ID.
 func TestAdmissionAfterRecovery(t *testing.T) {
 	t.Parallel()
 	c := config.Default()
@@ -156,6 +156,17 @@ func TestAdmissionAfterRecovery(t *testing.T) {
 	if s.DecideAdmission() {
 		t.Error("a new gateway admits clients without the site config")
 	}
+
+	// The survivor reports the document, and this gateway has an earlier one.
+	report := []byte(`{"current_site": "the previous ID", "current_revision": 3}`)
+	await.NoError(t, s.table.Put(await.Context(t), keyReport+c.Gateway.Name, report))
+	await.NoError(t, s.AwaitCaughtUp(await.Context(t)))
+	await.NoError(t, dir.Commit(&configdata.Document{Site: d.Site, Revision: 2}))
+	err = s.propose(await.Context(t), &configdata.Document{Site: s.siteID(), Revision: 1}, true)
+	if err == nil || !strings.Contains(err.Error(), "revision 3 from before") {
+		t.Errorf("a change that is based on the earlier document: got %v, want a rejection", err)
+	}
+
 	await.NoError(t, dir.Commit(d))
 	if !s.DecideAdmission() {
 		t.Error("the surviving gateway admits no clients")

@@ -133,7 +133,7 @@ func (s *SiteConfig) derive(site *configdata.Site, o *siteconfig.ChangeRequest) 
 	if site.Inherited != nil && o.Replacement == nil {
 		return nil, errors.New("a gateway has a site config from before the site, which this change would drop: send the whole site config with `cistern config apply`")
 	}
-	if err := checkLatest(site, site.Committed); err != nil && o.Replacement == nil {
+	if err := s.checkLatest(site, cmp.Or(site.Committed, s.dir.State().Current)); err != nil && o.Replacement == nil {
 		return nil, err
 	}
 	from := site.Committed

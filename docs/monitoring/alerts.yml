@@ -431,7 +431,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a gateway has a site config that the others lack"
-          description: "It predates this gateway's site. Run `cistern config edit` against this gateway and save, which applies the result to all gateways. `cistern status` has the details."
+          description: "It predates this gateway's site, so its ACL applies only here. Run `cistern config edit` against this gateway and save, which applies the result to all gateways. `cistern status` has the details."
       - alert: CisternOptionsIgnored
         expr: cistern_warning{code="OPTIONS_IGNORED"} == 1 unless on (report_key) cistern_info{report_key!=""}
         for: 15m
@@ -564,7 +564,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: users can't log in: no operator has signed them"
-          description: "Check that you know these users: someone may have added them using a stolen disk. If you do, sign them with `cistern user sign NAME`; otherwise rotate the site key. `cistern status` has the details."
+          description: "Check that you know these users: a revoked operator or a disk thief may have changed them. If you do, sign them with `cistern user sign NAME`; otherwise rotate the site key. `cistern status` has the details."
       - alert: CisternUsersUnsigned
         expr: cistern_warning{code="USERS_UNSIGNED"} == 1 unless on (report_key) cistern_info{report_key!=""}
         for: 15m

@@ -62,11 +62,11 @@ func (s *Site) Next(state *State) *Document {
 	return nil
 }
 
-// Latest returns the highest revision that a gateway reports as committed, and that gateway. It is 0 if there
-// is none.
-func (s *Site) Latest() (revision int64, gateway string) {
+// Latest returns the highest revision that a gateway reports as committed under a site ID, and that gateway.
+// It is 0 if there is none.
+func (s *Site) Latest(siteID string) (revision int64, gateway string) {
 	for _, name := range slices.Sorted(maps.Keys(s.Reports)) {
-		if r := s.Reports[name]; r.CurrentSite == s.ID && r.CurrentRevision > revision {
+		if r := s.Reports[name]; r.CurrentSite == siteID && r.CurrentRevision > revision {
 			revision, gateway = r.CurrentRevision, name
 		}
 	}

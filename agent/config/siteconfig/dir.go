@@ -47,6 +47,7 @@ type Dir struct {
 	ignored []string
 
 	rolledBack *configdata.Document // see RolledBackAtStart
+	loadErr    error                // see LoadError
 }
 
 // ErrInUse is returned by Open if another process is using the directory.
@@ -171,8 +172,22 @@ func (f *Dir) Start(c config.Sources) (config.Config, error) {
 		f.saveOrReject(s)
 		next, err = f.install(c)
 	}
+	if err != nil && f.state.Current != nil {
+		if local, localErr := c.Local(); localErr == nil && local.IsSite() {
+			f.loadErr = fmt.Errorf("revision %d: %w", f.state.Current.Revision, err)
+			next, err = local, nil
+		}
+	}
 	f.running, f.layers, f.ignored = next, next.Layers(), next.Ignored()
 	return next, err
+}
+
+// LoadError returns the reason that Start could not load the current site config, or nil. A member of a site
+// then runs with only its local config, because the others need its vote and its replicas. It must admit no clients.
+func (f *Dir) LoadError() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.loadErr
 }
 
 // allowRetry gives a committed document that was rejected here another try at startup, since the operator may

@@ -234,8 +234,18 @@ func TestGatewayStopsAdmitting(t *testing.T) {
 		return err == nil && len(r.Brokers) == 1
 	}, "Kafka clients to see one broker")
 
+	// The other gateway loses the variable too. Both are still there for the fix.
+	must(t, b.Terminate())
+	b.CommandPrefix = b.commandPrefix()
+	must(t, b.Start(t.Context()))
+	s.awaitRefusal(b, "LEVEL")
+	poll(t, func() bool { return s.try("ben", b, "user add valve --generate") == nil }, "a write with two replicas")
+	if a.has(vip4.Addr()) || b.has(vip4.Addr()) {
+		t.Error("a gateway that admits no clients has the virtual IP")
+	}
 	must(t, s.try("ben", b, "config unset --force log.level"))
 	s.awaitACL(a)
+	s.awaitACL(b)
 }
 
 func dialerOf(h *Host) func(ctx context.Context, network, address string) (net.Conn, error) {

@@ -129,6 +129,7 @@ func TestSessionInTwoNodeSite(t *testing.T) {
 	control.Disconnect(0)
 	here.Kill()
 	startAll(t, s, here, away)
+	must(t, s.AwaitInSync(t.Context()))
 	v = newSessionClient(t, s, "valve", here)
 	defer v.Disconnect(0)
 	await.True(t, func() bool { return v.count() == 1 }, "the command")
