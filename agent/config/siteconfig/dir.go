@@ -175,6 +175,9 @@ func (f *Dir) Start(c config.Sources) (config.Config, error) {
 	if err != nil && f.state.Current != nil {
 		if local, localErr := c.Local(); localErr == nil && local.IsSite() {
 			f.loadErr = fmt.Errorf("revision %d: %w", f.state.Current.Revision, err)
+			// The site config may name another cluster or topic, so the other gateways drain for this one.
+			defaults := config.Default()
+			local.Uplink, local.Downlink = defaults.Uplink, defaults.Downlink
 			next, err = local, nil
 		}
 	}

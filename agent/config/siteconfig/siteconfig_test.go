@@ -14,6 +14,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/config/configdata"
 	"cistern/gossip/base/await"
+	"cistern/gossip/transport/sitekey"
 )
 
 func edit(t *testing.T, text string) *Draft {
@@ -451,4 +452,27 @@ func TestRetryAfterRepair(t *testing.T) {
 	restart(false)
 	restart(true)
 	f.lock.Close()
+}
+
+// A member that can't load its site config starts, but does not drain to the upstream of its local config.
+func TestStartWithUnusableSiteConfig(t *testing.T) {
+	dir := t.TempDir()
+	key, err := sitekey.Generate()
+	await.NoError(t, err)
+	await.NoError(t, key.Save(filepath.Join(dir, "site.key")))
+	file := filepath.Join(dir, "cistern.toml")
+	await.NoError(t, os.WriteFile(file, []byte("site.key_file = 'site.key'\nuplink.kafka.brokers = ['previous:9092']"), 0o600))
+	base, err := config.Load(file, "")
+	await.NoError(t, err)
+	f, err := Open(dir, nil)
+	await.NoError(t, err)
+	await.NoError(t, f.Commit(&configdata.Document{Revision: 1, Text: "uplink.kafka.brokers = ['${UNSET_BROKER}']"}))
+	c, err := f.Start(base.Sources())
+	await.NoError(t, err)
+	if f.LoadError() == nil {
+		t.Error("got no load error")
+	}
+	if c.Uplink.Upstream() != config.UpstreamNone {
+		t.Errorf("got the upstream %v, want none", c.Uplink.Addresses())
+	}
 }
