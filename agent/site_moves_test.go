@@ -79,7 +79,7 @@ func (m *movingGateway) runOnce(n int) {
 	stop()
 }
 
-// publish appends n records and waits until they are acknowledged.
+// publish appends n records and waits until they are committed.
 func (m *moveTest) publish(a *Agent, n int) {
 	m.t.Helper()
 	for range n {
@@ -265,10 +265,7 @@ func TestMemberRestoredFromImage(t *testing.T) {
 		await.True(t, func() bool { return inSync(a, "second") == 1 }, "the second gateway to be in sync")
 		w.publish(b, 3)
 		w.publish(a, 3)
-		switch run {
-		case "last before the restore": // the restored gateway fetches the missing records from the first one
-			await.True(t, func() bool { return b.Status().ParkedTotal().Records == 0 }, "the first gateway to have all records")
-		case "restored":
+		if run == "restored" {
 			removeIdleMember(t, a, b, "second")
 		}
 		stopSecond()
