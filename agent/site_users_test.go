@@ -3,6 +3,7 @@
 package agent
 
 import (
+	"crypto/rand"
 	"slices"
 	"testing"
 
@@ -10,8 +11,14 @@ import (
 	"cistern/bridge/auth/userlist"
 	"cistern/bridge/auth/users"
 	"cistern/gossip/base/await"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
 	"cistern/segstore/table"
 )
+
+func (a *Agent) usersTable() *table.Table {
+	return a.tables.all[slices.IndexFunc(a.tables.all, func(t *table.Table) bool { return t.Name() == userlist.Table })]
+}
 
 // Someone who steals a disk can write anything to the site's table. Without an operator key, that cannot add
 // a user, change a password or restore a removed user.
@@ -25,7 +32,7 @@ func TestUsersNeedSignature(t *testing.T) {
 	a, stop := g.start()
 	defer stop()
 	u := a.userStore
-	rows := a.tables.all[slices.IndexFunc(a.tables.all, func(t *table.Table) bool { return t.Name() == userlist.Table })]
+	rows := a.usersTable()
 	hash, err := users.Hash("secret", true)
 	if err != nil {
 		t.Fatal(err)
@@ -66,8 +73,21 @@ func TestUsersNeedSignature(t *testing.T) {
 	}
 }
 
+// compactUsers writes to the users table until all of its present records have been deleted.
+func (a *Agent) compactUsers(t *testing.T) {
+	log := a.store.Log(metadata.PartitionID{Stream: table.Stream(userlist.Table).Name})
+	end, filler := log.EndOffset(), make([]byte, 16<<10)
+	await.True(t, func() bool {
+		rand.Read(filler)
+		await.NoError(t, a.usersTable().Put(t.Context(), "filler", filler))
+		return log.StartOffset() >= end
+	}, "the table to be compacted")
+	await.NoError(t, a.usersTable().Delete(await.Context(t), "filler"))
+}
+
 // Revoking an operator brings back neither a user that they removed nor a password that they changed.
 func TestRevocationDoesNotReviveUsers(t *testing.T) {
+	t.Parallel()
 	anna, err := operator.Generate("anna")
 	await.NoError(t, err)
 	ben, err := operator.Generate("ben")
@@ -76,6 +96,8 @@ func TestRevocationDoesNotReviveUsers(t *testing.T) {
 	await.NoError(t, err)
 	g := newMoveTest(t).newGateway()
 	g.config.Gateway.Site, g.config.Site.Operators = "plant-7", []string{anna.Public().String(), ben.Public().String()}
+	g.config.Internal.SegmentBytes = segstore.MinSegmentBytes
+	g.config.Storage.MaxBytes = 64 * segstore.MinSegmentBytes // a full store runs retention without delay
 	a, stop := g.start()
 	put := func(by *operator.Key, name string, revision uint64, value string) {
 		row := by.Seal(operator.Row{Table: userlist.Table, Site: "plant-7", Key: name, Revision: revision, Value: []byte(value)})
@@ -88,17 +110,25 @@ func TestRevocationDoesNotReviveUsers(t *testing.T) {
 	stop()
 
 	g.config.Site.Operators = g.config.Site.Operators[:1]
+	check := func(when string) {
+		if a.users.Has("changed") {
+			t.Errorf("%s, the old password is valid again", when)
+		}
+		if !a.users.Account("removed").Removed {
+			t.Errorf("%s, the removed user is back", when)
+		}
+		if ignored := a.Status().Site.UsersIgnored; !slices.Equal(ignored, []string{"changed", "removed"}) {
+			t.Errorf("%s, the warning names %q, want changed and removed", when, ignored)
+		}
+	}
+	a, stop = g.start()
+	check("after the revocation")
+	a.compactUsers(t)
+	stop()
+
 	a, stop = g.start()
 	defer stop()
-	if a.users.Has("changed") {
-		t.Error("the old password is valid again")
-	}
-	if !a.users.Account("removed").Removed {
-		t.Error("the removed user is back")
-	}
-	if ignored := a.Status().Site.UsersIgnored; !slices.Equal(ignored, []string{"changed", "removed"}) {
-		t.Errorf("the warning names %q, want changed and removed", ignored)
-	}
+	check("after a compaction")
 	put(anna, "changed", 3, hash)
 	await.True(t, func() bool { return a.users.Has("changed") }, "the user to be valid once it is signed")
 }

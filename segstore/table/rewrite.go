@@ -1,6 +1,7 @@
 package table
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/binary"
@@ -100,7 +101,7 @@ func (t *Table) request(ctx context.Context, below int64) {
 // errMoved, Run calls rewrite for the next one.
 func (t *Table) rewrite(v *values) {
 	c, _ := t.c.Store.Stream(t.id.Stream)
-	b, err := v.oldestValues(c.Codec)
+	b, err := t.oldestValues(v, c.Codec)
 	if err != nil {
 		t.c.Logger.Error("values of a table can't be rewritten", "table", t.c.Name, "error", err)
 		return
@@ -115,7 +116,7 @@ func (t *Table) rewrite(v *values) {
 }
 
 // oldestValues returns a batch with the oldest of the values that need rewriting.
-func (v *values) oldestValues(codec metadata.Codec) ([]byte, error) {
+func (t *Table) oldestValues(v *values, codec metadata.Codec) ([]byte, error) {
 	var keys []string
 	for k, e := range v.byKey {
 		if e.offset < v.requested {
@@ -130,9 +131,21 @@ func (v *values) oldestValues(codec metadata.Codec) ([]byte, error) {
 		if e := v.byKey[k]; b.Count() > 0 && b.Size()+e.size(k) > rewriteBytes {
 			break
 		}
-		if _, err := b.Append(&batch.Record{Timestamp: now, Key: []byte(k), Value: v.byKey[k].value}); err != nil {
-			return nil, err
+		for _, value := range t.withLatest(k, v.byKey[k].value) {
+			if _, err := b.Append(&batch.Record{Timestamp: now, Key: []byte(k), Value: value}); err != nil {
+				return nil, err
+			}
 		}
 	}
 	return b.AppendTo(nil, batch.NoProducer)
+}
+
+// withLatest returns a live value, followed by the one from Config.Latest if that differs.
+func (t *Table) withLatest(key string, value []byte) [][]byte {
+	if t.c.Latest != nil {
+		if later := t.c.Latest(key, value); !bytes.Equal(later, value) {
+			return [][]byte{value, later}
+		}
+	}
+	return [][]byte{value}
 }

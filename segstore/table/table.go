@@ -77,6 +77,10 @@ type Config struct {
 	// equal value must replace the old one, because live values are appended again to free segments. If
 	// Choose is nil, every new value replaces the old one.
 	Choose func(key string, old, new []byte) Choice
+
+	// Latest returns either kept, or a later value of a few KiB at most that Choose has turned down but must see
+	// again after a restart. Compaction then appends both. Latest may be nil.
+	Latest func(key string, kept []byte) []byte
 }
 
 // Choice is the effect of a new value.

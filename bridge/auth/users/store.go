@@ -80,7 +80,7 @@ type checkedRow struct {
 // It returns [fs.ErrNotExist] if the password file is missing. Other errors come from the file system.
 func OpenStore(c Config, open func(table.Config) *table.Table) (*Store, error) {
 	s := &Store{config: c, checked: map[string]checkedRow{}}
-	s.table = open(table.Config{Name: userlist.Table, MaxBytes: tableBytes, Monotonic: true, Choose: s.choose})
+	s.table = open(table.Config{Name: userlist.Table, MaxBytes: tableBytes, Monotonic: true, Choose: s.choose, Latest: s.latestRow})
 	_ = os.Remove(s.path("passwords")) // earlier versions cached password digests in this file
 	if err := s.openInputs(); err != nil {
 		return nil, err
