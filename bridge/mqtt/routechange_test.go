@@ -1,10 +1,12 @@
 package mqtt
 
 import (
+	"fmt"
 	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -124,6 +126,40 @@ func TestLaterSubscriptionStartsLater(t *testing.T) {
 		g.send("valve/2", "new")
 		g.visit("", "valve/1 missed", "valve/2 new")
 	})
+}
+
+// During a rollout, other gateways already use a new stream. A SUBSCRIBE then must not move the session past
+// the messages that its older subscriptions have there.
+func TestSubscribeWhileStreamIsAdded(t *testing.T) {
+	for _, filter := range []string{"valve/1", "valve/2"} {
+		for _, stay := range []time.Duration{0, 5 * time.Second} {
+			t.Run(fmt.Sprint(filter, " ", stay), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					g := startRerouted(t)
+					g.visit("valve/1")
+					c, _ := g.resume(packet.V311, "valve")
+					synctest.Wait()
+					g.route("new", "same")
+					g.send("valve/1", "first")
+					g.send("valve/2", "old")
+					c.sendSubscribe(1, filter)
+					c.collect(packet.TypeSuback)
+					g.send(filter, "second")
+					time.Sleep(stay)
+					got := c.messages()
+					c.leave(packet.Disconnect{})
+					synctest.Wait()
+
+					c, _ = g.resume(packet.V311, "valve")
+					got = append(got, c.messages()...)
+					slices.Sort(got)
+					if diff := cmp.Diff([]string{"valve/1 first", filter + " second"}, got); diff != "" {
+						t.Errorf("messages (-want +got):\n%s", diff)
+					}
+				})
+			})
+		}
+	}
 }
 
 func TestSessionIgnoresKafkaRecordsWithoutRoute(t *testing.T) {

@@ -112,7 +112,11 @@ func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {
 	if c.reader.Count() >= c.s.limits.Subscriptions && !c.reader.Has(filter) {
 		return packet.QuotaExceeded
 	}
-	switch err := c.reader.Subscribe(s, c.partitions(filter)); {
+	partitions := c.partitions(filter)
+	if c.expiry != 0 && c.s.config.Routable != nil {
+		c.reader.Extend(partitions)
+	}
+	switch err := c.reader.Subscribe(s, partitions); {
 	case errors.Is(err, packet.ErrNoMemory): // already reported
 		return packet.QuotaExceeded
 	case errors.Is(err, fanout.ErrShapes):

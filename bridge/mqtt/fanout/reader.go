@@ -224,6 +224,33 @@ func (r *Reader) Subscribe(s packet.Subscription, partitions []metadata.Partitio
 	return nil
 }
 
+// Extend makes the subscriptions of a persistent session read those of the partitions that are newer than they
+// are, from the start. Call it before Subscribe, which would otherwise give the session a position at their end.
+func (r *Reader) Extend(partitions []metadata.PartitionID) {
+	var added []metadata.PartitionID
+	positions := r.Positions()
+	for _, id := range partitions {
+		if _, known := positions[id]; !known && len(positions) > 0 {
+			added = append(added, id)
+		}
+	}
+	added, logs := r.f.findLogs(added)
+	r.f.mu.Lock()
+	defer r.f.mu.Unlock()
+	for i, id := range added {
+		for _, sub := range r.subscriptions {
+			switch {
+			case sub.Filter[0] == '$': // a shared subscription has its own positions, and $SYS has none
+			case logs[i] != nil:
+				r.begin(sub.join(id, logs[i], logs[i].StartOffset()), nil, false)
+			default:
+				sub.unavailable = append(sub.unavailable, unavailablePartition{id: id, from: -1})
+				r.f.startPolling(sub)
+			}
+		}
+	}
+}
+
 // prepare creates a subscription, which receives no messages until it is passed to insert. The tails of its
 // partitions are running when prepare returns.
 func (r *Reader) prepare(s packet.Subscription, partitions []metadata.PartitionID) (*subscription, error) {
