@@ -253,6 +253,88 @@ func TestSiteInheritsConfigAndUsers(t *testing.T) {
 	b.run("user").wantStdout("^press-7$")
 }
 
+// copyKeyFrom configures g to join the site of another gateway without an invitation.
+func (g *realGateway) copyKeyFrom(other *realGateway) {
+	gossip := regexp.MustCompile(`gossip = (.*)`).FindStringSubmatch(other.content("gateway.toml"))[1]
+	g.addPorts()
+	g.write("site.key", other.content("site.key"))
+	g.write("cistern.toml", listener+"[site]\nkey_file = 'site.key'\njoin = ["+gossip+"]\n")
+}
+
+// newMemberWithACL returns a stopped standalone gateway whose site config has an ACL.
+func newMemberWithACL(t *testing.T, name string) *realGateway {
+	g := newMember(t, name)
+	g.write("cistern.toml", listener)
+	g.write("acl", "topic sensor/#")
+	g.run("operator")
+	g.start()
+	g.run("config set mqtt.acl_file=acl --yes --force")
+	g.awaitStatus(func(d *api.Document) bool { return setup.HasSiteConfig(d, 1) }, "the end of the rollout")
+	g.stop()
+	return g
+}
+
+// admits waits until g has decided whether it admits clients.
+func (g *realGateway) admits() (admits bool) {
+	g.awaitStatus(func(d *api.Document) bool {
+		admits = len(d.MQTT.Listeners) > 0
+		return admits || slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool {
+			return w.Code == api.SiteConfigRejected && strings.Contains(w.Detail, "when this gateway joined")
+		})
+	}, "the gateway to admit or refuse clients")
+	return admits
+}
+
+// The ACL of a gateway that founds a site protects its topics on the other gateways too.
+func TestNewGatewayWaitsForInheritedConfig(t *testing.T) {
+	for _, founders := range []string{"1", "2"} {
+		t.Run(founders+" founders", func(t *testing.T) {
+			t.Parallel()
+			a, b := newMemberWithACL(t, "a"), newMember(t, "b")
+			a.addPorts()
+			a.write("cistern.toml", a.run("site init --gateways "+founders).stdout+listener)
+			awaitReady := a.launch()
+			b.copyKeyFrom(a)
+			b.write("cistern.toml", b.content("cistern.toml")+"bootstrap_expect = 2\n")
+			b.start()
+			awaitReady()
+			if b.admits() {
+				t.Fatal("the new gateway admits clients without the ACL")
+			}
+			b.write("operator.key", a.content("operator.key"))
+			b.try("config set log.level=warn --force").wantExit(exitFailed).wantStderr("against a")
+
+			a.stop()
+			b.restart()
+			if b.admits() {
+				t.Fatal("after restarting alone, the new gateway admits clients without the ACL")
+			}
+			a.start()
+			a.awaitInSync(2)
+			a.run("config set log.level=warn --force")
+			await.True(t, b.admits, "the new gateway to admit clients")
+			b.run("config show").wantStdout(`^acl_file = .*# site config$`)
+		})
+	}
+}
+
+// A gateway that brings a site config of its own does not close the site that it joins.
+func TestInheritedConfigOfLaterGateway(t *testing.T) {
+	t.Parallel()
+	a, b := newMember(t, "a"), newMemberWithACL(t, "b")
+	a.addPorts()
+	a.write("cistern.toml", a.run("site init --gateways 1").stdout+listener)
+	a.start()
+	await.True(t, a.admits, "the first gateway to admit clients")
+	b.copyKeyFrom(a)
+	b.start()
+	a.awaitInSync(2)
+	a.restart()
+	if !a.admits() || !b.admits() {
+		t.Error("a gateway refuses clients")
+	}
+}
+
 // A gateway needs only the site key to join, so the audit log can't rely on invitations. A replaced disk is a
 // join too, and a restart is not.
 func TestJoinsAreAudited(t *testing.T) {
@@ -275,13 +357,10 @@ func TestJoinsAreAudited(t *testing.T) {
 	await.True(t, func() bool { return joins("a") == 1 }, "the record of the first gateway")
 	a.restart()
 
-	gossip := regexp.MustCompile(`gossip = (.*)`).FindStringSubmatch(a.content("gateway.toml"))[1]
 	join := func(name string) *realGateway {
 		before := joins(name)
 		g := newMember(t, name)
-		g.addPorts()
-		g.write("site.key", a.content("site.key"))
-		g.write("cistern.toml", "[mqtt]\nlistener = []\n[site]\nkey_file = 'site.key'\njoin = ["+gossip+"]\n")
+		g.copyKeyFrom(a)
 		g.start()
 		await.True(t, func() bool { return joins(name) >= before+2 }, "the records of %s and of the leader", name)
 		return g

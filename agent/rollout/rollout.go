@@ -37,6 +37,8 @@ type Gateway struct {
 type Site interface {
 	ID() string
 	Alive() []string
+	ConfigOwner() string
+	ConfigOwnerAtJoin() string
 	Agreed() *metadata.Image
 	Image() *metadata.Image
 	Registration() (metadata.NodeID, uint64)

@@ -144,7 +144,7 @@ func (s *SiteConfig) site() (site *configdata.Site, ok bool) {
 	if own := s.dir.State().Current; own.IsNewer(site.Committed) && own.Site == site.ID {
 		site.Committed = own // its signature became invalid when an operator was removed from the configuration
 	}
-	if own := s.dir.State().Current; site.Committed == nil && own != nil && own.Text != "" {
+	if own := s.dir.State().Current; site.Committed == nil && own.HasOptions() {
 		site.Inherited = own.WithoutContent()
 	}
 	if p := site.Proposed; p.IsNewer(site.Committed) && !p.Continues(site.Committed) {
@@ -484,7 +484,7 @@ func (s *SiteConfig) Describe() *api.SiteConfigState {
 	if d != nil {
 		out.Revision = d.Revision
 		isFromBeforeSite := s.siteID() != "" && d.Site != s.siteID()
-		out.Inherited = isFromBeforeSite && d.Text != "" && d.Revision > 0
+		out.Inherited = isFromBeforeSite && d.HasOptions() && d.Revision > 0
 	}
 	return out
 }
@@ -547,7 +547,12 @@ func (s *SiteConfig) propose(ctx context.Context, d *configdata.Document, force 
 		return err
 	}
 	audit.SetDetails(ctx, auditDetails{d.Revision, siteconfig.ChangedOptions(cmp.Or(site.Committed, site.Inherited), d), force})
-	if err := s.checkLatest(site, cmp.Or(site.Committed, s.dir.State().Current)); err != nil { // the change would drop the options of that revision
+	// The change must not drop the options of a site config that this gateway lacks.
+	base := cmp.Or(site.Committed, s.dir.State().Current)
+	if err := s.checkLatest(site, base); err != nil {
+		return err
+	}
+	if err := s.checkInherited(base); err != nil && s.gateway.Site.ConfigOwner() != "" {
 		return err
 	}
 	if next := site.NextRevision(); d.Revision != next {

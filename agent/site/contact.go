@@ -43,6 +43,20 @@ func (s *Site) seesMajority() bool {
 // WasDisconnected implements mqtt.Config.WasDisconnected.
 func (s *Site) WasDisconnected(since time.Time) bool { return s.contact.wasDisconnected(since) }
 
+// ConfigOwner returns the name of another gateway of the site that started with a site config, or "". It asks
+// gossip, because a site config from before the site is in none of its tables.
+func (s *Site) ConfigOwner() string {
+	for _, m := range s.Gossip.Members() {
+		_, isMember := s.Image().Member(m.Name)
+		isJoining := m.State == gossip.Alive && (m.Meta.SiteID == "" || m.Meta.SiteID == s.ID())
+		belongs := isMember || isJoining
+		if belongs && m.Meta.HasSiteConfig && m.Name != s.name {
+			return m.Name
+		}
+	}
+	return ""
+}
+
 // Alive returns the names of the gateways that gossip considers alive or suspect, including this one.
 func (s *Site) Alive() (names []string) {
 	if s.IsStandalone() {

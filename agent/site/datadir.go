@@ -306,11 +306,19 @@ func (s *Site) HasCaughtUp() bool {
 	return string(s.store.State().Get(caughtUpKey)) == s.cfg.storeName(&s.owner)
 }
 
-// SetCaughtUp records that the logs have the site's users and its site config. Errors come from
-// [segstore.State.PutSync].
+// SetCaughtUp records that the logs have the site's users and its site config, and sets ConfigOwnerAtJoin. Errors
+// come from [segstore.State.PutSync].
 func (s *Site) SetCaughtUp() error {
+	if err := s.store.State().PutSync(configOwnerKey, []byte(s.ConfigOwner())); err != nil {
+		return err
+	}
 	return s.store.State().PutSync(caughtUpKey, []byte(s.cfg.storeName(&s.owner)))
 }
+
+const configOwnerKey = "site/config-owner"
+
+// ConfigOwnerAtJoin returns what ConfigOwner returned when this gateway first caught up with its site.
+func (s *Site) ConfigOwnerAtJoin() string { return string(s.store.State().Get(configOwnerKey)) }
 
 // HasSite reports whether the logs belong to a site.
 func (d *Dir) HasSite() (bool, error) {

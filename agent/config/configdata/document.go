@@ -167,6 +167,9 @@ func Decompress(packed []byte, v any) error {
 	return json.NewDecoder(io.LimitReader(r, MaxPlainBytes)).Decode(v)
 }
 
+// HasOptions reports whether d has any content. d may be nil.
+func (d *Document) HasOptions() bool { return d != nil && d.Text != "" }
+
 // IsNewer reports whether d supersedes another document, which may be nil. Revisions from different sites are
 // not comparable: a gateway that joins another site adopts that site's config.
 func (d *Document) IsNewer(other *Document) bool {
