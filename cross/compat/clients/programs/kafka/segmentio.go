@@ -35,7 +35,10 @@ func produceSegmentio(ctx context.Context, bootstrap []string, topic string, val
 }
 
 func consumeSegmentio(ctx context.Context, bootstrap []string, topic, group string) error {
-	reader := kafka.NewReader(kafka.ReaderConfig{Brokers: bootstrap, Topic: topic, GroupID: group, StartOffset: kafka.FirstOffset})
+	reader := kafka.NewReader(kafka.ReaderConfig{
+		Brokers: bootstrap, Topic: topic, GroupID: group, StartOffset: kafka.FirstOffset,
+		MaxAttempts: 600, // the default of 3 can run out before a dead leader is replaced
+	})
 	for {
 		m, err := reader.FetchMessage(ctx)
 		if errors.Is(err, context.Canceled) {
