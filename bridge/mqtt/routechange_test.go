@@ -128,24 +128,38 @@ func TestLaterSubscriptionStartsLater(t *testing.T) {
 	})
 }
 
+// unavailableFor keeps subscribers from reading a stream for a while.
+func unavailableFor(stream string, d time.Duration) func(*setup) {
+	return func(c *setup) {
+		logs, end := c.Logs, time.Now().Add(d)
+		c.Logs = func(p metadata.PartitionID) (fanout.Log, error) {
+			if p.Stream == stream && time.Now().Before(end) {
+				return nil, segstore.ErrClosed
+			}
+			return logs(p)
+		}
+	}
+}
+
 // During a rollout, other gateways already use a new stream. A SUBSCRIBE then must not move the session past
 // the messages that its older subscriptions have there.
 func TestSubscribeWhileStreamIsAdded(t *testing.T) {
 	for _, filter := range []string{"valve/1", "valve/2"} {
-		for _, stay := range []time.Duration{0, 5 * time.Second} {
-			t.Run(fmt.Sprint(filter, " ", stay), func(t *testing.T) {
+		for _, outage := range []time.Duration{0, 5 * time.Second} {
+			t.Run(fmt.Sprint(filter, " ", outage), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					g := startRerouted(t)
+					g := startRerouted(t, unavailableFor("new", outage))
 					g.visit("valve/1")
 					c, _ := g.resume(packet.V311, "valve")
 					synctest.Wait()
 					g.route("new", "same")
 					g.send("valve/1", "first")
 					g.send("valve/2", "old")
+					time.Sleep(time.Second) // in an unavailable partition, a subscription starts at a timestamp
 					c.sendSubscribe(1, filter)
 					c.collect(packet.TypeSuback)
 					g.send(filter, "second")
-					time.Sleep(stay)
+					time.Sleep(outage)
 					got := c.messages()
 					c.leave(packet.Disconnect{})
 					synctest.Wait()

@@ -230,9 +230,12 @@ func (r *Reader) Extend(partitions []metadata.PartitionID) {
 	var added []metadata.PartitionID
 	positions := r.Positions()
 	for _, id := range partitions {
-		if _, known := positions[id]; !known && len(positions) > 0 {
+		if _, known := positions[id]; !known {
 			added = append(added, id)
 		}
+	}
+	if len(positions) == 0 || len(added) == 0 {
+		return
 	}
 	added, logs := r.f.findLogs(added)
 	r.f.mu.Lock()
