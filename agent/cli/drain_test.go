@@ -73,8 +73,7 @@ func TestUntilEmptyWaitsForParkedRecords(t *testing.T) {
 	gateway := new(parkingGateway)
 	gateway.parked.Store(2)
 	server := &admin.Server{Socket: filepath.Join(t.TempDir(), "s"), Gatherer: gateway}
-	await.NoError(t, server.Listen())
-	go server.Run(t.Context())
+	serve(t, server)
 	var out strings.Builder
 	command := newDrain()
 	command.SetContext(t.Context())

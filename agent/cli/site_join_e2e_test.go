@@ -309,6 +309,7 @@ func TestNewGatewayWaitsForInheritedConfig(t *testing.T) {
 			if b.admits() {
 				t.Fatal("after restarting alone, the new gateway admits clients without the ACL")
 			}
+			b.try("config set log.level=warn --force").wantExit(exitFailed).wantStderr("against a")
 			a.start()
 			a.awaitInSync(2)
 			a.run("config set log.level=warn --force")

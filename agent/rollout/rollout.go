@@ -37,7 +37,6 @@ type Gateway struct {
 type Site interface {
 	ID() string
 	Alive() []string
-	ConfigOwner() string
 	ConfigOwnerAtJoin() string
 	Agreed() *metadata.Image
 	Image() *metadata.Image

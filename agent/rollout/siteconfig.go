@@ -552,7 +552,7 @@ func (s *SiteConfig) propose(ctx context.Context, d *configdata.Document, force 
 	if err := s.checkLatest(site, base); err != nil {
 		return err
 	}
-	if err := s.checkInherited(base); err != nil && s.gateway.Site.ConfigOwner() != "" {
+	if err := s.checkInherited(base); err != nil && s.isMember(s.gateway.Site.ConfigOwnerAtJoin()) {
 		return err
 	}
 	if next := site.NextRevision(); d.Revision != next {

@@ -43,9 +43,9 @@ func (s *Site) seesMajority() bool {
 // WasDisconnected implements mqtt.Config.WasDisconnected.
 func (s *Site) WasDisconnected(since time.Time) bool { return s.contact.wasDisconnected(since) }
 
-// ConfigOwner returns the name of another gateway of the site that started with a site config, or "". It asks
+// configOwner returns the name of another gateway of the site that started with a site config, or "". It asks
 // gossip, because a site config from before the site is in none of its tables.
-func (s *Site) ConfigOwner() string {
+func (s *Site) configOwner() string {
 	for _, m := range s.Gossip.Members() {
 		_, isMember := s.Image().Member(m.Name)
 		isJoining := m.State == gossip.Alive && (m.Meta.SiteID == "" || m.Meta.SiteID == s.ID())

@@ -309,7 +309,7 @@ func (s *Site) HasCaughtUp() bool {
 // SetCaughtUp records that the logs have the site's users and its site config, and sets ConfigOwnerAtJoin. Errors
 // come from [segstore.State.PutSync].
 func (s *Site) SetCaughtUp() error {
-	if err := s.store.State().PutSync(configOwnerKey, []byte(s.ConfigOwner())); err != nil {
+	if err := s.store.State().PutSync(configOwnerKey, []byte(s.configOwner())); err != nil {
 		return err
 	}
 	return s.store.State().PutSync(caughtUpKey, []byte(s.cfg.storeName(&s.owner)))
@@ -317,7 +317,7 @@ func (s *Site) SetCaughtUp() error {
 
 const configOwnerKey = "site/config-owner"
 
-// ConfigOwnerAtJoin returns what ConfigOwner returned when this gateway first caught up with its site.
+// ConfigOwnerAtJoin returns the name of a gateway that had a site config when this one first caught up, or "".
 func (s *Site) ConfigOwnerAtJoin() string { return string(s.store.State().Get(configOwnerKey)) }
 
 // HasSite reports whether the logs belong to a site.
