@@ -35,7 +35,7 @@ type Meta struct {
 	Keys              string `msgpack:"k,omitempty" json:"keys"`                           // fingerprint prefixes of the site keys that it accepts
 	NoMajority        bool   `msgpack:"nm,omitempty" json:"-"`                             // it has no raft leader because too few voters are reachable
 	Voter             bool   `msgpack:"vo,omitempty" json:"-"`                             // it is a voter in the quorum
-	HasSiteConfig     bool   `msgpack:"sc,omitempty" json:"-"`                             // it started with a site config, which may predate its site
+	NeedsSiteConfig   bool   `msgpack:"sc,omitempty" json:"-"`                             // it has a site config, which may predate its site, or waits for one
 	Unreachable       Names  `msgpack:"un,omitempty" json:"unreachable,omitempty"`         // live gateways whose site port it can't connect to
 	DropsLargePackets Names  `msgpack:"ll,omitempty" json:"loses_large_packets,omitempty"` // gateways whose link to it drops large packets
 	// InheritedRecords and InheritedAt describe the records that it parked before it last started. See

@@ -115,6 +115,7 @@ func restore(c *cobra.Command, flags *rolloutFlags, path string) error {
 		return flags.remote.explainUsers(err)
 	}
 	change.File, change.Text = path+":"+backup.ConfigFile, want.Config.Text
+	change.Replaces = true
 	if err := change.Draft.Restore(change.Layers, &current.Config, &want.Config, change.File); err != nil {
 		return unchanged(err)
 	}

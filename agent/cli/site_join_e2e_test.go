@@ -279,7 +279,7 @@ func (g *realGateway) admits() (admits bool) {
 	g.awaitStatus(func(d *api.Document) bool {
 		admits = len(d.MQTT.Listeners) > 0
 		return admits || slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool {
-			return w.Code == api.SiteConfigRejected && strings.Contains(w.Detail, "when this gateway joined")
+			return w.Code == api.SiteConfigRejected && strings.Contains(w.Detail, "from before the site")
 		})
 	}, "the gateway to admit or refuse clients")
 	return admits
@@ -302,20 +302,50 @@ func TestNewGatewayWaitsForInheritedConfig(t *testing.T) {
 				t.Fatal("the new gateway admits clients without the ACL")
 			}
 			b.write("operator.key", a.content("operator.key"))
-			b.try("config set log.level=warn --force").wantExit(exitFailed).wantStderr("against a")
 
 			a.stop()
 			b.restart()
 			if b.admits() {
 				t.Fatal("after restarting alone, the new gateway admits clients without the ACL")
 			}
-			b.try("config set log.level=warn --force").wantExit(exitFailed).wantStderr("against a")
+			b.try("config set log.level=warn --force").wantExit(exitFailed).wantStderr("from before the site")
 			a.start()
 			a.awaitInSync(2)
 			a.run("config set log.level=warn --force")
 			await.True(t, b.admits, "the new gateway to admit clients")
 			b.run("config show").wantStdout(`^acl_file = .*# site config$`)
 		})
+	}
+}
+
+// If the only copy of the site config is lost, the site stays closed until an operator replaces it.
+func TestInheritedConfigIsLost(t *testing.T) {
+	t.Parallel()
+	a, b, c := newMemberWithACL(t, "a"), newMember(t, "b"), newMember(t, "c")
+	a.addPorts()
+	a.write("cistern.toml", a.run("site init").stdout+listener)
+	b.copyKeyFrom(a)
+	c.copyKeyFrom(a)
+	for _, awaitReady := range []func(){a.launch(), b.launch(), c.launch()} {
+		awaitReady()
+	}
+	a.awaitInSync(3)
+	a.stop()
+	b.restart()
+	c.restart()
+
+	replacement := newMember(t, "a")
+	replacement.copyKeyFrom(b)
+	replacement.start()
+	if replacement.admits() || b.admits() {
+		t.Fatal("a gateway admits clients without the ACL")
+	}
+	b.awaitInSync(3)
+	b.write("operator.key", a.content("operator.key"))
+	b.write("empty.toml", "")
+	b.run("config apply empty.toml --yes --force")
+	for _, g := range []*realGateway{replacement, b, c} {
+		await.True(t, g.admits, "the gateways to admit clients")
 	}
 }
 

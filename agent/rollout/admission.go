@@ -68,17 +68,8 @@ func (s *SiteConfig) checkAdmission(site *configdata.Site) error {
 	if d := s.unverifiedCommitted(); d.IsNewer(running) {
 		return fmt.Errorf("revision %d can't be verified, and no gateway reports that it runs it: restore a backup, or run `cistern config apply`", d.Revision)
 	}
-	return s.checkInherited(running)
-}
-
-// checkInherited returns an error if this gateway joined one that had a site config, and still has none itself.
-// d may be nil. Gateways that join later don't count, or any of them could close a site that has no site config.
-func (s *SiteConfig) checkInherited(d *configdata.Document) error {
-	if s.gateway.Site == nil || d.HasOptions() || revisionIn(s.siteID(), d) > 0 {
-		return nil
-	}
-	if owner := s.gateway.Site.ConfigOwnerAtJoin(); owner != "" {
-		return fmt.Errorf("%s had a site config of its own when this gateway joined: run `cistern config edit` against %[1]s, and save; if it is gone, remove it and run `cistern config apply`", owner)
+	if site.LacksInherited {
+		return configdata.ErrLacksInherited
 	}
 	return nil
 }

@@ -37,7 +37,7 @@ type Gateway struct {
 type Site interface {
 	ID() string
 	Alive() []string
-	ConfigOwnerAtJoin() string
+	NeedsSiteConfig() bool
 	Agreed() *metadata.Image
 	Image() *metadata.Image
 	Registration() (metadata.NodeID, uint64)

@@ -147,6 +147,9 @@ func (s *SiteConfig) site() (site *configdata.Site, ok bool) {
 	if own := s.dir.State().Current; site.Committed == nil && own.HasOptions() {
 		site.Inherited = own.WithoutContent()
 	}
+	if s.gateway.Site != nil && s.gateway.Site.NeedsSiteConfig() {
+		site.LacksInherited = cmp.Or(site.Committed, site.Inherited) == nil && s.unverifiedCommitted() == nil
+	}
 	if p := site.Proposed; p.IsNewer(site.Committed) && !p.Continues(site.Committed) {
 		site.Proposed = nil
 	}
@@ -547,12 +550,7 @@ func (s *SiteConfig) propose(ctx context.Context, d *configdata.Document, force 
 		return err
 	}
 	audit.SetDetails(ctx, auditDetails{d.Revision, siteconfig.ChangedOptions(cmp.Or(site.Committed, site.Inherited), d), force})
-	// The change must not drop the options of a site config that this gateway lacks.
-	base := cmp.Or(site.Committed, s.dir.State().Current)
-	if err := s.checkLatest(site, base); err != nil {
-		return err
-	}
-	if err := s.checkInherited(base); err != nil && s.isMember(s.gateway.Site.ConfigOwnerAtJoin()) {
+	if err := s.checkLatest(site, cmp.Or(site.Committed, s.dir.State().Current)); err != nil { // the change would drop the options of that revision
 		return err
 	}
 	if next := site.NextRevision(); d.Revision != next {

@@ -19,11 +19,11 @@ import (
 // singleNodeSite is a site whose only member is the gateway under test.
 type singleNodeSite struct{ Site }
 
-func (singleNodeSite) ID() string                { return "a site" }
-func (singleNodeSite) Alive() []string           { return nil }
-func (singleNodeSite) ConfigOwnerAtJoin() string { return "" }
-func (singleNodeSite) Image() *metadata.Image    { return metadata.NewImage() }
-func (singleNodeSite) CheckMajority() error      { return nil }
+func (singleNodeSite) ID() string             { return "a site" }
+func (singleNodeSite) Alive() []string        { return nil }
+func (singleNodeSite) NeedsSiteConfig() bool  { return false }
+func (singleNodeSite) Image() *metadata.Image { return metadata.NewImage() }
+func (singleNodeSite) CheckMajority() error   { return nil }
 
 // A stolen gateway has the site key and can write to all tables. The other gateways ignore a site config that
 // no operator signed, as well as an operator's older revisions.

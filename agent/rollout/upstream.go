@@ -130,7 +130,8 @@ func (s *SiteConfig) derive(site *configdata.Site, o *siteconfig.ChangeRequest) 
 	if now, known := s.gateway.Now(); known && now.Sub(time.Unix(o.Revision, 0)) > maxChangeAge {
 		return nil, fmt.Errorf("it was signed more than %s ago: send it again", human.Age(maxChangeAge))
 	}
-	if site.Inherited != nil && o.Replacement == nil {
+	hasInherited := site.Inherited != nil || site.LacksInherited
+	if hasInherited && o.Replacement == nil {
 		return nil, errors.New("a gateway has a site config from before the site, which this change would drop: send the whole site config with `cistern config apply`")
 	}
 	if err := s.checkLatest(site, cmp.Or(site.Committed, s.dir.State().Current)); err != nil && o.Replacement == nil {

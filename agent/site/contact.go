@@ -43,18 +43,17 @@ func (s *Site) seesMajority() bool {
 // WasDisconnected implements mqtt.Config.WasDisconnected.
 func (s *Site) WasDisconnected(since time.Time) bool { return s.contact.wasDisconnected(since) }
 
-// configOwner returns the name of another gateway of the site that started with a site config, or "". It asks
+// anyNeedsSiteConfig reports whether a gateway of the site has a site config or waits for one. It asks
 // gossip, because a site config from before the site is in none of its tables.
-func (s *Site) configOwner() string {
+func (s *Site) anyNeedsSiteConfig() bool {
 	for _, m := range s.Gossip.Members() {
 		_, isMember := s.Image().Member(m.Name)
 		isJoining := m.State == gossip.Alive && (m.Meta.SiteID == "" || m.Meta.SiteID == s.ID())
-		belongs := isMember || isJoining
-		if belongs && m.Meta.HasSiteConfig && m.Name != s.name {
-			return m.Name
+		if m.Meta.NeedsSiteConfig && (isMember || isJoining) {
+			return true
 		}
 	}
-	return ""
+	return false
 }
 
 // Alive returns the names of the gateways that gossip considers alive or suspect, including this one.

@@ -17,6 +17,7 @@ import (
 	"cistern/agent/host/process"
 	"cistern/bridge/drain"
 	"cistern/bridge/status"
+	"cistern/gossip"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
@@ -306,19 +307,29 @@ func (s *Site) HasCaughtUp() bool {
 	return string(s.store.State().Get(caughtUpKey)) == s.cfg.storeName(&s.owner)
 }
 
-// SetCaughtUp records that the logs have the site's users and its site config, and sets ConfigOwnerAtJoin. Errors
-// come from [segstore.State.PutSync].
+// SetCaughtUp records that the logs have the site's users and its site config, and decides
+// NeedsSiteConfig. Errors come from [segstore.State.PutSync] and [gossip.Membership.UpdateMeta].
 func (s *Site) SetCaughtUp() error {
-	if err := s.store.State().PutSync(configOwnerKey, []byte(s.configOwner())); err != nil {
-		return err
+	logs := []byte(s.cfg.storeName(&s.owner))
+	if s.anyNeedsSiteConfig() {
+		if err := s.store.State().PutSync(needsConfigKey, logs); err != nil {
+			return err
+		}
+		if err := s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.NeedsSiteConfig = true }); err != nil {
+			return err
+		}
 	}
-	return s.store.State().PutSync(caughtUpKey, []byte(s.cfg.storeName(&s.owner)))
+	return s.store.State().PutSync(caughtUpKey, logs)
 }
 
-const configOwnerKey = "site/config-owner"
+// needsConfigKey is the state key for the store ID of the logs that NeedsSiteConfig is true for.
+const needsConfigKey = "site/needs-config"
 
-// ConfigOwnerAtJoin returns the name of a gateway that had a site config when this one first caught up, or "".
-func (s *Site) ConfigOwnerAtJoin() string { return string(s.store.State().Get(configOwnerKey)) }
+// NeedsSiteConfig reports whether any gateway had a site config, or waited for one, when this gateway joined.
+// Those that join later don't count, or each of them could close a site that has no site config.
+func (s *Site) NeedsSiteConfig() bool {
+	return string(s.store.State().Get(needsConfigKey)) == s.cfg.storeName(&s.owner)
+}
 
 // HasSite reports whether the logs belong to a site.
 func (d *Dir) HasSite() (bool, error) {

@@ -46,7 +46,7 @@ type Config struct {
 	IsDiskLow   func() bool  // this gateway may soon have no space for its backlog; may be nil
 	Changing    func() bool  // stream options may temporarily differ from the site's
 
-	HasSiteConfig  bool        // see gossip.Meta
+	HasSiteConfig  bool        // the gateway started with one
 	RefusesClients func() bool // the gateway opens no listeners, because it can't run the site config
 
 	OnInvited     func(to net.Addr)              // see invite.Host.OnSend
@@ -170,7 +170,7 @@ func (s *Site) open() error {
 		Name: s.name, Bind: c.Gossip, Advertise: host, Key: keys[0], Older: keys[1:], Join: c.Join, MDNS: c.MDNS, Site: s.config.Gateway.Site,
 		Profile: gossipProfile, Logger: s.log, Busy: s.newActivity(), Remembered: func() []string { return s.addressBook.Load().addresses() },
 		Meta: gossip.Meta{Address: s.Address, Zone: c.Zone, Version: s.cfg.Version, BootstrapExpect: s.expect(), SiteID: s.ID(), RareHeartbeats: s.allowsRareHeartbeats(),
-			SegmentBytes: s.config.Internal.SegmentBytes, HasSiteConfig: s.cfg.HasSiteConfig},
+			SegmentBytes: s.config.Internal.SegmentBytes, NeedsSiteConfig: s.cfg.HasSiteConfig || s.NeedsSiteConfig()},
 	}); err != nil {
 		return listen.Explain(listen.KeyGossip, err)
 	}

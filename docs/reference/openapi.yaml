@@ -2825,6 +2825,9 @@ components:
           allOf:
             - $ref: '#/components/schemas/configdata.Document'
           description: '`inherited` is the site config that the responding gateway had before it joined its site, if the site has none yet. The first change replaces it and therefore starts from it.'
+        lacks_inherited:
+          description: '`lacks_inherited` is set if the site has no site config yet, and another gateway has or had an inherited one.'
+          type: boolean
         proposed:
           allOf:
             - $ref: '#/components/schemas/configdata.Document'

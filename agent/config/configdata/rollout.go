@@ -2,6 +2,7 @@ package configdata
 
 import (
 	"cmp"
+	"errors"
 	"maps"
 	"slices"
 )
@@ -41,7 +42,14 @@ type Site struct {
 	Canceled  Cancellation      `json:"canceled,omitzero"`
 	Reports   map[string]Report `json:"reports"` // by gateway name
 	Alive     []string          `json:"alive"`   // the gateways that are up
+
+	// LacksInherited is set if the site has no site config yet, and another gateway has or had an inherited one.
+	LacksInherited bool `json:"lacks_inherited,omitempty"`
 }
+
+// ErrLacksInherited explains Site.LacksInherited.
+var ErrLacksInherited = errors.New("another gateway has a site config from before the site: run `cistern config edit` against the one that " +
+	"shows SITE_CONFIG_INHERITED, and save; if it is gone, write its options and ACL again, and run `cistern config apply FILE`")
 
 // Cancellation aborts the rollout of a revision at an operator's request.
 //

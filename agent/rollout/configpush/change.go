@@ -43,6 +43,7 @@ type Change struct {
 	Layers config.Layers // the gateway's layers, with the committed site config
 	Draft  *siteconfig.Draft
 
+	Replaces   bool                 // Draft does not build on the current site config
 	File, Text string               // the source of the edits, for positions in errors; "" if there is none
 	Next       *configdata.Document // set by Prepare; nil if nothing changes
 }
@@ -78,7 +79,7 @@ func NeedsReview(d *configdata.Document, key *operator.Key) bool {
 // LacksSignature reports whether the site config in effect is not signed for this site with the operator's key.
 // Prepare then counts signing it as a change.
 func (ch *Change) LacksSignature() bool {
-	if ch.Site.Inherited != nil {
+	if ch.Site.Inherited != nil || ch.Site.LacksInherited {
 		return true
 	}
 	d := ch.Site.Committed
@@ -88,6 +89,9 @@ func (ch *Change) LacksSignature() bool {
 // Prepare has the gateway validate the draft and sets ch.Next. If validation fails, it returns an [*Error]
 // with reason NotValidated, which wraps [configdata.Errors] if the draft is invalid.
 func (ch *Change) Prepare(ctx context.Context) error {
+	if ch.Site.LacksInherited && !ch.Replaces {
+		return &Error{Reason: NotValidated, Err: configdata.ErrLacksInherited}
+	}
 	revision := ch.Site.NextRevision()
 	if err := operator.CheckRevision(uint64(revision), time.Now()); err != nil {
 		return err
