@@ -29,8 +29,8 @@ takes to drain at that rate, ignoring new records. --wide adds NEXT, the offset
 of the next record to send, and TARGET, its destination.
 
 --watch repeats the output every second until Ctrl-C. --until-empty does so
-until the backlog is empty, and then exits with status 0. --json prints one line
-per update.
+until the backlog is empty, and then exits with status 0, or with 1 if other
+gateways drain some partitions. --json prints one line per update.
 
 These commands control the drain:
 
