@@ -161,7 +161,7 @@ var (
 	ConfigMismatch = define("CONFIG_MISMATCH", Warn, "a gateway's streams differ from the site's",
 		"Until they agree, it deletes records only if both allow it. Fix the gateway's local config and restart it, or change the site config: `cistern config set stream.NAME.OPTION=VALUE`.")
 	SiteConfigInherited = define("SITE_CONFIG_INHERITED", Warn, "a gateway has a site config that the others lack",
-		"It predates this gateway's site, so its ACL applies only here. Run `cistern config edit` against this gateway and save, which applies the result to all gateways.")
+		"It predates this gateway's site, so it applies only here, and new gateways admit no clients. Run `cistern config edit` against this gateway and save, which applies it to all.")
 	OptionsIgnored = define("OPTIONS_IGNORED", Warn, "the site config has options that this version does not know",
 		"They have no effect. Remove each with `cistern config unset OPTION`, or with `cistern config edit` if it is in a list.")
 	AuditIncomplete = define("AUDIT_INCOMPLETE", Warn, "the audit log is missing records",

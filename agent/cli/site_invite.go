@@ -79,7 +79,7 @@ func printInvitation(c *cobra.Command, client *api.Client, ttl time.Duration, up
 		return err
 	}
 	if d.SiteConfig != nil && d.SiteConfig.Inherited {
-		return withHint(errors.New("new gateways would run without this gateway's site config, and any ACL in it, because it predates the site"),
+		return withHint(errors.New("new gateways would admit no clients, because this gateway's site config predates the site"),
 			"run `cistern user sign --gateway ADDRESS` on your workstation (without an operator: `cistern config edit`, and save); then run `cistern site invite`")
 	}
 	invitation, err := api.Invite.Send(c.Context(), client, api.Invitation{TTL: ttl})

@@ -239,7 +239,7 @@ func TestSiteInheritsConfigAndUsers(t *testing.T) {
 	a.run("site init --install --config cistern.toml --site plant-7")
 	a.start()
 	a.run("status").wantStdout("SITE_CONFIG_INHERITED")
-	a.try("site invite").wantExit(exitFailed).wantStderr("new gateways would run without")
+	a.try("site invite").wantExit(exitFailed).wantStderr("new gateways would admit no clients")
 	a.awaitStatus(func(d *api.Document) bool { return slices.Equal(d.Site.UsersUnsigned, []string{"press-7"}) }, "the user to be stored")
 	a.run("user sign --yes")
 	a.write("acl", "topic #")

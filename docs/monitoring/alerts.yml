@@ -431,7 +431,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a gateway has a site config that the others lack"
-          description: "It predates this gateway's site, so its ACL applies only here. Run `cistern config edit` against this gateway and save, which applies the result to all gateways. `cistern status` has the details."
+          description: "It predates this gateway's site, so it applies only here, and new gateways admit no clients. Run `cistern config edit` against this gateway and save, which applies it to all. `cistern status` has the details."
       - alert: CisternOptionsIgnored
         expr: cistern_warning{code="OPTIONS_IGNORED"} == 1 unless on (report_key) cistern_info{report_key!=""}
         for: 15m
