@@ -14,6 +14,7 @@ import (
 	"cistern/cross/internal/apachekafka"
 	"cistern/cross/internal/dataset"
 	"cistern/cross/internal/rig"
+	"cistern/gossip/metadata"
 )
 
 // referenceSections measure the reference workload: devices with one message in flight, gateways with
@@ -241,9 +242,9 @@ func (c *cell) leader(ctx context.Context) (*rig.Gateway, error) {
 	if err != nil {
 		return nil, err
 	}
-	if partition := slices.Index(v.Names, kafkaTopic+"/0"); partition >= 0 {
+	if p := v.Partitions[metadata.PartitionID{Stream: kafkaTopic}]; p != nil {
 		for _, g := range c.site.Gateways {
-			if g.Name == v.Partitions[partition].Leader {
+			if g.Name == p.Leader {
 				return g, nil
 			}
 		}

@@ -21,12 +21,7 @@ func (d *demo) kill(ctx context.Context) error {
 		return err
 	}
 	target := d.busiestLeader(before)
-	leads := 0
-	for i, name := range before.Leaders() {
-		if name == target.Name && isDataPartition(before.Names[i]) {
-			leads++
-		}
-	}
+	leads := countLed(before, target)
 	quorum := ""
 	if before.Quorum == target.Name {
 		quorum = " and the quorum"
@@ -85,7 +80,7 @@ func (d *demo) rejoin(ctx context.Context) error {
 	}
 	d.screen.note("process %d responded after %d ms; all its replicas were in sync after %d ms",
 		g.Process().PID(), responded.Milliseconds(), time.Since(start).Milliseconds())
-	d.screen.note("it leads %s for now, and gets its previous ones back after 5 minutes", human.Plural(countOf(v.Leaders(), g.Name), "partition"))
+	d.screen.note("it leads %s for now, and gets its previous ones back after 5 minutes", human.Plural(countLed(v, g), "partition"))
 	if err := d.watch(ctx, rejoinTime); err != nil {
 		return err
 	}
@@ -95,9 +90,8 @@ func (d *demo) rejoin(ctx context.Context) error {
 
 // busiestLeader returns the gateway that leads the most partitions. Ties go to the quorum leader.
 func (d *demo) busiestLeader(v *rig.View) *rig.Gateway {
-	leaders := v.Leaders()
 	rank := func(g *rig.Gateway) int {
-		n := 2 * countOf(leaders, g.Name)
+		n := 2 * countLed(v, g)
 		if g.Name == v.Quorum {
 			n++
 		}
@@ -106,10 +100,10 @@ func (d *demo) busiestLeader(v *rig.View) *rig.Gateway {
 	return slices.MaxFunc(d.site.Gateways, func(a, b *rig.Gateway) int { return rank(a) - rank(b) })
 }
 
-// countOf returns the number of times name occurs in leaders.
-func countOf(leaders []string, name string) (n int) {
-	for _, l := range leaders {
-		if l == name {
+// countLed returns the number of partitions that g leads in the stream that the devices publish to.
+func countLed(v *rig.View, g *rig.Gateway) (n int) {
+	for id, p := range v.Partitions {
+		if id.Stream == metadata.DefaultStream && p.Leader == g.Name {
 			n++
 		}
 	}
@@ -119,15 +113,21 @@ func countOf(leaders []string, name string) (n int) {
 // allHaveLeaders reports whether every partition has a leader other than killed, and that gateway knows it is the
 // leader.
 func allHaveLeaders(v *rig.View, killed *rig.Gateway) bool {
-	return !slices.ContainsFunc(v.Partitions, func(p api.Partition) bool {
-		return p.Role != api.RoleLeader || p.Leader == killed.Name
-	})
+	for _, p := range v.Partitions {
+		if p.Role != api.RoleLeader || p.Leader == killed.Name {
+			return false
+		}
+	}
+	return true
 }
 
 func inSync(v *rig.View) bool {
-	return !slices.ContainsFunc(v.Partitions, func(p api.Partition) bool {
-		return p.Role != api.RoleLeader || len(p.ISR) < gateways
-	})
+	for _, p := range v.Partitions {
+		if p.Role != api.RoleLeader || len(p.ISR) < gateways {
+			return false
+		}
+	}
+	return true
 }
 
 // await returns the first view for which wanted returns true. If there is none within hangTimeout, it returns
@@ -142,20 +142,13 @@ func (d *demo) await(ctx context.Context, timeoutMsg string, wanted func(*rig.Vi
 	return v, nil
 }
 
-// isDataPartition reports whether a partition belongs to the stream that the devices publish to, rather than to
-// one of the site's internal tables.
-func isDataPartition(partition string) bool {
-	return strings.HasPrefix(partition, metadata.DefaultStream+"/")
-}
-
-// showLeaders prints the partitions whose leader changed.
+// showLeaders prints those of the devices' partitions whose leader changed.
 func (d *demo) showLeaders(before, after *rig.View) {
-	oldLeaders, newLeaders := before.Leaders(), after.Leaders()
-	for i := range newLeaders {
-		if oldLeaders[i] != newLeaders[i] && isDataPartition(after.Names[i]) {
-			p := &after.Partitions[i]
-			d.screen.note("  %s   %s → %s   epoch %d, in sync: %s",
-				after.Names[i], oldLeaders[i], newLeaders[i], p.LeaderEpoch, strings.Join(p.ISR, ", "))
+	for n := range int32(partitions) {
+		id := metadata.PartitionID{Stream: metadata.DefaultStream, Partition: n}
+		old, now := before.Partitions[id], after.Partitions[id]
+		if old.Leader != now.Leader {
+			d.screen.note("  %s   %s → %s   epoch %d, in sync: %s", id, old.Leader, now.Leader, now.LeaderEpoch, strings.Join(now.ISR, ", "))
 		}
 	}
 }

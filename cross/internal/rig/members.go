@@ -287,7 +287,8 @@ func (g *Gateway) Running() bool {
 	}
 }
 
-// Leads returns the number of partitions that each gateway leads, according to g's status.
+// Leads returns the number of partitions that each gateway leads, according to g's status. Internal streams
+// don't count.
 func (g *Gateway) Leads(ctx context.Context) (map[string]int, error) {
 	d, err := g.Status(ctx)
 	if err != nil {
@@ -295,7 +296,7 @@ func (g *Gateway) Leads(ctx context.Context) (map[string]int, error) {
 	}
 	leads := map[string]int{}
 	for _, st := range d.Streams {
-		if st.Name == metadata.AuditStream {
+		if metadata.IsReserved(st.Name) {
 			continue
 		}
 		for _, p := range st.Partitions {

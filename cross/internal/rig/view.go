@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"cistern/agent/api"
@@ -13,17 +15,23 @@ import (
 
 // View is the state of a site, combined from the status of its running gateways.
 type View struct {
-	Partitions []api.Partition // all streams, as reported by the leader or else by the most up-to-date replica
-	Names      []string        // partition names, such as "mqtt/0"
-	Parked     api.Parked
-	Parking    forward.Counts // counts of parked batches, summed over the running gateways
-	Quorum     string         // name of the quorum leader
-	Running    int            // number of gateways that responded
+	// Partitions has the report of each partition's leader, or else of its most up-to-date replica. A site creates its
+	// internal streams on first use, so two gateways or two views may not list the same partitions.
+	Partitions map[metadata.PartitionID]*api.Partition
+
+	Parked  api.Parked
+	Parking forward.Counts // counts of parked batches, summed over the running gateways
+	Quorum  string         // name of the quorum leader
+	Running int            // number of gateways that responded
+}
+
+func newView() *View {
+	return &View{Partitions: map[metadata.PartitionID]*api.Partition{}, Parked: api.Parked{OldestSeconds: -1}}
 }
 
 // View requests the status of every running gateway.
 func (s *Site) View(ctx context.Context) (*View, error) {
-	v := &View{Parked: api.Parked{OldestSeconds: -1}}
+	v := newView()
 	var failed error
 	for _, g := range s.Gateways {
 		if !g.Running() {
@@ -51,19 +59,12 @@ func (v *View) add(d *api.Document) {
 		}
 		v.Parking.Add(forward.Counts(d.Site.Parking))
 	}
-	n := 0
 	for _, st := range d.Streams {
-		if st.Name == metadata.AuditStream {
-			continue
-		}
 		for _, p := range st.Partitions {
-			if n == len(v.Partitions) {
-				v.Partitions = append(v.Partitions, p)
-				v.Names = append(v.Names, fmt.Sprintf("%s/%d", st.Name, p.Partition))
-			} else if isNewer(&p, &v.Partitions[n]) {
-				v.Partitions[n] = p
+			id := metadata.PartitionID{Stream: st.Name, Partition: p.Partition}
+			if known := v.Partitions[id]; known == nil || isNewer(&p, known) {
+				v.Partitions[id] = &p
 			}
-			n++
 		}
 	}
 }
@@ -82,27 +83,17 @@ func isNewer(a, b *api.Partition) bool {
 
 // Backlog returns the number of records that have been acknowledged but not yet drained.
 func (v *View) Backlog() (n int64) {
-	for i := range v.Partitions {
-		n += v.Partitions[i].Backlog.Records
+	for _, p := range v.Partitions {
+		n += p.Backlog.Records
 	}
 	return n
-}
-
-// Leaders returns the name of each partition's leader, or "" for a partition that has none.
-func (v *View) Leaders() []string {
-	names := make([]string, len(v.Partitions))
-	for i := range v.Partitions {
-		names[i] = v.Partitions[i].Leader
-	}
-	return names
 }
 
 // Drained reports whether all of the site's records are upstream and no messages are held in memory. The
 // gateways are queried one at a time, so a batch that moved between two of them in the meantime may be
 // missing from the view. If batches are still being forwarded, check a second view as well.
 func (v *View) Drained() bool {
-	for i := range v.Partitions {
-		p := &v.Partitions[i]
+	for _, p := range v.Partitions {
 		if p.Role != api.RoleLeader {
 			return false // the leader did not respond
 		}
@@ -141,10 +132,10 @@ func (v *View) summary() string {
 		return "no gateway responded"
 	}
 	b := fmt.Sprintf("%d gateways responded, backlog %d records, parked %s", v.Running, v.Backlog(), v.Parked)
-	for i := range v.Partitions {
-		p := &v.Partitions[i]
-		b += fmt.Sprintf("; %d: led by %q in epoch %d, in sync %v, %d drained of %d, end %d, %s %s",
-			p.Partition, p.Leader, p.LeaderEpoch, p.ISR, p.Cursor, p.HighWatermark, p.EndOffset, p.State, p.Reason)
+	for _, id := range slices.SortedFunc(maps.Keys(v.Partitions), metadata.PartitionID.Compare) {
+		p := v.Partitions[id]
+		b += fmt.Sprintf("; %s: led by %q in epoch %d, in sync %v, %d drained of %d, end %d, %s %s",
+			id, p.Leader, p.LeaderEpoch, p.ISR, p.Cursor, p.HighWatermark, p.EndOffset, p.State, p.Reason)
 	}
 	return b
 }
