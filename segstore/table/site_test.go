@@ -239,6 +239,22 @@ func TestMonotonicAfterPowerCut(t *testing.T) {
 	})
 }
 
+// A monotonic table syncs before it shows a change. The writer still sees its own change, on a leader or a follower.
+func TestMonotonicOnSlowDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := tabletest.New(t, 3, table.Config{Name: "test", Monotonic: true})
+		defer s.Close()
+		for _, g := range s.Gateways {
+			await.NoError(t, put(t, g.Table, "a", "valid"))
+			time.Sleep(time.Minute)
+			g.Delays.SetFlush(1500 * time.Millisecond)
+			await.NoError(t, put(t, g.Table, "a", "removed"))
+			expectValue(t, g, "a", "removed")
+			g.Delays.SetFlush(0)
+		}
+	})
+}
+
 func expectValue(t *testing.T, g *tabletest.Gateway, key, want string) {
 	t.Helper()
 	synctest.Wait()

@@ -279,6 +279,10 @@ func (t *Table) release(size int) {
 // just joined the site may not have a replica yet.
 const visibleTimeout = time.Second
 
+// monotonicVisibleTimeout replaces visibleTimeout for a replica of a monotonic table, which syncs the disk before
+// it shows a value. An SD card can take seconds for that.
+const monotonicVisibleTimeout = 10 * time.Second
+
 // append appends a record and waits until it is acknowledged.
 func (t *Table) append(ctx context.Context, r *batch.Record) error {
 	done := make(completion, 1)
@@ -301,9 +305,13 @@ func (t *Table) send(ctx context.Context, r *batch.Record, done completion, seq 
 	return t.c.Records.Append(ctx, t.id, r, done, seq)
 }
 
-// awaitVisible waits up to visibleTimeout for this gateway to read the record at offset.
+// awaitVisible waits a limited time for this gateway to read the record at offset.
 func (t *Table) awaitVisible(ctx context.Context, offset int64) {
-	ctx, cancel := context.WithTimeout(ctx, visibleTimeout)
+	timeout := visibleTimeout
+	if t.c.Monotonic && t.c.Store.Log(t.id) != nil {
+		timeout = monotonicVisibleTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	_ = t.await(ctx, func(v *values) bool { return v.next > offset })
 }

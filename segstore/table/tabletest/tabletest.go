@@ -38,6 +38,7 @@ type Gateway struct {
 	Table    *table.Table
 	Replicas *replica.Manager
 	Store    *segstore.Store
+	Delays   *vfstest.SlowDisk // of its disk; none at first
 
 	disk *vfstest.PowerCut
 	stop func() // nil while the gateway is stopped
@@ -124,8 +125,9 @@ func (s *Site) Start(g *Gateway) {
 			s.t.Fatal(err)
 		}
 	}
+	g.Delays = &vfstest.SlowDisk{FS: g.disk}
 	var err error
-	g.Store, err = segstore.Open(segstore.Config{Dir: "store", FS: g.disk, SegmentBytes: segstore.MinSegmentBytes, MaxBytes: 1000 * segstore.MinSegmentBytes})
+	g.Store, err = segstore.Open(segstore.Config{Dir: "store", FS: g.Delays, SegmentBytes: segstore.MinSegmentBytes, MaxBytes: 1000 * segstore.MinSegmentBytes})
 	must(err)
 	p := &peers{s, g}
 	g.Replicas = replica.NewManager(replica.Config{Store: g.Store, Peers: p, Controller: p, MinInsync: controller.MinInsync})
