@@ -295,11 +295,8 @@ func (g *Gateway) Leads(ctx context.Context) (map[string]int, error) {
 		return nil, err
 	}
 	leads := map[string]int{}
-	for _, st := range d.Streams {
-		if metadata.IsReserved(st.Name) {
-			continue
-		}
-		for _, p := range st.Partitions {
+	for st, p := range d.Partitions() {
+		if !metadata.IsReserved(st.Name) {
 			leads[p.Leader]++
 		}
 	}

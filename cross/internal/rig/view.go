@@ -59,12 +59,10 @@ func (v *View) add(d *api.Document) {
 		}
 		v.Parking.Add(forward.Counts(d.Site.Parking))
 	}
-	for _, st := range d.Streams {
-		for _, p := range st.Partitions {
-			id := metadata.PartitionID{Stream: st.Name, Partition: p.Partition}
-			if known := v.Partitions[id]; known == nil || isNewer(&p, known) {
-				v.Partitions[id] = &p
-			}
+	for st, p := range d.Partitions() {
+		id := st.ID(p)
+		if known := v.Partitions[id]; known == nil || isNewer(p, known) {
+			v.Partitions[id] = p
 		}
 	}
 }
