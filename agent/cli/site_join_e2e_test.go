@@ -88,6 +88,9 @@ func (g *realGateway) awaitRetained(want map[string]string) {
 func (g *realGateway) awaitInSync(gateways int) {
 	g.Helper()
 	g.awaitStatus(func(d *api.Document) bool {
+		if d.Site == nil || !d.Site.Quorum.HasQuorum {
+			return false // the ISR may be from before a restart
+		}
 		has, lacks := setup.CountInSync(d)
 		return has > 0 && lacks == 0 && strings.HasPrefix(quorumLine(d.Site), fmt.Sprintf("%d of %[1]d ", gateways))
 	}, "the gateway to be in sync")

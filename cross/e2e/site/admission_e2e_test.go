@@ -71,10 +71,20 @@ func (s *guardedSite) setACL(g *Gateway) {
 	acl := filepath.Join(s.dir, "acl")
 	must(s, os.WriteFile(acl, []byte("topic readwrite sensor/#"), 0o600))
 	must(s, s.try("ben", g, "config set --yes --force mqtt.acl_file="+acl))
-	poll(s, func() bool {
-		d, err := g.Status(s.Context())
-		return err == nil && !d.SiteConfig.RollingOut
-	}, "the end of the rollout")
+
+	// A gateway that is stopped during its rollout rolls back, so wait for all of them.
+	var revision int64
+	awaitState(s.T, g, "the end of the rollout", func(d *api.Document) bool {
+		revision = d.SiteConfig.Revision
+		return !d.SiteConfig.RollingOut
+	})
+	for _, other := range s.Others(g) {
+		if other.Running() {
+			awaitState(s.T, other, "the committed ACL", func(d *api.Document) bool {
+				return d.SiteConfig != nil && d.SiteConfig.Revision == revision && !d.SiteConfig.RollingOut
+			})
+		}
+	}
 }
 
 // revokeBen stops g, and removes ben from its local config.
@@ -127,12 +137,11 @@ func (s *guardedSite) awaitACL(g *Gateway) {
 // awaitRefusal waits until g gives this reason for admitting nobody, and checks each protocol.
 func (s *guardedSite) awaitRefusal(g *Gateway, reason string) {
 	s.Helper()
-	poll(s, func() bool {
-		d, err := g.Status(s.Context())
-		return err == nil && len(d.MQTT.Listeners) == 0 && slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool {
+	awaitState(s.T, g, "a refusal that says: "+reason, func(d *api.Document) bool {
+		return len(d.MQTT.Listeners) == 0 && slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool {
 			return w.Code == api.SiteConfigRejected && strings.Contains(w.Detail, reason)
 		})
-	}, "%s to say %q", g.Gateway.Name, reason)
+	})
 	for _, port := range []string{mqttPort, kafkaPort} {
 		if c, err := s.DeviceHost.dial(s.Context(), net.JoinHostPort(g.IP, port)); err == nil {
 			c.Close()
@@ -168,9 +177,7 @@ func TestNewGatewayWaitsForSiteConfig(t *testing.T) {
 	must(t, c.Start(t.Context()))
 	s.awaitACL(c)
 
-	for _, g := range []*Gateway{c, a, b} {
-		g.Kill()
-	}
+	killAll(a, b, c)
 	must(t, c.Start(t.Context()))
 	s.awaitACL(c)
 }

@@ -13,7 +13,6 @@ import (
 
 	"cistern/agent/api"
 	"cistern/cross/internal/fakekafka"
-	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -164,21 +163,6 @@ func openBatches(t *testing.T, g *Gateway) (batches int) {
 		}, func(*segment.Damage) {}))
 	}
 	return batches
-}
-
-// awaitState waits until wanted returns true for a gateway's status. state describes it in the failure message.
-func awaitState(t *testing.T, g *Gateway, state string, wanted func(d *api.Document) bool) {
-	t.Helper()
-	var last api.Document
-	if rig.Poll(await.Context(t), func() bool {
-		d, err := g.quickStatus(t.Context())
-		if err == nil {
-			last = *d
-		}
-		return err == nil && wanted(d)
-	}) != nil {
-		t.Fatalf("%s: want %s; health %+v, site %+v", g.Gateway.Name, state, last.Health, last.Site)
-	}
 }
 
 // Records on a leader's disk are corrupted while the uplink is cut. When the leader drains, it fetches them

@@ -102,6 +102,21 @@ func poll(t testing.TB, condition func() bool, event string, args ...any) {
 	}
 }
 
+// awaitState waits until wanted returns true for a gateway's status. state describes it in the failure message.
+func awaitState(t *testing.T, g *Gateway, state string, wanted func(d *api.Document) bool) {
+	t.Helper()
+	var last api.Document
+	if rig.Poll(await.Context(t), func() bool {
+		d, err := g.quickStatus(t.Context())
+		if err == nil {
+			last = *d
+		}
+		return err == nil && wanted(d)
+	}) != nil {
+		t.Fatalf("%s: want %s; health %+v, site %+v", g.Gateway.Name, state, last.Health, last.Site)
+	}
+}
+
 // awaitAcked waits until n more messages are acknowledged.
 func awaitAcked(t testing.TB, s *Site, n int64) {
 	t.Helper()
