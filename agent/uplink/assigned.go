@@ -3,6 +3,7 @@ package uplink
 import (
 	"bytes"
 	"context"
+	"sync"
 	"time"
 
 	"cistern/bridge/drain"
@@ -31,6 +32,10 @@ func (c *Cursors) Run(ctx context.Context) error {
 	tick := retry.NewTicker(checkInterval)
 	defer tick.Stop()
 	defer c.stopping.Wait()
+	// A write blocks while the quorum is unreachable. That is when drains are reassigned, and must stop on time.
+	var writer sync.WaitGroup
+	defer writer.Wait()
+	writer.Go(func() { c.writePeriodically(ctx) })
 	for {
 		c.update()
 		select {
@@ -39,7 +44,6 @@ func (c *Cursors) Run(ctx context.Context) error {
 		case <-changed:
 		case <-c.stopped:
 		case <-tick.C:
-			c.writeDue(ctx)
 		}
 	}
 }

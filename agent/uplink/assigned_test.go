@@ -1,11 +1,18 @@
 package uplink
 
 import (
+	"context"
 	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"cistern/bridge/drain"
+	"cistern/gossip/base/await"
+	"cistern/gossip/controller/standalone"
 	"cistern/gossip/metadata"
 	"cistern/segstore/replica"
 	"cistern/segstore/vfs/vfstest"
@@ -55,6 +62,42 @@ func testFollowAssignments(t *testing.T, leader int32) {
 	step("the other gateway has stopped", all(drainEpochs{leader, 2}), handoverDelay, partitions)
 	step("a new leader epoch", all(drainEpochs{leader + 1, 2}), handoverDelay, 0)
 	step("the drain of the previous epoch has stopped", all(drainEpochs{leader + 1, 2}), handoverDelay, partitions)
+}
+
+// A write of the positions hangs while the quorum is unreachable, which is also when partitions get a new drainer.
+func TestDrainStopsDuringWrite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store, p := newStore(t, vfstest.NewPowerCut(), 1), metadata.PartitionID{Stream: "s"}
+		quorum := standalone.New(standalone.Config{Name: "a", Streams: store.Streams(), Epoch: func(metadata.PartitionID) int32 { return 1 }})
+		replicas := replica.NewManager(replica.Config{Store: store, Standalone: true})
+		await.NoError(t, replicas.Registered(standalone.Node, standalone.Incarnation))
+		await.NoError(t, replicas.Apply(quorum.Image()))
+		drainer := drain.New(drain.Config{State: store.State()})
+
+		var unassigned atomic.Bool
+		writing := make(chan struct{})
+		c := NewCursors(CursorsConfig{Store: store, Replicas: replicas, Quorum: quorum, Remove: drainer.Remove, Logger: slog.New(slog.DiscardHandler),
+			Add: func(log drain.Log, session drain.ProducerSession) error { return drainer.Add(log, session) },
+			EffectiveConfig: func(c metadata.StreamConfig) metadata.StreamConfig {
+				c.SiteOnly = metadata.Inverted(unassigned.Load())
+				return c
+			},
+			Propose: func(ctx context.Context, _ metadata.Change) (metadata.Result, error) {
+				close(writing)
+				<-ctx.Done()
+				return metadata.Result{}, ctx.Err()
+			}})
+		var running sync.WaitGroup
+		t.Cleanup(running.Wait)
+		running.Go(func() { _ = replicas.Run(t.Context()) })
+		running.Go(func() { _ = c.Run(t.Context()) })
+
+		await.True(t, func() bool { return countDrains(drainer, 1) == 1 }, "the drain to start")
+		c.Put(drain.StateKey(p), []byte("at"))
+		<-writing
+		unassigned.Store(true)
+		await.True(t, func() bool { return countDrains(drainer, 1) == 0 }, "the drain to stop")
+	})
 }
 
 func countDrains(d *drain.Drainer, partitions int32) (n int) {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/replica"
@@ -198,11 +199,13 @@ func (c *Cursors) forget(p metadata.PartitionID) {
 	delete(c.drains, p)
 }
 
-// writeDue writes the positions to the site if a write is due.
-func (c *Cursors) writeDue(ctx context.Context) {
-	c.countDrained()
-	if c.shouldWrite(time.Now()) {
-		c.writeAll(ctx, c.writeToSite)
+// writePeriodically writes the positions to the site whenever a write is due, until ctx is canceled.
+func (c *Cursors) writePeriodically(ctx context.Context) {
+	for retry.Sleep(ctx, retry.UntilNext(checkInterval)) == nil {
+		c.countDrained()
+		if c.shouldWrite(time.Now()) {
+			c.writeAll(ctx, c.writeToSite)
+		}
 	}
 }
 
