@@ -14,6 +14,7 @@ import (
 	"cistern/agent/admin/tail"
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/fleet"
 	"cistern/agent/health/digest"
 	"cistern/bridge/drain"
 	"cistern/bridge/status"
@@ -141,7 +142,7 @@ func TestReportHistory(t *testing.T) {
 	reportsWindow = 0
 	t.Cleanup(func() { reportsWindow = window })
 	a := newReporter(t)
-	now := time.Now()
+	now := time.Now().Truncate(fleet.HistoryStep).Add(-30 * time.Second) // no report is on the boundary of two slots
 	for i := range 40 {
 		r := digest.NewReport(&api.Document{Gateway: api.Gateway{Name: "g", Site: "default"}}, time.Minute)
 		r.Backlog.Records = int64(i)
