@@ -137,12 +137,13 @@ func testAbuse(t *testing.T, greed abuse, user string) {
 
 	g := &greedyClient{t: t, address: address, user: user}
 	short := func(p problem.Problem) bool { return strings.Contains(p.Reason, greed.resource) }
+	const minAttempts = 500 // some limits take hundreds of attempts, each with a sync, however slow the disk is
 	deadline := time.Now().Add(await.Limit)
 	for more := 3; more > 0; g.n++ { // the last attempts use the space that the shortage freed
 		greed.consume(g)
 		if slices.ContainsFunc(a.Status().MQTT.Problems, short) {
 			more--
-		} else if time.Now().After(deadline) {
+		} else if g.n >= minAttempts && time.Now().After(deadline) {
 			t.Fatalf("no shortage of %s after %d attempts", greed.resource, g.n)
 		}
 	}
