@@ -4,17 +4,21 @@ package cli
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/rogpeppe/go-internal/testscript"
+
+	"cistern/gossip/base/await"
 )
 
-// TestGatewayScripts runs the scripts in testdata/script_e2e. They have the commands of TestScripts, and two more:
+// TestGatewayScripts runs the scripts in testdata/script_e2e. They have the commands of TestScripts, and three more:
 //
 //	gateway start [ARGS]     run `cistern run ARGS`, and wait until the gateway is ready
 //	gateway stop             interrupt it, and expect the exit code 0; its log becomes stderr
 //	gateway kill             kill it
 //	[!] publish TOPIC TEXT   publish a message with QoS 1, and wait for the PUBACK
+//	await TEXT ARGS          repeat `cistern ARGS` until it succeeds and prints TEXT
 func TestGatewayScripts(t *testing.T) {
 	t.Parallel()
 	params := scriptParams("testdata/script_e2e")
@@ -27,6 +31,7 @@ func TestGatewayScripts(t *testing.T) {
 	}
 	params.Cmds["gateway"] = plain((*script).gateway)
 	params.Cmds["publish"] = negatable((*script).publish)
+	params.Cmds["await"] = plain((*script).await)
 	testscript.Run(t, params)
 }
 
@@ -60,5 +65,16 @@ func (s *script) publish(neg bool, args []string) {
 	s.require(len(args) == 2, "publish TOPIC TEXT")
 	if err := s.Value(gatewayKey{}).(*realGateway).publish(args[0], args[1]); (err != nil) != neg {
 		s.Fatalf("unexpected result: %v", err)
+	}
+}
+
+func (s *script) await(args []string) {
+	s.require(len(args) > 1, "await TEXT ARGS")
+	prints := func() bool {
+		err := s.Exec(testBinary(s.t), args[1:]...)
+		return err == nil && strings.Contains(s.ReadFile("stdout"), args[0])
+	}
+	if !await.Until(prints) {
+		s.Fatalf("the command never printed %q", args[0])
 	}
 }
