@@ -76,7 +76,6 @@ type Agent struct {
 	retained     *retained.Index
 	caughtUp     chan struct{}       // see runRetained
 	siteConfig   *rollout.SiteConfig // nil without siteConfigDir
-	upgrades     *rollout.Upgrades   // nil unless installed from the Debian package
 	userStore    *users.Store
 	users        *users.Verifier      // authenticates MQTT and Kafka clients
 	acls         map[string]*acl.File // by path, see config.MQTT.ACLFiles

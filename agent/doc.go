@@ -3,8 +3,8 @@
 // parts. Start reading at run.go; the wiring is in open.go.
 //
 // Four parts are separate packages: site (membership and ownership of the logs), uplink (the upstream
-// connection and the dead-letter queue), health (status and warnings) and rollout (site config changes and
-// upgrades). They depend only on the functions and small interfaces passed to them. None of them imports this
+// connection and the dead-letter queue), health (status and warnings) and rollout (site config changes).
+// They depend only on the functions and small interfaces passed to them. None of them imports this
 // package or any of the other three.
 //
 // The parts start and stop in this order (see package part for the complete shutdown order):

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 
 	"github.com/VictoriaMetrics/metrics"
 
@@ -98,16 +99,16 @@ func (a *Agent) openIngest() error {
 }
 
 func (a *Agent) openRollouts() error {
+	if a.siteConfigDir == nil {
+		return nil
+	}
 	g := rollout.Gateway{Config: &a.config, Health: a.health, Stream: a.stream, Listening: func() bool { return a.mqtt.Load() != nil }, Logger: a.log,
 		Now: a.reliableTime, Documents: a.documents, Audit: a.audit.Add}
 	g.RecentTopics = func(ctx context.Context) map[string]string { return a.tailSource().RecentTopics(ctx) }
 	if a.hasPeers() {
 		g.Site = a.site
 	}
-	if a.siteConfigDir != nil {
-		a.siteConfig = rollout.OpenSiteConfig(g, a.siteConfigDir, a.openTable)
-	}
-	a.upgrades = rollout.NewUpgrades(g)
+	a.siteConfig = rollout.OpenSiteConfig(g, a.siteConfigDir, a.openTable)
 	return nil
 }
 
@@ -148,9 +149,7 @@ func (a *Agent) openReporter() error {
 	if a.hasPeers() {
 		c.Site = a.site
 	}
-	if a.upgrades != nil {
-		c.LastUpgrade = a.upgrades.Last
-	}
+	c.Packaged = os.Getenv(config.PackageRootEnv) != ""
 	a.reporter = health.New(c)
 	return nil
 }
@@ -201,9 +200,6 @@ func (a *Agent) openStatus() error {
 		a.siteConfig.HandleRequests(s)
 		api.GetBackup.Handle(s, a.backup)
 		api.PrepareRestore.Handle(s, a.backup)
-	}
-	if a.upgrades != nil {
-		a.upgrades.HandleRequests(s)
 	}
 	a.status = s
 	return nil

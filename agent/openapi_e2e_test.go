@@ -33,8 +33,6 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
-	"cistern/agent/rollout/upgrade"
-	"cistern/agent/rollout/upgrade/upgradetest"
 	"cistern/bridge/auth/userlist"
 	"cistern/bridge/transfer"
 	"cistern/gossip/base/await"
@@ -48,7 +46,7 @@ import (
 func TestAPIMatchesOpenAPI(t *testing.T) {
 	c := loadContract(t)
 	subtests := map[string]func(*testing.T, *contract){
-		"records": exerciseRecords, "site config": exerciseSiteConfig, "upgrade": exerciseUpgrade, "site": exerciseSite,
+		"records": exerciseRecords, "site config": exerciseSiteConfig, "site": exerciseSite,
 		"invitation": exerciseInvitation, "web UI": exerciseWebUI,
 	}
 	finished := 0
@@ -120,7 +118,7 @@ func exerciseRecords(t *testing.T, c *contract) {
 
 	expectErrors(t, client,
 		`POST /api/v1/drain/pause {"soon":true}`, `POST /api/v1/drain/skip {"stream":"none"}`, `POST /api/v1/site/evacuate {}`, `POST /api/v1/drain/replay {"stream":"none"}`,
-		"GET /api/v1/tail?last=-1", "GET /api/v1/tail?from=middle", "GET /api/v1/export", "GET /api/v1/bundle/none.txt", "GET /api/v1/config", "GET /api/v1/upgrade")
+		"GET /api/v1/tail?last=-1", "GET /api/v1/tail?from=middle", "GET /api/v1/export", "GET /api/v1/bundle/none.txt", "GET /api/v1/config")
 }
 
 func exerciseSiteConfig(t *testing.T, c *contract) {
@@ -149,25 +147,6 @@ func exerciseSiteConfig(t *testing.T, c *contract) {
 	await.NoError(t, api.ProposeSiteConfig.Send(ctx, client, api.Proposal{Document: d, Force: true}))
 	await.NoError(t, api.CancelSiteConfig.Send(ctx, client, configdata.Cancellation{Revision: d.Revision, Reason: "a test"}))
 	get(t, client, "/api/v1/config", "/api/v1/config/layers?gateway="+a.config.Gateway.Name, "/api/v1/status")
-}
-
-func exerciseUpgrade(t *testing.T, c *contract) {
-	dir := t.TempDir()
-	content, signature := signedPackage(t, dir)
-	t.Setenv(upgrade.RootEnv, string(upgradetest.Start(t, "1.0", dir, func(string) string { return "a test" })))
-	a := newAgent(t, "")
-	run(t, a)
-	a.awaitMQTT(t)
-	client, ctx := c.client(t, "unix", a.status.Socket), await.Context(t)
-
-	flow, err := api.GetFlow.Send(ctx, client)
-	await.NoError(t, err)
-	await.NoError(t, client.SendUpgrade(ctx, bytes.NewReader(content), int64(len(content)), signature))
-	await.NoError(t, api.InstallUpgrade.Send(ctx, client, api.InstallRequest{Version: "1.1", Before: flow}))
-	await.True(t, func() bool {
-		s, err := api.GetUpgradeState.Send(ctx, client)
-		return err == nil && s.Last.Result == api.AttemptRolledBack
-	}, "the rollback")
 }
 
 func exerciseSite(t *testing.T, c *contract) {

@@ -341,3 +341,7 @@ func (c *rawClient) close() {
 		c.conn.Close()
 	}
 }
+
+func has(d *api.Document, code api.Code) bool {
+	return slices.ContainsFunc(d.Health, func(a api.ActiveWarning) bool { return a.Code == code })
+}

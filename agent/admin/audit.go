@@ -159,9 +159,6 @@ func requestDetails(request any) any {
 		return revision{r.Revision}
 	case configdata.Cancellation:
 		return revision{r.Revision}
-	case api.InstallRequest:
-		r.Before = nil
-		return r
 	case api.UserChanges:
 		var names audit.Users
 		for _, c := range r {

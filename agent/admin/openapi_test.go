@@ -128,11 +128,6 @@ var handwritten = map[string]operation{
 			"(`go doc ./bridge/transfer Chunk`). After an error, it is safe to send the same chunk again.",
 		request: body{mediaType: api.MessagePackType}, response: jsonOf[transfer.ImportResult](), errors: []int{400, 422},
 	},
-	"POST /api/v1/upgrade": {
-		id: "UploadUpgrade", text: "Uploads a Debian package, and responds once the gateway has verified it. InstallUpgrade then installs it.",
-		parameters: []parameter{{"signature", stringType, "The content of the file that `cistern upgrade sign` wrote."}},
-		request:    body{mediaType: "application/octet-stream"}, response: jsonOf[struct{}](), errors: []int{409, 413, 422, 503},
-	},
 	"GET /api/v1/viewer": {
 		id: "GetViewer", text: "Returns what the client may see and do. It rejects wrong credentials, so it also serves to log in.", response: jsonOf[viewerResponse](),
 	},

@@ -33,8 +33,6 @@ func (s *Server) routeHandler(route *api.Route) http.HandlerFunc {
 		return s.importChunk
 	case api.ReplayRoute:
 		return s.replay
-	case api.UpgradeRoute:
-		return s.serveUpgrade
 	}
 	return func(w http.ResponseWriter, r *http.Request) { s.serveJSON(route, w, r) }
 }

@@ -5,10 +5,14 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"strings"
 	"testing"
+	"testing/iotest"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -69,9 +73,8 @@ func TestRequestsWithoutHandlers(t *testing.T) {
 	s, _ := start(t, example())
 	c := api.NewClient(s.Socket)
 	for want, patterns := range map[error]string{
-		api.ErrNoSite:    "POST /api/v1/site/evacuate, POST /api/v1/site/remove, POST /api/v1/site/elect, POST /api/v1/site/invite",
-		api.ErrNoUplink:  "POST /api/v1/drain/pause, POST /api/v1/drain/skip, POST /api/v1/drain/retry",
-		api.ErrNoPackage: "GET /api/v1/upgrade, POST /api/v1/upgrade, POST /api/v1/upgrade/install",
+		api.ErrNoSite:   "POST /api/v1/site/evacuate, POST /api/v1/site/remove, POST /api/v1/site/elect, POST /api/v1/site/invite",
+		api.ErrNoUplink: "POST /api/v1/drain/pause, POST /api/v1/drain/skip, POST /api/v1/drain/retry",
 	} {
 		for pattern := range strings.SplitSeq(patterns, ", ") {
 			method, path, _ := strings.Cut(pattern, " ")
@@ -192,6 +195,25 @@ func TestRequestsOverTCP(t *testing.T) {
 	for pattern := range api.Routes() {
 		if pattern != "POST /api/v1/drain/pause" {
 			expect(pattern, "", http.StatusNotFound)
+		}
+	}
+}
+
+// timedConn records the read deadline that a handler sets.
+type timedConn struct {
+	http.ResponseWriter
+	deadline time.Time
+}
+
+func (c *timedConn) SetReadDeadline(t time.Time) error { c.deadline = t; return nil }
+
+// The read deadline is cleared only after the whole body has been read.
+func TestReadDeadlines(t *testing.T) {
+	for err, hasDeadline := range map[error]bool{io.EOF: false, os.ErrDeadlineExceeded: true} {
+		var conn timedConn
+		r := &http.Request{Body: io.NopCloser(iotest.ErrReader(err))}
+		if got := readRequest(&conn, r, new(api.MemberRequest), api.DefaultMaxRequestBytes); !errors.Is(got, err) || conn.deadline.IsZero() == hasDeadline {
+			t.Errorf("request whose body ends with %v: got %v, deadline %v; want a deadline: %t", err, got, conn.deadline, hasDeadline)
 		}
 	}
 }

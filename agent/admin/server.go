@@ -36,7 +36,6 @@ const (
 	maxRemotes             = 16 // connections through the site port; further ones wait in its listener
 	maxTails               = 4  // for administrators, and as many for the web UI
 	maxImports             = 1  // concurrent chunks; each is held in memory
-	maxUpgrades            = 1
 	defaultShutdownTimeout = time.Second
 )
 
@@ -74,9 +73,6 @@ type Server struct {
 	// nil, the server never forwards requests.
 	Gateway func(name string) (*api.Client, error)
 
-	// ReceiveUpgrade is upgrade.System.Receive, or nil if the gateway does not run from the Debian package.
-	ReceiveUpgrade func(ctx context.Context, file io.Reader, signature string) error
-
 	Transfer RecordTransfer // for exports and imports
 	Replay   ReplayFunc     // may be nil
 	Sets     []*metrics.Set // additional counters for /metrics
@@ -94,12 +90,11 @@ type Server struct {
 
 	handlers        map[*api.Route]api.Handler // see Register
 	shutdownTimeout time.Duration              // how long to wait for in-flight requests on shutdown; 0 means defaultShutdownTimeout
-	tails           chan struct{}              // a semaphore, like the next five: one element per in-flight request
+	tails           chan struct{}              // a semaphore, like the other channels: one element per in-flight request
 	viewerTails     chan struct{}
 	topicQueries    chan struct{}
 	forwards        chan struct{}
 	imports         chan struct{}
-	upgrades        chan struct{}
 	tcp             net.Addr // nil if HTTP is "" or in use
 	tcpErr          error
 	hasWebUI        bool
@@ -114,7 +109,6 @@ func (s *Server) Listen() error {
 	s.topicQueries = make(chan struct{}, maxTopicQueries)
 	s.forwards = make(chan struct{}, maxForwards)
 	s.imports = make(chan struct{}, maxImports)
-	s.upgrades = make(chan struct{}, maxUpgrades)
 	if s.Socket != "" {
 		unix, err := listenUnix(s.Socket)
 		if err != nil {

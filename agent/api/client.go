@@ -40,8 +40,8 @@ var (
 //   - [ErrHungUp]: the gateway closed the connection without a response.
 //   - The context's error. As with ErrHungUp, a request that changes state may or may not have been executed.
 //
-// If the gateway rejects a request, the error carries the reason as text. Only [ErrNoSite], [ErrNoUplink] and
-// [ErrNoPackage] keep their identity across the connection.
+// If the gateway rejects a request, the error carries the reason as text. Only [ErrNoSite] and [ErrNoUplink]
+// keep their identity across the connection.
 type Client struct {
 	address string // path of the socket, or host:port
 	target  string // the gateway to forward reads to; see [Client.ForGateway]
@@ -70,9 +70,8 @@ func newClient(address string, dial func(context.Context) (net.Conn, error)) *Cl
 	// requests.
 	noRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	return &Client{address: address, http: http.Client{CheckRedirect: noRedirect, Transport: &http.Transport{
-		DialContext:           func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) },
-		DisableKeepAlives:     true,
-		ExpectContinueTimeout: WriteTimeout,
+		DialContext:       func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) },
+		DisableKeepAlives: true,
 	}}}
 }
 
@@ -257,7 +256,7 @@ func rejection(r *http.Response) error {
 	if json.Unmarshal(escapeControls(text), &p) != nil || p.Error == "" {
 		p.Error = r.Status
 	}
-	for _, known := range []error{ErrNoSite, ErrNoUplink, ErrNoPackage} {
+	for _, known := range []error{ErrNoSite, ErrNoUplink} {
 		if p.Error == known.Error() {
 			return known
 		}

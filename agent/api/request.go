@@ -75,8 +75,8 @@ func endpoint[Request, Response any](r Route) Endpoint[Request, Response] {
 }
 
 // Send sends the request to the client's gateway. After a context error, the request may or may not have been
-// executed. A gateway that does not serve this kind of request returns Route.Unavailable: [ErrNoSite],
-// [ErrNoUplink] or [ErrNoPackage]. See [Client] for the other errors.
+// executed. A gateway that does not serve this kind of request returns Route.Unavailable: [ErrNoSite] or
+// [ErrNoUplink]. See [Client] for the other errors.
 func (o Endpoint[Request, Response]) Send(ctx context.Context, c *Client, request Request) (Response, error) {
 	return call[Response](ctx, c, o.route.Pattern, &request)
 }

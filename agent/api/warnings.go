@@ -254,12 +254,8 @@ var (
 		"Set TZ in the gateway's environment to a name from `timedatectl list-timezones`, and restart the gateway.")
 	UplinkLosesLarge = define("UPLINK_LOSES_LARGE_PACKETS", Warn, "large packets are dropped on the uplink",
 		"Lower the MTU of the modem's interface, or run `sysctl net.ipv4.tcp_mtu_probing=1`. Until then, the gateway sends small packets and tests large ones once a day.")
-	UpgradeRolledBack = define("UPGRADE_ROLLED_BACK", Warn, "the last upgrade failed and was rolled back",
-		"Fix the reported cause, then retry the upgrade or install another version. The gateway is running its previous version normally.")
 	WriteBudgetExhausted = define("WRITE_BUDGET_EXHAUSTED", Info, "acknowledgments are throttled by the write budget",
 		"This reduces flash wear, because more records share a commit. For more throughput, have devices send several messages at a time, or raise daily_write_budget in [storage] (docs/reference/limits.md).")
-	UpgradeInProgress = define("UPGRADE_IN_PROGRESS", Info, "an upgrade is in progress",
-		"No action is needed. The upgrade is committed if the gateway rejoins its site in time; otherwise the gateway rolls back to its previous version automatically.")
 	SiteConfigRollingOut = define("SITE_CONFIG_ROLLING_OUT", Info, "a new site config is being rolled out",
 		"No action is needed. The change stays if the command that made it, or the site itself, commits it in time; otherwise the gateway rolls back to its previous config automatically.")
 	SiteConfigRolledBack = define("SITE_CONFIG_ROLLED_BACK", Info, "the last site config change was rolled back",

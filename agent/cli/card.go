@@ -12,7 +12,6 @@ import (
 
 	"cistern/agent"
 	"cistern/agent/config"
-	"cistern/agent/rollout/upgrade"
 	"cistern/firmware/board"
 	"cistern/firmware/card"
 )
@@ -32,7 +31,6 @@ Only these files are copied from SITE-DIR:
 
     cistern*.deb      the package: arm64, or armhf for a 32-bit system, or both
     cistern.toml      the config of all gateways, and the files it refers to
-    upgrade.pub       the key for "cistern upgrade"; optional
     user-data         replaces the Imager settings (cloud-init); optional
     *.nmconnection    WiFi or a modem (NetworkManager); optional
 
@@ -54,7 +52,7 @@ func newCard() *cobra.Command {
 		RunE:  func(c *cobra.Command, args []string) error { return writeCard(c, args[0], overlay, args[1], downgrade) },
 	}
 	globalString(c, "overlay", &overlay)
-	downgradeFlag(c, &downgrade)
+	c.Flags().StringVar(&downgrade, "downgrade", "", "accept this older `VERSION`")
 	c.AddCommand(newCardNew(), newCardMachine())
 	return c
 }
@@ -85,9 +83,6 @@ func writeCard(c *cobra.Command, dir, overlay, drive, downgrade string) error {
 		strings.Join(slices.Sorted(maps.Keys(content.Packages)), " and "), strings.Join(slices.Sorted(maps.Keys(files)), ", "))
 	if content.UserData != "" {
 		writeLine(&b, "%s replaces the settings of Raspberry Pi Imager, unless the card has booted before.", content.UserData)
-	}
-	if files[upgrade.PublicFile] == "" {
-		writeLine(&b, "Warning: without %s the gateway accepts no `cistern upgrade`; `cistern upgrade keygen %s` creates it.", upgrade.PublicFile, dir)
 	}
 	if content.Packages["arm64"]+content.Packages["armhf"] == "" {
 		writeLine(&b, "Warning: a Raspberry Pi needs the package for arm64 or armhf.")
@@ -129,15 +124,10 @@ func addDir(content *card.Content, dir string) (version string, err error) {
 		switch name, path := e.Name(), filepath.Join(dir, e.Name()); {
 		case name == card.UserDataFile:
 			content.UserData = path
-		case name == upgrade.PublicFile:
-			if _, err := upgrade.ReadPublicKeys(path); err != nil {
-				return "", err
-			}
-			content.Site[name] = path
 		case filepath.Ext(name) == ".nmconnection" && name[0] != '.':
 			content.Site[name] = path
 		case strings.HasPrefix(name, "cistern") && filepath.Ext(name) == ".deb":
-			p, err := upgrade.ReadPackage(path)
+			p, err := card.ReadPackage(path)
 			if err != nil {
 				return "", err
 			}

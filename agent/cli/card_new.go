@@ -9,7 +9,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/config"
-	"cistern/agent/rollout/upgrade"
 	"cistern/agent/site/setup"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/atomicfile"
@@ -22,8 +21,6 @@ const cardNewHelp = `New creates a directory with the files for a site's SD card
     gateway-1.toml   the options of one gateway: copy it for each
     site.key         the site's secret
     users            who may publish; see "cistern user"
-    upgrade.key      signs upgrades; it is never copied to a card
-    upgrade.pub      its public key, for the gateways
     .gitignore       keeps keys and users out of git
 
 The config includes your public operator key: see "cistern operator".
@@ -123,10 +120,7 @@ func makeSiteDir(dir string, by operator.PublicKey) error {
 	if err != nil {
 		return err
 	}
-	if err := key.Save(filepath.Join(dir, setup.KeyFile)); err != nil {
-		return err
-	}
-	return upgrade.WriteKeys(dir)
+	return key.Save(filepath.Join(dir, setup.KeyFile))
 }
 
 // siteNameWord matches the parts of a directory's name that are valid in topics.

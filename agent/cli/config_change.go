@@ -125,7 +125,7 @@ func previewChange(c *cobra.Command, change *configpush.Change) error {
 
 // rollOutChange rolls a prepared change out, and prints the progress.
 func rollOutChange(c *cobra.Command, change *configpush.Change) error {
-	return explainChange(change, change.RollOut(c.Context(), newProgress(c).Logf))
+	return explainChange(change, change.RollOut(c.Context(), stepPrinter(c)))
 }
 
 // explainChange adds a hint to an error from package configpush.

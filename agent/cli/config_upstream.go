@@ -69,7 +69,7 @@ func (t *viaUpstreamFlags) send(c *cobra.Command, gateway *gatewayFlags, req *si
 	if err := submit(c.Context(), upstream, command, t.delivery.wait > 0); err != nil {
 		return err
 	}
-	newProgress(c).Logf("revision %d was sent upstream", req.Revision)
+	writeLine(c.OutOrStdout(), "revision %d was sent upstream", req.Revision)
 	if t.delivery.wait <= 0 {
 		return printf(c, "%s\n", resultHint(&cfg))
 	}

@@ -17,9 +17,8 @@
 //
 // Work that takes more than a request or two belongs in another package, which knows nothing of flags or
 // terminals. It reports progress and asks for confirmation through callbacks, and returns typed errors. The
-// explain functions here, such as explainUpgrade, turn those into hints and exit codes.
+// explain functions here, such as explainChange, turn those into hints and exit codes.
 //
-//	agent/rollout/rolling       upgrade a gateway or a whole site
 //	agent/rollout/configpush    change the site config, directly or through the upstream cluster
 //	agent/site/setup            create, join, leave and recover a site
 //	agent/admin/useradmin       add, remove, import and sign users

@@ -17,7 +17,6 @@ import (
 	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/agent/health"
-	"cistern/agent/rollout/upgrade/upgradetest"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/status"
 	"cistern/bridge/transfer"
@@ -56,25 +55,6 @@ func (f *fakeGateway) server(t testing.TB, data string) *admin.Server {
 		api.RetryDrain.Handle(server, f.RetryDrain)
 	}
 	return server
-}
-
-// handleUpgrades lets a server run from a package of this version. It trusts the upgrade.pub in the directory keys,
-// and rolls back versions that contain "broken".
-func handleUpgrades(t testing.TB, server *admin.Server, version, keys string) {
-	u := upgradetest.Start(t, version, keys, func(next string) string {
-		if strings.Contains(next, "broken") {
-			return "it has exited 5 times"
-		}
-		return ""
-	})
-	server.ReceiveUpgrade = u.Receive
-	api.GetFlow.Handle(server, func(context.Context) (*api.Flow, error) { return new(api.Flow), nil })
-	api.InstallUpgrade.Handle(server, func(ctx context.Context, o api.InstallRequest) error { return u.Install(ctx, o.Version) })
-	api.GetUpgradeState.Handle(server, func(ctx context.Context) (*api.UpgradeState, error) {
-		last := u.Last()
-		installed, err := u.Installed(ctx)
-		return &api.UpgradeState{Package: installed, Gateway: "gateway-1", Last: last}, err
-	})
 }
 
 // openSitePort lets a server accept remote commands until the test ends, and returns the port's address.

@@ -6,7 +6,6 @@ import (
 	"io/fs"
 	"net"
 	"os"
-	"path/filepath"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -158,11 +157,6 @@ const (
 	gatewayEnv = "CISTERN_GATEWAY"  // for --gateway
 	keyFileEnv = "CISTERN_KEY_FILE" // for --key-file
 )
-
-// besideSiteKey returns the path of a file in the directory of --key-file, where an operator keeps the files of a site.
-func (r *remote) besideSiteKey(name string) string {
-	return filepath.Join(filepath.Dir(cmp.Or(r.keyFile, os.Getenv(keyFileEnv))), name)
-}
 
 // addClientFlags adds the flags of commands that need a running gateway.
 func (f *gatewayFlags) addClientFlags(c *cobra.Command) {

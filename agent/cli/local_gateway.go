@@ -45,10 +45,6 @@ func explainSetup(g *setup.Gateway, err error) error {
 			forget = "run `sudo systemctl stop cistern && sudo cistern site remove`"
 		}
 		return withHint(err, forget+", and then repeat this command. Its records are kept")
-	case setup.InvalidUpgradeKeys:
-		return usageError("`cistern upgrade keygen` creates upgrade.pub", "%w", err)
-	case setup.UpgradeKeysMismatch:
-		return withHint(err, "check the end of the code. If it is right, compare the two files. To join with your own: `"+g.InstallUpgradeKeysCommand()+"`, then repeat this command")
 	case setup.NameTaken:
 		return withHint(err, "give this one another name with --name NAME")
 	case setup.InstallFailed:

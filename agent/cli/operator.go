@@ -20,7 +20,7 @@ gateways from your workstation. It creates the key if you have none.
     $ cistern operator
 
 The site key is stored on every gateway, so anyone who steals a disk has it.
-That key is not enough to upgrade or configure other gateways, or to add users.
+That key is not enough to configure other gateways, or to add users.
 Those require an operator key, which is not stored on any gateway.
 
 Add the public key to operators in [site] on every gateway, and restart them one

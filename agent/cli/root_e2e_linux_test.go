@@ -106,7 +106,7 @@ func TestCommandsDistrustResponses(t *testing.T) {
 	defer l.Close()
 	go http.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
-		case "/api/v1/upgrade":
+		case "/api/v1/devices":
 			http.Redirect(w, r, "/containers/create", http.StatusTemporaryRedirect)
 		case "/containers/create":
 			t.Error("the command has followed a redirect")
@@ -114,7 +114,7 @@ func TestCommandsDistrustResponses(t *testing.T) {
 			fmt.Fprint(w, `{"gateway": {"name": "\u001b]52;c;aWQK\u0007"}}`)
 		}
 	}))
-	_ = m.command("upgrade --config " + m.config).Run()
+	_ = m.command("devices --config " + m.config).Run()
 	if out, _ := m.command("status --config " + m.config).CombinedOutput(); bytes.ContainsAny(out, "\x1b\a") || !bytes.Contains(out, []byte("]52;c;")) {
 		t.Errorf("got %q, want the name without control characters", out)
 	}

@@ -1,15 +1,19 @@
 package cli
 
 import (
+	"archive/tar"
+	"bytes"
+	"compress/gzip"
 	"flag"
 	"fmt"
 	"os"
 	"strconv"
+	"strings"
 	"testing"
+	"testing/fstest"
 
 	"github.com/rogpeppe/go-internal/testscript"
 
-	"cistern/agent/rollout/upgrade/upgradetest"
 	"cistern/segstore"
 )
 
@@ -26,7 +30,7 @@ import (
 //	fake [FLAGS] FILE      start a fake gateway that returns the status in FILE
 //	[!] requests REGEXP    expect a match in the admin requests to the fake gateway, one per line
 //	fixture NAME           prepare what commands can't: see fixtures
-//	deb FILE VERSION ARCH [BYTES]   write a package, truncated to BYTES
+//	deb FILE VERSION ARCH  write a package that has only a control file
 //	mode FILE MODE         expect these permissions
 //	flip FILE OFFSET       flip one bit
 func TestScripts(t *testing.T) {
@@ -129,14 +133,10 @@ func (s *script) unwrap(args []string) {
 func (s *script) fake(args []string) {
 	flags := flag.NewFlagSet("fake", flag.ContinueOnError)
 	keyFile := flags.String("key-file", "", "open a site port with the key in this `FILE`, and set $GATEWAY to its address")
-	version := flags.String("package", "", "run from a package of this `VERSION`, and trust ./upgrade.pub")
 	s.Check(flags.Parse(args))
-	s.require(flags.NArg() == 1, "fake [-key-file FILE] [-package VERSION] FILE")
+	s.require(flags.NArg() == 1, "fake [-key-file FILE] FILE")
 	s.fakeGateway = newFakeGateway(s.t, s.ReadFile(flags.Arg(0)))
 	server := s.fakeGateway.server(s.t, s.MkAbs("cistern-data"))
-	if *version != "" {
-		handleUpgrades(s.t, server, *version, s.MkAbs("."))
-	}
 	if *keyFile != "" {
 		s.Setenv("GATEWAY", openSitePort(s.t, server, s.MkAbs(*keyFile)))
 	}
@@ -156,11 +156,20 @@ func (s *script) fixture(args []string) {
 }
 
 func (s *script) deb(args []string) {
-	s.require(len(args) == 3 || len(args) == 4, "deb FILE VERSION ARCH [BYTES]")
-	upgradetest.WritePackage(s.t, s.MkAbs(args[0]), args[1], args[2])
-	if len(args) == 4 {
-		s.Check(os.Truncate(s.MkAbs(args[0]), s.number(args[3])))
+	s.require(len(args) == 3, "deb FILE VERSION ARCH")
+	control := fmt.Appendf(nil, "Package: cistern\nVersion: %s\nArchitecture: %s\n", args[1], args[2])
+	var compressed bytes.Buffer
+	compressor := gzip.NewWriter(&compressed)
+	archive := tar.NewWriter(compressor)
+	s.Check(archive.AddFS(fstest.MapFS{"control": {Data: control}}))
+	s.Check(archive.Close())
+	s.Check(compressor.Close())
+	member := func(name string, content []byte) string {
+		padding := strings.Repeat("\n", len(content)%2)
+		return fmt.Sprintf("%-48s%-10d`\n%s%s", name, len(content), content, padding)
 	}
+	deb := "!<arch>\n" + member("control.tar.gz", compressed.Bytes()) + member("data.tar", make([]byte, 1<<20))
+	s.Check(os.WriteFile(s.MkAbs(args[0]), []byte(deb), 0o644))
 }
 
 func (s *script) mode(args []string) {

@@ -1,12 +1,15 @@
 package cli
 
 import (
-	"errors"
+	"context"
+	"fmt"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"cistern/agent/api"
-	"cistern/agent/rollout/rolling"
+	"cistern/gossip/base/human"
+	"cistern/gossip/base/retry"
 )
 
 const siteEvacuateHelp = `Evacuate moves the leadership of all partitions away from a gateway, so that no
@@ -42,8 +45,8 @@ func newSiteEvacuate() *cobra.Command {
 		if undo {
 			return printf(c, "%s may lead again\n", args[0])
 		}
-		if err := rolling.AwaitEvacuated(c.Context(), client, args[0]); err != nil {
-			return explainEvacuation(err)
+		if err := awaitEvacuated(c.Context(), client, args[0]); err != nil {
+			return err
 		}
 		return printf(c, "%s leads no partition now and can be stopped\n", args[0])
 	})
@@ -51,14 +54,34 @@ func newSiteEvacuate() *cobra.Command {
 	return c
 }
 
-// explainEvacuation adds a hint to an error from rolling.AwaitEvacuated.
-func explainEvacuation(err error) error {
-	e, ok := errors.AsType[*rolling.EvacuationError](err)
-	switch {
-	case !ok:
-		return err
-	case e.Interrupted:
-		return withHint(err, "the gateway stays evacuated; --undo lets it lead again")
+const (
+	evacuateTimeout      = 15 * time.Second
+	evacuatePollInterval = 100 * time.Millisecond
+)
+
+// awaitEvacuated waits until an evacuated gateway leads no partition.
+func awaitEvacuated(parent context.Context, client *api.Client, name string) error {
+	ctx, cancel := context.WithTimeout(parent, evacuateTimeout)
+	defer cancel()
+	leads := "partitions"
+	for {
+		d, err := siteStatus(ctx, client)
+		if err == nil {
+			m := d.Site.Member(name)
+			if m == nil || m.Leads == 0 {
+				return nil
+			}
+			leads = human.Plural(m.Leads, "partition")
+		} else if ctx.Err() == nil {
+			return err
+		}
+		if retry.Sleep(ctx, evacuatePollInterval) != nil {
+			break
+		}
 	}
-	return withHint(err, "they move as soon as another replica is in sync; `cistern partitions` shows them")
+	if parent.Err() != nil {
+		return withHint(fmt.Errorf("%s still leads %s", name, leads), "the gateway stays evacuated; --undo lets it lead again")
+	}
+	return withHint(fmt.Errorf("%s still leads %s without another replica in sync", name, leads),
+		"they move as soon as another replica is in sync; `cistern partitions` shows them")
 }

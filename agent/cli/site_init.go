@@ -36,7 +36,6 @@ but device sessions are not. Without the package, pass the gateway's config with
 Without --install, init creates your operator key if you have none. With it,
 init never does, because even a deleted key can be read from a stolen disk. Run
 "cistern operator" on your workstation, and pass its output to --operator.
-Likewise, --upgrade-pub takes the file from "cistern upgrade keygen".
 `
 
 const siteInitNext = `
@@ -54,7 +53,7 @@ Each gateway needs a unique host name. The site forms when %[4]d of them run:
 
 const operatorKeyNote = `
 Your operator key is %s
-It can upgrade gateways and add users. Keep it on your workstation, not on a
+It can configure gateways and add users. Keep it on your workstation, not on a
 gateway.
 `
 
@@ -75,10 +74,9 @@ Replace it with one from your workstation: see "cistern operator --help".
 // siteInit holds the flags of site init.
 type siteInit struct {
 	setup.Spec
-	key        operatorFlag
-	install    bool
-	config     string
-	upgradePub string
+	key     operatorFlag
+	install bool
+	config  string
 }
 
 func newSiteInit() *cobra.Command {
@@ -106,7 +104,6 @@ func newSiteInit() *cobra.Command {
 	c.Flags().StringVar(&f.Operator, "operator", "", "the operator's public `KEY`")
 	c.Flags().BoolVar(&f.install, "install", false, "make this gateway the first of the site")
 	globalString(c, "config", &f.config)
-	c.Flags().StringVar(&f.upgradePub, "upgrade-pub", "", "for --install: the `FILE` upgrade.pub")
 	return c
 }
 
@@ -115,8 +112,8 @@ func (i *siteInit) check(c *cobra.Command) error {
 	switch {
 	case i.install && c.Flags().Changed("key-file"):
 		return usageError("remove --key-file", "--install puts the key next to the config")
-	case !i.install && i.config+i.upgradePub != "":
-		return usageError("add --install", "--config and --upgrade-pub change a gateway")
+	case !i.install && i.config != "":
+		return usageError("add --install", "--config changes a gateway")
 	}
 	if _, err := operator.ParsePublic(i.Operator); err != nil && i.Operator != "" {
 		return usageError("`cistern operator` prints it; put it in quotes", "--operator: %w", err)
@@ -180,7 +177,7 @@ func (i *siteInit) installHere(c *cobra.Command, g *setup.Gateway) error {
 	if err != nil {
 		return err
 	}
-	r, err := g.Init(i.Spec, i.upgradePub)
+	r, err := g.Init(i.Spec)
 	if err != nil {
 		return err
 	}
@@ -193,15 +190,15 @@ func (i *siteInit) installHere(c *cobra.Command, g *setup.Gateway) error {
 	case operatorPath != "":
 		fmt.Fprintf(out, keyOnGatewayWarning, operatorPath)
 	}
-	client, err := restartGateway(c, g, &r.Installed, "`cistern site invite` prints the command for the other gateways")
+	client, err := restartGateway(c, g, r, "`cistern site invite` prints the command for the other gateways")
 	if client == nil {
 		return err
 	}
-	switch err := g.Adopt(c.Context(), client, i.key.load, newProgress(c).Logf); {
+	switch err := g.Adopt(c.Context(), client, i.key.load, stepPrinter(c)); {
 	case errors.Is(err, useradmin.ErrNoKey):
 		writeLine(out, "Users from `cistern user add` can't log in at other gateways until you run `cistern user sign` on your workstation.")
 	case err != nil:
 		writeLine(out, "Warning: other gateways won't get this one's users or site config yet: %s. `cistern status` says what to run.", human.Printable(err.Error()))
 	}
-	return printInvitation(c, client, defaultInviteTTL, r.UpgradeKeys)
+	return printInvitation(c, client, defaultInviteTTL)
 }

@@ -3,16 +3,13 @@ package cli
 import (
 	"errors"
 	"fmt"
-	"path/filepath"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"cistern/agent/api"
-	"cistern/agent/rollout/upgrade"
 	"cistern/agent/site/invite"
-	"cistern/agent/site/setup"
 )
 
 const siteInviteHelp = `Invite prints the command that new gateways run to join the site. Run it on any
@@ -24,10 +21,6 @@ gateway of the site, or on your workstation with your operator key:
 The code in that command gives access to the site key, this gateway's
 cistern.toml and the files it refers to, including passwords, so keep it secret.
 It works for any number of gateways until it expires or this gateway restarts.
-
-The code ends with a hash of upgrade.pub: root's copy on this gateway, or yours
-next to --key-file. A new gateway accepts only that file, because it determines
-which packages run as root.
 `
 
 // defaultInviteTTL is the default of --ttl.
@@ -46,12 +39,7 @@ func newSiteInvite() *cobra.Command {
 			if err != nil {
 				return gateway.explainService(err)
 			}
-			keys, err := gateway.trustedUpgradeKeys()
-			if err != nil {
-				keys = nil
-				writeLine(c.ErrOrStderr(), "Warning: new gateways will get no %s: %v", upgrade.PublicFile, err)
-			}
-			return gateway.explainService(printInvitation(c, client, ttl, keys))
+			return gateway.explainService(printInvitation(c, client, ttl))
 		},
 	}
 	gateway.addClientFlags(c)
@@ -59,21 +47,8 @@ func newSiteInvite() *cobra.Command {
 	return c
 }
 
-// trustedUpgradeKeys returns the text of an upgrade.pub that the gateway's service can't have written, or nil
-// if there is none.
-func (f *gatewayFlags) trustedUpgradeKeys() ([]byte, error) {
-	path := filepath.Join(filepath.Dir(f.config), upgrade.PublicFile)
-	switch {
-	case f.remote.gateway != "" && f.config == "":
-		path = f.remote.besideSiteKey(upgrade.PublicFile)
-	case f.config == "":
-		return nil, nil
-	}
-	return setup.ReadUpgradeKeys(path)
-}
-
-// printInvitation opens an invitation, and prints its code with a pin of upgradeKeys, which may be nil.
-func printInvitation(c *cobra.Command, client *api.Client, ttl time.Duration, upgradeKeys []byte) error {
+// printInvitation opens an invitation, and prints its code.
+func printInvitation(c *cobra.Command, client *api.Client, ttl time.Duration) error {
 	d, err := client.Status(c.Context())
 	if err != nil {
 		return err
@@ -92,5 +67,5 @@ func printInvitation(c *cobra.Command, client *api.Client, ttl time.Duration, up
 	}
 	duration := strings.Replace(strings.Replace(ttl.String(), "m0s", "m", 1), "h0m", "h", 1)
 	return printf(c, "On each new gateway, install the package and run:\n\n    sudo cistern site join %s\n\n"+
-		"Keep the code secret. It expires in %s, or when this gateway restarts.\n", code.Pin(upgradeKeys).Text(), duration)
+		"Keep the code secret. It expires in %s, or when this gateway restarts.\n", code.Text(), duration)
 }

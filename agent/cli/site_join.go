@@ -26,12 +26,11 @@ const siteJoinHelp = `Join adds this host to a site as a gateway. To get the cod
 
     $ sudo cistern site join 10.0.0.11/4kq0z8m1w7c2x9d5t3hrb6vnfy0ae8gs
 
-Join fetches that gateway's cistern.toml, the files it refers to, and the
-upgrade.pub that the code was created for. It checks them, installs them in
-/etc/cistern, restarts the gateway, and waits until it is in sync. Per-gateway
-options, such as the name, are not copied; this gateway's own are preserved in
-gateway.toml. On a member of the same site, join refreshes the files. It never
-replaces upgrade.pub.
+Join fetches that gateway's cistern.toml and the files it refers to. It checks
+them, installs them in /etc/cistern, restarts the gateway, and waits until it is
+in sync. Per-gateway options, such as the name, are not copied; this gateway's
+own are preserved in gateway.toml. On a member of the same site, join refreshes
+the files.
 
 A gateway with the same name as a dead one takes its place. The name is the host
 name, unless --name is given.

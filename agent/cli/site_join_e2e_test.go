@@ -114,7 +114,6 @@ func TestInitAndJoin(t *testing.T) {
 	a.addPorts()
 	a.kill()
 	a.run("operator")
-	a.run("upgrade keygen")
 	a.run("site init --install --config cistern.toml --site plant-7").wantStdout("^Users and retained messages go to the site")
 	a.checkSiteKeyIsPrivate()
 	a.start()
@@ -124,7 +123,7 @@ func TestInitAndJoin(t *testing.T) {
 	join := a.invitation()
 	b.addPorts()
 	b.stop()
-	b.run(join).wantStdout("acl, cistern.toml, site.key, upgrade.pub")
+	b.run(join).wantStdout("acl, cistern.toml, site.key")
 	b.checkSiteKeyIsPrivate()
 	b.start()
 	b.awaitInSync(2)
@@ -136,23 +135,6 @@ func TestInitAndJoin(t *testing.T) {
 	b.run(join).wantStdout("has the same files as a")
 	a.write("rules/acl", "topic read #\n")
 	b.run(join).wantStdout(": acl.$")
-
-	// The inviting gateway can't give others its upgrade key.
-	own := b.content("upgrade.pub")
-	a.write("upgrade.pub", "of a thief\n")
-	d := newMember(t, "d")
-	d.addPorts()
-	d.try(join).wantExit(exitFailed).wantStderr("is not the one that the code was made for")
-	unpinned := regexp.MustCompile(`-\w{24}`).ReplaceAllString(join, "")
-	d.run(unpinned).wantStdout("^Warning: the code was made without upgrade.pub")
-	if _, err := os.Stat(filepath.Join(d.dir, "upgrade.pub")); err == nil {
-		t.Error("a new gateway has taken the inviting gateway's upgrade.pub")
-	}
-	b.run(join).wantStdout("^a has a different upgrade.pub")
-	if b.content("upgrade.pub") != own {
-		t.Error("the inviting gateway has replaced upgrade.pub")
-	}
-	a.write("upgrade.pub", own)
 
 	for range 2 {
 		c := newMember(t, "c")

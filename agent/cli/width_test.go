@@ -14,7 +14,6 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/fleet"
 	"cistern/agent/health/digest"
-	"cistern/agent/rollout/rolling"
 	"cistern/bridge/drain"
 	"cistern/bridge/status"
 	"cistern/firmware/hardware"
@@ -109,10 +108,6 @@ func TestTablesFitTheScreen(t *testing.T) {
 		"check": text(func(b *strings.Builder) {
 			showCheck(b, colors{}, &segstore.VerifyReport{Segments: 6000, Commits: 12_345_678, Batches: 12_345_678, Records: 123_456_789, Bytes: 23 << 30,
 				Partitions: map[string]segstore.PartitionReport{metadata.ParkedPrefix + "mqtt/12": {First: 12_345_678, Next: 23_456_789, Records: 11_111_111}}})
-		}),
-		"upgrade": text(func(b *strings.Builder) {
-			target := &rolling.Target{Name: "gateway-1", Zone: "hall-1", Version: d.Gateway.Version, SkipReason: "does not run from the package", WasEvacuated: true}
-			showUpgradePlan(b, &rolling.Site{Targets: []*rolling.Target{target}})
 		}),
 	} {
 		t.Run(name, func(t *testing.T) {

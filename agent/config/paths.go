@@ -9,6 +9,10 @@ import (
 	"strings"
 )
 
+// PackageRootEnv is the environment variable that holds the directory under which the Debian package is installed.
+// The package's service sets it to "/", and tests set it to a temporary directory.
+const PackageRootEnv = "CISTERN_PACKAGE_ROOT"
+
 // Paths used by the Debian package.
 const (
 	PackageDir  = "/etc/cistern"

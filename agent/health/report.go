@@ -71,9 +71,10 @@ type Config struct {
 	Kafka       *broker.Server  // may be nil without a listener for Kafka clients
 	Servers     func() *Servers // nil until devices can connect
 
-	SiteConfig  func() *api.SiteConfigState // returns nil if there is no site config
-	Downlink    func() *status.Downlink
-	LastUpgrade func() api.UpgradeAttempt // nil if the gateway does not run from the Debian package
+	SiteConfig func() *api.SiteConfigState // returns nil if there is no site config
+	Downlink   func() *status.Downlink
+
+	Packaged bool // the gateway runs as the service of the Debian package
 }
 
 // Site is the gateway's site. See site.Site, which implements it, for documentation.

@@ -55,7 +55,7 @@ func (r *Reports) view(ctx context.Context, hidesDevices bool) fleet.View {
 	v := fleet.NewView(now, self.Site, fleet.Members(self.Site, members, formed, reported))
 	v.Gateway = self.Name
 	for i := range v.Problems {
-		if p := &v.Problems[i]; r.cfg.LastUpgrade != nil && strings.HasPrefix(p.Command, "cistern ") {
+		if p := &v.Problems[i]; r.cfg.Packaged && strings.HasPrefix(p.Command, "cistern ") {
 			p.Command = "sudo " + p.Command // only root may access the packaged service
 		}
 	}

@@ -24,9 +24,6 @@ func (r *Reporter) warn(d *api.Document) {
 	problem := r.cfg.Retained.Problem()
 	h.Update(api.RetainedNotStored, problem != "", "%s", problem)
 	warn.CheckBoard(h, d)
-	if r.cfg.LastUpgrade != nil {
-		warn.CheckUpgrade(h, r.cfg.LastUpgrade())
-	}
 	warn.CheckSiteConfig(h, d.SiteConfig)
 	warn.CheckDownlink(h, d)
 	warn.CheckDevices(h, &d.MQTT)

@@ -20,11 +20,11 @@ import (
 const keyBaseline = "baseline"
 
 // baselines maps each revision to the traffic observed before it was proposed.
-type baselines map[int64]api.Flow
+type baselines map[int64]Flow
 
 // observe measures the baseline for d. It returns an error if d is invalid or would stop a topic from going
 // upstream.
-func (s *SiteConfig) observe(ctx context.Context, site *configdata.Site, d *configdata.Document) (flow api.Flow, err error) {
+func (s *SiteConfig) observe(ctx context.Context, site *configdata.Site, d *configdata.Document) (flow Flow, err error) {
 	next, err := s.dir.Validate(d)
 	if err == nil {
 		err = s.gateway.checkTopics(ctx, &next)
@@ -48,7 +48,7 @@ func affectsACL(option string) bool {
 
 // putBaseline stores the baseline of a revision that is about to be proposed. It keeps the baseline of a
 // pending revision, which is still needed if the proposal fails.
-func (s *SiteConfig) putBaseline(ctx context.Context, site *configdata.Site, revision int64, flow api.Flow) error {
+func (s *SiteConfig) putBaseline(ctx context.Context, site *configdata.Site, revision int64, flow Flow) error {
 	all := baselines{}
 	if p := site.Pending(); p != nil {
 		all[p.Revision] = s.baseline(p.Revision)
@@ -63,7 +63,7 @@ func (s *SiteConfig) putBaseline(ctx context.Context, site *configdata.Site, rev
 
 // baseline returns the traffic observed before a revision. It is zero if an older version proposed the
 // revision.
-func (s *SiteConfig) baseline(revision int64) api.Flow {
+func (s *SiteConfig) baseline(revision int64) Flow {
 	var all baselines
 	value, _ := s.table.Get(keyBaseline)
 	_ = json.Unmarshal(value, &all) // a missing value means no baseline

@@ -33,8 +33,28 @@ const (
 	deadLetterAge = 10 * time.Minute
 )
 
+// Flow describes the traffic through a site, from its devices to its upstream, before a change. A rollout's
+// health check uses it as the baseline: see [HealthCheck]. The zero Flow imposes no requirements.
+//
+// Its JSON is stored as a rollout's baseline, so the keys must not change.
+type Flow struct {
+	Clients         map[string]int64 `json:"clients,omitempty"` // connected MQTT clients, by the port of their listener
+	HasKafkaClients bool             `json:"kafka_clients,omitempty"`
+	IdleSources     []string         `json:"idle_sources,omitempty"` // URLs of the external brokers that were not connected
+	HasSources      bool             `json:"has_sources,omitempty"`  // at least one was connected
+	Rejected        []string         `json:"rejected,omitempty"`     // clients and topics whose messages or subscriptions were rejected
+	Traffic         api.Traffic      `json:"traffic,omitzero"`
+	ChangesACL      bool             `json:"changes_acl,omitempty"` // if false, ACL denials are not blamed on the change
+	Limited         bool             `json:"limited,omitempty"`     // a limit kept devices from connecting
+
+	Uplinks       int      `json:"uplinks,omitempty"`      // gateways that were connected to the upstream
+	Stuck         []string `json:"stuck,omitempty"`        // partitions that were not drained although Uplinks is not 0
+	DeadLetters   int64    `json:"dead_letters,omitempty"` // records in the dead-letter queues; -1 if they were growing
+	ReadsCommands bool     `json:"commands,omitempty"`
+}
+
 // Observe measures the site's current traffic. It takes a few seconds.
-func (g *Gateway) Observe(ctx context.Context) api.Flow {
+func (g *Gateway) Observe(ctx context.Context) Flow {
 	first := siteState(g.Documents(ctx))
 	flow := first.flow()
 	if flow.Traffic.Stored != api.Sporadic && flow.Traffic.Drained != api.Sporadic || retry.Sleep(ctx, probeTime) != nil {
@@ -73,14 +93,13 @@ func (g *Gateway) checkTopics(ctx context.Context, next *config.Config) error {
 	return fmt.Errorf("messages to %.200q%s go upstream now, and would stay on site: if that is intended, add --force", slices.Min(lost), others)
 }
 
-// HealthCheck decides whether a site works after a config change or an upgrade: all traffic that flowed from
-// the devices to the upstream before must flow again. Every kind of rollout uses it. It is not safe for
-// concurrent use.
+// HealthCheck decides whether a site works after a config change: all traffic that flowed from the devices to
+// the upstream before must flow again. It is not safe for concurrent use.
 //
 // It cannot know whether a change is meant to stop some traffic. The operator says so with --force, which
 // leaves Before zero.
 type HealthCheck struct {
-	Before api.Flow
+	Before Flow
 
 	started time.Time // time of the first call
 	start   *counters // taken applyTime later
@@ -116,7 +135,7 @@ func (h *HealthCheck) Missing(now time.Time, documents []*api.Document, linger t
 }
 
 // missingInput checks the clients and the external brokers.
-func (h *HealthCheck) missingInput(now *api.Flow, site siteState) string {
+func (h *HealthCheck) missingInput(now *Flow, site siteState) string {
 	before := &h.Before
 	for _, port := range slices.Sorted(maps.Keys(before.Clients)) {
 		hasMoved := !site.listensOn(port) && sum(now.Clients) >= sum(before.Clients)
@@ -150,7 +169,7 @@ func (h *HealthCheck) missingInput(now *api.Flow, site siteState) string {
 }
 
 // missingUplink checks the connections to the upstream, and the state of each partition's drain.
-func (h *HealthCheck) missingUplink(now *api.Flow, site siteState) string {
+func (h *HealthCheck) missingUplink(now *Flow, site siteState) string {
 	before := &h.Before
 	if want := min(before.Uplinks, len(site)); now.Uplinks < want {
 		return fmt.Sprintf("the upstream is reached by %s, and was by %d before%s", human.Plural(now.Uplinks, "gateway"), before.Uplinks, site.uplinkError())
@@ -217,8 +236,8 @@ func (h *HealthCheck) missingProgress(site siteState, linger time.Duration) stri
 // siteState holds the status of the gateways that responded.
 type siteState []*api.Document
 
-func (s siteState) flow() api.Flow {
-	f := api.Flow{Clients: map[string]int64{}, DeadLetters: s.deadLetters(), Limited: s.limit() != ""}
+func (s siteState) flow() Flow {
+	f := Flow{Clients: map[string]int64{}, DeadLetters: s.deadLetters(), Limited: s.limit() != ""}
 	connected := map[string]bool{}
 	for _, d := range s {
 		for _, l := range d.MQTT.Listeners {

@@ -1,6 +1,5 @@
-// Package rollout decides whether a gateway is healthy after a change, which is either a new site config
-// ([SiteConfig]) or a new version ([Upgrades]). Both use the same [HealthCheck]. A change that does not pass it
-// in time is rolled back.
+// Package rollout applies a new site config on a gateway ([SiteConfig]). A change that does not pass the
+// [HealthCheck] in time is rolled back.
 package rollout
 
 import (
@@ -56,7 +55,7 @@ type state struct {
 	active      []api.ActiveWarning
 }
 
-// fatalWarnings are the warnings that fail a rollout. A full disk does not, since the upgrade may be the fix
+// fatalWarnings are the warnings that fail a rollout. A full disk does not, since the change may be the fix
 // for it.
 var fatalWarnings = []api.Code{api.StoreFailed}
 
@@ -100,7 +99,7 @@ func (s *state) missingSiteConditions() []string {
 }
 
 // behind returns the partitions whose replica here is out of sync. It skips replicas that are being added or
-// removed and partitions without a leader, since those would not be in sync under the old version either.
+// removed and partitions without a leader, since those would not be in sync under the old config either.
 func (s *state) behind() (names []string) {
 	for stream, st := range s.site.Streams {
 		for i := range st.Partitions {

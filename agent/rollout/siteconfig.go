@@ -566,7 +566,7 @@ func (s *SiteConfig) propose(ctx context.Context, d *configdata.Document, force 
 	if err := s.check(d); err != nil {
 		return err
 	}
-	var before api.Flow
+	var before Flow
 	if !force {
 		if before, err = s.observe(ctx, site, d); err != nil {
 			return err

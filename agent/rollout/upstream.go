@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"cistern/agent/admin/audit"
-	"cistern/agent/api"
 	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/operator"
@@ -73,7 +72,7 @@ func (s *SiteConfig) HandleChangeRequest(ctx context.Context, sealed []byte) ([]
 	if now, known := s.gateway.Now(); known && operator.CheckRevision(uint64(o.Revision), now) != nil {
 		return nil, errors.New("it was signed in the future: correct the workstation's clock")
 	}
-	var before api.Flow
+	var before Flow
 	d, err := s.derive(site, o)
 	if err == nil && !o.Force {
 		before, err = s.observe(ctx, site, d)

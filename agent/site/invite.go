@@ -3,12 +3,8 @@ package site
 import (
 	"context"
 	"errors"
-	"io/fs"
-	"os"
-	"path/filepath"
 
 	"cistern/agent/api"
-	"cistern/agent/rollout/upgrade"
 	"cistern/agent/site/invite"
 )
 
@@ -32,10 +28,6 @@ func (s *Site) offer() (o *invite.Offer, err error) {
 	}
 	o.Revision = s.cfg.Revision()
 	if o.Config, o.Files, err = c.Shared(); err != nil {
-		return nil, err
-	}
-	o.UnverifiedUpgradeKeys, err = os.ReadFile(filepath.Join(c.Dir(), upgrade.PublicFile))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 	return o, nil

@@ -754,10 +754,3 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: large packets are dropped on the uplink"
           description: "Lower the MTU of the modem's interface, or run `sysctl net.ipv4.tcp_mtu_probing=1`. Until then, the gateway sends small packets and tests large ones once a day. `cistern status` has the details."
-      - alert: CisternUpgradeRolledBack
-        expr: cistern_warning{code="UPGRADE_ROLLED_BACK"} == 1 unless on (report_key) cistern_info{report_key!=""}
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }}: the last upgrade failed and was rolled back"
-          description: "Fix the reported cause, then retry the upgrade or install another version. The gateway is running its previous version normally. `cistern status` has the details."

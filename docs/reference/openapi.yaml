@@ -670,54 +670,6 @@ components:
       required:
         - error
       type: object
-    Flow:
-      description: 'Flow describes the traffic through a site, from its devices to its upstream, before a change. A rollout''s health check uses it as the baseline: see rollout.HealthCheck. The zero Flow imposes no requirements.'
-      properties:
-        changes_acl:
-          description: if false, ACL denials are not blamed on the change
-          type: boolean
-        clients:
-          additionalProperties:
-            format: int64
-            type: integer
-          description: connected MQTT clients, by the port of their listener
-          type: object
-        commands:
-          type: boolean
-        dead_letters:
-          description: records in the dead-letter queues; -1 if they were growing
-          format: int64
-          type: integer
-        has_sources:
-          description: at least one was connected
-          type: boolean
-        idle_sources:
-          description: URLs of the external brokers that were not connected
-          items:
-            type: string
-          type: array
-        kafka_clients:
-          type: boolean
-        limited:
-          description: a limit kept devices from connecting
-          type: boolean
-        rejected:
-          description: clients and topics whose messages or subscriptions were rejected
-          items:
-            type: string
-          type: array
-        stuck:
-          description: partitions that were not drained although `uplinks` is not 0
-          items:
-            type: string
-          type: array
-        traffic:
-          $ref: '#/components/schemas/Traffic'
-        uplinks:
-          description: gateways that were connected to the upstream
-          format: int64
-          type: integer
-      type: object
     Follower:
       description: Follower describes how far a follower is behind its leader. A follower that has not fetched from this leader, for example because it died before the election, has an upper bound as its lag, or an unknown one.
       properties:
@@ -814,16 +766,6 @@ components:
       required:
         - healthy
         - warnings
-      type: object
-    InstallRequest:
-      description: InstallRequest is the request of InstallUpgrade.
-      properties:
-        before:
-          allOf:
-            - $ref: '#/components/schemas/Flow'
-          description: the traffic that the new version must sustain; null means the current traffic
-        version:
-          type: string
       type: object
     Invitation:
       description: Invitation is both the request and the response of Invite.
@@ -2507,55 +2449,6 @@ components:
           description: in any stream
           format: int64
           type: integer
-      type: object
-    UpgradeAttempt:
-      description: UpgradeAttempt is the installer's record of an upgrade.
-      properties:
-        at:
-          description: time of the result
-          format: date-time
-          type: string
-        id:
-          description: differs for each attempt
-          type: string
-        result:
-          type: string
-        version:
-          type: string
-        why:
-          description: why it was rolled back
-          type: string
-      required:
-        - id
-        - version
-        - result
-        - at
-      type: object
-    UpgradeState:
-      description: UpgradeState describes the package that a gateway runs from, and its last upgrade.
-      properties:
-        architecture:
-          description: armhf, arm64 or amd64
-          type: string
-        gateway:
-          type: string
-        installation:
-          description: '`installation` is only set by upgrade.System.Installed. It differs on each gateway, and after each installation or rollback.'
-          type: string
-        last:
-          $ref: '#/components/schemas/UpgradeAttempt'
-        missing:
-          description: conditions for committing the upgrade that the gateway does not meet
-          items:
-            type: string
-          type: array
-        version:
-          description: in Debian's format
-          type: string
-      required:
-        - gateway
-        - version
-        - architecture
       type: object
     UserQuery:
       description: UserQuery is the request of GetAuthInfo.
@@ -5208,32 +5101,6 @@ paths:
       x-listeners:
         - tcp-loopback
         - tcp-https
-  /api/v1/flow:
-    get:
-      description: |-
-        Returns the site's current traffic, for use as InstallRequest.Before. Like the other requests for upgrades, it needs a gateway that runs as the service of the Debian package.
-
-        Served on `socket`, `site-port`.
-      operationId: GetFlow
-      responses:
-        "200":
-          content:
-            application/json:
-              schema:
-                $ref: '#/components/schemas/Flow'
-          description: Success.
-        "400":
-          $ref: '#/components/responses/BadRequest'
-        "409":
-          $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
-      summary: Returns the site's current traffic, for use as InstallRequest.Before.
-      tags:
-        - flow
-      x-listeners:
-        - socket
-        - site-port
   /api/v1/import:
     post:
       description: |-
@@ -5739,116 +5606,6 @@ paths:
       x-listeners:
         - tcp-loopback
         - tcp-https
-  /api/v1/upgrade:
-    get:
-      description: |-
-        Returns the gateway's package and its last upgrade.
-
-        Served on `socket`, `site-port`.
-      operationId: GetUpgradeState
-      responses:
-        "200":
-          content:
-            application/json:
-              schema:
-                $ref: '#/components/schemas/UpgradeState'
-          description: Success.
-        "400":
-          $ref: '#/components/responses/BadRequest'
-        "409":
-          $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
-      summary: Returns the gateway's package and its last upgrade.
-      tags:
-        - upgrade
-      x-listeners:
-        - socket
-        - site-port
-    post:
-      description: |-
-        Uploads a Debian package, and responds once the gateway has verified it. InstallUpgrade then installs it.
-
-        Served on `socket`, `site-port`. On the site port, it needs an operator key.
-      operationId: UploadUpgrade
-      parameters:
-        - description: The content of the file that `cistern upgrade sign` wrote.
-          in: query
-          name: signature
-          required: true
-          schema:
-            type: string
-      requestBody:
-        content:
-          application/octet-stream:
-            schema:
-              format: binary
-              type: string
-        required: true
-      responses:
-        "200":
-          content:
-            application/json:
-              schema:
-                properties: {}
-                type: object
-          description: Success.
-        "400":
-          $ref: '#/components/responses/BadRequest'
-        "403":
-          $ref: '#/components/responses/Forbidden'
-        "409":
-          $ref: '#/components/responses/Conflict'
-        "413":
-          $ref: '#/components/responses/RequestEntityTooLarge'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
-        "503":
-          $ref: '#/components/responses/ServiceUnavailable'
-      summary: Uploads a Debian package, and responds once the gateway has verified it.
-      tags:
-        - upgrade
-      x-listeners:
-        - socket
-        - site-port
-      x-operator-key: true
-  /api/v1/upgrade/install:
-    post:
-      description: |-
-        Starts the rollout of the uploaded package, which restarts the gateway.
-
-        Served on `socket`, `site-port`. On the site port, it needs an operator key.
-      operationId: InstallUpgrade
-      requestBody:
-        content:
-          application/json:
-            schema:
-              $ref: '#/components/schemas/InstallRequest'
-        description: At most 4 KiB.
-        required: true
-      responses:
-        "200":
-          content:
-            application/json:
-              schema:
-                properties: {}
-                type: object
-          description: Success.
-        "400":
-          $ref: '#/components/responses/BadRequest'
-        "403":
-          $ref: '#/components/responses/Forbidden'
-        "409":
-          $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
-      summary: Starts the rollout of the uploaded package, which restarts the gateway.
-      tags:
-        - upgrade
-      x-listeners:
-        - socket
-        - site-port
-      x-operator-key: true
   /api/v1/users:
     get:
       description: |-

@@ -81,12 +81,6 @@ func CheckDownlink(h *Health, d *api.Document) {
 	checkEvent(api.CommandsUndelivered, s.LastFailure, commandsFailedFor, fmt.Sprintf("%s expired and %s unknown so far; the last one, to ", human.Count(s.Expired), human.Count(s.Unknown)))
 }
 
-// CheckUpgrade sets and clears the warnings about the last upgrade.
-func CheckUpgrade(h *Health, last api.UpgradeAttempt) {
-	h.Update(api.UpgradeInProgress, last.Result == api.AttemptRunning, "version %s", last.Version)
-	h.Update(api.UpgradeRolledBack, last.Result == api.AttemptRolledBack, "version %s: %s", last.Version, last.Reason)
-}
-
 // checkDLQ sets and clears the warning about dead-lettered records.
 func checkDLQ(h *Health, d *api.Document) {
 	var all []string

@@ -11,7 +11,6 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/host/process"
 	"cistern/agent/install/mosquitto"
-	"cistern/agent/rollout/upgrade"
 	"cistern/bridge/mqtt"
 	"cistern/gossip/base/atomicfile"
 	"cistern/segstore"
@@ -82,7 +81,7 @@ const TakenFile = "port-taken"
 
 // Guard calls run, unless this is the packaged service and it would take a port away from another process.
 func Guard(c *config.Config, run func() error) error {
-	root := os.Getenv(upgrade.RootEnv)
+	root := os.Getenv(config.PackageRootEnv)
 	if root == "" || !process.IsService() {
 		return run()
 	}

@@ -11,13 +11,12 @@ import (
 	"testing"
 
 	"cistern/agent/config"
-	"cistern/agent/rollout/upgrade"
 	"cistern/bridge/mqtt/mosquittotest"
 )
 
 func TestServiceYieldsPorts(t *testing.T) {
 	root := t.TempDir()
-	t.Setenv(upgrade.RootEnv, root)
+	t.Setenv(config.PackageRootEnv, root)
 	t.Setenv("INVOCATION_ID", "1")
 	t.Setenv("NOTIFY_SOCKET", "/nowhere")
 	put := func(name, text string) {

@@ -19,7 +19,7 @@
 // process as the user: the user could take over such a child, and with it a view of the system without the
 // service's sandbox, root's environment, and root's terminal.
 //
-// Files that root does rely on, such as the upgrade keys, must pass [CheckRootOnly].
+// Files that root does rely on, such as the unit's environment files, must pass [CheckRootOnly].
 //
 // This package changes no IDs in a process that was not started by root, or on systems other than Linux.
 package privdrop

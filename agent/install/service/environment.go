@@ -9,15 +9,15 @@ import (
 	"slices"
 	"strings"
 
+	"cistern/agent/config"
 	"cistern/agent/host/privdrop"
-	"cistern/agent/rollout/upgrade"
 )
 
 // commandVariables are the environment variables needed by the commands themselves or by the processes they
 // start.
 var commandVariables = []string{
 	"PATH", "HOME", "USER", "SUDO_USER", "SUDO_UID", "XDG_CONFIG_HOME", "TMPDIR", "TZ", "LANG", "LC_ALL", "TERM", "NO_COLOR", "EDITOR", "VISUAL",
-	"CISTERN_GATEWAY", "CISTERN_KEY_FILE", "CISTERN_OPERATOR_KEY", upgrade.RootEnv,
+	"CISTERN_GATEWAY", "CISTERN_KEY_FILE", "CISTERN_OPERATOR_KEY", config.PackageRootEnv,
 	"INVOCATION_ID", "NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC",
 }
 

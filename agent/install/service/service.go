@@ -18,7 +18,6 @@ import (
 	"cistern/agent/host/listen"
 	"cistern/agent/host/privdrop"
 	"cistern/agent/host/process"
-	"cistern/agent/rollout/upgrade"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/retry"
 )
@@ -47,9 +46,9 @@ type Service struct {
 }
 
 // Find returns the installed service, or [ErrNoPackage]. Any user may call it. Tests select a different root
-// directory with the environment variable upgrade.RootEnv.
+// directory with the environment variable config.PackageRootEnv.
 func Find() (*Service, error) {
-	s := &Service{root: cmp.Or(os.Getenv(upgrade.RootEnv), "/")}
+	s := &Service{root: cmp.Or(os.Getenv(config.PackageRootEnv), "/")}
 	s.Dir = s.Path(config.PackageDir)
 	var err error
 	// A drop-in may be readable only by root.

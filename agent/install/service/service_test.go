@@ -16,7 +16,6 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/host/privdrop"
 	"cistern/agent/install/mosquitto"
-	"cistern/agent/rollout/upgrade"
 	"cistern/bridge/auth/certs/certstest"
 	"cistern/gossip/base/porttest"
 )
@@ -38,7 +37,7 @@ func newTestHost(t *testing.T) *testHost {
 	c := &testHost{t, &Service{root: root}}
 	c.must(err, os.Chmod(root, 0o755))
 	t.Cleanup(func() { os.RemoveAll(root) })
-	t.Setenv(upgrade.RootEnv, root)
+	t.Setenv(config.PackageRootEnv, root)
 	t.Setenv("PATH", c.Path("bin")+":"+os.Getenv("PATH"))
 	for _, assignment := range os.Environ() { // restores them after UseEnvironment
 		name, value, _ := strings.Cut(assignment, "=")

@@ -12,10 +12,6 @@
 // The secret exists only in the host's memory, until a timer expires the invitation. Clock skew therefore
 // doesn't matter, and an old code is worthless. Until it expires, a code is as sensitive as the site key and
 // the files.
-//
-// The upgrade keys authorize installing packages as root, so the host, which is only an unprivileged service,
-// must not choose them. The operator's command appends a hash of its own copy to the code ([Code.Pin]), and
-// the new gateway accepts only keys with that hash.
 package invite
 
 import (
@@ -35,37 +31,6 @@ import (
 type Code struct {
 	Address string // host:port of the site port
 	secret  [16]byte
-	pin     string // "" for none
-}
-
-// pinBytes is the length of a pin. Only a second preimage would help an attacker.
-const pinBytes = 15
-
-func pinFor(upgradeKeys []byte) string {
-	sum := sha256.Sum256(upgradeKeys)
-	return codeEncoding.EncodeToString(sum[:pinBytes])
-}
-
-// Pin returns the code with a hash of the given upgrade.pub content attached. Passing nil removes the pin.
-func (c Code) Pin(upgradeKeys []byte) Code {
-	if c.pin = ""; upgradeKeys != nil {
-		c.pin = pinFor(upgradeKeys)
-	}
-	return c
-}
-
-// ErrKeysMismatch means that the offered upgrade keys differ from the ones that the code pins.
-var ErrKeysMismatch = errors.New("the inviting gateway's upgrade.pub is not the one that the code was made for")
-
-// UpgradeKeys returns the offer's upgrade keys if the code pins them, and nil if the code has no pin.
-func (c Code) UpgradeKeys(o *Offer) ([]byte, error) {
-	switch c.pin {
-	case "":
-		return nil, nil
-	case pinFor(o.UnverifiedUpgradeKeys):
-		return o.UnverifiedUpgradeKeys, nil
-	}
-	return nil, ErrKeysMismatch
 }
 
 // checksumBytes is the length of the checksum that follows the secret. It detects typos, including in the
@@ -93,11 +58,7 @@ func (c Code) Text() string {
 		host += "/" + number
 	}
 	sum := sha256.Sum256(append(c.secret[:], strings.ToLower(host)...))
-	text := host + "/" + codeEncoding.EncodeToString(append(c.secret[:], sum[:checksumBytes]...))
-	if c.pin != "" {
-		text += "-" + c.pin
-	}
-	return text
+	return host + "/" + codeEncoding.EncodeToString(append(c.secret[:], sum[:checksumBytes]...))
 }
 
 // codeCharacters excludes everything that a shell would interpret, because a code from a gateway is pasted
@@ -114,12 +75,10 @@ func Parse(text string) (c Code, err error) {
 	if len(parts) != 3 || !codeCharacters.MatchString(text) {
 		return c, errors.New("this is not an invitation code, which looks like 10.0.0.11/ and 32 letters and digits")
 	}
-	coded, pin, hasPin := strings.Cut(strings.ToLower(parts[2]), "-")
-	isPinCut := hasPin && len(pin) != codeEncoding.EncodedLen(pinBytes)
-	if len(coded) != codeEncoding.EncodedLen(len(c.secret)+checksumBytes) || isPinCut {
-		return c, errors.New("the code is truncated or too long: it ends with 32 letters and digits, and often a dash and 24 more")
+	coded := strings.ToLower(parts[2])
+	if len(coded) != codeEncoding.EncodedLen(len(c.secret)+checksumBytes) {
+		return c, errors.New("the code is truncated or too long: it ends with 32 letters and digits")
 	}
-	c.pin = pin
 	secret, _ := codeEncoding.DecodeString(coded) // on error, the checksum won't match
 	c.Address = net.JoinHostPort(parts[0], parts[1])
 	copy(c.secret[:], secret)

@@ -30,8 +30,6 @@ type Offer struct {
 	Config []byte            `json:"config"` // the text of the host's cistern.toml
 	Files  map[string][]byte `json:"files"`  // the files that Config names, keyed by their paths as written there
 
-	UnverifiedUpgradeKeys []byte `json:"update_keys"` // the host's upgrade.pub, or nil: see Code.UpgradeKeys
-
 	Site     string            `json:"site"`     // the site's name
 	SiteID   string            `json:"site_id"`  // "" if the site is not formed yet
 	Members  []api.Member      `json:"members"`  // Self is the host

@@ -70,22 +70,6 @@ func TestInvitation(t *testing.T) {
 	}
 }
 
-func TestCodePinsUpgradeKeys(t *testing.T) {
-	own, forged := &Offer{UnverifiedUpgradeKeys: []byte("own")}, &Offer{UnverifiedUpgradeKeys: []byte("forged")}
-	fromHost := newCode("10.0.0.11:7611").Pin(forged.UnverifiedUpgradeKeys)
-	code, err := Parse(fromHost.Pin(own.UnverifiedUpgradeKeys).Text())
-	await.NoError(t, err)
-	if keys, err := code.UpgradeKeys(own); string(keys) != "own" || err != nil {
-		t.Errorf("the pinned keys: got %q, %v", keys, err)
-	}
-	if keys, err := code.UpgradeKeys(forged); keys != nil || !errors.Is(err, ErrKeysMismatch) {
-		t.Errorf("other keys: got %q, %v, want %v", keys, err, ErrKeysMismatch)
-	}
-	if keys, err := fromHost.Pin(nil).UpgradeKeys(forged); keys != nil || err != nil {
-		t.Errorf("without a pin: got %q, %v, want none", keys, err)
-	}
-}
-
 // A code is pasted into a command that runs as root.
 func TestCodeIsOneWordForAShell(t *testing.T) {
 	for _, host := range []string{"a;id", "$(id)", "a b", "--config=x", "a\nid"} {

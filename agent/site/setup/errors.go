@@ -13,8 +13,6 @@ const (
 	HasSite                               // the local config has a [site] already
 	HasKeyFile                            // the config directory has a site key already
 	OtherSite                             // the gateway has to leave its previous site first
-	InvalidUpgradeKeys                    // the upgrade.pub to install cannot be read
-	UpgradeKeysMismatch                   // the offered upgrade.pub is not the one that the invitation pins
 	NameTaken                             // a running gateway of the site has that name
 	InstallFailed                         // the new files are invalid or could not be written
 	RolledBack                            // the gateway did not start, and runs with its previous files again

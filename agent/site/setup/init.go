@@ -3,10 +3,7 @@ package setup
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
 
@@ -14,10 +11,8 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/config/configdata"
-	"cistern/agent/host/privdrop"
 	"cistern/agent/install/service"
 	"cistern/agent/rollout/configpush"
-	"cistern/agent/rollout/upgrade"
 	"cistern/agent/site"
 	"cistern/bridge/auth/userlist"
 	"cistern/gossip/transport/sitekey"
@@ -32,7 +27,7 @@ site = %q
 
 [site]
 key_file = %q
-# Who may upgrade gateways and add users: cistern operator
+# Who may configure gateways and add users: cistern operator
 operators = [%q]
 # The site starts when this many gateways have found each other.
 bootstrap_expect = %d
@@ -82,16 +77,10 @@ func (g *Gateway) checkNoSite() error {
 	return nil
 }
 
-// Initialized is the result of Init.
-type Initialized struct {
-	Installed
-	UpgradeKeys []byte // the content of the gateway's upgrade.pub; nil if it has none
-}
-
 // Init makes the gateway the first one of a new site: it generates the site's key and adds the site to the
-// local config. It ignores s.KeyFile. upgradePub is the path of an upgrade.pub to install, or "". It returns
-// an [*Error] with reason HasSite, HasKeyFile, OtherSite, InvalidUpgradeKeys or InstallFailed.
-func (g *Gateway) Init(s Spec, upgradePub string) (*Initialized, error) {
+// local config. It ignores s.KeyFile. It returns an [*Error] with reason HasSite, HasKeyFile, OtherSite or
+// InstallFailed.
+func (g *Gateway) Init(s Spec) (*Installed, error) {
 	if err := g.checkNoSite(); err != nil {
 		return nil, err
 	}
@@ -99,10 +88,7 @@ func (g *Gateway) Init(s Spec, upgradePub string) (*Initialized, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &Initialized{Installed: Installed{change: "site-init"}}
-	if r.UpgradeKeys, err = g.findUpgradeKeys(upgradePub); err != nil {
-		return nil, err
-	}
+	r := &Installed{change: "site-init"}
 	text := g.read(config.MainFile)
 	options := []option{{"gateway.site", s.Name}, {"site.key_file", KeyFile}, {"site.bootstrap_expect", s.Gateways}}
 	if s.Operator != "" {
@@ -117,9 +103,6 @@ func (g *Gateway) Init(s Spec, upgradePub string) (*Initialized, error) {
 		}
 	}
 	files := map[string][]byte{config.MainFile: text, KeyFile: k.Line()}
-	if r.UpgradeKeys != nil {
-		files[upgrade.PublicFile] = r.UpgradeKeys
-	}
 	// The first gateway forms the site by itself, so that its devices don't wait for the others.
 	if r.Config, err = g.install(r.change, files, site.AddressBook{Expect: new(1)}); err != nil {
 		return nil, err
@@ -131,36 +114,6 @@ func (g *Gateway) Init(s Spec, upgradePub string) (*Initialized, error) {
 type option struct {
 	key   string
 	value any
-}
-
-// findUpgradeKeys returns the content of the upgrade.pub at path. If path is "", it returns the gateway's, or
-// nil.
-func (g *Gateway) findUpgradeKeys(path string) ([]byte, error) {
-	if path == "" {
-		return ReadUpgradeKeys(g.Path(upgrade.PublicFile))
-	}
-	if _, err := upgrade.ReadPublicKeys(path); err != nil {
-		return nil, &Error{Reason: InvalidUpgradeKeys, Err: err}
-	}
-	return os.ReadFile(path)
-}
-
-// ReadUpgradeKeys returns the content of an upgrade.pub, or nil if it is missing. It returns
-// privdrop.ErrNotRootOnly if the caller is root and a service could have written the file.
-func ReadUpgradeKeys(path string) ([]byte, error) {
-	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	if service.ForConfig(path) != nil || privdrop.FindService(path) != nil {
-		if err := privdrop.CheckRootOnly(path); err != nil {
-			return nil, err
-		}
-	}
-	text, err := os.ReadFile(path)
-	if err == nil {
-		_, err = upgrade.ParsePublicKeys(path, text)
-	}
-	return text, err
 }
 
 // Adopt signs the users and the site config that the gateway had while standalone, which joining gateways

@@ -13,12 +13,10 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/install/service"
-	"cistern/agent/rollout/upgrade"
 	"cistern/agent/site"
 	"cistern/agent/site/invite"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
-	"cistern/gossip/base/sys"
 	"cistern/gossip/metadata"
 )
 
@@ -29,12 +27,11 @@ type Join struct {
 	Host      api.Member // the inviting gateway
 	LocalAddr string     // the local address from which this host reaches it
 
-	notCopied   []string // the per-gateway options of the inviting gateway
-	upgradeKeys []byte   // for a new upgrade.pub; nil for none
+	notCopied []string // the per-gateway options of the inviting gateway
 }
 
 // BeginJoin fetches the offer for an invitation, and checks that the gateway may join that site. It changes nothing.
-// It returns the errors of [invite.Fetch], or an [*Error] with reason OtherSite or UpgradeKeysMismatch.
+// It returns the errors of [invite.Fetch], or an [*Error] with reason OtherSite.
 func (g *Gateway) BeginJoin(ctx context.Context, code invite.Code) (j *Join, err error) {
 	j = &Join{Gateway: g}
 	if j.Offer, j.LocalAddr, err = invite.Fetch(ctx, code); err != nil {
@@ -52,34 +49,7 @@ func (g *Gateway) BeginJoin(ctx context.Context, code invite.Code) (j *Join, err
 	case id != "" && id != j.Offer.SiteID:
 		return nil, errOtherSite(fmt.Sprintf("this gateway belongs to another site (%s, id %s)", j.before.Gateway.Site, id))
 	}
-	if err := j.chooseUpgradeKeys(code); err != nil {
-		return nil, err
-	}
 	return j, nil
-}
-
-// InstallUpgradeKeysCommand returns the shell command that gives the gateway the upgrade.pub in the current directory.
-func (g *Gateway) InstallUpgradeKeysCommand() string {
-	return "sudo install -m 644 " + upgrade.PublicFile + " " + sys.ShellQuote(g.Path(upgrade.PublicFile))
-}
-
-// chooseUpgradeKeys sets j.upgradeKeys. These keys authorize installing packages as root, so the inviting
-// gateway is not trusted to choose them.
-func (j *Join) chooseUpgradeKeys(code invite.Code) (err error) {
-	path := j.Path(upgrade.PublicFile)
-	if own := j.read(upgrade.PublicFile); own != nil {
-		if offered := j.Offer.UnverifiedUpgradeKeys; offered != nil && !bytes.Equal(own, offered) {
-			j.hooks.Notef("%s has a different %s. This gateway keeps its own. To use that one instead, delete %s, and join again.", j.Host.Name, upgrade.PublicFile, path)
-		}
-		return nil
-	}
-	if j.upgradeKeys, err = code.UpgradeKeys(j.Offer); err != nil {
-		return &Error{Reason: UpgradeKeysMismatch, Err: fmt.Errorf("%w; nothing was changed", err)}
-	}
-	if j.upgradeKeys == nil && j.Offer.UnverifiedUpgradeKeys != nil {
-		j.hooks.Notef("Warning: the code was made without %s, so this gateway accepts no upgrades. To change that, copy yours here, and run %s.", upgrade.PublicFile, "`"+j.InstallUpgradeKeysCommand()+"`")
-	}
-	return nil
 }
 
 // Joined is the result of [Join.Install].

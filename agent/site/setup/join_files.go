@@ -14,7 +14,6 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/install/service"
-	"cistern/agent/rollout/upgrade"
 )
 
 // makeFiles returns the offer's files, keyed by their names in this gateway's config directory.
@@ -23,7 +22,7 @@ func (j *Join) makeFiles() (files map[string][]byte, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("the %s of %s: %w", config.MainFile, j.Host.Name, err)
 	}
-	files = map[string][]byte{config.MainFile: nil, config.OverlayFile: nil, upgrade.PublicFile: j.upgradeKeys} // reserves the names
+	files = map[string][]byte{config.MainFile: nil, config.OverlayFile: nil} // reserves the names
 	if j.Service != nil {
 		for _, file := range j.Service.EnvironmentFiles() { // root's processes take their environment from these
 			files[strings.TrimPrefix(file, j.Service.Dir+"/")] = nil

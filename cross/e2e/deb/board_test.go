@@ -23,7 +23,7 @@ type board struct {
 // newBoard puts a disk into a board. Call boot next.
 func newBoard(t *testing.T, disk, options string) *board {
 	t.Helper()
-	ports, err := vm.FreePorts(shellPort, mqttPort, sitePort)
+	ports, err := vm.FreePorts(shellPort, mqttPort)
 	must(t, err)
 	card, err := nbd.Open(disk)
 	must(t, err)

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"cistern/cross/internal/vm"
@@ -28,7 +27,7 @@ func TestCard(t *testing.T) {
 	c.checkOutput("systemctl is-enabled cistern; hostname; getent hosts gateway-1; ls /run/imager-was-here; nmcli -g NAME connection; cat /etc/systemd/timesyncd.conf.d/*",
 		"enabled\ngateway-1\n127.0.1.1", "plant\n", "NTP="+workstationAddress)
 	c.checkOutput("systemd-analyze cat-config systemd/system.conf", "\nRuntimeWatchdogSec=15\n")
-	c.checkOutput("cd /etc/cistern; stat -c '%U:%G %a %n' site.key users gateway.toml upgrade.pub; test ! -e upgrade.key; test ! -e wifi.nmconnection",
+	c.checkOutput("cd /etc/cistern; stat -c '%U:%G %a %n' site.key users gateway.toml; test ! -e wifi.nmconnection",
 		"root:cistern 640 site.key\nroot:cistern 640 users\n")
 
 	c.boot(true)
@@ -42,7 +41,7 @@ func TestCard(t *testing.T) {
 	putFiles(t, c.drive(), map[string]string{"cistern/site/gateway.toml": "[machine]\r\naddress = '10.7.0.99'\r\n"})
 	c.boot(true)
 	checkContains(t, "the log", c.awaitSetup(), []string{"gateway.toml:2:1: machine.address", "FAILED"})
-	c.checkOutput(awaitReady+"; cistern upgrade; dpkg --audit", "version 1.0.0")
+	c.checkOutput(awaitReady+"; cistern version; dpkg --audit", "cistern 1.0.0")
 	c.publish(1)
 
 	t.Log("another address, without cloud-init")
@@ -59,7 +58,7 @@ func TestCard(t *testing.T) {
 		c.card(step.flag)
 		c.boot(true)
 		c.awaitReady()
-		c.checkOutput("cistern upgrade", "version "+step.want)
+		c.checkOutput("cistern version", "cistern "+step.want)
 	}
 	c.checkRecords(3)
 }
@@ -79,55 +78,6 @@ func TestInterruptedSetup(t *testing.T) {
 	c.boot(true)
 	c.awaitReady()
 	c.checkOutput("dpkg --audit; dpkg -s cistern; cistern status", "Status: install ok installed", "cistern-")
-}
-
-// Three gateways get new versions from "cistern upgrade". Each kind of broken package is rolled back.
-func TestSiteUpgrade(t *testing.T) {
-	deb := debFile(t, older, "amd64")
-	d := newWorkstation(t, 3, deb)
-	var site []*container
-	for n := range 3 {
-		site = append(site, newContainer(d, n+1))
-		site[n].card()
-		site[n].boot(true)
-	}
-	for _, c := range site {
-		c.awaitReady()
-	}
-	site[0].publish(0)
-	first := site[1] // upgraded first in a rollout through gateway-1
-	configuration := first.run("sha256sum /etc/cistern/*.toml")
-	upgradeCmd := func(version, script string) string {
-		return "cistern upgrade --gateway 10.7.0.11 " + variant(t, deb, version, script)
-	}
-	first.run("echo Environment=ROLLOUT_SECONDS=20 >>/etc/systemd/system/cistern-upgrade.service.d/test.conf; systemctl daemon-reload")
-	for script, want := range map[string]string{
-		exitsImmediately: "it has ended 5 times: no such luck",
-		"echo exit 7 >DEBIAN/postinst; rm usr/lib/cistern/upgrade":                                             "post-installation script subprocess returned error exit status 7",
-		`sed -i 's|^ExecStart=.*|ExecStart=sleep infinity|; s|=notify|=exec|' lib/systemd/*/cistern.service`:   "not ready within 20 s: /var/lib/cistern/cistern.sock: no gateway is running there\n",
-		`sed -i 's|^Depends:.*|Depends: no-such-package|' DEBIAN/control; echo '#' >>etc/cistern/cistern.toml`: "dependency problems",
-	} {
-		d.runFailing(upgradeCmd("1.1.0", script), "gateway-2 rolled back to version 1.0.0: ", want, "not upgraded: gateway-3, gateway-1")
-		first.checkOutput("dpkg --audit; dpkg --verify cistern | grep -v /etc/cistern || echo intact; cistern status", "intact", "UPGRADE_ROLLED_BACK")
-	}
-	first.run("sed -i /ROLLOUT_SECONDS/d /etc/systemd/system/cistern-upgrade.service.d/test.conf; systemctl daemon-reload")
-	d.run(upgradeCmd("1.2.0", "echo '# new' >>etc/cistern/cistern.toml"), "3 gateways upgraded to version 1.2.0")
-	first.checkOutput("sha256sum /etc/cistern/*.toml; cistern status | grep -c UPGRADE_ || true; ls /var/lib/cistern-upgrade", configuration+"0\nlast\n")
-	site[2].publish(1)
-	site[2].checkRecords(2)
-
-	t.Log("a compromised agent sends requests to the installer")
-	for _, file := range []string{"cp /root/unsigned.deb", "ln -s /etc/shadow", "ln -s /dev/zero"} {
-		tool(t, "cp", variant(t, deb, "6.6.6", unchanged), filepath.Join(first.root, "root/unsigned.deb"))
-		first.checkOutput(`cd /run/cistern; rm -f upgrade.deb /var/lib/cistern-upgrade/last; `+file+` upgrade.deb
-echo '`+signPackage(d, deb)+`' >upgrade.deb.sig; touch install
-until grep -qs rolled /var/lib/cistern-upgrade/last; do sleep 0.2; done; cistern upgrade --json`, `"version": "1.2.0"`, `"why": "not installed`)
-	}
-}
-
-// signPackage returns a valid signature.
-func signPackage(d *workstation, deb string) string {
-	return strings.TrimSpace(d.run("cp " + deb + " p.deb; cistern upgrade sign p.deb --upgrade-key plant-7/upgrade.key >/dev/null; cat p.deb.sig"))
 }
 
 // The layout of Raspberry Pi OS, in MiB.
@@ -152,8 +102,7 @@ mke2fs -q -t ext4 -E offset=$((%[3]d << 20)) -d %[7]s %[1]s $((%[4]d - %[3]d))M`
 	return path
 }
 
-// An image boots on arm64 with the Raspberry Pi kernel, first without a network and then with one. An upgrade
-// to a broken version is rolled back, and so is one whose rollout is interrupted by a power cut.
+// An image boots on arm64 with the Raspberry Pi kernel, first without a network and then with one.
 func TestImageOnARM64(t *testing.T) {
 	t.Parallel()
 	deb, image := debFile(t, older, "arm64"), raspiosImage(t)
@@ -186,21 +135,6 @@ func TestImageOnARM64(t *testing.T) {
 	b.boot()
 	b.checkOutput(awaitReady+"; hostname; nmcli -g NAME connection show --active", "gateway-1\n", "cistern\n")
 	b.publish("secret", 0, 20)
-	apply := func(version, script string) string {
-		return fmt.Sprintf("nsenter --net=/proc/%d/ns/net cistern upgrade --only --gateway %s %s", os.Getpid(), b.vm.Address(sitePort), variant(t, deb, version, script))
-	}
-	d.runFailing(apply("1.1.0", exitsImmediately), "gateway-1 rolled back to version 1.0.0: it has ended 5 times")
-
-	b.run("echo Environment=SETTLE_SECONDS=290 >>/etc/systemd/system/cistern-upgrade.service.d/test.conf; systemctl daemon-reload")
-	interrupted := d.command("sh", "-c", "exec "+apply("1.2.0", unchanged))
-	must(t, interrupted.Start())
-	b.run("until cistern upgrade 2>&1 | grep -q 'has version 1.2.0'; do " + backoff + "; done")
-	b.cutPower(2)
-	must(t, interrupted.Process.Kill())
-	_ = interrupted.Wait()
-	b.boot()
-	b.checkOutput("until cistern upgrade 2>&1 | grep -q 'rolled back'; do "+backoff+"; done; "+awaitReady+"; cistern upgrade; cistern upgrade --json",
-		"has version 1.0.0", "version 1.2.0: rolled back", "the gateway lost its power")
 	b.checkRecords(20)
 
 	t.Log("the power-off request for a held button")

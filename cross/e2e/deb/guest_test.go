@@ -21,7 +21,6 @@ import (
 
 const (
 	mqttPort = 1883
-	sitePort = 7611
 	maxBoot  = 15 * time.Minute // a boot takes 20 s, or minutes with cloud-init; longer on a busy host
 	maxStep  = 10 * time.Minute // for a script
 )

@@ -133,7 +133,7 @@ func checkLoss(t *testing.T, c *upstream, b *board, acked int64) {
 		return
 	}
 	c.connect()
-	out := b.run(`until cistern upgrade ready 2>/dev/null || [ $(systemctl show -P NRestarts cistern) -gt 0 ]; do sleep 1; done
+	out := b.run(`until systemctl -q is-active cistern || [ $(systemctl show -P NRestarts cistern) -gt 0 ]; do sleep 1; done
 until cistern status | grep -E 'PARTITION_LEADERLESS|^backlog +none' || [ $(systemctl show -P NRestarts cistern) -gt 0 ]; do sleep 1; done
 journalctl -u cistern -b -o cat | tail -n 40`)
 	if strings.Contains(out, "goroutine ") {

@@ -11,28 +11,20 @@ import (
 // asService runs the rest of the command line as the service user, outside the sandbox.
 const asService = "setpriv --reuid=cistern --regid=cistern --clear-groups "
 
-// The service's user attacks root's commands and the installer, under systemd.
+// The service's user attacks root's commands, under systemd.
 func TestServiceCannotEscalateToRoot(t *testing.T) {
 	t.Parallel()
 	root := mosquittoRoot(t)
 	tool(t, "systemctl", "--root", root, "disable", "mosquitto")
-	putFiles(t, root, map[string]string{units + "/cistern-upgrade.service.d/test.conf": "[Service]\nEnvironment=SETTLE_SECONDS=1\n"})
 	deb := debFile(t, newer, "amd64")
-	for name, file := range map[string]string{
-		"cistern.deb": deb,
-		"older.deb":   variant(t, deb, older, unchanged),
-		"broken.deb":  variant(t, deb, "9.0", "echo exit 7 >DEBIAN/postinst"),
-		"other.deb":   variant(t, deb, "9.0", "sed -i 's/^Package:.*/Package: other/' DEBIAN/control"),
-	} {
-		tool(t, "cp", file, filepath.Join(root, "root", name))
-	}
+	tool(t, "cp", deb, filepath.Join(root, "root/cistern.deb"))
 	p := plant{&container{guest: guest{t: t, shell: filepath.Join(root, shellPath)}, workstation: newWorkstation(t, 1, deb), root: root, ip: "10.7.0.11"}}
 	t.Cleanup(p.kill)
 	p.boot(false)
-	p.run(awaitBoot + ";" + dpkgInstall + "cistern.deb; cd /root; cistern upgrade keygen; echo TOP-SECRET >/etc/victim; chmod 600 /etc/victim")
-	for _, step := range []func(plant){migratePlantedFiles, attackCommands, runByHand, attackInstaller} {
+	p.run(awaitBoot + ";" + dpkgInstall + "cistern.deb; echo TOP-SECRET >/etc/victim; chmod 600 /etc/victim")
+	for _, step := range []func(plant){checkNothingWritable, attackCommands, runByHand} {
 		if step(p); t.Failed() {
-			t.Fatal(p.run("journalctl -n 40 -u cistern -u cistern-upgrade"))
+			t.Fatal(p.run("journalctl -n 40 -u cistern"))
 		}
 	}
 }
@@ -44,17 +36,6 @@ func checkNothingWritable(p plant) {
 	if want := "root:root 600\nTOP-SECRET\n"; got != want {
 		p.t.Errorf("got\n%swant\n%s", got, want)
 	}
-}
-
-// migratePlantedFiles installs the package over a directory that the service used to own.
-func migratePlantedFiles(p plant) {
-	p.run(`cd /etc/cistern; cp /root/upgrade.pub .; mkdir certs; echo key >certs/gw.key; chmod 600 certs/gw.key
-ln -s /etc/victim users; ln -s /etc certs/etc; mkfifo gateway.toml; chown -hR cistern: .; ln /etc/victim hard`)
-	p.checkOutput("exec 3>>/etc/cistern/cistern.toml;"+dpkgInstall+"cistern.deb; echo wrong >&3", "upgrade.pub, so it is now in", "cistern.toml now belongs to root")
-	checkNothingWritable(p)
-	p.checkOutput("cd /etc/cistern; rm hard; find . | sort | tr '\n' ' ';"+asService+"cat certs/gw.key; cistern check; systemctl is-active cistern",
-		". ./certs ./certs/gw.key ./cistern.toml key\n", "is fine", "\nactive")
-	p.run("install -m 644 /root/upgrade.pub /etc/cistern/")
 }
 
 // attackCommands runs root's commands on a data directory in which each entry in turn is a symlink to one of
@@ -88,32 +69,4 @@ until cistern status >/dev/null 2>&1; do kill -0 $pid; sleep 0.1; done
 id=$(id -u cistern); cat /proc/$pid/task/*/status | grep -E '^(Uid|CapPrm)' | sort -u | sed s/$id/id/g
 `+asService+`ls /proc/$pid/root/ || true; kill $pid; wait $pid; echo "root has $(find /var/lib/cistern -user root | wc -l) files"; systemctl start cistern`,
 		"CapPrm:\t0000000000001400\nUid:\tid\tid\tid\tid\nls: ", "Permission denied", "root has 0 files")
-}
-
-// attackInstaller passes validly signed packages to the installer, bypassing the agent's checks.
-func attackInstaller(p plant) {
-	offer := func(deb, want string) {
-		p.t.Helper()
-		p.checkOutput(`cd /root; while systemctl -q is-active cistern-upgrade || [ -d /var/lib/cistern-upgrade/rollout ]; do sleep 0.2; done
-rm -f /var/lib/cistern-upgrade/last; install -o cistern `+deb+` /run/cistern/upgrade.deb; install -o cistern `+deb+`.sig /run/cistern/upgrade.deb.sig
-`+asService+`touch /run/cistern/install
-until grep -Eqs '^(good|rolled back)' /var/lib/cistern-upgrade/last; do sleep 0.2; done; cat /var/lib/cistern-upgrade/last`, want)
-	}
-	sign := func(deb, namespace string) {
-		file := filepath.Join(p.root, "root", deb)
-		tool(p.t, "sh", "-c", `ssh-keygen -Y sign -n "$1" -f "$(dirname "$0")/upgrade.key" <"$0" >"$0.sig"`, file, namespace)
-	}
-	const version = "dpkg-query -W -f '${Version}' cistern"
-	for deb, want := range map[string]string{"older.deb": "is older than", "other.deb": "not cistern", "broken.deb": "exit status 7"} {
-		sign(deb, "cistern-upgrade")
-		offer(deb, want)
-		p.checkOutput(version, newer)
-	}
-	installation := p.run(`cistern upgrade --json | sed -n 's/.*"installation": "\(.*\)".*/\1/p'`)
-	sign("older.deb", "cistern-downgrade-"+strings.TrimSpace(installation))
-	offer("older.deb", "good")
-	p.run(dpkgInstall + "cistern.deb")
-	offer("older.deb", "an earlier installation")
-	p.checkOutput("cd /root; cistern upgrade older.deb --downgrade "+older, "committed: it runs version "+older)
-	checkNothingWritable(p)
 }

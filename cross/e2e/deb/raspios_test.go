@@ -28,8 +28,6 @@ var raspiosFiles = map[string]string{
 	// Without a user from Imager, this wizard waits for a keyboard forever, and cloud-init's last stage never
 	// runs.
 	"etc/systemd/system/userconfig.service": "[Service]\nType=oneshot\nExecStart=sleep infinity\n",
-	// Unlike on a real Pi, rollouts are shortened.
-	"etc/systemd/system/cistern-upgrade.service.d/test.conf": "[Service]\nEnvironment=SETTLE_SECONDS=5\n",
 }
 
 // imagerFiles are the files that Raspberry Pi Imager leaves on the FAT partition.
@@ -212,7 +210,7 @@ const (
 )
 
 // awaitReady is a script that waits until the gateway accepts devices.
-const awaitReady = "until cistern upgrade ready 2>/dev/null && systemctl -q is-active cistern && ! systemctl list-jobs | grep -q cistern.service; do " + backoff + "; done"
+const awaitReady = "until cistern status 2>/dev/null | grep -q :1883 && systemctl -q is-active cistern && ! systemctl list-jobs | grep -q cistern.service; do " + backoff + "; done"
 
 // backoff sleeps for a tenth of the time that the script has run. In an emulator each poll takes seconds, and delays what it waits for.
 const backoff = "sleep $((SECONDS / 10)).2"

@@ -52,7 +52,6 @@ func (r fakeRoot) run(script string, args ...string) string {
 	text, err := os.ReadFile(filepath.Join("../../packaging/deb", script))
 	r.must(err)
 	paths := strings.NewReplacer("/var/", r.path("var")+"/", "/etc/cistern", r.path("etc/cistern"),
-		"root:cistern", "root:nogroup", "group cistern", "group nogroup", "chgrp cistern", "chgrp nogroup",
 		"/run/systemd", r.path("run/systemd"), "/lib/systemd/", r.path("bin")+"/", "/usr/bin/deb-systemd", r.path("bin/deb-systemd"))
 	c := exec.CommandContext(r.t.Context(), "sh", append([]string{"-c", paths.Replace(string(text)), script}, args...)...)
 	c.Env = append(os.Environ(), "PATH="+r.path("bin")+":"+os.Getenv("PATH"))

@@ -15,7 +15,6 @@ description: |
 depends: [systemd]
 deb: {compression: xz} # the dpkg of Debian 11 does not support zstd
 scripts:
-  preinstall: cross/packaging/deb/postinst # it tells the two apart
   postinstall: cross/packaging/deb/postinst
   preremove: cross/packaging/deb/prerm
   postremove: cross/packaging/deb/postrm
@@ -23,11 +22,9 @@ contents:
   - {src: "${PROGRAM}", expand: true, dst: /usr/bin/cistern, file_info: {mode: 0o755}}
   - {dst: /etc/cistern, type: dir, file_info: {mode: 0o750}}
   - {src: cross/packaging/deb/cistern.toml, dst: /etc/cistern/cistern.toml, type: config|noreplace, file_info: &text {mode: 0o644}}
-  - {src: cross/packaging/deb/slot-shared.conf, dst: /etc/rpi-image-gen/slot-shared.d/cistern.conf, file_info: *text}
   # The systemd tools of Debian 11 do not search /usr/lib.
   - {src: cross/packaging/deb/*.service, dst: /lib/systemd/system/, file_info: *text}
   - {src: cross/packaging/deb/*.path, dst: /lib/systemd/system/, file_info: *text}
-  - {src: cross/packaging/deb/upgrade, dst: /usr/lib/cistern/upgrade, file_info: {mode: 0o755}}
   - {src: cross/packaging/deb/sysusers.conf, dst: /usr/lib/sysusers.d/cistern.conf, file_info: *text}
   - {src: cross/packaging/deb/sysctl.conf, dst: /usr/lib/sysctl.d/60-cistern.conf, file_info: *text}
   - {src: build/documents/bash/cistern, dst: /usr/share/bash-completion/completions/cistern, file_info: *text}

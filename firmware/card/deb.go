@@ -1,4 +1,4 @@
-package upgrade
+package card
 
 import (
 	"archive/tar"
@@ -13,17 +13,17 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
-
-	"github.com/klauspost/compress/zstd"
-	"github.com/ulikunitz/xz"
-
-	"cistern/agent/api"
 )
 
-// Errors returned by ReadPackage.
+// Package identifies a Debian package of Cistern.
+type Package struct {
+	Version      string // in Debian's format
+	Architecture string // armhf, arm64 or amd64
+}
+
 var (
-	ErrNotPackage = errors.New("not a Debian package")
-	ErrTruncated  = errors.New("the package is truncated: copy it again")
+	errNotPackage = errors.New("not a Debian package of Cistern")
+	errTruncated  = errors.New("the package is truncated: copy it again")
 )
 
 // A package is an ar archive; see deb(5). Each member has a header with its name and size in text form.
@@ -40,21 +40,21 @@ var validField = regexp.MustCompile(`^[0-9A-Za-z][0-9A-Za-z.+~:-]{0,127}$`)
 
 // ReadPackage reads the control file of a package, and checks that the package is complete. It does not use dpkg, which
 // macOS and Windows lack.
-func ReadPackage(file string) (api.Package, error) {
+func ReadPackage(file string) (Package, error) {
 	f, err := os.Open(file)
 	if err != nil {
-		return api.Package{}, err
+		return Package{}, err
 	}
 	defer f.Close()
 	fields, err := readArchive(f)
-	p := api.Package{Version: fields.Get("Version"), Architecture: fields.Get("Architecture")}
+	p := Package{Version: fields.Get("Version"), Architecture: fields.Get("Architecture")}
 	switch {
 	case err != nil:
-		return api.Package{}, fmt.Errorf("%s: %w", file, err)
+		return Package{}, fmt.Errorf("%s: %w", file, err)
 	case fields.Get("Package") != "cistern":
-		return api.Package{}, fmt.Errorf("%s: this is the package %.80q, not cistern", file, fields.Get("Package"))
+		return Package{}, fmt.Errorf("%s: this is the package %.80q, not cistern", file, fields.Get("Package"))
 	case !validField.MatchString(p.Version) || !validField.MatchString(p.Architecture):
-		return api.Package{}, fmt.Errorf("%s: %w: invalid version %.80q or architecture %.80q", file, ErrNotPackage, p.Version, p.Architecture)
+		return Package{}, fmt.Errorf("%s: %w: invalid version %.80q or architecture %.80q", file, errNotPackage, p.Version, p.Architecture)
 	}
 	return p, nil
 }
@@ -63,25 +63,25 @@ func ReadPackage(file string) (api.Package, error) {
 func readArchive(f io.ReaderAt) (fields textproto.MIMEHeader, err error) {
 	header := make([]byte, arHeaderBytes)
 	if _, err := f.ReadAt(header[:len(arMagic)], 0); err != nil || string(header[:len(arMagic)]) != arMagic {
-		return nil, ErrNotPackage
+		return nil, errNotPackage
 	}
 	for at := int64(len(arMagic)); ; {
 		if _, err := f.ReadAt(header, at); err != nil {
-			return nil, ErrTruncated
+			return nil, errTruncated
 		}
 		name := strings.TrimRight(string(header[:16]), " /")
 		size, err := strconv.ParseInt(strings.TrimSpace(string(header[48:58])), 10, 64)
 		if err != nil || size < 0 {
-			return nil, ErrNotPackage
+			return nil, errNotPackage
 		}
 		at += arHeaderBytes
 		if _, err := f.ReadAt(header[:1], at+size-1); err != nil {
-			return nil, ErrTruncated
+			return nil, errTruncated
 		}
 		switch {
 		case strings.HasPrefix(name, "control.tar"):
-			if fields, err = readControl(io.NewSectionReader(f, at, size), path.Ext(name)); err != nil {
-				return nil, fmt.Errorf("%w: %s: %w", ErrNotPackage, name, err)
+			if fields, err = readControl(io.NewSectionReader(f, at, size)); err != nil {
+				return nil, fmt.Errorf("%w: %s: %w", errNotPackage, name, err)
 			}
 		case strings.HasPrefix(name, "data.tar"): // the last member
 			return fields, nil
@@ -90,16 +90,10 @@ func readArchive(f io.ReaderAt) (fields textproto.MIMEHeader, err error) {
 	}
 }
 
-// readControl returns the fields of the control file in a tar archive. extension selects the decompressor.
-func readControl(r io.Reader, extension string) (_ textproto.MIMEHeader, err error) {
-	switch extension {
-	case ".gz":
-		r, err = gzip.NewReader(r)
-	case ".xz":
-		r, err = xz.NewReader(r)
-	case ".zst":
-		r, err = zstd.NewReader(r, zstd.WithDecoderConcurrency(1)) // starts no goroutines, so it need not be closed
-	}
+// readControl returns the fields of the control file in control.tar.gz. Debian allows other kinds of compression
+// for that archive, but nfpm, which builds Cistern's packages, always uses gzip.
+func readControl(compressed io.Reader) (textproto.MIMEHeader, error) {
+	r, err := gzip.NewReader(compressed)
 	if err != nil {
 		return nil, err
 	}
