@@ -22,7 +22,6 @@ import (
 	"cistern/agent/site"
 	"cistern/agent/uplink"
 	"cistern/bridge/auth/users"
-	"cistern/bridge/export"
 	"cistern/firmware/board"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
@@ -181,10 +180,6 @@ func (a *Agent) openStatus() error {
 		*health.Reporter
 		*tail.Source
 	}{a.reporter, records}
-	s.Transfer = struct {
-		*uplink.Upstream
-		*export.Destination
-	}{a.upstream, &export.Destination{Store: a.store, Records: a.ingest, Stream: a.stream, IsOnSite: a.hasPeers()}}
 
 	api.ForgetDevice.Handle(s, a.forgetDevice)
 	api.GetClock.Handle(s, a.readClock)

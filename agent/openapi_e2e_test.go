@@ -34,7 +34,6 @@ import (
 	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
 	"cistern/bridge/auth/userlist"
-	"cistern/bridge/transfer"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
 	"cistern/gossip/metadata"
@@ -88,16 +87,10 @@ func exerciseRecords(t *testing.T, c *contract) {
 	a.publish(t, 0, "plant/press", "\xff")
 	send(t, client, api.SkipDrain, api.SkipRequest{Stream: "mqtt", To: api.SkipToEnd, Reason: "a test", DryRun: true})
 
-	var exported transfer.Fragment
-	await.NoError(t, client.Export(ctx, transfer.Query{Stream: "mqtt"}, func(f *transfer.Fragment) error { exported = *f; return nil }))
-	send(t, client, api.MoveExported, transfer.MoveRequest{Store: exported.Origin.Store, Export: "e", Partition: exported.Partition, To: exported.Next})
-	_, err := client.Import(ctx, transfer.Chunk{Export: "e", Origin: transfer.Origin{Site: "other", Gateway: "other"}, Partition: exported.Partition, Batches: exported.Batches})
-	await.NoError(t, err)
-
 	for _, q := range []api.TailQuery{{Filter: "#", Beginning: true}, {Filter: "#", Stream: "mqtt", Since: time.Unix(1, 0), Last: 1, Limit: 1}} {
 		await.NoError(t, client.Tail(ctx, q, func(*api.TailRecord) error { return nil }))
 	}
-	_, err = client.Devices(ctx, api.DeviceQuery{Filter: "pre", Client: "press"})
+	_, err := client.Devices(ctx, api.DeviceQuery{Filter: "pre", Client: "press"})
 	await.NoError(t, err)
 	device.Disconnect(0)
 	await.True(t, func() bool { return api.ForgetDevice.Send(ctx, client, api.DeviceRequest{Client: "press"}) == nil }, "the device to be forgotten")
@@ -118,7 +111,7 @@ func exerciseRecords(t *testing.T, c *contract) {
 
 	expectErrors(t, client,
 		`POST /api/v1/drain/pause {"soon":true}`, `POST /api/v1/drain/skip {"stream":"none"}`, `POST /api/v1/site/evacuate {}`, `POST /api/v1/drain/replay {"stream":"none"}`,
-		"GET /api/v1/tail?last=-1", "GET /api/v1/tail?from=middle", "GET /api/v1/export", "GET /api/v1/bundle/none.txt", "GET /api/v1/config")
+		"GET /api/v1/tail?last=-1", "GET /api/v1/tail?from=middle", "GET /api/v1/bundle/none.txt", "GET /api/v1/config")
 }
 
 func exerciseSiteConfig(t *testing.T, c *contract) {
@@ -352,8 +345,6 @@ func (c checkedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	result.Body = io.NopCloser(bytes.NewReader(body))
 	return &result, nil
 }
-
-func init() { openapi3filter.RegisterBodyDecoder(api.MessagePackType, openapi3filter.FileBodyDecoder) }
 
 func validateRequest(r *openapi3filter.RequestValidationInput) error {
 	for name := range r.Request.URL.Query() {

@@ -7,8 +7,6 @@ import (
 	"testing"
 
 	"cistern/agent/api"
-	"cistern/bridge/export"
-	"cistern/bridge/transfer"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -26,7 +24,7 @@ func (a *Agent) reject(t *testing.T, topic string, value []byte) {
 	}
 }
 
-// TestRejectedMessages checks that a tail or an export includes rejected messages only if it names their
+// TestRejectedMessages checks that a tail includes rejected messages only if it names their
 // stream, and that they are never drained.
 func TestRejectedMessages(t *testing.T) {
 	a := open(t, "")
@@ -50,16 +48,6 @@ func TestRejectedMessages(t *testing.T) {
 	d := a.Status()
 	if n := a.rejected.count(); n != 3 || d.BacklogTotal().Records != 1 || len(d.Streams) != 1 {
 		t.Errorf("got %d rejected messages and a backlog of %+v in %d streams, want 3 and 1 record in 1 stream", n, d.BacklogTotal(), len(d.Streams))
-	}
-	for _, from := range []int64{0, export.Undrained} {
-		records := int64(0)
-		err := a.upstream.Export(t.Context(), transfer.Query{Stream: metadata.RejectedStream, From: from}, func(p *transfer.Fragment) error {
-			records += p.Records
-			return nil
-		})
-		if err != nil || records != 3 {
-			t.Errorf("export from offset %d: got %d records, %v; want 3", from, records, err)
-		}
 	}
 }
 

@@ -28,7 +28,6 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
 	"cistern/bridge/status"
-	"cistern/bridge/transfer"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -345,7 +344,7 @@ func (c *rawClient) payload() string {
 	return string(body[2+len(packet.PeekTopic(body))+2:])
 }
 
-// Imported records, and replayed records that a mirror copies from another site, reach no subscriber of any
+// Replayed records that a mirror copies from another site reach no subscriber of any
 // kind. They neither set nor delete a retained message, even after a restart.
 func TestCopiesReachNoDevice(t *testing.T) {
 	a := newAgent(t, "[[stream]]\nname = 'mqtt'\npartitions = 1")
@@ -369,27 +368,18 @@ func TestCopiesReachNoDevice(t *testing.T) {
 		{Key: []byte("oven/set"), Value: []byte("250"), Headers: []batch.RecordHeader{retain}},
 		{Key: []byte("oven/set"), Value: []byte{}, Headers: []batch.RecordHeader{retain}},
 	}
-	builder, p := batch.NewBuilder(metadata.CodecNone), metadata.PartitionID{Stream: "mqtt"}
+	p := metadata.PartitionID{Stream: "mqtt"}
 	for _, r := range old {
 		r.Timestamp = time.Now().Add(time.Minute).UnixMilli() // so that the retained message does not win by its time
-		_, err := builder.Append(&r)
-		await.NoError(t, err)
 		r.Headers = append(slices.Clone(r.Headers), batch.RecordHeader{Key: record.HeaderReplayed})
 		a.append(t, p, r)
 	}
-	chunk := transfer.Chunk{Export: "x", Partition: p}
-	chunk.Batches, _ = builder.AppendTo(nil, batch.NoProducer)
-	if result, err := a.status.Transfer.Import(t.Context(), chunk); err != nil || result.Records != 4 {
-		t.Fatalf("import: got %+v, %v; want 4 records", result, err)
-	}
 	// QoS 0 has a fast path to subscribers.
 	other := dialMQTTVersion(packet.V5, address, "", "other", true)
-	for _, mark := range []string{record.HeaderImported, record.HeaderReplayed} {
-		for _, topic := range []string{"door/set", "oven/set"} {
-			marked := packet.Publish{Topic: []byte(topic), Payload: []byte("old"), Retain: true}
-			marked.Properties.AddUserProperty(mark, "")
-			other.send(marked.AppendTo(nil, packet.V5))
-		}
+	for _, topic := range []string{"door/set", "oven/set"} {
+		marked := packet.Publish{Topic: []byte(topic), Payload: []byte("old"), Retain: true}
+		marked.Properties.AddUserProperty(record.HeaderReplayed, "")
+		other.send(marked.AppendTo(nil, packet.V5))
 	}
 	other.send((&packet.Publish{Topic: []byte("sync"), QoS: 1, PacketID: 1}).AppendTo(nil, packet.V5))
 	other.next(packet.TypePuback)
@@ -412,7 +402,7 @@ func TestCopiesReachNoDevice(t *testing.T) {
 			t.Errorf("%s: the first retained message is %q, want 20", when, got)
 		}
 	}
-	check("after the import")
+	check("after the replay")
 	await.NoError(t, publisher.leave())
 	end()
 	a = New(a.config, "test", testLog(t))

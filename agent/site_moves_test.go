@@ -294,13 +294,3 @@ func TestDrainedWithoutMajority(t *testing.T) {
 		t.Error(err)
 	}
 }
-
-func TestOpenStoppedRejectsSiteMember(t *testing.T) {
-	t.Parallel()
-	w := newMoveTest(t).newGateway()
-	_, stop := w.start()
-	stop()
-	if _, err := OpenStopped(w.config); !errors.Is(err, ErrSiteMember) {
-		t.Errorf("got error %v, want %v", err, ErrSiteMember)
-	}
-}

@@ -13,7 +13,7 @@ import (
 	"cistern/segstore/replica"
 )
 
-// stream returns the site's config for a stream. Checks and exports do not open a site, and get the config
+// stream returns the site's config for a stream. Checks do not open a site, and get the config
 // from the file instead.
 func (a *Agent) stream(name string) (c metadata.StreamConfig) {
 	if a.site == nil {

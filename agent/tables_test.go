@@ -3,7 +3,6 @@
 package agent
 
 import (
-	"context"
 	"errors"
 	"slices"
 	"testing"
@@ -14,15 +13,13 @@ import (
 	"cistern/agent/api"
 	"cistern/bridge/auth/userlist"
 	"cistern/bridge/auth/users"
-	"cistern/bridge/export"
-	"cistern/bridge/transfer"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
 
 // TestUsersStayInSite checks that a gateway keeps its site's users across a restart, but not after leaving
-// the site. Users never appear upstream, in an export or in a tail. Records of a stream with drain = false do
+// the site. Users never appear upstream or in a tail. Records of a stream with drain = false do
 // not reach the upstream either.
 func TestUsersStayInSite(t *testing.T) {
 	t.Parallel()
@@ -77,8 +74,7 @@ func wantTopics(t *testing.T, upstream *kfake.Cluster, want ...string) {
 	}
 }
 
-// wantOnSite checks that the status and a tail include a stream that is not drained, and that an export
-// includes it only if the query names it.
+// wantOnSite checks that the status and a tail include a stream that is not drained.
 func wantOnSite(t *testing.T, a *Agent, stream string) {
 	t.Helper()
 	i := slices.IndexFunc(a.Status().Streams, func(s api.Stream) bool { return s.Name == stream })
@@ -90,21 +86,9 @@ func wantOnSite(t *testing.T, a *Agent, stream string) {
 	if err != nil || seen == 0 {
 		t.Errorf("tail: got %d commands, %v; want 1 or more", seen, err)
 	}
-	for _, q := range []transfer.Query{{From: export.Undrained}, {From: export.Undrained, Stream: stream}} {
-		exported := 0
-		err := a.upstream.Export(t.Context(), q, func(p *transfer.Fragment) error {
-			if metadata.Origin(p.Partition.Stream) == stream {
-				exported++
-			}
-			return nil
-		})
-		if err != nil || (exported > 0) != (q.Stream != "") {
-			t.Errorf("export %+v: got %d batches of %s, %v; want batches: %v", q, exported, stream, err, q.Stream != "")
-		}
-	}
 }
 
-// wantNoTable checks that a tail, the status and an export have no records of tables.
+// wantNoTable checks that a tail and the status have no records of tables.
 func wantNoTable(t *testing.T, a *Agent) {
 	t.Helper()
 	err := a.status.Gatherer.Tail(t.Context(), api.TailQuery{Filter: "#", Beginning: true}, func(r *api.TailRecord) error {
@@ -119,19 +103,5 @@ func wantNoTable(t *testing.T, a *Agent) {
 	isTable := func(s api.Stream) bool { return metadata.IsTable(s.Name) }
 	if a.site.IsStandalone() && slices.ContainsFunc(a.Status().Streams, isTable) {
 		t.Error("the status of a gateway without a site has a table")
-	}
-	for _, log := range a.store.Logs() {
-		name := log.Partition().Stream
-		if !metadata.IsTable(name) {
-			continue
-		}
-		for _, q := range []transfer.Query{{}, {Stream: name}, {Stream: metadata.Origin(name)}} {
-			_ = a.upstream.Export(context.Background(), q, func(p *transfer.Fragment) error {
-				if metadata.IsTable(p.Partition.Stream) {
-					t.Errorf("%s is exported", name)
-				}
-				return nil
-			})
-		}
 	}
 }

@@ -13,7 +13,7 @@ var (
 	ErrWrongStore = errors.New("this segment belongs to another store")
 	// ErrFormat means that the store was written by a version older than 0.9.0 or newer than this one. Open
 	// leaves such a store unmodified.
-	ErrFormat = errors.New("this version can't read its format: drain or export the records with the version that wrote the directory, then start with an empty directory")
+	ErrFormat = errors.New("this version can't read its format: drain the records with the version that wrote the directory, then start with an empty directory")
 )
 
 // Errors returned when appending. The batch was not acknowledged.

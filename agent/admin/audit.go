@@ -49,20 +49,11 @@ func (s *Server) newRecord(clients audience, r *http.Request, action string) aud
 func (s *Server) auditRoute(clients audience, route *api.Route) http.Handler {
 	action := auditAction(route.Pattern)
 	serve := s.routeHandler(route)
-	switch {
-	case route.Audit == api.AuditAsExport:
-		return s.auditExport(clients, action, serve)
-	case route.Audit == api.AuditNever || strings.HasPrefix(route.Pattern, "GET "):
+	if route.Audit == api.AuditNever || strings.HasPrefix(route.Pattern, "GET ") {
 		return serve
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		record := s.newRecord(clients, r, action)
-		if route.Audit == api.AuditInParts {
-			record.Result = audit.Started
-			s.Audit.AddOnce(record)
-			serve(w, r)
-			return
-		}
 		ctx, finish := s.Audit.Begin(r.Context(), record)
 		result := &resultWriter{ResponseWriter: w}
 		defer func() { finish(result.text()) }()
@@ -133,10 +124,10 @@ func (s *Server) auditDenials(clients audience, h http.Handler) http.Handler {
 	})
 }
 
-// queryDetails returns the parameters that select the records of a tail or an export.
+// queryDetails returns the parameters that select the records of a tail.
 func queryDetails(r *http.Request) map[string]string {
 	details := map[string]string{}
-	for _, name := range []string{"stream", "filter", "from", "since", "q"} {
+	for _, name := range []string{"stream", "filter", "from", "since"} {
 		if value := r.URL.Query().Get(name); value != "" {
 			details[name] = fmt.Sprintf("%.512s", value)
 		}

@@ -17,7 +17,6 @@ import (
 	"cistern/agent/admin/webui"
 	"cistern/agent/api"
 	"cistern/agent/fleet"
-	"cistern/bridge/transfer"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/docgen"
 )
@@ -42,7 +41,7 @@ func jsonOf[T any]() body { return body{"application/json", []reflect.Type{refle
 // parameter is in the query, unless the path has {name}.
 type parameter struct {
 	name   string
-	schema object // nil for a transfer.Query as JSON
+	schema object
 	text   string
 }
 
@@ -118,16 +117,6 @@ var handwritten = map[string]operation{
 			". The last line is `{}` if the replay has finished, or has an error. Closing the connection cancels the replay.",
 		request: jsonOf[api.ReplayRequest](), response: body{"application/x-ndjson", []reflect.Type{reflect.TypeFor[api.ReplayLine]()}}, errors: []int{400, 422},
 	},
-	"GET /api/v1/export": {
-		id: "Export", text: "Streams stored records for `cistern export`. The response is a sequence of MessagePack values, each an `api.ExportMessage` " +
-			"(`go doc ./agent/api ExportMessage`). It is complete only if the last one has `Ended` and no `Problem`.",
-		parameters: []parameter{{name: "q", text: "Selects the records."}}, response: body{mediaType: api.MessagePackType}, errors: []int{400},
-	},
-	"POST /api/v1/import": {
-		id: "Import", text: "Stores one chunk of an export, and responds once its records are acknowledged. The request is a `transfer.Chunk` in MessagePack " +
-			"(`go doc ./bridge/transfer Chunk`). After an error, it is safe to send the same chunk again.",
-		request: body{mediaType: api.MessagePackType}, response: jsonOf[transfer.ImportResult](), errors: []int{400, 422},
-	},
 	"GET /api/v1/viewer": {
 		id: "GetViewer", text: "Returns what the client may see and do. It rejects wrong credentials, so it also serves to log in.", response: jsonOf[viewerResponse](),
 	},
@@ -168,7 +157,7 @@ var handwritten = map[string]operation{
 }
 
 // requiredParameters have no default, in any operation.
-var requiredParameters = []string{"q", "signature", "topic"}
+var requiredParameters = []string{"signature", "topic"}
 
 // internalPatterns are only meant for the gateways of a site and for the web UI, so the compatibility promise
 // does not cover them.
@@ -309,11 +298,7 @@ func (s *schemas) describeParameter(pattern string, p parameter) object {
 	if d["in"] == "path" || slices.Contains(requiredParameters, p.name) {
 		d["required"] = true
 	}
-	if p.schema != nil {
-		d["schema"] = p.schema
-	} else {
-		d["content"] = s.content(jsonOf[transfer.Query](), inRequest)
-	}
+	d["schema"] = p.schema
 	return d
 }
 

@@ -19,7 +19,7 @@ func TestRequestsNeedOperator(t *testing.T) {
 	r := startRemote(t, nil)
 	guest := newSitePortClient(t, r.port.Addr().String(), r.key, nil)
 	betweenGateways := []string{"POST /api/v1/drain/pause", "POST /api/v1/drain/retry", "POST /api/v1/drain/replayable", "POST /api/v1/drain/replay",
-		"POST /api/v1/import", "POST /api/v1/dismiss/local", "POST /api/v1/devices/roster", "POST /api/v1/auth"}
+		"POST /api/v1/dismiss/local", "POST /api/v1/devices/roster", "POST /api/v1/auth"}
 	for pattern := range api.Routes() {
 		method, path, _ := strings.Cut(pattern, " ")
 		for name, c := range map[string]*api.Client{"site's key": guest, "operator's key": r.client(t, r.key)} {
@@ -78,7 +78,7 @@ func TestRequestsAreAudited(t *testing.T) {
 	r := startRemote(t, func(s *Server) {
 		s.Bundle = map[string]func(io.Writer) error{"log.txt": func(io.Writer) error { return nil }}
 	})
-	patterns := map[string]string{"GET /api/v1/export": "export", "GET /api/v1/tail?last=-1": "tail", "GET /api/v1/bundle/log.txt": "bundle", "GET /debug/pprof/": "profile"}
+	patterns := map[string]string{"GET /api/v1/tail?last=-1": "tail", "GET /api/v1/bundle/log.txt": "bundle", "GET /debug/pprof/": "profile"}
 	readOnly := []string{"POST /api/v1/config/validate", "POST /api/v1/devices/roster", "POST /api/v1/auth"}
 	for pattern := range api.Routes() {
 		if strings.HasPrefix(pattern, "POST ") && !slices.Contains(readOnly, pattern) {

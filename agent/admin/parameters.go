@@ -16,7 +16,6 @@ var queryParameters = map[string][]string{
 	"GET /api/v1/devices":         {"filter", "client", "site", "gateway"},
 	"GET /api/v1/tail":            {"filter", "stream", "from", "since", "last", "limit", "follow"},
 	"GET /api/v1/config/layers":   {"gateway"},
-	"GET /api/v1/export":          {"q"},
 	"GET /api/v1/topics":          {"search", "depth", "expand", "collapse"},
 	"GET /api/v1/topics/messages": {"topic", "since", "until", "after", "before"},
 	"GET /api/v1/fleet":           {"site", "rows", "filter"},

@@ -11,6 +11,9 @@ import (
 	"cistern/agent/api"
 )
 
+// replayWriteTimeout applies to each line of progress. It is long because a failed write cancels the replay.
+const replayWriteTimeout = 5 * time.Minute
+
 // ReplayFunc executes a ReplayRequest. It calls report at least once per ReplayInterval, and once more before
 // it returns. If the replay can't start, it returns an error without calling report. Records that could not
 // be sent are not an error; see status.ReplayProgress.Problems.
@@ -33,7 +36,7 @@ func (s *Server) replay(w http.ResponseWriter, r *http.Request) {
 	control, lines, started := http.NewResponseController(w), json.NewEncoder(w), false
 	write := func(line api.ReplayLine) {
 		started = true
-		_ = control.SetWriteDeadline(time.Now().Add(transferTimeout))
+		_ = control.SetWriteDeadline(time.Now().Add(replayWriteTimeout))
 		if lines.Encode(line) != nil || control.Flush() != nil {
 			cancel()
 		}

@@ -26,12 +26,7 @@ func (s *Server) Register(route *api.Route, h api.Handler) {
 
 // routeHandler returns the handler that serves an admin request.
 func (s *Server) routeHandler(route *api.Route) http.HandlerFunc {
-	switch route {
-	case api.ExportRoute:
-		return s.export
-	case api.ImportRoute:
-		return s.importChunk
-	case api.ReplayRoute:
+	if route == api.ReplayRoute {
 		return s.replay
 	}
 	return func(w http.ResponseWriter, r *http.Request) { s.serveJSON(route, w, r) }

@@ -35,7 +35,6 @@ const (
 	maxConnections         = 64 // per listener
 	maxRemotes             = 16 // connections through the site port; further ones wait in its listener
 	maxTails               = 4  // for administrators, and as many for the web UI
-	maxImports             = 1  // concurrent chunks; each is held in memory
 	defaultShutdownTimeout = time.Second
 )
 
@@ -73,9 +72,8 @@ type Server struct {
 	// nil, the server never forwards requests.
 	Gateway func(name string) (*api.Client, error)
 
-	Transfer RecordTransfer // for exports and imports
-	Replay   ReplayFunc     // may be nil
-	Sets     []*metrics.Set // additional counters for /metrics
+	Replay ReplayFunc     // may be nil
+	Sets   []*metrics.Set // additional counters for /metrics
 
 	// WebUI serves the web UI and its data; see package webui. WebUIWithoutDevices does the same for viewers
 	// that may not see the names of devices. Any of these may be nil.
@@ -94,7 +92,6 @@ type Server struct {
 	viewerTails     chan struct{}
 	topicQueries    chan struct{}
 	forwards        chan struct{}
-	imports         chan struct{}
 	tcp             net.Addr // nil if HTTP is "" or in use
 	tcpErr          error
 	hasWebUI        bool
@@ -108,7 +105,6 @@ func (s *Server) Listen() error {
 	s.tails, s.viewerTails = make(chan struct{}, maxTails), make(chan struct{}, maxTails)
 	s.topicQueries = make(chan struct{}, maxTopicQueries)
 	s.forwards = make(chan struct{}, maxForwards)
-	s.imports = make(chan struct{}, maxImports)
 	if s.Socket != "" {
 		unix, err := listenUnix(s.Socket)
 		if err != nil {

@@ -21,7 +21,7 @@ type Route struct {
 	Audit           Auditing
 
 	// Request and Response are the types of the JSON values. They are nil for routes that stream their data
-	// instead, such as ExportRoute.
+	// instead, such as ReplayRoute.
 	Request, Response reflect.Type
 }
 
@@ -35,8 +35,6 @@ type Auditing int
 const (
 	AuditByMethod Auditing = iota // each POST is recorded, so a new admin request is audited by default; a GET changes nothing
 	AuditNever                    // a POST that changes nothing, and returns no records or secrets
-	AuditAsExport                 // a GET that returns data
-	AuditInParts                  // one action spans many requests, of which one per minute is logged
 )
 
 // routes maps patterns to routes. It is fully populated during package initialization.

@@ -141,7 +141,7 @@ var (
 	SiteConflict = define("SITE_CONFLICT", Warn, "two sites have the same key",
 		"Move the gateways of one site to the other: stop them, run `cistern site remove` on each, and start them. Or give one site its own key.")
 	OrphansUndrained = define("ORPHANS_UNDRAINED", Warn, "records from a previous site have no uplink",
-		"Configure an [uplink] here, or move the records into the site: `cistern export --move --stream NAME --out DIR` with the long name shown, then `cistern import DIR`.")
+		"Configure an [uplink] here, or drain a copy of the data directory elsewhere: see docs/guides/carry.md.")
 	DiskSlow = define("DISK_SLOW", Warn, "a disk takes seconds to flush",
 		"If this persists, replace the disk and check that nothing else writes heavily to it. In a site, stop that gateway until then; devices will use the others.")
 	GatewayUnregistered = define("GATEWAY_UNREGISTERED", Warn, "a gateway is not registered with the site",

@@ -10,9 +10,6 @@ import (
 // version.
 const BasePath = "/api/v1/"
 
-// MessagePackType is the media type of exports and imports.
-const MessagePackType = "application/vnd.msgpack"
-
 // SudoHeader carries the name of the user who ran a command with sudo. The client supplies it, and the
 // gateway can't verify it.
 const SudoHeader = "Cistern-Sudo-User"

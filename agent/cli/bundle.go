@@ -68,7 +68,7 @@ func newBundle() *cobra.Command {
 			}
 			results, err := bundle.Write(c.Context(), file, dir, parts)
 			if err = errors.Join(err, file.Close()); err != nil {
-				_ = rootFS{}.Remove(path)
+				_ = asRoot(func() error { return os.Remove(path) })
 				return err
 			}
 			return showBundle(c, path, results)

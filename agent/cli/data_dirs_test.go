@@ -39,7 +39,7 @@ func TestLaterFormatIsRejected(t *testing.T) {
 	h.write("cistern-data/settings.json", "a start would repair this")
 	h.write("cistern-data/settings/site.toml", "")
 	before := readFiles(t, h.dir)
-	for _, command := range []string{"run", "check", "dump", "dump cistern-data/segments/00000000.seg", "export --out out", "site remove gone --yes", "site remove --yes", "check cistern.toml"} {
+	for _, command := range []string{"run", "check", "dump", "dump cistern-data/segments/00000000.seg", "site remove gone --yes", "site remove --yes", "check cistern.toml"} {
 		h.try(command).wantExit(exitFailed).wantStderr("Cistern 7.1.0 wrote the directory and can open it$").wantStderr("nothing was changed. Install that version")
 		if diff := cmp.Diff(before, readFiles(t, h.dir)); diff != "" {
 			t.Fatalf("%s has changed the directory (-before +after):\n%s", command, diff)
@@ -56,8 +56,8 @@ func TestFilesBeforeFirstReleaseAreRejected(t *testing.T) {
 		h.write("cistern-data/"+file, "records")
 		h.write("cistern-data/settings.json", "a start would repair this")
 		before := readFiles(t, h.dir)
-		for _, command := range []string{"run", "check", "dump", "export --out out", "site remove --yes"} {
-			h.try(command).wantExit(exitFailed).wantStderr(file + ": this version can't read its format: drain or export the records with the version that wrote")
+		for _, command := range []string{"run", "check", "dump", "site remove --yes"} {
+			h.try(command).wantExit(exitFailed).wantStderr(file + ": this version can't read its format: drain the records with the version that wrote")
 			if diff := cmp.Diff(before, readFiles(t, h.dir)); diff != "" {
 				t.Fatalf("%s has changed the directory with %s (-before +after):\n%s", command, file, diff)
 			}

@@ -15,7 +15,7 @@ import (
 const drainSkipHelp = `Skip discards records from a partition's backlog: those below an offset, or all
 that have been acknowledged so far. The gateway will never send them upstream.
 They stay on disk until retention deletes them; until then
-"cistern export --from" can export them.
+"cistern drain replay" can still send them.
 
     $ cistern drain skip mqtt/3 --to 4711
     $ cistern drain skip mqtt/3 --to end --reason 'test data of the installation'

@@ -37,20 +37,18 @@ since.
 Packed files are listed after the segments. They hold the compressed records of
 segments that were repacked. A patch is a packed file with records that this
 gateway's disk lost, and that were fetched from another gateway. Dump also
-prints packed files, and the files of an export:
+prints packed files:
 
     $ cistern dump /var/lib/cistern/segments/00000000.pack --records
-    $ cistern dump plant-7/mqtt-0/00000000000000000000.log --json
 
 Dump changes nothing. The gateway may be running: its newest segment may then
 grow while dump reads it.
 `
 
 const (
-	segmentSuffix  = ".seg"
-	packSuffix     = ".pack"
-	patchSuffix    = ".patch" // of data format 1
-	exportedSuffix = ".log"
+	segmentSuffix = ".seg"
+	packSuffix    = ".pack"
+	patchSuffix   = ".patch" // of data format 1
 )
 
 // dumper holds the output and the flags of one dump command.
@@ -119,8 +117,6 @@ func (d *dumper) run(c *cobra.Command, gateway *gatewayFlags, args []string) err
 		}
 	}
 	switch filepath.Ext(file) {
-	case exportedSuffix:
-		return d.printBatchFile(file)
 	case segmentSuffix:
 		return d.printSegment(file)
 	case packSuffix, patchSuffix:
@@ -308,15 +304,6 @@ func (d *dumper) printPack(file string) error {
 		return &exitError{fmt.Errorf("%s: %w", file, errors.Join(damage...)), "`cistern check` shows whether other files have these records", exitDamaged}
 	}
 	return err
-}
-
-// printBatchFile prints a file of exported batches.
-func (d *dumper) printBatchFile(file string) error {
-	// The directory of an exported file names the partition.
-	dir := filepath.Base(filepath.Dir(file))
-	number := strings.LastIndex(dir, "-") + 1
-	p, _ := parsePartition(dir[:max(0, number-1)] + "/" + dir[number:])
-	return dump.Decoder{Records: true}.ExportedFile(file, p, d.printBatch)
 }
 
 func (d *dumper) printBatch(f *dump.Frame) error {

@@ -97,7 +97,7 @@ func classify(err error) *exitError {
 	case errors.Is(err, sitekey.ErrKeyMismatch):
 		return &exitError{err, "the file in --key-file has no key of this site, or an old one: copy it from a running gateway", exitFailed}
 	case errors.Is(err, api.ErrNoUplink):
-		return &exitError{err, "configure one in [uplink], or transfer the records manually with `cistern export`", exitFailed}
+		return &exitError{err, "configure one in [uplink], or drain a copy of the data directory elsewhere: see docs/guides/carry.md", exitFailed}
 	case errors.Is(err, transport.ErrUnknownProtocol):
 		return &exitError{err, "that gateway is still starting, or its version has no remote commands", exitFailed}
 	case errors.As(err, new(tls.RecordHeaderError)):

@@ -19,7 +19,6 @@ import (
 	"cistern/agent/health"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/status"
-	"cistern/bridge/transfer"
 	"cistern/gossip/base/await"
 	"cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
@@ -43,7 +42,7 @@ func newFakeGateway(t testing.TB, status string) *fakeGateway {
 // server returns a server with a socket in the directory data. It handles the requests that suit the status.
 func (f *fakeGateway) server(t testing.TB, data string) *admin.Server {
 	await.NoError(t, os.MkdirAll(data, 0o700))
-	server := &admin.Server{Socket: filepath.Join(data, "cistern.sock"), Gatherer: f, Transfer: emptyTransfer{}}
+	server := &admin.Server{Socket: filepath.Join(data, "cistern.sock"), Gatherer: f}
 	if f.doc.Site != nil {
 		api.Evacuate.Handle(server, f.Evacuate)
 		api.RemoveMember.Handle(server, f.RemoveMember)
@@ -68,13 +67,6 @@ func openSitePort(t testing.TB, server *admin.Server, keyFile string) string {
 	server.AdmitOperator = (&operator.Authenticator{File: filepath.Join(filepath.Dir(server.Socket), "operator")}).Admit
 	background(t, port.Run)
 	return port.Addr().String()
-}
-
-// emptyTransfer has no records to export.
-type emptyTransfer struct{ admin.RecordTransfer }
-
-func (emptyTransfer) Export(context.Context, transfer.Query, func(*transfer.Fragment) error) error {
-	return nil
 }
 
 // serve runs the server of a fake gateway until the test ends.

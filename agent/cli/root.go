@@ -76,7 +76,7 @@ func newRoot() *cobra.Command {
 	}
 	group("Everyday", newStatus(), newDevices(), newTail(), newFleet(), newSend())
 	group("Set up", newRun(), newConfig(), newCheck(), newUser(), newSite(), newOperator(), newCard(), newImportMosquitto())
-	group("Maintain", newDrain(), newPartitions(), newDismiss(), newExport(), newImport(), newBackup(), newRestore(), newAudit())
+	group("Maintain", newDrain(), newPartitions(), newDismiss(), newBackup(), newRestore(), newAudit())
 	group("Troubleshoot", newBundle(), newBoard(), newDump(), newVersion())
 	for _, more := range taggedCommands {
 		root.AddCommand(more())

@@ -68,8 +68,8 @@ func TestRootFollowsNoLinkInDataDirectory(t *testing.T) {
 	secret, created := filepath.Join(m.private, "secret"), filepath.Join(m.private, "created")
 	lock := filepath.Join(m.data, "lock")
 	await.NoError(t, errors.Join(os.Remove(lock), os.Symlink(created, lock), os.Symlink(secret, filepath.Join(m.data, "name")),
-		os.Symlink(secret, filepath.Join(m.data, "x.log"))))
-	for _, line := range []string{"check", "dump", "bundle", "export --out out", "site remove --yes", "site init --install"} {
+		os.Symlink(secret, filepath.Join(m.data, "x.pack"))))
+	for _, line := range []string{"check", "dump", "bundle", "site remove --yes", "site init --install"} {
 		if out, _ := m.command(line + " --config " + m.config).CombinedOutput(); bytes.Contains(out, []byte("TOP-SECRET")) {
 			t.Errorf("%s has read a file of root:\n%s", line, out)
 		}
@@ -77,7 +77,7 @@ func TestRootFollowsNoLinkInDataDirectory(t *testing.T) {
 			t.Fatalf("%s has created a file in a directory of root", line)
 		}
 	}
-	if out, _ := m.command("dump " + m.data + "/x.log").CombinedOutput(); !bytes.Contains(out, []byte("permission denied")) {
+	if out, _ := m.command("dump " + m.data + "/x.pack").CombinedOutput(); !bytes.Contains(out, []byte("permission denied")) {
 		t.Errorf("dump of a link: got %s, want that it is denied", out)
 	}
 }
@@ -86,7 +86,7 @@ func TestRootLeavesNoFilesInDataDirectory(t *testing.T) {
 	m := newMachine(t)
 	m.fill()
 	await.NoError(t, os.Remove(filepath.Join(m.data, "lock")))
-	for _, line := range []string{"export --move --out out", "check", "dump", "bundle"} {
+	for _, line := range []string{"check", "dump", "bundle"} {
 		if out, err := m.command(line + " --config " + m.config).CombinedOutput(); err != nil {
 			t.Errorf("%s: %v\n%s", line, err, out)
 		}

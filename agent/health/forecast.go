@@ -15,7 +15,7 @@ const (
 	day  = 24 * hour
 
 	historyMinutes = 4 * day  // includes a whole working day, even on Monday morning
-	maxBurst       = 3 * hour // for an import or a replica's catch-up; shorter than a work shift
+	maxBurst       = 3 * hour // for a replica's catch-up; shorter than a work shift
 	minRise        = 3        // until an unprecedented rate counts as the new normal
 	nearHorizon    = 6 * hour // a disk that fills this soon is full before the daily average applies
 	growthStep     = 2        // the backlog counts as growing after two such steps

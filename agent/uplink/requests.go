@@ -17,7 +17,6 @@ import (
 
 // HandleRequests registers the handlers for the drain's admin requests with server.
 func (o *Upstream) HandleRequests(server *admin.Server) {
-	api.MoveExported.Handle(server, o.Move)
 	api.PauseDrain.Handle(server, o.PauseDrain)
 	api.SkipDrain.Handle(server, o.SkipDrain)
 	api.RetryDrain.Handle(server, o.RetryDrain)

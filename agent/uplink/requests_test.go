@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"cistern/agent/api"
-	"cistern/bridge/drain"
-	"cistern/bridge/transfer"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -86,8 +84,7 @@ func TestSkipRequests(t *testing.T) {
 	}
 }
 
-// Without an uplink, admin requests for the drain fail. Records can still be moved by an export, and they
-// stay drained after a restart.
+// Without an uplink, admin requests for the drain fail.
 func TestRequestsWithoutUplink(t *testing.T) {
 	a := open(t, threePartitions)
 	p := metadata.PartitionID{Stream: "mqtt", Partition: 0}
@@ -100,16 +97,5 @@ func TestRequestsWithoutUplink(t *testing.T) {
 	req := api.SkipRequest{Stream: "mqtt", To: 4}
 	if _, err := a.SkipDrain(t.Context(), req); !errors.Is(err, api.ErrNoUplink) {
 		t.Errorf("skip: got %v, want %v", err, api.ErrNoUplink)
-	}
-	move := transfer.MoveRequest{Store: a.exportOrigin().Store, Partition: p, To: 4}
-	if got, err := a.Move(t.Context(), move); err != nil || len(got.Skipped) != 1 || got.Skipped[0] != (drain.Range{From: 0, To: 4}) {
-		t.Errorf("move: got %+v, %v; want offsets 0 to 4", got, err)
-	}
-	if b := a.status().Streams[0].Backlog; b.Records != 1 {
-		t.Errorf("backlog: got %+v, want 1 record", b)
-	}
-	a.close()
-	if b := openWith(t, a.config).status().Streams[0].Backlog; b.Records != 1 {
-		t.Errorf("backlog after a restart: got %+v, want 1 record", b)
 	}
 }

@@ -83,7 +83,7 @@ type Upstream struct {
 	replaying  chan struct{}                     // holds a value while a replay runs here
 }
 
-// New returns an Upstream. Until Open is called, it can only export records and check the uplink's config.
+// New returns an Upstream. Until Open is called, it can only check the uplink's config.
 func New(c Config) *Upstream {
 	o := &Upstream{cfg: c, config: c.File, store: c.Store, site: c.Site, log: c.Logger, replaying: make(chan struct{}, 1)}
 	cursors := CursorsConfig{
@@ -259,8 +259,8 @@ func (o *Upstream) newLimiter(sink drain.Sink) *pace.Limiter {
 	})
 }
 
-// releaseDrained sets each log's released offset at startup, so that retention can delete drained and
-// exported records. It runs before the drain and the replicas, which own that offset afterward.
+// releaseDrained sets each log's released offset at startup, so that retention can delete drained
+// records. It runs before the drain and the replicas, which own that offset afterward.
 func (o *Upstream) releaseDrained() error {
 	for _, log := range o.store.Logs() {
 		if !o.isForUpstream(log) {

@@ -3,6 +3,7 @@ package drain
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"cistern/gossip/metadata"
 )
@@ -65,34 +66,15 @@ func (d *Drainer) Undrained(p metadata.PartitionID, to int64) ([]Range, error) {
 	if err != nil {
 		return nil, err
 	}
-	unsent, _ := part.undrained(to)
-	return unsent, nil
-}
-
-// undrained implements [Drainer.Undrained]. inDoubt reports whether the upstream may already have the first
-// records of any range.
-func (p *partition) undrained(to int64) (unsent []Range, inDoubt bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, f := range append(p.older[:len(p.older):len(p.older)], p.live) {
+	part.mu.Lock()
+	defer part.mu.Unlock()
+	var unsent []Range
+	for _, f := range append(slices.Clip(part.older), part.live) {
 		if r := (Range{From: f.view.Position, To: min(to, f.end)}); r.From < r.To {
 			unsent = append(unsent, r)
-			inDoubt = inDoubt || f.view.InDoubt
 		}
 	}
-	return unsent, inDoubt
-}
-
-// Move is like [Drainer.Skip], but for records that reach the upstream by other means, such as an export. It
-// returns the ranges that the drain had not sent, and whether the upstream may already have the first records
-// of any of them. In addition to the errors of Skip, it returns an error if it could not skip all the way to
-// offset to.
-func (d *Drainer) Move(ctx context.Context, p metadata.PartitionID, to int64, reason string) (unsent []Range, inDoubt bool, err error) {
-	s, err := d.skip(ctx, p, to, reason, false, func(part *partition) { unsent, inDoubt = part.undrained(to) })
-	if err == nil && s.Next < to {
-		err = fmt.Errorf("%s: the drain skipped up to offset %d, not %d", p, s.Next, to)
-	}
-	return unsent, inDoubt, err
+	return unsent, nil
 }
 
 // Skip discards a partition's committed records below offset to. They are counted as skipped and never sent,
@@ -102,11 +84,6 @@ func (d *Drainer) Move(ctx context.Context, p metadata.PartitionID, to int64, re
 // It returns an error if this drainer does not have the partition or to is negative, ctx.Err() if ctx is
 // canceled before the flows have stopped, or a wrapped error from State.PutSync.
 func (d *Drainer) Skip(ctx context.Context, p metadata.PartitionID, to int64, reason string, dryRun bool) (SkipResult, error) {
-	return d.skip(ctx, p, to, reason, dryRun, func(*partition) {})
-}
-
-// skip implements Skip and Move. It calls before once all flows have stopped.
-func (d *Drainer) skip(ctx context.Context, p metadata.PartitionID, to int64, reason string, dryRun bool, before func(*partition)) (SkipResult, error) {
 	part, err := d.find(p)
 	if err != nil {
 		return SkipResult{}, err
@@ -122,7 +99,6 @@ func (d *Drainer) skip(ctx context.Context, p metadata.PartitionID, to int64, re
 	}
 	var s SkipResult
 	err = part.withFlowsStopped(ctx, func() (err error) {
-		before(part)
 		s, err = part.skip(to)
 		return err
 	})

@@ -329,9 +329,9 @@ func TestLimiterOutage(t *testing.T) {
 	})
 }
 
-// TestMove checks that with OrderLiveFirst the moved records can span several ranges, and that records which
-// arrive before the flows have stopped are excluded from the result.
-func TestMove(t *testing.T) {
+// With OrderLiveFirst a skip can span several ranges. Records that arrive before the flows have stopped don't
+// count as skipped.
+func TestSkipSpansRanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newFakeLog(t, 0, 20)
 		log.fresh = true
@@ -340,26 +340,23 @@ func TestMove(t *testing.T) {
 		log.grow(t, 5)
 		live := b.sink.take()
 		if unsent, err := b.Undrained(testPartition, 230); err != nil || !slices.Equal(unsent, []Range{{From: 0, To: 200}, {From: 200, To: 230}}) {
-			t.Errorf("before Move: got undrained ranges %v, %v", unsent, err)
+			t.Errorf("before the skip: got undrained ranges %v, %v", unsent, err)
 		}
-		moved := make(chan []Range)
+		skipped := make(chan int64)
 		go func() {
-			unsent, _, err := b.Move(context.Background(), testPartition, 230, "a test")
+			result, err := b.Skip(t.Context(), testPartition, 230, "a test", false)
 			if err != nil {
 				t.Error(err)
 			}
-			moved <- unsent
+			skipped <- result.Records
 		}()
 		synctest.Wait()
 		b.respond(live)
 		b.respond(old)
-		if unsent, want := <-moved, []Range{{From: 10, To: 200}, {From: 210, To: 230}}; !slices.Equal(unsent, want) {
-			t.Errorf("Move: got ranges %v, want %v", unsent, want)
+		if got := <-skipped; got != 210 {
+			t.Errorf("got %d skipped records, want 210", got)
 		}
-		wantBases(t, "after the moved records", b.respondAll(), 230, 240)
-		if unsent, _, err := b.Move(t.Context(), testPartition, 230, "again"); err != nil || unsent != nil {
-			t.Errorf("second Move: got ranges %v, %v; want none", unsent, err)
-		}
+		wantBases(t, "after the skipped records", b.respondAll(), 230, 240)
 	})
 }
 

@@ -95,14 +95,14 @@ func TestReservedHeadersNeedPermission(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "acl")
 	await.NoError(t, os.WriteFile(path, []byte("pattern write #\npattern write %c/#\nuser mirror\ntopic write $kafka/mirror\n"), 0o600))
 	forge := func(p *packet.Publish) {
-		for _, name := range []string{"cistern.imported", "cistern.replayed", "cistern.source", "cistern.clock", "cistern.future", "mqtt.client"} {
+		for _, name := range []string{"cistern.replayed", "cistern.source", "cistern.clock", "cistern.future", "mqtt.client"} {
 			p.Properties.AddUserProperty(name, "forged")
 		}
 	}
 	for _, test := range []struct{ user, client, want string }{
 		{"device", "c", ""},
 		{"device", "$kafka", ""},
-		{"mirror", "c", "cistern.imported cistern.replayed"},
+		{"mirror", "c", "cistern.replayed"},
 	} {
 		g := autoCommit(start(t, func(c *setup) { c.Access = acl.Open(path) }))
 		g.connect(packet.V5, test.client, asUser(test.user)).publishAcked("t", 1, forge)

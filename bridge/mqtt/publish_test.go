@@ -245,7 +245,7 @@ func TestHeaders(t *testing.T) {
 		p.Properties.SetField(packet.CorrelationData, []byte{1})
 		p.Properties.SetNumber(packet.PayloadFormatIndicator, 1)
 		p.Properties.SetNumber(packet.MessageExpiryInterval, 4294967295)
-		for _, kv := range [][2]string{{"b", "1"}, {"mqtt.qos", "9"}, {"a", "2"}, {"cistern.site", "evil"}, {"cistern.imported", "x"}, {"cistern.replayed", "x"}, {"b", "3"}} {
+		for _, kv := range [][2]string{{"b", "1"}, {"mqtt.qos", "9"}, {"a", "2"}, {"cistern.site", "evil"}, {"cistern.replayed", "x"}, {"b", "3"}} {
 			p.Properties.AddUserProperty(kv[0], kv[1])
 		}
 	})

@@ -39,7 +39,6 @@ const (
 const (
 	HeaderSource   = "cistern.source"   // URL of the upstream broker, if the record was read from it and must not be sent back
 	HeaderSnapshot = "cistern.snapshot" // "1" if an external broker retained the message before the gateway subscribed, so its age is unknown
-	HeaderImported = "cistern.imported" // origin of an imported record: site/stream/partition/offset/exporting gateway
 	HeaderReplayed = "cistern.replayed" // ID of the replay that resent the record upstream
 	HeaderID       = "cistern.id"       // site/stream/partition/flow/leader epoch/offset; unchanged if the drain resends the record
 	HeaderTime     = "cistern.time"     // when the record was stored, in Unix milliseconds
@@ -112,13 +111,11 @@ func IsFromMQTT(r *batch.Record) bool {
 // IsRetained reports whether a record was published with the retain flag.
 func IsRetained(r *batch.Record) bool { return header(r, HeaderRetain) != nil }
 
-// IsCopy reports whether a record was imported or replayed. Such a record repeats a past message, so it must
+// IsCopy reports whether a record was replayed. Such a record repeats a past message, so it must
 // not reach subscribers or change a retained message, or a device might execute an old command.
 func IsCopy(r *batch.Record) bool {
-	return slices.ContainsFunc(r.Headers, func(h batch.RecordHeader) bool { return isCopyMark(h.Key) })
+	return slices.ContainsFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == HeaderReplayed })
 }
-
-func isCopyMark(name string) bool { return name == HeaderImported || name == HeaderReplayed }
 
 // IsQoS0 reports whether a record was published at QoS 0.
 func IsQoS0(r *batch.Record) bool { return string(header(r, HeaderQoS)) == "0" }

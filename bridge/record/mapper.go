@@ -43,7 +43,7 @@ type Options struct {
 
 	Principal quota.Principal // written to a header if the message is retained
 
-	// MayBeCopy keeps the user properties that mark a copy; see [IsCopy]. They hide a message from the site, so
+	// MayBeCopy keeps the user property that marks a copy; see [IsCopy]. It hides a message from the site, so
 	// it is only for publishers that are trusted to forward another site's records.
 	MayBeCopy bool
 
@@ -158,7 +158,7 @@ func (m *Mapper) addProperties(p *packet.Properties, mayBeCopy bool) {
 	}
 	for name, value := range p.UserProperties() {
 		key := UnsafeString(name)
-		isTrustedMark := mayBeCopy && isCopyMark(key)
+		isTrustedMark := mayBeCopy && key == HeaderReplayed
 		if IsReserved(key) && !isTrustedMark {
 			m.Dropped++
 		} else {

@@ -83,7 +83,6 @@ func TestAPIImportsOnlyLeaves(t *testing.T) {
 		"bridge/auth/userlist",
 		"bridge/problem",
 		"bridge/status",
-		"bridge/transfer",
 		"firmware/hardware",
 		"gossip/metadata",
 		"gossip/transport",

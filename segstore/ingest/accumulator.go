@@ -106,27 +106,21 @@ func (a *Accumulator) Append(ctx context.Context, id metadata.PartitionID, r *ba
 		return err
 	}
 	if size := batch.SingleRecordSize(r); size > metadata.MaxBatchBytes {
-		if err := a.checkLarge(ctx, id, size); err != nil {
+		if err := a.checkLarge(id, size); err != nil {
 			return err
 		}
 	}
 	return p.collector.append(ctx, p, r, c, seq)
 }
 
-// Imported is a context for appending a record that another gateway has already acknowledged. Such a record
-// may be large in any stream, because it is too late to reject it and it would block the records after it. It
-// completes only after its commit, even with acks = 0.
-type Imported struct{ context.Context }
-
 // checkLarge returns ErrTooLarge, with a hint, unless the partition accepts a record larger than
 // metadata.MaxBatchBytes.
-func (a *Accumulator) checkLarge(ctx context.Context, id metadata.PartitionID, size int) error {
+func (a *Accumulator) checkLarge(id metadata.PartitionID, size int) error {
 	c, err := a.streamConfig(id)
-	_, imported := ctx.(Imported)
 	switch {
 	case err != nil:
 		return err
-	case c.Drains() && !imported:
+	case c.Drains():
 		err = fmt.Errorf("stream %q is sent upstream and accepts at most %s: route the topic to a stream with drain = false",
 			id.Stream, human.Count(metadata.MaxBatchBytes))
 	case a.cfg.CheckLarge == nil || id.Stream == metadata.RejectedStream: // a large record would displace all other rejected messages

@@ -128,9 +128,6 @@ func (c *collector) append(ctx context.Context, p *partition, r *batch.Record, c
 	}
 	b := p.open
 	b.waiters = append(b.waiters, waiter{completion, seq})
-	if _, ok := ctx.(Imported); ok {
-		b.acks = b.acks.Stronger(metadata.AcksLeader)
-	}
 	if drawn != nil {
 		b.draws = append(b.draws, drawn)
 		c.overdraft.add(1, drawn)

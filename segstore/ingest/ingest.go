@@ -12,8 +12,7 @@
 //	Append ──▶ open batches ──▶ sealer: build ──▶ Journal ──▶ completer: Complete …, Flush
 //
 // Every Append that returns nil results in exactly one call to Complete, after the record is on disk. Only
-// records in streams with acks = 0 complete earlier, and not even those if they are [Imported] or the Journal
-// is local.
+// records in streams with acks = 0 complete earlier, and not even those if the Journal is local.
 package ingest
 
 import "errors"

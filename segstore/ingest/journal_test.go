@@ -336,30 +336,27 @@ func TestAcksNone(t *testing.T) {
 	})
 }
 
-// Imported records, and all records sent to a local journal, wait for their commit even with acks = 0.
-// Otherwise an import would skip records that were rejected because the disk was full.
+// Records sent to a local journal wait for their commit even with acks = 0.
 func TestAcksNoneWaitsForCommit(t *testing.T) {
 	cfg := stream("a", 1, 0)
 	cfg.Acks = metadata.AcksNone
-	for local, ctx := range map[bool]context.Context{true: context.Background(), false: Imported{context.Background()}} {
-		j := newFakeJournal(cfg)
-		j.local = local
-		inBubble(t, Config{}, j, func(t *testing.T, acc *Accumulator) {
-			c := &responses{}
-			if err := acc.Append(ctx, metadata.PartitionID{Stream: "a"}, &batch.Record{}, c, 7); err != nil {
-				t.Fatal(err)
-			}
-			synctest.Wait()
-			for _, b := range j.take() {
-				b.BaseOffset, b.Err = -1, ErrFull
-				b.Done(b)
-			}
-			synctest.Wait()
-			if c.count() != 1 || !errors.Is(c.errs[0], ErrFull) {
-				t.Errorf("local journal %v: errors %v, want ErrFull", local, c.errs)
-			}
-		})
-	}
+	j := newFakeJournal(cfg)
+	j.local = true
+	inBubble(t, Config{}, j, func(t *testing.T, acc *Accumulator) {
+		c := &responses{}
+		if err := acc.Append(t.Context(), metadata.PartitionID{Stream: "a"}, &batch.Record{}, c, 7); err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		for _, b := range j.take() {
+			b.BaseOffset, b.Err = -1, ErrFull
+			b.Done(b)
+		}
+		synctest.Wait()
+		if c.count() != 1 || !errors.Is(c.errs[0], ErrFull) {
+			t.Errorf("got errors %v, want ErrFull", c.errs)
+		}
+	})
 }
 
 // Changes to a stream's configuration, and errors from CheckWritable, take effect with the next batch.

@@ -89,16 +89,16 @@ func TestUnwritableDisk(t *testing.T) {
 		await.NoError(t, os.WriteFile(filepath.Join(data, Dir), nil, 0o600))
 		go l.Run(t.Context())
 		for range 3 {
-			l.AddOnce(Record{Action: "import", Result: Started})
+			l.AddOnce(Record{Action: "bundle", Result: Started})
 		}
 		if got := l.Problem(); !strings.HasPrefix(got, "1 record only in memory") {
 			t.Errorf("got the problem %q, want one record in memory", got)
 		}
 		s.setError(nil)
-		s.expect(t, "import started")
+		s.expect(t, "bundle started")
 		time.Sleep(repeatWindow)
-		l.AddOnce(Record{Action: "import", Result: Started})
-		s.expect(t, "import started", "import started")
+		l.AddOnce(Record{Action: "bundle", Result: Started})
+		s.expect(t, "bundle started", "bundle started")
 	})
 }
 

@@ -1,11 +1,10 @@
-// Package dump decodes segments, packed files and exported files into commits, batches and records, for inspection.
+// Package dump decodes segments and packed files into commits, batches and records, for inspection.
 // It only reads, so the gateway may be running.
 package dump
 
 import (
 	"errors"
 	"fmt"
-	"os"
 	"time"
 
 	"cistern/agent/admin/tail"
@@ -26,7 +25,7 @@ type Commit struct {
 	Frames   []Frame   `json:"frames"`
 }
 
-// Frame is one frame of a commit, or a batch of a packed or exported file.
+// Frame is one frame of a commit, or a batch of a packed file.
 type Frame struct {
 	Type        string           `json:"type"`
 	Position    int64            `json:"position"`
@@ -76,32 +75,6 @@ func (d Decoder) PackedFile(file string, onBlock func(packed.Block), onBatch fun
 	return damage, err
 }
 
-// ExportedFile calls onBatch for each batch in an exported file of partition p. A damaged batch has its Problem set.
-func (d Decoder) ExportedFile(file string, p metadata.PartitionID, onBatch func(*Frame) error) error {
-	info, err := os.Stat(file)
-	if err != nil {
-		return err
-	}
-	if info.Size() > maxBatchFile {
-		return fmt.Errorf("%s has %d bytes; at most %d are allowed", file, info.Size(), maxBatchFile)
-	}
-	b, err := os.ReadFile(file)
-	if err != nil {
-		return err
-	}
-	for len(b) > 0 {
-		one, rest, err := batch.Next(b)
-		if err != nil {
-			one, rest = b, nil // describeBatch sets the error
-		}
-		if err := onBatch(d.batchFrame(p, one)); err != nil {
-			return err
-		}
-		b = rest
-	}
-	return nil
-}
-
 func (d Decoder) batchFrame(p metadata.PartitionID, b []byte) *Frame {
 	f := &Frame{Type: "batch", Bytes: len(b)}
 	d.describeBatch(f, p, b)
@@ -144,6 +117,3 @@ func (d Decoder) describeBatch(out *Frame, p metadata.PartitionID, b []byte) {
 		out.Records = append(out.Records, *tail.Record(p, &r))
 	}
 }
-
-// maxBatchFile is the size limit in bytes for a file of batches, which is read into memory.
-const maxBatchFile = 300 << 20

@@ -66,7 +66,7 @@ func (b *Browser) stored(ctx context.Context) (ranges []*tail.Range, err error) 
 	return ranges, err
 }
 
-// isMessage reports whether subscribers would have received a record. That excludes imported records, and
+// isMessage reports whether subscribers would have received a record. That excludes replayed records, and
 // those from Kafka clients whose key is not a topic.
 func isMessage(r *batch.Record) bool {
 	return record.IsPublished(r, record.UnsafeString(record.TopicBytes(r)))

@@ -103,9 +103,9 @@ func TestTree(t *testing.T) {
 	}
 	s.publish("not/+/a topic", "from a Kafka client")
 	s.publish("$SYS/forged", "from a Kafka client")
-	imported := tailtest.Record(time.Now().UnixMilli(), "a/b", "imported")
-	imported.Headers = []batch.RecordHeader{{Key: record.HeaderImported, Value: []byte("x")}}
-	s.logs[1].Append(imported)
+	replayed := tailtest.Record(time.Now().UnixMilli(), "a/b", "replayed")
+	replayed.Headers = []batch.RecordHeader{{Key: record.HeaderReplayed, Value: []byte("x")}}
+	s.logs[1].Append(replayed)
 
 	for _, test := range []struct {
 		q      TreeQuery

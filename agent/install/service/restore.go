@@ -50,7 +50,7 @@ func (s *Service) RestoreMosquitto(ctx context.Context) (*Report, error) {
 	c, _ := s.Load()
 	_ = s.removeData(filepath.Join(c.Gateway.Data, agent.SeedFile))
 	s.yieldPorts(&c)
-	outlook := "They are sent when it runs with an uplink; `cistern export` writes them to files."
+	outlook := "They are sent when it runs with an uplink."
 	if s.HasSystemd() && (state.WasRunning || !restoresAll) {
 		if err := s.Restart(ctx, 0); err != nil && !errors.Is(err, ErrWaiting) {
 			r.step("Start the gateway: %v", err)

@@ -104,7 +104,7 @@ func (p *publisher) bridged(r *queuedRecord, f *inflightMsg, now time.Time) (*pa
 		m.Properties.Remove(packet.MessageExpiryInterval)
 	}
 	for _, h := range r.Headers {
-		if h.Key == record.HeaderReplayed || h.Key == record.HeaderImported { // otherwise a gateway on the other side would execute old commands
+		if h.Key == record.HeaderReplayed { // otherwise a gateway on the other side would execute old commands
 			m.Properties.AddUserProperty(h.Key, string(h.Value))
 		}
 	}

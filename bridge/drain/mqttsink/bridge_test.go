@@ -75,11 +75,11 @@ func TestBridgeSendsOnlyItsTopics(t *testing.T) {
 // A record that may be out of order keeps its retain flag only if it is the current value.
 func TestRetainFlag(t *testing.T) {
 	const flag = " mqtt.retain=1"
-	records := []string{"a old" + flag, "a now" + flag, "a now", "a now cistern.imported=x" + flag, "a now cistern.replayed=x" + flag, "key now mqtt.topic=a" + flag}
+	records := []string{"a old" + flag, "a now" + flag, "a now", "a now cistern.replayed=x" + flag, "key now mqtt.topic=a" + flag}
 	for stream, want := range map[string]string{
-		"s":                                    "true true false false false false",
-		metadata.OrphanName(1, "s"):            "false true false false false false",
-		metadata.OrphanPrefix + "retry-1-01.s": "false true false false false false",
+		"s":                                    "true true false false false",
+		metadata.OrphanName(1, "s"):            "false true false false false",
+		metadata.OrphanPrefix + "retry-1-01.s": "false true false false false",
 	} {
 		b, got := newRecordingBroker(t)
 		cfg := b.config()

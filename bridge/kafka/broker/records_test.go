@@ -107,7 +107,7 @@ func TestInvalidBatches(t *testing.T) {
 		{"headers of a PUBLISH", 0, nil, one(newRecord("t", "1", "mqtt.qos", "0", "mqtt.retain", "1", "mqtt.expiry", "5", "mqtt.response-topic", "r")), nil},
 		{"retained in $SYS", 0, nil, one(newRecord("$SYS/broker/version", "1", "mqtt.retain", "1")), kerr.InvalidRecord},
 		{"this site", 0, nil, one(newRecord("t", "1", "cistern.site", "plant")), nil},
-		{"marked as imported", 0, nil, one(newRecord("t", "1", "cistern.imported", "x")), kerr.InvalidRecord},
+		{"marked as replayed", 0, nil, one(newRecord("t", "1", "cistern.replayed", "x")), kerr.InvalidRecord},
 		{"marked as replayed", 0, nil, one(newRecord("t", "1", "cistern.replayed", "x")), kerr.InvalidRecord},
 		{"this and another site", 0, nil, one(newRecord("t", "1", "cistern.site", "plant", "cistern.site", "s")), kerr.InvalidRecord},
 		{"id of another record", 0, topicPermissions("t"), one(newRecord("t", "1", "cistern.id", "s/mqtt/0/1/1/7")), kerr.InvalidRecord},

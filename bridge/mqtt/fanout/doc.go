@@ -20,7 +20,7 @@
 // power failure. Only a few catch-up tails run concurrently, because each needs a buffer. If other readers
 // are waiting, a catch-up tail stops after a number of reads, and its members queue for the next one.
 //
-// Imported and replayed records are never offered to subscribers; see [record.IsCopy].
+// Replayed records are never offered to subscribers; see [record.IsCopy].
 //
 // While a log is unavailable, its subscribers wait. Records that have been deleted or permanently lost are
 // skipped and counted. After an unclean leader election, new records may reuse offsets that subscribers have

@@ -222,15 +222,15 @@ func TestSplitTopic(t *testing.T) {
 	})
 }
 
-// An imported record never sets, replaces or deletes a retained message, either in the recent set or in the
+// A replayed record never sets, replaces or deletes a retained message, either in the recent set or in the
 // table.
-func TestImportedRecords(t *testing.T) {
+func TestReplayedRecords(t *testing.T) {
 	inGateway(t, func(t *testing.T, s *site, g *gateway) {
 		s.publish(0, "oven", "20")
 		s.publish(0, "door", "closed")
 		for topic, payload := range map[string]string{"oven": "250", "door": "", "fan": "on"} {
 			r := batch.Record{Key: []byte(topic), Value: []byte(payload), Timestamp: time.Now().UnixMilli(),
-				Headers: []batch.RecordHeader{{Key: record.HeaderRetain, Value: []byte("1")}, {Key: record.HeaderImported}}}
+				Headers: []batch.RecordHeader{{Key: record.HeaderRetain, Value: []byte("1")}, {Key: record.HeaderReplayed}}}
 			if err := ingesttest.Append(t.Context(), s.records, metadata.PartitionID{Stream: "mqtt"}, r); err != nil {
 				t.Fatal(err)
 			}

@@ -41,9 +41,9 @@ func checkNothingWritable(p plant) {
 // attackCommands runs root's commands on a data directory in which each entry in turn is a symlink to one of
 // root's files.
 func attackCommands(p plant) {
-	const commands = `for c in status check dump 'dump /var/lib/cistern' bundle "export --from beginning --out out-$RANDOM" 'site remove --yes'; do cistern $c || true; done`
+	const commands = `for c in status check dump 'dump /var/lib/cistern' bundle 'site remove --yes'; do cistern $c || true; done`
 	p.run("mosquitto_pub -h 127.0.0.1 -q 1 -t a -m kept; systemctl stop cistern; cp -a /var/lib/cistern /root/data")
-	p.checkOutput("cd /root;"+commands+"; tar xzOf cistern-*.tar.gz --wildcards '*/journal.txt'; cistern dump out-*/*/*.log --records", "no damage", "exported 1 record", "Started cistern.service", "kept")
+	p.checkOutput("cd /root;"+commands+"; tar xzOf cistern-*.tar.gz --wildcards '*/journal.txt'; for f in /var/lib/cistern/segments/*.seg; do cistern dump $f --records || true; done", "no damage", "Started cistern.service", "kept")
 	out := p.run(`mkdir /root/work; cd /root/work
 for name in $(cd /root/data; find . -mindepth 1) name settings/site.toml; do
 	rm -rf /var/lib/cistern *; cp -a /root/data /var/lib/cistern

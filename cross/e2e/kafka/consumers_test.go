@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -123,55 +122,5 @@ func TestKillsWhileDrainingLoseNothing(t *testing.T) {
 	t.Logf("kills %q: %d messages acknowledged, %d records upstream in %d topics", kills, v.Acked, v.Arrived, v.Topics)
 	if !v.OK() {
 		t.Errorf("%d lost, %d duplicated, %d out of order, %d invented, want none; %s", v.Lost, v.Duplicated, v.Reordered, v.Invented, v.Example)
-	}
-}
-
-// Kafka's DumpLogSegments can read the files of "cistern export".
-func TestDumpLogSegmentsReadsExport(t *testing.T) {
-	t.Parallel()
-	pub := lookPath(t, "mosquitto_pub", "mosquitto-clients")
-	dir := t.TempDir()
-	g, err := rig.NewGateway(programs.Cistern, dir, filepath.Join(dir, "data"), "", "")
-	must(t, err)
-	must(t, g.Start(await.Context(t)))
-	t.Cleanup(g.Kill)
-	host, port, err := net.SplitHostPort(g.Address)
-	must(t, err)
-	const messages = 300
-	var input strings.Builder
-	for i := range messages {
-		fmt.Fprintf(&input, "{\"celsius\":%d}\n", i)
-	}
-	in := exec.CommandContext(await.Context(t), pub, "-h", host, "-p", port, "-q", "1", "-t", "plant/kiln", "-l")
-	in.Stdin = strings.NewReader(input.String())
-	if out, err := in.CombinedOutput(); err != nil {
-		t.Fatalf("mosquitto_pub: %v\n%s", err, out)
-	}
-	must(t, g.Terminate())
-	out, err := g.Run("export", "--out", filepath.Join(dir, "export"))
-	must(t, err)
-	segments, err := filepath.Glob(filepath.Join(dir, "export", "*-0", "*.log"))
-	must(t, err)
-	if len(segments) == 0 {
-		t.Fatalf("no segments were exported: %s", out)
-	}
-	dump, err := libs.Tool(await.Context(t), "kafka.tools.DumpLogSegments", "--print-data-log", "--files", strings.Join(segments, ",")).CombinedOutput()
-	if err != nil {
-		t.Fatalf("DumpLogSegments: %v\n%s", err, dump)
-	}
-	var got []string
-	for line := range strings.Lines(string(dump)) {
-		if _, payload, ok := strings.Cut(line, "payload: "); ok {
-			if !strings.Contains(line, " key: plant/kiln ") || !strings.Contains(line, "| offset: "+fmt.Sprint(len(got))+" ") {
-				t.Errorf("got line %q, want key plant/kiln and offset %d", line, len(got))
-			}
-			got = append(got, payload)
-		}
-		if strings.Contains(line, "isvalid: false") {
-			t.Errorf("got an invalid batch: %s", line)
-		}
-	}
-	if strings.Join(got, "") != input.String() {
-		t.Errorf("got %d records, want %d:\n%.2000s", len(got), messages, dump)
 	}
 }

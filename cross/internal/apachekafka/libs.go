@@ -99,9 +99,9 @@ func (l *Libs) fetch(ctx context.Context, dir string, logf func(string, ...any))
 }
 
 // movedTools lists the tools that are in the package org.apache.kafka.tools in Kafka 4.4.
-var movedTools = []string{"kafka.admin.AclCommand", "kafka.admin.ConfigCommand", "kafka.tools.DumpLogSegments"}
+var movedTools = []string{"kafka.admin.AclCommand", "kafka.admin.ConfigCommand"}
 
-// Tool returns a command that runs a class from the jars, such as kafka.tools.DumpLogSegments. Pass the name
+// Tool returns a command that runs a class from the jars, such as kafka.admin.AclCommand. Pass the name
 // that the class has in Kafka 3.
 func (l *Libs) Tool(ctx context.Context, class string, args ...string) *exec.Cmd {
 	if l.version >= "4" && slices.Contains(movedTools, class) {

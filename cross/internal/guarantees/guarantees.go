@@ -48,7 +48,6 @@ var (
 	StaleDrainer           = define("stale-drainer")
 	UpstreamForgotProducer = define("upstream-forgot-producer")
 	AtLeastOnceUpstream    = define("at-least-once-upstream")
-	Imported               = define("imported")
 	Replayed               = define("replayed")
 )
 
