@@ -361,7 +361,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: records from a previous site have no uplink"
-          description: "Configure an [uplink] here, or move the records into the site: `cistern export --move --stream NAME --out DIR` with the long name shown, then `cistern import DIR`. `cistern status` has the details."
+          description: "Configure an [uplink] here, or drain a copy of the data directory elsewhere: see docs/guides/carry.md. `cistern status` has the details."
       - alert: CisternDiskSlow
         expr: cistern_warning{code="DISK_SLOW"} == 1 unless on (report_key) cistern_info{report_key!=""}
         for: 15m
