@@ -222,5 +222,5 @@ func (noAppender) Append(context.Context, metadata.PartitionID, *batch.Record, i
 // CheckSiteConfig validates a config that has a site config applied to it.
 func CheckSiteConfig(c config.Config) error {
 	_, err := Check(c)
-	return errors.Join(err, c.DownlinkError())
+	return err
 }

@@ -9,7 +9,6 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config/siteconfig"
 	"cistern/bridge/downlink"
-	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 	"cistern/segstore/table"
 )
@@ -40,14 +39,6 @@ const (
 	pinDivisor  = 16
 	maxPinBytes = 64 << 20
 )
-
-// downlinkStatus returns the state of the downlink, or nil if none is configured.
-func (a *Agent) downlinkStatus() *status.Downlink {
-	if err := a.config.DownlinkError(); err != nil {
-		return &status.Downlink{Error: err.Error(), FailingSeconds: time.Since(a.started).Seconds()}
-	}
-	return a.downlink.Status()
-}
 
 // partitionsOfTopic implements downlink.Config.Partitions.
 func (a *Agent) partitionsOfTopic(topic string) []metadata.PartitionID {

@@ -821,7 +821,7 @@ func TestOldCommandsAreHeldBack(t *testing.T) {
 			newTestDevice(t, a, "press", "").expect("done")
 			s.expect("done", "delivered")
 			s.expect("state", "pending")
-			admin, groups := kadm.NewClient(s.client), []string{"cistern/orders:plant"}
+			admin, groups := kadm.NewClient(s.client), []string{"cistern/commands:plant"}
 			await.True(t, func() bool {
 				offsets, _ := admin.FetchOffsets(t.Context(), groups[0])
 				o, _ := offsets.Lookup(commandsTopic, 0)

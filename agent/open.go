@@ -135,7 +135,7 @@ func (a *Agent) openReporter() error {
 		File: &a.config, Version: a.version, InstanceID: a.instanceID, Started: a.started, Health: a.health, Metrics: a.metrics, Logger: a.log,
 		Clock: a.clock, Board: a.board, DataDisk: a.dataDisk, Store: a.store, Records: a.localIngest, DiskQuota: a.diskQuota, Budget: a.budget,
 		Upstream: a.upstream, Poster: a.upstream.Poster(), Credentials: &a.credentials, Retained: a.retained, Kafka: a.kafka.Server, SiteConfig: a.siteConfig.Describe,
-		Downlink: a.downlinkStatus, Incidents: a.incidents, OpenError: a.site.ReplicaError, AuditError: a.audit.Problem,
+		Downlink: a.downlink.Status, Incidents: a.incidents, OpenError: a.site.ReplicaError, AuditError: a.audit.Problem,
 		Servers: func() *health.Servers {
 			server := a.mqtt.Load()
 			if server == nil {

@@ -56,11 +56,10 @@ func (l *rejectedLog) ensureStream() error {
 }
 
 // count returns the number of messages in the stream.
-func (l *rejectedLog) count() (messages int64) {
-	for _, stream := range metadata.RejectedStreams() {
-		if log := l.store.Log(metadata.PartitionID{Stream: stream}); log != nil {
-			messages += log.HighWatermark() - log.StartOffset()
-		}
+func (l *rejectedLog) count() int64 {
+	log := l.store.Log(metadata.PartitionID{Stream: metadata.RejectedStream})
+	if log == nil {
+		return 0
 	}
-	return messages
+	return log.HighWatermark() - log.StartOffset()
 }

@@ -30,11 +30,11 @@ const SeedFile = "retained-seed.json"
 // Seed holds retained messages that are not in any log: those imported from a previous broker, and those this
 // gateway had before it joined its site.
 type Seed struct {
-	At       time.Time // start of the expiry intervals
-	Replaces bool      // the broker served the devices after this gateway did, so its messages are newer
-	Packets  [][]byte  // each is a QoS byte followed by the body of a QoS 0 MQTT 5 PUBLISH
+	At       time.Time `json:"at"`       // start of the expiry intervals
+	Replaces bool      `json:"replaces"` // the broker served the devices after this gateway did, so its messages are newer
+	Packets  [][]byte  `json:"packets"`  // each is a QoS byte followed by the body of a QoS 0 MQTT 5 PUBLISH
 
-	Own map[string][]byte `json:",omitempty"` // messages from when this gateway was standalone; see saveRetained
+	Own map[string][]byte `json:"own,omitempty"` // messages from when this gateway was standalone; see saveRetained
 }
 
 // NewSeed returns a seed with the given messages. It returns an error if they exceed what a gateway can hold.

@@ -58,23 +58,6 @@ func TestStolenDiskCannotDeleteRecords(t *testing.T) {
 	w.checkUpstream()
 }
 
-// TestCommitBytesOfOldSite covers commit_bytes, which version 0.9.0 stored in the site's metadata and which
-// no config file can match anymore.
-func TestCommitBytesOfOldSite(t *testing.T) {
-	t.Parallel()
-	a, stop := newMoveTest(t).newGateway().start()
-	defer stop()
-	await.True(t, func() bool { return a.site.Image().Streams["mqtt"] != nil }, "the stream")
-	c := a.site.Image().Streams["mqtt"].Config
-	c.CommitBytes = 4 << 10
-	_, err := a.site.Submit(await.Context(t), metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: true}})
-	await.NoError(t, err)
-	await.True(t, func() bool { return a.site.Image().Streams["mqtt"].Config == c }, "the change")
-	if got := a.Status().Site.ConfigDiffs; len(got) > 0 {
-		t.Errorf("streams that differ: got %q, want none", got)
-	}
-}
-
 // TestElectEvacuated checks that an operator cannot make an evacuated gateway the leader, since it would lose
 // leadership immediately.
 func TestElectEvacuated(t *testing.T) {

@@ -17,7 +17,7 @@ import (
 type tables struct {
 	sessions       *table.Table
 	parkedSessions *table.Table // see session.Config.Parked; nil on a standalone gateway
-	idOwners       *table.Table // see session.Registry; stored on disk under its original name, "publishers"
+	idOwners       *table.Table // see session.Registry
 	lastValues     *table.Table // retained messages
 	sharedSubs     sharedSubs
 	all            []*table.Table // includes other parts' tables; they all run as one part
@@ -26,12 +26,12 @@ type tables struct {
 // openTables opens the tables of the MQTT server.
 func (a *Agent) openTables() error {
 	a.tables.sessions = a.openTable(table.Config{Name: "sessions", MaxBytes: session.TableBytes, Choose: session.Choose})
-	a.tables.idOwners = a.openTable(table.Config{Name: "publishers", MaxBytes: session.IDOwnersBytes})
+	a.tables.idOwners = a.openTable(table.Config{Name: "client-ids", MaxBytes: session.IDOwnersBytes})
 	if a.hasPeers() {
 		a.tables.parkedSessions = a.openLocalTable(table.Config{Name: "parked-sessions", MaxBytes: session.TableBytes})
 	}
 	a.openRetained()
-	a.tables.sharedSubs = sharedSubs{a.openTable(table.Config{Name: "shares", MaxBytes: fanout.MaxSiteBytes}), a.config.Gateway.Name, a.site}
+	a.tables.sharedSubs = sharedSubs{a.openTable(table.Config{Name: "shared-subscriptions", MaxBytes: fanout.MaxSiteBytes}), a.config.Gateway.Name, a.site}
 	return nil
 }
 

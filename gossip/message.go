@@ -7,8 +7,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// messagePrefix is the first byte of every message sent with Send. No gateway name starts with it, so a version
-// that predates messages ignores one as a heartbeat from an unknown member.
+// messagePrefix is the first byte of every message sent with Send. No gateway name starts with it, which
+// tells a message from a heartbeat.
 const messagePrefix = 0
 
 // maxMessages is the capacity of the queue of unread messages.

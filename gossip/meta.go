@@ -37,7 +37,7 @@ type Meta struct {
 	Voter             bool   `msgpack:"vo,omitempty" json:"-"`                             // it is a voter in the quorum
 	NeedsSiteConfig   bool   `msgpack:"sc,omitempty" json:"-"`                             // it has a site config, which may predate its site, or waits for one
 	Unreachable       Names  `msgpack:"un,omitempty" json:"unreachable,omitempty"`         // live gateways whose site port it can't connect to
-	DropsLargePackets Names  `msgpack:"ll,omitempty" json:"loses_large_packets,omitempty"` // gateways whose link to it drops large packets
+	DropsLargePackets Names  `msgpack:"ll,omitempty" json:"drops_large_packets,omitempty"` // gateways whose link to it drops large packets
 	// InheritedRecords and InheritedAt describe the records that it parked before it last started. See
 	// forward.Inherited.
 	InheritedRecords int64 `msgpack:"pr,omitempty" json:"-"`

@@ -52,7 +52,6 @@ func TestOtherFormatsAreRejected(t *testing.T) {
 	}
 	for name, write := range map[string]func(*Store) error{
 		"meta.db":                    func(s *Store) error { return os.WriteFile(filepath.Join(s.cfg.Dir, "meta.db"), []byte("x"), 0o600) },
-		"counts of dropped records":  func(s *Store) error { return s.state.PutSync("dropped/a/0", make([]byte, 8)) },
 		"loss with fewer fields":     func(s *Store) error { return s.state.PutSync(lossesKey, array([]any{1, 3, 4, 0, true})) },
 		"loss with a reason":         func(s *Store) error { return s.state.PutSync(lossesKey, array([]any{1, 3, 4, 0, "given up", 0, 0})) },
 		"snapshot with fewer fields": snapshot(nil, nil, nil),

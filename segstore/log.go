@@ -97,24 +97,6 @@ func (l *Log) HighWatermark() int64 { return l.get(&l.hw) }
 // is recreated, its logs get new numbers.
 func (l *Log) Number() uint32 { return l.ref }
 
-// TailOffset returns an offset near the end of the log such that the batches from there on total roughly the
-// given number of bytes, or less.
-func (l *Log) TailOffset(bytes int64) int64 {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	segments := int(bytes/l.store.cfg.SegmentBytes) + 1
-	offset := l.start
-	if len(l.extents) > segments {
-		offset = max(offset, l.extents[len(l.extents)-segments].base)
-	}
-	for _, p := range slices.Backward(l.packs.live) {
-		if bytes -= p.RawBytes; bytes < 0 {
-			return max(offset, p.next)
-		}
-	}
-	return offset
-}
-
 // Bytes returns the approximate size of the log's batches as readers see them.
 func (l *Log) Bytes() int64 {
 	l.mu.Lock()
@@ -431,13 +413,12 @@ type logStart struct {
 	resets                        uint64
 	dropped, truncated, droppedAt int64
 
-	// Added in format 2; see packSet.
+	// See packSet.
 	truncations uint64
 	reliedOn    int64
 	cuts        []cut
 
-	// Encoded as a single varint after the cuts, if known. Older versions treat it as an incomplete cut and
-	// ignore it.
+	// Encoded as a single varint after the cuts, if known.
 	deletedAge int64
 }
 

@@ -32,13 +32,14 @@ const lossesKey = "losses" // key in State
 
 // loss is the stored form of a Loss.
 type loss struct {
-	_msgpack    struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
-	Ref         uint32
-	First, Last int64
-	Age         int64 // store age, in ms
-	Dismissed   bool
-	Intact      int64 `msgpack:"Kept"` // number of records between First and Last that are not lost
-	Unknown     int64
+	_msgpack  struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
+	Ref       uint32   `msgpack:"ref"`
+	First     int64    `msgpack:"first"`
+	Last      int64    `msgpack:"last"`
+	Age       int64    `msgpack:"age"` // store age, in ms
+	Dismissed bool     `msgpack:"dismissed"`
+	Intact    int64    `msgpack:"intact"` // number of records between First and Last that are not lost
+	Unknown   int64    `msgpack:"unknown"`
 }
 
 // Losses returns the ranges known to be permanently lost, oldest first.

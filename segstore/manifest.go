@@ -23,27 +23,27 @@ import (
 // The file has two halves, each holding a manifest, which are overwritten alternately. If a power failure
 // tears one, Open uses the other.
 type manifest struct {
-	Version int    // Format of the data directory; every format must keep this field and the next
-	Writer  string // Config.Version of the last binary that set one; "" before 0.9.0
-	Number  uint64 // incremented for each manifest; odd numbers go in the second half
-	Store   segment.StoreID
-	Starts  uint64   // number of times the store has been opened
-	Commits []uint64 // last commit on disk, by lane
-	Clean   bool     // the store was closed after these commits, and the journal has no others
-	Logs    []logEnd
+	Version int             `msgpack:"version"` // Format of the data directory; every format must keep this field and the next
+	Writer  string          `msgpack:"writer"`  // Config.Version of the last binary that set one; "" before 0.9.0
+	Number  uint64          `msgpack:"number"`  // incremented for each manifest; odd numbers go in the second half
+	Store   segment.StoreID `msgpack:"store"`
+	Starts  uint64          `msgpack:"starts"`  // number of times the store has been opened
+	Commits []uint64        `msgpack:"commits"` // last commit on disk, by lane
+	Clean   bool            `msgpack:"clean"`   // the store was closed after these commits, and the journal has no others
+	Logs    []logEnd        `msgpack:"logs"`
 
 	// Repacking deletes slots, so slot numbers have gaps. Both fields are zero in format 1.
-	Slots    int    // number of segment files
-	NextSlot uint32 // all slot numbers are below this
+	Slots    int    `msgpack:"slots"`     // number of segment files
+	NextSlot uint32 `msgpack:"next_slot"` // all slot numbers are below this
 }
 
 // logEnd identifies a log and its end offset.
 type logEnd struct {
 	_msgpack  struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
-	Ref       uint32
-	Stream    string
-	Partition int32
-	End       int64
+	Ref       uint32   `msgpack:"ref"`
+	Stream    string   `msgpack:"stream"`
+	Partition int32    `msgpack:"partition"`
+	End       int64    `msgpack:"end"`
 }
 
 func (l *logEnd) id() metadata.PartitionID {
@@ -84,8 +84,8 @@ func parseManifest(b []byte) (*manifest, error) {
 	}
 	text := b[manifestHeaderLen:][:n]
 	var mark struct { // the remaining fields may have different types in other formats
-		Version int
-		Writer  string
+		Version int    `msgpack:"version"`
+		Writer  string `msgpack:"writer"`
 	}
 	err := msgpack.Unmarshal(text, &mark)
 	supported := err == nil && minFormat <= mark.Version && mark.Version <= Format

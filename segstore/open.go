@@ -126,9 +126,6 @@ func (s *Store) open() error {
 
 // checkState rejects state entries that this version would ignore or overwrite.
 func (s *Store) checkState() error {
-	if keys := s.state.Keys("dropped/"); len(keys) > 0 {
-		return fmt.Errorf("state entry %s: %w", keys[0], ErrFormat)
-	}
 	if b := s.state.Get(lossesKey); len(b) > 0 && msgpack.Unmarshal(b, new([]loss)) != nil {
 		return fmt.Errorf("state entry %s: %w", lossesKey, ErrFormat)
 	}

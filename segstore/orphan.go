@@ -74,7 +74,7 @@ func (s *Store) orphanName(stream string) string {
 		}
 	}
 	for ; ; number++ {
-		name := metadata.KeepOrphanPrefix(metadata.OrphanName(number, previous), stream)
+		name := metadata.OrphanName(number, previous)
 		if _, taken := s.streams[name]; !taken {
 			return name
 		}
@@ -86,7 +86,7 @@ func (s *Store) orphanName(stream string) string {
 // [ErrClosed], [ErrFull] or [ErrFailed] if the rename cannot be committed.
 func (s *Store) PrepareAdoption(stream string) (string, error) {
 	number, previous, ok := metadata.ParseOrphanName(stream)
-	name := metadata.KeepOrphanPrefix(metadata.AdoptedName(number, rand.Uint32(), previous), stream)
+	name := metadata.AdoptedName(number, rand.Uint32(), previous)
 	err := ErrUnknownStream
 	if ok {
 		err = s.rename(stream, name, nil)

@@ -28,11 +28,7 @@ type pack struct {
 	retryAt   atomic.Int64  // Clock.Mono time; see mergeOverlaps
 }
 
-const (
-	packSuffix = ".pack"
-	// Data format 1 had only patches, which used their own file format; see packed.Header.IsVersion1.
-	version1PatchSuffix = ".patch"
-)
+const packSuffix = ".pack"
 
 // diskBytes returns the file's size on disk, rounded up to whole pages.
 func (p *pack) diskBytes() int64 { return segment.PageAlign(p.Size()) }

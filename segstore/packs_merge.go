@@ -50,7 +50,7 @@ func (l *Log) agedRanges(p packView) (ranges []agedRange) {
 	index, _ := l.store.blocksOf(p.pack) // on error, reading the records fails too, unless there is another copy
 	for at := p.offsets.first; at < p.offsets.next; {
 		b, ok := blockAt(index, at, p.Next)
-		if !ok || p.IsVersion1() {
+		if !ok {
 			b.Age = l.ageOf(at)
 		}
 		ranges = append(ranges, agedRange{offsets{at, min(b.Next, p.offsets.next)}, b.Age})

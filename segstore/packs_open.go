@@ -33,12 +33,8 @@ func (f *foundPack) allocated() int64 {
 
 // parsePackName parses the name of a packed file.
 func parsePackName(name string) (fileName, bool) {
-	for _, suffix := range []string{packSuffix, version1PatchSuffix} {
-		if number, ok := parseName(name, suffix); ok {
-			return fileName{number, suffix}, true
-		}
-	}
-	return fileName{}, false
+	number, ok := parseName(name, packSuffix)
+	return fileName{number, packSuffix}, ok
 }
 
 // readPackHeaders reads the header of every packed file.
@@ -119,12 +115,8 @@ func (l *Log) loadCuts() {
 }
 
 // mayKeepPatch reports whether a patch still belongs to the log. If the disk has lost the end of the log,
-// those offsets will be assigned to other records. Format 1 did not store cuts, so only the leader epoch
-// reveals whether its patches were truncated.
-func (l *Log) mayKeepPatch(p *pack) bool {
-	next := l.packs.validEnd(p)
-	return next <= l.end && (!p.IsVersion1() || l.mayBeInEpoch(p.First, next, p.LastEpoch))
-}
+// those offsets will be assigned to other records.
+func (l *Log) mayKeepPatch(p *pack) bool { return l.packs.validEnd(p) <= l.end }
 
 // restoreEnd advances the log's end offset past its packs if the journal has lost so much that it ends before
 // they do. Without this, losing two or three segments would cost the entire backlog.

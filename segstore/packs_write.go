@@ -295,8 +295,8 @@ func (f *packFile) WriteAt(b []byte, pos int64) (int, error) {
 const maxPatchOverdraft = 64 << 20
 
 // allocate claims n bytes of MaxBytes for a pack, deleting spare slots to make space. One slot is reserved
-// for this purpose. A store that was filled by an older version, or whose limit was lowered, lacks that slot,
-// and instead grows by up to one segment until trimJournal runs.
+// for this purpose. A store whose limit was lowered lacks that slot, and instead grows by up to one segment
+// until trimJournal runs.
 func (s *Store) allocate(n int64, isPatch bool) error {
 	if isPatch { // a patch does not free a slot in return
 		if !s.pool.allocate(n, maxPatchOverdraft) {

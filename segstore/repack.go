@@ -503,8 +503,8 @@ func (s *Store) markPacked(seg *segmentInfo, fresh bool) {
 }
 
 // trimJournal deletes spare slots that exceed the limit. It also deletes slots that the journal no longer
-// needs after having been unusually large, either because an older version filled the disk or because a
-// replica was catching up. Slots freed by retention are kept, since the journal will fill them again.
+// needs after having been unusually large, for example because a replica was catching up. Slots freed by
+// retention are kept, since the journal will fill them again.
 func (s *Store) trimJournal(ctx context.Context) {
 	if s.pool.isOverdrawn() || s.pool.extraSlots() > 0 {
 		s.extendLimit()

@@ -3,10 +3,8 @@ package segstore
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"math"
 	"math/rand/v2"
 	"path/filepath"
@@ -389,7 +387,7 @@ func TestRepackingOnFullDisk(t *testing.T) {
 	}
 }
 
-// The whole store has been filled with sparse segments, either by an older version or while repacking was
+// The whole store has been filled with sparse segments while repacking was
 // failing.
 func TestFullJournalIsRepacked(t *testing.T) {
 	runLong(t)
@@ -400,7 +398,7 @@ func TestFullJournalIsRepacked(t *testing.T) {
 	if st := b.Stats(); !st.Full || !strings.Contains(st.RepackError, "input/output error") {
 		t.Fatalf("stats are %+v, want a full store and the error of repacking", st)
 	}
-	b.slots-- // as in format 1, no slot is reserved for repacking
+	b.slots-- // no slot is reserved for repacking
 	b.restart(func() {
 		for _, slot := range b.pool.spare[1:] {
 			await.NoError(t, b.disk.Remove(b.pool.path(slot)))
@@ -883,9 +881,6 @@ func TestOffsetForTimeInPacks(t *testing.T) {
 			}
 		}
 	}
-	if got := b.first().TailOffset(100_000); got < 3500 {
-		t.Errorf("the last 100 kB begin at offset %d, want them near the end", got)
-	}
 }
 
 // Readers get every batch while Run repacks, merges and frees, and while slots are reused.
@@ -921,38 +916,6 @@ func TestReadersDuringRepacking(t *testing.T) {
 	stop()
 	running.Wait()
 	b.wantIntact()
-}
-
-// A patch file in data format 1 is readable and is later merged. A patch of truncated records is removed.
-func TestVersion1Patches(t *testing.T) {
-	b := newBacklog(t, 64, nil)
-	for range 100 {
-		await.NoError(t, b.add())
-	}
-	write := func(number uint32, offset int64, epoch int32, batches []byte) {
-		header := binary.BigEndian.AppendUint32(append([]byte("CISTPAT\x01"), b.id[:]...), b.first().ref)
-		header = binary.BigEndian.AppendUint32(header, uint32(epoch))
-		header = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(header, uint64(offset)), uint64(offset+1))
-		header = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(header, uint32(len(batches))), crc32.Checksum(batches, castagnoli))
-		header = binary.BigEndian.AppendUint32(header, crc32.Checksum(header, castagnoli))
-		await.NoError(t, b.writeFile(b.pool.pathOf(fileName{number, version1PatchSuffix}), slices.Concat(header, make([]byte, 4), batches)))
-	}
-	r, err := b.first().locate(5, 100)
-	await.NoError(t, err)
-	b.restart(func() {
-		b.overwrite(b.pool.path(r.seg.slot), int64(r.refs[0].Pos)+100, []byte("rot"))
-		write(0, 5, 0, b.batches[5])
-		other := makeBatch(t, "of a leader epoch that was truncated")
-		batch.Stamp(other, 50, 7)
-		write(1, 50, 7, other)
-	})
-	if b.wantIntact(); b.Stats().Patches != 1 {
-		t.Errorf("%d patches, want 1", b.Stats().Patches)
-	}
-	b.settle()
-	if b.wantIntact(); b.Stats().Patches != 0 || b.segment(r.seg.id) != nil {
-		t.Errorf("stats are %+v, want the patch merged and the damaged segment freed", b.Stats())
-	}
 }
 
 // Usage predicts how many more readings will fit, before and after repacking and whether or not they are

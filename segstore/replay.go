@@ -73,29 +73,26 @@ func (r *replay) frame(f segment.Frame) error {
 	return nil
 }
 
-// replayCut records a truncation or reset for the log's packs. The frame ends with the generation, except in
-// format 1.
+// replayCut records a truncation or reset for the log's packs. The frame ends with the generation.
 func (l *Log) replayCut(generation []byte, offset int64) {
-	if len(generation) > 0 {
-		c := cut{binary.BigEndian.Uint64(generation), offset}
-		l.packs.addCut(c)
-		l.truncations = max(l.truncations, c.generation)
-	}
+	c := cut{binary.BigEndian.Uint64(generation), offset}
+	l.packs.addCut(c)
+	l.truncations = max(l.truncations, c.generation)
 }
 
 // indexFrame adds a batch, truncation or reset to x and returns the log's new end offset.
 func indexFrame(x segment.Index, f segment.Frame) (end int64, err error) {
 	switch f.Type {
 	case segment.FrameTruncate:
-		if len(f.Payload) != 8 && len(f.Payload) != 16 {
-			return 0, fmt.Errorf("truncation frame has %d bytes, expected 8 or 16", len(f.Payload))
+		if len(f.Payload) != 16 {
+			return 0, fmt.Errorf("truncation frame has %d bytes, expected 16", len(f.Payload))
 		}
 		end = int64(binary.BigEndian.Uint64(f.Payload))
 		x.Truncate(f.Partition, end)
 		return end, nil
 	case segment.FrameReset:
-		if len(f.Payload) != 16 && len(f.Payload) != 24 {
-			return 0, fmt.Errorf("reset frame has %d bytes, expected 16 or 24", len(f.Payload))
+		if len(f.Payload) != 24 {
+			return 0, fmt.Errorf("reset frame has %d bytes, expected 24", len(f.Payload))
 		}
 		end = int64(binary.BigEndian.Uint64(f.Payload))
 		x.Reset(f.Partition, end)
@@ -166,7 +163,7 @@ func (s *Store) restoreStream(g *Log) error {
 		return nil
 	}
 	if s.logs[id] != nil { // another log now has this name
-		id.Stream = metadata.KeepOrphanPrefix(metadata.OrphanName(g.ref, metadata.Origin(id.Stream)), id.Stream)
+		id.Stream = metadata.OrphanName(g.ref, metadata.Origin(id.Stream))
 		id.Partition = 0
 	}
 	s.log.Warn("the disk lost the configuration of a stream: the partition continues with the defaults", incident.StateLost.Attr(), "partition", id)

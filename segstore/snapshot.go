@@ -15,35 +15,36 @@ import (
 // only the last segment and the footers. If the contents would exceed 1/snapshotDivisor of a segment, each
 // snapshot holds one part of them, and Open replays enough segments to cover all parts.
 type snapshot struct {
-	_msgpack   struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
-	Partitions []snapPartition
-	State      []stateEntry
-	Live       []snapSegment // across all lanes, including segments started but not yet synced
-	Last       uint64        // newest segment ID at the time; older segments that are not in Live have expired
-	Lane       uint8         // lane index + 1
-	From, To   string        // key range of this part; partitions are keyed by logKey
-	Version    uint64        // State's version at the time; keys in the range that are absent here had been dropped
+	_msgpack   struct{}        `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
+	Partitions []snapPartition `msgpack:"partitions"`
+	State      []stateEntry    `msgpack:"state"`
+	Live       []snapSegment   `msgpack:"live"` // across all lanes, including segments started but not yet synced
+	Last       uint64          `msgpack:"last"` // newest segment ID at the time; older segments that are not in Live have expired
+	Lane       uint8           `msgpack:"lane"` // lane index + 1
+	From       string          `msgpack:"from"` // key range of this part; partitions are keyed by logKey
+	To         string          `msgpack:"to"`
+	Version    uint64          `msgpack:"version"` // State's version at the time; keys in the range that are absent here had been dropped
 }
 
 type snapPartition struct {
 	_msgpack  struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
-	Ref       uint32
-	Stream    string
-	Partition int32
-	Start     int64
-	End       int64
-	Resets    uint64 `msgpack:"Restarts"`
-	Epochs    []byte // see epochCache.encode
+	Ref       uint32   `msgpack:"ref"`
+	Stream    string   `msgpack:"stream"`
+	Partition int32    `msgpack:"partition"`
+	Start     int64    `msgpack:"start"`
+	End       int64    `msgpack:"end"`
+	Resets    uint64   `msgpack:"resets"`
+	Epochs    []byte   `msgpack:"epochs"` // see epochCache.encode
 }
 
 // snapSegment is a live segment. It is run-length encoded: More is the number of further segments that follow
 // with consecutive IDs in consecutive slots.
 type snapSegment struct {
 	_msgpack struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
-	ID       uint64
-	Slot     uint32
-	Begun    bool // its first commit was not yet synced when the snapshot was taken
-	More     uint32
+	ID       uint64   `msgpack:"id"`
+	Slot     uint32   `msgpack:"slot"`
+	Begun    bool     `msgpack:"begun"` // its first commit was not yet synced when the snapshot was taken
+	More     uint32   `msgpack:"more"`
 }
 
 // snapshotDivisor limits the state entries in a snapshot to 1/snapshotDivisor of a segment.

@@ -40,9 +40,9 @@ type State struct {
 
 type stateEntry struct {
 	_msgpack struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
-	Version  uint64
-	Key      string
-	Value    []byte
+	Version  uint64   `msgpack:"version"`
+	Key      string   `msgpack:"key"`
+	Value    []byte   `msgpack:"value"`
 
 	seen uint64 // latest version at which the entry was known to exist; see forgetDropped
 }

@@ -11,12 +11,12 @@ import (
 
 // streamRecord is the form in which a stream is stored in State.
 type streamRecord struct {
-	Config metadata.StreamConfig
-	Refs   []uint32 // log numbers, indexed by partition
+	Config metadata.StreamConfig `msgpack:"config"`
+	Refs   []uint32              `msgpack:"refs"` // log numbers, indexed by partition
 
 	// Removed is 0 unless the stream has been removed, in which case only segments with lower IDs can hold
 	// its batches.
-	Removed uint64 `msgpack:",omitempty"`
+	Removed uint64 `msgpack:"removed,omitempty"`
 }
 
 func (r *streamRecord) key() string {

@@ -23,7 +23,7 @@ func mergeDevices(now time.Time, replies []api.Reply[*api.DeviceList]) *api.Devi
 			all.Unreachable = append(all.Unreachable, r.Gateway)
 			continue
 		}
-		skew := now.Sub(cmp.Or(r.Response.Time, now)) // earlier versions do not send their time
+		skew := now.Sub(r.Response.Time)
 		all.Total += r.Response.Total - r.Response.Offline
 		all.Offline = max(all.Offline, r.Response.Offline)
 		for _, d := range r.Response.Devices {

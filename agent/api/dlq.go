@@ -26,10 +26,10 @@ type DLQ struct {
 
 // Rejection counts the records that the upstream rejected for one reason.
 type Rejection struct {
-	Reason  string    `json:"reason"` // the name of the Kafka error
-	Detail  string    `json:"detail"` // text of the newest record's error
-	Records int64     `json:"records"`
-	Last    time.Time `json:"last"`
+	Reason  string    `json:"reason" msgpack:"reason"` // the name of the Kafka error
+	Detail  string    `json:"detail" msgpack:"detail"` // text of the newest record's error
+	Records int64     `json:"records" msgpack:"records"`
+	Last    time.Time `json:"last" msgpack:"last"`
 }
 
 // Retry is the progress of resending a partition's dead-lettered records.

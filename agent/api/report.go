@@ -44,7 +44,7 @@ type Report struct {
 	SiteOnly       []string       `json:"site_only,omitempty"`    // streams that are never sent upstream; at most MaxReportStreams
 	Durability     Durability     `json:"durability,omitzero"`
 	Rates          Rates          `json:"rates"`
-	Counters       *Counters      `json:"counters,omitempty"`        // nil from versions that also lack OutOfSync, BacklogPercent and MemoryBytes
+	Counters       Counters       `json:"counters"`
 	Uplink         string         `json:"uplink"`                    // as in status.Uplink.State
 	Upstream       string         `json:"upstream,omitempty"`        // as in status.Uplink.Kind
 	Devices        int64          `json:"devices"`                   // connected MQTT clients

@@ -19,7 +19,7 @@ type Site struct {
 	Members []Member `json:"members"` // sorted by name; includes this gateway
 	Quorum  Quorum   `json:"quorum"`
 
-	VirtualIP *VirtualIP `json:"address,omitempty"` // the virtual IP for devices; nil if this gateway knows of none
+	VirtualIP *VirtualIP `json:"virtual_ip,omitempty"` // the virtual IP for devices; nil if this gateway knows of none
 
 	ReplaceSeconds float64 `json:"replace_seconds"` // how long a gateway may be offline before others take over its replicas
 
@@ -312,7 +312,7 @@ type Meta struct {
 	HasDeadLetters    bool   `json:"has_dead_letters"`              // its dead-letter queue is not empty
 	Keys              string `json:"keys"`                          // fingerprint prefixes of the site keys that it accepts
 	Unreachable       Names  `json:"unreachable,omitempty"`         // gateways that are alive, but to whose site port it can't connect
-	DropsLargePackets Names  `json:"loses_large_packets,omitempty"` // gateways whose link drops large packets
+	DropsLargePackets Names  `json:"drops_large_packets,omitempty"` // gateways whose link drops large packets
 }
 
 // Names is a list of gateway names, separated by commas.

@@ -125,7 +125,7 @@ func showSiteConfig(b *strings.Builder, _ colors, s *shownConfig) {
 	s.writeHeader(b)
 	text := s.layers.Site
 	if s.Site != nil && s.Committed != nil { // also during a rollout
-		text = config.MigrateSiteConfig(s.Committed.Text)
+		text = s.Committed.Text
 	}
 	for line := range strings.Lines(text) {
 		b.WriteString(human.Printable(strings.TrimSuffix(line, "\n")) + "\n")

@@ -36,8 +36,8 @@ func TestLaterFormatIsRejected(t *testing.T) {
 	manifest := binary.BigEndian.AppendUint32(nil, uint32(len(text)))
 	manifest = binary.BigEndian.AppendUint32(manifest, crc32.Checksum(text, crc32.MakeTable(crc32.Castagnoli)))
 	h.write("cistern-data/witness", string(append(manifest, text...)))
-	h.write("cistern-data/settings.json", "a start would repair this")
-	h.write("cistern-data/settings/site.toml", "")
+	h.write("cistern-data/site-config.json", "a start would repair this")
+	h.write("cistern-data/site-config/site.toml", "")
 	before := readFiles(t, h.dir)
 	for _, command := range []string{"run", "check", "dump", "dump cistern-data/segments/00000000.seg", "site remove gone --yes", "site remove --yes", "check cistern.toml"} {
 		h.try(command).wantExit(exitFailed).wantStderr("Cistern 7.1.0 wrote the directory and can open it$").wantStderr("nothing was changed. Install that version")
@@ -54,7 +54,7 @@ func TestFilesBeforeFirstReleaseAreRejected(t *testing.T) {
 		h := newHost(t)
 		unpackDir(t, "testdata/data_dirs/0.9.0-site.tar.gz", h.dir)
 		h.write("cistern-data/"+file, "records")
-		h.write("cistern-data/settings.json", "a start would repair this")
+		h.write("cistern-data/site-config.json", "a start would repair this")
 		before := readFiles(t, h.dir)
 		for _, command := range []string{"run", "check", "dump", "site remove --yes"} {
 			h.try(command).wantExit(exitFailed).wantStderr(file + ": this version can't read its format: drain the records with the version that wrote")

@@ -137,18 +137,10 @@ type drainJSON struct {
 	Partitions     []drainPartition `json:"partitions"`
 }
 
-// drainPartition has the fields of `cistern partitions --json`, and older names for some of them.
+// drainPartition has the fields of `cistern partitions --json`, and one more.
 type drainPartition struct {
 	partitionJSON
-	Assigned       bool                `json:"assigned"` // this gateway drains it
-	State          string              `json:"state,omitempty"`
-	Reason         string              `json:"reason,omitempty"`
-	BacklogRecords int64               `json:"backlog_records"`
-	BacklogBytes   int64               `json:"backlog_bytes"`
-	OldestSeconds  float64             `json:"oldest_seconds"`
-	SecondsLeft    *float64            `json:"seconds_left,omitempty"`
-	Paused         bool                `json:"paused,omitempty"`
-	Flows          []status.FlowStatus `json:"flows,omitempty"`
+	Assigned bool `json:"assigned"` // this gateway drains it
 }
 
 func newDrainJSON(d *api.Document) *drainJSON {
@@ -156,9 +148,7 @@ func newDrainJSON(d *api.Document) *drainJSON {
 	out := &drainJSON{Time: time.Now().UTC().Truncate(time.Millisecond), Gateway: d.Gateway.Name, Uplink: d.Uplink, BacklogRecords: backlog.Records, BacklogBytes: backlog.Bytes,
 		Rate: d.Uplink.RecordsPerSecond, ByteRate: d.Uplink.BytesPerSecond, SecondsLeft: localSecondsLeft(d)}
 	for _, p := range drainedPartitions(d) {
-		out.Partitions = append(out.Partitions, drainPartition{partitionJSON: p, Assigned: p.drainedHere, State: p.State, Reason: p.Reason,
-			BacklogRecords: p.Backlog.Records, BacklogBytes: p.Backlog.Bytes, OldestSeconds: p.Backlog.OldestSeconds,
-			SecondsLeft: p.SecondsLeft, Paused: p.Paused, Flows: p.Flows})
+		out.Partitions = append(out.Partitions, drainPartition{partitionJSON: p, Assigned: p.drainedHere})
 	}
 	return out
 }

@@ -52,7 +52,7 @@ func TestDrainOutput(t *testing.T) {
 	if err := json.Unmarshal(lines.Bytes(), &out); err != nil || out.BacklogRecords != 9900 || out.SecondsLeft == nil || *out.SecondsLeft != 99 || strings.Count(lines.String(), "\n") != 1 {
 		t.Errorf("JSON: got %+v, %v; want one line with 9900 records and 99 s left", out, err)
 	}
-	if p := out.Partitions[0]; !p.Assigned || p.Stream != "mqtt" || p.State != "draining" || p.BacklogRecords != 9900 || out.Partitions[1].Assigned {
+	if p := out.Partitions[0]; !p.Assigned || p.Stream != "mqtt" || p.State != "draining" || p.Backlog.Records != 9900 || out.Partitions[1].Assigned {
 		t.Errorf("partitions in JSON: got %+v, want only the first one drained here", out.Partitions)
 	}
 }

@@ -48,7 +48,6 @@ grow while dump reads it.
 const (
 	segmentSuffix = ".seg"
 	packSuffix    = ".pack"
-	patchSuffix   = ".patch" // of data format 1
 )
 
 // dumper holds the output and the flags of one dump command.
@@ -119,7 +118,7 @@ func (d *dumper) run(c *cobra.Command, gateway *gatewayFlags, args []string) err
 	switch filepath.Ext(file) {
 	case segmentSuffix:
 		return d.printSegment(file)
-	case packSuffix, patchSuffix:
+	case packSuffix:
 		return d.printPack(file)
 	}
 	n, dir, err := gateway.openStore(args)

@@ -36,8 +36,6 @@ type Config struct {
 	from    Sources
 	layers  *Layers
 	ignored []string // see Ignored
-
-	downlinkError error // see DownlinkError
 }
 
 // Sources returns the local config that c was loaded from.

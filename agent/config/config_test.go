@@ -164,7 +164,7 @@ ca_file = "ca.pem"
 	await.NoError(t, err)
 	want := metadata.StreamConfig{
 		Name: "alarms", Partitions: 3, Lane: "alarm", Acks: metadata.AcksLeader, Codec: metadata.CodecLZ4,
-		CommitWindow: 20 * time.Millisecond, MaxCommitLatency: time.Second, CommitBytes: metadata.DefaultCommitBytes,
+		CommitWindow: 20 * time.Millisecond, MaxCommitLatency: time.Second,
 		RetentionTime: 14 * day, RetentionBytes: 2 << 30, DropUndrained: true, WhenFull: metadata.DropOldest,
 	}
 	if diff := cmp.Diff(want, c.Streams[0]); diff != "" {
@@ -289,8 +289,8 @@ func TestDownlinkErrors(t *testing.T) {
 		"stream of commands": {upstream + down + "[[stream]]\nname = 'commands.plant-9'", `"commands.plant-9", which is named like a command topic`},
 		"stream of receipts": {kafka + "[[stream]]\nname = 'cistern-receipts.plant-9'", `named like a delivery receipt topic`},
 		"bad filter":         {upstream + "[downlink]\ntopic = 'o'\nallow = ['a#']", `"a#" is not a topic filter`},
-		"partitions":         {upstream + "[downlink]\ntopic = 'o'\n[[stream]]\nname = 'cistern-orders'\npartitions = 2", `have one partition`},
-		"route":              {"[[stream]]\nname = 'cistern-orders'\n[[mqtt.route]]\nfilter = '#'\nstream = 'cistern-orders'", `only [downlink] writes to this stream`},
+		"partitions":         {upstream + "[downlink]\ntopic = 'o'\n[[stream]]\nname = 'cistern-commands'\npartitions = 2", `have one partition`},
+		"route":              {"[[stream]]\nname = 'cistern-commands'\n[[mqtt.route]]\nfilter = '#'\nstream = 'cistern-commands'", `only [downlink] writes to this stream`},
 	})
 }
 

@@ -75,9 +75,6 @@ func (d *document) failUnknownOption(table, key string, known []declaration) {
 		}
 	}
 	hint := didYouMean(key, names)
-	if current, ok := renamedOptions[genericPath(join(table, key))]; ok {
-		hint = suggest(current)
-	}
 	if hint == "" && len(otherTables) == 1 {
 		hint = "it belongs in [" + otherTables[0] + "]"
 	}
@@ -95,9 +92,6 @@ func (d *document) failValue(path string, v any, k declaration) {
 	case string:
 		v = fmt.Sprintf("%.40q", typed)
 		hint = cmp.Or(didYouMean(strings.ToLower(typed), strings.Split(strings.ReplaceAll(k.allowed, `"`, ""), ", ")), hint)
-		if current, ok := renamedValues[genericPath(path)][typed]; ok {
-			hint = suggest(current)
-		}
 	case []any:
 		v = "an array"
 	case map[string]any:
@@ -121,10 +115,8 @@ func didYouMean(word string, words []string) string {
 	if best == "" {
 		return ""
 	}
-	return suggest(best)
+	return fmt.Sprintf("did you mean %q?", best)
 }
-
-func suggest(word string) string { return fmt.Sprintf("did you mean %q?", word) }
 
 // maxKeyBytes limits how much of an option name distance compares.
 const maxKeyBytes = 64

@@ -168,10 +168,6 @@ func readWithStored(local []input, site string) (Config, *document, error) {
 // The last input may be the site config.
 func (d *document) read(inputs []input) Config {
 	d.defaults = Default()
-	if d.siteFile != "" {
-		site := &inputs[len(inputs)-1]
-		site.text = []byte(MigrateSiteConfig(string(site.text)))
-	}
 	layers := make([]layer, len(inputs))
 	for i := range inputs {
 		layers[i].values = d.parse(&inputs[i])

@@ -21,8 +21,8 @@ const SiteConfigName = "site config"
 // Location of the site config in a data directory. Each of the two directories holds a SiteConfigFile and the
 // files it references. The names are part of the on-disk format.
 const (
-	SiteConfigDir      = "settings"     // in effect
-	CommittedConfigDir = "settings.old" // exists during a rollout and holds the config to roll back to
+	SiteConfigDir      = "site-config"     // in effect
+	CommittedConfigDir = "site-config.old" // exists during a rollout and holds the config to roll back to
 	SiteConfigFile     = configdata.TextFile
 )
 

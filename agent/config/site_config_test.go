@@ -35,11 +35,11 @@ stream = "alarms"
 func loadWith(t *testing.T, base, siteConfig string) (Config, error) {
 	t.Helper()
 	dir := t.TempDir()
-	file, own := filepath.Join(dir, "cistern.toml"), filepath.Join(dir, "settings", "site.toml")
+	file, own := filepath.Join(dir, "cistern.toml"), filepath.Join(dir, "site-config", "site.toml")
 	await.NoError(t, os.Mkdir(filepath.Dir(own), 0o700))
 	write(t, file, base, 0o644)
 	write(t, own, siteConfig, 0o600)
-	write(t, filepath.Join(dir, "settings", "rules"), "topic #", 0o600)
+	write(t, filepath.Join(dir, "site-config", "rules"), "topic #", 0o600)
 	c, err := Load(file, "")
 	if base == "" {
 		c, err = Default(), nil
@@ -69,7 +69,7 @@ address = "127.0.0.1:3"
 	for _, s := range c.Streams {
 		names = append(names, s.Name)
 	}
-	if c.Gateway.Name != "gateway-1" || c.MQTT.KeepAlive != time.Hour || c.Uplink.BytesPerSecond != 64<<10 || filepath.Base(filepath.Dir(c.MQTT.ACLFile)) != "settings" {
+	if c.Gateway.Name != "gateway-1" || c.MQTT.KeepAlive != time.Hour || c.Uplink.BytesPerSecond != 64<<10 || filepath.Base(filepath.Dir(c.MQTT.ACLFile)) != "site-config" {
 		t.Errorf("single options: got %+v", c)
 	}
 	if alarms.CommitWindow != 20*time.Millisecond || alarms.MinInsync != 1 || strings.Join(names, " ") != "alarms values new mqtt" {
@@ -113,19 +113,5 @@ func TestSiteConfigErrors(t *testing.T) {
 		if _, err := loadWith(t, base, siteConfig); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s:\n got %v\nwant %s", siteConfig, err, want)
 		}
-	}
-}
-
-// An earlier version accepted commands through an MQTT upstream. A gateway with such a site config must still
-// start.
-func TestStoredDownlinkWithMQTTUpstream(t *testing.T) {
-	c, err := loadWith(t, "", "[uplink.mqtt]\nurl = 'mqtt://127.0.0.1:1'\n[downlink]\ntopic = 'commands/{site}'\nallow = ['+/set']")
-	await.NoError(t, err)
-	if c.Downlink.Topic != "" || c.Downlink.Allows("press/set") {
-		t.Errorf("the downlink is in effect: %+v", c.Downlink)
-	}
-	const want = "site config: downlink.topic: needs Kafka as the upstream"
-	if err := c.DownlinkError(); err == nil || !strings.Contains(err.Error(), want) {
-		t.Errorf("got the error %v, want %s", err, want)
 	}
 }

@@ -175,11 +175,6 @@ func (d *Downlink) Allows(topic string) bool {
 	return slices.ContainsFunc(d.Allow, func(filter string) bool { return packet.Match(filter, topic) })
 }
 
-// DownlinkError returns the reason why [downlink] in the stored site config is ignored, or nil. An earlier
-// version accepted it together with an MQTT upstream. Gateways must still start, or nobody could fix the
-// config.
-func (c *Config) DownlinkError() error { return c.downlinkError }
-
 // CheckStreamTopic returns an error if stream would be drained to a Kafka topic that holds any site's
 // commands or delivery receipts. Anyone allowed to write to the stream could then send commands or forge
 // receipts.

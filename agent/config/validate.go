@@ -360,10 +360,6 @@ func (d *document) validateDownlink(c *Config) {
 	case UpstreamMQTT:
 		const problem = "needs Kafka as the upstream, since an MQTT broker can't keep commands safely"
 		const hint = `remove [downlink], and add a rule with direction = "in" to topics in [uplink.mqtt]: see docs/guides/bridges.md`
-		if d.siteFile != "" && d.at["downlink.topic"].file == d.siteFile {
-			c.Downlink, c.downlinkError = Downlink{}, &configdata.Error{File: SiteConfigName, Key: "downlink.topic", Problem: problem, Hint: hint}
-			return
-		}
 		d.fail("downlink.topic", hint, problem)
 	}
 	d.require(c.HasSiteName(), "gateway.site", `give the site a unique name, such as site = "plant-7" in [gateway]`,

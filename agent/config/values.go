@@ -161,9 +161,6 @@ func (d *document) readList(path string, values []any, into reflect.Value, k dec
 			newDocument().readTable(p, entryDefaults(p), entry)
 			d.written[p] = value{}
 		}
-		if s, isStream := entry.Addr().Interface().(*metadata.StreamConfig); isStream {
-			s.CommitBytes = metadata.DefaultCommitBytes // not configurable
-		}
 		if s, isStream := entry.Addr().Interface().(*metadata.StreamConfig); isStream && nameOf(v) == metadata.AuditStream {
 			*s = metadata.AuditStreamConfig()
 		}

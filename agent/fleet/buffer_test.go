@@ -20,7 +20,6 @@ func TestBuffer(t *testing.T) {
 		"filling":           {func(g *Gateway) { set(g, api.ForecastFilling, 4000*day) }, "disk full in more than 10 years (g3)", "full in 10+ years"},
 		"full":              {func(g *Gateway) { set(g, api.ForecastFull, 0) }, "disk full (g3)", "full"},
 		"idle":              {func(g *Gateway) { set(g, api.ForecastIdle, 0) }, "could buffer about 14 months", "-"},
-		"older version":     {func(g *Gateway) { set(g, "", 0) }, "could buffer about 14 months", "-"},
 		"newer version":     {func(g *Gateway) { set(g, "\x1b", 5) }, "could buffer about 14 months", "-"},
 		"dead":              {func(g *Gateway) { set(g, api.ForecastFull, 0); g.State = Dead }, "could buffer about 14 months", "-"},
 		"unresponsive":      {func(g *Gateway) { g.State, g.SeenSeconds = Unresponsive, float64(480*day) }, "disk may be full in about 5 days (g3)", "full in 5 days?"},

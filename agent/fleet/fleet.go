@@ -236,7 +236,9 @@ func (f *Fleet) parseReport(key string, value []byte) (*api.Report, error) {
 	}
 	r := &api.Report{}
 	err := json.Unmarshal(value, r) // a report of another version may use different types
-	var other struct{ Version int }
+	var other struct {
+		Version int `json:"version"`
+	}
 	if err != nil && json.Unmarshal(value, &other) == nil {
 		r.Version = other.Version
 	}
@@ -249,7 +251,6 @@ func (f *Fleet) parseReport(key string, value []byte) (*api.Report, error) {
 	if f.SingleSite {
 		r.ID = ""
 	}
-	translateOldReport(value, r)
 	limitLists(r)
 	return r, checkReport(key, r)
 }
@@ -280,10 +281,8 @@ func checkReport(key string, r *api.Report) error {
 	}
 	var streams api.Backlog
 	numbers := []int64{r.Backlog.Records, r.Backlog.Bytes, r.Devices, r.DevicesOffline, r.FreeBytes, int64(r.Leads), int64(r.UnderReplicated),
-		int64(r.OutOfSync), r.MemoryBytes, r.DailyWrittenBytes}
-	if c := r.Counters; c != nil {
-		numbers = append(numbers, c.Received, c.Drained, c.ConnectsRejected, c.Discarded)
-	}
+		int64(r.OutOfSync), r.MemoryBytes, r.DailyWrittenBytes,
+		r.Counters.Received, r.Counters.Drained, r.Counters.ConnectsRejected, r.Counters.Discarded}
 	for _, s := range r.Streams {
 		streams.Add(s.Backlog)
 		numbers = append(numbers, s.Backlog.Records, s.Backlog.Bytes, streams.Records, streams.Bytes)

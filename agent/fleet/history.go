@@ -137,7 +137,7 @@ func (t *timeline) add(c *contribution, previous, r *api.Report, arrival time.Ti
 func (c *contribution) ratesSince(previous, r *api.Report, elapsed time.Duration) (in, out float32) {
 	a, b := previous.Counters, r.Counters
 	switch {
-	case a == nil || b == nil, b.Received < a.Received, b.Drained < a.Drained:
+	case b.Received < a.Received, b.Drained < a.Drained:
 		return float32(r.Rates.Received), float32(r.Rates.Drained)
 	case elapsed < minRateInterval:
 		return c.in, c.out

@@ -40,13 +40,20 @@ func steady(site, gateway string, rate float64, backlog int64) *api.Report {
 	return r
 }
 
+// addSteady adds r with the counters of a gateway that has always had its current rates.
+func addSteady(t *testing.T, f *Fleet, r *api.Report, after time.Duration) {
+	t.Helper()
+	r.Counters = api.Counters{Received: int64(r.Rates.Received * after.Seconds()), Drained: int64(r.Rates.Drained * after.Seconds())}
+	add(t, f, r, after)
+}
+
 // A gateway shows a short outage sharply, although the rates in its reports are means over 30 seconds.
 func TestHistoryOfShortOutage(t *testing.T) {
 	f := &Fleet{SingleSite: true}
 	for i, drained := range []int64{0, 50, 100, 100, 100, 100, 300, 350} {
 		received := int64(50 * i)
 		r := steady("a", "g", 10, received-drained)
-		r.Counters = &api.Counters{Received: received, Drained: drained}
+		r.Counters = api.Counters{Received: received, Drained: drained}
 		add(t, f, r, time.Duration(i)*SiteStep)
 	}
 	wantPoints(t, f, 36*time.Second, "", "10/10/0 10/10/0 10/0/50 10/0/100 10/0/150 10/40/0 10/10/0 10/10/0")
@@ -54,10 +61,9 @@ func TestHistoryOfShortOutage(t *testing.T) {
 
 func TestHistoryAfterIdleTime(t *testing.T) {
 	f, r := &Fleet{SingleSite: true}, report("a", "g", 0)
-	r.Counters = new(api.Counters)
 	add(t, f, r, 0)
 	f.AddIdle(start.Add(3 * SiteStep))
-	r.Counters = &api.Counters{Received: 50, Drained: 50}
+	r.Counters = api.Counters{Received: 50, Drained: 50}
 	add(t, f, r, 4*SiteStep)
 	wantPoints(t, f, 4*SiteStep, "", "0/0/0 0/0/0 0/0/0 10/10/0")
 }
@@ -69,7 +75,7 @@ func TestHistoryHasNoFalseDips(t *testing.T) {
 		for i, every := range []int{60, 61, 7, 300} {
 			if second%every == i {
 				r := steady("a", fmt.Sprint("g", i), 1, 0)
-				r.NextSeconds, r.Counters = every, &api.Counters{Received: int64(second), Drained: int64(second)}
+				r.NextSeconds, r.Counters = every, api.Counters{Received: int64(second), Drained: int64(second)}
 				add(t, f, r, time.Duration(second)*time.Second)
 			}
 		}
@@ -82,16 +88,16 @@ func TestHistoryHasNoFalseDips(t *testing.T) {
 func TestHistoryOfOfflineSite(t *testing.T) {
 	const minute = time.Minute
 	f := new(Fleet)
-	add(t, f, steady("b", "g", 7, 5), time.Second)
+	addSteady(t, f, steady("b", "g", 7, 5), time.Second)
 	for i := range time.Duration(4) {
-		add(t, f, steady("a", "g", 1, 0), i*minute+time.Second)
+		addSteady(t, f, steady("a", "g", 1, 0), i*minute+time.Second)
 	}
 	wantPoints(t, f, 4*minute, "b", "7/7/5 - - -")
 	wantPoints(t, f, 4*minute, "", "8/8/5 1/1/5? 1/1/5? 1/1/5?")
 	wantPoints(t, f, 4*minute, "none", "")
 
-	add(t, f, steady("a", "g", 1, 0), 4*minute+time.Second)
-	add(t, f, steady("b", "g", 7, 900), 4*minute+time.Second)
+	addSteady(t, f, steady("a", "g", 1, 0), 4*minute+time.Second)
+	addSteady(t, f, steady("b", "g", 7, 900), 4*minute+time.Second)
 	wantPoints(t, f, 5*minute, "b", "7/7/5 - - - 7/7/900")
 	wantPoints(t, f, 5*minute, "", "8/8/5 1/1/5? 1/1/5? 1/1/5? 8/8/900")
 	wantPoints(t, f, 7*minute, "", "8/8/5 1/1/5? 1/1/5? 1/1/5? 8/8/900 - -")
@@ -101,12 +107,12 @@ func TestHistoryOfOfflineSite(t *testing.T) {
 // A dead gateway's backlog counts once, and its reports are not missed.
 func TestHistoryOfDeadGateway(t *testing.T) {
 	f := new(Fleet)
-	add(t, f, steady("a", "g1", 2, 20), time.Second)
-	add(t, f, steady("a", "g2", 2, 100), time.Second)
+	addSteady(t, f, steady("a", "g1", 2, 20), time.Second)
+	addSteady(t, f, steady("a", "g2", 2, 100), time.Second)
 	for i := range time.Duration(3) {
 		r := steady("a", "g1", 2, 120)
 		r.Unreachable = []string{"g2"}
-		add(t, f, r, (i+1)*time.Minute+time.Second)
+		addSteady(t, f, r, (i+1)*time.Minute+time.Second)
 	}
 	wantPoints(t, f, 4*time.Minute, "a", "4/4/120 2/2/120 2/2/120 2/2/120")
 }
@@ -114,12 +120,13 @@ func TestHistoryOfDeadGateway(t *testing.T) {
 // Devices that fail over count once in the minute of the failure.
 func TestHistoryOfFailover(t *testing.T) {
 	f := new(Fleet)
-	add(t, f, steady("a", "g1", 0, 0), 0)
-	add(t, f, steady("a", "g2", 6, 0), 0)
+	addSteady(t, f, steady("a", "g1", 0, 0), 0)
+	addSteady(t, f, steady("a", "g2", 6, 0), 0)
 	r := steady("a", "g1", 0, 0)
 	r.Unreachable = []string{"g2"}
 	add(t, f, r, 30*time.Second)
 	r.Rates = api.Rates{Received: 6, Drained: 6}
+	r.Counters = api.Counters{Received: 6 * 60, Drained: 6 * 60}
 	add(t, f, r, 90*time.Second)
 	wantPoints(t, f, 2*time.Minute, "a", "6/6/0 6/6/0")
 }
@@ -128,9 +135,9 @@ func TestHistoryOfDays(t *testing.T) {
 	f := new(Fleet)
 	const end = 48 * time.Hour
 	for at := time.Second; at < end; at += time.Minute {
-		add(t, f, steady("a", "g", 3, 7), at)
+		addSteady(t, f, steady("a", "g", 3, 7), at)
 	}
-	add(t, f, steady("d", "g", 9, 1000), 0) // another partition of the topic has an old report
+	addSteady(t, f, steady("d", "g", 9, 1000), 0) // another partition of the topic has an old report
 	h := f.History(start.Add(end-time.Second), "")
 	wantPoints(t, f, end-time.Second, "", strings.TrimSpace(strings.Repeat("3/3/1007? ", 23*12+60)))
 	if first, last := h.Times[0]-start.Unix(), h.Times[len(h.Times)-1]-start.Unix(); first != 24*3600+300 || last != 48*3600-1 {
@@ -140,8 +147,8 @@ func TestHistoryOfDays(t *testing.T) {
 
 func TestHistoryAfterClockIsSetBack(t *testing.T) {
 	f := &Fleet{SingleSite: true}
-	add(t, f, steady("a", "g", 1, 9), 1000*time.Hour)
-	add(t, f, steady("a", "g", 2, 5), time.Second)
+	addSteady(t, f, steady("a", "g", 1, 9), 1000*time.Hour)
+	addSteady(t, f, steady("a", "g", 2, 5), time.Second)
 	wantPoints(t, f, 2*SiteStep, "", "2/2/5 2/2/5")
 }
 

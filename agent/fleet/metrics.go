@@ -64,10 +64,8 @@ func (g *Gateway) addMetrics(e *metric.Exposition) {
 	e.Add("cistern_report_received_per_second", "Messages from devices and external brokers, in the 30 seconds before the report.", r.Rates.Received, labels...)
 	e.Add("cistern_report_drained_per_second", "Records that the upstream acknowledged in the 30 seconds before the report.", r.Rates.Drained, labels...)
 	e.Add("cistern_report_drained_bytes_per_second", "Stored bytes that the upstream acknowledged in the 30 seconds before the report.", r.Rates.DrainedBytes, labels...)
-	if r.Counters != nil {
-		e.Add("cistern_report_backlog_disk_ratio", "Fraction in use of the disk space that a backlog can take.", r.BacklogPercent/100, labels...)
-		e.Add("cistern_report_memory_bytes", "RSS of the gateway's process.", r.MemoryBytes, labels...)
-	}
+	e.Add("cistern_report_backlog_disk_ratio", "Fraction in use of the disk space that a backlog can take.", r.BacklogPercent/100, labels...)
+	e.Add("cistern_report_memory_bytes", "RSS of the gateway's process.", r.MemoryBytes, labels...)
 	if r.DailyWrittenBytes > 0 {
 		e.Add("cistern_report_disk_daily_written_bytes", "Bytes written per day to the disk with the data directory.", r.DailyWrittenBytes, labels...)
 	}

@@ -13,7 +13,7 @@ import (
 func TestWriteMetrics(t *testing.T) {
 	worn := report("a", "g1", 5)
 	worn.Warnings = []api.ActiveWarning{{Warning: api.DiskWorn.Warning()}}
-	worn.Counters, worn.DiskLifeUsed, worn.Celsius, worn.DailyWrittenBytes = new(api.Counters), new(90.0), new(50.0), 1e9
+	worn.DiskLifeUsed, worn.Celsius, worn.DailyWrittenBytes = new(90.0), new(50.0), 1e9
 	worn.Forecast = api.Forecast{State: api.ForecastFilling, Seconds: 900}
 	v := NewView(start, "", []Gateway{
 		{Site: "a", Name: "g1", State: Alive, SeenSeconds: 2.5, Report: worn},

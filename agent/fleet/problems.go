@@ -140,7 +140,7 @@ func (g *Gateway) addProblems(all []Problem, now time.Time, site []Gateway) []Pr
 	if g.State != Alive {
 		offline := Affected{Site: g.Site, Name: g.Name, Detail: lastBacklog(g), source: g.Report}
 		if g.State == Dead {
-			offline.source = witnessOf(g, site)
+			offline.source = reporterOf(g, site)
 		}
 		if g.SeenSeconds >= 0 {
 			offline.Since = seen
@@ -171,8 +171,8 @@ func (g *Gateway) addProblems(all []Problem, now time.Time, site []Gateway) []Pr
 	return all
 }
 
-// witnessOf returns the report of the first gateway in a site that lists g as unreachable, or nil.
-func witnessOf(g *Gateway, site []Gateway) *api.Report {
+// reporterOf returns the report of the first gateway in a site that lists g as unreachable, or nil.
+func reporterOf(g *Gateway, site []Gateway) *api.Report {
 	for i := range site[:min(len(site), metadata.MaxMembers)] {
 		if r := site[i].Report; site[i].State != Dead && r != nil && slices.Contains(r.Unreachable, g.Name) {
 			return r

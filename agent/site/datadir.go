@@ -42,7 +42,7 @@ type Dir struct {
 // Offsets, epochs and sequence numbers are only valid for that owner. If the owner changes, the gateway
 // orphans the logs and starts empty ones. The drain still sends the orphaned records. The key is part of the
 // on-disk format.
-const ownerKey = "site/of"
+const ownerKey = "site/owner"
 
 // logOwner is the value of ownerKey.
 type logOwner struct {
@@ -54,7 +54,7 @@ type logOwner struct {
 	Logs string `msgpack:"logs"`
 	// Orphans lists the complete logs of a site that are orphaned on this disk, so that the site can tell
 	// that their records are not lost.
-	Orphans []metadata.Logs `msgpack:"aside,omitempty"`
+	Orphans []metadata.Logs `msgpack:"orphans,omitempty"`
 }
 
 func loadOwner(state *segstore.State) (o logOwner, err error) {

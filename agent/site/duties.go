@@ -365,7 +365,7 @@ func (s *Site) configDiffs() []string {
 			continue
 		}
 		own, ok := s.config.Stream(name)
-		own.FirstTarget, own.CommitBytes = st.Config.FirstTarget, st.Config.CommitBytes // these have no config options
+		own.FirstTarget = st.Config.FirstTarget // it has no config option
 		if !ok {
 			own = s.EffectiveConfig(st.Config)
 		}

@@ -127,7 +127,7 @@ func describeEnds(p *metadata.PartitionState, image *metadata.Image, ends map[me
 func (s *Site) addReplica(ctx context.Context, id metadata.PartitionID, p *metadata.PartitionState, to metadata.NodeID) (*metadata.PartitionState, error) {
 	replicas := append(slices.Clone(p.Replicas[:min(len(p.Replicas), metadata.MaxReplicas-1)]), to)
 	r, err := s.Submit(ctx, metadata.Change{Reassign: &metadata.Reassign{
-		Partition: id, PartitionEpoch: p.PartitionEpoch, Replicas: replicas, AwaitMinInsync: true, Eligible: p.ELR,
+		Partition: id, PartitionEpoch: p.PartitionEpoch, Replicas: replicas,
 	}})
 	return r.Partition, err
 }

@@ -119,9 +119,6 @@ func (s *Site) Propose(ctx context.Context, c metadata.Change) (metadata.Result,
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.ProposeTimeout)
 	defer cancel()
 	c.At = time.Now().UnixMilli()
-	if c.PutStream != nil {
-		c.PutStream.UseFenced = true
-	}
 	r, err := s.Quorum.Propose(ctx, c)
 	switch {
 	case err == nil:

@@ -28,7 +28,7 @@ const (
 
 // dlqDir is the subdirectory of the data directory that holds the dead-letter queue. Its name is part of the
 // on-disk format.
-const dlqDir = "cistern.quarantine"
+const dlqDir = "dlq"
 
 // dlq is the dead-letter queue, metadata.DLQStream, which holds the records that the upstream rejects
 // permanently. It is local to this gateway, even in a site. The records of each partition form a rejectedSet.

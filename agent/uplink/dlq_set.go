@@ -56,7 +56,7 @@ func findSet(store *segstore.Store, name string) *rejectedSet {
 // rejectionNote describes one rejected batch. The last note of a set carries the totals of all notes, so the
 // status only has to read that one.
 type rejectionNote struct {
-	api.Rejection `msgpack:"refusal,noinline"`
+	api.Rejection `msgpack:"rejection,noinline"`
 	Earlier       []api.Rejection `msgpack:"earlier"` // totals of the preceding notes
 	First         int64           `msgpack:"first"`   // the batch has offsets First to Next-1 in rejectedSet.records
 	Next          int64           `msgpack:"next"`

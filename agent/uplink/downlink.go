@@ -38,9 +38,7 @@ func (o *Upstream) siteID() string {
 
 // commandGroup returns the consumer group that stores a site's position in its commands topic. The name is
 // stored upstream, so it must not change.
-//
-// The group holds the upstream position of existing sites, so its name must not change.
-func commandGroup(site string) string { return "cistern/orders:" + site }
+func commandGroup(site string) string { return "cistern/commands:" + site }
 
 // MayReadCommands implements downlink.Config.MayRead. The gateway that drains the delivery receipts also
 // reads the commands. It does so even outside the uplink's schedule, but not once the daily byte budget is

@@ -79,9 +79,9 @@ const (
 
 // timeMessage is a time query or a response to one.
 type timeMessage struct {
-	Nonce  uint64     `msgpack:"Number"`
-	Source TimeSource // in a response, its source; in a query, the source that a response must beat
-	Time   int64      `msgpack:",omitempty"` // in a response, Unix milliseconds
+	Nonce  uint64     `msgpack:"nonce"`
+	Source TimeSource `msgpack:"source"`         // in a response, its source; in a query, the source that a response must beat
+	Time   int64      `msgpack:"time,omitempty"` // in a response, Unix milliseconds
 }
 
 // timeQuery is this gateway's most recent time query.

@@ -34,14 +34,14 @@ type Command struct {
 
 // Origin is the upstream position of a command.
 type Origin struct {
-	Partition int32
-	Next      int64  // the offset after the command
-	Time      int64  // the command's timestamp, in Unix milliseconds
-	Sum       uint64 // checksum of the command, see Checksum; 0 if no known command precedes Next
+	Partition int32  `msgpack:"partition"`
+	Next      int64  `msgpack:"next"` // the offset after the command
+	Time      int64  `msgpack:"time"` // the command's timestamp, in Unix milliseconds
+	Sum       uint64 `msgpack:"sum"`  // checksum of the command, see Checksum; 0 if no known command precedes Next
 
 	// InDoubtBelow is the offset below which commands are in doubt, because the site may already have stored them
 	// on a disk that it has since lost. It is 0 once the position reaches that offset.
-	InDoubtBelow int64 `msgpack:"Unproven,omitempty"`
+	InDoubtBelow int64 `msgpack:"in_doubt_below,omitempty"`
 }
 
 const originFormat = "%d/%d/%d/%x"
@@ -72,9 +72,9 @@ func Checksum(r *batch.Record) uint64 {
 	return max(1, h.Sum64())
 }
 
-// header returns the value of the first header with the given name, or with a previous name of it.
+// header returns the value of the first header with the given name.
 func header(r *batch.Record, name string) (value string, ok bool) {
-	i := slices.IndexFunc(r.Headers, func(h batch.RecordHeader) bool { return record.CurrentName(h.Key) == name })
+	i := slices.IndexFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == name })
 	if i < 0 {
 		return "", false
 	}
@@ -92,11 +92,11 @@ const RequestPrefix = "$cistern/"
 // Keys of control records, which are not delivered to subscribers. The record value is the reason. These
 // strings are part of the on-disk format.
 const (
-	keyRejected = "$refused/"   // followed by the command's topic
+	keyRejected = "$rejected/"  // followed by the command's topic
 	keyExpired  = "$expired/"   // likewise
 	keyHeldBack = "$held-back/" // likewise
 	keyGap      = "$gap"        // the upstream lost or deleted commands
-	keyInDoubt  = "$unproven"   // the site skipped commands that it may have received before
+	keyInDoubt  = "$in-doubt"   // the site skipped commands that it may have received before
 	keyRestored = "$restored"   // likewise, because its disk was restored from an old image
 	keySkipped  = "$skipped"    // only advances the position
 )

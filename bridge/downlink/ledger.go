@@ -216,17 +216,8 @@ func (l *ledger) open(ctx context.Context) (err error) {
 			l.history.add(offset, table.SizeOf(key, value))
 		}
 	}
-	for key, value := range l.d.c.Table.Range(legacyPrefix) {
-		var ticket struct{ ID, Topic string }
-		_ = msgpack.Unmarshal(value, &ticket) // without an ID, no receipt is sent
-		offset, _ := parseOffset(key, legacyPrefix)
-		l.changes[key] = nil
-		l.addFinal(offset, ticket.ID, ticket.Topic, Unknown, reasonLegacy)
-	}
 	return nil
 }
-
-const reasonLegacy = "it was stored by an earlier version, which does not track deliveries; the device may still receive it"
 
 // await waits until ok returns true.
 func (l *ledger) await(ctx context.Context, ok func() bool) error {
@@ -675,10 +666,6 @@ func (l *ledger) registerCommand(r *batch.Record, id string) bool {
 	if e.isRequest() {
 		e.MaybeSent, e.Retain = true, false // a ledger may fail while it is executing the request
 		l.save(l.track(e))
-		return true
-	}
-	if m.Command == nil {
-		l.addFinal(r.Offset, id, displayTopic(m.Topic), Unknown, reasonLegacy)
 		return true
 	}
 	load := cmp.Or(l.topics[e.Topic], &topicLoad{})

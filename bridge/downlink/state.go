@@ -42,7 +42,6 @@ const (
 	checkpointKey = "checkpoint"
 	entryPrefix   = "c/" // offset
 	noticePrefix  = "n/" // offset/name
-	legacyPrefix  = "w/" // offset; earlier versions stored an entry's ID and Topic here
 	offsetDigits  = 12
 )
 
@@ -71,18 +70,18 @@ func encode(v any) []byte {
 // checkpoint is the ledger's state apart from the entries. It is the last change in every write. The encoded
 // field names are part of the on-disk format.
 type checkpoint struct {
-	Step     uint64           // number of writes so far
-	Next     int64            `msgpack:"Orders"` // all records in the commands stream below this offset have been registered
-	Bytes    int64            // total size of those records
-	Unpinned int64            // retention may delete the records below this offset
-	Stale    int64            // retained commands below this offset come from a restored disk image and are not served
-	Last     map[int32]Origin // by upstream partition; kept here because retention deletes the records that carry them
-	Counts   status.CommandCounts
+	Step     uint64               `msgpack:"step"`     // number of writes so far
+	Next     int64                `msgpack:"next"`     // all records in the commands stream below this offset have been registered
+	Bytes    int64                `msgpack:"bytes"`    // total size of those records
+	Unpinned int64                `msgpack:"unpinned"` // retention may delete the records below this offset
+	Stale    int64                `msgpack:"stale"`    // retained commands below this offset come from a restored disk image and are not served
+	Last     map[int32]Origin     `msgpack:"last"`     // by upstream partition; kept here because retention deletes the records that carry them
+	Counts   status.CommandCounts `msgpack:"counts"`
 
-	LastRejection *status.DownlinkEvent `msgpack:"LastRefusal"`
-	LastFailure   *status.DownlinkEvent
-	LastHeldBack  *status.DownlinkEvent
-	LastGap       *status.DownlinkEvent
+	LastRejection *status.DownlinkEvent `msgpack:"last_rejection"`
+	LastFailure   *status.DownlinkEvent `msgpack:"last_failure"`
+	LastHeldBack  *status.DownlinkEvent `msgpack:"last_held_back"`
+	LastGap       *status.DownlinkEvent `msgpack:"last_gap"`
 }
 
 // checkpoint returns the latest checkpoint that this gateway has.

@@ -7,9 +7,10 @@ import "cistern/gossip/base/invariant"
 // invariant).
 type ackedRange struct {
 	_msgpack struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
-	From, To int64
-	Epoch    int32 // the highest leader epoch of the records
-	Producer int64
+	From     int64    `msgpack:"from"`
+	To       int64    `msgpack:"to"`
+	Epoch    int32    `msgpack:"epoch"` // the highest leader epoch of the records
+	Producer int64    `msgpack:"producer"`
 }
 
 // IsZero lets msgpack omit an empty range.

@@ -10,12 +10,9 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Checkpoint format versions. Any other version is rejected, because ignoring some of its fields could cause
-// records to be sent twice.
-const (
-	checkpointVersion       = 3
-	legacyCheckpointVersion = 2 // still readable; see legacyRanges
-)
+// checkpointVersion is the version of the checkpoint format. Any other version is rejected, because ignoring some
+// of its fields could cause records to be sent twice.
+const checkpointVersion = 3
 
 // Limits on the number of ranges in a checkpoint.
 const (
@@ -45,9 +42,9 @@ type checkpoint struct {
 	Drained []flowState `msgpack:"-"`
 	// Fork describes the start of the live flow's producer session. It is nil if the session can't be undone.
 	Fork      *fork      `msgpack:"fork,omitempty"`
-	LastAcked ackedRange `msgpack:"proof,omitempty"`
+	LastAcked ackedRange `msgpack:"last,omitempty"`
 	// Duplicates is the part of the log that the upstream may already have but could not deduplicate, or nil.
-	Duplicates *duplicateRange `msgpack:"doubted,omitempty"`
+	Duplicates *duplicateRange `msgpack:"dups,omitempty"`
 }
 
 // flowState is the persistent state of a flow that covers the offsets [From, End). End is 0 for the live
@@ -87,7 +84,7 @@ func (t *Tally) add(o Tally, sign int64) {
 // Tallies counts the records that did not reach the upstream exactly as they were stored.
 type Tallies struct {
 	Gaps         Tally `msgpack:"gaps"` // deleted or lost before they were sent
-	DeadLettered Tally `msgpack:"quar"` // rejected by the upstream, or damaged
+	DeadLettered Tally `msgpack:"dlq"`  // rejected by the upstream, or damaged
 	Skipped      Tally `msgpack:"skip"` // skipped by an operator
 	Restamped    Tally `msgpack:"time"` // sent with a different timestamp
 	Abandoned    Tally `msgpack:"aban"` // present upstream, but no longer in the log

@@ -14,21 +14,32 @@ import (
 // compactly.
 type storedCheckpoint struct {
 	checkpoint `msgpack:",inline"`
-	Pending    []storedRange `msgpack:"todo,omitempty"` // Older
-	Done       []storedRange `msgpack:"done,omitempty"` // Drained
+	Pending    []storedRange `msgpack:"pending,omitempty"` // Older
+	Done       []storedRange `msgpack:"done,omitempty"`    // Drained
 }
 
 // storedRange is the on-disk form of a range. End, Position and Base are relative to From.
 type storedRange struct {
-	_msgpack                         struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
-	From, End, Position, Base        int64
-	First, Skip                      int64 // as in Cursor
-	Fresh, InDoubt, Anchored, Merged bool
-	Producer, Seed, NameSeed         int64
-	UpstreamOffset, Horizon, AckedAt int64
-	ProducerEpoch                    int16
-	LogEpoch                         int32
-	Target                           *Target // nil if it equals that of the next newer range, or of the live flow
+	_msgpack       struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
+	From           int64    `msgpack:"from"`
+	End            int64    `msgpack:"end"`
+	Position       int64    `msgpack:"position"`
+	Base           int64    `msgpack:"base"`
+	First          int64    `msgpack:"first"` // as in Cursor
+	Skip           int64    `msgpack:"skip"`
+	Fresh          bool     `msgpack:"fresh"`
+	InDoubt        bool     `msgpack:"in_doubt"`
+	Anchored       bool     `msgpack:"anchored"`
+	Merged         bool     `msgpack:"merged"`
+	Producer       int64    `msgpack:"producer"`
+	Seed           int64    `msgpack:"seed"`
+	NameSeed       int64    `msgpack:"name_seed"`
+	UpstreamOffset int64    `msgpack:"upstream_offset"`
+	Horizon        int64    `msgpack:"horizon"`
+	AckedAt        int64    `msgpack:"acked_at"`
+	ProducerEpoch  int16    `msgpack:"producer_epoch"`
+	LogEpoch       int32    `msgpack:"log_epoch"`
+	Target         *Target  `msgpack:"target"` // nil if it equals that of the next newer range, or of the live flow
 }
 
 // packRanges converts ranges to their on-disk form. live is the live flow's target.
@@ -94,45 +105,15 @@ func decodeCheckpoint(b []byte) (checkpoint, error) {
 	if err := msgpack.Unmarshal(b, &v); err != nil {
 		return checkpoint{}, fmt.Errorf("stored cursor can't be read: %w", err)
 	}
-	if v.Version != checkpointVersion && v.Version != legacyCheckpointVersion {
-		return checkpoint{}, fmt.Errorf("stored cursor has version %d, but this binary supports only %d and %d: drain with the version of Cistern that wrote it",
-			v.Version, legacyCheckpointVersion, checkpointVersion)
+	if v.Version != checkpointVersion {
+		return checkpoint{}, fmt.Errorf("stored cursor has version %d, but this binary supports only %d: drain with the version of Cistern that wrote it",
+			v.Version, checkpointVersion)
 	}
-	var s struct {
-		storedCheckpoint `msgpack:",inline"`
-		legacyRanges     `msgpack:",inline"`
-	}
+	var s storedCheckpoint
 	if err := msgpack.Unmarshal(b, &s); err != nil {
 		return checkpoint{}, fmt.Errorf("stored cursor can't be read: %w", err)
 	}
 	r := s.checkpoint
 	r.Older, r.Drained = unpackRanges(s.Pending, r.Live.Target), unpackRanges(s.Done, r.Live.Target)
-	if v.Version == legacyCheckpointVersion {
-		r.Version, r.Older, r.Drained = checkpointVersion, s.LegacyOlder, s.unpackDrained(r.Live.Target)
-	}
 	return r, r.validate()
-}
-
-// legacyRanges holds the ranges of a checkpoint in the legacyCheckpointVersion format.
-type legacyRanges struct {
-	LegacyOlder   []flowState `msgpack:"older"`
-	LegacyDrained []struct {
-		_msgpack                                      struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
-		From, End                                     int64
-		Unused, Fresh, Anchored                       bool
-		Base, Producer, Seed, UpstreamOffset, AckedAt int64
-		ProducerEpoch                                 int16
-		LogEpoch                                      int32
-		Target                                        *Target
-	} `msgpack:"drained"`
-}
-
-func (l *legacyRanges) unpackDrained(live Target) []flowState {
-	var all []storedRange
-	for _, d := range l.LegacyDrained {
-		all = append(all, storedRange{From: d.From, End: d.End - d.From, Position: d.End - d.From, Base: d.Base - d.From, Fresh: d.Fresh, Anchored: d.Anchored,
-			Merged:   d.From < d.Base, // or the range follows a gap, which this format did not record
-			Producer: d.Producer, Seed: d.Seed, UpstreamOffset: d.UpstreamOffset, AckedAt: d.AckedAt, ProducerEpoch: d.ProducerEpoch, LogEpoch: d.LogEpoch, Target: d.Target})
-	}
-	return unpackRanges(all, live)
 }

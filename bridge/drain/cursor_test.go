@@ -3,7 +3,6 @@ package drain
 import (
 	"errors"
 	"math"
-	"os"
 	"reflect"
 	"slices"
 	"strings"
@@ -111,26 +110,6 @@ func TestCheckpointEncoding(t *testing.T) {
 	}
 	if key := StateKey(metadata.PartitionID{Stream: "a.b", Partition: 12}); key != "drain/a.b/12" {
 		t.Errorf("got key %q, want drain/a.b/12", key)
-	}
-}
-
-// A checkpoint in the previous format is decoded with all of its ranges.
-func TestLegacyCheckpoint(t *testing.T) {
-	stored, err := os.ReadFile("testdata/record-v2.msgpack")
-	if err != nil {
-		t.Fatal(err)
-	}
-	to, deleted := Target{Cluster: "c", Topic: "t", TopicID: [16]byte{1}}, Target{Cluster: "c", Topic: "t", TopicID: [16]byte{2}}
-	want := checkpoint{Version: checkpointVersion,
-		Live:  flowState{From: 30, Cursor: Cursor{Position: 35, Base: 30, Target: to, Producer: 7, Seed: 8, InDoubt: true, LogEpoch: 3}},
-		Older: []flowState{{From: 20, End: 30, Cursor: Cursor{Position: 22, Base: 20, Target: to, Producer: 5, Seed: 6, LogEpoch: 2}}},
-		Drained: []flowState{{From: 5, End: 20,
-			Cursor: Cursor{Position: 20, Base: 10, Target: deleted, Producer: 3, Seed: 4, UpstreamOffset: 99, Anchored: true, Merged: true, AckedAt: 11, LogEpoch: 1}}}}
-	for _, b := range [][]byte{stored, want.encode()} {
-		got, err := decodeCheckpoint(b)
-		if diff := cmp.Diff(want, got, allFields); err != nil || diff != "" {
-			t.Errorf("error %v; checkpoint (-want +got):\n%s", err, diff)
-		}
 	}
 }
 

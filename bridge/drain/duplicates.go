@@ -45,7 +45,7 @@ func adjoins(u, o status.InDoubtRange) bool {
 
 const (
 	// duplicatesKey is a state key, and part of the on-disk format.
-	duplicatesKey = "unproven"
+	duplicatesKey = "duplicates"
 	// maxDuplicateRanges keeps the list below segstore.MaxStateValue even with the longest stream names.
 	maxDuplicateRanges = 20
 )
@@ -107,7 +107,7 @@ func DismissPossibleDuplicates(state State) error {
 type duplicateRange struct {
 	From  int64              `msgpack:"from"`
 	To    int64              `msgpack:"to"`
-	Doubt status.DoubtReason `msgpack:"why"`
+	Doubt status.DoubtReason `msgpack:"reason"`
 }
 
 // with returns a range that covers both d and later, and has the reason of later. Either may be nil.

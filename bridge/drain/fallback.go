@@ -10,16 +10,16 @@ import (
 
 // Fallback names. docs/guides/hosted.md describes each one.
 const (
-	NoCompression   = "no-compression"    // a topic rejects compressed batches
-	NoLeases        = "no-leases"         // old records are sent without a lease
-	NoLookups       = "no-lookups"        // the gateway can't read a topic to find out which records have arrived
-	NoCommandOffset = "no-command-offset" // the position in the command topic is stored only at the site
-	NoTopicConfig   = "no-topic-config"   // the brokers don't support DescribeConfigs
-	NoTopicIDs      = "no-topic-ids"      // the brokers don't report topic IDs
-	NoClusterID     = "no-cluster-id"     // the brokers don't report a cluster ID
-	TopicSettings   = "topic-settings"    // a topic was created without some of its config
-	NoRetain        = "no-retain"         // an MQTT broker rejects retained messages
-	OneConnection   = "one-connection"    // an MQTT broker does not allow a second connection for reports
+	NoCompression      = "no-compression"       // a topic rejects compressed batches
+	NoLeases           = "no-leases"            // old records are sent without a lease
+	NoLookups          = "no-lookups"           // the gateway can't read a topic to find out which records have arrived
+	NoCommandOffset    = "no-command-offset"    // the position in the command topic is stored only at the site
+	NoTopicConfig      = "no-topic-config"      // the brokers don't support DescribeConfigs
+	NoTopicIDs         = "no-topic-ids"         // the brokers don't report topic IDs
+	NoClusterID        = "no-cluster-id"        // the brokers don't report a cluster ID
+	PartialTopicConfig = "partial-topic-config" // a topic was created without some of its config
+	NoRetain           = "no-retain"            // an MQTT broker rejects retained messages
+	OneConnection      = "one-connection"       // an MQTT broker does not allow a second connection for reports
 )
 
 // Fallbacks tracks the fallbacks that a sink has had to use. The zero value is ready to use, and its methods

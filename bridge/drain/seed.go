@@ -15,14 +15,14 @@ type seeds struct {
 	Next  int64 `msgpack:"next,omitempty"`
 	Since int32 `msgpack:"since,omitempty"`
 	// Between holds the generations between that of Seed and that of Next, oldest first.
-	Between []generationSeed `msgpack:"eras,omitempty"`
+	Between []generationSeed `msgpack:"between,omitempty"`
 }
 
 // generationSeed is a seed and the first leader epoch to which it applies.
 type generationSeed struct {
 	_msgpack struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
-	Seed     int64
-	Since    int32
+	Seed     int64    `msgpack:"seed"`
+	Since    int32    `msgpack:"since"`
 }
 
 // maxGenerationsBetween limits seeds.Between.

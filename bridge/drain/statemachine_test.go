@@ -292,7 +292,7 @@ func TestAddRejects(t *testing.T) {
 	newer := newCheckpoint(0)
 	newer.Version = checkpointVersion + 1
 	older := newCheckpoint(0)
-	older.Version = legacyCheckpointVersion - 1
+	older.Version = checkpointVersion - 1
 	for name, stored := range map[string][]byte{"garbage": []byte("garbage"), "a newer version": newer.encode(), "an older version": older.encode()} {
 		state := newFakeState(stored)
 		d := New(Config{Sink: &fakeSink{}, State: state, DLQ: noDLQ{}})

@@ -207,7 +207,7 @@ func (a *attempt) delayedRecords(f *inFlightBatch) int64 {
 
 const (
 	// restampedKey is a state key, and part of the on-disk format.
-	restampedKey = "retimed"
+	restampedKey = "restamped"
 	// maxRestampedStreams keeps the value below segstore.MaxStateValue even with the longest stream names.
 	maxRestampedStreams = 20
 )

@@ -63,18 +63,6 @@ const (
 	propertyOrigin = "cistern.origin" // the marker of an Origin
 )
 
-// CurrentName returns the current name of a header in a stored record, which an earlier version may have
-// written. Use it to find HeaderRejected and HeaderPosition; no other header has been renamed.
-func CurrentName(header string) string {
-	switch header {
-	case "cistern.refused":
-		return HeaderRejected
-	case "cistern.order":
-		return HeaderPosition
-	}
-	return header
-}
-
 // propertyHeaders maps headers to the PUBLISH properties that they represent.
 var propertyHeaders = map[string]packet.Property{
 	headerContentType: packet.ContentType, headerResponseTopic: packet.ResponseTopic, headerCorrelationData: packet.CorrelationData,

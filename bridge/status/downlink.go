@@ -21,21 +21,21 @@ type Downlink struct {
 
 // CommandCounts holds the number of commands in each state since the site read its first command.
 type CommandCounts struct {
-	Stored  int64 `json:"stored"`                    // accepted for a device, regardless of the outcome
-	Pending int64 `json:"pending" msgpack:"Waiting"` // currently pending
+	Stored  int64 `json:"stored" msgpack:"stored"`   // accepted for a device, regardless of the outcome
+	Pending int64 `json:"pending" msgpack:"pending"` // currently pending
 
 	// Counts by final state, including commands that were not accepted.
-	Delivered int64 `json:"delivered"`
-	Expired   int64 `json:"expired"`
-	Rejected  int64 `json:"rejected" msgpack:"Refused"`
-	Unknown   int64 `json:"unknown"`
+	Delivered int64 `json:"delivered" msgpack:"delivered"`
+	Expired   int64 `json:"expired" msgpack:"expired"`
+	Rejected  int64 `json:"rejected" msgpack:"rejected"`
+	Unknown   int64 `json:"unknown" msgpack:"unknown"`
 
-	HeldBack int64 `json:"held_back"` // the subset of Unknown that the site could not prove to be new
+	HeldBack int64 `json:"held_back" msgpack:"held_back"` // the subset of Unknown that the site could not prove to be new
 }
 
 // DownlinkEvent is a downlink event that the operator should know about.
 type DownlinkEvent struct {
-	Text       string  `json:"text"`
-	At         int64   `json:"-"` // Unix time in milliseconds
+	Text       string  `json:"text" msgpack:"text"`
+	At         int64   `json:"-" msgpack:"at"` // Unix time in milliseconds
 	AgeSeconds float64 `json:"age_seconds" msgpack:"-"`
 }

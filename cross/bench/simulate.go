@@ -205,7 +205,8 @@ func openWritePath(ctx context.Context, s *simulation, fail context.CancelCauseF
 	start(part.Journal, w.store.Run)
 	member.Start(start)
 	w.Journal = member.Forward
-	w.ingest = ingest.New(ingest.Config{Journal: w, Logger: log})
+	// Every batch counts as full, so that no commit waits in real time for more readings.
+	w.ingest = ingest.New(ingest.Config{Journal: w, CommitBytes: 1, Logger: log})
 	err = poll(ctx, hangTimeout, func() bool {
 		_, leads := member.Replicas.Leads(readingsPartition)
 		return leads
@@ -232,11 +233,10 @@ func (w *writePath) appendCommit() {
 	}
 }
 
-// Stream implements ingest.Journal. It makes every batch count as full, so that no commit waits in real time
-// for more readings.
+// Stream implements ingest.Journal.
 func (w *writePath) Stream(name string) (metadata.StreamConfig, bool) {
 	c, ok := w.Journal.Stream(name)
-	c.CommitWindow, c.CommitBytes = w.Window, 1
+	c.CommitWindow = w.Window
 	return c, ok
 }
 

@@ -85,7 +85,7 @@ func TestLossOfAdoptedStream(t *testing.T) {
 	if p := s.img.Partition(adopted); p.Leader != metadata.NoNode {
 		t.Fatalf("got %+v, want no leader", p)
 	}
-	s.do(metadata.Change{Elect: &metadata.Elect{Partition: adopted, Node: metadata.NoNode, PartitionEpoch: AnyEpoch, Unclean: true}})
+	s.do(metadata.Change{Elect: &metadata.Elect{Partition: adopted, Node: 1, PartitionEpoch: AnyEpoch, Unclean: true}})
 	loss := metadata.Loss{Cause: metadata.LossUncleanElection, Gateway: "a", Stream: "s", Records: 200}
 	s.wantLosses(loss)
 	if p := s.img.Partition(adopted); p.UncleanEpoch != p.LeaderEpoch {

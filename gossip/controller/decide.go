@@ -143,7 +143,7 @@ func (d *decider) elect(id metadata.PartitionID, p *metadata.PartitionState, n m
 
 func (d *decider) reassign(id metadata.PartitionID, p *metadata.PartitionState, to []metadata.NodeID) bool {
 	return d.propose(metadata.Change{Reassign: &metadata.Reassign{
-		Partition: id, PartitionEpoch: p.PartitionEpoch, Replicas: to, AwaitMinInsync: true, Eligible: p.ELR,
+		Partition: id, PartitionEpoch: p.PartitionEpoch, Replicas: to,
 	}})
 }
 

@@ -56,11 +56,8 @@ func (d *draft) electUnclean(e *metadata.Elect, p *metadata.PartitionState) meta
 		return reject(metadata.ErrNotAllowed, "%s: %s is in sync and alive, so no unclean election is needed", e.Partition, d.img.NameOf(n))
 	}
 	n := e.Node
-	if n == metadata.NoNode {
-		n = d.uncleanLeader(p)
-	}
 	m, ok := d.img.Members[n]
-	available := n != metadata.NoNode && ok && !m.Fenced
+	available := ok && !m.Fenced
 	if !available || !p.IsReplica(n) {
 		return reject(metadata.ErrIneligibleReplica, "%s: %s is fenced or has no replica", e.Partition, d.img.NameOf(n))
 	}
@@ -82,24 +79,6 @@ func MostComplete(p *metadata.PartitionState, ends map[metadata.NodeID]metadata.
 		}
 	}
 	return best
-}
-
-// uncleanLeader selects the leader for an unclean election that does not name one. Only earlier versions
-// proposed such elections, and their raft logs must replay identically. It prefers the last in-sync replica,
-// unless that gateway's disk was replaced, then the other replicas, and finally those that a reassignment is
-// adding.
-func (d *draft) uncleanLeader(p *metadata.PartitionState) metadata.NodeID {
-	settled := without(p.Replicas, p.Adding...)
-	lists := [][]metadata.NodeID{p.LastISR, settled, p.Replicas}
-	if p.LastLost {
-		lists = [][]metadata.NodeID{without(settled, p.LastISR...), without(p.Replicas, p.LastISR...), p.LastISR}
-	}
-	for _, n := range slices.Concat(lists...) {
-		if m, ok := d.img.Members[n]; ok && !m.Fenced && p.IsReplica(n) {
-			return n
-		}
-	}
-	return metadata.NoNode
 }
 
 // noLeaderReason explains why a partition has no leader.

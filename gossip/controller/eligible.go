@@ -12,9 +12,7 @@ import (
 // ISR, or whose departure makes it that small, therefore has every acknowledged record until the ISR is large
 // enough again.
 //
-// Apply maintains the ELR, but no other field and no rejection depends on it; only Decide acts on it. As a
-// result, a raft log written before the ELR existed still replays to the same leaders and epochs. See
-// DESIGN.md.
+// Apply maintains the ELR, and Decide elects leaders from it. See DESIGN.md.
 
 // hasFrozenWatermark reports whether a partition is unable to acknowledge records with its current ISR. That
 // never holds for a stream with weaker acks, where the leader acknowledges on its own and a replica outside

@@ -2,12 +2,9 @@ package controller
 
 import (
 	"math/rand/v2"
-	"reflect"
 	"slices"
 	"testing"
 	"time"
-
-	"github.com/google/go-cmp/cmp"
 
 	"cistern/gossip/metadata"
 )
@@ -201,7 +198,7 @@ func TestStreamCreatedWhileGatewaysAreDown(t *testing.T) {
 	s.fence(1)
 	s.fence(2)
 	c := metadata.DefaultStreamConfig("s")
-	s.do(metadata.Change{PutStream: &metadata.PutStream{Config: c, UseFenced: true}})
+	s.do(metadata.Change{PutStream: &metadata.PutStream{Config: c}})
 	if p := s.img.Partition(part("s", 0)); MinInsync(c, p.Settled()) != 2 {
 		t.Errorf("got %+v, want three replicas, so that one gateway can't acknowledge records alone", p)
 	}
@@ -226,32 +223,6 @@ func TestTwoOfFiveStayDown(t *testing.T) {
 	}
 	s.decide(time.Minute, 4, 5)
 	s.wantAvailable("without the last two")
-}
-
-// Raft logs and snapshots that predate the ELR must still produce the same leaders, ISRs and epochs.
-func TestApplyDoesNotDependOnELR(t *testing.T) {
-	withoutELR := func(img *metadata.Image) *metadata.Image {
-		img = deepClone(img)
-		forEachPartition(img, func(_ metadata.PartitionID, p *metadata.PartitionState) { p.ELR = nil })
-		return img
-	}
-	eligible := 0
-	for seed := range uint64(6) {
-		w := &randomChanges{newSite(t), rand.New(rand.NewPCG(seed, 1))}
-		for range 400 {
-			c, before := w.change(), withoutELR(w.img)
-			if !reflect.DeepEqual(before, deepClone(w.img)) {
-				eligible++
-			}
-			w.apply(c)
-			if got, _ := Apply(before, before.Index+1, c); !reflect.DeepEqual(withoutELR(got), withoutELR(w.img)) {
-				t.Fatalf("seed %d: %s has a different result without the ELR (-want +got):\n%s", seed, describe(c), cmp.Diff(withoutELR(w.img), withoutELR(got)))
-			}
-		}
-	}
-	if eligible == 0 {
-		t.Error("no image had an ELR")
-	}
 }
 
 func TestMostComplete(t *testing.T) {
@@ -297,7 +268,7 @@ func TestDepartingReplicaStaysEligible(t *testing.T) {
 
 	s.start("d")
 	s.catchUp()
-	if p := s.img.Partition(s0); p.IsReplica(1) || p.AwaitMinInsync {
+	if p := s.img.Partition(s0); p.IsReplica(1) || len(p.Removing) > 0 {
 		t.Errorf("got %+v, want the reassignment to be complete", p)
 	}
 }

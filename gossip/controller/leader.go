@@ -43,12 +43,12 @@ func completeReassignment(c metadata.StreamConfig, p metadata.PartitionState) me
 	}
 	final, stay := finalReplicas(&p), without(p.ISR, p.Removing...)
 	need := min(MinInsync(c, max(len(final), p.Settled())), len(final))
-	if !p.AwaitMinInsync { // no replica departs, or an earlier version began the reassignment
+	if len(p.Removing) == 0 {
 		need = min(need, len(p.ISR))
 	}
 	if len(stay) == 0 || len(stay) < need {
 		return p
 	}
-	p.Replicas, p.ISR, p.Adding, p.Removing, p.AwaitMinInsync = final, stay, nil, nil, false
+	p.Replicas, p.ISR, p.Adding, p.Removing = final, stay, nil, nil
 	return p
 }

@@ -111,7 +111,6 @@ func replaced(pl *placement, id metadata.PartitionID, p metadata.PartitionState,
 		by = pl.pick(id, without(p.Replicas, removed), 1)
 	}
 	p.ISR, p.Removing = without(p.ISR, removed), without(p.Removing, removed)
-	p.AwaitMinInsync = p.AwaitMinInsync && len(p.Removing) > 0
 	// A new replica that is already in sync no longer counts as being added.
 	p.Adding = without(swap(p.Adding, by...), p.ISR...)
 	p.Replicas = swap(p.Replicas, by...)

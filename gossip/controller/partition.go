@@ -76,14 +76,13 @@ func (d *draft) reassign(r *metadata.Reassign) metadata.Result {
 	origin := without(p.Replicas, p.Adding...)
 	next.Removing = nil
 	for _, n := range without(p.Replicas, r.Replicas...) {
-		mayHaveAllRecords := p.InISR(n) || slices.Contains(p.LastISR, n) || slices.Contains(r.Eligible, n)
+		mayHaveAllRecords := p.InISR(n) || slices.Contains(p.LastISR, n) || slices.Contains(p.ELR, n)
 		if slices.Contains(origin, n) || mayHaveAllRecords {
 			next.Removing = append(next.Removing, n)
 		}
 	}
 	next.Replicas = slices.Concat(r.Replicas, next.Removing)
 	next.Adding = without(r.Replicas, origin...)
-	next.AwaitMinInsync = r.AwaitMinInsync && len(next.Removing) > 0
 	d.put(r.Partition, next, false)
 	return d.withPartition(r.Partition, metadata.Result{})
 }

@@ -78,7 +78,7 @@ func (r *randomChanges) change() metadata.Change {
 		if r.IntN(5) == 0 {
 			return metadata.Change{DeleteStream: &metadata.DeleteStream{Name: id.Stream}}
 		}
-		return metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: r.IntN(2) == 0, UseFenced: c.Partitions%2 == 0}}
+		return metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: r.IntN(2) == 0}}
 	case 6, 7, 8:
 		if r.img.Partition(id) == nil {
 			return metadata.Change{}
@@ -107,7 +107,7 @@ func (r *randomChanges) change() metadata.Change {
 		return metadata.Change{BeginGeneration: &metadata.BeginGeneration{Generation: r.img.Generation + uint64(r.IntN(3)), Spread: uint16(r.IntN(metadata.EpochSpread))}}
 	}
 	return metadata.Change{Reassign: &metadata.Reassign{
-		Partition: id, PartitionEpoch: r.version(p), Replicas: r.nodes(), AwaitMinInsync: r.IntN(4) > 0, Eligible: r.nodes(),
+		Partition: id, PartitionEpoch: r.version(p), Replicas: r.nodes(),
 	}}
 }
 

@@ -46,7 +46,7 @@ func TestLastReplicaLost(t *testing.T) {
 	if due := s.decide(time.Hour, 2, 3); len(due) != 0 {
 		t.Fatalf("got %+v from Decide, want no change without an operator", due)
 	}
-	r := s.do(metadata.Change{Elect: &metadata.Elect{Partition: s0, Node: metadata.NoNode, PartitionEpoch: p.PartitionEpoch, Unclean: true}})
+	r := s.do(metadata.Change{Elect: &metadata.Elect{Partition: s0, Node: 1, PartitionEpoch: p.PartitionEpoch, Unclean: true}})
 	if p := r.Partition; p.Leader != 1 || p.Unclean != 1 || p.LeaderEpoch != e+2 || !slices.Equal(p.ISR, []metadata.NodeID{1}) {
 		t.Fatalf("got %+v, want leader 1 by an unclean election", p)
 	}
@@ -94,7 +94,7 @@ func TestLastReplicaReturnsWithoutRecords(t *testing.T) {
 			if p.LastLost {
 				want = 2
 			}
-			got := s.do(metadata.Change{Elect: &metadata.Elect{Partition: s0, Node: metadata.NoNode, PartitionEpoch: AnyEpoch, Unclean: true}}).Partition
+			got := s.do(metadata.Change{Elect: &metadata.Elect{Partition: s0, Node: want, PartitionEpoch: AnyEpoch, Unclean: true}}).Partition
 			if got.Leader != want || got.LastISR != nil || got.LastLost {
 				t.Fatalf("got %+v, want leader %d", got, want)
 			}

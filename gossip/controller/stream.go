@@ -26,8 +26,8 @@ func Replicas(c metadata.StreamConfig, gateways int) int {
 }
 
 // initialReplicas returns the maximum number of replicas that a new partition starts with. Unless configured,
-// it does not depend on the size of the site, so that raft logs from earlier versions replay to the same
-// placement. Decide adds the rest.
+// it does not depend on the size of the site, which may shrink, so it also limits min_insync. Decide adds the
+// rest.
 func initialReplicas(c metadata.StreamConfig) int {
 	if c.Replicas == 0 && !metadata.IsTable(c.Name) {
 		return metadata.DefaultReplicas(0)
@@ -96,7 +96,7 @@ func (d *draft) putStream(p *metadata.PutStream) metadata.Result {
 		id := metadata.PartitionID{Stream: c.Name, Partition: int32(len(old.Partitions) + i)}
 		r := pl.chooseLeader(pl.pick(id, nil, n))
 		state := metadata.PartitionState{Replicas: r, ISR: r, Leader: r[0]}
-		if p.UseFenced && n < initialReplicas(c) {
+		if n < initialReplicas(c) {
 			// Without this, a gateway that is briefly down would lower min_insync. The partition is empty, so
 			// the fenced replicas lack no records and are eligible.
 			fenced := newPlacement(d.img, membersByID(d.img, func(m *metadata.Member) bool { return m.Fenced }), 0)

@@ -22,44 +22,44 @@ const (
 
 // Member is a gateway in the site's metadata.
 type Member struct {
-	ID      NodeID
-	Name    string // unique within the site
-	Address string // host:port for replication, quorum and admin traffic
-	Zone    string // a power circuit or building; all gateways with "" are in one zone
-	Weight  int32  // its relative share of the replicas; at least 1
-	Version string
-	Sources []string // external brokers that it is configured to read
-	Kafka   string   `msgpack:",omitempty"` // host:port for Kafka clients; "" if it has no Kafka listener
+	ID      NodeID   `msgpack:"id"`
+	Name    string   `msgpack:"name"`    // unique within the site
+	Address string   `msgpack:"address"` // host:port for replication, quorum and admin traffic
+	Zone    string   `msgpack:"zone"`    // a power circuit or building; all gateways with "" are in one zone
+	Weight  int32    `msgpack:"weight"`  // its relative share of the replicas; at least 1
+	Version string   `msgpack:"version"`
+	Sources []string `msgpack:"sources"`         // external brokers that it is configured to read
+	Kafka   string   `msgpack:"kafka,omitempty"` // host:port for Kafka clients; "" if it has no Kafka listener
 
 	// StoreID and StoreIncarnation identify the gateway's logs. Each disk has its own StoreID, and
 	// StoreIncarnation increases every time the process starts.
-	StoreID          string
-	StoreIncarnation uint64
+	StoreID          string `msgpack:"store_id"`
+	StoreIncarnation uint64 `msgpack:"store_incarnation"`
 	// Incarnation increases on every start, even if the disk was replaced. Changes and requests for an older
 	// incarnation are rejected.
-	Incarnation uint64
+	Incarnation uint64 `msgpack:"incarnation"`
 	// Unclean is the Register.Unclean of this incarnation. It distinguishes a retried registration from a new
 	// loss.
-	Unclean bool
+	Unclean bool `msgpack:"unclean"`
 	// HasLost reports whether the current StoreID was ever registered as Unclean.
-	HasLost bool   `msgpack:",omitempty"`
-	Orphans []Logs `msgpack:"SetAside,omitempty"` // see Register
+	HasLost bool   `msgpack:"has_lost,omitempty"`
+	Orphans []Logs `msgpack:"orphans,omitempty"` // see Register
 	// Unreplicated is the number of undrained records on this gateway that belong to no partition of the
 	// site: those in its dead-letter queue and in orphaned logs that have not been adopted. They would be
 	// lost with its disk. It may be an overestimate.
-	Unreplicated int64 `msgpack:",omitempty"`
+	Unreplicated int64 `msgpack:"unreplicated,omitempty"`
 
-	Fenced    bool // declared dead: it leads no partition, and stays in an ISR only as the last member
-	Evacuated bool `msgpack:"Draining"` // an operator has moved its leaderships away; see Evacuate
+	Fenced    bool `msgpack:"fenced"`    // declared dead: it leads no partition, and stays in an ISR only as the last member
+	Evacuated bool `msgpack:"evacuated"` // an operator has moved its leaderships away; see Evacuate
 	// HasHandedOver is the Fence.HasHandedOver of the current fence.
-	HasHandedOver bool  `msgpack:",omitempty"`
-	FencedAt      int64 // Unix ms on the proposer of the Fence
+	HasHandedOver bool  `msgpack:"has_handed_over,omitempty"`
+	FencedAt      int64 `msgpack:"fenced_at"` // Unix ms on the proposer of the Fence
 }
 
 // Logs identifies the state of all logs on a gateway's disk during one run of its process.
 type Logs struct {
-	Store       string
-	Incarnation uint64
+	Store       string `msgpack:"store"`
+	Incarnation uint64 `msgpack:"incarnation"`
 }
 
 // StartStep is the minimum amount by which StoreIncarnation increases on each start.
@@ -76,35 +76,34 @@ func (m *Member) Logs() Logs { return Logs{m.StoreID, m.StoreIncarnation} }
 
 // PartitionState holds a partition's replicas and leader. Replicas[0] is the preferred leader.
 type PartitionState struct {
-	Replicas []NodeID
-	ISR      []NodeID
-	Leader   NodeID
+	Replicas []NodeID `msgpack:"replicas"`
+	ISR      []NodeID `msgpack:"isr"`
+	Leader   NodeID   `msgpack:"leader"`
 
-	LeaderEpoch    int32 // increases when the leader changes or restarts
-	PartitionEpoch int32 // increases whenever a field other than ELR changes
+	LeaderEpoch    int32 `msgpack:"leader_epoch"`    // increases when the leader changes or restarts
+	PartitionEpoch int32 `msgpack:"partition_epoch"` // increases whenever a field other than ELR changes
 
 	// ELR lists the eligible leader replicas (KIP-966), which are not in the ISR but have every acknowledged
 	// record. It is empty unless the ISR is smaller than min_insync.
-	ELR []NodeID `msgpack:",omitempty"`
+	ELR []NodeID `msgpack:"elr,omitempty"`
 	// LastISR holds the last member of the ISR while ISR is empty. Electing any other replica that is not in
 	// ELR would lose acknowledged records.
-	LastISR []NodeID
+	LastISR []NodeID `msgpack:"last_isr"`
 	// LastLost means that the gateway in LastISR now has a different disk. The records that only it had are
 	// lost, so it is the worst choice for leader.
-	LastLost bool
+	LastLost bool `msgpack:"last_lost"`
 	// LastLogs identifies the previous logs of the gateway in LastISR, if they have been replaced. They held
 	// all acknowledged records.
-	LastLogs Logs `msgpack:",omitempty"`
+	LastLogs Logs `msgpack:"last_logs,omitempty"`
 	// Adding lists the replicas that a reassignment is adding. Removing lists those that will be removed once
 	// all of Adding are in sync. Both are subsets of Replicas.
-	Adding, Removing []NodeID
-	// AwaitMinInsync is [Reassign.AwaitMinInsync] of the reassignment in progress.
-	AwaitMinInsync bool `msgpack:",omitempty"`
+	Adding   []NodeID `msgpack:"adding"`
+	Removing []NodeID `msgpack:"removing"`
 	// Unclean counts the unclean elections, which operators request.
-	Unclean int32
+	Unclean int32 `msgpack:"unclean"`
 	// UncleanEpoch is the leader epoch that began with the last unclean election. A replica whose log ends in
 	// an earlier epoch may hold acknowledged records that the leader lacks.
-	UncleanEpoch int32 `msgpack:",omitempty"`
+	UncleanEpoch int32 `msgpack:"unclean_epoch,omitempty"`
 }
 
 // LogEnd is the end of a replica's log.
@@ -145,32 +144,32 @@ func (p *PartitionState) Clone() PartitionState {
 type StreamState struct {
 	// ID is the raft index of the change that created the stream. A stream that is deleted and recreated
 	// under the same name gets a new ID and does not inherit the old records.
-	ID         uint64
-	Config     StreamConfig
-	Partitions []PartitionState
+	ID         uint64           `msgpack:"id"`
+	Config     StreamConfig     `msgpack:"config"`
+	Partitions []PartitionState `msgpack:"partitions"`
 }
 
 // Drain records which gateway drains a partition and how far it has gotten.
 type Drain struct {
-	LeaderEpoch int32  // the leader epoch in which Cursor was stored
-	Cursor      []byte // encoded by bridge/drain
+	LeaderEpoch int32  `msgpack:"leader_epoch"` // the leader epoch in which Cursor was stored
+	Cursor      []byte `msgpack:"cursor"`       // encoded by bridge/drain
 	// Node is the gateway that drains the partition in place of the leader. It is in sync and not fenced. 0
 	// means that the leader drains (node IDs start at 1).
-	Node NodeID
+	Node NodeID `msgpack:"node"`
 	// Epoch increases whenever Node changes, so together with the leader epoch it identifies a single
 	// drainer.
-	Epoch int32
-	Seq   int64 // sequence number of Cursor within these epochs; see PutDrain
+	Epoch int32 `msgpack:"epoch"`
+	Seq   int64 `msgpack:"seq"` // sequence number of Cursor within these epochs; see PutDrain
 	// Backlog is the number of records after Cursor, for a partition of an adopted stream. Otherwise it is 0.
-	Backlog int64 `msgpack:",omitempty"`
+	Backlog int64 `msgpack:"backlog,omitempty"`
 }
 
 // Clock is the time at which a gateway booted. While no gateway knows the time, it is relative to another boot.
 type Clock struct {
-	Node   NodeID // the gateway that reported it
-	Base   string `msgpack:",omitempty"` // a boot that has no Clock of its own, or "" for the Unix epoch
-	BootAt int64  // ms after Base
-	Index  uint64 // raft index of the change that created the entry; the lowest is deleted beyond MaxClocks
+	Node   NodeID `msgpack:"node"`           // the gateway that reported it
+	Base   string `msgpack:"base,omitempty"` // a boot that has no Clock of its own, or "" for the Unix epoch
+	BootAt int64  `msgpack:"boot_at"`        // ms after Base
+	Index  uint64 `msgpack:"index"`          // raft index of the change that created the entry; the lowest is deleted beyond MaxClocks
 }
 
 // ClockOf returns the Clock of a boot. A boot without one is its own base.
@@ -198,21 +197,19 @@ const (
 // Loss records that acknowledged records were, or may have been, lost. The site keeps it until an operator
 // dismisses it, so it outlives the disk and the gateway concerned.
 type Loss struct {
-	Cause   LossCause `json:"reason"`
-	Gateway string    `json:"gateway"`
-	Store   string    `json:"-"`                // the disk, for LossDamaged and LossDropped
-	Stream  string    `json:"stream,omitempty"` // for LossUncleanElection
+	Cause   LossCause `json:"reason" msgpack:"cause"`
+	Gateway string    `json:"gateway" msgpack:"gateway"`
+	Store   string    `json:"-" msgpack:"store"`                 // the disk, for LossDamaged and LossDropped
+	Stream  string    `json:"stream,omitempty" msgpack:"stream"` // for LossUncleanElection
 	// Records is the number of lost records: a lower bound if the loss is certain, and an upper bound
 	// otherwise. It is 0 if unknown.
-	Records int64 `json:"records"`
+	Records int64 `json:"records" msgpack:"records"`
 }
 
 // MaxLosses limits Image.Losses.
 const MaxLosses = 64
 
 // Image is the site's metadata as of some change. A published image is never modified; see Clone.
-//
-// Images are encoded as msgpack in raft snapshots. As with Change, the encoded field names must never change.
 type Image struct {
 	Index      uint64 // raft index of the last change
 	Site       string // random ID, set when the site forms; "" until then
@@ -223,7 +220,7 @@ type Image struct {
 	Clocks     map[string]Clock  // by boot ID; at most MaxClocks
 	Losses     []Loss            // oldest first; replace the slice instead of modifying it
 	NextID     NodeID            // ID for the next new member
-	Generation uint64            `msgpack:"Era"` // the current cluster generation; see BeginGeneration
+	Generation uint64            // the current cluster generation; see BeginGeneration
 	Salt       uint64            // from that BeginGeneration; 0 if there was none
 }
 

@@ -28,8 +28,6 @@ const (
 	// MaxLargeBatchBytes is the maximum size of any batch. A batch larger than MaxClientBatchBytes holds a
 	// single record, such as an image, and is created only while its stream is not drained.
 	MaxLargeBatchBytes = 3 << 20
-	DefaultCommitBytes = 256 << 10
-	MaxCommitBytes     = 1 << 20
 )
 
 // Lanes lists the retention priority classes, highest first. Each lane has its own journal. When the disk is
@@ -41,8 +39,8 @@ const AlarmLane = "alarm"
 
 // PartitionID identifies one partition of one stream.
 type PartitionID struct {
-	Stream    string `json:"stream"`
-	Partition int32  `json:"partition"`
+	Stream    string `json:"stream" msgpack:"stream"`
+	Partition int32  `json:"partition" msgpack:"partition"`
 }
 
 // String returns "stream/partition", the form used in logs and on the command line.
@@ -121,42 +119,40 @@ const WindowAuto time.Duration = -1
 
 // StreamConfig is the configuration of a stream.
 type StreamConfig struct {
-	Name       string `toml:"name"`
-	Partitions int32  `toml:"partitions"`
-	Lane       string `toml:"lane"` // one of Lanes
-	Acks       Acks   `toml:"acks"`
-	Codec      Codec  `toml:"codec"`
+	Name       string `toml:"name" msgpack:"name"`
+	Partitions int32  `toml:"partitions" msgpack:"partitions"`
+	Lane       string `toml:"lane" msgpack:"lane"` // one of Lanes
+	Acks       Acks   `toml:"acks" msgpack:"acks"`
+	Codec      Codec  `toml:"codec" msgpack:"codec"`
 
-	Partitioner Partitioner `toml:"partitioner" msgpack:",omitempty"` // matters only on a site with several gateways
+	Partitioner Partitioner `toml:"partitioner" msgpack:"partitioner,omitempty"` // matters only on a site with several gateways
 
 	// FirstTarget is the value of FirstTarget(site, Partitions) when the stream was created. It never
 	// changes, so that a key's records stay in the same upstream partition.
-	FirstTarget int64 `msgpack:",omitempty"`
+	FirstTarget int64 `msgpack:"first_target,omitempty"`
 
 	// CommitWindow is the group commit delay. A longer window increases latency and reduces flash wear,
 	// without affecting durability. With 0, a commit starts as soon as the disk is idle. WindowAuto finds the
-	// delay between 0 and MaxCommitLatency that keeps the store within its daily write budget. A commit
-	// starts early once it reaches CommitBytes.
-	CommitWindow     time.Duration `toml:"commit_window"`
-	MaxCommitLatency time.Duration `msgpack:"CommitLatencyMax" toml:"max_commit_latency"`
-	CommitBytes      int           // DefaultCommitBytes, unless set by a gateway running version 0.9.0
+	// delay between 0 and MaxCommitLatency that keeps the store within its daily write budget.
+	CommitWindow     time.Duration `toml:"commit_window" msgpack:"commit_window"`
+	MaxCommitLatency time.Duration `msgpack:"max_commit_latency" toml:"max_commit_latency"`
 
 	// SiteOnly means that the records are never sent upstream (drain = false). Retention then does not wait
 	// for the drain.
-	SiteOnly Inverted `toml:"drain" msgpack:",omitempty"`
+	SiteOnly Inverted `toml:"drain" msgpack:"site_only,omitempty"`
 
 	// Retention limits; 0 means unlimited. Undrained records are kept beyond these limits unless
 	// DropUndrained is set, although with DropOldest they may still be dropped when the disk is full.
-	RetentionTime  time.Duration `toml:"retention"`
-	RetentionBytes int64         `toml:"retention_bytes"`
-	DropUndrained  bool          `toml:"drop_undrained"`
-	WhenFull       WhenFull      `toml:"when_full"`
+	RetentionTime  time.Duration `toml:"retention" msgpack:"retention_time"`
+	RetentionBytes int64         `toml:"retention_bytes" msgpack:"retention_bytes"`
+	DropUndrained  bool          `toml:"drop_undrained" msgpack:"drop_undrained"`
+	WhenFull       WhenFull      `toml:"when_full" msgpack:"when_full"`
 
 	// Replication, for sites with several gateways. If Replicas is 0, it defaults to DefaultReplicas, capped
 	// at the number of gateways. MinInsync is the number of gateways that must have a record on disk before
 	// it is acknowledged, and defaults to DefaultMinInsync.
-	Replicas  int `toml:"replicas"`
-	MinInsync int `toml:"min_insync"`
+	Replicas  int `toml:"replicas" msgpack:"replicas"`
+	MinInsync int `toml:"min_insync" msgpack:"min_insync"`
 }
 
 // Inverted is a bool whose config option has the opposite meaning, so that the zero value corresponds to the
@@ -217,7 +213,6 @@ func DefaultStreamConfig(name string) StreamConfig {
 		Codec:            CodecGzip,
 		CommitWindow:     WindowAuto,
 		MaxCommitLatency: 50 * time.Millisecond,
-		CommitBytes:      DefaultCommitBytes,
 		RetentionTime:    7 * 24 * time.Hour,
 	}
 }
@@ -244,8 +239,6 @@ func (c StreamConfig) Validate() error {
 		return fmt.Errorf("stream %q: commit_window is %s; must be auto or 0s to 1m", c.Name, c.CommitWindow)
 	case c.MaxCommitLatency < 0 || c.MaxCommitLatency > time.Minute:
 		return fmt.Errorf("stream %q: max_commit_latency is %s; must be 0s to 1m", c.Name, c.MaxCommitLatency)
-	case c.CommitBytes < 1 || c.CommitBytes > MaxCommitBytes:
-		return fmt.Errorf("stream %q: the commit size is %d bytes; must be 1 to %d", c.Name, c.CommitBytes, MaxCommitBytes)
 	case c.RetentionTime < 0:
 		return fmt.Errorf("stream %q: retention is %s; it can't be negative", c.Name, c.RetentionTime)
 	case c.RetentionBytes < 0:

@@ -73,7 +73,6 @@ func TestValidate(t *testing.T) {
 		"negative window":     {func(c *StreamConfig) { c.CommitWindow = -2 }, "commit_window"},
 		"long window":         {func(c *StreamConfig) { c.CommitWindow = time.Hour }, "commit_window"},
 		"long latency limit":  {func(c *StreamConfig) { c.MaxCommitLatency = time.Hour }, "max_commit_latency"},
-		"no commit bytes":     {func(c *StreamConfig) { c.CommitBytes = 0 }, "the commit size is 0 bytes"},
 		"negative retention":  {func(c *StreamConfig) { c.RetentionTime = -1 }, "retention"},
 		"negative bytes":      {func(c *StreamConfig) { c.RetentionBytes = -1 }, "retention_bytes"},
 	} {

@@ -18,7 +18,7 @@ const (
 	ParkedPrefix = ReservedPrefix + "parked."
 	// OrphanPrefix marks an orphaned stream, whose logs no longer belong to the stream that they were
 	// written for, because the gateway joined or left a site or because the site continued without them. See
-	// OrphanName and AdoptedName. Use IsOrphan to test a name, because existing streams may have another prefix.
+	// OrphanName and AdoptedName.
 	OrphanPrefix = ReservedPrefix + "orphan."
 	// TablePrefix marks the stream behind a table; see segstore/table. It has a replica on every gateway of
 	// the site and never leaves the site.
@@ -42,17 +42,13 @@ const (
 	orphanDigits = 8
 	retryMark    = "retry-" // follows OrphanPrefix; see RetryName
 	// reservedExtraBytes is the number of bytes by which a reserved name may exceed MaxStreamNameBytes.
-	reservedExtraBytes = max(len(OrphanPrefix), len(previousOrphanPrefix)) + 2*(orphanDigits+1) + len(ParkedPrefix)
+	reservedExtraBytes = len(OrphanPrefix) + 2*(orphanDigits+1) + len(ParkedPrefix)
 )
 
 // The downlink streams, with one partition each. They are ordinary streams of the site, but only gateways
 // write to them.
-//
-// The name of CommandsStream is part of the on-disk format and cannot change: the site's metadata, the
-// positions of MQTT sessions, retained messages and the site config all refer to it, and they cannot be
-// updated atomically.
 const (
-	CommandsStream = "cistern-orders"   // commands from the upstream to devices; never drained
+	CommandsStream = "cistern-commands" // commands from the upstream to devices; never drained
 	ReceiptsStream = "cistern-receipts" // delivery receipts for the senders of those commands
 )
 
@@ -73,14 +69,11 @@ func IsReserved(name string) bool { return strings.HasPrefix(name, ReservedPrefi
 // IsGatewayLocal reports whether a stream belongs to a single gateway rather than to the site.
 func IsGatewayLocal(name string) bool {
 	isOwnOrphan := IsOrphan(name) && !IsAdopted(name)
-	return isOwnOrphan || IsRejected(name) || name == StatusStream
+	return isOwnOrphan || name == RejectedStream || name == StatusStream
 }
 
 // IsOrphan reports whether name belongs to an orphaned stream.
-func IsOrphan(name string) bool {
-	_, ok := cutOrphanPrefix(name)
-	return ok
-}
+func IsOrphan(name string) bool { return strings.HasPrefix(name, OrphanPrefix) }
 
 // OrphanName returns the name of a gateway-local orphaned stream: OrphanPrefix, number as eight hex digits,
 // a dot, and the stream's previous name. A gateway gives later orphans higher numbers, so the names sort by
@@ -99,7 +92,7 @@ func AdoptedName(number, id uint32, previous string) string {
 // ParseOrphanName returns the number and previous name from a result of OrphanName or AdoptedName. ok is
 // false for any other name.
 func ParseOrphanName(name string) (number uint32, previous string, ok bool) {
-	rest, isOrphan := cutOrphanPrefix(name)
+	rest, isOrphan := strings.CutPrefix(name, OrphanPrefix)
 	ids, previous, _ := strings.Cut(rest, ".")
 	digits, _, _ := strings.Cut(ids, "-")
 	n, err := strconv.ParseUint(digits, 16, 32)
@@ -108,7 +101,7 @@ func ParseOrphanName(name string) (number uint32, previous string, ok bool) {
 
 // IsAdopted reports whether name is a result of AdoptedName.
 func IsAdopted(name string) bool {
-	rest, isOrphan := cutOrphanPrefix(name)
+	rest, isOrphan := strings.CutPrefix(name, OrphanPrefix)
 	return isOrphan && strings.IndexAny(rest, "-.") == orphanDigits && rest[orphanDigits] == '-'
 }
 
@@ -117,21 +110,18 @@ func IsAdopted(name string) bool {
 // contains a stream with this name, but a drain cursor is saved under it, so the result for given arguments
 // must never change.
 func RetryName(store []byte, orphan, origin string) string {
-	rest, _ := cutOrphanPrefix(orphan)
+	rest := strings.TrimPrefix(orphan, OrphanPrefix)
 	number, _, _ := strings.Cut(rest, ".")
-	return KeepOrphanPrefix(fmt.Sprintf("%s%s%x-%s.%s", OrphanPrefix, retryMark, store, number, origin), orphan)
+	return fmt.Sprintf("%s%s%x-%s.%s", OrphanPrefix, retryMark, store, number, origin)
 }
 
 // IsRetry reports whether name refers to records that the upstream rejected and that are being resent.
-func IsRetry(name string) bool {
-	rest, isOrphan := cutOrphanPrefix(name)
-	return isOrphan && strings.HasPrefix(rest, retryMark)
-}
+func IsRetry(name string) bool { return strings.HasPrefix(name, OrphanPrefix+retryMark) }
 
 // Origin returns the original name of a parked or orphaned stream, under which its records are sent upstream.
 // It returns any other name unchanged.
 func Origin(name string) string {
-	if rest, ok := cutOrphanPrefix(name); ok {
+	if rest, ok := strings.CutPrefix(name, OrphanPrefix); ok {
 		_, name, _ = strings.Cut(rest, ".")
 	}
 	return strings.TrimPrefix(name, ParkedPrefix)

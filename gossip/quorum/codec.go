@@ -19,7 +19,7 @@ import (
 // change does not, because decodeChange recognizes it as unknown.
 const (
 	changeVersion = 1
-	imageVersion  = 3 // versions 1 and 2 are the same except that they lack some fields
+	imageVersion  = 1
 )
 
 // errNewer means that data was written by a newer version of Cistern.
@@ -50,35 +50,35 @@ func decodeChange(b []byte) (c metadata.Change, err error) {
 }
 
 // imageRecord is the encoding of an image in a snapshot. It uses sorted slices instead of maps so that equal
-// images encode to the same bytes. The msgpack field names are part of the on-disk format.
+// images encode to the same bytes.
 type imageRecord struct {
-	Index      uint64
-	Site       string
-	NextID     metadata.NodeID
-	Members    []metadata.Member
-	Streams    []*metadata.StreamState
-	Drains     []drainRecord
-	Sources    []sourceRecord
-	Clocks     []clockRecord   `msgpack:",omitempty"`
-	Losses     []metadata.Loss `msgpack:",omitempty"`
-	Generation uint64          `msgpack:"Era,omitempty"`
-	Salt       uint64          `msgpack:",omitempty"`
+	Index      uint64                  `msgpack:"index"`
+	Site       string                  `msgpack:"site"`
+	NextID     metadata.NodeID         `msgpack:"next_id"`
+	Members    []metadata.Member       `msgpack:"members"`
+	Streams    []*metadata.StreamState `msgpack:"streams"`
+	Drains     []drainRecord           `msgpack:"drains"`
+	Sources    []sourceRecord          `msgpack:"sources"`
+	Clocks     []clockRecord           `msgpack:"clocks,omitempty"`
+	Losses     []metadata.Loss         `msgpack:"losses,omitempty"`
+	Generation uint64                  `msgpack:"generation,omitempty"`
+	Salt       uint64                  `msgpack:"salt,omitempty"`
 }
 
 type drainRecord struct {
-	Stream         string
-	Partition      int32
+	Stream         string `msgpack:"stream"`
+	Partition      int32  `msgpack:"partition"`
 	metadata.Drain `msgpack:",inline"`
 }
 
 type clockRecord struct {
-	Boot  string
-	Clock metadata.Clock
+	Boot  string         `msgpack:"boot"`
+	Clock metadata.Clock `msgpack:"clock"`
 }
 
 type sourceRecord struct {
-	Name string
-	Node metadata.NodeID
+	Name string          `msgpack:"name"`
+	Node metadata.NodeID `msgpack:"node"`
 }
 
 func encodeImage(m *metadata.Image) ([]byte, error) {

@@ -124,7 +124,7 @@ func (c *Config) validate() error {
 
 // Server is a gateway in raft's configuration.
 type Server struct {
-	Name    string
-	Address string
-	Voter   bool
+	Name    string `msgpack:"name"`
+	Address string `msgpack:"address"`
+	Voter   bool   `msgpack:"voter"`
 }

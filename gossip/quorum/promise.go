@@ -15,8 +15,8 @@ import (
 // promise commits a gateway that has no site to the site that an inviter is about to form. It is persisted
 // before the gateway responds to the invitation, so two sites that form concurrently never share a gateway.
 type promise struct {
-	Inviter string   `msgpack:"by"`
-	Members []string `msgpack:"with"`
+	Inviter string   `msgpack:"inviter"`
+	Members []string `msgpack:"members"`
 	// Agreed lists the members that have already made this promise. They will not send invitations of their
 	// own anymore, so an earlier promise to one of them is void.
 	Agreed []string `msgpack:"agreed,omitempty"`

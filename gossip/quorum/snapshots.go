@@ -18,12 +18,12 @@ type snapshots struct{ *store }
 // snapshotRecord is the stored form of a snapshot, keyed by term and index. The field names are part of the
 // on-disk format.
 type snapshotRecord struct {
-	Servers    []Server
-	ConfigAt   uint64 // log index of Servers
-	Data       []byte
-	Index      uint64
-	Term       uint64
-	FormatRaft int // raft.SnapshotVersion
+	Servers    []Server `msgpack:"servers"`
+	ConfigAt   uint64   `msgpack:"config_at"` // log index of Servers
+	Data       []byte   `msgpack:"data"`
+	Index      uint64   `msgpack:"index"`
+	Term       uint64   `msgpack:"term"`
+	FormatRaft int      `msgpack:"format_raft"` // raft.SnapshotVersion
 }
 
 // Create implements raft.SnapshotStore.

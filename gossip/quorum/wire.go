@@ -55,9 +55,9 @@ type response struct {
 	// LastTerm is the term of Last.
 	LastTerm uint64 `msgpack:"lt,omitempty"`
 	Site     string `msgpack:"site,omitempty"`
-	Removed  bool   `msgpack:"gone,omitempty"`  // the client was removed from Site; set only by the raft leader
-	Complete bool   `msgpack:"all,omitempty"`   // only with Removed: no partition has had an unclean election
-	Diverged bool   `msgpack:"other,omitempty"` // only with Removed: the site never had the entry named in the request
+	Removed  bool   `msgpack:"removed,omitempty"`  // the client was removed from Site; set only by the raft leader
+	Complete bool   `msgpack:"complete,omitempty"` // only with Removed: no partition has had an unclean election
+	Diverged bool   `msgpack:"diverged,omitempty"` // only with Removed: the site never had the entry named in the request
 }
 
 // timeout returns the timeout for responding to r, which is at most maxForwardTimeout.

@@ -17,8 +17,9 @@ import (
 
 // Limits on the records buffered in memory.
 const (
-	DefaultPendingBytes = 8 << 20 // per lane, uncompressed; Append blocks at this limit
-	maxOutstanding      = 2       // unfinished commits per lane
+	DefaultPendingBytes = 8 << 20   // per lane, uncompressed; Append blocks at this limit
+	defaultCommitBytes  = 256 << 10 // see Config.CommitBytes
+	maxOutstanding      = 2         // unfinished commits per lane
 
 	// These apply when leaders can be on other gateways.
 	maxCollectors         = 8               // per lane
@@ -37,6 +38,9 @@ type Config struct {
 	// MaxPendingBytes limits, per lane, the size of the records that are waiting for a commit or its result.
 	// Append blocks at this limit. 0 means DefaultPendingBytes.
 	MaxPendingBytes int
+
+	// CommitBytes is the size at which a commit starts before its window has ended. 0 means 256 KiB.
+	CommitBytes int
 
 	// Budget sets the commit window of streams with commit_window = "auto". If it is nil, their window is 0.
 	Budget *Budget
@@ -76,6 +80,7 @@ type partition struct {
 // New returns an Accumulator that runs until Close is called.
 func New(cfg Config) *Accumulator {
 	cfg.MaxPendingBytes = cmp.Or(cfg.MaxPendingBytes, DefaultPendingBytes)
+	cfg.CommitBytes = cmp.Or(cfg.CommitBytes, defaultCommitBytes)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Journal == nil {
 		cfg.Journal = direct{cfg.Store}

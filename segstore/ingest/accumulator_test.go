@@ -167,8 +167,7 @@ func uncompressed(c metadata.StreamConfig) metadata.StreamConfig {
 func TestCommitBytes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cfg := uncompressed(stream("a", 1, time.Minute))
-		cfg.CommitBytes = 4 << 10
-		acc := New(Config{Store: openStore(t, cfg)})
+		acc := New(Config{Store: openStore(t, cfg), CommitBytes: 4 << 10})
 		defer acc.Close()
 		c, began := newCounter(4), time.Now() // the fifth record may be in the next commit
 		for i := range 5 {
@@ -207,7 +206,6 @@ func TestCloseCommitsBufferedRecords(t *testing.T) {
 func TestAppendBlocksAtTheLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cfg := uncompressed(stream("a", 1, time.Minute))
-		cfg.CommitBytes = metadata.MaxCommitBytes
 		acc := New(Config{Store: openStore(t, cfg), MaxPendingBytes: 8 << 10})
 		defer acc.Close()
 		p := metadata.PartitionID{Stream: "a"}

@@ -30,7 +30,6 @@ type collector struct {
 	queued      []*pendingBatch      // open and full batches, ordered by their first record
 	deadline    time.Time            // when the first of their commit windows ends
 	bytes       int                  // total size of queued
-	commitBytes int                  // smallest CommitBytes among the queued batches
 	records     int                  // number of records in queued
 	held        int                  // bytes in queued and in-flight batches
 	late        int                  // number of late batches across all partitions
@@ -140,7 +139,7 @@ func (c *collector) append(ctx context.Context, p *partition, r *batch.Record, c
 	}
 	c.bytes += size
 	c.records++
-	if c.records == 1 || c.records == c.delay.Expected() || c.bytes >= c.commitBytes {
+	if c.records == 1 || c.records == c.delay.Expected() || c.bytes >= c.acc.cfg.CommitBytes {
 		retry.Wake(c.wake)
 	}
 	return nil
@@ -238,9 +237,6 @@ func (c *collector) enqueue(b *pendingBatch, window time.Duration) {
 	if len(c.queued) == 0 || deadline.Before(c.deadline) {
 		c.deadline = deadline
 		retry.Wake(c.wake)
-	}
-	if bytes := b.partition.config.CommitBytes; len(c.queued) == 0 || bytes < c.commitBytes {
-		c.commitBytes = bytes
 	}
 	c.queued = append(c.queued, b)
 	c.bytes += b.bytes

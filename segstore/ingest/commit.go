@@ -50,7 +50,7 @@ func (c *collector) due() (g *group, wait time.Duration, stop bool) {
 	if len(c.queued) == 0 {
 		return nil, idle, c.stopped && c.outstanding == 0
 	}
-	enough := c.bytes >= c.commitBytes
+	enough := c.bytes >= c.acc.cfg.CommitBytes
 	switch {
 	case c.outstanding >= maxOutstanding, c.outstanding > 0 && !enough:
 		return nil, idleWait, false // endGroup wakes the sealer

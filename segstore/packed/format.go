@@ -70,9 +70,6 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // Size returns the size of the whole file in bytes.
 func (h *Header) Size() int64 {
-	if h.IsVersion1() {
-		return version1HeaderLen + h.RawBytes
-	}
 	return int64(h.IndexPos) + int64(h.Blocks)*indexEntryLen + HeaderLen
 }
 

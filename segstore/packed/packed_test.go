@@ -3,7 +3,6 @@ package packed
 import (
 	"bytes"
 	"encoding/binary"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -241,24 +240,6 @@ func TestStoredFile(t *testing.T) {
 	}
 }
 
-// version1File was written in data format 1. Its content is the text "batches".
-const version1File = "43495354504154010102030000000000000000000000001000000007000000030000000000000005000000000000000800000007b4276dd6ce99bdbd0000000062617463686573"
-
-func TestVersion1(t *testing.T) {
-	file, err := hex.DecodeString(version1File)
-	await.NoError(t, err)
-	r := bytes.NewReader(append(file, make([]byte, HeaderLen)...)) // real files hold a batch and are longer
-	h, err := ReadHeader(r, r.Size())
-	await.NoError(t, err)
-	want := Identity{Store: testIdentity.Store, Partition: 7, IsPatch: true}
-	if !h.IsVersion1() || h.Identity != want || h.First != 5 || h.Next != 8 || h.LastEpoch != 3 || h.Size() != int64(len(file)) {
-		t.Errorf("header %+v; want %+v, offsets 5 to 7, epoch 3", h, want)
-	}
-	if raw, err := h.readVersion1(r); string(raw) != "batches" || err != nil {
-		t.Errorf("content %q, error %v", raw, err)
-	}
-}
-
 // reseal fixes up the checksums of a modified file so that the fuzzer reaches the checks that follow them.
 func reseal(file []byte) {
 	var h Header
@@ -282,10 +263,8 @@ func reseal(file []byte) {
 // No input makes a reader panic, hang or return batches outside the header's offsets.
 func FuzzRead(f *testing.F) {
 	file, _ := write(f, testLimits, readings(f, 30))
-	old, _ := hex.DecodeString(version1File)
 	f.Add([]byte(file), true)
 	f.Add([]byte(file[:len(file)/2]), false)
-	f.Add(append(old, make([]byte, HeaderLen)...), false)
 	f.Fuzz(func(t *testing.T, file []byte, hasChecksums bool) {
 		if file = slices.Clone(file); hasChecksums {
 			reseal(file)

@@ -12,7 +12,6 @@ import (
 )
 
 // ReadHeader reads the header of a file of the given size, falling back to the copy at the end of the file.
-// It also reads the patch files of data format 1; see [Header.IsVersion1].
 //
 // If it finds no header, it returns the error from r if a failed read may be the reason, and [ErrDamaged]
 // otherwise.
@@ -26,9 +25,6 @@ func ReadHeader(r io.ReaderAt, size int64) (Header, error) {
 		if err := readAt(r, b, pos); err != nil {
 			firstErr = err
 			continue
-		}
-		if pos == 0 && bytes.HasPrefix(b, []byte(version1Magic)) {
-			return parseVersion1(b)
 		}
 		// A truncated file may end in a payload that looks like a header, but such a header would not state
 		// this file size.
@@ -58,9 +54,6 @@ func readAt(r io.ReaderAt, b []byte, pos int64) error {
 // ReadIndex returns the file's blocks in offset order. It returns [ErrDamaged] or an error from r, in which
 // case [Header.FindBlocks] may still be able to find the blocks.
 func (h *Header) ReadIndex(r io.ReaderAt) ([]Block, error) {
-	if h.IsVersion1() {
-		return []Block{h.version1Block()}, nil
-	}
 	raw := make([]byte, h.Blocks*indexEntryLen)
 	if err := readAt(r, raw, int64(h.IndexPos)); err != nil {
 		return nil, fmt.Errorf("index: %w", err)
@@ -146,9 +139,6 @@ func (h *Header) ReadBlock(r io.ReaderAt, c *Codec, b Block) ([]byte, error) {
 }
 
 func (h *Header) readBatches(r io.ReaderAt, c *Codec, b Block) ([]byte, error) {
-	if h.IsVersion1() {
-		return h.readVersion1(r)
-	}
 	data, err := h.readCompressed(r, b)
 	if err != nil {
 		return nil, err

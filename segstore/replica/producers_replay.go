@@ -14,10 +14,6 @@ import (
 
 const (
 	replayBytes = 1 << 20 // maximum size of one read
-	// replayTailBytes limits how much of a log a standalone gateway replays at startup. Version 0.9 stored
-	// the producer table only after a batch from a Kafka client (one second later), so an entire backlog may
-	// follow the checkpoint.
-	replayTailBytes = 16 << 20
 	// replayReadTimeout is how long a partition rejects records while the disk fails to read its latest batches
 	// for the producer table. A bad sector must not stop the partition forever. The unreadable records
 	// themselves are not discarded.
@@ -45,9 +41,6 @@ func (l *localReplica) replay(stored []byte) error {
 		return err
 	}
 	from := max(known.End(), l.log.StartOffset())
-	if l.m.cfg.Standalone {
-		from = max(from, l.log.TailOffset(replayTailBytes))
-	}
 	err := l.eachBatch(from, l.log.EndOffset, func(h *batch.Header) {
 		known.Observe(h, h.BaseOffset)
 	})

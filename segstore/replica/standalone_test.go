@@ -139,8 +139,8 @@ func TestStandaloneChecksConditionalBatches(t *testing.T) {
 	}
 }
 
-// After a client's last batch, other producers write more than is replayed at startup. The client must still
-// be in the stored producer table.
+// Startup replays only the batches after the checkpoint, so an earlier client must be in the stored producer
+// table.
 func TestStandaloneStoresProducers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newStandaloneGateway(t)
@@ -150,7 +150,8 @@ func TestStandaloneStoresProducers(t *testing.T) {
 			t.Fatalf("offset %d, error %v", a.BaseOffset, a.Err)
 		}
 		time.Sleep(2 * checkpointInterval)
-		g.fill(func(large []byte) error { return g.deliverOne(large).Err })
+		device := &fakeProducer{id: batch.NoProducer.ID}
+		await.NoError(t, g.deliverOne(device.batch(t, 1)).Err) // its commit carries the checkpoint
 		g.cutPower(0)
 		if a := g.deliverOne(last); a.Err != nil || a.BaseOffset != 0 {
 			t.Errorf("duplicate batch: offset %d, error %v, want offset 0", a.BaseOffset, a.Err)
@@ -161,40 +162,6 @@ func TestStandaloneStoresProducers(t *testing.T) {
 		unknown := &fakeProducer{id: NewClientID(), next: 1}
 		if a := g.deliverOne(unknown.batch(t, 1)); !errors.Is(a.Err, ErrUnknownProducer) {
 			t.Errorf("unknown producer: %v, want ErrUnknownProducer", a.Err)
-		}
-	})
-}
-
-// fill stores twice as much data as is replayed at startup.
-func (g *standaloneGateway) fill(store func(large []byte) error) {
-	builder := batch.NewBuilder(metadata.CodecNone)
-	_, appendErr := builder.Append(&batch.Record{Value: make([]byte, metadata.MaxBatchBytes/2)})
-	large, err := builder.AppendTo(nil, batch.NoProducer)
-	await.NoError(g.t, errors.Join(appendErr, err))
-	for range 2 * replayTailBytes / len(large) {
-		await.NoError(g.t, store(large))
-	}
-}
-
-// Version 0.9 wrote a backlog without a checkpoint. Only its tail is replayed at startup, and the client is
-// found there.
-func TestStandaloneReadsTailOfOldBacklog(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		g := &standaloneGateway{t: t, disk: vfstest.NewPowerCut()}
-		g.openStore()
-		commit := func(one []byte) error {
-			_, err := g.store.Commit(segstore.Entry{Log: g.store.Log(testPartition), Batch: bytes.Clone(one)})
-			return err
-		}
-		early, late := &fakeProducer{id: NewClientID()}, &fakeProducer{id: NewClientID()}
-		await.NoError(t, commit(early.batch(t, 1)))
-		g.fill(commit)
-		await.NoError(t, errors.Join(commit(late.batch(t, 1)), g.store.Close()))
-		g.openStore()
-		g.start()
-		defer g.stop()
-		if got, _ := g.s.Producers(testPartition); len(got) != 1 || g.deliverOne(late.batch(t, 1)).Err != nil {
-			t.Errorf("got the producers %+v, want only the one in the tail", got)
 		}
 	})
 }

@@ -38,10 +38,10 @@ type FrameType uint8
 
 const (
 	FrameBatch    FrameType = 1 // a v2 Kafka record batch, stamped with its offset and epoch
-	FrameTruncate FrameType = 2 // i64: new end offset of the partition's log; u64: its generation (since format 2)
+	FrameTruncate FrameType = 2 // i64: new end offset of the partition's log; u64: its generation
 	FrameState    FrameType = 3 // a state entry: u64 version, u16 key length, key, value
 	FrameSnapshot FrameType = 4 // state entries and log end offsets; the first frame of every segment
-	FrameReset    FrameType = 5 // i64: offset at which the emptied log continues; u64: number of resets; u64: its generation (since format 2)
+	FrameReset    FrameType = 5 // i64: offset at which the emptied log continues; u64: number of resets; u64: its generation
 	FrameDrop     FrameType = 6 // a range of removed state entries: u64 version, u16 length of the first key, first key, exclusive end key
 )
 

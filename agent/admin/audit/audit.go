@@ -40,7 +40,7 @@ import (
 
 // Record is the value of a record in the audit log, as JSON.
 //
-// Its JSON is stored in the audit log, so the keys must not change.
+// Its JSON is stored in the audit log.
 type Record struct {
 	ID      string    `json:"id"`
 	Time    time.Time `json:"time"`

@@ -319,7 +319,7 @@ func isTailed(name, wanted string) bool {
 	case metadata.IsTable(name):
 		return false
 	case wanted == metadata.RejectedStream:
-		return metadata.IsRejected(name)
+		return name == metadata.RejectedStream
 	case wanted != "":
 		return name == wanted || metadata.IsOrphan(name) && metadata.Origin(name) == wanted
 	}
@@ -515,7 +515,7 @@ func Record(p metadata.PartitionID, r *batch.Record) *api.TailRecord {
 func RejectedReason(r *api.TailRecord) string {
 	value := map[string]string{}
 	for _, h := range r.Headers {
-		value[record.CurrentName(h.Key)] = h.Value
+		value[h.Key] = h.Value
 	}
 	reason := value[record.HeaderRejected]
 	if client := value[record.HeaderClient]; reason != "" && client != "" {

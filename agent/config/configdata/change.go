@@ -12,20 +12,20 @@ import (
 // Change is a signed change to the site config, made without access to the site's current document. It does
 // not include file contents.
 //
-// Its JSON is signed and stored, so the keys must not change.
+// Its JSON is signed and stored.
 type Change struct {
 	Site     string        `json:"site"`     // the site's name
 	Revision int64         `json:"revision"` // time of signing, in Unix seconds
-	Timeout  time.Duration `json:"trial"`
+	Timeout  time.Duration `json:"timeout"`
 	Force    bool          `json:"force,omitempty"` // only check that the site reads commands again
 
-	Replacement *Document `json:"whole,omitempty"` // if not nil, its Text and Files replace the entire site config
+	Replacement *Document `json:"replacement,omitempty"` // if not nil, its Text and Files replace the entire site config
 	Steps       []Step    `json:"steps,omitempty"`
 
 	Signature string `json:"signature,omitempty"`
 }
 
-const changeContext = "cistern settings change 1"
+const changeContext = "cistern site config change 1"
 
 func (c Change) message() []byte {
 	c.Signature = ""

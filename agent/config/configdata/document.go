@@ -20,14 +20,14 @@ import (
 
 // Document is one revision of a site config.
 //
-// Its JSON is signed and stored, so the keys must not change.
+// Its JSON is signed and stored.
 type Document struct {
 	Site      string          `json:"site,omitempty"` // site ID; "" for a standalone gateway
 	Revision  int64           `json:"revision"`       // starts at 1
-	Committed bool            `json:"confirmed,omitempty"`
-	Timeout   time.Duration   `json:"trial,omitempty"` // roll back unless committed within this time
-	Text      string          `json:"text"`            // TOML; paths are names in Files
-	Files     map[string]File `json:"files,omitempty"` // by name
+	Committed bool            `json:"committed,omitempty"`
+	Timeout   time.Duration   `json:"timeout,omitempty"` // roll back unless committed within this time
+	Text      string          `json:"text"`              // TOML; paths are names in Files
+	Files     map[string]File `json:"files,omitempty"`   // by name
 
 	Signature string      `json:"signature,omitempty"` // an operator's signature; see Sign
 	Derived   *Derivation `json:"derived,omitempty"`   // replaces Signature after a change via the upstream
@@ -72,7 +72,7 @@ func (d *Document) WithoutContent() *Document {
 
 // signatureContext binds an operator's signature to its purpose. It is part of the signed data and must not
 // change.
-const signatureContext = "cistern settings 1"
+const signatureContext = "cistern site config 1"
 
 // message returns the bytes that an operator signs: the document with its files' checksums but not their
 // contents.

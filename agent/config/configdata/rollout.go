@@ -15,12 +15,12 @@ const (
 	Ready    Phase = "ready"    // the gateway has validated the document and is waiting for its turn
 	Starting Phase = "starting" // it is applying the document and has not rejoined its site yet
 	Running  Phase = "running"
-	Rejected Phase = "refused" // it rolled back to its previous config, or never started the rollout
+	Rejected Phase = "rejected" // it rolled back to its previous config, or never started the rollout
 )
 
 // Report is the state of one gateway. Each gateway writes its own to the site's table.
 //
-// Its JSON is stored in the site's table, so the keys and the values of Phase must not change.
+// Its JSON is stored in the site's table.
 type Report struct {
 	Revision int64  `json:"revision"` // 0 for a gateway without a site config
 	Phase    Phase  `json:"phase"`
@@ -53,7 +53,7 @@ var ErrLacksInherited = errors.New("another gateway has a site config from befor
 
 // Cancellation aborts the rollout of a revision at an operator's request.
 //
-// Its JSON is stored in the site's table, so the keys must not change.
+// Its JSON is stored in the site's table.
 type Cancellation struct {
 	Revision int64  `json:"revision"`
 	Reason   string `json:"reason,omitempty"`
@@ -210,21 +210,21 @@ func (s *Site) ReportFor(state *State, missing string) Report {
 
 // State is what a gateway stores about the site config.
 //
-// Its JSON is stored in settings.json, so the keys must not change.
+// Its JSON is stored in site-config.json.
 type State struct {
-	Current   *Document  `json:"current,omitempty"` // the last committed document that works here, or nil
-	Candidate *Document  `json:"trial,omitempty"`   // being rolled out in place of Current
-	Started   bool       `json:"started,omitempty"` // a process has started running the document being rolled out
-	Rejected  *Rejection `json:"refused,omitempty"` // cleared when a later document is committed
+	Current   *Document  `json:"current,omitempty"`   // the last committed document that works here, or nil
+	Candidate *Document  `json:"candidate,omitempty"` // being rolled out in place of Current
+	Started   bool       `json:"started,omitempty"`   // a process has started running the document being rolled out
+	Rejected  *Rejection `json:"rejected,omitempty"`  // cleared when a later document is committed
 }
 
 // Rejection records why a gateway rolled back to its previous site config.
 //
-// Its JSON is stored in settings.json, so the keys must not change.
+// Its JSON is stored in site-config.json.
 type Rejection struct {
 	Site      string `json:"site,omitempty"`
 	Revision  int64  `json:"revision"`
-	Committed bool   `json:"confirmed"` // the other gateways use this revision
+	Committed bool   `json:"committed"` // the other gateways use this revision
 	Tries     int    `json:"tries"`
 	Reason    string `json:"reason"`
 	// Restarts is set between a rollback and the restart that it requires. It tells that restart apart from

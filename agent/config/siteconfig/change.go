@@ -7,7 +7,6 @@ import (
 	"reflect"
 	"slices"
 
-	"cistern/agent/config"
 	"cistern/agent/config/configdata"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/transport/sitekey"
@@ -20,7 +19,7 @@ type ChangeRequest struct {
 }
 
 // ChangeRequestTopic follows downlink.RequestPrefix in the topic of a change request. It is part of the wire format.
-const ChangeRequestTopic = "settings"
+const ChangeRequestTopic = "site-config"
 
 // Set implements Editor.
 func (o *ChangeRequest) Set(path, value string) error {
@@ -28,11 +27,7 @@ func (o *ChangeRequest) Set(path, value string) error {
 	if err != nil {
 		return err
 	}
-	scratch := newDraft()
-	if err := scratch.apply(step); err != nil { // catches malformed option paths
-		return err
-	}
-	if err := config.RejectRenamed(scratch.values); err != nil {
+	if err := newDraft().apply(step); err != nil { // catches malformed option paths
 		return err
 	}
 	if step.File != nil {
@@ -127,7 +122,7 @@ func replay(v *configdata.Derivation) (d *Draft, err error) {
 			d, err = Edit(c.Replacement)
 		}
 		for i := 0; i < len(c.Steps) && err == nil; i++ {
-			err = d.apply(migrateStep(c.Steps[i]))
+			err = d.apply(c.Steps[i])
 		}
 	}
 	return d, err

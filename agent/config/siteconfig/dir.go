@@ -23,10 +23,10 @@ import (
 
 // Names in the data directory. They are part of the on-disk format.
 const (
-	stateFile       = "settings.json" // the source of truth; the others are derived from it
-	lockFile        = "settings.lock"
+	stateFile       = "site-config.json" // the source of truth; the others are derived from it
+	lockFile        = "site-config.lock"
 	filesDir        = config.SiteConfigDir
-	candidateDir    = "settings.new"
+	candidateDir    = "site-config.new"
 	previousDir     = config.CommittedConfigDir // kept so that a rollback needs no free space
 	textFile        = config.SiteConfigFile
 	hotReloadOption = "log.level"

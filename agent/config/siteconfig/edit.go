@@ -1,7 +1,6 @@
 package siteconfig
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -42,7 +41,7 @@ func newDraft() *Draft { return &Draft{values: map[string]any{}, files: map[stri
 func Edit(d *configdata.Document) (*Draft, error) {
 	draft := newDraft()
 	maps.Copy(draft.files, d.Files)
-	return draft, toml.Unmarshal([]byte(config.MigrateSiteConfig(d.Text)), &draft.values)
+	return draft, toml.Unmarshal([]byte(d.Text), &draft.values)
 }
 
 // Replace replaces all values with those in a TOML text. Its options may reference files in the directory of
@@ -87,16 +86,6 @@ func newStep(path, value string) (configdata.Step, error) {
 		return configdata.Step{}, fmt.Errorf("%s: %w", path, err)
 	}
 	return configdata.Step{Path: path, Value: portableName(name), File: new(configdata.NewFile(content))}, nil
-}
-
-// migrateStep returns a stored step with the current name and value of its option.
-func migrateStep(s configdata.Step) configdata.Step {
-	path, value := config.MigrateOption(s.Path, parseValue(s.Value))
-	if word, ok := value.(string); ok && word != parseValue(s.Value) {
-		s.Value = word
-	}
-	s.Path = path
-	return s
 }
 
 func (d *Draft) apply(s configdata.Step) error {
@@ -340,7 +329,7 @@ func (d *Draft) dropUnused() {
 func (d *Draft) Document(site string, revision int64, timeout time.Duration) (*configdata.Document, error) {
 	text, err := toml.Marshal(d.values)
 	d.dropUnused()
-	return &configdata.Document{Site: site, Revision: revision, Timeout: timeout, Text: string(text), Files: d.files}, cmp.Or(err, config.RejectRenamed(d.values))
+	return &configdata.Document{Site: site, Revision: revision, Timeout: timeout, Text: string(text), Files: d.files}, err
 }
 
 // fileOption is an option that names a file.
@@ -378,7 +367,7 @@ func Streams(d *configdata.Document) map[string]map[string]any {
 		return all
 	}
 	var values struct{ Stream []map[string]any }
-	_ = toml.Unmarshal([]byte(config.MigrateSiteConfig(d.Text)), &values) // Dir.Validate reports errors
+	_ = toml.Unmarshal([]byte(d.Text), &values) // Dir.Validate reports errors
 	for _, s := range values.Stream {
 		name, _ := s["name"].(string)
 		all[name] = s
@@ -404,7 +393,7 @@ func optionValues(d *configdata.Document) map[string]any {
 	if d == nil {
 		return nil
 	}
-	values, _ := config.ParseValues("", []byte(config.MigrateSiteConfig(d.Text))) // errors are reported when the document is validated
+	values, _ := config.ParseValues("", []byte(d.Text)) // errors are reported when the document is validated
 	for _, k := range fileOptions("", values) {
 		k.table[k.key] = k.path + d.Files[k.path].SHA256
 	}

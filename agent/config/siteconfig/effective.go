@@ -286,7 +286,7 @@ func (d *Draft) Restore(l config.Layers, current, want *configdata.Snapshot, fil
 // snapshotValues parses the text of s. It prefixes each path with its file's checksum, so that equal values
 // imply equal files.
 func snapshotValues(s *configdata.Snapshot, file string) (map[string]any, error) {
-	values, err := config.ParseValues(file, []byte(config.MigrateSiteConfig(s.Text)))
+	values, err := config.ParseValues(file, []byte(s.Text))
 	for _, k := range fileOptions("", values) {
 		name := filepath.Base(k.path)
 		k.table[k.key] = configdata.Checksum(s.Files[name]) + "/" + name

@@ -44,9 +44,6 @@ func AddBacklogMetrics(e *metric.Exposition, r *api.Report, labels ...string) {
 func AddReportMetrics(e *metric.Exposition, r *api.Report, labels ...string) {
 	e.Add("cistern_report_leaderless_partitions", "This gateway's share of the site's partitions without a leader.", r.Leaderless, labels...)
 	c := r.Counters
-	if c == nil {
-		return
-	}
 	e.Add("cistern_report_replicas_out_of_sync", "This gateway's share of the site's replicas that are out of sync.", r.OutOfSync, labels...)
 	e.Add("cistern_report_received_total", "Messages from devices and external brokers.", c.Received, labels...)
 	e.Add("cistern_report_connects_rejected_total", "Rejected MQTT connections.", c.ConnectsRejected, labels...)

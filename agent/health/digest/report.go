@@ -25,7 +25,7 @@ func NewReport(d *api.Document, next time.Duration) *api.Report {
 		Rates: api.Rates{Received: roundRate(d.MQTT.ReceivedPerSecond), Drained: roundRate(d.Uplink.RecordsPerSecond), DrainedBytes: roundRate(d.Uplink.BytesPerSecond)},
 	}
 	r.DevicesOffline = d.MQTT.DevicesOffline
-	r.Counters = &api.Counters{Received: d.Received(), Drained: d.Uplink.Records, ConnectsRejected: d.MQTT.ConnectsRejected}
+	r.Counters = api.Counters{Received: d.Received(), Drained: d.Uplink.Records, ConnectsRejected: d.MQTT.ConnectsRejected}
 	for _, p := range d.Partitions() {
 		r.Counters.Discarded += p.Dropped + p.Lost
 	}

@@ -54,7 +54,7 @@ func TestServiceYieldsPorts(t *testing.T) {
 	start("by hand", "4", true, false)
 
 	t.Setenv("NOTIFY_SOCKET", "/nowhere")
-	put("witness", "")
+	put("manifest", "")
 	start("in use, beside an enabled Mosquitto", "4", true, false)
 	c.MQTT.Listeners[0].Address = mosquittotest.Start(t, "").Address
 	start("in use, beside another process", "4", true, false)

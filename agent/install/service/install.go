@@ -147,19 +147,20 @@ func stage(parent, dir string, files map[string][]byte, try func(c config.Config
 	return c, try(c, staged)
 }
 
-// savedFile is a file as it was before a change. Its field names are part of the on-disk format.
+// savedFile is a file as it was before a change.
 type savedFile struct {
-	Name     string
-	Exists   bool
-	Content  []byte
-	Mode     fs.FileMode
-	UID, GID int
+	Name    string      `json:"name"`
+	Exists  bool        `json:"exists"`
+	Content []byte      `json:"content"`
+	Mode    fs.FileMode `json:"mode"`
+	UID     int         `json:"uid"`
+	GID     int         `json:"gid"`
 }
 
-// backup is the state before a change. Its field names are part of the on-disk format.
+// backup is the state before a change.
 type backup struct {
-	Files    []savedFile
-	LowPorts bool // the change added lowPortsFile
+	Files    []savedFile `json:"files"`
+	LowPorts bool        `json:"low_ports"` // the change added lowPortsFile
 }
 
 // BackupDir holds a file for each change that can be undone. Only root can read it.

@@ -23,9 +23,9 @@ import (
 
 // imported identifies the parts of a configuration that came from Mosquitto.
 type imported struct {
-	Listeners []string // addresses
-	Sources   []string // client IDs of bridges
-	HasUplink bool     // a bridge became [uplink.mqtt]
+	Listeners []string `json:"listeners"`  // addresses
+	Sources   []string `json:"sources"`    // client IDs of bridges
+	HasUplink bool     `json:"has_uplink"` // a bridge became [uplink.mqtt]
 }
 
 // merger builds the service's config files from its current configuration and a mosquitto.conf.

@@ -25,22 +25,22 @@ import (
 const (
 	takeoverFiles = "mosquitto-files" // the installed change
 	takeoverState = "mosquitto"       // the state of the takeover
-	siteProbe     = "mosquitto-trial" // a temporary change without listeners
+	siteProbe     = "mosquitto-probe" // a temporary change without listeners
 )
 
 // siteWaitTimeout is how long a gateway may wait for its site.
 const siteWaitTimeout = time.Minute
 
-// takeoverRecord is the state of a takeover. Its field names are part of the on-disk format.
+// takeoverRecord is the state of a takeover.
 type takeoverRecord struct {
 	imported
-	Text        []byte // the installed cistern.toml
-	WasRunning  bool   // the gateway was running before
-	RestoresAll bool   // the previous config can be restored: the gateway ran with it, or had neither site nor uplink
-	Seeded      bool   `json:"IsSeeded"` // the retained messages were handed to the gateway
-	IsUndone    bool
-	Replaces    bool     // see agent.Seed
-	Topics      []string // topics of the retained messages handed to the gateway, including in earlier takeovers
+	Text        []byte   `json:"text"`         // the installed cistern.toml
+	WasRunning  bool     `json:"was_running"`  // the gateway was running before
+	RestoresAll bool     `json:"restores_all"` // the previous config can be restored: the gateway ran with it, or had neither site nor uplink
+	Seeded      bool     `json:"seeded"`       // the retained messages were handed to the gateway
+	IsUndone    bool     `json:"is_undone"`
+	Replaces    bool     `json:"replaces"` // see agent.Seed
+	Topics      []string `json:"topics"`   // topics of the retained messages handed to the gateway, including in earlier takeovers
 }
 
 // Report is the human-readable result of ReplaceMosquitto or RestoreMosquitto.

@@ -150,7 +150,7 @@ func (g *Gateway) install(name string, files map[string][]byte, book site.Addres
 }
 
 // BackupSuffix is appended to the name of a file that installInDir has replaced.
-const BackupSuffix = ".former"
+const BackupSuffix = ".previous"
 
 // installInDir is the equivalent of service.Service.Install for a gateway that was not installed from the
 // package. The file names must not contain directories.

@@ -67,7 +67,9 @@ func (c *Command) record(site string) *batch.Record {
 // parseReceipt parses a delivery receipt, which may be wrapped in the [uplink] envelope. ok is false if value
 // is not a receipt.
 func parseReceipt(value []byte) (r downlink.Receipt, ok bool) {
-	var envelope struct{ Value json.RawMessage }
+	var envelope struct {
+		Value json.RawMessage `json:"value"`
+	}
 	if json.Unmarshal(value, &envelope) == nil && envelope.Value != nil {
 		value = envelope.Value
 	}

@@ -25,8 +25,7 @@ const KeyHint = "pass an operator key with --operator-key. The first one is ~/.c
 // Authenticator decides who may operate this gateway through its site port.
 //
 // If the local config lists no operators, the gateway trusts the first operator key that it sees and saves it
-// to a file (trust on first use). This keeps gateways manageable that were configured before operators were
-// introduced.
+// to a file (trust on first use). This keeps a gateway manageable whose config was written by hand.
 type Authenticator struct {
 	Keys PublicKeys // from the local config
 	File string     // stores the first key; used only if Keys is empty

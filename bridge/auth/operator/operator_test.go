@@ -102,7 +102,7 @@ func TestRows(t *testing.T) {
 		place  Row
 		sealed string
 	}{
-		"other table":    {Row{Table: "settings", Site: "plant-7", Key: "press-7"}, string(sealed)},
+		"other table":    {Row{Table: "site-config", Site: "plant-7", Key: "press-7"}, string(sealed)},
 		"other site":     {Row{Table: "users", Site: "plant-8", Key: "press-7"}, string(sealed)},
 		"other key":      {Row{Table: "users", Site: "plant-7", Key: "press-8"}, string(sealed)},
 		"other revision": {location, strings.Replace(string(sealed), " 3 ", " 4 ", 1)},

@@ -26,7 +26,7 @@ const tableBytes = 6 << 20
 
 // unsignedFile is a file in the data directory of a gateway that has operators. It lists the users that the
 // gateway knew before operators were configured. They remain valid, so that devices are not locked out.
-const unsignedFile = "users-without-signature"
+const unsignedFile = "users-unsigned"
 
 // Config configures a [Store].
 type Config struct {
@@ -81,7 +81,6 @@ type checkedRow struct {
 func OpenStore(c Config, open func(table.Config) *table.Table) (*Store, error) {
 	s := &Store{config: c, checked: map[string]checkedRow{}}
 	s.table = open(table.Config{Name: userlist.Table, MaxBytes: tableBytes, Monotonic: true, Choose: s.choose, Latest: s.latestRow})
-	_ = os.Remove(s.path("passwords")) // earlier versions cached password digests in this file
 	if err := s.openInputs(); err != nil {
 		return nil, err
 	}

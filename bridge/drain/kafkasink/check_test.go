@@ -52,7 +52,7 @@ func (test checkCase) run(t *testing.T, c *testUpstream) {
 	await.NoError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	r := sink.Check(ctx, Needs{Streams: []string{"t"}, StatusTopic: "status", Commands: kafka.NewTopic{Name: "commands", Partitions: 1}, CommandGroup: "cistern/orders:a"})
+	r := sink.Check(ctx, Needs{Streams: []string{"t"}, StatusTopic: "status", Commands: kafka.NewTopic{Name: "commands", Partitions: 1}, CommandGroup: "cistern/commands:a"})
 	if ctx.Err() != nil {
 		t.Error("the check hit its time limit")
 	}

@@ -54,7 +54,7 @@ func (t *topics) uncompressed() (all []status.Fallback) {
 }
 
 // CreateTopic wraps kafka.Client.CreateTopic for the report and command topics, and returns its errors
-// unchanged. If the cluster rejects part of the config, it sets the drain.TopicSettings fallback.
+// unchanged. If the cluster rejects part of the config, it sets the drain.PartialTopicConfig fallback.
 func (s *Sink) CreateTopic(ctx context.Context, t kafka.NewTopic) error {
 	applied, err := s.client.CreateTopic(ctx, t)
 	if err != nil {
@@ -65,7 +65,7 @@ func (s *Sink) CreateTopic(ctx context.Context, t kafka.NewTopic) error {
 		rejected = append(rejected, setting.String())
 	}
 	if len(rejected) > 0 {
-		s.fallbacks.Set(drain.TopicSettings, t.Name, fmt.Sprintf("the cluster has created topic %q without %s", t.Name, strings.Join(rejected, ", ")))
+		s.fallbacks.Set(drain.PartialTopicConfig, t.Name, fmt.Sprintf("the cluster has created topic %q without %s", t.Name, strings.Join(rejected, ", ")))
 	}
 	return nil
 }

@@ -88,7 +88,7 @@ func TestNoCodecAndNoTopicSettings(t *testing.T) {
 			t.Errorf("%d compressed reports were rejected, want only the first", got)
 		}
 		expectFallback(t, g.sink, drain.NoCompression, `topic "t"`)
-		expectFallback(t, g.sink, drain.TopicSettings, `"reports" without cleanup.policy=compact`)
+		expectFallback(t, g.sink, drain.PartialTopicConfig, `"reports" without cleanup.policy=compact`)
 	})
 }
 

@@ -169,7 +169,7 @@ func (p upstreamPartition) register(producer int64) *groupRegister {
 // leaseMetadata is the metadata of the committed offset. The offset itself is the entry's UpstreamOffset, so
 // Kafka's tools show the records written since then as the group's lag.
 //
-// Its JSON is stored in Kafka, so the keys must not change.
+// Its JSON is stored in Kafka.
 type leaseMetadata struct {
 	Holder   string `json:"holder,omitempty"`
 	Count    int64  `json:"count"`

@@ -6,7 +6,7 @@ import (
 	"cistern/bridge/status"
 )
 
-// Values of Status.Why.
+// Values of Status.Reason.
 const (
 	ClosedSchedule = "outside the hours of the schedule"
 	ClosedBudget   = "the daily budget is used up"

@@ -14,20 +14,21 @@ import (
 
 // Client is the sender of a request.
 type Client struct {
-	ID        string
-	Host      string          // client address, for DescribeGroups
-	Principal quota.Principal `msgpack:"Holder"`
+	ID        string          `msgpack:"id"`
+	Host      string          `msgpack:"host"` // client address, for DescribeGroups
+	Principal quota.Principal `msgpack:"principal"`
 
 	// Permissions for other users' groups. Neither allows joining one.
-	MaySeeAll, MayChangeAll bool
+	MaySeeAll    bool `msgpack:"may_see_all"`
+	MayChangeAll bool `msgpack:"may_change_all"`
 }
 
 // owner identifies the client that created a group. The zero value means no owner.
 type owner struct {
-	Principal quota.Principal `msgpack:"Holder"` // if it has no user, any client may use the group
+	Principal quota.Principal `msgpack:"principal"` // if it has no user, any client may use the group
 	// Listed records whether the user was in Config.Users. If not, the user has a certificate or a password
 	// on another gateway, and being absent from Config.Users does not mean that it was removed.
-	Listed bool `msgpack:"IsListed"`
+	Listed bool `msgpack:"listed"`
 }
 
 const ownerPrefix = "owner/"

@@ -254,24 +254,24 @@ func (c *Coordinator) isStored(age uint64, key string, value []byte) bool {
 
 // storedGroup is the msgpack encoding of a stable group in the table.
 type storedGroup struct {
-	_msgpack     struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
-	Generation   int32
-	ProtocolType string
-	Protocol     string
-	Leader       string
-	Members      []storedMember
+	_msgpack     struct{}       `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
+	Generation   int32          `msgpack:"generation"`
+	ProtocolType string         `msgpack:"protocol_type"`
+	Protocol     string         `msgpack:"protocol"`
+	Leader       string         `msgpack:"leader"`
+	Members      []storedMember `msgpack:"members"`
 }
 
 type storedMember struct {
-	_msgpack   struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
-	ID         string
-	Instance   *string
-	ClientID   string
-	ClientHost string
-	Session    time.Duration
-	Rebalance  time.Duration
-	Metadata   []byte // for the group's protocol
-	Assignment []byte
+	_msgpack   struct{}      `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
+	ID         string        `msgpack:"id"`
+	Instance   *string       `msgpack:"instance"`
+	ClientID   string        `msgpack:"client_id"`
+	ClientHost string        `msgpack:"client_host"`
+	Session    time.Duration `msgpack:"session"`
+	Rebalance  time.Duration `msgpack:"rebalance"`
+	Metadata   []byte        `msgpack:"metadata"` // for the group's protocol
+	Assignment []byte        `msgpack:"assignment"`
 }
 
 const groupPrefix = "group/"

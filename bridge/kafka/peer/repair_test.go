@@ -8,7 +8,6 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"cistern/bridge/kafka"
 	"cistern/gossip/metadata"
 	"cistern/segstore/replica"
 
@@ -62,29 +61,6 @@ func TestRepairWithoutResponse(t *testing.T) {
 			}
 		})
 	}
-}
-
-// Version 0.9 recognizes a Fetch for lost records by these fields, and would treat any other Fetch as a
-// follower's.
-func TestRepairForPreviousVersion(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		k := kafka.NewServer(kafka.ServerConfig{MaxConns: 1, MaxPending: 1, Logger: quiet})
-		serve := func(_ context.Context, _ *kafka.ServerConn, req kmsg.Request, respond func(kmsg.Response)) {
-			r := req.(*kmsg.FetchRequest)
-			if r.ReplicaID != -1 || r.ReplicaState.ID != -1 || r.IsolationLevel != 0 || r.MaxBytes != 5000 || r.Topics[0].Partitions[0].PartitionMaxBytes != 5000 {
-				t.Errorf("got %+v, want replica ids of -1, isolation level 0, and limits of 5000 bytes", r)
-			}
-			respond(r.ResponseKind())
-		}
-		for key, v := range versions {
-			k.Handle(kafka.Route{New: key.Request, Versions: v, Serve: serve})
-		}
-		ln := listen()
-		background(t, func(ctx context.Context) error { return k.Serve(ctx, ln) })
-		if _, err := startPeers(t, Config{}).RepairFetch(t.Context(), metadata.Member{Address: ln.address}, &replica.RepairFetchRequest{MaxBytes: 5000}); err != nil {
-			t.Error(err)
-		}
-	})
 }
 
 // responding returns a Peers whose first request receives resp.

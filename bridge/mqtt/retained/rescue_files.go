@@ -35,17 +35,18 @@ type rescueFiles struct {
 
 // rescueFile is the content of one file.
 type rescueFile struct {
-	Store  segment.StoreID
-	Ranges []savedRange
-	Values map[string]value // by topic
+	Store  segment.StoreID  `msgpack:"store"`
+	Ranges []savedRange     `msgpack:"ranges"`
+	Values map[string]value `msgpack:"values"` // by topic
 }
 
 // savedRange is the on-disk form of a rescuedRange.
 type savedRange struct {
-	Partition metadata.PartitionID
-	Log       uint32 // see segstore.Log.Number
-	From, To  int64
-	HasGap    bool
+	Partition metadata.PartitionID `msgpack:"partition"`
+	Log       uint32               `msgpack:"log"` // see segstore.Log.Number
+	From      int64                `msgpack:"from"`
+	To        int64                `msgpack:"to"`
+	HasGap    bool                 `msgpack:"has_gap"`
 }
 
 // read calls fn for each file, oldest first. It skips unreadable files and returns their errors.

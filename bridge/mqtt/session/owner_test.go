@@ -121,7 +121,7 @@ func TestForget(t *testing.T) {
 
 // runOwners returns one store for each gateway of a new site, with only the table of ID owners.
 func runOwners(t *testing.T, gateways int) (*tabletest.Site, []*Durable) {
-	s := tabletest.New(t, gateways, table.Config{Name: "publishers"})
+	s := tabletest.New(t, gateways, table.Config{Name: "client-ids"})
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	var stores []*Durable

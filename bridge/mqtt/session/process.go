@@ -31,7 +31,7 @@ type process struct {
 
 // processKeyPrefix is the key prefix of process entries, and is part of the on-disk format. Client IDs cannot
 // contain a zero byte.
-const processKeyPrefix = "\x00life/"
+const processKeyPrefix = "\x00process/"
 
 func processKey(id uint32) string { return fmt.Sprintf("%s%08x", processKeyPrefix, id) }
 

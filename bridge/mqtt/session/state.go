@@ -25,40 +25,40 @@ type storedState struct {
 }
 
 type storedSubscription struct {
-	_msgpack struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
-	Filter   string
-	Options  packet.Options
-	ID       uint32
+	_msgpack struct{}       `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
+	Filter   string         `msgpack:"filter"`
+	Options  packet.Options `msgpack:"options"`
+	ID       uint32         `msgpack:"id"`
 }
 
 type storedStart struct {
-	_msgpack struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
-	Filter   string
-	Offsets  []storedOffsets
+	_msgpack struct{}        `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
+	Filter   string          `msgpack:"filter"`
+	Offsets  []storedOffsets `msgpack:"offsets"`
 }
 
 type storedReceived struct {
 	_msgpack struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
-	PacketID uint16
-	Content  uint32
+	PacketID uint16   `msgpack:"packet_id"`
+	Content  uint32   `msgpack:"content"`
 }
 
 type storedDelivery struct {
 	_msgpack  struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
-	PacketID  uint16
-	QoS       byte
-	Retain    bool
-	Received  bool
-	Stream    string
-	Partition int32
-	Offset    int64
+	PacketID  uint16   `msgpack:"packet_id"`
+	QoS       byte     `msgpack:"qos"`
+	Retain    bool     `msgpack:"retain"`
+	Received  bool     `msgpack:"received"`
+	Stream    string   `msgpack:"stream"`
+	Partition int32    `msgpack:"partition"`
+	Offset    int64    `msgpack:"offset"`
 }
 
 // storedOffsets holds offsets in the partitions of one stream.
 type storedOffsets struct {
 	_msgpack struct{} `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
-	Stream   string
-	Pairs    []int64 // alternating partition numbers and offsets
+	Stream   string   `msgpack:"stream"`
+	Pairs    []int64  `msgpack:"pairs"` // alternating partition numbers and offsets
 }
 
 // encode returns the MessagePack encoding of v. Equal values produce equal bytes.

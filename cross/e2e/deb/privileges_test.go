@@ -45,7 +45,7 @@ func attackCommands(p plant) {
 	p.run("mosquitto_pub -h 127.0.0.1 -q 1 -t a -m kept; systemctl stop cistern; cp -a /var/lib/cistern /root/data")
 	p.checkOutput("cd /root;"+commands+"; tar xzOf cistern-*.tar.gz --wildcards '*/journal.txt'; for f in /var/lib/cistern/segments/*.seg; do cistern dump $f --records || true; done", "no damage", "Started cistern.service", "kept")
 	out := p.run(`mkdir /root/work; cd /root/work
-for name in $(cd /root/data; find . -mindepth 1) name settings/site.toml; do
+for name in $(cd /root/data; find . -mindepth 1) name site-config/site.toml; do
 	rm -rf /var/lib/cistern *; cp -a /root/data /var/lib/cistern
 	` + asService + `sh -c "cd /var/lib/cistern; rm -rf $name; mkdir -p $(dirname $name); ln -s /etc/victim $name"
 	` + commands + `

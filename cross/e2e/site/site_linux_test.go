@@ -50,7 +50,6 @@ type Site struct {
 	siteTOML       string // appended to every [site] section
 	noiseBytes     int    // random text in each message; it compresses poorly, so it fills a disk despite repacking
 	internalTOML   string // for the [internal] section
-	isPrevious     bool   // the binary is an earlier release that may not know [internal]
 	uplinkTOML     string // for the uplink
 	standalone     bool   // the gateway has no [site] section
 	data           string // the data directory of the first gateway; if "", a temporary one
@@ -170,9 +169,7 @@ replace_after = "1m"
 	if s.standalone {
 		toml = s.toml
 	}
-	if !s.isPrevious {
-		toml += fmt.Sprintf("\n[internal]\nrebalance_after = %q\n%s", cmp.Or(s.rebalanceAfter, "10s"), s.internalTOML)
-	}
+	toml += fmt.Sprintf("\n[internal]\nrebalance_after = %q\n%s", cmp.Or(s.rebalanceAfter, "10s"), s.internalTOML)
 	uplink := ""
 	if name != s.noUplink {
 		uplink, toml = s.Uplink.Address(), s.uplinkTOML+toml

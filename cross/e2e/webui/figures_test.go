@@ -44,6 +44,8 @@ func startOutage(t *testing.T) (url string, offlineSince time.Time) {
 			}
 			r := api.Report{Version: api.ReportVersion, Site: site, Gateway: name, Software: "1.4.2", NextSeconds: 60, Devices: 7,
 				Uplink: status.UplinkUp, Upstream: "kafka", Rates: api.Rates{Received: 3, Drained: 3}, Backlog: api.Backlog{Records: 5}}
+			messages := int64(3 * 60 * (40 - ago))
+			r.Counters = api.Counters{Received: messages, Drained: messages}
 			if site == "fine" && ago == 30 {
 				r.Backlog.Records = 900
 			}

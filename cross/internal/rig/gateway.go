@@ -2,7 +2,6 @@ package rig
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -103,9 +102,6 @@ func (g *Gateway) Set(table, key string, value any) error {
 	return os.WriteFile(g.ConfigFile(), []byte(changed), 0o644)
 }
 
-// SetBinary replaces the binary that Start and Run execute, as an upgrade would.
-func (g *Gateway) SetBinary(binary string) { g.binary = binary }
-
 // CollectGarbage makes the gateway collect garbage twice, which also empties its sync.Pools.
 func (g *Gateway) CollectGarbage(ctx context.Context) error {
 	for range 2 {
@@ -177,28 +173,10 @@ func (g *Gateway) Process() *Process { return g.process }
 // Status returns the gateway's status document.
 func (g *Gateway) Status(ctx context.Context) (*api.Document, error) {
 	d, err := g.client.Status(ctx)
-	if err != nil && err.Error() == "404 Not Found" {
-		d, err = g.unversionedStatus(ctx)
-	}
 	if err == nil {
 		g.recordIncarnation(d)
 	}
 	return d, err
-}
-
-// unversionedStatus returns the status of a binary from before the first release, whose admin API is not under
-// api.BasePath. TestUpgradeAndBack in cross/e2e/site runs one until there is a release to upgrade from.
-func (g *Gateway) unversionedStatus(ctx context.Context) (*api.Document, error) {
-	body, err := g.client.Get(ctx, "/status")
-	if err != nil {
-		return nil, err
-	}
-	defer body.Close()
-	var d api.Document
-	if err := json.NewDecoder(body).Decode(&d); err != nil {
-		return nil, err
-	}
-	return &d, nil
 }
 
 // Run runs another cistern command, such as "check", with this gateway's local config and returns its output.

@@ -25,8 +25,8 @@ import (
 // Principal is the identity that a client's usage is charged to: its user, or its address if it has no user. The
 // zero value stands for all unknown clients.
 type Principal struct {
-	User    string `msgpack:"u,omitempty"`
-	Address string `msgpack:"a,omitempty"`
+	User    string `msgpack:"u,omitempty" json:"user"`
+	Address string `msgpack:"a,omitempty" json:"address"`
 }
 
 // PrincipalFor returns the principal for a client. user must be "" unless it was authenticated by a password or a

@@ -15,9 +15,8 @@ import (
 const holeRetry = time.Second
 
 // missingKey returns the state key that marks a replica as possibly missing records. The mark persists across
-// restarts until all records that any replica has have been fetched. The "heal/" prefix is part of the
-// on-disk format.
-func missingKey(id metadata.PartitionID) string { return "heal/" + id.String() }
+// restarts until all records that any replica has have been fetched.
+func missingKey(id metadata.PartitionID) string { return "repair/" + id.String() }
 
 // MayLackRecords reports whether a replica has been marked by [MarkMissing].
 func MayLackRecords(s *segstore.State, id metadata.PartitionID) bool {

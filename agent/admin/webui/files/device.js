@@ -93,18 +93,18 @@ function queued(session) {
   return (session.incomplete ? 'at least ' : '') + human.count(session.queued)
 }
 
-// showState fills the fields state and why in root. now is the gateway's time.
+// showState fills the fields state and reason in root. now is the gateway's time.
 export function showState(root, d, now) {
   const isOffline = !d.connected && !d.rejected
-  let state = d.connected ? 'connected' : 'rejected', why = d.rejected
-  if (d.rejected_count > 1) why += `, ${human.plural(d.rejected_count, 'time')}`
+  let state = d.connected ? 'connected' : 'rejected', reason = d.rejected
+  if (d.rejected_count > 1) reason += `, ${human.plural(d.rejected_count, 'time')}`
   if (isOffline) {
     const isAsleep = d.sleep_seconds && d.absence !== 'unexpected'
     state = (isAsleep ? 'asleep' : 'offline') + (d.seen ? ` since ${moment(d.seen, now)}` : '')
-    why = d.sleep_seconds ? `usually back within ${human.seconds(d.sleep_seconds)}` : d.last_disconnect?.reason.split(':')[0]
+    reason = d.sleep_seconds ? `usually back within ${human.seconds(d.sleep_seconds)}` : d.last_disconnect?.reason.split(':')[0]
   }
   field(root, 'state').dataset.severity = d.rejected || d.absence === 'unexpected' ? 'warning' : isOffline ? 'info' : ''
-  fill(root, {state, why})
+  fill(root, {state, reason})
 }
 
 // age returns how long before now a time was. Both are by the gateway's clock, which may be wrong.
