@@ -52,6 +52,11 @@ func (l *logWriter) logLine(line string) {
 		l.log.Debug("gossip: " + text)
 		return
 	}
+	if strings.Contains(text, "unacceptable label") { // see protocolLabel
+		_, from, _ := strings.Cut(text, "from=")
+		l.limiter.Log("label", slog.LevelWarn, "rejected gossip from an incompatible version of Cistern, or from another program", "address", from)
+		return
+	}
 	kind, _, _ := strings.Cut(text, ":")
 	l.limiter.Log(kind, slog.LevelWarn, "gossip: "+text)
 }

@@ -220,12 +220,17 @@ func (m *Membership) Close() error {
 	return m.transport.Shutdown()
 }
 
+// protocolLabel is the version of the gossip protocol. memberlist drops packets and connections with another label,
+// so incompatible gateways never see each other. Changing it rules out a rolling upgrade: add fields to Meta instead.
+const protocolLabel = "1"
+
 // memberlistConfig builds the memberlist configuration.
 func (m *Membership) memberlistConfig() *memberlist.Config {
 	p, e, c := m.config.Profile, events{m}, memberlist.DefaultLANConfig()
 	c.Name, c.Transport, c.Keyring = m.config.Name, m.transport, m.keys.ring
 	c.BindAddr, c.BindPort = m.bind.Addr().String(), int(m.transport.port())
 	c.Delegate, c.Events, c.Conflict, c.Alive, c.Ping = e, e, e, e, e
+	c.Label = protocolLabel
 	c.Logger = log.New(m.logWriter, "", 0)
 	c.EnableCompression = false // packets are too small to benefit
 	c.UDPBufferSize = 1200      // small enough for tunnels; see transport.LimitSegments

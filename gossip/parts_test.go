@@ -14,8 +14,10 @@ import (
 	"time"
 
 	"github.com/hashicorp/mdns"
+	"github.com/hashicorp/memberlist"
 	"github.com/vmihailenco/msgpack/v5"
 
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/gossip/transport/sitekey"
 )
@@ -265,6 +267,28 @@ func TestLogWriter(t *testing.T) {
 	}
 }
 
+// A gateway that has the site key but speaks another version of the protocol can't join.
+func TestIncompatibleVersion(t *testing.T) {
+	inBubble(t, func(t *testing.T, n *memoryNetwork) {
+		k, logged := newKey(t), &logRecorder{lines: make(chan string, maxQueuedLines)}
+		a := n.start(t, Config{Name: "a", Key: k, Logger: slog.New(logged)})
+		b, err := New(Config{Name: "b", Key: k, Bind: "127.0.0.1:0", Profile: Wired(), Logger: slog.New(slog.DiscardHandler), network: &memoryHost{memoryNetwork: n}})
+		await.NoError(t, err)
+		c := b.memberlistConfig()
+		c.Label = ""
+		list, err := memberlist.Create(c)
+		await.NoError(t, err)
+		defer list.Shutdown()
+		if _, err := list.Join([]string{a.Addr()}); err == nil {
+			t.Fatal("b has joined")
+		}
+		logged.await(t, "WARN rejected gossip from an incompatible version of Cistern, or from another program address=127.")
+		if len(a.Members()) != 1 {
+			t.Errorf("got the members %+v, want only a", a.Members())
+		}
+	})
+}
+
 // Unauthenticated data changes nothing, and members can still join.
 func TestUnauthenticatedData(t *testing.T) {
 	t.Parallel()
@@ -276,7 +300,8 @@ func TestUnauthenticatedData(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if _, err := c.Write(b); err != nil {
+			labeled, _ := memberlist.AddLabelHeaderToPacket(b, protocolLabel) // the label is no secret
+			if _, err := c.Write(labeled); err != nil {
 				t.Fatal(err)
 			}
 			c.Close()

@@ -11,8 +11,7 @@ var (
 	ErrInUse = errors.New("the store is in use by another process")
 	// ErrWrongStore means that a file belongs to another store.
 	ErrWrongStore = errors.New("this segment belongs to another store")
-	// ErrFormat means that the store was written by a version older than 0.9.0 or newer than this one. Open
-	// leaves such a store unmodified.
+	// ErrFormat means that the store was written in another format. Open leaves such a store unmodified.
 	ErrFormat = errors.New("this version can't read its format: drain the records with the version that wrote the directory, then start with an empty directory")
 )
 

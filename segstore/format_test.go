@@ -32,30 +32,35 @@ func readDir(t *testing.T, dir string) map[string]string {
 	return files
 }
 
+func msgpackArray(fields ...any) []byte {
+	b, _ := msgpack.Marshal(fields)
+	return b
+}
+
+// writeSnapshot returns a function that commits a snapshot with arbitrary fields.
+func writeSnapshot(fields ...any) func(*Store) error {
+	return func(s *Store) error {
+		l := s.stateLane()
+		l.writeMu.Lock()
+		defer l.writeMu.Unlock()
+		l.enc.Reset(l.header, l.pos)
+		l.enc.End(append(l.enc.Begin(segment.FrameSnapshot, 0), msgpackArray(fields...)...))
+		l.changes = append(l.changes, &change{})
+		l.flush()
+		return l.failure
+	}
+}
+
 // A store with data in another version's format is rejected and left completely unmodified.
 func TestOtherFormatsAreRejected(t *testing.T) {
-	array := func(fields ...any) []byte {
-		b, _ := msgpack.Marshal(fields)
-		return b
-	}
-	snapshot := func(fields ...any) func(*Store) error {
-		return func(s *Store) error {
-			l := s.stateLane()
-			l.writeMu.Lock()
-			defer l.writeMu.Unlock()
-			l.enc.Reset(l.header, l.pos)
-			l.enc.End(append(l.enc.Begin(segment.FrameSnapshot, 0), array(fields...)...))
-			l.changes = append(l.changes, &change{})
-			l.flush()
-			return l.failure
-		}
-	}
 	for name, write := range map[string]func(*Store) error{
-		"meta.db":                    func(s *Store) error { return os.WriteFile(filepath.Join(s.cfg.Dir, "meta.db"), []byte("x"), 0o600) },
-		"loss with fewer fields":     func(s *Store) error { return s.state.PutSync(lossesKey, array([]any{1, 3, 4, 0, true})) },
-		"loss with a reason":         func(s *Store) error { return s.state.PutSync(lossesKey, array([]any{1, 3, 4, 0, "given up", 0, 0})) },
-		"snapshot with fewer fields": snapshot(nil, nil, nil),
-		"snapshot with more fields":  snapshot(nil, nil, nil, 1, 1, "", "", 1, "new"),
+		"unreleased manifest":    func(s *Store) error { return os.WriteFile(filepath.Join(s.cfg.Dir, "witness"), []byte("x"), 0o600) },
+		"loss with fewer fields": func(s *Store) error { return s.state.PutSync(lossesKey, msgpackArray([]any{1, 3, 4, 0, true})) },
+		"loss with a reason": func(s *Store) error {
+			return s.state.PutSync(lossesKey, msgpackArray([]any{1, 3, 4, 0, "given up", 0, 0}))
+		},
+		"snapshot with fewer fields": writeSnapshot(Format, nil, nil, nil),
+		"snapshot with more fields":  writeSnapshot(Format, nil, nil, nil, 1, 1, "", "", 1, "new"),
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg := Config{Dir: t.TempDir(), SegmentBytes: MinSegmentBytes}
@@ -96,7 +101,7 @@ func TestManifestNamesTheWriter(t *testing.T) {
 // A different format in just one half of the manifest is enough, since a new version's first write may be
 // followed by a power cut.
 func TestOtherFormatInManifest(t *testing.T) {
-	for _, format := range []int{minFormat - 1, Format + 1} {
+	for _, format := range []int{Format - 1, Format + 1} {
 		for half := range int64(2) {
 			cfg := Config{Dir: t.TempDir(), SegmentBytes: MinSegmentBytes}
 			s := openStore(t, cfg)
@@ -113,6 +118,28 @@ func TestOtherFormatInManifest(t *testing.T) {
 			if diff := cmp.Diff(before, readDir(t, cfg.Dir)); diff != "" {
 				t.Errorf("format %d in half %d: the directory was modified (-want +got):\n%s", format, half, diff)
 			}
+		}
+	}
+}
+
+// A directory of another format that has lost its manifest is not taken for a damaged one of this format.
+func TestOtherFormatWithoutManifest(t *testing.T) {
+	for format, write := range map[int]func(*Store) error{
+		0:          writeSnapshot([]any{}, nil, nil, 1, 1, "", "", 1),
+		Format + 1: writeSnapshot(Format+1, nil, nil, nil, 1, 1, "", "", 1),
+	} {
+		cfg := Config{Dir: t.TempDir(), SegmentBytes: MinSegmentBytes}
+		s := openWithStream(t, cfg, 1)
+		await.NoError(t, errors.Join(write(s), s.Close(), os.Remove(filepath.Join(cfg.Dir, manifestFile))))
+		before := readDir(t, cfg.Dir)
+		_, openErr := Open(cfg)
+		for _, err := range []error{openErr, CheckFormat(cfg.Dir)} {
+			if e, ok := errors.AsType[*FormatError](err); !ok || e.Format != format {
+				t.Errorf("got %v, want a FormatError with format %d", err, format)
+			}
+		}
+		if diff := cmp.Diff(before, readDir(t, cfg.Dir)); diff != "" {
+			t.Errorf("format %d: the directory was modified (-want +got):\n%s", format, diff)
 		}
 	}
 }

@@ -24,7 +24,7 @@ import (
 // tears one, Open uses the other.
 type manifest struct {
 	Version int             `msgpack:"version"` // Format of the data directory; every format must keep this field and the next
-	Writer  string          `msgpack:"writer"`  // Config.Version of the last binary that set one; "" before 0.9.0
+	Writer  string          `msgpack:"writer"`  // Config.Version of the last binary that set one
 	Number  uint64          `msgpack:"number"`  // incremented for each manifest; odd numbers go in the second half
 	Store   segment.StoreID `msgpack:"store"`
 	Starts  uint64          `msgpack:"starts"`  // number of times the store has been opened
@@ -32,7 +32,7 @@ type manifest struct {
 	Clean   bool            `msgpack:"clean"`   // the store was closed after these commits, and the journal has no others
 	Logs    []logEnd        `msgpack:"logs"`
 
-	// Repacking deletes slots, so slot numbers have gaps. Both fields are zero in format 1.
+	// Repacking deletes slots, so slot numbers have gaps.
 	Slots    int    `msgpack:"slots"`     // number of segment files
 	NextSlot uint32 `msgpack:"next_slot"` // all slot numbers are below this
 }
@@ -51,8 +51,7 @@ func (l *logEnd) id() metadata.PartitionID {
 }
 
 const (
-	// manifestFile is the manifest's file name, which is part of the on-disk format.
-	manifestFile      = "witness"
+	manifestFile      = "manifest"
 	manifestHeaderLen = 8 // length and CRC
 
 	// The manifest is rewritten when the journal has grown by manifestGrowthFactor times the manifest's size, or by
@@ -88,7 +87,7 @@ func parseManifest(b []byte) (*manifest, error) {
 		Writer  string `msgpack:"writer"`
 	}
 	err := msgpack.Unmarshal(text, &mark)
-	supported := err == nil && minFormat <= mark.Version && mark.Version <= Format
+	supported := err == nil && mark.Version == Format
 	if !supported || msgpack.Unmarshal(text, w) != nil {
 		return nil, &FormatError{Format: mark.Version, Writer: mark.Writer}
 	}

@@ -83,7 +83,7 @@ func Open(cfg Config) (*Store, error) {
 }
 
 func (s *Store) open() error {
-	if err := checkOldFiles(s.fs, s.cfg.Dir); err != nil {
+	if err := s.checkUnreleased(); err != nil {
 		return err
 	}
 	if err := s.fs.MkdirAll(s.cfg.segmentDir()); err != nil {

@@ -1,6 +1,7 @@
 package segstore
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -16,12 +17,13 @@ import (
 // snapshot holds one part of them, and Open replays enough segments to cover all parts.
 type snapshot struct {
 	_msgpack   struct{}        `msgpack:",as_array"` //lint:ignore U1000 msgpack reads the tag
+	Format     int             `msgpack:"format"`    // in case the manifest is lost; every format must keep this field first
 	Partitions []snapPartition `msgpack:"partitions"`
 	State      []stateEntry    `msgpack:"state"`
 	Live       []snapSegment   `msgpack:"live"` // across all lanes, including segments started but not yet synced
 	Last       uint64          `msgpack:"last"` // newest segment ID at the time; older segments that are not in Live have expired
 	Lane       uint8           `msgpack:"lane"` // lane index + 1
-	From       string          `msgpack:"from"` // key range of this part; partitions are keyed by logKey
+	From       string          `msgpack:"from"` // From and To are the key range of this part; partitions are keyed by logKey
 	To         string          `msgpack:"to"`
 	Version    uint64          `msgpack:"version"` // State's version at the time; keys in the range that are absent here had been dropped
 }
@@ -67,6 +69,7 @@ func appendSnapshot(dst []byte, s snapshot) ([]byte, error) {
 		}
 		live = append(live, seg)
 	}
+	s.Format = Format
 	s.Live = live
 	b, err := msgpack.Marshal(s)
 	if err != nil {
@@ -75,7 +78,23 @@ func appendSnapshot(dst []byte, s snapshot) ([]byte, error) {
 	return append(dst, b...), nil
 }
 
+// snapshotFormat returns the Format field of an encoded snapshot, or 0 if it has none.
+func snapshotFormat(b []byte) int {
+	d := msgpack.NewDecoder(bytes.NewReader(b))
+	if _, err := d.DecodeArrayLen(); err != nil {
+		return 0
+	}
+	format, err := d.DecodeInt()
+	if err != nil {
+		return 0
+	}
+	return format
+}
+
 func parseSnapshot(b []byte) (s snapshot, err error) {
+	if format := snapshotFormat(b); format != Format {
+		return s, &FormatError{Format: format}
+	}
 	if err := msgpack.Unmarshal(b, &s); err != nil {
 		return s, fmt.Errorf("snapshot (%v): %w", err, ErrFormat)
 	}

@@ -277,4 +277,4 @@ func (c *Client) Copy(ctx context.Context, path string, w io.Writer) error {
 }
 
 // Protocol is the name of the admin API's protocol on the site port.
-const Protocol = "cistern-admin"
+const Protocol = "cistern-admin/1"

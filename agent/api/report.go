@@ -13,7 +13,7 @@ import (
 )
 
 // ReportVersion is the version of the Report format. Adding fields does not change it.
-const ReportVersion = 1
+const ReportVersion = 2
 
 // Limits that keep a Report's record small.
 const (

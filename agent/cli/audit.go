@@ -14,6 +14,7 @@ import (
 	"cistern/agent/host/privdrop"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
+	"cistern/segstore"
 )
 
 const auditHelp = `Audit prints the site's audit log, oldest record first: who changed something or
@@ -91,14 +92,18 @@ func auditOffline(c *cobra.Command, data, action string, details any) {
 }
 
 // auditDump logs that dump is printing the records of a data directory or of a file in one. Files elsewhere
-// belong to no gateway and are not audited.
-func auditDump(c *cobra.Command, path string) {
+// belong to no gateway and are not audited. It returns a [*segstore.FormatError] if the directory has another format.
+func auditDump(c *cobra.Command, path string) error {
 	dir, _ := filepath.Abs(path)
 	for range 4 { // the maximum depth of a journal file
 		if _, err := os.Stat(filepath.Join(dir, "lock")); err == nil {
+			if err := segstore.CheckFormat(dir); err != nil {
+				return err
+			}
 			auditOffline(c, dir, "dump", map[string]string{"path": path})
-			return
+			return nil
 		}
 		dir = filepath.Dir(dir)
 	}
+	return nil
 }

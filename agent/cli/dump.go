@@ -112,7 +112,9 @@ func (d *dumper) run(c *cobra.Command, gateway *gatewayFlags, args []string) err
 			return err
 		}
 		if d.records {
-			auditDump(c, file)
+			if err := auditDump(c, file); err != nil {
+				return err
+			}
 		}
 	}
 	switch filepath.Ext(file) {
@@ -126,7 +128,9 @@ func (d *dumper) run(c *cobra.Command, gateway *gatewayFlags, args []string) err
 		return err
 	}
 	if d.records {
-		auditDump(c, dir)
+		if err := auditDump(c, dir); err != nil {
+			return err
+		}
 	}
 	return d.printSegments(n, dir)
 }

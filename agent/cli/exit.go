@@ -78,7 +78,8 @@ func classify(err error) *exitError {
 	var format *segstore.FormatError
 	switch {
 	case errors.As(err, &format) && format.Format < segstore.Format:
-		return &exitError{err, "nothing was changed. Upgrade in steps: each version opens the data of the two before it", exitFailed}
+		return &exitError{err, "nothing was changed. Build that commit (`git checkout " + segstore.UnreleasedCommit + " && make build`), and run it with the " +
+			"previous config, on all gateways of a site, until `cistern drain --until-empty` succeeds. Then start this version with an empty data directory", exitFailed}
 	case errors.As(err, &format):
 		return &exitError{err, "nothing was changed. Install that version again, or a later one", exitFailed}
 	case errors.As(err, &invalid):
@@ -99,7 +100,7 @@ func classify(err error) *exitError {
 	case errors.Is(err, api.ErrNoUplink):
 		return &exitError{err, "configure one in [uplink], or drain a copy of the data directory elsewhere: see docs/guides/carry.md", exitFailed}
 	case errors.Is(err, transport.ErrUnknownProtocol):
-		return &exitError{err, "that gateway is still starting, or its version has no remote commands", exitFailed}
+		return &exitError{err, "that gateway is still starting, or runs an incompatible version", exitFailed}
 	case errors.As(err, new(tls.RecordHeaderError)):
 		return &exitError{err, "this is not the site port of a gateway; use the port of listen in [site] of its config", exitFailed}
 	case errors.Is(err, api.ErrHungUp):

@@ -18,6 +18,7 @@ import (
 	"cistern/agent/install/service"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/sys"
+	"cistern/segstore"
 )
 
 const importMosquittoHelp = `Import-mosquitto replaces a Mosquitto broker with a gateway. FILE is the
@@ -143,6 +144,11 @@ func withService(c *cobra.Command, change func(*service.Service) error) error {
 	}
 	if err := s.UseEnvironment(); err != nil {
 		return err
+	}
+	if conf, _ := s.Load(); conf.Gateway.Data != "" {
+		if err := s.AsUser(func() error { return segstore.CheckFormat(conf.Gateway.Data) }); err != nil {
+			return err
+		}
 	}
 	// Don't lock the service's own directory: the service can open it, and could hold the lock forever.
 	if err := atomicfile.MkdirAll(filepath.Dir(s.Path(service.BackupDir)), 0o755); err != nil {

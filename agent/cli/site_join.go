@@ -67,7 +67,7 @@ func joinSite(c *cobra.Command, g *setup.Gateway, code invite.Code, name string)
 	j, err := g.BeginJoin(c.Context(), code)
 	switch {
 	case errors.Is(err, invite.ErrExpired):
-		return withHint(err, "`cistern site invite` on a gateway of the site prints a new code")
+		return withHint(err, "`cistern site invite` on a gateway of the site prints a new code. Both gateways must run the same version")
 	case errors.Is(err, invite.ErrUnreachable):
 		return &exitError{err, "check that it runs, and that a firewall lets this host reach the port; or get a code from another gateway", exitNotRunning}
 	case err != nil:

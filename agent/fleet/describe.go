@@ -190,7 +190,8 @@ func (s scope) names(all []Affected) string {
 var tableName = regexp.MustCompile(regexp.QuoteMeta(metadata.TablePrefix) + `([\w-]+)(/0)?`)
 
 // tableContents describes the tables whose names are not self-explanatory.
-var tableContents = strings.NewReplacer("retained", "retained messages", "client-ids", "client IDs", "shared-subscriptions", "shared subscriptions", "offsets", "consumer offsets")
+var tableContents = strings.NewReplacer("retained", "retained messages", "client-ids", "client IDs", "shared-subscriptions", "shared subscriptions", "offsets", "consumer offsets",
+	"site-config", "site config")
 
 // plainTables replaces the table names in text with descriptions of their contents.
 func plainTables(text string) string {

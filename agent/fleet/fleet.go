@@ -242,7 +242,8 @@ func (f *Fleet) parseReport(key string, value []byte) (*api.Report, error) {
 	if err != nil && json.Unmarshal(value, &other) == nil {
 		r.Version = other.Version
 	}
-	if r.Version != api.ReportVersion && r.Version != 0 {
+	isVersionKnown := err == nil || r.Version != 0
+	if isVersionKnown && r.Version != api.ReportVersion {
 		return nil, fmt.Errorf("the report has version %d, but this binary supports only version %d", r.Version, api.ReportVersion)
 	}
 	if err != nil {

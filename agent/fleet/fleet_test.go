@@ -98,16 +98,17 @@ func TestInvalidReports(t *testing.T) {
 	add(t, &f, report("a", "g", 0), 0)
 	for name, test := range map[string]struct{ key, value, want string }{
 		"no JSON":           {"a/g", "{", "unexpected end of JSON input"},
-		"other type":        {"a/g", `{"version":1,"site":7}`, "cannot unmarshal number"},
-		"other version":     {"a/g", `{"version":2,"site":{}}`, "version 2, but this binary supports only version 1"},
-		"other key":         {"a/g", `{"version":1,"site":"a","gateway":"h"}`, `a report from "a/h" has the wrong key`},
-		"no name":           {"/", `{"version":1}`, "has the wrong key"},
-		"negative":          {"a/g", `{"version":1,"site":"a","gateway":"g","backlog":{"records":-1}}`, "a number is negative"},
-		"large":             {"a/g", `{"version":1,"site":"a","gateway":"g","streams":[{"backlog":{"bytes":2000000000000000000}}]}`, "too large"},
-		"negative rate":     {"a/g", `{"version":1,"site":"a","gateway":"g","rates":{"drained":-0.1}}`, "a rate is negative"},
-		"infinite rate":     {"a/g", `{"version":1,"site":"a","gateway":"g","rates":{"received":1e308}}`, "a rate is negative or too large"},
-		"hot":               {"a/g", `{"version":1,"site":"a","gateway":"g","celsius":1e308}`, "the temperature is too large"},
-		"interval too long": {"a/g", `{"version":1,"site":"a","gateway":"g","next_seconds":86401}`, "next_seconds is 86401"},
+		"other type":        {"a/g", `{"version":2,"site":7}`, "cannot unmarshal number"},
+		"newer version":     {"a/g", `{"version":3,"site":{}}`, "version 3, but this binary supports only version 2"},
+		"older version":     {"a/g", `{"version":1,"site":"a","gateway":"g"}`, "version 1, but this binary supports only version 2"},
+		"other key":         {"a/g", `{"version":2,"site":"a","gateway":"h"}`, `a report from "a/h" has the wrong key`},
+		"no name":           {"/", `{"version":2}`, "has the wrong key"},
+		"negative":          {"a/g", `{"version":2,"site":"a","gateway":"g","backlog":{"records":-1}}`, "a number is negative"},
+		"large":             {"a/g", `{"version":2,"site":"a","gateway":"g","streams":[{"backlog":{"bytes":2000000000000000000}}]}`, "too large"},
+		"negative rate":     {"a/g", `{"version":2,"site":"a","gateway":"g","rates":{"drained":-0.1}}`, "a rate is negative"},
+		"infinite rate":     {"a/g", `{"version":2,"site":"a","gateway":"g","rates":{"received":1e308}}`, "a rate is negative or too large"},
+		"hot":               {"a/g", `{"version":2,"site":"a","gateway":"g","celsius":1e308}`, "the temperature is too large"},
+		"interval too long": {"a/g", `{"version":2,"site":"a","gateway":"g","next_seconds":86401}`, "next_seconds is 86401"},
 		"giant":             {"a/g", strings.Repeat(" ", api.MaxReportBytes+1), "exceeds the limit of 64K"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -36,11 +36,11 @@ func (s *SiteConfig) enforceAdmission() error {
 		return nil
 	}
 	site, _ := s.site()
-	refusal := s.checkAdmission(site)
-	if refusal != nil {
-		s.gateway.Health.Set(api.SiteConfigRejected, "%v", refusal)
+	rejection := s.checkAdmission(site)
+	if rejection != nil {
+		s.gateway.Health.Set(api.SiteConfigRejected, "%v", rejection)
 	}
-	if mayAdmit := refusal == nil; mayAdmit != *admits {
+	if mayAdmit := rejection == nil; mayAdmit != *admits {
 		return process.ErrRestart
 	}
 	return nil

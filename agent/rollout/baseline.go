@@ -61,8 +61,7 @@ func (s *SiteConfig) putBaseline(ctx context.Context, site *configdata.Site, rev
 	return s.putWithQuorum(ctx, keyBaseline, value)
 }
 
-// baseline returns the traffic observed before a revision. It is zero if an older version proposed the
-// revision.
+// baseline returns the traffic observed before a revision. It is zero if none is stored.
 func (s *SiteConfig) baseline(revision int64) Flow {
 	var all baselines
 	value, _ := s.table.Get(keyBaseline)

@@ -36,7 +36,7 @@ const (
 // Flow describes the traffic through a site, from its devices to its upstream, before a change. A rollout's
 // health check uses it as the baseline: see [HealthCheck]. The zero Flow imposes no requirements.
 //
-// Its JSON is stored as a rollout's baseline, so the keys must not change.
+// Its JSON is stored as a rollout's baseline.
 type Flow struct {
 	Clients         map[string]int64 `json:"clients,omitempty"` // connected MQTT clients, by the port of their listener
 	HasKafkaClients bool             `json:"kafka_clients,omitempty"`

@@ -33,9 +33,9 @@ import (
 // Keys in the site config table. They are part of the on-disk format. Each gateway's report is stored under
 // keyReport followed by its name.
 const (
-	keyCommitted = "confirmed"
+	keyCommitted = "committed"
 	keyProposed  = "proposed"
-	keyCanceled  = "cancelled"
+	keyCanceled  = "canceled"
 	keyReport    = "gateway/"
 )
 
@@ -76,7 +76,7 @@ type SiteConfig struct {
 // OpenSiteConfig opens the site config table by calling open.
 func OpenSiteConfig(g Gateway, dir *siteconfig.Dir, open func(table.Config) *table.Table) *SiteConfig {
 	s := &SiteConfig{gateway: g, dir: dir, operators: g.Config.Site.OperatorKeys(), started: time.Now(), settle: settleTime}
-	s.table = open(table.Config{Name: "settings", Monotonic: true, Choose: s.choose})
+	s.table = open(table.Config{Name: "site-config", Monotonic: true, Choose: s.choose})
 	return s
 }
 
@@ -259,7 +259,7 @@ func (s *SiteConfig) step(ctx context.Context) (idle bool, err error) {
 	o := site.Outcome()
 	decided := o == nil || o.State != configdata.RollingOut
 	upToDate := state.Candidate == nil && site.Next(&state) == nil && len(s.altered) == 0
-	settled := decided && upToDate && s.admitsClients() // a refusal may also end when a gateway is removed
+	settled := decided && upToDate && s.admitsClients() // a rejection may also end when a gateway is removed
 	return reported && settled, nil
 }
 

@@ -20,7 +20,7 @@ import (
 
 // keyRejected is the table key for the last change via the upstream that the site rejected. The key is part
 // of the on-disk format.
-const keyRejected = "refused"
+const keyRejected = "rejected"
 
 // rejection is an operator's change that was rejected before its rollout. It keeps the signature because it
 // blocks older changes.

@@ -25,7 +25,7 @@ type storedRange struct {
 	End            int64    `msgpack:"end"`
 	Position       int64    `msgpack:"position"`
 	Base           int64    `msgpack:"base"`
-	First          int64    `msgpack:"first"` // as in Cursor
+	First          int64    `msgpack:"first"`
 	Skip           int64    `msgpack:"skip"`
 	Fresh          bool     `msgpack:"fresh"`
 	InDoubt        bool     `msgpack:"in_doubt"`

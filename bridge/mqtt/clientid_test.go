@@ -91,7 +91,7 @@ func TestChooseKey(t *testing.T) {
 	}{
 		"a new user":                        {client: adam, want: key("adam")},
 		"a new anonymous client":            {client: anonymous, want: "plc"},
-		"session from an earlier version":   {client: adam, uses: uses{offline("plc", adam)}, want: "plc"},
+		"own session under a bare ID":       {client: adam, uses: uses{offline("plc", adam)}, want: "plc"},
 		"session of another user":           {client: eve, uses: uses{offline("plc", adam)}, want: key("eve")},
 		"anonymous alongside a user":        {client: anonymous, uses: uses{offline("plc", adam)}, want: key("")},
 		"anonymous keeps its key":           {client: anonymous, uses: uses{offline(key(""), anonymous)}, want: key("")},

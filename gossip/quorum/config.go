@@ -12,8 +12,8 @@ import (
 
 // Protocols on the site port.
 const (
-	ProtocolRaft   = "cistern-raft"   // raft's own RPCs
-	ProtocolQuorum = "cistern-quorum" // forwarded changes, invitations and status requests
+	ProtocolRaft   = "cistern-raft/1"   // raft's own RPCs
+	ProtocolQuorum = "cistern-quorum/1" // forwarded changes, invitations and status requests
 )
 
 // Limits that apply to each gateway's Quorum.

@@ -9,7 +9,7 @@ import (
 )
 
 // guestProtocol returns the protocol of the listener for a guest key.
-func guestProtocol(key sitekey.Key) string { return "cistern-guest-" + key.Fingerprint() }
+func guestProtocol(key sitekey.Key) string { return "cistern-guest/1/" + key.Fingerprint() }
 
 // GuestListener returns a listener for peers that have a guest key instead of the site key. The handshake is
 // the same as with the site key and authenticates both sides. The guest key grants access only to this

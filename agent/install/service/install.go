@@ -16,6 +16,7 @@ import (
 	"cistern/agent/host/privdrop"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/base/sys"
+	"cistern/segstore"
 )
 
 // Change is a set of files to install in the service's config directory.
@@ -110,6 +111,9 @@ func Stage(dir string, files map[string][]byte, try func(c config.Config, staged
 // checkStaged runs agent.Check on the effective configuration and reports errors with the files' final paths.
 // The gateway can write to its site config, so call it with the gateway user's permissions.
 func checkStaged(c config.Config, dir, staged string) error {
+	if err := segstore.CheckFormat(c.Gateway.Data); err != nil {
+		return err
+	}
 	site, err := config.CommittedSiteConfig(c.Gateway.Data)
 	if site != "" {
 		c, err = config.LoadStaged(dir, staged, site)

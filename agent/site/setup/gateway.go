@@ -20,6 +20,7 @@ import (
 	"cistern/agent/site"
 	"cistern/gossip/base/atomicfile"
 	"cistern/gossip/quorum"
+	"cistern/segstore"
 )
 
 // Hooks connect a Gateway to the application that uses it. All of them must be set.
@@ -90,10 +91,14 @@ func Find(ctx context.Context, file string, hooks Hooks) (*Gateway, error) {
 	return g, nil
 }
 
-// InData calls f, which uses the data directory of c, with the permissions of the gateway's user.
+// InData calls f, which uses the data directory of c, with the permissions of the gateway's user. It returns
+// a [*segstore.FormatError] instead if the directory has another format.
 func (g *Gateway) InData(c *config.Config, f func() error) error {
 	defer privdrop.Restore()()
 	if err := service.GatewayUser(g.File, "", c).EnterDir(c.Gateway.Data); err != nil {
+		return err
+	}
+	if err := segstore.CheckFormat(c.Gateway.Data); err != nil {
 		return err
 	}
 	return f()

@@ -122,7 +122,7 @@ func BenchmarkClock(b *testing.B) {
 		{"set", stored(b, metadata.CodecZstd, 0, 1, false, unsetClock(records, boot, 5000))},
 		{"set-later", withClockID(b, unset, id)},
 		{"never-set", withClockID(b, stored(b, metadata.CodecZstd, 0, 1, true, unsetClock(records, "other", 5000)), id)},
-		{"set-later-former-version", unset},
+		{"set-later-without-id", unset},
 	} {
 		b.Run("clock="+variant.name, func(b *testing.B) {
 			s, run := New(config()), bytes.Clone(variant.one)

@@ -22,7 +22,7 @@ import (
 
 // Protocol is the name under which this server is registered on the site port. Other gateways use it to
 // forward their clients' requests.
-const Protocol = "cistern-broker"
+const Protocol = "cistern-broker/1"
 
 // OffsetsTable is the name of the table that stores consumer group offsets. Its leader coordinates all
 // groups.

@@ -13,7 +13,7 @@ import (
 )
 
 // Protocol is the name under which this protocol is registered on the site port.
-const Protocol = "cistern-kafka"
+const Protocol = "cistern-kafka/1"
 
 // Config configures [Peers].
 type Config struct {

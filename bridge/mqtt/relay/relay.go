@@ -27,7 +27,7 @@ import (
 )
 
 // Protocol is the name of this protocol on the site port.
-const Protocol = "cistern-relay"
+const Protocol = "cistern-relay/1"
 
 const (
 	maxQueueBytes = 4 << 20         // queued frames per peer; the last frame may exceed the limit
