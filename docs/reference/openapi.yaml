@@ -939,6 +939,9 @@ components:
         drain_stopped:
           description: the records that it drains are not reaching the upstream
           type: boolean
+        drops_large_packets:
+          description: gateways whose link drops large packets
+          type: string
         evacuated:
           description: leads no partitions, at an operator's request
           type: boolean
@@ -965,9 +968,6 @@ components:
           description: number of partitions
           format: int64
           type: integer
-        loses_large_packets:
-          description: gateways whose link drops large packets
-          type: string
         name:
           type: string
         quorum_leader:
@@ -1437,7 +1437,7 @@ components:
     Proposal:
       description: Proposal is the request of ProposeSiteConfig.
       properties:
-        confirmed:
+        committed:
           type: boolean
         derived:
           allOf:
@@ -1464,7 +1464,7 @@ components:
         text:
           description: TOML; paths are names in `files`
           type: string
-        trial:
+        timeout:
           description: roll back unless committed within this time (nanoseconds)
           format: int64
           type: integer
@@ -1681,9 +1681,7 @@ components:
             $ref: '#/components/schemas/configdata.Outcome'
           type: array
         counters:
-          allOf:
-            - $ref: '#/components/schemas/Counters'
-          description: null from versions that also lack `replicas_out_of_sync`, `backlog_percent` and `memory_bytes`
+          $ref: '#/components/schemas/Counters'
         daily_written_bytes:
           description: to the journal's disk; 0 if unknown
           format: int64
@@ -1786,7 +1784,7 @@ components:
           description: as in status.Uplink.Kind
           type: string
         version:
-          description: '`1`'
+          description: '`2`'
           format: int64
           type: integer
         warnings:
@@ -1807,6 +1805,7 @@ components:
         - backlog
         - streams
         - rates
+        - counters
         - uplink
         - devices
         - leads
@@ -1893,10 +1892,6 @@ components:
     Site:
       description: Site is this gateway's view of its site. During a network partition, the gateways' views can differ.
       properties:
-        address:
-          allOf:
-            - $ref: '#/components/schemas/VirtualIP'
-          description: the virtual IP for devices; null if this gateway knows of none
         behind:
           description: first metadata change that this version can't apply; "" if none
           type: string
@@ -2002,6 +1997,10 @@ components:
           items:
             type: string
           type: array
+        virtual_ip:
+          allOf:
+            - $ref: '#/components/schemas/VirtualIP'
+          description: the virtual IP for devices; null if this gateway knows of none
         waits_for:
           description: why this gateway is not registered yet; "" if it is
           type: string
@@ -2521,6 +2520,10 @@ components:
         force:
           description: only check that the site reads commands again
           type: boolean
+        replacement:
+          allOf:
+            - $ref: '#/components/schemas/configdata.Document'
+          description: if not null, its Text and Files replace the entire site config
         revision:
           description: time of signing, in Unix seconds
           format: int64
@@ -2534,14 +2537,10 @@ components:
           items:
             $ref: '#/components/schemas/configdata.Step'
           type: array
-        trial:
+        timeout:
           description: nanoseconds
           format: int64
           type: integer
-        whole:
-          allOf:
-            - $ref: '#/components/schemas/configdata.Document'
-          description: if not null, its Text and Files replace the entire site config
       type: object
     configdata.Derivation:
       description: Derivation proves that the site built a document from signed changes. It takes the place of the document's signature.
@@ -2560,7 +2559,7 @@ components:
     configdata.Document:
       description: Document is one revision of a site config.
       properties:
-        confirmed:
+        committed:
           type: boolean
         derived:
           allOf:
@@ -2584,7 +2583,7 @@ components:
         text:
           description: TOML; paths are names in `files`
           type: string
-        trial:
+        timeout:
           description: roll back unless committed within this time (nanoseconds)
           format: int64
           type: integer
@@ -2650,11 +2649,11 @@ components:
         - ready
         - starting
         - running
-        - refused
+        - rejected
     configdata.Rejection:
       description: Rejection records why a gateway rolled back to its previous site config.
       properties:
-        confirmed:
+        committed:
           description: the other gateways use this revision
           type: boolean
         reason:
@@ -2672,7 +2671,7 @@ components:
           type: integer
       required:
         - revision
-        - confirmed
+        - committed
         - tries
         - reason
       type: object
