@@ -28,7 +28,7 @@ import (
 func (a *Agent) newMQTT() (server *mqtt.Server) {
 	m := &a.config.MQTT
 	c := mqtt.Config{
-		Listeners: slices.Clone(m.Listeners), ListenerAccess: map[string]auth.Access{}, Router: a.router, Routable: a.routablePartitions, Limits: m.Limits,
+		Listeners: m.Listeners, ListenerAccess: map[string]auth.Access{}, Router: a.router, Routable: a.routablePartitions, Limits: m.Limits,
 		Appender: a.ingest, Rejected: a.rejected, Logs: a.findLogWhenCaughtUp, Retained: a.retained, Shares: a.tables.sharedSubs, Version: a.version, Metrics: a.metrics, Logger: a.log,
 		Commands: a.downlink, DiskQuota: a.diskQuota, Origin: a.origin, FindLoop: a.findLoop, Revision: a.accessRevision, QueueQoS0: m.QueueQoS0,
 	}
@@ -38,6 +38,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 	c.MayBeFull = func() bool { return a.store.IsFull() || a.diskQuota.IsLow() || a.site.IsAnyDiskLow() }
 	c.Full = func(p metadata.PartitionID) bool { return errors.Is(a.site.Forward.CheckWritable(p), ingest.ErrFull) }
 	c.Limits.MemoryBytes = process.DeviceMemory()
+	c.Limits.ReceiveMaximum = a.config.Internal.ReceiveMaximum
 	if a.hasPeers() {
 		c.WasDisconnected, c.Available = a.site.WasDisconnected, a.site.IsAvailable
 		c.Relay = a.relay.Send
@@ -56,8 +57,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 	if m.ACLFile != "" {
 		c.Access = a.acls[m.ACLFile]
 	}
-	for i, l := range m.Listeners {
-		c.Listeners[i].UserAsClientID = l.UserAsClientID || m.UserAsClientID
+	for _, l := range m.Listeners {
 		if l.ACLFile != "" {
 			c.ListenerAccess[l.ACLFile] = a.acls[l.ACLFile]
 		}

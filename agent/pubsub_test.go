@@ -200,7 +200,7 @@ func TestLocalControlWithFullDisk(t *testing.T) {
 func TestLocalControlWithFullDisksOnSite(t *testing.T) {
 	gateways := runTwo(t, func(_ int, c *config.Config) {
 		smallDisk(c)
-		c.Site.MaxReplicaLag = time.Second // a full follower has to leave the ISR before the leader can fill up
+		c.Internal.MaxReplicaLag = time.Second // a full follower has to leave the ISR before the leader can fill up
 	})
 	gateways[0].awaitMQTT(t)
 	gateways[1].awaitMQTT(t)

@@ -141,7 +141,7 @@ func TestReplayEndsAfterTakeover(t *testing.T) {
 	uplinks := []*badUplink{newBadUplink(t, address), newBadUplink(t, address)}
 	gateways := runTwo(t, func(i int, c *config.Config) {
 		c.Uplink = newAgent(t, fmt.Sprintf("[uplink.mqtt]\nurl = 'mqtt://%s'", uplinks[i].Addr())).config.Uplink
-		c.Site.Timing.DrainAfter = time.Second
+		c.Internal.DrainAfter = time.Second
 	})
 	g0 := gateways[0]
 	for _, a := range gateways {

@@ -52,9 +52,6 @@ func (a *Agent) routes() []record.Route {
 		r.HasKafkaProducers = hasKafka
 		stream := a.stream(r.Stream)
 		r.Acks, r.Local, r.OmitsTopic = stream.Acks, !stream.Drains(), !a.config.MQTT.TopicHeader
-		if a.hasPeers() {
-			r.Partitions = a.site.LocalPartitions(r.Stream)
-		}
 		routes = append(routes, r)
 	}
 	// Subscribers also receive commands, and messages from streams that only other gateways route to.

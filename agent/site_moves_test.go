@@ -55,7 +55,7 @@ key_file = %q
 gossip = '127.0.0.1:%d'
 listen = %q
 bootstrap_expect = 1
-[site.timing]
+[internal]
 raft_heartbeat = '200ms'
 [uplink.kafka]
 brokers = ['127.0.0.1:%d']

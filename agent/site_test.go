@@ -45,9 +45,9 @@ gossip = '127.0.0.1:%d'
 listen = %q
 join = ['127.0.0.1:%d']
 bootstrap_expect = 2
-max_replica_lag = '1m'
-timing.raft_heartbeat = '30s'
 [internal]
+max_replica_lag = '1m'
+raft_heartbeat = '30s'
 park_after = '1m'
 probe_interval = '1m'
 probe_timeout = '1m'

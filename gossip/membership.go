@@ -101,7 +101,7 @@ func (m *Membership) prepare() (err error) {
 		return errors.New("without a site key, gossip can only listen on loopback: create one with cistern site init")
 	}
 	if c.Profile == (Profile{}) {
-		_, c.Profile = ProfileFor(c.Bind)
+		c.Profile, _ = ProfileFor(c.Bind)
 	}
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	if c.network == nil {

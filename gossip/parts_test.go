@@ -215,8 +215,8 @@ func TestAddresses(t *testing.T) {
 }
 
 func TestProfileFor(t *testing.T) {
-	if name, p := ProfileFor("127.0.0.1:7946"); name != "wired" || p != Wired() {
-		t.Errorf("profile of loopback: got %s, want wired", name)
+	if p, wireless := ProfileFor("127.0.0.1:7946"); wireless || p != Wired() {
+		t.Errorf("profile of loopback: got %+v, wireless %t; want the wired one", p, wireless)
 	}
 	dir := t.TempDir()
 	for _, path := range []string{"eth0", "wlan0/wireless", "wlp1s0/phy80211"} {

@@ -70,15 +70,15 @@ func Wifi() Profile {
 	return p
 }
 
-// ProfileFor returns the profile for an address, given as host or host:port as in Config.Bind. The name is
-// "wifi" if the address belongs to a wireless interface and "wired" otherwise. An unspecified address stands
-// for the one that New would advertise.
-func ProfileFor(bindAddr string) (name string, p Profile) {
+// ProfileFor returns the profile for an address, given as host or host:port as in Config.Bind, and whether
+// the address belongs to a wireless interface. An unspecified address stands for the one that New would
+// advertise.
+func ProfileFor(bindAddr string) (p Profile, wireless bool) {
 	addr, err := advertised(bindAddr)
 	if err == nil && isWireless(sysfsNet, interfaceFor(addr)) {
-		return "wifi", Wifi()
+		return Wifi(), true
 	}
-	return "wired", Wired()
+	return Wired(), false
 }
 
 // isWireless reports whether sysfs lists i as wireless. It always returns false on systems other than Linux.

@@ -197,7 +197,7 @@ func createStreams(t testing.TB, ctx context.Context, q *quorum.Quorum) {
 		if i > 0 {
 			propose(metadata.Change{Fence: &metadata.Fence{Node: before.Node, Incarnation: before.Incarnation}})
 		}
-		before = propose(metadata.Change{Register: &metadata.Register{Name: name, Address: "10.0.0.1:7611", Weight: 1, Version: "1", StoreID: name, StoreIncarnation: 1}})
+		before = propose(metadata.Change{Register: &metadata.Register{Name: name, Address: "10.0.0.1:7611", Version: "1", StoreID: name, StoreIncarnation: 1}})
 		c := metadata.DefaultStreamConfig(string(rune('a' + i)))
 		c.Replicas = 1
 		propose(metadata.Change{PutStream: &metadata.PutStream{Config: c}})

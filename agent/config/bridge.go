@@ -34,14 +34,10 @@ func (m *MQTTUplink) Rules() (all topicmap.Rules) {
 	return all
 }
 
-// bridgeWindow is how many inbound bridge messages may be waiting for a commit. It matches the default for a
-// source.
-const bridgeWindow = 1000
-
 // Inbound returns the inbound half of a bridge as a source config.
 func (m *MQTTUplink) Inbound() source.Config {
 	return source.Config{URL: m.URL, ClientID: m.ClientID, User: m.User, PasswordFile: m.PasswordFile, TLS: m.TLS, ALPN: m.ALPN,
-		Topics: m.Rules(), Window: bridgeWindow, CleanSession: m.CleanSession}
+		Topics: m.Rules(), CleanSession: m.CleanSession}
 }
 
 // StaleFilters returns the remote filters that a bridge unsubscribes from. They belong to outbound-only rules

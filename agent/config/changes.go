@@ -27,10 +27,6 @@ func collect(all map[string]reflect.Value, path string, v reflect.Value) {
 				collect(all, path, v.Field(i))
 			}
 		}
-	case v.Kind() == reflect.Map:
-		for _, key := range v.MapKeys() {
-			collect(all, join(path, key.String()), v.MapIndex(key))
-		}
 	case isList(v):
 		for i := range v.Len() {
 			collect(all, fmt.Sprintf("%s[%d]", path, i), v.Index(i))

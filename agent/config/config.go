@@ -64,14 +64,13 @@ const MinSegments = 4
 // MQTT configures the MQTT server, message routing and external brokers.
 type MQTT struct {
 	mqtt.Limits
-	PasswordFile   string          `toml:"password_file"` // users for all listeners, including [kafka]; "" for none
-	ACLFile        string          `toml:"acl_file"`      // "" if every client may use every topic
-	UserAsClientID bool            `toml:"user_as_client_id"`
-	QueueQoS0      bool            `toml:"queue_qos0"`
-	TopicHeader    bool            `toml:"topic_header"` // false: see record.Route.OmitsTopic
-	Listeners      []mqtt.Listener `toml:"listener"`
-	Routes         []record.Route  `toml:"route"`
-	Sources        []source.Config `toml:"source"`
+	PasswordFile string          `toml:"password_file"` // users for all listeners, including [kafka]; "" for none
+	ACLFile      string          `toml:"acl_file"`      // "" if every client may use every topic
+	QueueQoS0    bool            `toml:"queue_qos0"`
+	TopicHeader  bool            `toml:"topic_header"` // false: see record.Route.OmitsTopic
+	Listeners    []mqtt.Listener `toml:"listener"`
+	Routes       []record.Route  `toml:"route"`
+	Sources      []source.Config `toml:"source"`
 }
 
 // Addresses returns the addresses of the listeners.
@@ -101,10 +100,9 @@ type Status struct {
 	basicauth.Files
 }
 
-// Log configures the log level and format.
+// Log configures the log level.
 type Log struct {
-	Level  string `toml:"level"`
-	Format string `toml:"format"`
+	Level string `toml:"level"`
 }
 
 // Stream returns the named stream's configuration and whether it is declared. The audit log always counts as

@@ -13,7 +13,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"cistern/agent/config/configdata"
-	"cistern/bridge/mqtt/source"
 	"cistern/bridge/record"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
@@ -92,6 +91,7 @@ func TestSampleHasEveryOption(t *testing.T) {
 		table, key := split(path)
 		known := slices.ContainsFunc(optionsIn(table), func(k declaration) bool { return k.key == key })
 		known = known || table == "uplink.kafka.tls" && (key == "skip_hostname_check" || key == "min_version")                          // only for MQTT brokers
+		known = known || path == "kafka.chain_file" || path == "kafka.cipher_suites"                                                    // only for MQTT listeners
 		if !known && !strings.HasSuffix(path, "mqtt.tls.enabled") && path != "mqtt.source[0].tls.enabled" && path != "board.led.pull" { // the URL sets enabled; an output has no pull resistor
 			t.Errorf("the sample lacks %s", path)
 		}
@@ -108,7 +108,6 @@ func TestLimitsInSample(t *testing.T) {
 		{"[stream]", "partitions", 1, metadata.MaxPartitions},
 		{"[stream]", "replicas", 0, metadata.MaxReplicas},
 		{"[stream]", "min_insync", 0, metadata.MaxReplicas},
-		{"[mqtt.source]", "window", 1, source.MaxWindow},
 		{"kafka", "client_bytes_per_second", 1 << 10, 1 << 40},
 	} {
 		for value, allowed := range map[int64]bool{test.low: true, test.high: true, test.low - 1: false, test.high + 1: false} {
@@ -133,7 +132,6 @@ lane = "alarm"
 acks = 1
 codec = "lz4"
 commit_window = "20ms"
-max_commit_latency = "1s"
 retention = "2w"
 retention_bytes = "2GiB"
 drop_undrained = true
@@ -142,7 +140,6 @@ when_full = "drop_oldest"
 [[stream]]
 name = "rest"
 partitions = 2
-partitioner = "gateway"
 drain = false
 
 [[mqtt.route]]
@@ -164,14 +161,14 @@ ca_file = "ca.pem"
 	await.NoError(t, err)
 	want := metadata.StreamConfig{
 		Name: "alarms", Partitions: 3, Lane: "alarm", Acks: metadata.AcksLeader, Codec: metadata.CodecLZ4,
-		CommitWindow: 20 * time.Millisecond, MaxCommitLatency: time.Second,
+		CommitWindow:  20 * time.Millisecond,
 		RetentionTime: 14 * day, RetentionBytes: 2 << 30, DropUndrained: true, WhenFull: metadata.DropOldest,
 	}
 	if diff := cmp.Diff(want, c.Streams[0]); diff != "" {
 		t.Errorf("stream (-want +got):\n%s", diff)
 	}
-	if c.Streams[1].Partitioner != metadata.PartitionByGateway || c.Streams[1].Drains() || !c.Streams[0].Drains() {
-		t.Errorf("stream: got %+v, want partitioner gateway and no drain", c.Streams[1])
+	if c.Streams[1].Drains() || !c.Streams[0].Drains() {
+		t.Errorf("stream: got %+v, want no drain", c.Streams[1])
 	}
 	if names := []string{c.Streams[0].Name, c.Streams[1].Name, c.Streams[2].Name}; !reflect.DeepEqual(names, []string{"alarms", "rest", "mqtt"}) {
 		t.Errorf("streams: got %v, want alarms, rest, mqtt", names)
@@ -240,8 +237,8 @@ func TestErrors(t *testing.T) {
 		"unknown section":     {"[storge]", `f:1:2: storge: unknown option (did you mean "storage"?)`},
 		"unknown option":      {"[storage]\nmax_byte = 4", `f:2:1: storage.max_byte: unknown option (did you mean "max_bytes"?)`},
 		"swapped letters":     {"log.lvele = 'info'", `f:1:5: log.lvele: unknown option (did you mean "level"?)`},
-		"nothing like it":     {"[log]\nbanana = 1", `f:2:1: log.banana: unknown option (valid options: level, format)`},
-		"no hint at internal": {"[log]\nramp_up = true", `log.ramp_up: unknown option (valid options: level, format)`},
+		"nothing like it":     {"[log]\nbanana = 1", `f:2:1: log.banana: unknown option (valid options: level)`},
+		"no hint at internal": {"[log]\nramp_up = true", `log.ramp_up: unknown option (valid options: level)`},
 		"wrong type":          {"[gateway]\nname = 4", `f:2:1: gateway.name: is 4; must look like name = "..."`},
 		"wrong word":          {"[log]\nlevel = 'INFO'", `f:2:1: log.level: is "INFO"; allowed values are "debug", "info", "warn", "error" (did you mean "info"?)`},
 		"range":               {"[[stream]]\nname = 'a'\npartitions = 0", `f:3:1: stream[0].partitions: is 0; allowed values are 1 to 1024`},

@@ -18,8 +18,9 @@
 // several options go in validate.go. If the site config must not set the option, declare its [Scope] in
 // sample.toml.
 //
-// Only add an option if an operator can choose its value better than the gateway can. Values that only tests
-// change belong in [Internal].
+// An option exists only if a task in the guides or the Mosquitto import can't be done without it, if it is one
+// of Kafka's own concepts, or if you can name a site that can't work without it. Any other value is a
+// constant, or belongs in [Internal] if tests have to change it.
 //
 // Parsing is strict: unknown options, wrong types and out-of-range values are errors. Each [configdata.Error]
 // gives the file, line, column and option, along with the allowed values or a similarly named option. All

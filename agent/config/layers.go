@@ -99,10 +99,10 @@ func (w *walker) table(path string, v, defaults reflect.Value) {
 	w.options = append(w.options, Option{Path: path, Origin: w.origin(path, set), Scope: w.c.ScopeOf(path)})
 	var inner []declaration
 	for _, k := range optionsIn(path) {
-		if field := member(v, k.key); field.Kind() == reflect.Struct || field.Kind() == reflect.Map || isList(field) {
+		if field := fieldOf(v, k.key); field.Kind() == reflect.Struct || isList(field) {
 			inner = append(inner, k)
 		} else {
-			w.option(join(path, k.key), field, member(defaults, k.key), k)
+			w.option(join(path, k.key), field, fieldOf(defaults, k.key), k)
 		}
 	}
 	empty := len(w.options) == start+1
@@ -112,11 +112,11 @@ func (w *walker) table(path string, v, defaults reflect.Value) {
 		w.options = slices.Delete(w.options, start, start+1)
 	}
 	for _, k := range inner {
-		p, field := join(path, k.key), member(v, k.key)
+		p, field := join(path, k.key), fieldOf(v, k.key)
 		switch {
 		case p == internalTable && !w.d.isSet(p):
 		case !isList(field):
-			w.table(p, field, member(defaults, k.key))
+			w.table(p, field, fieldOf(defaults, k.key))
 		case field.Len() == 0 && w.d.isSet(p):
 			w.insert(start, path, Option{Path: p, Value: []any{}, Origin: w.origin(p, true)})
 		default:
@@ -143,17 +143,6 @@ func (w *walker) list(path string, entries reflect.Value) {
 		newDocument().readTable(p, entryDefaults(p), defaults)
 		w.table(p, entries.Index(i), defaults)
 	}
-}
-
-// member returns the struct field or map entry for key.
-func member(table reflect.Value, key string) reflect.Value {
-	if table.Kind() != reflect.Map {
-		return fieldOf(table, key)
-	}
-	if v := table.MapIndex(reflect.ValueOf(key)); v.IsValid() {
-		return v
-	}
-	return reflect.Zero(table.Type().Elem())
 }
 
 // identifyingOptions lists the options that are always shown for a list entry.

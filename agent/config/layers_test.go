@@ -24,7 +24,7 @@ func TestEnvironmentVariables(t *testing.T) {
 		`gateway.name = "${EMPTY:-a}${UNSET:-}"`: `gateway.name = "a"`,
 		`gateway.name = "$${N} $N"`:              `gateway.name = "${N} $N"`,
 		`gateway.name = "${EVIL}"`:               `gateway.name = "x\"\nacl_file = \"${N}"`,
-		`mqtt.receive_maximum = "${N}"`:          "mqtt.receive_maximum = 7",
+		`mqtt.max_connections = "${N}"`:          "mqtt.max_connections = 7",
 		`mqtt.max_keep_alive = "${N}m"`:          "mqtt.max_keep_alive = 7m0s",
 		`mqtt.queue_qos0 = "${YES}"`:             "mqtt.queue_qos0 = true",
 		`uplink.kafka.brokers = "${LIST}"`:       `uplink.kafka.brokers = ["a:1" "b:2"]`,
@@ -36,7 +36,7 @@ func TestEnvironmentVariables(t *testing.T) {
 		`gateway.name = "${N"`:         "f:1:9: gateway.name: has a ${ that does not name an environment variable",
 		`mqtt.queue_qos0 = "${N}"`:     `f:1:6: mqtt.queue_qos0: is "7"`,
 		`mqtt.queue_qos0 = "true"`:     `f:1:6: mqtt.queue_qos0: is "true"`,
-		`mqtt.receive_maximum = ${N}`:  "needs quotes",
+		`mqtt.max_connections = ${N}`:  "needs quotes",
 	} {
 		c, err := Parse("f", []byte(text))
 		got := c.Public()
@@ -51,15 +51,15 @@ func TestEnvironmentVariables(t *testing.T) {
 
 func TestOrigins(t *testing.T) {
 	l := Layers{
-		Local: []configdata.Text{{Name: "main", Text: "[log]\nlevel = 'warn'\nformat = '${F}'\n[[stream]]\nname = 'a'\nlane = 'bulk'\n[[mqtt.route]]\nfilter = 'old/#'"}, {Name: "overlay", Text: "gateway.name = 'g'"}},
-		Site:  "log.level = 'debug'\nmqtt.route = []\n[[stream]]\nname = 'a'\nretention = '1d'", Env: map[string]string{"F": "json"}, Data: "/d",
+		Local: []configdata.Text{{Name: "main", Text: "log.level = 'warn'\n[uplink]\norder = '${F}'\n[[stream]]\nname = 'a'\nlane = 'bulk'\n[[mqtt.route]]\nfilter = 'old/#'"}, {Name: "overlay", Text: "gateway.name = 'g'"}},
+		Site:  "log.level = 'debug'\nmqtt.route = []\n[[stream]]\nname = 'a'\nretention = '1d'", Env: map[string]string{"F": "live_first"}, Data: "/d",
 	}
 	got := map[string]string{}
 	for _, o := range l.Options(true) {
 		got[o.Path] = fmt.Sprint(o.Value, " from ", o.Origin)
 	}
 	for path, want := range map[string]string{
-		"gateway.name": "g from overlay:1", "gateway.data": "/d from --data", "log.level": "debug from site config", "log.format": "json from main:3",
+		"gateway.name": "g from overlay:1", "gateway.data": "/d from --data", "log.level": "debug from site config", "uplink.order": "live_first from main:3",
 		"stream[0].lane": "bulk from main:6", "stream[0].retention": "1d from site config", "stream[0].acks": "all from default",
 		"stream[1].name": "mqtt from default", "mqtt.route[0].filter": "# from default", "mqtt.max_packet_bytes": "3MB from default",
 	} {
@@ -72,7 +72,7 @@ func TestOrigins(t *testing.T) {
 // Each option has one scope, which both the site config and `cistern site join` follow.
 func TestScopes(t *testing.T) {
 	const text = `gateway = { name = "a", site = "s", data = "d" }
-site = { key_file = "k", zone = "z", weight = 2, gossip = "10.0.0.1:7610", virtual_ip = "10.0.0.10/24" }
+site = { key_file = "k", zone = "z", gossip = "10.0.0.1:7610", virtual_ip = "10.0.0.10/24" }
 status = { socket = "s", http = ":8080" }
 machine.hostname = "h"
 board.led.name = "ACT"
@@ -81,7 +81,7 @@ kafka.advertise = "k"
 url = "mqtt://a"
 client_id = "id"
 `
-	const perGateway = "board.led.name gateway.data gateway.name kafka.advertise machine.hostname site.gossip site.weight site.zone status.socket"
+	const perGateway = "board.led.name gateway.data gateway.name kafka.advertise machine.hostname site.gossip site.zone status.socket"
 	for extra, want := range map[string]string{"": perGateway + " uplink.mqtt.client_id", "topics = ['a/#']": perGateway} {
 		c, err := Parse("f", []byte(text+extra))
 		await.NoError(t, err)

@@ -27,7 +27,8 @@ gateway = { name = "nobody", site = "plant-7" }
 key_file = "site.key"
 join = ["10.0.0.5:7610", "10.0.0.6:7610"]
 zone = "hall-1"
-timing.drain_after = "3s"
+[board]
+led.chip = "gpiochip0"
 [[stream]]
 name = "alarms"
 [[mqtt.route]]
@@ -42,8 +43,8 @@ storage = { max_bytes = "1GiB" }
 [site]
 zone = "hall-2"
 join = ["10.0.0.9:7610"]
-[site.timing]
-raft_heartbeat = "2s"
+[board.led]
+line = 2
 `
 	const merged = `
 gateway = { name = "gateway-7", site = "plant-7" }
@@ -52,8 +53,9 @@ storage = { max_bytes = "1GiB" }
 key_file = "site.key"
 join = ["10.0.0.9:7610"]
 zone = "hall-2"
-timing.drain_after = "3s"
-timing.raft_heartbeat = "2s"
+[board.led]
+chip = "gpiochip0"
+line = 2
 [[stream]]
 name = "alarms"
 [[mqtt.route]]
@@ -77,7 +79,7 @@ func TestOverlayErrors(t *testing.T) {
 		"unknown option":     {"[log]\nlevel = 'info'", "\n[log]\nlvel = 'info'", `o:3:1: log.lvel: unknown option (did you mean "level"?)`},
 		"unknown section":    {"", "[storge]\nmax_bytes = 0", `o:1:2: storge: unknown option (did you mean "storage"?)`},
 		"wrong value":        {"log.level = 'info'", "log.level = 'INFO'", `o:1:5: log.level: is "INFO"; allowed values are`},
-		"error in the file":  {"\nlog.format = 'x'", "log.level = 'info'", `f:2:5: log.format: is "x"; allowed values are`},
+		"error in the file":  {"\nuplink.order = 'x'", "log.level = 'info'", `f:2:8: uplink.order: is "x"; allowed values are`},
 		"streams":            {"[[stream]]\nname = 'a'", "[log]\n[[stream]]\nname = 'b'", `o:2:3: stream: an overlay can't change a list of tables (keep all of [[stream]] in f)`},
 		"listeners":          {"", "[[mqtt.listener]]\naddress = '127.0.0.1:1'", `o:1:8: mqtt.listener: an overlay can't change`},
 		"routes":             {"", "mqtt = { route = [{ filter = '#' }] }", `o:1:10: mqtt.route: an overlay can't change`},
@@ -103,7 +105,7 @@ func TestOverlayErrors(t *testing.T) {
 
 // Errors in both files are returned together, with the main file's first.
 func TestOverlayErrorsInOrder(t *testing.T) {
-	_, err := readBoth("\n\n[log]\nlevel = 1", "log.format = 1\n[storage]\nmax_bytes = true")
+	_, err := readBoth("\n\n[log]\nlevel = 1", "uplink.order = 1\n[storage]\nmax_bytes = true")
 	var all configdata.Errors
 	if !errors.As(err, &all) {
 		t.Fatal(err)

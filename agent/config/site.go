@@ -6,7 +6,6 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"time"
 
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/operator"
@@ -16,35 +15,17 @@ import (
 // Site configures site membership. Without a KeyFile the gateway is standalone and the other fields have no
 // effect.
 type Site struct {
-	KeyFile         string        `toml:"key_file"`
-	Operators       []string      `toml:"operators"`  // see OperatorKeys
-	Gossip          string        `toml:"gossip"`     // host:port for UDP and TCP
-	Listen          string        `toml:"listen"`     // host:port for TCP
-	Advertise       string        `toml:"advertise"`  // may be empty, see AdvertiseHost
-	Address         string        `toml:"virtual_ip"` // for devices; may be empty, see VIP
-	Join            []string      `toml:"join"`
-	MDNS            bool          `toml:"mdns"`
-	Zone            string        `toml:"zone"`
-	Weight          int           `toml:"weight"`
-	BootstrapExpect int           `toml:"bootstrap_expect"`
-	Profile         string        `toml:"profile"`
-	ReplaceAfter    time.Duration `toml:"replace_after"`
-	MaxReplicaLag   time.Duration `toml:"max_replica_lag"`
-	Timing          Timing        `toml:"timing"`
+	KeyFile         string   `toml:"key_file"`
+	Operators       []string `toml:"operators"`  // see OperatorKeys
+	Gossip          string   `toml:"gossip"`     // host:port for UDP and TCP
+	Listen          string   `toml:"listen"`     // host:port for TCP
+	Advertise       string   `toml:"advertise"`  // may be empty, see AdvertiseHost
+	Address         string   `toml:"virtual_ip"` // for devices; may be empty, see VIP
+	Join            []string `toml:"join"`
+	MDNS            bool     `toml:"mdns"`
+	Zone            string   `toml:"zone"`
+	BootstrapExpect int      `toml:"bootstrap_expect"`
 }
-
-// Timing overrides individual timeouts. Zero keeps the default.
-type Timing struct {
-	DrainAfter    time.Duration `toml:"drain_after"`    // see controller.Policy
-	RaftHeartbeat time.Duration `toml:"raft_heartbeat"` // also the election timeout and the lease; see quorum.Profile
-}
-
-// Values of Site.Profile.
-const (
-	ProfileAuto  = "auto" // chosen by network interface type
-	ProfileWired = "wired"
-	ProfileWiFi  = "wifi"
-)
 
 // SitePort is the default port of listen in [site]. Operator commands use it too.
 const SitePort = "7611"

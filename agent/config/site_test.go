@@ -3,7 +3,6 @@ package config
 import (
 	"fmt"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -25,15 +24,7 @@ advertise = "gateway-1.plant.example"
 join = ["10.0.0.5:7610", "gateway-3:7610"]
 mdns = true
 zone = "hall-2"
-weight = 2
 bootstrap_expect = 5
-profile = "wifi"
-replace_after = "1h"
-max_replica_lag = "5s"
-
-[site.timing]
-drain_after = "1m"
-raft_heartbeat = "2s"
 
 [[stream]]
 name = "mqtt"
@@ -53,9 +44,7 @@ topics = ["#"]
 	await.NoError(t, err)
 	want := Site{
 		KeyFile: "site.key", Gossip: "10.0.0.4:7610", Listen: "10.0.0.4:7611", Advertise: "gateway-1.plant.example",
-		Join: []string{"10.0.0.5:7610", "gateway-3:7610"}, MDNS: true, Zone: "hall-2", Weight: 2, BootstrapExpect: 5, Profile: ProfileWiFi,
-		ReplaceAfter: time.Hour, MaxReplicaLag: 5 * time.Second,
-		Timing: Timing{DrainAfter: time.Minute, RaftHeartbeat: 2 * time.Second},
+		Join: []string{"10.0.0.5:7610", "gateway-3:7610"}, MDNS: true, Zone: "hall-2", BootstrapExpect: 5,
 	}
 	if diff := cmp.Diff(want, c.Site, allFields); diff != "" || !c.IsSite() {
 		t.Errorf("IsSite is %t; site (-want +got):\n%s", c.IsSite(), diff)
@@ -83,12 +72,9 @@ func TestSiteErrors(t *testing.T) {
 		"advertise all":     {withKey + "advertise = '::'", `f:3:1: site.advertise: is "::"; must be`},
 		"gateway's name":    {"[gateway]\nname = 'hall 2'\n" + withKey, `f:2:1: gateway.name: gateway name "hall 2": must be`},
 		"min_insync":        {"[[stream]]\nname = 'a'\nreplicas = 2\nmin_insync = 3", `f:4:1: stream[0].min_insync: is 3; at most 2 is allowed (the value of replicas)`},
-		"one partition":     {"[[stream]]\nname = 'a'\npartitioner = 'gateway'", `f:3:1: stream[0].partitioner: is "gateway", which needs more than one partition`},
 		"reserved stream":   {"[[stream]]\nname = 'cistern.parked.a'", `f:2:1: stream[0].name: is "cistern.parked.a"; names that begin with cistern. are reserved for the gateway`},
 		"route to reserved": {"[[mqtt.route]]\nfilter = '#'\nstream = 'cistern.parked.mqtt'", `stream "cistern.parked.mqtt" is not declared`},
 		"source without id": {"[[mqtt.source]]\nurl='mqtt://h:1883'\ntopics=['#']", `f:1:8: mqtt.source[0]: client_id is missing (for example client_id = "cistern-gateway-1")`},
-		"split tombstone": {"[[stream]]\nname = 'a'\npartitions = 3\npartitioner = 'gateway'\n[[mqtt.route]]\nfilter = '#'\nstream = 'a'\ntombstone = true",
-			`f:8:1: mqtt.route[0].tombstone: would delete nothing upstream: partitioner = "gateway" puts the records of one key into several partitions`},
 		"two sessions": {withKey + "[[mqtt.source]]\nurl='mqtt://h:1883'\ntopics=['a']\n[[mqtt.source]]\nurl='mqtt://h:1883'\ntopics=['b']",
 			`f:6:8: mqtt.source[1].client_id: is "cistern-default", which another source uses at mqtt://h:1883; a broker allows only one connection`},
 	})

@@ -21,18 +21,17 @@ import (
 // Uplink configures the drain to the upstream, which is a Kafka cluster or an MQTT broker. Without an
 // upstream the gateway only stores records.
 type Uplink struct {
-	Order          string         `toml:"order"`            // OrderStrict or OrderLiveFirst
-	Envelope       bool           `toml:"envelope"`         // wrap each record in an envelope
-	BytesPerSecond int64          `toml:"bytes_per_second"` // send rate limit; 0 for none
-	DailyBytes     int64          `toml:"daily_bytes"`      // limit per day in local time; 0 for none
-	Hours          []string       `toml:"schedule"`
-	Schedule       []pace.Window  // parsed from Hours
-	Weights        map[string]int `toml:"weights"` // by lane name
-	Linger         time.Duration  `toml:"linger"`  // see drain.Config
-	OmitsReports   bool           // a bridge sends no reports unless status.report is set
-	Proxy          Proxy          `toml:"proxy"`
-	Kafka          Kafka          `toml:"kafka"`
-	MQTT           MQTTUplink     `toml:"mqtt"`
+	Order          string        `toml:"order"`            // OrderStrict or OrderLiveFirst
+	Envelope       bool          `toml:"envelope"`         // wrap each record in an envelope
+	BytesPerSecond int64         `toml:"bytes_per_second"` // send rate limit; 0 for none
+	DailyBytes     int64         `toml:"daily_bytes"`      // limit per day in local time; 0 for none
+	Hours          []string      `toml:"schedule"`
+	Schedule       []pace.Window // parsed from Hours
+	Linger         time.Duration `toml:"linger"` // see drain.Config
+	OmitsReports   bool          // a bridge sends no reports unless status.report is set
+	Proxy          Proxy         `toml:"proxy"`
+	Kafka          Kafka         `toml:"kafka"`
+	MQTT           MQTTUplink    `toml:"mqtt"`
 }
 
 // Values of Uplink.Order.

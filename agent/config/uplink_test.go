@@ -23,7 +23,6 @@ order = "live_first"
 bytes_per_second = "20kB"
 daily_bytes = "50MiB"
 schedule = ["02:00-05:00", "22:30-01:00"]
-weights = { alarm = 10, bulk = 2 }
 linger = "10s"
 
 [uplink.mqtt]
@@ -41,7 +40,6 @@ tls.ca_file = "ca.pem"
 	want.Order, want.BytesPerSecond, want.DailyBytes = OrderLiveFirst, 20_000, 50<<20
 	want.Hours = []string{"02:00-05:00", "22:30-01:00"}
 	want.Schedule = []pace.Window{{From: 120, To: 300}, {From: 22*60 + 30, To: 60}}
-	want.Weights = map[string]int{"alarm": 10, "normal": 1, "bulk": 2}
 	want.Linger = 10 * time.Second
 	want.MQTT = MQTTUplink{URL: "mqtts://upstream.example:8883", ClientID: "g1", User: "u", PasswordFile: "p",
 		Prefix: "plant-7/", QoS: 2, Window: 7, Retain: true, Unsubscribe: true, Protocol: "auto", KeepAlive: 10 * time.Minute,
@@ -78,7 +76,6 @@ func TestUplinkErrors(t *testing.T) {
 		"schedule word": {"[uplink]\nschedule = ['2am']", `f:2:1: uplink.schedule: "2am" is not a time window, such as "02:00-05:00"`},
 		"empty span":    {"[uplink]\nschedule = ['02:00-02:00']", `"00:00-24:00" is the whole day`},
 		"schedule kind": {"[uplink]\nschedule = '02:00-05:00'", `must be an array`},
-		"unknown lane":  {"[uplink.weights]\nnormla = 1", `f:2:1: uplink.weights.normla: unknown option (did you mean "normal"?)`},
 		"two upstreams": {"[uplink.kafka]\nbrokers = ['a:1']\n\n[uplink.mqtt]\nurl = 'mqtt://b'", `f:5:1: uplink.mqtt.url: a gateway can have only one uplink`},
 		"the other one": {"[uplink.kafka]\nbrokers = ['a:1']\n\n[uplink.mqtt]\nurl = 'mqtt://b'", `f:2:1: uplink.kafka.brokers: a gateway can have only one uplink, but there are uplink.kafka.brokers and uplink.mqtt.url`},
 		"mqtt url":      {"[uplink.mqtt]\nurl = 'tcp://h:1'", `f:2:1: uplink.mqtt.url: is "tcp://h:1"; must look like "mqtt://host:1883"`},

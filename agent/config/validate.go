@@ -174,8 +174,6 @@ func (d *document) validateStreams(streams []metadata.StreamConfig) {
 			d.fail(path+".name", "each stream is declared once", "%q was declared above", s.Name)
 		}
 		names[s.Name] = true
-		d.require(s.Partitioner == metadata.PartitionByKey || s.Partitions > 1, path+".partitioner", "set partitions to the number of gateways or more, or leave it out",
-			"is \"gateway\", which needs more than one partition")
 		d.require(s.Replicas == 0 || s.MinInsync <= s.Replicas, path+".min_insync", "", "is %d; at most %d is allowed (the value of replicas)", s.MinInsync, s.Replicas)
 	}
 }
@@ -239,9 +237,6 @@ func (d *document) validateRoutes(c *Config) {
 		d.require(slices.Contains(names, r.Stream), path+".stream", hint, "stream %q is not declared", r.Stream)
 		d.require(!metadata.IsDownlink(r.Stream), path+".stream", "", "is %q; only [downlink] writes to this stream", r.Stream)
 		d.require(r.Stream != metadata.AuditStream, path+".stream", "", "is %q; only the gateway writes to the audit log", r.Stream)
-		s, _ := c.Stream(r.Stream)
-		d.require(!r.Tombstone || s.Partitioner == metadata.PartitionByKey, path+".tombstone", "use the partitioner \"key\" for this stream",
-			"would delete nothing upstream: partitioner = \"gateway\" puts the records of one key into several partitions")
 		hasCatchAll = hasCatchAll || r.Filter == "#"
 		used = used || r.Stream == metadata.DefaultStream
 	}

@@ -18,7 +18,7 @@ const (
 	maxEntries = 1024 // entries per array
 )
 
-// readTable copies the values of a table into a struct or map. Struct fields are matched by their toml tags.
+// readTable copies the values of a table into a struct. Its fields are matched by their toml tags.
 func (d *document) readTable(path string, values map[string]any, into reflect.Value) {
 	known := optionsIn(path)
 	for key, v := range values {
@@ -28,13 +28,6 @@ func (d *document) readTable(path string, values map[string]any, into reflect.Va
 			d.ignored = append(d.ignored, join(path, key))
 		case i < 0:
 			d.failUnknownOption(path, key, known)
-		case into.Kind() == reflect.Map:
-			if into.IsNil() {
-				into.Set(reflect.MakeMap(into.Type()))
-			}
-			entry := reflect.New(into.Type().Elem()).Elem()
-			d.readOption(join(path, key), v, entry, known[i])
-			into.SetMapIndex(reflect.ValueOf(key), entry)
 		default:
 			d.readOption(join(path, key), v, fieldOf(into, key), known[i])
 		}
@@ -59,14 +52,13 @@ func fieldOf(table reflect.Value, key string) (field reflect.Value) {
 var keywords = map[string]any{
 	"auto": metadata.WindowAuto, "all": metadata.AcksAll, "reject": metadata.Reject, "drop_oldest": metadata.DropOldest,
 	"none": metadata.CodecNone, "gzip": metadata.CodecGzip, "snappy": metadata.CodecSnappy, "lz4": metadata.CodecLZ4, "zstd": metadata.CodecZstd,
-	"key": metadata.PartitionByKey, "gateway": metadata.PartitionByGateway,
 	"low": true, "high": false, // board.Line.ActiveLow
 }
 
 // readOption is like readValue for an option in a table. It also expands environment variables and records
 // the value for [Layers.Options].
 func (d *document) readOption(path string, v any, into reflect.Value, k declaration) {
-	isTable := into.Kind() == reflect.Struct || into.Kind() == reflect.Map || isList(into)
+	isTable := into.Kind() == reflect.Struct || isList(into)
 	if isTable || d.inValue { // a rule in topics is a table, but it is part of one value
 		d.readValue(path, v, into, k)
 		return
@@ -104,7 +96,7 @@ func (d *document) readValue(path string, v any, into reflect.Value, k declarati
 		d.readList(path, v.([]any), into, k)
 	case got == reflect.String && want == reflect.Slice && !isList(into):
 		d.fail(path, fmt.Sprintf("write [%q]", text), "is a string; must be an array of strings")
-	case got == reflect.Map && (want == reflect.Map || want == reflect.Struct):
+	case got == reflect.Map && want == reflect.Struct:
 		d.readTable(path, v.(map[string]any), into)
 	case got != want || want == reflect.Struct: // wrong type
 		d.failValue(path, v, k)

@@ -43,7 +43,7 @@ func (s *SiteConfig) observe(ctx context.Context, site *configdata.Site, d *conf
 
 // affectsACL reports whether an option can change a client's permissions under the ACL.
 func affectsACL(option string) bool {
-	return slices.Contains([]string{"mqtt", "mqtt.acl_file", "mqtt.listener", "mqtt.route", "mqtt.user_as_client_id"}, option) || strings.HasPrefix(option, "kafka")
+	return slices.Contains([]string{"mqtt", "mqtt.acl_file", "mqtt.listener", "mqtt.route"}, option) || strings.HasPrefix(option, "kafka")
 }
 
 // putBaseline stores the baseline of a revision that is about to be proposed. It keeps the baseline of a

@@ -126,7 +126,7 @@ func TestForgedRequestsChangeNothing(t *testing.T) {
 func TestRepeatedRequestsChangeNothing(t *testing.T) {
 	t.Parallel()
 	s := newRemoteSite(t)
-	kept, failed, rejected := s.request(1, "log.level", "warn"), s.request(2, "log.format", "json"), s.request(3, "log.colour", "red")
+	kept, failed, rejected := s.request(1, "log.level", "warn"), s.request(2, "mqtt.session_expiry", "1d"), s.request(3, "log.colour", "red")
 	s.commit(kept)
 	s.submit(failed, configdata.RollingOut)
 	s.submit(failed, configdata.RollingOut)
@@ -198,7 +198,7 @@ func TestStolenGatewayCannotTamperWithChange(t *testing.T) {
 	}
 	old, base := signed(1, true, ""), signed(2, true, "[mqtt]\nmax_keep_alive = '1h'\n")
 	await.NoError(t, s.put(ctx, keyCommitted, base))
-	s.commit(s.request(1, "log.format", "json"))
+	s.commit(s.request(1, "mqtt.session_expiry", "1d"))
 	committed := s.content().Committed
 
 	o := s.request(2, "log.level", "warn")

@@ -276,7 +276,7 @@ func (s *Site) register(ctx context.Context) error {
 	if !ready {
 		return nil
 	}
-	r := metadata.Register{Name: c.Gateway.Name, Address: s.Address, Zone: c.Site.Zone, Weight: int32(c.Site.Weight), Version: s.cfg.Version,
+	r := metadata.Register{Name: c.Gateway.Name, Address: s.Address, Zone: c.Site.Zone, Version: s.cfg.Version,
 		StoreID: want.storeID, StoreIncarnation: want.storeIncarnation, Unclean: s.isUnclean(), Restored: s.skipped.Load() > 0 && s.isFirstRegistration(),
 		Orphans: s.owner.Orphans, Unreplicated: s.unreplicated()}
 	want.refusesClients = s.cfg.RefusesClients()

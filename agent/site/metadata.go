@@ -77,18 +77,6 @@ func (s *Site) EffectiveConfig(c metadata.StreamConfig) metadata.StreamConfig {
 	return c.Safest(own)
 }
 
-// LocalPartitions returns the partitions of a stream that receive the records arriving at this gateway. A nil
-// result means all partitions.
-func (s *Site) LocalPartitions(stream string) []int32 {
-	image := s.Image()
-	st := image.Streams[stream]
-	if st == nil {
-		return nil
-	}
-	m, _ := image.Member(s.name) // before registration the ID is 0, which no partition prefers
-	return st.PartitionsAt(m.ID)
-}
-
 // minInsync returns the number of gateways that must have a partition's record before it is acknowledged. It
 // returns 2 for unknown partitions, and for tables, which would not reflect a parked record.
 func (s *Site) minInsync(id metadata.PartitionID) int {

@@ -175,14 +175,15 @@ func (s *Site) open() error {
 		return listen.Explain(listen.KeyGossip, err)
 	}
 	policy := controller.DefaultPolicy()
-	policy.ReplaceAfter, policy.RebalanceAfter = c.ReplaceAfter, s.config.Internal.RebalanceAfter
-	override(&policy.DrainAfter, c.Timing.DrainAfter)
+	policy.RebalanceAfter = s.config.Internal.RebalanceAfter
+	override(&policy.ReplaceAfter, s.config.Internal.ReplaceAfter)
+	override(&policy.DrainAfter, s.config.Internal.DrainAfter)
 	override(&policy.DrainBackAfter, s.config.Internal.DrainBackAfter)
 	s.keeper = &quorum.Keeper{Quorum: s.raft, Members: s.Gossip.Members, Changed: s.Gossip.Watch, Policy: policy, Logger: s.log}
 	s.VIP = vip.New(vip.Config{Name: s.name, Prefix: c.VIP(), Site: s, Transport: s.Gossip, Logger: s.log})
 	s.peers = peer.New(peer.Config{Name: s.name, Dial: s.Port.Dial, OnReset: s.checkPeer, CheckLarge: s.checkPeerSegments, Logger: s.log})
 	s.openReplicas(
-		replica.Config{Peers: s.peers, MinInsync: controller.MinInsync, MaxReplicaLag: c.MaxReplicaLag, Slow: s.isSlow, Unreachable: s.isUnreachable, ScrubInterval: s.config.Internal.ScrubEvery},
+		replica.Config{Peers: s.peers, MinInsync: controller.MinInsync, MaxReplicaLag: s.config.Internal.MaxReplicaLag, Slow: s.isSlow, Unreachable: s.isUnreachable, ScrubInterval: s.config.Internal.ScrubEvery},
 		forward.Config{MinInsync: s.minInsync, ParkAfter: s.config.Internal.ParkAfter, InheritedElsewhere: s.inheritedElsewhere, Full: s.isFull})
 	s.server = &peer.Server{Service: s.Replicas, Logger: s.log}
 	inherited := s.Forward.Inherited() // the other gateways must learn this together with this gateway's return
@@ -254,23 +255,16 @@ func (s *Site) openReplicas(r replica.Config, f forward.Config) {
 	s.Forward = forward.New(f)
 }
 
-// profiles returns the gossip and Raft timings for the configured network type, or else for the type of
-// host's interface. Timings set in the config override them.
+// profiles returns the gossip and Raft timings for the type of host's network interface.
 func profiles(c *config.Config, host string) (gossip.Profile, quorum.Profile) {
-	name, g := gossip.ProfileFor(host)
-	switch c.Site.Profile {
-	case config.ProfileWired:
-		name, g = c.Site.Profile, gossip.Wired()
-	case config.ProfileWiFi:
-		name, g = c.Site.Profile, gossip.Wifi()
-	}
+	g, wireless := gossip.ProfileFor(host)
 	q := quorum.Wired()
-	if name == config.ProfileWiFi {
+	if wireless {
 		q = quorum.Wifi()
 	}
 	override(&g.ProbeInterval, c.Internal.ProbeInterval)
 	override(&g.ProbeTimeout, c.Internal.ProbeTimeout)
-	if t := c.Site.Timing.RaftHeartbeat; t > 0 {
+	if t := c.Internal.RaftHeartbeat; t > 0 {
 		q.Heartbeat, q.Election, q.Lease = t, t, t
 	}
 	return g, q

@@ -47,7 +47,7 @@ func (s *Site) status(image *metadata.Image) *api.Site {
 	q.Removed = s.removal.isRemoved()
 	return &api.Site{Name: s.config.Gateway.Site, ID: image.Site, Formed: image.Site != "", Quorum: api.Quorum(q), Members: s.members(image, q),
 		Conflict: q.Conflict, Behind: q.Behind, Failure: q.Failure, WaitsFor: s.joinState(q).reason(),
-		ReplaceSeconds: s.config.Site.ReplaceAfter.Seconds()}
+		ReplaceSeconds: s.keeper.Policy.ReplaceAfter.Seconds()}
 }
 
 // repairing returns the ranges of records that were lost on this disk and could not be fetched on the first

@@ -293,7 +293,7 @@ func (o *Upstream) replayLocal(ctx context.Context, r api.ReplayRequest, report 
 // sequence numbers refer to a view that only this gateway has. awaitTakeover returns nil when ctx is
 // canceled.
 func (o *Upstream) awaitTakeover(ctx context.Context, partitions []metadata.PartitionID) error {
-	timeout := cmp.Or(o.config.Site.Timing.DrainAfter, controller.DefaultPolicy().DrainAfter)
+	timeout := cmp.Or(o.config.Internal.DrainAfter, controller.DefaultPolicy().DrainAfter)
 	for lastUp := time.Now(); retry.Sleep(ctx, api.ReplayInterval) == nil; {
 		if (linkedSink{o.sink, o}).Uplink().State == status.UplinkUp {
 			lastUp = time.Now()

@@ -249,7 +249,7 @@ func (o *Upstream) newLimiter(sink drain.Sink) *pace.Limiter {
 	u := &o.config.Uplink
 	counts := paceStore{o.store.State(), o.log}
 	return pace.New(pace.Config{
-		BytesPerSecond: u.BytesPerSecond, Weights: u.Weights, LiveFirst: u.Order == config.OrderLiveFirst,
+		BytesPerSecond: u.BytesPerSecond, LiveFirst: u.Order == config.OrderLiveFirst,
 		Schedule: u.Schedule, DailyBytes: u.DailyBytes, RampUp: o.config.Internal.RampUp,
 		Load: counts.load, Save: counts.save, Wire: o.network.Traffic, Now: o.cfg.Now,
 		Uplink: func() (time.Time, bool) {

@@ -110,7 +110,6 @@ order = "live_first"
 bytes_per_second = 20000
 daily_bytes = "1MiB"
 schedule = ["00:00-12:00", "12:00-24:00"]
-weights = { alarm = 8 }
 linger = "2s"
 
 [uplink.kafka]
@@ -130,7 +129,7 @@ mode = "at_least_once"
 	s := a.limiter.Status()
 	want := status.Pacing{
 		Open: true, Schedule: []string{"00:00-12:00", "12:00-24:00"}, BytesToday: 20, DailyBytes: 1 << 20, BytesPerSecond: 20_000, InFlight: 20,
-		Classes: []status.PacingClass{{Lane: "alarm", Weight: 8, InFlight: 10, Sent: 10}, {Lane: "normal", Weight: 1, InFlight: 10, Sent: 10}},
+		Classes: []status.PacingClass{{Lane: "alarm", InFlight: 10, Sent: 10}, {Lane: "normal", InFlight: 10, Sent: 10}},
 	}
 	if diff := cmp.Diff(want, s); diff != "" {
 		t.Errorf("status (-want +got):\n%s", diff)

@@ -174,7 +174,7 @@ type Limits struct {
 	// ReceiveMaximum is the number of PUBLISH packets per client that may be waiting for their commit. If a
 	// client sends more, the server reads them later. It caps a client's throughput: 256 messages per 20 ms
 	// commit is 12,800 messages per second.
-	ReceiveMaximum int `toml:"receive_maximum"`
+	ReceiveMaximum int
 
 	// SessionExpiry is how long an MQTT 3 session is kept after its client disconnects; 0 means forever. The
 	// session.Store must be configured with the same value.

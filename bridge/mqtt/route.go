@@ -115,19 +115,13 @@ func namedPart(name string) (keyPart, error) {
 
 // partition returns the partition for records with the given key.
 func (r *route) partition(key []byte) metadata.PartitionID {
-	p := metadata.PartitionID{Stream: r.Stream}
-	if n := len(r.Partitions); n > 0 {
-		p.Partition = r.Partitions[metadata.PartitionFor(key, int32(n))]
-	} else {
-		p.Partition = metadata.PartitionFor(key, r.partitions)
-	}
-	return p
+	return metadata.PartitionID{Stream: r.Stream, Partition: metadata.PartitionFor(key, r.partitions)}
 }
 
 // topicDecidesPartition reports whether all records for a topic land in the same partition, regardless of who
 // wrote them.
 func (r *route) topicDecidesPartition() bool {
-	return r.keyIsTopic && len(r.Partitions) == 0 && !r.HasKafkaProducers
+	return r.keyIsTopic && !r.HasKafkaProducers
 }
 
 // appendKey appends the key of a record to dst.

@@ -71,27 +71,15 @@ func TestDefaultRoute(t *testing.T) {
 	}
 }
 
-// Keys are distributed across the route's partitions, or across all partitions of the stream. Half of the
-// topics are not in the cache.
+// A topic's partition follows from its key. Half of the topics are not in the cache.
 func TestPartitionsOfRoute(t *testing.T) {
-	for _, configured := range [][]int32{nil, {2}, {0, 3}} {
-		router := newTestRouter(t, []record.Route{{Filter: "#", Stream: "mqtt", Partitions: configured}})
-		want := configured
-		if configured == nil {
-			want = []int32{0, 1, 2, 3}
-		}
-		var cache destinations
-		used := map[int32]bool{}
-		for i := range 4 * maxDestinations {
-			topic := fmt.Appendf(nil, "dev/%d", i%(2*maxDestinations))
-			got := cache.find(topic, router, "me").partition.Partition
-			if want := want[metadata.PartitionFor(topic, int32(len(want)))]; got != want {
-				t.Errorf("partitions %v: %s goes to %d, want %d", configured, topic, got, want)
-			}
-			used[got] = true
-		}
-		if len(used) != len(want) {
-			t.Errorf("partitions %v: %v were used, want %v", configured, used, want)
+	router := newTestRouter(t, []record.Route{{Filter: "#", Stream: "mqtt"}})
+	var cache destinations
+	for i := range 4 * maxDestinations {
+		topic := fmt.Appendf(nil, "dev/%d", i%(2*maxDestinations))
+		got := cache.find(topic, router, "me").partition.Partition
+		if want := metadata.PartitionFor(topic, 4); got != want {
+			t.Errorf("%s goes to partition %d, want %d", topic, got, want)
 		}
 	}
 }
@@ -100,14 +88,14 @@ func TestPartitionsOfRoute(t *testing.T) {
 // no longer cached. A new connection uses the new partitions.
 func TestConnectionKeepsPartitions(t *testing.T) {
 	var current atomic.Pointer[Router]
-	use := func(p int32) {
-		router := newTestRouter(t, []record.Route{{Filter: "#", Stream: "mqtt", Partitions: []int32{p}}})
+	use := func(stream string) {
+		router := newTestRouter(t, []record.Route{{Filter: "#", Stream: stream}})
 		current.Store(router)
 	}
-	use(1)
+	use("before")
 	g := start(t, func(c *setup) { c.Router = current.Load })
 	before := g.connect(packet.V5, "before")
-	use(2)
+	use("after")
 	after := g.connect(packet.V5, "after")
 	const topics = 2 * maxDestinations
 	for i := range 2 * topics {
@@ -118,8 +106,8 @@ func TestConnectionKeepsPartitions(t *testing.T) {
 	g.store.mu.Lock()
 	defer g.store.mu.Unlock()
 	for _, w := range g.store.pending {
-		if want := int32(1 + strings.Count(string(w.record.Key), "after")); w.partition.Partition != want {
-			t.Errorf("%s went to partition %d, want %d", w.record.Key, w.partition.Partition, want)
+		if want, _, _ := strings.Cut(string(w.record.Key), "/"); w.partition.Stream != want {
+			t.Errorf("%s went to %s, want stream %s", w.record.Key, w.partition, want)
 		}
 	}
 }

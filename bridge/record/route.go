@@ -29,7 +29,4 @@ type Route struct {
 	// rules of their own (librdkafka hashes keys with CRC-32), so a record with any topic may be in any of its
 	// partitions.
 	HasKafkaProducers bool
-
-	// Partitions are the partitions of the stream that are used. If it is nil, all are.
-	Partitions []int32
 }

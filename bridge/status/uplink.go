@@ -128,10 +128,9 @@ func (s *Pacing) IsBudgetSpent() bool { return s.DailyBytes > 0 && s.BytesToday 
 
 // PacingClass is the state of one of the limiter's traffic classes.
 type PacingClass struct {
-	Lane     string  `json:"lane"`
-	Backfill bool    `json:"backfill,omitempty"`
-	Weight   float64 `json:"weight"`
-	Queued   int64   `json:"queued_bytes"`
-	InFlight int64   `json:"in_flight_bytes"`
-	Sent     int64   `json:"sent_bytes"` // since this process started
+	Lane     string `json:"lane"`
+	Backfill bool   `json:"backfill,omitempty"`
+	Queued   int64  `json:"queued_bytes"`
+	InFlight int64  `json:"in_flight_bytes"`
+	Sent     int64  `json:"sent_bytes"` // since this process started
 }

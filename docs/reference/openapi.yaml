@@ -3665,11 +3665,8 @@ components:
           description: since this process started
           format: int64
           type: integer
-        weight:
-          type: number
       required:
         - lane
-        - weight
         - queued_bytes
         - in_flight_bytes
         - sent_bytes

@@ -93,13 +93,13 @@ func (pl *placement) inSharedZone(p *metadata.PartitionState) metadata.NodeID {
 
 // evenLoad returns a move from a gateway with many replicas to one with few.
 func (d *decider) evenLoad(pl *placement, moving map[metadata.PartitionID]bool) (found move, ok bool) {
-	total, weights := pl.totals()
+	total := pl.total()
 	for _, to := range pl.byLoad(false) {
-		if uint64(pl.replicas[to.ID]+1)*weights*16 > total*weight(&to)*15 {
+		if (pl.replicas[to.ID]+1)*len(pl.members)*16 > total*15 {
 			continue // it already has its fair share
 		}
 		for _, from := range pl.byLoad(true) {
-			if uint64(pl.replicas[from.ID])*weight(&to) <= uint64(pl.replicas[to.ID]+1)*weight(&from) {
+			if pl.replicas[from.ID] <= pl.replicas[to.ID]+1 {
 				break // the remaining ones have even fewer
 			}
 			if found, ok = d.transfer(pl, moving, from.ID, &to); ok {
@@ -131,14 +131,14 @@ func (d *decider) transfer(pl *placement, moving map[metadata.PartitionID]bool, 
 	return found, ok
 }
 
-// byLoad returns the candidates sorted by replica count divided by weight.
+// byLoad returns the candidates sorted by replica count.
 func (pl *placement) byLoad(fullestFirst bool) []metadata.Member {
 	out := slices.Clone(pl.members)
 	slices.SortStableFunc(out, func(a, b metadata.Member) int {
 		if fullestFirst {
 			a, b = b, a
 		}
-		return cmp.Compare(uint64(pl.replicas[a.ID])*weight(&b), uint64(pl.replicas[b.ID])*weight(&a))
+		return cmp.Compare(pl.replicas[a.ID], pl.replicas[b.ID])
 	})
 	return out
 }

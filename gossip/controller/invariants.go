@@ -16,8 +16,8 @@ func ValidateImage(img *metadata.Image) error {
 		switch {
 		case n != m.ID || n < 1 || n >= img.NextID:
 			return fmt.Errorf("member %d (%s) has node ID %d, but the next ID is %d", n, m.Name, m.ID, img.NextID)
-		case m.Incarnation < 1 || m.Weight < 1:
-			return fmt.Errorf("member %s has incarnation %d and weight %d", m.Name, m.Incarnation, m.Weight)
+		case m.Incarnation < 1:
+			return fmt.Errorf("member %s has incarnation %d", m.Name, m.Incarnation)
 		}
 		if _, twice := names[m.Name]; twice {
 			return fmt.Errorf("two members are called %q", m.Name)

@@ -36,8 +36,8 @@ func TestRegisterIncarnations(t *testing.T) {
 		}
 	}
 	m := s.img.Members[1]
-	if m.Fenced || m.FencedAt != 0 || m.Address != "a:7072" || m.Weight != 1 {
-		t.Fatalf("got %+v, want a gateway at a:7072 with weight 1 that is not fenced", m)
+	if m.Fenced || m.FencedAt != 0 || m.Address != "a:7072" {
+		t.Fatalf("got %+v, want a gateway at a:7072 that is not fenced", m)
 	}
 }
 

@@ -41,21 +41,19 @@ func newPlacement(img *metadata.Image, candidates []metadata.Member, added int) 
 		}
 		pl.leads[t[0]]++
 	})
-	total, weights := pl.totals()
-	for i := range candidates {
-		share := (total + uint64(added)) * weight(&candidates[i])
-		pl.limit[candidates[i].ID] = int((share + weights - 1) / weights)
+	total := pl.total() + added
+	for _, m := range candidates {
+		pl.limit[m.ID] = (total + len(candidates) - 1) / len(candidates)
 	}
 	return pl
 }
 
-// totals returns the candidates' total replica count and total weight.
-func (pl *placement) totals() (total, weights uint64) {
-	for i := range pl.members {
-		total += uint64(pl.replicas[pl.members[i].ID])
-		weights += weight(&pl.members[i])
+// total returns the candidates' total replica count.
+func (pl *placement) total() (total int) {
+	for _, m := range pl.members {
+		total += pl.replicas[m.ID]
 	}
-	return total, weights
+	return total
 }
 
 // finalReplicas returns the replicas that p will have once its reassignment completes.

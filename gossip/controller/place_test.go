@@ -12,7 +12,7 @@ import (
 func gateways(n int, f func(m *metadata.Member)) []metadata.Member {
 	var out []metadata.Member
 	for i := range n {
-		m := metadata.Member{ID: metadata.NodeID(i + 1), Name: fmt.Sprintf("gw-%d", i+1), Weight: 1}
+		m := metadata.Member{ID: metadata.NodeID(i + 1), Name: fmt.Sprintf("gw-%d", i+1)}
 		if f != nil {
 			f(&m)
 		}
@@ -21,19 +21,11 @@ func gateways(n int, f func(m *metadata.Member)) []metadata.Member {
 	return out
 }
 
-// distance is accurate to nine digits. It uses integers so that it gives the same result on every host.
-func TestDistance(t *testing.T) {
-	for _, h := range []uint64{1, 2, 3, 1 << 20, 1<<63 - 1, 1 << 63, 0xdeadbeefcafef00d, math.MaxUint64} {
-		want := 64 - math.Log2(float64(h|1))
-		if got := float64(distance(h)) / (1 << 32); math.Abs(got-want) > 1e-8 {
-			t.Errorf("%x: %v, want %v", h, got, want)
-		}
-	}
-	if distance(math.MaxUint64) == 0 {
-		t.Error("the smallest distance is 0, so weights would have no effect on it")
-	}
-	if d := scoreFor(part("mqtt", 7), &metadata.Member{Name: "gw-1"}); d.distance != 2861089900 {
-		t.Errorf("distance %d, want 2861089900: all versions must place replicas identically", d.distance)
+// Every gateway applies a placement on its own, so all versions and architectures must compute the same scores.
+func TestScoreIsStable(t *testing.T) {
+	const want uint64 = 0xa153e5e176ff765d
+	if got := scoreFor(part("mqtt", 7), &metadata.Member{Name: "gw-1"}).hash; got != want {
+		t.Errorf("got %#x, want %#x", got, want)
 	}
 }
 
@@ -53,23 +45,6 @@ func TestPlaceAfterJoin(t *testing.T) {
 	}
 	if share := partitions * 3 / 16; moved < share*8/10 || moved > share*12/10 {
 		t.Fatalf("%d replicas moved, want about %d", moved, share)
-	}
-}
-
-func TestPlaceByWeight(t *testing.T) {
-	members := gateways(4, func(m *metadata.Member) {
-		if m.ID == 4 {
-			m.Weight = 3
-		}
-	})
-	got := map[metadata.NodeID]int{}
-	for i := range int32(3000) {
-		got[Place(members, part("s", i), 1)[0]]++
-	}
-	for n, want := range map[metadata.NodeID]int{1: 500, 2: 500, 3: 500, 4: 1500} {
-		if got[n] < want*9/10 || got[n] > want*11/10 {
-			t.Errorf("gateway %d has %d replicas, want about %d", n, got[n], want)
-		}
 	}
 }
 

@@ -13,8 +13,7 @@ import (
 // Limits on the fields of a Register change.
 const (
 	MaxNameBytes = 128 // length in bytes of a name, address, zone, version or store ID
-	MaxWeight    = 1000
-	MaxSources   = 64 // external brokers per gateway, and per site
+	MaxSources   = 64  // external brokers per gateway, and per site
 )
 
 // register adds or updates a gateway. Whether it stays in its ISRs depends on the state of its logs; see
@@ -37,7 +36,7 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 		m.ID = d.nextID()
 	}
 	m.Name, m.Address, m.Zone, m.Version = r.Name, r.Address, r.Zone, r.Version
-	m.Weight, m.Sources, m.Kafka = max(r.Weight, 1), slices.Clone(r.Sources), r.Kafka
+	m.Sources, m.Kafka = slices.Clone(r.Sources), r.Kafka
 	m.StoreID, m.StoreIncarnation = r.StoreID, r.StoreIncarnation
 	m.Fenced, m.FencedAt, m.HasHandedOver = false, 0, false
 	if newIncarnation || old.Fenced {
@@ -133,9 +132,6 @@ func validateRegister(r *metadata.Register) error {
 		if err := checkText(t.field, t.s, MaxNameBytes, t.required); err != nil {
 			return err
 		}
-	}
-	if r.Weight < 0 || r.Weight > MaxWeight {
-		return fmt.Errorf("weight is %d; must be 0 (which means 1) to %d", r.Weight, MaxWeight)
 	}
 	if len(r.Sources) > MaxSources {
 		return fmt.Errorf("%d sources; at most %d are allowed", len(r.Sources), MaxSources)

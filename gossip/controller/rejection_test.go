@@ -55,8 +55,6 @@ func TestRejections(t *testing.T) {
 		"register: not UTF-8":         {register(func(r *metadata.Register) { r.Zone = "\xff" }), metadata.ErrInvalid},
 		"register: address too long":  {register(func(r *metadata.Register) { r.Address = strings.Repeat("x", MaxNameBytes+1) }), metadata.ErrInvalid},
 		"register: no store":          {register(func(r *metadata.Register) { r.StoreID = "" }), metadata.ErrInvalid},
-		"register: negative weight":   {register(func(r *metadata.Register) { r.Weight = -1 }), metadata.ErrInvalid},
-		"register: weight too large":  {register(func(r *metadata.Register) { r.Weight = MaxWeight + 1 }), metadata.ErrInvalid},
 		"register: sources":           {register(func(r *metadata.Register) { r.Sources = make([]string, MaxSources+1) }), metadata.ErrInvalid},
 		"register: no source":         {register(func(r *metadata.Register) { r.Sources = []string{""} }), metadata.ErrInvalid},
 		"register: name is taken":     {register(func(r *metadata.Register) { r.Name = "a" }), metadata.ErrNotAllowed},

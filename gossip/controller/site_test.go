@@ -85,7 +85,7 @@ func (s *site) registration(name string) *metadata.Register {
 		}
 	}
 	s.starts[name]++
-	return &metadata.Register{Name: name, Address: name + ":7072", Zone: zone, Weight: 1, StoreID: "card-" + name, StoreIncarnation: s.starts[name]}
+	return &metadata.Register{Name: name, Address: name + ":7072", Zone: zone, StoreID: "card-" + name, StoreIncarnation: s.starts[name]}
 }
 
 func (s *site) start(name string) metadata.Result {

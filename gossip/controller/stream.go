@@ -121,8 +121,6 @@ func validateStream(c metadata.StreamConfig) error {
 		return fmt.Errorf("stream %q: acks is %d; must be -1 (all), 0 or 1", c.Name, c.Acks)
 	case c.WhenFull > metadata.DropOldest:
 		return fmt.Errorf("stream %q: when_full is %d; must be 0 (reject) or 1 (drop_oldest)", c.Name, c.WhenFull)
-	case c.Partitioner > metadata.PartitionByGateway:
-		return fmt.Errorf("stream %q: partitioner is %d; must be 0 (key) or 1 (gateway)", c.Name, c.Partitioner)
 	case c.MinInsync > initialReplicas(c):
 		return fmt.Errorf("stream %q: min_insync is %d, but only %d replicas are guaranteed; set replicas as well", c.Name, c.MinInsync, initialReplicas(c))
 	}

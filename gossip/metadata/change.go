@@ -77,7 +77,6 @@ type Register struct {
 	Address          string   `msgpack:"address"`
 	Zone             string   `msgpack:"zone"`
 	Version          string   `msgpack:"version"`
-	Weight           int32    `msgpack:"weight"`
 	Sources          []string `msgpack:"sources"`
 	Kafka            string   `msgpack:"kafka,omitempty"` // see Member
 	StoreID          string   `msgpack:"store_id"`

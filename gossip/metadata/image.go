@@ -26,7 +26,6 @@ type Member struct {
 	Name    string   `msgpack:"name"`    // unique within the site
 	Address string   `msgpack:"address"` // host:port for replication, quorum and admin traffic
 	Zone    string   `msgpack:"zone"`    // a power circuit or building; all gateways with "" are in one zone
-	Weight  int32    `msgpack:"weight"`  // its relative share of the replicas; at least 1
 	Version string   `msgpack:"version"`
 	Sources []string `msgpack:"sources"`         // external brokers that it is configured to read
 	Kafka   string   `msgpack:"kafka,omitempty"` // host:port for Kafka clients; "" if it has no Kafka listener

@@ -85,14 +85,6 @@ func (w WhenFull) String() string {
 	return "reject"
 }
 
-// Partitioner selects the partition for a record; see StreamState.PartitionsAt.
-type Partitioner uint8
-
-const (
-	PartitionByKey     Partitioner = iota // by key, with the same result on every gateway
-	PartitionByGateway                    // a partition led by the receiving gateway
-)
-
 // Codec is a Kafka compression codec, numbered as in a batch's attributes.
 type Codec uint8
 
@@ -125,17 +117,14 @@ type StreamConfig struct {
 	Acks       Acks   `toml:"acks" msgpack:"acks"`
 	Codec      Codec  `toml:"codec" msgpack:"codec"`
 
-	Partitioner Partitioner `toml:"partitioner" msgpack:"partitioner,omitempty"` // matters only on a site with several gateways
-
 	// FirstTarget is the value of FirstTarget(site, Partitions) when the stream was created. It never
 	// changes, so that a key's records stay in the same upstream partition.
 	FirstTarget int64 `msgpack:"first_target,omitempty"`
 
 	// CommitWindow is the group commit delay. A longer window increases latency and reduces flash wear,
 	// without affecting durability. With 0, a commit starts as soon as the disk is idle. WindowAuto finds the
-	// delay between 0 and MaxCommitLatency that keeps the store within its daily write budget.
-	CommitWindow     time.Duration `toml:"commit_window" msgpack:"commit_window"`
-	MaxCommitLatency time.Duration `msgpack:"max_commit_latency" toml:"max_commit_latency"`
+	// delay between 0 and 50 ms that keeps the store within its daily write budget.
+	CommitWindow time.Duration `toml:"commit_window" msgpack:"commit_window"`
 
 	// SiteOnly means that the records are never sent upstream (drain = false). Retention then does not wait
 	// for the drain.
@@ -206,14 +195,13 @@ func DefaultMinInsync(replicas int) int {
 // DefaultStreamConfig returns the configuration of a stream with all defaults.
 func DefaultStreamConfig(name string) StreamConfig {
 	return StreamConfig{
-		Name:             name,
-		Partitions:       1,
-		Lane:             DefaultLane,
-		Acks:             AcksAll,
-		Codec:            CodecGzip,
-		CommitWindow:     WindowAuto,
-		MaxCommitLatency: 50 * time.Millisecond,
-		RetentionTime:    7 * 24 * time.Hour,
+		Name:          name,
+		Partitions:    1,
+		Lane:          DefaultLane,
+		Acks:          AcksAll,
+		Codec:         CodecGzip,
+		CommitWindow:  WindowAuto,
+		RetentionTime: 7 * 24 * time.Hour,
 	}
 }
 
@@ -237,8 +225,6 @@ func (c StreamConfig) Validate() error {
 		return fmt.Errorf("stream %q: codec is %s; must be one of none, gzip, snappy, lz4, zstd", c.Name, c.Codec)
 	case c.CommitWindow != WindowAuto && (c.CommitWindow < 0 || c.CommitWindow > time.Minute):
 		return fmt.Errorf("stream %q: commit_window is %s; must be auto or 0s to 1m", c.Name, c.CommitWindow)
-	case c.MaxCommitLatency < 0 || c.MaxCommitLatency > time.Minute:
-		return fmt.Errorf("stream %q: max_commit_latency is %s; must be 0s to 1m", c.Name, c.MaxCommitLatency)
 	case c.RetentionTime < 0:
 		return fmt.Errorf("stream %q: retention is %s; it can't be negative", c.Name, c.RetentionTime)
 	case c.RetentionBytes < 0:

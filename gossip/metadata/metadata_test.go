@@ -72,7 +72,6 @@ func TestValidate(t *testing.T) {
 		"unknown codec":       {func(c *StreamConfig) { c.Codec = 9 }, "codec 9"},
 		"negative window":     {func(c *StreamConfig) { c.CommitWindow = -2 }, "commit_window"},
 		"long window":         {func(c *StreamConfig) { c.CommitWindow = time.Hour }, "commit_window"},
-		"long latency limit":  {func(c *StreamConfig) { c.MaxCommitLatency = time.Hour }, "max_commit_latency"},
 		"negative retention":  {func(c *StreamConfig) { c.RetentionTime = -1 }, "retention"},
 		"negative bytes":      {func(c *StreamConfig) { c.RetentionBytes = -1 }, "retention_bytes"},
 	} {

@@ -13,24 +13,6 @@ func PartitionFor(key []byte, n int32) int32 {
 	return int32(murmur2(key)&0x7fffffff) % n
 }
 
-// PartitionsAt returns the candidate partitions for records that gateway n receives. The record's key selects
-// one of them. nil stands for all partitions of the stream.
-//
-// With PartitionByGateway, the candidates are the partitions whose preferred leader is n, even while another
-// gateway leads them. An election therefore does not move a key to a different partition, and its records
-// stay in order. If n is not the preferred leader of any partition, the result is nil.
-func (s *StreamState) PartitionsAt(n NodeID) (own []int32) {
-	if s.Config.Partitioner != PartitionByGateway {
-		return nil
-	}
-	for i := range s.Partitions {
-		if s.Partitions[i].Replicas[0] == n {
-			own = append(own, int32(i))
-		}
-	}
-	return own
-}
-
 // groupStep is coprime to common partition counts.
 const groupStep = 1387
 

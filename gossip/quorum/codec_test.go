@@ -25,7 +25,7 @@ func testImage() *metadata.Image {
 	img := metadata.NewImage()
 	for i, c := range []metadata.Change{
 		{Form: &metadata.Form{Site: "x"}},
-		{Register: &metadata.Register{Name: "a", Address: "a:1", Weight: 1, StoreID: "s", StoreIncarnation: 1}},
+		{Register: &metadata.Register{Name: "a", Address: "a:1", StoreID: "s", StoreIncarnation: 1}},
 		putStream("one"), putStream("two"),
 	} {
 		img, _ = controller.Apply(img, uint64(i+1), c)

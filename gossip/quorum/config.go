@@ -96,6 +96,12 @@ func Wifi() Profile {
 		Commit: time.Second, RPC: 5 * time.Second, Rank: 150 * time.Millisecond}
 }
 
+// minFrequentTimeout is the lower bound for raft's timeouts without Config.RareHeartbeats. Raft sends the next
+// heartbeat up to a fifth of the timeout after the response to the previous one, so this allows for the longest
+// supported round trip, 500 ms. It must stay short, because an isolated follower takes up to three timeouts to
+// notice, and has to stop draining before its successor starts.
+const minFrequentTimeout = 750 * time.Millisecond
+
 // Config is the configuration of one gateway's Quorum.
 type Config struct {
 	Dir     string // directory that holds raft.db
@@ -118,6 +124,11 @@ func (c *Config) validate() error {
 		return errors.New("quorum: no port")
 	}
 	c.Profile = cmp.Or(c.Profile, Wired())
+	if !c.RareHeartbeats {
+		c.Profile.Heartbeat = max(c.Profile.Heartbeat, minFrequentTimeout)
+		c.Profile.Election = max(c.Profile.Election, minFrequentTimeout)
+		c.Profile.Lease = max(c.Profile.Lease, minFrequentTimeout)
+	}
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	return nil
 }

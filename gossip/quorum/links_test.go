@@ -37,13 +37,19 @@ func TestLeaderThatIsCutOffIsReplaced(t *testing.T) {
 	})
 }
 
-// The round-trip time is twice as long as raft's lease and election timeout.
 func TestDistantVotersKeepTheirLeader(t *testing.T) {
+	t.Run("rare heartbeats", func(t *testing.T) { checkDistantVoters(t, time.Second, false) })
+	t.Run("frequent heartbeats", func(t *testing.T) { checkDistantVoters(t, 550*time.Millisecond, true) })
+}
+
+// checkDistantVoters checks a site whose round trip is longer than the timeouts of its Profile.
+func checkDistantVoters(t *testing.T, roundTrip time.Duration, frequent bool) {
 	inBubble(t, func(t *testing.T) {
 		s := newSite(t, 3)
-		s.net.delay = 500 * time.Millisecond
+		s.frequent = map[string]bool{"a": frequent, "b": frequent, "c": frequent}
+		s.net.delay = roundTrip / 2
 		for _, name := range []string{"a", "b", "c"} {
-			s.set(name, func(m *gossip.Member) { m.RoundTrip = 2 * s.net.delay })
+			s.set(name, func(m *gossip.Member) { m.RoundTrip = roundTrip })
 			s.start(name)
 		}
 		time.Sleep(time.Minute)

@@ -190,7 +190,7 @@ func (n *node) announce(ctx context.Context, q *Quorum) {
 func (n *node) register(ctx context.Context) {
 	for ctx.Err() == nil {
 		once, cancel := context.WithTimeout(ctx, 5*time.Second)
-		r, err := n.q.Propose(once, metadata.Change{Register: &metadata.Register{Name: n.name, Address: n.addr, Weight: 1,
+		r, err := n.q.Propose(once, metadata.Change{Register: &metadata.Register{Name: n.name, Address: n.addr,
 			StoreID: n.name, StoreIncarnation: uint64(time.Now().UnixNano())}})
 		cancel()
 		if errors.Is(err, ErrStopped) {

@@ -129,7 +129,7 @@ func newSite(t testing.TB, delay time.Duration) *testSite {
 			Slow: func(n metadata.NodeID) bool { return int32(n) == s.slow.Load() }})
 		s.running.Go(func() { g.replicas.Run(ctx) })
 		s.gateways = append(s.gateways, g)
-		r := s.propose(metadata.Change{Register: &metadata.Register{Name: fmt.Sprint("g", i+1), Address: "x", Weight: 1,
+		r := s.propose(metadata.Change{Register: &metadata.Register{Name: fmt.Sprint("g", i+1), Address: "x",
 			StoreID: fmt.Sprintf("%x", g.store.ID()), StoreIncarnation: g.store.Incarnation()}})
 		if r.Err() != nil {
 			t.Fatal(r.Err())

@@ -13,7 +13,7 @@ import (
 //
 // It is a token bucket covering all bytes that the store writes, including as a follower. The tokens in the
 // bucket are called the allowance. As long as there is allowance left, commits are not delayed. After that, a
-// commit waits until the budget has paid for the commits before it, up to the stream's max_commit_latency.
+// commit waits until the budget has paid for the commits before it, up to maxAutoWindow.
 // Under steady load, therefore, either the writes stay within the budget or the window is at its maximum.
 //
 // The allowance is stored in the padding of commits, so a restart does not replenish it. The trade-off is
@@ -23,8 +23,9 @@ import (
 // rate.Limiter is not suitable here, because it can neither save and restore its tokens nor cap its debt.
 type Budget struct {
 	store     *segstore.Store
-	perSecond float64 // refill rate, in bytes
-	capacity  float64 // bytes
+	perSecond float64       // refill rate, in bytes
+	maxWindow time.Duration // maxAutoWindow, except in tests
+	capacity  float64       // bytes
 
 	mu      sync.Mutex
 	spent   float64   // bytes; commits wait while this exceeds capacity
@@ -47,6 +48,9 @@ const (
 	spentSteps = 10_000         // spent is saved when it has changed by 1/spentSteps of the capacity
 )
 
+// maxAutoWindow is the longest that the budget delays a commit.
+const maxAutoWindow = 50 * time.Millisecond
+
 // NewBudget returns a budget of daily bytes per day, or nil if daily is 0. A new store starts with the full
 // allowance.
 func NewBudget(store *segstore.Store, daily int64) *Budget {
@@ -54,7 +58,7 @@ func NewBudget(store *segstore.Store, daily int64) *Budget {
 		return nil
 	}
 	spent, _ := strconv.ParseInt(string(store.State().Get(spentKey)), 10, 64) // 0 in a new store
-	return &Budget{
+	return &Budget{maxWindow: maxAutoWindow,
 		store: store, perSecond: float64(daily) / (24 * time.Hour).Seconds(), capacity: allowanceDays * float64(daily),
 		spent: float64(spent), saved: float64(spent), updated: time.Now(),
 	}
@@ -72,8 +76,8 @@ func (b *Budget) Status() (allowance int64, waits bool) {
 	return int64(max(b.capacity-b.spent, 0)), time.Since(b.waited) < waitsRecent
 }
 
-// window returns the commit window for a stream, given its max_commit_latency.
-func (b *Budget) window(maxLatency time.Duration) time.Duration {
+// window returns the commit window for a stream with metadata.WindowAuto.
+func (b *Budget) window() time.Duration {
 	if b == nil {
 		return 0
 	}
@@ -86,7 +90,7 @@ func (b *Budget) window(maxLatency time.Duration) time.Duration {
 		return 0
 	}
 	b.waited = b.updated
-	return time.Duration(min((b.spent-b.capacity)/b.perSecond*float64(time.Second), float64(maxLatency)))
+	return time.Duration(min((b.spent-b.capacity)/b.perSecond*float64(time.Second), float64(b.maxWindow)))
 }
 
 // update charges the bytes written since the last update and credits the budget for the elapsed time.

@@ -27,11 +27,13 @@ func startLogger(t *testing.T, dir string, dailyPages int64, maxLatency time.Dur
 		t.Fatal(err)
 	}
 	c := stream("a", 1, metadata.WindowAuto)
-	c.MaxCommitLatency = maxLatency
 	if err := s.PutStream(c); err != nil {
 		t.Fatal(err)
 	}
 	l := &logger{t: t, store: s, budget: NewBudget(s, dailyPages*segment.PageSize)}
+	if l.budget != nil {
+		l.budget.maxWindow = maxLatency
+	}
 	l.acc = New(Config{Store: s, Budget: l.budget})
 	t.Cleanup(func() { l.acc.Close(); s.Close() })
 	return l

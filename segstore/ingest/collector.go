@@ -257,7 +257,7 @@ func (c *collector) undo(p *partition) {
 // window returns the commit window for a new batch in p. c.mu must be held.
 func (c *collector) window(p *partition) time.Duration {
 	if p.config.CommitWindow == metadata.WindowAuto {
-		return c.acc.cfg.Budget.window(p.config.MaxCommitLatency)
+		return c.acc.cfg.Budget.window()
 	}
 	return p.config.CommitWindow
 }

@@ -159,7 +159,7 @@ func (g *fakeGateway) start() {
 	g.site.mu.Unlock()
 	g.stop = func() { cancel(); <-done }
 	lost := Unclean(store)
-	r := g.site.propose(metadata.Change{Register: &metadata.Register{Name: fmt.Sprint("g", g.node), Address: "x", Weight: 1,
+	r := g.site.propose(metadata.Change{Register: &metadata.Register{Name: fmt.Sprint("g", g.node), Address: "x",
 		StoreID: fmt.Sprintf("%x", store.ID()), StoreIncarnation: store.Incarnation() + g.incarnationsLost, Unclean: len(lost) > 0}})
 	if r.Err() != nil || r.Node != g.node {
 		t.Fatalf("register gateway %d: %+v", g.node, r)

@@ -179,7 +179,7 @@ func TestRestore(t *testing.T) {
 	await.NoError(t, own.edit(`"3d"`, `"4d"`))
 	want := snapshot(own)
 	await.NoError(t, own.edit(`"4d"`, `"5d"`, "acl_file =", "# ", "END", "[log]\nlevel = 'debug'\n"))
-	for name, g := range map[string]*gateway{"own": own, "new": newGateway(t, "[gateway]\nname = 'g2'\n[log]\nformat = 'json'\n")} {
+	for name, g := range map[string]*gateway{"own": own, "new": newGateway(t, "[gateway]\nname = 'g2'\n[uplink]\nenvelope = true\n")} {
 		await.NoError(t, g.change(func(d *Draft, l config.Layers) error { return d.Restore(l, snapshot(g), want, "backup") }))
 		if got := snapshot(g); got.Text != want.Text || !reflect.DeepEqual(got.Files, want.Files) {
 			t.Errorf("%s: got\n%s%q\nwant\n%s%q", name, got.Text, got.Files, want.Text, want.Files)

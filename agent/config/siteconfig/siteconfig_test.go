@@ -108,7 +108,7 @@ func TestDraftIncludesFiles(t *testing.T) {
 	if next, err = Edit(one.WithoutContent()); err != nil {
 		t.Fatal(err)
 	}
-	await.NoError(t, next.Replace("f", one.Text+"user_as_client_id = true"))
+	await.NoError(t, next.Replace("f", one.Text+"queue_qos0 = true"))
 	three := document(t, next, 3)
 	if err := three.Validate(); err == nil {
 		t.Error("a document without the content of a file is valid")
@@ -236,7 +236,7 @@ func TestDir(t *testing.T) {
 	await.NoError(t, err)
 	base.Gateway.Data = dir
 	check := func(c config.Config) error {
-		if c.Log.Format == "json" {
+		if c.Uplink.Envelope {
 			return errors.New("no JSON here")
 		}
 		return nil
@@ -254,7 +254,7 @@ func TestDir(t *testing.T) {
 	limit := document(t, edit(t, "uplink.bytes_per_second = '64KiB'"), 2)
 
 	f, _ := start()
-	if _, err := f.Begin(document(t, edit(t, "log.format = 'json'"), 1), false); err == nil {
+	if _, err := f.Begin(document(t, edit(t, "uplink.envelope = true"), 1), false); err == nil {
 		t.Error("a document that the check rejects: got no error")
 	}
 	if needsRestart, err := f.Begin(level, false); needsRestart || err != nil {
@@ -354,7 +354,7 @@ func TestFullDisk(t *testing.T) {
 	base := loadEmpty(t)
 	for _, cut := range []bool{false, true} {
 		dir := t.TempDir()
-		candidate := document(t, edit(t, "log.format = 'json'"), 2)
+		candidate := document(t, edit(t, "uplink.envelope = true"), 2)
 		f, _ := start(t, dir, base)
 		await.NoError(t, f.Commit(document(t, edit(t, "log.level = 'warn'"), 1)))
 		f.lock.Close()
@@ -376,7 +376,7 @@ func TestFullDisk(t *testing.T) {
 		}
 		f.lock.Close()
 		f, c := start(t, dir, base)
-		if c.Log.Format == "json" || c.Log.Level != "warn" || f.State().Candidate != nil {
+		if c.Uplink.Envelope || c.Log.Level != "warn" || f.State().Candidate != nil {
 			t.Errorf("after the rollout (power cut %t): got %+v, want the previous config", cut, c.Log)
 		}
 		f.lock.Close()

@@ -21,7 +21,7 @@ import (
 // written outside the directory.
 func TestJoinFiles(t *testing.T) {
 	dir := t.TempDir()
-	await.NoError(t, os.WriteFile(filepath.Join(dir, "cistern.toml"), []byte("[gateway]\nname = 'mine'\ndata = '/mnt/usb'\n[site]\nweight = 2\n"), 0o600))
+	await.NoError(t, os.WriteFile(filepath.Join(dir, "cistern.toml"), []byte("[gateway]\nname = 'mine'\ndata = '/mnt/usb'\n[site]\nadvertise = 'mine.example'\n"), 0o600))
 	await.NoError(t, os.WriteFile(filepath.Join(dir, "gateway.toml"), []byte("status.cert_file = 'own.pem'\n"), 0o600))
 	j := &Join{Gateway: &Gateway{File: filepath.Join(dir, "cistern.toml"), Service: &service.Service{Dir: "/etc/cistern"}}, LocalAddr: "10.0.0.12"}
 	j.Host.Address = "10.0.0.11:7611"
@@ -33,7 +33,6 @@ key_file = "/etc/cistern/site.key"
 gossip = "10.0.0.11:7700"
 advertise = "10.0.0.11"
 zone = "hall-1"
-weight = 3
 [machine]
 hostname = "host"
 [mqtt]
@@ -68,7 +67,7 @@ key_file = "2-site.key"
 	}
 	overlay, err := config.ParseValues("", files["gateway.toml"])
 	await.NoError(t, err)
-	wantOverlay := map[string]any{"gateway.name": "mine", "gateway.data": "/mnt/usb", "status.cert_file": "own.pem", "site.weight": int64(2)}
+	wantOverlay := map[string]any{"gateway.name": "mine", "gateway.data": "/mnt/usb", "status.cert_file": "own.pem", "site.advertise": "mine.example"}
 	if got := config.Flatten("", overlay); !maps.Equal(got, wantOverlay) {
 		t.Errorf("got the overlay %v, want %v", got, wantOverlay)
 	}

@@ -147,11 +147,11 @@ func TestLost(t *testing.T) {
 	})
 }
 
-// Without a cap the backlogs of two lanes share the link by weight.
+// Without a cap the backlogs of two lanes share the link equally.
 func TestBacklogsShareTheLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rate, d = 50_000, 10 * time.Minute
-		lim, l := New(Config{LiveFirst: true, Weights: map[string]int{"alarm": 3}}), newLink(rate, 100*time.Millisecond)
+		lim, l := New(Config{LiveFirst: true}), newLink(rate, 100*time.Millisecond)
 		sent := map[string]chan int64{"alarm": make(chan int64), "bulk": make(chan int64)}
 		for lane, c := range sent {
 			for range 4 {
@@ -167,8 +167,8 @@ func TestBacklogsShareTheLink(t *testing.T) {
 			}
 			return n
 		}
-		wantNear(t, "alarm", sum(sent["alarm"]), 0.75*rate*d.Seconds(), 0.1)
-		wantNear(t, "bulk", sum(sent["bulk"]), 0.25*rate*d.Seconds(), 0.1)
+		wantNear(t, "alarm", sum(sent["alarm"]), 0.5*rate*d.Seconds(), 0.1)
+		wantNear(t, "bulk", sum(sent["bulk"]), 0.5*rate*d.Seconds(), 0.1)
 		close(l.queue)
 	})
 }

@@ -1,5 +1,5 @@
 // Package pace decides when a gateway may send upstream. It enforces a rate cap, a schedule and a daily
-// budget, and divides the uplink by weight.
+// budget, and gives each lane an equal share of the uplink.
 //
 // All partitions of a gateway share one [Limiter]. A partition requests the bytes for a batch, waits until
 // they are granted, sends the batch, and reports the outcome:
@@ -56,7 +56,7 @@ const (
 	minDeficit = 1
 )
 
-// Class is a kind of traffic. Classes share the uplink by weight.
+// Class is a kind of traffic. Its weight is BackfillShare for a backlog, and otherwise 1.
 type Class struct {
 	Lane     string // the stream's lane; see metadata.Lanes
 	Backfill bool   // the backlog of an outage; see drain.OrderLiveFirst
@@ -68,12 +68,11 @@ const ReplayLane = "replay"
 
 // Config configures a Limiter. The zero value imposes no limits.
 type Config struct {
-	BytesPerSecond int64          // 0 means no cap
-	Weights        map[string]int // by lane; defaults to 1
-	LiveFirst      bool           // limit the backlog bytes in flight; see inflight.go
-	Schedule       []Window       // in local time; if empty, sending is always allowed
-	DailyBytes     int64          // budget per local day, exceeded by at most one batch; 0 means no limit
-	RampUp         bool           // start slowly after a long uplink outage; see RampAfter
+	BytesPerSecond int64    // 0 means no cap
+	LiveFirst      bool     // limit the backlog bytes in flight; see inflight.go
+	Schedule       []Window // in local time; if empty, sending is always allowed
+	DailyBytes     int64    // budget per local day, exceeded by at most one batch; 0 means no limit
+	RampUp         bool     // start slowly after a long uplink outage; see RampAfter
 
 	// Load returns the most recently saved state, which may be from an earlier process. If it is nil, no
 	// state is restored. Save is called from its own goroutine, at most once per SaveInterval, and by Close.

@@ -76,7 +76,6 @@ func TestCap(t *testing.T) {
 // Busy classes share the cap by weight, regardless of their batch sizes. An idle class's share goes to the
 // others.
 func TestShares(t *testing.T) {
-	weights := map[string]int{"alarm": 5, "normal": 3, "bulk": 1}
 	all := func(sizes ...int) (senders []*sender) {
 		for i, size := range sizes {
 			senders = append(senders, &sender{class: Class{[]string{"alarm", "normal", "bulk"}[i%3], i >= 3}, size: size})
@@ -93,7 +92,7 @@ func TestShares(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				const rate, d = 100_000, 10 * time.Minute
-				lim := New(Config{BytesPerSecond: rate, Weights: weights})
+				lim := New(Config{BytesPerSecond: rate})
 				run(lim, d, senders...)
 				sum := 0.0
 				for _, s := range senders {
@@ -108,17 +107,15 @@ func TestShares(t *testing.T) {
 	}
 }
 
-// A class gets its share even if its weight is very small.
+// Neither a flood of alarms nor one of large bulk batches starves the other lane.
 func TestNoStarvation(t *testing.T) {
-	for _, w := range []int{1, 7, 100} {
+	for _, lanes := range [][2]string{{"alarm", "bulk"}, {"bulk", "alarm"}} {
 		synctest.Test(t, func(t *testing.T) {
-			const rate, d = 50_000, 90 * time.Minute
-			lim := New(Config{BytesPerSecond: rate, Weights: map[string]int{"alarm": w}})
-			big := &sender{class: Class{"alarm", false}, size: 10_000}
-			small := &sender{class: Class{"bulk", true}, size: 10_000}
-			run(lim, d, big, small)
-			share := BackfillShare / (BackfillShare + float64(w))
-			wantNear(t, fmt.Sprintf("weight %d", w), float64(small.sent), share*rate*d.Seconds(), 0.05)
+			const rate, d = 50_000, 10 * time.Minute
+			flood := &sender{class: Class{Lane: lanes[0]}, size: 500_000}
+			other := &sender{class: Class{Lane: lanes[1]}, size: 1000}
+			run(New(Config{BytesPerSecond: rate}), d, flood, other)
+			wantNear(t, lanes[1], float64(other.sent), rate*d.Seconds()/2, 0.05)
 		})
 	}
 }
@@ -181,12 +178,12 @@ func TestCancel(t *testing.T) {
 func TestSharesOfAFastLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rate, d = 100_000_000, 2 * time.Second
-		lim := New(Config{BytesPerSecond: rate, Weights: map[string]int{"alarm": 3}})
+		lim := New(Config{BytesPerSecond: rate})
 		alarm := &sender{class: Class{"alarm", false}, size: 10_000}
-		bulk := &sender{class: Class{"bulk", false}, size: 10_000}
+		bulk := &sender{class: Class{"bulk", true}, size: 10_000}
 		run(lim, d, alarm, bulk)
-		wantNear(t, "alarm", float64(alarm.sent), rate*d.Seconds()*0.75, 0.05)
-		wantNear(t, "bulk", float64(bulk.sent), rate*d.Seconds()*0.25, 0.05)
+		wantNear(t, "alarm", float64(alarm.sent), rate*d.Seconds()*0.8, 0.05)
+		wantNear(t, "bulk", float64(bulk.sent), rate*d.Seconds()*0.2, 0.05)
 	})
 }
 

@@ -26,9 +26,9 @@ func (l *Limiter) class(c Class) *class {
 	if len(l.classes) >= MaxClasses {
 		return l.classList[0]
 	}
-	k := &class{Class: c, weight: float64(max(1, l.cfg.Weights[c.Lane])), start: l.virtual}
+	k := &class{Class: c, weight: 1, start: l.virtual}
 	if c.Backfill {
-		k.weight *= BackfillShare
+		k.weight = BackfillShare
 	}
 	l.classes[c] = k
 	l.classList = append(l.classList, k)

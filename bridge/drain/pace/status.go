@@ -40,7 +40,7 @@ func (l *Limiter) Status() status.Pacing {
 	}
 	for _, c := range l.classList {
 		s.Classes = append(s.Classes, status.PacingClass{
-			Lane: c.Lane, Backfill: c.Backfill, Weight: c.weight, Queued: c.queuedBytes, InFlight: c.inFlight, Sent: c.sent,
+			Lane: c.Lane, Backfill: c.Backfill, Queued: c.queuedBytes, InFlight: c.inFlight, Sent: c.sent,
 		})
 	}
 	return s

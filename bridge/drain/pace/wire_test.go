@@ -13,7 +13,7 @@ func TestWireIsCharged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rate, d, factor = 10_000, 10 * time.Minute, 5
 		var written, read atomic.Int64
-		lim := New(Config{BytesPerSecond: rate, DailyBytes: 1 << 40, Weights: map[string]int{"alarm": 3}, Now: wallAt(noon),
+		lim := New(Config{BytesPerSecond: rate, DailyBytes: 1 << 40, Now: wallAt(noon),
 			Wire: func() (int64, int64) { return written.Load(), read.Load() }})
 		done, sent := make(chan bool), map[string]*int64{"alarm": new(int64), "normal": new(int64)}
 		for lane, sum := range sent {
@@ -40,8 +40,8 @@ func TestWireIsCharged(t *testing.T) {
 		<-done
 		<-done
 		wantNear(t, "on the wire", float64(written.Load()), rate*d.Seconds(), 0.05)
-		wantNear(t, "alarm", float64(*sent["alarm"]), rate*d.Seconds()/factor*0.75, 0.05)
-		wantNear(t, "normal", float64(*sent["normal"]), rate*d.Seconds()/factor*0.25, 0.05)
+		wantNear(t, "alarm", float64(*sent["alarm"]), rate*d.Seconds()/factor/2, 0.05)
+		wantNear(t, "normal", float64(*sent["normal"]), rate*d.Seconds()/factor/2, 0.05)
 		if s := lim.Status(); s.BytesToday != written.Load()+read.Load() {
 			t.Errorf("%d bytes were counted, want %d", s.BytesToday, written.Load()+read.Load())
 		}

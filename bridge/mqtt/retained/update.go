@@ -395,8 +395,7 @@ func (i *Index) isSpread(topic string, h valueHeader) bool {
 	if h.flags&flagUnstored != 0 { // it bypassed the log, whose leader may not have written the older messages yet
 		return true
 	}
-	c, _ := i.c.Store.Stream(h.partition.Stream)
-	return c.Partitioner == metadata.PartitionByGateway || i.c.IsSplit != nil && i.c.IsSplit(topic)
+	return i.c.IsSplit != nil && i.c.IsSplit(topic)
 }
 
 // changeFor returns the table change that stores v.

@@ -8,7 +8,7 @@ import (
 
 // Limits of a source.
 const (
-	MaxWindow      = 65535   // messages in the window; the number of MQTT packet IDs
+	DefaultWindow  = 1000    // messages in the window
 	MaxWindowBytes = 4 << 20 // total size of the topics, properties and payloads in the window
 	MaxTopics      = 256     // rules in Config.Topics
 )
@@ -21,7 +21,7 @@ type Config struct {
 	PasswordFile     string          `toml:"password_file"`
 	Topics           topicmap.Rules  `toml:"topics"` // the source subscribes to the inbound ones
 	QoS              byte            `toml:"qos"`    // agent/config copies it to the rules that do not set one
-	Window           int             `toml:"window"` // maximum number of unacknowledged messages
+	Window           int             // maximum number of unacknowledged messages; 0 means DefaultWindow
 	Protocol         client.Protocol `toml:"protocol"`
 	CleanSession     bool            `toml:"clean_session"`      // the broker keeps no messages while the source is disconnected
 	ALPN             string          `toml:"alpn"`               // see client.Config

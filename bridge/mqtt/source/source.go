@@ -1,6 +1,7 @@
 package source
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -112,6 +113,7 @@ func New(config Config, creds *certs.Credentials, router Router, appender Append
 }
 
 func newSource(config Config, router Router, appender Appender, log *slog.Logger) *Source {
+	config.Window = cmp.Or(config.Window, DefaultWindow)
 	s := &Source{
 		config: config, router: router, appender: appender,
 		log:      log.With("source", config.URL),

@@ -74,7 +74,7 @@ func parseFlags() (b *bench, s selection, err error) {
 	flag.DurationVar(&b.duration, "each", time.Minute, "duration of each cell")
 	quick := flag.Bool("quick", false, "run short cells as a smoke test")
 	flag.Func("part", "comma-separated tables: single, idle, site, partitions, rest, board (default: all)", list(&s.tables))
-	flag.Func("only", "comma-separated servers: cistern, cistern-gateway, mosquitto, nats (default: all)", list(&s.servers))
+	flag.Func("only", "comma-separated servers: cistern, mosquitto, nats (default: all)", list(&s.servers))
 	flag.Func("cells", "comma-separated loads that override those of the tables that publish: 16x32 is 16 clients with\n"+
 		"32 messages in flight each, 1000@1 is 1,000 clients with 1 message a second each", list(&s.cells))
 	flag.IntVar(&s.partitions, "partitions", 2000, "partitions of the larger site in the \"partitions\" table, at most 2,048")

@@ -28,8 +28,8 @@ func freeAddresses(n int) (all []string, err error) {
 	return all, err
 }
 
-// cisternSite returns a three-node site. With one partition and no partitioner, it uses the default stream.
-func cisternSite(name string, partitions int, partitioner string) server {
+// cisternSite returns a three-node site. With one partition, it uses the default stream.
+func cisternSite(name string, partitions int) server {
 	return server{name, cistern, func(ctx context.Context, p *processes) error {
 		key := filepath.Join(p.dir, "site.key")
 		out, err := exec.Command(p.binary, "site", "init", "--key-file", key, "--operator-key", filepath.Join(p.dir, "operator.key")).CombinedOutput()
@@ -43,7 +43,7 @@ func cisternSite(name string, partitions int, partitioner string) server {
 		gossip, listen := addresses[:members], addresses[members:]
 		for i := range members {
 			extraConfig := fmt.Sprintf("name = \"gateway-%d\"\n[site]\nkey_file = %q\ngossip = %q\nlisten = %q\njoin = [\"%s\"]\n%s",
-				i+1, key, gossip[i], listen[i], strings.Join(gossip, `", "`), streamsConfig(partitions, partitioner))
+				i+1, key, gossip[i], listen[i], strings.Join(gossip, `", "`), streamsConfig(partitions))
 			if err := p.add(func(address, data string) string { return cisternConfig(address, data) + extraConfig }, "run", "--config"); err != nil {
 				return err
 			}
@@ -57,17 +57,14 @@ func cisternSite(name string, partitions int, partitioner string) server {
 
 // streamsConfig declares streams with the given total number of partitions. All messages go to the first
 // stream.
-func streamsConfig(partitions int, partitioner string) (config string) {
-	if partitions == 1 && partitioner == "" {
+func streamsConfig(partitions int) (config string) {
+	if partitions == 1 {
 		return ""
 	}
 	for name := "mqtt"; partitions > 0; name = fmt.Sprint("idle-", partitions) {
 		n := min(partitions, maxStreamPartitions)
 		partitions -= n
 		config += fmt.Sprintf("[[stream]]\nname = %q\npartitions = %d\n", name, n)
-		if partitioner != "" {
-			config += fmt.Sprintf("partitioner = %q\n", partitioner)
-		}
 	}
 	return config
 }

@@ -64,7 +64,7 @@ func tables(partitions int) []table {
 		return all
 	}
 	one, few, many := cell{1, 1, 0}, cell{16, 1, 0}, cell{128, 32, 0}
-	site, byGateway := cisternSite("cistern", 1, ""), cisternSite("cistern-gateway", members, "gateway")
+	site := cisternSite("cistern", 1)
 	return []table{{
 		name: "single", title: "One gateway",
 		caption: "Cistern and NATS (`sync_interval: always`) sync each message before they acknowledge it. Mosquitto acknowledges from memory.",
@@ -77,15 +77,15 @@ func tables(partitions int) []table {
 		columns: []column{firstRSS, lastRSS, peakRSS, anonymous, core},
 	}, {
 		name: "site", title: "A three-node site",
-		caption: "Three replicas, compared with NATS R3 with `sync_interval: always`. cistern-gateway has `partitions = 3` and `partitioner = \"gateway\"`.\n" +
+		caption: "Three replicas, compared with NATS R3 with `sync_interval: always`.\n" +
 			"The single client sends to each server in turn. CPU is the sum of the three processes, RSS that of the largest.\n" +
 			"Bytes written are counted at the disk, so they include writes by other processes.",
-		rows:    slices.Concat(rows([]server{site, natsCluster}, one), rows([]server{site, byGateway, natsCluster}, few, many)),
+		rows:    rows([]server{site, natsCluster}, one, few, many),
 		columns: []column{rate, ratio, sustained, p50, p99, cpu, written, peakRSS, anonymous},
 	}, {
 		name: "partitions", title: "A site with few and with many partitions",
 		caption: fmt.Sprintf("Each client has one topic. Their stream has at most %d partitions, and idle streams have the rest.", maxStreamPartitions),
-		rows:    rows([]server{cisternSite("16 partitions", 16, ""), cisternSite(fmt.Sprint(partitions, " partitions"), partitions, "")}, few),
+		rows:    rows([]server{cisternSite("16 partitions", 16), cisternSite(fmt.Sprint(partitions, " partitions"), partitions)}, few),
 		columns: []column{rate, sustained, p50, p99, cpu, peakRSS, anonymous},
 	}, {
 		name: "rest", title: "An idle site",

@@ -67,8 +67,10 @@ socket = "s"
 [log]
 level = "warn"
 
-[mqtt]
+[internal]
 receive_maximum = 20
+
+[mqtt]
 max_keep_alive = "60s"
 %s
 

@@ -208,8 +208,8 @@ func newSiteTables(t *testing.T, gateways int) []string {
 		if i > 0 {
 			gossip = porttest.Reserve(t)
 		}
-		tables[i] = fmt.Sprintf("[site]\nkey_file = %q\ngossip = %q\nlisten = %q\njoin = [%q]\nbootstrap_expect = %d\nmax_replica_lag = '1m'\n"+
-			"[internal]\nprobe_interval = '1m'\nprobe_timeout = '1m'\n", keyFile, gossip, porttest.Reserve(t), first, gateways)
+		tables[i] = fmt.Sprintf("[site]\nkey_file = %q\ngossip = %q\nlisten = %q\njoin = [%q]\nbootstrap_expect = %d\n"+
+			"[internal]\nmax_replica_lag = '1m'\nprobe_interval = '1m'\nprobe_timeout = '1m'\n", keyFile, gossip, porttest.Reserve(t), first, gateways)
 	}
 	return tables
 }

@@ -112,7 +112,7 @@ func (g *gateway) configure() error {
 				join = append(join, strconv.Quote(other.gossip))
 			}
 		}
-		more += fmt.Sprintf("[site]\nkey_file = %q\ngossip = %q\nlisten = %q\njoin = [%s]\nbootstrap_expect = %d\nprofile = \"wired\"\n",
+		more += fmt.Sprintf("[site]\nkey_file = %q\ngossip = %q\nlisten = %q\njoin = [%s]\nbootstrap_expect = %d\n",
 			key, g.gossip, g.listen, strings.Join(join, ", "), g.expect)
 	}
 	r, err := rig.NewGatewayAt(g.w.programs.Cistern, name, g.address, g.dir(), g.data(), g.w.uplink.Address(), more)

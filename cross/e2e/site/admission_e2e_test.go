@@ -38,7 +38,7 @@ func startGuardedSite(t *testing.T) *guardedSite {
 	if err := checkRequirements(); err != nil {
 		t.Skip(err)
 	}
-	s := &guardedSite{Site: &Site{internalTOML: longProbes, listensOnAll: true}, T: t}
+	s := &guardedSite{Site: &Site{internalTOML: longTimeouts + longProbes, listensOnAll: true}, T: t}
 	s.toml = Stream(3, 2) + "\n[kafka]\nlisten = ':" + kafkaPort + "'\nanonymous = true\n"
 	closeAtEnd(t, s.Site)
 	must(t, s.prepare(programs))
@@ -51,7 +51,7 @@ func startGuardedSite(t *testing.T) *guardedSite {
 	s.ben = newOperator("ben")
 	options := fmt.Sprintf("operators = [%s%s]\nvirtual_ip = %q\n", newOperator("anna"), s.ben, vip4)
 	for range 3 {
-		_, err := s.Add(3, options+longTimeouts)
+		_, err := s.Add(3, options)
 		must(t, err)
 	}
 	startAll(t, s.Site, s.Gateways...)

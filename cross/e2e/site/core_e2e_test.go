@@ -12,7 +12,7 @@ import (
 
 // Timeouts for [site] and [internal] that are long enough for a busy host.
 const (
-	longTimeouts = "max_replica_lag = '10s'\ntiming.raft_heartbeat = '1s'\n"
+	longTimeouts = "max_replica_lag = '10s'\nraft_heartbeat = '1s'\n"
 	longProbes   = "probe_interval = '500ms'\nprobe_timeout = '400ms'\n"
 )
 
@@ -20,7 +20,7 @@ const (
 // restart.
 func startWithLongTimeouts(t *testing.T, n int, toml string) *Site {
 	t.Helper()
-	return startSiteWith(t, n, &Site{toml: toml, siteTOML: longTimeouts, internalTOML: longProbes, rebalanceAfter: "1h"})
+	return startSiteWith(t, n, &Site{toml: toml, internalTOML: longTimeouts + longProbes, rebalanceAfter: "1h"})
 }
 
 // slowInterval is the interval between two messages of a device.

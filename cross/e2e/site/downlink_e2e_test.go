@@ -39,7 +39,7 @@ func awaitCommandReader(t *testing.T, among ...*Gateway) (reader *Gateway) {
 func TestCommandsFromUpstream(t *testing.T) {
 	t.Parallel()
 	s := startSiteWith(t, 3, &Site{separateUplink: true, uplinkTOML: "timeout = '2s'\n", toml: Stream(3, 2) + rigtest.DownlinkTOML,
-		siteTOML: "[site.timing]\ndrain_after = '1s'\n", internalTOML: "drain_back_after = '3s'"})
+		internalTOML: "drain_after = '1s'\ndrain_back_after = '3s'"})
 	ctx, commander := t.Context(), rigtest.NewCommander(t, s.Upstream.Address())
 	sent := 0
 	send := func() (ids []string) {

@@ -22,7 +22,7 @@ func startWithShortDrainTimeouts(t *testing.T, noUplink string) *Site {
 	t.Helper()
 	return startSiteWith(t, 3, &Site{
 		separateUplink: true, noUplink: noUplink, uplinkTOML: "timeout = \"2s\"\n", toml: Stream(3, 2),
-		siteTOML: "[site.timing]\ndrain_after = \"1s\"\n", internalTOML: "drain_back_after = '3s'",
+		internalTOML: "drain_after = '1s'\ndrain_back_after = '3s'",
 	})
 }
 

@@ -137,7 +137,7 @@ func awaitPreferredLeaders(t testing.TB, s *Site) {
 func TestParkingAcksDuringFailover(t *testing.T) {
 	t.Parallel()
 	// Failure detection is slow here, so that even on a busy host it ends long after the acknowledgments.
-	s := startSiteWith(t, 3, &Site{toml: Stream(3, 1), siteTOML: longTimeouts, internalTOML: "probe_interval = '3s'\nprobe_timeout = '2s'\n"})
+	s := startSiteWith(t, 3, &Site{toml: Stream(3, 1), internalTOML: longTimeouts + "probe_interval = '3s'\nprobe_timeout = '2s'\n"})
 	for _, fault := range []failure{killed, paused, cutOff} { // for these devices, unplugged is the same as cutOff
 		must(t, s.AwaitInSync(t.Context()))
 		awaitPreferredLeaders(t, s) // a leadership that moves back after the previous failure would look like an election

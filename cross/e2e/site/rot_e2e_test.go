@@ -29,8 +29,7 @@ const damageInterval = 7
 // partitions themselves, even if their uplink is down for long.
 func startWithUplinkCut(t *testing.T, n int) *Site {
 	s := startSiteWith(t, n, &Site{
-		toml: Stream(2, 1), internalTOML: "segment_bytes = '2MiB'",
-		siteTOML: "[site.timing]\ndrain_after = \"1h\"\n",
+		toml: Stream(2, 1), internalTOML: "segment_bytes = '2MiB'\ndrain_after = '1h'",
 	})
 	s.Uplink.Cut()
 	return s
@@ -187,8 +186,7 @@ func TestLeaderRepairsRecords(t *testing.T) {
 // the other replica. (15 s)
 func TestLeaderRepairsPackedRecords(t *testing.T) {
 	s := startSiteWith(t, 2, &Site{
-		toml: strings.Replace(Stream(2, 1), "512MiB", "16MiB", 1), internalTOML: "segment_bytes = '2MiB'",
-		siteTOML: "[site.timing]\ndrain_after = \"1h\"\n",
+		toml: strings.Replace(Stream(2, 1), "512MiB", "16MiB", 1), internalTOML: "segment_bytes = '2MiB'\ndrain_after = '1h'",
 	})
 	s.Uplink.Cut()
 	g := leader(t, s)

@@ -103,7 +103,7 @@ func TestSiteConfigRollout(t *testing.T) {
 
 	// The operator disconnects, and a gateway loses power during its rollout.
 	now := s.siteConfig(a)
-	proposed := configdata.Document{Site: now.ID, Revision: now.NextRevision(), Timeout: 40 * time.Second, Text: "log.format = 'json'"}
+	proposed := configdata.Document{Site: now.ID, Revision: now.NextRevision(), Timeout: 40 * time.Second, Text: "mqtt.queue_qos0 = true"}
 	must(t, api.ProposeSiteConfig.Send(t.Context(), s.client(a), api.Proposal{Document: proposed}))
 	s.awaitReport(a, 4, configdata.Running)
 	s.awaitReport(b, 4, configdata.Running)

@@ -162,14 +162,12 @@ gossip = "%s:%s"
 listen = "%s:%s"
 join = [%s]
 bootstrap_expect = %d
-profile = "wired"
-replace_after = "1m"
 %s
 `, s.toml, filepath.Join(g.dir, "site.key"), h.IP, gossipPort, h.IP, sitePort, strings.Join(join, ", "), expect, siteTOML)
 	if s.standalone {
 		toml = s.toml
 	}
-	toml += fmt.Sprintf("\n[internal]\nrebalance_after = %q\n%s", cmp.Or(s.rebalanceAfter, "10s"), s.internalTOML)
+	toml += fmt.Sprintf("\n[internal]\nreplace_after = '1m'\nrebalance_after = %q\n%s", cmp.Or(s.rebalanceAfter, "10s"), s.internalTOML)
 	uplink := ""
 	if name != s.noUplink {
 		uplink, toml = s.Uplink.Address(), s.uplinkTOML+toml

@@ -97,7 +97,7 @@ func awaitAnnouncement(t *testing.T, s *Site, a netip.Addr, among ...*Gateway) (
 // at other times, so the test does not assume that an owner it has seen is still the owner.
 func TestVIPLeavesHangingGateway(t *testing.T) {
 	t.Parallel()
-	s := &Site{siteTOML: longTimeouts, internalTOML: longProbes}
+	s := &Site{internalTOML: longTimeouts + longProbes}
 	prepareVIP(t, s, vip4)
 	pauseVIPOwner(t, s, vip4.Addr())
 }

@@ -30,7 +30,7 @@ type site struct {
 // siteConfig configures a small disk. An idle gateway notices a cut uplink only when it is asked to drain, so
 // drain_after is short.
 const siteConfig = `
-[site.timing]
+[internal]
 drain_after = "1s"
 [mqtt]
 password_file = %q

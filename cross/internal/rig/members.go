@@ -133,7 +133,7 @@ func (s *Site) AddMember(p Binaries, expect int, more string) (*Gateway, error) 
 	for i, address := range s.join {
 		join[i] = strconv.Quote(address)
 	}
-	site := fmt.Sprintf("\n[site]\nkey_file = %q\ngossip = %q\nlisten = %q\njoin = [%s]\nbootstrap_expect = %d\nprofile = \"wired\"\n",
+	site := fmt.Sprintf("\n[site]\nkey_file = %q\ngossip = %q\nlisten = %q\njoin = [%s]\nbootstrap_expect = %d\n",
 		s.key(), gossip, listen, strings.Join(join, ", "), expect)
 	kafka, err := freeAddress(host)
 	if err != nil {

@@ -284,7 +284,7 @@ func (p *process) follow(ctx context.Context) error {
 }
 
 func (p *process) registration() metadata.Register {
-	return metadata.Register{Name: p.g.name, Address: p.g.name, Weight: 1, StoreID: p.storeID, StoreIncarnation: p.start*metadata.StartStep + uint64(p.store.Stats().Failures)}
+	return metadata.Register{Name: p.g.name, Address: p.g.name, StoreID: p.storeID, StoreIncarnation: p.start*metadata.StartStep + uint64(p.store.Stats().Failures)}
 }
 
 func (p *process) isRegisteredAs(m metadata.Member) bool {

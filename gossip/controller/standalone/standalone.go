@@ -52,7 +52,7 @@ var _ metadata.Quorum = (*Quorum)(nil)
 func New(c Config) *Quorum {
 	image, only := metadata.NewImage(), []metadata.NodeID{Node}
 	image.Index, image.Site = 1, c.Site
-	image.Members[Node] = metadata.Member{ID: Node, Name: c.Name, Weight: 1, Incarnation: Incarnation}
+	image.Members[Node] = metadata.Member{ID: Node, Name: c.Name, Incarnation: Incarnation}
 	for _, config := range c.Streams {
 		stream := &metadata.StreamState{Config: config}
 		for n := range config.Partitions {

@@ -156,7 +156,7 @@ func (s *Site) Start(g *Gateway) {
 }
 
 func (s *Site) register(g *Gateway) {
-	r := s.Propose(metadata.Change{Register: &metadata.Register{Name: g.Name, Address: "x", Weight: 1,
+	r := s.Propose(metadata.Change{Register: &metadata.Register{Name: g.Name, Address: "x",
 		StoreID: fmt.Sprintf("%x", g.Store.ID()), StoreIncarnation: g.Store.Incarnation()}})
 	if r.Err() != nil {
 		s.t.Fatal(r.Err())
