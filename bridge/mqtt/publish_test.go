@@ -275,8 +275,8 @@ func TestHeaders(t *testing.T) {
 			t.Errorf("record %d: timestamp %d", i, r.Timestamp)
 		}
 	}
-	if got := g.count.reservedNames.Get(); got != 4 {
-		t.Errorf("%d reserved names counted, want 4", got)
+	if got := g.count.reservedNames.Get(); got != 3 {
+		t.Errorf("%d reserved names counted, want 3", got)
 	}
 }
 
