@@ -12,8 +12,7 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Admin requests for replays. As with an import, the site key suffices, because gateways forward these
-// requests to each other.
+// Admin requests for replays. The site key suffices, because gateways forward these requests to each other.
 var (
 	// ListReplayable returns the partitions that a gateway drains, with the time range that each has stored.
 	ListReplayable = endpoint[ReplayableQuery, []Replayable](Route{Pattern: "POST /api/v1/drain/replayable", Unavailable: ErrNoUplink, BetweenGateways: true})

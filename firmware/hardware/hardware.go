@@ -103,7 +103,7 @@ func (w *WriteStats) PerDay() float64 {
 
 const (
 	secondsPerDay = 24 * 60 * 60
-	// minSampleSeconds is how long writes must be measured before PerDay returns an estimate. This keeps an import,
-	// or the initial replication to a new gateway, from triggering a warning.
+	// minSampleSeconds is how long writes must be measured before PerDay returns an estimate. This keeps
+	// the initial replication to a new gateway, from triggering a warning.
 	minSampleSeconds = secondsPerDay / 4
 )
