@@ -13,9 +13,7 @@ const mosquittoPackages = "systemd-sysv,dbus,sudo,iproute2,procps,openssl,mosqui
 
 // mosquittoRoot returns a directory containing Debian 12 with Mosquitto and the test shell.
 func mosquittoRoot(t *testing.T) string {
-	return unpackRoot(t, cached(t, "bookworm-amd64", mosquittoPackages, func(archive string) {
-		tool(t, "mmdebstrap", "--arch=amd64", "--variant=minbase", "--aptopt=Acquire::Retries 5", "--include="+mosquittoPackages, "bookworm", archive)
-	}))
+	return bookwormRoot(t, mosquittoPackages)
 }
 
 // plantFiles are the files of a typical plant's Mosquitto. No user may read all topics.

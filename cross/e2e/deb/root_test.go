@@ -129,6 +129,13 @@ func unpackRoot(t *testing.T, archive string) string {
 	return root
 }
 
+// bookwormRoot returns a directory containing Debian 12 for a container, with these packages and the test shell.
+func bookwormRoot(t *testing.T, packages string) string {
+	return unpackRoot(t, cached(t, "bookworm-amd64", packages, func(archive string) {
+		tool(t, "mmdebstrap", "--arch=amd64", "--variant=minbase", "--aptopt=Acquire::Retries 5", "--include="+packages, "bookworm", archive)
+	}))
+}
+
 // startDebian boots a minimal arm64 Debian with packages in /root. debs maps their names there to their paths
 // on this host.
 func startDebian(t *testing.T, debs map[string]string) *board {

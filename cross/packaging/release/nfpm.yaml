@@ -37,6 +37,7 @@ contents:
   - {src: CHANGELOG.md, dst: /usr/share/doc/cistern/, file_info: *text}
   - {src: docs/*.md, dst: /usr/share/doc/cistern/docs/, file_info: *text}
   - {src: docs/concepts/*.md, dst: /usr/share/doc/cistern/docs/concepts/, file_info: *text}
+  - {src: docs/example/upgrade.yaml, dst: /usr/share/doc/cistern/docs/example/, file_info: *text}
   - {src: docs/guides/*.md, dst: /usr/share/doc/cistern/docs/guides/, file_info: *text}
   - {src: docs/recipes/*.md, dst: /usr/share/doc/cistern/docs/recipes/, file_info: *text}
   - {src: docs/reference/*.md, dst: /usr/share/doc/cistern/docs/reference/, file_info: *text}
