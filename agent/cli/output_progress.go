@@ -3,7 +3,6 @@ package cli
 import (
 	"fmt"
 	"io"
-	"time"
 
 	"github.com/spf13/cobra"
 )
@@ -14,9 +13,6 @@ func stepPrinter(c *cobra.Command) func(format string, args ...any) {
 		fmt.Fprintf(c.OutOrStdout(), format+"\n", args...)
 	}
 }
-
-// progressInterval is how often a progress line is redrawn.
-const progressInterval = 200 * time.Millisecond
 
 // showProgress returns a function that prints the progress of a check. It prints nothing if w is
 // not a terminal.
