@@ -108,7 +108,9 @@ const (
 	managedConfig   = `mqtt.listener = [{address = ":1883", anonymous = true}]
 uplink.kafka.brokers = "${BROKER:-` + brokerAddress + `}"
 `
-	managedSiteConfig = `site = {key_file = "${SITE_KEY:-site.key}", bootstrap_expect = %d, join = ["10.7.0.11:7610"]}`
+	managedSiteConfig = `site = {key_file = "${SITE_KEY:-site.key}", bootstrap_expect = %d, join = ["10.7.0.11:7610"]}
+stream = [{name = "mqtt"}, {name = "single", replicas = 1}] # one gateway can't be evacuated completely
+`
 
 	// dpkgHook adds a line with the gateway's status to /root/installations whenever dpkg is about to install a package.
 	dpkgHook = "pre-invoke={ cistern status --json | tr -d '\\n'; echo; } >>/root/installations\n"
@@ -151,7 +153,7 @@ func startManagedSite(t *testing.T, gateways int) *managedSite {
 	for n := range gateways {
 		s.gateways = append(s.gateways, s.startGateway(n+1, config))
 	}
-	s.fleet = rig.StartFleet(t.Context(), "", s.ledger, 2*gateways, 50*time.Millisecond, waitForBoot, s.addDevice)
+	s.fleet = rig.StartFleet(t.Context(), "", s.ledger, 2*gateways, 200*time.Millisecond, waitForBoot, s.addDevice)
 	s.awaitInService(older)
 	return s
 }
