@@ -22,6 +22,7 @@ import (
 // The playbook upgrades three gateways while devices publish. It rolls back each kind of broken package, and does
 // not touch a site that can't spare a gateway.
 func TestPlaybook(t *testing.T) {
+	t.Parallel()
 	s := startManagedSite(t, 3)
 	first, last := s.gateways[0], s.gateways[2]
 
@@ -80,6 +81,7 @@ func TestPlaybook(t *testing.T) {
 }
 
 func TestPlaybookStandalone(t *testing.T) {
+	t.Parallel()
 	s := startManagedSite(t, 1)
 	s.putPackage(older, debFile(t, older, "amd64"))
 	s.run(s.playbook(newer))
@@ -89,6 +91,7 @@ func TestPlaybookStandalone(t *testing.T) {
 }
 
 func TestPlaybookTwoNodes(t *testing.T) {
+	t.Parallel()
 	s := startManagedSite(t, 2)
 	s.putPackage(older, debFile(t, older, "amd64"))
 	s.run(s.playbook(newer))
@@ -296,9 +299,7 @@ func (s *managedSite) awaitInService(version string) {
 func (s *managedSite) checkExactlyOnce() {
 	s.t.Helper()
 	must(s.t, s.fleet.Stop())
-	for _, g := range s.gateways {
-		g.run("cistern drain --until-empty")
-	}
+	s.awaitAll("an empty backlog", func(d *api.Document) bool { return d.BacklogTotal().Records == 0 })
 	if result := s.upstream.compare(s.t, s.ledger); !result.OK() {
 		s.t.Errorf("the upstream's records differ from the devices' messages: %s", result.Example)
 	}
