@@ -20,7 +20,7 @@
     previous_package: cistern_{{ previous_version }}_{{ architecture.stdout }}.deb
 
     # Ansible evaluates these at each use, so they describe the latest poll.
-    status: "{{ poll.stdout | from_json }}"
+    status: "{{ last_poll.stdout | from_json }}"
     running_version: "{{ status.gateway.version | split | first }}" # without the commit
     members: "{{ status.site.members | default([]) }}"
     partitions: "{{ status.streams | map(attribute='partitions') | flatten }}"
@@ -44,13 +44,13 @@
       name: Check that all gateways are up and in sync, and that none is evacuated
       <<: &poll
         ansible.builtin.command: "{{ cistern }} status --json"
-        register: poll
+        register: last_poll
         delay: 5
         changed_when: false
         no_log: true # a failure would print pages of JSON
       retries: 6
       until:
-        - poll.rc == 0
+        - last_poll.rc == 0
         - in_sync
         - not members | selectattr('evacuated') | list
 
@@ -93,7 +93,7 @@
               <<: *poll
               retries: "{{ health_timeout | int // 5 }}"
               until:
-                - poll.rc == 0
+                - last_poll.rc == 0
                 - running_version == version
                 - status.gateway.uptime_seconds >= min_uptime | int
                 - in_sync
@@ -115,7 +115,7 @@
               <<: *poll
               retries: 60
               until:
-                - poll.rc == 0
+                - last_poll.rc == 0
                 - running_version == previous_version
                 - in_sync
 
