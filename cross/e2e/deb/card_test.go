@@ -41,7 +41,7 @@ func TestCard(t *testing.T) {
 	putFiles(t, c.drive(), map[string]string{"cistern/site/gateway.toml": "[machine]\r\naddress = '10.7.0.99'\r\n"})
 	c.boot(true)
 	checkContains(t, "the log", c.awaitSetup(), []string{"gateway.toml:2:1: machine.address", "FAILED"})
-	c.checkOutput(awaitReady+"; cistern version; dpkg --audit", "cistern 1.0.0")
+	c.checkOutput(awaitReady+"; dpkg -s cistern; dpkg --audit", "Version: 1.0.0")
 	c.publish(1)
 
 	t.Log("another address, without cloud-init")
@@ -58,7 +58,7 @@ func TestCard(t *testing.T) {
 		c.card(step.flag)
 		c.boot(true)
 		c.awaitReady()
-		c.checkOutput("cistern version", "cistern "+step.want)
+		c.checkOutput("dpkg -s cistern", "Version: "+step.want)
 	}
 	c.checkRecords(3)
 }
