@@ -208,21 +208,12 @@ func (a *Agent) openFor(t *testing.T) {
 
 func (a *Agent) Status() *api.Document { return a.reporter.Status() }
 
-// append appends a record and waits until it is committed in its partition, if that can get a leader. The
-// acknowledgment is not enough: on a slow disk the record is parked first, and is not part of the backlog yet.
+// append appends a record and waits until it is acknowledged.
 func (a *Agent) append(t *testing.T, p metadata.PartitionID, r batch.Record) {
 	t.Helper()
 	if err := ingesttest.Append(t.Context(), a.ingest, p, r); err != nil {
 		t.Fatal(err)
 	}
-	if !a.hasPeers() {
-		return
-	}
-	await.True(t, func() bool {
-		state := a.site.Image().Partition(p)
-		needsUncleanElection := state != nil && len(state.ISR) == 0
-		return needsUncleanElection || a.Status().ParkedTotal().Records == 0
-	}, "the leader of %s to have the record", p)
 }
 
 // TestAgentFeedsWatchdog checks that an agent feeds the service manager's watchdog from startup to shutdown.

@@ -109,7 +109,6 @@ func (a *Agent) newSessions(server **mqtt.Server) *session.Durable {
 		Live: func() map[metadata.PartitionID]int64 { return (*server).LivePositions() },
 	}
 	if a.hasPeers() {
-		c.Parked, c.MayPark = a.tables.parkedSessions, a.site.CanAckParked
 		c.Alive = func(gateway string) bool {
 			m, ok := a.site.Image().Member(gateway)
 			return ok && !m.Fenced

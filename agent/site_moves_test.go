@@ -8,12 +8,14 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kfake"
 
+	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/host/process"
 	"cistern/gossip/base/await"
@@ -72,11 +74,31 @@ func (m *moveTest) startUpstream() { m.upstream = newUpstream(m.t, 7, kfake.Port
 func (m *movingGateway) runOnce(n int) {
 	m.t.Helper()
 	a, stop := m.start()
+	electLeaders(m.t, a)
 	m.publish(a, n)
 	if m.upstream != nil {
 		await.True(m.t, func() bool { return a.Status().BacklogTotal().Records == 0 }, "all to be drained")
 	}
 	stop()
+}
+
+// electLeaders does what PARTITION_LEADERLESS asks for if the only gateway of a site returns to it with its logs
+// orphaned.
+func electLeaders(t *testing.T, a *Agent) {
+	t.Helper()
+	if !a.hasPeers() {
+		return
+	}
+	await.True(t, func() bool {
+		_, incarnation := a.site.Registration()
+		return incarnation > 0
+	}, "the registration")
+	for s, p := range a.Status().Partitions() {
+		if strings.HasSuffix(p.Awaits, api.AwaitsElection) {
+			_, err := a.site.Elect(t.Context(), api.ElectRequest{Stream: s.Name, Partition: p.Partition, Unclean: true})
+			await.NoError(t, err)
+		}
+	}
 }
 
 // publish appends n records and waits until they are committed.

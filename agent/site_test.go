@@ -48,7 +48,6 @@ bootstrap_expect = 2
 [internal]
 max_replica_lag = '1m'
 raft_heartbeat = '30s'
-park_after = '1m'
 probe_interval = '1m'
 probe_timeout = '1m'
 rebalance_after = '1ms'
@@ -87,7 +86,7 @@ func electFirst(t testing.TB, g0 *Agent) *Agent {
 	return g0
 }
 
-// removeG1 removes g1 from its site. Otherwise the last gateway would wait for a majority when it stops.
+// removeG1 removes g1 from its site. Otherwise it could wait for its primary when it stops.
 func (a *Agent) removeG1(t testing.TB) { a.evacuateAndRemove(t, "g1") }
 
 // evacuateAndRemove removes a gateway from a two-node site.

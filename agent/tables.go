@@ -15,21 +15,17 @@ import (
 
 // tables holds the MQTT server's tables.
 type tables struct {
-	sessions       *table.Table
-	parkedSessions *table.Table // see session.Config.Parked; nil on a standalone gateway
-	idOwners       *table.Table // see session.Registry
-	lastValues     *table.Table // retained messages
-	sharedSubs     sharedSubs
-	all            []*table.Table // includes other parts' tables; they all run as one part
+	sessions   *table.Table
+	idOwners   *table.Table // see session.Registry
+	lastValues *table.Table // retained messages
+	sharedSubs sharedSubs
+	all        []*table.Table // includes other parts' tables; they all run as one part
 }
 
 // openTables opens the tables of the MQTT server.
 func (a *Agent) openTables() error {
 	a.tables.sessions = a.openTable(table.Config{Name: "sessions", MaxBytes: session.TableBytes, Choose: session.Choose})
 	a.tables.idOwners = a.openTable(table.Config{Name: "client-ids", MaxBytes: session.IDOwnersBytes})
-	if a.hasPeers() {
-		a.tables.parkedSessions = a.openLocalTable(table.Config{Name: "parked-sessions", MaxBytes: session.TableBytes})
-	}
 	a.openRetained()
 	a.tables.sharedSubs = sharedSubs{a.openTable(table.Config{Name: "shared-subscriptions", MaxBytes: fanout.MaxSiteBytes}), a.config.Gateway.Name, a.site}
 	return nil
@@ -57,17 +53,6 @@ func (a *Agent) openRetained() {
 // the first write.
 func (a *Agent) openTable(c table.Config) *table.Table {
 	c.Records, c.Replicas, c.CreateStream = a.ingest, a.site.Replicas, a.site.CreateTable
-	return a.addTable(c)
-}
-
-// openLocalTable opens a gateway-local table.
-func (a *Agent) openLocalTable(c table.Config) *table.Table {
-	c.Records = a.localIngest
-	c.CreateStream = func(_ context.Context, c metadata.StreamConfig) error { return a.store.PutStream(c) }
-	return a.addTable(c)
-}
-
-func (a *Agent) addTable(c table.Config) *table.Table {
 	c.Store, c.Logger = a.store, a.log
 	t := table.New(c)
 	a.tables.all = append(a.tables.all, t)

@@ -38,10 +38,6 @@ type Meta struct {
 	NeedsSiteConfig   bool   `msgpack:"sc,omitempty" json:"-"`                             // it has a site config, which may predate its site, or waits for one
 	Unreachable       Names  `msgpack:"un,omitempty" json:"unreachable,omitempty"`         // live gateways whose site port it can't connect to
 	DropsLargePackets Names  `msgpack:"ll,omitempty" json:"drops_large_packets,omitempty"` // gateways whose link to it drops large packets
-	// InheritedRecords and InheritedAt describe the records that it parked before it last started. See
-	// forward.Inherited.
-	InheritedRecords int64 `msgpack:"pr,omitempty" json:"-"`
-	InheritedAt      int64 `msgpack:"pt,omitempty" json:"-"`
 	// RareHeartbeats is described in quorum.Config.
 	RareHeartbeats bool `msgpack:"rh,omitempty" json:"-"`
 	Idle           bool `msgpack:"r,omitempty" json:"-"` // it is idle and sends heartbeats; set by Run, see idle.go

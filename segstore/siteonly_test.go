@@ -9,8 +9,7 @@ import (
 )
 
 // Records that are never sent upstream are freed to make space for newer ones and do not count as dropped.
-// This also holds if the stream became site-only later or was orphaned. Parked records are kept for their
-// leader.
+// This also holds if the stream became site-only later or was orphaned.
 func TestSiteOnlyRecordsAreFreed(t *testing.T) {
 	setSiteOnly := func(c *metadata.StreamConfig) { c.SiteOnly = true }
 	for name, test := range map[string]struct {
@@ -22,8 +21,6 @@ func TestSiteOnlyRecordsAreFreed(t *testing.T) {
 		"site-only later":     {"s", func(f *fullStore) { f.fill(); f.alter(setSiteOnly); f.reopenLanes() }, false},
 		"rejected messages":   {metadata.RejectedStream, func(f *fullStore) {}, false},
 		"orphaned":            {"s", func(f *fullStore) { f.orphan() }, false},
-		"parked":              {metadata.ParkedPrefix + "s", func(f *fullStore) {}, true},
-		"parked, orphaned":    {metadata.ParkedPrefix + "s", func(f *fullStore) { f.orphan() }, false},
 		"no longer site-only": {"s", func(f *fullStore) { f.alter(func(c *metadata.StreamConfig) { c.SiteOnly = false }) }, true},
 	} {
 		t.Run(name, func(t *testing.T) {

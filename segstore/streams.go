@@ -144,8 +144,8 @@ func (s *Store) bindStream(rec *streamRecord) {
 	}
 }
 
-// isSiteOnly reports whether a stream's records are kept by retention alone. By contrast, parked records are
-// kept until their leader has them and table records until Release, unless the stream has been orphaned.
+// isSiteOnly reports whether a stream's records are kept by retention alone. By contrast, table records are
+// kept until Release, unless the stream has been orphaned.
 func isSiteOnly(c *metadata.StreamConfig) bool {
 	return !c.Drains() && (!metadata.IsReserved(c.Name) || metadata.IsGatewayLocal(c.Name))
 }

@@ -45,8 +45,8 @@ func WriteMetrics(w io.Writer, d *api.Document, sets ...*metrics.Set) error {
 				e.replication(&p.Replication, labels)
 			}
 		}
-		if s.Parked != nil {
-			e.parked(s.Parked, "stream", s.Name)
+		if s.Unacked != nil {
+			e.unacked(s.Unacked, "stream", s.Name)
 		}
 	}
 	if d.Site != nil {
@@ -210,10 +210,8 @@ func (e *exposition) replication(r *api.Replication, labels []string) {
 	}
 }
 
-func (e *exposition) parked(p *api.Parked, labels ...string) {
-	e.Add("cistern_parked_records", "Acknowledged records that are parked on this gateway's disk until their leader accepts them.", p.Records, labels...)
-	e.Add("cistern_parked_unacked_records", "Records in this gateway's memory that have not been acknowledged to their devices yet.", p.Unacked, labels...)
-	e.Add("cistern_parked_oldest_age_seconds", "Age of the oldest parked record; -1 if there is none.", p.OldestSeconds, labels...)
+func (e *exposition) unacked(u *api.Unacked, labels ...string) {
+	e.Add("cistern_unacked_records", "Records that have waited in this gateway's memory for over a second, and are not acknowledged to their devices yet.", u.Records, labels...)
 }
 
 func (e *exposition) site(s *api.Site) {
@@ -234,10 +232,7 @@ func (e *exposition) site(s *api.Site) {
 	e.Add("cistern_records_repaired_total", "Records lost on this gateway's disk and restored from another replica.", s.Repaired)
 	e.Add("cistern_scrubbed_bytes_total", "Bytes of records that were read only to check the disk.", s.Scrubbed)
 	e.Add("cistern_repair_pending_ranges", "Ranges of records lost on this gateway's disk and not yet restored.", len(s.Repairing))
-	e.Add("cistern_batches_parked_total", "Batches stored on this gateway's disk because their leader did not accept them.", s.Parking.Parked)
-	e.Add("cistern_batches_handed_off_total", "Parked batches that their leader has accepted.", s.Parking.HandedOff)
-	e.Add("cistern_batches_resent_total", "Batches that were sent to a leader again after an error.", s.Parking.Resent)
-	e.Add("cistern_parked_lost_records_total", "Parked records that were lost on disk.", s.Parking.Lost)
+	e.Add("cistern_batches_resent_total", "Batches that were sent to a leader again after an error.", s.Resent)
 }
 
 func (e *exposition) board(b *api.Board) {

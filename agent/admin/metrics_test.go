@@ -67,17 +67,16 @@ func expectMetrics(t *testing.T, metrics string, lines ...string) {
 
 func TestSiteMetrics(t *testing.T) {
 	d := apitest.SiteDocument()
-	d.Streams[0].Parked = &api.Parked{Records: 30, Bytes: 300, Unacked: 7, OldestSeconds: 1.5, Reason: ""}
+	d.Streams[0].Unacked = &api.Unacked{Records: 30}
 	expectMetrics(t, metricsOf(t, d),
 		`cistern_site_members{state="alive"} 2`, `cistern_site_members{state="dead"} 1`, `cistern_site_members{state="suspect"} 0`,
 		`cistern_site_quorum 1`, `cistern_site_quorum_term 7`, `cistern_site_fenced 0`, `cistern_gossip_health_score 2`,
-		`cistern_isr_changes_total 3`, `cistern_elections_total 5`, `cistern_scrubbed_bytes_total 9999`, `cistern_records_repaired_total 12`, `cistern_repair_pending_ranges 0`, `cistern_batches_handed_off_total 9`,
+		`cistern_isr_changes_total 3`, `cistern_elections_total 5`, `cistern_scrubbed_bytes_total 9999`, `cistern_records_repaired_total 12`, `cistern_repair_pending_ranges 0`, `cistern_batches_resent_total 9`,
 		`cistern_partition_leader{stream="mqtt",partition="0"} 1`, `cistern_partition_leader{stream="mqtt",partition="1"} 0`,
 		`cistern_partition_leader_epoch{stream="mqtt",partition="0"} 4`, `cistern_partition_leaderless{stream="mqtt",partition="1"} 0`,
 		`cistern_partition_replicas{stream="mqtt",partition="0"} 3`, `cistern_partition_isr{stream="mqtt",partition="0"} 2`,
 		`cistern_partition_under_replicated{stream="mqtt",partition="0"} 1`, `cistern_follower_lag_records{stream="mqtt",partition="0",follower="c"} 17`,
-		`cistern_parked_records{stream="mqtt"} 30`,
-		`cistern_parked_unacked_records{stream="mqtt"} 7`, `cistern_parked_oldest_age_seconds{stream="mqtt"} 1.5`,
+		`cistern_unacked_records{stream="mqtt"} 30`,
 	)
 	if out := metricsOf(t, &example().doc); strings.Contains(out, "\ncistern_partition_leader{") || strings.Contains(out, "\ncistern_site_") {
 		t.Error("a standalone gateway has site metrics")

@@ -73,7 +73,7 @@ func TestRequestsWithoutHandlers(t *testing.T) {
 	s, _ := start(t, example())
 	c := api.NewClient(s.Socket)
 	for want, patterns := range map[error]string{
-		api.ErrNoSite:   "POST /api/v1/site/evacuate, POST /api/v1/site/remove, POST /api/v1/site/elect, POST /api/v1/site/invite",
+		api.ErrNoSite:   "POST /api/v1/site/evacuate, POST /api/v1/site/remove, POST /api/v1/site/promote, POST /api/v1/site/elect, POST /api/v1/site/invite",
 		api.ErrNoUplink: "POST /api/v1/drain/pause, POST /api/v1/drain/skip, POST /api/v1/drain/retry",
 	} {
 		for pattern := range strings.SplitSeq(patterns, ", ") {

@@ -77,7 +77,7 @@ type Stream struct {
 	DeadLettered int64       `json:"records_dead_lettered"` // total ever rejected by the upstream
 	InDLQ        int64       `json:"records_in_dlq"`        // currently in this gateway's dead-letter queue
 	Backlog      Backlog     `json:"backlog"`
-	Parked       *Parked     `json:"parked,omitempty"` // nil for a standalone gateway
+	Unacked      *Unacked    `json:"unacked,omitempty"` // nil for a standalone gateway
 	Partitions   []Partition `json:"partitions"`
 }
 

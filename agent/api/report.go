@@ -72,7 +72,7 @@ type Report struct {
 }
 
 // ReportStream is the part of a stream that a gateway is responsible for: the partitions that it leads, and
-// the records that are parked or orphaned on it. If a partition's leader is unreachable, the first reachable
+// the records that are orphaned on it. If a partition's leader is unreachable, the first reachable
 // replica is responsible. The sum over a site's live gateways is therefore the site's backlog.
 type ReportStream struct {
 	Name    string  `json:"name"`

@@ -12,6 +12,9 @@ var (
 	Evacuate = action[MemberRequest](Route{Pattern: "POST /api/v1/site/evacuate", Unavailable: ErrNoSite})
 	// RemoveMember permanently removes a gateway from the site. Its replicas move to other gateways.
 	RemoveMember = action[MemberRequest](Route{Pattern: "POST /api/v1/site/remove", Unavailable: ErrNoSite})
+	// Promote makes a standby the primary of its site, in place of the named gateway, which must be down. Records
+	// that only that gateway has are missing until it returns. The standby restarts after it has responded.
+	Promote = action[MemberRequest](Route{Pattern: "POST /api/v1/site/promote", Unavailable: ErrNoSite})
 	// Elect makes another gateway the leader of a partition.
 	Elect = endpoint[ElectRequest, ElectResponse](Route{Pattern: "POST /api/v1/site/elect", Unavailable: ErrNoSite})
 	// Invite opens an invitation, whose code lets a new gateway join the site.
@@ -37,7 +40,7 @@ type ElectResponse struct {
 // ErrNoSite is returned for a site request if the gateway is standalone.
 var ErrNoSite = errors.New("this gateway is standalone: its local config has no [site] with a key_file")
 
-// MemberRequest is the request of Evacuate and RemoveMember.
+// MemberRequest is the request of Evacuate, RemoveMember and Promote.
 type MemberRequest struct {
 	Name string `json:"name"` // gateway name
 	On   bool   `json:"on"`   // evacuate; false ends an evacuation

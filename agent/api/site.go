@@ -28,7 +28,6 @@ type Site struct {
 	ReplicaError string `json:"replica_error,omitempty"` // why this gateway can't host a replica; "" if it hosts all of its replicas
 	Failure      string `json:"failure,omitempty"`       // why the site's metadata can't be written here; "" if it can
 
-	Parked       Parked   `json:"parked"`                 // sum over all streams
 	HealthScore  int      `json:"health_score"`           // gossip health: 0 is good, higher means that this gateway is slow to respond
 	Conflict     string   `json:"conflict"`               // a gateway of another site with the same key, or ""
 	NameConflict string   `json:"name_conflict"`          // address of another gateway with the same name, or ""
@@ -41,10 +40,9 @@ type Site struct {
 	UsersUnsigned []string `json:"users_unsigned,omitempty"`
 	UsersIgnored  []string `json:"users_ignored,omitempty"`
 	ReplicaStats
-	Parking ParkingStats `json:"parking"` // since the process started
+	Resent int64 `json:"batches_resent"` // sent to a leader again after an error, since the process started
 
-	MayPark bool            `json:"may_park,omitempty"` // a gateway may acknowledge records that no other one knows of
-	Losses  []metadata.Loss `json:"losses,omitempty"`   // not yet dismissed; excludes those in this gateway's Storage and Streams
+	Losses []metadata.Loss `json:"losses,omitempty"` // not yet dismissed; excludes those in this gateway's Storage and Streams
 
 	Repairing []PendingRepair `json:"repairing"` // records that the disk lost and that are not repaired yet
 }
@@ -159,39 +157,26 @@ func (r *Replication) LagText() string {
 	return human.Count(worst.Lag)
 }
 
-// Parked counts the records that wait on this gateway for the leader of their partition.
-type Parked struct {
-	Records       int64   `json:"records"`         // on disk and acknowledged to the devices
-	Bytes         int64   `json:"bytes"`           // of Records, estimated from the mean record size
-	Unacked       int64   `json:"unacked_records"` // in memory and not yet acknowledged
-	OldestSeconds float64 `json:"oldest_seconds"`  // -1 if no records are parked
+// Unacked counts the records that have waited in this gateway's memory for over a second, because the leader of
+// their partition has not acknowledged them. Neither have their devices received an acknowledgment.
+type Unacked struct {
+	Records       int64   `json:"records"`
+	OldestSeconds float64 `json:"oldest_seconds"` // 0 if there are no records
 	Reason        string  `json:"reason,omitempty"`
 }
 
-// String returns the counts and the reason.
-func (p Parked) String() string {
-	s := fmt.Sprintf("%s acknowledged, %s not", human.Plural(p.Records, "record"), human.Count(p.Unacked))
-	if p.Reason != "" {
-		s += ": " + p.Reason
-	}
-	return s
+// Add adds o to u, and keeps the first reason.
+func (u *Unacked) Add(o Unacked) {
+	u.Records += o.Records
+	u.OldestSeconds = max(u.OldestSeconds, o.OldestSeconds)
+	u.Reason = cmp.Or(u.Reason, o.Reason)
 }
 
-// Add adds o to p, and keeps the first reason.
-func (p *Parked) Add(o Parked) {
-	p.Records += o.Records
-	p.Bytes += o.Bytes
-	p.Unacked += o.Unacked
-	p.OldestSeconds = max(p.OldestSeconds, o.OldestSeconds)
-	p.Reason = cmp.Or(p.Reason, o.Reason)
-}
-
-// ParkedTotal returns the sum over all streams.
-func (d *Document) ParkedTotal() Parked {
-	total := Parked{OldestSeconds: -1}
+// UnackedTotal returns the sum over all streams.
+func (d *Document) UnackedTotal() (total Unacked) {
 	for _, s := range d.Streams {
-		if s.Parked != nil {
-			total.Add(*s.Parked)
+		if s.Unacked != nil {
+			total.Add(*s.Unacked)
 		}
 	}
 	return total
@@ -287,17 +272,6 @@ type MissingRange struct {
 	Last  int64 `json:"last"`
 }
 
-// ParkingStats are counters since the process started, summed over all partitions. They mirror forward.Counts.
-type ParkingStats struct {
-	Parked    int64 `json:"batches_parked"`
-	Acked     int64 `json:"records_acked"`      // records acknowledged by parking them
-	HandedOff int64 `json:"batches_handed_off"` // sent from the parked log to the leader
-	Resent    int64 `json:"batches_resent"`
-	Renewed   int64 `json:"producers_renewed"` // new producer ids after a leader forgot the old one
-	Rejected  int64 `json:"batches_rejected"`  // batches that got an error response
-	Lost      int64 `json:"records_lost"`      // parked records that the disk lost
-}
-
 // Meta is what a gateway gossips about itself. It is the part of gossip.Meta that is useful to operators.
 type Meta struct {
 	Address           string `json:"address"` // host:port of its site port
@@ -378,7 +352,29 @@ func (s *Site) NoMajority() string {
 	if !s.HasNoQuorum() || s.IsMajorityReachable() || !s.knowsVoters() {
 		return ""
 	}
+	if primary := s.Primary(); primary != "" {
+		return fmt.Sprintf("the primary, %s, is missing", primary)
+	}
 	return fmt.Sprintf("reachable: %s; voters: %s", s.describeReachable(), human.Names(s.Quorum.Voters))
+}
+
+// Primary returns the name of the only voter of a site that also has a standby, or "" for any other site.
+func (s *Site) Primary() string {
+	if len(s.Quorum.Voters) == 1 && len(s.Members) > 1 {
+		return s.Quorum.Voters[0]
+	}
+	return ""
+}
+
+// CheckPromotion returns an error unless this gateway is a standby that has lost the named primary.
+func (s *Site) CheckPromotion(primary string) error {
+	switch {
+	case primary == "" || primary != s.Primary():
+		return fmt.Errorf("%q is not the primary of a two-node site", primary)
+	case s.NoMajority() == "":
+		return fmt.Errorf("the primary %s is not known to be down", primary)
+	}
+	return nil
 }
 
 // HasNoQuorum reports whether this gateway is a member of a formed site, and knows of no working Raft leader.

@@ -34,9 +34,9 @@ func TestSiteHelpers(t *testing.T) {
 	if d.Site.Member("c").State != api.MemberDead || d.Site.Member("x") != nil {
 		t.Error("Member returned the wrong member")
 	}
-	d.Streams = append(d.Streams, api.Stream{Parked: &api.Parked{2, 20, 4, 5, ""}}, api.Stream{Parked: &api.Parked{2, 20, 4, 6, "no leader"}}, api.Stream{})
-	if got := d.ParkedTotal(); got != (api.Parked{4, 40, 8, 6, "no leader"}) {
-		t.Errorf("ParkedTotal: got %+v, want the sum of both streams", got)
+	d.Streams = append(d.Streams, api.Stream{Unacked: &api.Unacked{2, 5, ""}}, api.Stream{Unacked: &api.Unacked{2, 6, "no leader"}}, api.Stream{})
+	if got := d.UnackedTotal(); got != (api.Unacked{4, 6, "no leader"}) {
+		t.Errorf("UnackedTotal: got %+v, want the sum of both streams", got)
 	}
 }
 

@@ -148,8 +148,6 @@ var (
 		"Fix the reported cause. Until the gateway is registered, it holds no replicas and leads no partitions.")
 	GatewayFenced = define("GATEWAY_FENCED", Warn, "the site considers a running gateway dead",
 		"If this persists, check the network between the gateways: UDP and TCP to the gossip port in [site], and TCP to the listen port. Meanwhile, the gateway leads no partitions.")
-	RecordsParked = define("RECORDS_PARKED", Warn, "records are parked for another gateway",
-		"Bring the listed gateways back online, and the leader will receive the records in order. They are acknowledged and stored on disk.")
 	OrphansUnreplicated = define("ORPHANS_UNREPLICATED", Warn, "orphaned records have only one copy",
 		"Keep this disk until its records from before it joined the site, or from before an election, are replicated or drained. If this persists, check that the other gateways are up and have free space.")
 	UnderReplicated = define("UNDER_REPLICATED", Warn, "replicas are out of sync",

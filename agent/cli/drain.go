@@ -89,7 +89,7 @@ func (v *drainView) run(c *cobra.Command, client *api.Client, _ []string) error 
 		if !v.watch && !v.untilEmpty {
 			return nil
 		}
-		if v.untilEmpty && localBacklog(d).Records+d.ParkedTotal().Records == 0 {
+		if v.untilEmpty && localBacklog(d).Records == 0 {
 			return checkOtherDrainers(d)
 		}
 		if retry.Await(c.Context(), tick.C) != nil {
@@ -257,9 +257,6 @@ func drainState(d *api.Document, p *partitionJSON) string {
 func drainBacklogLine(d *api.Document) string {
 	backlog, u := localBacklog(d), &d.Uplink
 	if backlog.Records == 0 {
-		if parked := d.ParkedTotal().Records; parked > 0 {
-			return human.Plural(parked, "record") + " parked"
-		}
 		return "none"
 	}
 	line := fmt.Sprintf("%s, %s; %s records/s", human.Plural(backlog.Records, "record"), human.Bytes(backlog.Bytes), human.Rate(u.RecordsPerSecond))

@@ -3,14 +3,11 @@ package cli
 import (
 	"bytes"
 	"encoding/json"
-	"path/filepath"
 	"regexp"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
-	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/bridge/status"
 	"cistern/gossip/base/await"
@@ -54,34 +51,6 @@ func TestDrainOutput(t *testing.T) {
 	}
 	if p := out.Partitions[0]; !p.Assigned || p.Stream != "mqtt" || p.State != "draining" || p.Backlog.Records != 9900 || out.Partitions[1].Assigned {
 		t.Errorf("partitions in JSON: got %+v, want only the first one drained here", out.Partitions)
-	}
-}
-
-// parkingGateway has parked records in its first status only.
-type parkingGateway struct {
-	admin.Gatherer
-	parked atomic.Int64
-}
-
-func (g *parkingGateway) Status() *api.Document {
-	return &api.Document{Streams: []api.Stream{{Name: "mqtt", Parked: &api.Parked{Records: g.parked.Swap(0)}}}}
-}
-
-// Parked records are acknowledged, but not in the backlog of any partition yet.
-func TestUntilEmptyWaitsForParkedRecords(t *testing.T) {
-	t.Parallel()
-	gateway := new(parkingGateway)
-	gateway.parked.Store(2)
-	server := &admin.Server{Socket: filepath.Join(t.TempDir(), "s"), Gatherer: gateway}
-	serve(t, server)
-	var out strings.Builder
-	command := newDrain()
-	command.SetContext(t.Context())
-	command.SetOut(&out)
-	view := drainView{untilEmpty: true}
-	await.NoError(t, view.run(command, api.NewClient(server.Socket), nil))
-	if want := `backlog 2 records parked\n.*backlog none\n$`; !regexp.MustCompile(want).MatchString(out.String()) {
-		t.Errorf("got %q, want %s", out.String(), want)
 	}
 }
 

@@ -30,10 +30,6 @@ line per commit.
     $ cistern dump /var/lib/cistern
     $ cistern dump /var/lib/cistern/segments/00000002.seg --records
 
-In a site, "mqtt/0 (parked)" marks batches that this gateway stored while mqtt/0
-had no leader. They have offsets of their own. The leader may have received them
-since.
-
 Packed files are listed after the segments. They hold the compressed records of
 segments that were repacked. A patch is a packed file with records that this
 gateway's disk lost, and that were fetched from another gateway. Dump also

@@ -35,7 +35,6 @@ var fixtures = map[string]func(*script){
 	"max-10-bytes":         limitMessageSize,
 	"long-log":             writeLongLog,
 	"patch-record-5":       patchRecord5,
-	"parked-batch":         writeParkedBatch,
 	"three-node-site":      openSiteMember,
 	"close-store":          closeStore,
 	"only-voter-gateway-2": makeGateway2OnlyVoter,
@@ -112,12 +111,6 @@ func writeLongLog(s *script) {
 func patchRecord5(s *script) {
 	_, err := openStore(s, "mqtt").Patch([]byte(s.ReadFile("replica")))
 	s.Check(err)
-	closeStore(s)
-}
-
-func writeParkedBatch(s *script) {
-	log := openStore(s, metadata.ParkedPrefix+"mqtt")
-	commitRecord(s.t, s.store, log, "one")
 	closeStore(s)
 }
 

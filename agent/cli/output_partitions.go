@@ -146,12 +146,9 @@ func unreportedReason(d *api.Document, p *partitionJSON) string {
 	return human.Printable(p.Reason)
 }
 
-// partitionTitle returns the display name of a partition. Parked and orphaned logs are marked, because they
+// partitionTitle returns the display name of a partition. Orphaned logs are marked, because they
 // have their own offsets.
 func partitionTitle(name string) string {
-	if node, parked := strings.CutPrefix(name, metadata.ParkedPrefix); parked {
-		return node + " (parked)"
-	}
 	if metadata.IsOrphan(name) {
 		return metadata.Origin(name) + " (orphaned)"
 	}

@@ -155,6 +155,8 @@ func quorumLine(s *api.Site) string {
 	switch {
 	case !s.Formed:
 		return line + ", the site is not formed yet"
+	case s.Primary() != "":
+		return line + fmt.Sprintf(", %s is the primary (automatic failover needs three)", s.Primary())
 	case s.Quorum.HasQuorum && s.Quorum.Leader != "":
 		return line + fmt.Sprintf(", quorum led by %s (term %d)", s.Quorum.Leader, s.Quorum.Term)
 	case 2*voters <= len(s.Quorum.Voters):

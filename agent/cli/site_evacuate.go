@@ -48,6 +48,9 @@ func newSiteEvacuate() *cobra.Command {
 		if err := awaitEvacuated(c.Context(), client, args[0]); err != nil {
 			return err
 		}
+		if args[0] == d.Site.Primary() {
+			return printf(c, "%s leads no partition now, but it is the primary: devices wait while it is stopped\n", args[0])
+		}
 		return printf(c, "%s leads no partition now and can be stopped\n", args[0])
 	})
 	c.Flags().BoolVar(&undo, "undo", false, "let it lead again")

@@ -19,8 +19,12 @@ until it is rotated: see "cistern site key".
 
     $ cistern site remove gateway-2
 
-If the site has no majority without them, it has to be recovered first. Never do
-that if they are only unreachable: there would be two sites (SITE_CONFLICT).
+In a two-node site, removing the primary promotes the standby. Run the command
+on the standby. It says what may be missing, and asks first. If the old primary
+returns, it becomes the standby, and its records are still drained.
+
+If a larger site has no majority without them, it has to be recovered first.
+Never do that if they are only unreachable: there would be two sites.
 
 1. Stop the remaining gateways. Run the command with --dry-run on each. Choose
    the one with the highest term and, of those, the highest log entry.
@@ -41,9 +45,10 @@ That site replicates and drains them; "cistern status" counts their backlog.
 func newSiteRemove() *cobra.Command {
 	var r removal
 	c := withYes(&cobra.Command{
-		Use:   "remove [NAME...]",
-		Short: "remove gateways from the site, even without a majority",
-		Long:  siteRemoveHelp,
+		Use:        "remove [NAME...]",
+		Short:      "remove gateways from the site, or promote a standby",
+		SuggestFor: []string{"promote"},
+		Long:       siteRemoveHelp,
 		RunE: func(c *cobra.Command, args []string) error {
 			r.names = slices.Compact(slices.Sorted(slices.Values(args)))
 			return r.gateway.explainService(r.run(c))
@@ -96,6 +101,9 @@ func (r *removal) run(c *cobra.Command) error {
 	}
 	if err != nil {
 		return err
+	}
+	if slices.Contains(r.names, d.Site.Primary()) {
+		return r.promoteRunning(c, client, d)
 	}
 	if err := r.check(d.Site); err != nil {
 		return err

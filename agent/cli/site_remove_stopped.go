@@ -76,6 +76,9 @@ func (r *removal) recoverSite(c *cobra.Command, s *setup.Stopped) error {
 	if err != nil {
 		return r.explainStopped(err)
 	}
+	if s.IsStandby(self.Name) {
+		return r.promoteStopped(c, s, self)
+	}
 	fmt.Fprint(c.OutOrStdout(), recoveryPlan(s, self))
 	if r.dryRun {
 		return nil

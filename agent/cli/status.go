@@ -127,7 +127,9 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 		if d.Site.VirtualIP != nil {
 			t.add("virtual IP", virtualIPLine(d.Site.VirtualIP))
 		}
-		t.add("parked", parkedLine(d.ParkedTotal()))
+		if u := d.UnackedTotal(); u.Records > 0 {
+			t.add("unacked", unackedLine(u))
+		}
 	}
 	t.add("backlog", backlogLine(d.BacklogTotal()))
 	if line := orphanedLine(d); line != "" {
@@ -174,11 +176,12 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 	t.write(b, p)
 }
 
-func parkedLine(p api.Parked) string {
-	if p.Records+p.Unacked == 0 {
-		return "none"
+func unackedLine(u api.Unacked) string {
+	line := fmt.Sprintf("%s, oldest %s", human.Plural(u.Records, "record"), human.Seconds(u.OldestSeconds))
+	if u.Reason != "" {
+		line += ": " + human.Printable(u.Reason)
 	}
-	return fmt.Sprintf("%s; oldest %s", human.Printable(p.String()), human.Seconds(p.OldestSeconds))
+	return line
 }
 
 func backlogLine(b api.Backlog) string {

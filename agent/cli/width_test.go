@@ -107,7 +107,7 @@ func TestTablesFitTheScreen(t *testing.T) {
 		"board":      text(func(b *strings.Builder) { showHardware(b, colors{}, &boardInfo{Report: &report}) }),
 		"check": text(func(b *strings.Builder) {
 			showCheck(b, colors{}, &segstore.VerifyReport{Segments: 6000, Commits: 12_345_678, Batches: 12_345_678, Records: 123_456_789, Bytes: 23 << 30,
-				Partitions: map[string]segstore.PartitionReport{metadata.ParkedPrefix + "mqtt/12": {First: 12_345_678, Next: 23_456_789, Records: 11_111_111}}})
+				Partitions: map[string]segstore.PartitionReport{metadata.OrphanPrefix + "0a1b2c3d.mqtt/12": {First: 12_345_678, Next: 23_456_789, Records: 11_111_111}}})
 		}),
 	} {
 		t.Run(name, func(t *testing.T) {

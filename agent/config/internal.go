@@ -16,7 +16,6 @@ type Internal struct {
 	DrainAfter     time.Duration `toml:"drain_after"`      // 0 uses controller.DefaultPolicy
 	RebalanceAfter time.Duration `toml:"rebalance_after"`  // see controller.Policy
 	DrainBackAfter time.Duration `toml:"drain_back_after"` // 0 uses controller.DefaultPolicy
-	ParkAfter      time.Duration `toml:"park_after"`       // 0 uses forward.DefaultParkAfter
 	ProbeInterval  time.Duration `toml:"probe_interval"`   // 0 uses the gossip.Profile
 	ProbeTimeout   time.Duration `toml:"probe_timeout"`    // 0 uses the gossip.Profile
 }
@@ -37,7 +36,6 @@ const internalOptions = `
 # drain_after = "0s"       # 0s to 1d
 # rebalance_after = "5m"   # 1ms to 1d
 # drain_back_after = "0s"  # 0s to 1d
-# park_after = "0s"        # 0s to 1m
 # probe_interval = "0s"    # 0s to 1m
 # probe_timeout = "0s"     # 0s to 1m
 `

@@ -74,7 +74,7 @@ var absences = map[string]api.Warning{Unresponsive: unresponsiveGateway, Dead: a
 
 // persistentCodes are the warnings that still count after their gateway has died or left, because only that
 // gateway knows about them. For all other warnings, the remaining gateways have better information.
-var persistentCodes = slices.Concat(api.LossCodes, uncountedRiskCodes, []api.Code{api.RecordsParked})
+var persistentCodes = slices.Concat(api.LossCodes, uncountedRiskCodes)
 
 // unknownCodes are the problems that could be hiding any other problem.
 var unknownCodes = []api.Code{unresponsiveGateway.Code, invalidReport.Code, unknownWarning.Code, unreadReports.Code, upstreamUnreadable, stillReading}
@@ -82,7 +82,7 @@ var unknownCodes = []api.Code{unresponsiveGateway.Code, invalidReport.Code, unkn
 // causes lists the warnings that can result from another warning in the same site. If several causes match,
 // the first one wins. A cause is never itself a consequence.
 var causes = func() []cause {
-	diskEffects := []api.Code{api.MessagesUnacked, api.RecordsParked, api.UnderReplicated}
+	diskEffects := []api.Code{api.MessagesUnacked, api.UnderReplicated}
 	absenceEffects := append([]api.Code{api.SiteNoQuorum, api.PartitionLeaderless, api.GatewayFenced, api.VIPUnassigned, api.OrphansUnreplicated}, diskEffects...)
 	uplinkEffects := []api.Code{api.DiskNearlyFull, api.TimeLimitNear}
 	silence := []api.Code{api.DevicesSilent}

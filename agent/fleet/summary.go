@@ -196,7 +196,7 @@ func (g *Gateway) hasUnavailable() bool {
 	if g.State == Alive {
 		return g.Report != nil && g.Report.Leaderless > 0
 	}
-	return g.stoppedWithBacklog() || g.warns(api.RecordsParked)
+	return g.stoppedWithBacklog()
 }
 
 // stoppedWithBacklog reports whether the gateway stopped with a backlog that it could not hand over.

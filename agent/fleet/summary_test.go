@@ -116,8 +116,6 @@ func TestSummary(t *testing.T) {
 		"dead, as 0.9.0 reports it": {func(s site) { s[2].State = Dead; s.warn(api.UnderReplicated, own, 1, 2) },
 			"g3 is down. Nothing is lost.", dead + "g3 warning; ..!.."},
 		"dead with the only replica": {func(s site) { s.kill(); s[0].Report.Leaderless = 1 }, "g3 is down. Some messages are unavailable.", dead + "g3 warning; ..!.."},
-		"dead with parked records": {func(s site) { s.kill(); s.warn(api.RecordsParked, own, 3) },
-			"g3 is down. Some messages are unavailable.", "warning GATEWAY_DOWN +RECORDS_PARKED +UNDER_REPLICATED $ cistern site invite; " + "g3 warning; ..!.."},
 		"dead after a loss": {func(s site) { s.kill(); s.warn(api.RecordsLost, own, 3) },
 			"g3 is down, and a disk lost acknowledged records (g3). Messages were lost.", dead + "warning RECORDS_LOST $ cistern dismiss; g3 warning; ..!.."},
 		"two dead": {func(s site) { s[1].State, s[2].State = Dead, Dead; s.warn(api.SiteNoQuorum, own, 1) },
@@ -298,8 +296,8 @@ func TestSiteView(t *testing.T) {
 	if got, want := SiteView(d, nil).Summary.Text, "g2 is not reporting. The state is not fully known."; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	d.Site.Members[1].State, d.LastReports = api.MemberDead, []*api.Report{{Gateway: "g2", Warnings: warnings(api.RecordsParked)}}
-	if got, want := SiteView(d, nil).Summary.Text, "g2 is down. Some messages are unavailable."; got != want {
+	d.Site.Members[1].State, d.LastReports = api.MemberDead, []*api.Report{{Gateway: "g2", Warnings: warnings(api.RecordsLost)}}
+	if got, want := SiteView(d, nil).Summary.Text, "g2 is down, and a disk lost acknowledged records. Messages were lost."; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	d.Site = &api.Site{}

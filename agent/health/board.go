@@ -74,7 +74,6 @@ func (r *Reporter) describeBoard() *api.Board {
 var warningPatterns = map[api.Code]board.Pattern{
 	api.UplinkDown:      board.NoUplink,
 	api.GatewayDown:     board.SiteProblem,
-	api.RecordsParked:   board.SiteProblem,
 	api.UnderReplicated: board.SiteProblem,
 	api.GatewayFenced:   board.SiteProblem,
 	api.SiteConflict:    board.SiteProblem,

@@ -16,8 +16,8 @@ func TestPatternOf(t *testing.T) {
 		{nil, board.OK},
 		{[]api.Code{api.ClockUnsynced, api.NoUplinkConfigured}, board.OK},
 		{[]api.Code{api.UplinkDown}, board.NoUplink},
-		{[]api.Code{api.RecordsParked, api.UplinkDown}, board.SiteProblem},
-		{[]api.Code{api.DiskNearlyFull, api.RecordsParked}, board.DiskProblem},
+		{[]api.Code{api.GatewayFenced, api.UplinkDown}, board.SiteProblem},
+		{[]api.Code{api.DiskNearlyFull, api.GatewayFenced}, board.DiskProblem},
 		{[]api.Code{api.StoreFailed, api.GatewayFenced}, board.Failing},
 	} {
 		var active []api.ActiveWarning

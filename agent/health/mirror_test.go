@@ -12,7 +12,6 @@ import (
 	"cistern/gossip/quorum"
 	"cistern/gossip/vip"
 	"cistern/segstore"
-	"cistern/segstore/forward"
 	"cistern/segstore/replica"
 )
 
@@ -24,7 +23,6 @@ func TestMirrorsHaveTheSameJSON(t *testing.T) {
 		{api.Loss{}, segstore.Loss{}},
 		{api.ReplicaStats{}, replica.Stats{}},
 		{api.MissingRange{}, replica.StarvedRange{}},
-		{api.ParkingStats{}, forward.Counts{}},
 		{api.Quorum{}, quorum.Status{}},
 		{api.VirtualIP{}, vip.Status{}},
 		{api.Meta{}, gossip.Meta{}},

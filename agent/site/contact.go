@@ -33,11 +33,14 @@ func (c *contact) wasDisconnected(since time.Time) bool {
 	return c.disconnectedAt.After(since) || time.Since(c.observedAt) > 2*checkInterval
 }
 
-// seesMajority reports whether gossip reaches a majority of the site's gateways. Gossip detects a network
+// seesMajority reports whether gossip reaches a majority of the site's voters. Gossip detects a network
 // partition earlier than Raft.
 func (s *Site) seesMajority() bool {
-	alive := slices.DeleteFunc(s.Gossip.Members(), func(m gossip.Member) bool { return m.State != gossip.Alive })
-	return 2*len(alive) > len(s.Image().Members)
+	_, voters := s.Voters()
+	alive := slices.DeleteFunc(s.Gossip.Members(), func(m gossip.Member) bool {
+		return m.State != gossip.Alive || !slices.Contains(voters, m.Name)
+	})
+	return 2*len(alive) > len(voters)
 }
 
 // WasDisconnected implements mqtt.Config.WasDisconnected.

@@ -9,20 +9,16 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/agent/config"
 	"cistern/agent/host/process"
-	"cistern/bridge/drain"
-	"cistern/bridge/status"
 	"cistern/gossip"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
 	"cistern/segstore"
-	"cistern/segstore/forward"
 	"cistern/segstore/replica"
 )
 
@@ -100,26 +96,23 @@ func (d *Dir) claimLogsStandalone() error {
 		return err
 	}
 	d.saveLastCursors(&o)
-	if err := d.startNewLogs(&o, func(metadata.StreamConfig) bool { return false }); err != nil {
+	if err := d.startNewLogs(&o); err != nil {
 		return err
 	}
 	o.IsSite, o.Site = false, ""
 	return o.save(state)
 }
 
-// startNewLogs orphans the logs of all streams except those that keep selects, and starts empty ones. The new
-// logs are registered with the site under a different store ID.
-func (d *Dir) startNewLogs(o *logOwner, keep func(metadata.StreamConfig) bool) error {
+// startNewLogs orphans the logs of all streams, and starts empty ones. The new logs are registered with
+// the site under a different store ID.
+func (d *Dir) startNewLogs(o *logOwner) error {
 	complete := o.IsSite && len(replica.Unclean(d.Store)) == 0
 	if o.IsSite && isRemovedCleanly(d.Store.State(), o.Site) {
 		if err := replica.TruncateUnacked(d.Store); err != nil {
 			return err
 		}
 	}
-	if err := d.orphanStreams(keep); err != nil {
-		return err
-	}
-	if err := d.reportKeptParked(); err != nil {
+	if err := d.orphanStreams(); err != nil {
 		return err
 	}
 	if complete {
@@ -130,13 +123,10 @@ func (d *Dir) startNewLogs(o *logOwner, keep func(metadata.StreamConfig) bool) e
 	return nil
 }
 
-// orphanStreams orphans all streams except those that keep selects. Streams without records are removed instead.
-func (d *Dir) orphanStreams(keep func(metadata.StreamConfig) bool) error {
-	if err := d.addParkedCursors(); err != nil {
-		return err
-	}
+// orphanStreams orphans all streams. Streams without records are removed instead.
+func (d *Dir) orphanStreams() error {
 	for _, c := range d.Store.StreamsByAge() {
-		if metadata.IsGatewayLocal(c.Name) || keep(c) {
+		if metadata.IsGatewayLocal(c.Name) {
 			continue
 		}
 		orphanName, err := replica.FreeStreamName(d.Store, c.Name)
@@ -147,46 +137,7 @@ func (d *Dir) orphanStreams(keep func(metadata.StreamConfig) bool) error {
 			d.Logger.Warn("records from before this gateway changed its site were orphaned, and will be drained", "stream", metadata.Origin(c.Name), "renamed_to", orphanName)
 		}
 	}
-	_, err := d.Store.State().Drop(forward.PositionKeys, func(key string) bool {
-		stream, _, _ := strings.Cut(strings.TrimPrefix(key, forward.PositionKeys), "/")
-		_, parked := d.Store.Stream(metadata.ParkedPrefix + stream)
-		return !parked
-	})
-	return errors.Join(err, d.Store.ForgetUnclean()) // the new logs are empty, so they lack no records
-}
-
-// addParkedCursors saves a drain cursor for each parked log, at the first record that the partition's leader
-// does not have yet.
-func (d *Dir) addParkedCursors() error {
-	if err := forward.SkipReplicated(d.Store); err != nil {
-		return err
-	}
-	for _, log := range d.Store.Logs() {
-		if p := log.Partition(); strings.HasPrefix(p.Stream, metadata.ParkedPrefix) {
-			if err := d.Store.State().PutSync(drain.StateKey(p), drain.EncodeCursor(drain.NewCursor(log.Released()))); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-// reportKeptParked reports the parked records that the gateway carries over as possible duplicates, because
-// its next leaders can't recognize the ones that an earlier leader already received.
-func (d *Dir) reportKeptParked() error {
-	for _, log := range d.Store.Logs() {
-		p := log.Partition()
-		c, _ := d.Store.Stream(p.Stream)
-		kept := strings.HasPrefix(p.Stream, metadata.ParkedPrefix) && log.Released() < log.EndOffset()
-		if !kept || !c.Drains() || metadata.IsTable(p.Stream) {
-			continue
-		}
-		u := status.InDoubtRange{Stream: p.Stream, Partition: p.Partition, First: log.Released(), Last: log.EndOffset() - 1, Doubt: drain.DoubtParked}
-		if err := drain.AddPossibleDuplicates(d.Store.State(), u); err != nil {
-			return err
-		}
-	}
-	return nil
+	return d.Store.ForgetUnclean() // the new logs are empty, so they lack no records
 }
 
 // saveLastCursors calls saveCursors with the metadata in the quorum's file, if that file belongs to the site
@@ -227,8 +178,7 @@ func (d *Dir) forgetPreviousName() error {
 	return quorum.Forget(d.quorumDir())
 }
 
-// claimLogs orphans any logs that don't belong to the site. Parked records of the site's streams are kept,
-// and will be sent to the site's leaders.
+// claimLogs orphans any logs that don't belong to the site.
 func (s *Site) claimLogs() (err error) {
 	state, id, name := s.store.State(), s.ID(), s.name
 	if s.owner, err = loadOwner(state); err != nil {
@@ -245,7 +195,7 @@ func (s *Site) claimLogs() (err error) {
 	case o.IsSite && o.Site == "" && id != "": // the site was recovered
 		o.Site, o.Gateway = id, name
 	case !o.IsSite || o.Gateway != name || wasRemoved:
-		if err := s.cfg.startNewLogs(o, s.cfg.canKeepParked); err != nil {
+		if err := s.cfg.startNewLogs(o); err != nil {
 			return err
 		}
 		o.IsSite, o.Site, o.Gateway = true, "", name
@@ -253,17 +203,6 @@ func (s *Site) claimLogs() (err error) {
 		return nil
 	}
 	return o.save(state)
-}
-
-// canKeepParked reports whether c is the parked log of a configured stream that has the same lane and at
-// least as many partitions.
-func (d *Dir) canKeepParked(c metadata.StreamConfig) bool {
-	name, parked := strings.CutPrefix(c.Name, metadata.ParkedPrefix)
-	of, known := d.Config.Stream(name)
-	if !parked || !known {
-		return false
-	}
-	return of.Partitions >= c.Partitions && of.Lane == c.Lane
 }
 
 // checkOwner checks that the logs belong to the site with this ID. If they belong to another site, it returns

@@ -34,6 +34,9 @@ func (s *Site) run(ctx context.Context) error {
 	defer tick.Stop()
 	before := metadata.NewImage()
 	for {
+		if err := s.checkRole(); err != nil {
+			return err
+		}
 		if s.raft.Removed() { // removed while this gateway was disconnected
 			s.markRemoved()
 		}
@@ -204,7 +207,7 @@ func (s *Site) markRemoved() {
 		s.log.Warn("the removal from the site can't be stored", "error", err)
 	}
 	if isNew {
-		s.log.Error("this gateway was removed from the site: devices can't connect here any more, and parked records stay here; to join again, stop it, run `cistern site remove` without a name, and start it")
+		s.log.Error("this gateway was removed from the site: devices can't connect here any more; to join again, stop it, run `cistern site remove` without a name, and start it")
 	}
 }
 
@@ -386,9 +389,7 @@ func (s *Site) gossipUpdate() func(*gossip.Meta) {
 	stats, fails := s.store.Stats(), s.store.WritesFail()
 	flush := int(max(stats.FlushSeconds, s.raft.FlushTime().Seconds()))
 	formed, noMajority := s.ID(), s.CheckMajority() != nil
-	inherited := s.Forward.Inherited()
 	return func(m *gossip.Meta) {
-		m.InheritedRecords, m.InheritedAt = inherited.Records, inherited.LastAt
 		m.DrainStopped, m.NoMajority, m.HasDeadLetters = drain.Stopped, noMajority, drain.DeadLettered > 0
 		m.SiteID, m.Incarnation, m.Uplink, m.DiskFree, m.DiskFailed, m.FlushSeconds = formed, incarnation, drain.Uplink, free, fails, flush
 	}

@@ -3,6 +3,7 @@ package site
 import (
 	"slices"
 
+	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 )
 
@@ -57,5 +58,5 @@ func (s *Site) isFull(id metadata.PartitionID) bool {
 			usable++
 		}
 	}
-	return c.Acks == metadata.AcksAll && full > 0 && usable < s.minInsync(id)
+	return c.Acks == metadata.AcksAll && full > 0 && usable < controller.MinInsync(c, p.Settled())
 }

@@ -12,7 +12,6 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
 	"cistern/gossip/transport"
-	"cistern/segstore/forward"
 )
 
 // linkTimeout is the timeout for probing another gateway's site port. It allows TCP to retransmit a lost SYN
@@ -21,11 +20,9 @@ const linkTimeout = 3500 * time.Millisecond
 
 // reportLinks probes the site ports of gateways that gossip considers alive but whose links are suspect. It
 // publishes the results through gossip, which may be the only channel that still works, so that the Raft
-// leader can move partition leadership away from a gateway that is cut off. It also passes the round-trip
-// time to the forwarder.
+// leader can move partition leadership away from a gateway that is cut off.
 func (s *Site) reportLinks(ctx context.Context) error {
 	for retry.Sleep(ctx, retry.UntilNext(checkInterval)) == nil {
-		s.Forward.SetRoundTrip(s.longestRoundTrip())
 		targets := s.membersToProbe()
 		links := make([]transport.Link, len(targets))
 		var probes sync.WaitGroup
@@ -57,14 +54,6 @@ func (s *Site) reportLinks(ctx context.Context) error {
 	return nil
 }
 
-// longestRoundTrip returns the longest round trip to another gateway that is present.
-func (s *Site) longestRoundTrip() (longest time.Duration) {
-	for _, m := range s.presentMembers() {
-		longest = max(longest, m.RoundTrip)
-	}
-	return longest
-}
-
 // isUnreachable reports whether this gateway can't connect to another one that is alive.
 func (s *Site) isUnreachable(n metadata.NodeID) bool {
 	name := s.Quorum.Image().NameOf(n)
@@ -85,16 +74,6 @@ func (s *Site) PeerDrain(n metadata.NodeID) (uplink string, stopped bool) {
 	return status.UplinkDown, false
 }
 
-// inheritedElsewhere implements forward.Config.InheritedElsewhere.
-func (s *Site) inheritedElsewhere() (all []forward.Inherited) {
-	for _, m := range s.presentMembers() {
-		if m.Name != s.name {
-			all = append(all, forward.Inherited{Records: m.Meta.InheritedRecords, LastAt: m.Meta.InheritedAt})
-		}
-	}
-	return all
-}
-
 // presentMembers returns the gateways that gossip considers alive, including this one.
 func (s *Site) presentMembers() []gossip.Member {
 	return slices.DeleteFunc(s.Gossip.Members(), func(m gossip.Member) bool { return !m.State.Present() || m.Meta.Leaving })
@@ -107,7 +86,7 @@ func (s *Site) membersToProbe() []gossip.Member {
 	present, image := s.presentMembers(), s.Image()
 	var names []string
 	for _, p := range s.Forward.Status().Partitions {
-		if state := image.Partition(p.Partition); state != nil && p.Held+p.Parked > 0 {
+		if state := image.Partition(p.Partition); state != nil && p.Held > 0 {
 			names = append(names, image.NamesOf(state.ISR)...)
 		}
 	}

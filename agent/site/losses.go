@@ -33,7 +33,7 @@ func (s *Site) ownLosses() (all []metadata.Loss) {
 		}
 	}
 	for _, log := range s.store.Logs() {
-		if !metadata.IsReserved(metadata.Origin(log.Partition().Stream)) { // parked and orphaned records count
+		if !metadata.IsReserved(metadata.Origin(log.Partition().Stream)) { // orphaned records count
 			dropped.Records += log.NewlyDropped()
 		}
 	}

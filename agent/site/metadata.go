@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
 )
@@ -77,24 +76,6 @@ func (s *Site) EffectiveConfig(c metadata.StreamConfig) metadata.StreamConfig {
 	return c.Safest(own)
 }
 
-// minInsync returns the number of gateways that must have a partition's record before it is acknowledged. It
-// returns 2 for unknown partitions, and for tables, which would not reflect a parked record.
-func (s *Site) minInsync(id metadata.PartitionID) int {
-	image := s.Image()
-	p := image.Partition(id)
-	if p == nil || metadata.IsTable(id.Stream) {
-		return 2
-	}
-	return controller.MinInsync(image.Streams[id.Stream].Config, p.Settled())
-}
-
-// CanAckParked reports whether any of the site's streams acknowledges messages that only this gateway has.
-func (s *Site) CanAckParked() bool {
-	return slices.ContainsFunc(s.Streams(), func(c metadata.StreamConfig) bool {
-		return !metadata.IsReserved(c.Name) && s.Forward.CanAckParked(metadata.PartitionID{Stream: c.Name}, c.Acks)
-	})
-}
-
 // IsAvailable implements mqtt.Config.Available.
 func (s *Site) IsAvailable(p metadata.PartitionID) bool {
 	c, ok := s.Stream(p.Stream)
@@ -139,7 +120,7 @@ func (s *Site) CheckMajority() error {
 		return nil
 	}
 	if reason := s.status(s.Image()).NoMajority(); reason != "" {
-		return fmt.Errorf("%w, since it has no majority (%s). Bring the others back. If they are permanently gone: stop this gateway, and run `cistern site remove NAME...` with their names", quorum.ErrNoLeader, reason)
+		return fmt.Errorf("%w, since it has no majority (%s). Bring the others back. If they are permanently gone, run `cistern site remove NAME...` with their names", quorum.ErrNoLeader, reason)
 	}
 	return nil
 }

@@ -29,49 +29,34 @@ type Partitions struct {
 	HasUplink bool
 }
 
-// Describe adds replicas, parked records and the site's losses to d, which must already contain the streams
+// Describe adds replicas, waiting records and the site's losses to d, which must already contain the streams
 // and the site's members.
-func (s *Partitions) Describe(d *api.Document, image *metadata.Image, parked []forward.PartitionStatus) {
-	s.describeParked(d, parked, image)
+func (s *Partitions) Describe(d *api.Document, image *metadata.Image, waiting []forward.PartitionStatus) {
+	describeUnacked(d, waiting, image)
 	s.describePartitions(d, image)
 	for i := range d.Site.Members {
 		d.Site.Members[i].Unreplicated = image.Members[d.Site.Members[i].ID].Unreplicated
 	}
-	d.Site.Parked, d.Site.MayPark = d.ParkedTotal(), controller.MayPark(image)
 	isInStorage := func(l metadata.Loss) bool { return l.Store == diskID(s.Store) && l.Cause != metadata.LossRolledBack }
 	d.Site.Losses = slices.DeleteFunc(slices.Clone(image.Losses), isInStorage)
 }
 
-// describeParked adds the records that are parked here.
-func (s *Partitions) describeParked(d *api.Document, parked []forward.PartitionStatus, image *metadata.Image) {
+// describeUnacked adds the records that wait here for their leader.
+func describeUnacked(d *api.Document, waiting []forward.PartitionStatus, image *metadata.Image) {
 	for i := range d.Streams {
-		sum := &api.Parked{OldestSeconds: -1}
-		for _, p := range parked {
-			if p.Partition.Stream != d.Streams[i].Name {
-				continue
+		sum := new(api.Unacked)
+		for _, p := range waiting {
+			if p.Partition.Stream == d.Streams[i].Name && p.Held > 0 {
+				sum.Add(api.Unacked{Records: p.Held, OldestSeconds: time.Since(p.Since).Seconds(), Reason: unackedReason(&p, image, d.Site)})
 			}
-			one := api.Parked{Records: p.Parked, Bytes: s.parkedBytes(&p), Unacked: p.Held, OldestSeconds: -1, Reason: parkedReason(&p, image, d.Site)}
-			if p.Parked+p.Held > 0 {
-				one.OldestSeconds = time.Since(p.Since).Seconds()
-			}
-			sum.Add(one)
 		}
-		d.Streams[i].Parked = sum
+		d.Streams[i].Unacked = sum
 	}
 }
 
-// parkedBytes estimates the size of a partition's parked records.
-func (s *Partitions) parkedBytes(p *forward.PartitionStatus) int64 {
-	log := s.Store.Log(metadata.PartitionID{Stream: metadata.ParkedPrefix + p.Partition.Stream, Partition: p.Partition.Partition})
-	if log == nil || p.Parked == 0 {
-		return 0
-	}
-	return int64(float64(log.Bytes()) * float64(p.Parked) / float64(max(p.Parked, log.EndOffset()-log.StartOffset())))
-}
-
-// parkedReason explains why a partition's records are parked: it names the unreachable gateways, or gives the
+// unackedReason explains why a partition's records are waiting: it names the unreachable gateways, or gives the
 // leader's error.
-func parkedReason(p *forward.PartitionStatus, image *metadata.Image, site *api.Site) string {
+func unackedReason(p *forward.PartitionStatus, image *metadata.Image, site *api.Site) string {
 	state := image.Partition(p.Partition)
 	if state == nil || state.Leader == metadata.NoNode {
 		return fmt.Sprintf("%s has no leader", p.Partition)

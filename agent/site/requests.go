@@ -21,6 +21,7 @@ func (s *Site) HandleRequests(server *admin.Server) {
 	server.Identify = operators.Identify
 	api.Evacuate.Handle(server, s.Evacuate)
 	api.RemoveMember.Handle(server, s.RemoveMember)
+	api.Promote.Handle(server, s.Promote)
 	api.Elect.Handle(server, s.Elect)
 	api.Invite.Handle(server, s.invite)
 }
@@ -48,6 +49,9 @@ func (s *Site) RemoveMember(ctx context.Context, req api.MemberRequest) error {
 	m, err := s.member(req.Name)
 	if err != nil {
 		return err
+	}
+	if m.Name == s.onlyVoter() {
+		return fmt.Errorf("%s is the only voter of the site: stop it, and run `cistern site remove %s` on its standby", m.Name, m.Name)
 	}
 	_, err = s.Submit(ctx, metadata.Change{RemoveMember: &metadata.RemoveMember{Node: m.ID}})
 	return err

@@ -184,10 +184,9 @@ func (s *Site) open() error {
 	s.peers = peer.New(peer.Config{Name: s.name, Dial: s.Port.Dial, OnReset: s.checkPeer, CheckLarge: s.checkPeerSegments, Logger: s.log})
 	s.openReplicas(
 		replica.Config{Peers: s.peers, MinInsync: controller.MinInsync, MaxReplicaLag: s.config.Internal.MaxReplicaLag, Slow: s.isSlow, Unreachable: s.isUnreachable, ScrubInterval: s.config.Internal.ScrubEvery},
-		forward.Config{MinInsync: s.minInsync, ParkAfter: s.config.Internal.ParkAfter, InheritedElsewhere: s.inheritedElsewhere, Full: s.isFull})
+		forward.Config{MinInsync: controller.MinInsync, Full: s.isFull})
 	s.server = &peer.Server{Service: s.Replicas, Logger: s.log}
-	inherited := s.Forward.Inherited() // the other gateways must learn this together with this gateway's return
-	return s.Gossip.UpdateMeta(func(m *gossip.Meta) { m.InheritedRecords, m.InheritedAt = inherited.Records, inherited.LastAt })
+	return nil
 }
 
 // findAddresses loads the addresses of the other gateways and sets this gateway's address. It returns the
@@ -214,6 +213,9 @@ func (s *Site) expect() int { return *cmp.Or(s.firstExpect, &s.config.Site.Boots
 // openQuorum opens the quorum's file, and orphans any logs of another site.
 func (s *Site) openQuorum(profile quorum.Profile) (err error) {
 	if err := s.cfg.forgetPreviousName(); err != nil {
+		return err
+	}
+	if err := s.changeRole(); err != nil {
 		return err
 	}
 	if s.raft, err = quorum.Open(quorum.Config{
@@ -369,8 +371,10 @@ func (s *Site) Leave(limit time.Duration) {
 	if leader, _ := s.Quorum.Leader(); incarnation == 0 || leader == "" {
 		return
 	}
-	hasParked := slices.ContainsFunc(s.Forward.Status().Partitions, func(p forward.PartitionStatus) bool { return p.Parked > 0 })
-	fence := metadata.Fence{Node: node, Incarnation: incarnation, HasHandedOver: !hasParked}
+	if s.onlyVoter() == s.name {
+		return // a standby can't continue without it, and it must be able to restart without the standby
+	}
+	fence := metadata.Fence{Node: node, Incarnation: incarnation}
 	if _, err := s.Propose(ctx, metadata.Change{Fence: &fence}); err != nil {
 		s.log.Warn("leaderships could not be handed over before stopping", "error", err)
 	}

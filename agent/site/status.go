@@ -24,7 +24,8 @@ func (s *Site) Describe(d *api.Document, addStreams func(*api.Document)) {
 	if !s.cfg.Changing() {
 		d.Site.ConfigDiffs = s.configDiffs()
 	}
-	d.Site.Parking, d.Site.Repairing = api.ParkingStats(f.Counts), s.repairing(image)
+	d.Site.Resent = f.Resent
+	d.Site.Repairing = s.repairing(image)
 	if err := s.Gossip.DiscoveryStatus().Err; err != nil {
 		d.Site.NoMDNS = fmt.Sprintf("%v. %s", err, joinHint(s.Gossip.Addr()))
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // The reason names the gateways that the records are waiting for.
-func TestParkedReason(t *testing.T) {
+func TestUnackedReason(t *testing.T) {
 	image := metadata.NewImage()
 	for i, name := range []string{"g1", "g2", "g3"} {
 		image.Members[metadata.NodeID(i+1)] = metadata.Member{ID: metadata.NodeID(i + 1), Name: name}
@@ -36,7 +36,7 @@ func TestParkedReason(t *testing.T) {
 			site.Members = append(site.Members, api.Member{Name: name, State: api.MemberAlive})
 		}
 		p := forward.PartitionStatus{Partition: metadata.PartitionID{Stream: "s", Partition: test.partition}, Cause: test.cause}
-		if got := parkedReason(&p, image, site); got != test.want {
+		if got := unackedReason(&p, image, site); got != test.want {
 			t.Errorf("with %s alive: got %q, want %q", test.alive, got, test.want)
 		}
 	}

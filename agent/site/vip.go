@@ -27,9 +27,6 @@ func VIPWarnings(c *config.Config) (warnings []string) {
 	if err != nil {
 		warnings = append(warnings, fmt.Sprintf("this gateway can't hold the virtual IP %s: %v", prefix.Addr(), err))
 	}
-	if c.Site.BootstrapExpect == 2 {
-		warnings = append(warnings, fmt.Sprintf("a two-node site has its virtual IP %s only while both gateways run: add a third one", prefix.Addr()))
-	}
 	for _, l := range c.MQTT.Listeners {
 		if l.CertFile == "" {
 			continue

@@ -114,9 +114,6 @@ func (o *Upstream) streamStatus(c metadata.StreamConfig, drains map[metadata.Par
 			p.Dropped, p.NewlyDropped, p.DroppedSeconds = log.Dropped(), log.NewlyDropped(), log.SinceDrop().Seconds()
 			p.Backlog = o.backlog(log, &p, now)
 		}
-		if parked := o.store.Log(metadata.PartitionID{Stream: metadata.ParkedPrefix + c.Name, Partition: n}); parked != nil {
-			p.Dropped, p.NewlyDropped = p.Dropped+parked.Dropped(), p.NewlyDropped+parked.NewlyDropped()
-		}
 		if metadata.IsAdopted(c.Name) && !o.hasInSyncCopy(id) {
 			if x, known := o.site.Image().Drains[id]; known {
 				p.Backlog.Records = x.Backlog

@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 
 	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/bridge/status"
-	"cistern/gossip/metadata"
 )
 
 // The reasons why records may be duplicated or reordered. The values are stored on disk and appear in the
@@ -22,9 +20,6 @@ const (
 	// DoubtOrphaned means that the records are at the end of an orphaned replica. Its previous site may have
 	// stored them again at different offsets, or may drain them under a different producer ID.
 	DoubtOrphaned status.DoubtReason = "orphaned"
-	// DoubtParked means that the records were parked when the gateway changed its site or name. A leader in
-	// the previous site may already have received them, from this disk or a copy of it.
-	DoubtParked status.DoubtReason = "parked"
 	// DoubtResent means that the upstream lost the records, and already had newer ones by the time they were
 	// resent.
 	DoubtResent status.DoubtReason = "resent"
@@ -125,15 +120,11 @@ func (d *duplicateRange) with(later *duplicateRange) *duplicateRange {
 // IDs if its cursor already included their session. The IDs of later sessions are derived separately on each
 // side, from seeds that may differ.
 func (r *checkpoint) orphanDuplicates(log Log, acked int64) *duplicateRange {
-	d := &duplicateRange{To: log.EndOffset()}
-	switch {
-	case strings.Contains(log.Partition().Stream, metadata.ParkedPrefix):
-		d.From, d.Doubt = log.StartOffset(), DoubtParked
-	case r.Seeds.Seed != 0:
-		d.From, d.Doubt = max(log.StartOffset(), min(acked, r.sessionEnd(log))), DoubtOrphaned
-	default:
+	if r.Seeds.Seed == 0 {
 		return nil // a standalone gateway's log; copies of its disk use the same IDs
 	}
+	from := max(log.StartOffset(), min(acked, r.sessionEnd(log)))
+	d := &duplicateRange{From: from, To: log.EndOffset(), Doubt: DoubtOrphaned}
 	if d.From >= d.To {
 		return nil
 	}

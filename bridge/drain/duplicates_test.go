@@ -102,7 +102,7 @@ func TestPossibleDuplicatesList(t *testing.T) {
 	state := newFakeState(nil)
 	const logs, first = 3 * maxDuplicateRanges, 1 << 60
 	for n := range logs {
-		name := fmt.Sprint(metadata.OrphanPrefix, strings.Repeat("x", 2*len(metadata.ParkedPrefix)+metadata.MaxStreamNameBytes), n)
+		name := fmt.Sprint(metadata.OrphanPrefix, strings.Repeat("x", len("00000000-00000000.")+metadata.MaxStreamNameBytes), n)
 		for _, from := range []int64{first + 5, first, first + 2} {
 			if err := AddPossibleDuplicates(state, status.InDoubtRange{Stream: name, First: from, Last: first + 9, Doubt: DoubtOrphaned}); err != nil {
 				t.Fatal(err)

@@ -41,10 +41,6 @@ func (d *demo) kill(ctx context.Context) error {
 	target.Kill()
 	d.killed = target
 	d.screen.note("killed %s with %s still unacknowledged", target.Name, human.Plural(inFlight, "message"))
-	atKill, err := d.site.View(ctx)
-	if err != nil {
-		return err
-	}
 	after, err := d.await(ctx, "some partitions did not get a new leader", func(v *rig.View) bool { return allHaveLeaders(v, target) })
 	if err != nil {
 		return err
@@ -54,12 +50,7 @@ func (d *demo) kill(ctx context.Context) error {
 	if err := d.watch(ctx, killedTime); err != nil {
 		return err
 	}
-	now, err := d.site.View(ctx)
-	if err != nil {
-		return err
-	}
 	d.showWaits(target)
-	d.showParked(atKill, now)
 	return nil
 }
 
@@ -185,13 +176,4 @@ func longestWait(devices []*device) int64 {
 		longest = max(longest, x.LongestWait())
 	}
 	return longest.Milliseconds()
-}
-
-// showParked prints how many batches were parked because their partition had no leader.
-func (d *demo) showParked(before, now *rig.View) {
-	n := now.Parking.Parked - before.Parking.Parked
-	if n == 0 {
-		return
-	}
-	d.screen.note("%s parked on disk while there was no leader; %s still parked", human.Plural(n, "batch"), human.Plural(now.Parked.Records, "record"))
 }

@@ -32,9 +32,9 @@ type outage struct {
 
 // stayDead checks invariant A. It runs after the faults and before all gateways are repaired.
 //
-// The site may be shut down first. Then as many gateways as the quorum can spare die permanently, or one
-// gateway in a two-node site. No operator intervenes. Each survivor must get a new batch committed, so that
-// it can be drained. In a two-node site, the batch may be parked instead.
+// The site may be shut down first. Then as many gateways as the quorum can spare die permanently, or the
+// standby of a two-node site. No operator intervenes. Each survivor must get a new batch committed, so that
+// it can be drained.
 //
 // The only excuse is that no complete disk survives; see hasCompleteSurvivor. It applies only if the run
 // included a destroyed disk, a disk that does not honor fsync or an unclean election, or if at least
@@ -55,6 +55,7 @@ func (s *Simulation) stayDead() {
 	dead := (s.Gateways - 1) / 2
 	if s.Gateways == 2 && s.MinInsync == 1 {
 		dead = 1
+		order = s.gateways // the standby is last
 	}
 	s.outage = outage{dead: order[s.Gateways-dead:], firstUID: s.uids + 1, served: map[int]bool{}}
 	for _, g := range s.outage.dead {
@@ -67,7 +68,7 @@ func (s *Simulation) stayDead() {
 
 	began := s.now
 	hadLoss := s.disksLost || s.IgnoreFsync || s.Counts["unclean elections"] > 0
-	mayBeExcused := !s.isParking() && (hadLoss || dead >= s.MinInsync)
+	mayBeExcused := hadLoss || dead >= s.MinInsync
 	excused := func() bool { return mayBeExcused && !s.hasCompleteSurvivor() }
 	served := func() bool { return len(s.outage.served) == s.Gateways-dead }
 	s.until(began+availableWithin, func() bool { return hasViolation() || served() || excused() })
@@ -104,7 +105,8 @@ func (s *Simulation) shuffled() []*gateway {
 func (s *Simulation) shutDown(order []*gateway) {
 	s.count("shutdowns of the whole site")
 	for _, g := range order {
-		if m, _ := s.image().Member(g.name); s.reachesQuorum(g) && s.hasMajority() {
+		isOnlyVoter := slices.Equal(s.voters(), []*gateway{g})
+		if m, _ := s.image().Member(g.name); s.reachesQuorum(g) && s.hasMajority() && !isOnlyVoter {
 			s.commit(metadata.Change{Fence: &metadata.Fence{Node: m.ID, Incarnation: m.Incarnation}})
 		}
 		if g.up {
@@ -116,24 +118,23 @@ func (s *Simulation) shutDown(order []*gateway) {
 }
 
 func (s *Simulation) hasMajority() bool {
-	connected := slices.DeleteFunc(slices.Clone(s.gateways), func(g *gateway) bool { return !s.reachesQuorum(g) })
-	return 2*len(connected) > len(s.gateways)
+	connected := slices.DeleteFunc(slices.Clone(s.voters()), func(g *gateway) bool { return !s.reachesQuorum(g) })
+	return 2*len(connected) > len(s.voters())
 }
 
-// recordServed is called both when a batch is acknowledged to its device and when it is committed. With
-// parking, either can happen first.
+// recordServed is called when a batch is acknowledged to its device.
 func (s *Simulation) recordServed(uid int64) {
-	isNew := s.outage.firstUID > 0 && uid >= s.outage.firstUID
-	stored := s.check.everCommitted[uid] || s.isParking()
-	if isNew && stored && s.check.acked[uid] {
+	if s.outage.firstUID > 0 && uid >= s.outage.firstUID {
 		s.outage.served[s.check.origins[uid].gateway] = true
 	}
 }
 
-// isParking reports whether one gateway of a two-node site stays dead. The survivor has no majority, so it
-// can only park batches.
-func (s *Simulation) isParking() bool {
-	return s.Gateways == 2 && len(s.outage.dead) == 1
+// voters returns the gateways that vote. In a two-node site that is only the first, the primary.
+func (s *Simulation) voters() []*gateway {
+	if s.Gateways == 2 {
+		return s.gateways[:1]
+	}
+	return s.gateways
 }
 
 // trackCompleteDisks tracks the disks that are certain to hold every acknowledged record: those that were in

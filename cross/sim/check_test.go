@@ -28,7 +28,6 @@ type checker struct {
 	everCommitted map[int64]bool        // uids of all batches that were ever committed, including lost ones
 	origins       map[int64]origin      // by uid
 	acked         map[int64]bool        // uids of batches that were acknowledged to devices
-	parked        map[int64]int         // acknowledged batches that are only parked; maps uid to gateway
 	last          map[origin]int64      // highest committed uid of each origin
 	written       map[offsetEpoch]int64 // uid of the batch at an offset and epoch, committed or not
 	writer        map[int32]origin      // by epoch
@@ -61,13 +60,12 @@ type offsetEpoch struct {
 func newChecker(s *Simulation) *checker {
 	return &checker{s: s, offsets: map[int64]int64{}, everCommitted: map[int64]bool{}, origins: map[int64]origin{}, acked: map[int64]bool{},
 		orphaned: map[int64]bool{}, mustExist: map[int64]bool{}, excused: map[int64]guarantees.Exception{},
-		parked: map[int64]int{}, last: map[origin]int64{}, written: map[offsetEpoch]int64{}, writer: map[int32]origin{}}
+		last: map[origin]int64{}, written: map[offsetEpoch]int64{}, writer: map[int32]origin{}}
 }
 
 func (c *checker) batchPublished(uid int64, by origin) { c.origins[uid] = by }
 
-// batchResponded checks a response to a device. An acknowledged batch must be committed or, if min_insync is
-// 1, parked.
+// batchResponded checks a response to a device. An acknowledged batch must be committed.
 func (c *checker) batchResponded(g *gateway, it *forward.Item) {
 	uid := it.Owner.(int64)
 	if it.Err != nil {
@@ -82,9 +80,6 @@ func (c *checker) batchResponded(g *gateway, it *forward.Item) {
 		c.s.violate("D", "batch %d was acknowledged at offset %d, but is at %d", uid, it.Offset, at)
 	case committed || c.everCommitted[uid]:
 		c.s.count("acknowledged batches")
-	case c.s.MinInsync == 1 && it.Offset < 0:
-		c.s.count("acknowledged and parked batches")
-		c.parked[uid] = g.n
 	default:
 		c.s.violate("D", "batch %d was acknowledged at offset %d, but is not committed", uid, it.Offset)
 	}
@@ -171,7 +166,6 @@ func (c *checker) checkCommitted(g *gateway, b *storedBatch) {
 		c.s.violate("O", "batch %d of gateway %d comes after batch %d", b.uid, by.gateway, c.last[by])
 	}
 	c.offsets[b.uid], c.everCommitted[b.uid], c.last[by] = b.base, true, b.uid
-	c.s.recordServed(b.uid)
 	c.epoch = max(c.epoch, g.part.LeaderEpoch())
 }
 
@@ -265,29 +259,12 @@ func (c *checker) recordOrphaned(log *journal) {
 	}
 }
 
-// diskLost marks the parked batches that existed only on g's disk, so that they may be missing at the end.
-func (c *checker) diskLost(g *gateway) {
-	for uid, n := range c.parked {
-		if n == g.n && !c.everCommitted[uid] {
-			c.everCommitted[uid] = true
-		}
-	}
-}
-
-// resendOffset returns the offset of the first batch that may be resent, because it is still parked or has
-// not been acknowledged to its device.
+// resendOffset returns the offset of the first batch that may be resent, because it has not been
+// acknowledged to its device.
 func (c *checker) resendOffset() int64 {
-	parked := map[int64]bool{}
-	for _, g := range c.s.gateways {
-		for i := range g.disk.parked.batches {
-			if b := &g.disk.parked.batches[i]; b.next > g.disk.parked.pos {
-				parked[b.uid] = true
-			}
-		}
-	}
 	for offset, p := range c.committed {
 		by := c.origins[p.uid]
-		if parked[p.uid] || !c.acked[p.uid] && c.s.gateways[by.gateway].process == by.process {
+		if !c.acked[p.uid] && c.s.gateways[by.gateway].process == by.process {
 			return int64(offset)
 		}
 	}

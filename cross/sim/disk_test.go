@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"cistern/segstore/batch"
-	"cistern/segstore/forward"
 )
 
 // disk is the data on a gateway's disk.
@@ -15,7 +14,6 @@ type disk struct {
 	highWatermark int64  // as last stored
 	producers     []byte // producer table as last stored; nil if it was never stored
 	producersEnd  int64  // offset up to which producers is complete
-	parked        parkedLog
 
 	earlier []disk // earlier states, if the disk does not honor fsync; a power cut restores one of them
 }
@@ -24,7 +22,7 @@ type disk struct {
 func (c *disk) saveState() {
 	was := *c
 	was.earlier, was.log.before, was.log.steps = nil, nil, nil
-	was.log.batches, was.parked.batches = slices.Clip(was.log.batches), slices.Clip(was.parked.batches)
+	was.log.batches = slices.Clip(was.log.batches)
 	c.earlier = append(c.earlier, was)
 	if len(c.earlier) > maxLostCommits {
 		c.earlier = slices.Delete(c.earlier, 0, 1)
@@ -198,36 +196,6 @@ func (j *journal) expire(to int64) {
 func (j *journal) read(offset int64, n int) (out []byte) {
 	for i := j.find(offset); i < len(j.batches) && !j.batches[i].rotten && n > 0; i, n = i+1, n-1 {
 		out = append(out, j.batches[i].bytes...)
-	}
-	return out
-}
-
-// parkedLog holds the batches that are waiting on a gateway's disk for the partition's leader.
-type parkedLog struct {
-	batches []storedBatch
-	end     int64
-	pos     int64 // the queue's position, as last stored
-	remap   forward.Remap
-}
-
-func (p *parkedLog) append(b []byte) (base int64) {
-	b = slices.Clone(b)
-	batch.Stamp(b, p.end, 0)
-	h, err := batch.ParseHeader(b)
-	if err != nil {
-		panic("sim: " + err.Error())
-	}
-	p.batches = append(p.batches, storedBatch{h.BaseOffset, h.NextOffset(), 0, h.BaseTimestamp, b, false})
-	p.end = h.NextOffset()
-	return h.BaseOffset
-}
-
-func (p *parkedLog) read(from int64, n int) (out []byte) {
-	for i := range p.batches {
-		if b := &p.batches[i]; b.next > from && n > 0 {
-			out = append(out, b.bytes...)
-			n--
-		}
 	}
 	return out
 }

@@ -9,7 +9,7 @@
 // unsynced data. A follower may learn of its own sync late, even after it has become the leader.
 //
 //	devices ─ forward.Queue ─┐
-//	                         ├─ gateway ─ disk: log, parked log
+//	                         ├─ gateway ─ disk
 //	      replica.Partition ─┘     │
 //	                            network
 //	                               │

@@ -168,7 +168,6 @@ func (s *Simulation) replaceDisk(g *gateway) bool {
 		return false
 	}
 	g.crash(true)
-	s.check.diskLost(g)
 	s.disksLost = true
 	g.newDisk()
 	process := g.process

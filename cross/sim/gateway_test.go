@@ -93,7 +93,6 @@ func (g *gateway) imageIndex() int {
 func (g *gateway) crash(powerCut bool) {
 	s := g.s
 	g.up = false
-	g.ingress.crash()
 	if g.disk.log.crash(&s.loop, !powerCut && s.chance(0.7)) {
 		s.count("crashes that lost unsynced batches")
 	}

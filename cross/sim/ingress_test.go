@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"cmp"
 	"errors"
 	"slices"
 	"time"
@@ -22,7 +21,6 @@ type ingress struct {
 	leader      metadata.NodeID // according to the gateway's metadata
 	epoch       int32           // the leader's epoch
 	outstanding int             // batches awaiting a response
-	parking     []*forward.Item // being written to the parked log
 	wake        time.Duration   // time of the queue's next Tick
 }
 
@@ -30,21 +28,8 @@ type ingress struct {
 func (s *Simulation) clockTime() time.Time { return time.Unix(1e6, 0).Add(s.now) }
 
 func (in *ingress) open(g *gateway) {
-	p := &g.disk.parked
-	parkAfter := func() time.Duration { return cmp.Or(g.s.ParkAfter, forward.DefaultParkAfter) }
 	newID := func() int64 { g.s.producers++; return 1<<62 | g.s.producers }
-	*in = ingress{g: g, leader: metadata.NoNode,
-		queue: forward.NewQueue(partition, parkAfter, newID, func(metadata.Acks) bool { return g.s.MinInsync == 1 }, p.pos, p.end, p.remap, g.s.clockTime())}
-	g.s.trace("%s has parked %d to %d, remap %+v", g.name, p.pos, p.end, p.remap)
-	in.apply(in.queue.Tick(g.s.clockTime()))
-}
-
-// crash writes a random portion of the batches that were being parked.
-func (in *ingress) crash() {
-	for _, it := range in.parking[:in.g.s.random.IntN(len(in.parking)+1)] {
-		in.g.disk.parked.append(it.Data)
-	}
-	in.parking = nil
+	*in = ingress{g: g, leader: metadata.NoNode, queue: forward.NewQueue(partition, newID)}
 }
 
 // publishLoop publishes batches at random intervals.
@@ -95,34 +80,14 @@ func (in *ingress) metadataChanged(img *metadata.Image) {
 func (in *ingress) apply(e *forward.Effects) {
 	g, s := in.g, in.g.s
 	// Make copies, because the queue reuses its slices.
-	responses, sends, park := slices.Clone(e.Completed), slices.Clone(e.Send), slices.Clone(e.Park)
-	save, read, moved, wake := e.Save, e.Read, e.Moved, e.Wake
+	responses, sends := slices.Clone(e.Completed), slices.Clone(e.Send)
+	wake := e.Wake
 	for _, it := range responses {
 		in.outstanding--
 		s.check.batchResponded(g, it)
 	}
-	if moved && s.chance(0.3) {
-		g.disk.parked.pos, _ = in.queue.Position()
-	}
 	for _, a := range sends {
 		in.send(a)
-	}
-	if len(park) > 0 {
-		in.park(park)
-	}
-	if save {
-		g.later(s.randomTime(s.Sync), func() {
-			g.disk.parked.remap = in.queue.Remap()
-			g.disk.parked.pos, _ = in.queue.Position()
-			s.trace("%s remaps %+v", g.name, g.disk.parked.remap)
-			in.apply(in.queue.Saved(s.clockTime(), nil))
-		})
-	}
-	if read >= 0 {
-		g.later(time.Millisecond, func() {
-			s.count("parked batches read back")
-			in.apply(in.queue.ReadBack(s.clockTime(), g.disk.parked.read(read, 4), nil))
-		})
 	}
 	if !wake.IsZero() {
 		in.tickAt(wake.Sub(time.Unix(1e6, 0)))
@@ -137,21 +102,6 @@ func (in *ingress) tickAt(at time.Duration) {
 	}
 	in.wake = max(at, g.s.now+time.Microsecond)
 	g.later(in.wake-g.s.now, func() { in.apply(in.queue.Tick(g.s.clockTime())) })
-}
-
-// park writes batches to the parked log.
-func (in *ingress) park(items []*forward.Item) {
-	g, s := in.g, in.g.s
-	s.count("parkings")
-	in.parking = items
-	g.later(s.randomTime(s.Sync)+time.Millisecond, func() {
-		in.parking = nil
-		results := make([]forward.Parked, len(items))
-		for i, it := range items {
-			results[i].Base = g.disk.parked.append(it.Data)
-		}
-		in.apply(in.queue.Parked(s.clockTime(), results))
-	})
 }
 
 // send sends a batch to the gateway that this gateway's metadata names as the leader.

@@ -54,17 +54,16 @@ func (g *gateway) later(d time.Duration, do func()) {
 	g.s.after(d, func() { g.run(process, do) })
 }
 
-// reachesQuorum reports whether a gateway is connected to more than half of the gateways, counting
-// itself.
+// reachesQuorum reports whether a gateway is connected to more than half of the voters, counting itself.
 func (s *Simulation) reachesQuorum(g *gateway) bool {
 	if !g.up || g.paused || g.noQuorum {
 		return false
 	}
 	n := 0
-	for _, o := range s.gateways {
+	for _, o := range s.voters() {
 		if o.up && !o.paused && !s.cut[g.n][o.n] && !s.cut[o.n][g.n] {
 			n++
 		}
 	}
-	return n > len(s.gateways)/2
+	return n > len(s.voters())/2
 }

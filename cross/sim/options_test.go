@@ -28,7 +28,6 @@ type Options struct {
 	Detect        time.Duration // time until a failure is detected
 	Produce       time.Duration // mean time between a gateway's batches
 	MaxLag        time.Duration // max_replica_lag
-	ParkAfter     time.Duration // see forward.Config
 	Replace       time.Duration // time until a failed gateway's replicas are reassigned; 0 means never
 	Unclean       bool          // the operator forces an unclean election if the partition has no leader
 	IgnoreFsync   bool          // the first gateway's disk does not honor fsync
@@ -61,7 +60,7 @@ func RandomOptions(seed uint64) Options {
 		Gateways: 3 + r.IntN(3), Replicas: 3, MinInsync: 2, FaultTime: ms(8000, 25000),
 		Loss: maybe(0.6, 0.3), Duplicate: maybe(0.6, 0.3), Delay: ms(1, 30), Late: maybe(0.5, 0.2), MaxLate: ms(300, 6000),
 		Sync: ms(1, 60), MetadataDelay: ms(1, 400), Lost: maybe(0.6, 0.5), Detect: ms(300, 2000),
-		Produce: ms(15, 150), MaxLag: ms(300, 2000), ParkAfter: ms(200, 2000), Unclean: r.IntN(4) == 0,
+		Produce: ms(15, 150), MaxLag: ms(300, 2000), Unclean: r.IntN(4) == 0,
 		LeaveOne: seed%2 == 1,
 	}
 	switch r.IntN(6) {
@@ -95,14 +94,14 @@ func RandomOptions(seed uint64) Options {
 // setLongDelays configures long message delays and frequent leader changes.
 func (o *Options) setLongDelays() {
 	*o = Options{Gateways: 3, Replicas: 3, MinInsync: 2, FaultTime: o.FaultTime, Delay: o.Delay, Sync: 4 * o.Sync, MetadataDelay: o.MetadataDelay, Detect: o.Detect,
-		Duplicate: 0.5, Late: 0.5, MaxLate: 4 * time.Second, Produce: o.Produce, MaxLag: 2 * time.Second, ParkAfter: o.ParkAfter}
+		Duplicate: 0.5, Late: 0.5, MaxLate: 4 * time.Second, Produce: o.Produce, MaxLag: 2 * time.Second}
 	o.Intervals[handOver], o.Intervals[falseAlarm], o.Intervals[reboot] = 500*time.Millisecond, 3*time.Second, 3*time.Second
 }
 
 // setFastElections configures frequent leader changes that take less time than a sync.
 func (o *Options) setFastElections() {
 	*o = Options{Gateways: 3, Replicas: 3, MinInsync: o.MinInsync, FaultTime: o.FaultTime, Delay: o.Delay, Sync: 40*time.Millisecond + o.Sync, Detect: o.Detect,
-		MetadataDelay: 10 * time.Millisecond, Produce: o.Produce, MaxLag: 2 * time.Second, ParkAfter: o.ParkAfter,
+		MetadataDelay: 10 * time.Millisecond, Produce: o.Produce, MaxLag: 2 * time.Second,
 		CompletionDelay: 400 * time.Millisecond, ElectTruncating: 0.7}
 	o.Intervals[handOver], o.Intervals[retention] = time.Second, time.Second
 }

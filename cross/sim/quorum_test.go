@@ -122,7 +122,7 @@ func (s *Simulation) decide() {
 	count := 0
 	for _, g := range s.gateways {
 		alive := s.reachesQuorum(g) && g.suspectedUntil < s.now
-		if alive {
+		if alive && slices.Contains(s.voters(), g) {
 			count++
 		}
 		if down, known := s.quorum.down[g.name]; !known || down == alive {
@@ -134,7 +134,7 @@ func (s *Simulation) decide() {
 		}
 		live = append(live, l)
 	}
-	if 2*count <= len(s.gateways) {
+	if 2*count <= len(s.voters()) {
 		return
 	}
 	p := controller.DefaultPolicy()

@@ -131,7 +131,7 @@ const week = 7 * time.Second
 // lossyRuns returns the number of runs that lose an acknowledged batch. The site has one spare gateway.
 func lossyRuns(t *testing.T, seeds []uint64, replicas int, r rot) (n int) {
 	o := Options{Gateways: replicas + 1, Replicas: replicas, MinInsync: replicas - 1, FaultTime: 4 * week, Delay: 5 * time.Millisecond, Sync: 10 * time.Millisecond,
-		MetadataDelay: 20 * time.Millisecond, Detect: time.Second, Produce: 200 * time.Millisecond, MaxLag: time.Second, ParkAfter: time.Second, Rot: r}
+		MetadataDelay: 20 * time.Millisecond, Detect: time.Second, Produce: 200 * time.Millisecond, MaxLag: time.Second, Rot: r}
 	for _, report := range runAll(seeds, func(uint64) Options { return o }) {
 		if v := report.Violation; v != nil && v.Invariant == "D" {
 			n++

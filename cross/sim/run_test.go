@@ -22,7 +22,6 @@ const WithoutIncarnations Mutation = 1
 const (
 	insyncWithin   = 20 * time.Second // until all replicas are in sync
 	progressWithin = 40 * time.Second // until the log grows
-	ackedWithin    = 10 * time.Minute // until the log has all batches
 )
 
 // Simulation is the state of one run.
@@ -147,17 +146,10 @@ func (s *Simulation) end() {
 	s.Counts["records lost by unclean elections"] += int(s.check.lostOffsets)
 }
 
-// awaitAllAcked waits until all batches are acknowledged. Taking a long time is not a violation as long
-// as the log keeps growing, because a gateway may have many parked batches to forward.
+// awaitAllAcked waits until all batches are acknowledged.
 func (s *Simulation) awaitAllAcked() {
-	for start := s.now; s.Violation == nil; {
-		before := len(s.check.committed)
-		if s.until(s.now+progressWithin, func() bool { return s.Violation != nil || s.allAcked() }) {
-			return
-		}
-		if len(s.check.committed) == before || s.now-start > ackedWithin {
-			s.violate("L", "some batches were never acknowledged: %s", s.describeState())
-		}
+	if !s.until(s.now+progressWithin, func() bool { return s.Violation != nil || s.allAcked() }) {
+		s.violate("L", "some batches were never acknowledged: %s", s.describeState())
 	}
 }
 

@@ -101,30 +101,20 @@ func TestLossOfAdoptedStream(t *testing.T) {
 	s.wantLosses(damaged) // it grew after the operator saw it
 }
 
-// A lost disk may have held parked records, unless the site requires two copies or the gateway handed
-// everything over.
-func TestLossOfParkedRecords(t *testing.T) {
+// A gateway that was not the last in-sync replica takes no records with it, even if one copy is enough.
+func TestNoLossWithReplicatedDisk(t *testing.T) {
 	gone := map[string]func(*site){
 		"new disk": func(s *site) { s.replaceDisk("a") },
 		"removed":  func(s *site) { s.do(metadata.Change{RemoveMember: &metadata.RemoveMember{Node: 1}}) },
 	}
 	for name, goes := range gone {
-		for _, test := range []struct {
-			minInsync          int
-			hasHandedOver, may bool
-		}{{1, false, true}, {1, true, false}, {2, false, false}} {
-			t.Run(name, func(t *testing.T) {
-				s := newSite(t, "a", "b", "c")
-				s.stream("s", 1, 3, test.minInsync)
-				s.do(metadata.Change{Fence: &metadata.Fence{Node: 1, Incarnation: s.img.Incarnation(1), HasHandedOver: test.hasHandedOver}})
-				goes(s)
-				if test.may {
-					s.wantLosses(metadata.Loss{Cause: metadata.LossReplaced, Gateway: "a"})
-				} else {
-					s.wantLosses()
-				}
-			})
-		}
+		t.Run(name, func(t *testing.T) {
+			s := newSite(t, "a", "b", "c")
+			s.stream("s", 1, 3, 1)
+			s.do(metadata.Change{Fence: &metadata.Fence{Node: 1, Incarnation: s.img.Incarnation(1)}})
+			goes(s)
+			s.wantLosses()
+		})
 	}
 }
 
@@ -141,7 +131,7 @@ func TestLossOfUnreplicatedRecords(t *testing.T) {
 		t.Errorf("%d unreplicated records after the adoption of 200, want 5", got)
 	}
 	s.do(metadata.Change{PutUnreplicated: &metadata.PutUnreplicated{Node: d.Node, Incarnation: d.Incarnation, Records: 7}})
-	s.do(metadata.Change{Fence: &metadata.Fence{Node: d.Node, Incarnation: d.Incarnation, HasHandedOver: true}})
+	s.do(metadata.Change{Fence: &metadata.Fence{Node: d.Node, Incarnation: d.Incarnation}})
 	s.replaceDisk("d")
 	s.wantLosses(metadata.Loss{Cause: metadata.LossReplaced, Gateway: "d", Records: 7})
 }

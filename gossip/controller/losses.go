@@ -7,33 +7,13 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// MayPark reports whether a gateway of the site may acknowledge records that only it holds when it can't
-// reach a leader. No other gateway knows about such records.
-func MayPark(img *metadata.Image) bool {
-	for name, s := range img.Streams {
-		if metadata.IsReserved(name) || metadata.IsDownlink(name) || !s.Config.Drains() {
-			continue
-		}
-		needsOneCopy := func(p metadata.PartitionState) bool { return MinInsync(s.Config, p.Settled()) == 1 }
-		if s.Config.Acks != metadata.AcksAll || slices.ContainsFunc(s.Partitions, needsOneCopy) {
-			return len(img.Members) > 1
-		}
-	}
-	return false
-}
-
 // recordDiskLoss records a possible loss when the site continues without the logs that m registered.
 func (d *draft) recordDiskLoss(m *metadata.Member) {
 	if !m.Fenced || d.img.IsOrphaned(m.Logs()) { // the disk still works, and its gateway drains it
 		return
 	}
-	loss := metadata.Loss{Cause: metadata.LossReplaced, Gateway: m.Name}
-	switch {
-	case !m.HasHandedOver && MayPark(d.old):
-		d.addUncertainLoss(loss)
-	case m.Unreplicated > 0:
-		loss.Records = m.Unreplicated
-		d.addUncertainLoss(loss)
+	if m.Unreplicated > 0 {
+		d.addUncertainLoss(metadata.Loss{Cause: metadata.LossReplaced, Gateway: m.Name, Records: m.Unreplicated})
 	}
 }
 

@@ -19,7 +19,7 @@ func (d *draft) fence(f *metadata.Fence) metadata.Result {
 	case m.Fenced:
 		return metadata.Result{}
 	}
-	m.Fenced, m.FencedAt, m.HasHandedOver = true, d.at, f.HasHandedOver
+	m.Fenced, m.FencedAt = true, d.at
 	d.members()[m.ID] = m
 	forEachPartition(d.old, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		next := *p
@@ -81,6 +81,24 @@ func (d *draft) removeMember(r *metadata.RemoveMember) metadata.Result {
 		}
 	})
 	return metadata.Result{}
+}
+
+// Promote returns the image with which the named member, a standby, continues without its primary. It is the
+// only member, and has the only replica of every partition. Each of these elections is unclean, because the
+// primary may have removed it from an ISR without its knowledge. The caller records that possible loss, once
+// for the whole site. img is not modified.
+func Promote(img *metadata.Image, name string) *metadata.Image {
+	m, _ := img.Member(name)
+	m.Evacuated = false
+	d := newDraft(img, img.Index, 0)
+	d.img.Members = map[metadata.NodeID]metadata.Member{m.ID: m}
+	clear(d.sources()) // Decide assigns them again
+	only := []metadata.NodeID{m.ID}
+	forEachPartition(img, func(id metadata.PartitionID, p *metadata.PartitionState) {
+		d.put(id, metadata.PartitionState{Leader: m.ID, Replicas: only, ISR: only, Unclean: p.Unclean + 1}, true)
+	})
+	d.img.Losses = img.Losses
+	return d.img
 }
 
 // neededBy returns the partitions that, without m, would have no in-sync replica or fewer than MinInsync.

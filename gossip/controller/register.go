@@ -38,7 +38,7 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 	m.Name, m.Address, m.Zone, m.Version = r.Name, r.Address, r.Zone, r.Version
 	m.Sources, m.Kafka = slices.Clone(r.Sources), r.Kafka
 	m.StoreID, m.StoreIncarnation = r.StoreID, r.StoreIncarnation
-	m.Fenced, m.FencedAt, m.HasHandedOver = false, 0, false
+	m.Fenced, m.FencedAt = false, 0
 	if newIncarnation || old.Fenced {
 		m.Incarnation++ // requests from the fenced incarnation stay invalid
 	}

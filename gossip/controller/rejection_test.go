@@ -68,7 +68,7 @@ func TestRejections(t *testing.T) {
 		"remove: needed":            {metadata.Change{RemoveMember: &metadata.RemoveMember{Node: 2}}, metadata.ErrNotAllowed},
 
 		"stream: no name":                   {config(func(c *metadata.StreamConfig) { c.Name = "" }), metadata.ErrInvalid},
-		"stream: reserved":                  {config(func(c *metadata.StreamConfig) { c.Name = "cistern.parked.x" }), metadata.ErrInvalid},
+		"stream: reserved":                  {config(func(c *metadata.StreamConfig) { c.Name = "cistern.x" }), metadata.ErrInvalid},
 		"stream: acks":                      {config(func(c *metadata.StreamConfig) { c.Acks = 2 }), metadata.ErrInvalid},
 		"stream: when full":                 {config(func(c *metadata.StreamConfig) { c.WhenFull = 7 }), metadata.ErrInvalid},
 		"stream: min_insync above replicas": {config(func(c *metadata.StreamConfig) { c.Replicas, c.MinInsync = 0, 4 }), metadata.ErrInvalid},

@@ -9,7 +9,7 @@ import (
 )
 
 // MaxPartitions limits the total number of partitions in a site. It is half the limit of a gateway's store,
-// which may also hold a parked log for each partition.
+// which may also hold an orphaned log for each partition.
 const MaxPartitions = 2048
 
 // Replicas returns the number of replicas that each partition of a stream should have on a site with the

@@ -102,8 +102,6 @@ const MaxOrphans = 8
 type Fence struct {
 	Node        NodeID `msgpack:"node"`
 	Incarnation uint64 `msgpack:"incarnation"`
-	// HasHandedOver is set by a gateway that fences itself during a clean shutdown and has no parked records.
-	HasHandedOver bool `msgpack:"has_handed_over,omitempty"`
 }
 
 // Evacuate moves a gateway's leaderships to other gateways. If On is false, it allows the gateway to lead

@@ -48,11 +48,9 @@ type Member struct {
 	// lost with its disk. It may be an overestimate.
 	Unreplicated int64 `msgpack:"unreplicated,omitempty"`
 
-	Fenced    bool `msgpack:"fenced"`    // declared dead: it leads no partition, and stays in an ISR only as the last member
-	Evacuated bool `msgpack:"evacuated"` // an operator has moved its leaderships away; see Evacuate
-	// HasHandedOver is the Fence.HasHandedOver of the current fence.
-	HasHandedOver bool  `msgpack:"has_handed_over,omitempty"`
-	FencedAt      int64 `msgpack:"fenced_at"` // Unix ms on the proposer of the Fence
+	Fenced    bool  `msgpack:"fenced"`    // declared dead: it leads no partition, and stays in an ISR only as the last member
+	Evacuated bool  `msgpack:"evacuated"` // an operator has moved its leaderships away; see Evacuate
+	FencedAt  int64 `msgpack:"fenced_at"` // Unix ms on the proposer of the Fence
 }
 
 // Logs identifies the state of all logs on a gateway's disk during one run of its process.
@@ -188,7 +186,7 @@ const (
 	LossDamaged         LossCause = "damaged"          // a disk lost records that no other replica has
 	LossDropped         LossCause = "dropped"          // retention deleted records before they were drained
 	LossUncleanElection LossCause = "unclean_election" // a replica that may lack records was elected
-	LossReplaced        LossCause = "replaced"         // a gateway that may have had parked or unreplicated records was removed or got a new disk
+	LossReplaced        LossCause = "replaced"         // a gateway that had unreplicated records was removed or got a new disk
 	LossRecovered       LossCause = "recovered"        // the site was recovered on the named gateway, without a majority
 	LossRolledBack      LossCause = "rolled_back"      // the named gateway found that the others were restored from older images
 )

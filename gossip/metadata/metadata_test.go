@@ -87,7 +87,7 @@ func TestValidate(t *testing.T) {
 func TestReservedNames(t *testing.T) {
 	long := strings.Repeat("x", MaxStreamNameBytes)
 	for name, want := range map[string]bool{
-		ReservedPrefix + "parked." + long: true, "cistern": false, "cisterns": false, "my.cistern.x": false, ReservedPrefix: true,
+		OrphanPrefix + "0a1b2c3d-0a1b2c3d." + long: true, "cistern": false, "cisterns": false, "my.cistern.x": false, ReservedPrefix: true,
 	} {
 		if err := ValidateStreamName(name); err != nil || IsReserved(name) != want {
 			t.Errorf("%.40q: reserved is %v, want %v; %v", name, IsReserved(name), want, err)
@@ -100,11 +100,9 @@ func TestReservedNames(t *testing.T) {
 
 func TestOrigin(t *testing.T) {
 	for name, want := range map[string]string{
-		"mqtt":                                        "mqtt",
-		ParkedPrefix + "mqtt":                         "mqtt",
-		"cistern.orphan.0a1b2c3d.mqtt":                "mqtt",
-		"cistern.orphan.0a1b2c3d.a.b-c":               "a.b-c",
-		"cistern.orphan.0a1b2c3d.cistern.parked.mqtt": "mqtt",
+		"mqtt":                          "mqtt",
+		"cistern.orphan.0a1b2c3d.mqtt":  "mqtt",
+		"cistern.orphan.0a1b2c3d.a.b-c": "a.b-c",
 	} {
 		if got := Origin(name); got != want {
 			t.Errorf("Origin(%q) = %q, want %q", name, got, want)

@@ -14,8 +14,6 @@ const ReservedPrefix = "cistern."
 // Names and name prefixes of internal streams. A prefix is followed by the name of the stream or table
 // concerned.
 const (
-	// ParkedPrefix marks a stream of batches that are waiting for a partition's leader.
-	ParkedPrefix = ReservedPrefix + "parked."
 	// OrphanPrefix marks an orphaned stream, whose logs no longer belong to the stream that they were
 	// written for, because the gateway joined or left a site or because the site continued without them. See
 	// OrphanName and AdoptedName.
@@ -42,7 +40,7 @@ const (
 	orphanDigits = 8
 	retryMark    = "retry-" // follows OrphanPrefix; see RetryName
 	// reservedExtraBytes is the number of bytes by which a reserved name may exceed MaxStreamNameBytes.
-	reservedExtraBytes = len(OrphanPrefix) + 2*(orphanDigits+1) + len(ParkedPrefix)
+	reservedExtraBytes = len(OrphanPrefix) + 2*(orphanDigits+1)
 )
 
 // The downlink streams, with one partition each. They are ordinary streams of the site, but only gateways
@@ -118,14 +116,14 @@ func RetryName(store []byte, orphan, origin string) string {
 // IsRetry reports whether name refers to records that the upstream rejected and that are being resent.
 func IsRetry(name string) bool { return strings.HasPrefix(name, OrphanPrefix+retryMark) }
 
-// Origin returns the original name of a parked or orphaned stream, under which its records are sent upstream.
+// Origin returns the original name of an orphaned stream, under which its records are sent upstream.
 // It returns any other name unchanged.
 func Origin(name string) string {
 	if rest, ok := strings.CutPrefix(name, OrphanPrefix); ok {
 		_, name, _ = strings.Cut(rest, ".")
 	}
-	return strings.TrimPrefix(name, ParkedPrefix)
+	return name
 }
 
-// IsTable reports whether a stream holds the records of a table, even if it is parked or orphaned.
+// IsTable reports whether a stream holds the records of a table, even if it is orphaned.
 func IsTable(name string) bool { return strings.HasPrefix(Origin(name), TablePrefix) }

@@ -125,11 +125,10 @@ func (k *Keeper) invite(ctx context.Context, name string, p promise) error {
 }
 
 // votersFor returns the number of voters for a site of n gateways. The number is odd, because one more voter
-// would enlarge the majority without tolerating more failures. Two gateways are the exception: both vote, so
-// that each still has every change if the other's disk dies.
+// would enlarge the majority without tolerating more failures. Of two gateways, only the primary votes.
 func votersFor(n int) int {
 	n = min(n, metadata.MaxVoters)
-	if n > 2 && n%2 == 0 {
+	if n > 0 && n%2 == 0 {
 		n--
 	}
 	return n

@@ -40,11 +40,11 @@ func TestAwaitWithoutResult(t *testing.T) {
 	}
 }
 
-// One of two gateways cannot write, so no change is committed, but it still responds, so the leader stays in
+// The followers cannot write, so no change is committed, but they still respond, so the leader stays in
 // place. The keeper can still be stopped.
 func TestKeeperStopsWithoutCommit(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newFormedSite(t, "a", "b")
+		s := newFormedSite(t, "a", "b", "c")
 		leader := s.nodes[s.leader()]
 		for _, n := range s.nodes {
 			if n != leader {
@@ -151,7 +151,7 @@ func TestReplacedLeaderStops(t *testing.T) {
 		open := func(name string, log *slog.Logger) (*Config, *raftTransport) {
 			c := &Config{Name: name, Address: name + ":9000", Port: net.listen(t, name, name+":9000"), Profile: Wired(), Logger: log}
 			book := &addressBook{self: name, addrs: map[string]string{"a": "a:9000", "b": "b:9000"}}
-			tr := newTransport(c, newStreamLayer(c), book, noFilter{})
+			tr := newTransport(c, newStreamLayer(c, func() string { return "" }), book, noFilter{})
 			t.Cleanup(func() { tr.Close() })
 			return c, tr
 		}

@@ -119,7 +119,7 @@ func (k *Keeper) reconcileImage(ctx context.Context) (idle bool) {
 	k.uplinks.update(time.Now(), members)
 	k.adaptTimeouts(members)
 	k.replaceLeader(members)
-	if !k.readyToLead(ctx) {
+	if !k.readyToLead(ctx) || k.isOnlyVoterLeaving(members) {
 		return true
 	}
 	img := k.Quorum.Image()
@@ -131,6 +131,13 @@ func (k *Keeper) reconcileImage(ctx context.Context) (idle bool) {
 		return k.proposeAll(ctx, []metadata.Change{{BeginGeneration: begin}})
 	}
 	return k.proposeAll(ctx, controller.Decide(time.Now(), img, k.liveness(k.Quorum.c.Name, img, members), k.Policy))
+}
+
+// isOnlyVoterLeaving reports whether this raft leader is shutting down, and no other gateway votes. It must not
+// fence itself: see "Two gateways" in DESIGN.md.
+func (k *Keeper) isOnlyVoterLeaving(members []gossip.Member) bool {
+	isLeaving := slices.ContainsFunc(members, func(m gossip.Member) bool { return m.Name == k.Quorum.c.Name && !present(m) })
+	return isLeaving && len(voterNames(k.Quorum.Servers())) == 1
 }
 
 // readyToLead reports whether this gateway is the raft leader and its image includes all committed changes. Changes

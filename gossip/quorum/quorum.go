@@ -165,7 +165,7 @@ func goroutineStacks() string {
 }
 
 func (q *Quorum) start() error {
-	q.trans = newTransport(&q.c, newStreamLayer(&q.c), q.book, q)
+	q.trans = newTransport(&q.c, newStreamLayer(&q.c, q.Site), q.book, q)
 	cache, err := raft.NewLogCache(logCacheSize, q.store)
 	if err == nil {
 		err = q.restored.load(q.store)

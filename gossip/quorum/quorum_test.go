@@ -34,7 +34,7 @@ func formSite(t *testing.T, n int) {
 	s.start(names(n)...)
 	s.formed(names(n)...)
 	voters := len(voterNames(s.nodes["g1"].q.Servers()))
-	if want := min(n, 5); voters != want {
+	if want := votersFor(n); voters != want {
 		t.Errorf("%d gateways have %d voters, want %d", n, voters, want)
 	}
 	var wg sync.WaitGroup
@@ -151,7 +151,6 @@ func TestNewGatewayGetsSnapshot(t *testing.T) {
 		s.start("b")
 		s.formed("a", "b")
 		s.await("the whole image at b", func() bool { return len(s.nodes["b"].q.Image().Streams) == 30 })
-		s.await("b to become a voter", func() bool { return len(voterNames(q.Servers())) == 2 })
 		old := s.nodes["b"]
 		old.stop()
 		s.boot("b", old.addr, old.dir)

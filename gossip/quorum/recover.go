@@ -8,12 +8,14 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/hashicorp/raft"
 
 	"cistern/gossip/base/boltfile"
 	"cistern/gossip/base/retry"
+	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 )
 
@@ -118,12 +120,45 @@ func (r *Report) Lost(survivors []string) (lost []metadata.PartitionID) {
 	return lost
 }
 
+// Voters returns the names of the voters.
+func (r *Report) Voters() []string { return voterNames(r.Servers) }
+
+// IsStandby reports whether the named gateway is a member of a site whose only voter is another gateway.
+func (r *Report) IsStandby(name string) bool {
+	_, isMember := r.Image.Member(name)
+	voters := r.Voters()
+	return isMember && len(voters) == 1 && voters[0] != name
+}
+
+// promotedID returns the ID that a site gets when its standby is promoted: the ID with which it formed, a
+// hyphen, and the number of promotions so far.
+func promotedID(site string) string {
+	formed, promotions := splitID(site)
+	return fmt.Sprintf("%s-%d", formed, promotions+1)
+}
+
+func splitID(site string) (formed string, promotions int) {
+	formed, count, _ := strings.Cut(site, "-")
+	promotions, _ = strconv.Atoi(count) // 0 without a suffix
+	return formed, promotions
+}
+
+// Supersedes reports whether the site with the ID newer has replaced the one with the ID older, through one or
+// more promotions of a standby.
+func Supersedes(newer, older string) bool {
+	newerFormed, newerPromotions := splitID(newer)
+	olderFormed, olderPromotions := splitID(older)
+	return newerFormed == olderFormed && newerPromotions > olderPromotions
+}
+
 // Recover makes one gateway the only voter of a site that has permanently lost its majority. The gateway must
 // be stopped. All entries in its log are treated as committed.
 //
 // The site gets a new ID, so any other gateway that comes back is recognized as a member of the old site and
 // cannot continue with the old metadata. After Forget, such a gateway joins the new site and keeps its
 // records.
+//
+// If the gateway is a standby, Recover promotes it: see [controller.Promote] and [Supersedes].
 //
 // Recover returns the same errors as [Inspect]. It also fails if the gateway does not belong to a site or
 // raft.db cannot be written.
@@ -141,7 +176,11 @@ func Recover(dir string, self Server) (Report, error) {
 	}
 	self.Voter = true
 	before.NewSite = newSiteID()
-	m := &recoveryMachine{stateMachine: newStateMachine(nil, &retry.Watchers{}, slog.New(slog.DiscardHandler)), site: before.NewSite, name: self.Name}
+	promotes := before.IsStandby(self.Name)
+	if promotes {
+		before.NewSite = promotedID(before.Site)
+	}
+	m := &recoveryMachine{stateMachine: newStateMachine(nil, &retry.Watchers{}, slog.New(slog.DiscardHandler)), site: before.NewSite, name: self.Name, promotes: promotes}
 	c := raftConfig(&Config{Name: self.Name, Profile: Wired(), Logger: slog.New(slog.DiscardHandler)})
 	_, inmem := raft.NewInmemTransport(raft.ServerAddress(self.Address))
 	err = raft.RecoverCluster(c, m, s, s, snapshots{s}, inmem, toRaftConfiguration([]Server{self}))
@@ -157,8 +196,9 @@ func Recover(dir string, self Server) (Report, error) {
 // recoveryMachine is a state machine whose snapshots carry a new site ID and higher epochs.
 type recoveryMachine struct {
 	*stateMachine
-	site string
-	name string // the surviving gateway
+	site     string
+	name     string // the surviving gateway
+	promotes bool   // it is a standby
 }
 
 // Snapshot implements raft.FSM.
@@ -168,7 +208,7 @@ func (r *recoveryMachine) Snapshot() (raft.FSMSnapshot, error) {
 	}
 	img := r.stateMachine.image.Load().Clone()
 	img.Site = r.site
-	if len(img.Members) > 2 { // the others were a majority and may have acknowledged records that this metadata does not reflect
+	if len(img.Members) > 2 || r.promotes { // the others were a majority and may have acknowledged records that this metadata does not reflect
 		img.Losses = append(slices.Clip(img.Losses), metadata.Loss{Cause: metadata.LossRecovered, Gateway: r.name})
 		img.Losses = img.Losses[max(0, len(img.Losses)-metadata.MaxLosses):]
 	}
@@ -181,6 +221,9 @@ func (r *recoveryMachine) Snapshot() (raft.FSMSnapshot, error) {
 			st.Partitions[i].PartitionEpoch += metadata.EpochGap
 		}
 		img.Streams[name] = st
+	}
+	if r.promotes {
+		img = controller.Promote(img, r.name)
 	}
 	return imageSnapshot{img}, nil
 }

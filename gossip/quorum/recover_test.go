@@ -2,11 +2,14 @@ package quorum
 
 import (
 	"errors"
+	"fmt"
 	"maps"
 	"os"
 	"slices"
 	"testing"
+	"time"
 
+	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 )
 
@@ -58,8 +61,59 @@ func TestRecover(t *testing.T) {
 		}
 		s.boot("b", old["b"].addr, old["b"].dir)
 		s.await("b to join", func() bool { return s.hasStream("b", "after") })
-		s.await("b to become a voter", func() bool { return len(voterNames(s.nodes["a"].q.Servers())) == 2 })
 	})
+}
+
+// A promoted standby is the whole site. The previous primary can't take it back, even with a later term.
+func TestPromote(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newFormedSite(t, "a", "b")
+		s.propose("a", putStream("kept"))
+		s.await("the stream on the standby", func() bool { return s.hasStream("b", "kept") })
+		a, b := s.nodes["a"], s.nodes["b"]
+		s.crashAll()
+		for i := range 3 {
+			s.boot("a", a.addr, a.dir)
+			s.propose("a", putStream(fmt.Sprint("alone", i)))
+			s.nodes["a"].crash()
+		}
+
+		r, err := Recover(b.dir, Server{Name: "b", Address: b.addr})
+		if err != nil || !Supersedes(r.NewSite, r.Site) {
+			t.Fatalf("got %+v, %v; want a site ID that supersedes the previous one", r, err)
+		}
+		r, err = Inspect(b.dir)
+		if err := errors.Join(err, controller.ValidateImage(r.Image)); err != nil {
+			t.Fatal(err)
+		}
+		if leader := r.Image.NameOf(r.Image.Streams["kept"].Partitions[0].Leader); leader != "b" || len(r.Members) != 1 {
+			t.Errorf("got the leader %s and the members %v, want only b", leader, r.Members)
+		}
+		if want := []metadata.Loss{{Cause: metadata.LossRecovered, Gateway: "b"}}; !slices.Equal(r.Image.Losses, want) {
+			t.Errorf("got the losses %v, want %v", r.Image.Losses, want)
+		}
+
+		s.boot("b", b.addr, b.dir)
+		s.propose("b", putStream("after"))
+		term := s.nodes["b"].q.Status().Term
+		s.boot("a", a.addr, a.dir)
+		s.propose("a", putStream("returned"))
+		time.Sleep(time.Minute)
+		if q := s.nodes["b"].q; q.hasDiverged() || q.Status().Term != term {
+			t.Errorf("the previous primary has disturbed the new one: %+v", q.Status())
+		}
+	})
+}
+
+func TestSupersedes(t *testing.T) {
+	for ids, want := range map[[2]string]bool{
+		{"a1-1", "a1"}: true, {"a1-10", "a1-9"}: true, {"a1-2", "a1"}: true,
+		{"a1", "a1"}: false, {"a1-1", "a1-1"}: false, {"a1", "a1-1"}: false, {"b2-1", "a1"}: false, {"a1-1", ""}: false,
+	} {
+		if got := Supersedes(ids[0], ids[1]); got != want {
+			t.Errorf("Supersedes(%q, %q) = %t, want %t", ids[0], ids[1], got, want)
+		}
+	}
 }
 
 func TestRecoverWithoutSite(t *testing.T) {

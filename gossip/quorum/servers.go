@@ -225,6 +225,7 @@ func (v *view) voterChanges() (list []step) {
 	switch {
 	case len(voters) > want:
 		return []step{{demote, v.voterToDemote(voters, dead)}}
+	case len(voters) == 1 && len(spare) == 1: // two voters would each be a single point of failure
 	case len(voters) < want && len(spare) > 0:
 		for _, s := range spare {
 			list = append(list, step{promote, s})

@@ -73,7 +73,10 @@ func TestServerSteps(t *testing.T) {
 		{"a suspect is alive", "av bv cv~", ""},
 		{"a new gateway", "av b!+0", "add b"},
 		{"a new gateway that is dead", "av b!+0-", ""},
-		{"two gateways", "av b", "promote b"},
+		{"a primary and a standby", "av b", ""},
+		{"two of three are left", "av bv", "demote b"},
+		{"a third gateway joins", "av b c", "promote b, promote c"},
+		{"a dead standby is replaced", "av b- c", ""},
 		{"three gateways", "av bv c", "promote c"},
 		{"the third is dead", "av bv c-", ""},
 		{"a fourth gateway", "av bv cv d", ""},
@@ -95,9 +98,9 @@ func TestServerSteps(t *testing.T) {
 		{"removed by an operator", "av bv cv!", "remove c"},
 		{"removed while it was dead", "av bv cv!-", "remove c"},
 		{"removed and unknown to gossip", "av bv cv!?", "remove c"},
-		{"removed: isReady checks its log", "av bv c!+", "add c"},
-		{"removed, and has forgotten the site", "av bv c!+0", "add c"},
-		{"in the image, but not a raft server", "av bv c+", "add c"},
+		{"removed: isReady checks its log", "av b c!+", "add c"},
+		{"removed, and has forgotten the site", "av b c!+0", "add c"},
+		{"in the image, but not a raft server", "av b c+", "add c"},
 		{"not registered yet", "av bv cv!1", ""},
 		{"one of four has just died", "av bv cv dvx e", "promote e"},
 		{"removed before gossip showed its registration", "av bv cv dv!1x e!1x", "demote d"},
@@ -160,7 +163,7 @@ func TestFounders(t *testing.T) {
 }
 
 func TestVotersFor(t *testing.T) {
-	for n, want := range []int{0, 1, 2, 3, 3, 5, 5, 5, 5} {
+	for n, want := range []int{0, 1, 1, 3, 3, 5, 5, 5, 5} {
 		if got := votersFor(n); got != want {
 			t.Errorf("%d gateways: %d voters, want %d", n, got, want)
 		}

@@ -2,7 +2,9 @@ package quorum
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"net"
 	"strings"
 	"sync"
@@ -10,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"cistern/gossip/controller"
 	"cistern/gossip/transport"
 )
 
@@ -19,10 +22,14 @@ import (
 // if an address were reassigned to another gateway, that gateway's responses would count twice toward a
 // majority. The names also keep the addresses distinct while two gateways swap them, which matters because
 // raft rejects duplicate addresses.
+//
+// Each connection starts with the caller's site ID. A primary that returns after its standby was promoted
+// elects itself, possibly in a later term, and raft would let it overwrite the new primary's log.
 type streamLayer struct {
 	net.Listener
 	port    Port
 	address string
+	site    func() string   // the ID of this gateway's site
 	ctx     context.Context // canceled by Close to abort dials in progress
 	cancel  func()
 	closed  func(name string) // called when an inbound connection is closed
@@ -31,9 +38,12 @@ type streamLayer struct {
 	conns map[net.Conn]struct{} // inbound and outbound; nil after Close
 }
 
-func newStreamLayer(c *Config) *streamLayer {
+// siteHeader is a site ID, padded with zeros.
+type siteHeader [controller.MaxSiteIDBytes]byte
+
+func newStreamLayer(c *Config, site func() string) *streamLayer {
 	s := &streamLayer{Listener: c.Port.Listener(ProtocolRaft), port: c.Port, address: joinPeer(c.Name, c.Address),
-		conns: map[net.Conn]struct{}{}}
+		site: site, conns: map[net.Conn]struct{}{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
@@ -46,6 +56,11 @@ func (s *streamLayer) Dial(to raft.ServerAddress, timeout time.Duration) (net.Co
 	c, err := dialPeer(ctx, s.port, name, addr, ProtocolRaft)
 	if err != nil {
 		return nil, err
+	}
+	var site siteHeader
+	copy(site[:], s.site())
+	if _, err := c.Write(site[:]); err != nil {
+		return nil, errors.Join(err, closeNow(c))
 	}
 	return s.track(c, "")
 }
@@ -113,8 +128,24 @@ func (s *streamLayer) track(c net.Conn, caller string) (net.Conn, error) {
 
 type trackedConn struct {
 	net.Conn
-	layer  *streamLayer
-	caller string
+	layer    *streamLayer
+	caller   string
+	admitted bool // the siteHeader of an inbound connection has been checked
+}
+
+// Read implements net.Conn. It checks the caller's site here, so that a slow caller does not block Accept.
+func (c *trackedConn) Read(b []byte) (int, error) {
+	if c.caller != "" && !c.admitted {
+		var site siteHeader
+		if _, err := io.ReadFull(c.Conn, site[:]); err != nil {
+			return 0, err
+		}
+		if Supersedes(c.layer.site(), strings.TrimRight(string(site[:]), "\x00")) {
+			return 0, io.EOF // raft would log any other error at each attempt
+		}
+		c.admitted = true
+	}
+	return c.Conn.Read(b)
 }
 
 func (c *trackedConn) Close() error {

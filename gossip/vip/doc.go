@@ -57,7 +57,7 @@
 // per renewal would wear out the flash. If the raft leader granted the lease and was also the owner, a
 // failover would take an election plus a full lease period, 3 s in total. The cost is 10 UDP packets per
 // second in a three-node site, and 5 more for each additional gateway. The round-trip time must be below 0.25
-// s, and a two-node site has no virtual IP while one gateway is down.
+// s, and a two-node site has no virtual IP while its primary is down.
 //
 // The address's lifetime in the kernel is what fences a hung process. In 96 runs on an idle host, Linux
 // removed an address 1.0 to 1.32 s after its renewal. It can take longer: 1.7 s on a busy host, and 2.5 s if

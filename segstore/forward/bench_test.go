@@ -56,7 +56,7 @@ func BenchmarkPublish(b *testing.B) {
 				image := metadata.NewImage()
 				image.Streams["s"] = &metadata.StreamState{Config: c, Partitions: make([]metadata.PartitionState, c.Partitions)}
 				f := New(Config{Store: store, Leader: localLeader{store}, Image: func() *metadata.Image { return image },
-					Changed: func() (<-chan struct{}, func()) { return nil, func() {} }, MinInsync: func(metadata.PartitionID) int { return 1 }})
+					Changed: func() (<-chan struct{}, func()) { return nil, func() {} }})
 				ctx, cancel := context.WithCancel(b.Context())
 				var wg sync.WaitGroup
 				wg.Go(func() { _ = f.Run(ctx) })

@@ -16,7 +16,7 @@ import (
 //
 // A batch with a producer ID is passed to the leader unchanged. After an error, the client resends it and the
 // leader deduplicates it. A batch without a producer ID is treated like one from a device: it is numbered by
-// this gateway, resent until the leader has it, and parked if the leader does not respond.
+// this gateway, and resent until the leader has it.
 //
 // Every batch uses at least its stream's acks setting. A batch that only the leader has can be lost in an
 // election. That would leave a gap in this gateway's sequence numbers, and the device batches that follow
@@ -93,14 +93,15 @@ func (r *route) lacksReplicas() bool {
 	return !r.q.Idle() && errors.Is(r.q.lastErr, replica.ErrNotEnoughReplicas)
 }
 
-// CheckAvailable returns an error if a batch could not be parked and would have to wait in memory until other
-// gateways return. A Kafka client would keep resending such a batch, and every copy would be stored.
+// CheckAvailable returns an error if a batch would have to wait in memory until other gateways return. A
+// Kafka client would keep resending such a batch, and every copy would be stored.
 //
 // It returns [replica.ErrNoLeader] or [replica.ErrNotEnoughReplicas] in that case,
 // [replica.ErrUnknownPartition] if the partition does not exist, and [replica.ErrFull] or
 // [replica.ErrUnreachable] if it is not writable.
 func (f *Forwarder) CheckAvailable(id metadata.PartitionID, acks metadata.Acks) error {
-	p := f.cfg.Image().Partition(id)
+	image := f.cfg.Image()
+	p := image.Partition(id)
 	if p == nil {
 		return replica.ErrUnknownPartition
 	}
@@ -108,11 +109,13 @@ func (f *Forwarder) CheckAvailable(id metadata.PartitionID, acks metadata.Acks) 
 		return leaderError(err)
 	}
 	switch {
-	case f.CanAckParked(id, acks):
+	case f.cfg.Standalone:
 		return nil
 	case p.Leader == metadata.NoNode:
 		return replica.ErrNoLeader
-	case len(p.ISR) < f.cfg.MinInsync(id), !f.cfg.Standalone && f.route(id).lacksReplicas():
+	case acks != metadata.AcksAll:
+		return nil
+	case len(p.ISR) < f.cfg.MinInsync(image.Streams[id.Stream].Config, p.Settled()), f.route(id).lacksReplicas():
 		return replica.ErrNotEnoughReplicas
 	}
 	return nil

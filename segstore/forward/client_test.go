@@ -35,24 +35,24 @@ func (g *testGateway) deliver(p metadata.PartitionID, n int64, producer batch.Pr
 	return await.Value(g.t, done, "a response to a batch")
 }
 
-// While the leader is failing, batches without a producer ID are parked. Those with one get the error, since
+// While the leader is failing, batches without a producer ID wait for it. Those with one get the error, since
 // their client will resend them.
 func TestClientsOfFailedLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		g := newGateway(t, 1, "s")
 		p, producer := metadata.PartitionID{Stream: "s"}, batch.Producer{ID: replica.NewClientID()}
+		synctest.Wait()
+		g.image.Streams["s"].Partitions[0] = metadata.PartitionState{Leader: 1, ISR: []metadata.NodeID{1}}
 		if a := g.deliver(p, 1, batch.NoProducer); a.Err != nil {
 			t.Fatal(a.Err)
 		}
 		g.setLeaderError(replica.ErrNotLeader)
-		if a := g.deliver(p, 2, batch.NoProducer); a.Err != nil || a.BaseOffset != -1 {
-			t.Errorf("batch without a producer id: offset %d, error %v, want -1 and no error", a.BaseOffset, a.Err)
-		}
+		waiting := g.send(p, 2, metadata.AcksAll)
 		if a := g.deliver(p, 3, producer); !errors.Is(a.Err, replica.ErrNotLeader) {
 			t.Errorf("batch with a producer id: %v, want ErrNotLeader", a.Err)
 		}
 		g.setLeaderError(nil)
-		g.awaitHandedOver()
+		await.NoError(t, await.Value(t, waiting, "the batch without a producer id").Err)
 		if a := g.deliver(p, 3, producer); a.Err != nil {
 			t.Error(a.Err)
 		}
@@ -60,7 +60,7 @@ func TestClientsOfFailedLeader(t *testing.T) {
 	})
 }
 
-// Batches that cannot be parked are rejected immediately if they would have to wait for other gateways.
+// Batches are rejected immediately if they would have to wait for other gateways.
 // Otherwise every one of the client's retries would be stored.
 func TestClientsWithoutReplicas(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
@@ -144,23 +144,4 @@ func TestAcksAreNeverWeakened(t *testing.T) {
 			}
 		})
 	}
-}
-
-// A client with acks=all writes to a stream with acks = 1 whose batches are being parked. One gateway's copy
-// is not enough to acknowledge its batch.
-func TestParkingDoesNotAckAcksAll(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		g := newGateway(t, 2, "s")
-		synctest.Wait()
-		p, stream := metadata.PartitionID{Stream: "s"}, g.image.Streams["s"]
-		stream.Config.Acks, stream.Partitions[0].Leader, stream.Partitions[0].ISR = metadata.AcksLeader, 1, []metadata.NodeID{1, 2}
-		g.setLeaderError(replica.ErrUnreachable)
-		strong, weak := g.send(p, 1, metadata.AcksAll), g.send(p, 2, metadata.AcksLeader)
-		if a := await.Value(t, weak, "the response for acks=1"); a.Err != nil {
-			t.Errorf("acks=1: %v", a.Err)
-		}
-		if a := await.Value(t, strong, "the response for acks=all"); !errors.Is(a.Err, replica.ErrNotEnoughReplicas) {
-			t.Errorf("acks=all: %v, want ErrNotEnoughReplicas", a.Err)
-		}
-	})
 }

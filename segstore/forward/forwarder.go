@@ -12,7 +12,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -29,88 +28,56 @@ type Leader interface {
 
 // Config configures a Forwarder.
 type Config struct {
-	Store  *segstore.Store // where batches are parked
+	Store  *segstore.Store // used only if Standalone is set
 	Leader Leader
 	// Image returns the site metadata that Leader is using.
 	Image func() *metadata.Image
 	// Changed returns a channel that receives a value whenever Image changes, and a function that cancels the
 	// subscription.
 	Changed func() (<-chan struct{}, func())
-	// MinInsync returns how many replicas must have a record before it is acknowledged with acks=all. If it
-	// is 1, parked records are acknowledged.
-	MinInsync func(metadata.PartitionID) int
-	// ParkAfter is how long a batch waits in memory for a response before it is parked, and thus how long
-	// devices wait for an acknowledgment when a leader fails. 0 means DefaultParkAfter. See also
-	// Forwarder.SetRoundTrip.
-	ParkAfter time.Duration
-	// InheritedElsewhere returns the result of Forwarder.Inherited on each of the other live gateways. It may
-	// be nil.
-	InheritedElsewhere func() []Inherited
+	// MinInsync returns how many replicas must have a record before it is acknowledged with acks=all.
+	MinInsync func(c metadata.StreamConfig, replicas int) int
 	// Full reports whether a partition cannot accept records because the disk of its leader, or of too many
 	// followers, is full. Its records are then rejected immediately, since they would otherwise wait in
 	// memory for the rest of the outage. It may be nil.
 	Full func(metadata.PartitionID) bool
 	// Standalone is set on a standalone gateway. The leader is then this process, so responses are never lost
-	// and the leader never changes. Batches are not numbered, queued or parked, and MinInsync is unused.
+	// and the leader never changes. Batches are not numbered or queued, and MinInsync is unused.
 	Standalone bool
 	Logger     *slog.Logger
 }
 
-// Forwarder implements [ingest.Journal] by connecting one [Queue] per partition to the leader, the store and
-// the clock.
+// Forwarder implements [ingest.Journal] by connecting one [Queue] per partition to the leader and the clock.
 //
-// Run uses one goroutine for changes to the site's metadata and another for parked logs, since disk reads can
-// be slow. Everything else runs on the goroutine that delivers the event, which belongs to ingest, the
-// leader, a lane or a timer.
+// Run handles changes to the site's metadata. Everything else runs on the goroutine that delivers the event,
+// which belongs to ingest, the leader, a lane or a timer.
 //
-// The lock order is Forwarder.mu or route.mu first, then the locks of sendQueue, readers and jobs.
+// The lock order is Forwarder.mu or route.mu first, then the lock of sendQueue.
 type Forwarder struct {
 	cfg       Config
 	log       *slog.Logger
 	sendQueue sendQueue
-	readers   readers
-	jobs      jobs
-	others    handoverProgress
 
 	mu      sync.RWMutex
 	routes  map[metadata.PartitionID]*route
 	stopped atomic.Bool
-
-	roundTrip atomic.Int64 // a time.Duration
 }
 
 var _ ingest.Journal = (*Forwarder)(nil)
 
-// New returns a Forwarder loaded with the batches parked by earlier processes. Call Run to send them.
+// New returns a Forwarder. It follows changes of leader while Run is running.
 func New(cfg Config) *Forwarder {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	f := &Forwarder{cfg: cfg, log: cfg.Logger, routes: map[metadata.PartitionID]*route{}}
 	f.sendQueue.deliver = cfg.Leader.Deliver
-	f.jobs.init()
-	f.findParked()
 	return f
 }
 
-// SetRoundTrip sets the longest round-trip time to another gateway. Batches wait longer accordingly, so that
-// a distant but healthy leader does not cause every batch to be parked.
-func (f *Forwarder) SetRoundTrip(d time.Duration) { f.roundTrip.Store(int64(d)) }
-
-// parkAfter returns how long a batch waits for a response before it is parked.
-func (f *Forwarder) parkAfter() time.Duration {
-	distant := min(parkRoundTrips*time.Duration(f.roundTrip.Load()), maxParkAfter)
-	return max(cmp.Or(f.cfg.ParkAfter, DefaultParkAfter), distant)
-}
-
-// Run sends batches until ctx is canceled, then fails the remaining ones with [ingest.ErrUnavailable]. Parked
-// batches are left for the next process. It always returns nil.
+// Run sends batches until ctx is canceled, then fails the remaining ones with [ingest.ErrUnavailable]. It
+// always returns nil.
 func (f *Forwarder) Run(ctx context.Context) error {
 	changed, unwatch := f.cfg.Changed()
 	defer unwatch()
-	var wg sync.WaitGroup
-	wg.Go(func() { f.jobs.run(ctx) })
-	for _, r := range f.all() {
-		r.step((*Queue).Tick)
-	}
 	for ctx.Err() == nil {
 		select {
 		case <-ctx.Done():
@@ -119,7 +86,6 @@ func (f *Forwarder) Run(ctx context.Context) error {
 		}
 	}
 	f.stop()
-	wg.Wait()
 	return nil
 }
 
@@ -193,7 +159,7 @@ func (f *Forwarder) CheckWritable(p metadata.PartitionID) error {
 	if f.cfg.Full != nil && f.cfg.Full(p) {
 		return ingest.ErrFull
 	}
-	return f.route(p).checkWritable()
+	return nil
 }
 
 // Submit implements ingest.Journal.
@@ -224,13 +190,6 @@ func finish(b *ingest.Batch, offset int64, err error) {
 		b.BaseOffset, b.Err = -1, ingestError(err)
 	}
 	b.Done(b)
-}
-
-// CanAckParked reports whether records for p with the given acks may be acknowledged when they are only on
-// this gateway's disk.
-func (f *Forwarder) CanAckParked(p metadata.PartitionID, acks metadata.Acks) bool {
-	_, known := f.Stream(p.Stream)
-	return known && (acks != metadata.AcksAll || f.cfg.MinInsync(p) <= 1)
 }
 
 // newProducerID returns an ID with 62 random bits and bit 62 set. IDs assigned by the controller are never

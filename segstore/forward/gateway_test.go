@@ -18,7 +18,7 @@ import (
 	"cistern/segstore/replica"
 )
 
-// inBubble runs a test in simulated time, so that a slow host cannot cause batches to be parked.
+// inBubble runs a test in simulated time.
 func inBubble(t *testing.T, test func(t *testing.T)) {
 	t.Parallel()
 	synctest.Test(t, test)
@@ -26,8 +26,6 @@ func inBubble(t *testing.T, test func(t *testing.T)) {
 
 // testGateway is a gateway with a real store, Accumulator and Forwarder. All partitions have a fake leader.
 type testGateway struct {
-	elsewhere Inherited // another gateway's inherited records; guarded by mu
-
 	t   *testing.T
 	dir string
 
@@ -68,10 +66,9 @@ func (g *testGateway) open() {
 		g.t.Fatal(err)
 	}
 	g.f = New(Config{Store: g.store, Leader: g,
-		InheritedElsewhere: func() []Inherited { g.mu.Lock(); defer g.mu.Unlock(); return []Inherited{g.elsewhere} },
-		Image:              func() *metadata.Image { g.mu.Lock(); defer g.mu.Unlock(); return g.image },
-		Changed:            func() (<-chan struct{}, func()) { return g.changed, func() {} },
-		MinInsync:          func(metadata.PartitionID) int { return g.minInsync }})
+		Image:     func() *metadata.Image { g.mu.Lock(); defer g.mu.Unlock(); return g.image },
+		Changed:   func() (<-chan struct{}, func()) { return g.changed, func() {} },
+		MinInsync: func(metadata.StreamConfig, int) int { return g.minInsync }})
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- g.f.Run(ctx) }()
@@ -192,13 +189,6 @@ func (g *testGateway) await(name string, ok func() bool) {
 	if !await.Until(ok) {
 		g.t.Fatalf("waiting for %s took too long; status: %+v", name, g.f.Status())
 	}
-}
-
-// awaitHandedOver waits until all parked batches have been handed over, and returns the counters.
-func (g *testGateway) awaitHandedOver() Counts {
-	g.t.Helper()
-	g.await("the end of parking", func() bool { return len(g.f.Status().Partitions) == 0 })
-	return g.f.Status().Counts
 }
 
 // wantRecords waits until the leader of p has records 1 to last, and checks that it has each exactly once and

@@ -26,14 +26,12 @@ type Item struct {
 
 	since    time.Time
 	producer batch.Producer
-	numbered bool  // producer is set
-	sent     bool  // sent since the last error
-	attempts int   // number of attempts awaiting a response
-	next     int64 // offset after the batch if it is from the parked log; otherwise 0
+	numbered bool // producer is set
+	sent     bool // sent since the last error
+	attempts int  // number of attempts awaiting a response
 
 	release func(error) // responds to a Kafka client early (see releaseClients); nil for other senders
 
-	needsReplicas bool // being parked, but parking is not enough to acknowledge it
 }
 
 // InFlight reports whether an attempt is still awaiting a response and may therefore read Data.
@@ -91,17 +89,4 @@ func (n *numberer) assign(it *Item) error {
 	}
 	n.next = it.nextNumber()
 	return nil
-}
-
-// Remap overrides the producer ID of parked batches after their leader has forgotten the ID stored with them
-// on disk. A record's new sequence number is its offset minus From.
-type Remap struct {
-	From, To int64 // offsets in the parked log; To is exclusive
-	Producer int64 // the new ID
-}
-
-func (r Remap) covers(offset int64) bool { return offset >= r.From && offset < r.To }
-
-func (r Remap) producer(offset int64) batch.Producer {
-	return batch.Producer{ID: r.Producer, Sequence: int32(offset - r.From)}
 }

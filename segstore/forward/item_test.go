@@ -8,8 +8,7 @@ import (
 )
 
 // When a batch is assigned a producer ID, it keeps its unset-clock bit, and keeps the clock's number as its
-// producer epoch. With a Remap the number is 0, because batches parked by several processes share the
-// producer ID.
+// producer epoch.
 func TestNumberedBatchKeepsClock(t *testing.T) {
 	b := batch.NewBuilder(metadata.CodecZstd)
 	if _, err := b.Append(&batch.Record{Value: []byte("v")}); err != nil {
@@ -36,10 +35,6 @@ func TestNumberedBatchKeepsClock(t *testing.T) {
 		}
 		wantProducer(batch.Producer{ID: id, Epoch: 17})
 	}
-	if err := it.setProducer(Remap{From: 10, To: 20, Producer: 9}.producer(13)); err != nil {
-		t.Fatal(err)
-	}
-	wantProducer(batch.Producer{ID: 9, Sequence: 3})
 
 	withSetClock, err := batch.Rewrite{Producer: batch.NoProducer}.Apply(nil, data)
 	if err != nil {

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
-	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"
 )
@@ -47,7 +46,7 @@ func (l *fakeLeader) accept(b []byte) error {
 	return nil
 }
 
-// model is a queue in a simulated environment: a leader, a parked log, a network with delays, and a clock.
+// model is a queue in a simulated environment: a leader, a network with delays, and a clock.
 type model struct {
 	t      *testing.T
 	rng    *rand.Rand
@@ -58,24 +57,16 @@ type model struct {
 	requests  map[int][]*Attempt // not yet delivered, in order, keyed by leaderNo; -1 for delayed requests
 	leaderNo  int                // number of the current leader
 	responses []response         // on their way to the queue
-	parking   []*Item            // pending Effects.Park; nil if none
-	reading   int64              // pending Effects.Read; -1 if none
-	saving    bool               // an Effects.Save is pending
+	ids       int64              // number of producer IDs issued
 
-	parked  [][]byte // batches in the parked log
-	end     int64    // end offset of the parked log
-	durable int64    // durable position in the parked log
-	remap   Remap    // durable
-	ids     int64    // number of producer IDs issued
-
-	submitted    int64             // number of records submitted; they are numbered from 1
-	items        map[*Item][]int64 // incomplete batches and their record numbers
-	results      map[int64]error   // result by record number
-	canAckParked bool
-	hasFailures  bool // inject random failures
-	renewals     int64
-	counts       Counts        // from earlier processes
-	percent      [outcomes]int // probability of each outcome
+	submitted   int64             // number of records submitted; they are numbered from 1
+	items       map[*Item][]int64 // incomplete batches and their record numbers
+	results     map[int64]error   // result by record number
+	rejected    int               // batches that completed with an error
+	hasFailures bool              // inject random failures
+	renewals    int64
+	counts      Counts        // from earlier processes
+	percent     [outcomes]int // probability of each outcome
 }
 
 // response is the response to an attempt.
@@ -85,9 +76,9 @@ type response struct {
 }
 
 func newModel(t *testing.T, seed uint64) *model {
-	m := &model{t: t, rng: rand.New(rand.NewPCG(seed, 7)), now: time.Unix(1e6, 0), reading: -1,
+	m := &model{t: t, rng: rand.New(rand.NewPCG(seed, 7)), now: time.Unix(1e6, 0),
 		leader: fakeLeader{producers: map[int64]int32{}}, requests: map[int][]*Attempt{}, items: map[*Item][]int64{},
-		results: map[int64]error{}, canAckParked: seed%2 == 0, hasFailures: true}
+		results: map[int64]error{}, hasFailures: true}
 	for i := range m.percent {
 		m.percent[i] = []int{0, 2, 5, 15}[m.rng.IntN(4)]
 	}
@@ -97,10 +88,9 @@ func newModel(t *testing.T, seed uint64) *model {
 
 func (m *model) newID() int64 { m.ids++; return 1<<62 | m.ids }
 
-// open starts a process from the durable state.
+// open starts a process.
 func (m *model) open() {
-	m.q = NewQueue(metadata.PartitionID{Stream: "s"}, func() time.Duration { return DefaultParkAfter }, m.newID, func(metadata.Acks) bool { return m.canAckParked }, m.durable, m.end, m.remap, m.now)
-	m.apply(m.q.Tick(m.now))
+	m.q = NewQueue(metadata.PartitionID{Stream: "s"}, m.newID)
 }
 
 // submit submits a batch of 1 to 3 records.
@@ -132,9 +122,12 @@ func (m *model) apply(e *Effects) {
 				m.t.Fatalf("record %d was completed twice", n)
 			}
 			m.results[n] = it.Err
-			if it.Err == nil && !slices.Contains(m.leader.log, n) && !(it.Offset < 0 && m.isParked(n)) {
-				m.t.Fatalf("record %d is acknowledged, but neither at the leader nor parked", n)
+			if it.Err == nil && !slices.Contains(m.leader.log, n) {
+				m.t.Fatalf("record %d is acknowledged, but not at the leader", n)
 			}
+		}
+		if it.Err != nil {
+			m.rejected++
 		}
 		delete(m.items, it)
 	}
@@ -145,39 +138,12 @@ func (m *model) apply(e *Effects) {
 	if len(m.requests[m.leaderNo]) > MaxInFlight {
 		m.t.Fatalf("%d batches in flight, want at most %d", len(m.requests[m.leaderNo]), MaxInFlight)
 	}
-	if len(e.Park) > 0 {
-		if !m.canAckParked {
-			m.t.Fatal("batches are parked although parking does not acknowledge them")
-		}
-		if m.parking != nil {
-			m.t.Fatal("Effects.Park before the last one has completed")
-		}
-		m.parking = slices.Clone(e.Park)
-	}
-	m.saving = m.saving || e.Save
-	if e.Read >= 0 {
-		if m.reading >= 0 {
-			m.t.Fatal("Effects.Read before the last one has completed")
-		}
-		m.reading = e.Read
-	}
 	if n := m.q.Counts().Renewed; n != m.renewals {
 		// A delayed request with old numbers would be stored twice; see the limitations in the package
 		// documentation.
 		m.renewals = n
 		m.dropDelayed()
 	}
-}
-
-func (m *model) isParked(n int64) bool {
-	for _, b := range m.parked {
-		for r := range batch.Records(b, 1<<20) {
-			if int64(binary.BigEndian.Uint64(r.Value)) == n {
-				return true
-			}
-		}
-	}
-	return false
 }
 
 // dropDelayed removes the delayed requests, which are the only ones with Done set.
@@ -253,14 +219,6 @@ func (m *model) deliver() {
 	}
 }
 
-// has reports whether the leader has a batch.
-func (m *model) has(b []byte) bool {
-	for r := range batch.Records(b, 1<<20) {
-		return slices.Contains(m.leader.log, int64(binary.BigEndian.Uint64(r.Value)))
-	}
-	return false
-}
-
 // respond passes a randomly chosen response to the queue.
 func (m *model) respond() {
 	if len(m.responses) == 0 {
@@ -270,67 +228,6 @@ func (m *model) respond() {
 	x := m.responses[i]
 	m.responses = slices.Delete(m.responses, i, i+1)
 	m.apply(m.q.Responded(m.now, x.a, int64(len(m.leader.log)), x.err))
-}
-
-// park carries out Effects.Park, randomly simulating a full disk.
-func (m *model) park() {
-	if m.parking == nil {
-		return
-	}
-	items := m.parking
-	m.parking = nil
-	count := len(items) // number of batches that are parked
-	if m.hasFailures && m.rng.IntN(4) == 0 {
-		count = m.rng.IntN(len(items) + 1)
-	}
-	results := make([]Parked, len(items))
-	for i, it := range items {
-		if i >= count {
-			results[i].Err = segstore.ErrFull
-			continue
-		}
-		b := slices.Clone(it.Data)
-		batch.Stamp(b, m.end, 0)
-		results[i].Base = m.end
-		m.parked = append(m.parked, b)
-		m.end += int64(it.Records)
-	}
-	m.apply(m.q.Parked(m.now, results))
-}
-
-// read carries out Effects.Read.
-func (m *model) read() {
-	if m.reading < 0 {
-		return
-	}
-	from := m.reading
-	m.reading = -1
-	if m.hasFailures && m.rng.IntN(10) == 0 {
-		m.apply(m.q.ReadBack(m.now, nil, errors.New("the disk is slow")))
-		return
-	}
-	var batches []byte
-	for _, b := range m.parked {
-		if h, _ := batch.ParseHeader(b); h.NextOffset() > from && len(batches) < 600 {
-			batches = append(batches, b...)
-		}
-	}
-	m.apply(m.q.ReadBack(m.now, batches, nil))
-}
-
-// save carries out Effects.Save.
-func (m *model) save() {
-	if !m.saving {
-		return
-	}
-	m.saving = false
-	if m.hasFailures && m.rng.IntN(4) == 0 {
-		m.apply(m.q.Saved(m.now, errors.New("the disk is slow")))
-		return
-	}
-	m.durable, _ = m.q.Position()
-	m.remap = m.q.Remap()
-	m.apply(m.q.Saved(m.now, nil))
 }
 
 // forget makes the leader forget its producers, as it would after a long time without requests. It does
@@ -347,12 +244,6 @@ func (m *model) forget() {
 			return
 		}
 	}
-	pos, _ := m.q.Position()
-	for _, b := range m.parked {
-		if h, _ := batch.ParseHeader(b); h.NextOffset() > min(pos, m.durable) && m.has(b) {
-			return
-		}
-	}
 	m.dropDelayed()
 	clear(m.leader.producers)
 }
@@ -366,7 +257,7 @@ func (m *model) elect() {
 // restart stops the process and starts a new one. Batches in memory are lost.
 func (m *model) restart() {
 	m.dropDelayed()
-	m.requests, m.responses, m.parking, m.reading, m.saving = map[int][]*Attempt{}, nil, nil, -1, false
+	m.requests, m.responses = map[int][]*Attempt{}, nil
 	m.counts = add(m.counts, m.q.Counts())
 	m.renewals = 0
 	for _, numbers := range m.items {
@@ -375,17 +266,13 @@ func (m *model) restart() {
 		}
 	}
 	clear(m.items)
-	if pos, _ := m.q.Position(); m.rng.IntN(2) == 0 && pos > m.durable {
-		m.durable = pos
-	}
 	m.open()
 }
 
 var errRestart = errors.New("the process has exited")
 
 func add(a, b Counts) Counts {
-	a.Add(b)
-	return a
+	return Counts{Resent: a.Resent + b.Resent, Renewed: a.Renewed + b.Renewed}
 }
 
 // finish runs the model without failures until the queue is idle.
@@ -394,9 +281,6 @@ func (m *model) finish() {
 	for range 100_000 {
 		m.deliver()
 		m.respond()
-		m.park()
-		m.read()
-		m.save()
 		if m.q.Idle() {
 			return
 		}

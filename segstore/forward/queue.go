@@ -9,21 +9,17 @@ import (
 	"cistern/segstore/batch"
 )
 
-// Queue sends the batches of one partition to its leader, exactly once and in order, or else to the parked
-// log. It is a state machine that does no I/O: each method takes the current time and an event, and returns
-// the Effects that the caller must carry out. It is not safe for concurrent use.
+// Queue sends the batches of one partition to its leader, exactly once and in order. It is a state machine that
+// does no I/O: each method takes the current time and an event, and returns the Effects that the caller must
+// carry out. It is not safe for concurrent use.
 type Queue struct {
 	partition metadata.PartitionID
-	parkAfter func() time.Duration // see Config.ParkAfter
 	numberer  numberer
 	effects   Effects // effects of the last event
 
-	canAckParked func(metadata.Acks) bool // reports whether parking is enough to acknowledge a batch with these acks
-
 	// Batches in memory, oldest first.
-	window  []*Item // sent or next to be sent; read back from disk if any batches are parked
-	parking []*Item // being written to the parked log
-	fresh   []*Item // waiting for the window or the parked log
+	window []*Item // sent or next to be sent
+	fresh  []*Item // waiting for the window
 
 	inFlight []*Attempt // attempts awaiting a response from the current leader
 	stale    int        // attempts awaiting a response from previous leaders
@@ -40,75 +36,34 @@ type Queue struct {
 	freeNumber batch.Producer // number of a permanently rejected batch, for the next batch to reuse; its ID is 0 if there is none
 	inDoubt    bool           // the leader may have batches that it has not acknowledged
 
-	pos, end  int64 // offset of the next batch to hand over, and end offset of the parked log
-	remap     Remap
-	saving    bool      // remap is being saved
-	reading   bool      // the parked log is being read
-	since     time.Time // when the first of the parked batches was parked
-	parkErr   error     // error from the last attempt to park; nil if it succeeded
-	parkAgain time.Time // when to retry after parkErr
-
 	counts Counts
 }
 
-// Counts holds a queue's counters since it was created. `cistern status --json` shows their sum over all
-// partitions.
+// Counts holds a queue's counters since it was created.
 type Counts struct {
-	Parked    int64 `json:"batches_parked"`
-	Acked     int64 `json:"records_acked"`      // acknowledged because they were parked
-	HandedOff int64 `json:"batches_handed_off"` // sent from the parked log to the leader
-	Resent    int64 `json:"batches_resent"`
-	Renewed   int64 `json:"producers_renewed"` // new producer IDs issued because a leader forgot the old one
-	Rejected  int64 `json:"batches_rejected"`  // completed with an error
-	Lost      int64 `json:"records_lost"`      // parked records that the disk has lost
+	Resent  int64 // batches that were sent again after an error
+	Renewed int64 // new producer IDs issued because a leader forgot the old one
 }
 
 // Effects lists actions that the caller must carry out immediately, in field order. The slices are valid
 // until the next method call on the queue.
 type Effects struct {
 	Completed []*Item    // report the results to their senders
-	Send      []*Attempt // send to the leader, in order; then call Answered
-	Park      []*Item    // append to the parked log, in order; then call Parked
-	Save      bool       // make Position and Remap durable; then call Saved
-	Read      int64      // read the parked log from this offset (-1 for no read); then call ReadBack or Lost
-	Moved     bool       // Position has changed
+	Send      []*Attempt // send to the leader, in order; then call Responded
 	Wake      time.Time  // call Tick at this time; zero if not needed
 }
 
-// NewQueue returns a queue whose parked batches at offsets pos to end-1 have yet to be handed over. newID
-// must return a new, unique producer ID. canAckParked reports whether a batch with the given acks may be
-// acknowledged once it is parked.
-func NewQueue(p metadata.PartitionID, parkAfter func() time.Duration, newID func() int64, canAckParked func(metadata.Acks) bool, pos, end int64, remap Remap, now time.Time) *Queue {
-	return &Queue{partition: p, parkAfter: parkAfter, numberer: numberer{newID: newID}, canAckParked: canAckParked,
-		pos: pos, end: end, remap: remap, since: now, backoff: retry.Backoff{Min: MinBackoff, Max: MaxBackoff}}
+// NewQueue returns an empty queue. newID must return a new, unique producer ID.
+func NewQueue(p metadata.PartitionID, newID func() int64) *Queue {
+	return &Queue{partition: p, numberer: numberer{newID: newID}, backoff: retry.Backoff{Min: MinBackoff, Max: MaxBackoff}}
 }
-
-// Position returns the offset of the next parked batch to hand over, and the end offset of the parked log.
-func (q *Queue) Position() (pos, end int64) { return q.pos, q.end }
-
-// Remap returns the Remap of the parked batches.
-func (q *Queue) Remap() Remap { return q.remap }
 
 // Counts returns the counters accumulated since the queue was created.
 func (q *Queue) Counts() Counts { return q.counts }
 
-// Reading reports whether the parked log is being read, or batches from it may be in memory.
-func (q *Queue) Reading() bool {
-	return q.reading || q.pos < q.end && len(q.window)+len(q.inFlight)+q.stale > 0
-}
-
 // Idle reports whether the queue has no batches and no outstanding attempts.
 func (q *Queue) Idle() bool {
-	return q.pos == q.end && len(q.window)+len(q.parking)+len(q.fresh) == 0 && len(q.inFlight)+q.stale == 0
-}
-
-// CheckWritable returns an error if new batches would be rejected because the leader is unresponsive and
-// parking is failing. The error is the one last passed to [Queue.Parked].
-func (q *Queue) CheckWritable(now time.Time) error {
-	if q.parkErr != nil && now.Before(q.parkAgain) && q.lastErr != nil {
-		return q.parkErr
-	}
-	return nil
+	return len(q.window)+len(q.fresh) == 0 && len(q.inFlight)+q.stale == 0
 }
 
 // Submit adds finished batches, in order.
@@ -143,31 +98,22 @@ func (q *Queue) Changed(now time.Time, hasNewLeader bool) *Effects {
 
 // pending returns the submitted batches that have not completed, oldest first.
 func (q *Queue) pending() []*Item {
-	if q.pos < q.end { // the window holds parked batches
-		return slices.Concat(q.parking, q.fresh)
-	}
-	return slices.Concat(q.window, q.parking, q.fresh)
+	return slices.Concat(q.window, q.fresh)
 }
-
-// isDirect reports whether batches are sent to the leader without parking.
-func (q *Queue) isDirect() bool { return q.pos == q.end && len(q.parking) == 0 }
 
 func (q *Queue) clearEffects() {
 	e := &q.effects
 	clear(e.Completed)
 	clear(e.Send)
-	*e = Effects{Completed: e.Completed[:0], Send: e.Send[:0], Read: -1}
+	*e = Effects{Completed: e.Completed[:0], Send: e.Send[:0]}
 }
 
-// step sends, parks, reads and rejects as many batches as it currently can, and returns the effects.
+// step sends as many batches as it currently can, and returns the effects.
 func (q *Queue) step(now time.Time) *Effects {
-	q.reject(now)
-	q.park(now)
 	q.resume(now)
 	if !q.paused {
 		q.fillWindow(now)
 		q.send()
-		q.readMore()
 	}
 	q.effects.Wake = q.nextTick()
 	return &q.effects
@@ -175,7 +121,7 @@ func (q *Queue) step(now time.Time) *Effects {
 
 // fillWindow moves submitted batches to the window.
 func (q *Queue) fillWindow(now time.Time) {
-	for q.isDirect() && len(q.fresh) > 0 && len(q.window) < MaxInFlight {
+	for len(q.fresh) > 0 && len(q.window) < MaxInFlight {
 		it := q.fresh[0]
 		q.fresh = pop(q.fresh)
 		it.sent = false
@@ -213,9 +159,6 @@ func (q *Queue) withdraw(now time.Time, it *Item) (completed bool) {
 // assignNumber assigns a producer ID and sequence number to a batch. If the batch is invalid, it fails the
 // batch and returns false.
 func (q *Queue) assignNumber(it *Item) bool {
-	if it.numbered {
-		return true
-	}
 	if err := q.numberer.assign(it); err != nil {
 		q.complete(it, -1, err)
 		return false
@@ -251,44 +194,15 @@ func (q *Queue) send() {
 
 func (q *Queue) complete(it *Item, offset int64, err error) {
 	it.Offset, it.Err, it.Data = offset, err, nil
-	if err != nil {
-		q.counts.Rejected++
-	}
 	q.effects.Completed = append(q.effects.Completed, it)
 }
 
 // nextTick returns the time of the next Tick, or zero if none is needed.
-func (q *Queue) nextTick() (at time.Time) {
-	sooner := func(t time.Time) {
-		if at.IsZero() || t.Before(at) {
-			at = t
-		}
+func (q *Queue) nextTick() time.Time {
+	if q.canResume() && len(q.window)+len(q.fresh) > 0 {
+		return q.retryAt
 	}
-	if pending := q.oldest(); len(*pending) > 0 && len(q.parking) == 0 {
-		since := (*pending)[0].since
-		due := since.Add(q.parkAfter())
-		if due.Before(q.parkAgain) {
-			due = q.parkAgain
-		}
-		sooner(due)
-		if q.parkErr != nil {
-			sooner(since.Add(RejectAfter))
-		}
-	}
-	canResume := q.paused && len(q.inFlight) == 0 && !q.isBlocked()
-	hasBatches := len(q.window)+len(q.fresh) > 0 || q.pos < q.end
-	if canResume && hasBatches {
-		sooner(q.retryAt)
-	}
-	return at
-}
-
-// oldest returns the list that starts with the oldest batch held only in memory.
-func (q *Queue) oldest() *[]*Item {
-	if q.pos == q.end && len(q.window) > 0 {
-		return &q.window
-	}
-	return &q.fresh
+	return time.Time{}
 }
 
 // pop removes the first item from a list. A list that becomes empty keeps its backing array.

@@ -10,6 +10,7 @@ import (
 // it gets every acknowledged record.
 func TestExactlyOnceInOrder(t *testing.T) {
 	var all Counts
+	rejected := 0
 	for seed := range uint64(150) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			m := newModel(t, seed)
@@ -24,17 +25,18 @@ func TestExactlyOnceInOrder(t *testing.T) {
 			}
 			m.finish()
 			m.check()
+			rejected += m.rejected
 			all = add(all, add(m.counts, m.q.Counts()))
 		})
 	}
-	if all.Parked == 0 || all.HandedOff == 0 || all.Resent == 0 || all.Renewed == 0 || all.Acked == 0 || all.Rejected == 0 {
-		t.Errorf("a count is 0, so the test has not covered everything: %+v", all)
+	if all.Resent == 0 || all.Renewed == 0 || rejected == 0 {
+		t.Errorf("a count is 0, so the test has not covered everything: %+v, %d rejected", all, rejected)
 	}
 	t.Logf("%+v", all)
 }
 
 // eventWeights holds the relative frequency of each event in model.events.
-var eventWeights = [...]int{8, 12, 8, 4, 2, 2, 4, 2, 2, 1, 1, 1}
+var eventWeights = [...]int{8, 12, 8, 4, 2, 2, 1, 1}
 
 // events returns the events to choose from at random.
 func (m *model) events() []func() {
@@ -42,9 +44,6 @@ func (m *model) events() []func() {
 		m.submit,
 		m.deliver,
 		m.respond,
-		m.park,
-		m.read,
-		m.save,
 		func() {
 			m.now = m.now.Add(time.Duration(m.rng.IntN(120)) * time.Millisecond)
 			m.apply(m.q.Tick(m.now))
@@ -52,7 +51,6 @@ func (m *model) events() []func() {
 		m.elect,
 		func() { m.apply(m.q.Changed(m.now, false)) },
 		m.forget,
-		func() { m.canAckParked = !m.canAckParked },
 		func() {
 			if m.rng.IntN(4) == 0 {
 				m.restart()

@@ -5,7 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"
 )
@@ -13,7 +12,7 @@ import (
 // newReliableModel returns a model without random failures.
 func newReliableModel(t *testing.T) *model {
 	m := newModel(t, 1)
-	m.hasFailures, m.canAckParked = false, true
+	m.hasFailures = false
 	return m
 }
 
@@ -106,29 +105,10 @@ func TestRejectedByNewLeader(t *testing.T) {
 	m.elect()
 	again := slices.Clone(m.inFlight())
 	m.reply(again[0], replica.ErrFull)
-	m.sleep(DefaultParkAfter)
-	m.parking = nil
-	m.apply(m.q.Parked(m.now, []Parked{{Err: segstore.ErrFull}}))
 	_ = m.leader.accept(previous[0].Batch)
 	m.reply(previous[0], replica.ErrUnreachable)
 	m.reply(previous[1], nil)
 	m.reply(again[1], replica.ErrNoLeader)
-	m.submit()
-	m.finish()
-	m.check()
-}
-
-// The leader accepts a batch while it is being parked, and parking fails. The leader's disk then fills up,
-// and it rejects the next attempt. Since it has the batch, the next one must not reuse its sequence number.
-func TestRejectedAfterAccepted(t *testing.T) {
-	m := newReliableModel(t)
-	m.submit()
-	first := m.inFlight()[0]
-	m.sleep(DefaultParkAfter)
-	m.reply(first, nil)
-	m.parking = nil
-	m.apply(m.q.Parked(m.now, []Parked{{Err: segstore.ErrFull}}))
-	m.reply(m.inFlight()[0], replica.ErrFull)
 	m.submit()
 	m.finish()
 	m.check()
@@ -153,69 +133,30 @@ func TestForgottenProducer(t *testing.T) {
 	m.check()
 }
 
-// All pending batches are parked once the oldest has waited for ParkAfter. After that, new ones are parked
-// immediately.
-func TestParkAfter(t *testing.T) {
+// Batches that wait through many elections keep their sequence numbers, since a leader may have them.
+func TestWaitInMemory(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
-	m.sleep(DefaultParkAfter / 2)
-	m.submit()
-	m.sleep(DefaultParkAfter/2 - 1)
-	if m.parking != nil {
-		t.Fatal("parked before ParkAfter")
+	first := m.inFlight()[0]
+	for range 100 {
+		m.submit()
+		m.elect()
+		m.sleep(time.Minute)
 	}
-	m.sleep(1)
-	if len(m.parking) != 2 {
-		t.Fatalf("%d batches are parked, want 2", len(m.parking))
+	if len(m.results) > 0 {
+		t.Fatalf("%d responses, want none", len(m.results))
 	}
-	m.park()
-	if int64(len(m.results)) != m.submitted {
-		t.Errorf("%d records acknowledged, want %d", len(m.results), m.submitted)
-	}
-	m.submit()
-	if len(m.parking) != 1 {
-		t.Error("the next batch is not parked immediately")
+	if m.q.window[0] != first.Item || m.q.window[0].producer != producerOf(first) {
+		t.Errorf("the first batch is now %+v, want %+v as before", m.q.window[0].producer, producerOf(first))
 	}
 	m.finish()
 	m.check()
 }
 
-// If parked records could not be acknowledged, batches stay in memory. They keep their sequence numbers,
-// since a leader may have them. Once the option is changed, they are parked and acknowledged.
-func TestWaitInMemory(t *testing.T) {
-	for _, changed := range []bool{false, true} {
-		m := newReliableModel(t)
-		m.canAckParked = false
-		m.submit()
-		first := m.inFlight()[0]
-		for range 100 {
-			m.submit()
-			m.elect()
-			m.sleep(time.Minute)
-		}
-		if m.parking != nil || len(m.results) > 0 || m.q.CheckWritable(m.now) != nil {
-			t.Fatalf("%d batches to park, %d responses, CheckWritable: %v; want none", len(m.parking), len(m.results), m.q.CheckWritable(m.now))
-		}
-		if m.q.window[0] != first.Item || m.q.window[0].producer != producerOf(first) {
-			t.Errorf("the first batch is now %+v, want %+v as before", m.q.window[0].producer, producerOf(first))
-		}
-		if changed {
-			m.canAckParked = true
-			m.sleep(parkRetry)
-			m.park()
-			if int64(len(m.results)) != m.submitted {
-				t.Errorf("%d records acknowledged, want %d", len(m.results), m.submitted)
-			}
-		}
-		m.finish()
-		m.check()
-	}
-}
-
 func TestBackoff(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
-	for want := MinBackoff; want < DefaultParkAfter/2; want *= 2 {
+	for want := MinBackoff; want < MaxBackoff; want *= 2 {
 		m.reply(m.inFlight()[0], replica.ErrNoLeader)
 		m.sleep(want - 1)
 		if len(m.inFlight()) != 0 {
@@ -231,73 +172,6 @@ func TestBackoff(t *testing.T) {
 	if len(m.inFlight()) != 1 {
 		t.Error("the new leader does not get the batch immediately")
 	}
-	m.finish()
-	m.check()
-}
-
-// The leader rejects a batch while it is being parked. The batch is handed over anyway, since the queue would
-// not know about the rejection after a restart.
-func TestRejectedWhileParking(t *testing.T) {
-	m := newReliableModel(t)
-	m.submit()
-	a := m.inFlight()[0]
-	m.sleep(DefaultParkAfter)
-	m.reply(a, replica.ErrFull)
-	m.park()
-	m.finish()
-	m.check()
-	if len(m.leader.log) == 0 {
-		t.Error("the parked batch was not handed over")
-	}
-}
-
-// When the disk loses a parked batch, its records are counted as lost and the other batches are handed over.
-func TestLostParkedBatch(t *testing.T) {
-	m := newReliableModel(t)
-	m.submit()
-	m.submit()
-	for m.parking == nil {
-		for _, a := range slices.Clone(m.inFlight()) {
-			m.reply(a, replica.ErrNoLeader)
-		}
-		m.sleep(MaxBackoff)
-	}
-	m.park()
-	for m.reading < 0 {
-		m.sleep(MaxBackoff)
-	}
-	m.reading = -1
-	first, _ := batch.ParseHeader(m.parked[0])
-	m.apply(m.q.Lost(m.now, first.NextOffset()))
-	if m.q.Counts().Lost != int64(first.Count) {
-		t.Errorf("got counts %+v, want %d lost records", m.q.Counts(), first.Count)
-	}
-	m.finish()
-	if int64(len(m.leader.log)) != m.submitted-int64(first.Count) {
-		t.Errorf("the leader has %d records, want %d without the %d lost ones", len(m.leader.log), m.submitted-int64(first.Count), first.Count)
-	}
-}
-
-// While the disk is full, batches wait in memory. They are rejected after RejectAfter.
-func TestDiskIsFull(t *testing.T) {
-	m := newReliableModel(t)
-	m.submit()
-	m.sleep(DefaultParkAfter)
-	m.parking = nil
-	m.apply(m.q.Parked(m.now, []Parked{{Err: segstore.ErrFull}}))
-	if m.q.CheckWritable(m.now) == nil || len(m.results) != 0 {
-		t.Fatalf("CheckWritable: %v, responses %v; want an error, no responses", m.q.CheckWritable(m.now), m.results)
-	}
-	for at := m.now; m.now.Sub(at) < RejectAfter; m.sleep(parkRetry) {
-		if m.parking != nil {
-			m.parking = nil
-			m.apply(m.q.Parked(m.now, []Parked{{Err: segstore.ErrFull}}))
-		}
-	}
-	if m.results[1] != segstore.ErrFull {
-		t.Errorf("responses after %s: %v, want ErrFull for record 1", RejectAfter, m.results)
-	}
-	m.submit()
 	m.finish()
 	m.check()
 }

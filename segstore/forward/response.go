@@ -25,7 +25,7 @@ func (q *Queue) Responded(now time.Time, a *Attempt, offset int64, err error) *E
 	case err == nil:
 		if i >= 0 {
 			q.backoff.Reset()
-			q.lastErr, q.parkErr = nil, nil
+			q.lastErr = nil
 		}
 		q.handleAccepted(a, offset)
 	case i >= 0:
@@ -42,8 +42,8 @@ func (q *Queue) handleAccepted(a *Attempt, offset int64) {
 	i := slices.Index(q.window, it)
 	switch {
 	case i < 0:
-		// The batch has left the window to be parked and will be resent later. A leader with a full disk
-		// would then reject it despite having it, so the next batch must not reuse its sequence number.
+		// The batch has already left the window, perhaps as withdrawn or rejected. The leader has it anyway,
+		// so the next batch must not reuse its sequence number.
 		q.inDoubt = true
 	case it.nextNumber() == q.numberer.next:
 		q.inDoubt = false
@@ -54,13 +54,9 @@ func (q *Queue) handleAccepted(a *Attempt, offset int64) {
 		if first.Acks == metadata.AcksAll && a.Acks != metadata.AcksAll {
 			invariant.Replicated.Violated("%s: a batch with acks=all is acknowledged by the response to one with acks=%d, at offset %d", q.partition, a.Acks, offset)
 		}
-		switch {
-		case first.next > 0: // read back from the parked log
-			q.counts.HandedOff++
-			q.pos, q.effects.Moved = first.next, true
-		case first == it:
+		if first == it {
 			q.complete(it, offset, nil)
-		default:
+		} else {
 			q.complete(first, -1, nil)
 		}
 	}
@@ -73,12 +69,10 @@ func (q *Queue) handleError(now time.Time, a *Attempt, err error) {
 		q.paused, q.retryAt = true, now
 	}
 	q.inDoubt = q.inDoubt || !isNotAccepted(err)
-	fromMemory := it.next == 0
 	headOfWindow := len(q.window) > 0 && q.window[0] == it
 	followOnGap := isGap(err) && !a.first && q.stale == 0
 	switch {
-	case isRejection(err) && fromMemory && headOfWindow:
-		// Fail the batch with the error. This does not apply to parked batches, which are resent instead.
+	case isRejection(err) && headOfWindow:
 		q.window = pop(q.window)
 		q.complete(it, -1, err)
 		if q.freeNumber.ID == 0 {
@@ -119,35 +113,28 @@ func isGap(err error) bool {
 // backOff delays the next attempt, for longer after each consecutive error.
 func (q *Queue) backOff(now time.Time) { q.retryAt = now.Add(q.backoff.NextExact()) }
 
-// isBlocked reports whether sending has to wait for an event. Batches cannot be renumbered while an attempt
-// or the store is reading their bytes, or while the last Remap is being saved.
-func (q *Queue) isBlocked() bool {
+// canResume reports whether the queue is paused and waits only for its backoff. Batches cannot be renumbered
+// while an attempt at a previous leader may be reading their bytes.
+func (q *Queue) canResume() bool {
 	mustRenumber := q.mustRenew || q.freeNumber.ID != 0
-	bytesInUse := q.stale > 0 || len(q.parking) > 0
-	return q.saving || mustRenumber && bytesInUse
+	if mustRenumber && q.stale > 0 {
+		return false
+	}
+	return q.paused && len(q.inFlight) == 0
 }
 
 // resume unpauses the queue once all attempts have completed and the backoff has elapsed, so that batches are
 // resent. They are renumbered only if the leader rejected the old numbers.
 func (q *Queue) resume(now time.Time) {
-	if !q.paused || len(q.inFlight) > 0 || q.isBlocked() {
-		return
-	}
-	if q.pos < q.end && (q.mustRenew || now.Before(q.retryAt)) {
-		q.window = nil // free the memory for other partitions; the batches will be reread later
-	}
-	if now.Before(q.retryAt) {
+	if !q.canResume() || now.Before(q.retryAt) {
 		return
 	}
 	switch {
-	case q.mustRenew && q.pos < q.end:
-		q.renewParked()
-		return
 	case q.mustRenew:
 		q.counts.Renewed++
 		q.numberer.renew()
 		q.renumber()
-	case q.freeNumber.ID != 0 && !q.inDoubt && q.isDirect(): // the next batch reuses the rejected batch's number
+	case q.freeNumber.ID != 0 && !q.inDoubt: // the next batch reuses the rejected batch's number
 		q.numberer.next = q.freeNumber
 		q.renumber()
 	}
@@ -162,38 +149,10 @@ func (q *Queue) resume(now time.Time) {
 	}
 }
 
-// renumber assigns new numbers to the in-memory batches that already have one.
+// renumber assigns new numbers to the batches in the window.
 func (q *Queue) renumber() {
 	q.inDoubt = false
-	for _, list := range [][]*Item{q.window, q.fresh} {
-		for _, it := range list {
-			if it.numbered {
-				_ = q.numberer.assign(it) // cannot fail, since the batch has been numbered before
-			}
-		}
+	for _, it := range q.window {
+		_ = q.numberer.assign(it) // cannot fail, since the batch has been numbered before
 	}
-}
-
-// renewParked assigns a new producer ID to all parked batches. The ID must be durable before the first batch
-// is sent with it, because the batches must have the same ID after a restart.
-func (q *Queue) renewParked() {
-	q.counts.Renewed++
-	q.numberer.renew()
-	q.remap = Remap{From: q.pos, To: q.end, Producer: q.numberer.next.ID}
-	q.numberer.next.Sequence = int32(q.end - q.pos)
-	q.renumber() // the window is empty
-	q.saving, q.effects.Save = true, true
-}
-
-// Saved handles the completion, successful or not, of the last Effects.Save.
-func (q *Queue) Saved(now time.Time, err error) *Effects {
-	q.clearEffects()
-	q.saving = false
-	if err != nil {
-		q.lastErr = err
-		q.backOff(now)
-	} else {
-		q.mustRenew = false
-	}
-	return q.step(now)
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -111,7 +110,7 @@ func TruncateUnacked(store *segstore.Store) error {
 			return err
 		}
 		to := max(c.HighWatermark, log.StartOffset())
-		isReplica := !metadata.IsGatewayLocal(id.Stream) && !metadata.IsAdopted(id.Stream) && !strings.HasPrefix(id.Stream, metadata.ParkedPrefix)
+		isReplica := !metadata.IsGatewayLocal(id.Stream) && !metadata.IsAdopted(id.Stream)
 		if !isReplica || stream.Acks != metadata.AcksAll || to >= log.EndOffset() {
 			continue
 		}

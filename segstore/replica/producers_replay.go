@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"cistern/gossip/base/incident"
-	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )
@@ -160,26 +159,4 @@ func (l *localReplica) eachBatch(at int64, end func() int64, fn func(*batch.Head
 		}
 	}
 	return nil
-}
-
-// BatchLookup returns a function that reports whether the store's replica of a partition contains a given batch.
-// Batches are identified by producer ID and sequence number. The store must not be in use by a [Manager].
-//
-// It returns an error if the checkpoint is invalid, such as [segstore.ErrFormat], or if the log cannot be
-// read.
-func BatchLookup(store *segstore.Store, id metadata.PartitionID) (has func(h *batch.Header) bool, err error) {
-	l, known := &localReplica{id: id, log: store.Log(id)}, NewProducers()
-	has = func(h *batch.Header) bool { return isDuplicate(known.checkSequence(h)) }
-	if l.log == nil {
-		return has, nil
-	}
-	stored, err := loadCheckpoint(store.State(), id)
-	if err == nil && len(stored.producers) > 0 {
-		known, err = DecodeProducers(stored.producers)
-	}
-	if err != nil {
-		return nil, err
-	}
-	known.ClearIfStale(l.log)
-	return has, l.eachBatch(max(known.End(), l.log.StartOffset()), l.log.EndOffset, func(h *batch.Header) { known.Observe(h, h.BaseOffset) })
 }

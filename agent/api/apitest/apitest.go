@@ -11,7 +11,7 @@ func SiteDocument() *api.Document {
 	return &api.Document{
 		Gateway: api.Gateway{Name: "a", Site: "plant-7"},
 		Streams: []api.Stream{{
-			Name: "mqtt", Parked: &api.Parked{OldestSeconds: -1},
+			Name: "mqtt", Unacked: &api.Unacked{},
 			Partitions: []api.Partition{
 				{Partition: 0, Replication: api.Replication{Role: api.RoleLeader, Leader: "a", LeaderEpoch: 4, Replicas: []string{"a", "b", "c"}, ISR: []string{"a", "b"},
 					MinInsync: 2, UnderReplicated: true, Followers: []api.Follower{{Name: "b", Lag: 0, CaughtUp: 0.1}, {Name: "c", Lag: 17, CaughtUp: -1}}}},
@@ -19,7 +19,7 @@ func SiteDocument() *api.Document {
 			},
 		}},
 		Site: &api.Site{
-			Name: "plant-7", ID: "x", Formed: true, HealthScore: 2, Parking: api.ParkingStats{HandedOff: 9},
+			Name: "plant-7", ID: "x", Formed: true, HealthScore: 2, Resent: 9,
 			ReplicaStats: api.ReplicaStats{Elections: 5, ISRChanges: 3, Repaired: 12, Scrubbed: 9999},
 			Members:      []api.Member{{Name: "a", ID: 1, Self: true, State: api.MemberAlive}, {Name: "b", ID: 2, State: api.MemberAlive}, {Name: "c", ID: 3, State: api.MemberDead, Fenced: true}},
 			Quorum:       api.Quorum{Leader: "a", Term: 7, Voters: []string{"a", "b", "c"}, HasQuorum: true},

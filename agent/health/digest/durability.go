@@ -22,9 +22,7 @@ func Durability(d *api.Document) api.Durability {
 	if d.Site == nil {
 		return x
 	}
-	mayHaveParked := d.Site.MayPark && len(d.Site.Dead()) > 0
-	mayHaveContinued := d.Site.HasNoQuorum() && !d.Site.IsMajorityReachable() // the local metadata may be stale
-	x.MaybeUnavailable = mayHaveParked || mayHaveContinued
+	x.MaybeUnavailable = d.Site.HasNoQuorum() && !d.Site.IsMajorityReachable() // the local metadata may be stale
 	for _, m := range d.Site.Members {
 		if m.Unreplicated > 0 && !isReachable(d.Site, m.Name) {
 			addBound(&x.Unavailable, m.Unreplicated)
@@ -37,9 +35,6 @@ func Durability(d *api.Document) api.Durability {
 		s := &d.Streams[i]
 		if s.SiteOnly {
 			continue
-		}
-		if s.Parked != nil {
-			x.FewCopies, x.OneCopy = x.FewCopies+s.Parked.Records, x.OneCopy+s.Parked.Records
 		}
 		for k := range s.Partitions {
 			countCopies(d, &x, s, &s.Partitions[k])

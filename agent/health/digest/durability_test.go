@@ -46,11 +46,6 @@ func TestDurability(t *testing.T) {
 			kill(d, "b")
 			p.Leader, p.Replicas, p.ISR, p.Followers = "b", []string{"b", "c", "a"}, []string{"b", "a"}, nil
 		}, api.Durability{FewCopies: 100, OneCopy: 100}},
-		"parked": {func(d *api.Document, _ *api.Partition) { d.Streams[0].Parked = &api.Parked{Records: 7} }, api.Durability{FewCopies: 7, OneCopy: 7}},
-		"a dead gateway may have parked records": {func(d *api.Document, _ *api.Partition) {
-			kill(d, "c")
-			d.Site.MayPark = true
-		}, api.Durability{FewCopies: 100, MaybeUnavailable: true}},
 		"the last in-sync replica is dead": {func(d *api.Document, p *api.Partition) {
 			kill(d, "c")
 			p.Leader, p.ISR = "", []string{"c"}

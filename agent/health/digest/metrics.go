@@ -28,7 +28,7 @@ const KeyLabel = "report_key"
 // on one gateway only.
 func AddBacklogMetrics(e *metric.Exposition, r *api.Report, labels ...string) {
 	labels = slices.Clip(labels)
-	const backlog, backlogHelp = "cistern_report_backlog_records", "This gateway's share of the site's backlog, including parked records. It can be summed over gateways."
+	const backlog, backlogHelp = "cistern_report_backlog_records", "This gateway's share of the site's backlog. It can be summed over gateways."
 	others := r.Backlog.Records
 	for _, s := range r.Streams {
 		e.Add(backlog, backlogHelp, s.Backlog.Records, append(labels, "stream", s.Name)...)

@@ -75,9 +75,6 @@ func addStreams(r *api.Report, d *api.Document) {
 			byName[name] = sum
 		}
 		sum.Add(backlog)
-		if s.Parked != nil && s.Parked.Records > 0 { // without acknowledged records, the age would be that of unacknowledged ones
-			sum.Add(api.Backlog{Records: s.Parked.Records, Bytes: s.Parked.Bytes, OldestSeconds: s.Parked.OldestSeconds})
-		}
 	}
 	r.Backlog.OldestSeconds = -1
 	r.Streams = make([]api.ReportStream, 0, len(byName)) // [] in JSON, not null

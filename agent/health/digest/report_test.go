@@ -40,7 +40,7 @@ func siteDocuments(alive ...string) map[string]*api.Document {
 		d := &api.Document{Gateway: api.Gateway{Name: name, Site: "plant"}, Site: &api.Site{Members: slices.Clone(members)}}
 		d.Site.Member(name).Self = true
 		d.Streams = []api.Stream{
-			{Name: "alarms", Parked: &api.Parked{Records: 1, Bytes: 100, OldestSeconds: 3}, Partitions: []api.Partition{
+			{Name: "alarms", Partitions: []api.Partition{
 				partition(name, "a", "a", "b", "c"), partition(name, "b", "b", "c", "a"), partition(name, "", "c", "b")}},
 			{Name: metadata.TablePrefix + "users", Partitions: []api.Partition{partition(name, "a", "a", "b", "c")}},
 		}
@@ -60,10 +60,10 @@ func TestReportsSumUp(t *testing.T) {
 		records int64
 		leads   int
 	}{
-		{[]string{"a", "b", "c"}, 3*10 + 10 + 3, 3},
-		{[]string{"b", "c"}, 3*10 + 10 + 2, 2}, // before the election of a leader for partition 0
-		{[]string{"b"}, 3*10 + 10 + 1, 2},
-		{[]string{"a"}, 2*10 + 1, 1}, // no replica of partition 2 is left
+		{[]string{"a", "b", "c"}, 3*10 + 10, 3},
+		{[]string{"b", "c"}, 3*10 + 10, 2}, // before the election of a leader for partition 0
+		{[]string{"b"}, 3*10 + 10, 2},
+		{[]string{"a"}, 2 * 10, 1}, // no replica of partition 2 is left
 	} {
 		var sum api.Backlog
 		leads := 0
@@ -89,21 +89,13 @@ func TestLastReport(t *testing.T) {
 		gateway string
 		records int64
 	}{
-		{[]string{"a", "b", "c"}, "a", 1},
-		{[]string{"a", "b", "c"}, "b", 10 + 1}, // 10 are orphaned
-		{[]string{"a"}, "a", 10 + 1},           // it can't hand partition 0 over
+		{[]string{"a", "b", "c"}, "a", 0},
+		{[]string{"a", "b", "c"}, "b", 10}, // 10 are orphaned
+		{[]string{"a"}, "a", 10},           // it can't hand partition 0 over
 	} {
 		if r := NewReport(siteDocuments(c.alive...)[c.gateway], 0); r.Backlog.Records != c.records {
 			t.Errorf("%s stops, alive %v: got %d records, want %d", c.gateway, c.alive, r.Backlog.Records, c.records)
 		}
-	}
-}
-
-// Records waiting in memory are not acknowledged, so a report includes neither their count nor their age.
-func TestReportOfUnackedRecords(t *testing.T) {
-	r := NewReport(&api.Document{Streams: []api.Stream{{Name: "mqtt", Parked: &api.Parked{Unacked: 20, OldestSeconds: 13}}}}, time.Minute)
-	if want := (api.Backlog{OldestSeconds: -1}); r.Backlog != want {
-		t.Errorf("got the backlog %+v, want %+v", r.Backlog, want)
 	}
 }
 

@@ -13,7 +13,6 @@ import (
 var doubtTexts = map[status.DoubtReason]string{
 	drain.DoubtUnknown:   "sent again, since the gateway could not find out whether upstream had them",
 	drain.DoubtOrphaned:  "the end of an orphaned log",
-	drain.DoubtParked:    "parked when the gateway changed its site or name",
 	drain.DoubtResent:    "sent again after newer ones, since upstream had lost them",
 	drain.DoubtRecreated: "sent while the topic was deleted and recreated",
 }

@@ -5,12 +5,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"cistern/agent/api"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
-	"cistern/segstore/forward"
 )
 
 // lostTexts describes each partition's undismissed losses.
@@ -22,9 +20,6 @@ func lostTexts(d *api.Document) (all []string) {
 			continue
 		}
 		name := fmt.Sprintf("of %s/%d", metadata.Origin(l.Stream), l.Partition)
-		if strings.HasPrefix(l.Stream, forward.ParkedPrefix) {
-			name = "parked for" + name[2:]
-		}
 		sum := sums[name]
 		if sum == nil {
 			names, sums[name] = append(names, name), &l

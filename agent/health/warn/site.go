@@ -23,6 +23,9 @@ func checkSite(h *Health, d *api.Document) {
 	h.Update(api.GatewayBehind, behind != "", "%s", behind)
 	h.Update(api.SiteForming, !s.Formed, "%s", cmp.Or(s.WaitsFor, human.Plural(len(s.Alive()), "gateway")+" connected"))
 	noMajority := s.NoMajority()
+	if noMajority != "" && s.Primary() != "" {
+		noMajority += fmt.Sprintf("; to promote the standby, run `cistern site remove %s` on it", s.Primary())
+	}
 	h.Update(api.SiteNoQuorum, noMajority != "", "%s", noMajority)
 	dead := s.Dead()
 	h.Update(api.GatewayDown, len(dead) > 0, "%s", human.Names(dead))
@@ -41,7 +44,7 @@ func checkSite(h *Health, d *api.Document) {
 	h.Update(api.UsersUnsigned, len(s.UsersUnsigned) > 0, "%s", human.Names(s.UsersUnsigned))
 	checkLinks(h, s, d.Gateway.Name)
 	checkVirtualIP(h, s.VirtualIP)
-	checkParked(h, d)
+	checkUnacked(h, d)
 	checkReplicas(h, d)
 	orphans := digest.UnreplicatedOrphans(d)
 	h.Update(api.OrphansUnreplicated, len(orphans) > 0, "%s", human.Names(orphans))
@@ -63,22 +66,21 @@ func checkVirtualIP(h *Health, a *api.VirtualIP) {
 // unackedAfter is how long a message may wait for its acknowledgment. A leader election takes less time.
 const unackedAfter = 10 * time.Second
 
-// checkParked sets and clears the warnings about records that are waiting on this gateway for their
-// partition's leader: those on disk, which are acknowledged, and those in memory, which are not.
-func checkParked(h *Health, d *api.Document) {
-	var parked, unacked []string
+// checkUnacked sets and clears the warning about records that are waiting for their partition's leader.
+func checkUnacked(h *Health, d *api.Document) {
+	var texts []string
 	for _, s := range d.Streams {
-		p := s.Parked
-		switch {
-		case p == nil:
-		case p.Records > 0:
-			parked = append(parked, parkedText(p, s.Name, p.Records))
-		case p.Unacked > 0 && p.OldestSeconds >= unackedAfter.Seconds():
-			unacked = append(unacked, parkedText(p, s.Name, p.Unacked))
+		u := s.Unacked
+		if u == nil || u.OldestSeconds < unackedAfter.Seconds() {
+			continue
 		}
+		text := human.Plural(u.Records, "record") + " of " + s.Name
+		if u.Reason != "" {
+			text += ": " + u.Reason
+		}
+		texts = append(texts, text)
 	}
-	h.Update(api.RecordsParked, len(parked) > 0, "%s", strings.Join(parked, "; "))
-	h.Update(api.MessagesUnacked, len(unacked) > 0, "%s", strings.Join(unacked, "; "))
+	h.Update(api.MessagesUnacked, len(texts) > 0, "%s", strings.Join(texts, "; "))
 }
 
 // undrainedOrphanTexts lists the orphaned streams that the site has not adopted, if this gateway has no uplink. No
@@ -285,13 +287,4 @@ func repairHint(m *api.PendingRepair, s *api.Site) string {
 		return m.Reason + ": replace the disk, or free up space"
 	}
 	return strings.Join(all, "; ")
-}
-
-// parkedText describes a number of parked records in a stream, and why they are waiting.
-func parkedText(p *api.Parked, stream string, records int64) string {
-	text := human.Plural(records, "record") + " of " + stream
-	if p.Reason != "" {
-		text += ": " + p.Reason
-	}
-	return text
 }

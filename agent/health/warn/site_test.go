@@ -11,7 +11,6 @@ import (
 	"cistern/agent/api/apitest"
 	"cistern/bridge/status"
 	"cistern/gossip/metadata"
-	"cistern/segstore/forward"
 )
 
 func codes(h *Health) []api.Code {
@@ -72,12 +71,11 @@ func TestSiteWarnings(t *testing.T) {
 			d.Site.Repairing = []api.PendingRepair{{Stream: "mqtt", First: 20, Last: 29, Awaits: []string{"b", "c"}, Reason: "no response"}}
 		}, []api.Code{api.RepairPending}, "mqtt/0 offsets 20 to 29: bring c back; `cistern site remove NAME` if one is permanently gone; waiting for b, which is up but has not sent them (no response)"},
 		{"all restored", func(d *api.Document) { d.Site.Repairing = nil }, nil, ""},
-		{"parked records", func(d *api.Document) { d.Streams[0].Parked = &api.Parked{Records: 5, Unacked: 2, OldestSeconds: 60} }, []api.Code{api.RecordsParked}, "5 records of mqtt"},
 		{"messages that wait for an election", func(d *api.Document) {
-			d.Streams[0].Parked = &api.Parked{Unacked: 2, OldestSeconds: unackedAfter.Seconds() - 1, Reason: "mqtt/0 has no leader"}
+			d.Streams[0].Unacked = &api.Unacked{Records: 2, OldestSeconds: unackedAfter.Seconds() - 1, Reason: "mqtt/0 has no leader"}
 		}, nil, ""},
-		{"messages without an acknowledgment", func(d *api.Document) { d.Streams[0].Parked.OldestSeconds++ }, []api.Code{api.MessagesUnacked}, "2 records of mqtt: mqtt/0 has no leader"},
-		{"all acknowledged", func(d *api.Document) { d.Streams[0].Parked = &api.Parked{OldestSeconds: -1} }, nil, ""},
+		{"messages without an acknowledgment", func(d *api.Document) { d.Streams[0].Unacked.OldestSeconds++ }, []api.Code{api.MessagesUnacked}, "2 records of mqtt: mqtt/0 has no leader"},
+		{"all acknowledged", func(d *api.Document) { d.Streams[0].Unacked = &api.Unacked{} }, nil, ""},
 		{"a gateway dies", func(d *api.Document) { d.Site.Members[2].State = api.MemberDead }, []api.Code{api.GatewayDown}, "c"},
 		{"it is suspected only", func(d *api.Document) { d.Site.Members[2].State = api.MemberSuspect }, nil, ""},
 		{"it was not seen since the start", func(d *api.Document) { d.Site.Members[2].State = api.MemberUnknown }, []api.Code{api.GatewayDown}, "c"},
@@ -119,10 +117,10 @@ func TestSiteWarnings(t *testing.T) {
 		{"lost end of the journal", func(d *api.Document) {
 			d.Storage.Lost = []api.Loss{{Stream: "mqtt", First: 7, Last: 6, Unknown: 4 << 20}, {Stream: "mqtt", Partition: 1, First: 5, Last: 6, Records: 2, Unknown: 4 << 20}}
 		}, []api.Code{api.RecordsLost}, "up to 4.0M of mqtt/0 (from offset 7 on; found 0s ago), 2 records of mqtt/1 (offsets 5 to 6, and up to 4.0M after them; found 0s ago)"},
-		{"lost parked records", func(d *api.Document) {
-			d.Storage.Lost = []api.Loss{{Stream: forward.ParkedPrefix + "mqtt", First: 7, Last: 7, Records: 1}}
-		}, []api.Code{api.RecordsLost}, "1 record parked for mqtt/0 (offset 7; found 0s ago)"},
-		{"lost a month ago", func(d *api.Document) { d.Storage.Lost[0].Seconds = 30 * 24 * 3600 }, []api.Code{api.RecordsLost}, "1 record parked for mqtt/0 (offset 7; found 30d0h ago)"},
+		{"one lost record", func(d *api.Document) {
+			d.Storage.Lost = []api.Loss{{Stream: "mqtt", First: 7, Last: 7, Records: 1}}
+		}, []api.Code{api.RecordsLost}, "1 record of mqtt/0 (offset 7; found 0s ago)"},
+		{"lost a month ago", func(d *api.Document) { d.Storage.Lost[0].Seconds = 30 * 24 * 3600 }, []api.Code{api.RecordsLost}, "1 record of mqtt/0 (offset 7; found 30d0h ago)"},
 		{"loss dismissed", func(d *api.Document) { d.Storage.Lost[0].Dismissed = true }, nil, ""},
 		{"dropped records", func(d *api.Document) {
 			d.Streams[0].Partitions[0].Dropped, d.Streams[0].Partitions[0].NewlyDropped = 20, 8

@@ -101,16 +101,6 @@ func (s *Stopped) names() (all []string) {
 	return slices.Compact(all)
 }
 
-// Voters returns the names of the voters of the quorum.
-func (s *Stopped) Voters() (names []string) {
-	for _, x := range s.Servers {
-		if x.Voter {
-			names = append(names, x.Name)
-		}
-	}
-	return names
-}
-
 // self returns this gateway as a voter, with the address that the site has for it.
 func (s *Stopped) self() (quorum.Server, error) {
 	name := s.Config.Gateway.Name

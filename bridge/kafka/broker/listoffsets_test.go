@@ -69,7 +69,7 @@ func TestListOffsets(t *testing.T) {
 		s.append(0, 2, 10, 1000+int64(i)) // batch i has offsets 2i and 2i+1
 	}
 	for i := range batches / 2 {
-		s.append(0, 2, 10, 1000+int64(i)) // parked records repeat the timestamps of the first half
+		s.append(0, 2, 10, 1000+int64(i)) // a clock step repeats the timestamps of the first half
 	}
 	s.commit(0)
 	s.append(0, 2, 10, 5000) // not committed

@@ -217,7 +217,7 @@ func (r *recorder) Flush() {}
 type fakeTable struct {
 	s            *site
 	disconnected bool           // the gateway is disconnected
-	parked       []table.Change // its changes since then
+	pending      []table.Change // its changes since then
 
 	view     map[string][]byte // if not nil, Get reads from this instead of the table until the next write
 	failures int               // number of upcoming writes that fail
@@ -278,7 +278,7 @@ func (f *fakeTable) PutAll(_ context.Context, changes []table.Change) {
 		return
 	}
 	if f.disconnected {
-		f.parked = append(f.parked, changes...)
+		f.pending = append(f.pending, changes...)
 		return
 	}
 	f.view = nil
@@ -309,8 +309,8 @@ func (f *fakeTable) cut() {
 // of them arrive late. The rest are lost.
 func (f *fakeTable) heal(keep func(all int) int) {
 	f.s.mu.Lock()
-	late := f.parked[:keep(len(f.parked))]
-	f.disconnected, f.parked = false, nil
+	late := f.pending[:keep(len(f.pending))]
+	f.disconnected, f.pending = false, nil
 	f.s.mu.Unlock()
 	f.PutAll(context.Background(), late)
 }

@@ -45,11 +45,7 @@
 //
 // # Unreachable site
 //
-// A two-node site keeps acknowledging messages while one gateway is down, but its tables accept no writes
-// during that time. So wherever messages are parked, sessions are parked too: after stallTime, their entries
-// are also written to a table local to this gateway ([Config.Parked]) and count as saved. This process or the
-// next one writes them to the site's table later, and until then other gateways do not know about them. Where
-// parking is not allowed, Save blocks, and [Durable.Problem] names the affected sessions.
+// While the table accepts no writes, Save blocks, and [Durable.Problem] names the affected sessions.
 //
 // # Space limits
 //

@@ -31,12 +31,6 @@ type Config struct {
 	// IDOwners holds the owner of each client ID; see Registry. It may be nil.
 	IDOwners *table.Table
 
-	// Parked is a table local to this gateway, for entries that Table does not accept in time. It is nil on a
-	// standalone gateway. MayPark reports whether a parked entry counts as saved, which it does if the site
-	// also acknowledges messages that are stored on only one gateway.
-	Parked  *table.Table
-	MayPark func() bool
-
 	// Live returns the positions of the live tails. Idle clients have received all records below them; see
 	// Client.Idle. If Live is nil, positions are saved only by Save and Close.
 	Live func() map[metadata.PartitionID]int64
@@ -53,11 +47,10 @@ const (
 
 // Durable is a Store backed by a table that is replicated to all gateways of the site.
 type Durable struct {
-	c        Config
-	process  uint32        // random ID of this process
-	ready    chan struct{} // closed when the table has caught up, or after readyTimeout
-	work     chan struct{} // signaled when there is something to write
-	parkWork chan struct{} // signaled when Config.Parked may need updating
+	c       Config
+	process uint32        // random ID of this process
+	ready   chan struct{} // closed when the table has caught up, or after readyTimeout
+	work    chan struct{} // signaled when there is something to write
 
 	mu            sync.Mutex
 	clock         clock
@@ -97,7 +90,6 @@ type client struct {
 	entry   entry
 	changes int           // sequence number of the last change to entry
 	written int           // sequence number of the last change written to the table
-	parked  int           // sequence number of the last change written to Config.Parked
 	dirty   bool          // in Durable.dirty
 	err     error         // why the last change will not be written, if it will not
 	outcome chan struct{} // closed after the next write; nil if no caller is waiting
@@ -110,9 +102,6 @@ type client struct {
 	wasRemote  bool        // the client was connected to another gateway, which may still write its old entry
 	publishing version     // version of the entry whose will is being published
 }
-
-// saved returns the sequence number of the last change that is on disk.
-func (cl *client) saved() int { return max(cl.written, cl.parked) }
 
 // isPublishing reports whether the client's will is being published.
 func (cl *client) isPublishing() bool { return cl.publishing == cl.entry.version }
@@ -130,7 +119,7 @@ func New(c Config) *Durable {
 	if c.Alive == nil {
 		c.Alive = func(string) bool { return false }
 	}
-	s := &Durable{c: c, parkWork: make(chan struct{}, 1), process: rand.Uint32(), ready: make(chan struct{}), work: make(chan struct{}, 1),
+	s := &Durable{c: c, process: rand.Uint32(), ready: make(chan struct{}), work: make(chan struct{}, 1),
 		clock: clock{start: time.Now()}, clients: map[string]*client{}, processes: map[uint32]*process{}, due: map[string]uint64{}, oldWills: map[string]*Will{}}
 	s.newOwners, s.ownerWork = map[string]idOwner{}, make(chan struct{}, 1)
 	s.limit = newLimit("sessions", TableBytes, c.Report)
@@ -138,9 +127,6 @@ func New(c Config) *Durable {
 		for key := range c.Table.Range("") {
 			s.keys.set(key, true)
 		}
-	}
-	if c.Parked != nil {
-		s.loadParked()
 	}
 	return s
 }
@@ -155,7 +141,6 @@ func (d *Durable) Run(ctx context.Context) error {
 			d.handleChange(key)
 		}
 	})
-	others.Go(func() { d.park(following) })
 	running.Go(func() { d.write(ctx) })
 	running.Go(func() { d.savePositions(ctx) })
 	if d.c.IDOwners != nil {
@@ -182,7 +167,6 @@ func (d *Durable) Run(ctx context.Context) error {
 func (d *Durable) tick() {
 	d.retry()
 	d.findDead()
-	retry.Wake(d.parkWork)
 	d.mu.Lock()
 	now := d.clock.now()
 	if len(d.due) > 0 && now >= d.processWrittenAt+ms(clockInterval) && d.c.Table.Leads() {

@@ -118,14 +118,10 @@ func (d *Durable) newest(ctx context.Context, c *Client) *entry {
 // memory. d.mu must be held.
 func (d *Durable) hasUnsavedSubscriptions(id string) bool {
 	cl := d.clients[id]
-	if cl == nil || cl.saved() == cl.changes {
+	if cl == nil || cl.written == cl.changes {
 		return false
 	}
 	saved, ok := d.stored(id)
-	if cl.parked > cl.written {
-		value, _ := d.c.Parked.Get(id)
-		saved, ok = decodeEntry(value)
-	}
 	return !ok || !slices.Equal(subscriptionsOf(saved), subscriptionsOf(&cl.entry))
 }
 
@@ -221,13 +217,13 @@ func (d *Durable) awaitHandover(ctx context.Context, cl *client, handover chan *
 	cl.entry = *e
 }
 
-// awaitNew waits up to diskTimeout for a new session to reach the disk. If the table is stalled and the session
-// cannot be parked, the timeout is measured from the start of the stall. If the table has no space, the
-// session lasts only as long as the connection.
+// awaitNew waits up to diskTimeout for a new session to reach the disk. If the table is stalled, the timeout
+// is measured from the start of the stall. If the table has no space, the session lasts only as long as the
+// connection.
 func (d *Durable) awaitNew(ctx context.Context, cl *client, number int) {
-	timeout, mayPark := diskTimeout, d.c.Parked != nil && d.c.MayPark()
+	timeout := diskTimeout
 	d.mu.Lock()
-	if !d.stalledAt.IsZero() && !mayPark {
+	if !d.stalledAt.IsZero() {
 		timeout = max(0, diskTimeout-time.Since(d.stalledAt))
 	}
 	d.mu.Unlock()
@@ -292,7 +288,7 @@ func (d *Durable) checkNotMoved(ctx context.Context, cl *client, saved version) 
 		e, ok := d.stored(cl.id)
 		remoteEntry := ok && e.Connected && e.Process != d.process
 		connectedElsewhere := cl.successor != nil || remoteEntry && cl.entry.isReplacedBy(e)
-		current := ok && !e.isOlder(saved) || cl.parked > cl.written
+		current := ok && !e.isOlder(saved)
 		d.mu.Unlock()
 		if connectedElsewhere {
 			return errNotConnected

@@ -214,19 +214,21 @@ func TestLateClaimLoses(t *testing.T) {
 // Both keep their sessions, and session keys never leak out of the package.
 func TestOneClientIDAtTwoGateways(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
-		s.mayPark.Store(true)
 		s.device("first", 0).withWill("", 0).connect(s.stores[0]) // creates the table
 		time.Sleep(time.Second)
 		s.stores[1].cut()
+		var subscribing sync.WaitGroup
 		var devices []*device
 		for i, user := range []string{"adam", "eve"} {
 			d := s.device(Key("valve", user), 3600)
 			d.User = user
 			d.connect(s.stores[i])
-			d.subscribe(user + "/set")
+			subscribing.Go(func() { d.subscribe(user + "/set") })
 			devices = append(devices, d)
 		}
+		time.Sleep(time.Second)
 		s.stores[1].heal()
+		subscribing.Wait()
 		time.Sleep(time.Minute)
 		if devices[0].conn.hasEnded() || devices[1].conn.hasEnded() {
 			t.Error("a connection was closed")

@@ -49,7 +49,7 @@ func (d *Durable) Problem() string {
 	}
 	var unsaved []string
 	for id, cl := range d.clients {
-		if cl.saved() < cl.changes && cl.entry.State != nil {
+		if cl.written < cl.changes && cl.entry.State != nil {
 			unsaved = append(unsaved, ClientID(id))
 		}
 	}

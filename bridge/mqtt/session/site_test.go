@@ -13,7 +13,6 @@ import (
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/metadata"
-	"cistern/segstore/ingest"
 	"cistern/segstore/table"
 	"cistern/segstore/table/tabletest"
 )
@@ -34,7 +33,6 @@ type site struct {
 	delay time.Duration // how long publish takes
 
 	attempts atomic.Int64 // number of calls to publish
-	mayPark  atomic.Bool
 }
 
 // store is the Store of one gateway. It stops when the gateway does.
@@ -70,13 +68,7 @@ func (st *store) start() {
 	if !st.gateway.IsOn() {
 		st.site.Start(st.gateway)
 	}
-	own := st.gateway.Store
-	records := ingest.New(ingest.Config{Store: own})
-	parked := table.New(table.Config{Name: "parked", Store: own, Records: records, CreateStream: func(_ context.Context, c metadata.StreamConfig) error {
-		c.Codec = metadata.CodecNone // encoders are pooled and cannot be used in another bubble
-		return own.PutStream(c)
-	}})
-	c := Config{Table: st.gateway.Table, Parked: parked, MayPark: st.site.mayPark.Load, Gateway: st.gateway.Name, Publish: st.site.publish,
+	c := Config{Table: st.gateway.Table, Gateway: st.gateway.Name, Publish: st.site.publish,
 		Alive: func(name string) bool {
 			m, ok := st.site.Image().Member(name)
 			return ok && !m.Fenced
@@ -92,15 +84,9 @@ func (st *store) start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { _ = st.Run(ctx) })
-	following, stopFollowing := context.WithCancel(context.Background())
-	var follower sync.WaitGroup
-	follower.Go(func() { _ = parked.Run(following) })
 	st.stop = func() {
 		cancel()
 		running.Wait()
-		stopFollowing()
-		follower.Wait()
-		records.Close()
 	}
 }
 

@@ -35,9 +35,6 @@ func (d *Durable) put(cl *client) {
 	cl.changes++
 	cl.err = nil
 	d.queue(cl)
-	if !d.stalledAt.IsZero() {
-		retry.Wake(d.parkWork)
-	}
 }
 
 func (d *Durable) queue(cl *client) {
@@ -246,7 +243,7 @@ func (cl *client) notify() {
 func (d *Durable) await(ctx context.Context, cl *client, number int) error {
 	for {
 		d.mu.Lock()
-		written, err := cl.saved() >= number, cl.err
+		written, err := cl.written >= number, cl.err
 		if cl.outcome == nil {
 			cl.outcome = make(chan struct{})
 		}

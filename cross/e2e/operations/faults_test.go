@@ -129,7 +129,7 @@ func (w *walk) awaitArrival(ctx context.Context) error {
 func (w *walk) hasBacklog(ctx context.Context) bool {
 	return slices.ContainsFunc(w.gateways, func(g *gateway) bool {
 		d, err := g.Status(ctx)
-		return err != nil || d.BacklogTotal().Records > 0 || d.ParkedTotal().Records > 0
+		return err != nil || d.BacklogTotal().Records > 0
 	})
 }
 

@@ -33,7 +33,7 @@ type inventory map[record][]location
 // maxBatchBytes is the largest size of a batch in this test.
 const maxBatchBytes = 4 << 20
 
-// readLogs adds the records in the logs of a stopped gateway, including its parked and orphaned logs.
+// readLogs adds the records in the logs of a stopped gateway, including its orphaned logs.
 func (v inventory) readLogs(disk string, store *segstore.Store) error {
 	var lastEpoch int32
 	for _, log := range store.Logs() {

@@ -147,7 +147,7 @@ func (o *oracle) wasLeftBehind(r, newer record) bool {
 func (o *oracle) isReported(r record, reason status.DoubtReason) bool {
 	for _, u := range o.reported {
 		for _, at := range o.inventory[r] {
-			sameLog := at.log.Partition == u.Partition && isParked(at.log.Stream) == isParked(u.Stream)
+			sameLog := at.log.Partition == u.Partition
 			isInRange := u.First <= at.offset && at.offset <= u.Last
 			isOfKind := u.Doubt == reason && (reason != drain.DoubtOrphaned || metadata.IsOrphan(at.log.Stream))
 			if sameLog && isInRange && isOfKind {
@@ -159,7 +159,7 @@ func (o *oracle) isReported(r record, reason status.DoubtReason) bool {
 }
 
 func (o *oracle) isInDoubt(r record) bool {
-	return o.isReported(r, drain.DoubtOrphaned) || o.isReported(r, drain.DoubtParked)
+	return o.isReported(r, drain.DoubtOrphaned)
 }
 
 // isResentByTwoOrphans reports whether the upstream has lost r while two orphaned logs had it. If these are copies of a
@@ -175,16 +175,15 @@ func (o *oracle) isResentByTwoOrphans(r record) bool {
 }
 
 // hasTwoIdentities reports whether there is a reason for r to be sent under two producer IDs. Otherwise the
-// upstream must deduplicate it, regardless of any warning. The possible reasons are that r was parked, that
-// it was stored twice, that its whole site has restarted since (which may have lost the seed of its producer
+// upstream must deduplicate it, regardless of any warning. The possible reasons are that r
+// was stored twice, that its whole site has restarted since (which may have lost the seed of its producer
 // ID), or that the upstream was replaced after its log was created.
 func (o *oracle) hasTwoIdentities(r record) bool {
 	first := o.inventory[r][0]
 	return slices.ContainsFunc(o.inventory[r], func(at location) bool {
 		storedAgain := at.epoch != first.epoch || at.offset != first.offset
 		isOfEarlierGeneration := generation(at.epoch) < generation(at.lastEpoch)
-		mayDiffer := storedAgain || isOfEarlierGeneration || o.predatesUpstream(at)
-		return isParked(at.log.Stream) || mayDiffer
+		return storedAgain || isOfEarlierGeneration || o.predatesUpstream(at)
 	})
 }
 
@@ -204,8 +203,6 @@ func (o *oracle) predatesUpstream(at location) bool {
 
 func generation(epoch int32) int32 { return epoch / metadata.EpochGap }
 
-func isParked(stream string) bool { return strings.Contains(stream, metadata.ParkedPrefix) }
-
 // isOrphanedWithout reports whether r is in an orphaned log that a gateway has named, and that lacks newer.
 func (o *oracle) isOrphanedWithout(r, newer record) bool {
 	return slices.ContainsFunc(o.inventory[r], func(at location) bool {
@@ -224,8 +221,7 @@ func (o *oracle) isNamed(stream string) bool {
 func (o *oracle) shareLog(a, b record) bool {
 	isWith := func(x, y record) bool {
 		return !slices.ContainsFunc(o.inventory[x], func(at location) bool {
-			drainedApart := metadata.IsOrphan(at.log.Stream) || isParked(at.log.Stream)
-			return drainedApart && !slices.ContainsFunc(o.inventory[y], at.isInLogOf)
+			return metadata.IsOrphan(at.log.Stream) && !slices.ContainsFunc(o.inventory[y], at.isInLogOf)
 		})
 	}
 	return isWith(a, b) && isWith(b, a)

@@ -129,9 +129,7 @@ func (w *walk) trackDestroyed(ctx context.Context, e guarantees.Exception, do fu
 }
 
 // recordUncleanElection marks the records that an unclean election may have discarded: those that a replaced
-// disk held in a replica of the partition. This also excuses a record whose bytes are still on a running gateway:
-// one that has handed a parked record over to the replaced gateway does not send it again. That cause is inferred
-// from one run of 300, which did not repeat.
+// disk held in a replica of the partition.
 func (w *walk) recordUncleanElection(p metadata.PartitionID) {
 	for r, locations := range w.inventory {
 		if w.gone[r] == "" && slices.ContainsFunc(locations, func(at location) bool { return at.log == p }) {

@@ -71,11 +71,7 @@ func awaitAvailable(t *testing.T, s *Site, f *Fleet, survivors []*Gateway) time.
 	must(t, f.Stop())
 	awaitDrained(t, s)
 	t.Logf("writable after %s, drained after %s", writable.Round(100*time.Millisecond), time.Since(began).Round(100*time.Millisecond))
-	r, err := s.Upstream.Compare(await.Context(t), s.Ledger, stream)
-	// Order is not checked: devices move, and with min_insync 1 their records may overtake parked ones (parked-order).
-	if err != nil || r.Lost+r.Duplicated+r.Invented > 0 {
-		t.Errorf("got %+v, %v; want each acknowledged record upstream once", r, err)
-	}
+	expectNoProblems(t, examineUpstream(t, s))
 	return writable
 }
 

@@ -161,27 +161,3 @@ func TestUncleanElectionTakesMostCompleteReplica(t *testing.T) {
 	}
 	awaitAvailable(t, s, s.StartFleet(t.Context(), partitions, interval, devicesStay, behind), s.Others(lost))
 }
-
-// A two-node site is shut down, and only one gateway boots. It has no majority, but acknowledges and parks
-// records. (20 s)
-func TestOneOfTwoStaysOff(t *testing.T) {
-	t.Parallel()
-	for off := range 2 {
-		t.Run(fmt.Sprint("dead ", off), func(t *testing.T) {
-			t.Parallel()
-			s := startSite(t, 2, Stream(0, 0))
-			must(t, buildBacklog(t, s).Stop())
-			shutDown(t, s, s.Gateways...)
-			survivor := s.Gateways[1-off]
-			must(t, survivor.Start(t.Context()))
-			began := time.Now()
-			f := s.StartFleet(t.Context(), 2*partitions, slowInterval, devicesStay, survivor)
-			awaitAcked(t, s, 1)
-			took := time.Since(began)
-			t.Logf("writable after %s", rounded(took))
-			checkAvailableInTime(t, took)
-			awaitAcked(t, s, 100)
-			finishAndCheck(t, s, f)
-		})
-	}
-}

@@ -29,23 +29,6 @@ const slowInterval = 50 * time.Millisecond
 // Numbers of rounds. The build tag "verify" raises them.
 var followerCrashes, simultaneousCrashes = 2, 2
 
-// Each of two gateways is killed in turn. The other keeps acknowledging messages by parking their records
-// until the first one is back.
-func TestPairSurvivesEitherCrash(t *testing.T) {
-	t.Parallel()
-	s := startWithLongTimeouts(t, 2, Stream(2, 1))
-	f := s.StartFleet(t.Context(), 8, slowInterval, devicesStay, s.Gateways...)
-	for _, g := range s.Gateways {
-		awaitAcked(t, s, 100)
-		must(t, s.AwaitInSync(t.Context()))
-		g.Kill()
-		awaitAcked(t, s, 100)
-		must(t, g.Start(t.Context()))
-		must(t, s.AwaitInSync(t.Context()))
-	}
-	finishAndCheck(t, s, f)
-}
-
 // A follower restarts, and its leader is killed before the follower has learned the current high watermark.
 // The next leader must not truncate acknowledged records.
 func TestFollowerThenLeaderCrashLosesNothing(t *testing.T) {

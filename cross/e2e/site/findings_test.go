@@ -99,7 +99,7 @@ func (f *Findings) checkReused(journals []*Journal) {
 	for _, j := range journals {
 		for id, log := range j.Logs {
 			if metadata.IsReserved(id.Stream) {
-				continue // parked batches are only in this gateway's journal
+				continue // some of these logs are local to each gateway
 			}
 			for _, b := range log.OnDisk {
 				for offset := b.Base; offset < b.Next; offset++ {

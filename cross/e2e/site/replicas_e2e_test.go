@@ -49,9 +49,9 @@ func TestIsolatedLeaderAcksNothing(t *testing.T) {
 	must(t, alone.Start(ctx))
 	awaitAcked(t, s, 100)
 	n := elections(t, s) - before
-	t.Logf("%d records above the high watermark, %d more in memory; %d elections", unacked, now.Site.Parked.Unacked, n)
-	if n == 0 || dropped(t, s) == 0 || unacked+now.Site.Parked.Unacked == 0 {
-		t.Errorf("got %d elections, %d dropped frames and %d unacknowledged records, want some of each", n, dropped(t, s), unacked+now.Site.Parked.Unacked)
+	t.Logf("%d records above the high watermark, %d more in memory; %d elections", unacked, now.UnackedTotal().Records, n)
+	if n == 0 || dropped(t, s) == 0 || unacked+now.UnackedTotal().Records == 0 {
+		t.Errorf("got %d elections, %d dropped frames and %d unacknowledged records, want some of each", n, dropped(t, s), unacked+now.UnackedTotal().Records)
 	}
 	finishAndCheck(t, s, f)
 }

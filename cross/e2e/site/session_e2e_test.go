@@ -110,7 +110,7 @@ func storedPayloads(t *testing.T, g *Gateway, filter string) map[string]int {
 	return stored
 }
 
-// In a two-node site with one gateway down, a new session is stored the way a message is. Its subscriber gets
+// In a two-node site with its standby down, a new session is stored the way a message is. Its subscriber gets
 // the messages that were acknowledged in the meantime, even though its gateway is killed. (8 s)
 func TestSessionInTwoNodeSite(t *testing.T) {
 	t.Parallel()

@@ -140,8 +140,6 @@ func TestSiteConfigViaUpstream(t *testing.T) {
 	s := &configSite{startSiteWith(t, 3, &Site{siteTOML: fmt.Sprintf("operators = [%q]", key.Public()),
 		toml: Stream(3, 1) + "[downlink]\ntopic = 'cistern.commands.{site}'\n"}), t}
 	a := s.Gateways[0]
-	// With min_insync = 1, the records of a device that moves could overtake its parked ones: see parked-order
-	// in docs/guarantees.md.
 	f := s.StartFleet(t.Context(), 6, trickle, devicesStay, s.Gateways...)
 	awaitAcked(t, s.Site, 100)
 	poll(t, func() bool {

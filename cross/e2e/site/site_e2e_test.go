@@ -123,6 +123,15 @@ func awaitAcked(t testing.TB, s *Site, n int64) {
 	must(t, s.Ledger.AwaitAcked(await.Context(t), n))
 }
 
+// awaitEachAcked waits until every device has received acknowledgments for new messages on all its topics.
+func (f *Fleet) awaitEachAcked(t testing.TB) {
+	t.Helper()
+	before := f.Acks()
+	for i, d := range f.Devices {
+		await.True(t, func() bool { return d.Acks() >= before[i]+maxInFlight+topicsPerDevice }, "acknowledgments for %s", d.ClientID)
+	}
+}
+
 // finishAndCheck clears all faults, waits until all records are drained, stops the site, and checks the
 // records on disk and upstream.
 func finishAndCheck(t testing.TB, s *Site, fleets ...*Fleet) *Findings {
@@ -146,18 +155,36 @@ func finishAndCheck(t testing.TB, s *Site, fleets ...*Fleet) *Findings {
 	}
 	f, err := Examine(journals, insync, s.Ledger)
 	must(t, err)
-	var arrived []Record
-	must(t, fakekafka.NewReader(s.Upstream.Address()).Each(await.Context(t), metadata.DefaultStream, func(r fakekafka.Record) {
-		arrived = append(arrived, Record{r.Key, r.Value})
-	}))
+	arrived := readUpstream(t, s)
 	must(t, f.AddUpstream(arrived, s.Ledger))
 	n := s.Ledger.Tally()
 	t.Logf("%d messages acknowledged, %d not; %d records in each replica, %d upstream; %d truncations, %d overtaken",
 		n.Acked, n.Abandoned, f.Records, len(arrived), f.Truncated, f.Overtaken)
+	expectNoProblems(t, f)
+	return f
+}
+
+func readUpstream(t testing.TB, s *Site) (arrived []Record) {
+	t.Helper()
+	must(t, fakekafka.NewReader(s.Upstream.Address()).Each(await.Context(t), metadata.DefaultStream, func(r fakekafka.Record) {
+		arrived = append(arrived, Record{r.Key, r.Value})
+	}))
+	return arrived
+}
+
+// examineUpstream compares the upstream's records with the ledger.
+func examineUpstream(t testing.TB, s *Site) *Findings {
+	t.Helper()
+	f := new(Findings)
+	must(t, f.AddUpstream(readUpstream(t, s), s.Ledger))
+	return f
+}
+
+func expectNoProblems(t testing.TB, f *Findings) {
+	t.Helper()
 	for _, p := range f.Problems() {
 		t.Error(p)
 	}
-	return f
 }
 
 // checkUpstream is finishAndCheck without the journal checks, for a standalone gateway or a stream not

@@ -49,7 +49,6 @@ func TestSubscriberMissesNothingDuringFaults(t *testing.T) {
 	ctx := t.Context()
 	home := s.Gateways[0]
 	subscribers := []*Subscriber{s.Subscribe(ctx, "qos-1", 1, home), s.Subscribe(ctx, "qos-2", 2, home)}
-	// Devices stay at their gateway: messages to another one could overtake parked ones.
 	f := s.StartFleet(ctx, 12, interval, devicesStay, s.Gateways...)
 	for _, fault := range faults {
 		for _, g := range s.Others(home) {

@@ -53,7 +53,6 @@ var (
 
 // Exceptions to "records arrive in order".
 var (
-	ParkedOrder              = define("parked-order")
 	OrphanedOrder            = define("orphaned-order")
 	LeftSiteOrder            = define("left-site-order")
 	UpstreamPartitionChanges = define("upstream-partition-changes")

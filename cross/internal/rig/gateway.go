@@ -184,7 +184,7 @@ func (g *Gateway) Run(args ...string) (string, error) {
 	return command(g.binary, append(args, "--config", g.ConfigFile())...)
 }
 
-// AwaitDrained waits until the gateway has no backlog and no parked records. If progress is not nil, it is
+// AwaitDrained waits until the gateway has no backlog. If progress is not nil, it is
 // called with each status along the way.
 func (g *Gateway) AwaitDrained(ctx context.Context, progress func(*api.Document)) error {
 	var last *api.Document
@@ -195,7 +195,7 @@ func (g *Gateway) AwaitDrained(ctx context.Context, progress func(*api.Document)
 			if progress != nil {
 				progress(d)
 			}
-			if d.BacklogTotal().Records+d.ParkedTotal().Records == 0 {
+			if d.BacklogTotal().Records == 0 {
 				return nil
 			}
 		}

@@ -10,7 +10,6 @@ import (
 
 	"cistern/agent/api"
 	"cistern/gossip/metadata"
-	"cistern/segstore/forward"
 )
 
 // View is the state of a site, combined from the status of its running gateways.
@@ -19,14 +18,13 @@ type View struct {
 	// internal streams on first use, so two gateways or two views may not list the same partitions.
 	Partitions map[metadata.PartitionID]*api.Partition
 
-	Parked  api.Parked
-	Parking forward.Counts // counts of parked batches, summed over the running gateways
-	Quorum  string         // name of the quorum leader
-	Running int            // number of gateways that responded
+	Unacked int64  // records that wait in memory for their leader
+	Quorum  string // name of the quorum leader
+	Running int    // number of gateways that responded
 }
 
 func newView() *View {
-	return &View{Partitions: map[metadata.PartitionID]*api.Partition{}, Parked: api.Parked{OldestSeconds: -1}}
+	return &View{Partitions: map[metadata.PartitionID]*api.Partition{}}
 }
 
 // View requests the status of every running gateway.
@@ -52,12 +50,9 @@ func (s *Site) View(ctx context.Context) (*View, error) {
 
 func (v *View) add(d *api.Document) {
 	v.Running++
-	v.Parked.Add(d.ParkedTotal())
-	if d.Site != nil {
-		if d.Site.Quorum.Leader != "" {
-			v.Quorum = d.Site.Quorum.Leader
-		}
-		v.Parking.Add(forward.Counts(d.Site.Parking))
+	v.Unacked += d.UnackedTotal().Records
+	if d.Site != nil && d.Site.Quorum.Leader != "" {
+		v.Quorum = d.Site.Quorum.Leader
 	}
 	for st, p := range d.Partitions() {
 		id := st.ID(p)
@@ -99,7 +94,7 @@ func (v *View) Drained() bool {
 			return false // records above the high watermark are about to be acknowledged
 		}
 	}
-	return v.Backlog() == 0 && v.Parked.Records+v.Parked.Unacked == 0
+	return v.Backlog() == 0 && v.Unacked == 0
 }
 
 // AwaitView returns the first view for which wanted returns true. If progress is not nil, it is called with
@@ -129,7 +124,7 @@ func (v *View) summary() string {
 	if v == nil {
 		return "no gateway responded"
 	}
-	b := fmt.Sprintf("%d gateways responded, backlog %d records, parked %s", v.Running, v.Backlog(), v.Parked)
+	b := fmt.Sprintf("%d gateways responded, backlog %d records, %d unacknowledged", v.Running, v.Backlog(), v.Unacked)
 	for _, id := range slices.SortedFunc(maps.Keys(v.Partitions), metadata.PartitionID.Compare) {
 		p := v.Partitions[id]
 		b += fmt.Sprintf("; %s: led by %q in epoch %d, in sync %v, %d drained of %d, end %d, %s %s",

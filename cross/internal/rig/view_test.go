@@ -10,8 +10,8 @@ import (
 )
 
 // statusOf returns the status of a gateway with one stream.
-func statusOf(name string, parked int64, partitions ...api.Partition) *api.Document {
-	d := &api.Document{Site: &api.Site{}, Streams: []api.Stream{{Name: "mqtt", Parked: &api.Parked{Records: parked}}}}
+func statusOf(name string, unacked int64, partitions ...api.Partition) *api.Document {
+	d := &api.Document{Site: &api.Site{}, Streams: []api.Stream{{Name: "mqtt", Unacked: &api.Unacked{Records: unacked}}}}
 	for i, p := range partitions {
 		p.Partition = int32(i)
 		p.Backlog.Records = p.HighWatermark
@@ -44,8 +44,8 @@ func TestViewPrefersLeader(t *testing.T) {
 			t.Errorf("partition %d: got leader %q and backlog %d, want %+v", i, p.Leader, p.Backlog.Records, want)
 		}
 	}
-	if v.Running != 2 || v.Backlog() != 69 || v.Parked.Records != 5 {
-		t.Errorf("got %d running, backlog %d, parked %v; want 2, 69, 5", v.Running, v.Backlog(), v.Parked)
+	if v.Running != 2 || v.Backlog() != 69 || v.Unacked != 5 {
+		t.Errorf("got %d running, backlog %d, unacked %v; want 2, 69, 5", v.Running, v.Backlog(), v.Unacked)
 	}
 	if v.Drained() {
 		t.Error("drained with a backlog and a partition without a leader, want not drained")
@@ -69,15 +69,15 @@ func TestViewOfDifferentStreams(t *testing.T) {
 
 func TestDrained(t *testing.T) {
 	for _, c := range []struct {
-		parked, drained, end int64
-		want                 bool
+		unacked, drained, end int64
+		want                  bool
 	}{{0, 9, 9, true}, {1, 9, 9, false}, {0, 8, 9, false}, {0, 9, 10, false}} {
 		p := partition(api.RoleLeader, "", 1, 9, c.drained)
 		p.EndOffset = c.end
 		v := newView()
-		v.add(statusOf("a", c.parked, p))
+		v.add(statusOf("a", c.unacked, p))
 		if v.Drained() != c.want {
-			t.Errorf("parked %d, cursor %d of 9, log end %d: drained %v, want %v", c.parked, c.drained, c.end, !c.want, c.want)
+			t.Errorf("unacked %d, cursor %d of 9, log end %d: drained %v, want %v", c.unacked, c.drained, c.end, !c.want, c.want)
 		}
 	}
 }

@@ -70,7 +70,7 @@ func (s *site) busyErr() error {
 			return fmt.Errorf("gateway %s is down", g.name)
 		}
 		for _, f := range p.forward.Status().Partitions {
-			if f.Parked+f.Held > 0 {
+			if f.Held > 0 {
 				errs = append(errs, fmt.Errorf("gateway %s still has batches to forward: %+v", g.name, f))
 			}
 		}

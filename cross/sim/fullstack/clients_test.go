@@ -25,10 +25,9 @@ type publishedRecord struct {
 	acked bool // acknowledged with acks=all
 
 	// Events that can justify an exception.
-	lostUpstream          bool                 // it was in the upstream topic when the topic was deleted
-	orphaned              bool                 // it was in an orphaned log
-	parkedDuringFsyncLoss bool                 // it was parked when its disk stopped honoring fsync, so the disk may forget that it was handed off
-	doubts                []status.DoubtReason // the reasons for which gateways reported it as a possible duplicate
+	lostUpstream bool                 // it was in the upstream topic when the topic was deleted
+	orphaned     bool                 // it was in an orphaned log
+	doubts       []status.DoubtReason // the reasons for which gateways reported it as a possible duplicate
 }
 
 // source identifies a group of records that must stay in order.

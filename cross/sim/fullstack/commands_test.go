@@ -529,8 +529,6 @@ func (s *site) isNewer(n, than int) bool {
 		return false
 	case !m.local && !other.local:
 		return n > than
-	case other.local && s.stream.MinInsync == 1: // it may have been parked
-		return false
 	}
 	return !other.acceptedBy.IsZero() && m.from.After(other.acceptedBy)
 }

@@ -46,8 +46,6 @@ func (s *site) duplicateException(n int) guarantees.Exception {
 		return guarantees.TopicRecreated
 	case s.onlyDiskLostWrites(r.partition, r.span): // it was drained, and then the leader lost it along with its sequence number
 		return guarantees.LeaderForgotProducer
-	case r.parkedDuringFsyncLoss:
-		return guarantees.DiskRolledBack
 	}
 	return ""
 }
@@ -175,16 +173,6 @@ func (p *process) markPossibleDuplicates(u status.InDoubtRange) {
 			time.Sleep(faultStep)
 		}
 	})
-}
-
-// markParked marks the records that this gateway has parked and not yet handed off.
-func (p *process) markParked() {
-	for _, id := range p.s.partitions() {
-		id.Stream = metadata.ParkedPrefix + id.Stream
-		if log := p.store.Log(id); log != nil {
-			p.markRecords(id, log.Released(), log.EndOffset(), func(r *publishedRecord) { r.parkedDuringFsyncLoss = true })
-		}
-	}
 }
 
 // markOrphans marks the records in this gateway's orphaned logs.

@@ -138,7 +138,6 @@ func (s *site) blackoutIgnoringFsync(*gateway) func() {
 	flushed := g.disk.Crash(0, vfstest.Tear{})
 	s.mu.Unlock()
 	cut := s.beginFsyncLoss()
-	p.markParked()
 	time.Sleep(s.upTo(time.Second))
 	end := s.blackout()
 	cut()

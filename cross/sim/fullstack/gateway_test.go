@@ -154,7 +154,7 @@ func (p *process) openStore() {
 
 func (p *process) openReplicas() {
 	p.replicas = replica.NewManager(replica.Config{Store: p.store, Peers: p, Controller: p, MinInsync: controller.MinInsync, Standalone: p.s.standalone, Logger: p.log})
-	p.forward = forward.New(forward.Config{Store: p.store, Leader: p.replicas, Image: p.latestImage, Changed: p.replicas.Watch, MinInsync: p.minInsync,
+	p.forward = forward.New(forward.Config{Store: p.store, Leader: p.replicas, Image: p.latestImage, Changed: p.replicas.Watch, MinInsync: controller.MinInsync,
 		Standalone: p.s.standalone, Logger: p.log})
 	if p.s.standalone {
 		p.openStandalone()
@@ -169,16 +169,6 @@ func (p *process) latestImage() *metadata.Image {
 		return image
 	}
 	return p.lastStop
-}
-
-func (p *process) minInsync(id metadata.PartitionID) int {
-	if metadata.IsTable(id.Stream) {
-		return metadata.DefaultMinInsync(len(p.s.gateways))
-	}
-	if id.Stream == strictStream {
-		return len(p.s.gateways)
-	}
-	return p.s.stream.MinInsync
 }
 
 func (p *process) upstreamConfig() kafka.Config {

@@ -37,8 +37,8 @@ func (s *site) strictConfig() metadata.StreamConfig {
 // without them.
 func (s *site) checkLiveness(ctx context.Context) {
 	dead := s.shuffled()[:(len(s.gateways)-1)/2]
-	if len(s.gateways) == 2 { // the survivor has no majority, but can park
-		dead = s.shuffled()[:1]
+	if len(s.gateways) == 2 {
+		dead = s.gateways[1:] // the standby
 	}
 	if s.pick(2) == 0 {
 		s.shutDownAll()
@@ -63,7 +63,7 @@ func (s *site) checkLiveness(ctx context.Context) {
 	time.Sleep(time.Second) // let the dead gateways' last requests arrive
 	due := slices.DeleteFunc(s.partitions(), func(id metadata.PartitionID) bool { return !s.mustSurvive(id, dead) })
 	probes, err := s.probe(live, due, s.ackWithin())
-	if err == nil && len(s.gateways) != 2 { // parked records are not drained
+	if err == nil {
 		err = s.awaitUpstream(probes)
 	}
 	if err == nil && s.hasStrictStream {
@@ -102,7 +102,7 @@ func (s *site) ackWithin() time.Duration {
 func (s *site) mustSurvive(id metadata.PartitionID, dead []*gateway) bool {
 	isRedundant := s.stream.MinInsync > len(dead) && s.stream.Acks == metadata.AcksAll
 	hasFailedDisk := s.hasCounted(ignoredFsync) || s.hasCounted(newDisk) || s.hasCounted(bitRot)
-	if len(s.gateways) == 2 || isRedundant && !hasFailedDisk {
+	if isRedundant && !hasFailedDisk {
 		return true
 	}
 	image := s.image()
@@ -235,7 +235,8 @@ func (g *gateway) shutDown() {
 	p.log.Info("stops")
 	p.stopping.Store(true)
 	p.ingest.Close()
-	if node, incarnation := p.replicas.Self(); incarnation > 0 && p.hasQuorum() {
+	isOnlyVoter := slices.Equal(g.s.voters(), []*gateway{g})
+	if node, incarnation := p.replicas.Self(); incarnation > 0 && p.hasQuorum() && !isOnlyVoter {
 		_, _ = p.Propose(p.ctx, metadata.Change{Fence: &metadata.Fence{Node: node, Incarnation: incarnation}}) // as in agent/site
 	}
 	p.stop()

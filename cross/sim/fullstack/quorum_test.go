@@ -112,15 +112,23 @@ func (g *gateway) liveness(before controller.Liveness) controller.Liveness {
 	return now
 }
 
-// hasQuorum reports whether the process is connected to more than half of the gateways, counting itself.
+// voters returns the gateways that vote. In a two-node site that is only the first, the primary.
+func (s *site) voters() []*gateway {
+	if len(s.gateways) == 2 {
+		return s.gateways[:1]
+	}
+	return s.gateways
+}
+
+// hasQuorum reports whether the process is connected to more than half of the voters, counting itself.
 func (p *process) hasQuorum() bool {
 	n := 0
-	for _, g := range p.s.gateways {
+	for _, g := range p.s.voters() {
 		if p.reach(g) != nil {
 			n++
 		}
 	}
-	return 2*n > len(p.s.gateways)
+	return 2*n > len(p.s.voters())
 }
 
 // receive delivers newer metadata to the process if it has a quorum.

@@ -103,7 +103,7 @@ func (s *site) countCopies(observer *process) (copies map[int]int, seesAll, ok b
 	return copies, seesAll, true
 }
 
-// storedRecords returns the records in this gateway's replicas, parked logs and orphaned logs. ok is false if
+// storedRecords returns the records in this gateway's replicas and orphaned logs. ok is false if
 // a read fails.
 func (p *process) storedRecords() (all map[int]bool, ok bool) {
 	all = map[int]bool{}
@@ -158,7 +158,7 @@ func (s *site) inFlightDuringFsyncLoss(during span) bool {
 // to be accurate and instantaneous.
 func (p *process) document() *api.Document {
 	d, image := &api.Document{Gateway: api.Gateway{Name: p.g.name}}, p.latestImage()
-	parked := p.forward.Status().Partitions
+	waiting := p.forward.Status().Partitions
 	upstream := uplink.New(uplink.Config{File: &config.Config{}, Store: p.store, Site: describedSite{image: image}, Replicas: p.replicas, Logger: p.log})
 	upstream.Describe(d)
 	d.Uplink.State = status.UplinkUp
@@ -170,10 +170,13 @@ func (p *process) document() *api.Document {
 		if p.reach(g) == nil {
 			member.State = api.MemberDead
 		}
-		d.Site.Members, d.Site.Quorum.Voters = append(d.Site.Members, member), append(d.Site.Quorum.Voters, g.name)
+		d.Site.Members = append(d.Site.Members, member)
+	}
+	for _, g := range p.s.voters() {
+		d.Site.Quorum.Voters = append(d.Site.Quorum.Voters, g.name)
 	}
 	partitions := agentsite.Partitions{Gateway: p.g.name, Store: p.store, Replicas: p.replicas, Expect: len(p.s.gateways), HasUplink: true}
-	partitions.Describe(d, image, parked)
+	partitions.Describe(d, image, waiting)
 	var health warn.Health
 	new(warn.Warner).Warn(&health, d)
 	d.Health = health.Active()
