@@ -383,13 +383,6 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the site considers a running gateway dead"
           description: "If this persists, check the network between the gateways: UDP and TCP to the gossip port in [site], and TCP to the listen port. Meanwhile, the gateway leads no partitions. `cistern status` has the details."
-      - alert: CisternRecordsParked
-        expr: cistern_warning{code="RECORDS_PARKED"} == 1 unless on (report_key) cistern_info{report_key!=""}
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }}: records are parked for another gateway"
-          description: "Bring the listed gateways back online, and the leader will receive the records in order. They are acknowledged and stored on disk. `cistern status` has the details."
       - alert: CisternOrphansUnreplicated
         expr: cistern_warning{code="ORPHANS_UNREPLICATED"} == 1 unless on (report_key) cistern_info{report_key!=""}
         for: 15m

@@ -1032,7 +1032,7 @@ components:
         - keys
       type: object
     MemberRequest:
-      description: MemberRequest is the request of Evacuate and RemoveMember.
+      description: MemberRequest is the request of Evacuate, RemoveMember and Promote.
       properties:
         name:
           description: gateway name
@@ -1053,70 +1053,6 @@ components:
       required:
         - first
         - last
-      type: object
-    Parked:
-      description: Parked counts the records that wait on this gateway for the leader of their partition.
-      properties:
-        bytes:
-          description: of `records`, estimated from the mean record size
-          format: int64
-          type: integer
-        oldest_seconds:
-          description: -1 if no records are parked
-          type: number
-        reason:
-          type: string
-        records:
-          description: on disk and acknowledged to the devices
-          format: int64
-          type: integer
-        unacked_records:
-          description: in memory and not yet acknowledged
-          format: int64
-          type: integer
-      required:
-        - records
-        - bytes
-        - unacked_records
-        - oldest_seconds
-      type: object
-    ParkingStats:
-      description: ParkingStats are counters since the process started, summed over all partitions. They mirror forward.Counts.
-      properties:
-        batches_handed_off:
-          description: sent from the parked log to the leader
-          format: int64
-          type: integer
-        batches_parked:
-          format: int64
-          type: integer
-        batches_rejected:
-          description: batches that got an error response
-          format: int64
-          type: integer
-        batches_resent:
-          format: int64
-          type: integer
-        producers_renewed:
-          description: new producer ids after a leader forgot the old one
-          format: int64
-          type: integer
-        records_acked:
-          description: records acknowledged by parking them
-          format: int64
-          type: integer
-        records_lost:
-          description: parked records that the disk lost
-          format: int64
-          type: integer
-      required:
-        - batches_parked
-        - records_acked
-        - batches_handed_off
-        - batches_resent
-        - producers_renewed
-        - batches_rejected
-        - records_lost
       type: object
     Partition:
       description: Partition is the state of one partition.
@@ -1813,7 +1749,7 @@ components:
         - warnings
       type: object
     ReportStream:
-      description: 'ReportStream is the part of a stream that a gateway is responsible for: the partitions that it leads, and the records that are parked or orphaned on it. If a partition''s leader is unreachable, the first reachable replica is responsible. The sum over a site''s live gateways is therefore the site''s backlog.'
+      description: 'ReportStream is the part of a stream that a gateway is responsible for: the partitions that it leads, and the records that are orphaned on it. If a partition''s leader is unreachable, the first reachable replica is responsible. The sum over a site''s live gateways is therefore the site''s backlog.'
       properties:
         backlog:
           $ref: '#/components/schemas/Backlog'
@@ -1892,6 +1828,10 @@ components:
     Site:
       description: Site is this gateway's view of its site. During a network partition, the gateways' views can differ.
       properties:
+        batches_resent:
+          description: sent to a leader again after an error, since the process started
+          format: int64
+          type: integer
         behind:
           description: first metadata change that this version can't apply; "" if none
           type: string
@@ -1934,9 +1874,6 @@ components:
           items:
             $ref: '#/components/schemas/metadata.Loss'
           type: array
-        may_park:
-          description: a gateway may acknowledge records that no other one knows of
-          type: boolean
         members:
           description: sorted by name; includes this gateway
           items:
@@ -1954,14 +1891,6 @@ components:
         no_operators:
           description: this gateway's configuration lists no operators
           type: boolean
-        parked:
-          allOf:
-            - $ref: '#/components/schemas/Parked'
-          description: sum over all streams
-        parking:
-          allOf:
-            - $ref: '#/components/schemas/ParkingStats'
-          description: since the process started
         partitions_stopped:
           description: stopped because an invariant was violated
           format: int64
@@ -2011,12 +1940,11 @@ components:
         - members
         - quorum
         - replace_seconds
-        - parked
         - health_score
         - conflict
         - name_conflict
         - config_diffs
-        - parking
+        - batches_resent
         - repairing
         - isr_changes
         - elections
@@ -2334,10 +2262,6 @@ components:
         origin:
           description: its name in the gateway's previous site; "" for an active stream
           type: string
-        parked:
-          allOf:
-            - $ref: '#/components/schemas/Parked'
-          description: null for a standalone gateway
         partitions:
           items:
             $ref: '#/components/schemas/Partition'
@@ -2362,6 +2286,10 @@ components:
         site_only:
           description: its records are never sent upstream
           type: boolean
+        unacked:
+          allOf:
+            - $ref: '#/components/schemas/Unacked'
+          description: null for a standalone gateway
       required:
         - name
         - lane
@@ -2448,6 +2376,21 @@ components:
           description: in any stream
           format: int64
           type: integer
+      type: object
+    Unacked:
+      description: Unacked counts the records that have waited in this gateway's memory for over a second, because the leader of their partition has not acknowledged them. Neither have their devices received an acknowledgment.
+      properties:
+        oldest_seconds:
+          description: 0 if there are no records
+          type: number
+        reason:
+          type: string
+        records:
+          format: int64
+          type: integer
+      required:
+        - records
+        - oldest_seconds
       type: object
     UserQuery:
       description: UserQuery is the request of GetAuthInfo.
@@ -5120,6 +5063,43 @@ paths:
         "422":
           $ref: '#/components/responses/UnprocessableEntity'
       summary: Opens an invitation, whose code lets a new gateway join the site.
+      tags:
+        - site
+      x-listeners:
+        - socket
+        - site-port
+      x-operator-key: true
+  /api/v1/site/promote:
+    post:
+      description: |-
+        Makes a standby the primary of its site, in place of the named gateway, which must be down. Records that only that gateway has are missing until it returns. The standby restarts after it has responded.
+
+        Served on `socket`, `site-port`. On the site port, it needs an operator key.
+      operationId: Promote
+      requestBody:
+        content:
+          application/json:
+            schema:
+              $ref: '#/components/schemas/MemberRequest'
+        description: At most 4 KiB.
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                properties: {}
+                type: object
+          description: Success.
+        "400":
+          $ref: '#/components/responses/BadRequest'
+        "403":
+          $ref: '#/components/responses/Forbidden'
+        "409":
+          $ref: '#/components/responses/Conflict'
+        "422":
+          $ref: '#/components/responses/UnprocessableEntity'
+      summary: Makes a standby the primary of its site, in place of the named gateway, which must be down.
       tags:
         - site
       x-listeners:
