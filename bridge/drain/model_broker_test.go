@@ -142,7 +142,7 @@ func (br *broker) expire() {
 }
 
 // forget removes producers. A broker that hides its log end keeps those with unreplicated batches, because no
-// request could reveal these batches (upstream-forgot-producer in docs/guarantees.md).
+// request could reveal these batches (upstream-forgot-producer in docs/reference/upstream.md).
 func (br *broker) forget(isOver func(*producer) bool) {
 	maps.DeleteFunc(br.ids, func(_ int64, p *producer) bool {
 		hidden := br.quirks.hidesLogEnd && p.recent[len(p.recent)-1].end > br.hw

@@ -41,7 +41,7 @@ func newSimulation(t *testing.T, seed uint64, m mutants) *simulation {
 }
 
 // newPlan chooses the kinds of events and the broker's behavior. It excludes only the combinations that
-// docs/guarantees.md lists as undetectable.
+// the docs list as undetectable.
 func newPlan(rng *rand.Rand) (p plan, d quirks) {
 	oneIn := func(n int) bool { return rng.IntN(n) == 0 }
 	p = plan{

@@ -91,7 +91,7 @@ type image struct {
 }
 
 // isOvertakenBy reports whether a checkpoint has a live_first split within the image's records. The image
-// can't derive the producer ID of the records after the split (disk-rolled-back in docs/guarantees.md).
+// can't derive the producer ID of the records after the split (disk-rolled-back in docs/reference/failures.md).
 func (i *image) isOvertakenBy(stored []byte) bool {
 	before, err := decodeCheckpoint(i.checkpoint)
 	if err != nil {

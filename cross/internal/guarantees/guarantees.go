@@ -1,11 +1,11 @@
-// Package guarantees names the exceptions listed in docs/guarantees.md, for use by test oracles.
+// Package guarantees names the exceptions in docs/guarantees.md and the pages that it links to, for test oracles.
 //
 // An oracle may accept a lost, duplicated or reordered record only under one of these names, and only if the
 // cause of the exception affected that record. It never excuses a whole run. A test keeps the names in sync
-// with the rows of the document.
+// with these pages.
 package guarantees
 
-// Exception is the name of a row in docs/guarantees.md.
+// Exception is the name of a documented exception.
 type Exception string
 
 // All lists every exception.

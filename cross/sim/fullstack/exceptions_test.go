@@ -13,7 +13,7 @@ import (
 )
 
 // This file defines every deviation from exactly-once, in-order delivery that the checks accept. Each
-// exception is a row in docs/guarantees.md and covers only the records that its cause affected. The test's
+// exception has a name in package guarantees and covers only the records that its cause affected. The test's
 // output counts them.
 
 // accept reports whether e names an exception, and counts it if so.
@@ -64,7 +64,7 @@ func (s *site) reorderException(n int) guarantees.Exception {
 
 // isTornRoll reports whether a loss covers no known records and could be explained by a new segment whose
 // headers were torn by a power cut. To a standalone gateway, that is indistinguishable from a segment that
-// its disk has lost; see "The health summary" in docs/guarantees.md.
+// its disk has lost; see "The health summary" in docs/reference/health.md.
 func (s *site) isTornRoll(l segstore.Loss) bool {
 	isOneSegment := l.Records == 0 && l.Unknown == segstore.MinSegmentBytes
 	if !s.standalone || !isOneSegment || !s.hasCounted(tornFlush) {

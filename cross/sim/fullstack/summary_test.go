@@ -147,7 +147,7 @@ func (s *site) undrained(copies map[int]int) map[int]int {
 }
 
 // inFlightDuringFsyncLoss reports whether a record was in flight while a disk was losing its writes. Until that replica
-// refetches the record, nobody knows that it is missing; see "The health summary" in docs/guarantees.md.
+// refetches the record, nobody knows that it is missing; see "The health summary" in docs/reference/health.md.
 func (s *site) inFlightDuringFsyncLoss(during span) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
