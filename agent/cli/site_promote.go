@@ -21,7 +21,8 @@ import (
 // when it last heard from the primary.
 func writePromotionPlan(w io.Writer, primary, standby string, behind []metadata.PartitionID) {
 	writeLine(w, "%s is the primary. Removing it promotes the standby, %s.", primary, standby)
-	writeLine(w, "Make sure that %s is off. If it is only cut off, both accept messages and deliver commands until they meet again.\n", primary)
+	writeLine(w, "Make sure that %s is off. If it is only cut off, both accept messages and deliver commands until they meet again.", primary)
+	fmt.Fprintln(w)
 	writeLine(w, "What may be missing: the records that %s acknowledged without %s and has not drained, and its changes to users, sessions, retained messages and the site config from that time.", primary, standby)
 	if len(behind) == 0 {
 		writeLine(w, "%s was in sync when it last heard from %s. If it was running and connected until %s failed, nothing should be missing, but it can't prove that.", standby, primary, primary)
@@ -32,7 +33,8 @@ func writePromotionPlan(w io.Writer, primary, standby string, behind []metadata.
 		}
 		writeLine(w, "%s was NOT in sync, so expect it to lack records of %s.", standby, human.Names(names))
 	}
-	writeLine(w, "\nKeep the disk of %s. If it starts in this network again, it becomes the standby, and its records are drained.", primary)
+	fmt.Fprintln(w)
+	writeLine(w, "Keep the disk of %s. If it starts in this network again, it becomes the standby, and its records are drained.", primary)
 }
 
 // promotionTimeout is how long a standby may take to restart as the primary.

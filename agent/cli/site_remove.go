@@ -45,10 +45,9 @@ That site replicates and drains them; "cistern status" counts their backlog.
 func newSiteRemove() *cobra.Command {
 	var r removal
 	c := withYes(&cobra.Command{
-		Use:        "remove [NAME...]",
-		Short:      "remove gateways from the site, or promote a standby",
-		SuggestFor: []string{"promote"},
-		Long:       siteRemoveHelp,
+		Use:   "remove [NAME...]",
+		Short: "remove gateways from the site, or promote a standby",
+		Long:  siteRemoveHelp,
 		RunE: func(c *cobra.Command, args []string) error {
 			r.names = slices.Compact(slices.Sorted(slices.Values(args)))
 			return r.gateway.explainService(r.run(c))
