@@ -117,6 +117,9 @@ func (j *joiner) logFailure(ctx context.Context, addr netip.AddrPort, err error,
 	} else if only := errors.Unwrap(err); only != nil {
 		err = only // memberlist wraps the single error in a list with a multi-line message
 	}
+	if text := err.Error(); strings.HasSuffix(text, "EOF") || strings.HasSuffix(text, "connection reset by peer") { // see protocolLabel
+		message = "can't join a gateway yet: it is stopping, is busy, or runs an incompatible version of Cistern"
+	}
 	if message != before && ctx.Err() == nil {
 		j.m.config.Logger.Log(ctx, level, message, "address", addr, "error", err)
 	}

@@ -16,6 +16,7 @@ import (
 	"cistern/agent/config/configdata"
 	"cistern/agent/rollout/configpush"
 	"cistern/gossip/base/human"
+	"cistern/segstore"
 )
 
 const configShowHelp = `Show prints the effective config of a gateway, with the origin of each value: a
@@ -82,7 +83,10 @@ func readShownConfig(ctx context.Context, gateway *gatewayFlags, node string) (*
 	layers, err := configpush.Layers(ctx, client.ForGateway(node))
 	if errors.Is(err, api.ErrNotRunning) && node == "" && gateway.config+gateway.data != "" {
 		c, err := gateway.loadEffective()
-		return &shownConfig{layers: c.Layers()}, err
+		if err != nil {
+			return nil, err
+		}
+		return &shownConfig{layers: c.Layers()}, segstore.CheckFormat(c.Gateway.Data)
 	}
 	if err != nil {
 		return nil, err

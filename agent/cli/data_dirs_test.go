@@ -44,7 +44,7 @@ func TestOtherFormatIsRejected(t *testing.T) {
 			before := readFiles(t, h.dir)
 			for _, command := range []string{
 				"run", "check", "check cistern.toml", "dump", "dump cistern-data/segments/00000000.seg --records",
-				"site init --install --site plant --config cistern.toml", "site remove gone --yes", "site remove --yes",
+				"site init --install --site plant --config cistern.toml", "site remove gone --yes", "site remove --yes", "config show --config cistern.toml",
 			} {
 				h.try(command).wantExit(exitFailed).wantStderr(test.problem).wantStderr(test.hint)
 				if diff := cmp.Diff(before, readFiles(t, h.dir)); diff != "" {

@@ -56,7 +56,7 @@ var (
 	}
 	invalidReport = api.Warning{
 		Code: "REPORT_INVALID", Severity: api.Warn, Title: "a gateway's report can't be read",
-		Hint: "If the gateway is newer than this binary, upgrade this binary. If no gateway has this name, another application is writing to the report topic.",
+		Hint: "If the gateway is newer than this binary, upgrade this binary. If it is older, upgrade the gateway, or delete its report: see docs/guides/monitor.md. If no gateway has this name, another application is writing to the report topic.",
 	}
 	unknownWarning = api.Warning{
 		Code: "WARNING_UNKNOWN", Severity: api.Warn, Title: "a gateway has a warning that this binary does not know",

@@ -29,7 +29,7 @@ const (
 // split with a single write.
 type checkpoint struct {
 	Version uint8   `msgpack:"v"`
-	Seeds   seeds   `msgpack:",inline"`
+	Seeds   seeds   `msgpack:"seeds"`
 	Paused  bool    `msgpack:"paused,omitempty"`
 	Counts  Tallies `msgpack:"n"`
 	// Times is stored so that the status can show it after a restart, even if the upstream is down.

@@ -19,7 +19,7 @@ type fork struct {
 	// Flows holds the flows that extended beyond At, oldest first. The last one was the live flow. Flows is
 	// empty if undoing the session only requires continuing the flow that ends at At.
 	Flows     []flowState `msgpack:"flows,omitempty"`
-	Seeds     seeds       `msgpack:",inline"`
+	Seeds     seeds       `msgpack:"seeds"`
 	Abandoned Tally       `msgpack:"aban,omitempty"` // the abandoned count, excluding Flows
 }
 
