@@ -4,7 +4,6 @@ package cli
 
 import (
 	"errors"
-	"fmt"
 	"net"
 	"os"
 	"os/exec"
@@ -111,11 +110,6 @@ func (g *realGateway) awaitStatus(condition func(*api.Document) bool, event stri
 	return d
 }
 
-func (g *realGateway) awaitBacklog(records int64) {
-	g.Helper()
-	g.awaitStatus(func(d *api.Document) bool { return d.BacklogTotal().Records == records }, "a backlog of %d records", records)
-}
-
 // clientOptions returns the options for an MQTT client of the running gateway.
 func (g *realGateway) clientOptions(id string) *mqtt.ClientOptions {
 	g.Helper()
@@ -129,14 +123,6 @@ func (g *realGateway) clientOptions(id string) *mqtt.ClientOptions {
 func (g *realGateway) device() mqtt.Client {
 	g.Helper()
 	c := mqtt.NewClient(g.clientOptions("script"))
-	g.mustRespond(c.Connect())
-	return c
-}
-
-// session returns a connected client with a persistent session.
-func (g *realGateway) session(id string, handle mqtt.MessageHandler) mqtt.Client {
-	g.Helper()
-	c := mqtt.NewClient(g.clientOptions(id).SetCleanSession(false).SetDefaultPublishHandler(handle))
 	g.mustRespond(c.Connect())
 	return c
 }
@@ -166,31 +152,4 @@ func (g *realGateway) publish(topic, text string) error {
 	c.Disconnect(0)
 	g.awaitStatus(func(d *api.Document) bool { return d.MQTT.Clients == 0 }, "the gateway to notice that the client disconnected")
 	return err
-}
-
-// publishMany publishes the values first to first+n-1 on several topics, and waits until all are
-// acknowledged.
-func (g *realGateway) publishMany(first, n, topics int) {
-	g.Helper()
-	client := g.device()
-	defer client.Disconnect(0)
-	var tokens []mqtt.Token
-	for i := first; i < first+n; i++ {
-		tokens = append(tokens, client.Publish(fmt.Sprintf("plant/%d", i%topics), 1, false, fmt.Sprint(i)))
-	}
-	for _, token := range tokens {
-		g.mustRespond(token)
-	}
-}
-
-// receive returns the payload of the first message for a client. It subscribes to filter, unless that is "".
-func (g *realGateway) receive(id, filter string) string {
-	g.Helper()
-	payloads := make(chan string, 10)
-	c := g.session(id, func(_ mqtt.Client, m mqtt.Message) { payloads <- string(m.Payload()) })
-	defer c.Disconnect(0)
-	if filter != "" {
-		g.mustRespond(c.Subscribe(filter, 1, nil))
-	}
-	return await.Value(g, payloads, "a message for %s", id)
 }

@@ -23,7 +23,8 @@ func TestConfigSetClearsConfigMismatch(t *testing.T) {
 			return want == slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.ConfigMismatch })
 		}, "CONFIG_MISMATCH to be active: %v", want)
 	}
-	file := dirKinds["site"] + listener + "[[stream]]\nname = 'mqtt'\n"
+	const site = "[site]\nkey_file = 'site.key'\ngossip = '127.0.0.1:0'\nlisten = '127.0.0.1:0'\nbootstrap_expect = 1\n"
+	file := site + listener + "[[stream]]\nname = 'mqtt'\n"
 	g.write("cistern.toml", file)
 	g.run("site init --key-file site.key")
 	g.start()
