@@ -168,7 +168,7 @@ func (a *agreementSite) pauseAndKill() {
 	for i := range a.gateways {
 		await.True(a.T, func() bool {
 			all := a.command(i, "drain").(map[string]any)["partitions"].([]any)
-			return !slices.ContainsFunc(all, func(p any) bool { return p.(map[string]any)["paused"] != true })
+			return !slices.ContainsFunc(all, func(p any) bool { return p.(map[string]any)["drain_paused"] != true })
 		}, "g%d to show that all partitions are paused", i)
 	}
 	a.gateways[2].kill()
@@ -241,12 +241,8 @@ func (a *agreementSite) compare(i, other int, name string) string {
 		}
 	}
 	drain := a.command(i, "drain").(map[string]any)["partitions"].([]any)
-	for k := range min(len(drain), len(drained)) { // a drain has more fields, and state has the value of the web UI's drain
-		p, onPage := drain[k].(map[string]any), maps.Clone(drained[k].(map[string]any))
-		onPage["state"] = onPage["drain"]
-		maps.DeleteFunc(onPage, func(_ string, v any) bool { return v == nil })
-		maps.DeleteFunc(p, func(key string, _ any) bool { return onPage[key] == nil })
-		drained[k] = onPage
+	for _, p := range drain {
+		delete(p.(map[string]any), "assigned") // only `cistern drain` has it
 	}
 	for view, values := range map[string][2]any{
 		"cistern status":            {a.command(i, "status"), ofSite},
