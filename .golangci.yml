@@ -27,6 +27,7 @@ linters:
     presets: [std-error-handling]
     rules:
       - {linters: [errcheck, musttag], path: _test\.go}
+      - {linters: [musttag], path: ^cross/} # test tools store nothing that lasts
       - {linters: [errcheck], path: agent/cli/, source: 'writeLine\('} # like fmt.Fprintf
       - {linters: [errcheck], text: "Set(Read|Write)?Deadline"} # it only fails on a closed connection, as the next read or write does
 
