@@ -97,8 +97,7 @@ func TestCheckWarns(t *testing.T) {
 func TestCheckWarnsAboutVirtualIP(t *testing.T) {
 	cert, key := certstest.New(t, "plant").Issue("gateways") // for 127.0.0.1
 	for toml, want := range map[string]string{
-		"":                     "no MQTT listener is on all addresses",
-		"bootstrap_expect = 2": "only while both gateways run",
+		"": "no MQTT listener is on all addresses",
 		fmt.Sprintf("[[mqtt.listener]]\naddress = ':8883'\ncert_file = %q\nkey_file = %q", cert, key): "lacks the virtual IP 203.0.113.10",
 	} {
 		c, err := config.Parse("test", fmt.Appendf(nil, "[site]\nkey_file = %q\nvirtual_ip = '203.0.113.10/24'\n%s", key, toml))

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -33,6 +34,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
+	"cistern/agent/host/process"
 	"cistern/bridge/auth/userlist"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
@@ -46,7 +48,7 @@ func TestAPIMatchesOpenAPI(t *testing.T) {
 	c := loadContract(t)
 	subtests := map[string]func(*testing.T, *contract){
 		"records": exerciseRecords, "site config": exerciseSiteConfig, "site": exerciseSite,
-		"invitation": exerciseInvitation, "web UI": exerciseWebUI,
+		"promotion": exercisePromotion, "invitation": exerciseInvitation, "web UI": exerciseWebUI,
 	}
 	finished := 0
 	for name, exercise := range subtests {
@@ -159,6 +161,26 @@ func exerciseSite(t *testing.T, c *contract) {
 	}, "an election")
 	await.True(t, func() bool { return api.Evacuate.Send(ctx, client, api.MemberRequest{Name: "g1", On: true}) == nil }, "the evacuation")
 	await.True(t, func() bool { return api.RemoveMember.Send(ctx, client, api.MemberRequest{Name: "g1"}) == nil }, "the removal")
+}
+
+func exercisePromotion(t *testing.T, c *contract) {
+	configs := twoNodeConfigs(t)
+	configs[1].Internal.RaftHeartbeat = 200 * time.Millisecond // it must notice that the primary is gone
+	primary := &restartedGateway{t: t}
+	primary.runWith(configs[0])
+	standby := New(configs[1], "test", testLog(t))
+	ended := make(chan error, 1)
+	go func() { ended <- standby.run(t.Context()) }()
+	electFirst(t, primary.Agent)
+	standby.awaitMQTT(t)
+
+	client := c.client(t, "unix", standby.status.Socket)
+	expectErrors(t, client, `POST /api/v1/site/promote {"name":"g0"}`, `POST /api/v1/site/promote {"name":"g1"}`)
+	primary.stop()
+	await.True(t, func() bool { return api.Promote.Send(t.Context(), client, api.MemberRequest{Name: "g0"}) == nil }, "the promotion")
+	if err := await.Value(t, ended, "the restart"); !errors.Is(err, process.ErrRestart) {
+		t.Errorf("got %v, want %v", err, process.ErrRestart)
+	}
 }
 
 // An invitation passes on the local config, so this gateway needs one on disk.

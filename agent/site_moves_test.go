@@ -91,14 +91,19 @@ func electLeaders(t *testing.T, a *Agent) {
 	}
 	await.True(t, func() bool {
 		_, incarnation := a.site.Registration()
-		return incarnation > 0
+		m, _ := a.site.Image().Member(a.config.Gateway.Name)
+		return incarnation > 0 && m.Incarnation == incarnation
 	}, "the registration")
-	for s, p := range a.Status().Partitions() {
-		if strings.HasSuffix(p.Awaits, api.AwaitsElection) {
-			_, err := a.site.Elect(t.Context(), api.ElectRequest{Stream: s.Name, Partition: p.Partition, Unclean: true})
-			await.NoError(t, err)
+	await.True(t, func() bool {
+		var errs []error
+		for s, p := range a.Status().Partitions() {
+			if strings.HasSuffix(p.Awaits, api.AwaitsElection) {
+				_, err := a.site.Elect(t.Context(), api.ElectRequest{Stream: s.Name, Partition: p.Partition, Unclean: true})
+				errs = append(errs, err)
+			}
 		}
-	}
+		return errors.Join(errs...) == nil
+	}, "the elections")
 }
 
 // publish appends n records and waits until they are committed.

@@ -371,7 +371,7 @@ func (s *Site) Leave(limit time.Duration) {
 	if leader, _ := s.Quorum.Leader(); incarnation == 0 || leader == "" {
 		return
 	}
-	if s.onlyVoter() == s.name {
+	if s.onlyVoter() == s.name && len(s.Image().Members) > 1 {
 		return // a standby can't continue without it, and it must be able to restart without the standby
 	}
 	fence := metadata.Fence{Node: node, Incarnation: incarnation}

@@ -135,7 +135,7 @@ func (t *Table) Run(ctx context.Context) error {
 // watch returns a channel that receives a value when there may be more to read.
 func (t *Table) watch() (appended <-chan struct{}, unwatch func()) {
 	appended, unwatch = nil, func() {}
-	if t.c.Replicas != nil && t.c.Store.Log(t.id) == nil {
+	if t.c.Store.Log(t.id) == nil {
 		appended, unwatch = t.c.Replicas.Watch()
 	}
 	if log := t.c.Store.Log(t.id); log != nil { // it may have just been created

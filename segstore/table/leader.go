@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
-	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"
 )
@@ -14,19 +13,13 @@ import (
 // Lead reports whether this gateway leads the table, and in which leader epoch. Briefly after a leader
 // change, two gateways may both report that they lead, but Write succeeds only on the new leader.
 func (t *Table) Lead() (epoch int32, leads bool) {
-	if t.c.Replicas == nil {
-		return 0, true
-	}
 	epoch, role := t.c.Replicas.RoleOf(t.id)
 	return epoch, role == replica.RoleLeader
 }
 
 // WatchLead returns a channel that receives a value when the result of Lead may have changed, and a function
-// that cancels the subscription. If Config.Replicas is nil, the channel never receives anything.
+// that cancels the subscription.
 func (t *Table) WatchLead() (changed <-chan struct{}, end func()) {
-	if t.c.Replicas == nil {
-		return nil, func() {}
-	}
 	return t.c.Replicas.Watch()
 }
 
@@ -72,7 +65,7 @@ func (t *Table) Write(ctx context.Context, epoch int32, delay time.Duration, cha
 	}
 	done := make(completion, len(batches))
 	t.submit(batches, delay, func(now int32, _ int64) error {
-		if t.c.Replicas != nil && now != epoch {
+		if now != epoch {
 			return fmt.Errorf("table %s is in leader epoch %d, not %d: %w", t.c.Name, now, epoch, replica.ErrFencedLeaderEpoch)
 		}
 		return nil
@@ -120,24 +113,10 @@ func (t *Table) encode(changes []Change) (batches [][]byte, err error) {
 // submit appends batches in one commit if this gateway is the leader. admit may reject individual batches,
 // like replica.Append.Admit. done is called for each batch and must not block.
 func (t *Table) submit(batches [][]byte, delay time.Duration, admit func(epoch int32, base int64) error, done func(base int64, err error)) {
-	if t.c.Replicas != nil {
-		appends := make([]*replica.Append, len(batches))
-		for i, b := range batches {
-			appends[i] = &replica.Append{Partition: t.id, Batch: b, Acks: metadata.AcksAll, Delay: delay, Admit: admit,
-				Done: func(a *replica.Append) { done(a.BaseOffset, a.Err) }}
-		}
-		t.c.Replicas.Produce(appends)
-		return
+	appends := make([]*replica.Append, len(batches))
+	for i, b := range batches {
+		appends[i] = &replica.Append{Partition: t.id, Batch: b, Acks: metadata.AcksAll, Delay: delay, Admit: admit,
+			Done: func(a *replica.Append) { done(a.BaseOffset, a.Err) }}
 	}
-	log := t.c.Store.Log(t.id)
-	g := &segstore.Group{Delay: delay, Done: func(g *segstore.Group) {
-		for i := range g.Entries {
-			done(g.Entries[i].BaseOffset, g.Entries[i].Err)
-		}
-	}}
-	for _, b := range batches {
-		g.Entries = append(g.Entries, segstore.Entry{Log: log, Batch: b,
-			Admit: func(_ *batch.Header, base int64) (int32, error) { return log.Epoch(), admit(log.Epoch(), base) }})
-	}
-	t.c.Store.Submit(g)
+	t.c.Replicas.Produce(appends)
 }

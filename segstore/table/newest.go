@@ -87,9 +87,6 @@ func (u *unread) read() error {
 // AwaitInSync waits as long as the table has a leader that the local replica is not in sync with, or until
 // ctx is canceled.
 func (t *Table) AwaitInSync(ctx context.Context) {
-	if t.c.Replicas == nil {
-		return
-	}
 	changed, unwatch := t.c.Replicas.Watch()
 	defer unwatch()
 	for {
@@ -110,9 +107,6 @@ func (t *Table) AwaitInSync(ctx context.Context) {
 // AwaitCaughtUp waits until a gateway that has just started has registered with its site and Get reflects all
 // previously acknowledged values. It returns the context's error if ctx is canceled first.
 func (t *Table) AwaitCaughtUp(ctx context.Context) error {
-	if t.c.Replicas == nil {
-		return nil
-	}
 	changed, unwatch := t.c.Replicas.Watch()
 	defer unwatch()
 	for {

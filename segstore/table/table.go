@@ -58,7 +58,7 @@ type Config struct {
 	Name     string // table name, without the stream prefix
 	Store    *segstore.Store
 	Records  Records
-	Replicas *replica.Manager // nil for a table that is local to this gateway
+	Replicas *replica.Manager // nil for a table that is only read, and never run
 	MaxBytes int              // 0 means the package constant MaxBytes
 	Logger   *slog.Logger
 

@@ -18,7 +18,9 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/forward"
 	"cistern/segstore/ingest"
+	"cistern/segstore/replica/replicatest"
 	"cistern/segstore/vfs/vfstest"
 )
 
@@ -71,12 +73,11 @@ func (g *gateway) start() {
 	other.CommitWindow, other.Codec, other.DropUndrained, other.WhenFull = 0, metadata.CodecNone, true, metadata.DropOldest
 	stream := Stream("test")
 	stream.Codec = metadata.CodecNone
-	if err := g.store.PutStream(other); err != nil {
-		g.t.Fatal(err)
-	}
-	g.records = ingest.New(ingest.Config{Store: g.store})
-	g.table = New(Config{Name: "test", Store: g.store, Records: g.records, MaxBytes: 32 << 10,
-		CreateStream: func(context.Context, metadata.StreamConfig) error { return g.store.PutStream(stream) }})
+	await.NoError(g.t, errors.Join(g.store.PutStream(other), g.store.PutStream(stream)))
+	replicas, err := replicatest.Standalone(g.store)
+	await.NoError(g.t, err)
+	g.records = ingest.New(ingest.Config{Store: g.store, Journal: forward.New(forward.Config{Store: g.store, Leader: replicas, Image: replicas.Image, Standalone: true})})
+	g.table = New(Config{Name: "test", Store: g.store, Records: g.records, MaxBytes: 32 << 10, Replicas: replicas})
 	g.mirror = &mirror{values: map[string]string{}}
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 3)

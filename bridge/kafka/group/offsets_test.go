@@ -12,10 +12,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/forward"
 	"cistern/segstore/ingest"
+	"cistern/segstore/replica/replicatest"
 	"cistern/segstore/table"
 	"cistern/segstore/vfs/vfstest"
 )
@@ -191,11 +194,14 @@ func TestCommitsShareFlushes(t *testing.T) {
 		if err := store.PutStream(stream); err != nil {
 			t.Fatal(err)
 		}
-		records := ingest.New(ingest.Config{Store: store})
-		offsets := table.New(table.Config{Name: "offsets", Store: store, Records: records, CreateStream: func(_ context.Context, c metadata.StreamConfig) error {
-			c.Codec = metadata.CodecNone
-			return store.PutStream(c)
-		}})
+		offsetsStream := table.Stream("offsets")
+		offsetsStream.Codec = metadata.CodecNone
+		await.NoError(t, store.PutStream(offsetsStream))
+		replicas, err := replicatest.Standalone(store)
+		await.NoError(t, err)
+		journal := forward.New(forward.Config{Store: store, Leader: replicas, Image: replicas.Image, Standalone: true})
+		records := ingest.New(ingest.Config{Store: store, Journal: journal})
+		offsets := table.New(table.Config{Name: "offsets", Store: store, Records: records, Replicas: replicas})
 		c := New(Config{Table: offsets})
 		ctx, cancel := context.WithCancel(context.Background())
 		ended := make(chan error, 2)
