@@ -54,11 +54,7 @@ func writeSnapshot(fields ...any) func(*Store) error {
 // A store with data in another version's format is rejected and left completely unmodified.
 func TestOtherFormatsAreRejected(t *testing.T) {
 	for name, write := range map[string]func(*Store) error{
-		"unreleased manifest":    func(s *Store) error { return os.WriteFile(filepath.Join(s.cfg.Dir, "witness"), []byte("x"), 0o600) },
-		"loss with fewer fields": func(s *Store) error { return s.state.PutSync(lossesKey, msgpackArray([]any{1, 3, 4, 0, true})) },
-		"loss with a reason": func(s *Store) error {
-			return s.state.PutSync(lossesKey, msgpackArray([]any{1, 3, 4, 0, "given up", 0, 0}))
-		},
+		"unreleased manifest":        func(s *Store) error { return os.WriteFile(filepath.Join(s.cfg.Dir, "witness"), []byte("x"), 0o600) },
 		"snapshot with fewer fields": writeSnapshot(Format, nil, nil, nil),
 		"snapshot with more fields":  writeSnapshot(Format, nil, nil, nil, 1, 1, "", "", 1, "new"),
 	} {

@@ -15,8 +15,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/vmihailenco/msgpack/v5"
-
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -122,14 +120,6 @@ func (s *Store) open() error {
 		return err
 	}
 	return s.saveStart()
-}
-
-// checkState rejects state entries that this version would ignore or overwrite.
-func (s *Store) checkState() error {
-	if b := s.state.Get(lossesKey); len(b) > 0 && msgpack.Unmarshal(b, new([]loss)) != nil {
-		return fmt.Errorf("state entry %s: %w", lossesKey, ErrFormat)
-	}
-	return nil
 }
 
 // replaceManifest creates a replacement for a missing manifest. It takes the store ID from the segments, in

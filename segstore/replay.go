@@ -127,9 +127,6 @@ func (r *replay) restore(snap *snapshot) error {
 // bindNames gives the recovered logs the current names of their streams.
 func (s *Store) bindNames() error {
 	s.state.forgetDropped()
-	if err := s.checkState(); err != nil {
-		return err
-	}
 	s.loaded = true
 	for _, record := range s.onLoaded {
 		record()

@@ -49,7 +49,7 @@ func (s *Server) newRecord(clients audience, r *http.Request, action string) aud
 func (s *Server) auditRoute(clients audience, route *api.Route) http.Handler {
 	action := auditAction(route.Pattern)
 	serve := s.routeHandler(route)
-	if route.Audit == api.AuditNever || strings.HasPrefix(route.Pattern, "GET ") {
+	if route.Unaudited || strings.HasPrefix(route.Pattern, "GET ") {
 		return serve
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -205,23 +205,13 @@ func (c *Client) Get(ctx context.Context, path string) (io.ReadCloser, error) {
 // include a query, and body is JSON or nil. There is no timeout other than ctx. Any status but 200 is an
 // error: see [Client].
 func (c *Client) Request(ctx context.Context, method, path string, body []byte) (io.ReadCloser, error) {
-	return c.send(ctx, method, path, "application/json", body)
-}
-
-// send is [Client.Request] for a body of any media type.
-func (c *Client) send(ctx context.Context, method, path, mediaType string, body []byte) (io.ReadCloser, error) {
 	r, err := http.NewRequestWithContext(ctx, method, "http://cistern"+path, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
 	if body != nil {
-		r.Header.Set("Content-Type", mediaType)
+		r.Header.Set("Content-Type", "application/json")
 	}
-	return c.do(r)
-}
-
-// do sends r and returns the body of the response, or the error that the response reports.
-func (c *Client) do(r *http.Request) (io.ReadCloser, error) {
 	if user := os.Getenv("SUDO_USER"); user != "" {
 		r.Header.Set(SudoHeader, url.PathEscape(user))
 	}

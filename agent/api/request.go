@@ -18,7 +18,7 @@ type Route struct {
 	BetweenGateways bool  // the site key suffices on the site port; otherwise an operator key is also required
 	FromWebUI       bool  // the web UI may send it over TCP
 	MaxBytes        int64 // request size limit; 0 means DefaultMaxRequestBytes
-	Audit           Auditing
+	Unaudited       bool  // a POST that changes nothing, and returns no records or secrets; a GET is never audited
 
 	// Request and Response are the types of the JSON values. They are nil for routes that stream their data
 	// instead, such as ReplayRoute.
@@ -27,15 +27,6 @@ type Route struct {
 
 // DefaultMaxRequestBytes limits the size of a JSON request, unless its Route sets a different limit.
 const DefaultMaxRequestBytes = 4 << 10
-
-// Auditing specifies how a Route's requests are recorded in the audit log.
-type Auditing int
-
-// Values of Route.Audit.
-const (
-	AuditByMethod Auditing = iota // each POST is recorded, so a new admin request is audited by default; a GET changes nothing
-	AuditNever                    // a POST that changes nothing, and returns no records or secrets
-)
 
 // routes maps patterns to routes. It is fully populated during package initialization.
 var routes = map[string]*Route{}

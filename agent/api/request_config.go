@@ -19,7 +19,7 @@ var (
 	GetSiteConfig = query[*configdata.Site](Route{Pattern: "GET /api/v1/config", Unavailable: ErrNoSiteConfig})
 	// ValidateSiteConfig returns the errors that this gateway's configuration would have with a document. It
 	// changes nothing.
-	ValidateSiteConfig = endpoint[configdata.Document, configdata.Errors](Route{Pattern: "POST /api/v1/config/validate", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes, Audit: AuditNever})
+	ValidateSiteConfig = endpoint[configdata.Document, configdata.Errors](Route{Pattern: "POST /api/v1/config/validate", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes, Unaudited: true})
 	// ProposeSiteConfig starts rolling out a document to all gateways. The contents of files that the site
 	// already has may be omitted.
 	ProposeSiteConfig = action[Proposal](Route{Pattern: "POST /api/v1/config/propose", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes})

@@ -13,7 +13,7 @@ var (
 	// ExportUsers returns the users with their hashes.
 	ExportUsers = endpoint[struct{}, *userlist.List](Route{Pattern: "POST /api/v1/users/export"})
 	// GetAuthInfo returns the gateway's listeners that need no password, and the ACL rules of a user.
-	GetAuthInfo = endpoint[UserQuery, *AuthInfo](Route{Pattern: "POST /api/v1/auth", BetweenGateways: true, Audit: AuditNever})
+	GetAuthInfo = endpoint[UserQuery, *AuthInfo](Route{Pattern: "POST /api/v1/auth", BetweenGateways: true, Unaudited: true})
 )
 
 // UserChanges is the request of PutUsers.

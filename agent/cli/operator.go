@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent/host/privdrop"
 	"cistern/bridge/auth/operator"
 	"cistern/gossip/base/atomicfile"
 )
@@ -63,7 +64,7 @@ func (f *operatorFlag) find() (path string, named bool) {
 // load returns the operator key, or nil if this user has none.
 func (f *operatorFlag) load() (*operator.Key, error) {
 	path, named := f.find()
-	k, err := asRootAt(operator.Load, path)
+	k, err := privdrop.AsRoot(func() (*operator.Key, error) { return operator.Load(path) })
 	switch {
 	case err == nil:
 		return k, nil

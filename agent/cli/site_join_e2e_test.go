@@ -148,19 +148,27 @@ func TestInitAndJoin(t *testing.T) {
 	}
 
 	a.run("site remove c --yes")
+	primary, standby := a, b
+	var primaryName string
+	a.awaitStatus(func(d *api.Document) bool {
+		primaryName = d.Site.Primary()
+		return primaryName != ""
+	}, "a primary")
+	if primaryName == "b" {
+		primary, standby = b, a
+	}
 	b.stop()
 	a.restart()
 	b.try(join).wantExit(exitFailed).wantStderr("the invitation has expired, or its gateway was restarted")
 	b.start()
 	b.awaitInSync(2)
 
-	// Without b there is no majority. The recovered site keeps its records.
-	b.stop()
-	a.stop()
-	a.run("site remove b --yes").wantStdout("the only voter a").wantStdout("site key works until it is rotated")
-	a.start()
-	await.True(t, func() bool { return a.try("site remove b --yes").exit == exitOK }, "b to be removed")
-	a.awaitRetained(map[string]string{"both": "a", "only/a": "a", "only/b": "b"})
+	// The promoted standby keeps the site's records.
+	primary.stop()
+	standby.stop()
+	standby.run("site remove " + primaryName + " --yes").wantStdout("is the primary now").wantStdout("site key works until it is rotated")
+	standby.start()
+	standby.awaitRetained(map[string]string{"both": "a", "only/a": "a", "only/b": "b"})
 }
 
 // A user from a password file is removed on all gateways, and a restart with a copy of that file does not

@@ -113,7 +113,7 @@ func TestSummary(t *testing.T) {
 		"dead": {site.kill, "g3 is down. Nothing is lost.", dead + "g3 warning; ..!.."},
 		"dead, and another one lags": {func(s site) { s.kill(); s.warn(api.UnderReplicated, about("g2"), 1) },
 			"g3 is down, and replicas are out of sync (g2). Nothing is lost.", dead + "warning UNDER_REPLICATED; g2 warning; g3 warning; ..!.."},
-		"dead, as 0.9.0 reports it": {func(s site) { s[2].State = Dead; s.warn(api.UnderReplicated, own, 1, 2) },
+		"dead, and the warning names no gateway": {func(s site) { s[2].State = Dead; s.warn(api.UnderReplicated, own, 1, 2) },
 			"g3 is down. Nothing is lost.", dead + "g3 warning; ..!.."},
 		"dead with the only replica": {func(s site) { s.kill(); s[0].Report.Leaderless = 1 }, "g3 is down. Some messages are unavailable.", dead + "g3 warning; ..!.."},
 		"dead after a loss": {func(s site) { s.kill(); s.warn(api.RecordsLost, own, 3) },

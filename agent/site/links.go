@@ -86,7 +86,7 @@ func (s *Site) membersToProbe() []gossip.Member {
 	present, image := s.presentMembers(), s.Image()
 	var names []string
 	for _, p := range s.Forward.Status().Partitions {
-		if state := image.Partition(p.Partition); state != nil && p.Held > 0 {
+		if state := image.Partition(p.Partition); state != nil {
 			names = append(names, image.NamesOf(state.ISR)...)
 		}
 	}

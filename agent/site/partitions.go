@@ -46,7 +46,7 @@ func describeUnacked(d *api.Document, waiting []forward.PartitionStatus, image *
 	for i := range d.Streams {
 		sum := new(api.Unacked)
 		for _, p := range waiting {
-			if p.Partition.Stream == d.Streams[i].Name && p.Held > 0 {
+			if p.Partition.Stream == d.Streams[i].Name {
 				sum.Add(api.Unacked{Records: p.Held, OldestSeconds: time.Since(p.Since).Seconds(), Reason: unackedReason(&p, image, d.Site)})
 			}
 		}

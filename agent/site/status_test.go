@@ -49,7 +49,7 @@ func TestAwaited(t *testing.T) {
 		image.Members[metadata.NodeID(i+1)] = metadata.Member{ID: metadata.NodeID(i + 1), Name: name, StoreID: "store " + name, Fenced: i == 2}
 	}
 	last, all := metadata.Logs{Store: "disk", Incarnation: metadata.StartStep}, []metadata.NodeID{1, 2, 3}
-	empty := metadata.PartitionState{Replicas: all, LastISR: []metadata.NodeID{1}, LastLost: true, LastLogs: last}
+	empty := metadata.PartitionState{Replicas: all, LastISR: []metadata.NodeID{1}, LastLogs: last}
 	for _, test := range []struct {
 		p          metadata.PartitionState
 		orphanedAt uint64 // the start at which g2 orphaned the last logs

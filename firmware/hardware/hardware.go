@@ -104,6 +104,6 @@ func (w *WriteStats) PerDay() float64 {
 const (
 	secondsPerDay = 24 * 60 * 60
 	// minSampleSeconds is how long writes must be measured before PerDay returns an estimate. This keeps
-	// the initial replication to a new gateway, from triggering a warning.
+	// the initial replication to a new gateway from triggering a warning.
 	minSampleSeconds = secondsPerDay / 4
 )

@@ -68,7 +68,7 @@ func (d *draft) put(id metadata.PartitionID, next metadata.PartitionState, newLe
 	next = d.withLeader(completeReassignment(config, next))
 	next.ELR = nextELR(config, old, &next)
 	if len(next.ISR) > 0 {
-		next.LastISR, next.LastLost, next.LastLogs = nil, false, metadata.Logs{}
+		next.LastISR, next.LastLogs = nil, metadata.Logs{}
 	}
 	if !newLeaderEpoch && equalState(old, &next) {
 		return

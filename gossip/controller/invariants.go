@@ -102,10 +102,10 @@ func checkSources(img *metadata.Image) error {
 }
 
 // hasValidLastISR reports whether LastISR is set exactly when the ISR is empty, and contains only replicas.
-// LastLost and LastLogs may be set only along with it.
+// LastLogs may be set only along with it.
 func hasValidLastISR(p *metadata.PartitionState) bool {
 	if len(p.LastISR) == 0 {
-		return len(p.ISR) > 0 && !p.LastLost && p.LastLogs.Store == ""
+		return len(p.ISR) > 0 && p.LastLogs.Store == ""
 	}
 	return len(p.ISR) == 0 && len(without(p.LastISR, p.Replicas...)) == 0
 }

@@ -50,7 +50,6 @@ func TestValidateImage(t *testing.T) {
 		"no leader":                             func(_ *metadata.Image, p *state) { p.Leader = metadata.NoNode },
 		"no last ISR":                           func(_ *metadata.Image, p *state) { p.ISR, p.Leader = nil, metadata.NoNode },
 		"both LastISR and ISR":                  func(_ *metadata.Image, p *state) { p.LastISR = []metadata.NodeID{1} },
-		"LastLost without LastISR":              func(_ *metadata.Image, p *state) { p.LastLost = true },
 		"adding a node that is not a replica":   func(_ *metadata.Image, p *state) { p.Adding = []metadata.NodeID{9} },
 		"adding and removing one replica":       func(_ *metadata.Image, p *state) { p.Adding, p.Removing = p.Replicas[:1], p.Replicas[:1] },
 		"removing all replicas":                 func(_ *metadata.Image, p *state) { p.Removing = p.Replicas },

@@ -94,8 +94,8 @@ func TestUncleanThenNewDisk(t *testing.T) {
 	r = s.registration("a")
 	r.StoreID = "card-new"
 	s.do(metadata.Change{Register: r})
-	if p := s.img.Partition(s0); !p.LastLost || p.Leader != metadata.NoNode {
-		t.Fatalf("got %+v, want no leader, and LastLost", p)
+	if p := s.img.Partition(s0); p.Leader != metadata.NoNode {
+		t.Fatalf("got %+v, want no leader", p)
 	}
 	s.do(metadata.Change{Elect: &metadata.Elect{Partition: s0, Node: 1, PartitionEpoch: AnyEpoch, Unclean: true}})
 	s.want(s0, "1/2 [1] [1]")

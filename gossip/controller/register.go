@@ -104,16 +104,14 @@ func nextLeader(img *metadata.Image, p *metadata.PartitionState) metadata.NodeID
 // leaveISR removes m, which has lost acknowledged records, from the ISR, even if it was the last member. m is
 // the gateway's previous registration.
 func leaveISR(p metadata.PartitionState, m *metadata.Member, diskReplaced bool) metadata.PartitionState {
-	switch {
-	case p.InISR(m.ID):
-		if p.ISR = without(p.ISR, m.ID); len(p.ISR) == 0 {
-			p.LastISR, p.LastLost = []metadata.NodeID{m.ID}, diskReplaced
-			if diskReplaced {
-				p.LastLogs = m.Logs()
-			}
+	if !p.InISR(m.ID) {
+		return p
+	}
+	if p.ISR = without(p.ISR, m.ID); len(p.ISR) == 0 {
+		p.LastISR = []metadata.NodeID{m.ID}
+		if diskReplaced {
+			p.LastLogs = m.Logs()
 		}
-	case slices.Contains(p.LastISR, m.ID):
-		p.LastLost = p.LastLost || diskReplaced
 	}
 	return p
 }

@@ -82,7 +82,7 @@ func TestLastReplicaReturnsWithoutRecords(t *testing.T) {
 			lost(r)
 			s.do(metadata.Change{Register: r})
 			p := s.img.Partition(s0)
-			if p.Leader != metadata.NoNode || len(p.ISR) != 0 || !slices.Equal(p.LastISR, []metadata.NodeID{1}) || p.LastLost != (r.StoreID == "card-new") {
+			if p.Leader != metadata.NoNode || len(p.ISR) != 0 || !slices.Equal(p.LastISR, []metadata.NodeID{1}) {
 				t.Fatalf("got %+v, want no leader, and 1 as the last ISR", p)
 			}
 			s.registerAgain("b")
@@ -91,11 +91,11 @@ func TestLastReplicaReturnsWithoutRecords(t *testing.T) {
 			}
 			// After an unclean shutdown, a still has the most records. A new disk has none.
 			want := metadata.NodeID(1)
-			if p.LastLost {
+			if r.StoreID == "card-new" {
 				want = 2
 			}
 			got := s.do(metadata.Change{Elect: &metadata.Elect{Partition: s0, Node: want, PartitionEpoch: AnyEpoch, Unclean: true}}).Partition
-			if got.Leader != want || got.LastISR != nil || got.LastLost {
+			if got.Leader != want || got.LastISR != nil {
 				t.Fatalf("got %+v, want leader %d", got, want)
 			}
 		})

@@ -86,9 +86,6 @@ type PartitionState struct {
 	// LastISR holds the last member of the ISR while ISR is empty. Electing any other replica that is not in
 	// ELR would lose acknowledged records.
 	LastISR []NodeID `msgpack:"last_isr"`
-	// LastLost means that the gateway in LastISR now has a different disk. The records that only it had are
-	// lost, so it is the worst choice for leader.
-	LastLost bool `msgpack:"last_lost"`
 	// LastLogs identifies the previous logs of the gateway in LastISR, if they have been replaced. They held
 	// all acknowledged records.
 	LastLogs Logs `msgpack:"last_logs,omitempty"`

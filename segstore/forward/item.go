@@ -31,7 +31,6 @@ type Item struct {
 	attempts int  // number of attempts awaiting a response
 
 	release func(error) // responds to a Kafka client early (see releaseClients); nil for other senders
-
 }
 
 // InFlight reports whether an attempt is still awaiting a response and may therefore read Data.

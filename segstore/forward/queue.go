@@ -124,7 +124,6 @@ func (q *Queue) fillWindow(now time.Time) {
 	for len(q.fresh) > 0 && len(q.window) < MaxInFlight {
 		it := q.fresh[0]
 		q.fresh = pop(q.fresh)
-		it.sent = false
 		if !q.withdraw(now, it) && q.assignNumber(it) {
 			q.window = append(q.window, it)
 		}

@@ -29,7 +29,7 @@ func (f *Forwarder) Status() Status {
 		p := r.q.status(now)
 		s.Resent += r.q.Counts().Resent
 		r.mu.Unlock()
-		if p.Held > 0 || p.Cause != "" {
+		if p.Held > 0 {
 			s.Partitions = append(s.Partitions, p)
 		}
 	}

@@ -64,7 +64,7 @@ func (d Decoder) PackedFile(file string, onBlock func(packed.Block), onBatch fun
 		for len(rest) > 0 && err == nil {
 			var one []byte
 			if one, rest, err = batch.Next(rest); err == nil {
-				err = onBatch(d.batchFrame(metadata.PartitionID{}, one))
+				err = onBatch(d.batchFrame(one))
 			}
 		}
 		return err
@@ -75,9 +75,9 @@ func (d Decoder) PackedFile(file string, onBlock func(packed.Block), onBatch fun
 	return damage, err
 }
 
-func (d Decoder) batchFrame(p metadata.PartitionID, b []byte) *Frame {
+func (d Decoder) batchFrame(b []byte) *Frame {
 	f := &Frame{Type: "batch", Bytes: len(b)}
-	d.describeBatch(f, p, b)
+	d.describeBatch(f, metadata.PartitionID{}, b)
 	return f
 }
 
