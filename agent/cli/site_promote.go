@@ -23,7 +23,7 @@ func writePromotionPlan(w io.Writer, primary, standby string, behind []metadata.
 	writeLine(w, "%s is the primary. Removing it promotes the standby, %s.", primary, standby)
 	writeLine(w, "Make sure that %s is off. If it is only cut off, both accept messages and deliver commands until they meet again.", primary)
 	fmt.Fprintln(w)
-	writeLine(w, "What may be missing: the records that %s acknowledged without %s and has not drained, and its changes to users, sessions, retained messages and the site config from that time.", primary, standby)
+	writeLine(w, "What may be missing: the records that %s acknowledged without %s and has not drained, and its changes to users, sessions, retained messages and the site config from that time. Repeat such changes afterward.", primary, standby)
 	if len(behind) == 0 {
 		writeLine(w, "%s was in sync when it last heard from %s. If it was running and connected until %s failed, nothing should be missing, but it can't prove that.", standby, primary, primary)
 	} else {
@@ -66,6 +66,9 @@ func (r *removal) promoteRunning(c *cobra.Command, client *api.Client, d *api.Do
 		return withHint(fmt.Errorf("%s has not restarted as the primary yet: %w", standby, err), "see `cistern status` and its log")
 	}
 	writeLine(c.OutOrStdout(), siteKeyNotice)
+	if d.SiteConfig != nil {
+		return writeLine(c.OutOrStdout(), "%s is the primary now. Before you add a standby, review the site config with `cistern config edit`, and save it.", standby)
+	}
 	return writeLine(c.OutOrStdout(), "%s is the primary now. To add a standby, run `cistern site invite`.", standby)
 }
 

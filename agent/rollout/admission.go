@@ -77,7 +77,7 @@ func (s *SiteConfig) checkAdmission(site *configdata.Site) error {
 // checkLatest returns an error if a gateway reports a later committed revision than that of d, which may be nil.
 func (s *SiteConfig) checkLatest(site *configdata.Site, d *configdata.Document) error {
 	if latest, gateway := site.Latest(site.ID); latest > revisionIn(site.ID, d) {
-		return fmt.Errorf("%s runs revision %d, which this gateway can't verify: add its signer to operators in [site], or run `cistern user sign` against %s", gateway, latest, gateway)
+		return fmt.Errorf("%s runs revision %d, which this gateway can't verify: add its signer to operators in [site], or run `cistern user sign` against %s (after a restore: `cistern config set`)", gateway, latest, gateway)
 	}
 	previous := s.unverifiedCommitted()
 	if previous == nil || revisionIn(site.ID, d) > 0 {

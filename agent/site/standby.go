@@ -31,8 +31,8 @@ func (s *Site) onlyVoter() string {
 
 // Promote handles an api.Promote request.
 func (s *Site) Promote(_ context.Context, req api.MemberRequest) error {
-	if _, err := s.member(s.name); err != nil {
-		return err
+	if _, isMember := s.Image().Member(s.name); !isMember {
+		return errors.New("this gateway had not finished joining its site, so it has nothing to take over")
 	}
 	if err := s.status(s.Image()).CheckPromotion(req.Name); err != nil {
 		return err

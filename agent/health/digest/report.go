@@ -128,7 +128,8 @@ func isResponsibleFor(d *api.Document, p *api.Partition, stopping bool) bool {
 		if m.Self {
 			return !stopping
 		}
-		return m.IsPresent()
+		hasLostSite := d.Site.HasNoQuorum() && m.SiteID != d.Site.ID // an empty gateway with that name
+		return m.IsPresent() && !hasLostSite
 	}
 	if reachable(p.Leader) {
 		return false

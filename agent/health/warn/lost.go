@@ -80,7 +80,7 @@ func checkLosses(h *Health, d *api.Document) {
 		case metadata.LossRecovered:
 			discarded = append(discarded, atMost+" that only the missing gateways had when the site was recovered at "+l.Gateway)
 		case metadata.LossRolledBack:
-			discarded = append(discarded, "any records that the site acknowledged without "+l.Gateway+" before it was restored from older images")
+			discarded = append(discarded, "any records that the site acknowledged without "+l.Gateway+" before the other gateways were restored from older images")
 		default:
 			discarded = append(discarded, atMost+" that only the previous disk of "+l.Gateway+" had")
 		}

@@ -8,8 +8,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"cistern/agent/api"
+	"cistern/agent/health/digest"
 	"cistern/gossip/base/await"
 )
 
@@ -192,16 +194,20 @@ func TestPromoteWhilePrimaryIsCutOff(t *testing.T) {
 	p.checkDelivered()
 }
 
-// The primary gets an empty disk, and is started before the standby is promoted.
+// Both gateways go down. The primary gets an empty disk, and both are started before the standby is promoted.
 func TestPromoteAfterPrimaryLostItsDisk(t *testing.T) {
 	p := startPair(t)
 	p.Uplink.Cut()
 	p.publish(p.primary)
 	p.awaitRoles()
 	p.primary.Kill()
+	must(t, p.standby.Terminate()) // saves its high watermarks
 	must(t, os.RemoveAll(p.primary.Data))
-	must(t, p.primary.Start(t.Context()))
+	startAll(t, p.Site, p.Gateways...)
 	p.awaitPromotionHint()
+	awaitState(t, p.standby, "the backlog in its report", func(d *api.Document) bool {
+		return digest.NewReport(d, time.Minute).Backlog.Records > 0
+	})
 	p.promote()
 	p.awaitRoles()
 	p.publish(p.standby)
