@@ -30,14 +30,14 @@ import (
 
 // fixtures has the arguments of the script command fixture. Those for a store work on ./cistern-data.
 var fixtures = map[string]func(*script){
-	"kafka":                func(s *script) { s.Setenv("KAFKA", startUpstream(s.t)) },
-	"fleet":                func(s *script) { s.Setenv("KAFKA", startFleet(s.t)) },
-	"max-10-bytes":         limitMessageSize,
-	"long-log":             writeLongLog,
-	"patch-record-5":       patchRecord5,
-	"three-node-site":      openSiteMember,
-	"close-store":          closeStore,
-	"only-voter-gateway-2": makeGateway2OnlyVoter,
+	"kafka":           func(s *script) { s.Setenv("KAFKA", startUpstream(s.t)) },
+	"fleet":           func(s *script) { s.Setenv("KAFKA", startFleet(s.t)) },
+	"max-10-bytes":    limitMessageSize,
+	"long-log":        writeLongLog,
+	"patch-record-5":  patchRecord5,
+	"three-node-site": openSiteMember,
+	"close-store":     closeStore,
+	"become-standby":  becomeStandby,
 }
 
 // startUpstream starts a Kafka cluster in this process. It has the Kafka topic mqtt.
@@ -121,8 +121,9 @@ func openSiteMember(s *script) {
 	makeSite(s.t, quorumDir(s))
 }
 
-func makeGateway2OnlyVoter(s *script) {
-	_, err := quorum.Recover(quorumDir(s), quorum.Server{Name: "gateway-2", Address: "10.0.0.1:7611"})
+// becomeStandby makes a fourth gateway the only voter.
+func becomeStandby(s *script) {
+	_, err := quorum.Recover(quorumDir(s), quorum.Server{Name: "gateway-4", Address: "10.0.0.1:7611"})
 	s.Check(err)
 }
 

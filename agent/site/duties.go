@@ -102,7 +102,15 @@ func (s *Site) reportJoins(before, image *metadata.Image) {
 func (s *Site) saveCursors(before *metadata.Image) {
 	s.savingCursors.Lock()
 	defer s.savingCursors.Unlock()
-	s.cfg.saveCursors(before, s.Replicas.Image())
+	if image := s.Replicas.Image(); !s.isReplayed(image) {
+		s.cfg.saveCursors(before, image)
+	}
+}
+
+// isReplayed reports whether image is an old one that Raft passes through after a restart. Its cursors must not
+// replace the saved ones: if the logs were orphaned then, their records would be sent under other producer IDs.
+func (s *Site) isReplayed(image *metadata.Image) bool {
+	return s.isFirstRegistration() && image.Index < s.lastStop.Index
 }
 
 // applyToReplicas applies the metadata to the replicas. If a replica can't be stored locally, it records the

@@ -362,7 +362,7 @@ func (s *Site) Leave(limit time.Duration) {
 	if s.IsStandalone() {
 		return
 	}
-	if image := s.Quorum.Image(); image.Site != "" && image.Site == s.owner.Site {
+	if image := s.Quorum.Image(); image.Site != "" && image.Site == s.owner.Site && !s.isReplayed(image) {
 		s.cfg.saveCursors(metadata.NewImage(), image)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), limit)

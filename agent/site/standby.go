@@ -97,5 +97,10 @@ func (s *Site) forgetSupersededSite() error {
 	if err := book.Save(s.config); err != nil {
 		return err
 	}
+	owner, err := loadOwner(s.store.State())
+	if err != nil {
+		return err
+	}
+	s.cfg.saveLastCursors(&owner)
 	return quorum.Forget(s.cfg.quorumDir())
 }

@@ -66,4 +66,15 @@ func TestAdminRequestsWithoutMajority(t *testing.T) {
 	if _, err := last.Run("site", "remove", "gateway-2", "--yes"); err == nil || !strings.Contains(err.Error(), "stop this gateway, and run `cistern site remove gateway-2 gateway-3`") {
 		t.Errorf("site remove: got %v, want the steps of a recovery", err)
 	}
+
+	last.Kill()
+	out, err := last.Run("site", "remove", "gateway-2", "gateway-3", "--yes")
+	must(t, err)
+	for _, want := range []string{"Only voter after this: gateway-1.", "Partitions in sync here, which stay available:", "Start the gateway, and run"} {
+		if !strings.Contains(strings.Join(strings.Fields(out), " "), want) {
+			t.Errorf("the recovery's output lacks %q:\n%s", want, out)
+		}
+	}
+	must(t, last.Start(t.Context()))
+	awaitState(t, last, "a quorum", func(d *api.Document) bool { return d.Site.Quorum.HasQuorum })
 }

@@ -22,9 +22,9 @@ type pair struct {
 	primary, standby *Gateway
 }
 
-func startPair(t *testing.T) *pair {
+func startPair(t *testing.T, internalTOML string) *pair {
 	t.Parallel()
-	s := startSite(t, 2, Stream(0, 0))
+	s := startSiteWith(t, 2, &Site{toml: Stream(0, 0), internalTOML: internalTOML})
 	p := &pair{Site: s, t: t, primary: s.Gateways[0], standby: s.Gateways[1]}
 	p.awaitRoles()
 	return p
@@ -86,7 +86,7 @@ func (p *pair) checkDelivered() {
 // Without its standby, the primary works like a standalone gateway: also after a restart, and after it was
 // the first of the two to shut down.
 func TestPrimaryWorksWithoutStandby(t *testing.T) {
-	p := startPair(t)
+	p := startPair(t, "")
 	subscriber := p.Subscribe(t.Context(), "panel", 1, p.primary)
 	for _, fail := range []func(){
 		p.standby.Kill,
@@ -112,7 +112,8 @@ func TestPrimaryWorksWithoutStandby(t *testing.T) {
 // A standby acknowledges nothing until it is promoted. The previous primary returns as the standby, and the
 // backlog that both have arrives once. Then they swap roles again.
 func TestPromoteStandby(t *testing.T) {
-	p := startPair(t)
+	// With slow elections, a returning primary steps down before Raft has replayed its log.
+	p := startPair(t, "raft_heartbeat = '3s'\n")
 	for _, g := range p.Gateways {
 		if _, err := g.Run("site", "remove", p.primary.Gateway.Name, "--yes"); err == nil {
 			t.Fatalf("%s has removed a primary that is alive", g.Gateway.Name)
@@ -145,7 +146,7 @@ func TestPromoteStandby(t *testing.T) {
 // possible loss, and the rest arrives when the primary's disk returns. By then that gateway has restarted
 // alone several times, so its Raft term is ahead of the site's.
 func TestPromoteStaleStandby(t *testing.T) {
-	p := startPair(t)
+	p := startPair(t, "")
 	p.publish(p.primary)
 	p.standby.Kill()
 	p.publish(p.primary)
@@ -178,7 +179,7 @@ func TestPromoteStaleStandby(t *testing.T) {
 // An operator mistakes a cut cable for a dead primary. Both gateways acknowledge and drain, and become one site
 // again when the cable is repaired.
 func TestPromoteWhilePrimaryIsCutOff(t *testing.T) {
-	p := startPair(t)
+	p := startPair(t, "")
 	p.publish(p.standby)
 	p.awaitRoles()
 	must(t, p.Net.Cut(p.primary.Host, p.standby.Host))
@@ -196,7 +197,7 @@ func TestPromoteWhilePrimaryIsCutOff(t *testing.T) {
 
 // Both gateways go down. The primary gets an empty disk, and both are started before the standby is promoted.
 func TestPromoteAfterPrimaryLostItsDisk(t *testing.T) {
-	p := startPair(t)
+	p := startPair(t, "")
 	p.Uplink.Cut()
 	p.publish(p.primary)
 	p.awaitRoles()
