@@ -107,7 +107,7 @@ var (
 	DiskUnreadable = define("DISK_UNREADABLE", Warn, "records can't be read from the disk",
 		"Check the disk's contacts and power; readers wait and retry. If a sector stays bad, copy the disk with ddrescue, or drain without its records: `cistern drain skip STREAM/PARTITION --to OFFSET`.")
 	RecordsDiscarded = define("RECORDS_DISCARDED", Warn, "the site continued without a gateway's disk",
-		"Repeat recent changes to users and ACLs. If a missing disk still works, start a gateway with it, without [site] if it can't rejoin: that drains its records. This warning stays until you dismiss it: `cistern dismiss`.")
+		"If a missing disk still works, start a gateway with it to drain its records (without [site] if it can't rejoin). Repeat recent changes to users and ACLs, then dismiss this: `cistern dismiss`.")
 	RecordsLost = define("RECORDS_LOST", Warn, "a disk lost acknowledged records",
 		"No other gateway has these records; replace the disk before it loses more. This warning stays until you dismiss it: `cistern dismiss`.")
 	RecordsRepaired = define("RECORDS_REPAIRED", Warn, "a disk lost records, which were repaired",

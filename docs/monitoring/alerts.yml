@@ -242,7 +242,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the site continued without a gateway's disk"
-          description: "Repeat recent changes to users and ACLs. If a missing disk still works, start a gateway with it, without [site] if it can't rejoin: that drains its records. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
+          description: "If a missing disk still works, start a gateway with it to drain its records (without [site] if it can't rejoin). Repeat recent changes to users and ACLs, then dismiss this: `cistern dismiss`. `cistern status` has the details."
       - alert: CisternRecordsLost
         expr: cistern_warning{code="RECORDS_LOST"} == 1 unless on (report_key) cistern_info{report_key!=""}
         for: 15m
