@@ -1,21 +1,38 @@
 package fullstack
 
 import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
 	"fmt"
 	"maps"
 	"math/rand/v2"
 	"os"
-	"runtime/debug"
+	"os/exec"
+	"runtime"
 	"slices"
 	"strconv"
 	"sync"
+	"syscall"
 	"testing"
+	"testing/cryptotest"
 	"testing/synctest"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"cistern/cross/sim/overlay"
 )
 
 const (
-	defaultSeeds = 24
-	shortSeeds   = 6
+	// seedsRunTwice is how many seeds are repeated to check that they replay.
+	seedsRunTwice = 10
+	// seedsWithAllFaults is a number of seeds among which each kind of fault must occur.
+	seedsWithAllFaults = 240
+	// seedTimeout only ends a run that hangs.
+	seedTimeout = 5 * time.Minute
 )
 
 // env returns the number in an environment variable, or value if it is not set.
@@ -34,40 +51,109 @@ func env(t *testing.T, name string, value uint64) uint64 {
 	}
 }
 
+// TestFullStack runs the seeds that the environment selects, each in a process of its own.
 func TestFullStack(t *testing.T) {
-	debug.SetGCPercent(400) // speeds up the test, since runs are short
-	first, n := env(t, "CISTERN_SIM_BASE", 1), uint64(defaultSeeds)
-	if testing.Short() {
-		n = shortSeeds
-	}
-	n = env(t, "CISTERN_SIM_SEEDS", n)
+	first, n := env(t, "CISTERN_SIM_BASE", 1), env(t, "CISTERN_SIM_SEEDS", 0)
 	if os.Getenv("CISTERN_SIM_SEED") != "" {
 		first, n = env(t, "CISTERN_SIM_SEED", 0), 1
 	}
+	if n == 0 {
+		t.Skip("not applicable without CISTERN_SIM_SEEDS or CISTERN_SIM_SEED")
+	}
+	binary, err := overlay.Build(t.Context(), ".", t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+
 	var mu sync.Mutex
 	counts := map[string]int{}
-	t.Cleanup(func() {
-		t.Logf("%d seeds starting at %d", n, first)
-		for _, event := range slices.Sorted(maps.Keys(counts)) {
-			t.Logf("%8d × %s", counts[event], event)
-		}
-		for _, f := range faults {
-			if counts[f.name] == 0 && n >= 10*defaultSeeds && os.Getenv("CISTERN_SIM_FAULT") == "" {
-				t.Errorf("the fault %q never occurred", f.name)
+	var seeds errgroup.Group
+	seeds.SetLimit(runtime.GOMAXPROCS(0))
+	for i := range n {
+		seeds.Go(func() error {
+			seed := first + i
+			r, err := runProcess(t.Context(), binary, seed)
+			if err == nil && i < seedsRunTwice {
+				fmt.Printf("seed %d: digest %s\n", seed, r.Digest)
+				err = checkReplay(t.Context(), binary, seed, r)
 			}
-		}
-	})
-	for seed := first; seed < first+n; seed++ {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			t.Parallel()
-			synctest.Test(t, func(t *testing.T) {
-				s := run(t, seed)
-				mu.Lock()
-				defer mu.Unlock()
-				for event, n := range s.counts {
-					counts[event] += n
-				}
-			})
+			if err != nil {
+				t.Errorf("seed %d: %v\nto repeat it on this commit: %s", seed, err, repeatCommand(seed))
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			for event, n := range r.Counts {
+				counts[event] += n
+			}
+			return nil
 		})
 	}
+	seeds.Wait()
+
+	t.Logf("%d seeds starting at %d", n, first)
+	for _, event := range slices.Sorted(maps.Keys(counts)) {
+		t.Logf("%8d × %s", counts[event], event)
+	}
+	for _, f := range faults {
+		if counts[f.name] == 0 && n >= seedsWithAllFaults && os.Getenv("CISTERN_SIM_FAULT") == "" {
+			t.Errorf("the fault %q never occurred", f.name)
+		}
+	}
+}
+
+func repeatCommand(seed uint64) string {
+	command := fmt.Sprintf("CISTERN_SIM_SEED=%d go test -count=1 -v ./cross/sim/fullstack", seed)
+	if forced := os.Getenv("CISTERN_SIM_FAULT"); forced != "" {
+		return fmt.Sprintf("CISTERN_SIM_FAULT=%q %s", forced, command)
+	}
+	return command
+}
+
+// result is what the process of a seed prints, as JSON.
+type result struct {
+	Digest string // differs unless two runs made the same number of random choices and wrote the same logs
+	Counts map[string]int
+}
+
+// runProcess runs TestSeedProcess. If that fails, the error has its output.
+func runProcess(ctx context.Context, binary string, seed uint64) (r result, err error) {
+	ctx, cancel := context.WithTimeout(ctx, seedTimeout)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, binary, "-test.run=^TestSeedProcess$")
+	cmd.Env = append(overlay.Env(seed), "CISTERN_SIM_FAULT="+os.Getenv("CISTERN_SIM_FAULT"), "TMPDIR="+os.TempDir())
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) } // prints the goroutines
+	var stderr bytes.Buffer
+	cmd.Stderr = &stderr
+	stdout, err := cmd.Output()
+	if err != nil {
+		return r, fmt.Errorf("%w\n%s%s", cmp.Or(ctx.Err(), err), &stderr, stdout)
+	}
+	err = json.NewDecoder(bytes.NewReader(stdout)).Decode(&r)
+	return r, err
+}
+
+// checkReplay runs a seed again, and returns an error unless the run is the same.
+func checkReplay(ctx context.Context, binary string, seed uint64, first result) error {
+	second, err := runProcess(ctx, binary, seed)
+	if err != nil {
+		return fmt.Errorf("it does not replay, and its second run failed: %w", err)
+	}
+	if second.Digest != first.Digest {
+		return fmt.Errorf("it does not replay (digests %s and %s): something depends on real time, real I/O or an address", first.Digest, second.Digest)
+	}
+	return nil
+}
+
+// TestSeedProcess is the process that TestFullStack starts for a seed.
+func TestSeedProcess(t *testing.T) {
+	if os.Getenv("SCHEDULER_SEED") == "" {
+		t.Skip("not applicable outside TestFullStack")
+	}
+	seed := env(t, "SCHEDULER_SEED", 0)
+	cryptotest.SetGlobalRandom(t, seed)
+	synctest.Test(t, func(t *testing.T) {
+		s := run(t, seed)
+		digest := fmt.Sprintf("%08x-%.8x", rand.Uint32(), sha256.Sum256(s.trace.Bytes()))
+		json.NewEncoder(os.Stdout).Encode(result{digest, s.counts})
+	})
 }

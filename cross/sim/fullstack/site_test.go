@@ -195,12 +195,11 @@ func (s *site) close(stop context.CancelFunc) {
 	s.upstream.cluster.Close()
 	time.Sleep(time.Minute) // let requests in flight arrive or time out
 	if s.t.Failed() {
-		// A violation may take thousands of attempts to reproduce, so always save its logs.
 		path := filepath.Join(os.TempDir(), "cistern-"+s.stream.Name+".log")
 		if err := os.WriteFile(path, s.trace.Bytes(), 0o644); err != nil {
 			s.t.Error(err)
 		}
-		s.t.Logf("%+v\n%v\nthe gateways' logs are in %s", s.options, s.counts, path)
+		s.t.Logf("%+v\nthe gateways' logs are in %s", s.options, path)
 	}
 }
 
