@@ -20,17 +20,17 @@
 // logger, a local publisher, and clocks that are off by days. Each delivery receipt is compared with what the
 // device saw; see commands_test.go.
 //
-// Unlike in package sim, the components run in their own goroutines. It may therefore take hundreds of
-// attempts to reproduce a violation from its seed (use -count and -failfast), so every violation saves the
-// gateways' logs to a file.
+// The components run in their own goroutines. Package overlay lets the seed schedule them, so a seed replays
+// exactly until the code changes. The first ten seeds of a range run twice to check that. A failure prints the
+// command that repeats it, and saves the gateways' logs. Without one of the variables below, no seed runs.
 //
-//	go test ./cross/sim/fullstack                                              a fixed set of seeds
-//	CISTERN_SIM_BASE=fresh CISTERN_SIM_SEEDS=3000 go test ./cross/sim/fullstack   3,000 new ones
-//	CISTERN_SIM_SEED=7 go test -count=10 ./cross/sim/fullstack                 one seed
-//	CISTERN_SIM_FAULT="kill,new disk" go test ./cross/sim/fullstack            each seed has these faults, if it can
+//	CISTERN_SIM_SEEDS=100 go test -count=1 -v ./cross/sim/fullstack   seeds 1 to 100
+//	CISTERN_SIM_SEED=7 go test -count=1 -v ./cross/sim/fullstack      one seed
 //
-// Disk I/O takes no time here, because virtual time does not advance while a goroutine is waiting for a
-// mutex, and the journal holds one during a flush. Slow disks are covered by package sim.
+// CISTERN_SIM_BASE sets the first seed of the range, and may be "fresh". With CISTERN_SIM_FAULT="kill,new disk",
+// each seed has those faults if it can. Add -timeout 0 for more than a few hundred seeds.
+//
+// Disk I/O takes no time here. Slow disks are covered by package sim.
 //
 // Start with run in site_test.go.
 package fullstack
