@@ -123,11 +123,12 @@ func (m *Manager) ReadCommitted(log *segstore.Log, offset int64, buf []byte, max
 	return out, err
 }
 
-// isReadable reports whether the replica is assigned to this gateway and working.
+// isReadable reports whether the replica is assigned to this gateway and working. One that has diverged from its
+// leader is not, because the partition gives its last offsets to other records.
 func (l *localReplica) isReadable() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.p.HasReplica() && !l.closed && !l.broken
+	return l.p.HasReplica() && !l.closed && !l.broken && l.divergedSince.Load() == 0
 }
 
 // inSync reports whether the local replica is in the ISR, according to metadata that includes this process's

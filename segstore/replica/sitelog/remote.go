@@ -127,12 +127,13 @@ func (l *Logs) HasWatchers(id metadata.PartitionID) bool {
 	return len(log.watchers) > 0
 }
 
-// MetadataChanged clears the backoff of all unresponsive gateways and calls Update.
+// MetadataChanged clears the backoff of all unresponsive gateways, drops the prefetched records and calls Update.
 func (l *Logs) MetadataChanged() {
 	l.mu.Lock()
 	for _, log := range l.logs {
 		log.mu.Lock()
 		clear(log.avoided)
+		log.prefetched = nil // a new leader may have other records at these offsets
 		log.mu.Unlock()
 	}
 	l.mu.Unlock()

@@ -386,6 +386,29 @@ func TestEndsBefore(t *testing.T) {
 	})
 }
 
+// After an unclean election, a returning replica has other records than the partition at the same offsets. It keeps them
+// for a while, but must serve them neither to its own subscribers nor to another gateway.
+func TestDivergedReplicaIsNotRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, p := newSite(t, 3, 1, 2)
+		diverged, leader := site.state(p).Replicas[0], site.state(p).Replicas[1]
+		local, remote := site.open(diverged, p), site.open(site.withoutReplica(p), p)
+		site.Stop(site.Gateways[leader-1])
+		site.produce(p, 3)
+		site.Cut(site.Gateways[diverged-1])
+		site.Start(site.Gateways[leader-1])
+		site.attach(leader)
+		site.change(metadata.Change{Elect: &metadata.Elect{Partition: p, Node: leader, PartitionEpoch: -1, Unclean: true}})
+		site.Heal(site.Gateways[diverged-1])
+		time.Sleep(2 * time.Second) // until it has tried to fetch
+		for name, log := range map[string]*Log{"its own gateway": local, "another gateway": remote} {
+			if got, err := log.Read(0, nil, 1000); len(got) > 0 {
+				t.Errorf("%s read %d bytes from the empty partition: %v", name, len(got), err)
+			}
+		}
+	})
+}
+
 // unregistered has no in-sync replica until registered is set, like a gateway that has just started.
 type unregistered struct {
 	Replicas
