@@ -66,7 +66,7 @@ type Config struct {
 // replicatedLog is a log from Config.Logs that has replicas on other gateways. *sitelog.Log implements it and
 // documents the methods.
 type replicatedLog interface {
-	AckedBelow() int64
+	AckedBelow() (offset int64, ok bool)
 	EndsBefore(ctx context.Context, offset int64) bool
 	Verify() <-chan struct{}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"sync"
@@ -37,7 +38,7 @@ type Inbox struct {
 	skipped map[int32]Origin // positions that are not stored in any record yet
 
 	watermarks map[metadata.PartitionID]*int64 // cached for the barriers of the open batch; -1 if the partition is unreadable
-	unreadable sync.Map                        // set of partitions that could not be opened for the last barrier
+	unreadable sync.Map                        // set of partitions that were offline for the last barrier
 }
 
 // errBehind means that this gateway cannot determine the upstream position yet.
@@ -253,13 +254,9 @@ func (in *Inbox) barrier(topic string) (b record.Barrier) {
 		if in.watermarks[id] != nil {
 			continue
 		}
-		offset := new(int64(-1))
+		offset := new(int64)
 		in.watermarks[id] = offset
-		refreshing.Go(func() {
-			if log, err := in.awaitLog(id); err == nil {
-				*offset = currentWatermark(log)
-			}
-		})
+		refreshing.Go(func() { *offset = in.awaitWatermark(id) })
 	}
 	refreshing.Wait()
 	for _, id := range ids {
@@ -273,27 +270,32 @@ func (in *Inbox) barrier(topic string) (b record.Barrier) {
 // watermarkTimeout is how long to wait for a partition whose leader is changing.
 const watermarkTimeout = 5 * time.Second
 
-// awaitLog opens a partition, retrying for up to watermarkTimeout. It waits only once per outage, so that
-// later commands do not expire because a partition stays offline.
-func (in *Inbox) awaitLog(id metadata.PartitionID) (fanout.Log, error) {
+// awaitWatermark returns a partition's current high watermark. If the partition stays offline for watermarkTimeout, it
+// returns a stale one, or -1 if there is none. It waits only once per outage, so that later commands do not expire.
+func (in *Inbox) awaitWatermark(id metadata.PartitionID) int64 {
 	ctx, cancel := context.WithTimeout(context.Background(), watermarkTimeout)
 	defer cancel()
 	_, hasWaited := in.unreadable.LoadAndDelete(id)
 	for backoff := (retry.Backoff{Min: 10 * time.Millisecond, Max: 100 * time.Millisecond}); ; {
+		offset := int64(-1)
 		log, err := in.d.c.Logs(id)
+		if err == nil {
+			offset, err = currentWatermark(log)
+		}
 		if !errors.Is(err, replica.ErrUnreachable) {
-			return log, err
+			return offset
 		}
 		if hasWaited || backoff.Sleep(ctx) != nil {
 			in.unreadable.Store(id, nil)
-			return nil, err
+			return offset
 		}
 	}
 }
 
 // currentWatermark returns a high watermark that covers all records acknowledged before the call, unless the
-// partition has no working leader for watermarkTimeout, or this gateway is cut off from its other replicas.
-func currentWatermark(log fanout.Log) int64 {
+// partition has no working leader for watermarkTimeout, or this gateway is cut off and still believes that it is in sync.
+// If no in-sync replica responds, it returns a stale one and [replica.ErrUnreachable].
+func currentWatermark(log fanout.Log) (int64, error) {
 	replicated, isReplicated := log.(replicatedLog)
 	if isReplicated { // Refresh trusts a local replica that was in sync when this gateway last heard from the site
 		if done := replicated.Verify(); done != nil {
@@ -305,16 +307,24 @@ func currentWatermark(log fanout.Log) int64 {
 			<-done
 		}
 	}
+	if !isReplicated {
+		return log.HighWatermark(), nil
+	}
 	// A failed leader may have acknowledged records that the other replicas have but do not yet know to be
 	// committed.
-	if isReplicated {
-		ctx, cancel := context.WithTimeout(context.Background(), watermarkTimeout)
-		defer cancel()
-		end, backoff := replicated.AckedBelow(), retry.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
-		for log.HighWatermark() < min(end, replicated.AckedBelow()) && backoff.Sleep(ctx) == nil {
+	ctx, cancel := context.WithTimeout(context.Background(), watermarkTimeout)
+	defer cancel()
+	end := int64(math.MaxInt64)
+	for backoff := (retry.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}); ; {
+		acked, ok := replicated.AckedBelow()
+		if !ok {
+			return log.HighWatermark(), replica.ErrUnreachable
+		}
+		end = min(end, acked)
+		if log.HighWatermark() >= end || backoff.Sleep(ctx) != nil {
+			return log.HighWatermark(), nil
 		}
 	}
-	return log.HighWatermark()
 }
 
 // carryInDoubt returns o, the origin of a partition's next record, with the in-doubt offset carried over from

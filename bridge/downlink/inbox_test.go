@@ -38,9 +38,16 @@ type laggingLog struct {
 	fanout.Log
 	replicatedLog
 	committedAt time.Time
+	onlineAt    time.Time // until then, no in-sync replica responds
 }
 
-func (laggingLog) AckedBelow() int64       { return 8 }
+func (l laggingLog) AckedBelow() (int64, bool) {
+	if time.Now().Before(l.onlineAt) {
+		return 7, false
+	}
+	return 8, true
+}
+
 func (laggingLog) Verify() <-chan struct{} { return nil }
 
 func (l laggingLog) HighWatermark() int64 {
@@ -55,12 +62,14 @@ func (l laggingLog) HighWatermark() int64 {
 func TestBarrierWaitsForPartition(t *testing.T) {
 	const never = time.Hour
 	for name, test := range map[string]struct {
-		opensAfter, commitsAfter time.Duration
-		want                     string
+		opensAfter, onlineAfter, commitsAfter time.Duration
+		want                                  string
 	}{
-		"no response yet": {opensAfter: 2 * time.Second, want: "control/0:8"},
-		"no leader yet":   {commitsAfter: 2 * time.Second, want: "control/0:8"},
-		"stays offline":   {opensAfter: never},
+		"no response yet":          {opensAfter: 2 * time.Second, want: "control/0:8"},
+		"no leader yet":            {commitsAfter: 2 * time.Second, want: "control/0:8"},
+		"stays offline":            {opensAfter: never},
+		"only a stale replica yet": {onlineAfter: 2 * time.Second, commitsAfter: 2 * time.Second, want: "control/0:8"},
+		"only a stale replica":     {onlineAfter: never, commitsAfter: never, want: "control/0:7"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			start := time.Now()
@@ -70,7 +79,7 @@ func TestBarrierWaitsForPartition(t *testing.T) {
 					if time.Since(start) < test.opensAfter {
 						return nil, replica.ErrUnreachable
 					}
-					return laggingLog{committedAt: start.Add(test.commitsAfter)}, nil
+					return laggingLog{committedAt: start.Add(test.commitsAfter), onlineAt: start.Add(test.onlineAfter)}, nil
 				},
 			}}
 			in := &Inbox{d: d}
@@ -146,8 +155,8 @@ type staleLog struct {
 	hw atomic.Int64
 }
 
-func (l *staleLog) HighWatermark() int64 { return l.hw.Load() }
-func (l *staleLog) AckedBelow() int64    { return l.hw.Load() }
+func (l *staleLog) HighWatermark() int64      { return l.hw.Load() }
+func (l *staleLog) AckedBelow() (int64, bool) { return l.hw.Load(), true }
 
 func (l *staleLog) Verify() <-chan struct{} {
 	done := make(chan struct{})
@@ -159,7 +168,7 @@ func (l *staleLog) Verify() <-chan struct{} {
 // barriers must still cover the local messages that the site has acknowledged without it.
 func TestBarrierOfStaleReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		if got := currentWatermark(&staleLog{}); got != 1 {
+		if got, _ := currentWatermark(&staleLog{}); got != 1 {
 			t.Errorf("the barrier is at offset %d, want 1", got)
 		}
 	})

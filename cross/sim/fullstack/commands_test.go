@@ -53,6 +53,9 @@ type sentMessage struct {
 	lost       bool // lost when the upstream was restored from a backup
 	wasCutOff  bool // the gateway that stored the command was cut off when it read it
 	wasSkipped bool // a gate decided not to send it to its recipient
+	// wasOffline is set if the gateway that stored the command could reach no in-sync replica of its topic's local
+	// messages when it had built the barrier.
+	wasOffline bool
 
 	span                 // from the start of sending until the PUBACK or the final receipt
 	acceptedBy time.Time // a time by which the site is known to have accepted it; zero if unknown
@@ -153,7 +156,8 @@ func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) err
 		func(ctx context.Context) error { return p.downlink.Run(ctx, p.mqtt) }}
 }
 
-// commandReader passes on the calls that the downlink makes to store commands, and sets sentMessage.wasCutOff.
+// commandReader passes on the calls that the downlink makes to store commands, and sets sentMessage.wasCutOff
+// and wasOffline.
 type commandReader struct {
 	p         *process
 	router    *mqtt.Router
@@ -166,18 +170,29 @@ func (r *commandReader) partitions(topic string) []metadata.PartitionID {
 }
 
 func (r *commandReader) Deliver(batches []*replica.Append) {
-	if r.wasCutOff && r.p.hasQuorum() {
-		c := &r.p.s.traffic
-		c.mu.Lock()
-		for command, err := range batch.Records(batches[0].Batch, 1<<20) {
-			if err == nil && !bytes.HasPrefix(command.Key, []byte("$")) { // not a control record
-				c.sent[indexOf(command.Value)].wasCutOff = true
-			}
+	c := &r.p.s.traffic
+	for command, err := range batch.Records(batches[0].Batch, 1<<20) {
+		if err != nil || bytes.HasPrefix(command.Key, []byte("$")) { // a control record
+			continue
 		}
+		wasCutOff := r.wasCutOff && r.p.hasQuorum()
+		wasOffline := !r.p.reachesISR(r.router.PartitionOf(string(command.Key)))
+		c.mu.Lock()
+		m := c.sent[indexOf(command.Value)]
+		m.wasCutOff = m.wasCutOff || wasCutOff
+		m.wasOffline = m.wasOffline || wasOffline
 		c.mu.Unlock()
 	}
 	r.wasCutOff = false
 	r.p.replicas.Deliver(batches)
+}
+
+// reachesISR reports whether the process is connected to an in-sync replica of a partition, which may be its own.
+func (p *process) reachesISR(id metadata.PartitionID) bool {
+	image := p.s.image()
+	isConnected := func(n metadata.NodeID) bool { return p.reach(p.s.gatewayOf(image.Members[n])) != nil }
+	state := image.Partition(id)
+	return p.s.standalone || state != nil && slices.ContainsFunc(state.ISR, isConnected)
 }
 
 // watchedCommands creates gates that set sentMessage.wasSkipped.
@@ -501,6 +516,8 @@ func (s *site) commandReorderException(d *subscriber, i int, newer delivery) gua
 	case m.local && !s.traffic.sent[newer.n].local && s.anyDiskLostWrites(m.span): // the command's barrier is the end of that disk's log
 		return guarantees.CommandUnordered
 	case m.local && s.traffic.sent[newer.n].wasCutOff: // the command's barrier is the end of a stale replica
+		return guarantees.CommandUnordered
+	case m.local && s.traffic.sent[newer.n].wasOffline: // likewise; TestBarrierWaitsForPartition covers the wait before that
 		return guarantees.CommandUnordered
 	case m.local:
 	case m.recipient != d && (isOtherConnection || newer.dup): // nothing records that a connection has skipped a copy

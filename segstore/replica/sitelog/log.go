@@ -38,7 +38,7 @@ type Log struct {
 
 	refreshing  bool          // runRefreshes is running
 	nextRefresh chan struct{} // shared by callers of Refresh whose request has not been sent yet; nil if there are none
-	remoteEnd   int64         // end offset of the replica that responded to the last Refresh
+	remoteEnd   int64         // end offset of the replica that responded to the last Refresh, or -1 if none did
 	verifiedAt  time.Time     // when the last completed Verify requests were sent
 	verifying   chan struct{} // closed when the Verify requests in flight complete; nil if there are none
 }

@@ -26,7 +26,11 @@ const refreshTimeout = 2 * time.Second
 // behind. If there is no such follower either, the high watermark is left unchanged, since a stale read is
 // better for devices than none at all. The channel is always closed within four times refreshTimeout.
 func (l *Log) Refresh() <-chan struct{} {
-	if l.isCurrent() || len(l.refreshSources()) == 0 {
+	if l.isCurrent() {
+		return nil
+	}
+	if len(l.refreshSources()) == 0 {
+		l.forgetRemoteEnd()
 		return nil
 	}
 	l.mu.Lock()
@@ -43,15 +47,21 @@ func (l *Log) Refresh() <-chan struct{} {
 
 // AckedBelow returns an offset beyond all records that were acknowledged before the last Refresh. It exceeds
 // the high watermark while a new leader does not yet know which records are committed, and some of the
-// records in between may still be truncated.
-func (l *Log) AckedBelow() int64 {
+// records in between may still be truncated. ok is false if that Refresh reached no in-sync replica.
+func (l *Log) AckedBelow() (offset int64, ok bool) {
 	end := l.EndOffset()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.inSync {
-		return end
+		return end, true
 	}
-	return max(end, l.remoteEnd)
+	return max(end, l.remoteEnd), l.remoteEnd >= 0
+}
+
+func (l *Log) forgetRemoteEnd() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.remoteEnd = -1
 }
 
 // isCurrent reports whether it is certain that no record beyond the high watermark has been acknowledged. An
@@ -90,8 +100,12 @@ func (l *Log) runRefreshes(ctx context.Context) {
 		if done == nil {
 			return
 		}
-		if !l.refreshFromAny(ctx, l.refreshSources()) {
-			l.refreshFromAny(ctx, l.refreshSources()) // the leader is skipped this time
+		refreshed := l.refreshFromAny(ctx, l.refreshSources())
+		if !refreshed {
+			refreshed = l.refreshFromAny(ctx, l.refreshSources()) // the leader is skipped this time
+		}
+		if !refreshed {
+			l.forgetRemoteEnd()
 		}
 		close(done)
 	}

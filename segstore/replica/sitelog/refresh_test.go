@@ -111,10 +111,31 @@ func TestAckedBelowWithoutReplica(t *testing.T) {
 		site.setIsolated(true, site.state(p).Leader)
 		site.produce(p, 1)
 		refresh(log)
-		if hw, got := log.HighWatermark(), log.AckedBelow(); hw == site.next || got != site.next {
+		got, ok := log.AckedBelow()
+		if hw := log.HighWatermark(); !ok || hw == site.next || got != site.next {
 			t.Errorf("high watermark %d, acknowledged below %d; want less than %d, and %[3]d", hw, got, site.next)
 		}
 	})
+}
+
+// The only in-sync replica is gone, so nobody knows which records were acknowledged.
+func TestAckedBelowWithoutInSyncReplica(t *testing.T) {
+	for _, isFenced := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			site, p := newSite(t, 3, 1, 2)
+			leader, stale := site.state(p).Replicas[0], site.state(p).Replicas[1]
+			log := site.open(site.withoutReplica(p), p)
+			site.Cut(site.Gateways[stale-1])
+			site.setIsolated(true, leader)
+			if isFenced {
+				site.Cut(site.Gateways[leader-1])
+			}
+			refresh(log)
+			if got, ok := log.AckedBelow(); ok {
+				t.Errorf("fenced=%t: got offset %d, want none", isFenced, got)
+			}
+		})
+	}
 }
 
 func (site *testSite) withoutReplica(p metadata.PartitionID) metadata.NodeID {
