@@ -68,6 +68,7 @@ type Config struct {
 type replicatedLog interface {
 	AckedBelow() (offset int64, ok bool)
 	EndsBefore(ctx context.Context, offset int64) bool
+	Refresh() <-chan struct{}
 	Verify() <-chan struct{}
 }
 

@@ -297,18 +297,15 @@ func (in *Inbox) awaitWatermark(id metadata.PartitionID) int64 {
 // If no in-sync replica responds, it returns a stale one and [replica.ErrUnreachable].
 func currentWatermark(log fanout.Log) (int64, error) {
 	replicated, isReplicated := log.(replicatedLog)
-	if isReplicated { // Refresh trusts a local replica that was in sync when this gateway last heard from the site
-		if done := replicated.Verify(); done != nil {
-			<-done
-		}
-	}
-	if lagging, ok := log.(fanout.Refresher); ok {
-		if done := lagging.Refresh(); done != nil {
-			<-done
-		}
-	}
 	if !isReplicated {
 		return log.HighWatermark(), nil
+	}
+	// Refresh trusts a local replica that was in sync when this gateway last heard from the site.
+	if done := replicated.Verify(); done != nil {
+		<-done
+	}
+	if done := replicated.Refresh(); done != nil {
+		<-done
 	}
 	// A failed leader may have acknowledged records that the other replicas have but do not yet know to be
 	// committed.

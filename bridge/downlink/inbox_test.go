@@ -48,7 +48,8 @@ func (l laggingLog) AckedBelow() (int64, bool) {
 	return 8, true
 }
 
-func (laggingLog) Verify() <-chan struct{} { return nil }
+func (laggingLog) Refresh() <-chan struct{} { return nil }
+func (laggingLog) Verify() <-chan struct{}  { return nil }
 
 func (l laggingLog) HighWatermark() int64 {
 	if time.Now().Before(l.committedAt) {
@@ -156,6 +157,7 @@ type staleLog struct {
 }
 
 func (l *staleLog) HighWatermark() int64      { return l.hw.Load() }
+func (l *staleLog) Refresh() <-chan struct{}  { return nil }
 func (l *staleLog) AckedBelow() (int64, bool) { return l.hw.Load(), true }
 
 func (l *staleLog) Verify() <-chan struct{} {

@@ -123,8 +123,8 @@ func (m *Manager) ReadCommitted(log *segstore.Log, offset int64, buf []byte, max
 	return out, err
 }
 
-// isReadable reports whether the replica is assigned to this gateway and working. One that has diverged from its
-// leader is not, because the partition gives its last offsets to other records.
+// isReadable reports whether the replica is assigned to this gateway and working. One whose last fetch showed that
+// it has diverged is not, because the partition gives its last offsets to other records.
 func (l *localReplica) isReadable() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -142,6 +142,7 @@ func (l *Log) refreshFrom(ctx context.Context, n metadata.NodeID) bool {
 	l.HighWatermark() // picks up the local high watermark, which may have moved in the meantime
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	delete(l.avoided, n)
 	l.remoteEnd = resp.Partitions[0].End.Offset
 	if hw := resp.Partitions[0].HighWatermark; hw > l.hw {
 		l.hw, l.useLocal = hw, false // Read fetches the difference remotely until the local replica catches up

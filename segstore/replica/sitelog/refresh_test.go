@@ -138,6 +138,24 @@ func TestAckedBelowWithoutInSyncReplica(t *testing.T) {
 	}
 }
 
+// A gateway that responds to Verify is no longer avoided, so a short outage does not hide it for sourceBackoff.
+func TestAckedBelowAfterShortOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, p := newSite(t, 2, 1, 1)
+		site.produce(p, 1)
+		log := site.open(site.withoutReplica(p), p)
+		site.setIsolated(true, site.state(p).Leader)
+		refresh(log)
+		synctest.Wait() // until the poll has failed too, if it does
+		site.setIsolated(false, site.state(p).Leader)
+		<-log.Verify()
+		refresh(log)
+		if got, ok := log.AckedBelow(); !ok || got != site.next {
+			t.Errorf("got offset %d, %t; want %d", got, ok, site.next)
+		}
+	})
+}
+
 func (site *testSite) withoutReplica(p metadata.PartitionID) metadata.NodeID {
 	return site.nodes()[slices.IndexFunc(site.nodes(), func(n metadata.NodeID) bool { return !site.state(p).IsReplica(n) })]
 }
