@@ -11,7 +11,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
-	"runtime"
 	"slices"
 	"strconv"
 	"sync"
@@ -20,8 +19,6 @@ import (
 	"testing/cryptotest"
 	"testing/synctest"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"cistern/cross/sim/overlay"
 )
@@ -67,37 +64,35 @@ func TestFullStack(t *testing.T) {
 
 	var mu sync.Mutex
 	counts := map[string]int{}
-	var seeds errgroup.Group
-	seeds.SetLimit(runtime.GOMAXPROCS(0))
+	t.Cleanup(func() {
+		t.Logf("%d seeds starting at %d", n, first)
+		for _, event := range slices.Sorted(maps.Keys(counts)) {
+			t.Logf("%8d × %s", counts[event], event)
+		}
+		for _, f := range faults {
+			if counts[f.name] == 0 && n >= seedsWithAllFaults && os.Getenv("CISTERN_SIM_FAULT") == "" {
+				t.Errorf("the fault %q never occurred", f.name)
+			}
+		}
+	})
 	for i := range n {
-		seeds.Go(func() error {
-			seed := first + i
+		seed := first + i
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
 			r, err := runProcess(t.Context(), binary, seed)
 			if err == nil && i < seedsRunTwice {
 				fmt.Printf("seed %d: digest %s\n", seed, r.Digest)
 				err = checkReplay(t.Context(), binary, seed, r)
 			}
 			if err != nil {
-				t.Errorf("seed %d: %v\nto repeat it on this commit: %s", seed, err, repeatCommand(seed))
+				t.Errorf("%v\nto repeat it on this commit: %s", err, repeatCommand(seed))
 			}
 			mu.Lock()
 			defer mu.Unlock()
 			for event, n := range r.Counts {
 				counts[event] += n
 			}
-			return nil
 		})
-	}
-	seeds.Wait()
-
-	t.Logf("%d seeds starting at %d", n, first)
-	for _, event := range slices.Sorted(maps.Keys(counts)) {
-		t.Logf("%8d × %s", counts[event], event)
-	}
-	for _, f := range faults {
-		if counts[f.name] == 0 && n >= seedsWithAllFaults && os.Getenv("CISTERN_SIM_FAULT") == "" {
-			t.Errorf("the fault %q never occurred", f.name)
-		}
 	}
 }
 
