@@ -31,6 +31,7 @@ type Log struct {
 	hwKnown       chan struct{} // closed once hw is known
 	prefetched    []byte        // records that have been received but not read yet
 	prefetchedEnd int64         // the offset after those records
+	leaderEpoch   int32         // the epoch in which they were requested
 	watchers      map[chan struct{}]func()
 	created       time.Time
 	lastUsed      time.Time                     // when it was last requested
@@ -92,8 +93,12 @@ func (l *Log) setBounds(start, hw int64) {
 // update rechecks whether this gateway has a replica and whether it is in sync.
 func (l *Log) update() {
 	log, inSync := l.cfg.Replicas.Readable(l.id)
+	state := l.cfg.Replicas.Image().Partition(l.id)
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if state != nil && state.LeaderEpoch != l.leaderEpoch { // the new leader may have other records at these offsets
+		l.leaderEpoch, l.prefetched = state.LeaderEpoch, nil
+	}
 	if inSync && !l.inSync {
 		l.notify() // the local high watermark applies from now on, and it may be higher
 	}

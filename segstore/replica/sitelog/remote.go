@@ -82,6 +82,7 @@ type sourcePoll struct {
 type requestedLog struct {
 	*Log
 	offset int64
+	epoch  int32 // Log.leaderEpoch at that time
 }
 
 // New creates a gateway's Logs and registers them as the readers of cfg.Replicas. They are kept up to date as
@@ -127,13 +128,12 @@ func (l *Logs) HasWatchers(id metadata.PartitionID) bool {
 	return len(log.watchers) > 0
 }
 
-// MetadataChanged clears the backoff of all unresponsive gateways, drops the prefetched records and calls Update.
+// MetadataChanged clears the backoff of all unresponsive gateways and calls Update.
 func (l *Logs) MetadataChanged() {
 	l.mu.Lock()
 	for _, log := range l.logs {
 		log.mu.Lock()
 		clear(log.avoided)
-		log.prefetched = nil // a new leader may have other records at these offsets
 		log.mu.Unlock()
 	}
 	l.mu.Unlock()
@@ -263,8 +263,8 @@ func (l *Logs) request(n metadata.NodeID, p *sourcePoll, cancel context.CancelFu
 			delete(p.logs, log.id)
 			continue
 		}
-		next := log.next()
-		p.logs[log.id] = requestedLog{log, next.Offset}
+		next, epoch := log.next()
+		p.logs[log.id] = requestedLog{log, next.Offset, epoch}
 		request.Partitions = append(request.Partitions, next)
 	}
 	if len(p.logs) == 0 {
@@ -295,14 +295,14 @@ func (l *Log) prefetchedBytes() int {
 
 // next returns the log's part of the next request. The response arrives once the high watermark has moved,
 // and contains the new records.
-func (l *Log) next() replica.ReadPartition {
+func (l *Log) next() (f replica.ReadPartition, leaderEpoch int32) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	f := replica.ReadPartition{Partition: l.id, Offset: l.hw, HighWatermark: l.hw, MaxBytes: max(0, maxPrefetchPerLog-len(l.prefetched))}
+	f = replica.ReadPartition{Partition: l.id, Offset: l.hw, HighWatermark: l.hw, MaxBytes: max(0, maxPrefetchPerLog-len(l.prefetched))}
 	if !retry.IsReady(l.hwKnown) {
 		f.HighWatermark, f.MaxBytes = -1, 0 // get the bounds immediately
 	}
-	return f
+	return f, l.leaderEpoch
 }
 
 func (l *Logs) handleResponse(n metadata.NodeID, p *sourcePoll, resp *replica.ReadResponse) {
@@ -316,7 +316,7 @@ func (l *Logs) handleResponse(n metadata.NodeID, p *sourcePoll, resp *replica.Re
 		}
 		p.toRejoin = append(p.toRejoin, log.Log)
 		if result.Err == nil || errors.Is(result.Err, replica.ErrOffsetOutOfRange) || errors.Is(result.Err, replica.ErrCorrupt) { // readers skip lost records
-			log.handleResult(result, log.offset)
+			log.handleResult(result, log.offset, log.epoch)
 			continue
 		}
 		failed = true
@@ -327,15 +327,15 @@ func (l *Logs) handleResponse(n metadata.NodeID, p *sourcePoll, resp *replica.Re
 	}
 }
 
-// handleResult applies the bounds and records received from another gateway. offset is the offset that was
-// requested.
-func (l *Log) handleResult(result *replica.ReadResult, offset int64) {
+// handleResult applies the bounds and records received from another gateway. offset and epoch are those of
+// the request.
+func (l *Log) handleResult(result *replica.ReadResult, offset int64, epoch int32) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.useLocal {
 		return
 	}
-	if end := batch.EndOffset(result.Records); end > offset {
+	if end := batch.EndOffset(result.Records); end > offset && epoch == l.leaderEpoch {
 		if l.prefetchedEnd != offset {
 			l.prefetched = nil
 		}
