@@ -2,8 +2,10 @@ package replica
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -89,4 +91,33 @@ func TestIncompleteCheckpointKeepsOtherProducers(t *testing.T) {
 			t.Errorf("next batch of the producer without known batches: %v", err)
 		}
 	})
+}
+
+// A truncation has removed all batches that the leader remembers of a producer, and its disk can't read the older ones for
+// a moment. It must still recognize a retry. If the disk stays unreadable, the producer must not be blocked forever.
+func TestProducersAreRestoredAfterReadError(t *testing.T) {
+	for _, recovers := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			site := newFakeSite(t, 1, 1, 1)
+			batches := site.fill(&fakeProducer{id: 5}, ProducerWindow+2)
+			g := site.leader(testPartition)
+			g.kill() // empties the store's cache
+			g.start()
+			site.fill(&fakeProducer{id: 6}, 1)
+			g.disk.badSegments.Store(true)
+			l := g.m.local(testPartition)
+			l.mu.Lock()
+			l.p.producers.Rollback(20)
+			l.applyAndUnlock(Effects{})
+
+			time.Sleep(replayReadTimeout / 2)
+			g.disk.badSegments.Store(!recovers)
+			time.Sleep(replayReadTimeout)
+			err := g.deliver(batches[1], testPartition)
+			if recovers && err != nil || !recovers && !errors.Is(err, ErrUnknownProducer) {
+				t.Errorf("the disk recovers: %t; the retry got %v", recovers, err)
+			}
+			g.wantBounds(0, 10*int64(len(batches)+1))
+		})
+	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"cistern/gossip/base/incident"
+	"cistern/gossip/base/retry"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 )
@@ -70,12 +71,20 @@ func (l *localReplica) replayIncomplete(known *Producers) error {
 // take a long time, so it reads without holding the lock. The result applies only in the given leader epoch.
 func (l *localReplica) restoreProducers(ctx context.Context, epoch int32) {
 	all := NewProducers()
-	err := l.eachBatch(l.log.StartOffset(), func() int64 {
+	end := func() int64 {
 		if ctx.Err() != nil {
 			return 0
 		}
 		return l.log.UnsyncedOffset()
-	}, func(h *batch.Header) { all.Observe(h, h.BaseOffset) })
+	}
+	var err error
+	for { // eachBatch skips unreadable records after replayReadTimeout
+		err = l.eachBatch(max(l.log.StartOffset(), all.End()), end, func(h *batch.Header) { all.Observe(h, h.BaseOffset) })
+		if _, isUnreadable := errors.AsType[*segstore.UnreadableError](err); !isUnreadable {
+			break
+		}
+		_ = retry.Sleep(ctx, time.Second) // end handles the cancellation
+	}
 	if err != nil {
 		l.m.log.Error("cannot read the log to rebuild the producer table: some producers will continue with new IDs, and a late retry may be appended twice", incident.Duplicates.Attr(), "partition", l.id, "error", err)
 	}
