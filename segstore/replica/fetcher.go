@@ -326,6 +326,7 @@ func (l *localReplica) fetched(requested FetchPartition, response *FetchedPartit
 	l.mu.Lock()
 	step := l.p.Fetched(l.m.now(), requested, response)
 	l.recordDiverged(step.Err)
+	l.divergence.Store(response.Diverging)
 	l.applyAndUnlock(step.Effects)
 	c := pendingFetch{l: l, step: step}
 	switch {

@@ -24,8 +24,9 @@ type localReplica struct {
 	log       *segstore.Log
 	committer *groupCommitter // shared by all replicas in the lane
 
-	quiescent     atomic.Bool  // tick has nothing to do; written only with mu held
-	divergedSince atomic.Int64 // time.Duration at which fetches started failing with ErrDiverged, or 0
+	quiescent     atomic.Bool                // tick has nothing to do; written only with mu held
+	divergedSince atomic.Int64               // time.Duration at which fetches started failing with ErrDiverged, or 0
+	divergence    atomic.Pointer[Divergence] // from the last fetch response, or nil
 
 	mu                 sync.Mutex
 	p                  *Partition

@@ -209,9 +209,13 @@ func (m *Manager) orphan(stream string, partitions []int32) error {
 	}
 	slices.Sort(partitions)
 	for _, n := range partitions {
-		if l := m.local(metadata.PartitionID{Stream: stream, Partition: n}); l != nil {
+		id := metadata.PartitionID{Stream: stream, Partition: n}
+		var divergence *Divergence
+		if l := m.local(id); l != nil {
+			divergence = l.divergence.Load()
 			m.closeLocal(l)
 		}
+		m.markRetries(id, divergence)
 	}
 	name, err := m.cfg.Store.OrphanPartitions(stream, partitions)
 	if err != nil {
@@ -220,6 +224,33 @@ func (m *Manager) orphan(stream string, partitions []int32) error {
 	m.exposeOrphans(name)
 	m.log.Warn("this gateway may have acknowledged records that the site lacks: the logs are orphaned and will be drained", "stream", stream, "partitions", partitions, "renamed_to", name)
 	return nil
+}
+
+// markRetries lowers the stored high watermark of a log that is about to be orphaned after an unclean election, so that
+// the drain reports the records above it as possible duplicates. That election may have revived the uncommitted tail of
+// a previous leader, whose batches were retried into this log. d is nil if no leader has compared the two logs.
+func (m *Manager) markRetries(id metadata.PartitionID, d *Divergence) {
+	log, state := m.cfg.Store.Log(id), m.Image().Partition(id)
+	c, err := loadCheckpoint(m.cfg.Store.State(), id)
+	if err != nil || state == nil || !PredatesUncleanElection(log, state) {
+		return // any other log relies on its high watermark to prevent a truncation; see checkTruncation
+	}
+	if first := firstRetry(log, d); first < c.HighWatermark {
+		c.HighWatermark = first
+		c.put(m.cfg.Store.State(), id)
+	}
+}
+
+// firstRetry returns the first offset at which log may repeat a batch that the leader has in an earlier epoch.
+func firstRetry(log Log, d *Divergence) int64 {
+	if d == nil {
+		return log.StartOffset()
+	}
+	epoch, end := log.EndOffsetForEpoch(d.Epoch)
+	if leaderHadPrefix := epoch == d.Epoch && d.EndOffset <= end; leaderHadPrefix {
+		return log.EndOffset()
+	}
+	return max(end, log.StartOffset())
 }
 
 // hasDivergedFor reports whether fetches have been failing with ErrDiverged for at least d.

@@ -301,6 +301,50 @@ func TestTailOfPreviousReplicaSurvivesUncleanElection(t *testing.T) {
 	})
 }
 
+// A leader fails with an uncommitted batch, which its successor stores again. An unclean election then revives the first
+// log, so both logs are drained with that batch. The drain reports what is above an orphan's stored high watermark.
+func TestRetriesInOrphanAreNotMarkedAsShared(t *testing.T) {
+	for name, test := range map[string]struct {
+		hasTail, inNewEpoch bool
+		want                int64
+	}{
+		"no uncommitted batch":     {want: 50},
+		"in an epoch of both logs": {hasTail: true, want: 30},
+		"in an epoch of its own":   {hasTail: true, inNewEpoch: true, want: 30},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			site, d := newFakeSite(t, 2, 1, 1), &fakeProducer{id: 5}
+			site.fill(d, 3)
+			site.awaitEqualLogs(testPartition, 30)
+			if test.inNewEpoch {
+				site.change(metadata.Change{Elect: &metadata.Elect{Partition: testPartition, Node: site.follower().node, PartitionEpoch: -1}})
+				time.Sleep(time.Second) // until the new leader has heard from its follower
+			}
+			first, successor := site.leader(testPartition), site.follower()
+			retried := d.batch(t, 10)
+			successor.kill()
+			if test.hasTail {
+				first.m.Deliver([]*Append{{Partition: testPartition, Batch: bytes.Clone(retried), Acks: metadata.AcksAll, Done: func(*Append) {}}})
+				await.True(t, func() bool { return first.store.Log(testPartition).EndOffset() == 40 }, "the uncommitted batch")
+			}
+			first.fail()
+			successor.start()
+			site.produce(retried, testPartition)
+			site.fill(d, 1)
+			successor.fail()
+
+			first.start()
+			site.change(metadata.Change{Elect: &metadata.Elect{Partition: testPartition, Node: first.node, PartitionEpoch: -1, Unclean: true}})
+			successor.start()
+			site.awaitInSync(successor)
+			orphan := metadata.PartitionID{Stream: metadata.OrphanName(0, testPartition.Stream)}
+			if got := StoredHighWatermark(successor.store, orphan); got != test.want {
+				t.Errorf("%s: the orphan's high watermark is %d, want %d", name, got, test.want)
+			}
+		})
+	}
+}
+
 // forgetCheckpoint makes a stopped gateway's stored high watermark as stale as it can be after a crash.
 func (g *fakeGateway) forgetCheckpoint(id metadata.PartitionID) {
 	store, err := segstore.Open(g.storeConfig())
