@@ -75,7 +75,7 @@ func countCopies(d *api.Document, x *api.Durability, s *api.Stream, p *api.Parti
 	isOrphan := s.Origin != ""
 	x.FewCopies, x.OneCopy = x.FewCopies+p.Diverged, x.OneCopy+p.Diverged // an upper bound; they are about to be orphaned
 	switch {
-	case p.WantedCopies == 0, isOrphan && p.Backlog.Records == 0: // the site does not have the partition, or it is drained
+	case p.WantedCopies == 0, isOrphan && p.Backlog.Records+p.MaybeAcked == 0: // the site does not have the partition, or it is drained
 	case len(reachable) == 0:
 		bound, known := &x.Unavailable, int64(0)
 		if len(complete) == 0 {

@@ -51,6 +51,10 @@ func TestDurability(t *testing.T) {
 			p.Leader, p.ISR = "", []string{"c"}
 		}, api.Durability{Unavailable: api.Bound{Unknown: true}}},
 		"an orphan before it is copied": {func(d *api.Document, p *api.Partition) { orphan(d, p, "a") }, api.Durability{FewCopies: 100, OneCopy: 100}},
+		"its high watermark is old": {func(d *api.Document, p *api.Partition) {
+			orphan(d, p, "a")
+			p.Backlog.Records, p.MaybeAcked = 0, 5
+		}, api.Durability{FewCopies: 5, OneCopy: 5}},
 		"its gateway is dead": {func(d *api.Document, p *api.Partition) {
 			orphan(d, p, "c")
 			kill(d, "c")
