@@ -112,8 +112,9 @@ func TestUncleanElectionReportsLostRecords(t *testing.T) {
 	s.Uplink.Restore(s.Upstream.Address())
 	f = s.StartFleet(ctx, 12, interval, devicesStay, others[0])
 	awaitAcked(t, s, 300) // some reuse the offsets of discarded records
-	must(t, f.Stop())
+	// It may be the last in-sync replica of other partitions too, whose devices are waiting for their PUBACKs.
 	must(t, last.Start(ctx))
+	must(t, f.Stop())
 	await.True(t, func() bool {
 		v, err := s.Upstream.Compare(ctx, s.Ledger, stream)
 		must(t, err)
