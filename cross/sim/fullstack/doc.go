@@ -21,8 +21,8 @@
 // device saw; see commands_test.go.
 //
 // The components run in their own goroutines. Package overlay lets the seed schedule them, so a seed replays
-// exactly until the code changes. The first ten seeds of a range run twice to check that. A failure prints the
-// command that repeats it, and saves the gateways' logs. Without one of the variables below, no seed runs.
+// exactly until the code changes. The first ten seeds of a range run twice to check that. A violation prints the
+// command that repeats it, and saves the gateways' logs. Seeds run only on request, because the first build takes minutes:
 //
 //	CISTERN_SIM_SEEDS=100 go test -count=1 -v ./cross/sim/fullstack   seeds 1 to 100
 //	CISTERN_SIM_SEED=7 go test -count=1 -v ./cross/sim/fullstack      one seed

@@ -1,3 +1,5 @@
+//go:build linux
+
 package fullstack
 
 import (
@@ -13,6 +15,7 @@ import (
 	"os/exec"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -54,9 +57,15 @@ func TestFullStack(t *testing.T) {
 	if os.Getenv("CISTERN_SIM_SEED") != "" {
 		first, n = env(t, "CISTERN_SIM_SEED", 0), 1
 	}
-	if n == 0 {
+	isSetting := func(variable string) bool { return strings.HasPrefix(variable, "CISTERN_SIM_") }
+	if !slices.ContainsFunc(os.Environ(), isSetting) {
 		t.Skip("not applicable without CISTERN_SIM_SEEDS or CISTERN_SIM_SEED")
 	}
+	if n == 0 {
+		t.Fatal("no seed is selected: set CISTERN_SIM_SEED, or CISTERN_SIM_SEEDS to 1 or more")
+	}
+	checkForcedFaults(t)
+	t.Log("compiling with the overlay: about 2 minutes on two cores the first time, seconds after that")
 	binary, err := overlay.Build(t.Context(), ".", t.TempDir())
 	if err != nil {
 		t.Fatal(err)
@@ -96,6 +105,18 @@ func TestFullStack(t *testing.T) {
 	}
 }
 
+func checkForcedFaults(t *testing.T) {
+	var known []string
+	for _, f := range faults {
+		known = append(known, f.name)
+	}
+	for _, name := range forcedFaults() {
+		if !slices.Contains(known, name) {
+			t.Fatalf("CISTERN_SIM_FAULT: unknown fault %q; these exist: %s", name, strings.Join(known, ","))
+		}
+	}
+}
+
 func repeatCommand(seed uint64) string {
 	command := fmt.Sprintf("CISTERN_SIM_SEED=%d go test -count=1 -v ./cross/sim/fullstack", seed)
 	if forced := os.Getenv("CISTERN_SIM_FAULT"); forced != "" {
@@ -106,7 +127,7 @@ func repeatCommand(seed uint64) string {
 
 // result is what the process of a seed prints, as JSON.
 type result struct {
-	Digest string // differs unless two runs made the same number of random choices and wrote the same logs
+	Digest string // differs unless two runs made the same number of random choices and wrote the same logs at the same times
 	Counts map[string]int
 }
 
@@ -117,6 +138,7 @@ func runProcess(ctx context.Context, binary string, seed uint64) (r result, err 
 	cmd := exec.CommandContext(ctx, binary, "-test.run=^TestSeedProcess$")
 	cmd.Env = append(overlay.Env(seed), "CISTERN_SIM_FAULT="+os.Getenv("CISTERN_SIM_FAULT"), "TMPDIR="+os.TempDir())
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) } // prints the goroutines
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	stdout, err := cmd.Output()
@@ -148,7 +170,7 @@ func TestSeedProcess(t *testing.T) {
 	cryptotest.SetGlobalRandom(t, seed)
 	synctest.Test(t, func(t *testing.T) {
 		s := run(t, seed)
-		digest := fmt.Sprintf("%08x-%.8x", rand.Uint32(), sha256.Sum256(s.trace.Bytes()))
+		digest := fmt.Sprintf("%08x-%.8x-%x", rand.Uint32(), sha256.Sum256(s.trace.Bytes()), s.traceTimes)
 		json.NewEncoder(os.Stdout).Encode(result{digest, s.counts})
 	})
 }

@@ -56,7 +56,7 @@ func randomOptions(seed uint64) options {
 		o.diskBytes, o.settleWithin = 1<<20, 11*time.Minute
 	}
 	for _, f := range faults {
-		if r.IntN(3) == 0 || slices.Contains(strings.Split(os.Getenv("CISTERN_SIM_FAULT"), ","), f.name) {
+		if r.IntN(3) == 0 || slices.Contains(forcedFaults(), f.name) {
 			o.intervals[f.name] = ms(3000, 15000)
 		}
 	}
@@ -91,6 +91,11 @@ func randomOptions(seed uint64) options {
 	return o
 }
 
+// forcedFaults returns the names in CISTERN_SIM_FAULT.
+func forcedFaults() []string {
+	return strings.FieldsFunc(os.Getenv("CISTERN_SIM_FAULT"), func(r rune) bool { return r == ',' })
+}
+
 // site is the state of one run.
 type site struct {
 	options
@@ -108,6 +113,7 @@ type site struct {
 	counts      map[string]int
 	fsyncLosses []*fsyncLoss
 	trace       bytes.Buffer
+	traceTimes  uint32 // the sum of its lines' times in nanoseconds, since they show only milliseconds
 }
 
 // run simulates one seed.
@@ -207,6 +213,7 @@ func (s *site) close(stop context.CancelFunc) {
 func (s *site) Write(line []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.traceTimes += uint32(time.Now().UnixNano())
 	return s.trace.Write(line)
 }
 
