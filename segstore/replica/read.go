@@ -128,7 +128,9 @@ func (m *Manager) ReadCommitted(log *segstore.Log, offset int64, buf []byte, max
 func (l *localReplica) isReadable() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.p.HasReplica() && !l.closed && !l.broken && l.divergedSince.Load() == 0
+	isWorking := l.p.HasReplica() && !l.closed && !l.broken
+	hasDiverged := l.divergedSince.Load() != 0
+	return isWorking && !hasDiverged
 }
 
 // inSync reports whether the local replica is in the ISR, according to metadata that includes this process's

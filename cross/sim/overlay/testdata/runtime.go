@@ -56,7 +56,8 @@ func simRunsNext(gp *g) bool {
 // SimYield sometimes lets other goroutines run first.
 func SimYield() {
 	gp := getg()
-	if simYieldOdds > 0 && gp.bubble != nil && gp.m.locks == 0 && simRandN(simYieldOdds) == 0 {
+	mayYield := gp.bubble != nil && gp.m.locks == 0
+	if mayYield && simYieldOdds > 0 && simRandN(simYieldOdds) == 0 {
 		goyield()
 	}
 }
