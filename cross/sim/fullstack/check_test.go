@@ -13,7 +13,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"cistern/bridge/status"
-	"cistern/cross/internal/guarantees"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -166,10 +165,10 @@ func (s *site) checkExactlyOnceInOrder(arrived []*kgo.Record) {
 		n := indexOf(r.Value)
 		from := s.ledger.records[n].source
 		switch first := seen[n]; {
-		case first != nil && !s.accept(s.duplicateException(n)):
+		case first != nil && !s.accept(s.duplicateExcuse(n)):
 			s.t.Errorf("record %d appears twice in partition %d, at offsets %d and %d, from producers %d and %d: %+v", n, r.Partition, first.Offset, r.Offset, first.ProducerID, r.ProducerID, s.ledger.records[n])
 			return
-		case first == nil && n < last[from] && !s.accept(s.reorderException(n)):
+		case first == nil && n < last[from] && !s.accept(s.reorderExcuse(n)):
 			s.t.Errorf("record %d arrived after record %d, at offset %d: %+v", n, last[from], r.Offset, s.ledger.records[n])
 			return
 		}
@@ -189,7 +188,7 @@ func (s *site) checkNoneLost(arrived []*kgo.Record) {
 			continue
 		}
 		s.count("acknowledged records")
-		if !present[n] && !s.accept(s.lossException(n, onDisk[n])) {
+		if !present[n] && !s.accept(s.lossExcuse(n, onDisk[n])) {
 			missing = append(missing, n)
 		}
 	}
@@ -242,7 +241,7 @@ func (s *site) checkTable() {
 			switch {
 			case p.value <= got:
 			case s.onlyDiskLostWrites(id, p.span):
-				s.accept(guarantees.OnlyDiskLied)
+				s.accept(valueOnLyingDisk)
 			default:
 				s.t.Errorf("key %s has the value %d, but %+v was acknowledged", key, got, p)
 			}

@@ -30,6 +30,11 @@ type publishedRecord struct {
 	doubts       []status.DoubtReason // the reasons for which gateways reported it as a possible duplicate
 }
 
+func (r publishedRecord) String() string {
+	return fmt.Sprintf("{%s to %s, sent %s, acknowledged %s, lostUpstream=%t orphaned=%t doubts=%v}",
+		r.origin, r.partition, formatClock(r.from), formatClock(r.to), r.lostUpstream, r.orphaned, r.doubts)
+}
+
 // source identifies a group of records that must stay in order.
 type source struct {
 	origin    string
@@ -106,6 +111,7 @@ func (s *site) anyPartition() metadata.PartitionID {
 func (p *process) publish(origin string, c ingest.Completion) {
 	id := p.s.anyPartition()
 	r, n := p.s.ledger.add(origin, id)
+	r.Timestamp = p.g.wallClock().UnixMilli()
 	_ = p.ingest.Append(p.ctx, id, r, c, uint64(n)) // a rejected message is never acknowledged
 }
 

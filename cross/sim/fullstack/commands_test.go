@@ -24,7 +24,6 @@ import (
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/record"
 	"cistern/bridge/status"
-	"cistern/cross/internal/guarantees"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -297,7 +296,7 @@ func (s *site) sendCommand(topic string, to *subscriber, expiry int) *sentMessag
 
 // restoreCommands rolls the commands topic back to an earlier state. Later commands reuse the offsets of the
 // lost ones.
-func (s *site) restoreCommands(*gateway) func() {
+func (s *site) restoreCommands(*gateway, time.Duration) func() {
 	if !s.hasCommands {
 		return nil
 	}
@@ -347,7 +346,7 @@ func (s *site) isExcused(m *sentMessage) bool {
 	for _, c := range s.commandStreams() {
 		for n := range c.Partitions {
 			if s.onlyDiskLostWrites(metadata.PartitionID{Stream: c.Name, Partition: n}, m.span) {
-				return s.accept(guarantees.OnlyDiskLied)
+				return s.accept(commandOnLyingDisk)
 			}
 		}
 	}
@@ -436,8 +435,7 @@ func (s *site) checkReceipts(n int, m *sentMessage) error {
 	case final.State == downlink.Expired && m.to.Before(m.expires.Add(-maxClockError)):
 		return fmt.Errorf("expired %s too early", m.expires.Sub(m.to))
 	case strings.Contains(final.Reason, "held it back") && m.from.After(s.traffic.firstReceiptAt) && !s.hasCounted(commandsRestored):
-		// The position is stored with the commands, so it is lost with any earlier one.
-		if s.onlyDiskLostWrites(metadata.PartitionID{Stream: metadata.CommandsStream}, span{to: m.to}) && s.accept(guarantees.OnlyDiskLied) {
+		if s.mayLackPosition(m) && s.accept(positionOnLyingDisk) {
 			return nil
 		}
 		return errors.New("held back, although both the site and the upstream have the position")
@@ -447,6 +445,18 @@ func (s *site) checkReceipts(n int, m *sentMessage) error {
 		return errors.New("its recipient's session has moved past it, although no gate skipped it")
 	}
 	return nil
+}
+
+// mayLackPosition reports whether the only in-sync disk lost the site's position in the commands topic, and m was sent
+// before the site had a new one. The receipt of any command from after the loss proves that it has.
+func (s *site) mayLackPosition(m *sentMessage) bool {
+	var lastRead time.Time // when the newest command with a receipt before m was sent
+	for _, other := range s.traffic.sent {
+		if len(other.receipts) > 0 && other.acceptedBy.Before(m.from) {
+			lastRead = other.from
+		}
+	}
+	return s.onlyDiskLostWrites(metadata.PartitionID{Stream: metadata.CommandsStream}, span{lastRead, m.to})
 }
 
 func withoutDigits(r rune) rune {
@@ -475,7 +485,7 @@ func (s *site) checkArrival(d *subscriber, i int) error {
 	case m.recipient == d && !m.local && x.at.After(m.expires.Add(maxLateness)):
 		return fmt.Errorf("it had expired %s earlier", x.at.Sub(m.expires))
 	case m.recipient == d && !m.local && !m.to.IsZero() && x.connectedAt.After(m.to):
-		if s.followsOlderRepeat(d, i) && s.accept(guarantees.CommandRepeated) {
+		if s.followsOlderRepeat(d, i) && s.accept(repeatedAfterLocal) {
 			return nil
 		}
 		return errors.New("it arrived on a connection that was opened after its final receipt")
@@ -488,16 +498,16 @@ func (s *site) checkArrival(d *subscriber, i int) error {
 		if !s.isNewer(earlier.n, x.n) || s.isExcused(other) {
 			continue
 		}
-		if !s.accept(s.commandReorderException(d, i, earlier)) {
+		if !s.accept(s.commandReorderExcuse(d, i, earlier)) {
 			return fmt.Errorf("it arrived after the newer message %d, %v at %s", earlier.n, other, formatClock(earlier.at))
 		}
 	}
 	return nil
 }
 
-// commandReorderException returns the exception that allows a device's i-th message to arrive after a newer one, or ""
+// commandReorderExcuse returns the excuse that allows a device's i-th message to arrive after a newer one, or ""
 // if there is none.
-func (s *site) commandReorderException(d *subscriber, i int, newer delivery) guarantees.Exception {
+func (s *site) commandReorderExcuse(d *subscriber, i int, newer delivery) excuse {
 	x := d.seen[i]
 	m, isOtherConnection := s.traffic.sent[x.n], newer.connectedAt != x.connectedAt
 	predatesSubscription := isOtherConnection && !d.hasSession && m.from.Before(x.connectedAt)
@@ -506,24 +516,24 @@ func (s *site) commandReorderException(d *subscriber, i int, newer delivery) gua
 	case fromOlderSession && m.from.Before(newer.connectedAt):
 		// The newer message went to a second session, which the site has discarded. Nothing else records that
 		// delivery, so the first session delivers what it holds, commands as well as local messages.
-		return guarantees.SessionStale
+		return sessionDiscarded
 	case fromOlderSession && x.forks > newer.forks && m.from.Before(newer.subscribedBy):
 		// A later session at a stale gateway starts earlier in the log. It can therefore have a message from between
 		// the CONNECT and the SUBSCRIBE of the first session, which are seconds apart if the table has no leader.
-		return guarantees.SessionStale
-	case predatesSubscription && (m.local || x.lacksCommands): // a gateway that lags starts a new subscription too early in the log
-		return guarantees.CommandUnordered
-	case m.local && !s.traffic.sent[newer.n].local && s.anyDiskLostWrites(m.span): // the command's barrier is the end of that disk's log
-		return guarantees.CommandUnordered
-	case m.local && s.traffic.sent[newer.n].wasCutOff: // the command's barrier is the end of a stale replica
-		return guarantees.CommandUnordered
-	case m.local && s.traffic.sent[newer.n].wasOffline: // likewise; TestBarrierWaitsForPartition covers the wait before that
-		return guarantees.CommandUnordered
+		return sessionStartsEarly
+	case predatesSubscription && (m.local || x.lacksCommands):
+		return subscriptionStartsEarly
+	case m.local && !s.traffic.sent[newer.n].local && s.anyDiskLostWrites(m.span):
+		return barrierOnLyingDisk
+	case m.local && s.traffic.sent[newer.n].wasCutOff:
+		return barrierCutOff
+	case m.local && s.traffic.sent[newer.n].wasOffline: // TestBarrierWaitsForPartition covers the wait before that
+		return barrierOffline
 	case m.local:
-	case m.recipient != d && (isOtherConnection || newer.dup): // nothing records that a connection has skipped a copy
-		return guarantees.CommandUnordered
+	case m.recipient != d && (isOtherConnection || newer.dup):
+		return copySkipped
 	case s.overtakenDuringStall(d, i):
-		return guarantees.CommandUnordered
+		return overtakenInStall
 	}
 	return ""
 }
@@ -562,7 +572,7 @@ func (s *site) checkRepeat(d *subscriber, i int) error {
 			continue
 		}
 		if !slices.ContainsFunc(d.seen[i:], func(later delivery) bool { return later.n == earlier.n || s.isNewer(later.n, earlier.n) }) {
-			if x.at.After(m.expires.Add(-maxClockError)) && s.accept(guarantees.CommandRepeated) {
+			if x.at.After(m.expires.Add(-maxClockError)) && s.accept(expiredBeforeRepeat) {
 				continue
 			}
 			return fmt.Errorf("it was redelivered, and the newer command %d does not follow it", earlier.n)

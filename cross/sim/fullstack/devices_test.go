@@ -11,7 +11,6 @@ import (
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
-	"cistern/cross/internal/guarantees"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
@@ -96,7 +95,7 @@ func (s *site) connect(ctx context.Context, p *process, id string, hasSession bo
 	near, far := net.Pipe()
 	context.AfterFunc(p.ctx, func() { far.Close() })
 	context.AfterFunc(ctx, func() { near.Close() })
-	p.mqtt.ServeConn(far)
+	p.mqtt.ServeConn(pausableConn{far, p})
 	c = &client{slowWrites{near, sinktest.Buffered(writeOnly{near, ctx}, s.delay)}, packet.NewReader(near, 1<<10, nil)}
 	connect := packet.Connect{Version: packet.V5, ClientID: []byte(id), CleanStart: !hasSession}
 	if hasSession {
@@ -149,7 +148,7 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 		return errGatewayDown
 	}
 	conn := connection{connectedAt: time.Now(), lacksCommands: p.lacksCommands()}
-	if s.hasStaleSession(p, d) && s.accept(guarantees.SessionStale) {
+	if s.hasStaleSession(p, d) && s.accept(subscriptionUnknown) {
 		d.forks++
 		s.recordSession(d, false)
 	}

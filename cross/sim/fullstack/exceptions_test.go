@@ -1,6 +1,7 @@
 package fullstack
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -12,52 +13,93 @@ import (
 	"cistern/segstore/batch"
 )
 
-// This file defines every deviation from exactly-once, in-order delivery that the checks accept. Each
-// exception has a name in package guarantees and covers only the records that its cause affected. The test's
-// output counts them.
+// excuse is a rule under which a check accepts a deviation from the guarantees. It is one case of a documented
+// exception, and covers only the records that its cause affected. The zero value excuses nothing.
+type excuse string
 
-// accept reports whether e names an exception, and counts it if so.
-func (s *site) accept(e guarantees.Exception) bool {
+// excuses lists all rules. TestFullStack prints how often each applied, so that those that never do can be deleted.
+var excuses []excuse
+
+func newExcuse(e guarantees.Exception, when string) excuse {
+	x := excuse(fmt.Sprintf("excused as %s: %s", e, when))
+	excuses = append(excuses, x)
+	return x
+}
+
+// Excuses for records.
+var (
+	freedBeforeUpstreamLoss = newExcuse(guarantees.UpstreamLostRecords, "retention freed a record before the drain found out")
+	recordOnLyingDisk       = newExcuse(guarantees.OnlyDiskLied, "a record is lost")
+	valueOnLyingDisk        = newExcuse(guarantees.OnlyDiskLied, "a value of the table is lost")
+	sequenceOnLyingDisk     = newExcuse(guarantees.LeaderForgotProducer, "the only disk lost a drained record and its sequence number")
+	orphanRepeated          = newExcuse(guarantees.OrphanedDuplicates, "a reported duplicate")
+	orphanLate              = newExcuse(guarantees.OrphanedOrder, "an orphaned record is late")
+	recreatedRepeated       = newExcuse(guarantees.TopicRecreated, "a reported duplicate")
+	resentLate              = newExcuse(guarantees.ResentOrder, "a reported record is late")
+	backlogResentLate       = newExcuse(guarantees.ResentOrder, "a record from before the site is late")
+	probeTruncated          = newExcuse(guarantees.WeakAcks, "a leader change truncated a probe")
+	completeReplicasDead    = newExcuse(guarantees.AllCompleteReplicasDown, "a partition is not probed")
+)
+
+// Excuses for commands and local messages.
+var (
+	commandOnLyingDisk      = newExcuse(guarantees.OnlyDiskLied, "a message or its state was in flight")
+	positionOnLyingDisk     = newExcuse(guarantees.OnlyDiskLied, "a command is held back")
+	repeatedAfterLocal      = newExcuse(guarantees.CommandRepeated, "a delivered command follows a repeated local message")
+	expiredBeforeRepeat     = newExcuse(guarantees.CommandRepeated, "an expired command does not follow a repeated local message")
+	subscriptionUnknown     = newExcuse(guarantees.SessionStale, "a gateway lacks the subscription")
+	sessionDiscarded        = newExcuse(guarantees.SessionStale, "the newer message went to a discarded session")
+	sessionStartsEarly      = newExcuse(guarantees.SessionStale, "a later session starts earlier in the log")
+	subscriptionStartsEarly = newExcuse(guarantees.CommandUnordered, "a gateway that lags starts a subscription too early in the log")
+	barrierOnLyingDisk      = newExcuse(guarantees.CommandUnordered, "the barrier is from a disk that lost writes")
+	barrierCutOff           = newExcuse(guarantees.CommandUnordered, "the barrier is from a gateway that was cut off")
+	barrierOffline          = newExcuse(guarantees.CommandUnordered, "the barrier is from an offline partition")
+	copySkipped             = newExcuse(guarantees.CommandUnordered, "an observer's copy was skipped on another connection")
+	overtakenInStall        = newExcuse(guarantees.CommandUnordered, "a local message overtook a command after 30 s")
+)
+
+// accept reports whether e is an excuse, and counts it if so.
+func (s *site) accept(e excuse) bool {
 	if e != "" {
-		s.count("exception: " + string(e))
+		s.count(string(e))
 	}
 	return e != ""
 }
 
-// lossException returns the exception under which an acknowledged record may be missing upstream. The caller
+// lossExcuse returns the excuse under which an acknowledged record may be missing upstream. The caller
 // must hold the ledger's lock.
-func (s *site) lossException(n int, isOnAllReplicas bool) guarantees.Exception {
+func (s *site) lossExcuse(n int, isOnAllReplicas bool) excuse {
 	switch r := &s.ledger.records[n]; {
-	case r.lostUpstream && !isOnAllReplicas: // retention freed it before the drain found out
-		return guarantees.UpstreamLostRecords
+	case r.lostUpstream && !isOnAllReplicas:
+		return freedBeforeUpstreamLoss
 	case s.onlyDiskLostWrites(r.partition, r.span):
-		return guarantees.OnlyDiskLied
+		return recordOnLyingDisk
 	}
 	return ""
 }
 
-// duplicateException returns the exception under which a record may appear upstream twice. The caller must hold the
+// duplicateExcuse returns the excuse under which a record may appear upstream twice. The caller must hold the
 // ledger's lock.
-func (s *site) duplicateException(n int) guarantees.Exception {
+func (s *site) duplicateExcuse(n int) excuse {
 	switch r := &s.ledger.records[n]; {
 	case slices.Contains(r.doubts, drain.DoubtOrphaned):
-		return guarantees.OrphanedDuplicates
+		return orphanRepeated
 	case slices.Contains(r.doubts, drain.DoubtRecreated):
-		return guarantees.TopicRecreated
-	case s.onlyDiskLostWrites(r.partition, r.span): // it was drained, and then the leader lost it along with its sequence number
-		return guarantees.LeaderForgotProducer
+		return recreatedRepeated
+	case s.onlyDiskLostWrites(r.partition, r.span):
+		return sequenceOnLyingDisk
 	}
 	return ""
 }
 
-// reorderException returns the exception under which a record may arrive upstream after a later one from the same
+// reorderExcuse returns the excuse under which a record may arrive upstream after a later one from the same
 // origin. The caller must hold the ledger's lock.
-func (s *site) reorderException(n int) guarantees.Exception {
+func (s *site) reorderExcuse(n int) excuse {
 	switch r := &s.ledger.records[n]; {
 	case slices.Contains(r.doubts, drain.DoubtResent), slices.Contains(r.doubts, drain.DoubtRecreated):
-		return guarantees.ResentOrder
+		return resentLate
 	case r.orphaned:
-		return guarantees.OrphanedOrder
+		return orphanLate
 	}
 	return ""
 }

@@ -1,6 +1,7 @@
 package fullstack
 
 import (
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing/synctest"
@@ -17,35 +18,43 @@ const (
 	newDisk          = "new disk"
 	bitRot           = "bit rot in a packed file"
 	commandsRestored = "commands from a backup"
+	wrongClock       = "wrong clock"
 	upstreamLost     = "topic recreated"
 )
 
-// fault is a kind of fault. Its inject function returns a function that clears the fault, or nil if the fault
-// is not possible right now.
+// fault is a kind of fault. Its inject function returns a function that clears the fault after d, or nil if the
+// fault is not possible right now.
 type fault struct {
 	name        string
-	maxDuration time.Duration // maximum duration
-	inject      func(s *site, g *gateway) (end func())
+	maxDuration time.Duration
+	inject      func(s *site, g *gateway, d time.Duration) (end func())
 }
 
 var faults = []fault{
-	{"kill", 5 * time.Second, func(_ *site, g *gateway) func() { g.crash(false); return g.boot }},
-	{"power cut", 12 * time.Second, func(_ *site, g *gateway) func() { g.crash(true); return g.boot }},
+	{"kill", 5 * time.Second, func(_ *site, g *gateway, _ time.Duration) func() { g.crash(false); return g.boot }},
+	{"power cut", 12 * time.Second, func(_ *site, g *gateway, _ time.Duration) func() { g.crash(true); return g.boot }},
 	{tornFlush, 2 * time.Second, (*site).cutPowerDuringFlush},
-	{"blackout", 3 * time.Second, func(s *site, _ *gateway) func() { return s.blackout() }},
+	{"blackout", 3 * time.Second, func(s *site, _ *gateway, _ time.Duration) func() { return s.blackout() }},
 	{ignoredFsync, 3 * time.Second, (*site).blackoutIgnoringFsync},
 	{newDisk, 3 * time.Second, (*site).replaceDisk},
-	{"isolation", 8 * time.Second, func(s *site, g *gateway) func() { return s.cut(g, s.gateways...) }},
-	{"pair cut", 8 * time.Second, func(s *site, g *gateway) func() { return s.cut(g, s.anyGateway()) }},
-	{"uplink of a gateway", 15 * time.Second, func(s *site, g *gateway) func() { return s.cutUplinks(g) }},
-	{"uplink of the site", 15 * time.Second, func(s *site, _ *gateway) func() { return s.cutUplinks(s.gateways...) }},
-	{"unreadable disk", 25 * time.Second, func(s *site, g *gateway) func() { return g.breakDisk(vfstest.Rule{Op: vfstest.OpRead}) }},
-	{"failed flush", time.Second, func(s *site, g *gateway) func() { return g.breakDisk(vfstest.Rule{Op: vfstest.OpSync, Fail: 1}) }},
+	{"isolation", 8 * time.Second, func(s *site, g *gateway, _ time.Duration) func() { return s.cut(g, s.gateways...) }},
+	{"pair cut", 8 * time.Second, func(s *site, g *gateway, _ time.Duration) func() { return s.cut(g, s.anyGateway()) }},
+	{"uplink of a gateway", 15 * time.Second, func(s *site, g *gateway, _ time.Duration) func() { return s.cutUplinks(g) }},
+	{"uplink of the site", 15 * time.Second, func(s *site, _ *gateway, _ time.Duration) func() { return s.cutUplinks(s.gateways...) }},
+	{"unreadable disk", 25 * time.Second, func(s *site, g *gateway, _ time.Duration) func() {
+		return g.breakDisk(vfstest.Rule{Op: vfstest.OpRead})
+	}},
+	{"failed flush", time.Second, func(s *site, g *gateway, _ time.Duration) func() {
+		return g.breakDisk(vfstest.Rule{Op: vfstest.OpSync, Fail: 1})
+	}},
 	{"leader moved", time.Second, (*site).moveLeader},
 	{upstreamLost, 15 * time.Second, (*site).loseUpstream},
 	{commandsRestored, 10 * time.Second, (*site).restoreCommands},
 	{bitRot, time.Second, (*site).rot},
-	{"clean stop", 8 * time.Second, func(_ *site, g *gateway) func() { g.shutDown(); return g.boot }},
+	{"clean stop", 8 * time.Second, func(_ *site, g *gateway, _ time.Duration) func() { g.shutDown(); return g.boot }},
+	{"stalled disk", 25 * time.Second, (*site).stallDisk},
+	{"pause", 15 * time.Second, (*site).pause},
+	{wrongClock, time.Second, (*site).setClockWrong},
 }
 
 const (
@@ -53,23 +62,43 @@ const (
 	summaryInterval = 4 * time.Second // on average
 )
 
-// injectFaults injects and clears faults for faultTime, and then clears any that remain.
-func (s *site) injectFaults() {
+// plannedFault is an entry in the schedule of a run.
+type plannedFault struct {
+	fault
+	at       time.Duration // since the faults began
+	gateway  int
+	duration time.Duration
+}
+
+// planFaults returns the schedule of a seed. It has a generator of its own, so it stays the same when the code changes.
+func planFaults(seed uint64, o options) (plan []plannedFault) {
+	r := rand.New(rand.NewPCG(seed, 0xfa17))
+	upTo := func(d time.Duration) time.Duration { return 1 + time.Duration(r.Int64N(int64(d))) }
+	for at := time.Duration(0); at < o.faultTime; at += faultStep {
+		for _, f := range faults {
+			if interval := o.intervals[f.name]; interval > 0 && upTo(interval) <= faultStep {
+				plan = append(plan, plannedFault{f, at, r.IntN(o.gateways), upTo(f.maxDuration)})
+			}
+		}
+	}
+	return plan
+}
+
+// injectFaults injects and clears the planned faults. One that takes time to inject or to clear delays those after it.
+func (s *site) injectFaults(plan []plannedFault) {
 	type active struct {
 		until time.Time
 		end   func()
 	}
 	var all []active
-	for stop := time.Now().Add(s.faultTime); time.Now().Before(stop); time.Sleep(faultStep) {
-		for _, f := range faults {
-			if interval := s.intervals[f.name]; interval == 0 || s.upTo(interval) > faultStep {
-				continue
-			}
-			g := s.anyGateway()
-			s.log.Info("fault", "kind", f.name, "gateway", g.name)
-			if end := f.inject(s, g); end != nil {
+	for at := time.Duration(0); at < s.faultTime; at += faultStep {
+		for ; len(plan) > 0 && plan[0].at == at; plan = plan[1:] {
+			f := plan[0]
+			g := s.gateways[f.gateway]
+			s.log.Info("fault", "kind", f.name, "gateway", g.name, "for", f.duration.Round(time.Millisecond))
+			if end := f.inject(s, g, f.duration); end != nil {
 				s.count(f.name)
-				all = append(all, active{time.Now().Add(s.upTo(f.maxDuration)), end})
+				all = append(all, active{time.Now().Add(f.duration), end})
 			}
 		}
 		if s.upTo(summaryInterval) <= faultStep {
@@ -84,6 +113,7 @@ func (s *site) injectFaults() {
 		})
 		synctest.Wait()
 		s.checkDrained()
+		time.Sleep(faultStep)
 	}
 	for _, a := range all {
 		a.end()
@@ -97,7 +127,7 @@ func (s *site) repair() {
 	}
 }
 
-func (s *site) cutPowerDuringFlush(g *gateway) func() {
+func (s *site) cutPowerDuringFlush(g *gateway, _ time.Duration) func() {
 	p := g.running()
 	if p == nil {
 		return nil
@@ -128,7 +158,7 @@ func (s *site) beginGeneration() {
 
 // blackoutIgnoringFsync is a blackout in which the first gateway's disk loses its most recent commits,
 // although it had reported them as flushed.
-func (s *site) blackoutIgnoringFsync(*gateway) func() {
+func (s *site) blackoutIgnoringFsync(*gateway, time.Duration) func() {
 	g := s.gateways[0]
 	p := g.running()
 	if p == nil || s.stream.MinInsync < 2 || !s.isInSync() {
@@ -149,7 +179,7 @@ func (s *site) blackoutIgnoringFsync(*gateway) func() {
 
 // replaceDisk gives a gateway an empty disk, provided that two others have all acknowledged records and can
 // continue without it.
-func (s *site) replaceDisk(g *gateway) func() {
+func (s *site) replaceDisk(g *gateway, _ time.Duration) func() {
 	_, ignoresFsync := s.intervals[ignoredFsync]
 	isOffline := func(g *gateway) bool {
 		m, _ := s.image().Member(g.name)
@@ -175,7 +205,7 @@ func (s *site) replaceDisk(g *gateway) func() {
 }
 
 // rot corrupts a block of a packed file on the first gateway's disk. The other gateways' copies stay intact.
-func (s *site) rot(*gateway) func() {
+func (s *site) rot(*gateway, time.Duration) func() {
 	_, ignoresFsync := s.intervals[ignoredFsync]
 	_, replaces := s.intervals[newDisk]
 	if ignoresFsync || replaces || s.stream.MinInsync < 2 || s.stream.Acks != metadata.AcksAll || !s.isInSync() {
@@ -265,7 +295,7 @@ func (g *gateway) breakDisk(rule vfstest.Rule) func() {
 	return p.faultyFS.Clear
 }
 
-func (s *site) moveLeader(g *gateway) func() {
+func (s *site) moveLeader(g *gateway, _ time.Duration) func() {
 	id, image := s.anyPartition(), s.image()
 	m, _ := image.Member(g.name)
 	s.commit(metadata.Change{Elect: &metadata.Elect{Partition: id, Node: m.ID, PartitionEpoch: image.Partition(id).PartitionEpoch}})
@@ -274,7 +304,7 @@ func (s *site) moveLeader(g *gateway) func() {
 
 // loseUpstream makes the upstream lose all records while the uplinks are down. Soon after the gateways
 // notice, the uplinks fail again. Retention must keep the records throughout.
-func (s *site) loseUpstream(*gateway) func() {
+func (s *site) loseUpstream(*gateway, time.Duration) func() {
 	reconnect := s.cutUplinks(s.gateways...)
 	time.Sleep(time.Second) // let requests in flight arrive
 	lost := s.upstream.read(s.stream.Name)

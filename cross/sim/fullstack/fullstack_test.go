@@ -73,6 +73,9 @@ func TestFullStack(t *testing.T) {
 
 	var mu sync.Mutex
 	counts := map[string]int{}
+	for _, e := range excuses {
+		counts[string(e)] = 0
+	}
 	t.Cleanup(func() {
 		t.Logf("%d seeds starting at %d", n, first)
 		for _, event := range slices.Sorted(maps.Keys(counts)) {
@@ -170,6 +173,9 @@ func TestSeedProcess(t *testing.T) {
 	cryptotest.SetGlobalRandom(t, seed)
 	synctest.Test(t, func(t *testing.T) {
 		s := run(t, seed)
+		if t.Failed() {
+			return
+		}
 		digest := fmt.Sprintf("%08x-%.8x-%x", rand.Uint32(), sha256.Sum256(s.trace.Bytes()), s.traceTimes)
 		json.NewEncoder(os.Stdout).Encode(result{digest, s.counts})
 	})

@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"math"
 	"net"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -29,14 +28,15 @@ import (
 	"cistern/segstore/replica/repair"
 	"cistern/segstore/replica/sitelog"
 	"cistern/segstore/table"
-	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"
 )
 
 // gateway holds the state that outlives a process. It is guarded by site.mu.
 type gateway struct {
-	s    *site
-	name string
+	s          *site
+	name       string
+	flushTime  time.Duration // the longest flush of its disk
+	clockError atomic.Int64  // how far its wall clock is ahead, in nanoseconds
 
 	process       *process          // nil while it is down
 	disk          *vfstest.PowerCut // the disk of the running process, or of the next one
@@ -47,8 +47,8 @@ type gateway struct {
 	outages       int // number of uplink outages in progress
 }
 
-func newGateway(s *site, name string) *gateway {
-	return &gateway{s: s, name: name, disk: vfstest.NewPowerCut(), lastImage: metadata.NewImage(), cut: map[*gateway]bool{}}
+func newGateway(s *site, name string, flushTime time.Duration) *gateway {
+	return &gateway{s: s, name: name, flushTime: flushTime, disk: vfstest.NewPowerCut(), lastImage: metadata.NewImage(), cut: map[*gateway]bool{}}
 }
 
 // running returns the gateway's process, or nil if it is down.
@@ -70,6 +70,9 @@ type process struct {
 	hasReplicas   atomic.Bool                   // the process has registered, and opened its replicas
 	done          chan struct{}                 // closed once the store has been closed
 	markedOrphans map[metadata.PartitionID]bool // used only by follow
+
+	pause freeze // of all input and output
+	stall freeze // of the disk
 
 	faultyFS   *vfstest.Faulty
 	duringSync atomic.Pointer[func()] // called once, during the next flush
@@ -97,7 +100,7 @@ type process struct {
 	mu       sync.Mutex
 	image    *metadata.Image
 	watchers []chan struct{}
-	arrivals map[*gateway]time.Time
+	arrivals map[*gateway]chan struct{} // closed when the last Produce request has arrived
 	uplinks  []net.Conn
 }
 
@@ -111,7 +114,7 @@ func (g *gateway) boot() {
 	}
 	g.starts++
 	p := &process{s: s, g: g, log: s.log.With("gateway", g.name), faultyFS: vfstest.NewFaulty(g.disk), storeID: fmt.Sprint(g.name, g.disksReplaced), start: g.starts,
-		lastStop: g.lastImage, image: metadata.NewImage(), arrivals: map[*gateway]time.Time{},
+		lastStop: g.lastImage, image: metadata.NewImage(), arrivals: map[*gateway]chan struct{}{},
 		done: make(chan struct{}), markedOrphans: map[metadata.PartitionID]bool{}}
 	s.mu.Unlock()
 	p.ctx, p.stop = context.WithCancel(context.Background())
@@ -141,8 +144,8 @@ func (p *process) must(err error) {
 
 func (p *process) openStore() {
 	var err error
-	p.store, err = segstore.Open(segstore.Config{Dir: "store", FS: watchedFS{p.faultyFS, p}, MaxBytes: p.s.diskBytes, SegmentBytes: segstore.MinSegmentBytes,
-		Clock: segstore.Clock{Sleep: func(time.Duration) {}}, Logger: p.log})
+	p.store, err = segstore.Open(segstore.Config{Dir: "store", FS: slowFS{p.faultyFS, p}, MaxBytes: p.s.diskBytes, SegmentBytes: segstore.MinSegmentBytes,
+		Clock: segstore.Clock{Wall: p.g.wallClock, Sleep: func(time.Duration) {}}, Logger: p.log})
 	if err != nil {
 		panic(fmt.Sprintf("%s, gateway %s: %v", p.s.stream.Name, p.g.name, err))
 	}
@@ -183,14 +186,15 @@ func (p *process) batchBytes() int {
 }
 
 func (p *process) openDrain() *kafkasink.Sink {
-	sink, err := kafkasink.New(kafkasink.Config{Client: p.upstreamConfig(), Site: "site", Logger: p.log})
+	now := p.g.steadyClock()
+	sink, err := kafkasink.New(kafkasink.Config{Client: p.upstreamConfig(), Site: "site", Now: now, Logger: p.log})
 	p.must(err)
 	cursors := uplink.CursorsConfig{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.proposeChecked, Standalone: p.s.standalone, Logger: p.log,
 		EffectiveConfig: func(c metadata.StreamConfig) metadata.StreamConfig { return c },
 		Add:             func(log drain.Log, session drain.ProducerSession) error { return p.drain.Add(log, session) },
 		Remove:          func(id metadata.PartitionID) <-chan struct{} { return p.drain.Remove(id) }}
 	p.cursors = uplink.NewCursors(cursors)
-	p.drain = drain.New(drain.Config{Sink: sinktest.Preferring(sink, p.batchBytes()), State: p.cursors, DLQ: &sinktest.DLQ{}, CutOff: p.cursors.IsCutOff, Repairer: p.replicas.Repairer(), Logger: p.log,
+	p.drain = drain.New(drain.Config{Sink: sinktest.Preferring(sink, p.batchBytes()), State: p.cursors, DLQ: &sinktest.DLQ{}, CutOff: p.cursors.IsCutOff, Repairer: p.replicas.Repairer(), Now: now, Logger: p.log,
 		OnPossibleDuplicates: p.markPossibleDuplicates,
 		AwaitsOlder:          func(id metadata.PartitionID) bool { return p.orphans.AwaitsOlder(id) },
 		OnCursor:             func(id metadata.PartitionID, offset int64) { p.replicas.SetCursor(p.store.Log(id), offset) }})
@@ -322,28 +326,4 @@ func (p *process) crash(isPowerCut bool) bool {
 	p.stop()
 	p.closeUplinks()
 	return running
-}
-
-// watchedFS is a file system that calls process.duringSync when a file is synced.
-type watchedFS struct {
-	vfs.FS
-	p *process
-}
-
-func (w watchedFS) Open(name string) (vfs.File, error) {
-	f, err := w.FS.Open(name)
-	return watchedFile{f, w.p}, err
-}
-
-type watchedFile struct {
-	vfs.File
-	p *process
-}
-
-func (f watchedFile) Sync() error {
-	if do := f.p.duringSync.Swap(nil); do != nil {
-		runtime.Gosched() // give followers a chance to fetch the commit
-		(*do)()
-	}
-	return f.File.Sync()
 }

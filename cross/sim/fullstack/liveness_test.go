@@ -7,7 +7,6 @@ import (
 	"strconv"
 	"time"
 
-	"cistern/cross/internal/guarantees"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -19,6 +18,7 @@ const (
 	ackWithin = 40 * time.Second // from when the remaining gateways start; a stalled leader is avoided for stallDuration
 	// maxAckLatency bounds the latency of an acknowledgment while another partition is stuck. It covers a commit
 	// window, ingest's wait for a late partition, and the slowest round trip to the leader and its followers.
+	// On top of that, each of them may have to finish one flush and make another.
 	maxAckLatency = time.Second
 )
 
@@ -111,7 +111,7 @@ func (s *site) mustSurvive(id metadata.PartitionID, dead []*gateway) bool {
 	if slices.ContainsFunc(slices.Concat(p.ISR, p.ELR), complete) {
 		return true
 	}
-	s.count("partitions whose only complete replicas are dead")
+	s.accept(completeReplicasDead)
 	return false
 }
 
@@ -158,8 +158,8 @@ func (c completion) Complete(_ uint64, _ int64, err error) bool {
 func (s *site) awaitUpstream(probes []int) error {
 	for limit := time.Now().Add(s.settleWithin); len(probes) > 0; time.Sleep(2 * time.Second) {
 		if time.Now().After(limit) {
-			if s.stream.Acks != metadata.AcksAll && !s.isAnyStored(probes) && s.accept(guarantees.WeakAcks) {
-				return nil // a leader change truncated them
+			if s.stream.Acks != metadata.AcksAll && !s.isAnyStored(probes) && s.accept(probeTruncated) {
+				return nil
 			}
 			return fmt.Errorf("records %v were not drained within %s", probes, s.settleWithin)
 		}
@@ -203,7 +203,7 @@ func (s *site) checkAckLatency(gateways []*gateway, partitions []metadata.Partit
 			if _, err := s.probe([]*gateway{gateways[s.pick(len(gateways))]}, []metadata.PartitionID{id}, s.ackWithin()); err != nil {
 				return err
 			}
-			if took := time.Since(began); took > maxAckLatency {
+			if took := time.Since(began); took > maxAckLatency+4*s.slowestFlush() {
 				slow = append(slow, took)
 			}
 		}

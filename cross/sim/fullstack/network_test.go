@@ -17,8 +17,31 @@ const requestTimeout = 3 * time.Second
 
 var errNoResponse = errors.New("no response")
 
-// reach returns the process of another gateway, or nil if p is not connected to it.
+// reach returns the process of a gateway, or nil if it would not respond to p now.
 func (p *process) reach(to *gateway) *process {
+	other := p.link(to)
+	if other == nil || other.pause.isActive() || p.pause.isActive() {
+		return nil
+	}
+	return other
+}
+
+// awaitLink is like reach, but waits while one of the two processes is paused, or until ctx is canceled.
+func (p *process) awaitLink(ctx context.Context, to *gateway) *process {
+	for other := p.link(to); other != nil && p.link(to) == other; {
+		paused := max(p.pause.remaining(), other.pause.remaining())
+		if paused <= 0 {
+			return other
+		}
+		if retry.Sleep(ctx, paused) != nil {
+			break
+		}
+	}
+	return nil
+}
+
+// link returns the process of a gateway, or nil if p is not connected to it.
+func (p *process) link(to *gateway) *process {
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
 	if p.g.process != p || p.g.cut[to] || to.cut[p.g] {
@@ -37,9 +60,9 @@ func call[T any](ctx context.Context, p *process, to metadata.Member, serve func
 	if err := retry.Sleep(ctx, max(s.upTo(s.delay), time.Until(p.dialDoneAt))); err != nil {
 		return nil, err
 	}
-	if other := p.reach(g); other != nil {
+	if other := p.awaitLink(ctx, g); other != nil {
 		response := serve(ctx, other.replicas)
-		if retry.Sleep(ctx, s.upTo(s.delay)) == nil && p.reach(g) == other {
+		if retry.Sleep(ctx, s.upTo(s.delay)) == nil && p.awaitLink(ctx, g) == other {
 			return response, nil
 		}
 	}
@@ -47,7 +70,7 @@ func call[T any](ctx context.Context, p *process, to metadata.Member, serve func
 	return nil, errNoResponse
 }
 
-// Fetch, Recall, Read and Produce implement replica.Peers.
+// Fetch, RepairFetch, Read and Produce implement replica.Peers.
 func (p *process) Fetch(ctx context.Context, to metadata.Member, r *replica.FetchRequest) (*replica.FetchResponse, error) {
 	return call(ctx, p, to, func(ctx context.Context, m *replica.Manager) *replica.FetchResponse { return m.Fetch(ctx, r) })
 }
@@ -62,35 +85,46 @@ func (p *process) Read(ctx context.Context, to metadata.Member, r *replica.ReadR
 
 func (p *process) Produce(to metadata.Member, batches []*replica.Append) {
 	g := p.s.gatewayOf(to)
+	var server *process
 	var sent []*replica.Append
 	for _, a := range batches {
 		var once sync.Once
 		response := func(base int64, err error) {
 			once.Do(func() { a.BaseOffset, a.Err = base, err; a.Done(a) })
 		}
-		time.AfterFunc(requestTimeout, func() { response(-1, replica.ErrUnreachable) })
+		time.AfterFunc(p.s.produceTimeout(), func() { response(-1, replica.ErrUnreachable) })
 		sent = append(sent, &replica.Append{Partition: a.Partition, Batch: slices.Clone(a.Batch), Acks: a.Acks, Done: func(r *replica.Append) {
-			if p.reach(g) != nil {
-				time.AfterFunc(p.s.upTo(p.s.delay), func() { response(r.BaseOffset, r.Err) })
+			if server != p.link(g) {
+				return
 			}
+			time.AfterFunc(p.s.upTo(p.s.delay), func() {
+				server.pause.wait()
+				p.pause.wait()
+				response(r.BaseOffset, r.Err)
+			})
 		}})
 	}
-	time.AfterFunc(time.Until(p.nextArrival(g)), func() {
-		if other := p.reach(g); other != nil {
-			other.replicas.Produce(sent)
+	previous, arrived := p.nextArrival(g)
+	time.AfterFunc(p.s.upTo(p.s.delay), func() {
+		defer close(arrived)
+		if previous != nil {
+			<-previous
+		}
+		if server = p.awaitLink(p.ctx, g); server != nil {
+			server.replicas.Produce(sent)
 		}
 	})
 }
 
-// nextArrival returns the time at which the next Produce request arrives at a gateway. Requests stay in
-// order, as they would on a single connection.
-func (p *process) nextArrival(to *gateway) time.Time {
-	at := time.Now().Add(p.s.upTo(p.s.delay))
+// produceTimeout leaves time for two flushes at the leader and two at a follower. Package peer waits longer still.
+func (o options) produceTimeout() time.Duration { return requestTimeout + 4*o.slowestFlush() }
+
+// nextArrival keeps the Produce requests to a gateway in order, as a single connection would. A request waits for
+// previous unless that is nil, and then closes arrived.
+func (p *process) nextArrival(to *gateway) (previous, arrived chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if last := p.arrivals[to]; !at.After(last) {
-		at = last.Add(time.Microsecond)
-	}
-	p.arrivals[to] = at
-	return at
+	previous, arrived = p.arrivals[to], make(chan struct{})
+	p.arrivals[to] = arrived
+	return previous, arrived
 }

@@ -10,7 +10,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"cistern/cross/internal/guarantees"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/ingest"
@@ -102,7 +101,7 @@ func (s *site) checkBacklogFirst(arrived []*kgo.Record) {
 		switch from := &s.ledger.records[n]; {
 		case !strings.HasPrefix(from.origin, standaloneOrigin):
 			hasNewer[r.Partition] = true
-		case hasNewer[r.Partition] && !(from.lostUpstream && s.accept(guarantees.ResentOrder)):
+		case hasNewer[r.Partition] && !(from.lostUpstream && s.accept(backlogResentLate)):
 			s.t.Errorf("record %d from before the site is in partition %d at offset %d, after newer records", n, r.Partition, r.Offset)
 			return
 		}

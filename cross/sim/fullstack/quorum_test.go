@@ -171,6 +171,7 @@ func (p *process) Leader() (name string, self bool) {
 
 // Propose implements replica.Controller. If it returns an error, the change may still have been applied.
 func (p *process) Propose(ctx context.Context, c metadata.Change) (r metadata.Result, err error) {
+	p.pause.wait()
 	if p.hasQuorum() {
 		time.Sleep(p.s.upTo(p.s.delay))
 		r = p.s.commit(c)

@@ -24,8 +24,9 @@ const tableName = "values"
 type options struct {
 	gateways        int
 	stream          metadata.StreamConfig
-	diskBytes       int64         // size of each disk in bytes
-	delay           time.Duration // maximum message delay
+	diskBytes       int64           // size of each disk in bytes
+	flushTimes      []time.Duration // the longest flush of each disk
+	delay           time.Duration   // maximum message delay
 	hasCommands     bool
 	standalone      bool // a single gateway without a [site] section
 	hasStrictStream bool
@@ -88,7 +89,14 @@ func randomOptions(seed uint64) options {
 		o.hasBacklog = false
 	}
 	o.stream = c
+	o.flushTimes = randomFlushTimes(r, o.gateways)
 	return o
+}
+
+func (o options) describe() string {
+	c := o.stream
+	return fmt.Sprintf("%d gateways (standalone=%t), %d partitions, %d replicas, min_insync %d, acks %v, disks of %d MiB that flush within %v, delay %s, faults %v",
+		o.gateways, o.standalone, c.Partitions, c.Replicas, c.MinInsync, c.Acks, o.diskBytes>>20, o.flushTimes, o.delay, o.intervals)
 }
 
 // forcedFaults returns the names in CISTERN_SIM_FAULT.
@@ -129,7 +137,7 @@ func run(t *testing.T, seed uint64) *site {
 	if s.hasCommands {
 		s.startCommands(ctx, clients)
 	}
-	s.injectFaults()
+	s.injectFaults(planFaults(seed, s.options))
 	time.AfterFunc(5*time.Second, stopClients)
 	s.checkLiveness(ctx)
 	s.checkSummary()
@@ -152,7 +160,10 @@ func (s *site) form(ctx context.Context) {
 	s.quorum.image = metadata.NewImage()
 	s.commit(metadata.Change{Form: &metadata.Form{Site: s.stream.Name}})
 	for n := range s.options.gateways {
-		s.gateways = append(s.gateways, newGateway(s, string(rune('A'+n))))
+		s.gateways = append(s.gateways, newGateway(s, string(rune('A'+n)), s.flushTimes[n]))
+		if s.intervals[wrongClock] > 0 {
+			s.setClockWrong(s.gateways[n], 0)
+		}
 	}
 	afterStart := func() {}
 	if s.hasBacklog {
@@ -205,7 +216,7 @@ func (s *site) close(stop context.CancelFunc) {
 		if err := os.WriteFile(path, s.trace.Bytes(), 0o644); err != nil {
 			s.t.Error(err)
 		}
-		s.t.Logf("%+v\nthe gateways' logs are in %s", s.options, path)
+		s.t.Logf("%s\nthe gateways' logs are in %s", s.options.describe(), path)
 	}
 }
 

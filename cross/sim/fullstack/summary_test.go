@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing/synctest"
+	"time"
 
 	"cistern/agent/api"
 	"cistern/agent/config"
@@ -30,9 +31,10 @@ func (s *site) checkSummary() {
 	if s.standalone { // the document method only describes sites
 		return
 	}
-	if observer == nil || s.stream.Acks != metadata.AcksAll { // weaker acks don't guarantee any copies
+	if observer == nil || observer.pause.isActive() || s.stream.Acks != metadata.AcksAll { // weaker acks don't guarantee any copies
 		return
 	}
+	began := time.Now()
 	own := observer.document()
 	var others []*api.Document
 	counted := digest.Durability(own)
@@ -45,6 +47,10 @@ func (s *site) checkSummary() {
 	summary := fleet.SiteView(own, others).Summary.Text
 	copies, seesAll, ok := s.countCopies(observer)
 	if !ok { // an unreadable disk's copies can't be counted
+		return
+	}
+	if time.Since(began) > 0 { // a read waited for a flush, so the summary and the copies are from different moments
+		s.count("summaries not checked because of a flush")
 		return
 	}
 	byCopies := map[int][]int{}

@@ -56,7 +56,7 @@ func (p *process) dialUpstream(ctx context.Context, network, address string) (ne
 		p.closeUplinks()
 		return nil, errors.New("the uplink is down")
 	}
-	return nc, nil
+	return pausableConn{nc, p}, nil
 }
 
 func (p *process) closeUplinks() {

@@ -62,6 +62,12 @@ var edits = []edit{
 	prepend("sync/mutex.go", "(m *Mutex) Lock", "runtime.SimYield()"),
 }
 
+// active is set by the linker in a binary from [Build].
+var active string
+
+// IsActive reports whether this binary was made by [Build].
+func IsActive() bool { return active != "" }
+
 // Env returns the whole environment with which a binary from [Build] must run. Each seed needs a process of its own.
 func Env(seed uint64) []string {
 	return []string{
@@ -97,7 +103,8 @@ func Build(ctx context.Context, pkg, dir string) (string, error) {
 	}
 
 	binary := filepath.Join(dir, "seeded.test") // package invariant recognizes a test by this suffix
-	build := exec.CommandContext(ctx, filepath.Join(goroot, "bin", "go"), "test", "-c", "-vet=off", "-overlay", index, "-o", binary, pkg)
+	build := exec.CommandContext(ctx, filepath.Join(goroot, "bin", "go"), "test", "-c", "-vet=off", "-overlay", index,
+		"-ldflags=-X cistern/cross/sim/overlay.active=yes", "-o", binary, pkg)
 	build.Env = append(os.Environ(), "GOROOT="+goroot, "GOTOOLCHAIN=local", "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("compiling %s with the overlay: %w\n%s", pkg, err, out)
