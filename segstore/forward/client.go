@@ -113,9 +113,11 @@ func (f *Forwarder) CheckAvailable(id metadata.PartitionID, acks metadata.Acks) 
 		return nil
 	case p.Leader == metadata.NoNode:
 		return replica.ErrNoLeader
+	case f.route(id).lacksReplicas(): // even a batch with weaker acks would wait behind those in the queue
+		return replica.ErrNotEnoughReplicas
 	case acks != metadata.AcksAll:
 		return nil
-	case len(p.ISR) < f.cfg.MinInsync(image.Streams[id.Stream].Config, p.Settled()), f.route(id).lacksReplicas():
+	case len(p.ISR) < f.cfg.MinInsync(image.Streams[id.Stream].Config, p.Settled()):
 		return replica.ErrNotEnoughReplicas
 	}
 	return nil

@@ -11,10 +11,11 @@ import (
 
 // Item is one batch in a [Queue].
 type Item struct {
-	Data    []byte // one whole batch
-	Records int32
-	Acks    metadata.Acks
-	Owner   any // for the caller's use; ignored by the queue
+	Data     []byte // one whole batch
+	Records  int32
+	Acks     metadata.Acks
+	Deferred time.Duration // as in ingest.Batch
+	Owner    any           // for the caller's use; ignored by the queue
 
 	// Withdraw, if not nil, is like ingest.Batch.Withdraw. An item with no records left completes without an
 	// error.

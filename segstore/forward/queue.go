@@ -70,7 +70,7 @@ func (q *Queue) Idle() bool {
 func (q *Queue) Submit(now time.Time, items ...*Item) *Effects {
 	q.clearEffects()
 	for _, it := range items {
-		it.since = now
+		it.since = now.Add(-it.Deferred)
 		q.fresh = append(q.fresh, it)
 	}
 	return q.step(now)

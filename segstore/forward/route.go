@@ -46,7 +46,7 @@ func (f *Forwarder) addRoute(id metadata.PartitionID) *route {
 func (r *route) submit(b *ingest.Batch, release func(error)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	it := &Item{Data: b.Data, Records: int32(b.Records), Acks: b.Acks, Owner: b, Withdraw: b.Withdraw, Offset: -1, release: release}
+	it := &Item{Data: b.Data, Records: int32(b.Records), Acks: b.Acks, Deferred: b.Deferred, Owner: b, Withdraw: b.Withdraw, Offset: -1, release: release}
 	if r.closed || r.f.stopped.Load() {
 		it.Err = ingest.ErrUnavailable
 		r.complete(it)

@@ -64,7 +64,8 @@ type pendingBatch struct {
 	waiters       []waiter
 	draws         []*draw
 	bytes         int
-	deferredUntil time.Time // zero unless the batch is in journalState.deferred
+	deferredUntil time.Time     // zero unless the batch is in journalState.deferred
+	deferredFor   time.Duration // how long it was there
 }
 
 type waiter struct {

@@ -1,6 +1,10 @@
 package ingest
 
-import "cistern/gossip/metadata"
+import (
+	"time"
+
+	"cistern/gossip/metadata"
+)
 
 // Journal delivers finished batches to their partition leaders. It is implemented by forward.Forwarder. None
 // of its methods may block.
@@ -30,6 +34,7 @@ type Batch struct {
 	Partition metadata.PartitionID
 	Acks      metadata.Acks
 	Records   int
+	Deferred  time.Duration // how long its first record has already waited for earlier batches
 	// Data is the encoded batch. The journal writes the producer ID and sequence number into it, but must not
 	// change the producer epoch of a batch.ClockID.
 	//

@@ -21,10 +21,11 @@ import (
 // A leader only accepts a few batches per partition at a time. If every record of a late partition became its
 // own batch, batches would arrive faster than they complete, and the partition would stay late forever. Once
 // a partition has maxLate late batches, its open batch is therefore deferred: it keeps collecting records
-// until one of them completes, for at most maxDefer.
+// until one of them completes. It is submitted after maxDefer anyway, so that the status counts its records.
+// That has to be longer than a round trip over the slowest disks.
 const (
 	maxLate       = 5 // same as forward.MaxInFlight
-	maxDefer      = 250 * time.Millisecond
+	maxDefer      = 5 * time.Second
 	maxGroupWait  = 50 * time.Millisecond
 	closeWait     = time.Second
 	batchOverhead = 256 // memory charged per batch in addition to its records
@@ -111,6 +112,7 @@ func (c *collector) takeBatches(g *group) {
 		s := c.newSent()
 		s.partition, s.bytes = b.partition, b.bytes+batchOverhead
 		s.Partition, s.Acks, s.Records = b.partition.id, b.acks, len(b.waiters)
+		s.Deferred, b.deferredFor = b.deferredFor, 0
 		s.waiters, b.waiters = b.waiters, s.waiters
 		s.draws, b.draws = b.draws, nil
 		s.findWithdrawable(s.waiters)
@@ -178,6 +180,7 @@ func (c *collector) resume(b *pendingBatch) {
 	if b == nil || b.deferredUntil.IsZero() {
 		return
 	}
+	b.deferredFor = maxDefer - time.Until(b.deferredUntil)
 	b.deferredUntil = time.Time{}
 	i := slices.Index(c.deferred, b)
 	c.deferred = slices.Delete(c.deferred, i, i+1)

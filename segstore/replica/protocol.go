@@ -789,6 +789,11 @@ func (p *Partition) nextAlter(now time.Duration) *metadata.AlterPartition {
 			return nil
 		}
 		a.request = p.newAlter(isr)
+		for _, n := range isr {
+			if !p.state.InISR(n) {
+				p.followers[n].lastCaughtUp = now // or the next request could remove it again
+			}
+		}
 	}
 	a.inFlight, a.sent = true, now
 	return a.request
@@ -839,7 +844,13 @@ func (p *Partition) isLagging(now time.Duration, f *followerProgress) bool {
 // mayJoin reports whether a follower may join the ISR. It must have reached both the high watermark and the
 // start of the epoch. The high watermark alone is not enough, because on a new leader it may trail the last
 // committed record, whereas the leader's log contained all committed records when the epoch started.
+//
+// On slow disks, a follower can have reached the high watermark and still be lagging. It would soon be removed
+// again, so it joins only if nothing can be committed without it.
 func (p *Partition) mayJoin(now time.Duration, n metadata.NodeID, f *followerProgress) bool {
+	if p.isLagging(now, f) && !p.isUnderMinISR() {
+		return false
+	}
 	from := max(p.hw, p.epochStart)
 	if p.without(WithoutEpochStart) {
 		from = p.hw

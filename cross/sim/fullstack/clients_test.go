@@ -97,7 +97,9 @@ func (s *site) startClients(ctx context.Context) {
 		every(time.Second, func() { value++; g.put(value) })
 	}
 	for _, acks := range []metadata.Acks{metadata.AcksNone, metadata.AcksLeader, metadata.AcksAll} {
-		every(400*time.Millisecond, func() { s.produceWithoutID(acks) })
+		for range 2 {
+			every(700*time.Millisecond, func() { s.produceWithoutID(acks) })
+		}
 		c := &producer{s: s, acks: acks, partition: s.anyPartition()}
 		every(600*time.Millisecond, c.produce)
 	}
@@ -198,11 +200,14 @@ func (p *process) deliver(id metadata.PartitionID, one []byte, n int, acks metad
 	return done
 }
 
-// produceWithoutID sends a batch from a Kafka client that has no producer ID. It does not retry.
+// produceWithoutID sends a batch from a Kafka client that has no producer ID, and waits for the result. It does not retry.
 func (s *site) produceWithoutID(acks metadata.Acks) {
 	if p, id := s.anyGateway().running(), s.anyPartition(); p != nil {
 		one, n := s.newBatch(fmt.Sprint("client with acks ", acks, " at ", p.g.name, " ", p.start), id, batch.NoProducer)
-		p.deliver(id, one, n, acks)
+		select {
+		case <-p.deliver(id, one, n, acks):
+		case <-p.ctx.Done():
+		}
 	}
 }
 
@@ -230,7 +235,7 @@ func (p *producer) produce() {
 	}
 	select {
 	case <-process.ctx.Done():
-	case <-time.After(requestTimeout):
+	case <-time.After(p.s.produceTimeout()):
 	case err := <-process.deliver(p.partition, p.batch, p.n, p.acks):
 		switch {
 		case err == nil:

@@ -33,10 +33,11 @@ import (
 
 // gateway holds the state that outlives a process. It is guarded by site.mu.
 type gateway struct {
-	s          *site
-	name       string
-	flushTime  time.Duration // the longest flush of its disk
-	clockError atomic.Int64  // how far its wall clock is ahead, in nanoseconds
+	s           *site
+	name        string
+	flushTime   time.Duration // the longest flush of its disk
+	clockError  atomic.Int64  // how far its wall clock is ahead, in nanoseconds
+	hasSlowDisk atomic.Bool   // what it last told the others
 
 	process       *process          // nil while it is down
 	disk          *vfstest.PowerCut // the disk of the running process, or of the next one
@@ -156,7 +157,8 @@ func (p *process) openStore() {
 }
 
 func (p *process) openReplicas() {
-	p.replicas = replica.NewManager(replica.Config{Store: p.store, Peers: p, Controller: p, MinInsync: controller.MinInsync, Standalone: p.s.standalone, Logger: p.log})
+	p.replicas = replica.NewManager(replica.Config{Store: p.store, Peers: p, Controller: p, MinInsync: controller.MinInsync, Slow: p.isSlow,
+		Standalone: p.s.standalone, Logger: p.log})
 	p.forward = forward.New(forward.Config{Store: p.store, Leader: p.replicas, Image: p.latestImage, Changed: p.replicas.Watch, MinInsync: controller.MinInsync,
 		Standalone: p.s.standalone, Logger: p.log})
 	if p.s.standalone {
@@ -211,7 +213,12 @@ func (p *process) openDrain() *kafkasink.Sink {
 	return sink
 }
 
-// drainOf stands in for gossip.
+// isSlow and drainOf stand in for gossip.
+func (p *process) isSlow(n metadata.NodeID) bool {
+	m, isMember := p.Image().Members[n]
+	return isMember && p.s.gatewayOf(m).hasSlowDisk.Load()
+}
+
 func (p *process) drainOf(n metadata.NodeID) (uplink string, stopped bool) {
 	m, isMember := p.Image().Members[n]
 	if !isMember {

@@ -31,7 +31,8 @@ func randomFlushTimes(r *rand.Rand, gateways int) []time.Duration {
 	return times
 }
 
-func (o options) slowestFlush() time.Duration { return slices.Max(o.flushTimes) }
+// slowestCommit is how long the disks can delay a record: its leader and a follower each finish one flush and make another.
+func (o options) slowestCommit() time.Duration { return 4 * slices.Max(o.flushTimes) }
 
 // freeze blocks the callers of wait for a time. It ends by itself, because the goroutine that clears faults can be
 // among those that it blocks.

@@ -18,7 +18,6 @@ const (
 	ackWithin = 40 * time.Second // from when the remaining gateways start; a stalled leader is avoided for stallDuration
 	// maxAckLatency bounds the latency of an acknowledgment while another partition is stuck. It covers a commit
 	// window, ingest's wait for a late partition, and the slowest round trip to the leader and its followers.
-	// On top of that, each of them may have to finish one flush and make another.
 	maxAckLatency = time.Second
 )
 
@@ -93,7 +92,9 @@ func (s *site) ackWithin() time.Duration {
 	if s.diskBytes <= 1<<20 { // a full disk rejects records until its backlog is freed
 		return s.settleWithin
 	}
-	return ackWithin
+	// The probes are sent one after another.
+	probes := len(s.gateways) * int(s.stream.Partitions)
+	return ackWithin + time.Duration(probes)*s.slowestCommit()
 }
 
 // mustSurvive reports whether a partition must keep working without the dead gateways. That is always the
@@ -203,7 +204,7 @@ func (s *site) checkAckLatency(gateways []*gateway, partitions []metadata.Partit
 			if _, err := s.probe([]*gateway{gateways[s.pick(len(gateways))]}, []metadata.PartitionID{id}, s.ackWithin()); err != nil {
 				return err
 			}
-			if took := time.Since(began); took > maxAckLatency+4*s.slowestFlush() {
+			if took := time.Since(began); took > maxAckLatency+s.slowestCommit() {
 				slow = append(slow, took)
 			}
 		}

@@ -116,8 +116,8 @@ func (p *process) Produce(to metadata.Member, batches []*replica.Append) {
 	})
 }
 
-// produceTimeout leaves time for two flushes at the leader and two at a follower. Package peer waits longer still.
-func (o options) produceTimeout() time.Duration { return requestTimeout + 4*o.slowestFlush() }
+// produceTimeout leaves time for the commit. Package peer waits longer still.
+func (o options) produceTimeout() time.Duration { return requestTimeout + o.slowestCommit() }
 
 // nextArrival keeps the Produce requests to a gateway in order, as a single connection would. A request waits for
 // previous unless that is nil, and then closes arrived.

@@ -91,8 +91,11 @@ func (s *site) control(ctx context.Context) {
 func (g *gateway) liveness(before controller.Liveness) controller.Liveness {
 	p := g.running()
 	now := controller.Liveness{Name: g.name, Alive: p != nil && p.hasQuorum(), Uplink: controller.UplinkDown}
+	if now.Alive {
+		g.hasSlowDisk.Store(p.store.Stats().FlushSeconds >= 1)
+	}
 	switch {
-	case now.Alive && p.store.WritesFail():
+	case now.Alive && (p.store.WritesFail() || g.hasSlowDisk.Load()):
 		now.Disk = controller.DiskFailing
 	case now.Alive && p.replicas.IsUnfitToLead(stallDuration):
 		now.Disk = controller.DiskStalling
