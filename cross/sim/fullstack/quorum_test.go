@@ -92,7 +92,7 @@ func (g *gateway) liveness(before controller.Liveness) controller.Liveness {
 	p := g.running()
 	now := controller.Liveness{Name: g.name, Alive: p != nil && p.hasQuorum(), Uplink: controller.UplinkDown}
 	if now.Alive {
-		g.hasSlowDisk.Store(p.store.Stats().FlushSeconds >= 1)
+		g.hasSlowDisk.Store(p.store.Stats().FlushSeconds >= 1 && !g.s.isSettling.Load())
 	}
 	switch {
 	case now.Alive && (p.store.WritesFail() || g.hasSlowDisk.Load()):

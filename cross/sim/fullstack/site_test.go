@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -116,6 +117,10 @@ type site struct {
 	log      *slog.Logger
 	running  sync.WaitGroup // all goroutines that close waits for
 
+	// isSettling makes the gateways stop reporting their disks as slow. That keeps a replica out of the ISR by design, but the
+	// last checks need all of them.
+	isSettling atomic.Bool
+
 	mu          sync.Mutex // guards the fields below and those of the gateways
 	rng         *rand.Rand
 	counts      map[string]int
@@ -142,6 +147,7 @@ func run(t *testing.T, seed uint64) *site {
 	s.checkLiveness(ctx)
 	s.checkSummary()
 	s.repair()
+	s.isSettling.Store(true)
 	stopClients()
 	if err := s.settle(); err != nil {
 		t.Errorf("%s after the last repair: %v", s.settleWithin, err)
