@@ -40,6 +40,11 @@ const (
 	// addresseeGrace is how long the gateways have to claim a command or report that it is awaited; see
 	// awaitedAfter.
 	addresseeGrace = 4 * time.Second
+	// graceWrites is the number of table writes by which both periods are extended, which matters on slow disks. A
+	// notice waits for the command's entry, its gateway's previous notices and its own commit. The fourth is a margin.
+	graceWrites = 4
+	// maxWriteTime keeps a write that waited through an outage from extending them without limit.
+	maxWriteTime = 10 * time.Second
 	// sessionlessTimeout is how long those notices remain valid once the earlier commands on the topic are
 	// acknowledged. The limit is needed because the gateway that wrote them may have failed.
 	sessionlessTimeout = 2 * time.Minute
@@ -102,7 +107,8 @@ type ledger struct {
 	history     history
 	topics      map[string]*topicLoad // for topics with pending commands
 	activeBytes int
-	ackedAt     time.Time // time of the last acknowledgment on any topic
+	ackedAt     time.Time     // time of the last acknowledgment on any topic
+	writeTime   time.Duration // how long the slowest of the recent writes took
 
 	// Receipts, admin requests and searches are handled in the background, so that neither a full disk nor a
 	// slow request delays commands.
@@ -166,9 +172,11 @@ func (l *ledger) run(ctx context.Context) error {
 		}
 		hasChanges := l.changed || len(l.changes) > 0
 		if hasChanges {
+			start := time.Now()
 			if err := l.write(ctx); err != nil {
 				return err
 			}
+			l.writeTime = min(max(time.Since(start), l.writeTime*7/8), maxWriteTime)
 		}
 		l.d.stalls.clear(stalledLedger)
 		l.startReceipts(ctx)
@@ -398,11 +406,16 @@ func (l *ledger) waited(e *trackedEntry) time.Duration {
 	return time.Since(e.since)
 }
 
+// remainingGrace returns how much longer the ledger waits for a notice about a command.
+func (l *ledger) remainingGrace(e *trackedEntry, grace time.Duration) time.Duration {
+	return grace + graceWrites*l.writeTime - time.Since(e.since)
+}
+
 // checkAddressee withdraws or finishes a command that no connection is about to deliver, unless a session
 // holds it.
 func (l *ledger) checkAddressee(ctx context.Context, e *trackedEntry, n *noticeSummary) {
 	mayHaveOthers := n.inconclusive == nil || n.inconclusive.Kind == noticeAmbiguousAck
-	if remaining := addresseeGrace - time.Since(e.since); remaining > 0 && mayHaveOthers {
+	if remaining := l.remainingGrace(e, addresseeGrace); remaining > 0 && mayHaveOthers {
 		l.wakeAfter(remaining)
 		return
 	}
@@ -480,7 +493,7 @@ func (l *ledger) settleWithdrawn(e *trackedEntry, n *noticeSummary) {
 	if _, isUnwritten := l.changes[entryKey(e.offset)]; isUnwritten {
 		return
 	}
-	switch remaining := ackGrace - time.Since(e.since); {
+	switch remaining := l.remainingGrace(e, ackGrace); {
 	case n.claimed && remaining > 0:
 		l.wakeAfter(remaining)
 	case n.inconclusive != nil:
