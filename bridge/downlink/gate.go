@@ -49,10 +49,11 @@ type gate struct {
 }
 
 const (
-	// stallTimeout is how long a message waits for a command that is making no progress, and vice versa. It is
-	// longer than an election takes.
+	// stallTimeout is how long a message waits for a command that is making no progress. It is longer than
+	// an election takes.
 	stallTimeout = 5 * time.Second
-	// maxStallTimeout is how long a message waits if the table cannot record that it is overtaking the command.
+	// maxStallTimeout is how long a message waits if the table cannot record that it is overtaking the command,
+	// and how long a command waits for messages that this gateway does not know of.
 	maxStallTimeout = 30 * time.Second
 	// retainedStallTimeout replaces stallTimeout for a retained command, which blocks all messages of a new
 	// subscription.
@@ -507,10 +508,11 @@ func (g *gate) reject(offset int64, reason string) {
 // also returns how long the subscriber has made no progress.
 func (g *gate) hasReached(barrier record.Barrier) (waited time.Duration, ok bool) {
 	var missing int64
-	isLive := true
+	isAtEnd := true
 	for _, at := range barrier {
 		if p, reads := g.Progress(at.Partition); reads && p.Next < at.Offset {
-			missing, isLive = missing+at.Offset-p.Next, isLive && p.IsLive
+			missing += at.Offset - p.Next
+			isAtEnd = isAtEnd && p.IsLive && p.Next >= p.End
 		}
 	}
 	if missing == 0 {
@@ -522,8 +524,9 @@ func (g *gate) hasReached(barrier record.Barrier) (waited time.Duration, ok bool
 		g.commands = stall{}
 	}
 	// A subscriber that is lagging must catch up, however long that takes. One that is at the end of its
-	// partitions may be waiting for records that an unclean election removed.
-	return waited, isLive && waited >= stallTimeout
+	// partitions may be waiting for records that an unclean election removed. More often, its gateway has yet
+	// to learn that they are committed.
+	return waited, isAtEnd && waited >= maxStallTimeout
 }
 
 // mayReject reports whether this client is definitely an addressee of a command. Any other client must not

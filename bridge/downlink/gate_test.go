@@ -9,6 +9,7 @@ import (
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/record"
+	"cistern/gossip/metadata"
 )
 
 // A standalone gateway holds its stored commands until it knows whether its disk was restored from an old
@@ -37,6 +38,31 @@ func TestStoredCommandsWaitForDiskCheck(t *testing.T) {
 			}
 			if end(d); admit().MustWait {
 				t.Errorf("%s: a retained command is still waiting", name)
+			}
+		})
+	}
+}
+
+// A command goes ahead of the local messages below its barrier only if they may no longer exist.
+func TestCommandWaitsForOlderMessages(t *testing.T) {
+	for name, test := range map[string]struct {
+		highWatermark int64
+		after         time.Duration
+		wantReached   bool
+	}{
+		"the disk is unreadable":           {8, time.Hour, false},
+		"the leader is slow to respond":    {7, 2 * stallTimeout, false},
+		"an unclean election removed them": {7, maxStallTimeout, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			g, barrier := &gate{}, record.Barrier{{Offset: 8}}
+			g.Progress = func(metadata.PartitionID) (fanout.Progress, bool) {
+				return fanout.Progress{Next: 7, End: test.highWatermark, IsLive: true}, true
+			}
+			g.hasReached(barrier)
+			time.Sleep(test.after)
+			if _, got := g.hasReached(barrier); got != test.wantReached {
+				t.Errorf("%s: after %s, the barrier counts as reached: %t, want %t", name, test.after, got, test.wantReached)
 			}
 		})
 	}
