@@ -26,6 +26,7 @@ import (
 	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
+	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"
 	"cistern/segstore/replica/sitelog"
@@ -111,6 +112,15 @@ func (s *site) commandStreams() (all []metadata.StreamConfig) {
 	}
 	all[2].Partitions = 2
 	return append(all, table.Stream(downlink.TableName), table.Stream(sessionsTable))
+}
+
+// segmentBytes is small, so that segments roll often. But like a real one, a segment must hold any batch, and the
+// receipts of all commands of a run can be in one.
+func (o options) segmentBytes() int64 {
+	if o.hasCommands {
+		return 4 * segstore.MinSegmentBytes
+	}
+	return segstore.MinSegmentBytes
 }
 
 // openDownlink sets up the downlink and the MQTT server, and returns the loops that the caller must run.

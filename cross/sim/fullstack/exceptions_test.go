@@ -108,7 +108,7 @@ func (s *site) reorderExcuse(n int) excuse {
 // headers were torn by a power cut. To a standalone gateway, that is indistinguishable from a segment that
 // its disk has lost; see "The health summary" in docs/reference/health.md.
 func (s *site) isTornRoll(l segstore.Loss) bool {
-	isOneSegment := l.Records == 0 && l.Unknown == segstore.MinSegmentBytes
+	isOneSegment := l.Records == 0 && l.Unknown == s.segmentBytes()
 	if !s.standalone || !isOneSegment || !s.hasCounted(tornFlush) {
 		return false
 	}

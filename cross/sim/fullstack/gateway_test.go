@@ -145,7 +145,7 @@ func (p *process) must(err error) {
 
 func (p *process) openStore() {
 	var err error
-	p.store, err = segstore.Open(segstore.Config{Dir: "store", FS: slowFS{p.faultyFS, p}, MaxBytes: p.s.diskBytes, SegmentBytes: segstore.MinSegmentBytes,
+	p.store, err = segstore.Open(segstore.Config{Dir: "store", FS: slowFS{p.faultyFS, p}, MaxBytes: p.s.diskBytes, SegmentBytes: p.s.segmentBytes(),
 		Clock: segstore.Clock{Wall: p.g.wallClock, Sleep: func(time.Duration) {}}, Logger: p.log})
 	if err != nil {
 		panic(fmt.Sprintf("%s, gateway %s: %v", p.s.stream.Name, p.g.name, err))

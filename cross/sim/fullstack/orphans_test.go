@@ -26,7 +26,7 @@ const (
 // been running standalone.
 func (g *gateway) seedBacklog() {
 	s := g.s
-	store, err := segstore.Open(segstore.Config{Dir: "store", FS: g.disk, MaxBytes: s.diskBytes, SegmentBytes: segstore.MinSegmentBytes})
+	store, err := segstore.Open(segstore.Config{Dir: "store", FS: g.disk, MaxBytes: s.diskBytes, SegmentBytes: s.segmentBytes()})
 	if err == nil {
 		err = store.PutStream(s.stream)
 	}
