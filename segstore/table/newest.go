@@ -27,7 +27,7 @@ type logPart struct {
 // Newest is like Get, but includes records that are on this gateway's disk and may not be acknowledged. It
 // returns nil if there is no value. A follower learns that a record is acknowledged later than its writer
 // does, and if the leader fails, not until after an election. Get may therefore miss an acknowledged value,
-// whereas Newest on an in-sync replica returns that value or a later one.
+// whereas Newest on an in-sync replica returns that value or a later one, unless the disk is unreadable.
 func (t *Table) Newest(key string) []byte {
 	part := logPart{log: t.c.Store.Log(t.id)}
 	var value []byte
@@ -58,7 +58,9 @@ func (u *unread) get(part logPart, key string) [][]byte {
 	defer u.mu.Unlock()
 	if part != u.part {
 		u.part, u.values = part, map[string][][]byte{}
-		_ = u.read() // Run deals with unreadable records
+		if u.read() != nil { // Run deals with unreadable records
+			u.part = logPart{} // the next call reads again
+		}
 	}
 	return u.values[key]
 }

@@ -20,6 +20,7 @@ import (
 	"cistern/segstore/batch"
 	"cistern/segstore/forward"
 	"cistern/segstore/ingest"
+	"cistern/segstore/ingest/ingesttest"
 	"cistern/segstore/replica/replicatest"
 	"cistern/segstore/vfs/vfstest"
 )
@@ -330,4 +331,28 @@ func TestCreateWaitsForCreateStream(t *testing.T) {
 		return nil
 	}})
 	await.NoError(t, table.Create(t.Context()))
+}
+
+// A table without a leader does not grow, so a cached read error would hide a value until the next election.
+func TestNewestAfterReadError(t *testing.T) {
+	disk := vfstest.NewFaulty(vfstest.NewPowerCut())
+	store, err := segstore.Open(segstore.Config{Dir: "store", FS: disk, SegmentBytes: segstore.MinSegmentBytes, MaxBytes: 16 * segstore.MinSegmentBytes})
+	await.NoError(t, err)
+	defer store.Close()
+	stream := Stream("test")
+	stream.Codec = metadata.CodecNone
+	await.NoError(t, store.PutStream(stream))
+	behind := New(Config{Name: "test", Store: store}) // never run
+	records := ingest.New(ingest.Config{Store: store})
+	defer records.Close()
+	await.NoError(t, ingesttest.Append(t.Context(), records, behind.id, batch.Record{Key: []byte("a"), Value: []byte("1")}))
+
+	disk.Inject(vfstest.Rule{Op: vfstest.OpRead})
+	if got := behind.Newest("a"); got != nil {
+		t.Fatalf("got %q from an unreadable disk", got)
+	}
+	disk.Clear()
+	if got := string(behind.Newest("a")); got != "1" {
+		t.Errorf("after the disk has recovered: got %q, want 1", got)
+	}
 }
