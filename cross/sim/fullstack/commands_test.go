@@ -260,6 +260,9 @@ func (p *process) newClock(sink *kafkasink.Sink) func() (time.Time, downlink.Tim
 func (s *site) startCommands(ctx, sending context.Context) {
 	s.traffic.busy = make(chan struct{}, 1)
 	s.startDevices(ctx, sending)
+	if !s.hasBacklog { // its uplink outage must last into the faults
+		s.awaitReader()
+	}
 	s.running.Go(func() { s.readReceipts(ctx) })
 	s.running.Go(func() {
 		for retry.Sleep(sending, s.upTo(time.Second)) == nil {
@@ -276,6 +279,18 @@ func (s *site) startCommands(ctx, sending context.Context) {
 			}
 		}
 	})
+}
+
+// awaitReader waits until the site has a position in the commands topic. On slow disks, the faults would otherwise
+// come first, and the site would hold back most commands of the run.
+func (s *site) awaitReader() {
+	isReading := func(g *gateway) bool { return g.running().downlink.Status().Reading }
+	for start := time.Now(); !slices.ContainsFunc(s.gateways, isReading); time.Sleep(faultStep) {
+		if time.Since(start) > s.settleWithin {
+			s.t.Errorf("no gateway of a new site reads commands after %s without a fault", s.settleWithin)
+			return
+		}
+	}
 }
 
 // sendCommand sends a command that expires after the given number of seconds. An expiry of 0 selects a long

@@ -3,6 +3,9 @@ package fullstack
 import (
 	"testing"
 	"time"
+
+	"cistern/bridge/downlink"
+	"cistern/gossip/metadata"
 )
 
 // The exception for an offline partition must not hide other reorderings.
@@ -25,6 +28,32 @@ func TestOfflinePartitionExcusesOnlyItsMessages(t *testing.T) {
 		}
 		if err := s.checkArrival(d, 1); (err == nil) != test.wantExcused {
 			t.Errorf("a command overtakes %s: got %v, want excused=%t", name, err, test.wantExcused)
+		}
+	}
+}
+
+func second(n int64) time.Time { return time.Unix(n, 0) }
+
+// A site that has lost its position may hold commands back only until it has a new one.
+func TestLostPositionExcusesOnlyNextCommands(t *testing.T) {
+	for name, test := range map[string]struct {
+		lostAt                  int64
+		onlyInSync, wantExcused bool
+	}{
+		"the only disk lost the last position": {15, true, true},
+		"another replica had the position":     {15, false, false},
+		"the site has read a command since":    {5, true, false},
+		"the loss came after the receipt":      {25, true, false},
+	} {
+		read := &sentMessage{span: span{from: second(10)}, acceptedBy: second(11), receipts: []downlink.Receipt{{State: downlink.Pending}}}
+		held := &sentMessage{span: span{second(20), second(21)}, acceptedBy: second(21),
+			receipts: []downlink.Receipt{{State: downlink.Unknown, Reason: "the site held it back"}}}
+		loss := &fsyncLoss{flushed: second(test.lostAt - 1), cut: second(test.lostAt),
+			partitions: map[metadata.PartitionID]*lossPartition{{Stream: metadata.CommandsStream}: {onlyInSync: test.onlyInSync}}}
+		s := &site{counts: map[string]int{}, fsyncLosses: []*fsyncLoss{loss}}
+		s.traffic.sent = []*sentMessage{read, held}
+		if err := s.checkReceipts(1, held); (err == nil) != test.wantExcused {
+			t.Errorf("%s: got %v, want excused=%t", name, err, test.wantExcused)
 		}
 	}
 }
