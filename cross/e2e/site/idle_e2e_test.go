@@ -6,11 +6,13 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"cistern/agent/admin/audit"
 	"cistern/bridge/drain"
 )
 
@@ -30,8 +32,9 @@ const maxSpans = 4
 const voteTimeout = 5 * time.Second
 
 // Without messages, gateways write nothing to disk and send few packets. (75 s)
+//
+// It does not run in parallel: beside other sites on two cores, up to 44 packets per second were measured.
 func TestIdle(t *testing.T) {
-	t.Parallel()
 	s := startIdleSite(t)
 	packets := 0.0
 	for i, u := range measureIdle(t, s) {
@@ -87,6 +90,7 @@ func measureIdle(t testing.TB, s *Site) (used []usage) {
 	awaitIdle(t, s)
 	drained := time.Now()
 	time.Sleep(lateWrites)
+	updateAccessTimes(t, s)
 	measure := func() (all []usage) {
 		for _, g := range s.Gateways {
 			u, err := g.Process().Usage()
@@ -121,6 +125,15 @@ func measureIdle(t testing.TB, s *Site) (used []usage) {
 		used = append(used, usage{now.written - was.written, now.packets - was.packets, now.cpu - was.cpu})
 	}
 	return used
+}
+
+// updateAccessTimes lists each audit directory, as its gateway does at every full minute. With relatime, the first listing
+// after a change updates the access time, and ext4 without a journal counts that as 4096 bytes written by the reader.
+func updateAccessTimes(t testing.TB, s *Site) {
+	for _, g := range s.Gateways {
+		_, err := os.ReadDir(filepath.Join(g.Data, audit.Dir))
+		must(t, err)
+	}
 }
 
 // awaitLastWrite waits if the next span would include the last write of a drain. A drain
