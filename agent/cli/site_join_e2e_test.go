@@ -381,12 +381,20 @@ func TestJoinsAreAudited(t *testing.T) {
 	await.True(t, func() bool { return joins("a") == 1 }, "the record of the first gateway")
 	a.restart()
 
+	term := func() uint64 {
+		hasLeader := func(d *api.Document) bool { return d.Site != nil && d.Site.Quorum.Leader != "" }
+		return a.awaitStatus(hasLeader, "a Raft leader").Site.Quorum.Term
+	}
 	join := func(name string) *realGateway {
-		before := joins(name)
+		before, termBefore := joins(name), term()
 		g := newMember(t, name)
 		g.copyKeyFrom(a)
 		g.start()
-		await.True(t, func() bool { return joins(name) >= before+2 }, "the records of %s and of the leader", name)
+		await.True(t, func() bool {
+			added := joins(name) - before
+			// A busy host can cause an election, and then no gateway may be the leader when it applies the join.
+			return added >= 2 || added == 1 && term() != termBefore
+		}, "the records of %s and of the leader", name)
 		return g
 	}
 	join("b")
