@@ -15,6 +15,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/testsize"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs"
 )
@@ -295,6 +296,7 @@ func (c *diskImage) drain(s *Store) (arrived int) {
 // The files of a standalone gateway are damaged. All readable records must be drained, and the missing ones
 // counted exactly once.
 func TestDamagedFiles(t *testing.T) {
+	testsize.SkipIfShort(t)
 	for _, closed := range []bool{true, false} {
 		original := newDiskImage(t, closed, 400)
 		original.otherStore = newDiskImage(t, closed, 900)
@@ -312,6 +314,7 @@ func TestDamagedFiles(t *testing.T) {
 // Part of a file reads as zeros or noise. The readable records must be drained and the missing ones counted,
 // unless they are newer than the manifest.
 func TestLostRegions(t *testing.T) {
+	testsize.SkipIfShort(t)
 	const page = 4096
 	regions := []struct {
 		name     string
@@ -326,8 +329,12 @@ func TestLostRegions(t *testing.T) {
 		files := map[string]string{"first": original.live[0], "middle": original.live[n/2], "second to last": original.live[n-2], "last": original.last(),
 			"spare": original.spare, "manifest": filepath.Join(original.dir, manifestFile)}
 		for name, path := range files {
-			for _, r := range regions {
-				for _, with := range []byte{0, 0xa5} {
+			for i, r := range regions {
+				fills := []byte{0, 0xa5}
+				if !testsize.IsThorough() {
+					fills = []byte{fills[i%2]}
+				}
+				for _, with := range fills {
 					t.Run(fmt.Sprintf("%s of %s reads %#x, closed %v", r.name, name, with, closed), func(t *testing.T) {
 						t.Parallel()
 						c, maxLost := original.copy(t), perFile

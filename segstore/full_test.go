@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/testsize"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/segment"
@@ -82,14 +83,15 @@ func (f *fullStore) fillWithState() {
 // State entries have used up the last free slots of a full store. As soon as segments are freed, the store
 // must accept records again. Commits of every size are tested, because state entries go into their padding.
 func TestFreedSpaceIsUsed(t *testing.T) {
+	testsize.SkipIfShort(t)
 	policies := map[string]func(*metadata.StreamConfig){
 		"reject":      func(*metadata.StreamConfig) {},
 		"drop oldest": func(c *metadata.StreamConfig) { c.WhenFull = metadata.DropOldest },
 		"retention":   func(c *metadata.StreamConfig) { c.RetentionBytes = 1 },
 	}
-	step := 1
-	if testing.Short() { // testing all sizes takes minutes under the race detector
-		step = 11
+	step := 11
+	if testsize.IsThorough() {
+		step = 1
 	}
 	for policy, change := range policies {
 		for _, slots := range []int{4, 9, 16} {

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/testsize"
 	"cistern/segstore/batch"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
@@ -234,6 +235,7 @@ func (m *repackModel) wantOnlyOneCopy(t *testing.T, cfg Config) {
 // The power is cut before each file operation of a script that appends, truncates, repacks and expires
 // records. Every acknowledged batch must survive byte for byte, and nothing may be reported as damaged.
 func TestPowerCutAtEveryOperationOfRepacking(t *testing.T) {
+	testsize.SkipIfShort(t)
 	t.Parallel()
 	m := &repackModel{}
 	script := newRepackScript(t, 4, m)

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/testsize"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/packed"
@@ -162,9 +163,7 @@ func (b *backlog) repair(lost ...offsets) {
 // runLong marks a test that makes thousands of commits on one goroutine, which would take minutes under the
 // race detector.
 func runLong(t *testing.T) {
-	if testing.Short() {
-		t.Skip("not applicable with -short: it is long, and has no concurrency")
-	}
+	testsize.SkipIfShort(t)
 	t.Parallel()
 }
 

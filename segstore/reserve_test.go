@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/testsize"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs"
 )
@@ -82,6 +83,7 @@ func (r *reserveTest) control(slots int64) {
 // Local streams and tables keep working for as long as the backlog fills the store, even across restarts, and
 // the backlog loses nothing.
 func TestLocalReserve(t *testing.T) {
+	testsize.SkipIfShort(t)
 	dense := func(int) string { return noise(9000) }
 	for _, test := range []struct {
 		name                 string
@@ -208,6 +210,7 @@ func TestLargeTableIsCompacted(t *testing.T) {
 // Local streams and tables keep working when the store loses space it was counting on, either because another
 // file fills the file system or because the limit is lowered below the size of the backlog.
 func TestLocalReserveAfterLossOfSpace(t *testing.T) {
+	testsize.SkipIfShort(t)
 	const slots = 24
 	dense := func(int) string { return noise(9000) }
 	for _, test := range []struct {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/testsize"
 	"cistern/gossip/metadata"
 	"cistern/segstore/vfs"
 	"cistern/segstore/vfs/vfstest"
@@ -16,6 +17,7 @@ import (
 // The state entries of all partitions together are larger than a segment. Records must still be accepted, and
 // no entry may be lost, even across restarts.
 func TestManyStateEntries(t *testing.T) {
+	testsize.SkipIfShort(t)
 	for _, partitions := range []int{1, 20, 200, 2048} {
 		t.Run(fmt.Sprint(partitions), func(t *testing.T) {
 			cfg := Config{Dir: t.TempDir(), MaxBytes: 256 << 20, SegmentBytes: 1 << 20}

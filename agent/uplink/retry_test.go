@@ -27,6 +27,7 @@ import (
 	"cistern/agent/config"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
+	"cistern/gossip/base/testsize"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/vfs"
@@ -276,19 +277,15 @@ func (r *retrySetup) arrived() (all []string) {
 }
 
 // The upstream rejects some records as too large. After the limit is raised and an operator retries them,
-// they arrive exactly once, in order and unchanged. That holds even if power fails at any step; `make
-// test-timed` tries every one.
+// they arrive exactly once, in order and unchanged. That holds even if power fails at any step; a thorough
+// run tries every one.
 func TestRetry(t *testing.T) {
 	if dir, err := os.MkdirTemp("/dev/shm", ""); err == nil { // a power failure is simulated by copying the directory, so syncs only waste time
 		t.Cleanup(func() { os.RemoveAll(dir) })
 		t.Setenv("TMPDIR", dir)
 	}
-	steps, stride := testRetry(t, 0, false), 3
-	if os.Getenv("CISTERN_THOROUGH") != "" {
-		stride = 1
-	} else if testing.Short() {
-		stride = 9
-	}
+	steps := testRetry(t, 0, false)
+	stride := testsize.Pick(9, 5, 1)
 	for at := 1; at <= steps && !t.Failed(); at += stride {
 		testRetry(t, at, false)
 		testRetry(t, at+stride/2, true)

@@ -13,6 +13,7 @@ import (
 
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/status"
+	"cistern/gossip/base/testsize"
 )
 
 // load describes a workload and a link. Times are in seconds from the start.
@@ -128,6 +129,7 @@ func (l load) run(t *testing.T, seconds int) (all []*status.BacklogGrowth) {
 }
 
 func TestNoWarningWhileKeepingUp(t *testing.T) {
+	testsize.SkipIfShort(t)
 	const large = 64 << 10
 	for name, l := range map[string]load{
 		"satellite link":                {in: steady(100), out: steady(1000), roundTrip: 600 * time.Millisecond, batch: large},

@@ -8,6 +8,7 @@ import (
 
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/status"
+	"cistern/gossip/base/testsize"
 )
 
 // These tests run scripted scenarios against the model's broker. The model already checks that nothing is
@@ -273,6 +274,7 @@ func TestImageCrashesWhileResending(t *testing.T) {
 // The upstream is restored from a backup. Since then, the gateway has had more sessions than it keeps
 // producer IDs for.
 func TestUpstreamRestoredAfterManySessions(t *testing.T) {
+	testsize.SkipIfShort(t)
 	for _, c := range []struct {
 		before, after       int  // sessions before and after the backup, not counting the first
 		crashes             bool // so that the next gateway gets the position from the broker

@@ -559,20 +559,23 @@ func modelSeeds(t *testing.T) (from, to int) {
 // TestMutants checks that the model detects deliberately introduced bugs.
 func TestMutants(t *testing.T) {
 	defer invariant.Catch(func(invariant.Rule, string) {})() // the model must detect them from what the upstream received
-	for name, m := range map[string]mutants{
-		"PutSync is not durable":                              {unsyncedPutSync: true},
-		"position not read after a failure":                   {noLookup: true},
-		"a new session keeps the producer ID":                 {sameProducerID: true},
-		"a split does not wait for the end offset":            {earlySplit: true},
-		"lost records are not restored":                       {noRepair: true},
-		"old records are sent without a lease":                {noLease: true},
-		"old records follow a rejected batch":                 {notSerial: true},
-		"unknown records are not reported":                    {silentResend: true},
-		"a batch that overlaps a stored one counts as stored": {trustsDuplicate: true},
+	for name, m := range map[string]struct {
+		mutants
+		firstSeed int // is known to detect the bug; after a change of the code, a later one may have to
+	}{
+		"PutSync is not durable":                              {mutants{unsyncedPutSync: true}, 1},
+		"position not read after a failure":                   {mutants{noLookup: true}, 0},
+		"a new session keeps the producer ID":                 {mutants{sameProducerID: true}, 1},
+		"a split does not wait for the end offset":            {mutants{earlySplit: true}, 171},
+		"lost records are not restored":                       {mutants{noRepair: true}, 2},
+		"old records are sent without a lease":                {mutants{noLease: true}, 213},
+		"old records follow a rejected batch":                 {mutants{notSerial: true}, 15},
+		"unknown records are not reported":                    {mutants{silentResend: true}, 29},
+		"a batch that overlaps a stored one counts as stored": {mutants{trustsDuplicate: true}, 511},
 	} {
 		t.Run(name, func(t *testing.T) {
-			for seed := range 2000 {
-				if _, err := model(t, seed, m); err != nil {
+			for seed := m.firstSeed; seed < m.firstSeed+2000; seed++ {
+				if _, err := model(t, seed, m.mutants); err != nil {
 					t.Logf("found by seed %d: %v", seed, err)
 					return
 				}

@@ -17,6 +17,7 @@ import (
 	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/record"
 	"cistern/bridge/status"
+	"cistern/gossip/base/testsize"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -155,6 +156,7 @@ func rejectAny(t *testing.T, named bool, poison []int64) func([]byte) error {
 // TestRejectedRecords checks that only records that are rejected on their own are dead-lettered, exactly as
 // they were stored. All others must arrive exactly once and in order.
 func TestRejectedRecords(t *testing.T) {
+	testsize.SkipIfShort(t)
 	all := numbers(0, 300)
 	for name, poison := range map[string][]int64{
 		"one record": {127}, "first record": {0}, "last record": {299}, "successive records": {50, 51, 52, 53}, "whole batch": numbers(100, 110),

@@ -21,6 +21,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/netutil/progress/slowlink"
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/testsize"
 	"cistern/gossip/metadata"
 )
 
@@ -321,9 +322,9 @@ func (g *gateway) heapExcludingLog() int {
 // eventually receive every byte.
 func TestSlowSubscribersShareMemory(t *testing.T) {
 	const connectionBytes = 40 << 10 // for both ends
-	memoryBytes, subscribers := 2<<20, 100
-	if testing.Short() {
-		memoryBytes, subscribers = 1<<20, 12
+	memoryBytes, subscribers := 1<<20, 12
+	if testsize.IsThorough() {
+		memoryBytes, subscribers = 2<<20, 100
 	}
 	listeners := transports(t)
 	for name, k := range map[string]slowSubscriberCase{

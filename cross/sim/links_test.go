@@ -98,7 +98,7 @@ func TestLeaderWithBrokenLinks(t *testing.T) {
 		change(&o)
 		return Run(seed, o, nil).Violation
 	}
-	for seed := range env(t, "CISTERN_SIM_SEEDS", 200) / 10 {
+	for _, seed := range seedNumbers(t, env(t, "CISTERN_SIM_SEEDS", 200)/10) {
 		if v := run(seed, func(*Options) {}); v != nil {
 			t.Errorf("seed %d: %s", seed, v)
 		}

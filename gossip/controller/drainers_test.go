@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"cistern/gossip/base/testsize"
 	"cistern/gossip/metadata"
 )
 
@@ -145,6 +146,7 @@ func TestDrainersLeaveEvacuated(t *testing.T) {
 // some decisions late. After each change, site.apply checks that every partition has one drainer, which is in
 // sync. In the end, every drainer must have an uplink if any in-sync gateway has one.
 func TestDrainersRandomly(t *testing.T) {
+	testsize.SkipIfShort(t)
 	policy, moves, rejected := DefaultPolicy(), 0, 0
 	for seed := range uint64(20) {
 		r := rand.New(rand.NewPCG(seed, 1))

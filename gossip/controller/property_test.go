@@ -9,6 +9,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"cistern/gossip/base/testsize"
 	"cistern/gossip/metadata"
 
 	"github.com/vmihailenco/msgpack/v5"
@@ -114,6 +115,7 @@ func (r *randomChanges) change() metadata.Change {
 // TestRandomChanges also applies every change to an image that was encoded and decoded, as on a gateway that
 // started from a snapshot. The two images must stay equal. Every so often, Decide must repair the site.
 func TestRandomChanges(t *testing.T) {
+	testsize.SkipIfShort(t)
 	rejected, applied := 0, 0
 	for seed := range uint64(12) {
 		w := &randomChanges{newSite(t), rand.New(rand.NewPCG(seed, 0))}

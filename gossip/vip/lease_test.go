@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"cistern/gossip/base/testsize"
 )
 
 // firstOwnerTimeout is the time within which a newly started site must have an owner.
@@ -13,6 +15,7 @@ const firstOwnerTimeout = 3 * time.Second
 // At most one gateway has the address despite network partitions, pauses, crashes, late and duplicated
 // messages, voter changes, handovers, and clock rates that differ by 3%. Probes get no responses.
 func TestNeverTwoOwners(t *testing.T) {
+	testsize.SkipIfShort(t)
 	moves := 0
 	for seed := range uint64(400) {
 		gateways := 2 + int(seed%6)

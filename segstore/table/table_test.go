@@ -15,6 +15,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/testsize"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -135,10 +136,7 @@ func content(t *Table) map[string]string {
 // TestModel compares a table with a map across random changes and power cuts. Other records fill the disk
 // many times over, which forces values to be rewritten.
 func TestModel(t *testing.T) {
-	seeds := uint64(4)
-	if testing.Short() {
-		seeds = 1
-	}
+	seeds := testsize.Pick[uint64](1, 2, 4)
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()

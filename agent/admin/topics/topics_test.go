@@ -248,7 +248,7 @@ func TestRate(t *testing.T) {
 		for i := range test.times * test.burst {
 			times = append(times, now.Add(-test.silentFor-time.Duration(i/test.burst)*test.every).UnixMilli())
 		}
-		rand.Shuffle(len(times), func(i, j int) { times[i], times[j] = times[j], times[i] })
+		rand.New(rand.NewPCG(1, 0)).Shuffle(len(times), func(i, j int) { times[i], times[j] = times[j], times[i] })
 		var a arrivals
 		for _, at := range times {
 			a.add(at)

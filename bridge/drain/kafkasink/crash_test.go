@@ -24,6 +24,7 @@ import (
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/status"
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/testsize"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -51,7 +52,7 @@ func TestCrashAtEveryStep(t *testing.T) {
 	for _, mode := range modes {
 		for name, opts := range releases {
 			for _, keepUnsynced := range []bool{false, true} {
-				if !isThorough && (keepUnsynced == (name == "latest") || mode != ModeSequence && keepUnsynced) {
+				if !testsize.IsThorough() && (keepUnsynced == (name == "latest") || mode != ModeSequence && keepUnsynced) {
 					continue // three of the eight combinations are enough
 				}
 				run(t, fmt.Sprintf("%s, %s, unsynced writes kept %v", mode, name, keepUnsynced), func(t *testing.T) {
@@ -72,7 +73,7 @@ func TestCrashAtEveryStep(t *testing.T) {
 // the topic and contains a record that is always rejected.
 func TestCrashDuringRejections(t *testing.T) {
 	inEachMode(t, func(t *testing.T, mode Mode) {
-		if !isThorough && mode != ModeSequence {
+		if !testsize.IsThorough() && mode != ModeSequence {
 			return
 		}
 		c := fakeUpstream(t, kfake.BrokerConfigs(map[string]string{"message.max.bytes": "800"})).forMode(mode)
@@ -91,7 +92,7 @@ func TestCrashDuringRejections(t *testing.T) {
 func TestCrashWithTwoFlows(t *testing.T) {
 	inEachMode(t, func(t *testing.T, mode Mode) {
 		c := newUpstream(t).forMode(mode)
-		sinktest.AtEveryStep(t, 0, map[bool]int{false: 5, true: 1}[isThorough], func(crash *sinktest.Crash) {
+		sinktest.AtEveryStep(t, 0, testsize.Pick(5, 5, 1), func(crash *sinktest.Crash) {
 			log := c.newLog(0)
 			for range 20 {
 				appendAt(t, log, 10, time.Now().Add(-time.Hour))

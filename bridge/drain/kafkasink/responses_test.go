@@ -25,6 +25,7 @@ import (
 	"cistern/bridge/record"
 	"cistern/bridge/status"
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/testsize"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -150,7 +151,7 @@ func TestResponses(t *testing.T) {
 			if len(found) == 0 {
 				t.Errorf("RESPONSES.md has no row for %s to %s", e.Message, key.Name())
 			}
-			isQuick := !isThorough && (testing.Short() || key != kmsg.Produce)
+			isQuick := !testsize.IsThorough() && (testing.Short() || key != kmsg.Produce)
 			for _, r := range found {
 				if isQuick && len(r.codes) != 1 && i%10 > 0 {
 					continue // a few codes per row are enough
@@ -300,10 +301,11 @@ func (c *testUpstream) expectTimes(log *sinktest.Log) {
 	}
 }
 
-// For an hour, the upstream handles one request type by not responding, closing the connection, or sending an
+// For a long time, the upstream handles one request type by not responding, closing the connection, or sending an
 // empty response.
 func TestNoResponse(t *testing.T) {
 	t.Parallel()
+	outage := testsize.Pick(10*time.Minute, 10*time.Minute, time.Hour)
 	for name, response := range map[string]func(kmsg.Request) (kmsg.Response, error, bool){
 		"no response":    func(kmsg.Request) (kmsg.Response, error, bool) { return nil, nil, true },
 		"closed":         func(kmsg.Request) (kmsg.Response, error, bool) { return nil, errors.New("closed"), true },
@@ -317,7 +319,7 @@ func TestNoResponse(t *testing.T) {
 					c.failProduce(kerr.UnknownProducerID, 1, nil)
 				}
 				var requests atomic.Int32
-				end := time.Now().Add(time.Hour)
+				end := time.Now().Add(outage)
 				c.fake.ControlKey(int16(key), func(req kmsg.Request) (kmsg.Response, error, bool) {
 					c.fake.KeepControl()
 					if time.Now().After(end) {
@@ -327,7 +329,7 @@ func TestNoResponse(t *testing.T) {
 					return response(req)
 				})
 				g := c.gateway(s, log)
-				time.Sleep(time.Hour)
+				time.Sleep(outage)
 				log.Fill(t, 1, 10)
 				g.finish(log)
 				if requests.Load() == 0 {
@@ -350,7 +352,7 @@ func TestRandomFaults(t *testing.T) {
 	seeds := 8
 	if testing.Short() {
 		seeds = 4
-	} else if isThorough {
+	} else if testsize.IsThorough() {
 		seeds = 2000
 	}
 	for seed := range seeds {

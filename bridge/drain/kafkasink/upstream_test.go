@@ -77,9 +77,6 @@ func latest() []kfake.Opt {
 	return []kfake.Opt{kfake.MaxVersions(kversion.Stable())}
 }
 
-// isThorough enables slow runs that rarely find a bug.
-var isThorough = os.Getenv("CISTERN_THOROUGH") != ""
-
 // testUpstream is the Kafka cluster of a test.
 type testUpstream struct {
 	t        testing.TB

@@ -20,6 +20,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/testsize"
 	"cistern/segstore/batch"
 )
 
@@ -85,7 +86,7 @@ func TestGatewayKilled(t *testing.T) {
 	l := subscribe(t, m)
 	a := sinktest.NewLog("a", 0).Fill(t, 20, 10)
 	stride := 4
-	if isThorough {
+	if testsize.IsThorough() {
 		stride = 1
 	}
 	sinktest.AtEveryStep(t, 32, stride, func(crash *sinktest.Crash) {

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -17,17 +16,15 @@ import (
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/status"
+	"cistern/gossip/base/testsize"
 )
 
 // defaultWindow is the default value of window in [uplink.mqtt].
 const defaultWindow = 4096
 
-// isThorough enables the slow cases that rarely find a bug.
-var isThorough = os.Getenv("CISTERN_THOROUGH") != ""
-
 // skipUnless skips a case that is not among the quick ones, except in a thorough run.
 func skipUnless(t *testing.T, quick bool) {
-	if !quick && !isThorough {
+	if !quick && !testsize.IsThorough() {
 		t.Skip("not applicable without CISTERN_THOROUGH, which make verify sets")
 	}
 }

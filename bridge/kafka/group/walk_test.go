@@ -10,6 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"cistern/gossip/base/testsize"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 	"cistern/segstore/table"
@@ -18,7 +19,7 @@ import (
 // TestRandomWalk has the consumers of a group join, commit, leave and crash at random, while gateways stop, lose
 // power and take over from each other. It checks the guarantees that consumers rely on (see model).
 func TestRandomWalk(t *testing.T) {
-	for seed := range uint64(8) {
+	for seed := range testsize.Pick[uint64](2, 3, 8) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			run(t, 3, table.Config{}, func(t *testing.T, s *testSite) { walk(t, s, rand.New(rand.NewPCG(seed, 1))) })
 		})

@@ -19,6 +19,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
 	"cistern/gossip/base/quota"
+	"cistern/gossip/base/testsize"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest/ingesttest"
@@ -127,10 +128,7 @@ func TestIdle(t *testing.T) {
 // After random messages, leader changes and faults, every gateway of a site has the same retained messages as
 // a reference map.
 func TestModel(t *testing.T) {
-	seeds := uint64(8)
-	if testing.Short() {
-		seeds = 2
-	}
+	seeds := testsize.Pick[uint64](2, 3, 8)
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			inSite(t, func(t *testing.T, s *site) { runModel(t, s, rand.New(rand.NewPCG(seed, 1))) })
@@ -276,6 +274,7 @@ func TestLargeMessage(t *testing.T) {
 // Large messages that do not fit in the table last only as long as their records. They are reported in
 // advance, and counted when they are lost.
 func TestTooManyLargeMessages(t *testing.T) {
+	testsize.SkipIfShort(t)
 	inGateway(t, func(t *testing.T, s *site, g *gateway) {
 		picture := strings.Repeat("x", 900_000)
 		fit := maxMessagesBytes / len(picture)
@@ -378,6 +377,7 @@ func TestFullTable(t *testing.T) {
 // whether they were published earlier or later. When the client has its own user, its topics have nothing in
 // common.
 func TestGreedyPublisher(t *testing.T) {
+	testsize.SkipIfShort(t)
 	for name, test := range map[string]struct {
 		user, topic string
 		size        int

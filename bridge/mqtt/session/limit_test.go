@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"cistern/bridge/mqtt/packet"
+	"cistern/gossip/base/testsize"
 	"cistern/segstore/table"
 )
 
@@ -171,6 +172,7 @@ func TestSessionTooLarge(t *testing.T) {
 
 // Sessions that are waiting for a full table, or are too large for it, use a bounded amount of memory.
 func TestUnwrittenSessionsAreLimited(t *testing.T) {
+	testsize.SkipIfShort(t)
 	const filterBytes = table.MaxValueBytes * 15 / 16 // use a few large sessions, since each write attempt scans the table
 	for _, filters := range []int{1, 4} {
 		inGateway(t, 32<<10, func(t *testing.T, s *site) {
@@ -212,6 +214,7 @@ func (st *store) unwritten() (size int) {
 // One user's clients fill the table from one gateway. Other devices' sessions on another gateway are still
 // saved.
 func TestGreedyUserAtAnotherGateway(t *testing.T) {
+	testsize.SkipIfShort(t)
 	for name, leaves := range map[string]bool{"connected": false, "away": true} {
 		t.Run(name, func(t *testing.T) {
 			inGateways(t, 3, 64<<10, func(t *testing.T, s *site) {

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"cistern/gossip/base/testsize"
 )
 
 const diskBytes = 64 << 20
@@ -47,6 +49,7 @@ func (c *fakeDisk) write(user, client string, size int, stored int64) bool {
 
 // One client writes as fast as it can for a minute. None of the 50 devices writing alongside it is rejected.
 func TestGreedyClientLeavesSpace(t *testing.T) {
+	testsize.SkipIfShort(t)
 	sameID, newID := func(int) string { return "greedy" }, func(n int) string { return fmt.Sprint("greedy-", n) }
 	for name, test := range map[string]struct {
 		user   string
@@ -114,6 +117,7 @@ func TestDiskFilledByAnotherGateway(t *testing.T) {
 }
 
 func TestAccountsAreLimited(t *testing.T) {
+	testsize.SkipIfShort(t)
 	withDisk(t, func(t *testing.T, c *fakeDisk) {
 		c.add(diskBytes * 6 / 10)
 		for n := range 3 * maxAccounts {

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"cistern/gossip/base/testsize"
 )
 
 // store is the owner of a Limit. Its tests run in a synctest bubble, where a search takes no time and so
@@ -82,6 +84,7 @@ func TestOnlyTheLargestPrincipalIsLimited(t *testing.T) {
 // One application and 50 devices share a user. The application's names have a common prefix, so it is the one
 // that is limited.
 func TestLargestGroupOfAPrincipal(t *testing.T) {
+	testsize.SkipIfShort(t)
 	for prefix, name := range map[string]func(int) string{
 		"line/7/": func(i int) string { return fmt.Sprint("line/7/", 1700000000+i) },
 		"mqtt_":   func(i int) string { return fmt.Sprintf("mqtt_%08x", uint32(i)*2654435761) },
