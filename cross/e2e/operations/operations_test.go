@@ -7,11 +7,13 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"os"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -41,7 +43,27 @@ func TestMain(m *testing.M) {
 	rigtest.Main(m, func(ctx context.Context, dir string) (err error) {
 		programs, err = rig.BuildBinaries(ctx, dir)
 		return err
-	}, nil)
+	}, printExcuses)
+}
+
+// excuses has, for each exception, the number of faults that it excused in each sequence where it applied.
+var (
+	excuses   = map[guarantees.Exception][]int{}
+	excusesMu sync.Mutex
+)
+
+func (o *outcome) countExcuses() {
+	excusesMu.Lock()
+	defer excusesMu.Unlock()
+	for e, n := range o.excused {
+		excuses[e] = append(excuses[e], n)
+	}
+}
+
+func printExcuses() {
+	for _, e := range slices.Sorted(maps.Keys(excuses)) {
+		fmt.Printf("%4d × excused by %s; records in each sequence: %v\n", len(excuses[e]), e, excuses[e])
+	}
 }
 
 // number returns the number in an environment variable, or the given default if it is not set.
@@ -55,10 +77,7 @@ func number(t *testing.T, name string, fallback int) int {
 
 // Random operations lose no acknowledged record.
 func TestRandomOperations(t *testing.T) {
-	first := rand.IntN(1 << 30)
-	if os.Getenv("CISTERN_OPERATIONS_BASE") != "fresh" {
-		first = number(t, "CISTERN_OPERATIONS_BASE", 1)
-	}
+	first := number(t, "CISTERN_OPERATIONS_BASE", 1)
 	for seed := first; seed < first+number(t, "CISTERN_OPERATIONS_SEEDS", seedsDefault); seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
@@ -223,6 +242,7 @@ func withTimeout(t *testing.T, do func(context.Context) error) error {
 // report logs the steps, and fails the test after an error. With
 // CISTERN_OPERATIONS_SHRINK it first removes the steps that are not needed for the error.
 func (o *outcome) report(t *testing.T) {
+	o.countExcuses()
 	if o.err != nil && os.Getenv("CISTERN_OPERATIONS_SHRINK") != "" {
 		o = o.shrink(t)
 	}
@@ -236,7 +256,8 @@ func (o *outcome) report(t *testing.T) {
 	}
 	t.Logf("%d records acknowledged; exceptions: %v\n%s", o.acked, o.excused, &list)
 	if o.err != nil {
-		t.Errorf("%v\n\nto repeat: CISTERN_OPERATIONS_STEPS='%s' go test -tags e2e -run TestSteps -v ./cross/e2e/operations\n%s", o.err, strings.TrimSuffix(script.String(), "; "), o.log)
+		t.Errorf("%v\n\nto repeat: CISTERN_OPERATIONS_DISKS=%s CISTERN_OPERATIONS_STEPS='%s' go test -tags e2e -run TestSteps -v ./cross/e2e/operations\n%s",
+			o.err, os.Getenv("CISTERN_OPERATIONS_DISKS"), strings.TrimSuffix(script.String(), "; "), o.log)
 	}
 }
 
