@@ -1,5 +1,5 @@
 # `make help` lists the targets. Those that need more than Go and make say so.
-# The checks of .ci/run and make verify are in .ci/checks.
+# The checks of .ci/run, make verify and make explore are in .ci/checks.
 
 GO          ?= go
 VERSION      = $(shell cross/packaging/release/version)
@@ -72,13 +72,15 @@ lint: ## golangci-lint, including formatting
 docs: ## regenerate the pages in docs/reference that come from the source, and the alert rules
 	$(GO) test -count=1 -run '^Test(OptionsDoc|CLIDoc|WarningsDoc|MetricsDoc|WarningRules|OpenAPIDoc)$$' ./agent/admin ./agent/config ./agent/cli ./agent/api ./agent -update
 
-verify: ## the release gate: all checks, or CHECKS='site kafka' (root, Debian; installs what it needs)
+verify: ## the release gate: the regression tests, or only CHECKS='site kafka' (root, Debian; installs what it needs)
 	@.ci/run verify $(CHECKS)
 
 DURATION ?= 1h
-SEED     ?= 0
+explore: ## look for new faults for DURATION=1h: new seeds, fuzzing, emulators and more, or only CHECKS=fuzz (root, Debian)
+	@DURATION='$(DURATION)' SEED='$(SEED)' .ci/run explore $(CHECKS)
+
 soak: ## a site with random failures for DURATION=1h: it must lose nothing, and leak nothing (Java, Maven)
-	$(GO) test -tags e2e,verify -count=1 -timeout 0 -v -run TestSoak ./cross/e2e/soak -args -duration $(DURATION) -seed $(SEED)
+	$(GO) test -tags e2e,verify -count=1 -timeout 0 -v -run TestSoak ./cross/e2e/soak -args -duration $(DURATION) -seed $(or $(SEED),0)
 
 bench: ## the reference workload on slow links (root, Java, Maven, Mosquitto); DATA=file, and ARGS=-help for other benchmarks
 	@$(GO) build -o build/ ./cross/bench && build/bench $(DATA_FLAG) $(ARGS)

@@ -1,5 +1,5 @@
 # Looks for problems that appear without a change: known vulnerabilities, and faults that only new seeds reach.
-# A failed run ends with the SEEDS value that repeats it. See .github/CONTRIBUTING.md.
+# A failed run ends with the command that repeats it. See .github/CONTRIBUTING.md.
 name: nightly
 
 on:
@@ -35,23 +35,19 @@ jobs:
       - run: for benchmark in '' -journal -drain -kafka; do make bench ARGS="$benchmark -quick"; done
       - run: make bench-peers ARGS=-quick
 
-  new-seeds:
-    strategy:
-      fail-fast: false
-      matrix:
-        check: [sim-replication, sim-fullstack, sim-drain, sim-storage, operations, mosquitto, fuzz]
+  explore:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 300
     container: {image: "golang:1.26-bookworm", options: --privileged --init --volume /dev:/dev}
     steps:
       - uses: actions/checkout@v4
         with: {persist-credentials: false}
       - run: git config --global --add safe.directory "$PWD"
-      - run: make verify CHECKS=${{ matrix.check }} SEEDS=new FUZZTIME=1m
+      - run: make explore DURATION=4h
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: ${{ matrix.check }}
+          name: explore
           path: |
             build/checks/*.log
             **/testdata/fuzz

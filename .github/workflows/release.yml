@@ -11,7 +11,11 @@ permissions:
   attestations: write
 
 jobs:
+  packaging:
+    uses: ./.github/workflows/packaging.yml
+
   release:
+    needs: packaging
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v4

@@ -16,7 +16,7 @@ var (
 	makeCommand = regexp.MustCompile("(?:`|\\$ |//\t)make ([a-z][a-z0-9-]*)")
 
 	checkFunction = regexp.MustCompile(`(?m)^check_([a-z0-9-]+)\(\)`)
-	checkQueue    = regexp.MustCompile(`(?m)^ +'\d+ \d+ (.*)'$`)
+	checkList     = regexp.MustCompile(`(?:stages|searches|long_checks)=\(([^)]*)\)`)
 	checkArgument = regexp.MustCompile(`CHECKS=([a-z0-9-]+)`)
 )
 
@@ -48,18 +48,19 @@ func TestMentionedTargetsAndChecksExist(t *testing.T) {
 	}
 }
 
-// A check that is in no queue would never run.
-func TestEachCheckIsQueuedAndDocumented(t *testing.T) {
+// A check that is in no tier would never run.
+func TestEachCheckIsRunAndDocumented(t *testing.T) {
 	file := filepath.Join(root, ".ci/checks")
-	queued := strings.Fields(strings.Join(matches(t, checkQueue, file), " "))
+	lists := strings.Join(matches(t, checkList, file), " ")
+	listed := regexp.MustCompile(`[a-z0-9-]+`).FindAllString(lists, -1)
 	documented := matches(t, regexp.MustCompile("`([a-z0-9-]+)`"), filepath.Join(root, "cross/README.md"))
 	checks := matches(t, checkFunction, file)
 	if len(checks) == 0 {
 		t.Fatal("found no checks")
 	}
 	for _, check := range checks {
-		if !slices.Contains(queued, check) {
-			t.Errorf("the check %s is in no queue of .ci/checks", check)
+		if !slices.Contains(listed, check) {
+			t.Errorf("the check %s is in no tier of .ci/checks", check)
 		}
 		if !slices.Contains(documented, check) {
 			t.Errorf("the check %s is missing from cross/README.md", check)

@@ -26,7 +26,7 @@
 //
 //	go test ./cross/sim                                       200 seeds, and testdata/seeds
 //	CISTERN_SIM_SEEDS=10000 go test ./cross/sim               10,000 seeds
-//	make verify CHECKS=sim-replication SEEDS=new              20,000 new seeds
+//	make explore CHECKS=sim-replication DURATION=15m          new seeds
 //	CISTERN_SIM_SEED=7 go test -run TestSeed -v ./cross/sim   one seed, with every step
 //
 // Raft and the on-disk format are not simulated; they are tested in gossip/quorum and segstore. Package

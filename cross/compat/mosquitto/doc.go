@@ -7,7 +7,7 @@
 // Mosquitto" in docs/reference/mqtt.md (see differences_test.go). If the importer reports a difference, the test only
 // requires that Cistern accept no client that Mosquitto rejects.
 //
-// `.ci/run` runs a few seeds, and `make verify` runs many. Both require Mosquitto. To
+// `.ci/run` runs a few seeds, and `make explore` runs new ones. Both require Mosquitto. To
 // reproduce a failure:
 //
 //	CISTERN_SEED=123 go test -tags e2e -run TestStandalone ./cross/compat/mosquitto

@@ -3,6 +3,7 @@
 package deb
 
 import (
+	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -10,7 +11,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"cistern/cross/internal/rig"
 	"cistern/cross/internal/vm"
@@ -25,15 +25,10 @@ const (
 	maxWrites      = 60 // the cut follows within this many writes
 )
 
-// seed returns the seed for the cuts. CISTERN_CARD_SEED repeats the cuts of an earlier run.
+// seed returns the seed for the cuts, which CISTERN_CARD_SEED can change.
 func seed(t *testing.T) uint64 {
-	s := uint64(time.Now().UnixNano())
-	if e := os.Getenv("CISTERN_CARD_SEED"); e != "" {
-		var err error
-		s, err = strconv.ParseUint(e, 10, 64)
-		must(t, err)
-	}
-	t.Logf("CISTERN_CARD_SEED=%d", s)
+	s, err := strconv.ParseUint(cmp.Or(os.Getenv("CISTERN_CARD_SEED"), "1"), 10, 64)
+	must(t, err)
 	return s
 }
 

@@ -51,7 +51,7 @@ func startBroker(t *testing.T, properties map[string]string) *apachekafka.Broker
 	b, err := apachekafka.NewBroker(t.Context(), libs, apachekafka.Options{Dir: t.TempDir(), Properties: properties})
 	must(t, err)
 	t.Cleanup(b.Kill)
-	must(t, b.Start(t.Context()))
+	rigtest.MustSetUp(t, b.Start(t.Context()))
 	return b
 }
 

@@ -14,7 +14,8 @@
 // claim in its health summary that all data is safe; see summary_test.go.
 //
 //	go test -tags e2e ./cross/e2e/operations    12 seeds
-//	make verify CHECKS=operations               300 seeds, with power cuts that lose unsynced data
+//	make verify CHECKS=operations               the same, with power cuts that lose unsynced data
+//	make explore CHECKS=operations              new seeds, with such power cuts
 //
 // To reproduce a failed seed, use the command that it prints. To run your own steps:
 //
@@ -22,8 +23,9 @@
 //
 // Other environment variables:
 //
-//	CISTERN_OPERATIONS_BASE      first seed, or "fresh" for a random one
+//	CISTERN_OPERATIONS_BASE      first seed
 //	CISTERN_OPERATIONS_SEEDS     number of seeds
+//	CISTERN_OPERATIONS_DISKS=1   power cuts lose unsynced data (needs root)
 //	CISTERN_OPERATIONS_LIMIT     timeout of a step in seconds
 //	CISTERN_OPERATIONS_SHRINK=1  remove the steps that are not needed for a fault
 //	CISTERN_OPERATIONS_LOGS=1    print the output of all gateways after a fault

@@ -60,9 +60,8 @@ func startSiteWith(t testing.TB, n int, s *Site) *Site {
 	if err := checkRequirements(); err != nil {
 		t.Skip(err)
 	}
-	s, err := start(t.Context(), programs, n, s)
-	must(t, err)
 	closeAtEnd(t, s)
+	rigtest.MustSetUp(t, s.start(t.Context(), programs, n))
 	return s
 }
 

@@ -62,8 +62,8 @@ type Site struct {
 }
 
 // start starts a site of n gateways with the options in s. It returns when all replicas
-// are in sync.
-func start(ctx context.Context, p rig.Binaries, n int, s *Site) (*Site, error) {
+// are in sync. Call Close also after an error.
+func (s *Site) start(ctx context.Context, p rig.Binaries, n int) error {
 	err := s.prepare(p)
 	for range n {
 		if err == nil {
@@ -78,11 +78,7 @@ func start(ctx context.Context, p rig.Binaries, n int, s *Site) (*Site, error) {
 	if err == nil && !s.standalone {
 		err = s.AwaitInSync(ctx)
 	}
-	if err != nil {
-		s.Close()
-		return nil, err
-	}
-	return s, nil
+	return err
 }
 
 // prepare creates the network, the upstream, the uplink and the site's key.

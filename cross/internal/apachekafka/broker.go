@@ -201,7 +201,7 @@ func (b *Broker) await(ctx context.Context) error {
 		case <-b.process.Exited():
 			return errors.New("the process exited")
 		case <-ctx.Done():
-			return err
+			return errors.Join(ctx.Err(), err)
 		case <-time.After(pollInterval):
 		}
 	}

@@ -4,6 +4,7 @@ package rigtest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"testing"
@@ -38,6 +39,18 @@ func Must(t testing.TB, err error) {
 	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+// MustSetUp is [Must] for a step that comes before the test has published anything, such as forming its site. If that
+// step only timed out, .ci/go-test runs the test once more. Never use it later: then a timeout can mean that a record is lost.
+//
+// It asks for the rerun with a skip, since Go still reports any other failure of a skipped test, also in its cleanup.
+func MustSetUp(t testing.TB, err error) {
+	t.Helper()
+	if errors.Is(err, context.DeadlineExceeded) && os.Getenv("CISTERN_MAY_RERUN") != "" {
+		t.Skipf("the setup timed out: %v", err)
+	}
+	Must(t, err)
 }
 
 // Within returns the test's context with a timeout.
