@@ -109,6 +109,25 @@ func TestClientOfStuckPartition(t *testing.T) {
 	}
 }
 
+// A batch with weak acks would wait behind one that lacks replicas. Its client would get an error and resend it, so
+// the queue would grow without limit.
+func TestWeakAcksBehindStuckBatch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, p := newGateway(t, 2, "s"), metadata.PartitionID{Stream: "s"}
+		synctest.Wait()
+		stream := g.image.Streams["s"]
+		stream.Config.Acks = metadata.AcksLeader
+		stream.Partitions[0] = metadata.PartitionState{Leader: 1, ISR: []metadata.NodeID{1, 2}}
+		g.setLeaderError(replica.ErrNotEnoughReplicas)
+		<-g.send(p, 1, metadata.AcksAll)
+		if a := <-g.send(p, 2, metadata.AcksLeader); a.Err == nil || errors.Is(a.Err, replica.ErrNotEnoughReplicasAfterAppend) {
+			t.Errorf("got %v, want the batch to be rejected", a.Err)
+		}
+		g.setLeaderError(nil)
+		g.wantRecords(p, 1)
+	})
+}
+
 // send submits a batch containing record n and returns a channel that receives the response.
 func (g *testGateway) send(p metadata.PartitionID, n int64, acks metadata.Acks) <-chan *replica.Append {
 	done := make(chan *replica.Append, 1)

@@ -1,6 +1,7 @@
 package forward
 
 import (
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -39,6 +40,36 @@ func TestOneGatewayWithSlowDisk(t *testing.T) {
 		}
 		devices.Wait()
 		s.gateways[slow-1].card.SetFlush(time.Millisecond)
+		s.close()
+	})
+}
+
+// All disks are slow, so a partition takes only a few batches per second. If records that keep arriving made more
+// batches than that, each would wait longer than the one before.
+func TestLatencyIsSteadyOnSlowDisks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const flush = 1500 * time.Millisecond
+		s := newSite(t, 300*time.Microsecond)
+		time.Sleep(5 * time.Second)
+		for _, g := range s.gateways {
+			g.card.SetFlush(flush)
+		}
+		latencies := make([]time.Duration, 600)
+		var devices sync.WaitGroup
+		for i := range latencies {
+			d := &device{to: s.gateways[0].acc, p: metadata.PartitionID{Stream: "s"}, done: make(chan error, 1)}
+			devices.Go(func() {
+				var err error
+				if latencies[i], err = d.publish(t.Context()); err != nil {
+					t.Error(err)
+				}
+			})
+			time.Sleep(200 * time.Millisecond)
+		}
+		devices.Wait()
+		if longest := slices.Max(latencies); longest > 20*flush {
+			t.Errorf("a device waited %s, want at most %s", longest, 20*flush)
+		}
 		s.close()
 	})
 }

@@ -77,3 +77,24 @@ func withdrawAfterOutage(t *testing.T, arrived int, outage time.Duration) {
 		t.Errorf("%d of %d plain records have failed, and %d of %d others", failed, responded, withdrawn, asked)
 	}
 }
+
+// A record is stalled from when it was published, including the time for which ingest has deferred its batch.
+func TestDeferredRecordIsWithdrawn(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		g := newGateway(t, 2, "s")
+		g.setLeaderError(errNoResponse)
+		for n := int64(1); n <= MaxInFlight; n++ {
+			g.publish(p0, n, n, &responses{})
+			time.Sleep(60 * time.Millisecond) // so that each has a batch of its own
+		}
+		w := &withdrawer{}
+		g.publish(p0, MaxInFlight+1, MaxInFlight+1, w)
+		time.Sleep(StalledAfter)
+		g.setLeaderError(nil)
+		g.failPending()
+		time.Sleep(time.Minute)
+		if _, withdrawn := w.count(); withdrawn != 1 {
+			t.Errorf("the record was not withdrawn, and the leader has %v", g.recordsOf(p0))
+		}
+	})
+}

@@ -110,6 +110,38 @@ func TestFollowerWithSlowDiskStaysOutOfISR(t *testing.T) {
 	}
 }
 
+// All disks are slow, so follower C has reached the high watermark although it is lagging. Adding and removing it in
+// turn would cost a write to the site's metadata for each round trip.
+func TestLaggingFollowerDoesNotFlap(t *testing.T) {
+	for _, test := range []struct {
+		isr      []metadata.NodeID
+		wantJoin bool
+	}{
+		{[]metadata.NodeID{A, B}, false},
+		{[]metadata.NodeID{A}, true}, // nothing can be committed without it
+	} {
+		site := newManualSite(t, WithoutSuccessors) // as with two replicas
+		leader := site.gateways[A]
+		site.elect(A, test.isr, allGateways...)
+		site.now += 2 * DefaultMaxReplicaLag
+		site.follow(A, test.isr[1:]...)
+		if err := site.tryAppend(A, metadata.AcksLeader, noProducer); err != nil {
+			t.Fatal(err)
+		}
+		site.respond(A, C, site.request(C))
+		request := leader.requestedISR
+		if joins := request != nil; joins != test.wantJoin {
+			t.Fatalf("with the ISR %v, A requests %+v", test.isr, request)
+		}
+		if request == nil {
+			continue
+		}
+		if fx := leader.Altered(site.now, request, site.grant(A), nil); fx.Alter != nil {
+			t.Errorf("C has just joined, and A requests the ISR %v", fx.Alter.ISR)
+		}
+	}
+}
+
 // Follower C is fenced but keeps fetching. That must not keep B out of the ISR.
 func TestFencedFollowerDoesNotBlockOthers(t *testing.T) {
 	site := newManualSite(t, 0)
