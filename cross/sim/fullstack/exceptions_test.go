@@ -26,6 +26,16 @@ func newExcuse(e guarantees.Exception, when string) excuse {
 	return x
 }
 
+// summaryLimitation stands for the list under "The health summary" in docs/reference/health.md.
+const summaryLimitation = "a limitation of the summary"
+
+// Excuses for what a gateway reports.
+var (
+	backlogUnknown = newExcuse(summaryLimitation, "a gateway failed before the site adopted its backlog")
+	lossUnnoticed  = newExcuse(summaryLimitation, "a disk that lost writes counts as a copy")
+	segmentTorn    = newExcuse(summaryLimitation, "a torn segment is reported as a loss")
+)
+
 // Excuses for records.
 var (
 	freedBeforeUpstreamLoss = newExcuse(guarantees.UpstreamLostRecords, "retention freed a record before the drain found out")
@@ -106,14 +116,10 @@ func (s *site) reorderExcuse(n int) excuse {
 
 // isTornRoll reports whether a loss covers no known records and could be explained by a new segment whose
 // headers were torn by a power cut. To a standalone gateway, that is indistinguishable from a segment that
-// its disk has lost; see "The health summary" in docs/reference/health.md.
+// its disk has lost.
 func (s *site) isTornRoll(l segstore.Loss) bool {
 	isOneSegment := l.Records == 0 && l.Unknown == s.segmentBytes()
-	if !s.standalone || !isOneSegment || !s.hasCounted(tornFlush) {
-		return false
-	}
-	s.count("false alarms for a torn segment")
-	return true
+	return s.standalone && isOneSegment && s.hasCounted(tornFlush) && s.accept(segmentTorn)
 }
 
 // span is the period during which a record was in flight. to is zero if it was not acknowledged.

@@ -134,7 +134,11 @@ func (s *site) cutPowerDuringFlush(g *gateway, _ time.Duration) func() {
 	}
 	crash := func() { p.crash(true) }
 	p.duringSync.Store(&crash)
-	return func() { p.duringSync.Store(nil); g.boot() }
+	return func() {
+		p.duringSync.Store(nil)
+		synctest.Wait() // a flush may be about to call it
+		g.boot()
+	}
 }
 
 // blackout cuts the power to all gateways. They come back one at a time, in a new cluster generation.

@@ -8,6 +8,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -132,6 +133,21 @@ func repeatCommand(seed uint64) string {
 type result struct {
 	Digest string // differs unless two runs made the same number of random choices and wrote the same logs at the same times
 	Counts map[string]int
+
+	logs []byte // of the gateways
+}
+
+// saveLogs writes the logs to a new file that outlives the test, and says where.
+func (r result) saveLogs(seed uint64) string {
+	f, err := os.CreateTemp("", fmt.Sprintf("cistern-seed-%d-*.log", seed))
+	if err == nil {
+		_, err = f.Write(r.logs)
+		err = errors.Join(err, f.Close())
+	}
+	if err != nil {
+		return fmt.Sprint("the gateways' logs can't be saved: ", err)
+	}
+	return "the gateways' logs are in " + f.Name()
 }
 
 // runProcess runs TestSeedProcess. If that fails, the error has its output.
@@ -139,16 +155,25 @@ func runProcess(ctx context.Context, binary string, seed uint64) (r result, err 
 	ctx, cancel := context.WithTimeout(ctx, seedTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, binary, "-test.run=^TestSeedProcess$")
-	cmd.Env = append(overlay.Env(seed), "CISTERN_SIM_FAULT="+os.Getenv("CISTERN_SIM_FAULT"), "TMPDIR="+os.TempDir())
+	cmd.Env = append(overlay.Env(seed), "CISTERN_SIM_FAULT="+os.Getenv("CISTERN_SIM_FAULT"))
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) } // prints the goroutines
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	stdout, err := cmd.Output()
+	var crash []byte
+	for line := range bytes.Lines(stderr.Bytes()) {
+		if bytes.HasPrefix(line, []byte("time=")) {
+			r.logs = append(r.logs, line...)
+		} else {
+			crash = append(crash, line...)
+		}
+	}
 	if err != nil {
-		return r, fmt.Errorf("%w\n%s%s", cmp.Or(ctx.Err(), err), &stderr, stdout)
+		return r, fmt.Errorf("%w\n%s%s%s", cmp.Or(ctx.Err(), err), crash, stdout, r.saveLogs(seed))
 	}
 	err = json.NewDecoder(bytes.NewReader(stdout)).Decode(&r)
+	r.Digest += fmt.Sprintf("-%.8x", sha256.Sum256(r.logs))
 	return r, err
 }
 
@@ -159,7 +184,8 @@ func checkReplay(ctx context.Context, binary string, seed uint64, first result) 
 		return fmt.Errorf("it does not replay, and its second run failed: %w", err)
 	}
 	if second.Digest != first.Digest {
-		return fmt.Errorf("it does not replay (digests %s and %s): something depends on real time, real I/O or an address", first.Digest, second.Digest)
+		return fmt.Errorf("it does not replay (digests %s and %s): something depends on real time, real I/O or an address\n%s\n%s",
+			first.Digest, second.Digest, first.saveLogs(seed), second.saveLogs(seed))
 	}
 	return nil
 }
@@ -176,7 +202,7 @@ func TestSeedProcess(t *testing.T) {
 		if t.Failed() {
 			return
 		}
-		digest := fmt.Sprintf("%08x-%.8x-%x", rand.Uint32(), sha256.Sum256(s.trace.Bytes()), s.traceTimes)
-		json.NewEncoder(os.Stdout).Encode(result{digest, s.counts})
+		digest := fmt.Sprintf("%08x-%08x", rand.Uint32(), s.logTimes.Load())
+		json.NewEncoder(os.Stdout).Encode(result{Digest: digest, Counts: s.counts})
 	})
 }

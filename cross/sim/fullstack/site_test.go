@@ -1,13 +1,11 @@
 package fullstack
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -115,6 +113,7 @@ type site struct {
 	ledger   ledger
 	traffic  traffic
 	log      *slog.Logger
+	logTimes atomic.Uint32  // the sum of its lines' times in nanoseconds, since they show only milliseconds
 	running  sync.WaitGroup // all goroutines that close waits for
 
 	// isSettling makes the gateways stop reporting their disks as slow. That keeps a replica out of the ISR by design, but the
@@ -125,8 +124,6 @@ type site struct {
 	rng         *rand.Rand
 	counts      map[string]int
 	fsyncLosses []*fsyncLoss
-	trace       bytes.Buffer
-	traceTimes  uint32 // the sum of its lines' times in nanoseconds, since they show only milliseconds
 }
 
 // run simulates one seed.
@@ -218,20 +215,15 @@ func (s *site) close(stop context.CancelFunc) {
 	s.upstream.cluster.Close()
 	time.Sleep(time.Minute) // let requests in flight arrive or time out
 	if s.t.Failed() {
-		path := filepath.Join(os.TempDir(), "cistern-"+s.stream.Name+".log")
-		if err := os.WriteFile(path, s.trace.Bytes(), 0o644); err != nil {
-			s.t.Error(err)
-		}
-		s.t.Logf("%s\nthe gateways' logs are in %s", s.options.describe(), path)
+		s.t.Log(s.options.describe())
 	}
 }
 
-// Write adds a line to the trace.
+// Write prints a line of the gateways' logs at once, so that a panic loses none.
 func (s *site) Write(line []byte) (int, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.traceTimes += uint32(time.Now().UnixNano())
-	return s.trace.Write(line)
+	s.logTimes.Add(uint32(time.Now().UnixNano()))
+	print(string(line)) // unlike os.Stderr, this does not involve the scheduler
+	return len(line), nil
 }
 
 func (s *site) count(event string) {

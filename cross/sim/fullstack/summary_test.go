@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"testing"
 	"testing/synctest"
 	"time"
 
@@ -54,7 +55,11 @@ func (s *site) checkSummary() {
 		return
 	}
 	byCopies := map[int][]int{}
+	image, reachesOwner := observer.latestImage(), observer.reach(s.backlogOwner()) != nil
 	for n, count := range s.undrained(copies) {
+		if !reachesOwner && isUnknownBacklog(s.ledger.origin(n), image) && s.accept(backlogUnknown) {
+			continue
+		}
 		byCopies[count] = append(byCopies[count], n)
 	}
 	fewest := slices.Min(append(slices.Collect(maps.Keys(byCopies)), s.stream.Replicas))
@@ -76,6 +81,26 @@ func (s *site) checkSummary() {
 	s.count(fmt.Sprint("summaries checked, fewest copies of a record: ", fewest))
 	if saysSafe {
 		s.count("summaries that say safe")
+	}
+}
+
+// isUnknownBacklog reports whether a record is from before the site, and the site has not adopted it yet.
+func isUnknownBacklog(origin string, image *metadata.Image) bool {
+	isAdopted := slices.ContainsFunc(slices.Collect(maps.Keys(image.Streams)), metadata.IsAdopted)
+	return strings.HasPrefix(origin, standaloneOrigin) && !isAdopted
+}
+
+func TestOnlyUnadoptedBacklogIsUnknown(t *testing.T) {
+	image := metadata.NewImage()
+	if !isUnknownBacklog(standaloneOrigin+"C", image) {
+		t.Error("a backlog that the site has not adopted is not excused")
+	}
+	if isUnknownBacklog("device at C", image) {
+		t.Error("a record of the site itself is excused")
+	}
+	image.Streams[metadata.AdoptedName(1, 1, "s")] = &metadata.StreamState{}
+	if isUnknownBacklog(standaloneOrigin+"C", image) {
+		t.Error("an adopted backlog is excused")
 	}
 }
 
@@ -147,17 +172,9 @@ func (s *site) undrained(copies map[int]int) map[int]int {
 	defer s.ledger.mu.Unlock()
 	maps.DeleteFunc(copies, func(n, _ int) bool {
 		r := &s.ledger.records[n]
-		return r.lostUpstream || s.inFlightDuringFsyncLoss(r.span)
+		return r.lostUpstream || s.anyDiskLostWrites(r.span) && s.accept(lossUnnoticed)
 	})
 	return copies
-}
-
-// inFlightDuringFsyncLoss reports whether a record was in flight while a disk was losing its writes. Until that replica
-// refetches the record, nobody knows that it is missing; see "The health summary" in docs/reference/health.md.
-func (s *site) inFlightDuringFsyncLoss(during span) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.ContainsFunc(s.fsyncLosses, func(l *fsyncLoss) bool { return !during.to.Before(l.flushed) && !during.from.After(l.cut) })
 }
 
 // document returns the part of the gateway's status that the summary uses to count copies. Gossip is assumed
