@@ -101,13 +101,17 @@ func (s *Site) reportLosses(ctx context.Context) error {
 
 // unreplicated returns the current value for metadata.Member.Unreplicated.
 func (s *Site) unreplicated() int64 {
-	records, image := s.cfg.Drain().DeadLettered, s.Quorum.Image()
-	for _, log := range s.store.Logs() {
+	return s.cfg.Drain().DeadLettered + UnadoptedBacklog(s.store, s.Quorum.Image())
+}
+
+// UnadoptedBacklog returns the number of undrained records in a store's orphaned logs that the site has not adopted.
+func UnadoptedBacklog(store *segstore.Store, image *metadata.Image) (records int64) {
+	for _, log := range store.Logs() {
 		name := log.Partition().Stream
 		if !metadata.IsOrphan(name) || image.Streams[name] != nil {
 			continue
 		}
-		if c, _ := s.store.Stream(name); c.Drains() {
+		if c, _ := store.Stream(name); c.Drains() {
 			records += max(0, log.EndOffset()-max(log.StartOffset(), log.Released()))
 		}
 	}

@@ -67,8 +67,8 @@ func TestLatencyIsSteadyOnSlowDisks(t *testing.T) {
 			time.Sleep(200 * time.Millisecond)
 		}
 		devices.Wait()
-		if longest := slices.Max(latencies); longest > 20*flush {
-			t.Errorf("a device waited %s, want at most %s", longest, 20*flush)
+		if longest := slices.Max(latencies); longest > 10*flush {
+			t.Errorf("a device waited %s, want at most %s", longest, 10*flush)
 		}
 		s.close()
 	})

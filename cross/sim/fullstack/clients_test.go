@@ -63,12 +63,6 @@ func (l *ledger) add(origin string, p metadata.PartitionID) (*batch.Record, int)
 	return &batch.Record{Timestamp: time.Now().UnixMilli(), Value: []byte(strconv.Itoa(n))}, n
 }
 
-func (l *ledger) origin(n int) string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.records[n].origin
-}
-
 // recordAck records an acknowledgment, unless the process died before it could have sent it.
 func (p *process) recordAck(n int, acks metadata.Acks) {
 	if p.g.running() != p || acks.Stronger(p.s.stream.Acks) != metadata.AcksAll {

@@ -15,6 +15,10 @@
 // same table. The only exceptions are in exceptions_test.go, and they apply to individual records. The
 // assertions in gossip/base/invariant are enabled.
 //
+// Each seed enables about a third of the kinds of fault (swarm testing), and keeps its schedule of faults when the code
+// changes. It also chooses how long each disk takes to flush, from no time to 2 s. Disks stall, gateways are paused, and
+// clocks are wrong by up to ten years: see hardware_test.go.
+//
 // A third of the seeds keep their records on small disks, which causes repacking. Half of the seeds send
 // commands from the upstream. Those runs also include the MQTT server, with devices that roam and fail, a
 // logger, a local publisher, and clocks that are off by days. Each delivery receipt is compared with what the
@@ -30,7 +34,8 @@
 // CISTERN_SIM_BASE sets the first seed of the range, and may be "fresh". With CISTERN_SIM_FAULT="kill,new disk",
 // each seed has those faults if it can. Add -timeout 0 for more than a few hundred seeds.
 //
-// Disk I/O takes no time here. Slow disks are covered by package sim.
+// The output ends with how often each fault occurred and each excuse applied. Add an excuse only for a run that
+// replays, with a test of what it still rejects (oracle_test.go), and delete one that no longer applies.
 //
 // Start with run in site_test.go.
 package fullstack

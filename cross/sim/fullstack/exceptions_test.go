@@ -31,9 +31,8 @@ const summaryLimitation = "a limitation of the summary"
 
 // Excuses for what a gateway reports.
 var (
-	backlogUnknown = newExcuse(summaryLimitation, "a gateway failed before the site adopted its backlog")
-	lossUnnoticed  = newExcuse(summaryLimitation, "a disk that lost writes counts as a copy")
-	segmentTorn    = newExcuse(summaryLimitation, "a torn segment is reported as a loss")
+	lossUnnoticed = newExcuse(summaryLimitation, "a disk that lost writes counts as a copy")
+	segmentTorn   = newExcuse(summaryLimitation, "a torn segment is reported as a loss")
 )
 
 // Excuses for records.

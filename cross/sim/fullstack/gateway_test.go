@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	agentsite "cistern/agent/site"
 	"cistern/agent/uplink"
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain"
@@ -295,6 +296,7 @@ func (p *process) isRegisteredAs(m metadata.Member) bool {
 
 func (p *process) register(ctx context.Context, r metadata.Register) (metadata.Result, error) {
 	r.Unclean = len(p.lost) > 0
+	r.Unreplicated = agentsite.UnadoptedBacklog(p.store, p.Image())
 	result, err := p.proposeChecked(ctx, metadata.Change{Register: &r})
 	if err == nil && r.Unclean {
 		p.s.count("unclean starts")

@@ -48,13 +48,11 @@ func (g *gateway) seedBacklog() {
 	s.count("backlogs from before the site")
 }
 
-func (s *site) backlogOwner() *gateway { return s.gateways[len(s.gateways)-1] }
-
 // joinWithBacklog makes the last gateway join with a backlog, during an uplink outage that lasts into the
 // fault phase. It returns the step to run after the site has started, which either waits until the backlog is
 // replicated or kills the gateway while the backlog is being adopted.
 func (s *site) joinWithBacklog() (next func()) {
-	g := s.backlogOwner()
+	g := s.gateways[len(s.gateways)-1]
 	g.seedBacklog()
 	endOutage, endOwnOutage := s.cutUplinks(s.gateways[:len(s.gateways)-1]...), s.cutUplinks(g)
 	return func() {

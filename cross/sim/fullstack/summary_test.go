@@ -6,7 +6,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"testing"
 	"testing/synctest"
 	"time"
 
@@ -55,17 +54,14 @@ func (s *site) checkSummary() {
 		return
 	}
 	byCopies := map[int][]int{}
-	image, reachesOwner := observer.latestImage(), observer.reach(s.backlogOwner()) != nil
 	for n, count := range s.undrained(copies) {
-		if !reachesOwner && isUnknownBacklog(s.ledger.origin(n), image) && s.accept(backlogUnknown) {
-			continue
-		}
 		byCopies[count] = append(byCopies[count], n)
 	}
 	fewest := slices.Min(append(slices.Collect(maps.Keys(byCopies)), s.stream.Replicas))
 	saysSafe, saysAllThere := strings.Contains(summary, " safe"), strings.HasSuffix(summary, "Nothing is lost.")
 	admitsWorse := saysUnavailable.MatchString(summary) || strings.Contains(summary, "be lost")
 	hidesOneCopy := s.stream.Replicas > 1 && int64(len(byCopies[1])) > counted.OneCopy
+	seesAll = seesAll && own.Site.Formed // with a new disk and no metadata yet, it only says that the site is forming
 	claimsAll := saysAllThere || seesAll && !admitsWorse
 	switch {
 	case saysSafe && fewest < s.stream.Replicas, claimsAll && fewest == 0:
@@ -81,26 +77,6 @@ func (s *site) checkSummary() {
 	s.count(fmt.Sprint("summaries checked, fewest copies of a record: ", fewest))
 	if saysSafe {
 		s.count("summaries that say safe")
-	}
-}
-
-// isUnknownBacklog reports whether a record is from before the site, and the site has not adopted it yet.
-func isUnknownBacklog(origin string, image *metadata.Image) bool {
-	isAdopted := slices.ContainsFunc(slices.Collect(maps.Keys(image.Streams)), metadata.IsAdopted)
-	return strings.HasPrefix(origin, standaloneOrigin) && !isAdopted
-}
-
-func TestOnlyUnadoptedBacklogIsUnknown(t *testing.T) {
-	image := metadata.NewImage()
-	if !isUnknownBacklog(standaloneOrigin+"C", image) {
-		t.Error("a backlog that the site has not adopted is not excused")
-	}
-	if isUnknownBacklog("device at C", image) {
-		t.Error("a record of the site itself is excused")
-	}
-	image.Streams[metadata.AdoptedName(1, 1, "s")] = &metadata.StreamState{}
-	if isUnknownBacklog(standaloneOrigin+"C", image) {
-		t.Error("an adopted backlog is excused")
 	}
 }
 
@@ -185,7 +161,7 @@ func (p *process) document() *api.Document {
 	upstream := uplink.New(uplink.Config{File: &config.Config{}, Store: p.store, Site: describedSite{image: image}, Replicas: p.replicas, Logger: p.log})
 	upstream.Describe(d)
 	d.Uplink.State = status.UplinkUp
-	d.Site = &api.Site{Formed: true}
+	d.Site = &api.Site{Formed: image.Site != ""}
 	d.Site.Quorum.HasQuorum = p.hasQuorum()
 	for _, g := range p.s.gateways {
 		m, _ := image.Member(g.name)
