@@ -152,8 +152,13 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 		d.forks++
 		s.recordSession(d, false)
 	}
-	conn.forks = d.forks
+	failedReads := p.failedReads.Load()
 	c, present, err := s.connect(ctx, p, d.id, d.hasSession)
+	if d.hasUnreadSession(p.sessions.Get, p.failedReads.Load()-failedReads) && s.accept(subscriptionUnreadable) {
+		d.forks++
+		s.recordSession(d, false)
+	}
+	conn.forks = d.forks
 	if c != nil {
 		defer c.Close()
 	}
@@ -202,6 +207,17 @@ func (s *site) hasStaleSession(p *process, d *subscriber) bool {
 	subscribed := d.hasSession && !d.subscribedAt.IsZero()
 	explained := d.forks > 0 || slices.ContainsFunc(s.gateways, mayHaveIt)
 	return subscribed && !mayHaveIt(p.g) && explained
+}
+
+// hasUnreadSession reports whether a gateway failed to read its disk between a device's CONNECT and CONNACK, and
+// does not have the device's subscription in memory.
+func (d *subscriber) hasUnreadSession(get func(key string) ([]byte, bool), failedReads int64) bool {
+	subscribed := d.hasSession && !d.subscribedAt.IsZero()
+	if !subscribed || failedReads == 0 {
+		return false
+	}
+	session, _ := get(d.id)
+	return !bytes.Contains(session, []byte(d.filter))
 }
 
 // lacksCommands reports whether the commands stream has no leader, or the process is cut off from it.

@@ -57,6 +57,7 @@ var (
 	repeatedAfterLocal      = newExcuse(guarantees.CommandRepeated, "a delivered command follows a repeated local message")
 	expiredBeforeRepeat     = newExcuse(guarantees.CommandRepeated, "an expired command does not follow a repeated local message")
 	subscriptionUnknown     = newExcuse(guarantees.SessionStale, "a gateway lacks the subscription")
+	subscriptionUnreadable  = newExcuse(guarantees.SessionStale, "a gateway can't read the subscription")
 	sessionDiscarded        = newExcuse(guarantees.SessionStale, "the newer message went to a discarded session")
 	sessionStartsEarly      = newExcuse(guarantees.SessionStale, "a later session starts earlier in the log")
 	subscriptionStartsEarly = newExcuse(guarantees.CommandUnordered, "a gateway that lags starts a subscription too early in the log")

@@ -76,6 +76,8 @@ type process struct {
 	pause freeze // of all input and output
 	stall freeze // of the disk
 
+	failedReads atomic.Int64
+
 	faultyFS   *vfstest.Faulty
 	duringSync atomic.Pointer[func()] // called once, during the next flush
 	store      *segstore.Store

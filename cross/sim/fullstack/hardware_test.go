@@ -1,11 +1,13 @@
 package fullstack
 
 import (
+	"errors"
 	"math/rand/v2"
 	"net"
 	"runtime"
 	"slices"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"cistern/cross/sim/overlay"
@@ -135,7 +137,7 @@ func (p *process) flush() {
 	p.pause.wait()
 }
 
-// slowFS is a file system whose flushes take time, and call process.duringSync.
+// slowFS is a file system whose flushes take time, and call process.duringSync. It counts failed reads.
 type slowFS struct {
 	vfs.FS
 	p *process
@@ -151,6 +153,11 @@ func (w slowFS) Open(name string) (vfs.File, error) {
 	return slowFile{f, w.p}, err
 }
 
+func (w slowFS) OpenRead(name string) (vfs.File, error) {
+	f, err := w.FS.OpenRead(name)
+	return slowFile{f, w.p}, err
+}
+
 func (w slowFS) SyncDir(dir string) error {
 	w.p.flush()
 	return w.FS.SyncDir(dir)
@@ -159,6 +166,14 @@ func (w slowFS) SyncDir(dir string) error {
 type slowFile struct {
 	vfs.File
 	p *process
+}
+
+func (f slowFile) ReadAt(b []byte, offset int64) (int, error) {
+	n, err := f.File.ReadAt(b, offset)
+	if errors.Is(err, syscall.EIO) {
+		f.p.failedReads.Add(1)
+	}
+	return n, err
 }
 
 func (f slowFile) Sync() error {

@@ -57,3 +57,22 @@ func TestLostPositionExcusesOnlyNextCommands(t *testing.T) {
 		}
 	}
 }
+
+// A gateway may miss a subscription that it had at the CONNECT only if it needed its disk for it, and that failed.
+func TestUnreadableDiskExcusesOnlyUnreadSessions(t *testing.T) {
+	for name, test := range map[string]struct {
+		inMemory    string
+		failedReads int64
+		wantExcused bool
+	}{
+		"only on an unreadable disk": {"", 1, true},
+		"only on a working disk":     {"", 0, false},
+		"in memory":                  {"press/set", 1, false},
+	} {
+		d := &subscriber{id: "press", filter: "press/set", hasSession: true, subscribedAt: second(1)}
+		get := func(string) ([]byte, bool) { return []byte(test.inMemory), true }
+		if got := d.hasUnreadSession(get, test.failedReads); got != test.wantExcused {
+			t.Errorf("the subscription is %s: got excused=%t, want %t", name, got, test.wantExcused)
+		}
+	}
+}
