@@ -538,14 +538,11 @@ func (s *site) commandReorderExcuse(d *subscriber, i int, newer delivery) excuse
 	predatesSubscription := isOtherConnection && !d.hasSession && m.from.Before(x.connectedAt)
 	fromOlderSession := isOtherConnection && d.hasSession && newer.hasSubscribed
 	switch {
-	case fromOlderSession && m.from.Before(newer.connectedAt):
+	case fromOlderSession && m.from.Before(cmp.Or(newer.newSessionBy, newer.connectedAt)):
 		// The newer message went to a second session, which the site has discarded. Nothing else records that
-		// delivery, so the first session delivers what it holds, commands as well as local messages.
+		// delivery, so the first session delivers what it holds, commands as well as local messages. A new session
+		// starts with its SUBSCRIBE, which is seconds after the CONNECT if the table accepts no writes.
 		return sessionDiscarded
-	case fromOlderSession && x.forks > newer.forks && m.from.Before(newer.subscribedBy):
-		// A later session at a stale gateway starts earlier in the log. It can therefore have a message from between
-		// the CONNECT and the SUBSCRIBE of the first session, which are seconds apart if the table has no leader.
-		return sessionStartsEarly
 	case predatesSubscription && (m.local || x.lacksCommands):
 		return subscriptionStartsEarly
 	case m.local && !s.traffic.sent[newer.n].local && s.anyDiskLostWrites(m.span):
@@ -557,20 +554,8 @@ func (s *site) commandReorderExcuse(d *subscriber, i int, newer delivery) excuse
 	case m.local:
 	case m.recipient != d && (isOtherConnection || newer.dup):
 		return copySkipped
-	case s.overtakenDuringStall(d, i):
-		return overtakenInStall
 	}
 	return ""
-}
-
-// overtakenDuringStall reports whether a local message overtook the command at index i after the site had been
-// stalled for 30 s.
-func (s *site) overtakenDuringStall(d *subscriber, i int) bool {
-	x := d.seen[i]
-	return slices.ContainsFunc(d.seen[:i], func(earlier delivery) bool {
-		overtook := s.traffic.sent[earlier.n].local && s.isNewer(earlier.n, x.n)
-		return overtook && earlier.connectedAt != x.connectedAt && earlier.at.Sub(earlier.connectedAt) >= 30*time.Second
-	})
 }
 
 // isNewer reports whether the site definitely accepted message n after the other message, on the same topic.

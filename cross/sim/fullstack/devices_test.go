@@ -40,8 +40,7 @@ type delivery struct {
 // connection describes the circumstances in which a device connected.
 type connection struct {
 	connectedAt   time.Time
-	subscribedBy  time.Time // when its SUBSCRIBE reaches the gateway, if it sent one
-	forks         int       // subscriber.forks, including this connection
+	newSessionBy  time.Time // when its SUBSCRIBE reaches the gateway; zero if it resumed a session
 	hasSubscribed bool      // the device sent a SUBSCRIBE
 	lacksCommands bool      // the gateway could not know the end offset of the commands stream
 }
@@ -158,15 +157,16 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 		d.forks++
 		s.recordSession(d, false)
 	}
-	conn.forks = d.forks
 	if c != nil {
 		defer c.Close()
 	}
 	if err != nil {
 		return err
 	}
+	if !present {
+		conn.newSessionBy = time.Now().Add(s.delay)
+	}
 	if conn.hasSubscribed = !s.recordSession(d, present); conn.hasSubscribed {
-		conn.subscribedBy = time.Now().Add(s.delay)
 		subscribe := packet.Subscribe{PacketID: 1}
 		subscribe.Add(d.filter, 1)
 		_, _ = c.Write(subscribe.AppendTo(nil, packet.V5)) // the next read returns the error

@@ -59,13 +59,11 @@ var (
 	subscriptionUnknown     = newExcuse(guarantees.SessionStale, "a gateway lacks the subscription")
 	subscriptionUnreadable  = newExcuse(guarantees.SessionStale, "a gateway can't read the subscription")
 	sessionDiscarded        = newExcuse(guarantees.SessionStale, "the newer message went to a discarded session")
-	sessionStartsEarly      = newExcuse(guarantees.SessionStale, "a later session starts earlier in the log")
 	subscriptionStartsEarly = newExcuse(guarantees.CommandUnordered, "a gateway that lags starts a subscription too early in the log")
 	barrierOnLyingDisk      = newExcuse(guarantees.CommandUnordered, "the barrier is from a disk that lost writes")
 	barrierCutOff           = newExcuse(guarantees.CommandUnordered, "the barrier is from a gateway that was cut off")
 	barrierOffline          = newExcuse(guarantees.CommandUnordered, "the barrier is from an offline partition")
 	copySkipped             = newExcuse(guarantees.CommandUnordered, "an observer's copy was skipped on another connection")
-	overtakenInStall        = newExcuse(guarantees.CommandUnordered, "a local message overtook a command after 30 s")
 )
 
 // accept reports whether e is an excuse, and counts it if so.

@@ -76,3 +76,26 @@ func TestUnreadableDiskExcusesOnlyUnreadSessions(t *testing.T) {
 		}
 	}
 }
+
+// A session that the site has discarded may have skipped only the messages from before its subscription.
+func TestDiscardedSessionExcusesOnlyEarlierMessages(t *testing.T) {
+	for name, test := range map[string]struct {
+		first       connection
+		wantExcused bool
+	}{
+		"a new session that subscribed after it":  {connection{connectedAt: second(9), newSessionBy: second(11), hasSubscribed: true}, true},
+		"a new session that subscribed before it": {connection{connectedAt: second(8), newSessionBy: second(9), hasSubscribed: true}, false},
+		"a session that was resumed before it":    {connection{connectedAt: second(9), hasSubscribed: true}, false},
+		"a session that had its subscription":     {connection{connectedAt: second(11)}, false},
+	} {
+		later := connection{connectedAt: second(20)}
+		d := &subscriber{id: "press", hasSession: true, seen: []delivery{{n: 1, connection: test.first}, {n: 0, connection: later}}}
+		s := &site{counts: map[string]int{}}
+		for _, at := range []time.Time{second(10), second(12)} {
+			s.traffic.sent = append(s.traffic.sent, &sentMessage{local: true, recipient: d, span: span{from: at}, acceptedBy: at})
+		}
+		if err := s.checkArrival(d, 1); (err == nil) != test.wantExcused {
+			t.Errorf("a message is skipped by %s: got %v, want excused=%t", name, err, test.wantExcused)
+		}
+	}
+}
