@@ -119,7 +119,7 @@ func (s *Store) Stats() Stats {
 		if l.failed.Load() {
 			st.Failed, st.FailureReason = true, *l.failureReason.Load()
 		}
-		st.FlushSeconds = max(st.FlushSeconds, l.flushes.Typical().Seconds())
+		st.FlushSeconds = max(st.FlushSeconds, l.flushes.Damped().Seconds())
 	}
 	return st
 }

@@ -34,7 +34,8 @@ type Disk uint8
 const (
 	DiskHealthy  Disk = iota
 	DiskStalling      // within the last few minutes it was full, or a flush failed or took seconds
-	DiskFailing       // its flushes are currently failing or taking seconds
+	DiskSlow          // its flushes take seconds
+	DiskFailing       // its flushes fail or hang
 )
 
 // Policy holds the delays and limits that Decide works with.
@@ -152,14 +153,14 @@ func (d *decider) usable(m *metadata.Member) bool { return !m.Evacuated && d.isU
 
 func (d *decider) isUp(m *metadata.Member) bool { return !m.Fenced && d.live[m.Name].Alive }
 
-func (d *decider) hasFailingDisk(m metadata.Member) bool {
+func (d *decider) hasBadDisk(m metadata.Member) bool {
 	l := d.live[m.Name]
-	return l.Alive && l.Disk == DiskFailing
+	return l.Alive && l.Disk >= DiskSlow
 }
 
 // steady reports whether a gateway has been alive long enough to get leaderships and replicas back.
 func (d *decider) steady(m *metadata.Member) bool {
-	return d.usable(m) && !d.hasFailingDisk(*m) && d.live[m.Name].For >= d.policy.RebalanceAfter
+	return d.usable(m) && !d.hasBadDisk(*m) && d.live[m.Name].For >= d.policy.RebalanceAfter
 }
 
 // needsReplacement reports whether a gateway has been dead for ReplaceAfter, so that its replicas should be reassigned.

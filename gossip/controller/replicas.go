@@ -52,13 +52,13 @@ func (d *decider) rescue() (proposed bool) {
 		return false
 	}
 	among := func(is func(*metadata.Member) bool) *placement {
-		return newPlacement(d.img, slices.DeleteFunc(membersByID(d.img, is), d.hasFailingDisk), 0)
+		return newPlacement(d.img, slices.DeleteFunc(membersByID(d.img, is), d.hasBadDisk), 0)
 	}
 	usable, up := among(d.usable), among(d.isUp)
 	for _, id := range short {
 		p := d.img.Partition(id)
 		isDead := func(n metadata.NodeID) bool {
-			return d.isDeadFor(n, d.policy.RescueAfter) || d.hasFailingDisk(d.img.Members[n]) && !p.InISR(n)
+			return d.isDeadFor(n, d.policy.RescueAfter) || d.hasBadDisk(d.img.Members[n]) && !p.InISR(n)
 		}
 		alive := slices.DeleteFunc(slices.Clone(p.Replicas), isDead)
 		dead := slices.DeleteFunc(finalReplicas(p), func(n metadata.NodeID) bool { return !isDead(n) })

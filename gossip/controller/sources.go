@@ -29,11 +29,11 @@ func (d *decider) source(name string) {
 	reader, known := d.img.Members[current]
 	reads := known && slices.Contains(reader.Sources, name)
 	available := reads && !reader.Fenced && !reader.Evacuated
-	if available && !d.hasFailingDisk(reader) {
+	if available && !d.hasBadDisk(reader) {
 		return
 	}
 	candidates := membersByID(d.img, func(m *metadata.Member) bool { return d.usable(m) && slices.Contains(m.Sources, name) })
-	if working := slices.DeleteFunc(slices.Clone(candidates), d.hasFailingDisk); len(working) > 0 || available {
+	if working := slices.DeleteFunc(slices.Clone(candidates), d.hasBadDisk); len(working) > 0 || available {
 		candidates = working // a failing disk beats having no reader, but is no better than another failing disk
 	}
 	switch next := Place(candidates, metadata.PartitionID{Stream: name}, 1); {

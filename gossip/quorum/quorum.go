@@ -279,7 +279,7 @@ func (q *Quorum) Image() *metadata.Image { return q.fsm.image.Load() }
 func (q *Quorum) Site() string { return stringOrEmpty(q.fsm.site.Load()) }
 
 // FlushTime returns how long a flush of raft.db has typically taken over the last few minutes.
-func (q *Quorum) FlushTime() time.Duration { return q.store.flushes.Typical() }
+func (q *Quorum) FlushTime() time.Duration { return q.store.flushes.Damped() }
 
 // FlushStalls reports whether flushes of raft.db are stalling or have stalled in the last two minutes. See
 // flushtime.Meter.Stalls.

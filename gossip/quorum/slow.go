@@ -12,8 +12,10 @@ import (
 // rises.
 func diskState(m gossip.Member) controller.Disk {
 	switch {
-	case m.Meta.FlushSeconds > 0, m.Meta.DiskFailed, m.Meta.RaftFailing:
+	case m.Meta.FlushSeconds >= int(stuckFlush.Seconds()), m.Meta.DiskFailed, m.Meta.RaftFailing:
 		return controller.DiskFailing
+	case m.Meta.FlushSeconds > 0:
+		return controller.DiskSlow
 	case m.Meta.FlushStalls:
 		return controller.DiskStalling
 	}

@@ -63,3 +63,13 @@ func TestLeaderIsReplacedByBetterDisks(t *testing.T) {
 		}
 	}
 }
+
+// A slow disk must be able to take over from one that does not work at all.
+func TestSlowDiskIsBetterThanFailedOne(t *testing.T) {
+	slow := diskState(gossip.Member{Meta: gossip.Meta{FlushStalls: true, FlushSeconds: 2}})
+	for _, failed := range []gossip.Meta{{FlushSeconds: 20}, {DiskFailed: true}, {RaftFailing: true}} {
+		if diskState(gossip.Member{Meta: failed}) <= slow {
+			t.Errorf("%+v is no worse than a slow disk", failed)
+		}
+	}
+}

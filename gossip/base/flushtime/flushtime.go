@@ -28,6 +28,9 @@ type Meter struct {
 	overdue int                    // consecutive calls to Stalls during one stall
 	stalled time.Time              // time of the last stall
 	failed  bool                   // the last flush failed
+
+	turnedSlow time.Time // when the median last rose to minStall
+	relapsed   time.Time // when it last did so for the second time within stallMemory
 }
 
 // Measure runs flush and returns its error. An error counts as a stall.
@@ -44,8 +47,15 @@ func (m *Meter) Measure(flush func() error) error {
 	defer m.mu.Unlock()
 	m.running--
 	m.last = time.Now()
+	wasSlow := median(m.took) >= minStall
 	copy(m.took[1:], m.took[:])
 	m.took[0] = m.last.Sub(start)
+	if !wasSlow && median(m.took) >= minStall {
+		if time.Since(m.turnedSlow) < stallMemory {
+			m.relapsed = m.last
+		}
+		m.turnedSlow = m.last
+	}
 	if m.failed = err != nil; m.failed {
 		m.stalled = m.last
 	}
@@ -98,11 +108,27 @@ func (m *Meter) Typical() time.Duration {
 	case elapsed > sampleAge:
 		return 0
 	}
-	took := slices.Clone(m.took[:])
+	took := m.took
 	if m.running > 0 && elapsed >= minStall { // include the flush in progress
 		copy(took[1:], m.took[:])
 		took[0] = elapsed
 	}
-	slices.Sort(took)
+	return median(took)
+}
+
+// Damped is like Typical, but stays at a second or more for a disk that keeps turning slow, until that has not
+// happened for two minutes. Leadership follows this value, and would otherwise move every few flushes.
+func (m *Meter) Damped() time.Duration {
+	typical := m.Typical()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if time.Since(m.relapsed) < stallMemory {
+		return max(typical, minStall)
+	}
+	return typical
+}
+
+func median(took [samples]time.Duration) time.Duration {
+	slices.Sort(took[:])
 	return took[samples/2]
 }

@@ -50,6 +50,29 @@ func TestMeter(t *testing.T) {
 	})
 }
 
+func TestDampedDoesNotFlap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var m Meter
+		const slow, fast = 2 * time.Second, time.Millisecond
+		for i, step := range []struct{ after, takes, want time.Duration }{
+			{0, slow, slow},
+			{0, fast, fast}, // once is forgiven
+			{0, slow, slow},
+			{0, fast, minStall},
+			{stallMemory / 2, fast, minStall},
+			{stallMemory / 2, fast, fast},
+		} {
+			time.Sleep(step.after)
+			for range samples {
+				m.Measure(func() error { time.Sleep(step.takes); return nil })
+			}
+			if got := m.Damped(); got != step.want {
+				t.Fatalf("step %d: %s, want %s", i, got, step.want)
+			}
+		}
+	})
+}
+
 // Stalls reports a stall from its second call during a flush that has taken over a second, and for two
 // minutes afterward.
 func TestStalls(t *testing.T) {
