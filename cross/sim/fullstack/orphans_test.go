@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"testing"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -125,8 +126,39 @@ func (s *site) leftoverOrphansErr() error {
 			errs = append(errs, fmt.Errorf("gateway %s still has %s, from offset %d to %d; the site has %+v", g.name, id, log.StartOffset(), log.EndOffset(), state))
 		}
 	}
+	for name, stream := range s.image().Streams {
+		retained = retained || metadata.IsAdopted(name) && s.awaitsRetentionTime(stream)
+	}
 	if retained {
 		return nil
 	}
 	return errors.Join(errs...)
+}
+
+// awaitsRetentionTime reports whether an adopted stream outlasts the run even if it is empty. A leader knows that it is
+// empty only if it has a replica of each partition. Otherwise it waits for the retention time.
+func (o options) awaitsRetentionTime(stream *metadata.StreamState) bool {
+	for _, led := range stream.Partitions {
+		lacksLeader := func(p metadata.PartitionState) bool { return !p.IsReplica(led.Leader) }
+		if !slices.ContainsFunc(stream.Partitions, lacksLeader) {
+			return false
+		}
+	}
+	return stream.Config.RetentionTime > o.settleWithin
+}
+
+func TestEmptyStreamMayStayOnlyIfNoLeaderKnows(t *testing.T) {
+	for _, test := range []struct {
+		secondLeader metadata.NodeID
+		retention    time.Duration
+		want         bool
+	}{{3, time.Hour, true}, {2, time.Hour, false}, {3, time.Second, false}} {
+		stream := &metadata.StreamState{Config: metadata.StreamConfig{RetentionTime: test.retention}, Partitions: []metadata.PartitionState{
+			{Leader: 1, Replicas: []metadata.NodeID{1, 2}},
+			{Leader: test.secondLeader, Replicas: []metadata.NodeID{2, 3}},
+		}}
+		if got := (options{settleWithin: time.Minute}).awaitsRetentionTime(stream); got != test.want {
+			t.Errorf("%+v: got %t", test, got)
+		}
+	}
 }

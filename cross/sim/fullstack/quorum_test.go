@@ -95,8 +95,10 @@ func (g *gateway) liveness(before controller.Liveness) controller.Liveness {
 		g.hasSlowDisk.Store(p.store.Stats().FlushSeconds >= 1 && !g.s.isSettling.Load())
 	}
 	switch {
-	case now.Alive && (p.store.WritesFail() || g.hasSlowDisk.Load()):
+	case now.Alive && p.store.WritesFail():
 		now.Disk = controller.DiskFailing
+	case now.Alive && g.hasSlowDisk.Load():
+		now.Disk = controller.DiskSlow
 	case now.Alive && p.replicas.IsUnfitToLead(stallDuration):
 		now.Disk = controller.DiskStalling
 	}
