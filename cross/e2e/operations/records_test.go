@@ -12,11 +12,9 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"slices"
 
 	"cistern/cross/internal/fakekafka"
 	"cistern/cross/internal/guarantees"
-	"cistern/gossip/metadata"
 )
 
 // record identifies a record by its MQTT topic and sequence number.
@@ -117,23 +115,11 @@ func (w *walk) trackDestroyed(ctx context.Context, e guarantees.Exception, do fu
 		return err
 	}
 	for r := range after {
-		if w.gone[r] != guarantees.UncleanElection || !before.has(r) {
-			delete(w.gone, r)
-		}
+		delete(w.gone, r)
 		delete(before, r)
 	}
 	for r := range before {
 		w.gone[r] = e
 	}
 	return nil
-}
-
-// recordUncleanElection marks the records that an unclean election may have discarded: those that a replaced
-// disk held in a replica of the partition.
-func (w *walk) recordUncleanElection(p metadata.PartitionID) {
-	for r, locations := range w.inventory {
-		if w.gone[r] == "" && slices.ContainsFunc(locations, func(at location) bool { return at.log == p }) {
-			w.gone[r] = guarantees.UncleanElection
-		}
-	}
 }

@@ -99,7 +99,8 @@ func (g *gateway) removePreviousMembers(s *api.Site) {
 }
 
 // electLeaders runs cistern partitions elect --unclean for all partitions without a leader.
-// Their in-sync replicas have left the site, or their logs were orphaned.
+// Their in-sync replicas have left the site, or their logs were orphaned. The election excuses no loss: a record that
+// is still on a disk must be drained.
 func (g *gateway) electLeaders(d *api.Document) error {
 	for _, s := range d.Streams {
 		for _, p := range s.Partitions {
@@ -108,9 +109,6 @@ func (g *gateway) electLeaders(d *api.Document) error {
 			}
 			id := fmt.Sprintf("%s/%d", s.Name, p.Partition)
 			if _, err := g.Run("partitions", "elect", id, "--unclean", "--yes"); err == nil { // after an error, the next call tries again
-				if !strings.HasSuffix(p.Awaits, api.AwaitsElection) { // an orphaned log is drained, so this election excuses no loss
-					g.w.recordUncleanElection(s.ID(&p))
-				}
 				g.w.note("%s has no leader: cistern partitions elect --unclean", id)
 			}
 		}
