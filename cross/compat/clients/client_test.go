@@ -20,11 +20,10 @@ import (
 
 // client is a running test program for one library.
 type client struct {
-	library string
-	name    string // with the MQTT version
-	topic   string
-	input   io.Writer
-	sent    []string // readings sent since the last check
+	name  string // with the MQTT version
+	topic string
+	input io.Writer
+	sent  []string // readings sent since the last check
 
 	ackedBefore []string // the subset of sent that was acknowledged before the fault
 
@@ -37,7 +36,7 @@ type client struct {
 func startClient(t *testing.T, l library, version string, publishAt, subscribeAt *rig.Uplink) *client {
 	t.Helper()
 	name := l.name + " " + map[string]string{"4": "3.1.1", "5": "5"}[version]
-	c := &client{library: l.name, name: name, topic: "clients/" + strings.ReplaceAll(name, " ", "-"), output: map[string]map[string]int{}}
+	c := &client{name: name, topic: "clients/" + strings.ReplaceAll(name, " ", "-"), output: map[string]map[string]int{}}
 	line := append(l.command, port(publishAt), port(subscribeAt), version, c.topic)
 	cmd := exec.Command(line[0], line[1:]...)
 	cmd.Dir = "programs"

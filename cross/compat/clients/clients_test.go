@@ -41,8 +41,8 @@ var testedLibraries = []library{
 	{"Node-RED", "45", []string{"node", "nodered.js"}},
 }
 
-// repeatQoS2 lists the libraries that do not recognize a resent QoS 2 PUBLISH: see docs/reference/mqtt.md.
-var repeatQoS2 = []string{"paho for Go"}
+// repeatQoS2 lists the clients that do not recognize a resent QoS 2 PUBLISH: see docs/reference/mqtt.md.
+var repeatQoS2 = []string{"paho for Go 3.1.1", "paho for Java 5", "mosquitto_pub 3.1.1", "mosquitto_pub 5"}
 
 // java returns the command that compiles and runs a Java source file.
 func java(program string) []string {
@@ -217,7 +217,7 @@ func (c *client) check(t *testing.T, fault string, stored map[string]int) {
 		c.name, fault, len(c.sent), len(problems["missing"]), len(problems["stored twice"]), len(problems["not received"]),
 		len(problems["received twice"]), len(problems["rejected"]), len(problems["rejected and not stored"]), reason)
 	for _, problem := range []string{"missing", "acknowledged but missing", "stored twice", "not received", "received twice"} {
-		if problem == "received twice" && slices.Contains(repeatQoS2, c.library) {
+		if problem == "received twice" && slices.Contains(repeatQoS2, c.name) {
 			continue
 		}
 		if readings := problems[problem]; len(readings) > 0 {

@@ -3,7 +3,8 @@
 # because mosquitto_pub does not report acknowledgments.
 publish_port=$1 subscribe_port=$2 version=${3/4/311} topic=$4
 both=(-h 127.0.0.1 -V "$version" -k 5 -t "$topic" -c)
-subscriber=("${both[@]}" -p "$subscribe_port" -i "$topic-subscriber" -q 2)
+# With QoS 2, libmosquitto loses messages after a PUBLISH was resent: see docs/reference/mqtt.md.
+subscriber=("${both[@]}" -p "$subscribe_port" -i "$topic-subscriber" -q 1)
 
 mosquitto_sub "${subscriber[@]}" -E && echo subscribed
 mosquitto_sub "${subscriber[@]}" -F 'got %p' &
