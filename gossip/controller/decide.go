@@ -153,6 +153,12 @@ func (d *decider) usable(m *metadata.Member) bool { return !m.Evacuated && d.isU
 
 func (d *decider) isUp(m *metadata.Member) bool { return !m.Fenced && d.live[m.Name].Alive }
 
+func (d *decider) hasFailingDisk(m metadata.Member) bool {
+	l := d.live[m.Name]
+	return l.Alive && l.Disk == DiskFailing
+}
+
+// hasBadDisk reports whether a gateway's disk is slow or failing.
 func (d *decider) hasBadDisk(m metadata.Member) bool {
 	l := d.live[m.Name]
 	return l.Alive && l.Disk >= DiskSlow

@@ -184,10 +184,12 @@ func TestRescueFromFailingDisk(t *testing.T) {
 	p := &s.img.Streams["s"].Partitions[0]
 	p.Replicas, p.ISR, p.Leader = []metadata.NodeID{1, 2}, []metadata.NodeID{1}, 1
 	live := s.alive(time.Second)
-	live[1].Disk = DiskFailing
-	due := Decide(time.UnixMilli(0), s.img, live, DefaultPolicy())
-	if len(due) != 1 || due[0].Reassign == nil || !slices.Equal(due[0].Reassign.Replicas, []metadata.NodeID{1, 3}) {
-		t.Errorf("got %+v, want one reassignment to gateways 1 and 3", due)
+	for _, spare := range []Disk{DiskHealthy, DiskSlow} {
+		live[1].Disk, live[2].Disk = DiskFailing, spare
+		due := Decide(time.UnixMilli(0), s.img, live, DefaultPolicy())
+		if len(due) != 1 || due[0].Reassign == nil || !slices.Equal(due[0].Reassign.Replicas, []metadata.NodeID{1, 3}) {
+			t.Errorf("with disk state %d at gateway 3: got %+v, want one reassignment to gateways 1 and 3", spare, due)
+		}
 	}
 }
 

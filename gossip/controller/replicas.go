@@ -51,14 +51,12 @@ func (d *decider) rescue() (proposed bool) {
 	if len(short) == 0 {
 		return false
 	}
-	among := func(is func(*metadata.Member) bool) *placement {
-		return newPlacement(d.img, slices.DeleteFunc(membersByID(d.img, is), d.hasBadDisk), 0)
-	}
-	usable, up := among(d.usable), among(d.isUp)
+	usable := newPlacement(d.img, slices.DeleteFunc(membersByID(d.img, d.usable), d.hasBadDisk), 0)
+	up := newPlacement(d.img, slices.DeleteFunc(membersByID(d.img, d.isUp), d.hasFailingDisk), 0)
 	for _, id := range short {
 		p := d.img.Partition(id)
 		isDead := func(n metadata.NodeID) bool {
-			return d.isDeadFor(n, d.policy.RescueAfter) || d.hasBadDisk(d.img.Members[n]) && !p.InISR(n)
+			return d.isDeadFor(n, d.policy.RescueAfter) || d.hasFailingDisk(d.img.Members[n]) && !p.InISR(n)
 		}
 		alive := slices.DeleteFunc(slices.Clone(p.Replicas), isDead)
 		dead := slices.DeleteFunc(finalReplicas(p), func(n metadata.NodeID) bool { return !isDead(n) })
@@ -67,7 +65,7 @@ func (d *decider) rescue() (proposed bool) {
 			continue
 		}
 		by := usable.pick(id, p.Replicas, needed)
-		by = append(by, up.pick(id, slices.Concat(p.Replicas, by), needed-len(by))...) // an evacuated gateway is better than none
+		by = append(by, up.pick(id, slices.Concat(p.Replicas, by), needed-len(by))...) // an evacuated gateway or a slow disk is better than none
 		next := slices.Concat(without(finalReplicas(p), dead[:len(by)]...), by)
 		if len(by) > 0 && d.reassign(id, p, next) {
 			proposed, budget = true, budget-len(by)
