@@ -185,6 +185,8 @@ func (c *client) exception(fault string, n int, reading string) guarantees.Excep
 		return ""
 	case !isQoS2:
 		return guarantees.DeviceResends
+	case c.name == "paho for Go 3.1.1" && n < readingsBefore: // see TestPahoResendsAfterPubrel
+		return guarantees.DeviceResends
 	case fault == "paused" && n < readingsBefore: // the paused gateway stores it when it resumes
 		return guarantees.QoS2Failover
 	}
