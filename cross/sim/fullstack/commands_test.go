@@ -507,7 +507,7 @@ func (s *site) checkArrival(d *subscriber, i int) error {
 		return errors.New("its topic is not allowed")
 	case !m.local && x.id != strconv.Itoa(x.n):
 		return fmt.Errorf("it has the wrong ID %q", x.id)
-	case m.recipient == d && !m.local && x.at.After(m.expires.Add(maxLateness)):
+	case m.recipient == d && !m.local && s.isLate(m, x):
 		return fmt.Errorf("it had expired %s earlier", x.at.Sub(m.expires))
 	case m.recipient == d && !m.local && !m.to.IsZero() && x.connectedAt.After(m.to):
 		if s.followsOlderRepeat(d, i) && s.accept(repeatedAfterLocal) {
@@ -528,6 +528,17 @@ func (s *site) checkArrival(d *subscriber, i int) error {
 		}
 	}
 	return nil
+}
+
+// isLate reports whether a command arrived after its expiry, although its gateway could have prevented that by closing
+// the connection.
+func (s *site) isLate(m *sentMessage, x delivery) bool {
+	deadline := m.expires.Add(maxLateness)
+	if !x.at.After(deadline) {
+		return false
+	}
+	wasPausedThroughout := x.pause.from.Before(deadline) && !x.at.After(x.pause.to)
+	return !wasPausedThroughout || !s.accept(expiredInPause)
 }
 
 // commandReorderExcuse returns the excuse that allows a device's i-th message to arrive after a newer one, or ""

@@ -43,6 +43,7 @@ type connection struct {
 	newSessionBy  time.Time // when its SUBSCRIBE reaches the gateway; zero if it resumed a session
 	hasSubscribed bool      // the device sent a SUBSCRIBE
 	lacksCommands bool      // the gateway could not know the end offset of the commands stream
+	pause         span      // the gateway's latest pause when a packet arrived
 }
 
 func (d *subscriber) topic() string { return d.id + "/set" }
@@ -189,6 +190,7 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 		if err != nil {
 			return err
 		}
+		conn.pause = p.pause.latest()
 		if ackID := s.recordPacket(d, h, body, conn, stayOnline); ackID != 0 {
 			_, _ = c.Write(packet.AppendAck(nil, packet.V5, packet.TypePuback, ackID, packet.Success))
 		} else if h.Type == packet.TypePublish {

@@ -54,6 +54,7 @@ var (
 var (
 	commandOnLyingDisk      = newExcuse(guarantees.OnlyDiskLied, "a message or its state was in flight")
 	positionOnLyingDisk     = newExcuse(guarantees.OnlyDiskLied, "a command is held back")
+	expiredInPause          = newExcuse(guarantees.CommandLate, "it expired in transit while its gateway was paused")
 	repeatedAfterLocal      = newExcuse(guarantees.CommandRepeated, "a delivered command follows a repeated local message")
 	expiredBeforeRepeat     = newExcuse(guarantees.CommandRepeated, "an expired command does not follow a repeated local message")
 	subscriptionUnknown     = newExcuse(guarantees.SessionStale, "a gateway lacks the subscription")

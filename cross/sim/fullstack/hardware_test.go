@@ -39,7 +39,7 @@ func (o options) slowestCommit() time.Duration { return 4 * slices.Max(o.flushTi
 // freeze blocks the callers of wait for a time. It ends by itself, because the goroutine that clears faults can be
 // among those that it blocks.
 type freeze struct {
-	until atomic.Int64 // Unix nanoseconds
+	since, until atomic.Int64 // Unix nanoseconds
 }
 
 // begin starts or prolongs the freeze, and returns a function that waits for its end.
@@ -47,12 +47,19 @@ func (f *freeze) begin(d time.Duration) func() {
 	if !overlay.IsActive() { // as for a slow flush
 		return nil
 	}
+	if !f.isActive() {
+		f.since.Store(time.Now().UnixNano())
+	}
 	end := time.Now().Add(d)
 	f.until.Store(max(f.until.Load(), end.UnixNano()))
 	return func() { time.Sleep(time.Until(end)) }
 }
 
-func (f *freeze) remaining() time.Duration { return time.Until(time.Unix(0, f.until.Load())) }
+func (f *freeze) latest() span {
+	return span{time.Unix(0, f.since.Load()), time.Unix(0, f.until.Load())}
+}
+
+func (f *freeze) remaining() time.Duration { return time.Until(f.latest().to) }
 
 func (f *freeze) isActive() bool { return f.remaining() > 0 }
 

@@ -99,3 +99,22 @@ func TestDiscardedSessionExcusesOnlyEarlierMessages(t *testing.T) {
 		}
 	}
 }
+
+// A command expires at second 10, and arrives at second 20.
+func TestPauseExcusesOnlyCommandsThatExpireInIt(t *testing.T) {
+	for name, test := range map[string]struct {
+		pause    span
+		wantLate bool
+	}{
+		"throughout":       {span{second(9), second(21)}, false},
+		"never":            {span{}, true},
+		"after the expiry": {span{second(12), second(21)}, true},
+		"only at first":    {span{second(9), second(15)}, true},
+	} {
+		s := &site{counts: map[string]int{}}
+		x := delivery{at: second(20), connection: connection{pause: test.pause}}
+		if got := s.isLate(&sentMessage{expires: second(10)}, x); got != test.wantLate {
+			t.Errorf("the gateway is paused %s: got late=%t, want %t", name, got, test.wantLate)
+		}
+	}
+}
