@@ -249,7 +249,8 @@ func TestDecideMovesSourceFromFailingDisk(t *testing.T) {
 	for _, step := range []struct {
 		a, b Disk
 		want metadata.NodeID
-	}{{DiskStalling, DiskHealthy, 1}, {DiskFailing, DiskFailing, 1}, {DiskFailing, DiskStalling, 2}, {DiskHealthy, DiskStalling, 2}} {
+	}{{DiskStalling, DiskHealthy, 1}, {DiskFailing, DiskFailing, 1}, {DiskFailing, DiskStalling, 2}, {DiskHealthy, DiskStalling, 2},
+		{DiskSlow, DiskSlow, 2}, {DiskSlow, DiskFailing, 1}} {
 		live := s.alive(0)
 		live[0].Disk, live[1].Disk = step.a, step.b
 		for _, c := range Decide(time.UnixMilli(0), s.img, live, DefaultPolicy()) {

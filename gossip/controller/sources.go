@@ -29,13 +29,17 @@ func (d *decider) source(name string) {
 	reader, known := d.img.Members[current]
 	reads := known && slices.Contains(reader.Sources, name)
 	available := reads && !reader.Fenced && !reader.Evacuated
-	if available && !d.hasBadDisk(reader) {
+	// A disk that only stalls now and then is no reason to move.
+	rank := func(m metadata.Member) Disk { return max(d.live[m.Name].Disk, DiskStalling) }
+	candidates := membersByID(d.img, func(m *metadata.Member) bool { return d.usable(m) && slices.Contains(m.Sources, name) })
+	best := DiskFailing
+	for _, m := range candidates {
+		best = min(best, rank(m))
+	}
+	if available && (!d.hasBadDisk(reader) || rank(reader) <= best) {
 		return
 	}
-	candidates := membersByID(d.img, func(m *metadata.Member) bool { return d.usable(m) && slices.Contains(m.Sources, name) })
-	if working := slices.DeleteFunc(slices.Clone(candidates), d.hasBadDisk); len(working) > 0 || available {
-		candidates = working // a failing disk beats having no reader, but is no better than another failing disk
-	}
+	candidates = slices.DeleteFunc(candidates, func(m metadata.Member) bool { return rank(m) > best })
 	switch next := Place(candidates, metadata.PartitionID{Stream: name}, 1); {
 	case len(next) > 0 && (assigned || len(d.img.Sources) < MaxSources):
 		d.propose(metadata.Change{AssignSource: &metadata.AssignSource{Source: name, Node: next[0]}})
