@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"os"
 	"runtime"
 	"runtime/debug"
@@ -58,12 +57,8 @@ func runAll(seeds []uint64, options func(seed uint64) Options) []Report {
 }
 
 // seedNumbers returns n seeds. They are the same every time, so that a new violation points to a code change.
-// With CISTERN_SIM_BASE=fresh, they are random.
 func seedNumbers(t *testing.T, n uint64) []uint64 {
-	base := rand.Uint64() >> 16
-	if os.Getenv("CISTERN_SIM_BASE") != "fresh" {
-		base = env(t, "CISTERN_SIM_BASE", 1)
-	}
+	base := env(t, "CISTERN_SIM_BASE", 1)
 	t.Logf("base seed %d", base)
 	var seeds []uint64
 	for i := range n {
@@ -75,7 +70,7 @@ func seedNumbers(t *testing.T, n uint64) []uint64 {
 // TestSimulation runs many seeds and checks that every kind of fault occurred.
 //
 //	CISTERN_SIM_SEEDS=20000  number of seeds
-//	CISTERN_SIM_BASE=...     first seed, or "fresh"
+//	CISTERN_SIM_BASE=...     first seed
 func TestSimulation(t *testing.T) {
 	n := uint64(defaultSeeds)
 	if testing.Short() {

@@ -552,7 +552,7 @@ func (s *site) commandReorderExcuse(d *subscriber, i int, newer delivery) excuse
 	case fromOlderSession && m.from.Before(cmp.Or(newer.newSessionBy, newer.connectedAt)):
 		// The newer message went to a second session, which the site has discarded. Nothing else records that
 		// delivery, so the first session delivers what it holds, commands as well as local messages. A new session
-		// starts with its SUBSCRIBE, which is seconds after the CONNECT if the table accepts no writes.
+		// is owed nothing before its SUBACK, which is seconds after the CONNECT at a gateway with a slow disk.
 		return sessionDiscarded
 	case predatesSubscription && (m.local || x.lacksCommands):
 		return subscriptionStartsEarly

@@ -40,7 +40,7 @@ type delivery struct {
 // connection describes the circumstances in which a device connected.
 type connection struct {
 	connectedAt   time.Time
-	newSessionBy  time.Time // when its SUBSCRIBE reaches the gateway; zero if it resumed a session
+	newSessionBy  time.Time // when a new session received its SUBACK or first message; zero if a session was resumed
 	hasSubscribed bool      // the device sent a SUBSCRIBE
 	lacksCommands bool      // the gateway could not know the end offset of the commands stream
 	pause         span      // the gateway's latest pause when a packet arrived
@@ -164,9 +164,7 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 	if err != nil {
 		return err
 	}
-	if !present {
-		conn.newSessionBy = time.Now().Add(s.delay)
-	}
+	isStarting := !present
 	if conn.hasSubscribed = !s.recordSession(d, present); conn.hasSubscribed {
 		subscribe := packet.Subscribe{PacketID: 1}
 		subscribe.Add(d.filter, 1)
@@ -189,6 +187,10 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 		}
 		if err != nil {
 			return err
+		}
+		if isStarting {
+			conn.newSessionBy = time.Now()
+			isStarting = false
 		}
 		conn.pause = p.pause.latest()
 		if ackID := s.recordPacket(d, h, body, conn, stayOnline); ackID != 0 {

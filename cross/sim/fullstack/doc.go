@@ -31,7 +31,7 @@
 //	CISTERN_SIM_SEEDS=100 go test -count=1 -v ./cross/sim/fullstack   seeds 1 to 100
 //	CISTERN_SIM_SEED=7 go test -count=1 -v ./cross/sim/fullstack      one seed
 //
-// CISTERN_SIM_BASE sets the first seed of the range, and may be "fresh". With CISTERN_SIM_FAULT="kill,new disk",
+// CISTERN_SIM_BASE sets the first seed of the range. With CISTERN_SIM_FAULT="kill,new disk",
 // each seed has those faults if it can. Add -timeout 0 for more than a few hundred seeds.
 //
 // The output ends with how often each fault occurred and each excuse applied. Add an excuse only for a run that

@@ -38,18 +38,15 @@ const (
 
 // env returns the number in an environment variable, or value if it is not set.
 func env(t *testing.T, name string, value uint64) uint64 {
-	switch text := os.Getenv(name); text {
-	case "":
+	text := os.Getenv(name)
+	if text == "" {
 		return value
-	case "fresh":
-		return rand.Uint64() >> 16
-	default:
-		n, err := strconv.ParseUint(text, 0, 64)
-		if err != nil {
-			t.Fatalf("%s: %v", name, err)
-		}
-		return n
 	}
+	n, err := strconv.ParseUint(text, 0, 64)
+	if err != nil {
+		t.Fatalf("%s: %v", name, err)
+	}
+	return n
 }
 
 // TestFullStack runs the seeds that the environment selects, each in a process of its own.

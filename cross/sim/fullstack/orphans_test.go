@@ -122,12 +122,13 @@ func (s *site) leftoverOrphansErr() error {
 				continue
 			}
 			state := s.image().Partition(id)
+			if state != nil && s.awaitsRetentionTime(s.image().Streams[id.Stream]) {
+				s.count("checks at which an adopted stream awaits its retention time")
+				continue
+			}
 			retained = retained || state != nil && log.StartOffset() < log.EndOffset()
 			errs = append(errs, fmt.Errorf("gateway %s still has %s, from offset %d to %d; the site has %+v", g.name, id, log.StartOffset(), log.EndOffset(), state))
 		}
-	}
-	for name, stream := range s.image().Streams {
-		retained = retained || metadata.IsAdopted(name) && s.awaitsRetentionTime(stream)
 	}
 	if retained {
 		return nil
