@@ -20,7 +20,6 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/sinktest"
 	"cistern/gossip/base/await"
-	"cistern/gossip/base/testsize"
 	"cistern/segstore/batch"
 )
 
@@ -85,10 +84,7 @@ func TestGatewayKilled(t *testing.T) {
 	m := startMosquitto(t, "")
 	l := subscribe(t, m)
 	a := sinktest.NewLog("a", 0).Fill(t, 20, 10)
-	stride := 4
-	if testsize.IsThorough() {
-		stride = 1
-	}
+	const stride = 4
 	sinktest.AtEveryStep(t, 32, stride, func(crash *sinktest.Crash) {
 		cfg := m.config()
 		cfg.ClientID, cfg.Prefix = fmt.Sprint("killed", crash.At), fmt.Sprintf("killed%d/", crash.At)

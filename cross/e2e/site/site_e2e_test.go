@@ -71,7 +71,7 @@ func closeAtEnd(t testing.TB, s *Site) {
 	t.Cleanup(func() {
 		checkCrashes(t, s)
 		for _, g := range s.Gateways {
-			if g.Process() != nil && (t.Failed() || os.Getenv("CISTERN_SITE_LOGS") != "") {
+			if g.Process() != nil && (t.Failed() || t.Skipped() || os.Getenv("CISTERN_SITE_LOGS") != "") {
 				t.Logf("output of %s:\n%s", g.Gateway.Name, g.Process().Output())
 			}
 		}
