@@ -53,7 +53,7 @@ type Stats struct {
 
 	Unreadable []string `json:"unreadable,omitempty"` // the first few ranges of records that the disk cannot read, each with its error
 
-	FlushSeconds float64 `json:"flush_seconds"` // duration of a recent flush in the slowest lane
+	FlushSeconds float64 `json:"flush_seconds"` // duration of a recent flush in the slowest lane; see flushtime.Meter.Damped
 }
 
 // WritesFail reports whether a lane has stopped after a write error or its last commit failed. Both are

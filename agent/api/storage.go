@@ -57,7 +57,7 @@ type StoreStats struct {
 
 	Unreadable []string `json:"unreadable,omitempty"` // the first ranges of records that the disk fails to read, with the error
 
-	FlushSeconds float64 `json:"flush_seconds"` // duration of a recent flush, in the slowest lane
+	FlushSeconds float64 `json:"flush_seconds"` // duration of a recent flush, in the slowest lane; at least 1 while the disk keeps turning slow
 }
 
 // Loss is a range of acknowledged records that are permanently lost: the disk lost them, no other replica has

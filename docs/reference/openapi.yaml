@@ -2142,7 +2142,7 @@ components:
           format: int64
           type: integer
         flush_seconds:
-          description: duration of a recent flush, in the slowest lane
+          description: duration of a recent flush, in the slowest lane; at least 1 while the disk keeps turning slow
           type: number
         forecast:
           $ref: '#/components/schemas/Forecast'

@@ -44,9 +44,9 @@ func (q *Queue) status(now time.Time) PartitionStatus {
 	p := PartitionStatus{Partition: q.partition}
 	for _, it := range q.pending() {
 		if now.Sub(it.since) < heldAfter {
-			break
+			continue
 		}
-		if p.Since.IsZero() {
+		if p.Since.IsZero() || it.since.Before(p.Since) {
 			p.Since = it.since
 		}
 		p.Held += int64(it.Records)
