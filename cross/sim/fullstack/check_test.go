@@ -234,15 +234,10 @@ func (s *site) checkTable() {
 			s.t.Errorf("gateway %s has the table %s, but the first gateway has %s", g.name, values, first)
 		}
 	}
-	id := metadata.PartitionID{Stream: metadata.TablePrefix + tableName}
 	for key, puts := range s.ledger.values {
 		got := indexOf(first[key])
 		for _, p := range puts {
-			switch {
-			case p.value <= got:
-			case s.onlyDiskLostWrites(id, p.span):
-				s.accept(valueOnLyingDisk)
-			default:
+			if p.value > got {
 				s.t.Errorf("key %s has the value %d, but %+v was acknowledged", key, got, p)
 			}
 		}

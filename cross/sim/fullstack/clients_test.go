@@ -26,13 +26,12 @@ type publishedRecord struct {
 
 	// Events that can justify an exception.
 	lostUpstream bool                 // it was in the upstream topic when the topic was deleted
-	orphaned     bool                 // it was in an orphaned log
 	doubts       []status.DoubtReason // the reasons for which gateways reported it as a possible duplicate
 }
 
 func (r publishedRecord) String() string {
-	return fmt.Sprintf("{%s to %s, sent %s, acknowledged %s, lostUpstream=%t orphaned=%t doubts=%v}",
-		r.origin, r.partition, formatClock(r.from), formatClock(r.to), r.lostUpstream, r.orphaned, r.doubts)
+	return fmt.Sprintf("{%s to %s, sent %s, acknowledged %s, lostUpstream=%t doubts=%v}",
+		r.origin, r.partition, formatClock(r.from), formatClock(r.to), r.lostUpstream, r.doubts)
 }
 
 // source identifies a group of records that must stay in order.

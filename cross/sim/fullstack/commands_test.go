@@ -593,9 +593,6 @@ func (s *site) checkRepeat(d *subscriber, i int) error {
 			continue
 		}
 		if !slices.ContainsFunc(d.seen[i:], func(later delivery) bool { return later.n == earlier.n || s.isNewer(later.n, earlier.n) }) {
-			if x.at.After(m.expires.Add(-maxClockError)) && s.accept(expiredBeforeRepeat) {
-				continue
-			}
 			return fmt.Errorf("it was redelivered, and the newer command %d does not follow it", earlier.n)
 		}
 	}

@@ -39,11 +39,7 @@ var (
 var (
 	freedBeforeUpstreamLoss = newExcuse(guarantees.UpstreamLostRecords, "retention freed a record before the drain found out")
 	recordOnLyingDisk       = newExcuse(guarantees.OnlyDiskLied, "a record is lost")
-	valueOnLyingDisk        = newExcuse(guarantees.OnlyDiskLied, "a value of the table is lost")
-	sequenceOnLyingDisk     = newExcuse(guarantees.LeaderForgotProducer, "the only disk lost a drained record and its sequence number")
 	orphanRepeated          = newExcuse(guarantees.OrphanedDuplicates, "a reported duplicate")
-	orphanLate              = newExcuse(guarantees.OrphanedOrder, "an orphaned record is late")
-	recreatedRepeated       = newExcuse(guarantees.TopicRecreated, "a reported duplicate")
 	resentLate              = newExcuse(guarantees.ResentOrder, "a reported record is late")
 	backlogResentLate       = newExcuse(guarantees.ResentOrder, "a record from before the site is late")
 	probeTruncated          = newExcuse(guarantees.WeakAcks, "a leader change truncated a probe")
@@ -56,7 +52,6 @@ var (
 	positionOnLyingDisk     = newExcuse(guarantees.OnlyDiskLied, "a command is held back")
 	expiredInPause          = newExcuse(guarantees.CommandLate, "it expired in transit while its gateway was paused")
 	repeatedAfterLocal      = newExcuse(guarantees.CommandRepeated, "a delivered command follows a repeated local message")
-	expiredBeforeRepeat     = newExcuse(guarantees.CommandRepeated, "an expired command does not follow a repeated local message")
 	subscriptionUnknown     = newExcuse(guarantees.SessionStale, "a gateway lacks the subscription")
 	subscriptionUnreadable  = newExcuse(guarantees.SessionStale, "a gateway can't read the subscription")
 	sessionDiscarded        = newExcuse(guarantees.SessionStale, "the newer message went to a discarded session")
@@ -90,13 +85,8 @@ func (s *site) lossExcuse(n int, isOnAllReplicas bool) excuse {
 // duplicateExcuse returns the excuse under which a record may appear upstream twice. The caller must hold the
 // ledger's lock.
 func (s *site) duplicateExcuse(n int) excuse {
-	switch r := &s.ledger.records[n]; {
-	case slices.Contains(r.doubts, drain.DoubtOrphaned):
+	if slices.Contains(s.ledger.records[n].doubts, drain.DoubtOrphaned) {
 		return orphanRepeated
-	case slices.Contains(r.doubts, drain.DoubtRecreated):
-		return recreatedRepeated
-	case s.onlyDiskLostWrites(r.partition, r.span):
-		return sequenceOnLyingDisk
 	}
 	return ""
 }
@@ -104,11 +94,9 @@ func (s *site) duplicateExcuse(n int) excuse {
 // reorderExcuse returns the excuse under which a record may arrive upstream after a later one from the same
 // origin. The caller must hold the ledger's lock.
 func (s *site) reorderExcuse(n int) excuse {
-	switch r := &s.ledger.records[n]; {
-	case slices.Contains(r.doubts, drain.DoubtResent), slices.Contains(r.doubts, drain.DoubtRecreated):
+	doubts := s.ledger.records[n].doubts
+	if slices.Contains(doubts, drain.DoubtResent) || slices.Contains(doubts, drain.DoubtRecreated) {
 		return resentLate
-	case r.orphaned:
-		return orphanLate
 	}
 	return ""
 }
@@ -220,16 +208,6 @@ func (p *process) markPossibleDuplicates(u status.InDoubtRange) {
 			time.Sleep(faultStep)
 		}
 	})
-}
-
-// markOrphans marks the records in this gateway's orphaned logs.
-func (p *process) markOrphans() {
-	for _, log := range p.store.Logs() {
-		if id := log.Partition(); metadata.IsOrphan(id.Stream) && !p.markedOrphans[id] {
-			p.s.count("orphaned logs")
-			p.markedOrphans[id] = p.markRecords(id, 0, log.EndOffset(), func(r *publishedRecord) { r.orphaned = true })
-		}
-	}
 }
 
 // markRecords calls mark for each record of the run's main stream in the given range of a log. It returns

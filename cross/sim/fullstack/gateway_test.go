@@ -68,10 +68,9 @@ type process struct {
 	stop context.CancelFunc
 	log  *slog.Logger
 
-	stopping      atomic.Bool                   // the process no longer registers
-	hasReplicas   atomic.Bool                   // the process has registered, and opened its replicas
-	done          chan struct{}                 // closed once the store has been closed
-	markedOrphans map[metadata.PartitionID]bool // used only by follow
+	stopping    atomic.Bool   // the process no longer registers
+	hasReplicas atomic.Bool   // the process has registered, and opened its replicas
+	done        chan struct{} // closed once the store has been closed
 
 	pause freeze // of all input and output
 	stall freeze // of the disk
@@ -119,7 +118,7 @@ func (g *gateway) boot() {
 	g.starts++
 	p := &process{s: s, g: g, log: s.log.With("gateway", g.name), faultyFS: vfstest.NewFaulty(g.disk), storeID: fmt.Sprint(g.name, g.disksReplaced), start: g.starts,
 		lastStop: g.lastImage, image: metadata.NewImage(), arrivals: map[*gateway]chan struct{}{},
-		done: make(chan struct{}), markedOrphans: map[metadata.PartitionID]bool{}}
+		done: make(chan struct{})}
 	s.mu.Unlock()
 	p.ctx, p.stop = context.WithCancel(context.Background())
 	p.booted, p.dialDoneAt = time.Now(), time.Now().Add(s.upTo(2500*time.Millisecond))
@@ -262,7 +261,6 @@ func (p *process) follow(ctx context.Context) error {
 		} else if incarnation > 0 {
 			p.hasReplicas.Store(true)
 		}
-		p.markOrphans()
 		p.cursors.UpdateReleased(before, image)
 		if image != before {
 			_ = uplink.SaveCursors(p.store, p.g.name, saved, image) // on error, the values are saved with a later commit
