@@ -39,7 +39,8 @@ func (s repairSite) RepairFetch(ctx context.Context, from metadata.NodeID, p met
 	case err != nil:
 		return repair.Response{}, err
 	case errors.Is(resp.Err, ErrOffsetOutOfRange), errors.Is(resp.Err, ErrCorrupt):
-		return repair.Response{Missing: true, Resume: resp.Resume}, nil
+		deleted := errors.Is(resp.Err, ErrOffsetOutOfRange) && resp.Resume > offset
+		return repair.Response{Missing: true, Deleted: deleted, Resume: resp.Resume}, nil
 	}
 	return repair.Response{Records: resp.Records, Err: resp.Err}, nil
 }

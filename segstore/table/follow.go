@@ -145,6 +145,10 @@ func (t *Table) watch() (appended <-chan struct{}, unwatch func()) {
 	return appended, unwatch
 }
 
+func (t *Table) newValues(log *segstore.Log, truncations uint64, start int64) *values {
+	return &values{log: log, truncations: truncations, next: start, oldest: start, byKey: map[string]entry{}, choose: t.c.Choose}
+}
+
 // follow reads the log up to its high watermark and reports whether it succeeded.
 func (t *Table) follow() bool {
 	log := t.c.Store.Log(t.id)
@@ -153,14 +157,13 @@ func (t *Table) follow() bool {
 	}
 	v := t.values
 	if truncations := log.Truncations(); log != v.log || truncations != v.truncations || v.next < log.StartOffset() {
-		start := log.StartOffset()
-		v = &values{log: log, truncations: truncations, next: start, oldest: start, byKey: map[string]entry{}, choose: t.c.Choose}
+		v = t.newValues(log, truncations, log.StartOffset())
 	}
 	var buf []byte
 	for v.next < log.HighWatermark() {
 		var err error
 		if buf, err = log.Read(v.next, buf[:0], readBytes); err != nil {
-			if !t.skipLost(v, err) {
+			if v = t.skipLost(v, err); v == nil {
 				return false
 			}
 			continue
@@ -202,20 +205,30 @@ func (t *Table) notifyChange() {
 	t.changed = make(chan struct{})
 }
 
-// skipLost skips records that the disk has lost and no other replica has, and reports whether reading can
-// continue. If another replica may have the records, it fetches them and returns false, leaving them for the
-// next call to follow.
-func (t *Table) skipLost(v *values, err error) bool {
+// skipLost skips records that the disk has lost and no other replica has, and returns the values with which
+// reading continues. If another replica may have the records, it fetches them and returns nil, leaving them for
+// the next call to follow.
+func (t *Table) skipLost(v *values, err error) *values {
 	lost, ok := errors.AsType[*segstore.CorruptError](err)
-	if !ok || t.c.Replicas != nil && t.c.Replicas.Repairer().Repair(t.id, lost.FirstOffset, lost.LastOffset) != repair.Unrecoverable {
-		return false
+	if !ok {
+		return nil
+	}
+	if t.c.Replicas != nil {
+		repairer := t.c.Replicas.Repairer()
+		if repairer.Repair(t.id, lost.FirstOffset, lost.LastOffset) != repair.Unrecoverable {
+			return nil
+		}
+		if repairer.FirstNeeded(t.id, lost.FirstOffset) > lost.LastOffset {
+			// The earlier records are obsolete too. Keeping them would revive the keys that the lost ones deleted.
+			return t.newValues(v.log, v.truncations, lost.LastOffset+1)
+		}
 	}
 	t.c.Logger.Error("values of a table may be lost or stale: the disk lost records that no other gateway has", incident.StateLost.Attr(),
 		"table", t.c.Name, "first", lost.FirstOffset, "last", lost.LastOffset)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	v.next = lost.LastOffset + 1
-	return true
+	return v
 }
 
 // read applies the records in a sequence of whole batches.

@@ -1,9 +1,11 @@
 package table_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -14,9 +16,12 @@ import (
 	"cistern/gossip/base/await"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/batch"
 	"cistern/segstore/replica"
 	"cistern/segstore/table"
 	"cistern/segstore/table/tabletest"
+	"cistern/segstore/vfs"
 )
 
 // TestSite compares a site's tables with a map. Values are changed at random on all gateways and old values
@@ -253,6 +258,62 @@ func TestMonotonicOnSlowDisk(t *testing.T) {
 			g.Delays.SetFlush(0)
 		}
 	})
+}
+
+// A disk corrupts the record that deleted a key, after the other gateways have freed it. Nothing is lost, and the key
+// must not come back.
+func TestDamageToReplacedValues(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := tabletest.New(t, 3, table.Config{Name: "test"})
+		defer s.Close()
+		damaged := s.Gateways[0]
+		await.NoError(t, put(t, damaged.Table, "removed user", "valid"))
+		await.NoError(t, put(t, damaged.Table, "removed user", ""))
+		for n := range 41 { // several segments
+			await.NoError(t, put(t, damaged.Table, "a", fmt.Sprint(n)))
+		}
+		for _, g := range s.Gateways[1:] {
+			retention, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+			await.NoError(t, g.Store.Run(retention))
+			cancel()
+			if start := g.Store.Log(s.Partition()).StartOffset(); start < 2 {
+				t.Fatalf("the log of %s still starts at %d", g.Name, start)
+			}
+		}
+		deletion, err := damaged.Store.Log(s.Partition()).Read(1, nil, 1)
+		await.NoError(t, err)
+		s.Stop(damaged)
+		corrupt(t, damaged.Delays, deletion[batch.HeaderLen:])
+		s.Start(damaged)
+		s.Decide()
+		time.Sleep(time.Minute)
+		expectValue(t, damaged, "a", "40")
+		expectValue(t, damaged, "removed user", "")
+		if lost := damaged.Store.Losses(); len(lost) > 0 {
+			t.Errorf("losses %+v, want none", lost)
+		}
+	})
+}
+
+// corrupt overwrites the given bytes in a segment.
+func corrupt(t *testing.T, disk vfs.FS, stored []byte) {
+	names, err := disk.List("store/segments")
+	await.NoError(t, err)
+	for _, name := range names {
+		f, err := disk.Open("store/segments/" + name)
+		await.NoError(t, err)
+		content, err := io.ReadAll(io.NewSectionReader(f, 0, segstore.MinSegmentBytes))
+		await.NoError(t, err)
+		at := bytes.Index(content, stored)
+		if at >= 0 {
+			_, err = f.WriteAt([]byte("rot"), int64(at))
+		}
+		await.NoError(t, errors.Join(err, f.Close()))
+		if at >= 0 {
+			return
+		}
+	}
+	t.Fatal("no segment has the bytes")
 }
 
 func expectValue(t *testing.T, g *tabletest.Gateway, key, want string) {

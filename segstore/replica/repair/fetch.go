@@ -14,16 +14,18 @@ import (
 type Response struct {
 	Records []byte // whole batches; the first contains the requested offset
 	Missing bool   // the replica does not have the first record
+	Deleted bool   // that is because its log starts at Resume
 	Resume  int64  // if the record is missing, the next offset that the replica has; 0 if there is none
 	Err     error  // the replica cannot respond right now, but may have the records
 }
 
 // chunkResult is the result of one attempt to fetch records starting at a given offset.
 type chunkResult struct {
-	readable int64 // number of records that are readable again
-	restored int64 // how many of those the disk had actually lost
-	next     int64 // the offset after them; if there are none, the next offset that some replica has
-	inMemory bool  // the records could not be written to disk and are served from memory
+	readable   int64 // number of records that are readable again
+	restored   int64 // how many of those the disk had actually lost
+	next       int64 // the offset after them; if there are none, the next offset that some replica has
+	deletedEnd int64 // if there are none: another replica has deleted the records below this offset
+	inMemory   bool  // the records could not be written to disk and are served from memory
 	blocker
 }
 
@@ -41,6 +43,9 @@ func (r *Repairer) fetchChunk(ctx context.Context, id metadata.PartitionID, at, 
 		if err == nil && resp.Missing {
 			if resp.Resume > at {
 				failed.next = min(failed.next, resp.Resume)
+			}
+			if resp.Deleted {
+				failed.deletedEnd = max(failed.deletedEnd, resp.Resume)
 			}
 			continue
 		}

@@ -58,7 +58,7 @@ func (r *Repairer) RepairAll(ctx context.Context, id metadata.PartitionID, log *
 			r.removeMark(id, unrecoverable, err)
 			return
 		case r.Repair(id, first, last) == Unrecoverable:
-			unrecoverable += last + 1 - first
+			unrecoverable += max(0, last+1-r.FirstNeeded(id, first))
 			at = last + 1
 			continue
 		}

@@ -63,6 +63,7 @@ type loss struct {
 	backoff           retry.Backoff
 	ended             time.Duration // when due was set to never
 	unrecoverableEnd  int64         // no other replica has the records from first up to this offset
+	deletedEnd        int64         // another replica has deleted the records below this offset
 	hw                int64         // the log's high watermark when the loss was first reported
 	blocker
 }
@@ -159,9 +160,20 @@ func (r *Repairer) Repair(p metadata.PartitionID, first, last int64) State {
 		result = r.schedule(lossKey{p, first}, last)
 	}
 	if result == Unrecoverable {
-		r.cfg.Store.AddLoss(p, first, last)
+		r.cfg.Store.AddLoss(p, r.FirstNeeded(p, first), last)
 	}
 	return result
+}
+
+// FirstNeeded returns the offset from which the unrecoverable range at first counts as a loss. A table deletes only values
+// that it has replaced, and after a restart only the other replicas know which those are.
+func (r *Repairer) FirstNeeded(p metadata.PartitionID, first int64) int64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if e := r.losses[lossKey{p, first}]; e != nil && metadata.IsTable(p.Stream) {
+		return max(first, e.deletedEnd)
+	}
+	return first
 }
 
 // WatchRepairs returns a channel that is signaled when records have been repaired or found to be
@@ -316,6 +328,7 @@ func (r *Repairer) fetch(ctx context.Context, e *loss) {
 			break
 		}
 		at, all.readable, all.restored = got.next, all.readable+got.readable, all.restored+got.restored
+		all.deletedEnd = max(all.deletedEnd, got.deletedEnd)
 		if all.readable == 0 {
 			unrecoverableEnd = min(at, last+1)
 		}
@@ -332,7 +345,7 @@ func (r *Repairer) recordResult(e *loss, last, unrecoverableEnd int64, got chunk
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := r.cfg.Now()
-	e.unrecoverableEnd = unrecoverableEnd
+	e.unrecoverableEnd, e.deletedEnd = unrecoverableEnd, got.deletedEnd
 	r.repaired.Add(got.restored)
 	if got.restored > 0 {
 		r.log(e, "records lost by the local disk were fetched from another gateway", "records", got.restored)
