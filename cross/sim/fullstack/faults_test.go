@@ -208,7 +208,8 @@ func (s *site) replaceDisk(g *gateway, _ time.Duration) func() {
 	return g.boot
 }
 
-// rot corrupts a block of a packed file on the first gateway's disk. The other gateways' copies stay intact.
+// rot corrupts the packed files on the first gateway's disk: all of them, because most have been replaced and are never
+// read again. The other gateways' copies stay intact.
 func (s *site) rot(*gateway, time.Duration) func() {
 	_, ignoresFsync := s.intervals[ignoredFsync]
 	_, replaces := s.intervals[newDisk]
@@ -222,14 +223,16 @@ func (s *site) rot(*gateway, time.Duration) func() {
 	if names = slices.DeleteFunc(names, func(name string) bool { return !strings.HasSuffix(name, ".pack") }); len(names) == 0 {
 		return nil
 	}
-	f, err := disk.Open("store/segments/" + names[s.pick(len(names))])
-	if err != nil {
-		return nil // the file was removed in the meantime
-	}
-	defer f.Close()
-	size, _ := f.Size()
-	if _, err := f.WriteAt([]byte("rot"), int64(s.pick(int(size)-3))); err != nil || f.Sync() != nil {
-		return nil
+	for _, name := range names {
+		f, err := disk.Open("store/segments/" + name)
+		if err != nil {
+			continue // the file was removed in the meantime
+		}
+		if size, err := f.Size(); err == nil { // these calls fail only after a power cut
+			_, _ = f.WriteAt([]byte("rot"), int64(s.pick(int(size)-3)))
+			_ = f.Sync()
+		}
+		f.Close()
 	}
 	return func() {}
 }

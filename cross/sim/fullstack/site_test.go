@@ -143,6 +143,9 @@ func run(t *testing.T, seed uint64) *site {
 	time.AfterFunc(5*time.Second, stopClients)
 	s.checkLiveness(ctx)
 	s.checkSummary()
+	if s.hasCounted(bitRot) {
+		s.gateways[0].crash(false) // its cache of blocks would hide the damage from checkReplicas
+	}
 	s.repair()
 	s.isSettling.Store(true)
 	stopClients()
