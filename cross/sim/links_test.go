@@ -62,7 +62,10 @@ func (s *Simulation) breakLinks() {
 	}
 	s.count("leaders with broken links")
 	committed := int64(len(s.check.committed))
-	isBehind := func(n metadata.NodeID) bool { return s.byID(n).disk.log.EndOffset() < committed } // a gateway with a new disk that has not registered yet
+	isBehind := func(n metadata.NodeID) bool { // a gateway with a new disk stays in the ISR until it is fenced
+		g := s.byID(n)
+		return g.incarnation == 0 || g.disk.log.EndOffset() < committed
+	}
 	s.until(s.now+insyncWithin, func() bool {
 		return s.Violation != nil || s.insync() && !slices.ContainsFunc(s.partitionState().ISR, isBehind)
 	})
