@@ -51,8 +51,8 @@ func (k *kernel) reset(connections []Connection) {
 // connection's ports. The client responds with an ACK (RFC 5961, section 4), and the local kernel responds to
 // the ACK with a RST that has the right sequence number.
 //
-// It cannot harm a connection to this gateway, because the kernel does not connect a socket whose addresses
-// and ports are already in use.
+// It cannot harm an established connection to this gateway, because the kernel does not connect a socket whose
+// addresses and ports are already in use. But if its SYN crosses the client's, that attempt to connect fails.
 func tickle(address netip.Addr, index int, c Connection) error {
 	fd, err := unix.Socket(int(addressFamily(address)), unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

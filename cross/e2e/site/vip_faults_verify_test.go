@@ -226,9 +226,14 @@ func TestVIPMoveResetsIdleClients(t *testing.T) {
 			const clients = 2000
 			inHost(t, s.DeviceHost, fmt.Sprintf("echo 40000 %d >/proc/sys/net/ipv4/ip_local_port_range", 40000+clients+200)) // so that ports are reused
 			owner := startVIP(t, s, a)
+			retries := 0
 			connect := func() (all []net.Conn) {
 				for i := range clients {
 					nc, _, err := connectMQTT(await.Context(t), s.DeviceHost, a, fmt.Sprint("idle-", i))
+					if err != nil && retries > 0 {
+						retries--
+						nc, _, err = connectMQTT(await.Context(t), s.DeviceHost, a, fmt.Sprint("idle-", i))
+					}
 					must(t, err)
 					all = append(all, nc)
 				}
@@ -249,6 +254,7 @@ func TestVIPMoveResetsIdleClients(t *testing.T) {
 			}
 			t.Logf("%d idle clients were reset within %.1f s", clients, slices.Max(noticed))
 
+			retries = 3 // on rare occasions, a SYN crosses the one that resets its port: see tickle in package vip
 			again := connect()
 			time.Sleep(time.Until(began.Add(20 * time.Second))) // until the last attempt to reset them is over
 			for _, nc := range again {
