@@ -547,9 +547,8 @@ func (s *site) commandReorderExcuse(d *subscriber, i int, newer delivery) excuse
 	x := d.seen[i]
 	m, isOtherConnection := s.traffic.sent[x.n], newer.connectedAt != x.connectedAt
 	predatesSubscription := isOtherConnection && !d.hasSession && m.from.Before(x.connectedAt)
-	fromOlderSession := isOtherConnection && d.hasSession && newer.hasSubscribed
 	switch {
-	case fromOlderSession && m.from.Before(cmp.Or(newer.newSessionBy, newer.connectedAt)):
+	case isOtherConnection && d.hasSession && m.from.Before(newer.owedFrom):
 		// The newer message went to a second session, which the site has discarded. Nothing else records that
 		// delivery, so the first session delivers what it holds, commands as well as local messages. A new session
 		// is owed nothing before its SUBACK, which is seconds after the CONNECT at a gateway with a slow disk.

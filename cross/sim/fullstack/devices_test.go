@@ -23,6 +23,7 @@ type subscriber struct {
 	hasSession bool
 
 	subscribedAt time.Time // when its current session was saved with the subscription, or zero
+	owedFrom     time.Time // when it last connected in order to subscribe; for a new session, when its SUBACK or first message arrived
 	forks        int       // how often it connected to a gateway that lacked its subscription, which may create a second version of its session
 	seen         []delivery
 }
@@ -40,8 +41,7 @@ type delivery struct {
 // connection describes the circumstances in which a device connected.
 type connection struct {
 	connectedAt   time.Time
-	newSessionBy  time.Time // when a new session received its SUBACK or first message; zero if a session was resumed
-	hasSubscribed bool      // the device sent a SUBSCRIBE
+	owedFrom      time.Time // subscriber.owedFrom when a packet arrived
 	lacksCommands bool      // the gateway could not know the end offset of the commands stream
 	pause         span      // the gateway's latest pause when a packet arrived
 }
@@ -165,7 +165,8 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 		return err
 	}
 	isStarting := !present
-	if conn.hasSubscribed = !s.recordSession(d, present); conn.hasSubscribed {
+	if !s.recordSession(d, present) {
+		d.owedFrom = conn.connectedAt
 		subscribe := packet.Subscribe{PacketID: 1}
 		subscribe.Add(d.filter, 1)
 		_, _ = c.Write(subscribe.AppendTo(nil, packet.V5)) // the next read returns the error
@@ -189,9 +190,10 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 			return err
 		}
 		if isStarting {
-			conn.newSessionBy = time.Now()
+			d.owedFrom = time.Now()
 			isStarting = false
 		}
+		conn.owedFrom = d.owedFrom
 		conn.pause = p.pause.latest()
 		if ackID := s.recordPacket(d, h, body, conn, stayOnline); ackID != 0 {
 			_, _ = c.Write(packet.AppendAck(nil, packet.V5, packet.TypePuback, ackID, packet.Success))

@@ -83,10 +83,11 @@ func TestDiscardedSessionExcusesOnlyEarlierMessages(t *testing.T) {
 		first       connection
 		wantExcused bool
 	}{
-		"a new session that subscribed after it":  {connection{connectedAt: second(9), newSessionBy: second(11), hasSubscribed: true}, true},
-		"a new session that subscribed before it": {connection{connectedAt: second(8), newSessionBy: second(9), hasSubscribed: true}, false},
-		"a session that was resumed before it":    {connection{connectedAt: second(9), hasSubscribed: true}, false},
-		"a session that had its subscription":     {connection{connectedAt: second(11)}, false},
+		"a session that subscribed after it":    {connection{connectedAt: second(9), owedFrom: second(11)}, true},
+		"that session on its next connection":   {connection{connectedAt: second(12), owedFrom: second(11)}, true},
+		"a session that subscribed before it":   {connection{connectedAt: second(8), owedFrom: second(9)}, false},
+		"a resumed session that was owed it":    {connection{connectedAt: second(11), owedFrom: second(9)}, false},
+		"the connection that delivers it later": {connection{connectedAt: second(20), owedFrom: second(20)}, false},
 	} {
 		later := connection{connectedAt: second(20)}
 		d := &subscriber{id: "press", hasSession: true, seen: []delivery{{n: 1, connection: test.first}, {n: 0, connection: later}}}
