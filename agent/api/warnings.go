@@ -121,7 +121,7 @@ var (
 	DuplicateCheckFailed = define("DUPLICATE_CHECK_FAILED", Warn, "a duplicate check failed, so records may arrive twice",
 		"Fix the reported error, and check whether consumers received duplicates from that period. This warning stays until you dismiss it: `cistern dismiss`.")
 	StateLost = define("STATE_LOST", Warn, "sessions, users, retained messages or offsets may be missing",
-		"Check the listed items, and recreate or republish them. If the disk lost them, replace the disk; the warning clears after a day.")
+		"Check the listed items, and recreate or republish them. If the disk lost them, replace it, and check that no removed user is back; the warning clears after a day.")
 	MessagesMissed = define("MESSAGES_MISSED", Warn, "messages have not reached a subscriber or this gateway",
 		"Fix the reported cause. If retention deleted records before subscribers received them, increase the stream's retention or the disk space; the warning clears after a day.")
 	TaskFailed = define("TASK_FAILED", Warn, "a background task has failed",

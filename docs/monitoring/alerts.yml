@@ -291,7 +291,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: sessions, users, retained messages or offsets may be missing"
-          description: "Check the listed items, and recreate or republish them. If the disk lost them, replace the disk; the warning clears after a day. `cistern status` has the details."
+          description: "Check the listed items, and recreate or republish them. If the disk lost them, replace it, and check that no removed user is back; the warning clears after a day. `cistern status` has the details."
       - alert: CisternMessagesMissed
         expr: cistern_warning{code="MESSAGES_MISSED"} == 1 unless on (report_key) cistern_info{report_key!=""}
         for: 15m
