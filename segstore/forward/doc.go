@@ -19,9 +19,8 @@
 // keeps them when it is resent. A leader accepts each sequence number only once, and only in order. It is
 // therefore safe to resend a batch without knowing whether the leader has it.
 //
-// Batches have to be renumbered if a leader permanently rejects one or does not know the producer. This is
-// safe only if no attempt is in flight and the leader definitely has none of the batches, which is the case
-// if it rejected a batch after responding to all earlier ones.
+// A batch is never renumbered, because a request that has timed out may still reach a leader. If earlier batches
+// were rejected, withdrawn or forgotten, the leader reports a gap, and the batch is resent with [replica.AfterGap].
 //
 // # Withdrawn records
 //
@@ -31,6 +30,5 @@
 //
 // # Limitations
 //
-// A record can still be stored twice: see the exceptions device-resends and leader-forgot-producer. The latter
-// includes a request that reaches a leader after this gateway has renumbered the batch.
+// A record can still be stored twice: see the exceptions device-resends and leader-forgot-producer.
 package forward

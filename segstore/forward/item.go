@@ -2,6 +2,7 @@ package forward
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"cistern/gossip/metadata"
@@ -29,6 +30,8 @@ type Item struct {
 	producer batch.Producer
 	numbered bool // producer is set
 	sent     bool // sent since the last error
+	inDoubt  bool // a leader may have it from an earlier attempt
+	afterGap bool // marked with replica.AfterGap
 	attempts int  // number of attempts awaiting a response
 
 	release func(error) // responds to a Kafka client early (see releaseClients); nil for other senders
@@ -40,8 +43,7 @@ func (it *Item) InFlight() bool { return it.attempts > 0 }
 // Attempt is one request that sends an item to its leader.
 type Attempt struct {
 	replica.Append
-	Item  *Item
-	first bool // when it was sent, all earlier batches had completed and no other attempt was in flight
+	Item *Item
 }
 
 // setProducer writes p into the batch's header. batch.Rewrite adjusts the existing CRC, so damaged bytes are
@@ -49,6 +51,9 @@ type Attempt struct {
 func (it *Item) setProducer(p batch.Producer) error {
 	var buf [batch.HeaderLen]byte
 	r := batch.Rewrite{LeaderEpoch: -1, Producer: p, KeepClockUnset: true}
+	if it.afterGap {
+		r.LeaderEpoch = replica.AfterGap
+	}
 	header, err := r.AppendHeader(buf[:0], it.Data)
 	if err != nil {
 		return fmt.Errorf("numbering a batch: %w", err)
@@ -58,11 +63,11 @@ func (it *Item) setProducer(p batch.Producer) error {
 	return nil
 }
 
-// nextNumber returns the producer ID and sequence number of the following batch.
-func (it *Item) nextNumber() batch.Producer {
-	p := it.producer
-	p.Sequence += it.Records
-	return p
+// markAfterGap lets the leader accept the batch without the earlier ones, which must all have completed.
+func (it *Item) markAfterGap() {
+	it.afterGap = true
+	it.Data = slices.Clone(it.Data) // an attempt at a previous leader may be reading it
+	_ = it.setProducer(it.producer) // cannot fail, since the batch has been numbered before
 }
 
 // numberer assigns producer IDs and sequence numbers to batches. It switches to a new producer ID on reaching
@@ -72,11 +77,9 @@ type numberer struct {
 	newID func() int64
 }
 
-func (n *numberer) renew() { n.next = batch.Producer{ID: n.newID()} }
-
 func (n *numberer) assign(it *Item) error {
 	if n.next.ID == 0 || n.next.Sequence > MaxSequence-it.Records {
-		n.renew()
+		n.next = batch.Producer{ID: n.newID()}
 	}
 	n.next.Epoch = 0
 	if h, err := batch.ParseHeader(it.Data); err == nil {
@@ -87,6 +90,6 @@ func (n *numberer) assign(it *Item) error {
 	if err := it.setProducer(n.next); err != nil {
 		return err
 	}
-	n.next = it.nextNumber()
+	n.next.Sequence += it.Records
 	return nil
 }

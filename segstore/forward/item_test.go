@@ -28,13 +28,12 @@ func TestNumberedBatchKeepsClock(t *testing.T) {
 	}
 	id := int64(6)
 	n := numberer{newID: func() int64 { id++; return id }}
-	for range 2 { // the second time with a different producer ID
-		n.renew()
-		if err := n.assign(it); err != nil {
-			t.Fatal(err)
-		}
-		wantProducer(batch.Producer{ID: id, Epoch: 17})
+	if err := n.assign(it); err != nil {
+		t.Fatal(err)
 	}
+	wantProducer(batch.Producer{ID: id, Epoch: 17})
+	it.markAfterGap()
+	wantProducer(batch.Producer{ID: id, Epoch: 17})
 
 	withSetClock, err := batch.Rewrite{Producer: batch.NoProducer}.Apply(nil, data)
 	if err != nil {

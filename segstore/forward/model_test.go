@@ -29,6 +29,7 @@ func (l *fakeLeader) accept(b []byte) error {
 	}
 	next, known := l.producers[h.Producer.ID]
 	switch {
+	case h.LeaderEpoch == replica.AfterGap && h.Sequence > next:
 	case !known && h.Sequence != 0:
 		return replica.ErrUnknownProducer
 	case h.Sequence+h.Count <= next:
@@ -64,9 +65,8 @@ type model struct {
 	results     map[int64]error   // result by record number
 	rejected    int               // batches that completed with an error
 	hasFailures bool              // inject random failures
-	renewals    int64
-	counts      Counts        // from earlier processes
-	percent     [outcomes]int // probability of each outcome
+	counts      Counts            // from earlier processes
+	percent     [outcomes]int     // probability of each outcome
 }
 
 // response is the response to an attempt.
@@ -137,12 +137,6 @@ func (m *model) apply(e *Effects) {
 	}
 	if len(m.requests[m.leaderNo]) > MaxInFlight {
 		m.t.Fatalf("%d batches in flight, want at most %d", len(m.requests[m.leaderNo]), MaxInFlight)
-	}
-	if n := m.q.Counts().Renewed; n != m.renewals {
-		// A delayed request with old numbers would be stored twice; see the limitations in the package
-		// documentation.
-		m.renewals = n
-		m.dropDelayed()
 	}
 }
 
@@ -259,7 +253,6 @@ func (m *model) restart() {
 	m.dropDelayed()
 	m.requests, m.responses = map[int][]*Attempt{}, nil
 	m.counts = add(m.counts, m.q.Counts())
-	m.renewals = 0
 	for _, numbers := range m.items {
 		for _, n := range numbers {
 			m.results[n] = errRestart
@@ -272,7 +265,7 @@ func (m *model) restart() {
 var errRestart = errors.New("the process has exited")
 
 func add(a, b Counts) Counts {
-	return Counts{Resent: a.Resent + b.Resent, Renewed: a.Renewed + b.Renewed}
+	return Counts{Resent: a.Resent + b.Resent, Unproven: a.Unproven + b.Unproven}
 }
 
 // finish runs the model without failures until the queue is idle.

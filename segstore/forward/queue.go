@@ -6,7 +6,6 @@ import (
 
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/segstore/batch"
 )
 
 // Queue sends the batches of one partition to its leader, exactly once and in order. It is a state machine that
@@ -32,17 +31,13 @@ type Queue struct {
 	backoff  retry.Backoff // reset after a success
 	lastErr  error         // the leader's last error, or nil after a success; while set, batches are sent one at a time
 
-	mustRenew  bool           // the leader does not know the producer ID, so the batches need a new one
-	freeNumber batch.Producer // number of a permanently rejected batch, for the next batch to reuse; its ID is 0 if there is none
-	inDoubt    bool           // the leader may have batches that it has not acknowledged
-
 	counts Counts
 }
 
 // Counts holds a queue's counters since it was created.
 type Counts struct {
-	Resent  int64 // batches that were sent again after an error
-	Renewed int64 // new producer IDs issued because a leader forgot the old one
+	Resent   int64 // batches that were sent again after an error
+	Unproven int64 // batches that were in doubt when the leader reported a gap before them
 }
 
 // Effects lists actions that the caller must carry out immediately, in field order. The slices are valid
@@ -88,8 +83,11 @@ func (q *Queue) Changed(now time.Time, hasNewLeader bool) *Effects {
 	q.clearEffects()
 	if hasNewLeader && len(q.inFlight) > 0 && len(q.inFlight)+q.stale <= MaxStale {
 		q.stale += len(q.inFlight)
+		for _, a := range q.inFlight {
+			a.Item.inDoubt = true
+		}
 		q.inFlight = nil
-		q.paused, q.inDoubt = true, true
+		q.paused = true
 	}
 	q.retryAt = now
 	q.backoff.Reset()
@@ -134,8 +132,7 @@ func (q *Queue) fillWindow(now time.Time) {
 // the batch and returns true.
 //
 // The batch keeps its first sequence number, so a leader that already has the whole batch treats the
-// remainder as a duplicate. Any other leader sees a gap before the next batch, which then gets a new producer
-// ID.
+// remainder as a duplicate. Any other leader sees a gap before the next batch.
 func (q *Queue) withdraw(now time.Time, it *Item) (completed bool) {
 	if it.Withdraw == nil {
 		return false
@@ -182,7 +179,7 @@ func (q *Queue) send() {
 		if len(q.inFlight) >= limit || i > 0 && it.producer.ID != q.window[i-1].producer.ID {
 			return
 		}
-		a := &Attempt{Item: it, first: i == 0 && len(q.inFlight)+q.stale == 0}
+		a := &Attempt{Item: it}
 		a.Partition, a.Batch, a.Acks = q.partition, it.Data, acks
 		it.sent = true
 		it.attempts++

@@ -29,7 +29,7 @@ func TestExactlyOnceInOrder(t *testing.T) {
 			all = add(all, add(m.counts, m.q.Counts()))
 		})
 	}
-	if all.Resent == 0 || all.Renewed == 0 || rejected == 0 {
+	if all.Resent == 0 || all.Unproven == 0 || rejected == 0 {
 		t.Errorf("a count is 0, so the test has not covered everything: %+v, %d rejected", all, rejected)
 	}
 	t.Logf("%+v", all)

@@ -54,7 +54,7 @@ func TestInFlightMax(t *testing.T) {
 	m.check()
 }
 
-// When the leader permanently rejects a batch, the next batch reuses its sequence number.
+// When the leader permanently rejects a batch, the next batch is resent at once, with its own sequence number.
 func TestRejectedBatch(t *testing.T) {
 	m := newReliableModel(t)
 	for range 3 {
@@ -65,8 +65,8 @@ func TestRejectedBatch(t *testing.T) {
 	m.reply(all[1], replica.ErrTooLarge)
 	m.reply(all[2], nil) // rejected because the previous batch is missing
 	again := m.inFlight()
-	if len(again) != 1 || producerOf(again[0]) != producerOf(all[1]) {
-		t.Fatalf("%d batches sent again, the first as %+v; want 1 as %+v", len(again), producerOf(again[0]), producerOf(all[1]))
+	if len(again) != 1 || producerOf(again[0]) != producerOf(all[2]) {
+		t.Fatalf("%d batches sent again, the first as %+v; want 1 as %+v", len(again), producerOf(again[0]), producerOf(all[2]))
 	}
 	m.finish()
 	m.check()
@@ -89,7 +89,6 @@ func TestRejectedBatchInDoubt(t *testing.T) {
 	if len(next) == 0 || producerOf(next[0]).Sequence == 0 {
 		t.Fatalf("%d batches sent, want some with higher sequence numbers", len(next))
 	}
-	// The leader definitely does not have this batch, so its number is reused. The previous number is not.
 	m.reply(next[0], replica.ErrFull)
 	m.finish()
 	m.check()
@@ -114,7 +113,7 @@ func TestRejectedByNewLeader(t *testing.T) {
 	m.check()
 }
 
-// When the leader forgets the producer ID, the batches are resent with a new one.
+// When the leader forgets the producer ID, the batches keep their numbers.
 func TestForgottenProducer(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
@@ -126,8 +125,8 @@ func TestForgottenProducer(t *testing.T) {
 	m.reply(first[1], nil)
 	m.reply(first[0], nil)
 	again := m.inFlight()
-	if len(again) == 0 || producerOf(again[0]).ID == producerOf(first[0]).ID || producerOf(again[0]).Sequence != 0 {
-		t.Fatalf("%d batches sent again, want some with a new producer id and sequence number 0", len(again))
+	if len(again) == 0 || producerOf(again[0]) != producerOf(first[0]) {
+		t.Fatalf("%d batches sent again, want some with the same numbers", len(again))
 	}
 	m.finish()
 	m.check()
@@ -176,16 +175,43 @@ func TestBackoff(t *testing.T) {
 	m.check()
 }
 
-// The new leader does not know the producer ID, and the previous one has not responded yet. The batch cannot
-// be renumbered until it does, and in the meantime must not be resent without a backoff.
+// The new leader does not know the producer ID, and the previous one has not responded yet. The batch does not wait for
+// it, and counts as a possible duplicate. A leader that keeps reporting the gap gets a backoff.
 func TestGapWhilePreviousLeaderIsUnresponsive(t *testing.T) {
 	m := newReliableModel(t)
 	m.submit()
 	m.finish()
 	m.submit()
 	m.elect()
-	m.reply(m.inFlight()[0], replica.ErrUnknownProducer)
-	if n := len(m.inFlight()); n > 0 {
-		t.Errorf("%d batches were resent immediately", n)
+	for _, want := range []int{1, 0} {
+		m.reply(m.inFlight()[0], replica.ErrUnknownProducer)
+		if n := len(m.inFlight()); n != want {
+			t.Fatalf("%d batches were resent immediately, want %d", n, want)
+		}
+	}
+	if n := m.q.Counts().Unproven; n != 1 {
+		t.Errorf("%d possible duplicates, want 1", n)
+	}
+}
+
+// Two requests time out at a paused leader. The first batch is withdrawn, and the second is stored. When the requests
+// arrive after all, neither is appended.
+func TestLateRequestsAfterGap(t *testing.T) {
+	m := newReliableModel(t)
+	m.submit()
+	m.submit()
+	late := slices.Clone(m.inFlight())
+	want := m.items[late[1].Item]
+	late[0].Item.Withdraw = func(bool) ([]byte, int32, bool) { return nil, 0, true }
+	delete(m.items, late[0].Item)
+	for _, a := range late {
+		m.reply(a, replica.ErrUnreachable)
+	}
+	m.finish()
+	for _, a := range late {
+		_ = m.leader.accept(a.Batch)
+	}
+	if !slices.Equal(m.leader.log, want) {
+		t.Errorf("the leader has %v, want %v", m.leader.log, want)
 	}
 }

@@ -7,7 +7,6 @@ import (
 
 	"cistern/gossip/base/invariant"
 	"cistern/gossip/metadata"
-	"cistern/segstore/batch"
 	"cistern/segstore/replica"
 )
 
@@ -38,17 +37,7 @@ func (q *Queue) Responded(now time.Time, a *Attempt, offset int64, err error) *E
 // also has all earlier ones.
 func (q *Queue) handleAccepted(a *Attempt, offset int64) {
 	it := a.Item
-	q.freeNumber = batch.Producer{}
-	i := slices.Index(q.window, it)
-	switch {
-	case i < 0:
-		// The batch has already left the window, perhaps as withdrawn or rejected. The leader has it anyway,
-		// so the next batch must not reuse its sequence number.
-		q.inDoubt = true
-	case it.nextNumber() == q.numberer.next:
-		q.inDoubt = false
-	}
-	for ; i >= 0; i-- {
+	for i := slices.Index(q.window, it); i >= 0; i-- {
 		first := q.window[0]
 		q.window = pop(q.window)
 		if first.Acks == metadata.AcksAll && a.Acks != metadata.AcksAll {
@@ -68,24 +57,20 @@ func (q *Queue) handleError(now time.Time, a *Attempt, err error) {
 	if !q.paused {
 		q.paused, q.retryAt = true, now
 	}
-	q.inDoubt = q.inDoubt || !isNotAccepted(err)
+	it.inDoubt = it.inDoubt || !isNotAccepted(err)
 	headOfWindow := len(q.window) > 0 && q.window[0] == it
-	followOnGap := isGap(err) && !a.first && q.stale == 0
 	switch {
 	case isRejection(err) && headOfWindow:
 		q.window = pop(q.window)
 		q.complete(it, -1, err)
-		if q.freeNumber.ID == 0 {
-			q.freeNumber = it.producer
-		}
 		return
-	case a.first && it.producer.Sequence != 0 && isGap(err):
-		// The leader had responded to all earlier batches when this one was sent, so it must have forgotten
-		// the producer ID.
-		q.mustRenew = true
-	case !followOnGap && !now.Before(q.retryAt):
-		// A gap usually results from an earlier batch's error, which has already set the backoff. But it can
-		// persist while a previous leader has yet to respond.
+	case isGap(err) && !headOfWindow: // it results from an earlier batch's error, which sets the backoff
+	case isGap(err) && !it.afterGap:
+		it.markAfterGap()
+		if it.inDoubt {
+			q.counts.Unproven++
+		}
+	case !now.Before(q.retryAt):
 		q.backOff(now)
 	}
 	if q.lastErr == nil || !isGap(err) {
@@ -113,32 +98,16 @@ func isGap(err error) bool {
 // backOff delays the next attempt, for longer after each consecutive error.
 func (q *Queue) backOff(now time.Time) { q.retryAt = now.Add(q.backoff.NextExact()) }
 
-// canResume reports whether the queue is paused and waits only for its backoff. Batches cannot be renumbered
-// while an attempt at a previous leader may be reading their bytes.
-func (q *Queue) canResume() bool {
-	mustRenumber := q.mustRenew || q.freeNumber.ID != 0
-	if mustRenumber && q.stale > 0 {
-		return false
-	}
-	return q.paused && len(q.inFlight) == 0
-}
+// canResume reports whether the queue is paused and waits only for its backoff.
+func (q *Queue) canResume() bool { return q.paused && len(q.inFlight) == 0 }
 
 // resume unpauses the queue once all attempts have completed and the backoff has elapsed, so that batches are
-// resent. They are renumbered only if the leader rejected the old numbers.
+// resent.
 func (q *Queue) resume(now time.Time) {
 	if !q.canResume() || now.Before(q.retryAt) {
 		return
 	}
-	switch {
-	case q.mustRenew:
-		q.counts.Renewed++
-		q.numberer.renew()
-		q.renumber()
-	case q.freeNumber.ID != 0 && !q.inDoubt: // the next batch reuses the rejected batch's number
-		q.numberer.next = q.freeNumber
-		q.renumber()
-	}
-	q.mustRenew, q.freeNumber, q.paused = false, batch.Producer{}, false
+	q.paused = false
 	q.failedAt = now
 	q.window = slices.DeleteFunc(q.window, func(it *Item) bool { return q.withdraw(now, it) })
 	for _, it := range q.window {
@@ -146,13 +115,5 @@ func (q *Queue) resume(now time.Time) {
 			it.sent = false
 			q.counts.Resent++
 		}
-	}
-}
-
-// renumber assigns new numbers to the batches in the window.
-func (q *Queue) renumber() {
-	q.inDoubt = false
-	for _, it := range q.window {
-		_ = q.numberer.assign(it) // cannot fail, since the batch has been numbered before
 	}
 }

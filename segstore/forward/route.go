@@ -26,7 +26,7 @@ type route struct {
 	timer    *time.Timer // calls wake
 	timerEnd time.Time   // when the timer fires; zero if it is not running
 
-	renewed int64 // the value of Counts.Renewed that was last logged
+	unproven int64 // the value of Counts.Unproven that was last logged
 }
 
 // addRoute creates a route. Forwarder.mu must be held.
@@ -81,9 +81,9 @@ func (r *route) apply(e *Effects) {
 	}
 	r.wakeAt = e.Wake
 	r.setTimer()
-	if renewed := r.q.Counts().Renewed; renewed > r.renewed {
-		r.renewed = renewed
-		r.f.log.Warn("forward: the leader has forgotten the producer id, or records were withdrawn; using a new id", "partition", r.id)
+	if unproven := r.q.Counts().Unproven; unproven > r.unproven {
+		r.unproven = unproven
+		r.f.log.Warn("forward: records were withdrawn, or the leader has forgotten the producer id and may store a batch twice", "partition", r.id)
 	}
 }
 

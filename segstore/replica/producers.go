@@ -26,6 +26,10 @@ const (
 	// five unacknowledged batches, so at least one of the six is committed and cannot be truncated.
 	ProducerWindow = 6
 
+	// AfterGap, in the leader epoch field of a gateway's batch, says that the gateway will not send any earlier batch
+	// again. The leader accepts the batch even if it lacks some of those, and treats them as duplicates from then on.
+	AfterGap = -2
+
 	sequenceMask = 1<<31 - 1 // sequences wrap to 0 after 2^31-1
 )
 
@@ -83,10 +87,11 @@ func (ps *Producers) checkSequence(h *batch.Header) error {
 	}
 	p := ps.byID[h.Producer.ID]
 	first, last := h.Producer.Sequence, lastSequence(h)
+	maySkip := h.LeaderEpoch == AfterGap && !isClient(h.Producer.ID)
 	switch {
 	case isClient(h.Producer.ID) && ps.hasNewerEpoch(h.Producer.ID):
 		return fmt.Errorf("producer %d: %w", h.Producer.ID, ErrProducerFenced)
-	case p == nil && first == 0:
+	case p == nil && (first == 0 || maySkip):
 		return nil
 	case p != nil && p.n == 0:
 		return fmt.Errorf("producer %d: its earlier batches are being read from the log: %w", h.Producer.ID, ErrNoLeader)
@@ -95,7 +100,7 @@ func (ps *Producers) checkSequence(h *batch.Header) error {
 	}
 	next := nextSequence(p.window[p.n-1].last)
 	switch {
-	case first == next:
+	case first == next, maySkip && first > next: // a gateway's sequence numbers never wrap
 		return nil
 	case sequenceBefore(last, next):
 		return p.duplicate(first, last)

@@ -86,7 +86,7 @@ func (l *localReplica) restoreProducers(ctx context.Context, epoch int32) {
 		_ = retry.Sleep(ctx, time.Second) // end handles the cancellation
 	}
 	if err != nil {
-		l.m.log.Error("cannot read the log to rebuild the producer table: some producers will continue with new IDs, and a late retry may be appended twice", incident.Duplicates.Attr(), "partition", l.id, "error", err)
+		l.m.log.Error("cannot read the log to rebuild the producer table: a late retry may be appended twice", incident.Duplicates.Attr(), "partition", l.id, "error", err)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()

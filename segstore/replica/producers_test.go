@@ -368,3 +368,35 @@ func TestProducersInsertIgnoresOldBatches(t *testing.T) {
 		t.Errorf("retry: %v, want ErrNoLeader", err)
 	}
 }
+
+// Only a gateway can skip sequence numbers, and only forward. The skipped batches are then duplicates.
+func TestAfterGap(t *testing.T) {
+	const gateway = 1 << 62
+	p := NewProducers()
+	afterGap := func(id int64, sequence, records int32) *batch.Header {
+		h := header(id, sequence, records)
+		h.LeaderEpoch = AfterGap
+		return h
+	}
+	for _, sequence := range []int32{5, 20, 1<<30 - 2} {
+		if err := p.checkSequence(header(gateway, sequence, 2)); err == nil || isDuplicate(err) {
+			t.Errorf("sequence %d without the mark: %v, want a gap", sequence, err)
+		}
+		h := afterGap(gateway, sequence, 2)
+		if err := p.checkSequence(h); err != nil {
+			t.Fatal(err)
+		}
+		p.Observe(h, p.End())
+		for _, late := range []*batch.Header{h, header(gateway, sequence-3, 1), afterGap(gateway, sequence-1, 1)} {
+			if err := p.checkSequence(late); !isDuplicate(err) {
+				t.Errorf("sequence %d after %d: %v, want a duplicate", late.Sequence, sequence, err)
+			}
+		}
+		if err := p.checkSequence(afterGap(gateway, sequence, 3)); !errors.Is(err, ErrOutOfOrderSequence) {
+			t.Errorf("the same batch with a record that was withdrawn later: %v, want ErrOutOfOrderSequence", err)
+		}
+	}
+	if err := p.checkSequence(afterGap(ClientProducerID("mes", 1, 0), 5, 1)); !errors.Is(err, ErrUnknownProducer) {
+		t.Errorf("a Kafka client: %v, want ErrUnknownProducer", err)
+	}
+}

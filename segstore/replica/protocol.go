@@ -1222,7 +1222,7 @@ func (p *Partition) followerIsAhead(node metadata.NodeID, req *FetchPartition) b
 
 // followerMayDiffer reports whether an in-sync follower may still hold batches that this leader lacks. Those
 // batches would be committed if that follower became the next leader. Until this is ruled out, a gap in a
-// producer's sequence does not prove that the batch can safely be given a new sequence number.
+// producer's sequence does not prove that a Kafka client can safely give the batch a new sequence number.
 func (p *Partition) followerMayDiffer() bool {
 	return slices.ContainsFunc(p.state.ISR, func(n metadata.NodeID) bool { return n != p.opt.Self && !p.hasFetched(n) })
 }

@@ -210,8 +210,8 @@ func TestDrainWaitsForAdmittedBatch(t *testing.T) {
 	}
 }
 
-// A has two batches that B lacks, and the first of them is withdrawn. B must not report the sequence gap
-// while A could still become the leader again. The sender would renumber the second batch, and A would commit
+// A has two batches that B lacks, and the first of them has timed out. B must not report the sequence gap
+// while A could still become the leader again. A Kafka client would renumber the second batch, and A would commit
 // it twice.
 func TestGapIsReportedAfterFollowersHaveTruncated(t *testing.T) {
 	site := newManualSite(t, 0)
