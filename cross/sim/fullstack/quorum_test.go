@@ -70,6 +70,7 @@ func (s *site) tracePartitions(before, after *metadata.Image) {
 func (s *site) control(ctx context.Context) {
 	policy := controller.DefaultPolicy()
 	policy.FenceAfter, policy.RegisterWithin, policy.RebalanceAfter, policy.ReplaceAfter = time.Second, 2*time.Second, rebalanceAfter, 8*time.Second
+	policy.RegisterWithin += s.slowestCommit() // a gateway writes before it registers; the slowest disks get the default of 10 s
 	policy.DrainAfter, policy.DrainBackAfter = 2*time.Second, 3*time.Second
 	live := make([]controller.Liveness, len(s.gateways))
 	for retry.Sleep(ctx, controlInterval) == nil {
