@@ -82,8 +82,11 @@ func (l *Log) useStaleReplica() bool {
 	return l.log != nil
 }
 
-// setBounds sets the log's start offset and high watermark. l.mu must be held.
+// setBounds sets the log's start offset and high watermark, and wakes the watchers if that has moved. l.mu must be held.
 func (l *Log) setBounds(start, hw int64) {
+	if hw > l.hw {
+		l.notify()
+	}
 	l.start, l.hw = start, max(l.hw, hw)
 	if !retry.IsReady(l.hwKnown) {
 		close(l.hwKnown)
@@ -158,8 +161,8 @@ func (l *Log) HighWatermark() int64 {
 		hw := l.log.HighWatermark()
 		if l.useLocal = l.useLocal || hw >= l.hw; l.useLocal {
 			l.prefetched = nil
+			l.hw = hw // an unclean election may lower it; the local replica wakes the watchers
 			l.setBounds(l.log.StartOffset(), hw)
-			l.hw = hw // an unclean election may lower it
 		}
 	}
 	return l.hw

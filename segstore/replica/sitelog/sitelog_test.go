@@ -464,3 +464,27 @@ func TestSubscriberWakesWhenLocalReplicaIsInSync(t *testing.T) {
 		s.await(3)
 	})
 }
+
+// A reader can learn a new high watermark before the poll does. The poll then has nothing to report, so the watchers
+// would not get the new records until another one arrives.
+func TestRemoteReadWakesWatchers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, p := newSite(t, 3, 1, 2)
+		log := site.open(site.withoutReplica(p), p)
+		synctest.Wait()
+		moved, unwatch := log.Watch()
+		defer unwatch()
+		site.hanging.Store(int64(site.state(p).Leader))
+		site.produce(p, 1)
+		synctest.Wait() // the poll's response hangs
+		site.hanging.Store(0)
+		if len(moved) > 0 {
+			t.Fatal("the poll has learned the high watermark")
+		}
+		_, err := log.Read(0, nil, 1)
+		await.NoError(t, err)
+		if hw := log.HighWatermark(); hw != 1 || len(moved) == 0 {
+			t.Errorf("high watermark %d and %d signals, want 1 and 1", hw, len(moved))
+		}
+	})
+}
