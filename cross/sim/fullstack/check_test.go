@@ -237,8 +237,8 @@ func (s *site) checkTable() {
 	for key, puts := range s.ledger.values {
 		got := indexOf(first[key])
 		for _, p := range puts {
-			if p.value > got {
-				s.t.Errorf("key %s has the value %d, but %+v was acknowledged", key, got, p)
+			if p.value > got && !s.accept(s.lostValueExcuse(p)) {
+				s.t.Errorf("key %s has the value %d, but %d was acknowledged at %s", key, got, p.value, formatClock(p.to))
 			}
 		}
 	}

@@ -35,7 +35,7 @@
 // each seed has those faults if it can. Add -timeout 0 for more than a few hundred seeds.
 //
 // The output ends with how often each fault occurred and each excuse applied. Add an excuse only for a run that
-// replays, with a test of what it still rejects (oracle_test.go), and delete one that no longer applies.
+// replays, with a test of what it still rejects (oracle_test.go), and delete one that applies in none of 10,000 seeds.
 //
 // Start with run in site_test.go.
 package fullstack

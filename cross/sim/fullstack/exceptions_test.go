@@ -39,6 +39,7 @@ var (
 var (
 	freedBeforeUpstreamLoss = newExcuse(guarantees.UpstreamLostRecords, "retention freed a record before the drain found out")
 	recordOnLyingDisk       = newExcuse(guarantees.OnlyDiskLied, "a record is lost")
+	valueOnLyingDisk        = newExcuse(guarantees.OnlyDiskLied, "a value of the table is lost")
 	orphanRepeated          = newExcuse(guarantees.OrphanedDuplicates, "a reported duplicate")
 	resentLate              = newExcuse(guarantees.ResentOrder, "a reported record is late")
 	backlogResentLate       = newExcuse(guarantees.ResentOrder, "a record from before the site is late")
@@ -78,6 +79,14 @@ func (s *site) lossExcuse(n int, isOnAllReplicas bool) excuse {
 		return freedBeforeUpstreamLoss
 	case s.onlyDiskLostWrites(r.partition, r.span):
 		return recordOnLyingDisk
+	}
+	return ""
+}
+
+// lostValueExcuse returns the excuse under which an acknowledged value may be missing from the table.
+func (s *site) lostValueExcuse(p put) excuse {
+	if s.onlyDiskLostWrites(metadata.PartitionID{Stream: metadata.TablePrefix + tableName}, p.span) {
+		return valueOnLyingDisk
 	}
 	return ""
 }

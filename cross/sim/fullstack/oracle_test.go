@@ -119,3 +119,22 @@ func TestPauseExcusesOnlyCommandsThatExpireInIt(t *testing.T) {
 		}
 	}
 }
+
+// A disk loses what was written between seconds 10 and 12.
+func TestLyingDiskExcusesOnlyValuesThatItLost(t *testing.T) {
+	for name, test := range map[string]struct {
+		putAt                   int64
+		onlyInSync, wantExcused bool
+	}{
+		"only that disk had it":    {11, true, true},
+		"another replica had it":   {11, false, false},
+		"it was flushed before":    {9, true, false},
+		"it was written afterward": {13, true, false},
+	} {
+		table := map[metadata.PartitionID]*lossPartition{{Stream: metadata.TablePrefix + tableName}: {onlyInSync: test.onlyInSync}}
+		s := &site{fsyncLosses: []*fsyncLoss{{flushed: second(10), cut: second(12), partitions: table}}}
+		if got := s.lostValueExcuse(put{span: span{second(test.putAt), second(test.putAt)}}); (got != "") != test.wantExcused {
+			t.Errorf("%s: got %q, want excused=%t", name, got, test.wantExcused)
+		}
+	}
+}
