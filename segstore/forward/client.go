@@ -18,9 +18,8 @@ import (
 // leader deduplicates it. A batch without a producer ID is treated like one from a device: it is numbered by
 // this gateway, and resent until the leader has it.
 //
-// Every batch uses at least its stream's acks setting. A batch that only the leader has can be lost in an
-// election. That would leave a gap in this gateway's sequence numbers, and the device batches that follow
-// could be stored twice.
+// Every batch uses at least its stream's acks setting, because a batch that only the leader has can be lost in an
+// election.
 func (f *Forwarder) Deliver(batches []*replica.Append) {
 	numbered := make([]*replica.Append, 0, len(batches))
 	for _, a := range batches {
@@ -60,7 +59,7 @@ func (r *route) submitForClient(a *replica.Append, records int) {
 }
 
 // releaseClients returns an error to Kafka clients for their queued batches if the partition is stuck. The
-// batches stay in the queue, since they occupy a place in its sequence. But until the client gets this
+// batches stay in the queue, since a leader may already have them. But until the client gets this
 // response, all later responses on its connection are held up, and its request holds memory that is shared by
 // all clients. r.mu must be held.
 func (r *route) releaseClients(now time.Time) {

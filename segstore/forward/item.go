@@ -27,12 +27,11 @@ type Item struct {
 	Err    error
 
 	since    time.Time
-	producer batch.Producer
-	numbered bool // producer is set
-	sent     bool // sent since the last error
-	inDoubt  bool // a leader may have it from an earlier attempt
-	afterGap bool // marked with replica.AfterGap
-	attempts int  // number of attempts awaiting a response
+	producer batch.Producer // its ID is 0 until the batch is numbered
+	sent     bool           // sent since the last error
+	inDoubt  bool           // a leader may have it from an earlier attempt
+	afterGap bool           // marked with replica.AfterGap
+	attempts int            // number of attempts awaiting a response
 
 	release func(error) // responds to a Kafka client early (see releaseClients); nil for other senders
 }
@@ -59,7 +58,7 @@ func (it *Item) setProducer(p batch.Producer) error {
 		return fmt.Errorf("numbering a batch: %w", err)
 	}
 	copy(it.Data, header)
-	it.producer, it.numbered = p, true
+	it.producer = p
 	return nil
 }
 

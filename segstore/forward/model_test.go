@@ -110,6 +110,16 @@ func (m *model) submit() {
 		m.t.Fatal(err)
 	}
 	it := &Item{Data: data, Records: int32(n), Acks: metadata.AcksAll}
+	it.Withdraw = func(bool) ([]byte, int32, bool) {
+		if !m.hasFailures || m.rng.IntN(20) > 0 {
+			return nil, 0, false
+		}
+		for _, n := range numbers {
+			m.results[n] = errWithdrawn
+		}
+		delete(m.items, it)
+		return nil, 0, true
+	}
 	m.items[it] = numbers
 	m.apply(m.q.Submit(m.now, it))
 }
@@ -250,7 +260,6 @@ func (m *model) elect() {
 
 // restart stops the process and starts a new one. Batches in memory are lost.
 func (m *model) restart() {
-	m.dropDelayed()
 	m.requests, m.responses = map[int][]*Attempt{}, nil
 	m.counts = add(m.counts, m.q.Counts())
 	for _, numbers := range m.items {
@@ -262,7 +271,10 @@ func (m *model) restart() {
 	m.open()
 }
 
-var errRestart = errors.New("the process has exited")
+var (
+	errRestart   = errors.New("the process has exited")
+	errWithdrawn = errors.New("the sender has withdrawn it")
+)
 
 func add(a, b Counts) Counts {
 	return Counts{Resent: a.Resent + b.Resent, Unproven: a.Unproven + b.Unproven}

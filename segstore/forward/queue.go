@@ -146,7 +146,7 @@ func (q *Queue) withdraw(now time.Time, it *Item) (completed bool) {
 		return true
 	}
 	it.Data, it.Records = rest, records
-	if it.numbered {
+	if it.producer.ID != 0 {
 		_ = it.setProducer(it.producer) // cannot fail, since the batch was just built
 	}
 	return false

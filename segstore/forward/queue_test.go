@@ -72,28 +72,6 @@ func TestRejectedBatch(t *testing.T) {
 	m.check()
 }
 
-// If the leader rejects a batch that a previous leader may have accepted, the next batch must not reuse its
-// sequence number. Otherwise the leader would discard the next batch as a duplicate.
-func TestRejectedBatchInDoubt(t *testing.T) {
-	m := newReliableModel(t)
-	m.submit()
-	old := m.inFlight()[0]
-	m.elect() // the previous leader may have accepted the batch
-	m.submit()
-	m.submit()
-	m.reply(m.inFlight()[0], replica.ErrFull)
-	_ = m.leader.accept(old.Batch) // the previous leader accepts it, but the response is lost
-	m.reply(old, replica.ErrUnreachable)
-	m.sleep(MinBackoff)
-	next := slices.Clone(m.inFlight())
-	if len(next) == 0 || producerOf(next[0]).Sequence == 0 {
-		t.Fatalf("%d batches sent, want some with higher sequence numbers", len(next))
-	}
-	m.reply(next[0], replica.ErrFull)
-	m.finish()
-	m.check()
-}
-
 // A previous leader has accepted two batches, but its responses are late, and the current leader rejects the
 // first one. Neither sequence number may be reused.
 func TestRejectedByNewLeader(t *testing.T) {

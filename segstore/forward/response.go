@@ -34,7 +34,7 @@ func (q *Queue) Responded(now time.Time, a *Attempt, offset int64, err error) *E
 }
 
 // handleAccepted handles a batch that the leader has accepted. Since the leader accepts batches in order, it
-// also has all earlier ones.
+// also has all earlier ones in the window.
 func (q *Queue) handleAccepted(a *Attempt, offset int64) {
 	it := a.Item
 	for i := slices.Index(q.window, it); i >= 0; i-- {

@@ -83,7 +83,7 @@ func (r *route) apply(e *Effects) {
 	r.setTimer()
 	if unproven := r.q.Counts().Unproven; unproven > r.unproven {
 		r.unproven = unproven
-		r.f.log.Warn("forward: records were withdrawn, or the leader has forgotten the producer id and may store a batch twice", "partition", r.id)
+		r.f.log.Warn("forward: records were withdrawn or rejected, or the leader has forgotten the producer id and may store a batch twice", "partition", r.id)
 	}
 }
 

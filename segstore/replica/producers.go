@@ -46,7 +46,7 @@ type Producers struct {
 type producer struct {
 	window   [ProducerWindow]batchInfo // oldest first
 	n        int
-	hasOlder bool // it has batches older than those in window
+	hasOlder bool // it may have batches older than those in window
 }
 
 // batchInfo describes one batch by its record count, its last sequence number and its end offset.
@@ -80,7 +80,8 @@ func NewProducers() *Producers { return &Producers{byID: map[int64]*producer{}} 
 func (ps *Producers) End() int64 { return ps.end }
 
 // checkSequence returns an error if a batch must not be appended, for example because it is a duplicate,
-// leaves a gap in the sequence, or comes from an unknown producer. Batches without a producer ID always pass.
+// leaves a gap in the sequence, or comes from an unknown producer (but see AfterGap).
+// Batches without a producer ID always pass.
 func (ps *Producers) checkSequence(h *batch.Header) error {
 	if h.Producer.ID < 0 {
 		return nil

@@ -19,8 +19,8 @@
 //
 // As Kafka requires, a request contains at most one batch per partition, and the partition's next batch goes
 // into a later request. Up to [RequestsInFlight] requests can be in flight. acks is either -1 or 1. An Append
-// with AcksNone is sent with acks=1, because the sender needs the response to determine the next sequence
-// number.
+// with AcksNone is sent with acks=1, because the sender needs the response to know whether to
+// resend it.
 //
 // Responses are sent in request order, so in Kafka a partition that is waiting for its followers delays every
 // other partition on the connection. Here, a response instead carries whichever results are ready, regardless
