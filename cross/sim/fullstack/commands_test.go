@@ -55,7 +55,8 @@ type sentMessage struct {
 	wasSkipped bool // a gate decided not to send it to its recipient
 	// wasOffline is set if the gateway that stored the command could reach no in-sync replica of its topic's local
 	// messages when it had built the barrier.
-	wasOffline bool
+	wasOffline     bool
+	localPartition metadata.PartitionID // of the local messages on a stored command's topic
 
 	span                 // from the start of sending until the PUBACK or the final receipt
 	acceptedBy time.Time // a time by which the site is known to have accepted it; zero if unknown
@@ -185,10 +186,12 @@ func (r *commandReader) Deliver(batches []*replica.Append) {
 			continue
 		}
 		wasCutOff := r.wasCutOff && r.p.hasQuorum()
-		wasOffline := !r.p.reachesISR(r.router.PartitionOf(string(command.Key)))
+		partition := r.router.PartitionOf(string(command.Key))
+		wasOffline := !r.p.reachesISR(partition)
 		c.mu.Lock()
 		m := c.sent[indexOf(command.Value)]
 		m.wasCutOff = m.wasCutOff || wasCutOff
+		m.localPartition = partition
 		m.wasOffline = m.wasOffline || wasOffline
 		c.mu.Unlock()
 	}
@@ -561,11 +564,21 @@ func (s *site) commandReorderExcuse(d *subscriber, i int, newer delivery) excuse
 		return barrierCutOff
 	case m.local && s.traffic.sent[newer.n].wasOffline: // TestBarrierWaitsForPartition covers the wait before that
 		return barrierOffline
+	case m.local && s.hasAwaitedOffline(newer):
+		return messageOffline
 	case m.local:
 	case m.recipient != d && (isOtherConnection || newer.dup):
 		return copySkipped
 	}
 	return ""
+}
+
+// hasAwaitedOffline reports whether a command has waited for the documented 30 s, during which the partition of its
+// topic's local messages had no leader.
+func (s *site) hasAwaitedOffline(x delivery) bool {
+	m := s.traffic.sent[x.n]
+	waited := min(x.at.Sub(m.from), x.at.Sub(x.connectedAt), s.quorum.offlineFor(m.localPartition, x.at))
+	return !m.local && waited >= 30*time.Second
 }
 
 // isNewer reports whether the site definitely accepted message n after the other message, on the same topic.

@@ -60,6 +60,7 @@ var (
 	barrierOnLyingDisk      = newExcuse(guarantees.CommandUnordered, "the barrier is from a disk that lost writes")
 	barrierCutOff           = newExcuse(guarantees.CommandUnordered, "the barrier is from a gateway that was cut off")
 	barrierOffline          = newExcuse(guarantees.CommandUnordered, "the barrier is from an offline partition")
+	messageOffline          = newExcuse(guarantees.CommandUnordered, "a command has waited 30 s for an offline partition")
 	copySkipped             = newExcuse(guarantees.CommandUnordered, "an observer's copy was skipped on another connection")
 )
 

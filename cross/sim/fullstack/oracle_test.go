@@ -138,3 +138,28 @@ func TestLyingDiskExcusesOnlyValuesThatItLost(t *testing.T) {
 		}
 	}
 }
+
+// A command arrives at second 100, ahead of a local message.
+func TestOfflinePartitionExcusesOnlyAfterWait(t *testing.T) {
+	for name, test := range map[string]struct {
+		offline     span
+		connectedAt int64
+		want        bool
+	}{
+		"offline for 30 s":    {span{second(70), second(110)}, 0, true},
+		"offline for 29 s":    {span{second(71), second(110)}, 0, false},
+		"back online":         {span{second(10), second(99)}, 0, false},
+		"a recent connection": {span{second(10), second(110)}, 71, false},
+	} {
+		withLeader := func(n metadata.NodeID) *metadata.Image {
+			return &metadata.Image{Streams: map[string]*metadata.StreamState{controlStream: {Partitions: []metadata.PartitionState{{Leader: n}}}}}
+		}
+		s := &site{}
+		s.quorum.history = []datedImage{{withLeader(1), second(0)}, {withLeader(metadata.NoNode), test.offline.from}, {withLeader(1), test.offline.to}}
+		s.traffic.sent = []*sentMessage{{localPartition: metadata.PartitionID{Stream: controlStream}, span: span{from: second(1)}}}
+		x := delivery{at: second(100), connection: connection{connectedAt: second(test.connectedAt)}}
+		if got := s.hasAwaitedOffline(x); got != test.want {
+			t.Errorf("%s: got excused=%t, want %t", name, got, test.want)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package fullstack
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -24,8 +25,30 @@ const (
 
 // quorum stands in for Raft by applying all changes in a single order.
 type quorum struct {
-	mu    sync.Mutex
-	image *metadata.Image
+	mu      sync.Mutex
+	image   *metadata.Image
+	history []datedImage // oldest first
+}
+
+type datedImage struct {
+	*metadata.Image
+	since time.Time
+}
+
+// offlineFor returns how long a partition had been without a leader at the given time.
+func (q *quorum) offlineFor(id metadata.PartitionID, at time.Time) (d time.Duration) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, image := range slices.Backward(q.history) {
+		if image.since.After(at) {
+			continue
+		}
+		if p := image.Partition(id); p == nil || p.Leader != metadata.NoNode {
+			break
+		}
+		d = at.Sub(image.since)
+	}
+	return d
 }
 
 func (s *site) image() *metadata.Image {
@@ -43,6 +66,7 @@ func (s *site) commit(c metadata.Change) metadata.Result {
 	before := s.quorum.image
 	after, r := controller.Apply(before, before.Index+1, c)
 	s.quorum.image = after
+	s.quorum.history = append(s.quorum.history, datedImage{after, time.Now()})
 	s.quorum.mu.Unlock()
 	if err := errors.Join(controller.ValidateImage(after), controller.ValidateStep(before, after)); err != nil {
 		s.t.Errorf("%+v: %v", c, err)
