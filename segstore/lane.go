@@ -142,6 +142,16 @@ func (s *Store) Submit(g *Group) {
 	}
 }
 
+// Barrier returns a channel that is closed once everything that has been submitted for the log is on disk or has failed.
+// It writes nothing itself.
+func (l *Log) Barrier() <-chan struct{} {
+	done := make(chan struct{})
+	if !l.lane.submit(&Group{Done: func(*Group) { close(done) }}) {
+		close(done)
+	}
+	return done
+}
+
 // submit queues a group, or returns false if the lane has stopped. It acquires l.queueMu.
 func (l *lane) submit(g *Group) bool {
 	l.queueMu.Lock()

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"
@@ -23,10 +24,21 @@ func (t *Table) WatchLead() (changed <-chan struct{}, end func()) {
 	return t.c.Replicas.Watch()
 }
 
-// AwaitEnd waits until each record that is currently in the log is reflected by Get, or has been truncated. A
-// new leader calls it because its log has all acknowledged records, but it may not yet know that they are
-// acknowledged. It returns the context's error if ctx is canceled first.
+// AwaitEnd waits until each record that is in the log, or being written to it, is reflected by Get or has been
+// truncated. A new leader calls it because it will commit all of these, although it may still be flushing what it
+// fetched last. It returns the context's error if ctx is canceled first.
 func (t *Table) AwaitEnd(ctx context.Context) error {
+	if log := t.c.Store.Log(t.id); log != nil {
+		if err := retry.Await(ctx, log.Barrier()); err != nil {
+			return err
+		}
+	}
+	return t.awaitSynced(ctx)
+}
+
+// awaitSynced is like AwaitEnd, but only for the records that are on disk. On an in-sync replica, these include all
+// acknowledged ones.
+func (t *Table) awaitSynced(ctx context.Context) error {
 	log := t.c.Store.Log(t.id)
 	if log == nil {
 		return nil

@@ -113,7 +113,7 @@ func (t *Table) AwaitCaughtUp(ctx context.Context) error {
 	defer unwatch()
 	for {
 		if _, inSync := t.c.Replicas.Readable(t.id); inSync {
-			return t.AwaitEnd(ctx)
+			return t.awaitSynced(ctx)
 		}
 		if t.siteLacksStream() {
 			return nil

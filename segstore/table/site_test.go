@@ -323,3 +323,29 @@ func expectValue(t *testing.T, g *tabletest.Gateway, key, want string) {
 		t.Errorf("%s: got %q, want %q", g.Name, got, want)
 	}
 }
+
+// A follower is elected while it is still flushing the previous leader's last write. That write will be committed, so
+// the new leader must not decide anything without it.
+func TestAwaitEndIncludesUnflushedRecords(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := tabletest.New(t, 3, table.Config{Name: "test"})
+		defer s.Close()
+		await.NoError(t, put(t, s.Gateways[0].Table, "a", "old"))
+		time.Sleep(time.Minute)
+		leader := s.Image().Partition(s.Partition()).Leader
+		successor := leader%3 + 1
+		g := s.Gateways[successor-1]
+		g.Delays.SetFlush(400 * time.Millisecond)
+		defer g.Delays.SetFlush(0)
+		written := make(chan error)
+		go func() { written <- put(t, s.Gateways[leader-1].Table, "a", "new") }()
+		log := g.Store.Log(s.Partition())
+		await.True(t, func() bool { return log.UnsyncedOffset() > log.EndOffset() }, "the follower to flush")
+		s.Propose(metadata.Change{Elect: &metadata.Elect{Partition: s.Partition(), Node: successor, PartitionEpoch: controller.AnyEpoch}})
+		await.NoError(t, g.Table.AwaitEnd(t.Context()))
+		if got, _ := g.Table.Get("a"); string(got) != "new" {
+			t.Errorf("the new leader has %q, want new", got)
+		}
+		<-written
+	})
+}
