@@ -54,7 +54,7 @@ type sentMessage struct {
 	wasCutOff  bool // the gateway that stored the command was cut off when it read it
 	wasSkipped bool // a gate decided not to send it to its recipient
 	// wasOffline is set if the gateway that stored the command could reach no in-sync replica of its topic's local
-	// messages when it had built the barrier.
+	// messages when it had built the barrier, or for as long as it waited for one.
 	wasOffline     bool
 	localPartition metadata.PartitionID // of the local messages on a stored command's topic
 
@@ -139,7 +139,7 @@ func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) err
 			return map[string]int32{controlStream: 2, metadata.CommandsStream: 1}[stream]
 		}, "site", nil)
 	p.must(err)
-	reader := &commandReader{p: p, router: router}
+	reader := &commandReader{p: p, router: router, outages: outages{}}
 	c := downlink.Config{
 		Site: "site", Allows: func(topic string) bool { return strings.HasSuffix(topic, "/set") },
 		Source: &kafkasource.Source{Client: sink.Client(), ClientConfig: p.upstreamConfig(), Topic: commandsTopic, Group: "site", SiteID: func() string { return "site" }, Fallbacks: sink.Fallbacks(),
@@ -171,11 +171,25 @@ func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) err
 type commandReader struct {
 	p         *process
 	router    *mqtt.Router
-	wasCutOff bool // while it built a barrier of the next batch
+	wasCutOff bool    // while it built a barrier of the next batch
+	outages   outages // likewise
+}
+
+// outages has the first and last time at which each partition was seen to have no in-sync replica within reach.
+type outages map[metadata.PartitionID]span
+
+func (o outages) add(id metadata.PartitionID, at time.Time) { o[id] = span{cmp.Or(o[id].from, at), at} }
+
+// hasTimedOut reports whether an outage has lasted for the documented 5 s that a barrier waits.
+func (o outages) hasTimedOut(id metadata.PartitionID) bool {
+	return o[id].to.Sub(o[id].from) >= 5*time.Second
 }
 
 func (r *commandReader) partitions(topic string) []metadata.PartitionID {
 	r.wasCutOff = r.wasCutOff || !r.p.hasQuorum()
+	if id := r.router.PartitionOf(topic); !r.p.reachesISR(id) {
+		r.outages.add(id, time.Now())
+	}
 	return r.router.Partitions(topic)
 }
 
@@ -187,7 +201,7 @@ func (r *commandReader) Deliver(batches []*replica.Append) {
 		}
 		wasCutOff := r.wasCutOff && r.p.hasQuorum()
 		partition := r.router.PartitionOf(string(command.Key))
-		wasOffline := !r.p.reachesISR(partition)
+		wasOffline := !r.p.reachesISR(partition) || r.outages.hasTimedOut(partition)
 		c.mu.Lock()
 		m := c.sent[indexOf(command.Value)]
 		m.wasCutOff = m.wasCutOff || wasCutOff
@@ -196,6 +210,7 @@ func (r *commandReader) Deliver(batches []*replica.Append) {
 		c.mu.Unlock()
 	}
 	r.wasCutOff = false
+	clear(r.outages)
 	r.p.replicas.Deliver(batches)
 }
 

@@ -163,3 +163,15 @@ func TestOfflinePartitionExcusesOnlyAfterWait(t *testing.T) {
 		}
 	}
 }
+
+// A partition that is back when a command is stored excuses its barrier only if the wait for it had timed out.
+func TestShortOutageExcusesNoBarrier(t *testing.T) {
+	offline, working := metadata.PartitionID{Partition: 0}, metadata.PartitionID{Partition: 1}
+	o := outages{}
+	for _, at := range []int64{10, 14, 15} {
+		o.add(offline, second(at))
+		if got := o.hasTimedOut(offline); got != (at == 15) || o.hasTimedOut(working) {
+			t.Errorf("after %d s: got excused=%t, and %t for another partition", at-10, got, o.hasTimedOut(working))
+		}
+	}
+}
