@@ -56,14 +56,27 @@ func (l *Logs) Open(id metadata.PartitionID) (*Log, error) {
 		return log, err
 	}
 	l.Update()
-	select {
-	case <-log.hwKnown:
-	case <-time.After(openTimeout - time.Since(log.created)):
-		if !log.useStaleReplica() {
-			return nil, fmt.Errorf("%s: %w from a gateway with a replica", id, replica.ErrUnreachable)
+	if time.Since(log.created) < refreshTimeout && !log.awaitKnown(refreshTimeout) {
+		// A frozen leader neither responds nor fails the request.
+		if state := l.cfg.Replicas.Image().Partition(id); state != nil && len(state.ISR) > 1 {
+			log.avoid(state.Leader)
+			l.Update()
 		}
 	}
+	if !log.awaitKnown(openTimeout) && !log.useStaleReplica() {
+		return nil, fmt.Errorf("%s: %w from a gateway with a replica", id, replica.ErrUnreachable)
+	}
 	return log, nil
+}
+
+// awaitKnown reports whether the high watermark is known by the time the log has the given age.
+func (l *Log) awaitKnown(age time.Duration) bool {
+	select {
+	case <-l.hwKnown:
+		return true
+	case <-time.After(age - time.Since(l.created)):
+		return false
+	}
 }
 
 func (l *Log) isKnown() bool {

@@ -159,3 +159,17 @@ func TestAckedBelowAfterShortOutage(t *testing.T) {
 func (site *testSite) withoutReplica(p metadata.PartitionID) metadata.NodeID {
 	return site.nodes()[slices.IndexFunc(site.nodes(), func(n metadata.NodeID) bool { return !site.state(p).IsReplica(n) })]
 }
+
+// A gateway without a replica opens a log while the leader is frozen. A follower tells it what is acknowledged.
+func TestOpenWithFrozenLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, p := newSite(t, 4, 1, 3)
+		site.produce(p, 1)
+		site.hanging.Store(int64(site.state(p).Leader))
+		log := site.open(site.withoutReplica(p), p)
+		refresh(log)
+		if acked, ok := log.AckedBelow(); acked != 1 || !ok {
+			t.Errorf("AckedBelow = %d, %t; want 1, true", acked, ok)
+		}
+	})
+}
