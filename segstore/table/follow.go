@@ -2,6 +2,7 @@ package table
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -113,6 +114,8 @@ func (v *values) findOldest() {
 func (t *Table) Run(ctx context.Context) error {
 	tick := retry.NewTicker(checkInterval)
 	defer tick.Stop()
+	repaired, unwatchRepairs := t.c.Replicas.Repairer().WatchRepairs()
+	defer unwatchRepairs()
 	due := true
 	for ctx.Err() == nil {
 		appended, unwatch := t.watch()
@@ -123,6 +126,7 @@ func (t *Table) Run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 		case <-appended:
+		case <-repaired:
 		case <-t.created:
 		case <-tick.C:
 			due = true
@@ -155,7 +159,8 @@ func (t *Table) follow() bool {
 	if log == nil {
 		return false
 	}
-	v := t.values
+	v := cmp.Or(t.loading, t.values)
+	t.loading = nil
 	if truncations := log.Truncations(); log != v.log || truncations != v.truncations || v.next < log.StartOffset() {
 		v = t.newValues(log, truncations, log.StartOffset())
 	}
@@ -163,9 +168,12 @@ func (t *Table) follow() bool {
 	for v.next < log.HighWatermark() {
 		var err error
 		if buf, err = log.Read(v.next, buf[:0], readBytes); err != nil {
-			if v = t.skipLost(v, err); v == nil {
+			after := t.skipLost(v, err)
+			if after == nil {
+				t.loading = v
 				return false
 			}
+			v = after
 			continue
 		}
 		t.syncHighWatermark()

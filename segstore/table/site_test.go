@@ -9,6 +9,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -22,6 +23,7 @@ import (
 	"cistern/segstore/table"
 	"cistern/segstore/table/tabletest"
 	"cistern/segstore/vfs"
+	"cistern/segstore/vfs/vfstest"
 )
 
 // TestSite compares a site's tables with a map. Values are changed at random on all gateways and old values
@@ -347,5 +349,47 @@ func TestAwaitEndIncludesUnflushedRecords(t *testing.T) {
 			t.Errorf("the new leader has %q, want new", got)
 		}
 		<-written
+	})
+}
+
+// A gateway starts with several damaged records. Its table is empty until all are repaired, so it must not wait for a
+// periodic check after each.
+func TestRepairedRecordsAreReadAtOnce(t *testing.T) {
+	t.Run("from disk", func(t *testing.T) { testReadRepaired(t, false) })
+	t.Run("from memory", func(t *testing.T) { testReadRepaired(t, true) })
+}
+
+func testReadRepaired(t *testing.T, isDiskFull bool) {
+	synctest.Test(t, func(t *testing.T) {
+		s := tabletest.New(t, 3, table.Config{Name: "test"})
+		defer s.Close()
+		damaged := s.Gateways[0]
+		for n := range 41 { // several segments
+			await.NoError(t, put(t, damaged.Table, fmt.Sprint("key ", n), "value"))
+		}
+		var batches [][]byte
+		for offset := int64(1); offset < 20; offset += 4 {
+			b, err := damaged.Store.Log(s.Partition()).Read(offset, nil, 1)
+			await.NoError(t, err)
+			batches = append(batches, b)
+		}
+		s.Stop(damaged)
+		for _, b := range batches {
+			corrupt(t, damaged.Delays, b[batch.HeaderLen:])
+		}
+		for _, g := range s.Gateways[1:] {
+			s.Cut(g) // so that no repair comes before the fault
+		}
+		s.Start(damaged)
+		if isDiskFull {
+			damaged.Faults.Inject(vfstest.Rule{Op: vfstest.OpCreate, Err: syscall.ENOSPC})
+			defer damaged.Faults.Clear()
+		}
+		for _, g := range s.Gateways[1:] {
+			s.Heal(g)
+		}
+		s.Decide()
+		time.Sleep(4 * time.Second)
+		expectValue(t, damaged, "key 17", "value")
 	})
 }

@@ -111,6 +111,10 @@ type Table struct {
 
 	storeBytes int64 // the store's size limit
 
+	// loading is where follow continues after a failed read, or nil. Starting over might never end, because a gateway
+	// whose disk is not writable holds only one repaired range at a time.
+	loading *values
+
 	// The offset and time of this gateway's last rewrite request. Only used by Run.
 	lastRequest   int64
 	lastRequestAt time.Time

@@ -39,6 +39,7 @@ type Gateway struct {
 	Replicas *replica.Manager
 	Store    *segstore.Store
 	Delays   *vfstest.SlowDisk // of its disk; none at first
+	Faults   *vfstest.Faulty   // likewise
 
 	disk *vfstest.PowerCut
 	stop func() // nil while the gateway is stopped
@@ -125,7 +126,8 @@ func (s *Site) Start(g *Gateway) {
 			s.t.Fatal(err)
 		}
 	}
-	g.Delays = &vfstest.SlowDisk{FS: g.disk}
+	g.Faults = vfstest.NewFaulty(g.disk)
+	g.Delays = &vfstest.SlowDisk{FS: g.Faults}
 	var err error
 	g.Store, err = segstore.Open(segstore.Config{Dir: "store", FS: g.Delays, SegmentBytes: segstore.MinSegmentBytes, MaxBytes: 1000 * segstore.MinSegmentBytes})
 	must(err)
