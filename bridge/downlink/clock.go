@@ -37,14 +37,20 @@ type clock struct {
 
 // now returns the time that is used to expire commands. If the source is [NoTime], it is the wall clock time.
 func (d *Downlink) now() (time.Time, TimeSource) {
-	now, source := d.c.Now()
+	now, source, _ := d.readClock()
+	return now, source
+}
+
+// readClock is like now, and also returns how far the time may be ahead of its source.
+func (d *Downlink) readClock() (now time.Time, source TimeSource, uncertainty time.Duration) {
+	now, source = d.c.Now()
 	c := &d.clock
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.source > source {
-		return c.time.Add(time.Since(c.learnedAt)), c.source
+		return c.time.Add(time.Since(c.learnedAt)), c.source, c.uncertainty
 	}
-	return now, source
+	return now, source, 0
 }
 
 // learn sets the time, unless it was already set from a better source.
@@ -59,6 +65,14 @@ func (c *clock) learn(source TimeSource, now time.Time, uncertainty time.Duratio
 	}
 }
 
+// isImprovedBy reports whether another gateway's time is worth learning. Gateways that took any time from each other
+// would move further ahead with each round trip.
+func (c *clock) isImprovedBy(source TimeSource, uncertainty time.Duration) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return source > c.source || uncertainty < c.uncertainty || time.Since(c.learnedAt) > timeRefreshInterval
+}
+
 // Gateways share the time through the table. A stored time would be worthless after a power failure, so a
 // gateway writes a query with a random nonce, and any gateway with a better source responds with the same
 // nonce. This proves that the response is no older than the query. A query stays in the table until some
@@ -68,11 +82,11 @@ const (
 	queryPrefix    = timePrefix + "q/" // followed by the name of the querying gateway
 	responsePrefix = timePrefix + "r/" // likewise
 
-	// maxUncertainty is the longest round trip for which a response is still used. If the round trip exceeds
-	// goodUncertainty, a gateway sends up to maxQueries queries.
-	maxUncertainty  = 10 * time.Second
-	goodUncertainty = time.Second
-	maxQueries      = 3
+	// maxRoundTrip is the longest round trip for which a response is still used. If the round trip exceeds
+	// goodRoundTrip, a gateway sends up to maxQueries queries.
+	maxRoundTrip  = 10 * time.Second
+	goodRoundTrip = time.Second
+	maxQueries    = 3
 	// timeRefreshInterval is how often a learned time is refreshed, which keeps its drift below a second or two.
 	timeRefreshInterval = 6 * time.Hour
 )
@@ -82,6 +96,8 @@ type timeMessage struct {
 	Nonce  uint64     `msgpack:"nonce"`
 	Source TimeSource `msgpack:"source"`         // in a response, its source; in a query, the source that a response must beat
 	Time   int64      `msgpack:"time,omitempty"` // in a response, Unix milliseconds
+
+	Uncertainty time.Duration `msgpack:"uncertainty,omitempty"` // in a response, how far Time may be ahead
 }
 
 // timeQuery is this gateway's most recent time query.
@@ -122,11 +138,12 @@ func (d *Downlink) readTimeResponse(q *timeQuery) {
 	elapsed := time.Since(q.sentAt)
 	q.sentAt = time.Time{}
 	q.attempts++
-	if elapsed <= maxUncertainty {
-		d.clock.learn(r.Source, time.UnixMilli(r.Time).Add(elapsed), elapsed)
+	uncertainty := r.Uncertainty + elapsed
+	if elapsed <= maxRoundTrip && d.clock.isImprovedBy(r.Source, uncertainty) {
+		d.clock.learn(r.Source, time.UnixMilli(r.Time).Add(elapsed), uncertainty)
 		retry.Wake(d.ledgerWork)
 	}
-	if elapsed <= goodUncertainty || elapsed <= maxUncertainty && q.attempts >= maxQueries {
+	if elapsed <= goodRoundTrip || elapsed <= maxRoundTrip && q.attempts >= maxQueries {
 		q.attempts = 0
 	}
 }
@@ -157,10 +174,10 @@ func (d *Downlink) respondToTimeQueries(ctx context.Context) {
 		sender := strings.TrimPrefix(key, queryPrefix)
 		q, ok := d.timeMessage(key)
 		last, _ := d.timeMessage(responsePrefix + sender)
-		now, source := d.now()
+		now, source, uncertainty := d.readClock()
 		open := ok && last.Nonce != q.Nonce
 		if open && sender != d.c.Gateway && source > q.Source {
-			r := timeMessage{Nonce: q.Nonce, Source: source, Time: now.UnixMilli()}
+			r := timeMessage{Nonce: q.Nonce, Source: source, Time: now.UnixMilli(), Uncertainty: uncertainty}
 			_ = d.c.Table.Put(ctx, responsePrefix+sender, encode(&r)) // on error, the query stays open
 		}
 	}
