@@ -175,10 +175,18 @@ type commandReader struct {
 	outages   outages // likewise
 }
 
-// outages has the first and last time at which each partition was seen to have no in-sync replica within reach.
+// outages has the period during which each partition was seen to have no in-sync replica within reach.
 type outages map[metadata.PartitionID]span
 
-func (o outages) add(id metadata.PartitionID, at time.Time) { o[id] = span{cmp.Or(o[id].from, at), at} }
+// observe extends a partition's outage, or forgets one that ended before it timed out.
+func (o outages) observe(id metadata.PartitionID, at time.Time, isReachable bool) {
+	switch {
+	case !isReachable:
+		o[id] = span{cmp.Or(o[id].from, at), at}
+	case !o.hasTimedOut(id):
+		delete(o, id)
+	}
+}
 
 // hasTimedOut reports whether an outage has lasted for the documented 5 s that a barrier waits.
 func (o outages) hasTimedOut(id metadata.PartitionID) bool {
@@ -187,9 +195,8 @@ func (o outages) hasTimedOut(id metadata.PartitionID) bool {
 
 func (r *commandReader) partitions(topic string) []metadata.PartitionID {
 	r.wasCutOff = r.wasCutOff || !r.p.hasQuorum()
-	if id := r.router.PartitionOf(topic); !r.p.reachesISR(id) {
-		r.outages.add(id, time.Now())
-	}
+	id := r.router.PartitionOf(topic)
+	r.outages.observe(id, time.Now(), r.p.reachesISR(id))
 	return r.router.Partitions(topic)
 }
 
@@ -566,7 +573,7 @@ func (s *site) commandReorderExcuse(d *subscriber, i int, newer delivery) excuse
 	m, isOtherConnection := s.traffic.sent[x.n], newer.connectedAt != x.connectedAt
 	predatesSubscription := isOtherConnection && !d.hasSession && m.from.Before(x.connectedAt)
 	switch {
-	case isOtherConnection && d.hasSession && m.from.Before(newer.owedFrom):
+	case isOtherConnection && d.hasSession && x.subscribes > 1 && m.from.Before(newer.owedFrom):
 		// The newer message went to a second session, which the site has discarded. Nothing else records that
 		// delivery, so the first session delivers what it holds, commands as well as local messages. A new session
 		// is owed nothing before its SUBACK, which is seconds after the CONNECT at a gateway with a slow disk.

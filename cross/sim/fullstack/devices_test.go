@@ -24,6 +24,7 @@ type subscriber struct {
 
 	subscribedAt time.Time // when its current session was saved with the subscription, or zero
 	owedFrom     time.Time // when it last connected in order to subscribe; for a new session, when its SUBACK or first message arrived
+	subscribes   int       // how often it sent a SUBSCRIBE
 	forks        int       // how often it connected to a gateway that lacked its subscription, which may create a second version of its session
 	seen         []delivery
 }
@@ -42,6 +43,7 @@ type delivery struct {
 type connection struct {
 	connectedAt   time.Time
 	owedFrom      time.Time // subscriber.owedFrom when a packet arrived
+	subscribes    int       // subscriber.subscribes, likewise
 	lacksCommands bool      // the gateway could not know the end offset of the commands stream
 	pause         span      // the gateway's latest pause when a packet arrived
 }
@@ -167,6 +169,7 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 	isStarting := !present
 	if !s.recordSession(d, present) {
 		d.owedFrom = conn.connectedAt
+		d.subscribes++
 		subscribe := packet.Subscribe{PacketID: 1}
 		subscribe.Add(d.filter, 1)
 		_, _ = c.Write(subscribe.AppendTo(nil, packet.V5)) // the next read returns the error
@@ -194,6 +197,7 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 			isStarting = false
 		}
 		conn.owedFrom = d.owedFrom
+		conn.subscribes = d.subscribes
 		conn.pause = p.pause.latest()
 		if ackID := s.recordPacket(d, h, body, conn, stayOnline); ackID != 0 {
 			_, _ = c.Write(packet.AppendAck(nil, packet.V5, packet.TypePuback, ackID, packet.Success))

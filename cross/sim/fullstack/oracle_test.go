@@ -89,7 +89,7 @@ func TestDiscardedSessionExcusesOnlyEarlierMessages(t *testing.T) {
 		"a resumed session that was owed it":    {connection{connectedAt: second(11), owedFrom: second(9)}, false},
 		"the connection that delivers it later": {connection{connectedAt: second(20), owedFrom: second(20)}, false},
 	} {
-		later := connection{connectedAt: second(20)}
+		later := connection{connectedAt: second(20), subscribes: 2}
 		d := &subscriber{id: "press", hasSession: true, seen: []delivery{{n: 1, connection: test.first}, {n: 0, connection: later}}}
 		s := &site{counts: map[string]int{}}
 		for _, at := range []time.Time{second(10), second(12)} {
@@ -97,6 +97,10 @@ func TestDiscardedSessionExcusesOnlyEarlierMessages(t *testing.T) {
 		}
 		if err := s.checkArrival(d, 1); (err == nil) != test.wantExcused {
 			t.Errorf("a message is skipped by %s: got %v, want excused=%t", name, err, test.wantExcused)
+		}
+		d.seen[1].subscribes = 1
+		if s.checkArrival(d, 1) == nil {
+			t.Errorf("a message is skipped by %s: excused, although the device has had only one session", name)
 		}
 	}
 }
@@ -168,8 +172,10 @@ func TestOfflinePartitionExcusesOnlyAfterWait(t *testing.T) {
 func TestShortOutageExcusesNoBarrier(t *testing.T) {
 	offline, working := metadata.PartitionID{Partition: 0}, metadata.PartitionID{Partition: 1}
 	o := outages{}
+	o.observe(offline, second(1), false) // an earlier outage does not count
+	o.observe(offline, second(2), true)
 	for _, at := range []int64{10, 14, 15} {
-		o.add(offline, second(at))
+		o.observe(offline, second(at), false)
 		if got := o.hasTimedOut(offline); got != (at == 15) || o.hasTimedOut(working) {
 			t.Errorf("after %d s: got excused=%t, and %t for another partition", at-10, got, o.hasTimedOut(working))
 		}
