@@ -2,6 +2,7 @@ package fullstack
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -22,11 +23,26 @@ type subscriber struct {
 	filter     string
 	hasSession bool
 
-	subscribedAt time.Time // when its current session was saved with the subscription, or zero
-	owedFrom     time.Time // when it last connected in order to subscribe; for a new session, when its SUBACK or first message arrived
-	subscribes   int       // how often it sent a SUBSCRIBE
-	forks        int       // how often it connected to a gateway that lacked its subscription, which may create a second version of its session
+	subscribedAt time.Time    // when its current session was saved with the subscription, or zero
+	subscription subscription // the latest
+	forks        int          // how often it connected to a gateway that lacked its subscription, which may create a second version of its session
 	seen         []delivery
+}
+
+// subscription describes a SUBSCRIBE of a device.
+type subscription struct {
+	span        // from the CONNECT until the SUBACK or the first message
+	number int  // 1 for the device's first
+	isNew  bool // the gateway lacked the session, or had a version from before the device subscribed
+}
+
+// owedFrom returns the time from which the session must receive all messages. A new subscription is owed nothing
+// before its SUBACK, which is seconds after the CONNECT at a gateway with a slow disk.
+func (s subscription) owedFrom() time.Time {
+	if s.isNew {
+		return s.to
+	}
+	return s.from
 }
 
 // delivery is the arrival of a message at a device.
@@ -42,10 +58,9 @@ type delivery struct {
 // connection describes the circumstances in which a device connected.
 type connection struct {
 	connectedAt   time.Time
-	owedFrom      time.Time // subscriber.owedFrom when a packet arrived
-	subscribes    int       // subscriber.subscribes, likewise
-	lacksCommands bool      // the gateway could not know the end offset of the commands stream
-	pause         span      // the gateway's latest pause when a packet arrived
+	subscription  subscription // the latest when a packet arrived
+	lacksCommands bool         // the gateway could not know the end offset of the commands stream
+	pause         span         // the gateway's latest pause when a packet arrived
 }
 
 func (d *subscriber) topic() string { return d.id + "/set" }
@@ -150,6 +165,7 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 		return errGatewayDown
 	}
 	conn := connection{connectedAt: time.Now(), lacksCommands: p.lacksCommands()}
+	forks := d.forks
 	if s.hasStaleSession(p, d) && s.accept(subscriptionUnknown) {
 		d.forks++
 		s.recordSession(d, false)
@@ -166,10 +182,8 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 	if err != nil {
 		return err
 	}
-	isStarting := !present
 	if !s.recordSession(d, present) {
-		d.owedFrom = conn.connectedAt
-		d.subscribes++
+		d.subscription = subscription{span: span{from: conn.connectedAt}, number: d.subscription.number + 1, isNew: !present || d.forks > forks}
 		subscribe := packet.Subscribe{PacketID: 1}
 		subscribe.Add(d.filter, 1)
 		_, _ = c.Write(subscribe.AppendTo(nil, packet.V5)) // the next read returns the error
@@ -192,12 +206,8 @@ func (s *site) subscribe(ctx context.Context, d *subscriber) error {
 		if err != nil {
 			return err
 		}
-		if isStarting {
-			d.owedFrom = time.Now()
-			isStarting = false
-		}
-		conn.owedFrom = d.owedFrom
-		conn.subscribes = d.subscribes
+		d.subscription.to = cmp.Or(d.subscription.to, time.Now())
+		conn.subscription = d.subscription
 		conn.pause = p.pause.latest()
 		if ackID := s.recordPacket(d, h, body, conn, stayOnline); ackID != 0 {
 			_, _ = c.Write(packet.AppendAck(nil, packet.V5, packet.TypePuback, ackID, packet.Success))

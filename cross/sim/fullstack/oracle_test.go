@@ -80,17 +80,21 @@ func TestUnreadableDiskExcusesOnlyUnreadSessions(t *testing.T) {
 // A session that the site has discarded may have skipped only the messages from before its subscription.
 func TestDiscardedSessionExcusesOnlyEarlierMessages(t *testing.T) {
 	for name, test := range map[string]struct {
-		first       connection
+		connectedAt int64
+		subscribing span
+		isNew       bool
 		wantExcused bool
 	}{
-		"a session that subscribed after it":    {connection{connectedAt: second(9), owedFrom: second(11)}, true},
-		"that session on its next connection":   {connection{connectedAt: second(12), owedFrom: second(11)}, true},
-		"a session that subscribed before it":   {connection{connectedAt: second(8), owedFrom: second(9)}, false},
-		"a resumed session that was owed it":    {connection{connectedAt: second(11), owedFrom: second(9)}, false},
-		"the connection that delivers it later": {connection{connectedAt: second(20), owedFrom: second(20)}, false},
+		"a session that subscribed after it":    {9, span{second(9), second(11)}, true, true},
+		"that session on its next connection":   {12, span{second(9), second(11)}, true, true},
+		"a session that only subscribed again":  {9, span{second(9), second(11)}, false, false},
+		"a session that subscribed before it":   {8, span{second(8), second(9)}, true, false},
+		"a resumed session that was owed it":    {11, span{second(8), second(9)}, true, false},
+		"the connection that delivers it later": {20, span{second(20), second(20)}, true, false},
 	} {
-		later := connection{connectedAt: second(20), subscribes: 2}
-		d := &subscriber{id: "press", hasSession: true, seen: []delivery{{n: 1, connection: test.first}, {n: 0, connection: later}}}
+		first := connection{connectedAt: second(test.connectedAt), subscription: subscription{span: test.subscribing, isNew: test.isNew}}
+		later := connection{connectedAt: second(20), subscription: subscription{number: 2}}
+		d := &subscriber{id: "press", hasSession: true, seen: []delivery{{n: 1, connection: first}, {n: 0, connection: later}}}
 		s := &site{counts: map[string]int{}}
 		for _, at := range []time.Time{second(10), second(12)} {
 			s.traffic.sent = append(s.traffic.sent, &sentMessage{local: true, recipient: d, span: span{from: at}, acceptedBy: at})
@@ -98,7 +102,7 @@ func TestDiscardedSessionExcusesOnlyEarlierMessages(t *testing.T) {
 		if err := s.checkArrival(d, 1); (err == nil) != test.wantExcused {
 			t.Errorf("a message is skipped by %s: got %v, want excused=%t", name, err, test.wantExcused)
 		}
-		d.seen[1].subscribes = 1
+		d.seen[1].subscription.number = 1
 		if s.checkArrival(d, 1) == nil {
 			t.Errorf("a message is skipped by %s: excused, although the device has had only one session", name)
 		}
