@@ -131,14 +131,10 @@ func (c *Coordinator) followLeadership(ctx context.Context) {
 	if !leads {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, checkInterval)
-	defer cancel()
-	if err := c.table.AwaitEnd(ctx); err != nil {
-		c.log.Debug("this gateway will coordinate consumer groups once all offsets are acknowledged", "error", err)
-		retry.Wake(c.wake)
-		return
+	// No timeout: on a busy disk, each new attempt would wait for another flush. Serve notices if the epoch has changed.
+	if c.table.AwaitEnd(ctx) == nil {
+		c.load(epoch)
 	}
-	c.load(epoch)
 }
 
 // resign fails all waiting requests and drops the groups from memory.

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"cistern/gossip/base/retry"
 	"cistern/segstore"
 	"cistern/segstore/table"
 )
@@ -213,5 +214,20 @@ func TestFullDisk(t *testing.T) {
 		if err := <-ended; err != nil {
 			t.Error(err)
 		}
+	})
+}
+
+// busyTable is a table on a slow disk that is always flushing, so that each call of AwaitEnd has to wait anew.
+type busyTable struct{ Table }
+
+func (busyTable) AwaitEnd(ctx context.Context) error { return retry.Sleep(ctx, 8*time.Second) }
+
+func TestCoordinatorStartsOnBusyDisk(t *testing.T) {
+	run(t, 1, table.Config{}, func(t *testing.T, s *testSite) {
+		c := New(Config{Table: busyTable{s.Gateways[0].Table}, Logger: testLog})
+		go c.Run(t.Context())
+		time.Sleep(9 * time.Second)
+		r := call(c, kmsg.NewPtrListGroupsRequest()).(*kmsg.ListGroupsResponse)
+		want(t, r.ErrorCode, nil, "list groups")
 	})
 }
