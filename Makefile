@@ -72,8 +72,9 @@ lint: ## golangci-lint, including formatting
 docs: ## regenerate the pages in docs/reference that come from the source, and the alert rules
 	$(GO) test -count=1 -run '^Test(OptionsDoc|CLIDoc|WarningsDoc|MetricsDoc|WarningRules|OpenAPIDoc)$$' ./agent/admin ./agent/config ./agent/cli ./agent/api ./agent -update
 
-# Only the command line selects checks, so that a leftover variable does not shrink the gate.
+# Only the command line selects checks and a seed, so that a leftover variable does not shrink a run.
 CHECKS =
+SEED =
 verify: ## the release gate: the regression tests, or only CHECKS='site kafka' (root, Debian; installs what it needs)
 	@.ci/run verify $(CHECKS)
 

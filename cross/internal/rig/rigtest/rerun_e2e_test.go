@@ -10,11 +10,15 @@ import (
 	"testing"
 )
 
-// .ci/go-test runs a test again only if nothing went wrong but a timeout of its setup.
-func TestOnlySetupTimeoutsAreRerun(t *testing.T) {
+func needGotestsum(t *testing.T) {
 	if _, err := exec.LookPath("gotestsum"); err != nil {
 		t.Skipf("%v: .ci/run installs it", err)
 	}
+}
+
+// .ci/go-test runs a test again only if nothing went wrong but a timeout of its setup.
+func TestOnlySetupTimeoutsAreRerun(t *testing.T) {
+	needGotestsum(t)
 	for _, c := range []struct {
 		first, second   string // what happens in each run; see testdata/rerun
 		isRerun, passes bool
@@ -39,5 +43,15 @@ func TestOnlySetupTimeoutsAreRerun(t *testing.T) {
 				t.Errorf("got rerun %t and passed %t, want %t and %t:\n%s", isRerun, passes, c.isRerun, c.passes, out)
 			}
 		})
+	}
+}
+
+// Without the build tag, this package has no tests.
+func TestCheckWithoutTestsFails(t *testing.T) {
+	needGotestsum(t)
+	cmd := exec.CommandContext(t.Context(), "../../../../.ci/go-test", ".")
+	cmd.Env = append(os.Environ(), "GOTESTSUM_JSONFILE=")
+	if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), "No test has run") {
+		t.Errorf("got %v, want a failure for lack of tests:\n%s", err, out)
 	}
 }
