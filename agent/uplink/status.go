@@ -71,7 +71,7 @@ func (o *Upstream) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
 		s := o.streamStatus(c, drains, now)
 		if metadata.IsOrphan(c.Name) || o.site.IsOutside() {
 			hasDropped := slices.ContainsFunc(s.Partitions, func(p api.Partition) bool { return p.NewlyDropped > 0 })
-			if s.Backlog.Records == 0 && !hasDropped && !o.hasDiverged(c.Name) {
+			if s.Backlog.Records == 0 && !hasDropped && !o.hasUncountedRecords(c.Name) {
 				continue
 			}
 			s.Origin = metadata.Origin(c.Name)
@@ -127,10 +127,11 @@ func (o *Upstream) streamStatus(c metadata.StreamConfig, drains map[metadata.Par
 	return out
 }
 
-// hasDiverged reports whether a replica of an adopted stream has records here that the site has continued without.
-func (o *Upstream) hasDiverged(stream string) bool {
+// hasUncountedRecords reports whether a replica of an adopted stream has records here that its backlog omits: those
+// that the site has continued without, or those above a high watermark that a restart has set back.
+func (o *Upstream) hasUncountedRecords(stream string) bool {
 	return metadata.IsAdopted(stream) && slices.ContainsFunc(o.cfg.Replicas.Views(), func(v replica.View) bool {
-		return v.Partition.Stream == stream && v.Diverged > 0
+		return v.Partition.Stream == stream && (v.Diverged > 0 || v.MaybeAcked > 0)
 	})
 }
 

@@ -2,11 +2,20 @@ package uplink
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"cistern/agent/api"
+	"cistern/agent/config"
+	"cistern/bridge/drain/sinktest"
+	"cistern/gossip/base/await"
+	"cistern/gossip/controller"
+	"cistern/gossip/controller/standalone"
 	"cistern/gossip/metadata"
+	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/replica"
+	"cistern/segstore/vfs/vfstest"
 )
 
 func TestBacklog(t *testing.T) {
@@ -43,4 +52,50 @@ func TestBacklog(t *testing.T) {
 	if b := a.backlog(a.store.Log(p), &part, time.Now()); b != (api.Backlog{OldestSeconds: -1}) {
 		t.Errorf("backlog after all records were drained: got %+v, want none", b)
 	}
+}
+
+// siteWithImage is a site that has only metadata.
+type siteWithImage struct {
+	Site
+	image *metadata.Image
+}
+
+func (s siteWithImage) Image() *metadata.Image { return s.image }
+func (siteWithImage) IsOutside() bool          { return false }
+
+func (s siteWithImage) Streams() (all []metadata.StreamConfig) {
+	for _, stream := range s.image.Streams {
+		all = append(all, stream.Config)
+	}
+	return all
+}
+
+// After a power cut, a replica has records of an adopted stream, but no leader that could confirm them. They may be the
+// last copy, so the stream must not disappear from the status as if it were drained.
+func TestAdoptedStreamWithoutHighWatermark(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := newStore(t, vfstest.NewPowerCut(), 1)
+		one, err := store.Log(metadata.PartitionID{Stream: "s"}).Read(0, nil, 1)
+		await.NoError(t, err)
+		c := metadata.DefaultStreamConfig(metadata.OrphanPrefix + "00000000-acbddd93.s")
+		c.Partitions = 1
+		await.NoError(t, store.PutStream(c))
+		_, err = store.Commit(segstore.Entry{Log: store.Log(metadata.PartitionID{Stream: c.Name}), Batch: one})
+		await.NoError(t, err)
+
+		image := standalone.New(standalone.Config{Name: "a", Streams: []metadata.StreamConfig{c}, Epoch: func(metadata.PartitionID) int32 { return 1 }}).Image()
+		both := []metadata.NodeID{standalone.Node, standalone.Node + 1}
+		image.Streams[c.Name].Partitions[0] = metadata.PartitionState{Leader: metadata.NoNode, LeaderEpoch: 1, Replicas: both, ISR: both}
+		replicas := replica.NewManager(replica.Config{Store: store, MinInsync: controller.MinInsync})
+		await.NoError(t, replicas.Registered(standalone.Node, standalone.Incarnation))
+		await.NoError(t, replicas.Apply(image))
+		go replicas.Run(t.Context())
+		synctest.Wait()
+
+		var d api.Document
+		New(Config{File: &config.Config{}, Store: store, Site: siteWithImage{image: image}, Replicas: replicas, Logger: sinktest.Logger()}).Describe(&d)
+		if len(d.Streams) != 1 || d.Streams[0].Partitions[0].HighWatermark != 0 {
+			t.Errorf("got streams %+v, want the adopted one, with its record above the high watermark", d.Streams)
+		}
+	})
 }
