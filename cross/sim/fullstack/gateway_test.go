@@ -75,7 +75,8 @@ type process struct {
 	pause freeze // of all input and output
 	stall freeze // of the disk
 
-	failedReads atomic.Int64
+	failedReads     atomic.Int64
+	unwritableSince atomic.Pointer[time.Time] // the first failed write since this was last cleared
 
 	faultyFS   *vfstest.Faulty
 	duringSync atomic.Pointer[func()] // called once, during the next flush

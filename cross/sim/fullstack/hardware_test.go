@@ -183,6 +183,14 @@ func (f slowFile) ReadAt(b []byte, offset int64) (int, error) {
 	return n, err
 }
 
+func (f slowFile) WriteAt(b []byte, offset int64) (int, error) {
+	n, err := f.File.WriteAt(b, offset)
+	if errors.Is(err, syscall.EIO) {
+		f.p.unwritableSince.CompareAndSwap(nil, new(time.Now()))
+	}
+	return n, err
+}
+
 func (f slowFile) Sync() error {
 	f.p.flush()
 	if do := f.p.duringSync.Swap(nil); do != nil {

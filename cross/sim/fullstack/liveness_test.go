@@ -19,6 +19,8 @@ const (
 	// maxAckLatency bounds the latency of an acknowledgment while another partition is stuck. It covers a commit
 	// window, ingest's wait for a late partition, and the slowest round trip to the leader and its followers.
 	maxAckLatency = time.Second
+	// lastRequestsWithin is how long the requests that a gateway sent before it failed can be in transit.
+	lastRequestsWithin = time.Second
 )
 
 // strictStream needs every gateway in order to acknowledge a record, so it is stuck whenever one is dead.
@@ -42,12 +44,16 @@ func (s *site) checkLiveness(ctx context.Context) {
 	if s.pick(2) == 0 {
 		s.shutDownAll()
 	}
+	var unwritable []*process
 	for _, g := range dead {
-		if g.running() == nil || s.pick(2) == 0 {
+		p := g.running()
+		if p == nil || s.pick(2) == 0 {
 			g.crash(true)
 			continue
 		}
 		s.count("gateways that stay up with a failed disk")
+		p.unwritableSince.Store(nil)
+		unwritable = append(unwritable, p)
 		defer g.breakDisk(vfstest.Rule{Op: vfstest.OpWrite})()
 	}
 	live := slices.DeleteFunc(slices.Clone(s.gateways), func(g *gateway) bool { return slices.Contains(dead, g) })
@@ -59,9 +65,14 @@ func (s *site) checkLiveness(ctx context.Context) {
 	if s.hasStrictStream {
 		s.running.Go(func() { s.publishStrict(ctx, live) })
 	}
-	time.Sleep(time.Second) // let the dead gateways' last requests arrive
-	due := slices.DeleteFunc(s.partitions(), func(id metadata.PartitionID) bool { return !s.mustSurvive(id, dead) })
+	time.Sleep(lastRequestsWithin)
+	due := slices.DeleteFunc(s.partitions(), func(id metadata.PartitionID) bool { return !s.mustSurvive(id, dead, time.Now()) })
 	probes, err := s.probe(live, due, s.ackWithin())
+	wasAlone := func(id metadata.PartitionID) bool { return s.wasAloneAtFailure(id, dead, unwritable) }
+	if err != nil && slices.ContainsFunc(due, wasAlone) {
+		due = slices.DeleteFunc(due, wasAlone)
+		probes, err = s.probe(live, due, s.ackWithin())
+	}
 	if err == nil {
 		err = s.awaitUpstream(probes)
 	}
@@ -99,14 +110,14 @@ func (s *site) ackWithin() time.Duration {
 
 // mustSurvive reports whether a partition must keep working without the dead gateways. That is always the
 // case if each record is acknowledged by more gateways than are dead, unless another disk has also failed.
-// Otherwise it may stop under guarantees.AllCompleteReplicasDown.
-func (s *site) mustSurvive(id metadata.PartitionID, dead []*gateway) bool {
+// Otherwise it may stop under guarantees.AllCompleteReplicasDown, which is judged by the metadata at the given time.
+func (s *site) mustSurvive(id metadata.PartitionID, dead []*gateway, at time.Time) bool {
 	isRedundant := s.stream.MinInsync > len(dead) && s.stream.Acks == metadata.AcksAll
 	hasFailedDisk := s.hasCounted(ignoredFsync) || s.hasCounted(newDisk) || s.hasCounted(bitRot)
 	if isRedundant && !hasFailedDisk {
 		return true
 	}
-	image := s.image()
+	image := s.quorum.imageAt(at)
 	p := image.Partition(id)
 	complete := func(n metadata.NodeID) bool { return !slices.Contains(dead, s.gatewayOf(image.Members[n])) }
 	if slices.ContainsFunc(slices.Concat(p.ISR, p.ELR), complete) {
@@ -114,6 +125,15 @@ func (s *site) mustSurvive(id metadata.PartitionID, dead []*gateway) bool {
 	}
 	s.accept(completeReplicasDead)
 	return false
+}
+
+// wasAloneAtFailure reports whether only dead gateways had all of a partition's records when one of them found that its
+// disk had failed. Until its first write, such a gateway works as usual, and may remove a lagging follower from the ISR.
+func (s *site) wasAloneAtFailure(id metadata.PartitionID, dead []*gateway, unwritable []*process) bool {
+	return slices.ContainsFunc(unwritable, func(p *process) bool {
+		failed := p.unwritableSince.Load()
+		return failed != nil && !s.mustSurvive(id, dead, failed.Add(lastRequestsWithin))
+	})
 }
 
 // probe publishes a record to each partition through each gateway, retrying on errors, and returns the ones

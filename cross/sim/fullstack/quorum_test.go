@@ -35,6 +35,18 @@ type datedImage struct {
 	since time.Time
 }
 
+// imageAt returns the metadata as it was at the given time.
+func (q *quorum) imageAt(at time.Time) *metadata.Image {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, image := range slices.Backward(q.history) {
+		if !image.since.After(at) {
+			return image.Image
+		}
+	}
+	return q.image // a standalone gateway has no history
+}
+
 // offlineFor returns how long a partition had been without a leader at the given time.
 func (q *quorum) offlineFor(id metadata.PartitionID, at time.Time) (d time.Duration) {
 	q.mu.Lock()
