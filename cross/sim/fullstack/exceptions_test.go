@@ -45,6 +45,7 @@ var (
 	backlogResentLate       = newExcuse(guarantees.ResentOrder, "a record from before the site is late")
 	probeTruncated          = newExcuse(guarantees.WeakAcks, "a leader change truncated a probe")
 	completeReplicasDead    = newExcuse(guarantees.AllCompleteReplicasDown, "a partition is not probed")
+	followerAwaitsRepair    = newExcuse(guarantees.RepairWaits, "a follower that min_insync needs can't catch up")
 )
 
 // Excuses for commands and local messages.

@@ -10,6 +10,7 @@ import (
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/replica/repair"
 	"cistern/segstore/vfs/vfstest"
 )
 
@@ -68,9 +69,11 @@ func (s *site) checkLiveness(ctx context.Context) {
 	time.Sleep(lastRequestsWithin)
 	due := slices.DeleteFunc(s.partitions(), func(id metadata.PartitionID) bool { return !s.mustSurvive(id, dead, time.Now()) })
 	probes, err := s.probe(live, due, s.ackWithin())
-	wasAlone := func(id metadata.PartitionID) bool { return s.wasAloneAtFailure(id, dead, unwritable) }
-	if err != nil && slices.ContainsFunc(due, wasAlone) {
-		due = slices.DeleteFunc(due, wasAlone)
+	mayStop := func(id metadata.PartitionID) bool {
+		return s.wasAloneAtFailure(id, dead, unwritable) || s.awaitsRepair(id, dead)
+	}
+	if err != nil && slices.ContainsFunc(due, mayStop) {
+		due = slices.DeleteFunc(due, mayStop)
 		probes, err = s.probe(live, due, s.ackWithin())
 	}
 	if err == nil {
@@ -134,6 +137,29 @@ func (s *site) wasAloneAtFailure(id metadata.PartitionID, dead []*gateway, unwri
 		failed := p.unwritableSince.Load()
 		return failed != nil && !s.mustSurvive(id, dead, failed.Add(lastRequestsWithin))
 	})
+}
+
+// awaitsRepair reports whether a partition needs a follower that can't catch up, because the leader's disk has lost records
+// that only dead gateways have. Skipping them would let the site remove the replica with their last copy.
+func (s *site) awaitsRepair(id metadata.PartitionID, dead []*gateway) bool {
+	image := s.image()
+	p := image.Partition(id)
+	if p.Leader == metadata.NoNode || !s.hasCounted(bitRot) {
+		return false
+	}
+	leader := s.gatewayOf(image.Members[p.Leader]).running()
+	isDead := func(n metadata.NodeID) bool { return slices.Contains(dead, s.gatewayOf(image.Members[n])) }
+	blocks := func(r repair.Status) bool {
+		return r.Partition == id && blocksAcks(r, p.ISR, s.stream.MinInsync, isDead)
+	}
+	return leader != nil && slices.ContainsFunc(leader.replicas.Repairer().Pending(), blocks) && s.accept(followerAwaitsRepair)
+}
+
+// blocksAcks reports whether a leader that needs a follower has none in sync, and its repair waits for dead gateways only.
+func blocksAcks(r repair.Status, isr []metadata.NodeID, minInsync int, isDead func(metadata.NodeID) bool) bool {
+	alive := slices.DeleteFunc(slices.Clone(r.WaitingFor), isDead)
+	awaitsOnlyDead := len(r.WaitingFor) > 0 && len(alive)+len(r.Unverified) == 0
+	return awaitsOnlyDead && len(isr) == 1 && minInsync > 1
 }
 
 // probe publishes a record to each partition through each gateway, retrying on errors, and returns the ones

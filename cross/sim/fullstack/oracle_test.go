@@ -6,6 +6,7 @@ import (
 
 	"cistern/bridge/downlink"
 	"cistern/gossip/metadata"
+	"cistern/segstore/replica/repair"
 )
 
 // The exception for an offline partition must not hide other reorderings.
@@ -199,6 +200,27 @@ func TestFailedDiskExcusesOnlyEarlierShrink(t *testing.T) {
 		leader.unwritableSince.Store(new(second(10)))
 		if got := s.wasAloneAtFailure(metadata.PartitionID{Stream: "s"}, s.gateways[1:], []*process{leader}); got != want {
 			t.Errorf("the ISR shrinks at second %d: got excused=%t, want %t", shrinksAt, got, want)
+		}
+	}
+}
+
+// The disk of leader 1 has lost records, and gateway 2 is dead.
+func TestRepairExcusesOnlyWaitForLastCopy(t *testing.T) {
+	type nodes = []metadata.NodeID
+	for name, test := range map[string]struct {
+		waitingFor, isr nodes
+		minInsync       int
+		want            bool
+	}{
+		"only the dead gateway has them":     {nodes{2}, nodes{1}, 2, true},
+		"a live gateway may have them":       {nodes{2, 3}, nodes{1}, 2, false},
+		"an in-sync follower must have them": {nodes{2}, nodes{1, 3}, 3, false},
+		"the repair waits for no one":        {nil, nodes{1}, 2, false},
+		"the leader needs no follower":       {nodes{2}, nodes{1}, 1, false},
+	} {
+		isDead := func(n metadata.NodeID) bool { return n == 2 }
+		if got := blocksAcks(repair.Status{WaitingFor: test.waitingFor}, test.isr, test.minInsync, isDead); got != test.want {
+			t.Errorf("%s: got excused=%t, want %t", name, got, test.want)
 		}
 	}
 }
