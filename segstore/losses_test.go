@@ -226,3 +226,27 @@ func TestPowerCutCountsDropped(t *testing.T) {
 		t.Error("nothing was dropped")
 	}
 }
+
+// A segment file that could not be created must not count as lost after a crash.
+func TestFailedCreationIsNoLoss(t *testing.T) {
+	for _, op := range []vfstest.Op{vfstest.OpCreate, vfstest.OpWrite, vfstest.OpSync, vfstest.OpRename, vfstest.OpSyncDir} {
+		disk := vfstest.NewFaulty(vfstest.NewPowerCut())
+		s, err := Open(Config{Dir: "store", FS: disk, SegmentBytes: MinSegmentBytes, MaxBytes: 100 * MinSegmentBytes})
+		await.NoError(t, err)
+		s.pool.createMu.Lock()
+		_, next := s.pool.slotFiles()
+		disk.Inject(vfstest.Rule{Op: op, Fail: 1})
+		_, failure := s.pool.create(t.Context(), 0, true)
+		leftover, err := disk.Create(s.pool.path(next) + tmpSuffix) // as if its removal had failed too
+		await.NoError(t, err)
+		await.NoError(t, leftover.Close())
+		slot, err := s.pool.create(t.Context(), 0, true)
+		await.NoError(t, err)
+		s.pool.createMu.Unlock()
+		gone, _ := lostFiles([]slotInfo{{slot: slot, size: MinSegmentBytes}}, &manifest{NextSlot: next})
+		if failure == nil || gone > 0 {
+			t.Errorf("%s: got error %v and %d lost files, want an error and none", op, failure, gone)
+		}
+		await.NoError(t, s.Close())
+	}
+}

@@ -206,16 +206,23 @@ func (s *Store) updateManifest() {
 	}
 }
 
+// createTemp creates a temporary file, replacing one that a power failure or a failed attempt has left behind.
+func createTemp(disk vfs.FS, path string) (vfs.File, error) {
+	f, err := disk.Create(path)
+	if !errors.Is(err, fs.ErrExist) {
+		return f, err
+	}
+	if err := disk.Remove(path); err != nil {
+		return nil, err
+	}
+	return disk.Create(path)
+}
+
 // writeFile creates or replaces a small file, using a temporary name until the contents are durable. The
 // caller must sync the directory.
 func (s *Store) writeFile(path string, data []byte) error {
 	tmp := path + tmpSuffix
-	f, err := s.fs.Create(tmp)
-	if errors.Is(err, fs.ErrExist) { // left over from a power failure
-		if err = s.fs.Remove(tmp); err == nil {
-			f, err = s.fs.Create(tmp)
-		}
-	}
+	f, err := createTemp(s.fs, tmp)
 	if err != nil {
 		return err
 	}

@@ -365,7 +365,6 @@ func (p *pool) create(ctx context.Context, pause time.Duration, must bool) (uint
 	full := !must && (p.total+p.size > p.limit() || time.Since(p.noSpace) < noSpaceRetry)
 	slot := p.nextSlot
 	if !full {
-		p.nextSlot++
 		p.total += p.size
 	}
 	p.mu.Unlock()
@@ -377,6 +376,7 @@ func (p *pool) create(ctx context.Context, pause time.Duration, must bool) (uint
 	defer p.mu.Unlock()
 	if p.fsFull = noSpace(err); err == nil {
 		p.slots++
+		p.nextSlot++ // only now, because lostFiles takes a skipped number for a lost file
 		return slot, nil
 	}
 	p.total -= p.size
@@ -392,7 +392,7 @@ func noSpace(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.I
 
 func (p *pool) write(ctx context.Context, slot uint32, pause time.Duration) (err error) {
 	tmp := p.path(slot) + tmpSuffix
-	f, err := p.fs.Create(tmp)
+	f, err := createTemp(p.fs, tmp)
 	if err != nil {
 		return err
 	}
