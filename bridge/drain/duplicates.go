@@ -96,8 +96,8 @@ func DismissPossibleDuplicates(state State) error {
 }
 
 // duplicateRange is a part of the log that may have reached the upstream under different producer IDs or sequence
-// numbers, because another gateway may be sending an orphaned log's records or a flow has changed its ID (see
-// fork.hasOtherProducer). The upstream can't deduplicate such records, and failing to find them there proves
+// numbers, because another gateway may be sending an orphaned log's records or a fork hides them (see
+// fork.hidesSentRecords). The upstream can't deduplicate such records, and failing to find them there proves
 // nothing.
 type duplicateRange struct {
 	From  int64              `msgpack:"from"`

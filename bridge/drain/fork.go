@@ -21,6 +21,8 @@ type fork struct {
 	Flows     []flowState `msgpack:"flows,omitempty"`
 	Seeds     seeds       `msgpack:"seeds"`
 	Abandoned Tally       `msgpack:"aban,omitempty"` // the abandoned count, excluding Flows
+	// IsUnknown is set if the records just below At were resent because no lookup could find them.
+	IsUnknown bool `msgpack:"unknown,omitempty"`
 }
 
 // newFork returns the fork for a producer session that has just started. previous is the checkpoint before the
@@ -74,7 +76,7 @@ func (r *checkpoint) undoSession(log Log) {
 		u.Seeds.learn(generation.Since, generation.Seed)
 	}
 	u.removeMissing(k.At, 0) // the session's own records
-	if k.hasOtherProducer(u.ranges()) {
+	if k.hidesSentRecords(u.ranges()) {
 		rest := k.Flows[0] // log may contain only part of it
 		u.Duplicates = u.Duplicates.with(&duplicateRange{From: k.At, To: max(cmp.Or(rest.End, earlier), rest.Position), Doubt: DoubtUnknown})
 	}
@@ -90,10 +92,10 @@ func (r *checkpoint) undoSession(log Log) {
 	*r = u
 }
 
-// hasOtherProducer reports whether the flow that was cut at the fork has since switched to a new producer ID
-// for the part before the fork. Once the parts are joined, no lookup can find what it sent beyond the fork
-// under the old ID.
-func (f *fork) hasOtherProducer(below []flowState) bool {
+// hidesSentRecords reports whether the flow that was cut at the fork has since switched to a new producer ID
+// for the part before the fork, or has resent that part as unknown. Once the parts are joined, no lookup can find
+// what it had sent beyond the fork.
+func (f *fork) hidesSentRecords(below []flowState) bool {
 	if len(below) == 0 || len(f.Flows) == 0 {
 		return false
 	}
@@ -101,7 +103,17 @@ func (f *fork) hasOtherProducer(below []flowState) bool {
 	cut := rest.From < f.At && front.End == f.At
 	sentBeyondFork := rest.Position > f.At || rest.InDoubt
 	replaced := front.Producer != rest.Producer && front.Target.isSame(rest.Target)
-	return cut && sentBeyondFork && replaced
+	return cut && sentBeyondFork && (replaced || f.IsUnknown)
+}
+
+// withUnknown returns the fork updated after the records below end were reported as unknown.
+func (f *fork) withUnknown(end int64) *fork {
+	if f == nil || end != f.At {
+		return f
+	}
+	with := *f
+	with.IsUnknown = true
+	return &with
 }
 
 // join returns the ranges below the fork followed by the flows beyond it, the last of which is unbounded. A

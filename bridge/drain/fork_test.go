@@ -88,10 +88,19 @@ func TestReplacedSession(t *testing.T) {
 	}
 }
 
-// TestForkAfterNewProducerID has a leader with a short log change the producer ID of the flow that it cut.
-// The next leader has all records, and must report those that were sent beyond the cut under the old ID.
-func TestForkAfterNewProducerID(t *testing.T) {
-	for _, replaced := range []bool{false, true} {
+// TestForkHidesSentRecords has a leader with a short log change the producer ID of the flow that it cut, or resend it as
+// unknown. The next leader has all records, and must report those that had been sent beyond the cut.
+func TestForkHidesSentRecords(t *testing.T) {
+	beyondCut := &duplicateRange{From: 40, To: 60, Doubt: DoubtUnknown}
+	for name, test := range map[string]struct {
+		change func(*checkpoint)
+		want   *duplicateRange
+	}{
+		"no change":                        {func(*checkpoint) {}, nil},
+		"a new producer ID":                {func(r *checkpoint) { r.Drained[0].Producer++ }, beyondCut},
+		"unknown up to the cut":            {func(r *checkpoint) { r.Fork = r.Fork.withUnknown(40) }, beyondCut},
+		"only earlier records are unknown": {func(r *checkpoint) { r.Fork = r.Fork.withUnknown(20) }, nil},
+	} {
 		whole := newFakeLog(t, 0, 6)
 		r := &checkpoint{Live: flowState{Cursor: NewCursor(0)}}
 		r.begin(ProducerSession{Seed: 7}, whole)
@@ -99,14 +108,17 @@ func TestForkAfterNewProducerID(t *testing.T) {
 		r.Live.Position = 60
 
 		r.begin(ProducerSession{Epoch: 1, Seed: 7}, whole.prefix(4))
-		var want *duplicateRange
-		if replaced {
-			r.Drained[0].Producer++
-			want = &duplicateRange{From: 40, To: 60, Doubt: DoubtUnknown}
-		}
+		test.change(r)
 		r.begin(ProducerSession{Epoch: 2, Seed: 7}, whole)
-		if !reflect.DeepEqual(r.Duplicates, want) {
-			t.Errorf("ID replaced: %v: got possible duplicates %+v, want %+v", replaced, r.Duplicates, want)
+		if !reflect.DeepEqual(r.Duplicates, test.want) {
+			t.Errorf("%s: got possible duplicates %+v, want %+v", name, r.Duplicates, test.want)
 		}
+	}
+}
+
+// In this run of the model, a leader with a short log resends its records as unknown, and the next one resends the rest.
+func TestUnknownRecordsBeyondFork(t *testing.T) {
+	if _, err := model(t, 154085167, mutants{}); err != nil {
+		t.Error(err)
 	}
 }

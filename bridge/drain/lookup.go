@@ -452,6 +452,9 @@ func (l *lookup) reportUnknown(f *lookupResult, end int64) {
 		l.logger.Info("can't determine whether the upstream has these records: resending them", "target", l.up.Target.String(), "first", first, "last", end-1)
 		l.reportDuplicates(first, end, DoubtUnknown)
 		l.hasReported = true
+		l.mu.Lock()
+		l.fork = l.fork.withUnknown(end)
+		l.mu.Unlock()
 	}
 }
 
