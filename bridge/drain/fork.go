@@ -103,7 +103,8 @@ func (f *fork) hidesSentRecords(below []flowState) bool {
 	cut := rest.From < f.At && front.End == f.At
 	sentBeyondFork := rest.Position > f.At || rest.InDoubt
 	replaced := front.Producer != rest.Producer && front.Target.isSame(rest.Target)
-	return cut && sentBeyondFork && (replaced || f.IsUnknown)
+	untraceable := replaced || f.IsUnknown
+	return cut && sentBeyondFork && untraceable
 }
 
 // withUnknown returns the fork updated after the records below end were reported as unknown.
