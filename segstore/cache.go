@@ -12,7 +12,7 @@ import (
 // Limits on the open files and segment indexes cached for readers.
 const (
 	maxOpenFiles  = 32
-	maxIndexCache = 1 << 20 // approximate, in bytes
+	maxIndexCache = 1536 << 10 // approximate, in bytes
 )
 
 // fileCache keeps recently read files open.
@@ -195,7 +195,7 @@ func (s *Store) indexOf(seg *segmentInfo) (segment.Index, error) {
 
 func (s *Store) cacheIndex(id uint64, x segment.Index) {
 	partitions, batches := x.Counts()
-	s.indexes.put(id, x, partitions*128+batches*16)
+	s.indexes.put(id, x, partitions*128+batches*24)
 }
 
 // readFooter reads the summary, or the whole footer, from the end of a segment file.

@@ -23,6 +23,7 @@ type Entry struct {
 	// Verbatim preserves the batch's own base offset and leader epoch, which must line up with the end of the
 	// log. Followers append this way. Otherwise the store stamps both on the batch.
 	Verbatim bool
+	Lag      segment.Lag // how old the batch already is; see Log.Lags
 
 	// Admit, if set, is called on the lane's goroutine just before the batch is assigned the offset base. It
 	// is the place for checks that depend on the order of the log. Admit returns the leader epoch to stamp,

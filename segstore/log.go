@@ -64,6 +64,7 @@ type Log struct {
 	replicated atomic.Bool
 	onUnsynced atomic.Pointer[func()]
 	beforeFree atomic.Pointer[func()]
+	oldest     atomic.Pointer[oldestSpan]
 
 	// The state the log will have after the open commit. Guarded by lane.writeMu.
 	next          int64

@@ -57,7 +57,7 @@ func Open(cfg Config) (*Store, error) {
 		reclaim:  make(chan struct{}, 1),
 		pacer:    pacer{sem: make(chan struct{}, 1)},
 		repacker: repacker{lock: make(chan struct{}, 1), due: make(chan struct{}, 1)},
-		monoBase: cfg.Clock.Mono(),
+		monoBase: cfg.Clock.Mono(), noSurplusAt: cfg.Clock.Mono(),
 
 		indexes:     newLRUCache[uint64, segment.Index](maxIndexCache),
 		packIndexes: newLRUCache[*pack, []packed.Block](packIndexCacheBytes),
@@ -186,6 +186,9 @@ func (s *Store) saveStart() error {
 	s.incarnation++
 	if s.stateLane().firstNeeded.Load() > 0 { // otherwise there is nothing to lose yet
 		s.state.Put(startsKey, binary.BigEndian.AppendUint64(nil, s.incarnation))
+	}
+	if err := s.loadTimeline(); err != nil {
+		return err
 	}
 	err := s.SaveState()
 	stored := err == nil && s.state.Get(startsKey) != nil

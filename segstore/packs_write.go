@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"cistern/gossip/base/retry"
+	"cistern/gossip/metadata"
 	"cistern/segstore/packed"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
@@ -175,17 +176,14 @@ func (w *packWriter) writeFile(p *pack, out *packFile, r offsets, read source) (
 	return true, s.fs.SyncDir(s.cfg.segmentDir())
 }
 
-// blocksPerRetention is the minimum number of blocks per retention period of a stream. Records expire one
-// block at a time.
-const blocksPerRetention = 16
-
 // fill writes records from the start of a range until the file is full, then completes the pack's header.
 func (w *packWriter) fill(p *pack, out *packFile, r offsets, read source) (err error) {
 	s := w.log.store
 	limits := packed.Limits{FileBytes: s.cfg.SegmentBytes, BlockBytes: s.blockBytes(), BlockAge: math.MaxInt64}
-	if c, _ := s.Stream(w.log.Partition().Stream); c.RetentionTime > 0 {
-		limits.BlockAge = c.RetentionTime.Milliseconds() / blocksPerRetention
+	if metadata.IsTable(w.log.Partition().Stream) {
+		limits.BlockAge = 0 // superseded values are deleted by whole blocks
 	}
+	arrivals := arrivalReader{log: w.log, clock: s.ageClock()}
 	file := packed.NewWriter(out, &s.codec, p.Identity, limits)
 	for at := r.first; at < r.next && err == nil; {
 		var raw []byte
@@ -194,7 +192,7 @@ func (w *packWriter) fill(p *pack, out *packFile, r offsets, read source) (err e
 			return err
 		}
 		for h, one := range batchesOf(raw) {
-			if err = file.Add(one, age); err != nil {
+			if err = file.Add(one, age, arrivals.at(h.BaseOffset, age)); err != nil {
 				break
 			}
 			at = h.NextOffset()
@@ -331,5 +329,6 @@ func (s *Store) deleteSlot(keep int) bool {
 		s.pool.restore(slot)
 		return false
 	}
+	s.files.forget(slotFile(slot)) // a late reader may have reopened it, and an open file keeps its space
 	return true
 }

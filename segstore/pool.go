@@ -21,7 +21,7 @@ import (
 
 // pool manages the segment files. A new file is filled with zeros, or merely allocated while commits are
 // large. After that it is only ever overwritten, so a commit costs a single flush on any file system. A file
-// is deleted only if the configured segment size has changed, or if repacking has made it redundant or needs
+// is deleted only if the configured segment size has changed, if it is surplus, or if repacking needs
 // its space. The pool also accounts for the space used by packed files, and removes them.
 //
 // A file's number is called its slot. The ID of the segment it currently holds is stored in its header, so
@@ -38,6 +38,7 @@ type pool struct {
 
 	largeCommits atomic.Bool // the most recently sealed segment had large commits; see largeCommitBytes
 	hasRepacked  atomic.Bool // the most recently freed segment was repacked, so its slot will be reused soon
+	hasSurplus   atomic.Bool // see Store.findSurplus
 	mayGrow      atomic.Bool // a segment has been sealed since refill last created a slot for wear leveling
 
 	removeMu sync.Mutex // held while removing freed packs
@@ -195,13 +196,13 @@ func (p *pool) durableMark() uint64 {
 }
 
 // needsLiveList reports whether freed space is needed but cannot be used until a list of the live segments is on
-// disk. It is needed if no slot is spare, the files exceed maxBytes, or a pack is due for removal.
+// disk. It is needed if no slot is spare, the files exceed maxBytes, or a file is due for removal.
 func (p *pool) needsLiveList() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	hasPack := len(p.freedPacks) > 0 && p.freedPacks[len(p.freedPacks)-1].seq > p.durable
-	short := len(p.spare) == 0 || p.total > p.limit()
-	return hasPack || short && p.freed > p.durable
+	slotsDue := len(p.spare) == 0 || p.total > p.limit() || p.hasSurplus.Load()
+	return hasPack || slotsDue && p.freed > p.durable
 }
 
 // canTradeSlot reports whether starting a new segment would not reduce the number of spare slots, because its

@@ -80,7 +80,7 @@ func (l *lane) updateIndex() {
 	for i, p := range l.staged {
 		ref := p.entry.Log.ref
 		if !p.entry.isTruncation() {
-			l.activeIndex.Append(ref, p.entry.BaseOffset, p.next, p.times, p.pos, p.frameSize)
+			l.activeIndex.Append(ref, p.entry.BaseOffset, p.next, p.times, segment.NewArrival(l.active.age, p.entry.Lag), p.pos, p.frameSize)
 			l.batches++
 			continue
 		}

@@ -366,6 +366,13 @@ func (s *Store) setLogBounds() {
 		g.lastEpoch = g.epochs.last()
 		g.epoch = g.lastEpoch + 1
 	}
+	for _, g := range s.refs {
+		for _, held := range g.packs.segmentsAtOpen {
+			if held.next <= g.start {
+				s.segments[held.segment].hasNewlyExpired = true
+			}
+		}
+	}
 }
 
 // firstHeld returns the log's first offset that is present in any segment or pack. Records below it have
@@ -395,7 +402,7 @@ func (s *Store) scanIndex(slot uint32, lane uint8, seqEnd uint64, damaged func(*
 		for _, fr := range c.Frames {
 			switch fr.Type {
 			case segment.FrameBatch, segment.FrameTruncate, segment.FrameReset:
-				if _, err := indexFrame(x, fr); err != nil {
+				if _, err := indexFrame(x, fr, c.AgeMillis); err != nil {
 					return err
 				}
 			}

@@ -85,9 +85,10 @@ func (r *repacker) backOff(now, delay time.Duration) {
 
 // repackState is the repacker's state for one sealed segment. It is guarded by the repacker's lock.
 type repackState struct {
-	ratios    []logRatio
-	skipUntil time.Duration // Clock.Mono time until which background passes skip the segment
-	readRetry time.Duration // nonzero if the last pass could not read it; urgent passes then honor skipUntil too
+	ratios      []logRatio
+	skipUntil   time.Duration // Clock.Mono time until which background passes skip the segment
+	readRetry   time.Duration // nonzero if the last pass could not read it; urgent passes then honor skipUntil too
+	wasWasteful bool          // segmentInfo.isWasteful when it was last found not worth repacking
 }
 
 // backOffUnreadable skips a segment with exponential backoff, since the disk may recover or a patch may
@@ -225,7 +226,9 @@ func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent boo
 		// it merges.
 		lastChance := len(pass) >= s.pool.journalSlots()/2 && space < 2*bytes+2*s.cfg.SegmentBytes
 		isOverdue := hasWaited && fillsFiles()
-		return isUrgent || lastChance || isOverdue
+		freesExpired := slices.ContainsFunc(pass, func(p segmentPlan) bool { return p.seg.isWasteful.Load() })
+		cannotWait := isUrgent || lastChance
+		return cannotWait || isOverdue || freesExpired
 	}
 	for seg := s.segmentFrom(l.index, from); s.mayRepack(seg, isUrgent) && ctx.Err() == nil; seg = s.segmentFrom(l.index, seg.id+1) {
 		plan, ok := s.planSegment(ctx, seg, isUrgent)
@@ -271,7 +274,9 @@ func (s *Store) mayRepack(seg *segmentInfo, isUrgent bool) bool {
 // already been done.
 func (s *Store) planSegment(ctx context.Context, seg *segmentInfo, isUrgent bool) (plan segmentPlan, ok bool) {
 	state, now := &seg.repack, s.cfg.Clock.Mono()
-	if now < state.skipUntil && (!isUrgent || state.readRetry > 0) {
+	isWasteful := seg.isWasteful.Load()
+	isPressing := isUrgent || isWasteful != state.wasWasteful
+	if now < state.skipUntil && (!isPressing || state.readRetry > 0) {
 		return segmentPlan{}, false
 	}
 	parts := s.unpackedParts(ctx, seg, isUrgent)
@@ -289,11 +294,13 @@ func (s *Store) planSegment(ctx context.Context, seg *segmentInfo, isUrgent bool
 	}
 	switch {
 	case !isUrgent && planFor(keepAll, cheapFraction):
+	case !isUrgent && isWasteful && planFor(keepAll, urgentFraction):
 	case planFor(releasedBelow, sparseFraction):
 	case planFor(mayDrop, sparseFraction):
 	case isUrgent && planFor(mayDrop, urgentFraction):
 	default:
 		state.skipUntil, state.readRetry = now+replanDelay, 0
+		state.wasWasteful = isWasteful
 		return segmentPlan{}, false
 	}
 	if state.readRetry > 0 && !s.isReadable(ctx, plan.parts, isUrgent) {
@@ -499,12 +506,42 @@ func (s *Store) markPacked(seg *segmentInfo, fresh bool) {
 		seg.packedAt = s.cfg.Clock.Mono()
 	}
 	seg.neededBy.Store(nil)
-	seg.isAllPacked = allPacked && len(seg.packedLogs) > 0
+	seg.isAllPacked = allPacked && (len(seg.packedLogs) > 0 || seg.isWasteful.Load())
 }
 
-// trimJournal deletes spare slots that exceed the limit. It also deletes slots that the journal no longer
-// needs after having been unusually large, for example because a replica was catching up. Slots freed by
-// retention are kept, since the journal will fill them again.
+const (
+	// rotationPeriod is how long the journal keeps all of its pool.journalSlots after it has filled a segment that was
+	// then repacked. It only grows to that size if it is four times as busy, so that it does not keep deleting and
+	// creating slots.
+	rotationPeriod = 2 * time.Hour
+	// surplusDelay is how long slots must be surplus before they are deleted. A busy journal reuses them sooner.
+	surplusDelay = 15 * time.Second
+	slackSlots   = 2 // kept because segments are often freed a few at a time
+)
+
+// keptSlots returns the number of unused slots that are not returned to the file system.
+func (s *Store) keptSlots() int {
+	keep := s.spareSlots() + slackSlots
+	if age := s.repackedAge.Load(); age > 0 && s.since(age) < rotationPeriod {
+		return max(keep, s.pool.journalSlots())
+	}
+	return keep
+}
+
+// findSurplus decides whether trimJournal should delete unused slots.
+func (s *Store) findSurplus() {
+	now := s.cfg.Clock.Mono()
+	if _, unused, _ := s.pool.usage(); unused <= int64(s.keptSlots())*s.pool.size {
+		s.noSurplusAt = now
+	}
+	surplus := now-s.noSurplusAt >= surplusDelay
+	s.pool.hasSurplus.Store(surplus)
+	if surplus {
+		retry.Wake(s.repacker.due)
+	}
+}
+
+// trimJournal deletes spare slots that exceed the limit, or that the journal does not need.
 func (s *Store) trimJournal(ctx context.Context) {
 	if s.pool.isOverdrawn() || s.pool.extraSlots() > 0 {
 		s.extendLimit()
@@ -516,8 +553,8 @@ func (s *Store) trimJournal(ctx context.Context) {
 		switch {
 		case s.pool.exceedsLimit():
 			keep = 1
-		case s.pool.hasRepacked.Load():
-			keep = max(s.pool.journalSlots(), s.spareSlots())
+		case s.pool.hasSurplus.Load():
+			keep = s.keptSlots()
 		}
 		if !s.deleteSlot(keep) {
 			return

@@ -321,8 +321,10 @@ func (s *Store) maintain() {
 	ctx := context.Background()
 	s.updateManifest()
 	s.pool.refill(ctx, s.spareSlots())
+	s.expire()
 	for s.repack(ctx) {
 	}
+	s.findSurplus()
 	s.retain()
 	s.reopenLanes()
 	s.pool.removeFreedPacks()

@@ -684,6 +684,7 @@ func TestMissingPackIsReported(t *testing.T) {
 		b := newBacklog(t, 64, nil)
 		b.trickle(4000)
 		b.settle()
+		b.settle() // its own commits may have sealed a segment, which still duplicates the last pack
 		packs := b.first().packsIn(allOffsets)
 		p := packs[map[string]int{"first": 0, "middle": 1, "last": len(packs) - 1}[which]]
 		b.restart(func() { await.NoError(t, b.disk.Remove(b.pool.pathOf(p.name))) })

@@ -51,7 +51,7 @@ func (r *replay) frame(f segment.Frame) error {
 		return s.state.loadFrame(f)
 	case segment.FrameBatch, segment.FrameTruncate, segment.FrameReset:
 		g := s.logOf(f.Partition, r.lane.index)
-		end, err := indexFrame(r.index, f)
+		end, err := indexFrame(r.index, f, r.age)
 		if err != nil {
 			return err
 		}
@@ -80,8 +80,9 @@ func (l *Log) replayCut(generation []byte, offset int64) {
 	l.truncations = max(l.truncations, c.generation)
 }
 
-// indexFrame adds a batch, truncation or reset to x and returns the log's new end offset.
-func indexFrame(x segment.Index, f segment.Frame) (end int64, err error) {
+// indexFrame adds a batch, truncation or reset to x and returns the log's new end offset. age is that of the
+// frame's commit.
+func indexFrame(x segment.Index, f segment.Frame, age int64) (end int64, err error) {
 	switch f.Type {
 	case segment.FrameTruncate:
 		if len(f.Payload) != 16 {
@@ -102,7 +103,7 @@ func indexFrame(x segment.Index, f segment.Frame) (end int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	x.Append(f.Partition, h.BaseOffset, h.NextOffset(), packed.BatchTimes(&h), f.Pos, segment.FrameHeaderLen+len(f.Payload))
+	x.Append(f.Partition, h.BaseOffset, h.NextOffset(), packed.BatchTimes(&h), segment.NewArrival(age, f.Lag), f.Pos, segment.FrameHeaderLen+len(f.Payload))
 	return h.NextOffset(), nil
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"cistern/gossip/base/incident"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
@@ -180,6 +181,9 @@ func (s *Store) retain() {
 	for _, l := range s.lanes {
 		blocks, isOldest := s.expiringBlocks(l, now), true
 		for seg := s.segmentFrom(l.index, 0); seg != nil && seg.sealed.Load(); seg = s.segmentFrom(l.index, seg.id+1) {
+			if seg.hasNewlyExpired {
+				s.reviewExpired(seg)
+			}
 			settled := len(seg.packedLogs) == 0 || mono-seg.packedAt >= settleTime
 			if isOldest {
 				blocks.expireUpTo(seg.age) // an oversized stream loses its oldest records, wherever they are stored
@@ -192,6 +196,43 @@ func (s *Store) retain() {
 		for g, dropped := range blocks.dropped {
 			s.logDropped(g, dropped)
 		}
+	}
+}
+
+// maxCopiedPerFreed is how many bytes may be repacked to get back the space of one expired byte.
+const maxCopiedPerFreed = 4
+
+// reviewExpired decides how a sealed segment gets rid of its expired records. If it has no others, it can be freed.
+// If others would keep it for long, it is wasteful, and they are repacked at once. reclaimMu must be held.
+func (s *Store) reviewExpired(seg *segmentInfo) {
+	seg.hasNewlyExpired = false
+	x, err := s.summary(seg)
+	if err != nil {
+		return // free reports it
+	}
+	var expired, copied, expiring, lasting int64 // bytes
+	expiresSoon := tooOld(s.age() + repackDelay.Milliseconds() - seg.age)
+	for ref, e := range x {
+		g := s.logByRef(ref)
+		if g == nil {
+			return
+		}
+		switch next := g.liveEnd(seg.id, e.Base, e.Next); {
+		case next <= max(e.Base, g.StartOffset()):
+			expired += e.Bytes
+		case g.isPacked(offsets{e.Base, next}):
+			copied += e.Bytes
+		case s.needs(recordRange{g, next}, expiresSoon):
+			lasting += e.Bytes
+		case !g.isLiveState(): // superseded table values keep no segment
+			expiring += e.Bytes
+		}
+	}
+	live := expiring + lasting
+	seg.isAllPacked = live == 0
+	if expiring <= lasting && live+copied <= maxCopiedPerFreed*expired {
+		seg.isWasteful.Store(true)
+		retry.Wake(s.repacker.due)
 	}
 }
 
@@ -350,9 +391,14 @@ func (s *Store) free(seg *segmentInfo, may dropRule) bool {
 			s.logDropped(g, g.dropBelow(next, seg.age))
 		}
 	}
-	if s.pool.hasRepacked.Store(repacked); repacked {
+	if repacked {
 		s.stats.repacked.Add(1)
 	}
+	routine := repacked && !seg.isWasteful.Load() && seg.age > s.ageBase
+	if routine {
+		s.repackedAge.Store(max(s.repackedAge.Load(), seg.age))
+	}
+	s.pool.hasRepacked.Store(routine && s.since(seg.age) < rotationPeriod/4)
 	s.removeSegment(seg)
 	s.indexes.drop(seg.id)
 	s.files.forget(slotFile(seg.slot))
@@ -454,7 +500,7 @@ func (l *Log) dropBelow(start, age int64) (dropped int64) {
 
 func (s *Store) logDropped(g *Log, dropped int64) {
 	if dropped > 0 {
-		s.log.Warn("records dropped before they were drained, as configured for their stream",
+		s.limiter.Warn("records dropped before they were drained, as configured for their stream",
 			"partition", g.Partition(), "records", dropped, "logStart", g.StartOffset(), "droppedEver", g.Dropped())
 	}
 }

@@ -280,6 +280,7 @@ const (
 	damageKeys  = ownKeys + "damage/"  // + lane, segment and position: the location of a loss
 	uncleanKeys = ownKeys + "unclean/" // + partition number or lane name
 	startsKey   = ownKeys + "starts"   // number of times the store has been opened
+	timelineKey = ownKeys + "timeline" // see timeline
 )
 
 func isOwn(key string) bool { return strings.HasPrefix(key, ownKeys) }

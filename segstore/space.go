@@ -21,6 +21,16 @@ func (s *Store) AvailableBytes(ctx context.Context, atMost int64) int64 {
 	return max(0, free+s.droppableBytes(ctx, atMost-free))
 }
 
+// UsableBytes returns the size that the store can currently reach: its limit, or less if the file system is smaller.
+func (s *Store) UsableBytes() int64 {
+	free, err := s.fs.Free(s.cfg.segmentDir())
+	if err != nil {
+		return s.pool.maxBytes
+	}
+	total, _, _ := s.pool.usage()
+	return total + min(free, s.pool.maxBytes-total)
+}
+
 // droppableBytes returns the size of the sealed segments and packs that may be dropped. It stops counting
 // once it exceeds atMost or ctx is canceled.
 func (s *Store) droppableBytes(ctx context.Context, atMost int64) (bytes int64) {

@@ -93,7 +93,7 @@ func (l *lane) admit(e *Entry, h batch.Header) (epoch int32, err error) {
 // append adds a batch to the open commit, which must have space for it. l.writeMu must be held.
 func (l *lane) append(e *Entry, h batch.Header, epoch int32) {
 	g := e.Log
-	pos, payload := l.enc.End(append(l.enc.Begin(segment.FrameBatch, g.ref), e.Batch...))
+	pos, payload := l.enc.End(append(l.enc.BeginBatch(g.ref, e.Lag), e.Batch...))
 	if !e.Verbatim {
 		batch.Stamp(payload, g.next, epoch)
 	}

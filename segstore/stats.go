@@ -1,6 +1,8 @@
 package segstore
 
 import (
+	"io/fs"
+	"path/filepath"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -122,4 +124,23 @@ func (s *Store) Stats() Stats {
 		st.FlushSeconds = max(st.FlushSeconds, l.flushes.Damped().Seconds())
 	}
 	return st
+}
+
+// OtherBytes returns the size of the files in the store's directory that Stats.TotalBytes does not count. It skips
+// those that it can't read.
+func (s *Store) OtherBytes() (bytes int64) {
+	remaining := 1000                                                                           // a gateway has a few dozen, but the directory may be a whole disk with other data
+	_ = filepath.WalkDir(s.cfg.Dir+"/", func(path string, entry fs.DirEntry, err error) error { // the slash follows a symlink
+		if err != nil || path == s.cfg.segmentDir() {
+			return fs.SkipDir
+		}
+		if info, err := entry.Info(); err == nil {
+			bytes += info.Size()
+		}
+		if remaining--; remaining == 0 {
+			return fs.SkipAll
+		}
+		return nil
+	})
+	return bytes
 }

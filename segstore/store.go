@@ -50,6 +50,11 @@ type Clock struct {
 	Mono func() time.Duration // time since an arbitrary fixed point
 	// Sleep implements the pauses taken while zeroing a spare segment and while repacking.
 	Sleep func(time.Duration)
+
+	// Boot returns the name of the host's current boot and the time since then, and Trusted the time of day. If they
+	// are nil, retention does not count the time during which the store was closed. Open does not call Trusted.
+	Boot    func() (name string, uptime time.Duration)
+	Trusted func() TimeReading
 }
 
 // Store holds a gateway's records and state entries. Each lane has a journal and each partition has a [Log].
@@ -87,6 +92,7 @@ type Store struct {
 	onLoaded           []func()    // callbacks that store damage found before State was loaded
 	ageBase            int64       // store age at monoBase, in ms
 	monoBase           time.Duration
+	downtime           downtime
 
 	streamsMu   sync.Mutex  // serializes changes to streams
 	manifestDue atomic.Bool // a stream, leader epoch or segment is newer than the manifest
@@ -111,6 +117,9 @@ type Store struct {
 	reclaimLast atomic.Int64 // Clock.Mono time of the last search for space
 
 	beforeFree []func(*Log, int64) // see BeforeFree; guarded by reclaimMu
+
+	repackedAge atomic.Int64  // store age of the newest segment that was written since Open and freed by routine repacking
+	noSurplusAt time.Duration // Clock.Mono time when findSurplus last found none; used only by Run
 
 	reclaim         chan struct{} // wakes Run to look for segments to free
 	closing         atomic.Bool
@@ -150,6 +159,9 @@ type segmentInfo struct {
 	packedLogs  []uint32      // logs whose records in this segment have been repacked
 	packedAt    time.Duration // Clock.Mono time when the last of them was added
 	isAllPacked bool          // the records of all other logs have expired
+
+	hasNewlyExpired bool        // reviewExpired is due; guarded by Store.reclaimMu
+	isWasteful      atomic.Bool // see reviewExpired
 
 	repack repackState
 }
@@ -197,7 +209,7 @@ func (s *Store) maxBytes(own int64) (int64, error) {
 }
 
 // age returns the total time the store has been open, in ms. Retention uses it instead of the wall clock so
-// that a clock jump can never delete records.
+// that a clock jump can never delete records. See downtime.go for the time in between.
 func (s *Store) age() int64 {
 	return s.ageBase + (s.cfg.Clock.Mono() - s.monoBase).Milliseconds()
 }
@@ -254,6 +266,7 @@ func (s *Store) Logs() []*Log {
 func (s *Store) Run(ctx context.Context) error {
 	var background sync.WaitGroup
 	defer background.Wait()
+	background.Go(func() { s.expireInBackground(ctx) })
 	background.Go(func() { s.repackInBackground(ctx) })
 	background.Go(func() { // runs separately so that a bad sector cannot stall the loop below
 		for retry.Sleep(ctx, retentionInterval) == nil {
@@ -274,6 +287,7 @@ func (s *Store) Run(ctx context.Context) error {
 			s.log.Warn("the search for lost records failed and will be retried", "error", err)
 		}
 		failing = err != nil
+		s.findSurplus() // before retain, when the fewest slots are unused
 		s.retain()
 		s.reopenLanes()
 		s.pool.removeFreedPacks()

@@ -52,7 +52,7 @@ type Block struct {
 	Age         int64 // age of the store in ms when the block's newest batch was committed, or slightly later
 	Times       segment.Times
 	Pos         uint32 // position of the block's header in the file
-	Len         uint32 // compressed size of the batches
+	Len         uint32 // size of the spans and the compressed batches
 	RawLen      uint32 // uncompressed size of the batches
 }
 
@@ -63,7 +63,7 @@ const (
 	// HeaderLen is the size of a header on disk, in bytes.
 	HeaderLen      = 112
 	indexEntryLen  = 40
-	blockHeaderLen = 48 // magic number, index entry, and a CRC-32C of the entry and the compressed batches
+	blockHeaderLen = 48 // magic number, index entry, and a CRC-32C of the entry, the spans and the compressed batches
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -122,7 +122,7 @@ func parseHeader(b []byte) (h Header, err error) {
 func (h *Header) canFollow(previous, b *Block) bool {
 	offsetsFit := previous.Next <= b.First && b.First < b.Next && b.Next <= h.Next
 	bytesFit := previous.end() <= int64(b.Pos) && b.end() <= int64(h.IndexPos)
-	sizesFit := b.RawLen <= maxBlockBytes && int64(b.Len) <= maxCompressedLen(int64(b.RawLen))
+	sizesFit := b.RawLen <= maxBlockBytes && int64(b.Len) <= 2*maxCompressedLen(int64(b.RawLen)) // a span is smaller than a batch
 	return offsetsFit && bytesFit && sizesFit
 }
 

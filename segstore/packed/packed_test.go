@@ -58,7 +58,7 @@ func write(t testing.TB, limits Limits, batches [][]byte) (memFile, Header) {
 	var file memFile
 	w := NewWriter(&file, &codec, testIdentity, limits)
 	for i, one := range batches {
-		await.NoError(t, w.Add(one, int64(10*i)))
+		await.NoError(t, w.Add(one, int64(10*i), segment.NewArrival(int64(10*i), 0)))
 	}
 	h, err := w.Finish()
 	await.NoError(t, err)
@@ -118,8 +118,8 @@ func TestWriterRejectsGapsAndPartialBatches(t *testing.T) {
 	batches := readings(t, 3)
 	for name, next := range map[string][]byte{"a gap": batches[2], "a duplicate": batches[0], "a partial batch": batches[1][:70], "two batches": slices.Concat(batches[1:]...)} {
 		w := NewWriter(&memFile{}, &codec, testIdentity, testLimits)
-		await.NoError(t, w.Add(batches[0], 0))
-		if err := w.Add(next, 0); err == nil {
+		await.NoError(t, w.Add(batches[0], 0, 0))
+		if err := w.Add(next, 0, 0); err == nil {
 			t.Errorf("%s was accepted", name)
 		}
 	}
@@ -128,16 +128,17 @@ func TestWriterRejectsGapsAndPartialBatches(t *testing.T) {
 	}
 }
 
-// A file stays within its size limit even if nothing compresses, and records of very different ages do not
-// share a block.
+// A file stays within its size limit even if nothing compresses, records of very different ages do not
+// share a block, and each batch keeps its arrival.
 func TestLimits(t *testing.T) {
 	var file memFile
 	w := NewWriter(&file, &codec, testIdentity, Limits{FileBytes: 20_000, BlockBytes: 4000, BlockAge: 25})
 	rng, value := rand.NewChaCha8([32]byte{}), make([]byte, 300)
+	arrival := func(i int64) segment.Arrival { return segment.NewArrival(i/2<<33, segment.Lag(1000-i/2)) }
 	var err error
 	for i := int64(0); err == nil; i++ {
 		_, _ = rng.Read(value) // never fails
-		err = w.Add(makeBatch(t, i, value), 10*i)
+		err = w.Add(makeBatch(t, i, value), 10*i, arrival(i))
 	}
 	h, firstErr := w.Finish()
 	if !errors.Is(err, ErrFileFull) || firstErr != nil || len(file) > 20_000 || len(file) < 18_000 {
@@ -145,6 +146,22 @@ func TestLimits(t *testing.T) {
 	}
 	if want := (h.Next + 2) / 3; int64(h.Blocks) != want {
 		t.Errorf("%d batches in %d blocks, want %d", h.Next, h.Blocks, want)
+	}
+	index, err := h.ReadIndex(bytes.NewReader(file))
+	await.NoError(t, err)
+	at := int64(0)
+	for _, b := range index {
+		spans, err := h.ReadSpans(bytes.NewReader(file), b)
+		await.NoError(t, err)
+		for _, span := range spans {
+			if want := (Span{min(at/2*2+2, b.Next), arrival(at)}); span != want {
+				t.Fatalf("offset %d: got the span %v, want %v", at, span, want)
+			}
+			at = span.Next
+		}
+	}
+	if at != h.Next {
+		t.Errorf("the spans end at %d, want %d", at, h.Next)
 	}
 }
 
@@ -227,7 +244,7 @@ func TestBlockOfAnotherStore(t *testing.T) {
 	}
 }
 
-// The file in testdata was written by the first version of the format and must remain readable.
+// The file in testdata was written in format 5, and must remain readable until segstore.Format changes.
 func TestStoredFile(t *testing.T) {
 	file, err := os.ReadFile("testdata/readings.pack")
 	await.NoError(t, err)

@@ -107,7 +107,7 @@ func (h *Header) FindBlocks(r io.ReaderAt) (found []Block, firstErr error) {
 			pos++
 			continue
 		}
-		if _, err := h.readCompressed(r, b); err != nil {
+		if _, err := h.readData(r, b); err != nil {
 			recordErr(err)
 			pos++
 			continue
@@ -139,8 +139,11 @@ func (h *Header) ReadBlock(r io.ReaderAt, c *Codec, b Block) ([]byte, error) {
 }
 
 func (h *Header) readBatches(r io.ReaderAt, c *Codec, b Block) ([]byte, error) {
-	data, err := h.readCompressed(r, b)
+	data, err := h.readData(r, b)
 	if err != nil {
+		return nil, err
+	}
+	if _, data, err = cutSpans(data, b); err != nil {
 		return nil, err
 	}
 	raw, err := c.decompress(data, int(b.RawLen))
@@ -150,8 +153,8 @@ func (h *Header) readBatches(r io.ReaderAt, c *Codec, b Block) ([]byte, error) {
 	return raw, nil
 }
 
-// readCompressed returns the compressed batches of a block after verifying its checksum.
-func (h *Header) readCompressed(r io.ReaderAt, b Block) ([]byte, error) {
+// readData returns the spans and compressed batches of a block after verifying its checksum.
+func (h *Header) readData(r io.ReaderAt, b Block) ([]byte, error) {
 	buf := make([]byte, 4+b.Len)
 	if err := readAt(r, buf, b.end()-int64(len(buf))); err != nil {
 		return nil, err

@@ -27,6 +27,7 @@ type Writer struct {
 
 	block    Block  // the open block
 	raw      []byte // the open block's batches
+	spans    []Span // the open block's spans
 	firstAge int64  // age of the open block's first batch
 	encoded  []byte
 }
@@ -41,12 +42,13 @@ func NewWriter(w io.WriterAt, c *Codec, id Identity, limits Limits) *Writer {
 }
 
 // Add appends one whole batch, which must start at the offset where the previous one ended. age is the age of
-// the store in ms when the batch was committed, or slightly later.
+// the store in ms when the batch was committed, or slightly later. Consecutive batches with the same arrival
+// share a span.
 //
 // If Add returns [ErrFileFull], nothing was added and the caller should complete the file with Finish. After
 // any other error the file is unusable. Those errors wrap one of package batch's errors if the batch is
 // invalid, report a gap between offsets, or come from the underlying writer.
-func (w *Writer) Add(encoded []byte, age int64) error {
+func (w *Writer) Add(encoded []byte, age int64, arrival segment.Arrival) error {
 	h, err := batch.ParseHeader(encoded)
 	first := w.header.RawBytes == 0
 	switch {
@@ -72,6 +74,10 @@ func (w *Writer) Add(encoded []byte, age int64) error {
 		w.block, w.firstAge = Block{First: h.BaseOffset, Age: age}, age
 	}
 	w.raw = append(w.raw, encoded...)
+	if n := len(w.spans); n == 0 || w.spans[n-1].Arrival != arrival {
+		w.spans = append(w.spans, Span{Arrival: arrival})
+	}
+	w.spans[len(w.spans)-1].Next = h.NextOffset()
 	w.block.Next, w.block.Age, w.block.Times = h.NextOffset(), max(w.block.Age, age), w.block.Times.Add(BatchTimes(&h))
 	w.header.Next, w.header.LastEpoch = h.NextOffset(), h.LeaderEpoch
 	w.header.RawBytes += int64(len(encoded))
@@ -90,7 +96,7 @@ func BatchTimes(h *batch.Header) segment.Times {
 // hasSpace reports whether n more bytes can be added to the open block without exceeding the file's limits,
 // even if they are incompressible.
 func (w *Writer) hasSpace(n int) bool {
-	open := blockHeaderLen + indexEntryLen + maxCompressedLen(int64(len(w.raw)+n))
+	open := blockHeaderLen + indexEntryLen + int64(len(w.spans)+1)*maxSpanLen + maxCompressedLen(int64(len(w.raw)+n))
 	return w.header.Size()+open <= w.limits.FileBytes && w.header.Blocks < maxBlocks
 }
 
@@ -100,7 +106,9 @@ func (w *Writer) flush() error {
 		return nil
 	}
 	h, b := &w.header, &w.block
-	w.encoded = w.codec.compress(append(w.encoded[:0], make([]byte, blockHeaderLen)...), w.raw)
+	w.encoded = append(w.encoded[:0], make([]byte, blockHeaderLen)...)
+	w.encoded = appendSpans(w.encoded, b.First, w.spans)
+	w.encoded = w.codec.compress(w.encoded, w.raw)
 	data := w.encoded[blockHeaderLen:]
 	b.Pos, b.Len, b.RawLen = h.IndexPos, uint32(len(data)), uint32(len(w.raw))
 	entry := appendFixed(nil, b)
@@ -113,7 +121,8 @@ func (w *Writer) flush() error {
 	}
 	h.OldestAge, h.NewestAge, h.Times = min(h.OldestAge, b.Age), max(h.NewestAge, b.Age), h.Times.Add(b.Times)
 	h.IndexPos, h.Blocks = uint32(b.end()), h.Blocks+1
-	w.index, w.raw = append(w.index, entry...), w.raw[:0]
+	w.index = append(w.index, entry...)
+	w.raw, w.spans = w.raw[:0], w.spans[:0]
 	return nil
 }
 

@@ -2,6 +2,7 @@ package replica
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"sync"
 
@@ -138,6 +139,11 @@ func (l *localReplica) fetch(r *FetchRequest, fp *FetchPartition, maxSize int) (
 		if response.Records, err = l.read(fp.Offset, maxSize); err != nil {
 			readState = ReadFailed
 			l.rejectRead(fp, &response, err)
+		}
+		if fp.Offset < response.HighWatermark { // otherwise the follower is in sync, and the records are new
+			for _, lag := range l.log.Lags(response.Records) {
+				response.Lags = binary.AppendUvarint(response.Lags, uint64(lag))
+			}
 		}
 	}
 	if !read && !changed {

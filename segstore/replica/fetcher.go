@@ -2,6 +2,7 @@ package replica
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -12,6 +13,7 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
+	"cistern/segstore/segment"
 )
 
 // Backoff limits for a fetcher whose leader is not responding. A metadata change cuts the backoff short.
@@ -342,7 +344,7 @@ func (l *localReplica) fetched(requested FetchPartition, response *FetchedPartit
 		l.m.log.Warn("log reset: the leader no longer has the next records", "partition", l.id, "at", step.Offset, "end", l.log.EndOffset())
 		return c, []segstore.Entry{{Log: l.log, Reset: true, Offset: step.Offset, Admit: l.admitTruncation(&c.step)}}, nil
 	}
-	entries, err := l.fetchedEntries(step)
+	entries, err := l.fetchedEntries(step, response.Lags)
 	return c, entries, err
 }
 
@@ -355,7 +357,7 @@ func (l *localReplica) admitTruncation(step *FollowerStep) func(*batch.Header, i
 }
 
 // fetchedEntries verifies the fetched batches and wraps them in journal entries.
-func (l *localReplica) fetchedEntries(step FollowerStep) (entries []segstore.Entry, err error) {
+func (l *localReplica) fetchedEntries(step FollowerStep, lags []byte) (entries []segstore.Entry, err error) {
 	for rest := step.Records; len(rest) > 0; {
 		one, more, err := batch.Next(rest)
 		if err == nil {
@@ -364,7 +366,9 @@ func (l *localReplica) fetchedEntries(step FollowerStep) (entries []segstore.Ent
 		if err != nil {
 			return nil, fmt.Errorf("%s: the leader sent a malformed batch: %w", l.id, err)
 		}
-		entries = append(entries, segstore.Entry{Log: l.log, Batch: one, Verbatim: true, Admit: func(h *batch.Header, base int64) (int32, error) {
+		lag, n := binary.Uvarint(lags) // 0 if there are no more
+		lags = lags[max(n, 0):]
+		entries = append(entries, segstore.Entry{Log: l.log, Batch: one, Verbatim: true, Lag: segment.Lag(lag), Admit: func(h *batch.Header, base int64) (int32, error) {
 			l.mu.Lock()
 			defer l.mu.Unlock()
 			return l.p.AdmitFetched(h, base, step.LeaderEpoch)

@@ -77,6 +77,7 @@ type FetchedPartition struct {
 	Released      int64       // the leader's released offset
 	Diverging     *Divergence // if set, Records is empty and the follower must truncate and fetch again
 	Records       []byte      // whole batches; the first contains the requested offset
+	Lags          []byte      // a uvarint for each of the first batches; see segstore.Log.Lags
 	// Producers accompanies ErrOffsetOutOfRange. It is the encoded producer table for the batches below
 	// LogStart, which the follower can no longer fetch.
 	Producers []byte

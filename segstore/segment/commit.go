@@ -57,13 +57,14 @@ func (t FrameType) String() string {
 // Frame is one part of a commit. Its on-disk layout is:
 //
 //	 0 type      u8
-//	 1 reserved  3 bytes, zero
+//	 1 lag       u24
 //	 4 partition u32  the partition's number in the store
 //	 8 length    u32  of the payload
 //	12 CRC-32C   u32  of bytes 0 to 11 and the payload, seeded by the Identity
 //	16 payload
 type Frame struct {
 	Type      FrameType
+	Lag       Lag // only for a FrameBatch
 	Partition uint32
 	Payload   []byte
 	Pos       int64 // position of the frame header in the segment
@@ -119,8 +120,15 @@ func (e *Encoder) Reset(h Header, pos int64) {
 }
 
 // Begin starts a frame. The caller appends the payload to the returned buffer and passes the result to End.
-func (e *Encoder) Begin(t FrameType, partition uint32) []byte {
-	e.buf = append(e.buf, byte(t), 0, 0, 0)
+func (e *Encoder) Begin(t FrameType, partition uint32) []byte { return e.begin(t, partition, 0) }
+
+// BeginBatch is like Begin for a FrameBatch with a lag.
+func (e *Encoder) BeginBatch(partition uint32, lag Lag) []byte {
+	return e.begin(FrameBatch, partition, lag)
+}
+
+func (e *Encoder) begin(t FrameType, partition uint32, lag Lag) []byte {
+	e.buf = binary.BigEndian.AppendUint32(e.buf, uint32(t)<<lagBits|uint32(lag&maxLag))
 	e.buf = binary.BigEndian.AppendUint32(e.buf, partition)
 	return append(e.buf, 0, 0, 0, 0, 0, 0, 0, 0)
 }
@@ -216,6 +224,7 @@ func ParseFrame(b []byte, u Identity, pos int64) (f Frame, rest []byte, err erro
 		return f, nil, fmt.Errorf("frame at %d: %w", pos, ErrChecksum)
 	}
 	f = Frame{Type: FrameType(b[0]), Partition: binary.BigEndian.Uint32(b[4:]), Payload: payload, Pos: pos}
+	f.Lag = Lag(binary.BigEndian.Uint32(b) & maxLag)
 	return f, b[FrameHeaderLen+n:], nil
 }
 

@@ -55,7 +55,7 @@ const trailerMagic = 0xC157_F001
 // MaxFooter returns the largest possible size of a footer for the given numbers of partitions and batches, in
 // bytes, rounded up to whole pages.
 func MaxFooter(partitions, batches int) int64 {
-	const maxRef, maxSummary = 14, 56
+	const maxRef, maxSummary = 23, 56
 	return PageAlign(int64(batches)*maxRef + int64(partitions)*maxSummary + TrailerLen)
 }
 
@@ -87,12 +87,14 @@ func (f Footer) AppendTo(dst []byte) []byte {
 }
 
 func appendRefs(dst []byte, e *PartitionIndex) []byte {
-	offset, pos := e.Base, uint32(0)
+	offset, pos, age := e.Base, uint32(0), int64(0)
 	for _, r := range e.Refs {
 		dst = binary.AppendUvarint(dst, uint64(r.Offset-offset))
 		dst = binary.AppendUvarint(dst, uint64(r.Pos-pos))
 		dst = binary.AppendUvarint(dst, uint64(r.Len))
-		offset, pos = r.Offset, r.Pos
+		dst = binary.AppendUvarint(dst, uint64(r.Arrival.Age()-age))
+		dst = binary.AppendUvarint(dst, uint64(r.Arrival.Lag()))
+		offset, pos, age = r.Offset, r.Pos, r.Arrival.Age()
 	}
 	return dst
 }
@@ -230,19 +232,21 @@ func parseSummary(tail []byte) (Footer, []partitionRefs, error) {
 
 func parseRefs(e *PartitionIndex, b []byte, count uint64) error {
 	d := uvarints{b: b}
-	if count > uint64(len(b)) { // a reference takes at least three bytes
+	if count > uint64(len(b)) { // a reference takes at least five bytes
 		return errFooterRefs
 	}
 	e.Refs = make([]BatchRef, 0, count)
-	offset, pos := e.Base, uint64(0)
+	offset, pos, age := e.Base, uint64(0), int64(0)
 	for range count {
 		offset += int64(d.next())
 		pos += d.next()
 		length := d.next()
+		age += int64(d.next())
+		arrival := NewArrival(age, Lag(d.next()))
 		if d.failed || pos > 1<<32-1 || length > 1<<32-1 {
 			return errFooterRefs
 		}
-		e.Refs = append(e.Refs, BatchRef{Offset: offset, Pos: uint32(pos), Len: uint32(length)})
+		e.Refs = append(e.Refs, BatchRef{Offset: offset, Pos: uint32(pos), Len: uint32(length), Arrival: arrival})
 	}
 	return nil
 }

@@ -4,9 +4,10 @@ import "sort"
 
 // BatchRef is the location of one batch in a segment.
 type BatchRef struct {
-	Offset int64  // base offset
-	Pos    uint32 // position of the batch's frame
-	Len    uint32 // length of the batch's frame, including the frame header
+	Offset  int64  // base offset
+	Pos     uint32 // position of the batch's frame
+	Len     uint32 // length of the batch's frame, including the frame header
+	Arrival Arrival
 }
 
 // PartitionIndex lists the batches of one partition in one segment.
@@ -36,7 +37,7 @@ func (ix Index) Partition(p uint32) *PartitionIndex {
 }
 
 // Append adds a batch of partition p that covers the offsets base through next-1.
-func (ix Index) Append(p uint32, base, next int64, times Times, pos int64, frameLen int) {
+func (ix Index) Append(p uint32, base, next int64, times Times, arrival Arrival, pos int64, frameLen int) {
 	e := ix.Partition(p)
 	if len(e.Refs) == 0 {
 		e.Base = base
@@ -44,7 +45,7 @@ func (ix Index) Append(p uint32, base, next int64, times Times, pos int64, frame
 	e.Next = next
 	e.Bytes += int64(frameLen)
 	e.Times = e.Times.Add(times)
-	e.Refs = append(e.Refs, BatchRef{Offset: base, Pos: uint32(pos), Len: uint32(frameLen)})
+	e.Refs = append(e.Refs, BatchRef{Offset: base, Pos: uint32(pos), Len: uint32(frameLen), Arrival: arrival})
 }
 
 // Truncate removes the batches of p at and after offset. Logs are only ever truncated at batch boundaries.

@@ -198,7 +198,7 @@ func randomIndex(rng *rand.Rand, partitions, batches int) Index {
 		for range rng.IntN(batches + 1) {
 			n := rng.Int64N(500) + 1
 			size := rng.IntN(5000) + 77
-			x.Append(ref, offset, offset+n, Times(rng.Uint32()), pos, size)
+			x.Append(ref, offset, offset+n, Times(rng.Uint32()), NewArrival(pos<<8, Lag(rng.Uint32())), pos, size)
 			offset += n
 			pos += int64(size) + rng.Int64N(9000)
 		}
@@ -257,7 +257,7 @@ func TestTimes(t *testing.T) {
 func TestIndexFind(t *testing.T) {
 	x := Index{}
 	for _, b := range []struct{ base, next int64 }{{10, 15}, {15, 16}, {16, 30}} {
-		x.Append(1, b.base, b.next, 0, b.base*100, 80)
+		x.Append(1, b.base, b.next, 0, 0, b.base*100, 80)
 	}
 	for offset, want := range map[int64]int{5: 0, 10: 0, 14: 0, 15: 1, 16: 2, 29: 2, 99: 2} {
 		if got := x[1].Find(offset); got != want {
@@ -265,12 +265,12 @@ func TestIndexFind(t *testing.T) {
 		}
 	}
 	x.Truncate(1, 16)
-	x.Append(1, 16, 20, 0, 9000, 80)
+	x.Append(1, 16, 20, 0, 0, 9000, 80)
 	if e := x[1]; e.Base != 10 || e.Next != 20 || e.Refs[2].Pos != 9000 || e.Bytes != 240 || e.TruncatedTo != 16 {
 		t.Errorf("after truncating at 16 and appending: got %+v, want offsets 10 to 19, 240 bytes, the last batch at 9000", e)
 	}
 	x.Truncate(1, 4) // below all batches
-	x.Append(1, 4, 5, 0, 10000, 80)
+	x.Append(1, 4, 5, 0, 0, 10000, 80)
 	if e := x[1]; e.Base != 4 || e.Next != 5 || len(e.Refs) != 1 {
 		t.Errorf("after truncating below all batches and appending: got %+v, want one batch with offset 4", e)
 	}

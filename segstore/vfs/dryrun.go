@@ -25,8 +25,13 @@ type DryRun struct {
 // NewDryRun returns a DryRun that reads from fsys.
 func NewDryRun(fsys FS) *DryRun { return &DryRun{FS: fsys, created: map[string]*sizeOnlyFile{}} }
 
-func (*DryRun) Remove(string) error  { return nil }
-func (*DryRun) SyncDir(string) error { return nil }
+func (*DryRun) Remove(string) error { return nil }
+
+// SyncDir checks that dir could be opened, unless it does not exist yet.
+func (d *DryRun) SyncDir(dir string) error {
+	_, err := d.List(dir)
+	return err
+}
 
 // Create creates an in-memory file that tracks its size but stores no content. It never fails.
 func (d *DryRun) Create(name string) (File, error) {

@@ -21,6 +21,7 @@ const (
 	producersTag   = 0x6376 // raw bytes; see replica.FetchedPartition.Producers
 	endOffsetTag   = 0x6377 // see replica.RepairFetchResponse.End
 	endEpochTag    = 0x6378
+	lagsTag        = 0x6379 // raw bytes; see replica.FetchedPartition.Lags
 )
 
 // setOffset sets a numeric tagged field, unless offset is 0.
@@ -175,6 +176,9 @@ func encodeFetchedPartition(f *replica.FetchedPartition) kmsg.FetchResponseTopic
 	if len(f.Producers) > 0 {
 		p.UnknownTags.Set(producersTag, f.Producers)
 	}
+	if len(f.Lags) > 0 {
+		p.UnknownTags.Set(lagsTag, f.Lags)
+	}
 	p.RecordBatches = f.Records
 	return p
 }
@@ -192,6 +196,7 @@ func decodeFetchResponse(resp *kmsg.FetchResponse, gateway string) *replica.Fetc
 			LogStart:      p.LogStartOffset,
 			Released:      getOffset(&p.UnknownTags, drainedTag),
 			Records:       p.RecordBatches,
+			Lags:          getBytes(&p.UnknownTags, lagsTag),
 			Producers:     getBytes(&p.UnknownTags, producersTag),
 		}
 		if d := p.DivergingEpoch; d.Epoch != -1 || d.EndOffset != -1 { // both are -1 if the field is missing
