@@ -31,6 +31,11 @@ type Log interface {
 	Watch() (moved <-chan struct{}, cancel func())
 }
 
+// expiringLog is a Log whose undrained records can expire. See [segstore.Log.Expire].
+type expiringLog interface {
+	Expire(offset int64) (undated bool)
+}
+
 // State stores checkpoints. A Put may be lost in a crash, whereas the value of a PutSync is durable once the
 // call returns nil.
 type State interface {

@@ -42,6 +42,9 @@ func (a *attempt) isLate() bool {
 	return p.timeStats.Restamped > 0 || p.timeStats.Earliest < a.acceptedTimes().Oldest || p.stored.ClockUnset()
 }
 
+// isDeleted reports whether retention has deleted the next record. It must then not be sent, even if it has been read.
+func (a *attempt) isDeleted() bool { return a.next < a.log.StartOffset() }
+
 // acceptedTimes returns the range of timestamps that can currently be sent unchanged.
 func (a *attempt) acceptedTimes() rebatch.Times {
 	return a.timeLimits.accepted(a.upstreamTime(), &a.traits)
@@ -65,6 +68,13 @@ func (a *attempt) tryPrepare() (bool, error) {
 		return false, nil
 	}
 	a.traits = a.sender.Traits()
+	undated := false
+	if log, ok := a.log.(expiringLog); ok {
+		undated = log.Expire(a.next)
+	}
+	if a.isDeleted() {
+		a.drop()
+	}
 	h, ok, err := a.nextStored()
 	if err == errRepairing {
 		return false, nil
@@ -78,7 +88,7 @@ func (a *attempt) tryPrepare() (bool, error) {
 	if h.BaseOffset > a.next {
 		return false, a.omitMissing(h.BaseOffset, "they are missing from the log")
 	}
-	if a.awaitClock(&h) {
+	if a.awaitClock(&h, undated) {
 		return false, nil
 	}
 	return a.buildFromChunk(&h)

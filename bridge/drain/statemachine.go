@@ -780,7 +780,7 @@ func (a *attempt) fill() error {
 		if !a.limiterAllows() {
 			return nil
 		}
-		if a.isLate() {
+		if a.isLate() || a.isDeleted() {
 			a.discardReady()
 			continue
 		}

@@ -45,17 +45,19 @@ func (a *attempt) isUncorrected(h *batch.Header) bool {
 }
 
 // awaitClock reports whether the next stored batch, whose header is h, must wait for the time of its boot, and if so
-// starts the wait. No memory is held while waiting, because alarms may need it.
-func (a *attempt) awaitClock(h *batch.Header) bool {
+// starts the wait. No memory is held while waiting, because alarms may need it. An undated batch may turn out
+// to have expired, so it waits even if it is an alarm.
+func (a *attempt) awaitClock(h *batch.Header, undated bool) bool {
 	w := &a.clockWait
-	if !a.isUncorrected(h) {
+	if !a.isUncorrected(h) && !undated {
 		if !w.nextPoll.IsZero() {
 			*w = clockWait{}
 		}
 		return false
 	}
 	_, resent := a.unacked.containing(a.next)
-	mayWait := !resent && a.d.cfg.LaneFor(a.id.Stream) != metadata.AlarmLane && w.total < maxClockWait
+	isUrgent := a.d.cfg.LaneFor(a.id.Stream) == metadata.AlarmLane && !undated
+	mayWait := !resent && !isUrgent && w.total < maxClockWait
 	if !mayWait || !a.d.cfg.ExpectsTime() {
 		w.nextPoll = time.Time{}
 		return false

@@ -167,3 +167,41 @@ func TestScanIncludesUncorrectedRecords(t *testing.T) {
 		}
 	})
 }
+
+// undatedLog is a log whose first batch proves to have expired at a certain time.
+type undatedLog struct {
+	*fakeLog
+	datedAt time.Time
+}
+
+func (l undatedLog) Expire(int64) bool {
+	if time.Now().Before(l.datedAt) {
+		return true
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.start = batch.EndOffset(l.batches[0])
+	return false
+}
+
+func TestRecordsThatMayHaveExpiredWaitForTheTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := undatedLog{newFakeLog(t, 0, 2), time.Now().Add(5 * time.Second)}
+		d := startDrainOf(t, log, newFakeState(nil), ProducerSession{}, Config{ExpectsTime: func() bool { return true }})
+		time.Sleep(10 * time.Second)
+		wantBases(t, "once the time is known", d.sink.take(), batch.EndOffset(log.batches[0]))
+	})
+}
+
+func TestRecordsExpireAtLimiter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var c Config
+		c.Limiter, c.Now = nightLimiter(t)
+		log := newFakeLog(t, 0, 2)
+		d := startDrainWith(t, log, nil, ProducerSession{}, c)
+		wantBases(t, "outside the schedule", d.sink.take())
+		undatedLog{fakeLog: log}.Expire(0)
+		time.Sleep(3 * time.Hour)
+		wantBases(t, "within the schedule", d.sink.take(), log.StartOffset())
+	})
+}
