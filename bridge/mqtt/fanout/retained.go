@@ -74,7 +74,8 @@ func (c *selection) has(m *record.Message) bool {
 func (s *subscription) selectRetained(only *partition) *selection {
 	c := &selection{below: map[metadata.PartitionID]int64{}, others: only == nil, renewed: map[string]bool{}}
 	for _, at := range s.scopes {
-		p, next := at.partition, max(at.next, at.from)
+		p := at.partition
+		next := max(at.next, at.from, p.log.StartOffset()) // the log can't deliver expired records
 		switch {
 		case only != nil && p != only:
 		case p.live.next.Load() < next:

@@ -10,9 +10,12 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/VictoriaMetrics/metrics"
+
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
 	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
 )
 
 // stalled is a Subscriber that rejects every message.
@@ -159,4 +162,28 @@ func TestShapesAreLimited(t *testing.T) {
 	if err := subscribe(variant(fit + 1)); err != nil {
 		t.Errorf("replacing one shape with another: %v", err)
 	}
+}
+
+// A session that subscribes again gets a retained message whose record expired while it was queued for that session.
+func TestRetainedMessageOfExpiredRecord(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		id := metadata.PartitionID{Stream: "s"}
+		x, log, b := newTestIndex(), newTestLog(), &inbox{}
+		x.Observe(&record.Message{Topic: "a", Payload: []byte("1"), Partition: id})
+		log.commit(&batch.Record{Key: []byte("a")})
+		log.change(func() { log.start = 1 })
+		f := New(Config{Logs: func(metadata.PartitionID) (Log, error) { return log, nil }, Retained: x, Memory: &budget{},
+			Missed: new(metrics.Counter), Logger: slog.New(slog.DiscardHandler)})
+		r := f.Join(b, "", map[metadata.PartitionID]int64{id: 0})
+		s := packet.Subscription{Filter: "a", Options: 1}
+		r.Restore(s, []metadata.PartitionID{id})
+		mustSubscribe(t, r, s, []metadata.PartitionID{id})
+		r.Restored()
+		synctest.Wait()
+		if len(b.all) != 1 {
+			t.Errorf("got %v, want the retained message", b.all)
+		}
+		r.Leave()
+		f.Wait()
+	})
 }
