@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 
 	"cistern/gossip/base/sys"
 
+	"cistern/agent/admin"
 	"cistern/agent/admin/basicauth"
 	"cistern/agent/api"
 	"cistern/agent/config"
@@ -23,13 +25,11 @@ import (
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/users"
 	"cistern/bridge/drain/preflight"
-	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 	"cistern/gossip/transport/sitekey"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
-	"cistern/segstore/vfs"
 )
 
 // Check validates a config along with its templates, certificates and password files. It returns an error if
@@ -138,12 +138,12 @@ func exposed(file, danger string, uid int) string {
 }
 
 // CheckStart checks whether the gateway can start on this host, that is, open the data directory and listen
-// on its addresses. It writes nothing to disk. running reports whether the gateway is already running, and
+// on its addresses. It leaves nothing on disk. running reports whether the gateway is already running, and
 // errs lists every error that a start would hit.
 func CheckStart(c config.Config) (running bool, errs []error) {
 	a := New(c, "", slog.New(slog.DiscardHandler))
 	running, err := a.checkStore()
-	errs = []error{err, a.checkSocket()}
+	errs = []error{err, a.checkSocket(err == nil)}
 	if c.IsSite() {
 		_, _, err := site.Host(&c)
 		errs = append(errs, err)
@@ -154,7 +154,7 @@ func CheckStart(c config.Config) (running bool, errs []error) {
 }
 
 // checkStore returns an error if the data directory cannot be opened, if a stream stored there has a
-// different partition count, or if the file system is too full for a journal.
+// different partition count, or if the file system is too small or lacks a feature.
 func (a *Agent) checkStore() (running bool, err error) {
 	a.store, running, err = segstore.OpenDryRun(a.storeConfig())
 	if err != nil {
@@ -166,13 +166,7 @@ func (a *Agent) checkStore() (running bool, err error) {
 			return running, err
 		}
 	}
-	least := config.MinSegments*a.config.Internal.SegmentBytes - a.store.Stats().TotalBytes
-	free, err := vfs.OS.Free(a.config.Gateway.Data)
-	if err != nil || free >= least {
-		return running, err
-	}
-	return running, &config.StartError{Key: "data in [gateway]", Err: fmt.Errorf("%s has %s free; the journal needs %s at least", a.config.Gateway.Data, human.Bytes(free), human.Bytes(least)),
-		Hint: "free up space there, or use a directory on another disk"}
+	return running, cmp.Or(a.checkDiskSize(), tryFiles(a.config.Gateway.Data))
 }
 
 // CheckOwner returns an error for each secret file that is unreadable by the owner of the data directory, the
@@ -201,15 +195,21 @@ func checkReadable(uid int, secrets []string) (errs []error) {
 	return errs
 }
 
-// checkSocket returns an error if the status socket's directory does not exist.
-func (a *Agent) checkSocket() error {
-	if _, err := newStatusServer(&a.config); err != nil || a.config.Status.Socket == "" {
+// checkSocket returns an error if the status socket can't be created. If the data directory is not usable, its error
+// is not repeated for a socket in it.
+func (a *Agent) checkSocket(dataIsUsable bool) error {
+	s, err := newStatusServer(&a.config)
+	if err != nil {
 		return err
 	}
-	if _, err := os.Stat(filepath.Dir(a.config.Status.Socket)); err != nil {
+	if a.config.Status.Socket == "" && !dataIsUsable {
+		return nil
+	}
+	dir := filepath.Dir(s.Socket)
+	if _, err := os.Stat(dir); err != nil && a.config.Status.Socket != "" {
 		return &config.StartError{Key: "socket in [status]", Err: err, Hint: "create that directory, or omit socket"}
 	}
-	return nil
+	return listen.Explain("", admin.TrySocket(s.Socket, probePath(dir)))
 }
 
 // noAppender stands in for the ingest accumulator, which a check does not open.

@@ -62,6 +62,9 @@ func TestCheckStart(t *testing.T) {
 		"an address in use":           {t.TempDir(), quiet + fmt.Sprintf("kafka.listen = '%s'", taken.Addr()), "listen in [kafka]: this gateway uses " + taken.Addr().String()},
 		"an address twice":            {t.TempDir(), strings.Repeat("[[mqtt.listener]]\naddress = '"+porttest.Reserve(t)+"'\n", 2), "for something else already"},
 		"another host's address":      {t.TempDir(), "[[mqtt.listener]]\naddress = '192.0.2.1:0'\nanonymous = true", "this host currently has no such address"},
+		"the socket is a file":        {t.TempDir(), quiet + fmt.Sprintf("status.socket = %q", file), "is not a socket"},
+		"no sockets there":            {t.TempDir(), quiet + "status.socket = '/sys/s'", "socket in [status]: listen unix /sys/s"},
+		"no files there":              {"/sys/cistern", quiet + fmt.Sprintf("status.socket = %q", file+".sock"), "/sys"},
 		"no directory for the socket": {t.TempDir(), quiet + "status.socket = '/nowhere/s'", "socket in [status]"},
 	} {
 		running, err := checkStart(t, tc.data, tc.toml)
@@ -156,5 +159,31 @@ func TestExposedFileHint(t *testing.T) {
 		if got := exposed(users, "try", uid); !strings.Contains(got, hint) {
 			t.Errorf("gateway as user %d: got %q, want %q", uid, got, hint)
 		}
+	}
+}
+
+// A new gateway is refused on a small disk, by check and by run. One that may have a backlog is not.
+func TestSmallDisk(t *testing.T) {
+	const quiet = "mqtt.listener = []\n"
+	used := newAgent(t, "")
+	stop := run(t, used)
+	used.awaitMQTT(t)
+	stop()
+	defer func(f func(string) (int64, error)) { freeBytes = f }(freeBytes)
+	freeBytes = func(string) (int64, error) { return 16 << 20, nil }
+
+	c := used.config
+	if _, err := checkStart(t, c.Gateway.Data, quiet); err != nil {
+		t.Errorf("with a journal: got %v, want no error", err)
+	}
+	c.Gateway.Data = t.TempDir()
+	_, checkErr := checkStart(t, c.Gateway.Data, quiet)
+	for _, err := range []error{checkErr, Run(t.Context(), c, nil, "test", testLog(t))} {
+		if want := "has 16M free; a gateway needs at least 32M"; err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+	if left, _ := os.ReadDir(c.Gateway.Data); len(left) > 0 {
+		t.Errorf("%v are left in the directory", left)
 	}
 }

@@ -149,3 +149,30 @@ bootstrap_expect = 3
 	await.True(t, func() bool { return first.site.RemoveMember(t.Context(), api.MemberRequest{Name: "g2"}) == nil }, "g2 to be removed")
 	first.removeG1(t)
 }
+
+// A gateway without a clock learns from the upstream how long it was off, before it sends what has expired since.
+// The retained message stays.
+func TestRecordsExpireWithoutPower(t *testing.T) {
+	t.Parallel()
+	upstream := newLateUpstream(t) // its clock makes the power-off last behindUpstream
+	c := newAgent(t, "[[stream]]\nname = 'mqtt'\nretention = '30m'\ndrop_undrained = true\n"+upstream.toml()).config
+	a, booted := New(c, "test", testLog(t)), time.Now()
+	a.clock = clock.New(clock.Source{Now: time.Now, Synced: func() bool { return true }, Uptime: func() time.Duration { return time.Since(booted) }, Boot: bootName(1)})
+	stop := run(t, a)
+	a.awaitMQTT(t)
+	client := connect(t, a.mqtt.Load().Addrs()[0].String(), "press")
+	token := client.Publish("plant/press", 1, true, "expired")
+	token.Wait()
+	await.NoError(t, token.Error())
+	client.Disconnect(0)
+	stop()
+
+	g := runUnsynced(t, c, 2)
+	g.agent.awaitMQTT(t)
+	g.publish(0, 5)
+	upstream.arrived(5, 0)
+	await.True(t, func() bool { return g.agent.hasWarning(api.RecordsDropped) }, "the drop to be reported")
+	if m, err := (committedRetained{g.agent}).Get("plant/press"); m == nil {
+		t.Errorf("the retained message is gone (%v)", err)
+	}
+}

@@ -3,10 +3,14 @@ package agent
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
+	"io/fs"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 
 	"cistern/agent/api"
 	"cistern/agent/config"
@@ -14,6 +18,9 @@ import (
 	"cistern/agent/host/process"
 	"cistern/bridge/netutil/admission"
 	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/human"
+	"cistern/gossip/quorum"
+	"cistern/segstore"
 	"cistern/segstore/vfs"
 )
 
@@ -90,4 +97,66 @@ func (a *Agent) checkDataDir() error {
 	}
 	a.health.Set(api.DataInMemory, "%s is on %s", data, kind)
 	return nil
+}
+
+// freeBytes is vfs.OS.Free. Tests replace it.
+var freeBytes = vfs.OS.Free
+
+// checkDiskSize returns an error if the file system is too small for a new data directory. A gateway that already has
+// a journal starts on any disk, since it may have a backlog to deliver.
+func (a *Agent) checkDiskSize() error {
+	data, least := a.config.Gateway.Data, a.config.MinDiskBytes()
+	free, err := freeBytes(data)
+	if err != nil || free >= least || segstore.Exists(data) {
+		return nil // opening the store explains an error better
+	}
+	return &config.StartError{Key: "data in [gateway]", Err: fmt.Errorf("%s has %s free; a gateway needs at least %s", data, human.Bytes(free), human.Bytes(least)),
+		Hint: "free up space there, or use a directory on another disk"}
+}
+
+// probePath returns an unused path in dir or, if that has yet to be created, in the closest directory above it. The
+// name is short, because the path of a socket is limited.
+func probePath(dir string) string {
+	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) && dir != filepath.Dir(dir) {
+		return probePath(filepath.Dir(dir))
+	}
+	return filepath.Join(dir, fmt.Sprintf(".%08x", rand.Uint32()))
+}
+
+// tryFiles tries what a dry run of the store leaves out: creating, locking, flushing and renaming a file in the data
+// directory, and opening the site's metadata for writing.
+func tryFiles(data string) error {
+	err := tryFile(probePath(data))
+	if errors.Is(err, syscall.ENOSPC) && segstore.Exists(data) {
+		err = nil // a gateway starts on a full disk
+	}
+	if f, openErr := vfs.OS.Open(filepath.Join(data, "quorum", quorum.FileName)); openErr == nil {
+		f.Close()
+	} else if !errors.Is(openErr, fs.ErrNotExist) {
+		err = cmp.Or(err, openErr)
+	}
+	if err == nil {
+		return nil
+	}
+	return &config.StartError{Key: "data in [gateway]", Err: err,
+		Hint: "the directory and its files must belong to the gateway's user, on a writable local file system such as ext4"}
+}
+
+func tryFile(path string) error {
+	defer os.Remove(path)
+	defer os.Remove(path + ".new")
+	lock, err := vfs.OS.Lock(path + ".new")
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	f, err := vfs.OS.Open(path + ".new")
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteAt([]byte{0}, 0)
+	if err := cmp.Or(err, f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	return cmp.Or(vfs.OS.Rename(path+".new", path), vfs.OS.SyncDir(filepath.Dir(path)))
 }

@@ -36,14 +36,17 @@ func (a *Agent) storeConfig() segstore.Config {
 }
 
 func (a *Agent) openStore() error {
-	store, err := segstore.Open(a.storeConfig())
+	c := a.storeConfig()
+	c.Clock = segstore.Clock{Boot: a.clock.Boot, Trusted: a.trustedTime}
+	store, err := segstore.Open(c)
 	if errors.Is(err, segstore.ErrInUse) {
 		return fmt.Errorf("%s: %w", a.config.Gateway.Data, ErrInUse)
 	}
 	if err != nil {
 		return err
 	}
-	a.store, a.diskQuota = store, quota.NewDisk(store.Stats().MaxBytes, a.mqtt.reportShortage)
+	// The quota keeps an eighth of the space in reserve. An eighth of max_bytes could be more than the whole disk.
+	a.store, a.diskQuota = store, quota.NewDisk(store.UsableBytes(), a.mqtt.reportShortage)
 	a.instanceID, a.dataDisk = a.newInstanceID(), board.DiskFor(a.config.Gateway.Data)
 	o := store.Opened()
 	a.log.Info("journal open", "segments", o.Segments, "scanned", o.Scanned, "damaged", o.Damaged, "clean", o.Clean,

@@ -25,7 +25,7 @@ import (
 // supervising it. Board failures only raise warnings.
 func Run(ctx context.Context, c config.Config, dir *siteconfig.Dir, version string, log *slog.Logger) error {
 	a := New(c, version, log)
-	if err := a.checkDataDir(); err != nil {
+	if err := cmp.Or(a.checkDiskSize(), a.checkDataDir()); err != nil {
 		return err
 	}
 	a.siteConfigDir = dir

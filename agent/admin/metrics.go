@@ -83,7 +83,7 @@ func (e *exposition) gateway(d *api.Document) {
 		e.Add("cistern_assertions_failed_total", "Violations of an invariant between two components of Cistern. Each is a bug.", failed[rule], "rule", string(rule))
 	}
 	s := &d.Storage
-	e.Add("cistern_storage_used_bytes", "Disk space in use by the journal and packed files, including drained records that are kept while there is free space.", s.UsedBytes)
+	e.Add("cistern_storage_used_bytes", "Disk space in use by the data directory, including spare segments and drained records that are kept while there is free space.", s.UsedBytes)
 	e.Add("cistern_storage_max_bytes", "Disk space that the journal and packed files may use.", s.MaxBytes)
 	e.Add("cistern_storage_free_bytes", "Free space of the file system.", s.FreeBytes)
 	e.Add("cistern_storage_written_bytes_total", "Bytes the journal wrote to the device.", s.BytesWritten)

@@ -223,12 +223,34 @@ func (s *Server) stop(srv *http.Server) {
 
 func (s *Server) logger() *slog.Logger { return cmp.Or(s.Log, slog.New(slog.DiscardHandler)) }
 
+// TrySocket returns the error that Listen would for a socket at path. It uses the unused path probe on the same file
+// system, because a gateway may be running or starting.
+func TrySocket(path, probe string) error {
+	if info, err := os.Lstat(path); err == nil && info.Mode()&os.ModeSocket != 0 {
+		return nil
+	} else if err == nil {
+		return errNotSocket(path)
+	}
+	l, err := listenUnix(probe)
+	if op, ok := errors.AsType[*net.OpError](err); ok {
+		op.Addr = &net.UnixAddr{Net: "unix", Name: path}
+	}
+	if err != nil {
+		return err
+	}
+	return l.Close()
+}
+
+func errNotSocket(path string) error {
+	return fmt.Errorf("%s exists and is not a socket; remove it, or set another path: socket in [status]", path)
+}
+
 // listenUnix opens a socket that only the current user can connect to. It replaces a stale socket file left
 // by an agent that was killed.
 func listenUnix(path string) (net.Listener, error) {
 	if info, err := os.Lstat(path); err == nil {
 		if info.Mode()&os.ModeSocket == 0 {
-			return nil, fmt.Errorf("%s exists and is not a socket; remove it, or set another path: socket in [status]", path)
+			return nil, errNotSocket(path)
 		}
 		if c, err := net.DialTimeout("unix", path, time.Second); err == nil {
 			c.Close()
@@ -242,6 +264,9 @@ func listenUnix(path string) (net.Listener, error) {
 	}
 	l, err := net.Listen("unix", path)
 	if err != nil {
+		if info, err := os.Lstat(path); err == nil && info.Mode().IsRegular() {
+			_ = os.Remove(path) // exFAT on FUSE leaves a file, which would hide the cause at the next start
+		}
 		return nil, err
 	}
 	if err := os.Chmod(path, 0o600); err != nil {

@@ -47,8 +47,8 @@ type StoreStats struct {
 	PatchedRecords int64 `json:"patched_records"` // excluding records that are no longer in their logs
 	PatchedBytes   int64 `json:"patched_bytes"`
 
-	UsedBytes     int64  `json:"used_bytes"`
-	TotalBytes    int64  `json:"total_bytes"` // including segments that are ready for use
+	UsedBytes     int64  `json:"used_bytes"`  // the whole data directory, as du shows it
+	TotalBytes    int64  `json:"total_bytes"` // the journal, including its spare segments, and packed files
 	MaxBytes      int64  `json:"max_bytes"`   // limit of total_bytes
 	Segments      int    `json:"segments"`    // in use
 	Failed        bool   `json:"failed"`      // a lane has stopped after a failed write or sync, and acknowledges nothing

@@ -112,8 +112,8 @@ var (
 		"No other gateway has these records; replace the disk before it loses more. This warning stays until you dismiss it: `cistern dismiss`.")
 	RecordsRepaired = define("RECORDS_REPAIRED", Warn, "a disk lost records, which were repaired",
 		"No records are missing, but replace the disk if `cistern check` finds more damage. The warning clears on restart.")
-	RecordsDropped = define("RECORDS_DROPPED", Warn, "records were dropped to free up space",
-		"Raise max_bytes in [storage], or restore the uplink sooner. This warning stays until you dismiss it: `cistern dismiss`.")
+	RecordsDropped = define("RECORDS_DROPPED", Warn, "records were dropped by a size or age limit",
+		"Raise max_bytes in [storage] or the stream's retention, or restore the uplink sooner. This warning stays until you dismiss it: `cistern dismiss`.")
 	JournalIncomplete = define("JOURNAL_INCOMPLETE", Warn, "the journal may be incomplete",
 		"No records are known to be missing; unless files were deleted or restored by hand, replace the disk. This warning stays until you dismiss it: `cistern dismiss`.")
 	DiskDamaged = define("DISK_DAMAGED", Warn, "a disk lost data that it had flushed",

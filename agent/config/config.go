@@ -57,9 +57,9 @@ type Storage struct {
 // BudgetAuto is daily_write_budget = "auto": the budget depends on the disk.
 const BudgetAuto = int64(metadata.WindowAuto) // a keyword has the same value in every option
 
-// MinSegments is the number of segments a lane needs: the active one, the next one, and two for stored
+// minSegments is the number of segments a lane needs: the active one, the next one, and two for stored
 // records.
-const MinSegments = 4
+const minSegments = 4
 
 // MQTT configures the MQTT server, message routing and external brokers.
 type MQTT struct {

@@ -114,15 +114,28 @@ func (d *document) validateGateway(c *Config) {
 // smallSegmentBytes is the segment size used when max_bytes is too small for the default size.
 const smallSegmentBytes = 2 << 20
 
-// validateStorage chooses a segment size that leaves every lane enough segments.
-func (d *document) validateStorage(c *Config) {
-	const minBytes = MinSegments * smallSegmentBytes
+// usedLanes returns the number of lanes that the streams need.
+func (c *Config) usedLanes() int {
 	lanes := map[string]bool{metadata.DefaultLane: true}
 	for _, s := range c.Streams {
 		lanes[s.Lane] = true
 	}
+	return len(lanes)
+}
+
+// MinDiskBytes returns the free space that a new data directory needs: the journal's minimum, as much again for its
+// reserves and other files, and an open and a reserved segment for each additional lane. A larger max_bytes needs up to
+// twice that, because it sets the size of the local reserve, which would leave nothing for the backlog.
+func (c *Config) MinDiskBytes() int64 {
+	least := 2 * int64(minSegments+c.usedLanes()-1) * c.Internal.SegmentBytes
+	return min(max(c.Storage.MaxBytes, least), 2*least)
+}
+
+// validateStorage chooses a segment size that leaves every lane enough segments.
+func (d *document) validateStorage(c *Config) {
+	const minBytes = minSegments * smallSegmentBytes
 	limit := c.Storage.MaxBytes
-	segments := int64(MinSegments + len(lanes) - 1) // each additional lane keeps one segment open
+	segments := int64(minSegments + c.usedLanes() - 1) // each additional lane keeps one segment open
 	if limit == 0 || limit >= segments*c.Internal.SegmentBytes {
 		return
 	}

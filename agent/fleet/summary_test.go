@@ -190,7 +190,7 @@ func TestSummaryCountsCopies(t *testing.T) {
 			"A partition has no leader. Up to 200 messages may be lost."},
 		{func(s site) { s.warn(api.RecordsDiscarded, own, 1, 2, 3) }, counts{MaybeLost: api.Bound{Records: 200, Unknown: true}}, counts{},
 			"The site continued without a gateway's disk. Messages may be lost."},
-		{func(s site) { s.warn(api.RecordsDropped, own, 1, 2, 3) }, counts{Lost: 7}, counts{Lost: 9}, "Records were dropped to free up space. About 9 messages were lost."},
+		{func(s site) { s.warn(api.RecordsDropped, own, 1, 2, 3) }, counts{Lost: 7}, counts{Lost: 9}, "Records were dropped by a size or age limit. About 9 messages were lost."},
 	} {
 		s := newTestSite("a")
 		s[0].Report.Durability, s[1].Report.Durability = test.g1, test.g2

@@ -80,7 +80,7 @@ func (r *Reporter) checkDisk(d *api.Document) {
 		detail = fmt.Sprintf("the file system has %s free, which leaves almost no space for a backlog", human.Bytes(s.FreeBytes))
 	}
 	h.Update(api.DiskNearlyFull, !rejecting && (lowSpace || soon), "%s", detail)
-	h.Update(api.DiskFull, rejecting, "%s of %s are used, the rest is kept in reserve", human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes))
+	h.Update(api.DiskFull, rejecting, "%s of %s are used, and the file system has %s free", human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes), human.Bytes(s.FreeBytes))
 	h.Update(api.RepackFailing, s.RepackError != "", "%s", s.RepackError)
 }
 

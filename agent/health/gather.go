@@ -64,6 +64,7 @@ func (r *Reporter) Status() *api.Document {
 
 func (r *Reporter) storageStatus() api.Storage {
 	s := api.Storage{StoreStats: api.StoreStats(r.store.Stats())}
+	s.UsedBytes = s.TotalBytes + r.store.OtherBytes()
 	for _, l := range r.store.Losses() {
 		s.Lost = append(s.Lost, api.Loss(l))
 	}

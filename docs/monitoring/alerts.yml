@@ -262,8 +262,8 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: records were dropped to free up space"
-          description: "Raise max_bytes in [storage], or restore the uplink sooner. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
+          summary: "{{ $labels.instance }}: records were dropped by a size or age limit"
+          description: "Raise max_bytes in [storage] or the stream's retention, or restore the uplink sooner. This warning stays until you dismiss it: `cistern dismiss`. `cistern status` has the details."
       - alert: CisternJournalIncomplete
         expr: cistern_warning{code="JOURNAL_INCOMPLETE"} == 1 unless on (report_key) cistern_info{report_key!=""}
         for: 15m

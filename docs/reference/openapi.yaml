@@ -2196,7 +2196,7 @@ components:
           format: int64
           type: integer
         total_bytes:
-          description: including segments that are ready for use
+          description: the journal, including its spare segments, and packed files
           format: int64
           type: integer
         unreadable:
@@ -2205,6 +2205,7 @@ components:
             type: string
           type: array
         used_bytes:
+          description: the whole data directory, as du shows it
           format: int64
           type: integer
         write_allowance_bytes:

@@ -101,6 +101,9 @@ func (c *Clock) Mark(dst []byte, now time.Time) []byte {
 	return batch.AppendClockMark(dst, c.source.Boot, up.Milliseconds())
 }
 
+// Now returns the time of the wall clock.
+func (c *Clock) Now() time.Time { return c.source.Now() }
+
 // Boot returns the name of the current boot, and the time since then.
 func (c *Clock) Boot() (name string, uptime time.Duration) { return c.source.Boot, c.source.Uptime() }
 

@@ -105,6 +105,19 @@ func Cause(err error) error {
 	return err
 }
 
+// socketHint returns the fix for a Unix socket that can't be created.
+func socketHint(err error) string {
+	errno, _ := errors.AsType[syscall.Errno](err)
+	switch errno {
+	case syscall.EPERM, syscall.EIO, syscall.EOPNOTSUPP, syscall.ENOSYS: // it depends on the driver
+		return "this file system can't hold a socket, like exFAT and FAT: format the disk as ext4, which also survives power cuts and keeps secrets private, " +
+			"or set socket in [status] to a path on another disk"
+	case syscall.ENOENT:
+		return "create its directory, or omit socket"
+	}
+	return "its directory must be writable for the gateway's user, and have free space"
+}
+
 // Explain adds the cause and a hint to an error from a listen call. It returns other errors unchanged.
 func Explain(key string, err error) error {
 	var op *net.OpError
@@ -114,7 +127,7 @@ func Explain(key string, err error) error {
 	o := &config.StartError{Key: key, Err: op, Hint: "`ip address` shows the addresses of this host; 0.0.0.0 stands for all of them"}
 	switch {
 	case op.Net == "unix":
-		o.Key, o.Hint = "socket in [status]", "create its directory, or omit socket"
+		o.Key, o.Hint = "socket in [status]", socketHint(err)
 	case errors.Is(err, syscall.EADDRINUSE):
 		var user portOwner
 		listening := user.find(op.Addr) // if not, an outgoing connection holds the port temporarily
