@@ -206,11 +206,11 @@ func (p *pool) needsLiveList() bool {
 }
 
 // canTradeSlot reports whether starting a new segment would not reduce the number of spare slots, because its
-// snapshot would make a freed slot spare.
+// snapshot would make a freed slot spare, or let packs of that size be removed.
 func (p *pool) canTradeSlot() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.spare) > 0 && len(p.pending) > 0
+	return len(p.spare) > 0 && (len(p.pending) > 0 || p.freedBytes >= p.size)
 }
 
 // isExhausted reports whether, as far as is known, no slot is spare and no new file can be created.
