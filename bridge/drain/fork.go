@@ -102,7 +102,8 @@ func (f *fork) hidesSentRecords(below []flowState) bool {
 	front, rest := below[len(below)-1], f.Flows[0]
 	cut := rest.From < f.At && front.End == f.At
 	sentBeyondFork := rest.Position > f.At || rest.InDoubt
-	replaced := front.Producer != rest.Producer && front.Target.isSame(rest.Target)
+	onlyOpened := !rest.IsOpened() && front.Seed == rest.Seed // opening a flow derives its producer ID
+	replaced := front.Producer != rest.Producer && front.Target.isSame(rest.Target) && !onlyOpened
 	untraceable := replaced || f.IsUnknown
 	return cut && sentBeyondFork && untraceable
 }
