@@ -144,6 +144,9 @@ func (p *partition) skip(to int64) (s SkipResult, err error) {
 		if s.Records > 0 {
 			counted.Skipped = oneRange(s.Records)
 		}
+		for _, removed := range older[:len(older)-len(p.older)] {
+			counted.Skipped.Records -= removed.cursor.maskedAhead()
+		}
 		p.counts.add(counted, 1)
 		return func() {
 			p.older, p.live.stored = older, live

@@ -241,7 +241,7 @@ func (a *attempt) consume(p *outBatch) {
 		return // p is a merged batch, so the chunk has already been dropped
 	}
 	a.chunk.rest = a.chunk.rest[p.used:]
-	if len(a.chunk.rest) == 0 {
+	if len(a.chunk.rest) == 0 || !a.cursor.Mask.IsZero() { // with a mask, the next record may be several batches ahead
 		a.dropChunk()
 	}
 }

@@ -31,6 +31,7 @@ type checkpoint struct {
 	Version uint8   `msgpack:"v"`
 	Seeds   seeds   `msgpack:"seeds"`
 	Paused  bool    `msgpack:"paused,omitempty"`
+	Filters Filters `msgpack:"filters,omitempty"`
 	Counts  Tallies `msgpack:"n"`
 	// Times is stored so that the status can show it after a restart, even if the upstream is down.
 	Times status.TimestampPolicy `msgpack:"times,omitempty"`

@@ -16,6 +16,23 @@ type storedCheckpoint struct {
 	checkpoint `msgpack:",inline"`
 	Pending    []storedRange `msgpack:"pending,omitempty"` // Older
 	Done       []storedRange `msgpack:"done,omitempty"`    // Drained
+	Masks      []storedMask  `msgpack:"masks,omitempty"`   // of the few ranges that have one
+}
+
+// storedMask is the mask of the range with the offsets [From, End).
+type storedMask struct {
+	From int64 `msgpack:"from"`
+	End  int64 `msgpack:"end"`
+	Mask mask  `msgpack:"mask"`
+}
+
+// restoreMasks sets the masks of unpacked ranges.
+func (s *storedCheckpoint) restoreMasks(ranges []flowState) {
+	for _, m := range s.Masks {
+		if i := slices.IndexFunc(ranges, flowState{From: m.From, End: m.End}.sameOffsets); i >= 0 {
+			ranges[i].Mask = m.Mask
+		}
+	}
 }
 
 // storedRange is the on-disk form of a range. End, Position and Base are relative to From.
@@ -79,6 +96,12 @@ func unpackRanges(stored []storedRange, live Target) (all []flowState) {
 func (r *checkpoint) encode() []byte {
 	s := storedCheckpoint{checkpoint: *r, Pending: packRanges(r.Older, r.Live.Target), Done: packRanges(r.Drained, r.Live.Target)}
 	for {
+		s.Masks = nil
+		for _, f := range slices.Concat(r.Older, r.Drained[len(r.Drained)-len(s.Done):]) {
+			if !f.Mask.IsZero() {
+				s.Masks = append(s.Masks, storedMask{From: f.From, End: f.End, Mask: f.Mask})
+			}
+		}
 		var b bytes.Buffer
 		encoder := msgpack.NewEncoder(&b)
 		encoder.UseCompactInts(true)
@@ -115,5 +138,7 @@ func decodeCheckpoint(b []byte) (checkpoint, error) {
 	}
 	r := s.checkpoint
 	r.Older, r.Drained = unpackRanges(s.Pending, r.Live.Target), unpackRanges(s.Done, r.Live.Target)
+	s.restoreMasks(r.Older)
+	s.restoreMasks(r.Drained)
 	return r, r.validate()
 }

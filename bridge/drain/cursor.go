@@ -60,6 +60,8 @@ type Cursor struct {
 	// Skip is the offset to which an operator has asked to skip, or 0. It takes effect once Position has been
 	// looked up.
 	Skip int64 `msgpack:"skip,omitempty"`
+	// Mask marks the records that the flow omits under this producer ID, because a filter selects them.
+	Mask mask `msgpack:"mask,omitempty"`
 }
 
 // Target is a flow's upstream topic and partition. This package uses the word only in that sense: the remote
@@ -177,7 +179,9 @@ func (c *Cursor) derive(reason ...any) int64 {
 const sequenceMask = 1<<31 - 1
 
 // Sequence returns the sequence number of an offset.
-func (c *Cursor) Sequence(offset int64) int32 { return int32((offset - c.Base) & sequenceMask) }
+func (c *Cursor) Sequence(offset int64) int32 {
+	return int32((c.Mask.rank(offset) - c.Mask.rank(c.Base)) & sequenceMask)
+}
 
 // OffsetOf returns the offset that has the given sequence number. Sequence numbers repeat every 2^31 offsets,
 // so it returns the match closest to Position.
@@ -186,7 +190,7 @@ func (c *Cursor) OffsetOf(sequence int32) int64 {
 	if distance >= 1<<30 {
 		distance -= 1 << 31
 	}
-	return c.Position + distance
+	return c.Mask.offsetAt(c.Mask.rank(c.Position) + distance)
 }
 
 // skipTo returns the cursor that resumes at offset to after the preceding records have been omitted. It has a
@@ -194,7 +198,7 @@ func (c *Cursor) OffsetOf(sequence int32) int64 {
 func (c *Cursor) skipTo(to int64) Cursor {
 	after := c.next(to)
 	after.Seed, after.NameSeed = c.derive("skip", to), cmp.Or(c.NameSeed, c.Seed)
-	after.Producer = after.Seed
+	after.Producer, after.Mask = after.Seed, c.Mask
 	return after
 }
 
@@ -218,7 +222,7 @@ func (c *Cursor) reached() int64 { return max(c.Position, c.Skip) }
 // which point Begin corrects it.
 func (c *Cursor) validate() error {
 	badPosition := c.Position < 0 || c.Base > c.Position && c.IsOpened()
-	if badPosition || c.hasFieldOutOfRange() {
+	if badPosition || c.hasFieldOutOfRange() || !c.Mask.isValid() {
 		return fmt.Errorf("stored cursor is invalid: %+v", *c)
 	}
 	return nil

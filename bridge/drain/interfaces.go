@@ -177,7 +177,8 @@ type Waiter interface{ Wait(reason string) }
 // Sender sends the batches of one flow. It is not safe for concurrent use.
 type Sender interface {
 	// Send starts sending the batch b, whose header is h and whose first record has the given sequence
-	// number. The sender owns b until it calls done.
+	// number. The sender owns b until it calls done. If records were skipped, h covers their offsets too,
+	// whereas b numbers its records consecutively; see [Cursor.NextSent].
 	//
 	// done is called exactly once per batch, in the order of the Send calls, from any goroutine. It must not
 	// block. A non-nil err can be classified with [KindOf]. upstreamOffset is the upstream offset after the

@@ -275,6 +275,9 @@ func (l *lookup) scanNewTopic(ctx context.Context, r *flowState) (scanResult, er
 func (p *partition) fromStart(r flowState) flowState {
 	r.Position = min(max(r.From, p.log.StartOffset()), r.End)
 	r.Fresh, r.InDoubt, r.Anchored, r.Horizon = true, false, false, 0
+	if !r.Mask.IsZero() { // it may not cover the start
+		r.Seed, r.Mask = r.derive("unmasked"), mask{}
+	}
 	return r
 }
 

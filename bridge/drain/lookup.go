@@ -81,7 +81,7 @@ type lookupResult struct {
 func (l *lookup) find(ctx context.Context, r flowState, d doubtScope) (lookupResult, error) {
 	f := lookupResult{flowState: r}
 	producer, listed, err := l.findProducer(ctx, &r.Cursor)
-	if listed && r.OffsetOf(producer.LastSequence)+1 < r.Position {
+	if listed && r.OffsetOf(producer.LastSequence+1) < r.Position {
 		// After a reported duplicate, the producer's last batch may not be its highest, so the list alone
 		// does not prove data loss.
 		var anchored bool
@@ -127,7 +127,7 @@ func (l *lookup) findProducer(ctx context.Context, c *Cursor) (p ProducerState, 
 // the high watermark has passed them.
 func (l *lookup) followProducer(ctx context.Context, f *lookupResult, p ProducerState) error {
 	f.listed = true
-	position := f.OffsetOf(p.LastSequence) + 1
+	position := f.OffsetOf(p.LastSequence + 1)
 	if position >= f.Position && f.hasAcked() {
 		f.intactBelow = f.UpstreamOffset
 	}
@@ -269,7 +269,7 @@ func (l *lookup) hasLastAcked(ctx context.Context, r *flowState) (bool, error) {
 		return false, err
 	}
 	if s.hasAnonymous {
-		l.cannotScan, err = l.hasRecordAt(ctx, r.Position-1, r.UpstreamOffset-1)
+		l.cannotScan, err = l.hasRecordAt(ctx, r.Mask.sentBefore(r.Position), r.UpstreamOffset-1)
 	}
 	return s.next >= r.Position || r.UpstreamOffset == l.start || l.cannotScan, err
 }
@@ -423,10 +423,12 @@ func (l *lookup) firstStored(r *flowState) int64 {
 
 // includeMerged handles data loss in a range that was merged with older ones (see checkpoint.addDrained). The
 // older producer IDs are no longer stored, so their records count as absent only if the upstream has no batch
-// from any producer in their place. Either way, all of them are resent.
+// from any producer in their place. Either way, all of them are resent. The same goes for a range whose mask is
+// only a summary.
 func (l *lookup) includeMerged(ctx context.Context, f *lookupResult) error {
 	from := max(f.From, l.log.StartOffset())
-	if !f.Merged || from >= f.Base {
+	merged := f.Merged && from < f.Base
+	if !merged && !f.Mask.isSummary() {
 		return nil
 	}
 	floor, truncated, err := l.scanFloor(ctx, from)
@@ -437,7 +439,7 @@ func (l *lookup) includeMerged(ctx context.Context, f *lookupResult) error {
 	if err != nil {
 		return err
 	}
-	end := f.Position
+	end := max(f.Position, f.Mask.To)
 	f.flowState, f.intactBelow = l.fromStart(f.flowState), 0
 	if s.isFound() || l.isPartial(s) || truncated {
 		l.reportUnknown(f, end)

@@ -32,6 +32,7 @@ type broker struct {
 	senders        []*modelSender
 	completions    []func()            // responses that have reached a gateway; see simulation.settle
 	poison         map[recordID]string // why a record is rejected
+	unwanted       map[recordID]int32  // records that a filter has skipped, with its epoch
 	violations     []string            // drain bugs that the broker has detected
 	reject         int                 // number of upcoming senders that fail to open
 	busy           int                 // number of upcoming batches that get a retriable error

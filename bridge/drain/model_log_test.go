@@ -58,7 +58,7 @@ func (s *siteLog) append(t *testing.T, records int, timestamp int64) {
 	defer s.mu.Unlock()
 	b := batch.NewBuilder([]metadata.Codec{metadata.CodecNone, metadata.CodecSnappy}[s.end%2]) // see brokerLimits.traits
 	for i := range records {
-		if _, err := b.Append(&batch.Record{Timestamp: timestamp, Value: recordID{s.history, s.end + int64(i)}.value()}); err != nil {
+		if _, err := b.Append(&batch.Record{Timestamp: timestamp, Key: modelTopic(s.end + int64(i)), Value: recordID{s.history, s.end + int64(i)}.value()}); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -20,6 +20,7 @@ import (
 type modelSink struct {
 	c              *broker
 	number         int // the gateway's number
+	log            Log
 	dead           bool
 	window         int
 	preferredBytes int
@@ -141,7 +142,8 @@ func (r modelReader) Record(_ context.Context, offset int64) (batch.Record, erro
 			return batch.Record{}, errors.New("OFFSET_OUT_OF_RANGE")
 		}
 		if a := br.readable(offset)[0]; a.records != nil {
-			return batch.Record{Value: a.records[offset-a.base].value()}, nil
+			id := a.records[offset-a.base]
+			return batch.Record{Key: modelTopic(id.offset), Value: id.value()}, nil
 		}
 		return batch.Record{Value: []byte("of another site")}, nil
 	})
@@ -204,6 +206,7 @@ func (m *modelSender) Close() {
 func (m *modelSender) Send(b []byte, h *batch.Header, sequence int32, done func(int64, error)) {
 	m.c.mu.Lock()
 	defer m.c.mu.Unlock()
+	m.c.checkUnwanted(b, m.gateway.log)
 	r := &request{b: b, next: h.NextOffset(), sequence: sequence, done: done}
 	switch {
 	case m.broken || m.gateway.dead || m.hasLostLease():

@@ -24,9 +24,10 @@ func newSimulation(t *testing.T, seed uint64, m mutants) *simulation {
 	w := &simulation{t: t, number: seed, rng: rng, mutants: m, log: &siteLog{}, siteState: &siteState{}, seed: 1,
 		missing: map[recordID]bool{}, reported: map[recordID]bool{}}
 	w.broker = &broker{logf: w.logf, ids: map[int64]*producer{}, poison: map[recordID]string{}, producerTTL: 24 * time.Hour,
-		entries: map[string]lease.Entry{}, brokerLimits: newBrokerLimits(rng)}
+		unwanted: map[recordID]int32{}, entries: map[string]lease.Entry{}, brokerLimits: newBrokerLimits(rng)}
 	w.order = Order(rng.IntN(2))
 	w.plan, w.broker.quirks = newPlan(rng)
+	w.plan.filters = seed%3 == 2 && m == mutants{}
 	if rng.IntN(3) == 0 {
 		w.broker.producerTTL = time.Minute
 	}
@@ -167,6 +168,10 @@ func (s *simulation) run() error {
 				s.settle()
 				break
 			}
+		}
+		if s.plan.filters && s.rng.IntN(8) == 0 {
+			s.stepFilter()
+			s.settle()
 		}
 		if s.current() == nil && s.rng.IntN(3) > 0 {
 			s.restart()

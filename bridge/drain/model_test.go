@@ -70,6 +70,7 @@ type plan struct {
 	elections    bool // unclean elections
 	changesOrder bool // Config.Order changes across restarts
 	skips        bool
+	filters      bool // records are skipped by topic
 	copies       bool // the disk loses records that other replicas have
 	standalone   bool // there is only one gateway
 	images       bool // disks are restored from an older image
@@ -279,6 +280,7 @@ func (s *simulation) startWithLimit(limit int64) {
 	}
 	s.started++
 	n := &simGateway{w: s, sink: &modelSink{c: s.broker, number: s.started, window: s.plan.window, mutants: s.mutants}, view: s.log.view(limit), done: make(chan struct{})}
+	n.sink.log = n.view
 	n.view.hidesEnd = s.mutants.earlySplit
 	cfg := Config{Sink: n.sink, State: n, DLQ: n, Order: s.order, Logger: slog.New(slog.DiscardHandler), CutOff: n.isFenced, OnPossibleDuplicates: n.onPossibleDuplicates}
 	if modelLog {
@@ -487,9 +489,12 @@ func (s *simulation) checkStrict(seen map[recordID]int) error {
 	}
 	n := r.Counts
 	// The drain starts at the offset where the log started when the cursor was first written.
-	missing, counted := s.log.hw-s.siteState.first-int64(len(seen)), n.Gaps.Records+n.DeadLettered.Records
+	missing, counted := s.log.hw-s.siteState.first-int64(len(seen)), n.Gaps.Records+n.DeadLettered.Records+n.Skipped.Records
 	mayMissListed := s.broker.quirks.hidesLogEnd && s.plan.retention                               // upstream-lost-records
 	tooLow, tooHigh := counted < missing && !mayMissListed, counted > missing && !s.mayBeUnknown() // unknown records count as missing if they are deleted locally
+	if s.plan.filters && s.plan.lags && s.broker.quirks.hidesLogEnd { // such a broker loses drained ranges, whose skipped records are counted again
+		tooHigh = counted-n.Skipped.Records > missing && !s.mayBeUnknown()
+	}
 	if !s.plan.skips && (tooLow || tooHigh) {
 		return fmt.Errorf("%d records did not arrive, but the counts are %+v", missing, n)
 	}

@@ -88,6 +88,9 @@ func (a *attempt) tryPrepare() (bool, error) {
 	if h.BaseOffset > a.next {
 		return false, a.omitMissing(h.BaseOffset, "they are missing from the log")
 	}
+	if ok, err := a.checkFilters(); !ok {
+		return false, err
+	}
 	if a.awaitClock(&h, undated) {
 		return false, nil
 	}
@@ -101,6 +104,9 @@ func (a *attempt) options() rebatch.Options {
 	o.Codecs, o.Uncompressed = a.traits.Codecs, a.traits.Unbatched
 	o.StreamCodec = a.d.cfg.CodecFor(a.log.Partition().Stream)
 	o.Times = a.acceptedTimes()
+	if !a.cursor.Mask.IsZero() {
+		o.Skips = a.cursor.Mask.skips
+	}
 	return o
 }
 
@@ -109,6 +115,9 @@ func (a *attempt) options() rebatch.Options {
 func (a *attempt) bounds() rebatch.Options {
 	o := rebatch.Options{From: a.next, MaxBytes: minLimit(a.traits.MaxBytes, a.sizeLimit.size()), OriginalTime: a.traits.Times.Replaced}
 	end := a.end
+	if a.next < a.filteredEnd {
+		end = min(end, a.filteredEnd)
+	}
 	if sent, ok := a.unacked.containing(a.next); ok {
 		end, o.Merge = min(end, sent.end), sent.merge
 		o.OriginalTime = o.OriginalTime && sent.hasTimes // with an added header, fewer records would fit
@@ -158,6 +167,8 @@ func (a *attempt) buildFromChunk(h *batch.Header) (bool, error) {
 	if a.ready.oldest, err = checkOutBatch(&out, run, &o); err != nil {
 		return false, &Error{Kind: Denied, Err: fmt.Errorf("building a batch from the records at offset %d: %w", a.next, err)}
 	}
+	next := min(a.cursor.NextSent(out.Header.NextOffset()), a.end) // a position is never on a skipped record
+	a.ready.header.LastOffsetDelta = int32(next - a.next - 1)
 	merged := out.Header.NextOffset() > h.NextOffset()
 	a.sizing.measure(out.Bytes, merged)
 	if merged {

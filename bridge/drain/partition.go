@@ -58,6 +58,7 @@ type partition struct {
 	hold       chan struct{} // if not nil, no flow may run until it is closed
 	paused     bool
 	counts     Tallies
+	filters    Filters                // changes only while the flows are stopped, so they read it without the lock
 	seeds      seeds                  // part of the checkpoint
 	live       *flow                  // checkpoint.Live
 	older      []*flow                // ranges, oldest first
@@ -113,6 +114,7 @@ func (p *partition) load() error {
 	started := r.begin(p.session, p.log)
 	p.paused, p.counts, p.seeds, p.drained = r.Paused, r.Counts, r.Seeds, r.Drained
 	p.times, p.fork, p.lastAcked, p.duplicates = r.Times, r.Fork, r.LastAcked, r.Duplicates
+	p.filters = r.Filters
 	p.live = newFlow(p, Live, r.Live)
 	p.live.end = math.MaxInt64
 	p.live.updateView() // the status depends on end
@@ -131,7 +133,7 @@ func (p *partition) load() error {
 
 // checkpoint returns the partition's current checkpoint. The caller holds p.mu.
 func (p *partition) checkpoint() *checkpoint {
-	r := &checkpoint{Version: checkpointVersion, Seeds: p.seeds, Paused: p.paused, Counts: p.counts, Live: p.live.stored, Drained: p.drained, Times: p.times, Fork: p.fork, LastAcked: p.lastAcked, Duplicates: p.duplicates}
+	r := &checkpoint{Version: checkpointVersion, Seeds: p.seeds, Paused: p.paused, Filters: p.filters, Counts: p.counts, Live: p.live.stored, Drained: p.drained, Times: p.times, Fork: p.fork, LastAcked: p.lastAcked, Duplicates: p.duplicates}
 	for _, f := range p.older {
 		r.Older = append(r.Older, f.stored)
 	}

@@ -152,7 +152,7 @@ func (s *scanResult) add(c *Cursor, h *batch.Header) {
 	if !s.isFound() {
 		s.first = first
 	}
-	if next := first + int64(h.LastOffsetDelta) + 1; next >= s.next { // compaction lowers the record count, but not the offset delta
+	if next := c.OffsetOf(h.Producer.Sequence + h.LastOffsetDelta + 1); next >= s.next { // compaction lowers the record count, but not the offset delta
 		s.next, s.end, s.hasGaps, s.hasAnonymous = next, h.NextOffset(), false, false
 	}
 }

@@ -70,7 +70,9 @@ func (r *checkpoint) begin(t ProducerSession, log Log) bool {
 	}
 	if t.Standalone {
 		r.LastAcked.To = min(r.LastAcked.To, at) // new records may reuse the epoch and offsets of lost ones
+		r.Filters = r.Filters.within(0, at)
 	}
+	r.Filters = r.Filters.within(log.StartOffset(), math.MaxInt64)
 	r.removeMissing(at, log.StartOffset())
 	if log.EndOffset() == 0 {
 		r.Counts = previous.Counts // the log is new: its previous records were orphaned, not lost
@@ -193,11 +195,12 @@ func (r *checkpoint) removeMissing(end, start int64) {
 // newest adjacent ranges that have never been sent. Merging changes their producer ID, and the newest ranges
 // are the least likely to exist on older disk images.
 func (r *checkpoint) addRange(f flowState) bool {
+	isUntouched := func(f *flowState) bool { return !f.IsOpened() && f.Mask.IsZero() }
 	all := slices.Clone(r.Older)
 	at, _ := slices.BinarySearchFunc(all, f, flowState.compare)
 	all = slices.Insert(all, at, f)
 	for i := len(all) - 1; len(all) > maxRanges && i > 0; i-- {
-		if a, b := &all[i-1], &all[i]; !a.IsOpened() && !b.IsOpened() && a.End == b.From {
+		if a, b := &all[i-1], &all[i]; isUntouched(a) && isUntouched(b) && a.End == b.From {
 			b.Seed = b.derive("one of two", a.From)
 			b.From, b.Position, b.Base, b.Skip = a.From, a.Position, a.Position, max(a.Skip, b.Skip)
 			all = slices.Delete(all, i-1, i)
@@ -217,6 +220,7 @@ func (r *checkpoint) addDrained(f flowState) {
 		return
 	}
 	f.Position, f.InDoubt, f.Skip, f.AckedAt = f.End, false, 0, 0
+	f.Mask = f.Mask.summary(f.Base, f.End)
 	at, _ := slices.BinarySearchFunc(r.Drained, f, flowState.compare)
 	all := slices.Insert(slices.Clone(r.Drained), at, f)
 	for limit := max(1, min(MaxDrained, maxRanges-len(r.Older))); len(all) > limit; {
@@ -238,7 +242,8 @@ func (r *checkpoint) smallestPair(drained []flowState) int {
 		isBetween := func(o flowState) bool { return a.From < o.From && o.From < b.From }
 		areNeighbors := !a.Target.IsDifferentTopic(b.Target) && !slices.ContainsFunc(r.Older, isBetween)
 		storedLater := max(a.UpstreamOffset, a.Horizon) <= max(b.UpstreamOffset, b.Horizon) // so if b is intact, a is too
-		if records := b.End - a.From; areNeighbors && storedLater && records < fewest {
+		revealsLoss := storedLater && (b.hasAcked() || !a.hasAcked())                       // all records of b may have been skipped
+		if records := b.End - a.From; areNeighbors && revealsLoss && records < fewest {
 			best, fewest = i, records
 		}
 	}

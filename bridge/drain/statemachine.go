@@ -581,6 +581,7 @@ type attempt struct {
 	traits       Traits          // the sender's traits when the last batch was built
 	name         string          // the flow's name, used in record IDs
 	next         int64           // first offset not yet sent in this attempt
+	filteredEnd  int64           // the cursor's mask agrees with the filters below this offset
 	sentBefore   int64           // flow.sent at the start of the attempt
 	hasAck       bool            // this attempt has had an acknowledgment, so the full window is open
 	hasReported  bool            // see reportDuplicateRange
@@ -622,7 +623,7 @@ func (f *inFlightBatch) first() int64 { return f.header.BaseOffset }
 // next returns the offset after the batch's last record.
 func (f *inFlightBatch) next() int64 { return f.header.NextOffset() }
 
-func (f *inFlightBatch) records() int64 { return f.next() - f.first() }
+func (f *inFlightBatch) records() int64 { return int64(f.header.Count) }
 
 // response is the sender's response to the oldest batch in flight.
 type response struct {
@@ -938,9 +939,9 @@ func (a *attempt) acknowledgePart(f inFlightBatch, failure error) {
 	if !ok {
 		return
 	}
-	records := part.Next - f.first()
+	records := a.cursor.Mask.rank(part.Next) - a.cursor.Mask.rank(f.first())
 	f.bytes = int(int64(f.bytes) * records / f.records())
-	f.header.LastOffsetDelta = int32(records - 1)
+	f.header.Count, f.header.LastOffsetDelta = int32(records), int32(part.Next-f.first()-1)
 	a.acknowledge(f, -1)
 }
 
@@ -1120,7 +1121,8 @@ func (a *attempt) verifyStored(f inFlightBatch, failure error) error {
 func (a *attempt) handleRejection(f inFlightBatch, failure error) error {
 	e, _ := errors.AsType[*Error](failure)
 	sent := Range{From: f.first(), To: f.next()}
-	suspects := Range{From: max(e.Records.From, sent.From), To: min(e.Records.To, sent.To)}
+	rejected := a.rejectedOffsets(&f, e)
+	suspects := Range{From: max(rejected.From, sent.From), To: min(rejected.To, sent.To)}
 	named := suspects.From < suspects.To && e.Reason != invalidTimestamp // bad timestamps are restamped instead
 	if err := a.learnLimit(&f, e, named); err != nil {
 		return err
@@ -1179,7 +1181,7 @@ func (a *attempt) mayDeadLetter(e *Error, r Range) bool {
 	if namedByUpstream := named.From <= r.From && r.To <= named.To; namedByUpstream {
 		return true
 	}
-	return a.rejectedRun.records+r.To-r.From <= MaxRejectedRun
+	return a.rejectedRun.records+a.cursor.Mask.rank(r.To)-a.cursor.Mask.rank(r.From) <= MaxRejectedRun
 }
 
 // countRejection adds dead-lettered records to the current run. During a run the next record is likely to be
@@ -1295,8 +1297,12 @@ func (a *attempt) deadLetterRecords(f *inFlightBatch, cause error) error {
 	if err != nil {
 		return &Error{Kind: Denied, Err: err}
 	}
+	records := f.header.Count
+	if f.records() < f.next()-f.first() {
+		records = 1 // the stored batch has skipped records between the rejected ones
+	}
 	var plain *rebatch.Shaper // a nil Shaper leaves the records unchanged
-	rejected, err := plain.Next(raw, nil, rebatch.Options{From: f.first(), MaxRecords: int32(f.records())})
+	rejected, err := plain.Next(raw, nil, rebatch.Options{From: f.first(), MaxRecords: records})
 	if err != nil {
 		return &Error{Kind: Denied, Err: fmt.Errorf("extracting rejected records from their batch: %w", err)}
 	}
@@ -1369,6 +1375,7 @@ func (f *flow) omitRecords(after Cursor, counted Tallies) error {
 	f.mu.Unlock()
 	f.cursor = after
 	f.markSentDrained(before)
+	counted.Skipped.Records += after.maskedAhead() - before.maskedAhead()
 	err := f.saveSync(counted)
 	if err != nil {
 		f.cursor = before

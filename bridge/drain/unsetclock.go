@@ -85,7 +85,7 @@ func (a *attempt) isAwaitingClock() bool {
 // countUncorrected reports the records of f that are sent with uncorrected timestamps for the first time. It does
 // not wait for the acknowledgment, because the upstream may store them without one.
 func (a *attempt) countUncorrected(f *inFlightBatch) {
-	records := f.next() - max(f.first(), a.uncorrectedEnd)
+	records := a.cursor.Mask.rank(f.next()) - a.cursor.Mask.rank(max(f.first(), a.uncorrectedEnd))
 	if f.uncorrected && records > 0 {
 		a.uncorrectedEnd = f.next()
 		a.d.cfg.OnRestamped(a.id, records)

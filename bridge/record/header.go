@@ -84,6 +84,20 @@ func TopicBytes(r *batch.Record) []byte {
 	return r.Key
 }
 
+// RawTopic is like TopicBytes, for a record that is still encoded.
+func RawTopic(r *batch.Raw) []byte {
+	if topic, _ := r.Header(HeaderTopic); topic != nil {
+		return topic
+	}
+	key, _ := r.Fields()
+	return key
+}
+
+// MatchesTopic reports whether a record's topic matches an MQTT topic filter. An empty filter matches every record.
+func MatchesTopic(r *batch.Raw, filter string) bool {
+	return filter == "" || packet.Match(filter, RawTopic(r))
+}
+
 // IsTopic reports whether topic is valid in a PUBLISH. Keys of records from Kafka clients can contain
 // arbitrary bytes, and a subscriber would close its connection on receiving an invalid topic.
 func IsTopic(topic string) bool { return packet.ValidTopic(topic) && utf8.ValidString(topic) }

@@ -173,6 +173,6 @@ type DoubtReason string
 
 // OffsetRange is the half-open offset range [From, To).
 type OffsetRange struct {
-	From int64 `json:"from"`
-	To   int64 `json:"to"`
+	From int64 `json:"from" msgpack:"from"`
+	To   int64 `json:"to" msgpack:"to"`
 }

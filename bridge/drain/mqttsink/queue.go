@@ -42,6 +42,7 @@ type queue struct {
 	sink      *Sink
 	partition metadata.PartitionID
 	untimed   bool            // see drain.Traits
+	cursor    drain.Cursor    // as of Open; it tells which offsets the batches leave out
 	open      context.Context // canceled by Close
 	close     context.CancelFunc
 	more      chan struct{} // signaled by Send
@@ -176,11 +177,14 @@ func (q *queue) unpack(p *queuedBatch, from, isolate int64, yield func(*queuedRe
 		return false
 	}
 	next := queuedRecord{Epoch: p.header.LeaderEpoch}
+	offset := p.header.BaseOffset
 	for r, err := range batch.Records(p.bytes, batch.MaxDecodedBytes) {
 		if err != nil {
 			q.recordsErr = &drain.Error{Kind: drain.Rejected, Reason: "UNDECODABLE", Err: err}
 			return false
 		}
+		r.Offset = offset
+		offset = q.cursor.NextSent(offset + 1)
 		if r.Offset < from {
 			continue
 		}
@@ -194,6 +198,7 @@ func (q *queue) unpack(p *queuedBatch, from, isolate int64, yield func(*queuedRe
 
 // Arrived reports that the upstream has every record below next, except for rejected ones.
 func (q *queue) Arrived(next int64) {
+	next = q.cursor.NextSent(next)
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.rejection != nil {
@@ -231,13 +236,14 @@ func (q *queue) restoreProgress(first *batch.Header) {
 	at := recordPos{q.partition, first.LeaderEpoch, first.BaseOffset}
 	if next, known := q.sink.progress.lookup(at); known {
 		q.arrived, q.isolateOffset = next, next
-		at.offset = next + 1
+		at.offset = q.cursor.NextSent(next + 1)
 		q.afterRejected = at
 	}
 }
 
 // positionOf returns the position of the record at offset. The caller must hold q.mu.
 func (q *queue) positionOf(offset int64) recordPos {
+	offset = q.cursor.NextSent(offset)
 	at := recordPos{partition: q.partition, offset: offset}
 	for _, p := range q.batches {
 		if at.epoch = p.header.LeaderEpoch; offset < p.header.NextOffset() {

@@ -267,6 +267,7 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 		l.log.Stream = l.name
 	}
 	q := s.startQueue(l.log, l.Publish)
+	q.cursor = *c
 	q.untimed = s.cfg.isBridge() || conn.version != packet.V5
 	return q, nil
 }

@@ -35,6 +35,7 @@ type worker struct {
 	reader  batch.RawReader
 	raw     batch.Raw
 	builder batch.Builder
+	first   int64  // offset of the first record
 	maxSize int    // size limit of the batch before compression
 	hasTime bool   // the records' timestamps are correct
 	out     []byte // the finished batch
@@ -90,6 +91,7 @@ func (s *Shaper) rebuild(run, scratch []byte, n int, first *batch.Header, needed
 	w := s.workers.get()
 	defer s.workers.put(w)
 	from := max(first.BaseOffset, o.From)
+	w.first = from
 	codec, level := o.compression(first, n)
 	w.maxSize = maxSize(run[:first.Size()], codec, o.maxBytes())
 	err := w.gather(run, n, o)
@@ -114,7 +116,10 @@ func (s *Shaper) rebuild(run, scratch []byte, n int, first *batch.Header, needed
 	if err != nil {
 		return OutBatch{}, err
 	}
-	return copyWithHeader(scratch, w.out, shiftTimestamps(&h, 0), usedBytes(run, h.NextOffset()), w.timeStats(&o.Times))
+	end := o.endOf(&h)
+	out, err := copyWithHeader(scratch, w.out, shiftTimestamps(&h, 0), usedBytes(run, end), w.timeStats(&o.Times))
+	out.Header.LastOffsetDelta = int32(end - from - 1)
+	return out, err
 }
 
 // usedBytes returns the total size of the contiguous batches at the start of run that end before offset next.
@@ -213,7 +218,7 @@ func (w *worker) add(b []byte, h *batch.Header, o *Options) (whole bool, err err
 			w.builder.Truncate(before)
 			return false, err
 		}
-		if w.raw.Offset < o.From {
+		if w.raw.Offset < o.From || o.skips(w.raw.Offset) {
 			continue
 		}
 		if !w.append(o) {
@@ -234,8 +239,8 @@ func (w *worker) append(o *Options) bool {
 	}
 	record.Timestamp = o.Times.Sent(w.raw.Timestamp)
 	bare.Timestamp = record.Timestamp
-	if n := w.builder.Count(); n > 0 {
-		return (o.MaxRecords == 0 || n < int(o.MaxRecords)) && w.builder.AppendRaw(&record, w.headers(o), w.maxSize)
+	if w.builder.Count() > 0 {
+		return (o.MaxRecords == 0 || w.raw.Offset-w.first < int64(o.MaxRecords)) && w.builder.AppendRaw(&record, w.headers(o), w.maxSize)
 	}
 	// The envelope of a multi-megabyte record does not fit in any batch. The record is then sent without it,
 	// and the upstream may accept or reject it.

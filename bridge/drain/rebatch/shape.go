@@ -15,7 +15,7 @@
 //	outgoing:  [b0 b1 b2]  [b3]  DamageError for b4  [first half of b5]  [second half]
 //
 // An outgoing batch may therefore start and end in the middle of stored batches. Its records have consecutive
-// offsets.
+// offsets, unless [Options.Skips] is set.
 //
 // Records that were stored before the clock was set have their timestamps corrected first; see
 // [Shaper.Correct].
@@ -70,6 +70,9 @@ type Options struct {
 	Merge Merge
 	// From is the first offset of the outgoing batch, if the first batch of the run starts before it.
 	From int64
+	// Skips reports whether to leave out the record at an offset. It may be nil, and must be false for the first record.
+	// Such records count toward MaxRecords and the offsets in OutBatch.Header, but leave no gaps in OutBatch.Bytes.
+	Skips func(offset int64) bool
 	// MaxRecords and MaxBytes limit the outgoing batch as it is sent, and 0 means no limit. A single record
 	// may exceed MaxBytes. If it only does so because of added headers, those are omitted.
 	MaxRecords int32
@@ -100,10 +103,28 @@ func (o *Options) mustRebuild(h *batch.Header) bool {
 	if addsHeaders || o.Envelope || !o.supportsCodec(h.Codec()) {
 		return true
 	}
+	for offset := h.BaseOffset; o.Skips != nil && offset < h.NextOffset(); offset++ {
+		if o.Skips(offset) {
+			return true
+		}
+	}
 	startsInside := o.From > h.BaseOffset
 	tooManyRecords := o.MaxRecords > 0 && h.Count > o.MaxRecords
 	tooLarge := o.MaxBytes > 0 && h.Size() > o.MaxBytes
 	return startsInside || tooManyRecords || tooLarge
+}
+
+func (o *Options) skips(offset int64) bool { return o.Skips != nil && o.Skips(offset) }
+
+// endOf returns the offset after the last record of a new batch.
+func (o *Options) endOf(h *batch.Header) int64 {
+	end := h.NextOffset()
+	for offset := h.BaseOffset; o.Skips != nil && offset < end; offset++ {
+		if o.Skips(offset) {
+			end++
+		}
+	}
+	return end
 }
 
 // needsCompression reports whether a stored batch is uncompressed only because it is small.

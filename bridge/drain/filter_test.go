@@ -1,0 +1,169 @@
+package drain
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"cistern/bridge/status"
+)
+
+// modelTopics gives the model's records topics in runs of various lengths.
+const modelTopics = "abaacbbbbbbbacabccaaaab"
+
+func modelTopic(offset int64) []byte { return []byte{modelTopics[offset%int64(len(modelTopics))]} }
+
+// stepFilter skips the records of one topic in a random range.
+func (s *simulation) stepFilter() {
+	if s.current() == nil || s.log.hw == s.log.start {
+		return
+	}
+	for len(s.gateways) > 1 {
+		s.end(s.gateways[0], true) // stale-drainer: it would never learn of the filter
+	}
+	s.image = image{} // disk-rolled-back: likewise
+	from := s.log.start + s.rng.Int64N(s.log.hw-s.log.start)
+	_ = s.skipTopic(string(modelTopic(from)), from, s.log.hw)
+}
+
+// skipTopic skips the records of a topic among the offsets [from, to).
+func (s *simulation) skipTopic(topic string, from, to int64) error {
+	ctx, cancel := context.WithTimeout(s.t.Context(), 5*time.Second)
+	defer cancel()
+	filter := status.SkipFilter{Topic: topic, Ranges: []Range{{From: from, To: to}}}
+	_, err := s.current().drainer.SkipMatching(ctx, testPartition, filter, "a test")
+	s.logf("skipping %+v: %v", filter, err)
+	lastEpoch := s.log.batches[slices.IndexFunc(s.log.batches, func(k logBatch) bool { return k.next >= to })].epoch
+	s.broker.mu.Lock()
+	defer s.broker.mu.Unlock()
+	for _, k := range s.log.batches {
+		for o := max(from, k.first); o < min(to, k.next); o++ {
+			if id := (recordID{k.history, o}); string(modelTopic(o)) == topic {
+				s.missing[id] = true // the filter may be stored even if the write fails
+				if err == nil {
+					s.broker.unwanted[id] = lastEpoch
+				}
+			}
+		}
+	}
+	return err
+}
+
+// mustSkip skips all records of a topic.
+func (s scenario) mustSkip(topic string) {
+	s.t.Helper()
+	if err := s.skipTopic(topic, 0, s.log.hw); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// finishWith drains the rest, and checks that exactly the wanted records have arrived, in order, and that the others
+// were counted.
+func (s scenario) finishWith(wanted func(offset int64, topic string) bool) {
+	s.t.Helper()
+	s.plan.images, s.plan.losses = false, false // enables checkStrict
+	s.finish(0, 0)
+	var want, got []int64
+	for o := range s.log.hw {
+		if wanted(o, string(modelTopic(o))) {
+			want = append(want, o)
+		}
+	}
+	for _, b := range s.broker.log {
+		for _, r := range b.records {
+			got = append(got, r.offset)
+		}
+	}
+	if !slices.Equal(want, got) {
+		s.t.Errorf("offsets upstream (-want +got):\n%s", cmp.Diff(want, got))
+	}
+}
+
+func TestSkipMatching(t *testing.T) {
+	forEachTopology(t, "offline, with a restart and later records", func(t *testing.T, s scenario) {
+		s.setUplink(false)
+		s.boot()
+		s.publish(30)
+		s.boot()
+		s.publish(30)
+		s.mustSkip("a")
+		s.mustSkip("c")
+		s.publish(30)
+		s.boot()
+		s.finishWith(func(o int64, topic string) bool { return o >= 60 || topic == "b" })
+	})
+	forEachTopology(t, "a batch has arrived without a response", func(t *testing.T, s scenario) {
+		s.boot()
+		s.publish(10)
+		s.onBroker(func(*broker) { s.busySenders()[0].deliverRequest() })
+		s.setUplink(false)
+		s.publish(30)
+		s.mustSkip("b")
+		s.finishWith(func(o int64, topic string) bool { return o < 10 || topic != "b" })
+	})
+	forEachTopology(t, "thousands of gaps cost a few producer IDs", func(t *testing.T, s scenario) {
+		s.setUplink(false)
+		s.boot()
+		for range 20 {
+			s.publish(1000)
+		}
+		s.mustSkip("a")
+		s.finishWith(func(_ int64, topic string) bool { return topic != "a" })
+		if got := len(s.broker.ids); got != 3 {
+			t.Errorf("got %d producer IDs, want 3", got)
+		}
+	})
+	runInBubble(t, "a loss upstream is noticed behind many ranges without a sent record", func(t *testing.T) {
+		s := newScenario(t, true)
+		s.boot()
+		restore := s.backup()
+		s.drain(1)
+		for range MaxDrained + 2 {
+			s.setUplink(false)
+			s.boot()
+			s.publish(1)
+			last := s.log.hw - 1
+			if err := s.skipTopic(string(modelTopic(last)), last, last+1); err != nil {
+				t.Fatal(err)
+			}
+			s.boot()
+			s.finish(0, 0)
+		}
+		restore()
+		s.boot()
+		s.finish(0, 0)
+	})
+	forEachTopology(t, "filters that don't fit are refused until the drain has passed", func(t *testing.T, s scenario) {
+		s.setUplink(false)
+		s.boot()
+		s.publish(10)
+		long := strings.Repeat("x", maxFilterBytes/2)
+		s.mustSkip(long)
+		if err := s.skipTopic(long, 0, 10); !errors.Is(err, errTooManyFilters) {
+			t.Errorf("got %v, want %v", err, errTooManyFilters)
+		}
+		s.finish(0, 0)
+		s.boot()
+		s.mustSkip(long)
+	})
+}
+
+// checkUnwanted records a violation if a gateway sends a record after it was skipped. The exception is a log that has
+// lost the filter's whole last epoch (skipped in docs/reference/upstream.md). The caller holds br.mu.
+func (br *broker) checkUnwanted(b []byte, log Log) {
+	if len(br.unwanted) == 0 {
+		return
+	}
+	for r := range records(b) {
+		epoch, skipped := br.unwanted[r]
+		if found, _ := log.EndOffsetForEpoch(epoch); skipped && found == epoch {
+			br.violations = append(br.violations, fmt.Sprintf("record %+v was sent after it had been skipped", r))
+		}
+	}
+}
