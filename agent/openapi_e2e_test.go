@@ -88,11 +88,17 @@ func exerciseRecords(t *testing.T, c *contract) {
 	send(t, client, api.PauseDrain, api.PauseRequest{Partition: api.AllPartitions, On: true})
 	a.publish(t, 0, "plant/press", "\xff")
 	send(t, client, api.SkipDrain, api.SkipRequest{Stream: "mqtt", To: api.SkipToEnd, Reason: "a test", DryRun: true})
+	page, err := api.SearchBacklog.Send(ctx, client, api.BacklogQuery{Stream: "mqtt", Topic: "plant/#"})
+	await.NoError(t, err)
+	skip := api.SkipMatchingRequest{Partition: page.Partition}
+	skip.Filter.Ranges = page.Matches.Ranges
+	send(t, client, api.SkipMatching, skip)
+	send(t, client, api.SkipMatchingLocal, skip)
 
 	for _, q := range []api.TailQuery{{Filter: "#", Beginning: true}, {Filter: "#", Stream: "mqtt", Since: time.Unix(1, 0), Last: 1, Limit: 1}} {
 		await.NoError(t, client.Tail(ctx, q, func(*api.TailRecord) error { return nil }))
 	}
-	_, err := client.Devices(ctx, api.DeviceQuery{Filter: "pre", Client: "press"})
+	_, err = client.Devices(ctx, api.DeviceQuery{Filter: "pre", Client: "press"})
 	await.NoError(t, err)
 	device.Disconnect(0)
 	await.True(t, func() bool { return api.ForgetDevice.Send(ctx, client, api.DeviceRequest{Client: "press"}) == nil }, "the device to be forgotten")

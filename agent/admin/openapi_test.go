@@ -162,7 +162,7 @@ var requiredParameters = []string{"signature", "topic"}
 // internalPatterns are only meant for the gateways of a site and for the web UI, so the compatibility promise
 // does not cover them.
 var internalPatterns = []string{
-	"POST /api/v1/devices/roster", "POST /api/v1/dismiss/local", "GET /api/v1/clock", "GET /api/v1/viewer",
+	"POST /api/v1/devices/roster", "POST /api/v1/dismiss/local", "POST /api/v1/drain/skip-matching/local", "GET /api/v1/clock", "GET /api/v1/viewer",
 	"GET /api/v1/topics", "GET /api/v1/topics/messages", "GET /api/v1/fleet", "GET /api/v1/fleet/history",
 }
 

@@ -44,6 +44,7 @@ type Replayable struct {
 // cancels the replay.
 type ReplayRequest struct {
 	Stream string    `json:"stream"`          // "": every stream that is drained, except for delivery receipts
+	Topic  string    `json:"topic,omitempty"` // an MQTT topic filter; "": all records
 	Since  time.Time `json:"since,omitzero"`  // the earliest timestamp; zero: all that are stored
 	Until  time.Time `json:"until,omitzero"`  // exclusive; zero: no limit
 	Force  bool      `json:"force,omitempty"` // even if records of the range were deleted

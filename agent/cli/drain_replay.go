@@ -15,6 +15,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/base/human"
 )
 
@@ -24,7 +25,7 @@ cistern.replayed, holds the replay's id. Nothing is sent to devices.
 
     $ cistern drain replay --since 6h
     $ cistern drain replay --since '2026-03-01 08:00' --until 2026-03-02
-    $ cistern drain replay --since beginning --stream mqtt
+    $ cistern drain replay --since beginning --stream mqtt --topic 'line1/#'
 
 A TIME is an age (90m, 7d), a local date and time as "cistern tail" prints it,
 an RFC 3339 time, milliseconds since 1970, or "now". Records are selected by
@@ -42,10 +43,9 @@ The exit status is 0 only if no record of the range failed.
 
 // replayFlags holds the flags of `cistern drain replay`.
 type replayFlags struct {
-	since, until string
-	streams      []string
-	json         bool
-	request      api.ReplayRequest
+	selectionFlags
+	json    bool
+	request api.ReplayRequest
 }
 
 func newDrainReplay() *cobra.Command {
@@ -57,9 +57,7 @@ func newDrainReplay() *cobra.Command {
 		Args:    arguments(0, 0, "no arguments; specify a stream with --stream"),
 		PreRunE: func(*cobra.Command, []string) error { return f.check(time.Now()) },
 	}, f.run)
-	c.Flags().StringVar(&f.since, "since", "", "the earliest `TIME` to replay, or beginning")
-	c.Flags().StringVar(&f.until, "until", "", "stop before this `TIME` (default: no limit)")
-	c.Flags().StringArrayVar(&f.streams, "stream", nil, "replay only this `STREAM`")
+	f.addTo(c)
 	c.Flags().BoolVar(&f.request.Force, "force", false, "even if a part of the range was deleted")
 	globalBool(c, "json", &f.json)
 	return c
@@ -68,16 +66,36 @@ func newDrainReplay() *cobra.Command {
 const timeHint = `times look like 90m, 7d, 2026-03-01, "2026-03-01 08:00" or 2026-03-01T08:00:00Z`
 
 func (f *replayFlags) check(now time.Time) error {
-	r := &f.request
-	var ok bool
-	if len(f.streams) > 1 {
-		return usageError("run one replay for each stream, or remove --stream to replay all", "--stream can be given only once")
-	}
-	r.Stream = cmp.Or(f.streams...)
 	if f.since == "" {
 		return usageError(timeHint+"; --since beginning replays all that is stored", "--since is missing")
 	}
-	if f.since != "beginning" {
+	return f.parse(&f.request, now)
+}
+
+// selectionFlags holds the flags with which replay and skip select records.
+type selectionFlags struct {
+	since, until    string
+	streams, topics []string
+}
+
+func (f *selectionFlags) addTo(c *cobra.Command) {
+	c.Flags().StringVar(&f.since, "since", "", "the earliest `TIME`, or beginning")
+	c.Flags().StringVar(&f.until, "until", "", "stop before this `TIME` (default: no limit)")
+	c.Flags().StringArrayVar(&f.streams, "stream", nil, "only this `STREAM`")
+	c.Flags().StringArrayVar(&f.topics, "topic", nil, "only MQTT topics that match this `FILTER`")
+}
+
+// parse sets the stream, topic and times of r.
+func (f *selectionFlags) parse(r *api.ReplayRequest, now time.Time) error {
+	if len(f.streams) > 1 || len(f.topics) > 1 {
+		return usageError("run the command once for each", "--stream and --topic can be given only once")
+	}
+	r.Stream, r.Topic = cmp.Or(f.streams...), cmp.Or(f.topics...)
+	if len(f.topics) > 0 && !packet.ValidFilter(r.Topic) {
+		return usageError("filters look like 'test/#' or 'plant/+/debug'", "--topic is %q, which is not an MQTT topic filter", r.Topic)
+	}
+	var ok bool
+	if f.since != "" && f.since != "beginning" {
 		if r.Since, ok = parseTime(f.since, now); !ok {
 			return usageError(timeHint, "--since is %q, which is not a time", f.since)
 		}

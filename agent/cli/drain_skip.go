@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -12,15 +13,21 @@ import (
 	"cistern/gossip/metadata"
 )
 
-const drainSkipHelp = `Skip discards records from a partition's backlog: those below an offset, or all
-that have been acknowledged so far. The gateway will never send them upstream.
-They stay on disk until retention deletes them; until then
+const drainSkipHelp = `Skip discards records from the backlog. It shows them, and asks for
+confirmation. They stay on disk until retention deletes them; until then
 "cistern drain replay" can still send them.
+
+Select records by MQTT topic and time, as for replay, in all streams of the site
+or in one. The other records, and all that arrive later, are drained as usual.
+This also works while the uplink is down or the drain is paused.
+
+    $ cistern drain skip --topic 'test/#'
+    $ cistern drain skip mqtt --topic 'line1/+/raw' --since 2h --until 30m
+
+Or skip all records of a partition, below an offset or up to its current end:
 
     $ cistern drain skip mqtt/3 --to 4711
     $ cistern drain skip mqtt/3 --to end --reason 'test data of the installation'
-
-Skip shows the offsets and times of the records, and asks for confirmation.
 
 Skip can also delete all records in this gateway's dead-letter queue:
 
@@ -29,13 +36,29 @@ Skip can also delete all records in this gateway's dead-letter queue:
 
 func newDrainSkip() *cobra.Command {
 	var to string
+	var selection selectionFlags
 	req := api.SkipRequest{}
 	c := gatewayCommand(&cobra.Command{
-		Use:   "skip STREAM/PARTITION --to OFFSET|end",
+		Use:   "skip [STREAM[/PARTITION]]",
 		Short: "discard records from the backlog",
 		Long:  drainSkipHelp,
-		Args:  arguments(1, 1, "one STREAM/PARTITION"),
+		Args:  arguments(0, 1, "one STREAM or STREAM/PARTITION at most"),
 	}, func(c *cobra.Command, client *api.Client, args []string) error {
+		for _, name := range []string{"since", "until"} {
+			if flag := c.Flag(name); flag.Changed && flag.Value.String() == "" { // an unset shell variable must not widen a skip
+				return usageError(timeHint, "--%s is empty", name)
+			}
+		}
+		if len(selection.topics) > 0 || selection.since != "" || selection.until != "" {
+			q, err := backlogQuery(&selection, args, to)
+			if err != nil {
+				return err
+			}
+			return skipMatching(c, client, q, req.Reason)
+		}
+		if len(args) == 0 || len(selection.streams) > 0 {
+			return usageError("use --topic, --since or --until, or STREAM/PARTITION with --to", "no records are selected")
+		}
 		if strings.TrimSuffix(args[0], "/0") == metadata.DLQStream {
 			if to != "end" {
 				return usageError("add --to end", "dead-lettered records can only be deleted all at once")
@@ -54,7 +77,26 @@ func newDrainSkip() *cobra.Command {
 	})
 	c.Flags().StringVar(&to, "to", "", "skip the records below this `OFFSET`, or end")
 	c.Flags().StringVar(&req.Reason, "reason", "by the operator", "a `TEXT` for the log")
+	selection.addTo(c)
 	return withYes(c)
+}
+
+// backlogQuery returns the query for a skip by topic or time.
+func backlogQuery(f *selectionFlags, args []string, to string) (q api.BacklogQuery, err error) {
+	if to != "" && to != "end" {
+		return q, usageError("limit the range with --until", "--to can't be combined with --topic, --since or --until")
+	}
+	var r api.ReplayRequest
+	if err := f.parse(&r, time.Now()); err != nil {
+		return q, err
+	}
+	streams := slices.Concat(args, f.streams)
+	if len(streams) > 1 {
+		return q, usageError("remove --stream", "the stream is given twice")
+	}
+	q = api.BacklogQuery{Topic: r.Topic, Since: r.Since, Until: r.Until}
+	q.Stream, q.Partition, err = parseSelection(streams)
+	return q, err
 }
 
 func parseSkipTo(s string) (int64, error) {

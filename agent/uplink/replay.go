@@ -35,6 +35,9 @@ var (
 
 // Replay implements admin.ReplayFunc.
 func (o *Upstream) Replay(ctx context.Context, r api.ReplayRequest, report func(api.ReplayProgress)) error {
+	if err := (replay.Selection{Topic: r.Topic}).Validate(); err != nil {
+		return err
+	}
 	if len(r.Partitions) > 0 {
 		return o.replayLocal(ctx, r, report)
 	}
@@ -53,6 +56,8 @@ func (o *Upstream) Replay(ctx context.Context, r api.ReplayRequest, report func(
 	case p.Undated > 0:
 		return fmt.Errorf("no stored record is in that range: %s. Only --since beginning includes the %s from before the clock was set",
 			plan.describe(), human.Plural(p.Undated, "record"))
+	case r.Topic != "":
+		return fmt.Errorf("no stored record in that range matches %q: %s", r.Topic, plan.describe())
 	}
 	return fmt.Errorf("no stored record is in that range: %s", plan.describe())
 }
@@ -257,7 +262,7 @@ func (o *Upstream) replayLocal(ctx context.Context, r api.ReplayRequest, report 
 	}
 	defer unlock()
 	c := replay.Config{
-		ID: r.ID, Since: r.Since, Until: r.Until, BootAt: o.cfg.BootAt,
+		ID: r.ID, Selection: replay.Selection{Topic: r.Topic, Since: r.Since, Until: r.Until, BootAt: o.cfg.BootAt},
 		Sink: linkedSink{o.sink, o}, Limiter: o.limiter, Site: o.config.Gateway.Site, Envelope: o.config.Uplink.Envelope,
 		Paused: func(p metadata.PartitionID) bool { return drain.IsPaused(o.Cursors.Get(drain.StateKey(p))) },
 	}
@@ -324,6 +329,9 @@ func (o *Upstream) replaySource(p metadata.PartitionID) (s replay.Source, err er
 		if live.Partition == p && live.State == status.DrainStopped {
 			s.Stopped = live.Reason
 		}
+	}
+	if s.Skipped, err = o.Drain.Filters(p); err != nil {
+		return s, err
 	}
 	s.Backlog, err = o.Drain.Undrained(p, s.End) // fails unless p is drained here, so tables can't be replayed
 	return s, err

@@ -19,6 +19,9 @@ import (
 func (o *Upstream) HandleRequests(server *admin.Server) {
 	api.PauseDrain.Handle(server, o.PauseDrain)
 	api.SkipDrain.Handle(server, o.SkipDrain)
+	api.SearchBacklog.Handle(server, o.SearchBacklog)
+	api.SkipMatching.Handle(server, o.SkipMatching)
+	api.SkipMatchingLocal.Handle(server, o.skipMatchingLocal)
 	api.RetryDrain.Handle(server, o.RetryDrain)
 	api.ListReplayable.Handle(server, o.ListReplayable)
 	server.Replay = o.Replay

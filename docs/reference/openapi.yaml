@@ -165,6 +165,59 @@ components:
         - bytes
         - oldest_seconds
       type: object
+    BacklogPage:
+      description: BacklogPage is the result of a search for one partition, or for a part of a large one.
+      properties:
+        matches:
+          $ref: '#/components/schemas/status.BacklogMatches'
+        next:
+          allOf:
+            - $ref: '#/components/schemas/BacklogPosition'
+          description: null on the last page
+        partition:
+          $ref: '#/components/schemas/metadata.PartitionID'
+      required:
+        - partition
+        - matches
+      type: object
+    BacklogPosition:
+      description: BacklogPosition is the position of a search.
+      properties:
+        offset:
+          format: int64
+          type: integer
+        partition:
+          $ref: '#/components/schemas/metadata.PartitionID'
+      type: object
+    BacklogQuery:
+      description: BacklogQuery selects records of the backlog.
+      properties:
+        at:
+          allOf:
+            - $ref: '#/components/schemas/BacklogPosition'
+          description: where the previous page ended; zero for the first page
+        local:
+          description: set by a gateway that asks the partition's drainer
+          type: boolean
+        partition:
+          description: or `-1` for all of them
+          format: int32
+          type: integer
+        since:
+          description: 'the earliest timestamp; zero: no limit'
+          format: date-time
+          type: string
+        stream:
+          description: as in ReplayRequest
+          type: string
+        topic:
+          description: 'an MQTT topic filter; "": all records'
+          type: string
+        until:
+          description: 'exclusive; zero: no limit'
+          format: date-time
+          type: string
+      type: object
     Backup:
       description: Backup is the content of a backup. Package backup reads and writes it as an archive.
       properties:
@@ -1572,6 +1625,9 @@ components:
         stream:
           description: '"": every stream that is drained, except for delivery receipts'
           type: string
+        topic:
+          description: 'an MQTT topic filter; "": all records'
+          type: string
         until:
           description: 'exclusive; zero: no limit'
           format: date-time
@@ -1980,6 +2036,29 @@ components:
       required:
         - revision
         - rolling_out
+      type: object
+    SkipMatchingRequest:
+      description: SkipMatchingRequest stores a filter with a partition's cursor. Repeating it is harmless.
+      properties:
+        filter:
+          allOf:
+            - $ref: '#/components/schemas/status.SkipFilter'
+          description: the topic of a search, and the ranges that it found
+        partition:
+          $ref: '#/components/schemas/metadata.PartitionID'
+        reason:
+          description: for the log
+          type: string
+      type: object
+    SkipMatchingResponse:
+      description: SkipMatchingResponse is the result of a SkipMatchingRequest.
+      properties:
+        cursor:
+          description: records below this offset were drained before the filter took effect
+          format: int64
+          type: integer
+      required:
+        - cursor
       type: object
     SkipRequest:
       description: SkipRequest makes the drain skip all records below offset `to`. If `to` falls inside a batch, that batch is still drained.
@@ -3360,6 +3439,37 @@ components:
         - preparing
         - retrying
       type: object
+    status.BacklogMatches:
+      description: BacklogMatches is the result of searching a backlog by topic and time. All counts are in records.
+      properties:
+        matching:
+          $ref: '#/components/schemas/status.RecordSamples'
+        others:
+          $ref: '#/components/schemas/status.RecordSamples'
+        ranges:
+          description: '`ranges` contains the matching records, and no others that match the topic. A search ends early if it finds more ranges than a skip accepts.'
+          items:
+            $ref: '#/components/schemas/status.OffsetRange'
+          type: array
+        skipped:
+          description: would match, but an earlier skip has selected them
+          format: int64
+          type: integer
+        undated:
+          description: match the topic, and have a timestamp from a clock that was not set
+          format: int64
+          type: integer
+        unreadable:
+          description: in neither group, because they could not be read
+          format: int64
+          type: integer
+      required:
+        - matching
+        - others
+        - skipped
+        - unreadable
+        - undated
+      type: object
     status.Disconnect:
       description: Disconnect is the end of a connection.
       properties:
@@ -3541,6 +3651,16 @@ components:
         - last
         - reason
       type: object
+    status.OffsetRange:
+      description: OffsetRange is the half-open offset range [`from`, `to`).
+      properties:
+        from:
+          format: int64
+          type: integer
+        to:
+          format: int64
+          type: integer
+      type: object
     status.Pacing:
       description: Pacing is the state of a pace.Limiter.
       properties:
@@ -3615,6 +3735,34 @@ components:
         - in_flight_bytes
         - sent_bytes
       type: object
+    status.RecordSample:
+      description: RecordSample is an excerpt of a record for an operator to read.
+      properties:
+        payload:
+          type: string
+        time:
+          format: date-time
+          type: string
+        topic:
+          type: string
+      required:
+        - time
+        - topic
+        - payload
+      type: object
+    status.RecordSamples:
+      description: RecordSamples is a number of records, with the first record of each of the first few topics.
+      properties:
+        records:
+          format: int64
+          type: integer
+        samples:
+          items:
+            $ref: '#/components/schemas/status.RecordSample'
+          type: array
+      required:
+        - records
+      type: object
     status.ReplayableRange:
       description: ReplayableRange describes the time range that can be replayed from one or more logs. A time is zero if there is no such record, or if the record is unreadable or has no valid timestamp.
       properties:
@@ -3678,6 +3826,19 @@ components:
         - subscriptions
         - in_flight
         - queued
+      type: object
+    status.SkipFilter:
+      description: SkipFilter selects records of one partition that the drain must not send. It holds offsets rather than times, because a record's timestamp can change once the clock is set.
+      properties:
+        ranges:
+          description: the offsets to which it applies
+          items:
+            $ref: '#/components/schemas/status.OffsetRange'
+          nullable: true
+          type: array
+        topic:
+          description: 'an MQTT topic filter; "": all records in the ranges'
+          type: string
       type: object
     status.SourceSubscription:
       description: SourceSubscription is one of a source's topic filters, with the broker's response to it.
@@ -4756,6 +4917,39 @@ paths:
       x-listeners:
         - socket
         - site-port
+  /api/v1/drain/search:
+    post:
+      description: |-
+        Finds records in the backlogs of the site by topic and time, one page at a time. It changes nothing.
+
+        Served on `socket`, `site-port`.
+      operationId: SearchBacklog
+      requestBody:
+        content:
+          application/json:
+            schema:
+              $ref: '#/components/schemas/BacklogQuery'
+        description: At most 4 KiB.
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: '#/components/schemas/BacklogPage'
+          description: Success.
+        "400":
+          $ref: '#/components/responses/BadRequest'
+        "409":
+          $ref: '#/components/responses/Conflict'
+        "422":
+          $ref: '#/components/responses/UnprocessableEntity'
+      summary: Finds records in the backlogs of the site by topic and time, one page at a time.
+      tags:
+        - drain
+      x-listeners:
+        - socket
+        - site-port
   /api/v1/drain/skip:
     post:
       description: |-
@@ -4792,6 +4986,78 @@ paths:
         - socket
         - site-port
       x-operator-key: true
+  /api/v1/drain/skip-matching:
+    post:
+      description: |-
+        Makes the drain of a partition skip selected records, whichever gateway of the site drains it.
+
+        Served on `socket`, `site-port`. On the site port, it needs an operator key.
+      operationId: SkipMatching
+      requestBody:
+        content:
+          application/json:
+            schema:
+              $ref: '#/components/schemas/SkipMatchingRequest'
+        description: At most 4 KiB.
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: '#/components/schemas/SkipMatchingResponse'
+          description: Success.
+        "400":
+          $ref: '#/components/responses/BadRequest'
+        "403":
+          $ref: '#/components/responses/Forbidden'
+        "409":
+          $ref: '#/components/responses/Conflict'
+        "422":
+          $ref: '#/components/responses/UnprocessableEntity'
+      summary: Makes the drain of a partition skip selected records, whichever gateway of the site drains it.
+      tags:
+        - drain
+      x-listeners:
+        - socket
+        - site-port
+      x-operator-key: true
+  /api/v1/drain/skip-matching/local:
+    post:
+      description: |-
+        Is how a gateway passes such a request to the one that drains the partition.
+
+        Internal: this operation may change in any release.
+
+        Served on `socket`, `site-port`.
+      operationId: SkipMatchingLocal
+      requestBody:
+        content:
+          application/json:
+            schema:
+              $ref: '#/components/schemas/SkipMatchingRequest'
+        description: At most 4 KiB.
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: '#/components/schemas/SkipMatchingResponse'
+          description: Success.
+        "400":
+          $ref: '#/components/responses/BadRequest'
+        "409":
+          $ref: '#/components/responses/Conflict'
+        "422":
+          $ref: '#/components/responses/UnprocessableEntity'
+      summary: Is how a gateway passes such a request to the one that drains the partition.
+      tags:
+        - drain
+      x-internal: true
+      x-listeners:
+        - socket
+        - site-port
   /api/v1/fleet:
     get:
       description: |-

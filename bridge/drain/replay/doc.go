@@ -1,4 +1,5 @@
-// Package replay resends the stored records in a time range upstream. Start with [New].
+// Package replay resends the stored records of a [Selection] upstream. Start with [New]. A [BacklogSearch] finds
+// the same records in a backlog.
 //
 // A replay is a second [drain.Drainer] that runs alongside the live one and shares its sink and limiter. It
 // therefore has the drain's batching, retries and sequence numbers, and Kafka stores each record exactly once

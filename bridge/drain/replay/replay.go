@@ -12,6 +12,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/rebatch"
+	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
 	"cistern/bridge/status"
 	"cistern/gossip/base/human"
@@ -43,16 +44,33 @@ type Source struct {
 	Log     Log
 	End     int64          // the offset just past the last record to consider; at most the high watermark
 	Backlog []drain.Range  // offsets below End that the live drain has yet to send, which a replay would only duplicate
+	Skipped drain.Filters  // records of Backlog that the live drain will not send
 	Stopped string         // why the live drain can't send its backlog until an operator acts; empty if it can
 	Target  drain.Target   // the live drain's target; zero if it has none yet
 	Codec   metadata.Codec // the stream's codec
 }
 
+// Selection selects records by topic and time.
+type Selection struct {
+	Topic string    // an MQTT topic filter; empty means all records
+	Since time.Time // the earliest timestamp; zero means no limit
+	Until time.Time // the exclusive upper bound on timestamps; zero means no limit
+
+	BootAt func(boot string) (unixMs int64, ok bool) // see rebatch.Config; may be nil
+}
+
+// Validate returns an error if Topic is not a valid filter.
+func (s Selection) Validate() error {
+	if s.Topic != "" && !packet.ValidFilter(s.Topic) {
+		return fmt.Errorf("%q is not an MQTT topic filter", s.Topic)
+	}
+	return nil
+}
+
 // Config configures a Replay.
 type Config struct {
-	ID      string    // the value of message.HeaderReplayed
-	Since   time.Time // the earliest timestamp to replay; zero means no limit
-	Until   time.Time // the exclusive upper bound on timestamps; zero means no limit
+	ID string // the value of message.HeaderReplayed
+	Selection
 	Sources []Source
 
 	// These are shared with the live drain; see drain.Config. The sink must be running.
@@ -61,8 +79,7 @@ type Config struct {
 	Site     string
 	Envelope bool
 
-	BootAt func(boot string) (unixMs int64, ok bool) // see rebatch.Config; may be nil
-	Paused func(metadata.PartitionID) bool           // reports whether a partition is paused; may be nil
+	Paused func(metadata.PartitionID) bool // reports whether a partition is paused; may be nil
 }
 
 // Replay is one replay of a gateway's partitions.
@@ -165,7 +182,8 @@ func (r *Replay) followPauses(ctx context.Context, views []*view, paused map[met
 
 // search returns a view of each source that has records to replay.
 func (r *Replay) search(ctx context.Context) (views []*view, err error) {
-	shared := r.newReader(ctx)
+	shared := newReader(ctx, r.cfg.Selection)
+	shared.marker = []batch.RecordHeader{{Key: record.HeaderReplayed, Value: []byte(r.cfg.ID)}}
 	var done status.ReplayProgress
 	publish := func(current status.ReplayProgress) {
 		r.mu.Lock()
@@ -213,23 +231,23 @@ func (s *search) progress() status.ReplayProgress {
 	return p
 }
 
-func (r *Replay) newReader(ctx context.Context) *reader {
-	shared := &reader{ctx: ctx, from: math.MinInt64, to: math.MaxInt64, marker: []batch.RecordHeader{{Key: record.HeaderReplayed, Value: []byte(r.cfg.ID)}}}
-	if !r.cfg.Since.IsZero() {
-		shared.from = r.cfg.Since.UnixMilli()
+func newReader(ctx context.Context, s Selection) *reader {
+	shared := &reader{ctx: ctx, from: math.MinInt64, to: math.MaxInt64, topic: s.Topic}
+	if !s.Since.IsZero() {
+		shared.from = s.Since.UnixMilli()
 	}
-	if !r.cfg.Until.IsZero() {
-		shared.to = r.cfg.Until.UnixMilli()
+	if !s.Until.IsZero() {
+		shared.to = s.Until.UnixMilli()
 	}
 	// Both passes must select the same records even if the clock is set in between, so the first result for
 	// each boot is cached.
 	boots := map[string]func() (int64, bool){}
 	shared.shaper = rebatch.New(rebatch.Config{BootAt: func(boot string) (int64, bool) {
-		if r.cfg.BootAt == nil {
+		if s.BootAt == nil {
 			return 0, false
 		}
 		if boots[boot] == nil {
-			boots[boot] = sync.OnceValues(func() (int64, bool) { return r.cfg.BootAt(boot) })
+			boots[boot] = sync.OnceValues(func() (int64, bool) { return s.BootAt(boot) })
 		}
 		return boots[boot]()
 	}})

@@ -12,6 +12,7 @@ import (
 
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/rebatch"
+	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -32,10 +33,12 @@ const (
 // reader holds the buffers that all views of a replay share, so that memory use does not depend on the number
 // of partitions.
 type reader struct {
-	ctx      context.Context // the replay's context, because drain.Log.Read does not take one
-	from, to int64           // the time range, in Unix milliseconds; to is exclusive
-	marker   []batch.RecordHeader
-	shaper   *rebatch.Shaper
+	ctx       context.Context // the replay's context, because drain.Log.Read does not take one
+	from, to  int64           // the time range, in Unix milliseconds; to is exclusive
+	topic     string          // see Selection
+	visitsAll bool            // a walk also visits the batches that are older than the time range
+	marker    []batch.RecordHeader
+	shaper    *rebatch.Shaper
 
 	mu      sync.Mutex
 	buf     []byte
@@ -52,7 +55,7 @@ type view struct {
 	// Immutable after the search.
 	spans    []span
 	stride   int64         // maximum length of a span, in offsets
-	excluded []drain.Range // the backlog, plus records that the search could not read, even if they are repaired later
+	excluded []drain.Range // records that the search could not read, even if they are repaired later
 	total    int64         // number of records
 
 	recent [recentMarks]mark // ring buffer; guarded by reader.mu
@@ -147,7 +150,7 @@ func (v *view) visitBatch(b []byte, in drain.Range, visit visitor) (more bool, e
 	if err != nil {
 		return false, err
 	}
-	if h.MaxTimestamp < v.from && !h.ClockUnset() {
+	if h.MaxTimestamp < v.from && !h.ClockUnset() && !v.visitsAll {
 		return true, nil
 	}
 	if err := v.records.Reset(b, batch.MaxBuilderBytes); err != nil {
@@ -166,10 +169,14 @@ func (v *view) visitBatch(b []byte, in drain.Range, visit visitor) (more bool, e
 	}
 }
 
-func (v *view) inRange(r *batch.Raw) bool { return v.from <= r.Timestamp && r.Timestamp < v.to }
+func (v *view) matches(r *batch.Raw) bool {
+	return v.from <= r.Timestamp && r.Timestamp < v.to && record.MatchesTopic(r, v.topic)
+}
 
 func (v *view) isSelected(r *batch.Raw) bool {
-	return v.inRange(r) && !slices.ContainsFunc(v.excluded, func(x drain.Range) bool { return x.From <= r.Offset && r.Offset < x.To })
+	contains := func(x drain.Range) bool { return x.From <= r.Offset && r.Offset < x.To }
+	leftToDrain := slices.ContainsFunc(v.Backlog, contains) && !v.Skipped.Match(r)
+	return v.matches(r) && !leftToDrain && !slices.ContainsFunc(v.excluded, contains)
 }
 
 // search is the state of a view's first pass.
@@ -182,7 +189,7 @@ type search struct {
 }
 
 func (v *view) newSearch() *search {
-	v.excluded, v.stride = slices.Clone(v.Backlog), minStride
+	v.stride = minStride
 	return &search{view: v, next: v.Log.OffsetForTime(v.Log.StartOffset(), v.from), end: v.End}
 }
 
@@ -196,9 +203,9 @@ func (s *search) advance() error {
 		switch {
 		case s.isSelected(r):
 			s.add(r.Offset)
-		case s.inRange(r):
+		case s.matches(r):
 			s.backlog++
-		case h.ClockUnset():
+		case h.ClockUnset() && record.MatchesTopic(r, s.topic):
 			s.undated++
 		}
 		return true

@@ -124,7 +124,7 @@ func TestViewNumbersRecordsOfRange(t *testing.T) {
 			}
 		})
 	}
-	v, p := searched(t, Config{Since: time.UnixMilli(since), Until: time.UnixMilli(until)}, Source{Log: log, Backlog: []drain.Range{backlog}, Codec: metadata.CodecSnappy})
+	v, p := searched(t, Config{Selection: Selection{Since: time.UnixMilli(since), Until: time.UnixMilli(until)}}, Source{Log: log, Backlog: []drain.Range{backlog}, Codec: metadata.CodecSnappy})
 	if p.Records != int64(len(want)) || p.Backlog < 300 || len(v.spans) > maxSpans {
 		t.Fatalf("found %+v in %d spans; want %d records, a backlog, and at most %d spans", p, len(v.spans), len(want), maxSpans)
 	}
@@ -195,12 +195,12 @@ func TestRecordsFromUnsetClock(t *testing.T) {
 	await.NoError(t, err)
 
 	known := false
-	c := Config{Since: time.UnixMilli(bootAt), BootAt: func(string) (int64, bool) { return bootAt, known }, Sources: []Source{{Log: log, End: 1}}}
+	c := Config{Selection: Selection{Since: time.UnixMilli(bootAt), BootAt: func(string) (int64, bool) { return bootAt, known }}, Sources: []Source{{Log: log, End: 1}}}
 	r := New(c)
 	if views, _ := r.search(t.Context()); len(views) != 0 || r.searched.Undated != 1 {
 		t.Errorf("without the time of the boot: got %+v, want one undated record", r.searched)
 	}
-	uncorrected, _ := searched(t, Config{Until: time.UnixMilli(bootAt), BootAt: c.BootAt}, Source{Log: log})
+	uncorrected, _ := searched(t, Config{Selection: Selection{Until: time.UnixMilli(bootAt), BootAt: c.BootAt}}, Source{Log: log})
 	known = true
 	corrected, _ := searched(t, c, Source{Log: log})
 	for want, v := range map[int64]*view{sinceBoot: uncorrected, bootAt + sinceBoot: corrected} {

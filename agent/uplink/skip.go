@@ -1,0 +1,110 @@
+package uplink
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"cistern/agent/api"
+	"cistern/bridge/drain/replay"
+	"cistern/gossip/metadata"
+)
+
+// To skip selected records, a client searches the backlogs, shows the result, and then stores a filter for each
+// partition with matches. Both requests go on to the gateway that drains the partition.
+
+// searchPageTime leaves most of a request's time for a slow read.
+const searchPageTime = api.RequestTimeout / 3
+
+// SearchBacklog handles an api.SearchBacklog request.
+func (o *Upstream) SearchBacklog(ctx context.Context, q api.BacklogQuery) (page api.BacklogPage, err error) {
+	if err := (replay.Selection{Topic: q.Topic}).Validate(); err != nil {
+		return page, err
+	}
+	if q.Local {
+		return o.searchLocal(ctx, q)
+	}
+	all, err := o.drainedPartitions(q.Stream, q.Partition)
+	if err != nil {
+		return page, err
+	}
+	all = slices.DeleteFunc(all, func(p metadata.PartitionID) bool { return !isReplayed(p.Stream, q.Stream) })
+	if len(all) == 0 {
+		return page, errors.New("no stream is drained")
+	}
+	if q.At == (api.BacklogPosition{}) {
+		q.At.Partition = all[0]
+	}
+	i := slices.Index(all, q.At.Partition)
+	if i < 0 {
+		return page, fmt.Errorf("%s is no longer drained: try again", q.At.Partition)
+	}
+	q.Local = true
+	page, err = askDrainer(ctx, o, all[i], q, o.searchLocal, api.SearchBacklog.Send)
+	if page.Next == nil && i+1 < len(all) {
+		page.Next = &api.BacklogPosition{Partition: all[i+1]}
+	}
+	return page, err
+}
+
+func (o *Upstream) searchLocal(ctx context.Context, q api.BacklogQuery) (page api.BacklogPage, err error) {
+	if o.Drain == nil {
+		return page, api.ErrNoUplink
+	}
+	p := q.At.Partition
+	source, err := o.replaySource(p)
+	if err != nil {
+		return page, err
+	}
+	selection := replay.Selection{Topic: q.Topic, Since: q.Since, Until: q.Until, BootAt: o.cfg.BootAt}
+	search := replay.BacklogSearch{Selection: selection, Log: source.Log, Backlog: source.Backlog, Skipped: source.Skipped}
+	next, err := search.Run(ctx, q.At.Offset, searchPageTime)
+	if err != nil {
+		return page, fmt.Errorf("%s can't be read: %w", p, err)
+	}
+	page = api.BacklogPage{Partition: p, Matches: search.Matches}
+	if next >= 0 {
+		page.Next = &api.BacklogPosition{Partition: p, Offset: next}
+	}
+	return page, nil
+}
+
+// SkipMatching handles an api.SkipMatching request.
+func (o *Upstream) SkipMatching(ctx context.Context, r api.SkipMatchingRequest) (api.SkipMatchingResponse, error) {
+	return askDrainer(ctx, o, r.Partition, r, o.skipMatchingLocal, api.SkipMatchingLocal.Send)
+}
+
+func (o *Upstream) skipMatchingLocal(ctx context.Context, r api.SkipMatchingRequest) (response api.SkipMatchingResponse, err error) {
+	if o.Drain == nil {
+		return response, api.ErrNoUplink
+	}
+	if !o.Cursors.isLocal(r.Partition) {
+		if err := o.site.CheckMajority(); err != nil {
+			return response, err
+		}
+	}
+	response.Cursor, err = o.Drain.SkipMatching(ctx, r.Partition, r.Filter, r.Reason)
+	return response, err
+}
+
+// askDrainer has the gateway that drains p handle a request: this one with local, another one through send.
+func askDrainer[Request, Response any](ctx context.Context, o *Upstream, p metadata.PartitionID, request Request,
+	local func(context.Context, Request) (Response, error), send func(context.Context, *api.Client, Request) (Response, error),
+) (response Response, err error) {
+	at := api.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)}
+	if o.Cursors.isLocal(p) || at.Gateway == o.config.Gateway.Name {
+		return local(ctx, request)
+	}
+	if at.Gateway == "" {
+		return response, fmt.Errorf("%s: %w", at, errDrainNotStarted)
+	}
+	client, err := o.site.Client(at.Gateway)
+	if err == nil {
+		response, err = send(ctx, client, request)
+	}
+	if err != nil {
+		return response, fmt.Errorf("%s: %w", at, err)
+	}
+	return response, nil
+}
