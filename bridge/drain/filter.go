@@ -172,6 +172,7 @@ func (a *attempt) checkFilters() (bool, error) {
 	}
 	filters := a.filters.validFor(a.log)
 	current, span := a.cursor.Mask, filters.span(a.next)
+	end := min(span.To, a.next+maskRecords, a.end)
 	sendsNext := a.next < current.To && !current.skips(a.next)
 	switch {
 	case current.IsZero() && a.next < span.From:
@@ -182,8 +183,11 @@ func (a *attempt) checkFilters() (bool, error) {
 		return true, nil
 	case len(a.inFlight) > 0:
 		return false, nil
+	case a.highWatermark() < end: // a new leader learns it shortly, and every copy of the log must build the same mask
+		a.drop()
+		return false, nil
 	}
-	next, err := a.buildMask(filters, min(span.To, a.next+maskRecords, a.highWatermark()))
+	next, err := a.buildMask(filters, end)
 	switch {
 	case err != nil:
 		return false, err
@@ -265,7 +269,7 @@ func (a *attempt) switchMask(m mask) error {
 	masked := a.cursor
 	masked.Mask = m
 	after := masked.skipTo(masked.NextSent(a.next))
-	after.Seed = after.derive("mask", m) // a copy of this disk may have other filters
+	after.Seed = after.derive("mask", m.From, m.To, m.Bits) // a copy of this disk may have other filters
 	after.Producer = after.Seed
 	passed := Tallies{Skipped: Tally{Records: after.Position - a.next}}
 	return cmp.Or(a.omitRecords(after, passed), errOmitted)

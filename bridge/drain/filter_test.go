@@ -27,7 +27,6 @@ func (s *simulation) stepFilter() {
 	for len(s.gateways) > 1 {
 		s.end(s.gateways[0], true) // stale-drainer: it would never learn of the filter
 	}
-	s.image = image{} // disk-rolled-back: likewise
 	from := s.log.start + s.rng.Int64N(s.log.hw-s.log.start)
 	_ = s.skipTopic(string(modelTopic(from)), from, s.log.hw)
 }
@@ -106,6 +105,21 @@ func TestSkipMatching(t *testing.T) {
 		s.publish(30)
 		s.mustSkip("b")
 		s.finishWith(func(o int64, topic string) bool { return o < 10 || topic != "b" })
+	})
+	forEachTopology(t, "an image that has the filter sends nothing twice", func(t *testing.T, s scenario) {
+		s.setUplink(false)
+		s.boot()
+		s.publish(30)
+		s.publish(30)
+		s.mustSkip("b")
+		s.stepImage()
+		s.finish(0, 0)
+		s.setUplink(false)
+		s.stepRestoreImage()
+		s.current().view.limit(30)
+		s.setUplink(true)
+		s.sleep(time.Minute)
+		s.finishWith(func(_ int64, topic string) bool { return topic != "b" })
 	})
 	forEachTopology(t, "thousands of gaps cost a few producer IDs", func(t *testing.T, s scenario) {
 		s.setUplink(false)

@@ -27,7 +27,7 @@ func newSimulation(t *testing.T, seed uint64, m mutants) *simulation {
 		unwanted: map[recordID]int32{}, entries: map[string]lease.Entry{}, brokerLimits: newBrokerLimits(rng)}
 	w.order = Order(rng.IntN(2))
 	w.plan, w.broker.quirks = newPlan(rng)
-	w.plan.filters = seed%3 == 2 && m == mutants{}
+	w.plan.filters = seed%3 == 2 && m == mutants{} && !w.plan.images // disk-rolled-back: the copies would skip different records
 	if rng.IntN(3) == 0 {
 		w.broker.producerTTL = time.Minute
 	}

@@ -492,7 +492,7 @@ func (s *simulation) checkStrict(seen map[recordID]int) error {
 	missing, counted := s.log.hw-s.siteState.first-int64(len(seen)), n.Gaps.Records+n.DeadLettered.Records+n.Skipped.Records
 	mayMissListed := s.broker.quirks.hidesLogEnd && s.plan.retention                               // upstream-lost-records
 	tooLow, tooHigh := counted < missing && !mayMissListed, counted > missing && !s.mayBeUnknown() // unknown records count as missing if they are deleted locally
-	if s.plan.filters && s.plan.lags && s.broker.quirks.hidesLogEnd { // such a broker loses drained ranges, whose skipped records are counted again
+	if s.plan.filters && s.plan.lags && s.broker.quirks.hidesLogEnd {                              // such a broker loses drained ranges, whose skipped records are counted again
 		tooHigh = counted-n.Skipped.Records > missing && !s.mayBeUnknown()
 	}
 	if !s.plan.skips && (tooLow || tooHigh) {
