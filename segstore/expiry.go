@@ -74,9 +74,15 @@ func (l *Log) Expire(offset int64) (undated bool) {
 	return len(spans) > 0 && spans[0].Arrival.Age() < clock.unproven
 }
 
+// ExpireReleased makes the records that are released by now expire within seconds, whatever the stream's retention.
+func (l *Log) ExpireReleased() { l.expiredBelow.Store(l.Released()) }
+
 // expire advances the log's start past its expired records, and reports whether any were undrained. Those expire only
 // with mayDrop.
 func (l *Log) expire(clock ageClock, mayDrop bool) bool {
+	if end := l.expiredBelow.Swap(0); end > l.StartOffset() {
+		l.expireBelow(func() int64 { return min(end, l.Released()) }, func(segment.Arrival) bool { return true })
+	}
 	c, _ := l.store.Stream(l.Partition().Stream)
 	// Tables and the downlink keep their state in their records, so those are only deleted along with their files.
 	if c.RetentionTime == 0 || metadata.IsTable(c.Name) || metadata.IsDownlink(c.Name) {

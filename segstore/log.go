@@ -56,15 +56,16 @@ type Log struct {
 	// plus an unknown number of later records totaling at most tailUnknown bytes.
 	tailFirst, tailNext, tailUnknown int64
 
-	removed    atomic.Bool // the stream was removed, but old segments may still hold its batches
-	siteOnly   atomic.Bool // see Released
-	pinned     atomic.Bool // see Pin
-	local      atomic.Bool // the stream is not drained; see spaceClass
-	unclean    atomic.Bool // see Store.Unclean
-	replicated atomic.Bool
-	onUnsynced atomic.Pointer[func()]
-	beforeFree atomic.Pointer[func()]
-	oldest     atomic.Pointer[oldestSpan]
+	removed      atomic.Bool // the stream was removed, but old segments may still hold its batches
+	siteOnly     atomic.Bool // see Released
+	pinned       atomic.Bool // see Pin
+	local        atomic.Bool // the stream is not drained; see spaceClass
+	unclean      atomic.Bool // see Store.Unclean
+	replicated   atomic.Bool
+	onUnsynced   atomic.Pointer[func()]
+	beforeFree   atomic.Pointer[func()]
+	oldest       atomic.Pointer[oldestSpan]
+	expiredBelow atomic.Int64 // see ExpireReleased
 
 	// The state the log will have after the open commit. Guarded by lane.writeMu.
 	next          int64

@@ -36,7 +36,7 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 		m.ID = d.nextID()
 	}
 	m.Name, m.Address, m.Zone, m.Version = r.Name, r.Address, r.Zone, r.Version
-	m.Sources, m.Kafka = slices.Clone(r.Sources), r.Kafka
+	m.Sources, m.Streams, m.Kafka = slices.Clone(r.Sources), slices.Clone(r.Streams), r.Kafka
 	m.StoreID, m.StoreIncarnation = r.StoreID, r.StoreIncarnation
 	m.Fenced, m.FencedAt = false, 0
 	if newIncarnation || old.Fenced {

@@ -59,7 +59,7 @@ func (d *draft) putStream(p *metadata.PutStream) metadata.Result {
 	}
 	old := d.img.Streams[c.Name]
 	if old != nil {
-		c.FirstTarget = old.Config.FirstTarget
+		c = c.Replacing(old.Config)
 	}
 	switch {
 	case old == nil && p.Alter:

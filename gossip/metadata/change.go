@@ -78,7 +78,8 @@ type Register struct {
 	Zone             string   `msgpack:"zone"`
 	Version          string   `msgpack:"version"`
 	Sources          []string `msgpack:"sources"`
-	Kafka            string   `msgpack:"kafka,omitempty"` // see Member
+	Streams          []string `msgpack:"streams,omitempty"` // see Member
+	Kafka            string   `msgpack:"kafka,omitempty"`   // see Member
 	StoreID          string   `msgpack:"store_id"`
 	StoreIncarnation uint64   `msgpack:"store_incarnation"`
 	// Unclean means that the disk has lost acknowledged records. The gateway leaves every ISR, as it would

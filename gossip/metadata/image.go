@@ -27,8 +27,9 @@ type Member struct {
 	Address string   `msgpack:"address"` // host:port for replication, quorum and admin traffic
 	Zone    string   `msgpack:"zone"`    // a power circuit or building; all gateways with "" are in one zone
 	Version string   `msgpack:"version"`
-	Sources []string `msgpack:"sources"`         // external brokers that it is configured to read
-	Kafka   string   `msgpack:"kafka,omitempty"` // host:port for Kafka clients; "" if it has no Kafka listener
+	Sources []string `msgpack:"sources"`           // external brokers that it is configured to read
+	Streams []string `msgpack:"streams,omitempty"` // the streams that its config declares
+	Kafka   string   `msgpack:"kafka,omitempty"`   // host:port for Kafka clients; "" if it has no Kafka listener
 
 	// StoreID and StoreIncarnation identify the gateway's logs. Each disk has its own StoreID, and
 	// StoreIncarnation increases every time the process starts.
@@ -328,4 +329,16 @@ func (img *Image) IsOrphaned(logs Logs) bool {
 		}
 	}
 	return false
+}
+
+// IsUndeclared reports whether a stream needs a declaration, and no member has registered with one. A member
+// that is down still counts.
+func (i *Image) IsUndeclared(stream string) bool {
+	for _, m := range i.Members {
+		if slices.Contains(m.Streams, stream) {
+			return false
+		}
+	}
+	s := i.Streams[stream]
+	return s != nil && s.Config.NeedsDeclaration()
 }

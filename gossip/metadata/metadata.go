@@ -2,8 +2,7 @@
 // them. It contains only plain values and does no I/O, so the journal, the bridge and the agent can use it
 // without depending on the quorum.
 //
-// In this project, a topic is always an MQTT topic. Records are stored in streams, which have partitions.
-// Upstream, a stream becomes a Kafka topic.
+// Records are stored in streams, which have partitions. A stream is drained to a Kafka topic.
 package metadata
 
 import (
@@ -117,6 +116,13 @@ type StreamConfig struct {
 	Acks       Acks   `toml:"acks" msgpack:"acks"`
 	Codec      Codec  `toml:"codec" msgpack:"codec"`
 
+	// Topic is the template for the stream's Kafka topic, or "" for that of the uplink.
+	Topic string `toml:"topic" msgpack:"topic,omitempty"`
+
+	// FromClient means that a Kafka client created the stream, so it is kept although no config declares it.
+	// It never changes.
+	FromClient bool `msgpack:"from_client,omitempty"`
+
 	// FirstTarget is the value of FirstTarget(site, Partitions) when the stream was created. It never
 	// changes, so that a key's records stay in the same upstream partition.
 	FirstTarget int64 `msgpack:"first_target,omitempty"`
@@ -151,6 +157,17 @@ type Inverted bool
 // Drains reports whether the stream's records are sent upstream. Tables and streams with drain = false stay
 // on the site.
 func (c StreamConfig) Drains() bool { return !bool(c.SiteOnly) && !IsTable(c.Name) }
+
+// NeedsDeclaration reports whether the stream is retired when no config declares it.
+func (c StreamConfig) NeedsDeclaration() bool {
+	return !c.FromClient && !IsReserved(c.Name) && !IsDownlink(c.Name)
+}
+
+// Replacing returns c with those fields of old that have no option, and were set when the stream was created.
+func (c StreamConfig) Replacing(old StreamConfig) StreamConfig {
+	c.FirstTarget, c.FromClient = old.FirstTarget, old.FromClient
+	return c
+}
 
 // Safest returns c with whichever retention of c and o keeps records longer, and with the stronger acks.
 func (c StreamConfig) Safest(o StreamConfig) StreamConfig {
@@ -219,6 +236,8 @@ func (c StreamConfig) Validate() error {
 		return fmt.Errorf("stream %q: partitions is %d; must be 1 to %d", c.Name, c.Partitions, MaxPartitions)
 	case !slices.Contains(Lanes, c.Lane):
 		return fmt.Errorf("stream %q: lane is %q; must be one of %s", c.Name, c.Lane, strings.Join(Lanes, ", "))
+	case len(c.Topic) > MaxStreamNameBytes:
+		return fmt.Errorf("stream %q: topic has %d bytes; at most %d are allowed", c.Name, len(c.Topic), MaxStreamNameBytes)
 	case c.FirstTarget < 0:
 		return fmt.Errorf("stream %q: first target is %d; it can't be negative", c.Name, c.FirstTarget)
 	case c.Codec > CodecZstd:
