@@ -71,9 +71,10 @@ func describeConfig(image *metadata.Image, q *kmsg.DescribeConfigsRequestResourc
 func (s *Server) describeLogDirs(_ context.Context, c *client, req *kmsg.DescribeLogDirsRequest, respond func(kmsg.Response)) {
 	dir := kmsg.NewDescribeLogDirsResponseDir()
 	dir.Dir = s.cfg.Dir
-	for _, name := range s.visibleStreams(c, s.cfg.Image()) {
+	image := s.cfg.Image()
+	for _, name := range s.visibleStreams(c, image) {
 		t := kmsg.DescribeLogDirsResponseDirTopic{Topic: name}
-		for i := range s.cfg.Image().Streams[name].Partitions {
+		for i := range image.Streams[name].Partitions {
 			size, ok := s.cfg.Size(metadata.PartitionID{Stream: name, Partition: int32(i)})
 			if !ok || !isRequested(req, name, int32(i)) {
 				continue

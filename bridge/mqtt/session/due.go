@@ -8,8 +8,10 @@ import (
 	"slices"
 	"time"
 
+	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/retry"
+	"cistern/segstore/table"
 )
 
 // Count implements Counter. An expired session is counted only by the gateway that removes it.
@@ -71,6 +73,21 @@ func (d *Durable) Stored(ctx context.Context) (iter.Seq[Stored], error) {
 			}
 		}
 	}, nil
+}
+
+// CountSubscribers returns the number of sessions in a Durable's table that have a subscription for which matches
+// returns true. It needs no running gateway.
+func CountSubscribers(t *table.Table, matches func(packet.Subscription) bool) (n int) {
+	for _, value := range t.Range("") {
+		e, ok := decodeEntry(value)
+		if !ok || e.Expiry == 0 {
+			continue
+		}
+		if state := decodeState(e.State); state != nil && slices.ContainsFunc(state.Subscriptions, matches) {
+			n++
+		}
+	}
+	return n
 }
 
 // StoredFor implements Lister.

@@ -119,3 +119,20 @@ func Covers(wide, narrow string) bool {
 	}
 	return strings.Count(wide, "/") == len(levels)-1
 }
+
+// Shadowing returns one of filters if together they match every topic that narrow matches, and otherwise "". All
+// filters must be valid.
+func Shadowing(filters []string, narrow string) string {
+	if i := slices.IndexFunc(filters, func(wide string) bool { return Covers(wide, narrow) }); i >= 0 {
+		return filters[i]
+	}
+	// Only # can be split among several filters, by the number of levels: a/# consists of a and a/+/#.
+	parent, isOpen := strings.CutSuffix(narrow, "#")
+	if !isOpen {
+		return ""
+	}
+	if exact := strings.TrimSuffix(parent, "/"); exact != "" && Shadowing(filters, exact) == "" {
+		return ""
+	}
+	return Shadowing(filters, parent+"+/#")
+}

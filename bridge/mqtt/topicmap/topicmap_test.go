@@ -1,6 +1,7 @@
 package topicmap
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -63,6 +64,23 @@ func TestCoversAgreesWithMatch(t *testing.T) {
 			knownGap := narrow == "#" && strings.HasPrefix(wide, "+/")
 			if got := Covers(wide, narrow); got != want && (got || !knownGap) {
 				t.Errorf("Covers(%q, %q) = %t, want %t", wide, narrow, got, want)
+			}
+		}
+	}
+}
+
+func TestShadowingAgreesWithMatch(t *testing.T) {
+	filters := slices.DeleteFunc(combinations(3, "a", "+", "#"), func(f string) bool { return !packet.ValidFilter(f) })
+	topics := combinations(4, "a", "b")
+	for _, first := range filters {
+		for _, second := range filters {
+			for _, narrow := range filters {
+				reachable := slices.ContainsFunc(topics, func(topic string) bool {
+					return packet.Match(narrow, topic) && !packet.Match(first, topic) && !packet.Match(second, topic)
+				})
+				if got := Shadowing([]string{first, second}, narrow); (got == "") != reachable {
+					t.Errorf("Shadowing(%q and %q, %q) = %q", first, second, narrow, got)
+				}
 			}
 		}
 	}
