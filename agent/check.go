@@ -91,11 +91,7 @@ func Check(c config.Config) (warnings []string, err error) {
 func TryUpstream(ctx context.Context, c config.Config) (preflight.Report, error) {
 	a := New(c, "", slog.New(slog.DiscardHandler))
 	a.instanceID = fmt.Sprintf("%08x", rand.Uint32()) // for the default MQTT client ID; same length as a real one
-	hasSite := func(store *segstore.Store) bool {
-		has, err := (&site.Dir{Store: store}).HasSite()
-		return has || err != nil
-	}
-	return a.newUpstream().TryUpstream(ctx, hasSite)
+	return a.newUpstream().TryUpstream(ctx)
 }
 
 // exposedFiles returns warnings for secret files in [mqtt] and [kafka] that other users on this host can

@@ -983,7 +983,4 @@ func TestLimitedUpstreamWithFixedTopic(t *testing.T) {
 	if len(records) != 1 || string(records[0].Key) != "press/speed" {
 		t.Errorf("got %d records in the fixed topic, want only that of the device", len(records))
 	}
-	if err := a.createStream(t.Context(), metadata.DefaultStreamConfig("second"), "", netip.Addr{}); !errors.Is(err, metadata.ErrNotAllowed) {
-		t.Errorf("a second stream for a Kafka client: got %v, want ErrNotAllowed", err)
-	}
 }

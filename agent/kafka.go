@@ -30,7 +30,8 @@ func (a *Agent) openKafka() error {
 	a.kafka.groups = group.New(groups)
 	c := broker.Config{
 		Listener: a.config.Kafka, Site: a.config.Gateway.Site, VIP: a.config.Site.VIP().Addr(),
-		Image: a.site.Image, Leader: a.site.Forward, Producers: a.site.Replicas.Producers,
+		Image:  func() *metadata.Image { return a.upstream.Retirer.Image() },
+		Leader: a.site.Forward, Producers: a.site.Replicas.Producers,
 		Self:   func() metadata.NodeID { self, _ := a.site.Replicas.Self(); return self },
 		Logs:   func(p metadata.PartitionID) (broker.Log, error) { return a.site.Logs.Open(p) },
 		Shaper: rebatch.New(rebatch.Config{BootAt: a.bootTimes.BootAt}),

@@ -107,6 +107,10 @@ func (a *Agent) openRollouts() error {
 	g := rollout.Gateway{Config: &a.config, Health: a.health, Stream: a.stream, Listening: func() bool { return a.mqtt.Load() != nil }, Logger: a.log,
 		Now: a.reliableTime, Documents: a.documents, Audit: a.audit.Add}
 	g.RecentTopics = func(ctx context.Context) map[string]string { return a.tailSource().RecentTopics(ctx) }
+	g.CheckNewTopics = func(ctx context.Context, next *config.Config) error { return a.upstream.CheckNewTopics(ctx, next) }
+	g.SideEffects = func(next *config.Config) []string {
+		return sideEffects(a.store, a.site.Streams(), a.tables.sessions, next)
+	}
 	if a.hasPeers() {
 		g.Site = a.site
 	}

@@ -22,7 +22,6 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
-	"cistern/bridge/drain/preflight"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/bridge/mqtt/packet"
@@ -181,8 +180,7 @@ func TestReplayEndsAfterTakeover(t *testing.T) {
 	}, "a new replay to send all records")
 }
 
-// With a fixed topic, a stream left over from an earlier config has no topic. Neither the check nor a replay
-// may silently skip it.
+// A replay must not silently skip a stream whose topic does not exist.
 func TestStreamWithoutTopic(t *testing.T) {
 	t.Parallel()
 	a := newAgent(t, "[[stream]]\nname = 'alarm'\npartitions = 1")
@@ -191,40 +189,18 @@ func TestStreamWithoutTopic(t *testing.T) {
 	a.append(t, metadata.PartitionID{Stream: "alarm"}, batch.Record{Timestamp: time.Now().UnixMilli()})
 	end()
 	broker := newUpstream(t, 1).ListenAddrs()[0]
-	c := newAgent(t, fmt.Sprintf("[uplink.kafka]\nbrokers = ['%s']\ntopic = 'mqtt'", broker)).config
+	c := newAgent(t, fmt.Sprintf("[uplink.kafka]\nbrokers = ['%s']\ncreate_topics = false", broker)).config
 	c.Gateway.Data = a.config.Gateway.Data
-	check := func(when string, want bool) {
-		t.Helper()
-		report, err := TryUpstream(t.Context(), c)
-		await.NoError(t, err)
-		fails := slices.ContainsFunc(report.Findings, func(f preflight.Finding) bool { return f.Subject == "stream alarm" && f.Result == preflight.Failed })
-		if fails != want || strings.Contains(report.Guarantee, `"alarm"`) != want {
-			t.Errorf("%s: got %+v; want a failure for the stream: %v", when, report, want)
-		}
-	}
-	check("while the gateway is stopped", true)
-
 	a = New(c, "test", testLog(t))
-	end = run(t, a)
+	run(t, a)
 	a.awaitMQTT(t)
 	await.True(t, func() bool { return a.hasWarning(api.DrainStopped) }, "the warning")
-	check("while the gateway runs", true)
 	got, err := a.replay(t.Context(), api.ReplayRequest{Stream: "alarm"})
 	if err != nil || !strings.HasPrefix(strings.Join(got.Problems, "\n"), "alarm/0: the drain has stopped, with 1 record") {
 		t.Errorf("replay: got %+v, %v; want a problem for the stream", got, err)
 	}
 	_, err = a.replay(t.Context(), api.ReplayRequest{Stream: "mqtt"})
 	wantError(t, err, `stream "mqtt" is empty`)
-	end()
-
-	templated := c
-	templated.Uplink.Kafka.Topic = "{stream}"
-	a = New(templated, "test", testLog(t))
-	end = run(t, a)
-	a.awaitMQTT(t)
-	await.True(t, func() bool { at, _ := a.upstream.Drain.Cursor(metadata.PartitionID{Stream: "alarm"}); return at == 1 }, "the record to be drained")
-	end()
-	check("when the stream has a topic to keep", false)
 }
 
 // A range that retention has partly deleted is rejected before anything is sent. The error gives the time

@@ -98,6 +98,7 @@ func (a *Agent) open() error {
 		a.openIngest,
 		a.openAudit,
 		a.openTables,
+		a.saveRoutes,
 		a.openRollouts,
 		a.openUsers,
 		a.openKafka,
@@ -195,6 +196,7 @@ const watchInterval = 5 * time.Second
 func (a *Agent) watch(ctx context.Context) error {
 	for {
 		a.upstream.Poll()
+		a.retireStreams(ctx)
 		a.auditedFiles.Poll()
 		a.diskQuota.Measure()
 		a.reporter.Poll()

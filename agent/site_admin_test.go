@@ -27,6 +27,7 @@ func TestStolenDiskCannotDeleteRecords(t *testing.T) {
 	a, stop := w.start()
 	defer func() { stop() }()
 	made := metadata.DefaultStreamConfig("made-by-a-client")
+	made.FromClient = true
 	if _, err := a.site.Submit(await.Context(t), metadata.Change{PutStream: &metadata.PutStream{Config: made}}); err != nil {
 		t.Fatal(err)
 	}

@@ -5,9 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
+	"time"
 
 	"cistern/agent/admin/audit"
 	"cistern/bridge/mqtt/fanout"
+	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/session"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/replica"
@@ -55,17 +59,46 @@ func (a *Agent) createStream(ctx context.Context, c metadata.StreamConfig, user 
 	ctx, finish := a.audit.Begin(ctx, record)
 	audit.SetDetails(ctx, map[string]string{"stream": c.Name})
 	defer func() { finish(audit.ResultOf(err)) }()
-	if a.config.Uplink.HasFixedTopic() && c.Drains() {
-		topic := a.config.Uplink.Kafka.Topic
-		return fmt.Errorf("%w: topic = %q in the gateway's [uplink.kafka] is for one stream: use topic = %q, or declare a [[stream]] with drain = false",
-			metadata.ErrNotAllowed, topic, topic+".{stream}")
+	if a.upstream.Retirer.IsRetired(c.Name) {
+		return fmt.Errorf("%w: the stream %q is retired: choose another name, or declare it in the config again", metadata.ErrNotAllowed, c.Name)
 	}
-	if err := a.config.CheckStreamTopic(c.Name); err != nil && c.Drains() {
+	if err := a.config.CheckStreamTopic(c); err != nil {
 		return fmt.Errorf("%w: the stream %q %w", metadata.ErrNotAllowed, c.Name, err)
 	}
-	c.FirstTarget = a.config.FirstTarget(&c)
+	c.FirstTarget, c.FromClient = a.config.FirstTarget(&c), true
 	if _, err := a.site.Submit(ctx, metadata.Change{PutStream: &metadata.PutStream{Config: c}}); err != nil {
 		return err
 	}
 	return a.upstream.AddStream(c.Name)
+}
+
+// sessionsTimeout is how long stillNeeds waits for the site's sessions.
+const sessionsTimeout = time.Second
+
+// stillNeeds reports whether a log of a retired stream has to keep its records: a rollback may bring the stream
+// back, or they may be queued for a device. It also returns true if that can't be determined.
+func (a *Agent) stillNeeds(ctx context.Context, log *segstore.Log) bool {
+	if a.mqtt.Load() == nil || a.refusesClients.Load() || a.siteConfig.IsChanging() {
+		return true
+	}
+	sessions, err := a.sessions.Stored(ctx)
+	if err != nil {
+		return true
+	}
+	isShared := func(s packet.Subscription) bool { return fanout.SharedFilter(s.Filter) != "" } // its position is not in the session
+	isFromLog := func(d session.Delivery) bool { return d.Partition == log.Partition() }
+	for s := range sessions {
+		behind := len(s.State.Subscriptions) > 0 && s.State.Positions[log.Partition()] < log.EndOffset()
+		if behind || slices.ContainsFunc(s.State.Unacked, isFromLog) || slices.ContainsFunc(s.State.Subscriptions, isShared) {
+			return true
+		}
+	}
+	return false
+}
+
+// retireStreams must be called every few seconds.
+func (a *Agent) retireStreams(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, sessionsTimeout)
+	defer cancel()
+	a.upstream.Retirer.Poll(func(log *segstore.Log) bool { return a.stillNeeds(ctx, log) })
 }

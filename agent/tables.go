@@ -10,6 +10,7 @@ import (
 	"cistern/bridge/mqtt/retained"
 	"cistern/bridge/mqtt/session"
 	"cistern/gossip/metadata"
+	"cistern/segstore"
 	"cistern/segstore/table"
 )
 
@@ -24,11 +25,15 @@ type tables struct {
 
 // openTables opens the tables of the MQTT server.
 func (a *Agent) openTables() error {
-	a.tables.sessions = a.openTable(table.Config{Name: "sessions", MaxBytes: session.TableBytes, Choose: session.Choose})
+	a.tables.sessions = a.openTable(sessionsTable(a.store))
 	a.tables.idOwners = a.openTable(table.Config{Name: "client-ids", MaxBytes: session.IDOwnersBytes})
 	a.openRetained()
 	a.tables.sharedSubs = sharedSubs{a.openTable(table.Config{Name: "shared-subscriptions", MaxBytes: fanout.MaxSiteBytes}), a.config.Gateway.Name, a.site}
 	return nil
+}
+
+func sessionsTable(store *segstore.Store) table.Config {
+	return table.Config{Name: "sessions", Store: store, MaxBytes: session.TableBytes, Choose: session.Choose}
 }
 
 const retainedTable = "retained"

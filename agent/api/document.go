@@ -72,6 +72,7 @@ type Stream struct {
 	Origin       string      `json:"origin,omitempty"` // its name in the gateway's previous site; "" for an active stream
 	Lane         string      `json:"lane"`
 	SiteOnly     bool        `json:"site_only,omitempty"`   // its records are never sent upstream
+	Undeclared   bool        `json:"undeclared,omitempty"`  // no config has it, so it is retired once it is drained
 	Dropped      int64       `json:"records_dropped"`       // deleted by retention before they were drained
 	Lost         int64       `json:"records_lost"`          // lost by the disk before they were drained, with no copy on another gateway
 	DeadLettered int64       `json:"records_dead_lettered"` // total ever rejected by the upstream

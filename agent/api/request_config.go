@@ -17,9 +17,9 @@ var (
 	// GetSiteConfig returns the site's config documents, without the contents of their files, and the gateways'
 	// reports.
 	GetSiteConfig = query[*configdata.Site](Route{Pattern: "GET /api/v1/config", Unavailable: ErrNoSiteConfig})
-	// ValidateSiteConfig returns the errors that this gateway's configuration would have with a document. It
+	// ValidateSiteConfig checks the configuration that this gateway would have with a document. It
 	// changes nothing.
-	ValidateSiteConfig = endpoint[configdata.Document, configdata.Errors](Route{Pattern: "POST /api/v1/config/validate", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes, Unaudited: true})
+	ValidateSiteConfig = endpoint[configdata.Document, Validation](Route{Pattern: "POST /api/v1/config/validate", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes, Unaudited: true})
 	// ProposeSiteConfig starts rolling out a document to all gateways. The contents of files that the site
 	// already has may be omitted.
 	ProposeSiteConfig = action[Proposal](Route{Pattern: "POST /api/v1/config/propose", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes})
@@ -40,6 +40,12 @@ var (
 // ErrNoSiteConfig is returned by a gateway that does not serve site config requests. A client receives only
 // its text.
 var ErrNoSiteConfig = errors.New("this gateway has no site config")
+
+// Validation is the result of ValidateSiteConfig.
+type Validation struct {
+	Errors      configdata.Errors `json:"errors,omitempty"`
+	SideEffects []string          `json:"side_effects,omitempty"` // on stored messages; a rollback does not undo them
+}
 
 // Proposal is the request of ProposeSiteConfig.
 type Proposal struct {

@@ -39,6 +39,11 @@ func checkConfig(out io.Writer, file, overlay string, conf config.Config, offlin
 		if running, errs = checkStart(file, conf); len(errs) > 0 {
 			return startError(name, errs)
 		}
+		effects, err := agent.SideEffects(conf)
+		if err != nil {
+			effects = []string{"the effect on stored messages is unknown: " + err.Error()}
+		}
+		warnings = append(warnings, effects...)
 		if kind := agent.InMemory(conf.Gateway.Data); kind != "" {
 			warnings = append(warnings, fmt.Sprintf("%s is in memory, on %s: a power cut deletes its records, and the service does not start. %s",
 				conf.Gateway.Data, kind, api.DataInMemory.Warning().Hint))

@@ -57,7 +57,7 @@ func (cmd configCommand) build(c *cobra.Command) *cobra.Command {
 		if change.Next == nil {
 			return printf(c, "nothing to change: the site already has this config\n")
 		}
-		if change.File != "" {
+		if change.File != "" || len(change.SideEffects) > 0 {
 			if err := confirmOnTerminal(c, "Roll this out to all gateways?"); err != nil {
 				return err
 			}
@@ -119,6 +119,9 @@ func previewChange(c *cobra.Command, change *configpush.Change) error {
 		} else {
 			text += fmt.Sprintf("%s has a different config. Its changes are:\n%s", human.Printable(o.Gateway), cmp.Or(paintDiff(o.Diff, p), "none\n"))
 		}
+	}
+	for _, effect := range change.SideEffects {
+		text += p.yellow("Warning: ") + human.Printable(effect) + "\n"
 	}
 	return printf(c, "%s", text)
 }

@@ -53,6 +53,17 @@ create_topics = false
 	return g, broker
 }
 
+func TestMissingTopicIsRefusedBeforeTheRollout(t *testing.T) {
+	t.Parallel()
+	g, _ := startFlowing(t, "mqtt")
+	var out await.Buffer
+	args := []string{"config", "set", "stream.mqtt.topic=mqqt", "--config", filepath.Join(g.dir, "cistern.toml")}
+	code := execute(await.Context(t), args, stdio{strings.NewReader(""), &out, &out})
+	if got := out.String(); code == exitOK || !strings.Contains(got, `"mqqt" does not exist`) || !strings.Contains(got, "nothing was changed") {
+		t.Errorf("got exit status %d:\n%s", code, got)
+	}
+}
+
 // A change that stops the flow anywhere between device and upstream is rolled back.
 func TestRolloutChecksTheFlow(t *testing.T) {
 	t.Parallel()
@@ -62,7 +73,8 @@ func TestRolloutChecksTheFlow(t *testing.T) {
 	} {
 		t.Run(change, func(t *testing.T) {
 			t.Parallel()
-			g, _ := startFlowing(t, "mqtt")
+			g, broker := startFlowing(t, "mqtt")
+			brokers := fmt.Sprintf("uplink.kafka.brokers=[%q, %[1]q]", broker) // with other brokers, a topic can't be checked beforehand
 			// The rollout has no time limit that could be too short for a busy machine: the test cancels it
 			// when it has seen the reason.
 			var out await.Buffer
@@ -71,7 +83,7 @@ func TestRolloutChecksTheFlow(t *testing.T) {
 			change = strings.Replace(change, "=deny", "="+filepath.Join(g.dir, "deny"), 1)
 			done := make(chan int, 1)
 			go func() {
-				done <- execute(ctx, []string{"config", "set", change, "--config", filepath.Join(g.dir, "cistern.toml")}, stdio{strings.NewReader(""), &out, &out})
+				done <- execute(ctx, []string{"config", "set", change, brokers, "--config", filepath.Join(g.dir, "cistern.toml")}, stdio{strings.NewReader(""), &out, &out})
 			}()
 			await.True(t, func() bool { return len(done) > 0 || strings.Contains(out.String(), "waiting: "+want) }, "the reason %s", want)
 			cancel()

@@ -10,9 +10,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/api"
+	"cistern/agent/config"
 	"cistern/agent/fleet"
 	"cistern/bridge/status"
 	"cistern/gossip/base/human"
+	"cistern/gossip/metadata"
 )
 
 const statusHelp = `Status shows the state of the site, from any of its gateways. The first line is
@@ -135,6 +137,11 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 	if line := orphanedLine(d); line != "" {
 		t.add("orphaned", line)
 	}
+	for _, s := range d.Streams {
+		if s.Undeclared && s.Backlog.Records > 0 {
+			t.add("retiring", retiringLine(&s, d.Uplink.Kind))
+		}
+	}
 	t.add("uplink", uplinkLine(&d.Uplink))
 	if d.Uplink.Bottleneck != "" {
 		t.add("limit", human.Printable(d.Uplink.Bottleneck))
@@ -174,6 +181,23 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 	t.add("data", g.Data)
 	boardLines(&t, d.Board)
 	t.write(b, p)
+}
+
+// retiringLine explains a stream that only its backlog keeps from being retired.
+func retiringLine(s *api.Stream, upstream string) string {
+	line := fmt.Sprintf("stream %s is in no config, but still has %s to send", s.Name, human.Plural(s.Backlog.Records, "record"))
+	if upstream == config.UpstreamMQTT {
+		return line
+	}
+	options := fmt.Sprintf("stream.%s.topic=TOPIC", s.Name)
+	// That declares the stream again, so it has to repeat the options that can't change.
+	if n := len(s.Partitions); n > 1 {
+		options += fmt.Sprintf(" stream.%s.partitions=%d", s.Name, n)
+	}
+	if s.Lane != metadata.DefaultLane {
+		options += fmt.Sprintf(" stream.%s.lane=%s", s.Name, s.Lane)
+	}
+	return fmt.Sprintf("%s. To redirect its backlog: `cistern config set %s`", line, options)
 }
 
 func unackedLine(u api.Unacked) string {

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"path"
 	"slices"
@@ -87,20 +88,12 @@ type Kafka struct {
 	Timeout      time.Duration `toml:"timeout"`
 }
 
-// HasFixedTopic reports whether the uplink writes to a Kafka topic whose name does not depend on the stream.
-func (u *Uplink) HasFixedTopic() bool {
-	return u.Upstream() == UpstreamKafka && !strings.Contains(u.Kafka.Topic, "{stream}")
-}
-
-// DrainedStreams returns the names of the declared streams that are sent upstream. It omits delivery receipts
-// and the audit log, which have their own topics.
-func (c *Config) DrainedStreams() (names []string) {
-	for _, s := range c.Streams {
-		if s.Drains() && !metadata.IsDownlink(s.Name) && s.Name != metadata.AuditStream {
-			names = append(names, s.Name)
-		}
+// TopicOf returns the Kafka topic that a stream is drained to, or "" if there is none.
+func (c *Config) TopicOf(s metadata.StreamConfig) string {
+	if c.Uplink.Upstream() != UpstreamKafka || !s.Drains() {
+		return ""
 	}
-	return names
+	return kafkasink.TopicName(cmp.Or(s.Topic, c.Uplink.Kafka.Topic), c.Gateway.Site, s.Name)
 }
 
 // DrainedStreamOf returns the stream through which messages to an MQTT topic go upstream, or "" if they don't.
@@ -174,18 +167,20 @@ func (d *Downlink) Allows(topic string) bool {
 	return slices.ContainsFunc(d.Allow, func(filter string) bool { return packet.Match(filter, topic) })
 }
 
-// CheckStreamTopic returns an error if stream would be drained to a Kafka topic that holds any site's
-// commands or delivery receipts. Anyone allowed to write to the stream could then send commands or forge
-// receipts.
-func (c *Config) CheckStreamTopic(stream string) error {
-	if c.Uplink.Upstream() != UpstreamKafka || stream == metadata.ReceiptsStream {
+// CheckStreamTopic returns an error if a stream would be drained to a Kafka topic that holds any site's status
+// reports, audit log, commands or delivery receipts. Anyone allowed to write to the stream could then forge them.
+func (c *Config) CheckStreamTopic(s metadata.StreamConfig) error {
+	topic := c.TopicOf(s)
+	if topic == "" || metadata.IsDownlink(s.Name) || s.Name == metadata.AuditStream {
 		return nil
 	}
-	topic := kafkasink.TopicName(c.Uplink.Kafka.Topic, c.Gateway.Site, stream)
+	if topic == metadata.StatusStream {
+		return fmt.Errorf("would be drained to the Kafka topic %q, which is the topic for status reports", topic)
+	}
 	if strings.Contains(topic, metadata.ReceiptsStream) {
 		return fmt.Errorf("would be drained to the Kafka topic %q, which is named like a delivery receipt topic", topic)
 	}
-	if strings.Contains(topic, metadata.AuditStream) && stream != metadata.AuditStream {
+	if strings.Contains(topic, metadata.AuditStream) {
 		return fmt.Errorf("would be drained to the Kafka topic %q, which is named like an audit log topic", topic)
 	}
 	for _, template := range []string{c.Downlink.Topic, DefaultCommandTopic} {

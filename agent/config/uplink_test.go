@@ -119,7 +119,11 @@ func TestHostedErrors(t *testing.T) {
 		iam    = "[uplink.kafka.sasl]\nmechanism = 'AWS_MSK_IAM'\n"
 	)
 	checkErrors(t, map[string]errorCase{
-		"two streams":         {fixed + alarms, `f:3:1: uplink.kafka.topic: is "telemetry", which is one topic for 2 streams: alarms, mqtt (use topic = "telemetry.{stream}"`},
+		"invalid own topic":   {fixed + alarms + "topic = 'alarm/#'", `f:6:1: stream[0].topic: is "alarm/#", which gives no valid Kafka topic`},
+		"own command topic":   {fixed + alarms + "topic = 'cistern.commands.other'", `f:6:1: stream[0].topic: the stream "alarms" would be drained to the Kafka topic`},
+		"own topic, MQTT":     {"[uplink.mqtt]\nurl = 'mqtt://h'\n" + alarms + "topic = 'a'", `the upstream is an MQTT broker`},
+		"topic for receipts":  {fixed + "[[stream]]\nname = 'cistern-receipts'\ntopic = 'a'", `can't be set for the built-in stream`},
+		"unreachable route":   {"[[mqtt.route]]\nfilter = 'a/#'\n[[mqtt.route]]\nfilter = 'a/b/#'", `f:4:1: mqtt.route[1].filter: is "a/b/#", which can never match`},
 		"unknown placeholder": {strings.Replace(fixed, "telemetry", "{sight}.{stream}", 1), `f:3:1: uplink.kafka.topic: is "{sight}.{stream}", which has an unknown placeholder (the placeholders are {site} and {stream})`},
 		"command topic":       {fixed + named + "[downlink]\ntopic = 'telemetry'", `the stream "mqtt" would be drained to the Kafka topic "telemetry", which is named like a command topic`},
 		"report topic":        {strings.Replace(fixed, "telemetry", "cistern.status", 1), `which is the topic for status reports`},
@@ -129,12 +133,12 @@ func TestHostedErrors(t *testing.T) {
 		"ALPN without TLS":    {"[uplink.mqtt]\nurl = 'mqtt://h'\nalpn = 'mqtt'", `f:3:1: uplink.mqtt.alpn: needs TLS`},
 	})
 	for _, text := range []string{
-		fixed + alarms + "drain = false",
+		fixed + alarms,
 		fixed + alarms + "[[mqtt.route]]\nfilter = '#'\nstream = 'alarms'",
 		fixed + named + "[downlink]\ntopic = 'commands'",
 	} {
-		if c, err := Parse("f", []byte(text)); err != nil || len(c.DrainedStreams()) != 1 {
-			t.Errorf("%q: got the streams %q, %v; want one", text, c.DrainedStreams(), err)
+		if c, err := Parse("f", []byte(text)); err != nil || c.TopicOf(c.Streams[0]) != "telemetry" {
+			t.Errorf("%q: got the streams %+v, %v; want the first in the fixed topic", text, c.Streams, err)
 		}
 	}
 }

@@ -21,6 +21,7 @@ import (
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
+	"cistern/bridge/record"
 	"cistern/firmware/board"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
@@ -35,6 +36,7 @@ func (d *document) validate(c *Config) {
 	d.validateVIP(c)
 	d.validateStreams(c.Streams)
 	d.validateListeners(c)
+	d.validateRouteOrder(c.MQTT.Routes)
 	d.validateBridge(c)
 	d.validateRoutes(c)
 	d.validateDownlink(c)
@@ -43,7 +45,7 @@ func (d *document) validate(c *Config) {
 	d.validateUplink(&c.Uplink)
 	d.validateProxy(&c.Uplink.Proxy)
 	d.validateSASL(&c.Uplink.Kafka)
-	d.validateFixedTopic(c)
+	d.validateStreamTopics(c)
 	d.validateBoard(&c.Board)
 	d.validateRequired(c)
 }
@@ -232,6 +234,21 @@ func (d *document) validateListener(path, addressPath, address, example string, 
 		"add ca_file, the CAs that sign client certificates", "client_certificate and certificate_user have no effect without ca_file")
 }
 
+// validateRouteOrder reports routes that can never match. Such a route may be meant to keep messages on site.
+func (d *document) validateRouteOrder(routes []record.Route) {
+	var above []string
+	for i, r := range routes {
+		if !packet.ValidFilter(r.Filter) {
+			continue // see validateRoutes
+		}
+		if wider := topicmap.Shadowing(above, r.Filter); wider != "" {
+			d.fail(fmt.Sprintf("mqtt.route[%d].filter", i), fmt.Sprintf("the first matching route is used: move it above the route for %q, or remove it", wider),
+				"is %q, which can never match: the routes above it take all of these topics", r.Filter)
+		}
+		above = append(above, r.Filter)
+	}
+}
+
 // validateRoutes reports routes to undeclared streams. If there is no catch-all route, it adds one to the
 // default stream and declares that stream if necessary.
 func (d *document) validateRoutes(c *Config) {
@@ -319,21 +336,20 @@ func (d *document) validateALPN(table, alpn string, t certs.Client) {
 	d.require(len(alpn) <= maxALPN, table+".alpn", "", "has %d bytes; at most %d are allowed", len(alpn), maxALPN)
 }
 
-// validateFixedTopic checks that a Kafka topic without {stream} receives the records of only one stream and
-// nothing else, because consumers could not tell the streams apart.
-func (d *document) validateFixedTopic(c *Config) {
-	const path = "uplink.kafka.topic"
-	if !c.Uplink.HasFixedTopic() {
-		return
+// validateStreamTopics checks the Kafka topic of each stream.
+func (d *document) validateStreamTopics(c *Config) {
+	for i, s := range c.Streams {
+		path := "uplink.kafka.topic"
+		if s.Topic != "" {
+			path = fmt.Sprintf("stream[%d].topic", i)
+			err := metadata.ValidateStreamName(kafkasink.TopicName(s.Topic, c.Gateway.Site, s.Name))
+			d.require(err == nil, path, "use up to 200 letters, digits, . _ and -, and the placeholders {site} and {stream}", "is %q, which gives no valid Kafka topic", s.Topic)
+			d.require(s.NeedsDeclaration(), path, "remove it", "can't be set for the built-in stream %q", s.Name)
+			d.require(c.Uplink.Upstream() != UpstreamMQTT, path, "remove it", "names a Kafka topic, but the upstream is an MQTT broker")
+		}
+		err := c.CheckStreamTopic(s)
+		d.require(err == nil, path, "give the stream another topic", "the stream %q %v", s.Name, err)
 	}
-	template, streams := c.Uplink.Kafka.Topic, c.DrainedStreams()
-	hint := fmt.Sprintf("use topic = %q, or set drain = false in all streams but one", template+".{stream}")
-	if slices.Contains(streams, metadata.DefaultStream) {
-		hint += fmt.Sprintf(`; the stream %q receives the messages that match no route`, metadata.DefaultStream)
-	}
-	d.require(len(streams) <= 1, path, hint, "is %q, which is one topic for %d streams: %s", template, len(streams), strings.Join(streams, ", "))
-	topic := strings.ReplaceAll(template, "{site}", c.Gateway.Site)
-	d.require(topic != metadata.StatusStream, path, "choose another name", "is %q, which is the topic for status reports", template)
 }
 
 // validateDownlink checks [downlink] and declares its streams. An operator may declare them explicitly to
@@ -343,10 +359,6 @@ func (d *document) validateDownlink(c *Config) {
 	down := &c.Downlink
 	for _, filter := range down.Allow {
 		d.validateFilter("downlink.allow", filter)
-	}
-	for _, stream := range c.DrainedStreams() {
-		err := c.CheckStreamTopic(stream)
-		d.require(err == nil, "uplink.kafka.topic", "rename the stream or one of the topics", "the stream %q %v", stream, err)
 	}
 	if down.Topic == "" {
 		d.require(len(down.Allow) == 0, "downlink.allow", example, "has no effect without the Kafka topic")

@@ -32,6 +32,11 @@ func (s *SiteConfig) observe(ctx context.Context, site *configdata.Site, d *conf
 	if err != nil {
 		return flow, err
 	}
+	if d.Derived != nil { // it came via the upstream, so nobody has seen a preview
+		if effects := s.gateway.SideEffects(&next); len(effects) > 0 {
+			return flow, errors.New(strings.Join(effects, " ") + " If that is intended, add --force")
+		}
+	}
 	if p := site.Pending(); p != nil && p.Derived != nil && d.Has(p.Derived.Last()) {
 		flow = s.baseline(p.Revision) // d includes that change, which may already have broken something
 	} else {

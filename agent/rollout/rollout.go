@@ -26,10 +26,12 @@ type Gateway struct {
 	Listening func() bool                             // whether it accepts device connections
 	Logger    *slog.Logger
 
-	Now          func() (now time.Time, known bool)
-	Documents    func(context.Context) []*api.Document   // the status of this gateway and of the others that respond in time
-	RecentTopics func(context.Context) map[string]string // see tail.Source.RecentTopics
-	Audit        func(audit.Record)                      // adds a record to the audit log
+	Now            func() (now time.Time, known bool)
+	Documents      func(context.Context) []*api.Document       // the status of this gateway and of the others that respond in time
+	RecentTopics   func(context.Context) map[string]string     // see tail.Source.RecentTopics
+	CheckNewTopics func(context.Context, *config.Config) error // see uplink.Upstream.CheckNewTopics
+	SideEffects    func(*config.Config) []string               // see agent.SideEffects
+	Audit          func(audit.Record)                          // adds a record to the audit log
 }
 
 // Site is a gateway's site. See site.Site, which implements it, for the documentation of its methods.

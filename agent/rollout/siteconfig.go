@@ -434,7 +434,7 @@ func (s *SiteConfig) check(d *configdata.Document) error {
 		c, _ := next.Stream(name)
 		if _, isOwn := s.gateway.Config.Stream(name); !isOwn {
 			if missing := missingOptions(options, was, c); missing != "" {
-				return fmt.Errorf("a Kafka client created the stream %s with options that the change would reset: to keep them, also set %s", name, missing)
+				return fmt.Errorf("the stream %s exists with options that the change would reset: to keep them, also set %s", name, missing)
 			}
 		}
 		if s.gateway.Site == nil {
@@ -450,19 +450,21 @@ func (s *SiteConfig) check(d *configdata.Document) error {
 
 // missingOptions returns the stream options that a change would reset to their defaults, formatted as arguments
 // for `cistern config set`. The first argument holds the options that the change sets. The stream is not in
-// the configuration, so it was created by a Kafka client, which can only choose the options listed here.
+// the configuration: it was removed, or a Kafka client has created it.
 func missingOptions(options map[string]any, was, next metadata.StreamConfig) string {
 	var missing []string
 	for _, x := range []struct {
 		key       string
 		was, next any
+		matters   bool
 	}{
-		{"partitions", was.Partitions, next.Partitions},
-		{"retention", was.RetentionTime, next.RetentionTime},
-		{"retention_bytes", was.RetentionBytes, next.RetentionBytes},
-		{"min_insync", was.MinInsync, next.MinInsync},
+		{"partitions", was.Partitions, next.Partitions, true},
+		{"lane", was.Lane, next.Lane, true},
+		{"retention", was.RetentionTime, next.RetentionTime, was.FromClient},
+		{"retention_bytes", was.RetentionBytes, next.RetentionBytes, was.FromClient},
+		{"min_insync", was.MinInsync, next.MinInsync, was.FromClient},
 	} {
-		if _, set := options[x.key]; !set && x.was != x.next {
+		if _, set := options[x.key]; x.matters && !set && x.was != x.next {
 			missing = append(missing, fmt.Sprintf("stream.%s.%s=%v", was.Name, x.key, x.was))
 		}
 	}
@@ -521,7 +523,7 @@ func (s *SiteConfig) get(context.Context) (*configdata.Site, error) {
 }
 
 // validate handles api.ValidateSiteConfig.
-func (s *SiteConfig) validate(_ context.Context, d configdata.Document) (configdata.Errors, error) {
+func (s *SiteConfig) validate(_ context.Context, d configdata.Document) (api.Validation, error) {
 	s.complete(&d)
 	err := d.Validate()
 	if err == nil {
@@ -531,9 +533,13 @@ func (s *SiteConfig) validate(_ context.Context, d configdata.Document) (configd
 		err = s.check(&d)
 	}
 	if errs, ok := errors.AsType[configdata.Errors](err); ok {
-		return errs, nil
+		return api.Validation{Errors: errs}, nil
 	}
-	return nil, err
+	if err != nil {
+		return api.Validation{}, err
+	}
+	next, err := s.dir.Validate(&d)
+	return api.Validation{SideEffects: s.gateway.SideEffects(&next)}, err
 }
 
 // complete fills in the file contents that a request omitted.

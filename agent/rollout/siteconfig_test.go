@@ -112,6 +112,7 @@ func TestOnlyOperatorsChangeSiteConfig(t *testing.T) {
 func TestMissingOptions(t *testing.T) {
 	usual := metadata.DefaultStreamConfig("history")
 	was := usual
+	was.FromClient = true
 	was.Partitions, was.RetentionTime, was.MinInsync = 6, 30*24*time.Hour, 2
 	for _, test := range []struct {
 		keys string

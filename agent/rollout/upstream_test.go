@@ -43,6 +43,7 @@ func newRemoteSite(t *testing.T) *remoteSite {
 	dir, err := siteconfig.Open(t.TempDir(), func(config.Config) error { return nil })
 	await.NoError(t, err)
 	g := Gateway{Config: &c, Site: singleNodeSite{}, Logger: slog.New(slog.DiscardHandler),
+		CheckNewTopics: func(context.Context, *config.Config) error { return nil }, SideEffects: func(*config.Config) []string { return nil },
 		Now: func() (time.Time, bool) { return s.now, true }, Documents: func(context.Context) []*api.Document { return []*api.Document{s.status} }, RecentTopics: func(context.Context) map[string]string { return nil }, Audit: func(r audit.Record) { s.audited = append(s.audited, r) }}
 	s.SiteConfig = OpenSiteConfig(g, dir, tableOpener(t))
 	return s

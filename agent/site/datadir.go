@@ -79,7 +79,7 @@ func (d *Dir) PrepareStandalone() error {
 	for _, s := range d.Config.Streams {
 		s.FirstTarget = d.Config.FirstTarget(&s)
 		if known, ok := d.Store.Stream(s.Name); ok {
-			s.FirstTarget = known.FirstTarget
+			s = s.Replacing(known)
 		}
 		if err := d.Store.PutStream(s); err != nil {
 			return err
@@ -268,12 +268,6 @@ const needsConfigKey = "site/needs-config"
 // Those that join later don't count, or each of them could close a site that has no site config.
 func (s *Site) NeedsSiteConfig() bool {
 	return string(s.store.State().Get(needsConfigKey)) == s.cfg.storeName(&s.owner)
-}
-
-// HasSite reports whether the logs belong to a site.
-func (d *Dir) HasSite() (bool, error) {
-	o, err := loadOwner(d.Store.State())
-	return o.IsSite, err
 }
 
 // Forget makes a stopped gateway leave its site. The logs still belong to that site until the gateway joins

@@ -290,6 +290,9 @@ func (s *Site) register(ctx context.Context) error {
 	r := metadata.Register{Name: c.Gateway.Name, Address: s.Address, Zone: c.Site.Zone, Version: s.cfg.Version,
 		StoreID: want.storeID, StoreIncarnation: want.storeIncarnation, Unclean: s.isUnclean(), Restored: s.skipped.Load() > 0 && s.isFirstRegistration(),
 		Orphans: s.owner.Orphans, Unreplicated: s.unreplicated()}
+	for _, stream := range c.Streams {
+		r.Streams = append(r.Streams, stream.Name)
+	}
 	want.refusesClients = s.cfg.RefusesClients()
 	if !want.refusesClients { // otherwise the other gateways take over its Kafka clients and sources
 		r.Kafka = c.Kafka.AdvertisedAddress(s.Address)
@@ -372,11 +375,11 @@ func (s *Site) newStreams(image *metadata.Image) (missing []metadata.StreamConfi
 func (s *Site) configDiffs() []string {
 	names := []string{}
 	for name, st := range s.Image().Streams {
-		if metadata.IsAdopted(name) {
+		own, ok := s.config.Stream(name)
+		if metadata.IsAdopted(name) || !ok && s.Image().IsUndeclared(name) {
 			continue
 		}
-		own, ok := s.config.Stream(name)
-		own.FirstTarget = st.Config.FirstTarget // it has no config option
+		own = own.Replacing(st.Config)
 		if !ok {
 			own = s.EffectiveConfig(st.Config)
 		}

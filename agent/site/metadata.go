@@ -73,6 +73,7 @@ func (s *Site) EffectiveConfig(c metadata.StreamConfig) metadata.StreamConfig {
 	if !ok || metadata.IsReserved(c.Name) {
 		return c
 	}
+	c.Topic = own.Topic // the site gets a new topic only after the health check, which has to try it
 	return c.Safest(own)
 }
 

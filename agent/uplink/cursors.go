@@ -192,6 +192,15 @@ func (d *activeDrain) backlog(cursor []byte) int64 {
 	return n
 }
 
+// writeSoon brings the next periodic write forward if the site lacks the latest cursor of p.
+func (c *Cursors) writeSoon(p metadata.PartitionID) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if d := c.drains[p]; d != nil && d.latest != nil {
+		c.due = time.Now()
+	}
+}
+
 // forget drops the state of a partition that another gateway now drains.
 func (c *Cursors) forget(p metadata.PartitionID) {
 	c.mu.Lock()

@@ -3,6 +3,7 @@ package uplink
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"cistern/agent/config"
 	"cistern/bridge/drain"
@@ -54,22 +55,41 @@ func (o *Upstream) kafkaConfig() (kafkasink.Config, error) {
 		state = o.store.State()
 	}
 	mode, err := kafkasink.ParseMode(k.Mode)
-	var onlyStream string
-	if streams := o.config.DrainedStreams(); len(streams) == 1 {
-		onlyStream = streams[0]
-	}
 	return kafkasink.Config{
-		Client: client, Site: o.config.Gateway.Site, Topic: k.Topic, OnlyStream: onlyStream, Mode: mode,
+		Client: client, Site: o.config.Gateway.Site, Topic: k.Topic, StreamTopic: o.streamTopic, Mode: mode,
 		CreateTopics: k.CreateTopics, Partitions: o.topicPartitions, TargetOf: o.targetFor, State: state,
 		Logger:       o.log,
 		RequestBytes: metadata.MaxBatchBytes, // some services close the connection after a request of 1 MiB
 	}, err
 }
 
-// topicPartitions returns the partition count for a stream's topic: the highest count among the stream and
-// its orphaned logs.
+// streamTopic implements kafkasink.Config.StreamTopic. A stream that is not declared keeps its last topic, even
+// if only orphaned logs are left of it.
+func (o *Upstream) streamTopic(stream string) string {
+	if c, declared := o.config.Stream(stream); declared {
+		return c.Topic
+	}
+	if c, stored := o.store.Stream(stream); stored {
+		return c.Topic
+	}
+	for _, c := range slices.Backward(o.store.StreamsByAge()) {
+		if metadata.Origin(c.Name) == stream {
+			return c.Topic
+		}
+	}
+	return ""
+}
+
+// topicPartitions returns the partition count for a stream's topic: the highest count among the stream, its
+// orphaned logs and the streams that share the topic.
 func (o *Upstream) topicPartitions(stream string) int32 {
-	n := o.cfg.Stream(stream).Partitions
+	own := o.cfg.Stream(stream)
+	n := own.Partitions
+	for _, c := range o.config.Streams {
+		if c.Drains() && o.config.TopicOf(c) == o.config.TopicOf(own) {
+			n = max(n, c.Partitions)
+		}
+	}
 	if o.store == nil { // a check opens no store
 		return n
 	}

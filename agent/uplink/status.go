@@ -23,6 +23,10 @@ func (o *Upstream) Describe(d *api.Document) {
 	d.PossibleDuplicates = drain.LoadPossibleDuplicates(o.store.State())
 	d.Restamped = drain.LoadRestamped(o.store.State())
 	o.describeDLQ(d)
+	d.Streams = slices.DeleteFunc(d.Streams, func(s api.Stream) bool {
+		needsAttention := s.InDLQ > 0 || s.NewlyDropped() > 0
+		return s.Undeclared && !needsAttention && o.Retirer.IsRetired(s.Name)
+	})
 }
 
 // Dismiss dismisses the possible duplicates, the replaced timestamps, and the losses of the dead-letter queue.
@@ -100,6 +104,7 @@ func (o *Upstream) streams() (all []metadata.StreamConfig) {
 
 func (o *Upstream) streamStatus(c metadata.StreamConfig, drains map[metadata.PartitionID]status.PartitionDrain, now time.Time) api.Stream {
 	out := api.Stream{Name: c.Name, Lane: c.Lane, SiteOnly: !c.Drains(), Backlog: api.Backlog{OldestSeconds: -1}, Partitions: []api.Partition{}}
+	out.Undeclared = o.Retirer.isUndeclared(o.site.Image(), c.Name)
 	for n := range c.Partitions {
 		id := metadata.PartitionID{Stream: c.Name, Partition: n}
 		p := api.Partition{Partition: n, Backlog: api.Backlog{OldestSeconds: -1}, PartitionDrain: status.PartitionDrain{Cursor: -1}}

@@ -66,6 +66,7 @@ type Upstream struct {
 	Drain   *drain.Drainer // nil without an uplink, and before Open
 	Cursors *Cursors
 	Orphans *Orphans
+	Retirer *Retirer
 
 	cfg        Config
 	config     *config.Config
@@ -97,6 +98,10 @@ func New(c Config) *Upstream {
 	o.Cursors = NewCursors(cursors)
 	o.Orphans = NewOrphans(OrphansConfig{CursorsConfig: cursors, Cursors: o.Cursors,
 		PeerDrain: func(n metadata.NodeID) (string, bool) { return c.Site.PeerDrain(n) }})
+	o.Retirer = NewRetirer(o.Cursors, func() *metadata.Image { return c.Site.Image() }, func(stream string) bool {
+		_, declared := c.File.Stream(stream)
+		return declared
+	})
 	return o
 }
 
@@ -226,6 +231,7 @@ func (o *Upstream) drainConfig() drain.Config {
 		Linger: o.config.Uplink.Linger, Envelope: o.config.Uplink.Envelope, Site: o.config.Gateway.Site, Logger: o.log,
 		CutOff: o.Cursors.IsCutOff, AwaitsOlder: o.Orphans.AwaitsOlder, Repairer: o.cfg.Replicas.Repairer(),
 		LaneFor:              func(stream string) string { return o.cfg.Stream(metadata.Origin(stream)).Lane },
+		IsUndeclared:         o.Retirer.IsUndeclaredHere,
 		OnRestamped:          o.addRestamped,
 		CodecFor:             o.codecFor,
 		OnPossibleDuplicates: o.addPossibleDuplicates,

@@ -80,6 +80,9 @@ func (t Target) String() string { return fmt.Sprintf("%s/%d", t.Topic, t.Partiti
 // change when a topic is recreated with fewer partitions.
 func (t Target) IsDifferentTopic(o Target) bool { return t.Cluster != o.Cluster || t.Topic != o.Topic }
 
+// isRedirectedTo reports whether o is another topic in the same cluster.
+func (t Target) isRedirectedTo(o Target) bool { return t.Cluster == o.Cluster && t.Topic != o.Topic }
+
 // isSame reports whether o is the same topic and partition. A topic that was deleted and recreated counts as
 // different, provided that the cluster reports topic IDs.
 func (t Target) isSame(o Target) bool {

@@ -31,6 +31,10 @@ type Config struct {
 	// be nil.
 	AwaitsOlder func(metadata.PartitionID) bool
 
+	// IsUndeclared reports whether a stream has been removed from the config. Its backlog is still sent, but
+	// without one its flows don't contact the upstream. It may be nil.
+	IsUndeclared func(stream string) bool
+
 	Repairer    Repairer // nil if there are no other replicas, in which case records lost on disk become gaps
 	BufferBytes int      // limit on the total size of all read buffers; 0 means DefaultBufferBytes
 
@@ -93,6 +97,9 @@ func (c Config) withDefaults() Config {
 	}
 	if c.AwaitsOlder == nil {
 		c.AwaitsOlder = func(metadata.PartitionID) bool { return false }
+	}
+	if c.IsUndeclared == nil {
+		c.IsUndeclared = func(string) bool { return false }
 	}
 	if c.ExpectsTime == nil {
 		c.ExpectsTime = func() bool { return false }

@@ -102,6 +102,9 @@ type OpenOptions struct {
 	// First is true if the cursor may have been written by another gateway, whose metadata was newer than
 	// this gateway's.
 	First bool
+	// NoRecreate is a topic that the sink must not create again if it was deleted; see [Config.IsUndeclared]. It is
+	// zero for a declared stream.
+	NoRecreate Target
 	// Locate looks up which records the upstream has, and sets the cursor's target, producer ID and position.
 	// The sink calls it after connecting, so that the upstream can't be replaced unnoticed before the first
 	// batch, and again after taking over a lease. Open must return its errors, and may wrap them.
@@ -114,6 +117,9 @@ type Upstream struct {
 	// Unnumbered is true if batches are sent without sequence numbers. Reader may be nil only in that case.
 	Unnumbered bool
 	Reader     Reader
+	// ReaderFor returns a Reader for a previous target in the same cluster. It returns [ErrTopicDeleted] if that
+	// target no longer exists, and [ErrUnavailable] if the gateway has no access to it. It is set whenever Reader is.
+	ReaderFor func(context.Context, Target) (Reader, error)
 	// ProducerExpiry is how long after the timestamp of a producer's last record the upstream is guaranteed to
 	// still know the producer.
 	ProducerExpiry time.Duration
@@ -126,6 +132,9 @@ type Upstream struct {
 // ErrUnavailable is returned by a [Reader] if the upstream does not support or does not permit a request. The
 // lookup continues without the result.
 var ErrUnavailable = errors.New("not available upstream")
+
+// ErrTopicDeleted is returned by [Upstream.ReaderFor].
+var ErrTopicDeleted = errors.New("the topic was deleted")
 
 // Reader queries the leader of a Kafka partition on behalf of a lookup. Any error other than [ErrUnavailable]
 // ends the attempt.

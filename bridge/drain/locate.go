@@ -3,6 +3,7 @@ package drain
 import (
 	"cmp"
 	"context"
+	"errors"
 	"math"
 	"slices"
 
@@ -16,6 +17,12 @@ import (
 // locate implements [OpenOptions.Locate]. If it returns an error, the cursor is unaffected by any lookup that did
 // not finish.
 func (f *flow) locate(ctx context.Context, up Upstream) error {
+	hasProducer := f.cursor.IsOpened() && !f.cursor.isUnnumbered()
+	if hasProducer && f.cursor.Target.isRedirectedTo(up.Target) && up.Reader != nil {
+		if err := f.leavePreviousTopic(ctx, up); err != nil || f.cursor.Position >= f.end {
+			return err
+		}
+	}
 	l := &lookup{partition: f.partition, up: up}
 	if f.cursor.IsOpened() && f.cursor.Target.isRecreatedAs(up.Target) {
 		if err := f.leaveDeletedTopic(ctx, l); err != nil {
@@ -35,6 +42,39 @@ func (f *flow) locate(ctx context.Context, up Upstream) error {
 	return f.checkDrained(ctx, l, found.intactBelow)
 }
 
+// leavePreviousTopic moves the cursor past the records that the flow's previous topic has. The new topic
+// can't deduplicate them, so no request may be in transit, and unknown records are always reported.
+func (f *flow) leavePreviousTopic(ctx context.Context, up Upstream) (err error) {
+	if err := f.checkLateRequests(); err != nil {
+		return err
+	}
+	up.Target = f.cursor.Target
+	up.Reader, err = up.ReaderFor(ctx, up.Target)
+	l := &lookup{partition: f.partition, up: up}
+	found := lookupResult{flowState: f.asRange(), unknown: true}
+	if err == nil {
+		found, err = f.continueNumbered(ctx, l)
+	}
+	switch {
+	case errors.Is(err, ErrTopicDeleted):
+	case err != nil && !errors.Is(err, ErrUnavailable):
+		return err
+	case found.unknown && found.InDoubt:
+		l.reportUnknown(&found, f.inheritedEnd)
+	}
+	return nil
+}
+
+// lastTarget returns the target of the records before the cursor, or zero if none was sent.
+func (f *flow) lastTarget() Target {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.cursor.IsOpened() || len(f.drained) == 0 {
+		return f.cursor.Target
+	}
+	return f.drained[len(f.drained)-1].Target
+}
+
 // asRange returns the flow's bounds and current cursor.
 func (f *flow) asRange() flowState { return flowState{From: f.from, End: f.end, Cursor: f.cursor} }
 
@@ -44,6 +84,10 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (lookupResult, e
 	newTarget := true
 	switch {
 	case !r.IsOpened() || r.isUnnumbered():
+		r.Begin(now, l.up.Target, unknownOffset)
+	case r.Target.isRedirectedTo(l.up.Target) && r.First > r.Base:
+		// The flow has moved before, and may be returning. With its previous producer ID, the topic would expect
+		// the records that went elsewhere in between.
 		r.Begin(now, l.up.Target, unknownOffset)
 	case r.Target.IsDifferentTopic(l.up.Target):
 		r.MoveTo(now, l.up.Target, unknownOffset)

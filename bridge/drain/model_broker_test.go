@@ -173,8 +173,10 @@ func (br *broker) truncate(to int64) {
 	br.start, br.hw, br.lagging = min(br.start, br.end), br.end, false
 }
 
-func (br *broker) target() Target {
-	return Target{Cluster: "c", Topic: "t", TopicID: [16]byte{1, byte(br.topics)}}
+// target returns one of the broker's topics. They share its log, so that the order is checked across them. That
+// hides no duplicate, because a flow has a different producer ID in each topic.
+func (br *broker) target(topic int) Target {
+	return Target{Cluster: "c", Topic: fmt.Sprint("t", topic), TopicID: [16]byte{1, byte(br.topics)}}
 }
 
 // producers simulates DescribeProducers.

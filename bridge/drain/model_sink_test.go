@@ -21,6 +21,7 @@ type modelSink struct {
 	c              *broker
 	number         int // the gateway's number
 	log            Log
+	topic          int
 	dead           bool
 	window         int
 	preferredBytes int
@@ -93,7 +94,7 @@ func (s *modelSink) connect(opts OpenOptions) (*modelSender, Upstream, error) {
 		return nil, Upstream{}, errCut
 	}
 	w := &modelSender{c: s.c, gateway: s, start: s.c.starts, old: opts.Old}
-	return w, Upstream{Target: s.c.target(), Reader: modelReader{w}, ProducerExpiry: s.c.producerTTL / 2}, nil
+	return w, Upstream{Target: s.c.target(s.topic), Reader: modelReader{w}, ReaderFor: w.readerFor, ProducerExpiry: s.c.producerTTL / 2}, nil
 }
 
 func (s *modelSink) locate(ctx context.Context, c *Cursor, opts OpenOptions, up Upstream) error {
@@ -101,6 +102,13 @@ func (s *modelSink) locate(ctx context.Context, c *Cursor, opts OpenOptions, up 
 	err := opts.Locate(ctx, up)
 	s.c.logf("g%d looks up: position %d (was %d), base %d, upstream offset %d, anchored %t: %v", s.number, c.Position, before, c.Base, c.UpstreamOffset, c.Anchored, err)
 	return err
+}
+
+func (m *modelSender) readerFor(context.Context, Target) (Reader, error) {
+	if m.gateway.mutants.skipsPrevious {
+		return nil, ErrTopicDeleted
+	}
+	return modelReader{m}, nil
 }
 
 // modelReader implements Reader on a sender's connection.

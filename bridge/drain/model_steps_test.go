@@ -82,6 +82,8 @@ func newPlan(rng *rand.Rand) (p plan, d quirks) {
 	if p.images { // disk-rolled-back: Kafka has deleted what the original sent, or expires producers early
 		p.expiry = false
 	}
+	// upstream-lost-records: a previous topic is not watched. disk-rolled-back: an image does not know later topics.
+	p.redirects = !p.losses && !p.images && !d.hidesLogEnd
 	return p, d
 }
 
@@ -119,6 +121,7 @@ var steps = []step{
 	{"state writes fail", 2, func(w *simulation) { w.fail(0, 1+w.rng.IntN(3), w.rng.IntN(2) == 0) }},
 	{"crash", 4, (*simulation).stepCrash},
 	{"stop", 2, (*simulation).stepStop},
+	{"the topic is changed", 4, (*simulation).stepRedirect},
 	{"takeover", 3, (*simulation).stepTakeover},
 	{"the broker restarts", 2, (*simulation).stepBrokerRestart},
 	{"producers expire", 8, (*simulation).stepExpire},
@@ -334,6 +337,23 @@ func (s *simulation) stepStop() {
 			s.deliver()
 		}
 		s.end(n, false)
+	}
+}
+
+// stepRedirect restarts the gateways with one of three topics. Their last requests may still arrive.
+func (s *simulation) stepRedirect() {
+	if !s.plan.redirects {
+		return
+	}
+	if s.rng.IntN(2) == 0 {
+		s.stepStop()
+	}
+	s.endAll()
+	s.topic = s.rng.IntN(3)
+	s.restart()
+	if s.rng.IntN(2) == 0 {
+		s.deliver()
+		s.sleep(QuietTime + MaxBackoff)
 	}
 }
 

@@ -32,6 +32,7 @@ type mutants struct {
 	noLease         bool // old records are sent without a lease
 	notSerial       bool // a sender for old records keeps sending after a rejected batch
 	silentResend    bool // unknown records are resent without being reported
+	skipsPrevious   bool // there is no lookup at the previous topic
 	trustsDuplicate bool // a batch counts as stored if the broker has its first record
 }
 
@@ -49,6 +50,7 @@ type simulation struct {
 	number    uint64        // the random seed of the test
 
 	order   Order
+	topic   int           // for gateways started from now on; see broker.target
 	limiter *pace.Limiter // for gateways started from now on; may be nil
 	plan    plan
 	missing map[recordID]bool // records that are allowed to be missing upstream
@@ -80,6 +82,7 @@ type plan struct {
 	shared       bool // other sites write to the partition
 	earlyExpiry  bool // the upstream forgets all producers when it restarts
 	expiry       bool // the upstream deletes its oldest records
+	redirects    bool // the stream gets another topic, and changes back
 }
 
 // image is a snapshot of a disk.
@@ -279,7 +282,7 @@ func (s *simulation) startWithLimit(limit int64) {
 		session = ProducerSession{Epoch: EpochOrphaned}
 	}
 	s.started++
-	n := &simGateway{w: s, sink: &modelSink{c: s.broker, number: s.started, window: s.plan.window, mutants: s.mutants}, view: s.log.view(limit), done: make(chan struct{})}
+	n := &simGateway{w: s, sink: &modelSink{c: s.broker, number: s.started, topic: s.topic, window: s.plan.window, mutants: s.mutants}, view: s.log.view(limit), done: make(chan struct{})}
 	n.sink.log = n.view
 	n.view.hidesEnd = s.mutants.earlySplit
 	cfg := Config{Sink: n.sink, State: n, DLQ: n, Order: s.order, Logger: slog.New(slog.DiscardHandler), CutOff: n.isFenced, OnPossibleDuplicates: n.onPossibleDuplicates}
@@ -575,6 +578,7 @@ func TestMutants(t *testing.T) {
 		"lost records are not restored":                       {mutants{noRepair: true}, 2},
 		"old records are sent without a lease":                {mutants{noLease: true}, 213},
 		"old records follow a rejected batch":                 {mutants{notSerial: true}, 15},
+		"the previous topic is not looked up":                 {mutants{skipsPrevious: true}, 0},
 		"unknown records are not reported":                    {mutants{silentResend: true}, 29},
 		"a batch that overlaps a stored one counts as stored": {mutants{trustsDuplicate: true}, 511},
 	} {

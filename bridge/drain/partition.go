@@ -22,6 +22,7 @@ type partition struct {
 	log        Log
 	id         metadata.PartitionID
 	session    ProducerSession
+	undeclared bool            // see Config.IsUndeclared
 	duplicates *duplicateRange // from the checkpoint
 	// inheritedEnd is the log end offset at the time the partition was added. Another process may have sent
 	// the records below it.
@@ -81,6 +82,7 @@ func newPartition(d *Drainer, log Log, session ProducerSession) (*partition, err
 		log:        log,
 		id:         id,
 		session:    session,
+		undeclared: d.cfg.IsUndeclared(id.Stream),
 		logger:     d.cfg.Logger.With("partition", id.String()),
 		ended:      make(chan struct{}),
 		rangeAdded: make(chan struct{}, 1),
@@ -269,7 +271,7 @@ func (p *partition) hasPendingWork(requestedChecks int64) bool {
 	s := p.status(p.d.cfg.Now())
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	mustCheck := p.lastCheck < requestedChecks && p.log.StartOffset() < p.log.HighWatermark()
+	mustCheck := !p.undeclared && p.lastCheck < requestedChecks && p.log.StartOffset() < p.log.HighWatermark()
 	hasWork := s.Lag > 0 || mustCheck
 	return hasWork && severity[s.State] < severity[status.DrainStopped] && !s.Paused
 }

@@ -76,7 +76,7 @@ import (
 //	draining     batches are in flight, or there is a backlog            attempt.publishState
 //	paced        the rate limiter holds back the next batch              attempt.publishState, flow.awaitLimiter
 //	repairing    the next records are being repaired                     attempt.publishState
-//	idle         there is nothing to send                                attempt.publishState, flow.awaitFirstRecord
+//	idle         there is nothing to send                                attempt.publishState, flow.awaitRecord
 //	retrying     an attempt has failed, and the next one may succeed     flow.planRetry
 //	stopped      an attempt has failed, and an operator must intervene   flow.planRetry
 //
@@ -391,6 +391,9 @@ func (f *flow) run(ctx context.Context) bool {
 	f.awaitFirstRecord(ctx)
 	defer f.markStopped()
 	for ctx.Err() == nil {
+		if f.undeclared && f.kind == Live && !f.awaitBacklog(ctx) {
+			break
+		}
 		f.awaitOlderLogs(ctx)
 		retryNow := f.d.retrySignal()
 		f.setState(status.DrainConnecting, "")
@@ -430,19 +433,34 @@ func (f *flow) run(ctx context.Context) bool {
 // streams that are never used. It then saves the cursor, so that a copy of the disk will use the same
 // producer ID.
 func (f *flow) awaitFirstRecord(ctx context.Context) {
+	if f.awaitRecord(ctx, 0) && f.durable == (identity{}) {
+		f.saveLazily()
+	}
+}
+
+// awaitBacklog waits until the flow has a record to send, so that an undeclared stream leaves its topic alone. It
+// returns false if ctx is canceled.
+func (f *flow) awaitBacklog(ctx context.Context) bool {
+	if next := f.cursor.reached(); next >= f.log.HighWatermark() {
+		f.saveLazily() // the last attempt may have ended before it saved its position
+		f.markStopped()
+		return f.awaitRecord(ctx, next)
+	}
+	return true
+}
+
+// awaitRecord waits until the record at offset is committed. It returns false if ctx is canceled.
+func (f *flow) awaitRecord(ctx context.Context, offset int64) bool {
 	moved, cancel := f.log.Watch()
 	defer cancel()
-	for f.log.HighWatermark() == 0 {
+	for f.log.HighWatermark() <= offset && ctx.Err() == nil {
 		f.setState(status.DrainIdle, "")
 		select {
 		case <-ctx.Done():
-			return
 		case <-moved:
 		}
 	}
-	if f.durable == (identity{}) && ctx.Err() == nil {
-		f.saveLazily()
-	}
+	return ctx.Err() == nil
 }
 
 // olderLogsInterval is how often awaitOlderLogs polls, in case an older log has become impossible to drain.
@@ -484,6 +502,9 @@ func (f *flow) awaitLimiter(ctx context.Context) {
 // attempt opens a sender and sends records until something fails.
 func (f *flow) attempt(ctx context.Context) error {
 	opts := OpenOptions{Flow: f.kind, First: f.first, Locate: f.locate}
+	if f.undeclared {
+		opts.NoRecreate = f.lastTarget()
+	}
 	if f.old {
 		opts.Old, opts.Waiter = true, f
 	}

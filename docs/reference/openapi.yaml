@@ -2370,6 +2370,9 @@ components:
           allOf:
             - $ref: '#/components/schemas/Unacked'
           description: null for a standalone gateway
+        undeclared:
+          description: no config has it, so it is retired once it is drained
+          type: boolean
       required:
         - name
         - lane
@@ -2477,6 +2480,21 @@ components:
       properties:
         user:
           type: string
+      type: object
+    Validation:
+      description: Validation is the result of ValidateSiteConfig.
+      properties:
+        errors:
+          items:
+            allOf:
+              - $ref: '#/components/schemas/configdata.Error'
+            nullable: true
+          type: array
+        side_effects:
+          description: on stored messages; a rollback does not undo them
+          items:
+            type: string
+          type: array
       type: object
     VirtualIP:
       description: VirtualIP is the site's virtual IP as one gateway knows it. It mirrors vip.Status.
@@ -4534,7 +4552,7 @@ paths:
   /api/v1/config/validate:
     post:
       description: |-
-        Returns the errors that this gateway's configuration would have with a document. It changes nothing.
+        Checks the configuration that this gateway would have with a document. It changes nothing.
 
         Served on `socket`, `site-port`. On the site port, it needs an operator key.
       operationId: ValidateSiteConfig
@@ -4550,12 +4568,7 @@ paths:
           content:
             application/json:
               schema:
-                items:
-                  allOf:
-                    - $ref: '#/components/schemas/configdata.Error'
-                  nullable: true
-                nullable: true
-                type: array
+                $ref: '#/components/schemas/Validation'
           description: Success.
         "400":
           $ref: '#/components/responses/BadRequest'
@@ -4565,7 +4578,7 @@ paths:
           $ref: '#/components/responses/Conflict'
         "422":
           $ref: '#/components/responses/UnprocessableEntity'
-      summary: Returns the errors that this gateway's configuration would have with a document.
+      summary: Checks the configuration that this gateway would have with a document.
       tags:
         - config
       x-listeners:

@@ -43,9 +43,10 @@ type Change struct {
 	Layers config.Layers // the gateway's layers, with the committed site config
 	Draft  *siteconfig.Draft
 
-	Replaces   bool                 // Draft does not build on the current site config
-	File, Text string               // the source of the edits, for positions in errors; "" if there is none
-	Next       *configdata.Document // set by Prepare; nil if nothing changes
+	Replaces    bool                 // Draft does not build on the current site config
+	File, Text  string               // the source of the edits, for positions in errors; "" if there is none
+	Next        *configdata.Document // set by Prepare; nil if nothing changes
+	SideEffects []string             // set by Prepare; see api.Validation
 }
 
 // Begin reads the current config from a gateway.
@@ -106,14 +107,14 @@ func (ch *Change) Prepare(ctx context.Context) error {
 	if next.HasSameContent(ch.Committed()) && !ch.LacksSignature() {
 		return nil
 	}
-	errs, err := api.ValidateSiteConfig.Send(ctx, ch.Client, *next)
+	v, err := api.ValidateSiteConfig.Send(ctx, ch.Client, *next)
 	if err != nil {
 		return &Error{Reason: NotValidated, Err: err}
 	}
-	if errs = slices.DeleteFunc(errs, func(e *configdata.Error) bool { return e == nil }); len(errs) > 0 {
+	if errs := slices.DeleteFunc(v.Errors, func(e *configdata.Error) bool { return e == nil }); len(errs) > 0 {
 		return ch.invalid(next, errs)
 	}
-	ch.Next = next
+	ch.Next, ch.SideEffects = next, v.SideEffects
 	return nil
 }
 

@@ -25,7 +25,7 @@ const checkParallelism = 8
 
 // Needs lists the resources that a gateway uses in the cluster.
 type Needs struct {
-	Streams      []string       // the streams that are drained
+	Streams      []string       // one drained stream for each topic
 	StatusTopic  string         // for Post; empty if the gateway sends no reports
 	Commands     kafka.NewTopic // Name is empty if the gateway reads no commands
 	CommandGroup string

@@ -76,7 +76,7 @@ func (c *checker) topicChecks() (all []*topicCheck) {
 	cfg := &c.sink.cfg
 	for _, stream := range c.needs.Streams {
 		t := &topicCheck{checker: c, needs: []permission{mayWrite}, hasRecords: true}
-		t.topic, t.command = c.sink.newTopic(TopicName(cfg.Topic, cfg.Site, stream), stream)
+		t.topic, t.command = c.sink.newTopic(c.sink.streamTopic(stream), cfg.Partitions(stream))
 		if c.choice.mode == ModeSequence {
 			t.needs = append(t.needs, mayRead)
 		}

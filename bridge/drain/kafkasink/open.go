@@ -2,6 +2,8 @@ package kafkasink
 
 import (
 	"context"
+	"errors"
+	"fmt"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
@@ -17,13 +19,8 @@ import (
 // example because a permission is missing or the topic can't be created. Network errors have the kind
 // [drain.Retry].
 func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.OpenOptions) (drain.Sender, error) {
-	name, err := s.topicOf(p, c)
-	if err != nil {
-		return nil, err
-	}
-	// A cursor written by another gateway may be newer than this gateway's metadata, which would make its
-	// topic look deleted.
-	cluster, topic, err := s.topic(ctx, name, metadata.Origin(p.Stream), opening.First)
+	name := s.topicOf(p, c)
+	cluster, topic, err := s.topic(ctx, name, metadata.Origin(p.Stream), opening)
 	if err != nil {
 		return nil, err
 	}
@@ -50,13 +47,17 @@ func (p upstreamPartition) open(ctx context.Context, c *drain.Cursor, opening dr
 	if err != nil {
 		return nil, err
 	}
-	up := drain.Upstream{Target: p.to, Reader: p, Unnumbered: mode == ModeAtLeastOnce}
+	up := drain.Upstream{Target: p.to, Reader: p, ReaderFor: p.sink.readerFor, Unnumbered: mode == ModeAtLeastOnce}
 	up.ClockAhead, _ = p.sink.clock.ahead()
 	if mode == ModeSequence {
 		up.ProducerExpiry = p.oldAge(ctx)
 	}
+	previous := c.Target
 	if err := opening.Locate(ctx, up); err != nil {
 		return nil, err
+	}
+	if previous.Topic != c.Target.Topic {
+		p.sink.fallbacks.Clear(drain.NoLookups, previous.Topic)
 	}
 	newSender := &sender{sink: p.sink, broker: broker, mode: mode, to: p.to, id: c.Producer, epoch: c.ProducerEpoch}
 	if c.Anchored {
@@ -72,6 +73,28 @@ func (p upstreamPartition) open(ctx context.Context, c *drain.Cursor, opening dr
 		err = p.acquireLease(ctx, newSender, c, opening, up)
 	}
 	return newSender, err
+}
+
+// readerFor implements [drain.Upstream.ReaderFor].
+func (s *Sink) readerFor(ctx context.Context, previous drain.Target) (drain.Reader, error) {
+	topic, err := s.client.DescribeTopic(ctx, previous.Topic)
+	switch {
+	case err != nil:
+		return nil, err
+	case errors.Is(topic.Err, kerr.UnknownTopicOrPartition):
+		return nil, drain.ErrTopicDeleted
+	case topic.Err != nil:
+		return nil, optional(topic.Err)
+	}
+	recreated := previous.TopicID != [16]byte{} && topic.ID != previous.TopicID
+	if recreated || int(previous.Partition) >= len(topic.Partitions) {
+		return nil, drain.ErrTopicDeleted
+	}
+	at := topic.Partitions[previous.Partition]
+	if at.Err != nil || at.Leader < 0 {
+		return nil, fmt.Errorf("can't look up which records the previous topic has: %s has no leader", previous)
+	}
+	return upstreamPartition{sink: s, leader: at.Leader, to: previous}, nil
 }
 
 // target returns the upstream target of p. The target does not change as long as the topic still has that

@@ -38,8 +38,8 @@ type Config struct {
 	Client kafka.Config
 	Site   string
 	Topic  string // template for the upstream topic, e.g. "{site}.{stream}"; defaults to "{stream}"
-	// OnlyStream is the stream whose records go to a fixed topic, that is, a Topic without {stream}.
-	OnlyStream string
+	// StreamTopic returns a stream's own template, which overrides Topic, or "". It may be nil.
+	StreamTopic func(stream string) string
 
 	// CreateTopics allows the sink to create missing topics. They get the cluster's default number of
 	// partitions, but no fewer than Partitions returns (1 if Partitions is nil). If the cluster allows it,
@@ -93,6 +93,12 @@ func New(cfg Config) (*Sink, error) {
 	cfg.RequestBytes = cmp.Or(cfg.RequestBytes, RequestBytesDefault)
 	cfg.Client.RequestTimeout = cmp.Or(cfg.Client.RequestTimeout, kafka.DefaultRequestTimeout)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.Default())
+	if cfg.StreamTopic == nil {
+		cfg.StreamTopic = func(string) string { return "" }
+	}
+	if cfg.Partitions == nil {
+		cfg.Partitions = func(string) int32 { return 1 }
+	}
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
@@ -135,24 +141,21 @@ func hasOwnTopic(stream string) bool {
 
 func isFixed(template string) bool { return !strings.Contains(template, "{stream}") }
 
-// topicOf returns the name of the topic for partition p. Orphaned logs that the gateway brought from another
-// site keep their topic, because its name may contain the name of that site.
-//
-// A fixed topic is reserved for Config.OnlyStream. Other streams may be left over from an earlier config, or
-// come from another gateway's. They keep their topic as well, and if they have none, the error has the kind
-// drain.Denied.
-func (s *Sink) topicOf(p metadata.PartitionID, c *drain.Cursor) (string, error) {
+// streamTopic returns the name of a stream's topic.
+func (s *Sink) streamTopic(stream string) string {
+	return TopicName(cmp.Or(s.cfg.StreamTopic(stream), s.cfg.Topic), s.cfg.Site, stream)
+}
+
+// topicOf returns the name of the topic for partition p. An orphaned log may come from another site, whose name
+// may be part of its topic. So it keeps that topic, unless its stream has one of its own without {site}.
+func (s *Sink) topicOf(p metadata.PartitionID, c *drain.Cursor) string {
 	stream := metadata.Origin(p.Stream)
-	hasTopic := !isFixed(s.cfg.Topic) || stream == s.cfg.OnlyStream || hasOwnTopic(stream)
-	keepsTopic := metadata.IsOrphan(p.Stream) || !hasTopic
-	switch {
-	case keepsTopic && c.Target.Topic != "":
-		return c.Target.Topic, nil
-	case !hasTopic:
-		return "", &drain.Error{Kind: drain.Denied, Err: fmt.Errorf("stream %q has no topic, since topic = %q in [uplink.kafka] is for one stream: use topic = %q, or declare the stream with drain = false",
-			stream, s.cfg.Topic, s.cfg.Topic+".{stream}")}
+	own := s.cfg.StreamTopic(stream)
+	redirected := own != "" && !strings.Contains(own, "{site}")
+	if metadata.IsOrphan(p.Stream) && c.Target.Topic != "" && !redirected {
+		return c.Target.Topic
 	}
-	return TopicName(s.cfg.Topic, s.cfg.Site, stream), nil
+	return s.streamTopic(stream)
 }
 
 // Uplink returns the state of the uplink.

@@ -81,7 +81,7 @@ func (t *topics) clearStale(state *topicState) bool {
 
 // topic returns the metadata of a topic and its cluster. It refreshes stale metadata, and creates the topic
 // if it is missing and Config.CreateTopics is set.
-func (s *Sink) topic(ctx context.Context, name, stream string, stale bool) (*kafka.Cluster, kafka.Topic, error) {
+func (s *Sink) topic(ctx context.Context, name, stream string, opening drain.OpenOptions) (*kafka.Cluster, kafka.Topic, error) {
 	state := s.topics.state(name)
 	cluster, err := s.uplink.Await(ctx)
 	if err != nil {
@@ -89,7 +89,9 @@ func (s *Sink) topic(ctx context.Context, name, stream string, stale bool) (*kaf
 	}
 	topic, known := cluster.Topics[name]
 	usable := known && topic.Err == nil
-	if !usable || s.topics.clearStale(state) || stale {
+	// A cursor written by another gateway may be newer than this gateway's metadata, which would make its
+	// topic look deleted.
+	if !usable || s.topics.clearStale(state) || opening.First {
 		if cluster, err = s.uplink.Refresh(ctx); err != nil {
 			return nil, kafka.Topic{}, err
 		}
@@ -106,6 +108,9 @@ func (s *Sink) topic(ctx context.Context, name, stream string, stale bool) (*kaf
 		return nil, topic, ctx.Err()
 	}
 	if errors.Is(topic.Err, kerr.UnknownTopicOrPartition) {
+		if opening.NoRecreate.Cluster == cluster.ID && opening.NoRecreate.Topic == name {
+			return nil, topic, &drain.Error{Kind: drain.Denied, Err: fmt.Errorf("topic %q was deleted, and is not recreated for a stream that is no longer in the config", name)}
+		}
 		if cluster, err = s.create(ctx, state, name, stream); err != nil {
 			return nil, topic, err
 		}
@@ -137,7 +142,7 @@ func (s *Sink) create(ctx context.Context, state *topicState, name, stream strin
 	if cluster, up := s.uplink.Current(); up && cluster.Topics[name].HasLeaders() {
 		return cluster, nil // another partition has created it
 	}
-	topic, command := s.newTopic(name, stream)
+	topic, command := s.newTopic(name, s.cfg.Partitions(stream))
 	if !s.cfg.CreateTopics {
 		return nil, notAllowedError(name, command)
 	}
@@ -158,13 +163,34 @@ func (s *Sink) create(ctx context.Context, state *topicState, name, stream strin
 	return cluster, err
 }
 
-// newTopic returns the topic to create for a stream, with at least as many partitions as the stream has.
-// command creates it manually; the closing backquote is omitted.
-func (s *Sink) newTopic(name, stream string) (topic kafka.NewTopic, command string) {
-	topic = kafka.NewTopic{Name: name, MinPartitions: 1, Settings: recordSettings}
-	if s.cfg.Partitions != nil {
-		topic.MinPartitions = s.cfg.Partitions(stream)
+// CheckTopic returns an error if the cluster responds that a topic is off limits, or that it does not exist and
+// would not be created. It returns nil if that can't be determined, for example while the uplink is down.
+// mayCreate replaces Config.CreateTopics. It creates nothing.
+func (s *Sink) CheckTopic(ctx context.Context, name string, partitions int32, mayCreate bool) error {
+	if _, up := s.uplink.Current(); !up {
+		return nil
 	}
+	details, _ := s.client.DescribeTopic(ctx, name) // without a response, details.Err is nil
+	topic, command := s.newTopic(name, partitions)
+	switch {
+	case errors.Is(details.Err, kerr.TopicAuthorizationFailed): // Kafka does not reveal whether it exists
+		return s.withHint(details.Err, requestInfo{topic: name})
+	case !errors.Is(details.Err, kerr.UnknownTopicOrPartition):
+		return nil
+	case !mayCreate:
+		return notAllowedError(name, command)
+	}
+	topic.DryRun = true
+	if _, err := s.client.CreateTopic(ctx, topic); isFinal(err) {
+		return s.createError(name, command, err)
+	}
+	return nil
+}
+
+// newTopic returns the topic to create for records, with at least the given number of partitions.
+// command creates it manually; the closing backquote is omitted.
+func (s *Sink) newTopic(name string, partitions int32) (topic kafka.NewTopic, command string) {
+	topic = kafka.NewTopic{Name: name, MinPartitions: partitions, Settings: recordSettings}
 	command = s.expandHint("`kafka-topics"+serverFlag+"--create --topic {topic}", requestInfo{topic: name})
 	if topic.MinPartitions > 1 {
 		command += fmt.Sprintf(" --partitions %d", topic.MinPartitions)

@@ -1,0 +1,119 @@
+package uplink
+
+import (
+	"cmp"
+	"maps"
+	"sync/atomic"
+	"time"
+
+	"cistern/bridge/drain"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+)
+
+// RetiredGrace is how long a stream must have been retired before its records are deleted. It lets connected
+// subscribers catch up, and a gateway that has just started learn the site's metadata.
+const RetiredGrace = 30 * time.Second
+
+// Retirer retires the streams that no gateway's config declares, once they are drained.
+//
+// A retired stream keeps its name, offsets and cursors, and nothing records that it is retired. It is simply back
+// when a config declares it, or a late record arrives. If it were deleted, a gateway with an older config would
+// create it anew, and the other gateways would drain their logs again as orphans.
+type Retirer struct {
+	cursors  *Cursors
+	image    func() *metadata.Image
+	declares func(stream string) bool
+	since    atomic.Pointer[map[string]time.Time] // the streams that were retired at the last Poll
+}
+
+// NewRetirer returns the Retirer of a gateway. image returns the site's latest metadata, and declares reports
+// whether this gateway's config has a stream.
+func NewRetirer(cursors *Cursors, image func() *metadata.Image, declares func(stream string) bool) *Retirer {
+	r := &Retirer{cursors: cursors, image: image, declares: declares}
+	r.since.Store(new(map[string]time.Time))
+	return r
+}
+
+// IsUndeclaredHere implements drain.Config.IsUndeclared. It ignores the other gateways' configs: after a restart of
+// the whole site, the metadata has their previous ones for a moment, which is enough to recreate a topic.
+func (r *Retirer) IsUndeclaredHere(stream string) bool {
+	origin := metadata.Origin(stream)
+	s := r.image().Streams[origin]
+	return s != nil && s.Config.NeedsDeclaration() && !r.declares(origin)
+}
+
+// isUndeclared reports whether no gateway's config declares a stream.
+func (r *Retirer) isUndeclared(image *metadata.Image, stream string) bool {
+	return !r.declares(stream) && image.IsUndeclared(stream)
+}
+
+// IsRetired reports whether no config declares a stream, and this gateway knows of no backlog in it.
+func (r *Retirer) IsRetired(stream string) bool {
+	image := r.image()
+	if !r.isUndeclared(image, stream) {
+		return false
+	}
+	for n, state := range image.Streams[stream].Partitions {
+		if state.Leader == metadata.NoNode || !r.isDrained(image, metadata.PartitionID{Stream: stream, Partition: int32(n)}) {
+			return false
+		}
+	}
+	return true
+}
+
+// isDrained reports whether a partition's local log has no backlog according to the stored cursor, which is where
+// the next drainer would start.
+func (r *Retirer) isDrained(image *metadata.Image, p metadata.PartitionID) bool {
+	store := r.cursors.cfg.Store
+	log := store.Log(p)
+	if c, _ := store.Stream(p.Stream); log == nil || !c.Drains() || !hasRecords(log) {
+		return true
+	}
+	cursor := image.Drains[p].Cursor
+	if r.cursors.isLocal(p) {
+		cursor = store.State().Get(drain.StateKey(p))
+	}
+	drained, err := drain.DrainedOffset(cursor, log)
+	return err == nil && drained >= log.EndOffset()
+}
+
+// Image returns the site's metadata without the streams that were retired at the last Poll.
+func (r *Retirer) Image() *metadata.Image {
+	retired := *r.since.Load()
+	if len(retired) == 0 {
+		return r.image()
+	}
+	image := *r.image()
+	image.Streams = maps.Clone(image.Streams)
+	for name := range retired {
+		delete(image.Streams, name)
+	}
+	return &image
+}
+
+// Poll expires the records of retired streams, except in logs for which isNeeded returns true. A stream with
+// drain = false keeps its retention, since the site has the only copy. Call Poll every few seconds, from one goroutine.
+func (r *Retirer) Poll(isNeeded func(*segstore.Log) bool) {
+	image, before, since := r.image(), *r.since.Load(), map[string]time.Time{}
+	for name := range image.Streams {
+		if r.IsRetired(name) {
+			since[name] = cmp.Or(before[name], time.Now())
+		}
+	}
+	r.since.Store(&since)
+	store := r.cursors.cfg.Store
+	for _, log := range store.Logs() {
+		p := log.Partition()
+		if c, _ := store.Stream(p.Stream); !c.Drains() || !hasRecords(log) || !r.isUndeclared(image, p.Stream) {
+			continue
+		}
+		switch at, retired := since[p.Stream]; {
+		case hasBacklog(log):
+		case !retired:
+			r.cursors.writeSoon(p)
+		case time.Since(at) >= RetiredGrace && !isNeeded(log):
+			log.ExpireReleased()
+		}
+	}
+}
