@@ -97,7 +97,7 @@ func indexOf(value []byte) int {
 func (s *site) check() {
 	s.ledger.mu.Lock()
 	defer s.ledger.mu.Unlock()
-	arrived := s.upstream.read(s.stream.Name)
+	arrived := s.readStream()
 	s.checkExactlyOnceInOrder(arrived)
 	s.checkNoneLost(arrived)
 	s.checkBacklogFirst(arrived)
@@ -160,10 +160,14 @@ func (s *site) scrub(p *process, id metadata.PartitionID, at int64) (all []byte)
 
 // checkExactlyOnceInOrder checks that no record arrived upstream twice, or after a later record from the same origin.
 func (s *site) checkExactlyOnceInOrder(arrived []*kgo.Record) {
-	seen, last := map[int]*kgo.Record{}, map[source]int{}
+	type sequence struct {
+		source
+		topic string // Kafka has no order across topics
+	}
+	seen, last := map[int]*kgo.Record{}, map[sequence]int{}
 	for _, r := range arrived {
 		n := indexOf(r.Value)
-		from := s.ledger.records[n].source
+		from := sequence{s.ledger.records[n].source, r.Topic}
 		switch first := seen[n]; {
 		case first != nil && !s.accept(s.duplicateExcuse(n)):
 			s.t.Errorf("record %d appears twice in partition %d, at offsets %d and %d, from producers %d and %d: %+v", n, r.Partition, first.Offset, r.Offset, first.ProducerID, r.ProducerID, s.ledger.records[n])

@@ -17,7 +17,8 @@
 //
 // Each seed enables about a third of the kinds of fault (swarm testing), and keeps its schedule of faults when the code
 // changes. It also chooses how long each disk takes to flush, from no time to 2 s. Disks stall, gateways are paused, and
-// clocks are wrong by up to ten years: see hardware_test.go.
+// clocks are wrong by up to ten years: see hardware_test.go. An operator changes the topic and removes the
+// stream: see streams_test.go.
 //
 // A third of the seeds keep their records on small disks, which causes repacking. Half of the seeds send
 // commands from the upstream. Those runs also include the MQTT server, with devices that roam and fail, a

@@ -20,6 +20,8 @@ const (
 	commandsRestored = "commands from a backup"
 	wrongClock       = "wrong clock"
 	upstreamLost     = "topic recreated"
+	topicChanged     = "topic changed"
+	streamRemoved    = "stream removed"
 )
 
 // fault is a kind of fault. Its inject function returns a function that clears the fault after d, or nil if the
@@ -55,6 +57,8 @@ var faults = []fault{
 	{"stalled disk", 25 * time.Second, (*site).stallDisk},
 	{"pause", 15 * time.Second, (*site).pause},
 	{wrongClock, time.Second, (*site).setClockWrong},
+	{topicChanged, time.Second, (*site).changeTopic},
+	{streamRemoved, time.Second, (*site).removeStream},
 }
 
 const (

@@ -87,6 +87,7 @@ type process struct {
 	table      *table.Table
 	cursors    *uplink.Cursors
 	orphans    *uplink.Orphans
+	retirer    *uplink.Retirer
 	drain      *drain.Drainer
 	logs       *sitelog.Logs // nil in runs without commands, as are the next three fields
 	sessions   *table.Table
@@ -94,6 +95,7 @@ type process struct {
 	downlink   *downlink.Downlink
 	parts      []func(context.Context) error
 
+	config     streamConfig
 	storeID    string
 	start      uint64
 	booted     time.Time
@@ -119,7 +121,7 @@ func (g *gateway) boot() {
 	g.starts++
 	p := &process{s: s, g: g, log: s.log.With("gateway", g.name), faultyFS: vfstest.NewFaulty(g.disk), storeID: fmt.Sprint(g.name, g.disksReplaced), start: g.starts,
 		lastStop: g.lastImage, image: metadata.NewImage(), arrivals: map[*gateway]chan struct{}{},
-		done: make(chan struct{})}
+		config: s.config, done: make(chan struct{})}
 	s.mu.Unlock()
 	p.ctx, p.stop = context.WithCancel(context.Background())
 	p.booted, p.dialDoneAt = time.Now(), time.Now().Add(s.upTo(2500*time.Millisecond))
@@ -127,7 +129,7 @@ func (g *gateway) boot() {
 	p.openStore()
 	p.openReplicas()
 	sink := p.openDrain()
-	p.parts = []func(context.Context) error{p.store.Run, p.replicas.Run, p.forward.Run, p.table.Run, p.drain.Run, p.cursors.Run, p.orphans.Run}
+	p.parts = []func(context.Context) error{p.store.Run, p.replicas.Run, p.forward.Run, p.table.Run, p.drain.Run, p.cursors.Run, p.orphans.Run, p.retire}
 	if !s.standalone {
 		p.parts = append(p.parts, p.follow)
 	}
@@ -192,14 +194,16 @@ func (p *process) batchBytes() int {
 
 func (p *process) openDrain() *kafkasink.Sink {
 	now := p.g.steadyClock()
-	sink, err := kafkasink.New(kafkasink.Config{Client: p.upstreamConfig(), Site: "site", Now: now, Logger: p.log})
+	sink, err := kafkasink.New(kafkasink.Config{Client: p.upstreamConfig(), Site: "site", StreamTopic: p.topicOf, Now: now, Logger: p.log})
 	p.must(err)
 	cursors := uplink.CursorsConfig{Store: p.store, Replicas: p.replicas, Quorum: p, Propose: p.proposeChecked, Standalone: p.s.standalone, Logger: p.log,
 		EffectiveConfig: func(c metadata.StreamConfig) metadata.StreamConfig { return c },
 		Add:             func(log drain.Log, session drain.ProducerSession) error { return p.drain.Add(log, session) },
 		Remove:          func(id metadata.PartitionID) <-chan struct{} { return p.drain.Remove(id) }}
 	p.cursors = uplink.NewCursors(cursors)
+	p.retirer = uplink.NewRetirer(p.cursors, p.latestImage, p.declares)
 	p.drain = drain.New(drain.Config{Sink: sinktest.Preferring(sink, p.batchBytes()), State: p.cursors, DLQ: &sinktest.DLQ{}, CutOff: p.cursors.IsCutOff, Repairer: p.replicas.Repairer(), Now: now, Logger: p.log,
+		IsUndeclared:         p.retirer.IsUndeclaredHere,
 		OnPossibleDuplicates: p.markPossibleDuplicates,
 		AwaitsOlder:          func(id metadata.PartitionID) bool { return p.orphans.AwaitsOlder(id) },
 		OnCursor:             func(id metadata.PartitionID, offset int64) { p.replicas.SetCursor(p.store.Log(id), offset) }})
@@ -296,6 +300,9 @@ func (p *process) isRegisteredAs(m metadata.Member) bool {
 }
 
 func (p *process) register(ctx context.Context, r metadata.Register) (metadata.Result, error) {
+	if p.declares(p.s.stream.Name) {
+		r.Streams = []string{p.s.stream.Name}
+	}
 	r.Unclean = len(p.lost) > 0
 	r.Unreplicated = agentsite.UnadoptedBacklog(p.store, p.Image())
 	result, err := p.proposeChecked(ctx, metadata.Change{Register: &r})

@@ -210,7 +210,7 @@ func (s *site) awaitUpstream(probes []int) error {
 			}
 			return fmt.Errorf("records %v were not drained within %s", probes, s.settleWithin)
 		}
-		for _, r := range s.upstream.read(s.stream.Name) {
+		for _, r := range s.readStream() {
 			probes = slices.DeleteFunc(probes, func(n int) bool { return n == indexOf(r.Value) })
 		}
 	}

@@ -96,13 +96,13 @@ func (s *site) checkBacklogFirst(arrived []*kgo.Record) {
 	if !s.hasCounted(backlogReplicated) {
 		return
 	}
-	hasNewer := map[int32]bool{}
+	hasNewer := map[string]bool{}
 	for _, r := range arrived {
-		n := indexOf(r.Value)
+		n, target := indexOf(r.Value), fmt.Sprint(r.Topic, "/", r.Partition)
 		switch from := &s.ledger.records[n]; {
 		case !strings.HasPrefix(from.origin, standaloneOrigin):
-			hasNewer[r.Partition] = true
-		case hasNewer[r.Partition] && !(from.lostUpstream && s.accept(backlogResentLate)):
+			hasNewer[target] = true
+		case hasNewer[target] && !(from.lostUpstream && s.accept(backlogResentLate)):
 			s.t.Errorf("record %d from before the site is in partition %d at offset %d, after newer records", n, r.Partition, r.Offset)
 			return
 		}

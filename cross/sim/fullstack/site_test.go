@@ -123,6 +123,7 @@ type site struct {
 	mu          sync.Mutex // guards the fields below and those of the gateways
 	rng         *rand.Rand
 	counts      map[string]int
+	config      streamConfig // for processes that start from now on
 	fsyncLosses []*fsyncLoss
 }
 
@@ -157,6 +158,7 @@ func run(t *testing.T, seed uint64) *site {
 	s.check()
 	s.checkCommandsWork()
 	s.checkCommands()
+	s.checkRetired()
 	return s
 }
 

@@ -141,7 +141,7 @@ func (p *process) storedRecords() (all map[int]bool, ok bool) {
 // undrained returns copies without the records that the upstream has acknowledged or that a disk has silently
 // lost.
 func (s *site) undrained(copies map[int]int) map[int]int {
-	for _, r := range s.upstream.read(s.stream.Name) {
+	for _, r := range s.readStream() {
 		delete(copies, indexOf(r.Value))
 	}
 	s.ledger.mu.Lock()

@@ -28,7 +28,7 @@ func newUpstream(s *site) *kafkaUpstream {
 	c := &kafkaUpstream{s: s}
 	var err error
 	c.cluster, err = kfake.NewCluster(kfake.Ports(9092), kfake.ListenFn(c.network.Listen), kfake.MaxVersions(versions),
-		kfake.SeedTopics(s.stream.Partitions, s.stream.Name, commandsTopic), kfake.SeedTopics(1, receiptsTopic))
+		kfake.SeedTopics(s.stream.Partitions, s.stream.Name, otherTopic, commandsTopic), kfake.SeedTopics(1, receiptsTopic))
 	c.must(err)
 	return c
 }
@@ -108,13 +108,18 @@ func (c *kafkaUpstream) produce(records ...*kgo.Record) {
 	c.must(client.ProduceSync(c.s.t.Context(), records...).FirstErr())
 }
 
+func (c *kafkaUpstream) delete(topics ...string) {
+	client := c.client()
+	defer client.Close()
+	deleted, err := kadm.NewClient(client).DeleteTopics(c.s.t.Context(), topics...)
+	c.must(errors.Join(err, deleted.Error()))
+}
+
 // recreate deletes a topic and creates it again.
 func (c *kafkaUpstream) recreate(topic string) {
 	client := c.client()
 	defer client.Close()
-	admin := kadm.NewClient(client)
-	_, err := admin.DeleteTopic(c.s.t.Context(), topic)
-	c.must(err)
-	_, err = admin.CreateTopic(c.s.t.Context(), c.s.stream.Partitions, -1, nil, topic)
+	c.delete(topic)
+	_, err := kadm.NewClient(client).CreateTopic(c.s.t.Context(), c.s.stream.Partitions, -1, nil, topic)
 	c.must(err)
 }
