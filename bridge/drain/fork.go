@@ -82,6 +82,9 @@ func (r *checkpoint) undoSession(log Log) {
 	}
 	flows := k.join(u.ranges(), r.Live.Target)
 	u.Live, u.Older, u.Drained = flows[len(flows)-1], nil, nil
+	if shorter && u.Live.LogEpoch < 0 {
+		return // the flow below the fork was skipped, and without its epoch new records would count as skipped too
+	}
 	for _, f := range flows[:len(flows)-1] {
 		if f.Position >= f.End {
 			u.addDrained(f)

@@ -1,6 +1,7 @@
 package drain
 
 import (
+	"errors"
 	"fmt"
 	"testing"
 	"testing/synctest"
@@ -422,5 +423,30 @@ func TestUpstreamRestoredAndCompacted(t *testing.T) {
 		s.broker.log[1].compacted = true
 		s.boot()
 		s.finish(0, 200)
+	})
+}
+
+// A skip covers records, not offsets. After an unclean election, other records have some of those offsets.
+func TestSkipDoesNotSurviveUncleanElection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScenario(t, false)
+		s.setUplink(false)
+		s.boot()
+		s.publish(5)
+		s.publish(5)
+		s.boot()
+		for _, k := range s.log.batches {
+			s.allowMissing(k)
+		}
+		if _, err := s.current().drainer.Skip(t.Context(), testPartition, 10, "a test", false); err != nil {
+			t.Fatal(err)
+		}
+		s.endAll()
+		s.log.truncate(5)
+		s.publish(8)
+		s.boot()
+		if err := errors.Join(s.drainRemaining(), s.check()); err != nil {
+			t.Error(err)
+		}
 	})
 }
