@@ -78,6 +78,9 @@ type savedRoute struct {
 func savedRoutesOf(c *config.Config) (all []savedRoute) {
 	for _, r := range c.MQTT.Routes {
 		stream, _ := c.Stream(r.Stream)
+		if stream.Partitions == 1 {
+			r.Key = "" // every key has the same partition
+		}
 		all = append(all, savedRoute{Filter: r.Filter, Stream: r.Stream, Key: r.Key, Partitions: stream.Partitions})
 	}
 	return all

@@ -72,9 +72,6 @@ func (a *Agent) createStream(ctx context.Context, c metadata.StreamConfig, user 
 	return a.upstream.AddStream(c.Name)
 }
 
-// sessionsTimeout is how long stillNeeds waits for the site's sessions.
-const sessionsTimeout = time.Second
-
 // stillNeeds reports whether a log of a retired stream has to keep its records: a rollback may bring the stream
 // back, or they may be queued for a device. It also returns true if that can't be determined.
 func (a *Agent) stillNeeds(ctx context.Context, log *segstore.Log) bool {
@@ -98,6 +95,7 @@ func (a *Agent) stillNeeds(ctx context.Context, log *segstore.Log) bool {
 
 // retireStreams must be called every few seconds.
 func (a *Agent) retireStreams(ctx context.Context) {
+	const sessionsTimeout = time.Second // without a majority, they never catch up
 	ctx, cancel := context.WithTimeout(ctx, sessionsTimeout)
 	defer cancel()
 	a.upstream.Retirer.Poll(func(log *segstore.Log) bool { return a.stillNeeds(ctx, log) })

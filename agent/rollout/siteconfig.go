@@ -539,7 +539,10 @@ func (s *SiteConfig) validate(_ context.Context, d configdata.Document) (api.Val
 		return api.Validation{}, err
 	}
 	next, err := s.dir.Validate(&d)
-	return api.Validation{SideEffects: s.gateway.SideEffects(&next)}, err
+	if err != nil {
+		return api.Validation{}, err
+	}
+	return api.Validation{SideEffects: s.gateway.SideEffects(&next)}, nil
 }
 
 // complete fills in the file contents that a request omitted.

@@ -205,7 +205,7 @@ func (c *changer) streams(before, after any) error {
 		case config.StreamIndex(local, name) < 0:
 			_ = c.unset("stream." + name) // it can only be defined in the draft
 		case c.from.editing:
-			return c.errorAt("", "put it back; without a route it gets no more records", fmt.Sprintf("the stream %q is missing, but streams can't be deleted or renamed", name))
+			return c.errorAt("", "put it back here, and remove it from each gateway's config file", fmt.Sprintf("the stream %q is missing, but the local config declares it", name))
 		}
 	}
 	return nil

@@ -32,15 +32,12 @@ type envelopes struct {
 // wrap returns r with its value wrapped in an envelope. The result is valid until the next call. A null value
 // stays null, because it is a tombstone in a compacted topic.
 func (e *envelopes) wrap(r *batch.Raw, hasTime bool) (wrapped batch.Raw) {
-	topic, value := r.Fields()
+	_, value := r.Fields()
 	if value == nil {
 		return *r
 	}
-	if header, ok := r.Header(record.HeaderTopic); ok {
-		topic = header
-	}
 	site, _ := r.Header(record.HeaderSite)
-	v := envelope{Topic: string(topic), Time: time.UnixMilli(r.Timestamp).UTC().Format(timeLayout), Site: string(site)}
+	v := envelope{Topic: string(record.RawTopic(r)), Time: time.UnixMilli(r.Timestamp).UTC().Format(timeLayout), Site: string(site)}
 	if !hasTime {
 		v.Clock = "unset"
 	}
