@@ -122,18 +122,6 @@ func (in *Inspector) Names() map[uint32]metadata.PartitionID {
 	return in.names
 }
 
-// View calls fn with the store as Open would recover it. Changes made by fn never reach the disk. If [Open]
-// would fail, View returns the same error.
-func (in *Inspector) View(fn func(*Store)) error {
-	s, _, err := openDryRun(in.store.cfg.FS, in.store.cfg)
-	if err != nil {
-		return err
-	}
-	defer s.Close()
-	fn(s)
-	return nil
-}
-
 // Segments lists every segment file, sorted by lane and age.
 func (in *Inspector) Segments() []SegmentSummary {
 	in.Names()

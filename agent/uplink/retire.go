@@ -63,11 +63,11 @@ func (r *Retirer) IsRetired(stream string) bool {
 }
 
 // isDrained reports whether a partition's local log has no backlog according to the stored cursor, which is where
-// the next drainer would start.
+// the next drainer would start, even if retention has emptied the log.
 func (r *Retirer) isDrained(image *metadata.Image, p metadata.PartitionID) bool {
 	store := r.cursors.cfg.Store
 	log := store.Log(p)
-	if c, _ := store.Stream(p.Stream); log == nil || !c.Drains() || !hasRecords(log) {
+	if c, _ := store.Stream(p.Stream); log == nil || !c.Drains() || log.EndOffset() == 0 {
 		return true
 	}
 	cursor := image.Drains[p].Cursor
@@ -105,14 +105,14 @@ func (r *Retirer) Poll(isNeeded func(*segstore.Log) bool) {
 	store := r.cursors.cfg.Store
 	for _, log := range store.Logs() {
 		p := log.Partition()
-		if c, _ := store.Stream(p.Stream); !c.Drains() || !hasRecords(log) || !r.isUndeclared(image, p.Stream) {
+		if c, _ := store.Stream(p.Stream); !c.Drains() || !r.isUndeclared(image, p.Stream) {
 			continue
 		}
 		switch at, retired := since[p.Stream]; {
 		case hasBacklog(log):
 		case !retired:
 			r.cursors.writeSoon(p)
-		case time.Since(at) >= RetiredGrace && !isNeeded(log):
+		case hasRecords(log) && time.Since(at) >= RetiredGrace && !isNeeded(log):
 			log.ExpireReleased()
 		}
 	}
