@@ -64,7 +64,7 @@ func (a *Agent) routes() []record.Route {
 	}
 	for _, c := range a.site.Streams() {
 		routed := slices.ContainsFunc(routes, func(r record.Route) bool { return r.Stream == c.Name })
-		if !routed && isForSubscribers(c.Name) {
+		if !routed && isForSubscribers(c.Name) && !a.site.Image().IsUndeclared(c.Name) {
 			routes = append(routes, record.Route{Filter: "#", Stream: c.Name, Acks: c.Acks})
 		}
 	}

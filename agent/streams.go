@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"net/netip"
-	"slices"
 	"time"
 
 	"cistern/agent/admin/audit"
+	"cistern/agent/admin/tail"
+	"cistern/agent/api"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
@@ -72,31 +74,67 @@ func (a *Agent) createStream(ctx context.Context, c metadata.StreamConfig, user 
 	return a.upstream.AddStream(c.Name)
 }
 
-// stillNeeds reports whether a log of a retired stream has to keep its records: a rollback may bring the stream
-// back, or they may be queued for a device. It also returns true if that can't be determined.
-func (a *Agent) stillNeeds(ctx context.Context, log *segstore.Log) bool {
+// neededFrom returns the offset from which a log of a retired stream has to keep its records, because a rollback may
+// bring the stream back, or they are queued for a device. If ctx ends the search, the result is as far as it got.
+func (a *Agent) neededFrom(ctx context.Context, log *segstore.Log) int64 {
 	if a.mqtt.Load() == nil || a.refusesClients.Load() || a.siteConfig.IsChanging() {
-		return true
+		return 0
 	}
 	sessions, err := a.sessions.Stored(ctx)
 	if err != nil {
-		return true
+		return 0
 	}
-	isShared := func(s packet.Subscription) bool { return fanout.SharedFilter(s.Filter) != "" } // its position is not in the session
-	isFromLog := func(d session.Delivery) bool { return d.Partition == log.Partition() }
-	for s := range sessions {
-		behind := len(s.State.Subscriptions) > 0 && s.State.Positions[log.Partition()] < log.EndOffset()
-		if behind || slices.ContainsFunc(s.State.Unacked, isFromLog) || slices.ContainsFunc(s.State.Subscriptions, isShared) {
-			return true
+	positions, end := sessionPositions(sessions, log.Partition()), log.HighWatermark()
+	needed := end
+	for _, position := range positions {
+		needed = min(needed, max(position, log.StartOffset()))
+	}
+	errQueued := errors.New("queued")
+	unread := &tail.Range{Log: log, Partition: log.Partition(), Next: needed, End: end}
+	err = unread.Emit(ctx, "#", func(r *api.TailRecord) error {
+		needed = r.Offset
+		for filter, position := range positions {
+			if position <= r.Offset && packet.Match(filter, r.Topic) {
+				return errQueued
+			}
+		}
+		return ctx.Err()
+	})
+	if err != nil || ctx.Err() != nil {
+		return needed
+	}
+	return end
+}
+
+// sessionPositions returns, by topic filter, the lowest offset of p that a session may need.
+func sessionPositions(sessions iter.Seq[session.Stored], p metadata.PartitionID) map[string]int64 {
+	positions := map[string]int64{}
+	add := func(filter string, offset int64) {
+		if lowest, ok := positions[filter]; !ok || offset < lowest {
+			positions[filter] = offset
 		}
 	}
-	return false
+	for s := range sessions {
+		for _, subscription := range s.State.Subscriptions {
+			if shared := fanout.SharedFilter(subscription.Filter); shared != "" {
+				add(shared, 0) // its position is not in the session
+			} else {
+				add(subscription.Filter, s.State.Positions[p])
+			}
+		}
+		for _, delivery := range s.State.Unacked {
+			if delivery.Partition == p {
+				add("#", delivery.Offset)
+			}
+		}
+	}
+	return positions
 }
 
 // retireStreams must be called every few seconds.
 func (a *Agent) retireStreams(ctx context.Context) {
-	const sessionsTimeout = time.Second // without a majority, they never catch up
-	ctx, cancel := context.WithTimeout(ctx, sessionsTimeout)
+	const timeLimit = time.Second // the next call continues
+	ctx, cancel := context.WithTimeout(ctx, timeLimit)
 	defer cancel()
-	a.upstream.Retirer.Poll(func(log *segstore.Log) bool { return a.stillNeeds(ctx, log) })
+	a.upstream.Retirer.Poll(func(log *segstore.Log) int64 { return a.neededFrom(ctx, log) })
 }

@@ -125,10 +125,11 @@ func TestStreamOfAnotherGatewayIsNotRetired(t *testing.T) {
 // queueForOfflineDevice subscribes with a session, disconnects, and publishes to that subscription.
 func (g *editedGateway) queueForOfflineDevice() {
 	device := dialMQTT(g.awaitMQTT(g.t), "", "device", false)
-	device.subscribe("plant/#")
+	device.subscribe("plant/a")
 	await.NoError(g.t, device.leave())
 	await.True(g.t, func() bool { offline, _ := g.sessions.Count(); return offline == 1 }, "the device to be offline")
 	sensor := dialMQTT(g.awaitMQTT(g.t), "", "sensor", true)
+	sensor.publish("plant/other", []byte("0"), false)
 	sensor.publish("plant/a", []byte("1"), false)
 	await.NoError(g.t, sensor.leave())
 }
@@ -138,12 +139,12 @@ func TestRetiredStreamKeepsQueuedMessages(t *testing.T) {
 	g := newEditedGateway(t, typoStream+typoRoute)
 	g.queueForOfflineDevice()
 	g.restart("")
-	isNeeded := func() bool { return g.stillNeeds(t.Context(), g.store.Log(typoPartition)) }
-	if !isNeeded() {
-		t.Error("a queued message may be deleted")
+	neededFrom := func() int64 { return g.neededFrom(t.Context(), g.store.Log(typoPartition)) }
+	if got := neededFrom(); got != 1 {
+		t.Errorf("records are needed from offset %d, want that of the queued message", got)
 	}
 	await.NoError(t, g.sessions.Forget(t.Context(), "device"))
-	await.True(t, func() bool { return !isNeeded() }, "the records to be unneeded")
+	await.True(t, func() bool { return neededFrom() == 2 }, "the records to be unneeded")
 }
 
 func TestSideEffects(t *testing.T) {

@@ -74,8 +74,8 @@ func (l *Log) Expire(offset int64) (undated bool) {
 	return len(spans) > 0 && spans[0].Arrival.Age() < clock.unproven
 }
 
-// ExpireReleased makes the records that are released by now expire within seconds, whatever the stream's retention.
-func (l *Log) ExpireReleased() { l.expiredBelow.Store(l.Released()) }
+// ExpireReleased makes the released records below end expire within seconds, whatever the stream's retention.
+func (l *Log) ExpireReleased(end int64) { l.expiredBelow.Store(end) }
 
 // expire advances the log's start past its expired records, and reports whether any were undrained. Those expire only
 // with mayDrop.

@@ -66,7 +66,7 @@ func newDrainReplay() *cobra.Command {
 const timeHint = `times look like 90m, 7d, 2026-03-01, "2026-03-01 08:00" or 2026-03-01T08:00:00Z`
 
 func (f *replayFlags) check(now time.Time) error {
-	if f.since == "" {
+	if f.since == "" && len(f.topics) == 0 {
 		return usageError(timeHint+"; --since beginning replays all that is stored", "--since is missing")
 	}
 	return f.parse(&f.request, now)

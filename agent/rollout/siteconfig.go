@@ -459,6 +459,7 @@ func missingOptions(options map[string]any, was, next metadata.StreamConfig) str
 		matters   bool
 	}{
 		{"partitions", was.Partitions, next.Partitions, true},
+		{"drain", was.Drains(), next.Drains(), true},
 		{"lane", was.Lane, next.Lane, true},
 		{"retention", was.RetentionTime, next.RetentionTime, was.FromClient},
 		{"retention_bytes", was.RetentionBytes, next.RetentionBytes, was.FromClient},

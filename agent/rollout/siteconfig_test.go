@@ -174,3 +174,13 @@ func TestAdmissionAfterRecovery(t *testing.T) {
 		t.Error("the surviving gateway admits no clients")
 	}
 }
+
+// Setting one option of a retired stream declares it again, which must not send its local records by accident.
+func TestRetiredStreamStaysLocal(t *testing.T) {
+	next := metadata.DefaultStreamConfig("private")
+	was := next
+	was.SiteOnly, was.RetentionBytes = true, 1<<20
+	if got := missingOptions(map[string]any{"retention": "1h"}, was, next); got != "stream.private.drain=false" {
+		t.Errorf("got %q", got)
+	}
+}

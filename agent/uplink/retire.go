@@ -92,9 +92,9 @@ func (r *Retirer) Image() *metadata.Image {
 	return &image
 }
 
-// Poll expires the records of retired streams, except in logs for which isNeeded returns true. A stream with
+// Poll expires the records of retired streams, up to the offset that neededFrom returns for each log. A stream with
 // drain = false keeps its retention, since the site has the only copy. Call Poll every few seconds, from one goroutine.
-func (r *Retirer) Poll(isNeeded func(*segstore.Log) bool) {
+func (r *Retirer) Poll(neededFrom func(*segstore.Log) int64) {
 	image, before, since := r.image(), *r.since.Load(), map[string]time.Time{}
 	for name := range image.Streams {
 		if r.IsRetired(name) {
@@ -112,8 +112,8 @@ func (r *Retirer) Poll(isNeeded func(*segstore.Log) bool) {
 		case hasBacklog(log):
 		case !retired:
 			r.cursors.writeSoon(p)
-		case hasRecords(log) && time.Since(at) >= RetiredGrace && !isNeeded(log):
-			log.ExpireReleased()
+		case hasRecords(log) && time.Since(at) >= RetiredGrace:
+			log.ExpireReleased(neededFrom(log))
 		}
 	}
 }

@@ -29,7 +29,7 @@ func (p *process) topicOf(stream string) string {
 
 func (p *process) retire(ctx context.Context) error {
 	for retry.Sleep(ctx, 5*time.Second) == nil {
-		p.retirer.Poll(func(*segstore.Log) bool { return false })
+		p.retirer.Poll((*segstore.Log).HighWatermark)
 	}
 	return nil
 }
