@@ -74,6 +74,10 @@ func (r *Retirer) isDrained(image *metadata.Image, p metadata.PartitionID) bool 
 	if r.cursors.isLocal(p) {
 		cursor = store.State().Get(drain.StateKey(p))
 	}
+	if !hasRecords(log) { // it may have no epochs left, which DrainedOffset needs
+		backlog, err := drain.Backlog(cursor, log.EndOffset())
+		return err == nil && backlog == 0
+	}
 	drained, err := drain.DrainedOffset(cursor, log)
 	return err == nil && drained >= log.EndOffset()
 }
