@@ -262,9 +262,8 @@ func (fs Filters) mark(bits []byte, offsets Range, reader *batch.RawReader, stor
 // switchMask continues the flow with another mask, and therefore another producer ID. It always ends the attempt.
 func (a *attempt) switchMask(m mask) error {
 	usedUp := !a.cursor.Mask.IsZero() && a.next >= a.cursor.Mask.To // so a late request can't hold any of the next records
-	lookupMayBeStale := !a.traits.Unnumbered && a.splitCheck.startedAt.Before(a.lateUntil)
-	if lookupMayBeStale && !usedUp {
-		return cmp.Or(a.checkLateRequests(), errCheckUpstream)
+	if err := a.checkLateRequests(); err != nil && !usedUp {
+		return err
 	}
 	masked := a.cursor
 	masked.Mask = m

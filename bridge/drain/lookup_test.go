@@ -450,3 +450,25 @@ func TestSkipDoesNotSurviveUncleanElection(t *testing.T) {
 		}
 	})
 }
+
+// The last batch before a crash arrives after the next lookup. A gap within that batch must not cause the rest of it
+// to be sent under a new producer ID.
+func TestGapNeedsLookupAfterLateRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScenario(t, false)
+		s.boot()
+		s.drain(5)
+		s.publish(5)
+		s.publish(5)
+		s.endAll()
+		s.startWithLimit(5) // its attempt has nothing to send yet
+		s.deliver()
+		s.sleep(2 * QuietTime)
+		s.log.drop(10)
+		s.current().view.limit(-1)
+		s.settle()
+		if err := errors.Join(s.drainRemaining(), s.check()); err != nil {
+			t.Error(err)
+		}
+	})
+}

@@ -337,6 +337,7 @@ type flow struct {
 	unacked     batchBoundaries
 	lingerUntil time.Time // when Config.Linger expires for the oldest pending record; zero if none is lingering
 	lateUntil   time.Time // requests that got no response may still arrive until this time
+	attemptAt   time.Time // when the current attempt started, which was before its lookup
 	logged      string    // the reason that was logged last
 
 	// The same, for unsetclock.go.
@@ -511,6 +512,7 @@ func (f *flow) attempt(ctx context.Context) error {
 	if f.isStrict() {
 		opts.Flow = Live // flows run one at a time, so they all share one connection
 	}
+	f.attemptAt = time.Now()
 	before := f.cursor
 	requestedChecks, checkDue := f.d.currentCheck()
 	sender, err := f.d.cfg.Sink.Open(ctx, f.id, &f.cursor, opts)
@@ -1412,10 +1414,14 @@ func (f *flow) omitRecords(after Cursor, counted Tallies) error {
 func (f *flow) expectLateRequests() { f.lateUntil = time.Now().Add(QuietTime) }
 
 // checkLateRequests returns an error while requests that got no response may still arrive. Until then, their
-// sequence numbers must not be reused for other records.
+// sequence numbers must not be reused for other records. If they may have arrived after the attempt's lookup, it
+// returns errCheckUpstream.
 func (f *flow) checkLateRequests() error {
 	if time.Now().Before(f.lateUntil) {
 		return fmt.Errorf("waiting %[2]s before the producer ID changes at offset %[1]d, since requests without a response may still arrive", f.cursor.Position, QuietTime)
+	}
+	if f.attemptAt.Before(f.lateUntil) {
+		return errCheckUpstream
 	}
 	return nil
 }
