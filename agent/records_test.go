@@ -23,9 +23,10 @@ import (
 func TestRecordsThatEveryToolReads(t *testing.T) {
 	reading := `{"c":[` + strings.Repeat("71.3,", 100) + `0]}`
 	for options, want := range map[string]string{
-		"":                             "mqtt.topic cistern.site",
-		"[uplink]\nlinger = '10ms'":    "mqtt.topic cistern.site",
-		"[mqtt]\ntopic_header = false": "cistern.site",
+		"":                                  "mqtt.topic cistern.site",
+		"[uplink]\nlinger = '10ms'":         "mqtt.topic cistern.site",
+		"[mqtt]\nheaders = []":              "cistern.site",
+		"[mqtt]\nheaders = ['mqtt.client']": "mqtt.client cistern.site",
 	} {
 		upstream := newUpstream(t, 1)
 		a := newAgent(t, fmt.Sprintf("%s\n[kafka]\nlisten = '127.0.0.1:%d'\n[uplink.kafka]\nbrokers = ['%s']", options, porttest.Number(t), upstream.ListenAddrs()[0]))

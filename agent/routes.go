@@ -51,7 +51,10 @@ func (a *Agent) routes() []record.Route {
 	for _, r := range a.config.MQTT.Routes {
 		r.HasKafkaProducers = hasKafka
 		stream := a.stream(r.Stream)
-		r.Acks, r.Local, r.OmitsTopic = stream.Acks, !stream.Drains(), !a.config.MQTT.TopicHeader
+		r.Acks, r.Local = stream.Acks, !stream.Drains()
+		r.OmitsTopic = !a.config.MQTT.HasHeader(record.HeaderTopic)
+		r.AddsUser = a.config.MQTT.HasHeader(record.HeaderUser)
+		r.AddsClient = a.config.MQTT.HasHeader(record.HeaderClient)
 		routes = append(routes, r)
 	}
 	// Subscribers also receive commands, and messages from streams that only other gateways route to.

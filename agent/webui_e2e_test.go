@@ -42,6 +42,9 @@ func TestWebUIFollowsMQTTAccess(t *testing.T) {
 		awaitStored(t, g, "press")
 		g.mqtt.Report(problem.Problem{Kind: problem.DevicesRejected, Client: "secret-valve", Reason: "wrong password"})
 	}
+	sender := []batch.RecordHeader{{Key: "mqtt.client", Value: []byte("secret-valve")}, {Key: "cistern.user", Value: []byte("secret-user")},
+		{Key: "cistern.address", Value: []byte("secret-host")}, {Key: "cistern.device", Value: []byte("secret-valve")}}
+	a.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Timestamp: 1, Key: []byte("public/named"), Headers: sender})
 	a.publish(t, 0, "public/temp", "open-value")
 	a.publish(t, 0, "secret/recipe", "secret-value")
 	a.append(t, metadata.PartitionID{Stream: metadata.ReceiptsStream},
@@ -55,7 +58,7 @@ func TestWebUIFollowsMQTTAccess(t *testing.T) {
 	)
 	revealing := []string{tree, history, tail, "GET /api/v1/tail?last=9&follow=false&stream=mqtt", devices, "GET /api/v1/devices?gateway=g1",
 		"GET /api/v1/status", "GET /api/v1/status?gateway=g1", "GET /api/v1/report", "GET /health", "GET /api/v1/fleet",
-		tail + "&stream=cistern-receipts", tail + "&filter=cistern-receipts/%2B/1"}
+		tail + "&stream=cistern-receipts", tail + "&filter=cistern-receipts/%2B/1", tail + "&filter=public/named"}
 	for _, request := range revealing {
 		await.True(t, func() bool { _, body := a.browse(t, "watcher:w", request); return strings.Contains(body, "secret") }, "the secret in %s", request)
 		for _, login := range []string{"", "press:p", "most:m", "anna:wrong"} {

@@ -20,6 +20,7 @@ import (
 	"cistern/agent/health/digest"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/netutil/admission"
+	"cistern/bridge/record"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
 )
@@ -215,6 +216,9 @@ func (s *Server) tail(w http.ResponseWriter, r *http.Request) {
 	control, lines := http.NewResponseController(w), json.NewEncoder(w)
 	_ = control.Flush() // so that the client gets the header before the first record
 	err = s.Gatherer.Tail(r.Context(), q, func(rec *api.TailRecord) error {
+		if hidesDevices(r) {
+			rec.Headers = slices.DeleteFunc(rec.Headers, func(h api.TailHeader) bool { return record.NamesDevice(h.Key) })
+		}
 		if err := control.SetWriteDeadline(time.Now().Add(api.WriteTimeout)); err != nil {
 			return err
 		}

@@ -67,11 +67,15 @@ type MQTT struct {
 	PasswordFile string          `toml:"password_file"` // users for all listeners, including [kafka]; "" for none
 	ACLFile      string          `toml:"acl_file"`      // "" if every client may use every topic
 	QueueQoS0    bool            `toml:"queue_qos0"`
-	TopicHeader  bool            `toml:"topic_header"` // false: see record.Route.OmitsTopic
+	Headers      []string        `toml:"headers"` // see HasHeader
 	Listeners    []mqtt.Listener `toml:"listener"`
 	Routes       []record.Route  `toml:"route"`
 	Sources      []source.Config `toml:"source"`
 }
+
+// HasHeader reports whether every record gets an optional header, such as record.HeaderID. If not, records
+// that need the header still have it.
+func (m *MQTT) HasHeader(name string) bool { return slices.Contains(m.Headers, name) }
 
 // Addresses returns the addresses of the listeners.
 func (m *MQTT) Addresses() (all []string) {

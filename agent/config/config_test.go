@@ -240,6 +240,8 @@ func TestErrors(t *testing.T) {
 		"nothing like it":     {"[log]\nbanana = 1", `f:2:1: log.banana: unknown option (valid options: level)`},
 		"no hint at internal": {"[log]\nramp_up = true", `log.ramp_up: unknown option (valid options: level)`},
 		"wrong type":          {"[gateway]\nname = 4", `f:2:1: gateway.name: is 4; must look like name = "..."`},
+		"unknown header":      {"mqtt.headers = ['mqtt.topics']", `mqtt.headers[0]: is "mqtt.topics"; allowed values are "mqtt.topic", "cistern.id", "cistern.user", "mqtt.client" (did you mean "mqtt.topic"?)`},
+		"header without list": {"mqtt.headers = 'mqtt.topic'", `must be an array of strings (write ["mqtt.topic"])`},
 		"wrong word":          {"[log]\nlevel = 'INFO'", `f:2:1: log.level: is "INFO"; allowed values are "debug", "info", "warn", "error" (did you mean "info"?)`},
 		"range":               {"[[stream]]\nname = 'a'\npartitions = 0", `f:3:1: stream[0].partitions: is 0; allowed values are 1 to 1024`},
 		"range in the 2nd":    {"[[stream]]\nname = 'a'\n[[stream]]\nname = 'b'\n  partitions = 1025", `f:5:3: stream[1].partitions: is 1025`},

@@ -86,7 +86,7 @@ func (d *document) readValue(path string, v any, into reflect.Value, k declarati
 		into.Set(reflect.ValueOf(v))
 	case into.Type() == reflect.TypeFor[metadata.Inverted]() && got == reflect.Bool:
 		into.SetBool(!v.(bool))
-	case isWord && want != reflect.String:
+	case isWord && want != reflect.String && want != reflect.Slice:
 		into.Set(reflect.ValueOf(keywords[text]).Convert(into.Type()))
 	case into.CanInt() || into.CanUint():
 		d.readNumber(path, v, into, k)

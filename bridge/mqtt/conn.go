@@ -46,6 +46,7 @@ type conn struct {
 	version           packet.Version
 	bridge            bool             // a Mosquitto bridge using MQTT 3.1 or 3.1.1
 	certified         bool             // user comes from the certificate
+	hasPassword       bool             // user has authenticated with a password
 	unverified        bool             // user is merely claimed by the client; see listener.ignoresPasswords
 	cleanStart        bool             // the client asked for a new session
 	assignedID        bool             // the server generated the client ID, so it is used only once

@@ -182,6 +182,7 @@ func (c *conn) authenticate(ctx context.Context, p *packet.Connect) error {
 	err = authenticator.Authenticate(ctx, quota.Network(addressOf(c.net.RemoteAddr())), string(p.UserName), p.Password)
 	switch {
 	case err == nil:
+		c.hasPassword = true
 		return nil
 	case errors.Is(err, auth.ErrBadCredentials):
 		return &packet.Error{Reason: packet.BadUserNameOrPassword, Detail: err.Error()}

@@ -16,7 +16,7 @@ var errDenied = errors.New(problem.ACLReason + "do not allow it to publish to th
 
 // owner returns the client's user and address. After authentication it may be called from any goroutine.
 func (c *conn) owner() session.Owner {
-	o := session.Owner{User: c.verifiedUser(), Certified: c.certified, Address: c.principal.Address, ACL: c.listener.config.ACLFile}
+	o := session.Owner{User: c.verifiedUser(), Certified: c.certified, HasPassword: c.hasPassword, Address: c.principal.Address, ACL: c.listener.config.ACLFile}
 	if c.unverified {
 		o.Claimed = c.user
 	}

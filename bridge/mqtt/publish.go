@@ -197,11 +197,11 @@ func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, 
 		return errDenied
 	}
 	client := ""
-	if c.noLocal {
+	if c.noLocal || d.route.AddsClient {
 		client = c.client
 	}
 	m := &c.scratch.mapper
-	opts := c.router.recordOptions(d, client)
+	opts := c.router.recordOptions(d, client, c.owner().ProvenUser())
 	opts.Principal = c.principal
 	opts.MayBeCopy = !p.Properties.Empty() && c.mayMirror()
 	if p.QoS == 2 && c.expiry != 0 {

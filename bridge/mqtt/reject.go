@@ -120,7 +120,7 @@ func (c *conn) rejectMessage(p *packet.Publish, rejectErr error, size int, seq u
 	}
 	c.s.count.rejected.Inc()
 	c.reportRejectedMessage(p.Topic, rejectErr)
-	from := record.Rejection{Reason: reasonText(rejectErr), Client: c.client, User: c.user, Address: c.address(), Size: size}
+	from := record.Rejection{Reason: reasonText(rejectErr), Client: c.client, User: c.owner().ProvenUser(), Address: c.address(), Size: size}
 	if len(p.Payload) > metadata.MaxBatchBytes { // only the stored part is charged to the principal
 		p.Payload = p.Payload[:packet.TruncatedSize]
 	}
@@ -216,7 +216,7 @@ func (s *Server) rejectWill(client string, o session.Owner, w *session.Will, rej
 	reason := "its will: " + reasonText(rejectErr)
 	s.problems.add(problem.Problem{Kind: problem.MessagesRejected, Client: client, User: o.User, Topic: displayName(w.Message.Topic), Reason: reason})
 	if s.mayStoreRejected(o.Principal(), &w.Message) {
-		_ = s.storeRejected(noWait, s.config.Router(), &w.Message, &record.Rejection{Reason: reason, Client: client, User: o.User, Size: len(w.Message.Payload)}, nil, 0)
+		_ = s.storeRejected(noWait, s.config.Router(), &w.Message, &record.Rejection{Reason: reason, Client: client, User: o.ProvenUser(), Size: len(w.Message.Payload)}, nil, 0)
 	}
 }
 

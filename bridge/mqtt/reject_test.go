@@ -265,7 +265,7 @@ func TestBridgeNotifications(t *testing.T) {
 
 func TestRejectedWillIsStored(t *testing.T) {
 	g := start(t, storeRejectedMessages)
-	g.PublishWill("press-7", session.Owner{User: "adam"}, &session.Will{Message: packet.Publish{Topic: []byte("$aws/gone"), Payload: []byte("x"), QoS: 1}}, func(err error) {
+	g.PublishWill("press-7", session.Owner{User: "adam", HasPassword: true}, &session.Will{Message: packet.Publish{Topic: []byte("$aws/gone"), Payload: []byte("x"), QoS: 1}}, func(err error) {
 		if err != nil {
 			t.Errorf("got %v, want no error, since the will is stored as rejected", err)
 		}

@@ -49,7 +49,7 @@ func (r *Router) Map(p *packet.Publish, rec *batch.Record) (metadata.PartitionID
 	}
 	var m record.Mapper
 	m.Reuse(rec)
-	opts := r.recordOptions(d, "")
+	opts := r.recordOptions(d, "", "")
 	opts.MayBeCopy = true // otherwise devices here would execute the commands that another site replays to that broker
 	*rec = *m.ToRecord(p, &opts, time.Now())
 	return d.partition, nil
@@ -65,11 +65,14 @@ func (r *Router) PartitionOf(topic string) metadata.PartitionID {
 }
 
 // recordOptions returns the key and headers for records sent to d. If client is not "", the client ID is included as a
-// header.
-func (r *Router) recordOptions(d *destination, client string) record.Options {
+// header. So is user, if the route asks for it.
+func (r *Router) recordOptions(d *destination, client, user string) record.Options {
 	f := record.Options{Key: d.key, Client: client, Tombstone: d.route.Tombstone, Site: r.site, ClockMark: r.clockMark}
 	if !d.route.keyIsTopic || !d.route.OmitsTopic {
 		f.Topic = d.topic
+	}
+	if d.route.AddsUser {
+		f.User = user
 	}
 	return f
 }

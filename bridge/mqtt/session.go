@@ -347,7 +347,7 @@ func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, do
 		err = errDenied
 	} else if d.route != nil {
 		var m record.Mapper
-		opts := router.recordOptions(d, client)
+		opts := router.recordOptions(d, client, o.ProvenUser())
 		opts.Principal, err = o.Principal(), errDiskQuota
 		r := m.ToRecord(&w.Message, &opts, time.Now())
 		if d.route.Local || s.config.DiskQuota.Take(opts.Principal, client, w.Message.Size(packet.V5)) {

@@ -20,7 +20,7 @@ const (
 	HeaderRetain          = "mqtt.retain" // "1" when set
 	headerDup             = "mqtt.dup"    // "1" when set
 	HeaderTopic           = "mqtt.topic"  // may be omitted if the key is the topic
-	HeaderClient          = "mqtt.client" // for No Local, QoS 2 and rejected messages
+	HeaderClient          = "mqtt.client" // for No Local, QoS 2 and rejected messages; see also Route.AddsClient
 	headerID              = "mqtt.id"     // packet ID and sequence number of a QoS 2 message; see Numbered
 	headerPayloadFormat   = "mqtt.payload-format"
 	headerResponseTopic   = "mqtt.response-topic"
@@ -28,8 +28,8 @@ const (
 	HeaderExpiry          = "mqtt.expiry" // seconds
 	headerContentType     = "content-type"
 	HeaderRejected        = "cistern.rejected" // why the message was rejected; only rejected messages have this and cistern.size
-	headerUser            = "cistern.user"     // the sender of a rejected message, or the principal of a retained one
-	headerAddress         = "cistern.address"  // likewise
+	HeaderUser            = "cistern.user"     // the verified user of a rejected or retained message; see also Route.AddsUser
+	headerAddress         = "cistern.address"  // the sender of a rejected message, or the principal of a retained one
 	headerSize            = "cistern.size"     // size of the full payload, in bytes
 	HeaderSite            = "cistern.site"
 	headerClock           = batch.HeaderClock // always the last header; see batch.Record.ClockMark
@@ -136,6 +136,15 @@ func header(r *batch.Record, name string) []byte {
 // dropped; but see [Options.MayBeCopy].
 func IsReserved(name string) bool {
 	return strings.HasPrefix(name, "mqtt.") || strings.HasPrefix(name, "cistern.")
+}
+
+// NamesDevice reports whether a header holds a client ID, a user name or a client's address.
+func NamesDevice(name string) bool {
+	switch name {
+	case HeaderClient, HeaderUser, headerAddress, HeaderDevice:
+		return true
+	}
+	return false
 }
 
 // IsGatewayHeader reports whether a header is something that the gateway asserts about a record, such as its

@@ -1,6 +1,7 @@
 package record
 
 import (
+	"cmp"
 	"strconv"
 	"time"
 
@@ -32,6 +33,7 @@ type Options struct {
 	Key       []byte
 	Topic     string // written to a header unless empty; required if the key is not the topic
 	Client    string // written to a header unless empty
+	User      string // written to a header unless empty; must be verified
 	Tombstone bool   // an empty payload becomes a null value
 	Site      []byte // written to a header unless empty
 
@@ -86,8 +88,10 @@ func (m *Mapper) ToRecord(p *packet.Publish, f *Options, now time.Time) *batch.R
 		m.addRejection(f.Rejection)
 	}
 	if p.Retain {
-		m.addText(headerUser, f.Principal.User)
+		m.addText(HeaderUser, cmp.Or(f.Principal.User, f.User))
 		m.addText(headerAddress, f.Principal.Address)
+	} else {
+		m.addText(HeaderUser, f.User)
 	}
 	if len(f.Site) > 0 {
 		m.add(HeaderSite, f.Site)
@@ -121,7 +125,7 @@ func (m *Mapper) addFlags(p *packet.Publish) {
 func (m *Mapper) addRejection(r *Rejection) {
 	m.add(HeaderRejected, UnsafeBytes(r.Reason))
 	m.addText(HeaderClient, r.Client)
-	m.addText(headerUser, r.User)
+	m.addText(HeaderUser, r.User)
 	m.addText(headerAddress, r.Address)
 	m.add(headerSize, strconv.AppendInt(nil, int64(r.Size), 10))
 }

@@ -15,7 +15,7 @@ import (
 type Message struct {
 	Topic      string
 	Client     string          // the publisher's client ID, if the record has it
-	Principal  quota.Principal // the principal of a retained message, if the record has it
+	Principal  quota.Principal // the publisher, if the record has it; a retained message counts against its quota
 	Payload    []byte
 	QoS        byte
 	Retain     bool
@@ -113,10 +113,10 @@ func (m *Message) setHeader(name string, value []byte) {
 		m.Retain = true
 	case HeaderClient:
 		m.Client = string(value)
-	case headerUser:
+	case HeaderUser:
 		m.Principal.User = string(value)
 	case headerAddress:
-		m.Principal.Address = string(value)
+		m.Principal = quota.Principal{Address: string(value)} // a user before it is only Options.User
 	default:
 		if !IsReserved(name) && isValidString(UnsafeBytes(name)) && isValidString(value) {
 			m.Properties.AddUserProperty(name, string(value))

@@ -25,6 +25,10 @@ type Route struct {
 	// OmitsTopic leaves the header mqtt.topic out if the key is the topic.
 	OmitsTopic bool
 
+	// AddsUser and AddsClient add the headers cistern.user and mqtt.client to every record whose publisher is
+	// known, not only to those that need them.
+	AddsUser, AddsClient bool
+
 	// HasKafkaProducers means that Kafka clients may write to the stream. They choose stream and partition by
 	// rules of their own (librdkafka hashes keys with CRC-32), so a record with any topic may be in any of its
 	// partitions.

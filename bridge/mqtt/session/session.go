@@ -92,9 +92,10 @@ type Will struct {
 
 // Owner is the user that a session belongs to, namely the user of its last connection.
 type Owner struct {
-	User      string `msgpack:"u,omitempty"`
-	Certified bool   `msgpack:"k,omitempty"` // the user authenticated with a certificate, and need not be in the user list
-	Address   string `msgpack:"h,omitempty"` // set for a client whose user name is unverified, as in package quota
+	User        string `msgpack:"u,omitempty"`
+	Certified   bool   `msgpack:"k,omitempty"`        // the user authenticated with a certificate, and need not be in the user list
+	HasPassword bool   `msgpack:"password,omitempty"` // the user authenticated with a password
+	Address     string `msgpack:"h,omitempty"`        // set for a client whose user name is unverified, as in package quota
 
 	// The remaining fields determine which permissions apply to the will. They do not affect who may use the
 	// session.
@@ -104,6 +105,15 @@ type Owner struct {
 
 // NoACL is the value of Owner.ACL for a client of a listener that has no ACL.
 const NoACL = "-"
+
+// ProvenUser returns User if a password or a certificate proved it, and otherwise "". A gateway without users
+// accepts any name.
+func (o Owner) ProvenUser() string {
+	if o.HasPassword || o.Certified {
+		return o.User
+	}
+	return ""
+}
 
 // Principal returns the principal whose quota the owner's sessions count against.
 func (o Owner) Principal() quota.Principal {

@@ -1,0 +1,63 @@
+package mqtt
+
+import (
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"cistern/bridge/auth"
+	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/record"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/quota"
+	"cistern/gossip/metadata"
+)
+
+// Each kind of message names its sender once, and its user only if that is proven. The headers neither reach
+// subscribers nor change whose quota a retained message counts against.
+func TestSenderHeaders(t *testing.T) {
+	byAddress := quota.Principal{Address: "127.0.0.1"}
+	for name, test := range map[string]struct {
+		change    func(*setup)
+		users     []string
+		principal quota.Principal
+	}{
+		"password":          {func(c *setup) { c.Auth = anyUser{} }, []string{"adam"}, quota.Principal{User: "adam"}},
+		"optional password": {func(c *setup) { c.LateAuth = func() auth.Authenticator { return anyUser{} } }, []string{"adam"}, byAddress},
+		"ignored password":  {func(c *setup) { c.Auth, c.Listeners[0].Passwords = anyUser{}, IgnorePasswords }, nil, byAddress},
+		"no users":          {func(*setup) {}, nil, byAddress},
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := autoCommit(start(t, storeRejectedMessages, test.change, func(c *setup) {
+				c.Routes = []record.Route{{Filter: "#", Stream: "mqtt", Acks: metadata.AcksAll, AddsUser: true, AddsClient: true}}
+			}))
+			c := g.connect(packet.V5, "press-7", asUser("adam"), keepSession, withWill("will", "gone", 1, false))
+			c.publishAcked("plain", 1)
+			c.publishAcked("retained", 2, retain)
+			c.publish("qos2", 2, 3)
+			c.expectAck(packet.TypePubrec)
+			c.publish("$rejected", 1, 4, retain)
+			c.expectAck(packet.TypePuback)
+			c.nc.Close()
+			await.True(t, func() bool { return len(g.store.records("mqtt")) == 4 }, "the will")
+
+			for _, r := range append(g.store.records("mqtt"), g.wantRejected(t, 1)...) {
+				values := map[string][]string{}
+				for _, h := range r.Headers {
+					values[h.Key] = append(values[h.Key], string(h.Value))
+				}
+				got := [][]string{values[record.HeaderClient], values[record.HeaderUser]}
+				if diff := cmp.Diff([][]string{{"press-7"}, test.users}, got); diff != "" {
+					t.Errorf("%s: client and user (-want +got):\n%s", r.Key, diff)
+				}
+				m := record.FromRecord(metadata.PartitionID{}, &r, string(r.Key))
+				if !m.Properties.Empty() {
+					t.Errorf("%s: subscribers get the properties %v", r.Key, m.Properties)
+				}
+				if m.Topic == "retained" && m.Principal != test.principal {
+					t.Errorf("got the principal %v, want %v", m.Principal, test.principal)
+				}
+			}
+		})
+	}
+}
