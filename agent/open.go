@@ -181,7 +181,7 @@ func (a *Agent) openStatus() error {
 	records := a.tailSource()
 	records.Throttle = tail.NewThrottle(a.store.IsCommitting)
 	s.Web, s.WebUI, s.WebUIWithoutDevices = a.webAccess(), webui.Handler(reports), webui.Handler(reports.WithoutDevices())
-	s.Topics = topics.New(topics.Config{Stored: records.Stored, Retained: a.retained, Throttle: records.Throttle,
+	s.Topics = topics.New(topics.Config{Stored: records.Stored, Waiting: a.waiting, Retained: a.retained, Throttle: records.Throttle,
 		MaxBytes: min(process.DeviceMemory(), topics.DefaultMaxBytes)})
 	s.Gatherer = struct {
 		*health.Reporter

@@ -4001,6 +4001,11 @@ components:
           description: by this gateway's clock
           format: date-time
           type: string
+        waiting:
+          description: also covers the messages of earlier responses
+          items:
+            $ref: '#/components/schemas/topics.Waiting'
+          type: array
       required:
         - time
         - messages
@@ -4039,6 +4044,9 @@ components:
         base64:
           format: byte
           type: string
+        log:
+          description: differs between a partition and its orphaned logs
+          type: string
         offset:
           format: int64
           type: integer
@@ -4067,6 +4075,7 @@ components:
         - time
         - stream
         - partition
+        - log
         - offset
         - size
       type: object
@@ -4160,6 +4169,27 @@ components:
         - topics
         - rate
         - age_seconds
+      type: object
+    topics.Waiting:
+      description: 'Waiting is a range of records that the upstream has yet to acknowledge. It may be empty. Other records were not necessarily delivered: they may have been skipped or dead-lettered, or stay on site.'
+      properties:
+        from:
+          description: the first offset
+          format: int64
+          type: integer
+        log:
+          type: string
+        to:
+          description: the offset after the last
+          format: int64
+          type: integer
+        unknown:
+          description: this gateway can't tell which of these records are waiting
+          type: boolean
+      required:
+        - log
+        - from
+        - to
       type: object
     userlist.Change:
       description: Change sets the password of a user, or removes the user.

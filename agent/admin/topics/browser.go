@@ -22,7 +22,9 @@ type Retained interface {
 // Config configures a Browser.
 type Config struct {
 	// Stored returns the ranges of all stored records, like tail.Source.Stored.
-	Stored   func(ctx context.Context, stream string) ([]*tail.Range, error)
+	Stored func(ctx context.Context, stream string) ([]*tail.Range, error)
+	// Waiting returns the parts of those ranges that are waiting for the upstream. It may be nil.
+	Waiting  func(stored []*tail.Range) []Waiting
 	Retained Retained
 	Throttle *tail.Throttle // nil for none
 	MaxBytes int            // memory for the index; 0 for DefaultMaxBytes

@@ -41,6 +41,16 @@ type History struct {
 	Reached  time.Time `json:"reached,omitzero"`  // how far back the search has come, if there is a next page
 	End      string    `json:"end,omitempty"`     // the cursor for newer messages; only on the first page
 	Problem  string    `json:"problem,omitempty"` // names the partitions that can't be read, whose messages are missing
+	Waiting  []Waiting `json:"waiting,omitempty"` // also covers the messages of earlier responses
+}
+
+// Waiting is a range of records that the upstream has yet to acknowledge. It may be empty. Other records were
+// not necessarily delivered: they may have been skipped or dead-lettered, or stay on site.
+type Waiting struct {
+	Log     string `json:"log"`
+	From    int64  `json:"from"`              // the first offset
+	To      int64  `json:"to"`                // the offset after the last
+	Unknown bool   `json:"unknown,omitempty"` // this gateway can't tell which of these records are waiting
 }
 
 // Message is one stored message.
@@ -49,6 +59,7 @@ type Message struct {
 	Time      int64  `json:"time"` // when a gateway received it, in Unix milliseconds
 	Stream    string `json:"stream"`
 	Partition int32  `json:"partition"`
+	Log       string `json:"log"` // differs between a partition and its orphaned logs
 	Offset    int64  `json:"offset"`
 	Retain    bool   `json:"retain,omitempty"` // it was published with the retain flag
 }
@@ -63,6 +74,9 @@ func (b *Browser) History(ctx context.Context, q HistoryQuery) (*History, error)
 	h := &History{Time: time.Now().UTC(), Messages: []Message{}}
 	if q.Before == "" {
 		h.End = encodeEnds(ranges)
+	}
+	if b.c.Waiting != nil {
+		h.Waiting = b.c.Waiting(ranges)
 	}
 	meter := b.c.Throttle.NewMeter()
 	if err := q.narrow(ctx, ranges, meter); err != nil {
@@ -90,7 +104,7 @@ func (h *History) fill(ctx context.Context, reader *tail.Backward) error {
 		if m != nil {
 			bytes += len(m.Value)
 			h.Messages = append(h.Messages, Message{Payload: newPayload(string(m.Value), m.Size), Time: m.Time,
-				Stream: metadata.Origin(m.Partition.Stream), Partition: m.Partition.Partition, Offset: m.Offset, Retain: m.Retain})
+				Stream: metadata.Origin(m.Partition.Stream), Partition: m.Partition.Partition, Log: m.Partition.String(), Offset: m.Offset, Retain: m.Retain})
 			continue
 		}
 		// The next page reads unreturned matches again, so stopping before any progress could repeat forever.

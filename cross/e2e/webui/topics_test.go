@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/chromedp/chromedp"
@@ -100,7 +101,7 @@ func TestTopics(t *testing.T) {
 	b.awaitText(`[data-topic="plant/temp"] code`, "25")
 	b.await(`[...document.querySelectorAll(".messages code")].map(e => e.innerText).join() === "25,21,23.5,20"`)
 	eval[int](b, `until = document.querySelector("#topic [name=until]"), until.value = "2001-01-01T00:00", until.dispatchEvent(new Event("change", {bubbles: true})), 0`)
-	b.awaitText("#topic .note", "No message is stored")
+	b.awaitText("#topic [data-field=note]", "No message is stored")
 	b.do(chromedp.Click(chromedp.CSS("#topic [name=live]")))
 	b.awaitText(".messages", "23.5")
 
@@ -133,6 +134,35 @@ func TestTopics(t *testing.T) {
 	b.openTab("overview")
 	b.awaitText("#devices tbody", "anna")
 	b.await(`document.querySelector("#drain").checkVisibility()`)
+}
+
+// Messages are marked during an outage. An open page clears the marks afterward, even if it has an end time.
+func TestWaitingMessages(t *testing.T) {
+	programs, err := binaries()
+	rigtest.Must(t, err)
+	s, err := rig.StartSite(t.Context(), programs, "", "[[mqtt.listener]]\naddress = '127.0.0.1:0'\n")
+	rigtest.Must(t, err)
+	t.Cleanup(s.Close)
+	device, err := connect(t, s.Gateway, "", "")
+	rigtest.Must(t, err)
+	const marks = `[...document.querySelectorAll(".messages .badge")].map(e => e.checkVisibility()).join()`
+
+	publish(t, device, "plant/temp", false, "20")
+	b := open(t, s.Gateway.WebAddress)
+	b.openTab("topics")
+	b.openTopic("plant/temp")
+	b.await(marks + ` === "false"`)
+
+	release := sync.OnceFunc(s.Uplink.Hold())
+	defer release()
+	publish(t, device, "plant/temp", false, "23.5", "21")
+	b.await(marks + ` === "true,true,false"`)
+	b.shoot("waiting")
+	eval[int](b, `form = document.querySelector("#topic form"), form.range.value = "Infinity", form.until.value = "2200-01-01T00:00", form.dispatchEvent(new Event("change")), 0`)
+	b.await(marks + ` === "true,true,false"`)
+	release()
+	b.await(marks + ` === "false,false,false"`)
+	b.check()
 }
 
 // awaitReload waits until the page has reloaded itself. An evaluation fails if it happens at that moment.

@@ -63,7 +63,7 @@ function zoom(since, until) {
 // start runs a new query. If it widens, an empty range is replaced by the next longer one.
 async function start({widens = false, seconds = form.range.value === '' ? query.seconds : Number(form.range.value)} = {}) {
   const until = form.until.value ? new Date(form.until.value).getTime() + 999 : undefined
-  const q = query = {topic, seconds, until, series: new Series(), messages: [], count: 0, rows: firstRows, isLoading: true}
+  const q = query = {topic, seconds, until, series: new Series(), messages: [], waiting: [], count: 0, rows: firstRows, isLoading: true}
   draw()
   try {
     await read(q)
@@ -75,7 +75,8 @@ async function start({widens = false, seconds = form.range.value === '' ? query.
       return start({widens})
     }
     draw()
-    while (!until && !q.problem && await pause(q, pollInterval)) await read(q)
+    const mayChange = () => !until || q.messages.some(m => waitingRange(q, m))
+    while (mayChange() && !q.problem && await pause(q, pollInterval)) await read(q)
   } catch (error) {
     q.problem = error.message
     q.isFinal = error instanceof Rejected && error.status < 500
@@ -107,6 +108,7 @@ async function read(q) {
     q.problem ??= page.problem && `Some messages can't be read: ${page.problem}`
     q.now = Date.parse(page.time)
     q.reached = page.reached
+    q.waiting = page.waiting ?? []
     add(q, page.messages, parameters.after !== undefined)
     draw()
   } while (parameters.before)
@@ -138,10 +140,16 @@ function draw() {
   if (!isReading || q.shown?.length !== Math.min(q.rows, q.messages.length)) q.shown = q.messages.slice(0, q.rows)
   list(section.querySelector('.messages'), q.shown, keyOf, 'stored-message', showMessage)
   showText(more, q.messages.length > q.rows && 'Show older messages')
+  const unknown = q.shown.find(m => waitingRange(q, m)?.unknown)
+  showText(field(section, 'unmarked'), unknown && `Only the gateway that drains ${unknown.stream}/${unknown.partition} can mark the messages that are waiting for the upstream.`)
+}
+
+function waitingRange(q, m) {
+  return q.waiting.find(w => w.log === m.log && w.from <= m.offset && m.offset < w.to)
 }
 
 function keyOf(m) {
-  return `${m.stream}/${m.partition}/${m.offset}/${m.time}`
+  return `${m.log}/${m.offset}/${m.time}`
 }
 
 function note(q, names) {
@@ -158,6 +166,8 @@ function showMessage(item, m) {
     value: preview(m),
     where: `${human.bytes(m.size)} in ${m.stream}/${m.partition} at offset ${human.count(m.offset)}${m.retain ? ', published with the retain flag' : ''}`,
   })
+  const range = waitingRange(query, m)
+  field(item, 'waiting').hidden = !range || Boolean(range.unknown)
   item.firstElementChild.ontoggle = () => showPayload(field(item, 'payload'), m)
 }
 
