@@ -37,6 +37,8 @@ type Document struct {
 
 	Restamped status.RestampedCounts `json:"timestamps_replaced,omitzero"` // records whose timestamps were replaced, or could not be corrected
 
+	Delivery Delivery `json:"-"` // only for the Report
+
 	LastReports []*Report `json:"last_reports,omitempty"` // from gateways that are dead or have left, if known here
 
 	Violations []invariant.Violations `json:"assertions_failed,omitempty"` // since the process started

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"cistern/agent/config/configdata"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 )
 
@@ -18,6 +19,7 @@ const ReportVersion = 2
 // Limits that keep a Report's record small.
 const (
 	MaxReportBytes    = 64 << 10 // of the JSON; larger reports are ignored
+	MaxLedgerBytes    = 36 << 10 // of the JSON of Delivery.Logs, not counting the last one
 	MaxReportStreams  = 32
 	MaxReportWarnings = 8
 	MaxReportDetail   = 300 // bytes of a warning's detail
@@ -43,6 +45,7 @@ type Report struct {
 	MoreStreams    int            `json:"more_streams,omitempty"` // number of streams omitted
 	SiteOnly       []string       `json:"site_only,omitempty"`    // streams that are never sent upstream; at most MaxReportStreams
 	Durability     Durability     `json:"durability,omitzero"`
+	Delivery       Delivery       `json:"delivery,omitzero"`
 	Rates          Rates          `json:"rates"`
 	Counters       Counters       `json:"counters"`
 	Uplink         string         `json:"uplink"`                    // as in status.Uplink.State
@@ -77,6 +80,23 @@ type Report struct {
 type ReportStream struct {
 	Name    string  `json:"name"`
 	Backlog Backlog `json:"backlog"`
+}
+
+// MaxClockError is how far a gateway's clock may be off before Delivery.DrainedUpTo is not trusted.
+const MaxClockError = time.Minute
+
+// Delivery says what the upstream should have of the logs on one gateway's disk.
+type Delivery struct {
+	// DrainedUpTo is the time of the oldest undrained record, or the current time if there is none. It is zero if that
+	// record can't be read, or is dated in the future.
+	DrainedUpTo time.Time `json:"drained_up_to,omitzero"`
+	Members     int       `json:"members,omitempty"` // number of gateways in the site; 0 if standalone
+
+	HasDeadLetters     bool  `json:"has_dead_letters,omitempty"`
+	DeletedDeadLetters int64 `json:"deleted_dead_letters,omitempty"` // by operators, since the data directory was created
+
+	Logs     []status.Ledger `json:"logs,omitempty"`      // of all logs that have ever had a record
+	MoreLogs int             `json:"more_logs,omitempty"` // number of logs omitted for MaxLedgerBytes
 }
 
 // Rates are averages over the last 30 seconds.

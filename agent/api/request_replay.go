@@ -43,11 +43,12 @@ type Replayable struct {
 // ReplayRequest sends stored records upstream again, from all gateways in the site. Closing the connection
 // cancels the replay.
 type ReplayRequest struct {
-	Stream string    `json:"stream"`          // "": every stream that is drained, except for delivery receipts
-	Topic  string    `json:"topic,omitempty"` // an MQTT topic filter; "": all records
-	Since  time.Time `json:"since,omitzero"`  // the earliest timestamp; zero: all that are stored
-	Until  time.Time `json:"until,omitzero"`  // exclusive; zero: no limit
-	Force  bool      `json:"force,omitempty"` // even if records of the range were deleted
+	Stream  string    `json:"stream"`            // "": every stream that is drained, except for delivery receipts
+	Topic   string    `json:"topic,omitempty"`   // an MQTT topic filter; "": all records
+	Since   time.Time `json:"since,omitzero"`    // the earliest timestamp; zero: all that are stored
+	Until   time.Time `json:"until,omitzero"`    // exclusive; zero: no limit
+	Force   bool      `json:"force,omitempty"`   // even if records of the range were deleted
+	Records string    `json:"records,omitempty"` // only these offsets of one log, as LOG:FIRST-LAST; see `cistern verify`
 
 	// A gateway sets these when it asks another gateway to replay some of the partitions that the latter
 	// drains.

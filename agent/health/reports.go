@@ -174,7 +174,8 @@ func (r *Reports) check(d *api.Document) {
 // fingerprintOf returns a string that changes whenever a report is due. It covers the codes of the active warnings,
 // whether any of them is holding up records, the outcomes of config changes made via the upstream, and
 // whether the uplink is up. While the uplink is up, it also includes the gateway's ID, which changes when its
-// site forms: without a new report, the upstream would not know that the gateway is a member.
+// site forms: without a new report, the upstream would not know that the gateway is a member. Nor would
+// `cistern verify` know about new topics and omissions.
 func fingerprintOf(d *api.Document) string {
 	var fingerprint strings.Builder
 	waits := d.BacklogTotal().Records > 0
@@ -189,6 +190,9 @@ func fingerprintOf(d *api.Document) string {
 	}
 	if d.Uplink.State == status.UplinkUp {
 		fingerprint.WriteString(status.UplinkUp + d.Gateway.ID)
+		for _, l := range d.Delivery.Logs {
+			fmt.Fprint(&fingerprint, l.Destinations, len(l.Omissions))
+		}
 	}
 	return fingerprint.String()
 }

@@ -51,7 +51,8 @@ func (c *Cursors) Run(ctx context.Context) error {
 // update starts and stops drains to match the site's assignments.
 func (c *Cursors) update() {
 	c.observeLeader(time.Now())
-	c.reconcile(c.cfg.Quorum.Image(), c.assignedDrains(), time.Now())
+	image := c.cfg.Quorum.Image() // read once, since a leader epoch must go with its own generation's seed
+	c.reconcile(image, c.assignedDrains(image), time.Now())
 }
 
 // cutOffAfter is how long this gateway can be without a Raft leader before another gateway may be draining
@@ -152,8 +153,8 @@ func (c *Cursors) startDrain(log *segstore.Log, session drain.ProducerSession) {
 // assignedDrains returns the partitions that this gateway has to drain, because it leads them or the site has
 // assigned them to it. The local replica must be in the same leader epoch, because only then are all records
 // below its high watermark acknowledged.
-func (c *Cursors) assignedDrains() map[metadata.PartitionID]drainEpochs {
-	image, assigned := c.cfg.Quorum.Image(), map[metadata.PartitionID]drainEpochs{}
+func (c *Cursors) assignedDrains(image *metadata.Image) map[metadata.PartitionID]drainEpochs {
+	assigned := map[metadata.PartitionID]drainEpochs{}
 	self, _ := c.cfg.Replicas.Self()
 	canDrainForOthers := c.canDrainForOthers()
 	for name, st := range image.Streams {

@@ -15,6 +15,7 @@ import (
 	"cistern/agent/api"
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/replay"
+	"cistern/bridge/record"
 	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
@@ -38,6 +39,14 @@ func (o *Upstream) Replay(ctx context.Context, r api.ReplayRequest, report func(
 	if err := (replay.Selection{Topic: r.Topic}).Validate(); err != nil {
 		return err
 	}
+	var exact record.LogRange
+	if r.Records != "" {
+		var err error
+		if exact, err = record.ParseLogRange(r.Records); err != nil {
+			return err
+		}
+		r.Stream, _, _ = strings.Cut(exact.Log, "/")
+	}
 	if len(r.Partitions) > 0 {
 		return o.replayLocal(ctx, r, report)
 	}
@@ -51,6 +60,9 @@ func (o *Upstream) Replay(ctx context.Context, r api.ReplayRequest, report func(
 	r.ID = time.Now().UTC().Format("20060102T150405Z-") + strings.ToLower(rand.Text()[:6])
 	p := o.replayAll(ctx, r, plan, report)
 	switch empty := p.Records == 0 && p.Backlog == 0 && len(p.Problems) == 0; {
+	case len(p.Problems) == 0 && p.Records+p.Backlog < exact.To-exact.From:
+		return cmp.Or(ctx.Err(), fmt.Errorf("this site has %s of those %s: retention has deleted the others, or they are from another site or disk",
+			human.Count(p.Records+p.Backlog), human.Plural(exact.To-exact.From, "record")))
 	case !empty || ctx.Err() != nil:
 		return ctx.Err()
 	case p.Undated > 0:
@@ -263,13 +275,16 @@ func (o *Upstream) replayLocal(ctx context.Context, r api.ReplayRequest, report 
 	defer unlock()
 	c := replay.Config{
 		ID: r.ID, Selection: replay.Selection{Topic: r.Topic, Since: r.Since, Until: r.Until, BootAt: o.cfg.BootAt},
-		Sink: linkedSink{o.sink, o}, Limiter: o.limiter, Site: o.config.Gateway.Site, Envelope: o.config.Uplink.Envelope,
+		Sink: linkedSink{o.sink, o}, Limiter: o.limiter, Envelope: o.config.Uplink.Envelope,
 		Paused: func(p metadata.PartitionID) bool { return drain.IsPaused(o.Cursors.Get(drain.StateKey(p))) },
 	}
 	for _, p := range r.Partitions {
 		source, err := o.replaySource(p)
 		if err != nil {
 			return err
+		}
+		if exact, err := record.ParseLogRange(r.Records); err == nil { // otherwise it is empty
+			source.Limit(exact)
 		}
 		c.Sources = append(c.Sources, source)
 	}
@@ -329,6 +344,9 @@ func (o *Upstream) replaySource(p metadata.PartitionID) (s replay.Source, err er
 		if live.Partition == p && live.State == status.DrainStopped {
 			s.Stopped = live.Reason
 		}
+	}
+	if s.IDs, err = o.Drain.IDs(p); err != nil {
+		return s, err
 	}
 	if s.Skipped, err = o.Drain.Filters(p); err != nil {
 		return s, err

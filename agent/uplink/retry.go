@@ -9,6 +9,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"strconv"
 	"time"
 
 	"cistern/agent/api"
@@ -247,6 +248,7 @@ func (o *Upstream) skipDeadLettered(req *api.SkipRequest) (api.SkipResponse, err
 	}
 	records, err := q.discard(req.To, false)
 	if records > 0 {
+		o.store.State().Put(deletedLettersKey, strconv.AppendInt(nil, o.deletedDeadLetters()+records, 10))
 		o.log.Error("dead-lettered records deleted manually: they are not drained", "records", records, "reason", req.Reason)
 	}
 	if err != nil {

@@ -116,7 +116,7 @@ func (o *Upstream) newMQTTSink() (drain.Sink, error) {
 	m := &o.config.Uplink.MQTT
 	c := mqttsink.Config{
 		URL: m.URL, ClientID: o.ClientID(), User: m.User,
-		Site: o.config.Gateway.Site, Prefix: m.Prefix, Space: m.Space, QoS: m.QoS, Window: m.Window, Dial: o.dial, Logger: o.log,
+		Prefix: m.Prefix, Space: m.Space, QoS: m.QoS, Window: m.Window, Dial: o.dial, Logger: o.log,
 		Origin: o.cfg.Origin, ALPN: m.ALPN, Protocol: m.Protocol, Topics: m.Rules(), Current: o.isCurrent, LogEnd: o.logEnd,
 		KeepAlive: m.KeepAlive, FallbackURLs: m.FallbackURLs, StateTopic: m.RemoteStateTopic,
 		Retain: m.Retain && !o.config.Uplink.Envelope, // an envelope is never empty, so it could not delete a retained message

@@ -3,6 +3,7 @@ package uplink
 import (
 	"errors"
 	"slices"
+	"sync"
 	"time"
 
 	"cistern/agent/api"
@@ -23,6 +24,7 @@ func (o *Upstream) Describe(d *api.Document) {
 	d.PossibleDuplicates = drain.LoadPossibleDuplicates(o.store.State())
 	d.Restamped = drain.LoadRestamped(o.store.State())
 	o.describeDLQ(d)
+	d.Delivery = o.delivery(d, time.Now())
 	d.Streams = slices.DeleteFunc(d.Streams, func(s api.Stream) bool {
 		needsAttention := s.InDLQ > 0 || s.NewlyDropped() > 0
 		return s.Undeclared && !needsAttention && o.Retirer.IsRetired(s.Name)
@@ -160,41 +162,43 @@ func (o *Upstream) backlog(log *segstore.Log, p *api.Partition, now time.Time) a
 		return b
 	}
 	b.Bytes = int64(float64(log.Bytes()) * float64(b.Records) / float64(p.HighWatermark-p.StartOffset))
-	if at := o.recordTime(log, first); !at.IsZero() {
+	if at := o.ages.at(log, first).first; !at.IsZero() {
 		b.OldestSeconds = max(0, now.Sub(at).Seconds())
 	}
 	return b
 }
 
-// age is the time of the record at an offset.
-type age struct {
-	offset int64
-	time   time.Time
+// batchTimes holds the times of the first and last record in the batch that contains an offset. They are zero if it
+// can't be read.
+type batchTimes struct {
+	offset      int64
+	first, last time.Time
+	clockUnset  bool
 }
 
-// recordTime returns the time of the record at an offset, or zero if it can't be read. It reads the log only
-// if the offset has changed.
-func (o *Upstream) recordTime(log *segstore.Log, offset int64) time.Time {
-	if known, ok := o.ages.Load(log.Partition()); ok && known.(age).offset == offset {
-		return known.(age).time
-	}
-	first, _ := batchTimes(log, offset)
-	if !first.IsZero() {
-		o.ages.Store(log.Partition(), age{offset, first})
-	}
-	return first
-}
-
-// batchTimes returns the times of the first and last record in the batch that contains offset, or zero times
-// if it can't be read.
-func batchTimes(log *segstore.Log, offset int64) (first, last time.Time) {
-	b, err := log.Read(offset, nil, 0)
+func readBatchTimes(log *segstore.Log, offset int64) batchTimes {
+	b, err := log.ReadUnsynced(offset, nil, 0)
 	if err != nil {
-		return first, last
+		return batchTimes{}
 	}
 	h, err := batch.ParseHeader(b)
 	if err != nil {
-		return first, last
+		return batchTimes{}
 	}
-	return time.UnixMilli(h.BaseTimestamp).UTC(), time.UnixMilli(h.MaxTimestamp).UTC()
+	return batchTimes{offset, time.UnixMilli(h.BaseTimestamp).UTC(), time.UnixMilli(h.MaxTimestamp).UTC(), h.ClockUnset()}
+}
+
+// timesCache holds the batchTimes of one offset for each partition.
+type timesCache struct{ byPartition sync.Map }
+
+// at is like readBatchTimes, but reads the log only if the offset has changed.
+func (c *timesCache) at(log *segstore.Log, offset int64) batchTimes {
+	if known, ok := c.byPartition.Load(log.Partition()); ok && known.(batchTimes).offset == offset {
+		return known.(batchTimes)
+	}
+	times := readBatchTimes(log, offset)
+	if !times.first.IsZero() {
+		c.byPartition.Store(log.Partition(), times)
+	}
+	return times
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -18,6 +17,7 @@ import (
 	"cistern/bridge/drain/rebatch"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/netutil/dialer"
+	"cistern/bridge/record"
 	"cistern/bridge/status"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
@@ -68,20 +68,21 @@ type Upstream struct {
 	Orphans *Orphans
 	Retirer *Retirer
 
-	cfg        Config
-	config     *config.Config
-	store      *segstore.Store
-	site       Site
-	log        *slog.Logger
-	sink       drain.Sink    // nil without an uplink
-	limiter    *pace.Limiter // nil without an uplink
-	network    dialer.Dialer // opens all connections of the uplink
-	testDial   dialFunc      // replaces network.Dial; nil outside tests
-	load       linkLoad
-	dlq        *dlq                              // nil before Open
-	ages       sync.Map                          // metadata.PartitionID → age of its backlog
-	subscriber atomic.Pointer[client.Subscriber] // nil until StartBridge is called
-	replaying  chan struct{}                     // holds a value while a replay runs here
+	cfg         Config
+	config      *config.Config
+	store       *segstore.Store
+	site        Site
+	log         *slog.Logger
+	sink        drain.Sink    // nil without an uplink
+	limiter     *pace.Limiter // nil without an uplink
+	network     dialer.Dialer // opens all connections of the uplink
+	testDial    dialFunc      // replaces network.Dial; nil outside tests
+	load        linkLoad
+	dlq         *dlq                              // nil before Open
+	ages        timesCache                        // of the first undrained records
+	lastDrained timesCache                        // of the last drained records
+	subscriber  atomic.Pointer[client.Subscriber] // nil until StartBridge is called
+	replaying   chan struct{}                     // holds a value while a replay runs here
 }
 
 // New returns an Upstream. Until Open is called, it can only check the uplink's config.
@@ -228,7 +229,7 @@ func (o *Upstream) drainConfig() drain.Config {
 	c := drain.Config{
 		Sink: o.sink, State: o.Cursors, DLQ: o.dlq, Limiter: o.limiter,
 		Shaper: rebatch.New(rebatch.Config{BootAt: o.cfg.BootAt}), ExpectsTime: o.cfg.ExpectsTime,
-		Linger: o.config.Uplink.Linger, Envelope: o.config.Uplink.Envelope, Site: o.config.Gateway.Site, Logger: o.log,
+		Linger: o.config.Uplink.Linger, Envelope: o.config.Uplink.Envelope, AddsIDs: o.config.MQTT.HasHeader(record.HeaderID), Logger: o.log,
 		CutOff: o.Cursors.IsCutOff, AwaitsOlder: o.Orphans.AwaitsOlder, Repairer: o.cfg.Replicas.Repairer(),
 		LaneFor:              func(stream string) string { return o.cfg.Stream(metadata.Origin(stream)).Lane },
 		IsUndeclared:         o.Retirer.IsUndeclaredHere,

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 )
 
@@ -128,7 +129,10 @@ func (p *partition) skip(to int64) (s SkipResult, err error) {
 		for _, f := range older {
 			saved = append(saved, f.stored)
 		}
-		live := p.live.stored
+		live, ledger := p.live.stored, p.ledger
+		for _, f := range append(slices.Clip(older), p.live) {
+			p.ledger.omit(status.OmittedSkipped, f.view.Position, min(to, f.end))
+		}
 		for len(p.older) > 0 && p.older[0].end <= to {
 			p.older = p.older[1:]
 		}
@@ -146,10 +150,11 @@ func (p *partition) skip(to int64) (s SkipResult, err error) {
 		}
 		for _, removed := range older[:len(older)-len(p.older)] {
 			counted.Skipped.Records -= removed.cursor.maskedAhead()
+			p.ledger.omitMasked(removed.asRange(), removed.cursor.Position)
 		}
 		p.counts.add(counted, 1)
 		return func() {
-			p.older, p.live.stored = older, live
+			p.older, p.live.stored, p.ledger = older, live, ledger
 			for i, f := range older {
 				f.stored = saved[i]
 			}

@@ -12,7 +12,7 @@ import (
 
 // checkpointVersion is the version of the checkpoint format. Any other version is rejected, because ignoring some
 // of its fields could cause records to be sent twice.
-const checkpointVersion = 3
+const checkpointVersion = 4
 
 // Limits on the number of ranges in a checkpoint.
 const (
@@ -33,6 +33,7 @@ type checkpoint struct {
 	Paused  bool    `msgpack:"paused,omitempty"`
 	Filters Filters `msgpack:"filters,omitempty"`
 	Counts  Tallies `msgpack:"n"`
+	Ledger  ledger  `msgpack:"ledger"`
 	// Times is stored so that the status can show it after a restart, even if the upstream is down.
 	Times status.TimestampPolicy `msgpack:"times,omitempty"`
 

@@ -50,7 +50,6 @@ type storedRange struct {
 	Merged         bool     `msgpack:"merged"`
 	Producer       int64    `msgpack:"producer"`
 	Seed           int64    `msgpack:"seed"`
-	NameSeed       int64    `msgpack:"name_seed"`
 	UpstreamOffset int64    `msgpack:"upstream_offset"`
 	Horizon        int64    `msgpack:"horizon"`
 	AckedAt        int64    `msgpack:"acked_at"`
@@ -65,7 +64,7 @@ func packRanges(ranges []flowState, live Target) []storedRange {
 	younger := live
 	for i, f := range slices.Backward(ranges) {
 		all[i] = storedRange{From: f.From, End: f.End - f.From, Position: f.Position - f.From, Base: f.Base - f.From, First: f.First, Skip: f.Skip,
-			Fresh: f.Fresh, InDoubt: f.InDoubt, Anchored: f.Anchored, Merged: f.Merged, Producer: f.Producer, Seed: f.Seed, NameSeed: f.NameSeed,
+			Fresh: f.Fresh, InDoubt: f.InDoubt, Anchored: f.Anchored, Merged: f.Merged, Producer: f.Producer, Seed: f.Seed,
 			UpstreamOffset: f.UpstreamOffset, Horizon: f.Horizon, AckedAt: f.AckedAt, ProducerEpoch: f.ProducerEpoch, LogEpoch: f.LogEpoch}
 		if f.Target != younger {
 			all[i].Target, younger = &f.Target, f.Target
@@ -83,16 +82,16 @@ func unpackRanges(stored []storedRange, live Target) (all []flowState) {
 		}
 		all = append(all, flowState{From: s.From, End: s.From + s.End, Cursor: Cursor{
 			Position: s.From + s.Position, Base: s.From + s.Base, First: s.First, Skip: s.Skip, Target: target,
-			Fresh: s.Fresh, InDoubt: s.InDoubt, Anchored: s.Anchored, Merged: s.Merged, Producer: s.Producer, Seed: s.Seed, NameSeed: s.NameSeed,
+			Fresh: s.Fresh, InDoubt: s.InDoubt, Anchored: s.Anchored, Merged: s.Merged, Producer: s.Producer, Seed: s.Seed,
 			UpstreamOffset: s.UpstreamOffset, Horizon: s.Horizon, AckedAt: s.AckedAt, ProducerEpoch: s.ProducerEpoch, LogEpoch: s.LogEpoch}})
 	}
 	slices.Reverse(all)
 	return all
 }
 
-// encode returns the on-disk form of the checkpoint. If that is too large, it drops first the fork and then
-// the oldest drained ranges, because a rejected write would stop the drain. This only happens with many
-// targets that have long names.
+// encode returns the on-disk form of the checkpoint. If that is too large, it drops the ledger, the fork, the oldest
+// drained ranges and the oldest seeds, in that order, because a rejected write would stop the drain. This only happens
+// with many targets that have long names.
 func (r *checkpoint) encode() []byte {
 	s := storedCheckpoint{checkpoint: *r, Pending: packRanges(r.Older, r.Live.Target), Done: packRanges(r.Drained, r.Live.Target)}
 	for {
@@ -111,10 +110,14 @@ func (r *checkpoint) encode() []byte {
 		switch {
 		case b.Len() <= segstore.MaxStateValue:
 			return b.Bytes()
+		case len(s.Ledger.Destinations)+len(s.Ledger.Omissions) > 0:
+			s.Ledger = ledger{}
 		case s.Fork != nil:
 			s.Fork = nil
 		case len(s.Done) > 0:
 			s.Done = s.Done[1:]
+		case len(s.Seeds.All) > 1:
+			s.Seeds.All = s.Seeds.All[1:]
 		default:
 			return b.Bytes()
 		}

@@ -7,8 +7,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"time"
-
-	"cistern/gossip/metadata"
 )
 
 // Cursor holds a flow's position and its upstream identity, which consists of Target, Producer,
@@ -36,8 +34,6 @@ type Cursor struct {
 	// ProducerEpoch is the producer epoch in the flow's batches. As in Kafka, -1 marks batches without
 	// sequence numbers, in which case delivery is at-least-once.
 	ProducerEpoch int16 `msgpack:"epoch"`
-	// NameSeed is the original Seed, which record IDs keep using after Seed has changed. See FlowName.
-	NameSeed int64 `msgpack:"named,omitempty"`
 	// UpstreamOffset is the offset in the target after the flow's last acknowledged batch or, until there is
 	// one, the target's end offset when the flow was opened. Scans for the flow's batches start there.
 	//
@@ -166,12 +162,6 @@ func (c *Cursor) BeginAssigned(now time.Time, to Target, producer int64, epoch i
 	c.Producer, c.ProducerEpoch = producer, epoch
 }
 
-// FlowName returns the prefix of the flow's record IDs (see record.HeaderID). It does not change when
-// records are omitted, because later records may already have arrived and must keep their IDs.
-func (c *Cursor) FlowName(site string, p metadata.PartitionID) string {
-	return fmt.Sprintf("%s/%s/%d/%x", site, metadata.Origin(p.Stream), p.Partition, cmp.Or(c.NameSeed, c.Seed))
-}
-
 // derive returns a producer ID computed by hashing reason and the flow's seed.
 func (c *Cursor) derive(reason ...any) int64 {
 	id := sha256.Sum256(fmt.Append(nil, append(reason, c.Seed)...))
@@ -200,7 +190,7 @@ func (c *Cursor) OffsetOf(sequence int32) int64 {
 // new producer ID, and its sequence numbers restart at 0.
 func (c *Cursor) skipTo(to int64) Cursor {
 	after := c.next(to)
-	after.Seed, after.NameSeed = c.derive("skip", to), cmp.Or(c.NameSeed, c.Seed)
+	after.Seed = c.derive("skip", to)
 	after.Producer, after.Mask = after.Seed, c.Mask
 	return after
 }

@@ -65,18 +65,13 @@ func TestCursorSkip(t *testing.T) {
 	c.Begin(time.Unix(1, 0), Target{Topic: "t"}, 0)
 	c.Position = 50
 	other, further := c, c
-	id, name := c.Producer, c.FlowName("site", metadata.PartitionID{Stream: "s"})
+	id := c.Producer
 	c, other, further = c.skipTo(80), other.skipTo(80), further.skipTo(90)
 	if c.Position != 80 || c.Sequence(80) != 0 || c.IsOpened() || c.Target.Topic != "t" || c.Producer == id {
 		t.Errorf("got the cursor %+v, want position 80 and a new producer ID", c)
 	}
 	if other != c || further.Producer == c.Producer {
 		t.Errorf("two gateways: got %+v and %+v, want the same; after more skipped records: %+v", c, other, further)
-	}
-	for c = c.skipTo(100); c.Position < 200; c = c.skipTo(c.Position + 50) {
-		if got := c.FlowName("site", metadata.PartitionID{Stream: "s"}); got != name {
-			t.Errorf("flow name after the gap: got %s, want %s", got, name)
-		}
 	}
 }
 
@@ -118,7 +113,7 @@ func TestCheckpointEncoding(t *testing.T) {
 func TestCheckpointFits(t *testing.T) {
 	const most = 1 << 61
 	c := Cursor{
-		Position: 2 * most, InDoubt: true, Base: 2 * most, First: most, Producer: most, Seed: most, NameSeed: most, ProducerEpoch: math.MaxInt16,
+		Position: 2 * most, InDoubt: true, Base: 2 * most, First: most, Producer: most, Seed: most, ProducerEpoch: math.MaxInt16,
 		UpstreamOffset: most, Horizon: most, AckedAt: most, LogEpoch: math.MaxInt32, Skip: most, Anchored: true, Fresh: true,
 		Target: Target{Cluster: strings.Repeat("c", 64), Topic: strings.Repeat("t", 249), Partition: math.MaxInt32},
 	}

@@ -41,7 +41,6 @@ type Config struct {
 	Order   Order                      // the zero value is OrderStrict
 	Limiter *pace.Limiter              // rate limiter; nil means no limit
 	Shaper  *rebatch.Shaper            // builds outgoing batches; if nil, timestamps are not corrected
-	Site    string                     // used in record IDs; see Traits.Identified
 	LaneFor func(stream string) string // returns a stream's lane in the Limiter; if nil, all streams share one lane
 
 	// CodecFor returns the codec with which to compress a stream's small batches (see batch.SmallBytes). If it
@@ -52,6 +51,8 @@ type Config struct {
 	// records that are already in the backlog are merged.
 	Linger time.Duration
 
+	// AddsIDs adds record.HeaderID to each record, even if the upstream does not need it. See Traits.Identified.
+	AddsIDs bool
 	// Envelope wraps each value in a JSON object with its topic, time and site. See rebatch.Options.
 	Envelope bool
 
@@ -62,8 +63,8 @@ type Config struct {
 	// OnRestamped is called after records have been delivered without their original timestamps, or sent with
 	// uncorrected ones. See AddRestamped. It may be nil.
 	OnRestamped func(p metadata.PartitionID, records int64)
-	// IsReplay indicates that the records have been sent before. If the topic overwrites timestamps, all of
-	// them then count as restamped, not just those delayed by more than rebatch.DelayedAfter.
+	// IsReplay indicates that the records have been sent before, and already have their IDs. If the topic overwrites
+	// timestamps, all of them count as restamped, not just those delayed by more than rebatch.DelayedAfter.
 	IsReplay bool
 
 	// OnCursor is called when a partition's cursor has moved. Every record below offset has reached the

@@ -120,7 +120,7 @@ func (d *duplicateRange) with(later *duplicateRange) *duplicateRange {
 // IDs if its cursor already included their session. The IDs of later sessions are derived separately on each
 // side, from seeds that may differ.
 func (r *checkpoint) orphanDuplicates(log Log, acked int64) *duplicateRange {
-	if r.Seeds.Seed == 0 {
+	if !r.Seeds.AreShared {
 		return nil // a standalone gateway's log; copies of its disk use the same IDs
 	}
 	from := max(log.StartOffset(), min(acked, r.sessionEnd(log)))

@@ -271,6 +271,7 @@ func (a *attempt) switchMask(m mask) error {
 	after.Seed = after.derive("mask", m.From, m.To, m.Bits) // a copy of this disk may have other filters
 	after.Producer = after.Seed
 	passed := Tallies{Skipped: Tally{Records: after.Position - a.next}}
+	a.noteOmission(status.OmittedSkipped, a.next, after.Position)
 	return cmp.Or(a.omitRecords(after, passed), errOmitted)
 }
 

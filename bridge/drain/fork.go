@@ -19,7 +19,6 @@ type fork struct {
 	// Flows holds the flows that extended beyond At, oldest first. The last one was the live flow. Flows is
 	// empty if undoing the session only requires continuing the flow that ends at At.
 	Flows     []flowState `msgpack:"flows,omitempty"`
-	Seeds     seeds       `msgpack:"seeds"`
 	Abandoned Tally       `msgpack:"aban,omitempty"` // the abandoned count, excluding Flows
 	// IsUnknown is set if the records just below At were resent because no lookup could find them.
 	IsUnknown bool `msgpack:"unknown,omitempty"`
@@ -29,7 +28,7 @@ type fork struct {
 // session, and end is the offset after the last record of the previous live flow's session. It returns nil if
 // the new live flow also covers records from other sessions.
 func (r *checkpoint) newFork(previous *checkpoint, end int64, log Log) *fork {
-	k := &fork{At: r.Live.From, Seeds: previous.Seeds, Abandoned: r.Counts.Abandoned}
+	k := &fork{At: r.Live.From, Abandoned: r.Counts.Abandoned}
 	if _, earlier := log.EndOffsetForEpoch(r.Live.LogEpoch - 1); earlier > k.At {
 		return nil
 	}
@@ -70,11 +69,7 @@ func (r *checkpoint) undoSession(log Log) {
 		return
 	}
 	u := *r
-	u.Fork, u.Seeds, u.Counts.Abandoned = nil, k.Seeds, k.Abandoned
-	u.Seeds.learn(r.Live.LogEpoch, r.Seeds.Seed)
-	for _, generation := range r.Seeds.later() {
-		u.Seeds.learn(generation.Since, generation.Seed)
-	}
+	u.Fork, u.Counts.Abandoned = nil, k.Abandoned
 	u.removeMissing(k.At, 0) // the session's own records
 	if k.hidesSentRecords(u.ranges()) {
 		rest := k.Flows[0] // log may contain only part of it

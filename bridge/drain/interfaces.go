@@ -59,7 +59,7 @@ type DeadLetter struct {
 	Reason      string // the name of the Kafka error code, or DAMAGED_ON_DISK
 	Detail      string // human-readable error message
 	Time        time.Time
-	Batch       []byte // the records as they were stored; only valid during Add
+	Batch       []byte // the records as they were stored, with their IDs; only valid during Add
 }
 
 // Sink sends batches to one kind of upstream, such as Kafka or an MQTT broker. Package kafkasink is the
@@ -93,6 +93,8 @@ type Poster interface {
 type OpenOptions struct {
 	// Flow is the kind of flow. The live flow and the ranges use separate senders.
 	Flow Flow
+	// ReplayID distinguishes the flows of different replays, each of which numbers its records from 0.
+	ReplayID string
 	// Old is true if the next records are so old that the upstream may not deduplicate them when they are
 	// resent (see Traits.ProducerExpiry). Only one gateway at a time may send such records, so Open waits for its
 	// turn.

@@ -262,7 +262,7 @@ func (f *flow) markSentDrained(before Cursor) {
 	if f.from < before.Position {
 		r := f.checkpoint()
 		r.addDrained(flowState{From: f.from, End: before.Position, Cursor: before})
-		f.drained = r.Drained
+		f.drained, f.ledger = r.Drained, r.Ledger
 	}
 	f.from = min(before.Position, f.cursor.Position) // another gateway may have sent the records between the two positions
 	f.stored.From = f.from
@@ -476,9 +476,7 @@ func (p *partition) reportLost(first, next int64) {
 
 // isOrphanedReplica reports whether the log is orphaned and was previously drained by a site.
 func (p *partition) isOrphanedReplica() bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return metadata.IsOrphan(p.id.Stream) && p.seeds.Seed != 0
+	return metadata.IsOrphan(p.id.Stream) && p.seeds.AreShared
 }
 
 // reportMovedOrphan reports the rest of an orphaned replica as possible duplicates when its flow moves to a

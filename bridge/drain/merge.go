@@ -13,7 +13,7 @@ import (
 // is not yet full. See "Merging" in DESIGN.md for the reasoning.
 
 const (
-	// LargeBytes is the uncompressed size at or above which a stored batch is sent unchanged.
+	// LargeBytes is the uncompressed size at or above which a stored batch is not merged.
 	LargeBytes = 128 << 10
 	// MaxPartialInFlight is the number of batches in flight beyond which only full batches are sent. More
 	// small batches would each cost a request while barely improving worst-case latency, which is the wait

@@ -102,7 +102,8 @@ func (i *image) isOvertakenBy(stored []byte) bool {
 		return false
 	}
 	r, _ := decodeCheckpoint(stored)
-	split := r.Live.LogEpoch == before.Live.LogEpoch && r.Live.NameSeed == 0 && r.Live.From > before.Live.From
+	hasOmitted := slices.ContainsFunc(r.Ledger.Omissions, func(o status.Omission) bool { return o.To > r.Live.From })
+	split := r.Live.LogEpoch == before.Live.LogEpoch && !hasOmitted && r.Live.From > before.Live.From
 	return split && r.Live.From < i.end
 }
 

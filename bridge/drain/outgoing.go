@@ -8,6 +8,7 @@ import (
 
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/rebatch"
+	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 	"cistern/segstore/batch"
 )
@@ -86,7 +87,7 @@ func (a *attempt) tryPrepare() (bool, error) {
 		return false, err
 	}
 	if h.BaseOffset > a.next {
-		return false, a.omitMissing(h.BaseOffset, "they are missing from the log")
+		return false, a.omitMissing(h.BaseOffset, status.OmittedLost, "they are missing from the log")
 	}
 	if ok, err := a.checkFilters(); !ok {
 		return false, err
@@ -100,7 +101,7 @@ func (a *attempt) tryPrepare() (bool, error) {
 // options returns the options for building the next batch.
 func (a *attempt) options() rebatch.Options {
 	o := a.bounds()
-	o.Flow, o.Identified, o.Envelope = a.name, a.traits.Identified, a.d.cfg.Envelope
+	o.IDs, o.Envelope = a.idsFor(&a.traits), a.d.cfg.Envelope
 	o.Codecs, o.Uncompressed = a.traits.Codecs, a.traits.Unbatched
 	o.StreamCodec = a.d.cfg.CodecFor(a.log.Partition().Stream)
 	o.Times = a.acceptedTimes()
@@ -166,6 +167,10 @@ func (a *attempt) buildFromChunk(h *batch.Header) (bool, error) {
 	}
 	if a.ready.oldest, err = checkOutBatch(&out, run, &o); err != nil {
 		return false, &Error{Kind: Denied, Err: fmt.Errorf("building a batch from the records at offset %d: %w", a.next, err)}
+	}
+	if out.LacksID {
+		a.noteOmission(status.OmittedID, a.next, a.next+1)
+		a.durable = identity{} // so that this is stored before the record is sent
 	}
 	next := min(a.cursor.NextSent(out.Header.NextOffset()), a.end) // a position is never on a skipped record
 	a.ready.header.LastOffsetDelta = int32(next - a.next - 1)

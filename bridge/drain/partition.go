@@ -24,6 +24,7 @@ type partition struct {
 	session    ProducerSession
 	undeclared bool            // see Config.IsUndeclared
 	duplicates *duplicateRange // from the checkpoint
+	seeds      seeds           // from the checkpoint
 	// inheritedEnd is the log end offset at the time the partition was added. Another process may have sent
 	// the records below it.
 	inheritedEnd int64
@@ -60,7 +61,7 @@ type partition struct {
 	paused     bool
 	counts     Tallies
 	filters    Filters                // changes only while the flows are stopped, so they read it without the lock
-	seeds      seeds                  // part of the checkpoint
+	ledger     ledger                 // part of the checkpoint
 	live       *flow                  // checkpoint.Live
 	older      []*flow                // ranges, oldest first
 	drained    []flowState            // checkpoint.Drained
@@ -101,6 +102,7 @@ func newPartition(d *Drainer, log Log, session ProducerSession) (*partition, err
 		return nil, fmt.Errorf("drain %s: %w", id, err)
 	}
 	p.notified = p.lowest()
+	p.ledger.Passed = max(p.ledger.Passed, p.notified)
 	return p, nil
 }
 
@@ -116,7 +118,7 @@ func (p *partition) load() error {
 	started := r.begin(p.session, p.log)
 	p.paused, p.counts, p.seeds, p.drained = r.Paused, r.Counts, r.Seeds, r.Drained
 	p.times, p.fork, p.lastAcked, p.duplicates = r.Times, r.Fork, r.LastAcked, r.Duplicates
-	p.filters = r.Filters
+	p.filters, p.ledger = r.Filters, r.Ledger
 	p.live = newFlow(p, Live, r.Live)
 	p.live.end = math.MaxInt64
 	p.live.updateView() // the status depends on end
@@ -135,7 +137,8 @@ func (p *partition) load() error {
 
 // checkpoint returns the partition's current checkpoint. The caller holds p.mu.
 func (p *partition) checkpoint() *checkpoint {
-	r := &checkpoint{Version: checkpointVersion, Seeds: p.seeds, Paused: p.paused, Filters: p.filters, Counts: p.counts, Live: p.live.stored, Drained: p.drained, Times: p.times, Fork: p.fork, LastAcked: p.lastAcked, Duplicates: p.duplicates}
+	r := &checkpoint{Version: checkpointVersion, Seeds: p.seeds, Paused: p.paused, Filters: p.filters, Counts: p.counts, Ledger: p.ledger,
+		Live: p.live.stored, Drained: p.drained, Times: p.times, Fork: p.fork, LastAcked: p.lastAcked, Duplicates: p.duplicates}
 	for _, f := range p.older {
 		r.Older = append(r.Older, f.stored)
 	}
@@ -165,6 +168,7 @@ func (p *partition) notifyCursor() {
 	low := p.lowest()
 	moved := low != p.notified
 	p.notified = low
+	p.ledger.Passed = max(p.ledger.Passed, low)
 	p.mu.Unlock()
 	if moved {
 		p.d.cfg.OnCursor(p.id, low)
@@ -191,7 +195,7 @@ func (p *partition) moveToDrained(f *flow) {
 	p.older = slices.DeleteFunc(slices.Clone(p.older), func(o *flow) bool { return o == f })
 	r := p.checkpoint()
 	r.addDrained(f.asRange())
-	p.drained = r.Drained
+	p.drained, p.ledger = r.Drained, r.Ledger
 	b := r.encode()
 	p.mu.Unlock()
 	p.assertValid(r)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -42,7 +43,7 @@ func (a *attempt) read() (bool, error) {
 	for {
 		start, hw := a.log.StartOffset(), a.highWatermark()
 		if start > a.next && len(a.inFlight) == 0 {
-			if err := a.omitMissing(min(start, a.end), "retention has deleted them"); err != nil {
+			if err := a.omitMissing(min(start, a.end), status.OmittedDropped, "retention has deleted them"); err != nil {
 				return false, err
 			}
 		}
@@ -71,7 +72,7 @@ func (a *attempt) read() (bool, error) {
 		a.d.pool.put(buf)
 		recordsMissing := err == nil && whole > 0 && !later
 		if recordsMissing && len(a.inFlight) == 0 {
-			err = a.omitMissing(a.end, "they are missing from the log")
+			err = a.omitMissing(a.end, status.OmittedLost, "they are missing from the log")
 			return false, err
 		}
 		if err == nil {
@@ -165,7 +166,7 @@ func (a *attempt) handleReadError(err error) error {
 	if lost.LastOffset < a.next || lost.LastOffset >= a.log.HighWatermark() {
 		return &Error{Kind: Denied, Err: fmt.Errorf("reading the log at offset %d: %w", a.next, err)}
 	}
-	return a.omitMissing(min(lost.LastOffset+1, a.end), err.Error())
+	return a.omitMissing(min(lost.LastOffset+1, a.end), status.OmittedLost, err.Error())
 }
 
 // readBatch reads the batch that contains offset, and returns it with the base offset of the next batch. That

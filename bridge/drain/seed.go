@@ -1,21 +1,26 @@
 package drain
 
 import (
+	"cmp"
 	"slices"
 
+	"cistern/bridge/drain/rebatch"
+	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
 
-// seeds holds the seeds that all replicas of a log share (see [ProducerSession.Seed]). The seed changes with each
-// cluster generation (see metadata.BeginGeneration), so the seeds of several generations are kept until the
-// drain starts its next producer session.
+// seeds holds the random numbers that distinguish a log's records from those of any copy of its disk. A new seed
+// applies from each cluster generation of a site (see metadata.BeginGeneration), and from each producer session of a
+// standalone gateway.
 type seeds struct {
-	Seed int64 `msgpack:"seed,omitempty"`
-	// Next is the seed from leader epoch Since onward. If it is 0, Seed applies to all epochs.
-	Next  int64 `msgpack:"next,omitempty"`
-	Since int32 `msgpack:"since,omitempty"`
-	// Between holds the generations between that of Seed and that of Next, oldest first.
-	Between []generationSeed `msgpack:"between,omitempty"`
+	// Log is the first seed. It names the log in record IDs.
+	Log int64 `msgpack:"log,omitempty"`
+	// AreShared is true if all replicas can compute the seeds (see [ProducerSession.Seed]), and therefore derive
+	// their producer IDs from them.
+	AreShared bool `msgpack:"shared,omitempty"`
+	// All is sorted by epoch, and never modified in place. The first one also applies to all earlier epochs. That
+	// keeps IDs unique, because disks that share a seed share all earlier records.
+	All []generationSeed `msgpack:"all,omitempty"`
 }
 
 // generationSeed is a seed and the first leader epoch to which it applies.
@@ -25,39 +30,91 @@ type generationSeed struct {
 	Since    int32    `msgpack:"since"`
 }
 
-// maxGenerationsBetween limits seeds.Between.
-const maxGenerationsBetween = 6
+const (
+	// maxSeeds limits seeds.All. Records whose seed is dropped get new IDs.
+	maxSeeds = 64
+	// expiredSeeds is the number of seeds that are kept although their records have expired here. Another replica
+	// may still have those.
+	expiredSeeds = 8
+)
 
-// later returns the generations after that of Seed, oldest first.
-func (s *seeds) later() []generationSeed {
-	if s.Next == 0 {
-		return nil
-	}
-	return append(slices.Clone(s.Between), generationSeed{Seed: s.Next, Since: s.Since})
-}
-
-// at returns the seed of a leader epoch.
+// at returns the seed of a leader epoch, or 0 if there are no seeds.
 func (s *seeds) at(epoch int32) int64 {
-	for _, generation := range slices.Backward(s.later()) {
-		if epoch >= generation.Since {
+	for i, generation := range slices.Backward(s.All) {
+		if epoch >= generation.Since || i == 0 {
 			return generation.Seed
 		}
 	}
-	return s.Seed
+	return 0
 }
 
-// learn records the log's seed for a leader epoch. The seed applies from the start of that epoch's
+// add makes seed apply from a leader epoch onward.
+func (s *seeds) add(since int32, seed int64) {
+	earlier := slices.DeleteFunc(slices.Clone(s.All), func(generation generationSeed) bool { return generation.Since >= since })
+	s.All = append(earlier[max(0, len(earlier)+1-maxSeeds):], generationSeed{Seed: seed, Since: since})
+	s.Log = cmp.Or(s.Log, seed)
+}
+
+// learn records the shared seed of a leader epoch, unless it is 0. The seed applies from the start of that epoch's
 // generation, when all epochs were raised by metadata.EpochGap.
 func (s *seeds) learn(epoch int32, seed int64) {
-	switch {
-	case seed == 0:
-	case s.Seed == 0:
-		s.Seed = seed
-	case seed != s.at(epoch):
-		since := epoch - epoch%metadata.EpochGap
-		earlier := slices.DeleteFunc(s.later(), func(generation generationSeed) bool { return generation.Since >= since })
-		s.Between, s.Next, s.Since = earlier[:min(len(earlier), maxGenerationsBetween)], seed, since
+	if seed != 0 && seed != s.at(epoch) {
+		s.add(epoch-epoch%metadata.EpochGap, seed)
+		s.AreShared = true
 	}
+}
+
+// dropExpired drops the oldest seeds if log no longer has their records.
+func (s *seeds) dropExpired(log Log) {
+	for len(s.All) > expiredSeeds+1 {
+		if _, end := log.EndOffsetForEpoch(s.All[expiredSeeds+1].Since - 1); end > log.StartOffset() {
+			return
+		}
+		s.All = s.All[1:]
+	}
+}
+
+// beginSeeds updates the seeds for a new producer session.
+func (r *checkpoint) beginSeeds(t ProducerSession, log Log) {
+	if t.Standalone && log.EndOffset() == 0 {
+		r.Seeds = seeds{} // gateways that are cloned from an empty image have nothing in common
+	}
+	r.Seeds.learn(t.Epoch, t.Seed)
+	if t.Standalone || !r.Seeds.AreShared {
+		// This also covers any epochs whose own seeds were lost in a crash.
+		r.Seeds.add(min(t.Epoch-1, r.Live.LogEpoch)+1, NewCursor(0).Seed)
+	}
+	r.Seeds.dropExpired(log)
+}
+
+// idPrefix is the partition's [rebatch.IDs].
+func (p *partition) idPrefix(epoch int32) string {
+	return record.LogName(p.id, p.seeds.Log) + "/" + record.BranchName(epoch, p.seeds.at(epoch))
+}
+
+// idsFor returns the IDs to add for an upstream, or nil.
+func (p *partition) idsFor(t *Traits) rebatch.IDs {
+	hasIDs := p.d.cfg.IsReplay || metadata.IsRetry(p.id.Stream) // those of the log that the records came from
+	wanted := p.d.cfg.AddsIDs || t.Identified
+	if hasIDs || !wanted || t.Untimed {
+		return nil
+	}
+	return p.idPrefix
+}
+
+// IDs returns the IDs of a partition's records, or nil if they are sent without. It fails only if this drainer does
+// not have the partition.
+func (d *Drainer) IDs(p metadata.PartitionID) (rebatch.IDs, error) {
+	part, err := d.find(p)
+	if err != nil {
+		return nil, err
+	}
+	part.mu.Lock()
+	defer part.mu.Unlock()
+	if all := part.ledger.Destinations; len(all) > 0 && all[len(all)-1].WithoutIDs {
+		return nil, nil
+	}
+	return part.idPrefix, nil
 }
 
 // deriveSeed derives the seed of a flow from the log's seed, the flow's leader epoch and its first offset.
@@ -79,7 +136,7 @@ func LearnSeed(stored []byte, epoch int32, seed int64) []byte {
 	}
 	r.Seeds.learn(epoch, seed)
 	if r.Live.LogEpoch < 0 && r.Live.Fresh { // deterministic, so repeated calls return the same bytes and cause only one write
-		r.Live.Seed = deriveSeed(r.Seeds.Seed, 0, 0)
+		r.Live.Seed = deriveSeed(r.Seeds.Log, 0, 0)
 		r.Live.Producer = r.Live.Seed
 	}
 	return r.encode()
@@ -89,7 +146,7 @@ func LearnSeed(stored []byte, epoch int32, seed int64) []byte {
 // It carries over the seeds from stored, and returns nil if there are none.
 func ResetCheckpoint(stored []byte, start int64) []byte {
 	old, err := decodeCheckpoint(stored)
-	if len(stored) == 0 || err != nil || old.Seeds.Seed == 0 {
+	if len(stored) == 0 || err != nil || !old.Seeds.AreShared {
 		return nil
 	}
 	r := newCheckpoint(start)

@@ -60,11 +60,11 @@ func (r *checkpoint) begin(t ProducerSession, log Log) bool {
 	if t.Epoch == EpochOrphaned && !hasOrphanDuplicates && !partialCopy {
 		r.Duplicates = r.Duplicates.with(r.orphanDuplicates(log, t.Acked))
 	}
-	r.Seeds.learn(t.Epoch, t.Seed)
+	r.beginSeeds(t, log)
 	previous := *r
 	r.Fork = nil
 	at := max(r.sessionEnd(log), log.StartOffset())
-	needsProducer := r.Seeds.Seed == 0 && t.StoreID != "" && r.lacksProducer()
+	needsProducer := !r.Seeds.AreShared && t.StoreID != "" && r.lacksProducer()
 	if needsProducer && r.assignProducer(t.StoreID, log) {
 		at = log.HighWatermark()
 	}
@@ -73,6 +73,7 @@ func (r *checkpoint) begin(t ProducerSession, log Log) bool {
 		r.Filters = r.Filters.within(0, at)
 	}
 	r.Filters = r.Filters.within(log.StartOffset(), math.MaxInt64)
+	r.Ledger.truncate(at)
 	r.removeMissing(at, log.StartOffset())
 	if log.EndOffset() == 0 {
 		r.Counts = previous.Counts // the log is new: its previous records were orphaned, not lost
@@ -88,10 +89,9 @@ func (r *checkpoint) begin(t ProducerSession, log Log) bool {
 	}
 	r.Live = flowState{From: at, Cursor: r.Live.next(at)}
 	r.Live.LogEpoch = t.Epoch
-	if r.Seeds.Seed != 0 {
+	if r.Seeds.AreShared {
 		r.splitByEpoch(t.Epoch, log)
 	}
-	r.Seeds = seeds{Seed: r.Seeds.at(t.Epoch)} // records from earlier epochs now have their own flows
 	if !t.Standalone && t.Epoch != EpochOrphaned {
 		r.Fork = r.newFork(&previous, at, log)
 	}
@@ -220,6 +220,7 @@ func (r *checkpoint) addDrained(f flowState) {
 		return
 	}
 	f.Position, f.InDoubt, f.Skip, f.AckedAt = f.End, false, 0, 0
+	r.Ledger.omitMasked(f, f.End)
 	f.Mask = f.Mask.summary(f.Base, f.End)
 	at, _ := slices.BinarySearchFunc(r.Drained, f, flowState.compare)
 	all := slices.Insert(slices.Clone(r.Drained), at, f)

@@ -520,6 +520,7 @@ func (f *flow) attempt(ctx context.Context) error {
 		return err
 	}
 	defer sender.Close()
+	f.noteDestination(sender.Traits(), before)
 	if err := f.checkPosition(before); err != nil {
 		return err
 	}
@@ -602,7 +603,6 @@ type attempt struct {
 	*flow
 	sender       Sender
 	traits       Traits          // the sender's traits when the last batch was built
-	name         string          // the flow's name, used in record IDs
 	next         int64           // first offset not yet sent in this attempt
 	filteredEnd  int64           // the cursor's mask agrees with the filters below this offset
 	sentBefore   int64           // flow.sent at the start of the attempt
@@ -668,7 +668,6 @@ func newAttempt(f *flow, sender Sender) *attempt {
 		repairWait: newRepairWait(f.d.cfg.Repairer),
 	}
 	a.aging = newAgeTracker(a.traits, f.old)
-	a.name = f.cursor.FlowName(f.d.cfg.Site, f.id)
 	a.wake.Stop()
 	f.unacked.dropBelow(a.next)
 	a.responses = make(chan response, cmp.Or(a.traits.Window, MaxInFlight))
@@ -1314,7 +1313,7 @@ func (f *flow) replaceProducer(ctx context.Context, l *lookup, found lookupResul
 // are counted as a gap. Either way, the flow continues after them under a new producer ID.
 
 // deadLetterRecords dead-letters the records of f, up to the end of the first stored batch that f was built from.
-// The records are written as they were stored, without the changes made for the upstream.
+// The records are written as they were stored, with only their IDs added, since they get other offsets there.
 func (a *attempt) deadLetterRecords(f *inFlightBatch, cause error) error {
 	raw, _, err := a.readBatch(f.first())
 	if err != nil {
@@ -1324,8 +1323,8 @@ func (a *attempt) deadLetterRecords(f *inFlightBatch, cause error) error {
 	if f.records() < f.next()-f.first() {
 		records = 1 // the stored batch has skipped records between the rejected ones
 	}
-	var plain *rebatch.Shaper // a nil Shaper leaves the records unchanged
-	rejected, err := plain.Next(raw, nil, rebatch.Options{From: f.first(), MaxRecords: records})
+	var plain *rebatch.Shaper // a nil Shaper leaves the timestamps unchanged
+	rejected, err := plain.Next(raw, nil, rebatch.Options{From: f.first(), MaxRecords: records, IDs: a.idsFor(&a.traits)})
 	if err != nil {
 		return &Error{Kind: Denied, Err: fmt.Errorf("extracting rejected records from their batch: %w", err)}
 	}
@@ -1365,6 +1364,7 @@ func (a *attempt) deadLetter(b []byte, next int64, reason string, cause error) e
 	for offset := first + 1; offset <= next; offset++ { // derive the same ID as a gateway that dead-letters them one by one
 		after = after.skipTo(offset)
 	}
+	a.noteOmission(status.OmittedDeadLettered, first, next)
 	if err := a.omitRecords(after, Tallies{DeadLettered: oneRange(next - first)}); err != nil {
 		return err
 	}
@@ -1373,15 +1373,16 @@ func (a *attempt) deadLetter(b []byte, next int64, reason string, cause error) e
 }
 
 // omitMissing advances the cursor to offset to, past records that are no longer in the log.
-func (a *attempt) omitMissing(to int64, reason string) error {
+func (a *attempt) omitMissing(to int64, reason status.OmissionReason, detail string) error {
 	if err := a.checkLateRequests(); err != nil {
 		return err
 	}
 	first := a.cursor.Position
+	a.noteOmission(reason, first, to)
 	if err := a.omitRecords(a.cursor.skipTo(to), Tallies{Gaps: oneRange(to - first)}); err != nil {
 		return err
 	}
-	a.logger.Error("records lost before they were drained", "first", first, "last", to-1, "reason", reason)
+	a.logger.Error("records lost before they were drained", "first", first, "last", to-1, "reason", detail)
 	return errOmitted
 }
 

@@ -40,7 +40,7 @@ const (
 	HeaderSource   = "cistern.source"   // URL of the upstream broker, if the record was read from it and must not be sent back
 	HeaderSnapshot = "cistern.snapshot" // "1" if an external broker retained the message before the gateway subscribed, so its age is unknown
 	HeaderReplayed = "cistern.replayed" // ID of the replay that resent the record upstream
-	HeaderID       = "cistern.id"       // site/stream/partition/flow/leader epoch/offset; unchanged if the drain resends the record
+	HeaderID       = "cistern.id"       // log, branch and offset; see id.go
 	HeaderTime     = "cistern.time"     // when the record was stored, in Unix milliseconds
 
 	HeaderUncorrected = "cistern.uncorrected" // "1" if the record has cistern.clock, and its true time was unknown when it was drained

@@ -24,7 +24,7 @@ func NewReport(d *api.Document, next time.Duration) *api.Report {
 		Uplink:  d.Uplink.State, Upstream: d.Uplink.Kind, Devices: d.MQTT.Clients, FreeBytes: d.Storage.FreeBytes, Forecast: d.Storage.Forecast,
 		Rates: api.Rates{Received: roundRate(d.MQTT.ReceivedPerSecond), Drained: roundRate(d.Uplink.RecordsPerSecond), DrainedBytes: roundRate(d.Uplink.BytesPerSecond)},
 	}
-	r.DevicesOffline = d.MQTT.DevicesOffline
+	r.DevicesOffline, r.Delivery = d.MQTT.DevicesOffline, d.Delivery
 	r.Counters = api.Counters{Received: d.Received(), Drained: d.Uplink.Records, ConnectsRejected: d.MQTT.ConnectsRejected}
 	for _, p := range d.Partitions() {
 		r.Counters.Discarded += p.Dropped + p.Lost

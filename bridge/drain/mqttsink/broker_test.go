@@ -234,7 +234,7 @@ func (b *broker) messageCounts() (open, published int) {
 }
 
 func (b *broker) config() Config {
-	return Config{URL: "mqtt://" + b.listener.Addr().String(), ClientID: "c", Site: "site", QoS: max(1, b.qos), Window: windowSize, Logger: sinktest.Logger()}
+	return Config{URL: "mqtt://" + b.listener.Addr().String(), ClientID: "c", QoS: max(1, b.qos), Window: windowSize, Logger: sinktest.Logger()}
 }
 
 // awaitMessages waits until the broker has received n messages in total.

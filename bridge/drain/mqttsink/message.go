@@ -2,7 +2,6 @@ package mqttsink
 
 import (
 	"encoding/base64"
-	"fmt"
 	"slices"
 	"strconv"
 	"time"
@@ -40,7 +39,8 @@ func (p *publisher) drained(r *queuedRecord, topic string, now time.Time) *packe
 	}
 	prefix := p.conn.sink.cfg.Prefix
 	for i := range r.Headers {
-		if h := &r.Headers[i]; !p.isImplied(h, topic) {
+		h := &r.Headers[i]
+		if isImplied := h.Key == record.HeaderTopic && topic == prefix+string(h.Value); !isImplied {
 			addHeader(publish, h, now.Sub(time.UnixMilli(r.Timestamp)))
 		}
 	}
@@ -50,22 +50,8 @@ func (p *publisher) drained(r *queuedRecord, topic string, now time.Time) *packe
 	if !slices.ContainsFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == record.HeaderTime }) {
 		addUser(publish, record.HeaderTime, strconv.AppendInt(nil, r.Timestamp, 10))
 	}
-	addUser(publish, record.HeaderID, fmt.Appendf(nil, "%s/%d/%d", p.name, r.Epoch, r.Offset))
 	p.conn.sink.cfg.Origin.Mark(publish)
 	return publish
-}
-
-// isImplied reports whether a header is redundant because the message's topic, or the first part of its ID,
-// has the same information.
-func (p *publisher) isImplied(h *batch.RecordHeader, topic string) bool {
-	cfg := &p.conn.sink.cfg
-	switch h.Key {
-	case record.HeaderTopic:
-		return topic == cfg.Prefix+string(h.Value)
-	case record.HeaderSite:
-		return string(h.Value) == cfg.Site
-	}
-	return false
 }
 
 // addHeader adds a record header to p. A header that was an MQTT property of the device's message becomes

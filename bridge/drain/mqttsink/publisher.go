@@ -20,8 +20,7 @@ import (
 type publisher struct {
 	conn      *conn
 	partition metadata.PartitionID
-	name      string // prefix of its record IDs
-	held      int64  // offset of the first record held back since Publish was called, or -1
+	held      int64 // offset of the first record held back since Publish was called, or -1
 
 	// mayBeOvertaken is set if another flow may have sent newer records to the same topics.
 	mayBeOvertaken bool

@@ -17,10 +17,9 @@ import (
 // windowBatches is the maximum number of batches in flight per flow. It is high because batches may be small.
 const windowBatches = 64
 
-// queuedRecord is a record with the leader epoch of its batch.
+// queuedRecord is a record that is ready to be published.
 type queuedRecord struct {
 	batch.Record
-	Epoch int32
 	// Isolate is set if the upstream has probably rejected the record before. Later records should wait for its
 	// response, or they may arrive twice.
 	Isolate bool
@@ -84,7 +83,7 @@ func (q *queue) Target() string { return q.sink.cfg.URL }
 
 // Traits reports the window, and that sequence numbers may be reused.
 func (q *queue) Traits() drain.Traits {
-	return drain.Traits{Window: windowBatches, Unnumbered: true, Unbatched: true, Untimed: q.untimed, PreferredBytes: q.sink.batchBytes()}
+	return drain.Traits{Window: windowBatches, Identified: true, Unnumbered: true, Unbatched: true, Untimed: q.untimed, PreferredBytes: q.sink.batchBytes()}
 }
 
 // Close withdraws the records that have not been published yet, even in the middle of a batch.
@@ -176,7 +175,7 @@ func (q *queue) unpack(p *queuedBatch, from, isolate int64, yield func(*queuedRe
 		q.recordsErr = &drain.Error{Kind: drain.Corrupt, Reason: "CHECKSUM", Err: err}
 		return false
 	}
-	next := queuedRecord{Epoch: p.header.LeaderEpoch}
+	var next queuedRecord
 	offset := p.header.BaseOffset
 	for r, err := range batch.Records(p.bytes, batch.MaxDecodedBytes) {
 		if err != nil {

@@ -128,7 +128,7 @@ func newSimulation(t *testing.T, link simLink, limits map[packet.Property]uint32
 	s := &simulation{broker: &broker{t: t}, t: t, link: link}
 	s.connack = func(_ int, p *packet.Connect) reply { return connack(p.Version, packet.Success, limits) }
 	s.reply = func(p *packet.Publish) reply { return puback(p, packet.Success) }
-	s.cfg = Config{URL: "mqtt://broker", ClientID: "c", Site: "site", QoS: 1, Window: defaultWindow, Logger: sinktest.Logger(), Dial: s.dial}
+	s.cfg = Config{URL: "mqtt://broker", ClientID: "c", QoS: 1, Window: defaultWindow, Logger: sinktest.Logger(), Dial: s.dial}
 	return s
 }
 

@@ -53,7 +53,6 @@ type Config struct {
 	Password func() string      // called for each connection; may be nil
 	TLS      func() *tls.Config // called for each connection; no TLS if it is nil or returns nil
 	ALPN     string             // see client.Config
-	Site     string             // used in record IDs
 	Prefix   string             // prepended to every topic
 	Space    string             // replaces each space in a record's topic; if empty, spaces are kept
 	QoS      byte               // 1 or 2
@@ -258,13 +257,13 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 	if err := opening.Locate(ctx, drain.Upstream{Target: to, Unnumbered: true}); err != nil {
 		return nil, err
 	}
-	l := &publisher{conn: conn, partition: p, log: p, name: c.FlowName(s.cfg.Site, p)}
+	l := &publisher{conn: conn, partition: p, log: p}
 	l.mayBeOvertaken = opening.Flow != drain.Live || metadata.Origin(p.Stream) != p.Stream // a backlog, an orphaned log, or a retry
 	if s.cfg.LogEnd != nil {
 		l.backlogEnd = s.cfg.LogEnd(p)
 	}
 	if opening.Flow == drain.Replay {
-		l.log.Stream = l.name
+		l.log.Stream += "/" + opening.ReplayID
 	}
 	q := s.startQueue(l.log, l.Publish)
 	q.cursor = *c

@@ -140,7 +140,7 @@ func drainToUnreliableBroker(t *testing.T, seed uint64) {
 			return fmt.Append(nil, "plant/", l.ID.Partition)
 		}
 	}
-	s, err := New(Config{URL: "mqtt://broker", ClientID: "c", Site: "site", QoS: 1, Window: windowSize, Logger: sinktest.Logger(), Dial: b.dial})
+	s, err := New(Config{URL: "mqtt://broker", ClientID: "c", QoS: 1, Window: windowSize, Logger: sinktest.Logger(), Dial: b.dial})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -25,7 +25,10 @@ func FuzzNext(f *testing.F) {
 		if sealed {
 			run = seal(run)
 		}
-		s, o := New(config()), Options{Flow: "s/t/0", Identified: identified}
+		s, o := New(config()), Options{}
+		if identified {
+			o.IDs = idsOf("s/t/0")
+		}
 		if merge {
 			o.Merge.Bytes = 8 << 10
 		}

@@ -77,7 +77,11 @@ func newStoredLog(t testing.TB, rng *rand.Rand) *storedLog {
 
 // randomOptions returns random options.
 func randomOptions(rng *rand.Rand) Options {
-	o := Options{Flow: "site/stream/0", Identified: rng.IntN(4) == 0, OriginalTime: rng.IntN(4) == 0}
+	var o Options
+	if rng.IntN(4) == 0 {
+		o.IDs = idsOf("stream/0")
+	}
+	o.OriginalTime = rng.IntN(4) == 0
 	if rng.IntN(3) == 0 {
 		o.MaxRecords = 1 + rng.Int32N(20)
 	}
@@ -205,8 +209,8 @@ func (l *storedLog) checkRecords(t *testing.T, p *OutBatch, o *Options) {
 		r := l.records[p.Header.BaseOffset+int64(i)]
 		w := r.Record
 		var extra []batch.RecordHeader
-		if o.Identified {
-			extra = append(extra, batch.RecordHeader{Key: record.HeaderID, Value: fmt.Appendf(nil, "%s/%d/%d", o.Flow, r.epoch, w.Offset)})
+		if o.IDs != nil {
+			extra = append(extra, batch.RecordHeader{Key: record.HeaderID, Value: fmt.Appendf(nil, "%s/%d", o.IDs(r.epoch), w.Offset)})
 		}
 		isRetimed := o.Times.Now != 0 && (w.Timestamp < o.Times.Oldest || w.Timestamp > o.Times.Newest)
 		if (o.OriginalTime || isRetimed) && r.hasTime {

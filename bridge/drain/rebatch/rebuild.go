@@ -44,7 +44,7 @@ type worker struct {
 
 	extra    [3]batch.RecordHeader
 	id, time []byte // their values
-	prefix   int    // length of id, excluding the offset
+	idPrefix string // the same for all records, since they have one leader epoch
 
 	envelopes envelopes
 }
@@ -92,6 +92,9 @@ func (s *Shaper) rebuild(run, scratch []byte, n int, first *batch.Header, needed
 	defer s.workers.put(w)
 	from := max(first.BaseOffset, o.From)
 	w.first = from
+	if o.IDs != nil {
+		w.idPrefix = o.IDs(first.LeaderEpoch)
+	}
 	codec, level := o.compression(first, n)
 	w.maxSize = maxSize(run[:first.Size()], codec, o.maxBytes())
 	err := w.gather(run, n, o)
@@ -101,6 +104,8 @@ func (s *Shaper) rebuild(run, scratch []byte, n int, first *batch.Header, needed
 		return OutBatch{}, &DamageError{FirstOffset: from, LastOffset: first.LastOffset(), Err: err}
 	case err != nil, optional && !o.needsCompression(first):
 		return OutBatch{}, errVerbatim
+	case w.builder.Count() == 0 && !o.omitsHeaders:
+		return OutBatch{}, errHeaders
 	}
 	if first.ClockUnset() {
 		w.builder.MarkClockUnset()
@@ -208,7 +213,7 @@ func (w *worker) add(b []byte, h *batch.Header, o *Options) (whole bool, err err
 	if err := w.reader.Reset(b, maxSectionBytes); err != nil {
 		return false, err
 	}
-	w.begin(h, o)
+	w.hasTime = !h.ClockUnset()
 	before := w.builder.Count()
 	for {
 		if err := w.reader.Next(&w.raw); err != nil {
@@ -247,23 +252,13 @@ func (w *worker) append(o *Options) bool {
 	return w.builder.AppendRaw(&record, w.headers(o), batch.MaxBuilderBytes) || w.builder.AppendRaw(&bare, w.headers(o), batch.MaxBuilderBytes)
 }
 
-// begin prepares the headers that will be added to the records of a stored batch.
-func (w *worker) begin(h *batch.Header, o *Options) {
-	w.hasTime = !h.ClockUnset()
-	w.id = append(w.id[:0], o.Flow...)
-	w.id = append(w.id, '/')
-	w.id = strconv.AppendInt(w.id, int64(h.LeaderEpoch), 10)
-	w.id = append(w.id, '/')
-	w.prefix = len(w.id)
-}
-
 var uncorrectedHeader = batch.RecordHeader{Key: record.HeaderUncorrected, Value: []byte("1")}
 
 // headers returns the headers to add to the record in w.raw.
 func (w *worker) headers(o *Options) []batch.RecordHeader {
 	all := w.extra[:0]
-	if o.Identified {
-		w.id = strconv.AppendInt(w.id[:w.prefix], w.raw.Offset, 10)
+	if o.IDs != nil {
+		w.id = record.AppendID(w.id[:0], w.idPrefix, w.raw.Offset)
 		all = append(all, batch.RecordHeader{Key: record.HeaderID, Value: w.id})
 	}
 	if o.addsTime(w.raw.Timestamp) && (w.hasTime || w.raw.Timestamp >= plausibleFrom) {
@@ -298,7 +293,7 @@ func (w *worker) finish(codec metadata.Codec, level int, o *Options) (err error)
 			w.builder.Truncate(n / 2)
 		case codec != o.bestCodec() || level != batch.MaxLevel:
 			codec, level = o.bestCodec(), batch.MaxLevel
-		case o.Identified || o.Uncorrected || o.addsTime(w.originalTimes[0]):
+		case o.IDs != nil || o.Uncorrected || o.addsTime(w.originalTimes[0]):
 			return errHeaders
 		default:
 			return nil

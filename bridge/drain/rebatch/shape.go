@@ -58,13 +58,13 @@ func New(c Config) *Shaper {
 // defaultShaper stands in for a nil Shaper when a batch has to be built.
 var defaultShaper = New(Config{})
 
+// IDs returns the prefix of the IDs of a log's records in a leader epoch; see record.AppendID.
+type IDs func(epoch int32) (prefix string)
+
 // Options describes the requirements of an upstream.
 type Options struct {
-	// Flow is the prefix of the IDs that Identified adds: "site/stream/partition/flow". Copies of a disk have
-	// different prefixes.
-	Flow string
-	// Identified adds the header message.HeaderID to every record.
-	Identified bool
+	// IDs adds the header record.HeaderID to every record, unless it is nil.
+	IDs IDs
 
 	// Merge determines which stored batches are merged.
 	Merge Merge
@@ -99,7 +99,7 @@ type Options struct {
 
 // mustRebuild reports whether the records of a stored batch have to change, apart from their timestamps.
 func (o *Options) mustRebuild(h *batch.Header) bool {
-	addsHeaders := o.Identified || o.OriginalTime || o.Uncorrected
+	addsHeaders := o.IDs != nil || o.OriginalTime || o.Uncorrected
 	if addsHeaders || o.Envelope || !o.supportsCodec(h.Codec()) {
 		return true
 	}
@@ -161,6 +161,7 @@ type OutBatch struct {
 	Header    batch.Header // the header of Bytes; BaseOffset is the first record's offset in the log
 	Used      int          // total size of the run's batches that end at or before the end of this one
 	Copied    bool         // Bytes is in scratch, or in a larger buffer if it did not fit
+	LacksID   bool         // it holds a single record, which is too large to take its ID
 	TimeStats TimeStats
 }
 
@@ -201,9 +202,11 @@ func (s *Shaper) Next(run, scratch []byte, o Options) (OutBatch, error) {
 	if n := o.Span(run).Batches; n > 1 || needed || o.needsCompression(&h) {
 		p, err := s.rebuild(run, scratch, n, &h, needed, &o)
 		if err == errHeaders {
-			o.Identified, o.OriginalTime, o.Uncorrected = false, false, false
+			wantedID := o.IDs != nil
+			o.IDs, o.OriginalTime, o.Uncorrected = nil, false, false
 			o.omitsHeaders, o.MaxRecords = true, 1
-			return s.Next(run, scratch, o)
+			p, err = s.Next(run, scratch, o)
+			p.LacksID = wantedID
 		}
 		if err != errVerbatim {
 			return p, err

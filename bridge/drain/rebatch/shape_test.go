@@ -144,7 +144,7 @@ func TestDamage(t *testing.T) {
 	}
 	parts[2][len(parts[2])-1] ^= 1
 	run := slices.Concat(parts...)
-	for name, o := range map[string]Options{"merged": merging, "identified": {Merge: merging.Merge, Identified: true, Flow: "s/t/0"}} {
+	for name, o := range map[string]Options{"merged": merging, "identified": {Merge: merging.Merge, IDs: idsOf("s/t/0")}} {
 		t.Run(name, func(t *testing.T) {
 			s := New(config())
 			p := next(t, s, run, o)
@@ -176,13 +176,17 @@ func TestDamage(t *testing.T) {
 	})
 }
 
-// With Identified, every record has an ID. Building a batch again yields the same bytes.
+func idsOf(log string) IDs {
+	return func(epoch int32) string { return fmt.Sprint(log, "/", epoch) }
+}
+
+// With IDs, every record has an ID. Building a batch again yields the same bytes.
 func TestIdentified(t *testing.T) {
 	run, records := runOf(t, 3, 7)
 	for i := range records {
 		records[i].Headers = append(slices.Clip(records[i].Headers), batch.RecordHeader{Key: record.HeaderID, Value: fmt.Appendf(nil, "north/mqtt/4/3/%d", i)})
 	}
-	o := Options{Flow: "north/mqtt/4", Identified: true}
+	o := Options{IDs: idsOf("north/mqtt/4")}
 	for name, tc := range map[string]struct {
 		s     *Shaper
 		merge Merge
@@ -208,7 +212,7 @@ func TestIdentified(t *testing.T) {
 // The largest batches have no space for the IDs, so they are split into several outgoing batches. A single
 // record that has no space for its ID is sent without it.
 func TestIdentifiedLarge(t *testing.T) {
-	o := Options{Flow: strings.Repeat("x", 100), Identified: true}
+	o := Options{IDs: idsOf(strings.Repeat("x", 100))}
 	rng := newRand(5)
 	full := func(size int) (run []byte, records []batch.Record) {
 		b := batch.NewBuilder(metadata.CodecNone)
@@ -239,7 +243,7 @@ func TestIdentifiedLarge(t *testing.T) {
 		}
 		if size < 999_900 {
 			for i := range records {
-				records[i].Headers = []batch.RecordHeader{{Key: record.HeaderID, Value: fmt.Appendf(nil, "%s/-1/%d", o.Flow, i)}}
+				records[i].Headers = []batch.RecordHeader{{Key: record.HeaderID, Value: fmt.Appendf(nil, "%s/%d", o.IDs(-1), i)}}
 			}
 		}
 		mustEqual(t, decodeAll(t, all), records)

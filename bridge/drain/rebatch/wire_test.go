@@ -104,7 +104,7 @@ func BenchmarkMerge(b *testing.B) {
 		run, _ := runOf(b, total/size, size)
 		b.Run(fmt.Sprint("records=", size), func(b *testing.B) { benchmark(b, New(config()), run, total, merging) })
 		b.Run(fmt.Sprint("records=", size, "/identified"), func(b *testing.B) {
-			benchmark(b, New(config()), run, total, Options{Merge: merging.Merge, Flow: "north/telemetry/3", Identified: true})
+			benchmark(b, New(config()), run, total, Options{Merge: merging.Merge, IDs: realIDs})
 		})
 	}
 }
@@ -160,7 +160,7 @@ func benchmark(b *testing.B, s *Shaper, run []byte, records int, o Options) {
 func TestSmallBatchesGetTheCodecOfTheirStream(t *testing.T) {
 	for name, o := range map[string]Options{
 		"unchanged":     {},
-		"with ids":      {Identified: true, Flow: "north/telemetry/3"},
+		"with ids":      {IDs: realIDs},
 		"partly sent":   {From: 2},
 		"only gzip":     {Codecs: []metadata.Codec{metadata.CodecGzip}},
 		"with new time": {Times: only(now)},
@@ -206,3 +206,5 @@ func TestDamagedSmallBatchIsNotCompressed(t *testing.T) {
 		t.Errorf("got error %v, want a DamageError: a new checksum would hide the damage", err)
 	}
 }
+
+func realIDs(int32) string { return "mqtt/0/5f0c2a91d3e4/3.8b17e0c2f1aa" }

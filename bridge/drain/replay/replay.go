@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -42,12 +43,22 @@ type Log interface {
 // Source is a partition to replay.
 type Source struct {
 	Log     Log
+	IDs     rebatch.IDs    // nil if records are sent without them
+	Begin   int64          // the first offset to consider
 	End     int64          // the offset just past the last record to consider; at most the high watermark
 	Backlog []drain.Range  // offsets below End that the live drain has yet to send, which a replay would only duplicate
 	Skipped drain.Filters  // records of Backlog that the live drain will not send
 	Stopped string         // why the live drain can't send its backlog until an operator acts; empty if it can
 	Target  drain.Target   // the live drain's target; zero if it has none yet
 	Codec   metadata.Codec // the stream's codec
+}
+
+// Limit reduces s to the records in r, which are none if r names another log.
+func (s *Source) Limit(r record.LogRange) {
+	s.Begin, s.End = min(r.From, s.End), min(r.To, s.End)
+	if s.IDs == nil || !strings.HasPrefix(s.IDs(0), r.Log+"/") {
+		s.End = 0
+	}
 }
 
 // Selection selects records by topic and time.
@@ -76,7 +87,6 @@ type Config struct {
 	// These are shared with the live drain; see drain.Config. The sink must be running.
 	Sink     drain.Sink
 	Limiter  *pace.Limiter
-	Site     string
 	Envelope bool
 
 	Paused func(metadata.PartitionID) bool // reports whether a partition is paused; may be nil
@@ -98,14 +108,14 @@ type Replay struct {
 
 // New returns a replay. Call Run to start it.
 func New(c Config) *Replay {
-	r := &Replay{cfg: c, sink: &sharedSink{Sink: c.Sink}, moved: make(chan struct{}, 1), searched: status.ReplayProgress{Searching: true}}
+	r := &Replay{cfg: c, sink: &sharedSink{Sink: c.Sink, id: c.ID}, moved: make(chan struct{}, 1), searched: status.ReplayProgress{Searching: true}}
 	codecs := map[string]metadata.Codec{}
 	for _, s := range c.Sources {
 		codecs[s.Log.Partition().Stream] = s.Codec
 	}
 	r.drainer = drain.New(drain.Config{
 		Sink: r.sink, State: &r.cursors, DLQ: &r.rejections, BufferBytes: bufferBytes,
-		Limiter: c.Limiter, Site: c.Site, Envelope: c.Envelope, IsReplay: true,
+		Limiter: c.Limiter, Envelope: c.Envelope, IsReplay: true,
 		LaneFor:              func(string) string { return pace.ReplayLane },
 		CodecFor:             func(stream string) metadata.Codec { return codecs[stream] },
 		OnCursor:             func(metadata.PartitionID, int64) { retry.Wake(r.moved) },
@@ -183,7 +193,7 @@ func (r *Replay) followPauses(ctx context.Context, views []*view, paused map[met
 // search returns a view of each source that has records to replay.
 func (r *Replay) search(ctx context.Context) (views []*view, err error) {
 	shared := newReader(ctx, r.cfg.Selection)
-	shared.marker = []batch.RecordHeader{{Key: record.HeaderReplayed, Value: []byte(r.cfg.ID)}}
+	shared.headers = [2]batch.RecordHeader{{Key: record.HeaderReplayed, Value: []byte(r.cfg.ID)}, {Key: record.HeaderID}}
 	var done status.ReplayProgress
 	publish := func(current status.ReplayProgress) {
 		r.mu.Lock()
@@ -302,6 +312,7 @@ func waitReason(s *status.PartitionDrain, uplink *status.Uplink) string {
 // sharedSink adapts the live drain's sink for use by a replay's drainer.
 type sharedSink struct {
 	drain.Sink
+	id          string      // of the replay
 	atLeastOnce atomic.Bool // the upstream does not recognize resent records
 }
 
@@ -313,7 +324,7 @@ func (s *sharedSink) Run(ctx context.Context) error {
 
 // Open opens a sender that does not share its queue with live records.
 func (s *sharedSink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor, opening drain.OpenOptions) (drain.Sender, error) {
-	opening.Flow = drain.Replay
+	opening.Flow, opening.ReplayID = drain.Replay, s.id
 	sender, err := s.Sink.Open(ctx, p, c, opening)
 	if err == nil && sender.Traits().Unnumbered {
 		s.atLeastOnce.Store(true)

@@ -37,10 +37,10 @@ type reader struct {
 	from, to  int64           // the time range, in Unix milliseconds; to is exclusive
 	topic     string          // see Selection
 	visitsAll bool            // a walk also visits the batches that are older than the time range
-	marker    []batch.RecordHeader
 	shaper    *rebatch.Shaper
 
 	mu      sync.Mutex
+	headers [2]batch.RecordHeader // see writer.headersFor
 	buf     []byte
 	records batch.RawReader
 	builder batch.Builder
@@ -190,7 +190,7 @@ type search struct {
 
 func (v *view) newSearch() *search {
 	v.stride = minStride
-	return &search{view: v, next: v.Log.OffsetForTime(v.Log.StartOffset(), v.from), end: v.End}
+	return &search{view: v, next: v.Log.OffsetForTime(max(v.Log.StartOffset(), v.Begin), v.from), end: v.End}
 }
 
 // advance searches one read's worth of the source. It may be called again after an error.
@@ -338,6 +338,22 @@ type writer struct {
 	next  int64 // index of the next selected record
 	unset bool  // batch.Header.ClockUnset of the open batch
 	err   error
+
+	idEpoch  int32 // the leader epoch for which idPrefix is cached
+	idPrefix string
+}
+
+// headersFor returns the headers to add to a record: the replay's marker, and the ID that the drain has given it.
+func (w *writer) headersFor(r *batch.Raw, h *batch.Header) []batch.RecordHeader {
+	if w.IDs == nil {
+		return w.headers[:1]
+	}
+	if w.idPrefix == "" || w.idEpoch != h.LeaderEpoch {
+		w.idEpoch, w.idPrefix = h.LeaderEpoch, w.IDs(h.LeaderEpoch)
+	}
+	id := &w.headers[1]
+	id.Value = record.AppendID(id.Value[:0], w.idPrefix, r.Offset)
+	return w.headers[:]
 }
 
 // add is a visitor.
@@ -354,7 +370,7 @@ func (w *writer) add(r *batch.Raw, h *batch.Header) bool {
 
 // extend adds a record to the open batch, if there is one and the record fits.
 func (w *writer) extend(r *batch.Raw, h *batch.Header) bool {
-	return w.builder.Count() > 0 && w.unset == h.ClockUnset() && w.builder.AppendRaw(r, w.marker, batch.SmallBytes)
+	return w.builder.Count() > 0 && w.unset == h.ClockUnset() && w.builder.AppendRaw(r, w.headersFor(r, h), batch.SmallBytes)
 }
 
 // begin starts a new batch with a record. It returns false if the read is full.
@@ -366,11 +382,11 @@ func (w *writer) begin(r *batch.Raw, h *batch.Header) bool {
 	case w.err != nil:
 		return false
 	case w.next == w.first: // a read returns at least one batch, of any size
-		if !w.builder.AppendRaw(r, w.marker, batch.MaxBuilderBytes) {
+		if !w.builder.AppendRaw(r, w.headersFor(r, h), batch.MaxBuilderBytes) {
 			w.err = fmt.Errorf("the record at offset %d is too large for a batch", r.Offset)
 			return false
 		}
-	case space < batch.SmallBytes, !w.builder.AppendRaw(r, w.marker, space):
+	case space < batch.SmallBytes, !w.builder.AppendRaw(r, w.headersFor(r, h), space):
 		return false
 	}
 	if w.unset = h.ClockUnset(); w.unset {

@@ -1,0 +1,99 @@
+package uplink
+
+import (
+	"encoding/json"
+	"slices"
+	"strconv"
+	"time"
+
+	"cistern/agent/api"
+	"cistern/bridge/drain"
+	"cistern/bridge/status"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+)
+
+// deletedLettersKey is the state entry that holds api.Delivery.DeletedDeadLetters.
+const deletedLettersKey = "dlq/deleted"
+
+func (o *Upstream) deletedDeadLetters() int64 {
+	n, _ := strconv.ParseInt(string(o.store.State().Get(deletedLettersKey)), 10, 64) // 0 without an entry
+	return n
+}
+
+// delivery describes all logs on this gateway's disk, including those that others drain. Reports are sent at
+// different times, so a partition that changes hands could otherwise be in none of them.
+func (o *Upstream) delivery(d *api.Document, now time.Time) api.Delivery {
+	out := api.Delivery{HasDeadLetters: d.DLQ != nil, DeletedDeadLetters: o.deletedDeadLetters()}
+	if !o.cfg.Standalone && !o.site.IsOutside() {
+		out.Members = len(o.site.Image().Members)
+	}
+	upTo, bytes := now, 0
+	for _, log := range o.store.Logs() {
+		if !o.isForUpstream(log) || log.EndOffset() == 0 {
+			continue
+		}
+		if oldest := o.oldestUndrained(log, now); oldest.Before(upTo) {
+			upTo = oldest
+		}
+		if bytes > api.MaxLedgerBytes {
+			out.MoreLogs++
+		} else if l, ok := o.ledger(log, d.Uplink.ClusterID); ok {
+			encoded, _ := json.Marshal(l) // plain fields
+			bytes += len(encoded)
+			out.Logs = append(out.Logs, l)
+		}
+	}
+	out.DrainedUpTo = upTo.UTC().Truncate(time.Millisecond)
+	return out
+}
+
+// oldestUndrained returns the time of a log's first undrained record, now if there is none, or zero if that time is
+// unknown. Records above the high watermark count too, since the leader may have acknowledged them.
+func (o *Upstream) oldestUndrained(log *segstore.Log, now time.Time) time.Time {
+	first := max(log.StartOffset(), log.Released())
+	if first >= log.EndOffset() {
+		return now
+	}
+	at := o.ages.at(log, first).first
+	if at.Sub(now) > api.MaxClockError {
+		return time.Time{}
+	}
+	return at
+}
+
+// ledger returns the ledger of a log, or false if it has no checkpoint. cluster is the upstream's ID, or "" if unknown.
+//
+// The drained offset must agree with the omissions, so it is not the released offset: that passes dropped records
+// before the drain has noted them.
+func (o *Upstream) ledger(log *segstore.Log, cluster string) (status.Ledger, bool) {
+	p := log.Partition()
+	drained, isDrainer := int64(0), false
+	if o.Drain != nil {
+		drained, isDrainer = o.Drain.Cursor(p)
+	}
+	checkpoint := o.Cursors.Get(drain.StateKey(p))
+	if !isDrainer {
+		checkpoint = o.store.State().Get(drain.StateKey(p)) // see SaveCursors
+		drained, _ = drain.DrainedOffset(checkpoint, log)   // drain.Ledger fails likewise
+	}
+	l, ok := drain.Ledger(checkpoint, log, max(0, drained))
+	l.Orphaned, l.Stale = metadata.IsOrphan(p.Stream), !isDrainer && log.Released() > l.Drained
+	l.Last = o.timeBefore(log, l.Drained)
+	l.Destinations = slices.DeleteFunc(l.Destinations, func(d status.Destination) bool { return cluster != "" && d.Cluster != cluster })
+	if n := len(l.Destinations); n > 0 && o.Retirer.IsUndeclaredHere(p.Stream) {
+		l.Destinations[n-1].To = log.EndOffset() // its topic may be deleted now
+	}
+	return l, ok
+}
+
+// timeBefore returns status.Ledger.Last for a drained offset.
+func (o *Upstream) timeBefore(log *segstore.Log, offset int64) time.Time {
+	if deleted, ok := log.DeletedBefore(); ok && offset == log.StartOffset() {
+		return deleted.UTC().Truncate(time.Millisecond)
+	}
+	if times := o.lastDrained.at(log, offset-1); !times.clockUnset {
+		return times.last
+	}
+	return time.Time{}
+}

@@ -1,0 +1,169 @@
+package drain
+
+import (
+	"cmp"
+	"math"
+	"slices"
+
+	"cistern/bridge/record"
+	"cistern/bridge/status"
+)
+
+// Limits that keep checkpoints and status reports small.
+const (
+	maxOmissions    = 16
+	maxDestinations = 4
+	maxBranches     = 4
+)
+
+// ledger is the stored part of a [status.Ledger]. It never influences what is sent. Its slices are never modified in
+// place, so copies can share them.
+type ledger struct {
+	Destinations []status.Destination `msgpack:"to,omitempty"`
+	Omissions    []status.Omission    `msgpack:"omitted,omitempty"`
+	// Passed is the highest offset that the partition's cursor has had. If records below it have expired when they
+	// are to be resent, the upstream has lost them, and the site has not dropped them.
+	Passed int64 `msgpack:"passed,omitempty"`
+}
+
+// omit records that none of the offsets [from, to) is sent.
+func (l *ledger) omit(reason status.OmissionReason, from, to int64) {
+	if reason == status.OmittedDropped {
+		from = max(from, l.Passed)
+	}
+	l.add(status.Omission{Reason: reason, From: from, To: to, Records: to - from})
+}
+
+// omitMasked records what the mask of f has skipped below offset end.
+func (l *ledger) omitMasked(f flowState, end int64) {
+	if from := f.firstSent(); !f.Mask.isSummary() {
+		l.add(status.Omission{Reason: status.OmittedSkipped, From: from, To: end, Records: f.Mask.countFrom(from) - f.Mask.countFrom(end)})
+	}
+}
+
+// add adds an omission, unless the drain is passing its range for the second time.
+func (l *ledger) add(o status.Omission) {
+	isKnown := func(known status.Omission) bool {
+		return known.Reason == o.Reason && known.From <= o.From && o.To <= known.To
+	}
+	if o.Records <= 0 || slices.ContainsFunc(l.Omissions, isKnown) {
+		return
+	}
+	all := append(slices.Clone(l.Omissions), o)
+	slices.SortStableFunc(all, func(a, b status.Omission) int { return cmp.Compare(a.From, b.From) })
+	for {
+		i, j, distance := closestOmissions(all)
+		if distance > 0 && len(all) <= maxOmissions {
+			break
+		}
+		merged := &all[i]
+		merged.To = max(merged.To, all[j].To)
+		merged.Records = min(merged.Records+all[j].Records, merged.To-merged.From)
+		all = slices.Delete(all, j, j+1)
+	}
+	l.Omissions = all
+}
+
+// closestOmissions returns the two omissions with the same reason that have the fewest offsets between them.
+func closestOmissions(sorted []status.Omission) (first, second int, distance int64) {
+	distance = math.MaxInt64
+	previous := map[status.OmissionReason]int{}
+	for j, o := range sorted {
+		if i, ok := previous[o.Reason]; ok && o.From-sorted[i].To < distance {
+			first, second, distance = i, j, o.From-sorted[i].To
+		}
+		previous[o.Reason] = j
+	}
+	return first, second, distance
+}
+
+// truncate forgets the offsets from end onward, since other records are going to have them.
+func (l *ledger) truncate(end int64) {
+	var kept []status.Omission
+	for _, o := range l.Omissions {
+		if o.From < end {
+			o.To = min(o.To, end)
+			o.Records = min(o.Records, o.To-o.From)
+			kept = append(kept, o)
+		}
+	}
+	l.Omissions, l.Passed = kept, min(l.Passed, end)
+}
+
+// use makes d the current destination, and reports whether the ledger has changed. The previous one has received
+// no record beyond position or, with live_first, beyond logEnd.
+func (l *ledger) use(d status.Destination, position, logEnd int64) bool {
+	var all []status.Destination
+	for _, old := range l.Destinations {
+		same := d
+		same.From, same.To = old.From, old.To
+		switch {
+		case old == same:
+			d.From = min(d.From, old.From)
+			continue
+		case old.To == 0 && old.LiveFirst:
+			old.To = logEnd
+		case old.To == 0:
+			old.To = position
+		}
+		if old.From < old.To {
+			all = append(all, old)
+		}
+	}
+	all = append(all[max(0, len(all)+1-maxDestinations):], d)
+	hasChanged := !slices.Equal(all, l.Destinations)
+	l.Destinations = all
+	return hasChanged
+}
+
+// noteDestination adds the target of a new attempt to the ledger. before is the cursor as it was before the lookup.
+func (f *flow) noteDestination(traits Traits, before Cursor) {
+	target, logEnd := f.cursor.Target, f.log.EndOffset()
+	d := status.Destination{Cluster: target.Cluster, Topic: target.Topic, From: min(f.position(), before.Position),
+		WithoutIDs: f.idsFor(&traits) == nil, LiveFirst: !f.isStrict()}
+	f.mu.Lock()
+	hasChanged := f.ledger.use(d, f.cursor.Position, logEnd)
+	f.mu.Unlock()
+	if !hasChanged {
+		return
+	}
+	f.durable = identity{} // so that it is stored before the next batch
+	if f.cursor.Position > before.Position {
+		f.saveLazily() // there may be no next batch
+	}
+}
+
+// noteOmission adds the offsets [from, to) to the ledger. The next write of the checkpoint stores them.
+func (p *partition) noteOmission(reason status.OmissionReason, from, to int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.ledger.omit(reason, from, to)
+}
+
+// Ledger returns the ledger of a log according to an encoded checkpoint, without Orphaned, Last and Stale. drained
+// is the result of [DrainedOffset], or of an earlier call to [Drainer.Cursor]. Ledger returns false if the checkpoint
+// can't be decoded.
+func Ledger(stored []byte, log Log, drained int64) (status.Ledger, bool) {
+	r, err := decodeCheckpoint(stored)
+	if err != nil {
+		return status.Ledger{}, false
+	}
+	for _, f := range append(r.Older, r.Live) {
+		r.Ledger.omitMasked(f, min(max(f.Position, drained), f.Mask.To))
+	}
+	l := status.Ledger{Log: record.LogName(log.Partition(), r.Seeds.Log), Drained: drained,
+		Destinations: r.Ledger.Destinations, Omissions: r.Ledger.Omissions}
+	epoch, end := log.EndOffsetForEpoch(math.MaxInt32)
+	for epoch >= 0 && len(l.Branches) < maxBranches {
+		previous, previousEnd := log.EndOffsetForEpoch(epoch - 1)
+		b := status.Branch{Name: record.BranchName(epoch, r.Seeds.at(epoch)), From: previousEnd, To: min(end, drained)}
+		if previous < 0 {
+			b.From = log.StartOffset()
+		}
+		if b.From < b.To {
+			l.Branches = append(l.Branches, b)
+		}
+		epoch, end = previous, previousEnd
+	}
+	return l, true
+}
