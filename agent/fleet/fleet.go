@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
+	"cistern/bridge/record"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
@@ -288,6 +289,15 @@ func checkReport(key string, r *api.Report) error {
 		streams.Add(s.Backlog)
 		numbers = append(numbers, s.Backlog.Records, s.Backlog.Bytes, streams.Records, streams.Bytes)
 	}
+	for _, l := range r.Delivery.Logs {
+		if !record.IsLogName(l.Log) { // it becomes part of a suggested command
+			return fmt.Errorf("%.64q is not the name of a log", l.Log)
+		}
+		numbers = append(numbers, l.Drained)
+		for _, b := range l.Branches {
+			numbers = append(numbers, b.From, b.To)
+		}
+	}
 	if slices.Min(numbers) < 0 || slices.Max(numbers) > maxCount {
 		return errors.New("a number is negative or too large")
 	}
@@ -311,7 +321,9 @@ func checkReport(key string, r *api.Report) error {
 func (f *Fleet) View(now time.Time, site string, more ...Problem) View {
 	site = cmp.Or(f.Site, site)
 	all := f.Gateways(now, site)
-	return NewView(now, site, all, append(more, disambiguateNames(now, all), f.invalidReports(site), f.unread())...)
+	v := NewView(now, site, all, append(more, disambiguateNames(now, all), f.invalidReports(site), f.unread())...)
+	v.addCompleteness()
+	return v
 }
 
 // Gateways returns the gateways in a site, or in all sites if site is "", in no particular order.

@@ -39,6 +39,7 @@ func (v *View) WriteMetrics(w io.Writer) {
 		e.Add("cistern_backlog_records", "Records that are acknowledged but not yet sent upstream.", s.Backlog.Records, labels...)
 		e.Add("cistern_backlog_bytes", "Size of the backlog's record batches. This is not its disk space: see cistern_storage_backlog_bytes.", s.Backlog.Bytes, labels...)
 		e.Add("cistern_backlog_oldest_age_seconds", "Age of the oldest record in the backlog; -1 if it is empty.", s.Backlog.OldestSeconds, labels...)
+		e.Add("cistern_complete_up_to_timestamp_seconds", "Unix time before which all of the site's acknowledged records are drained; 0 if unknown.", max(0, s.UpTo.Unix()), "site", s.Name)
 	}
 	e.Write(w)
 }

@@ -31,8 +31,9 @@ type Site struct {
 	Name    string      `json:"name"`
 	Summary api.Summary `json:"summary"`
 	Sums
-	Streams []api.ReportStream `json:"streams"` // sorted by name
-	Buffer  Buffer             `json:"buffer"`  // the most urgent of its gateways
+	Completeness                    // only if the view was read from the upstream
+	Streams      []api.ReportStream `json:"streams"` // sorted by name
+	Buffer       Buffer             `json:"buffer"`  // the most urgent of its gateways
 }
 
 // Sums are totals over several gateways. A dead gateway's records are not counted, because other gateways
