@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"os/signal"
 	"strconv"
 	"strings"
@@ -59,6 +58,7 @@ func newDrainReplay() *cobra.Command {
 	}, f.run)
 	f.addTo(c)
 	c.Flags().BoolVar(&f.request.Force, "force", false, "even if a part of the range was deleted")
+	c.Flags().StringVar(&f.request.Records, "records", "", "only this `RANGE`, as \"cistern verify\" prints it")
 	globalBool(c, "json", &f.json)
 	return c
 }
@@ -66,6 +66,12 @@ func newDrainReplay() *cobra.Command {
 const timeHint = `times look like 90m, 7d, 2026-03-01, "2026-03-01 08:00" or 2026-03-01T08:00:00Z`
 
 func (f *replayFlags) check(now time.Time) error {
+	if f.request.Records != "" {
+		if f.since+f.until != "" || len(f.streams)+len(f.topics) > 0 {
+			return usageError("", "--records can't be combined with --since, --until, --stream or --topic")
+		}
+		return nil
+	}
 	if f.since == "" && len(f.topics) == 0 {
 		return usageError(timeHint+"; --since beginning replays all that is stored", "--since is missing")
 	}
@@ -78,9 +84,13 @@ type selectionFlags struct {
 	streams, topics []string
 }
 
-func (f *selectionFlags) addTo(c *cobra.Command) {
+func (f *selectionFlags) addTimesTo(c *cobra.Command) {
 	c.Flags().StringVar(&f.since, "since", "", "the earliest `TIME`, or beginning")
 	c.Flags().StringVar(&f.until, "until", "", "stop before this `TIME` (default: no limit)")
+}
+
+func (f *selectionFlags) addTo(c *cobra.Command) {
+	f.addTimesTo(c)
 	c.Flags().StringArrayVar(&f.streams, "stream", nil, "only this `STREAM`")
 	c.Flags().StringArrayVar(&f.topics, "topic", nil, "only MQTT topics that match this `FILTER`")
 }
@@ -143,7 +153,7 @@ type replayResult struct {
 }
 
 func (f *replayFlags) run(c *cobra.Command, client *api.Client, _ []string) error {
-	meter := replayMeter{out: c.ErrOrStderr(), terminal: onTerminal(c.ErrOrStderr())}
+	meter := replayMeter{progressBar: newProgressBar(c.ErrOrStderr())}
 	ctx := c.Context()
 	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it
 		var stop func()
@@ -206,64 +216,21 @@ func showReplay(b *strings.Builder, _ colors, r *replayResult) {
 	}
 }
 
-// replayMeter shows the progress of a replay: as a bar on a terminal, otherwise as a line from time to time.
+// replayMeter shows the progress of a replay.
 type replayMeter struct {
-	out      io.Writer
-	terminal bool
-
-	waitReason string    // the last reason that was printed
-	lastLine   time.Time // without a terminal
-	startTime  time.Time // when the first records had been sent
-	startCount int64     // the number of records sent by then
+	progressBar
+	waitReason string // the last reason that was printed
 }
-
-const (
-	barWidth          = 20
-	meterLineInterval = 10 * time.Second
-)
 
 func (m *replayMeter) show(p *api.ReplayProgress, now time.Time) {
 	if p.WaitReason != m.waitReason && p.WaitReason != "" {
 		m.clear()
 		writeLine(m.out, "waiting: %s", human.Printable(p.WaitReason))
 	}
-	m.waitReason = p.WaitReason
-	if m.lastLine.IsZero() {
-		m.lastLine = now
-	}
-	text, percent := m.describe(p, now)
-	switch filled := barWidth * percent / 100; {
-	case m.terminal:
-		fmt.Fprintf(m.out, "\r[%s%s] %s\x1b[K", strings.Repeat("#", filled), strings.Repeat("-", barWidth-filled), text)
-	case now.Sub(m.lastLine) >= meterLineInterval:
-		m.lastLine = now
-		fmt.Fprintln(m.out, text)
-	}
-}
-
-func (m *replayMeter) describe(p *api.ReplayProgress, now time.Time) (text string, percent int) {
+	m.waitReason, m.isWaiting = p.WaitReason, p.WaitReason != ""
 	if p.Searching {
-		return fmt.Sprintf("searching: %s so far", human.Plural(p.Records, "record")), 0
+		m.draw(fmt.Sprintf("searching: %s so far", human.Plural(p.Records, "record")), 0, now)
+		return
 	}
-	done := min(max(0, p.Sent+p.Rejected+p.Missing), p.Records)
-	percent = int(min(100, max(0, 100*done/max(1, p.Records))))
-	text = fmt.Sprintf("%d %%, %s of %s", percent, human.Count(done), human.Plural(p.Records, "record"))
-	switch {
-	case p.WaitReason != "":
-		m.startTime = time.Time{} // the pause says nothing about the rate
-		text += ", waiting"
-	case m.startTime.IsZero() && done > 0:
-		m.startTime, m.startCount = now, done
-	case done > m.startCount && done < p.Records:
-		left := float64(now.Sub(m.startTime)) * float64(p.Records-done) / float64(done-m.startCount)
-		text += ", " + human.Age(time.Duration(left)) + " left"
-	}
-	return text, percent
-}
-
-// clear removes the bar from a terminal.
-func (m *replayMeter) clear() {
-	if m.terminal {
-		fmt.Fprint(m.out, "\r\x1b[K")
-	}
+	m.showRecords(p.Sent+p.Rejected+p.Missing, p.Records, now)
 }

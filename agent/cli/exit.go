@@ -22,11 +22,11 @@ const (
 	exitFailed     = 1
 	exitUsage      = 2 // wrong flags, arguments or config
 	exitNotRunning = 3
-	exitDamaged    = 4 // check found damage
+	exitDamaged    = 4 // check or verify found damage
 	exitRejected   = 5 // a command has expired, or was rejected
 	exitPending    = 6 // a command has no result yet
 	exitUpstream   = 7 // check found that the upstream does not work
-	exitUnknown    = 8 // a command may have reached its device, or not
+	exitUnknown    = 8 // a command may have reached its device, or not; verify can't tell
 
 	exitNoRestart = 78 // service only; see RestartPreventExitStatus in its unit
 )

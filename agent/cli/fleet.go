@@ -21,10 +21,7 @@ import (
 
 	"cistern/agent/admin/basicauth"
 	"cistern/agent/admin/webui"
-	"cistern/agent/config"
 	"cistern/agent/fleet"
-	"cistern/agent/uplink"
-	"cistern/bridge/kafka"
 	"cistern/bridge/netutil/admission"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
@@ -99,7 +96,7 @@ func newFleet() *cobra.Command {
 }
 
 func (f *fleetCommand) run(c *cobra.Command) error {
-	client, err := f.client()
+	client, err := f.upstream.kafkaClient("fleet")
 	if err != nil {
 		return err
 	}
@@ -119,7 +116,7 @@ func (f *fleetCommand) run(c *cobra.Command) error {
 		return err
 	}
 	if f.site != "" && len(v.Gateways) == 0 {
-		return withHint(fmt.Errorf("no gateway of a site %q has reported", f.site), "`cistern fleet` without --site shows the names of all sites")
+		return noSuchSite(f.site)
 	}
 	return f.show(c.OutOrStdout(), &v, false)
 }
@@ -137,20 +134,8 @@ func fleetError(err error) error {
 	return err
 }
 
-// client returns the config for connecting to the upstream.
-func (f *fleetCommand) client() (kafka.Config, error) {
-	c, err := f.upstream.find(func(file, site string) (c config.Config, err error) {
-		c.Uplink, err = config.LoadKafka(file, site)
-		return c, err
-	})
-	if err != nil {
-		return kafka.Config{}, err
-	}
-	client, err := uplink.KafkaClient(&c.Uplink, "fleet")
-	if err != nil {
-		return client, usageError("", "%w", err)
-	}
-	return client, nil
+func noSuchSite(name string) error {
+	return withHint(fmt.Errorf("no gateway of a site %q has reported", name), "`cistern fleet` without --site shows the names of all sites")
 }
 
 // pipeInterval is the interval of --watch if the output is not a terminal.

@@ -80,6 +80,27 @@ func timeOfDay(t, now time.Time) string {
 	return t.Format(time.DateTime)
 }
 
+// completeTime returns "4s ago", "Jan 2 17:02" or "unknown".
+func completeTime(t, now time.Time) string {
+	switch age := now.Sub(t); {
+	case t.IsZero():
+		return "unknown"
+	case age < 5*time.Minute:
+		return human.Age(max(0, age)) + " ago"
+	case age < 300*24*time.Hour:
+		return t.Local().Format("Jan 2 15:04")
+	}
+	return t.Local().Format(time.DateOnly)
+}
+
+// completeText is like completeTime, but adds the note.
+func completeText(c fleet.Completeness, now time.Time) string {
+	if c.Note == "" {
+		return completeTime(c.UpTo, now)
+	}
+	return fmt.Sprintf("%s (%s)", completeTime(c.UpTo, now), human.Printable(c.Note))
+}
+
 // lastKnownMark follows a figure from a gateway that is not reporting.
 const lastKnownMark = "*"
 
@@ -138,6 +159,7 @@ func showFleet(b *strings.Builder, p colors, v *fleet.View, wide bool) {
 	t.add("gateways", fmt.Sprintf("%s at %s", human.Count(v.Total.Gateways), human.Plural(len(v.Sites), "site")))
 	t.add("versions", versionCounts(v))
 	if v.Site != "" {
+		t.add("complete", "up to "+completeText(v.Sites[0].Completeness, v.Time))
 		for _, o := range latestChanges(v.Gateways) {
 			t.add("config", describeOutcome(o))
 		}
@@ -165,8 +187,8 @@ const maxSites, maxSite = 30, 20
 
 // showSites prints a table of the first sites, which are those with problems.
 func showSites(b *strings.Builder, sites []fleet.Site, now time.Time) {
-	t := table{left: []int{4}}
-	t.row("SITE", "DEVICES", "BACKLOG", "BUFFER", "STATE")
+	t := table{left: []int{4, 5}}
+	t.row("SITE", "DEVICES", "BACKLOG", "BUFFER", "COMPLETE UP TO", "STATE")
 	marked := false
 	for _, s := range sites[:min(len(sites), maxSites)] {
 		state := s.Summary.Text
@@ -181,7 +203,7 @@ func showSites(b *strings.Builder, sites []fleet.Site, now time.Time) {
 			marked = true
 			devices, backlog = human.Count(s.Devices+s.LastKnown.Devices)+lastKnownMark, backlog+lastKnownMark
 		}
-		t.row(clip(human.Printable(s.Name), maxSite), devices, backlog, s.Buffer.Text, human.Printable(state))
+		t.row(clip(human.Printable(s.Name), maxSite), devices, backlog, s.Buffer.Text, completeTime(s.UpTo, now), human.Printable(state))
 	}
 	t.write(b)
 	if marked {

@@ -24,8 +24,8 @@ Kafka. A gateway needs no configuration: "cistern run" starts one.
 const rootHelpEnd = `
 "cistern completion" prints a script that completes commands in your shell.
 Exit status: 0 success; 1 failure; 2 wrong flags, arguments or config;
-3 no running gateway; 4 damage found by check or dump; 5, 6 and 8 see send;
-7 the upstream check failed.
+3 no running gateway; 4 damage found by check, dump or verify; 5 and 6 see send;
+7 the upstream check failed; 8 the result is unknown.
 `
 
 // execute runs one command line and returns the exit code.
@@ -74,7 +74,7 @@ func newRoot() *cobra.Command {
 			root.AddCommand(c)
 		}
 	}
-	group("Everyday", newStatus(), newDevices(), newTail(), newFleet(), newSend())
+	group("Everyday", newStatus(), newDevices(), newTail(), newFleet(), newVerify(), newSend())
 	group("Set up", newRun(), newConfig(), newCheck(), newUser(), newSite(), newOperator(), newCard(), newImportMosquitto())
 	group("Maintain", newDrain(), newPartitions(), newDismiss(), newBackup(), newRestore(), newAudit())
 	group("Troubleshoot", newBundle(), newBoard(), newDump(), newVersion())

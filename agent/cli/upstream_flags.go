@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/config"
+	"cistern/agent/uplink"
 	"cistern/bridge/kafka"
 )
 
@@ -113,4 +114,20 @@ func storedSiteConfig(file string) (site string, err error) {
 		return "", err
 	}
 	return site, nil
+}
+
+// kafkaClient returns the config with which a command connects to the upstream.
+func (f *upstreamFlags) kafkaClient(command string) (kafka.Config, error) {
+	c, err := f.find(func(file, site string) (c config.Config, err error) {
+		c.Uplink, err = config.LoadKafka(file, site)
+		return c, err
+	})
+	if err != nil {
+		return kafka.Config{}, err
+	}
+	client, err := uplink.KafkaClient(&c.Uplink, command)
+	if err != nil {
+		return client, usageError("", "%w", err)
+	}
+	return client, nil
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/sasl"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
 
@@ -109,11 +110,7 @@ func (s *SASL) handshake(ctx context.Context, c *Conn) error {
 // scram authenticates with SCRAM (RFC 5802). Like Kafka, it does not apply SASLprep to the user name or
 // password.
 func (s *SASL) scram(ctx context.Context, c *Conn, password string) error {
-	mechanism := scram.Auth{User: s.User, Pass: password}.AsSha256Mechanism()
-	if s.Mechanism == ScramSHA512 {
-		mechanism = scram.Auth{User: s.User, Pass: password}.AsSha512Mechanism()
-	}
-	session, message, err := mechanism.Authenticate(ctx, c.addr)
+	session, message, err := s.scramMechanism(password).Authenticate(ctx, c.addr)
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrAuth, err)
 	}
@@ -135,6 +132,14 @@ func (s *SASL) scram(ctx context.Context, c *Conn, password string) error {
 		message = next
 	}
 	return fmt.Errorf("%w: %s needs too many messages", ErrAuth, s.Mechanism)
+}
+
+func (s *SASL) scramMechanism(password string) sasl.Mechanism {
+	auth := scram.Auth{User: s.User, Pass: password}
+	if s.Mechanism == ScramSHA512 {
+		return auth.AsSha512Mechanism()
+	}
+	return auth.AsSha256Mechanism()
 }
 
 // checkIterations returns an error if a challenge asks for more than maxScramIterations iterations.

@@ -1,0 +1,155 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"cistern/agent/api"
+	"cistern/agent/fleet"
+	"cistern/agent/verify"
+	"cistern/gossip/base/human"
+	"cistern/gossip/metadata"
+)
+
+const verifyHelp = `Verify checks that Kafka has every record that the sites have drained, once and
+in order. It connects like "cistern fleet", reads the status reports and the
+topics that they name, and needs no connection to a site.
+
+    $ cistern verify --brokers kafka.example.com:9092
+    $ cistern verify --config fleet.toml --site plant-7 --since 24h
+
+It lists each gap with the command that fills it. A TIME is an age (90m, 7d), a
+local date and time, or an RFC 3339 time. Without --since, it reads everything.
+
+The exit status is 0 if the records are complete, 4 if some are missing,
+duplicated or out of order, and 8 if that is unknown or a site has not reached
+--until yet.
+`
+
+// verifyCommand holds the flags of `cistern verify`.
+type verifyCommand struct {
+	upstream    upstreamFlags
+	times       selectionFlags
+	topic, site string
+}
+
+func newVerify() *cobra.Command {
+	var f verifyCommand
+	c := &cobra.Command{
+		Use:   "verify",
+		Short: "check that Kafka has every record, once and in order",
+		Long:  verifyHelp,
+		Args:  arguments(0, 0, "no arguments"),
+		RunE:  func(c *cobra.Command, _ []string) error { return f.run(c) },
+	}
+	f.upstream.add(c)
+	f.times.addTimesTo(c)
+	c.Flags().StringVar(&f.topic, "topic", metadata.StatusStream, "the `NAME` of the topic with the reports")
+	c.Flags().StringVar(&f.site, "site", "", "check only the site with this `NAME`")
+	c.Flags().Bool("json", false, "print everything as JSON")
+	return c
+}
+
+func (f *verifyCommand) run(c *cobra.Command) error {
+	var times api.ReplayRequest
+	if err := f.times.parse(&times, time.Now()); err != nil {
+		return err
+	}
+	client, err := f.upstream.kafkaClient("verify")
+	if err != nil {
+		return err
+	}
+	reports := fleet.NewReader(client, f.topic, "") // of all sites, since a log may have moved to another one
+	defer reports.Close()
+	if err := reports.Load(c.Context()); err != nil {
+		return fleetError(err)
+	}
+	view, err := reports.View(c.Context(), "")
+	switch {
+	case err != nil:
+		return err
+	case len(view.Sites) == 0:
+		return fmt.Errorf("topic %q has no status reports, which name the topics to check", f.topic)
+	case f.site != "" && !slices.ContainsFunc(view.Sites, func(s fleet.Site) bool { return s.Name == f.site }):
+		return noSuchSite(f.site)
+	}
+	bar := newProgressBar(c.ErrOrStderr())
+	result, err := verify.Run(c.Context(), verify.Config{Kafka: client, Fleet: &view, Site: f.site, Since: times.Since, Until: times.Until,
+		Progress: func(read, total int64) { bar.showRecords(read, total, time.Now()) }})
+	bar.clear()
+	if err != nil {
+		return fleetError(err)
+	}
+	return cmp.Or(printResult(c, result, showVerified), verdictErrors[result.Verdict])
+}
+
+var verdictErrors = map[verify.Verdict]error{
+	verify.Faulty:   &exitError{err: errors.New("records are missing, duplicated or out of order"), code: exitDamaged},
+	verify.Unproven: &exitError{err: errors.New("no fault was found, but the time range is not known to be complete"), code: exitUnknown},
+}
+
+// maxFindings is the number of findings that are listed for each site.
+const maxFindings = 20
+
+func showVerified(b *strings.Builder, p colors, r *verify.Result) {
+	name := func(s *verify.Site) string { return cmp.Or(human.Printable(s.Name), "(no site)") }
+	t := table{left: []int{5}, wide: true}
+	t.row("SITE", "RECORDS", "MISSING", "DUPLICATES", "OUT OF ORDER", "COMPLETE UP TO")
+	for _, s := range r.Sites {
+		t.row(name(s), human.Count(s.Records), human.Count(s.Missing), human.Count(s.Duplicates), human.Count(s.OutOfOrder), completeText(s.Completeness, r.Time))
+	}
+	t.write(b)
+	for _, s := range r.Sites {
+		if len(s.Findings) == 0 && s.Replayed == 0 {
+			continue
+		}
+		fmt.Fprintf(b, "\n%s\n", p.bold(name(s)))
+		for i := range min(len(s.Findings), maxFindings) {
+			showFinding(b, &s.Findings[i], r.Time)
+		}
+		if more := len(s.Findings) - maxFindings; more > 0 {
+			writeLine(b, "and %s more: --json lists all", human.Count(more))
+		}
+		if s.Replayed > 0 {
+			writeLine(b, "replayed: %s, not counted as duplicates", human.Plural(s.Replayed, "record"))
+		}
+	}
+	for _, reason := range r.Unread {
+		b.WriteByte('\n')
+		writeLine(b, "unknown: %s; see `cistern fleet`", reason)
+	}
+}
+
+func showFinding(b *strings.Builder, f *verify.Finding, now time.Time) {
+	subject := f.Log
+	if f.Records > 0 {
+		subject = fmt.Sprintf("%s of %s, %s", human.Plural(f.Records, "record"), f.Log, offsetsText(f))
+	}
+	if !f.Since.IsZero() {
+		subject += ", from " + timeOfDay(f.Since, now)
+	}
+	if !f.Until.IsZero() {
+		subject += ", until " + timeOfDay(f.Until, now)
+	}
+	parts := slices.DeleteFunc([]string{string(f.Kind), subject, f.Reason}, func(part string) bool { return part == "" })
+	writeLine(b, "%s", human.Printable(strings.Join(parts, ": ")))
+	if f.Command != "" {
+		fmt.Fprintf(b, "    $ %s\n", f.Command)
+	}
+}
+
+func offsetsText(f *verify.Finding) string {
+	switch {
+	case f.First == f.Last:
+		return fmt.Sprintf("offset %d", f.First)
+	case f.Records <= f.Last-f.First:
+		return fmt.Sprintf("among offsets %d to %d", f.First, f.Last)
+	}
+	return fmt.Sprintf("offsets %d to %d", f.First, f.Last)
+}

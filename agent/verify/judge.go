@@ -1,0 +1,235 @@
+package verify
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"cistern/bridge/record"
+	"cistern/bridge/status"
+)
+
+// judge adds a log's records and findings to their sites.
+func (v *verifier) judge(l *log) {
+	branches := l.sorted()
+	forked := hasForked(branches)
+	for _, b := range branches {
+		v.judgeRecords(b, forked)
+	}
+	gaps := l.gaps()
+	for _, a := range l.accounts {
+		if !v.isSelected(a.site) {
+			continue
+		}
+		if !a.isCurrent {
+			v.site(a.site).holdBack(a.Last, "a partition has changed gateways")
+		}
+		for _, d := range a.Destinations {
+			if d.To == 0 && v.topics[d.Topic].isCompacted {
+				v.site(a.site).addUnknown("", fmt.Sprintf("topic %s is compacted, which hides gaps and duplicates", d.Topic))
+			}
+		}
+		for _, g := range a.alignWithLedger(v.unfilled(a, gaps)) {
+			if v.isInRange(&g) {
+				v.judgeGap(a, g)
+			}
+		}
+	}
+}
+
+// judgeRecords adds the records that were found of a branch.
+func (v *verifier) judgeRecords(b *branch, forked bool) {
+	if b.records+b.replays == 0 {
+		return
+	}
+	name, a := b.site, b.account()
+	if a != nil {
+		name = a.site
+	}
+	s := v.site(name)
+	s.Records += b.records
+	s.Replayed += b.replays
+	if a == nil && (s.UpTo.IsZero() || b.earliest < s.UpTo.UnixMilli()) {
+		s.addUnknown(b.log.name, "no status report lists this log, so only its duplicates can be found")
+	}
+	for _, d := range b.duplicates {
+		s.Findings = append(s.Findings, d.finding(Duplicated, b.log.name, ""))
+	}
+	late := b.lateInLog
+	if forked {
+		late = b.late
+	}
+	for _, l := range late {
+		s.Findings = append(s.Findings, l.finding(OutOfOrder, b.log.name, ""))
+	}
+	if slices.ContainsFunc(b.originals, func(g span) bool { return g.isUncertain && v.isInRange(&g) }) {
+		s.addUnknown(b.log.name, "it has too many gaps to tell late records from duplicates")
+	}
+}
+
+// isInRange reports whether any records of a gap may be in the time range. A clock may have been set back.
+func (v *verifier) isInRange(g *span) bool {
+	return min(g.before.time, g.after.time) < v.until && v.since <= max(g.before.time, g.after.time)
+}
+
+// unfilled returns what replays have left of an account's gaps, sorted by offset. It counts the other records as found.
+func (v *verifier) unfilled(a *account, gaps []gap) (all []span) {
+	s := v.site(a.site)
+	for _, g := range gaps {
+		if g.account != a {
+			continue
+		}
+		left := []span{g.span}
+		for _, b := range g.branches {
+			left = b.replayed.removeFrom(left)
+		}
+		all = append(all, left...)
+		if v.isInRange(&g.span) {
+			s.Records += g.records
+			for _, part := range left {
+				s.Records -= part.records
+			}
+		}
+	}
+	slices.SortStableFunc(all, func(x, y span) int { return cmp.Compare(x.from, y.from) })
+	return all
+}
+
+// alignWithLedger cuts sorted gaps wherever the ledger changes, so that one explanation fits each. It joins those that
+// are adjacent, and those in a scattered omission, since only their total can be checked.
+func (a *account) alignWithLedger(gaps []span) (aligned []span) {
+	cuts := []int64{a.Drained}
+	for _, o := range a.Omissions {
+		cuts = append(cuts, o.From, o.To)
+	}
+	for _, d := range a.Destinations {
+		cuts = append(cuts, d.From, d.To)
+	}
+	slices.Sort(cuts)
+	belongTogether := func(x, y span) bool {
+		hasBoth := func(o status.Omission) bool {
+			return o.IsScattered() && o.Overlap(x.from, x.to) > 0 && o.Overlap(y.from, y.to) > 0
+		}
+		areAdjacent := x.to == y.from && !slices.Contains(cuts, x.to)
+		return areAdjacent || slices.ContainsFunc(a.Omissions, hasBoth)
+	}
+	add := func(g span) {
+		if n := len(aligned); n > 0 && belongTogether(aligned[n-1], g) {
+			aligned[n-1].absorb(g)
+			return
+		}
+		aligned = append(aligned, g)
+	}
+	for _, g := range gaps {
+		for _, cut := range cuts {
+			if g.isWhole() && g.from < cut && cut < g.to {
+				add(g.within(g.from, cut))
+				g = g.within(cut, g.to)
+			}
+		}
+		add(g)
+	}
+	return aligned
+}
+
+// judgeGap adds the findings that explain a gap.
+func (v *verifier) judgeGap(a *account, g span) {
+	s := v.site(a.site)
+	if g.records == 0 {
+		s.addUnknown(a.Log, fmt.Sprintf("a copy of its disk continues at offset %d, and no report says any longer where that copy began", g.from))
+		return
+	}
+	hasOmitted := false
+	for _, o := range a.Omissions {
+		part := g
+		if part.records = min(g.records, o.Records, o.Overlap(g.from, g.to)); part.records > 0 {
+			kind, reason := s.explainOmission(o.Reason, part.records)
+			s.Findings = append(s.Findings, part.finding(kind, a.Log, reason))
+			g.records -= part.records
+			hasOmitted = true
+		}
+	}
+	if g.records == 0 || g.from >= a.Drained && !v.logs[a.Log].isOrdered(g.from) { // the backlog of live_first
+		return
+	}
+	kind, reason := v.explainAbsence(a, &g)
+	f := g.finding(kind, a.Log, reason)
+	if kind == Missing && !hasOmitted { // a replay would also send what the site has discarded
+		f.Command = "cistern drain replay --records " + record.LogRange{Log: a.Log, From: g.from, To: g.to}.String()
+	}
+	s.Findings = append(s.Findings, f)
+}
+
+func (s *Site) explainOmission(reason status.OmissionReason, records int64) (Kind, string) {
+	switch reason {
+	case status.OmittedSkipped:
+		return Discarded, "skipped by an operator"
+	case status.OmittedDropped:
+		return Discarded, "dropped by a size or age limit at the site"
+	case status.OmittedLost:
+		return Missing, "lost on the site's disks"
+	case status.OmittedID:
+		return Unknown, "sent without an id, which would have exceeded the topic's size limit"
+	case status.OmittedDeadLettered:
+		return s.explainDeadLetters(records)
+	}
+	return Unknown, fmt.Sprintf("omitted as %q, which this version does not know", reason)
+}
+
+func (s *Site) explainDeadLetters(records int64) (Kind, string) {
+	switch {
+	case s.hasDeadLetters:
+		return Unknown, "rejected by Kafka; `cistern drain retry` sends the dead-letter queue again"
+	case records > s.deletedDeadLetters:
+		return Unknown, "rejected by Kafka, and in no dead-letter queue that the site reports"
+	}
+	s.deletedDeadLetters -= records
+	return Discarded, "rejected by Kafka, and deleted by an operator"
+}
+
+// explainAbsence returns Missing only if the site has sent the records of g, and Kafka should still have them.
+func (v *verifier) explainAbsence(a *account, g *span) (kind Kind, reason string) {
+	if g.to > a.Drained {
+		return Unknown, "not in Kafka, and newer than the site's last report"
+	}
+	kind, reason = Unknown, "not in Kafka, and not known to have been sent to this cluster"
+	for _, d := range a.Destinations {
+		t := v.topics[d.Topic]
+		// Retention deletes in the order of arrival, so it has spared everything after a record that is left.
+		followsRetained := g.before.topic == t && !d.LiveFirst && !a.isDeadLetter(g.from-1)
+		switch {
+		case !d.Overlaps(g.from, g.to):
+		case d.WithoutIDs:
+			return Unknown, "sent without ids; see headers in [mqtt]"
+		case t.isForbidden:
+			return Unknown, "no permission to read topic " + t.name
+		case t.isDeleted && d.To > 0:
+			return Unknown, "sent to the former topic " + t.name + ", which was deleted"
+		case t.isCompacted:
+			return Unknown, "compaction may have removed them from topic " + t.name
+		case t.isTruncated && !followsRetained:
+			return Unknown, "retention may have deleted them from topic " + t.name + "; --since checks only newer records"
+		case g.isUncertain:
+			return Unknown, "too many gaps to tell which of them were filled later"
+		case t.isDeleted:
+			kind, reason = Missing, "topic "+t.name+" does not exist"
+		default:
+			kind, reason = Missing, ""
+		}
+	}
+	return kind, reason
+}
+
+func (s *span) finding(kind Kind, log, reason string) Finding {
+	return Finding{Kind: kind, Log: log, First: s.from, Last: s.to - 1, Records: s.records, Since: s.before.asTime(), Until: s.after.asTime(), Reason: reason}
+}
+
+// asTime returns zero if there is no record, or JSON can't express its time.
+func (e edge) asTime() time.Time {
+	const year10000 = 253402300800000
+	if e.time < 0 || e.time >= year10000 {
+		return time.Time{}
+	}
+	return time.UnixMilli(e.time).UTC()
+}

@@ -1,0 +1,131 @@
+package verify
+
+import (
+	"math"
+	"slices"
+	"sort"
+)
+
+// maxSpans limits each list of spans. Beyond it spans are merged, which keeps their counts exact.
+const maxSpans = 256
+
+// span stands for some or all of the records at the offsets [from, to) of a log.
+type span struct {
+	from, to      int64
+	records       int64
+	before, after edge
+	// isUncertain marks a gap of which some records may have been found after all.
+	isUncertain bool
+}
+
+// edge describes the record that bounds a span.
+type edge struct {
+	time  int64  // in Unix milliseconds
+	topic *topic // where it was read; nil if it was out of order there
+}
+
+// The edges of a gap that has no record next to it.
+var (
+	noneBefore = edge{time: math.MinInt64}
+	noneAfter  = edge{time: math.MaxInt64}
+)
+
+// isWhole reports whether s stands for all of its offsets.
+func (s *span) isWhole() bool { return s.records == s.to-s.from }
+
+// within returns the part of a whole span in [from, to), which may be empty.
+func (s span) within(from, to int64) span {
+	s.from, s.to = max(s.from, from), min(s.to, to)
+	s.records = max(0, s.to-s.from)
+	return s
+}
+
+// absorb extends s by a later span.
+func (s *span) absorb(next span) {
+	s.from, s.to, s.after = min(s.from, next.from), max(s.to, next.to), next.after
+	s.records += next.records
+	s.isUncertain = s.isUncertain || next.isUncertain
+}
+
+// tally is a list of records, in the order in which they were read.
+type tally []span
+
+func (t *tally) add(offset int64, e edge) {
+	one := span{from: offset, to: offset + 1, records: 1, before: e, after: e}
+	if n := len(*t); n == maxSpans || n > 0 && (*t)[n-1].to == offset {
+		(*t)[n-1].absorb(one)
+		return
+	}
+	*t = append(*t, one)
+}
+
+// offsetSet is a set of offsets, stored as the sorted gaps between them. The first gap starts at -1 and the last one
+// is unbounded, so both always exist, and are whole.
+type offsetSet []span
+
+func newOffsetSet() offsetSet {
+	const end = math.MaxInt64 - 1
+	return offsetSet{{from: -1, to: end, records: end + 1, before: noneBefore, after: noneAfter}}
+}
+
+// add adds an offset, and returns false if the set is known to have had it.
+func (s *offsetSet) add(offset int64, e edge) bool {
+	gaps := *s
+	i := len(gaps) - 1
+	if offset < gaps[i].from {
+		i = sort.Search(i, func(i int) bool { return offset < gaps[i].to })
+	}
+	switch g := &gaps[i]; {
+	case offset < g.from:
+		return false
+	case !g.isWhole():
+		g.isUncertain = true
+	case offset == g.from && g.records > 1: // the usual case
+		g.from, g.records, g.before = offset+1, g.records-1, e
+	default:
+		below, above := g.within(g.from, offset), g.within(offset+1, g.to)
+		below.after, above.before = e, e
+		parts := slices.DeleteFunc([]span{below, above}, func(part span) bool { return part.records == 0 })
+		*s = slices.Replace(gaps, i, i+1, parts...)
+		s.limit(offset + 1)
+	}
+	return true
+}
+
+// limit merges the closest two gaps if there are too many. It spares the one at next, which is being filled.
+func (s *offsetSet) limit(next int64) {
+	gaps := *s
+	if len(gaps) <= maxSpans {
+		return
+	}
+	best, shortest := 0, int64(math.MaxInt64)
+	for i := 1; i < len(gaps)-2; i++ {
+		a, b := &gaps[i], &gaps[i+1]
+		if length := b.to - a.from; length < shortest && a.from != next && b.from != next {
+			best, shortest = i, length
+		}
+	}
+	gaps[best].absorb(gaps[best+1])
+	*s = slices.Delete(gaps, best+1, best+2)
+}
+
+// removeFrom returns what is left of gaps without the offsets in s.
+func (s offsetSet) removeFrom(gaps []span) (left []span) {
+	for _, g := range gaps {
+		for _, absent := range s {
+			common := g.within(absent.from, absent.to)
+			if common.records == 0 {
+				continue
+			}
+			if !g.isWhole() { // it can't be divided
+				isUntouched := absent.isWhole() && common.records == g.to-g.from
+				g.isUncertain = g.isUncertain || !isUntouched
+				left = append(left, g)
+				break
+			}
+			common.isUncertain = g.isUncertain || !absent.isWhole()
+			left = append(left, common)
+		}
+	}
+	return left
+}

@@ -1,0 +1,210 @@
+package verify
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"cistern/agent/fleet"
+	"cistern/bridge/kafka"
+)
+
+const (
+	// fetchBytes limits a response, and therefore memory. Decoded sensor records take about 25 times as much.
+	fetchBytes = 1 << 20
+	// stallTimeout is how long Kafka may return no record although some remain.
+	stallTimeout = 30 * time.Second
+)
+
+// topic is an upstream topic.
+type topic struct {
+	name       string
+	partitions []*partition
+	horizon    int64 // all records with this timestamp or a later one have been read
+
+	isDeleted, isForbidden bool
+	isTruncated            bool // retention has deleted records
+	isCompacted            bool
+}
+
+// partition is an upstream partition, whose offsets [start, end) have yet to be read.
+type partition struct {
+	leader     int32
+	start, end int64
+}
+
+// pass reads the offsets [next, end) of a partition. Records are ordered only within a pass.
+type pass struct {
+	topic     *topic
+	next, end int64
+
+	// Records come in long runs from one branch, so the lookups for the last record are cached.
+	branch          *branch
+	inBranch, inLog *int64
+	highest         map[string]*int64 // the highest offset so far, by ID prefix and by log name
+}
+
+// describe finds a topic's partitions and their offsets.
+func (v *verifier) describe(ctx context.Context, t *topic) error {
+	err := v.listPartitions(ctx, t)
+	switch {
+	case errors.Is(err, kerr.UnknownTopicOrPartition) && len(t.partitions) == 0:
+		t.isDeleted = true
+	case errors.Is(err, kerr.TopicAuthorizationFailed), errors.Is(err, kerr.InvalidTopicException):
+		t.isForbidden = true
+	case err != nil:
+		return fleet.Explain(&v.Kafka, t.name, err)
+	}
+	configs, _ := v.client.TopicConfigs(ctx, t.name) // without it, consume notices compaction from the offsets
+	t.isCompacted = configs[t.name].Compacted
+	return nil
+}
+
+func (v *verifier) listPartitions(ctx context.Context, t *topic) error {
+	cluster, err := v.client.Metadata(ctx, t.name)
+	if err != nil {
+		return err
+	}
+	for i, known := range cluster.Topics[t.name].Partitions {
+		if known.Leader < 0 {
+			return fmt.Errorf("%s/%d: %w", t.name, i, kerr.LeaderNotAvailable)
+		}
+		p := &partition{leader: known.Leader}
+		t.partitions = append(t.partitions, p)
+		if p.start, err = v.client.Offset(ctx, p.leader, t.name, int32(i), kafka.Earliest); err != nil {
+			return err
+		}
+		if p.end, err = v.client.Offset(ctx, p.leader, t.name, int32(i), kafka.Latest); err != nil {
+			return err
+		}
+		t.isTruncated = t.isTruncated || p.start > 0
+	}
+	return cluster.Topics[t.name].Err
+}
+
+// readBackTo reads what is unread of the topics, from the first record with the timestamp horizon or a later one.
+// If horizon is 0, it reads everything.
+func (v *verifier) readBackTo(ctx context.Context, topics []*topic, horizon int64) (err error) {
+	passes := map[*topic]map[int32]*pass{}
+	for _, t := range topics {
+		if passes[t], err = v.plan(ctx, t, horizon); err != nil {
+			return fleet.Explain(&v.Kafka, t.name, err)
+		}
+	}
+	for _, t := range topics {
+		err := v.consume(ctx, t, passes[t])
+		if errors.Is(err, kerr.TopicAuthorizationFailed) {
+			t.isForbidden = true
+		} else if err != nil {
+			return fleet.Explain(&v.Kafka, t.name, fmt.Errorf("reading topic %q: %w", t.name, err))
+		}
+	}
+	return nil
+}
+
+// plan returns the passes for readBackTo, by partition.
+func (v *verifier) plan(ctx context.Context, t *topic, horizon int64) (passes map[int32]*pass, err error) {
+	passes = map[int32]*pass{}
+	t.horizon = math.MinInt64
+	for i, p := range t.partitions {
+		from := p.start
+		if horizon > 0 && p.start < p.end {
+			if from, err = v.client.OffsetForTime(ctx, p.leader, t.name, int32(i), horizon); err != nil {
+				return nil, err
+			}
+		}
+		if from < p.end {
+			passes[int32(i)] = &pass{topic: t, next: from, end: p.end, highest: map[string]*int64{}}
+			v.total += p.end - from
+			p.end = from
+		}
+		if p.start < p.end {
+			t.horizon = horizon
+		}
+	}
+	return passes, nil
+}
+
+// consume runs the passes of a topic.
+func (v *verifier) consume(ctx context.Context, t *topic, passes map[int32]*pass) error {
+	if len(passes) == 0 {
+		return nil
+	}
+	offsets := map[int32]kgo.Offset{}
+	for i, p := range passes {
+		offsets[i] = kgo.NewOffset().At(p.next)
+	}
+	consumer, err := v.client.NewConsumer(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{t.name: offsets}),
+		kgo.KeepControlRecords(), kgo.FetchMaxBytes(fetchBytes), kgo.FetchMaxWait(100*time.Millisecond), kgo.MaxConcurrentFetches(2))
+	if err != nil {
+		return err
+	}
+	defer consumer.Close()
+	for len(passes) > 0 {
+		poll, cancel := context.WithTimeout(ctx, stallTimeout)
+		fetches := consumer.PollFetches(poll)
+		cancel()
+		switch err := fetches.Err(); {
+		case errors.Is(err, context.DeadlineExceeded) && t.isCompacted:
+			return ctx.Err() // its last offsets have no records
+		case errors.Is(err, context.DeadlineExceeded):
+			return fmt.Errorf("the brokers have sent no records for %s", stallTimeout)
+		case err != nil:
+			return err
+		case len(v.branches) > maxBranches:
+			return fmt.Errorf("its records are from more than %d leader epochs: choose a shorter time range", maxBranches)
+		}
+		fetches.EachPartition(func(f kgo.FetchTopicPartition) {
+			if p := passes[f.Partition]; p != nil && v.addFetched(p, &f.FetchPartition) {
+				delete(passes, f.Partition)
+				consumer.PauseFetchPartitions(map[string][]int32{t.name: {f.Partition}})
+			}
+		})
+		if v.Progress != nil {
+			v.Progress(v.read, v.total)
+		}
+	}
+	return nil
+}
+
+// addFetched adds the next records of a pass, and reports whether it is finished.
+func (v *verifier) addFetched(p *pass, f *kgo.FetchPartition) bool {
+	before := p.next
+	for _, r := range f.Records {
+		if p.next < min(r.Offset, p.end) { // or retention has overtaken the pass, with the same effect
+			p.topic.isCompacted = true
+		}
+		if p.next <= r.Offset && r.Offset < p.end {
+			v.add(p, r)
+		}
+		p.next = max(p.next, min(r.Offset+1, p.end))
+	}
+	v.read += p.next - before
+	return p.next == p.end
+}
+
+// topicsWithOlderGaps returns the topics whose unread part may close a gap in the time range.
+func (v *verifier) topicsWithOlderGaps() (topics []*topic) {
+	listed := map[*topic]bool{}
+	for _, l := range v.logs {
+		for _, g := range l.gaps() {
+			if g.account == nil || !v.isSelected(g.account.site) || !v.isInRange(&g.span) {
+				continue
+			}
+			for _, d := range g.account.Destinations {
+				t := v.topics[d.Topic]
+				mayHave := d.Overlaps(g.from-1, g.to) && min(g.before.time, g.after.time) < t.horizon
+				if mayHave && !listed[t] {
+					listed[t] = true
+					topics = append(topics, t)
+				}
+			}
+		}
+	}
+	return topics
+}

@@ -1,0 +1,259 @@
+// Package verify checks that Kafka has every record that the sites have drained, once and in order. Start with [Run].
+//
+// Each record's ID names its log, its branch and its offset (see package record), so gaps, duplicates and swaps
+// show in the records themselves. The gateways' reports add a [status.Ledger] for each log: how far it is drained,
+// to which topics, and what was left out.
+//
+//	read.go     reads the topics
+//	logs.go     tracks each branch's offsets, as a list of gaps (offsets.go)
+//	judge.go    decides whether a gap is missing, discarded or unknown
+//
+// # Decisions
+//
+//   - Reports are read before the topics' end offsets, so everything that they call drained must be found.
+//   - A gap is missing only with proof. If a site, retention or compaction may explain it, it is unknown.
+//   - Only the record before a time range shows that nothing is missing at its start. So a topic is read further
+//     back until each of its logs has one. The cost is that a single slow log can make that a long way.
+package verify
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"cistern/agent/api"
+	"cistern/agent/fleet"
+	"cistern/bridge/kafka"
+	"cistern/gossip/base/human"
+)
+
+// Config configures Run.
+type Config struct {
+	Kafka        kafka.Config
+	Fleet        *fleet.View // of all sites; it must be read before Run is called
+	Site         string      // "" for all sites
+	Since, Until time.Time   // select records by their timestamps; zero means no limit, and Until is exclusive
+
+	Progress func(read, total int64) // counts Kafka offsets; total may grow. It may be nil
+}
+
+// Verdict summarizes a Result or a Site.
+type Verdict string
+
+// Values of Verdict.
+const (
+	Complete Verdict = "complete" // up to Config.Until or, without one, up to each site's time
+	Unproven Verdict = "unknown"  // no fault was found, but something can't be known, or has yet to arrive
+	Faulty   Verdict = "faulty"   // records are missing, duplicated or out of order
+)
+
+func (v Verdict) worse(other Verdict) Verdict {
+	if v == Complete || other == Faulty {
+		return other
+	}
+	return v
+}
+
+// Result is the output of `cistern verify --json`.
+type Result struct {
+	Verdict Verdict   `json:"verdict"`
+	Time    time.Time `json:"time"`  // when the reports were read
+	Sites   []*Site   `json:"sites"` // sorted by name
+	// Unread says why whole sites or gateways may be absent from the result.
+	Unread []string `json:"unread,omitempty"`
+}
+
+// Site is the result for one site. The numbers count records.
+type Site struct {
+	Name       string  `json:"name"` // "" for records that name no site, of logs that no report lists
+	Verdict    Verdict `json:"verdict"`
+	Records    int64   `json:"records"` // distinct ones in Kafka
+	Missing    int64   `json:"missing"`
+	Duplicates int64   `json:"duplicates"` // not counting those of a replay
+	OutOfOrder int64   `json:"out_of_order"`
+	Discarded  int64   `json:"discarded"`
+	Replayed   int64   `json:"replayed"`
+	fleet.Completeness
+	Findings []Finding `json:"findings"`
+
+	hasDeadLetters     bool
+	deletedDeadLetters int64 // those that no finding has been attributed to yet
+}
+
+// Kind is the kind of a Finding.
+type Kind string
+
+// Values of Kind.
+const (
+	Missing    Kind = "missing"
+	Duplicated Kind = "duplicated"
+	OutOfOrder Kind = "out of order"
+	Discarded  Kind = "discarded"
+	Unknown    Kind = "unknown"
+)
+
+// Finding concerns some records of a log or, if Records is 0, the whole log or site.
+type Finding struct {
+	Kind    Kind   `json:"kind"`
+	Log     string `json:"log,omitempty"`
+	First   int64  `json:"first_offset"`
+	Last    int64  `json:"last_offset"`
+	Records int64  `json:"records"` // may be only some of those offsets
+	// Since and Until are the times of the first and last record. For absent records they are those of their
+	// neighbors, or zero if there is none.
+	Since   time.Time `json:"since,omitzero"`
+	Until   time.Time `json:"until,omitzero"`
+	Reason  string    `json:"reason,omitempty"`
+	Command string    `json:"command,omitempty"` // sends the records again, if run at the site
+}
+
+// verifier holds the state of Run. Times are in Unix milliseconds.
+type verifier struct {
+	Config
+	since, until int64
+	client       *kafka.Client
+	sites        map[string]*Site
+	topics       map[string]*topic
+	logs         map[string]*log
+	branches     map[string]*branch // by ID prefix
+	read, total  int64              // see Config.Progress
+}
+
+// Run reads the topics that the reports name. It returns an error, usually a [*fleet.Error], if Kafka can't be
+// read. A topic that is deleted or forbidden is a finding instead.
+func Run(ctx context.Context, c Config) (*Result, error) {
+	v := newVerifier(c)
+	v.client = kafka.New(c.Kafka)
+	defer v.client.Close()
+	topics := slices.Collect(maps.Values(v.topics))
+	for _, t := range topics {
+		if err := v.describe(ctx, t); err != nil {
+			return nil, err
+		}
+	}
+	for margin := time.Minute.Milliseconds(); len(topics) > 0; margin *= 8 {
+		if err := v.readBackTo(ctx, topics, max(v.since, margin)-margin); err != nil {
+			return nil, err
+		}
+		topics = v.topicsWithOlderGaps()
+	}
+	return v.result(), nil
+}
+
+func newVerifier(c Config) *verifier {
+	v := &verifier{Config: c, since: math.MinInt64, until: math.MaxInt64,
+		sites: map[string]*Site{}, topics: map[string]*topic{}, logs: map[string]*log{}, branches: map[string]*branch{}}
+	if !c.Since.IsZero() {
+		v.since = c.Since.UnixMilli()
+	}
+	if !c.Until.IsZero() {
+		v.until = c.Until.UnixMilli()
+	}
+	for i := range c.Fleet.Sites {
+		s := &c.Fleet.Sites[i]
+		v.site(s.Name).Completeness = s.Completeness
+	}
+	for i := range c.Fleet.Gateways {
+		v.addReport(c.Fleet.Gateways[i].Report)
+	}
+	return v
+}
+
+func (v *verifier) isSelected(site string) bool { return v.Site == "" || v.Site == site }
+
+func (v *verifier) site(name string) *Site {
+	if v.sites[name] == nil {
+		v.sites[name] = &Site{Name: name, Findings: []Finding{}, Completeness: fleet.Completeness{Note: "no reports"}}
+	}
+	return v.sites[name]
+}
+
+func (v *verifier) addReport(r *api.Report) {
+	s, d := v.site(r.Site), &r.Delivery
+	s.hasDeadLetters = s.hasDeadLetters || d.HasDeadLetters
+	s.deletedDeadLetters += d.DeletedDeadLetters
+	if d.MoreLogs > 0 {
+		s.addUnknown("", fmt.Sprintf("the report of %s has no space for %s", r.Gateway, human.Plural(d.MoreLogs, "more log")))
+	}
+	if slices.ContainsFunc(r.Warnings, func(w api.ActiveWarning) bool { return w.Code == api.RecordsDiscarded }) {
+		s.addUnknown("", "the site has continued without a disk (RECORDS_DISCARDED), and records that only this disk had leave no gap")
+	}
+	for i := range d.Logs {
+		ledger := &d.Logs[i]
+		v.log(ledger.Log).addLedger(r, ledger)
+		for _, to := range ledger.Destinations {
+			if v.isSelected(r.Site) && v.topics[to.Topic] == nil {
+				v.topics[to.Topic] = &topic{name: to.Topic}
+			}
+		}
+	}
+}
+
+func (v *verifier) result() *Result {
+	for _, name := range slices.Sorted(maps.Keys(v.logs)) {
+		v.judge(v.logs[name])
+	}
+	r := &Result{Verdict: Complete, Time: v.Fleet.Time, Sites: []*Site{}, Unread: v.Fleet.Unread(v.Site)}
+	if len(r.Unread) > 0 {
+		r.Verdict = Unproven
+	}
+	for _, name := range slices.Sorted(maps.Keys(v.sites)) {
+		if s := v.sites[name]; v.isSelected(name) {
+			s.summarize(v.Since, v.Until)
+			r.Sites, r.Verdict = append(r.Sites, s), r.Verdict.worse(s.Verdict)
+		}
+	}
+	return r
+}
+
+// addUnknown adds a finding about a whole log, or about the site if log is "".
+func (s *Site) addUnknown(log, reason string) {
+	if f := (Finding{Kind: Unknown, Log: log, Reason: reason}); !slices.Contains(s.Findings, f) {
+		s.Findings = append(s.Findings, f)
+	}
+}
+
+// holdBack makes sure that the site is not called complete beyond t, or at all if t is zero.
+func (s *Site) holdBack(t time.Time, note string) {
+	if t.Before(s.UpTo) {
+		s.UpTo, s.Note = t, note
+	}
+}
+
+// summarize sorts the findings by their importance, and derives the totals and the verdict from them.
+func (s *Site) summarize(since, until time.Time) {
+	order := []Kind{Missing, Duplicated, OutOfOrder, Unknown, Discarded}
+	slices.SortStableFunc(s.Findings, func(a, b Finding) int {
+		return cmp.Compare(slices.Index(order, a.Kind), slices.Index(order, b.Kind))
+	})
+	for _, f := range s.Findings {
+		switch f.Kind {
+		case Missing:
+			s.Missing += f.Records
+			s.holdBack(f.Since, "records are missing")
+		case Duplicated:
+			s.Duplicates += f.Records
+		case OutOfOrder:
+			s.OutOfOrder += f.Records
+		case Discarded:
+			s.Discarded += f.Records
+		case Unknown:
+			s.holdBack(time.Time{}, "")
+		}
+	}
+	switch {
+	case s.Missing+s.Duplicates+s.OutOfOrder > 0:
+		s.Verdict = Faulty
+	case !s.UpTo.After(since) || s.UpTo.Before(until):
+		s.Verdict = Unproven
+	default:
+		s.Verdict = Complete
+	}
+	if !until.IsZero() {
+		s.holdBack(until, "") // later records were not checked
+	}
+}
