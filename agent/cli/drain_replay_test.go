@@ -92,7 +92,7 @@ func TestReplayMeter(t *testing.T) {
 			"\r[#####---------------] 25 %, 100 of 400 records\r[##########----------] 50 %, 200 of 400 records, 10s left",
 	} {
 		var out strings.Builder
-		m := replayMeter{out: &out, terminal: terminal}
+		m := replayMeter{progressBar: progressBar{out: &out, terminal: terminal}}
 		for i, p := range reports {
 			m.show(&api.ReplayProgress{ReplayProgress: p}, time.Unix(int64(5*i), 0))
 		}

@@ -73,7 +73,7 @@ func (v *verifier) isInRange(g *span) bool {
 	return min(g.before.time, g.after.time) < v.until && v.since <= max(g.before.time, g.after.time)
 }
 
-// unfilled returns what replays have left of an account's gaps, sorted by offset. It counts the other records as found.
+// unfilled returns what replays have left of an account's gaps. It counts the other records as found.
 func (v *verifier) unfilled(a *account, gaps []gap) (all []span) {
 	s := v.site(a.site)
 	for _, g := range gaps {
@@ -92,13 +92,13 @@ func (v *verifier) unfilled(a *account, gaps []gap) (all []span) {
 			}
 		}
 	}
-	slices.SortStableFunc(all, func(x, y span) int { return cmp.Compare(x.from, y.from) })
 	return all
 }
 
-// alignWithLedger cuts sorted gaps wherever the ledger changes, so that one explanation fits each. It joins those that
+// alignWithLedger sorts gaps, and cuts them wherever the ledger changes, so that one explanation fits each. It joins those that
 // are adjacent, and those in a scattered omission, since only their total can be checked.
 func (a *account) alignWithLedger(gaps []span) (aligned []span) {
+	slices.SortStableFunc(gaps, func(x, y span) int { return cmp.Compare(x.from, y.from) })
 	cuts := []int64{a.Drained}
 	for _, o := range a.Omissions {
 		cuts = append(cuts, o.From, o.To)

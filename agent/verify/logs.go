@@ -214,14 +214,14 @@ func (a *account) isDeadLetter(offset int64) bool {
 	})
 }
 
-// start and end return the range of offsets that b is known to have. It is empty if only a replay has sent any.
+// start and end return the range of offsets that b is known to have. start is the higher one if only a replay has sent any.
 func (b *branch) start() int64 { return min(b.from, b.originals[0].to) }
 func (b *branch) end() int64   { return max(b.to, b.originals[len(b.originals)-1].from) }
 
 // sorted returns the branches in the order of their offsets.
 func (l *log) sorted() []*branch {
 	return slices.SortedFunc(maps.Values(l.branches), func(a, b *branch) int {
-		return cmp.Or(cmp.Compare(a.start(), b.start()), cmp.Compare(a.prefix, b.prefix))
+		return cmp.Or(cmp.Compare(a.start(), b.start()), cmp.Compare(a.end(), b.end()), cmp.Compare(a.prefix, b.prefix))
 	})
 }
 
@@ -240,7 +240,7 @@ func (l *log) gaps() (all []gap) {
 	covered := int64(0)
 	for _, b := range branches {
 		start, end, a := b.start(), b.end(), b.account()
-		if start >= end {
+		if start > end {
 			continue
 		}
 		before, isLinked := ends[start]
@@ -267,7 +267,7 @@ func (l *log) gaps() (all []gap) {
 		}
 		starts[start], ends[end], covered = after, tail.before, max(covered, end)
 	}
-	for _, a := range l.accounts { // a ledger lists no branches if the records have expired at the site
+	for _, a := range l.accounts { // a replica that has never had any of the records knows no branches
 		if a.Drained > covered {
 			all = append(all, gap{span{from: covered, to: a.Drained, records: a.Drained - covered, before: ends[covered], after: noneAfter}, a, branches})
 			ends[a.Drained], covered = ends[covered], a.Drained

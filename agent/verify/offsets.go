@@ -87,21 +87,22 @@ func (s *offsetSet) add(offset int64, e edge) bool {
 		below.after, above.before = e, e
 		parts := slices.DeleteFunc([]span{below, above}, func(part span) bool { return part.records == 0 })
 		*s = slices.Replace(gaps, i, i+1, parts...)
-		s.limit(offset + 1)
+		s.limit(i)
 	}
 	return true
 }
 
-// limit merges the closest two gaps if there are too many. It spares the one at next, which is being filled.
-func (s *offsetSet) limit(next int64) {
+// limit merges the closest two gaps if there are too many. It spares those at the indexes split and split+1, which may be
+// about to be filled.
+func (s *offsetSet) limit(split int) {
 	gaps := *s
 	if len(gaps) <= maxSpans {
 		return
 	}
 	best, shortest := 0, int64(math.MaxInt64)
 	for i := 1; i < len(gaps)-2; i++ {
-		a, b := &gaps[i], &gaps[i+1]
-		if length := b.to - a.from; length < shortest && a.from != next && b.from != next {
+		isSpared := split-1 <= i && i <= split+1
+		if length := gaps[i+1].to - gaps[i].from; length < shortest && !isSpared {
 			best, shortest = i, length
 		}
 	}

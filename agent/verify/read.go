@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -189,22 +191,30 @@ func (v *verifier) addFetched(p *pass, f *kgo.FetchPartition) bool {
 }
 
 // topicsWithOlderGaps returns the topics whose unread part may close a gap in the time range.
-func (v *verifier) topicsWithOlderGaps() (topics []*topic) {
-	listed := map[*topic]bool{}
+func (v *verifier) topicsWithOlderGaps() []*topic {
+	topics := map[*topic]bool{}
 	for _, l := range v.logs {
+		byAccount := map[*account][]span{}
 		for _, g := range l.gaps() {
-			if g.account == nil || !v.isSelected(g.account.site) || !v.isInRange(&g.span) {
-				continue
+			if g.account != nil && v.isSelected(g.account.site) {
+				byAccount[g.account] = append(byAccount[g.account], g.span)
 			}
-			for _, d := range g.account.Destinations {
-				t := v.topics[d.Topic]
-				mayHave := d.Overlaps(g.from-1, g.to) && min(g.before.time, g.after.time) < t.horizon
-				if mayHave && !listed[t] {
-					listed[t] = true
-					topics = append(topics, t)
-				}
+		}
+		for a, gaps := range byAccount {
+			for _, g := range a.alignWithLedger(gaps) {
+				v.markTopicsFor(a, &g, topics)
 			}
 		}
 	}
-	return topics
+	return slices.Collect(maps.Keys(topics))
+}
+
+// markTopicsFor marks the topics that may have unread records of a gap, or the record before it.
+func (v *verifier) markTopicsFor(a *account, g *span, topics map[*topic]bool) {
+	for _, d := range a.Destinations {
+		t := v.topics[d.Topic]
+		if v.isInRange(g) && d.Overlaps(g.from-1, g.to) && min(g.before.time, g.after.time) < t.horizon {
+			topics[t] = true
+		}
+	}
 }

@@ -3,6 +3,8 @@ package drain
 import (
 	"cmp"
 	"slices"
+
+	"cistern/bridge/status"
 )
 
 // fork marks the offset at which the live flow's producer session started. A later leader may have records
@@ -20,6 +22,8 @@ type fork struct {
 	// empty if undoing the session only requires continuing the flow that ends at At.
 	Flows     []flowState `msgpack:"flows,omitempty"`
 	Abandoned Tally       `msgpack:"aban,omitempty"` // the abandoned count, excluding Flows
+	// Omissions holds those of the ledger that extended beyond At.
+	Omissions []status.Omission `msgpack:"omitted,omitempty"`
 	// IsUnknown is set if the records just below At were resent because no lookup could find them.
 	IsUnknown bool `msgpack:"unknown,omitempty"`
 }
@@ -32,6 +36,7 @@ func (r *checkpoint) newFork(previous *checkpoint, end int64, log Log) *fork {
 	if _, earlier := log.EndOffsetForEpoch(r.Live.LogEpoch - 1); earlier > k.At {
 		return nil
 	}
+	k.Omissions = slices.DeleteFunc(slices.Clone(previous.Ledger.Omissions), func(o status.Omission) bool { return o.To <= k.At })
 	switch {
 	case previous.isUnused() && previous.Fork.At == k.At:
 		return previous.Fork
@@ -71,6 +76,10 @@ func (r *checkpoint) undoSession(log Log) {
 	u := *r
 	u.Fork, u.Counts.Abandoned = nil, k.Abandoned
 	u.removeMissing(k.At, 0) // the session's own records
+	u.Ledger.truncate(k.At)
+	for _, o := range k.Omissions {
+		u.Ledger.add(o)
+	}
 	if k.hidesSentRecords(u.ranges()) {
 		rest := k.Flows[0] // log may contain only part of it
 		u.Duplicates = u.Duplicates.with(&duplicateRange{From: k.At, To: max(cmp.Or(rest.End, earlier), rest.Position), Doubt: DoubtUnknown})

@@ -43,13 +43,11 @@ func (l *ledger) omitMasked(f flowState, end int64) {
 
 // add adds an omission, unless the drain is passing its range for the second time.
 func (l *ledger) add(o status.Omission) {
-	isKnown := func(known status.Omission) bool {
-		return known.Reason == o.Reason && known.From <= o.From && o.To <= known.To
-	}
-	if o.Records <= 0 || slices.ContainsFunc(l.Omissions, isKnown) {
+	if o.Records <= 0 || slices.ContainsFunc(l.Omissions, func(known status.Omission) bool { return includes(known, o) }) {
 		return
 	}
-	all := append(slices.Clone(l.Omissions), o)
+	all := slices.DeleteFunc(slices.Clone(l.Omissions), func(known status.Omission) bool { return includes(o, known) })
+	all = append(all, o)
 	slices.SortStableFunc(all, func(a, b status.Omission) int { return cmp.Compare(a.From, b.From) })
 	for {
 		i, j, distance := closestOmissions(all)
@@ -62,6 +60,11 @@ func (l *ledger) add(o status.Omission) {
 		all = slices.Delete(all, j, j+1)
 	}
 	l.Omissions = all
+}
+
+func includes(outer, inner status.Omission) bool {
+	covers := outer.From <= inner.From && inner.To <= outer.To
+	return covers && outer.Reason == inner.Reason && outer.Records >= inner.Records
 }
 
 // closestOmissions returns the two omissions with the same reason that have the fewest offsets between them.
@@ -160,7 +163,8 @@ func Ledger(stored []byte, log Log, drained int64) (status.Ledger, bool) {
 		if previous < 0 {
 			b.From = log.StartOffset()
 		}
-		if b.From < b.To {
+		hasExpired := previous < 0 && b.From == b.To && b.To > 0
+		if b.From < b.To || hasExpired {
 			l.Branches = append(l.Branches, b)
 		}
 		epoch, end = previous, previousEnd

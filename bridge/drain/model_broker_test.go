@@ -36,6 +36,7 @@ type broker struct {
 	violations     []string            // drain bugs that the broker has detected
 	reject         int                 // number of upcoming senders that fail to open
 	busy           int                 // number of upcoming batches that get a retriable error
+	sentIDs        sentIDs
 	brokerLimits   brokerLimits
 	inflation      int // extra bytes that each gateway batch appears to have
 	fetched        int // bytes that lookups have read

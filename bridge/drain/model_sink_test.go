@@ -215,6 +215,9 @@ func (m *modelSender) Send(b []byte, h *batch.Header, sequence int32, done func(
 	m.c.mu.Lock()
 	defer m.c.mu.Unlock()
 	m.c.checkUnwanted(b, m.gateway.log)
+	if m.gateway.mutants == (mutants{}) {
+		m.c.checkIDs(b)
+	}
 	r := &request{b: b, next: h.NextOffset(), sequence: sequence, done: done}
 	switch {
 	case m.broken || m.gateway.dead || m.hasLostLease():

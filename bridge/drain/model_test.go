@@ -246,6 +246,9 @@ func (g *simGateway) PutSync(_ string, b []byte) error {
 func (g *simGateway) Add(p DeadLetter) error {
 	g.w.broker.mu.Lock()
 	defer g.w.broker.mu.Unlock()
+	if g.w.mutants == (mutants{}) {
+		g.w.broker.checkIDs(p.Batch)
+	}
 	for rec := range records(p.Batch) {
 		if g.w.broker.poison[rec] == "" {
 			g.w.broker.violations = append(g.w.broker.violations, fmt.Sprintf("record %+v was dead-lettered, but the upstream accepts it", rec))
@@ -286,7 +289,7 @@ func (s *simulation) startWithLimit(limit int64) {
 	n := &simGateway{w: s, sink: &modelSink{c: s.broker, number: s.started, topic: s.topic, window: s.plan.window, mutants: s.mutants}, view: s.log.view(limit), done: make(chan struct{})}
 	n.sink.log = n.view
 	n.view.hidesEnd = s.mutants.earlySplit
-	cfg := Config{Sink: n.sink, State: n, DLQ: n, Order: s.order, Logger: slog.New(slog.DiscardHandler), CutOff: n.isFenced, OnPossibleDuplicates: n.onPossibleDuplicates}
+	cfg := Config{Sink: n.sink, State: n, DLQ: n, AddsIDs: true, Order: s.order, Logger: slog.New(slog.DiscardHandler), CutOff: n.isFenced, OnPossibleDuplicates: n.onPossibleDuplicates}
 	if modelLog {
 		cfg.Logger = slog.New(slog.NewTextHandler(s, nil)).With("gateway", s.started)
 	}
@@ -502,7 +505,10 @@ func (s *simulation) checkStrict(seen map[recordID]int) error {
 	if !s.plan.skips && (tooLow || tooHigh) {
 		return fmt.Errorf("%d records did not arrive, but the counts are %+v", missing, n)
 	}
-	return nil
+	if s.broker.quirks.hidesLogEnd && s.plan.lags { // such a broker loses records, which the ledger must not explain
+		return nil
+	}
+	return s.checkLedger(seen)
 }
 
 func first(r []recordID) []recordID { return r[:min(len(r), 5)] }

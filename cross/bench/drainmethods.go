@@ -59,12 +59,12 @@ func cpuTime() time.Duration {
 
 // drainDefault drains the log with a gateway's default settings.
 func drainDefault(c DrainParams, l *repeatingLog) error {
-	return drainWith(c, l, drain.Config{Limiter: pace.New(pace.Config{}), Shaper: rebatch.New(rebatch.Config{})}, nil)
+	return drainWith(c, l, drain.Config{Limiter: pace.New(pace.Config{}), AddsIDs: true, Shaper: rebatch.New(rebatch.Config{})}, nil)
 }
 
 // drainLiveFirst drains for c.Duration while appending one new record per second.
 func drainLiveFirst(c DrainParams, l *repeatingLog) error {
-	cfg := drain.Config{Order: drain.OrderLiveFirst, Limiter: pace.New(pace.Config{LiveFirst: true}), Shaper: rebatch.New(rebatch.Config{})}
+	cfg := drain.Config{Order: drain.OrderLiveFirst, Limiter: pace.New(pace.Config{LiveFirst: true}), AddsIDs: true, Shaper: rebatch.New(rebatch.Config{})}
 	return drainWith(c, l, cfg, func() (err error) {
 		for end := time.Now().Add(c.Duration); err == nil && time.Now().Before(end); {
 			time.Sleep(time.Second)

@@ -33,7 +33,7 @@ func TestMessageProperties(t *testing.T) {
 		{key: "a/b", value: "all properties", headers: []batch.RecordHeader{header("content-type", "text/plain"), header("mqtt.response-topic", "r/1"),
 			header("mqtt.correlation-data", "\x00\xff"), header("mqtt.payload-format", "1"), header("unit", "°C"), header("cistern.site", "north")},
 			want: `text/plain r/1 "\x00\xff" 1 0`, user: map[string]string{"unit": "°C", "cistern.site": "north"}},
-		{key: "a/b", value: "implied by topic and id", headers: []batch.RecordHeader{header("mqtt.topic", "a/b"), header("cistern.site", "site")}},
+		{key: "a/b", value: "implied by the topic", headers: []batch.RecordHeader{header("mqtt.topic", "a/b")}},
 		{key: "a/b", value: "invalid strings", headers: []batch.RecordHeader{header("content-type", "a\nb"), header("note", "\x00"), header("bytes", "\xff\xfe")},
 			user: map[string]string{"content-type-base64": "YQpi", "note-base64": "AA", "bytes-base64": "//4"}},
 		{key: "a/b", value: "invalid UTF-8 \xff", headers: []batch.RecordHeader{header("mqtt.payload-format", "1")}, user: map[string]string{"mqtt.payload-format": "1"}},
@@ -65,7 +65,7 @@ func TestMessageProperties(t *testing.T) {
 		maps.Copy(want, c.user)
 		id := m.user["cistern.id"]
 		delete(m.user, "cistern.id")
-		if !maps.Equal(m.user, want) || !strings.HasPrefix(id, "site/s/0/") || !strings.HasSuffix(id, fmt.Sprintf("/1/%d", i)) {
+		if !maps.Equal(m.user, want) || !strings.HasPrefix(id, "s/0/") || !strings.HasSuffix(id, fmt.Sprintf("/%d", i)) {
 			text, _ := json.Marshal(m.user)
 			t.Errorf("%q: got id %s and user properties %s, want %v", m.value, id, text, want)
 		}

@@ -23,8 +23,8 @@ func TestReplaysDoNotShareOffsets(t *testing.T) {
 	b := newRejectingBroker(t, func(_ int, p *packet.Publish) reply { return puback(p, packet.NotAuthorized) })
 	log, s := sinktest.NewLog("s", 0).Fill(t, 1, 10), sink(t, b.config())
 	sinktest.Start(t, s, sinktest.Setup{}, log).AwaitDrained(nil, log)
-	for range 2 {
-		r := replay.New(replay.Config{Sink: s, Sources: []replay.Source{{Log: replayLog{log}, End: 10}}})
+	for _, id := range []string{"first", "second"} {
+		r := replay.New(replay.Config{ID: id, Sink: s, Sources: []replay.Source{{Log: replayLog{log}, End: 10}}})
 		await.NoError(t, r.Run(await.Context(t)))
 		if p := r.Progress(); p.Sent != 9 || p.Rejected != 1 {
 			t.Errorf("got %+v, want 9 records sent and 1 rejected", p)

@@ -143,7 +143,7 @@ func drainTo(t *testing.T, b *apachekafka.Broker, log *backlog, st *state, chang
 	sink, err := kafkasink.New(c)
 	must(t, err)
 	batchBytes := 300 + 170*int(startedDrainers.Add(1)%5)
-	d := drain.New(drain.Config{Sink: sinktest.Preferring(sink, batchBytes), State: st, DLQ: dlq{t}, Logger: logger, Now: c.Now,
+	d := drain.New(drain.Config{Sink: sinktest.Preferring(sink, batchBytes), AddsIDs: true, State: st, DLQ: dlq{t}, Logger: logger, Now: c.Now,
 		OnPossibleDuplicates: func(u status.InDoubtRange) {
 			logger.Warn(reportLine, "range", u)
 			if err := drain.AddPossibleDuplicates(st, u); err != nil {

@@ -202,7 +202,7 @@ func (p *process) openDrain() *kafkasink.Sink {
 		Remove:          func(id metadata.PartitionID) <-chan struct{} { return p.drain.Remove(id) }}
 	p.cursors = uplink.NewCursors(cursors)
 	p.retirer = uplink.NewRetirer(p.cursors, p.latestImage, p.declares)
-	p.drain = drain.New(drain.Config{Sink: sinktest.Preferring(sink, p.batchBytes()), State: p.cursors, DLQ: &sinktest.DLQ{}, CutOff: p.cursors.IsCutOff, Repairer: p.replicas.Repairer(), Now: now, Logger: p.log,
+	p.drain = drain.New(drain.Config{Sink: sinktest.Preferring(sink, p.batchBytes()), AddsIDs: true, State: p.cursors, DLQ: &sinktest.DLQ{}, CutOff: p.cursors.IsCutOff, Repairer: p.replicas.Repairer(), Now: now, Logger: p.log,
 		IsUndeclared:         p.retirer.IsUndeclaredHere,
 		OnPossibleDuplicates: p.markPossibleDuplicates,
 		AwaitsOlder:          func(id metadata.PartitionID) bool { return p.orphans.AwaitsOlder(id) },

@@ -1,0 +1,76 @@
+package drain
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"cistern/bridge/record"
+	"cistern/bridge/status"
+	"cistern/segstore/batch"
+)
+
+// sentIDs holds every ID that has been sent or dead-lettered.
+type sentIDs struct {
+	byRecord map[recordID]string
+	records  map[string]recordID
+}
+
+// checkIDs checks that each record of a batch has one ID, ever, and shares it with no other. The caller holds br.mu.
+func (br *broker) checkIDs(b []byte) {
+	if br.sentIDs.records == nil {
+		br.sentIDs = sentIDs{map[recordID]string{}, map[string]recordID{}}
+	}
+	for r := range batch.Records(b, 1<<20) {
+		i := slices.IndexFunc(r.Headers, func(h batch.RecordHeader) bool { return h.Key == record.HeaderID })
+		if i < 0 {
+			br.violations = append(br.violations, "a record has no ID")
+			return
+		}
+		own, id := parseRecordID(r.Value), string(r.Headers[i].Value)
+		if other, ok := br.sentIDs.records[id]; ok && other != own || !strings.HasSuffix(id, fmt.Sprint("/", own.offset)) {
+			br.violations = append(br.violations, fmt.Sprintf("record %v has the ID %s of another one", own, id))
+		}
+		if before, ok := br.sentIDs.byRecord[own]; ok && before != id {
+			br.violations = append(br.violations, fmt.Sprintf("record %v has the IDs %s and %s", own, before, id))
+		}
+		br.sentIDs.records[id], br.sentIDs.byRecord[own] = own, id
+	}
+}
+
+// checkLedger checks that the ledger accounts for every record that has not arrived, and for no more than were allowed
+// to. The log must have a single history.
+func (s *simulation) checkLedger(seen map[recordID]int) error {
+	stored := s.siteState.lazy
+	if stored == nil {
+		stored = s.siteState.durable
+	}
+	l, _ := Ledger(stored, s.log.view(-1), s.log.hw)
+	left := slices.Clone(l.Omissions)
+	slices.SortFunc(left, func(a, b status.Omission) int { return int(a.To - b.To) })
+	for offset := s.siteState.first; offset < s.log.hw; offset++ {
+		if seen[recordID{0, offset}] > 0 {
+			if !slices.ContainsFunc(l.Destinations, func(d status.Destination) bool { return d.Overlaps(offset, offset+1) }) && len(l.Destinations) < maxDestinations {
+				return fmt.Errorf("offset %d has arrived, but the destinations are %+v", offset, l.Destinations)
+			}
+			continue
+		}
+		i := slices.IndexFunc(left, func(o status.Omission) bool { return o.Records > 0 && o.Overlap(offset, offset+1) > 0 })
+		if i < 0 {
+			return fmt.Errorf("offset %d has not arrived, but the omissions are %+v", offset, l.Omissions)
+		}
+		left[i].Records--
+	}
+	for _, o := range l.Omissions {
+		allowed := int64(0)
+		for offset := o.From; offset < o.To; offset++ {
+			if s.missing[recordID{0, offset}] {
+				allowed++
+			}
+		}
+		if o.Records > allowed {
+			return fmt.Errorf("the omission %+v could hide a loss: only %d of its records may be missing", o, allowed)
+		}
+	}
+	return nil
+}
