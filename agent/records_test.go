@@ -23,8 +23,8 @@ import (
 func TestRecordsThatEveryToolReads(t *testing.T) {
 	reading := `{"c":[` + strings.Repeat("71.3,", 100) + `0]}`
 	for options, want := range map[string]string{
-		"":                                  "mqtt.topic cistern.site",
-		"[uplink]\nlinger = '10ms'":         "mqtt.topic cistern.site",
+		"":                                  "mqtt.topic cistern.site cistern.id",
+		"[uplink]\nlinger = '10ms'":         "mqtt.topic cistern.site cistern.id",
 		"[mqtt]\nheaders = []":              "cistern.site",
 		"[mqtt]\nheaders = ['mqtt.client']": "mqtt.client cistern.site",
 	} {
@@ -37,9 +37,10 @@ func TestRecordsThatEveryToolReads(t *testing.T) {
 			t.Fatal("no record on site")
 		}
 		for i, r := range append(onSite, consume(t, upstream.ListenAddrs()[0], 3)...) {
-			wantCodec := metadata.CodecGzip
+			want, wantCodec := want, metadata.CodecGzip
 			if i < len(onSite) {
 				wantCodec = metadata.CodecNone // a small batch is stored uncompressed
+				want = strings.TrimSuffix(want, " cistern.id")
 			}
 			var names []string
 			for _, h := range r.Headers {

@@ -50,7 +50,7 @@ func newVerify() *cobra.Command {
 	}
 	f.upstream.add(c)
 	f.times.addTimesTo(c)
-	c.Flags().StringVar(&f.topic, "topic", metadata.StatusStream, "the `NAME` of the topic with the reports")
+	c.Flags().StringVar(&f.topic, "topic", metadata.StatusStream, "the status `TOPIC`")
 	c.Flags().StringVar(&f.site, "site", "", "check only the site with this `NAME`")
 	c.Flags().Bool("json", false, "print everything as JSON")
 	return c

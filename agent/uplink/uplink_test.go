@@ -117,7 +117,7 @@ brokers = ["127.0.0.1:1"]
 mode = "at_least_once"
 `)
 	c := a.drainConfig()
-	if c.Order != drain.OrderLiveFirst || c.Site != "default" || c.Limiter == nil || c.LaneFor("alarms") != "alarm" || c.LaneFor("mqtt") != "normal" {
+	if c.Order != drain.OrderLiveFirst || !c.AddsIDs || c.Limiter == nil || c.LaneFor("alarms") != "alarm" || c.LaneFor("mqtt") != "normal" {
 		t.Errorf("drain configuration: got %+v, want the options of the uplink section", c)
 	}
 	if c.Linger != 2*time.Second {

@@ -22,7 +22,7 @@
 // # Outgoing batches
 //
 // The batches that are sent need not match the batches that are stored. Small stored batches in the backlog
-// are merged into one outgoing batch, while large ones are sent unchanged (see merge.go). Package rebatch
+// are merged into one outgoing batch (see merge.go). Package rebatch
 // builds the merged batches, and rewrites any batch that the upstream or the configuration requires in a
 // different form. An outgoing batch may contain only part of a stored batch, so a cursor can point into the
 // middle of one. A record's sequence number does not depend on how it is batched. Batches are sent only while

@@ -133,3 +133,18 @@ func TestParseAWSCredentials(t *testing.T) {
 		}
 	}
 }
+
+func TestConsumerAuthenticates(t *testing.T) {
+	for _, mechanism := range []string{Plain, ScramSHA256, ScramSHA512} {
+		c, _ := newClient(t, kfake.NumBrokers(1), kfake.EnableSASL(), kfake.Superuser(mechanism, "anna", "right"))
+		for _, password := range []string{"right", "wrong"} {
+			c.cfg.SASL = &SASL{Mechanism: mechanism, User: "anna", Secret: func(context.Context) (string, error) { return password, nil }}
+			consumer, err := c.NewConsumer()
+			await.NoError(t, err)
+			if err := consumer.Ping(t.Context()); (err == nil) != (password == "right") {
+				t.Errorf("%s with the %s password: got error %v", mechanism, password, err)
+			}
+			consumer.Close()
+		}
+	}
+}

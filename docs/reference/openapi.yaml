@@ -392,6 +392,33 @@ components:
         - reason
         - reasons
       type: object
+    Delivery:
+      description: Delivery says what the upstream should have of the logs on one gateway's disk.
+      properties:
+        deleted_dead_letters:
+          description: by operators, since the data directory was created
+          format: int64
+          type: integer
+        drained_up_to:
+          description: '`drained_up_to` is the time of the oldest undrained record, or the current time if there is none. It is zero if that record can''t be read, or is dated in the future.'
+          format: date-time
+          type: string
+        has_dead_letters:
+          type: boolean
+        logs:
+          description: of all logs that have ever had a record
+          items:
+            $ref: '#/components/schemas/status.Ledger'
+          type: array
+        members:
+          description: number of gateways in the site; 0 if standalone
+          format: int64
+          type: integer
+        more_logs:
+          description: number of logs omitted for MaxLedgerBytes
+          format: int64
+          type: integer
+      type: object
     Device:
       description: Device is one MQTT client.
       properties:
@@ -1618,6 +1645,9 @@ components:
           items:
             $ref: '#/components/schemas/metadata.PartitionID'
           type: array
+        records:
+          description: only these offsets of one log, as LOG:FIRST-LAST; see `cistern verify`
+          type: string
         since:
           description: 'the earliest timestamp; zero: all that are stored'
           format: date-time
@@ -1678,6 +1708,8 @@ components:
           description: to the journal's disk; 0 if unknown
           format: int64
           type: integer
+        delivery:
+          $ref: '#/components/schemas/Delivery'
         devices:
           description: connected MQTT clients
           format: int64
@@ -3048,6 +3080,13 @@ components:
           allOf:
             - $ref: '#/components/schemas/fleet.Buffer'
           description: the most urgent of its gateways
+        complete_note:
+          description: '`complete_note` says why `complete_up_to` is zero, or why it stands still.'
+          type: string
+        complete_up_to:
+          description: '`complete_up_to` is a time such that every record that the site acknowledged before it has reached the upstream or was discarded. It is zero if no such time is known.'
+          format: date-time
+          type: string
         devices:
           description: connected to live gateways
           format: int64
@@ -3488,6 +3527,41 @@ components:
         - unreadable
         - undated
       type: object
+    status.Branch:
+      description: Branch is the drained part of a leader epoch. The oldest branch of a Ledger may have started before `from`.
+      properties:
+        from:
+          format: int64
+          type: integer
+        name:
+          description: as in the header cistern.id
+          type: string
+        to:
+          format: int64
+          type: integer
+      required:
+        - name
+        - to
+      type: object
+    status.Destination:
+      description: Destination is a topic that may have received the records of a range, and how they were sent.
+      properties:
+        from:
+          format: int64
+          type: integer
+        live_first:
+          type: boolean
+        to:
+          description: 0 while it is in use
+          format: int64
+          type: integer
+        topic:
+          type: string
+        without_ids:
+          type: boolean
+      required:
+        - topic
+      type: object
     status.Disconnect:
       description: Disconnect is the end of a connection.
       properties:
@@ -3669,6 +3743,43 @@ components:
         - last
         - reason
       type: object
+    status.Ledger:
+      description: 'Ledger says which records of a log the upstream should have: all below `drained`, except for the `omissions`. All of its ranges are offsets in the log, from From up to but not including To.'
+      properties:
+        branches:
+          description: the last few below `drained`, newest first
+          items:
+            $ref: '#/components/schemas/status.Branch'
+          type: array
+        destinations:
+          description: the last few, oldest first; they may overlap
+          items:
+            $ref: '#/components/schemas/status.Destination'
+          type: array
+        drained:
+          format: int64
+          type: integer
+        last:
+          description: the record before `drained` is no newer than this; zero if unknown
+          format: date-time
+          type: string
+        log:
+          description: as in the header cistern.id
+          type: string
+        omissions:
+          description: sorted by From
+          items:
+            $ref: '#/components/schemas/status.Omission'
+          type: array
+        orphaned:
+          type: boolean
+        stale:
+          description: another gateway drains the log, and has passed `drained`
+          type: boolean
+      required:
+        - log
+        - drained
+      type: object
     status.OffsetRange:
       description: OffsetRange is the half-open offset range [`from`, `to`).
       properties:
@@ -3679,6 +3790,36 @@ components:
           format: int64
           type: integer
       type: object
+    status.Omission:
+      description: Omission is a range with records whose IDs the drain has not sent.
+      properties:
+        from:
+          format: int64
+          type: integer
+        reason:
+          $ref: '#/components/schemas/status.OmissionReason'
+        records:
+          description: may be fewer than the range holds
+          format: int64
+          type: integer
+        to:
+          format: int64
+          type: integer
+      required:
+        - reason
+        - from
+        - to
+        - records
+      type: object
+    status.OmissionReason:
+      description: OmissionReason is the reason for an Omission.
+      type: string
+      x-extensible-enum:
+        - skipped
+        - dropped
+        - lost
+        - dead-lettered
+        - without-id
     status.Pacing:
       description: Pacing is the state of a pace.Limiter.
       properties:

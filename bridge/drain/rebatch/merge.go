@@ -15,9 +15,9 @@ const (
 	// MaxRecords is the maximum number of records.
 	MaxRecords = 32 << 10
 
-	// mergeLevel is the gzip level for merged batches, the usual default. On sensor data, level 3 produced
-	// 16% more bytes, and level 9 saved 8%.
-	mergeLevel = 6
+	// mergeLevel is the gzip level for merged batches. On sensor data, level 3 produced 14% more bytes. Level 6
+	// saved 2%, and took 10% more CPU time.
+	mergeLevel = 5
 )
 
 // Merge determines which stored batches are merged. Sizes are in bytes before compression. The zero value

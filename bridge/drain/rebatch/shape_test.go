@@ -2,6 +2,7 @@ package rebatch
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -241,12 +242,33 @@ func TestIdentifiedLarge(t *testing.T) {
 		if len(all) > want {
 			t.Errorf("records of %d bytes: got %d outgoing batches, want at most %d", size, len(all), want)
 		}
+		if all[0].LacksID != (size == 999_900) {
+			t.Errorf("records of %d bytes: LacksID is %t", size, all[0].LacksID)
+		}
 		if size < 999_900 {
 			for i := range records {
 				records[i].Headers = []batch.RecordHeader{{Key: record.HeaderID, Value: fmt.Appendf(nil, "%s/%d", o.IDs(-1), i)}}
 			}
 		}
 		mustEqual(t, decodeAll(t, all), records)
+	}
+}
+
+// A Kafka client on site may store a record that fills a whole builder once it is decompressed.
+func TestLargestRecordIsSentWithoutID(t *testing.T) {
+	var reader batch.RawReader
+	var raw batch.Raw
+	if err := cmp.Or(reader.Reset(stored(t, metadata.CodecNone, 0, 3, false, readings(0, 1)), 1<<20), reader.Next(&raw)); err != nil {
+		t.Fatal(err)
+	}
+	b := batch.NewBuilder(metadata.CodecGzip)
+	for size := batch.MaxBuilderBytes - batch.HeaderLen; b.Count() == 0; size -= 20 {
+		large, _ := raw.WithValue(nil, make([]byte, size))
+		b.AppendRaw(&large, nil, batch.MaxBuilderBytes)
+	}
+	one, _ := b.AppendTo(nil, batch.NoProducer)
+	if p := next(t, nil, one, Options{IDs: realIDs}); !p.LacksID || !bytes.Equal(p.Bytes, one) {
+		t.Errorf("got %+v, want the stored batch", p.Header)
 	}
 }
 

@@ -84,13 +84,14 @@ func TestCostOfDefaults(t *testing.T) {
 				}
 				return float64(bytesSent(t, outBatches(t, nil, run, o))) / total
 			}
-			usual := sent(metadata.CodecGzip, true, Options{})
-			noHeader := sent(metadata.CodecGzip, false, Options{})/usual - 1
-			zstd := sent(metadata.CodecZstd, true, Options{})/usual - 1
-			envelope := sent(metadata.CodecGzip, true, Options{Envelope: true})/usual - 1
-			t.Logf("short %-5v %3d records in a batch: %3.0f B each; without mqtt.topic %+3.0f %%, zstd %+3.0f %%, envelope %+3.0f %%",
-				short, size, usual, 100*noHeader, 100*zstd, 100*envelope)
-			if min(noHeader, zstd) < -0.3 {
+			usual := sent(metadata.CodecGzip, true, Options{IDs: realIDs})
+			noHeader := sent(metadata.CodecGzip, false, Options{IDs: realIDs})/usual - 1
+			noID := sent(metadata.CodecGzip, true, Options{})/usual - 1
+			zstd := sent(metadata.CodecZstd, true, Options{IDs: realIDs})/usual - 1
+			envelope := sent(metadata.CodecGzip, true, Options{IDs: realIDs, Envelope: true})/usual - 1
+			t.Logf("short %-5v %3d records in a batch: %3.0f B each; without mqtt.topic %+3.0f %%, without cistern.id %+3.0f %%, zstd %+3.0f %%, envelope %+3.0f %%",
+				short, size, usual, 100*noHeader, 100*noID, 100*zstd, 100*envelope)
+			if min(noHeader, noID, zstd) < -0.3 {
 				t.Errorf("a non-default option saves more than 30 %%: correct the docs")
 			}
 		}

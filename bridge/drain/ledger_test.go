@@ -1,0 +1,63 @@
+package drain
+
+import (
+	"testing"
+
+	"cistern/bridge/status"
+)
+
+func TestLedgerKeepsCountsWhenItOverflows(t *testing.T) {
+	var l ledger
+	for range 2 { // the second time, the records are resent
+		for at := int64(0); at < 1000; at += 10 {
+			l.omit(status.OmittedDeadLettered, at, at+1)
+			l.omit(status.OmittedSkipped, at+5, at+7)
+		}
+	}
+	counts := map[status.OmissionReason]int64{}
+	for _, o := range l.Omissions {
+		counts[o.Reason] += o.Records
+	}
+	if len(l.Omissions) > maxOmissions || counts[status.OmittedDeadLettered] != 100 || counts[status.OmittedSkipped] != 200 {
+		t.Errorf("got %v in %d ranges, want 100 dead-lettered and 200 skipped in at most %d", counts, len(l.Omissions), maxOmissions)
+	}
+}
+
+// Records that the upstream has lost, and that have expired at the site, were not dropped on purpose.
+func TestLedgerDoesNotExcuseUpstreamLosses(t *testing.T) {
+	l := ledger{Passed: 50}
+	l.omit(status.OmittedDropped, 10, 60)
+	if o := l.Omissions[0]; o.From != 50 || o.Records != 10 {
+		t.Errorf("got %+v, want only the offsets 50 to 59", o)
+	}
+}
+
+func TestSeedsOfStandaloneGateway(t *testing.T) {
+	log, r := &siteLog{}, newCheckpoint(0)
+	start := func(r *checkpoint) int64 {
+		r.begin(ProducerSession{Epoch: log.epoch, Standalone: true}, log.view(-1))
+		return r.Seeds.at(log.epoch)
+	}
+	var all []int64
+	for epoch := range int32(maxSeeds) {
+		log.epoch = epoch
+		start(&r) // and stores nothing
+		clone := r
+		all = append(all, start(&r))
+		if start(&clone) == all[epoch] || (clone.Seeds.Log == r.Seeds.Log) == (epoch == 0) {
+			t.Fatalf("epoch %d: a clone has %+v and the original %+v, want different seeds, and one name unless the log is empty", epoch, clone.Seeds, r.Seeds)
+		}
+		log.append(t, 1, 0)
+	}
+	for epoch, want := range all {
+		if got := r.Seeds.at(int32(epoch)); got != want {
+			t.Errorf("the seed of epoch %d has changed", epoch)
+		}
+	}
+	log.commit()
+	log.drop(log.end)
+	log.epoch++
+	if start(&r); len(r.Seeds.All) != expiredSeeds+1 || r.Seeds.Log != all[0] {
+		t.Errorf("after all records have expired: got %+v, want %d seeds and the same name", r.Seeds, expiredSeeds+1)
+	}
+}
