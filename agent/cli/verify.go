@@ -99,7 +99,7 @@ const maxFindings = 20
 
 func showVerified(b *strings.Builder, p colors, r *verify.Result) {
 	name := func(s *verify.Site) string { return cmp.Or(human.Printable(s.Name), "(no site)") }
-	t := table{left: []int{5}, wide: true}
+	t := table{left: []int{5}}
 	t.row("SITE", "RECORDS", "MISSING", "DUPLICATES", "OUT OF ORDER", "COMPLETE UP TO")
 	for _, s := range r.Sites {
 		t.row(name(s), human.Count(s.Records), human.Count(s.Missing), human.Count(s.Duplicates), human.Count(s.OutOfOrder), completeText(s.Completeness, r.Time))

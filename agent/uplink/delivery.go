@@ -72,8 +72,10 @@ func (o *Upstream) ledger(log *segstore.Log, cluster string) (status.Ledger, boo
 	if o.Drain != nil {
 		drained, isDrainer = o.Drain.Cursor(p)
 	}
-	checkpoint := o.Cursors.Get(drain.StateKey(p))
-	if !isDrainer {
+	var checkpoint []byte
+	if isDrainer {
+		checkpoint = o.Cursors.Get(drain.StateKey(p))
+	} else {
 		checkpoint = o.store.State().Get(drain.StateKey(p)) // see SaveCursors
 		drained, _ = drain.DrainedOffset(checkpoint, log)   // drain.Ledger fails likewise
 	}

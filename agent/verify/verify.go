@@ -234,7 +234,7 @@ func (s *Site) summarize(since, until time.Time) {
 		switch f.Kind {
 		case Missing:
 			s.Missing += f.Records
-			s.holdBack(f.Since, "records are missing")
+			s.holdBack(f.Since, "gap")
 		case Duplicated:
 			s.Duplicates += f.Records
 		case OutOfOrder:
