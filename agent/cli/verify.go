@@ -67,7 +67,7 @@ func (f *verifyCommand) run(c *cobra.Command) error {
 	}
 	reports := fleet.NewReader(client, f.topic, "") // of all sites, since a log may have moved to another one
 	defer reports.Close()
-	if err := reports.Load(c.Context()); err != nil {
+	if err := reports.LoadAll(c.Context()); err != nil {
 		return fleetError(err)
 	}
 	view, err := reports.View(c.Context(), "")

@@ -70,11 +70,12 @@ func (v *View) addCompleteness() {
 	}
 }
 
-// Unread returns the reasons why the view may lack gateways of a site, or of any site if site is "".
+// Unread returns the reasons why the view may lack gateways of a site, or of any site if site is "", even after
+// [Reader.LoadAll].
 func (v *View) Unread(site string) (reasons []string) {
 	concernsSite := func(a Affected) bool { return site == "" || a.Site == "" || a.Site == site }
 	for p := range withConsequences(v.Problems) {
-		hidesReports := p.Code == invalidReport.Code || p.Code == unreadReports.Code || p.Code == reportsSampled
+		hidesReports := p.Code == invalidReport.Code || p.Code == unreadReports.Code
 		if hidesReports && slices.ContainsFunc(p.Gateways, concernsSite) {
 			reasons = append(reasons, p.Title)
 		}

@@ -99,6 +99,12 @@ func (r *Reader) Load(ctx context.Context) error {
 	}
 }
 
+// LoadAll is like Load, but never samples a large topic.
+func (r *Reader) LoadAll(ctx context.Context) error {
+	r.edgeReports = maxCount
+	return r.Load(ctx)
+}
+
 // Follow reads new reports until ctx is canceled. Failures appear as problems in the View.
 func (r *Reader) Follow(ctx context.Context) {
 	backoff := retry.Backoff{Min: pollInterval, Max: retryTimeout}

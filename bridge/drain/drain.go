@@ -51,7 +51,7 @@ type Config struct {
 	// records that are already in the backlog are merged.
 	Linger time.Duration
 
-	// AddsIDs adds record.HeaderID to each record, even if the upstream does not need it. See Traits.Identified.
+	// AddsIDs adds record.HeaderID to each record, even if the upstream does not need it. See Traits.Unnumbered.
 	AddsIDs bool
 	// Envelope wraps each value in a JSON object with its topic, time and site. See rebatch.Options.
 	Envelope bool

@@ -218,9 +218,6 @@ type Traits struct {
 	// PreferredBytes is the size on the wire of a merged batch that currently suits the uplink best. 0 means
 	// as large as possible. Unlike MaxBytes it is only a goal, and never causes a stored batch to be split.
 	PreferredBytes int
-	// Identified is true if each record needs a header with its ID, because the upstream does not deduplicate
-	// records that are resent.
-	Identified bool
 	// MaxBytes is the maximum size of a batch on the wire, or 0 if unknown.
 	MaxBytes int
 	// Codecs lists the codecs that the upstream supports, best first. nil means that no restriction is known.
@@ -236,6 +233,7 @@ type Traits struct {
 	// timestamp of the producer's last record. Older records need a sender opened with [OpenOptions.Old]. 0 means
 	// that record age does not matter.
 	ProducerExpiry time.Duration
-	// Unnumbered is true if the upstream has no sequence numbers, so that they can be reused immediately.
+	// Unnumbered is true if the upstream has no sequence numbers, so that they can be reused immediately. Its records
+	// always get their IDs, because it does not deduplicate them.
 	Unnumbered bool
 }

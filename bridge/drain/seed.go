@@ -95,7 +95,7 @@ func (p *partition) idPrefix(epoch int32) string {
 // idsFor returns the IDs to add for an upstream, or nil.
 func (p *partition) idsFor(t *Traits) rebatch.IDs {
 	hasIDs := p.d.cfg.IsReplay || metadata.IsRetry(p.id.Stream) // those of the log that the records came from
-	wanted := p.d.cfg.AddsIDs || t.Identified
+	wanted := p.d.cfg.AddsIDs || t.Unnumbered
 	if hasIDs || !wanted || t.Untimed {
 		return nil
 	}

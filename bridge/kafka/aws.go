@@ -6,30 +6,24 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/twmb/franz-go/pkg/sasl"
 	"github.com/twmb/franz-go/pkg/sasl/aws"
 )
 
-// sendSignature authenticates to Amazon MSK with AWS_MSK_IAM by sending a request signed with AWS Signature
+// beginIAM implements SASL.begin for Amazon MSK, with a request that is signed with AWS Signature
 // Version 4. The signature includes this host's time and the region, which comes from the broker's host name
 // or from AWS_REGION. credentials is the content of an AWS credentials file.
-func (s *SASL) sendSignature(ctx context.Context, c *Conn, credentials string) error {
+func beginIAM(ctx context.Context, addr, credentials string) (sasl.Session, []byte, error) {
 	auth, err := parseAWSCredentials(credentials)
 	if err != nil {
-		return fmt.Errorf("%w: credentials_file in [uplink.kafka.sasl]: %w", ErrAuth, err)
+		return nil, nil, fmt.Errorf("credentials_file in [uplink.kafka.sasl]: %w", err)
 	}
 	auth.UserAgent = "cistern"
-	session, message, err := auth.AsManagedStreamingIAMMechanism().Authenticate(ctx, c.addr)
+	session, message, err := auth.AsManagedStreamingIAMMechanism().Authenticate(ctx, addr)
 	if err != nil {
-		return fmt.Errorf("%w: %w: use the address provided by AWS, or set AWS_REGION in the environment", ErrAuth, err)
+		return nil, nil, fmt.Errorf("%w: use the address provided by AWS, or set AWS_REGION in the environment", err)
 	}
-	response, err := s.exchange(ctx, c, message)
-	if err != nil {
-		return err
-	}
-	if _, _, err := session.Challenge(response); err != nil {
-		return fmt.Errorf("%w: %s: %w", ErrAuth, s, err)
-	}
-	return nil
+	return session, message, nil
 }
 
 // parseAWSCredentials parses a file in the format of ~/.aws/credentials, which is what tools that rotate

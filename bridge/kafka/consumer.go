@@ -3,12 +3,9 @@ package kafka
 import (
 	"context"
 	"net"
-	"strings"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl"
-	"github.com/twmb/franz-go/pkg/sasl/oauth"
-	"github.com/twmb/franz-go/pkg/sasl/plain"
 )
 
 // NewConsumer returns a franz-go client that connects and authenticates as c does. The caller must close it. It
@@ -40,27 +37,5 @@ func (s consumerSASL) Authenticate(ctx context.Context, host string) (sasl.Sessi
 	if err != nil {
 		return nil, nil, err
 	}
-	mechanism, err := s.withSecret(secret)
-	if err != nil {
-		return nil, nil, err
-	}
-	return mechanism.Authenticate(ctx, host)
-}
-
-func (s consumerSASL) withSecret(secret string) (sasl.Mechanism, error) {
-	switch s.Mechanism {
-	case Plain:
-		return plain.Auth{User: s.User, Pass: secret}.AsMechanism(), nil
-	case OAuthBearer:
-		auth := oauth.Auth{Token: strings.TrimSpace(secret), Extensions: map[string]string{}}
-		for _, extension := range s.Extensions {
-			name, value, _ := strings.Cut(extension, "=")
-			auth.Extensions[name] = value
-		}
-		return auth.AsMechanism(), nil
-	case AWSMSKIAM:
-		auth, err := parseAWSCredentials(secret)
-		return auth.AsManagedStreamingIAMMechanism(), err
-	}
-	return s.scramMechanism(secret), nil
+	return s.begin(ctx, host, secret)
 }

@@ -14,6 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl"
+	"github.com/twmb/franz-go/pkg/sasl/oauth"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
 
@@ -67,27 +69,52 @@ func (s *SASL) authenticate(ctx context.Context, c *Conn, secret string) error {
 	if err := s.handshake(ctx, c); err != nil {
 		return err
 	}
-	switch s.Mechanism {
-	case Plain:
-		_, err := s.exchange(ctx, c, []byte("\x00"+s.User+"\x00"+secret))
-		return err
-	case OAuthBearer:
-		return s.sendToken(ctx, c, secret)
-	case AWSMSKIAM:
-		return s.sendSignature(ctx, c, secret)
+	session, message, err := s.begin(ctx, c.addr, secret)
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrAuth, err)
 	}
-	return s.scram(ctx, c, secret)
+	for range maxScramSteps {
+		challenge, err := s.exchange(ctx, c, message)
+		if err != nil {
+			return err
+		}
+		if s.Mechanism == OAuthBearer && len(challenge) > 0 { // it says why the token is rejected (RFC 7628)
+			return fmt.Errorf("%w: %s: %w (%.200q)", ErrAuth, s, kerr.SaslAuthenticationFailed, challenge)
+		}
+		if err := checkIterations(challenge); err != nil {
+			return err
+		}
+		done, next, err := session.Challenge(challenge)
+		if err != nil {
+			return fmt.Errorf("%w: %s: %w", ErrAuth, s, err)
+		}
+		if done {
+			return nil
+		}
+		message = next
+	}
+	return fmt.Errorf("%w: %s needs too many messages", ErrAuth, s.Mechanism)
 }
 
-// sendToken authenticates with OAUTHBEARER (RFC 7628). If the broker rejects the token, its response contains
-// the reason.
-func (s *SASL) sendToken(ctx context.Context, c *Conn, token string) error {
-	fields := append([]string{"n,,", "auth=Bearer " + strings.TrimSpace(token)}, s.Extensions...)
-	reason, err := s.exchange(ctx, c, []byte(strings.Join(fields, "\x01")+"\x01\x01"))
-	if err == nil && len(reason) > 0 {
-		return fmt.Errorf("%w: %s: %w (%.200q)", ErrAuth, s, kerr.SaslAuthenticationFailed, reason)
+// begin starts an exchange with the broker at addr, and returns its first message. Like Kafka, it does not apply
+// SASLprep to the user name or password.
+func (s *SASL) begin(ctx context.Context, addr, secret string) (sasl.Session, []byte, error) {
+	switch s.Mechanism {
+	case Plain:
+		return plain.Auth{User: s.User, Pass: secret}.AsMechanism().Authenticate(ctx, addr)
+	case OAuthBearer:
+		auth := oauth.Auth{Token: strings.TrimSpace(secret), Extensions: map[string]string{}}
+		for _, extension := range s.Extensions {
+			name, value, _ := strings.Cut(extension, "=")
+			auth.Extensions[name] = value
+		}
+		return auth.AsMechanism().Authenticate(ctx, addr)
+	case AWSMSKIAM:
+		return beginIAM(ctx, addr, secret)
+	case ScramSHA512:
+		return scram.Auth{User: s.User, Pass: secret}.AsSha512Mechanism().Authenticate(ctx, addr)
 	}
-	return err
+	return scram.Auth{User: s.User, Pass: secret}.AsSha256Mechanism().Authenticate(ctx, addr)
 }
 
 func (s *SASL) handshake(ctx context.Context, c *Conn) error {
@@ -105,41 +132,6 @@ func (s *SASL) handshake(ctx context.Context, c *Conn) error {
 			strings.Join(resp.SupportedMechanisms, ", "), s.Mechanism)
 	}
 	return nil
-}
-
-// scram authenticates with SCRAM (RFC 5802). Like Kafka, it does not apply SASLprep to the user name or
-// password.
-func (s *SASL) scram(ctx context.Context, c *Conn, password string) error {
-	session, message, err := s.scramMechanism(password).Authenticate(ctx, c.addr)
-	if err != nil {
-		return fmt.Errorf("%w: %w", ErrAuth, err)
-	}
-	for range maxScramSteps {
-		challenge, err := s.exchange(ctx, c, message)
-		if err != nil {
-			return err
-		}
-		if err := checkIterations(challenge); err != nil {
-			return err
-		}
-		done, next, err := session.Challenge(challenge)
-		if err != nil {
-			return fmt.Errorf("%w: %s: %w", ErrAuth, s, err)
-		}
-		if done {
-			return nil
-		}
-		message = next
-	}
-	return fmt.Errorf("%w: %s needs too many messages", ErrAuth, s.Mechanism)
-}
-
-func (s *SASL) scramMechanism(password string) sasl.Mechanism {
-	auth := scram.Auth{User: s.User, Pass: password}
-	if s.Mechanism == ScramSHA512 {
-		return auth.AsSha512Mechanism()
-	}
-	return auth.AsSha256Mechanism()
 }
 
 // checkIterations returns an error if a challenge asks for more than maxScramIterations iterations.

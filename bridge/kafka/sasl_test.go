@@ -61,7 +61,7 @@ func TestSessionIsRenewed(t *testing.T) {
 			dials.Add(1)
 			return network.DialContext(ctx, protocol, address)
 		}
-		c.cfg.SASL = &SASL{Mechanism: Plain, Secret: func(context.Context) (string, error) { return fmt.Sprint("secret-", secrets.Add(1)), nil }}
+		c.cfg.SASL = &SASL{Mechanism: Plain, User: "u", Secret: func(context.Context) (string, error) { return fmt.Sprint("secret-", secrets.Add(1)), nil }}
 		var mu sync.Mutex
 		var requests []string
 		cluster.Control(func(r kmsg.Request) (kmsg.Response, error, bool) {
@@ -73,7 +73,7 @@ func TestSessionIsRenewed(t *testing.T) {
 				requests = append(requests, "handshake")
 				return r.ResponseKind(), nil, true
 			case *kmsg.SASLAuthenticateRequest:
-				secret := strings.Trim(string(req.SASLAuthBytes), "\x00")
+				secret := strings.TrimPrefix(string(req.SASLAuthBytes), "\x00u\x00")
 				requests = append(requests, secret)
 				resp := r.ResponseKind().(*kmsg.SASLAuthenticateResponse)
 				resp.SessionLifetimeMillis = lifetime.Milliseconds()

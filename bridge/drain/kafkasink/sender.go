@@ -101,9 +101,7 @@ func (s *sender) Traits() drain.Traits {
 	t.ClockAhead, _ = s.sink.clock.ahead()
 	t.ProducerExpiry = s.remembers
 	t.Serial, t.PreferredBytes = s.isSerial(), s.broker.window.preferredBytes()
-	if s.mode == ModeAtLeastOnce {
-		t.Identified, t.Unnumbered = true, true
-	}
+	t.Unnumbered = s.mode == ModeAtLeastOnce
 	return t
 }
 

@@ -83,7 +83,7 @@ func (q *queue) Target() string { return q.sink.cfg.URL }
 
 // Traits reports the window, and that sequence numbers may be reused.
 func (q *queue) Traits() drain.Traits {
-	return drain.Traits{Window: windowBatches, Identified: true, Unnumbered: true, Unbatched: true, Untimed: q.untimed, PreferredBytes: q.sink.batchBytes()}
+	return drain.Traits{Window: windowBatches, Unnumbered: true, Unbatched: true, Untimed: q.untimed, PreferredBytes: q.sink.batchBytes()}
 }
 
 // Close withdraws the records that have not been published yet, even in the middle of a batch.
