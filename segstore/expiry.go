@@ -263,6 +263,20 @@ func (r *arrivalReader) at(offset, fallback int64) segment.Arrival {
 	return r.spans[0].Arrival
 }
 
+// Age returns how long ago the record at offset was stored, at least. Unlike its timestamp, that depends on neither a
+// client nor a wall clock. ok is false if the log does not have the record, or its index can't be read.
+func (l *Log) Age(offset int64) (age time.Duration, ok bool) {
+	if offset < l.StartOffset() || offset >= l.EndOffset() {
+		return 0, false
+	}
+	spans := l.spans(offset)
+	if len(spans) == 0 {
+		return 0, false
+	}
+	_, proven := l.store.ageClock().since(spans[0].Arrival.Age())
+	return proven + spans[0].Arrival.Lag().Duration(), true
+}
+
 // Lags returns how old each of the given consecutive batches of the log is at least, for a follower to use as
 // Entry.Lag. The result ends before the first batch whose lag is 0.
 func (l *Log) Lags(batches []byte) (lags []segment.Lag) {

@@ -15,6 +15,7 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/record"
 	"cistern/gossip/base/human"
 )
 
@@ -69,6 +70,9 @@ func (f *replayFlags) check(now time.Time) error {
 	if f.request.Records != "" {
 		if f.since+f.until != "" || len(f.streams)+len(f.topics) > 0 {
 			return usageError("", "--records can't be combined with --since, --until, --stream or --topic")
+		}
+		if _, err := record.ParseLogRange(f.request.Records); err != nil {
+			return usageError("", "--records: %w", err)
 		}
 		return nil
 	}

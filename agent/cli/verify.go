@@ -67,7 +67,8 @@ func (f *verifyCommand) run(c *cobra.Command) error {
 	}
 	reports := fleet.NewReader(client, f.topic, "") // of all sites, since a log may have moved to another one
 	defer reports.Close()
-	if err := reports.LoadAll(c.Context()); err != nil {
+	history := verify.History{}
+	if err := reports.LoadAll(c.Context(), history.Add); err != nil {
 		return fleetError(err)
 	}
 	view, err := reports.View(c.Context(), "")
@@ -80,7 +81,7 @@ func (f *verifyCommand) run(c *cobra.Command) error {
 		return noSuchSite(f.site)
 	}
 	bar := newProgressBar(c.ErrOrStderr())
-	result, err := verify.Run(c.Context(), verify.Config{Kafka: client, Fleet: &view, Site: f.site, Since: times.Since, Until: times.Until,
+	result, err := verify.Run(c.Context(), verify.Config{Kafka: client, Fleet: &view, History: history, Site: f.site, Since: times.Since, Until: times.Until,
 		Progress: func(read, total int64) { bar.showRecords(read, total, time.Now()) }})
 	bar.clear()
 	if err != nil {
@@ -131,11 +132,13 @@ func showFinding(b *strings.Builder, f *verify.Finding, now time.Time) {
 	if f.Records > 0 {
 		subject = fmt.Sprintf("%s of %s, %s", human.Plural(f.Records, "record"), f.Log, offsetsText(f))
 	}
-	if !f.Since.IsZero() {
-		subject += ", from " + timeOfDay(f.Since, now)
-	}
-	if !f.Until.IsZero() {
-		subject += ", until " + timeOfDay(f.Until, now)
+	switch since, until := timeOfDay(f.Since, now), timeOfDay(f.Until, now); {
+	case !f.Since.IsZero() && !f.Until.IsZero():
+		subject += ", between " + since + " and " + until
+	case !f.Since.IsZero():
+		subject += ", after " + since
+	case !f.Until.IsZero():
+		subject += ", before " + until
 	}
 	parts := slices.DeleteFunc([]string{string(f.Kind), subject, f.Reason}, func(part string) bool { return part == "" })
 	writeLine(b, "%s", human.Printable(strings.Join(parts, ": ")))

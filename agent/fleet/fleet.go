@@ -43,6 +43,8 @@ type Fleet struct {
 	// their IDs are ignored.
 	SingleSite bool
 
+	visit func(*api.Report) // see Reader.LoadAll; may be nil
+
 	mu       sync.Mutex
 	members  map[string]*member // by key
 	invalid  map[string]*invalid
@@ -131,6 +133,9 @@ func (f *Fleet) add(key string, value []byte, at time.Time, isRecent bool) {
 		f.history.hour.add(&m.contributions.hour, m.report, r, at)
 	}
 	m.update(r, at)
+	if f.visit != nil {
+		f.visit(r)
+	}
 	for name, a := range m.others {
 		if other := f.members[api.ReportKey(r.Site, name, r.ID)]; a.isCurrent(other) {
 			f.history.clear(&other.contributions, at)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"cistern/agent/api"
 	"cistern/bridge/kafka"
 	"cistern/gossip/base/retry"
 	"cistern/segstore/batch"
@@ -99,9 +100,9 @@ func (r *Reader) Load(ctx context.Context) error {
 	}
 }
 
-// LoadAll is like Load, but never samples a large topic.
-func (r *Reader) LoadAll(ctx context.Context) error {
-	r.edgeReports = maxCount
+// LoadAll is like Load, but never samples a large topic, and calls visit with every valid report.
+func (r *Reader) LoadAll(ctx context.Context, visit func(*api.Report)) error {
+	r.edgeReports, r.fleet.visit = maxCount, visit
 	return r.Load(ctx)
 }
 

@@ -30,22 +30,39 @@ func (o *Upstream) delivery(d *api.Document, now time.Time) api.Delivery {
 	}
 	upTo, bytes := now, 0
 	for _, log := range o.store.Logs() {
-		if !o.isForUpstream(log) || log.EndOffset() == 0 {
+		isDrained := o.isForUpstream(log)
+		if log.EndOffset() == 0 || metadata.IsTable(log.Partition().Stream) {
 			continue
 		}
-		if oldest := o.oldestUndrained(log, now); oldest.Before(upTo) {
+		if oldest := o.oldestUndrained(log, now); isDrained && oldest.Before(upTo) {
 			upTo = oldest
 		}
 		if bytes > api.MaxLedgerBytes {
 			out.MoreLogs++
-		} else if l, ok := o.ledger(log, d.Uplink.ClusterID); ok {
-			encoded, _ := json.Marshal(l) // plain fields
-			bytes += len(encoded)
-			out.Logs = append(out.Logs, l)
+			continue
 		}
+		l, ok := o.ledger(log, d.Uplink.ClusterID)
+		if !ok || !isDrained && len(l.Destinations) == 0 {
+			continue
+		}
+		if !isDrained {
+			keepRestOnSite(&l, log.HighWatermark())
+		}
+		encoded, _ := json.Marshal(l) // plain fields
+		bytes += len(encoded)
+		out.Logs = append(out.Logs, l)
 	}
 	out.DrainedUpTo = upTo.UTC().Truncate(time.Millisecond)
 	return out
+}
+
+// keepRestOnSite completes the ledger of a log that is no longer drained, and now ends at end.
+func keepRestOnSite(l *status.Ledger, end int64) {
+	l.Destinations[len(l.Destinations)-1].To, l.Stale = l.Drained, false
+	if l.Drained < end {
+		l.Omissions = append(l.Omissions, status.Omission{Reason: status.OmittedSiteOnly, From: l.Drained, To: end, Records: end - l.Drained})
+		l.Drained, l.Last = end, time.Time{}
+	}
 }
 
 // oldestUndrained returns the time of a log's first undrained record, now if there is none, or zero if that time is
@@ -55,7 +72,7 @@ func (o *Upstream) oldestUndrained(log *segstore.Log, now time.Time) time.Time {
 	if first >= log.EndOffset() {
 		return now
 	}
-	at := o.ages.at(log, first).first
+	at := o.recordTime(log, first)
 	if at.Sub(now) > api.MaxClockError {
 		return time.Time{}
 	}
@@ -94,8 +111,14 @@ func (o *Upstream) timeBefore(log *segstore.Log, offset int64) time.Time {
 	if deleted, ok := log.DeletedBefore(); ok && offset == log.StartOffset() {
 		return deleted.UTC().Truncate(time.Millisecond)
 	}
-	if times := o.lastDrained.at(log, offset-1); !times.clockUnset {
-		return times.last
+	stored := o.lastDrained.get(log.Partition(), offset, func() time.Time {
+		if age, ok := log.Age(offset - 1); ok {
+			return time.Now().Add(-age)
+		}
+		return time.Time{}
+	})
+	if stored.IsZero() {
+		return stored
 	}
-	return time.Time{}
+	return time.Now().Add(-time.Since(stored)).UTC().Truncate(time.Millisecond) // the clock may have been set since
 }

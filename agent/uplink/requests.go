@@ -226,8 +226,8 @@ func (o *Upstream) SkipDrain(ctx context.Context, req api.SkipRequest) (api.Skip
 	}
 	response := api.SkipResponse{First: skipped.First, Next: skipped.Next, Records: skipped.Records}
 	if skipped.Records > 0 {
-		response.FirstTime = readBatchTimes(log, skipped.First).first
-		response.LastTime = readBatchTimes(log, skipped.Next-1).last
+		response.FirstTime, _ = batchTimes(log, skipped.First)
+		_, response.LastTime = batchTimes(log, skipped.Next-1)
 	}
 	return response, nil
 }

@@ -162,43 +162,50 @@ func (o *Upstream) backlog(log *segstore.Log, p *api.Partition, now time.Time) a
 		return b
 	}
 	b.Bytes = int64(float64(log.Bytes()) * float64(b.Records) / float64(p.HighWatermark-p.StartOffset))
-	if at := o.ages.at(log, first).first; !at.IsZero() {
+	if at := o.recordTime(log, first); !at.IsZero() {
 		b.OldestSeconds = max(0, now.Sub(at).Seconds())
 	}
 	return b
 }
 
-// batchTimes holds the times of the first and last record in the batch that contains an offset. They are zero if it
-// can't be read.
-type batchTimes struct {
-	offset      int64
-	first, last time.Time
-	clockUnset  bool
+// timeCache holds the time of one record for each partition, so that the status of an idle log reads nothing.
+type timeCache struct{ byPartition sync.Map }
+
+type cachedTime struct {
+	offset int64
+	time   time.Time
 }
 
-func readBatchTimes(log *segstore.Log, offset int64) batchTimes {
+// get calls read only if the offset has changed, or the last result was zero.
+func (c *timeCache) get(p metadata.PartitionID, offset int64, read func() time.Time) time.Time {
+	if known, ok := c.byPartition.Load(p); ok && known.(cachedTime).offset == offset {
+		return known.(cachedTime).time
+	}
+	t := read()
+	if !t.IsZero() {
+		c.byPartition.Store(p, cachedTime{offset, t})
+	}
+	return t
+}
+
+// recordTime returns the time of the record at an offset, or zero if it can't be read.
+func (o *Upstream) recordTime(log *segstore.Log, offset int64) time.Time {
+	return o.ages.get(log.Partition(), offset, func() time.Time {
+		first, _ := batchTimes(log, offset)
+		return first
+	})
+}
+
+// batchTimes returns the times of the first and last record in the batch that contains offset, or zero times
+// if it can't be read.
+func batchTimes(log *segstore.Log, offset int64) (first, last time.Time) {
 	b, err := log.ReadUnsynced(offset, nil, 0)
 	if err != nil {
-		return batchTimes{}
+		return first, last
 	}
 	h, err := batch.ParseHeader(b)
 	if err != nil {
-		return batchTimes{}
+		return first, last
 	}
-	return batchTimes{offset, time.UnixMilli(h.BaseTimestamp).UTC(), time.UnixMilli(h.MaxTimestamp).UTC(), h.ClockUnset()}
-}
-
-// timesCache holds the batchTimes of one offset for each partition.
-type timesCache struct{ byPartition sync.Map }
-
-// at is like readBatchTimes, but reads the log only if the offset has changed.
-func (c *timesCache) at(log *segstore.Log, offset int64) batchTimes {
-	if known, ok := c.byPartition.Load(log.Partition()); ok && known.(batchTimes).offset == offset {
-		return known.(batchTimes)
-	}
-	times := readBatchTimes(log, offset)
-	if !times.first.IsZero() {
-		c.byPartition.Store(log.Partition(), times)
-	}
-	return times
+	return time.UnixMilli(h.BaseTimestamp).UTC(), time.UnixMilli(h.MaxTimestamp).UTC()
 }

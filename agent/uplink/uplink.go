@@ -79,8 +79,8 @@ type Upstream struct {
 	testDial    dialFunc      // replaces network.Dial; nil outside tests
 	load        linkLoad
 	dlq         *dlq                              // nil before Open
-	ages        timesCache                        // of the first undrained records
-	lastDrained timesCache                        // of the last drained records
+	ages        timeCache                         // of the first undrained records
+	lastDrained timeCache                         // of the last drained records
 	subscriber  atomic.Pointer[client.Subscriber] // nil until StartBridge is called
 	replaying   chan struct{}                     // holds a value while a replay runs here
 }

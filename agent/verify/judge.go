@@ -31,7 +31,7 @@ func (v *verifier) judge(l *log) {
 			}
 		}
 		for _, g := range a.alignWithLedger(v.unfilled(a, gaps)) {
-			if v.isInRange(&g) {
+			if v.isInRange(l, &g) {
 				v.judgeGap(a, g)
 			}
 		}
@@ -60,17 +60,25 @@ func (v *verifier) judgeRecords(b *branch, forked bool) {
 	if forked {
 		late = b.late
 	}
+	last := &b.originals[len(b.originals)-1]
+	isUnreported := b.to < last.from && last.before.time < min(s.UpTo.UnixMilli(), v.until)
+	if forked && isUnreported && !b.hasSuccessor() {
+		s.addUnknown(b.log.name, fmt.Sprintf("a copy of its disk ends at offset %d, and no report says whether that copy had more records", last.from-1))
+	}
 	for _, l := range late {
 		s.Findings = append(s.Findings, l.finding(OutOfOrder, b.log.name, ""))
 	}
-	if slices.ContainsFunc(b.originals, func(g span) bool { return g.isUncertain && v.isInRange(&g) }) {
+	if slices.ContainsFunc(b.originals, func(g span) bool { return g.isUncertain && v.isInRange(b.log, &g) }) {
 		s.addUnknown(b.log.name, "it has too many gaps to tell late records from duplicates")
 	}
 }
 
-// isInRange reports whether any records of a gap may be in the time range. A clock may have been set back.
-func (v *verifier) isInRange(g *span) bool {
-	return min(g.before.time, g.after.time) < v.until && v.since <= max(g.before.time, g.after.time)
+// isInRange reports whether any records of a gap may be in the time range. The timestamps of its neighbors may be
+// wrong, so all other records of the log have to agree before it is excluded.
+func (v *verifier) isInRange(l *log, g *span) bool {
+	isBefore := g.after.time < v.since && g.to <= l.firstSince
+	isAfter := g.before.time >= v.until && g.from > l.lastUntil
+	return !isBefore && !isAfter
 }
 
 // unfilled returns what replays have left of an account's gaps. It counts the other records as found.
@@ -85,11 +93,11 @@ func (v *verifier) unfilled(a *account, gaps []gap) (all []span) {
 			left = b.replayed.removeFrom(left)
 		}
 		all = append(all, left...)
-		if v.isInRange(&g.span) {
-			s.Records += g.records
-			for _, part := range left {
-				s.Records -= part.records
-			}
+		if v.isInRange(v.logs[a.Log], &g.span) {
+			s.Records += g.records - countWithin(left, g.from, g.to)
+		}
+		for _, o := range a.Omissions {
+			a.replayedIn[o] += countWithin([]span{g.span}, o.From, o.To) - countWithin(left, o.From, o.To)
 		}
 	}
 	return all
@@ -142,6 +150,10 @@ func (v *verifier) judgeGap(a *account, g span) {
 	}
 	hasOmitted := false
 	for _, o := range a.Omissions {
+		if o.Overlap(g.from, g.to) > 0 && o.IsScattered() && a.replayedIn[o] > 0 {
+			o.Records -= a.replayedIn[o] // or those have filled a gap; only the count is known
+			g.isUncertain = true
+		}
 		part := g
 		if part.records = min(g.records, o.Records, o.Overlap(g.from, g.to)); part.records > 0 {
 			kind, reason := s.explainOmission(o.Reason, part.records)
@@ -155,7 +167,10 @@ func (v *verifier) judgeGap(a *account, g span) {
 	}
 	kind, reason := v.explainAbsence(a, &g)
 	f := g.finding(kind, a.Log, reason)
-	if kind == Missing && !hasOmitted { // a replay would also send what the site has discarded
+	switch {
+	case kind == Missing && hasOmitted:
+		f.Reason = "a replay would also send what the site has left out there"
+	case kind == Missing:
 		f.Command = "cistern drain replay --records " + record.LogRange{Log: a.Log, From: g.from, To: g.to}.String()
 	}
 	s.Findings = append(s.Findings, f)
@@ -167,6 +182,8 @@ func (s *Site) explainOmission(reason status.OmissionReason, records int64) (Kin
 		return Discarded, "skipped by an operator"
 	case status.OmittedDropped:
 		return Discarded, "dropped by a size or age limit at the site"
+	case status.OmittedSiteOnly:
+		return Discarded, "kept on site, since the stream has drain = false"
 	case status.OmittedLost:
 		return Missing, "lost on the site's disks"
 	case status.OmittedID:
@@ -191,7 +208,7 @@ func (s *Site) explainDeadLetters(records int64) (Kind, string) {
 // explainAbsence returns Missing only if the site has sent the records of g, and Kafka should still have them.
 func (v *verifier) explainAbsence(a *account, g *span) (kind Kind, reason string) {
 	if g.to > a.Drained {
-		return Unknown, "not in Kafka, and newer than the site's last report"
+		return Unknown, "not in Kafka, and not drained according to the site's last report"
 	}
 	kind, reason = Unknown, "not in Kafka, and not known to have been sent to this cluster"
 	for _, d := range a.Destinations {
@@ -211,7 +228,7 @@ func (v *verifier) explainAbsence(a *account, g *span) (kind Kind, reason string
 		case t.isTruncated && !followsRetained:
 			return Unknown, "retention may have deleted them from topic " + t.name + "; --since checks only newer records"
 		case g.isUncertain:
-			return Unknown, "too many gaps to tell which of them were filled later"
+			return Unknown, "not in Kafka, or among gaps that can't be told apart"
 		case t.isDeleted:
 			kind, reason = Missing, "topic "+t.name+" does not exist"
 		default:

@@ -23,6 +23,9 @@ type log struct {
 	name     string
 	accounts []*account
 	branches map[string]*branch // by name
+
+	// The lowest offset whose record is not before the time range, and the highest one that is not after it.
+	firstSince, lastUntil int64
 }
 
 // account combines the ledgers of a site's replicas of one log. Orphaned copies have an account of their own.
@@ -30,6 +33,8 @@ type account struct {
 	*status.Ledger // the most advanced one
 	site, siteID   string
 	isCurrent      bool // some ledger is not stale
+
+	replayedIn map[status.Omission]int64 // the records in its range that only a replay has sent
 }
 
 // branch holds what is known about the records with one ID prefix.
@@ -38,9 +43,8 @@ type branch struct {
 	prefix string
 
 	// According to the ledgers.
-	listedBy     []*account
-	from, to     int64
-	isStartKnown bool
+	listedBy []*account
+	listing
 
 	// According to Kafka.
 	site                string // from record.HeaderSite
@@ -55,14 +59,14 @@ type branch struct {
 
 func (v *verifier) log(name string) *log {
 	if v.logs[name] == nil {
-		v.logs[name] = &log{name: name, branches: map[string]*branch{}}
+		v.logs[name] = &log{name: name, branches: map[string]*branch{}, firstSince: math.MaxInt64, lastUntil: -1}
 	}
 	return v.logs[name]
 }
 
 func (l *log) branch(name string) *branch {
 	if l.branches[name] == nil {
-		l.branches[name] = &branch{log: l, prefix: l.name + "/" + name, from: math.MaxInt64, earliest: math.MaxInt64,
+		l.branches[name] = &branch{log: l, prefix: l.name + "/" + name, listing: listing{from: math.MaxInt64}, earliest: math.MaxInt64,
 			originals: newOffsetSet(), replayed: newOffsetSet()}
 	}
 	return l.branches[name]
@@ -73,18 +77,16 @@ func (l *log) addLedger(r *api.Report, ledger *status.Ledger) {
 		return a.site == r.Site && a.siteID == r.ID && a.Orphaned == ledger.Orphaned
 	})
 	if i < 0 {
-		i, l.accounts = len(l.accounts), append(l.accounts, &account{Ledger: ledger, site: r.Site, siteID: r.ID})
+		i, l.accounts = len(l.accounts), append(l.accounts, &account{Ledger: ledger, site: r.Site, siteID: r.ID, replayedIn: map[status.Omission]int64{}})
 	}
 	a := l.accounts[i]
 	if cmp.Or(cmp.Compare(ledger.Drained, a.Drained), cmp.Compare(len(ledger.Destinations), len(a.Destinations))) > 0 {
 		a.Ledger = ledger
 	}
 	a.isCurrent = a.isCurrent || !ledger.Stale
-	for i, listed := range ledger.Branches {
+	for _, listed := range ledger.Branches {
 		b := l.branch(listed.Name)
 		b.listedBy = append(b.listedBy, a)
-		b.from, b.to = min(b.from, listed.From), max(b.to, listed.To)
-		b.isStartKnown = b.isStartKnown || i < len(ledger.Branches)-1
 	}
 }
 
@@ -130,6 +132,12 @@ func (v *verifier) add(p *pass, r *kgo.Record) {
 	b, inRange := p.branch, v.since <= e.time && e.time < v.until
 	if b.site == "" {
 		b.site = string(site)
+	}
+	if v.since <= e.time {
+		b.log.firstSince = min(b.log.firstSince, offset)
+	}
+	if e.time < v.until {
+		b.log.lastUntil = max(b.log.lastUntil, offset)
 	}
 	if !isReplayed {
 		p.addOriginal(offset, e, inRange)
@@ -218,6 +226,10 @@ func (a *account) isDeadLetter(offset int64) bool {
 func (b *branch) start() int64 { return min(b.from, b.originals[0].to) }
 func (b *branch) end() int64   { return max(b.to, b.originals[len(b.originals)-1].from) }
 
+func (b *branch) hasSuccessor() bool {
+	return slices.ContainsFunc(b.log.sorted(), func(next *branch) bool { return next.start() == b.end() })
+}
+
 // sorted returns the branches in the order of their offsets.
 func (l *log) sorted() []*branch {
 	return slices.SortedFunc(maps.Values(l.branches), func(a, b *branch) int {
@@ -273,13 +285,13 @@ func (l *log) gaps() (all []gap) {
 			ends[a.Drained], covered = ends[covered], a.Drained
 		}
 	}
-	boundTails(all, starts)
+	dateGaps(all, starts)
 	return all
 }
 
-// boundTails gives the gaps at the ends of branches the time of the next record, or else that of the last drained one.
+// dateGaps gives the gaps at the ends of branches the time of the next record, or else that of the last drained one.
 // starts holds the first record of each branch, by the offset at which the branch starts.
-func boundTails(gaps []gap, starts map[int64]edge) {
+func dateGaps(gaps []gap, starts map[int64]edge) {
 	for i := range slices.Backward(gaps) {
 		g := &gaps[i]
 		switch next, ok := starts[g.to]; {
@@ -290,6 +302,12 @@ func boundTails(gaps []gap, starts map[int64]edge) {
 			g.after.time = g.account.Last.UnixMilli()
 		}
 		starts[g.from] = g.after
+		if g.after.time < g.before.time { // at least one of the clocks was wrong
+			g.before.time, g.after.time = g.after.time, g.before.time
+			if g.after.time-g.before.time > api.MaxClockError.Milliseconds() {
+				g.before.time = noneBefore.time
+			}
+		}
 	}
 }
 

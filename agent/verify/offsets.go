@@ -47,6 +47,14 @@ func (s *span) absorb(next span) {
 	s.isUncertain = s.isUncertain || next.isUncertain
 }
 
+// countWithin returns how many records of the spans may have the offsets [from, to).
+func countWithin(spans []span, from, to int64) (records int64) {
+	for _, s := range spans {
+		records += min(s.records, s.within(from, to).records)
+	}
+	return records
+}
+
 // tally is a list of records, in the order in which they were read.
 type tally []span
 

@@ -213,7 +213,7 @@ func (v *verifier) topicsWithOlderGaps() []*topic {
 func (v *verifier) markTopicsFor(a *account, g *span, topics map[*topic]bool) {
 	for _, d := range a.Destinations {
 		t := v.topics[d.Topic]
-		if v.isInRange(g) && d.Overlaps(g.from-1, g.to) && min(g.before.time, g.after.time) < t.horizon {
+		if v.isInRange(v.logs[a.Log], g) && d.Overlaps(g.from-1, g.to) && g.before.time < t.horizon {
 			topics[t] = true
 		}
 	}

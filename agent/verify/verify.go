@@ -35,6 +35,7 @@ import (
 type Config struct {
 	Kafka        kafka.Config
 	Fleet        *fleet.View // of all sites; it must be read before Run is called
+	History      History     // of the same reports
 	Site         string      // "" for all sites
 	Since, Until time.Time   // select records by their timestamps; zero means no limit, and Until is exclusive
 
@@ -160,6 +161,9 @@ func newVerifier(c Config) *verifier {
 	for i := range c.Fleet.Gateways {
 		v.addReport(c.Fleet.Gateways[i].Report)
 	}
+	for id, listed := range c.History {
+		v.log(id.log).branch(id.name).listing = listed
+	}
 	return v
 }
 
@@ -250,6 +254,9 @@ func (s *Site) summarize(since, until time.Time) {
 		s.Verdict = Faulty
 	case !s.UpTo.After(since) || s.UpTo.Before(until):
 		s.Verdict = Unproven
+		if s.Note == "" && !s.UpTo.IsZero() {
+			s.Note = "not yet the whole range"
+		}
 	default:
 		s.Verdict = Complete
 	}

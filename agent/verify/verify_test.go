@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -43,13 +44,17 @@ func newRecord(branch string, offset int64) *kgo.Record {
 		{Key: record.HeaderSite, Value: []byte("plant")}, {Key: record.HeaderID, Value: record.AppendID(nil, testLog+"/"+branch, offset)}}}
 }
 
-// parseRecords parses ranges. Those that start with + come from a replay.
+// parseRecords parses ranges. Those that start with + come from a replay. "@N" at the end gives them the time of offset N.
 func parseRecords(text string) (all []*kgo.Record) {
 	for field := range strings.FieldsSeq(text) {
 		field, isReplayed := strings.CutPrefix(field, "+")
+		field, dated, _ := strings.Cut(field, "@")
 		b := parseRange(field)
 		for offset := b.From; offset < b.To; offset++ {
 			r := newRecord(b.Name, offset)
+			if n, err := strconv.ParseInt(dated, 10, 64); err == nil {
+				r.Timestamp = timeOf(n)
+			}
 			if isReplayed {
 				r.Headers = append(r.Headers, kgo.RecordHeader{Key: record.HeaderReplayed})
 			}
@@ -85,8 +90,9 @@ func movedAt50(l *status.Ledger) {
 	l.Destinations = []status.Destination{{Topic: "old", To: 50}, {Topic: "new", From: 50}}
 }
 
-// viewOf returns a fleet with one standalone gateway for each ledger.
-func viewOf(t *testing.T, d api.Delivery, ledgers ...status.Ledger) *fleet.View {
+// configFor returns a fleet with one standalone gateway for each ledger.
+func configFor(t *testing.T, d api.Delivery, ledgers ...status.Ledger) Config {
+	history := History{}
 	var f fleet.Fleet
 	now := time.Now()
 	for i, l := range ledgers {
@@ -95,8 +101,9 @@ func viewOf(t *testing.T, d api.Delivery, ledgers ...status.Ledger) *fleet.View 
 		value, err := json.Marshal(r)
 		must(t, err)
 		f.Add(r.Key(), value, now)
+		history.Add(&r)
 	}
-	return new(f.View(now, ""))
+	return Config{Fleet: new(f.View(now, "")), History: history}
 }
 
 func must(t *testing.T, err error) {
@@ -112,6 +119,7 @@ type scenario struct {
 	deleted      int64  // retention has deleted this many records of the topic "new"
 	isCompacted  bool
 	ledger       status.Ledger
+	superseded   status.Ledger
 	clones       []status.Ledger
 	delivery     api.Delivery
 	since, until int64 // for timeOf; 0 means no limit
@@ -148,8 +156,9 @@ func (s *scenario) run(t *testing.T) (_ *Result, read int64) {
 		_, err := admin.DeleteRecords(t.Context(), kadm.Offsets{"new": {0: {Topic: "new", At: s.deleted}}})
 		must(t, err)
 	}
-	c := Config{Kafka: kafka.Config{Brokers: cluster.ListenAddrs()}, Fleet: viewOf(t, s.delivery, append(s.clones, s.ledger)...),
-		Progress: func(n, _ int64) { read = n }}
+	c := configFor(t, s.delivery, append(s.clones, s.ledger)...)
+	c.History.Add(&api.Report{Delivery: api.Delivery{Logs: []status.Ledger{s.superseded}}})
+	c.Kafka, c.Progress = kafka.Config{Brokers: cluster.ListenAddrs()}, func(n, _ int64) { read = n }
 	if s.since > 0 {
 		c.Since = timeOf(s.since)
 	}
@@ -179,54 +188,61 @@ func TestScenarios(t *testing.T) {
 	rejected := drained("a0-99", omitted(status.OmittedDeadLettered, 5, 6, 1))
 	filtered := drained("a0-99", omitted(status.OmittedSkipped, 10, 40, 3))
 	for name, s := range map[string]scenario{
-		"all there":              {new: "a0-49 b50-120", ledger: two, want: "complete 121"},
-		"gap":                    {new: "a0-9 a15-99", ledger: one, want: "faulty 95, missing 5 in 10-14"},
-		"head":                   {new: "a3-99", ledger: one, want: "faulty 97, missing 3 in 0-2"},
-		"tail":                   {new: "a0-89", ledger: one, want: "faulty 90, missing 10 in 90-99"},
-		"tail without branches":  {new: "a0-89", ledger: drained("a0-99", noBranches), want: "faulty 90, missing 10 in 90-99"},
-		"whole log, expired":     {ledger: drained("a100-99"), want: "faulty 0, missing 100 in 0-99"},
-		"whole log":              {ledger: two, want: "faulty 0, missing 100 in 0-99"},
-		"gap at an election":     {new: "a0-44 b55-99", ledger: two, want: "faulty 90, missing 10 in 45-54"},
-		"whole unlisted branch":  {new: "a0-19 c50-99", ledger: drained("c50-99"), want: "faulty 70, missing 30 in 20-49"},
-		"duplicates":             {new: "a0-50 a48-99", ledger: one, want: "faulty 100, duplicated 3 in 48-50"},
-		"swap":                   {new: "a0-9 a11 a10 a12-99", ledger: one, want: "faulty 100, out of order 1 in 10-10"},
-		"swap at an election":    {new: "a0-48 b50 a49 b51-99", ledger: two, want: "faulty 100, out of order 1 in 49-49"},
-		"gap after the report":   {new: "a0-104 a110", ledger: one, want: "unknown 106, unknown 5 in 105-109"},
-		"replay fills a gap":     {new: "a0-44 b55-99 +a40-49 +b50-60", ledger: two, want: "complete 100"},
-		"replay fills a part":    {new: "a0-9 a15-99 +a11-14", ledger: one, want: "faulty 99, missing 1 in 10-10"},
-		"replay to a new topic":  {old: "a0-49", new: "a50-99 +a0-49", ledger: drained("a0-99", movedAt50), want: "complete 100"},
-		"in both topics":         {old: "a0-50", new: "a50-99", ledger: drained("a0-99", movedAt50), want: "faulty 100, duplicated 1 in 50-50"},
-		"former topic deleted":   {new: "a52-99", ledger: drained("a0-99", movedAt50), want: "faulty 48, missing 2 in 50-51, unknown 50 in 0-49"},
-		"live_first backlog":     {new: "a0-9 a200-209 a10-99", ledger: drained("a0-99", liveFirst), want: "complete 110"},
-		"live_first gap":         {new: "a90-99 a0-79", ledger: drained("a0-99", liveFirst), want: "faulty 90, missing 10 in 80-89"},
-		"live_first, retention":  {new: "a50-54 a0-49 a55-99", deleted: 5, ledger: drained("a0-99", liveFirst), want: "unknown 95, unknown 5 in 50-54"},
-		"retention":              {new: "a0-99", deleted: 20, ledger: one, want: "unknown 80, unknown 20 in 0-19"},
-		"gap after retention":    {new: "a0-29 a31-99", deleted: 20, since: 25, ledger: one, want: "faulty 74, missing 1 in 30-30"},
-		"retention, then retry":  {new: "a0-4 a6-49 a5 a50-99", deleted: 49, ledger: rejected, want: "unknown 51, unknown 5 in 0-4, unknown 44 in 6-49"},
-		"compacted":              {new: "a0-99", isCompacted: true, ledger: one, want: "unknown 100, unknown"},
-		"more than was skipped":  {new: "a0-9 a21-99", ledger: drained("a0-99", omitted(status.OmittedSkipped, 10, 20, 10)), want: "faulty 89, missing 1 in 20-20, discarded 10 in 10-19"},
-		"filtered":               {new: "a0-9 a11-19 a22-99", ledger: filtered, want: "complete 97, discarded 3 in 10-21"},
-		"gap among the filtered": {new: "a0-9 a11-19 a22-29 a31-99", since: 28, ledger: filtered, want: "faulty 71, missing 1 in 10-30, discarded 3 in 10-30"},
-		"lost on disk":           {new: "a0-9 a20-99", ledger: drained("a0-99", omitted(status.OmittedLost, 10, 20, 10)), want: "faulty 90, missing 10 in 10-19"},
-		"dead letter vanished":   {new: "a0-4 a6-99", ledger: rejected, want: "unknown 99, unknown 1 in 5-5"},
-		"dead letter deleted":    {new: "a0-4 a6-99", ledger: rejected, delivery: api.Delivery{DeletedDeadLetters: 1}, want: "complete 99, discarded 1 in 5-5"},
-		"dead letter retried":    {new: "a0-4 a6-99 a5", ledger: rejected, want: "complete 100"},
-		"restored":               {new: "a0-79 b50-99", ledger: two, want: "complete 130"},
-		"restored, hidden gap":   {new: "a0-79 b55-99 +a50-54", ledger: two, want: "faulty 125, missing 5 in 50-54"},
-		"restored long ago":      {new: "a0-79 b55-99", ledger: drained("b70-99"), want: "unknown 125, unknown"},
-		"restored, hidden tail":  {new: "a0-199 b50-89", ledger: drained("b100-99"), since: 60, want: "faulty 170, missing 10 in 90-99"},
-		"clone's tail":           {new: "a0-49 b50-99 c50-59", ledger: two, clones: []status.Ledger{drained("a0-49 c50-69")}, want: "faulty 110, missing 10 in 60-69"},
-		"faults out of range":    {new: "a0-9 a15-20 a20-79 a85-89", since: 30, until: 70, ledger: one, want: "complete 40"},
-		"gap across the start":   {new: "a0-9 a60-99", since: 50, ledger: one, want: "faulty 40, missing 50 in 10-59"},
-		"reads only its range":   {new: "a0-999", since: 900, ledger: drained("a0-999"), want: "complete 100", maxRead: 110},
-		"idle since":             {new: "a0-99", since: 500, ledger: one, want: "complete 0", maxRead: 1},
-		"lost since":             {new: "a0-9", since: 50, ledger: one, want: "faulty 0, missing 90 in 10-99"},
-		"until not reached":      {new: "a0-99", until: 1e6, ledger: one, want: "unknown 100"},
-		"report is cut short":    {new: "a0-99", ledger: one, delivery: api.Delivery{MoreLogs: 1}, want: "unknown 100, unknown"},
-		"only a stale ledger":    {new: "a0-99", until: 200, ledger: drained("a0-99", func(l *status.Ledger) { l.Stale = true }), want: "unknown 100"},
-		"hostile log name":       {ledger: drained("a0", func(l *status.Ledger) { l.Log = "x; reboot" }), want: "unknown"},
-		"unreported log":         {new: "a0-99", ledger: status.Ledger{Log: "other/0/5f0c2a91d3e4", Destinations: one.Destinations}, want: "unknown 100, unknown"},
-		"sent without ids":       {new: "a0-9", ledger: drained("a0-99", func(l *status.Ledger) { l.Destinations[0].WithoutIDs = true }), want: "unknown 10, unknown 90 in 10-99"},
+		"all there":                {new: "a0-49 b50-120", ledger: two, want: "complete 121"},
+		"gap":                      {new: "a0-9 a15-99", ledger: one, want: "faulty 95, missing 5 in 10-14"},
+		"head":                     {new: "a3-99", ledger: one, want: "faulty 97, missing 3 in 0-2"},
+		"tail":                     {new: "a0-89", ledger: one, want: "faulty 90, missing 10 in 90-99"},
+		"tail without branches":    {new: "a0-89", ledger: drained("a0-99", noBranches), want: "faulty 90, missing 10 in 90-99"},
+		"whole log, expired":       {ledger: drained("a100-99"), want: "faulty 0, missing 100 in 0-99"},
+		"whole log":                {ledger: two, want: "faulty 0, missing 100 in 0-99"},
+		"gap at an election":       {new: "a0-44 b55-99", ledger: two, want: "faulty 90, missing 10 in 45-54"},
+		"whole unlisted branch":    {new: "a0-19 c50-99", ledger: drained("c50-99"), want: "faulty 70, missing 30 in 20-49"},
+		"duplicates":               {new: "a0-50 a48-99", ledger: one, want: "faulty 100, duplicated 3 in 48-50"},
+		"swap":                     {new: "a0-9 a11 a10 a12-99", ledger: one, want: "faulty 100, out of order 1 in 10-10"},
+		"swap at an election":      {new: "a0-48 b50 a49 b51-99", ledger: two, want: "faulty 100, out of order 1 in 49-49"},
+		"gap after the report":     {new: "a0-104 a110", ledger: one, want: "unknown 106, unknown 5 in 105-109"},
+		"replay fills a gap":       {new: "a0-44 b55-99 +a40-49 +b50-60", ledger: two, want: "complete 100"},
+		"replay fills a part":      {new: "a0-9 a15-99 +a11-14", ledger: one, want: "faulty 99, missing 1 in 10-10"},
+		"replay to a new topic":    {old: "a0-49", new: "a50-99 +a0-49", ledger: drained("a0-99", movedAt50), want: "complete 100"},
+		"in both topics":           {old: "a0-50", new: "a50-99", ledger: drained("a0-99", movedAt50), want: "faulty 100, duplicated 1 in 50-50"},
+		"former topic deleted":     {new: "a52-99", ledger: drained("a0-99", movedAt50), want: "faulty 48, missing 2 in 50-51, unknown 50 in 0-49"},
+		"live_first backlog":       {new: "a0-9 a200-209 a10-99", ledger: drained("a0-99", liveFirst), want: "complete 110"},
+		"live_first gap":           {new: "a90-99 a0-79", ledger: drained("a0-99", liveFirst), want: "faulty 90, missing 10 in 80-89"},
+		"live_first, retention":    {new: "a50-54 a0-49 a55-99", deleted: 5, ledger: drained("a0-99", liveFirst), want: "unknown 95, unknown 5 in 50-54"},
+		"retention":                {new: "a0-99", deleted: 20, ledger: one, want: "unknown 80, unknown 20 in 0-19"},
+		"gap after retention":      {new: "a0-29 a31-99", deleted: 20, since: 25, ledger: one, want: "faulty 74, missing 1 in 30-30"},
+		"retention, then retry":    {new: "a0-4 a6-49 a5 a50-99", deleted: 49, ledger: rejected, want: "unknown 51, unknown 5 in 0-4, unknown 44 in 6-49"},
+		"compacted":                {new: "a0-99", isCompacted: true, ledger: one, want: "unknown 100, unknown"},
+		"more than was skipped":    {new: "a0-9 a21-99", ledger: drained("a0-99", omitted(status.OmittedSkipped, 10, 20, 10)), want: "faulty 89, missing 1 in 20-20, discarded 10 in 10-19"},
+		"filtered":                 {new: "a0-9 a11-19 a22-99", ledger: filtered, want: "complete 97, discarded 3 in 10-21"},
+		"gap among the filtered":   {new: "a0-9 a11-19 a22-29 a31-99", since: 28, ledger: filtered, want: "faulty 71, missing 1 in 10-30, discarded 3 in 10-30"},
+		"lost on disk":             {new: "a0-9 a20-99", ledger: drained("a0-99", omitted(status.OmittedLost, 10, 20, 10)), want: "faulty 90, missing 10 in 10-19"},
+		"dead letter vanished":     {new: "a0-4 a6-99", ledger: rejected, want: "unknown 99, unknown 1 in 5-5"},
+		"dead letter deleted":      {new: "a0-4 a6-99", ledger: rejected, delivery: api.Delivery{DeletedDeadLetters: 1}, want: "complete 99, discarded 1 in 5-5"},
+		"dead letter retried":      {new: "a0-4 a6-99 a5", ledger: rejected, want: "complete 100"},
+		"restored":                 {new: "a0-79 b50-99", superseded: drained("a0-79"), ledger: two, want: "complete 130"},
+		"restored, hidden gap":     {new: "a0-79 b55-99 +a50-54", superseded: drained("a0-79"), ledger: two, want: "faulty 125, missing 5 in 50-54"},
+		"restored long ago":        {new: "a0-79 b55-99", superseded: drained("a0-79"), ledger: drained("b70-99"), want: "unknown 125, unknown"},
+		"restored, hidden tail":    {new: "a0-199 b50-89", superseded: drained("a0-199"), ledger: drained("b100-99"), since: 60, want: "faulty 170, missing 10 in 90-99"},
+		"clone's tail":             {new: "a0-49 b50-99 c50-59", ledger: two, clones: []status.Ledger{drained("a0-49 c50-69")}, want: "faulty 110, missing 10 in 60-69"},
+		"restored, no old report":  {new: "a0-79 b50-99", ledger: two, want: "unknown 130, unknown"},
+		"restored, old tail lost":  {new: "a0-74 b50-99", superseded: drained("a0-79"), ledger: two, want: "faulty 125, missing 5 in 75-79"},
+		"skip undone, then a gap":  {new: "a0-9 a11-19 a22-29 a31-99 +a10 +a20-21", ledger: filtered, want: "unknown 99, unknown 1 in 30-30"},
+		"skip partly undone":       {new: "a0-9 a11-19 a22-99 +a10", ledger: filtered, want: "complete 98, discarded 2 in 20-21"},
+		"backdated neighbors":      {new: "a0-59 a60@1 a70@1 a71-99", since: 50, ledger: one, want: "faulty 39, missing 9 in 61-69"},
+		"postdated neighbors":      {new: "a0-9 a10@500 a20@500 a21-99", until: 50, ledger: one, want: "faulty 39, missing 9 in 11-19"},
+		"postdated, then the tail": {new: "a0-9 a10@500", until: 50, ledger: one, want: "faulty 10, missing 89 in 11-99"},
+		"faults out of range":      {new: "a0-9 a15-20 a20-79 a85-89", since: 30, until: 70, ledger: one, want: "complete 40"},
+		"gap across the start":     {new: "a0-9 a60-99", since: 50, ledger: one, want: "faulty 40, missing 50 in 10-59"},
+		"reads only its range":     {new: "a0-999", since: 900, ledger: drained("a0-999"), want: "complete 100", maxRead: 110},
+		"idle since":               {new: "a0-99", since: 500, ledger: one, want: "complete 0", maxRead: 1},
+		"lost since":               {new: "a0-9", since: 50, ledger: one, want: "faulty 0, missing 90 in 10-99"},
+		"until not reached":        {new: "a0-99", until: 1e6, ledger: one, want: "unknown 100"},
+		"report is cut short":      {new: "a0-99", ledger: one, delivery: api.Delivery{MoreLogs: 1}, want: "unknown 100, unknown"},
+		"only a stale ledger":      {new: "a0-99", until: 200, ledger: drained("a0-99", func(l *status.Ledger) { l.Stale = true }), want: "unknown 100"},
+		"hostile log name":         {ledger: drained("a0", func(l *status.Ledger) { l.Log = "x; reboot" }), want: "unknown"},
+		"unreported log":           {new: "a0-99", ledger: status.Ledger{Log: "other/0/5f0c2a91d3e4", Destinations: one.Destinations}, want: "unknown 100, unknown"},
+		"sent without ids":         {new: "a0-9", ledger: drained("a0-99", func(l *status.Ledger) { l.Destinations[0].WithoutIDs = true }), want: "unknown 10, unknown 90 in 10-99"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -256,7 +272,7 @@ func TestCountsAreExactWithBoundedMemory(t *testing.T) {
 	for seed := range uint64(10) {
 		const records = 20_000
 		rng := rand.New(rand.NewPCG(seed, 0))
-		v := newVerifier(Config{Fleet: viewOf(t, api.Delivery{}, drained(fmt.Sprint("a0-", records-1)))})
+		v := newVerifier(configFor(t, api.Delivery{}, drained(fmt.Sprint("a0-", records-1))))
 		p := &pass{topic: v.topics["new"], highest: map[string]*int64{}}
 		var missing, duplicates, swaps int64
 		for at := int64(0); at < records; at += 2 {
@@ -283,7 +299,7 @@ func TestCountsAreExactWithBoundedMemory(t *testing.T) {
 
 // Without the permission to describe a topic's settings, only its offsets show that it is compacted.
 func TestCompactionShowsInOffsets(t *testing.T) {
-	v := newVerifier(Config{Fleet: viewOf(t, api.Delivery{}, drained("a0-2"))})
+	v := newVerifier(configFor(t, api.Delivery{}, drained("a0-2")))
 	records := parseRecords("a0 a2")
 	records[1].Offset = 2
 	v.addFetched(&pass{topic: v.topics["new"], end: 3, highest: map[string]*int64{}}, &kgo.FetchPartition{Records: records})

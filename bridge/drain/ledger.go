@@ -145,10 +145,10 @@ func (p *partition) noteOmission(reason status.OmissionReason, from, to int64) {
 
 // Ledger returns the ledger of a log according to an encoded checkpoint, without Orphaned, Last and Stale. drained
 // is the result of [DrainedOffset], or of an earlier call to [Drainer.Cursor]. Ledger returns false if the checkpoint
-// can't be decoded.
+// can't be decoded, or no producer session has started.
 func Ledger(stored []byte, log Log, drained int64) (status.Ledger, bool) {
 	r, err := decodeCheckpoint(stored)
-	if err != nil {
+	if err != nil || len(r.Seeds.All) == 0 {
 		return status.Ledger{}, false
 	}
 	for _, f := range append(r.Older, r.Live) {
@@ -157,7 +157,7 @@ func Ledger(stored []byte, log Log, drained int64) (status.Ledger, bool) {
 	l := status.Ledger{Log: record.LogName(log.Partition(), r.Seeds.Log), Drained: drained,
 		Destinations: r.Ledger.Destinations, Omissions: r.Ledger.Omissions}
 	epoch, end := log.EndOffsetForEpoch(math.MaxInt32)
-	for epoch >= 0 && len(l.Branches) < maxBranches {
+	for epoch >= max(0, r.Seeds.All[0].Since) && len(l.Branches) < maxBranches { // earlier ones may have been sent under other names
 		previous, previousEnd := log.EndOffsetForEpoch(epoch - 1)
 		b := status.Branch{Name: record.BranchName(epoch, r.Seeds.at(epoch)), From: previousEnd, To: min(end, drained)}
 		if previous < 0 {

@@ -54,6 +54,11 @@ func TestSeedsOfStandaloneGateway(t *testing.T) {
 			t.Errorf("the seed of epoch %d has changed", epoch)
 		}
 	}
+	log.epoch++
+	start(&r)
+	if l, _ := Ledger(r.encode(), log.view(-1), 2); len(l.Branches) != 1 || l.Branches[0].From != 1 {
+		t.Errorf("got the branches %+v, want only the second, since the first has lost its seed", l.Branches)
+	}
 	log.commit()
 	log.drop(log.end)
 	log.epoch++

@@ -17,7 +17,13 @@ type sentIDs struct {
 }
 
 // checkIDs checks that each record of a batch has one ID, ever, and shares it with no other. The caller holds br.mu.
-func (br *broker) checkIDs(b []byte) {
+func (br *broker) checkIDs(b []byte, sink *modelSink) {
+	h, _ := batch.ParseHeader(b)
+	log := sink.log.(*view)
+	log.mu.Lock()
+	starts := min(sink.number, int(log.epoch-h.LeaderEpoch))
+	log.mu.Unlock()
+	hasLostSeed := starts >= maxSeeds // see "Record ids" in docs/reference/records.md
 	if br.sentIDs.records == nil {
 		br.sentIDs = sentIDs{map[recordID]string{}, map[string]recordID{}}
 	}
@@ -31,7 +37,7 @@ func (br *broker) checkIDs(b []byte) {
 		if other, ok := br.sentIDs.records[id]; ok && other != own || !strings.HasSuffix(id, fmt.Sprint("/", own.offset)) {
 			br.violations = append(br.violations, fmt.Sprintf("record %v has the ID %s of another one", own, id))
 		}
-		if before, ok := br.sentIDs.byRecord[own]; ok && before != id {
+		if before, ok := br.sentIDs.byRecord[own]; ok && before != id && !hasLostSeed {
 			br.violations = append(br.violations, fmt.Sprintf("record %v has the IDs %s and %s", own, before, id))
 		}
 		br.sentIDs.records[id], br.sentIDs.byRecord[own] = own, id

@@ -216,7 +216,7 @@ func (m *modelSender) Send(b []byte, h *batch.Header, sequence int32, done func(
 	defer m.c.mu.Unlock()
 	m.c.checkUnwanted(b, m.gateway.log)
 	if m.gateway.mutants == (mutants{}) {
-		m.c.checkIDs(b)
+		m.c.checkIDs(b, m.gateway)
 	}
 	r := &request{b: b, next: h.NextOffset(), sequence: sequence, done: done}
 	switch {

@@ -247,7 +247,7 @@ func (g *simGateway) Add(p DeadLetter) error {
 	g.w.broker.mu.Lock()
 	defer g.w.broker.mu.Unlock()
 	if g.w.mutants == (mutants{}) {
-		g.w.broker.checkIDs(p.Batch)
+		g.w.broker.checkIDs(p.Batch, g.sink)
 	}
 	for rec := range records(p.Batch) {
 		if g.w.broker.poison[rec] == "" {

@@ -8,12 +8,12 @@ type Ledger struct {
 	Log      string    `json:"log"` // as in the header cistern.id
 	Orphaned bool      `json:"orphaned,omitempty"`
 	Drained  int64     `json:"drained"`
-	Last     time.Time `json:"last,omitzero"`   // the record before Drained is no newer than this; zero if unknown
+	Last     time.Time `json:"last,omitzero"`   // the record before Drained was stored by then; zero if unknown
 	Stale    bool      `json:"stale,omitempty"` // another gateway drains the log, and has passed Drained
 
 	Branches     []Branch      `json:"branches,omitempty"`     // the last few below Drained, newest first
 	Destinations []Destination `json:"destinations,omitempty"` // the last few, oldest first; they may overlap
-	Omissions    []Omission    `json:"omissions,omitempty"`    // sorted by From
+	Omissions    []Omission    `json:"omissions,omitempty"`
 }
 
 // Branch is the drained part of a leader epoch. The oldest branch of a Ledger may have started before From.
@@ -57,6 +57,7 @@ type OmissionReason string
 const (
 	OmittedSkipped      OmissionReason = "skipped"       // by an operator
 	OmittedDropped      OmissionReason = "dropped"       // by a size or age limit
+	OmittedSiteOnly     OmissionReason = "site-only"     // the stream is no longer drained
 	OmittedLost         OmissionReason = "lost"          // no replica can read them
 	OmittedDeadLettered OmissionReason = "dead-lettered" // a retry may have sent them since
 	OmittedID           OmissionReason = "without-id"    // sent, but too large to take the header
