@@ -190,3 +190,22 @@ func TestCheckNewTopics(t *testing.T) {
 		}
 	}
 }
+
+// The report accounts for every record, whatever its timestamp, even after its stream has stopped draining.
+func TestLedgerOfStreamThatNoLongerDrains(t *testing.T) {
+	t.Parallel()
+	start, p := time.Now(), metadata.PartitionID{Stream: "mqtt"}
+	toml := fmt.Sprintf("[uplink.kafka]\nbrokers = ['%s']\n[[stream]]\nname = 'mqtt'\n", newUpstream(t, 1).ListenAddrs()[0])
+	g := newEditedGateway(t, toml)
+	g.append(t, p, batch.Record{Timestamp: start.Add(-time.Hour).UnixMilli()})
+	await.True(t, func() bool { return g.Status().Delivery.Logs[0].Drained == 1 }, "the record to be drained")
+	if last := g.Status().Delivery.Logs[0].Last; last.Before(start.Add(-time.Minute)) {
+		t.Errorf("the last record is dated %s, want the time when it was stored", last)
+	}
+	g.restart(toml + "drain = false")
+	g.append(t, p, batch.Record{Timestamp: start.UnixMilli()})
+	want := []status.Omission{{Reason: status.OmittedSiteOnly, From: 1, To: 2, Records: 1}}
+	if logs := g.Status().Delivery.Logs; len(logs) != 1 || !slices.Equal(logs[0].Omissions, want) {
+		t.Errorf("got %+v, want one log with %+v", logs, want)
+	}
+}

@@ -148,6 +148,9 @@ func (v *verifier) judgeGap(a *account, g span) {
 		s.addUnknown(a.Log, fmt.Sprintf("a copy of its disk continues at offset %d, and no report says any longer where that copy began", g.from))
 		return
 	}
+	if g.before.time >= min(v.until, v.Fleet.Time.UnixMilli()) {
+		g.before.time = noneBefore.time // it is wrong, so the site must not be called complete up to then
+	}
 	hasOmitted := false
 	for _, o := range a.Omissions {
 		if o.Overlap(g.from, g.to) > 0 && o.IsScattered() && a.replayedIn[o] > 0 {

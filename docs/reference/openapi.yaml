@@ -3760,14 +3760,13 @@ components:
           format: int64
           type: integer
         last:
-          description: the record before `drained` is no newer than this; zero if unknown
+          description: the record before `drained` was stored by then; zero if unknown
           format: date-time
           type: string
         log:
           description: as in the header cistern.id
           type: string
         omissions:
-          description: sorted by From
           items:
             $ref: '#/components/schemas/status.Omission'
           type: array
@@ -3817,6 +3816,7 @@ components:
       x-extensible-enum:
         - skipped
         - dropped
+        - site-only
         - lost
         - dead-lettered
         - without-id
