@@ -1,7 +1,6 @@
 package health
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -214,6 +213,8 @@ func (r *Reports) report(ctx context.Context, next time.Duration) {
 	if r.cfg.Poster == nil || d.Uplink.State != status.UplinkUp || time.Since(r.rejectedAt) < rejectedBackoff {
 		return
 	}
+	ownKey := api.ReportKey(d.Gateway.Site, d.Gateway.Name, d.Gateway.ID)
+	r.rememberKey(ownKey)
 	for _, one := range all {
 		if one.gateway != d.Gateway.Name && !sendsFor(d, one) {
 			continue
@@ -233,26 +234,42 @@ func (r *Reports) report(ctx context.Context, next time.Duration) {
 			delete(r.removed, key)
 		}
 	}
-	if own := []byte(r.cfg.InstanceID + api.ReportKey(d.Gateway.Site, d.Gateway.Name, d.Gateway.ID)); !bytes.Equal(own, r.cfg.Store.State().Get(postedStateKey)) {
-		r.cfg.Store.State().Put(postedStateKey, own)
+	if len(r.postedKeys()) > 1 {
+		r.cfg.Store.State().Put(postedStateKey, []byte(r.cfg.InstanceID+ownKey))
 	}
 }
 
-// postedStateKey is the key of the state entry that holds this gateway's instance ID, followed by the upstream
-// key of its reports.
+// postedStateKey is the key of the state entry that holds this gateway's instance ID, followed by the keys under
+// which the upstream may have its reports, one per line.
 const postedStateKey = "reports/key"
 
-// markPosted records that a report was sent upstream under key, and schedules a tombstone for the gateway's
-// previous key. The key changes when the gateway is renamed, and when it joins or leaves a site.
+func (r *Reports) postedKeys() []string {
+	keys, isOwn := strings.CutPrefix(string(r.cfg.Store.State().Get(postedStateKey)), r.cfg.InstanceID)
+	if !isOwn {
+		return nil // a cloned disk holds the original's keys, but under a different instance ID
+	}
+	return strings.Split(keys, "\n")
+}
+
+// rememberKey makes a key durable before its first use. If a power cut lost it, its last report would never be
+// deleted, and would keep the site from being complete.
+func (r *Reports) rememberKey(key string) {
+	if keys := r.postedKeys(); !slices.Contains(keys, key) {
+		value := r.cfg.InstanceID + strings.Join(append(keys, key), "\n")
+		_ = r.cfg.Store.State().PutSync(postedStateKey, []byte(value)) // a broken disk must be reported too
+	}
+}
+
+// markPosted records that a report was sent upstream under key, and schedules tombstones for the gateway's
+// previous keys. The key changes when the gateway is renamed, and when it joins or leaves a site.
 func (r *Reports) markPosted(one report, key string) {
 	if one.gateway != r.cfg.File.Gateway.Name {
 		return // it may have been removed since it produced the report
 	}
-	delete(r.removed, key)
-	// A cloned disk holds the original's key, but under a different instance ID.
-	if previous, isOwn := strings.CutPrefix(string(r.cfg.Store.State().Get(postedStateKey)), r.cfg.InstanceID); isOwn && previous != key {
+	for _, previous := range r.postedKeys() {
 		r.removed[previous] = 1
 	}
+	delete(r.removed, key)
 }
 
 // sendsFor reports whether this gateway should send another gateway's report, which is the case if that
