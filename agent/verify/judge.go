@@ -157,6 +157,9 @@ func (v *verifier) judgeGap(a *account, g span) {
 			o.Records -= a.replayedIn[o] // or those have filled a gap; only the count is known
 			g.isUncertain = true
 		}
+		if o.Reason == status.OmittedID && a.isDeadLetter(g.from) {
+			continue // it was too large even without its ID
+		}
 		part := g
 		if part.records = min(g.records, o.Records, o.Overlap(g.from, g.to)); part.records > 0 {
 			kind, reason := s.explainOmission(o.Reason, part.records)
