@@ -3,7 +3,7 @@
 // Meanwhile, the demo cuts the uplink and kills and restarts a gateway.
 //
 // At the end, it prints the number of messages that were lost, duplicated or reordered, and exits with status
-// 1 if there were any.
+// 1 if there were any, or if `cistern verify` disagrees.
 package main
 
 import (
@@ -58,7 +58,7 @@ func run(ctx context.Context, s *screen, dataFile string) (ok bool, err error) {
 	}
 	s.heading("Starting a three-node site")
 	start := time.Now()
-	site, err := rig.StartMembers(ctx, binaries, gateways, localConfig)
+	site, err := rig.StartMembers(ctx, binaries, gateways, localConfig, reportOften)
 	if err != nil {
 		return false, cause(ctx, err)
 	}
@@ -74,8 +74,9 @@ func run(ctx context.Context, s *screen, dataFile string) (ok bool, err error) {
 	s.table(result)
 	if !result.OK() {
 		d.saveLogs()
+		return false, nil
 	}
-	return result.OK(), nil
+	return true, cause(ctx, d.verify(ctx, binaries, result.Arrived))
 }
 
 // cause returns the context's error if ctx is done, because err is then only a symptom. Otherwise it returns

@@ -17,12 +17,12 @@ import (
 
 // StartMembers starts a site of n gateways, each with its own loopback address, and waits until all replicas
 // are in sync. more is TOML to add to each gateway's local config. Any KAFKA_ADDRESS in it is replaced with
-// Gateway.Kafka.
-func StartMembers(ctx context.Context, p Binaries, n int, more string) (*Site, error) {
+// Gateway.Kafka. The changes are applied to each gateway before it starts.
+func StartMembers(ctx context.Context, p Binaries, n int, more string, changes ...func(*Gateway) error) (*Site, error) {
 	s := &Site{}
 	err := s.startUpstream(p)
 	if err == nil {
-		err = s.startMembers(ctx, p, n, more)
+		err = s.startMembers(ctx, p, n, more, changes...)
 	}
 	if err != nil {
 		s.Close()
@@ -77,7 +77,7 @@ func (s *Site) prepare(p Binaries, n int) error {
 	return nil
 }
 
-func (s *Site) startMembers(ctx context.Context, p Binaries, n int, more string) error {
+func (s *Site) startMembers(ctx context.Context, p Binaries, n int, more string, changes ...func(*Gateway) error) error {
 	if err := s.prepare(p, n); err != nil {
 		return err
 	}
@@ -87,6 +87,11 @@ func (s *Site) startMembers(ctx context.Context, p Binaries, n int, more string)
 		}
 	}
 	for _, g := range s.Gateways {
+		for _, change := range changes {
+			if err := change(g); err != nil {
+				return err
+			}
+		}
 		if err := g.Start(ctx); err != nil {
 			return fmt.Errorf("starting %s: %w", g.Name, err)
 		}
