@@ -11,7 +11,8 @@
 // affected that particular record, and duplicated only if a gateway warned about its offset; see
 // oracle_test.go. To determine this, the test reads all logs on the disks, and searches for the bytes of
 // every record before and after each destructive operation. A gateway that could know of a loss must not
-// claim in its health summary that all data is safe; see summary_test.go.
+// claim in its health summary that all data is safe; see summary_test.go. The records' IDs and the findings of
+// `cistern verify` must agree with the disks; see verify_test.go.
 //
 //	go test -tags e2e ./cross/e2e/operations    12 seeds
 //	make verify CHECKS=operations               the same, with power cuts that lose unsynced data

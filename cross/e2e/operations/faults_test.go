@@ -51,6 +51,11 @@ func (w *walk) finish(ctx context.Context) ([]rig.Fault, error) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), await.Limit) // waiting for missing records has used up the timeout
 	defer cancel()
+	if w.status == "" { // or records are missing, which is the better error
+		if err := w.awaitReports(ctx); err != nil {
+			return nil, err
+		}
+	}
 	last := map[string]*api.Document{} // by disk
 	for _, g := range w.gateways {
 		if err := g.AwaitStatus(ctx, func(d *api.Document) bool { last[g.topic()] = d; return true }); err != nil {
@@ -81,7 +86,7 @@ func (w *walk) finish(ctx context.Context) ([]rig.Fault, error) {
 	for disk, d := range last {
 		err = errors.Join(err, w.checkSummary(disk, d, lost))
 	}
-	return nil, err
+	return nil, errors.Join(err, w.checkVerify(ctx, upstream, arrived))
 }
 
 // recordReports records the possible duplicates that a gateway warns about.

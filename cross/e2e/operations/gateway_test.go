@@ -116,8 +116,11 @@ func (g *gateway) configure() error {
 			key, g.gossip, g.listen, strings.Join(join, ", "), g.expect)
 	}
 	r, err := rig.NewGatewayAt(g.w.programs.Cistern, name, g.address, g.dir(), g.data(), g.w.uplink.Address(), more)
+	if err != nil {
+		return err
+	}
 	g.Gateway = r
-	return err
+	return g.Set("status", "report", "2s") // see awaitReports
 }
 
 func (g *gateway) start(ctx context.Context) error {

@@ -63,6 +63,7 @@ func backUp(_ context.Context, w *walk, _ []string) error {
 }
 
 func restoreUpstream(ctx context.Context, w *walk, _ []string) error {
+	w.isRestored = true
 	return w.trackDestroyed(ctx, guarantees.UpstreamLostRecords, func() error {
 		return w.whileUpstreamIsOff(func() error {
 			lost, err := w.atStoppedUpstream(ctx)

@@ -8,7 +8,9 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"time"
 
+	"cistern/agent/api"
 	"cistern/cross/internal/guarantees"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/metadata"
@@ -31,6 +33,10 @@ type walk struct {
 	backup    string         // directory holding the upstream's backup, or ""
 	upstreams int            // number of times the upstream was replaced
 	keys      map[string]int // number of key changes by site
+
+	isRestored bool                   // the upstream was restored from its backup
+	finished   time.Time              // when all records had arrived
+	reports    map[string]*api.Report // the last ones upstream, by key
 
 	isTrickling atomic.Bool // see trickle
 

@@ -20,6 +20,7 @@ type Record struct {
 	Value     []byte
 
 	ProducerID int64
+	Headers    []kgo.RecordHeader
 }
 
 // Reader reads records from a broker. It ignores the advertised address, so it keeps working while the uplink
@@ -74,7 +75,7 @@ func (r *Reader) Each(ctx context.Context, topic string, visit func(Record)) err
 		fetches.EachRecord(func(k *kgo.Record) {
 			end := ends[k.Partition]
 			if k.Offset < end {
-				visit(Record{k.Topic, k.Partition, k.Offset, string(k.Key), k.Value, k.ProducerID})
+				visit(Record{k.Topic, k.Partition, k.Offset, string(k.Key), k.Value, k.ProducerID, k.Headers})
 			}
 			if k.Offset >= end-1 {
 				delete(from, k.Partition)
