@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -16,11 +17,14 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/fleet"
+	"cistern/bridge/kafka"
 	"cistern/cross/internal/apachekafka"
 	"cistern/cross/internal/fakekafka"
 	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
+	"cistern/gossip/metadata"
 )
 
 // carryGuide has the config and the commands that these tests run.
@@ -28,6 +32,9 @@ const carryGuide = "../../../docs/guides/carry.md"
 
 // recordsPerRound is the number of records that offlineSite.produce stores.
 const recordsPerRound = 400
+
+// offlineTOML is the config of an offlineSite's gateway, given the address of its Kafka listener.
+const offlineTOML = "topic = '{site}'\n[[stream]]\nname = 'mqtt'\npartitions = 3\n[kafka]\nlisten = %q\n"
 
 // offlineSite is a site or a standalone gateway whose uplink is down.
 type offlineSite struct {
@@ -40,7 +47,6 @@ type offlineSite struct {
 
 // startOfflineSite starts n gateways. Of three, each is a follower for some partition.
 func startOfflineSite(t *testing.T, b *apachekafka.Broker, n int) *offlineSite {
-	const options = "topic = '{site}'\n[[stream]]\nname = 'mqtt'\npartitions = 3\n[kafka]\nlisten = %q\n"
 	s := &offlineSite{t: t, name: filepath.Base(t.Name()), broker: b, ledger: rig.NewLedger()}
 	uplink, err := rig.NewUplink()
 	must(t, err)
@@ -52,18 +58,24 @@ func startOfflineSite(t *testing.T, b *apachekafka.Broker, n int) *offlineSite {
 		var g *rig.Gateway
 		address := porttest.Reserve(t)
 		if n == 1 {
-			g, err = rig.NewGateway(programs.Cistern, dir, filepath.Join(dir, "data"), uplink.Address(), fmt.Sprintf(options, address))
+			g, err = rig.NewGateway(programs.Cistern, dir, filepath.Join(dir, "data"), uplink.Address(), fmt.Sprintf(offlineTOML, address))
 			s.Gateways = append(s.Gateways, g)
 		} else {
-			g, err = s.AddMember(programs, n, fmt.Sprintf(options, address))
+			g, err = s.AddMember(programs, n, fmt.Sprintf(offlineTOML, address))
 		}
 		must(t, err)
-		g.Kafka = address
-		must(t, g.Set("gateway", "site", s.name))
-		must(t, g.Start(await.Context(t)))
+		s.start(g, address)
 	}
 	s.awaitReady()
 	return s
+}
+
+// start starts a new gateway, whose config has the Kafka listener at kafka.
+func (s *offlineSite) start(g *rig.Gateway, kafka string) {
+	g.Kafka = kafka
+	must(s.t, g.Set("gateway", "site", s.name))
+	must(s.t, g.Set("status", "report", "1s")) // see wantVerified
+	must(s.t, g.Start(await.Context(s.t)))
 }
 
 func (s *offlineSite) awaitReady() {
@@ -166,15 +178,57 @@ func (s *offlineSite) reconnect() {
 	}
 }
 
-// wantAllOnce checks that the upstream has every record once, and in order.
-func (s *offlineSite) wantAllOnce(when string) {
-	s.t.Helper()
+func (s *offlineSite) compare() rig.Result {
 	r, err := s.ledger.Compare(func(visit func(string, []byte)) error {
 		return fakekafka.NewReader(s.broker.Addr()).Each(await.Context(s.t), s.name, func(r fakekafka.Record) { visit(r.Key, r.Value) })
 	})
 	must(s.t, err)
-	if !r.OK() {
+	return r
+}
+
+// wantAllOnce checks that the upstream has every record once, and in order.
+func (s *offlineSite) wantAllOnce(when string) {
+	s.t.Helper()
+	if r := s.compare(); !r.OK() {
 		s.t.Fatalf("%s: of %d records, %d are missing and %d duplicated; %s", when, r.Acked, r.Lost, r.Duplicated, r.Example)
+	}
+}
+
+// wantVerified calls wantResult once the site has drained all of its records, and has reported that.
+func (s *offlineSite) wantVerified(want string, args ...string) {
+	s.t.Helper()
+	s.reconnect()
+	now := time.Now()
+	reports := fleet.NewReader(kafka.Config{Brokers: []string{s.broker.Addr()}}, metadata.StatusStream, s.name)
+	defer reports.Close()
+	isBehind := func(g fleet.Gateway) bool { return !g.Report.Delivery.DrainedUpTo.After(now) }
+	await.True(s.t, func() bool {
+		if reports.Load(await.Context(s.t)) != nil {
+			return false // the topic may not exist yet
+		}
+		v, err := reports.View(s.t.Context(), "")
+		must(s.t, err)
+		return len(v.Gateways) == len(s.Gateways) && !slices.ContainsFunc(v.Gateways, isBehind)
+	}, "reports without a backlog")
+	s.wantResult(want, args...)
+}
+
+// wantResult runs `cistern verify`. want is a regular expression for a summary of its result, such as
+// "faulty: 95 records; 5 missing in mqtt/0 10-14".
+func (s *offlineSite) wantResult(want string, args ...string) {
+	s.t.Helper()
+	r, err := programs.Verify(await.Context(s.t), append(args, "--brokers", s.broker.Addr(), "--site", s.name)...)
+	must(s.t, err)
+	got := []string{fmt.Sprintf("%s: %d records", r.Verdict, r.Sites[0].Records)}
+	for _, f := range r.Sites[0].Findings {
+		text := string(f.Kind)
+		if f.Records > 0 {
+			text = fmt.Sprintf("%d %s in %s %d-%d", f.Records, f.Kind, filepath.Dir(f.Log), f.First, f.Last)
+		}
+		got = append(got, text)
+	}
+	if summary := strings.Join(got, "; "); !regexp.MustCompile("^" + want + "$").MatchString(summary) {
+		s.t.Errorf("cistern verify: got %q, want %q\n%+v %q", summary, want, r.Sites[0], r.Unread)
 	}
 }
 
@@ -190,6 +244,7 @@ func (s *offlineSite) carryTwice(age time.Duration, between func()) {
 	s.produce(age)
 	s.reconnect()
 	s.wantAllOnce("after the uplink has returned")
+	s.wantVerified(fmt.Sprintf("complete: %d records", s.ledger.Tally().Acked))
 }
 
 func TestCarry(t *testing.T) {

@@ -69,12 +69,7 @@ func TestAtLeastOnceRecordsHaveIDs(t *testing.T) {
 	seen := map[string]bool{}
 	var different []*kgo.Record
 	for _, r := range all {
-		id := ""
-		for _, h := range r.Headers {
-			if h.Key == "cistern.id" {
-				id = string(h.Value)
-			}
-		}
+		id := idOf(r)
 		if id == "" {
 			t.Fatalf("the record at offset %d has no id: %v", r.Offset, r.Headers)
 		}

@@ -12,7 +12,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
+
 	"cistern/agent/api"
+	"cistern/agent/verify"
 	"cistern/bridge/auth/certs/certstest"
 	"cistern/cross/internal/apachekafka"
 	"cistern/cross/internal/fakekafka"
@@ -176,10 +179,34 @@ func TestUplinkGuide(t *testing.T) {
 		t.Errorf("got %d records upstream, %v; want %d", n, err, ledger.Tally().Acked)
 	}
 	must(t, g.Terminate()) // after a rejection, reports back off for ten minutes
+	must(t, g.Set("status", "report", "1s"))
 	must(t, g.Start(await.Context(t)))
 	await.True(t, func() bool {
 		n, err := reader.Count(t.Context(), metadata.StatusStream)
 		return err == nil && n > 0
 	}, "a report upstream")
 	must(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return !strings.Contains(fmt.Sprint(d.Health), "no permission") }))
+	s.checkReadOnlyVerify(t, ledger.Tally().Acked)
+}
+
+// checkReadOnlyVerify checks that `cistern verify` needs only the Read permission, on the reports and on the records.
+func (s *secureBroker) checkReadOnlyVerify(t *testing.T, records int64) {
+	a, password := admin(t, s.Broker), filepath.Join(t.TempDir(), "password")
+	must(t, os.WriteFile(password, []byte(guidePassword), 0o600))
+	_, err := a.AlterUserSCRAMs(await.Context(t), nil, []kadm.UpsertSCRAM{{User: "auditor", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: guidePassword}})
+	must(t, err)
+	allow := func(topic string, want verify.Verdict, records int64) {
+		acl := kadm.NewACLs().Allow("User:auditor").Topics(topic).ResourcePatternType(kadm.ACLPatternLiteral).Operations(kadm.OpRead)
+		_, err := a.CreateACLs(await.Context(t), acl)
+		must(t, err)
+		var r verify.Result
+		if !await.Until(func() bool { // the broker applies an ACL after its response
+			r, err = programs.Verify(t.Context(), "--brokers", s.secure, "--ca-file", s.ca.File, "--user", "auditor", "--password-file", password)
+			return err == nil && r.Verdict == want && r.Sites[0].Records == records
+		}) {
+			t.Fatalf("with Read on %s: got %+v, %v; want %s with %d records", topic, r, err, want, records)
+		}
+	}
+	allow(metadata.StatusStream, verify.Unproven, 0)
+	allow(metadata.DefaultStream, verify.Complete, records)
 }

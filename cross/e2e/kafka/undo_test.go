@@ -92,8 +92,11 @@ func TestUndoGuide(t *testing.T) {
 			s.next("check", "")
 			s.skipJunk()
 			s.redirect()
+			const skipped = `(; \d discarded in mqtt/[^;]*)+`
+			s.wantVerified("complete: 6 records" + skipped)
 			s.retire()
 			s.checkKeys()
+			s.wantVerified("unknown: 36 records; 1 unknown in alrams/0 2-2" + skipped) // its topic was deleted
 			if len(s.commands) > 0 {
 				t.Errorf("these commands were not run: %q", s.commands)
 			}
