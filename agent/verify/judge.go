@@ -81,9 +81,10 @@ func (v *verifier) isInRange(l *log, g *span) bool {
 	return !isBefore && !isAfter
 }
 
-// unfilled returns what replays have left of an account's gaps. It counts the other records as found.
+// unfilled returns what replays have left of an account's gaps. It counts the other records as found, and
+// settles the gaps that its ledger can't explain.
 func (v *verifier) unfilled(a *account, gaps []gap) (all []span) {
-	s := v.site(a.site)
+	s, l := v.site(a.site), v.logs[a.Log]
 	for _, g := range gaps {
 		if g.account != a {
 			continue
@@ -92,8 +93,12 @@ func (v *verifier) unfilled(a *account, gaps []gap) (all []span) {
 		for _, b := range g.branches {
 			left = b.replayed.removeFrom(left)
 		}
+		if len(left) > 0 && v.isInRange(l, &g.span) && l.isAbandoned(&g) {
+			s.Findings = append(s.Findings, g.finding(Unknown, l.name, "not in Kafka, and from a copy of its disk that no longer reports"))
+			continue
+		}
 		all = append(all, left...)
-		if v.isInRange(v.logs[a.Log], &g.span) {
+		if v.isInRange(l, &g.span) {
 			s.Records += g.records - countWithin(left, g.from, g.to)
 		}
 		for _, o := range a.Omissions {

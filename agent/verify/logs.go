@@ -43,7 +43,7 @@ type branch struct {
 	prefix string
 
 	// According to the ledgers.
-	listedBy []*account
+	listedBy map[*account]int64 // with the offset up to which it has drained the branch
 	listing
 
 	// According to Kafka.
@@ -67,7 +67,7 @@ func (v *verifier) log(name string) *log {
 func (l *log) branch(name string) *branch {
 	if l.branches[name] == nil {
 		l.branches[name] = &branch{log: l, prefix: l.name + "/" + name, listing: listing{from: math.MaxInt64}, earliest: math.MaxInt64,
-			originals: newOffsetSet(), replayed: newOffsetSet()}
+			listedBy: map[*account]int64{}, originals: newOffsetSet(), replayed: newOffsetSet()}
 	}
 	return l.branches[name]
 }
@@ -86,25 +86,29 @@ func (l *log) addLedger(r *api.Report, ledger *status.Ledger) {
 	a.isCurrent = a.isCurrent || !ledger.Stale
 	for _, listed := range ledger.Branches {
 		b := l.branch(listed.Name)
-		b.listedBy = append(b.listedBy, a)
+		b.listedBy[a] = max(b.listedBy[a], listed.To)
 	}
 }
 
 // account returns the account that is responsible for b, or nil if no report lists its log. A gateway may have changed
 // its site since it stored the records, so their header only decides between several copies of the log.
 func (b *branch) account() *account {
-	candidates := b.listedBy
-	if len(candidates) == 0 {
-		candidates = b.log.accounts
-	}
-	ofSite := slices.DeleteFunc(slices.Clone(candidates), func(a *account) bool { return a.site != b.site })
-	if len(ofSite) > 0 {
-		candidates = ofSite
-	}
+	candidates := prefer(b.log.accounts, func(a *account) bool { return b.listedBy[a] > 0 })
+	candidates = prefer(candidates, func(a *account) bool { return a.site == b.site })
 	if len(candidates) == 0 {
 		return nil
 	}
-	return slices.MaxFunc(candidates, func(x, y *account) int { return cmp.Compare(x.Drained, y.Drained) })
+	return slices.MaxFunc(candidates, func(x, y *account) int {
+		return cmp.Or(cmp.Compare(b.listedBy[x], b.listedBy[y]), cmp.Compare(x.Drained, y.Drained))
+	})
+}
+
+// prefer returns the accounts that fit, or all if none does.
+func prefer(all []*account, fits func(*account) bool) []*account {
+	if !slices.ContainsFunc(all, fits) {
+		return all
+	}
+	return slices.DeleteFunc(slices.Clone(all), func(a *account) bool { return !fits(a) })
 }
 
 // add adds a record. It ignores those of other producers.
@@ -242,6 +246,13 @@ type gap struct {
 	span
 	account  *account  // may be nil
 	branches []*branch // those to which the records may belong
+}
+
+// isAbandoned reports whether the account of g has other records at its offsets, so that its ledger does not apply.
+func (l *log) isAbandoned(g *gap) bool {
+	return len(g.branches) == 1 && slices.ContainsFunc(l.sorted(), func(other *branch) bool {
+		return other != g.branches[0] && other.from < g.to && g.from < other.listedBy[g.account]
+	})
 }
 
 // gaps returns the gaps within the branches, between them, and after the last one. A gap without records marks a fork

@@ -84,8 +84,9 @@ func omitted(reason status.OmissionReason, from, to, records int64) func(*status
 	}
 }
 
-func liveFirst(l *status.Ledger)  { l.Destinations[0].LiveFirst = true }
-func noBranches(l *status.Ledger) { l.Branches = nil }
+func liveFirst(l *status.Ledger)    { l.Destinations[0].LiveFirst = true }
+func noBranches(l *status.Ledger)   { l.Branches = nil }
+func otherCluster(l *status.Ledger) { l.Destinations = nil }
 func movedAt50(l *status.Ledger) {
 	l.Destinations = []status.Destination{{Topic: "old", To: 50}, {Topic: "new", From: 50}}
 }
@@ -226,12 +227,13 @@ func TestScenarios(t *testing.T) {
 		"restored, hidden tail":    {new: "a0-199 b50-89", superseded: drained("a0-199"), ledger: drained("b100-99"), since: 60, want: "faulty 170, missing 10 in 90-99"},
 		"clone's tail":             {new: "a0-49 b50-99 c50-59", ledger: two, clones: []status.Ledger{drained("a0-49 c50-69")}, want: "faulty 110, missing 10 in 60-69"},
 		"restored, no old report":  {new: "a0-79 b50-99", ledger: two, want: "unknown 130, unknown"},
-		"restored, old tail lost":  {new: "a0-74 b50-99", superseded: drained("a0-79"), ledger: two, want: "faulty 125, missing 5 in 75-79"},
+		"restored, old tail lost":  {new: "a0-74 b50-99", superseded: drained("a0-79"), ledger: two, want: "unknown 125, unknown 5 in 75-79"},
 		"skip undone, then a gap":  {new: "a0-9 a11-19 a22-29 a31-99 +a10 +a20-21", ledger: filtered, want: "unknown 99, unknown 1 in 30-30"},
 		"skip partly undone":       {new: "a0-9 a11-19 a22-99 +a10", ledger: filtered, want: "complete 98, discarded 2 in 20-21"},
 		"backdated neighbors":      {new: "a0-59 a60@1 a70@1 a71-99", since: 50, ledger: one, want: "faulty 39, missing 9 in 61-69"},
 		"postdated neighbors":      {new: "a0-9 a10@500 a20@500 a21-99", until: 50, ledger: one, want: "faulty 39, missing 9 in 11-19"},
 		"postdated, then the tail": {new: "a0-9 a10@500", until: 50, ledger: one, want: "faulty 10, missing 89 in 11-99"},
+		"tail sent elsewhere":      {new: "a0-49 b50-99", ledger: two, clones: []status.Ledger{drained("a0-59", otherCluster)}, want: "unknown 100, unknown 10 in 50-59"},
 		"faults out of range":      {new: "a0-9 a15-20 a20-79 a85-89", since: 30, until: 70, ledger: one, want: "complete 40"},
 		"gap across the start":     {new: "a0-9 a60-99", since: 50, ledger: one, want: "faulty 40, missing 50 in 10-59"},
 		"reads only its range":     {new: "a0-999", since: 900, ledger: drained("a0-999"), want: "complete 100", maxRead: 110},
