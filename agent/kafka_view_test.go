@@ -48,10 +48,11 @@ func TestKafkaSameView(t *testing.T) {
 	}
 }
 
-// readView returns the first n records of a cluster as text, by partition and without their offsets.
+// readView returns the first n records of a cluster as text, by partition and without their offsets and IDs.
 func readView(t *testing.T, address string, n int) map[int32][]string {
 	view := map[int32][]string{}
 	for _, r := range consume(t, address, n) {
+		r.Headers = slices.DeleteFunc(r.Headers, func(h kgo.RecordHeader) bool { return h.Key == "cistern.id" })
 		view[r.Partition] = append(view[r.Partition], fmt.Sprintf("%s %s %d %q", r.Key, r.Value, r.Timestamp.UnixMilli(), r.Headers))
 	}
 	return view

@@ -99,8 +99,8 @@ func TestReplayOnSite(t *testing.T) {
 	want, replayed := map[int32][]string{}, map[int32][]string{}
 	for _, r := range consume(t, broker, 24) {
 		list := replayed
-		if len(r.Headers) == 1 {
-			list, r.Headers = want, append(r.Headers, kgo.RecordHeader{Key: record.HeaderReplayed, Value: []byte(got.ID)})
+		if len(r.Headers) == 2 { // its own, and the ID
+			list, r.Headers = want, slices.Insert(r.Headers, 1, kgo.RecordHeader{Key: record.HeaderReplayed, Value: []byte(got.ID)})
 			if value := string(r.Value); value != "1" && value != "2" {
 				continue
 			}

@@ -4,6 +4,7 @@ package agent
 
 import (
 	"fmt"
+	"path"
 	"testing"
 	"time"
 
@@ -53,12 +54,12 @@ func TestSkipMatchingOnSite(t *testing.T) {
 
 	got, want := map[string][]string{}, map[string][]string{}
 	for p := range 4 {
-		want[fmt.Sprint(p)] = []string{"plant/1 []", "plant/3 []"}
+		want[fmt.Sprint(p)] = []string{"plant/1 1", "plant/3 3"}
 	}
 	for _, r := range consume(t, broker, 8) {
-		got[string(r.Value)] = append(got[string(r.Value)], fmt.Sprintf("%s %s", r.Key, r.Headers))
+		got[string(r.Value)] = append(got[string(r.Value)], fmt.Sprintf("%s %s", r.Key, path.Base(string(r.Headers[0].Value))))
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("keys and headers by partition (-want +got):\n%s", diff)
+		t.Errorf("keys and the offsets in their IDs, by partition (-want +got):\n%s", diff)
 	}
 }

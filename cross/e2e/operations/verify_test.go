@@ -199,6 +199,9 @@ func (w *walk) isTrue(f verify.Finding, a audit) bool {
 	if strings.Contains(f.Reason, string(api.RecordsDiscarded)) {
 		return w.anyReport(lacksDisk)
 	}
+	if f.Kind == verify.Unknown && strings.Contains(f.Reason, "a copy of its disk") {
+		return a.hasForked(f.Log) || slices.ContainsFunc(w.gateways, func(g *gateway) bool { return g.diskGeneration > 0 })
+	}
 	offsets := map[int64]bool{}
 	switch f.Kind {
 	case verify.Duplicated:
@@ -220,6 +223,18 @@ func (w *walk) isTrue(f verify.Finding, a audit) bool {
 		}
 	}
 	return f.Records > 0 && int64(len(offsets)) == f.Records
+}
+
+// hasForked reports whether two branches of a log have the same offset.
+func (a audit) hasForked(log string) bool {
+	offsets, records := map[int64]bool{}, 0
+	for id := range a.records {
+		if id.log == log {
+			offsets[id.offset] = true
+			records++
+		}
+	}
+	return len(offsets) < records
 }
 
 func covers(f verify.Finding, p position) bool {
