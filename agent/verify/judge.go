@@ -60,13 +60,13 @@ func (v *verifier) judgeRecords(b *branch, forked bool) {
 	if forked {
 		late = b.late
 	}
-	last := &b.originals[len(b.originals)-1]
-	isUnreported := b.to < last.from && last.before.time < min(s.UpTo.UnixMilli(), v.until)
-	if forked && isUnreported && !b.hasSuccessor() {
-		s.addUnknown(b.log.name, fmt.Sprintf("a copy of its disk ends at offset %d, and no report says whether that copy had more records", last.from-1))
-	}
 	for _, l := range late {
 		s.Findings = append(s.Findings, l.finding(OutOfOrder, b.log.name, ""))
+	}
+	tail := &b.originals[len(b.originals)-1]
+	isUnreported := b.to < tail.from && tail.before.time < min(s.UpTo.UnixMilli(), v.until)
+	if forked && isUnreported && !b.hasSuccessor() {
+		s.addUnknown(b.log.name, fmt.Sprintf("a copy of its disk ends at offset %d, and no report says whether that copy had more records", tail.from-1))
 	}
 	if slices.ContainsFunc(b.originals, func(g span) bool { return g.isUncertain && v.isInRange(b.log, &g) }) {
 		s.addUnknown(b.log.name, "it has too many gaps to tell late records from duplicates")

@@ -36,7 +36,7 @@ func catchUp(ctx context.Context, p *plan) error {
 
 			name = "catch-up, " + name
 			p.figure(name+": % of the link's rate", ours.percentOf(link.Link), atLeast(90))
-			p.figure(name+": bytes per reading", ours.bytesPerReading(), atMost(30))
+			p.figure(name+": bytes per reading", ours.bytesPerReading(), atMost(25))
 			p.figure(name+": records/s as a multiple of franz-go", ratio, atLeast(0.9))
 			p.comparison.Speed(name, ours.perSecond(), "franz-go", theirs.perSecond())
 		}

@@ -25,15 +25,23 @@ func (w *walk) awaitReports(ctx context.Context) error {
 	w.finished, w.reports = time.Now(), map[string]*api.Report{}
 	for !w.areReportsCurrent() {
 		time.Sleep(5 * checkInterval) // each check reads the whole topic
-		values := map[string][]byte{}
-		if err := fakekafka.NewReader(w.upstream.Address()).Each(ctx, metadata.StatusStream, func(u fakekafka.Record) { values[u.Key] = u.Value }); err != nil {
+		if err := w.readReports(ctx); err != nil {
 			return fmt.Errorf("waiting for reports that are drained up to %s: %w\n%s", w.finished, err, w.dump(nil))
 		}
-		clear(w.reports)
-		for key, value := range values {
-			if r := new(api.Report); json.Unmarshal(value, r) == nil { // or it is a tombstone
-				w.reports[key] = r
-			}
+	}
+	return nil
+}
+
+// readReports sets w.reports to the latest one of each key.
+func (w *walk) readReports(ctx context.Context) error {
+	values := map[string][]byte{}
+	if err := fakekafka.NewReader(w.upstream.Address()).Each(ctx, metadata.StatusStream, func(u fakekafka.Record) { values[u.Key] = u.Value }); err != nil {
+		return err
+	}
+	w.reports = map[string]*api.Report{}
+	for key, value := range values {
+		if r := new(api.Report); json.Unmarshal(value, r) == nil { // or it is a tombstone
+			w.reports[key] = r
 		}
 	}
 	return nil
@@ -173,6 +181,10 @@ func (w *walk) checkVerify(ctx context.Context, upstream []fakekafka.Record, arr
 	if err != nil {
 		return err
 	}
+	// The gateways were switched off one by one. One that took over in between may have reported its stored cursor.
+	if err := w.readReports(ctx); err != nil {
+		return err
+	}
 	s := r.Sites[0] // all gateways have the default site name
 	if s.Records != int64(len(a.records)) || s.Duplicates != a.duplicates || s.OutOfOrder < a.lateInBranch {
 		err = fmt.Errorf("want %d records, %d duplicates, and at least %d out of order", len(a.records), a.duplicates, a.lateInBranch)
@@ -184,7 +196,7 @@ func (w *walk) checkVerify(ctx context.Context, upstream []fakekafka.Record, arr
 		}
 	}
 	isComplete := r.Verdict == verify.Complete && s.UpTo.After(w.finished)
-	if want := len(s.Findings) == 0 && !w.hasSilentGateway(); isComplete != want {
+	if want := len(s.Findings) == 0 && w.areReportsCurrent() && !w.hasSilentGateway(); isComplete != want {
 		err = errors.Join(err, fmt.Errorf("complete up to %s: got %t, want %t", w.finished, isComplete, want))
 	}
 	if err = errors.Join(err, w.checkGapsFound(s.Findings, a, arrived)); err != nil {
