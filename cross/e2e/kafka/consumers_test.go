@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -39,7 +40,7 @@ func TestConsumersReadPublishedMessages(t *testing.T) {
 	var input, want []string
 	for i := range messages {
 		input = append(input, fmt.Sprintf(`{"celsius":%d,"place":"Kühlhaus"}`, i))
-		want = append(want, "plant/line3/kiln|"+input[i]+"|mqtt.topic=plant/line3/kiln,unit=celsius,line=3,cistern.site=default")
+		want = append(want, "plant/line3/kiln|"+input[i]+"|mqtt.topic=plant/line3/kiln,unit=celsius,line=3,cistern.site=default,cistern.id=mqtt/0/LOG/BRANCH/"+fmt.Sprint(i))
 	}
 	in := exec.CommandContext(await.Context(t), pub, "-h", host, "-p", port, "-V", "mqttv5", "-q", "1",
 		"-t", "plant/line3/kiln", "-l", "-D", "publish", "user-property", "unit", "celsius", "-D", "publish", "user-property", "line", "3")
@@ -77,6 +78,7 @@ func TestConsumersReadPublishedMessages(t *testing.T) {
 
 func compare(t *testing.T, out string, want []string) {
 	t.Helper()
+	out = regexp.MustCompile(`/\w{12}/0\.\w{12}/`).ReplaceAllString(out, "/LOG/BRANCH/")
 	got := strings.Split(strings.TrimSuffix(out, "\n"), "\n")
 	for i := range got {
 		got[i], _, _ = strings.Cut(got[i], ",cistern.clock=") // the last header, present only if the host's clock is not synchronized

@@ -42,7 +42,7 @@ func TestErrorCodesAreHandled(t *testing.T) {
 	t.Parallel()
 	b := sharedBroker(t)
 	for code, setting := range map[string][2]string{
-		"MESSAGE_TOO_LARGE": {"max.message.bytes", "130"}, // enough for a batch with one record
+		"MESSAGE_TOO_LARGE": {"max.message.bytes", "190"}, // enough for a batch with one record and its ID
 		"INVALID_TIMESTAMP": {ageConfigKey(), "3600000"},
 	} {
 		t.Run(code, func(t *testing.T) {
