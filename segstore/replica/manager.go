@@ -298,7 +298,7 @@ func (m *Manager) applyPartition(id metadata.PartitionID, s *metadata.StreamStat
 	l := m.local(id)
 	switch isReplica := state.IsReplica(m.self); {
 	case l == nil && !isReplica:
-		return false, nil
+		return false, m.openRemoved(id, s, image)
 	case l == nil:
 		if l, err = m.addLocal(id, s); err != nil {
 			return false, fmt.Errorf("cannot open the replica of partition %s: %w", id, err)

@@ -304,6 +304,29 @@ func (l *localReplica) recordDiverged(err error) {
 	}
 }
 
+// openRemoved opens a replica that was taken from this gateway while it was off, if truncateTail has to run for it.
+// Otherwise its unacknowledged records would count as a backlog forever.
+func (m *Manager) openRemoved(id metadata.PartitionID, s *metadata.StreamState, image *metadata.Image) error {
+	self, incarnation := m.Self()
+	isRecent := incarnation > 0 && image.Incarnation(self) == incarnation // an older image may predate the assignment
+	log := m.cfg.Store.Log(id)
+	if !isRecent || log == nil || PredatesUncleanElection(log, image.Partition(id)) {
+		return nil
+	}
+	if max(log.StartOffset(), StoredHighWatermark(m.cfg.Store, id)) >= log.EndOffset() {
+		return nil
+	}
+	l, err := m.addLocal(id, s)
+	if err != nil {
+		return fmt.Errorf("cannot open the former replica of partition %s: %w", id, err)
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.removed = true
+	l.unquiesce()
+	return nil
+}
+
 // truncateTail truncates the log to its high watermark once the replica is no longer assigned to this
 // gateway. The high watermark will never advance again, and retention does not delete anything above it.
 func (l *localReplica) truncateTail() {

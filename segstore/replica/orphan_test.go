@@ -301,6 +301,24 @@ func TestTailOfPreviousReplicaSurvivesUncleanElection(t *testing.T) {
 	})
 }
 
+// Without an unclean election the site has all acknowledged records, so the rest must not remain as a backlog.
+func TestReplicaRemovedWhileOffLosesItsTail(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site := newFakeSite(t, 2, 1, 1)
+		site.fill(&fakeProducer{id: 5}, 3)
+		site.awaitEqualLogs(testPartition, 30)
+		leader, former := site.leader(testPartition), site.follower()
+		former.fail()
+		former.forgetCheckpoint(testPartition) // so all of its records are above its high watermark
+		site.change(metadata.Change{Reassign: &metadata.Reassign{Partition: testPartition, PartitionEpoch: -1, Replicas: []metadata.NodeID{leader.node}}})
+		former.start()
+		time.Sleep(time.Minute)
+		if end := former.store.Log(testPartition).EndOffset(); end != 0 {
+			t.Errorf("the former replica ends at offset %d, want 0", end)
+		}
+	})
+}
+
 // A leader fails with an uncommitted batch, which its successor stores again. An unclean election then revives the first
 // log, so both logs are drained with that batch. The drain reports what is above an orphan's stored high watermark.
 func TestRetriesInOrphanAreNotMarkedAsShared(t *testing.T) {
