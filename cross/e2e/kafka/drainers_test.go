@@ -15,6 +15,7 @@ import (
 
 	"cistern/bridge/drain/kafkasink"
 	"cistern/cross/internal/apachekafka"
+	"cistern/gossip/base/await"
 )
 
 const day = 24 * time.Hour
@@ -93,6 +94,16 @@ func drainTogether(t *testing.T, b *apachekafka.Broker, age time.Duration, other
 	var drainers []*drainer
 	for range 1 + others {
 		drainers = append(drainers, drainTo(t, b, log, first.state.clone(), nil))
+	}
+	// Only the one with the lease advances, so the others may wait for as long as the whole backlog takes.
+	for furthest := int64(-1); furthest < log.HighWatermark(); {
+		before := furthest
+		await.True(t, func() bool {
+			for _, g := range drainers {
+				furthest = max(furthest, g.d.Status().Partitions[0].Cursor)
+			}
+			return furthest > before
+		}, "progress of any drainer")
 	}
 	for _, g := range drainers {
 		g.awaitDrained()
