@@ -87,10 +87,10 @@ func (f *verifyCommand) run(c *cobra.Command) error {
 	if err != nil {
 		return fleetError(err)
 	}
-	return cmp.Or(printResult(c, result, showVerified), verdictErrors[result.Verdict])
+	return cmp.Or(printResult(c, result, showVerified), outcomeErrors[result.Outcome])
 }
 
-var verdictErrors = map[verify.Verdict]error{
+var outcomeErrors = map[verify.Outcome]error{
 	verify.Faulty:   &exitError{err: errors.New("records are missing, duplicated or out of order"), code: exitDamaged},
 	verify.Unproven: &exitError{err: errors.New("no fault was found, but the time range is not known to be complete"), code: exitUnknown},
 }

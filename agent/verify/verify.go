@@ -42,26 +42,26 @@ type Config struct {
 	Progress func(read, total int64) // counts Kafka offsets; total may grow. It may be nil
 }
 
-// Verdict summarizes a Result or a Site.
-type Verdict string
+// Outcome summarizes a Result or a Site.
+type Outcome string
 
-// Values of Verdict.
+// Values of Outcome.
 const (
-	Complete Verdict = "complete" // up to Config.Until or, without one, up to each site's time
-	Unproven Verdict = "unknown"  // no fault was found, but something can't be known, or has yet to arrive
-	Faulty   Verdict = "faulty"   // records are missing, duplicated or out of order
+	Complete Outcome = "complete" // up to Config.Until or, without one, up to each site's time
+	Unproven Outcome = "unknown"  // no fault was found, but something can't be known, or has yet to arrive
+	Faulty   Outcome = "faulty"   // records are missing, duplicated or out of order
 )
 
-func (v Verdict) worse(other Verdict) Verdict {
-	if v == Complete || other == Faulty {
+func (o Outcome) worse(other Outcome) Outcome {
+	if o == Complete || other == Faulty {
 		return other
 	}
-	return v
+	return o
 }
 
 // Result is the output of `cistern verify --json`.
 type Result struct {
-	Verdict Verdict   `json:"verdict"`
+	Outcome Outcome   `json:"outcome"`
 	Time    time.Time `json:"time"`  // when the reports were read
 	Sites   []*Site   `json:"sites"` // sorted by name
 	// Unread says why whole sites or gateways may be absent from the result.
@@ -71,7 +71,7 @@ type Result struct {
 // Site is the result for one site. The numbers count records.
 type Site struct {
 	Name       string  `json:"name"` // "" for records that name no site, of logs that no report lists
-	Verdict    Verdict `json:"verdict"`
+	Outcome    Outcome `json:"outcome"`
 	Records    int64   `json:"records"` // distinct ones in Kafka
 	Missing    int64   `json:"missing"`
 	Duplicates int64   `json:"duplicates"` // not counting those of a replay
@@ -201,14 +201,14 @@ func (v *verifier) result() *Result {
 	for _, name := range slices.Sorted(maps.Keys(v.logs)) {
 		v.judge(v.logs[name])
 	}
-	r := &Result{Verdict: Complete, Time: v.Fleet.Time, Sites: []*Site{}, Unread: v.Fleet.Unread(v.Site)}
+	r := &Result{Outcome: Complete, Time: v.Fleet.Time, Sites: []*Site{}, Unread: v.Fleet.Unread(v.Site)}
 	if len(r.Unread) > 0 {
-		r.Verdict = Unproven
+		r.Outcome = Unproven
 	}
 	for _, name := range slices.Sorted(maps.Keys(v.sites)) {
 		if s := v.sites[name]; v.isSelected(name) {
 			s.summarize(v.Since, v.Until)
-			r.Sites, r.Verdict = append(r.Sites, s), r.Verdict.worse(s.Verdict)
+			r.Sites, r.Outcome = append(r.Sites, s), r.Outcome.worse(s.Outcome)
 		}
 	}
 	return r
@@ -228,7 +228,7 @@ func (s *Site) holdBack(t time.Time, note string) {
 	}
 }
 
-// summarize sorts the findings by their importance, and derives the totals and the verdict from them.
+// summarize sorts the findings by their importance, and derives the totals and the outcome from them.
 func (s *Site) summarize(since, until time.Time) {
 	order := []Kind{Missing, Duplicated, OutOfOrder, Unknown, Discarded}
 	slices.SortStableFunc(s.Findings, func(a, b Finding) int {
@@ -251,14 +251,14 @@ func (s *Site) summarize(since, until time.Time) {
 	}
 	switch {
 	case s.Missing+s.Duplicates+s.OutOfOrder > 0:
-		s.Verdict = Faulty
+		s.Outcome = Faulty
 	case !s.UpTo.After(since) || s.UpTo.Before(until):
-		s.Verdict = Unproven
+		s.Outcome = Unproven
 		if s.Note == "" && !s.UpTo.IsZero() {
 			s.Note = "not yet the whole range"
 		}
 	default:
-		s.Verdict = Complete
+		s.Outcome = Complete
 	}
 	if !until.IsZero() {
 		s.holdBack(until, "") // later records were not checked

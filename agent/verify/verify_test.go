@@ -172,7 +172,7 @@ func (s *scenario) run(t *testing.T) (_ *Result, read int64) {
 }
 
 func summary(r *Result) string {
-	text := string(r.Verdict)
+	text := string(r.Outcome)
 	for _, s := range r.Sites {
 		text += fmt.Sprint(" ", s.Records)
 		for _, f := range s.Findings {

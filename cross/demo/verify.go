@@ -23,9 +23,9 @@ func (d *demo) verify(ctx context.Context, p rig.Binaries, records int64) (err e
 	d.site.Uplink.SetLink(rig.Link{}) // the command runs beside Kafka, which advertises the uplink's address
 	brokers, until := "--brokers="+d.site.Uplink.Address(), "--until="+time.Now().Format(time.RFC3339Nano)
 	var r verify.Result
-	_ = rig.Poll(ctx, func() bool { // a timeout shows in the verdict
+	_ = rig.Poll(ctx, func() bool { // a timeout shows in the outcome
 		r, err = p.Verify(ctx, brokers, until)
-		return r.Verdict != verify.Unproven
+		return r.Outcome != verify.Unproven
 	})
 	if err != nil {
 		return err
@@ -34,7 +34,7 @@ func (d *demo) verify(ctx context.Context, p rig.Binaries, records int64) (err e
 	for line := range strings.Lines(string(out)) {
 		fmt.Fprint(d.screen.out, "  ", line)
 	}
-	if r.Verdict != verify.Complete || len(r.Sites) != 1 || r.Sites[0].Records != records {
+	if r.Outcome != verify.Complete || len(r.Sites) != 1 || r.Sites[0].Records != records {
 		return fmt.Errorf("`cistern verify` disagrees: it should find one complete site with %s records", formatCount(records))
 	}
 	return err

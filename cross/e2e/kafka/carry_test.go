@@ -219,7 +219,7 @@ func (s *offlineSite) wantResult(want string, args ...string) {
 	s.t.Helper()
 	r, err := programs.Verify(await.Context(s.t), append(args, "--brokers", s.broker.Addr(), "--site", s.name)...)
 	must(s.t, err)
-	got := []string{fmt.Sprintf("%s: %d records", r.Verdict, r.Sites[0].Records)}
+	got := []string{fmt.Sprintf("%s: %d records", r.Outcome, r.Sites[0].Records)}
 	for _, f := range r.Sites[0].Findings {
 		text := string(f.Kind)
 		if f.Records > 0 {

@@ -195,14 +195,14 @@ func (s *secureBroker) checkReadOnlyVerify(t *testing.T, records int64) {
 	must(t, os.WriteFile(password, []byte(guidePassword), 0o600))
 	_, err := a.AlterUserSCRAMs(await.Context(t), nil, []kadm.UpsertSCRAM{{User: "auditor", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: guidePassword}})
 	must(t, err)
-	allow := func(topic string, want verify.Verdict, records int64) {
+	allow := func(topic string, want verify.Outcome, records int64) {
 		acl := kadm.NewACLs().Allow("User:auditor").Topics(topic).ResourcePatternType(kadm.ACLPatternLiteral).Operations(kadm.OpRead)
 		_, err := a.CreateACLs(await.Context(t), acl)
 		must(t, err)
 		var r verify.Result
 		if !await.Until(func() bool { // the broker applies an ACL after its response
 			r, err = programs.Verify(t.Context(), "--brokers", s.secure, "--ca-file", s.ca.File, "--user", "auditor", "--password-file", password)
-			return err == nil && r.Verdict == want && r.Sites[0].Records == records
+			return err == nil && r.Outcome == want && r.Sites[0].Records == records
 		}) {
 			t.Fatalf("with Read on %s: got %+v, %v; want %s with %d records", topic, r, err, want, records)
 		}

@@ -195,7 +195,7 @@ func (w *walk) checkVerify(ctx context.Context, upstream []fakekafka.Record, arr
 			err = errors.Join(err, fmt.Errorf("false alarm: %+v", f))
 		}
 	}
-	isComplete := r.Verdict == verify.Complete && s.UpTo.After(w.finished)
+	isComplete := r.Outcome == verify.Complete && s.UpTo.After(w.finished)
 	if want := len(s.Findings) == 0 && w.areReportsCurrent() && !w.hasSilentGateway(); isComplete != want {
 		err = errors.Join(err, fmt.Errorf("complete up to %s: got %t, want %t", w.finished, isComplete, want))
 	}
