@@ -57,9 +57,9 @@ func (a *Agent) catchUpFirstTime(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		a.health.Set(api.SiteConfigRejected, "it has yet to receive the site config and the users from the other gateways")
+		a.awaitsSite.Store(true)
 	}
-	a.health.Clear(api.SiteConfigRejected)
+	a.awaitsSite.Store(false)
 	if err := a.site.SetCaughtUp(); err != nil {
 		a.log.Warn("this gateway will need its site again at the next start", "error", err)
 	}

@@ -93,6 +93,12 @@ type Agent struct {
 	mqtt     mqttServer
 
 	refusesClients atomic.Bool // this process opens no listeners; see awaitAdmission
+
+	// See warn.Facts.
+	inMemory    string
+	inContainer bool
+	awaitsSite  atomic.Bool
+	webUIError  atomic.Value // a string
 }
 
 // New returns an agent. Nothing is opened until it runs.

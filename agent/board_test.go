@@ -309,7 +309,7 @@ led = { name = "nonexistent" }
 	var detail string
 	await.True(t, func() bool {
 		for _, w := range g.awaitReady().Health {
-			if w.Code == api.BoardHardwareFailed {
+			if w.Code == api.ConfigInvalid {
 				detail = w.Detail
 			}
 		}

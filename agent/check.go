@@ -16,7 +16,6 @@ import (
 
 	"cistern/agent/admin"
 	"cistern/agent/admin/basicauth"
-	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/health"
 	"cistern/agent/host/listen"
@@ -46,15 +45,9 @@ func Check(c config.Config) (warnings []string, err error) {
 			warnings = append(warnings, problem.Error())
 		}
 	}
-	if warning := health.InputWarning(&c); warning != "" {
-		warnings = append(warnings, warning)
-	}
-	if warning := health.ZoneWarning(&c.Uplink); warning != "" {
-		warnings = append(warnings, warning)
-	}
-	warnings = slices.Concat(warnings, site.VIPWarnings(&c), exposedFiles(&c))
+	warnings = slices.Concat(warnings, health.ConfigFaults(&c), site.VIPWarnings(&c), exposedFiles(&c))
 	if ignored := c.Ignored(); len(ignored) > 0 {
-		warnings = append(warnings, api.OptionsIgnored.Warning().Title+": "+strings.Join(ignored, ", "))
+		warnings = append(warnings, "the site config has options that this version does not know: "+strings.Join(ignored, ", "))
 	}
 	if _, err := openACLs(&c.MQTT); err != nil {
 		return nil, err

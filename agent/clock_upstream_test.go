@@ -171,7 +171,7 @@ func TestRecordsExpireWithoutPower(t *testing.T) {
 	g.agent.awaitMQTT(t)
 	g.publish(0, 5)
 	upstream.arrived(5, 0)
-	await.True(t, func() bool { return g.agent.hasWarning(api.RecordsDropped) }, "the drop to be reported")
+	await.True(t, func() bool { return g.agent.hasWarning(api.RecordsLost) }, "the drop to be reported")
 	if m, err := (committedRetained{g.agent}).Get("plant/press"); m == nil {
 		t.Errorf("the retained message is gone (%v)", err)
 	}

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"syscall"
 
-	"cistern/agent/api"
 	"cistern/agent/config"
+	"cistern/agent/health/warn"
 	"cistern/agent/host/listen"
 	"cistern/agent/host/process"
 	"cistern/bridge/netutil/admission"
@@ -44,7 +44,7 @@ func (a *Agent) prepareContainer() error {
 	}
 	c := &a.config
 	if mounts, err := os.ReadFile("/proc/self/mounts"); err == nil && !isOnVolume(c.Gateway.Data, string(mounts)) {
-		a.health.Set(api.DataInContainer, "%s is not on a volume", c.Gateway.Data)
+		a.inContainer = true
 	}
 	for _, address := range listen.Addresses(&a.config) {
 		if address.Network == "tcp" && admission.IsLoopback(address.HostPort) {
@@ -84,6 +84,9 @@ func isOnVolume(dir, mounts string) bool {
 // InMemory is vfs.InMemory. Tests replace it because their directories are in memory whenever /tmp is.
 var InMemory = vfs.InMemory
 
+// InMemoryHint is the fix for a data directory that is in memory.
+const InMemoryHint = "Move it to a disk by setting data in [gateway]. " + warn.OverlayHint
+
 // checkDataDir prevents a service from starting if a power loss would wipe its data directory. A gateway
 // started by hand may just be an experiment, so it only gets a warning, which stays active while it runs.
 func (a *Agent) checkDataDir() error {
@@ -93,9 +96,9 @@ func (a *Agent) checkDataDir() error {
 		return nil
 	}
 	if process.IsService() {
-		return &config.StartError{Key: "data in [gateway]", Err: fmt.Errorf("%s is in memory, on %s: a power cut would delete acknowledged records", data, kind), Hint: api.DataInMemory.Warning().Hint}
+		return &config.StartError{Key: "data in [gateway]", Err: fmt.Errorf("%s is in memory, on %s: a power cut would delete acknowledged records", data, kind), Hint: InMemoryHint}
 	}
-	a.health.Set(api.DataInMemory, "%s is on %s", data, kind)
+	a.inMemory = kind
 	return nil
 }
 

@@ -34,7 +34,7 @@ func (a *Agent) dismiss(ctx context.Context, r api.DismissRequest) (api.DismissR
 			response.Failed = append(response.Failed, fmt.Sprintf("%s (%v)", reply.Gateway, reply.Err))
 		}
 		for _, w := range reply.Response.Warnings {
-			if !slices.ContainsFunc(response.Warnings, func(known api.ActiveWarning) bool { return known.Code == w.Code }) {
+			if !slices.ContainsFunc(response.Warnings, func(known api.ActiveWarning) bool { return known.Detail == w.Detail }) {
 				response.Warnings = append(response.Warnings, w)
 			}
 		}
@@ -47,7 +47,7 @@ func (a *Agent) dismiss(ctx context.Context, r api.DismissRequest) (api.DismissR
 
 // dismissLocal handles api.DismissLocal.
 func (a *Agent) dismissLocal(_ context.Context, r api.DismissRequest) (response api.DismissResponse, err error) {
-	response.Warnings = slices.DeleteFunc(a.reporter.Status().Health, func(w api.ActiveWarning) bool { return !w.Code.IsDismissible() })
+	response.Warnings = slices.DeleteFunc(a.reporter.Status().Health, func(w api.ActiveWarning) bool { return !w.Code.Definition().Dismissible })
 	if r.DryRun {
 		return response, nil
 	}

@@ -372,7 +372,7 @@ func TestCommandsThatAreRejected(t *testing.T) {
 		s.expect(string(r.Headers[len(r.Headers)-1].Value), want)
 	}
 	a.awaitCounts(t, status.CommandCounts{Stored: 1, Delivered: 1, Rejected: 16, Expired: 2})
-	a.awaitWarning(t, api.CommandsRejected)
+	a.awaitWarning(t, api.CommandsUndelivered)
 	a.awaitWarning(t, api.CommandsUndelivered)
 
 	// No client on site can write to the Kafka receipt topics, whether this site's or another's.
@@ -613,7 +613,7 @@ func TestTwoSitesWithOneName(t *testing.T) {
 		return first.downlink.Status().NameConflict || second.downlink.Status().NameConflict
 	}, "a gateway to notice the other one")
 	await.True(t, func() bool {
-		return first.hasWarning(api.CommandsShared) || second.hasWarning(api.CommandsShared)
+		return first.hasWarning(api.SiteConflict) || second.hasWarning(api.SiteConflict)
 	}, "the warning")
 }
 
@@ -738,7 +738,7 @@ func TestCommandsWaitForTheTime(t *testing.T) {
 	synced := new(atomic.Bool)
 	a, _ = runWithClock(t, a.config, synced)
 	door, press := newTestDevice(t, a, "door", "door/state"), newTestDevice(t, a, "press", "")
-	a.awaitWarning(t, api.CommandsAwaitTime)
+	a.awaitWarning(t, api.CommandsStalled)
 	door.publishLocal("door/state", "other topics go on", false)
 	door.expect("other topics go on")
 	door.publishLocal("press/set", "stop", false)
@@ -846,7 +846,7 @@ func TestOldCommandsAreHeldBack(t *testing.T) {
 			s.send(newCommand("a/set", "new"))
 			p.expect("new")
 			s.expect("new", "delivered")
-			a.awaitWarning(t, api.CommandsHeldBack)
+			a.awaitWarning(t, api.CommandsUndelivered)
 			if test.restored && test.hasGroup {
 				s.expect("pending in the image", "unknown the site's disk was restored from an old image")
 			}

@@ -149,8 +149,8 @@ func TestUpstreamIsAlsoSource(t *testing.T) {
 			if got := device.until("end"); got != c.onSite {
 				t.Errorf("on site: got %q, want %q", got, c.onSite)
 			}
-			if got := a.hasWarning(api.SourceLoop); got != c.isV311 {
-				t.Errorf("%s is active: %v", api.SourceLoop, got)
+			if got := a.hasWarning(api.ConfigInvalid); got != c.isV311 {
+				t.Errorf("%s is active: %v", api.ConfigInvalid, got)
 			}
 		})
 	}
@@ -190,7 +190,7 @@ func TestBridgeOfSource(t *testing.T) {
 			broker.Stop(syscall.SIGKILL) // its bridge connected too early, and may back off for seconds
 			broker.Restart()
 			a.awaitSource(t, func(s *api.Source) bool { return s.SessionsLost == 1 && len(s.Subscriptions) > 0 })
-			await.True(t, func() bool { return a.hasWarning(api.BridgeLoop) }, "the warning")
+			await.True(t, func() bool { return a.hasWarning(api.ConfigInvalid) }, "the warning")
 			there, device := observe(t, broker.Address), observe(t, address)
 			there.publish("x", "end")
 			if got := device.until("end"); got != "x" {

@@ -189,8 +189,8 @@ func TestIncidentSurvivesRestart(t *testing.T) {
 	a.log.Error("the journal ends too early", incident.DiskDamage.Attr())
 	a.reporter.Poll()
 	stop = restart(stop)
-	if d := a.Status(); !hasWarning(d, api.JournalIncomplete) || !strings.HasSuffix(d.Summary.Text, "Messages may be lost.") {
-		t.Errorf("after a restart: got %q with %+v, want %s", d.Summary.Text, d.Health, api.JournalIncomplete)
+	if d := a.Status(); !hasWarning(d, api.RecordsMaybeLost) || !strings.HasSuffix(d.Summary.Text, "Messages may be lost.") {
+		t.Errorf("after a restart: got %q with %+v, want %s", d.Summary.Text, d.Health, api.RecordsMaybeLost)
 	}
 	if _, err := a.dismiss(t.Context(), api.DismissRequest{}); err != nil {
 		t.Fatal(err)

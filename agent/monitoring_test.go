@@ -105,7 +105,7 @@ func TestMetricsDoc(t *testing.T) {
 // TestWarningRules checks that the generated alert rules match the warnings in package api.
 func TestWarningRules(t *testing.T) {
 	var rules strings.Builder
-	for _, w := range api.Warnings {
+	for _, w := range api.Definitions {
 		wait, severity := "15m", "warning" // longer than a restart or an election
 		switch w.Severity {
 		case api.Info:

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net/netip"
-	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -65,19 +64,9 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 	if a.refusesClients.Load() {
 		c.Listeners = nil
 	}
-	var open []string
-	for _, l := range m.Listeners {
-		if isOpen(l.Anonymous, l.Loopback(), &l.Server) {
-			open = append(open, l.Address)
-		}
-	}
-	if k := &a.config.Kafka; k.Address != "" && isOpen(k.Anonymous, k.Loopback(), &k.Server) {
-		open = append(open, k.Address)
-	}
 	for _, warning := range exposedFiles(&a.config) {
 		a.log.Warn(warning)
 	}
-	a.health.Update(api.AnonymousListener, len(open) > 0, "%s", strings.Join(open, ", "))
 	a.sessions = a.newSessions(&server)
 	c.Sessions = a.sessions
 	server = mqtt.New(c)
@@ -133,6 +122,19 @@ func (a *Agent) forgetDevice(ctx context.Context, o api.DeviceRequest) error {
 	return nil
 }
 
+// openListeners returns the addresses that anyone on the network can use.
+func (a *Agent) openListeners() (open []string) {
+	for _, l := range a.config.MQTT.Listeners {
+		if isOpen(l.Anonymous, l.Loopback(), &l.Server) {
+			open = append(open, l.Address)
+		}
+	}
+	if k := &a.config.Kafka; k.Address != "" && isOpen(k.Anonymous, k.Loopback(), &k.Server) {
+		open = append(open, k.Address)
+	}
+	return open
+}
+
 // disconnectDevices disconnects all devices so that they reconnect to other gateways.
 func (a *Agent) disconnectDevices() {
 	if server := a.mqtt.Load(); server != nil {
@@ -142,8 +144,8 @@ func (a *Agent) disconnectDevices() {
 
 // listenerFault implements site.Config.ListenerFault.
 func (a *Agent) listenerFault() string {
-	if slices.ContainsFunc(a.health.Active(), func(w api.ActiveWarning) bool { return w.Code == api.CertificateUnusable }) {
-		return "this gateway's certificate for devices can't be used"
+	if a.health.HasOwn(api.ListenerDown) {
+		return "devices can't connect to this gateway"
 	}
 	return ""
 }

@@ -17,6 +17,7 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/health"
+	"cistern/agent/health/warn"
 	"cistern/agent/host/process"
 	"cistern/agent/rollout"
 	"cistern/agent/site"
@@ -104,7 +105,7 @@ func (a *Agent) openRollouts() error {
 	if a.siteConfigDir == nil {
 		return nil
 	}
-	g := rollout.Gateway{Config: &a.config, Health: a.health, Stream: a.stream, Listening: func() bool { return a.mqtt.Load() != nil }, Logger: a.log,
+	g := rollout.Gateway{Config: &a.config, StoreFailed: func() bool { return a.store.Stats().Failed }, Stream: a.stream, Listening: func() bool { return a.mqtt.Load() != nil }, Logger: a.log,
 		Now: a.reliableTime, Documents: a.documents, Audit: a.audit.Add}
 	g.RecentTopics = func(ctx context.Context) map[string]string { return a.tailSource().RecentTopics(ctx) }
 	g.CheckNewTopics = func(ctx context.Context, next *config.Config) error { return a.upstream.CheckNewTopics(ctx, next) }
@@ -141,14 +142,14 @@ func (a *Agent) openReporter() error {
 	c := health.Config{
 		File: &a.config, Version: a.version, InstanceID: a.instanceID, Started: a.started, Health: a.health, Metrics: a.metrics, Logger: a.log,
 		Clock: a.clock, Board: a.board, DataDisk: a.dataDisk, Store: a.store, Records: a.localIngest, DiskQuota: a.diskQuota, Budget: a.budget,
-		Upstream: a.upstream, Poster: a.upstream.Poster(), Credentials: &a.credentials, Retained: a.retained, Kafka: a.kafka.Server, SiteConfig: a.siteConfig.Describe,
+		Upstream: a.upstream, Poster: a.upstream.Poster(), Credentials: &a.credentials, Facts: a.facts, Kafka: a.kafka.Server, SiteConfig: a.siteConfig.Describe,
 		Downlink: a.downlink.Status, Incidents: a.incidents, OpenError: a.site.ReplicaError, AuditError: a.audit.Problem,
 		Servers: func() *health.Servers {
 			server := a.mqtt.Load()
 			if server == nil {
 				return nil
 			}
-			return &health.Servers{MQTT: server, Sessions: a.sessions, WebAuth: a.status.Auth, WebUI: a.status.URL(), Sources: a.sourceStatus, RejectedStored: a.rejected.count()}
+			return &health.Servers{MQTT: server, WebAuth: a.status.Auth, WebUI: a.status.URL(), Sources: a.sourceStatus, RejectedStored: a.rejected.count()}
 		},
 	}
 	c.WriteBudget, c.WriteBudgetReason = chooseWriteBudget(a.config.Storage.DailyWriteBudget, a.dataDisk)
@@ -158,6 +159,17 @@ func (a *Agent) openReporter() error {
 	c.Packaged = os.Getenv(config.PackageRootEnv) != ""
 	a.reporter = health.New(c)
 	return nil
+}
+
+// facts implements health.Config.Facts.
+func (a *Agent) facts() *warn.Facts {
+	f := &warn.Facts{InMemory: a.inMemory, InContainer: a.inContainer, AwaitsSite: a.awaitsSite.Load(), Refusal: a.siteConfig.Refusal(),
+		ConfigFaults: health.ConfigFaults(&a.config), SmallPackets: a.upstream.DropsLargePackets(), RetainedError: a.retained.Problem()}
+	f.WebUIError, _ = a.webUIError.Load().(string)
+	if a.mqtt.Load() != nil {
+		f.OpenListeners, f.SessionError = a.openListeners(), a.sessions.Problem()
+	}
+	return f
 }
 
 // newStatusServer returns a status server with only its addresses and authentication configured.

@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"time"
 
-	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/host/listen"
@@ -155,7 +155,7 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	if err := a.status.HTTPError(); err != nil {
 		// It is not retried, because the gateway would take the port when its owner restarts.
 		// Finding that owner is slow, so it waits until devices are served.
-		defer func() { a.health.Set(api.WebUIUnavailable, "%s", listen.Cause(err)) }()
+		defer func() { a.webUIError.Store(fmt.Sprint(listen.Cause(err))) }()
 	}
 	if err := parts.await(ctx, a.awaitAdmission); err != nil {
 		return err

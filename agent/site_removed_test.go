@@ -71,4 +71,4 @@ func dial(address string) error {
 	return c.Close()
 }
 
-func isRemoved(w api.ActiveWarning) bool { return w.Code == api.GatewayRemoved }
+func isRemoved(w api.ActiveWarning) bool { return w.Code == api.ListenerDown }

@@ -73,7 +73,7 @@ func TestTakenWebUIPortIsANote(t *testing.T) {
 	var i int
 	await.True(t, func() bool {
 		d = a.Status()
-		i = slices.IndexFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.WebUIUnavailable })
+		i = slices.IndexFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.SetupAdvice })
 		return i >= 0
 	}, "the note")
 	if d.Health[i].Severity != api.Info || !strings.Contains(d.Health[i].Detail, taken.Addr().String()) {

@@ -71,9 +71,9 @@ func (e *exposition) gateway(d *api.Document) {
 	digest.AddBacklogMetrics(&e.Exposition, report)
 	digest.AddReportMetrics(&e.Exposition, report)
 	e.Add("cistern_uptime_seconds", "Time since the gateway started.", d.Gateway.UptimeSeconds)
-	for _, w := range api.Warnings { // including inactive ones, so that alerts can refer to every code
+	for _, w := range api.Definitions { // including inactive ones, so that alerts can refer to every code
 		on := slices.ContainsFunc(d.Health, func(a api.ActiveWarning) bool { return a.Code == w.Code })
-		e.Add("cistern_warning", "1 while the warning with this code is active.", on, "code", string(w.Code), "severity", string(w.Severity))
+		e.Add("cistern_warning", "1 while the warning with this code is active.", on, "code", string(w.Code), "severity", string(w.Severity), "area", string(w.Area))
 	}
 	failed := map[invariant.Rule]int64{}
 	for _, v := range d.Violations {

@@ -274,13 +274,13 @@ func TestPublicAddressHidesDevices(t *testing.T) {
 	g, h := example(), &warn.Health{}
 	g.doc.MQTT.Problems = []problem.Problem{{Kind: problem.MessagesRejected, Client: "secret", Topic: "secret/x", Reason: "no route", Count: 1}}
 	warn.CheckDevices(h, &g.doc.MQTT)
-	h.Set(api.RetainedNotStored, "the message of secret/x")
+	h.Set(api.QuotaExceeded, "the message of secret/x")
 	h.Set(api.DevicesOffline, "secret (connection lost)")
 	await.NoError(t, json.Unmarshal([]byte(statusWithSecrets), &g.doc))
 	new(warn.Warner).Warn(h, &g.doc)
 	warn.CheckDownlink(h, &g.doc)
 	warn.CheckSiteConfig(h, g.doc.SiteConfig)
-	for _, code := range []api.Code{api.SourceDown, api.FileInvalid, api.FallingBehind} {
+	for _, code := range []api.Code{api.SourceDown, api.ConfigInvalid, api.FallingBehind} {
 		h.Set(code, "secret/x")
 	}
 	g.doc.Health = h.Active()

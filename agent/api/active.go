@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// ActiveWarning is a warning whose condition currently holds.
+// ActiveWarning is a warning whose condition currently holds. A code is listed once for each of its causes.
 type ActiveWarning struct {
 	Warning
-	Detail string    `json:"detail,omitempty"` // such as a partition, an address or a reason
+	Detail string    `json:"detail,omitempty"` // the specific cause, in whole sentences
 	Since  time.Time `json:"since"`
 	Subject
 }

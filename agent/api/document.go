@@ -49,7 +49,9 @@ type Document struct {
 
 // Summary is the health summary: the most severe problem, and what it means for messages.
 type Summary struct {
-	Text     string   `json:"text"`               // such as "gateway-3 is down. Nothing is lost."
+	Text     string   `json:"text"`               // the headline, followed by the safety statement
+	Headline string   `json:"headline"`           // what is wrong, such as "gateway-3 is down."
+	Safety   string   `json:"safety"`             // what that means for messages, such as "Nothing is lost."
 	Severity Severity `json:"severity,omitempty"` // Warn or Failing; "" if Healthy
 	Healthy  bool     `json:"healthy"`            // no operator action is needed
 }

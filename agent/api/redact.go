@@ -11,14 +11,6 @@ import (
 // redacted replaces a text that may name a client ID, a user or a topic.
 const redacted = "`cistern status` shows the details"
 
-var (
-	// namingCodes are the warnings whose detail may be such a text.
-	namingCodes = slices.Concat(DeviceCodes, []Code{DevicesOffline, SessionsNotStored, RetainedNotStored, UsersIgnored, UsersUnsigned, FileInvalid,
-		CommandsRejected, CommandsUndelivered, CommandsHeldBack, DeadLettersQueued, SourceDown, SiteConfigRejected, SiteConfigRolledBack, AssertionFailed})
-	// upstreamCodes are the warnings that quote errors of the upstream; see namesTopics.
-	upstreamCodes = []Code{UplinkDown, DrainStopped, FallingBehind, UpstreamMayDrop, ReportsRejected}
-)
-
 // namesTopics reports whether the errors of this kind of upstream may name the MQTT topic of a record.
 func namesTopics(upstream string) bool { return upstream == "mqtt" }
 
@@ -27,8 +19,9 @@ func namesTopics(upstream string) bool { return upstream == "mqtt" }
 func (d *Document) WithoutDevices() *Document {
 	d = new(*d)
 	for _, w := range d.Health {
-		if w.Device != "" && strings.Contains(d.Summary.Text, w.Device) {
-			d.Summary.Text = "`cistern status` shows the health summary."
+		if w.Device != "" && w.Severity != Info && strings.HasPrefix(d.Summary.Headline, w.Device+" ") {
+			d.Summary.Headline = "A device has a problem."
+			d.Summary.Text = d.Summary.Headline + " " + d.Summary.Safety
 		}
 	}
 	d.Health = redactWarnings(d.Health, d.Uplink.Kind)
@@ -66,8 +59,9 @@ func (r *Report) WithoutDevices() *Report {
 func redactWarnings(all []ActiveWarning, upstream string) []ActiveWarning {
 	return allEdited(all, func(w *ActiveWarning) {
 		w.Device, w.User = "", ""
-		quotesTopics := namesTopics(upstream) && slices.Contains(upstreamCodes, w.Code)
-		if quotesTopics || slices.Contains(namingCodes, w.Code) {
+		def := w.Code.Definition()
+		quotesTopics := namesTopics(upstream) && def.Area == AreaUplink
+		if quotesTopics || def.Private || def.Code == "" {
 			redact(&w.Detail)
 		}
 	})

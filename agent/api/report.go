@@ -22,7 +22,7 @@ const (
 	MaxLedgerBytes    = 36 << 10 // of the JSON of Delivery.Logs, not counting the last one
 	MaxReportStreams  = 32
 	MaxReportWarnings = 8
-	MaxReportDetail   = 300 // bytes of a warning's detail
+	MaxReportDetail   = 400 // bytes of a warning's detail
 	MaxReportName     = 32  // bytes of the device and the user in a Subject
 )
 
@@ -140,7 +140,7 @@ func (d *Document) Warnings() []ActiveWarning {
 	if d.Site == nil || d.Site.Formed || slices.ContainsFunc(d.Health, func(a ActiveWarning) bool { return a.Code == SiteForming }) {
 		return d.Health
 	}
-	return append([]ActiveWarning{{Warning: SiteForming.Warning(), Detail: d.Site.WaitsFor, Since: d.Gateway.Started}}, d.Health...)
+	return append([]ActiveWarning{{Warning: SiteForming.Warning(), Detail: d.Site.FormingDetail(), Since: d.Gateway.Started}}, d.Health...)
 }
 
 // Report returns the gateway's report as JSON, which may contain fields that this version does not know. It

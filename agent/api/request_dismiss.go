@@ -1,6 +1,6 @@
 package api
 
-// Dismiss clears the warnings about records that were lost, or may have been lost or duplicated, and about devices
+// Dismiss clears the warnings about records that were lost, or may have been lost, and about devices
 // that have stopped.
 var Dismiss = endpoint[DismissRequest, DismissResponse](Route{Pattern: "POST /api/v1/dismiss"})
 

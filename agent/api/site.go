@@ -182,12 +182,23 @@ func (d *Document) UnackedTotal() (total Unacked) {
 	return total
 }
 
-// Dead returns the names of the gateways that gossip can't reach. Those that were stopped or removed are not dead.
-func (s *Site) Dead() []string {
-	if s == nil || s.Quorum.Removed { // a removed gateway's member list is stale
-		return nil
+// HasHandedOver reports whether the other in-sync replicas carry on with a partition, because this gateway can't write
+// the site's metadata. What it knows about the partition is then out of date. s may be nil.
+func (s *Site) HasHandedOver(p *Partition) bool {
+	if s == nil || s.Failure == "" {
+		return false
 	}
-	return s.Names((*Member).IsDead)
+	voters := s.OthersAlive(func(m *Member) bool { return m.Voter && !m.DiskFailed })
+	successors := s.OthersAlive(func(m *Member) bool { return slices.Contains(p.ISR, m.Name) && !m.DiskFailed })
+	return 2*len(voters) > len(s.Quorum.Voters) && len(successors) > 0
+}
+
+// FormingDetail returns the detail of the warning SiteForming.
+func (s *Site) FormingDetail() string {
+	if s.WaitsFor != "" {
+		return fmt.Sprintf("The gateway is waiting: %s.", s.WaitsFor)
+	}
+	return fmt.Sprintf("So far it has %s.", human.Plural(len(s.Alive()), "gateway"))
 }
 
 // Names returns the names of the members that match. s may be nil.

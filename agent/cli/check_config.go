@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"cistern/agent"
-	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/install/service"
 )
@@ -46,7 +45,7 @@ func checkConfig(out io.Writer, file, overlay string, conf config.Config, offlin
 		warnings = append(warnings, effects...)
 		if kind := agent.InMemory(conf.Gateway.Data); kind != "" {
 			warnings = append(warnings, fmt.Sprintf("%s is in memory, on %s: a power cut deletes its records, and the service does not start. %s",
-				conf.Gateway.Data, kind, api.DataInMemory.Warning().Hint))
+				conf.Gateway.Data, kind, agent.InMemoryHint))
 		}
 	}
 	if err := writeLine(out, "%s is fine", name); err != nil {

@@ -9,10 +9,10 @@ import (
 	"cistern/gossip/base/human"
 )
 
-const dismissHelp = `Dismiss clears the warnings about records that were lost, may have been lost or
-duplicated, or were restamped. These warnings persist until dismissed, even
-across restarts. Dismiss lists them and asks for confirmation. It deletes no
-records, and a new loss raises the warning again.
+const dismissHelp = `Dismiss clears the warnings about data that was lost, or may have been. Those
+about records persist until dismissed, even across restarts. Dismiss lists them
+and asks for confirmation. It deletes no records, and a new loss raises the
+warning again.
 
     $ cistern dismiss
 

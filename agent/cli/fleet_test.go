@@ -37,7 +37,7 @@ func startFleet(t testing.TB) (address string) {
 	for _, r := range []api.Report{
 		{Site: "plant-7", Gateway: "gateway-1", Backlog: api.Backlog{Records: 1204, OldestSeconds: 3}, Rates: api.Rates{Received: 102, Drained: 200}},
 		{Site: "plant-7", Gateway: "gateway-2", Backlog: api.Backlog{OldestSeconds: -1},
-			Warnings: []api.ActiveWarning{{Warning: api.DiskWorn.Warning(), Detail: "95 percent"}}},
+			Warnings: []api.ActiveWarning{{Warning: api.DiskFailing.Warning(), Detail: "95 percent"}}},
 		{Site: "pumphouse", Gateway: "gateway-1", Backlog: api.Backlog{OldestSeconds: -1}, Forecast: api.Forecast{State: api.ForecastSteady, Seconds: 425 * 24 * 3600}},
 	} {
 		r.Version, r.NextSeconds, r.Uplink, r.Software = api.ReportVersion, 60, "up", "v1.4.0"

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"cistern/agent/api"
-	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
@@ -133,17 +132,6 @@ func inSyncCell(p *partitionJSON) string {
 		return ""
 	}
 	return fmt.Sprintf("%d of %d", len(p.ISR), len(p.Replicas))
-}
-
-// unreportedReason returns the reason for a partition's state, or "" if a warning already reports it.
-func unreportedReason(d *api.Document, p *partitionJSON) string {
-	hasReason := func(a api.ActiveWarning) bool {
-		return strings.Contains(a.Detail, p.Reason) || a.Code == api.UplinkDown && p.State == status.DrainConnecting
-	}
-	if slices.ContainsFunc(d.Health, hasReason) {
-		return ""
-	}
-	return human.Printable(p.Reason)
 }
 
 // partitionTitle returns the display name of a partition. Orphaned logs are marked, because they

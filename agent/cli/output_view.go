@@ -28,8 +28,18 @@ func (c colors) bySeverity(severity api.Severity, s string) string {
 	return s
 }
 
+// verbosity is how much showSummary says.
+type verbosity int
+
+const (
+	firstDetails verbosity = iota // each problem with its first detail, and no notes
+	noteTitles                    // each problem, and a line for each note
+	wholeNotes
+	everything // also the details of all consequences
+)
+
 // showSummary prints the health summary, the message pipeline and the problems.
-func showSummary(b *strings.Builder, p colors, v *fleet.View) {
+func showSummary(b *strings.Builder, p colors, v *fleet.View, level verbosity) {
 	for _, line := range wrap(human.Printable(v.Summary.Text), screenWidth) {
 		fmt.Fprintln(b, p.bold(p.bySeverity(v.Summary.Severity, line)))
 	}
@@ -37,9 +47,25 @@ func showSummary(b *strings.Builder, p colors, v *fleet.View) {
 		showPipeline(b, p, &v.Pipeline)
 		showOffline(b, v)
 	}
-	for i := range v.Problems {
-		showProblem(b, p, &v.Problems[i])
+	gap := "\n"
+	for _, problem := range v.Problems {
+		switch {
+		case problem.Severity != api.Info || level >= wholeNotes:
+			showProblem(b, p, &problem, level)
+		case level == noteTitles:
+			b.WriteString(gap)
+			writeLine(b, "note: %s (%s)", human.Printable(problem.Headline), cmp.Or(problem.Command, string(problem.Code)))
+			gap = ""
+		}
 	}
+}
+
+// defaultOrWide returns the verbosity of a command whose main output follows the summary.
+func defaultOrWide(wide bool) verbosity {
+	if wide {
+		return everything
+	}
+	return noteTitles
 }
 
 // showPipeline prints the message pipeline, such as "7 devices → 3 gateways → Kafka ✓", and below it the rates.
@@ -105,11 +131,18 @@ func completeText(c fleet.Completeness, now time.Time) string {
 const lastKnownMark = "*"
 
 // showProblem prints a problem with its details, consequences and hint.
-func showProblem(b *strings.Builder, p colors, problem *fleet.Problem) {
+func showProblem(b *strings.Builder, p colors, problem *fleet.Problem, level verbosity) {
 	mark := map[api.Severity]string{api.Failing: "error:", api.Warn: "warning:", api.Info: "note:"}[problem.Severity]
-	headline := strings.Join(wrap(human.Printable(problem.Headline), screenWidth-len(mark)-1), "\n    ")
-	fmt.Fprintf(b, "\n%s %s\n", p.bySeverity(problem.Severity, mark), p.bold(headline))
+	label := string(problem.Code)
+	if problem.Seconds >= 0 {
+		label += ", " + human.Seconds(problem.Seconds)
+	}
+	headline := wrap(fmt.Sprintf("%s (%s)", human.Printable(problem.Headline), label), screenWidth-len(mark)-1)
+	fmt.Fprintf(b, "\n%s %s\n", p.bySeverity(problem.Severity, mark), p.bold(strings.Join(headline, "\n    ")))
 	indent := func(style func(string) string, texts ...string) {
+		if level == firstDetails {
+			texts = texts[:min(1, len(texts))]
+		}
 		for _, text := range texts {
 			for _, line := range wrap(human.Printable(text), screenWidth-4) {
 				fmt.Fprintf(b, "    %s\n", style(line))
@@ -117,15 +150,13 @@ func showProblem(b *strings.Builder, p colors, problem *fleet.Problem) {
 		}
 	}
 	plain := colors{}.dim
-	label := string(problem.Code)
-	if problem.Seconds >= 0 {
-		label += " for " + human.Seconds(problem.Seconds)
-	}
-	indent(plain, withLabel(label, problem.Details)...)
+	indent(plain, problem.Details...)
 	for _, c := range problem.Consequences {
-		indent(plain, withLabel(fmt.Sprintf("%s (%s)", c.Title, c.Code), c.Details)...)
-		if c.Severity == api.Failing { // otherwise the hint for the root cause is enough
-			indent(p.dim, c.Hint)
+		if level > firstDetails || c.Severity == api.Failing {
+			indent(plain, fmt.Sprintf("As a result, %s (%s).", c.Headline, c.Code))
+		}
+		if level == everything || c.Hint == problem.Hint {
+			indent(plain, c.Details...)
 		}
 	}
 	indent(p.dim, problem.Hint)
@@ -134,17 +165,9 @@ func showProblem(b *strings.Builder, p colors, problem *fleet.Problem) {
 	}
 }
 
-// withLabel returns the lines with a label before the first one.
-func withLabel(label string, lines []string) []string {
-	if len(lines) == 0 {
-		return []string{label}
-	}
-	return append([]string{label + ": " + lines[0]}, lines[1:]...)
-}
-
 // showFleet prints the fleet view in human-readable form.
 func showFleet(b *strings.Builder, p colors, v *fleet.View, wide bool) {
-	showSummary(b, p, v)
+	showSummary(b, p, v, defaultOrWide(wide))
 	if len(v.Gateways) == 0 {
 		return
 	}

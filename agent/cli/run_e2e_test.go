@@ -48,7 +48,7 @@ func TestDataDirInMemory(t *testing.T) {
 
 	g.env = []string{memoryEnv + "=1"}
 	g.start()
-	g.run("status").wantStdout("^The data directory is in memory. Messages may be lost").wantStdout("DATA_IN_MEMORY")
+	g.run("status").wantStdout("^The data directory is in memory. Messages may be lost").wantStdout("DATA_VOLATILE")
 	g.stop()
 }
 

@@ -76,7 +76,7 @@ func errNoMember(name string, members []string) error {
 
 func showSite(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wide bool) {
 	s := d.Site
-	showSummary(b, p, v)
+	showSummary(b, p, v, defaultOrWide(wide))
 	b.WriteByte('\n')
 	writeLine(b, "%s: %s", p.bold(s.Name), quorumLine(s))
 	if s.VirtualIP != nil {

@@ -231,7 +231,7 @@ func TestSiteInheritsConfigAndUsers(t *testing.T) {
 	a.addPorts()
 	a.run("site init --install --config cistern.toml --site plant-7")
 	a.start()
-	a.run("status").wantStdout("SITE_CONFIG_INHERITED")
+	a.run("status").wantStdout("CONFIG_INVALID")
 	a.try("site invite").wantExit(exitFailed).wantStderr("new gateways would admit no clients")
 	a.awaitStatus(func(d *api.Document) bool { return slices.Equal(d.Site.UsersUnsigned, []string{"press-7"}) }, "the user to be stored")
 	a.run("user sign --yes")
@@ -272,7 +272,7 @@ func (g *realGateway) admits() (admits bool) {
 	g.awaitStatus(func(d *api.Document) bool {
 		admits = len(d.MQTT.Listeners) > 0
 		return admits || slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool {
-			return w.Code == api.SiteConfigRejected && strings.Contains(w.Detail, "from before the site")
+			return w.Code == api.ListenerDown && strings.Contains(w.Detail, "from before the site")
 		})
 	}, "the gateway to admit or refuse clients")
 	return admits

@@ -10,7 +10,7 @@ import (
 	"cistern/gossip/base/await"
 )
 
-// The command that CONFIG_MISMATCH recommends ends the warning.
+// The command that CONFIG_INVALID recommends ends the warning.
 func TestConfigSetClearsConfigMismatch(t *testing.T) {
 	t.Parallel()
 	g := newGateway(t)
@@ -20,8 +20,8 @@ func TestConfigSetClearsConfigMismatch(t *testing.T) {
 			if len(d.Site.Members) == 0 || d.Site.Members[0].Fenced {
 				return false // it has not registered yet
 			}
-			return want == slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.ConfigMismatch })
-		}, "CONFIG_MISMATCH to be active: %v", want)
+			return want == slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.ConfigInvalid })
+		}, "CONFIG_INVALID to be active: %v", want)
 	}
 	const site = "[site]\nkey_file = 'site.key'\ngossip = '127.0.0.1:0'\nlisten = '127.0.0.1:0'\nbootstrap_expect = 1\n"
 	file := site + listener + "[[stream]]\nname = 'mqtt'\n"

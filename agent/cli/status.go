@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -19,13 +18,14 @@ import (
 
 const statusHelp = `Status shows the state of the site, from any of its gateways. The first line is
 the health summary: the worst problem and its effect on messages. It is followed
-by the message pipeline, each problem with a suggested fix, and the gateways.
-The rest is about this gateway: its partitions, uplink, disk and listeners.
+by the message pipeline and each problem with a suggested fix. Notes, the
+gateways and this gateway's connections are added if they fit in 24 lines.
 
     $ cistern status
     $ cistern status --node gateway-2
 
-The columns count records:
+--wide shows all of that, and this gateway's partitions, disk and process. The
+columns count records:
 
     BACKLOG   acknowledged, but not yet sent upstream
     DLQ       rejected by the upstream, or damaged; they are in the dead-letter
@@ -40,7 +40,7 @@ as "at gateway-2" names the leader of a partition that has no replica here.
 BUFFER is the longest outage that a gateway's disk could buffer at the usual
 rate of records, or, while the backlog grows, the time until the disk is full.
 
---wide adds offsets: START (log start offset), HW (high watermark, below which
+The offsets are START (log start offset), HW (high watermark, below which
 all records are acknowledged), END (log end offset), and NEXT, the offset of the
 next record to send upstream.
 
@@ -106,29 +106,74 @@ func siteView(ctx context.Context, client *api.Client, d *api.Document) fleet.Vi
 	return fleet.SiteView(d, others)
 }
 
-// showStatus prints the view of a site and the status of one of its gateways in human-readable form.
+// screenHeight is the number of lines that the default status tries to fit in.
+const screenHeight = 24
+
+// showStatus prints the view of a site. Without wide, it adds to the problems only what fits on the screen.
 func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wide bool) {
-	showSummary(b, p, v)
+	var gateways, connections strings.Builder
 	if len(v.Gateways) > 1 {
-		b.WriteByte('\n')
-		showGateways(b, v, wide)
+		gateways.WriteByte('\n')
+		showGateways(&gateways, v, wide)
 	}
+	if wide {
+		showSummary(b, p, v, everything)
+		b.WriteString(gateways.String())
+		showInternals(b, p, d)
+		return
+	}
+	var t pairs
+	connectionLines(&t, d)
+	t.write(&connections, p)
+	both := gateways.String() + "\n" + connections.String()
+	for _, layout := range []struct {
+		level verbosity
+		rest  string
+	}{{wholeNotes, both}, {noteTitles, both}, {noteTitles, gateways.String()}, {noteTitles, ""}, {firstDetails, ""}} {
+		b.Reset()
+		showSummary(b, p, v, layout.level)
+		fmt.Fprintf(b, "%s\n%s\n", layout.rest, p.dim("For all notes and details, add --wide."))
+		if strings.Count(b.String(), "\n") <= screenHeight {
+			return
+		}
+	}
+}
+
+// connectionLines adds where a gateway's messages come from, and where they go.
+func connectionLines(t *pairs, d *api.Document) {
+	t.add("mqtt", mqttLine(&d.MQTT))
+	if d.Site != nil && d.Site.VirtualIP != nil {
+		t.add("virtual IP", virtualIPLine(d.Site.VirtualIP))
+	}
+	for _, s := range d.Sources {
+		t.add("source", sourceLine(&s, d.Gateway.Name))
+	}
+	t.add("uplink", uplinkLine(&d.Uplink))
+	for _, s := range d.Streams {
+		if s.Undeclared && s.Backlog.Records > 0 {
+			t.add("retiring", retiringLine(&s, d.Uplink.Kind))
+		}
+	}
+	if d.Downlink != nil {
+		t.add("commands", commandsLine(d.Downlink))
+	}
+	if d.Gateway.WebUI != "" {
+		t.add("web UI", human.Printable(d.Gateway.WebUI))
+	}
+}
+
+// showInternals prints the partitions and the resources of a gateway.
+func showInternals(b *strings.Builder, p colors, d *api.Document) {
 	g := d.Gateway
 	b.WriteByte('\n')
 	writeLine(b, "%s of site %s, cistern %s, up %s", p.bold(g.Name), g.Site, g.Version, human.Seconds(g.UptimeSeconds))
 	b.WriteByte('\n')
-	columns := []string{"BACKLOG", "SIZE", "OLDEST", "DLQ", "DROPPED", "LOST", "STATE"}
-	if wide {
-		columns = slices.Insert(columns, 0, "START", "HW", "END", "NEXT")
-	}
-	showPartitions(b, d, devicePartitions(d), wide, unreportedReason, columns...)
+	reason := func(_ *api.Document, p *partitionJSON) string { return human.Printable(p.Reason) }
+	showPartitions(b, d, devicePartitions(d), true, reason, "START", "HW", "END", "NEXT", "BACKLOG", "SIZE", "OLDEST", "DLQ", "DROPPED", "LOST", "STATE")
 	b.WriteByte('\n')
 	var t pairs
 	if d.Site != nil {
 		t.add("site", quorumLine(d.Site))
-		if d.Site.VirtualIP != nil {
-			t.add("virtual IP", virtualIPLine(d.Site.VirtualIP))
-		}
 		if u := d.UnackedTotal(); u.Records > 0 {
 			t.add("unacked", unackedLine(u))
 		}
@@ -137,12 +182,7 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 	if line := orphanedLine(d); line != "" {
 		t.add("orphaned", line)
 	}
-	for _, s := range d.Streams {
-		if s.Undeclared && s.Backlog.Records > 0 {
-			t.add("retiring", retiringLine(&s, d.Uplink.Kind))
-		}
-	}
-	t.add("uplink", uplinkLine(&d.Uplink))
+	connectionLines(&t, d)
 	if d.Uplink.Bottleneck != "" {
 		t.add("limit", human.Printable(d.Uplink.Bottleneck))
 	}
@@ -151,27 +191,17 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 	if usesLocalTime && g.TimeZone != "" {
 		t.add("time zone", human.Printable(g.TimeZone))
 	}
-	if g.WebUI != "" {
-		t.add("web UI", human.Printable(g.WebUI))
-	}
 	t.add("buffer", bufferLine(&d.Storage))
 	t.add("disk", storageLine(&d.Storage))
 	if s := &d.Storage; s.PackedFiles > 0 {
 		t.add("packed", fmt.Sprintf("%s in %s; %s repacked since start", human.Bytes(s.PackedBytes), human.Plural(s.PackedFiles, "file"), human.Plural(s.RepackedSegments, "segment")))
 	}
 	t.add("budget", budgetLine(&d.Storage))
-	t.add("mqtt", mqttLine(&d.MQTT))
 	if d.Kafka != nil {
 		t.add("kafka", fmt.Sprintf("%s; %s", d.Kafka.Address, human.Plural(int64(d.Kafka.Clients), "connection")))
 	}
 	if n := d.MQTT.RejectedStored; n > 0 {
 		t.add("rejected", fmt.Sprintf("%s kept: `cistern tail --stream cistern.rejected --from beginning`", human.Plural(n, "message")))
-	}
-	for _, s := range d.Sources {
-		t.add("source", sourceLine(&s, d.Gateway.Name))
-	}
-	if d.Downlink != nil {
-		t.add("commands", commandsLine(d.Downlink))
 	}
 	if s := d.SiteConfig; s != nil && s.Revision > 0 {
 		t.add("config", fmt.Sprintf("revision %d for all gateways: `cistern config show`", s.Revision))

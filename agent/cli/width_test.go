@@ -41,7 +41,7 @@ func busySite() *api.Document {
 			Error: "dial tcp 10.0.0.17:1883: connect: no route to host"}}},
 		Site: &api.Site{Name: "plant-7", Formed: true, Quorum: api.Quorum{Term: 7, Voters: names[:3]}},
 	}
-	for _, w := range api.Warnings {
+	for _, w := range api.Definitions {
 		d.Health = append(d.Health, api.ActiveWarning{Warning: w, Since: ago, Detail: "mqtt/12, mqtt/13, mqtt/14, mqtt/15, mqtt/16 and 7 more: 12345678 records"})
 	}
 	for i, name := range names {

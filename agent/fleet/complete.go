@@ -75,8 +75,7 @@ func (v *View) addCompleteness() {
 func (v *View) Unread(site string) (reasons []string) {
 	concernsSite := func(a Affected) bool { return site == "" || a.Site == "" || a.Site == site }
 	for p := range withConsequences(v.Problems) {
-		hidesReports := p.Code == invalidReport.Code || p.Code == unreadReports.Code
-		if hidesReports && slices.ContainsFunc(p.Gateways, concernsSite) {
+		if p.Code == api.ReportsUnread && slices.ContainsFunc(p.Gateways, concernsSite) {
 			reasons = append(reasons, p.Title)
 		}
 	}

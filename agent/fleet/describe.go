@@ -8,70 +8,35 @@ import (
 
 	"cistern/agent/api"
 	"cistern/gossip/base/human"
-	"cistern/gossip/metadata"
 )
 
-// predicates replace the titles of problems whose subject is a gateway. Each entry has a singular and a
-// plural form.
-var predicates = map[api.Code][2]string{
-	api.GatewayDown:          {" is down", " are down"},
-	stoppedGateway.Code:      {" is stopped", " are stopped"},
-	unresponsiveGateway.Code: {" is not reporting", " are not reporting"},
+// title returns the most specific title of a problem, and the subject for its %s if it has one.
+func (s scope) title(p *Problem) (format, name string) {
+	def, first := p.Code.Definition(), &p.Gateways[0]
+	switch offline := s.sums.DevicesOffline; {
+	case p.Code == api.DevicesOffline && offline > 1:
+		return def.Many, human.Plural(offline, "device")
+	case def.One == "":
+	case def.Area == api.AreaDevices:
+		if plainName.MatchString(first.device) && p.hasOneDevice() {
+			return def.One, first.device
+		}
+	case def.Many != "" && len(p.Gateways) > 1:
+		return def.Many, subject(p.Gateways)
+	case def.Many != "", len(p.Gateways) == 1 && s.isSite && s.sums.Alive > 1:
+		return def.One, first.Name
+	}
+	return def.Title, ""
 }
 
-// headline returns a problem's title, with its subject and location.
-func (s scope) headline(p *Problem) string {
-	first, place := &p.Gateways[0], ""
-	if sites := countSites(p.Gateways); !s.isSite && sites > 1 {
-		place = " (" + human.Plural(sites, "site") + ")"
-	} else if !s.isSite && first.Site != "" {
-		place = " (" + first.Site + ")"
-	}
-	predicate, aboutState := predicates[p.Code]
-	switch {
-	case aboutState:
-		return subject(p.Gateways) + predicate[min(len(p.Gateways)-1, 1)] + place
-	case p.Code == api.DevicesRejected && plainName.MatchString(first.device) && p.hasOneDevice():
-		return first.device + " is rejected" + place
-	case p.Code == api.DevicesOffline && s.sums.DevicesOffline > 0:
-		return offlineText(s.sums.DevicesOffline, first.device) + place
-	case s.isNamed(p):
-		place = " (" + subject(p.Gateways) + ")"
-	}
-	return p.Title + place
-}
+func fill(format, subject string) string { return strings.Replace(format, "%s", subject, 1) }
 
-// offlineText says that n devices are offline. device is the client id of one of them, or "".
-func offlineText(n int64, device string) string {
-	switch {
-	case n > 1:
-		return human.Plural(n, "device") + " are offline"
-	case plainName.MatchString(device):
-		return device + " is offline"
-	}
-	return "1 device is offline"
-}
-
-// isNamed reports whether the headline of a problem in a site names the affected gateways. It does not if all
-// gateways have the problem, or if they merely observe it.
-func (s scope) isNamed(p *Problem) bool {
-	if !s.isSite || p.Gateways[0].Name == "" {
-		return false
-	}
-	_, aboutState := predicates[p.Code]
-	affectsOnlySome := isGatewayFault(p.Code) && len(p.Gateways) < s.sums.Alive
-	return aboutState || affectsOnlySome
-}
-
-// subject returns the names of one or two gateways of a site, or else the number of gateways.
+// subject returns the names of two gateways of a site, or else the number of gateways.
 func subject(all []Affected) string {
 	if len(all) > 2 || countSites(all) > 1 {
 		return human.Plural(len(all), "gateway")
 	}
-	if len(all) == 2 {
-		return all[0].Name + " and " + all[1].Name
-	}
-	return all[0].Name
+	return all[0].Name + " and " + all[1].Name
 }
 
 func (p *Problem) hasOneDevice() bool {
@@ -89,27 +54,18 @@ func countSites(all []Affected) (n int) {
 	return n
 }
 
-// lastCommand matches a command at the end of a hint.
-var lastCommand = regexp.MustCompile(": `([^`]+)`\\.$")
-
 // plainName matches names that are safe to put in a command line or a health summary. Devices and reports can
 // supply arbitrary names.
 var plainName = regexp.MustCompile(`^\w[\w.@:-]*$`)
 
 // describe sets the texts of a problem and its consequences.
 func (s scope) describe(p *Problem) {
-	p.Headline, p.Seconds, p.Details = s.headline(p), s.age(p), s.details(p, true)
+	p.Headline, p.Seconds, p.Details = fill(s.title(p)), s.age(p), s.details(p)
 	for i := range p.Consequences {
-		c := &p.Consequences[i]
-		c.Headline, c.Seconds, c.Details = c.Title, s.age(c), s.details(c, false)
+		s.describe(&p.Consequences[i])
 	}
-	m := lastCommand.FindStringSubmatch(p.Hint)
-	if m == nil {
-		return
-	}
-	p.Hint, p.Command = strings.TrimSuffix(p.Hint, m[0])+":", m[1]
-	if name := p.Gateways[0].Name; len(p.Gateways) == 1 && plainName.MatchString(name) {
-		p.Command = strings.Replace(p.Command, " NAME", " "+name, 1)
+	if p.Severity == api.Failing && p.Code.Warning().Severity != api.Failing { // the remedy for a harmless fault would not do
+		p.Hint, p.Command = p.Consequences[0].Hint, p.Consequences[0].Command
 	}
 	if user := p.Gateways[0].user; p.hasOneDevice() && plainName.MatchString(user) {
 		p.Command = strings.Replace(p.Command, " USER", " "+user, 1)
@@ -127,75 +83,60 @@ func (s scope) age(p *Problem) float64 {
 	return seconds
 }
 
-const (
-	maxDetailLines = 4 // detail lines per problem
-	maxNames       = 3 // gateways named per line
-)
+// maxDetailLines is the number of details that a problem lists.
+const maxDetailLines = 4
 
-// details returns the detail lines of a problem. Gateways in the same site with the same detail share a line.
-func (s scope) details(p *Problem, isCause bool) []string {
-	var groups [][]Affected
-	more := 0
+// details returns the detail lines of a problem. Each begins with its gateways, unless that goes without saying.
+func (s scope) details(p *Problem) []string {
+	var texts []string
+	groups, isCut := map[string][]Affected{}, false
 	for _, a := range p.Gateways {
-		switch i := slices.IndexFunc(groups, func(g []Affected) bool { return g[0].Site == a.Site && g[0].Detail == a.Detail }); {
-		case i >= 0:
-			groups[i] = append(groups[i], a)
-		case len(groups) < maxDetailLines:
-			groups = append(groups, []Affected{a})
-		default:
-			more++
+		if len(a.Details) == 0 {
+			a.Details = []string{""}
+		}
+		for _, text := range a.Details {
+			if groups[text] == nil && len(texts) == maxDetailLines {
+				isCut = true
+				continue
+			}
+			if groups[text] == nil {
+				texts = append(texts, text)
+			}
+			groups[text] = append(groups[text], a)
 		}
 	}
 	lines := []string{}
-	for _, g := range groups {
-		alreadyNamed := s.isNamed(p) && len(p.Gateways) == 1 // the headline names the gateway
-		if !isCause || slices.Contains(api.AbsenceCodes, p.Code) {
-			alreadyNamed = s.isSite && (g[0].isSubject || len(g) == s.sums.Alive)
-		}
-		var parts []string
-		ambiguous := !s.isSite || len(s.gateways) > 1
-		if !alreadyNamed && g[0].Name != "" && ambiguous {
-			parts = append(parts, s.names(g))
-		}
-		if g[0].Detail != "" {
-			parts = append(parts, plainTables(g[0].Detail))
-		}
-		if len(parts) > 0 {
-			lines = append(lines, strings.Join(parts, ": "))
+	for _, text := range texts {
+		switch names := s.names(p, groups[text]); {
+		case names != "" && text != "":
+			lines = append(lines, names+": "+text)
+		case names != "":
+			lines = append(lines, fmt.Sprintf("This concerns %s.", names))
+		case text != "":
+			lines = append(lines, text)
 		}
 	}
-	if more > 0 {
-		lines = append(lines, "and "+human.Plural(more, "more gateway"))
+	if isCut {
+		lines = append(lines, "There are more details in the output of --json.")
 	}
 	return lines
 }
 
-// names formats the names of gateways from one site, prefixed with the site if the scope covers several.
-func (s scope) names(all []Affected) string {
+// names lists some of a problem's gateways, or returns "" if the reader knows which ones are meant.
+func (s scope) names(p *Problem, some []Affected) string {
 	var names []string
-	for _, a := range all[:min(len(all), maxNames)] {
+	for _, a := range some {
+		if !s.isSite && a.Name != "" {
+			a.Name = a.Site + "/" + a.Name
+		}
 		names = append(names, a.Name)
 	}
-	text := strings.Join(names, ", ")
-	if len(all) > maxNames {
-		text += fmt.Sprintf(" and %d more", len(all)-maxNames)
+	_, named := s.title(p)
+	isInTitle := named == strings.Join(names, " and ")
+	isWholeSite := len(some) == s.sums.Alive
+	isInDetail := p.Code == api.UnderReplicated && some[0].isSubject
+	if isKnown := isInTitle || isWholeSite || isInDetail; s.isSite && isKnown {
+		return ""
 	}
-	if !s.isSite {
-		return all[0].Site + "/" + text
-	}
-	return text
-}
-
-// tableName matches the name of a table's partition.
-var tableName = regexp.MustCompile(regexp.QuoteMeta(metadata.TablePrefix) + `([\w-]+)(/0)?`)
-
-// tableContents describes the tables whose names are not self-explanatory.
-var tableContents = strings.NewReplacer("retained", "retained messages", "client-ids", "client IDs", "shared-subscriptions", "shared subscriptions", "offsets", "consumer offsets",
-	"site-config", "site config")
-
-// plainTables replaces the table names in text with descriptions of their contents.
-func plainTables(text string) string {
-	return tableName.ReplaceAllStringFunc(text, func(name string) string {
-		return "the " + tableContents.Replace(tableName.FindStringSubmatch(name)[1])
-	})
+	return human.Names(names)
 }

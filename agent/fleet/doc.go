@@ -7,7 +7,7 @@
 //
 // # Decisions
 //
-//   - Gateways report individual warnings. Only a View groups them by cause, using the table in problems.go,
+//   - Gateways report individual warnings. Only a View groups them by cause, using api.Definition.Causes,
 //     and only within a site. This leaves codes, alerts and older gateways unaffected. The drawback is that a
 //     warning that merely coincides with a cause is shown under it.
 //   - `cistern status` asks each gateway for its full status, because a report holds only 8 warnings with

@@ -18,15 +18,6 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// Codes of the problems that a Reader reports.
-const (
-	upstreamUnreadable api.Code = "UPSTREAM_UNREADABLE"
-	stillReading       api.Code = "REPORTS_BEHIND"
-	reportTimes        api.Code = "REPORT_TIMES"
-	reportsSampled     api.Code = "REPORTS_SAMPLED"
-	clockAhead         api.Code = "CLOCK_AHEAD"
-)
-
 // ErrNoTopic is the cause of an Error if the topic does not exist.
 var ErrNoTopic error = kerr.UnknownTopicOrPartition
 
@@ -98,48 +89,39 @@ func Explain(c *kafka.Config, topic string, err error) error {
 }
 
 // topicProblem returns a problem that concerns the topic rather than a gateway.
-func topicProblem(w api.Warning, detail string) Problem {
-	return Problem{Warning: w, Gateways: []Affected{{Detail: detail}}}
+func topicProblem(code api.Code, format string, args ...any) Problem {
+	return Problem{Warning: code.Warning(), Gateways: []Affected{{Details: []string{fmt.Sprintf(format, args...)}}}}
 }
 
-// behind is the problem reported until the Reader reaches the end of the topic.
-var behind = topicProblem(api.Warning{
-	Code: stillReading, Severity: api.Warn, Title: "the reports are still being read",
-	Hint: "Wait for this to finish. If it persists, check the link to the upstream.",
-}, "")
-
-// unreadable returns the problem reported when the topic can't be read.
-func unreadable(err error) Problem {
-	w := api.Warning{Code: upstreamUnreadable, Severity: api.Failing, Title: "the reports can't be read from the upstream"}
-	if e, ok := errors.AsType[*Error](err); ok && e.Hint != "" {
-		w.Hint = strings.ToUpper(e.Hint[:1]) + e.Hint[1:] + "."
+// behind returns the problem reported until the Reader reaches the end of the topic. err may be nil.
+func behind(err error) Problem {
+	if err == nil {
+		return topicProblem(api.ReportsUnread, "They are still being read. If this persists, check the link to the upstream.")
 	}
-	return topicProblem(w, err.Error())
+	if e, ok := errors.AsType[*Error](err); ok && e.Hint != "" {
+		err = fmt.Errorf("%w; %s", err, e.Hint)
+	}
+	return topicProblem(api.ReportsUnread, "Reading them has failed: %s.", err)
+}
+
+// alterCommand returns the command that changes a setting of the report topic.
+func (r *Reader) alterCommand(setting string) string {
+	return fmt.Sprintf("kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config %s", r.config.Brokers[0], r.topic, setting)
 }
 
 // createTime returns the problem reported when the topic uses producer timestamps.
 func (r *Reader) createTime() Problem {
-	return topicProblem(api.Warning{
-		Code: reportTimes, Severity: api.Info, Title: "the reports carry the gateways' timestamps, not their arrival times",
-		Hint: fmt.Sprintf("Gateways with a wrong clock may be shown as unresponsive. Fix the topic: `kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config message.timestamp.type=LogAppendTime`.",
-			r.config.Brokers[0], r.topic),
-	}, "")
+	return topicProblem(api.UpstreamAdvice, "Reports lack their arrival times, so a gateway with a wrong clock may be shown as offline. Run `%s`.", r.alterCommand("message.timestamp.type=LogAppendTime"))
 }
 
 // sampled returns the problem reported when some of the topic's offsets were skipped.
 func (r *Reader) sampled(skipped int64) Problem {
-	return topicProblem(api.Warning{
-		Code: reportsSampled, Severity: api.Info, Title: "the topic is large, so only samples of its older reports were read",
-		Hint: fmt.Sprintf("A gateway that is unresponsive or removed may be shown with an older report, or be missing if it reported only briefly. Compact the topic: `kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config cleanup.policy=compact`.",
-			r.config.Brokers[0], r.topic),
-	}, "up to "+human.Plural(skipped, "report")+" skipped")
+	return topicProblem(api.UpstreamAdvice, "The report topic is so large that this view omits up to %s, and may miss a gateway that is offline. Run `%s`.",
+		human.Plural(skipped, "older report"), r.alterCommand("cleanup.policy=compact"))
 }
 
 // allUnresponsive returns the problem reported when either all gateways are unresponsive or the local clock is
 // ahead.
 func allUnresponsive(now time.Time) Problem {
-	return topicProblem(api.Warning{
-		Code: clockAhead, Severity: api.Warn, Title: "all gateways are unresponsive, or this host's clock is wrong",
-		Hint: fmt.Sprintf("The clock shows %s UTC. With --watch, it is compared with the upstream's when the next report arrives.", now.UTC().Format(time.DateTime)),
-	}, "")
+	return topicProblem(api.ClockUnsynced, "All gateways also appear offline if this host's clock is ahead. It shows %s UTC.", now.UTC().Format(time.DateTime))
 }

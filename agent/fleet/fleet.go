@@ -405,12 +405,11 @@ func (f *Fleet) absent() map[string]string {
 func (f *Fleet) invalidReports(site string) Problem {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	p := Problem{Warning: invalidReport}
+	p := Problem{Warning: api.ReportsUnread.Warning()}
 	for key, i := range f.invalid {
-		a := Affected{Since: i.latest, Detail: fmt.Sprintf("%s: %s", human.Plural(i.records, "record"), i.err)}
-		if i.unknownSite {
-			a.Detail = key + ": " + a.Detail
-		} else {
+		detail := fmt.Sprintf("This version can't use %s of %q: %s. Upgrade it or the gateway, or delete the report: see docs/guides/monitor.md.", human.Plural(i.records, "report"), key, i.err)
+		a := Affected{Since: i.latest, Details: []string{detail}}
+		if !i.unknownSite {
 			a.Site, a.Name, _ = strings.Cut(key, "/")
 		}
 		if site == "" || a.Site == site || i.unknownSite {
@@ -425,10 +424,9 @@ func (f *Fleet) invalidReports(site string) Problem {
 func (f *Fleet) unread() Problem {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	p := Problem{Warning: unreadReports}
-	if f.overflow > 0 {
-		p.Gateways = []Affected{{Detail: fmt.Sprintf("%s beyond the limits: %s gateways, %d of them invalid, with %s of reports",
-			human.Plural(f.overflow, "record"), human.Count(maxGateways), maxInvalid, human.Bytes(int64(maxReports)))}}
+	if f.overflow == 0 {
+		return Problem{}
 	}
-	return p
+	return topicProblem(api.ReportsUnread, "The limits of %s gateways, %d invalid ones and %s left no space for %s. Show one site at a time with --site.",
+		human.Count(maxGateways), maxInvalid, human.Bytes(int64(maxReports)), human.Plural(f.overflow, "report"))
 }

@@ -115,8 +115,8 @@ func TestInvalidReports(t *testing.T) {
 			f.Add(test.key, []byte(test.value), start)
 			f.Add(test.key, []byte(test.value), start)
 			v := f.View(start, "")
-			if len(v.Problems) != 1 || v.Problems[0].Code != "REPORT_INVALID" {
-				t.Fatalf("got problems %+v, want REPORT_INVALID", v.Problems)
+			if len(v.Problems) != 1 || v.Problems[0].Code != "REPORTS_UNREAD" {
+				t.Fatalf("got problems %+v, want REPORTS_UNREAD", v.Problems)
 			}
 			a := v.Problems[0].Gateways[0]
 			if a.Site+"/"+a.Name != test.key || !strings.HasPrefix(a.Detail, "2 records: ") || !strings.Contains(a.Detail, test.want) {
@@ -187,7 +187,7 @@ func TestSites(t *testing.T) {
 		case i == 2999:
 			r.Warnings = warnings(api.DiskFull)
 		case i > 1500:
-			r.Warnings = warnings(api.DiskWorn)
+			r.Warnings = warnings(api.DiskFailing)
 		}
 		add(t, &f, r, 0)
 	}

@@ -24,13 +24,10 @@ func (v *View) WriteMetrics(w io.Writer) {
 		e.Add("cistern_gateways", "Gateways by their condition.", count[c], "condition", c)
 	}
 	for p := range withConsequences(v.Problems) {
-		severity := p.Severity
-		if p.Code.Rank() >= 0 { // as on a gateway, whatever its consequences are
-			severity = p.Code.Warning().Severity
-		}
+		def := p.Code.Definition() // its severity is the same as on a gateway, whatever its consequences are
 		for _, a := range p.Gateways {
 			e.Add("cistern_warning", "1 while the warning with this code is active.", 1,
-				"code", string(p.Code), "severity", string(severity), "site", a.Site, "gateway", a.Name, digest.KeyLabel, reportKey(a.source))
+				"code", string(p.Code), "severity", string(def.Severity), "area", string(def.Area), "site", a.Site, "gateway", a.Name, digest.KeyLabel, reportKey(a.source))
 		}
 	}
 	for i := range v.Sites {

@@ -12,7 +12,7 @@ import (
 
 func TestWriteMetrics(t *testing.T) {
 	worn := report("a", "g1", 5)
-	worn.Warnings = []api.ActiveWarning{{Warning: api.DiskWorn.Warning()}}
+	worn.Warnings = []api.ActiveWarning{{Warning: api.DiskFailing.Warning()}}
 	worn.DiskLifeUsed, worn.Celsius, worn.DailyWrittenBytes = new(90.0), new(50.0), 1e9
 	worn.Forecast = api.Forecast{State: api.ForecastFilling, Seconds: 900}
 	v := NewView(start, "", []Gateway{
@@ -26,9 +26,9 @@ func TestWriteMetrics(t *testing.T) {
 		`cistern_gateways{condition="warning"} 1`,
 		`cistern_gateways{condition="alive"} 1`,
 		`cistern_gateways{condition="dead"} 0`,
-		`cistern_warning{code="DISK_WORN",severity="warning",site="a",gateway="g1",report_key="a/g1"} 1`,
+		`cistern_warning{code="DISK_FAILING",severity="warning",site="a",gateway="g1",report_key="a/g1"} 1`,
 		`cistern_warning{code="GATEWAY_UNRESPONSIVE",severity="error",site="b",gateway="g1",report_key="b/g1"} 1`,
-		`cistern_warning{code="CLOCK_AHEAD",severity="warning",site="",gateway="",report_key=""} 1`,
+		`cistern_warning{code="CLOCK_UNSYNCED",severity="warning",site="",gateway="",report_key=""} 1`,
 		`cistern_report_age_seconds{site="a",gateway="g1",report_key="a/g1"} 2.5`,
 		`cistern_backlog_records{site="a"} 12`,
 		`cistern_storage_time_until_full_seconds{site="a",gateway="g1",report_key="a/g1"} 900`,

@@ -37,11 +37,14 @@ func (s scope) pipeline(problems []Problem) Pipeline {
 	sums := &s.sums
 	w := Pipeline{
 		Devices:  s.devices(problems),
-		In:       Stage{Text: human.Rate(sums.Rates.Received) + "/s", Severity: worstOf(problems, api.RejectionCodes)},
+		In:       Stage{Text: human.Rate(sums.Rates.Received) + "/s"},
 		Gateways: Stage{Text: human.Plural(sums.Gateways, "gateway"), Note: human.Count(sums.Backlog.Records) + " in backlog"},
-		Out:      Stage{Text: human.Rate(sums.Rates.Drained) + "/s", Severity: worstOf(problems, api.UplinkCodes)},
+		Out:      Stage{Text: human.Rate(sums.Rates.Drained) + "/s", Severity: worstIn(problems, api.AreaUplink)},
 		Upstream: s.upstream(problems),
 		Buffer:   s.bufferText(),
+	}
+	if s.safety.someRejected {
+		w.In.Severity = api.Failing
 	}
 	if sums.Backlog.OldestSeconds >= minBacklogAge && sums.EmptySeconds > 0 {
 		w.Gateways.Note += ", done in " + human.Seconds(sums.EmptySeconds)
@@ -64,17 +67,12 @@ func (s scope) pipeline(problems []Problem) Pipeline {
 // devices returns the first stage.
 func (s scope) devices(problems []Problem) Stage {
 	connected, offline := s.sums.Devices, s.sums.DevicesOffline
-	stage := Stage{human.Plural(connected, "device"), "connected", worstOf(problems, api.IntakeCodes)}
+	stage := Stage{human.Plural(connected, "device"), "connected", worstIn(problems, api.AreaDevices)}
 	switch {
 	case offline > 0:
 		stage.Text = fmt.Sprintf("%s, %s offline", human.Plural(connected+offline, "device"), human.Count(offline))
 		stage.Note, stage.Severity = human.Count(connected)+" connected", worse(stage.Severity, api.Warn)
-	case hasAny(problems, []api.Code{api.DevicesOffline}): // from a gateway that no longer reports
-		stage.Note = "connected, some offline"
-	case hasAny(problems, []api.Code{api.DevicesSilent}):
-		stage.Note = "connected, no messages"
 	case stage.Severity != "":
-		stage.Note = "connected, some rejected"
 	case connected == 0:
 		stage.Severity = api.Info
 	}
@@ -99,7 +97,7 @@ func (s scope) upstream(problems []Problem) Stage {
 	if !configured {
 		return Stage{"No upstream", "configured", api.Info}
 	}
-	return Stage{cmp.Or(kind, "Upstream"), "not connected", cmp.Or(worstOf(problems, api.UplinkCodes), api.Info)}
+	return Stage{cmp.Or(kind, "Upstream"), "not connected", cmp.Or(worstIn(problems, api.AreaUplink), api.Info)}
 }
 
 // hasOutage reports whether the gateway's uplink is down and no other gateway is covering for it.

@@ -17,20 +17,19 @@ import (
 // severity is the worst among them.
 type Problem struct {
 	api.Warning
-	Headline     string     `json:"headline"`          // Title with its subject, such as "gateway-3 is down"
-	Seconds      float64    `json:"seconds"`           // since it first affected a gateway; -1 if unknown
-	Details      []string   `json:"details"`           // a few human-readable lines that summarize Gateways
-	Command      string     `json:"command,omitempty"` // a command to copy, which Hint introduces
+	Headline     string     `json:"headline"` // Title with its subject, such as "gateway-3 is down"
+	Seconds      float64    `json:"seconds"`  // since it first affected a gateway; -1 if unknown
+	Details      []string   `json:"details"`  // a few human-readable lines that summarize Gateways
 	Consequences []Problem  `json:"consequences,omitempty"`
 	Gateways     []Affected `json:"gateways"`
 }
 
 // Affected is a gateway that has a Problem. If Site and Name are empty, it stands for the report topic.
 type Affected struct {
-	Site   string    `json:"site"`
-	Name   string    `json:"name"`
-	Since  time.Time `json:"since,omitzero"` // zero if it is unknown
-	Detail string    `json:"detail,omitempty"`
+	Site    string    `json:"site"`
+	Name    string    `json:"name"`
+	Since   time.Time `json:"since,omitzero"`    // zero if it is unknown
+	Details []string  `json:"details,omitempty"` // one for each cause
 
 	device, user string // see api.Subject
 	isSubject    bool   // the warning names the gateway, in Subject.About and in its detail
@@ -39,67 +38,8 @@ type Affected struct {
 	source *api.Report // the report that shows the problem; nil if there is none
 }
 
-// Warnings that no gateway reports about itself.
-var (
-	unresponsiveGateway = api.Warning{
-		Code: "GATEWAY_UNRESPONSIVE", Severity: api.Failing, Title: "a gateway is not reporting",
-		Hint: "Check its power, network and uplink. The records that it has acknowledged remain on its disk.",
-	}
-	stoppedGateway = api.Warning{
-		Code: "GATEWAY_STOPPED", Severity: api.Info, Title: "a gateway is stopped",
-		Hint: "Start it again, or replace it: see docs/guides/replace.md.",
-	}
-	sameName = api.Warning{
-		Code: "GATEWAYS_SAME_NAME", Severity: api.Warn, Title: "gateways have the same name",
-		Hint: "Give each a unique site and name in [gateway] of its local config, and restart it. The backlog of a replaced disk exists only " +
-			"on that disk. To delete its row: `echo 'SITE/GATEWAY@ID:' | kcat -P -b BROKER -t cistern.status -K: -Z`.",
-	}
-	invalidReport = api.Warning{
-		Code: "REPORT_INVALID", Severity: api.Warn, Title: "a gateway's report can't be read",
-		Hint: "If the gateway is newer than this binary, upgrade this binary. If it is older, upgrade the gateway, or delete its report: see docs/guides/monitor.md. If no gateway has this name, another application is writing to the report topic.",
-	}
-	unknownWarning = api.Warning{
-		Code: "WARNING_UNKNOWN", Severity: api.Warn, Title: "a gateway has a warning that this binary does not know",
-		Hint: "The gateway is newer than this binary. To see the fix, run this on the gateway: `cistern status`.",
-	}
-	unknownNote   = api.Warning{Code: "NOTE_UNKNOWN", Severity: api.Info, Title: "a gateway has a note that this binary does not know", Hint: unknownWarning.Hint}
-	unreadReports = api.Warning{
-		Code: "REPORTS_UNREAD", Severity: api.Failing, Title: "not all reports were read",
-		Hint: "The omitted gateways may have any problem. Show one site at a time with --site, or delete the reports of gateways that no longer exist.",
-	}
-)
-
 // absences maps each gateway state other than Alive to its warning.
-var absences = map[string]api.Warning{Unresponsive: unresponsiveGateway, Dead: api.GatewayDown.Warning(), Left: stoppedGateway}
-
-// persistentCodes are the warnings that still count after their gateway has died or left, because only that
-// gateway knows about them. For all other warnings, the remaining gateways have better information.
-var persistentCodes = slices.Concat(api.LossCodes, uncountedRiskCodes)
-
-// unknownCodes are the problems that could be hiding any other problem.
-var unknownCodes = []api.Code{unresponsiveGateway.Code, invalidReport.Code, unknownWarning.Code, unreadReports.Code, upstreamUnreadable, stillReading}
-
-// causes lists the warnings that can result from another warning in the same site. If several causes match,
-// the first one wins. A cause is never itself a consequence.
-var causes = func() []cause {
-	diskEffects := []api.Code{api.MessagesUnacked, api.UnderReplicated}
-	absenceEffects := append([]api.Code{api.SiteNoQuorum, api.PartitionLeaderless, api.GatewayFenced, api.VIPUnassigned, api.OrphansUnreplicated}, diskEffects...)
-	uplinkEffects := []api.Code{api.DiskNearlyFull, api.TimeLimitNear}
-	silence := []api.Code{api.DevicesSilent}
-	return []cause{
-		{api.StoreFailed, append(diskEffects, api.DevicesSilent)}, {api.DiskFull, append(diskEffects, api.QuotaExceeded, api.DevicesSilent)},
-		{api.GatewayDown, absenceEffects}, {stoppedGateway.Code, absenceEffects}, {api.LinkBroken, absenceEffects},
-		{api.DiskSlow, diskEffects}, {api.ReplicaStopped, diskEffects},
-		{api.UplinkDown, uplinkEffects}, {api.DrainStopped, uplinkEffects}, {api.DrainPaused, uplinkEffects}, {api.DailyBytesExhausted, uplinkEffects},
-		{api.FallingBehind, uplinkEffects},
-		{api.SourceDown, silence}, {api.DevicesRejected, silence}, {api.DevicesOffline, silence},
-	}
-}()
-
-type cause struct {
-	code         api.Code
-	consequences []api.Code
-}
+var absences = map[string]api.Code{Unresponsive: api.GatewayUnresponsive, Dead: api.GatewayDown, Left: api.GatewayStopped}
 
 // findProblems returns the problems of one site, most urgent first. more lists additional problems that are
 // not in the reports.
@@ -125,7 +65,7 @@ func findProblems(now time.Time, gateways []Gateway, more []Problem) []Problem {
 		for _, c := range p.Consequences {
 			p.Severity = worse(p.Severity, c.Severity)
 		}
-		if p.Code == stoppedGateway.Code && (len(p.Gateways) == len(gateways) || slices.ContainsFunc(gateways, Gateway.stoppedWithBacklog)) {
+		if p.Code == api.GatewayStopped && (len(p.Gateways) == len(gateways) || slices.ContainsFunc(gateways, Gateway.stoppedWithBacklog)) {
 			p.Severity = worse(p.Severity, api.Warn)
 		}
 	}
@@ -138,26 +78,29 @@ func findProblems(now time.Time, gateways []Gateway, more []Problem) []Problem {
 func (g *Gateway) addProblems(all []Problem, now time.Time, site []Gateway) []Problem {
 	seen := now.Add(-time.Duration(max(0, g.SeenSeconds) * float64(time.Second)))
 	if g.State != Alive {
-		offline := Affected{Site: g.Site, Name: g.Name, Detail: lastBacklog(g), source: g.Report}
+		offline := Affected{Site: g.Site, Name: g.Name, Details: lastBacklog(g), source: g.Report}
 		if g.State == Dead {
 			offline.source = reporterOf(g, site)
 		}
 		if g.SeenSeconds >= 0 {
 			offline.Since = seen
 		}
-		all = addAffected(all, absences[g.State], offline)
+		all = addAffected(all, absences[g.State].Warning(), offline)
 	}
 	if g.Report == nil {
 		return all
 	}
 	for _, w := range g.Report.Warnings {
-		isOutOfDate := (g.State == Left || g.State == Dead) && !slices.Contains(persistentCodes, w.Code)
+		// Once a gateway is gone, the others know better, except about what it has proven to be lost.
+		effect := w.Code.Definition().Effect
+		lasts := effect == api.EffectLost || effect == api.EffectMaybeLost && len(site) == 1
+		isOutOfDate := (g.State == Left || g.State == Dead) && !lasts
 		if isOutOfDate || w.Code == api.GatewayDown {
 			continue
 		}
 		age := max(0, g.Report.Time.Sub(w.Since)) // correct even if the gateway's clock is wrong
 		own, detail := trustedWarning(&w)
-		a := Affected{Site: g.Site, Name: g.Name, Since: seen.Add(-age), Detail: detail, device: w.Device, user: w.User, source: g.Report}
+		a := Affected{Site: g.Site, Name: g.Name, Since: seen.Add(-age), Details: []string{detail}, device: w.Device, user: w.User, source: g.Report}
 		for _, name := range w.About {
 			if isMember(site, name) {
 				a.Name, a.isSubject, a.secondhand = name, true, name != g.Name
@@ -191,19 +134,15 @@ func isMember(site []Gateway, name string) bool {
 // causeOf returns the index of the problem that causes a warning, or -1. A warning that names its gateway can
 // only be caused by a problem of that gateway.
 func causeOf(all []Problem, code api.Code, a Affected) int {
-	for _, c := range causes {
-		if !slices.Contains(c.consequences, code) {
-			continue
-		}
-		if i := index(all, c.code); i >= 0 && (!a.isSubject || all[i].indexOf(a.Name) >= 0) {
+	for _, cause := range code.Definition().Causes {
+		if i := index(all, cause); i >= 0 && (!a.isSubject || all[i].indexOf(a.Name) >= 0) {
 			return i
 		}
 	}
 	return -1
 }
 
-// addAffected adds a gateway to the problem for w, unless it is already listed. A gateway's own report
-// replaces what another gateway reported about it.
+// addAffected adds a gateway to the problem for w. Its details come from one report, preferably its own.
 func addAffected(all []Problem, w api.Warning, a Affected) []Problem {
 	i := index(all, w.Code)
 	if i < 0 {
@@ -214,6 +153,9 @@ func addAffected(all []Problem, w api.Warning, a Affected) []Problem {
 		p.Gateways = append(p.Gateways, a)
 	} else if p.Gateways[j].secondhand && !a.secondhand {
 		p.Gateways[j] = a
+	} else if known := &p.Gateways[j]; known.source == a.source {
+		known.Details = slices.Concat(known.Details, a.Details)
+		known.device, known.user = "", ""
 	}
 	return all
 }
@@ -279,23 +221,30 @@ func withConsequences(all []Problem) iter.Seq[*Problem] {
 	}
 }
 
-// worstOf returns the worst severity among the problems and consequences with one of the given codes, or ""
-// if there are none.
-func worstOf(all []Problem, codes []api.Code) (worst api.Severity) {
+// worstIn returns the worst severity above Info among the problems and consequences in an area, or "".
+func worstIn(all []Problem, area api.Area) (worst api.Severity) {
 	for p := range withConsequences(all) {
-		if slices.Contains(codes, p.Code) {
+		if p.Severity != api.Info && p.Code.Definition().Area == area {
 			worst = worse(worst, p.Severity)
 		}
 	}
 	return worst
 }
 
-func hasAny(all []Problem, codes []api.Code) bool { return worstOf(all, codes) != "" }
+func hasEffect(all []Problem, effect api.Effect) bool {
+	for p := range withConsequences(all) {
+		if p.Code.Definition().Effect == effect {
+			return true
+		}
+	}
+	return false
+}
 
 // isGatewayFault reports whether a warning is about a fault in the gateway itself, as opposed to one that it
 // merely observes.
 func isGatewayFault(c api.Code) bool {
-	return !slices.Contains(api.IntakeCodes, c) && !slices.Contains(api.UplinkCodes, c)
+	area := c.Definition().Area
+	return area != api.AreaDevices && area != api.AreaUplink
 }
 
 // ownSeverities returns the severity of each gateway of a site that has a fault, by name.
@@ -325,7 +274,8 @@ func disambiguateNames(now time.Time, all []Gateway) Problem {
 			duplicates = append(duplicates, g)
 		}
 	}
-	p := Problem{Warning: sameName}
+	p := Problem{Warning: api.SiteConflict.Warning()}
+	const detail = "They report under the same name. If one is a replaced disk, it has the only copy of its backlog. To delete its row, run `echo 'SITE/GATEWAY@ID:' | kcat -P -b BROKER -t cistern.status -K: -Z`."
 	for _, g := range duplicates {
 		r := g.Report
 		g.Name = strings.TrimPrefix(r.Key(), r.Site+"/")
@@ -333,7 +283,7 @@ func disambiguateNames(now time.Time, all []Gateway) Problem {
 			g.Name += r.Started.UTC().Format(" (Jan 2 15:04:05)")
 		}
 		since := now.Add(-time.Duration(g.SeenSeconds*float64(time.Second)) - max(0, r.Time.Sub(r.Started)))
-		p.Gateways = append(p.Gateways, Affected{Site: g.Site, Name: g.Name, Since: since, Detail: g.State + ", " + human.Plural(r.Devices, "device")})
+		p.Gateways = append(p.Gateways, Affected{Site: g.Site, Name: g.Name, Since: since, Details: []string{detail}})
 	}
 	return p
 }
@@ -345,25 +295,24 @@ func trustedWarning(w *api.ActiveWarning) (own api.Warning, detail string) {
 	if w.Code.Rank() >= 0 {
 		return w.Code.Warning(), w.Detail
 	}
-	own = unknownWarning
+	code := api.ReportsUnread
 	if w.Severity == api.Info {
-		own = unknownNote
+		code = api.SetupAdvice
 	}
-	return own, fmt.Sprintf("%s, %q: %s", w.Code, w.Title, w.Detail)
+	return code.Warning(), fmt.Sprintf("This version does not know the code %q, which has the title %q.", w.Code, w.Title)
 }
 
-func lastBacklog(g *Gateway) string {
+func lastBacklog(g *Gateway) []string {
 	if g.State == Dead || g.Report == nil || g.Report.Backlog.Records == 0 { // others lead the partitions of a dead gateway
-		return ""
+		return nil
 	}
-	return human.Plural(g.Report.Backlog.Records, "record") + " in the backlog at its last report"
+	return []string{fmt.Sprintf("The last report showed a backlog of %s.", human.Plural(g.Report.Backlog.Records, "record"))}
 }
 
-// sortProblems sorts by severity, then in the order of api.Warnings. This package's own warnings have rank -1
-// and come last.
+// sortProblems sorts by severity, then in the order of api.Definitions.
 func sortProblems(all []Problem) {
 	slices.SortFunc(all, func(a, b Problem) int {
-		return cmp.Or(cmp.Compare(severityRank(a.Severity), severityRank(b.Severity)), cmp.Compare(uint(a.Code.Rank()), uint(b.Code.Rank())), cmp.Compare(a.Code, b.Code))
+		return cmp.Or(cmp.Compare(severityRank(a.Severity), severityRank(b.Severity)), cmp.Compare(a.Code.Rank(), b.Code.Rank()))
 	})
 	for i := range all {
 		slices.SortFunc(all[i].Gateways, func(a, b Affected) int { return cmp.Or(cmp.Compare(a.Site, b.Site), cmp.Compare(a.Name, b.Name)) })

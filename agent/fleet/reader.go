@@ -133,11 +133,8 @@ func (r *Reader) View(_ context.Context, site string) (View, error) {
 	r.mu.Unlock()
 
 	var more []Problem
-	switch {
-	case isBehind && err != nil:
-		more = append(more, unreadable(r.explain(err)))
-	case isBehind:
-		more = append(more, behind)
+	if isBehind {
+		more = append(more, behind(r.explain(err)))
 	}
 	if isCreateTime {
 		more = append(more, r.createTime())

@@ -245,13 +245,13 @@ func TestArrivalTimes(t *testing.T) {
 		return got
 	}
 	old := slices.Concat(appended(t, report("a", "g", 0), 0, there.Add(-time.Hour)), appended(t, report("a", "h", 0), 5, there))
-	if got, want := read(old), []string{"a/g unresponsive", "a/h unresponsive", "GATEWAY_UNRESPONSIVE", "CLOCK_AHEAD"}; !slices.Equal(got, want) {
+	if got, want := read(old), []string{"a/g unresponsive", "a/h unresponsive", "GATEWAY_UNRESPONSIVE", "CLOCK_UNSYNCED"}; !slices.Equal(got, want) {
 		t.Errorf("old reports: got %q, want %q", got, want)
 	}
 	damaged := appended(t, report("a", "x", 0), 6, there)
 	damaged[len(damaged)-1]++
 	next := slices.Concat(damaged, appended(t, report("a", "i", 0), 7, there), damaged[:20])
-	if got, want := read(next), []string{"a/g unresponsive", "a/h alive", "a/i alive", "GATEWAY_UNRESPONSIVE", "REPORT_INVALID"}; !slices.Equal(got, want) {
+	if got, want := read(next), []string{"a/g unresponsive", "a/h alive", "a/i alive", "GATEWAY_UNRESPONSIVE", "REPORTS_UNREAD"}; !slices.Equal(got, want) {
 		t.Errorf("a new report: got %q, want %q", got, want)
 	}
 	if next := r.partitions[0].next; next != 8 {

@@ -1,7 +1,9 @@
 package fleet
 
 import (
+	"fmt"
 	"slices"
+	"sort"
 	"strings"
 	"time"
 
@@ -14,21 +16,75 @@ import (
 type scope struct {
 	now      time.Time
 	isSite   bool // they all belong to one site, which therefore need not be named
-	unread   bool // some of their reports may not have been read
+	safety   safety
 	gateways []Gateway
 	sums     Sums
 }
 
-const (
-	// maxCauseLength is the maximum length of a summary's first sentence if it names two problems.
-	maxCauseLength = 64
-	// minBacklogAge is the backlog age, in seconds, at which the summary starts to mention it. A younger backlog
-	// is normal.
-	minBacklogAge = 60
-)
+// minBacklogAge is the backlog age, in seconds, at which the summary starts to mention it. A younger backlog is normal.
+const minBacklogAge = 60
 
-// summary describes the most severe problem, and what the problems mean for messages. problems must be
-// sorted.
+// safety is the present state of the messages of one or more sites.
+type safety struct {
+	api.Durability
+	someLost                  bool
+	someRejected, allRejected bool // new messages
+	unknown                   bool // a gateway may have a problem that is not listed
+}
+
+// safetyOf returns the state of a site's messages. Only live gateways count, except for proven losses.
+func safetyOf(gateways []Gateway, problems []Problem) safety {
+	s := safety{someLost: hasEffect(problems, api.EffectLost), unknown: hasEffect(problems, api.EffectUnknown)}
+	unavailable := hasEffect(problems, api.EffectUnavailable)
+	someOffline := slices.ContainsFunc(gateways, func(g Gateway) bool { return g.State != Alive })
+	running, rejecting := 0, 0
+	for i := range gateways {
+		g := &gateways[i]
+		if g.State == Alive || g.State == Unresponsive {
+			running++
+		}
+		if g.Report == nil {
+			continue
+		}
+		unavailable = unavailable || someOffline && g.hasUnavailable()
+		if g.State != Alive {
+			s.Merge(api.Durability{Lost: g.Report.Durability.Lost})
+			continue
+		}
+		s.Merge(g.Report.Durability)
+		s.unknown = s.unknown || g.hasUnlisted()
+		if slices.ContainsFunc(g.Report.Warnings, func(w api.ActiveWarning) bool { return w.Code.Definition().Effect == api.EffectRejects }) {
+			rejecting++
+		}
+		leadsWithoutDisk := g.Report.Leads > 0 && g.warns(api.StoreFailed, api.DiskFull)
+		s.someRejected = s.someRejected || leadsWithoutDisk || g.warns(api.MessagesUnacked)
+	}
+	s.allRejected = rejecting > 0 && rejecting == running
+	s.someRejected = s.someRejected || s.allRejected
+	s.Durability = s.WithoutCounted()
+	if hasEffect(problems, api.EffectMaybeLost) && s.MaybeLost.Records == 0 {
+		s.MaybeLost.Unknown = true
+	}
+	if unavailable && s.Unavailable.Records == 0 {
+		s.Unavailable.Unknown = true
+	}
+	return s
+}
+
+// add adds another site.
+func (s *safety) add(o safety) {
+	s.Add(o.Durability)
+	s.someLost = s.someLost || o.someLost
+	s.someRejected = s.someRejected || o.someRejected
+	s.allRejected = s.allRejected && o.allRejected
+	s.unknown = s.unknown || o.unknown
+}
+
+func newSummary(severity api.Severity, headline, safety string) api.Summary {
+	return api.Summary{Text: strings.TrimSpace(headline + " " + safety), Headline: headline, Safety: safety, Severity: severity, Healthy: severity == ""}
+}
+
+// summary describes the most urgent problem, and the state of the messages. problems must be sorted.
 func (s scope) summary(problems []Problem) api.Summary {
 	n := 0
 	for n < len(problems) && problems[n].Severity != api.Info {
@@ -36,36 +92,41 @@ func (s scope) summary(problems []Problem) api.Summary {
 	}
 	switch {
 	case len(s.gateways) == 0 && n == 0:
-		return api.Summary{Text: "No gateway has reported yet.", Severity: api.Warn}
-	case n == 0 && s.unread:
-		return api.Summary{Text: "Its state is unknown.", Severity: api.Warn}
+		return newSummary(api.Warn, "No gateway has reported yet.", "")
+	case n == 0 && s.safety.unknown:
+		return newSummary(api.Warn, "Its state is unknown.", "")
 	case n == 0:
-		return api.Summary{Text: "All is well. " + s.progress(), Healthy: true}
+		return newSummary("", "All is well.", s.progress())
 	}
-	cause := s.headline(&problems[0])
-	if strings.HasPrefix(cause, problems[0].Title) { // not a name
-		cause = strings.ToUpper(cause[:1]) + cause[1:]
-	}
+	format, subject := s.title(&problems[0])
+	headline := fill(human.Capitalize(format), subject)
 	if n > 1 {
-		second := ", and " + s.headline(&problems[1])
-		if n > 2 || len(cause+second) > maxCauseLength {
-			second = ", and " + human.Plural(n-1, "more problem")
-		}
-		cause += second
+		headline += fmt.Sprintf(" (1 of %d problems)", n)
 	}
-	return api.Summary{Text: cause + ". " + s.effect(problems), Severity: problems[0].Severity}
+	return newSummary(problems[0].Severity, headline+".", s.effect(problems))
+}
+
+// countAffectedSites replaces the headline, which would describe only one of a fleet's problems.
+func (v *View) countAffectedSites() {
+	n := sort.Search(len(v.Sites), func(i int) bool { return v.Sites[i].Summary.Healthy })
+	format := "%s of %s sites need attention."
+	if n == 1 {
+		format = "%s of %s sites needs attention."
+	}
+	if n > 0 {
+		v.Summary = newSummary(v.Summary.Severity, fmt.Sprintf(format, human.Count(n), human.Count(len(v.Sites))), v.Summary.Safety)
+	}
 }
 
 // progress describes the state of the messages when no gateway has a problem. A replica may still be catching
 // up, or a gateway restarting.
 func (s scope) progress() string {
-	durability := s.durability()
-	switch b := s.sums.Backlog; {
-	case durability.OneCopy > 0:
-		return oneCopyText(durability.OneCopy)
-	case durability.FewCopies > 0:
-		return messagesAre(durability.FewCopies) + " not fully replicated yet."
-	case durability != api.Durability{}:
+	switch d, b := s.safety.Durability, s.sums.Backlog; {
+	case d.OneCopy > 0:
+		return oneCopyText(d.OneCopy)
+	case d.FewCopies > 0:
+		return messagesAre(d.FewCopies) + " not fully replicated yet."
+	case d != api.Durability{}:
 		return "Some replicas are not in sync yet."
 	case !s.any(func(g *Gateway) bool { return g.Report != nil && g.Report.Uplink != status.UplinkNone }):
 		return "Messages are safe here, but no upstream is configured."
@@ -75,86 +136,57 @@ func (s scope) progress() string {
 	return "All messages are safe."
 }
 
-// effect describes the worst effect of the problems on messages, and how many messages have only one copy. It
-// claims that nothing is lost only if the state of every gateway is known, and that messages are safe only if
-// each has its configured number of copies.
+// effect describes the state of new and of stored messages when there are problems. It claims that nothing is lost
+// only if the state of every gateway is known, and that messages are safe only if each has all its copies.
 func (s scope) effect(problems []Problem) string {
-	durability := s.durability()
-	impact := s.impact(problems, durability)
+	var sentences []string
+	if s.safety.allRejected {
+		sentences = append(sentences, "New messages are rejected.")
+	} else if s.safety.someRejected {
+		sentences = append(sentences, "Some new messages are not acknowledged.")
+	}
+	if harm := s.safety.harm(); harm != "" {
+		sentences = append(sentences, harm)
+	}
+	if n := s.safety.OneCopy; n > 0 {
+		sentences = append(sentences, oneCopyText(n))
+	}
 	switch {
-	case durability.OneCopy > 0:
-		return strings.TrimSpace(impact + " " + oneCopyText(durability.OneCopy))
-	case impact != "":
-		return impact
-	case hasAny(problems, api.IntakeCodes) && durability == api.Durability{}:
+	case len(sentences) > 0:
+		return strings.Join(sentences, " ")
+	case worstIn(problems, api.AreaDevices) == "":
+		return "Nothing is lost."
+	case s.safety.Durability == api.Durability{}: // what devices could not send or receive may well be lost
 		return "Stored messages are safe."
 	}
-	return "Nothing is lost."
+	return "No stored message is lost."
 }
 
-// impact describes the worst that has or may have happened to messages. It returns "" if all are known to be
+// harm describes the worst that has or may have happened to stored messages. It returns "" if all are known to be
 // available.
-func (s scope) impact(problems []Problem, d api.Durability) string {
+func (s *safety) harm() string {
 	switch {
-	case hasAny(problems, api.LossCodes) && d.Lost > 1:
-		return "About " + human.Plural(d.Lost, "message") + " were lost."
-	case hasAny(problems, api.LossCodes):
-		return "Messages were lost."
-	case isCounted(d.MaybeLost) && !hasAny(problems, uncountedRiskCodes):
-		return "Up to " + human.Plural(d.MaybeLost.Records, "message") + " may be lost."
-	case hasAny(problems, api.RiskCodes), d.MaybeLost != api.Bound{}:
+	case s.someLost && s.Lost > 1:
+		return fmt.Sprintf("About %s messages were lost.", human.Count(s.Lost))
+	case s.someLost:
+		return "At least one message was lost."
+	case isCounted(s.MaybeLost):
+		return fmt.Sprintf("Up to %s may be lost.", human.Plural(s.MaybeLost.Records, "message"))
+	case s.MaybeLost != api.Bound{}:
 		return "Messages may be lost."
-	case hasAny(problems, api.RejectionCodes):
-		return strings.TrimSpace("New messages are rejected. " + unavailableText(d))
-	case s.unread, hasAny(problems, unknownCodes), s.any((*Gateway).hasUnlisted):
+	case s.unknown:
 		return "The state is not fully known."
-	}
-	someOffline := s.sums.Alive < s.sums.Gateways
-	if hasAny(problems, api.UnavailableCodes) || someOffline && s.any((*Gateway).hasUnavailable) {
-		d.Unavailable.Unknown = d.Unavailable.Unknown || d.Unavailable.Records == 0
-	}
-	return unavailableText(d)
-}
-
-func isCounted(b api.Bound) bool { return b.Records > 0 && !b.Unknown }
-
-// unavailableText describes the messages that exist only on offline gateways, or returns "" if there are none.
-func unavailableText(d api.Durability) string {
-	switch {
-	case isCounted(d.Unavailable) && !d.MaybeUnavailable:
-		return "Up to " + messagesAre(d.Unavailable.Records) + " unavailable."
-	case d.Unavailable != api.Bound{}:
+	case isCounted(s.Unavailable) && !s.MaybeUnavailable:
+		return fmt.Sprintf("Up to %s unavailable.", messagesAre(s.Unavailable.Records))
+	case s.Unavailable != api.Bound{}:
 		return "Some messages are unavailable."
-	case d.MaybeUnavailable:
+	case s.MaybeUnavailable:
 		return "Some messages may be unavailable."
 	}
 	return ""
 }
 
-// uncountedRiskCodes are the risks whose records api.Durability does not count.
-var uncountedRiskCodes = slices.DeleteFunc(slices.Clone(api.RiskCodes), func(c api.Code) bool { return c == api.RecordsDiscarded })
-
-// durability sums the counts of all live gateways. The reports of the others are stale, except for their
-// losses.
-func (s scope) durability() (sum api.Durability) {
-	sites := map[string]api.Durability{}
-	for i := range s.gateways {
-		g := &s.gateways[i]
-		if g.Report == nil {
-			continue
-		}
-		own, perSite := g.Report.Durability, sites[g.Site]
-		if g.State != Alive {
-			own = api.Durability{Lost: own.Lost}
-		}
-		perSite.Merge(own)
-		sites[g.Site] = perSite
-	}
-	for _, perSite := range sites {
-		sum.Add(perSite.WithoutCounted())
-	}
-	return sum
-}
+func isCounted(b api.Bound) bool { return b.Records > 0 && !b.Unknown }
 
 func messagesAre(n int64) string {
 	if n == 1 {
@@ -187,7 +219,7 @@ func (g *Gateway) hasUnlisted() bool {
 		return false
 	}
 	last := r.Warnings[len(r.Warnings)-1]
-	return last.Code.Rank() < api.RecordsDropped.Rank()
+	return last.Code.Rank() < api.AssertionFailed.Rank()
 }
 
 // hasUnavailable reports whether the gateway is offline with records that no other gateway has, or knows of

@@ -101,8 +101,8 @@ func TestSummary(t *testing.T) {
 	}{
 		"healthy": {func(site) {}, "All is well. All messages are safe.", "....."},
 		"a note":  {func(s site) { s.warn(api.ClockUnsynced, own, 1) }, "All is well. All messages are safe.", "info CLOCK_UNSYNCED; ....."},
-		"evacuated": {func(s site) { s.warn(api.GatewayEvacuated, own, 2) },
-			"All is well. All messages are safe.", "info GATEWAY_EVACUATED $ cistern site evacuate g2 --undo; ....."},
+		"evacuated": {func(s site) { s.warn(api.Maintenance, own, 2) },
+			"All is well. All messages are safe.", "info MAINTENANCE $ cistern site evacuate g2 --undo; ....."},
 		"catching up": {func(s site) { s[0].Report.Backlog = api.Backlog{Records: 3600, OldestSeconds: 61} },
 			"All is well. 3,600 messages are in the backlog.", "....."},
 		"no upstream": {func(s site) {
@@ -122,26 +122,26 @@ func TestSummary(t *testing.T) {
 			"g2 and g3 are down. Some messages are unavailable.", "error GATEWAY_DOWN +SITE_NO_QUORUM $ cistern site invite; g2 error; g3 error; ..x.."},
 		"stopped": {func(s site) { s[2].State = Left; s.warn(api.UnderReplicated, about("g3"), 1, 2) },
 			"g3 is stopped. Nothing is lost.", "warning GATEWAY_STOPPED +UNDER_REPLICATED; g3 warning; ..!.."},
-		"dead before its disk was repaired": {func(s site) { s[2].State = Dead; s.warn(api.RepairPending, own, 3) },
-			"A disk lost records that are not repaired yet (g3), and 1 more problem. Messages may be lost.", "error REPAIR_PENDING; warning GATEWAY_DOWN $ cistern site invite; g3 error; ..x.."},
+		"dead before its disk was repaired": {func(s site) { s[2].State = Dead; s.warn(api.RecordsUnreadable, own, 3) },
+			"A disk lost records that are not repaired yet (g3), and 1 more problem. Messages may be lost.", "error RECORDS_UNREADABLE; warning GATEWAY_DOWN $ cistern site invite; g3 error; ..x.."},
 		"stopped with records": {func(s site) { s[2].State, s[2].Report.Backlog.Records = Left, 7 },
 			"g3 is stopped. Some messages are unavailable.", "warning GATEWAY_STOPPED; g3 warning; ..!.."},
 		"all stopped": {func(s site) { s[0].State, s[1].State, s[2].State = Left, Left, Left },
 			"3 gateways are stopped. Nothing is lost.", "warning GATEWAY_STOPPED; g1 warning; g2 warning; g3 warning; --!--"},
 		"rejected, with a sentence for a name": {func(s site) { s.warn(api.DevicesRejected, api.Subject{Device: "All is well. A test"}, 1) },
 			"Devices are rejected. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add USER; !...."},
-		"about gateways that do not exist": {func(s site) { s.warn(api.DiskSlow, about("x", "y"), 1) },
-			"A disk takes seconds to flush (g1). Nothing is lost.", "warning DISK_SLOW; g1 warning; ..!.."},
+		"about gateways that do not exist": {func(s site) { s.warn(api.DiskFailing, about("x", "y"), 1) },
+			"A disk takes seconds to flush (g1). Nothing is lost.", "warning DISK_FAILING; g1 warning; ..!.."},
 		"unresponsive": {func(s site) { s[2].State = Unresponsive }, "g3 is not reporting. The state is not fully known.", "error GATEWAY_UNRESPONSIVE; g3 error; ..x.."},
 		"rejected":     {func(s site) { s.reject("valve") }, "valve-3 is rejected. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add valve; !...."},
 		"rejected, with a script for a name": {func(s site) { s.reject("$(reboot)") },
 			"valve-3 is rejected. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add USER; !...."},
 		"a device is offline": {func(s site) { s.lose(1, api.Subject{Device: "press-7"}) },
 			"press-7 is offline. Stored messages are safe.", "warning DEVICES_OFFLINE $ cistern dismiss; !...."},
-		"all devices are offline": {func(s site) { s.lose(4, own); s.warn(api.DevicesSilent, own, 1, 2, 3) },
-			"4 devices are offline. Stored messages are safe.", "warning DEVICES_OFFLINE +DEVICES_SILENT $ cistern dismiss; !...."},
-		"devices are silent": {func(s site) { s.warn(api.DevicesSilent, own, 1, 2, 3) },
-			"No messages are arriving. Stored messages are safe.", "warning DEVICES_SILENT $ cistern dismiss; !...."},
+		"all devices are offline": {func(s site) { s.lose(4, own); s.warn(api.DevicesOffline, own, 1, 2, 3) },
+			"4 devices are offline. Stored messages are safe.", "warning DEVICES_OFFLINE +DEVICES_OFFLINE $ cistern dismiss; !...."},
+		"devices are silent": {func(s site) { s.warn(api.DevicesOffline, own, 1, 2, 3) },
+			"No messages are arriving. Stored messages are safe.", "warning DEVICES_OFFLINE $ cistern dismiss; !...."},
 		"no devices yet": {func(s site) { s[0].Report.Devices, s[1].Report.Devices, s[2].Report.Devices = 0, 0, 0 },
 			"All is well. All messages are safe.", "-...."},
 		"dead and rejected": {func(s site) { s.kill(); s.reject("--file") },
@@ -154,8 +154,8 @@ func TestSummary(t *testing.T) {
 			"The backlog keeps growing. Nothing is lost.", "warning FALLING_BEHIND +DISK_NEARLY_FULL; ...!."},
 		"full": {func(s site) { s.warn(api.DiskFull, own, 2); s.warn(api.MessagesUnacked, own, 1, 2) },
 			"The disk is full (g2). New messages are rejected.", "error DISK_FULL +MESSAGES_UNACKED; g2 error; .xx.."},
-		"a neighbor's slow disk": {func(s site) { s.warn(api.DiskSlow, about("g2"), 1, 2, 3) },
-			"A disk takes seconds to flush (g2). Nothing is lost.", "warning DISK_SLOW; g2 warning; ..!.."},
+		"a neighbor's slow disk": {func(s site) { s.warn(api.DiskFailing, about("g2"), 1, 2, 3) },
+			"A disk takes seconds to flush (g2). Nothing is lost.", "warning DISK_FAILING; g2 warning; ..!.."},
 		"a truncated report": {func(s site) { s.warn(api.DiskFailing, own, 1, 2, 3); s[0].Report.MoreWarnings = 1 },
 			"The disk is worn out or rejects writes. The state is not fully known.", "warning DISK_FAILING; g1 warning; g2 warning; g3 warning; ..!.."},
 	} {
@@ -188,9 +188,9 @@ func TestSummaryCountsCopies(t *testing.T) {
 		{site.kill, counts{FewCopies: 50, OneCopy: 50, MaybeUnavailable: true}, counts{}, "g3 is down. Some messages may be unavailable. 50 messages have only one copy."},
 		{func(s site) { s.warn(api.PartitionLeaderless, own, 1, 2, 3) }, counts{MaybeLost: api.Bound{Records: 200}}, counts{},
 			"A partition has no leader. Up to 200 messages may be lost."},
-		{func(s site) { s.warn(api.RecordsDiscarded, own, 1, 2, 3) }, counts{MaybeLost: api.Bound{Records: 200, Unknown: true}}, counts{},
+		{func(s site) { s.warn(api.RecordsMaybeLost, own, 1, 2, 3) }, counts{MaybeLost: api.Bound{Records: 200, Unknown: true}}, counts{},
 			"The site continued without a gateway's disk. Messages may be lost."},
-		{func(s site) { s.warn(api.RecordsDropped, own, 1, 2, 3) }, counts{Lost: 7}, counts{Lost: 9}, "Records were dropped by a size or age limit. About 9 messages were lost."},
+		{func(s site) { s.warn(api.RecordsLost, own, 1, 2, 3) }, counts{Lost: 7}, counts{Lost: 9}, "Records were dropped by a size or age limit. About 9 messages were lost."},
 	} {
 		s := newTestSite("a")
 		s[0].Report.Durability, s[1].Report.Durability = test.g1, test.g2
@@ -204,7 +204,7 @@ func TestSummaryCountsCopies(t *testing.T) {
 // TestEachWarningAtANeighbor checks that any warning on any gateway makes the site unhealthy, with a short
 // summary of the same severity.
 func TestEachWarningAtANeighbor(t *testing.T) {
-	for _, w := range api.Warnings {
+	for _, w := range api.Definitions {
 		if w.Severity == api.Info || w.Code == api.GatewayDown {
 			continue
 		}
@@ -249,7 +249,7 @@ func TestDetails(t *testing.T) {
 
 // Anyone who can write reports can forge their text, so it is never shown as this binary's summary or hint.
 func TestForgedWarningText(t *testing.T) {
-	for _, code := range []api.Code{api.DiskWorn, "UNKNOWN"} {
+	for _, code := range []api.Code{api.DiskFailing, "UNKNOWN"} {
 		s := newTestSite("a")
 		s[0].Report.Warnings = []api.ActiveWarning{{Warning: api.Warning{Code: code, Title: "evil", Hint: "Run: `evil`."}}}
 		v := NewView(start, "a", s)

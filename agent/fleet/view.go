@@ -104,14 +104,18 @@ func NewView(now time.Time, site string, gateways []Gateway, more ...Problem) Vi
 	slices.SortFunc(gateways, func(a, b Gateway) int { return cmp.Or(cmp.Compare(a.Site, b.Site), cmp.Compare(a.Name, b.Name)) })
 	v := View{Time: now, Site: site, Gateways: gateways, Sites: []Site{}, Total: Sums{Backlog: api.Backlog{OldestSeconds: -1}}}
 	perSite, all := splitBySite(more)
-	unread := hasAny(all, unknownCodes)
+	unread := hasEffect(all, api.EffectUnknown)
+	total := safety{allRejected: len(gateways) > 0}
 	for group := range bySite(gateways) {
 		name := group[0].Site
 		problems := findProblems(now, group, perSite[name])
 		delete(perSite, name)
 		s := newSite(now, group, problems)
 		all = merge(all, problems)
-		s.Summary = scope{now: now, isSite: true, unread: unread, gateways: group, sums: s.Sums}.summary(problems)
+		own := safetyOf(group, problems)
+		own.unknown = own.unknown || unread
+		total.add(own)
+		s.Summary = scope{now: now, isSite: true, safety: own, gateways: group, sums: s.Sums}.summary(problems)
 		v.Total.add(&s.Sums)
 		v.Sites = append(v.Sites, s)
 	}
@@ -123,11 +127,15 @@ func NewView(now time.Time, site string, gateways []Gateway, more ...Problem) Vi
 	})
 	sortProblems(all)
 	v.Total.OfflineSince = offlineSince(now, gateways)
-	s := scope{now: now, isSite: site != "", gateways: gateways, sums: v.Total}
+	total.unknown = total.unknown || hasEffect(all, api.EffectUnknown)
+	s := scope{now: now, isSite: site != "", safety: total, gateways: gateways, sums: v.Total}
 	for i := range all {
 		s.describe(&all[i])
 	}
 	v.Problems, v.Summary, v.Pipeline = all, s.summary(all), s.pipeline(all)
+	if len(v.Sites) > 1 && !unread {
+		v.countAffectedSites()
+	}
 	if gateways == nil {
 		v.Gateways = []Gateway{}
 	}

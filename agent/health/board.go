@@ -69,27 +69,21 @@ func (r *Reporter) describeBoard() *api.Board {
 	return &b
 }
 
-// warningPatterns maps warnings to LED patterns. Warnings with severity Failing use board.Failing instead,
-// and the LED does not show any others.
-var warningPatterns = map[api.Code]board.Pattern{
-	api.UplinkDown:      board.NoUplink,
-	api.GatewayDown:     board.SiteProblem,
-	api.UnderReplicated: board.SiteProblem,
-	api.GatewayFenced:   board.SiteProblem,
-	api.SiteConflict:    board.SiteProblem,
-	api.DiskNearlyFull:  board.DiskProblem,
-	api.DiskFailing:     board.DiskProblem,
-}
-
 // patternOf returns the LED pattern for the most severe active warning.
 func patternOf(active []api.ActiveWarning) board.Pattern {
 	worst := board.OK
 	for _, w := range active {
-		p := warningPatterns[w.Code]
-		if w.Severity == api.Failing {
-			p = board.Failing
+		switch area := w.Code.Definition().Area; {
+		case w.Severity == api.Failing:
+			return board.Failing
+		case w.Severity == api.Info:
+		case area == api.AreaDisk:
+			worst = max(worst, board.DiskProblem)
+		case area == api.AreaSite:
+			worst = max(worst, board.SiteProblem)
+		case w.Code == api.UplinkDown:
+			worst = max(worst, board.NoUplink)
 		}
-		worst = max(worst, p)
 	}
 	return worst
 }

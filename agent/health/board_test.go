@@ -16,9 +16,9 @@ func TestPatternOf(t *testing.T) {
 		{nil, board.OK},
 		{[]api.Code{api.ClockUnsynced, api.NoUplinkConfigured}, board.OK},
 		{[]api.Code{api.UplinkDown}, board.NoUplink},
-		{[]api.Code{api.GatewayFenced, api.UplinkDown}, board.SiteProblem},
-		{[]api.Code{api.DiskNearlyFull, api.GatewayFenced}, board.DiskProblem},
-		{[]api.Code{api.StoreFailed, api.GatewayFenced}, board.Failing},
+		{[]api.Code{api.GatewayInactive, api.UplinkDown}, board.SiteProblem},
+		{[]api.Code{api.DiskNearlyFull, api.GatewayInactive}, board.DiskProblem},
+		{[]api.Code{api.StoreFailed, api.GatewayInactive}, board.Failing},
 	} {
 		var active []api.ActiveWarning
 		for _, c := range test.codes {

@@ -1,22 +1,11 @@
 package health
 
 import (
-	"fmt"
-	"slices"
-
 	"cistern/agent/api"
-	"cistern/gossip/base/human"
+	"cistern/agent/health/warn"
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
-)
-
-// A warning is raised if the backlog uses more than nearlyFull of the capacity, or will fill it within
-// fullSoon seconds. In the latter case it clears only at fullSoonEnd, so that a forecast near the threshold
-// does not flap.
-const (
-	nearlyFull  = 0.8
-	fullSoon    = 24 * 3600
-	fullSoonEnd = 30 * 3600
 )
 
 // droppingSeconds is how long after a drop a draining gateway still counts as dropping.
@@ -50,38 +39,23 @@ func (r *Reporter) dropsOnly() bool {
 	return drops
 }
 
-// checkDisk sets d.Storage.Forecast, and updates the warnings about disk space. The uplink's warnings must be
-// up to date.
-func (r *Reporter) checkDisk(d *api.Document) {
-	h, s := r.health, &d.Storage
-	warnings := h.Active()
-	active := func(code api.Code) bool {
-		return slices.ContainsFunc(warnings, func(w api.ActiveWarning) bool { return w.Code == code })
-	}
-	stalled := active(api.UplinkDown) || active(api.NoUplinkConfigured)
-	rejecting := s.Full || r.cfg.DiskQuota.IsFull()
-	lowSpace := s.BacklogFraction() > nearlyFull
-	switch {
-	case rejecting, s.BacklogFraction() == 1, lowSpace && dropping(d, stalled):
-		s.Forecast = api.Forecast{State: api.ForecastFull}
-	case s.RepackError != "": // Usage assumes repacking, without which a trickle takes a hundred times the space
-		s.Forecast = api.Forecast{State: api.ForecastUnknown}
-	default:
-		s.Forecast = r.forecaster.forecast(stalled)
-	}
+// isFull reports whether records are rejected for lack of space.
+func (r *Reporter) isFull(s *api.Storage) bool { return s.Full || r.cfg.DiskQuota.IsFull() }
 
-	var horizon int64 = fullSoon
-	if active(api.DiskNearlyFull) {
-		horizon = fullSoonEnd
+// forecast returns d.Storage.Forecast.
+func (r *Reporter) forecast(d *api.Document) api.Forecast {
+	s := &d.Storage
+	isOffline := d.Uplink.State == status.UplinkDown || d.Uplink.State == status.UplinkNone
+	hasOtherUplink := d.Site != nil && d.Site.HasUplink()
+	isStillDown := d.Uplink.State != status.UplinkUp && r.health.HasOwn(api.UplinkDown)
+	stalled := isOffline && !hasOtherUplink || isStillDown
+	switch {
+	case r.isFull(s), s.BacklogFraction() == 1, s.BacklogFraction() > warn.NearlyFull && dropping(d, stalled):
+		return api.Forecast{State: api.ForecastFull}
+	case s.RepackError != "": // Usage assumes repacking, without which a trickle takes a hundred times the space
+		return api.Forecast{State: api.ForecastUnknown}
 	}
-	soon := s.Forecast.Filling() && s.Forecast.Seconds < horizon
-	detail := fmt.Sprintf("the backlog uses %.0f %% of %s; %s", 100*s.BacklogFraction(), human.Bytes(s.CapacityBytes), s.Forecast)
-	if s.CapacityBytes == 0 {
-		detail = fmt.Sprintf("the file system has %s free, which leaves almost no space for a backlog", human.Bytes(s.FreeBytes))
-	}
-	h.Update(api.DiskNearlyFull, !rejecting && (lowSpace || soon), "%s", detail)
-	h.Update(api.DiskFull, rejecting, "%s of %s are used, and the file system has %s free", human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes), human.Bytes(s.FreeBytes))
-	h.Update(api.RepackFailing, s.RepackError != "", "%s", s.RepackError)
+	return r.forecaster.forecast(stalled)
 }
 
 // dropping reports whether the gateway is dropping undrained records. Each drop frees a whole file, which

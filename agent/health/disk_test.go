@@ -47,7 +47,7 @@ func TestDiskWarnings(t *testing.T) {
 		{"dropped by retention", up, 1000, 100, dropped(0), "could buffer about 38 days", ""},
 		{"in the reserve", down, 100, 105, nil, "disk full", api.DiskNearlyFull},
 		{"rejecting", down, 100, 95, func(d *api.Document) { d.Storage.Full = true }, "disk full", api.DiskFull},
-		{"repacking fails", up, 100, 0, func(d *api.Document) { d.Storage.RepackError = "I/O error" }, "time until full is unknown", api.RepackFailing},
+		{"repacking fails", up, 100, 0, func(d *api.Document) { d.Storage.RepackError = "I/O error" }, "time until full is unknown", api.TaskFailed},
 		{"recovered", up, 100, 0, nil, "could buffer about 4 days", ""},
 	} {
 		now, usage.AddedBytes = now.Add(time.Minute), usage.AddedBytes+60
@@ -61,7 +61,7 @@ func TestDiskWarnings(t *testing.T) {
 		if got := d.Storage.Forecast.String(); got != step.forecast {
 			t.Errorf("%s: got %q, want %q", step.name, got, step.forecast)
 		}
-		for _, code := range []api.Code{api.DiskNearlyFull, api.DiskFull, api.RepackFailing} {
+		for _, code := range []api.Code{api.DiskNearlyFull, api.DiskFull, api.TaskFailed} {
 			got := slices.ContainsFunc(r.health.Active(), func(w api.ActiveWarning) bool { return w.Code == code })
 			if want := code == step.warning; got != want {
 				t.Errorf("%s: %s is active: got %v, want %v", step.name, code, got, want)

@@ -11,6 +11,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/fleet"
+	"cistern/agent/health/warn"
 	"cistern/agent/host/process"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/problem"
@@ -55,11 +56,23 @@ func (r *Reporter) Status() *api.Document {
 	d.Traffic, d.AuditError = r.traffic.update(now, d), r.cfg.AuditError()
 	d.Board = r.describeBoard()
 	d.SiteConfig, d.Downlink = r.cfg.SiteConfig(), r.cfg.Downlink()
-	r.warn(d)
+	d.Storage.Forecast = r.forecast(d)
+	offline, _ := r.Roster.Missing(0)
+	d.MQTT.DevicesOffline = int64(offline)
+	d.Health = r.health.Update(r.facts(d))
 	d.Complete()
 	d.LastReports = r.Reports.lastReportsOfAbsent(d.Site)
 	d.Summary = fleet.OwnSummary(d)
 	return d
+}
+
+// facts returns the input of the warnings.
+func (r *Reporter) facts(d *api.Document) *warn.Facts {
+	f := r.cfg.Facts()
+	f.Document, f.Roster = d, r.Roster
+	f.DiskFull = r.isFull(&d.Storage)
+	f.ReportError, _ = r.Reports.rejection.Load().(string)
+	return f
 }
 
 func (r *Reporter) storageStatus() api.Storage {

@@ -7,25 +7,20 @@ import (
 	"cistern/gossip/base/incident"
 )
 
-// incidentsKey is the key of the state entry that stores the incidents of persistentKinds.
+// incidentsKey is the key of the state entry that keeps disk damage known across restarts.
 const incidentsKey = "incidents"
-
-// persistentKinds are the incidents after which records may be lost or duplicated. Their warnings survive a
-// restart.
-var persistentKinds = []incident.Kind{incident.DiskDamage, incident.Duplicates}
 
 func (r *Reporter) storedIncidents() (all []incident.Incident) {
 	_ = json.Unmarshal(r.store.State().Get(incidentsKey), &all) // there may be none
 	return all
 }
 
-// saveIncidents stores the persistent incidents whenever a new kind appears. Disk damage is not stored in a
-// site, where other replicas compensate for it.
+// saveIncidents stores the first disk damage of a standalone gateway. In a site, other replicas compensate for it.
 func (r *Reporter) saveIncidents() {
 	r.savingIncidents.Lock()
 	defer r.savingIncidents.Unlock()
 	persistent := slices.DeleteFunc(r.cfg.Incidents.All(), func(x incident.Incident) bool {
-		return !slices.Contains(persistentKinds, x.Kind) || x.Kind == incident.DiskDamage && r.cfg.Site != nil
+		return x.Kind != incident.DiskDamage || r.cfg.Site != nil
 	})
 	if len(persistent) <= len(r.storedIncidents()) {
 		return
@@ -35,11 +30,11 @@ func (r *Reporter) saveIncidents() {
 	}
 }
 
-// DismissIncidents clears the warnings about persistent incidents. Any error comes from the journal.
+// DismissIncidents clears the warnings about incidents that may have lost something. Any error comes from the journal.
 func (r *Reporter) DismissIncidents() error {
 	r.savingIncidents.Lock()
 	defer r.savingIncidents.Unlock()
-	r.cfg.Incidents.Dismiss(persistentKinds...)
+	r.cfg.Incidents.Dismiss(incident.DiskDamage, incident.StateLost, incident.MessagesMissed)
 	_, err := r.store.State().Drop(incidentsKey, func(string) bool { return true })
 	return err
 }

@@ -1,5 +1,5 @@
 // Package health reports the state of a gateway. The [Reporter] gathers the state of all components into one
-// api.Document (gather.go) and derives the warnings from it (warnings.go and package warn). It also predicts
+// api.Document (gather.go) and derives the warnings from it (package warn). It also predicts
 // when the disk will be full (forecast.go), inspects the board, and shows the most severe warning on the
 // board's LED (board.go). [Reports] sends a summary upstream and keeps the site's history for the web UI.
 // It also exchanges the roster of devices with the site's other gateways (roster.go).
@@ -25,9 +25,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/kafka/broker"
 	"cistern/bridge/mqtt"
-	"cistern/bridge/mqtt/retained"
 	"cistern/bridge/mqtt/roster"
-	"cistern/bridge/mqtt/session"
 	"cistern/bridge/status"
 	"cistern/firmware/board"
 	"cistern/firmware/hardware"
@@ -40,6 +38,7 @@ import (
 
 // Config configures a Reporter.
 type Config struct {
+	Facts      func() *warn.Facts // returns those that the Reporter does not gather itself
 	Incidents  *incident.Recorder
 	OpenError  func() string // see api.Document
 	AuditError func() string // see api.Document
@@ -67,7 +66,6 @@ type Config struct {
 	Upstream    Upstream
 	Poster      drain.Poster // nil without an uplink
 	Credentials *certs.CredentialSet
-	Retained    *retained.Index
 	Kafka       *broker.Server  // may be nil without a listener for Kafka clients
 	Servers     func() *Servers // nil until devices can connect
 
@@ -90,13 +88,11 @@ type Site interface {
 // documentation.
 type Upstream interface {
 	Describe(*api.Document)
-	DropsLargePackets() bool
 }
 
 // Servers are the components that run while devices can connect.
 type Servers struct {
 	MQTT           *mqtt.Server
-	Sessions       *session.Durable
 	WebUI          string           // see api.Gateway.WebUI
 	WebAuth        *basicauth.Guard // for the web UI; nil if it requires no authentication
 	Sources        func() []api.Source
@@ -112,7 +108,6 @@ type Reporter struct {
 	config     *config.Config
 	store      *segstore.Store
 	health     *warn.Health
-	warnings   warn.Warner
 	lastBoard  atomic.Pointer[api.Board] // nil until the board is first inspected
 	received   rateMeter                 // messages from devices and external brokers
 	traffic    trafficMeter
@@ -152,4 +147,4 @@ func (r *Reporter) Poll() {
 }
 
 // IsDrainStopped reports whether the drain of any partition was stopped in the latest status.
-func (r *Reporter) IsDrainStopped() bool { return r.warnings.Stopped() }
+func (r *Reporter) IsDrainStopped() bool { return r.health.HasOwn(api.DrainStopped) }

@@ -58,6 +58,7 @@ type Reports struct {
 	hasPosted        atomic.Bool        // the upstream has accepted a report from this process
 	polled           chan *api.Document // from check to sample
 	skipLast         atomic.Bool        // see SkipLast
+	rejection        atomic.Value       // a string: why the upstream rejected the last report
 
 	fingerprint string // result of fingerprintOf in the last call to check; used only by check
 
@@ -180,7 +181,7 @@ func fingerprintOf(d *api.Document) string {
 	waits := d.BacklogTotal().Records > 0
 	for _, w := range d.Health {
 		fingerprint.WriteString(string(w.Code) + " ")
-		if waits && slices.Contains(api.UplinkCodes, w.Code) {
+		if waits && w.Severity != api.Info && w.Code.Definition().Area == api.AreaUplink {
 			fingerprint.WriteString("waits ")
 		}
 	}
@@ -298,14 +299,14 @@ func (r *Reports) post(ctx context.Context, key string, value []byte) bool {
 	if err == nil {
 		r.rejectedAt = time.Time{}
 		r.hasPosted.Store(true)
-		r.cfg.Health.Clear(api.ReportsRejected)
+		r.rejection.Store("")
 		return true
 	}
 	r.unsent.Inc()
 	r.cfg.Logger.Debug("a report was not sent upstream", "key", key, "error", err)
 	if drain.KindOf(err) != drain.Retry {
 		r.rejectedAt = time.Now()
-		r.cfg.Health.Set(api.ReportsRejected, "%s", err)
+		r.rejection.Store(err.Error())
 	}
 	return false
 }

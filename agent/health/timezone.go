@@ -22,9 +22,20 @@ func zoneText(t time.Time) string {
 	return name + t.Format(", UTC-07:00")
 }
 
-// ZoneWarning returns a warning if the uplink's limits use local time but TZ does not name a known time zone.
+// ConfigFaults returns what is wrong with a config that is valid.
+func ConfigFaults(c *config.Config) (all []string) {
+	if len(c.MQTT.Listeners)+len(c.MQTT.Sources) == 0 && !c.IsSite() { // in a site, records come from other gateways
+		all = append(all, "there is neither a listener nor an [[mqtt.source]], so no records come in")
+	}
+	if fault := zoneWarning(&c.Uplink); fault != "" {
+		all = append(all, fault)
+	}
+	return all
+}
+
+// zoneWarning returns a warning if the uplink's limits use local time but TZ does not name a known time zone.
 // In that case Go silently uses UTC.
-func ZoneWarning(u *config.Uplink) string {
+func zoneWarning(u *config.Uplink) string {
 	name := strings.TrimPrefix(os.Getenv("TZ"), ":")
 	if len(u.Schedule) == 0 && u.DailyBytes == 0 || name == "UTC0" {
 		return ""
@@ -37,5 +48,5 @@ func ZoneWarning(u *config.Uplink) string {
 	if err == nil {
 		return ""
 	}
-	return fmt.Sprintf("TZ=%q is not the name of a time zone, such as Europe/Berlin: schedule and daily_bytes use UTC", name)
+	return fmt.Sprintf("TZ=%q is not the name of a time zone, such as Europe/Berlin, so schedule and daily_bytes use UTC", name)
 }

@@ -13,10 +13,10 @@ func TestZoneWarning(t *testing.T) {
 		"Europe/Berlim": false, "CET-1CEST": false, "UTC+2": false, "CET-1CEST,M3.5.0,M10.5.0/3": false, "/no/such/file": false,
 	} {
 		t.Setenv("TZ", name)
-		if got := ZoneWarning(&config.Uplink{DailyBytes: 1}); (got == "") != known {
+		if got := zoneWarning(&config.Uplink{DailyBytes: 1}); (got == "") != known {
 			t.Errorf("TZ=%s: got warning %q, want known = %t", name, got, known)
 		}
-		if got := ZoneWarning(&config.Uplink{}); got != "" {
+		if got := zoneWarning(&config.Uplink{}); got != "" {
 			t.Errorf("TZ=%s without a limit in local time: got warning %q", name, got)
 		}
 	}

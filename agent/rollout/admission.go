@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"cistern/agent/api"
 	"cistern/agent/config/configdata"
 	"cistern/agent/host/process"
 )
@@ -28,22 +27,29 @@ func (s *SiteConfig) admitsClients() bool {
 	return admits != nil && *admits
 }
 
-// enforceAdmission returns process.ErrRestart if the result of DecideAdmission no longer holds, and warns
-// while clients are refused.
+// enforceAdmission returns process.ErrRestart if the result of DecideAdmission no longer holds.
 func (s *SiteConfig) enforceAdmission() error {
 	admits := s.admits.Load()
 	if admits == nil {
 		return nil
 	}
 	site, _ := s.site()
-	rejection := s.checkAdmission(site)
-	if rejection != nil {
-		s.gateway.Health.Set(api.SiteConfigRejected, "%v", rejection)
-	}
-	if mayAdmit := rejection == nil; mayAdmit != *admits {
+	if mayAdmit := s.checkAdmission(site) == nil; mayAdmit != *admits {
 		return process.ErrRestart
 	}
 	return nil
+}
+
+// Refusal returns why this process admits no clients, or "". s may be nil.
+func (s *SiteConfig) Refusal() string {
+	if s == nil || s.admits.Load() == nil || s.admitsClients() {
+		return ""
+	}
+	site, _ := s.site()
+	if err := s.checkAdmission(site); err != nil {
+		return err.Error()
+	}
+	return ""
 }
 
 // checkAdmission returns the reason that this process must not admit clients, or nil.

@@ -13,18 +13,17 @@ import (
 	"cistern/agent/admin/audit"
 	"cistern/agent/api"
 	"cistern/agent/config"
-	"cistern/agent/health/warn"
 	"cistern/gossip/metadata"
 )
 
 // Gateway is the part of a gateway that a rollout needs.
 type Gateway struct {
-	Config    *config.Config
-	Health    *warn.Health
-	Site      Site                                    // nil for a standalone gateway
-	Stream    func(name string) metadata.StreamConfig // the configuration in effect; zero if there is no such stream
-	Listening func() bool                             // whether it accepts device connections
-	Logger    *slog.Logger
+	Config      *config.Config
+	StoreFailed func() bool                             // a full disk does not count, since the change may be the fix for it
+	Site        Site                                    // nil for a standalone gateway
+	Stream      func(name string) metadata.StreamConfig // the configuration in effect; zero if there is no such stream
+	Listening   func() bool                             // whether it accepts device connections
+	Logger      *slog.Logger
 
 	Now            func() (now time.Time, known bool)
 	Documents      func(context.Context) []*api.Document       // the status of this gateway and of the others that respond in time
@@ -54,15 +53,11 @@ type state struct {
 	site        *metadata.Image
 	node        metadata.NodeID
 	incarnation uint64 // from the site; 0 before the gateway is registered
-	active      []api.ActiveWarning
+	storeFailed bool
 }
 
-// fatalWarnings are the warnings that fail a rollout. A full disk does not, since the change may be the fix
-// for it.
-var fatalWarnings = []api.Code{api.StoreFailed}
-
 func (g *Gateway) state() *state {
-	t := &state{listening: g.Listening(), active: g.Health.Active()}
+	t := &state{listening: g.Listening(), storeFailed: g.StoreFailed()}
 	if s := g.Site; s != nil {
 		t.hasSite, t.site = true, s.Agreed() // the metadata from its last shutdown would still show this gateway as in sync
 		t.node, t.incarnation = s.Registration()
@@ -75,10 +70,8 @@ func (s *state) missing() (missing []string) {
 	if !s.listening {
 		missing = append(missing, "it does not listen for devices yet")
 	}
-	for _, w := range s.active {
-		if slices.Contains(fatalWarnings, w.Code) {
-			missing = append(missing, fmt.Sprintf("%s (%s)", w.Title, w.Code))
-		}
+	if s.storeFailed {
+		missing = append(missing, "its disk has failed")
 	}
 	if s.hasSite {
 		missing = append(missing, s.missingSiteConditions()...)

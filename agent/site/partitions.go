@@ -70,7 +70,7 @@ func unackedReason(p *forward.PartitionStatus, image *metadata.Image, site *api.
 	case slices.Contains(unreachable, leader):
 		return fmt.Sprintf("%s is led by %s, which is unreachable", p.Partition, leader)
 	case len(unreachable) > 0:
-		return fmt.Sprintf("%s, led by %s, waits for %s: unreachable", p.Partition, leader, strings.Join(unreachable, ", "))
+		return fmt.Sprintf("the leader of %s can't reach %s", p.Partition, strings.Join(unreachable, ", "))
 	case site.NoMajority() != "":
 		return "the site has no majority"
 	case p.Cause != "":
@@ -78,7 +78,7 @@ func unackedReason(p *forward.PartitionStatus, image *metadata.Image, site *api.
 		for _, known := range []string{p.Partition.String(), "gateway " + leader, p.Partition.String()} {
 			cause = strings.TrimPrefix(cause, known+": ")
 		}
-		return fmt.Sprintf("%s, led by %s: %s", p.Partition, leader, human.OneLine(cause))
+		return fmt.Sprintf("%s, which leads %s, has a problem: %s", leader, p.Partition, human.OneLine(cause))
 	}
 	return ""
 }

@@ -146,7 +146,7 @@ func (c *Cursors) startDrain(log *segstore.Log, session drain.ProducerSession) {
 		c.cfg.Replicas.SetCursor(log, at)
 	}
 	if err := c.cfg.Add(log, session); err != nil {
-		c.cfg.Logger.Error("partition is not drained", incident.TaskFailed.Attr(), "partition", p, "error", err)
+		c.cfg.Logger.Error("partition is not drained", incident.Panic.Attr(), "partition", p, "error", err)
 	}
 }
 

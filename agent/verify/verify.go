@@ -183,8 +183,8 @@ func (v *verifier) addReport(r *api.Report) {
 	if d.MoreLogs > 0 {
 		s.addUnknown("", fmt.Sprintf("the report of %s has no space for %s", r.Gateway, human.Plural(d.MoreLogs, "more log")))
 	}
-	if slices.ContainsFunc(r.Warnings, func(w api.ActiveWarning) bool { return w.Code == api.RecordsDiscarded }) {
-		s.addUnknown("", "the site has continued without a disk (RECORDS_DISCARDED), and records that only this disk had leave no gap")
+	if slices.ContainsFunc(r.Warnings, func(w api.ActiveWarning) bool { return w.Code == api.RecordsMaybeLost }) {
+		s.addUnknown("", "the site has continued without a disk or a part of one (RECORDS_MAYBE_LOST), and records that were only there leave no gap")
 	}
 	for i := range d.Logs {
 		ledger := &d.Logs[i]

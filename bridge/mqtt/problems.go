@@ -45,8 +45,9 @@ func (p *problemTable) add(t problem.Problem) {
 	e := p.entry(&t)
 	e.Count++
 	if e.Count == 1 {
-		e.First = now
+		e.First, e.Last = now, now
 	}
+	e.LongestPause = max(e.LongestPause, now.Sub(e.Last))
 	e.Uncertain = t.Uncertain && (e.Uncertain || e.Count == 1)
 	e.Topic, e.Reason, e.Last = t.Topic, t.Reason, now
 }

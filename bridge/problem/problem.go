@@ -23,26 +23,28 @@ type Problem struct {
 	First   time.Time `json:"first,omitzero"`
 	Last    time.Time `json:"last,omitzero"`
 
+	LongestPause time.Duration `json:"-"` // between two occurrences
+
 	Limit     string `json:"-"` // for QuotaExceeded, which limit was hit; each limit has its own entry
 	Uncertain bool   `json:"-"` // may be due to a network outage or a server restart, so it is listed only if it recurs
 }
 
-// Values for Problem.Kind. Each is also a warning code.
+// Values for Problem.Kind.
 const (
-	DevicesRejected  = "DEVICES_REJECTED"
-	AccessRevoked    = "ACCESS_REVOKED"
-	DevicesLimited   = "DEVICES_LIMITED"
-	QuotaExceeded    = "QUOTA_EXCEEDED"
-	ClientIDShared   = "CLIENT_ID_SHARED"
-	MessagesRejected = "MESSAGES_REJECTED"
+	DevicesRejected  = "devices_rejected"
+	AccessRevoked    = "access_revoked"
+	DevicesLimited   = "devices_limited"
+	QuotaExceeded    = "quota_exceeded"
+	ClientIDShared   = "client_id_shared"
+	MessagesRejected = "messages_rejected"
 
-	SubscriptionsRejected = "SUBSCRIPTIONS_REJECTED"
-	BridgeLoop            = "BRIDGE_LOOP"
-	KafkaRequestRejected  = "KAFKA_REQUEST_REJECTED"
+	SubscriptionsRejected = "subscriptions_rejected"
+	BridgeLoop            = "bridge_loop"
+	KafkaRequestRejected  = "kafka_request_rejected"
 
-	FileInvalid         = "FILE_INVALID"         // the ACL or a certificate is partly or entirely unusable
-	CertificateExpiring = "CERTIFICATE_EXPIRING" // a certificate expires soon
-	CertificateUnusable = "CERTIFICATE_UNUSABLE" // a listener's certificate is missing or has expired
+	FileInvalid         = "file_invalid"         // the ACL or a certificate is partly or entirely unusable
+	CertificateExpiring = "certificate_expiring" // a certificate expires soon
+	CertificateUnusable = "certificate_unusable" // a listener's certificate is missing or has expired
 )
 
 // ACLReason is the prefix of the reason for every problem caused by an ACL. [Problem.IsDenial] matches on it.

@@ -49,7 +49,7 @@ type Site struct {
 
 // ErrLacksInherited explains Site.LacksInherited.
 var ErrLacksInherited = errors.New("another gateway has a site config from before the site: run `cistern config edit` against the one that " +
-	"shows SITE_CONFIG_INHERITED, and save; if it is gone, write its options and ACL again, and run `cistern config apply FILE`")
+	"shows CONFIG_INVALID, and save; if it is gone, write its options and ACL again, and run `cistern config apply FILE`")
 
 // Cancellation aborts the rollout of a revision at an operator's request.
 //

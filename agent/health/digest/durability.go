@@ -1,11 +1,9 @@
 package digest
 
 import (
-	"fmt"
 	"slices"
 
 	"cistern/agent/api"
-	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
 
@@ -50,6 +48,7 @@ func countLosses(d *api.Document, x *api.Durability) {
 	for _, l := range d.Storage.Lost {
 		if !l.Dismissed {
 			damaged += l.Records
+			x.MaybeLost.Unknown = x.MaybeLost.Unknown || l.Unknown > 0
 		}
 	}
 	for i := range d.Streams {
@@ -124,17 +123,11 @@ func isReachable(s *api.Site, name string) bool {
 	return m != nil && (m.Self || m.IsPresent())
 }
 
-// UnreplicatedOrphans describes the orphaned streams with records that only this gateway has.
-func UnreplicatedOrphans(d *api.Document) (all []string) {
-	for i := range d.Streams {
-		s := &d.Streams[i]
-		var x api.Durability
-		for k := 0; s.Origin != "" && k < len(s.Partitions); k++ {
-			countCopies(d, &x, s, &s.Partitions[k])
-		}
-		if x.OneCopy > 0 {
-			all = append(all, fmt.Sprintf("%s of %s", human.Plural(x.OneCopy, "record"), s.Origin))
-		}
+// SingleCopies returns how many records in a stream's backlog only this gateway of the site has.
+func SingleCopies(d *api.Document, s *api.Stream) int64 {
+	var x api.Durability
+	for k := range s.Partitions {
+		countCopies(d, &x, s, &s.Partitions[k])
 	}
-	return all
+	return x.OneCopy
 }

@@ -117,6 +117,9 @@ func countPartitions(r *api.Report, d *api.Document, s *api.Stream) api.Backlog 
 // the leader is unreachable, the first reachable replica does. A gateway that is shutting down counts only
 // the partitions that it can't hand over.
 func isResponsibleFor(d *api.Document, p *api.Partition, stopping bool) bool {
+	if d.Site.HasHandedOver(p) {
+		return false
+	}
 	if d.Site == nil || p.Leader == d.Gateway.Name && !stopping {
 		return true
 	}

@@ -116,7 +116,7 @@ func TestReportIsSmall(t *testing.T) {
 	for i := range 1000 {
 		d.Streams = append(d.Streams, api.Stream{Name: fmt.Sprintf("stream-%0190d", i), Partitions: make([]api.Partition, 1)})
 	}
-	for _, w := range api.Warnings {
+	for _, w := range api.Definitions {
 		d.Health = append(d.Health, api.ActiveWarning{Warning: w, Detail: strings.Repeat("é", 5000)})
 	}
 	if n := size(); n > 20_000 {

@@ -10,32 +10,22 @@ import (
 	"cistern/gossip/base/human"
 )
 
-// checkGrowth sets and clears the warning about backlogs that keep growing, and describes the
-// fastest-growing partition. Anything that stops the drain altogether has its own warning.
-func checkGrowth(h *Health, d *api.Document) {
+// checkGrowth describes the backlog that grows fastest. Anything that stops the drain altogether has its own warning.
+func (c *check) checkGrowth() {
 	var worst *status.BacklogGrowth
-	name, others := "", 0
-	for s, p := range d.Partitions() {
+	var name string
+	for s, p := range c.Partitions() {
 		b := p.Behind
-		if b == nil || !isDraining(d, p) {
+		if b == nil || !isDraining(c.Document, p) {
 			continue
-		}
-		if worst != nil {
-			others++
 		}
 		if worst == nil || b.InPerSecond-b.OutPerSecond > worst.InPerSecond-worst.OutPerSecond {
 			worst, name = b, s.ID(p).String()
 		}
 	}
-	if worst == nil {
-		h.Clear(api.FallingBehind)
-		return
+	if worst != nil {
+		c.raise(api.FallingBehind, "%s receives %s records/s, but sends only %s. %s", name, human.Rate(worst.InPerSecond), human.Rate(worst.OutPerSecond), bottleneck(worst, &c.Uplink))
 	}
-	more := ""
-	if others > 0 {
-		more = fmt.Sprintf(" (and %s)", human.Plural(others, "more partition"))
-	}
-	h.Set(api.FallingBehind, "%s%s: %s records/s in, %s out; %s", name, more, human.Rate(worst.InPerSecond), human.Rate(worst.OutPerSecond), bottleneck(worst, &d.Uplink))
 }
 
 // isDraining reports whether nothing prevents the partition's records from being sent. Probing the uplink
@@ -59,34 +49,33 @@ func bottleneck(b *status.BacklogGrowth, u *status.Uplink) string {
 	case waiting:
 		return upstreamBottleneck(b, u)
 	case limited:
-		return fmt.Sprintf("the rate limit of %s/s holds records back: raise bytes_per_second in [uplink]", human.Bytes(limit))
+		return fmt.Sprintf("The limit is bytes_per_second in [uplink], at %s/s.", human.Bytes(limit))
 	case b.Preparing:
-		return fmt.Sprintf("the gateway's CPU or disk is the limit, since reading and compressing records takes %.0f %% of the time: "+
-			"check what else uses them, or use faster hardware", 100*b.Preparing)
+		return fmt.Sprintf("The limit is the gateway's CPU or disk: reading and compressing takes %.0f %% of the time.", 100*b.Preparing)
 	}
 	cause := cmp.Or(u.Bottleneck, b.Failure, "the drain keeps looking up its position in the upstream")
-	return fmt.Sprintf("retries take %.0f %% of the time: %s", 100*b.Retrying, cause)
+	return fmt.Sprintf("Retries take %.0f %% of the time: %s.", 100*b.Retrying, cause)
 }
 
 // upstreamBottleneck explains why acknowledgments come too slowly.
 func upstreamBottleneck(b *status.BacklogGrowth, u *status.Uplink) string {
 	switch {
 	case u.Bottleneck != "":
-		return u.Bottleneck
+		return human.Capitalize(u.Bottleneck) + "."
 	case u.SaturatedBytesPerSecond > 0:
-		return fmt.Sprintf("the link's bandwidth is used up at %s/s: send less, or get a faster link", human.Bytes(int64(u.SaturatedBytesPerSecond)))
+		return fmt.Sprintf("The limit is the link's bandwidth, at %s/s.", human.Bytes(int64(u.SaturatedBytesPerSecond)))
 	case b.OutPerSecond == 0:
-		return "no batch was acknowledged: check the broker, and the link behind any proxy"
+		return "No batch was acknowledged. Check the broker, and the link behind any proxy."
 	}
 	latency := b.InFlight / b.OutPerSecond // Little's law
 	switch {
 	case u.RoundTripSeconds == 0:
-		return fmt.Sprintf("acknowledgments take %s: check the broker and the link", duration(latency))
+		return fmt.Sprintf("Acknowledgments take %s. Check the broker and the link.", duration(latency))
 	case latency <= 2*u.RoundTripSeconds:
-		return fmt.Sprintf("the round trip of %s is the limit, with %s in flight: give the stream more partitions, or use a closer upstream",
+		return fmt.Sprintf("The limit is the round trip of %s, with %s in flight. Give the stream more partitions.",
 			duration(u.RoundTripSeconds), human.Plural(int64(b.InFlight+0.5), "record"))
 	}
-	return fmt.Sprintf("the broker's speed is the limit, or the link's bandwidth behind a proxy: acknowledgments take %s, but a round trip only %s",
+	return fmt.Sprintf("The limit is the broker's speed, or the bandwidth behind a proxy: acknowledgments take %s, but a round trip only %s.",
 		duration(latency), duration(u.RoundTripSeconds))
 }
 

@@ -2,46 +2,33 @@ package warn
 
 import (
 	"cmp"
-	"fmt"
 
 	"cistern/agent/api"
 	"cistern/firmware/hardware"
 	"cistern/gossip/base/human"
 )
 
-// CheckBoard sets and clears the warnings about the board.
-func CheckBoard(h *Health, d *api.Document) {
-	h.Update(api.WriteBudgetExhausted, d.Storage.WriteBudgetThrottled, "%s a day, %s", human.Bytes(d.Storage.DailyWriteBudget), d.Storage.WriteBudgetReason)
-	b := d.Board
+func (c *check) checkBoard() {
+	b := c.Board
 	if b == nil {
 		return
 	}
-	var worn, failing []string
-	busy, budget := "", d.Storage.DailyWriteBudget
 	for i := range b.Disks {
 		disk := &b.Disks[i]
-		used := fmt.Sprintf("%s: %d %% of its life used, spare blocks: %s", disk.Device, disk.LifeUsed(), cmp.Or(disk.PreEOL, "unknown"))
-		switch {
-		case disk.WriteProtected && disk.Kind != hardware.Other:
-			failing = append(failing, disk.Device+": it rejects writes")
-		case disk.PreEOL == hardware.PreEOLUrgent, disk.LifeUsed() > 100:
-			failing = append(failing, used)
-		case disk.PreEOL == hardware.PreEOLWarning, disk.LifeUsed() >= lifeLow:
-			worn = append(worn, used)
-		}
-		if perDay := disk.Recent.PerDay(); disk.Device == b.DataOn && isOverBudget(disk.Recent, &d.Storage) {
-			busy = fmt.Sprintf("%s: %s a day; budget %s; %s in the last %s, of which the journal wrote %s", disk.Device, human.Bytes(int64(perDay)),
-				human.Bytes(budget), human.Bytes(disk.Recent.Bytes), human.Seconds(disk.Recent.Seconds), human.Bytes(disk.Recent.Journal))
+		c.when(disk.WriteProtected && disk.Kind != hardware.Other, api.DiskFailing, "%s rejects writes.", disk.Device)
+		c.when(disk.LifeUsed() >= lifeLow, api.DiskFailing, "%s has used %d %% of its life.", disk.Device, disk.LifeUsed())
+		c.when(disk.PreEOL == hardware.PreEOLWarning, api.DiskFailing, "%s is running low on spare blocks.", disk.Device)
+		c.when(disk.PreEOL == hardware.PreEOLUrgent, api.DiskFailing, "%s has almost no spare blocks left.", disk.Device)
+		if w := disk.Recent; disk.Device == b.DataOn && isOverBudget(w, &c.Storage) {
+			c.raise(api.HardwareStressed, "Writes to %s amount to %s a day, with a budget of %s. The journal wrote %s of the last %s. Use a longer commit_window, or find out what else writes there.",
+				disk.Device, human.Bytes(int64(w.PerDay())), human.Bytes(c.Storage.DailyWriteBudget), human.Bytes(w.Journal), human.Bytes(w.Bytes))
 		}
 	}
-	h.Update(api.DiskFailing, len(failing) > 0, "%s", human.Names(failing))
-	h.Update(api.DiskWorn, len(worn) > 0, "%s", human.Names(worn))
-	h.Update(api.DiskWritesHigh, busy != "", "%s", busy)
 	supply := cmp.Or(b.Supply, new(hardware.PowerSupply))
-	h.Update(api.UnderVoltage, supply.UnderVoltage, "now")
-	h.Update(api.UnderVoltageOnce, supply.UnderVoltageSinceStart && !supply.UnderVoltage, "since the gateway was started")
-	h.Update(api.BoardHot, b.Hottest() >= tooHot, "%.0f °C", b.Hottest())
-	h.Update(api.BoardHardwareFailed, len(b.Problems) > 0, "%s", human.Names(b.Problems))
+	c.when(supply.UnderVoltage, api.HardwareStressed, "The supply voltage is too low. Use a stronger power supply or a shorter cable.")
+	c.when(supply.UnderVoltageSinceStart && !supply.UnderVoltage, api.RecentFault, "The supply voltage has been too low at times since the gateway started.")
+	c.when(b.Hottest() >= tooHot, api.HardwareStressed, "The board is at %.0f °C. Improve its ventilation, or add a heat sink.", b.Hottest())
+	c.when(len(b.Problems) > 0, api.ConfigInvalid, "The gateway runs without a part of its board: %s. Compare [board] with the output of `cistern board`.", human.Names(b.Problems))
 }
 
 // isOverBudget reports whether too much was written to the disk that holds the data directory. The journal's

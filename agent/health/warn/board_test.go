@@ -30,20 +30,20 @@ func TestBoardWarnings(t *testing.T) {
 		"no fault":        {b: report(hardware.Report{Temperatures: []hardware.Temperature{{Celsius: 79}}, Supply: &hardware.PowerSupply{}, Disks: []hardware.Disk{{LifeA: 70, PreEOL: hardware.PreEOLNormal}}})},
 		"an SD card":      {b: card(hardware.Disk{Kind: hardware.SD})},
 		"a read-only CD":  {b: card(hardware.Disk{Kind: hardware.Other, WriteProtected: true})},
-		"life used":       {card(hardware.Disk{LifeA: 10, LifeB: 80}), api.DiskWorn, "mmcblk0: 80 % of its life used, spare blocks: unknown"},
+		"life used":       {card(hardware.Disk{LifeA: 10, LifeB: 80}), api.DiskFailing, "mmcblk0: 80 % of its life used, spare blocks: unknown"},
 		"over 100 % used": {card(hardware.Disk{LifeA: 110}), api.DiskFailing, "mmcblk0: 110 %"},
-		"spare blocks":    {card(hardware.Disk{PreEOL: hardware.PreEOLWarning}), api.DiskWorn, "spare blocks: warning"},
+		"spare blocks":    {card(hardware.Disk{PreEOL: hardware.PreEOLWarning}), api.DiskFailing, "spare blocks: warning"},
 		"no spare blocks": {card(hardware.Disk{PreEOL: hardware.PreEOLUrgent, LifeA: 80}), api.DiskFailing, "spare blocks: urgent"},
 		"write-protected": {card(hardware.Disk{Kind: hardware.SD, WriteProtected: true}), api.DiskFailing, "rejects writes"},
-		"hot":             {report(hardware.Report{Temperatures: []hardware.Temperature{{Celsius: 40}, {Celsius: 81.4}}}), api.BoardHot, "81 °C"},
-		"voltage now":     {report(hardware.Report{Supply: &hardware.PowerSupply{UnderVoltage: true, UnderVoltageSinceStart: true}}), api.UnderVoltage, "now"},
-		"voltage once":    {report(hardware.Report{Supply: &hardware.PowerSupply{UnderVoltageSinceStart: true}}), api.UnderVoltageOnce, "since"},
-		"failed part":     {&api.Board{Problems: []string{"led: no such file"}}, api.BoardHardwareFailed, "led: no such file"},
+		"hot":             {report(hardware.Report{Temperatures: []hardware.Temperature{{Celsius: 40}, {Celsius: 81.4}}}), api.HardwareStressed, "81 °C"},
+		"voltage now":     {report(hardware.Report{Supply: &hardware.PowerSupply{UnderVoltage: true, UnderVoltageSinceStart: true}}), api.HardwareStressed, "now"},
+		"voltage once":    {report(hardware.Report{Supply: &hardware.PowerSupply{UnderVoltageSinceStart: true}}), api.RecentFault, "since"},
+		"failed part":     {&api.Board{Problems: []string{"led: no such file"}}, api.ConfigInvalid, "led: no such file"},
 
 		"at the budget":  {b: written(24*hours, 8<<30)},
 		"a quarter over": {b: written(24*hours, 10<<30)},
-		"half over":      {written(36*hours, 18<<30), api.DiskWritesHigh, "mmcblk0: 12G a day; budget 8.0G; 18G in the last 1d12h, of which the journal wrote 8.0G"},
-		"some hours":     {written(6*hours, 3<<30), api.DiskWritesHigh, "12G a day"},
+		"half over":      {written(36*hours, 18<<30), api.HardwareStressed, "mmcblk0: 12G a day; budget 8.0G; 18G in the last 1d12h, of which the journal wrote 8.0G"},
+		"some hours":     {written(6*hours, 3<<30), api.HardwareStressed, "12G a day"},
 		"too few hours":  {b: written(5*hours, 3<<30)},
 		"another disk":   {b: elsewhere},
 	} {
@@ -84,8 +84,8 @@ func TestWriteBudgetWarnings(t *testing.T) {
 		want                       api.Code
 	}{
 		"a burst":           {allowance: 10, journal: 30, others: 1},
-		"other processes":   {allowance: 10, journal: 30, others: 3, want: api.DiskWritesHigh},
-		"without allowance": {journal: 30, want: api.DiskWritesHigh},
+		"other processes":   {allowance: 10, journal: 30, others: 3, want: api.HardwareStressed},
+		"without allowance": {journal: 30, want: api.HardwareStressed},
 		"waiting":           {journal: 8, waits: true, want: api.WriteBudgetExhausted},
 	} {
 		disk := hardware.Disk{Device: "mmcblk0", Recent: &hardware.WriteStats{Seconds: 86400, Bytes: (test.journal + test.others) << 30, Journal: test.journal << 30}}

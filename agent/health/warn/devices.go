@@ -7,99 +7,100 @@ import (
 	"time"
 
 	"cistern/agent/api"
-	"cistern/bridge/mqtt/roster"
 	"cistern/bridge/problem"
 	"cistern/gossip/base/human"
 )
 
-// problemsShown is the number of problems listed in a warning's detail.
-const problemsShown = 3
-
-// CheckDevices sets and clears the warnings about devices that can't connect, and about rejected messages and
-// subscriptions.
-func CheckDevices(h *Health, m *api.MQTT) {
-	for _, code := range append([]api.Code{api.FileInvalid, api.CertificateExpiring, api.CertificateUnusable}, api.DeviceCodes...) {
-		var all []string
-		var subject api.Subject
-		for _, t := range m.Problems {
-			if t.Kind == string(code) {
-				all = append(all, problemText(&t))
-				subject = api.Subject{Device: human.Shorten(t.Client, api.MaxReportName), User: human.Shorten(t.User, api.MaxReportName)}
-			}
+// checkDevices covers what the servers have rejected.
+func (c *check) checkDevices() {
+	c.when(c.SessionError != "", api.TaskFailed, "Devices may miss messages while offline, because their sessions are not stored: %s.", c.SessionError)
+	c.when(c.RetainedError != "", api.QuotaExceeded, "In the last day, %s. Delete retained messages with `mosquitto_pub -r -n -t TOPIC`.", c.RetainedError)
+	for i := range c.MQTT.Problems {
+		p := &c.MQTT.Problems[i]
+		f := c.checkProblem(p)
+		f.Subject = api.Subject{}
+		if f.count == 1 {
+			f.Device, f.User = human.Shorten(p.Client, api.MaxReportName), human.Shorten(p.User, api.MaxReportName)
 		}
-		if len(all) > 1 {
-			subject = api.Subject{}
-		}
-		if more := len(all) - problemsShown; more > 0 {
-			all = append(all[:problemsShown], fmt.Sprintf("and %d more in `cistern status --json`", more))
-		}
-		h.Update(code, len(all) > 0, "%s", strings.Join(all, "; "))
-		h.SetSubject(code, subject)
 	}
 }
 
-// CheckRoster sets and clears the warnings about devices that have stopped, and sets m.DevicesOffline.
-func CheckRoster(h *Health, m *api.MQTT, r *roster.Roster) {
-	total, first := r.Missing(problemsShown)
-	m.DevicesOffline = int64(total)
-	var all []string // without ages, so that all gateways of a site have the same detail
-	var subject api.Subject
+func (c *check) checkProblem(p *problem.Problem) *finding {
+	who, often := deviceText(p), times(p.Count)
+	// A rejection is over once it is overdue, judging by how often it has recurred.
+	unlessOver := func(code api.Code) api.Code {
+		if p.Count > 0 && c.now.Sub(p.Last) > overAfter+2*p.LongestPause {
+			return api.RecentFault
+		}
+		return code
+	}
+	switch p.Kind {
+	case problem.CertificateUnusable:
+		return c.raise(api.ListenerDown, "TLS does not work, because %s. Put a valid certificate and its key in cert_file and key_file.", p.Reason)
+	case problem.CertificateExpiring:
+		return c.raise(api.CertificateExpiring, "%s.", human.Capitalize(p.Reason))
+	case problem.FileInvalid:
+		return c.raise(api.ConfigInvalid, "A file has errors, so its last valid version stays in use: %s.", p.Reason)
+	case problem.BridgeLoop:
+		return c.raise(unlessOver(api.ConfigInvalid), "The bridge %s was rejected: %s. Give it and the [[mqtt.source]] topics that don't overlap.", who, p.Reason)
+	case problem.ClientIDShared:
+		return c.raise(api.ClientIDShared, "The ID %q is not unique: %s.", p.Client, p.Reason)
+	case problem.SubscriptionsRejected: // the device goes on missing messages without asking again
+		return c.raise(api.RequestsRejected, "The gateway denied a subscription by %s: %s.", who, p.Reason)
+	case problem.MessagesRejected:
+		return c.raise(unlessOver(api.RequestsRejected), "The gateway rejected %s from %s: %s.", human.Plural(p.Count, "message"), who, p.Reason)
+	case problem.KafkaRequestRejected:
+		return c.raise(unlessOver(api.RequestsRejected), "The gateway rejected a request from %s: %s. Configure the client for Kafka 2.8.", who, p.Reason)
+	case problem.QuotaExceeded, problem.DevicesLimited:
+		return c.raise(unlessOver(api.QuotaExceeded), "A limit has affected %s %s: %s.", who, often, p.Reason)
+	case problem.AccessRevoked:
+		return c.raise(unlessOver(api.DevicesRejected), "The credentials of %s are no longer valid (%s).", who, p.Reason)
+	}
+	if p.Count == 0 {
+		return c.raise(api.DevicesRejected, "Logins fail: %s.", p.Reason)
+	}
+	return c.raise(unlessOver(api.DevicesRejected), "The gateway rejected %s %s: %s.", who, often, p.Reason)
+}
+
+// deviceText names the device that has the problem, such as press-7 (user "press7", 10.0.0.17, topic a/b).
+func deviceText(p *problem.Problem) string {
+	known := []string{p.Client}
+	if p.User != "" {
+		known = append(known, fmt.Sprintf("user %q", p.User))
+	}
+	known = slices.DeleteFunc(append(known, p.Address), func(s string) bool { return s == "" })
+	if len(known) == 0 {
+		known = []string{"devices"}
+	}
+	if p.Topic != "" {
+		known = append(known, "topic "+p.Topic)
+	}
+	if len(known) == 1 {
+		return known[0]
+	}
+	return fmt.Sprintf("%s (%s)", known[0], strings.Join(known[1:], ", "))
+}
+
+// checkRoster covers the devices that have stopped. The details have no ages, so that all gateways of a site agree.
+func (c *check) checkRoster() {
+	if c.Roster == nil {
+		return
+	}
+	total, first := c.Roster.Missing(maxRepeats)
+	var names []string
 	for _, d := range first {
-		name := human.Shorten(human.Printable(d.Client), api.MaxReportName)
-		reason, _, _ := strings.Cut(d.LastDisconnect.Reason, ":")
-		if d.SleepSeconds > 0 {
-			reason = "usually back within " + human.Seconds(float64(d.SleepSeconds))
-		}
-		all = append(all, fmt.Sprintf("%s (%s)", name, reason))
-		if total == 1 {
-			subject.Device = name
-		}
+		names = append(names, human.Shorten(human.Printable(d.Client), api.MaxReportName))
 	}
-	if more := total - len(first); more > 0 {
-		all = append(all, fmt.Sprintf("and %s more in `cistern devices`", human.Count(more)))
+	switch length, usual, isSilent := c.Roster.Silence(); {
+	case total > 1:
+		c.raise(api.DevicesOffline, "They include %s. `cistern devices` has the reasons.", human.Names(names))
+	case total == 1 && first[0].SleepSeconds > 0:
+		c.raise(api.DevicesOffline, "%s is usually back within %s.", names[0], human.Seconds(float64(first[0].SleepSeconds))).Device = names[0]
+	case total == 1:
+		reason, _, _ := strings.Cut(first[0].LastDisconnect.Reason, ":")
+		c.raise(api.DevicesOffline, "%s has not reconnected (%s).", names[0], reason).Device = names[0]
+	case isSilent:
+		c.raise(api.DevicesOffline, "No message has arrived for %s, although this site rarely pauses for more than %s.",
+			human.Age(length.Truncate(time.Minute)), human.Age(usual.Round(5*time.Second)))
 	}
-	h.Update(api.DevicesOffline, total > 0, "%s", strings.Join(all, ", "))
-	h.SetSubject(api.DevicesOffline, subject)
-
-	length, usual, silent := r.Silence()
-	h.Update(api.DevicesSilent, silent, "none for %s, although this site rarely pauses for more than %s",
-		human.Age(length.Truncate(time.Minute)), human.Age(usual.Round(5*time.Second)))
-}
-
-// problemText describes a problem in one sentence.
-func problemText(t *problem.Problem) string {
-	text := t.Reason
-	if device := deviceText(t); device != "" {
-		text = device + ": " + text
-	}
-	switch {
-	case t.Count == 0:
-		return text
-	case t.Kind == problem.DevicesLimited:
-		text += fmt.Sprintf(", %s rejected", human.Count(t.Count))
-	default:
-		text += ", " + human.Plural(t.Count, "time")
-	}
-	if age := time.Since(t.Last); age >= time.Minute {
-		text += fmt.Sprintf(", last %s ago", human.Age(age))
-	}
-	return text
-}
-
-// deviceText names the device that has the problem, such as press-7 (user "press7", 10.0.0.17), topic
-// a/b.
-func deviceText(t *problem.Problem) string {
-	user := ""
-	if t.User != "" {
-		user = fmt.Sprintf("user %q", t.User)
-	}
-	known := slices.DeleteFunc([]string{t.Client, user, t.Address}, func(s string) bool { return s == "" })
-	text := strings.Join(known, ", ")
-	if len(known) > 1 {
-		text = fmt.Sprintf("%s (%s)", known[0], strings.Join(known[1:], ", "))
-	}
-	if t.Topic != "" {
-		text += ", topic " + t.Topic
-	}
-	return text
 }

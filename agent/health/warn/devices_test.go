@@ -82,7 +82,7 @@ func TestDevicesThatHaveStopped(t *testing.T) {
 		check(0)
 		r.Disconnect(press, roster.End{Reason: "connection lost: more"})
 		time.Sleep(2 * time.Minute)
-		check(1, "DEVICES_OFFLINE press-7 (connection lost)", "DEVICES_SILENT none for 2m, although this site rarely pauses for more than 5s")
+		check(1, "DEVICES_OFFLINE press-7 (connection lost)", "DEVICES_OFFLINE none for 2m, although this site rarely pauses for more than 5s")
 		r.Dismiss()
 		check(0)
 	})

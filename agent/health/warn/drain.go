@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
+	"cistern/bridge/drain"
 	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
@@ -36,90 +37,76 @@ type stall struct {
 	stopped bool      // the warning stays active until the position changes
 }
 
-// checkDrain sets and clears the warnings about the uplink and the drain.
-func (w *Warner) checkDrain(h *Health, d *api.Document) {
-	now := h.now()
-	u := &d.Uplink
-	siteHasUplink := d.Site != nil && d.Site.HasUplink()
-	down := u.State == status.UplinkDown || u.State == status.UplinkConnecting && now.Sub(u.Since) >= minOutage
+func (c *check) checkUplink() {
+	u := &c.Uplink
+	siteHasUplink := c.Site != nil && c.Site.HasUplink()
+	down := u.State == status.UplinkDown || u.State == status.UplinkConnecting && c.now.Sub(u.Since) >= minOutage
 	if u.State != status.UplinkStandby || siteHasUplink {
-		w.unbridgedSince = time.Time{}
+		c.h.unbridgedSince = time.Time{}
 	} else { // no gateway holds the bridge connection
-		w.unbridgedSince = cmp.Or(w.unbridgedSince, now)
-		down = now.Sub(w.unbridgedSince) >= minOutage
+		c.h.unbridgedSince = cmp.Or(c.h.unbridgedSince, c.now)
+		down = c.now.Sub(c.h.unbridgedSince) >= minOutage
 	}
-	h.Update(api.UplinkDown, w.hasOutage(d, down, siteHasUplink), "%s", uplinkError(u))
-	h.Update(api.NoUplinkConfigured, u.State == status.UplinkNone && !siteHasUplink, "")
-	h.Update(api.TopicsCreated, len(u.Created) > 0, "%s did not exist", human.Names(u.Created))
-	h.Update(api.UpstreamTooOld, u.TooOld != "", "%s", u.TooOld)
-	h.Update(api.UpstreamLimited, len(u.Fallbacks) > 0, "%s", u.FallbackNames())
-	h.Update(api.UpstreamMayDrop, u.Drops != "", "%s", u.Drops)
-	stopped := w.stoppedHere(d, now)
-	w.drainStopped.Store(len(stopped) > 0)
-	updateSiteWide(h, api.DrainStopped, stopped, d.Site.OthersAlive(func(m *api.Member) bool { return m.DrainStopped }))
-	checkDLQ(h, d)
-	checkTimestamps(h, d)
-	checkClock(h, u)
-	checkPacing(h, d)
-	checkGrowth(h, d)
+	switch {
+	case !c.hasOutage(down, siteHasUplink):
+	case u.State == status.UplinkStandby || u.LastError == "":
+		c.raise(api.UplinkDown, "There is no connection to %s yet.", human.Names(u.Brokers))
+	default:
+		c.raise(api.UplinkDown, "The last attempt failed: %s.", u.LastError)
+	}
+	c.when(u.State == status.UplinkNone && !siteHasUplink, api.NoUplinkConfigured, "")
+	c.when(u.Drops != "", api.UpstreamAdvice, "The broker may drop records that it has acknowledged: %s. Check its ACL, and give subscribers persistent sessions.", u.Drops)
+	c.when(u.TooOld != "", api.UpstreamAdvice, "Upgrade to Kafka 2.8 or later if you can, because %s.", u.TooOld)
+	c.when(len(u.Fallbacks) > 0, api.UpstreamAdvice, "It lacks features, as is usual with hosted services. `cistern drain` explains the fallbacks: %s.", u.FallbackNames())
+	c.when(len(u.Created) > 0, api.UpstreamAdvice, "The gateway has created %s there with unlimited retention. Set retention.bytes before the brokers' disks fill up.", human.Names(u.Created))
+	c.when(c.ReportError != "", api.UpstreamAdvice, "It rejects the gateway's reports, which `cistern fleet` and `cistern verify` need: %s.", c.ReportError)
+	c.when(c.SmallPackets, api.UpstreamAdvice, "The uplink drops large packets, so the gateway sends small ones. Lower the MTU of the modem's interface.")
+	if q := c.DLQ; q != nil {
+		c.when(q.Records > 0, api.DeadLettersQueued, "The dead-letter queue holds %s.", q)
+		c.when(q.Problem != "", api.DeadLettersQueued, "The dead-letter queue can't be opened: %s.", q.Problem)
+	}
 }
 
 // hasOutage reports whether the failure of this gateway's uplink is holding up records. In a site another
 // gateway takes over, but it notices that its own uplink has failed only when it sends. So for a partition
 // that this gateway could not drain, the other gateway's uplink is trusted only once the partition has made
 // progress.
-func (w *Warner) hasOutage(d *api.Document, down, siteHasUplink bool) bool {
-	before := w.stuck
-	w.stuck = map[metadata.PartitionID]int64{}
+func (c *check) hasOutage(down, siteHasUplink bool) bool {
+	before := c.h.stuck
+	c.h.stuck = map[metadata.PartitionID]int64{}
 	if !down {
 		return false
 	}
-	for s, p := range d.Partitions() {
-		if p.Backlog.Records == 0 || p.Paused {
+	for s, p := range c.Partitions() {
+		if p.Backlog.Records == 0 || p.Paused || c.Site.HasHandedOver(p) {
 			continue
 		}
 		done := p.HighWatermark - p.Backlog.Records
 		doneBefore, wasStuck := before[s.ID(p)]
-		if d.Drains(p) || wasStuck && done <= doneBefore {
-			w.stuck[s.ID(p)] = max(done, doneBefore)
+		if c.Drains(p) || wasStuck && done <= doneBefore {
+			c.h.stuck[s.ID(p)] = max(done, doneBefore)
 		}
 	}
-	return !siteHasUplink || len(w.stuck) > 0
+	return !siteHasUplink || len(c.h.stuck) > 0
 }
 
-// Stopped reports whether this gateway's drain was stopped for any partition in the latest document.
-func (w *Warner) Stopped() bool { return w.drainStopped.Load() }
-
-// uplinkError returns the reason why the upstream is unreachable, prefixed with the config section that holds
-// its address.
-func uplinkError(u *status.Uplink) string {
-	reason := cmp.Or(u.LastError, "no response yet from "+human.Names(u.Brokers))
-	if u.State == status.UplinkStandby {
-		reason = "no gateway of the site is connected to " + human.Names(u.Brokers)
-	}
-	if u.Kind == "" {
-		return reason
-	}
-	return fmt.Sprintf("[uplink.%s]: %s", u.Kind, reason)
-}
-
-// stoppedHere returns the partitions that this gateway can't drain although the upstream is responding,
-// grouped by reason. Lack of progress alone is not enough, because a large batch takes minutes on a slow
-// uplink.
-func (w *Warner) stoppedHere(d *api.Document, now time.Time) []string {
-	up := d.Uplink.State == status.UplinkUp
-	outage := !up && now.Sub(d.Uplink.Since) >= minOutage
-	maybeSlow := d.BacklogTotal().Bytes > slowBytes
+// checkDrain covers the partitions that this gateway can't drain although the upstream is responding. Lack of
+// progress alone is not enough, because a large batch takes minutes on a slow uplink.
+func (c *check) checkDrain() {
+	now := c.now
+	up := c.Uplink.State == status.UplinkUp
+	outage := !up && now.Sub(c.Uplink.Since) >= minOutage
+	maybeSlow := c.BacklogTotal().Bytes > slowBytes
 	stalls := map[string]stall{}
 	var stopped human.Groups
-	for s, p := range d.Partitions() {
+	for s, p := range c.Partitions() {
 		name := s.ID(p).String()
 		for _, f := range p.Flows {
 			if !hasWork(&f, p.HighWatermark) {
 				continue
 			}
 			key := fmt.Sprintf("%s %d", name, f.Position) // stays the same if the flow is split
-			flow, known := w.stalls[key]
+			flow, known := c.h.stalls[key]
 			if !known || outage {
 				flow = stall{since: now}
 			}
@@ -130,12 +117,10 @@ func (w *Warner) stoppedHere(d *api.Document, now time.Time) []string {
 			}
 		}
 	}
-	w.stalls = stalls
-	var all []string
+	c.h.stalls = stalls
 	for reason, partitions := range stopped.All() {
-		all = append(all, human.Names(partitions)+": "+reason)
+		c.raise(api.DrainStopped, "The records of %s can't be sent: %s.", human.Names(partitions), reason)
 	}
-	return all[:min(len(all), human.MaxNames)]
 }
 
 // hasWork reports whether a flow has records to send, and neither pacing nor an operator
@@ -173,21 +158,35 @@ func (s *stall) hasFailed(f *status.FlowStatus, now time.Time, maybeSlow bool) b
 	return repeated || !maybeSlow && now.Sub(s.failed) >= failureGrace
 }
 
-// checkPacing sets and clears the warnings about records that an operator, the daily budget or the
-// schedule holds back.
-func checkPacing(h *Health, d *api.Document) {
+// checkPacing covers the records that an operator, the daily budget or the schedule holds back.
+func (c *check) checkPacing() {
 	var paused []string
-	for s, p := range d.Partitions() {
-		if p.Paused {
+	for s, p := range c.Partitions() {
+		if p.Paused && !c.Site.HasHandedOver(p) {
 			paused = append(paused, s.ID(p).String())
 		}
 	}
-	h.Update(api.DrainPaused, len(paused) > 0, "%s", human.Names(paused))
-	p := cmp.Or(d.Uplink.Pacing, &status.Pacing{Open: true})
-	backlog := d.BacklogTotal()
-	h.Update(api.DailyBytesExhausted, p.IsBudgetSpent() && backlog.Records > 0, "%s of %s; %s in the backlog", human.Bytes(p.BytesToday), human.Bytes(p.DailyBytes), human.Plural(backlog.Records, "record"))
-	old := time.Duration(backlog.OldestSeconds * float64(time.Second))
-	outsideSchedule := !p.Open && !p.IsBudgetSpent() && len(p.Schedule) > 0
-	h.Update(api.ScheduleClosed, outsideSchedule && old > scheduleGrace,
-		"%s in the backlog, the oldest for %s", human.Plural(backlog.Records, "record"), human.Age(old))
+	c.when(len(paused) > 0, api.DrainPaused, "The records of %s are accumulating on disk.", human.Names(paused))
+	switch p, backlog := c.Uplink.Pacing, c.BacklogTotal(); {
+	case p == nil || backlog.Records == 0:
+	case p.IsBudgetSpent():
+		c.raise(api.FallingBehind, "The %s of daily_bytes in [uplink] are used up until midnight, local time.", human.Bytes(p.DailyBytes))
+	case !p.Open && len(p.Schedule) > 0 && backlog.OldestSeconds > scheduleGrace.Seconds():
+		c.raise(api.FallingBehind, "The oldest record has waited for %s. The schedule in [uplink] is too short, or the uplink is down during its hours.", human.Seconds(backlog.OldestSeconds))
+	}
+}
+
+var doubtTexts = map[status.DoubtReason]string{
+	drain.DoubtUnknown:   "The gateway could not find out what the upstream had.",
+	drain.DoubtOrphaned:  "That is the end of an orphaned log.",
+	drain.DoubtResent:    "The upstream had lost that range, so it was sent again after newer records.",
+	drain.DoubtRecreated: "The topic was deleted and recreated at that time.",
+}
+
+func (c *check) checkDuplicates() {
+	for _, r := range c.PossibleDuplicates.Ranges {
+		c.raise(api.PossibleDuplicates, "This concerns up to %s of %s/%d from offset %d on. %s", records(r.Records()), metadata.Origin(r.Stream), r.Partition, r.First, doubtTexts[r.Doubt])
+	}
+	unlisted := c.PossibleDuplicates.Unlisted
+	c.when(unlisted > 0, api.PossibleDuplicates, "It also concerns up to %s.", human.Plural(unlisted, "earlier record"))
 }

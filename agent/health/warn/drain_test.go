@@ -240,8 +240,8 @@ func TestDrainStoppedElsewhere(t *testing.T) {
 func TestTopicsCreatedDetail(t *testing.T) {
 	var h Health
 	new(Warner).Warn(&h, &api.Document{Uplink: status.Uplink{State: "up", Created: []string{"alarms", "mqtt"}}})
-	if a := h.Active(); len(a) != 1 || a[0].Code != api.TopicsCreated || a[0].Detail != "alarms, mqtt did not exist" {
-		t.Errorf("got %+v, want TOPICS_CREATED with both topics", a)
+	if a := h.Active(); len(a) != 1 || a[0].Code != api.UpstreamAdvice || a[0].Detail != "alarms, mqtt did not exist" {
+		t.Errorf("got %+v, want UPSTREAM_ADVICE with both topics", a)
 	}
 }
 
@@ -252,9 +252,9 @@ func TestDrainWarnings(t *testing.T) {
 	}{
 		"no fault":                     {func(*api.Document) {}, nil},
 		"paused":                       {func(d *api.Document) { d.Streams[0].Partitions[0].Paused = true }, []api.Code{api.DrainPaused}},
-		"budget spent":                 {func(d *api.Document) { d.Uplink.Pacing.BytesToday, d.Uplink.Pacing.Open = 1000, false }, []api.Code{api.DailyBytesExhausted}},
+		"budget spent":                 {func(d *api.Document) { d.Uplink.Pacing.BytesToday, d.Uplink.Pacing.Open = 1000, false }, []api.Code{api.FallingBehind}},
 		"schedule closed":              {func(d *api.Document) { d.Uplink.Pacing.Open = false }, nil},
-		"schedule closed, old backlog": {func(d *api.Document) { d.Uplink.Pacing.Open, d.Streams[0].Backlog.OldestSeconds = false, 90_000 }, []api.Code{api.ScheduleClosed}},
+		"schedule closed, old backlog": {func(d *api.Document) { d.Uplink.Pacing.Open, d.Streams[0].Backlog.OldestSeconds = false, 90_000 }, []api.Code{api.FallingBehind}},
 		"old backlog":                  {func(d *api.Document) { d.Streams[0].Backlog.OldestSeconds = 90_000 }, nil},
 		"no pacing":                    {func(d *api.Document) { d.Uplink.Pacing = nil }, nil},
 		"budget spent, no backlog": {func(d *api.Document) {

@@ -1,151 +1,208 @@
+// Package warn derives a gateway's warnings from its present state. No component raises or clears a warning: each
+// describes itself in the [Facts], and [Health.Update] evaluates all conditions anew. A warning therefore ends with
+// its cause.
+//
+// To report a new condition, choose the code in agent/api/warnings.go whose remedy fits, and call raise with a
+// whole sentence. Then add an example to TestMessages in package fleet, run `make docs`, and read the result.
 package warn
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"cistern/agent/api"
+	"cistern/bridge/mqtt/roster"
+	"cistern/gossip/metadata"
 )
 
-// diskGrace allows for an SD card's internal garbage collection.
-const diskGrace = 3 * time.Second
+// Facts is the state of a gateway: its status, and what only its warnings show. The texts are "" if all is well.
+type Facts struct {
+	*api.Document
+	Roster *roster.Roster // may be nil
 
-// linkGrace allows for a second probe of a link, since a single one may fail by chance.
-const linkGrace = 5 * time.Second
+	InMemory      string   // the type of the file system, if the data directory is in memory
+	InContainer   bool     // the data directory is not on a volume
+	DiskFull      bool     // records are rejected for lack of space
+	SmallPackets  bool     // the uplink drops large packets
+	AwaitsSite    bool     // no clients are admitted until the site config and the users have arrived
+	Refusal       string   // why the gateway can't run the site config, and admits no clients
+	OpenListeners []string // addresses that anyone on the network can use
+	ConfigFaults  []string // in the local config and the environment
 
-// grace returns how long a condition must hold before it is reported as a warning.
-func grace(c api.Code) time.Duration {
-	switch c {
-	case api.DiskSlow:
-		return diskGrace
-	case api.LinkBroken, api.LargePacketsLost, api.LinkSlow:
-		return linkGrace
-	case api.SiteForming, api.GatewayUnregistered, api.GatewayBehind, api.GatewayFenced, api.SiteNoQuorum, api.UnderReplicated, api.PartitionLeaderless:
-		return api.ElectionGrace
-	}
-	return 0
+	WebUIError, ReportError, SessionError, RetainedError string
 }
 
-// steadyAfter is how long a flapping connection must stay up before its warning clears. For example, two
-// gateways with the same client id disconnect each other every few seconds. Without steadyAfter, their status
-// would show no warning half of the time.
-const steadyAfter = time.Minute
-
-func isConnection(c api.Code) bool { return c == api.UplinkDown || c == api.SourceDown }
-
-// entry is a warning whose condition holds.
-type entry struct {
-	api.ActiveWarning
-	lastSet  time.Time // time of the last call to Set
-	flapping bool      // it was set again within steadyAfter of being cleared
-	visible  bool      // its grace period has passed
-}
-
-// Health holds the active warnings, and logs when one is raised or cleared. The zero value has no warnings.
-// It is safe for concurrent use.
+// Health holds a gateway's warnings, and logs when they begin and end. The zero value is ready to use. It is safe
+// for concurrent use.
 type Health struct {
 	Log *slog.Logger     // nil disables logging
 	Now func() time.Time // nil for time.Now
 
 	mu     sync.Mutex
-	active map[api.Code]entry
-	ended  map[api.Code]time.Time // when each warning was last cleared
+	active []*finding             // sorted by the rank of their codes
+	since  map[api.Code]time.Time // of the codes whose condition holds, even during their grace period
+	ended  map[api.Code]time.Time
+
+	// These track conditions that depend on how long something has lasted.
+	stalls         map[string]stall               // drain flows without progress, by partition and position
+	stuck          map[metadata.PartitionID]int64 // see hasOutage; the values are the offsets up to which they are drained
+	unbridgedSince time.Time                      // since when this gateway has been on standby with no other gateway connected
+	repaired       int64                          // the last value of api.Site.Repaired
+	repairedAt     time.Time                      // when it last rose
 }
 
-// Set raises a warning or updates its detail. A code with a grace period becomes active once that period has
-// passed. Only the activation is logged, because details change constantly.
-func (h *Health) Set(code api.Code, format string, args ...any) {
-	w, detail := code.Warning(), fmt.Sprintf(format, args...)
-	h.mu.Lock()
-	now := h.now()
-	if h.active == nil {
-		h.active, h.ended = map[api.Code]entry{}, map[api.Code]time.Time{}
-	}
-	a, on := h.active[code]
-	if !on {
-		a = entry{ActiveWarning: api.ActiveWarning{Warning: w, Since: now}, flapping: isConnection(code) && now.Sub(h.ended[code]) < steadyAfter}
-	}
-	a.Detail, a.lastSet = detail, now
-	if a.flapping {
-		a.Detail = "lost repeatedly: " + detail
-	}
-	begins := !a.visible && now.Sub(a.Since) >= grace(code)
-	a.visible = a.visible || begins
-	h.active[code] = a
-	h.mu.Unlock()
-	if begins && h.Log != nil {
-		h.Log.Log(context.Background(), logLevel(w.Severity), w.Title, "code", string(code), "detail", detail)
-	}
+// check is one evaluation of all conditions.
+type check struct {
+	*Facts
+	h        *Health
+	now      time.Time
+	findings []*finding
 }
 
-// Clear clears a warning. A flapping warning is cleared only after steadyAfter.
-func (h *Health) Clear(code api.Code) {
-	h.mu.Lock()
-	was, on := h.active[code]
-	now := h.now()
-	if on && was.flapping && now.Sub(was.lastSet) < steadyAfter {
-		h.mu.Unlock()
-		return
-	}
-	if on {
-		delete(h.active, code)
-		h.ended[code] = now
-	}
-	h.mu.Unlock()
-	if was.visible && h.Log != nil {
-		h.Log.Info("warning ended: "+was.Title, "code", string(code), "after", now.Sub(was.Since).Round(time.Millisecond).String())
-	}
+// finding is a condition that holds. A code may have several.
+type finding struct {
+	api.ActiveWarning
+	format string // identifies the condition
+	count  int    // how often it was raised
+	seen   time.Time
+	grace  time.Duration
 }
 
-// Update calls Set if holds is true, else Clear.
-func (h *Health) Update(code api.Code, holds bool, format string, args ...any) {
-	if holds {
-		h.Set(code, format, args...)
-	} else {
-		h.Clear(code)
+// maxRepeats is the number of partitions, devices or gateways that a finding describes.
+const maxRepeats = 3
+
+// raise reports that a condition holds. format must consist of whole sentences. Calls with the same format add to
+// the same finding.
+func (c *check) raise(code api.Code, format string, args ...any) *finding {
+	f := find(c.findings, code, format)
+	if f == nil {
+		f = &finding{ActiveWarning: api.ActiveWarning{Warning: code.Warning()}, format: format, seen: c.now}
+		c.findings = append(c.findings, f)
 	}
+	f.count++
+	if f.count <= maxRepeats {
+		f.Detail = strings.TrimSpace(f.Detail + " " + fmt.Sprintf(format, args...))
+	} else if f.count == maxRepeats+1 {
+		f.Detail += " There are more in `cistern status --json`."
+	}
+	return f
 }
 
-// SetSubject sets the subject of a warning. It does nothing if the warning is not set.
-func (h *Health) SetSubject(code api.Code, s api.Subject) {
+// when calls raise if the condition holds. Otherwise it returns a finding that is never shown.
+func (c *check) when(holds bool, code api.Code, format string, args ...any) *finding {
+	if !holds {
+		return new(finding)
+	}
+	return c.raise(code, format, args...)
+}
+
+// after hides the finding until its code has been raised for this long.
+func (f *finding) after(grace time.Duration) { f.grace = grace }
+
+// about names the gateway that the finding concerns.
+func (f *finding) about(gateway string) *finding {
+	f.About = append(f.About, gateway)
+	return f
+}
+
+func find(all []*finding, code api.Code, format string) *finding {
+	if i := slices.IndexFunc(all, func(f *finding) bool { return f.Code == code && f.format == format }); i >= 0 {
+		return all[i]
+	}
+	return nil
+}
+
+func has(all []*finding, code api.Code) bool {
+	return slices.ContainsFunc(all, func(f *finding) bool { return f.Code == code })
+}
+
+// Update replaces the warnings with those that follow from the facts, and returns them like [Health.Active].
+func (h *Health) Update(facts *Facts) []api.ActiveWarning {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if a, on := h.active[code]; on {
-		a.Subject = s
-		h.active[code] = a
+	c := &check{Facts: facts, h: h, now: time.Now()}
+	if h.Now != nil {
+		c.now = h.Now()
+	}
+	c.checkAll()
+	c.keepFlapping()
+
+	var active []*finding
+	since := map[api.Code]time.Time{}
+	for _, f := range c.findings {
+		f.Since = cmp.Or(h.since[f.Code], c.now)
+		since[f.Code] = f.Since
+		if c.now.Sub(f.Since) >= f.grace {
+			active = append(active, f)
+		}
+	}
+	slices.SortStableFunc(active, func(a, b *finding) int { return a.Code.Rank() - b.Code.Rank() })
+	h.recordChanges(active, c.now)
+	h.active, h.since = active, since
+	return h.list()
+}
+
+// A connection is flapping if it fails again within flapWindow. Its warning then outlasts each failure by flapHold.
+// Otherwise two gateways that take turns with one client ID would show no warning half of the time.
+const (
+	flapWindow = time.Minute
+	flapHold   = 10 * time.Second
+)
+
+func (c *check) keepFlapping() {
+	for _, f := range c.h.active {
+		isConnection := f.Code == api.UplinkDown || f.Code == api.SourceDown
+		isFlapping := f.Since.Sub(c.h.ended[f.Code]) < flapWindow && c.now.Sub(f.seen) < flapHold
+		if isConnection && isFlapping && !has(c.findings, f.Code) {
+			c.findings = append(c.findings, f)
+		}
 	}
 }
 
-// Active returns the active warnings, most severe first. The result is never nil, so that it encodes as an
-// empty JSON list.
+var logLevels = map[api.Severity]slog.Level{api.Failing: slog.LevelError, api.Warn: slog.LevelWarn, api.Info: slog.LevelInfo}
+
+// recordChanges logs the findings that begin and the codes that end. Details change constantly, which is not logged.
+func (h *Health) recordChanges(active []*finding, now time.Time) {
+	log := cmp.Or(h.Log, slog.New(slog.DiscardHandler))
+	for _, f := range active {
+		if find(h.active, f.Code, f.format) == nil {
+			log.Log(context.Background(), logLevels[f.Severity], f.Title, "code", string(f.Code), "detail", f.Detail)
+		}
+	}
+	if h.ended == nil {
+		h.ended = map[api.Code]time.Time{}
+	}
+	for i, f := range h.active {
+		if !has(active, f.Code) && !has(h.active[:i], f.Code) {
+			h.ended[f.Code] = now
+			log.Info("warning ended: "+f.Title, "code", string(f.Code), "after", now.Sub(f.Since).Round(time.Millisecond).String())
+		}
+	}
+}
+
+// Active returns the warnings of the last Update, the most urgent first. The result is never nil, so that it encodes
+// as an empty JSON list.
 func (h *Health) Active() []api.ActiveWarning {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	return h.list()
+}
+
+func (h *Health) list() []api.ActiveWarning {
 	list := make([]api.ActiveWarning, 0, len(h.active))
-	for _, w := range api.Warnings {
-		if a := h.active[w.Code]; a.visible {
-			list = append(list, a.ActiveWarning)
-		}
+	for _, f := range h.active {
+		list = append(list, f.ActiveWarning)
 	}
 	return list
 }
 
-func (h *Health) now() time.Time {
-	if h.Now == nil {
-		return time.Now()
-	}
-	return h.Now()
-}
-
-func logLevel(s api.Severity) slog.Level {
-	switch s {
-	case api.Failing:
-		return slog.LevelError
-	case api.Warn:
-		return slog.LevelWarn
-	}
-	return slog.LevelInfo
+// HasOwn reports whether the last Update found this warning, other than by hearing of it from another gateway.
+func (h *Health) HasOwn(code api.Code) bool {
+	return slices.ContainsFunc(h.Active(), func(w api.ActiveWarning) bool { return w.Code == code && len(w.About) == 0 })
 }

@@ -28,12 +28,12 @@ func TestIncidentsBecomeWarnings(t *testing.T) {
 		site *api.Site
 		want api.Code
 	}{
-		{incident.DiskDamage, nil, api.JournalIncomplete},
+		{incident.DiskDamage, nil, api.RecordsMaybeLost},
 		{incident.DiskDamage, &api.Site{}, api.DiskDamaged},
-		{incident.TornCommit, nil, api.LastCommitDiscarded},
-		{incident.Duplicates, nil, api.DuplicateCheckFailed},
+		{incident.TornCommit, nil, api.RecentFault},
+		{incident.Duplicates, nil, api.PossibleDuplicates},
 		{incident.StateLost, nil, api.StateLost},
-		{incident.MessagesMissed, nil, api.MessagesMissed},
+		{incident.MessagesMissed, nil, api.StateLost},
 		{incident.TaskFailed, nil, api.TaskFailed},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -46,7 +46,7 @@ func TestIncidentsBecomeWarnings(t *testing.T) {
 				t.Errorf("%s: got %v with %q, want %s with the message", c.kind, codes, details, c.want)
 			}
 			time.Sleep(incidentTTL)
-			lasts := c.want == api.JournalIncomplete || c.want == api.DuplicateCheckFailed
+			lasts := c.want == api.RecordsMaybeLost || c.want == api.PossibleDuplicates
 			if codes, _ := incidentCodes(&api.Document{Site: c.site, Incidents: r.All()}); (len(codes) > 0) != lasts {
 				t.Errorf("%s: got %v a day later, want a warning: %v", c.kind, codes, lasts)
 			}

@@ -2,7 +2,6 @@ package warn
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -14,277 +13,199 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// checkSite sets and clears the warnings about the site and this gateway's part in it.
-func checkSite(h *Health, d *api.Document) {
-	s := d.Site
-	self := s.Self()
-	checkRegistration(h, s)
-	behind := behindReason(s)
-	h.Update(api.GatewayBehind, behind != "", "%s", behind)
-	h.Update(api.SiteForming, !s.Formed, "%s", cmp.Or(s.WaitsFor, human.Plural(len(s.Alive()), "gateway")+" connected"))
-	noMajority := s.NoMajority()
-	if noMajority != "" && s.Primary() != "" {
-		noMajority += fmt.Sprintf("; to promote the standby, run `cistern site remove %s` on it", s.Primary())
+const (
+	// linkGrace allows for a second probe of a link, since a single one may fail by chance.
+	linkGrace = 5 * time.Second
+	// unassignedAfter is how long the virtual IP may be unassigned. A failover takes less time, even after startup.
+	unassignedAfter = 5 * time.Second
+	// maxRoundTrip is the longest round trip between gateways at which a site works well, plus a margin: see
+	// docs/reference/limits.md.
+	maxRoundTrip = 600 * time.Millisecond
+)
+
+func (c *check) checkSite() {
+	s := c.Site
+	c.checkSiteSetup()
+	c.checkStreams()
+	if s.Quorum.Removed { // it no longer learns about the site
+		c.raise(api.ListenerDown, "The gateway was removed from its site. Turn it off, or have it rejoin with its records: stop it, run `cistern site remove` on it, and start it.")
+		return
 	}
-	h.Update(api.SiteNoQuorum, noMajority != "", "%s", noMajority)
-	dead := s.Dead()
-	h.Update(api.GatewayDown, len(dead) > 0, "%s", human.Names(dead))
-	h.Update(api.GatewayRemoved, s.Quorum.Removed, "")
-	h.Update(api.SiteKeyMismatch, len(s.KeyMismatch) > 0, "at %s", human.Names(s.KeyMismatch))
-	h.Update(api.MDNSFailing, s.NoMDNS != "", "%s", s.NoMDNS)
-	h.Update(api.SiteConflict, s.Conflict != "", "%s", s.Conflict)
-	undrained := undrainedOrphanTexts(d)
-	h.Update(api.OrphansUndrained, len(undrained) > 0, "%s", human.Names(undrained))
-	h.Update(api.NameConflict, s.NameConflict != "", "%s", s.NameConflict)
-	h.Update(api.GatewayFenced, self != nil && self.Fenced, "")
-	h.Update(api.GatewayEvacuated, self != nil && self.Evacuated, "")
-	h.Update(api.ConfigMismatch, len(s.ConfigDiffs) > 0, "%s", human.Names(s.ConfigDiffs))
-	h.Update(api.NoOperators, s.NoOperators, "")
-	h.Update(api.UsersIgnored, len(s.UsersIgnored) > 0, "%s", human.Names(s.UsersIgnored))
-	h.Update(api.UsersUnsigned, len(s.UsersUnsigned) > 0, "%s", human.Names(s.UsersUnsigned))
-	checkLinks(h, s, d.Gateway.Name)
-	checkVirtualIP(h, s.VirtualIP)
-	checkUnacked(h, d)
-	checkReplicas(h, d)
-	orphans := digest.UnreplicatedOrphans(d)
-	h.Update(api.OrphansUnreplicated, len(orphans) > 0, "%s", human.Names(orphans))
-	h.Update(api.RepairPending, len(s.Repairing) > 0, "%s", human.Names(repairTexts(s)))
-	h.Update(api.RecordsRepaired, s.Repaired > 0, "%s since the start", human.Plural(s.Repaired, "record"))
+	c.checkQuorum()
+	c.checkVirtualIP()
+	c.checkRepairs()
+	c.checkPartitions()
+	for i := range s.Members {
+		c.checkMember(&s.Members[i])
+		c.checkLinks(&s.Members[i])
+		c.checkReplicas(&s.Members[i])
+	}
 }
 
-// unassignedAfter is how long the virtual IP may be unassigned. A failover takes less time, even after startup.
-const unassignedAfter = 5 * time.Second
-
-// checkVirtualIP sets and clears the warnings about the virtual IP. a is nil if the site has none.
-func checkVirtualIP(h *Health, a *api.VirtualIP) {
-	a = cmp.Or(a, &api.VirtualIP{})
-	h.Update(api.VIPUnassigned, a.UnassignedSeconds >= unassignedAfter.Seconds(), "%s: %s", a.Address, cmp.Or(a.Failure, "another gateway is trying to acquire it"))
-	h.Update(api.VIPConflict, a.Conflict != "", "%s responds for %s, which %s holds", a.Conflict, a.Address, a.Owner)
-	h.Update(api.VIPUnusable, a.Unusable != "", "%s", a.Unusable)
+func (c *check) checkSiteSetup() {
+	s := c.Site
+	c.when(s.NameConflict != "", api.SiteConflict, "The gateways at %s. Rename one with `sudo hostnamectl set-hostname NAME`, or with name in [gateway].", s.NameConflict)
+	c.when(s.Conflict != "", api.SiteConflict, "Two sites have the same key: %s. To merge them, stop the gateways of one, run `cistern site remove` on each, and start them.", s.Conflict)
+	c.when(len(s.KeyMismatch) > 0, api.SiteConflict, "Another site key is in use at %s. Copy the site's key file there, unless that may be a stolen disk: see docs/guides/secure.md.", human.Names(s.KeyMismatch))
+	c.when(len(s.ConfigDiffs) > 0, api.ConfigInvalid, "The local config and the site disagree about the options of %s. Correct the former, or run `cistern config set stream.NAME.OPTION=VALUE`.", human.Names(s.ConfigDiffs))
+	c.when(len(s.UsersIgnored) > 0, api.ConfigInvalid, "Without an operator's signature, %s can't log in. Sign a user whom you know with `cistern user sign NAME`. Otherwise suspect a stolen disk, and rotate the site key.", human.Names(s.UsersIgnored))
+	c.when(len(s.UsersUnsigned) > 0, api.ConfigInvalid, "Until an operator runs `cistern user sign`, %s can't log in at a new gateway.", human.Names(s.UsersUnsigned))
+	c.when(s.NoOperators, api.SetupAdvice, "The site has no operators, so a stolen disk gives control of it. Create a key on your workstation with `cistern operator`.")
+	c.when(s.NoMDNS != "", api.SetupAdvice, "mDNS can't discover gateways: %s.", s.NoMDNS)
 }
 
-// unackedAfter is how long a message may wait for its acknowledgment. A leader election takes less time.
-const unackedAfter = 10 * time.Second
+// checkQuorum covers the quorum, and this gateway's part in it.
+func (c *check) checkQuorum() {
+	s := c.Site
+	switch {
+	case !s.Formed:
+		c.raise(api.SiteForming, "%s", s.FormingDetail()).after(api.ElectionGrace)
+	case s.NoMajority() == "":
+	case s.Primary() != "":
+		c.raise(api.SiteNoQuorum, "The primary is missing. To promote the standby, run `cistern site remove %s` on it.", s.Primary()).after(api.ElectionGrace)
+	default:
+		c.raise(api.SiteNoQuorum, "Too few voters are left (%s).", s.NoMajority()).after(api.ElectionGrace)
+	}
+	self := cmp.Or(s.Self(), new(api.Member))
+	inactive := func(format string, args ...any) {
+		c.raise(api.GatewayInactive, format, args...).about(c.Gateway.Name).after(api.ElectionGrace)
+	}
+	switch {
+	case s.Behind != "":
+		inactive("The other gateways have a newer version, so upgrade this one: %s.", s.Behind)
+	case s.Failure != "":
+		inactive("The site's metadata can't be written: %s. Free up space, or replace the disk.", s.Failure)
+	case s.HasNoQuorum() && s.IsMajorityReachable():
+		inactive("The others are reachable by gossip, but not by TCP. Allow TCP to and from %s, and check advertise in [site].", self.Address)
+	case s.Formed && s.WaitsFor != "":
+		inactive("The gateway is not registered yet: %s.", s.WaitsFor)
+	case self.Fenced && s.NoMajority() == "":
+		inactive("The site considers the gateway dead. Check the network between the gateways.")
+	}
+	c.when(self.Evacuated, api.Maintenance, "The gateway is evacuated. To let it lead partitions again, run `cistern site evacuate %s --undo`.", self.Name)
+}
 
-// checkUnacked sets and clears the warning about records that are waiting for their partition's leader.
-func checkUnacked(h *Health, d *api.Document) {
-	var texts []string
-	for _, s := range d.Streams {
-		u := s.Unacked
-		if u == nil || u.OldestSeconds < unackedAfter.Seconds() {
+// checkMember covers what gossip says about a gateway.
+func (c *check) checkMember(m *api.Member) {
+	c.when(m.IsDead(), api.GatewayDown, "%s does not respond.", m.Name)
+	if m.State != api.MemberAlive {
+		return
+	}
+	c.when(m.FlushSeconds > 0, api.DiskFailing, "A flush on %s takes %d s.", m.Name, m.FlushSeconds).about(m.Name).after(diskGrace)
+	if m.Self {
+		return
+	}
+	isRegistered := c.Site.Formed && c.Site.WaitsFor == "" // otherwise this gateway's member list may be out of date
+	c.when(isRegistered && m.ID == 0, api.GatewayInactive, "%s is not registered yet.", m.Name).about(m.Name).after(api.ElectionGrace)
+	c.when(m.DrainStopped, api.DrainStopped, "The status of %s has the reason.", m.Name).about(m.Name)
+	c.when(m.HasDeadLetters, api.DeadLettersQueued, "They are in the dead-letter queue of %s.", m.Name).about(m.Name)
+}
+
+// checkLinks covers the network between m and the other gateways that are alive.
+func (c *check) checkLinks(m *api.Member) {
+	if !m.IsPresent() {
+		return
+	}
+	c.when(m.UDPBlocked, api.LinkFaulty, "UDP to %s is blocked, so failures are detected later.", m.Name)
+	c.when(m.RoundTripSeconds > maxRoundTrip.Seconds(), api.LinkFaulty, "The round trip to %s takes %.1f s, which is too long for one site.", m.Name, m.RoundTripSeconds).after(linkGrace)
+	for _, to := range c.Site.Members {
+		if to.IsPresent() {
+			c.when(slices.Contains(m.Unreachable.List(), to.Name), api.LinkFaulty, "%s can't connect to %s at %s.", m.Name, to.Name, to.Address).after(linkGrace)
+			c.when(slices.Contains(m.DropsLargePackets.List(), to.Name), api.LinkFaulty, "Large packets from %s to %s are dropped, so check the MTU.", m.Name, to.Name).after(linkGrace)
+		}
+	}
+}
+
+// checkReplicas covers the replicas on m that are out of sync.
+func (c *check) checkReplicas(m *api.Member) {
+	count, hasSpare, reason := 0, false, ""
+	for _, p := range c.Partitions() {
+		isOutOfSync := p.UnderReplicated && slices.Contains(p.Replicas, m.Name) && !slices.Contains(p.ISR, m.Name)
+		if !isOutOfSync || c.Site.HasHandedOver(p) {
 			continue
 		}
-		text := human.Plural(u.Records, "record") + " of " + s.Name
-		if u.Reason != "" {
-			text += ": " + u.Reason
-		}
-		texts = append(texts, text)
-	}
-	h.Update(api.MessagesUnacked, len(texts) > 0, "%s", strings.Join(texts, "; "))
-}
-
-// undrainedOrphanTexts lists the orphaned streams that the site has not adopted, if this gateway has no uplink. No
-// other gateway can drain them.
-func undrainedOrphanTexts(d *api.Document) (all []string) {
-	for _, s := range d.Streams {
-		if metadata.IsGatewayLocal(s.Name) && s.Origin != "" && d.Uplink.State == status.UplinkNone {
-			all = append(all, fmt.Sprintf("%s of %s, kept as %s", human.Plural(s.Backlog.Records, "record"), s.Origin, s.Name))
-		}
-	}
-	return all
-}
-
-// checkPartitions sets and clears the warnings about leaders and stopped replicas.
-func checkPartitions(h *Health, d *api.Document) {
-	var leaderless, missing, stopped []string
-	if d.Site.ReplicaError != "" {
-		stopped = append(stopped, d.Site.ReplicaError)
-	}
-	for s, p := range d.Partitions() {
-		if d.Site.Quorum.Removed { // its metadata is out of date
-			break
-		}
-		name := s.ID(p).String()
-		if p.Stopped != "" {
-			stopped = append(stopped, name+": "+p.Stopped)
-		}
-		if s := p.MissingRecords; s != nil {
-			missing = append(missing, fmt.Sprintf("%s offsets %d to %d", name, s.First, s.Last))
-		}
-		if p.Leader == "" && p.Awaits != "" {
-			name += " waits for " + p.Awaits
-		}
-		if p.Leader == "" {
-			leaderless = append(leaderless, name)
-		}
-	}
-	h.Update(api.ReplicaStopped, len(stopped) > 0, "%s", human.Names(stopped))
-	h.Update(api.ReplicaMissingRecords, len(missing) > 0, "%s", human.Names(missing))
-	h.Update(api.PartitionLeaderless, len(leaderless) > 0, "%s", human.Names(leaderless))
-}
-
-// checkReplicas sets and clears the warning about replicas that are out of sync.
-func checkReplicas(h *Health, d *api.Document) {
-	var texts, gateways []string
-	for i := range d.Site.Members {
-		m := &d.Site.Members[i]
-		if text := outOfSync(d, m, h.now()); text != "" && !d.Site.Quorum.Removed {
-			texts, gateways = append(texts, text), append(gateways, m.Name)
-		}
-	}
-	h.Update(api.UnderReplicated, len(texts) > 0, "%s", strings.Join(texts, "; "))
-	h.SetSubject(api.UnderReplicated, api.Subject{About: gateways})
-}
-
-// outOfSync describes how many of a gateway's replicas are out of sync, and what will happen to them. It
-// returns "" if there are none.
-func outOfSync(d *api.Document, m *api.Member, now time.Time) string {
-	replicas, hasSpare, reason := 0, false, ""
-	for _, p := range d.Partitions() {
-		if !p.UnderReplicated || !slices.Contains(p.Replicas, m.Name) || slices.Contains(p.ISR, m.Name) {
-			continue
-		}
-		replicas++
+		count++
 		reason = cmp.Or(reason, p.FetchError)
-		hasSpare = hasSpare || slices.ContainsFunc(d.Site.Members, func(o api.Member) bool {
+		hasSpare = hasSpare || slices.ContainsFunc(c.Site.Members, func(o api.Member) bool {
 			return o.State == api.MemberAlive && o.ID != 0 && !slices.Contains(p.Replicas, o.Name)
 		})
 	}
-	text := fmt.Sprintf("%s on %s", human.Count(replicas), m.Name)
-	switch left := d.Site.ReplaceSeconds - now.Sub(m.Since).Seconds(); {
-	case replicas == 0:
-		return ""
+	var f *finding
+	replicas := human.Plural(count, "replica")
+	switch left := c.Site.ReplaceSeconds - c.now.Sub(m.Since).Seconds(); {
+	case count == 0:
+		return
 	case m.Self && reason != "":
-		return text + " (" + reason + ")"
-	case m.IsPresent():
-		return text
-	case hasSpare && left > 0:
-		return text + ", which other gateways take over in " + human.Seconds(left)
+		f = c.raise(api.UnderReplicated, "%s has %s out of sync, and can't catch up: %s.", m.Name, replicas, reason)
+	case !m.IsPresent() && hasSpare && left > 0:
+		f = c.raise(api.UnderReplicated, "%s has %s out of sync, which other gateways take over in %s.", m.Name, replicas, human.Seconds(left))
+	default:
+		f = c.raise(api.UnderReplicated, "%s has %s out of sync.", m.Name, replicas)
 	}
-	return text + ", until it is back or replaced"
+	f.about(m.Name).after(api.ElectionGrace)
 }
 
-// behindReason explains why this gateway's site metadata is out of date, and how to fix it. It returns "" if
-// the metadata is up to date.
-func behindReason(s *api.Site) string {
-	self := s.Self()
-	switch {
-	case s.Behind != "":
-		return "the other gateways have a newer version, install it here: " + s.Behind
-	case s.Failure != "":
-		return "the metadata can't be written, free up space on the disk or replace it: " + s.Failure
-	case s.HasNoQuorum() && s.IsMajorityReachable() && self != nil:
-		return fmt.Sprintf("%s are reachable by gossip but not by TCP: allow TCP to and from %s, and check advertise in [site]", human.Names(s.Alive()), self.Address)
-	}
-	return ""
+func (c *check) checkVirtualIP() {
+	a := cmp.Or(c.Site.VirtualIP, &api.VirtualIP{})
+	c.when(a.UnassignedSeconds >= unassignedAfter.Seconds(), api.VIPFaulty, "No gateway holds %s: %s.", a.Address, cmp.Or(a.Failure, "another gateway is trying to acquire it"))
+	c.when(a.Conflict != "", api.VIPFaulty, "The host with the MAC address %s also responds for %s. Turn it off, or change its address.", a.Conflict, a.Address)
+	c.when(a.Unusable != "", api.VIPFaulty, "The gateway can't hold it: %s.", a.Unusable)
 }
 
-// checkRegistration sets and clears the warning about gateways that are not registered.
-func checkRegistration(h *Health, s *api.Site) {
-	var own, others []string
-	switch {
-	case !s.Formed: // SiteForming reports the reason
-	case s.WaitsFor != "":
-		own = []string{s.WaitsFor}
-	case !s.Quorum.Removed:
-		others = s.OthersAlive(func(m *api.Member) bool { return m.ID == 0 })
-	}
-	updateSiteWide(h, api.GatewayUnregistered, own, others)
-}
-
-// slowDisks describes the disks that take seconds to flush, and the partitions that they slow down. In a
-// site, it also returns their gateways.
-func slowDisks(d *api.Document) (all, gateways []string) {
-	if d.Site == nil {
-		if d.Storage.FlushSeconds >= 1 {
-			all = append(all, fmt.Sprintf("%.0f s", d.Storage.FlushSeconds))
+// checkStreams covers the records that only this gateway has: unacknowledged and orphaned ones.
+func (c *check) checkStreams() {
+	for _, s := range c.Streams {
+		if u := s.Unacked; u != nil && u.OldestSeconds >= api.ElectionGrace.Seconds() && !metadata.IsReserved(s.Name) {
+			c.raise(api.MessagesUnacked, "The gateway is holding %s of stream %s because %s.", human.Plural(u.Records, "message"), s.Name, cmp.Or(u.Reason, "the leader has not responded"))
 		}
-		return all, nil
-	}
-	for _, m := range d.Site.Members {
-		if m.State != api.MemberAlive || m.FlushSeconds == 0 {
+		if s.Origin == "" {
 			continue
 		}
-		one := fmt.Sprintf("the disk of %s takes %d s to flush", m.Name, m.FlushSeconds)
-		leads := human.Plural(m.Leads, "partition")
-		if m.QuorumLeader {
-			leads = "the quorum and " + leads
-		}
-		if m.QuorumLeader || m.Leads > 0 {
-			one += ", and it leads " + leads
-		}
-		all, gateways = append(all, one), append(gateways, m.Name)
+		single := digest.SingleCopies(c.Document, &s)
+		c.when(single > 0, api.UnderReplicated, "Keep this disk: it has the only copy of %s of %s, from before a change of site or an election.", records(single), s.Origin)
+		c.when(metadata.IsGatewayLocal(s.Name) && c.Uplink.State == status.UplinkNone, api.ConfigInvalid,
+			"Only this gateway can send %s of %s from its previous site. Give it an [uplink], or see docs/guides/carry.md.", records(s.Backlog.Records), s.Origin)
 	}
-	return all, gateways
 }
 
-// maxRoundTrip is the longest round trip between gateways at which a site works well, plus a margin: see
-// docs/reference/limits.md.
-const maxRoundTrip = 600 * time.Millisecond
-
-// checkLinks sets and clears the warnings about the network between gateways that are alive.
-func checkLinks(h *Health, s *api.Site, self string) {
-	var broken, small, noUDP, slow []string
-	for _, m := range s.Members {
-		if !m.IsPresent() {
+func (c *check) checkPartitions() {
+	c.when(c.Site.ReplicaError != "", api.TaskFailed, "A replica can't be opened: %s.", c.Site.ReplicaError)
+	var leaderless human.Groups
+	for s, p := range c.Partitions() {
+		if c.Site.HasHandedOver(p) {
 			continue
 		}
-		if m.UDPBlocked {
-			noUDP = append(noUDP, fmt.Sprintf("%s and %s", self, m.Name))
+		c.when(p.Stopped != "", api.TaskFailed, "The replica of %s has stopped: %s.", s.ID(p), p.Stopped)
+		if r := p.MissingRecords; r != nil {
+			c.raise(api.RecordsUnreadable, "No gateway has offsets %d to %d of %s, so a replica is stuck until the drain has passed them.", r.First, r.Last, s.ID(p))
 		}
-		if m.RoundTripSeconds > maxRoundTrip.Seconds() {
-			slow = append(slow, fmt.Sprintf("the round trip from %s to %s takes %.1f s", self, m.Name, m.RoundTripSeconds))
-		}
-		for _, to := range s.Members {
-			isBroken, losesLarge := slices.Contains(m.Unreachable.List(), to.Name), slices.Contains(m.DropsLargePackets.List(), to.Name)
-			link := fmt.Sprintf("from %s to %s (%s)", m.Name, to.Name, to.Address)
-			switch {
-			case !to.IsPresent():
-			case isBroken && losesLarge:
-				broken = append(broken, link+": large packets are dropped")
-			case isBroken:
-				broken = append(broken, link)
-			case losesLarge:
-				small = append(small, link)
-			}
+		if p.Leader == "" {
+			leaderless.Add(s.ID(p).String(), cmp.Or(p.Awaits, "an election"))
 		}
 	}
-	h.Update(api.LinkBroken, len(broken) > 0, "%s", human.Names(broken))
-	h.Update(api.LargePacketsLost, len(small) > 0, "%s", human.Names(small))
-	h.Update(api.UDPBlocked, len(noUDP) > 0, "between %s", human.Names(noUDP))
-	h.Update(api.LinkSlow, len(slow) > 0, "%s", human.Names(slow))
+	for awaited, partitions := range leaderless.All() {
+		c.raise(api.PartitionLeaderless, "There is no leader for %s. The site is waiting for %s.", human.Names(partitions), awaited).after(api.ElectionGrace)
+	}
 }
 
-// repairTexts describes each range that is being repaired, with a hint.
-func repairTexts(s *api.Site) (all []string) {
-	for _, m := range s.Repairing {
-		all = append(all, fmt.Sprintf("%s/%d offsets %d to %d: %s", m.Stream, m.Partition, m.First, m.Last, repairHint(&m, s)))
+// checkRepairs covers the records that this gateway's disk has lost, and that other gateways may have.
+func (c *check) checkRepairs() {
+	if n := c.Site.Repaired; n != c.h.repaired {
+		c.h.repaired, c.h.repairedAt = n, c.now
 	}
-	return all
-}
-
-// repairHint returns the steps needed to recover the records. If no other gateway can help, the cause is this
-// gateway's disk.
-func repairHint(m *api.PendingRepair, s *api.Site) string {
-	var all, offline, alive []string
-	for _, name := range m.Awaits {
-		if member := s.Member(name); member != nil && member.State == api.MemberAlive {
-			alive = append(alive, name)
-		} else {
-			offline = append(offline, name)
+	c.when(c.h.repaired > 0 && c.now.Sub(c.h.repairedAt) < noteTTL, api.DiskDamaged, "The gateway has restored %s from other replicas.", records(c.h.repaired))
+	for _, r := range c.Site.Repairing {
+		switch id := (metadata.PartitionID{Stream: r.Stream, Partition: r.Partition}); {
+		case len(r.Unverified) > 0:
+			c.raise(api.RecordsUnreadable, "Offsets %d to %d of %s are damaged, and the gateway can't verify the copy on %s. Run `cistern site evacuate %s`, so that another gateway leads.",
+				r.First, r.Last, id, strings.Join(r.Unverified, " or "), c.Gateway.Name)
+		case len(r.Awaits) > 0:
+			c.raise(api.RecordsUnreadable, "Offsets %d to %d of %s are damaged, and the repair is waiting for %s (%s). Remove a gateway that is permanently gone with `cistern site remove NAME`.",
+				r.First, r.Last, id, strings.Join(r.Awaits, " or "), r.Reason)
+		case c.ownsBacklog():
+			c.raise(api.RecordsUnreadable, "Offsets %d to %d of %s can't be repaired: %s. Free up space, or replace the disk.", r.First, r.Last, id, r.Reason)
+		case !c.Storage.Failed:
+			c.raise(api.DiskFailing, "Offsets %d to %d of %s can't be repaired: %s.", r.First, r.Last, id, r.Reason)
 		}
 	}
-	if len(offline) > 0 {
-		all = append(all, "bring "+strings.Join(offline, " or ")+" back; `cistern site remove NAME` if one is permanently gone")
-	}
-	if len(alive) > 0 {
-		all = append(all, "waiting for "+strings.Join(alive, " or ")+", which is up but has not sent them ("+m.Reason+")")
-	}
-	if len(m.Unverified) > 0 {
-		all = append(all, "let "+strings.Join(m.Unverified, " or ")+" lead (`cistern site evacuate` with this gateway's name): this gateway can't verify that their records are identical")
-	}
-	if len(all) == 0 {
-		return m.Reason + ": replace the disk, or free up space"
-	}
-	return strings.Join(all, "; ")
 }

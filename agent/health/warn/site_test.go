@@ -33,8 +33,8 @@ func TestSiteWarnings(t *testing.T) {
 	j.Warn(&h, noSite)
 	now = now.Add(api.ElectionGrace)
 	j.Warn(&h, noSite)
-	if got := codes(&h); !slices.Equal(got, []api.Code{api.DiskSlow}) {
-		t.Fatalf("a slow disk without a site: got %v, want DISK_SLOW", got)
+	if got := codes(&h); !slices.Equal(got, []api.Code{api.DiskFailing}) {
+		t.Fatalf("a slow disk without a site: got %v, want DISK_FAILING", got)
 	}
 	j.Warn(&h, &api.Document{})
 	d := apitest.SiteDocument() // each step changes it
@@ -58,18 +58,18 @@ func TestSiteWarnings(t *testing.T) {
 		{"all in sync", func(d *api.Document) { d.Streams[0].Partitions[0].UnderReplicated = false }, nil, ""},
 		{"replica is missing records", func(d *api.Document) {
 			d.Streams[0].Partitions[0].MissingRecords = &api.MissingRange{First: 70, Last: 79}
-		}, []api.Code{api.ReplicaMissingRecords}, "mqtt/0 offsets 70 to 79"},
+		}, []api.Code{api.RecordsUnreadable}, "mqtt/0 offsets 70 to 79"},
 		{"replica resumes", func(d *api.Document) { d.Streams[0].Partitions[0].MissingRecords = nil }, nil, ""},
-		{"stopped replica", func(d *api.Document) { d.Streams[0].Partitions[0].Stopped = "the leader's epoch fell" }, []api.Code{api.ReplicaStopped}, "mqtt/0: the leader's epoch fell"},
+		{"stopped replica", func(d *api.Document) { d.Streams[0].Partitions[0].Stopped = "the leader's epoch fell" }, []api.Code{api.TaskFailed}, "mqtt/0: the leader's epoch fell"},
 		{"replica can't be kept", func(d *api.Document) {
 			d.Streams[0].Partitions[0].Stopped = ""
 			d.Site.ReplicaError = "partition x/0 can't be kept here"
-		}, []api.Code{api.ReplicaStopped}, "partition x/0 can't be kept here"},
-		{"records restored", func(d *api.Document) { d.Site.ReplicaError = ""; d.Site.Repaired = 12 }, []api.Code{api.RecordsRepaired}, "12 records since the start"},
+		}, []api.Code{api.TaskFailed}, "partition x/0 can't be kept here"},
+		{"records restored", func(d *api.Document) { d.Site.ReplicaError = ""; d.Site.Repaired = 12 }, []api.Code{api.DiskDamaged}, "12 records since the start"},
 		{"records to be restored", func(d *api.Document) {
 			d.Site.Repaired = 0
 			d.Site.Repairing = []api.PendingRepair{{Stream: "mqtt", First: 20, Last: 29, Awaits: []string{"b", "c"}, Reason: "no response"}}
-		}, []api.Code{api.RepairPending}, "mqtt/0 offsets 20 to 29: bring c back; `cistern site remove NAME` if one is permanently gone; waiting for b, which is up but has not sent them (no response)"},
+		}, []api.Code{api.RecordsUnreadable}, "mqtt/0 offsets 20 to 29: bring c back; `cistern site remove NAME` if one is permanently gone; waiting for b, which is up but has not sent them (no response)"},
 		{"all restored", func(d *api.Document) { d.Site.Repairing = nil }, nil, ""},
 		{"messages that wait for an election", func(d *api.Document) {
 			d.Streams[0].Unacked = &api.Unacked{Records: 2, OldestSeconds: unackedAfter.Seconds() - 1, Reason: "mqtt/0 has no leader"}
@@ -81,7 +81,7 @@ func TestSiteWarnings(t *testing.T) {
 		{"it was not seen since the start", func(d *api.Document) { d.Site.Members[2].State = api.MemberUnknown }, []api.Code{api.GatewayDown}, "c"},
 		{"it is stopped", func(d *api.Document) { d.Site.Members[2].State = api.MemberLeft }, nil, ""},
 		{"no quorum within the grace period", func(d *api.Document) { d.Site.Quorum.HasQuorum, d.Site.Members[0].Address = false, "10.0.0.1:7611" }, nil, ""},
-		{"the site port is blocked", func(d *api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayBehind}, "a, b are reachable by gossip but not by TCP: allow TCP to and from 10.0.0.1:7611, and check advertise in [site]"},
+		{"the site port is blocked", func(d *api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayInactive}, "a, b are reachable by gossip but not by TCP: allow TCP to and from 10.0.0.1:7611, and check advertise in [site]"},
 		{"no majority", func(d *api.Document) { d.Site.Members[1].State = api.MemberLeft }, nil, ""},
 		{"no majority after the grace period", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.SiteNoQuorum}, "reachable: a; voters: a, b, c"},
 		{"a voter has lost its data", func(d *api.Document) {
@@ -89,8 +89,8 @@ func TestSiteWarnings(t *testing.T) {
 		}, []api.Code{api.SiteNoQuorum}, "reachable: a, b (unable to vote after losing their site metadata: b); voters: a, b, c"},
 		{"removed from the site", func(d *api.Document) {
 			d.Site.ID, d.Site.Members[0].SiteID, d.Site.Quorum.Removed = "", "", true
-		}, []api.Code{api.GatewayRemoved}, ""},
-		{"removed, old metadata", func(d *api.Document) { d.Streams[0].Partitions[0].UnderReplicated = true }, []api.Code{api.GatewayRemoved}, ""},
+		}, []api.Code{api.ListenerDown}, ""},
+		{"removed, old metadata", func(d *api.Document) { d.Streams[0].Partitions[0].UnderReplicated = true }, []api.Code{api.ListenerDown}, ""},
 		{"site is forming", func(d *api.Document) {
 			d.Streams[0].Partitions[0].UnderReplicated, d.Site.Members[1].State = false, api.MemberAlive
 			d.Site.Formed, d.Site.Quorum.Removed = false, false
@@ -99,16 +99,16 @@ func TestSiteWarnings(t *testing.T) {
 		{"fenced and evacuated", func(d *api.Document) {
 			d.Site.Formed, d.Site.Quorum.HasQuorum = true, true
 			d.Site.Members[0].Fenced, d.Site.Members[0].Evacuated = true, true
-		}, []api.Code{api.GatewayEvacuated}, ""},
-		{"fenced after the grace period", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayFenced, api.GatewayEvacuated}, ""},
+		}, []api.Code{api.Maintenance}, ""},
+		{"fenced after the grace period", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayInactive, api.Maintenance}, ""},
 		{"same key, same name", func(d *api.Document) {
 			d.Site.Members[0].Fenced, d.Site.Members[0].Evacuated = false, false
 			d.Site.Conflict, d.Site.NameConflict = "d of site y", "10.0.0.9"
-		}, []api.Code{api.NameConflict, api.SiteConflict}, "10.0.0.9"},
+		}, []api.Code{api.SiteConflict, api.SiteConflict}, "10.0.0.9"},
 		{"configuration differs", func(d *api.Document) {
 			d.Site.Conflict, d.Site.NameConflict = "", ""
 			d.Site.ConfigDiffs = []string{"1", "2", "3", "4", "5", "6", "7"}
-		}, []api.Code{api.ConfigMismatch}, "1, 2, 3, 4, 5 and 2 more"},
+		}, []api.Code{api.ConfigInvalid}, "1, 2, 3, 4, 5 and 2 more"},
 		{"lost records", func(d *api.Document) {
 			d.Site.ConfigDiffs = nil
 			d.Storage.Lost = []api.Loss{{Stream: "mqtt", First: 7, Last: 9, Records: 3}, {Stream: "mqtt", Partition: 1, First: 5, Last: 5, Records: 1, Seconds: (8*24*time.Hour - time.Second).Seconds()},
@@ -124,7 +124,7 @@ func TestSiteWarnings(t *testing.T) {
 		{"loss dismissed", func(d *api.Document) { d.Storage.Lost[0].Dismissed = true }, nil, ""},
 		{"dropped records", func(d *api.Document) {
 			d.Streams[0].Partitions[0].Dropped, d.Streams[0].Partitions[0].NewlyDropped = 20, 8
-		}, []api.Code{api.RecordsDropped}, "8 records of mqtt so far"},
+		}, []api.Code{api.RecordsLost}, "8 records of mqtt so far"},
 		{"drop dismissed", func(d *api.Document) { d.Streams[0].Partitions[0].NewlyDropped = 0 }, nil, ""},
 		{"loss on a disk that was replaced since", func(d *api.Document) {
 			d.Site.Losses = []metadata.Loss{{Cause: metadata.LossDamaged, Gateway: "b", Records: 4}}
@@ -134,22 +134,22 @@ func TestSiteWarnings(t *testing.T) {
 			m := &d.Site.Members[1]
 			m.FlushSeconds, m.QuorumLeader, m.Leads = 4, true, 3
 		}, nil, ""},
-		{"slow disk after the grace period", func(d *api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.DiskSlow}, "the disk of b takes 4 s to flush, and it leads the quorum and 3 partitions"},
+		{"slow disk after the grace period", func(d *api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.DiskFailing}, "the disk of b takes 4 s to flush, and it leads the quorum and 3 partitions"},
 		{"disk replaced", func(d *api.Document) { d.Site.Members[1].FlushSeconds = 0 }, nil, ""},
 		{"another gateway not registered yet", func(d *api.Document) { d.Site.Members[1].ID = 0 }, nil, ""},
-		{"not registered after the grace period", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayUnregistered}, "at b"},
-		{"this gateway not registered", func(d *api.Document) { d.Site.WaitsFor = "open TCP" }, []api.Code{api.GatewayUnregistered}, "open TCP"},
+		{"not registered after the grace period", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayInactive}, "at b"},
+		{"this gateway not registered", func(d *api.Document) { d.Site.WaitsFor = "open TCP" }, []api.Code{api.GatewayInactive}, "open TCP"},
 		{"this gateway can't join its site", func(d *api.Document) { d.Site.Formed = false }, nil, ""},
 		{"this gateway can't join its site for long", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.SiteForming}, "open TCP"},
-		{"other site key", func(d *api.Document) { d.Site.WaitsFor, d.Site.KeyMismatch = "", []string{"10.0.0.9:7610"} }, []api.Code{api.SiteForming, api.SiteKeyMismatch}, "2 gateways connected"},
+		{"other site key", func(d *api.Document) { d.Site.WaitsFor, d.Site.KeyMismatch = "", []string{"10.0.0.9:7610"} }, []api.Code{api.SiteForming, api.SiteConflict}, "2 gateways connected"},
 		{"version too old, within the grace period", func(d *api.Document) {
 			d.Site.Members[1].ID, d.Site.Formed, d.Site.KeyMismatch = 2, true, nil
 			d.Site.Behind = "at change 7"
 		}, nil, ""},
-		{"version too old", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayBehind}, "the other gateways have a newer version, install it here: at change 7"},
+		{"version too old", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayInactive}, "the other gateways have a newer version, install it here: at change 7"},
 		{"upgraded", func(d *api.Document) { d.Site.Behind = "" }, nil, ""},
 		{"metadata not written once", func(d *api.Document) { d.Site.Failure = "no space left" }, nil, ""},
-		{"metadata not written", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayBehind}, "the metadata can't be written, free up space on the disk or replace it: no space left"},
+		{"metadata not written", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.GatewayInactive}, "the metadata can't be written, free up space on the disk or replace it: no space left"},
 		{"no leader within the grace period", func(d *api.Document) { d.Site.Failure, d.Streams[0].Partitions[1].Leader = "", "" }, nil, ""},
 		{"no leader", func(*api.Document) { now = now.Add(api.ElectionGrace) }, []api.Code{api.PartitionLeaderless}, "mqtt/1"},
 		{"new leader", func(d *api.Document) { d.Streams[0].Partitions[1].Leader = "a" }, nil, ""},
@@ -157,8 +157,8 @@ func TestSiteWarnings(t *testing.T) {
 		{"unclean election", func(d *api.Document) {
 			d.Streams[0].Partitions[1].Leader = "c"
 			d.Site.Losses = []metadata.Loss{{Cause: metadata.LossUncleanElection, Gateway: "b", Stream: "mqtt"}}
-		}, []api.Code{api.RecordsDiscarded}, "any records of mqtt that only b had before an unclean election"},
-		{"a year later", func(*api.Document) { now = now.Add(365 * 24 * time.Hour) }, []api.Code{api.RecordsDiscarded}, "any records of mqtt that only b had before an unclean election"},
+		}, []api.Code{api.RecordsMaybeLost}, "any records of mqtt that only b had before an unclean election"},
+		{"a year later", func(*api.Document) { now = now.Add(365 * 24 * time.Hour) }, []api.Code{api.RecordsMaybeLost}, "any records of mqtt that only b had before an unclean election"},
 		{"election dismissed", func(d *api.Document) { d.Site.Losses = nil }, nil, ""},
 	} {
 		step.change(d)
@@ -179,9 +179,9 @@ func TestUndrainedOrphans(t *testing.T) {
 		d.Uplink.State = state
 		d.Streams = append(d.Streams, api.Stream{Name: "cistern.orphan.0a1b2c3d.mqtt", Origin: "mqtt", Backlog: api.Backlog{Records: 30}})
 		new(Warner).Warn(&h, d)
-		i := slices.IndexFunc(h.Active(), func(a api.ActiveWarning) bool { return a.Code == api.OrphansUndrained })
+		i := slices.IndexFunc(h.Active(), func(a api.ActiveWarning) bool { return a.Code == api.ConfigInvalid })
 		if (i >= 0) != want || want && h.Active()[i].Detail != "30 records of mqtt, kept as cistern.orphan.0a1b2c3d.mqtt" {
-			t.Errorf("uplink %s: got %+v, want ORPHANS_UNDRAINED: %t", state, h.Active(), want)
+			t.Errorf("uplink %s: got %+v, want CONFIG_INVALID: %t", state, h.Active(), want)
 		}
 	}
 }
@@ -254,9 +254,9 @@ func TestLinkWarnings(t *testing.T) {
 	a.Unreachable, dead.Unreachable, dead.UDPBlocked, b.RoundTripSeconds = "c", "a", true, 0.5
 	check(nil)
 	a.Unreachable, a.DropsLargePackets, b.DropsLargePackets = "b,c", "b", "a"
-	check(map[api.Code]string{api.LinkBroken: "from a to b (b:7611): large packets are dropped", api.LargePacketsLost: "from b to a (a:7611)"})
+	check(map[api.Code]string{api.LinkFaulty: "from a to b (b:7611): large packets are dropped", api.LinkFaulty: "from b to a (a:7611)"})
 	a.Unreachable, a.DropsLargePackets, b.DropsLargePackets, b.UDPBlocked, b.RoundTripSeconds = "", "", "", true, 1.02
-	check(map[api.Code]string{api.UDPBlocked: "between a and b", api.LinkSlow: "the round trip from a to b takes 1.0 s"})
+	check(map[api.Code]string{api.LinkFaulty: "between a and b", api.LinkFaulty: "the round trip from a to b takes 1.0 s"})
 }
 
 func TestVIPConflictNamesTheHost(t *testing.T) {
@@ -264,8 +264,8 @@ func TestVIPConflictNamesTheHost(t *testing.T) {
 	a := &api.VirtualIP{Address: "10.0.0.10", Owner: "a", Conflict: "02:00:00:00:00:01"}
 	checkVirtualIP(&h, a)
 	const want = "02:00:00:00:00:01 responds for 10.0.0.10, which a holds"
-	if got := h.Active(); len(got) != 1 || got[0].Code != api.VIPConflict || got[0].Detail != want {
-		t.Errorf("got %+v, want %s with %q", got, api.VIPConflict, want)
+	if got := h.Active(); len(got) != 1 || got[0].Code != api.VIPFaulty || got[0].Detail != want {
+		t.Errorf("got %+v, want %s with %q", got, api.VIPFaulty, want)
 	}
 	a.Conflict = ""
 	if checkVirtualIP(&h, a); len(h.Active()) > 0 {

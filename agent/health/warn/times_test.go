@@ -21,20 +21,20 @@ func TestTimeLimits(t *testing.T) {
 		detail []string
 	}{
 		"no limit":                         {status.TimestampPolicy{}, 300 * day, "", nil},
-		"Kafka's defaults, no backlog":     {status.TimestampPolicy{MaxAge: 7 * day, Setting: "retention.ms"}, 0, api.TimestampsNotPreserved, []string{"retention.ms=-1`"}},
+		"Kafka's defaults, no backlog":     {status.TimestampPolicy{MaxAge: 7 * day, Setting: "retention.ms"}, 0, api.UpstreamAdvice, []string{"retention.ms=-1`"}},
 		"a long limit":                     {status.TimestampPolicy{MaxAge: 90 * day, Setting: "retention.ms"}, 3 * day, "", nil},
-		"unreadable config":                {status.TimestampPolicy{MaxAge: 7 * day}, 0, api.TimestampsNotPreserved, []string{"can't be read", "DescribeConfigs"}},
-		"unreadable config, an outage":     {status.TimestampPolicy{MaxAge: 7 * day}, 4 * day, api.TimeLimitNear, nil},
-		"Kafka's defaults, a short outage": {status.TimestampPolicy{MaxAge: 7 * day, Setting: "retention.ms"}, 3 * day, api.TimestampsNotPreserved, nil},
-		"Kafka's defaults, a long outage": {status.TimestampPolicy{MaxAge: 7 * day, Setting: "retention.ms"}, 4 * day, api.TimeLimitNear,
+		"unreadable config":                {status.TimestampPolicy{MaxAge: 7 * day}, 0, api.UpstreamAdvice, []string{"can't be read", "DescribeConfigs"}},
+		"unreadable config, an outage":     {status.TimestampPolicy{MaxAge: 7 * day}, 4 * day, api.UpstreamAdvice, nil},
+		"Kafka's defaults, a short outage": {status.TimestampPolicy{MaxAge: 7 * day, Setting: "retention.ms"}, 3 * day, api.UpstreamAdvice, nil},
+		"Kafka's defaults, a long outage": {status.TimestampPolicy{MaxAge: 7 * day, Setting: "retention.ms"}, 4 * day, api.UpstreamAdvice,
 			[]string{`topic "plant" deletes records that are older than 7d`, "mqtt/3, oldest 4d", "--entity-name plant --add-config retention.ms="}},
-		"a short limit": {status.TimestampPolicy{MaxAge: day, Setting: "message.timestamp.before.max.ms"}, 0, api.TimestampsNotPreserved,
+		"a short limit": {status.TimestampPolicy{MaxAge: day, Setting: "message.timestamp.before.max.ms"}, 0, api.UpstreamAdvice,
 			[]string{`topic "plant" rejects records older than 1d`, "`kafka-configs.sh --bootstrap-server kafka1:9092 --alter", "message.timestamp.before.max.ms=9223372036854775807`"}},
-		"a short limit, and an outage": {status.TimestampPolicy{MaxAge: day, Setting: "message.timestamp.difference.max.ms"}, 13 * time.Hour, api.TimeLimitNear, nil},
-		"timestamps are replaced": {status.TimestampPolicy{Replaced: true, Setting: "message.timestamp.type"}, 0, api.TimestampsNotPreserved,
+		"a short limit, and an outage": {status.TimestampPolicy{MaxAge: day, Setting: "message.timestamp.difference.max.ms"}, 13 * time.Hour, api.UpstreamAdvice, nil},
+		"timestamps are replaced": {status.TimestampPolicy{Replaced: true, Setting: "message.timestamp.type"}, 0, api.UpstreamAdvice,
 			[]string{`topic "plant" replaces the timestamp of each record with its arrival time`, "message.timestamp.type=CreateTime"}},
 		"config not known yet":                {status.TimestampPolicy{Replaced: true}, 0, "", nil},
-		"a limit of another kind of upstream": {status.TimestampPolicy{MaxAge: day, Setting: "max_age"}, 0, api.TimestampsNotPreserved, []string{`topic "plant" rejects records older than 1d0h (mqtt)`}},
+		"a limit of another kind of upstream": {status.TimestampPolicy{MaxAge: day, Setting: "max_age"}, 0, api.UpstreamAdvice, []string{`topic "plant" rejects records older than 1d0h (mqtt)`}},
 	} {
 		p := api.Partition{Partition: 3, Backlog: api.Backlog{OldestSeconds: test.oldest.Seconds()}}
 		p.Target, p.Times = "plant/7", test.times
@@ -57,7 +57,7 @@ func TestClockWarning(t *testing.T) {
 	for seconds, want := range map[int64]string{0: "", 30: "", 7199: "about 2h0m ahead of", -600: "about 10m behind"} {
 		h := new(Health)
 		checkClock(h, &status.Uplink{ClockAheadSeconds: seconds})
-		if got := fmt.Sprint(h.Active()); strings.Contains(got, string(api.ClockSkew)) != (want != "") || !strings.Contains(got, want) {
+		if got := fmt.Sprint(h.Active()); strings.Contains(got, string(api.ClockWrong)) != (want != "") || !strings.Contains(got, want) {
 			t.Errorf("%d s: got %s, want %q", seconds, got, want)
 		}
 	}

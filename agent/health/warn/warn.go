@@ -2,106 +2,132 @@ package warn
 
 import (
 	"cmp"
-	"fmt"
-	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"cistern/agent/api"
 	"cistern/agent/config/configdata"
 	"cistern/bridge/status"
 	"cistern/gossip/base/human"
-	"cistern/gossip/metadata"
+	"cistern/gossip/base/incident"
 )
 
-// Warner sets and clears the warnings that are derived from a Document. It keeps state across calls, because
-// some warnings depend on how long a condition has lasted. The zero value is ready to use. It is safe for
-// concurrent use.
-type Warner struct {
-	drainStopped atomic.Bool // result of Stopped
-
-	mu     sync.Mutex
-	stalls map[string]stall               // drain flows without progress, by partition and position
-	stuck  map[metadata.PartitionID]int64 // see hasOutage; the values are the offsets up to which they are drained
-
-	unbridgedSince time.Time // since when this gateway has been on standby with no other gateway connected
-}
-
-// Warn sets and clears the warnings for d.
-func (w *Warner) Warn(h *Health, d *api.Document) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.checkDrain(h, d)
-	checkLosses(h, d)
-	checkPossibleDuplicates(h, d)
-	checkIncidents(h, d)
-	h.Update(api.AuditIncomplete, d.AuditError != "", "%s", d.AuditError)
-	h.Update(api.PartitionOpenFailed, d.OpenError != "", "%s", d.OpenError)
-	slow, gateways := slowDisks(d)
-	h.Update(api.DiskSlow, len(slow) > 0, "%s", human.Names(slow))
-	h.SetSubject(api.DiskSlow, api.Subject{About: gateways})
-	if d.Site != nil {
-		checkSite(h, d)
-		checkPartitions(h, d)
-	}
-}
-
-// CheckSiteConfig sets and clears the warnings about the site config. s may be nil.
-func CheckSiteConfig(h *Health, s *api.SiteConfigState) {
-	s = cmp.Or(s, new(api.SiteConfigState))
-	r := cmp.Or(s.Rejected, new(configdata.Rejection))
-	h.Update(api.SiteConfigRolledBack, r.Revision > 0 && !r.Committed && !s.RollingOut, "revision %d: %s", r.Revision, r.Reason)
-	h.Update(api.SiteConfigInherited, s.Inherited, "revision %d", s.Revision)
-	h.Update(api.OptionsIgnored, len(s.Ignored) > 0, "%s", human.Names(s.Ignored))
-	h.Update(api.SiteConfigRollingOut, s.RollingOut, "revision %d", s.Revision)
-}
-
-// Thresholds for the downlink warnings, in seconds.
 const (
-	commandsFailingAfter = 20 // a leader change, local or upstream, takes less
-	commandsFailedFor    = 3600
-	commandsMissingFor   = 24 * 3600
+	// overAfter is how long an event must not recur to count as over. With the interval between checks, its warning
+	// ends within 15 s.
+	overAfter = 10 * time.Second
+	// noteTTL is how long a past event is shown. The hints mention this duration.
+	noteTTL = 24 * time.Hour
 )
 
-// CheckDownlink sets and clears the warnings about commands from upstream.
-func CheckDownlink(h *Health, d *api.Document) {
-	s := cmp.Or(d.Downlink, new(status.Downlink))
-	checkEvent := func(code api.Code, e *status.DownlinkEvent, seconds float64, prefix string) {
-		e = cmp.Or(e, new(status.DownlinkEvent))
-		h.Update(code, e.Text != "" && e.AgeSeconds < seconds, "%s%s", prefix, e.Text)
+func (c *check) checkAll() {
+	c.checkStore()
+	c.checkSpace()
+	c.checkLosses()
+	c.checkIncidents()
+	c.checkBoard()
+	c.checkUplink()
+	c.checkDrain()
+	c.checkPacing()
+	c.checkGrowth()
+	c.checkDuplicates()
+	c.checkTimes()
+	c.checkConfig()
+	c.checkDevices()
+	c.checkRoster()
+	c.checkSources()
+	c.checkCommands()
+	if c.Site != nil {
+		c.checkSite()
 	}
-	h.Update(api.CommandsNotRead, s.FailingSeconds >= commandsFailingAfter && d.Uplink.State == status.UplinkUp, "%s", s.Error)
-	h.Update(api.CommandsStalled, s.StalledSeconds >= commandsFailingAfter, "%s", s.Stalled)
-	h.Update(api.CommandsAwaitTime, s.AwaitsTime, "the clock is %s, and neither Kafka nor another gateway has reported the time", d.Gateway.Clock)
-	h.Update(api.CommandsShared, s.NameConflict, "a gateway that is not part of this site reads the commands for %q too", d.Gateway.Site)
-	checkEvent(api.CommandsMissing, s.LastGap, commandsMissingFor, "")
-	checkEvent(api.CommandsHeldBack, s.LastHeldBack, commandsMissingFor, "")
-	checkEvent(api.CommandsRejected, s.LastRejection, commandsFailedFor, human.Plural(s.Rejected, "command")+" so far; the last one, to ")
-	checkEvent(api.CommandsUndelivered, s.LastFailure, commandsFailedFor, fmt.Sprintf("%s expired and %s unknown so far; the last one, to ", human.Count(s.Expired), human.Count(s.Unknown)))
 }
 
-// checkDLQ sets and clears the warning about dead-lettered records.
-func checkDLQ(h *Health, d *api.Document) {
-	var all []string
-	q := cmp.Or(d.DLQ, &api.DLQ{})
-	if q.Records > 0 {
-		all = append(all, q.String())
+// checkIncidents covers the events that leave no other state behind.
+func (c *check) checkIncidents() {
+	for _, v := range c.Violations {
+		c.raise(api.AssertionFailed, "The rule %q was broken %s: %s.", v.Rule, times(v.Count), v.First)
 	}
-	if q.Problem != "" {
-		all = append(all, "the dead-letter queue can't be opened: "+q.Problem)
+	for _, x := range c.Incidents {
+		ago := human.Seconds(x.Seconds)
+		switch {
+		case x.Kind == incident.Panic:
+			c.raise(api.AssertionFailed, "The log reported this %s ago: %s.", ago, x.Text)
+		case x.Kind == incident.DiskDamage && c.Site == nil: // no replica can tell what is missing
+			c.when(len(c.Storage.Lost) == 0, api.RecordsMaybeLost, "The journal may be incomplete, although no record is known to be missing: %s.", x.Text)
+		case x.Seconds >= noteTTL.Seconds():
+		case x.Kind == incident.TornCommit:
+			c.raise(api.RecentFault, "The journal's last commit was incomplete at startup. After a power cut this is normal, and its messages were not acknowledged. Otherwise replace the disk.")
+		case x.Kind == incident.TaskFailed && x.Seconds < overAfter.Seconds():
+			c.raise(api.TaskFailed, "The log reported this %s ago: %s.", ago, x.Text)
+		default:
+			c.raise(incidentCodes[x.Kind], "The log reported this %s ago: %s.", ago, x.Text)
+		}
 	}
-	updateSiteWide(h, api.DeadLettersQueued, all, d.Site.GatewaysWithDLQ())
 }
 
-// updateSiteWide sets and clears a warning that every gateway in a site shows if any of them has it. own holds
-// this gateway's details. If own is empty, the warning is about the gateways in others.
-func updateSiteWide(h *Health, code api.Code, own, others []string) {
-	if len(own) > 0 {
-		h.Set(code, "%s", strings.Join(own, "; "))
-		others = nil
-	} else {
-		h.Update(code, len(others) > 0, "at %s", human.Names(others))
+var incidentCodes = map[incident.Kind]api.Code{
+	incident.DiskDamage:     api.DiskDamaged,
+	incident.Duplicates:     api.PossibleDuplicates,
+	incident.StateLost:      api.StateLost,
+	incident.MessagesMissed: api.StateLost,
+	incident.TaskFailed:     api.RecentFault,
+}
+
+// times returns "once" or "3 times".
+func times(n int64) string {
+	if n == 1 {
+		return "once"
 	}
-	h.SetSubject(code, api.Subject{About: others})
+	return human.Plural(n, "time")
+}
+
+func (c *check) checkConfig() {
+	for _, fault := range c.ConfigFaults {
+		c.raise(api.ConfigInvalid, "The local config has a problem: %s.", fault)
+	}
+	c.when(len(c.OpenListeners) > 0, api.AnonymousListener, "No password is needed at %s.", human.Names(c.OpenListeners))
+	c.when(c.WebUIError != "", api.SetupAdvice, "The web UI is off because %s. Set http in [status] to another address, and restart the gateway.", c.WebUIError)
+	c.when(c.AwaitsSite, api.ListenerDown, "The gateway has yet to receive the site config and the users from the other gateways.")
+	c.when(c.Refusal != "", api.ListenerDown, "The gateway admits no clients without the site config: %s. Correct the site config, or correct the local config and restart.", c.Refusal)
+
+	s := cmp.Or(c.SiteConfig, new(api.SiteConfigState))
+	r := cmp.Or(s.Rejected, new(configdata.Rejection))
+	c.when(s.RollingOut, api.Maintenance, "Revision %d of the site config is being rolled out. It is rolled back unless it is committed in time.", s.Revision)
+	c.when(r.Revision > 0 && !r.Committed && !s.RollingOut, api.RecentFault, "Revision %d of the site config was rolled back: %s.", r.Revision, r.Reason)
+	c.when(s.Inherited, api.ConfigInvalid, "Revision %d of the site config predates the site, so the other gateways lack it. Run `cistern config edit` against this gateway and save, which applies it to all.", s.Revision)
+	c.when(len(s.Ignored) > 0, api.ConfigInvalid, "This version ignores %s in the site config. Run `cistern config unset OPTION`, or `cistern config edit` for an option in a list.", human.Names(s.Ignored))
+}
+
+func (c *check) checkSources() {
+	for _, s := range c.Sources {
+		c.when(!s.Connected && s.Error != "", api.SourceDown, "The connection has failed: %s.", s.Error)
+		c.when(s.Loop != "", api.ConfigInvalid, "The source %s. Set prefix in [uplink.mqtt] to topics that no source reads.", s.Loop)
+		for _, f := range s.Subscriptions {
+			c.when(f.Error != "", api.SourceDown, "The subscription to %q at %s has failed: %s.", f.Filter, s.URL, f.Error)
+		}
+	}
+}
+
+// commandsStalledSeconds is longer than a leader change takes, on site or upstream.
+const commandsStalledSeconds = 20
+
+func (c *check) checkCommands() {
+	s := cmp.Or(c.Downlink, new(status.Downlink))
+	c.when(s.FailingSeconds >= commandsStalledSeconds && c.Uplink.State == status.UplinkUp, api.CommandsStalled, "They can't be read from Kafka: %s.", s.Error)
+	c.when(s.StalledSeconds >= commandsStalledSeconds, api.CommandsStalled, "They or their receipts can't be processed: %s.", s.Stalled)
+	c.when(s.AwaitsTime, api.CommandsStalled, "The time is unknown, so they may have expired. Restore the uplink, or set the clock.")
+	c.when(s.NameConflict, api.SiteConflict, "In the last hour, another site has also read the commands for %q. Change site in [gateway] at one of them.", c.Gateway.Site)
+
+	isWithin := func(e *status.DownlinkEvent, d time.Duration) bool { return e != nil && e.AgeSeconds < d.Seconds() }
+	if e := s.LastGap; isWithin(e, noteTTL) {
+		c.raise(api.CommandsUndelivered, "Some went missing in the last day: %s.", e.Text)
+	}
+	if e := s.LastHeldBack; isWithin(e, noteTTL) {
+		c.raise(api.CommandsUndelivered, "Some were held back in the last day because they may not be new, which is expected with a new site or disk: %s.", e.Text)
+	}
+	if e := s.LastRejection; isWithin(e, time.Hour) {
+		c.raise(api.CommandsUndelivered, "In the last hour, the site rejected a command for %s.", e.Text)
+	}
+	if e := s.LastFailure; isWithin(e, time.Hour) {
+		c.raise(api.CommandsUndelivered, "In the last hour, no device acknowledged a command for %s.", e.Text)
+	}
 }

@@ -133,5 +133,5 @@ func TestImageIsUnprivilegedAndAsksForAVolume(t *testing.T) {
 	}
 	run(t, "grep", "-q", "BEGIN CERTIFICATE", c.root+"/etc/ssl/certs/ca-certificates.crt")
 	start(t, c.line(true, "", "run"), "hint: the data directory needs a volume that user 65532 can write to")
-	start(t, append([]string{"unshare", "--net"}, c.line(false, "", "run")...), "DATA_IN_CONTAINER")
+	start(t, append([]string{"unshare", "--net"}, c.line(false, "", "run")...), "DATA_VOLATILE")
 }

@@ -78,7 +78,7 @@ func (w *walk) anyReport(fits func(*api.Report) bool) bool {
 }
 
 func lacksDisk(r *api.Report) bool {
-	return slices.ContainsFunc(r.Warnings, func(a api.ActiveWarning) bool { return a.Code == api.RecordsDiscarded })
+	return slices.ContainsFunc(r.Warnings, func(a api.ActiveWarning) bool { return a.Code == api.RecordsMaybeLost })
 }
 
 // recordID is a parsed cistern.id.
@@ -208,7 +208,7 @@ func (w *walk) checkVerify(ctx context.Context, upstream []fakekafka.Record, arr
 
 // isTrue reports whether a finding is true of each record that it names.
 func (w *walk) isTrue(f verify.Finding, a audit) bool {
-	if strings.Contains(f.Reason, string(api.RecordsDiscarded)) {
+	if strings.Contains(f.Reason, string(api.RecordsMaybeLost)) {
 		return w.anyReport(lacksDisk)
 	}
 	if f.Kind == verify.Unknown && strings.Contains(f.Reason, "a copy of its disk") {

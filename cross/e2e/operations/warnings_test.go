@@ -24,7 +24,7 @@ func (g *gateway) followWarnings(ctx context.Context) error {
 	}
 	for _, a := range d.Health {
 		switch a.Code {
-		case api.GatewayRemoved:
+		case api.ListenerDown:
 			g.w.note("%s was removed from its site: cistern site remove", g.Name)
 			return forget(ctx, g)
 		case api.SiteNoQuorum:

@@ -139,7 +139,7 @@ func (s *guardedSite) awaitRefusal(g *Gateway, reason string) {
 	s.Helper()
 	awaitState(s.T, g, "a refusal that says: "+reason, func(d *api.Document) bool {
 		return len(d.MQTT.Listeners) == 0 && slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool {
-			return w.Code == api.SiteConfigRejected && strings.Contains(w.Detail, reason)
+			return w.Code == api.ListenerDown && strings.Contains(w.Detail, reason)
 		})
 	})
 	for _, port := range []string{mqttPort, kafkaPort} {

@@ -21,9 +21,9 @@ func TestLinksThatPassOnlySomePackets(t *testing.T) {
 		warning api.Code // "": none is needed
 	}{
 		"tunnel of 1400 bytes": {"meta length > 1400", true, ""},
-		"tunnel of 1000 bytes": {"meta length > 1000", true, api.LargePacketsLost},
-		"site port":            {"tcp dport " + sitePort, false, api.LinkBroken},
-		"UDP":                  {"meta l4proto udp", true, api.UDPBlocked},
+		"tunnel of 1000 bytes": {"meta length > 1000", true, api.LinkFaulty},
+		"site port":            {"tcp dport " + sitePort, false, api.LinkFaulty},
+		"UDP":                  {"meta l4proto udp", true, api.LinkFaulty},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -178,7 +178,7 @@ func TestLeaderRepairsRecords(t *testing.T) {
 	if n == 0 {
 		t.Error("got no repaired records, want some")
 	}
-	awaitState(t, g, "a warning about repaired records", func(d *api.Document) bool { return hasWarning(d, api.RecordsRepaired) })
+	awaitState(t, g, "a warning about repaired records", func(d *api.Document) bool { return hasWarning(d, api.DiskDamaged) })
 	finishAndCheckExcept(t, s, g)
 }
 
@@ -258,7 +258,7 @@ func TestRepairWaitsForReplica(t *testing.T) {
 		hasWrong := slices.ContainsFunc(d.Site.Repairing, func(m api.PendingRepair) bool {
 			return !slices.Equal(m.Awaits, []string{other.Gateway.Name}) || m.Reason == ""
 		})
-		return len(d.Site.Repairing) > 0 && !hasWrong && hasWarning(d, api.RepairPending)
+		return len(d.Site.Repairing) > 0 && !hasWrong && hasWarning(d, api.RecordsUnreadable)
 	})
 	repaired(t, g) // checks that no record was discarded
 	before := time.Now()

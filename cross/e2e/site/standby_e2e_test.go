@@ -168,7 +168,7 @@ func TestPromoteStaleStandby(t *testing.T) {
 		t.Fatal("the standby lacks no records, so the test proves nothing")
 	}
 	awaitState(t, p.primary, "a warning", func(d *api.Document) bool {
-		return slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.RecordsDiscarded })
+		return slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.RecordsMaybeLost })
 	})
 
 	must(t, p.standby.Start(t.Context()))

@@ -203,13 +203,13 @@ func TestVIPConflictIsReported(t *testing.T) {
 			inHost(t, other, add)
 			began := time.Now()
 			for _, g := range s.Gateways {
-				awaitVIPWarning(t, api.VIPConflict, hardware, g)
+				awaitVIPWarning(t, api.VIPFaulty, hardware, g)
 			}
 			t.Logf("all gateways warn after %s", rounded(time.Since(began)))
 			must(t, other.Unplug())
 			began = time.Now()
 			for _, g := range s.Gateways {
-				must(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return !hasWarning(d, api.VIPConflict) }))
+				must(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return !hasWarning(d, api.VIPFaulty) }))
 			}
 			t.Logf("no gateway warns after %s", rounded(time.Since(began)))
 		})

@@ -70,7 +70,7 @@ func TestVIPNeverHasTwoOwners(t *testing.T) {
 			}, "the owner not to send from the virtual IP")
 			must(t, s.Net.CutOff(owner.Host, Hosts(s.Others(owner)...)...))
 			awaitVIPOwner(t, a, s.Others(owner)...)
-			awaitVIPWarning(t, api.VIPUnassigned, "", owner)
+			awaitVIPWarning(t, api.VIPFaulty, "", owner)
 		})
 	}
 }
@@ -104,9 +104,9 @@ func TestVIPFaultsAreReported(t *testing.T) {
 	runAsNobody(withoutPermissions, "-all")
 	inHost(t, s.Gateways[1].Host, "ip address add "+vip4.String()+" dev eth0") // as keepalived would
 	startAll(t, s, s.Gateways...)
-	awaitVIPWarning(t, api.VIPUnusable, "CAP_NET_ADMIN", withoutPermissions)
-	awaitVIPWarning(t, api.VIPUnusable, "already has 10.77.0.100/24", s.Gateways[1])
-	awaitVIPWarning(t, api.VIPUnassigned, "another host has it", able)
+	awaitVIPWarning(t, api.VIPFaulty, "CAP_NET_ADMIN", withoutPermissions)
+	awaitVIPWarning(t, api.VIPFaulty, "already has 10.77.0.100/24", s.Gateways[1])
+	awaitVIPWarning(t, api.VIPFaulty, "another host has it", able)
 	if able.has(a) {
 		t.Error("a gateway has taken the address of another host")
 	}
@@ -115,7 +115,7 @@ func TestVIPFaultsAreReported(t *testing.T) {
 	awaitVIPOwner(t, a, able)
 
 	withoutPermissions.Kill()
-	awaitVIPWarning(t, api.VIPUnassigned, "no majority", able)
+	awaitVIPWarning(t, api.VIPFaulty, "no majority", able)
 	if able.has(a) {
 		t.Error("a gateway without a majority has the address")
 	}

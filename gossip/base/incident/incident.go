@@ -16,8 +16,6 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"cistern/gossip/base/human"
 )
 
 // Kind classifies an event by what it means for an operator.
@@ -55,11 +53,6 @@ type Incident struct {
 	Seconds float64 `json:"seconds"` // age of the last message
 
 	at time.Time
-}
-
-// String returns the text, along with how often and how recently it was logged.
-func (i Incident) String() string {
-	return fmt.Sprintf("%s (%s, last %s ago)", i.Text, human.Plural(i.Count, "time"), human.Seconds(i.Seconds))
 }
 
 // Recorder tracks a gateway's incidents. The zero value is ready to use.

@@ -1,0 +1,115 @@
+package warn
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"cistern/agent/api"
+	"cistern/gossip/base/human"
+	"cistern/gossip/metadata"
+)
+
+// diskGrace allows for an SD card's internal garbage collection.
+const diskGrace = 3 * time.Second
+
+func (c *check) checkStore() {
+	s := &c.Storage
+	c.when(s.Failed, api.StoreFailed, "A write has failed: %s.", s.FailureReason)
+	c.when(c.OpenError != "", api.StoreFailed, "A partition can't be opened: %s.", c.OpenError)
+	c.when(c.InMemory != "", api.DataVolatile, "%s is in memory, on %s, so a power cut erases it. %s", c.Gateway.Data, c.InMemory, OverlayHint)
+	c.when(c.InContainer, api.DataVolatile, "%s will be deleted with its container. Mount a volume, such as `-v cistern:/data`.", c.Gateway.Data)
+	c.when(s.RepackError != "", api.TaskFailed, "Repacking fails, so the disk can hold only a much smaller backlog: %s.", s.RepackError)
+	c.when(c.AuditError != "", api.TaskFailed, "The audit log is missing entries, which the gateway keeps until it can add them: %s.", c.AuditError)
+	c.when(s.WriteBudgetThrottled, api.WriteBudgetExhausted, "The budget is %s a day (%s).", human.Bytes(s.DailyWriteBudget), s.WriteBudgetReason)
+	c.when(c.Site == nil && s.FlushSeconds >= 1, api.DiskFailing, "A flush takes %.0f s.", s.FlushSeconds).after(diskGrace)
+	for _, text := range s.Unreadable {
+		if c.ownsBacklog() {
+			c.raise(api.RecordsUnreadable, "The disk fails to read %s. Check its contacts and power, or copy it with ddrescue.", text)
+		} else if !s.Failed {
+			c.raise(api.DiskFailing, "The disk fails to read %s.", text)
+		}
+	}
+}
+
+// OverlayHint says how to remove the usual reason for a data directory in memory.
+const OverlayHint = "On a Raspberry Pi, run `sudo raspi-config nonint disable_overlayfs` and reboot."
+
+// ownsBacklog reports whether the delivery of any record depends on this gateway's disk.
+func (c *check) ownsBacklog() bool {
+	for _, p := range c.Partitions() {
+		isOwn := c.Site == nil || p.Leader == c.Gateway.Name || c.Drains(p)
+		if isOwn && p.Backlog.Records > 0 && !c.Site.HasHandedOver(p) {
+			return true
+		}
+	}
+	return false
+}
+
+// A disk is nearly full if the backlog uses more than NearlyFull of the capacity, or will fill it within fullSoon
+// seconds. In the latter case the warning ends only at fullSoonEnd, so that a forecast near the threshold does not flap.
+const (
+	NearlyFull  = 0.8
+	fullSoon    = 24 * 3600
+	fullSoonEnd = 30 * 3600
+)
+
+func (c *check) checkSpace() {
+	s := &c.Storage
+	var horizon int64 = fullSoon
+	if has(c.h.active, api.DiskNearlyFull) {
+		horizon = fullSoonEnd
+	}
+	isFullSoon := s.Forecast.Filling() && s.Forecast.Seconds < horizon
+	switch {
+	case c.DiskFull:
+		c.raise(api.DiskFull, "The gateway uses %s of its %s, and the file system has %s free.", human.Bytes(s.UsedBytes), human.Bytes(s.MaxBytes), human.Bytes(s.FreeBytes))
+	case s.BacklogFraction() <= NearlyFull && !isFullSoon:
+	case s.CapacityBytes == 0:
+		c.raise(api.DiskNearlyFull, "The file system has %s free, which leaves almost no space for a backlog.", human.Bytes(s.FreeBytes))
+	default:
+		c.raise(api.DiskNearlyFull, "The backlog uses %.0f %% of %s (%s).", 100*s.BacklogFraction(), human.Bytes(s.CapacityBytes), s.Forecast)
+	}
+}
+
+// checkLosses calls records lost only if they can be counted.
+func (c *check) checkLosses() {
+	for _, l := range slices.Backward(c.Storage.Lost) {
+		if l.Dismissed {
+			continue
+		}
+		id := metadata.PartitionID{Stream: metadata.Origin(l.Stream), Partition: l.Partition}
+		c.when(l.Records > 0, api.RecordsLost, "The disk lost %s of %s from offset %d on, as found %s ago.", records(l.Records), id, l.First, human.Seconds(l.Seconds))
+		c.when(l.Unknown > 0, api.RecordsMaybeLost, "Up to %s at the end of %s can't be read, from offset %d on.", human.Bytes(l.Unknown), id, l.Last+1)
+	}
+	droppedHere := false
+	for _, s := range c.Streams {
+		if n := s.NewlyDropped(); n > 0 {
+			droppedHere = true
+			c.raise(api.RecordsLost, "A size or age limit has dropped %s of %s. Raise max_bytes in [storage], or the stream's retention.", records(n), cmp.Or(s.Origin, s.Name))
+		}
+	}
+	for _, l := range c.SiteLosses() {
+		bound := "records"
+		if l.Records > 0 {
+			bound = "up to " + records(l.Records)
+		}
+		switch l.Cause {
+		case metadata.LossDamaged:
+			c.when(l.Records > 0, api.RecordsLost, "The disk of %s lost %s.", l.Gateway, records(l.Records))
+			c.when(l.Records == 0, api.RecordsMaybeLost, "The end of the journal of %s can't be read.", l.Gateway)
+		case metadata.LossDropped: // replicas drop the same records, and the local count is more recent
+			c.when(!droppedHere, api.RecordsLost, "A size or age limit has dropped %s on %s.", records(l.Records), l.Gateway)
+		case metadata.LossUncleanElection:
+			c.raise(api.RecordsMaybeLost, "An unclean election may have left %s of %s behind on %s.", bound, l.Stream, l.Gateway)
+		case metadata.LossRecovered:
+			c.raise(api.RecordsMaybeLost, "The site was recovered at %s, and the missing gateways may have had %s that it lacks.", l.Gateway, bound)
+		case metadata.LossRolledBack:
+			c.raise(api.RecordsMaybeLost, "Gateways were restored from older images, which lack whatever the site had acknowledged without %s.", l.Gateway)
+		default:
+			c.raise(api.RecordsMaybeLost, "The previous disk of %s may have had the only copy of %s.", l.Gateway, bound)
+		}
+	}
+}
+
+func records(n int64) string { return human.Plural(n, "record") }
