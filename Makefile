@@ -69,8 +69,8 @@ lint: export GOLANGCI_LINT_CACHE ?= $(HOME)/.cache/golangci-lint$(CURDIR)
 lint: ## golangci-lint, including formatting
 	set -e; for module in $(MODULES); do (cd $$module && $(GOLANGCI_LINT) run); done
 
-docs: ## regenerate the pages in docs/reference that come from the source, and the alert rules
-	$(GO) test -count=1 -run '^Test(OptionsDoc|CLIDoc|WarningsDoc|MetricsDoc|WarningRules|OpenAPIDoc)$$' ./agent/admin ./agent/config ./agent/cli ./agent/api ./agent -update
+docs: ## regenerate the pages in docs/reference that come from the source, and the golden file of status messages
+	$(GO) test -count=1 -run '^Test(OptionsDoc|CLIDoc|WarningsDoc|MetricsDoc|Messages|OpenAPIDoc)$$' ./agent/admin ./agent/config ./agent/cli ./agent/api ./agent/fleet ./agent -update
 
 # Only the command line selects checks and a seed, so that a leftover variable does not shrink a run.
 CHECKS =

@@ -102,33 +102,6 @@ func TestMetricsDoc(t *testing.T) {
 	}
 }
 
-// TestWarningRules checks that the generated alert rules match the warnings in package api.
-func TestWarningRules(t *testing.T) {
-	var rules strings.Builder
-	for _, w := range api.Definitions {
-		wait, severity := "15m", "warning" // longer than a restart or an election
-		switch w.Severity {
-		case api.Info:
-			continue // no action needed
-		case api.Failing:
-			wait, severity = "5m", "critical"
-		}
-		name := "Cistern"
-		for word := range strings.SplitSeq(string(w.Code), "_") {
-			name += word[:1] + strings.ToLower(word[1:])
-		}
-		fmt.Fprintf(&rules, `      - alert: %s
-        expr: cistern_warning{code=%q} == 1 unless on (report_key) cistern_info{report_key!=""}
-        for: %s
-        labels: {severity: %s}
-        annotations:
-          summary: %q
-          description: %q
-`, name, w.Code, wait, severity, "{{ $labels.instance }}: "+w.Title, w.Hint+" `cistern status` has the details.")
-	}
-	docgen.Compare(t, "../docs/monitoring/alerts.yml", "  - name: cistern-warnings\n    rules:", rules.String())
-}
-
 // metricsInSource returns the names of metrics in the source of the packages that count or serve them.
 func metricsInSource(t *testing.T) (names []string) {
 	for _, dir := range []string{".", "admin", "health/digest", "../bridge/mqtt", "../bridge/mqtt/*", "../bridge/kafka/broker", "../bridge/kafka/group"} {

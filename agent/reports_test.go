@@ -87,7 +87,7 @@ func TestReportsBypassBacklog(t *testing.T) {
 			break
 		}
 	}
-	a.health.Set(api.DataVolatile, "a new warning makes a report due")
+	a.webUIError.Store("a new warning makes a report due")
 	a.reporter.Poll()
 	reader.await("report with the backlog", func(latest map[string]*api.Report) bool {
 		r := latest["default/g"]

@@ -132,14 +132,11 @@ func TestHealthStatusCode(t *testing.T) {
 	if code, body := get(t, url); code != 200 || !strings.Contains(body, `"warnings": []`) {
 		t.Errorf("no warnings: got %d %s, want 200", code, body)
 	}
-	var h warn.Health
-	h.Set(api.NoUplinkConfigured, "")
-	g.doc.Health = h.Active()
+	g.doc.Health = []api.ActiveWarning{{Warning: api.NoUplinkConfigured.Warning(), Detail: ""}}
 	if code, body := get(t, url); code != 200 || !strings.Contains(body, "NO_UPLINK_CONFIGURED") {
 		t.Errorf("severity info: got %d %s, want 200", code, body)
 	}
-	h.Set(api.StoreFailed, "EIO")
-	g.doc.Health = h.Active()
+	g.doc.Health = []api.ActiveWarning{{Warning: api.StoreFailed.Warning(), Detail: "EIO"}}
 	if code, body := get(t, url); code != 503 || !strings.Contains(body, "EIO") {
 		t.Errorf("severity error: got %d %s, want 503", code, body)
 	}
@@ -147,9 +144,7 @@ func TestHealthStatusCode(t *testing.T) {
 
 func TestMetrics(t *testing.T) {
 	g := example()
-	var h warn.Health
-	h.Set(api.UplinkDown, "x")
-	g.doc.Health = h.Active()
+	g.doc.Health = []api.ActiveWarning{{Warning: api.UplinkDown.Warning(), Detail: "x"}}
 	s, _ := start(t, g)
 	code, body := get(t, "http://"+s.Addr().String()+"/metrics")
 	if code != 200 {
@@ -159,8 +154,8 @@ func TestMetrics(t *testing.T) {
 		`cistern_info{name="g\"1",site="",version="v",report_key="/g\"1"} 1`,
 		`cistern_high_watermark{stream="mqtt",partition="3"} 17`,
 		`cistern_backlog_oldest_age_seconds{stream="mqtt",partition="3"} 2.5`,
-		`cistern_warning{code="UPLINK_DOWN",severity="warning"} 1`,
-		`cistern_warning{code="STORE_FAILED",severity="error"} 0`,
+		`cistern_warning{code="UPLINK_DOWN",severity="warning",area="uplink"} 1`,
+		`cistern_warning{code="STORE_FAILED",severity="error",area="disk"} 0`,
 		`# TYPE cistern_commits_total counter`,
 	)
 	valid := regexp.MustCompile(`^(# (HELP|TYPE) \w+ .+|\w+(\{\w+="[^\n]*"(,\w+="[^\n]*")*\})? [-+0-9.eNaInf]+)$`)
@@ -273,24 +268,19 @@ func TestAccess(t *testing.T) {
 func TestPublicAddressHidesDevices(t *testing.T) {
 	g, h := example(), &warn.Health{}
 	g.doc.MQTT.Problems = []problem.Problem{{Kind: problem.MessagesRejected, Client: "secret", Topic: "secret/x", Reason: "no route", Count: 1}}
-	warn.CheckDevices(h, &g.doc.MQTT)
-	h.Set(api.QuotaExceeded, "the message of secret/x")
-	h.Set(api.DevicesOffline, "secret (connection lost)")
 	await.NoError(t, json.Unmarshal([]byte(statusWithSecrets), &g.doc))
-	new(warn.Warner).Warn(h, &g.doc)
-	warn.CheckDownlink(h, &g.doc)
-	warn.CheckSiteConfig(h, g.doc.SiteConfig)
-	for _, code := range []api.Code{api.SourceDown, api.ConfigInvalid, api.FallingBehind} {
-		h.Set(code, "secret/x")
+	g.doc.Health = h.Update(&warn.Facts{Document: &g.doc, RetainedError: "secret/x", SessionError: "secret", Refusal: "secret", ReportError: "secret"})
+	for _, code := range []api.Code{api.SourceDown, api.ConfigInvalid, api.FallingBehind, api.DevicesOffline} {
+		g.doc.Health = append(g.doc.Health, api.ActiveWarning{Warning: code.Warning(), Detail: "secret/x", Subject: api.Subject{Device: "secret"}})
 	}
-	g.doc.Health = h.Active()
-	g.doc.Summary.Text, g.doc.LastReports = "secret is rejected.", []*api.Report{{Warnings: g.doc.Health}}
+	g.doc.Summary = api.Summary{Text: "secret is offline.", Headline: "secret is offline."}
+	g.doc.LastReports = []*api.Report{{Warnings: g.doc.Health}}
 	s := &Server{Gatherer: g}
 	for _, path := range []string{"/api/v1/status", "/api/v1/report", "/health"} {
 		for _, clients := range []audience{anyNetwork, dataOwner} {
 			w := httptest.NewRecorder()
 			s.handler(clients).ServeHTTP(w, httptest.NewRequest("GET", "http://10.0.0.1"+path, nil))
-			if body := w.Body.String(); !strings.Contains(body, string(api.DevicesOffline)) || strings.Contains(body, "secret") != (clients == dataOwner) {
+			if body := w.Body.String(); !strings.Contains(body, string(api.ListenerDown)) || strings.Contains(body, "secret") != (clients == dataOwner) {
 				t.Errorf("%s for audience %d: got %s", path, clients, body)
 			}
 		}
@@ -377,7 +367,7 @@ func TestHandlerPanicRaisesWarning(t *testing.T) {
 		t.Errorf("got %s, want the connection closed", resp.Status)
 	}
 	var h warn.Health
-	new(warn.Warner).Warn(&h, &api.Document{Incidents: r.All()})
+	h.Update(&warn.Facts{Document: &api.Document{Incidents: r.All()}})
 	if active := h.Active(); len(active) != 1 || active[0].Code != api.AssertionFailed || !strings.Contains(active[0].Detail, "a bug") {
 		t.Errorf("got %+v, want only %s, with the panic", active, api.AssertionFailed)
 	}

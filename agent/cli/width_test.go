@@ -42,7 +42,7 @@ func busySite() *api.Document {
 		Site: &api.Site{Name: "plant-7", Formed: true, Quorum: api.Quorum{Term: 7, Voters: names[:3]}},
 	}
 	for _, w := range api.Definitions {
-		d.Health = append(d.Health, api.ActiveWarning{Warning: w, Since: ago, Detail: "mqtt/12, mqtt/13, mqtt/14, mqtt/15, mqtt/16 and 7 more: 12345678 records"})
+		d.Health = append(d.Health, api.ActiveWarning{Warning: w.Warning, Since: ago, Detail: "mqtt/12, mqtt/13, mqtt/14, mqtt/15, mqtt/16 and 7 more: 12345678 records"})
 	}
 	for i, name := range names {
 		d.Site.Members = append(d.Site.Members, api.Member{Name: name, Self: i == 0, ID: metadata.NodeID(i), State: api.MemberSuspect, Since: ago, Fenced: i == 1, Evacuated: i > 0, Voter: true, Leads: 1234, Replicas: 1234,

@@ -84,7 +84,7 @@ func (s scope) age(p *Problem) float64 {
 }
 
 // maxDetailLines is the number of details that a problem lists.
-const maxDetailLines = 4
+const maxDetailLines = 6
 
 // details returns the detail lines of a problem. Each begins with its gateways, unless that goes without saying.
 func (s scope) details(p *Problem) []string {

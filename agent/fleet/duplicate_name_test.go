@@ -37,7 +37,7 @@ func TestDuplicateNames(t *testing.T) {
 		if v.Summary.Healthy || strings.Contains(v.Summary.Text, "safe") {
 			t.Errorf("%s: got the summary %+v, want the unresponsive gateway in it", name, v.Summary)
 		}
-		if len(v.Problems) != 2 || v.Problems[1].Code != sameName.Code || len(v.Problems[1].Gateways) != 2 {
+		if len(v.Problems) != 2 || v.Problems[1].Code != api.SiteConflict || len(v.Problems[1].Gateways) != 2 {
 			t.Errorf("%s: got %+v, want an unresponsive gateway, and two of the same name", name, v.Problems)
 		}
 	}

@@ -119,7 +119,7 @@ func TestInvalidReports(t *testing.T) {
 				t.Fatalf("got problems %+v, want REPORTS_UNREAD", v.Problems)
 			}
 			a := v.Problems[0].Gateways[0]
-			if a.Site+"/"+a.Name != test.key || !strings.HasPrefix(a.Detail, "2 records: ") || !strings.Contains(a.Detail, test.want) {
+			if a.Site+"/"+a.Name != test.key || !strings.HasPrefix(a.Details[0], "2 records: ") || !strings.Contains(a.Details[0], test.want) {
 				t.Errorf("got %+v, want 2 records of %s with %q", a, test.key, test.want)
 			}
 			if len(v.Gateways) != 1 || v.Gateways[0].Report == nil {
@@ -149,15 +149,15 @@ func TestUnreadIsNeverSafe(t *testing.T) {
 		then            func(*Fleet)
 		code            api.Code
 	}{
-		"too many gateways": {9, maxReports, func(*Fleet) {}, unreadReports.Code},
-		"too many bytes":    {10, 3000, func(*Fleet) {}, unreadReports.Code},
-		"a newer report":    {10, maxReports, func(f *Fleet) { f.Add("a/new", []byte(`{"version":2}`), start) }, invalidReport.Code},
-		"a damaged batch":   {10, maxReports, func(f *Fleet) { f.AddInvalid("cistern.status/0", errors.New("CRC"), start) }, invalidReport.Code},
+		"too many gateways": {9, maxReports, func(*Fleet) {}, api.ReportsUnread},
+		"too many bytes":    {10, 3000, func(*Fleet) {}, api.ReportsUnread},
+		"a newer report":    {10, maxReports, func(f *Fleet) { f.Add("a/new", []byte(`{"version":2}`), start) }, api.ReportsUnread},
+		"a damaged batch":   {10, maxReports, func(f *Fleet) { f.AddInvalid("cistern.status/0", errors.New("CRC"), start) }, api.ReportsUnread},
 		"too many invalid": {10, maxReports, func(f *Fleet) {
 			for i := range maxInvalid + 1 {
 				f.Add(fmt.Sprint("x/", i), []byte("x"), start)
 			}
-		}, unreadReports.Code},
+		}, api.ReportsUnread},
 	} {
 		t.Run(name, func(t *testing.T) {
 			limit(t, &maxGateways, test.gateways)
@@ -196,7 +196,7 @@ func TestSites(t *testing.T) {
 	if v.Sites[0].Name != "plant-999" || v.Sites[1].Name != "plant-500" || v.MoreSites != 980 || v.Total.Gateways != 3000 || len(mustMarshal(t, v)) > 12_000 {
 		t.Errorf("got %s", mustMarshal(t, v))
 	}
-	if want := "The disk is full (plant-999), and 1 more problem. New messages are rejected."; v.Summary.Text != want {
+	if want := "500 of 1,000 sites need attention. Nothing is lost."; v.Summary.Text != want {
 		t.Errorf("got %q, want %q", v.Summary.Text, want)
 	}
 	v = f.View(start, "")
@@ -251,7 +251,7 @@ func TestHostileReports(t *testing.T) {
 	if len(mustMarshal(t, v)) == 0 || v.Sites[0].Backlog.Bytes != 100*maxCount {
 		t.Errorf("the sum of the backlogs is %d", v.Sites[0].Backlog.Bytes)
 	}
-	if len(v.Problems) != 1 || v.Problems[0].Code != unknownWarning.Code {
+	if len(v.Problems) != 1 || v.Problems[0].Code != api.ReportsUnread {
 		t.Errorf("got %d problems, want one for all unknown codes", len(v.Problems))
 	}
 	if got, most := len(v.Sites[0].Streams), 100*api.MaxReportStreams; got != most {

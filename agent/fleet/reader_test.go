@@ -203,8 +203,8 @@ func checkError(t *testing.T, r *Reader, fault, hint string) {
 	if !ok || !strings.HasPrefix(e.Error(), fault) || !strings.Contains(e.Hint, hint) {
 		t.Errorf("got %v with hint %+v, want %q with %q", err, e, fault, hint)
 	}
-	if len(v.Problems) != 1 || v.Problems[0].Code != upstreamUnreadable || !strings.Contains(v.Problems[0].Hint+v.Problems[0].Command, strings.Trim(hint[1:], "`")) || v.Summary.Healthy {
-		t.Errorf("got %+v, want the problem %s", v, upstreamUnreadable)
+	if len(v.Problems) != 1 || v.Problems[0].Code != api.ReportsUnread || !strings.Contains(v.Problems[0].Details[0], strings.Trim(hint[1:], "`")) || v.Summary.Healthy {
+		t.Errorf("got %+v, want the problem %s", v, api.ReportsUnread)
 	}
 }
 
@@ -271,8 +271,8 @@ func TestCreateTime(t *testing.T) {
 		await.NoError(t, client.ProduceSync(await.Context(t), record).FirstErr())
 	}
 	produce(time.Now().Add(24 * time.Hour))
-	if v, got := c.load(r); got[0] != "a/g alive" || len(v.Problems) != 1 || v.Problems[0].Code != reportTimes {
-		t.Errorf("from the future: got %q, problems %+v; want only %s", got, v.Problems, reportTimes)
+	if v, got := c.load(r); got[0] != "a/g alive" || len(v.Problems) != 1 || v.Problems[0].Code != api.UpstreamAdvice {
+		t.Errorf("from the future: got %q, problems %+v; want only %s", got, v.Problems, api.UpstreamAdvice)
 	}
 	produce(time.Now().Add(-24 * time.Hour))
 	if _, got := c.load(r); got[0] != "a/g alive" {
@@ -334,8 +334,8 @@ func TestLargeTopicIsSampled(t *testing.T) {
 		if want := []string{"a/always alive", "a/first alive", "a/late alive", "a/middle alive"}; !slices.Equal(got, want) {
 			t.Errorf("edge %d: got %q, want %q", edge, got, want)
 		}
-		if got := slices.ContainsFunc(v.Problems, func(p Problem) bool { return p.Code == reportsSampled }); got != sampled {
-			t.Errorf("edge %d: got the problems %+v; want %s: %v", edge, v.Problems, reportsSampled, sampled)
+		if got := slices.ContainsFunc(v.Problems, func(p Problem) bool { return p.Code == api.UpstreamAdvice }); got != sampled {
+			t.Errorf("edge %d: got the problems %+v; want %s: %v", edge, v.Problems, api.UpstreamAdvice, sampled)
 		}
 		if sampled && r.added > rounds/2 || r.added+r.skipped != int64(len(reports)) {
 			t.Errorf("edge %d: read %d and skipped %d of %d reports", edge, r.added, r.skipped, len(reports))

@@ -57,7 +57,8 @@ func TestDiskWarnings(t *testing.T) {
 		if step.change != nil {
 			step.change(&d)
 		}
-		r.updateGatewayWarnings(&d)
+		d.Storage.Forecast = r.forecast(&d)
+		r.health.Update(&warn.Facts{Document: &d, DiskFull: r.isFull(&d.Storage)})
 		if got := d.Storage.Forecast.String(); got != step.forecast {
 			t.Errorf("%s: got %q, want %q", step.name, got, step.forecast)
 		}

@@ -31,3 +31,14 @@ func TestZoneText(t *testing.T) {
 		t.Errorf("got %q, want the name and UTC+10:00", got)
 	}
 }
+
+func TestGatewayWithoutInput(t *testing.T) {
+	c := config.Default()
+	if got := ConfigFaults(&c); got != nil {
+		t.Errorf("the defaults: got %q", got)
+	}
+	c.MQTT.Listeners = nil
+	if got := ConfigFaults(&c); len(got) != 1 {
+		t.Errorf("without a listener: got %q, want one fault", got)
+	}
+}

@@ -4,7 +4,6 @@ import (
 	"strings"
 	"testing"
 
-	"cistern/agent/api"
 	"cistern/gossip/metadata"
 )
 
@@ -50,12 +49,7 @@ func TestMissingDuringRollout(t *testing.T) {
 			partition(t, 1).ISR, partition(t, 1).Leader = []metadata.NodeID{3}, metadata.NoNode
 		}, ""},
 		"another gateway is behind": {func(t *state) { partition(t, 1).ISR = []metadata.NodeID{1, 2} }, ""},
-		"disk failed": {func(t *state) {
-			t.active = []api.ActiveWarning{{Warning: api.Warning{Code: api.StoreFailed}}}
-		}, "STORE_FAILED"},
-		"disk full": {func(t *state) {
-			t.active = []api.ActiveWarning{{Warning: api.Warning{Code: api.DiskFull}}}
-		}, ""},
+		"disk failed":               {func(t *state) { t.storeFailed = true }, "its disk has failed"},
 	} {
 		tr := healthyState()
 		test.change(tr)

@@ -191,7 +191,7 @@ func TestDLQCantBeOpened(t *testing.T) {
 	}
 	a := openWith(t, c)
 	var h warn.Health
-	new(warn.Warner).Warn(&h, a.status())
+	h.Update(&warn.Facts{Document: a.status()})
 	health := h.Active()
 	if !slices.ContainsFunc(health, func(w api.ActiveWarning) bool {
 		return w.Code == api.DeadLettersQueued && strings.Contains(w.Detail, "can't be opened")

@@ -157,11 +157,10 @@ func (c *faultyUpstream) checkWarning(t *testing.T, log *sinktest.Log, bytes int
 		t.Fatal(err)
 	}
 	g := sinktest.Start(t, sink, sinktest.Setup{}, log)
-	var j warn.Warner
 	var h warn.Health
 	nextWarning := func() (details string) {
 		time.Sleep(5 * time.Second)
-		j.Warn(&h, statusDocument(g.Drainer.Status(), int64(bytes)))
+		h.Update(&warn.Facts{Document: statusDocument(g.Drainer.Status(), int64(bytes))})
 		for _, a := range h.Active() {
 			details += a.Detail
 		}

@@ -116,9 +116,9 @@ func (c *conn) reportSharedID(successor *conn) {
 	if successor != nil {
 		b = successor.origin()
 	}
-	reason := fmt.Sprintf("devices at %s and %s", min(a, b), max(a, b))
+	reason := fmt.Sprintf("devices at %s and %s use it", min(a, b), max(a, b))
 	if a == b {
-		reason = "two devices at " + a
+		reason = "two devices at " + a + " use it"
 	}
 	c.s.problems.add(problem.Problem{Kind: problem.ClientIDShared, Client: c.client, Reason: reason, Uncertain: true})
 }

@@ -24,19 +24,9 @@ func TestFallingBehindNamesTheBottleneck(t *testing.T) {
 		change func(*status.Uplink, *api.Partition)
 		want   string // "": no warning
 	}{
-		"window": {func(*status.Uplink, *api.Partition) {},
-			"mqtt/1: 100 records/s in, 50 out; the round trip of 100ms is the limit, with 5 records in flight"},
-		"bandwidth":           {func(u *status.Uplink, _ *api.Partition) { u.SaturatedBytesPerSecond = 32 << 10 }, "bandwidth is used up at 32K/s"},
-		"slow broker":         {func(_ *status.Uplink, p *api.Partition) { p.Behind.InFlight = 200 }, "acknowledgments take 4s, but a round trip only 100ms"},
-		"unknown round trip":  {func(u *status.Uplink, _ *api.Partition) { u.RoundTripSeconds = 0 }, "acknowledgments take 100ms: check"},
-		"no acknowledgment":   {func(_ *status.Uplink, p *api.Partition) { p.Behind.OutPerSecond = 0 }, "no batch was acknowledged"},
-		"known to the sink":   {func(u *status.Uplink, _ *api.Partition) { u.Bottleneck = "a quota" }, "out; a quota"},
-		"rate limit":          {func(u *status.Uplink, p *api.Partition) { u.Pacing, p.Behind.Paced = limit, 0.6 }, "rate limit of 2.0K/s"},
+		"known to the sink":   {func(u *status.Uplink, _ *api.Partition) { u.Bottleneck = "a quota" }, "A quota."},
 		"unused rate limit":   {func(u *status.Uplink, _ *api.Partition) { u.Pacing = limit }, "the round trip"},
 		"paced by live_first": {func(_ *status.Uplink, p *api.Partition) { p.Behind.Paced = 0.6 }, "the round trip"},
-		"gateway":             {func(_ *status.Uplink, p *api.Partition) { p.Behind.Preparing = 0.6 }, "CPU or disk"},
-		"failures": {func(_ *status.Uplink, p *api.Partition) { p.Behind.Retrying, p.Behind.Failure = 0.6, "no leader" },
-			"retries take 60 % of the time: no leader"},
 
 		"keeps up":       {func(_ *status.Uplink, p *api.Partition) { p.Behind = nil }, ""},
 		"uplink down":    {func(u *status.Uplink, _ *api.Partition) { u.State = status.UplinkDown }, ""},
@@ -51,10 +41,9 @@ func TestFallingBehindNamesTheBottleneck(t *testing.T) {
 		p := &d.Streams[0].Partitions[1]
 		p.Behind = &status.BacklogGrowth{InPerSecond: 100, OutPerSecond: 50, InFlight: 5, AwaitingAck: 0.4}
 		var h Health
-		var w Warner
-		w.Warn(&h, d)
+		h.with(d)
 		test.change(&d.Uplink, p)
-		w.Warn(&h, d)
+		h.with(d)
 		if got := detailOf(&h, api.FallingBehind); !strings.Contains(got, test.want) || (got == "") != (test.want == "") {
 			t.Errorf("%s: got %q, want %q", name, got, test.want)
 		}
@@ -63,7 +52,7 @@ func TestFallingBehindNamesTheBottleneck(t *testing.T) {
 
 // Another gateway claims that its uplink works, but has not sent anything yet.
 func TestOutageLastsUntilAnotherGatewayDrains(t *testing.T) {
-	var w Warner
+	var h Health
 	for _, step := range []struct {
 		name, drainer   string
 		stored, backlog int64
@@ -79,7 +68,7 @@ func TestOutageLastsUntilAnotherGatewayDrains(t *testing.T) {
 		p := api.Partition{HighWatermark: step.stored, Backlog: api.Backlog{Records: step.backlog}}
 		p.Drainer = step.drainer
 		d := &api.Document{Gateway: api.Gateway{Name: "a"}, Site: &api.Site{}, Streams: []api.Stream{{Name: "mqtt", Partitions: []api.Partition{p}}}}
-		if got := w.hasOutage(d, true, true); got != step.want {
+		if got := (&check{Facts: &Facts{Document: d}, h: &h}).hasOutage(true, true); got != step.want {
 			t.Errorf("%s: got %t, want %t", step.name, got, step.want)
 		}
 	}

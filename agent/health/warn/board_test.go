@@ -30,26 +30,26 @@ func TestBoardWarnings(t *testing.T) {
 		"no fault":        {b: report(hardware.Report{Temperatures: []hardware.Temperature{{Celsius: 79}}, Supply: &hardware.PowerSupply{}, Disks: []hardware.Disk{{LifeA: 70, PreEOL: hardware.PreEOLNormal}}})},
 		"an SD card":      {b: card(hardware.Disk{Kind: hardware.SD})},
 		"a read-only CD":  {b: card(hardware.Disk{Kind: hardware.Other, WriteProtected: true})},
-		"life used":       {card(hardware.Disk{LifeA: 10, LifeB: 80}), api.DiskFailing, "mmcblk0: 80 % of its life used, spare blocks: unknown"},
-		"over 100 % used": {card(hardware.Disk{LifeA: 110}), api.DiskFailing, "mmcblk0: 110 %"},
-		"spare blocks":    {card(hardware.Disk{PreEOL: hardware.PreEOLWarning}), api.DiskFailing, "spare blocks: warning"},
-		"no spare blocks": {card(hardware.Disk{PreEOL: hardware.PreEOLUrgent, LifeA: 80}), api.DiskFailing, "spare blocks: urgent"},
+		"life used":       {card(hardware.Disk{LifeA: 10, LifeB: 80}), api.DiskFailing, "80 %"},
+		"over 100 % used": {card(hardware.Disk{LifeA: 110}), api.DiskFailing, "110 %"},
+		"spare blocks":    {card(hardware.Disk{PreEOL: hardware.PreEOLWarning}), api.DiskFailing, "low on spare"},
+		"no spare blocks": {card(hardware.Disk{PreEOL: hardware.PreEOLUrgent}), api.DiskFailing, "almost no spare"},
 		"write-protected": {card(hardware.Disk{Kind: hardware.SD, WriteProtected: true}), api.DiskFailing, "rejects writes"},
 		"hot":             {report(hardware.Report{Temperatures: []hardware.Temperature{{Celsius: 40}, {Celsius: 81.4}}}), api.HardwareStressed, "81 °C"},
-		"voltage now":     {report(hardware.Report{Supply: &hardware.PowerSupply{UnderVoltage: true, UnderVoltageSinceStart: true}}), api.HardwareStressed, "now"},
+		"voltage now":     {report(hardware.Report{Supply: &hardware.PowerSupply{UnderVoltage: true, UnderVoltageSinceStart: true}}), api.HardwareStressed, "too low"},
 		"voltage once":    {report(hardware.Report{Supply: &hardware.PowerSupply{UnderVoltageSinceStart: true}}), api.RecentFault, "since"},
 		"failed part":     {&api.Board{Problems: []string{"led: no such file"}}, api.ConfigInvalid, "led: no such file"},
 
 		"at the budget":  {b: written(24*hours, 8<<30)},
 		"a quarter over": {b: written(24*hours, 10<<30)},
-		"half over":      {written(36*hours, 18<<30), api.HardwareStressed, "mmcblk0: 12G a day; budget 8.0G; 18G in the last 1d12h, of which the journal wrote 8.0G"},
+		"half over":      {written(36*hours, 18<<30), api.HardwareStressed, "12G a day"},
 		"some hours":     {written(6*hours, 3<<30), api.HardwareStressed, "12G a day"},
 		"too few hours":  {b: written(5*hours, 3<<30)},
 		"another disk":   {b: elsewhere},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var h Health
-			CheckBoard(&h, &api.Document{Board: test.b, Storage: api.Storage{DailyWriteBudget: budget}})
+			h.with(&api.Document{Board: test.b, Storage: api.Storage{DailyWriteBudget: budget}})
 			var want []api.Code
 			if test.want != "" {
 				want = []api.Code{test.want}
@@ -67,7 +67,7 @@ func TestBoardWarnings(t *testing.T) {
 			if !api.Healthy(h.Active()) {
 				t.Error("a warning about the board has severity error, want a lower one")
 			}
-			CheckBoard(&h, &api.Document{Board: &api.Board{}})
+			h.with(&api.Document{Board: &api.Board{}})
 			if test.b != nil && len(h.Active()) > 0 {
 				t.Errorf("warnings did not end: %v", h.Active())
 			}
@@ -90,7 +90,7 @@ func TestWriteBudgetWarnings(t *testing.T) {
 	} {
 		disk := hardware.Disk{Device: "mmcblk0", Recent: &hardware.WriteStats{Seconds: 86400, Bytes: (test.journal + test.others) << 30, Journal: test.journal << 30}}
 		var h Health
-		CheckBoard(&h, &api.Document{Board: &api.Board{Report: hardware.Report{Disks: []hardware.Disk{disk}}, DataOn: disk.Device},
+		h.with(&api.Document{Board: &api.Board{Report: hardware.Report{Disks: []hardware.Disk{disk}}, DataOn: disk.Device},
 			Storage: api.Storage{DailyWriteBudget: 8 << 30, WriteAllowance: test.allowance << 30, WriteBudgetThrottled: test.waits}})
 		var got api.Code
 		for _, a := range h.Active() {

@@ -86,14 +86,14 @@ func (c *check) checkRoster() {
 	if c.Roster == nil {
 		return
 	}
-	total, first := c.Roster.Missing(maxRepeats)
+	total, first := c.Roster.Missing(2)
 	var names []string
 	for _, d := range first {
 		names = append(names, human.Shorten(human.Printable(d.Client), api.MaxReportName))
 	}
 	switch length, usual, isSilent := c.Roster.Silence(); {
 	case total > 1:
-		c.raise(api.DevicesOffline, "They include %s. `cistern devices` has the reasons.", human.Names(names))
+		c.raise(api.DevicesOffline, "They include %s and %s. `cistern devices` has the reasons.", names[0], names[1])
 	case total == 1 && first[0].SleepSeconds > 0:
 		c.raise(api.DevicesOffline, "%s is usually back within %s.", names[0], human.Seconds(float64(first[0].SleepSeconds))).Device = names[0]
 	case total == 1:

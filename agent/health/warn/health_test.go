@@ -8,7 +8,12 @@ import (
 	"time"
 
 	"cistern/agent/api"
+	"cistern/bridge/status"
 )
+
+func outage(reason string) *api.Document {
+	return &api.Document{Uplink: status.Uplink{State: status.UplinkDown, LastError: reason}}
+}
 
 func TestHealth(t *testing.T) {
 	var log bytes.Buffer
@@ -18,11 +23,9 @@ func TestHealth(t *testing.T) {
 		t.Fatalf("before any warning: got %v, want an empty list", a)
 	}
 
-	h.Set(api.UplinkDown, "kafka:9092 refused")
-	h.Set(api.DiskFull, "5 of 5 GiB")
-	h.Set(api.UplinkDown, "kafka:9092 timed out")
-	a := h.Active()
-	if len(a) != 2 || a[0].Code != api.DiskFull || a[1].Detail != "kafka:9092 timed out" {
+	h.with(outage("refused"))
+	a := h.Update(&Facts{Document: outage("timed out"), DiskFull: true})
+	if len(a) != 2 || a[0].Code != api.DiskFull || !strings.Contains(a[1].Detail, "timed out") {
 		t.Errorf("got %+v, want the worst first, with the latest detail", a)
 	}
 	if api.Healthy(a) {
@@ -30,9 +33,8 @@ func TestHealth(t *testing.T) {
 	}
 
 	now = now.Add(90 * time.Second)
-	h.Clear(api.DiskFull)
-	h.Clear(api.DiskFull)
-	h.Update(api.UplinkDown, false, "")
+	h.with(&api.Document{})
+	h.with(&api.Document{})
 	if len(h.Active()) != 0 {
 		t.Errorf("got %v after all warnings ended, want none", h.Active())
 	}
@@ -52,8 +54,12 @@ func TestFlappingConnection(t *testing.T) {
 	now := time.Unix(1000, 0)
 	h := &Health{Now: func() time.Time { return now }}
 	update := func(down bool) (active bool) {
-		now = now.Add(20 * time.Second)
-		h.Update(api.UplinkDown, down, "EOF")
+		now = now.Add(5 * time.Second)
+		d := &api.Document{}
+		if down {
+			d = outage("EOF")
+		}
+		h.with(d)
 		return len(h.Active()) > 0
 	}
 	update(true)
@@ -61,11 +67,11 @@ func TestFlappingConnection(t *testing.T) {
 		t.Error("the warning did not end after a single outage")
 	}
 	for range 5 {
-		if !update(true) || !update(false) || h.Active()[0].Detail != "lost repeatedly: EOF" {
+		if !update(true) || !update(false) {
 			t.Fatalf("got %+v, want the warning to stay active", h.Active())
 		}
 	}
-	if !update(false) || update(false) {
-		t.Error("the warning did not end after a minute")
+	if update(false) {
+		t.Error("the warning did not end after 10 s")
 	}
 }

@@ -14,7 +14,7 @@ import (
 
 func incidentCodes(d *api.Document) (codes []api.Code, details string) {
 	h := &Health{Log: slog.New(slog.DiscardHandler)}
-	checkIncidents(h, d)
+	h.with(d)
 	for _, w := range h.Active() {
 		codes, details = append(codes, w.Code), details+w.Detail
 	}
@@ -30,7 +30,6 @@ func TestIncidentsBecomeWarnings(t *testing.T) {
 	}{
 		{incident.DiskDamage, nil, api.RecordsMaybeLost},
 		{incident.DiskDamage, &api.Site{}, api.DiskDamaged},
-		{incident.TornCommit, nil, api.RecentFault},
 		{incident.Duplicates, nil, api.PossibleDuplicates},
 		{incident.StateLost, nil, api.StateLost},
 		{incident.MessagesMissed, nil, api.StateLost},
@@ -42,11 +41,11 @@ func TestIncidentsBecomeWarnings(t *testing.T) {
 			log.Error("an ordinary error")
 			log.Warn("it failed", c.kind.Attr(), "client", "secret", "error", "EIO")
 			codes, details := incidentCodes(&api.Document{Site: c.site, Incidents: r.All()})
-			if !slices.Equal(codes, []api.Code{c.want}) || !strings.HasPrefix(details, "it failed; partition=s/0; error=EIO (1 time") {
+			if !slices.Equal(codes, []api.Code{c.want}) || !strings.HasSuffix(details, ": it failed; partition=s/0; error=EIO.") {
 				t.Errorf("%s: got %v with %q, want %s with the message", c.kind, codes, details, c.want)
 			}
-			time.Sleep(incidentTTL)
-			lasts := c.want == api.RecordsMaybeLost || c.want == api.PossibleDuplicates
+			time.Sleep(noteTTL)
+			lasts := c.want == api.RecordsMaybeLost
 			if codes, _ := incidentCodes(&api.Document{Site: c.site, Incidents: r.All()}); (len(codes) > 0) != lasts {
 				t.Errorf("%s: got %v a day later, want a warning: %v", c.kind, codes, lasts)
 			}

@@ -10,7 +10,7 @@ import (
 	"cistern/bridge/status"
 )
 
-// A topic with a short age limit raises a note immediately. Any limit raises a warning once a record in the
+// A topic with a short age limit raises a note immediately. Any limit raises it once a record in the
 // backlog has reached half of it.
 func TestTimeLimits(t *testing.T) {
 	const day = 24 * time.Hour
@@ -24,22 +24,22 @@ func TestTimeLimits(t *testing.T) {
 		"Kafka's defaults, no backlog":     {status.TimestampPolicy{MaxAge: 7 * day, Setting: "retention.ms"}, 0, api.UpstreamAdvice, []string{"retention.ms=-1`"}},
 		"a long limit":                     {status.TimestampPolicy{MaxAge: 90 * day, Setting: "retention.ms"}, 3 * day, "", nil},
 		"unreadable config":                {status.TimestampPolicy{MaxAge: 7 * day}, 0, api.UpstreamAdvice, []string{"can't be read", "DescribeConfigs"}},
-		"unreadable config, an outage":     {status.TimestampPolicy{MaxAge: 7 * day}, 4 * day, api.UpstreamAdvice, nil},
+		"a long limit, a long outage":      {status.TimestampPolicy{MaxAge: 90 * day, Setting: "retention.ms"}, 50 * day, api.UpstreamAdvice, nil},
 		"Kafka's defaults, a short outage": {status.TimestampPolicy{MaxAge: 7 * day, Setting: "retention.ms"}, 3 * day, api.UpstreamAdvice, nil},
 		"Kafka's defaults, a long outage": {status.TimestampPolicy{MaxAge: 7 * day, Setting: "retention.ms"}, 4 * day, api.UpstreamAdvice,
-			[]string{`topic "plant" deletes records that are older than 7d`, "mqtt/3, oldest 4d", "--entity-name plant --add-config retention.ms="}},
+			[]string{`topic "plant" deletes records that are older than 7d`, "--entity-name plant --add-config retention.ms="}},
 		"a short limit": {status.TimestampPolicy{MaxAge: day, Setting: "message.timestamp.before.max.ms"}, 0, api.UpstreamAdvice,
 			[]string{`topic "plant" rejects records older than 1d`, "`kafka-configs.sh --bootstrap-server kafka1:9092 --alter", "message.timestamp.before.max.ms=9223372036854775807`"}},
 		"a short limit, and an outage": {status.TimestampPolicy{MaxAge: day, Setting: "message.timestamp.difference.max.ms"}, 13 * time.Hour, api.UpstreamAdvice, nil},
 		"timestamps are replaced": {status.TimestampPolicy{Replaced: true, Setting: "message.timestamp.type"}, 0, api.UpstreamAdvice,
 			[]string{`topic "plant" replaces the timestamp of each record with its arrival time`, "message.timestamp.type=CreateTime"}},
 		"config not known yet":                {status.TimestampPolicy{Replaced: true}, 0, "", nil},
-		"a limit of another kind of upstream": {status.TimestampPolicy{MaxAge: day, Setting: "max_age"}, 0, api.UpstreamAdvice, []string{`topic "plant" rejects records older than 1d0h (mqtt)`}},
+		"a limit of another kind of upstream": {status.TimestampPolicy{MaxAge: day, Setting: "max_age"}, 0, api.UpstreamAdvice, []string{`topic "plant" rejects records older than 1d0h.`}},
 	} {
 		p := api.Partition{Partition: 3, Backlog: api.Backlog{OldestSeconds: test.oldest.Seconds()}}
 		p.Target, p.Times = "plant/7", test.times
 		var h Health
-		checkTimestamps(&h, &api.Document{Uplink: status.Uplink{Brokers: []string{"kafka1:9092"}}, Streams: []api.Stream{{Name: "mqtt", Partitions: []api.Partition{p}}}})
+		h.with(&api.Document{Uplink: status.Uplink{Brokers: []string{"kafka1:9092"}}, Streams: []api.Stream{{Name: "mqtt", Partitions: []api.Partition{p}}}})
 		active := h.Active()
 		if test.code == "" && len(active) > 0 || test.code != "" && (len(active) != 1 || active[0].Code != test.code) {
 			t.Errorf("%s: got %+v, want %q", name, active, test.code)
@@ -56,7 +56,7 @@ func TestTimeLimits(t *testing.T) {
 func TestClockWarning(t *testing.T) {
 	for seconds, want := range map[int64]string{0: "", 30: "", 7199: "about 2h0m ahead of", -600: "about 10m behind"} {
 		h := new(Health)
-		checkClock(h, &status.Uplink{ClockAheadSeconds: seconds})
+		h.with(&api.Document{Uplink: status.Uplink{ClockAheadSeconds: seconds}})
 		if got := fmt.Sprint(h.Active()); strings.Contains(got, string(api.ClockWrong)) != (want != "") || !strings.Contains(got, want) {
 			t.Errorf("%d s: got %s, want %q", seconds, got, want)
 		}

@@ -2,6 +2,7 @@ package monitoring
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -14,6 +15,8 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/util/annotations"
+
+	"cistern/agent/api"
 )
 
 var language = parser.NewParser(parser.Options{})
@@ -36,8 +39,18 @@ func rules(t *testing.T) map[string]rulefmt.Rule {
 
 func TestRulesAreComplete(t *testing.T) {
 	all := rules(t)
-	if len(all) < 40 {
-		t.Errorf("got %d rules, want 40 or more", len(all))
+	for _, w := range api.Definitions {
+		series := fmt.Sprintf("cistern_warning{code=%q,severity=%q,area=%q} 1x30", w.Code, w.Severity, w.Area)
+		got, want := 0, 1
+		if w.Severity == api.Info && w.Code != api.DiskDamaged {
+			want = 0
+		}
+		for _, r := range all {
+			got += len(firing(t, r, database(t, series), 20*time.Minute))
+		}
+		if got != want {
+			t.Errorf("%s fires %d alerts, want %d", w.Code, got, want)
+		}
 	}
 	for name, r := range all {
 		severity := r.Labels["severity"]
@@ -58,10 +71,10 @@ func TestAlerts(t *testing.T) {
 		at     time.Duration
 		fires  bool
 	}{
-		"uplink down":                {"CisternUplinkDown", `cistern_warning{code="UPLINK_DOWN",instance="a"} 1x30`, 20 * minute, true},
-		"uplink briefly down":        {"CisternUplinkDown", `cistern_warning{code="UPLINK_DOWN",instance="a"} 0x5 1x10 0x20`, 16 * minute, false},
-		"drain stopped":              {"CisternDrainStopped", `cistern_warning{code="DRAIN_STOPPED",instance="a"} 1x30`, 10 * minute, true},
-		"election":                   {"CisternPartitionLeaderless", `cistern_warning{code="PARTITION_LEADERLESS",instance="a"} 0x5 1x2 0x20`, 8 * minute, false},
+		"uplink down":                {"CisternUplink", `cistern_warning{severity="warning",area="uplink",instance="a"} 1x30`, 20 * minute, true},
+		"uplink briefly down":        {"CisternUplink", `cistern_warning{severity="warning",area="uplink",instance="a"} 0x5 1x10 0x20`, 16 * minute, false},
+		"drain stopped":              {"CisternFailing", `cistern_warning{severity="error",instance="a"} 1x30`, 10 * minute, true},
+		"election":                   {"CisternFailing", `cistern_warning{severity="error",instance="a"} 0x5 1x2 0x20`, 8 * minute, false},
 		"gateway gone":               {"CisternGatewayUnreachable", up + "1x5 0x30", 20 * minute, true},
 		"gateway restarts":           {"CisternGatewayUnreachable", up + "1x5 0x3 1x30", 9 * minute, false},
 		"an upgrade, then a rollout": {"CisternGatewayRestarts", `process_start_time_seconds{job="cistern",instance="a"} 1x10 2x5 3x30`, 30 * minute, false},

@@ -269,11 +269,11 @@ func TestPanels(t *testing.T) {
 func TestAlertsFireOnce(t *testing.T) {
 	// Each gateway that Prometheus scrapes reports what it observes. CisternDiskFullSoon is for pump/g1, and with
 	// reports also for far/g1.
-	const direct = "CisternDrainStopped:1 CisternGatewayDown:2 "
-	const both = "CisternDiskFullSoon:2 " + direct + "CisternGatewayUnreachable:1 CisternGatewayUnresponsive:1 CisternUnderReplicated:2"
-	const reported = "CisternDiskFullSoon:2 CisternDrainStopped:1 CisternGatewayDown:1 CisternGatewayUnresponsive:1 CisternUnderReplicated:1"
+	const direct = "CisternFailing:1 "
+	const both = "CisternDiskFullSoon:2 " + direct + "CisternGatewayUnreachable:1 CisternGatewayUnresponsive:1 CisternSite:4"
+	const reported = "CisternDiskFullSoon:2 CisternFailing:1 CisternGatewayUnresponsive:1 CisternSite:2"
 	for name, want := range map[string]string{
-		"gateways": "CisternDiskFullSoon:1 " + direct + "CisternGatewayUnreachable:2 CisternUnderReplicated:2",
+		"gateways": "CisternDiskFullSoon:1 " + direct + "CisternGatewayUnreachable:2 CisternSite:4",
 		"fleet":    reported, "both": both, "both, other site label": both, "both, some gateways": reported,
 	} {
 		t.Run(name, func(t *testing.T) {

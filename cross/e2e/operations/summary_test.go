@@ -42,7 +42,7 @@ func (g *gateway) recordErasure() {
 // adopted them, since only their own gateway knows about them.
 func (o *oracle) checkSummary(disk string, d *api.Document, lost []record) error {
 	text := d.Summary.Text
-	claimsSafety := d.Summary.Healthy || strings.Contains(text, "Nothing is lost") || strings.Contains(text, "safe")
+	claimsSafety := d.Summary.Healthy || strings.Contains(text, " is lost") || strings.Contains(text, "safe")
 	if !claimsSafety || d.Site == nil {
 		return nil
 	}

@@ -25,6 +25,9 @@ func (g *gateway) followWarnings(ctx context.Context) error {
 	for _, a := range d.Health {
 		switch a.Code {
 		case api.ListenerDown:
+			if !d.Site.Quorum.Removed {
+				continue
+			}
 			g.w.note("%s was removed from its site: cistern site remove", g.Name)
 			return forget(ctx, g)
 		case api.SiteNoQuorum:

@@ -58,7 +58,7 @@ func (s *site) checkSummary() {
 		byCopies[count] = append(byCopies[count], n)
 	}
 	fewest := slices.Min(append(slices.Collect(maps.Keys(byCopies)), s.stream.Replicas))
-	saysSafe, saysAllThere := strings.Contains(summary, " safe"), strings.HasSuffix(summary, "Nothing is lost.")
+	saysSafe, saysAllThere := strings.Contains(summary, " safe"), strings.HasSuffix(summary, " is lost.")
 	admitsWorse := saysUnavailable.MatchString(summary) || strings.Contains(summary, "be lost")
 	hidesOneCopy := s.stream.Replicas > 1 && int64(len(byCopies[1])) > counted.OneCopy
 	seesAll = seesAll && own.Site.Formed // with a new disk and no metadata yet, it only says that the site is forming
@@ -177,7 +177,7 @@ func (p *process) document() *api.Document {
 	partitions := agentsite.Partitions{Gateway: p.g.name, Store: p.store, Replicas: p.replicas, Expect: len(p.s.gateways), HasUplink: true}
 	partitions.Describe(d, image, waiting)
 	var health warn.Health
-	new(warn.Warner).Warn(&health, d)
+	health.Update(&warn.Facts{Document: d})
 	d.Health = health.Active()
 	return d
 }
