@@ -120,7 +120,7 @@ func (a *Agent) openRollouts() error {
 }
 
 func (a *Agent) tailSource() *tail.Source {
-	return &tail.Source{Store: a.store, SiteStreams: a.siteStreams, Log: a.findLog, DLQ: a.upstream.TailDLQ}
+	return &tail.Source{Store: a.store, Image: a.siteImage, Log: a.findLog, DLQ: a.upstream.TailDLQ}
 }
 
 // newUpstream returns this gateway's upstream without opening it.

@@ -33,12 +33,12 @@ func (a *Agent) stream(name string) (c metadata.StreamConfig) {
 // partitions returns a stream's partition count, or 0 if there is no such stream.
 func (a *Agent) partitions(stream string) int32 { return a.stream(stream).Partitions }
 
-// siteStreams returns the streams that may have records on other gateways.
-func (a *Agent) siteStreams() []metadata.StreamConfig {
+// siteImage returns the metadata of the streams that may have records on other gateways.
+func (a *Agent) siteImage() *metadata.Image {
 	if a.site.ID() == "" {
-		return nil
+		return metadata.NewImage()
 	}
-	return a.site.Streams()
+	return a.site.Image()
 }
 
 // findLog returns a partition's log for subscribers, which reads from another gateway if there is no local

@@ -41,7 +41,8 @@ reason.
 
 Records are printed in time order, except that those of one commit are grouped
 by partition. All printed records are on disk and acknowledged. In a site, tail
-prints the records of all gateways.
+prints the records of all gateways. While it follows, it picks up partitions
+that are created or become reachable later.
 
 With --json each line is a record with stream, partition, offset, time, topic,
 key, headers and value. A value that is not text is in value_base64. A null

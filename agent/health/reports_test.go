@@ -153,7 +153,7 @@ func TestReportHistory(t *testing.T) {
 		a.Reports.store(t.Context(), now.Add(time.Duration(i-39)*time.Minute), []report{{gateway: "g", uplink: "up", value: value}})
 		await.True(t, func() bool { return a.store.Log(statusPartition).HighWatermark() == int64(i)+1 }, "%d stored reports", i+1)
 	}
-	records, source := 0, tail.Source{Store: a.store, SiteStreams: func() []metadata.StreamConfig { return nil }}
+	records, source := 0, tail.Source{Store: a.store, Image: metadata.NewImage}
 	err := source.Tail(t.Context(), api.TailQuery{Filter: "#", Beginning: true, Stream: metadata.StatusStream}, func(*api.TailRecord) error { records++; return nil })
 	if records != 40 || err != nil {
 		t.Errorf("a tail has %d reports, %v; want 40", records, err)

@@ -149,7 +149,7 @@ func TestSeekReadsLittle(t *testing.T) {
 			return nil
 		}}
 		await.NoError(t, all.seek(t.Context(), &q))
-		await.NoError(t, all.run(t.Context(), false, nil))
+		await.NoError(t, all.pass(t.Context()))
 		if want := []string{"19997", "19998", "19999"}; !slices.Equal(got, want) {
 			t.Errorf("%s: got %q, want %q", name, got, want)
 		}

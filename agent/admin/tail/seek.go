@@ -3,6 +3,7 @@ package tail
 import (
 	"time"
 
+	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica/sitelog"
@@ -36,6 +37,30 @@ func (r *Range) SkipBefore(t time.Time) {
 // order of the timestamps.
 func (r *Range) SkipAfter(t time.Time) {
 	r.End = r.search(func(h *batch.Header) bool { return h != nil && h.BaseTimestamp > t.Add(disorder).UnixMilli() })
+}
+
+// moment is a point in time, with the site's metadata as this gateway knew it then.
+type moment struct {
+	time  time.Time
+	image *metadata.Image
+}
+
+// firstAfter returns the offset of the first record that was stored after m, for a log whose end was not known
+// then. A newer log or leader epoch proves that a record is later. Only without such proof do timestamps decide,
+// because a gateway that has just returned often has a wrong clock.
+func (r *Range) firstAfter(m moment) int64 {
+	state := m.image.Partition(r.Partition)
+	hasJoined := m.image.Index == 0 && r.isSiteLog() // the site's logs may be old
+	if state == nil && !hasJoined {
+		return r.Next
+	}
+	then := time.Now().Add(-time.Since(m.time)).UnixMilli() // the clock may have been set since
+	return r.search(func(h *batch.Header) bool {
+		if h == nil || h.MaxTimestamp >= then {
+			return true
+		}
+		return state != nil && h.LeaderEpoch > state.LeaderEpoch
+	})
 }
 
 // search returns the offset of the first batch in the range for which isLate is true, or End, by binary

@@ -30,23 +30,23 @@ type Emit = func(*api.TailRecord) error
 // Source provides the records of a gateway.
 type Source struct {
 	Store *segstore.Store
-	// SiteStreams returns the site's streams, or nil if the gateway is not a member of a site. Log opens
-	// their partitions.
-	SiteStreams func() []metadata.StreamConfig
-	Log         func(metadata.PartitionID) (fanout.Log, error)
-	DLQ         func(context.Context, api.TailQuery, Emit) error // the tail of metadata.DLQStream
-	Throttle    *Throttle                                        // for queries with a Viewer
+	// Image returns the site's metadata, which is empty if the gateway is not a member of a site. Log opens
+	// its partitions.
+	Image    func() *metadata.Image
+	Log      func(metadata.PartitionID) (fanout.Log, error)
+	DLQ      func(context.Context, api.TailQuery, Emit) error // the tail of metadata.DLQStream
+	Throttle *Throttle                                        // for queries with a Viewer
 }
 
 // tail is the state of one tail request.
 type tail struct {
-	filter string
-	viewer api.Viewer // nil if all topics may be read
-	since  time.Time  // see api.TailQuery.Since
-	meter  *Meter     // nil to read at full speed
-	emit   Emit
-	logs   []*Range
-	retry  <-chan time.Time // fires when it is time to retry a failed read; nil if none has failed
+	filter  string
+	viewer  api.Viewer // nil if all topics may be read
+	since   time.Time  // see api.TailQuery.Since
+	meter   *Meter     // nil to read at full speed
+	emit    Emit
+	logs    []*Range
+	changed chan struct{} // signaled when a followed log has new records
 }
 
 // Range is the records of a partition that have yet to be read: those from Next to End-1.
@@ -57,7 +57,7 @@ type Range struct {
 	End       int64 // -1 to follow the log
 
 	storedEnd int64  // the high watermark when the tail began
-	passEnd   int64  // the offset at which the current pass of tail.run stops
+	passEnd   int64  // the offset at which the current tail.pass stops
 	batches   []byte // buffered batches, starting at Next
 	time      int64  // timestamp of the first record in batches, in Unix ms
 	large     bool   // the next batch is too large to buffer; only its time is kept
@@ -74,7 +74,7 @@ func (r *Range) read(offset int64, buf []byte, maxBytes int) ([]byte, error) {
 // Emit emits the records of the range that match an MQTT topic filter.
 func (r *Range) Emit(ctx context.Context, filter string, emit Emit) error {
 	t := &tail{filter: filter, emit: emit, logs: []*Range{r}}
-	return t.run(ctx, false, nil)
+	return t.pass(ctx)
 }
 
 // isSiteLog reports whether the records may come from other gateways, in which case most read errors are
@@ -87,8 +87,8 @@ func (r *Range) isSiteLog() bool {
 // errLimitReached ends a tail that has emitted the requested number of records.
 var errLimitReached = errors.New("enough")
 
-// retryDelay is the delay before retrying a read that no gateway could serve.
-const retryDelay = 5 * time.Second
+// pollInterval is how often a following tail looks for more logs, and retries reads that no gateway could serve.
+const pollInterval = time.Second
 
 // Tail emits the records that q selects. In a site it covers all partitions, including those without a local
 // replica.
@@ -181,6 +181,7 @@ func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) er
 	if q.Viewer != nil {
 		t.meter = s.Throttle.NewMeter()
 	}
+	began := moment{time.Now(), s.Image()}
 	var err error
 	if t.logs, err = s.Stored(ctx, q.Stream); err != nil && !q.Follow {
 		return err
@@ -194,16 +195,72 @@ func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) er
 		return err
 	}
 	if !q.Follow {
-		return t.run(ctx, false, nil)
+		return t.pass(ctx)
 	}
-	changed := make(chan struct{}, 1) // signaled when a partition has new records
+	ctx, cancel := context.WithCancel(ctx) // ends the watches
+	defer cancel()
+	t.changed = make(chan struct{}, 1)
 	for _, l := range t.logs {
-		l.End = -1
-		signal, unwatch := l.Log.Watch()
-		defer unwatch()
-		go forwardSignals(ctx, signal, changed)
+		t.follow(ctx, l)
 	}
-	return t.run(ctx, true, changed)
+	for poll := time.Tick(pollInterval); ; {
+		if err := t.pass(ctx); err != nil {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-t.changed:
+		case <-poll:
+			s.addLogs(ctx, t, &q, began)
+		}
+		t.meter.Restart()
+	}
+}
+
+// notifier is implemented by the store's logs and by the site's.
+type notifier interface {
+	Notify(chan struct{}) (end func())
+}
+
+// follow removes the end of a range, and has its log signal t.changed until ctx is canceled.
+func (t *tail) follow(ctx context.Context, l *Range) {
+	l.End = -1
+	context.AfterFunc(ctx, l.Log.(notifier).Notify(t.changed))
+}
+
+// addLogs makes t follow the logs that have been created, or have become reachable, since it began.
+func (s *Source) addLogs(ctx context.Context, t *tail, q *api.TailQuery, began moment) {
+	logs, _ := s.tailedLogs(q.Stream) // the next call tries the others again
+	next := map[metadata.PartitionID]int64{}
+	t.logs = slices.DeleteFunc(t.logs, func(l *Range) bool {
+		if logs[l.Partition] == l.Log {
+			delete(logs, l.Partition)
+		}
+		if own, ok := l.Log.(*segstore.Log); ok {
+			l.Partition = own.Partition() // if it was orphaned, a new log has its name
+		}
+		next[l.Partition] = l.Next
+		log, ok := logs[l.Partition]
+		return ok && log != l.Log // when this gateway joins a site, the site's log replaces the store's
+	})
+	for id, log := range logs {
+		if metadata.IsOrphan(id.Stream) {
+			continue // it gets no new records, and t may have emitted the others under its previous name
+		}
+		l := &Range{Log: log, Partition: id, End: log.HighWatermark(), Next: log.StartOffset()}
+		switch {
+		case !q.Since.IsZero():
+			l.storedEnd = l.firstAfter(began)
+			l.SkipBefore(q.Since)
+			l.Next = min(l.Next, l.storedEnd)
+		case !q.Beginning:
+			l.Next = l.firstAfter(began)
+		}
+		l.Next = max(l.Next, next[id])
+		t.follow(ctx, l)
+		t.logs = append(t.logs, l)
+	}
 }
 
 // seek moves the start of each range to the first record that q asks for.
@@ -291,16 +348,17 @@ func (s *Source) tailedLogs(stream string) (map[metadata.PartitionID]fanout.Log,
 		failed  error
 		opening sync.WaitGroup
 	)
-	for _, c := range s.SiteStreams() {
-		for n := range c.Partitions {
-			if !isTailed(c.Name, stream) || metadata.IsAdopted(c.Name) { // orphaned records are only read from a local copy
+	for name, state := range s.Image().Streams {
+		for n := range state.Config.Partitions {
+			if !isTailed(name, stream) || metadata.IsAdopted(name) { // orphaned records are only read from a local copy
 				continue
 			}
 			opening.Go(func() {
-				id := metadata.PartitionID{Stream: c.Name, Partition: n}
+				id := metadata.PartitionID{Stream: name, Partition: n}
 				log, err := s.Log(id)
 				mu.Lock()
 				defer mu.Unlock()
+				delete(logs, id) // the store has an empty log for a partition without a local replica
 				if err == nil {
 					logs[id] = log
 				}
@@ -326,45 +384,9 @@ func isTailed(name, wanted string) bool {
 	return !metadata.IsReserved(name) || metadata.IsOrphan(name) && metadata.Origin(name) != metadata.AuditStream
 }
 
-// forwardSignals relays signals from one channel to another until ctx is canceled.
-func forwardSignals(ctx context.Context, from <-chan struct{}, to chan<- struct{}) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-from:
-		}
-		retry.Wake(to)
-	}
-}
-
-// run emits records in passes over all partitions. Records that arrive during a pass wait for the next one,
-// so that a busy partition can't starve the others.
-func (t *tail) run(ctx context.Context, follow bool, changed <-chan struct{}) error {
-	for {
-		progress, err := t.pass(ctx)
-		if err != nil {
-			return err
-		}
-		if progress {
-			continue
-		}
-		if !follow {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-changed:
-		case <-t.retry:
-		}
-		t.meter.Restart()
-	}
-}
-
-// pass makes one pass: it emits the batches that the partitions hold now, oldest first, and reports whether
-// there were any.
-func (t *tail) pass(ctx context.Context) (progress bool, err error) {
+// pass emits the batches that the partitions hold now, oldest first. Records that arrive meanwhile wait for the
+// next pass, so that a busy partition can't starve the others.
+func (t *tail) pass(ctx context.Context) error {
 	for _, l := range t.logs {
 		if l.passEnd = l.Log.HighWatermark(); l.End >= 0 {
 			l.passEnd = min(l.passEnd, l.End)
@@ -373,12 +395,12 @@ func (t *tail) pass(ctx context.Context) (progress bool, err error) {
 	for ctx.Err() == nil {
 		oldest, err := t.oldest()
 		if err != nil || oldest == nil {
-			return progress, err
+			return err
 		}
 		if oldest.large {
 			oldest.large = false
 			if err := t.read(oldest); err != nil {
-				return false, err
+				return err
 			}
 		}
 		if len(oldest.batches) == 0 {
@@ -395,11 +417,10 @@ func (t *tail) pass(ctx context.Context) (progress bool, err error) {
 			err = t.meter.Pause(ctx)
 		}
 		if err != nil {
-			return false, err
+			return err
 		}
-		progress = true
 	}
-	return false, ctx.Err()
+	return ctx.Err()
 }
 
 // oldest returns the partition whose next batch is the oldest, or nil if the pass is complete.
@@ -436,8 +457,7 @@ func (t *tail) read(l *Range) error {
 			l.Next = max(l.Next, l.Log.StartOffset())
 		case errors.As(err, &lost):
 			l.Next = lost.LastOffset + 1
-		case err != nil && l.End < 0 && l.isSiteLog():
-			t.retry = time.After(retryDelay)
+		case err != nil && l.End < 0 && l.isSiteLog(): // the next pass tries again
 		case err != nil:
 			return err
 		case len(buf) > 0:

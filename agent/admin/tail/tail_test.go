@@ -56,7 +56,7 @@ func TestOrderByTime(t *testing.T) {
 		for _, times := range [][]int64{{2, 3, 4, 9}, {}, {1, 6, 5, 8}, {7}} {
 			all.logs = append(all.logs, &Range{Log: timedLog{times: times, value: make([]byte, size)}, End: int64(len(times))})
 		}
-		await.NoError(t, all.run(t.Context(), false, nil))
+		await.NoError(t, all.pass(t.Context()))
 		if want := []int64{1, 2, 3, 4, 6, 5, 7, 8, 9}; !slices.Equal(got, want) {
 			t.Errorf("values of %d bytes: got the times %v, want %v", size, got, want)
 		}
