@@ -31,8 +31,8 @@ func mergeDevices(now time.Time, replies []api.Reply[*api.DeviceList]) *api.Devi
 			if k := (key{d.Client, d.User}); !d.IsOffline() {
 				d.Gateway, present[k] = r.Gateway, true
 				all.Devices = append(all.Devices, d)
-			} else if known, ok := offline[k]; !ok || isBetter(&d, &known) {
-				offline[k] = d
+			} else {
+				offline[k] = d.Merge(offline[k])
 			}
 		}
 	}
@@ -60,15 +60,6 @@ func correctSkew(d *api.Device, skew time.Duration) {
 }
 
 const minSkew = 2 * time.Second
-
-// isBetter reports whether a describes an offline device better than b, which comes from another gateway. The
-// other gateways learn of a disconnect a few seconds after the one that had the connection.
-func isBetter(a, b *api.Device) bool {
-	if aKnown, bKnown := a.LastGateway != "", b.LastGateway != ""; aKnown != bKnown {
-		return aKnown
-	}
-	return a.Seen.After(b.Seen)
-}
 
 // devices serves the devices of this gateway, or with site=true those of all gateways of the site.
 func (s *Server) devices(w http.ResponseWriter, r *http.Request) {

@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"context"
+	"maps"
 	"net/url"
 	"slices"
 	"strconv"
@@ -41,6 +42,51 @@ type Device struct {
 // IsOffline reports whether the device is neither connected nor rejected.
 func (d *Device) IsOffline() bool { return !d.Connected && d.Rejected == "" }
 
+// Merge returns the better of two descriptions of a device that is not connected, with the topics and rejections
+// of both. That is the later one, unless it is known only from a stored session. other may be the zero value.
+func (d *Device) Merge(other Device) Device {
+	isOtherBetter := other.Seen.After(d.Seen)
+	if (d.LastGateway == "") != (other.LastGateway == "") {
+		isOtherBetter = d.LastGateway == ""
+	}
+	merged := *d
+	if isOtherBetter {
+		merged = other
+	}
+	topics := slices.Concat(d.Topics, other.Topics)
+	slices.Sort(topics)
+	topics = slices.Compact(topics)
+	merged.Topics = topics[:min(len(topics), status.MaxDeviceTopics)]
+	merged.RejectedCount = d.RejectedCount + other.RejectedCount
+	return merged
+}
+
+// mergeRuns replaces the runs of each script with one device. Rejected runs are kept apart by their reason.
+func (l *DeviceList) mergeRuns() {
+	type key struct{ script, rejected string }
+	scripts := map[key]Device{}
+	l.Devices = slices.DeleteFunc(l.Devices, func(d Device) bool {
+		if d.Script == "" {
+			return false
+		}
+		k := key{d.Script, d.Rejected}
+		if _, isRepeat := scripts[k]; isRepeat {
+			l.Count(&d, -1)
+		}
+		scripts[k] = d.Merge(scripts[k])
+		return true
+	})
+	l.Devices = slices.AppendSeq(l.Devices, maps.Values(scripts))
+}
+
+// Count adds n devices like d to the totals.
+func (l *DeviceList) Count(d *Device, n int) {
+	l.Total += n
+	if d.IsOffline() {
+		l.Offline += n
+	}
+}
+
 // Groups of devices, in the order in which they are listed.
 const (
 	groupRejected = iota
@@ -67,8 +113,9 @@ func (d *Device) group() int {
 // Sort sorts the devices and removes those beyond MaxDevices. Rejected devices come first, then those that are
 // unexpectedly offline, then connected ones, and transient clients last. Each group is sorted by client id,
 // except that unexpectedly offline devices are sorted by when they connected: a flood of new client ids must not
-// push a real device out of view.
+// push a real device out of view. The runs of a script become one device.
 func (l *DeviceList) Sort() {
+	l.mergeRuns()
 	slices.SortFunc(l.Devices, func(a, b Device) int {
 		order := cmp.Compare(a.group(), b.group())
 		if order == 0 && a.group() == groupUnexpected {

@@ -75,10 +75,7 @@ func addDevice(l *api.DeviceList, d *api.Device, q api.DeviceQuery) {
 	if !matches(q, d) {
 		return
 	}
-	l.Total++
-	if d.IsOffline() {
-		l.Offline++
-	}
+	l.Count(d, 1)
 	l.Devices = append(l.Devices, *d)
 	if len(l.Devices) == 2*api.MaxDevices { // bounds memory use, even with 10,000 devices
 		l.Sort()

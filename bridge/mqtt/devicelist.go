@@ -110,7 +110,7 @@ func (s *Server) eachDevice(yield func(status.Device, *conn) bool) {
 			if !known && a.OfflineFor >= 0 {
 				d.Seen = now.Add(-a.OfflineFor).UTC()
 			}
-			d.Persistent = true
+			d.Persistent, d.Script = true, "" // each session takes up space, so each is listed
 			offline[key{a.Client, a.User}] = d
 		}
 	}

@@ -35,9 +35,7 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 			return err
 		}
 	}
-	if c.activity.count == 0 {
-		c.s.roster.Publish(c.listed.Load(), p.Topic)
-	}
+	c.s.roster.Publish(c.listed.Load(), p.Topic)
 	c.activity.count++
 	c.activity.levels |= 1 << p.QoS
 	c.s.count.received[p.QoS].Inc()

@@ -11,10 +11,15 @@ type Device struct {
 	User      string    `json:"user,omitempty"`
 	Address   string    `json:"address,omitempty"`
 	Connected bool      `json:"connected"`
-	Seen      time.Time `json:"seen,omitzero"` // time of the last packet or disconnect, so an offline device is offline since then; zero if unknown
-	Messages  int64     `json:"messages"`      // received on this connection
-	QoS       []int     `json:"qos,omitempty"` // QoS levels of those messages, ascending
-	Rate      float64   `json:"rate"`          // messages per second over roughly the last minute
+	Seen      time.Time `json:"seen,omitzero"`    // time of the last packet or disconnect, so an offline device is offline since then; zero if unknown
+	Messages  int64     `json:"messages"`         // received on this connection
+	QoS       []int     `json:"qos,omitempty"`    // QoS levels of those messages, ascending
+	Rate      float64   `json:"rate"`             // messages per second over roughly the last minute
+	Topics    []string  `json:"topics,omitempty"` // the first MaxDeviceTopics that it published to on its latest connection
+
+	// Script is the same for offline clients that seem to be runs of one program, which takes a new client ID each
+	// time. A list shows only the latest run. The value is opaque, and "" for all other clients.
+	Script string `json:"script,omitempty"`
 
 	Since            time.Time `json:"since,omitzero"`     // start of the current or last connection
 	Protocol         string    `json:"protocol,omitempty"` // its MQTT version: 3.1, 3.1.1 or 5.0
@@ -28,6 +33,9 @@ type Device struct {
 
 	Session *Session `json:"session,omitempty"` // set only if the device's details were requested
 }
+
+// MaxDeviceTopics limits Device.Topics.
+const MaxDeviceTopics = 8
 
 // Values of Device.Absence.
 const (

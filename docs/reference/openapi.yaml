@@ -471,6 +471,9 @@ components:
           description: number of rejected connections, messages and subscriptions
           format: int64
           type: integer
+        script:
+          description: '`script` is the same for offline clients that seem to be runs of one program, which takes a new client ID each time. A list shows only the latest run. The value is opaque, and "" for all other clients.'
+          type: string
         seen:
           description: time of the last packet or disconnect, so an offline device is offline since then; zero if unknown
           format: date-time
@@ -487,6 +490,11 @@ components:
           description: usual time between its connections, if it keeps a schedule
           format: int64
           type: integer
+        topics:
+          description: the first `8` that it published to on its latest connection
+          items:
+            type: string
+          type: array
         user:
           type: string
       required:

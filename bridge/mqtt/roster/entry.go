@@ -2,8 +2,8 @@ package roster
 
 import (
 	"cmp"
-	"slices"
-	"strings"
+	"fmt"
+	"regexp"
 	"time"
 
 	"cistern/bridge/status"
@@ -57,6 +57,10 @@ type Entry struct {
 
 	Sleep   time.Duration `json:"sleep,omitempty"`   // usual time between two connections
 	Regular uint8         `json:"regular,omitempty"` // how often it has slept for about that long, up to maxRegular
+
+	// Only the gateway of the latest connection knows these, which keeps snapshots small.
+	topics       []string
+	hasPublished bool
 }
 
 const (
@@ -74,11 +78,30 @@ const (
 	keepGeneratedFor = 10 * time.Minute // for a transient client whose ID will not be used again
 )
 
-// generatedPrefixes begin the client IDs that the server and common tools make up for each run.
-var generatedPrefixes = []string{"auto-", "mosq-", "mosqpub", "mosqsub", "mqttjs_", "mqttx_", "mqtt-explorer-", "paho"}
+// generatedID matches the client IDs that the server and common tools make up for each run.
+var generatedID = regexp.MustCompile(`^(auto-|mosq-|mosqpub|mosqsub|mqttjs_|mqttx_|mqtt-explorer-|paho)`)
 
-func (e *Entry) hasGeneratedID() bool {
-	return slices.ContainsFunc(generatedPrefixes, func(prefix string) bool { return strings.HasPrefix(e.ID, prefix) })
+// randomID matches what a name such as "line2-press14" lacks: a long number, a digit inside a word, a very long
+// word, or a hexadecimal suffix. It also matches serial numbers, so it is only a hint.
+var randomID = regexp.MustCompile(`\d{4}|\d[[:alpha:]]|[[:alnum:]]{20}|(\b|_)[[:xdigit:]]{4,}$`)
+
+func (e *Entry) hasGeneratedID() bool { return generatedID.MatchString(e.ID) }
+
+// mayBeRun reports whether the client has connected only once and briefly, under an ID that looks made up.
+func (e *Entry) mayBeRun() bool {
+	cameOnce := e.First == e.Since && !e.Stays
+	return cameOnce && (e.hasGeneratedID() || randomID.MatchString(e.ID))
+}
+
+// script returns status.Device.Script for an offline client.
+func (e *Entry) script(now time.Duration) string {
+	switch {
+	case e.isUnexpected(now) || !e.mayBeRun():
+		return ""
+	case e.hasGeneratedID():
+		return fmt.Sprintf("%s %q", e.Address, e.User)
+	}
+	return fmt.Sprintf("%s %q %x", e.Address, e.User, e.Topic) // the topic tells devices with serial numbers apart
 }
 
 // isObserver reports whether the client is an application that someone runs to watch messages.
@@ -177,10 +200,11 @@ func (e *Entry) end(now time.Duration, how End) {
 		how.Reason = cmp.Or(e.Reason, how.Reason)
 	}
 	e.Connected, e.Ended, e.Seen = false, now, max(e.Since, now-how.Silence)
-	// Such as a mosquitto_pub that was interrupted while it waited for its PUBACK.
-	wasOneShot := how.Messages == 1 && e.hasGeneratedID() && !e.HasWill
-	e.Reason, e.Expected = how.Reason, how.Expected || wasOneShot
 	e.Stays = e.Stays || e.Seen-e.Since >= establishedAfter
+	hasPassingID := e.hasGeneratedID() || e.mayBeRun()
+	// Such as a mosquitto_pub that was interrupted while it waited for its PUBACK.
+	wasOneShot := how.Messages == 1 && hasPassingID && !e.HasWill
+	e.Reason, e.Expected = how.Reason, how.Expected || wasOneShot
 }
 
 // shift converts the entry's times to those of another roster.

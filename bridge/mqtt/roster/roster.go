@@ -47,13 +47,26 @@ func (r *Roster) Connect(c Client) *Entry {
 	return e
 }
 
-// Publish records the topic of a connection's first message.
+// maxTopicBytes is the length of the longest topic that is listed for a client.
+const maxTopicBytes = 128
+
+// Publish records the topic of a message. Calls for one connection must not be concurrent, which lets it skip
+// the lock unless the topic is new.
 func (r *Roster) Publish(e *Entry, topic []byte) {
-	sum := max(1, crc32.ChecksumIEEE(topic))
+	fits := len(e.topics) < status.MaxDeviceTopics && len(topic) <= maxTopicBytes
+	isNew := fits && !slices.ContainsFunc(e.topics, func(t string) bool { return t == string(topic) })
+	if e.hasPublished && !isNew {
+		return
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	e.Topic = sum
-	r.version.Changes++
+	if isNew {
+		e.topics = append(e.topics, string(topic))
+	}
+	if !e.hasPublished {
+		e.Topic, e.hasPublished = max(1, crc32.ChecksumIEEE(topic)), true
+		r.version.Changes++
+	}
 }
 
 // Disconnect records the end of a connection to this gateway.
@@ -158,7 +171,7 @@ func (r *Roster) device(e *Entry, at time.Time) status.Device {
 	now := at.Sub(r.start)
 	wall := func(t time.Duration) time.Time { return at.Add(t - now).UTC() }
 	d := status.Device{Client: e.ID, User: e.User, Address: e.Address, Connected: e.Connected, Since: wall(e.Since),
-		Protocol: e.Protocol, KeepAliveSeconds: int(e.KeepAlive / time.Second)}
+		Protocol: e.Protocol, KeepAliveSeconds: int(e.KeepAlive / time.Second), Topics: slices.Clone(e.topics)}
 	if e.Reason != "" {
 		d.LastDisconnect = status.Disconnect{Time: wall(e.Ended), Reason: e.Reason}
 	}
@@ -167,6 +180,7 @@ func (r *Roster) device(e *Entry, at time.Time) status.Device {
 	}
 	if !e.Connected {
 		d.Seen, d.Absence, d.LastGateway = wall(e.Seen), e.absence(now), e.Gateway
+		d.Script = e.script(now)
 	}
 	return d
 }

@@ -201,6 +201,9 @@ func TestNoFalseAlarm(t *testing.T) {
 		"interrupted mosquitto_pub": func(s *site) {
 			stay(s, sensor(s.a, "auto-1f"), time.Hour, End{Reason: "lost", Messages: 1})
 		},
+		"a script with a random ID that lingers": func(s *site) {
+			stay(s, sensor(s.a, "job-7f3a9c"), 10*time.Second, End{Reason: "lost", Messages: 1})
+		},
 		"a short experiment": func(s *site) { stay(s, sensor(s.a, "auto-2e"), 30*time.Second, lost) },
 		"commands typed by hand": func(s *site) {
 			for _, seconds := range []time.Duration{8, 20, 11, 12, 60, 7, 15} {
@@ -433,5 +436,16 @@ func TestReasonSurvivesAnAbandonedAttempt(t *testing.T) {
 	r.Disconnect(r.Connect(Client{ID: "press"}), End{Reason: "taken over", TakenOver: true})
 	if got := r.Describe(r.Connect(Client{ID: "press"})).LastDisconnect.Reason; got != lost.Reason {
 		t.Errorf("got the reason %q, want %q", got, lost.Reason)
+	}
+}
+
+func TestTopicsOfAClient(t *testing.T) {
+	r := New("a")
+	e := publisher(r, "press", strings.Repeat("x", maxTopicBytes+1))
+	for _, topic := range strings.Fields("a b a c d e f g h i") {
+		r.Publish(e, []byte(topic))
+	}
+	if got, want := strings.Join(r.Describe(e).Topics, " "), "a b c d e f g h"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
