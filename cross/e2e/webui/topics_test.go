@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -185,5 +186,24 @@ func TestSeries(t *testing.T) {
 	})`)
 	if got[0] < 1000 || got[0] > 4000 || got[1] != -500 || got[2] != 500 {
 		t.Errorf("got %g points from %g to %g, want a few thousand from -500 to 500", got[0], got[1], got[2])
+	}
+}
+
+// Each tick of the time axis is on the minute that its label names, whatever the range is.
+func TestTimeAxis(t *testing.T) {
+	b := open(t, start(t, 1))
+	b.openTab("topics")
+	eval[int](b, `uPlot = new Proxy(uPlot, {construct: (plot, args) => window.chart = new plot(...args)}), 0`)
+	b.openTopic("bremen/line1/press1/temp")
+	ticks := eval[[]int64](b, `import("/values.js").then(async ({plotValues}) => {
+		const ticks = []
+		for (let ms = 0; ms < 100; ms += 10) {
+			await plotValues(document.querySelector("#topic figure"), "x", [[1.7e12, 1], [1.7e12 + 600000 + ms, 2]])
+			ticks.push(...chart.axes[0]._splits)
+		}
+		return ticks
+	})`)
+	if len(ticks) == 0 || slices.ContainsFunc(ticks, func(ms int64) bool { return ms%60_000 != 0 }) {
+		t.Errorf("got ticks at %d, want whole minutes", ticks)
 	}
 }

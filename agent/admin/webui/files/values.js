@@ -36,7 +36,8 @@ function caption(figure) {
 
 function timeRange(_, first, last) {
   const end = Math.max(last ?? 0, shown.now ?? 0), start = Math.min(first ?? end, end - minSpan)
-  const margin = (end - start) / 100 // for the dots
+  // The margin is for the dots. With a fraction of a millisecond, uPlot would put the tick for 14:07 at 14:06:59.999.
+  const margin = Math.ceil((end - start) / 100)
   return [start - margin, end + margin]
 }
 
