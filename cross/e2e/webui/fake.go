@@ -160,6 +160,7 @@ func (p *plant) Devices(_ context.Context, q api.DeviceQuery) *api.DeviceList {
 			name := fmt.Sprintf("press-%d", n+1)
 			d := status.Device{Client: name, User: "press", Address: fmt.Sprintf("10.0.0.%d", n+11), Connected: n%17 != 3, Seen: now.Add(-time.Duration(n%9) * time.Second), Rate: float64(n%5) / 3}
 			d.Since, d.Protocol, d.KeepAliveSeconds, d.Persistent = now.Add(-9*time.Hour), "3.1.1", 60, true
+			d.Topics = []string{fmt.Sprintf("bremen/line%d/press%d/temp", n/2+1, n+1)}
 			if !d.Connected {
 				d.Seen, d.Absence, d.LastGateway = now.Add(-3*time.Hour), status.AbsenceExpected, "gateway-2"
 				d.LastDisconnect = status.Disconnect{Time: d.Seen, Reason: "clean disconnect"}

@@ -24,7 +24,8 @@ func main() {
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	s, err := serve(newPlant(*gateways), *listen)
+	p := newPlant(*gateways)
+	s, err := serve(p, p, *listen)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "page:", err)
 		os.Exit(1)
@@ -33,9 +34,9 @@ func main() {
 	_ = s.Run(ctx)
 }
 
-// serve returns a server for the web UI of p. Call its Run method to start serving.
-func serve(p *plant, address string) (*admin.Server, error) {
-	s := &admin.Server{HTTP: address, Gatherer: p, WebUI: webui.Handler(p), Topics: p.topics()}
+// serve returns a server for the web UI of p, with its health from views. Call its Run method to start serving.
+func serve(p *plant, views webui.Source, address string) (*admin.Server, error) {
+	s := &admin.Server{HTTP: address, Gatherer: p, WebUI: webui.Handler(views), Topics: p.topics()}
 	api.PauseDrain.Handle(s, p.PauseDrain)
 	return s, s.Listen()
 }

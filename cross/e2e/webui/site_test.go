@@ -72,6 +72,7 @@ func TestSite(t *testing.T) {
 	s.openTab("overview")
 	s.do(chromedp.Click(chromedp.CSS("#drain [name=pause]")), chromedp.Click(chromedp.CSS("#pause .danger")))
 	s.awaitText("#problems", "cistern drain resume")
+	s.do(chromedp.Click(chromedp.CSS("#gateway summary")))
 	s.awaitText("#partitions tbody", "paused")
 	s.do(chromedp.Click(chromedp.CSS("#drain [name=resume]")))
 
@@ -89,7 +90,7 @@ func TestSite(t *testing.T) {
 
 	s.Gateways[2].Kill()
 	t.Logf("the killed gateway is shown after %s", s.awaitText("#gateways tbody", "down").Round(time.Millisecond))
-	s.awaitText("#problems", "Replicas are out of sync: ")
+	s.await(`document.querySelector("#problems .details")?.textContent.includes("Replicas are out of sync")`)
 	s.awaitText("#devices", "No response from gateway-3")
 	s.expect("gateway-down", "gateway-3 is down. Nothing is lost.", "warning", "gateway-3", "gateways")
 	rigtest.Must(t, s.Gateways[2].Start(t.Context()))

@@ -10,6 +10,7 @@ import (
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 
+	"cistern/agent/admin/webui"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/human"
 )
@@ -17,7 +18,14 @@ import (
 // start serves the web UI with fake data and returns its address.
 func start(t *testing.T, gateways int) string {
 	t.Helper()
-	s, err := serve(newPlant(gateways), "127.0.0.1:0")
+	p := newPlant(gateways)
+	return startWith(t, p, p)
+}
+
+// startWith is like start, with the arguments of serve.
+func startWith(t *testing.T, p *plant, views webui.Source) string {
+	t.Helper()
+	s, err := serve(p, views, "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,7 +43,7 @@ func start(t *testing.T, gateways int) string {
 
 func TestNumbersAreFormattedAsByCommands(t *testing.T) {
 	b := open(t, start(t, 1))
-	want := map[string]string{}
+	want := map[string]string{"backlog({records: 1010})": "1,010", "backlog({records: 1010, at_most: true})": "≤ 1,010"}
 	for _, n := range []int64{0, 1, 9, 155, 999, 1000, 1023, 1024, 4097, 10_138, 10_241, 99_999, 1<<20 - 1, 1_572_864, 70 << 30, 1_319_413_953_331, 1 << 50} {
 		want[fmt.Sprintf("count(%d)", n)] = human.Count(n)
 		want[fmt.Sprintf("bytes(%d)", n)] = human.Bytes(n)
@@ -149,6 +157,7 @@ func TestReadable(t *testing.T) {
 	for _, gateways := range []int{3, 500} {
 		b := open(t, start(t, gateways))
 		b.await(`document.querySelector(".plot canvas")`)
+		eval[int](b, `document.querySelectorAll("details").forEach(d => d.open = true), 0`)
 		b.checkReadable(fmt.Sprint(gateways, " gateways"))
 		if gateways == 3 {
 			b.openTab("topics")

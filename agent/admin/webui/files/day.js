@@ -37,7 +37,7 @@ export function showDay(view) {
 
   const streams = view.site ? view.sites.flatMap(s => s.streams).filter(s => s.backlog.oldest_seconds >= minBacklogAge) : []
   list(section.querySelector('tbody'), streams, s => s.name, 'stream-row', (row, {name, backlog}) => fill(row, {
-    name, records: human.count(backlog.records) + (view.total.last_known ? ' (last known)' : ''), bytes: human.bytes(backlog.bytes), oldest: human.seconds(backlog.oldest_seconds),
+    name, records: human.backlog(backlog) + (view.total.last_known ? ' (last known)' : ''), bytes: human.bytes(backlog.bytes), oldest: human.seconds(backlog.oldest_seconds),
   }))
 }
 

@@ -83,6 +83,11 @@ function show(d, now) {
     keepAlive: !d.protocol ? '-' : d.keep_alive_seconds ? `${d.keep_alive_seconds}s` : 'none',
     session: !d.session ? '-' : d.persistent ? 'persistent' : 'clean: it ends with the connection',
   })
+  field(details, 'topics').toggleAttribute('data-unknown', !d.topics)
+  list(field(details, 'topics'), d.topics ?? [], topic => topic, 'link', (a, topic) => {
+    a.href = link({tab: 'topics', topic})
+    setText(a, topic)
+  })
   const subscriptions = session?.subscriptions ?? []
   list(details.querySelector('tbody'), subscriptions, s => s.filter, 'subscription-row', (row, s) => fill(row, {filter: s.filter, qos: `QoS ${s.qos}`}))
   showText(field(details, 'none'), !subscriptions.length && (session ? 'None.' : 'Unknown.'))

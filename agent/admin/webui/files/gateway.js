@@ -32,6 +32,7 @@ function choose() {
   select.value = chosen()
   setText(title, chosen())
   section.dataset.state = 'loading'
+  section.open ||= Boolean(choice('gateway'))
 }
 
 select.addEventListener('change', () => location.hash = link({gateway: select.value}))
@@ -99,7 +100,7 @@ function showPartition(row, p, d) {
     leader: p.leader || '-',
     isr: p.replicas ? `${p.isr?.length ?? 0} of ${p.replicas.length}` : '-',
     lag: lagText(p.followers),
-    records: isHere ? human.count(p.backlog.records) : '-',
+    records: isHere ? human.backlog(p.backlog) : '-',
     oldest: isHere ? human.seconds(p.backlog.oldest_seconds) : '-',
     rate: isDrainedHere ? human.rate(p.records_per_second) : '-',
   })

@@ -41,7 +41,7 @@ export function showSites(view) {
       gateways: s.alive < s.gateways ? `${s.alive} of ${s.gateways}` : s.gateways,
       devices: human.count(s.devices + (last?.devices ?? 0)),
       received: human.rate(s.rates.received + (last?.rates.received ?? 0)),
-      backlog: human.count(s.backlog.records),
+      backlog: human.backlog(s.backlog),
       buffer: s.buffer.text,
     })
   })
@@ -64,7 +64,7 @@ export function showGateways(view) {
       state: stateText(g),
       devices: hasTraffic ? human.count(r.devices) : '-',
       received: hasTraffic ? human.rate(r.rates.received) : '-',
-      backlog: hasBacklog ? human.count(r.backlog.records) : '-',
+      backlog: hasBacklog ? human.backlog(r.backlog) : '-',
       oldest: hasBacklog ? human.seconds(r.backlog.oldest_seconds) : '-',
       buffer: g.buffer.text,
       version: r ? human.version(r.software) : '-',

@@ -6,6 +6,11 @@ export function count(n) {
   return String(Math.trunc(n)).replace(/\B(?=(\d{3})+$)/g, ',')
 }
 
+// backlog returns the records of an api.Backlog: 10, or ≤ 1,010 if that is only a bound.
+export function backlog({records, at_most}) {
+  return (at_most ? '≤ ' : '') + count(records)
+}
+
 // plural returns a number of things: 1 record, 2 batches, 3,600 records.
 export function plural(n, noun) {
   if (n === 1) return `1 ${noun}`

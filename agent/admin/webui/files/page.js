@@ -78,12 +78,12 @@ function showSummary() {
   document.body.classList.toggle('stale', isLost)
   showText(page('unreachable'), isLost && `${server} ${failure ?? 'does not respond'} since ${time}. This is the last known state.`)
 
-  const summary = isLost ? {text: `${server} does not respond. The state is unknown.`, severity: 'error'} : latest?.summary
+  const summary = isLost ? {headline: `${server} does not respond.`, safety: 'The state is unknown.', severity: 'error'} : latest?.summary
   if (!summary) return
-  const [, cause, effect] = summary.text.match(/^(.*\.) (.*)$/s) ?? [, summary.text, ''] // a narrow page breaks the line between them
-  fill(page('summary'), {cause, effect})
+  const {headline, safety} = summary
+  fill(page('summary'), {headline, safety})
   page('summary').dataset.severity = summary.severity ?? ''
-  setText(document.querySelector('title'), `${summary.text} · ${latest?.site ?? 'Cistern'}`)
+  setText(document.querySelector('title'), `${headline} ${safety} · ${latest?.site ?? 'Cistern'}`)
   const icon = document.querySelector('[rel=icon]'), file = `icon-${summary.severity ?? 'healthy'}.svg`
   if (icon.getAttribute('href') !== file) icon.href = file
 }

@@ -4,7 +4,6 @@
 import {fill} from './dom.js'
 import * as human from './human.js'
 
-const height = 200
 const minRange = 30   // seconds
 const inFlight = 10   // seconds of messages: a smaller backlog is normal, and must not look like a peak
 
@@ -76,7 +75,7 @@ function draw(figure) {
   // A value between two gaps has no line, so it gets a dot.
   const points = {show: false, size: 5, filter: ({data}, s) => [...data[s].keys()].filter(i => data[s][i] !== null && data[s][i - 1] == null && data[s][i + 1] == null)}
   const chart = new uPlot({
-    width: box.clientWidth, height,
+    width: box.clientWidth, height: box.clientHeight,
     legend: {show: false},
     cursor: {y: false, drag: {x: false, y: false}},
     scales: {
@@ -97,7 +96,7 @@ function draw(figure) {
     ],
     hooks: {setCursor: [({data}) => data[0].length && caption(figure)], drawAxes: [chart => shade(chart, color('--unreported')())]},
   }, [[], [], [], []], box)
-  new ResizeObserver(() => chart.setSize({width: box.clientWidth, height})).observe(box)
+  new ResizeObserver(() => chart.setSize({width: box.clientWidth, height: box.clientHeight})).observe(box)
   matchMedia('(prefers-color-scheme: dark)').addEventListener('change', () => chart.redraw())
   return chart
 }

@@ -9,8 +9,10 @@ const notes = document.getElementById('notes')
 
 export function showProblems(view) {
   const isNote = p => p.severity === 'info'
-  list(document.getElementById('problems'), view.problems.filter(p => !isNote(p)), p => p.code, 'problem', showProblem)
-  list(notes.querySelector('ul'), view.problems.filter(isNote), p => p.code, 'problem', showProblem)
+  // Problems may share a code, and a headline may hold a changing figure. A new key would close the details.
+  const keyOf = p => `${p.code} ${view.problems.filter(other => other.code === p.code).indexOf(p)}`
+  list(document.getElementById('problems'), view.problems.filter(p => !isNote(p)), keyOf, 'problem', showProblem)
+  list(notes.querySelector('ul'), view.problems.filter(isNote), keyOf, 'problem', showProblem)
   const count = view.problems.filter(isNote).length
   setText(notes.querySelector('summary'), human.plural(count, 'note'))
   notes.hidden = !count
@@ -19,12 +21,9 @@ export function showProblems(view) {
 function showProblem(item, problem) {
   item.dataset.severity = problem.severity
   fill(item, {headline: headline(problem), age: problem.seconds < 0 ? '' : `for ${human.seconds(problem.seconds)}`})
-  const consequences = problem.consequences ?? []
-  list(item.querySelector('.consequences'), consequences, c => c.code, 'line', (line, c) => setProse(line, consequenceText(c)))
-  const details = item.querySelector('.details'), [first, ...more] = [...problem.details, ...consequences.filter(c => !isShort(c)).flatMap(c => c.details)]
-  details.hidden = !first
-  setProse(details.firstElementChild, first ?? '')
-  list(details.lastElementChild, more, (_, i) => i, 'line', setProse)
+  const details = item.querySelector('.details'), lines = [...problem.details, ...(problem.consequences ?? []).flatMap(consequenceLines)]
+  details.hidden = !lines.length
+  list(details.lastElementChild, lines, (_, i) => i, 'line', setProse)
   setProse(field(item, 'hint'), problem.hint)
   const command = field(item, 'command')
   setText(command, problem.command)
@@ -37,15 +36,9 @@ function headline({headline, title}) {
   return headline.startsWith(title) ? headline[0].toUpperCase() + headline.slice(1) : headline
 }
 
-// isShort reports whether the details of a consequence fit into its line. Others are at the end of the box.
-function isShort({details}) {
-  return details.length === 1 && details[0].length <= 80
-}
-
-// consequenceText includes the hint only for an error. Otherwise the hint of the cause is enough.
-function consequenceText(problem) {
-  const {details, severity, hint} = problem
-  return `${headline(problem)}${isShort(problem) ? `: ${details[0]}` : ''}. ${severity === 'error' ? hint : ''}`
+// consequenceLines includes the hint only for an error. Otherwise the hint of the cause is enough.
+function consequenceLines(problem) {
+  return [`${headline(problem)}. ${problem.severity === 'error' ? problem.hint : ''}`, ...problem.details]
 }
 
 // copy puts a command on the clipboard. Browsers allow that only with HTTPS, or at localhost. Elsewhere it selects the command.
