@@ -29,6 +29,12 @@ func (s scope) title(p *Problem) (format, name string) {
 	return def.Title, ""
 }
 
+// headline returns the title as the beginning of a sentence. A name keeps its case.
+func (s scope) headline(p *Problem) string {
+	format, name := s.title(p)
+	return fill(human.Capitalize(format), name)
+}
+
 func fill(format, subject string) string { return strings.Replace(format, "%s", subject, 1) }
 
 // subject returns the names of two gateways of a site, or else the number of gateways.
@@ -60,9 +66,10 @@ var plainName = regexp.MustCompile(`^\w[\w.@:-]*$`)
 
 // describe sets the texts of a problem and its consequences.
 func (s scope) describe(p *Problem) {
-	p.Headline, p.Seconds, p.Details = fill(s.title(p)), s.age(p), s.details(p)
+	p.Headline, p.Seconds, p.Details = s.headline(p), s.age(p), s.details(p)
 	for i := range p.Consequences {
-		s.describe(&p.Consequences[i])
+		c := &p.Consequences[i]
+		c.Headline, c.Seconds, c.Details = fill(s.title(c)), s.age(c), s.details(c)
 	}
 	if p.Severity == api.Failing && p.Code.Warning().Severity != api.Failing { // the remedy for a harmless fault would not do
 		p.Hint, p.Command = p.Consequences[0].Hint, p.Consequences[0].Command

@@ -119,7 +119,7 @@ func TestInvalidReports(t *testing.T) {
 				t.Fatalf("got problems %+v, want REPORTS_UNREAD", v.Problems)
 			}
 			a := v.Problems[0].Gateways[0]
-			if a.Site+"/"+a.Name != test.key || !strings.HasPrefix(a.Details[0], "2 records: ") || !strings.Contains(a.Details[0], test.want) {
+			if a.Site+"/"+a.Name != test.key || !strings.Contains(a.Details[0], "2 reports") || !strings.Contains(a.Details[0], test.want) {
 				t.Errorf("got %+v, want 2 records of %s with %q", a, test.key, test.want)
 			}
 			if len(v.Gateways) != 1 || v.Gateways[0].Report == nil {

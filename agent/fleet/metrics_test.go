@@ -28,7 +28,7 @@ func TestWriteMetrics(t *testing.T) {
 		`cistern_gateways{condition="dead"} 0`,
 		`cistern_warning{code="DISK_FAILING",severity="warning",area="disk",site="a",gateway="g1",report_key="a/g1"} 1`,
 		`cistern_warning{code="GATEWAY_UNRESPONSIVE",severity="error",area="site",site="b",gateway="g1",report_key="b/g1"} 1`,
-		`cistern_warning{code="CLOCK_UNSYNCED",severity="warning",area="disk",site="",gateway="",report_key=""} 1`,
+		`cistern_warning{code="CLOCK_UNSYNCED",severity="info",area="gateway",site="",gateway="",report_key=""} 1`,
 		`cistern_report_age_seconds{site="a",gateway="g1",report_key="a/g1"} 2.5`,
 		`cistern_backlog_records{site="a"} 12`,
 		`cistern_storage_time_until_full_seconds{site="a",gateway="g1",report_key="a/g1"} 900`,

@@ -334,7 +334,7 @@ func TestLargeTopicIsSampled(t *testing.T) {
 		if want := []string{"a/always alive", "a/first alive", "a/late alive", "a/middle alive"}; !slices.Equal(got, want) {
 			t.Errorf("edge %d: got %q, want %q", edge, got, want)
 		}
-		if got := slices.ContainsFunc(v.Problems, func(p Problem) bool { return p.Code == api.UpstreamAdvice }); got != sampled {
+		if got := slices.ContainsFunc(v.Problems, func(p Problem) bool { return strings.Contains(fmt.Sprint(p.Details), "omits up to") }); got != sampled {
 			t.Errorf("edge %d: got the problems %+v; want %s: %v", edge, v.Problems, api.UpstreamAdvice, sampled)
 		}
 		if sampled && r.added > rounds/2 || r.added+r.skipped != int64(len(reports)) {

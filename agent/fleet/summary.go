@@ -98,8 +98,7 @@ func (s scope) summary(problems []Problem) api.Summary {
 	case n == 0:
 		return newSummary("", "All is well.", s.progress())
 	}
-	format, subject := s.title(&problems[0])
-	headline := fill(human.Capitalize(format), subject)
+	headline := s.headline(&problems[0])
 	if n > 1 {
 		headline += fmt.Sprintf(" (1 of %d problems)", n)
 	}

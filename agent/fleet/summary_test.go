@@ -102,7 +102,7 @@ func TestSummary(t *testing.T) {
 		"healthy": {func(site) {}, "All is well. All messages are safe.", "....."},
 		"a note":  {func(s site) { s.warn(api.ClockUnsynced, own, 1) }, "All is well. All messages are safe.", "info CLOCK_UNSYNCED; ....."},
 		"evacuated": {func(s site) { s.warn(api.Maintenance, own, 2) },
-			"All is well. All messages are safe.", "info MAINTENANCE $ cistern site evacuate g2 --undo; ....."},
+			"All is well. All messages are safe.", "info MAINTENANCE; ....."},
 		"catching up": {func(s site) { s[0].Report.Backlog = api.Backlog{Records: 3600, OldestSeconds: 61} },
 			"All is well. 3,600 messages are in the backlog.", "....."},
 		"no upstream": {func(s site) {
@@ -112,18 +112,22 @@ func TestSummary(t *testing.T) {
 		}, "All is well. Messages are safe here, but no upstream is configured.", "...--"},
 		"dead": {site.kill, "g3 is down. Nothing is lost.", dead + "g3 warning; ..!.."},
 		"dead, and another one lags": {func(s site) { s.kill(); s.warn(api.UnderReplicated, about("g2"), 1) },
-			"g3 is down, and replicas are out of sync (g2). Nothing is lost.", dead + "warning UNDER_REPLICATED; g2 warning; g3 warning; ..!.."},
+			"g3 is down (1 of 2 problems). Nothing is lost.", dead + "warning UNDER_REPLICATED; g2 warning; g3 warning; ..!.."},
 		"dead, and the warning names no gateway": {func(s site) { s[2].State = Dead; s.warn(api.UnderReplicated, own, 1, 2) },
 			"g3 is down. Nothing is lost.", dead + "g3 warning; ..!.."},
 		"dead with the only replica": {func(s site) { s.kill(); s[0].Report.Leaderless = 1 }, "g3 is down. Some messages are unavailable.", dead + "g3 warning; ..!.."},
 		"dead after a loss": {func(s site) { s.kill(); s.warn(api.RecordsLost, own, 3) },
-			"g3 is down, and a disk lost acknowledged records (g3). Messages were lost.", dead + "warning RECORDS_LOST $ cistern dismiss; g3 warning; ..!.."},
-		"two dead": {func(s site) { s[1].State, s[2].State = Dead, Dead; s.warn(api.SiteNoQuorum, own, 1) },
-			"g2 and g3 are down. Some messages are unavailable.", "error GATEWAY_DOWN +SITE_NO_QUORUM $ cistern site invite; g2 error; g3 error; ..x.."},
+			"Records are missing from the backlog (1 of 2 problems). At least one message was lost.", "warning RECORDS_LOST $ cistern dismiss; " + dead + "g3 warning; ..!.."},
+		"two dead": {func(s site) {
+			s[1].State, s[2].State = Dead, Dead
+			s[0].Report.Durability.MaybeUnavailable = true
+			s.warn(api.SiteNoQuorum, own, 1)
+		},
+			"g2 and g3 are down. Some messages may be unavailable.", "error GATEWAY_DOWN +SITE_NO_QUORUM; g2 error; g3 error; ..x.."},
 		"stopped": {func(s site) { s[2].State = Left; s.warn(api.UnderReplicated, about("g3"), 1, 2) },
 			"g3 is stopped. Nothing is lost.", "warning GATEWAY_STOPPED +UNDER_REPLICATED; g3 warning; ..!.."},
 		"dead before its disk was repaired": {func(s site) { s[2].State = Dead; s.warn(api.RecordsUnreadable, own, 3) },
-			"A disk lost records that are not repaired yet (g3), and 1 more problem. Messages may be lost.", "error RECORDS_UNREADABLE; warning GATEWAY_DOWN $ cistern site invite; g3 error; ..x.."},
+			"g3 is down. Nothing is lost.", "warning GATEWAY_DOWN $ cistern site invite; g3 warning; ..!.."},
 		"stopped with records": {func(s site) { s[2].State, s[2].Report.Backlog.Records = Left, 7 },
 			"g3 is stopped. Some messages are unavailable.", "warning GATEWAY_STOPPED; g3 warning; ..!.."},
 		"all stopped": {func(s site) { s[0].State, s[1].State, s[2].State = Left, Left, Left },
@@ -131,7 +135,7 @@ func TestSummary(t *testing.T) {
 		"rejected, with a sentence for a name": {func(s site) { s.warn(api.DevicesRejected, api.Subject{Device: "All is well. A test"}, 1) },
 			"Devices are rejected. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add USER; !...."},
 		"about gateways that do not exist": {func(s site) { s.warn(api.DiskFailing, about("x", "y"), 1) },
-			"A disk takes seconds to flush (g1). Nothing is lost.", "warning DISK_FAILING; g1 warning; ..!.."},
+			"The disk of g1 is slow or failing. Nothing is lost.", "warning DISK_FAILING; g1 warning; ..!.."},
 		"unresponsive": {func(s site) { s[2].State = Unresponsive }, "g3 is not reporting. The state is not fully known.", "error GATEWAY_UNRESPONSIVE; g3 error; ..x.."},
 		"rejected":     {func(s site) { s.reject("valve") }, "valve-3 is rejected. Stored messages are safe.", "warning DEVICES_REJECTED $ cistern user add valve; !...."},
 		"rejected, with a script for a name": {func(s site) { s.reject("$(reboot)") },
@@ -139,25 +143,25 @@ func TestSummary(t *testing.T) {
 		"a device is offline": {func(s site) { s.lose(1, api.Subject{Device: "press-7"}) },
 			"press-7 is offline. Stored messages are safe.", "warning DEVICES_OFFLINE $ cistern dismiss; !...."},
 		"all devices are offline": {func(s site) { s.lose(4, own); s.warn(api.DevicesOffline, own, 1, 2, 3) },
-			"4 devices are offline. Stored messages are safe.", "warning DEVICES_OFFLINE +DEVICES_OFFLINE $ cistern dismiss; !...."},
+			"4 devices are offline. Stored messages are safe.", "warning DEVICES_OFFLINE $ cistern dismiss; !...."},
 		"devices are silent": {func(s site) { s.warn(api.DevicesOffline, own, 1, 2, 3) },
-			"No messages are arriving. Stored messages are safe.", "warning DEVICES_OFFLINE $ cistern dismiss; !...."},
+			"Devices have stopped sending. Stored messages are safe.", "warning DEVICES_OFFLINE $ cistern dismiss; !...."},
 		"no devices yet": {func(s site) { s[0].Report.Devices, s[1].Report.Devices, s[2].Report.Devices = 0, 0, 0 },
 			"All is well. All messages are safe.", "-...."},
 		"dead and rejected": {func(s site) { s.kill(); s.reject("--file") },
-			"g3 is down, and valve-3 is rejected. Stored messages are safe.", dead + "warning DEVICES_REJECTED $ cistern user add USER; g3 warning; !.!.."},
+			"g3 is down (1 of 2 problems). Stored messages are safe.", dead + "warning DEVICES_REJECTED $ cistern user add USER; g3 warning; !.!.."},
 		"uplink": {func(s site) { s.cut(); s.warn(api.DiskNearlyFull, own, 1) },
-			"The upstream is unreachable. Nothing is lost.", "warning UPLINK_DOWN +DISK_NEARLY_FULL; ...!!"},
+			"The upstream is unreachable (1 of 2 problems). Nothing is lost.", "warning UPLINK_DOWN $ cistern check; warning DISK_NEARLY_FULL; g1 warning; ..!!!"},
 		"uplink, and only the drainer has noticed": {func(s site) { s[1].Report.Uplink = status.UplinkDown; s.warn(api.UplinkDown, own, 2) },
-			"The upstream is unreachable. Nothing is lost.", "warning UPLINK_DOWN; ...!!"},
+			"The upstream is unreachable. Nothing is lost.", "warning UPLINK_DOWN $ cistern check; ...!!"},
 		"falling behind": {func(s site) { s.warn(api.FallingBehind, own, 2); s.warn(api.DiskNearlyFull, own, 1, 2) },
-			"The backlog keeps growing. Nothing is lost.", "warning FALLING_BEHIND +DISK_NEARLY_FULL; ...!."},
+			"The disk is nearly full (1 of 2 problems). Nothing is lost.", "warning DISK_NEARLY_FULL; warning FALLING_BEHIND; g1 warning; g2 warning; ..!!."},
 		"full": {func(s site) { s.warn(api.DiskFull, own, 2); s.warn(api.MessagesUnacked, own, 1, 2) },
-			"The disk is full (g2). New messages are rejected.", "error DISK_FULL +MESSAGES_UNACKED; g2 error; .xx.."},
+			"The disk of g2 is full. Some new messages are not acknowledged.", "error DISK_FULL +MESSAGES_UNACKED; g2 error; .xx.."},
 		"a neighbor's slow disk": {func(s site) { s.warn(api.DiskFailing, about("g2"), 1, 2, 3) },
-			"A disk takes seconds to flush (g2). Nothing is lost.", "warning DISK_FAILING; g2 warning; ..!.."},
-		"a truncated report": {func(s site) { s.warn(api.DiskFailing, own, 1, 2, 3); s[0].Report.MoreWarnings = 1 },
-			"The disk is worn out or rejects writes. The state is not fully known.", "warning DISK_FAILING; g1 warning; g2 warning; g3 warning; ..!.."},
+			"The disk of g2 is slow or failing. Nothing is lost.", "warning DISK_FAILING; g2 warning; ..!.."},
+		"a truncated report": {func(s site) { s.warn(api.DrainStopped, own, 1, 2, 3); s[0].Report.MoreWarnings = 1 },
+			"A partition has stopped draining. The state is not fully known.", "error DRAIN_STOPPED; ...x."},
 	} {
 		s := newTestSite("a")
 		test.change(s)
@@ -182,15 +186,15 @@ func TestSummaryCountsCopies(t *testing.T) {
 		{func(site) {}, counts{UnderReplicated: 1}, counts{UnderReplicated: 1, Counted: 1}, "All is well. All messages are safe."},
 		{func(site) {}, counts{UnderReplicated: 2}, counts{UnderReplicated: 2, Counted: 1}, "All is well. Some replicas are not in sync yet."},
 		{func(s site) { s[1].Report = nil }, counts{UnderReplicated: 1}, counts{}, "All is well. Some replicas are not in sync yet."},
-		{func(s site) { s.kill(); s.reject("") }, counts{FewCopies: 30}, counts{}, "g3 is down, and valve-3 is rejected. Nothing is lost."},
+		{func(s site) { s.kill(); s.reject("") }, counts{FewCopies: 30}, counts{}, "g3 is down (1 of 2 problems). No stored message is lost."},
 		{site.cut, counts{FewCopies: 200, OneCopy: 200}, counts{FewCopies: 9, OneCopy: 9}, "The upstream is unreachable. 209 messages have only one copy."},
 		{site.kill, counts{Unavailable: api.Bound{Records: 200}}, counts{Unavailable: api.Bound{Records: 200}}, "g3 is down. Up to 200 messages are unavailable."},
 		{site.kill, counts{FewCopies: 50, OneCopy: 50, MaybeUnavailable: true}, counts{}, "g3 is down. Some messages may be unavailable. 50 messages have only one copy."},
 		{func(s site) { s.warn(api.PartitionLeaderless, own, 1, 2, 3) }, counts{MaybeLost: api.Bound{Records: 200}}, counts{},
 			"A partition has no leader. Up to 200 messages may be lost."},
 		{func(s site) { s.warn(api.RecordsMaybeLost, own, 1, 2, 3) }, counts{MaybeLost: api.Bound{Records: 200, Unknown: true}}, counts{},
-			"The site continued without a gateway's disk. Messages may be lost."},
-		{func(s site) { s.warn(api.RecordsLost, own, 1, 2, 3) }, counts{Lost: 7}, counts{Lost: 9}, "Records were dropped by a size or age limit. About 9 messages were lost."},
+			"A disk, or a part of one, is missing. Messages may be lost."},
+		{func(s site) { s.warn(api.RecordsLost, own, 1, 2, 3) }, counts{Lost: 7}, counts{Lost: 9}, "Records are missing from the backlog. About 9 messages were lost."},
 	} {
 		s := newTestSite("a")
 		s[0].Report.Durability, s[1].Report.Durability = test.g1, test.g2
@@ -228,21 +232,21 @@ func TestCausesStayAtTheirSite(t *testing.T) {
 	for _, s := range v.Sites {
 		got = append(got, s.Name+": "+s.Summary.Text)
 	}
-	want := []string{"a: g3 is down. Nothing is lost.", "b: Replicas are out of sync (g3). Nothing is lost.", "0: All is well. All messages are safe."}
-	if !slices.Equal(got, want) || v.Summary.Text != "g3 is down (a), and replicas are out of sync (b). Nothing is lost." {
+	want := []string{"a: g3 is down. Nothing is lost.", "b: Replicas are out of sync. Nothing is lost.", "0: All is well. All messages are safe."}
+	if !slices.Equal(got, want) || v.Summary.Text != "2 of 3 sites need attention. Nothing is lost." {
 		t.Errorf("got %q, with the sites %q", v.Summary.Text, got)
 	}
 }
 
 func TestDetails(t *testing.T) {
 	s := newTestSite("a")
-	for i, detail := range []string{"cistern.table.retained/0, mqtt/1", "cistern.table.retained/0, mqtt/1", "cistern.table.users/0"} {
+	for i, detail := range []string{"alarms/0, mqtt/1", "alarms/0, mqtt/1", "mqtt/2"} {
 		r := s[i].Report
 		r.Time = time.Unix(0, 0) // a wrong clock
 		r.Warnings = []api.ActiveWarning{{Warning: api.PartitionLeaderless.Warning(), Since: r.Time.Add(-time.Duration(i) * time.Hour), Detail: detail}}
 	}
 	p := NewView(start, "a", s).Problems[0]
-	if want := []string{"g1, g2: the retained messages, mqtt/1", "g3: the users"}; !slices.Equal(p.Details, want) || p.Seconds != 7200 {
+	if want := []string{"g1, g2: alarms/0, mqtt/1", "g3: mqtt/2"}; !slices.Equal(p.Details, want) || p.Seconds != 7200 {
 		t.Errorf("got %q for %g s, want %q for two hours", p.Details, p.Seconds, want)
 	}
 }
@@ -297,7 +301,7 @@ func TestSiteView(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	d.Site.Members[1].State, d.LastReports = api.MemberDead, []*api.Report{{Gateway: "g2", Warnings: warnings(api.RecordsLost)}}
-	if got, want := SiteView(d, nil).Summary.Text, "g2 is down, and a disk lost acknowledged records. Messages were lost."; got != want {
+	if got, want := SiteView(d, nil).Summary.Text, "Records are missing from the backlog (1 of 2 problems). At least one message was lost."; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	d.Site = &api.Site{}

@@ -117,13 +117,13 @@ func TestReportIsSmall(t *testing.T) {
 		d.Streams = append(d.Streams, api.Stream{Name: fmt.Sprintf("stream-%0190d", i), Partitions: make([]api.Partition, 1)})
 	}
 	for _, w := range api.Definitions {
-		d.Health = append(d.Health, api.ActiveWarning{Warning: w, Detail: strings.Repeat("é", 5000)})
+		d.Health = append(d.Health, api.ActiveWarning{Warning: w.Warning, Detail: strings.Repeat("é", 5000)})
 	}
 	if n := size(); n > 20_000 {
 		t.Errorf("the longest report has %d bytes, want 20,000 at most", n)
 	}
 	r := NewReport(d, time.Minute)
-	if len(r.Streams)+r.MoreStreams != 1004 || len(r.Warnings)+r.MoreWarnings != len(api.Warnings) {
-		t.Errorf("got %d+%d streams and %d+%d warnings, want 1004 and %d in all", len(r.Streams), r.MoreStreams, len(r.Warnings), r.MoreWarnings, len(api.Warnings))
+	if len(r.Streams)+r.MoreStreams != 1004 || len(r.Warnings)+r.MoreWarnings != len(api.Definitions) {
+		t.Errorf("got %d+%d streams and %d+%d warnings, want 1004 and %d in all", len(r.Streams), r.MoreStreams, len(r.Warnings), r.MoreWarnings, len(api.Definitions))
 	}
 }

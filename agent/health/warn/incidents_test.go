@@ -12,7 +12,7 @@ import (
 	"cistern/gossip/base/incident"
 )
 
-func incidentCodes(d *api.Document) (codes []api.Code, details string) {
+func warningsOf(d *api.Document) (codes []api.Code, details string) {
 	h := &Health{Log: slog.New(slog.DiscardHandler)}
 	h.with(d)
 	for _, w := range h.Active() {
@@ -40,13 +40,13 @@ func TestIncidentsBecomeWarnings(t *testing.T) {
 			log := r.Watch(slog.New(slog.DiscardHandler)).With("partition", "s/0")
 			log.Error("an ordinary error")
 			log.Warn("it failed", c.kind.Attr(), "client", "secret", "error", "EIO")
-			codes, details := incidentCodes(&api.Document{Site: c.site, Incidents: r.All()})
+			codes, details := warningsOf(&api.Document{Site: c.site, Incidents: r.All()})
 			if !slices.Equal(codes, []api.Code{c.want}) || !strings.HasSuffix(details, ": it failed; partition=s/0; error=EIO.") {
 				t.Errorf("%s: got %v with %q, want %s with the message", c.kind, codes, details, c.want)
 			}
 			time.Sleep(noteTTL)
 			lasts := c.want == api.RecordsMaybeLost
-			if codes, _ := incidentCodes(&api.Document{Site: c.site, Incidents: r.All()}); (len(codes) > 0) != lasts {
+			if codes, _ := warningsOf(&api.Document{Site: c.site, Incidents: r.All()}); (len(codes) > 0) != lasts {
 				t.Errorf("%s: got %v a day later, want a warning: %v", c.kind, codes, lasts)
 			}
 		})

@@ -52,6 +52,9 @@ func (w *walk) finish(ctx context.Context) ([]rig.Fault, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), await.Limit) // waiting for missing records has used up the timeout
 	defer cancel()
 	if w.status == "" { // or records are missing, which is the better error
+		if err := w.awaitGreen(ctx); err != nil {
+			return nil, err
+		}
 		if err := w.awaitReports(ctx); err != nil {
 			return nil, err
 		}

@@ -3,6 +3,7 @@
 package operations
 
 import (
+	"context"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -37,11 +38,34 @@ func (g *gateway) recordErasure() {
 	g.w.erasures = append(g.w.erasures, e)
 }
 
-// checkSummary returns an error if the gateway with this disk claims that all data is safe, although it saw
+// awaitGreen waits until the gateways have no warnings, except those about losses, which checkSummary judges. It skips
+// a gateway whose site has other members than the steps have given it: only an operator can decide who belongs.
+func (w *walk) awaitGreen(ctx context.Context) error {
+	for _, g := range w.gateways {
+		d, err := g.Status(ctx)
+		if err != nil {
+			return err
+		}
+		isStranger := func(m api.Member) bool { return g.hasLeft(m.Name) || m.SiteID != d.Site.ID }
+		if d.Site != nil && slices.ContainsFunc(d.Site.Members, isStranger) {
+			continue
+		}
+		if err := g.AwaitGreen(ctx, api.RecordsLost, api.RecordsMaybeLost); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkSummary returns an error if the gateway with this disk reports a loss that did not happen, or if it
+// claims that all data is safe, although it saw
 // its site lose the disk holding the last copy of a lost record. Orphaned logs don't count until the site has
 // adopted them, since only their own gateway knows about them.
 func (o *oracle) checkSummary(disk string, d *api.Document, lost []record) error {
 	text := d.Summary.Text
+	if len(lost) == 0 && slices.ContainsFunc(d.Health, func(w api.ActiveWarning) bool { return w.Code == api.RecordsLost }) {
+		return fmt.Errorf("%s says %q, but all records have arrived: %+v", d.Gateway.Name, text, d.Health)
+	}
 	claimsSafety := d.Summary.Healthy || strings.Contains(text, " is lost") || strings.Contains(text, "safe")
 	if !claimsSafety || d.Site == nil {
 		return nil

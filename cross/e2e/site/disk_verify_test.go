@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -125,8 +126,12 @@ func TestLeaderWithBadDiskIsReplaced(t *testing.T) {
 			t.Logf("writable after %s", rounded(took))
 			checkAvailableInTime(t, took)
 			s.Uplink.Restore(s.Upstream.Address())
+			must(t, f.Stop())
+			awaitStatusText(t, others[0], "a summary of the site, not of the bad disk", func(text string) bool {
+				return strings.Contains(text, "Nothing is lost.") && strings.Contains(text, " 0 in backlog")
+			})
 			bad.Kill()
-			awaitAvailable(t, s, f, others)
+			awaitAvailable(t, s, startFillingFleet(t, s, others...), others)
 		})
 	}
 }

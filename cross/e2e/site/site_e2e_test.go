@@ -140,6 +140,7 @@ func finishAndCheck(t testing.TB, s *Site, fleets ...*Fleet) *Findings {
 		must(t, f.Stop())
 	}
 	insync := awaitIdle(t, s)
+	awaitGreen(t, s)
 	var journals []*Journal
 	for _, g := range s.Gateways {
 		if !g.Running() {
@@ -197,6 +198,19 @@ func checkUpstream(t *testing.T, s *Site, f *Fleet) {
 	if err != nil || !r.OK() {
 		t.Errorf("got %+v, %v; want each acknowledged record upstream exactly once and in order", r, err)
 	}
+	awaitGreen(t, s)
+}
+
+// awaitGreen waits until no running gateway has a warning, except for the faults that the test leaves in place.
+func awaitGreen(t testing.TB, s *Site) {
+	t.Helper()
+	began := time.Now()
+	for _, g := range s.Gateways {
+		if g.Running() {
+			must(t, g.AwaitGreen(await.Context(t), s.lasting...))
+		}
+	}
+	t.Logf("green after %s", time.Since(began).Round(100*time.Millisecond))
 }
 
 // awaitDrained waits until all of the site's records are upstream.

@@ -43,7 +43,8 @@ type Site struct {
 
 	programs rig.Binaries
 	dir      string
-	fleets   int // number of fleets so far
+	fleets   int        // number of fleets so far
+	lasting  []api.Code // warnings whose cause the test does not remove
 
 	// Options
 	toml           string // for every gateway, before its [site] section

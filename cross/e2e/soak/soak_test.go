@@ -73,7 +73,7 @@ func TestSoak(t *testing.T) {
 
 	s.checkNoWarnings()
 	w.finishAndCheck(duration)
-	s.checkNoWarnings(api.DevicesOffline, api.DevicesOffline) // the devices have been stopped
+	s.checkNoWarnings(api.DevicesOffline) // the devices have been stopped
 	if t.Failed() {
 		return // the rounds may have ended early
 	}

@@ -209,6 +209,18 @@ func (g *Gateway) AwaitDrained(ctx context.Context, progress func(*api.Document)
 	}
 }
 
+// AwaitGreen waits until the gateway has no warnings but the given ones. It is the reverse check of a fault test: once
+// the faults are over and nothing was lost, no operator is needed. It ignores the warnings that a test causes with its
+// temporary directories, its open listeners, and by stopping its devices.
+func (g *Gateway) AwaitGreen(ctx context.Context, except ...api.Code) error {
+	except = append(except, api.DataVolatile, api.AnonymousListener, api.DevicesOffline)
+	isAlarm := func(w api.ActiveWarning) bool { return w.Severity != api.Info && !slices.Contains(except, w.Code) }
+	if err := g.AwaitStatus(ctx, func(d *api.Document) bool { return !slices.ContainsFunc(d.Health, isAlarm) }); err != nil {
+		return fmt.Errorf("%s does not return to green: %w", g.Name, err)
+	}
+	return nil
+}
+
 // summary returns the parts of a status that are useful for debugging a failed test.
 func summary(d *api.Document) string {
 	if d == nil {

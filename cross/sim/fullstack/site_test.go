@@ -156,6 +156,7 @@ func run(t *testing.T, seed uint64) *site {
 	}
 	s.checkReplicas()
 	s.check()
+	s.checkGreen()
 	s.checkCommandsWork()
 	s.checkCommands()
 	s.checkRetired()

@@ -80,6 +80,57 @@ func (s *site) checkSummary() {
 	}
 }
 
+// checkGreen is the reverse of checkSummary: once the site has settled and all acknowledged records are upstream, no
+// gateway has a warning.
+func (s *site) checkGreen() {
+	if s.standalone || s.stream.Acks != metadata.AcksAll || !s.hasDeliveredAll() {
+		return
+	}
+	var alarms []api.ActiveWarning
+	for range 15 {
+		if alarms = s.alarms(); len(alarms) == 0 {
+			s.count("sites that returned to green")
+			return
+		}
+		time.Sleep(time.Second)
+	}
+	s.t.Errorf("all records are upstream, but the site warns: %+v", alarms)
+}
+
+func (s *site) hasDeliveredAll() bool {
+	arrived := map[int]bool{}
+	for _, r := range s.readStream() {
+		arrived[indexOf(r.Value)] = true
+	}
+	s.ledger.mu.Lock()
+	defer s.ledger.mu.Unlock()
+	for n, r := range s.ledger.records {
+		if r.acked && !arrived[n] {
+			return false
+		}
+	}
+	return true
+}
+
+// alarms returns the warnings of all gateways, including those that are still in their grace period.
+func (s *site) alarms() (all []api.ActiveWarning) {
+	for _, g := range s.gateways {
+		p := g.running()
+		if p == nil {
+			continue
+		}
+		facts := &warn.Facts{Document: p.document()}
+		for _, l := range p.store.Losses() {
+			facts.Storage.Lost = append(facts.Storage.Lost, api.Loss(l))
+		}
+		var health warn.Health
+		health.Update(facts)
+		health.Now = func() time.Time { return time.Now().Add(api.ElectionGrace) }
+		all = append(all, health.Update(facts)...)
+	}
+	return slices.DeleteFunc(all, func(w api.ActiveWarning) bool { return w.Severity == api.Info })
+}
+
 // countCopies returns, for each acknowledged record, the number of running gateways that have it. seesAll
 // reports whether the observer can reach all running gateways. ok is false if a disk is currently unreadable.
 func (s *site) countCopies(observer *process) (copies map[int]int, seesAll, ok bool) {

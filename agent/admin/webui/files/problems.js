@@ -9,10 +9,8 @@ const notes = document.getElementById('notes')
 
 export function showProblems(view) {
   const isNote = p => p.severity === 'info'
-  // Problems may share a code, and a headline may hold a changing figure. A new key would close the details.
-  const keyOf = p => `${p.code} ${view.problems.filter(other => other.code === p.code).indexOf(p)}`
-  list(document.getElementById('problems'), view.problems.filter(p => !isNote(p)), keyOf, 'problem', showProblem)
-  list(notes.querySelector('ul'), view.problems.filter(isNote), keyOf, 'problem', showProblem)
+  list(document.getElementById('problems'), view.problems.filter(p => !isNote(p)), p => p.code, 'problem', showProblem)
+  list(notes.querySelector('ul'), view.problems.filter(isNote), p => p.code, 'problem', showProblem)
   const count = view.problems.filter(isNote).length
   setText(notes.querySelector('summary'), human.plural(count, 'note'))
   notes.hidden = !count
@@ -20,25 +18,17 @@ export function showProblems(view) {
 
 function showProblem(item, problem) {
   item.dataset.severity = problem.severity
-  fill(item, {headline: headline(problem), age: problem.seconds < 0 ? '' : `for ${human.seconds(problem.seconds)}`})
-  const details = item.querySelector('.details'), lines = [...problem.details, ...(problem.consequences ?? []).flatMap(consequenceLines)]
+  fill(item, {headline: problem.headline, age: problem.seconds < 0 ? '' : `for ${human.seconds(problem.seconds)}`})
+  const details = item.querySelector('.details')
+  const lines = [...problem.details, ...(problem.consequences ?? []).flatMap(c => [`As a result, ${c.headline}.`, ...c.details])]
   details.hidden = !lines.length
-  list(details.lastElementChild, lines, (_, i) => i, 'line', setProse)
+  setProse(details.firstElementChild, lines[0] ?? '') // clipped to one line until it is opened
+  list(details.lastElementChild, lines.slice(1), (_, i) => i, 'line', setProse)
   setProse(field(item, 'hint'), problem.hint)
   const command = field(item, 'command')
   setText(command, problem.command)
   command.parentElement.hidden = !problem.command
   command.nextElementSibling.onclick = event => copy(command, event.target)
-}
-
-// headline returns the headline of a problem with a capital, unless it begins with a name.
-function headline({headline, title}) {
-  return headline.startsWith(title) ? headline[0].toUpperCase() + headline.slice(1) : headline
-}
-
-// consequenceLines includes the hint only for an error. Otherwise the hint of the cause is enough.
-function consequenceLines(problem) {
-  return [`${headline(problem)}. ${problem.severity === 'error' ? problem.hint : ''}`, ...problem.details]
 }
 
 // copy puts a command on the clipboard. Browsers allow that only with HTTPS, or at localhost. Elsewhere it selects the command.
