@@ -36,6 +36,10 @@ func TestLostRecordWarning(t *testing.T) {
 	if _, err := a.store.Log(p).Read(1, nil, 1); err == nil {
 		t.Fatal("the damaged record can be read")
 	}
+	if s := a.Status().Storage; len(s.Lost) > 0 || len(s.Unreadable) != 1 {
+		t.Errorf("after one read: %v are lost and %q unreadable, want only an unreadable record", s.Lost, s.Unreadable)
+	}
+	a.store.Log(p).ConfirmLoss(1, 1)
 	lost := func(w api.ActiveWarning) bool {
 		return w.Code == api.RecordsLost && strings.HasPrefix(w.Detail, "1 record of mqtt/0 (offset 1; ")
 	}
@@ -62,7 +66,7 @@ func TestLostRecordWarning(t *testing.T) {
 	for range 2 {
 		a.append(t, p, batch.Record{Value: []byte("lost later")})
 	}
-	a.store.AddLoss(p, 2, 2)
+	a.store.Log(p).ConfirmLoss(2, 2)
 	if d := a.Status(); !hasWarning(d, api.RecordsLost) {
 		t.Errorf("after another loss: got warnings %+v, want %s", d.Health, api.RecordsLost)
 	}

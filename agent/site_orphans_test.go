@@ -49,7 +49,7 @@ func TestBacklogFromBeforeTheSite(t *testing.T) {
 	publish(g1, before)
 	damaged := metadata.PartitionID{Stream: "mqtt", Partition: 1}
 	g1.append(t, damaged, batch.Record{Value: []byte("counted as lost"), Timestamp: time.Now().UnixMilli()})
-	g1.store.AddLoss(damaged, 0, 0)
+	g1.store.Log(damaged).ConfirmLoss(0, 0)
 	stop()
 
 	g0, g1 := New(configs[0], "test", testLog(t)), New(configs[1], "test", testLog(t))
@@ -96,4 +96,26 @@ func TestBacklogFromBeforeTheSite(t *testing.T) {
 	if d := g0.Status(); hasWarning(d, api.RecordsLost) {
 		t.Errorf("after the dismissal: got the warnings %+v", d.Health)
 	}
+}
+
+// The site forgets a loss once the gateway that reported it can read the records again.
+func TestSiteLossIsWithdrawn(t *testing.T) {
+	t.Parallel()
+	configs, p := twoNodeConfigs(t), metadata.PartitionID{Stream: "mqtt"}
+	g0, g1 := New(configs[0], "test", testLog(t)), New(configs[1], "test", testLog(t))
+	run(t, g0)
+	run(t, g1)
+	electFirst(t, g0)
+	g0.awaitMQTT(t)
+	g1.awaitMQTT(t)
+	g0.append(t, p, batch.Record{Value: []byte("readable")})
+	await.True(t, func() bool { return g0.store.Log(p).HighWatermark() == 1 }, "the record to be committed")
+	loss := metadata.Loss{Cause: metadata.LossDamaged, Gateway: "g0", Store: fmt.Sprintf("%x", g0.store.ID()), Records: 1}
+	_, err := g0.site.Propose(t.Context(), metadata.Change{PutLoss: &loss})
+	await.NoError(t, err)
+	await.True(t, func() bool { return len(g1.Status().SiteLosses()) == 1 }, "the site to have the loss")
+	g0.store.AddLoss(p, 0, 0)
+	_, err = g0.store.Log(p).Read(0, nil, 1)
+	await.NoError(t, err)
+	await.True(t, func() bool { return len(g1.Status().SiteLosses()) == 0 }, "the site to forget it")
 }

@@ -7,16 +7,18 @@ import (
 	"log/slog"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
 	"cistern/segstore/segment"
 )
 
-// Loss is a range of acknowledged records that are permanently gone: the disk lost them before they were
-// drained, and no other replica has them.
+// Loss is a range of acknowledged records that the disk lost before they were drained, and that no other replica
+// has. It is withdrawn if they can be read again before the drain has passed them.
 type Loss struct {
 	Stream    string  `json:"stream"`
 	Partition int32   `json:"partition"`
@@ -26,7 +28,11 @@ type Loss struct {
 	Unknown   int64   `json:"unknown_bytes,omitempty"` // if set, the log's tail is lost too: at most as many records as fit in this many bytes
 	Seconds   float64 `json:"seconds"`                 // time since the loss was found, excluding time the store was closed
 	Dismissed bool    `json:"dismissed,omitempty"`     // see Store.DismissLosses
+	Suspected bool    `json:"-"`                       // reads have failed for less than suspectTime, which proves nothing yet
 }
+
+// suspectTime leaves time for two calls to recheckLosses.
+const suspectTime = 2*retentionInterval + time.Second
 
 const lossesKey = "losses" // key in State
 
@@ -40,14 +46,17 @@ type loss struct {
 	Dismissed bool     `msgpack:"dismissed"`
 	Intact    int64    `msgpack:"intact"` // number of records between First and Last that are not lost
 	Unknown   int64    `msgpack:"unknown"`
+	Final     bool     `msgpack:"final"` // it can't be withdrawn
+	Epoch     int32    `msgpack:"epoch"` // the log's last one at that time; later epochs may reuse the offsets
 }
 
-// Losses returns the ranges known to be permanently lost, oldest first.
+// Losses returns the ranges known to be lost, oldest first.
 func (s *Store) Losses() (out []Loss) {
 	for _, l := range s.losses() {
 		if g := s.logByRef(l.Ref); g != nil {
 			p := g.Partition()
-			out = append(out, Loss{p.Stream, p.Partition, l.First, l.Last, l.Last + 1 - l.First - l.Intact, l.Unknown, s.since(l.Age).Seconds(), l.Dismissed})
+			suspected := !l.Final && s.opened.Damaged == 0 && s.since(l.Age) < suspectTime
+			out = append(out, Loss{p.Stream, p.Partition, l.First, l.Last, l.Last + 1 - l.First - l.Intact, l.Unknown, s.since(l.Age).Seconds(), l.Dismissed, suspected})
 		}
 	}
 	return out
@@ -76,19 +85,12 @@ func (s *Store) DismissLosses() error {
 			s.state.Put(dismissedPrefix+g.Partition().String(), binary.AppendVarint(nil, g.Dropped()))
 		}
 	}
-	s.lossesMu.Lock()
-	all := s.losses()
-	for i := range all {
-		all[i].Dismissed = true
-	}
-	b, err := msgpack.Marshal(all)
-	if err == nil && len(all) > 0 {
-		s.state.Put(lossesKey, b)
-	}
-	s.lossesMu.Unlock()
-	if err != nil {
-		return err
-	}
+	s.updateLosses(func(all []loss) []loss {
+		for i := range all {
+			all[i].Dismissed = true
+		}
+		return all
+	})
 	return s.SaveState()
 }
 
@@ -96,21 +98,29 @@ func (s *Store) DismissLosses() error {
 // have been drained or dropped, or were never acknowledged.
 func (s *Store) AddLoss(p metadata.PartitionID, first, last int64) {
 	if g := s.Log(p); g != nil {
-		g.reportLoss(loss{Ref: g.ref, First: first, Last: min(last, g.HighWatermark()-1)})
+		// A table's reader continues without the records at once.
+		g.reportLoss(loss{First: first, Last: min(last, g.HighWatermark()-1), Final: metadata.IsTable(p.Stream)})
 	}
+}
+
+// ConfirmLoss is like [Store.AddLoss], but the loss is never withdrawn. The drain calls it before it continues
+// without the records.
+func (l *Log) ConfirmLoss(first, last int64) {
+	l.reportLoss(loss{First: first, Last: last, Final: true})
+	_ = l.store.saveLosses() // Run retries, and logs the error
 }
 
 // reportLoss adds a loss to Losses, and logs it if it is new.
 func (l *Log) reportLoss(x loss) {
 	s := l.store
 	l.mu.Lock() // keeps retention from dropping the same records concurrently and counting them twice
-	x.First = max(x.First, l.released)
-	fresh := s.storeLoss(x)
+	x.Ref, x.First, x.Epoch, x.Age = l.ref, max(x.First, l.released), l.lastEpoch, s.age()
+	fresh := s.updateLosses(func(all []loss) []loss { return addLoss(all, x) })
 	l.mu.Unlock()
 	if !fresh {
 		return
 	}
-	const message = "the disk lost acknowledged records, and there is no other replica"
+	const message = "acknowledged records are damaged or missing on the disk, and there is no other replica"
 	s.limiter.Log(message, slog.LevelError, message, "partition", l.Partition(), "first", x.First, "last", x.Last, "unknownBytes", x.Unknown)
 }
 
@@ -126,16 +136,59 @@ func (s *Store) lostBetween(ref uint32, from, to int64) (n int64) {
 	return n
 }
 
-// storeLoss adds a loss to State. It returns false if the loss is empty or already known.
-func (s *Store) storeLoss(x loss) bool {
-	if x.First > x.Last && x.Unknown == 0 {
-		return false
+// withdrawLosses removes records that have turned out to be readable or delivered from the losses that are not final.
+func (l *Log) withdrawLosses(r offsets) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.store.updateLosses(func(all []loss) (rest []loss) {
+		for _, x := range all {
+			_, epochEnd := l.epochs.endOffset(x.Epoch, l.end)
+			first, next := max(x.First, r.first), min(x.Last+1, r.next, epochEnd)
+			if x.Ref != l.ref || x.Final || first >= next {
+				rest = append(rest, x)
+				continue
+			}
+			l.store.stats.damaged.Add(1)
+			l.store.lossWithdrawn.Store(true)
+			before, after := x, x
+			before.Last, after.First = first-1, next
+			rest = append(rest, before, after)
+		}
+		return slices.DeleteFunc(rest, loss.isEmpty)
+	})
+}
+
+// HasWithdrawnLoss reports whether records have been removed from Losses since Open.
+func (s *Store) HasWithdrawnLoss() bool { return s.lossWithdrawn.Load() }
+
+// recheckLosses rereads the losses that are not final, which withdraws those that are readable.
+func (s *Store) recheckLosses() {
+	for _, x := range s.losses() {
+		g := s.logByRef(x.Ref)
+		if g == nil || x.Final {
+			continue
+		}
+		if s.unreplicated.Load() { // the only drain has passed these without ConfirmLoss, so it did not need them
+			released := g.get(&g.released) // read first, since retention raises it together with the start
+			g.withdrawLosses(offsets{g.StartOffset(), released})
+		}
+		for at := max(x.First, g.StartOffset()); at <= x.Last; {
+			read, _ := g.readTo(g.synced, at, nil, holeReadBytes)
+			if at = batch.EndOffset(read); at == 0 {
+				break
+			}
+		}
 	}
+}
+
+// updateLosses applies change to the losses in State, and reports whether that made a difference.
+func (s *Store) updateLosses(change func([]loss) []loss) bool {
 	s.lossesMu.Lock()
 	defer s.lossesMu.Unlock()
-	x.Age = s.age()
-	all, fresh := addLoss(s.losses(), x)
-	if !fresh {
+	before := s.losses()
+	all := change(slices.Clone(before))
+	s.lossesFinal.Store(!slices.ContainsFunc(all, func(l loss) bool { return !l.Final }))
+	if slices.Equal(all, before) {
 		return false
 	}
 	b, err := msgpack.Marshal(all)
@@ -152,21 +205,26 @@ func (s *Store) storeLoss(x loss) bool {
 	return true
 }
 
-// addLoss adds x to the known losses, merging it with any that overlap or adjoin it. It returns false if all
-// of x is already known.
-func addLoss(all []loss, x loss) ([]loss, bool) {
+func (l loss) isEmpty() bool { return l.First > l.Last && l.Unknown == 0 }
+
+// addLoss adds x to the known losses, merging it with any that overlap or adjoin it.
+func addLoss(all []loss, x loss) []loss {
+	if x.isEmpty() {
+		return all
+	}
 	var rest []loss
-	for _, k := range all {
+	for i, k := range all {
 		switch {
 		case k.Ref != x.Ref || k.Last+1 < x.First || x.Last+1 < k.First:
 			rest = append(rest, k)
 		case k.First <= x.First && x.Last <= k.Last && x.Unknown <= k.Unknown:
-			return all, false
+			all[i].Final = k.Final || x.Final
+			return all
 		default:
 			x = x.merge(k)
 		}
 	}
-	return append(rest, x), true
+	return append(rest, x)
 }
 
 // merge returns a loss that covers both l and k.
@@ -176,6 +234,8 @@ func (l loss) merge(k loss) loss {
 	}
 	l.Intact += max(0, k.First-l.Last-1, l.First-k.Last-1)
 	l.Dismissed = l.Dismissed && k.Dismissed
+	l.Final = l.Final || k.Final || l.Intact > 0 // it is no longer known which records are the intact ones
+	l.Epoch, l.Age = min(l.Epoch, k.Epoch), min(l.Age, k.Age)
 	l.First, l.Last, l.Unknown = min(l.First, k.First), max(l.Last, k.Last), max(l.Unknown, k.Unknown)
 	return l
 }
@@ -339,7 +399,7 @@ func (l *Log) hasLostEnd() bool { return l.get(&l.tailNext)+l.get(&l.tailUnknown
 
 func (s *Store) findLossesOf(g *Log) error {
 	g.mu.Lock()
-	end := loss{Ref: g.ref, First: g.tailFirst, Last: g.tailNext - 1, Unknown: g.tailUnknown}
+	end := loss{First: g.tailFirst, Last: g.tailNext - 1, Unknown: g.tailUnknown, Final: true}
 	g.tailNext, g.tailUnknown = 0, 0
 	g.mu.Unlock()
 	g.reportLoss(end)

@@ -250,3 +250,57 @@ func TestFailedCreationIsNoLoss(t *testing.T) {
 		await.NoError(t, s.Close())
 	}
 }
+
+// Two records read wrong for a while. They stay lost only if they never reach the upstream, even if the store
+// restarts in between.
+func TestLossIsWithdrawn(t *testing.T) {
+	for name, c := range map[string]struct {
+		meanwhile func(*Log)
+		healed    []int
+		want      string
+	}{
+		"still damaged":       {want: "[a/0 1-2]"},
+		"readable again":      {healed: []int{1, 2}, want: "[]"},
+		"partly readable":     {healed: []int{1}, want: "[a/0 2-2]"},
+		"found upstream":      {meanwhile: func(g *Log) { g.Release(4); g.store.recheckLosses() }, want: "[]"},
+		"passed by the drain": {meanwhile: func(g *Log) { g.ConfirmLoss(1, 2) }, healed: []int{1, 2}, want: "[a/0 1-2]"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			cfg := crashConfig(vfstest.NewPowerCut())
+			s := openWithStream(t, cfg, 1)
+			await.NoError(t, s.SetWithoutReplicas())
+			g := s.Log(pid(0))
+			for range 4 {
+				mustAppend(t, g, "value")
+			}
+			flip := func(offset int) {
+				ref, b := g.lane.activeIndex[g.ref].Refs[offset], []byte{0}
+				f, err := s.fs.Open(s.pool.path(g.lane.active.slot))
+				await.NoError(t, err)
+				_, readErr := f.ReadAt(b, int64(ref.Pos+ref.Len)-2)
+				_, err = f.WriteAt([]byte{b[0] ^ 1}, int64(ref.Pos+ref.Len)-2)
+				await.NoError(t, errors.Join(readErr, err, f.Close()))
+			}
+			for _, offset := range []int{1, 2} {
+				flip(offset)
+				g.Read(int64(offset), nil, 1)
+			}
+			if got := s.Losses(); len(got) != 1 || !got[0].Suspected {
+				t.Fatalf("got the losses %+v, want a suspected one", got)
+			}
+			if c.meanwhile != nil {
+				c.meanwhile(g)
+			}
+			for _, offset := range c.healed {
+				flip(offset)
+			}
+			await.NoError(t, s.Close())
+			s = openStore(t, cfg)
+			defer s.Close()
+			s.recheckLosses()
+			if got := fmt.Sprint(ranges(s)); got != c.want {
+				t.Errorf("got the losses %s, want %s", got, c.want)
+			}
+		})
+	}
+}

@@ -290,7 +290,7 @@ func (l *Log) reportMissing(r offsets) {
 	l.packs.missing = append(l.packs.missing, r)
 	s.stats.damaged.Add(1)
 	text := fmt.Sprintf("%s: the packed file with records %d to %d is missing or damaged", l.Partition(), r.first, r.next-1)
-	s.log.Error("the disk lost acknowledged records", incident.DiskDamage.Attr(), "error", text)
+	s.log.Error("the disk lost acknowledged records", "error", text)
 	key := fmt.Sprintf("%spacked/%d-%d", damageKeys, l.ref, r.next)
 	if s.state.Get(key) != nil {
 		return // already reported by an earlier Open

@@ -54,6 +54,11 @@ func (l *Log) readTo(now func() bounds, offset int64, buf []byte, maxSize int) (
 	for {
 		b := now()
 		out, err := l.read(offset, b, buf, maxSize)
+		if provesDamage(err) { // unless the bytes were damaged on their way from the disk
+			if out, err = l.read(offset, b, buf, maxSize); err == nil && now() == b {
+				l.store.stats.damaged.Add(1)
+			}
+		}
 		if err != nil {
 			out, err = l.readFromMemory(offset, b, out, err, maxSize)
 		}
@@ -69,6 +74,8 @@ func (l *Log) readTo(now func() bounds, offset int64, buf []byte, maxSize int) (
 			err = l.store.readFailures.record(l, offset, err)
 			if err != nil {
 				l.reportUnreadable(err)
+			} else if !l.store.lossesFinal.Load() {
+				l.withdrawLosses(offsets{offset, batch.EndOffset(out[len(buf):])})
 			}
 			return out, err
 		}

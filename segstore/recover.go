@@ -441,7 +441,11 @@ func (s *Store) loadIndex(seg *segmentInfo) (segment.Index, error) {
 // in the lane may have had records there.
 func (s *Store) reportDamage(l *lane, d *segment.Damage) {
 	s.stats.damaged.Add(1)
-	s.log.Error("the disk lost acknowledged commits", incident.DiskDamage.Attr(), "lane", l.name(), "error", d)
+	attrs := []any{"lane", l.name(), "error", d}
+	if !s.manifest.Clean { // a log may have lost its last records, which leaves no hole for Losses to report
+		attrs = append(attrs, incident.DiskDamage.Attr())
+	}
+	s.log.Error("the disk lost acknowledged commits", attrs...)
 	record := func() {
 		key := damageKey(l, d.SegmentID) + fmt.Sprintf("%010d", d.From)
 		if s.state.Get(key) != nil {

@@ -33,7 +33,7 @@ type Stats struct {
 	BytesWritten int64 `json:"written_bytes"` // whole pages, including segment footers and packed files, but not the zeros that initialize a segment file
 	Batches      int64 `json:"batches"`
 	Failures     int64 `json:"failures"` // failed writes or syncs
-	Damaged      int64 `json:"damaged"`  // ranges of acknowledged commits that the disk has lost
+	Damaged      int64 `json:"damaged"`  // places where the disk lost data, or returned wrong data for a while
 
 	PackedFiles      int    `json:"packed_files"`
 	PackedBytes      int64  `json:"packed_bytes"`           // size on disk; included in used_bytes

@@ -133,10 +133,12 @@ type Store struct {
 
 	readFailures readFailures
 
-	unreplicated atomic.Bool       // see SetWithoutReplicas
-	lossesMu     sync.Mutex        // held while modifying Losses
-	lossesNew    atomic.Bool       // some Losses are not yet durable
-	limiter      *retry.LogLimiter // a disk that lost one range may have lost a thousand; the status lists them all
+	unreplicated  atomic.Bool       // see SetWithoutReplicas
+	lossesMu      sync.Mutex        // held while modifying Losses
+	lossesNew     atomic.Bool       // some Losses are not yet durable
+	lossesFinal   atomic.Bool       // it is known that no read can withdraw a loss
+	lossWithdrawn atomic.Bool       // see HasWithdrawnLoss
+	limiter       *retry.LogLimiter // a disk that lost one range may have lost a thousand; the status lists them all
 }
 
 // segmentInfo describes a live segment. It is only a few dozen bytes, so that a large backlog needs little
@@ -271,6 +273,7 @@ func (s *Store) Run(ctx context.Context) error {
 	background.Go(func() { // runs separately so that a bad sector cannot stall the loop below
 		for retry.Sleep(ctx, retentionInterval) == nil {
 			s.recheckUnreadable()
+			s.recheckLosses()
 		}
 	})
 	tick := retry.NewTicker(retentionInterval)

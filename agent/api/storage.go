@@ -35,7 +35,7 @@ type StoreStats struct {
 	BytesWritten int64 `json:"written_bytes"` // in whole pages; includes segment footers and packed files, but not the zeros that preallocate a segment file
 	Batches      int64 `json:"batches"`
 	Failures     int64 `json:"failures"` // failed writes or syncs
-	Damaged      int64 `json:"damaged"`  // ranges of acknowledged commits that the disk lost
+	Damaged      int64 `json:"damaged"`  // places where the disk lost data, or returned wrong data for a while; records need not be lost
 
 	PackedFiles      int    `json:"packed_files"`
 	PackedBytes      int64  `json:"packed_bytes"`           // on disk; a part of used_bytes
@@ -60,7 +60,7 @@ type StoreStats struct {
 	FlushSeconds float64 `json:"flush_seconds"` // duration of a recent flush, in the slowest lane; at least 1 while the disk keeps turning slow
 }
 
-// Loss is a range of acknowledged records that are permanently lost: the disk lost them, no other replica has
+// Loss is a range of acknowledged records that are lost: the disk lost them, no other replica has
 // them, and they were not drained. It mirrors segstore.Loss.
 type Loss struct {
 	Stream    string  `json:"stream"`
@@ -71,6 +71,7 @@ type Loss struct {
 	Unknown   int64   `json:"unknown_bytes,omitempty"` // the log's tail is lost too: at most as many records as fit in this many bytes
 	Seconds   float64 `json:"seconds"`                 // since the loss was found, excluding the time that the store was closed
 	Dismissed bool    `json:"dismissed,omitempty"`     // see segstore.Store.DismissLosses
+	Suspected bool    `json:"-"`                       // listed in StoreStats.Unreadable instead
 }
 
 // CountLost adds the lost records in Storage.Lost to the counts of their partitions and streams.

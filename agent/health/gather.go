@@ -79,6 +79,10 @@ func (r *Reporter) storageStatus() api.Storage {
 	s := api.Storage{StoreStats: api.StoreStats(r.store.Stats())}
 	s.UsedBytes = s.TotalBytes + r.store.OtherBytes()
 	for _, l := range r.store.Losses() {
+		if l.Suspected {
+			s.Unreadable = append(s.Unreadable, fmt.Sprintf("%s/%d: the disk returns wrong data for records %d to %d", l.Stream, l.Partition, l.First, l.Last))
+			continue
+		}
 		s.Lost = append(s.Lost, api.Loss(l))
 	}
 	usage := r.usage()

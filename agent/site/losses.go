@@ -28,7 +28,7 @@ func (s *Site) ownLosses() (all []metadata.Loss) {
 	dropped := metadata.Loss{Cause: metadata.LossDropped, Gateway: s.name, Store: diskID(s.store)}
 	isDamaged := false
 	for _, l := range s.store.Losses() {
-		if !l.Dismissed {
+		if !l.Dismissed && !l.Suspected {
 			isDamaged, damaged.Records = true, damaged.Records+l.Records
 		}
 	}
@@ -84,6 +84,7 @@ func (s *Site) reportLosses(ctx context.Context) error {
 			countedAt = time.Now()
 		}
 		s.reportRollback(ctx)
+		s.withdrawLoss(ctx)
 		known := s.Quorum.Image().Losses
 		for _, own := range s.ownLosses() {
 			i := slices.IndexFunc(known, func(l metadata.Loss) bool { return l.Cause == own.Cause && l.Store == own.Store })
@@ -97,6 +98,20 @@ func (s *Site) reportLosses(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// withdrawLoss removes this disk's loss from the site's metadata if records have turned out not to be lost.
+// reportLosses then reports any that remain. A lower count alone is no evidence: the disk may have lost its list.
+func (s *Site) withdrawLoss(ctx context.Context) {
+	isOwn := func(l metadata.Loss) bool { return l.Cause == metadata.LossDamaged && l.Store == diskID(s.store) }
+	known, own := s.Image().Losses, s.ownLosses()
+	i, k := slices.IndexFunc(known, isOwn), slices.IndexFunc(own, isOwn)
+	if i < 0 || !s.store.HasWithdrawnLoss() {
+		return
+	}
+	if k < 0 || own[k].Records < known[i].Records {
+		_, _ = s.Propose(ctx, metadata.Change{DismissLosses: &metadata.DismissLosses{Losses: known[i : i+1]}}) // the next check retries
+	}
 }
 
 // unreplicated returns the current value for metadata.Member.Unreplicated.

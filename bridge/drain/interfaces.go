@@ -36,6 +36,11 @@ type expiringLog interface {
 	Expire(offset int64) (undated bool)
 }
 
+// lossLog is a Log that keeps a list of its losses. See [segstore.Log.ConfirmLoss].
+type lossLog interface {
+	ConfirmLoss(first, last int64)
+}
+
 // State stores checkpoints. A Put may be lost in a crash, whereas the value of a PutSync is durable once the
 // call returns nil.
 type State interface {

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"time"
 
 	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
@@ -165,6 +166,11 @@ func (a *attempt) handleReadError(err error) error {
 	}
 	if lost.LastOffset < a.next || lost.LastOffset >= a.log.HighWatermark() {
 		return &Error{Kind: Denied, Err: fmt.Errorf("reading the log at offset %d: %w", a.next, err)}
+	}
+	// A gap can't be undone, so give the disk a second chance. Waiting at each of a thousand gaps would stall the drain.
+	if time.Since(a.damagedAt) > time.Minute {
+		a.damagedAt = time.Now()
+		return a.awaitRecords(fmt.Sprintf("the disk returns wrong data for records %d to %d; retrying", lost.FirstOffset, lost.LastOffset))
 	}
 	return a.omitMissing(min(lost.LastOffset+1, a.end), status.OmittedLost, err.Error())
 }

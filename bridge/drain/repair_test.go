@@ -124,7 +124,9 @@ func TestRepairOfOrphanedLogs(t *testing.T) {
 			log.stream = stream
 			r := newDamagedLog(log, repair.InProgress, 10)
 			b := startDrainOf(t, r, newFakeState(nil), ProducerSession{Epoch: EpochOrphaned}, Config{Repairer: r})
-			wantBases(t, "while the repair is under way", b.respondAll(), want...)
+			first := b.respondAll()
+			time.Sleep(RepairInterval)
+			wantBases(t, "while the repair is under way", append(first, b.respondAll()...), want...)
 		})
 	}
 }
@@ -150,7 +152,8 @@ func TestRepairWithoutReplica(t *testing.T) {
 				r.setStates(repair.Unrecoverable, true)
 				first = append(first, b.respondAll()...)
 			}
-			wantBases(t, "all", first, 0, 20, 30)
+			time.Sleep(RepairInterval) // for the second read
+			wantBases(t, "all", append(first, b.respondAll()...), 0, 20, 30)
 			if s := b.Status().Partitions[0]; s.Missed != 10 {
 				t.Errorf("%d missed records, want 10", s.Missed)
 			}
@@ -251,4 +254,16 @@ func TestUnreadableRecords(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Records that read wrong only for a moment are delivered, even without another replica.
+func TestBadReadIsNoGap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newDamagedLog(newFakeLog(t, 0, 3), repair.Unrecoverable, 10)
+		b := startDamagedDrain(t, r, nil)
+		wantBases(t, "before the bad read", b.respondAll(), 0)
+		r.setStates(repair.Repaired, false)
+		time.Sleep(RepairInterval)
+		wantBases(t, "after it", b.respondAll(), 10, 20)
+	})
 }

@@ -338,6 +338,7 @@ type flow struct {
 	lingerUntil time.Time // when Config.Linger expires for the oldest pending record; zero if none is lingering
 	lateUntil   time.Time // requests that got no response may still arrive until this time
 	attemptAt   time.Time // when the current attempt started, which was before its lookup
+	damagedAt   time.Time // when the flow last waited to reread damaged records
 	logged      string    // the reason that was logged last
 
 	// The same, for unsetclock.go.
@@ -1378,6 +1379,9 @@ func (a *attempt) omitMissing(to int64, reason status.OmissionReason, detail str
 		return err
 	}
 	first := a.cursor.Position
+	if log, ok := a.log.(lossLog); ok && reason == status.OmittedLost {
+		log.ConfirmLoss(first, to-1)
+	}
 	a.noteOmission(reason, first, to)
 	if err := a.omitRecords(a.cursor.skipTo(to), Tallies{Gaps: oneRange(to - first)}); err != nil {
 		return err
