@@ -43,7 +43,7 @@ type lookup struct {
 	cannotScan   bool  // cannotRead, or the upstream served one of the flow's batches without its producer ID
 	servesIDs    bool  // a scan has seen a batch with a producer ID
 	hasAnonymous bool  // a scan has seen a batch without one
-	short        bool  // the upstream's sequence check protects the records in doubt, so a long scan isn't worth it
+	maxFruitless int64 // limit on scanBudget.fruitless; 0 means none
 	hasReported  bool  // reportUnknown has reported records
 	fetchBytes   int   // size of the next fetch
 	read         int64 // bytes fetched so far
@@ -326,7 +326,7 @@ func (l *lookup) highWatermark(ctx context.Context) (int64, error) {
 }
 
 // searchInDoubt searches for records beyond the cursor of a flow whose acknowledged records are present.
-func (l *lookup) searchInDoubt(ctx context.Context, f *lookupResult, d doubtScope, hasLease bool) error {
+func (l *lookup) searchInDoubt(ctx context.Context, f *lookupResult, d doubtScope, hasLease bool) (err error) {
 	first, hasFirst := l.recordAt(ctx, max(f.Position, l.log.StartOffset()))
 	if err := ctx.Err(); err != nil {
 		return err
@@ -349,16 +349,9 @@ func (l *lookup) searchInDoubt(ctx context.Context, f *lookupResult, d doubtScop
 		}
 		from = min(from, floor)
 	}
-	l.short = recent && l.cannotIdentifyBatches() && !d.knownSent
-	s, err := l.scan(ctx, &f.Cursor, from, l.end, d.end)
-	l.short = false
-	if err != nil {
+	if f.unknown, err = l.scanInDoubt(ctx, &f.Cursor, from, d); err != nil {
 		return err
 	}
-	if s.next > f.Position {
-		s.moveCursor(&f.Cursor)
-	}
-	f.unknown = l.isPartial(s) && f.Position < d.end
 	if !f.unknown {
 		return l.moveToEnd(ctx, f)
 	}

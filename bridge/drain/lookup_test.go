@@ -69,9 +69,10 @@ func (s scenario) setUplink(up bool) {
 
 // othersWrite appends batches from other sites.
 func (s scenario) othersWrite(bytes int) {
+	size := min(bytes, 1<<20)
 	s.onBroker(func(br *broker) {
-		for ; bytes > 0; bytes -= 1 << 20 {
-			br.append(brokerBatch{id: -1, bytes: 1 << 20, timestamp: time.Now().UnixMilli()}, 70_000)
+		for ; bytes > 0; bytes -= size {
+			br.append(brokerBatch{id: -1, bytes: size, timestamp: time.Now().UnixMilli()}, 70_000)
 		}
 	})
 	s.sleep(time.Second)
@@ -106,8 +107,9 @@ func (s scenario) finish(duplicates, reported int) {
 }
 
 const (
-	withinBudget = MaxScanBytes / 8
-	beyondBudget = 2 * MaxScanBytes
+	withinShortScan = shortScanBytes / 2
+	withinBudget    = MaxScanBytes / 8
+	beyondBudget    = 2 * MaxScanBytes
 )
 
 // On a large, busy topic, restarts, crashes and outages shorter than a day cause no scans and no reports.
@@ -171,15 +173,15 @@ func TestOwnBatchesDoNotSpendTheBudget(t *testing.T) {
 // The response to a batch is lost, and the gateway comes back only after the broker has expired its producer.
 func TestBatchInFlightBeforeLongOutage(t *testing.T) {
 	for _, c := range []struct {
-		arrives             bool
-		before, after       int // bytes from other sites between the last acknowledgment and that batch, and after it
-		duplicates, reports int
+		arrives       bool
+		before, after int // bytes from other sites between the last acknowledgment and that batch, and after it
+		reports       int
 	}{
 		{arrives: true, after: beyondBudget},
-		{arrives: false, after: withinBudget},
+		{arrives: false, after: withinShortScan},
 		{arrives: false, after: beyondBudget, reports: 5},
 		{arrives: true, before: withinBudget},
-		{arrives: true, before: beyondBudget, duplicates: 5, reports: 5},
+		{arrives: true, before: beyondBudget},
 	} {
 		forEachTopology(t, fmt.Sprintf("%+v", c), func(t *testing.T, s scenario) {
 			s.boot()
@@ -192,9 +194,55 @@ func TestBatchInFlightBeforeLongOutage(t *testing.T) {
 			s.stopUntilExpired()
 			s.boot()
 			s.publish(20)
-			s.finish(c.duplicates, c.reports)
+			s.finish(0, c.reports)
 		})
 	}
+}
+
+// An outage outlasts the producers on a busy topic. However often the gateway restarts, it reads little. Without a
+// restart it knows that it has sent nothing.
+func TestLongOutageReadsLittle(t *testing.T) {
+	for restarts, reports := range []int{0, 10, 20, 30} {
+		forEachTopology(t, fmt.Sprint(restarts, " restarts"), func(t *testing.T, s scenario) {
+			s.broker.producerTTL = time.Minute
+			s.boot()
+			s.drain(10)
+			if err := s.current().drainer.Pause(t.Context(), testPartition, true); err != nil {
+				t.Fatal(err)
+			}
+			for i := range restarts + 1 {
+				if i > 0 {
+					s.boot()
+				}
+				s.publish(10)
+				for range 100 {
+					s.othersWrite(50 << 10)
+				}
+			}
+			s.stepExpire()
+			s.finish(0, reports)
+			if limit := 2*shortScanBytes + 100<<10; s.broker.fetched > limit {
+				t.Errorf("the lookups have read %d bytes, want at most %d", s.broker.fetched, limit)
+			}
+		})
+	}
+}
+
+// The power fails for days, and the stored cursor is several batches behind. They lie far apart in a busy topic.
+func TestSparseBatchesAreFoundByTime(t *testing.T) {
+	forEachTopology(t, "", func(t *testing.T, s scenario) {
+		s.boot()
+		for range 5 {
+			s.drain(10)
+			s.othersWrite(beyondBudget)
+		}
+		s.end(s.current(), true)
+		s.siteState.lazy = nil
+		s.sleep(25 * time.Hour)
+		s.stepExpire()
+		s.boot()
+		s.finish(0, 0)
+	})
 }
 
 // A disk is restored from an image with a backlog that the original drained a day ago.
@@ -369,7 +417,7 @@ func TestRecentRecordsGetShortScan(t *testing.T) {
 		s.othersWrite(beyondBudget)
 		s.boot()
 		s.finish(0, 0)
-		if s.broker.fetched > 2*shortScanBytes {
+		if s.broker.fetched > shortScanBytes+1<<20 { // a fetch returns a whole batch
 			t.Errorf("the lookups have read %d bytes, want about %d", s.broker.fetched, shortScanBytes)
 		}
 	})

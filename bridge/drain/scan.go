@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"cistern/gossip/base/retry"
@@ -25,8 +26,9 @@ const (
 	maxFailedScanTime = 20 * time.Minute
 	// dailyDivisor stops scans once they have read 1/dailyDivisor of the uplink's remaining daily budget.
 	dailyDivisor = 4
-	// shortScanBytes limits a scan whose only benefit is to avoid resending records. See lookup.short.
-	shortScanBytes = 1 << 20
+	// shortScanBytes is how far a scan reads past the flow's last batch if nothing suggests that there are more.
+	// See lookup.scanInDoubt.
+	shortScanBytes = 512 << 10
 )
 
 // Fetch sizes and retries for a scan.
@@ -53,6 +55,10 @@ type scanBudget struct {
 	bytes  int64
 	time   time.Duration
 	failed time.Duration
+
+	// fruitless is the number of bytes that scans have read since one last found a batch or reached a result, or
+	// a batch failed. It keeps the next attempts and flows from repeating a search that was abandoned.
+	fruitless atomic.Int64
 }
 
 // isSpent reports whether scans have used up MaxScanTime, maxFailedScanTime or maxBytes.
@@ -61,6 +67,7 @@ func (b *scanBudget) isSpent(maxBytes int64) bool {
 	defer b.mu.Unlock()
 	if time.Since(b.since) >= ScanPeriod {
 		b.since, b.bytes, b.time, b.failed = time.Now(), 0, 0, 0
+		b.fruitless.Store(0)
 	}
 	return b.bytes >= maxBytes || b.time >= MaxScanTime || b.failed >= maxFailedScanTime
 }
@@ -78,8 +85,15 @@ func (l *lookup) mayScan() (bool, error) {
 	if limiter.DailyBytes > 0 {
 		maxBytes = min(maxBytes, (limiter.DailyBytes-limiter.BytesToday)/dailyDivisor)
 	}
-	shortDone := l.short && l.read >= shortScanBytes
-	return !shortDone && !l.scanned.isSpent(maxBytes), nil
+	return !l.scanned.isSpent(maxBytes) && l.fetchLimit() > 0, nil
+}
+
+// fetchLimit returns how many bytes the next fetch may read within l.maxFruitless.
+func (l *lookup) fetchLimit() int {
+	if l.maxFruitless == 0 {
+		return maxFetchBytes
+	}
+	return int(max(0, l.maxFruitless-l.scanned.fruitless.Load()))
 }
 
 // spend charges a fetch to the budget. The batches of the flow with cursor c are exempt, because reading them
@@ -90,6 +104,11 @@ func (b *scanBudget) spend(c *Cursor, headers []batch.Header, all int, took time
 		if c != nil && c.hasSent(&headers[i]) {
 			own += headers[i].Size()
 		}
+	}
+	if own > 0 {
+		b.fruitless.Store(0)
+	} else {
+		b.fruitless.Add(int64(min(all, shortScanBytes))) // one large batch must not use up two short scans
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -115,8 +134,9 @@ type scanResult struct {
 	first, next int64 // local offsets of the first record found and after the last one; next is 0 if none was found
 	end         int64 // upstream offset after the last record found
 	// The remaining fields describe the part of the section after the last batch found.
-	hasGaps      bool // some of it was not read
-	hasAnonymous bool // it contains a batch without a producer ID
+	hasGaps      bool  // some of it was not read
+	hasAnonymous bool  // it contains a batch without a producer ID
+	stoppedAt    int64 // upstream offset at which the scan was abandoned, or 0
 }
 
 func (s scanResult) isFound() bool { return s.next > 0 }
@@ -172,7 +192,7 @@ func (l *lookup) scan(ctx context.Context, c *Cursor, from, to, until int64) (s 
 			return s, err
 		}
 		if len(headers) == 0 {
-			s.hasGaps = true
+			s.hasGaps, s.stoppedAt = true, from
 			break
 		}
 		for i := 0; i < len(headers) && from < to; i++ {
@@ -185,17 +205,53 @@ func (l *lookup) scan(ctx context.Context, c *Cursor, from, to, until int64) (s 
 				l.hasAnonymous, s.hasAnonymous = true, true
 			case c == nil || c.hasSent(h):
 				s.add(c, h)
+				l.maxFruitless = min(l.maxFruitless, shortScanBytes) // leave enough for scanInDoubt to skip ahead again
 			}
 		}
 	}
 	return s, nil
 }
 
+// scanInDoubt scans from an upstream offset for the records in d, and moves c past those that it finds. It reports
+// whether it may have missed some.
+//
+// Only the whole rest of the partition can prove that records are absent, which is too much to read after every long
+// outage. Unless someone is known to have sent them, it looks only where a batch in flight would be: after the
+// previous batch, and among the records of its own time. Timestamps may be wrong, so the part between stays unknown.
+func (l *lookup) scanInDoubt(ctx context.Context, c *Cursor, from int64, d doubtScope) (partial bool, err error) {
+	defer func() { l.maxFruitless = 0 }()
+	if !d.knownSent {
+		l.maxFruitless = shortScanBytes
+	}
+	for {
+		s, err := l.scan(ctx, c, from, l.end, d.end)
+		if err != nil {
+			return false, err
+		}
+		if s.next > c.Position {
+			s.moveCursor(c)
+			partial = false
+		}
+		if partial = partial || l.isPartial(s); !partial || c.Position >= d.end {
+			l.scanned.fruitless.Store(0)
+			return false, nil
+		}
+		if s.stoppedAt == 0 {
+			return true, nil
+		}
+		from, _, err = l.scanFloor(ctx, max(c.Position, l.log.StartOffset()))
+		if err != nil || from <= s.stoppedAt {
+			return true, err
+		}
+		l.maxFruitless = 2 * shortScanBytes
+	}
+}
+
 // fetch returns the headers of the upstream's batches starting at offset, and charges them to the budget. If
 // single is true, only the first header is needed. The result is empty if the upstream serves nothing or the
 // budget is exhausted.
 func (l *lookup) fetch(ctx context.Context, c *Cursor, offset int64, single bool) (headers []batch.Header, err error) {
-	size := max(l.fetchBytes, minFetchBytes)
+	size := max(min(l.fetchBytes, l.fetchLimit()), minFetchBytes)
 	mayRead := !l.cannotScan
 	if single {
 		size = 1

@@ -1091,6 +1091,7 @@ func (a *attempt) close() {
 // next attempt resends f and all later batches, and the broker deduplicates any that it already has.
 func (a *attempt) handleFailure(ctx context.Context, f inFlightBatch, failure error) error {
 	a.resent.Add(int64(len(a.inFlight)) + 1)
+	a.scanned.fruitless.Store(0)
 	if KindOf(failure) == Retry {
 		a.expectLateRequests()
 	}
