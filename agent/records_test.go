@@ -68,29 +68,18 @@ func TestEnvelopeAtMQTTUpstream(t *testing.T) {
 	reader.until(`{"topic":"plant/t","time":"2026-01-02T03:04:05.006Z","value":22}`)
 }
 
-// A record that is too old for a topic managed by someone else raises a warning, which survives restarts
-// until it is dismissed.
+// A record that is too old for a topic managed by someone else raises a warning, which survives restarts.
 func TestReplacedTimestampWarning(t *testing.T) {
 	a := newAgent(t, fmt.Sprintf("[uplink.kafka]\nbrokers = ['%s']", newUpstream(t, 1).ListenAddrs()[0]))
 	stop := run(t, a)
 	a.awaitMQTT(t)
-	sendOld := func() {
-		t.Helper()
-		a.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Value: []byte("22"), Timestamp: time.Now().AddDate(0, 0, -14).UnixMilli()})
-		await.True(t, func() bool { return a.hasWarning(api.TimestampsReplaced) }, "the warning")
-	}
-	sendOld()
+	a.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Value: []byte("22"), Timestamp: time.Now().AddDate(0, 0, -14).UnixMilli()})
+	await.True(t, func() bool { return a.hasWarning(api.TimestampsReplaced) }, "the warning")
 	stop()
 	a = New(a.config, "test", testLog(t))
 	run(t, a)
 	a.awaitMQTT(t)
-	if d := a.Status(); d.Summary.Healthy || d.Restamped.Streams["mqtt"] != 1 {
+	if d := a.Status(); d.Restamped.Streams["mqtt"] != 1 {
 		t.Errorf("after a restart: got %q with %+v, want a warning about 1 record", d.Summary.Text, d.Restamped)
 	}
-	_, err := a.dismiss(t.Context(), api.DismissRequest{})
-	await.NoError(t, err)
-	if a.hasWarning(api.TimestampsReplaced) {
-		t.Error("the warning stays after its dismissal")
-	}
-	sendOld()
 }

@@ -219,6 +219,9 @@ func (s *Store) age() int64 {
 // since returns how long the store has been open since it had the given age.
 func (s *Store) since(age int64) time.Duration { return time.Duration(s.age()-age) * time.Millisecond }
 
+// Age returns how long the store has been open, over all starts.
+func (s *Store) Age() time.Duration { return s.since(0) }
+
 // ID returns the store's ID, which never changes.
 func (s *Store) ID() segment.StoreID { return s.id }
 

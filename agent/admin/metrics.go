@@ -98,7 +98,7 @@ func (e *exposition) gateway(d *api.Document) {
 	e.Add("cistern_write_budget_bytes", "Bytes the journal may write in a day; 0 without a budget.", s.DailyWriteBudget)
 	e.Add("cistern_write_allowance_bytes", "Bytes the journal may write before acknowledgments wait for the write budget.", s.WriteAllowance)
 	e.Add("cistern_write_budget_throttled", "1 if acknowledgments waited for the write budget in the last minute.", s.WriteBudgetThrottled)
-	e.Add("cistern_possible_duplicate_records", "Records that may have arrived upstream twice or out of order, since the last `cistern dismiss`.", d.PossibleDuplicates.Records())
+	e.Add("cistern_possible_duplicate_records", "Records that may have arrived upstream twice or out of order. Reset after a day without any.", d.PossibleDuplicates.Records())
 	e.Add("cistern_mqtt_connections", "Open connections of MQTT clients.", d.MQTT.Clients)
 	if d.Kafka != nil {
 		e.Add("cistern_kafka_connections", "Open connections of Kafka clients.", d.Kafka.Clients)

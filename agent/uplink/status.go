@@ -1,7 +1,6 @@
 package uplink
 
 import (
-	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -21,8 +20,8 @@ func (o *Upstream) Describe(d *api.Document) {
 	for _, l := range o.dlq.losses() {
 		d.Storage.Lost = append(d.Storage.Lost, api.Loss(l))
 	}
-	d.PossibleDuplicates = drain.LoadPossibleDuplicates(o.store.State())
-	d.Restamped = drain.LoadRestamped(o.store.State())
+	d.PossibleDuplicates = drain.LoadPossibleDuplicates(notes{o.store})
+	d.Restamped = drain.LoadRestamped(notes{o.store})
 	o.describeDLQ(d)
 	d.Delivery = o.delivery(d, time.Now())
 	d.Streams = slices.DeleteFunc(d.Streams, func(s api.Stream) bool {
@@ -31,10 +30,8 @@ func (o *Upstream) Describe(d *api.Document) {
 	})
 }
 
-// Dismiss dismisses the possible duplicates, the replaced timestamps, and the losses of the dead-letter queue.
-func (o *Upstream) Dismiss() error {
-	return errors.Join(drain.DismissPossibleDuplicates(o.store.State()), drain.DismissRestamped(o.store.State()), o.dlq.dismissLosses())
-}
+// Dismiss dismisses the losses of the dead-letter queue.
+func (o *Upstream) Dismiss() error { return o.dlq.dismissLosses() }
 
 // UplinkState returns the uplink's state, as in status.Uplink.State.
 func (o *Upstream) UplinkState() string {

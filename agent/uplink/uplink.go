@@ -212,7 +212,7 @@ func (o *Upstream) codecFor(stream string) metadata.Codec {
 // addPossibleDuplicates stores a range of records for the POSSIBLE_DUPLICATES warning. A failed write does not stop the
 // drain; the status still shows the range until the next restart.
 func (o *Upstream) addPossibleDuplicates(u status.InDoubtRange) {
-	if err := drain.AddPossibleDuplicates(o.store.State(), u); err != nil {
+	if err := drain.AddPossibleDuplicates(notes{o.store}, u); err != nil {
 		o.log.Warn("possible duplicates can't be stored", "stream", u.Stream, "partition", u.Partition, "first", u.First, "last", u.Last, "error", err)
 	}
 }
@@ -220,7 +220,7 @@ func (o *Upstream) addPossibleDuplicates(u status.InDoubtRange) {
 // addRestamped counts records for the warning TIMESTAMPS_REPLACED. As in addPossibleDuplicates, a failed write
 // does not stop the drain.
 func (o *Upstream) addRestamped(p metadata.PartitionID, records int64) {
-	if err := drain.AddRestamped(o.store.State(), p, records); err != nil {
+	if err := drain.AddRestamped(notes{o.store}, p, records); err != nil {
 		o.log.Warn("the count of replaced timestamps can't be stored", "partition", p, "records", records, "error", err)
 	}
 }

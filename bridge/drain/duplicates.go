@@ -84,17 +84,6 @@ func AddPossibleDuplicates(state State, u status.InDoubtRange) error {
 	return state.PutSync(duplicatesKey, b)
 }
 
-// DismissPossibleDuplicates clears the list of possible duplicates in a gateway's local state. It returns any error
-// from State.PutSync.
-func DismissPossibleDuplicates(state State) error {
-	duplicatesMu.Lock()
-	defer duplicatesMu.Unlock()
-	if len(state.Get(duplicatesKey)) == 0 {
-		return nil
-	}
-	return state.PutSync(duplicatesKey, nil)
-}
-
 // duplicateRange is a part of the log that may have reached the upstream under different producer IDs or sequence
 // numbers, because another gateway may be sending an orphaned log's records or a fork hides them (see
 // fork.hidesSentRecords). The upstream can't deduplicate such records, and failing to find them there proves

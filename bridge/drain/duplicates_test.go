@@ -115,7 +115,4 @@ func TestPossibleDuplicatesList(t *testing.T) {
 	if size := len(state.Get(duplicatesKey)); size > segstore.MaxStateValue {
 		t.Errorf("the list takes %d bytes, want at most %d", size, segstore.MaxStateValue)
 	}
-	if err := DismissPossibleDuplicates(state); err != nil || LoadPossibleDuplicates(state).Records() != 0 {
-		t.Errorf("after DismissUnproven: got %+v and error %v, want an empty list", LoadPossibleDuplicates(state), err)
-	}
 }

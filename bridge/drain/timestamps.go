@@ -249,13 +249,3 @@ func AddRestamped(state State, p metadata.PartitionID, records int64) error {
 	state.Put(restampedKey, b)
 	return nil
 }
-
-// DismissRestamped resets the counts in a gateway's local state. It returns any error from State.PutSync.
-func DismissRestamped(state State) error {
-	restampedMu.Lock()
-	defer restampedMu.Unlock()
-	if len(state.Get(restampedKey)) == 0 {
-		return nil
-	}
-	return state.PutSync(restampedKey, nil)
-}

@@ -130,16 +130,16 @@ type TimestampPolicy struct {
 	Setting string `msgpack:"s,omitempty"`
 }
 
-// RestampedCounts counts the records that were sent with a new or uncorrected timestamp since an operator last dismissed the
-// warning.
+// RestampedCounts counts the records that were sent with a new or uncorrected timestamp. It is reset after
+// a day of running time without any.
 type RestampedCounts struct {
 	Records int64 `json:"records" msgpack:"n"`
 	// Streams holds the counts for the first 20 affected streams.
 	Streams map[string]int64 `json:"streams" msgpack:"s"`
 }
 
-// InDoubtList lists the ranges that a gateway has sent without an exactly-once guarantee since an operator
-// last dismissed the warning.
+// InDoubtList lists the ranges that a gateway has sent without an exactly-once guarantee. It is emptied
+// after a day of running time without a new one.
 type InDoubtList struct {
 	Ranges []InDoubtRange `json:"ranges" msgpack:"r"` // newest last
 	// Unlisted is the number of records in older ranges that no longer fit in the list.
