@@ -27,21 +27,22 @@ type Log struct {
 	name  atomic.Pointer[metadata.PartitionID] // written under mu; see OrphanStream
 	ref   uint32                               // the log's number in this store
 
-	mu         sync.Mutex
-	start      int64
-	end        int64
-	hw         int64
-	epoch      int32 // stamped on locally appended batches
-	epochs     epochCache
-	released   int64 // retention may free the records below this offset; see Release
-	pinnedFrom int64 // see Pin
-	cursor     int64 // see SetCursor; -1 if not set
-	bytes      int64 // size of the log's batches in segments, excluding those already repacked
-	extents    []extent
-	packs      packSet
-	growth     growth
-	inFlight   []inFlight     // batches currently being written, if the log is replicated
-	watchers   retry.Watchers // woken when the high watermark moves
+	mu          sync.Mutex
+	start       int64
+	end         int64
+	hw          int64
+	epoch       int32 // stamped on locally appended batches
+	epochs      epochCache
+	released    int64 // retention may free the records below this offset; see Release
+	maxReleased int64 // see MaxReleased
+	pinnedFrom  int64 // see Pin
+	cursor      int64 // see SetCursor; -1 if not set
+	bytes       int64 // size of the log's batches in segments, excluding those already repacked
+	extents     []extent
+	packs       packSet
+	growth      growth
+	inFlight    []inFlight     // batches currently being written, if the log is replicated
+	watchers    retry.Watchers // woken when the high watermark moves
 
 	dropped     int64  // total number of records dropped before they were drained
 	droppedAt   int64  // store age when a record was last dropped
@@ -136,6 +137,10 @@ func (l *Log) Released() int64 {
 	return l.releasedEnd()
 }
 
+// MaxReleased returns the highest offset that has been released since Open. It is only for display: the upstream
+// may have lost the records since.
+func (l *Log) MaxReleased() int64 { return l.get(&l.maxReleased) }
+
 // releasedEnd is like Released, but l.mu must be held.
 func (l *Log) releasedEnd() int64 {
 	switch {
@@ -207,6 +212,7 @@ func (l *Log) Release(offset int64) {
 		l.knownEnd = max(l.knownEnd, offset)
 	}
 	l.released = max(l.released, min(offset, l.end))
+	l.maxReleased = max(l.maxReleased, l.released)
 	l.mu.Unlock()
 	if moved && l.lane.isFullFor(forBacklog) {
 		l.store.wake()
@@ -319,6 +325,7 @@ func (l *Log) truncateTo(id uint64, offset int64) {
 	l.truncated += l.end - offset
 	l.truncations++
 	l.end, l.hw, l.released = offset, min(l.hw, offset), min(l.released, offset)
+	l.maxReleased = min(l.maxReleased, offset)
 	l.epochs.truncate(offset)
 	l.lastEpoch = l.epochs.last()
 	l.cutPacks(offset)

@@ -135,14 +135,16 @@ func (d *Document) Drains(p *Partition) bool {
 // Backlog counts the records that are acknowledged but not yet drained.
 type Backlog struct {
 	Records       int64   `json:"records"`
-	Bytes         int64   `json:"bytes"`          // estimated from the partition's mean record size
-	OldestSeconds float64 `json:"oldest_seconds"` // age of the first batch according to its timestamp; -1 if there is none
+	Bytes         int64   `json:"bytes"`             // estimated from the partition's mean record size
+	OldestSeconds float64 `json:"oldest_seconds"`    // age of the first batch according to its timestamp; -1 if there is none
+	AtMost        bool    `json:"at_most,omitempty"` // upper bounds: the upstream has not been asked since a crash or failover, and may have some of the records
 }
 
 // Add adds o to b.
 func (b *Backlog) Add(o Backlog) {
 	b.Records += o.Records
 	b.Bytes += o.Bytes
+	b.AtMost = b.AtMost || o.AtMost
 	b.OldestSeconds = max(b.OldestSeconds, o.OldestSeconds)
 }
 

@@ -148,6 +148,10 @@ func (o *Upstream) hasInSyncCopy(id metadata.PartitionID) bool {
 // backlog returns the records of a partition that have not reached the upstream yet.
 func (o *Upstream) backlog(log *segstore.Log, p *api.Partition, now time.Time) api.Backlog {
 	first := max(p.StartOffset, p.Cursor, log.Released())
+	isStale := o.isCursorStale(log, p, first)
+	if isStale {
+		first = log.MaxReleased()
+	}
 	b := api.Backlog{Records: max(0, p.HighWatermark-first), OldestSeconds: -1}
 	if !o.isForUpstream(log) {
 		b.Records = 0
@@ -158,11 +162,22 @@ func (o *Upstream) backlog(log *segstore.Log, p *api.Partition, now time.Time) a
 	if b.Records == 0 {
 		return b
 	}
+	b.AtMost = isStale || p.LagIsBound
 	b.Bytes = int64(float64(log.Bytes()) * float64(b.Records) / float64(p.HighWatermark-p.StartOffset))
 	if at := o.recordTime(log, first); !at.IsZero() {
 		b.OldestSeconds = max(0, now.Sub(at).Seconds())
 	}
 	return b
+}
+
+// isCursorStale reports whether the released offset has moved back to cursor only because a new drainer has started
+// from the site's checkpoint, which can be minutes old. It also moves back if the upstream has lost records.
+func (o *Upstream) isCursorStale(log *segstore.Log, p *api.Partition, cursor int64) bool {
+	isCertain := p.Cursor >= 0 && !p.LagIsBound
+	if isCertain || log.MaxReleased() <= cursor || metadata.IsOrphan(log.Partition().Stream) {
+		return false
+	}
+	return !drain.IsRewound(o.store.State().Get(drain.StateKey(log.Partition()))) // see SaveCursors
 }
 
 // timeCache holds the time of one record for each partition, so that the status of an idle log reads nothing.

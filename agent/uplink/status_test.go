@@ -8,6 +8,7 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/bridge/drain/sinktest"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 	"cistern/gossip/controller"
 	"cistern/gossip/controller/standalone"
@@ -98,4 +99,26 @@ func TestAdoptedStreamWithoutHighWatermark(t *testing.T) {
 			t.Errorf("got streams %+v, want the adopted one, with its record above the high watermark", d.Streams)
 		}
 	})
+}
+
+// A new drainer starts at offset 2, although this replica knows that the previous one had reached 9.
+func TestBacklogAfterFailover(t *testing.T) {
+	a, id := open(t, ""), metadata.PartitionID{Stream: "mqtt"}
+	for range 10 {
+		a.append(t, id, batch.Record{Value: []byte("v")})
+	}
+	log := a.store.Log(id)
+	log.Release(9)
+	log.Retain(2)
+	check := func(who string, d status.PartitionDrain, records int64, atMost bool) {
+		t.Helper()
+		var sum api.Backlog
+		sum.Add(a.backlog(log, &api.Partition{HighWatermark: 10, PartitionDrain: d}, time.Now()))
+		if sum.Records != records || sum.AtMost != atMost {
+			t.Errorf("%s: got %+v, want %d records and AtMost %t", who, sum, records, atMost)
+		}
+	}
+	check("a follower", status.PartitionDrain{Cursor: -1}, 1, true)
+	check("the drainer", status.PartitionDrain{Cursor: 2, Lag: 8, LagIsBound: true}, 1, true)
+	check("the drainer, after a lookup has found nothing", status.PartitionDrain{Cursor: 2, Lag: 8}, 8, false)
 }

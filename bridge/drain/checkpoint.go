@@ -141,6 +141,12 @@ func IsPaused(stored []byte) bool {
 	return err == nil && r.Paused
 }
 
+// IsRewound reports whether an encoded checkpoint has moved back to resend records that the upstream lost.
+func IsRewound(stored []byte) bool {
+	r, err := decodeCheckpoint(stored)
+	return err == nil && r.Ledger.Passed > append(r.Older, r.Live)[0].reached()
+}
+
 // EncodeCursor returns the encoded checkpoint of a partition whose only flow has the cursor c.
 func EncodeCursor(c Cursor) []byte {
 	r := newCheckpoint(c.Base)

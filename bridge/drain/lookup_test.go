@@ -520,3 +520,29 @@ func TestGapNeedsLookupAfterLateRequests(t *testing.T) {
 		}
 	})
 }
+
+// The status has to tell a cursor that is merely old from one that the upstream has set back.
+func TestStaleAndRewoundCursors(t *testing.T) {
+	forEachTopology(t, "", func(t *testing.T, s scenario) {
+		want := func(when string, bound, rewound bool) {
+			t.Helper()
+			g := s.current()
+			if b, r := g.drainer.Status().Partitions[0].LagIsBound, IsRewound(g.Get("")); b != bound || r != rewound {
+				t.Errorf("%s: got LagIsBound %t and IsRewound %t, want %t and %t", when, b, r, bound, rewound)
+			}
+		}
+		restore := s.backup()
+		s.boot()
+		s.drain(10)
+		s.end(s.current(), true)
+		s.setUplink(false)
+		s.boot()
+		want("after a crash", true, false)
+		s.setUplink(true)
+		s.sleep(MaxBackoff)
+		want("after the lookup", false, false)
+		restore()
+		s.boot()
+		want("while resending", false, true)
+	})
+}

@@ -9,15 +9,16 @@ import (
 // PartitionDrain is the state of one partition's drain, as shown by `cistern status --json`. State, Reason
 // and Since come from the flow that is in the worst state.
 type PartitionDrain struct {
-	Partition metadata.PartitionID `json:"-"`
-	Cursor    int64                `json:"drained_offset"`   // first offset that is not yet upstream; -1 if not drained by this gateway
-	Target    string               `json:"target,omitempty"` // topic or subject, plus the partition if there is one
-	State     string               `json:"drain,omitempty"`
-	Reason    string               `json:"error,omitempty"`
-	Since     time.Time            `json:"drain_since,omitzero"`
-	Paused    bool                 `json:"drain_paused,omitempty"`
-	Flows     []FlowStatus         `json:"drain_flows,omitempty"` // in offset order, with the live flow last
-	Lag       int64                `json:"-"`                     // records still to be sent, across all flows
+	Partition  metadata.PartitionID `json:"-"`
+	Cursor     int64                `json:"drained_offset"`   // first offset that is not yet upstream; -1 if not drained by this gateway
+	Target     string               `json:"target,omitempty"` // topic or subject, plus the partition if there is one
+	State      string               `json:"drain,omitempty"`
+	Reason     string               `json:"error,omitempty"`
+	Since      time.Time            `json:"drain_since,omitzero"`
+	Paused     bool                 `json:"drain_paused,omitempty"`
+	Flows      []FlowStatus         `json:"drain_flows,omitempty"` // in offset order, with the live flow last
+	Lag        int64                `json:"-"`                     // records still to be sent, across all flows
+	LagIsBound bool                 `json:"-"`                     // the previous drainer may have sent some of them, and there has been no lookup yet
 
 	DeadLettered int64 `json:"records_dead_lettered"`       // rejected by the upstream, or damaged
 	Missed       int64 `json:"records_missed,omitempty"`    // deleted or lost before they were sent

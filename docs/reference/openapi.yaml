@@ -155,6 +155,9 @@ components:
     Backlog:
       description: Backlog counts the records that are acknowledged but not yet drained.
       properties:
+        at_most:
+          description: 'upper bounds: the upstream has not been asked since a crash or failover, and may have some of the records'
+          type: boolean
         bytes:
           description: estimated from the partition's mean record size
           format: int64
@@ -983,7 +986,7 @@ components:
         - anonymous
       type: object
     Loss:
-      description: 'Loss is a range of acknowledged records that are permanently lost: the disk lost them, no other replica has them, and they were not drained. It mirrors segstore.Loss.'
+      description: 'Loss is a range of acknowledged records that are lost: the disk lost them, no other replica has them, and they were not drained. It mirrors segstore.Loss.'
       properties:
         dismissed:
           description: see segstore.Store.DismissLosses
@@ -2310,7 +2313,7 @@ components:
           format: int64
           type: integer
         damaged:
-          description: ranges of acknowledged commits that the disk lost
+          description: places where the disk lost data, or returned wrong data for a while; records need not be lost
           format: int64
           type: integer
         failed:
@@ -3786,7 +3789,7 @@ components:
         - state
       type: object
     status.InDoubtList:
-      description: InDoubtList lists the ranges that a gateway has sent without an exactly-once guarantee since an operator last dismissed the warning.
+      description: InDoubtList lists the ranges that a gateway has sent without an exactly-once guarantee. It is emptied after a day of running time without a new one.
       properties:
         ranges:
           description: newest last
@@ -4026,7 +4029,7 @@ components:
         - has_records
       type: object
     status.RestampedCounts:
-      description: RestampedCounts counts the records that were sent with a new or uncorrected timestamp since an operator last dismissed the warning.
+      description: RestampedCounts counts the records that were sent with a new or uncorrected timestamp. It is reset after a day of running time without any.
       properties:
         records:
           format: int64
