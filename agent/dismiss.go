@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"cistern/agent/api"
+	"cistern/gossip/base/fault"
 )
 
 // dismiss handles api.Dismiss. The site's metadata is updated last, because a gateway keeps reporting its own
@@ -42,7 +43,7 @@ func (a *Agent) dismiss(ctx context.Context, r api.DismissRequest) (api.DismissR
 	if r.DryRun {
 		return response, nil
 	}
-	return response, a.site.DismissLosses(ctx)
+	return response, fault.OutcomeUnknown.Wrap(a.site.DismissLosses(ctx)) // the gateways have already dismissed their own
 }
 
 // dismissLocal handles api.DismissLocal.
@@ -55,5 +56,5 @@ func (a *Agent) dismissLocal(_ context.Context, r api.DismissRequest) (response 
 		a.log.Warn("an operator has dismissed a warning", "code", string(w.Code), "detail", w.Detail)
 	}
 	a.reporter.Roster.Dismiss()
-	return response, errors.Join(a.store.DismissLosses(), a.upstream.Dismiss(), a.reporter.DismissIncidents())
+	return response, fault.OutcomeUnknown.Wrap(errors.Join(a.store.DismissLosses(), a.upstream.Dismiss(), a.reporter.DismissIncidents()))
 }

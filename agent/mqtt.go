@@ -17,6 +17,7 @@ import (
 	"cistern/bridge/mqtt/session"
 	"cistern/bridge/problem"
 	"cistern/bridge/record"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 	"cistern/gossip/vip"
@@ -110,7 +111,7 @@ func (a *Agent) newSessions(server **mqtt.Server) *session.Durable {
 func (a *Agent) forgetDevice(ctx context.Context, o api.DeviceRequest) error {
 	server := a.mqtt.Load()
 	if server == nil {
-		return errors.New("this gateway does not serve devices yet: try again when `cistern status` shows it running")
+		return fault.Unavailable.Errorf("this gateway does not serve devices yet: try again when `cistern status` shows it running")
 	}
 	if err := a.site.CheckMajority(); err != nil {
 		return err

@@ -24,6 +24,7 @@ import (
 	"cistern/agent/uplink"
 	"cistern/bridge/auth/users"
 	"cistern/firmware/board"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -230,7 +231,7 @@ func (a *Agent) otherGateway(name string) (*api.Client, error) {
 // backup handles api.GetBackup.
 func (a *Agent) backup(context.Context, struct{}) (*api.Backup, error) {
 	if pending := a.siteConfigDir.State().Candidate; pending != nil {
-		return nil, fmt.Errorf("revision %d of the site config is being rolled out: try again when it is committed or rolled back", pending.Revision)
+		return nil, fault.Unavailable.Errorf("revision %d of the site config is being rolled out: try again when it is committed or rolled back", pending.Revision)
 	}
 	return backup.New(&a.config.Gateway, a.siteConfigDir.Layers(), a.userStore.List(true))
 }

@@ -54,7 +54,7 @@ func TestWebUIFollowsMQTTAccess(t *testing.T) {
 		tree, history = "GET /api/v1/topics?depth=9", "GET /api/v1/topics/messages?topic=secret/recipe"
 		tail, devices = "GET /api/v1/tail?from=beginning&follow=false", "GET /api/v1/devices?site=true"
 		pause         = "POST /api/v1/drain/pause"
-		noUplink      = http.StatusUnprocessableEntity // the request was allowed
+		noUplink      = http.StatusConflict // the request was allowed
 	)
 	revealing := []string{tree, history, tail, "GET /api/v1/tail?last=9&follow=false&stream=mqtt", devices, "GET /api/v1/devices?gateway=g1",
 		"GET /api/v1/status", "GET /api/v1/status?gateway=g1", "GET /api/v1/report", "GET /health", "GET /api/v1/fleet",

@@ -49,7 +49,7 @@ func (s *Server) newRecord(clients audience, r *http.Request, action string) aud
 func (s *Server) auditRoute(clients audience, route *api.Route) http.Handler {
 	action := auditAction(route.Pattern)
 	serve := s.routeHandler(route)
-	if route.Unaudited || strings.HasPrefix(route.Pattern, "GET ") {
+	if route.Unaudited {
 		return serve
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -173,7 +173,7 @@ type resultWriter struct {
 // text returns the audit.Record.Result.
 func (w *resultWriter) text() string {
 	switch w.code {
-	case 0:
+	case 0, http.StatusInternalServerError:
 		return audit.Unknown
 	case http.StatusOK:
 		return audit.OK

@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"net/http"
 	"slices"
@@ -11,6 +10,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
+	"cistern/gossip/base/fault"
 )
 
 // mergeDevices merges the device lists of a site's gateways into one, with its times by the clock that shows now.
@@ -66,7 +66,7 @@ func (s *Server) devices(w http.ResponseWriter, r *http.Request) {
 	q := api.DeviceQuery{Filter: r.FormValue("filter"), Client: r.FormValue("client")}
 	wholeSite, err := strconv.ParseBool(cmp.Or(r.FormValue("site"), "false"))
 	if err != nil {
-		writeError(w, http.StatusBadRequest, fmt.Sprintf("%v: site must be true or false", errQuery))
+		api.WriteError(w, r, fault.Invalid.Errorf("bad query: site must be true or false"))
 		return
 	}
 	list := s.Gatherer.Devices(r.Context(), q)

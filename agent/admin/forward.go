@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
+	"cistern/gossip/base/fault"
 )
 
 const (
@@ -31,21 +32,15 @@ func (s *Server) forward(clients audience, h http.HandlerFunc) http.HandlerFunc 
 		switch {
 		case to == nil && err == nil:
 			h(w, r)
-			return
 		case clients == anyNetwork:
-			writeError(w, http.StatusForbidden, "this address only serves the status of its own gateway")
-			return
+			api.WriteError(w, r, fault.Forbidden.Errorf("this address only serves the status of its own gateway"))
 		case err != nil:
-			writeError(w, http.StatusBadGateway, err.Error())
-			return
-		}
-		q.Del("gateway")
-		path := r.URL.Path
-		if len(q) > 0 {
-			path += "?" + q.Encode()
-		}
-		if err := s.copyResponse(w, r, to, path); err != nil {
-			writeError(w, http.StatusBadGateway, fmt.Sprintf("%s does not respond: %v", name, err))
+			api.WriteError(w, r, err)
+		default:
+			q.Del("gateway")
+			if err := s.copyResponse(w, r, to, r.URL.Path+"?"+q.Encode()); err != nil {
+				api.WriteError(w, r, fmt.Errorf("%s: %w", name, err))
+			}
 		}
 	}
 }
@@ -58,7 +53,7 @@ func (s *Server) copyResponse(w http.ResponseWriter, r *http.Request, from *api.
 	case s.forwards <- struct{}{}:
 		defer func() { <-s.forwards }()
 	case <-ctx.Done():
-		return ctx.Err()
+		return fault.Unavailable.Errorf("too many requests are being forwarded")
 	}
 	if hidesDevices(r) { // the status is the only forwarded path that such a viewer may request
 		d, err := from.Status(ctx)

@@ -10,6 +10,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/bridge/status"
+	"cistern/gossip/base/fault"
 )
 
 // A request that names another gateway gets that gateway's response, and is not forwarded a second time.
@@ -37,11 +38,16 @@ func TestForward(t *testing.T) {
 		"/api/v1/status?gateway=b":               `"name": "b"`,
 		"/api/v1/devices?gateway=a":              `"total": 0`,
 		"/api/v1/devices?gateway=b&filter=press": `"total": 1`,
-		"/api/v1/status?gateway=c":               `c does not respond: /none: no gateway is running there`,
+		"/api/v1/status?gateway=c":               `c: /none: no gateway is running there`,
 		"/api/v1/status?gateway=d":               "no such gateway",
 	} {
-		if code, body := get(t, "http://"+s.Addr().String()+path); !strings.Contains(body, want) || (code == http.StatusOK) != !strings.Contains(body, `"error"`) {
+		if code, body := get(t, "http://"+s.Addr().String()+path); !strings.Contains(body, want) || (code == http.StatusOK) != !strings.Contains(body, `"urn:cistern:error:`) {
 			t.Errorf("%s: got %d %s, want %s", path, code, body, want)
+		}
+	}
+	for path, want := range map[string]fault.Code{"status?gateway=c": fault.Unavailable, "devices?gateway=b&site=typo": fault.Invalid} {
+		if _, err := api.NewClient(s.Socket).Get(t.Context(), api.BasePath+path); !errors.Is(err, want) {
+			t.Errorf("%s: got %q (%v), want %q", path, fault.CodeOf(err), err, want)
 		}
 	}
 	c := api.NewClient(s.Socket).ForGateway("b")

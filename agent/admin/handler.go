@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"net/http"
 	_ "net/http/pprof" // on http.DefaultServeMux, which nothing else uses
 	"net/url"
@@ -21,6 +20,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/netutil/admission"
 	"cistern/bridge/record"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/metadata"
 )
@@ -57,15 +57,17 @@ func (s *Server) handler(clients audience) http.Handler {
 		mux.Handle(pattern, h)
 	}
 	mux.Handle("/", s.unmatched(clients, mux))
+	sameOrigin := http.NewCrossOriginProtection()
+	sameOrigin.SetDenyHandler(http.HandlerFunc(denyCrossOrigin))
 	switch clients {
 	case dataOwner:
 		return mux
 	case sitePort:
 		return s.requireOperator(mux)
 	case authenticated:
-		return s.identify(clients, http.NewCrossOriginProtection().Handler(mux))
+		return s.identify(clients, sameOrigin.Handler(mux))
 	case loopback:
-		return s.requireKnownHost(s.identify(clients, http.NewCrossOriginProtection().Handler(mux)))
+		return s.requireKnownHost(s.identify(clients, sameOrigin.Handler(mux)))
 	}
 	return s.requireKnownHost(s.identify(clients, http.MaxBytesHandler(mux, 0)))
 }
@@ -118,17 +120,13 @@ func (s *Server) unmatched(clients audience, mux *http.ServeMux) http.HandlerFun
 		switch {
 		case len(allowed) > 0:
 			w.Header().Set("Allow", strings.Join(allowed, ", "))
-			writeError(w, http.StatusMethodNotAllowed, fmt.Sprintf("%s only accepts %s", r.URL.Path, strings.Join(allowed, " and ")))
+			api.WriteError(w, r, fault.MethodNotAllowed.Errorf("%s only accepts %s", r.URL.Path, strings.Join(allowed, " and ")))
 		case clients.hasWebUI():
 			s.serveWebUI(w, r)
 		default:
-			notFound(w, r)
+			api.NotFound(w, r)
 		}
 	}
-}
-
-func notFound(w http.ResponseWriter, r *http.Request) {
-	writeJSON(w, http.StatusNotFound, api.UnknownPath(r))
 }
 
 func (s *Server) serveWebUI(w http.ResponseWriter, r *http.Request) {
@@ -137,7 +135,7 @@ func (s *Server) serveWebUI(w http.ResponseWriter, r *http.Request) {
 		ui = s.WebUIWithoutDevices
 	}
 	if ui == nil {
-		notFound(w, r)
+		api.NotFound(w, r)
 		return
 	}
 	ui.ServeHTTP(w, r)
@@ -145,7 +143,7 @@ func (s *Server) serveWebUI(w http.ResponseWriter, r *http.Request) {
 
 // requireKnownHost rejects requests for unknown host names; see admission.Hosts.
 func (s *Server) requireKnownHost(h http.Handler) http.Handler {
-	return admission.Hosts{Address: s.HTTP, Names: s.Hosts}.Protect(h, "hosts in [status]", s.logger())
+	return admission.Hosts{Address: s.HTTP, Names: s.Hosts}.Protect(h, "hosts in [status]", s.logger(), api.WriteError)
 }
 
 // withWriteDeadline limits h's response to WriteTimeout. http.Server.WriteTimeout can't be used for this,
@@ -191,13 +189,13 @@ func (s *Server) metrics(w http.ResponseWriter, _ *http.Request) {
 func (s *Server) tail(w http.ResponseWriter, r *http.Request) {
 	q, err := parseTailQuery(r.URL.Query())
 	if err != nil {
-		writeError(w, http.StatusBadRequest, err.Error())
+		api.WriteError(w, r, err)
 		return
 	}
 	tails := s.tails
 	if v := viewerOf(r); v != nil {
 		if metadata.IsReserved(q.Stream) {
-			writeError(w, http.StatusForbidden, "the web UI does not serve internal streams; use `cistern tail`")
+			api.WriteError(w, r, fault.Forbidden.Errorf("the web UI does not serve internal streams; use `cistern tail`"))
 			return
 		}
 		q.Viewer, tails = v, s.viewerTails
@@ -206,7 +204,7 @@ func (s *Server) tail(w http.ResponseWriter, r *http.Request) {
 	case tails <- struct{}{}:
 		defer func() { <-tails }()
 	default:
-		writeError(w, http.StatusServiceUnavailable, "too many tails are running; stop one of them first")
+		api.WriteError(w, r, fault.Unavailable.Errorf("too many tails are running; stop one of them first"))
 		return
 	}
 	if q.Stream == metadata.AuditStream {
@@ -228,7 +226,7 @@ func (s *Server) tail(w http.ResponseWriter, r *http.Request) {
 		return control.Flush()
 	})
 	if err != nil && !errors.Is(err, context.Canceled) {
-		_ = lines.Encode(api.ErrorResponse{Error: err.Error()})
+		_ = lines.Encode(api.ErrorLine{Error: api.DescribeError(r, err)})
 	}
 }
 
@@ -257,25 +255,22 @@ func (s *Server) reportPanics(next http.Handler) http.Handler {
 	})
 }
 
-// errQuery is returned for a query that can't be parsed.
-var errQuery = errors.New("bad query")
-
 func parseTailQuery(v url.Values) (api.TailQuery, error) {
 	q := api.TailQuery{Filter: cmp.Or(v.Get("filter"), "#"), Stream: v.Get("stream"), Follow: true}
 	if !packet.ValidFilter(q.Filter) {
-		return q, fmt.Errorf("%w: %q is not a topic filter: + matches one level and # all remaining levels, and each must be a whole level", errQuery, q.Filter)
+		return q, fault.Invalid.Errorf("bad query: %q is not a topic filter: + matches one level and # all remaining levels, and each must be a whole level", q.Filter)
 	}
 	switch v.Get("from") {
 	case "beginning":
 		q.Beginning = true
 	case "", "end":
 	default:
-		return q, fmt.Errorf("%w: from is %q; must be beginning or end", errQuery, v.Get("from"))
+		return q, fault.Invalid.Errorf("bad query: from is %q; must be beginning or end", v.Get("from"))
 	}
 	var err error
 	for name, n := range map[string]*int64{"last": &q.Last, "limit": &q.Limit} {
 		if *n, err = strconv.ParseInt(cmp.Or(v.Get(name), "0"), 10, 64); err != nil || *n < 0 {
-			return q, fmt.Errorf("%w: %s is %q; must be a non-negative integer", errQuery, name, v.Get(name))
+			return q, fault.Invalid.Errorf("bad query: %s is %q; must be a non-negative integer", name, v.Get(name))
 		}
 	}
 	if q.Since, err = parseTime(v, "since"); err != nil {
@@ -283,20 +278,16 @@ func parseTailQuery(v url.Values) (api.TailQuery, error) {
 	}
 	if f := v.Get("follow"); f != "" {
 		if q.Follow, err = strconv.ParseBool(f); err != nil {
-			return q, fmt.Errorf("%w: follow is %q; must be true or false", errQuery, f)
+			return q, fault.Invalid.Errorf("bad query: follow is %q; must be true or false", f)
 		}
 	}
 	return q, nil
 }
 
-func (s *Server) layers(w http.ResponseWriter, _ *http.Request) {
+func (s *Server) layers(w http.ResponseWriter, r *http.Request) {
 	if s.Layers == nil {
-		writeError(w, http.StatusConflict, api.ErrNoSiteConfig.Error())
+		api.WriteError(w, r, api.ErrNoSiteConfig)
 		return
 	}
 	writeJSON(w, http.StatusOK, api.Layers(s.Layers()))
-}
-
-func writeError(w http.ResponseWriter, code int, text string) {
-	writeJSON(w, code, api.ErrorResponse{Error: text})
 }

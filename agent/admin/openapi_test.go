@@ -55,10 +55,13 @@ var (
 	siteParameter    = parameter{"site", stringType, "The name of a site; all sites if omitted."}
 )
 
+// requestErrors are the statuses of a request that a handler executes, or that is forwarded to another gateway.
+var requestErrors = []int{404, 409, 500, 503}
+
 var handwritten = map[string]operation{
 	"GET /api/v1/status": {
 		id: "GetStatus", text: "Returns the gateway's complete state, like `cistern status --json`. A client of the TCP address that may not see devices gets it without their names.",
-		parameters: []parameter{gatewayParameter}, response: jsonOf[api.Document](), errors: []int{502},
+		parameters: []parameter{gatewayParameter}, response: jsonOf[api.Document](), errors: requestErrors,
 	},
 	"GET /api/v1/report": {
 		id: "GetReport", text: "Returns the short form of the status that the gateway sends upstream.", response: jsonOf[api.Report](),
@@ -86,7 +89,7 @@ var handwritten = map[string]operation{
 			{"site", object{"type": "boolean", "default": false}, "Whether to include the devices of all gateways of the site."},
 			gatewayParameter,
 		},
-		response: jsonOf[api.DeviceList](), errors: []int{502},
+		response: jsonOf[api.DeviceList](), errors: requestErrors,
 	},
 	"GET /api/v1/tail": {
 		id: "Tail", text: "Streams committed records, in order per partition. It starts with the next new record, unless `from`, `since` or `last` " +
@@ -100,7 +103,7 @@ var handwritten = map[string]operation{
 			{"limit", countType, "Stops after this many records; 0 for no limit."},
 			{"follow", object{"type": "boolean", "default": true}, "Whether to wait for new records at the end."},
 		},
-		response: body{"application/x-ndjson", []reflect.Type{reflect.TypeFor[api.TailRecord](), reflect.TypeFor[api.ErrorResponse]()}},
+		response: body{"application/x-ndjson", []reflect.Type{reflect.TypeFor[api.TailRecord](), reflect.TypeFor[api.ErrorLine]()}},
 		errors:   []int{400, 503},
 	},
 	"GET /api/v1/bundle/{part}": {
@@ -110,12 +113,12 @@ var handwritten = map[string]operation{
 	},
 	"GET /api/v1/config/layers": {
 		id: "GetConfigLayers", text: "Returns the inputs from which the gateway computed its configuration.",
-		parameters: []parameter{gatewayParameter}, response: jsonOf[api.Layers](), errors: []int{409, 502},
+		parameters: []parameter{gatewayParameter}, response: jsonOf[api.Layers](), errors: requestErrors,
 	},
 	"POST /api/v1/drain/replay": {
 		id: "Replay", text: "Sends stored records upstream again. The response streams the progress, one line every " + api.ReplayInterval.String() +
 			". The last line is `{}` if the replay has finished, or has an error. Closing the connection cancels the replay.",
-		request: jsonOf[api.ReplayRequest](), response: body{"application/x-ndjson", []reflect.Type{reflect.TypeFor[api.ReplayLine]()}}, errors: []int{400, 422},
+		request: jsonOf[api.ReplayRequest](), response: body{"application/x-ndjson", []reflect.Type{reflect.TypeFor[api.ReplayLine]()}}, errors: requestErrors,
 	},
 	"GET /api/v1/viewer": {
 		id: "GetViewer", text: "Returns what the client may see and do. It rejects wrong credentials, so it also serves to log in.", response: jsonOf[viewerResponse](),
@@ -210,7 +213,7 @@ func TestOpenAPIDoc(t *testing.T) {
 		addAccess(description, pattern, listeners[pattern], handlers[pattern])
 		paths[path][strings.ToLower(method)] = description
 	}
-	types.of(reflect.TypeFor[api.ErrorResponse](), inResponse)
+	types.of(reflect.TypeFor[api.ProblemDetails](), inResponse)
 
 	// The handwritten start of the file ends within components.
 	schemas := strings.TrimPrefix(toYAML(t, object{"components": object{"schemas": types.components}}), "components:\n")
@@ -241,12 +244,9 @@ func (s *schemas) operation(pattern string) operation {
 		s.t.Fatalf("api.%s needs a doc comment that starts with its name", declared.name)
 	}
 	text = s.prose(route.Request, strings.ToUpper(text[:1])+text[1:])
-	o := operation{id: declared.name, text: text, response: body{"application/json", []reflect.Type{route.Response}}, errors: []int{422}}
+	o := operation{id: declared.name, text: text, response: body{"application/json", []reflect.Type{route.Response}}, errors: requestErrors}
 	if strings.HasPrefix(pattern, "POST ") {
-		o.request, o.errors = body{"application/json", []reflect.Type{route.Request}}, append(o.errors, 400)
-	}
-	if route.Unavailable != nil {
-		o.errors = append(o.errors, 409)
+		o.request = body{"application/json", []reflect.Type{route.Request}}
 	}
 	return o
 }

@@ -7,6 +7,8 @@ import (
 	"net/http"
 
 	"cistern/agent/admin/audit"
+	"cistern/agent/api"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/sys"
 )
 
@@ -19,7 +21,7 @@ func (s *Server) requireOperator(mux *http.ServeMux) http.Handler {
 				denied := s.newRecord(sitePort, r, auditAction(pattern))
 				denied.Result = audit.Denied
 				s.Audit.AddOnce(denied)
-				writeError(w, http.StatusForbidden, err.Error())
+				api.WriteError(w, r, fault.Forbidden.Wrap(err))
 				return
 			}
 		}

@@ -1,12 +1,14 @@
 package admin
 
 import (
-	"fmt"
 	"maps"
 	"net/http"
 	"net/url"
 	"slices"
 	"strings"
+
+	"cistern/agent/api"
+	"cistern/gossip/base/fault"
 )
 
 // queryParameters lists the query parameters of the operations that have any, by pattern. TestOpenAPIDoc
@@ -40,16 +42,16 @@ func requireKnownParameters(pattern string, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		query, err := url.ParseQuery(r.URL.RawQuery)
 		if err != nil {
-			writeError(w, http.StatusBadRequest, fmt.Sprintf("%v: %v; percent-encode the values", errQuery, err))
+			api.WriteError(w, r, fault.Invalid.Errorf("bad query: %v; percent-encode the values", err))
 			return
 		}
 		for _, name := range slices.Sorted(maps.Keys(query)) {
 			if !slices.Contains(known, name) {
-				writeError(w, http.StatusBadRequest, fmt.Sprintf("%v: unknown parameter %q; this operation %s", errQuery, name, accepted))
+				api.WriteError(w, r, fault.Invalid.Errorf("bad query: unknown parameter %q; this operation %s", name, accepted))
 				return
 			}
 			if len(query[name]) > 1 && !slices.Contains(listParameters, name) {
-				writeError(w, http.StatusBadRequest, fmt.Sprintf("%v: parameter %q may be given only once", errQuery, name))
+				api.WriteError(w, r, fault.Invalid.Errorf("bad query: parameter %q may be given only once", name))
 				return
 			}
 		}

@@ -4,11 +4,11 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"net/http"
 	"time"
 
 	"cistern/agent/api"
+	"cistern/gossip/base/fault"
 )
 
 // replayWriteTimeout applies to each line of progress. It is long because a failed write cancels the replay.
@@ -24,11 +24,11 @@ var errReplayStopped = errors.New("the gateway is stopping")
 func (s *Server) replay(w http.ResponseWriter, r *http.Request) {
 	var request api.ReplayRequest
 	if err := readRequest(w, r, &request, api.MaxReplayBytes); err != nil {
-		writeError(w, http.StatusBadRequest, fmt.Sprintf("bad request: %v", err))
+		api.WriteError(w, r, fault.Invalid.Errorf("bad request: %v", err))
 		return
 	}
 	if s.Replay == nil {
-		notFound(w, r)
+		api.NotFound(w, r)
 		return
 	}
 	ctx, cancel := context.WithCancel(r.Context())
@@ -50,8 +50,8 @@ func (s *Server) replay(w http.ResponseWriter, r *http.Request) {
 	case err == nil:
 		write(api.ReplayLine{})
 	case started:
-		write(api.ReplayLine{Error: err.Error()})
+		write(api.ReplayLine{Error: api.DescribeError(r, err)})
 	default:
-		writeError(w, http.StatusUnprocessableEntity, err.Error())
+		api.WriteError(w, r, err)
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
 	"net/http"
 	"reflect"
@@ -14,6 +13,7 @@ import (
 
 	"cistern/agent/admin/audit"
 	"cistern/agent/api"
+	"cistern/gossip/base/fault"
 )
 
 // Register implements api.Registry. It must be called before Listen.
@@ -38,18 +38,18 @@ func (s *Server) serveJSON(route *api.Route, w http.ResponseWriter, r *http.Requ
 	into := reflect.New(route.Request)
 	if r.Method == http.MethodPost {
 		if err := readRequest(w, r, into.Interface(), cmp.Or(route.MaxBytes, api.DefaultMaxRequestBytes)); err != nil {
-			writeError(w, http.StatusBadRequest, fmt.Sprintf("bad request: %v", err))
+			api.WriteError(w, r, fault.Invalid.Errorf("bad request: %v", err))
 			return
 		}
 	}
 	request := into.Elem().Interface()
 	do, ok := s.handlers[route]
 	switch {
-	case !ok && route.Unavailable == nil:
-		notFound(w, r)
+	case !ok && route.Unsupported == nil:
+		api.NotFound(w, r)
 		return
 	case !ok:
-		writeError(w, http.StatusConflict, route.Unavailable.Error())
+		api.WriteError(w, r, route.Unsupported)
 		return
 	}
 	audit.SetDetails(r.Context(), requestDetails(request))
@@ -57,7 +57,7 @@ func (s *Server) serveJSON(route *api.Route, w http.ResponseWriter, r *http.Requ
 	defer cancel()
 	response, err := do(ctx, request)
 	if err != nil {
-		writeError(w, http.StatusUnprocessableEntity, err.Error())
+		api.WriteError(w, r, err)
 		return
 	}
 	writeJSON(w, http.StatusOK, response)

@@ -156,9 +156,9 @@ func TestUnknownPathsPointToTheAPI(t *testing.T) {
 			method, path, _ := strings.Cut(request, " ")
 			w := httptest.NewRecorder()
 			s.handler(clients).ServeHTTP(w, httptest.NewRequest(method, "http://localhost"+path, nil))
-			var got api.ErrorResponse
+			var got api.ProblemDetails
 			_ = json.Unmarshal(w.Body.Bytes(), &got)
-			if w.Code != http.StatusNotFound || !strings.Contains(got.Error, "is under /api/v1/") {
+			if w.Code != http.StatusNotFound || !strings.Contains(got.Detail, "is under /api/v1/") {
 				t.Errorf("%s from audience %d: got %d %s, want 404 and the API's path", request, clients, w.Code, w.Body)
 			}
 		}

@@ -2,9 +2,6 @@ package admin
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
-	"fmt"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -14,6 +11,7 @@ import (
 	"cistern/agent/admin/webui"
 	"cistern/agent/api"
 	"cistern/bridge/record"
+	"cistern/gossip/base/fault"
 )
 
 // maxTopicQueries limits the concurrent requests for topics, each of which has its own buffers. Further ones
@@ -50,17 +48,7 @@ func (s *Server) topicQuery(clients audience, run func(context.Context, url.Valu
 		result, err := run(r.Context(), r.URL.Query(), viewerOf(r))
 		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(api.WriteTimeout))
 		w.Header().Set("Cache-Control", "no-store")
-		switch {
-		case errors.Is(err, errQuery):
-			writeError(w, http.StatusBadRequest, err.Error())
-		case errors.Is(err, topics.ErrForbidden):
-			writeError(w, http.StatusForbidden, err.Error())
-		case err != nil:
-			writeError(w, http.StatusServiceUnavailable, err.Error())
-		default:
-			w.Header().Set("Content-Type", "application/json")
-			_ = json.NewEncoder(w).Encode(result) // fails only if the client has disconnected
-		}
+		webui.Respond(w, r, result, err)
 	}
 	return readMessages.require(s.auditExport(clients, "topics", webui.Wrap(http.HandlerFunc(serve))))
 }
@@ -75,7 +63,7 @@ func parseTreeQuery(v url.Values) (q topics.TreeQuery, err error) {
 	}
 	if depth := v.Get("depth"); depth != "" {
 		if q.Depth, err = strconv.Atoi(depth); err != nil || q.Depth < 0 {
-			return q, fmt.Errorf("%w: depth is %q; must be a number of levels", errQuery, depth)
+			return q, fault.Invalid.Errorf("bad query: depth is %q; must be a number of levels", depth)
 		}
 	}
 	return q, nil
@@ -86,7 +74,7 @@ func parseTreeQuery(v url.Values) (q topics.TreeQuery, err error) {
 func parseHistoryQuery(v url.Values, now time.Time) (q topics.HistoryQuery, err error) {
 	q.Topic, q.After, q.Before = v.Get("topic"), v.Get("after"), v.Get("before")
 	if !record.IsTopic(q.Topic) {
-		return q, fmt.Errorf("%w: topic is %q; must be one MQTT topic, without wildcards", errQuery, q.Topic)
+		return q, fault.Invalid.Errorf("bad query: topic is %q; must be one MQTT topic, without wildcards", q.Topic)
 	}
 	if q.Until, err = parseTime(v, "until"); err != nil {
 		return q, err
@@ -106,7 +94,7 @@ func parseTime(v url.Values, name string) (time.Time, error) {
 	}
 	t, err := time.Parse(time.RFC3339, v.Get(name))
 	if err != nil {
-		return t, fmt.Errorf("%w: %s is %q; must be a time such as 2026-03-01T14:00:00Z", errQuery, name, v.Get(name))
+		return t, fault.Invalid.Errorf("bad query: %s is %q; must be a time such as 2026-03-01T14:00:00Z", name, v.Get(name))
 	}
 	return t, nil
 }

@@ -8,7 +8,9 @@ import (
 	"strings"
 
 	"cistern/agent/admin/basicauth"
+	"cistern/agent/api"
 	"cistern/bridge/auth"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/metadata"
 )
 
@@ -89,8 +91,8 @@ func hidesDevices(r *http.Request) bool {
 }
 
 var (
-	errNotOnNetwork = errors.New("this address does not serve messages or devices")
-	errNotAdmitting = errors.New("this gateway admits no clients until it runs the site config: see `cistern status`")
+	errNotOnNetwork = fault.Forbidden.Errorf("this address does not serve messages or devices")
+	errNotAdmitting = fault.Unavailable.Errorf("this gateway admits no clients until it runs the site config: see `cistern status`")
 )
 
 // identify adds the viewer to the context of each request. It rejects none, because the health of the site is
@@ -149,14 +151,18 @@ type guarded struct {
 func (g guarded) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch v, site := viewerOf(r), r.Header.Get("Sec-Fetch-Site"); {
 	case site == "cross-site" || site == "same-site": // another page can't read the response, but could keep the gateway busy
-		writeError(w, http.StatusForbidden, "this request came from another website")
+		denyCrossOrigin(w, r)
 	case v == nil || g.isGranted(v):
 		g.next.ServeHTTP(w, r)
 	case v.rejection != nil:
-		writeError(w, basicauth.StatusOf(v.rejection), v.rejection.Error())
+		api.WriteError(w, r, v.rejection)
 	default:
-		writeError(w, http.StatusForbidden, g.denial)
+		api.WriteError(w, r, fault.Forbidden.Errorf("%s", g.denial))
 	}
+}
+
+func denyCrossOrigin(w http.ResponseWriter, r *http.Request) {
+	api.WriteError(w, r, fault.Forbidden.Errorf("this request came from another website"))
 }
 
 // viewerResponse describes what a user of the web UI may see and do.
@@ -173,7 +179,7 @@ func describeViewer(clients audience) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		v := viewerOf(r)
 		if v.rejection != nil && !errors.Is(v.rejection, basicauth.ErrNoCredentials) {
-			writeError(w, basicauth.StatusOf(v.rejection), v.rejection.Error())
+			api.WriteError(w, r, v.rejection)
 			return
 		}
 		writeJSON(w, http.StatusOK, viewerResponse{v.user, clients == loopback, v.rejection == nil, v.maySeeDevices(), v.mayAct()})

@@ -11,6 +11,7 @@ import (
 	"io/fs"
 	"net"
 	"net/http"
+	"net/http/httptrace"
 	"net/url"
 	"os"
 	"regexp"
@@ -20,14 +21,15 @@ import (
 	"unicode/utf8"
 
 	"cistern/agent/host/privdrop"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
 
 // Errors returned by a Client that can't connect.
 var (
-	ErrNotRunning  = errors.New("no gateway is running there") // on the unix socket
-	ErrUnreachable = errors.New("no gateway responds there")   // on the site port
+	ErrNotRunning  = fault.Unavailable.Errorf("no gateway is running there") // on the unix socket
+	ErrUnreachable = fault.Unavailable.Errorf("no gateway responds there")   // on the site port
 )
 
 // Client sends requests to a running gateway over its unix socket or its site port. It is safe for concurrent
@@ -38,10 +40,10 @@ var (
 //   - [ErrNotRunning]: the unix socket does not exist, or no process listens on it.
 //   - [ErrUnreachable]: no TCP connection to the site port could be made.
 //   - [ErrHungUp]: the gateway closed the connection without a response.
-//   - The context's error. As with ErrHungUp, a request that changes state may or may not have been executed.
+//   - The context's error.
+//   - A [*ProblemDetails] from the gateway, which matches its [fault.Code], and [ErrNoSite] or [ErrNoUplink].
 //
-// If the gateway rejects a request, the error carries the reason as text. Only [ErrNoSite] and [ErrNoUplink]
-// keep their identity across the connection.
+// The error also matches [fault.OutcomeUnknown] if the request may have changed something.
 type Client struct {
 	address string // path of the socket, or host:port
 	target  string // the gateway to forward reads to; see [Client.ForGateway]
@@ -123,21 +125,20 @@ func call[T any](ctx context.Context, c *Client, methodAndPath string, body any)
 	if err != nil {
 		return resp, err
 	}
-	err = c.decode(response, &resp)
-	return resp, err
+	defer response.Close()
+	if err := decode(response, &resp); err != nil {
+		return resp, unclassified(methodAndPath).Errorf("response from %s: %w", c.address, err)
+	}
+	return resp, nil
 }
 
-// decode decodes the JSON of a response, and closes its body.
-func (c *Client) decode(body io.ReadCloser, response any) error {
-	defer body.Close()
+// decode decodes the JSON of a response.
+func decode(body io.Reader, response any) error {
 	text, err := io.ReadAll(io.LimitReader(body, MaxResponseBytes))
-	if err == nil {
-		err = json.Unmarshal(escapeControls(text), response)
-	}
 	if err != nil {
-		return fmt.Errorf("response from %s: %w", c.address, err)
+		return err
 	}
-	return nil
+	return json.Unmarshal(escapeControls(text), response)
 }
 
 // controls matches every JSON escape sequence, and the control characters that JSON allows unescaped.
@@ -177,14 +178,14 @@ func (c *Client) Tail(ctx context.Context, q TailQuery, show func(*TailRecord) e
 	for lines.Scan() {
 		var line struct {
 			TailRecord
-			ErrorResponse
+			ErrorLine
 		}
 		if err := json.Unmarshal(lines.Bytes(), &line); err != nil {
 			return fmt.Errorf("tail from %s: %w", c.address, err)
 		}
-		if line.Error != "" {
+		if line.Error != nil {
 			_ = json.Unmarshal(escapeControls(lines.Bytes()), &line)
-			return errors.New(line.Error)
+			return line.Error
 		}
 		if err := show(&line.TailRecord); err != nil {
 			return err
@@ -205,6 +206,8 @@ func (c *Client) Get(ctx context.Context, path string) (io.ReadCloser, error) {
 // include a query, and body is JSON or nil. There is no timeout other than ctx. Any status but 200 is an
 // error: see [Client].
 func (c *Client) Request(ctx context.Context, method, path string, body []byte) (io.ReadCloser, error) {
+	connected := false // until then, the gateway can't have received anything
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected = true }})
 	r, err := http.NewRequestWithContext(ctx, method, "http://cistern"+path, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
@@ -216,43 +219,39 @@ func (c *Client) Request(ctx context.Context, method, path string, body []byte) 
 		r.Header.Set(SudoHeader, url.PathEscape(user))
 	}
 	resp, err := c.http.Do(r)
-	if outer, ok := errors.AsType[*url.Error](err); ok {
-		err = outer.Err // outer's text contains a URL with a placeholder host
+	switch {
+	case err != nil && connected && unclassified(method+" "+r.URL.Path) == fault.OutcomeUnknown:
+		return nil, fault.OutcomeUnknown.Errorf("%s: %w", c.address, connectionError(err))
+	case err != nil:
+		return nil, fmt.Errorf("%s: %w", c.address, connectionError(err))
+	case resp.StatusCode == http.StatusOK:
+		return resp.Body, nil
 	}
+	defer resp.Body.Close()
+	p := &ProblemDetails{Detail: resp.Status}
+	_ = decode(resp.Body, p) // any other body leaves the error without a code
+	return nil, DescribeError(r, p)
+}
+
+// connectionError converts an error from http.Client.Do to one of those listed at [Client], if possible.
+func connectionError(err error) error {
+	err = errors.Unwrap(err) // the text of the *url.Error contains a URL with a placeholder host
 	dial, isDial := errors.AsType[*net.OpError](err)
 	switch {
 	case isDial && dial.Op == "dial" && dial.Net == "tcp":
-		return nil, fmt.Errorf("%s: %w (%w)", c.address, ErrUnreachable, dial.Err)
+		return fmt.Errorf("%w (%w)", ErrUnreachable, dial.Err)
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
-		return nil, fmt.Errorf("%s: %w", c.address, ErrNotRunning)
-	case retry.HungUp(err), err != nil && err.Error() == "http: server closed idle connection": // net/http does not export this error
-		return nil, fmt.Errorf("%s: %w", c.address, ErrHungUp)
-	case err != nil:
-		return nil, fmt.Errorf("%s: %w", c.address, err)
-	case resp.StatusCode != http.StatusOK:
-		defer resp.Body.Close()
-		return nil, rejection(resp)
+		return ErrNotRunning
+	case retry.HungUp(err), err.Error() == "http: server closed idle connection": // net/http does not export this error
+		return ErrHungUp
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
+		return fault.Unavailable.Errorf("the gateway does not respond (%w)", err)
 	}
-	return resp.Body, nil
+	return err
 }
 
 // ErrHungUp is returned if the gateway closed the connection without a response.
-var ErrHungUp = errors.New("the gateway closed the connection: it is stopping, or has too many connections")
-
-// rejection returns the error in a response.
-func rejection(r *http.Response) error {
-	var p ErrorResponse
-	text, _ := io.ReadAll(io.LimitReader(r.Body, maxLineBytes))
-	if json.Unmarshal(escapeControls(text), &p) != nil || p.Error == "" {
-		p.Error = r.Status
-	}
-	for _, known := range []error{ErrNoSite, ErrNoUplink} {
-		if p.Error == known.Error() {
-			return known
-		}
-	}
-	return errors.New(p.Error)
-}
+var ErrHungUp = fault.Unavailable.Errorf("the gateway closed the connection: it is stopping, or has too many connections")
 
 // Copy writes the response for a path, such as /metrics, to w. It returns any error from w, or one of the
 // errors listed at [Client].

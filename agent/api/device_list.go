@@ -142,7 +142,7 @@ func (c *Client) OwnDevices(ctx context.Context, q DeviceQuery) (*DeviceList, er
 // GetRoster returns a gateway's roster to another gateway of its site, which sends the version that it already has.
 // The request is a roster.Version and the response a roster.Snapshot, both as JSON. They travel as bytes, so that
 // Client does not escape the control characters in a client id.
-var GetRoster = endpoint[[]byte, []byte](Route{Pattern: "POST /api/v1/devices/roster", BetweenGateways: true, Unaudited: true})
+var GetRoster = endpoint[[]byte, []byte](Route{Pattern: "POST /api/v1/devices/roster", BetweenGateways: true, ReadOnly: true, Unaudited: true})
 
 // ForgetDevice releases a client id on all gateways in the site.
 var ForgetDevice = action[DeviceRequest](Route{Pattern: "POST /api/v1/devices/forget"})

@@ -2,7 +2,6 @@ package api_test
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log"
@@ -51,9 +50,8 @@ func startGateway() (socket string, stop func()) {
 	mux.HandleFunc("GET /api/v1/status", func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprint(w, `{"gateway": {"name": "gateway-1"}, "streams": [{"name": "mqtt", "backlog": {"records": 42}}]}`)
 	})
-	mux.HandleFunc("POST /api/v1/site/evacuate", func(w http.ResponseWriter, _ *http.Request) {
-		w.WriteHeader(http.StatusConflict)
-		_ = json.NewEncoder(w).Encode(api.ErrorResponse{Error: api.ErrNoSite.Error()})
+	mux.HandleFunc("POST /api/v1/site/evacuate", func(w http.ResponseWriter, r *http.Request) {
+		api.WriteError(w, r, api.ErrNoSite)
 	})
 	server := &http.Server{Handler: mux}
 	go func() { _ = server.Serve(l) }()

@@ -12,13 +12,14 @@ import (
 // site port.
 type Route struct {
 	Pattern string // method and path, which starts with BasePath; a GET changes nothing and needs no operator key
-	// Unavailable is the error returned by a gateway that has no handler for the request. If it is nil, the
+	// Unsupported is the error returned by a gateway that has no handler for the request. If it is nil, the
 	// gateway responds with 404.
-	Unavailable     error
+	Unsupported     error
 	BetweenGateways bool  // the site key suffices on the site port; otherwise an operator key is also required
 	FromWebUI       bool  // the web UI may send it over TCP
 	MaxBytes        int64 // request size limit; 0 means DefaultMaxRequestBytes
-	Unaudited       bool  // a POST that changes nothing, and returns no records or secrets; a GET is never audited
+	ReadOnly        bool  // it changes nothing, so a failure leaves no doubt
+	Unaudited       bool  // it is read-only, and returns no records or secrets
 
 	// Request and Response are the types of the JSON values. They are nil for routes that stream their data
 	// instead, such as ReplayRoute.
@@ -63,9 +64,8 @@ func endpoint[Request, Response any](r Route) Endpoint[Request, Response] {
 	return Endpoint[Request, Response]{declare(r)}
 }
 
-// Send sends the request to the client's gateway. After a context error, the request may or may not have been
-// executed. A gateway that does not serve this kind of request returns Route.Unavailable: [ErrNoSite] or
-// [ErrNoUplink]. See [Client] for the other errors.
+// Send sends the request to the client's gateway. A gateway that does not serve this kind of request returns
+// Route.Unsupported. See [Client] for the other errors.
 func (o Endpoint[Request, Response]) Send(ctx context.Context, c *Client, request Request) (Response, error) {
 	return call[Response](ctx, c, o.route.Pattern, &request)
 }
@@ -100,6 +100,7 @@ type Query[Response any] struct{ endpoint Endpoint[struct{}, Response] }
 
 // query declares a Query.
 func query[Response any](r Route) Query[Response] {
+	r.ReadOnly, r.Unaudited = true, true
 	return Query[Response]{endpoint[struct{}, Response](r)}
 }
 

@@ -2,11 +2,11 @@ package api
 
 import (
 	"context"
-	"errors"
 	"net/url"
 	"time"
 
 	"cistern/agent/config/configdata"
+	"cistern/gossip/base/fault"
 )
 
 // maxDocumentBytes limits the size of a request that contains a configdata.Document.
@@ -16,30 +16,29 @@ const maxDocumentBytes = 4 << 20
 var (
 	// GetSiteConfig returns the site's config documents, without the contents of their files, and the gateways'
 	// reports.
-	GetSiteConfig = query[*configdata.Site](Route{Pattern: "GET /api/v1/config", Unavailable: ErrNoSiteConfig})
+	GetSiteConfig = query[*configdata.Site](Route{Pattern: "GET /api/v1/config", Unsupported: ErrNoSiteConfig})
 	// ValidateSiteConfig checks the configuration that this gateway would have with a document. It
 	// changes nothing.
-	ValidateSiteConfig = endpoint[configdata.Document, Validation](Route{Pattern: "POST /api/v1/config/validate", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes, Unaudited: true})
+	ValidateSiteConfig = endpoint[configdata.Document, Validation](Route{Pattern: "POST /api/v1/config/validate", Unsupported: ErrNoSiteConfig, MaxBytes: maxDocumentBytes, ReadOnly: true, Unaudited: true})
 	// ProposeSiteConfig starts rolling out a document to all gateways. The contents of files that the site
 	// already has may be omitted.
-	ProposeSiteConfig = action[Proposal](Route{Pattern: "POST /api/v1/config/propose", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes})
+	ProposeSiteConfig = action[Proposal](Route{Pattern: "POST /api/v1/config/propose", Unsupported: ErrNoSiteConfig, MaxBytes: maxDocumentBytes})
 	// CheckRollout runs the health check for the proposed document.
-	CheckRollout = query[RolloutHealth](Route{Pattern: "GET /api/v1/config/health", Unavailable: ErrNoSiteConfig})
+	CheckRollout = query[RolloutHealth](Route{Pattern: "GET /api/v1/config/health", Unsupported: ErrNoSiteConfig})
 	// CommitSiteConfig commits the proposed document if it passes the health check. The request is the same
 	// document, marked as committed and signed in that form.
-	CommitSiteConfig = action[configdata.Document](Route{Pattern: "POST /api/v1/config/commit", Unavailable: ErrNoSiteConfig, MaxBytes: maxDocumentBytes})
+	CommitSiteConfig = action[configdata.Document](Route{Pattern: "POST /api/v1/config/commit", Unsupported: ErrNoSiteConfig, MaxBytes: maxDocumentBytes})
 	// CancelSiteConfig rolls a revision back.
-	CancelSiteConfig = action[configdata.Cancellation](Route{Pattern: "POST /api/v1/config/cancel", Unavailable: ErrNoSiteConfig})
+	CancelSiteConfig = action[configdata.Cancellation](Route{Pattern: "POST /api/v1/config/cancel", Unsupported: ErrNoSiteConfig})
 	// GetBackup returns the site's configuration and users, with their secrets.
-	GetBackup = endpoint[struct{}, *Backup](Route{Pattern: "POST /api/v1/backup", Unavailable: ErrNoSiteConfig})
+	GetBackup = endpoint[struct{}, *Backup](Route{Pattern: "POST /api/v1/backup", Unsupported: ErrNoSiteConfig, ReadOnly: true})
 	// PrepareRestore returns the same as GetBackup, in order to compare the site with a backup. It has its own
 	// name so that the audit log shows the difference.
-	PrepareRestore = endpoint[struct{}, *Backup](Route{Pattern: "POST /api/v1/restore/prepare", Unavailable: ErrNoSiteConfig})
+	PrepareRestore = endpoint[struct{}, *Backup](Route{Pattern: "POST /api/v1/restore/prepare", Unsupported: ErrNoSiteConfig, ReadOnly: true})
 )
 
-// ErrNoSiteConfig is returned by a gateway that does not serve site config requests. A client receives only
-// its text.
-var ErrNoSiteConfig = errors.New("this gateway has no site config")
+// ErrNoSiteConfig is returned by a gateway that does not serve site config requests.
+var ErrNoSiteConfig = fault.Conflict.Errorf("this gateway has no site config")
 
 // Validation is the result of ValidateSiteConfig.
 type Validation struct {

@@ -1,23 +1,24 @@
 package api
 
 import (
-	"errors"
 	"time"
+
+	"cistern/gossip/base/fault"
 )
 
 // Admin requests for the drain.
 var (
 	// PauseDrain pauses or resumes the drain of partitions, including those that other gateways in the site
 	// drain.
-	PauseDrain = endpoint[PauseRequest, PauseResponse](Route{Pattern: "POST /api/v1/drain/pause", Unavailable: ErrNoUplink, BetweenGateways: true, FromWebUI: true})
+	PauseDrain = endpoint[PauseRequest, PauseResponse](Route{Pattern: "POST /api/v1/drain/pause", Unsupported: ErrNoUplink, BetweenGateways: true, FromWebUI: true})
 	// SkipDrain makes the drain of a partition skip records.
-	SkipDrain = endpoint[SkipRequest, SkipResponse](Route{Pattern: "POST /api/v1/drain/skip", Unavailable: ErrNoUplink})
+	SkipDrain = endpoint[SkipRequest, SkipResponse](Route{Pattern: "POST /api/v1/drain/skip", Unsupported: ErrNoUplink})
 	// RetryDrain sends dead-lettered records upstream again.
-	RetryDrain = endpoint[RetryRequest, RetryResponse](Route{Pattern: "POST /api/v1/drain/retry", Unavailable: ErrNoUplink, BetweenGateways: true})
+	RetryDrain = endpoint[RetryRequest, RetryResponse](Route{Pattern: "POST /api/v1/drain/retry", Unsupported: ErrNoUplink, BetweenGateways: true})
 )
 
 // ErrNoUplink is returned for a drain request if the gateway has no uplink.
-var ErrNoUplink = errors.New("this gateway has no uplink: it only buffers records")
+var ErrNoUplink = fault.NoUplink.Errorf("this gateway has no uplink: it only buffers records")
 
 // AllPartitions selects every partition of the request's stream.
 const AllPartitions = -1
@@ -38,9 +39,10 @@ type PauseResponse struct {
 
 // DrainedAt names the gateway that drains a partition.
 type DrainedAt struct {
-	Partition string `json:"partition"`
-	Gateway   string `json:"gateway"`         // "" if no gateway currently drains it
-	Error     string `json:"error,omitempty"` // why the partition could not be paused or resumed
+	Partition string     `json:"partition"`
+	Gateway   string     `json:"gateway"`         // "" if no gateway currently drains it
+	Error     string     `json:"error,omitempty"` // why the partition could not be paused or resumed
+	Code      fault.Code `json:"code,omitempty"`  // the class of that error
 }
 
 // String implements fmt.Stringer.

@@ -2,6 +2,7 @@ package api
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,13 +10,14 @@ import (
 	"time"
 
 	"cistern/bridge/status"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/metadata"
 )
 
 // Admin requests for replays. The site key suffices, because gateways forward these requests to each other.
 var (
 	// ListReplayable returns the partitions that a gateway drains, with the time range that each has stored.
-	ListReplayable = endpoint[ReplayableQuery, []Replayable](Route{Pattern: "POST /api/v1/drain/replayable", Unavailable: ErrNoUplink, BetweenGateways: true})
+	ListReplayable = endpoint[ReplayableQuery, []Replayable](Route{Pattern: "POST /api/v1/drain/replayable", Unsupported: ErrNoUplink, BetweenGateways: true, ReadOnly: true})
 	// ReplayRoute is the route of Client.Replay.
 	ReplayRoute = declare(Route{Pattern: "POST /api/v1/drain/replay", BetweenGateways: true})
 )
@@ -65,7 +67,7 @@ type ReplayProgress struct {
 // ReplayLine is one line of the response. The replay has finished only if the final line arrives.
 type ReplayLine struct {
 	Progress *ReplayProgress `json:"progress,omitempty"` // nil in the last line
-	Error    string          `json:"error,omitempty"`
+	Error    *ProblemDetails `json:"error,omitempty"`
 }
 
 // Replay sends stored records upstream again and calls report with the progress. It returns nil only if the
@@ -84,7 +86,7 @@ func (c *Client) Replay(ctx context.Context, r ReplayRequest, report func(Replay
 	defer silence.Stop()
 	body, err := c.Request(ctx, http.MethodPost, "/api/v1/drain/replay", request)
 	if err != nil {
-		return causeOr(ctx, err)
+		return err
 	}
 	defer body.Close()
 	lines := bufio.NewScanner(body)
@@ -96,21 +98,13 @@ func (c *Client) Replay(ctx context.Context, r ReplayRequest, report func(Replay
 			break // the line was truncated
 		}
 		switch {
-		case line.Error != "":
-			return errors.New(line.Error)
+		case line.Error != nil:
+			return line.Error
 		case line.Progress == nil:
 			return nil
 		}
 		report(*line.Progress)
 		silence.Reset(replayIdleTimeout)
 	}
-	return causeOr(ctx, errors.New("the connection to the gateway was lost"))
-}
-
-// causeOr returns the cause of ctx's cancellation, or err if ctx is not canceled.
-func causeOr(ctx context.Context, err error) error {
-	if ctx.Err() != nil {
-		return context.Cause(ctx)
-	}
-	return err
+	return fault.OutcomeUnknown.Wrap(cmp.Or(context.Cause(ctx), errors.New("the connection to the gateway was lost")))
 }

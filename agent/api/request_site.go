@@ -1,24 +1,25 @@
 package api
 
 import (
-	"errors"
 	"time"
+
+	"cistern/gossip/base/fault"
 )
 
 // Admin requests for a site. Any of its gateways accepts them.
 var (
 	// Evacuate moves partition leadership away from the named gateway. If On is false, the gateway may lead
 	// again.
-	Evacuate = action[MemberRequest](Route{Pattern: "POST /api/v1/site/evacuate", Unavailable: ErrNoSite})
+	Evacuate = action[MemberRequest](Route{Pattern: "POST /api/v1/site/evacuate", Unsupported: ErrNoSite})
 	// RemoveMember permanently removes a gateway from the site. Its replicas move to other gateways.
-	RemoveMember = action[MemberRequest](Route{Pattern: "POST /api/v1/site/remove", Unavailable: ErrNoSite})
+	RemoveMember = action[MemberRequest](Route{Pattern: "POST /api/v1/site/remove", Unsupported: ErrNoSite})
 	// Promote makes a standby the primary of its site, in place of the named gateway, which must be down. Records
 	// that only that gateway has are missing until it returns. The standby restarts after it has responded.
-	Promote = action[MemberRequest](Route{Pattern: "POST /api/v1/site/promote", Unavailable: ErrNoSite})
+	Promote = action[MemberRequest](Route{Pattern: "POST /api/v1/site/promote", Unsupported: ErrNoSite})
 	// Elect makes another gateway the leader of a partition.
-	Elect = endpoint[ElectRequest, ElectResponse](Route{Pattern: "POST /api/v1/site/elect", Unavailable: ErrNoSite})
+	Elect = endpoint[ElectRequest, ElectResponse](Route{Pattern: "POST /api/v1/site/elect", Unsupported: ErrNoSite})
 	// Invite opens an invitation, whose code lets a new gateway join the site.
-	Invite = endpoint[Invitation, Invitation](Route{Pattern: "POST /api/v1/site/invite", Unavailable: ErrNoSite})
+	Invite = endpoint[Invitation, Invitation](Route{Pattern: "POST /api/v1/site/invite", Unsupported: ErrNoSite})
 )
 
 // ElectRequest requests a new leader for a partition.
@@ -38,7 +39,7 @@ type ElectResponse struct {
 }
 
 // ErrNoSite is returned for a site request if the gateway is standalone.
-var ErrNoSite = errors.New("this gateway is standalone: its local config has no [site] with a key_file")
+var ErrNoSite = fault.NoSite.Errorf("this gateway is standalone: its local config has no [site] with a key_file")
 
 // MemberRequest is the request of Evacuate, RemoveMember and Promote.
 type MemberRequest struct {

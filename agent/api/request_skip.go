@@ -10,11 +10,11 @@ import (
 // Admin requests for skipping selected records.
 var (
 	// SearchBacklog finds records in the backlogs of the site by topic and time, one page at a time. It changes nothing.
-	SearchBacklog = endpoint[BacklogQuery, BacklogPage](Route{Pattern: "POST /api/v1/drain/search", Unavailable: ErrNoUplink, BetweenGateways: true})
+	SearchBacklog = endpoint[BacklogQuery, BacklogPage](Route{Pattern: "POST /api/v1/drain/search", Unsupported: ErrNoUplink, BetweenGateways: true, ReadOnly: true})
 	// SkipMatching makes the drain of a partition skip selected records, whichever gateway of the site drains it.
-	SkipMatching = endpoint[SkipMatchingRequest, SkipMatchingResponse](Route{Pattern: "POST /api/v1/drain/skip-matching", Unavailable: ErrNoUplink})
+	SkipMatching = endpoint[SkipMatchingRequest, SkipMatchingResponse](Route{Pattern: "POST /api/v1/drain/skip-matching", Unsupported: ErrNoUplink})
 	// SkipMatchingLocal is how a gateway passes such a request to the one that drains the partition.
-	SkipMatchingLocal = endpoint[SkipMatchingRequest, SkipMatchingResponse](Route{Pattern: "POST /api/v1/drain/skip-matching/local", Unavailable: ErrNoUplink, BetweenGateways: true})
+	SkipMatchingLocal = endpoint[SkipMatchingRequest, SkipMatchingResponse](Route{Pattern: "POST /api/v1/drain/skip-matching/local", Unsupported: ErrNoUplink, BetweenGateways: true})
 )
 
 // BacklogQuery selects records of the backlog.

@@ -11,9 +11,9 @@ var (
 	// GetUsers returns the users without their hashes.
 	GetUsers = query[*userlist.List](Route{Pattern: "GET /api/v1/users"})
 	// ExportUsers returns the users with their hashes.
-	ExportUsers = endpoint[struct{}, *userlist.List](Route{Pattern: "POST /api/v1/users/export"})
+	ExportUsers = endpoint[struct{}, *userlist.List](Route{Pattern: "POST /api/v1/users/export", ReadOnly: true})
 	// GetAuthInfo returns the gateway's listeners that need no password, and the ACL rules of a user.
-	GetAuthInfo = endpoint[UserQuery, *AuthInfo](Route{Pattern: "POST /api/v1/auth", BetweenGateways: true, Unaudited: true})
+	GetAuthInfo = endpoint[UserQuery, *AuthInfo](Route{Pattern: "POST /api/v1/auth", BetweenGateways: true, ReadOnly: true, Unaudited: true})
 )
 
 // UserChanges is the request of PutUsers.

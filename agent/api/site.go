@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
@@ -381,9 +382,9 @@ func (s *Site) Primary() string {
 func (s *Site) CheckPromotion(primary string) error {
 	switch {
 	case primary == "" || primary != s.Primary():
-		return fmt.Errorf("%q is not the primary of a two-node site", primary)
+		return fault.Conflict.Errorf("%q is not the primary of a two-node site", primary)
 	case s.NoMajority() == "":
-		return fmt.Errorf("the primary %s is not known to be down", primary)
+		return fault.Conflict.Errorf("the primary %s is not known to be down", primary)
 	}
 	return nil
 }

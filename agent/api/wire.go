@@ -1,10 +1,6 @@
 package api
 
-import (
-	"fmt"
-	"net/http"
-	"time"
-)
+import "time"
 
 // BasePath starts every path of the admin API. docs/reference/admin-api.md says which changes need a new
 // version.
@@ -13,17 +9,6 @@ const BasePath = "/api/v1/"
 // SudoHeader carries the name of the user who ran a command with sudo. The client supplies it, and the
 // gateway can't verify it.
 const SudoHeader = "Cistern-Sudo-User"
-
-// ErrorResponse is the JSON of a response that reports an error.
-type ErrorResponse struct {
-	Error string `json:"error"`
-}
-
-// UnknownPath returns the response to a request for a path that the server does not have, or not at the
-// address that the request came to.
-func UnknownPath(r *http.Request) ErrorResponse {
-	return ErrorResponse{Error: fmt.Sprintf("this address does not serve %s %.200s. The admin API is under %s: see docs/reference/admin-api.md", r.Method, r.URL.Path, BasePath)}
-}
 
 // HealthResponse is the result of a health check.
 type HealthResponse struct {

@@ -18,6 +18,7 @@ import (
 	"cistern/agent/api"
 	"cistern/bridge/auth/userlist"
 	"cistern/bridge/auth/users"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 )
 
@@ -144,7 +145,7 @@ func restore(c *cobra.Command, flags *rolloutFlags, path string) error {
 		return nil
 	}
 	if err = rollOutChange(c, change); err != nil && len(hashes) > 0 {
-		return fmt.Errorf("the users are restored, but not the configuration: %w", err)
+		return fault.OutcomeUnknown.Errorf("the users are restored, but not the configuration: %w", err)
 	}
 	return err
 }

@@ -67,9 +67,9 @@ func (cmd configCommand) build(c *cobra.Command) *cobra.Command {
 	return c
 }
 
-// unchanged adds the hint that nothing was changed to err, unless it already has a hint.
+// unchanged adds the hint that nothing was changed to err, unless it is nil or already has a hint.
 func unchanged(err error) error {
-	if _, hasHint := errors.AsType[*exitError](err); hasHint {
+	if _, hasHint := errors.AsType[*exitError](err); hasHint || err == nil {
 		return err
 	}
 	return &exitError{err, "nothing was changed", classify(err).code}
@@ -108,7 +108,7 @@ func (f *rolloutFlags) begin(c *cobra.Command) (change *configpush.Change, err e
 // previewChange has the gateway validate the draft, and prints its effect.
 func previewChange(c *cobra.Command, change *configpush.Change) error {
 	if err := change.Prepare(c.Context()); err != nil || change.Next == nil {
-		return explainChange(change, err)
+		return unchanged(err)
 	}
 	p := newColors(c.OutOrStdout())
 	own, others := change.Diff(c.Context())
@@ -138,8 +138,6 @@ func explainChange(change *configpush.Change, err error) error {
 		return err
 	}
 	switch e.Reason {
-	case configpush.NotValidated:
-		return unchanged(err)
 	case configpush.NotProposed:
 		return withHint(err, "nothing was changed")
 	case configpush.MaybeProposed:

@@ -2,13 +2,13 @@ package cli
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"cistern/agent/api"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 )
 
@@ -52,7 +52,7 @@ func pauseCommand(name, help string, on bool) *cobra.Command {
 				return err
 			}
 		}
-		return checkFailed(resp.Failed, name)
+		return checkFailed(resp, name)
 	})
 }
 
@@ -61,21 +61,24 @@ const retryHint = "repeat the command when they are reachable again"
 
 // checkFailed returns an error listing the partitions that could not be paused or resumed, or nil if there
 // are none.
-func checkFailed(failed []api.DrainedAt, command string) error {
-	if len(failed) == 0 {
+func checkFailed(resp api.PauseResponse, command string) error {
+	if len(resp.Failed) == 0 {
 		return nil
 	}
 	var reasons human.Groups
-	for _, f := range failed {
-		reason := "sent by " + cmp.Or(f.Gateway, "no gateway now")
-		if f.Error != "" {
-			reason += ": " + f.Error
+	code, result := fault.Unavailable, "not"
+	if len(resp.Done) > 0 {
+		code = fault.OutcomeUnknown
+	}
+	for _, f := range resp.Failed {
+		reasons.Add(f.Partition, "sent by "+cmp.Or(f.Gateway, "no gateway now")+": "+f.Error)
+		if f.Code == fault.OutcomeUnknown {
+			code, result = f.Code, "perhaps not"
 		}
-		reasons.Add(f.Partition, reason)
 	}
 	var all []string
 	for reason, partitions := range reasons.All() {
 		all = append(all, fmt.Sprintf("%s (%s)", strings.Join(partitions, ", "), reason))
 	}
-	return withHint(errors.New("not "+command+"d: "+strings.Join(all, "; ")), retryHint)
+	return withHint(code.Errorf("%s %sd: %s", result, command, strings.Join(all, "; ")), retryHint)
 }

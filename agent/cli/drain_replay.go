@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"os/signal"
 	"strconv"
@@ -16,6 +15,7 @@ import (
 	"cistern/agent/config"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 )
 
@@ -171,7 +171,7 @@ func (f *replayFlags) run(c *cobra.Command, client *api.Client, _ []string) erro
 	})
 	meter.clear()
 	if err != nil && ctx.Err() != nil {
-		err = errors.New("interrupted")
+		err = fault.OutcomeUnknown.Errorf("interrupted")
 	}
 	if result.ID == "" || err != nil && result.Records == 0 { // nothing was sent
 		return err
@@ -186,9 +186,9 @@ func (f *replayFlags) run(c *cobra.Command, client *api.Client, _ []string) erro
 	const again = "the same command starts a new replay, which also sends the records of this one again"
 	switch {
 	case err != nil:
-		return withHint(fmt.Errorf("the replay is incomplete: %w; more records than reported may have arrived", err), again)
+		return withHint(fault.OutcomeUnknown.Errorf("the replay is incomplete: %w; more records than reported may have arrived", err), again)
 	case !result.Complete:
-		return withHint(errors.New("the replay is incomplete"), again)
+		return withHint(fault.OutcomeUnknown.Errorf("the replay is incomplete"), again)
 	}
 	return nil
 }

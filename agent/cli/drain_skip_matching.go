@@ -10,6 +10,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/bridge/status"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 )
 
@@ -41,7 +42,7 @@ func skipMatching(c *cobra.Command, client *api.Client, q api.BacklogQuery, reas
 		records := human.Plural(p.Matches.Matching.Records, "record")
 		switch {
 		case err != nil:
-			failed = append(failed, fmt.Errorf("%s of %s may not have been skipped: %w", records, p.Partition, err))
+			failed = append(failed, fault.OutcomeUnknown.Errorf("%s of %s may not have been skipped: %w", records, p.Partition, err))
 		case done.Cursor > filter.Ranges[0].From:
 			writeLine(c.OutOrStdout(), "skipped fewer than %s of %s: those below offset %d were sent in the meantime", records, p.Partition, done.Cursor)
 		default:

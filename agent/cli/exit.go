@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config"
 	"cistern/agent/config/configdata"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
 	"cistern/segstore"
@@ -26,7 +28,8 @@ const (
 	exitRejected   = 5 // a command has expired, or was rejected
 	exitPending    = 6 // a command has no result yet
 	exitUpstream   = 7 // check found that the upstream does not work
-	exitUnknown    = 8 // a command may have reached its device, or not; verify can't tell
+	exitUnknown    = 8 // a change or a command may have taken effect, or a part of it; verify can't tell
+	exitTryAgain   = 9 // nothing was changed, and the same command may succeed later
 
 	exitNoRestart = 78 // service only; see RestartPreventExitStatus in its unit
 )
@@ -52,8 +55,11 @@ func usageError(hint, problem string, args ...any) error {
 
 // withHint adds a hint to an error.
 func withHint(err error, hint string) error {
-	return &exitError{err, hint, exitFailed}
+	return &exitError{err, hint, cmp.Or(exitCodes[fault.CodeOf(err)], exitFailed)}
 }
+
+// exitCodes has the exit codes other than exitFailed for the classes of errors.
+var exitCodes = map[fault.Code]int{fault.Invalid: exitUsage, fault.NotFound: exitUsage, fault.Unavailable: exitTryAgain, fault.OutcomeUnknown: exitUnknown}
 
 // printError prints an error with its hint, and returns the exit code.
 func printError(w io.Writer, err error) int {
@@ -68,6 +74,9 @@ func printError(w io.Writer, err error) int {
 	if f.hint != "" {
 		fmt.Fprintf(w, "hint: %s\n", f.hint)
 	}
+	if errors.Is(err, fault.OutcomeUnknown) { // f may describe only the last of several steps
+		return exitUnknown
+	}
 	return f.code
 }
 
@@ -77,6 +86,8 @@ func classify(err error) *exitError {
 	var obstacle *config.StartError
 	var format *segstore.FormatError
 	switch {
+	case errors.Is(err, fault.OutcomeUnknown): // first, because its cause may be any of the others
+		return &exitError{err, "the change may still take effect, or a part of it: check before you repeat the command", exitUnknown}
 	case errors.As(err, &format) && format.Format < segstore.Format:
 		return &exitError{err, "nothing was changed. Build that commit (`git checkout " + segstore.UnreleasedCommit + " && make build`), and run it with the " +
 			"previous config, on all gateways of a site, until `cistern drain --until-empty` succeeds. Then start this version with an empty data directory", exitFailed}
@@ -100,11 +111,11 @@ func classify(err error) *exitError {
 	case errors.Is(err, api.ErrNoUplink):
 		return &exitError{err, "configure one in [uplink], or drain a copy of the data directory elsewhere: see docs/guides/carry.md", exitFailed}
 	case errors.Is(err, transport.ErrUnknownProtocol):
-		return &exitError{err, "that gateway is still starting, or runs an incompatible version", exitFailed}
+		return &exitError{err, "that gateway is still starting, or runs an incompatible version", exitTryAgain}
 	case errors.As(err, new(tls.RecordHeaderError)):
 		return &exitError{err, "this is not the site port of a gateway; use the port of listen in [site] of its config", exitFailed}
 	case errors.Is(err, api.ErrHungUp):
-		return &exitError{err, "try again in a moment; --gateway needs the port of listen in [site]", exitFailed}
+		return &exitError{err, "try again in a moment; --gateway needs the port of listen in [site]", exitTryAgain}
 	case errors.Is(err, config.ErrNoFile):
 		return &exitError{err, "`cistern config > FILE` writes a new one", exitFailed}
 	case errors.Is(err, fs.ErrPermission):
@@ -112,5 +123,5 @@ func classify(err error) *exitError {
 	case errors.Is(err, api.ErrNoSite):
 		return &exitError{err, "`cistern site init --install` creates a site", exitFailed}
 	}
-	return &exitError{err: err, code: exitFailed}
+	return &exitError{err: err, code: cmp.Or(exitCodes[fault.CodeOf(err)], exitFailed)}
 }

@@ -21,8 +21,10 @@ import (
 
 	"cistern/agent/admin/basicauth"
 	"cistern/agent/admin/webui"
+	"cistern/agent/api"
 	"cistern/agent/fleet"
 	"cistern/bridge/netutil/admission"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -225,7 +227,7 @@ func withMetrics(r *fleet.Reader, ui http.Handler) http.Handler {
 	mux.HandleFunc("GET /metrics", func(w http.ResponseWriter, request *http.Request) {
 		v, err := r.View(request.Context(), "")
 		if err != nil {
-			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+			api.WriteError(w, request, fault.Unavailable.Wrap(err))
 			return
 		}
 		w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
@@ -254,7 +256,7 @@ func (f *fleetCommand) serveWebUI(c *cobra.Command, r *fleet.Reader) error {
 		return usageError("add --cert-file, --cert-key and --users-file, or serve on localhost:8080", "other hosts can reach %s, so the web UI requires authentication", f.serve)
 	default:
 		log := slog.New(slog.NewTextHandler(c.ErrOrStderr(), nil))
-		server.Handler = admission.Hosts{Address: l.Addr().String(), Names: f.hosts}.Protect(server.Handler, "--hosts", log)
+		server.Handler = admission.Hosts{Address: l.Addr().String(), Names: f.hosts}.Protect(server.Handler, "--hosts", log, api.WriteError)
 	}
 	ctx, cancel := context.WithCancel(c.Context())
 	defer cancel()

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/api"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 )
 
@@ -65,7 +66,7 @@ func choosePartitions(d *api.Document, args []string) ([]partitionJSON, error) {
 	for _, s := range d.Streams {
 		names = append(names, s.Name)
 	}
-	return nil, withHint(fmt.Errorf("there is no stream %q", args[0]), "the streams are "+strings.Join(names, ", "))
+	return nil, withHint(fault.NotFound.Errorf("there is no stream %q", args[0]), "the streams are "+strings.Join(names, ", "))
 }
 
 // partitionNote returns the problems of a partition for the note below the table.

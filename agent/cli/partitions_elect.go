@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/api"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
@@ -69,6 +70,9 @@ func electAll(c *cobra.Command, client *api.Client, req api.ElectRequest) error 
 		}
 		n++
 		if err := elect(c, client, s.ID(p), req); err != nil {
+			if n > 1 {
+				return fault.OutcomeUnknown.Wrap(err)
+			}
 			return err
 		}
 	}

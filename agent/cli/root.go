@@ -25,7 +25,7 @@ const rootHelpEnd = `
 "cistern completion" prints a script that completes commands in your shell.
 Exit status: 0 success; 1 failure; 2 wrong flags, arguments or config;
 3 no running gateway; 4 damage found by check, dump or verify; 5 and 6 see send;
-7 the upstream check failed; 8 the result is unknown.
+7 the upstream check failed; 8 the outcome is unknown or partial; 9 try again.
 `
 
 // execute runs one command line and returns the exit code.

@@ -11,6 +11,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/fleet"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 )
 
@@ -71,7 +72,7 @@ func findMember(s *api.Site, name string) (*api.Member, error) {
 }
 
 func errNoMember(name string, members []string) error {
-	return withHint(fmt.Errorf("the site has no gateway %q", name), "it has "+strings.Join(members, ", "))
+	return withHint(fault.NotFound.Errorf("the site has no gateway %q", name), "it has "+strings.Join(members, ", "))
 }
 
 func showSite(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wide bool) {

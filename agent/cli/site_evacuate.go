@@ -2,12 +2,12 @@ package cli
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"cistern/agent/api"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 )
@@ -76,15 +76,15 @@ func awaitEvacuated(parent context.Context, client *api.Client, name string) err
 			}
 			leads = human.Plural(m.Leads, "partition")
 		} else if ctx.Err() == nil {
-			return err
+			return fault.OutcomeUnknown.Wrap(err)
 		}
 		if retry.Sleep(ctx, evacuatePollInterval) != nil {
 			break
 		}
 	}
 	if parent.Err() != nil {
-		return withHint(fmt.Errorf("%s still leads %s", name, leads), "the gateway stays evacuated; --undo lets it lead again")
+		return withHint(fault.OutcomeUnknown.Errorf("%s still leads %s", name, leads), "the gateway stays evacuated; --undo lets it lead again")
 	}
-	return withHint(fmt.Errorf("%s still leads %s without another replica in sync", name, leads),
+	return withHint(fault.OutcomeUnknown.Errorf("%s still leads %s without another replica in sync", name, leads),
 		"they move as soon as another replica is in sync; `cistern partitions` shows them")
 }

@@ -11,6 +11,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/site/setup"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -63,7 +64,7 @@ func (r *removal) promoteRunning(c *cobra.Command, client *api.Client, d *api.Do
 		return err
 	}
 	if err := awaitPromoted(c.Context(), client, d.Site.ID); err != nil {
-		return withHint(fmt.Errorf("%s has not restarted as the primary yet: %w", standby, err), "see `cistern status` and its log")
+		return withHint(fault.OutcomeUnknown.Errorf("%s has not restarted as the primary yet: %w", standby, err), "see `cistern status` and its log")
 	}
 	writeLine(c.OutOrStdout(), siteKeyNotice)
 	if d.SiteConfig != nil {

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/api"
+	"cistern/gossip/base/fault"
 )
 
 const siteRemoveHelp = `Remove takes gateways that are not coming back out of the site. The others
@@ -114,8 +115,11 @@ func (r *removal) run(c *cobra.Command) error {
 	if err := confirm(c, strings.Join(r.names, " ")); err != nil {
 		return err
 	}
-	for _, name := range r.names {
+	for i, name := range r.names {
 		if err := api.RemoveMember.Send(c.Context(), client, api.MemberRequest{Name: name}); err != nil {
+			if i > 0 {
+				return fault.OutcomeUnknown.Wrap(err)
+			}
 			return err
 		}
 		writeLine(c.OutOrStdout(), "%s is removed; other gateways replace its replicas", name)
@@ -136,7 +140,7 @@ func (r *removal) check(s *api.Site) error {
 	}
 	if reason := s.NoMajority(); reason != "" {
 		offline := s.Names(func(m *api.Member) bool { return m.State != api.MemberAlive })
-		return withHint(fmt.Errorf("the site has no majority (%s)", reason), "bring gateways back. If they are permanently gone: stop this gateway, and run "+
+		return withHint(fault.Unavailable.Errorf("the site has no majority (%s)", reason), "bring gateways back. If they are permanently gone: stop this gateway, and run "+
 			removeCommand(offline)+" on it. If others remain, first read `cistern site remove --help`")
 	}
 	return nil

@@ -17,6 +17,7 @@ import (
 	"cistern/agent/host/privdrop"
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/users"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 )
 
@@ -155,11 +156,8 @@ func printUsers(c *cobra.Command, s *useradmin.Store, asJSON bool) error {
 
 // explainUsers adds a hint to an error from package useradmin.
 func (r *remote) explainUsers(err error) error {
-	if partial, ok := errors.AsType[*useradmin.PartialError](err); ok {
-		return withHint(err, fmt.Sprintf("%d of %d users were changed: run the command again", partial.Done, partial.Total))
-	}
 	switch {
-	case errors.As(err, new(*useradmin.UnknownUserError)):
+	case errors.Is(err, fault.NotFound):
 		return withHint(err, "`cistern user` lists them")
 	case errors.Is(err, useradmin.ErrNoKey) && r.gateway == "":
 		return withHint(err, "run this command on the host with your operator key, with --gateway HOST --key-file site.key")

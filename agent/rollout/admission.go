@@ -6,6 +6,7 @@ import (
 
 	"cistern/agent/config/configdata"
 	"cistern/agent/host/process"
+	"cistern/gossip/base/fault"
 )
 
 // AwaitCaughtUp waits until a gateway that has just started knows which site config is committed. It returns
@@ -83,14 +84,14 @@ func (s *SiteConfig) checkAdmission(site *configdata.Site) error {
 // checkLatest returns an error if a gateway reports a later committed revision than that of d, which may be nil.
 func (s *SiteConfig) checkLatest(site *configdata.Site, d *configdata.Document) error {
 	if latest, gateway := site.Latest(site.ID); latest > revisionIn(site.ID, d) {
-		return fmt.Errorf("%s runs revision %d, which this gateway can't verify: add its signer to operators in [site], or run `cistern user sign` against %s (after a restore: `cistern config set`)", gateway, latest, gateway)
+		return fault.Conflict.Errorf("%s runs revision %d, which this gateway can't verify: add its signer to operators in [site], or run `cistern user sign` against %s (after a restore: `cistern config set`)", gateway, latest, gateway)
 	}
 	previous := s.unverifiedCommitted()
 	if previous == nil || revisionIn(site.ID, d) > 0 {
 		return nil
 	}
 	if latest, gateway := site.Latest(previous.Site); latest > revisionIn(previous.Site, d) {
-		return fmt.Errorf("%s runs revision %d from before the site was recovered: run `cistern config edit` against %s, and save", gateway, latest, gateway)
+		return fault.Conflict.Errorf("%s runs revision %d from before the site was recovered: run `cistern config edit` against %s, and save", gateway, latest, gateway)
 	}
 	return nil
 }

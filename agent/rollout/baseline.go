@@ -13,6 +13,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/config/configdata"
 	"cistern/agent/config/siteconfig"
+	"cistern/gossip/base/fault"
 )
 
 // keyBaseline is the table key for the baselines. They are stored in the table because the gateway that
@@ -104,7 +105,7 @@ func (s *SiteConfig) checkRollout(ctx context.Context) (h api.RolloutHealth, err
 	}
 	d := site.Pending()
 	if d == nil {
-		return h, errors.New("no rollout is in progress")
+		return h, fault.Conflict.Errorf("no rollout is in progress")
 	}
 	h.Missing = s.commitBlocker(ctx, site, d)
 	h.UpstreamUnchecked = s.baseline(d.Revision).Uplinks == 0 && s.gateway.Config.Uplink.Upstream() != config.UpstreamNone

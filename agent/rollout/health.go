@@ -14,6 +14,7 @@ import (
 	"cistern/agent/config"
 	"cistern/bridge/problem"
 	"cistern/bridge/status"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -78,7 +79,7 @@ func (g *Gateway) Observe(ctx context.Context) Flow {
 // not undo what was stored for that topic.
 func (g *Gateway) checkTopics(ctx context.Context, next *config.Config) error {
 	if err := g.CheckNewTopics(ctx, next); err != nil {
-		return fmt.Errorf("%w. Check the spelling. To store its records until the topic is ready, add --force", err)
+		return fault.Conflict.Errorf("%w. Check the spelling. To store its records until the topic is ready, add --force", err)
 	}
 	var lost []string
 	for topic, stream := range g.RecentTopics(ctx) {
@@ -94,7 +95,7 @@ func (g *Gateway) checkTopics(ctx context.Context, next *config.Config) error {
 	if len(lost) > 1 {
 		others = " and " + human.Plural(len(lost)-1, "other topic")
 	}
-	return fmt.Errorf("messages to %.200q%s go upstream now, and would stay on site: if that is intended, add --force", slices.Min(lost), others)
+	return fault.Conflict.Errorf("messages to %.200q%s go upstream now, and would stay on site: if that is intended, add --force", slices.Min(lost), others)
 }
 
 // HealthCheck decides whether a site works after a config change: all traffic that flowed from the devices to

@@ -24,6 +24,7 @@ import (
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/host/process"
 	"cistern/bridge/auth/operator"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -419,7 +420,7 @@ func (s *SiteConfig) check(d *configdata.Document) error {
 	}
 	// The health check would not catch a misspelled topic, because the site would create it and read from it.
 	if site := next.Gateway.Site; d.Derived != nil && !d.Committed && next.Downlink.TopicOf(site) != s.gateway.Config.Downlink.TopicOf(site) {
-		return errors.New("downlink.topic can't be changed via the upstream: a mistake would cut the site off")
+		return fault.Invalid.Errorf("downlink.topic can't be changed via the upstream: a mistake would cut the site off")
 	}
 	for name, options := range siteconfig.Streams(d) {
 		was := s.gateway.Stream(name)
@@ -434,7 +435,7 @@ func (s *SiteConfig) check(d *configdata.Document) error {
 		c, _ := next.Stream(name)
 		if _, isOwn := s.gateway.Config.Stream(name); !isOwn {
 			if missing := missingOptions(options, was, c); missing != "" {
-				return fmt.Errorf("the stream %s exists with options that the change would reset: to keep them, also set %s", name, missing)
+				return fault.Invalid.Errorf("the stream %s exists with options that the change would reset: to keep them, also set %s", name, missing)
 			}
 		}
 		if s.gateway.Site == nil {
@@ -506,7 +507,7 @@ func (s *SiteConfig) HandleRequests(server *admin.Server) {
 	api.CancelSiteConfig.Handle(server, s.cancel)
 }
 
-var errNotConnected = errors.New("this gateway is not connected to its site yet")
+var errNotConnected = fault.Unavailable.Errorf("this gateway is not connected to its site yet")
 
 // get handles api.GetSiteConfig.
 func (s *SiteConfig) get(context.Context) (*configdata.Site, error) {
@@ -530,9 +531,10 @@ func (s *SiteConfig) validate(_ context.Context, d configdata.Document) (api.Val
 	if err == nil {
 		_, err = d.Pack()
 	}
-	if err == nil {
-		err = s.check(&d)
+	if err != nil {
+		return api.Validation{}, fault.Invalid.Wrap(err)
 	}
+	err = s.check(&d)
 	if errs, ok := errors.AsType[configdata.Errors](err); ok {
 		return api.Validation{Errors: errs}, nil
 	}
@@ -567,7 +569,7 @@ func (s *SiteConfig) propose(ctx context.Context, d *configdata.Document, force 
 		return fmt.Errorf("%w: the next revision is %d, not %d", errConcurrentChange, next, d.Revision)
 	}
 	if p := site.Pending(); p != nil && s.isRollingOut(site, p) {
-		return fmt.Errorf("revision %d is being rolled out: wait for it to finish, or cancel it with `cistern config cancel`", p.Revision)
+		return fault.Unavailable.Errorf("revision %d is being rolled out: wait for it to finish, or cancel it with `cistern config cancel`", p.Revision)
 	}
 	d.Committed = false
 	if err := s.completeAndVerify(d); err != nil {
@@ -602,9 +604,9 @@ func (s *SiteConfig) completeAndVerify(d *configdata.Document) error {
 	s.complete(d)
 	err := errors.Join(d.Validate(), s.verify(d))
 	if errors.Is(err, operator.ErrSignature) {
-		return fmt.Errorf("the site config is %w: pass an operator's key file with --operator-key", err)
+		return fault.Forbidden.Errorf("the site config is %w: pass an operator's key file with --operator-key", err)
 	}
-	return err
+	return fault.Invalid.Wrap(err)
 }
 
 // put writes a document to the table.
@@ -614,7 +616,7 @@ func (s *SiteConfig) put(ctx context.Context, key string, d *configdata.Document
 	}
 	value, err := d.Pack()
 	if err != nil {
-		return err
+		return fault.Invalid.Wrap(err)
 	}
 	if err := s.putWithQuorum(ctx, key, value); err != nil {
 		return err
@@ -642,13 +644,13 @@ func (s *SiteConfig) putWithQuorum(ctx context.Context, key string, value []byte
 	return s.table.Put(ctx, key, value)
 }
 
-var errConcurrentChange = errors.New("another operator has changed the site config in the meantime")
+var errConcurrentChange = fault.Conflict.Errorf("another operator has changed the site config in the meantime")
 
 // commitIfHealthy handles api.CommitSiteConfig.
 func (s *SiteConfig) commitIfHealthy(ctx context.Context, d *configdata.Document) error {
 	if site, ok := s.site(); ok && site.Pending() != nil && site.Pending().HasSameContent(d) {
 		if blocker := s.commitBlocker(ctx, site, site.Pending()); blocker != "" {
-			return fmt.Errorf("revision %d can't be committed: %s", d.Revision, blocker)
+			return fault.Conflict.Errorf("revision %d can't be committed: %s", d.Revision, blocker)
 		}
 	}
 	return s.commit(ctx, d)
@@ -663,13 +665,13 @@ func (s *SiteConfig) commit(ctx context.Context, d *configdata.Document) error {
 		return err
 	}
 	if site.Proposed == nil || site.Proposed.Revision != d.Revision || site.Canceled.Revision == d.Revision {
-		return fmt.Errorf("revision %d is not being rolled out", d.Revision)
+		return fault.Conflict.Errorf("revision %d is not being rolled out", d.Revision)
 	}
 	if !site.Proposed.HasSameContent(d) {
 		return errConcurrentChange
 	}
 	if missing := site.Missing(d.Revision); len(missing) > 0 {
-		return fmt.Errorf("revision %d can't be committed: %s does not run it", d.Revision, strings.Join(missing, ", "))
+		return fault.Conflict.Errorf("revision %d can't be committed: %s does not run it", d.Revision, strings.Join(missing, ", "))
 	}
 	d.Committed = true
 	return s.put(ctx, keyCommitted, d)
@@ -686,7 +688,7 @@ func (s *SiteConfig) cancel(ctx context.Context, c configdata.Cancellation) erro
 	proposed := site.Proposed != nil && site.Proposed.Revision == c.Revision
 	superseded := site.Committed != nil && site.Committed.Revision >= c.Revision
 	if !proposed || superseded {
-		return fmt.Errorf("revision %d is not being rolled out", c.Revision)
+		return fault.Conflict.Errorf("revision %d is not being rolled out", c.Revision)
 	}
 	value, err := json.Marshal(c)
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"cistern/agent/api"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 )
@@ -26,14 +27,14 @@ func (s *Site) Elect(ctx context.Context, req api.ElectRequest) (api.ElectRespon
 			return api.ElectResponse{}, err
 		}
 		if m.Evacuated && !req.Unclean {
-			return api.ElectResponse{}, fmt.Errorf("%s is evacuated; `cistern site evacuate %s --undo` lets it lead again", m.Name, m.Name)
+			return api.ElectResponse{}, fault.Conflict.Errorf("%s is evacuated; `cistern site evacuate %s --undo` lets it lead again", m.Name, m.Name)
 		}
 		to = m.ID
 	}
 	change, hasEligible := controller.ElectEligible(image, id) // the controller may not have proposed it yet
 	switch {
 	case hasEligible && to != metadata.NoNode && to != change.Resume.Node:
-		return api.ElectResponse{}, fmt.Errorf("%s has every acknowledged record of %s, and is about to lead it", image.NameOf(change.Resume.Node), id)
+		return api.ElectResponse{}, fault.Conflict.Errorf("%s has every acknowledged record of %s, and is about to lead it", image.NameOf(change.Resume.Node), id)
 	case hasEligible:
 	case req.Unclean && len(unfenced(p.ISR, image)) == 0:
 		return s.electUnclean(ctx, id, image, to, req.DryRun)
@@ -66,7 +67,7 @@ func (s *Site) electUnclean(ctx context.Context, id metadata.PartitionID, image 
 		if err == nil {
 			ends[n] = end
 		} else if to == metadata.NoNode {
-			return response, fmt.Errorf("%s may have the most complete log of %s, but does not respond; try again, or choose with --leader: %w", image.NameOf(n), id, err)
+			return response, fault.Unavailable.Errorf("%s may have the most complete log of %s, but does not respond; try again, or choose with --leader: %w", image.NameOf(n), id, err)
 		}
 	}
 	best := controller.MostComplete(p, ends)
@@ -96,6 +97,9 @@ func (s *Site) electUnclean(ctx context.Context, id metadata.PartitionID, image 
 		}
 	}
 	_, err = s.Submit(ctx, metadata.Change{Elect: &metadata.Elect{Partition: id, Node: to, PartitionEpoch: p.PartitionEpoch, Unclean: true}})
+	if len(candidates) == 0 {
+		err = fault.OutcomeUnknown.Wrap(err) // the new replica stays
+	}
 	return response, err
 }
 

@@ -2,16 +2,16 @@ package site
 
 import (
 	"context"
-	"errors"
 
 	"cistern/agent/api"
 	"cistern/agent/site/invite"
+	"cistern/gossip/base/fault"
 )
 
 // invite handles an api.Invite request.
 func (s *Site) invite(_ context.Context, req api.Invitation) (api.Invitation, error) {
 	if s.removal.isRemoved() {
-		return api.Invitation{}, errors.New("this gateway was removed from the site: ask another one")
+		return api.Invitation{}, fault.Conflict.Errorf("this gateway was removed from the site: ask another one")
 	}
 	code, err := s.invitations.Open(req.TTL)
 	return api.Invitation{Code: code.Text()}, err

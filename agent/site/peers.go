@@ -10,6 +10,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/gossip"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
@@ -29,7 +30,7 @@ func (s *Site) Client(name string) (*api.Client, error) {
 			continue
 		}
 		if !g.State.Present() {
-			return nil, fmt.Errorf("%s is unreachable (%s for %s): check its power and its network", name, g.State, human.Age(time.Since(g.Since)))
+			return nil, fault.Unavailable.Errorf("%s is unreachable (%s for %s): check its power and its network", name, g.State, human.Age(time.Since(g.Since)))
 		}
 		address = cmp.Or(g.Meta.Address, address)
 	}

@@ -9,6 +9,7 @@ import (
 	"cistern/agent/admin"
 	"cistern/agent/api"
 	"cistern/bridge/auth/operator"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 )
@@ -51,7 +52,7 @@ func (s *Site) RemoveMember(ctx context.Context, req api.MemberRequest) error {
 		return err
 	}
 	if m.Name == s.onlyVoter() {
-		return fmt.Errorf("%s is the only voter of the site: stop it, and run `cistern site remove %s` on its standby", m.Name, m.Name)
+		return fault.Conflict.Errorf("%s is the only voter of the site: stop it, and run `cistern site remove %s` on its standby", m.Name, m.Name)
 	}
 	_, err = s.Submit(ctx, metadata.Change{RemoveMember: &metadata.RemoveMember{Node: m.ID}})
 	return err

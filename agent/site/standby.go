@@ -10,6 +10,7 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/host/process"
 	"cistern/gossip"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/quorum"
 )
 
@@ -32,7 +33,7 @@ func (s *Site) onlyVoter() string {
 // Promote handles an api.Promote request.
 func (s *Site) Promote(_ context.Context, req api.MemberRequest) error {
 	if _, isMember := s.Image().Member(s.name); !isMember {
-		return errors.New("this gateway had not finished joining its site, so it has nothing to take over")
+		return fault.Conflict.Errorf("this gateway had not finished joining its site, so it has nothing to take over")
 	}
 	if err := s.status(s.Image()).CheckPromotion(req.Name); err != nil {
 		return err

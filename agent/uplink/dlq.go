@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"cistern/bridge/drain"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -91,7 +92,7 @@ func (q *dlq) checkOpen() error {
 		return nil
 	}
 	if q.failure = q.open(); q.failure != nil {
-		return fmt.Errorf("the dead-letter queue can't be opened: %w; to discard its records, delete %s", q.failure, q.cfg.Dir)
+		return fault.Conflict.Errorf("the dead-letter queue can't be opened: %w; to discard its records, delete %s", q.failure, q.cfg.Dir)
 	}
 	return nil
 }
@@ -217,7 +218,7 @@ func (q *dlq) discard(limit int64, dryRun bool) (records int64, err error) {
 	case dryRun:
 		return records, nil
 	case records > limit:
-		return 0, fmt.Errorf("the dead-letter queue has %s now: none were deleted; repeat the command", human.Plural(records, "record"))
+		return 0, fault.Conflict.Errorf("the dead-letter queue has %s now: none were deleted; repeat the command", human.Plural(records, "record"))
 	}
 	for _, s := range sets {
 		err = errors.Join(err, q.remove(s))

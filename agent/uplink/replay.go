@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -17,6 +16,7 @@ import (
 	"cistern/bridge/drain/replay"
 	"cistern/bridge/record"
 	"cistern/bridge/status"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/controller"
@@ -30,8 +30,8 @@ import (
 // so that it can reject the request before any record is sent.
 
 var (
-	errReplayRunning   = errors.New("another replay is running: wait until it has finished, or stop it")
-	errDrainNotStarted = errors.New("try again when `cistern drain` shows that its drain has started")
+	errReplayRunning   = fault.Unavailable.Errorf("another replay is running: wait until it has finished, or stop it")
+	errDrainNotStarted = fault.Unavailable.Errorf("try again when `cistern drain` shows that its drain has started")
 )
 
 // Replay implements admin.ReplayFunc.
@@ -43,7 +43,7 @@ func (o *Upstream) Replay(ctx context.Context, r api.ReplayRequest, report func(
 	if r.Records != "" {
 		var err error
 		if exact, err = record.ParseLogRange(r.Records); err != nil {
-			return err
+			return fault.Invalid.Wrap(err)
 		}
 		r.Stream, _, _ = strings.Cut(exact.Log, "/")
 	}
@@ -66,12 +66,12 @@ func (o *Upstream) Replay(ctx context.Context, r api.ReplayRequest, report func(
 	case !empty || ctx.Err() != nil:
 		return ctx.Err()
 	case p.Undated > 0:
-		return fmt.Errorf("no stored record is in that range: %s. Only --since beginning includes the %s from before the clock was set",
+		return fault.NotFound.Errorf("no stored record is in that range: %s. Only --since beginning includes the %s from before the clock was set",
 			plan.describe(), human.Plural(p.Undated, "record"))
 	case r.Topic != "":
-		return fmt.Errorf("no stored record in that range matches %q: %s", r.Topic, plan.describe())
+		return fault.NotFound.Errorf("no stored record in that range matches %q: %s", r.Topic, plan.describe())
 	}
-	return fmt.Errorf("no stored record is in that range: %s", plan.describe())
+	return fault.NotFound.Errorf("no stored record is in that range: %s", plan.describe())
 }
 
 // replayPlan is what the gateways of a site can replay.
@@ -181,7 +181,7 @@ func (p *replayPlan) checkStored(r api.ReplayRequest) error {
 	if r.Force || r.Since.IsZero() || !r.Since.Before(all.CompleteFrom) {
 		return nil
 	}
-	return fmt.Errorf("nothing was replayed, because retention has deleted records from the start of that range: %s. "+
+	return fault.Conflict.Errorf("nothing was replayed, because retention has deleted records from the start of that range: %s. "+
 		"Use --since %s or later, or add --force to replay what is left", p.describe(), formatTime(all.CompleteFrom))
 }
 
@@ -334,7 +334,7 @@ func (o *Upstream) awaitTakeover(ctx context.Context, partitions []metadata.Part
 func (o *Upstream) replaySource(p metadata.PartitionID) (s replay.Source, err error) {
 	log := o.store.Log(p)
 	if log == nil {
-		return s, fmt.Errorf("%s has no replica here", p)
+		return s, fault.Unavailable.Errorf("%s has no replica here", p)
 	}
 	s = replay.Source{Log: replayLog{log, o.cfg.Replicas}, End: log.HighWatermark(), Codec: o.codecFor(p.Stream)}
 	if live, err := drain.DecodeCursor(o.Cursors.Get(drain.StateKey(p))); err == nil { // otherwise it was never drained

@@ -3,7 +3,6 @@ package uplink
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -11,6 +10,7 @@ import (
 
 	"cistern/agent/admin"
 	"cistern/agent/api"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
@@ -43,11 +43,11 @@ func (o *Upstream) selected(stream string, partition int32) (ids []metadata.Part
 	}
 	switch {
 	case !known && stream != "":
-		return nil, fmt.Errorf("there is no stream %q; `cistern status` lists them", stream)
+		return nil, fault.NotFound.Errorf("there is no stream %q; `cistern status` lists them", stream)
 	case len(ids) == 0 && stream != "":
-		return nil, fmt.Errorf("stream %q has no partition %d", stream, partition)
+		return nil, fault.NotFound.Errorf("stream %q has no partition %d", stream, partition)
 	case len(ids) == 0 && known:
-		return nil, fmt.Errorf("no stream has a partition %d", partition)
+		return nil, fault.NotFound.Errorf("no stream has a partition %d", partition)
 	}
 	return ids, nil
 }
@@ -86,19 +86,20 @@ func (o *Upstream) PauseDrain(ctx context.Context, req api.PauseRequest) (respon
 	if req.Local {
 		tries = 1
 	}
-	hasUplink := func(d api.DrainedAt) bool { return d.Error != api.ErrNoUplink.Error() }
+	hasUplink := func(d api.DrainedAt) bool { return d.Code != fault.NoUplink }
+	inDoubt := map[string]bool{}
 	for try := range tries {
 		if try > 0 && retry.Sleep(ctx, pauseRetryDelay) != nil {
 			break
 		}
-		done, failed := o.pauseOnce(ctx, req, remaining)
+		done, failed := o.pauseOnce(ctx, req, remaining, inDoubt)
 		response.Done, response.Failed = append(response.Done, done...), failed
 		remaining = slices.DeleteFunc(remaining, func(p metadata.PartitionID) bool { return slices.Contains(done, p.String()) })
 		if !slices.ContainsFunc(failed, hasUplink) {
 			break // another attempt would not help
 		}
 		if err := o.site.CheckMajority(); err != nil {
-			if len(response.Done) == 0 {
+			if len(response.Done) == 0 && len(inDoubt) == 0 {
 				return response, err
 			}
 			break
@@ -111,16 +112,20 @@ func (o *Upstream) PauseDrain(ctx context.Context, req api.PauseRequest) (respon
 	return response, nil
 }
 
-// pauseOnce makes one attempt to pause or resume partitions, including those that other gateways drain.
-func (o *Upstream) pauseOnce(ctx context.Context, req api.PauseRequest, all []metadata.PartitionID) (done []string, failed []api.DrainedAt) {
+// pauseOnce makes one attempt to pause or resume partitions, including those that other gateways drain. inDoubt
+// collects the partitions that some attempt may have changed, which a later failure does not disprove.
+func (o *Upstream) pauseOnce(ctx context.Context, req api.PauseRequest, all []metadata.PartitionID, inDoubt map[string]bool) (done []string, failed []api.DrainedAt) {
 	done, failed = o.pauseLocal(ctx, all, req.On)
 	if !req.Local {
 		var others []string
 		others, failed = o.pauseRemote(ctx, req, failed)
 		done = append(done, others...)
 	}
-	for i := range failed {
-		failed[i].Error = cmp.Or(failed[i].Error, "its drain has not started")
+	for i, p := range failed {
+		if p.Code == fault.OutcomeUnknown || inDoubt[p.Partition] {
+			inDoubt[p.Partition] = true
+			failed[i].Code = fault.OutcomeUnknown
+		}
 	}
 	return done, failed
 }
@@ -133,7 +138,7 @@ func (o *Upstream) drainedPartitions(stream string, partition int32) ([]metadata
 	}
 	all = slices.DeleteFunc(all, func(p metadata.PartitionID) bool { return !o.isDrained(p.Stream) })
 	if len(all) == 0 && stream != "" {
-		return nil, fmt.Errorf("the records of stream %q stay on the site", stream)
+		return nil, fault.Conflict.Errorf("the records of stream %q stay on the site", stream)
 	}
 	return all, nil
 }
@@ -155,7 +160,7 @@ func (o *Upstream) pauseLocal(ctx context.Context, all []metadata.PartitionID, o
 		if o.drainsHere(p) {
 			pausing.Go(func() { errs[i] = o.pause(ctx, p, on) })
 		} else {
-			errs[i] = errDrainedRemotely
+			errs[i] = fault.Unavailable.Errorf("its drain has not started") // unless pauseRemote finds it
 		}
 	}
 	pausing.Wait()
@@ -166,10 +171,9 @@ func (o *Upstream) pauseLocal(ctx context.Context, all []metadata.PartitionID, o
 			done = append(done, at.Partition)
 			continue
 		case o.Drain == nil && at.Gateway == o.config.Gateway.Name:
-			at.Error = api.ErrNoUplink.Error()
-		case errs[i] != errDrainedRemotely:
-			at.Error = errs[i].Error()
+			errs[i] = api.ErrNoUplink
 		}
+		at.Error, at.Code = errs[i].Error(), cmp.Or(fault.CodeOf(errs[i]), fault.OutcomeUnknown)
 		failed = append(failed, at)
 	}
 	return done, failed
@@ -186,22 +190,20 @@ func (o *Upstream) pause(ctx context.Context, p metadata.PartitionID, on bool) e
 	return o.Drain.Pause(ctx, p, on)
 }
 
-var errDrainedRemotely = errors.New("another gateway drains the partition")
-
 // SkipDrain handles an api.SkipDrain request.
 func (o *Upstream) SkipDrain(ctx context.Context, req api.SkipRequest) (api.SkipResponse, error) {
 	if req.Stream == "" {
-		return api.SkipResponse{}, errors.New("the request must name a stream; `cistern status` lists them")
+		return api.SkipResponse{}, fault.Invalid.Errorf("the request must name a stream; `cistern status` lists them")
 	}
 	if req.To < api.SkipToEnd {
-		return api.SkipResponse{}, fmt.Errorf("no such offset: %d", req.To)
+		return api.SkipResponse{}, fault.Invalid.Errorf("no such offset: %d", req.To)
 	}
 	if req.Stream == metadata.DLQStream {
 		return o.skipDeadLettered(&req)
 	}
 	p := metadata.PartitionID{Stream: req.Stream, Partition: req.Partition}
 	if req.Partition < 0 {
-		return api.SkipResponse{}, fmt.Errorf("no such partition: %d", req.Partition)
+		return api.SkipResponse{}, fault.Invalid.Errorf("no such partition: %d", req.Partition)
 	}
 	if _, err := o.selected(req.Stream, req.Partition); err != nil {
 		return api.SkipResponse{}, err
@@ -210,15 +212,17 @@ func (o *Upstream) SkipDrain(ctx context.Context, req api.SkipRequest) (api.Skip
 	switch {
 	case o.Drain == nil && (o.cfg.Standalone || o.drainer(p) == o.config.Gateway.Name):
 		return api.SkipResponse{}, api.ErrNoUplink
+	case o.drainer(p) == "" && o.isDrained(p.Stream):
+		return api.SkipResponse{}, fmt.Errorf("%s: %w", api.DrainedAt{Partition: p.String()}, errDrainNotStarted)
 	case !o.drainsHere(p) || log == nil:
-		return api.SkipResponse{}, fmt.Errorf("%s; ask there", api.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)})
+		return api.SkipResponse{}, fault.Conflict.Errorf("%s; ask there", api.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)})
 	}
 	to := req.To
 	if to == api.SkipToEnd {
 		to = log.HighWatermark()
 	}
 	if to > log.HighWatermark() {
-		return api.SkipResponse{}, fmt.Errorf("%s is acknowledged up to offset %d; later records can't be skipped yet", p, log.HighWatermark()-1)
+		return api.SkipResponse{}, fault.Conflict.Errorf("%s is acknowledged up to offset %d; later records can't be skipped yet", p, log.HighWatermark()-1)
 	}
 	skipped, err := o.Drain.Skip(ctx, p, to, req.Reason, req.DryRun)
 	if err != nil {
@@ -248,11 +252,11 @@ func (o *Upstream) pauseRemote(ctx context.Context, req api.PauseRequest, remain
 				continue
 			}
 			if r.Err != nil {
-				p.Error = r.Err.Error()
+				p.Error, p.Code = r.Err.Error(), cmp.Or(fault.CodeOf(r.Err), fault.Unavailable) // without a code, it was not sent
 			}
 			for _, failed := range r.Response.Failed {
 				if failed.Partition == p.Partition {
-					p.Error = failed.Error
+					p.Error, p.Code = failed.Error, failed.Code
 				}
 			}
 			if slices.Contains(r.Response.Done, p.Partition) {

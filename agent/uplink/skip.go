@@ -2,12 +2,12 @@ package uplink
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
 	"cistern/agent/api"
 	"cistern/bridge/drain/replay"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/metadata"
 )
 
@@ -31,14 +31,14 @@ func (o *Upstream) SearchBacklog(ctx context.Context, q api.BacklogQuery) (page 
 	}
 	all = slices.DeleteFunc(all, func(p metadata.PartitionID) bool { return !isReplayed(p.Stream, q.Stream) })
 	if len(all) == 0 {
-		return page, errors.New("no stream is drained")
+		return page, fault.Conflict.Errorf("no stream is drained")
 	}
 	if q.At == (api.BacklogPosition{}) {
 		q.At.Partition = all[0]
 	}
 	i := slices.Index(all, q.At.Partition)
 	if i < 0 {
-		return page, fmt.Errorf("%s is no longer drained: try again", q.At.Partition)
+		return page, fault.Conflict.Errorf("%s is no longer drained: try again", q.At.Partition)
 	}
 	q.Local = true
 	page, err = askDrainer(ctx, o, all[i], q, o.searchLocal, api.SearchBacklog.Send)
@@ -72,6 +72,12 @@ func (o *Upstream) searchLocal(ctx context.Context, q api.BacklogQuery) (page ap
 
 // SkipMatching handles an api.SkipMatching request.
 func (o *Upstream) SkipMatching(ctx context.Context, r api.SkipMatchingRequest) (api.SkipMatchingResponse, error) {
+	if r.Partition.Stream == "" || r.Partition.Partition < 0 {
+		return api.SkipMatchingResponse{}, fault.Invalid.Errorf("the request must name one partition")
+	}
+	if _, err := o.drainedPartitions(r.Partition.Stream, r.Partition.Partition); err != nil {
+		return api.SkipMatchingResponse{}, err
+	}
 	return askDrainer(ctx, o, r.Partition, r, o.skipMatchingLocal, api.SkipMatchingLocal.Send)
 }
 

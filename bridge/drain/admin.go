@@ -2,10 +2,10 @@ package drain
 
 import (
 	"context"
-	"fmt"
 	"slices"
 
 	"cistern/bridge/status"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/metadata"
 )
 
@@ -48,7 +48,7 @@ func (d *Drainer) find(p metadata.PartitionID) (*partition, error) {
 	defer d.mu.Unlock()
 	part := d.partitions[p]
 	if part == nil {
-		return nil, fmt.Errorf("%s is not drained by this gateway", p)
+		return nil, fault.Unavailable.Errorf("%s is not drained by this gateway", p)
 	}
 	return part, nil
 }
@@ -90,7 +90,7 @@ func (d *Drainer) Skip(ctx context.Context, p metadata.PartitionID, to int64, re
 		return SkipResult{}, err
 	}
 	if to < 0 {
-		return SkipResult{}, fmt.Errorf("no such offset: %d", to)
+		return SkipResult{}, fault.Invalid.Errorf("no such offset: %d", to)
 	}
 	to = min(to, part.log.HighWatermark())
 	if dryRun {

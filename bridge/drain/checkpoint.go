@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"cistern/bridge/status"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/metadata"
 )
 
@@ -189,7 +190,7 @@ func (p *partition) put(change func() (undo func())) error {
 	p.putFailed = err != nil
 	if err != nil {
 		undo()
-		return fmt.Errorf("%w: %w", errState, err)
+		return fault.OutcomeUnknown.Errorf("%w: %w", errState, err) // the checkpoint may have been stored anyway
 	}
 	return nil
 }

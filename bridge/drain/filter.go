@@ -3,7 +3,6 @@ package drain
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"math"
@@ -14,6 +13,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
 	"cistern/bridge/status"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -109,7 +109,7 @@ func (d *Drainer) Filters(p metadata.PartitionID) (Filters, error) {
 	return filters.validFor(part.log), nil
 }
 
-var errTooManyFilters = errors.New("there is no space to store this selection: use a shorter topic filter, or wait until the drain has passed the records of earlier skips")
+var errTooManyFilters = fault.Conflict.Errorf("there is no space to store this selection: use a shorter topic filter, or wait until the drain has passed the records of earlier skips")
 
 // SkipMatching discards the committed records that filter selects, except for those that have already been sent. It
 // only stores the filter, so it needs no uplink. The records are counted as skipped when the drain reaches them. position
@@ -123,11 +123,11 @@ func (d *Drainer) SkipMatching(ctx context.Context, p metadata.PartitionID, filt
 		return 0, err
 	}
 	if filter.Topic != "" && !packet.ValidFilter(filter.Topic) {
-		return 0, fmt.Errorf("%q is not an MQTT topic filter", filter.Topic)
+		return 0, fault.Invalid.Errorf("%q is not an MQTT topic filter", filter.Topic)
 	}
 	span := Filters{{SkipFilter: filter}}.span(0)
 	if span.From >= span.To || span.To > part.log.HighWatermark() {
-		return 0, fmt.Errorf("the ranges must hold acknowledged records of %s, which end before offset %d", p, part.log.HighWatermark())
+		return 0, fault.Invalid.Errorf("the ranges must hold acknowledged records of %s, which end before offset %d", p, part.log.HighWatermark())
 	}
 	last, err := part.log.Read(span.To-1, nil, 1)
 	if err != nil {

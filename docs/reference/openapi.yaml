@@ -23,47 +23,32 @@ components:
       description: Only on the TCP address. An MQTT user on a loopback address, or a user from `password_file` in `[status]` with HTTPS.
   responses:
     BadRequest:
-      description: The request or a parameter can't be parsed, is too large, or has an unknown field.
-      content: &json
-        application/json:
+      description: '`invalid`: the request is wrong in itself. Nothing was changed.'
+      content: &problem
+        application/problem+json:
           schema:
-            $ref: '#/components/schemas/ErrorResponse'
+            $ref: '#/components/schemas/ProblemDetails'
     Unauthorized:
-      description: The credentials are missing or wrong. With HTTPS, the error is plain text.
-      content: &jsonOrText
-        application/json:
-          schema:
-            $ref: '#/components/schemas/ErrorResponse'
-        text/plain:
-          schema:
-            type: string
+      description: '`unauthenticated`: the credentials are missing or wrong.'
+      content: *problem
     Forbidden:
-      description: The client lacks a permission or an operator key. For an unknown host name or a cross-origin request, the error is plain text.
-      content: *jsonOrText
+      description: '`forbidden`: the client lacks a permission or an operator key, uses an unknown host name, or is another website.'
+      content: *problem
     NotFound:
-      description: There is no such path, or this listener does not serve it.
-      content: *json
+      description: '`not_found`: the path, or something that the request names, does not exist. Nothing was changed.'
+      content: *problem
     Conflict:
-      description: This gateway can't execute such requests, for example because it is standalone.
-      content: *json
-    RequestEntityTooLarge:
-      description: The file is too large.
-      content: *json
-    UnprocessableEntity:
-      description: The gateway rejected the request, or it failed. After a timeout, a change may still take effect.
-      content: *json
+      description: '`conflict`, `no_site` or `no_uplink`: the present state does not allow the request. Nothing was changed.'
+      content: *problem
     TooManyRequests:
-      description: This address has sent too many wrong passwords. With HTTPS, the error is plain text.
-      content: *jsonOrText
+      description: '`throttled`: this address has sent too many wrong passwords.'
+      content: *problem
     InternalServerError:
-      description: The gateway could not gather the data.
-      content: *json
-    BadGateway:
-      description: The gateway that the parameter `gateway` names is unknown, or does not respond.
-      content: *json
+      description: '`outcome_unknown`: all, part or none of the change may take effect. `internal`: a read has failed.'
+      content: *problem
     ServiceUnavailable:
-      description: The gateway is busy, or could not read the data or check the password. Try again later.
-      content: *jsonOrText
+      description: '`unavailable`: nothing was changed. Try again later.'
+      content: *problem
 # The rest of this file is generated. To change it, edit its source and run: make docs
   schemas:
     ActiveWarning:

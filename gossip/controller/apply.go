@@ -95,8 +95,8 @@ func (d *draft) beginGeneration(r *metadata.BeginGeneration) metadata.Result {
 	return metadata.Result{}
 }
 
-func reject(err error, format string, args ...any) metadata.Result {
-	return metadata.Rejection(err, fmt.Sprintf(format, args...))
+func reject(reason metadata.Reason, format string, args ...any) metadata.Result {
+	return metadata.Rejection(reason, fmt.Sprintf(format, args...))
 }
 
 func unknownPartition(id metadata.PartitionID) metadata.Result {

@@ -1,8 +1,12 @@
 package metadata
 
 import (
+	"cmp"
 	"errors"
+	"fmt"
 	"reflect"
+
+	"cistern/gossip/base/fault"
 )
 
 // Change is a change to the site's metadata, and an entry in the raft log. Exactly one of its pointers is
@@ -245,7 +249,7 @@ type AssignSource struct {
 // Result is the controller's response to a Change.
 type Result struct {
 	Index       uint64          `msgpack:"i"`
-	Error       string          `msgpack:"e,omitempty"` // see Err
+	Error       Reason          `msgpack:"e,omitempty"` // see Err
 	Detail      string          `msgpack:"d,omitempty"`
 	Node        NodeID          `msgpack:"n,omitempty"`   // set for Register
 	Incarnation uint64          `msgpack:"inc,omitempty"` // set for Register
@@ -253,50 +257,47 @@ type Result struct {
 	MinInsync   int             `msgpack:"min,omitempty"` // min_insync of Partition
 }
 
-// Reasons for rejecting a Change, named after Kafka's error codes where one exists. The messages are part of
-// the wire format, because Result.Err matches on them.
-var (
-	ErrUnknownPartition     = errors.New("unknown stream or partition")
-	ErrUnknownMember        = errors.New("unknown gateway")
-	ErrFencedLeaderEpoch    = errors.New("fenced leader epoch")
-	ErrInvalidUpdateVersion = errors.New("the partition has changed meanwhile")
-	ErrStaleIncarnation     = errors.New("the gateway has started again meanwhile")
-	ErrIneligibleReplica    = errors.New("replica is not eligible")
-	ErrNotAllowed           = errors.New("not allowed")
-	ErrInvalid              = errors.New("invalid")
+// Reason says why a Change was rejected. The values are part of the wire format.
+type Reason string
+
+// The reasons are named after Kafka's error codes where one exists.
+const (
+	ErrUnknownPartition     Reason = "unknown_partition"
+	ErrUnknownMember        Reason = "unknown_member"
+	ErrFencedLeaderEpoch    Reason = "fenced_leader_epoch"
+	ErrInvalidUpdateVersion Reason = "invalid_update_version"
+	ErrStaleIncarnation     Reason = "stale_incarnation"
+	ErrIneligibleReplica    Reason = "ineligible_replica"
+	ErrNotAllowed           Reason = "not_allowed"
+	ErrInvalid              Reason = "invalid"
 )
 
-var changeErrors = []error{ErrUnknownPartition, ErrUnknownMember, ErrFencedLeaderEpoch, ErrInvalidUpdateVersion,
-	ErrStaleIncarnation, ErrIneligibleReplica, ErrNotAllowed, ErrInvalid}
+var reasons = map[Reason]error{
+	ErrUnknownPartition:     fault.NotFound.Errorf("unknown stream or partition"),
+	ErrUnknownMember:        fault.NotFound.Errorf("unknown gateway"),
+	ErrFencedLeaderEpoch:    fault.Conflict.Errorf("fenced leader epoch"),
+	ErrInvalidUpdateVersion: fault.Unavailable.Errorf("the partition has changed meanwhile"),
+	ErrStaleIncarnation:     fault.Unavailable.Errorf("the gateway has started again meanwhile"),
+	ErrIneligibleReplica:    fault.Conflict.Errorf("replica is not eligible"),
+	ErrNotAllowed:           fault.Conflict.Errorf("not allowed"),
+	ErrInvalid:              fault.Invalid.Errorf("invalid"),
+}
 
-// Err returns the reason for a rejection, or nil if the change was applied. Use errors.Is to compare it with
-// [ErrUnknownPartition], [ErrUnknownMember], [ErrFencedLeaderEpoch], [ErrInvalidUpdateVersion],
-// [ErrStaleIncarnation], [ErrIneligibleReplica], [ErrNotAllowed] or [ErrInvalid].
+func (r Reason) Error() string { return r.Unwrap().Error() }
+
+// Unwrap returns an error with the reason's text and fault.Code. A newer gateway may send a reason that has neither.
+func (r Reason) Unwrap() error { return cmp.Or(reasons[r], errors.New(string(r))) }
+
+// Err returns an error that wraps the [Reason] for a rejection, or nil if the change was applied.
 func (r *Result) Err() error {
-	if r.Error == "" {
+	switch {
+	case r.Error == "":
 		return nil
+	case r.Detail == "":
+		return r.Error
 	}
-	for _, e := range changeErrors {
-		if e.Error() == r.Error {
-			return &rejection{e, r.Detail}
-		}
-	}
-	return &rejection{errors.New(r.Error), r.Detail}
+	return fmt.Errorf("%w: %s", r.Error, r.Detail)
 }
 
-// Rejection returns the Result for a change that was rejected because of err.
-func Rejection(err error, detail string) Result { return Result{Error: err.Error(), Detail: detail} }
-
-type rejection struct {
-	reason error
-	detail string
-}
-
-func (r *rejection) Error() string {
-	if r.detail == "" {
-		return r.reason.Error()
-	}
-	return r.reason.Error() + ": " + r.detail
-}
-
-func (r *rejection) Unwrap() error { return r.reason }
+// Rejection returns the Result for a change that was rejected.
+func Rejection(reason Reason, detail string) Result { return Result{Error: reason, Detail: detail} }

@@ -8,6 +8,8 @@ import (
 	"log/slog"
 	"net"
 	"time"
+
+	"cistern/gossip/base/fault"
 )
 
 // Protocols on the site port.
@@ -53,9 +55,9 @@ var ErrShutdownTimeout = errors.New("raft did not shut down and its file is stil
 var (
 	// ErrUnknownOutcome means that the change may or may not have been applied. The caller can check the
 	// image, or propose the change again if it is idempotent.
-	ErrUnknownOutcome = errors.New("it is unknown whether the change was applied")
+	ErrUnknownOutcome = fault.OutcomeUnknown.Errorf("it is unknown whether the change was applied")
 	// ErrNoLeader means that the change was not applied because no raft leader was found in time.
-	ErrNoLeader = errors.New("the site has no raft leader")
+	ErrNoLeader = fault.Unavailable.Errorf("the site has no raft leader")
 	// ErrTooLarge means that the change was not applied because it exceeds the size limit. Retrying will not
 	// help.
 	ErrTooLarge = errors.New("the change is too large")

@@ -28,13 +28,13 @@ package transport
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"sync"
 	"time"
 
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/transport/sitekey"
 )
@@ -49,7 +49,7 @@ const (
 
 // ErrUnknownProtocol means that the other gateway has no listener for the protocol. It may be starting,
 // stopping or running an incompatible version: a protocol's name includes its version, as in "cistern-raft/1".
-var ErrUnknownProtocol = errors.New("the other gateway does not serve this protocol")
+var ErrUnknownProtocol = fault.Unavailable.Errorf("the other gateway does not serve this protocol")
 
 // Port is a gateway's site port. Listen opens it, and Run accepts connections.
 type Port struct {

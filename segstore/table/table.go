@@ -42,7 +42,6 @@ func Stream(name string) metadata.StreamConfig {
 // unackedError is returned for a change whose context was canceled before it was acknowledged.
 type unackedError struct{ cause error }
 
-// Error crosses the admin API as text, and package configpush recognizes it by "may still be made".
 func (unackedError) Error() string {
 	return "the change is not acknowledged yet, but may still be made"
 }

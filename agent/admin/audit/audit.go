@@ -79,7 +79,7 @@ const (
 	Denied   = "denied"   // the client was not allowed to do it
 	Repeated = "repeated" // the action had already been done
 	Started  = "started"  // recorded at the start, because the action may run for a long time
-	Unknown  = "unknown"  // the gateway exited before the action finished
+	Unknown  = "unknown"  // the action may have taken effect: it failed midway, or the gateway exited
 )
 
 // ResultOf returns OK or Failed.

@@ -15,11 +15,13 @@ import (
 	"net/netip"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/bridge/auth"
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/users"
 	"cistern/bridge/netutil/admission"
 	"cistern/bridge/problem"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/quota"
 	"cistern/gossip/base/retry"
 )
@@ -43,8 +45,8 @@ type Files struct {
 
 // Errors of Users.Check, besides those of auth.Authenticator.
 var (
-	ErrNoCredentials = errors.New("log in with a user name and a password")
-	ErrThrottled     = errors.New("too many wrong passwords; try again in a few seconds")
+	ErrNoCredentials = fault.Unauthenticated.Errorf("log in with a user name and a password")
+	ErrThrottled     = fault.Throttled.Errorf("too many wrong passwords; try again in a few seconds")
 )
 
 // Users checks the credentials of requests. It is safe for concurrent use.
@@ -81,8 +83,9 @@ func (u *Users) Check(r *http.Request) (user string, whileValid context.Context,
 	if err := u.verifier.Authenticate(checking, from, user, []byte(password)); err != nil {
 		if errors.Is(err, auth.ErrBadCredentials) {
 			u.failures.Add(from, time.Now())
+			return "", nil, fault.Unauthenticated.Wrap(err)
 		}
-		return "", nil, err
+		return "", nil, fault.Unavailable.Wrap(err)
 	}
 	ctx, revoke := context.WithCancel(r.Context())
 	go func() {
@@ -91,17 +94,6 @@ func (u *Users) Check(r *http.Request) (user string, whileValid context.Context,
 		}
 	}()
 	return user, ctx, nil
-}
-
-// StatusOf returns the HTTP status for an error of Users.Check.
-func StatusOf(err error) int {
-	switch {
-	case errors.Is(err, ErrNoCredentials), errors.Is(err, auth.ErrBadCredentials):
-		return http.StatusUnauthorized
-	case errors.Is(err, ErrThrottled):
-		return http.StatusTooManyRequests
-	}
-	return http.StatusServiceUnavailable
 }
 
 // Guard admits users to an HTTP server.
@@ -151,7 +143,7 @@ func (g *Guard) requireUser(h http.Handler) http.Handler {
 		user, ctx, err := g.users.Check(r)
 		if err != nil {
 			w.Header().Set("WWW-Authenticate", `Basic realm="Cistern", charset="UTF-8"`)
-			http.Error(w, err.Error(), StatusOf(err))
+			api.WriteError(w, r, err)
 			return
 		}
 		if c := r.Context().Value(connKey{}).(*admission.NetConn); !c.Slot.Authenticate(user, false) {

@@ -6,7 +6,6 @@ package tail
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -15,6 +14,7 @@ import (
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
@@ -189,7 +189,7 @@ func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) er
 	mustExist := q.Stream != "" && !metadata.IsReserved(q.Stream) // internal streams are created on first use
 	hasNoPartitions := err == nil && len(t.logs) == 0
 	if mustExist && hasNoPartitions {
-		return fmt.Errorf("there is no stream %q; `cistern status` lists the streams", q.Stream)
+		return fault.NotFound.Errorf("there is no stream %q; `cistern status` lists the streams", q.Stream)
 	}
 	if err := t.seek(ctx, &q); err != nil {
 		return err

@@ -9,6 +9,7 @@ import (
 	"cistern/agent/admin/tail"
 	"cistern/agent/api"
 	"cistern/bridge/record"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -21,7 +22,7 @@ const (
 )
 
 // ErrForbidden is returned for a topic that the viewer may not read.
-var ErrForbidden = errors.New("the ACL does not allow you to read this topic")
+var ErrForbidden = fault.Forbidden.Errorf("the ACL does not allow you to read this topic")
 
 // HistoryQuery selects the stored messages of one topic.
 type HistoryQuery struct {

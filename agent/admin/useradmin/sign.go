@@ -2,15 +2,15 @@ package useradmin
 
 import (
 	"context"
-	"fmt"
 	"slices"
 
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/userlist"
+	"cistern/gossip/base/fault"
 )
 
 // Sign signs the named users with the operator's key, and returns how many lacked that signature. The store
-// must have been opened with hashes. Sign returns [ErrNoKey] without a key, and an [*UnknownUserError] for an
+// must have been opened with hashes. Sign returns [ErrNoKey] without a key, and [fault.NotFound] for an
 // unknown name.
 //
 // If names is empty, Sign signs all users that need it, but first passes them to confirm, because a stolen
@@ -23,7 +23,7 @@ func (s *Store) Sign(ctx context.Context, names []string, confirm func(unsigned 
 	}
 	for _, name := range names {
 		if s.Find(name).Name == "" {
-			return 0, nil, &UnknownUserError{fmt.Errorf("there is no user %q", name)}
+			return 0, nil, fault.NotFound.Errorf("there is no user %q", name)
 		}
 	}
 	unsigned, ignored := unsignedUsers(s.List, k, names)

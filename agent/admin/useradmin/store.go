@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -15,25 +14,11 @@ import (
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/userlist"
 	"cistern/bridge/auth/users"
+	"cistern/gossip/base/fault"
 )
 
 // ErrNoKey means that a change needs an operator's signature, and the operator has no key.
 var ErrNoKey = errors.New("the users of this site need the signature of an operator")
-
-// UnknownUserError means that a user does not exist.
-type UnknownUserError struct{ Err error }
-
-func (e *UnknownUserError) Error() string { return e.Err.Error() }
-func (e *UnknownUserError) Unwrap() error { return e.Err }
-
-// PartialError means that only the first Done of Total users were changed. It is safe to repeat the change.
-type PartialError struct {
-	Done, Total int
-	Err         error
-}
-
-func (e *PartialError) Error() string { return e.Err.Error() }
-func (e *PartialError) Unwrap() error { return e.Err }
 
 // KeyFunc returns the operator's key, or nil if the operator has none. It is called only when a signature is needed.
 type KeyFunc func() (*operator.Key, error)
@@ -92,16 +77,16 @@ func (s *Store) Import(ctx context.Context, hashes map[string]string) error {
 	return s.Put(ctx, hashes, k)
 }
 
-// Remove deletes a user. It returns an [*UnknownUserError] if there is none with that name.
+// Remove deletes a user. It returns [fault.NotFound] if there is none with that name.
 func (s *Store) Remove(ctx context.Context, name string) error {
 	if e := s.Find(name); e.Name == "" || e.Removed && !e.Ignored {
-		return &UnknownUserError{fmt.Errorf("%w: %q", users.ErrNoUser, name)}
+		return fault.NotFound.Errorf("%w: %q", users.ErrNoUser, name)
 	}
 	return s.Import(ctx, map[string]string{name: userlist.Removed})
 }
 
 // Put sets the password hashes of users; the hash userlist.Removed removes a user. It signs the changes with
-// k unless k is nil. If it fails after some users were changed, it returns a [*PartialError].
+// k unless k is nil. If it fails after some users were changed, it returns [fault.OutcomeUnknown].
 func (s *Store) Put(ctx context.Context, hashes map[string]string, k *operator.Key) error {
 	changes, err := s.changes(hashes, k)
 	if err != nil { // a revision is in the future, which is fine if this operator has signed it
@@ -116,7 +101,7 @@ func (s *Store) Put(ctx context.Context, hashes map[string]string, k *operator.K
 	for part := range slices.Chunk(changes, api.MaxUserChanges) {
 		if err := api.PutUsers.Send(ctx, s.client, part); err != nil {
 			if done > 0 {
-				return &PartialError{Done: done, Total: len(changes), Err: err}
+				return fault.OutcomeUnknown.Errorf("%d of %d users were changed, so run the command again: %w", done, len(changes), err)
 			}
 			return err
 		}

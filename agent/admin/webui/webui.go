@@ -13,7 +13,6 @@ import (
 	"crypto/sha256"
 	"embed"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
@@ -28,6 +27,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/fleet"
+	"cistern/gossip/base/fault"
 )
 
 //go:embed files
@@ -51,27 +51,19 @@ func Handler(s Source) http.Handler {
 	mux.Handle("/", static())
 	for pattern, query := range queries {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
-			switch result, err := query(s, r); {
-			case errors.Is(err, errRows):
-				respond(w, http.StatusBadRequest, api.ErrorResponse{Error: err.Error()})
-			case err != nil:
-				respond(w, http.StatusServiceUnavailable, api.ErrorResponse{Error: err.Error()})
-			default:
-				respond(w, http.StatusOK, result)
-			}
+			result, err := query(s, r)
+			Respond(w, r, result, err)
 		})
 	}
 	return Wrap(mux)
 }
-
-var errRows = errors.New("rows must be a number of sites, or 0 for all")
 
 // queries are the requests for data, by their pattern.
 var queries = map[string]func(Source, *http.Request) (any, error){
 	"GET /api/v1/fleet": func(s Source, r *http.Request) (any, error) {
 		rows, err := strconv.Atoi(cmp.Or(r.FormValue("rows"), "0"))
 		if err != nil || rows < 0 {
-			return nil, fmt.Errorf("%w; got %q", errRows, r.FormValue("rows"))
+			return nil, fault.Invalid.Errorf("rows must be a number of sites, or 0 for all; got %q", r.FormValue("rows"))
 		}
 		v, err := s.View(r.Context(), r.FormValue("site"))
 		if rows > 0 {
@@ -125,7 +117,7 @@ func static() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
 		if _, err := fs.Stat(root, path.Join(".", r.URL.Path)); err != nil || !isRead {
-			respond(w, http.StatusNotFound, api.UnknownPath(r))
+			api.NotFound(w, r)
 			return
 		}
 		w.Header().Set("Cache-Control", "no-cache") // revalidate the ETag on every request
@@ -150,9 +142,13 @@ var etag = sync.OnceValue(func() string {
 	return fmt.Sprintf(`W/"%x"`, sum.Sum(nil)[:8])
 })
 
-// respond writes v as JSON.
-func respond(w http.ResponseWriter, code int, v any) {
+// Respond writes the result of a query as JSON, or its error. An error without a code means that the logs or the
+// upstream can't be read at the moment.
+func Respond(w http.ResponseWriter, r *http.Request, result any, err error) {
+	if err != nil {
+		api.WriteError(w, r, cmp.Or(fault.CodeOf(err), fault.Unavailable).Wrap(err))
+		return
+	}
 	w.Header().Set("Content-Type", "application/json")
-	w.WriteHeader(code)
-	_ = json.NewEncoder(w).Encode(v) // fails only if the client has disconnected
+	_ = json.NewEncoder(w).Encode(result) // fails only if the client has disconnected
 }

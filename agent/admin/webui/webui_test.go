@@ -77,11 +77,11 @@ func TestResponses(t *testing.T) {
 		"/":                              {nil, 200, "<!doctype html>"},
 		"/nothing":                       {nil, 404, ""},
 		"/api/v1/fleet":                  {nil, 200, `"site":"plant `},
-		"/api/v1/fleet?":                 {errors.New("no Kafka"), 503, `{"error":"no Kafka"}`},
+		"/api/v1/fleet?":                 {errors.New("no Kafka"), 503, `"detail":"no Kafka","code":"unavailable"`},
 		"/api/v1/fleet?rows=many":        {nil, 400, "rows must be a number"},
 		"/api/v1/fleet?rows=-1":          {nil, 400, "rows must be a number"},
 		"/api/v1/fleet/history?site=abc": {nil, 200, `"times":[3]`},
-		"/api/v1/fleet/history":          {errors.New("no Kafka"), 503, `{"error":"no Kafka"}`},
+		"/api/v1/fleet/history":          {errors.New("no Kafka"), 503, `"detail":"no Kafka","code":"unavailable"`},
 	} {
 		w := get(t, source{test.err}, path)
 		if w.Code != test.code || !strings.Contains(w.Body.String(), test.body) {

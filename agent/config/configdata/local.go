@@ -3,6 +3,8 @@ package configdata
 import (
 	"fmt"
 	"strings"
+
+	"cistern/gossip/base/fault"
 )
 
 // Error is one error in a configuration.
@@ -41,6 +43,9 @@ func (e Errors) Error() string {
 	}
 	return strings.Join(lines, "\n")
 }
+
+// Unwrap returns the class of the errors.
+func (Errors) Unwrap() error { return fault.Invalid }
 
 // Text is one file of a local config.
 type Text struct {

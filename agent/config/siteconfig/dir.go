@@ -17,6 +17,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/config/configdata"
 	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/sys"
 	"cistern/segstore/vfs"
 )
@@ -340,7 +341,7 @@ func (f *Dir) validateLocked(d *configdata.Document) (next config.Config, err er
 	}
 	if next, err = f.running.Sources().WithSiteConfig(path, d == f.state.Current); err == nil {
 		if err = f.check(next); err != nil { // report files by name, which is how the operator knows them
-			err = errors.New(strings.ReplaceAll(err.Error(), f.path(candidateDir)+string(filepath.Separator), ""))
+			err = fault.Invalid.Errorf("%s", strings.ReplaceAll(err.Error(), f.path(candidateDir)+string(filepath.Separator), ""))
 		}
 	}
 	next.MoveFiles(f.path(candidateDir), f.path(filesDir))

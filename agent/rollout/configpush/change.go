@@ -87,11 +87,11 @@ func (ch *Change) LacksSignature() bool {
 	return d != nil && ch.Key != nil && siteconfig.Verify(d, operator.PublicKeys{ch.Key.Public()}) != nil
 }
 
-// Prepare has the gateway validate the draft and sets ch.Next. If validation fails, it returns an [*Error]
-// with reason NotValidated, which wraps [configdata.Errors] if the draft is invalid.
+// Prepare has the gateway validate the draft and sets ch.Next. It changes nothing on the site. It returns
+// [configdata.Errors] if the draft is invalid.
 func (ch *Change) Prepare(ctx context.Context) error {
 	if ch.Site.LacksInherited && !ch.Replaces {
-		return &Error{Reason: NotValidated, Err: configdata.ErrLacksInherited}
+		return configdata.ErrLacksInherited
 	}
 	revision := ch.Site.NextRevision()
 	if err := operator.CheckRevision(uint64(revision), time.Now()); err != nil {
@@ -109,7 +109,7 @@ func (ch *Change) Prepare(ctx context.Context) error {
 	}
 	v, err := api.ValidateSiteConfig.Send(ctx, ch.Client, *next)
 	if err != nil {
-		return &Error{Reason: NotValidated, Err: err}
+		return err
 	}
 	if errs := slices.DeleteFunc(v.Errors, func(e *configdata.Error) bool { return e == nil }); len(errs) > 0 {
 		return ch.invalid(next, errs)
@@ -123,7 +123,7 @@ func (ch *Change) invalid(next *configdata.Document, errs configdata.Errors) err
 	after := ch.Layers
 	after.Site = next.Text
 	after.Locate(errs, ch.File, []byte(ch.Text))
-	return &Error{Reason: NotValidated, Err: errs}
+	return errs
 }
 
 // RollOut rolls ch.Next out to all gateways, and commits it or rolls it back. A failure is an [*Error].

@@ -4,8 +4,7 @@ package configpush
 type Reason int
 
 const (
-	NotValidated    Reason = iota + 1 // the change is invalid, or the gateway could not validate it; nothing was changed
-	NotProposed                       // the gateway rejected the proposal or did not receive it; nothing was changed
+	NotProposed     Reason = iota + 1 // the gateway rejected the proposal or did not receive it; nothing was changed
 	MaybeProposed                     // the proposal got no response, so the rollout may have begun
 	RolledBack                        // the rollout was canceled, and the gateways return to the previous config
 	RollbackPending                   // the cancellation failed; the gateways roll back automatically after Options.Timeout

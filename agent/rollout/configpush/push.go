@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net"
 	"slices"
 	"strings"
 	"time"
@@ -13,6 +12,7 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config/configdata"
 	"cistern/bridge/auth/operator"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 )
@@ -40,7 +40,7 @@ const pollInterval = time.Second
 func (t *push) run(parent context.Context) error {
 	t.sign(t.document)
 	if err := api.ProposeSiteConfig.Send(parent, t.client, api.Proposal{Document: *t.document, Force: t.force}); err != nil {
-		if isAmbiguous(err) {
+		if errors.Is(err, fault.OutcomeUnknown) {
 			return &Error{Reason: MaybeProposed, Err: err}
 		}
 		return &Error{Reason: NotProposed, Err: err}
@@ -55,14 +55,6 @@ func (t *push) run(parent context.Context) error {
 		err = errors.New("interrupted: the change is not committed")
 	}
 	return t.rollBack(context.WithoutCancel(parent), err)
-}
-
-// isAmbiguous reports whether a request that failed with err may have been executed anyway.
-func isAmbiguous(err error) bool {
-	e, isNetwork := errors.AsType[net.Error](err)
-	timedOut := isNetwork && e.Timeout()
-	interrupted := errors.Is(err, context.Canceled) || errors.Is(err, api.ErrHungUp)
-	return timedOut || interrupted || strings.Contains(err.Error(), "may still be made")
 }
 
 // rollBack cancels the rollout and returns reason wrapped in an [*Error] that describes the result. It
@@ -81,7 +73,7 @@ func (t *push) rollBack(ctx context.Context, reason error) error {
 			return &Error{Reason: RolledBack, Err: reason}
 		case retry.Sleep(ctx, pollInterval) == nil:
 		case t.maybeCommitted:
-			return &Error{Reason: MaybeCommitted, Err: reason}
+			return &Error{Reason: MaybeCommitted, Err: fault.OutcomeUnknown.Wrap(reason)}
 		default:
 			return &Error{Reason: RollbackPending, Err: reason}
 		}
@@ -160,7 +152,7 @@ func (t *push) commitIfHealthy(ctx context.Context) error {
 		return errors.New(missing)
 	}
 	err = t.sendCommit(ctx)
-	t.maybeCommitted = t.maybeCommitted || err != nil && isAmbiguous(err)
+	t.maybeCommitted = t.maybeCommitted || errors.Is(err, fault.OutcomeUnknown)
 	if err == nil && health.UpstreamUnchecked && !t.force {
 		t.logf("not checked: the upstream, since it was not connected before; see `cistern status`")
 	}

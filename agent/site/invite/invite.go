@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/transport"
 	"cistern/gossip/transport/sitekey"
 )
@@ -54,10 +55,10 @@ type Host struct {
 // that the operator sees a problem immediately.
 func (h *Host) Open(ttl time.Duration) (Code, error) {
 	if ttl <= 0 || ttl > MaxTTL {
-		return Code{}, fmt.Errorf("an invitation can't be valid for %s; the maximum is 24h", ttl)
+		return Code{}, fault.Invalid.Errorf("an invitation can't be valid for %s; the maximum is 24h", ttl)
 	}
 	if _, err := h.Offer(); err != nil {
-		return Code{}, err
+		return Code{}, fault.Conflict.Wrap(err)
 	}
 	code := newCode(h.Address)
 	l, err := h.Port.GuestListener(code.key())
@@ -67,7 +68,7 @@ func (h *Host) Open(ttl time.Duration) (Code, error) {
 	if h.open.Add(1) > maxOpen {
 		h.open.Add(-1)
 		l.Close()
-		return Code{}, fmt.Errorf("%d invitations are open here: use one of them, ask another gateway, or restart this one", maxOpen)
+		return Code{}, fault.Conflict.Errorf("%d invitations are open here: use one of them, ask another gateway, or restart this one", maxOpen)
 	}
 	h.Logger.Info("an invitation to the site is open", "ttl", ttl.String())
 	expiry := time.AfterFunc(ttl, func() { l.Close() })

@@ -18,6 +18,7 @@ import (
 
 	"cistern/bridge/auth/operator"
 	"cistern/bridge/auth/userlist"
+	"cistern/gossip/base/fault"
 	"cistern/segstore/table"
 )
 
@@ -259,11 +260,11 @@ func (s *Store) putRows(ctx context.Context, rows []table.Change) error {
 func (s *Store) validate(c userlist.Change) error {
 	value := []byte(c.Value)
 	if err := ValidateName(c.Name); err != nil {
-		return err
+		return fault.Invalid.Wrap(err)
 	}
 	if len(value) == 0 || !c.IsRemoval() {
 		if err := Validate(c.Name, string(operator.Value(value))); err != nil {
-			return err
+			return fault.Invalid.Wrap(err)
 		}
 	}
 	if len(s.config.Operators) == 0 {
@@ -271,11 +272,11 @@ func (s *Store) validate(c userlist.Change) error {
 	}
 	row, _, err := s.config.Operators.Open(s.location(c.Name), value)
 	if err != nil {
-		return fmt.Errorf("user %q: %w; their public keys are in operators in [site]", c.Name, err)
+		return fault.Forbidden.Errorf("user %q: %w; their public keys are in operators in [site]", c.Name, err)
 	}
 	old, _ := s.table.Get(c.Name)
 	if _, _, err := s.config.Operators.Open(s.location(c.Name), old); err == nil && row.Revision <= operator.Revision(old) {
-		return fmt.Errorf("user %q was changed concurrently; try again", c.Name)
+		return fault.Conflict.Errorf("user %q was changed concurrently; try again", c.Name)
 	}
 	return nil
 }

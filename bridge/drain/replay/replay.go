@@ -16,6 +16,7 @@ import (
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
 	"cistern/bridge/status"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -73,7 +74,7 @@ type Selection struct {
 // Validate returns an error if Topic is not a valid filter.
 func (s Selection) Validate() error {
 	if s.Topic != "" && !packet.ValidFilter(s.Topic) {
-		return fmt.Errorf("%q is not an MQTT topic filter", s.Topic)
+		return fault.Invalid.Errorf("%q is not an MQTT topic filter", s.Topic)
 	}
 	return nil
 }

@@ -2,15 +2,15 @@ package session
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/retry"
 )
 
 // ErrUnknownClient is returned by Forget for a client ID that has no session, will or owner.
-var ErrUnknownClient = errors.New("no such client id")
+var ErrUnknownClient = fault.NotFound.Errorf("no such client id")
 
 // Forget implements Registry.
 func (d *Durable) Forget(ctx context.Context, id string) error {

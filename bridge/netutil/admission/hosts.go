@@ -1,7 +1,6 @@
 package admission
 
 import (
-	"fmt"
 	"log/slog"
 	"net/http"
 	"net/netip"
@@ -10,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/retry"
 )
 
@@ -45,17 +45,17 @@ func hostName(host string) string {
 	return strings.ToLower(strings.TrimSuffix((&url.URL{Host: host}).Hostname(), "."))
 }
 
-// Protect returns a handler that logs requests for any other name and responds to them with 403. setting
+// Protect returns a handler that logs requests for any other name and passes them to reject. setting
 // names the option in which an operator can add a name.
-func (h Hosts) Protect(next http.Handler, setting string, log *slog.Logger) http.Handler {
+func (h Hosts) Protect(next http.Handler, setting string, log *slog.Logger, reject func(http.ResponseWriter, *http.Request, error)) http.Handler {
 	limiter := retry.NewLogLimiter(log)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if h.Allows(r.Host) {
 			next.ServeHTTP(w, r)
 			return
 		}
-		reason := fmt.Sprintf("%.100q is not a known name of this server: use its IP address, or add the name to %s", hostName(r.Host), setting)
+		reason := fault.Forbidden.Errorf("%.100q is not a known name of this server: use its IP address, or add the name to %s", hostName(r.Host), setting)
 		limiter.Warn("http: request rejected", "remote", r.RemoteAddr, "reason", reason)
-		http.Error(w, reason, http.StatusForbidden)
+		reject(w, r, reason)
 	})
 }

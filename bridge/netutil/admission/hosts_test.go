@@ -17,7 +17,10 @@ func TestHosts(t *testing.T) {
 	short, _, _ := strings.Cut(own, ".")
 	var log strings.Builder
 	hosts := Hosts{Address: "gateway.plant:8080", Names: []string{"Proxy.example"}}
-	h := hosts.Protect(http.NotFoundHandler(), "--hosts", slog.New(slog.NewTextHandler(&log, nil)))
+	reject := func(w http.ResponseWriter, _ *http.Request, err error) {
+		http.Error(w, err.Error(), http.StatusForbidden)
+	}
+	h := hosts.Protect(http.NotFoundHandler(), "--hosts", slog.New(slog.NewTextHandler(&log, nil)), reject)
 	for host, want := range map[string]bool{
 		"": true, "10.0.0.7:8080": true, "[fe80::1]:8080": true, "[::1]": true, "LOCALHOST:9": true, "gateway.plant": true,
 		"proxy.example.:443": true, own + ":8080": true, short + ".local": true,

@@ -26,7 +26,7 @@ export class Unreachable extends Error {}
 
 export class Rejected extends Error {
   constructor(status, text) {
-    super(text.startsWith('{') ? JSON.parse(text).error : `${status} ${text}`)
+    super(text.startsWith('{') ? JSON.parse(text).detail : `${status} ${text}`)
     this.status = status
   }
 }

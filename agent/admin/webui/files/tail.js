@@ -48,7 +48,7 @@ async function start() {
   let problem
   try {
     const response = await fetch(address(`tail?${new URLSearchParams({filter})}`), {headers, signal: request.signal})
-    if (!response.ok) throw new Error((await response.json()).error)
+    if (!response.ok) throw new Error((await response.json()).detail)
     await read(response.body.pipeThrough(new TextDecoderStream()).getReader(), request)
     problem = 'The gateway has ended the list.'
   } catch (error) {
@@ -73,7 +73,7 @@ async function read(texts, request) {
 // show adds records at the end, and scrolls there unless the reader has scrolled up.
 function show(records) {
   const error = records.find(r => r.error)
-  if (error) throw new Error(error.error)
+  if (error) throw new Error(error.error.detail)
   const isAtEnd = lines.scrollHeight - lines.scrollTop - lines.clientHeight < 8
   lines.append(...records.map(line))
   while (lines.children.length > linesMax) lines.firstChild.remove()
