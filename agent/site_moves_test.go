@@ -97,7 +97,7 @@ func electLeaders(t *testing.T, a *Agent) {
 	await.True(t, func() bool {
 		var errs []error
 		for s, p := range a.Status().Partitions() {
-			if strings.HasSuffix(p.Awaits, api.AwaitsElection) {
+			if strings.HasSuffix(p.Awaits, "`cistern partitions elect --unclean` (its last in-sync log was orphaned)") {
 				_, err := a.site.Elect(t.Context(), api.ElectRequest{Stream: s.Name, Partition: p.Partition, Unclean: true})
 				errs = append(errs, err)
 			}

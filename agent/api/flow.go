@@ -4,10 +4,6 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// Watching is the result of a health check that has found nothing wrong, but has not yet observed the site
-// for long enough.
-const Watching = "the health check is still watching the traffic"
-
 // Traffic describes how regularly records have been arriving.
 type Traffic struct {
 	Stored  Cadence `json:"stored,omitempty"`  // in any stream

@@ -55,6 +55,7 @@ type Proposal struct {
 // RolloutHealth is the result of CheckRollout.
 type RolloutHealth struct {
 	Missing           string `json:"missing,omitempty"`            // why the document can't be committed yet; "" if it can
+	Watching          bool   `json:"watching,omitempty"`           // the only reason is that the check needs more time
 	UpstreamUnchecked bool   `json:"upstream_unchecked,omitempty"` // no gateway was connected to the upstream before the change
 }
 

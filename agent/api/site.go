@@ -309,10 +309,6 @@ func (n Names) List() []string {
 	return strings.FieldsFunc(string(n), func(r rune) bool { return r == ',' })
 }
 
-// AwaitsElection is the end of Partition.Awaits if the last in-sync log was orphaned. Only an operator can end
-// that wait.
-const AwaitsElection = "`cistern partitions elect --unclean` (its last in-sync log was orphaned)"
-
 // HasUplink reports whether any gateway has a working uplink. Such a gateway also drains on behalf of the
 // others, provided that it has a replica.
 func (s *Site) HasUplink() bool {

@@ -72,11 +72,10 @@ func explainImpliedConfig(err error) error {
 
 // asObstacles returns an error in the form of a list of obstacles.
 func asObstacles(err error) error {
-	list := err.Error()
-	if _, ok := errors.AsType[service.StartErrors](err); ok {
-		_, list, _ = strings.Cut(list, "\n  ")
+	if all, ok := errors.AsType[service.StartErrors](err); ok {
+		return errors.New("can't start:" + all.List())
 	}
-	return errors.New("can't start:\n  " + list)
+	return errors.New("can't start:\n  " + err.Error())
 }
 
 // wrapLines returns an error whose long lines are wrapped, and keep their indentation.

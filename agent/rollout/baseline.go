@@ -75,8 +75,8 @@ func (s *SiteConfig) baseline(revision int64) Flow {
 	return all[revision]
 }
 
-// commitBlocker returns the reason a proposed document cannot be committed yet, or "".
-func (s *SiteConfig) commitBlocker(ctx context.Context, site *configdata.Site, d *configdata.Document) string {
+// commitBlocker returns the reason a proposed document cannot be committed yet, or "". See api.RolloutHealth for watching.
+func (s *SiteConfig) commitBlocker(ctx context.Context, site *configdata.Site, d *configdata.Document) (reason string, watching bool) {
 	s.healthMu.Lock()
 	defer s.healthMu.Unlock()
 	if missing := site.Missing(d.Revision); len(missing) > 0 {
@@ -86,7 +86,7 @@ func (s *SiteConfig) commitBlocker(ctx context.Context, site *configdata.Site, d
 				missing[i] += " (" + reason + ")"
 			}
 		}
-		return strings.Join(missing, ", ") + " did not run it"
+		return strings.Join(missing, ", ") + " did not run it", false
 	}
 	if s.health == nil || s.healthRevision != d.Revision {
 		s.health, s.healthRevision = &HealthCheck{Before: s.baseline(d.Revision)}, d.Revision
@@ -94,7 +94,8 @@ func (s *SiteConfig) commitBlocker(ctx context.Context, site *configdata.Site, d
 			s.health.Before.ReadsCommands = true
 		}
 	}
-	return s.health.Missing(time.Now(), s.gateway.Documents(ctx), s.gateway.Config.Uplink.Linger)
+	reason = s.health.Missing(time.Now(), s.gateway.Documents(ctx), s.gateway.Config.Uplink.Linger)
+	return reason, s.health.watching
 }
 
 // checkRollout handles api.CheckRollout.
@@ -107,7 +108,7 @@ func (s *SiteConfig) checkRollout(ctx context.Context) (h api.RolloutHealth, err
 	if d == nil {
 		return h, fault.Conflict.Errorf("no rollout is in progress")
 	}
-	h.Missing = s.commitBlocker(ctx, site, d)
+	h.Missing, h.Watching = s.commitBlocker(ctx, site, d)
 	h.UpstreamUnchecked = s.baseline(d.Revision).Uplinks == 0 && s.gateway.Config.Uplink.Upstream() != config.UpstreamNone
 	return h, nil
 }

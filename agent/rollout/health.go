@@ -106,8 +106,9 @@ func (g *Gateway) checkTopics(ctx context.Context, next *config.Config) error {
 type HealthCheck struct {
 	Before Flow
 
-	started time.Time // time of the first call
-	start   *counters // taken applyTime later
+	started  time.Time // time of the first call
+	start    *counters // taken applyTime later
+	watching bool      // the last call found nothing missing, but it was too early to tell
 }
 
 // counters is a snapshot of a site's counters.
@@ -122,6 +123,7 @@ type counters struct {
 // change is in effect.
 func (h *HealthCheck) Missing(now time.Time, documents []*api.Document, linger time.Duration) string {
 	site, before := siteState(documents), &h.Before
+	h.watching = false
 	if h.started.IsZero() {
 		h.started = now
 	}
@@ -134,7 +136,8 @@ func (h *HealthCheck) Missing(now time.Time, documents []*api.Document, linger t
 		return missing
 	}
 	if h.start == nil || wasActive && now.Sub(h.start.at) < watchTime {
-		return api.Watching
+		h.watching = true
+		return "the health check is still watching the traffic"
 	}
 	return cmp.Or(h.missingRecords(site), h.missingProgress(site, linger))
 }
@@ -163,7 +166,7 @@ func (h *HealthCheck) missingInput(now *Flow, site siteState) string {
 		return "a limit keeps devices out now: " + limit
 	}
 	for _, p := range site.rejections() {
-		if p.IsDenial() && !before.ChangesACL {
+		if p.Denied && !before.ChangesACL {
 			continue
 		}
 		if !slices.ContainsFunc(problemNames(p), func(name string) bool { return slices.Contains(before.Rejected, name) }) {

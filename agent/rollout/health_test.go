@@ -44,7 +44,7 @@ func TestHealthCheck(t *testing.T) {
 		d.Uplink.State, p.Cursor, p.State = status.UplinkDown, 0, status.DrainConnecting
 	}
 	deny := func(d *api.Document, _ *api.Partition) {
-		d.MQTT.Problems[0] = problem.Problem{Kind: problem.MessagesRejected, Client: "unknown", Topic: "other", Reason: problem.ACLReason + "do not allow it"}
+		d.MQTT.Problems[0] = problem.Problem{Kind: problem.MessagesRejected, Client: "unknown", Topic: "other", Denied: true, Reason: "the ACL rules do not allow it"}
 	}
 	limit := func(d *api.Document, _ *api.Partition) {
 		d.MQTT.Listeners[0].Clients, d.MQTT.Problems[0] = 1, problem.Problem{Kind: problem.QuotaExceeded, Reason: "it has the most connections"}

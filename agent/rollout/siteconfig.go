@@ -649,7 +649,7 @@ var errConcurrentChange = fault.Conflict.Errorf("another operator has changed th
 // commitIfHealthy handles api.CommitSiteConfig.
 func (s *SiteConfig) commitIfHealthy(ctx context.Context, d *configdata.Document) error {
 	if site, ok := s.site(); ok && site.Pending() != nil && site.Pending().HasSameContent(d) {
-		if blocker := s.commitBlocker(ctx, site, site.Pending()); blocker != "" {
+		if blocker, _ := s.commitBlocker(ctx, site, site.Pending()); blocker != "" {
 			return fault.Conflict.Errorf("revision %d can't be committed: %s", d.Revision, blocker)
 		}
 	}

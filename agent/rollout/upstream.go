@@ -187,7 +187,7 @@ func (s *SiteConfig) decide(ctx context.Context, site *configdata.Site, candidat
 	defer cancel()
 	reason := rejectionReason(site, d)
 	if reason == "" {
-		blocker := s.commitBlocker(ctx, site, d)
+		blocker, _ := s.commitBlocker(ctx, site, d)
 		switch {
 		case isOver:
 			reason = fmt.Sprintf("after %s %s", human.Age(d.Timeout), cmp.Or(blocker, "the site had not committed it"))

@@ -154,7 +154,7 @@ func awaitedLast(p *metadata.PartitionState, image *metadata.Image) string {
 	case logs.Store == "":
 		return "records that the disk of " + strings.Join(image.NamesOf(p.LastISR), ", ") + " lost"
 	case image.IsOrphaned(logs):
-		return api.AwaitsElection
+		return "`cistern partitions elect --unclean` (its last in-sync log was orphaned)"
 	case len(p.ISR) == 0:
 		return "the previous disk of " + strings.Join(image.NamesOf(p.LastISR), ", ")
 	}

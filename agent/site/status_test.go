@@ -59,7 +59,7 @@ func TestAwaited(t *testing.T) {
 		{metadata.PartitionState{Replicas: all, ISR: []metadata.NodeID{3}, ELR: []metadata.NodeID{2}}, 0, "g2 or g3"},
 		{empty, 0, "the previous disk of g1"},
 		{empty, 1, "the previous disk of g1"},
-		{empty, 2, api.AwaitsElection},
+		{empty, 2, "`cistern partitions elect --unclean` (its last in-sync log was orphaned)"},
 		{metadata.PartitionState{Replicas: all, LastISR: []metadata.NodeID{1}}, 0, "records that the disk of g1 lost"},
 	} {
 		m := image.Members[2]

@@ -73,7 +73,7 @@ func (c *conn) checkPermissions() {
 	}
 	for _, sub := range d.reader.Subscriptions() {
 		if !c.permissions.MaySubscribe(topicFilter(sub.Filter)) {
-			c.report(problem.Problem{Kind: problem.SubscriptionsRejected, Topic: sub.Filter, Reason: problem.ACLReason + "no longer allow it to receive these topics"})
+			c.report(problem.Problem{Kind: problem.SubscriptionsRejected, Topic: sub.Filter, Denied: true, Reason: "the ACL rules no longer allow it to receive these topics"})
 			return
 		}
 	}

@@ -327,6 +327,11 @@ func (c *conn) deadline() time.Time {
 // this once; a faulty device causes it every time.
 const incompletePacket = "the end of a packet is missing: its length is wrong, or the network loses large packets (MTU)"
 
+var (
+	errSilentInPacket = &packet.Error{Reason: packet.KeepAliveTimeout, Detail: incompletePacket}
+	errSlowPacket     = &packet.Error{Reason: packet.MessageRateTooHigh, Detail: incompletePacket}
+)
+
 // checkDeadline is called when a read times out. If it returns nil, serve continues. If it returns errIdle, c
 // now belongs to another goroutine.
 func (c *conn) checkDeadline(now time.Time) error {
@@ -344,11 +349,11 @@ func (c *conn) checkDeadline(now time.Time) error {
 		return &packet.Error{Reason: packet.MaximumConnectTime, Detail: "it sent no CONNECT"}
 	case c.keepAlive > 0 && !now.Before(c.keepAliveDeadline()):
 		if !k.packetSince.IsZero() {
-			return &packet.Error{Reason: packet.KeepAliveTimeout, Detail: incompletePacket}
+			return errSilentInPacket
 		}
 		return &packet.Error{Reason: packet.KeepAliveTimeout, Detail: "it sent nothing for 1.5 times its keep alive"}
 	case stuck:
-		return &packet.Error{Reason: packet.MessageRateTooHigh, Detail: incompletePacket}
+		return errSlowPacket
 	case !k.idleAt.IsZero() && !now.Before(k.idleAt):
 		k.idleAt = time.Time{}
 		if c.in.Buffered() == 0 {

@@ -8,11 +8,10 @@ import (
 
 	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/session"
-	"cistern/bridge/problem"
 )
 
 // errDenied is the error for a PUBLISH that the ACL forbids.
-var errDenied = errors.New(problem.ACLReason + "do not allow it to publish to this topic")
+var errDenied = errors.New("the ACL rules do not allow it to publish to this topic")
 
 // owner returns the client's user and address. After authentication it may be called from any goroutine.
 func (c *conn) owner() session.Owner {

@@ -49,7 +49,7 @@ func (p *problemTable) add(t problem.Problem) {
 	}
 	e.LongestPause = max(e.LongestPause, now.Sub(e.Last))
 	e.Uncertain = t.Uncertain && (e.Uncertain || e.Count == 1)
-	e.Topic, e.Reason, e.Last = t.Topic, t.Reason, now
+	e.Topic, e.Reason, e.Denied, e.Last = t.Topic, t.Reason, t.Denied, now
 }
 
 // entry returns the entry for t. When too many devices have problems, additional devices at the same address

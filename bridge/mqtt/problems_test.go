@@ -31,6 +31,9 @@ func (g *gateway) wantProblem() problem.Problem {
 func (g *gateway) expectProblem(want problem.Problem) {
 	g.t.Helper()
 	got := g.wantProblem()
+	if got.Denied != strings.Contains(got.Reason, "the ACL rules") {
+		g.t.Errorf("Denied is %t for the reason %q", got.Denied, got.Reason)
+	}
 	part, isPart := strings.CutPrefix(want.Reason, "... ")
 	is := func(got, want string) bool { return want == "" || got == want }
 	if got.Kind != want.Kind || !is(got.Client, want.Client) || !is(got.User, want.User) || !is(got.Address, want.Address) || !is(got.Topic, want.Topic) ||

@@ -214,7 +214,7 @@ func (s *Server) rejectWill(client string, o session.Owner, w *session.Will, rej
 	}
 	s.count.rejected.Inc()
 	reason := "its will: " + reasonText(rejectErr)
-	s.problems.add(problem.Problem{Kind: problem.MessagesRejected, Client: client, User: o.User, Topic: displayName(w.Message.Topic), Reason: reason})
+	s.problems.add(problem.Problem{Kind: problem.MessagesRejected, Client: client, User: o.User, Topic: displayName(w.Message.Topic), Reason: reason, Denied: errors.Is(rejectErr, errDenied)})
 	if s.mayStoreRejected(o.Principal(), &w.Message) {
 		_ = s.storeRejected(noWait, s.config.Router(), &w.Message, &record.Rejection{Reason: reason, Client: client, User: o.ProvenUser(), Size: len(w.Message.Payload)}, nil, 0)
 	}

@@ -78,9 +78,9 @@ func (s *Server) countFailure(c *conn, err error) {
 
 // reportPacket reports a packet that caused the connection to be closed.
 func (c *conn) reportPacket(err error, h packet.Header, body []byte) {
-	var perr *packet.Error
+	perr, _ := errors.AsType[*packet.Error](err)
 	switch {
-	case errors.As(err, &perr) && perr.Detail == incompletePacket:
+	case perr == errSilentInPacket, perr == errSlowPacket:
 		c.report(problem.Problem{Kind: problem.MessagesRejected, Reason: incompletePacket, Uncertain: true})
 		return
 	case perr == nil, perr.Reason == packet.KeepAliveTimeout:
@@ -106,7 +106,7 @@ func (c *conn) logUnstored(topic string, err error) {
 func (c *conn) reportRejectedMessage(topic []byte, err error) {
 	reason := reasonText(err)
 	c.s.limiter.Warn("mqtt: message rejected", "client", c.client, "topic", displayName(topic), "reason", reason)
-	c.report(problem.Problem{Kind: problem.MessagesRejected, Topic: displayName(topic), Reason: reason})
+	c.report(problem.Problem{Kind: problem.MessagesRejected, Topic: displayName(topic), Reason: reason, Denied: errors.Is(err, errDenied)})
 }
 
 // reportSharedID reports that the devices behind c and its successor use the same client ID. successor is nil

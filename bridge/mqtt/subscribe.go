@@ -103,7 +103,7 @@ func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {
 	case strings.HasPrefix(filter, packet.SharedPrefix) && fanout.SharedFilter(filter) == "":
 		return packet.TopicFilterInvalid
 	case c.permissions != nil && !c.permissions.MaySubscribe(topicFilter(filter)):
-		c.report(problem.Problem{Kind: problem.SubscriptionsRejected, Topic: filter, Reason: problem.ACLReason + "allow it to receive none of these topics"})
+		c.report(problem.Problem{Kind: problem.SubscriptionsRejected, Topic: filter, Denied: true, Reason: "the ACL rules allow it to receive none of these topics"})
 		return packet.NotAuthorized
 	case c.s.config.Logs == nil:
 		return packet.ImplementationSpecificError

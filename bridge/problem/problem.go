@@ -4,7 +4,6 @@
 package problem
 
 import (
-	"strings"
 	"time"
 
 	"cistern/gossip/base/quota"
@@ -19,6 +18,7 @@ type Problem struct {
 	Address string    `json:"address,omitempty"`
 	Topic   string    `json:"topic,omitempty"` // topic of the last rejected message
 	Reason  string    `json:"reason"`
+	Denied  bool      `json:"denied,omitempty"` // the reason is an ACL
 	Count   int64     `json:"count,omitempty"`
 	First   time.Time `json:"first,omitzero"`
 	Last    time.Time `json:"last,omitzero"`
@@ -46,12 +46,6 @@ const (
 	CertificateExpiring = "certificate_expiring" // a certificate expires soon
 	CertificateUnusable = "certificate_unusable" // a listener's certificate is missing or has expired
 )
-
-// ACLReason is the prefix of the reason for every problem caused by an ACL. [Problem.IsDenial] matches on it.
-const ACLReason = "the ACL rules "
-
-// IsDenial reports whether the message or subscription was denied by an ACL.
-func (p *Problem) IsDenial() bool { return strings.Contains(p.Reason, ACLReason) }
 
 // FromShortage returns the problem to report for a principal that was throttled or evicted for exceeding its
 // quota.

@@ -33,8 +33,9 @@ var ErrMosquittoEnabled = errors.New("it belongs to Mosquitto on this host, whic
 // takenError is an ErrPortTaken for a specific address.
 type takenError struct {
 	error
-	hostPort string
-	yielded  bool // see YieldsPort
+	hostPort    string
+	yielded     bool // see YieldsPort
+	isMosquitto bool // a running Mosquitto has the port
 }
 
 func (e *takenError) Unwrap() []error { return []error{e.error, ErrPortTaken} }
@@ -53,6 +54,12 @@ func YieldsPort(err error) bool {
 	return ok && taken.yielded
 }
 
+// IsTakenByMosquitto reports whether err is an ErrPortTaken because of a running Mosquitto.
+func IsTakenByMosquitto(err error) bool {
+	taken, ok := errors.AsType[*takenError](err)
+	return ok && taken.isMosquitto
+}
+
 // MosquittoHint is the hint for a port conflict between the service and Mosquitto.
 const MosquittoHint = "to replace Mosquitto, keeping its users and retained messages: `sudo cistern import-mosquitto --install`. " +
 	"If you don't need it: `sudo systemctl disable --now mosquitto`, and `sudo systemctl restart cistern`. " +
@@ -68,7 +75,7 @@ func CheckMosquitto(root string, c *config.Config) error {
 	for _, a := range Addresses(c) {
 		if a.Network != "udp" && mosquitto.Overlaps(theirs, a.HostPort) {
 			err := fmt.Errorf("%s is taken: %w", a.HostPort, ErrMosquittoEnabled)
-			return &config.StartError{Key: a.Key, Err: &takenError{err, a.HostPort, true}, Hint: MosquittoHint}
+			return &config.StartError{Key: a.Key, Err: &takenError{error: err, hostPort: a.HostPort, yielded: true}, Hint: MosquittoHint}
 		}
 	}
 	return nil
@@ -99,7 +106,7 @@ func Guard(c *config.Config, run func() error) error {
 	all := Addresses(c)
 	var err error
 	if i := slices.IndexFunc(all, func(a Address) bool { return mosquitto.Overlaps([]string{taken}, a.HostPort) }); i >= 0 && lastBoot != boot {
-		err = &config.StartError{Key: all[i].Key, Err: &takenError{fmt.Errorf("%s was taken before this boot, so the service leaves it to the other process", taken), taken, true},
+		err = &config.StartError{Key: all[i].Key, Err: &takenError{error: fmt.Errorf("%s was taken before this boot, so the service leaves it to the other process", taken), hostPort: taken, yielded: true},
 			Hint: "if that process is gone, run `sudo systemctl restart cistern`; otherwise set a different port"}
 	} else {
 		err = run()

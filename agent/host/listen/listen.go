@@ -141,7 +141,8 @@ func Explain(key string, err error) error {
 		}
 		o.Err = fmt.Errorf("%s is taken: %s listens there (%w)", op.Addr, &user, syscall.EADDRINUSE)
 		if listening {
-			o.Err = &takenError{error: o.Err, hostPort: op.Addr.String()}
+			isMosquitto := strings.Contains(user.String(), "mosquitto")
+			o.Err = &takenError{error: o.Err, hostPort: op.Addr.String(), isMosquitto: isMosquitto}
 		}
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
 		o.Err = fmt.Errorf("%s: this host currently has no such address (%w)", op.Addr, syscall.EADDRNOTAVAIL)

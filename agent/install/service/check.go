@@ -58,7 +58,7 @@ func (s *Service) explainMosquitto(c *config.Config, errs []error) (all []error)
 	var running error
 	for _, err := range errs {
 		start, isStart := errors.AsType[*config.StartError](err)
-		if !isStart || !errors.Is(err, listen.ErrPortTaken) || !strings.Contains(err.Error(), "mosquitto") {
+		if !isStart || !listen.IsTakenByMosquitto(err) {
 			all = append(all, err)
 			continue
 		}

@@ -32,7 +32,11 @@ type Change struct {
 type StartErrors []error
 
 func (o StartErrors) Error() string {
-	list := "the service can't start with this configuration:"
+	return "the service can't start with this configuration:" + o.List()
+}
+
+// List returns the errors and their hints. Each starts a new, indented line.
+func (o StartErrors) List() (list string) {
 	for _, one := range o {
 		list += "\n  " + one.Error()
 		if start, ok := errors.AsType[*config.StartError](one); ok {

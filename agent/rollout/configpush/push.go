@@ -148,7 +148,10 @@ func (t *push) commitIfHealthy(ctx context.Context) error {
 	}
 	if health.Missing != "" {
 		missing := human.Printable(human.OneLine(health.Missing))
-		t.printWait(missing)
+		if missing != t.waitReason && !health.Watching {
+			t.waitReason = missing
+			t.logf("waiting: %s (--force skips this check)", missing)
+		}
 		return errors.New(missing)
 	}
 	err = t.sendCommit(ctx)
@@ -157,14 +160,6 @@ func (t *push) commitIfHealthy(ctx context.Context) error {
 		t.logf("not checked: the upstream, since it was not connected before; see `cistern status`")
 	}
 	return err
-}
-
-// printWait prints why the command is waiting, unless the reason is unchanged.
-func (t *push) printWait(reason string) {
-	if reason != t.waitReason && reason != api.Watching {
-		t.waitReason = reason
-		t.logf("waiting: %s (--force skips this check)", reason)
-	}
 }
 
 // sign signs d if the operator has a key.

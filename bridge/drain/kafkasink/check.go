@@ -128,9 +128,8 @@ func failedStep(err error) string {
 
 // connectFix returns the hint that the status would show for a failed connection, or "" if there is none.
 func (c *checker) connectFix(err error) string {
-	fix, hasHint := strings.CutSuffix(c.sink.connectError(err).Error(), " ("+err.Error()+")")
-	switch {
-	case hasHint:
+	switch fix := c.sink.connectHint(err); {
+	case fix != "":
 		return fix
 	case errors.Is(err, kafka.ErrAuth):
 		return "correct [uplink.kafka.sasl]"

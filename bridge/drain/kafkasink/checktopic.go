@@ -222,8 +222,7 @@ func (t *topicCheck) checkCreate(ctx context.Context) {
 	case errors.Is(err, kerr.TopicAuthorizationFailed), errors.Is(err, kerr.ClusterAuthorizationFailed):
 		t.block("does not exist, and Create is not allowed", manualCmd+" or "+t.allowCommand("Create"))
 	case kafka.Code(err) != "":
-		problem, command, _ := strings.Cut(t.checker.sink.createError(t.topic.Name, t.command, err).Error(), ": `kafka-topics")
-		t.block(problem, "`kafka-topics"+command)
+		t.block(explainCreate(t.topic.Name, t.command, err))
 	default:
 		t.add(preflight.Unknown, "does not exist yet; whether the gateway can create it: "+human.OneLine(err.Error()), "")
 	}

@@ -76,7 +76,7 @@ func (s *Sink) withHint(err error, info requestInfo) error {
 		return err
 	}
 	problem, fix := s.expandHint(a.problem, info), s.expandHint(a.fix, info)
-	if strings.Contains(a.fix, allowCmd) {
+	if errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.ClusterAuthorizationFailed) || errors.Is(err, kerr.GroupAuthorizationFailed) {
 		fix = s.cfg.Client.PermissionHint(fix)
 	}
 	text := fmt.Sprintf("%s: %s (%v)", problem, fix, err)
@@ -107,30 +107,38 @@ func (info requestInfo) hint(err error) (errorHint, bool) {
 // connectError adds a hint to err, a failure to connect to the cluster, if it suggests that this gateway is
 // misconfigured.
 func (s *Sink) connectError(err error) error {
+	if hint := s.connectHint(err); hint != "" {
+		return fmt.Errorf("%s (%w)", hint, err)
+	}
+	return err
+}
+
+// connectHint returns the hint for connectError, or "" if there is none.
+func (s *Sink) connectHint(err error) string {
 	is := func(e error) bool { return errors.Is(err, e) }
 	user, _ := s.cfg.Client.Principal()
 	rejected := is(kerr.SaslAuthenticationFailed) || is(kafka.ErrAuth) && is(io.ErrUnexpectedEOF)
 	switch c := &s.cfg.Client; {
 	case rejected && c.SASL != nil && c.SASL.Mechanism == kafka.OAuthBearer:
-		return fmt.Errorf("the upstream rejects the token: renew token_file, or correct scope and extensions in [uplink.kafka.sasl] (%w)", err)
+		return "the upstream rejects the token: renew token_file, or correct scope and extensions in [uplink.kafka.sasl]"
 	case rejected && c.UsesIAM():
-		return fmt.Errorf("MSK rejects the AWS credentials: %s (%w)", kafka.IAMAuthHint, err)
+		return fmt.Sprintf("MSK rejects the AWS credentials: %s", kafka.IAMAuthHint)
 	case rejected:
-		return fmt.Errorf("the upstream rejects %s or the password: correct user and password_file in [uplink.kafka.sasl] (%w)", user, err)
+		return fmt.Sprintf("the upstream rejects %s or the password: correct user and password_file in [uplink.kafka.sasl]", user)
 	case is(kafka.ErrTLS):
-		return fmt.Errorf("the upstream requires TLS on this port: set enabled = true in [uplink.kafka.tls] (%w)", err)
+		return "the upstream requires TLS on this port: set enabled = true in [uplink.kafka.tls]"
 	case !is(io.ErrUnexpectedEOF):
-		return err
+		return ""
 	case s.uplink.Status().ClusterID != "": // this config has worked before
-		return err
+		return ""
 	case c.TLS != nil && c.SASL != nil: // there is nothing left to enable
-		return err
+		return ""
 	case c.TLS != nil:
-		return fmt.Errorf("the upstream closes every connection; it may require a user: [uplink.kafka.sasl] (%w)", err)
+		return "the upstream closes every connection; it may require a user: [uplink.kafka.sasl]"
 	case c.SASL != nil:
-		return fmt.Errorf("the upstream closes every connection; this port may require TLS: [uplink.kafka.tls] (%w)", err)
+		return "the upstream closes every connection; this port may require TLS: [uplink.kafka.tls]"
 	}
-	return fmt.Errorf("the upstream closes every connection; this port may require TLS or a user: [uplink.kafka.tls], [uplink.kafka.sasl] (%w)", err)
+	return "the upstream closes every connection; this port may require TLS or a user: [uplink.kafka.tls], [uplink.kafka.sasl]"
 }
 
 // unsupported returns the hint for brokers that reject a request type without giving a reason. By this point

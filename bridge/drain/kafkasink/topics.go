@@ -201,26 +201,32 @@ func (s *Sink) newTopic(name string, partitions int32) (topic kafka.NewTopic, co
 // createError returns the error for a topic that could not be created, including a command that an operator
 // can use instead. It returns nil if the topic exists.
 func (s *Sink) createError(name, command string, err error) error {
-	code := kafka.Code(err)
+	kind := drain.Denied
 	switch {
 	case err == nil, errors.Is(err, kerr.TopicAlreadyExists): // created for another partition, or by another gateway
 		return nil
-	case errors.Is(err, kafka.ErrTooOld):
-		code = "the brokers have no CreateTopics request"
-	case code == "": // no response
+	case kafka.Code(err) == "" && !errors.Is(err, kafka.ErrTooOld): // no response
 		return s.withHint(err, requestInfo{topic: name})
+	case kerr.IsRetriable(err):
+		kind = drain.Retry
+	}
+	problem, fix := explainCreate(name, command, err)
+	return &drain.Error{Kind: kind, Reason: kafka.Code(err), Err: &hintedError{problem + ": " + fix, err}}
+}
+
+// explainCreate describes why the upstream has refused to create a topic, and completes the command that creates it.
+func explainCreate(name, command string, err error) (problem, fix string) {
+	reason := kafka.Code(err)
+	switch {
+	case errors.Is(err, kafka.ErrTooOld):
+		reason = "the brokers have no CreateTopics request"
 	case errors.Is(err, kerr.InvalidReplicationFactor): // the cluster has fewer brokers than its default replication factor
 		command += " --replication-factor 1"
-	}
-	kind, reason := drain.Denied, code
-	if kerr.IsRetriable(err) {
-		kind = drain.Retry
 	}
 	if r, ok := errors.AsType[*kafka.Rejection](err); ok {
 		reason += ", " + r.Message
 	}
-	text := fmt.Sprintf("topic %q does not exist upstream, and this gateway can't create it (%s): %s`", name, reason, command)
-	return &drain.Error{Kind: kind, Reason: kafka.Code(err), Err: &hintedError{text, err}}
+	return fmt.Sprintf("topic %q does not exist upstream, and this gateway can't create it (%s)", name, reason), command + "`"
 }
 
 // notAllowedError returns the error for a missing topic that the config does not allow the sink to create.

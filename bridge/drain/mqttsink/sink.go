@@ -102,6 +102,7 @@ type Sink struct {
 	suspects     suspects
 	throttle     throttle
 	latest       atomic.Pointer[conn] // nil while there is no connection
+	isV311       atomic.Bool          // as of the last connection
 	repeated     atomic.Int64         // see drain.Uplink
 	reordered    atomic.Int64
 	expired      atomic.Int64
@@ -236,6 +237,7 @@ func (s *Sink) connect(ctx context.Context, role Role) error {
 
 // markUp makes a connection available to the flows.
 func (s *Sink) markUp(c *conn) {
+	s.isV311.Store(c.version == packet.V311)
 	s.uplink.Up(c, func(u *status.Uplink) {
 		u.ClusterID, u.ModeReason = s.broker.Address, reasonV5
 		if c.version == packet.V311 {
@@ -272,13 +274,13 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 }
 
 // IsV311 reports whether the broker supports only MQTT 3.1.1.
-func (s *Sink) IsV311() bool { return s.uplink.Status().ModeReason == reasonV311 }
+func (s *Sink) IsV311() bool { return s.isV311.Load() }
 
 // Uplink returns the state of the connection. Drops is set if the broker may drop records.
 func (s *Sink) Uplink() status.Uplink {
 	u := s.uplink.Status()
 	u.Awaited, u.Fallbacks = s.awaited(), s.fallbacks.List()
-	if u.ModeReason == reasonV311 {
+	if s.IsV311() {
 		u.Drops = "it supports only MQTT 3.1.1, in which a broker also acknowledges records that it denies: these are lost, and the gateway can't detect it"
 	} else {
 		u.Drops = s.unsubscribed.String()
