@@ -354,7 +354,9 @@ func (c checkedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 
-	rejected := response.StatusCode == http.StatusBadRequest || response.StatusCode == http.StatusNotFound
+	// The description knows the paths, but not which streams and gateways exist.
+	unknownPath := response.StatusCode == http.StatusNotFound && bytes.Contains(body, []byte("does not serve"))
+	rejected := response.StatusCode == http.StatusBadRequest || unknownPath
 	if rejected != (invalid != nil) {
 		c.t.Errorf("%s %s: the gateway responds with %s, and the description's error is: %v", r.Method, r.URL, response.Status, invalid)
 	}

@@ -144,7 +144,7 @@ func restore(c *cobra.Command, flags *rolloutFlags, path string) error {
 	if change.Next == nil {
 		return nil
 	}
-	if err = rollOutChange(c, change); err != nil && len(hashes) > 0 {
+	if err = change.RollOut(c.Context(), stepPrinter(c)); err != nil && len(hashes) > 0 {
 		return fault.OutcomeUnknown.Errorf("the users are restored, but not the configuration: %w", err)
 	}
 	return err

@@ -62,7 +62,7 @@ func (cmd configCommand) build(c *cobra.Command) *cobra.Command {
 				return err
 			}
 		}
-		return rollOutChange(c, change)
+		return change.RollOut(c.Context(), stepPrinter(c))
 	}
 	return c
 }
@@ -124,32 +124,6 @@ func previewChange(c *cobra.Command, change *configpush.Change) error {
 		text += p.yellow("Warning: ") + human.Printable(effect) + "\n"
 	}
 	return printf(c, "%s", text)
-}
-
-// rollOutChange rolls a prepared change out, and prints the progress.
-func rollOutChange(c *cobra.Command, change *configpush.Change) error {
-	return explainChange(change, change.RollOut(c.Context(), stepPrinter(c)))
-}
-
-// explainChange adds a hint to an error from package configpush.
-func explainChange(change *configpush.Change, err error) error {
-	e, ok := errors.AsType[*configpush.Error](err)
-	if !ok {
-		return err
-	}
-	switch e.Reason {
-	case configpush.NotProposed:
-		return withHint(err, "nothing was changed")
-	case configpush.MaybeProposed:
-		return withHint(err, "`cistern config show` shows whether the change is being rolled out; `cistern config cancel` rolls it back")
-	case configpush.RolledBack:
-		return withHint(err, "the gateways roll back to their previous config")
-	case configpush.RollbackPending:
-		return withHint(err, "the gateways automatically roll back to their previous config within "+human.Age(change.Next.Timeout))
-	case configpush.MaybeCommitted:
-		return withHint(err, "the site may still have committed it: check with `cistern config show` once a gateway responds")
-	}
-	return err
 }
 
 func paintDiff(diff string, p colors) string {

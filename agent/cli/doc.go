@@ -16,8 +16,8 @@
 //	config_change.go, config_upstream.go            flags and output of commands that change the site config
 //
 // Work that takes more than a request or two belongs in another package, which knows nothing of flags or
-// terminals. It reports progress and asks for confirmation through callbacks, and returns typed errors. The
-// explain functions here, such as explainChange, turn those into hints and exit codes.
+// terminals. It reports progress and asks for confirmation through callbacks. Its errors carry a code and a hint
+// from package fault, which exit.go turns into the output and the exit status.
 //
 //	agent/rollout/configpush    change the site config, directly or through the upstream cluster
 //	agent/site/setup            create, join, leave and recover a site

@@ -52,7 +52,7 @@ func pauseCommand(name, help string, on bool) *cobra.Command {
 				return err
 			}
 		}
-		return checkFailed(resp, name)
+		return afterChanges(len(resp.Done), checkFailed(resp.Failed, name))
 	})
 }
 
@@ -61,16 +61,13 @@ const retryHint = "repeat the command when they are reachable again"
 
 // checkFailed returns an error listing the partitions that could not be paused or resumed, or nil if there
 // are none.
-func checkFailed(resp api.PauseResponse, command string) error {
-	if len(resp.Failed) == 0 {
+func checkFailed(failed []api.DrainedAt, command string) error {
+	if len(failed) == 0 {
 		return nil
 	}
 	var reasons human.Groups
 	code, result := fault.Unavailable, "not"
-	if len(resp.Done) > 0 {
-		code = fault.OutcomeUnknown
-	}
-	for _, f := range resp.Failed {
+	for _, f := range failed {
 		reasons.Add(f.Partition, "sent by "+cmp.Or(f.Gateway, "no gateway now")+": "+f.Error)
 		if f.Code == fault.OutcomeUnknown {
 			code, result = f.Code, "perhaps not"

@@ -55,11 +55,22 @@ func usageError(hint, problem string, args ...any) error {
 
 // withHint adds a hint to an error.
 func withHint(err error, hint string) error {
-	return &exitError{err, hint, cmp.Or(exitCodes[fault.CodeOf(err)], exitFailed)}
+	return &exitError{err, hint, exitCodeFor(err)}
 }
 
-// exitCodes has the exit codes other than exitFailed for the classes of errors.
-var exitCodes = map[fault.Code]int{fault.Invalid: exitUsage, fault.NotFound: exitUsage, fault.Unavailable: exitTryAgain, fault.OutcomeUnknown: exitUnknown}
+// exitCodeFor returns the exit code for the class of an error.
+func exitCodeFor(err error) int {
+	codes := map[fault.Code]int{fault.Invalid: exitUsage, fault.NotFound: exitUsage, fault.Unavailable: exitTryAgain, fault.OutcomeUnknown: exitUnknown}
+	return cmp.Or(codes[fault.CodeOf(err)], exitFailed)
+}
+
+// afterChanges returns err for a command that has already made n changes, so that its exit code does not deny them.
+func afterChanges(n int, err error) error {
+	if n > 0 {
+		return fault.OutcomeUnknown.Wrap(err)
+	}
+	return err
+}
 
 // printError prints an error with its hint, and returns the exit code.
 func printError(w io.Writer, err error) int {
@@ -84,15 +95,18 @@ func printError(w io.Writer, err error) int {
 func classify(err error) *exitError {
 	var invalid configdata.Errors
 	var obstacle *config.StartError
+	var hinted *fault.Hinted
 	var format *segstore.FormatError
 	switch {
-	case errors.Is(err, fault.OutcomeUnknown): // first, because its cause may be any of the others
-		return &exitError{err, "the change may still take effect, or a part of it: check before you repeat the command", exitUnknown}
 	case errors.As(err, &format) && format.Format < segstore.Format:
 		return &exitError{err, "nothing was changed. Build that commit (`git checkout " + segstore.UnreleasedCommit + " && make build`), and run it with the " +
 			"previous config, on all gateways of a site, until `cistern drain --until-empty` succeeds. Then start this version with an empty data directory", exitFailed}
 	case errors.As(err, &format):
 		return &exitError{err, "nothing was changed. Install that version again, or a later one", exitFailed}
+	case errors.As(err, &hinted):
+		return &exitError{err, hinted.Hint, exitCodeFor(err)}
+	case errors.Is(err, fault.OutcomeUnknown): // its cause may be any of the errors below
+		return &exitError{err, "the change may still take effect, or a part of it: check before you repeat the command", exitUnknown}
 	case errors.As(err, &invalid):
 		return &exitError{err, "`cistern config --all` prints every option with its description, its default and the allowed values", exitUsage}
 	case errors.As(err, &obstacle):
@@ -123,5 +137,5 @@ func classify(err error) *exitError {
 	case errors.Is(err, api.ErrNoSite):
 		return &exitError{err, "`cistern site init --install` creates a site", exitFailed}
 	}
-	return &exitError{err: err, code: cmp.Or(exitCodes[fault.CodeOf(err)], exitFailed)}
+	return &exitError{err: err, code: exitCodeFor(err)}
 }

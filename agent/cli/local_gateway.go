@@ -7,7 +7,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/api"
-	"cistern/agent/config"
 	"cistern/agent/site/setup"
 )
 
@@ -20,43 +19,6 @@ func withLocalGateway(c *cobra.Command, file string, change func(*setup.Gateway)
 	})
 	if err == nil {
 		err = change(g)
-	}
-	return explainSetup(g, err)
-}
-
-// explainSetup adds a hint to an error from package setup. g is nil after an error from setup.Find.
-func explainSetup(g *setup.Gateway, err error) error {
-	e, ok := errors.AsType[*setup.Error](err)
-	if !ok {
-		return err
-	}
-	switch e.Reason {
-	case setup.WrongFileName:
-		return usageError("specify a "+config.MainFile+"; it need not exist", "%w", err)
-	case setup.NotRoot:
-		return withHint(err, "run the command with sudo")
-	case setup.HasSite:
-		return withHint(err, "`cistern site invite` adds gateways to that site")
-	case setup.HasKeyFile:
-		return withHint(err, "move it away if no site needs it")
-	case setup.OtherSite:
-		forget := "stop it, run `cistern site remove --config " + g.File + "`"
-		if g.Service != nil {
-			forget = "run `sudo systemctl stop cistern && sudo cistern site remove`"
-		}
-		return withHint(err, forget+", and then repeat this command. Its records are kept")
-	case setup.NameTaken:
-		return withHint(err, "give this one another name with --name NAME")
-	case setup.InstallFailed:
-		return withHint(err, "nothing was changed. Options specific to this gateway, such as other ports, go into "+g.Path(config.OverlayFile))
-	case setup.RolledBack:
-		return withHint(err, "the gateway runs with its previous files again")
-	case setup.RollbackFailed:
-		return withHint(err, "it does not start with its previous files either: see `journalctl -u cistern`")
-	case setup.StartFailedAsMember:
-		return withHint(err, "it is a member of the site already, so it keeps the new files: see `sudo cistern status`")
-	case setup.NoStatus:
-		return withHint(err, "`journalctl -u cistern` shows why")
 	}
 	return err
 }

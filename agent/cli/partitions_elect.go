@@ -8,7 +8,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"cistern/agent/api"
-	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
@@ -70,10 +69,7 @@ func electAll(c *cobra.Command, client *api.Client, req api.ElectRequest) error 
 		}
 		n++
 		if err := elect(c, client, s.ID(p), req); err != nil {
-			if n > 1 {
-				return fault.OutcomeUnknown.Wrap(err)
-			}
-			return err
+			return afterChanges(n-1, err)
 		}
 	}
 	if n == 0 {

@@ -14,6 +14,7 @@ import (
 	"cistern/agent/config/configdata"
 	"cistern/agent/site/setup"
 	"cistern/bridge/auth/operator"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 	"cistern/gossip/transport/sitekey"
 )
@@ -200,5 +201,5 @@ func (i *siteInit) installHere(c *cobra.Command, g *setup.Gateway) error {
 	case err != nil:
 		writeLine(out, "Warning: other gateways won't get this one's users or site config yet: %s. `cistern status` says what to run.", human.Printable(err.Error()))
 	}
-	return printInvitation(c, client, defaultInviteTTL)
+	return fault.OutcomeUnknown.Wrap(printInvitation(c, client, defaultInviteTTL)) // the site exists by now
 }

@@ -190,7 +190,7 @@ func TestRemoveUserOfCopiedFile(t *testing.T) {
 	b.restart()
 	b.awaitInSync(2)
 	b.run("user").wantNoStdout("press")
-	a.try("user remove press").wantExit(exitFailed).wantStderr("no such user")
+	a.try("user remove press").wantExit(exitUsage).wantStderr("no such user")
 }
 
 // The printed config works as it is. A gateway leaves its site for another only after site remove.

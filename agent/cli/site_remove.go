@@ -117,10 +117,7 @@ func (r *removal) run(c *cobra.Command) error {
 	}
 	for i, name := range r.names {
 		if err := api.RemoveMember.Send(c.Context(), client, api.MemberRequest{Name: name}); err != nil {
-			if i > 0 {
-				return fault.OutcomeUnknown.Wrap(err)
-			}
-			return err
+			return afterChanges(i, err)
 		}
 		writeLine(c.OutOrStdout(), "%s is removed; other gateways replace its replicas", name)
 	}

@@ -23,26 +23,12 @@ func (r *removal) stoppedMember() (*setup.Stopped, error) {
 
 // explainStopped adds a hint to an error about a stopped gateway.
 func (r *removal) explainStopped(err error) error {
-	e, ok := errors.AsType[*setup.Error](err)
-	if !ok {
-		return err
-	}
-	switch e.Reason {
-	case setup.NoStore:
-		return withHint(err, "specify the gateway's config with --config")
-	case setup.Running:
-		if len(r.names) == 0 {
-			return withHint(err, "specify the gateway to remove. If this one is to leave its site, stop it first")
-		}
-		return withHint(err, "it is starting or stopping: try again in a moment")
-	case setup.NotMember:
-		return withHint(err, "run the command on a gateway of the site")
-	case setup.UnknownGateway:
-		return withHint(err, "it has "+strings.Join(e.Members, ", "))
-	case setup.UnknownSelf:
-		return withHint(err, "it has "+strings.Join(e.Members, ", ")+"; specify this gateway's config with --config. If this gateway was still joining, run the command "+
-			"on another one. If there is none, run `cistern site remove` without a name on all: they form a new site and keep their records")
-	case setup.MajorityRemains:
+	switch {
+	case errors.Is(err, setup.ErrRunning) && len(r.names) == 0:
+		return withHint(err, "specify the gateway to remove. If this one is to leave its site, stop it first")
+	case errors.Is(err, setup.ErrRunning):
+		return &exitError{err, "it is starting or stopping: try again in a moment", exitTryAgain}
+	case errors.Is(err, setup.ErrMajorityRemains):
 		return &exitError{err, "start the gateway, and run the command again. If more gateways are permanently gone, or have lost their data, name them all", exitNotRunning}
 	}
 	return err

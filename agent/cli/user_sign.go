@@ -49,7 +49,7 @@ func newUserSign() *cobra.Command {
 			if err := printf(c, "%s signed\n", human.Plural(signed, "user")); err != nil || len(names) > 0 {
 				return err
 			}
-			return signSiteConfig(c, &flags.gatewayFlags)
+			return afterChanges(signed, signSiteConfig(c, &flags.gatewayFlags))
 		},
 	}
 	flags.addClientFlags(c)
@@ -65,9 +65,9 @@ func signSiteConfig(c *cobra.Command, gateway *gatewayFlags) error {
 	}
 	change.Force = change.Site.Inherited == nil // no option changes, so the health check could only fail by chance
 	if err := change.Prepare(c.Context()); err != nil {
-		return explainChange(change, err)
+		return err
 	}
-	if err := rollOutChange(c, change); err != nil {
+	if err := change.RollOut(c.Context(), stepPrinter(c)); err != nil {
 		return err
 	}
 	return printf(c, "site config signed\n")

@@ -3,10 +3,12 @@ package uplink
 import (
 	"errors"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"cistern/agent/api"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -47,6 +49,34 @@ func TestPauseRequests(t *testing.T) {
 		if test.done == 3 && paused != wantPaused {
 			t.Errorf("%+v: got %d paused partitions, want %d", test.req, paused, wantPaused)
 		}
+	}
+}
+
+// siteLosingMajority has a majority only at the first check.
+type siteLosingMajority struct {
+	Site
+	checked atomic.Bool
+}
+
+func (s *siteLosingMajority) CheckMajority() error {
+	if s.checked.Swap(true) {
+		return fault.Unavailable.Errorf("no majority")
+	}
+	return nil
+}
+
+// After a write with an unknown outcome, the lack of a majority does not mean that nothing was changed.
+func TestPauseKeepsDoubt(t *testing.T) {
+	a := open(t, withUplink)
+	a.Upstream.site = &siteLosingMajority{Site: a.Upstream.site}
+	a.Upstream.store.Close()
+	req := api.PauseRequest{Stream: "mqtt", On: true}
+	response, err := a.PauseDrain(t.Context(), req)
+	if len(response.Failed) != 1 || err != nil || response.Failed[0].Code != fault.OutcomeUnknown {
+		t.Errorf("got %+v, %v; want a partition with an unknown outcome", response, err)
+	}
+	if _, err := a.PauseDrain(t.Context(), req); !errors.Is(err, fault.Unavailable) {
+		t.Errorf("without a majority from the start: got %v", err)
 	}
 }
 

@@ -52,7 +52,7 @@ components:
 # The rest of this file is generated. To change it, edit its source and run: make docs
   schemas:
     ActiveWarning:
-      description: ActiveWarning is a warning whose condition currently holds. A code is listed once for each of its causes.
+      description: ActiveWarning is a warning whose condition currently holds.
       properties:
         about:
           description: gateways in the site, possibly including the one that raised the warning
@@ -60,18 +60,14 @@ components:
             type: string
           type: array
         code:
-          $ref: '#/components/schemas/Code'
-        command:
-          description: USER in it stands for Subject.User
           type: string
         detail:
-          description: the specific cause, in whole sentences
+          description: such as a partition, an address or a reason
           type: string
         device:
           description: client id, if the warning is about a single device
           type: string
         hint:
-          description: what to do; it ends with a colon if there is a command
           type: string
         severity:
           $ref: '#/components/schemas/Severity'
@@ -79,7 +75,6 @@ components:
           format: date-time
           type: string
         title:
-          description: what is wrong, in a few words
           type: string
         user:
           description: the device's user
@@ -140,9 +135,6 @@ components:
     Backlog:
       description: Backlog counts the records that are acknowledged but not yet drained.
       properties:
-        at_most:
-          description: 'upper bounds: the upstream has not been asked since a crash or failover, and may have some of the records'
-          type: boolean
         bytes:
           description: estimated from the partition's mean record size
           format: int64
@@ -319,63 +311,6 @@ components:
         - boot
         - uptime_ms
       type: object
-    Code:
-      description: Code identifies one thing that an operator has to do. Scripts and alerts can rely on it.
-      type: string
-      x-extensible-enum:
-        - STORE_FAILED
-        - DISK_FULL
-        - SITE_NO_QUORUM
-        - PARTITION_LEADERLESS
-        - MESSAGES_UNACKED
-        - RECORDS_UNREADABLE
-        - DRAIN_STOPPED
-        - SITE_FORMING
-        - LISTENER_DOWN
-        - GATEWAY_UNRESPONSIVE
-        - RECORDS_LOST
-        - RECORDS_MAYBE_LOST
-        - DATA_VOLATILE
-        - ASSERTION_FAILED
-        - REPORTS_UNREAD
-        - GATEWAY_DOWN
-        - UPLINK_DOWN
-        - DISK_FAILING
-        - DISK_NEARLY_FULL
-        - LINK_FAULTY
-        - VIP_FAULTY
-        - SITE_CONFLICT
-        - GATEWAY_INACTIVE
-        - UNDER_REPLICATED
-        - TASK_FAILED
-        - DEAD_LETTERS
-        - FALLING_BEHIND
-        - DRAIN_PAUSED
-        - HARDWARE_STRESSED
-        - CONFIG_INVALID
-        - CERTIFICATE_EXPIRING
-        - DEVICES_REJECTED
-        - REQUESTS_REJECTED
-        - QUOTA_EXCEEDED
-        - CLIENT_ID_SHARED
-        - SOURCE_DOWN
-        - DEVICES_OFFLINE
-        - STATE_LOST
-        - COMMANDS_STALLED
-        - COMMANDS_UNDELIVERED
-        - ANONYMOUS_LISTENER
-        - CLOCK_WRONG
-        - GATEWAY_STOPPED
-        - POSSIBLE_DUPLICATES
-        - TIMESTAMPS_REPLACED
-        - DISK_DAMAGED
-        - RECENT_FAULT
-        - MAINTENANCE
-        - NO_UPLINK_CONFIGURED
-        - WRITE_BUDGET_EXHAUSTED
-        - CLOCK_UNSYNCED
-        - UPSTREAM_ADVICE
-        - SETUP_ADVICE
     Counters:
       description: Counters are totals, from which a reader can compute what happened between two reports. All but `discarded` restart with the process.
       properties:
@@ -521,9 +456,6 @@ components:
           description: number of rejected connections, messages and subscriptions
           format: int64
           type: integer
-        script:
-          description: '`script` is the same for offline clients that seem to be runs of one program, which takes a new client ID each time. A list shows only the latest run. The value is opaque, and "" for all other clients.'
-          type: string
         seen:
           description: time of the last packet or disconnect, so an offline device is offline since then; zero if unknown
           format: date-time
@@ -540,11 +472,6 @@ components:
           description: usual time between its connections, if it keeps a schedule
           format: int64
           type: integer
-        topics:
-          description: the first `8` that it published to on its latest connection
-          items:
-            type: string
-          type: array
         user:
           type: string
       required:
@@ -721,6 +648,10 @@ components:
     DrainedAt:
       description: DrainedAt names the gateway that drains a partition.
       properties:
+        code:
+          allOf:
+            - $ref: '#/components/schemas/fault.Code'
+          description: the class of that error
         error:
           description: why the partition could not be paused or resumed
           type: string
@@ -800,11 +731,13 @@ components:
         - leader
         - discarded
       type: object
-    ErrorResponse:
-      description: ErrorResponse is the JSON of a response that reports an error.
+    ErrorLine:
+      description: ErrorLine is the last line of a tail that fails after it has started.
       properties:
         error:
-          type: string
+          allOf:
+            - $ref: '#/components/schemas/ProblemDetails'
+          nullable: true
       required:
         - error
       type: object
@@ -971,7 +904,7 @@ components:
         - anonymous
       type: object
     Loss:
-      description: 'Loss is a range of acknowledged records that are lost: the disk lost them, no other replica has them, and they were not drained. It mirrors segstore.Loss.'
+      description: 'Loss is a range of acknowledged records that are permanently lost: the disk lost them, no other replica has them, and they were not drained. It mirrors segstore.Loss.'
       properties:
         dismissed:
           description: see segstore.Store.DismissLosses
@@ -1478,6 +1411,31 @@ components:
         - clean
         - clean_seconds
       type: object
+    ProblemDetails:
+      description: ProblemDetails describes why a request has failed, in the format of RFC 9457.
+      properties:
+        code:
+          $ref: '#/components/schemas/fault.Code'
+        detail:
+          description: for people; it may change in any release
+          type: string
+        status:
+          description: the HTTP status for the code
+          format: int64
+          type: integer
+        title:
+          description: the name of the HTTP status
+          type: string
+        type:
+          description: '"urn:cistern:error:" followed by the code'
+          type: string
+      required:
+        - type
+        - title
+        - status
+        - detail
+        - code
+      type: object
     Process:
       description: Process describes the resource usage of the gateway's process.
       properties:
@@ -1615,7 +1573,7 @@ components:
       description: ReplayLine is one line of the response. The replay has finished only if the final line arrives.
       properties:
         error:
-          type: string
+          $ref: '#/components/schemas/ProblemDetails'
         progress:
           allOf:
             - $ref: '#/components/schemas/ReplayProgress'
@@ -1963,6 +1921,9 @@ components:
         upstream_unchecked:
           description: no gateway was connected to the upstream before the change
           type: boolean
+        watching:
+          description: the only reason is that the check needs more time
+          type: boolean
       type: object
     Severity:
       description: Severity is the urgency of a warning.
@@ -2298,7 +2259,7 @@ components:
           format: int64
           type: integer
         damaged:
-          description: places where the disk lost data, or returned wrong data for a while; records need not be lost
+          description: ranges of acknowledged commits that the disk lost
           format: int64
           type: integer
         failed:
@@ -2476,26 +2437,18 @@ components:
     Summary:
       description: 'Summary is the health summary: the most severe problem, and what it means for messages.'
       properties:
-        headline:
-          description: what is wrong, such as "gateway-3 is down."
-          type: string
         healthy:
           description: no operator action is needed
           type: boolean
-        safety:
-          description: what that means for messages, such as "Nothing is lost."
-          type: string
         severity:
           allOf:
             - $ref: '#/components/schemas/Severity'
           description: '`"warning"` or `"error"`; "" if `healthy`'
         text:
-          description: the headline, followed by the safety statement
+          description: such as "gateway-3 is down. Nothing is lost."
           type: string
       required:
         - text
-        - headline
-        - safety
         - healthy
       type: object
     TailHeader:
@@ -2914,14 +2867,27 @@ components:
         - name
         - text
       type: object
+    fault.Code:
+      description: Code is the class of an error. docs/reference/admin-api.md explains each one.
+      type: string
+      x-extensible-enum:
+        - invalid
+        - not_found
+        - method_not_allowed
+        - unauthenticated
+        - forbidden
+        - conflict
+        - no_site
+        - no_uplink
+        - throttled
+        - unavailable
+        - internal
+        - outcome_unknown
     fleet.Affected:
       description: Affected is a gateway that has a Problem. If `site` and `name` are empty, it stands for the report topic.
       properties:
-        details:
-          description: one for each cause
-          items:
-            type: string
-          type: array
+        detail:
+          type: string
         name:
           type: string
         since:
@@ -3094,9 +3060,9 @@ components:
       description: Problem is a root cause, together with the affected gateways and the warnings that result from it. Its severity is the worst among them.
       properties:
         code:
-          $ref: '#/components/schemas/Code'
+          type: string
         command:
-          description: USER in it stands for Subject.User
+          description: a command to copy, which `hint` introduces
           type: string
         consequences:
           items:
@@ -3117,7 +3083,6 @@ components:
           description: '`title` with its subject, such as "gateway-3 is down"'
           type: string
         hint:
-          description: what to do; it ends with a colon if there is a command
           type: string
         seconds:
           description: since it first affected a gateway; -1 if unknown
@@ -3125,7 +3090,6 @@ components:
         severity:
           $ref: '#/components/schemas/Severity'
         title:
-          description: what is wrong, in a few words
           type: string
       required:
         - headline
@@ -3512,6 +3476,9 @@ components:
         count:
           format: int64
           type: integer
+        denied:
+          description: the reason is an ACL
+          type: boolean
         first:
           format: date-time
           type: string
@@ -3774,7 +3741,7 @@ components:
         - state
       type: object
     status.InDoubtList:
-      description: InDoubtList lists the ranges that a gateway has sent without an exactly-once guarantee. It is emptied after a day of running time without a new one.
+      description: InDoubtList lists the ranges that a gateway has sent without an exactly-once guarantee since an operator last dismissed the warning.
       properties:
         ranges:
           description: newest last
@@ -4014,7 +3981,7 @@ components:
         - has_records
       type: object
     status.RestampedCounts:
-      description: RestampedCounts counts the records that were sent with a new or uncorrected timestamp. It is reset after a day of running time without any.
+      description: RestampedCounts counts the records that were sent with a new or uncorrected timestamp since an operator last dismissed the warning.
       properties:
         records:
           format: int64
@@ -4485,8 +4452,14 @@ paths:
           description: Success.
         "400":
           $ref: '#/components/responses/BadRequest'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "404":
+          $ref: '#/components/responses/NotFound'
+        "409":
+          $ref: '#/components/responses/Conflict'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Returns the gateway's listeners that need no password, and the ACL rules of a user.
       tags:
         - auth
@@ -4519,10 +4492,14 @@ paths:
           $ref: '#/components/responses/BadRequest'
         "403":
           $ref: '#/components/responses/Forbidden'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Returns the site's configuration and users, with their secrets.
       tags:
         - backup
@@ -4587,8 +4564,14 @@ paths:
           description: Success.
         "400":
           $ref: '#/components/responses/BadRequest'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "404":
+          $ref: '#/components/responses/NotFound'
+        "409":
+          $ref: '#/components/responses/Conflict'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Tells another gateway of the site when this one booted.
       tags:
         - clock
@@ -4612,10 +4595,14 @@ paths:
           description: Success.
         "400":
           $ref: '#/components/responses/BadRequest'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Returns the site's config documents, without the contents of their files, and the gateways' reports.
       tags:
         - config
@@ -4648,10 +4635,14 @@ paths:
           $ref: '#/components/responses/BadRequest'
         "403":
           $ref: '#/components/responses/Forbidden'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Rolls a revision back.
       tags:
         - config
@@ -4685,10 +4676,14 @@ paths:
           $ref: '#/components/responses/BadRequest'
         "403":
           $ref: '#/components/responses/Forbidden'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Commits the proposed document if it passes the health check.
       tags:
         - config
@@ -4712,10 +4707,14 @@ paths:
           description: Success.
         "400":
           $ref: '#/components/responses/BadRequest'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Runs the health check for the proposed document.
       tags:
         - config
@@ -4744,10 +4743,14 @@ paths:
           description: Success.
         "400":
           $ref: '#/components/responses/BadRequest'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "502":
-          $ref: '#/components/responses/BadGateway'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Returns the inputs from which the gateway computed its configuration.
       tags:
         - config
@@ -4780,10 +4783,14 @@ paths:
           $ref: '#/components/responses/BadRequest'
         "403":
           $ref: '#/components/responses/Forbidden'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Starts rolling out a document to all gateways.
       tags:
         - config
@@ -4816,10 +4823,14 @@ paths:
           $ref: '#/components/responses/BadRequest'
         "403":
           $ref: '#/components/responses/Forbidden'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Checks the configuration that this gateway would have with a document.
       tags:
         - config
@@ -4869,10 +4880,14 @@ paths:
           $ref: '#/components/responses/Unauthorized'
         "403":
           $ref: '#/components/responses/Forbidden'
+        "404":
+          $ref: '#/components/responses/NotFound'
+        "409":
+          $ref: '#/components/responses/Conflict'
         "429":
           $ref: '#/components/responses/TooManyRequests'
-        "502":
-          $ref: '#/components/responses/BadGateway'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
         "503":
           $ref: '#/components/responses/ServiceUnavailable'
       security:
@@ -4912,8 +4927,14 @@ paths:
           $ref: '#/components/responses/BadRequest'
         "403":
           $ref: '#/components/responses/Forbidden'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "404":
+          $ref: '#/components/responses/NotFound'
+        "409":
+          $ref: '#/components/responses/Conflict'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Releases a client id on all gateways in the site.
       tags:
         - devices
@@ -4950,8 +4971,14 @@ paths:
           description: Success.
         "400":
           $ref: '#/components/responses/BadRequest'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "404":
+          $ref: '#/components/responses/NotFound'
+        "409":
+          $ref: '#/components/responses/Conflict'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Returns a gateway's roster to another gateway of its site, which sends the version that it already has.
       tags:
         - devices
@@ -4962,7 +4989,7 @@ paths:
   /api/v1/dismiss:
     post:
       description: |-
-        Clears the warnings about records that were lost, or may have been lost, and about devices that have stopped.
+        Clears the warnings about records that were lost, or may have been lost or duplicated, and about devices that have stopped.
 
         Served on `socket`, `site-port`. On the site port, it needs an operator key.
       operationId: Dismiss
@@ -4984,9 +5011,15 @@ paths:
           $ref: '#/components/responses/BadRequest'
         "403":
           $ref: '#/components/responses/Forbidden'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
-      summary: Clears the warnings about records that were lost, or may have been lost, and about devices that have stopped.
+        "404":
+          $ref: '#/components/responses/NotFound'
+        "409":
+          $ref: '#/components/responses/Conflict'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
+      summary: Clears the warnings about records that were lost, or may have been lost or duplicated, and about devices that have stopped.
       tags:
         - dismiss
       x-listeners:
@@ -5018,8 +5051,14 @@ paths:
           description: Success.
         "400":
           $ref: '#/components/responses/BadRequest'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "404":
+          $ref: '#/components/responses/NotFound'
+        "409":
+          $ref: '#/components/responses/Conflict'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Clears the warnings about losses on the gateway's own disk.
       tags:
         - dismiss
@@ -5054,12 +5093,14 @@ paths:
           $ref: '#/components/responses/Unauthorized'
         "403":
           $ref: '#/components/responses/Forbidden'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
         "429":
           $ref: '#/components/responses/TooManyRequests'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
         "503":
           $ref: '#/components/responses/ServiceUnavailable'
       security:
@@ -5095,8 +5136,14 @@ paths:
           description: Success.
         "400":
           $ref: '#/components/responses/BadRequest'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "404":
+          $ref: '#/components/responses/NotFound'
+        "409":
+          $ref: '#/components/responses/Conflict'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Sends stored records upstream again.
       tags:
         - drain
@@ -5129,10 +5176,14 @@ paths:
           description: Success.
         "400":
           $ref: '#/components/responses/BadRequest'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Returns the partitions that a gateway drains, with the time range that each has stored.
       tags:
         - drain
@@ -5162,10 +5213,14 @@ paths:
           description: Success.
         "400":
           $ref: '#/components/responses/BadRequest'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Sends dead-lettered records upstream again.
       tags:
         - drain
@@ -5195,10 +5250,14 @@ paths:
           description: Success.
         "400":
           $ref: '#/components/responses/BadRequest'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Finds records in the backlogs of the site by topic and time, one page at a time.
       tags:
         - drain
@@ -5230,10 +5289,14 @@ paths:
           $ref: '#/components/responses/BadRequest'
         "403":
           $ref: '#/components/responses/Forbidden'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Makes the drain of a partition skip records.
       tags:
         - drain
@@ -5266,10 +5329,14 @@ paths:
           $ref: '#/components/responses/BadRequest'
         "403":
           $ref: '#/components/responses/Forbidden'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Makes the drain of a partition skip selected records, whichever gateway of the site drains it.
       tags:
         - drain
@@ -5302,10 +5369,14 @@ paths:
           description: Success.
         "400":
           $ref: '#/components/responses/BadRequest'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Is how a gateway passes such a request to the one that drains the partition.
       tags:
         - drain
@@ -5471,10 +5542,14 @@ paths:
           $ref: '#/components/responses/BadRequest'
         "403":
           $ref: '#/components/responses/Forbidden'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Returns the same as GetBackup, in order to compare the site with a backup.
       tags:
         - restore
@@ -5507,10 +5582,14 @@ paths:
           $ref: '#/components/responses/BadRequest'
         "403":
           $ref: '#/components/responses/Forbidden'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Makes another gateway the leader of a partition.
       tags:
         - site
@@ -5544,10 +5623,14 @@ paths:
           $ref: '#/components/responses/BadRequest'
         "403":
           $ref: '#/components/responses/Forbidden'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Moves partition leadership away from the named gateway.
       tags:
         - site
@@ -5580,10 +5663,14 @@ paths:
           $ref: '#/components/responses/BadRequest'
         "403":
           $ref: '#/components/responses/Forbidden'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Opens an invitation, whose code lets a new gateway join the site.
       tags:
         - site
@@ -5617,10 +5704,14 @@ paths:
           $ref: '#/components/responses/BadRequest'
         "403":
           $ref: '#/components/responses/Forbidden'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Makes a standby the primary of its site, in place of the named gateway, which must be down.
       tags:
         - site
@@ -5654,10 +5745,14 @@ paths:
           $ref: '#/components/responses/BadRequest'
         "403":
           $ref: '#/components/responses/Forbidden'
+        "404":
+          $ref: '#/components/responses/NotFound'
         "409":
           $ref: '#/components/responses/Conflict'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Permanently removes a gateway from the site.
       tags:
         - site
@@ -5691,10 +5786,14 @@ paths:
           $ref: '#/components/responses/Unauthorized'
         "403":
           $ref: '#/components/responses/Forbidden'
+        "404":
+          $ref: '#/components/responses/NotFound'
+        "409":
+          $ref: '#/components/responses/Conflict'
         "429":
           $ref: '#/components/responses/TooManyRequests'
-        "502":
-          $ref: '#/components/responses/BadGateway'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
         "503":
           $ref: '#/components/responses/ServiceUnavailable'
       security:
@@ -5770,7 +5869,7 @@ paths:
               schema:
                 oneOf:
                   - $ref: '#/components/schemas/TailRecord'
-                  - $ref: '#/components/schemas/ErrorResponse'
+                  - $ref: '#/components/schemas/ErrorLine'
           description: Success.
         "400":
           $ref: '#/components/responses/BadRequest'
@@ -5936,8 +6035,14 @@ paths:
           description: Success.
         "400":
           $ref: '#/components/responses/BadRequest'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "404":
+          $ref: '#/components/responses/NotFound'
+        "409":
+          $ref: '#/components/responses/Conflict'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Returns the users without their hashes.
       tags:
         - users
@@ -5972,8 +6077,14 @@ paths:
           $ref: '#/components/responses/BadRequest'
         "403":
           $ref: '#/components/responses/Forbidden'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "404":
+          $ref: '#/components/responses/NotFound'
+        "409":
+          $ref: '#/components/responses/Conflict'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Adds, changes or removes users on all gateways in the site.
       tags:
         - users
@@ -6007,8 +6118,14 @@ paths:
           $ref: '#/components/responses/BadRequest'
         "403":
           $ref: '#/components/responses/Forbidden'
-        "422":
-          $ref: '#/components/responses/UnprocessableEntity'
+        "404":
+          $ref: '#/components/responses/NotFound'
+        "409":
+          $ref: '#/components/responses/Conflict'
+        "500":
+          $ref: '#/components/responses/InternalServerError'
+        "503":
+          $ref: '#/components/responses/ServiceUnavailable'
       summary: Returns the users with their hashes.
       tags:
         - users

@@ -16,6 +16,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/config/configdata"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/textfile"
 )
 
@@ -33,7 +34,7 @@ type Draft struct {
 }
 
 // ErrNotSet is returned by Unset for an option that the site config does not set.
-var ErrNotSet = errors.New("is not in the site config")
+var ErrNotSet = fault.NotFound.Errorf("is not in the site config")
 
 func newDraft() *Draft { return &Draft{values: map[string]any{}, files: map[string]configdata.File{}} }
 

@@ -126,7 +126,8 @@ func (ch *Change) invalid(next *configdata.Document, errs configdata.Errors) err
 	return errs
 }
 
-// RollOut rolls ch.Next out to all gateways, and commits it or rolls it back. A failure is an [*Error].
+// RollOut rolls ch.Next out to all gateways, and commits it or rolls it back. After a failure, a
+// [*fault.Hinted] describes the state of the site.
 func (ch *Change) RollOut(ctx context.Context, logf Logf) error {
 	p := &push{client: ch.Client, key: ch.Key, document: ch.Next, force: ch.Force, logf: logf, printed: map[string]string{}}
 	return p.run(ctx)

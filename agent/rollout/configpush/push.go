@@ -41,9 +41,9 @@ func (t *push) run(parent context.Context) error {
 	t.sign(t.document)
 	if err := api.ProposeSiteConfig.Send(parent, t.client, api.Proposal{Document: *t.document, Force: t.force}); err != nil {
 		if errors.Is(err, fault.OutcomeUnknown) {
-			return &Error{Reason: MaybeProposed, Err: err}
+			return fault.WithHint(err, "`cistern config show` shows whether the change is being rolled out; `cistern config cancel` rolls it back")
 		}
-		return &Error{Reason: NotProposed, Err: err}
+		return fault.WithHint(err, "nothing was changed")
 	}
 	ctx, done := context.WithTimeout(parent, t.document.Timeout)
 	defer done()
@@ -57,7 +57,7 @@ func (t *push) run(parent context.Context) error {
 	return t.rollBack(context.WithoutCancel(parent), err)
 }
 
-// rollBack cancels the rollout and returns reason wrapped in an [*Error] that describes the result. It
+// rollBack cancels the rollout and returns reason with a hint that describes the result. It
 // returns nil if the site committed the change and only the response was lost. Both requests go through the
 // same gateway, so the commit is stored before the cancellation.
 func (t *push) rollBack(ctx context.Context, reason error) error {
@@ -70,12 +70,12 @@ func (t *push) rollBack(ctx context.Context, reason error) error {
 		case err == nil && t.isInEffect(site):
 			return nil
 		case err == nil && cancelErr == nil:
-			return &Error{Reason: RolledBack, Err: reason}
+			return fault.WithHint(reason, "the gateways roll back to their previous config")
 		case retry.Sleep(ctx, pollInterval) == nil:
 		case t.maybeCommitted:
-			return &Error{Reason: MaybeCommitted, Err: fault.OutcomeUnknown.Wrap(reason)}
+			return fault.WithHint(fault.OutcomeUnknown.Wrap(reason), "the site may still have committed it: check with `cistern config show` once a gateway responds")
 		default:
-			return &Error{Reason: RollbackPending, Err: reason}
+			return fault.WithHint(reason, "the gateways automatically roll back to their previous config within "+human.Age(t.document.Timeout))
 		}
 	}
 }

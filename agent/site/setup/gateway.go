@@ -19,6 +19,7 @@ import (
 	"cistern/agent/install/service"
 	"cistern/agent/site"
 	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/quorum"
 	"cistern/segstore"
 )
@@ -47,14 +48,14 @@ type Gateway struct {
 }
 
 // Find returns the gateway whose local config is file, or is in the directory file. If file is "", it returns
-// the gateway that was installed from the package, or else the one in the current directory. It returns an
-// [*Error] with reason WrongFileName or NotRoot.
+// the gateway that was installed from the package, or else the one in the current directory.
 func Find(ctx context.Context, file string, hooks Hooks) (*Gateway, error) {
 	if info, err := os.Stat(file); err == nil && info.IsDir() {
 		file = filepath.Join(file, config.MainFile)
 	}
 	if file != "" && filepath.Base(file) != config.MainFile {
-		return nil, &Error{Reason: WrongFileName, Err: fmt.Errorf("--config is %s, but gateways share a file with another name", file)}
+		return nil, fault.WithHint(fault.Invalid.Errorf("--config is %s, but gateways share a file with another name", file),
+			"specify a "+config.MainFile+"; it need not exist")
 	}
 	g := &Gateway{hooks: hooks, File: filepath.Join(filepath.Dir(file), config.MainFile)}
 	s, err := service.Find()
@@ -64,7 +65,7 @@ func Find(ctx context.Context, file string, hooks Hooks) (*Gateway, error) {
 		return nil, err
 	}
 	if g.Service != nil && os.Geteuid() != 0 {
-		return nil, &Error{Reason: NotRoot, Err: fmt.Errorf("only root can change %s", s.Dir)}
+		return nil, fault.WithHint(fmt.Errorf("only root can change %s", s.Dir), "run the command with sudo")
 	}
 	if g.Service != nil {
 		if err := s.UseEnvironment(); err != nil {
@@ -136,7 +137,7 @@ func (g *Gateway) install(name string, files map[string][]byte, book site.Addres
 		err = g.installInDir(files)
 	}
 	if err != nil {
-		return c, &Error{Reason: InstallFailed, Err: err}
+		return c, fault.WithHint(err, "nothing was changed. Options specific to this gateway, such as other ports, go into "+g.Path(config.OverlayFile))
 	}
 	if c, err = config.Load(g.File, config.DefaultOverlay(g.File)); err != nil {
 		return c, err
@@ -239,7 +240,7 @@ func (g *Gateway) StartCommand() string {
 }
 
 // Restart restarts the service, and returns a client for it. If the gateway does not start, Restart rolls the
-// change back where possible, and returns an [*Error]. Without systemd it returns [ErrManualStart].
+// change back where possible, and says so in a hint. Without systemd it returns [ErrManualStart].
 func (g *Gateway) Restart(ctx context.Context, in *Installed) (*api.Client, error) {
 	if g.Service == nil {
 		return nil, ErrManualStart
@@ -268,10 +269,19 @@ func (g *Gateway) undo(ctx context.Context, conf *config.Config, change string, 
 	err = errors.Join(err, g.InData(conf, func() error { id = storedSiteID(conf); return nil }))
 	if !g.before.IsSite() && id != "" {
 		_ = g.Service.Restart(ctx, siteTimeout) // most likely fails with cause again
-		return &Error{Reason: StartFailedAsMember, Err: cause}
+		return fault.WithHint(fault.OutcomeUnknown.Wrap(cause), "it is a member of the site already, so it keeps the new files: see `sudo cistern status`")
 	}
 	if err = errors.Join(err, g.Service.Undo(change), g.Service.Restart(ctx, siteTimeout)); err != nil {
-		return &Error{Reason: RollbackFailed, Err: errors.Join(cause, err)}
+		return fault.WithHint(fault.OutcomeUnknown.Wrap(errors.Join(cause, err)), "it does not start with its previous files either: see `journalctl -u cistern`")
 	}
-	return &Error{Reason: RolledBack, Err: cause}
+	return fault.WithHint(cause, "the gateway runs with its previous files again")
+}
+
+// errOtherSite returns the error for a gateway that has to leave its previous site first.
+func (g *Gateway) errOtherSite(problem string) error {
+	leave := "stop it, run `cistern site remove --config " + g.File + "`"
+	if g.Service != nil {
+		leave = "run `sudo systemctl stop cistern && sudo cistern site remove`"
+	}
+	return fault.WithHint(errors.New(problem+"; nothing was changed"), leave+", and then repeat this command. Its records are kept")
 }

@@ -15,6 +15,7 @@ import (
 	"cistern/agent/rollout/configpush"
 	"cistern/agent/site"
 	"cistern/bridge/auth/userlist"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/transport/sitekey"
 )
 
@@ -68,18 +69,17 @@ func (s *Spec) Text(listening bool) string {
 func (g *Gateway) checkNoSite() error {
 	switch {
 	case g.before.IsSite():
-		return &Error{Reason: HasSite, Err: fmt.Errorf("%s has a [site] already", g.File)}
+		return fault.WithHint(fmt.Errorf("%s has a [site] already", g.File), "`cistern site invite` adds gateways to that site")
 	case g.read(KeyFile) != nil:
-		return &Error{Reason: HasKeyFile, Err: fmt.Errorf("%s exists and was not changed", g.Path(KeyFile))}
+		return fault.WithHint(fmt.Errorf("%s exists and was not changed", g.Path(KeyFile)), "move it away if no site needs it")
 	case g.siteID() != "":
-		return errOtherSite("this gateway was a member of a site")
+		return g.errOtherSite("this gateway was a member of a site")
 	}
 	return nil
 }
 
 // Init makes the gateway the first one of a new site: it generates the site's key and adds the site to the
-// local config. It ignores s.KeyFile. It returns an [*Error] with reason HasSite, HasKeyFile, OtherSite or
-// InstallFailed.
+// local config. It ignores s.KeyFile. It fails if the gateway has or had a site.
 func (g *Gateway) Init(s Spec) (*Installed, error) {
 	if err := g.checkNoSite(); err != nil {
 		return nil, err

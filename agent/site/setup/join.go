@@ -15,6 +15,7 @@ import (
 	"cistern/agent/install/service"
 	"cistern/agent/site"
 	"cistern/agent/site/invite"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -31,7 +32,7 @@ type Join struct {
 }
 
 // BeginJoin fetches the offer for an invitation, and checks that the gateway may join that site. It changes nothing.
-// It returns the errors of [invite.Fetch], or an [*Error] with reason OtherSite.
+// It returns the errors of [invite.Fetch], and fails if the gateway must first leave another site.
 func (g *Gateway) BeginJoin(ctx context.Context, code invite.Code) (j *Join, err error) {
 	j = &Join{Gateway: g}
 	if j.Offer, j.LocalAddr, err = invite.Fetch(ctx, code); err != nil {
@@ -45,9 +46,9 @@ func (g *Gateway) BeginJoin(ctx context.Context, code invite.Code) (j *Join, err
 	}
 	switch id := j.siteID(); {
 	case j.running != nil && j.running.Site != nil && j.running.Site.Quorum.Removed:
-		return nil, errOtherSite("this gateway was removed from its site")
+		return nil, g.errOtherSite("this gateway was removed from its site")
 	case id != "" && id != j.Offer.SiteID:
-		return nil, errOtherSite(fmt.Sprintf("this gateway belongs to another site (%s, id %s)", j.before.Gateway.Site, id))
+		return nil, g.errOtherSite(fmt.Sprintf("this gateway belongs to another site (%s, id %s)", j.before.Gateway.Site, id))
 	}
 	return j, nil
 }
@@ -63,7 +64,7 @@ type Joined struct {
 }
 
 // Install writes the files of the offer into the gateway's config directory. name is the gateway's new name,
-// or "" to keep the current one if possible. It returns an [*Error] with reason NameTaken or InstallFailed.
+// or "" to keep the current one if possible. It fails if a running gateway has that name.
 func (j *Join) Install(name string) (*Joined, error) {
 	files, err := j.makeFiles()
 	if err != nil {
@@ -110,7 +111,7 @@ func (j *Join) chooseName(requested string, files map[string][]byte) (name strin
 		j.hooks.Notef("Another gateway has the name %s, so this one is %s.", present, name)
 	}
 	if taken(name) {
-		return "", &Error{Reason: NameTaken, Err: fmt.Errorf("the site has a gateway %s, and it is running; nothing was changed", name)}
+		return "", fault.WithHint(fmt.Errorf("the site has a gateway %s, and it is running; nothing was changed", name), "give this one another name with --name NAME")
 	}
 	if name != present {
 		files[config.OverlayFile], err = service.Set(j.overlay(files), "gateway.name", name)
@@ -128,7 +129,7 @@ const (
 )
 
 // AwaitSync waits up to 30 seconds until the restarted gateway is in sync, and returns its last status. If the
-// gateway does not respond as part of a site in that time, it returns an [*Error] with reason NoStatus.
+// gateway does not respond as part of a site in that time, it returns [fault.OutcomeUnknown].
 func (j *Join) AwaitSync(ctx context.Context, client *api.Client) (Membership, *api.Document, error) {
 	for start := time.Now(); ; {
 		d, err := client.Status(ctx)
@@ -136,7 +137,7 @@ func (j *Join) AwaitSync(ctx context.Context, client *api.Client) (Membership, *
 		switch {
 		case err != nil || d.Site == nil:
 			if late {
-				return NotJoined, nil, &Error{Reason: NoStatus, Err: cmp.Or(err, api.ErrNoSite)}
+				return NotJoined, nil, fault.WithHint(fault.OutcomeUnknown.Wrap(cmp.Or(err, api.ErrNoSite)), "`journalctl -u cistern` shows why")
 			}
 		case !d.Site.Formed && j.Offer.SiteID == "" && len(d.Site.Members) > 1:
 			return Forming, d, nil

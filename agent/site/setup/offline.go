@@ -10,10 +10,17 @@ import (
 
 	"cistern/agent"
 	"cistern/agent/config"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
 	"cistern/segstore"
 )
+
+// ErrRunning means that the gateway is not stopped.
+var ErrRunning = errors.New("a gateway is running on this store")
+
+// ErrMajorityRemains means that the remaining voters are a majority, so a recovery would create a second site.
+var ErrMajorityRemains = errors.New("this gateway is stopped, and its site keeps a majority")
 
 // QuorumDir is the subdirectory of a gateway's data directory that holds its site's metadata.
 const QuorumDir = "quorum"
@@ -24,17 +31,17 @@ type Stopped struct {
 	quorum.Report
 }
 
-// InspectStopped reads the metadata of the stopped gateway with config c. It returns an [*Error] with reason
-// NoStore, Running or NotMember. With NoStore, the error wraps [fs.ErrNotExist] if the data directory is
+// InspectStopped reads the metadata of the stopped gateway with config c. It returns [ErrRunning] if it
+// is not stopped, and [fs.ErrNotExist] if the data directory is
 // missing.
 func InspectStopped(c config.Config) (*Stopped, error) {
 	c.Gateway.Name = agent.Name(&c.Gateway)
 	n, err := segstore.Inspect(c.Gateway.Data)
 	if err != nil {
-		return nil, &Error{Reason: NoStore, Err: err}
+		return nil, fault.WithHint(err, "specify the gateway's config with --config")
 	}
 	if n.InUse {
-		return nil, &Error{Reason: Running, Err: errors.New("a gateway is running on this store")}
+		return nil, ErrRunning
 	}
 	report, err := quorum.Inspect(filepath.Join(c.Gateway.Data, QuorumDir))
 	empty := err == nil && report.LogIndex == 0 && len(report.Promised) == 0
@@ -45,14 +52,14 @@ func InspectStopped(c config.Config) (*Stopped, error) {
 }
 
 func errNotMember(c *config.Config) error {
-	return &Error{Reason: NotMember, Err: fmt.Errorf("the gateway in %s does not belong to a site", c.Gateway.Data)}
+	return fault.WithHint(fmt.Errorf("the gateway in %s does not belong to a site", c.Gateway.Data), "run the command on a gateway of the site")
 }
 
 // Leave makes the gateway forget its site. It keeps its records.
 func (s *Stopped) Leave() error { return agent.ForgetSite(s.Config) }
 
 // PlanRecovery checks that the site has no majority without the gateways in gone, and returns this gateway as the new
-// voter. It returns an [*Error] with reason NotMember, UnknownSelf, UnknownGateway or MajorityRemains.
+// voter. Otherwise it returns [ErrMajorityRemains], or [fault.NotFound] for an unknown name.
 func (s *Stopped) PlanRecovery(gone []string) (self quorum.Server, err error) {
 	if s.LogIndex == 0 {
 		return self, errNotMember(&s.Config)
@@ -78,7 +85,7 @@ func (s *Stopped) checkMajorityIsGone(gone []string) error {
 	known := s.names()
 	for _, name := range gone {
 		if !slices.Contains(known, name) {
-			return &Error{Reason: UnknownGateway, Members: known, Err: fmt.Errorf("the site has no gateway %q", name)}
+			return fault.WithHint(fault.NotFound.Errorf("the site has no gateway %q", name), "it has "+strings.Join(known, ", "))
 		}
 	}
 	voters := s.Voters()
@@ -86,7 +93,7 @@ func (s *Stopped) checkMajorityIsGone(gone []string) error {
 	if 2*len(remaining) <= len(voters) {
 		return nil
 	}
-	return &Error{Reason: MajorityRemains, Err: fmt.Errorf("this gateway is stopped, and its site keeps a majority: %s", strings.Join(remaining, ", "))}
+	return fmt.Errorf("%w: %s", ErrMajorityRemains, strings.Join(remaining, ", "))
 }
 
 // names returns the gateways of the site, sorted.
@@ -114,7 +121,9 @@ func (s *Stopped) self() (quorum.Server, error) {
 			return quorum.Server{Name: name, Address: m.Address}, nil
 		}
 	}
-	return quorum.Server{}, &Error{Reason: UnknownSelf, Members: s.names(), Err: fmt.Errorf("the site has no gateway %q", name)}
+	return quorum.Server{}, fault.WithHint(fmt.Errorf("the site has no gateway %q", name),
+		"it has "+strings.Join(s.names(), ", ")+"; specify this gateway's config with --config. If this gateway was still joining, run the command "+
+			"on another one. If there is none, run `cistern site remove` without a name on all: they form a new site and keep their records")
 }
 
 // InSync returns the ISR and the ELR of a partition. If the ISR is empty, it returns the last one that was not.

@@ -65,3 +65,15 @@ func (e *coded) Is(target error) bool {
 }
 
 func (e *coded) As(target any) bool { return errors.As(e.code, target) || errors.As(e.error, target) }
+
+// Hinted is an error with advice for the operator, which a command prints on a line of its own. The admin API does
+// not send the hint.
+type Hinted struct {
+	error
+	Hint string
+}
+
+func (e *Hinted) Unwrap() error { return e.error }
+
+// WithHint returns err, which must not be nil, as a [*Hinted].
+func WithHint(err error, hint string) error { return &Hinted{err, hint} }
