@@ -41,7 +41,7 @@ func TestLostRecordWarning(t *testing.T) {
 	}
 	a.store.Log(p).ConfirmLoss(1, 1)
 	lost := func(w api.ActiveWarning) bool {
-		return w.Code == api.RecordsLost && strings.HasPrefix(w.Detail, "1 record of mqtt/0 (offset 1; ")
+		return w.Code == api.RecordsLost && strings.HasPrefix(w.Detail, "The disk lost 1 record of mqtt/0 from offset 1 on")
 	}
 	if d := a.Status(); !slices.ContainsFunc(d.Health, lost) {
 		t.Errorf("got warnings %+v, want %s", d.Health, api.RecordsLost)

@@ -7,6 +7,7 @@ import (
 	"cistern/agent/config/configdata"
 	"cistern/bridge/problem"
 	"cistern/bridge/status"
+	"cistern/gossip/base/human"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/invariant"
 	"cistern/gossip/metadata"
@@ -138,6 +139,22 @@ type Backlog struct {
 	Bytes         int64   `json:"bytes"`             // estimated from the partition's mean record size
 	OldestSeconds float64 `json:"oldest_seconds"`    // age of the first batch according to its timestamp; -1 if there is none
 	AtMost        bool    `json:"at_most,omitempty"` // upper bounds: the upstream has not been asked since a crash or failover, and may have some of the records
+}
+
+// Count returns the number of records for display: "1,010", or "≤1,010" if it is a bound.
+func (b Backlog) Count() string {
+	if b.AtMost {
+		return "≤" + human.Count(b.Records)
+	}
+	return human.Count(b.Records)
+}
+
+// Text is like Count, but for a sentence: "1,010 records", or "up to 1,010 records".
+func (b Backlog) Text() string {
+	if b.AtMost {
+		return "up to " + human.Plural(b.Records, "record")
+	}
+	return human.Plural(b.Records, "record")
 }
 
 // Add adds o to b.

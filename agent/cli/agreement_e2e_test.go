@@ -190,8 +190,9 @@ func deadGateways(warnings any) (gateways []string) {
 		if w["code"] != string(api.GatewayDown) {
 			continue
 		}
-		if detail, warning := w["detail"].(string); warning {
-			gateways = append(gateways, detail)
+		about, _ := w["about"].([]any)
+		for _, name := range about {
+			gateways = append(gateways, name.(string))
 		}
 		affected, _ := w["gateways"].([]any)
 		for _, g := range affected {

@@ -70,14 +70,14 @@ func runFleet(t *testing.T, args ...string) string {
 
 func TestFleetWatch(t *testing.T) {
 	address := startFleet(t)
-	if got := runFleet(t, "--brokers", address, "--watch"); !strings.Contains(got, "  The disk is almost worn out") {
+	if got := runFleet(t, "--brokers", address, "--watch"); !strings.Contains(got, "  1 of 2 sites needs attention") {
 		t.Errorf("got %q", got)
 	}
 	var v fleet.View
 	if err := json.Unmarshal([]byte(runFleet(t, "--brokers", address, "--watch", "--json")), &v); err != nil || len(v.Gateways) != 3 {
 		t.Errorf("got %+v, %v", v, err)
 	}
-	if got := runFleet(t, "--brokers", address, "--watch", "--topic", "later"); !strings.Contains(got, "The reports can't be read") {
+	if got := runFleet(t, "--brokers", address, "--watch", "--topic", "later"); !strings.Contains(got, "Not all reports were read") {
 		t.Errorf("without the topic: got %q", got)
 	}
 }

@@ -66,7 +66,7 @@ var cells = map[string]func(p *partitionJSON) string{
 	"END":       func(p *partitionJSON) string { return human.Count(p.EndOffset) },
 	"NEXT":      func(p *partitionJSON) string { return human.Count(p.Cursor) },
 	"TARGET":    func(p *partitionJSON) string { return human.Printable(p.Target) },
-	"BACKLOG":   func(p *partitionJSON) string { return human.Count(p.Backlog.Records) },
+	"BACKLOG":   func(p *partitionJSON) string { return p.Backlog.Count() },
 	"SIZE":      func(p *partitionJSON) string { return human.Bytes(p.Backlog.Bytes) },
 	"OLDEST":    func(p *partitionJSON) string { return human.Seconds(p.Backlog.OldestSeconds) },
 	"DLQ":       func(p *partitionJSON) string { return human.Count(p.InDLQ) },

@@ -221,7 +221,7 @@ func showSites(b *strings.Builder, sites []fleet.Site, now time.Time) {
 		if !s.OfflineSince.IsZero() {
 			state = "offline since " + timeOfDay(s.OfflineSince, now) + ". " + state
 		}
-		devices, backlog := human.Count(s.Devices), human.Count(s.Backlog.Records)
+		devices, backlog := human.Count(s.Devices), s.Backlog.Count()
 		if s.LastKnown.Gateways > 0 {
 			marked = true
 			devices, backlog = human.Count(s.Devices+s.LastKnown.Devices)+lastKnownMark, backlog+lastKnownMark
@@ -274,7 +274,7 @@ func backlogText(g *fleet.Gateway, r *api.Report) string {
 	if g.State == fleet.Dead || g.State == fleet.Left && r.Backlog.Records == 0 {
 		return ""
 	}
-	return human.Count(r.Backlog.Records)
+	return r.Backlog.Count()
 }
 
 // showGateways prints a table of the gateways.

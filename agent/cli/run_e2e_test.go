@@ -43,12 +43,12 @@ func TestDataDirInMemory(t *testing.T) {
 	g.write("cistern.toml", "gateway.data = '"+data+"'\n"+listener)
 	g.env = []string{memoryEnv + "=1", "INVOCATION_ID=1", "NOTIFY_SOCKET=n"} // as under systemd
 	g.try("run").wantExit(exitFailed).wantStderr("is in memory, on tmpfs: a power cut would delete acknowledged records").
-		wantStderr("hint: A power cut erases its records")
+		wantStderr("hint: Move it to a disk")
 	g.run("check cistern.toml").wantStdout("Warning: .* is in memory, on tmpfs")
 
 	g.env = []string{memoryEnv + "=1"}
 	g.start()
-	g.run("status").wantStdout("^The data directory is in memory. Messages may be lost").wantStdout("DATA_VOLATILE")
+	g.run("status").wantStdout("^The data directory is temporary. Messages may be lost").wantStdout("DATA_VOLATILE")
 	g.stop()
 }
 

@@ -126,13 +126,14 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 	connectionLines(&t, d)
 	t.write(&connections, p)
 	both := gateways.String() + "\n" + connections.String()
+	footer := human.Printable(fmt.Sprintf("%s of site %s; --wide shows more", d.Gateway.Name, d.Gateway.Site))
 	for _, layout := range []struct {
 		level verbosity
 		rest  string
 	}{{wholeNotes, both}, {noteTitles, both}, {noteTitles, gateways.String()}, {noteTitles, ""}, {firstDetails, ""}} {
 		b.Reset()
 		showSummary(b, p, v, layout.level)
-		fmt.Fprintf(b, "%s\n%s\n", layout.rest, p.dim("For all notes and details, add --wide."))
+		fmt.Fprintf(b, "%s\n%s\n", layout.rest, p.dim(footer))
 		if strings.Count(b.String(), "\n") <= screenHeight {
 			return
 		}
@@ -242,7 +243,7 @@ func backlogLine(b api.Backlog) string {
 	if b.Records == 0 {
 		return "none"
 	}
-	return fmt.Sprintf("%s, %s, oldest %s", human.Plural(b.Records, "record"), human.Bytes(b.Bytes), human.Seconds(b.OldestSeconds))
+	return fmt.Sprintf("%s, %s, oldest %s", b.Text(), human.Bytes(b.Bytes), human.Seconds(b.OldestSeconds))
 }
 
 // orphanedLine returns the backlog in orphaned logs, or "" if there is none.

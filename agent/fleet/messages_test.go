@@ -155,8 +155,9 @@ var examples = []struct {
 	}},
 	{"a slow disk", standalone, func(s state) { s.Storage.FlushSeconds = 3 }},
 	{"a slow disk in a site", wholeSite, func(s state) { s.g2.FlushSeconds = 4 }},
-	{"delivered records can't be read", standalone, func(s state) { s.Storage.Unreadable = []string{"mqtt/0 offsets 5 to 9: " + eio} }},
-	{"the backlog can't be read", standalone, func(s state) { s.Storage.Unreadable = []string{"mqtt/0 offsets 5 to 9: " + eio}; s.backlog(9) }},
+	{"delivered records can't be read", standalone, func(s state) { s.Storage.Unreadable = []string{"mqtt/0: " + eio} }},
+	{"the backlog can't be read", standalone, func(s state) { s.Storage.Unreadable = []string{"mqtt/0: " + eio}; s.backlog(9) }},
+	{"one read was wrong", standalone, func(s state) { s.Storage.Damaged = 1 }},
 	{"a worn disk", standalone, func(s state) {
 		s.Board.Disks = []hardware.Disk{{Device: "mmcblk0", LifeA: 90, PreEOL: hardware.PreEOLWarning}, {Device: "mmcblk1", Kind: hardware.SD, WriteProtected: true, PreEOL: hardware.PreEOLUrgent}}
 	}},
@@ -212,6 +213,7 @@ var examples = []struct {
 		s.loseDevices("boiler")
 		s.g3.State, s.Uplink.State, s.Uplink.LastError = api.MemberDead, status.UplinkDown, "dial tcp 10.9.0.1:9092: i/o timeout"
 		s.backlog(10)
+		s.p.Backlog.AtMost = true
 	}},
 	{"two gateways die", onlyG1, func(s state) {
 		s.g2.State, s.g3.State, s.Site.Quorum.HasQuorum = api.MemberDead, api.MemberDead, false

@@ -16,7 +16,7 @@ func (w *Pipeline) markLastKnown(sums *Sums) {
 	case sums.IsLastKnown():
 		w.Devices = Stage{human.Plural(last.Devices, "device"), "last known", api.Info}
 		w.In = Stage{Text: "was " + human.Rate(last.Rates.Received) + "/s", Severity: api.Info}
-		w.Gateways.Note = human.Count(sums.Backlog.Records) + " in backlog (last known)"
+		w.Gateways.Note = sums.Backlog.Count() + " in backlog (last known)"
 		w.Out = Stage{Text: "was " + human.Rate(last.Rates.Drained) + "/s", Severity: api.Info}
 		w.LastKnown = "These are the last known figures. A gateway without an uplink keeps storing messages."
 	case sums.Alive == 0 && sums.Gateways > 0: // all are stopped
@@ -28,7 +28,7 @@ func (w *Pipeline) markLastKnown(sums *Sums) {
 		if last.Devices > 0 {
 			w.Devices.Note += ", " + human.Count(last.Devices) + " more last known"
 		}
-		w.Gateways.Note = human.Count(sums.Backlog.Records) + " in backlog (partly last known)"
+		w.Gateways.Note = sums.Backlog.Count() + " in backlog (partly last known)"
 		w.LastKnown = fmt.Sprintf("Last known from %s not reporting: %s, %s/s in, %s in backlog. The totals include only the backlog.",
 			human.Plural(last.Gateways, "gateway"), human.Plural(last.Devices, "device"), human.Rate(last.Rates.Received), human.Count(last.Records))
 	}

@@ -38,7 +38,7 @@ func (s scope) pipeline(problems []Problem) Pipeline {
 	w := Pipeline{
 		Devices:  s.devices(problems),
 		In:       Stage{Text: human.Rate(sums.Rates.Received) + "/s"},
-		Gateways: Stage{Text: human.Plural(sums.Gateways, "gateway"), Note: human.Count(sums.Backlog.Records) + " in backlog"},
+		Gateways: Stage{Text: human.Plural(sums.Gateways, "gateway"), Note: sums.Backlog.Count() + " in backlog"},
 		Out:      Stage{Text: human.Rate(sums.Rates.Drained) + "/s", Severity: worstIn(problems, api.AreaUplink)},
 		Upstream: s.upstream(problems),
 		Buffer:   s.bufferText(),

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"cistern/agent/api"
-	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
 
@@ -306,7 +305,7 @@ func lastBacklog(g *Gateway) []string {
 	if g.State == Dead || g.Report == nil || g.Report.Backlog.Records == 0 { // others lead the partitions of a dead gateway
 		return nil
 	}
-	return []string{fmt.Sprintf("The last report showed a backlog of %s.", human.Plural(g.Report.Backlog.Records, "record"))}
+	return []string{fmt.Sprintf("The last report showed a backlog of %s.", g.Report.Backlog.Text())}
 }
 
 // sortProblems sorts by severity, then in the order of api.Definitions.

@@ -129,7 +129,7 @@ func (s scope) progress() string {
 		return "Some replicas are not in sync yet."
 	case !s.any(func(g *Gateway) bool { return g.Report != nil && g.Report.Uplink != status.UplinkNone }):
 		return "Messages are safe here, but no upstream is configured."
-	case b.Records > 0 && b.OldestSeconds >= minBacklogAge:
+	case b.Records > 0 && b.OldestSeconds >= minBacklogAge && !b.AtMost:
 		return messagesAre(b.Records) + " in the backlog."
 	}
 	return "All messages are safe."

@@ -92,7 +92,7 @@ func TestDrainWarnings(t *testing.T) {
 		"no offsets":                       {func(c *faultyUpstream) { c.reject(kmsg.ListOffsets, kerr.UnknownServerError) }, "UNKNOWN_SERVER_ERROR", 10},
 		"no response to Produce":           {func(c *faultyUpstream) { c.ignore(kmsg.Produce) }, "no response in time", 10},
 		"no response to ListOffsets":       {func(c *faultyUpstream) { c.ignore(kmsg.ListOffsets) }, "response", 10}, // after 30 s, or after the first attempt
-		"no response to Metadata":          {func(c *faultyUpstream) { c.ignore(kmsg.Metadata) }, "[uplink.kafka]: ", 10},
+		"no response to Metadata":          {func(c *faultyUpstream) { c.ignore(kmsg.Metadata) }, "no response in time", 10},
 		"a wrong address of the broker":    {unreachable(false), "advertised.listeners", 10},
 		"an address that does not respond": {unreachable(true), "advertised.listeners", 10},
 		"a wrong address, and no topic": {func(c *faultyUpstream) {

@@ -195,7 +195,7 @@ func TestSharedClientID(t *testing.T) {
 		old = next
 		g.awaitConnections(1)
 	}
-	g.expectProblem(problem.Problem{Kind: problem.ClientIDShared, Client: "ESP8266Client", Count: minOccurrences, Reason: "two devices at 127.0.0.1"})
+	g.expectProblem(problem.Problem{Kind: problem.ClientIDShared, Client: "ESP8266Client", Count: minOccurrences, Reason: "two devices at 127.0.0.1 use it"})
 }
 
 // Two devices with the same client ID are slow to close their connections after a takeover. They are
@@ -212,7 +212,7 @@ func TestSharedClientIDOfSlowDevices(t *testing.T) {
 		c := &client{t: t, nc: nc, in: packet.NewReader(nc, packet.MaxRemainingLength, nil), v: packet.V311}
 		c.sendConnect("ESP8266Client")
 	}
-	g.expectProblem(problem.Problem{Kind: problem.ClientIDShared, Reason: "devices at 127.0.0.1 and 127.0.0.2"})
+	g.expectProblem(problem.Problem{Kind: problem.ClientIDShared, Reason: "devices at 127.0.0.1 and 127.0.0.2 use it"})
 }
 
 // A device reconnects while the server still has its old connection. This must not be reported as a shared

@@ -52,7 +52,7 @@ components:
 # The rest of this file is generated. To change it, edit its source and run: make docs
   schemas:
     ActiveWarning:
-      description: ActiveWarning is a warning whose condition currently holds.
+      description: ActiveWarning is a warning whose condition currently holds. A code is listed once for each of its causes.
       properties:
         about:
           description: gateways in the site, possibly including the one that raised the warning
@@ -60,14 +60,18 @@ components:
             type: string
           type: array
         code:
+          $ref: '#/components/schemas/Code'
+        command:
+          description: USER in it stands for Subject.User
           type: string
         detail:
-          description: such as a partition, an address or a reason
+          description: the specific cause, in whole sentences
           type: string
         device:
           description: client id, if the warning is about a single device
           type: string
         hint:
+          description: what to do; it ends with a colon if there is a command
           type: string
         severity:
           $ref: '#/components/schemas/Severity'
@@ -75,6 +79,7 @@ components:
           format: date-time
           type: string
         title:
+          description: what is wrong, in a few words
           type: string
         user:
           description: the device's user
@@ -135,6 +140,9 @@ components:
     Backlog:
       description: Backlog counts the records that are acknowledged but not yet drained.
       properties:
+        at_most:
+          description: 'upper bounds: the upstream has not been asked since a crash or failover, and may have some of the records'
+          type: boolean
         bytes:
           description: estimated from the partition's mean record size
           format: int64
@@ -311,6 +319,63 @@ components:
         - boot
         - uptime_ms
       type: object
+    Code:
+      description: Code identifies one thing that an operator has to do. Scripts and alerts can rely on it.
+      type: string
+      x-extensible-enum:
+        - STORE_FAILED
+        - DISK_FULL
+        - SITE_NO_QUORUM
+        - PARTITION_LEADERLESS
+        - MESSAGES_UNACKED
+        - RECORDS_UNREADABLE
+        - DRAIN_STOPPED
+        - SITE_FORMING
+        - LISTENER_DOWN
+        - GATEWAY_UNRESPONSIVE
+        - RECORDS_LOST
+        - RECORDS_MAYBE_LOST
+        - DATA_VOLATILE
+        - ASSERTION_FAILED
+        - REPORTS_UNREAD
+        - GATEWAY_DOWN
+        - UPLINK_DOWN
+        - DISK_FAILING
+        - DISK_NEARLY_FULL
+        - LINK_FAULTY
+        - VIP_FAULTY
+        - SITE_CONFLICT
+        - GATEWAY_INACTIVE
+        - UNDER_REPLICATED
+        - TASK_FAILED
+        - DEAD_LETTERS
+        - FALLING_BEHIND
+        - DRAIN_PAUSED
+        - HARDWARE_STRESSED
+        - CONFIG_INVALID
+        - CERTIFICATE_EXPIRING
+        - DEVICES_REJECTED
+        - REQUESTS_REJECTED
+        - QUOTA_EXCEEDED
+        - CLIENT_ID_SHARED
+        - SOURCE_DOWN
+        - DEVICES_OFFLINE
+        - STATE_LOST
+        - COMMANDS_STALLED
+        - COMMANDS_UNDELIVERED
+        - ANONYMOUS_LISTENER
+        - CLOCK_WRONG
+        - GATEWAY_STOPPED
+        - POSSIBLE_DUPLICATES
+        - TIMESTAMPS_REPLACED
+        - DISK_DAMAGED
+        - RECENT_FAULT
+        - MAINTENANCE
+        - NO_UPLINK_CONFIGURED
+        - WRITE_BUDGET_EXHAUSTED
+        - CLOCK_UNSYNCED
+        - UPSTREAM_ADVICE
+        - SETUP_ADVICE
     Counters:
       description: Counters are totals, from which a reader can compute what happened between two reports. All but `discarded` restart with the process.
       properties:
@@ -456,6 +521,9 @@ components:
           description: number of rejected connections, messages and subscriptions
           format: int64
           type: integer
+        script:
+          description: '`script` is the same for offline clients that seem to be runs of one program, which takes a new client ID each time. A list shows only the latest run. The value is opaque, and "" for all other clients.'
+          type: string
         seen:
           description: time of the last packet or disconnect, so an offline device is offline since then; zero if unknown
           format: date-time
@@ -472,6 +540,11 @@ components:
           description: usual time between its connections, if it keeps a schedule
           format: int64
           type: integer
+        topics:
+          description: the first `8` that it published to on its latest connection
+          items:
+            type: string
+          type: array
         user:
           type: string
       required:
@@ -904,7 +977,7 @@ components:
         - anonymous
       type: object
     Loss:
-      description: 'Loss is a range of acknowledged records that are permanently lost: the disk lost them, no other replica has them, and they were not drained. It mirrors segstore.Loss.'
+      description: 'Loss is a range of acknowledged records that are lost: the disk lost them, no other replica has them, and they were not drained. It mirrors segstore.Loss.'
       properties:
         dismissed:
           description: see segstore.Store.DismissLosses
@@ -2259,7 +2332,7 @@ components:
           format: int64
           type: integer
         damaged:
-          description: ranges of acknowledged commits that the disk lost
+          description: places where the disk lost data, or returned wrong data for a while; records need not be lost
           format: int64
           type: integer
         failed:
@@ -2437,18 +2510,26 @@ components:
     Summary:
       description: 'Summary is the health summary: the most severe problem, and what it means for messages.'
       properties:
+        headline:
+          description: what is wrong, such as "gateway-3 is down."
+          type: string
         healthy:
           description: no operator action is needed
           type: boolean
+        safety:
+          description: what that means for messages, such as "Nothing is lost."
+          type: string
         severity:
           allOf:
             - $ref: '#/components/schemas/Severity'
           description: '`"warning"` or `"error"`; "" if `healthy`'
         text:
-          description: such as "gateway-3 is down. Nothing is lost."
+          description: the headline, followed by the safety statement
           type: string
       required:
         - text
+        - headline
+        - safety
         - healthy
       type: object
     TailHeader:
@@ -2886,8 +2967,11 @@ components:
     fleet.Affected:
       description: Affected is a gateway that has a Problem. If `site` and `name` are empty, it stands for the report topic.
       properties:
-        detail:
-          type: string
+        details:
+          description: one for each cause
+          items:
+            type: string
+          type: array
         name:
           type: string
         since:
@@ -3060,9 +3144,9 @@ components:
       description: Problem is a root cause, together with the affected gateways and the warnings that result from it. Its severity is the worst among them.
       properties:
         code:
-          type: string
+          $ref: '#/components/schemas/Code'
         command:
-          description: a command to copy, which `hint` introduces
+          description: USER in it stands for Subject.User
           type: string
         consequences:
           items:
@@ -3083,6 +3167,7 @@ components:
           description: '`title` with its subject, such as "gateway-3 is down"'
           type: string
         hint:
+          description: what to do; it ends with a colon if there is a command
           type: string
         seconds:
           description: since it first affected a gateway; -1 if unknown
@@ -3090,6 +3175,7 @@ components:
         severity:
           $ref: '#/components/schemas/Severity'
         title:
+          description: what is wrong, in a few words
           type: string
       required:
         - headline
@@ -3741,7 +3827,7 @@ components:
         - state
       type: object
     status.InDoubtList:
-      description: InDoubtList lists the ranges that a gateway has sent without an exactly-once guarantee since an operator last dismissed the warning.
+      description: InDoubtList lists the ranges that a gateway has sent without an exactly-once guarantee. It is emptied after a day of running time without a new one.
       properties:
         ranges:
           description: newest last
@@ -3981,7 +4067,7 @@ components:
         - has_records
       type: object
     status.RestampedCounts:
-      description: RestampedCounts counts the records that were sent with a new or uncorrected timestamp since an operator last dismissed the warning.
+      description: RestampedCounts counts the records that were sent with a new or uncorrected timestamp. It is reset after a day of running time without any.
       properties:
         records:
           format: int64
@@ -4989,7 +5075,7 @@ paths:
   /api/v1/dismiss:
     post:
       description: |-
-        Clears the warnings about records that were lost, or may have been lost or duplicated, and about devices that have stopped.
+        Clears the warnings about records that were lost, or may have been lost, and about devices that have stopped.
 
         Served on `socket`, `site-port`. On the site port, it needs an operator key.
       operationId: Dismiss
@@ -5019,7 +5105,7 @@ paths:
           $ref: '#/components/responses/InternalServerError'
         "503":
           $ref: '#/components/responses/ServiceUnavailable'
-      summary: Clears the warnings about records that were lost, or may have been lost or duplicated, and about devices that have stopped.
+      summary: Clears the warnings about records that were lost, or may have been lost, and about devices that have stopped.
       tags:
         - dismiss
       x-listeners:

@@ -53,8 +53,8 @@ type Health struct {
 	stalls         map[string]stall               // drain flows without progress, by partition and position
 	stuck          map[metadata.PartitionID]int64 // see hasOutage; the values are the offsets up to which they are drained
 	unbridgedSince time.Time                      // since when this gateway has been on standby with no other gateway connected
-	repaired       int64                          // the last value of api.Site.Repaired
-	repairedAt     time.Time                      // when it last rose
+	damage         int64                          // the last sum of the counters in checkDamage
+	damagedAt      time.Time                      // when it last rose
 }
 
 // check is one evaluation of all conditions.

@@ -87,7 +87,7 @@ func (c *check) checkQuorum() {
 
 // checkMember covers what gossip says about a gateway.
 func (c *check) checkMember(m *api.Member) {
-	c.when(m.IsDead(), api.GatewayDown, "%s does not respond.", m.Name)
+	c.when(m.IsDead(), api.GatewayDown, "%s does not respond.", m.Name).about(m.Name)
 	if m.State != api.MemberAlive {
 		return
 	}
@@ -190,10 +190,6 @@ func (c *check) checkPartitions() {
 
 // checkRepairs covers the records that this gateway's disk has lost, and that other gateways may have.
 func (c *check) checkRepairs() {
-	if n := c.Site.Repaired; n != c.h.repaired {
-		c.h.repaired, c.h.repairedAt = n, c.now
-	}
-	c.when(c.h.repaired > 0 && c.now.Sub(c.h.repairedAt) < noteTTL, api.DiskDamaged, "The gateway has restored %s from other replicas.", records(c.h.repaired))
 	for _, r := range c.Site.Repairing {
 		switch id := (metadata.PartitionID{Stream: r.Stream, Partition: r.Partition}); {
 		case len(r.Unverified) > 0:

@@ -25,10 +25,22 @@ func (c *check) checkStore() {
 	c.when(c.Site == nil && s.FlushSeconds >= 1, api.DiskFailing, "A flush takes %.0f s.", s.FlushSeconds).after(diskGrace)
 	for _, text := range s.Unreadable {
 		if c.ownsBacklog() {
-			c.raise(api.RecordsUnreadable, "The disk fails to read %s. Check its contacts and power, or copy it with ddrescue.", text)
+			c.raise(api.RecordsUnreadable, "Reads are failing in %s. Check its contacts and power, or copy it with ddrescue.", text)
 		} else if !s.Failed {
-			c.raise(api.DiskFailing, "The disk fails to read %s.", text)
+			c.raise(api.DiskFailing, "Reads are failing in %s.", text)
 		}
+	}
+}
+
+// checkDamage covers the disk itself. checkLosses covers the records.
+func (c *check) checkDamage() {
+	damaged, repaired := c.Storage.Damaged, cmp.Or(c.Site, new(api.Site)).Repaired
+	if damaged+repaired != c.h.damage {
+		c.h.damage, c.h.damagedAt = damaged+repaired, c.now
+	}
+	if c.now.Sub(c.h.damagedAt) < noteTTL {
+		c.when(damaged > 0, api.DiskDamaged, "This has happened %s since the gateway started.", times(damaged))
+		c.when(repaired > 0, api.DiskDamaged, "The gateway has restored %s from other replicas.", records(repaired))
 	}
 }
 

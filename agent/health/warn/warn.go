@@ -21,6 +21,7 @@ const (
 
 func (c *check) checkAll() {
 	c.checkStore()
+	c.checkDamage()
 	c.checkSpace()
 	c.checkLosses()
 	c.checkIncidents()

@@ -110,7 +110,7 @@ func TestNameAndRecordsOutliveTheContainer(t *testing.T) {
 			if out := run(t, c.line(false, volume, "tail", "#", "--from", "beginning", "--follow=false")...); !strings.Contains(out, "71.3") {
 				t.Errorf("the record is gone: %q", out)
 			}
-			if out := run(t, c.line(false, volume, "status")...); strings.Contains(out, "DATA_IN") {
+			if out := run(t, c.line(false, volume, "status")...); strings.Contains(out, "DATA_VOLATILE") {
 				t.Errorf("a warning despite the volume:\n%s", out)
 			}
 		})

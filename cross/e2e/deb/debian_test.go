@@ -13,7 +13,7 @@ import (
 const (
 	etc         = "/etc/cistern"
 	dpkgInstall = "dpkg --force-unsafe-io -i /root/"
-	status      = "cistern status --config /etc/cistern/cistern.toml"
+	status      = "cistern status --wide --config /etc/cistern/cistern.toml"
 	mainPID     = "systemctl show -P MainPID cistern"
 )
 

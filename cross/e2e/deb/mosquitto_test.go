@@ -119,7 +119,7 @@ func takeOverPlant(p plant) {
 		p.t.Errorf("the steps are not first:\n%s", out)
 	}
 	p.checkOutput(unitStates+"; cat /etc/cistern/bridge-password; cistern check", "cistern active enabled", "mosquitto inactive disabled", "s3cret", "is fine")
-	p.checkOutput(panelReads+"-t 'plant/#' -C 1101 | grep -c ' old$'; cistern status", "1101\n", "backlog  none")
+	p.checkOutput(panelReads+"-t 'plant/#' -C 1101 | grep -c ' old$'; cistern status --wide", "1101\n", "backlog  none")
 	p.runFailing("mosquitto_pub -u press -P wrong -t plant/1 -m x")
 	p.run(pressPublishes + "-q 1 -h localhost -p 443 --cafile /etc/mosquitto/certs/gw.pem -t plant/1 -m new")
 	p.checkOutput(takeOver, "Nothing was changed")
@@ -166,7 +166,7 @@ func undoTakeover(p plant) {
 	p.run(pressPublishes + "-q 1 -t plant/1 -m newest;" + pressPublishes + "-q 1 -t plant/2 -n;" + takeOver)
 	p.checkOutput(panelReads+"-t plant/2 -t plant/1 -C 1", "plant/1 newest") // the deleted one would come first
 	p.run(`printf '[uplink.kafka]\nbrokers = ["127.0.0.1:9"]\n' >>/etc/cistern/cistern.toml`)
-	p.checkOutput("cistern import-mosquitto --undo;"+unitStates+"; cistern status", "cistern active", "mosquitto active", "127.0.0.1:9", "no open listener")
+	p.checkOutput("cistern import-mosquitto --undo;"+unitStates+"; cistern status --wide", "cistern active", "mosquitto active", "127.0.0.1:9", "no open listener")
 }
 
 // leavePortAtBoot gives the port to another process, which is not running yet when the service starts at the

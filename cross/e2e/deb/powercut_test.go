@@ -129,7 +129,7 @@ func checkLoss(t *testing.T, c *upstream, b *board, acked int64) {
 	}
 	c.connect()
 	out := b.run(`until systemctl -q is-active cistern || [ $(systemctl show -P NRestarts cistern) -gt 0 ]; do sleep 1; done
-until cistern status | grep -E 'PARTITION_LEADERLESS|^backlog +none' || [ $(systemctl show -P NRestarts cistern) -gt 0 ]; do sleep 1; done
+until cistern status --wide | grep -E 'PARTITION_LEADERLESS|^backlog +none' || [ $(systemctl show -P NRestarts cistern) -gt 0 ]; do sleep 1; done
 journalctl -u cistern -b -o cat | tail -n 40`)
 	if strings.Contains(out, "goroutine ") {
 		t.Errorf("the agent panicked: whatever is on the disk, it must exit with an error\n%s", out)

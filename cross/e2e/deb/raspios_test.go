@@ -210,7 +210,7 @@ const (
 )
 
 // awaitReady is a script that waits until the gateway accepts devices.
-const awaitReady = "until cistern status 2>/dev/null | grep -q :1883 && systemctl -q is-active cistern && ! systemctl list-jobs | grep -q cistern.service; do " + backoff + "; done"
+const awaitReady = "until cistern status --wide 2>/dev/null | grep -q :1883 && systemctl -q is-active cistern && ! systemctl list-jobs | grep -q cistern.service; do " + backoff + "; done"
 
 // backoff sleeps for a tenth of the time that the script has run. In an emulator each poll takes seconds, and delays what it waits for.
 const backoff = "sleep $((SECONDS / 10)).2"

@@ -200,7 +200,7 @@ func (g *gateway) restart(ctx context.Context) error {
 
 // statusText returns the output of "cistern status".
 func (g *gateway) statusText() string {
-	out, err := g.Run("status")
+	out, err := g.Run("status", "--wide")
 	if err != nil {
 		return errors.Join(errors.New(out), err).Error()
 	}

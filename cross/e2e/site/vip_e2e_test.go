@@ -115,7 +115,7 @@ func pauseVIPOwner(t *testing.T, s *Site, a netip.Addr) {
 	await.True(t, func() bool { return !first.has(a) }, "the kernel to remove the address")
 	await.True(t, func() bool {
 		owner := awaitVIPOwner(t, a, s.Others(first)...)
-		text := fmt.Sprint(owner.Run("status")) // fails if there are warnings, but the error includes the output
+		text := fmt.Sprint(owner.Run("status", "--wide")) // fails if there are warnings, but the error includes the output
 		return strings.Contains(text, a.String()+", held by "+owner.Gateway.Name)
 	}, "the status to name the owner")
 	await.True(t, func() bool {
