@@ -12,8 +12,8 @@ func TestDocumentJSON(t *testing.T) {
 	if err != nil || bytes.Contains(b, []byte("null")) {
 		t.Errorf("got %s, %v; want no null", b, err)
 	}
-	d := Document{Streams: []Stream{{Backlog: Backlog{5, 50, 10}}, {Backlog: Backlog{2, 20, -1}}}}
-	if got := d.BacklogTotal(); got != (Backlog{7, 70, 10}) {
+	d := Document{Streams: []Stream{{Backlog: Backlog{5, 50, 10, false}}, {Backlog: Backlog{2, 20, -1, false}}}}
+	if got := d.BacklogTotal(); got != (Backlog{7, 70, 10, false}) {
 		t.Errorf("total: got %+v, want 7 records", got)
 	}
 	if got := (&Document{}).BacklogTotal(); got.OldestSeconds != -1 {

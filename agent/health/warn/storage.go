@@ -25,9 +25,9 @@ func (c *check) checkStore() {
 	c.when(c.Site == nil && s.FlushSeconds >= 1, api.DiskFailing, "A flush takes %.0f s.", s.FlushSeconds).after(diskGrace)
 	for _, text := range s.Unreadable {
 		if c.ownsBacklog() {
-			c.raise(api.RecordsUnreadable, "Reads are failing in %s. Check its contacts and power, or copy it with ddrescue.", text)
+			c.raise(api.RecordsUnreadable, "There is a read error in %s. Check its contacts and power, or copy it with ddrescue.", text)
 		} else if !s.Failed {
-			c.raise(api.DiskFailing, "Reads are failing in %s.", text)
+			c.raise(api.DiskFailing, "There is a read error in %s.", text)
 		}
 	}
 }

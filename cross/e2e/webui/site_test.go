@@ -90,7 +90,7 @@ func TestSite(t *testing.T) {
 
 	s.Gateways[2].Kill()
 	t.Logf("the killed gateway is shown after %s", s.awaitText("#gateways tbody", "down").Round(time.Millisecond))
-	s.await(`document.querySelector("#problems .details")?.textContent.includes("Replicas are out of sync")`)
+	s.await(`document.querySelector("#problems .details")?.textContent.includes("replicas are out of sync")`)
 	s.awaitText("#devices", "No response from gateway-3")
 	s.expect("gateway-down", "gateway-3 is down. Nothing is lost.", "warning", "gateway-3", "gateways")
 	rigtest.Must(t, s.Gateways[2].Start(t.Context()))
@@ -101,7 +101,7 @@ func TestSite(t *testing.T) {
 
 	s.sendsPictures.Store(true)
 	s.awaitText("#gateways tbody", "error")
-	s.await(`document.querySelector("h1").innerText.match(/^The disk is full.*\. New messages are rejected\.$/)`)
+	s.await(`document.querySelector("h1").innerText.match(/^The disk is full.*\.\s+New messages are rejected\.$/)`)
 	s.shoot("disk-full")
 	s.check()
 
