@@ -46,7 +46,7 @@ func newDrainRetry() *cobra.Command {
 		}
 		switch {
 		case len(resp.Failed) > 0:
-			return withHint(fault.OutcomeUnknown.Errorf("not all dead-lettered records are being resent; these gateways did not accept the request: "+strings.Join(resp.Failed, ", ")), retryHint)
+			return withHint(fault.OutcomeUnknown.Errorf("not all dead-lettered records are being resent; these gateways did not accept the request: %s", strings.Join(resp.Failed, ", ")), retryHint)
 		case len(resp.Done) == 0:
 			writeLine(c.OutOrStdout(), "there are no dead-lettered records")
 		}

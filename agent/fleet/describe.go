@@ -37,9 +37,12 @@ func (s scope) headline(p *Problem) string {
 
 func fill(format, subject string) string { return strings.Replace(format, "%s", subject, 1) }
 
+// maxSubject is the length of two names that leave a headline short enough for a phone.
+const maxSubject = 24
+
 // subject returns the names of two gateways of a site, or else the number of gateways.
 func subject(all []Affected) string {
-	if len(all) > 2 || countSites(all) > 1 {
+	if len(all) > 2 || all[0].Site != all[1].Site || len(all[0].Name+all[1].Name) > maxSubject {
 		return human.Plural(len(all), "gateway")
 	}
 	return all[0].Name + " and " + all[1].Name
@@ -48,16 +51,6 @@ func subject(all []Affected) string {
 func (p *Problem) hasOneDevice() bool {
 	first := &p.Gateways[0]
 	return !slices.ContainsFunc(p.Gateways, func(a Affected) bool { return a.device != first.device || a.user != first.user })
-}
-
-// countSites returns the number of distinct sites in all, which must be sorted.
-func countSites(all []Affected) (n int) {
-	for i := range all {
-		if i == 0 || all[i].Site != all[i-1].Site {
-			n++
-		}
-	}
-	return n
 }
 
 // plainName matches names that are safe to put in a command line or a health summary. Devices and reports can
@@ -140,7 +133,7 @@ func (s scope) names(p *Problem, some []Affected) string {
 	}
 	_, named := s.title(p)
 	isInTitle := named == strings.Join(names, " and ")
-	isWholeSite := len(some) == s.sums.Alive
+	isWholeSite := len(some) == s.sums.Alive && !some[0].isAbsent
 	isInDetail := p.Code == api.UnderReplicated && some[0].isSubject
 	if isKnown := isInTitle || isWholeSite || isInDetail; s.isSite && isKnown {
 		return ""

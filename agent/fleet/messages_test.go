@@ -476,6 +476,11 @@ func writeTransitions(b *strings.Builder) {
 
 func writeFleets(b *strings.Builder) {
 	writeView(b, "an empty fleet", NewView(start, "", nil))
+	split := newTestSite("a")
+	split.warn(api.SiteNoQuorum, own, 1)
+	split[0].Report.Backlog.Records, split[0].Report.Durability = 40, api.Durability{MaybeUnavailable: true, FewCopies: 40, OneCopy: 40}
+	split[1].Report.Leads = 1
+	writeView(b, "both sides of a cut cable report", NewView(start, "a", split))
 	var all []Gateway
 	for i := range 20 {
 		all = append(all, newTestSite(fmt.Sprint("site-", 10+i))...)

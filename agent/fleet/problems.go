@@ -32,6 +32,7 @@ type Affected struct {
 
 	device, user string // see api.Subject
 	isSubject    bool   // the warning names the gateway, in Subject.About and in its detail
+	isAbsent     bool   // it is not alive
 	secondhand   bool   // reported by another gateway
 
 	source *api.Report // the report that shows the problem; nil if there is none
@@ -77,7 +78,7 @@ func findProblems(now time.Time, gateways []Gateway, more []Problem) []Problem {
 func (g *Gateway) addProblems(all []Problem, now time.Time, site []Gateway) []Problem {
 	seen := now.Add(-time.Duration(max(0, g.SeenSeconds) * float64(time.Second)))
 	if g.State != Alive {
-		offline := Affected{Site: g.Site, Name: g.Name, Details: lastBacklog(g), source: g.Report}
+		offline := Affected{Site: g.Site, Name: g.Name, Details: lastBacklog(g), isAbsent: true, source: g.Report}
 		if g.State == Dead {
 			offline.source = reporterOf(g, site)
 		}

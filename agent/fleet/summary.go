@@ -37,6 +37,7 @@ func safetyOf(gateways []Gateway, problems []Problem) safety {
 	s := safety{someLost: hasEffect(problems, api.EffectLost), unknown: hasEffect(problems, api.EffectUnknown)}
 	unavailable := hasEffect(problems, api.EffectUnavailable)
 	someOffline := slices.ContainsFunc(gateways, func(g Gateway) bool { return g.State != Alive })
+	hasMajority := slices.ContainsFunc(gateways, Gateway.isInMajority)
 	running, rejecting := 0, 0
 	for i := range gateways {
 		g := &gateways[i]
@@ -47,11 +48,14 @@ func safetyOf(gateways []Gateway, problems []Problem) safety {
 			continue
 		}
 		unavailable = unavailable || someOffline && g.hasUnavailable()
+		counts := g.Report.Durability
+		if g.State != Alive || hasMajority && g.isCutOff() { // the others know better
+			counts = api.Durability{Lost: counts.Lost}
+		}
+		s.Merge(counts)
 		if g.State != Alive {
-			s.Merge(api.Durability{Lost: g.Report.Durability.Lost})
 			continue
 		}
-		s.Merge(g.Report.Durability)
 		s.unknown = s.unknown || g.hasUnlisted()
 		if slices.ContainsFunc(g.Report.Warnings, func(w api.ActiveWarning) bool { return w.Code.Definition().Effect == api.EffectRejects }) {
 			rejecting++
@@ -208,6 +212,14 @@ func (s scope) any(holds func(*Gateway) bool) bool {
 		}
 	}
 	return false
+}
+
+// isCutOff reports whether the gateway, which must have a report, can't reach a majority of its site.
+func (g *Gateway) isCutOff() bool { return g.Report.Durability.MaybeUnavailable }
+
+func (g Gateway) isInMajority() bool {
+	isReporting := g.State == Alive && g.Report != nil
+	return isReporting && g.Report.Leads > 0 && !g.isCutOff()
 }
 
 // hasUnlisted reports whether the gateway's report may have omitted a warning about lost records.

@@ -163,6 +163,7 @@ func newSite(now time.Time, gateways []Gateway, problems []Problem) Site {
 	s := Site{Name: gateways[0].Site, Streams: []api.ReportStream{}, Sums: Sums{Gateways: len(gateways), Backlog: api.Backlog{OldestSeconds: -1}}}
 	s.Buffer = setBuffers(gateways)
 	severities := ownSeverities(problems)
+	hasMajority := slices.ContainsFunc(gateways, Gateway.isInMajority)
 	for i := range gateways {
 		g, r := &gateways[i], gateways[i].Report
 		g.Severity, g.Condition, g.StateText, g.EmptySeconds = severities[g.Name], g.State, stateTexts[g.State], -1
@@ -190,6 +191,9 @@ func newSite(now time.Time, gateways []Gateway, problems []Problem) Site {
 			s.LastKnown.add(LastKnown{1, r.Devices, r.Backlog.Records, r.Rates})
 		}
 		s.Backlog.Add(r.Backlog)
+		if hasMajority && g.isCutOff() && r.Backlog.Records > 0 { // the majority counts the same partitions
+			s.Backlog.AtMost = true
+		}
 		s.Streams = append(s.Streams, r.Streams...)
 	}
 	s.sumStreams()

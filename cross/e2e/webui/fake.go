@@ -79,7 +79,7 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 		r.Warnings = append(r.Warnings, api.ActiveWarning{Warning: c.Warning(), Detail: detail, Since: now.Add(-47 * time.Minute)})
 	}
 	if p.paused.Load() {
-		warn(api.DrainPaused, fmt.Sprintf("alarms/%d, mqtt/%d", n%perSite, n%perSite))
+		warn(api.DrainPaused, fmt.Sprintf("The records of alarms/%d, mqtt/%d are accumulating on disk.", n%perSite, n%perSite))
 		r.Rates.Drained, r.Forecast.State = 0, api.ForecastFilling
 	}
 	if n >= perSite {
@@ -88,13 +88,13 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 	g := fleet.Gateway{Site: site, Name: r.Gateway, State: fleet.Alive, SeenSeconds: float64(n % 50), Report: r}
 	switch {
 	case n == 0:
-		warn(api.DevicesRejected, `valve-3 (user "valve-3", 10.0.0.217): wrong password, 12 times`)
+		warn(api.DevicesRejected, `The gateway rejected valve-3 (user "valve-3", 10.0.0.217) 12 times: wrong password.`)
 		r.Warnings[len(r.Warnings)-1].Subject = api.Subject{Device: "valve-3", User: "valve-3"}
 	case n%71 == 16:
 		g.State, g.SeenSeconds = fleet.Unresponsive, 5200
 		g.OfflineSince = now.Add(-5200 * time.Second)
 	case n%53 == 20:
-		warn(api.UplinkDown, "uplink.kafka: dial tcp 203.0.113.9:9093: i/o timeout")
+		warn(api.UplinkDown, "The last attempt failed: dial tcp 203.0.113.9:9093: i/o timeout.")
 		r.Uplink, r.Rates.Drained, r.Forecast.State = status.UplinkDown, 0, api.ForecastFilling
 	}
 	return g
