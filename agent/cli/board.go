@@ -21,8 +21,8 @@ this hardware is required.
     $ cistern board --json | jq '.disks[] | select(.pre_eol != "normal")'
 
 Board changes nothing, requests no GPIO line, and needs no running gateway. It
-shows the bytes written to a disk since boot; ` + "`cistern status`" + ` shows those of
-the last day. ` + "`cistern config --all`" + ` prints the [board] options.
+shows the bytes written to a disk since boot; ` + "`cistern status --wide`" + ` shows
+those of the last day. ` + "`cistern config --all`" + ` prints the [board] options.
 `
 
 // boardInfo is the output of --json. Fields may be added, but never renamed.
