@@ -165,7 +165,8 @@ func (a *Agent) openReporter() error {
 // facts implements health.Config.Facts.
 func (a *Agent) facts() *warn.Facts {
 	f := &warn.Facts{InMemory: a.inMemory, InContainer: a.inContainer, AwaitsSite: a.awaitsSite.Load(), Refusal: a.siteConfig.Refusal(),
-		ConfigFaults: health.ConfigFaults(&a.config), SmallPackets: a.upstream.DropsLargePackets(), RetainedError: a.retained.Problem()}
+		ConfigFaults: health.ConfigFaults(&a.config), SmallPackets: a.upstream.DropsLargePackets(), RetainedError: a.retained.Problem(),
+		RetainedInMemory: a.retained.IsInMemoryOnly()}
 	f.WebUIError, _ = a.webUIError.Load().(string)
 	if a.mqtt.Load() != nil {
 		f.OpenListeners, f.SessionError = a.openListeners(), a.sessions.Problem()

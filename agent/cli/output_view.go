@@ -32,8 +32,9 @@ func (c colors) bySeverity(severity api.Severity, s string) string {
 type verbosity int
 
 const (
-	firstDetails verbosity = iota // each problem with its first detail, and no notes
-	noteTitles                    // each problem, and a line for each note
+	firstDetails verbosity = iota // each problem with its first detail
+	noNotes                       // each problem
+	noteTitles                    // each problem, and the beginning of each note
 	wholeNotes
 	everything // also the details of all consequences
 )
@@ -55,6 +56,9 @@ func showSummary(b *strings.Builder, p colors, v *fleet.View, level verbosity) {
 		case level == noteTitles:
 			b.WriteString(gap)
 			writeLine(b, "note: %s (%s)", human.Printable(problem.Headline), cmp.Or(problem.Command, string(problem.Code)))
+			if len(problem.Details) > 0 {
+				fmt.Fprintf(b, "    %s\n", clip(human.Printable(problem.Details[0]), screenWidth-4))
+			}
 			gap = ""
 		}
 	}

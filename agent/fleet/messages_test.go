@@ -148,6 +148,7 @@ var examples = []struct {
 	{"a temporary directory", standalone, func(s state) { s.InMemory, s.InContainer = "tmpfs", true }},
 	{"tasks fail", standalone, func(s state) {
 		s.Storage.RepackError, s.AuditError, s.SessionError = eio, eio, `client "press-7": the table is full`
+		s.RetainedInMemory = true
 		s.logged(incident.TaskFailed, 2, "failed to store a state entry")
 	}},
 	{"the write budget", standalone, func(s state) {

@@ -193,7 +193,7 @@ func TestSummaryCountsCopies(t *testing.T) {
 		{func(s site) { s.warn(api.PartitionLeaderless, own, 1, 2, 3) }, counts{MaybeLost: api.Bound{Records: 200}}, counts{},
 			"A partition has no leader. Up to 200 messages may be lost."},
 		{func(s site) { s.warn(api.RecordsMaybeLost, own, 1, 2, 3) }, counts{MaybeLost: api.Bound{Records: 200, Unknown: true}}, counts{},
-			"A disk, or a part of one, is missing. Messages may be lost."},
+			"Some stored data is unaccounted for. Messages may be lost."},
 		{func(s site) { s.warn(api.RecordsLost, own, 1, 2, 3) }, counts{Lost: 7}, counts{Lost: 9}, "Records are missing from the backlog. About 9 messages were lost."},
 	} {
 		s := newTestSite("a")

@@ -43,7 +43,7 @@ func (o *Upstream) selected(stream string, partition int32) (ids []metadata.Part
 	}
 	switch {
 	case !known && stream != "":
-		return nil, fault.NotFound.Errorf("there is no stream %q; `cistern status` lists them", stream)
+		return nil, fault.NotFound.Errorf("there is no stream %q; `cistern status --wide` lists them", stream)
 	case len(ids) == 0 && stream != "":
 		return nil, fault.NotFound.Errorf("stream %q has no partition %d", stream, partition)
 	case len(ids) == 0 && known:
@@ -193,7 +193,7 @@ func (o *Upstream) pause(ctx context.Context, p metadata.PartitionID, on bool) e
 // SkipDrain handles an api.SkipDrain request.
 func (o *Upstream) SkipDrain(ctx context.Context, req api.SkipRequest) (api.SkipResponse, error) {
 	if req.Stream == "" {
-		return api.SkipResponse{}, fault.Invalid.Errorf("the request must name a stream; `cistern status` lists them")
+		return api.SkipResponse{}, fault.Invalid.Errorf("the request must name a stream; `cistern status --wide` lists them")
 	}
 	if req.To < api.SkipToEnd {
 		return api.SkipResponse{}, fault.Invalid.Errorf("no such offset: %d", req.To)

@@ -178,7 +178,7 @@ func (t *Table) follow() bool {
 		}
 		t.syncHighWatermark()
 		if err := t.read(v, buf); err != nil {
-			t.c.Logger.Error("the log of a table can't be read", incident.TaskFailed.Attr(), "table", t.c.Name, "offset", v.next, "error", err)
+			t.c.Logger.Error("the log of a table can't be read", incident.StateLost.Attr(), "table", t.c.Name, "offset", v.next, "error", err)
 			return false
 		}
 	}

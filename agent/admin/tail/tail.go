@@ -189,7 +189,7 @@ func (s *Source) tailStreams(ctx context.Context, q api.TailQuery, emit Emit) er
 	mustExist := q.Stream != "" && !metadata.IsReserved(q.Stream) // internal streams are created on first use
 	hasNoPartitions := err == nil && len(t.logs) == 0
 	if mustExist && hasNoPartitions {
-		return fault.NotFound.Errorf("there is no stream %q; `cistern status` lists the streams", q.Stream)
+		return fault.NotFound.Errorf("there is no stream %q; `cistern status --wide` lists the streams", q.Stream)
 	}
 	if err := t.seek(ctx, &q); err != nil {
 		return err

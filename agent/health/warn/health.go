@@ -26,14 +26,15 @@ type Facts struct {
 	*api.Document
 	Roster *roster.Roster // may be nil
 
-	InMemory      string   // the type of the file system, if the data directory is in memory
-	InContainer   bool     // the data directory is not on a volume
-	DiskFull      bool     // records are rejected for lack of space
-	SmallPackets  bool     // the uplink drops large packets
-	AwaitsSite    bool     // no clients are admitted until the site config and the users have arrived
-	Refusal       string   // why the gateway can't run the site config, and admits no clients
-	OpenListeners []string // addresses that anyone on the network can use
-	ConfigFaults  []string // in the local config and the environment
+	InMemory         string   // the type of the file system, if the data directory is in memory
+	InContainer      bool     // the data directory is not on a volume
+	DiskFull         bool     // records are rejected for lack of space
+	RetainedInMemory bool     // some retained messages have no copy on disk
+	SmallPackets     bool     // the uplink drops large packets
+	AwaitsSite       bool     // no clients are admitted until the site config and the users have arrived
+	Refusal          string   // why the gateway can't run the site config, and admits no clients
+	OpenListeners    []string // addresses that anyone on the network can use
+	ConfigFaults     []string // in the local config and the environment
 
 	WebUIError, ReportError, SessionError, RetainedError string
 }

@@ -110,7 +110,7 @@ func (c *check) checkLinks(m *api.Member) {
 	c.when(m.RoundTripSeconds > maxRoundTrip.Seconds(), api.LinkFaulty, "The round trip to %s takes %.1f s, which is too long for one site.", m.Name, m.RoundTripSeconds).after(linkGrace)
 	for _, to := range c.Site.Members {
 		if to.IsPresent() {
-			c.when(slices.Contains(m.Unreachable.List(), to.Name), api.LinkFaulty, "%s can't connect to %s at %s.", m.Name, to.Name, to.Address).after(linkGrace)
+			c.when(slices.Contains(m.Unreachable.List(), to.Name), api.LinkFaulty, "Connections from %s to %s fail at %s.", m.Name, to.Name, to.Address).after(linkGrace)
 			c.when(slices.Contains(m.DropsLargePackets.List(), to.Name), api.LinkFaulty, "Large packets from %s to %s are dropped, so check the MTU.", m.Name, to.Name).after(linkGrace)
 		}
 	}

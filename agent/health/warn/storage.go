@@ -20,7 +20,7 @@ func (c *check) checkStore() {
 	c.when(c.InMemory != "", api.DataVolatile, "%s is in memory, on %s, so a power cut erases it. %s", c.Gateway.Data, c.InMemory, OverlayHint)
 	c.when(c.InContainer, api.DataVolatile, "%s will be deleted with its container. Mount a volume, such as `-v cistern:/data`.", c.Gateway.Data)
 	c.when(s.RepackError != "", api.TaskFailed, "Repacking fails, so the disk can hold only a much smaller backlog: %s.", s.RepackError)
-	c.when(c.AuditError != "", api.TaskFailed, "The audit log is missing entries, which the gateway keeps until it can add them: %s.", c.AuditError)
+	c.when(c.AuditError != "", api.TaskFailed, "The audit log is incomplete: %s. The regular log has the missing entries.", c.AuditError)
 	c.when(s.WriteBudgetThrottled, api.WriteBudgetExhausted, "The budget is %s a day (%s).", human.Bytes(s.DailyWriteBudget), s.WriteBudgetReason)
 	c.when(c.Site == nil && s.FlushSeconds >= 1, api.DiskFailing, "A flush takes %.0f s.", s.FlushSeconds).after(diskGrace)
 	for _, text := range s.Unreadable {

@@ -143,15 +143,18 @@ func (i *Index) saveRescued() {
 	r.needsRewrite = err != nil
 	r.mu.Unlock()
 	state := i.c.Store.State()
-	switch isInMemory, wasInMemory := err != nil && len(f.Values) > 0, len(state.Get(inMemoryKey)) > 0; {
+	switch isInMemory, wasInMemory := err != nil && len(f.Values) > 0, i.IsInMemoryOnly(); {
 	case isInMemory && !wasInMemory:
 		state.Put(inMemoryKey, []byte{1})
 		i.c.Logger.Warn("mqtt: retained messages are held only in memory until they reach the table: retention is deleting their records, and no copy can be written",
-			incident.TaskFailed.Attr(), "error", err)
+			"error", err)
 	case wasInMemory && !isInMemory:
 		state.Put(inMemoryKey, nil)
 	}
 }
+
+// IsInMemoryOnly reports whether a stop would lose retained messages, because no copy of them can be written.
+func (i *Index) IsInMemoryOnly() bool { return len(i.c.Store.State().Get(inMemoryKey)) > 0 }
 
 // takeChanges returns the next file to write, or nil if nothing has changed. If complete is true, the file
 // replaces all others. r.saving must be held.
