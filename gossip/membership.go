@@ -91,7 +91,7 @@ func (m *Membership) prepare() (err error) {
 		return err
 	}
 	m.meta.Keys = m.keys.fingerprints()
-	if m.encoded, err = m.meta.encode(); err != nil {
+	if m.encoded, err = encodeMeta(&m.meta); err != nil {
 		return err
 	}
 	if m.bind, err = bindAddr(c.Bind); err != nil {
@@ -201,7 +201,7 @@ func (m *Membership) UpdateMeta(change func(*Meta)) error {
 	if !worthSending(m.meta, meta) {
 		return nil
 	}
-	encoded, err := meta.encode()
+	encoded, err := encodeMeta(&meta)
 	if err != nil {
 		return fmt.Errorf("gossip: %w", err)
 	}

@@ -29,7 +29,7 @@ func fullMeta() Meta {
 
 func TestMetaEncoding(t *testing.T) {
 	for _, m := range []Meta{{}, fullMeta()} {
-		b, err := m.encode()
+		b, err := encodeMeta(&m)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -48,19 +48,19 @@ func TestMetaEncoding(t *testing.T) {
 	m := Meta{}
 	for n := MaxMetaBytes; ; n-- {
 		m.Zone = strings.Repeat("z", n)
-		if _, err := m.encode(); err == nil {
+		if _, err := encodeMeta(&m); err == nil {
 			break
 		}
 	}
 	m.Leaving = true
-	if b, err := m.encode(); err != nil || len(b) != MaxMetaBytes {
+	if b, err := encodeMeta(&m); err != nil || len(b) != MaxMetaBytes {
 		t.Errorf("the largest Meta has %d bytes with Leaving, %v, want %d", len(b), err, MaxMetaBytes)
 	}
 }
 
 func FuzzMeta(f *testing.F) {
 	for _, m := range []Meta{{}, fullMeta()} {
-		b, err := m.encode()
+		b, err := encodeMeta(&m)
 		if err != nil {
 			f.Fatal(err)
 		}

@@ -15,21 +15,12 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/segment"
+	"cistern/segstore/storestatus"
 )
 
 // Loss is a range of acknowledged records that the disk lost before they were drained, and that no other replica
 // has. It is withdrawn if they can be read again before the drain has passed them.
-type Loss struct {
-	Stream    string  `json:"stream"`
-	Partition int32   `json:"partition"`
-	First     int64   `json:"first"`
-	Last      int64   `json:"last"`                    // First-1 if the loss consists only of Unknown
-	Records   int64   `json:"records"`                 // number of lost records; the range may also contain intact ones
-	Unknown   int64   `json:"unknown_bytes,omitempty"` // if set, the log's tail is lost too: at most as many records as fit in this many bytes
-	Seconds   float64 `json:"seconds"`                 // time since the loss was found, excluding time the store was closed
-	Dismissed bool    `json:"dismissed,omitempty"`     // see Store.DismissLosses
-	Suspected bool    `json:"-"`                       // reads have failed for less than suspectTime, which proves nothing yet
-}
+type Loss = storestatus.Loss
 
 // suspectTime leaves time for two calls to recheckLosses.
 const suspectTime = 2*retentionInterval + time.Second
@@ -56,7 +47,8 @@ func (s *Store) Losses() (out []Loss) {
 		if g := s.logByRef(l.Ref); g != nil {
 			p := g.Partition()
 			suspected := !l.Final && s.opened.Damaged == 0 && s.since(l.Age) < suspectTime
-			out = append(out, Loss{p.Stream, p.Partition, l.First, l.Last, l.Last + 1 - l.First - l.Intact, l.Unknown, s.since(l.Age).Seconds(), l.Dismissed, suspected})
+			out = append(out, Loss{Stream: p.Stream, Partition: p.Partition, First: l.First, Last: l.Last, Records: l.Last + 1 - l.First - l.Intact,
+				Unknown: l.Unknown, Seconds: s.since(l.Age).Seconds(), Dismissed: l.Dismissed, Suspected: suspected})
 		}
 	}
 	return out

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"cistern/segstore/storestatus"
 )
 
 // counters start at 0 when the process starts.
@@ -28,35 +30,8 @@ func (c *counters) committed(bytes, batches int) {
 
 // Stats holds counters since the process started and the store's space usage. It is shown by `cistern status
 // --json`.
-type Stats struct {
-	Commits      int64 `json:"commits"`       // one write and one flush each
-	BytesWritten int64 `json:"written_bytes"` // whole pages, including segment footers and packed files, but not the zeros that initialize a segment file
-	Batches      int64 `json:"batches"`
-	Failures     int64 `json:"failures"` // failed writes or syncs
-	Damaged      int64 `json:"damaged"`  // places where the disk lost data, or returned wrong data for a while
-
-	PackedFiles      int    `json:"packed_files"`
-	PackedBytes      int64  `json:"packed_bytes"`           // size on disk; included in used_bytes
-	RepackWritten    int64  `json:"repack_written_bytes"`   // included in written_bytes
-	RepackedSegments int64  `json:"repacked_segments"`      // segments freed because their records are in packed files
-	RepackError      string `json:"repack_error,omitempty"` // why repacking is failing; until it works, the backlog takes much more space
-
-	Patches        int   `json:"patches"`         // not yet merged packed files with records lost locally and fetched from another replica
-	PatchedRecords int64 `json:"patched_records"` // excludes records that are no longer in their logs
-	PatchedBytes   int64 `json:"patched_bytes"`
-
-	UsedBytes     int64  `json:"used_bytes"`
-	TotalBytes    int64  `json:"total_bytes"` // includes spare segments
-	MaxBytes      int64  `json:"max_bytes"`   // limit on total_bytes
-	Segments      int    `json:"segments"`    // in use
-	Failed        bool   `json:"failed"`      // a lane has stopped after a failed write or sync and is not acknowledging anything
-	FailureReason string `json:"failure_reason,omitempty"`
-	Full          bool   `json:"full"` // a lane has no space for records
-
-	Unreadable []string `json:"unreadable,omitempty"` // the first few ranges of records that the disk cannot read, each with its error
-
-	FlushSeconds float64 `json:"flush_seconds"` // duration of a recent flush in the slowest lane; see flushtime.Meter.Damped
-}
+// Its UsedBytes excludes spare segments and other files, which the agent adds.
+type Stats = storestatus.StoreStats
 
 // WritesFail reports whether a lane has stopped after a write error or its last commit failed. Both are
 // checked because a lane stops only briefly if the disk is still readable.

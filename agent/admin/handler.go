@@ -289,5 +289,5 @@ func (s *Server) layers(w http.ResponseWriter, r *http.Request) {
 		api.WriteError(w, r, api.ErrNoSiteConfig)
 		return
 	}
-	writeJSON(w, http.StatusOK, api.Layers(s.Layers()))
+	writeJSON(w, http.StatusOK, s.Layers())
 }

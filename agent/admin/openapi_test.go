@@ -16,6 +16,7 @@ import (
 	"cistern/agent/admin/topics"
 	"cistern/agent/admin/webui"
 	"cistern/agent/api"
+	"cistern/agent/config/configdata"
 	"cistern/agent/fleet"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/docgen"
@@ -113,7 +114,7 @@ var handwritten = map[string]operation{
 	},
 	"GET /api/v1/config/layers": {
 		id: "GetConfigLayers", text: "Returns the inputs from which the gateway computed its configuration.",
-		parameters: []parameter{gatewayParameter}, response: jsonOf[api.Layers](), errors: requestErrors,
+		parameters: []parameter{gatewayParameter}, response: jsonOf[configdata.Layers](), errors: requestErrors,
 	},
 	"POST /api/v1/drain/replay": {
 		id: "Replay", text: "Sends stored records upstream again. The response streams the progress, one line every " + api.ReplayInterval.String() +

@@ -15,7 +15,6 @@
 // # Imports
 //
 // This package links no server and no engine; a test in cross/lint lists its allowed imports. Where the
-// status includes the state of an engine, the type is either declared in a leaf package that both import,
-// such as bridge/status, or mirrored here. The agent converts to a mirror with a plain Go conversion, which
-// stops compiling if the fields diverge.
+// status includes the state of an engine, the type is declared in a leaf package that both import, such as
+// bridge/status.
 package api

@@ -11,6 +11,8 @@ import (
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/invariant"
 	"cistern/gossip/metadata"
+	"cistern/gossip/sitestatus"
+	"cistern/segstore/storestatus"
 )
 
 // Document is a snapshot of one gateway's state. Scripts depend on its JSON, so fields may be added but never
@@ -247,3 +249,15 @@ type SiteConfigState struct {
 	Rejected   *configdata.Rejection `json:"rejected,omitempty"`
 	Changes    []configdata.Outcome  `json:"changes,omitempty"` // the last change via the upstream whose rollout started, and any later one that was rejected
 }
+
+// These parts of a Document come from the engines.
+type (
+	StoreStats   = storestatus.StoreStats
+	Loss         = storestatus.Loss
+	ReplicaStats = storestatus.ReplicaStats
+	MissingRange = storestatus.MissingRange
+	Quorum       = sitestatus.Quorum
+	VirtualIP    = sitestatus.VirtualIP
+	Meta         = sitestatus.Meta
+	Names        = sitestatus.Names
+)

@@ -60,17 +60,8 @@ type RolloutHealth struct {
 }
 
 // Layers returns the inputs to the gateway's effective configuration. See [Client] for the possible errors.
-func (c *Client) Layers(ctx context.Context) (Layers, error) {
-	return read[Layers](ctx, c, "/api/v1/config/layers", url.Values{})
-}
-
-// Layers are the inputs from which a gateway computed its configuration. Convert them to config.Layers to
-// repeat the computation.
-type Layers struct {
-	Local []configdata.Text `json:"local"`          // the file, then the overlay
-	Site  string            `json:"site"`           // the TOML text of the site config; "" for none
-	Env   map[string]string `json:"env"`            // the environment variables that they use
-	Data  string            `json:"data,omitempty"` // see config.Sources.Data
+func (c *Client) Layers(ctx context.Context) (configdata.Layers, error) {
+	return read[configdata.Layers](ctx, c, "/api/v1/config/layers", url.Values{})
 }
 
 // Backup is the content of a backup. Package backup reads and writes it as an archive.

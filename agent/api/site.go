@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"cistern/gossip/base/fault"
@@ -240,73 +239,6 @@ func (s *Site) Self() *Member {
 		}
 	}
 	return nil
-}
-
-// Quorum is the state of the site's Raft quorum. It mirrors quorum.Status.
-type Quorum struct {
-	Leader    string   `json:"leader"` // the Raft leader; "" if this gateway knows of none
-	Term      uint64   `json:"term"`
-	Voters    []string `json:"voters"`
-	Self      string   `json:"self"`              // leader, voter, nonvoter
-	HasQuorum bool     `json:"has_quorum"`        // a Raft leader can reach a majority of the voters
-	Removed   bool     `json:"removed,omitempty"` // this gateway was removed from the site; set by the agent
-
-	Site     string `json:"-"`
-	Behind   string `json:"-"` // why this gateway can't apply further changes; "" if it can
-	Failure  string `json:"-"` // error from the last write to raft.db; "" if none
-	Conflict string `json:"-"` // the sites that gossip shows, if there are several
-	Forming  string `json:"-"` // why this gateway can't form a site with others; "" if it is not trying to, or is waiting for them
-}
-
-// VirtualIP is the site's virtual IP as one gateway knows it. It mirrors vip.Status.
-type VirtualIP struct {
-	Address           string  `json:"address"`                      // as configured on the owner, or else on this gateway; without a prefix length
-	Owner             string  `json:"owner"`                        // "" if this gateway knows of none
-	UnassignedSeconds float64 `json:"unassigned_seconds,omitempty"` // since this gateway last knew of an owner, or since it started
-	Failure           string  `json:"failure,omitempty"`            // why this gateway has not acquired the unassigned address
-	Conflict          string  `json:"conflict,omitempty"`           // MAC address of a second host that responds for the address
-	Unusable          string  `json:"unusable,omitempty"`           // why this gateway could not hold it, with a fix; set by the agent
-}
-
-// ReplicaStats are counters since the process started. They mirror replica.Stats.
-type ReplicaStats struct {
-	ISRChanges int64 `json:"isr_changes"`        // requested by this gateway
-	Elections  int64 `json:"elections"`          // won by this gateway
-	Broken     int64 `json:"partitions_stopped"` // stopped because an invariant was violated
-	Repaired   int64 `json:"records_repaired"`   // records lost by the local disk and fetched from another replica
-	Scrubbed   int64 `json:"scrubbed_bytes"`     // bytes read to verify that the disk still holds the records
-}
-
-// MissingRange is a range of records that no replica has, and that a follower is therefore stuck at. It mirrors
-// replica.StarvedRange.
-type MissingRange struct {
-	First int64 `json:"first"`
-	Last  int64 `json:"last"`
-}
-
-// Meta is what a gateway gossips about itself. It is the part of gossip.Meta that is useful to operators.
-type Meta struct {
-	Address           string `json:"address"` // host:port of its site port
-	Zone              string `json:"zone"`
-	Version           string `json:"version"`
-	SiteID            string `json:"site_id,omitempty"` // the random ID of its site; "" if it has none
-	Uplink            string `json:"uplink"`            // state of its upstream connection
-	DiskFree          int64  `json:"disk_free_bytes"`
-	DiskFailed        bool   `json:"disk_failed"`                   // its disk has failed, so it acknowledges no records
-	FlushSeconds      int    `json:"flush_seconds"`                 // duration of a flush, rounded down; 0 for a healthy disk
-	DrainStopped      bool   `json:"drain_stopped"`                 // the records that it drains are not reaching the upstream
-	HasDeadLetters    bool   `json:"has_dead_letters"`              // its dead-letter queue is not empty
-	Keys              string `json:"keys"`                          // fingerprint prefixes of the site keys that it accepts
-	Unreachable       Names  `json:"unreachable,omitempty"`         // gateways that are alive, but to whose site port it can't connect
-	DropsLargePackets Names  `json:"drops_large_packets,omitempty"` // gateways whose link drops large packets
-}
-
-// Names is a list of gateway names, separated by commas.
-type Names string
-
-// List returns the names.
-func (n Names) List() []string {
-	return strings.FieldsFunc(string(n), func(r rune) bool { return r == ',' })
 }
 
 // HasUplink reports whether any gateway has a working uplink. Such a gateway also drains on behalf of the

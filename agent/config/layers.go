@@ -17,12 +17,7 @@ import (
 
 // Layers holds the inputs from which a gateway computed its configuration. A command on another host can use
 // them to repeat the computation, possibly with a different site config.
-type Layers struct {
-	Local []configdata.Text `json:"local"`          // the file, then the overlay
-	Site  string            `json:"site"`           // the TOML text of the site config; "" for none
-	Env   map[string]string `json:"env"`            // the environment variables that the layers reference
-	Data  string            `json:"data,omitempty"` // see Sources.Data
-}
+type Layers configdata.Layers
 
 // Layers returns the inputs that c was computed from. They are empty unless c was loaded from files.
 func (c *Config) Layers() Layers {

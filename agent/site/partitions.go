@@ -168,7 +168,7 @@ func (s *Partitions) describeView(p *api.Partition, v *replica.View, image *meta
 		r.Role = v.Role.String()
 	}
 	r.MaybeAcked, r.Diverged = v.MaybeAcked, v.Diverged
-	r.Truncated, r.FetchError, r.MissingRecords, r.Stopped = v.Truncated, v.FetchError, (*api.MissingRange)(v.Starved), v.Broken
+	r.Truncated, r.FetchError, r.MissingRecords, r.Stopped = v.Truncated, v.FetchError, v.Starved, v.Broken
 	for _, f := range v.Followers {
 		one := api.Follower{Name: image.NameOf(f.Node), Lag: f.Lag, LagIsBound: f.LagIsBound, CaughtUp: -1}
 		if f.Incarnation < image.Incarnation(f.Node) { // it has restarted, perhaps with an empty disk

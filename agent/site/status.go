@@ -7,7 +7,6 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config"
-	"cistern/gossip"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
@@ -20,7 +19,7 @@ func (s *Site) Describe(d *api.Document, addStreams func(*api.Document)) {
 	image := s.Image()
 	d.Site = s.status(image)
 	d.Site.HealthScore, d.Site.NameConflict, d.Site.KeyMismatch = s.Gossip.HealthScore(), s.nameConflict(), s.Gossip.KeyMismatches()
-	d.Site.ConfigDiffs, d.Site.ReplicaStats, d.Site.ReplicaError = []string{}, api.ReplicaStats(s.Replicas.Stats()), s.ReplicaError()
+	d.Site.ConfigDiffs, d.Site.ReplicaStats, d.Site.ReplicaError = []string{}, s.Replicas.Stats(), s.ReplicaError()
 	if !s.cfg.Changing() {
 		d.Site.ConfigDiffs = s.configDiffs()
 	}
@@ -29,7 +28,7 @@ func (s *Site) Describe(d *api.Document, addStreams func(*api.Document)) {
 	if err := s.Gossip.DiscoveryStatus().Err; err != nil {
 		d.Site.NoMDNS = fmt.Sprintf("%v. %s", err, joinHint(s.Gossip.Addr()))
 	}
-	d.Site.VirtualIP = (*api.VirtualIP)(s.vipStatus())
+	d.Site.VirtualIP = s.vipStatus()
 	d.Site.NoOperators = len(s.config.Site.Operators) == 0
 	d.Site.UsersUnsigned, d.Site.UsersIgnored = s.cfg.UnsignedUsers()
 	if d.Site.Quorum.Removed {
@@ -46,7 +45,7 @@ func (s *Site) Describe(d *api.Document, addStreams func(*api.Document)) {
 func (s *Site) status(image *metadata.Image) *api.Site {
 	q := s.raft.Status()
 	q.Removed = s.removal.isRemoved()
-	return &api.Site{Name: s.config.Gateway.Site, ID: image.Site, Formed: image.Site != "", Quorum: api.Quorum(q), Members: s.members(image, q),
+	return &api.Site{Name: s.config.Gateway.Site, ID: image.Site, Formed: image.Site != "", Quorum: q, Members: s.members(image, q),
 		Conflict: q.Conflict, Behind: q.Behind, Failure: q.Failure, WaitsFor: s.joinState(q).reason(),
 		ReplaceSeconds: s.keeper.Policy.ReplaceAfter.Seconds()}
 }
@@ -102,7 +101,7 @@ func (s *Site) members(image *metadata.Image, q quorum.Status) []api.Member {
 			m = &api.Member{Name: g.Name}
 			byName[g.Name] = m
 		}
-		m.State, m.Since, m.Meta = g.State.String(), g.Since, metaStatus(&g.Meta)
+		m.State, m.Since, m.Meta = g.State.String(), g.Since, g.Meta
 		m.RoundTripSeconds, m.UDPBlocked = g.RoundTrip.Seconds(), g.UDPBlocked
 	}
 	all := make([]api.Member, 0, len(byName))
@@ -127,23 +126,4 @@ func countReplicas(image *metadata.Image) (leaders, replicas map[metadata.NodeID
 		}
 	}
 	return leaders, replicas
-}
-
-// metaStatus returns the part of m that the status shows.
-func metaStatus(m *gossip.Meta) api.Meta {
-	return api.Meta{
-		Address:           m.Address,
-		Zone:              m.Zone,
-		Version:           m.Version,
-		SiteID:            m.SiteID,
-		Uplink:            m.Uplink,
-		DiskFree:          m.DiskFree,
-		DiskFailed:        m.DiskFailed,
-		FlushSeconds:      m.FlushSeconds,
-		DrainStopped:      m.DrainStopped,
-		HasDeadLetters:    m.HasDeadLetters,
-		Keys:              m.Keys,
-		Unreachable:       api.Names(m.Unreachable),
-		DropsLargePackets: api.Names(m.DropsLargePackets),
-	}
 }

@@ -85,8 +85,10 @@ func TestAPIImportsOnlyLeaves(t *testing.T) {
 		"bridge/status",
 		"firmware/hardware",
 		"gossip/metadata",
+		"gossip/sitestatus",
 		"gossip/transport",
 		"gossip/transport/sitekey",
+		"segstore/storestatus",
 	}
 	imports := map[string][]string{}
 	for _, p := range modulePackages(t) {

@@ -935,32 +935,6 @@ components:
         - address
         - clients
       type: object
-    Layers:
-      description: Layers are the inputs from which a gateway computed its configuration. Convert them to config.Layers to repeat the computation.
-      properties:
-        data:
-          description: see config.Sources.Data
-          type: string
-        env:
-          additionalProperties:
-            type: string
-          description: the environment variables that they use
-          nullable: true
-          type: object
-        local:
-          description: the file, then the overlay
-          items:
-            $ref: '#/components/schemas/configdata.Text'
-          nullable: true
-          type: array
-        site:
-          description: the TOML text of the site config; "" for none
-          type: string
-      required:
-        - local
-        - site
-        - env
-      type: object
     Listener:
       description: Listener is an address to which devices connect.
       properties:
@@ -975,43 +949,6 @@ components:
       required:
         - address
         - anonymous
-      type: object
-    Loss:
-      description: 'Loss is a range of acknowledged records that are lost: the disk lost them, no other replica has them, and they were not drained. It mirrors segstore.Loss.'
-      properties:
-        dismissed:
-          description: see segstore.Store.DismissLosses
-          type: boolean
-        first:
-          format: int64
-          type: integer
-        last:
-          description: '`first`-1 if only `unknown_bytes` is lost'
-          format: int64
-          type: integer
-        partition:
-          format: int32
-          type: integer
-        records:
-          description: number of lost records; the range may also contain intact ones
-          format: int64
-          type: integer
-        seconds:
-          description: since the loss was found, excluding the time that the store was closed
-          type: number
-        stream:
-          type: string
-        unknown_bytes:
-          description: 'the log''s tail is lost too: at most as many records as fit in this many bytes'
-          format: int64
-          type: integer
-      required:
-        - stream
-        - partition
-        - first
-        - last
-        - records
-        - seconds
       type: object
     MQTT:
       description: MQTT describes the MQTT server for devices. Its counters reset when the process starts.
@@ -1084,7 +1021,7 @@ components:
           description: the records that it drains are not reaching the upstream
           type: boolean
         drops_large_packets:
-          description: gateways whose link drops large packets
+          description: gateways whose link to it drops large packets
           type: string
         evacuated:
           description: leads no partitions, at an operator's request
@@ -1093,11 +1030,11 @@ components:
           description: 'considered dead: it leads no partitions and is in no ISR'
           type: boolean
         flush_seconds:
-          description: duration of a flush, rounded down; 0 for a healthy disk
+          description: duration of a flush, rounded down; 0 on a healthy disk
           format: int64
           type: integer
         has_dead_letters:
-          description: its dead-letter queue is not empty
+          description: its dead-letter queue holds records that the upstream rejected
           type: boolean
         id:
           format: int32
@@ -1134,17 +1071,17 @@ components:
           format: date-time
           type: string
         site_id:
-          description: the random ID of its site; "" if it has none
+          description: random ID of its site; "" if the site has not formed yet
           type: string
         state:
           type: string
         udp_blocked:
           type: boolean
         unreachable:
-          description: gateways that are alive, but to whose site port it can't connect
+          description: live gateways whose site port it can't connect to
           type: string
         uplink:
-          description: state of its upstream connection
+          description: state of its connection to the upstream
           type: string
         version:
           type: string
@@ -1184,19 +1121,6 @@ components:
         "on":
           description: evacuate; false ends an evacuation
           type: boolean
-      type: object
-    MissingRange:
-      description: MissingRange is a range of records that no replica has, and that a follower is therefore stuck at. It mirrors replica.StarvedRange.
-      properties:
-        first:
-          format: int64
-          type: integer
-        last:
-          format: int64
-          type: integer
-      required:
-        - first
-        - last
       type: object
     Partition:
       description: Partition is the state of one partition.
@@ -1288,7 +1212,7 @@ components:
           type: integer
         missing_records:
           allOf:
-            - $ref: '#/components/schemas/MissingRange'
+            - $ref: '#/components/schemas/storestatus.MissingRange'
           description: records that a follower needs next and no replica has; null unless `role` is leader
         partition:
           format: int32
@@ -1573,36 +1497,6 @@ components:
           description: roll back unless committed within this time (nanoseconds)
           format: int64
           type: integer
-      type: object
-    Quorum:
-      description: Quorum is the state of the site's Raft quorum. It mirrors quorum.Status.
-      properties:
-        has_quorum:
-          description: a Raft leader can reach a majority of the voters
-          type: boolean
-        leader:
-          description: the Raft leader; "" if this gateway knows of none
-          type: string
-        removed:
-          description: this gateway was removed from the site; set by the agent
-          type: boolean
-        self:
-          description: leader, voter, nonvoter
-          type: string
-        term:
-          minimum: 0
-          type: integer
-        voters:
-          items:
-            type: string
-          nullable: true
-          type: array
-      required:
-        - leader
-        - term
-        - voters
-        - self
-        - has_quorum
       type: object
     Rates:
       description: Rates are averages over the last 30 seconds.
@@ -2076,7 +1970,7 @@ components:
           format: int64
           type: integer
         quorum:
-          $ref: '#/components/schemas/Quorum'
+          $ref: '#/components/schemas/sitestatus.Quorum'
         records_repaired:
           description: records lost by the local disk and fetched from another replica
           format: int64
@@ -2108,7 +2002,7 @@ components:
           type: array
         virtual_ip:
           allOf:
-            - $ref: '#/components/schemas/VirtualIP'
+            - $ref: '#/components/schemas/sitestatus.VirtualIP'
           description: the virtual IP for devices; null if this gateway knows of none
         waits_for:
           description: why this gateway is not registered yet; "" if it is
@@ -2359,7 +2253,7 @@ components:
         lost:
           description: acknowledged records that the disk lost and no other gateway has; newest ranges last
           items:
-            $ref: '#/components/schemas/Loss'
+            $ref: '#/components/schemas/storestatus.Loss'
           type: array
         max_bytes:
           description: limit of total_bytes
@@ -2628,31 +2522,6 @@ components:
             type: string
           type: array
       type: object
-    VirtualIP:
-      description: VirtualIP is the site's virtual IP as one gateway knows it. It mirrors vip.Status.
-      properties:
-        address:
-          description: as configured on the owner, or else on this gateway; without a prefix length
-          type: string
-        conflict:
-          description: MAC address of a second host that responds for the address
-          type: string
-        failure:
-          description: why this gateway has not acquired the unassigned address
-          type: string
-        owner:
-          description: '"" if this gateway knows of none'
-          type: string
-        unassigned_seconds:
-          description: since this gateway last knew of an owner, or since it started
-          type: number
-        unusable:
-          description: why this gateway could not hold it, with a fix; set by the agent
-          type: string
-      required:
-        - address
-        - owner
-      type: object
     admin.viewerResponse:
       description: viewerResponse describes what a user of the web UI may see and do.
       properties:
@@ -2800,6 +2669,32 @@ components:
           type: string
         sha256:
           type: string
+      type: object
+    configdata.Layers:
+      description: Layers are the inputs from which a gateway computed its configuration. Convert them to config.Layers to repeat the computation.
+      properties:
+        data:
+          description: see config.Sources.Data
+          type: string
+        env:
+          additionalProperties:
+            type: string
+          description: the environment variables that they use
+          nullable: true
+          type: object
+        local:
+          description: the file, then the overlay
+          items:
+            $ref: '#/components/schemas/configdata.Text'
+          nullable: true
+          type: array
+        site:
+          description: the TOML text of the site config; "" for none
+          type: string
+      required:
+        - local
+        - site
+        - env
       type: object
     configdata.Outcome:
       description: Outcome is the state of a Change at its site.
@@ -3584,6 +3479,61 @@ components:
         - kind
         - reason
       type: object
+    sitestatus.Quorum:
+      description: Quorum is the state of the site's Raft quorum.
+      properties:
+        has_quorum:
+          description: a Raft leader can reach a majority of the voters
+          type: boolean
+        leader:
+          description: the Raft leader; "" if this gateway knows of none
+          type: string
+        removed:
+          description: this gateway was removed from the site; set by the agent
+          type: boolean
+        self:
+          description: leader, voter, nonvoter
+          type: string
+        term:
+          minimum: 0
+          type: integer
+        voters:
+          items:
+            type: string
+          nullable: true
+          type: array
+      required:
+        - leader
+        - term
+        - voters
+        - self
+        - has_quorum
+      type: object
+    sitestatus.VirtualIP:
+      description: VirtualIP is the site's virtual IP as one gateway knows it.
+      properties:
+        address:
+          description: as configured on the owner, or else on this gateway; without a prefix length
+          type: string
+        conflict:
+          description: MAC address of a second host that responds for the address
+          type: string
+        failure:
+          description: why this gateway has not acquired the unassigned address
+          type: string
+        owner:
+          description: '"" if this gateway knows of none'
+          type: string
+        unassigned_seconds:
+          description: since this gateway last knew of an owner, or since it started
+          type: number
+        unusable:
+          description: why this gateway could not hold it, with a fix; set by the agent
+          type: string
+      required:
+        - address
+        - owner
+      type: object
     status.BacklogGrowth:
       description: BacklogGrowth describes a partition whose backlog keeps growing. All values are averages over the period of growth.
       properties:
@@ -4240,6 +4190,56 @@ components:
         - records_per_second
         - bytes_per_second
       type: object
+    storestatus.Loss:
+      description: 'Loss is a range of acknowledged records that are lost: the disk lost them, no other replica has them, and they were not drained.'
+      properties:
+        dismissed:
+          description: see segstore.Store.DismissLosses
+          type: boolean
+        first:
+          format: int64
+          type: integer
+        last:
+          description: '`first`-1 if only `unknown_bytes` is lost'
+          format: int64
+          type: integer
+        partition:
+          format: int32
+          type: integer
+        records:
+          description: number of lost records; the range may also contain intact ones
+          format: int64
+          type: integer
+        seconds:
+          description: since the loss was found, excluding the time that the store was closed
+          type: number
+        stream:
+          type: string
+        unknown_bytes:
+          description: 'the log''s tail is lost too: at most as many records as fit in this many bytes'
+          format: int64
+          type: integer
+      required:
+        - stream
+        - partition
+        - first
+        - last
+        - records
+        - seconds
+      type: object
+    storestatus.MissingRange:
+      description: MissingRange is a range of records that no replica has, and that a follower is therefore stuck at.
+      properties:
+        first:
+          format: int64
+          type: integer
+        last:
+          format: int64
+          type: integer
+      required:
+        - first
+        - last
+      type: object
     topics.History:
       description: History is one page of a topic's messages. A page ends when it is full or its search time is up, so it may be empty although there is a next one.
       properties:
@@ -4825,7 +4825,7 @@ paths:
           content:
             application/json:
               schema:
-                $ref: '#/components/schemas/Layers'
+                $ref: '#/components/schemas/configdata.Layers'
           description: Success.
         "400":
           $ref: '#/components/responses/BadRequest'

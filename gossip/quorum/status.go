@@ -4,23 +4,12 @@ import (
 	"slices"
 
 	"github.com/hashicorp/raft"
+
+	"cistern/gossip/sitestatus"
 )
 
 // Status is the state of the quorum, as shown by `cistern status --json`.
-type Status struct {
-	Leader    string   `json:"leader"` // the raft leader, or "" if this gateway knows of none
-	Term      uint64   `json:"term"`
-	Voters    []string `json:"voters"`
-	Self      string   `json:"self"`              // "leader", "voter" or "nonvoter"
-	HasQuorum bool     `json:"has_quorum"`        // there is a raft leader that can reach a majority of the voters
-	Removed   bool     `json:"removed,omitempty"` // this gateway was removed from the site; set by the agent
-
-	Site     string `json:"-"`
-	Behind   string `json:"-"` // why this gateway cannot apply any more changes, or "" if it can
-	Failure  string `json:"-"` // the error from the last write to raft.db, if any
-	Conflict string `json:"-"` // the sites that gossip shows, if there are several
-	Forming  string `json:"-"` // why this gateway cannot form a site; "" if it is not trying to or is waiting for other gateways
-}
+type Status = sitestatus.Quorum
 
 // Status returns the current state.
 func (q *Quorum) Status() Status {

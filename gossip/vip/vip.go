@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/vmihailenco/msgpack/v5"
+
+	"cistern/gossip/sitestatus"
 )
 
 // Site is this gateway's view of its site. Its methods must not block on disk I/O.
@@ -56,14 +58,7 @@ type Manager struct {
 }
 
 // Status is one gateway's view of the virtual IP, as shown by `cistern status --json`.
-type Status struct {
-	Address           string  `json:"address"`                      // the owner's virtual IP, or this gateway's if there is no owner; without a prefix length
-	Owner             string  `json:"owner"`                        // "" if this gateway knows of no owner
-	UnassignedSeconds float64 `json:"unassigned_seconds,omitempty"` // time since this gateway last knew of an owner, or since it started
-	Failure           string  `json:"failure,omitempty"`            // why this gateway has not acquired the unassigned address
-	Conflict          string  `json:"conflict,omitempty"`           // hardware address of a second host that responds for the address
-	Unusable          string  `json:"unusable,omitempty"`           // why this gateway would be unable to hold the address, with a hint; set by the agent
-}
+type Status = sitestatus.VirtualIP
 
 // New returns a new [Manager]. Nothing is sent or changed until Run is called.
 func New(c Config) *Manager {

@@ -10,6 +10,7 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/replica/repair"
+	"cistern/segstore/storestatus"
 )
 
 // maxRepairWait is how long a replica spends fetching missing records before it starts following its leader.
@@ -159,10 +160,7 @@ func (l *localReplica) mayReset(fp *FetchPartition, response *FetchedPartition, 
 }
 
 // StarvedRange is a range of records that no replica has, and that a follower is blocked on.
-type StarvedRange struct {
-	First int64 `json:"first"`
-	Last  int64 `json:"last"`
-}
+type StarvedRange = storestatus.MissingRange
 
 // starvedTTL is how long a follower is considered blocked after its last request. A blocked follower retries
 // within maxFetchRetry.
@@ -180,7 +178,7 @@ func (l *localReplica) starvedRange() *StarvedRange {
 
 // recordStarved records that a follower is blocked on lost records. Each range is logged once.
 func (l *localReplica) recordStarved(c *segstore.CorruptError) {
-	current := StarvedRange{c.FirstOffset, c.LastOffset}
+	current := StarvedRange{First: c.FirstOffset, Last: c.LastOffset}
 	l.mu.Lock()
 	newRange := l.starvedAt == 0 || l.starved.First != current.First
 	l.starved, l.starvedAt = current, l.m.now()

@@ -67,7 +67,7 @@ func TestFollowerWaitsForDrainBeforeLostRecords(t *testing.T) {
 		fresh.startEmpty()
 		await.True(t, func() bool {
 			s := lead.m.Views()[0].Starved
-			return s != nil && *s == StarvedRange{70, 79}
+			return s != nil && *s == StarvedRange{First: 70, Last: 79}
 		}, "the leader to report that a follower is blocked")
 		time.Sleep(3 * tickInterval) // enough time for the follower to reset its log
 		if start, end := fresh.bounds(); start != 0 || end != 70 || site.isInSync(fresh) {

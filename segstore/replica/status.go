@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"cistern/gossip/metadata"
+	"cistern/segstore/storestatus"
 )
 
 // Status is this gateway's view of one partition.
@@ -123,13 +124,7 @@ type counts struct {
 }
 
 // Stats holds counters since the process started, as shown by `cistern status --json`.
-type Stats struct {
-	ISRChanges int64 `json:"isr_changes"`        // requested by this gateway
-	Elections  int64 `json:"elections"`          // won by this gateway
-	Broken     int64 `json:"partitions_stopped"` // partitions stopped because an invariant was violated
-	Repaired   int64 `json:"records_repaired"`   // records lost by the local disk and fetched from another replica
-	Scrubbed   int64 `json:"scrubbed_bytes"`     // bytes of records read to verify that they are still on disk
-}
+type Stats = storestatus.ReplicaStats
 
 // Stats returns the current values of the counters.
 func (m *Manager) Stats() Stats {

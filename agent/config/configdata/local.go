@@ -52,3 +52,12 @@ type Text struct {
 	Name string `json:"name"`
 	Text string `json:"text"`
 }
+
+// Layers are the inputs from which a gateway computed its configuration. Convert them to config.Layers to
+// repeat the computation.
+type Layers struct {
+	Local []Text            `json:"local"`          // the file, then the overlay
+	Site  string            `json:"site"`           // the TOML text of the site config; "" for none
+	Env   map[string]string `json:"env"`            // the environment variables that they use
+	Data  string            `json:"data,omitempty"` // see config.Sources.Data
+}
