@@ -105,7 +105,7 @@ func (f *fleetCommand) run(c *cobra.Command) error {
 	r := fleet.NewReader(client, f.topic, f.site)
 	defer r.Close()
 	if err := r.Load(c.Context()); err != nil && !f.canWait(err) {
-		return fleetError(err)
+		return err
 	}
 	if f.serve != "" {
 		return f.serveWebUI(c, r)
@@ -126,14 +126,6 @@ func (f *fleetCommand) run(c *cobra.Command) error {
 // canWait reports whether the command can continue despite err by waiting for the first report.
 func (f *fleetCommand) canWait(err error) bool {
 	return (f.watch || f.serve != "") && errors.Is(err, fleet.ErrNoTopic)
-}
-
-// fleetError adds the hint to an error from a Reader.
-func fleetError(err error) error {
-	if e, ok := errors.AsType[*fleet.Error](err); ok {
-		return withHint(err, e.Hint)
-	}
-	return err
 }
 
 func noSuchSite(name string) error {

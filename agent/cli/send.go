@@ -191,7 +191,7 @@ func submit(ctx context.Context, producer *sender.Sender, cmd *sender.Command, w
 	if errors.Is(err, sender.ErrUnknownOutcome) {
 		return &exitError{err, "if you send it again, it may arrive twice; its id in receipts is " + cmd.ID, exitPending}
 	}
-	return fleetError(err)
+	return err
 }
 
 // receiptLine prints a command's delivery receipts: on a single growing line on a terminal, and one per line

@@ -69,7 +69,7 @@ func (f *verifyCommand) run(c *cobra.Command) error {
 	defer reports.Close()
 	history := verify.History{}
 	if err := reports.LoadAll(c.Context(), history.Add); err != nil {
-		return fleetError(err)
+		return err
 	}
 	view, err := reports.View(c.Context(), "")
 	switch {
@@ -85,7 +85,7 @@ func (f *verifyCommand) run(c *cobra.Command) error {
 		Progress: func(read, total int64) { bar.showRecords(read, total, time.Now()) }})
 	bar.clear()
 	if err != nil {
-		return fleetError(err)
+		return err
 	}
 	return cmp.Or(printResult(c, result, showVerified), outcomeErrors[result.Outcome])
 }

@@ -15,20 +15,12 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/kafka"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 )
 
-// ErrNoTopic is the cause of an Error if the topic does not exist.
+// ErrNoTopic is the cause of a failure to read if the topic does not exist.
 var ErrNoTopic error = kerr.UnknownTopicOrPartition
-
-// Error is a failure to read the topic, with a hint on how to fix it. Its text includes the cause.
-type Error struct {
-	Err  error
-	Hint string // "" if the error text already includes the fix
-}
-
-func (e *Error) Error() string { return e.Err.Error() }
-func (e *Error) Unwrap() error { return e.Err }
 
 // isTransient reports whether err is likely to clear within seconds.
 func isTransient(err error) bool {
@@ -36,14 +28,14 @@ func isTransient(err error) bool {
 	return retriable || errors.Is(err, kafka.ErrUnknownBroker)
 }
 
-// explain returns err as an *Error, or nil for nil.
+// explain returns err as a *fault.Hinted, or nil for nil.
 func (r *Reader) explain(err error) error { return Explain(&r.config, r.topic, err) }
 
-// Explain wraps an error from reading a topic with the config c in an [*Error] that adds a hint. It returns
+// Explain wraps an error from reading a topic with the config c in a [*fault.Hinted] that adds a hint. It returns
 // nil if err is nil.
 func Explain(c *kafka.Config, topic string, err error) error {
 	is := func(e error) bool { return errors.Is(err, e) }
-	server, fault, hint := c.Brokers[0], "", ""
+	server, problem, hint := c.Brokers[0], "", ""
 	user, principal := c.Principal()
 	op, isDial := errors.AsType[*net.OpError](err)
 	isDial = isDial && op.Op == "dial"
@@ -51,41 +43,41 @@ func Explain(c *kafka.Config, topic string, err error) error {
 	case err == nil:
 		return nil
 	case is(ErrNoTopic):
-		fault = fmt.Sprintf("topic %q does not exist upstream: no gateway has reported yet", topic)
+		problem = fmt.Sprintf("topic %q does not exist upstream: no gateway has reported yet", topic)
 		hint = "gateways create it with their first report; if they are not allowed to, create it with `" + kafkasink.CreatePostsCommand(server, topic) + "`"
 	case is(kerr.TopicAuthorizationFailed):
-		fault = fmt.Sprintf("no permission to read upstream topic %q for %s", topic, user)
+		problem = fmt.Sprintf("no permission to read upstream topic %q for %s", topic, user)
 		hint = c.PermissionHint(fmt.Sprintf("allow it: `kafka-acls.sh --bootstrap-server %s --add --allow-principal %s --operation Read --topic %s`", server, principal, topic))
 	case is(kerr.SaslAuthenticationFailed) && c.SASL != nil && c.SASL.Mechanism == kafka.OAuthBearer:
-		fault, hint = "the upstream rejects the token", "renew token_file, or correct scope and extensions in [uplink.kafka.sasl]"
+		problem, hint = "the upstream rejects the token", "renew token_file, or correct scope and extensions in [uplink.kafka.sasl]"
 	case is(kerr.SaslAuthenticationFailed) && c.UsesIAM():
-		fault, hint = "MSK rejects the AWS credentials", kafka.IAMAuthHint
+		problem, hint = "MSK rejects the AWS credentials", kafka.IAMAuthHint
 	case is(kerr.SaslAuthenticationFailed), is(kafka.ErrAuth) && is(io.ErrUnexpectedEOF):
-		fault = fmt.Sprintf("the upstream rejects %s or the password", user)
+		problem = fmt.Sprintf("the upstream rejects %s or the password", user)
 		hint = "check the user, the password file and the mechanism"
 	case is(kafka.ErrTLS):
-		fault, hint = "the upstream requires TLS on this port", "use --tls, or enabled = true in [uplink.kafka.tls]"
+		problem, hint = "the upstream requires TLS on this port", "use --tls, or enabled = true in [uplink.kafka.tls]"
 	case is(kafka.ErrNoTLS):
-		fault, hint = "the upstream does not use TLS on this port", "specify its TLS port, or connect without TLS"
+		problem, hint = "the upstream does not use TLS on this port", "specify its TLS port, or connect without TLS"
 	case errors.As(err, new(x509.UnknownAuthorityError)):
-		fault = "the upstream's certificate is signed by an unknown CA"
+		problem = "the upstream's certificate is signed by an unknown CA"
 		hint = "specify the CA certificate with --ca-file, or as ca_file in [uplink.kafka.tls]"
 	case drain.CertificateHint(err) != "":
-		fault, hint = "no TLS connection to the upstream", drain.CertificateHint(err)
+		problem, hint = "no TLS connection to the upstream", drain.CertificateHint(err)
 	case is(io.ErrUnexpectedEOF) && c.TLS == nil:
-		fault, hint = "the upstream closed the connection", "this port may require TLS or a user: --tls, --user"
+		problem, hint = "the upstream closed the connection", "this port may require TLS or a user: --tls, --user"
 	case is(io.ErrUnexpectedEOF) && c.SASL == nil:
-		fault, hint = "the upstream closed the connection", "it may require a user: --user"
+		problem, hint = "the upstream closed the connection", "it may require a user: --user"
 	case is(kafka.ErrNoBroker):
-		fault = "the upstream is unreachable at " + strings.Join(c.Brokers, ", ")
+		problem = "the upstream is unreachable at " + strings.Join(c.Brokers, ", ")
 		hint = "check the address, and whether a firewall blocks it from this host"
 	case isDial:
-		fault = "an upstream broker is unreachable at its advertised address"
+		problem = "an upstream broker is unreachable at its advertised address"
 		hint = "make that address reachable from this host, or fix the broker's advertised.listeners"
 	default:
-		return &Error{Err: err}
+		return fault.WithHint(err, "") // the hints of commands are about gateways, not Kafka
 	}
-	return &Error{fmt.Errorf("%s (%w)", fault, err), hint}
+	return fault.WithHint(fmt.Errorf("%s (%w)", problem, err), hint)
 }
 
 // topicProblem returns a problem that concerns the topic rather than a gateway.
@@ -98,7 +90,7 @@ func behind(err error) Problem {
 	if err == nil {
 		return topicProblem(api.ReportsUnread, "They are still being read. If this persists, check the link to the upstream.")
 	}
-	if e, ok := errors.AsType[*Error](err); ok && e.Hint != "" {
+	if e, ok := errors.AsType[*fault.Hinted](err); ok && e.Hint != "" {
 		err = fmt.Errorf("%w; %s", err, e.Hint)
 	}
 	return topicProblem(api.ReportsUnread, "Reading them has failed: %s.", err)

@@ -26,6 +26,7 @@ import (
 	"cistern/firmware/hardware"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/docgen"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/incident"
 	"cistern/gossip/base/invariant"
 	"cistern/gossip/metadata"
@@ -502,7 +503,7 @@ func writeFleets(b *strings.Builder) {
 	twins[0].Report.ID, twins[1].Report.ID = "1", "2"
 	twins[1].Name, twins[1].Report.Gateway = "g1", "g1"
 	v := NewView(start, "", slices.Concat(newTestSite("0"), twins), disambiguateNames(start, twins), f.invalidReports(""), f.unread(),
-		behind(nil), behind(&Error{errors.New("no permission"), "allow it"}), r.createTime(), r.sampled(5000))
+		behind(nil), behind(fault.WithHint(errors.New("no permission"), "allow it")), r.createTime(), r.sampled(5000))
 	writeView(b, "trouble with the reports", v)
 	fmt.Fprintf(b, "  another site: %s\n", v.Sites[0].Summary.Text)
 }

@@ -86,7 +86,7 @@ func NewReader(c kafka.Config, topic, site string) *Reader {
 // Close closes the connections to the upstream.
 func (r *Reader) Close() { r.client.Close() }
 
-// Load reads all reports that are currently in the topic. Read failures have type [*Error].
+// Load reads all reports that are currently in the topic. Read failures come from [Explain].
 func (r *Reader) Load(ctx context.Context) error {
 	for end := time.Now().Add(retryTimeout); ; {
 		err := r.poll(ctx)

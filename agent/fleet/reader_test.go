@@ -23,6 +23,7 @@ import (
 	"cistern/agent/api"
 	"cistern/bridge/kafka"
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -128,24 +129,24 @@ func TestReaderErrors(t *testing.T) {
 		return kafka.Config{SASL: &kafka.SASL{Mechanism: kafka.ScramSHA512, User: user, Secret: func(context.Context) (string, error) { return password, nil }}}
 	}
 	for name, test := range map[string]struct {
-		opts        []kfake.Opt
-		topic       string
-		config      kafka.Config
-		fault, hint string
+		opts          []kfake.Opt
+		topic         string
+		config        kafka.Config
+		problem, hint string
 	}{
 		"read permission": {opts: users, topic: topic, config: login("reader", "secret")},
-		"no permission": {opts: users, topic: topic, config: login("other", "secret"), fault: `no permission to read upstream topic "cistern.status" for user "other"`,
+		"no permission": {opts: users, topic: topic, config: login("other", "secret"), problem: `no permission to read upstream topic "cistern.status" for user "other"`,
 			hint: "--add --allow-principal User:other --operation Read --topic cistern.status`"},
-		"wrong password": {opts: users, topic: topic, config: login("reader", "guess"), fault: `the upstream rejects user "reader" or the password`, hint: "check the user"},
-		"no user":        {opts: users, topic: topic, fault: "the upstream closed the connection", hint: "may require TLS or a user"},
-		"no topic":       {topic: "other", fault: `topic "other" does not exist upstream: no gateway has reported yet`, hint: "--create --topic other "},
+		"wrong password": {opts: users, topic: topic, config: login("reader", "guess"), problem: `the upstream rejects user "reader" or the password`, hint: "check the user"},
+		"no user":        {opts: users, topic: topic, problem: "the upstream closed the connection", hint: "may require TLS or a user"},
+		"no topic":       {topic: "other", problem: `topic "other" does not exist upstream: no gateway has reported yet`, hint: "--create --topic other "},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newUpstream(t, 1, "LogAppendTime", append(test.opts, kfake.NumBrokers(1))...)
 			test.config.Brokers = c.ListenAddrs()
 			r := NewReader(test.config, test.topic, "")
 			defer r.Close()
-			checkError(t, r, test.fault, test.hint)
+			checkError(t, r, test.problem, test.hint)
 		})
 	}
 	t.Run("unreachable", func(t *testing.T) {
@@ -160,9 +161,9 @@ func TestReaderErrors(t *testing.T) {
 // it.
 func TestReaderTLS(t *testing.T) {
 	for _, test := range []struct {
-		response    []byte // what the broker sends before it closes the connection
-		config      kafka.Config
-		fault, hint string
+		response      []byte // what the broker sends before it closes the connection
+		config        kafka.Config
+		problem, hint string
 	}{
 		{[]byte{21, 3, 3, 0, 2, 2, 80}, kafka.Config{}, "the upstream requires TLS on this port", "use --tls"}, // as Kafka 3.9 does
 		{nil, kafka.Config{TLS: func() *tls.Config { return &tls.Config{} }}, "the upstream does not use TLS on this port", "connect without TLS"},
@@ -182,26 +183,26 @@ func TestReaderTLS(t *testing.T) {
 		}()
 		test.config.Brokers = []string{l.Addr().String()}
 		r := NewReader(test.config, topic, "")
-		checkError(t, r, test.fault, test.hint)
+		checkError(t, r, test.problem, test.hint)
 		r.Close()
 		l.Close()
 	}
 }
 
 // checkError checks the error from Load, and that the view reports it as a problem.
-func checkError(t *testing.T, r *Reader, fault, hint string) {
+func checkError(t *testing.T, r *Reader, problem, hint string) {
 	t.Helper()
 	err := r.Load(await.Context(t))
 	v, _ := r.View(t.Context(), "")
-	if fault == "" {
+	if problem == "" {
 		if err != nil || len(v.Problems) > 0 {
 			t.Errorf("got %v, problems %+v", err, v.Problems)
 		}
 		return
 	}
-	e, ok := errors.AsType[*Error](err)
-	if !ok || !strings.HasPrefix(e.Error(), fault) || !strings.Contains(e.Hint, hint) {
-		t.Errorf("got %v with hint %+v, want %q with %q", err, e, fault, hint)
+	e, ok := errors.AsType[*fault.Hinted](err)
+	if !ok || !strings.HasPrefix(e.Error(), problem) || !strings.Contains(e.Hint, hint) {
+		t.Errorf("got %v with hint %+v, want %q with %q", err, e, problem, hint)
 	}
 	if len(v.Problems) != 1 || v.Problems[0].Code != api.ReportsUnread || !strings.Contains(v.Problems[0].Details[0], strings.Trim(hint[1:], "`")) || v.Summary.Healthy {
 		t.Errorf("got %+v, want the problem %s", v, api.ReportsUnread)

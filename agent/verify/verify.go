@@ -124,7 +124,7 @@ type verifier struct {
 	read, total  int64              // see Config.Progress
 }
 
-// Run reads the topics that the reports name. It returns an error, usually a [*fleet.Error], if Kafka can't be
+// Run reads the topics that the reports name. It returns an error, usually from [fleet.Explain], if Kafka can't be
 // read. A topic that is deleted or forbidden is a finding instead.
 func Run(ctx context.Context, c Config) (*Result, error) {
 	v := newVerifier(c)

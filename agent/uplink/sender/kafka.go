@@ -15,6 +15,7 @@ import (
 	"cistern/bridge/downlink"
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/kafka"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -255,18 +256,18 @@ func (s *Sender) readBatches(rest []byte) (next int64) {
 	}
 }
 
-// explain converts err to a *fleet.Error, or returns nil if err is nil. operation is the permission that was
+// explain converts err to a *fault.Hinted, or returns nil if err is nil. operation is the permission that was
 // needed on the topic.
 func (s *Sender) explain(err error, operation, topic string) error {
 	user, principal := s.config.Principal()
 	switch {
 	case errors.Is(err, kerr.UnknownTopicOrPartition):
-		return &fleet.Error{Err: fmt.Errorf("the Kafka cluster has no topic %q for the commands of site %q", topic, s.site),
-			Hint: "check --site, and topic in [downlink]; a site with [downlink] creates the topic when it first reaches the upstream"}
+		return fault.WithHint(fmt.Errorf("the Kafka cluster has no topic %q for the commands of site %q", topic, s.site),
+			"check --site, and topic in [downlink]; a site with [downlink] creates the topic when it first reaches the upstream")
 	case errors.Is(err, kerr.TopicAuthorizationFailed):
-		return &fleet.Error{Err: fmt.Errorf("%s lacks the %s permission on upstream topic %q", user, operation, topic),
-			Hint: s.config.PermissionHint(fmt.Sprintf("allow it: `kafka-acls.sh --bootstrap-server %s --add --allow-principal %s --operation %s --topic %s`",
-				s.config.Brokers[0], principal, operation, topic))}
+		return fault.WithHint(fmt.Errorf("%s lacks the %s permission on upstream topic %q", user, operation, topic),
+			s.config.PermissionHint(fmt.Sprintf("allow it: `kafka-acls.sh --bootstrap-server %s --add --allow-principal %s --operation %s --topic %s`",
+				s.config.Brokers[0], principal, operation, topic)))
 	}
 	return fleet.Explain(&s.config, topic, err)
 }
