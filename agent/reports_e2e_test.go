@@ -31,13 +31,13 @@ func TestReportsOfSite(t *testing.T) {
 	})
 	for _, g := range []*Agent{g0, g1.Agent} {
 		await.True(t, func() bool {
-			v, err := g.reporter.Reports.View(t.Context(), "")
-			return err == nil && len(v.Gateways) == 2 && v.Gateway == g.config.Gateway.Name && !slices.ContainsFunc(v.Gateways, func(one fleet.Gateway) bool {
+			v := g.reporter.Reports.View(t.Context(), "")
+			return len(v.Gateways) == 2 && v.Gateway == g.config.Gateway.Name && !slices.ContainsFunc(v.Gateways, func(one fleet.Gateway) bool {
 				return one.State != fleet.Alive || one.Report == nil
 			})
 		}, "the state of both gateways in the view of %s", g.config.Gateway.Name)
 	}
 	g1.g0.removeG1(t)
 	reader.await("tombstone of g1", func(latest map[string]*api.Report) bool { return latest["default/g1"] == nil })
-	await.True(t, func() bool { v, _ := g0.reporter.Reports.View(t.Context(), ""); return len(v.Gateways) == 1 }, "g1 to leave the view")
+	await.True(t, func() bool { v := g0.reporter.Reports.View(t.Context(), ""); return len(v.Gateways) == 1 }, "g1 to leave the view")
 }

@@ -24,7 +24,6 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/fleet"
 	"cistern/bridge/netutil/admission"
-	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
@@ -113,10 +112,7 @@ func (f *fleetCommand) run(c *cobra.Command) error {
 	if f.watch {
 		return f.repeat(c, r)
 	}
-	v, err := r.View(c.Context(), "")
-	if err != nil {
-		return err
-	}
+	v := r.View(c.Context(), "")
 	if f.site != "" && len(v.Gateways) == 0 {
 		return noSuchSite(f.site)
 	}
@@ -150,11 +146,8 @@ func (f *fleetCommand) repeat(c *cobra.Command, r *fleet.Reader) error {
 		defer quitOnKey(c.InOrStdin(), cancel)()
 	}
 	for {
-		v, err := r.View(ctx, "")
-		if err == nil {
-			err = f.show(out, &v, screen)
-		}
-		if err != nil {
+		v := r.View(ctx, "")
+		if err := f.show(out, &v, screen); err != nil {
 			return err
 		}
 		if retry.Sleep(ctx, interval) != nil {
@@ -217,11 +210,7 @@ func withMetrics(r *fleet.Reader, ui http.Handler) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/", ui)
 	mux.HandleFunc("GET /metrics", func(w http.ResponseWriter, request *http.Request) {
-		v, err := r.View(request.Context(), "")
-		if err != nil {
-			api.WriteError(w, request, fault.Unavailable.Wrap(err))
-			return
-		}
+		v := r.View(request.Context(), "")
 		w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 		v.WriteMetrics(w)
 	})

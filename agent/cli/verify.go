@@ -71,10 +71,8 @@ func (f *verifyCommand) run(c *cobra.Command) error {
 	if err := reports.LoadAll(c.Context(), history.Add); err != nil {
 		return err
 	}
-	view, err := reports.View(c.Context(), "")
+	view := reports.View(c.Context(), "")
 	switch {
-	case err != nil:
-		return err
 	case len(view.Sites) == 0:
 		return fmt.Errorf("topic %q has no status reports, which name the topics to check", f.topic)
 	case f.site != "" && !slices.ContainsFunc(view.Sites, func(s fleet.Site) bool { return s.Name == f.site }):

@@ -121,7 +121,7 @@ func (r *Reader) Follow(ctx context.Context) {
 
 // View returns the state of the gateways in a site, or in all sites if site is "", as of the last time the
 // topic was read.
-func (r *Reader) View(_ context.Context, site string) (View, error) {
+func (r *Reader) View(_ context.Context, site string) View {
 	r.mu.Lock()
 	read, err, measured, isCreateTime := r.read, r.err, r.clock.measured, r.isCreateTime
 	skipped := r.skipped
@@ -149,12 +149,12 @@ func (r *Reader) View(_ context.Context, site string) (View, error) {
 		v = r.fleet.View(now, site, append(more, allUnresponsive(now))...)
 	}
 	v.ReportedBy = "any client that may write to " + r.topic + "; reports are not signed"
-	return v, nil
+	return v
 }
 
 // History returns the last 24 hours for a site, or for all sites if site is "".
-func (r *Reader) History(_ context.Context, site string) (History, error) {
-	return r.fleet.History(r.now(), site), nil
+func (r *Reader) History(site string) History {
+	return r.fleet.History(r.now(), site)
 }
 
 // poll reads every partition to its end.

@@ -78,8 +78,7 @@ func (c upstream) produce(client *kgo.Client, reports ...*api.Report) {
 func (c upstream) load(r *Reader) (View, []string) {
 	c.t.Helper()
 	await.NoError(c.t, r.Load(await.Context(c.t)))
-	v, err := r.View(c.t.Context(), "")
-	await.NoError(c.t, err)
+	v := r.View(c.t.Context(), "")
 	return v, states(v)
 }
 
@@ -193,7 +192,7 @@ func TestReaderTLS(t *testing.T) {
 func checkError(t *testing.T, r *Reader, problem, hint string) {
 	t.Helper()
 	err := r.Load(await.Context(t))
-	v, _ := r.View(t.Context(), "")
+	v := r.View(t.Context(), "")
 	if problem == "" {
 		if err != nil || len(v.Problems) > 0 {
 			t.Errorf("got %v, problems %+v", err, v.Problems)
@@ -237,8 +236,7 @@ func TestArrivalTimes(t *testing.T) {
 		t.Helper()
 		await.NoError(t, r.readBatches(b, 0))
 		r.partitions[0].reached, r.read = time.Now(), time.Now()
-		v, err := r.View(t.Context(), "")
-		await.NoError(t, err)
+		v := r.View(t.Context(), "")
 		got := states(v)
 		for _, p := range v.Problems {
 			got = append(got, string(p.Code))

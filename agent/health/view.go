@@ -20,8 +20,8 @@ func (r *Reports) Interval() time.Duration {
 }
 
 // View implements webui.Source. It returns the site's gateways with their gossip states and current reports.
-func (r *Reports) View(ctx context.Context, _ string) (fleet.View, error) {
-	return r.view(ctx, false), nil
+func (r *Reports) View(ctx context.Context, _ string) fleet.View {
+	return r.view(ctx, false)
 }
 
 // WithoutDevices returns a webui.Source whose views do not name devices; see api.Report.WithoutDevices.
@@ -29,8 +29,8 @@ func (r *Reports) WithoutDevices() webui.Source { return withoutDevices{r} }
 
 type withoutDevices struct{ *Reports }
 
-func (r withoutDevices) View(ctx context.Context, _ string) (fleet.View, error) {
-	return r.view(ctx, true), nil
+func (r withoutDevices) View(ctx context.Context, _ string) fleet.View {
+	return r.view(ctx, true)
 }
 
 func (r *Reports) view(ctx context.Context, hidesDevices bool) fleet.View {
@@ -74,6 +74,6 @@ func (r *Reports) lastReportsOfAbsent(site *api.Site) (all []*api.Report) {
 }
 
 // History implements webui.Source.
-func (r *Reports) History(context.Context, string) (fleet.History, error) {
-	return r.fleet.History(time.Now(), ""), nil
+func (r *Reports) History(string) fleet.History {
+	return r.fleet.History(time.Now(), "")
 }

@@ -36,9 +36,9 @@ var files embed.FS
 // Source provides the data for the web UI. It must be safe for concurrent use.
 type Source interface {
 	// View returns the state of a site's gateways, or of all sites if site is "".
-	View(ctx context.Context, site string) (fleet.View, error)
+	View(ctx context.Context, site string) fleet.View
 	// History returns the last day's history of a site, or of all sites if site is "".
-	History(ctx context.Context, site string) (fleet.History, error)
+	History(site string) fleet.History
 }
 
 // Handler serves the web UI at /, and its data:
@@ -65,14 +65,14 @@ var queries = map[string]func(Source, *http.Request) (any, error){
 		if err != nil || rows < 0 {
 			return nil, fault.Invalid.Errorf("rows must be a number of sites, or 0 for all; got %q", r.FormValue("rows"))
 		}
-		v, err := s.View(r.Context(), r.FormValue("site"))
+		v := s.View(r.Context(), r.FormValue("site"))
 		if rows > 0 {
 			v.Shorten(r.FormValue("filter"), rows)
 		}
-		return v, err
+		return v, nil
 	},
 	"GET /api/v1/fleet/history": func(s Source, r *http.Request) (any, error) {
-		return s.History(r.Context(), r.FormValue("site"))
+		return s.History(r.FormValue("site")), nil
 	},
 }
 
@@ -142,8 +142,8 @@ var etag = sync.OnceValue(func() string {
 	return fmt.Sprintf(`W/"%x"`, sum.Sum(nil)[:8])
 })
 
-// Respond writes the result of a query as JSON, or its error. An error without a code means that the logs or the
-// upstream can't be read at the moment.
+// Respond writes the result of a query as JSON, or its error. An error without a code means that the logs
+// can't be read at the moment.
 func Respond(w http.ResponseWriter, r *http.Request, result any, err error) {
 	if err != nil {
 		api.WriteError(w, r, cmp.Or(fault.CodeOf(err), fault.Unavailable).Wrap(err))

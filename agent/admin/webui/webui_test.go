@@ -35,14 +35,14 @@ func TestWebUIIsSmall(t *testing.T) {
 	}
 }
 
-type source struct{ err error }
+type source struct{}
 
-func (s source) View(context.Context, string) (fleet.View, error) {
-	return fleet.View{Site: strings.Repeat("plant ", 1000)}, s.err
+func (s source) View(context.Context, string) fleet.View {
+	return fleet.View{Site: strings.Repeat("plant ", 1000)}
 }
 
-func (s source) History(_ context.Context, site string) (fleet.History, error) {
-	return fleet.History{Times: []int64{int64(len(site))}}, s.err
+func (s source) History(site string) fleet.History {
+	return fleet.History{Times: []int64{int64(len(site))}}
 }
 
 func get(t *testing.T, s Source, path string, header ...string) *httptest.ResponseRecorder {
@@ -70,20 +70,17 @@ func TestFilesAreCached(t *testing.T) {
 
 func TestResponses(t *testing.T) {
 	for path, test := range map[string]struct {
-		err  error
 		code int
 		body string
 	}{
-		"/":                              {nil, 200, "<!doctype html>"},
-		"/nothing":                       {nil, 404, ""},
-		"/api/v1/fleet":                  {nil, 200, `"site":"plant `},
-		"/api/v1/fleet?":                 {errors.New("no Kafka"), 503, `"detail":"no Kafka","code":"unavailable"`},
-		"/api/v1/fleet?rows=many":        {nil, 400, "rows must be a number"},
-		"/api/v1/fleet?rows=-1":          {nil, 400, "rows must be a number"},
-		"/api/v1/fleet/history?site=abc": {nil, 200, `"times":[3]`},
-		"/api/v1/fleet/history":          {errors.New("no Kafka"), 503, `"detail":"no Kafka","code":"unavailable"`},
+		"/":                              {200, "<!doctype html>"},
+		"/nothing":                       {404, ""},
+		"/api/v1/fleet":                  {200, `"site":"plant `},
+		"/api/v1/fleet?rows=many":        {400, "rows must be a number"},
+		"/api/v1/fleet?rows=-1":          {400, "rows must be a number"},
+		"/api/v1/fleet/history?site=abc": {200, `"times":[3]`},
 	} {
-		w := get(t, source{test.err}, path)
+		w := get(t, source{}, path)
 		if w.Code != test.code || !strings.Contains(w.Body.String(), test.body) {
 			t.Errorf("%s: got %d %.200s, want %d %s", path, w.Code, w.Body, test.code, test.body)
 		}
@@ -98,5 +95,13 @@ func TestResponses(t *testing.T) {
 func TestLargeResponsesAreCompressed(t *testing.T) {
 	if w := get(t, source{}, "/api/v1/fleet", "Accept-Encoding", "gzip, zstd"); w.Header().Get("Content-Encoding") != "gzip" || w.Body.Len() > 1000 {
 		t.Errorf("got %v and %d bytes, want gzip", w.Header(), w.Body.Len())
+	}
+}
+
+func TestFailedQueryIsUnavailable(t *testing.T) {
+	w := httptest.NewRecorder()
+	Respond(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/api/v1/topics", nil), nil, errors.New("no leader"))
+	if want := `"detail":"no leader","code":"unavailable"`; w.Code != 503 || !strings.Contains(w.Body.String(), want) {
+		t.Errorf("got %d %s, want 503 %s", w.Code, w.Body, want)
 	}
 }

@@ -206,8 +206,7 @@ func (s *offlineSite) wantVerified(want string, args ...string) {
 		if reports.Load(await.Context(s.t)) != nil {
 			return false // the topic may not exist yet
 		}
-		v, err := reports.View(s.t.Context(), "")
-		must(s.t, err)
+		v := reports.View(s.t.Context(), "")
 		return len(v.Gateways) == len(s.Gateways) && !slices.ContainsFunc(v.Gateways, isBehind)
 	}, "reports without a backlog")
 	s.wantResult(want, args...)

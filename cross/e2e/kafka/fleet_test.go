@@ -44,8 +44,7 @@ func TestReportsInCompactedTopic(t *testing.T) {
 	defer r.Close()
 	for range 2 { // the second time, the reader follows the topic
 		must(t, r.Load(await.Context(t)))
-		v, err := r.View(t.Context(), "")
-		must(t, err)
+		v := r.View(t.Context(), "")
 		got := ""
 		for _, g := range v.Gateways {
 			got += fmt.Sprintf("%s %s %d\n", g.Name, g.State, g.Report.Backlog.Records)

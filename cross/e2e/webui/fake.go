@@ -42,7 +42,7 @@ func (p *plant) backlog(number int, at time.Time) int64 {
 }
 
 // View implements webui.Source.
-func (p *plant) View(_ context.Context, site string) (fleet.View, error) {
+func (p *plant) View(_ context.Context, site string) fleet.View {
 	now := time.Now()
 	var all []fleet.Gateway
 	for n := range p.gateways {
@@ -51,11 +51,11 @@ func (p *plant) View(_ context.Context, site string) (fleet.View, error) {
 		}
 	}
 	if p.isFleet() {
-		return fleet.NewView(now, site, all), nil
+		return fleet.NewView(now, site, all)
 	}
 	v := fleet.NewView(now, all[0].Site, all)
 	v.Gateway = all[0].Name
-	return v, nil
+	return v
 }
 
 func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
@@ -101,7 +101,7 @@ func (p *plant) gateway(n int, now time.Time) fleet.Gateway {
 }
 
 // History implements webui.Source.
-func (p *plant) History(_ context.Context, site string) (h fleet.History, _ error) {
+func (p *plant) History(site string) (h fleet.History) {
 	gateways, now := p.gateways, time.Now()
 	if site != "" {
 		gateways = min(gateways, perSite)
@@ -113,7 +113,7 @@ func (p *plant) History(_ context.Context, site string) (h fleet.History, _ erro
 		h.Times, h.Records, h.In, h.Out = append(h.Times, at.Unix()), append(h.Records, &records), append(h.In, &in), append(h.Out, &out)
 		h.Partial = append(h.Partial, false)
 	}
-	return h, nil
+	return h
 }
 
 // Status implements admin.Gatherer.

@@ -24,12 +24,12 @@ type frozenFleet struct {
 	now   time.Time
 }
 
-func (f *frozenFleet) View(_ context.Context, site string) (fleet.View, error) {
-	return f.fleet.View(f.now, site), nil
+func (f *frozenFleet) View(_ context.Context, site string) fleet.View {
+	return f.fleet.View(f.now, site)
 }
 
-func (f *frozenFleet) History(_ context.Context, site string) (fleet.History, error) {
-	return f.fleet.History(f.now, site), nil
+func (f *frozenFleet) History(site string) fleet.History {
+	return f.fleet.History(f.now, site)
 }
 
 // startOutage serves the reports of the last 40 minutes. The site "dark" has been offline for 10 minutes, and so has

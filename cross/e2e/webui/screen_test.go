@@ -14,13 +14,13 @@ import (
 // troubled is a plant with three problems that share a code, and a long summary.
 type troubled struct{ *plant }
 
-func (p troubled) View(ctx context.Context, site string) (fleet.View, error) {
-	v, err := p.plant.View(ctx, site)
+func (p troubled) View(ctx context.Context, site string) fleet.View {
+	v := p.plant.View(ctx, site)
 	v.Summary = api.Summary{Severity: api.Failing, Headline: "packaging-hall-gateway-1 and packaging-hall-gateway-2 are down.",
 		Safety: "New messages are rejected. 1,119 messages have only one copy."}
 	v.Problems = []fleet.Problem{v.Problems[0], v.Problems[0], v.Problems[0]}
 	v.Problems[1].Code, v.Problems[2].Code = api.QuotaExceeded, api.SourceDown
-	return v, err
+	return v
 }
 
 // During a fault, the first screen has the summary and the plot, and no internals.
