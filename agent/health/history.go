@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"cistern/agent/admin/tail"
 	"cistern/agent/api"
 	"cistern/agent/fleet"
 	"cistern/gossip/metadata"
@@ -109,34 +110,13 @@ func (r *Reports) loadHistory(now time.Time) {
 	if log == nil {
 		return
 	}
-	next := log.OffsetForTime(log.StartOffset(), now.Add(-24*time.Hour).UnixMilli())
-	var buf []byte
-	for next < log.HighWatermark() {
-		var err error
-		if buf, err = log.ReadPaced(next, buf[:0], 64<<10); err != nil || len(buf) == 0 {
-			return // part of the chart will be missing
+	first := log.OffsetForTime(log.StartOffset(), now.Add(-24*time.Hour).UnixMilli())
+	stored := tail.Range{Log: log, Partition: statusPartition, Next: first, End: log.HighWatermark()}
+	// After an error, part of the chart is missing.
+	_ = stored.Emit(context.Background(), "#", func(record *api.TailRecord) error {
+		if record.Value != nil {
+			r.fleet.Restore(record.Key, []byte(*record.Value), record.Time)
 		}
-		for rest := buf; len(rest) > 0; {
-			var one []byte
-			if one, rest, err = batch.Next(rest); err != nil {
-				return
-			}
-			h, err := batch.ParseHeader(one)
-			if err != nil {
-				return
-			}
-			next = h.NextOffset()
-			r.addBatch(one)
-		}
-	}
-}
-
-// addBatch adds the reports in a batch to the fleet.
-func (r *Reports) addBatch(b []byte) {
-	for record, err := range batch.Records(b, batch.MaxDecodedBytes) {
-		if err != nil {
-			return
-		}
-		r.fleet.Restore(string(record.Key), record.Value, time.UnixMilli(record.Timestamp))
-	}
+		return nil
+	})
 }
