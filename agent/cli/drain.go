@@ -219,7 +219,7 @@ func showDrain(b *strings.Builder, p colors, d *api.Document, wide bool) {
 	}
 	all := drainedPartitions(d)
 	for i := range all {
-		all[i].state = drainState(d, &all[i])
+		all[i].StateText = drainState(d, &all[i])
 	}
 	showPartitions(b, d, all, wide, drainNote, columns...)
 }
@@ -246,7 +246,7 @@ func dlqLine(a *api.DLQ) string {
 func drainState(d *api.Document, p *partitionJSON) string {
 	switch {
 	case d.Site == nil || p.drainedHere || p.Paused:
-		return p.state
+		return p.StateText
 	case p.Drainer != "":
 		return "at " + p.Drainer
 	}

@@ -1,8 +1,6 @@
 package cli
 
 import (
-	"strings"
-
 	"github.com/spf13/cobra"
 
 	"cistern/agent/api"
@@ -29,24 +27,6 @@ func readCommand(c *cobra.Command, run func(c *cobra.Command, client *api.Client
 	globalString(c, "node", &node)
 	return gatewayCommand(c, func(c *cobra.Command, client *api.Client, args []string) error {
 		return run(c, client.ForGateway(node), args)
-	})
-}
-
-// statusCommand sets up c as a command that prints part of the gateway's status. choose selects the part,
-// which is printed by show or as JSON.
-func statusCommand[T any](c *cobra.Command, choose func(*api.Document, []string) (T, error), show func(b *strings.Builder, p colors, d *api.Document, part T, wide bool)) *cobra.Command {
-	var wide bool
-	wideFlag(c, &wide)
-	return readCommand(withJSON(c), func(c *cobra.Command, client *api.Client, args []string) error {
-		d, err := client.Status(c.Context())
-		if err != nil {
-			return err
-		}
-		part, err := choose(d, args)
-		if err != nil {
-			return err
-		}
-		return printResult(c, part, func(b *strings.Builder, p colors, part T) { show(b, p, d, part, wide) })
 	})
 }
 

@@ -17,7 +17,6 @@ type partitionJSON struct {
 
 	siteOnly    bool   // never drained
 	origin      string // the stream's name at the gateway's previous site; "" for a stream that is in use
-	state       string // for the column STATE
 	hasReplica  bool   // this gateway has a replica
 	drainedHere bool   // this gateway drains it
 }
@@ -36,7 +35,7 @@ func (p *partitionJSON) title(wide bool) string {
 func allPartitions(d *api.Document) []partitionJSON {
 	all := []partitionJSON{}
 	for s, p := range d.Partitions() {
-		all = append(all, partitionJSON{s.Name, *p, s.SiteOnly, s.Origin, p.StateText, d.Site == nil || p.Role != "", d.Drains(p)})
+		all = append(all, partitionJSON{s.Name, *p, s.SiteOnly, s.Origin, d.Site == nil || p.Role != "", d.Drains(p)})
 	}
 	return all
 }
@@ -54,7 +53,7 @@ func devicePartitions(d *api.Document) []partitionJSON {
 // cells has a function for each column that a table of partitions can have. It returns the text of
 // the cell, or "" if this gateway does not know it.
 var cells = map[string]func(p *partitionJSON) string{
-	"STATE":     func(p *partitionJSON) string { return p.state },
+	"STATE":     func(p *partitionJSON) string { return p.StateText },
 	"LEADER":    func(p *partitionJSON) string { return p.Leader },
 	"EPOCH":     func(p *partitionJSON) string { return human.Count(p.LeaderEpoch) },
 	"REPLICAS":  func(p *partitionJSON) string { return strings.Join(p.Replicas, ", ") },

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"cistern/agent/api"
-	"cistern/agent/config/configdata"
 	"cistern/agent/fleet"
 	"cistern/gossip/base/human"
 )
@@ -187,26 +186,13 @@ func showFleet(b *strings.Builder, p colors, v *fleet.View, wide bool) {
 	t.add("versions", versionCounts(v))
 	if v.Site != "" {
 		t.add("complete", "up to "+completeText(v.Sites[0].Completeness, v.Time))
-		for _, o := range latestChanges(v.Gateways) {
+		latest := slices.MinFunc(v.Gateways, func(a, b fleet.Gateway) int { return cmp.Compare(a.SeenSeconds, b.SeenSeconds) })
+		for _, o := range latest.Report.Changes {
 			t.add("config", describeOutcome(o))
 		}
 	}
 	t.add("reports", "by "+v.ReportedBy)
 	t.write(b, p)
-}
-
-// latestChanges returns the config changes sent via the upstream, as listed in a site's latest report.
-func latestChanges(gateways []fleet.Gateway) []configdata.Outcome {
-	var latest *fleet.Gateway
-	for i, g := range gateways {
-		if g.Report != nil && (latest == nil || g.SeenSeconds < latest.SeenSeconds) {
-			latest = &gateways[i]
-		}
-	}
-	if latest == nil {
-		return nil
-	}
-	return latest.Report.Changes
 }
 
 // maxSites is the number of sites that are listed. maxSite is the number of characters of their names.

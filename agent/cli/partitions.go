@@ -35,12 +35,24 @@ lost, it can elect one that is missing some records:
 `
 
 func newPartitions() *cobra.Command {
-	c := statusCommand(&cobra.Command{
+	var wide bool
+	c := readCommand(withJSON(&cobra.Command{
 		Use:   "partitions [STREAM]",
 		Short: "list the leader and the replicas of each partition",
 		Long:  partitionsHelp,
 		Args:  arguments(0, 1, "one STREAM at most, or: partitions elect STREAM/PARTITION"),
-	}, choosePartitions, showReplicas)
+	}), func(c *cobra.Command, client *api.Client, args []string) error {
+		d, err := client.Status(c.Context())
+		if err != nil {
+			return err
+		}
+		chosen, err := choosePartitions(d, args)
+		if err != nil {
+			return err
+		}
+		return printResult(c, chosen, func(b *strings.Builder, p colors, all []partitionJSON) { showReplicas(b, p, d, all, wide) })
+	})
+	wideFlag(c, &wide)
 	c.AddCommand(newElect())
 	return c
 }

@@ -137,7 +137,7 @@ func explainStart(err error, gateway *gatewayFlags) error {
 // changed later.
 func newLog(w io.Writer, c config.Log) (*slog.Logger, *slog.LevelVar) {
 	level := new(slog.LevelVar)
-	setLevel(level, c.Level)
+	_ = level.UnmarshalText([]byte(c.Level)) // the config was checked
 	return slog.New(slog.NewTextHandler(w, &slog.HandlerOptions{Level: level})), level
 }
 
@@ -175,7 +175,7 @@ func (r *reloader) reload() {
 		}
 		return
 	}
-	setLevel(r.level, next.Log.Level)
+	_ = r.level.UnmarshalText([]byte(next.Log.Level)) // the config was checked
 	var later []string
 	for _, key := range r.running.Changes(&next) {
 		if key != "log.level" && !r.running.IsReloaded(key, &next) {
@@ -186,11 +186,4 @@ func (r *reloader) reload() {
 	if len(later) > 0 {
 		r.log.Warn("SIGHUP: these changes need a restart", "keys", strings.Join(later, ", "))
 	}
-}
-
-// setLevel sets the log level to a name that was checked before.
-func setLevel(v *slog.LevelVar, name string) {
-	var level slog.Level
-	_ = level.UnmarshalText([]byte(name))
-	v.Set(level)
 }

@@ -304,9 +304,5 @@ func describeReceipt(r *downlink.Receipt, now time.Time) string {
 	if r.User != "" {
 		step += " (user " + r.User + ")"
 	}
-	at, layout := r.Time.In(now.Location()), time.TimeOnly
-	if at.Format(time.DateOnly) != now.Format(time.DateOnly) {
-		layout = time.DateTime
-	}
-	return human.Printable(step) + " " + at.Format(layout)
+	return human.Printable(step) + " " + timeOfDay(r.Time, now)
 }

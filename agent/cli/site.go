@@ -68,11 +68,8 @@ func findMember(s *api.Site, name string) (*api.Member, error) {
 	if m := s.Member(name); m != nil {
 		return m, nil
 	}
-	return nil, errNoMember(name, s.Names(func(*api.Member) bool { return true }))
-}
-
-func errNoMember(name string, members []string) error {
-	return withHint(fault.NotFound.Errorf("the site has no gateway %q", name), "it has "+strings.Join(members, ", "))
+	members := s.Names(func(*api.Member) bool { return true })
+	return nil, withHint(fault.NotFound.Errorf("the site has no gateway %q", name), "it has "+strings.Join(members, ", "))
 }
 
 func showSite(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wide bool) {

@@ -28,21 +28,14 @@ const defaultInviteTTL = time.Hour
 
 func newSiteInvite() *cobra.Command {
 	var ttl time.Duration
-	var gateway gatewayFlags
-	c := &cobra.Command{
+	c := gatewayCommand(&cobra.Command{
 		Use:   "invite",
 		Short: "print the command with which a new gateway joins",
 		Long:  siteInviteHelp,
 		Args:  arguments(0, 0, "no arguments"),
-		RunE: func(c *cobra.Command, _ []string) error {
-			client, err := gateway.client()
-			if err != nil {
-				return gateway.explainService(err)
-			}
-			return gateway.explainService(printInvitation(c, client, ttl))
-		},
-	}
-	gateway.addClientFlags(c)
+	}, func(c *cobra.Command, client *api.Client, _ []string) error {
+		return printInvitation(c, client, ttl)
+	})
 	c.Flags().DurationVar(&ttl, "ttl", defaultInviteTTL, "the `TIME` until the code expires")
 	return c
 }

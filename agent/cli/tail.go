@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"bufio"
 	"cmp"
 	"encoding/base64"
 	"encoding/json"
@@ -112,17 +111,12 @@ func checkTail(q *api.TailQuery, from, since string) error {
 }
 
 func runTail(c *cobra.Command, client *api.Client, q api.TailQuery, asJSON bool) error {
-	out := bufio.NewWriter(c.OutOrStdout())
-	show := showRecord
-	if asJSON {
-		show = func(w io.Writer, _ colors, r *api.TailRecord) error { return json.NewEncoder(w).Encode(r) }
-	}
-	p := newColors(c.OutOrStdout())
+	out, p := c.OutOrStdout(), newColors(c.OutOrStdout())
 	err := client.Tail(c.Context(), q, func(r *api.TailRecord) error {
-		if err := show(out, p, r); err != nil {
-			return err
+		if asJSON {
+			return json.NewEncoder(out).Encode(r)
 		}
-		return out.Flush()
+		return showRecord(out, p, r)
 	})
 	if c.Context().Err() != nil {
 		return nil // Ctrl-C is the normal way to stop, not an error
