@@ -3,6 +3,7 @@ package fleet
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"cistern/agent/api"
 	"cistern/bridge/status"
@@ -82,7 +83,7 @@ func (s scope) devices(problems []Problem) Stage {
 // upstream returns the last stage. It counts as working if any gateway is connected to it, unless another
 // gateway in the site warns of an outage, because an idle gateway is slow to notice one.
 func (s scope) upstream(problems []Problem) Stage {
-	outage := s.isSite && s.any((*Gateway).hasOutage)
+	outage := s.isSite && slices.ContainsFunc(s.gateways, Gateway.hasOutage)
 	kind, configured := "", false
 	for i := range s.gateways {
 		g := &s.gateways[i]
@@ -101,6 +102,6 @@ func (s scope) upstream(problems []Problem) Stage {
 }
 
 // hasOutage reports whether the gateway's uplink is down and no other gateway is covering for it.
-func (g *Gateway) hasOutage() bool {
+func (g Gateway) hasOutage() bool {
 	return g.State == Alive && g.warns(api.UplinkDown) && g.Report.Uplink != status.UplinkUp
 }

@@ -191,12 +191,7 @@ func splitBySite(problems []Problem) (perSite map[string][]Problem, rest []Probl
 }
 
 func index(all []Problem, code api.Code) int {
-	for i := range all {
-		if all[i].Code == code {
-			return i
-		}
-	}
-	return -1
+	return slices.IndexFunc(all, func(p Problem) bool { return p.Code == code })
 }
 
 // indexOf returns the index of a gateway in a single site's problem, or -1. It searches only as many gateways

@@ -131,7 +131,7 @@ func (s scope) progress() string {
 		return messagesAre(d.FewCopies) + " not fully replicated yet."
 	case d != api.Durability{}:
 		return "Some replicas are not in sync yet."
-	case !s.any(func(g *Gateway) bool { return g.Report != nil && g.Report.Uplink != status.UplinkNone }):
+	case !slices.ContainsFunc(s.gateways, func(g Gateway) bool { return g.Report != nil && g.Report.Uplink != status.UplinkNone }):
 		return "Messages are safe here, but no upstream is configured."
 	case b.Records > 0 && b.OldestSeconds >= minBacklogAge && !b.AtMost:
 		return messagesAre(b.Records) + " in the backlog."
@@ -203,15 +203,6 @@ func oneCopyText(n int64) string {
 		return "1 message has only one copy."
 	}
 	return human.Plural(n, "message") + " have only one copy."
-}
-
-func (s scope) any(holds func(*Gateway) bool) bool {
-	for i := range s.gateways {
-		if holds(&s.gateways[i]) {
-			return true
-		}
-	}
-	return false
 }
 
 // isCutOff reports whether the gateway, which must have a report, can't reach a majority of its site.
