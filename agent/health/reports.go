@@ -280,15 +280,9 @@ func sendsFor(d *api.Document, other report) bool {
 	if other.uplink == status.UplinkUp || other.id != "" && other.id != d.Gateway.ID { // a different ID means that it has not joined yet
 		return false
 	}
-	for _, m := range d.Site.Members { // sorted by name
-		if m.Self {
-			return true
-		}
-		if m.State == api.MemberAlive && m.Uplink == status.UplinkUp {
-			return false
-		}
-	}
-	return false
+	maySend := func(m api.Member) bool { return m.Self || m.State == api.MemberAlive && m.Uplink == status.UplinkUp }
+	first := slices.IndexFunc(d.Site.Members, maySend) // they are sorted by name
+	return first >= 0 && d.Site.Members[first].Self
 }
 
 // post sends a report upstream, or a tombstone if value is nil. It reports whether it succeeded.
@@ -367,12 +361,7 @@ func (r *Reports) collect(ctx context.Context, d *api.Document, next time.Durati
 func (r *Reports) collectOthers(ctx context.Context, site *api.Site) (all []report) {
 	ctx, cancel := context.WithTimeout(ctx, collectTimeout)
 	defer cancel()
-	var others []string
-	for _, m := range site.Members {
-		if !m.Self && m.State == api.MemberAlive {
-			others = append(others, m.Name)
-		}
-	}
+	others := site.Names(func(m *api.Member) bool { return !m.Self && m.State == api.MemberAlive })
 	for _, reply := range api.Ask(r.cfg.Site, others, func(c *api.Client) ([]byte, error) { return c.Report(ctx) }) {
 		var known api.Report
 		if reply.Err != nil || json.Unmarshal(reply.Response, &known) != nil {

@@ -89,33 +89,29 @@ func (s *Partitions) describePartitions(d *api.Document, image *metadata.Image) 
 	for _, v := range s.Replicas.Views() {
 		views[v.Partition] = v
 	}
-	for i := range d.Streams {
-		stream := &d.Streams[i]
-		for k := range stream.Partitions {
-			p := &stream.Partitions[k]
-			id := metadata.PartitionID{Stream: stream.Name, Partition: p.Partition}
-			adopted := metadata.IsAdopted(stream.Name) && image.Partition(id) != nil
-			if stream.Origin != "" && !adopted {
-				c, _ := s.Store.Stream(stream.Name)
-				p.Replication = s.orphanReplication()
-				p.WantedCopies = controller.Replicas(c, max(len(image.Members), s.Expect))
-				continue
-			}
-			if state := image.Partition(id); state != nil {
-				p.Replication = replication(state, image)
-				p.WantedCopies = controller.Replicas(image.Streams[stream.Name].Config, len(image.Members))
-				p.MinInsync = controller.MinInsync(image.Streams[stream.Name].Config, state.Settled())
-			}
-			if by, _, epoch := image.Drainer(id); by != metadata.NoNode && !stream.SiteOnly {
-				p.Drainer, p.DrainEpoch = image.NameOf(by), epoch
-			}
-			if p.State == "" && !stream.SiteOnly && drain.IsPaused(image.Drains[id].Cursor) { // paused on another gateway
-				p.State, p.Paused = status.DrainPaused, true
-			}
-			if v, ok := views[id]; ok {
-				s.describeView(p, &v, image)
-				p.Reason = cmp.Or(v.Broken, p.Reason)
-			}
+	for stream, p := range d.Partitions() {
+		id := stream.ID(p)
+		adopted := metadata.IsAdopted(stream.Name) && image.Partition(id) != nil
+		if stream.Origin != "" && !adopted {
+			c, _ := s.Store.Stream(stream.Name)
+			p.Replication = s.orphanReplication()
+			p.WantedCopies = controller.Replicas(c, max(len(image.Members), s.Expect))
+			continue
+		}
+		if state := image.Partition(id); state != nil {
+			p.Replication = replication(state, image)
+			p.WantedCopies = controller.Replicas(image.Streams[stream.Name].Config, len(image.Members))
+			p.MinInsync = controller.MinInsync(image.Streams[stream.Name].Config, state.Settled())
+		}
+		if by, _, epoch := image.Drainer(id); by != metadata.NoNode && !stream.SiteOnly {
+			p.Drainer, p.DrainEpoch = image.NameOf(by), epoch
+		}
+		if p.State == "" && !stream.SiteOnly && drain.IsPaused(image.Drains[id].Cursor) { // paused on another gateway
+			p.State, p.Paused = status.DrainPaused, true
+		}
+		if v, ok := views[id]; ok {
+			s.describeView(p, &v, image)
+			p.Reason = cmp.Or(v.Broken, p.Reason)
 		}
 	}
 }

@@ -114,13 +114,10 @@ func (o *Upstream) describeDLQ(d *api.Document) {
 		running = o.Drain.Status().Partitions
 	}
 	d.DLQ = o.dlq.status(running)
-	for i := range d.Streams {
-		s := &d.Streams[i]
-		for k := range s.Partitions {
-			if p := &s.Partitions[k]; s.Origin == "" {
-				p.InDLQ = here[metadata.PartitionID{Stream: s.Name, Partition: p.Partition}]
-				s.InDLQ += p.InDLQ
-			}
+	for s, p := range d.Partitions() {
+		if s.Origin == "" {
+			p.InDLQ = here[s.ID(p)]
+			s.InDLQ += p.InDLQ
 		}
 	}
 }

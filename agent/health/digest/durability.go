@@ -29,13 +29,9 @@ func Durability(d *api.Document) api.Durability {
 	if q := d.DLQ; q != nil && len(d.Site.Members) > 1 {
 		x.FewCopies, x.OneCopy = q.Records, q.Records
 	}
-	for i := range d.Streams {
-		s := &d.Streams[i]
-		if s.SiteOnly {
-			continue
-		}
-		for k := range s.Partitions {
-			countCopies(d, &x, s, &s.Partitions[k])
+	for s, p := range d.Partitions() {
+		if !s.SiteOnly {
+			countCopies(d, &x, s, p)
 		}
 	}
 	return x
