@@ -59,11 +59,11 @@ type ReplayableRange struct {
 // Add merges the range of another log into s.
 func (s *ReplayableRange) Add(o ReplayableRange) {
 	s.HasRecords = s.HasRecords || o.HasRecords
-	s.Oldest, s.Newest, s.CompleteFrom = earlier(s.Oldest, o.Oldest), later(s.Newest, o.Newest), later(s.CompleteFrom, o.CompleteFrom)
+	s.Oldest, s.Newest, s.CompleteFrom = Earlier(s.Oldest, o.Oldest), later(s.Newest, o.Newest), later(s.CompleteFrom, o.CompleteFrom)
 }
 
-// earlier returns the earlier of two times, ignoring zero values.
-func earlier(a, b time.Time) time.Time {
+// Earlier returns the earlier of two times, ignoring zero values.
+func Earlier(a, b time.Time) time.Time {
 	if a.IsZero() || !b.IsZero() && b.Before(a) {
 		return b
 	}

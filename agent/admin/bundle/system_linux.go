@@ -1,6 +1,7 @@
 package bundle
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -45,10 +46,6 @@ func Kernel(w io.Writer) error {
 	if err != nil {
 		return fmt.Errorf("the kernel's log can't be read: %w; `sudo dmesg` shows it", err)
 	}
-	for _, line := range hardwareLines.FindAll(text[:n], -1) {
-		if _, err := w.Write(line); err != nil {
-			return err
-		}
-	}
-	return nil
+	_, err = w.Write(bytes.Join(hardwareLines.FindAll(text[:n], -1), nil))
+	return err
 }

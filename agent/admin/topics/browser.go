@@ -7,6 +7,7 @@ import (
 	"cistern/agent/admin/tail"
 	"cistern/agent/api"
 	"cistern/bridge/record"
+	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -81,5 +82,5 @@ func problemText(err error) string {
 	if err == nil {
 		return ""
 	}
-	return truncate(err.Error(), 500)
+	return human.Shorten(err.Error(), 500)
 }

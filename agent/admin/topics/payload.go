@@ -26,14 +26,6 @@ func newPayload(start string, size int) Payload {
 	return p
 }
 
-// truncate returns at most n bytes of a text.
-func truncate(text string, n int) string {
-	if len(text) <= n {
-		return text
-	}
-	return trimPartialRune(text[:n])
-}
-
 // trimPartialRune removes an incomplete UTF-8 sequence from the end of s.
 func trimPartialRune(s string) string {
 	for i := len(s) - 1; i >= max(0, len(s)-utf8.UTFMax); i-- {

@@ -123,23 +123,14 @@ const bufferDivisor = 8
 
 // DeviceMemory returns the memory budget for device messages in bytes, or 0 to use the MQTT server's default.
 func DeviceMemory() int {
-	ram := availableMemory()
-	if ram == 0 {
+	ram := min(totalMemory(), cgroupMemory(os.DirFS("/")))
+	if ram == math.MaxUint64 { // unknown
 		return 0
 	}
 	return int(min(ram/bufferDivisor, maxDeviceMemory))
 }
 
 const maxDeviceMemory = 64 << 20
-
-// availableMemory returns the memory available to this process in bytes, or 0 if it is unknown.
-func availableMemory() uint64 {
-	total := min(totalMemory(), cgroupMemory(os.DirFS("/")))
-	if total == math.MaxUint64 {
-		return 0
-	}
-	return total
-}
 
 // cgroupMemory returns the lowest memory limit of this process's cgroup and its ancestors in bytes, or
 // math.MaxUint64 if there is none. Such a limit comes from systemd's MemoryMax or from a container. A

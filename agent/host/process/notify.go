@@ -17,10 +17,7 @@ func Notify(state string) error {
 	if socket == "" {
 		return nil
 	}
-	if socket[0] == '@' { // the abstract namespace
-		socket = "\x00" + socket[1:]
-	}
-	c, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: socket, Net: "unixgram"})
+	c, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: socket, Net: "unixgram"}) // package net knows that @ is the abstract namespace
 	if err != nil {
 		return fmt.Errorf("NOTIFY_SOCKET: %w", err)
 	}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"runtime"
-	"runtime/metrics"
 	"syscall"
 
 	"cistern/agent/api"
@@ -15,14 +14,12 @@ import (
 
 // Status returns the memory usage and CPU time of this process.
 func Status() api.Process {
-	sample := []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}}
-	metrics.Read(sample)
 	rss, anonymous := residentBytes()
 	return api.Process{
 		PID:            os.Getpid(),
 		RSSBytes:       rss,
 		AnonymousBytes: anonymous,
-		HeapBytes:      int64(sample[0].Value.Uint64()),
+		HeapBytes:      int64(readMetric("/memory/classes/heap/objects:bytes")),
 		Goroutines:     runtime.NumGoroutine(),
 		CPUSeconds:     cpuSeconds(),
 	}

@@ -27,7 +27,7 @@ func Describe(log Log, bootAt func(boot string) (int64, bool)) (s status.Replaya
 	if !ok {
 		deleted = time.Now()
 	}
-	s.CompleteFrom = earlier(s.Oldest, deleted.Truncate(time.Millisecond))
+	s.CompleteFrom = status.Earlier(s.Oldest, deleted.Truncate(time.Millisecond))
 	return s
 }
 
@@ -39,12 +39,4 @@ func headerAt(log Log, offset int64, shaper *rebatch.Shaper) (h batch.Header, ok
 	shaper.Correct(b)
 	h, err = batch.ParseHeader(b)
 	return h, err == nil && !h.ClockUnset()
-}
-
-// earlier returns the earlier of two times, ignoring a zero one.
-func earlier(a, b time.Time) time.Time {
-	if a.IsZero() || !b.IsZero() && b.Before(a) {
-		return b
-	}
-	return a
 }
