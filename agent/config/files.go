@@ -90,13 +90,12 @@ func (c *Config) resolve(d *document) {
 // File is a file referenced by the configuration.
 type File struct {
 	Key, Path string
-	IsSecret  bool // other users must not be able to read it
 }
 
 // Files returns the files that c references, sorted by option.
 func (c *Config) Files() (all []File) {
 	for _, f := range c.files() {
-		all = append(all, File{f.key, *f.path, f.isSecret()})
+		all = append(all, File{f.key, *f.path})
 	}
 	return all
 }

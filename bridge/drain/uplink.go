@@ -56,7 +56,7 @@ func (s *UplinkState[T]) SetState(state string, err error) {
 	var none T
 	s.conn = none
 	if err != nil {
-		s.state.LastError, s.state.LastErrorAt = reasonText(err), s.now()
+		s.state.LastError = reasonText(err)
 	}
 	if state == status.UplinkDown && s.logged != state {
 		s.logged = state

@@ -53,7 +53,6 @@ type Uplink struct {
 
 	Ups          int64           `json:"-"` // number of times the connection has come up
 	LastResponse time.Time       `json:"-"`
-	LastErrorAt  time.Time       `json:"-"`
 	Awaited      PendingResponse `json:"-"`
 }
 

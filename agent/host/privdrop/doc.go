@@ -10,7 +10,7 @@
 //	AsRoot(f)             an exception, for one goroutine: the administrator's own files, systemctl
 //	Leave()
 //
-// [Do] combines the first, second and last steps. Files created in between belong to the user, as they
+// [User.Do] combines the second and last steps. Files created in between belong to the user, as they
 // should. CLI commands get this by default: gatewayFlags.load in agent/cli calls Enter before it returns the
 // path of a data directory.
 //

@@ -59,8 +59,8 @@ func TestFind(t *testing.T) {
 func TestDoHasOnlyThePermissionsOfTheUser(t *testing.T) {
 	newTree(t)
 	await.NoError(t, os.Symlink("../secret", "data/link"))
-	await.NoError(t, Do("data", func() error {
-		await.NoError(t, Do("data", func() error { return nil })) // a nested call must not end the outer one
+	await.NoError(t, Find("data").Do(func() error {
+		await.NoError(t, Find("data").Do(func() error { return nil })) // a nested call must not end the outer one
 		if _, err := os.ReadFile("data/link"); !errors.Is(err, fs.ErrPermission) {
 			t.Errorf("a link to a file of root: got %v, want %v", err, fs.ErrPermission)
 		}
@@ -90,7 +90,7 @@ func TestAsRootIsForOneGoroutine(t *testing.T) {
 				t.Errorf("another goroutine: got %v, want %v", err, fs.ErrPermission)
 			}
 		}
-		if Do("data", func() error { return nil }) == nil {
+		if Find("data").Do(func() error { return nil }) == nil {
 			t.Error("Do has called its function as root")
 		}
 		return readSecret()
@@ -151,7 +151,7 @@ func TestDialOnlyReachesTheUser(t *testing.T) {
 		}
 		return err
 	}
-	await.NoError(t, errors.Join(listen("etc/daemon"), os.Symlink("../etc/daemon", "data/link"), Do("data", func() error { return listen("data/own") })))
+	await.NoError(t, errors.Join(listen("etc/daemon"), os.Symlink("../etc/daemon", "data/link"), Find("data").Do(func() error { return listen("data/own") })))
 	for path, want := range map[string]error{"data/own": nil, "etc/daemon": nil, "data/link": ErrUntrustedSocket} {
 		c, err := Dial(t.Context(), new(net.Dialer), path)
 		if !errors.Is(err, want) {

@@ -209,9 +209,6 @@ func (u *User) Do(f func() error) error {
 	return f()
 }
 
-// Do calls f with the permissions of the user who controls a directory: see Find.
-func Do(dir string, f func() error) error { return Find(dir).Do(f) }
-
 // AsRoot calls f with root's permissions, if the process has entered a user. Only the calling goroutine and
 // the child processes that it starts have them. f must not use a path that the user controls, or has chosen.
 func AsRoot[T any](f func() (T, error)) (T, error) {

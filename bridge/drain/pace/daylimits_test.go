@@ -299,8 +299,9 @@ func TestRamp(t *testing.T) {
 // The ramp-up also ends if there is no cap. Afterwards there is no limit.
 func TestRampEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		lim := New(Config{RampUp: true})
-		lim.Up(24 * time.Hour)
+		kept, u := memory{State: State{UpAt: noon.Add(-24 * time.Hour)}}, uplink{noon, true}
+		lim := New(kept.config(Config{RampUp: true, Uplink: u.state, Now: wallAt(noon)}))
+		lim.Poll()
 		<-lim.Reserve(Class{}, 100<<20).Granted() // 400 s at the initial rate
 		start := time.Now()
 		<-lim.Reserve(Class{}, 1).Granted()

@@ -80,7 +80,7 @@ type Config struct {
 	Load func() State
 	Save func(m State, durable bool)
 	// Uplink reports whether the uplink is up, and since when. It is called about once a second and must not
-	// block. If it is nil, the caller has to call [Limiter.Up] instead.
+	// block. If it is nil, there is no ramp-up.
 	Uplink func() (since time.Time, up bool)
 
 	// Wire returns how many bytes this gateway has written to and read from the link. It must not block, and

@@ -223,7 +223,6 @@ func TestNilLimiter(t *testing.T) {
 	p.Lost()
 	p.Cancel()
 	lim.Poll()
-	lim.Up(time.Hour)
 	lim.Close()
 	if !lim.Status().Open {
 		t.Error("a nil limiter is closed, want open")

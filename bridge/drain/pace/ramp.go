@@ -45,20 +45,6 @@ func (r *ramp) markUp(since, wall time.Time, clockSet bool) time.Duration {
 	return max(0, since.Sub(upAt))
 }
 
-// Up tells the limiter that the uplink is back after an outage of the given length. It is not needed if
-// Config.Uplink is set.
-func (l *Limiter) Up(outage time.Duration) {
-	if l == nil {
-		return
-	}
-	now := time.Now()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.refill(now)
-	l.rampAfter(outage, now)
-	l.serve(now)
-}
-
 // rampAfter starts a ramp-up if the outage was long.
 func (l *Limiter) rampAfter(outage time.Duration, now time.Time) {
 	if !l.cfg.RampUp || outage < RampAfter {
