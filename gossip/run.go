@@ -63,12 +63,7 @@ func (m *Membership) Run(ctx context.Context) error {
 // publishLoop gossips this gateway's Meta after each change. It has its own goroutine because memberlist's
 // UpdateNode blocks until the new Meta has been sent.
 func (m *Membership) publishLoop(ctx context.Context, list *memberlist.Memberlist) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-m.republish:
-		}
+	for retry.Await(ctx, m.republish) == nil {
 		// If this times out, the next push/pull carries the new Meta.
 		_ = m.spread(list, list.UpdateNode, republishInterval)
 		if retry.Sleep(ctx, republishInterval) != nil {
@@ -88,12 +83,7 @@ const (
 func (m *Membership) spreadLoop(ctx context.Context, list *memberlist.Memberlist) {
 	changed, unwatch := m.roster.watchers.Watch()
 	defer unwatch()
-	for {
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return
-		}
+	for retry.Await(ctx, changed) == nil {
 		for range spreadBursts {
 			m.probeSome(list)
 			if retry.Sleep(ctx, spreadInterval) != nil {

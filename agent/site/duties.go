@@ -222,12 +222,7 @@ func (s *Site) markRemoved() {
 // registrar calls announce for each signal on wake, until ctx is canceled.
 func (s *Site) registrar(ctx context.Context, wake <-chan struct{}) {
 	lastError := ""
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-wake:
-		}
+	for retry.Await(ctx, wake) == nil {
 		err := s.announce(ctx)
 		if errors.Is(err, metadata.ErrStaleIncarnation) {
 			s.skipIncarnations()

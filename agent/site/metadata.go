@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/gossip/quorum"
 )
@@ -140,10 +141,8 @@ func (s *Site) CreateTable(ctx context.Context, c metadata.StreamConfig) error {
 		if _, ok := s.Stream(c.Name); ok {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-changed:
+		if err := retry.Await(ctx, changed); err != nil {
+			return err
 		}
 	}
 }

@@ -211,10 +211,7 @@ func (o *Orphans) AwaitAdoption(ctx context.Context) {
 		return isOrphan && o.cfg.Replicas.Image().Streams[c.Name] == nil && slices.ContainsFunc(o.logs(c), hasBacklog)
 	}
 	for !o.cfg.Standalone && ctx.Err() == nil && slices.ContainsFunc(o.cfg.Store.Streams(), unknown) {
-		select {
-		case <-applied:
-		case <-ctx.Done():
-		}
+		_ = retry.Await(ctx, applied)
 	}
 }
 

@@ -58,9 +58,7 @@ func (k *Keeper) Run(ctx context.Context) error {
 	k.unregistered, k.unreached, k.uplinks = map[string]time.Time{}, map[string]time.Time{}, uplinks{}
 	k.Policy = cmp.Or(k.Policy, controller.DefaultPolicy())
 	k.Logger = cmp.Or(k.Logger, k.Quorum.c.Logger)
-	select {
-	case <-k.Quorum.started:
-	case <-ctx.Done():
+	if retry.Await(ctx, k.Quorum.started) != nil {
 		return nil
 	}
 	// reconcileServers runs in its own goroutine because it waits for gateways that may not respond, and that must

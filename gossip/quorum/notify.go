@@ -42,12 +42,7 @@ func (n *notifier) committed(l *raft.Log) {
 
 // run starts notify for every follower after each commit, until ctx is canceled.
 func (n *notifier) run(ctx context.Context) {
-	for {
-		select {
-		case <-n.event:
-		case <-ctx.Done():
-			return
-		}
+	for retry.Await(ctx, n.event) == nil {
 		if n.q.raft.State() != raft.Leader {
 			continue
 		}

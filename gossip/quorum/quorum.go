@@ -110,10 +110,7 @@ func (q *Quorum) Run(ctx context.Context) error {
 	q.tasks.spawn(func() { q.notifier.run(serving) })
 	close(q.started)
 
-	select {
-	case <-ctx.Done():
-	case <-q.restored.diverged:
-	}
+	_ = retry.Await(ctx, q.restored.diverged)
 	close(q.stopping)
 	start := time.Now()
 	q.transferLeadership()
@@ -208,9 +205,7 @@ func (q *Quorum) watchLeader(ctx context.Context) {
 	defer q.raft.DeregisterObserver(o)
 	for {
 		q.watch.Wake()
-		select {
-		case <-events:
-		case <-ctx.Done():
+		if retry.Await(ctx, events) != nil {
 			return
 		}
 	}

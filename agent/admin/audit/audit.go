@@ -407,10 +407,7 @@ func (l *Log) Flush(ctx context.Context) {
 		if empty {
 			return
 		}
-		select {
-		case <-moved:
-		case <-ctx.Done():
-		}
+		_ = retry.Await(ctx, moved)
 	}
 }
 
