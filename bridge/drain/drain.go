@@ -288,9 +288,7 @@ func (d *Drainer) watchUplink(ctx context.Context) {
 			d.requestCheck()
 		}
 		d.notifyAttempts()
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
+		if retry.Await(ctx, tick.C) != nil {
 			return
 		}
 	}

@@ -471,9 +471,7 @@ func (l *lookup) recordAt(ctx context.Context, offset int64) (r storedRecord, ok
 	moved, cancel := l.log.Watch()
 	defer cancel()
 	for l.log.HighWatermark() <= offset {
-		select {
-		case <-moved:
-		case <-ctx.Done():
+		if retry.Await(ctx, moved) != nil {
 			return r, false
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"cistern/bridge/status"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
 
@@ -226,10 +227,8 @@ func (p *partition) withFlowsStopped(ctx context.Context, change func() error) e
 	}()
 	if t != nil {
 		t.stop()
-		select {
-		case <-t.ended:
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := retry.Await(ctx, t.ended); err != nil {
+			return err
 		}
 	}
 	return change()

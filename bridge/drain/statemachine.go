@@ -219,10 +219,7 @@ func (p *partition) run(ctx context.Context) {
 		p.mu.Unlock()
 		switch {
 		case t == nil:
-			select {
-			case <-hold:
-			case <-ctx.Done():
-			}
+			_ = retry.Await(ctx, hold)
 			continue
 		case paused:
 			<-flowCtx.Done()
@@ -287,10 +284,7 @@ func (p *partition) backfill(ctx context.Context, wait bool) {
 		case !wait:
 			return
 		default:
-			select {
-			case <-p.rangeAdded:
-			case <-ctx.Done():
-			}
+			_ = retry.Await(ctx, p.rangeAdded)
 		}
 	}
 }
@@ -457,10 +451,7 @@ func (f *flow) awaitRecord(ctx context.Context, offset int64) bool {
 	defer cancel()
 	for f.log.HighWatermark() <= offset && ctx.Err() == nil {
 		f.setState(status.DrainIdle, "")
-		select {
-		case <-ctx.Done():
-		case <-moved:
-		}
+		_ = retry.Await(ctx, moved)
 	}
 	return ctx.Err() == nil
 }
@@ -733,10 +724,8 @@ func (a *attempt) run(ctx context.Context) error {
 func (a *attempt) awaitPosition(ctx context.Context, moved <-chan struct{}) error {
 	for a.next > a.log.HighWatermark() {
 		a.setState(status.DrainIdle, "")
-		select {
-		case <-moved:
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := retry.Await(ctx, moved); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -107,10 +107,8 @@ func (s *Sink) waitForRefresh(ctx context.Context, wait time.Duration, up bool) 
 	defer timer.Stop()
 	if up {
 		// All calls to RetryNow during this delay are coalesced into one request.
-		select {
-		case <-ctx.Done():
+		if retry.Await(ctx, timer.C) != nil {
 			return false
-		case <-timer.C:
 		}
 		timer.Reset(ProbeInterval)
 	}

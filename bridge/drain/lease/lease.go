@@ -5,6 +5,8 @@ import (
 	"errors"
 	"sync"
 	"time"
+
+	"cistern/gossip/base/retry"
 )
 
 // Protocol timing, which must be the same on all gateways. See the package documentation.
@@ -178,10 +180,7 @@ func (l *Lease) keepAlive(ctx context.Context) {
 	ticker := time.NewTicker(checkInterval)
 	defer ticker.Stop()
 	for {
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-		}
+		_ = retry.Await(ctx, ticker.C)
 		if l.endIfUnused(ctx.Err() != nil) {
 			l.release(context.WithoutCancel(ctx))
 			return
