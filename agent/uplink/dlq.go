@@ -98,9 +98,6 @@ func (q *dlq) checkOpen() error {
 }
 
 func (q *dlq) close() error {
-	if q == nil {
-		return nil
-	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.closed = true
@@ -176,9 +173,6 @@ func (q *dlq) sets() (all []*rejectedSet) {
 
 // currentSets is like sets, but acquires q.mu itself.
 func (q *dlq) currentSets() []*rejectedSet {
-	if q == nil {
-		return nil
-	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.sets()

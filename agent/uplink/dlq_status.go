@@ -30,9 +30,6 @@ func (q *dlq) partitions() map[metadata.PartitionID]int64 {
 // status describes the dead letters, given the partitions that the drain is running. It returns nil if the
 // queue is empty and healthy.
 func (q *dlq) status(running []status.PartitionDrain) *api.DLQ {
-	if q == nil {
-		return nil
-	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	out := &api.DLQ{Streams: map[string]int64{}}
@@ -81,9 +78,6 @@ func (s *rejectedSet) addReasons(out *api.DLQ) {
 
 // losses returns the dead letters that were lost on disk.
 func (q *dlq) losses() []segstore.Loss {
-	if q == nil {
-		return nil
-	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.store == nil {

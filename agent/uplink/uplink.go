@@ -78,7 +78,7 @@ type Upstream struct {
 	network     dialer.Dialer // opens all connections of the uplink
 	testDial    dialFunc      // replaces network.Dial; nil outside tests
 	load        linkLoad
-	dlq         *dlq                              // nil before Open
+	dlq         *dlq                              // empty before Open
 	ages        timeCache                         // of the first undrained records
 	lastDrained timeCache                         // of the last drained records
 	subscriber  atomic.Pointer[client.Subscriber] // nil until StartBridge is called
@@ -87,7 +87,7 @@ type Upstream struct {
 
 // New returns an Upstream. Until Open is called, it can only check the uplink's config.
 func New(c Config) *Upstream {
-	o := &Upstream{cfg: c, config: c.File, store: c.Store, site: c.Site, log: c.Logger, replaying: make(chan struct{}, 1)}
+	o := &Upstream{cfg: c, config: c.File, store: c.Store, site: c.Site, log: c.Logger, dlq: new(dlq), replaying: make(chan struct{}, 1)}
 	cursors := CursorsConfig{
 		Store: c.Store, Replicas: c.Replicas, Quorum: c.Quorum, Standalone: c.Standalone, Logger: c.Logger,
 		Add: o.addDrain, Remove: func(p metadata.PartitionID) <-chan struct{} { return o.Drain.Remove(p) },
