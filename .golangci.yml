@@ -19,7 +19,7 @@ linters:
         - {name: cistern/bridge/mqtt/session.encode, tag: msgpack, arg-pos: 0}
         - {name: cistern/gossip/quorum.encode, tag: msgpack, arg-pos: 1}
         - {name: cistern/gossip/quorum.readFrame, tag: msgpack, arg-pos: 1}
-        - {name: cistern/bridge/auth/users.writeJSON, tag: json, arg-pos: 1}
+        - {name: cistern/gossip/base/atomicfile.WriteJSON, tag: json, arg-pos: 1}
         - {name: (*cistern/agent/install/service.Service).SaveBackup, tag: json, arg-pos: 1}
     nolintlint: {require-explanation: true, require-specific: true}
     staticcheck: {checks: [all, -QF*, -ST1000, -ST1003, -ST1016, -ST1020, -ST1021, -ST1022]} # QF are refactorings for editors

@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -64,14 +63,11 @@ func (s *Seed) Write(data string) error {
 	if previous, _ := readSeed(path); s.Own == nil {
 		s.Own = previous.Own
 	}
-	return atomicfile.Write(path, func(f *os.File) error { return json.NewEncoder(f).Encode(s) })
+	return atomicfile.WriteJSON(path, s)
 }
 
 func readSeed(path string) (s Seed, err error) {
-	text, err := os.ReadFile(path)
-	if err == nil {
-		err = json.Unmarshal(text, &s)
-	}
+	err = atomicfile.ReadJSON(path, &s)
 	return s, err
 }
 

@@ -3,7 +3,6 @@ package health
 import (
 	"context"
 	"encoding/json"
-	"os"
 	"path/filepath"
 	"time"
 
@@ -94,18 +93,13 @@ const PowerFile = "power-fail.json"
 
 // SavePowerFail records a power failure in the data directory, so that the status can show it.
 func SavePowerFail(data string, p *api.PowerFail) error {
-	text, err := json.Marshal(p)
-	if err != nil {
-		return err
-	}
-	return atomicfile.WriteBytes(filepath.Join(data, PowerFile), text)
+	return atomicfile.WriteJSON(filepath.Join(data, PowerFile), p)
 }
 
 // LastPowerFail returns the last power failure, or nil if there was none.
 func LastPowerFail(data string) *api.PowerFail {
 	p := new(api.PowerFail)
-	text, err := os.ReadFile(filepath.Join(data, PowerFile))
-	if err != nil || json.Unmarshal(text, p) != nil {
+	if atomicfile.ReadJSON(filepath.Join(data, PowerFile), p) != nil {
 		return nil
 	}
 	return p

@@ -43,11 +43,7 @@ func (m AddressBook) Save(c *config.Config) error {
 }
 
 func (m AddressBook) write(data string) error {
-	text, err := json.Marshal(m)
-	if err != nil {
-		return err
-	}
-	return atomicfile.WriteBytes(filepath.Join(data, addressBookFile), text)
+	return atomicfile.WriteJSON(filepath.Join(data, addressBookFile), m)
 }
 
 // loadAddressBook returns the zero value if the file is missing, is damaged, or belongs to a site with different

@@ -3,9 +3,7 @@ package audit
 import (
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 
@@ -32,9 +30,7 @@ type FileWatch struct {
 // WatchFiles returns a FileWatch for the given paths.
 func (l *Log) WatchFiles(paths []string) *FileWatch {
 	w := &FileWatch{log: l, paths: paths, watch: textfile.NewWatch(paths...)}
-	if text, err := os.ReadFile(filepath.Join(l.config.Data, checksumsFile)); err == nil {
-		_ = json.Unmarshal(text, &w.checksums) // a damaged file is treated like a first start
-	}
+	_ = atomicfile.ReadJSON(filepath.Join(l.config.Data, checksumsFile), &w.checksums) // a damaged file is treated like a first start
 	return w
 }
 
@@ -61,6 +57,5 @@ func (w *FileWatch) Poll() {
 		w.log.Add(Record{Who: "unknown", Via: ViaFiles, Action: "files.edit", Details: map[string][]string{"files": slices.Compact(edited)}, Result: OK})
 	}
 	w.checksums = checksums
-	text, _ := json.Marshal(checksums)                                               // a map of strings can't fail
-	_ = atomicfile.WriteBytes(filepath.Join(w.log.config.Data, checksumsFile), text) // otherwise the next start records the edit again
+	_ = atomicfile.WriteJSON(filepath.Join(w.log.config.Data, checksumsFile), checksums) // otherwise the next start records the edit again
 }

@@ -1,7 +1,6 @@
 package service
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -220,23 +219,15 @@ func (s *Service) Install(change Change) error {
 
 // SaveBackup saves a value as JSON in BackupDir.
 func (s *Service) SaveBackup(name string, value any) error {
-	text, err := json.Marshal(value)
-	if err != nil {
-		return err
-	}
 	if err := errors.Join(atomicfile.MkdirAll(filepath.Dir(s.Path(BackupDir)), 0o755), atomicfile.MkdirAll(s.Path(BackupDir), 0o700)); err != nil {
 		return err
 	}
-	return atomicfile.WriteBytes(s.backupPath(name), text)
+	return atomicfile.WriteJSON(s.backupPath(name), value)
 }
 
 // LoadBackup reads a value saved by [Service.SaveBackup]. It returns [fs.ErrNotExist] if there is none.
 func (s *Service) LoadBackup(name string, value any) error {
-	text, err := os.ReadFile(s.backupPath(name))
-	if err != nil {
-		return err
-	}
-	return json.Unmarshal(text, value)
+	return atomicfile.ReadJSON(s.backupPath(name), value)
 }
 
 // DeleteBackup deletes a value saved by [Service.SaveBackup]. If name is the name of a change, the change can no longer

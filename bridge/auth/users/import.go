@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -69,26 +68,14 @@ type inputs struct {
 // [Store] later adds those that the site does not already have. Errors come from the file system.
 func CarryOver(store *segstore.Store, data string) error {
 	path, rows := filepath.Join(data, carriedFile), map[string]string{}
-	_ = readJSON(path, &rows) // exists only if an earlier startup was interrupted
+	_ = atomicfile.ReadJSON(path, &rows) // exists only if an earlier startup was interrupted
 	for name, row := range table.New(table.Config{Name: userlist.Table, Store: store, MaxBytes: tableBytes, Choose: chooseRow(nil, "")}).Range("") {
 		rows[name] = string(row)
 	}
 	if len(rows) == 0 {
 		return nil
 	}
-	return writeJSON(path, rows)
-}
-
-func readJSON(path string, v any) error {
-	text, err := os.ReadFile(path)
-	if err != nil {
-		return err
-	}
-	return json.Unmarshal(text, v)
-}
-
-func writeJSON(path string, v any) error {
-	return atomicfile.Write(path, func(f *os.File) error { return json.NewEncoder(f).Encode(v) })
+	return atomicfile.WriteJSON(path, rows)
 }
 
 func (s *Store) openInputs() (err error) {
@@ -99,7 +86,7 @@ func (s *Store) openInputs() (err error) {
 	}
 	var rows map[string]string
 	for name, into := range map[string]any{importedFile: &s.imported, carriedFile: &rows} {
-		if err := readJSON(s.path(name), into); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := atomicfile.ReadJSON(s.path(name), into); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			s.config.Logger.Error("a list of users can't be read; check the users with `cistern user`", incident.StateLost.Attr(), "file", s.path(name), "error", err)
 		}
 	}
@@ -238,7 +225,7 @@ func (s *Store) importInputs(ctx context.Context) error {
 		s.reportImport(rows)
 	}
 	if s.file != nil && (last == nil || !maps.Equal(last, next.Hashes)) {
-		if err := writeJSON(s.path(importedFile), next); err != nil {
+		if err := atomicfile.WriteJSON(s.path(importedFile), next); err != nil {
 			return err
 		}
 	}

@@ -2,6 +2,7 @@
 package atomicfile
 
 import (
+	"encoding/json"
 	"errors"
 	"io/fs"
 	"os"
@@ -88,6 +89,20 @@ func inherit(f *os.File, path string) error {
 		return f.Chmod(0o640)
 	}
 	return nil
+}
+
+// WriteJSON is like Write but takes a value, which it encodes as JSON.
+func WriteJSON(path string, v any) error {
+	return Write(path, func(f *os.File) error { return json.NewEncoder(f).Encode(v) })
+}
+
+// ReadJSON decodes the file that WriteJSON wrote. Errors come from the file system or from [json.Unmarshal].
+func ReadJSON(path string, v any) error {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(text, v)
 }
 
 // MkdirAll creates a directory and any missing parents, and syncs the parents. Without that, a power loss
