@@ -396,7 +396,7 @@ func (s *Server) scan(ctx context.Context, p metadata.PartitionID, from int64, v
 // record.
 func visitBatches(batches []byte, next int64, visit func(*batch.Record)) (int64, error) {
 	for len(batches) > 0 {
-		one, rest, err := batch.Next(batches)
+		header, one, rest, err := batch.Cut(batches)
 		if err != nil {
 			return next, err
 		}
@@ -408,7 +408,6 @@ func visitBatches(batches []byte, next int64, visit func(*batch.Record)) (int64,
 				visit(&r)
 			}
 		}
-		header, _ := batch.ParseHeader(one) // Records has already validated it
 		next, batches = header.NextOffset(), rest
 	}
 	return next, nil

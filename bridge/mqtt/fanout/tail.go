@@ -117,14 +117,11 @@ func (t *tail) read(buf *[]byte) (err error) {
 		return err
 	}
 	for rest := *buf; len(rest) > 0; {
-		var one []byte
-		if one, rest, err = batch.Next(rest); err != nil {
-			return err
-		}
-		header, err := batch.ParseHeader(one)
+		header, one, after, err := batch.Cut(rest)
 		if err != nil {
 			return err
 		}
+		rest = after
 		for r, err := range batch.Records(one, batch.MaxDecodedBytes) {
 			if err != nil { // the batch was already invalid when it was stored
 				t.skip(header.NextOffset(), err)

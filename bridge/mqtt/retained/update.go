@@ -224,14 +224,11 @@ func (i *Index) collect(p metadata.PartitionID, log fanout.Log, from, end int64)
 			continue
 		}
 		for rest := buf; len(rest) > 0; {
-			var one []byte
-			if one, rest, err = batch.Next(rest); err != nil {
-				return nil, 0, err
-			}
-			header, err := batch.ParseHeader(one)
+			header, one, after, err := batch.Cut(rest)
 			if err != nil {
 				return nil, 0, err
 			}
+			rest = after
 			if err := c.read(p, &records, one, next); err != nil {
 				i.warnLost(p, next, header.NextOffset(), err)
 			}
