@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"cistern/agent/part"
+	"cistern/gossip/base/retry"
 )
 
 // supervisor runs an agent's parts and stops them in reverse order.
@@ -111,10 +112,8 @@ func (s *supervisor) stopMatching(limit time.Duration, matches func(part.ID) boo
 }
 
 func (p *runningPart) stop(limit time.Duration) error {
-	select {
-	case <-p.done:
+	if retry.IsReady(p.done) {
 		return nil // already exited; its error went to failed
-	default:
 	}
 	p.cancel()
 	timer := time.NewTimer(limit)

@@ -3,10 +3,12 @@ package uplink
 import (
 	"bytes"
 	"math"
+	"slices"
 
 	"cistern/bridge/drain/mqttsink"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/topicmap"
 	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
@@ -107,12 +109,7 @@ func (o *Upstream) restorable(yield func(*record.Message) bool) {
 	rules := o.config.Uplink.MQTT.Topics
 	outbound, inbound := rules.ToRemote(), rules.Inbound()
 	isInbound := func(topic string) bool {
-		for _, r := range inbound {
-			if packet.Match(r.LocalFilter(), topic) {
-				return true
-			}
-		}
-		return false
+		return slices.ContainsFunc(inbound, func(r topicmap.Rule) bool { return packet.Match(r.LocalFilter(), topic) })
 	}
 	for _, log := range o.store.Logs() {
 		p := log.Partition()

@@ -1,6 +1,9 @@
 package status
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // SkipFilter selects records of one partition that the drain must not send. It holds offsets rather than times,
 // because a record's timestamp can change once the clock is set.
@@ -42,12 +45,7 @@ const maxSamples = 5
 
 // NeedsSample reports whether a record with this topic should be added to the samples.
 func (r *RecordSamples) NeedsSample(topic string) bool {
-	for _, s := range r.Samples {
-		if s.Topic == topic {
-			return false
-		}
-	}
-	return len(r.Samples) < maxSamples
+	return len(r.Samples) < maxSamples && !slices.ContainsFunc(r.Samples, func(s RecordSample) bool { return s.Topic == topic })
 }
 
 func (r *RecordSamples) add(o RecordSamples) {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -197,10 +198,5 @@ func (g *guard) checkSuback(body []byte) bool {
 	if codes == 0 || len(body) != 2+codes {
 		return false
 	}
-	for _, code := range body[2:] {
-		if code > 2 && code != 0x80 {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(body[2:], func(code byte) bool { return code > 2 && code != 0x80 })
 }

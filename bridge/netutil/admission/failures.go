@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"maps"
 	"net/netip"
 	"sync"
 	"time"
@@ -54,11 +55,7 @@ func (f *Failures) Add(a netip.Addr, now time.Time) {
 
 // prune removes the buckets that are full. If that does not free any space, it removes all of them.
 func (f *Failures) prune(now time.Time) {
-	for a, b := range f.from {
-		if b.TokensAt(now) >= float64(f.burst) {
-			delete(f.from, a)
-		}
-	}
+	maps.DeleteFunc(f.from, func(_ netip.Addr, b *rate.Limiter) bool { return b.TokensAt(now) >= float64(f.burst) })
 	if len(f.from) >= maxFailures {
 		clear(f.from)
 	}
