@@ -24,6 +24,7 @@ import (
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/auth/users"
 	"cistern/bridge/drain/preflight"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/metadata"
 	"cistern/gossip/transport/sitekey"
 	"cistern/segstore"
@@ -196,7 +197,7 @@ func (a *Agent) checkSocket(dataIsUsable bool) error {
 	}
 	dir := filepath.Dir(s.Socket)
 	if _, err := os.Stat(dir); err != nil && a.config.Status.Socket != "" {
-		return &config.StartError{Key: "socket in [status]", Err: err, Hint: "create that directory, or omit socket"}
+		return fault.WithHint(fmt.Errorf("socket in [status]: %w", err), "create that directory, or omit socket")
 	}
 	return listen.Explain("", admin.TrySocket(s.Socket, probePath(dir)))
 }

@@ -18,6 +18,7 @@ import (
 	"cistern/agent/host/process"
 	"cistern/bridge/netutil/admission"
 	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 	"cistern/gossip/quorum"
 	"cistern/segstore"
@@ -96,7 +97,7 @@ func (a *Agent) checkDataDir() error {
 		return nil
 	}
 	if process.IsService() {
-		return &config.StartError{Key: "data in [gateway]", Err: fmt.Errorf("%s is in memory, on %s: a power cut would delete acknowledged records", data, kind), Hint: InMemoryHint}
+		return fault.WithHint(fmt.Errorf("data in [gateway]: %s is in memory, on %s: a power cut would delete acknowledged records", data, kind), InMemoryHint)
 	}
 	a.inMemory = kind
 	return nil
@@ -113,8 +114,8 @@ func (a *Agent) checkDiskSize() error {
 	if err != nil || free >= least || segstore.Exists(data) {
 		return nil // opening the store explains an error better
 	}
-	return &config.StartError{Key: "data in [gateway]", Err: fmt.Errorf("%s has %s free; a gateway needs at least %s", data, human.Bytes(free), human.Bytes(least)),
-		Hint: "free up space there, or use a directory on another disk"}
+	return fault.WithHint(fmt.Errorf("data in [gateway]: %s has %s free; a gateway needs at least %s", data, human.Bytes(free), human.Bytes(least)),
+		"free up space there, or use a directory on another disk")
 }
 
 // probePath returns an unused path in dir or, if that has yet to be created, in the closest directory above it. The
@@ -141,8 +142,8 @@ func tryFiles(data string) error {
 	if err == nil {
 		return nil
 	}
-	return &config.StartError{Key: "data in [gateway]", Err: err,
-		Hint: "the directory and its files must belong to the gateway's user, on a writable local file system such as ext4"}
+	return fault.WithHint(fmt.Errorf("data in [gateway]: %w", err),
+		"the directory and its files must belong to the gateway's user, on a writable local file system such as ext4")
 }
 
 func tryFile(path string) error {

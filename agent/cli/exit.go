@@ -94,7 +94,6 @@ func printError(w io.Writer, err error) int {
 // classify returns the exit code of an error, and a hint if it is a known one.
 func classify(err error) *exitError {
 	var invalid configdata.Errors
-	var obstacle *config.StartError
 	var hinted *fault.Hinted
 	var format *segstore.FormatError
 	switch {
@@ -109,8 +108,6 @@ func classify(err error) *exitError {
 		return &exitError{err, "the change may still take effect, or a part of it: check before you repeat the command", exitUnknown}
 	case errors.As(err, &invalid):
 		return &exitError{err, "`cistern config --all` prints every option with its description, its default and the allowed values", exitUsage}
-	case errors.As(err, &obstacle):
-		return &exitError{err, obstacle.Hint, exitFailed}
 	case errors.Is(err, api.ErrNotRunning):
 		hint := "start one with `cistern run`, or specify a running one with --data or --config"
 		if _, err := os.Stat(packagedConfig); err == nil {

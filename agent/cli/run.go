@@ -20,6 +20,7 @@ import (
 	"cistern/agent/host/privdrop"
 	"cistern/agent/host/process"
 	"cistern/agent/install/service"
+	"cistern/gossip/base/fault"
 	"cistern/segstore"
 )
 
@@ -121,7 +122,7 @@ func explainStart(err error, gateway *gatewayFlags) error {
 	if errors.Is(err, agent.ErrInUse) {
 		return withHint(err, "stop that one first; `cistern status` shows it. A second gateway needs its own --data and addresses")
 	}
-	if o := (*config.StartError)(nil); errors.As(err, &o) && gateway.config == "" {
+	if o := (*fault.Hinted)(nil); errors.As(err, &o) && gateway.config == "" {
 		return withHint(err, o.Hint+". `cistern config > cistern.toml` writes a config, which `cistern run` then reads")
 	}
 	if process.InContainer() && (errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)) {

@@ -13,6 +13,7 @@ import (
 	"cistern/agent/install/mosquitto"
 	"cistern/bridge/mqtt"
 	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/fault"
 	"cistern/segstore"
 )
 
@@ -75,7 +76,7 @@ func CheckMosquitto(root string, c *config.Config) error {
 	for _, a := range Addresses(c) {
 		if a.Network != "udp" && mosquitto.Overlaps(theirs, a.HostPort) {
 			err := fmt.Errorf("%s is taken: %w", a.HostPort, ErrMosquittoEnabled)
-			return &config.StartError{Key: a.Key, Err: &takenError{error: err, hostPort: a.HostPort, yielded: true}, Hint: MosquittoHint}
+			return fault.WithHint(fmt.Errorf("%s: %w", a.Key, &takenError{error: err, hostPort: a.HostPort, yielded: true}), MosquittoHint)
 		}
 	}
 	return nil
@@ -106,8 +107,8 @@ func Guard(c *config.Config, run func() error) error {
 	all := Addresses(c)
 	var err error
 	if i := slices.IndexFunc(all, func(a Address) bool { return mosquitto.Overlaps([]string{taken}, a.HostPort) }); i >= 0 && lastBoot != boot {
-		err = &config.StartError{Key: all[i].Key, Err: &takenError{error: fmt.Errorf("%s was taken before this boot, so the service leaves it to the other process", taken), hostPort: taken, yielded: true},
-			Hint: "if that process is gone, run `sudo systemctl restart cistern`; otherwise set a different port"}
+		err = fault.WithHint(fmt.Errorf("%s: %w", all[i].Key, &takenError{error: fmt.Errorf("%s was taken before this boot, so the service leaves it to the other process", taken), hostPort: taken, yielded: true}),
+			"if that process is gone, run `sudo systemctl restart cistern`; otherwise set a different port")
 	} else {
 		err = run()
 	}

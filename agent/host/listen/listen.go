@@ -14,6 +14,7 @@ import (
 
 	"cistern/agent/config"
 	"cistern/agent/host/process"
+	"cistern/gossip/base/fault"
 )
 
 // Address is an address that the gateway listens on.
@@ -99,8 +100,8 @@ func isOwnAddress(c *config.Config, err error) bool {
 
 // Cause is like Explain, but without the option and the hint.
 func Cause(err error) error {
-	if explained, ok := errors.AsType[*config.StartError](Explain("", err)); ok {
-		return explained.Err
+	if explained, ok := errors.AsType[*fault.Hinted](Explain("", err)); ok {
+		return errors.Unwrap(explained.Unwrap())
 	}
 	return err
 }
@@ -124,34 +125,35 @@ func Explain(key string, err error) error {
 	if !errors.As(err, &op) || op.Op != "listen" {
 		return err
 	}
-	o := &config.StartError{Key: key, Err: op, Hint: "`ip address` shows the addresses of this host; 0.0.0.0 stands for all of them"}
+	err = op
+	hint := "`ip address` shows the addresses of this host; 0.0.0.0 stands for all of them"
 	switch {
 	case op.Net == "unix":
-		o.Key, o.Hint = "socket in [status]", socketHint(err)
+		key, hint = "socket in [status]", socketHint(err)
 	case errors.Is(err, syscall.EADDRINUSE):
 		var user portOwner
 		listening := user.find(op.Addr) // if not, an outgoing connection holds the port temporarily
 		if user.pid == os.Getpid() {
-			o.Err, o.Hint = fmt.Errorf("this gateway uses %s for something else already", op.Addr), "each needs a port of its own"
+			err, hint = fmt.Errorf("this gateway uses %s for something else already", op.Addr), "each needs a port of its own"
 			break
 		}
-		o.Hint = addressHints[key]
+		hint = addressHints[key]
 		if strings.Contains(user.String(), "cistern") {
-			o.Hint = fmt.Sprintf("that is another gateway (`cistern status%s` shows it); each needs addresses of its own", user.dataFlag())
+			hint = fmt.Sprintf("that is another gateway (`cistern status%s` shows it); each needs addresses of its own", user.dataFlag())
 		}
-		o.Err = fmt.Errorf("%s is taken: %s listens there (%w)", op.Addr, &user, syscall.EADDRINUSE)
+		err = fmt.Errorf("%s is taken: %s listens there (%w)", op.Addr, &user, syscall.EADDRINUSE)
 		if listening {
 			isMosquitto := strings.Contains(user.String(), "mosquitto")
-			o.Err = &takenError{error: o.Err, hostPort: op.Addr.String(), isMosquitto: isMosquitto}
+			err = &takenError{error: err, hostPort: op.Addr.String(), isMosquitto: isMosquitto}
 		}
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
-		o.Err = fmt.Errorf("%s: this host currently has no such address (%w)", op.Addr, syscall.EADDRNOTAVAIL)
+		err = fmt.Errorf("%s: this host currently has no such address (%w)", op.Addr, syscall.EADDRNOTAVAIL)
 	case errors.Is(err, syscall.EACCES):
-		o.Err = fmt.Errorf("%s: ports below 1024 require root (%w)", op.Addr, syscall.EACCES)
-		o.Hint = "use port 1024 or higher"
+		err = fmt.Errorf("%s: ports below 1024 require root (%w)", op.Addr, syscall.EACCES)
+		hint = "use port 1024 or higher"
 		if process.IsService() {
-			o.Hint += "; `sudo cistern check` shows how to allow this one"
+			hint += "; `sudo cistern check` shows how to allow this one"
 		}
 	}
-	return o
+	return fault.WithHint(fmt.Errorf("%s: %w", key, err), hint)
 }

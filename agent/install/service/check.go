@@ -17,6 +17,7 @@ import (
 	"cistern/agent/host/listen"
 	"cistern/agent/host/privdrop"
 	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/sys"
 )
 
@@ -57,7 +58,7 @@ func (s *Service) explainMosquitto(c *config.Config, errs []error) (all []error)
 	enabled := listen.CheckMosquitto(s.root, c)
 	var running error
 	for _, err := range errs {
-		start, isStart := errors.AsType[*config.StartError](err)
+		start, isStart := errors.AsType[*fault.Hinted](err)
 		if !isStart || !listen.IsTakenByMosquitto(err) {
 			all = append(all, err)
 			continue
@@ -85,7 +86,7 @@ func (s *Service) checkFile(c *config.Config, f config.File) error {
 	case filepath.Dir(resolve(path)) == s.Dir:
 		hint = fmt.Sprintf("`sudo chown root:%s %s && sudo chmod 640 %[2]s`", group, quoted)
 	}
-	return &config.StartError{Key: f.Key, Err: fmt.Errorf("the service can't read %s: %s", path, problem), Hint: hint}
+	return fault.WithHint(fmt.Errorf("%s: the service can't read %s: %s", f.Key, path, problem), hint)
 }
 
 // unreachableReason returns the reason the service cannot reach path, or "".
@@ -147,7 +148,7 @@ func (s *Service) checkDir(key, dir string) error {
 		}
 	}
 	fail := func(problem, hint string) error {
-		return &config.StartError{Key: key, Err: fmt.Errorf("the service can't write to %s: %s", dir, problem), Hint: hint}
+		return fault.WithHint(fmt.Errorf("%s: the service can't write to %s: %s", key, dir, problem), hint)
 	}
 	if problem := s.unreachableReason(dir); problem != "" {
 		return fail(problem, "use a directory elsewhere, such as "+config.PackageData)
@@ -205,8 +206,8 @@ func (s *Service) checkLowPorts(c *config.Config) (errs []error) {
 	for _, a := range listen.WithWebUI(c) {
 		_, port, _ := net.SplitHostPort(a.HostPort)
 		if n, _ := strconv.Atoi(port); n > 0 && n < first {
-			errs = append(errs, &config.StartError{Key: a.Key, Err: fmt.Errorf("%s: %w", a.HostPort, errLowPort),
-				Hint: fmt.Sprintf("use port %d or higher, or allow it: `%s`", first, dropInCommand(lowPortsFile, lowPorts))})
+			errs = append(errs, fault.WithHint(fmt.Errorf("%s: %s: %w", a.Key, a.HostPort, errLowPort),
+				fmt.Sprintf("use port %d or higher, or allow it: `%s`", first, dropInCommand(lowPortsFile, lowPorts))))
 		}
 	}
 	return errs

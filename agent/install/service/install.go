@@ -14,6 +14,7 @@ import (
 	"cistern/agent/config"
 	"cistern/agent/host/privdrop"
 	"cistern/gossip/base/atomicfile"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/sys"
 	"cistern/segstore"
 )
@@ -27,7 +28,7 @@ type Change struct {
 	Ignores func(error) bool
 }
 
-// StartErrors lists the reasons the service cannot start. Any [*config.StartError] among them includes a hint.
+// StartErrors lists the reasons the service cannot start. Any [*fault.Hinted] among them includes a hint.
 type StartErrors []error
 
 func (o StartErrors) Error() string {
@@ -38,7 +39,7 @@ func (o StartErrors) Error() string {
 func (o StartErrors) List() (list string) {
 	for _, one := range o {
 		list += "\n  " + one.Error()
-		if start, ok := errors.AsType[*config.StartError](one); ok {
+		if start, ok := errors.AsType[*fault.Hinted](one); ok {
 			list += "\n    " + start.Hint
 		}
 	}
