@@ -150,13 +150,9 @@ func deviceState(d *api.Device) string {
 // showDevice prints the details of a device that has a Session.
 func showDevice(b *strings.Builder, d *api.Device, now time.Time) {
 	fmt.Fprintf(b, "\n%s\n", human.Printable(d.Client))
-	const labelWidth = 20
-	field := func(label, text string) {
-		for _, line := range wrap(human.Printable(text), screenWidth-labelWidth) {
-			fmt.Fprintf(b, "%-*s%s\n", labelWidth, "  "+label, line)
-			label = ""
-		}
-	}
+	var fields pairs
+	defer fields.write(b, colors{})
+	field := func(label, text string) { fields.add("  "+label, human.Printable(text)) }
 	when := func(t time.Time) string {
 		return fmt.Sprintf("%s (%s ago)", timeOfDay(t, now), human.Age(max(0, now.Sub(t))))
 	}
