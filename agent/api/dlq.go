@@ -100,8 +100,3 @@ func (q *DLQ) String() string {
 	}
 	return text
 }
-
-// GatewaysWithDLQ returns the names of the other gateways whose dead-letter queue is not empty.
-func (s *Site) GatewaysWithDLQ() []string {
-	return s.OthersAlive(func(m *Member) bool { return m.HasDeadLetters })
-}

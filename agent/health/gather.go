@@ -47,10 +47,10 @@ func (r *Reporter) Status() *api.Document {
 	}
 	d.MQTT.ReceivedPerSecond = r.received.update(now, d.Received())
 	if r.cfg.Site == nil {
-		r.cfg.Upstream.Describe(d)
+		r.cfg.DescribeUplink(d)
 		d.OpenError = r.cfg.OpenError()
 	} else {
-		r.cfg.Site.Describe(d, r.cfg.Upstream.Describe)
+		r.cfg.Site.Describe(d, r.cfg.DescribeUplink)
 	}
 	d.CountLost()
 	d.Traffic, d.AuditError = r.traffic.update(now, d), r.cfg.AuditError()

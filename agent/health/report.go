@@ -62,12 +62,12 @@ type Config struct {
 	WriteBudget       int64          // bytes per day; 0 for no limit
 	WriteBudgetReason string
 
-	Site        Site // nil for a standalone gateway
-	Upstream    Upstream
-	Poster      drain.Poster // nil without an uplink
-	Credentials *certs.CredentialSet
-	Kafka       *broker.Server  // may be nil without a listener for Kafka clients
-	Servers     func() *Servers // nil until devices can connect
+	Site           Site                // nil for a standalone gateway
+	DescribeUplink func(*api.Document) // see uplink.Upstream.Describe
+	Poster         drain.Poster        // nil without an uplink
+	Credentials    *certs.CredentialSet
+	Kafka          *broker.Server  // may be nil without a listener for Kafka clients
+	Servers        func() *Servers // nil until devices can connect
 
 	SiteConfig func() *api.SiteConfigState // returns nil if there is no site config
 	Downlink   func() *status.Downlink
@@ -82,12 +82,6 @@ type Site interface {
 	Agreed() *metadata.Image
 	Members() []api.Member
 	Describe(d *api.Document, addStreams func(*api.Document))
-}
-
-// Upstream is the gateway's connection to the upstream. See uplink.Upstream, which implements it, for
-// documentation.
-type Upstream interface {
-	Describe(*api.Document)
 }
 
 // Servers are the components that run while devices can connect.

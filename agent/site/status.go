@@ -82,7 +82,9 @@ func (s *Site) nameConflict() string {
 func (s *Site) Members() []api.Member { return s.members(s.Image(), s.raft.Status()) }
 
 // PeersWithDeadLetters returns the names of the other gateways that have dead letters.
-func (s *Site) PeersWithDeadLetters() []string { return s.status(s.Image()).GatewaysWithDLQ() }
+func (s *Site) PeersWithDeadLetters() []string {
+	return s.status(s.Image()).OthersAlive(func(m *api.Member) bool { return m.HasDeadLetters })
+}
 
 func (s *Site) members(image *metadata.Image, q quorum.Status) []api.Member {
 	byName := map[string]*api.Member{}
