@@ -406,9 +406,9 @@ func (t *tail) pass(ctx context.Context) error {
 		if len(oldest.batches) == 0 {
 			continue // retention has deleted the large batch
 		}
-		one, rest, err := batch.Next(oldest.batches)
+		h, one, rest, err := batch.Cut(oldest.batches)
 		if err == nil {
-			err = t.emitBatch(oldest, one)
+			err = t.emitBatch(oldest, &h, one)
 		}
 		if err == nil {
 			err = oldest.setBatches(rest)
@@ -481,11 +481,7 @@ func (r *Range) setBatches(b []byte) error {
 }
 
 // emitBatch emits the records of a batch that match the filter.
-func (t *tail) emitBatch(l *Range, b []byte) error {
-	h, err := batch.ParseHeader(b)
-	if err != nil {
-		return err
-	}
+func (t *tail) emitBatch(l *Range, h *batch.Header, b []byte) error {
 	for r, err := range batch.Records(b, batch.MaxDecodedBytes) {
 		if err != nil {
 			return err
