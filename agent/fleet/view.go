@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
+	"cistern/agent/health/digest"
 	"cistern/bridge/status"
 )
 
@@ -196,7 +197,7 @@ func newSite(now time.Time, gateways []Gateway, problems []Problem) Site {
 		}
 		s.Streams = append(s.Streams, r.Streams...)
 	}
-	s.sumStreams()
+	s.Streams = digest.SumStreams(s.Streams)
 	s.EmptySeconds = emptySeconds(s.Backlog, gateways)
 	if s.IsLastKnown() { // it may have received records since
 		s.EmptySeconds = -1
@@ -232,20 +233,6 @@ func (s *Sums) add(o *Sums) {
 	} else {
 		s.EmptySeconds = max(s.EmptySeconds, o.EmptySeconds)
 	}
-}
-
-// sumStreams merges the entries of each stream into one, and sorts them by name.
-func (s *Site) sumStreams() {
-	slices.SortFunc(s.Streams, func(a, b api.ReportStream) int { return cmp.Compare(a.Name, b.Name) })
-	sums := s.Streams[:0]
-	for _, stream := range s.Streams {
-		if last := len(sums) - 1; last >= 0 && sums[last].Name == stream.Name {
-			sums[last].Backlog.Add(stream.Backlog)
-		} else {
-			sums = append(sums, stream)
-		}
-	}
-	s.Streams = sums
 }
 
 // minDrained is the lowest rate at which a drain counts as working. Reports round rates to one decimal.

@@ -55,7 +55,8 @@ func NewReport(d *api.Document, next time.Duration) *api.Report {
 
 // addStreams sums the partitions that the gateway is responsible for, grouped by the streams' upstream names.
 func addStreams(r *api.Report, d *api.Document) {
-	byName := map[string]*api.Backlog{}
+	r.Backlog.OldestSeconds = -1
+	r.Streams = []api.ReportStream{} // [] in JSON, not null
 	for i := range d.Streams {
 		s := &d.Streams[i]
 		if metadata.IsReserved(s.Name) && s.Origin == "" {
@@ -68,26 +69,30 @@ func addStreams(r *api.Report, d *api.Document) {
 		if s.SiteOnly {
 			continue
 		}
-		name := cmp.Or(s.Origin, s.Name)
-		sum := byName[name]
-		if sum == nil {
-			sum = &api.Backlog{OldestSeconds: -1}
-			byName[name] = sum
-		}
-		sum.Add(backlog)
+		backlog.OldestSeconds = math.Trunc(backlog.OldestSeconds)
+		r.Backlog.Add(backlog)
+		r.Streams = append(r.Streams, api.ReportStream{Name: cmp.Or(s.Origin, s.Name), Backlog: backlog})
 	}
-	r.Backlog.OldestSeconds = -1
-	r.Streams = make([]api.ReportStream, 0, len(byName)) // [] in JSON, not null
-	for name, b := range byName {
-		b.OldestSeconds = float64(int64(b.OldestSeconds))
-		r.Backlog.Add(*b)
-		r.Streams = append(r.Streams, api.ReportStream{Name: name, Backlog: *b})
-	}
+	r.Streams = SumStreams(r.Streams)
 	slices.SortFunc(r.Streams, func(a, b api.ReportStream) int {
 		return cmp.Or(cmp.Compare(b.Backlog.Records, a.Backlog.Records), cmp.Compare(a.Name, b.Name))
 	})
 	r.MoreStreams = max(0, len(r.Streams)-api.MaxReportStreams)
 	r.Streams = r.Streams[:len(r.Streams)-r.MoreStreams]
+}
+
+// SumStreams merges the entries of each stream into one, and sorts them by name. It overwrites all.
+func SumStreams(all []api.ReportStream) []api.ReportStream {
+	slices.SortFunc(all, func(a, b api.ReportStream) int { return cmp.Compare(a.Name, b.Name) })
+	sums := all[:0]
+	for _, stream := range all {
+		if last := len(sums) - 1; last >= 0 && sums[last].Name == stream.Name {
+			sums[last].Backlog.Add(stream.Backlog)
+		} else {
+			sums = append(sums, stream)
+		}
+	}
+	return sums
 }
 
 // countPartitions counts the partitions of s that the gateway is responsible for, and returns their backlog.
