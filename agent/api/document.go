@@ -259,5 +259,4 @@ type (
 	Quorum       = sitestatus.Quorum
 	VirtualIP    = sitestatus.VirtualIP
 	Meta         = sitestatus.Meta
-	Names        = sitestatus.Names
 )

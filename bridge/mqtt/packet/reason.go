@@ -9,12 +9,9 @@ type Reason byte
 const (
 	Success                     Reason = 0x00 // also: normal disconnection, granted QoS 0
 	GrantedQoS1                 Reason = 0x01
-	GrantedQoS2                 Reason = 0x02
 	DisconnectWithWill          Reason = 0x04
 	NoMatchingSubscribers       Reason = 0x10
 	NoSubscriptionExisted       Reason = 0x11
-	ContinueAuthentication      Reason = 0x18
-	ReAuthenticate              Reason = 0x19
 	UnspecifiedError            Reason = 0x80
 	MalformedPacket             Reason = 0x81
 	ProtocolError               Reason = 0x82
@@ -45,10 +42,8 @@ const (
 	QoSNotSupported             Reason = 0x9B
 	UseAnotherServer            Reason = 0x9C
 	ServerMoved                 Reason = 0x9D
-	SharedNotSupported          Reason = 0x9E
 	ConnectionRateExceeded      Reason = 0x9F
 	MaximumConnectTime          Reason = 0xA0
-	SubscriptionIDsNotSupported Reason = 0xA1
 	WildcardsNotSupported       Reason = 0xA2
 )
 
