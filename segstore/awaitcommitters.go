@@ -1,6 +1,10 @@
 package segstore
 
-import "context"
+import (
+	"context"
+
+	"cistern/gossip/base/retry"
+)
 
 // AwaitCommitters waits until every lane's committer has finished its current commit. It writes nothing, so a
 // watchdog can call it frequently. If a flush hangs, it blocks until ctx is done and returns the context's
@@ -11,9 +15,7 @@ func (s *Store) AwaitCommitters(ctx context.Context) error {
 		if !l.submit(&Group{Done: func(*Group) { close(ended) }}) {
 			return ErrClosed
 		}
-		select {
-		case <-ended:
-		case <-ctx.Done():
+		if retry.Await(ctx, ended) != nil {
 			return context.Cause(ctx)
 		}
 	}

@@ -153,10 +153,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		}
 		m.currentReaders().Update()
 		if maySleep {
-			select {
-			case <-ctx.Done():
-			case <-m.busy:
-			}
+			_ = retry.Await(ctx, m.busy)
 		}
 	}
 	m.stop()

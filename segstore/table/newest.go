@@ -5,6 +5,7 @@ import (
 	"context"
 	"sync"
 
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 	"cistern/segstore/batch"
@@ -98,9 +99,7 @@ func (t *Table) AwaitInSync(ctx context.Context) {
 		if !hasLeader || self == metadata.NoNode || p.InISR(self) {
 			return
 		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
+		if retry.Await(ctx, changed) != nil {
 			return
 		}
 	}
@@ -118,10 +117,8 @@ func (t *Table) AwaitCaughtUp(ctx context.Context) error {
 		if t.siteLacksStream() {
 			return nil
 		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := retry.Await(ctx, changed); err != nil {
+			return err
 		}
 	}
 }

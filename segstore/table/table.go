@@ -336,10 +336,8 @@ func (t *Table) await(ctx context.Context, ok func(*values) bool) error {
 		if done {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-changed:
+		if err := retry.Await(ctx, changed); err != nil {
+			return err
 		}
 	}
 }

@@ -48,10 +48,8 @@ func (t *Table) Changes(ctx context.Context) iter.Seq[string] {
 					return
 				}
 			}
-			select {
-			case <-ctx.Done():
+			if retry.Await(ctx, w.wake) != nil {
 				return
-			case <-w.wake:
 			}
 		}
 	}
