@@ -23,12 +23,8 @@ func (a *Agent) dismiss(ctx context.Context, r api.DismissRequest) (api.DismissR
 	if err != nil {
 		return response, err
 	}
-	var others []string
-	for _, m := range a.site.Members() {
-		if !m.Self {
-			others = append(others, m.Name)
-		}
-	}
+	site := api.Site{Members: a.site.Members()}
+	others := site.Names(func(m *api.Member) bool { return !m.Self })
 	ask := func(c *api.Client) (api.DismissResponse, error) { return api.DismissLocal.Send(ctx, c, r) }
 	for _, reply := range api.Ask(a.site, others, ask) {
 		if reply.Err != nil {

@@ -223,20 +223,16 @@ func (s *Site) OthersAlive(matches func(*Member) bool) []string {
 
 // Member returns the member with that name, or nil if the site has no such member.
 func (s *Site) Member(name string) *Member {
-	for i := range s.Members {
-		if s.Members[i].Name == name {
-			return &s.Members[i]
-		}
+	if i := slices.IndexFunc(s.Members, func(m Member) bool { return m.Name == name }); i >= 0 {
+		return &s.Members[i]
 	}
 	return nil
 }
 
 // Self returns the member that is this gateway, or nil if the members are not known yet.
 func (s *Site) Self() *Member {
-	for i := range s.Members {
-		if s.Members[i].Self {
-			return &s.Members[i]
-		}
+	if i := slices.IndexFunc(s.Members, func(m Member) bool { return m.Self }); i >= 0 {
+		return &s.Members[i]
 	}
 	return nil
 }

@@ -43,12 +43,8 @@ func (r *Reporter) syncRoster(ctx context.Context) error {
 	}
 	defer closeExcept(nil)
 	for retry.Sleep(ctx, r.Roster.SyncInterval()) == nil {
-		var running []string
-		for _, m := range r.cfg.Site.Members() {
-			if !m.Self && !m.IsDead() && m.State != api.MemberLeft {
-				running = append(running, m.Name)
-			}
-		}
+		site := api.Site{Members: r.cfg.Site.Members()}
+		running := site.Names(func(m *api.Member) bool { return !m.Self && !m.IsDead() && m.State != api.MemberLeft })
 		r.Roster.SetRunning(func(gateway string) bool { return slices.Contains(running, gateway) })
 		closeExcept(running)
 		var asking sync.WaitGroup
