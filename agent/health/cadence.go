@@ -1,14 +1,16 @@
 package health
 
 import (
+	"sync"
 	"time"
 
 	"cistern/agent/api"
 )
 
-// CadenceMeter determines the Cadence of a counter. The zero value is ready to use. It is not safe for
+// CadenceMeter determines the Cadence of a counter. The zero value is ready to use. It is safe for
 // concurrent use.
 type CadenceMeter struct {
+	mu       sync.Mutex
 	last     int64
 	set      bool
 	arrivals []time.Time // the most recent times at which the counter increased, oldest first
@@ -23,6 +25,8 @@ const (
 
 // Update records the counter's value and returns its cadence. It should be called every few seconds.
 func (m *CadenceMeter) Update(now time.Time, count int64) api.Cadence {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	hasGrown := m.set && count > m.last
 	m.last, m.set = count, true
 	if n := len(m.arrivals); hasGrown && (n == 0 || now.Sub(m.arrivals[n-1]) >= minArrivalGap) {

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"cistern/agent/api"
@@ -53,7 +52,9 @@ func (r *Reporter) Status() *api.Document {
 		r.cfg.Site.Describe(d, r.cfg.DescribeUplink)
 	}
 	d.CountLost()
-	d.Traffic, d.AuditError = r.traffic.update(now, d), r.cfg.AuditError()
+	stored, drained := d.Counts()
+	d.Traffic = api.Traffic{Stored: r.stored.Update(now, stored), Drained: r.drained.Update(now, drained)}
+	d.AuditError = r.cfg.AuditError()
 	d.Board = r.describeBoard()
 	d.SiteConfig, d.Downlink = r.cfg.SiteConfig(), r.cfg.Downlink()
 	d.Storage.Forecast = r.forecast(d)
@@ -146,17 +147,4 @@ func (c *Config) reportID() string {
 func ShortID(text string) string {
 	sum := sha256.Sum256([]byte(text))
 	return fmt.Sprintf("%x", sum[:4])
-}
-
-// trafficMeter measures a gateway's api.Traffic.
-type trafficMeter struct {
-	mu              sync.Mutex
-	stored, drained CadenceMeter
-}
-
-func (m *trafficMeter) update(now time.Time, d *api.Document) api.Traffic {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	stored, drained := d.Counts()
-	return api.Traffic{Stored: m.stored.Update(now, stored), Drained: m.drained.Update(now, drained)}
 }

@@ -98,14 +98,14 @@ type Reporter struct {
 	Reports *Reports
 	Roster  *roster.Roster // the MQTT server must record its clients here
 
-	cfg        Config
-	config     *config.Config
-	store      *segstore.Store
-	health     *warn.Health
-	lastBoard  atomic.Pointer[api.Board] // nil until the board is first inspected
-	received   rateMeter                 // messages from devices and external brokers
-	traffic    trafficMeter
-	forecaster forecaster
+	cfg             Config
+	config          *config.Config
+	store           *segstore.Store
+	health          *warn.Health
+	lastBoard       atomic.Pointer[api.Board] // nil until the board is first inspected
+	received        rateMeter                 // messages from devices and external brokers
+	stored, drained CadenceMeter              // see api.Traffic
+	forecaster      forecaster
 
 	polling         sync.Mutex
 	savingIncidents sync.Mutex
