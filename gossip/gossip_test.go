@@ -44,13 +44,13 @@ func TestJoinAndMeta(t *testing.T) {
 			t.Errorf("c sees itself as %+v among %d members, want address %s among 3", self, len(c.Members()), c.Addr())
 		}
 		for i := range 5 {
-			if err := c.UpdateMeta(func(m *Meta) { m.Incarnation = uint64(i + 1); m.Voter = true }); err != nil {
+			if err := c.UpdateMeta(func(m *Meta) { m.Incarnation = uint64(i + 1); m.DiskLow = true }); err != nil {
 				t.Fatal(err)
 			}
 		}
 		for _, g := range all {
 			x := g.sees("c", "with its incarnation", func(m Member) bool { return m.Meta.Incarnation == 5 })
-			if !x.Meta.Voter || x.Meta.Zone != "north" {
+			if !x.Meta.DiskLow || x.Meta.Zone != "north" {
 				t.Errorf("%s got %+v, want a voter in zone north", g.config.Name, x.Meta)
 			}
 		}

@@ -24,7 +24,7 @@ import (
 
 func fullMeta() Meta {
 	return Meta{Address: "10.0.0.1:9094", Zone: "north", Version: "v1.2.3", SiteID: "0123456789abcdef", BootstrapExpect: 3,
-		Incarnation: 1 << 60, Uplink: "up", DiskFree: 1 << 40, DiskFailed: true, Voter: true}
+		Incarnation: 1 << 60, Uplink: "up", DiskFree: 1 << 40, DiskFailed: true, DiskLow: true}
 }
 
 func TestMetaEncoding(t *testing.T) {
@@ -37,11 +37,11 @@ func TestMetaEncoding(t *testing.T) {
 			t.Errorf("decoded %+v, want %+v", got, m)
 		}
 	}
-	later, err := msgpack.Marshal(map[string]any{"a": "here:1", "new": []any{1, map[string]int{"x": 2}}, "vo": true})
+	later, err := msgpack.Marshal(map[string]any{"a": "here:1", "new": []any{1, map[string]int{"x": 2}}, "lo": true})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := decodeMeta(later); got != (Meta{Address: "here:1", Voter: true}) {
+	if got := decodeMeta(later); got != (Meta{Address: "here:1", DiskLow: true}) {
 		t.Errorf("got %+v from the Meta of a later version, want the known fields", got)
 	}
 	// Even the largest Meta has space for Leaving.

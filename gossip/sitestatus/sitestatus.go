@@ -54,7 +54,6 @@ type Meta struct {
 	HasDeadLetters    bool   `msgpack:"sa,omitempty" json:"has_dead_letters"`              // its dead-letter queue holds records that the upstream rejected
 	Keys              string `msgpack:"k,omitempty" json:"keys"`                           // fingerprint prefixes of the site keys that it accepts
 	NoMajority        bool   `msgpack:"nm,omitempty" json:"-"`                             // it has no raft leader because too few voters are reachable
-	Voter             bool   `msgpack:"vo,omitempty" json:"-"`                             // it is a voter in the quorum
 	NeedsSiteConfig   bool   `msgpack:"sc,omitempty" json:"-"`                             // it has a site config, which may predate its site, or waits for one
 	Unreachable       Names  `msgpack:"un,omitempty" json:"unreachable,omitempty"`         // live gateways whose site port it can't connect to
 	DropsLargePackets Names  `msgpack:"ll,omitempty" json:"drops_large_packets,omitempty"` // gateways whose link to it drops large packets
