@@ -20,6 +20,7 @@ import (
 	"cistern/agent/api"
 	"cistern/agent/config/configdata"
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/fault"
 )
 
 // roundTrip sends request to a handler that returns response, and returns the response that the client
@@ -73,8 +74,8 @@ func TestRequestsWithoutHandlers(t *testing.T) {
 	s, _ := start(t, example())
 	c := api.NewClient(s.Socket)
 	for want, patterns := range map[error]string{
-		api.ErrNoSite:   "POST /api/v1/site/evacuate, POST /api/v1/site/remove, POST /api/v1/site/promote, POST /api/v1/site/elect, POST /api/v1/site/invite",
-		api.ErrNoUplink: "POST /api/v1/drain/pause, POST /api/v1/drain/skip, POST /api/v1/drain/retry",
+		fault.NoSite:   "POST /api/v1/site/evacuate, POST /api/v1/site/remove, POST /api/v1/site/promote, POST /api/v1/site/elect, POST /api/v1/site/invite",
+		fault.NoUplink: "POST /api/v1/drain/pause, POST /api/v1/drain/skip, POST /api/v1/drain/retry",
 	} {
 		for pattern := range strings.SplitSeq(patterns, ", ") {
 			method, path, _ := strings.Cut(pattern, " ")

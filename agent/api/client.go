@@ -41,7 +41,7 @@ var (
 //   - [ErrUnreachable]: no TCP connection to the site port could be made.
 //   - [ErrHungUp]: the gateway closed the connection without a response.
 //   - The context's error.
-//   - A [*ProblemDetails] from the gateway, which matches its [fault.Code], and [ErrNoSite] or [ErrNoUplink].
+//   - A [*ProblemDetails] from the gateway, which matches its [fault.Code].
 //
 // The error also matches [fault.OutcomeUnknown] if the request may have changed something.
 type Client struct {

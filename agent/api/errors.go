@@ -18,16 +18,7 @@ type ProblemDetails struct {
 
 func (p *ProblemDetails) Error() string { return p.Detail }
 
-// Unwrap returns the error that the code stands for.
-func (p *ProblemDetails) Unwrap() error {
-	switch p.Code {
-	case fault.NoSite:
-		return ErrNoSite
-	case fault.NoUplink:
-		return ErrNoUplink
-	}
-	return p.Code
-}
+func (p *ProblemDetails) Unwrap() error { return p.Code }
 
 // ErrorLine is the last line of a tail that fails after it has started.
 type ErrorLine struct {

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 
 	"cistern/agent/api"
+	"cistern/gossip/base/fault"
 )
 
 // A client reads the status of a gateway, and sends it an admin request.
@@ -26,7 +27,7 @@ func ExampleClient() {
 	fmt.Printf("%s has a backlog of %d records\n", status.Gateway.Name, status.BacklogTotal().Records)
 
 	err = api.Evacuate.Send(ctx, client, api.MemberRequest{Name: "gateway-2", On: true})
-	if errors.Is(err, api.ErrNoSite) {
+	if errors.Is(err, fault.NoSite) {
 		fmt.Println("it is a standalone gateway")
 	}
 

@@ -65,7 +65,7 @@ func endpoint[Request, Response any](r Route) Endpoint[Request, Response] {
 }
 
 // Send sends the request to the client's gateway. A gateway that does not serve this kind of request returns
-// Route.Unsupported. See [Client] for the other errors.
+// the code and text of Route.Unsupported. See [Client] for the other errors.
 func (o Endpoint[Request, Response]) Send(ctx context.Context, c *Client, request Request) (Response, error) {
 	return call[Response](ctx, c, o.route.Pattern, &request)
 }

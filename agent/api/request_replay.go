@@ -71,7 +71,7 @@ type ReplayLine struct {
 }
 
 // Replay sends stored records upstream again and calls report with the progress. It returns nil only if the
-// gateway reported the end of the replay. It returns [ErrNoUplink] if the gateway has no uplink, an error if
+// gateway reported the end of the replay. It returns [fault.NoUplink] if the gateway has no uplink, an error if
 // the gateway stops responding, or one of the errors listed at [Client]. Records that were not sent are not
 // an error: see Problems in the progress.
 func (c *Client) Replay(ctx context.Context, r ReplayRequest, report func(ReplayProgress)) error {

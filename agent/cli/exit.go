@@ -119,7 +119,7 @@ func classify(err error) *exitError {
 			"`cistern site` on another gateway shows whether it is alive", exitNotRunning}
 	case errors.Is(err, sitekey.ErrKeyMismatch):
 		return &exitError{err, "the file in --key-file has no key of this site, or an old one: copy it from a running gateway", exitFailed}
-	case errors.Is(err, api.ErrNoUplink):
+	case errors.Is(err, fault.NoUplink):
 		return &exitError{err, "configure one in [uplink], or drain a copy of the data directory elsewhere: see docs/guides/carry.md", exitFailed}
 	case errors.Is(err, transport.ErrUnknownProtocol):
 		return &exitError{err, "that gateway is still starting, or runs an incompatible version", exitTryAgain}
@@ -131,7 +131,7 @@ func classify(err error) *exitError {
 		return &exitError{err, "`cistern config > FILE` writes a new one", exitFailed}
 	case errors.Is(err, fs.ErrPermission):
 		return &exitError{err, permissionHint(err), exitFailed}
-	case errors.Is(err, api.ErrNoSite):
+	case errors.Is(err, fault.NoSite):
 		return &exitError{err, "`cistern site init --install` creates a site", exitFailed}
 	}
 	return &exitError{err: err, code: exitCodeFor(err)}

@@ -121,11 +121,11 @@ func TestRequestsWithoutUplink(t *testing.T) {
 	for range 5 {
 		a.append(t, p, batch.Record{Value: []byte("v")})
 	}
-	if _, err := a.PauseDrain(t.Context(), api.PauseRequest{Partition: api.AllPartitions, On: true}); !errors.Is(err, api.ErrNoUplink) {
+	if _, err := a.PauseDrain(t.Context(), api.PauseRequest{Partition: api.AllPartitions, On: true}); !errors.Is(err, fault.NoUplink) {
 		t.Errorf("pause: got %v, want %v", err, api.ErrNoUplink)
 	}
 	req := api.SkipRequest{Stream: "mqtt", To: 4}
-	if _, err := a.SkipDrain(t.Context(), req); !errors.Is(err, api.ErrNoUplink) {
+	if _, err := a.SkipDrain(t.Context(), req); !errors.Is(err, fault.NoUplink) {
 		t.Errorf("skip: got %v, want %v", err, api.ErrNoUplink)
 	}
 }
