@@ -77,10 +77,7 @@ func printError(w io.Writer, err error) int {
 	if err == nil {
 		return exitOK
 	}
-	f := &exitError{err: err, code: exitFailed}
-	if !errors.As(err, &f) || errors.As(err, new(*segstore.FormatError)) { // other hints are for a wrong directory
-		f = classify(err)
-	}
+	f := classify(err)
 	fmt.Fprintf(w, "cistern: %s\n", err)
 	if f.hint != "" {
 		fmt.Fprintf(w, "hint: %s\n", f.hint)
@@ -94,6 +91,7 @@ func printError(w io.Writer, err error) int {
 // classify returns the exit code of an error, and a hint if it is a known one.
 func classify(err error) *exitError {
 	var invalid configdata.Errors
+	var classified *exitError
 	var hinted *fault.Hinted
 	var format *segstore.FormatError
 	switch {
@@ -102,6 +100,8 @@ func classify(err error) *exitError {
 			"previous config, on all gateways of a site, until `cistern drain --until-empty` succeeds. Then start this version with an empty data directory", exitFailed}
 	case errors.As(err, &format):
 		return &exitError{err, "nothing was changed. Install that version again, or a later one", exitFailed}
+	case errors.As(err, &classified): // after FormatError, for which a command's hint about a wrong directory would mislead
+		return classified
 	case errors.As(err, &hinted):
 		return &exitError{err, hinted.Hint, exitCodeFor(err)}
 	case errors.Is(err, fault.OutcomeUnknown): // its cause may be any of the errors below

@@ -63,10 +63,7 @@ func explainImpliedConfig(err error) error {
 	if _, missing := os.Stat(packagedConfig); missing == nil {
 		other = "for the installed gateway add --config " + packagedConfig
 	}
-	e, ok := errors.AsType[*exitError](err)
-	if !ok {
-		e = classify(err)
-	}
+	e := classify(err)
 	return &exitError{err, "that path is from ./" + config.MainFile + "; " + other + "\nhint: " + e.hint, e.code}
 }
 
