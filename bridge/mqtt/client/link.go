@@ -16,9 +16,7 @@ import (
 // goroutine may read, but Send and Close are safe for concurrent use.
 type Link struct {
 	*packet.Reader
-	Version        packet.Version
-	QoS            byte // the highest QoS that the broker supports
-	SessionPresent bool // the broker had a session for the client id
+	Version packet.Version
 
 	net      net.Conn
 	clientID string
@@ -30,7 +28,7 @@ func (c *Conn) Link(interval, timeout time.Duration) *Link {
 	interval = PingInterval(&c.Properties, interval)
 	in := &pingingReader{net: c.Net, interval: interval, timeout: timeout, due: time.Now().Add(interval)}
 	return &Link{Reader: packet.NewReader(io.MultiReader(c.In.Rest(), in), MaxResponseSize, nil), Version: c.Protocol.Version(),
-		QoS: byte(c.Properties.Number(packet.MaximumQoS, 2)), SessionPresent: c.SessionPresent, net: c.Net, clientID: c.clientID}
+		net: c.Net, clientID: c.clientID}
 }
 
 // Next reads the next packet like [ReadPacket]. It also returns a [*Rejection] if the broker sends

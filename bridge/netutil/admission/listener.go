@@ -27,14 +27,13 @@ func (l *Listener) Accept() (net.Conn, error) {
 			raw.Close()
 			continue
 		}
-		return &NetConn{raw, from.Addr(), l.Table.Add(from.Addr(), func() { raw.Close() })}, nil
+		return &NetConn{raw, l.Table.Add(from.Addr(), func() { raw.Close() })}, nil
 	}
 }
 
 // NetConn is a connection accepted by a Listener.
 type NetConn struct {
 	net.Conn
-	From netip.Addr
 	Slot *Conn
 }
 
