@@ -3,7 +3,7 @@
 //
 // A [Document] holds a gateway's complete state. `cistern status`, GET /api/v1/status and the metrics are all
 // derived from it, so they can't disagree. A [Report] is the short form that is sent upstream: see REPORT.md.
-// [Warnings] lists every warning with its code, severity, title and hint; their conditions are in package
+// [Definitions] lists every warning with its code, severity, title and hint; their conditions are in package
 // warn.
 //
 // Each admin request is a single declaration in one of the request_*.go files, and serves both sides: the

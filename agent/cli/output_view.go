@@ -33,7 +33,7 @@ type verbosity int
 const (
 	firstDetails verbosity = iota // each problem with its first detail
 	noNotes                       // each problem
-	noteTitles                    // each problem, and the beginning of each note
+	noteTitles                    // each problem, and each note with its first detail
 	wholeNotes
 	everything // also the details of all consequences
 )
@@ -56,7 +56,7 @@ func showSummary(b *strings.Builder, p colors, v *fleet.View, level verbosity) {
 			b.WriteString(gap)
 			writeLine(b, "note: %s (%s)", human.Printable(problem.Headline), cmp.Or(problem.Command, string(problem.Code)))
 			if len(problem.Details) > 0 {
-				fmt.Fprintf(b, "    %s\n", clip(human.Printable(problem.Details[0]), screenWidth-4))
+				fmt.Fprintf(b, "    %s\n", strings.Join(wrap(human.Printable(problem.Details[0]), screenWidth-4), "\n    "))
 			}
 			gap = ""
 		}

@@ -130,7 +130,7 @@ func showStatus(b *strings.Builder, p colors, d *api.Document, v *fleet.View, wi
 	for _, layout := range []struct {
 		level verbosity
 		rest  string
-	}{{wholeNotes, both}, {noteTitles, both}, {noteTitles, gateways.String()}, {noteTitles, ""}, {noNotes, ""}, {firstDetails, ""}} {
+	}{{wholeNotes, both}, {noteTitles, both}, {noteTitles, gateways.String()}, {noteTitles, ""}, {noNotes, gateways.String()}, {noNotes, ""}, {firstDetails, ""}} {
 		b.Reset()
 		showSummary(b, p, v, layout.level)
 		fmt.Fprintf(b, "%s\n%s\n", layout.rest, p.dim(footer))

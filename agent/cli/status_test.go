@@ -47,7 +47,7 @@ func TestStatusFitsOnAScreen(t *testing.T) {
 	if n := strings.Count(b.String(), "\n"); n > screenHeight {
 		t.Errorf("got %d lines:\n%s", n, &b)
 	}
-	for _, want := range []string{"c is down", "No stored message is lost.", "cistern site invite", "kafka-1.example.com", "cistern check", "boiler"} {
+	for _, want := range []string{"c is down", "Stored messages are safe.", "cistern site invite", "kafka-1.example.com", "cistern check", "boiler"} {
 		if !strings.Contains(b.String(), want) {
 			t.Errorf("the status lacks %q:\n%s", want, &b)
 		}

@@ -41,7 +41,7 @@ type state struct {
 
 func healthy(name string) state {
 	all := []string{"g1", "g2", "g3"}
-	p := api.Partition{Replication: api.Replication{Leader: "g1", Role: api.RoleFollower, Replicas: all, ISR: all, WantedCopies: 3}}
+	p := api.Partition{Replication: api.Replication{Leader: "g1", Drainer: "g1", Role: api.RoleFollower, Replicas: all, ISR: all, WantedCopies: 3}}
 	if name == p.Leader {
 		p.Role = api.RoleLeader
 	}
@@ -140,6 +140,14 @@ var examples = []struct {
 		s.backlog(338)
 	}},
 	{"the leader's disk fails, and no other gateway has taken over", onlyG1, func(s state) { s.Storage.Failed, s.Storage.FailureReason = true, eio }},
+	{"the primary's disk fails with the only copy", wholeSite, func(s state) {
+		s.g1.DiskFailed, s.g2.Voter, s.Site.Members, s.Site.Quorum = true, false, s.Site.Members[:2], api.Quorum{Voters: []string{"g1"}}
+		s.inSync("g1")
+		if s.g1.Self {
+			s.Storage.Failed, s.Storage.FailureReason, s.Site.Failure, s.p.Drainer = true, eio, eio, "g1"
+			s.backlog(50)
+		}
+	}},
 	{"a follower's disk is full", wholeSite, func(s state) { s.DiskFull = s.g3.Self }},
 	{"all disks are full", wholeSite, func(s state) { s.DiskFull = true }},
 	{"a large backlog", standalone, func(s state) {
@@ -220,6 +228,7 @@ var examples = []struct {
 	{"two gateways die", onlyG1, func(s state) {
 		s.g2.State, s.g3.State, s.Site.Quorum.HasQuorum = api.MemberDead, api.MemberDead, false
 		s.Streams[0].Unacked = &api.Unacked{Records: 22, OldestSeconds: 30, Reason: "the leader of mqtt/0 can't reach g2"}
+		s.p.Drainer = "g2"
 		s.backlog(50)
 	}},
 	{"the primary dies", onlyG1, func(s state) {
@@ -251,7 +260,7 @@ var examples = []struct {
 		only, backlog := []string{"g1"}, api.Backlog{Records: 30}
 		s.Uplink.State, s.g2.Uplink = status.UplinkNone, status.UplinkUp
 		s.Streams = append(s.Streams, api.Stream{Name: "cistern.orphan.0a1b2c3d.mqtt", Origin: "mqtt", Backlog: backlog,
-			Partitions: []api.Partition{{Backlog: backlog, Replication: api.Replication{Leader: "g1", ISR: only, WantedCopies: 3}}}})
+			Partitions: []api.Partition{{Backlog: backlog, Replication: api.Replication{Leader: "g1", Drainer: "g1", ISR: only, WantedCopies: 3}}}})
 	}},
 
 	{"the upstream does not respond", standalone, func(s state) { s.Uplink.State = status.UplinkConnecting }},

@@ -38,12 +38,8 @@ func safetyOf(gateways []Gateway, problems []Problem) safety {
 	unavailable := hasEffect(problems, api.EffectUnavailable)
 	someOffline := slices.ContainsFunc(gateways, func(g Gateway) bool { return g.State != Alive })
 	hasMajority := slices.ContainsFunc(gateways, Gateway.isInMajority)
-	running, rejecting := 0, 0
 	for i := range gateways {
 		g := &gateways[i]
-		if g.State == Alive || g.State == Unresponsive {
-			running++
-		}
 		if g.Report == nil {
 			continue
 		}
@@ -57,14 +53,9 @@ func safetyOf(gateways []Gateway, problems []Problem) safety {
 			continue
 		}
 		s.unknown = s.unknown || g.hasUnlisted()
-		if slices.ContainsFunc(g.Report.Warnings, func(w api.ActiveWarning) bool { return w.Code.Definition().Effect == api.EffectRejects }) {
-			rejecting++
-		}
-		leadsWithoutDisk := g.Report.Leads > 0 && g.warns(api.StoreFailed, api.DiskFull)
-		s.someRejected = s.someRejected || leadsWithoutDisk || g.warns(api.MessagesUnacked)
+		s.MaybeUnavailable = s.MaybeUnavailable || g.warns(api.StoreFailed) && g.Report.Backlog.Records > 0
 	}
-	s.allRejected = rejecting > 0 && rejecting == running
-	s.someRejected = s.someRejected || s.allRejected
+	s.someRejected, s.allRejected = rejections(gateways)
 	s.Durability = s.WithoutCounted()
 	if hasEffect(problems, api.EffectMaybeLost) && s.MaybeLost.Records == 0 {
 		s.MaybeLost.Unknown = true
@@ -73,6 +64,34 @@ func safetyOf(gateways []Gateway, problems []Problem) safety {
 		s.Unavailable.Unknown = true
 	}
 	return s
+}
+
+// rejections reports whether a site fails to acknowledge some or all new messages. A gateway's own fault does not
+// count while it leads nothing and holds no messages.
+func rejections(gateways []Gateway) (some, all bool) {
+	var running, rejecting, leading, leadingWithoutDisk int
+	for i := range gateways {
+		g := &gateways[i]
+		if g.State == Dead || g.State == Left {
+			continue
+		}
+		running++
+		if g.State != Alive || g.Report == nil {
+			leading++ // for all we know
+			continue
+		}
+		if slices.ContainsFunc(g.Report.Warnings, func(w api.ActiveWarning) bool { return w.Code.Definition().Effect == api.EffectRejects }) {
+			rejecting++
+		}
+		leading += g.Report.Leads
+		if g.warns(api.StoreFailed, api.DiskFull) {
+			leadingWithoutDisk += g.Report.Leads
+		}
+		some = some || g.warns(api.MessagesUnacked)
+	}
+	noLeaderWorks := leading > 0 && leadingWithoutDisk == leading
+	all = noLeaderWorks || rejecting > 0 && rejecting == running
+	return some || all || leadingWithoutDisk > 0, all
 }
 
 // add adds another site.
@@ -126,7 +145,7 @@ func (v *View) countAffectedSites() {
 func (s scope) progress() string {
 	switch d, b := s.safety.Durability, s.sums.Backlog; {
 	case d.OneCopy > 0:
-		return oneCopyText(d.OneCopy)
+		return s.oneCopyText(d.OneCopy)
 	case d.FewCopies > 0:
 		return messagesAre(d.FewCopies) + " not fully replicated yet."
 	case d != api.Durability{}:
@@ -152,7 +171,7 @@ func (s scope) effect(problems []Problem) string {
 		sentences = append(sentences, harm)
 	}
 	if n := s.safety.OneCopy; n > 0 {
-		sentences = append(sentences, oneCopyText(n))
+		sentences = append(sentences, s.oneCopyText(n))
 	}
 	switch {
 	case len(sentences) > 0:
@@ -198,7 +217,10 @@ func messagesAre(n int64) string {
 	return human.Plural(n, "message") + " are"
 }
 
-func oneCopyText(n int64) string {
+func (s scope) oneCopyText(n int64) string {
+	if s.sums.Backlog.AtMost {
+		return fmt.Sprintf("Up to %s may have only one copy.", human.Plural(n, "message"))
+	}
 	if n == 1 {
 		return "1 message has only one copy."
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"time"
 
 	"cistern/agent/api"
 	"cistern/agent/config"
@@ -70,8 +71,13 @@ func (s *Site) repairing(image *metadata.Image) []api.PendingRepair {
 
 // nameConflict describes two gateways that both have this one's name. It returns "" if there is only one.
 func (s *Site) nameConflict() string {
+	_, incarnation := s.Registration()
 	for _, c := range s.Gossip.Conflicts() {
-		if c.Name == s.name {
+		// A gateway that restarts with a new address meets its former self, until the others have noticed. A real
+		// conflict is reported again within a minute.
+		wasAtStart := c.At.Sub(s.cfg.Started) < time.Minute && time.Since(c.At) > api.ElectionGrace
+		isOver := wasAtStart && incarnation != 0
+		if c.Name == s.name && !isOver {
 			return fmt.Sprintf("%s and %s both have the name %s", c.Addr, c.Other, c.Name)
 		}
 	}

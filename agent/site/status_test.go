@@ -25,9 +25,9 @@ func TestUnackedReason(t *testing.T) {
 		want      string
 	}{
 		{0, "g1 g3", "", "s/0 is led by g2, which is unreachable"},
-		{0, "g2", "", "s/0, led by g2, waits for g1, g3: unreachable"},
-		{0, "g1 g2 g3", "s/0: its disk is full", "s/0, led by g2: its disk is full"},
-		{0, "g1 g2 g3", "s/0: gateway g2: s/0: its disk is full", "s/0, led by g2: its disk is full"},
+		{0, "g2", "", "the leader of s/0 can't reach g1, g3"},
+		{0, "g1 g2 g3", "s/0: its disk is full", "g2, which leads s/0, has a problem: its disk is full"},
+		{0, "g1 g2 g3", "s/0: gateway g2: s/0: its disk is full", "g2, which leads s/0, has a problem: its disk is full"},
 		{0, "g1 g2 g3", "", ""},
 		{1, "g1 g2 g3", "s/1: the partition has no leader", "s/1 has no leader"},
 	} {

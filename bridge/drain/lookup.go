@@ -44,6 +44,7 @@ type lookup struct {
 	servesIDs    bool  // a scan has seen a batch with a producer ID
 	hasAnonymous bool  // a scan has seen a batch without one
 	maxFruitless int64 // limit on scanBudget.fruitless; 0 means none
+	mustReach    int64 // upstream offset below which maxFruitless does not apply
 	hasReported  bool  // reportUnknown has reported records
 	fetchBytes   int   // size of the next fetch
 	read         int64 // bytes fetched so far
@@ -349,7 +350,8 @@ func (l *lookup) searchInDoubt(ctx context.Context, f *lookupResult, d doubtScop
 		}
 		from = min(from, floor)
 	}
-	if f.unknown, err = l.scanInDoubt(ctx, &f.Cursor, from, d); err != nil {
+	isProtected := recent && l.cannotIdentifyBatches() // by the upstream's sequence check
+	if f.unknown, err = l.scanInDoubt(ctx, &f.Cursor, from, d, f.InDoubt && !isProtected); err != nil {
 		return err
 	}
 	if !f.unknown {

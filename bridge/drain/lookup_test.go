@@ -245,6 +245,42 @@ func TestSparseBatchesAreFoundByTime(t *testing.T) {
 	})
 }
 
+// The power fails for days, just after a batch was sent. Whatever the others' clocks say, it arrives only once. If they
+// agree with the gateway's, the lookup does not read what they wrote during the outage.
+func TestLastBatchBeforePowerCut(t *testing.T) {
+	for _, ahead := range []time.Duration{0, 30 * time.Second, 72 * time.Hour, -72 * time.Hour} {
+		forEachTopology(t, ahead.String(), func(t *testing.T, s scenario) {
+			othersWrite := func(batches int) {
+				s.onBroker(func(br *broker) {
+					for range batches {
+						br.append(brokerBatch{id: -1, bytes: 50 << 10, timestamp: time.Now().Add(ahead).UnixMilli()}, 100)
+					}
+				})
+				s.sleep(time.Second)
+			}
+			s.boot()
+			s.drain(10)
+			othersWrite(30)
+			s.drain(10)
+			othersWrite(1)
+			s.setUplink(false)
+			s.publish(5)
+			s.end(s.current(), true)
+			s.siteState.lazy = nil
+			s.sleep(25 * time.Hour)
+			othersWrite(1000)
+			s.stepExpire()
+			s.setUplink(true)
+			s.boot()
+			s.drain(1)
+			s.finish(0, 5)
+			if ahead == 0 && s.broker.fetched > 2<<20 {
+				t.Errorf("the lookups have read %d bytes", s.broker.fetched)
+			}
+		})
+	}
+}
+
 // A disk is restored from an image with a backlog that the original drained a day ago.
 func TestImageRestoredAfterProducersExpired(t *testing.T) {
 	for _, c := range []struct {

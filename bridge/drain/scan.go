@@ -77,7 +77,7 @@ var errPaced = errors.New("a scan is waiting for the limiter")
 
 // mayScan reports whether the budget allows another fetch. It returns errPaced if the limiter is closed
 // before the lookup's first fetch.
-func (l *lookup) mayScan() (bool, error) {
+func (l *lookup) mayScan(offset int64) (bool, error) {
 	limiter, maxBytes := l.d.cfg.Limiter.Status(), int64(MaxScanBytes)
 	if !limiter.Open && l.read == 0 {
 		return false, errPaced
@@ -85,12 +85,12 @@ func (l *lookup) mayScan() (bool, error) {
 	if limiter.DailyBytes > 0 {
 		maxBytes = min(maxBytes, (limiter.DailyBytes-limiter.BytesToday)/dailyDivisor)
 	}
-	return !l.scanned.isSpent(maxBytes) && l.fetchLimit() > 0, nil
+	return !l.scanned.isSpent(maxBytes) && l.fetchLimit(offset) > 0, nil
 }
 
-// fetchLimit returns how many bytes the next fetch may read within l.maxFruitless.
-func (l *lookup) fetchLimit() int {
-	if l.maxFruitless == 0 {
+// fetchLimit returns how many bytes a fetch at an upstream offset may read within l.maxFruitless.
+func (l *lookup) fetchLimit(offset int64) int {
+	if l.maxFruitless == 0 || offset < l.mustReach {
 		return maxFetchBytes
 	}
 	return int(max(0, l.maxFruitless-l.scanned.fruitless.Load()))
@@ -137,6 +137,7 @@ type scanResult struct {
 	hasGaps      bool  // some of it was not read
 	hasAnonymous bool  // it contains a batch without a producer ID
 	stoppedAt    int64 // upstream offset at which the scan was abandoned, or 0
+	wasPartial   bool  // the scan was partial even before that
 }
 
 func (s scanResult) isFound() bool { return s.next > 0 }
@@ -192,6 +193,7 @@ func (l *lookup) scan(ctx context.Context, c *Cursor, from, to, until int64) (s 
 			return s, err
 		}
 		if len(headers) == 0 {
+			s.wasPartial = l.isPartial(s)
 			s.hasGaps, s.stoppedAt = true, from
 			break
 		}
@@ -206,6 +208,7 @@ func (l *lookup) scan(ctx context.Context, c *Cursor, from, to, until int64) (s 
 			case c == nil || c.hasSent(h):
 				s.add(c, h)
 				l.maxFruitless = min(l.maxFruitless, shortScanBytes) // leave enough for scanInDoubt to skip ahead again
+				l.mustReach = 0
 			}
 		}
 	}
@@ -213,16 +216,17 @@ func (l *lookup) scan(ctx context.Context, c *Cursor, from, to, until int64) (s 
 }
 
 // scanInDoubt scans from an upstream offset for the records in d, and moves c past those that it finds. It reports
-// whether it may have missed some.
+// whether it may have missed some. If thorough is true, they may well be there, and would arrive twice if missed.
 //
 // Only the whole rest of the partition can prove that records are absent, which is too much to read after every long
 // outage. Unless someone is known to have sent them, it looks only where a batch in flight would be: after the
-// previous batch, and among the records of its own time. Timestamps may be wrong, so the part between stays unknown.
-func (l *lookup) scanInDoubt(ctx context.Context, c *Cursor, from int64, d doubtScope) (partial bool, err error) {
-	defer func() { l.maxFruitless = 0 }()
+// previous batch, and among the records of its own time. Timestamps may be wrong, so the rest stays unknown.
+func (l *lookup) scanInDoubt(ctx context.Context, c *Cursor, from int64, d doubtScope, thorough bool) (partial bool, err error) {
+	defer func() { l.maxFruitless, l.mustReach = 0, 0 }()
 	if !d.knownSent {
 		l.maxFruitless = shortScanBytes
 	}
+	skipped := false // since the last batch that was found
 	for {
 		s, err := l.scan(ctx, c, from, l.end, d.end)
 		if err != nil {
@@ -230,33 +234,59 @@ func (l *lookup) scanInDoubt(ctx context.Context, c *Cursor, from int64, d doubt
 		}
 		if s.next > c.Position {
 			s.moveCursor(c)
-			partial = false
+			skipped = false
 		}
-		if partial = partial || l.isPartial(s); !partial || c.Position >= d.end {
+		if !skipped && !l.isPartial(s) || c.Position >= d.end {
 			l.scanned.fruitless.Store(0)
 			return false, nil
 		}
-		if s.stoppedAt == 0 {
+		if s.stoppedAt == 0 || s.stoppedAt < l.mustReach { // the partition or the budget is at its end
 			return true, nil
 		}
-		from, _, err = l.scanFloor(ctx, max(c.Position, l.log.StartOffset()))
-		if err != nil || from <= s.stoppedAt {
+		next := max(c.Position, l.log.StartOffset())
+		floor, _, err := l.scanFloor(ctx, next)
+		if err != nil {
 			return true, err
 		}
-		l.maxFruitless = 2 * shortScanBytes
+		if floor > s.stoppedAt {
+			from, skipped, l.maxFruitless = floor, true, 2*shortScanBytes
+			continue
+		}
+		if !thorough {
+			return true, nil
+		}
+		if l.mustReach, err = l.scanCeiling(ctx, c, next); err != nil || l.mustReach <= s.stoppedAt {
+			return true, err
+		}
+		from, skipped = s.stoppedAt, skipped || s.wasPartial
 	}
+}
+
+// scanCeiling returns the upstream offset below which the stored record at offset would be, had it been sent
+// promptly. That is the end of the partition if its timestamps were ahead of the record's even at the cursor: then
+// some clock is wrong, or the record was in a backlog.
+func (l *lookup) scanCeiling(ctx context.Context, c *Cursor, offset int64) (int64, error) {
+	r, ok := l.recordAt(ctx, offset)
+	if !ok || r.Timestamp <= 0 {
+		return l.end, ctx.Err()
+	}
+	at, err := l.up.Reader.OffsetForTime(ctx, r.Timestamp+maxClockSkew.Milliseconds())
+	if errors.Is(err, ErrUnavailable) || err == nil && at <= c.UpstreamOffset {
+		return l.end, nil
+	}
+	return min(at, l.end), err
 }
 
 // fetch returns the headers of the upstream's batches starting at offset, and charges them to the budget. If
 // single is true, only the first header is needed. The result is empty if the upstream serves nothing or the
 // budget is exhausted.
 func (l *lookup) fetch(ctx context.Context, c *Cursor, offset int64, single bool) (headers []batch.Header, err error) {
-	size := max(min(l.fetchBytes, l.fetchLimit()), minFetchBytes)
+	size := max(min(l.fetchBytes, l.fetchLimit(offset)), minFetchBytes)
 	mayRead := !l.cannotScan
 	if single {
 		size = 1
 	} else if mayRead {
-		mayRead, err = l.mayScan()
+		mayRead, err = l.mayScan(offset)
 	}
 	if !mayRead {
 		return nil, err

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
+	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 	"cistern/gossip/metadata"
 )
@@ -103,7 +104,7 @@ func countPartitions(r *api.Report, d *api.Document, s *api.Stream) api.Backlog 
 		if !isResponsibleFor(d, p, r.NextSeconds == 0) {
 			continue
 		}
-		sum.Add(p.Backlog)
+		sum.Add(backlogOf(d, p))
 		if d.Site == nil || p.Role == api.RoleLeader {
 			r.Leads++
 		}
@@ -116,6 +117,20 @@ func countPartitions(r *api.Report, d *api.Document, s *api.Stream) api.Backlog 
 		}
 	}
 	return sum
+}
+
+// backlogOf returns a partition's backlog. During an outage it is a bound on any gateway but the drainer: the drained
+// offset may come from an old checkpoint, and nobody can ask the upstream.
+func backlogOf(d *api.Document, p *api.Partition) api.Backlog {
+	b := p.Backlog
+	if d.Site == nil || d.Uplink.State == status.UplinkNone {
+		return b
+	}
+	hasOutage := !d.Site.HasUplink() || d.Site.HasNoQuorum()
+	if hasOutage && !d.Drains(p) && b.Records > 0 {
+		b.Records, b.AtMost = b.Records+p.MaybeAcked, true
+	}
+	return b
 }
 
 // isResponsibleFor reports whether the gateway counts a partition in its reports. Normally the leader does. If

@@ -58,7 +58,7 @@ func (c *check) checkUplink() {
 	c.when(u.Drops != "", api.UpstreamAdvice, "The broker may drop records that it has acknowledged: %s. Check its ACL, and give subscribers persistent sessions.", u.Drops)
 	c.when(u.TooOld != "", api.UpstreamAdvice, "Upgrade to Kafka 2.8 or later if you can, because %s.", u.TooOld)
 	c.when(len(u.Fallbacks) > 0, api.UpstreamAdvice, "It lacks features, as is usual with hosted services. `cistern drain` explains the fallbacks: %s.", u.FallbackNames())
-	c.when(len(u.Created) > 0, api.UpstreamAdvice, "The gateway has created %s there with unlimited retention. Set retention.bytes before the brokers' disks fill up.", human.Names(u.Created))
+	c.when(len(u.Created) > 0, api.UpstreamAdvice, "The gateway has created topics with unlimited retention: %s. Set retention.bytes before the brokers' disks fill up.", human.Names(u.Created))
 	c.when(c.ReportError != "", api.UpstreamAdvice, "It rejects the gateway's reports, which `cistern fleet` and `cistern verify` need: %s.", c.ReportError)
 	c.when(c.SmallPackets, api.UpstreamAdvice, "The uplink drops large packets, so the gateway sends small ones. Lower the MTU of the modem's interface.")
 	if q := c.DLQ; q != nil {

@@ -75,6 +75,8 @@ func (c *check) checkQuorum() {
 		inactive("The other gateways have a newer version, so upgrade this one: %s.", s.Behind)
 	case s.Failure != "":
 		inactive("The site's metadata can't be written: %s. Free up space, or replace the disk.", s.Failure)
+	case s.HasNoQuorum() && len(s.OthersAlive(func(m *api.Member) bool { return m.Voter && m.DiskFailed })) > 0:
+		c.raise(api.SiteNoQuorum, "A gateway whose disk has failed can't vote. Stop it before you replace or remove it.").after(api.ElectionGrace)
 	case s.HasNoQuorum() && s.IsMajorityReachable():
 		inactive("The others are reachable by gossip, but not by TCP. Allow TCP to and from %s, and check advertise in [site].", self.Address)
 	case s.Formed && s.WaitsFor != "":
@@ -196,8 +198,8 @@ func (c *check) checkRepairs() {
 			c.raise(api.RecordsUnreadable, "Offsets %d to %d of %s are damaged, and the gateway can't verify the copy on %s. Run `cistern site evacuate %s`, so that another gateway leads.",
 				r.First, r.Last, id, strings.Join(r.Unverified, " or "), c.Gateway.Name)
 		case len(r.Awaits) > 0:
-			c.raise(api.RecordsUnreadable, "Offsets %d to %d of %s are damaged, and the repair is waiting for %s (%s). Remove a gateway that is permanently gone with `cistern site remove NAME`.",
-				r.First, r.Last, id, strings.Join(r.Awaits, " or "), r.Reason)
+			c.raise(api.RecordsUnreadable, "Offsets %d to %d of %s are damaged. Make sure that %s is running and reachable, since it may have a copy. Only if it is permanently gone, run `cistern site remove NAME`.",
+				r.First, r.Last, id, strings.Join(r.Awaits, " or "))
 		case c.ownsBacklog():
 			c.raise(api.RecordsUnreadable, "Offsets %d to %d of %s can't be repaired: %s. Free up space, or replace the disk.", r.First, r.Last, id, r.Reason)
 		case !c.Storage.Failed:

@@ -91,7 +91,7 @@ func (c *check) checkLosses() {
 			continue
 		}
 		id := metadata.PartitionID{Stream: metadata.Origin(l.Stream), Partition: l.Partition}
-		c.when(l.Records > 0, api.RecordsLost, "The disk lost %s of %s from offset %d on, as found %s ago.", records(l.Records), id, l.First, human.Seconds(l.Seconds))
+		c.when(l.Records > 0, api.RecordsLost, "The disk lost %s of %s from offset %d on (noticed %s ago).", records(l.Records), id, l.First, human.Seconds(l.Seconds))
 		c.when(l.Unknown > 0, api.RecordsMaybeLost, "Up to %s at the end of %s can't be read, from offset %d on.", human.Bytes(l.Unknown), id, l.Last+1)
 	}
 	droppedHere := false

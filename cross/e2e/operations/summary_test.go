@@ -50,7 +50,11 @@ func (w *walk) awaitGreen(ctx context.Context) error {
 		if d.Site != nil && slices.ContainsFunc(d.Site.Members, isStranger) {
 			continue
 		}
-		if err := g.AwaitGreen(ctx, api.RecordsLost, api.RecordsMaybeLost); err != nil {
+		lasting := []api.Code{api.RecordsLost, api.RecordsMaybeLost}
+		if len(sites(w)) > 1 { // its join option may name a gateway that now has another site's key
+			lasting = append(lasting, api.SiteConflict)
+		}
+		if err := g.AwaitGreen(ctx, lasting...); err != nil {
 			return err
 		}
 	}

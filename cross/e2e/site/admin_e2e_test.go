@@ -43,6 +43,7 @@ func TestOnlyReplicaIsLost(t *testing.T) {
 	awaitPartition(func(p *api.Partition) bool { return p.Leader == "" })
 	run("partitions", "elect", "mqtt/0", "--unclean", "--yes")
 	run("site", "remove", lost.Gateway.Name, "--yes")
+	s.lasting = []api.Code{api.RecordsMaybeLost} // the site can't know that the lost disk had nothing more
 	checkUpstream(t, s, f)
 }
 

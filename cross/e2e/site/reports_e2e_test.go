@@ -144,7 +144,7 @@ func TestFleetViewUpstream(t *testing.T) {
 	out, err := s.Gateway.Run("fleet") // with the [uplink.kafka] of this gateway
 	took := time.Since(start)
 	for _, want := range []string{
-		fmt.Sprintf("gateway-%d is not reporting (plant-%d)", (simulated-1)%3+1, (simulated-1)/3),
+		fmt.Sprintf("This concerns plant-%[2]d/gateway-%[1]d.", (simulated-1)%3+1, (simulated-1)/3),
 		fmt.Sprintf("%d of %d gateways", simulated+4, simulated+5),
 		fmt.Sprintf("gateways  %d at %d sites\n", simulated+5, (simulated+2)/3+3),
 	} {
