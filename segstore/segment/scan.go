@@ -49,6 +49,10 @@ func Scan(r io.ReaderAt, h Header, seqEnd uint64, fn func(Commit) error, damaged
 	pos, seq := int64(PageSize), h.FirstSeq
 	for seqEnd == 0 || seq < seqEnd {
 		c, err := s.read(pos, seq)
+		if errors.Is(err, ErrChecksum) { // the bytes may have been damaged on their way from the disk
+			s.ahead = nil
+			c, err = s.read(pos, seq)
+		}
 		if err == nil {
 			if err := fn(c); err != nil {
 				return pos, err

@@ -352,3 +352,33 @@ func TestScanReadsEveryByteOnce(t *testing.T) {
 		t.Errorf("got %d commits, want %d; %d bytes read, want at most %d", commits, len(sizes), r.n, size)
 	}
 }
+
+// glitchingReader returns one wrong byte, once.
+type glitchingReader struct {
+	*bytes.Reader
+	at int64
+}
+
+func (r *glitchingReader) ReadAt(b []byte, off int64) (int, error) {
+	n, err := r.Reader.ReadAt(b, off)
+	if off <= r.at && r.at < off+int64(n) {
+		b[r.at-off] ^= 1
+		r.at = -1
+	}
+	return n, err
+}
+
+// One wrong read must not make a commit count as damaged, or the last one as torn.
+func TestScanRereadsAfterWrongChecksum(t *testing.T) {
+	h, image := testHeader(7, 100), make([]byte, testSize)
+	for _, pos := range build(h, image, 500, 500, 500) {
+		for _, at := range []int64{pos + 20, pos + 200} { // in the header and in the payload
+			commits := 0
+			r := &glitchingReader{bytes.NewReader(image), at}
+			_, err := Scan(r, h, 0, func(Commit) error { commits++; return nil }, func(d *Damage) { t.Error(d) })
+			if commits != 3 || err != nil {
+				t.Errorf("wrong byte at %d: got %d commits, %v; want 3", at, commits, err)
+			}
+		}
+	}
+}
