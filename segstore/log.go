@@ -51,7 +51,8 @@ type Log struct {
 	truncations uint64 // truncations plus resets; the generation of packs, also compared before and after a read
 	resets      uint64 // total number of resets; reveals whether a stored start offset predates the last reset
 
-	knownEnd int64 // an offset the log is known to have reached; if end is lower, the disk lost the rest
+	knownEnd   int64 // an offset the log is known to have reached; if end is lower, the disk lost the rest
+	damagedEnd int64 // damage below this offset is not counted again, since readers retry
 
 	// The undrained records that Open found missing at the end of the log: offsets tailFirst to tailNext-1,
 	// plus an unknown number of later records totaling at most tailUnknown bytes.

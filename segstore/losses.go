@@ -140,7 +140,6 @@ func (l *Log) withdrawLosses(r offsets) {
 				rest = append(rest, x)
 				continue
 			}
-			l.store.stats.damaged.Add(1)
 			l.store.lossWithdrawn.Store(true)
 			before, after := x, x
 			before.Last, after.First = first-1, next
@@ -286,9 +285,19 @@ func (s *Store) SetWithoutReplicas() error {
 	return nil
 }
 
-// reportUnreadable adds the records that a reader could not read to Losses.
+// reportUnreadable counts the damage that a reader has hit. Without replicas, it also adds the records to Losses.
 func (l *Log) reportUnreadable(err error) {
-	if c := (*CorruptError)(nil); l.store.unreplicated.Load() && errors.As(err, &c) {
+	c, ok := errors.AsType[*CorruptError](err)
+	if !ok {
+		return
+	}
+	l.mu.Lock()
+	if c.FirstOffset >= l.damagedEnd && !errors.Is(err, errNoBatch) { // Open counts missing batches
+		l.damagedEnd = c.LastOffset + 1
+		l.store.stats.damaged.Add(1)
+	}
+	l.mu.Unlock()
+	if l.store.unreplicated.Load() {
 		l.store.AddLoss(l.Partition(), c.FirstOffset, c.LastOffset)
 	}
 }

@@ -383,3 +383,24 @@ func TestRepairFetchOfUnknownOrUnreadableLog(t *testing.T) {
 		}
 	})
 }
+
+// A tail or the scrubber reads a damaged record only once. That must be enough to report it.
+func TestOneReadReportsLoss(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		site, sent := newFilledSite(t, 3, 1, 2, 4)
+		for _, g := range site.gateways {
+			g.damage(sent[1])
+		}
+		reader := site.others(site.leader(testPartition))[0]
+		reader.m.ReadCommitted(reader.store.Log(testPartition), 10, nil, 1)
+		await.True(t, func() bool { return len(reader.m.repairer.Pending()) == 0 }, "the end of the repair")
+		if lost := reader.store.Losses(); len(lost) != 1 || lost[0].First != 10 || lost[0].Last != 19 {
+			t.Errorf("got the losses %+v, want offsets 10 to 19", lost)
+		}
+		for _, g := range site.gateways {
+			if n := g.store.Stats().Damaged; n != 1 {
+				t.Errorf("gateway %d counts %d damaged places, want 1", g.node, n)
+			}
+		}
+	})
+}

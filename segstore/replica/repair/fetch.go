@@ -38,6 +38,7 @@ func (r *Repairer) fetchChunk(ctx context.Context, id metadata.PartitionID, at, 
 		failed.err = fmt.Errorf("%s: unknown stream or partition", id)
 		return failed
 	}
+	committed := log.HighWatermark() // later records may not have reached the other replicas yet
 	for _, n := range nodes {
 		resp, err := r.request(ctx, n, id, at)
 		if err == nil && resp.Missing {
@@ -62,6 +63,13 @@ func (r *Repairer) fetchChunk(ctx context.Context, id metadata.PartitionID, at, 
 			failed.waitingFor = append(failed.waitingFor, n)
 		}
 		failed.err = errors.Join(failed.err, fmt.Errorf("gateway %s: %w", r.cfg.Site.NameOf(n), err))
+	}
+	// Report the loss now, since its reader may never call Repair again. Only a table's reader knows what it needs.
+	if first := max(at, failed.deletedEnd); failed.err == nil && !metadata.IsTable(id.Stream) {
+		_, err := log.Read(first, nil, 1) // neither a passing fault nor a device error is a loss
+		if lost, ok := errors.AsType[*segstore.CorruptError](err); ok {
+			r.cfg.Store.AddLoss(id, first, min(failed.next-1, committed-1, lost.LastOffset))
+		}
 	}
 	return failed
 }
