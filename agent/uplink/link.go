@@ -24,8 +24,14 @@ const (
 	downAfter = 10 * time.Second
 )
 
-// silence returns how long a response from the upstream has been overdue, and a description of the fault.
-func silence(u *status.Uplink, link dialer.Link, now time.Time) (d time.Duration, what string) {
+// silence detects an unresponsive upstream. It is safe for concurrent use.
+type silence struct {
+	mu    sync.Mutex
+	since time.Time // start of a silence that has reached downAfter; zero if there is none
+}
+
+// measure returns how long a response from the upstream has been overdue, and a description of the fault.
+func (s *silence) measure(u *status.Uplink, link dialer.Link, now time.Time) (d time.Duration, what string) {
 	var overdue time.Duration
 	switch awaited := u.Awaited; {
 	case link.Saturated: // requests are still in transit, and TCP tracks their progress
@@ -35,6 +41,16 @@ func silence(u *status.Uplink, link dialer.Link, now time.Time) (d time.Duration
 		overdue = min(now.Sub(awaited.Since), now.Sub(link.HeardAt)) - awaited.Transfer
 	}
 	d = max(link.Silence, overdue)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case d >= downAfter:
+		s.since = now.Add(-d)
+	case link.Saturated || link.HeardAt.After(s.since):
+		s.since = time.Time{}
+	case !s.since.IsZero(): // the request was abandoned, for example because its drain has moved
+		d = now.Sub(s.since)
+	}
 	if link.Silence >= probeAfter {
 		return d, "the link drops all packets"
 	}
@@ -42,11 +58,11 @@ func silence(u *status.Uplink, link dialer.Link, now time.Time) (d time.Duration
 }
 
 // markIfSilent changes the state to down if the upstream has been silent for too long.
-func markIfSilent(u *status.Uplink, link dialer.Link, now time.Time) {
+func (s *silence) markIfSilent(u *status.Uplink, link dialer.Link, now time.Time) {
 	if u.State != status.UplinkUp && u.State != status.UplinkConnecting {
 		return
 	}
-	if d, what := silence(u, link, now); d >= downAfter {
+	if d, what := s.measure(u, link, now); d >= downAfter {
 		u.State, u.Since, u.LastError = status.UplinkDown, now.Add(-d), fmt.Sprintf("%s (silent for %s)", what, human.Age(d))
 	}
 }
@@ -64,18 +80,18 @@ func (o *Upstream) dial(ctx context.Context, network, address string) (net.Conn,
 // addLink adds what is known about the link to the state that the sink reports.
 func (o *Upstream) addLink(u *status.Uplink) {
 	link := o.network.Link()
-	markIfSilent(u, link, time.Now())
+	o.silence.markIfSilent(u, link, time.Now())
 	u.RoundTripSeconds, u.SaturatedBytesPerSecond = link.RoundTrip.Seconds(), o.load.saturatedRate()
 }
 
 // pollLink does the periodic work of the uplink.
 func (o *Upstream) pollLink() {
 	u, link, now := o.sink.Uplink(), o.network.Link(), time.Now()
-	if d, _ := silence(&u, link, now); u.State == status.UplinkUp && d >= probeAfter {
+	if d, _ := o.silence.measure(&u, link, now); u.State == status.UplinkUp && d >= probeAfter {
 		o.sink.RetryNow()
 	}
 	o.load.add(loadSample{now, link.Delivered, link.Saturated})
-	markIfSilent(&u, link, now)
+	o.silence.markIfSilent(&u, link, now)
 	o.Drain.SampleBacklogs(u)
 }
 

@@ -40,7 +40,7 @@ func TestMarkIfSilent(t *testing.T) {
 		if test.want != "" {
 			wantState = status.UplinkDown
 		}
-		markIfSilent(&got, test.link, now)
+		new(silence).markIfSilent(&got, test.link, now)
 		if got.State != wantState || !strings.Contains(got.LastError, test.want) || test.want == "" && got.LastError != "" {
 			t.Errorf("%s: got %s, %q; want %s, %q", name, got.State, got.LastError, wantState, test.want)
 		}
@@ -55,6 +55,28 @@ func TestSaturatedRate(t *testing.T) {
 		}
 		if got := l.saturatedRate(); got != want {
 			t.Errorf("samples %q: got %v bytes/s, want %v", samples, got, want)
+		}
+	}
+}
+
+// A drain that moves to another gateway abandons its requests, which does not make the upstream responsive.
+func TestSilenceEndsOnlyWithProgress(t *testing.T) {
+	now := time.Now()
+	asked := now.Add(-downAfter)
+	for name, test := range map[string]struct {
+		link dialer.Link
+		want string
+	}{
+		"still silent":    {dialer.Link{HeardAt: asked}, status.UplinkDown},
+		"response":        {dialer.Link{HeardAt: now}, status.UplinkUp},
+		"data in transit": {dialer.Link{HeardAt: asked, Saturated: true}, status.UplinkUp},
+	} {
+		var s silence
+		s.markIfSilent(&status.Uplink{State: status.UplinkUp, Awaited: status.PendingResponse{Since: asked}}, dialer.Link{HeardAt: asked}, now)
+		got := status.Uplink{State: status.UplinkUp}
+		s.markIfSilent(&got, test.link, now.Add(time.Second))
+		if got.State != test.want {
+			t.Errorf("%s: got %s, want %s", name, got.State, test.want)
 		}
 	}
 }

@@ -399,6 +399,6 @@ type linkedSink struct {
 // Uplink implements drain.Sink.
 func (s linkedSink) Uplink() status.Uplink {
 	u := s.Sink.Uplink()
-	markIfSilent(&u, s.upstream.network.Link(), time.Now())
+	s.upstream.silence.markIfSilent(&u, s.upstream.network.Link(), time.Now())
 	return u
 }

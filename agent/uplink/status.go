@@ -37,7 +37,7 @@ func (o *Upstream) UplinkState() string {
 		return status.UplinkNone
 	}
 	u := o.sink.Uplink()
-	markIfSilent(&u, o.network.Link(), time.Now())
+	o.silence.markIfSilent(&u, o.network.Link(), time.Now())
 	return u.State
 }
 

@@ -78,6 +78,7 @@ type Upstream struct {
 	network     dialer.Dialer // opens all connections of the uplink
 	testDial    dialFunc      // replaces network.Dial; nil outside tests
 	load        linkLoad
+	silence     silence
 	dlq         *dlq                              // empty before Open
 	ages        timeCache                         // of the first undrained records
 	lastDrained timeCache                         // of the last drained records
