@@ -1,6 +1,7 @@
 package api
 
 import (
+	"fmt"
 	"slices"
 
 	"cistern/gossip/metadata"
@@ -27,6 +28,17 @@ type Storage struct {
 // BacklogFraction returns the fraction of the capacity that the backlog takes, from 0 to 1.
 func (s *Storage) BacklogFraction() float64 {
 	return min(1, float64(s.BacklogBytes)/float64(max(1, s.CapacityBytes)))
+}
+
+// AddLosses adds losses to Lost, or to Unreadable while they are only suspected.
+func (s *Storage) AddLosses(losses []Loss) {
+	for _, l := range losses {
+		if l.Suspected {
+			s.Unreadable = append(s.Unreadable, fmt.Sprintf("%s/%d: the disk returns wrong data for records %d to %d", l.Stream, l.Partition, l.First, l.Last))
+			continue
+		}
+		s.Lost = append(s.Lost, l)
+	}
 }
 
 // CountLost adds the lost records in Storage.Lost to the counts of their partitions and streams.

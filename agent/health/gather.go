@@ -79,13 +79,7 @@ func (r *Reporter) facts(d *api.Document) *warn.Facts {
 func (r *Reporter) storageStatus() api.Storage {
 	s := api.Storage{StoreStats: r.store.Stats()}
 	s.UsedBytes = s.TotalBytes + r.store.OtherBytes()
-	for _, l := range r.store.Losses() {
-		if l.Suspected {
-			s.Unreadable = append(s.Unreadable, fmt.Sprintf("%s/%d: the disk returns wrong data for records %d to %d", l.Stream, l.Partition, l.First, l.Last))
-			continue
-		}
-		s.Lost = append(s.Lost, l)
-	}
+	s.AddLosses(r.store.Losses())
 	usage := r.usage()
 	r.forecaster.observe(time.Now(), usage)
 	s.CapacityBytes, s.BacklogBytes, s.AddedBytes = usage.CapacityBytes, usage.BacklogBytes, usage.AddedBytes

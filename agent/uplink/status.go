@@ -17,7 +17,7 @@ import (
 // Describe adds the uplink, the streams with their backlog, and the dead-letter queue to d.
 func (o *Upstream) Describe(d *api.Document) {
 	d.Uplink, d.Streams = o.uplinkStatus(time.Now())
-	d.Storage.Lost = append(d.Storage.Lost, o.dlq.losses()...)
+	d.Storage.AddLosses(o.dlq.losses())
 	d.PossibleDuplicates = drain.LoadPossibleDuplicates(notes{o.store})
 	d.Restamped = drain.LoadRestamped(notes{o.store})
 	o.describeDLQ(d)
