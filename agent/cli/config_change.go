@@ -15,6 +15,7 @@ import (
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/rollout/configpush"
 	"cistern/bridge/auth/operator"
+	"cistern/gossip/base/fault"
 	"cistern/gossip/base/human"
 )
 
@@ -69,7 +70,7 @@ func (cmd configCommand) build(c *cobra.Command) *cobra.Command {
 
 // unchanged adds the hint that nothing was changed to err, unless it is nil or already has a hint.
 func unchanged(err error) error {
-	if _, hasHint := errors.AsType[*exitError](err); hasHint || err == nil {
+	if err == nil || errors.As(err, new(*exitError)) || errors.As(err, new(*fault.Hinted)) {
 		return err
 	}
 	return &exitError{err, "nothing was changed", classify(err).code}

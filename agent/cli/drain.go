@@ -259,7 +259,7 @@ func drainBacklogLine(d *api.Document) string {
 	if backlog.Records == 0 {
 		return "none"
 	}
-	line := fmt.Sprintf("%s, %s; %s records/s", human.Plural(backlog.Records, "record"), human.Bytes(backlog.Bytes), human.Rate(u.RecordsPerSecond))
+	line := fmt.Sprintf("%s, %s; %s records/s", backlog.Text(), human.Bytes(backlog.Bytes), human.Rate(u.RecordsPerSecond))
 	if u.RecordsPerSecond > 0 {
 		line += fmt.Sprintf(", %s/s", human.Bytes(int64(u.BytesPerSecond)))
 	}

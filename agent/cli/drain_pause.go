@@ -57,7 +57,7 @@ func pauseCommand(name, help string, on bool) *cobra.Command {
 }
 
 // retryHint is the hint for an admin request that some gateways did not accept.
-const retryHint = "repeat the command when they are reachable again"
+const retryHint = "`cistern status` shows what is wrong; repeat the command when that is fixed"
 
 // checkFailed returns an error listing the partitions that could not be paused or resumed, or nil if there
 // are none.

@@ -69,6 +69,10 @@ func TestTimeLeft(t *testing.T) {
 	if got, want := drainBacklogLine(d), "9,900 records, 967K; 0 records/s"; got != want {
 		t.Errorf("stalled drain: got %q, want %q", got, want)
 	}
+	d.Streams[0].Partitions[0].Backlog.AtMost = true
+	if got, want := drainBacklogLine(d), "up to 9,900 records, 967K; 0 records/s"; got != want {
+		t.Errorf("upper bound: got %q, want %q", got, want)
+	}
 	d.Streams[0].Partitions[0].Backlog.Records = 0
 	if got := drainBacklogLine(d); got != "none" {
 		t.Errorf("empty backlog: got %q, want none", got)

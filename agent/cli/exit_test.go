@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"cistern/agent/api"
+	"cistern/agent/fleet"
+	"cistern/bridge/kafka"
 	"cistern/gossip/base/fault"
 )
 
@@ -19,6 +21,7 @@ func TestExitCodeFollowsErrorClass(t *testing.T) {
 		"not running":        {api.ErrNotRunning, 3},
 		"try again":          {busy, 9},
 		"with a hint":        {fault.WithHint(busy, "wait"), 9},
+		"Kafka is down":      {fleet.Explain(&kafka.Config{Brokers: []string{"b"}}, "t", kafka.ErrNoBroker), 9},
 		"first step":         {afterChanges(0, withHint(busy, "wait")), 9},
 		"second step":        {afterChanges(1, withHint(busy, "wait")), 8},
 		"hangup in a change": {fault.OutcomeUnknown.Wrap(api.ErrHungUp), 8},
@@ -27,5 +30,11 @@ func TestExitCodeFollowsErrorClass(t *testing.T) {
 		if got := printError(io.Discard, c.err); got != c.want {
 			t.Errorf("%s: got exit status %d, want %d", name, got, c.want)
 		}
+	}
+}
+
+func TestUnchangedKeepsHint(t *testing.T) {
+	if got := classify(unchanged(fault.WithHint(io.EOF, "wait"))).hint; got != "wait" {
+		t.Errorf("got the hint %q, want the original one", got)
 	}
 }

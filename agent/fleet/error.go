@@ -69,9 +69,11 @@ func Explain(c *kafka.Config, topic string, err error) error {
 	case is(io.ErrUnexpectedEOF) && c.SASL == nil:
 		problem, hint = "the upstream closed the connection", "it may require a user: --user"
 	case is(kafka.ErrNoBroker):
+		err = fault.Unavailable.Wrap(err)
 		problem = "the upstream is unreachable at " + strings.Join(c.Brokers, ", ")
 		hint = "check the address, and whether a firewall blocks it from this host"
 	case isDial:
+		err = fault.Unavailable.Wrap(err)
 		problem = "an upstream broker is unreachable at its advertised address"
 		hint = "make that address reachable from this host, or fix the broker's advertised.listeners"
 	default:

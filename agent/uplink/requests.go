@@ -3,6 +3,7 @@ package uplink
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -215,7 +216,10 @@ func (o *Upstream) SkipDrain(ctx context.Context, req api.SkipRequest) (api.Skip
 	case o.drainer(p) == "" && o.isDrained(p.Stream):
 		return api.SkipResponse{}, fmt.Errorf("%s: %w", api.DrainedAt{Partition: p.String()}, errDrainNotStarted)
 	case !o.drainsHere(p) || log == nil:
-		return api.SkipResponse{}, fault.Conflict.Errorf("%s; ask there", api.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)})
+		if _, err := o.site.Client(o.drainer(p)); errors.Is(err, fault.Unavailable) {
+			return api.SkipResponse{}, err
+		}
+		return api.SkipResponse{}, cmp.Or(o.site.CheckMajority(), fault.Conflict.Errorf("%s; ask there", api.DrainedAt{Partition: p.String(), Gateway: o.drainer(p)}))
 	}
 	to := req.To
 	if to == api.SkipToEnd {

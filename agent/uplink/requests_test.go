@@ -129,3 +129,28 @@ func TestRequestsWithoutUplink(t *testing.T) {
 		t.Errorf("skip: got %v, want %v", err, api.ErrNoUplink)
 	}
 }
+
+// faultySite returns the given errors.
+type faultySite struct {
+	Site
+	majority, peer error
+}
+
+func (s faultySite) CheckMajority() error               { return s.majority }
+func (s faultySite) Client(string) (*api.Client, error) { return nil, s.peer }
+
+// The operator is sent to the drainer only if it could handle the request.
+func TestSkipAtAnotherGateway(t *testing.T) {
+	a := open(t, threePartitions)
+	a.cfg.Standalone, a.config.Gateway.Name = false, "another"
+	for site, want := range map[faultySite]fault.Code{
+		{Site: a.site}: fault.Conflict,
+		{Site: a.site, majority: fault.Unavailable}: fault.Unavailable,
+		{Site: a.site, peer: fault.Unavailable}:     fault.Unavailable,
+	} {
+		a.site = site
+		if _, err := a.SkipDrain(t.Context(), api.SkipRequest{Stream: "mqtt"}); !errors.Is(err, want) {
+			t.Errorf("%+v: got %v, want %s", site, err, want)
+		}
+	}
+}
