@@ -272,11 +272,11 @@ func TestLastBatchBeforePowerCut(t *testing.T) {
 			s.stepExpire()
 			s.setUplink(true)
 			s.boot()
-			s.drain(1)
-			s.finish(0, 5)
-			if ahead == 0 && s.broker.fetched > 2<<20 {
+			s.sleep(time.Second)
+			if n := s.broker.fetched; n == 0 || ahead == 0 && n > 2<<20 {
 				t.Errorf("the lookups have read %d bytes", s.broker.fetched)
 			}
+			s.finish(0, 5)
 		})
 	}
 }
