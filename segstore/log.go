@@ -138,7 +138,7 @@ func (l *Log) Released() int64 {
 	return l.releasedEnd()
 }
 
-// MaxReleased returns the highest offset that has been released since Open. It is only for display: the upstream
+// MaxReleased returns the highest offset that has been released since Open. Nothing may be freed because of it: the upstream
 // may have lost the records since.
 func (l *Log) MaxReleased() int64 { return l.get(&l.maxReleased) }
 
@@ -367,6 +367,7 @@ func (l *Log) liveEnd(id uint64, base, next int64) int64 {
 // age by which the expired records had been committed. It returns the number of records dropped before they
 // were drained, excluding those the disk had already lost.
 func (l *Log) advanceStart(offset, age int64) (dropped int64) {
+	c, _ := l.store.Stream(l.Partition().Stream)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if offset = min(offset, l.end); offset <= l.start { // the log may have been truncated since the caller checked
@@ -375,7 +376,12 @@ func (l *Log) advanceStart(offset, age int64) (dropped int64) {
 	if asReleased := min(offset, l.released); l.cursor >= 0 && asReleased > max(l.start, l.cursor) {
 		invariant.Freed.Violated("%s: records below offset %d are being freed as drained, but the upstream has only acknowledged those below %d", l.Partition(), asReleased, l.cursor)
 	}
-	if from := max(l.start, l.releasedEnd()); from < offset {
+	from := max(l.start, l.releasedEnd())
+	if !c.DropUndrained && c.WhenFull != metadata.DropOldest {
+		// The caller saw these records released. Since then a new drainer may have started from an older cursor.
+		from = max(from, l.maxReleased)
+	}
+	if from < offset {
 		dropped = offset - from - l.store.lostBetween(l.ref, from, offset)
 	}
 	if dropped > 0 {
