@@ -135,7 +135,8 @@ func (s scope) names(p *Problem, some []Affected) string {
 	isInTitle := named == strings.Join(names, " and ")
 	isWholeSite := len(some) == s.sums.Alive && !some[0].isAbsent
 	isInDetail := p.Code == api.UnderReplicated && some[0].isSubject
-	if isKnown := isInTitle || isWholeSite || isInDetail; s.isSite && isKnown {
+	isKnown := isInTitle || isWholeSite || isInDetail
+	if s.isSite && isKnown {
 		return ""
 	}
 	return human.Names(names)

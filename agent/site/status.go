@@ -73,7 +73,7 @@ func (s *Site) repairing(image *metadata.Image) []api.PendingRepair {
 func (s *Site) nameConflict() string {
 	_, incarnation := s.Registration()
 	for _, c := range s.Gossip.Conflicts() {
-		// A gateway that restarts with a new address meets its former self, until the others have noticed. A real
+		// A gateway that restarts with a new address conflicts with its previous one until the others notice. A real
 		// conflict is reported again within a minute.
 		wasAtStart := c.At.Sub(s.cfg.Started) < time.Minute && time.Since(c.At) > api.ElectionGrace
 		isOver := wasAtStart && incarnation != 0
