@@ -1,7 +1,6 @@
 package site
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"strings"
@@ -65,10 +64,12 @@ func (j *joinState) reason() string {
 		return fmt.Sprintf("the site has %d gateways, and %d is the limit; remove one that is permanently gone: `cistern site remove NAME`", len(j.members), metadata.MaxMembers)
 	case j.site == "" && len(j.members) > 0 && j.noMajority:
 		return fmt.Sprintf("the site of %s has no majority, so no gateway can join it. Bring its other gateways back. If they are permanently gone, or have lost the site's metadata: run `cistern site remove NAME...` with their names on a gateway that has it", j.names())
+	case j.site == "" && j.forming != "": // a site does not add a gateway that has begun to form another one
+		return j.forming
 	case j.site == "" && len(j.members) > 0:
 		return fmt.Sprintf("it sees %s, but has not joined their site yet. If this lasts: they need TCP to this gateway at %s; check the firewall, and listen and advertise in [site]", j.names(), j.siteAddress)
 	case j.site == "":
-		return cmp.Or(j.forming, j.tooFewReason())
+		return j.tooFewReason()
 	case j.leader == "":
 		return ""
 	case !j.seesLeader:

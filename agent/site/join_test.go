@@ -25,6 +25,7 @@ func TestJoinStateReason(t *testing.T) {
 		"registration sent":     {&joinState{site: "x", leader: "g1", seesLeader: true}, "g1, which leads the quorum, has not responded yet"},
 		"port closed":           {&joinState{members: []string{"g1", "g2"}, siteAddress: "10.0.0.9:7471"}, "it sees g1, g2, but has not joined their site yet. If this lasts: they need TCP to this gateway at 10.0.0.9:7471"},
 		"no majority elsewhere": {&joinState{members: []string{"g1"}, noMajority: true}, "the site of g1 has no majority, so no gateway can join it"},
+		"began another site":    {&joinState{members: []string{"g1"}, forming: "it has promised"}, "it has promised"},
 		"site is full":          {&joinState{members: full}, "cistern site remove NAME"},
 		"gossip blocked":        {&joinState{site: "x", leader: "g1", gossip: "0.0.0.0:7470"}, "allow UDP and TCP to 0.0.0.0:7470"},
 		"leader lacks majority": {&joinState{site: "x", leader: "g1", seesLeader: true, registerErr: late}, "check that most gateways are reachable"},

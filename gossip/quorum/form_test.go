@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/raft"
 	bolt "go.etcd.io/bbolt"
@@ -47,6 +48,39 @@ func TestFounderLeaves(t *testing.T) {
 			s.stopAll()
 		}
 	})
+}
+
+// Disks are swapped or replaced after an arbitrary write, before either gateway knows the site's ID. That can
+// leave b with a log whose only voter, a, has none. The site must form anyway, or once b follows its status.
+func TestDisksChangeWhileForming(t *testing.T) {
+	for name, change := range map[string]func(a, b, empty string) (newA, newB string){
+		"swapped":  func(a, b, _ string) (string, string) { return b, a },
+		"replaced": func(_, b, empty string) (string, string) { return empty, b },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				for i, dirs := range formAndCopy(t, []string{"a", "b"}) {
+					dirA, dirB := change(dirs["a"], dirs["b"], t.TempDir())
+					s := newSite(t, 2)
+					a, b := s.boot("a", "a:9000", dirA), s.boot("b", "b:9000", dirB)
+					if a.q.Site() != "" || b.q.Site() != "" {
+						break
+					}
+					time.Sleep(10 * time.Second) // virtual time, in which a site forms if it can
+					t.Logf("disks changed before write %d", i)
+					if strings.Contains(b.q.Status().Forming, "`cistern site remove` without a name") {
+						b.stop()
+						if err := Forget(dirB); err != nil {
+							t.Fatal(err)
+						}
+						s.boot("b", "b:9000", dirB)
+					}
+					s.formed("a", "b")
+					s.stopAll()
+				}
+			})
+		})
+	}
 }
 
 // A gateway that belongs to a site is offline, perhaps for Recover. The others do not form a second site, and

@@ -29,7 +29,9 @@ func (q *Quorum) Status() Status {
 	if r.State() == raft.Leader {
 		s.Self = "leader"
 	}
-	if s.Site == "" && s.Leader == "" && len(s.Voters) > 1 { // bootstrap_expect no longer matters; raft is waiting for its first election
+	// Once there is a log, bootstrap_expect no longer matters: only its voters can finish forming the site.
+	needsOthers := slices.ContainsFunc(s.Voters, func(name string) bool { return name != q.c.Name })
+	if s.Site == "" && s.Leader == "" && needsOthers {
 		s.Forming = errPromised(s.Voters).Error()
 	}
 	return s
