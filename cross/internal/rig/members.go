@@ -33,9 +33,9 @@ func StartMembers(ctx context.Context, p Binaries, n int, more string, changes .
 
 // StartMembersOn is like StartMembers, but the caller runs the upstream behind uplink, so Site.Upstream is
 // nil. The gateways' directories are created in dir. Site.Close closes uplink and removes dir.
-func StartMembersOn(ctx context.Context, p Binaries, n int, uplink *Uplink, dir string) (*Site, error) {
+func StartMembersOn(ctx context.Context, p Binaries, n int, uplink *Uplink, dir string, changes ...func(*Gateway) error) (*Site, error) {
 	s := &Site{Uplink: uplink, dir: dir}
-	if err := s.startMembers(ctx, p, n, ""); err != nil {
+	if err := s.startMembers(ctx, p, n, "", changes...); err != nil {
 		s.Close()
 		return nil, err
 	}

@@ -106,7 +106,7 @@ func (u *Uplink) SetLink(l Link) {
 	u.inbound.reset(l)
 }
 
-// Traffic counts the bytes of TCP payload that an uplink has delivered.
+// Traffic counts the bytes of TCP payload that an [Uplink] has delivered, or the IP bytes of a [Radio].
 type Traffic struct {
 	Sent     int64 // to the upstream
 	Received int64 // from the upstream
