@@ -68,7 +68,7 @@ func (p *plan) measureMQTT(ctx context.Context, m mqttCase, startSender func(con
 	if c.upstream, err = m.startMosquitto(ctx, c, ""); err != nil {
 		return transfer{}, err
 	}
-	if c.observer, err = observeMQTT(c.upstream, c.uplink); err != nil {
+	if c.observer, err = observeMQTT(c.upstream, c.uplink.Traffic); err != nil {
 		return transfer{}, err
 	}
 	address, err := startSender(ctx, c)
@@ -128,14 +128,14 @@ func (m mqttCase) startMosquitto(ctx context.Context, c *cell, extraConfig strin
 }
 
 // observeMQTT returns an observer that subscribes to the readings on a broker.
-func observeMQTT(address string, uplink *rig.Uplink) (*observer, error) {
+func observeMQTT(address string, traffic func() rig.Traffic) (*observer, error) {
 	const markerTopic = "observer/marker"
 	client := mqtt.NewClient(mqtt.NewClientOptions().AddBroker("tcp://" + address).SetAutoReconnect(false))
 	if err := wait(client.Connect()); err != nil {
 		return nil, err
 	}
 	var markerSeen atomic.Bool
-	o := &observer{uplink: uplink, stop: func() { client.Disconnect(0) }}
+	o := &observer{traffic: traffic, stop: func() { client.Disconnect(0) }}
 	o.sync = func(ctx context.Context) error { // Mosquitto queues the marker behind all earlier messages
 		markerSeen.Store(false)
 		if err := wait(client.Publish(markerTopic, 0, false, "")); err != nil {

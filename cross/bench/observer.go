@@ -31,9 +31,9 @@ type arrival struct {
 // observer reads from the upstream, bypassing the link, and stores each record with the time at which it
 // became readable.
 type observer struct {
-	uplink *rig.Uplink
-	sync   func(context.Context) error // waits until everything now in the upstream has been observed
-	stop   func()
+	traffic func() rig.Traffic          // of the link
+	sync    func(context.Context) error // waits until everything now in the upstream has been observed
+	stop    func()
 
 	mu       sync.Mutex
 	arrivals []arrival
@@ -41,7 +41,7 @@ type observer struct {
 
 // add stores records that were read at the same time.
 func (o *observer) add(records ...*kgo.Record) {
-	at, traffic := time.Now(), o.uplink.Traffic()
+	at, traffic := time.Now(), o.traffic()
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for _, r := range records {

@@ -291,7 +291,7 @@ func (o *outageRun) drain(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, outageLimit)
 	defer cancel()
 	check := &sequenceCheck{schedule: &o.schedule, want: newSeries(o.data)}
-	readToEnd, stop, err := o.kafka.tail(ctx, check.add)
+	readToEnd, stop, err := o.kafka.tail(ctx, kafkaTopic, check.add)
 	if err != nil {
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -23,6 +24,7 @@ var referenceSections = []section{
 	{"live", live},
 	{"catch-up", catchUp},
 	{"mqtt", mqttUpstream},
+	{"radio", radio},
 	{"board", onSmallBoard},
 	{"failover", failover},
 	{"disk", diskSpace},
@@ -52,8 +54,9 @@ type workload struct {
 	backlog int // if nonzero, overrides the backlogs of the links and the board
 	standin bool
 
-	readings int    // if nonzero, overrides outageReadings
-	baseline string // path of the baseline binary for the "repacking" section
+	rows     *regexp.Regexp // if not nil, selects rows of the "radio" section
+	readings int            // if nonzero, overrides outageReadings
+	baseline string         // path of the baseline binary for the "repacking" section
 
 	dataFile string
 	data     *dataset.Set
@@ -80,8 +83,12 @@ func (w *workload) defineFlags() {
 		return nil
 	})
 	flag.Func("rate", "`readings` per second in live, failover, disk and repacking (default: 4, 100 and on LTE 1,000; 1,000 in failover; 100 and 1,000 in repacking)", positive(&w.rate))
-	flag.Func("backlog", "`readings` in the backlog of catch-up, mqtt and board (default: depends on the link)", positive(&w.backlog))
+	flag.Func("backlog", "`readings` in the backlog of catch-up, mqtt, radio and board (default: depends on the link)", positive(&w.backlog))
 	flag.Func("readings", "`number` of readings in outage (default: 10,000,000)", positive(&w.readings))
+	flag.Func("row", "only the rows of radio that match this `regexp`, such as idle or 'loss, Cistern' (default: all)", func(text string) (err error) {
+		w.rows, err = regexp.Compile(text)
+		return err
+	})
 	flag.StringVar(&w.baseline, "baseline", "", "binary `file` of a gateway without repacking, the baseline for -part repacking")
 	flag.BoolVar(&w.standin, "standin", false, "use the fake Kafka broker, which needs no Java, instead of Apache Kafka")
 }
@@ -224,6 +231,11 @@ func (c *cell) warmUp(ctx context.Context, gateways ...*rig.Gateway) error {
 	if err := c.replay.connect(addresses...); err != nil {
 		return err
 	}
+	return c.sendFirst(ctx)
+}
+
+// sendFirst sends the first reading end to end.
+func (c *cell) sendFirst(ctx context.Context) error {
 	if err := c.replay.publishSerially(ctx, c.replay.next(1)); err != nil {
 		return err
 	}

@@ -32,7 +32,13 @@ type replay struct {
 	ledger   *rig.Ledger
 	messages []*message // every message that next has returned
 	deviceOf map[string]int
-	devices  []*load.Publisher
+	devices  []publisher
+}
+
+// publisher is a device, or a Kafka producer in its place.
+type publisher interface {
+	Publish(topic string, payload []byte) error
+	Close()
 }
 
 func newReplay(data *dataset.Set) *replay {

@@ -33,7 +33,7 @@ const (
 	otherSiteBurst    = 15 // records per interval
 )
 
-// kafkaUpstream is the Kafka broker that all cells use in turn.
+// kafkaUpstream is the Kafka broker that all cells use.
 type kafkaUpstream struct {
 	address    string // direct address, bypassing the link
 	advertised string // address on which the current cell's uplink listens
@@ -41,10 +41,11 @@ type kafkaUpstream struct {
 }
 
 func (p *plan) startKafka(ctx context.Context) (_ *kafkaUpstream, err error) {
-	k := &kafkaUpstream{}
-	if k.advertised, err = rig.FreeAddress(); err != nil {
+	port, err := rig.FreePort()
+	if err != nil {
 		return nil, err
 	}
+	k := &kafkaUpstream{advertised: fmt.Sprint(rig.RadioHost, ":", port)}
 	start := k.startApache
 	if p.standin {
 		start = k.startStandin
@@ -52,7 +53,7 @@ func (p *plan) startKafka(ctx context.Context) (_ *kafkaUpstream, err error) {
 	if err := start(ctx, filepath.Join(p.dir, "upstream")); err != nil {
 		return nil, err
 	}
-	if err := k.createTopic(ctx, fullOrQuick(p, otherSiteHistory, 1000)); err != nil {
+	if err := k.createTopic(ctx, kafkaTopic, kafkaPartitions, fullOrQuick(p, otherSiteHistory, 1000)); err != nil {
 		k.kill()
 		return nil, err
 	}
@@ -90,22 +91,22 @@ func (k *kafkaUpstream) startStandin(ctx context.Context, dir string) error {
 	return err
 }
 
-// createTopic creates the topic and fills it with records from other sites, which also warms up the JVM.
-func (k *kafkaUpstream) createTopic(ctx context.Context, records int) error {
+// createTopic creates a topic and fills it with records from other sites, which also warms up the JVM.
+func (k *kafkaUpstream) createTopic(ctx context.Context, topic string, partitions int32, records int) error {
 	client, err := k.client(kgo.ProducerBatchMaxBytes(16 << 10))
 	if err != nil {
 		return err
 	}
 	defer client.Close()
-	if _, err := kadm.NewClient(client).CreateTopic(ctx, kafkaPartitions, 1, nil, kafkaTopic); err != nil {
+	if _, err := kadm.NewClient(client).CreateTopic(ctx, partitions, 1, nil, topic); err != nil {
 		return err
 	}
-	return client.ProduceSync(ctx, otherSiteRecords(records)...).FirstErr()
+	return client.ProduceSync(ctx, otherSiteRecords(topic, records)...).FirstErr()
 }
 
-func otherSiteRecords(n int) (records []*kgo.Record) {
+func otherSiteRecords(topic string, n int) (records []*kgo.Record) {
 	for i, value := range load.Records(0, n, 128) {
-		records = append(records, &kgo.Record{Topic: kafkaTopic, Key: fmt.Append(nil, otherSiteKey, i), Value: value})
+		records = append(records, &kgo.Record{Topic: topic, Key: fmt.Append(nil, otherSiteKey, i), Value: value})
 	}
 	return records
 }
@@ -125,8 +126,8 @@ func (k *kafkaUpstream) newUplink() (*rig.Uplink, error) {
 
 // observe returns an observer of the records that arrive from now on. See tail.
 func (k *kafkaUpstream) observe(ctx context.Context, uplink *rig.Uplink) (_ *observer, err error) {
-	o := &observer{uplink: uplink}
-	if o.sync, o.stop, err = k.tail(ctx, o.add); err != nil {
+	o := &observer{traffic: uplink.Traffic}
+	if o.sync, o.stop, err = k.tail(ctx, kafkaTopic, o.add); err != nil {
 		return nil, err
 	}
 	return o, nil
@@ -135,12 +136,12 @@ func (k *kafkaUpstream) observe(ctx context.Context, uplink *rig.Uplink) (_ *obs
 // tail calls add with the records that arrive from now on, except those from other sites. The other sites
 // keep writing until stop is called. readToEnd waits until add has received everything that was in the topic
 // at the time of the call.
-func (k *kafkaUpstream) tail(ctx context.Context, add func(...*kgo.Record)) (readToEnd func(context.Context) error, stop func(), err error) {
+func (k *kafkaUpstream) tail(ctx context.Context, topic string, add func(...*kgo.Record)) (readToEnd func(context.Context) error, stop func(), err error) {
 	client, err := k.client()
 	if err != nil {
 		return nil, nil, err
 	}
-	t := &topicTail{client: client}
+	t := &topicTail{client: client, topic: topic}
 	if t.next, err = t.endOffsets(ctx); err != nil {
 		client.Close()
 		return nil, nil, err
@@ -149,7 +150,7 @@ func (k *kafkaUpstream) tail(ctx context.Context, add func(...*kgo.Record)) (rea
 	for partition, offset := range t.next {
 		from[partition] = kgo.NewOffset().At(offset)
 	}
-	client.AddConsumePartitions(map[string]map[int32]kgo.Offset{kafkaTopic: from})
+	client.AddConsumePartitions(map[string]map[int32]kgo.Offset{topic: from})
 
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
@@ -165,6 +166,7 @@ func (k *kafkaUpstream) tail(ctx context.Context, add func(...*kgo.Record)) (rea
 // topicTail follows the end of the topic.
 type topicTail struct {
 	client *kgo.Client
+	topic  string
 
 	mu   sync.Mutex
 	next map[int32]int64 // next offset to be observed, by partition
@@ -187,7 +189,7 @@ func (t *topicTail) consume(ctx context.Context, add func(...*kgo.Record)) {
 
 func (t *topicTail) keepBusy(ctx context.Context) {
 	for retry.Sleep(ctx, otherSiteInterval) == nil {
-		t.fail(t.client.ProduceSync(ctx, otherSiteRecords(otherSiteBurst)...).FirstErr())
+		t.fail(t.client.ProduceSync(ctx, otherSiteRecords(t.topic, otherSiteBurst)...).FirstErr())
 	}
 }
 
@@ -220,5 +222,5 @@ func (t *topicTail) hasReached(offsets map[int32]int64) bool {
 }
 
 func (t *topicTail) endOffsets(ctx context.Context) (map[int32]int64, error) {
-	return fakekafka.EndOffsets(ctx, t.client, kafkaTopic)
+	return fakekafka.EndOffsets(ctx, t.client, t.topic)
 }
