@@ -12,6 +12,12 @@ import (
 // topic would limit the whole site.
 const shopRate = 100
 
+// Below busyRate readings per second, the latency goal allows for the default of the option linger.
+const (
+	busyRate      = 1000
+	defaultLinger = time.Second
+)
+
 // live measures whether the uplink keeps up with the devices, and how long a reading takes to reach Kafka.
 func live(ctx context.Context, p *plan) error {
 	duration := fullOrQuick(p, 20*time.Second, 2*time.Second)
@@ -30,6 +36,9 @@ func live(ctx context.Context, p *plan) error {
 					return fmt.Errorf("%s, %d readings/s: %w", name, rate, err)
 				}
 				goal := millis(2*link.RoundTrip + 100*time.Millisecond)
+				if rate < busyRate {
+					goal += millis(defaultLinger)
+				}
 				t.row(name, rate, count(r.acked), tenths(r.growth), r.latency(50), r.latency(99), count(goal), count(r.bytesPerReading))
 				name = fmt.Sprintf("live, %s, %d/s: ", name, rate)
 				// Check the acknowledged rate too, because a gateway could keep its backlog from growing by
