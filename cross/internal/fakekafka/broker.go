@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"net"
 	"strconv"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kversion"
@@ -51,7 +52,8 @@ func Serve(ctx context.Context, o Options, ready func(address string)) error {
 		kfake.ClusterID(cmp.Or(o.Cluster, defaultClusterID)),
 		kfake.MaxVersions(kversion.V4_2_0()), // the latest release
 		kfake.ListenFn(func(network, _ string) (net.Listener, error) {
-			l, err := net.Listen(network, o.Listen)
+			config := net.ListenConfig{KeepAlive: 2 * time.Hour} // like Kafka on Linux; Go would probe every 15 s
+			l, err := config.Listen(ctx, network, o.Listen)
 			if err != nil {
 				return nil, err
 			}
