@@ -18,6 +18,8 @@ const (
 	// mergeLevel is the gzip level for merged batches. On sensor data, level 3 produced 14% more bytes. Level 6
 	// saved 2%, and took 10% more CPU time.
 	mergeLevel = 5
+	// thoroughLevel is the one for Merge.Thorough. It saved 6 to 13%, and compressing took 1.5 to 3 times as long.
+	thoroughLevel = 8
 )
 
 // Merge determines which stored batches are merged. Sizes are in bytes before compression. The zero value
@@ -28,6 +30,8 @@ type Merge struct {
 	// LargeBytes is the size at which a stored batch is sent on its own, because merging it would cost CPU
 	// and save little. It is capped at half of Bytes, which is also the default.
 	LargeBytes int
+	// Thorough spends more CPU time on compression.
+	Thorough bool
 }
 
 func (m Merge) maxBytes() int { return min(m.Bytes, MaxMergedBytes) }

@@ -151,6 +151,8 @@ func (o *Options) compression(h *batch.Header, n int) (codec metadata.Codec, lev
 		codec = o.StreamCodec
 	}
 	switch {
+	case n > 1 && o.Merge.Thorough:
+		return o.bestCodec(), thoroughLevel
 	case n > 1:
 		return o.bestCodec(), mergeLevel
 	case o.Uncompressed, o.Envelope, !o.supportsCodec(codec):
