@@ -27,6 +27,7 @@ contents:
   - {src: cross/packaging/deb/*.path, dst: /lib/systemd/system/, file_info: *text}
   - {src: cross/packaging/deb/sysusers.conf, dst: /usr/lib/sysusers.d/cistern.conf, file_info: *text}
   - {src: cross/packaging/deb/sysctl.conf, dst: /usr/lib/sysctl.d/60-cistern.conf, file_info: *text}
+  - {src: cross/packaging/deb/modules.conf, dst: /usr/lib/modules-load.d/cistern.conf, file_info: *text}
   - {src: build/documents/bash/cistern, dst: /usr/share/bash-completion/completions/cistern, file_info: *text}
   - {src: build/documents/fish/cistern.fish, dst: /usr/share/fish/vendor_completions.d/cistern.fish, file_info: *text}
   - {src: build/documents/zsh/_cistern, dst: /usr/share/zsh/vendor-completions/_cistern, file_info: *text}
