@@ -10,6 +10,10 @@ import (
 	"cistern/gossip/metadata"
 )
 
+// commandWait is how long the upstream holds a request for commands. It responds as soon as it has one, and TCP
+// keep-alive probes keep the path open meanwhile, so a shorter wait would only cost bytes.
+const commandWait = 145 * time.Second
+
 // CommandSource returns a reader for commands from upstream, or nil if there is no [downlink] section. It
 // does not connect yet.
 func (o *Upstream) CommandSource() (downlink.Source, error) {
@@ -21,7 +25,7 @@ func (o *Upstream) CommandSource() (downlink.Source, error) {
 	}
 	c, err := o.kafkaConfig()
 	source := &kafkasource.Source{Client: sink.Client(), ClientConfig: c.Client, Topic: topic, Group: commandGroup(site), SiteID: o.siteID, Fallbacks: sink.Fallbacks(),
-		Wait: kafkasink.ProbeInterval - 2*time.Second, OnResponse: sink.RecordResponse, Logger: o.log}
+		Wait: commandWait, Logger: o.log}
 	if c.CreateTopics {
 		source.CreateTopic = sink.CreateTopic
 	}

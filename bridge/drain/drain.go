@@ -47,7 +47,7 @@ type Config struct {
 	// is nil, they are sent as stored.
 	CodecFor func(stream string) metadata.Codec
 
-	// Linger is the maximum time that new records wait for more records to be merged with. If it is 0, only
+	// Linger is the minimum interval between small requests, with the exceptions in linger.go. If it is 0, only
 	// records that are already in the backlog are merged.
 	Linger time.Duration
 
@@ -128,6 +128,7 @@ type Drainer struct {
 	budget budget
 	pool   bufferPool
 	meter  meter
+	beat   beat
 	jitter func(*retry.Backoff) time.Duration // returns the next backoff delay; the model test replaces it to be deterministic
 
 	mu         sync.Mutex
@@ -137,7 +138,8 @@ type Drainer struct {
 	retryNow   chan struct{}    // closed and replaced by RetryNow
 	olderDone  chan struct{}    // closed and replaced when an orphaned log has nothing left to send
 
-	requestedChecks int64         // number of calls to requestCheck
+	ups             int64         // the last status.Uplink.Ups that requestedChecks includes
+	requestedChecks int64         // number of calls to requestCheck, and of returns of the uplink
 	notifiedChecks  int64         // value of requestedChecks when attempts were last notified
 	checkDue        chan struct{} // closed and replaced when attempts are notified
 	notifiedAt      time.Time
@@ -151,6 +153,7 @@ func New(cfg Config) *Drainer {
 		budget:     budget{max: cfg.BufferBytes, reserve: cfg.reserve()},
 		jitter:     (*retry.Backoff).Next,
 		partitions: map[metadata.PartitionID]*partition{},
+		ups:        1, // the first attempts check the upstream anyway
 		retryNow:   make(chan struct{}),
 		olderDone:  make(chan struct{}),
 		checkDue:   make(chan struct{}),
@@ -276,21 +279,27 @@ func (d *Drainer) retrySignal() <-chan struct{} {
 // the attempts.
 const uplinkInterval = 5 * time.Second
 
-// watchUplink calls requestCheck whenever the uplink comes back up, because the upstream may have been
+// watchUplink requests a check whenever the uplink comes back up, because the upstream may have been
 // restored from a backup during the outage.
 func (d *Drainer) watchUplink(ctx context.Context) {
 	tick := retry.NewTicker(uplinkInterval)
 	defer tick.Stop()
-	ups := int64(1) // the first attempts check the upstream anyway
 	for {
-		if n := d.cfg.Sink.Uplink().Ups; n > ups {
-			ups = n
-			d.requestCheck()
-		}
+		d.countUps(d.cfg.Sink.Uplink().Ups)
 		d.notifyAttempts()
 		if retry.Await(ctx, tick.C) != nil {
 			return
 		}
+	}
+}
+
+// countUps requests a check if the uplink has come up again.
+func (d *Drainer) countUps(ups int64) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if ups > d.ups {
+		d.ups = ups
+		d.requestedChecks++
 	}
 }
 
@@ -303,7 +312,7 @@ func (d *Drainer) requestCheck() {
 	d.notifyAttempts()
 }
 
-// notifyAttempts ends all attempts if requestCheck has been called since the last notification. It does so at
+// notifyAttempts wakes all attempts if a check has been requested since the last notification. It does so at
 // most once per uplinkInterval, leaving anything more to a later call from watchUplink.
 func (d *Drainer) notifyAttempts() {
 	d.mu.Lock()
@@ -316,10 +325,21 @@ func (d *Drainer) notifyAttempts() {
 	}
 }
 
-// currentCheck returns requestedChecks, and a channel that is closed when attempts must check the upstream
-// again.
+// currentCheck returns requestedChecks, and a channel that is closed when attempts must compare it with
+// the value that their lookup covered.
 func (d *Drainer) currentCheck() (n int64, next <-chan struct{}) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.requestedChecks, d.checkDue
+}
+
+// nextCheck is like currentCheck, but returns the value that a sender will cover if it is opened now. Sink.Open waits
+// for the uplink, so that includes its return. A second lookup would waste several round trips of a short contact.
+func (d *Drainer) nextCheck() (n int64, next <-chan struct{}) {
+	u := d.cfg.Sink.Uplink()
+	if u.State != status.UplinkUp {
+		u.Ups++
+	}
+	d.countUps(u.Ups)
+	return d.currentCheck()
 }

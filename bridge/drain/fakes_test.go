@@ -299,7 +299,7 @@ func (s *fakeSink) idOf(producer int64) int64 {
 type fakeReader struct{ listed []ProducerState }
 
 func (r fakeReader) Producers(context.Context) ([]ProducerState, error)  { return r.listed, nil }
-func (r fakeReader) Offset(context.Context, Bound) (int64, error)        { return 0, nil }
+func (r fakeReader) Bounds(context.Context) (Bounds, error)              { return Bounds{}, nil }
 func (r fakeReader) OffsetForTime(context.Context, int64) (int64, error) { return 0, nil }
 func (r fakeReader) Headers(context.Context, int64, int) ([]batch.Header, int, error) {
 	return nil, 0, ErrUnavailable

@@ -114,7 +114,7 @@ type OpenOptions struct {
 	NoRecreate Target
 	// Locate looks up which records the upstream has, and sets the cursor's target, producer ID and position.
 	// The sink calls it after connecting, so that the upstream can't be replaced unnoticed before the first
-	// batch, and again after taking over a lease. Open must return its errors, and may wrap them.
+	// batch, and after acquiring any lease. Open must return its errors, and may wrap them.
 	Locate func(context.Context, Upstream) error
 }
 
@@ -132,7 +132,7 @@ type Upstream struct {
 	ProducerExpiry time.Duration
 	// ClockAhead is the same as Traits.ClockAhead.
 	ClockAhead time.Duration
-	// Lease is the entry of the flow's previous lease if the sink has just taken it over, and nil otherwise.
+	// Lease is [lease.Lease.Inherited] if the sink holds the flow's lease, and nil otherwise.
 	Lease *lease.Entry
 }
 
@@ -149,8 +149,8 @@ type Reader interface {
 	// Producers returns the producers known to the leader (KIP-664). Their state reflects batches that have
 	// not been replicated yet.
 	Producers(ctx context.Context) ([]ProducerState, error)
-	// Offset returns one of the log's bounds.
-	Offset(ctx context.Context, which Bound) (int64, error)
+	// Bounds returns the log's bounds, in one round trip.
+	Bounds(ctx context.Context) (Bounds, error)
 	// OffsetForTime returns the offset of the first record whose timestamp is at least the given one, in Unix
 	// milliseconds, or math.MaxInt64 if there is none. It returns ErrUnavailable if the topic overwrites
 	// timestamps.
@@ -169,15 +169,12 @@ type Reader interface {
 	NewProducer(ctx context.Context) (id int64, epoch int16, err error)
 }
 
-// Bound identifies a boundary offset of an upstream log.
-type Bound uint8
-
-// Values of Bound.
-const (
-	LogStart      Bound = iota // the first offset that has not been deleted
-	HighWatermark              // the offset after the last committed record
-	LogEnd                     // the offset after the leader's last record
-)
+// Bounds holds the boundary offsets of an upstream log. They may have been read in any order.
+type Bounds struct {
+	LogStart      int64 // the first offset that has not been deleted
+	HighWatermark int64 // the offset after the last committed record
+	LogEnd        int64 // the offset after the leader's last record; 0 if the upstream does not report it
+}
 
 // ProducerState is the state that the leader of an upstream partition keeps for a producer.
 type ProducerState struct {
@@ -207,6 +204,12 @@ type Sender interface {
 	// Traits returns the upstream's requirements for batches. They change with the upstream's config and as
 	// the sink learns from rejections, so the drain rereads them after every failure and periodically.
 	Traits() Traits
+}
+
+// Gatherer is a [Sender] that can put the batches of several flows into one request.
+type Gatherer interface {
+	// Gather announces that other flows may be about to send too. The next batch waits a moment for them.
+	Gather()
 }
 
 // Traits describes the upstream's requirements for batches.

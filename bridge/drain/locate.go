@@ -174,6 +174,7 @@ func (f *flow) doubtScope(producer int64, up Upstream) doubtScope {
 		d.end = f.log.EndOffset()
 	}
 	d.end = min(d.end, f.end)
+	d.onlyOwn = d.end <= f.sent && producer == f.senders.acked && !d.knownSent
 	d.mayBeEarlier = d.knownSent || mayHaveCopy && first
 	return d
 }

@@ -64,6 +64,8 @@ type doubtScope struct {
 	knownSent bool
 	// mayHaveCopy is true if the disk may have been restored from an image whose original got further.
 	mayHaveCopy bool
+	// onlyOwn is true if the records are just the batches that this process had in flight.
+	onlyOwn bool
 }
 
 // lookupResult is the result of a lookup for one flow.
@@ -163,33 +165,24 @@ func (l *lookup) readBounds(ctx context.Context) error {
 	if l.hasBounds {
 		return nil
 	}
-	logEnd, err := l.up.Reader.Offset(ctx, LogEnd)
-	if err != nil && !errors.Is(err, ErrUnavailable) {
-		return err
-	}
+	b, err := l.up.Reader.Bounds(ctx)
+	logEnd := b.LogEnd
 	backoff := retry.Backoff{Min: minReplicationBackoff, Max: maxReplicationBackoff}
-	for deadline := time.Now().Add(replicationTimeout); ; {
-		l.end, err = l.up.Reader.Offset(ctx, HighWatermark)
-		if errors.Is(err, ErrUnavailable) {
-			l.end, l.hasBounds = unknownOffset, true
-			l.cannotRead, l.cannotScan = true, true
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		if l.end >= logEnd {
-			break
-		}
+	for deadline := time.Now().Add(replicationTimeout); err == nil && b.HighWatermark < logEnd; {
 		if time.Now().After(deadline) {
-			return fmt.Errorf("the replicas of %s lag behind their leader: log end offset %d, high watermark %d", l.up.Target, logEnd, l.end)
+			return fmt.Errorf("the replicas of %s lag behind their leader: log end offset %d, high watermark %d", l.up.Target, logEnd, b.HighWatermark)
 		}
 		if err := retry.Sleep(ctx, backoff.NextExact()); err != nil {
 			return err
 		}
+		b, err = l.up.Reader.Bounds(ctx)
 	}
-	l.start, err = l.up.Reader.Offset(ctx, LogStart)
-	l.hasBounds = err == nil
+	if errors.Is(err, ErrUnavailable) {
+		l.end, l.hasBounds = unknownOffset, true
+		l.cannotRead, l.cannotScan = true, true
+		return nil
+	}
+	l.start, l.end, l.hasBounds = min(b.LogStart, b.HighWatermark), b.HighWatermark, err == nil
 	return err
 }
 
@@ -198,6 +191,9 @@ func (l *lookup) readBounds(ctx context.Context) error {
 func (l *lookup) search(ctx context.Context, f *lookupResult, d doubtScope) error {
 	hasLease, err := l.followLease(ctx, f, d)
 	if err != nil {
+		return err
+	}
+	if found, err := l.followLastBatch(ctx, f, d); found || err != nil {
 		return err
 	}
 	intact, err := l.hasLastAcked(ctx, &f.flowState)
@@ -216,11 +212,33 @@ func (l *lookup) search(ctx context.Context, f *lookupResult, d doubtScope) erro
 	return l.searchInDoubt(ctx, f, d, hasLease)
 }
 
+// followLastBatch is a shortcut for a partition that nobody else writes to. If its last batch was in flight, and is
+// exactly where it belongs, then so are all earlier ones. Downloading them would take seconds on a slow link.
+func (l *lookup) followLastBatch(ctx context.Context, f *lookupResult, d doubtScope) (found bool, err error) {
+	if !d.onlyOwn || !f.Anchored || !f.Mask.IsZero() {
+		return false, nil
+	}
+	if err := l.readBounds(ctx); err != nil {
+		return false, err
+	}
+	added := l.end - f.UpstreamOffset
+	if added <= 0 || added > d.end-f.Position {
+		return false, nil
+	}
+	s, err := l.scan(ctx, &f.Cursor, l.end-1, l.end, math.MaxInt64)
+	if err != nil || s.next != f.Position+added {
+		return false, err
+	}
+	s.moveCursor(&f.Cursor)
+	f.intactBelow = f.UpstreamOffset
+	return true, nil
+}
+
 // followLease moves the cursor to the position recorded in the flow's lease, provided that the upstream still
 // has those records. Leases are used only for old records, whose producer the upstream expires immediately.
 // It reports whether a lease exists.
 func (l *lookup) followLease(ctx context.Context, f *lookupResult, d doubtScope) (hasLease bool, err error) {
-	if f.Position >= d.end {
+	if f.Position >= d.end || d.onlyOwn && l.up.Lease == nil {
 		return false, nil
 	}
 	entry, err := l.leaseFor(ctx, f.Producer)
@@ -319,11 +337,11 @@ func (l *lookup) highWatermark(ctx context.Context) (int64, error) {
 	if l.hasBounds && l.end != unknownOffset {
 		return l.end, nil
 	}
-	offset, err := l.up.Reader.Offset(ctx, HighWatermark)
+	b, err := l.up.Reader.Bounds(ctx)
 	if errors.Is(err, ErrUnavailable) {
 		return 0, nil
 	}
-	return offset, err
+	return b.HighWatermark, err
 }
 
 // searchInDoubt searches for records beyond the cursor of a flow whose acknowledged records are present.

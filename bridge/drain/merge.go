@@ -65,6 +65,7 @@ func (s *sizing) onAck() {
 // merge returns the limits for merging the next batch. maxBytes is the upstream's batch size limit, or 0.
 func (a *attempt) merge(maxBytes int) rebatch.Merge {
 	m := rebatch.Merge{Bytes: rebatch.MaxMergedBytes, LargeBytes: LargeBytes}
+	m.Thorough = len(a.inFlight)-len(a.responses) > MaxPartialInFlight // the link is the bottleneck, not the CPU
 	perRoundTrip := time.Duration(MaxInFlight)
 	if a.traits.Serial {
 		perRoundTrip = 1
@@ -102,9 +103,7 @@ func (a *attempt) maySendPartial() bool {
 // span describes its stored batches, which extend to the end of the log. No memory is held while waiting, so
 // the log is read again afterward.
 func (a *attempt) accumulate(span rebatch.Span, m rebatch.Merge) bool {
-	if linger := a.d.cfg.Linger; linger > 0 && a.lingerUntil.IsZero() {
-		a.lingerUntil = time.Now().Add(linger)
-	}
+	enough := minLimit(m.Bytes, a.linger(span.Bytes))
 	if a.maySendPartial() {
 		return false
 	}
@@ -112,7 +111,7 @@ func (a *attempt) accumulate(span rebatch.Span, m rebatch.Merge) bool {
 		a.wake.Reset(rest)
 	}
 	records := int64(span.Records)
-	a.fullAt = a.next + max(records+1, records*int64(m.Bytes)/int64(span.Bytes))
+	a.fullAt = a.next + max(records+1, records*int64(enough)/int64(span.Bytes))
 	a.drop()
 	return true
 }
@@ -125,7 +124,8 @@ func (a *attempt) isAccumulating() bool {
 // onSent ends the wait for more records once p has been sent. If p was full, the records after it may have
 // been lingering too, so they keep their deadline.
 func (a *attempt) onSent(p *outBatch) {
-	a.fullAt = 0
+	a.fullAt, a.sentAt, a.sentFull = 0, time.Now(), p.full
+	a.d.beat.count(p.header.Count)
 	a.sizing.unmerged = max(0, a.sizing.unmerged-1)
 	if !p.full || a.next >= a.highWatermark() {
 		a.lingerUntil = time.Time{}

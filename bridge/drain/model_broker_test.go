@@ -194,15 +194,12 @@ func (br *broker) producers() (all []ProducerState, err error) {
 	return all, nil
 }
 
-// offset simulates ListOffsets for a bound.
-func (br *broker) offset(which Bound) int64 {
-	switch {
-	case which == LogStart:
-		return br.start
-	case which == LogEnd && !br.quirks.hidesLogEnd:
-		return br.end
+// bounds simulates ListOffsets.
+func (br *broker) bounds() (Bounds, error) {
+	if br.quirks.hidesLogEnd {
+		return Bounds{br.start, br.hw, br.hw}, nil
 	}
-	return br.hw
+	return Bounds{br.start, br.hw, br.end}, nil
 }
 
 // readable returns the batches that a consumer would receive starting at offset from.

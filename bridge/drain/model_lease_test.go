@@ -2,7 +2,6 @@ package drain
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -10,28 +9,12 @@ import (
 )
 
 // lease waits for a flow's lease and then repeats the lookup, as kafkasink does.
-func (s *modelSink) lease(ctx context.Context, w *modelSender, c *Cursor, opts OpenOptions, up Upstream) error {
-	producer := c.Producer
-	flow := fmt.Sprint(producer)
-	taken, found, err := s.leases.Acquire(ctx, flow, modelRegister{s, flow}, s.background, func() { opts.Waiter.Wait("another gateway is draining these records") })
-	if err != nil {
-		return err
-	}
-	if found != nil && *found != lease.None {
-		up.Lease = found
-		if err = s.locate(ctx, c, opts, up); err == nil && c.Producer != producer {
-			err = errors.New("the producer ID has changed")
-		}
-	}
-	if found != nil && err == nil {
-		err = taken.Save(ctx, c.Mark())
-	}
-	if err != nil {
-		taken.Leave()
-		return err
-	}
-	w.lease = taken
-	return nil
+func (s *modelSink) lease(ctx context.Context, c *Cursor, opts OpenOptions, up Upstream) (*lease.Lease, error) {
+	logging := OpenOptions{Locate: func(ctx context.Context, up Upstream) error { return s.locate(ctx, c, opts, up) }}
+	return logging.LocateLeased(ctx, c, up, func() (*lease.Lease, error) {
+		flow := fmt.Sprint(c.Producer)
+		return s.leases.Acquire(ctx, flow, modelRegister{s, flow}, s.background, func() { opts.Waiter.Wait("another gateway is draining these records") })
+	})
 }
 
 func (s *modelSink) background(run func(context.Context)) error {
@@ -63,6 +46,8 @@ type modelRegister struct {
 	s    *modelSink
 	flow string
 }
+
+func (modelRegister) Connect(context.Context) error { return nil }
 
 func (r modelRegister) Read(context.Context) (lease.Entry, error) {
 	r.s.c.mu.Lock()

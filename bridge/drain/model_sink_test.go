@@ -28,7 +28,7 @@ type modelSink struct {
 	mutants        mutants
 	onOpen         func() // called when an attempt starts
 
-	leases   lease.Leases
+	leases   *lease.Leases
 	renewals sync.WaitGroup
 	running  context.Context // the context passed to Run
 }
@@ -66,11 +66,12 @@ func (s *modelSink) Open(ctx context.Context, _ metadata.PartitionID, c *Cursor,
 	time.Sleep(map[Flow]time.Duration{Live: liveDelay, Backfill: backfillDelay}[opts.Flow])
 	s.onOpen()
 	w, up, err := s.connect(opts)
-	if err == nil && (!s.mutants.noLookup || !c.IsOpened()) {
+	switch {
+	case err != nil:
+	case opts.Old && !s.mutants.noLease:
+		w.lease, err = s.lease(ctx, c, opts, up)
+	case !s.mutants.noLookup || !c.IsOpened():
 		err = s.locate(ctx, c, opts, up)
-	}
-	if err == nil && opts.Old && !s.mutants.noLease {
-		err = s.lease(ctx, w, c, opts, up)
 	}
 	if err != nil {
 		return nil, err
@@ -128,9 +129,7 @@ func (r modelReader) Producers(context.Context) ([]ProducerState, error) {
 	return roundTrip(r, (*broker).producers)
 }
 
-func (r modelReader) Offset(_ context.Context, which Bound) (int64, error) {
-	return roundTrip(r, func(br *broker) (int64, error) { return br.offset(which), nil })
-}
+func (r modelReader) Bounds(context.Context) (Bounds, error) { return roundTrip(r, (*broker).bounds) }
 
 func (r modelReader) OffsetForTime(_ context.Context, timestamp int64) (int64, error) {
 	return roundTrip(r, func(br *broker) (int64, error) { return br.offsetForTime(timestamp), nil })

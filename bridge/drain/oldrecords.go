@@ -1,6 +1,7 @@
 package drain
 
 import (
+	"context"
 	"errors"
 	"time"
 
@@ -84,4 +85,40 @@ func (f *flow) Wait(reason string) { f.setState(status.DrainWaiting, reason) }
 // Mark returns the flow's position in the form that its upstream lease stores.
 func (c *Cursor) Mark() lease.Mark {
 	return lease.Mark{Position: c.Position, UpstreamOffset: c.UpstreamOffset, Anchored: c.Anchored}
+}
+
+// errOtherProducer aborts an attempt whose lease belongs to a producer ID that the flow no longer uses.
+var errOtherProducer = errors.New("the producer id changed while the lease was being acquired")
+
+// LocateLeased is Locate for old records. acquire returns the lease of the cursor's producer, or nil if the records
+// are to be sent without one. The caller must Leave the result. Errors come from acquire, Locate and the lease.
+//
+// The lease comes first, because its previous holder may move the position. A lookup can also keep a slow link so
+// busy that a claim misses [lease.WriteTime].
+func (o *OpenOptions) LocateLeased(ctx context.Context, c *Cursor, up Upstream, acquire func() (*lease.Lease, error)) (*lease.Lease, error) {
+	if !c.IsOpened() || c.isUnnumbered() || c.Target != up.Target { // the producer ID is not known yet
+		if err := o.Locate(ctx, up); err != nil {
+			return nil, err
+		}
+	}
+	producer := c.Producer
+	l, err := acquire()
+	if err != nil {
+		return nil, err
+	}
+	if l == nil {
+		return nil, o.Locate(ctx, up)
+	}
+	up.Lease = new(l.Inherited())
+	if err = o.Locate(ctx, up); err == nil && c.Producer != producer {
+		err = errOtherProducer
+	}
+	if err == nil {
+		err = l.Save(ctx, c.Mark())
+	}
+	if err != nil {
+		l.Leave()
+		return nil, err
+	}
+	return l, nil
 }

@@ -29,6 +29,9 @@ const (
 	// shortScanBytes is how far a scan reads past the flow's last batch if nothing suggests that there are more.
 	// See lookup.scanInDoubt.
 	shortScanBytes = 512 << 10
+	// minScanBytes is how far it reads even after MaxScanTime. A link that keeps failing leaves a batch in doubt
+	// each time, and if that has arrived, it is close behind the previous one.
+	minScanBytes = 64 << 10
 )
 
 // Fetch sizes and retries for a scan.
@@ -69,7 +72,8 @@ func (b *scanBudget) isSpent(maxBytes int64) bool {
 		b.since, b.bytes, b.time, b.failed = time.Now(), 0, 0, 0
 		b.fruitless.Store(0)
 	}
-	return b.bytes >= maxBytes || b.time >= MaxScanTime || b.failed >= maxFailedScanTime
+	isLate := b.time >= MaxScanTime && b.fruitless.Load() >= minScanBytes
+	return b.bytes >= maxBytes || isLate || b.failed >= maxFailedScanTime
 }
 
 // errPaced ends an attempt whose lookup needs a scan while the limiter is closed.

@@ -84,7 +84,7 @@ import (
 // overrides the flow's own state when the partition is paused or not running, or when an older flow must
 // finish first.
 //
-// Outgoing batches are built in read.go, merge.go and outgoing.go. The persistent state is defined in
+// Outgoing batches are built in read.go, merge.go, linger.go and outgoing.go. The persistent state is defined in
 // checkpoint.go.
 
 // ---- States and timing ----
@@ -330,6 +330,7 @@ type flow struct {
 	sizing      sizing
 	unacked     batchBoundaries
 	lingerUntil time.Time // when Config.Linger expires for the oldest pending record; zero if none is lingering
+	sentAt      time.Time // when the last batch was sent
 	lateUntil   time.Time // requests that got no response may still arrive until this time
 	attemptAt   time.Time // when the current attempt started, which was before its lookup
 	damagedAt   time.Time // when the flow last waited to reread damaged records
@@ -506,7 +507,7 @@ func (f *flow) attempt(ctx context.Context) error {
 	}
 	f.attemptAt = time.Now()
 	before := f.cursor
-	requestedChecks, checkDue := f.d.currentCheck()
+	requestedChecks, checkDue := f.d.nextCheck()
 	sender, err := f.d.cfg.Sink.Open(ctx, f.id, &f.cursor, opts)
 	if err != nil {
 		return err
@@ -523,7 +524,7 @@ func (f *flow) attempt(ctx context.Context) error {
 	f.mu.Unlock()
 	f.publish()
 	a := newAttempt(f, sender)
-	a.checkDue = checkDue
+	a.checked, a.checkDue = requestedChecks, checkDue
 	defer a.close()
 	return a.run(ctx)
 }
@@ -608,6 +609,7 @@ type attempt struct {
 	ready        *outBatch       // the next batch to send; nil until it is built
 	pacing       limiterRequest
 	fullAt       int64 // high watermark at which the accumulating batch should be full; 0 if there is none
+	sentFull     bool  // the last batch was full
 	repairWait   repairWait
 	splitCheck   splitCheck
 	aging        ageTracker
@@ -615,6 +617,9 @@ type attempt struct {
 	wake         *time.Timer // wakes run so that it tries to send again
 	unsaved      int         // batches acknowledged since the last save
 
+	flushTo int64 // at a shutdown, the end of the records that are still to be sent; otherwise 0
+
+	checked  int64           // the Drainer.requestedChecks that the lookup covered
 	checkDue <-chan struct{} // closed when the upstream may have lost records
 	mustEnd  bool            // the attempt must end so that the next one checks the upstream
 }
@@ -714,7 +719,9 @@ func (a *attempt) run(ctx context.Context) error {
 		case <-a.timer.C:
 			a.onTimer()
 		case <-a.checkDue:
-			a.checkDue, a.mustEnd = nil, true
+			var requested int64
+			requested, a.checkDue = a.d.currentCheck()
+			a.mustEnd = a.mustEnd || requested > a.checked
 		}
 	}
 }
@@ -872,6 +879,9 @@ func (a *attempt) send() {
 	a.next = f.next()
 	a.sent = max(a.sent, a.next)
 	a.unacked.add(batchBoundary{a.next, p.merge, p.hasTimes, f.uncorrected})
+	if g, ok := a.sender.(Gatherer); ok && !a.lingerUntil.IsZero() {
+		g.Gather()
+	}
 	a.onSent(p)
 	a.consume(p)
 	responses := a.responses
@@ -995,8 +1005,8 @@ func (a *attempt) isPositionCertain() bool { return a.hasAck && a.cursor.Positio
 // A clean stop clears InDoubt, provided that no request can still be in transit.
 
 // finish ends the attempt cleanly by waiting for the responses to the batches in flight and then saving the
-// cursor. If the partition is shutting down, rather than being interrupted by an admin request, it waits for
-// at most StopGrace.
+// cursor. If the partition is shutting down, rather than being interrupted by an admin request, it also sends the
+// records that are lingering, and takes at most StopGrace.
 func (a *attempt) finish() {
 	if a.traits.Unbatched {
 		a.sender.Close() // whole batches can take minutes, so wait only for the records already transmitted
@@ -1006,9 +1016,16 @@ func (a *attempt) finish() {
 	shutdown := a.runCtx.Done()
 	if a.runCtx.Err() == nil {
 		grace.Stop()
+	} else {
+		a.startFlush()
 	}
-	for len(a.inFlight) > 0 {
+	for {
+		memory := a.flush()
+		if len(a.inFlight) == 0 && memory == nil {
+			break
+		}
 		select {
+		case <-memory:
 		case <-shutdown:
 			grace.Reset(StopGrace)
 			shutdown = nil

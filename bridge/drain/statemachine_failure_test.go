@@ -541,55 +541,6 @@ func TestDamagedBatch(t *testing.T) {
 	}
 }
 
-// TestLinger checks that a few new records wait for more to be merged with, holding no memory meanwhile, and
-// that a full batch does not wait.
-func TestLinger(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		log := &fakeLog{fresh: true}
-		log.grow(t, 1)
-		b := startDrainWith(t, log, nil, ProducerSession{}, Config{Sink: mergingSink(1 << 10), Linger: 5 * time.Second})
-		wantBases(t, "immediately", b.sink.take())
-		time.Sleep(time.Second)
-		log.grow(t, 2)
-		wantBases(t, "while it waits", b.sink.take())
-		if n := b.Status().BufferBytes; n != 0 {
-			t.Errorf("while it waits: %d bytes in use, want 0", n)
-		}
-		time.Sleep(5 * time.Second)
-		sent := b.sink.take()
-		wantBases(t, "after the wait", sent, 0)
-		if sent[0].next != 30 {
-			t.Errorf("the batch ends at %d, want 30", sent[0].next)
-		}
-		b.respond(sent)
-		log.grow(t, 100)
-		full := b.sink.take()
-		if len(full) == 0 || full[0].base != 30 || full[0].next < 60 {
-			t.Errorf("got batches %v, want one from 30 on: there are enough records", bases(full))
-		}
-		b.respond(full)
-	})
-}
-
-// TestLingerWhileReading checks that a record that arrives while the log is being read does not end the wait
-// for more.
-func TestLingerWhileReading(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		log := &fakeLog{fresh: true}
-		log.grow(t, 1)
-		log.onRead = func() { log.add(t, 1); log.notify() }
-		b := startDrainWith(t, log, nil, ProducerSession{}, Config{Sink: mergingSink(1 << 10), Linger: 5 * time.Second})
-		wantBases(t, "while it waits", b.sink.take())
-		time.Sleep(5 * time.Second)
-		sent := b.sink.take()
-		wantBases(t, "after the wait", sent, 0)
-		if sent[0].next != 11 {
-			t.Errorf("the batch ends at %d, want 11", sent[0].next)
-		}
-		b.respond(sent)
-	})
-}
-
 // TestRebuiltBatchMemory checks that the memory of rebuilt batches is charged to the budget and then released.
 func TestRebuiltBatchMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

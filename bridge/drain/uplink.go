@@ -2,9 +2,11 @@ package drain
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"cistern/bridge/status"
@@ -73,7 +75,6 @@ func (s *UplinkState[T]) Up(conn T, update func(*status.Uplink), log ...any) {
 	defer s.mu.Unlock()
 	s.conn = conn
 	s.responses++
-	s.state.LastResponse = s.now()
 	update(&s.state)
 	if s.logged != status.UplinkUp {
 		s.logged = status.UplinkUp
@@ -92,13 +93,6 @@ func (s *UplinkState[T]) enter(state string) {
 	}
 	close(s.changed)
 	s.changed = make(chan struct{})
-}
-
-// Responded updates LastResponse.
-func (s *UplinkState[T]) Responded() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.state.LastResponse = s.now()
 }
 
 // RetryNow asks Sink.Run to check the upstream immediately. Multiple calls may be coalesced.
@@ -145,4 +139,15 @@ func (s *UplinkState[T]) await(ctx context.Context, before uint64) (T, error) {
 			return none, ctx.Err()
 		}
 	}
+}
+
+// ReconnectDelay returns how long a sink waits after a connection attempt that began at the given time has failed with
+// err. The backoff protects the upstream. An attempt that has timed out has waited already, and one without a route
+// has sent nothing, so neither may miss the start of a short contact.
+func ReconnectDelay(b *retry.Backoff, began time.Time, err error) time.Duration {
+	delay := max(b.Min, b.Next()-time.Since(began))
+	if errors.Is(err, syscall.ENETUNREACH) {
+		return min(delay, time.Second)
+	}
+	return delay
 }

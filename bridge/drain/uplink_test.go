@@ -6,11 +6,13 @@ import (
 	"errors"
 	"log/slog"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"cistern/bridge/status"
+	"cistern/gossip/base/retry"
 )
 
 // newTestUplink returns an UplinkState in the off state, and its log output.
@@ -118,29 +120,40 @@ func TestUplinkStateStatus(t *testing.T) {
 			l.SetState(status.UplinkDown, errors.New("no route"))
 			l.SetState(status.UplinkConnecting, nil)
 		}
-		if s := l.Status(); s.LastError != "no route" || !s.LastResponse.IsZero() {
-			t.Errorf("while it fails: got %+v, want the last error, its time, and no response", s)
+		if s := l.Status(); s.LastError != "no route" {
+			t.Errorf("while it fails: got %+v, want the last error", s)
 		}
 		for range 3 {
 			time.Sleep(time.Second)
 			l.Up("", func(u *status.Uplink) { u.ClusterID, u.Brokers = "c", []string{"a", "b"} }, "cluster", "c")
 		}
 		s := l.Status()
-		if s.State != status.UplinkUp || !s.Since.Equal(began.Add(4*time.Second)) || !s.LastResponse.Equal(began.Add(6*time.Second)) || s.ClusterID != "c" {
-			t.Errorf("up: got %+v, want the time of the change and of the last response, and the cluster", s)
+		if s.State != status.UplinkUp || !s.Since.Equal(began.Add(4*time.Second)) || s.ClusterID != "c" {
+			t.Errorf("up: got %+v, want the time of the change, and the cluster", s)
 		}
 		s.Brokers[0] = "x"
 		if got := l.Status().Brokers[0]; got != "a" {
 			t.Errorf("the uplink shares its addresses with the caller: got %s, want a", got)
 		}
-		time.Sleep(time.Second)
-		if l.Responded(); !l.Status().LastResponse.Equal(began.Add(7 * time.Second)) {
-			t.Errorf("got last response at %v, want %v", l.Status().LastResponse, began.Add(7*time.Second))
-		}
 		l.SetState(status.UplinkOff, nil)
 		log := logged.String()
 		if strings.Count(log, "uplink is down") != 1 || strings.Count(log, "uplink is up") != 1 || !strings.Contains(log, "cluster=c") {
 			t.Errorf("got log %s, want one line for each of up and down", log)
+		}
+	})
+}
+
+func TestReconnectDelay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := retry.Backoff{Min: MinBackoff, Max: MaxBackoff}
+		var refused, timedOut, noRoute time.Duration // the longest delays
+		for range 100 {
+			refused = max(refused, ReconnectDelay(&b, time.Now(), syscall.ECONNREFUSED))
+			timedOut = max(timedOut, ReconnectDelay(&b, time.Now().Add(-10*time.Second), context.DeadlineExceeded))
+			noRoute = max(noRoute, ReconnectDelay(&b, time.Now(), syscall.ENETUNREACH))
+		}
+		if refused < MaxBackoff/2 || timedOut != MinBackoff || noRoute != time.Second {
+			t.Errorf("got %s after a refusal, %s after a timeout and %s without a route", refused, timedOut, noRoute)
 		}
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -23,6 +24,7 @@ type Client struct {
 	cfg Config
 
 	hasUsedTLS atomic.Bool // a TLS handshake has succeeded
+	distrusted atomic.Bool // see DistrustMetadata
 
 	mu         sync.Mutex
 	brokers    map[int32]string        // node ID to address, from the latest metadata
@@ -56,8 +58,7 @@ func (c *Client) Close() {
 }
 
 // Connect opens a dedicated connection to a broker, for requests that must not queue behind others. The
-// caller must close it. Closing makes the kernel discard any unsent bytes rather than keep sending them for
-// minutes.
+// caller must close it.
 //
 // It returns [ErrUnknownBroker] if node is not in the latest metadata, [ErrAuth], [ErrTLS], [ErrNoTLS] or
 // [ErrTooOld] if the handshake fails, or a network error.
@@ -66,26 +67,55 @@ func (c *Client) Connect(ctx context.Context, node int32) (*Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	conn, err := c.dial(ctx, node, addr)
-	if err == nil {
-		err = dropUnsent(conn.nc)
-	}
-	if err != nil && conn != nil {
-		conn.Close()
-		return nil, err
-	}
-	return conn, err
+	return c.dial(ctx, node, addr)
 }
 
-// dropUnsent configures nc to discard its unsent bytes when it is closed.
+// IsCurrent reports whether conn leads to the address that its broker has in the latest metadata.
+func (c *Client) IsCurrent(conn *Conn) bool {
+	addr, _ := c.address(conn.node)
+	return addr == conn.addr
+}
+
+// Preconnect opens the control connection to a broker before a request needs it. It returns the errors of
+// [Client.Connect].
+func (c *Client) Preconnect(ctx context.Context, node int32) error {
+	addr, err := c.address(node)
+	if err == nil {
+		_, err = c.connTo(ctx, node, addr)
+	}
+	return err
+}
+
+// Disconnect closes the control connection to a broker, if there is one. Its pending requests fail.
+func (c *Client) Disconnect(node int32) {
+	c.mu.Lock()
+	conn := c.openConn(c.brokers[node])
+	c.mu.Unlock()
+	if conn != nil {
+		conn.Close()
+	}
+}
+
+// openConn returns the control connection to addr, or nil if it is not open. The caller holds c.mu.
+func (c *Client) openConn(addr string) *Conn {
+	if s := c.control[addr]; s != nil {
+		return s.Current()
+	}
+	return nil
+}
+
+// DistrustMetadata lets the next request go to any broker, not just to a connected one. A broker that is cut off
+// from its cluster keeps serving outdated metadata.
+func (c *Client) DistrustMetadata() { c.distrusted.Store(true) }
+
+// dropUnsent makes the kernel discard the unsent bytes of nc when it is closed, rather than keep sending them for minutes.
 func dropUnsent(nc net.Conn) error {
 	return withTCP(nc, func(c *net.TCPConn) error { return c.SetLinger(0) })
 }
 
-// StopKeepAlive turns off TCP keep-alive probes, which are a waste of bandwidth if a request with a timeout
-// is always pending. Errors come from the operating system.
-func (c *Conn) StopKeepAlive() error {
-	return withTCP(c.nc, func(c *net.TCPConn) error { return c.SetKeepAlive(false) })
+// SetKeepAlive sets how long the connection may be idle before TCP sends a probe. Errors come from the operating system.
+func (c *Conn) SetKeepAlive(idle time.Duration) error {
+	return withTCP(c.nc, func(c *net.TCPConn) error { return c.SetKeepAlivePeriod(idle) })
 }
 
 // withTCP calls f with the TCP connection that nc is or wraps, if there is one.
@@ -112,19 +142,27 @@ func (c *Client) address(node int32) (string, error) {
 	return addr, nil
 }
 
-// dial opens a connection that is ready for requests. The TCP connect, TLS handshake, version negotiation and
-// SASL exchange must together finish within DialTimeout.
+// dial opens a connection that is ready for requests. The handshakes have a DialTimeout of their own, because the
+// link may come back at the very end of the one for TCP.
 func (c *Client) dial(ctx context.Context, node int32, addr string) (*Conn, error) {
 	secret, err := c.cfg.SASL.secret(ctx) // a token request has its own timeout
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.cfg.DialTimeout)
+	connecting, cancel := context.WithTimeout(ctx, c.cfg.DialTimeout)
 	defer cancel()
-	nc, err := c.cfg.Dial(ctx, "tcp", addr)
+	nc, err := c.cfg.Dial(connecting, "tcp", addr)
 	if err != nil {
 		return nil, fmt.Errorf("broker %s: %w", addr, err)
 	}
+	if err := dropUnsent(nc); err != nil {
+		return nil, errors.Join(err, nc.Close())
+	}
+	if c.cfg.OnConnect != nil {
+		c.cfg.OnConnect()
+	}
+	ctx, cancel = context.WithTimeout(ctx, c.cfg.DialTimeout)
+	defer cancel()
 	if nc, err = c.startTLS(ctx, nc, addr); err != nil {
 		return nil, fmt.Errorf("broker %s: %w", addr, err)
 	}
@@ -171,11 +209,12 @@ func (c *Client) startTLS(ctx context.Context, nc net.Conn, addr string) (net.Co
 
 // handshake negotiates versions and authenticates.
 func (c *Client) handshake(ctx context.Context, conn *Conn, secret string) error {
+	began := time.Now()
 	v, err := negotiate(ctx, conn)
 	if err != nil {
 		return fmt.Errorf("broker %s: %w", conn.name(), err)
 	}
-	conn.versions = v
+	conn.versions, conn.RoundTrip = v, time.Since(began)
 	if c.cfg.SASL == nil {
 		return nil
 	}
@@ -255,7 +294,8 @@ type nodeAddress struct {
 const maxBrokersTried = 3
 
 // addresses returns the addresses to try, in order: a few brokers from the metadata, then the bootstrap
-// addresses, each group shuffled. Addresses whose last dial failed go to the end, because a cluster can
+// addresses, each group shuffled. Those with an open connection come first, which saves a handshake.
+// Addresses whose last dial failed go to the end, because a cluster can
 // advertise addresses that are unreachable from here and each attempt may take the full DialTimeout.
 func (c *Client) addresses() []nodeAddress {
 	c.mu.Lock()
@@ -265,6 +305,18 @@ func (c *Client) addresses() []nodeAddress {
 		brokers = append(brokers, nodeAddress{node, addr})
 	}
 	rand.Shuffle(len(brokers), func(i, j int) { brokers[i], brokers[j] = brokers[j], brokers[i] })
+	preferOpen := !c.distrusted.Swap(false)
+	rank := func(a nodeAddress) int {
+		switch s := c.control[a.addr]; {
+		case preferOpen && c.openConn(a.addr) != nil:
+			return -1
+		case s != nil && s.HasFailed():
+			return 1
+		}
+		return 0
+	}
+	byRank := func(a, b nodeAddress) int { return rank(a) - rank(b) }
+	slices.SortStableFunc(brokers, byRank)
 	all = append(all, brokers[:min(len(brokers), maxBrokersTried)]...)
 	for _, i := range rand.Perm(len(c.cfg.Brokers)) {
 		bootstrap := nodeAddress{-1, c.cfg.Brokers[i]}
@@ -272,12 +324,6 @@ func (c *Client) addresses() []nodeAddress {
 			all = append(all, bootstrap)
 		}
 	}
-	failed := func(a nodeAddress) int {
-		if s := c.control[a.addr]; s != nil && s.HasFailed() {
-			return 1
-		}
-		return 0
-	}
-	slices.SortStableFunc(all, func(a, b nodeAddress) int { return failed(a) - failed(b) })
+	slices.SortStableFunc(all, byRank)
 	return all
 }

@@ -11,7 +11,7 @@ import (
 
 // Client limits. Sizes are checked before memory is allocated.
 const (
-	DefaultDialTimeout    = 10 * time.Second // covers TCP, TLS, version negotiation and SASL
+	DefaultDialTimeout    = 10 * time.Second // applies to TCP, and again to TLS, version negotiation and SASL
 	DefaultRequestTimeout = 30 * time.Second // from writing a request to receiving its response
 
 	MaxBrokers    = 4096    // per cluster
@@ -43,6 +43,8 @@ type Config struct {
 
 	// Dial opens the TCP connection. If it is nil, a net.Dialer is used.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+	// OnConnect is called when Dial has succeeded, before the handshakes. It must not block, and may be nil.
+	OnConnect func()
 }
 
 func (c *Config) withDefaults() Config {

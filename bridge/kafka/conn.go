@@ -17,6 +17,7 @@ import (
 // in order. It is safe for concurrent use.
 type Conn struct {
 	*rpc.Conn[kmsg.Response]
+	RoundTrip time.Duration // how long the version negotiation took, if a Client has opened the connection
 
 	nc        net.Conn
 	node      int32

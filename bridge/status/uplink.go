@@ -47,13 +47,15 @@ type Uplink struct {
 	// SaturatedBytesPerSecond is the throughput of a link that has had data queued for about 20 seconds, or 0
 	// if the link is not saturated. It is set by the agent.
 	SaturatedBytesPerSecond float64 `json:"saturated_bytes_per_second,omitempty"`
+	// BytesPerMonth is the size of all IP packets in both directions in 30 days, at the rate of the last ten minutes.
+	// It is 0 shortly after a start. It is set by the agent.
+	BytesPerMonth int64 `json:"bytes_per_month,omitempty"`
 
 	Throughput
 	Pacing *Pacing `json:"pacing,omitempty"` // nil if records are sent as fast as possible
 
-	Ups          int64           `json:"-"` // number of times the connection has come up
-	LastResponse time.Time       `json:"-"`
-	Awaited      PendingResponse `json:"-"`
+	Ups     int64           `json:"-"` // number of times the connection has come up
+	Awaited PendingResponse `json:"-"`
 }
 
 // States of the uplink.

@@ -1,8 +1,7 @@
 // Package kafkasource reads commands from a Kafka topic. Start with [Source].
 //
-// The source keeps one long poll open per leader, covering all of that leader's partitions. The responses
-// take the place of the drain's probes, so an idle downlink adds almost no traffic. Records from aborted
-// transactions are ignored.
+// The source keeps one long poll open per leader, covering all of that leader's partitions. Records from
+// aborted transactions are ignored.
 //
 // # Where reading starts
 //

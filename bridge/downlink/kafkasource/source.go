@@ -33,9 +33,8 @@ type Source struct {
 	CreateTopic func(context.Context, kafka.NewTopic) error
 	Fallbacks   *drain.Fallbacks // drain.NoCommandOffset is set while the group is unusable
 
-	Wait       time.Duration // maximum wait of a long poll
-	OnResponse func()        // called after each poll response
-	Logger     *slog.Logger
+	Wait   time.Duration // maximum wait of a long poll
+	Logger *slog.Logger
 }
 
 const (
@@ -45,6 +44,9 @@ const (
 	// pollBytes is the size limit for a fetch response, which must arrive within the request timeout even on
 	// a slow uplink.
 	pollBytes = 32 << 10
+	// natKeepAlive is short enough for a NAT that forgets an idle connection after a minute. It would drop the
+	// response to a poll, and with it a command.
+	natKeepAlive = 50 * time.Second
 	// metadataInterval is how often the source checks whether partitions have been added to the topic.
 	metadataInterval = 10 * time.Minute
 	// groupTimeout is the timeout for committing the group's offset. Subsequent commands wait for the commit.
@@ -118,7 +120,7 @@ func (s *session) run(ctx context.Context) error {
 				return err
 			}
 			defer conn.Close()
-			_ = conn.StopKeepAlive() // best effort: this only saves traffic
+			_ = conn.SetKeepAlive(natKeepAlive) // only fails if it is closed
 			conns[p.Leader], positions[p.Leader] = conn, map[int32]*position{}
 		}
 		f := finder{session: s, conn: conns[p.Leader], leader: p.Leader, partition: int32(i)}
@@ -205,7 +207,6 @@ func (s *session) poll(ctx context.Context, conn *kafka.Conn, positions map[int3
 		if err != nil {
 			return err
 		}
-		s.OnResponse()
 		for _, at := range positions {
 			if at.next == at.end { // the broker would have responded as soon as a record arrived
 				at.endAt = at.endAt.Add(time.Since(start))

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"cistern/bridge/kafka"
 	"cistern/gossip/base/retry"
@@ -22,12 +23,13 @@ type brokerSender struct {
 	// response. It is only used by run.
 	lastDone chan struct{}
 
-	mu    sync.Mutex
-	queue []*producerBatch // in the order they were passed to send
-	err   error            // why the connection closed; once set, no more batches are queued
-	lost  bool             // a request got no response
-	wake  chan struct{}
-	slots chan struct{} // semaphore: each request in flight holds one slot
+	mu        sync.Mutex
+	queue     []*producerBatch // in the order they were passed to send
+	err       error            // why the connection closed; once set, no more batches are queued
+	lost      bool             // a request got no response
+	holdUntil time.Time        // see sender.Gather
+	wake      chan struct{}
+	slots     chan struct{} // semaphore: each request in flight holds one slot
 }
 
 // send queues a batch. The result is always reported through p.done, even if the connection has already
@@ -130,7 +132,10 @@ func (s *brokerSender) run(ctx context.Context) error {
 // passed.
 func (s *brokerSender) nextBatches(ctx context.Context) ([]*producerBatch, error) {
 	for {
-		if err := retry.Sleep(ctx, s.conn.Throttled()); err != nil {
+		s.mu.Lock()
+		hold := time.Until(s.holdUntil)
+		s.mu.Unlock()
+		if err := retry.Sleep(ctx, max(hold, s.conn.Throttled())); err != nil {
 			return nil, err
 		}
 		if batches, _ := s.dequeue(); len(batches) > 0 {
@@ -216,7 +221,6 @@ func (s *brokerSender) produce(batches []*producerBatch) error {
 		}
 		s.window.completed(request)
 		retry.Wake(s.wake) // the window has space again
-		s.sink.uplink.Responded()
 		for i, p := range batches {
 			p.finish(results[i])
 		}

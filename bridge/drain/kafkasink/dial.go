@@ -3,6 +3,7 @@ package kafkasink
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -26,27 +27,51 @@ type connKey struct {
 	flow drain.Flow
 }
 
-// brokerSender returns the broker sender for a connection, opening the connection if necessary.
-func (s *Sink) brokerSender(ctx context.Context, key connKey) (*brokerSender, error) {
+// startDial starts to open a connection for Produce requests, unless there is one. The lookup will need the
+// broker's control connection, so it opens that at the same time.
+func (s *Sink) startDial(key connKey) *dial {
 	s.mu.Lock()
-	if s.running == nil {
-		s.mu.Unlock()
-		return nil, kafka.ErrClosed
+	defer s.mu.Unlock()
+	if d := s.dials[key]; d != nil {
+		return d
 	}
-	d := s.dials[key]
-	if d == nil {
-		d = &dial{done: make(chan struct{})}
-		s.dials[key] = d
-		running := s.running
-		s.group.Go(func() { s.runBrokerSender(running, key, d) })
+	d, running := &dial{done: make(chan struct{})}, s.running
+	if running == nil {
+		d.err = kafka.ErrClosed
+		close(d.done)
+		return d
 	}
-	s.mu.Unlock()
-	select {
-	case <-d.done:
-		return d.broker, d.err
-	case <-ctx.Done():
-		return nil, ctx.Err()
+	s.dials[key] = d
+	s.group.Go(func() { s.runBrokerSender(running, key, d) })
+	s.group.Go(func() { _ = s.client.Preconnect(running, key.node) }) // the lookup reports any error
+	return d
+}
+
+// await returns the broker sender once the connection is open.
+func (d *dial) await(ctx context.Context) (*brokerSender, error) {
+	if err := retry.Await(ctx, d.done); err != nil {
+		return nil, err
 	}
+	if b := d.broker; b != nil && !b.sink.client.IsCurrent(b.conn) {
+		b.conn.Close()
+		return nil, fmt.Errorf("broker %d has a new address", b.node)
+	}
+	return d.broker, d.err
+}
+
+// redialInterrupted reopens the connections that an outage has interrupted. It is called at the first sign that the link
+// is back: waiting for the metadata would put two handshakes in a row, each of up to seven round trips.
+func (s *Sink) redialInterrupted() {
+	for _, key := range s.takeInterrupted() {
+		s.startDial(key)
+	}
+}
+
+func (s *Sink) takeInterrupted() (keys []connKey) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	keys, s.interrupted = s.interrupted, nil
+	return keys
 }
 
 // runBrokerSender opens a connection and runs its broker sender until the connection closes.
@@ -67,6 +92,7 @@ func (s *Sink) runBrokerSender(ctx context.Context, key connKey, d *dial) {
 		wake:   make(chan struct{}, 1),
 		slots:  make(chan struct{}, MaxRequestsInFlight),
 	}
+	d.broker.window.opened(conn.RoundTrip)
 	close(d.done)
 	stop := context.AfterFunc(ctx, conn.Close)
 	defer stop()
@@ -74,11 +100,15 @@ func (s *Sink) runBrokerSender(ctx context.Context, key connKey, d *dial) {
 	s.removeDial(key, d)
 	conn.Close()
 	<-conn.Done() // every batch in flight now has its result
+	d.broker.window.closed(errors.Is(err, kafka.ErrTimeout))
 	if ctx.Err() == nil && !errors.Is(err, kafka.ErrClosed) {
-		s.uplink.probe(d.broker.uplinkError(err))
-	}
-	if errors.Is(err, kafka.ErrTimeout) {
-		d.broker.window.timedOut()
+		failure := d.broker.uplinkError(err)
+		if failure != nil {
+			s.mu.Lock()
+			s.interrupted = append(s.interrupted, key)
+			s.mu.Unlock()
+		}
+		s.uplink.probe(failure)
 	}
 	d.broker.shutdown(err)
 }
@@ -110,7 +140,7 @@ func (s *Sink) closeConns() {
 	dials := slices.Collect(maps.Values(s.dials))
 	s.mu.Unlock()
 	for _, d := range dials {
-		if retry.IsReady(d.done) && d.broker != nil { // a dial still in progress will use the new metadata
+		if retry.IsReady(d.done) && d.broker != nil { // dial.await checks those that are still in progress
 			d.broker.conn.Close()
 		}
 	}

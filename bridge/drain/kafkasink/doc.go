@@ -23,7 +23,7 @@
 // Live and backfill flows use separate connections, so that new records don't queue behind a backlog. A
 // window limits the bytes in flight, so that responses arrive in time on a slow uplink; see window.
 //
-// [Sink.Run] requests metadata after a failure, after [ProbeInterval] without a response, and when the cached
+// [Sink.Run] requests metadata after a failure, and when the cached
 // metadata is older than [MetadataMaxAge]. The uplink is up if that request gets a response. Senders are only
 // opened while the uplink is up, so a dead uplink costs one attempt per backoff period, regardless of the
 // number of partitions.

@@ -33,7 +33,7 @@ const groupPrefix = "cistern/"
 
 // oldRecords holds the sink's state for records so old that the brokers may have forgotten their producer.
 type oldRecords struct {
-	leases lease.Leases
+	leases *lease.Leases
 
 	mu          sync.Mutex
 	cluster     string        // the cluster that minAge applies to
@@ -64,41 +64,17 @@ func (p upstreamPartition) oldAge(ctx context.Context) time.Duration {
 	return age
 }
 
-// errOtherProducer aborts an attempt whose lease belongs to a producer ID that the flow no longer uses.
-var errOtherProducer = errors.New("the producer id changed while the lease was being acquired")
-
-// acquireLease prepares a sender for old records by acquiring the flow's lease and then looking up the position.
-// Without a lease, two gateways could both send a record, and the upstream would not recognize the duplicate.
-func (p upstreamPartition) acquireLease(ctx context.Context, newSender *sender, c *drain.Cursor, opening drain.OpenOptions, up drain.Upstream) error {
-	r := p.register(c.Producer)
-	acquired, found, err := p.sink.old.leases.Acquire(ctx, r.group, r, p.sink.background, func() {
-		if opening.Waiter != nil {
-			opening.Waiter.Wait("another gateway drains these records")
-		}
-	})
-	if err != nil && !p.sink.canSendWithoutLease(err) {
-		return err
+// acquireLease returns the lease for a producer's old records, or nil if the cluster can't store one. Without a
+// lease, two gateways could both send a record, and the upstream would not recognize the duplicate.
+func (p upstreamPartition) acquireLease(ctx context.Context, producer int64, waiter drain.Waiter) (*lease.Lease, error) {
+	r := p.register(producer)
+	acquired, err := p.sink.old.leases.Acquire(ctx, r.group, r, p.sink.background, func() { waiter.Wait("another gateway drains these records") })
+	if err == nil {
+		p.sink.fallbacks.Clear(drain.NoLeases, "")
+	} else if p.sink.canSendWithoutLease(err) {
+		err = nil
 	}
-	if acquired == nil { // canSendWithoutLease allowed it
-		return nil
-	}
-	if found != nil && *found != lease.None {
-		up.Lease = found
-		if err = opening.Locate(ctx, up); err == nil && c.Producer != newSender.id {
-			err = errOtherProducer
-		}
-	}
-	if found != nil && err == nil {
-		err = acquired.Save(ctx, c.Mark())
-	}
-	if err != nil {
-		acquired.Leave()
-		return err
-	}
-	p.sink.fallbacks.Clear(drain.NoLeases, "")
-	newSender.lease = acquired
-	acquired.Watch(newSender.halt)
-	return nil
+	return acquired, err
 }
 
 // background calls run in a new goroutine, with a context that is canceled when Run stops.
@@ -171,19 +147,34 @@ func (p upstreamPartition) register(producer int64) *groupRegister {
 //
 // Its JSON is stored in Kafka.
 type leaseMetadata struct {
-	Holder   string `json:"holder,omitempty"`
-	Count    int64  `json:"count"`
-	Position int64  `json:"position"`
-	Anchored bool   `json:"anchored,omitempty"`
+	Holder    string `json:"holder,omitempty"`
+	Count     int64  `json:"count"`
+	Resumable bool   `json:"resumable,omitempty"`
+	Position  int64  `json:"position"`
+	Anchored  bool   `json:"anchored,omitempty"`
+}
+
+func (r *groupRegister) Connect(ctx context.Context) error {
+	return retryBusy(ctx, func() error {
+		node, err := r.sink.client.Coordinator(ctx, r.group)
+		if err != nil {
+			return err
+		}
+		r.at.Node = node
+		return r.sink.client.Preconnect(ctx, node)
+	})
 }
 
 func (r *groupRegister) Read(ctx context.Context) (lease.Entry, error) {
-	at, err := r.committed(ctx, r.group)
-	if err != nil {
+	err := retryBusy(ctx, func() (err error) {
+		r.at, err = r.sink.client.Committed(ctx, r.at.Node, r.group, r.to.Topic, r.to.Partition)
+		r.followCoordinator(ctx, err)
+		return err
+	})
+	if err != nil && !errors.Is(err, kerr.GroupIDNotFound) { // the group has committed nothing
 		return lease.None, err
 	}
-	r.at = at
-	entry := decodeEntry(at)
+	entry := decodeEntry(r.at)
 	r.hasEntry = r.hasEntry || entry != lease.None
 	if r.hasWritten && !r.hasEntry { // otherwise the lease would be claimed over and over
 		return lease.None, errLeaseNotStored
@@ -197,39 +188,32 @@ func decodeEntry(at kafka.GroupOffset) lease.Entry {
 	if at.Offset < 0 || json.Unmarshal([]byte(at.Metadata), &n) != nil {
 		return lease.None
 	}
-	return lease.Entry{Holder: n.Holder, Count: n.Count, Mark: lease.Mark{Position: n.Position, UpstreamOffset: at.Offset, Anchored: n.Anchored}}
+	return lease.Entry{Holder: n.Holder, Count: n.Count, Resumable: n.Resumable, Mark: lease.Mark{Position: n.Position, UpstreamOffset: at.Offset, Anchored: n.Anchored}}
 }
 
 func (r *groupRegister) Write(ctx context.Context, e lease.Entry) error {
-	text, err := json.Marshal(leaseMetadata{e.Holder, e.Count, e.Position, e.Anchored})
+	text, err := json.Marshal(leaseMetadata{e.Holder, e.Count, e.Resumable, e.Position, e.Anchored})
 	if err != nil {
 		return err
 	}
 	r.at.Offset, r.at.Metadata = e.UpstreamOffset, string(text)
 	err = r.sink.client.Commit(ctx, r.at)
 	r.hasWritten = r.hasWritten || err == nil
-	if isBusy(err) {
-		if node, err := r.sink.client.Coordinator(ctx, r.group); err == nil {
-			r.at.Node = node
-		}
+	if err != nil && ctx.Err() != nil && e.Holder != "" {
+		r.sink.client.Disconnect(r.at.Node) // TCP would keep trying to deliver it
 	}
+	r.followCoordinator(ctx, err)
 	return err
 }
 
-// committed returns a group's committed offset, or -1 if it has committed none.
-func (p upstreamPartition) committed(ctx context.Context, group string) (at kafka.GroupOffset, err error) {
-	err = retryBusy(ctx, func() error {
-		node, err := p.sink.client.Coordinator(ctx, group)
-		if err != nil {
-			return err
-		}
-		at, err = p.sink.client.Committed(ctx, node, group, p.to.Topic, p.to.Partition)
-		if errors.Is(err, kerr.GroupIDNotFound) {
-			return nil // the group has committed nothing
-		}
-		return err
-	})
-	return at, err
+// followCoordinator looks up the group's coordinator again if err suggests that it has moved.
+func (r *groupRegister) followCoordinator(ctx context.Context, err error) {
+	if !isBusy(err) {
+		return
+	}
+	if node, err := r.sink.client.Coordinator(ctx, r.group); err == nil {
+		r.at.Node = node
+	}
 }
 
 // retryBusy retries try for up to busyTimeout while the coordinator is busy or has just moved.

@@ -87,8 +87,8 @@ func TestRecreatedTopicIsNoticedByItsOffsets(t *testing.T) {
 		began := time.Now()
 		log.Fill(t, 1, 10)
 		g.Until("all records are sent again", func(s drain.Status) bool { return s.Uplink.Records >= 70 })
-		if took := time.Since(began); took >= ProbeInterval {
-			t.Errorf("the old records were sent after %s, want less than %s", took, ProbeInterval)
+		if took := time.Since(began); took >= 30*time.Second {
+			t.Errorf("the old records were sent after %s, want less than %s", took, 30*time.Second)
 		}
 	})
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/drain/lease"
 	"cistern/bridge/kafka"
 	"cistern/gossip/metadata"
 )
@@ -43,36 +44,42 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 // open connects to the partition's leader, locates the cursor, and acquires the lease if the records are old
 // enough to need one.
 func (p upstreamPartition) open(ctx context.Context, c *drain.Cursor, opening drain.OpenOptions, mode Mode) (*sender, error) {
-	broker, err := p.sink.brokerSender(ctx, connKey{p.leader, opening.Flow})
-	if err != nil {
-		return nil, err
-	}
+	dial := p.sink.startDial(connKey{p.leader, opening.Flow})
 	up := drain.Upstream{Target: p.to, Reader: p, ReaderFor: p.sink.readerFor, Unnumbered: mode == ModeAtLeastOnce}
 	up.ClockAhead, _ = p.sink.clock.ahead()
 	if mode == ModeSequence {
 		up.ProducerExpiry = p.oldAge(ctx)
 	}
+	broker, err := dial.await(ctx)
+	if err != nil {
+		return nil, err
+	}
+	newSender := &sender{sink: p.sink, broker: broker, mode: mode, to: p.to, id: -1}
+	if mode == ModeSequence && !p.sink.topics.replacesTimes(p.to.Topic) {
+		newSender.remembers, newSender.old = up.ProducerExpiry, opening.Old
+	}
 	previous := c.Target
-	if err := opening.Locate(ctx, up); err != nil {
+	if newSender.old {
+		newSender.lease, err = opening.LocateLeased(ctx, c, up, func() (*lease.Lease, error) { return p.acquireLease(ctx, c.Producer, opening.Waiter) })
+	} else {
+		err = opening.Locate(ctx, up)
+	}
+	if err != nil {
 		return nil, err
 	}
 	if previous.Topic != c.Target.Topic {
 		p.sink.fallbacks.Clear(drain.NoLookups, previous.Topic)
 	}
-	newSender := &sender{sink: p.sink, broker: broker, mode: mode, to: p.to, id: c.Producer, epoch: c.ProducerEpoch}
+	if mode == ModeSequence {
+		newSender.id, newSender.epoch = c.Producer, c.ProducerEpoch
+	}
 	if c.Anchored {
 		newSender.ackedEnd = c.UpstreamOffset
 	}
-	switch {
-	case mode == ModeAtLeastOnce:
-		newSender.id = -1
-	case !p.sink.topics.replacesTimes(p.to.Topic):
-		newSender.remembers, newSender.old = up.ProducerExpiry, opening.Old
+	if newSender.lease != nil {
+		newSender.lease.Watch(newSender.halt)
 	}
-	if newSender.old {
-		err = p.acquireLease(ctx, newSender, c, opening, up)
-	}
-	return newSender, err
+	return newSender, nil
 }
 
 // readerFor implements [drain.Upstream.ReaderFor].

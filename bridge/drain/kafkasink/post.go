@@ -34,6 +34,7 @@ func (s *Sink) Post(ctx context.Context, topic, key string, value []byte) error 
 	err := s.post(ctx, topic, key, value)
 	if err != nil {
 		s.posts.Delete(topic) // a partition may have a new leader
+		s.uplink.RetryNow()   // an idle uplink sends little else that would reveal an outage
 	}
 	return classifyProduce(s.withHint(err, requestInfo{topic: topic}))
 }

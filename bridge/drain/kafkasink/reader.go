@@ -1,9 +1,11 @@
 package kafkasink
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
@@ -51,19 +53,18 @@ func (p upstreamPartition) Producers(ctx context.Context) ([]drain.ProducerState
 	return all, bestEffort(err)
 }
 
-func (p upstreamPartition) Offset(ctx context.Context, which drain.Bound) (int64, error) {
-	var offset int64
-	var err error
-	switch which {
-	case drain.LogEnd:
-		offset, err = p.sink.client.LogEnd(ctx, p.leader, p.to.Topic, p.to.Partition)
-		return offset, bestEffort(err)
-	case drain.LogStart:
-		offset, err = p.sink.client.Offset(ctx, p.leader, p.to.Topic, p.to.Partition, kafka.Earliest)
-	case drain.HighWatermark:
-		offset, err = p.sink.client.Offset(ctx, p.leader, p.to.Topic, p.to.Partition, kafka.Latest)
+func (p upstreamPartition) Bounds(ctx context.Context) (b drain.Bounds, err error) {
+	client, topic, partition := p.sink.client, p.to.Topic, p.to.Partition
+	var startErr, endErr error
+	var requests sync.WaitGroup
+	requests.Go(func() { b.LogStart, startErr = client.Offset(ctx, p.leader, topic, partition, kafka.Earliest) })
+	requests.Go(func() { b.HighWatermark, err = client.Offset(ctx, p.leader, topic, partition, kafka.Latest) })
+	b.LogEnd, endErr = client.LogEnd(ctx, p.leader, topic, partition)
+	requests.Wait()
+	if errors.Is(bestEffort(endErr), drain.ErrUnavailable) {
+		endErr = nil
 	}
-	return offset, optional(err)
+	return b, cmp.Or(endErr, optional(err), startErr)
 }
 
 func (p upstreamPartition) OffsetForTime(ctx context.Context, timestamp int64) (int64, error) {

@@ -21,6 +21,7 @@ func (s *Sink) Run(ctx context.Context) error {
 	s.uplink.SetState(status.UplinkConnecting, nil)
 	ids := map[string][16]byte{}
 	for {
+		began := time.Now()
 		cluster, err := s.client.Metadata(ctx, s.topics.names()...)
 		if err == nil {
 			err = s.chooseMode(ctx, cluster)
@@ -35,12 +36,13 @@ func (s *Sink) Run(ctx context.Context) error {
 		wait := MinRefreshInterval
 		if err != nil {
 			s.uplink.SetState(status.UplinkDown, s.connectError(err))
-			wait = backoff.Next()
+			wait = drain.ReconnectDelay(&backoff, began, err)
 		} else {
 			isNew := s.hasNewTopic(cluster, ids)
 			if isNew {
 				s.uplink.SetState(status.UplinkConnecting, nil) // makes the drains look up their positions once it is up again
 			}
+			s.takeInterrupted() // the senders know better now
 			s.uplink.markUp(cluster)
 			if isNew {
 				s.closeConns()
@@ -98,34 +100,19 @@ func (s *Sink) chooseMode(ctx context.Context, cluster *kafka.Cluster) error {
 	return nil
 }
 
-// waitForRefresh blocks until the metadata should be refreshed. While the uplink is up, that is after a
-// RetryNow, after ProbeInterval without a response from any broker, or after MetadataMaxAge. While it is
-// down, it is after a RetryNow or the backoff. It returns false if ctx is canceled.
+// waitForRefresh blocks until the metadata should be refreshed: after a RetryNow, and otherwise after MetadataMaxAge
+// or, while the uplink is down, after the backoff. It returns false if ctx is canceled.
 func (s *Sink) waitForRefresh(ctx context.Context, wait time.Duration, up bool) bool {
-	refreshed := time.Now()
-	timer := time.NewTimer(wait)
-	defer timer.Stop()
 	if up {
-		// All calls to RetryNow during this delay are coalesced into one request.
-		if retry.Await(ctx, timer.C) != nil {
-			return false
-		}
-		timer.Reset(ProbeInterval)
+		_ = retry.Sleep(ctx, wait) // all calls to RetryNow during this delay are coalesced into one request
+		wait = MetadataMaxAge
 	}
-	for {
-		select {
-		case <-ctx.Done():
-			return false
-		case <-s.uplink.Wake():
-			return true
-		case <-timer.C:
-			idle := s.cfg.Now().Sub(s.uplink.Status().LastResponse)
-			if !up || idle >= ProbeInterval || time.Since(refreshed) >= MetadataMaxAge {
-				return true
-			}
-			timer.Reset(ProbeInterval - idle)
-		}
+	select {
+	case <-ctx.Done():
+	case <-s.uplink.Wake():
+	case <-time.After(wait):
 	}
+	return ctx.Err() == nil
 }
 
 // stop stops all senders and waits for their goroutines to exit.

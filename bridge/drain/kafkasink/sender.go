@@ -88,6 +88,16 @@ func (s *sender) Send(b []byte, h *batch.Header, sequence int32, done func(int64
 	s.broker.send(p)
 }
 
+// gatherTime is long enough for a slow gateway to build a small batch for each of its partitions.
+const gatherTime = 20 * time.Millisecond
+
+// Gather implements drain.Gatherer.
+func (s *sender) Gather() {
+	s.broker.mu.Lock()
+	defer s.broker.mu.Unlock()
+	s.broker.holdUntil = time.Now().Add(gatherTime)
+}
+
 // fetchZstd is the first Fetch version that supports zstd.
 const fetchZstd = 10
 
@@ -100,7 +110,7 @@ func (s *sender) Traits() drain.Traits {
 	t := s.sink.topics.traits(s.to.Topic, version)
 	t.ClockAhead, _ = s.sink.clock.ahead()
 	t.ProducerExpiry = s.remembers
-	t.Serial, t.PreferredBytes = s.isSerial(), s.broker.window.preferredBytes()
+	t.Serial, t.PreferredBytes = s.isSerial(), s.broker.window.preferredBytes(s.isSerial())
 	t.Unnumbered = s.mode == ModeAtLeastOnce
 	return t
 }

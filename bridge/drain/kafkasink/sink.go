@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/drain/lease"
 	"cistern/bridge/kafka"
 	"cistern/bridge/status"
 	"cistern/gossip/metadata"
@@ -24,8 +25,6 @@ const (
 	// partition needs, so that a partition's new records rarely have to wait for responses to other
 	// partitions.
 	MaxRequestsInFlight = 16
-	// ProbeInterval is how long the sink goes without a response from any broker before it probes the uplink.
-	ProbeInterval = 30 * time.Second
 	// MetadataMaxAge is the age at which the sink refreshes the metadata.
 	MetadataMaxAge = 5 * time.Minute
 	// MinRefreshInterval is the minimum time between two metadata requests, so that failures on many
@@ -35,9 +34,10 @@ const (
 
 // Config configures a [Sink] and its connection to the cluster.
 type Config struct {
-	Client kafka.Config
-	Site   string
-	Topic  string // template for the upstream topic, e.g. "{site}.{stream}"; defaults to "{stream}"
+	Client   kafka.Config
+	Site     string
+	Instance string // see lease.NewLeases
+	Topic    string // template for the upstream topic, e.g. "{site}.{stream}"; defaults to "{stream}"
 	// StreamTopic returns a stream's own template, which overrides Topic, or "". It may be nil.
 	StreamTopic func(stream string) string
 
@@ -76,11 +76,12 @@ type Sink struct {
 	// because problems with them must not stop the record senders.
 	posts sync.Map
 
-	mu      sync.Mutex
-	running context.Context // the context of Run, nil if Run is not running
-	group   sync.WaitGroup  // all goroutines of the sink
-	dials   map[connKey]*dial
-	windows map[connKey]*window // one per broker and flow kind; entries are never removed
+	mu          sync.Mutex
+	running     context.Context // the context of Run, nil if Run is not running
+	group       sync.WaitGroup  // all goroutines of the sink
+	dials       map[connKey]*dial
+	windows     map[connKey]*window // one per broker and flow kind; entries are never removed
+	interrupted []connKey           // connections that have lost requests since the last metadata response
 }
 
 // New returns a sink. It does not connect until Run is called. It returns an error if cfg.Topic does not
@@ -102,7 +103,10 @@ func New(cfg Config) (*Sink, error) {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
-	s := &Sink{cfg: cfg, client: kafka.New(cfg.Client), dials: map[connKey]*dial{}, windows: map[connKey]*window{}}
+	s := &Sink{cfg: cfg, dials: map[connKey]*dial{}, windows: map[connKey]*window{}}
+	cfg.Client.OnConnect = s.redialInterrupted
+	s.client = kafka.New(cfg.Client)
+	s.old.leases = lease.NewLeases(cfg.Instance)
 	s.uplink.Init(cfg.Now, cfg.Logger, status.Uplink{Brokers: cfg.Client.Brokers})
 	s.topics.init()
 	s.clock.local = cfg.Now
@@ -176,7 +180,3 @@ func (s *Sink) RetryNow() { s.uplink.RetryNow() }
 // Client returns the sink's client, so that other upstream requests can share its connections. Run closes it
 // on return.
 func (s *Sink) Client() *kafka.Client { return s.client }
-
-// RecordResponse records that a broker has responded to a request made by another package. That response makes a
-// probe unnecessary.
-func (s *Sink) RecordResponse() { s.uplink.Responded() }

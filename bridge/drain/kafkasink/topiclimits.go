@@ -16,7 +16,7 @@ import (
 // The sink reads a topic's config when the topic is first used, after maxConfigAge, and after a rejection
 // that may have been caused by a config change.
 const (
-	maxConfigAge = MetadataMaxAge
+	maxConfigAge = 2 * MetadataMaxAge
 	// minConfigAge rate-limits the requests when there are many rejections.
 	minConfigAge = 10 * time.Second
 	// configTimeout is the timeout for a config request.

@@ -83,15 +83,19 @@ func (t *topics) clearStale(state *topicState) bool {
 // if it is missing and Config.CreateTopics is set.
 func (s *Sink) topic(ctx context.Context, name, stream string, opening drain.OpenOptions) (*kafka.Cluster, kafka.Topic, error) {
 	state := s.topics.state(name)
+	_, wasUp := s.uplink.Current() // otherwise Await returns new metadata
 	cluster, err := s.uplink.Await(ctx)
 	if err != nil {
 		return nil, kafka.Topic{}, err
 	}
 	topic, known := cluster.Topics[name]
-	usable := known && topic.Err == nil
+	stale := s.topics.clearStale(state) || topic.Err != nil
+	if stale && wasUp {
+		s.client.DistrustMetadata()
+	}
 	// A cursor written by another gateway may be newer than this gateway's metadata, which would make its
 	// topic look deleted.
-	if !usable || s.topics.clearStale(state) || opening.First {
+	if mayBeOld := stale || opening.First; !known || wasUp && mayBeOld {
 		if cluster, err = s.uplink.Refresh(ctx); err != nil {
 			return nil, kafka.Topic{}, err
 		}

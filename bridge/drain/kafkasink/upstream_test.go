@@ -389,7 +389,7 @@ type setup struct {
 const (
 	smallBatches = 250 // two or three stored batches
 	otherBatches = 400 // for a second gateway, so that its batch boundaries differ
-	sinkDecides  = math.MaxInt32
+	sinkDecides  = -1
 )
 
 // unmerged is the setup of a gateway that sends each stored batch separately.

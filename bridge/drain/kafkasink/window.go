@@ -21,9 +21,9 @@ const (
 	// may be caused by other traffic on the uplink, and the drain must not give up its entire share.
 	windowBytesSmall = 64 << 10
 
-	// batchesPerWindow is the number of merged batches that fill a window. While one is waiting for its
-	// response, the others keep the uplink busy.
-	batchesPerWindow = 3
+	// serialBatches is the number of merged batches that fill the window of a serial sender. Each of them has to keep
+	// the uplink busy for a round trip.
+	serialBatches = 3
 	// A window grows until a response takes delayRoundTrips times as long as the fastest one, or minDelay,
 	// whichever is longer. It shrinks at twice that delay.
 	delayRoundTrips = 3
@@ -35,8 +35,7 @@ const (
 
 // window limits the bytes in flight on a connection. It grows while responses are fast, until the uplink is
 // saturated. It shrinks when they are slow, because more bytes would only sit in a queue, delay the records
-// of other streams, and eventually hit the request timeout. After a timeout, the next connection starts with
-// a smaller window.
+// of other streams, and eventually hit the request timeout.
 type window struct {
 	min, max int
 	timeout  time.Duration // the request timeout
@@ -45,7 +44,7 @@ type window struct {
 	size          int
 	requests      int           // requests in flight
 	bytesInFlight int           // bytes in flight
-	fastest       time.Duration // the shortest response time on the current connection, or 0 before the first response
+	fastest       time.Duration // the shortest response time, or 0 before the first response
 	measuredRate  float64       // lower bound on the current connection's throughput, in bytes per second
 	resized       time.Time     // last size change; responses to earlier requests don't change the size again
 	shrunk        time.Time     // when slow responses last made it smaller
@@ -87,11 +86,15 @@ func (w *window) requestBytes() int {
 	return w.usable() / 2
 }
 
-// preferredBytes returns drain.Traits.PreferredBytes.
-func (w *window) preferredBytes() int {
+// preferredBytes returns drain.Traits.PreferredBytes. Batches are no larger than it takes to fill the window, since an
+// outage wastes the one that is being transmitted.
+func (w *window) preferredBytes(serial bool) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return max(1, w.usable()/batchesPerWindow)
+	if serial {
+		return max(1, w.usable()/serialBatches)
+	}
+	return max(1, w.usable()/drain.MaxInFlight)
 }
 
 // usable returns the part of the window that the connection has shown it can transfer in half the request
@@ -155,30 +158,43 @@ func (w *window) isTooLarge(r sentRequest, took time.Duration) bool {
 // mayGrow reports whether the window is being used, and responses would still be fast if it were full.
 func (w *window) mayGrow(r sentRequest, took time.Duration) bool {
 	used := r.ahead + r.bytes
-	if used <= w.size/2 || time.Since(w.shrunk) < holdAfterShrink {
+	if used <= w.size/2 {
 		return false
 	}
 	whenFull := w.fastest + time.Duration(float64(took-w.fastest)*float64(w.size)/float64(used))
-	if w.size < windowBytesSmall {
+	if w.size < windowBytesSmall { // without a hold, or a series of brief outages would leave nothing of it
 		return whenFull < w.safeDelay()
 	}
-	return whenFull < w.targetDelay()
+	return whenFull < w.targetDelay() && time.Since(w.shrunk) >= holdAfterShrink
 }
 
-// lost records that a request will get no response because its connection has closed. The next connection may
-// take a different route, so the measurements are reset.
+// lost records that a request will get no response because its connection has closed.
 func (w *window) lost(r sentRequest) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.requests, w.bytesInFlight = w.requests-1, w.bytesInFlight-r.bytes
-	w.fastest, w.measuredRate = 0, 0
 }
 
-// timedOut records that a connection was closed by the request timeout.
-func (w *window) timedOut() {
+// closed resets the measured rate, because the next connection may take a different route. After a timeout the window
+// shrinks, but not below what the connection has carried in time. Otherwise every outage would shrink it further.
+func (w *window) closed(timedOut bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.resize(w.size / 4)
+	if timedOut {
+		proven := min(w.measuredRate*w.safeDelay().Seconds(), float64(w.size))
+		w.resize(max(w.size/4, int(proven)))
+	}
+	w.measuredRate = 0
+}
+
+// opened records the round-trip time of a new connection. Its first request is often a large one that is being resent.
+// Taken for the fastest, it would inflate the window, so the previous measurement stays if it is plausible.
+func (w *window) opened(roundTrip time.Duration) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.fastest > 0 {
+		w.fastest = max(w.fastest, roundTrip)
+	}
 }
 
 func (w *window) resize(size int) {

@@ -44,10 +44,12 @@ func TestWindowSize(t *testing.T) {
 			request(4<<20, time.Second)
 		}
 		check("ten fast responses", 5<<20)
-		w.timedOut()
-		check("a timeout", 5<<18)
+		w.closed(true)
+		check("an outage", 5<<20)
+		w.closed(true)
+		check("a timeout without any response", 5<<18)
 		for range 5 {
-			w.timedOut()
+			w.closed(true)
 		}
 		check("many timeouts", MinWindowBytes)
 		large, extra := w.sent(3 * MinWindowBytes)
@@ -110,6 +112,24 @@ func TestWindowOfNewConnection(t *testing.T) {
 		check("30,000 bytes in a second", windowBytesInitial)
 		r, _ = w.sent(1)
 		w.lost(r)
+		w.closed(false)
 		check("the end of the connection", windowBytesNewConn)
+	})
+}
+
+// TCP rides out a brief outage, which then looks like one very slow response.
+func TestWindowRecoversFromBriefOutages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWindow(1<<20, 30*time.Second)
+		for range 5 {
+			for _, took := range []time.Duration{12 * time.Second, 2 * time.Second} {
+				r, _ := w.sent(w.size)
+				time.Sleep(took)
+				w.completed(r)
+			}
+		}
+		if w.size < windowBytesSmall {
+			t.Errorf("got a window of %d bytes, want at least %d", w.size, windowBytesSmall)
+		}
 	})
 }

@@ -17,9 +17,14 @@
 //   - Every gateway that reads "free" writes its own name, and the last write wins. If a gateway's read and
 //     write together took at most WriteTime, it reads the entry again after SettleTime, by which time the
 //     others have written too. A slower write may have overwritten the name of a holder, which then either
-//     writes its name again within HoldTime or stops sending.
+//     writes its name again within HoldTime plus ArriveTime, or has stopped sending.
 //   - SettleTime is longer than RenewInterval, so a holder keeps its lease even if its entry is deleted or a
 //     long-delayed "free" arrives.
+//   - A holder that could not release its entry, usually because of an outage, later treats it as free. Its last
+//     renewal arrived before anyone could take over, so the entry would show if someone had. It then marks the entry as
+//     resumable, and skips SettleTime after further outages. In exchange, a gateway that takes over such an entry
+//     waits as it would after a slow write.
+//   - After a restart, the TakeoverTime of the previous process's entry counts from the start of this one.
 //
 // Gateways only measure durations, so their clocks do not have to agree.
 //

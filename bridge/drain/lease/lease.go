@@ -1,6 +1,7 @@
 package lease
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -17,6 +18,8 @@ const (
 	TakeoverTime  = 40 * time.Second
 	WriteTime     = 2 * time.Second
 	SettleTime    = 3 * time.Second
+	// displaceTime is how long a holder whose entry was overwritten may still be heard from.
+	displaceTime = HoldTime + ArriveTime
 	// KeepTime is how long an unused lease is kept, so that a flow can reopen its sender without waiting.
 	KeepTime = 2 * time.Second
 	// releaseTimeout is the timeout for the final write, which frees the entry.
@@ -25,8 +28,10 @@ const (
 
 // Entry is the state of a flow that is stored upstream.
 type Entry struct {
-	Holder string // random name of the lease holder, or empty if there is none
+	Holder string // unique name of the lease holder, or empty if there is none
 	Count  int64  // number of writes, which makes every entry unique
+	// Resumable is true if the holder has come back from an outage, and may do so again without waiting for SettleTime.
+	Resumable bool
 	Mark
 }
 
@@ -42,9 +47,12 @@ var None = Entry{Mark: Mark{Position: -1}}
 
 // Register reads and writes one entry upstream.
 type Register interface {
+	// Connect finds the responsible server and connects to it, so that this does not count toward WriteTime.
+	Connect(ctx context.Context) error
 	Read(ctx context.Context) (Entry, error)
 	// Write must fail if the responsible server has changed since the last Read. Otherwise a server that has
-	// been replaced but has not noticed yet could grant the lease to a second gateway.
+	// been replaced but has not noticed yet could grant the lease to a second gateway. If it fails for an
+	// entry with a holder, the entry must not arrive later than ArriveTime after that.
 	Write(ctx context.Context, e Entry) error
 }
 
@@ -57,6 +65,7 @@ type Lease struct {
 
 	mu          sync.Mutex
 	entry       Entry
+	inherited   *Entry    // see Inherited
 	since       time.Time // when the last successful renewal started
 	inFlight    int       // requests in flight
 	lateUntil   time.Time // until then, requests whose responses were lost may still arrive
@@ -119,12 +128,24 @@ func (l *Lease) ResponseLost() {
 	l.lateUntil = time.Now().Add(ArriveTime)
 }
 
-// Save stores the flow's position upstream. It returns the error from the register's Write, or an error if
-// ctx is canceled or the lease has expired.
+// Inherited returns the entry that this gateway has taken over, until Save shows that a lookup has accounted for it.
+// After that it returns the current entry without its holder, since nobody else has sent anything.
+func (l *Lease) Inherited() Entry {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return *cmp.Or(l.inherited, &Entry{Count: l.entry.Count, Mark: l.entry.Mark})
+}
+
+// Save sets the flow's position after a lookup. The next renewal stores it upstream, unless it has moved back: then
+// Save does, and returns the error from the register's Write, or an error if ctx is canceled or the lease has expired.
 func (l *Lease) Save(ctx context.Context, m Mark) error {
 	l.mu.Lock()
-	l.entry.Mark = m
+	movedBack := m.Position < l.entry.Position
+	l.entry.Mark, l.inherited = m, nil
 	l.mu.Unlock()
+	if !movedBack {
+		return nil
+	}
 	return l.renew(ctx)
 }
 
@@ -175,28 +196,30 @@ func (l *Lease) renew(ctx context.Context) error {
 	return nil
 }
 
-// keepAlive renews the lease until it is lost or no longer used, or until ctx is canceled.
-func (l *Lease) keepAlive(ctx context.Context) {
+// keepAlive renews the lease until it is lost or no longer used, or until ctx is canceled. It reports whether
+// it has freed the entry.
+func (l *Lease) keepAlive(ctx context.Context) (released bool) {
 	ticker := time.NewTicker(checkInterval)
 	defer ticker.Stop()
+	var failure error // of the last renewal
 	for {
 		_ = retry.Await(ctx, ticker.C)
-		if l.endIfUnused(ctx.Err() != nil) {
-			l.release(context.WithoutCancel(ctx))
-			return
+		mayRelease := failure == nil || ctx.Err() != nil // in an outage, it is cheaper to let it expire
+		if mayRelease && l.endIfUnused(ctx.Err() != nil) {
+			return l.release(context.WithoutCancel(ctx)) == nil
 		}
 		if ctx.Err() != nil {
-			return // requests are in flight, so the next gateway has to wait for TakeoverTime
+			return false // requests are in flight, so the next gateway has to wait for TakeoverTime
 		}
 		l.mu.Lock()
 		due := time.Since(l.since) >= RenewInterval
 		l.mu.Unlock()
 		if due {
-			_ = l.renew(ctx) // a failure is retried on the next tick
+			failure = l.renew(ctx) // it is retried on the next tick
 		}
 		if !l.IsValid() {
 			l.lose()
-			return
+			return false
 		}
 	}
 }
@@ -206,7 +229,7 @@ func (l *Lease) keepAlive(ctx context.Context) {
 func (l *Lease) endIfUnused(now bool) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	idle := !l.used && l.inFlight == 0 && time.Now().After(l.lateUntil)
+	idle := !l.used && l.isQuiet(time.Now())
 	valid := time.Now().Before(l.until())
 	due := now || time.Since(l.unusedSince) >= KeepTime
 	l.ended = idle && valid && due
@@ -215,16 +238,17 @@ func (l *Lease) endIfUnused(now bool) bool {
 
 // release frees the entry. It makes only one attempt, because a second write could arrive late and free the
 // next holder's entry.
-func (l *Lease) release(ctx context.Context) {
+func (l *Lease) release(ctx context.Context) error {
 	l.writing <- struct{}{}
 	defer func() { <-l.writing }()
 	l.mu.Lock()
 	e := l.entry
+	l.lateUntil = time.Now().Add(TakeoverTime) // if the write fails, this gateway waits like any other
 	l.mu.Unlock()
-	e.Holder, e.Count = "", e.Count+1
+	e.Holder, e.Count, e.Resumable = "", e.Count+1, false
 	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()
-	_ = l.register.Write(ctx, e) // if it fails, the next gateway waits for TakeoverTime
+	return l.register.Write(ctx, e)
 }
 
 // lose ends the lease and notifies the sender that is using it.

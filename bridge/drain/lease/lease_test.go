@@ -8,6 +8,7 @@ import (
 	"os"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -87,6 +88,8 @@ func (c *connection) exchange(ctx context.Context, longest time.Duration, do fun
 	}
 }
 
+func (*connection) Connect(context.Context) error { return nil }
+
 func (c *connection) Read(ctx context.Context) (e Entry, err error) {
 	var read Entry
 	if err = c.exchange(ctx, time.Minute, func() { read = c.c.entry }); err == nil {
@@ -100,20 +103,26 @@ func (c *connection) Write(ctx context.Context, e Entry) error {
 	if e.Holder == "" { // its connection is closed immediately if there is no response
 		longest = TakeoverTime / 2
 	}
-	return c.exchange(ctx, longest, func() { c.c.entry = e })
+	var expired atomic.Bool // see Register.Write
+	defer time.AfterFunc(ArriveTime, func() { expired.Store(e.Holder != "") })
+	return c.exchange(ctx, longest, func() {
+		if !expired.Load() {
+			c.c.entry = e
+		}
+	})
 }
 
 // gateway repeatedly acquires the lease, sends requests, and releases it. From time to time the process
 // crashes or restarts.
-func (c *fakeUpstream) gateway(ctx context.Context, counts *counts) {
+func (c *fakeUpstream) gateway(ctx context.Context, name string, counts *counts) {
 	for ctx.Err() == nil {
 		process, crash := context.WithCancel(ctx)
 		w := &connection{c: c}
 		var background sync.WaitGroup
 		start := func(run func(context.Context)) error { background.Go(func() { run(process) }); return nil }
-		var leases Leases
+		leases := NewLeases(name)
 		for process.Err() == nil && !c.chance(6) {
-			l, _, err := leases.Acquire(process, "flow", w, start, func() {})
+			l, err := leases.Acquire(process, "flow", w, start, func() {})
 			if err != nil {
 				time.Sleep(c.upTo(time.Second))
 				continue
@@ -177,7 +186,7 @@ func run(t *testing.T, seed uint64) (violations []string, all counts) {
 		var gateways sync.WaitGroup
 		each := make([]counts, 2+seed%3)
 		for i := range each {
-			gateways.Go(func() { c.gateway(ctx, &each[i]) })
+			gateways.Go(func() { c.gateway(ctx, fmt.Sprint(i), &each[i]) })
 		}
 		gateways.Wait()
 		time.Sleep(5 * time.Minute) // all requests arrive

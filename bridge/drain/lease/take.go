@@ -1,8 +1,11 @@
 package lease
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
+	"fmt"
+	"strings"
 	"sync"
 	"time"
 
@@ -13,39 +16,62 @@ import (
 // leases.
 const checkInterval = time.Second
 
-// Leases is the set of leases that one gateway holds. The zero value is ready to use.
+// Leases is the set of leases that one process holds. It is safe for concurrent use.
 type Leases struct {
+	instance, process string // prefixes of Entry.Holder
+	started           time.Time
+
 	mu   sync.Mutex
-	held map[string]*Lease // by flow
+	held map[string]*Lease  // by flow
+	past map[string]history // by flow, for those that are not held
+}
+
+// history is what a process knows about an entry that it does not hold. It outlives an outage, because the uplink
+// may never be up for as long as TakeoverTime.
+type history struct {
+	seen      Entry
+	since     time.Time // seen was written before this time; zero if the entry has not been read
+	abandoned *Lease    // the last lease or claim of this process that it could not release; may be nil
+}
+
+// NewLeases returns an empty set. instance identifies a gateway across restarts, and may be empty. Two processes
+// with the same instance must not run at the same time.
+func NewLeases(instance string) *Leases {
+	instance, now := cmp.Or(instance, rand.Text())+"/", time.Now()
+	return &Leases{instance: instance, process: fmt.Sprintf("%s%x/", instance, now.UnixNano()), started: now,
+		held: map[string]*Lease{}, past: map[string]history{}}
 }
 
 // Start runs a function in the background, with a context that is canceled when the gateway's uplink stops.
 type Start func(run func(context.Context)) error
 
 // Acquire blocks until this gateway holds the lease of a flow and has no earlier request in flight. It calls
-// wait repeatedly while another gateway holds the lease. found is the previous holder's entry, or nil if this
-// gateway still held the lease.
+// wait repeatedly while another gateway holds the lease.
 //
 // Errors come from r, from start, or from ctx. It also fails if the new lease expires before its first
 // renewal completes.
-func (l *Leases) Acquire(ctx context.Context, flow string, r Register, start Start, wait func()) (lease *Lease, found *Entry, err error) {
+func (l *Leases) Acquire(ctx context.Context, flow string, r Register, start Start, wait func()) (lease *Lease, err error) {
 	for {
 		l.mu.Lock()
 		lease = l.held[flow]
+		past := l.past[flow]
 		l.mu.Unlock()
 		if lease == nil {
-			if lease, found, err = acquire(ctx, r, wait); err == nil {
+			if lease, err = l.acquire(ctx, r, &past, wait); err == nil {
 				err = l.add(flow, lease, start)
 			}
-			if err != nil {
-				return nil, nil, err
-			}
+		}
+		if err != nil {
+			l.mu.Lock()
+			l.past[flow] = past
+			l.mu.Unlock()
+			return nil, err
 		}
 		if lease.use() {
-			return lease, found, nil
+			return lease, nil
 		}
 		if err = retry.Sleep(ctx, checkInterval/10); err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 	}
 }
@@ -54,17 +80,18 @@ func (l *Leases) Acquire(ctx context.Context, flow string, r Register, start Sta
 func (l *Leases) add(flow string, lease *Lease, start Start) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.held == nil {
-		l.held = map[string]*Lease{}
-	}
 	err := start(func(ctx context.Context) {
-		lease.keepAlive(ctx)
+		released := lease.keepAlive(ctx)
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		delete(l.held, flow)
+		if !released {
+			l.past[flow] = history{abandoned: lease}
+		}
 	})
 	if err == nil {
 		l.held[flow] = lease
+		delete(l.past, flow)
 	}
 	return err
 }
@@ -75,59 +102,103 @@ func (l *Lease) use() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
-	l.used = now.Before(l.until()) && l.inFlight == 0 && !now.Before(l.lateUntil)
+	l.used = now.Before(l.until()) && l.isQuiet(now)
 	return l.used
 }
 
+// isQuiet reports whether every request has arrived by the given time, if it ever will. The caller holds l.mu.
+func (l *Lease) isQuiet(at time.Time) bool { return l.inFlight == 0 && !at.Before(l.lateUntil) }
+
 // acquire waits until an entry has no holder, and makes this gateway the holder.
-func acquire(ctx context.Context, r Register, wait func()) (*Lease, *Entry, error) {
-	var seen Entry
-	var since time.Time // when seen was first read
+func (l *Leases) acquire(ctx context.Context, r Register, past *history, wait func()) (*Lease, error) {
+	if err := r.Connect(ctx); err != nil {
+		return nil, err
+	}
 	for {
 		began := time.Now()
 		e, err := r.Read(ctx)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
-		if since.IsZero() || e != seen {
-			seen, since = e, time.Now()
+		switch {
+		case past.since.IsZero() && l.isPreviousProcess(e.Holder):
+			past.seen, past.since = e, l.started
+		case past.since.IsZero() || e != past.seen:
+			past.seen, past.since = e, time.Now()
 		}
-		if e.Holder == "" || began.Sub(since) >= TakeoverTime {
-			l, err := claim(ctx, r, e, began)
-			if l != nil || err != nil {
-				return l, &e, err
+		inherited, isOwn := past.abandoned.reclaim(e, began)
+		if isOwn || e.Holder == "" || began.Sub(past.since) >= TakeoverTime {
+			settleTime := l.settleTime(e, isOwn)
+			e.Holder, e.Count, e.Resumable = l.process+rand.Text(), e.Count+1, isOwn
+			lease := &Lease{register: r, writing: make(chan struct{}, 1), entry: e, inherited: &inherited}
+			past.abandoned = lease // unless the claim succeeds
+			if won, err := lease.claim(ctx, began, settleTime); won || err != nil {
+				return lease, err
 			}
 			continue
 		}
 		wait()
 		if err := retry.Sleep(ctx, checkInterval); err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 	}
 }
 
-// claim writes this gateway's name to an entry that has no holder. began is when the last Read started. It
-// returns nil if another gateway wrote its name afterwards.
-func claim(ctx context.Context, r Register, e Entry, began time.Time) (*Lease, error) {
-	e.Holder, e.Count = rand.Text(), e.Count+1
+// settleTime returns how long a claim of e has to wait for its rivals.
+func (l *Leases) settleTime(e Entry, isOwn bool) time.Duration {
+	switch {
+	case !e.Resumable || l.isPreviousProcess(e.Holder):
+		return SettleTime
+	case isOwn:
+		return 0
+	}
+	return displaceTime
+}
+
+func (l *Leases) isPreviousProcess(holder string) bool {
+	return strings.HasPrefix(holder, l.instance) && !strings.HasPrefix(holder, l.process)
+}
+
+// reclaim reports whether e, which was read at the given time, is the entry that the abandoned lease l has left
+// behind, and is as good as free. inherited is the result of [Lease.Inherited] for the next lease. l may be nil.
+func (l *Lease) reclaim(e Entry, readAt time.Time) (inherited Entry, ok bool) {
+	if l == nil {
+		return e, false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if e.Holder != l.entry.Holder || !l.isQuiet(readAt) {
+		return e, false
+	}
+	e.Holder = ""
+	return *cmp.Or(l.inherited, &e), true
+}
+
+// claim writes a new lease to an entry that has no holder. began is when the last Read started. It
+// returns false if another gateway wrote its name afterwards.
+func (l *Lease) claim(ctx context.Context, began time.Time, settleTime time.Duration) (won bool, err error) {
 	wrote := time.Now()
-	if err := r.Write(ctx, e); err != nil {
-		return nil, err
+	if err := l.register.Write(ctx, l.entry); err != nil {
+		l.lateUntil = time.Now().Add(TakeoverTime) // it may yet arrive, and overwrite a holder's entry
+		return false, err
 	}
-	settleTime, lateUntil := SettleTime, time.Time{}
 	if time.Since(began) > WriteTime { // the write may have overwritten a holder's entry
-		settleTime = HoldTime
-		lateUntil = time.Now().Add(HoldTime + ArriveTime)
+		settleTime = displaceTime
 	}
+	if settleTime == 0 {
+		l.since = wrote
+		return true, nil
+	}
+	l.lateUntil = time.Now().Add(settleTime)
 	if err := retry.Sleep(ctx, settleTime); err != nil {
-		return nil, err
+		return false, err
 	}
-	if latest, err := r.Read(ctx); err != nil || latest != e {
-		return nil, err
+	l.since = time.Now()
+	if latest, err := l.register.Read(ctx); err != nil || latest != l.entry {
+		return false, err
 	}
-	l := &Lease{register: r, writing: make(chan struct{}, 1), entry: e, since: time.Now(), lateUntil: lateUntil}
 	if latest := wrote.Add(TakeoverTime - HoldTime); l.since.After(latest) { // others may take over the entry TakeoverTime after the write
 		l.since = latest
 	}
-	return l, l.renew(ctx)
+	return true, l.renew(ctx)
 }

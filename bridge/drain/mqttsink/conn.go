@@ -188,7 +188,6 @@ func (c *conn) read() error {
 	for {
 		h, body, err := client.ReadPacket(c.in)
 		if err == nil {
-			c.sink.uplink.Responded()
 			err = c.handle(h, body)
 		}
 		if err == nil {

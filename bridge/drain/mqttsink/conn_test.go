@@ -108,8 +108,8 @@ func TestUplinkState(t *testing.T) {
 	l := sinktest.NewLog("s", 0).Fill(t, 1, 1)
 	g := sinktest.Start(t, s, sinktest.Setup{}, l)
 	g.Until("the uplink is down", func(s drain.Status) bool { return s.Uplink.State == status.UplinkDown })
-	if up := g.Drainer.Status().Uplink; !up.LastResponse.IsZero() || up.Mode != "at_least_once" {
-		t.Errorf("uplink %+v, want no response yet, and mode at_least_once", up)
+	if up := g.Drainer.Status().Uplink; up.Mode != "at_least_once" {
+		t.Errorf("uplink %+v, want mode at_least_once", up)
 	}
 	g.Stop()
 

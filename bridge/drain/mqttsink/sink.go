@@ -191,7 +191,7 @@ func (s *Sink) stayConnected(ctx context.Context, role Role) {
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(s.Backoff.Next()):
+		case <-time.After(drain.ReconnectDelay(&s.Backoff, began, err)):
 		case <-s.uplink.Wake():
 		}
 	}

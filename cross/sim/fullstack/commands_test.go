@@ -143,7 +143,7 @@ func (p *process) openDownlink(sink *kafkasink.Sink) []func(context.Context) err
 	c := downlink.Config{
 		Site: "site", Allows: func(topic string) bool { return strings.HasSuffix(topic, "/set") },
 		Source: &kafkasource.Source{Client: sink.Client(), ClientConfig: p.upstreamConfig(), Topic: commandsTopic, Group: "site", SiteID: func() string { return "site" }, Fallbacks: sink.Fallbacks(),
-			Wait: 5 * time.Second, OnResponse: sink.RecordResponse, Logger: p.log},
+			Wait: 5 * time.Second, Logger: p.log},
 		MayRead: func() bool {
 			_, drains := p.drain.Cursor(metadata.PartitionID{Stream: metadata.ReceiptsStream})
 			return drains && sink.Uplink().State != status.UplinkDown // unlike the agent, this needs no quorum, so two gateways may read concurrently

@@ -68,6 +68,16 @@ func (r *Redialer[C]) run(ctx context.Context, a *attempt[C], dial func(context.
 	close(a.done)
 }
 
+// Current returns the open connection, or the zero value if there is none.
+func (r *Redialer[C]) Current() (conn C) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.last == nil || !retry.IsReady(r.last.done) || r.last.conn.Err() != nil {
+		return conn
+	}
+	return r.last.conn
+}
+
 // TakeIf removes and returns the connection if there is one and it is stale according to the given function.
 // The caller must close it.
 func (r *Redialer[C]) TakeIf(stale func(C) bool) (conn C, ok bool) {
