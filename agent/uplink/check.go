@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"cistern/bridge/drain/kafkasink"
 	"cistern/bridge/drain/mqttsink"
 	"cistern/bridge/drain/preflight"
+	"cistern/bridge/netutil/dialer"
 	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
@@ -40,12 +42,22 @@ func (o *Upstream) TryUpstream(ctx context.Context) (preflight.Report, error) {
 		if o.config.Status.Report > 0 {
 			needs.StatusTopic = metadata.StatusStream
 		}
-		return sink.Check(ctx, needs), nil
+		return withBBR(sink.Check(ctx, needs), dialer.HasBBR()), nil
 	case *mqttsink.Sink:
 		needs := mqttsink.Needs{ViaProxy: viaProxy, LiveFirst: liveFirst, RandomID: o.config.Uplink.MQTT.ClientID == ""}
-		return sink.Check(ctx, needs), nil
+		return withBBR(sink.Check(ctx, needs), dialer.HasBBR()), nil
 	}
 	return preflight.Report{}, fmt.Errorf("there is no check for an upstream of type %T", sink)
+}
+
+// withBBR adds a finding to a report if this host lacks BBR.
+func withBBR(r preflight.Report, available bool) preflight.Report {
+	if !available && runtime.GOOS == "linux" {
+		r.Findings = append(r.Findings, preflight.Finding{Result: preflight.Warning, Subject: "BBR",
+			Text: "the kernel does not offer this congestion control, so a backlog drains slowly over a link that loses packets",
+			Fix:  "run `sudo modprobe tcp_bbr`, and add that module to /etc/modules"})
+	}
+	return r
 }
 
 // newTopicsTimeout limits CheckNewTopics, so that a slow uplink does not prevent a change.

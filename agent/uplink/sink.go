@@ -56,7 +56,7 @@ func (o *Upstream) kafkaConfig() (kafkasink.Config, error) {
 	}
 	mode, err := kafkasink.ParseMode(k.Mode)
 	return kafkasink.Config{
-		Client: client, Site: o.config.Gateway.Site, Topic: k.Topic, StreamTopic: o.streamTopic, Mode: mode,
+		Client: client, Site: o.config.Gateway.Site, Instance: o.cfg.InstanceID, Topic: k.Topic, StreamTopic: o.streamTopic, Mode: mode,
 		CreateTopics: k.CreateTopics, Partitions: o.topicPartitions, TargetOf: o.targetFor, State: state,
 		Logger:       o.log,
 		RequestBytes: metadata.MaxBatchBytes, // some services close the connection after a request of 1 MiB
@@ -129,7 +129,6 @@ func (o *Upstream) newMQTTSink() (drain.Sink, error) {
 		return nil, err
 	}
 	c.Password, c.TLS = creds.Password, creds.TLS
-	o.network.DisableKeepAlive = o.config.Downlink.Topic != "" // this saves more than the connection for commands costs
 	return mqttsink.New(c)
 }
 

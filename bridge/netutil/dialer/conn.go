@@ -1,20 +1,21 @@
 package dialer
 
 import (
-	"errors"
 	"net"
-	"os"
+	"sync/atomic"
 	"time"
 
 	"cistern/bridge/netutil/progress"
+	"cistern/gossip/base/retry"
 )
 
 // conn is a TCP connection that reports its traffic and activity to its Dialer.
 type conn struct {
 	net.Conn
-	dialer *Dialer
-	opened time.Time
-	isIPv6 bool
+	dialer  *Dialer
+	opened  time.Time
+	isIPv6  bool
+	aborted atomic.Pointer[error] // the argument of Dialer.Abort
 
 	// The fields below are guarded by dialer.mu.
 	usage        usage
@@ -41,11 +42,19 @@ func (c *conn) NetConn() net.Conn { return c.Conn }
 
 func (c *conn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	isFromPeer := !errors.Is(err, os.ErrDeadlineExceeded) && !errors.Is(err, net.ErrClosed) // bytes, FIN or RST
+	isFromPeer := err == nil || retry.HungUp(err) // bytes, FIN or RST
 	if isFromPeer {
 		c.recordRead(n)
 	}
-	return n, err
+	return n, c.explain(err)
+}
+
+// explain replaces the error of a connection that Dialer.Abort has closed.
+func (c *conn) explain(err error) error {
+	if cause := c.aborted.Load(); cause != nil && err != nil {
+		return *cause
+	}
+	return err
 }
 
 func (c *conn) recordRead(n int) {
@@ -72,7 +81,7 @@ func (c *conn) Write(b []byte) (int, error) {
 		c.usage.payload.sent -= int64(len(b) - n)
 		c.dialer.mu.Unlock()
 	}
-	return n, err
+	return n, c.explain(err)
 }
 
 func (c *conn) recordWrite(n int) {

@@ -6,13 +6,20 @@
 // switches to 576-byte packets for a day. On an affected link this costs two timeouts a day and 6% more bytes
 // in headers.
 //
+// Connections use BBR if the kernel has it. Linux's default takes every lost packet for congestion, and so uses only a
+// fraction of a radio link.
+//
 // Because all connections of an uplink come from one Dialer, it also measures the link: the bytes that a
 // carrier bills for ([Dialer.Traffic]), and whether anything is still arriving ([Dialer.Link]).
 package dialer
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"maps"
 	"net"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -31,14 +38,18 @@ const (
 	stallWindow = 10 * time.Minute
 	// smallPacketPeriod is how long packets stay small.
 	smallPacketPeriod = 24 * time.Hour
+	// restartDialAfter is when a dial without a response starts over. TCP doubles the time between its attempts, and
+	// would be slow to notice that the link is back.
+	restartDialAfter = 5 * time.Second
 )
+
+// keepAlive keeps an idle connection open in a carrier's NAT, and reveals an outage. A probe and its response take
+// 104 bytes. MQTT connections send pings more often than this, so they get no probes.
+var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 75 * time.Second, Interval: 5 * time.Second, Count: 4}
 
 // Dialer opens connections. The zero value connects directly. It is safe for concurrent use.
 type Dialer struct {
 	Proxy *Proxy // nil for none
-	// DisableKeepAlive disables TCP keep-alive probes, for protocols that have their own. The probes cost 25 kB
-	// per hour per connection.
-	DisableKeepAlive bool
 
 	mu         sync.Mutex
 	stalledAt  time.Time // when the first stalled connection within stallWindow was closed
@@ -83,19 +94,32 @@ func (d *Dialer) connect(ctx context.Context, network, address string) (net.Conn
 }
 
 func (d *Dialer) dialTCP(ctx context.Context, network, address string) (net.Conn, error) {
+	nc, err := d.tryTCP(ctx, network, address, restartDialAfter)
+	if errors.Is(err, syscall.ETIMEDOUT) && !isDone(ctx) {
+		return d.tryTCP(ctx, network, address, 0)
+	}
+	return nc, err
+}
+
+// tryTCP connects. limit applies to each IP address, and 0 means none. Unlike a deadline, it leaves DNS alone.
+func (d *Dialer) tryTCP(ctx context.Context, network, address string, limit time.Duration) (net.Conn, error) {
 	limitSegments := transport.LimitSegments
 	if d.DropsLargePackets() {
 		limitSegments = transport.SmallSegments
 	}
 	var tried attempts
-	dialer := net.Dialer{Control: func(network, address string, socket syscall.RawConn) error {
+	dialer := net.Dialer{KeepAliveConfig: keepAlive, Control: func(network, address string, socket syscall.RawConn) error {
 		tried.begin(network, address, socket)
-		return limitSegments(network, address, socket)
+		err := socket.Control(func(fd uintptr) {
+			_ = useBBR(fd) // see HasBBR
+			limitRetransmits(fd, limit)
+		})
+		return cmp.Or(err, limitSegments(network, address, socket))
 	}}
-	if d.DisableKeepAlive {
-		dialer.KeepAlive = -1
-	}
 	nc, err := dialer.DialContext(ctx, network, address)
+	if socket, _ := progress.Socket(nc); socket != nil {
+		_ = socket.Control(func(fd uintptr) { limitRetransmits(fd, 0) }) // only fails if nc is closed
+	}
 	failed := tried.end(nc)
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -109,6 +133,17 @@ func (d *Dialer) dialTCP(ctx context.Context, network, address string) (net.Conn
 	}
 	d.open[c] = struct{}{}
 	return c, nil
+}
+
+// Abort closes all connections. Their reads and writes fail with cause.
+func (d *Dialer) Abort(cause error) {
+	d.mu.Lock()
+	open := slices.Collect(maps.Keys(d.open))
+	d.mu.Unlock()
+	for _, c := range open {
+		c.aborted.Store(&cause)
+		c.Close()
+	}
 }
 
 // DropsLargePackets reports whether the link drops large packets, in which case new connections use small ones.

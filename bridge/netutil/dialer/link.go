@@ -32,13 +32,15 @@ type Link struct {
 	// Delivered is the number of bytes that the peers have acknowledged at the TCP level on the open
 	// connections. Unlike Traffic, it increases steadily during a long write. It is always 0 outside Linux.
 	Delivered int64
+	// Closed is true if the upstream has responded before, but no connection is open now.
+	Closed bool
 }
 
 // Link returns the current state of the link.
 func (d *Dialer) Link() Link {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	l := Link{HeardAt: d.heardAt, AskedAt: d.askedAt}
+	l := Link{HeardAt: d.heardAt, AskedAt: d.askedAt, Closed: len(d.open) == 0 && !d.heardAt.IsZero()}
 	var sockets []socketState
 	for c := range d.open {
 		s := progress.Of(c.Conn)
