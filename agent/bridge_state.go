@@ -41,7 +41,7 @@ func (a *Agent) connectionStates() map[string]func() string {
 	}
 	if topic := a.config.Uplink.MQTT.LocalStateTopic; isSysState(topic) {
 		states[topic] = func() string {
-			return connectionState(a.upstream.UplinkState() == status.UplinkUp || a.site.HasPeerWithUplink())
+			return connectionState(a.upstream.UplinkState() == status.UplinkUp || a.site.PeersWithUplink(status.UplinkUp) > 0)
 		}
 	}
 	return states

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"cistern/agent/api"
+	"cistern/agent/health/digest"
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -93,9 +94,28 @@ func TestReportsBypassBacklog(t *testing.T) {
 		r := latest["default/g"]
 		return r.Backlog.Records == stored && slices.ContainsFunc(r.Warnings, func(w api.ActiveWarning) bool { return w.Code == api.DiskFull })
 	})
-	if got := reader.latest["default/g"].NextSeconds; got != 60 {
-		t.Errorf("the next report is announced within %d s, want 60", got)
+	if got := reader.latest["default/g"].NextSeconds; got != 120 {
+		t.Errorf("the next report is announced within %d s, want 120", got)
 	}
 	end()
 	reader.await("last report", func(latest map[string]*api.Report) bool { return latest["default/g"].NextSeconds == 0 })
+}
+
+// Lingering records are no backlog to people, but are to a script that waits for the drain. A stop sends them.
+func TestLingeringRecords(t *testing.T) {
+	upstream := newUpstream(t, 1)
+	a := newAgent(t, fmt.Sprintf("[gateway]\nname = 'g'\n[uplink]\nlinger = '10m'\nkafka.brokers = [%q]", upstream.ListenAddrs()[0]))
+	end := run(t, a)
+	a.awaitMQTT(t)
+	publish := func() { a.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Timestamp: time.Now().UnixMilli()}) }
+	publish()
+	await.True(t, func() bool { d := a.Status(); return d.Uplink.Records == 1 && d.BacklogTotal().Records == 0 }, "the first record")
+	publish()
+	publish()
+	d := a.Status()
+	if counted, shown := d.BacklogTotal(), digest.NewReport(d, time.Minute).Backlog; counted.Records != 2 || shown.Records != 0 {
+		t.Errorf("got the backlog %+v, and %+v in a report; want 2 records and none", counted, shown)
+	}
+	end()
+	consume(t, upstream.ListenAddrs()[0], 3)
 }

@@ -168,9 +168,10 @@ func (e *exposition) partition(p *api.Partition, labels []string) {
 
 func (e *exposition) backlog(p *api.Partition, labels []string) {
 	e.Add("cistern_drained_offset", "Offset below which every record has reached the upstream; -1 if this gateway does not drain the partition.", p.Cursor, labels...)
-	e.Add("cistern_backlog_records", "Acknowledged records that have not been sent upstream yet.", p.Backlog.Records, labels...)
-	e.Add("cistern_backlog_bytes", "Size of the backlog's record batches. This is not its disk space: see cistern_storage_backlog_bytes.", p.Backlog.Bytes, labels...)
-	e.Add("cistern_backlog_oldest_age_seconds", "Age of the oldest record in the backlog; -1 if it is empty.", p.Backlog.OldestSeconds, labels...)
+	backlog := p.Backlog.Shown()
+	e.Add("cistern_backlog_records", "Acknowledged records that have not been sent upstream yet, except those that merely linger.", backlog.Records, labels...)
+	e.Add("cistern_backlog_bytes", "Size of the backlog's record batches. This is not its disk space: see cistern_storage_backlog_bytes.", backlog.Bytes, labels...)
+	e.Add("cistern_backlog_oldest_age_seconds", "Age of the oldest record in the backlog; -1 if it is empty.", backlog.OldestSeconds, labels...)
 }
 
 // drain adds the metrics of a partition that this gateway drains.

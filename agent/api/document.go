@@ -138,9 +138,19 @@ func (d *Document) Drains(p *Partition) bool {
 // Backlog counts the records that are acknowledged but not yet drained.
 type Backlog struct {
 	Records       int64   `json:"records"`
-	Bytes         int64   `json:"bytes"`             // estimated from the partition's mean record size
-	OldestSeconds float64 `json:"oldest_seconds"`    // age of the first batch according to its timestamp; -1 if there is none
-	AtMost        bool    `json:"at_most,omitempty"` // upper bounds: the upstream has not been asked since a crash or failover, and may have some of the records
+	Bytes         int64   `json:"bytes"`               // estimated from the partition's mean record size
+	OldestSeconds float64 `json:"oldest_seconds"`      // age of the first batch according to its timestamp; -1 if there is none
+	AtMost        bool    `json:"at_most,omitempty"`   // upper bounds: the upstream has not been asked since a crash or failover, and may have some of the records
+	Lingering     int64   `json:"lingering,omitempty"` // how many of the records are on their way, and merely wait for uplink.linger
+}
+
+// Shown returns b without the records that merely linger, for people and for reports.
+func (b Backlog) Shown() Backlog {
+	if b.Lingering > 0 && b.Lingering == b.Records {
+		return Backlog{OldestSeconds: -1}
+	}
+	b.Records, b.Lingering = b.Records-b.Lingering, 0
+	return b
 }
 
 // Count returns the number of records for display: "1,010", or "≤1,010" if it is a bound.
@@ -162,6 +172,7 @@ func (b Backlog) Text() string {
 // Add adds o to b.
 func (b *Backlog) Add(o Backlog) {
 	b.Records += o.Records
+	b.Lingering += o.Lingering
 	b.Bytes += o.Bytes
 	b.AtMost = b.AtMost || o.AtMost
 	b.OldestSeconds = max(b.OldestSeconds, o.OldestSeconds)

@@ -12,9 +12,9 @@ func TestDocumentJSON(t *testing.T) {
 	if err != nil || bytes.Contains(b, []byte("null")) {
 		t.Errorf("got %s, %v; want no null", b, err)
 	}
-	d := Document{Streams: []Stream{{Backlog: Backlog{5, 50, 10, false}}, {Backlog: Backlog{2, 20, -1, false}}}}
-	if got := d.BacklogTotal(); got != (Backlog{7, 70, 10, false}) {
-		t.Errorf("total: got %+v, want 7 records", got)
+	d := Document{Streams: []Stream{{Backlog: Backlog{5, 50, 10, false, 0}}, {Backlog: Backlog{2, 20, -1, false, 2}}}}
+	if got := d.BacklogTotal(); got != (Backlog{7, 70, 10, false, 2}) || got.Shown().Records != 5 {
+		t.Errorf("total: got %+v, want 7 records, of which 5 are shown", got)
 	}
 	if got := (&Document{}).BacklogTotal(); got.OldestSeconds != -1 {
 		t.Errorf("total without streams: got %+v, want an age of -1", got)

@@ -26,7 +26,7 @@ const (
 	MaxReportName     = 32  // bytes of the device and the user in a Subject
 )
 
-// Report is a short summary of one gateway's state. The gateway sends it upstream about once a minute, and
+// Report is a short summary of one gateway's state. The gateway sends it upstream every two minutes, and
 // immediately when a warning is raised or cleared. Its JSON is the record value in metadata.StatusStream and
 // in the upstream topic of the same name. The record key is Report.Key.
 type Report struct {

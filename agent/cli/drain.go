@@ -205,7 +205,7 @@ func showDrain(b *strings.Builder, p colors, d *api.Document, wide bool) {
 		t.add("pacing", pacingLine(d.Uplink.Pacing, time.Now()))
 	}
 	t.add("backlog", drainBacklogLine(d))
-	if others := d.BacklogTotal().Records - localBacklog(d).Records; others > 0 {
+	if others := d.BacklogTotal().Shown().Records - localBacklog(d).Shown().Records; others > 0 {
 		t.add("others", human.Plural(others, "record")+" in partitions that this gateway does not drain")
 	}
 	if d.DLQ != nil && d.DLQ.Records > 0 {
@@ -255,7 +255,7 @@ func drainState(d *api.Document, p *partitionJSON) string {
 
 // drainBacklogLine returns the backlog of this gateway, the rate of its drain, and the time left.
 func drainBacklogLine(d *api.Document) string {
-	backlog, u := localBacklog(d), &d.Uplink
+	backlog, u := localBacklog(d).Shown(), &d.Uplink
 	if backlog.Records == 0 {
 		return "none"
 	}

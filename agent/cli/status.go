@@ -179,7 +179,7 @@ func showInternals(b *strings.Builder, p colors, d *api.Document) {
 			t.add("unacked", unackedLine(u))
 		}
 	}
-	t.add("backlog", backlogLine(d.BacklogTotal()))
+	t.add("backlog", backlogLine(d.BacklogTotal().Shown()))
 	if line := orphanedLine(d); line != "" {
 		t.add("orphaned", line)
 	}
@@ -269,6 +269,9 @@ func uplinkLine(u *status.Uplink) string {
 		line += " for " + human.Age(time.Since(u.Since))
 	}
 	line += fmt.Sprintf(", %s; %s sent, %s", strings.Join(u.Brokers, ", "), human.Plural(u.Records, "record"), human.Bytes(u.Bytes))
+	if u.BytesPerMonth > 0 {
+		line += fmt.Sprintf("; %s a month at this rate", human.Bytes(u.BytesPerMonth))
+	}
 	if u.Resent > 0 {
 		line += fmt.Sprintf("; up to %s sent twice, %s out of order", human.Count(u.Resent), human.Count(u.Reordered))
 	}

@@ -33,8 +33,9 @@ const (
 	maxSensor = 1000 // degrees Celsius, or percent of a disk's life
 )
 
-// A gateway is unresponsive if it has not reported for unresponsiveAfter times its announced interval.
-const unresponsiveAfter = 3
+// unresponsiveAfter returns how many seconds a gateway with the given interval may go without a report. One report
+// may be lost, and the next one late.
+func unresponsiveAfter(nextSeconds int) float64 { return float64(2*nextSeconds + min(nextSeconds, 30)) }
 
 // Fleet collects gateway reports. The zero value is an empty Fleet. It is safe for concurrent use.
 type Fleet struct {
@@ -361,7 +362,7 @@ func (m *member) gateway(now time.Time, absent string) Gateway {
 		g.State = Left
 	case absent != "":
 		g.State = absent
-	case g.SeenSeconds > float64(unresponsiveAfter*r.NextSeconds):
+	case g.SeenSeconds > unresponsiveAfter(r.NextSeconds):
 		g.State, g.OfflineSince = Unresponsive, m.seen
 	}
 	if g.State != Alive {

@@ -63,8 +63,8 @@ func TestStates(t *testing.T) {
 		{61 * time.Second, report("a", "g2", 0), []string{"a/g1 alive", "a/g2 alive", "a/g3 dead", "a/g4 left", "b/g2 alive"}},
 		// Only g1 can't reach g2, which still reports.
 		{120 * time.Second, away, []string{"a/g1 alive", "a/g2 alive", "a/g3 dead", "a/g4 left", "b/g2 alive"}},
-		{180 * time.Second, left, []string{"a/g1 alive", "a/g2 left", "a/g3 dead", "a/g4 left", "b/g2 alive"}},
-		{182 * time.Second, report("a", "g3", 0), []string{"a/g1 alive", "a/g2 left", "a/g3 alive", "a/g4 left", "b/g2 unresponsive"}},
+		{150 * time.Second, left, []string{"a/g1 alive", "a/g2 left", "a/g3 dead", "a/g4 left", "b/g2 alive"}},
+		{152 * time.Second, report("a", "g3", 0), []string{"a/g1 alive", "a/g2 left", "a/g3 alive", "a/g4 left", "b/g2 unresponsive"}},
 	} {
 		add(t, &f, step.add, step.after)
 		if got := states(f.View(start.Add(step.after), "")); !slices.Equal(got, step.want) {

@@ -15,7 +15,7 @@ const (
 	// SiteStep is the length of the shorter slots on a gateway, which can ask for reports whenever it likes.
 	SiteStep = 5 * time.Second
 
-	upstreamStep  = time.Minute // the same upstream: the default interval of reports
+	upstreamStep  = time.Minute // the same upstream
 	maxSiteSeries = 10_000      // additional sites get no history of their own
 )
 

@@ -22,7 +22,7 @@ func TestSample(t *testing.T) {
 	}{
 		"busy":       {3, 50, 0, 24},
 		"backlog":    {3, 0, 9, 24},
-		"idle":       {3, 0, 0, 2},
+		"idle":       {3, 0, 0, 1},
 		"large site": {9, 50, 0, 12},
 	} {
 		t.Run(name, func(t *testing.T) {

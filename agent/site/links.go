@@ -134,9 +134,15 @@ func (s *Site) isLeftBehind() bool {
 	return stuck && slices.ContainsFunc(present, func(m gossip.Member) bool { return !m.Meta.RaftFailing })
 }
 
-// HasPeerWithUplink reports whether another gateway that is alive says that its uplink is up.
-func (s *Site) HasPeerWithUplink() bool {
-	return s.Gossip != nil && slices.ContainsFunc(s.Gossip.Members(), func(m gossip.Member) bool {
-		return m.Name != s.name && m.State == gossip.Alive && m.Meta.Uplink == "up"
-	})
+// PeersWithUplink returns how many other gateways are alive and say that their uplink has the given state.
+func (s *Site) PeersWithUplink(state string) (n int) {
+	if s.Gossip == nil {
+		return 0
+	}
+	for _, m := range s.Gossip.Members() {
+		if m.Name != s.name && m.State == gossip.Alive && m.Meta.Uplink == state {
+			n++
+		}
+	}
+	return n
 }

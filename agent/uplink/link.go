@@ -2,11 +2,13 @@ package uplink
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"sync"
 	"time"
 
+	"cistern/agent/config"
 	"cistern/bridge/netutil/dialer"
 	"cistern/bridge/status"
 	"cistern/gossip/base/human"
@@ -14,7 +16,7 @@ import (
 
 // A link that drops all packets causes no error, and the sinks' timeouts must be long enough for the slowest
 // link. The status therefore does not wait for those timeouts: it shows the uplink as down while the upstream
-// is unresponsive, without disturbing any connection.
+// is unresponsive.
 const (
 	// probeAfter is the silence after which the sink probes the upstream. If the upstream responds, it is
 	// merely slow. The next Poll sends the probe, which leaves at least 3 s for the response before
@@ -23,6 +25,8 @@ const (
 	// downAfter is the silence after which the uplink counts as down.
 	downAfter = 10 * time.Second
 )
+
+var errDeadLink = errors.New("the link drops all packets")
 
 // silence detects an unresponsive upstream. It is safe for concurrent use.
 type silence struct {
@@ -52,7 +56,7 @@ func (s *silence) measure(u *status.Uplink, link dialer.Link, now time.Time) (d 
 		d = now.Sub(s.since)
 	}
 	if link.Silence >= probeAfter {
-		return d, "the link drops all packets"
+		return d, errDeadLink.Error()
 	}
 	return d, "the upstream, or a proxy on the way, does not respond"
 }
@@ -82,21 +86,61 @@ func (o *Upstream) addLink(u *status.Uplink) {
 	link := o.network.Link()
 	o.silence.markIfSilent(u, link, time.Now())
 	u.RoundTripSeconds, u.SaturatedBytesPerSecond = link.RoundTrip.Seconds(), o.load.saturatedRate()
+	u.BytesPerMonth = o.load.bytesPerMonth()
 }
 
 // pollLink does the periodic work of the uplink.
 func (o *Upstream) pollLink() {
 	u, link, now := o.sink.Uplink(), o.network.Link(), time.Now()
-	if d, _ := o.silence.measure(&u, link, now); u.State == status.UplinkUp && d >= probeAfter {
-		o.sink.RetryNow()
+	d, _ := o.silence.measure(&u, link, now)
+	if o.config.Uplink.Upstream() == config.UpstreamKafka {
+		o.checkKafkaLink(&u, link, d)
 	}
-	o.load.add(loadSample{now, link.Delivered, link.Saturated})
+	sent, received := o.network.Traffic()
+	o.load.add(loadSample{now, link.Delivered, sent + received, link.Saturated})
 	o.silence.markIfSilent(&u, link, now)
 	o.Drain.SampleBacklogs(u)
 }
 
-// loadSamples is the number of polls used to decide whether the link is saturated.
-const loadSamples = 5
+// checkKafkaLink probes a link that may have failed, and closes the connections of one that has. TCP retransmits
+// less and less often, so a new connection notices much sooner when the link is back. With MQTT, it would cost duplicates.
+func (o *Upstream) checkKafkaLink(u *status.Uplink, link dialer.Link, overdue time.Duration) {
+	if link.Silence >= max(downAfter, o.config.Uplink.Kafka.Timeout/3) {
+		o.network.Abort(errDeadLink)
+	}
+	suspect := o.hasPeerFailed() || link.Closed || overdue >= probeAfter
+	if suspect && u.State == status.UplinkUp {
+		o.sink.RetryNow()
+	}
+}
+
+// hasPeerFailed reports whether another gateway has lost its uplink since the last call. They may well share it.
+func (o *Upstream) hasPeerFailed() bool {
+	before := o.peersDown
+	o.peersDown = o.site.PeersWithUplink(status.UplinkDown)
+	if o.peersDown <= before {
+		return false
+	}
+	o.peerFailedAt.Store(new(time.Now()))
+	return true
+}
+
+// isUnconfirmed reports whether the probe after a peer's failure is overdue. The site must not move the drain here then:
+// on a link with short contacts, it would lose its lease in every gap.
+func (o *Upstream) isUnconfirmed(link dialer.Link) bool {
+	at := o.peerFailedAt.Load()
+	if at == nil || link.AskedAt.IsZero() {
+		return false
+	}
+	return link.HeardAt.Before(*at) && time.Since(*at) >= probeAfter
+}
+
+// Numbers of polls.
+const (
+	loadSamples  = 5   // to decide whether the link is saturated
+	billSamples  = 120 // to estimate the bill: ten minutes, in which all periodic requests recur
+	startSamples = 2   // left out of the estimate, because they have the handshakes after a start
+)
 
 // linkLoad holds the latest samples of the link's load. It is safe for concurrent use.
 type linkLoad struct {
@@ -107,13 +151,26 @@ type linkLoad struct {
 type loadSample struct {
 	at        time.Time
 	sent      int64 // dialer.Link.Delivered
+	billed    int64 // dialer.Dialer.Traffic, in both directions
 	saturated bool
 }
 
 func (l *linkLoad) add(s loadSample) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.samples = append(l.samples[max(0, len(l.samples)+1-loadSamples):], s)
+	l.samples = append(l.samples[max(0, len(l.samples)-startSamples-billSamples):], s)
+}
+
+// bytesPerMonth returns status.Uplink.BytesPerMonth.
+func (l *linkLoad) bytesPerMonth() int64 {
+	const month = 30 * 24 * time.Hour
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.samples) < loadSamples {
+		return 0
+	}
+	first, last := l.samples[startSamples], l.samples[len(l.samples)-1]
+	return int64(float64(max(0, last.billed-first.billed)) * month.Seconds() / last.at.Sub(first.at).Seconds())
 }
 
 // saturatedRate returns the send rate in bytes per second if the link was saturated in all but at most one
@@ -121,8 +178,8 @@ func (l *linkLoad) add(s loadSample) {
 func (l *linkLoad) saturatedRate() float64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	saturated := 0
-	for _, s := range l.samples {
+	saturated, recent := 0, l.samples[max(0, len(l.samples)-loadSamples):]
+	for _, s := range recent {
 		if s.saturated {
 			saturated++
 		}
@@ -130,6 +187,6 @@ func (l *linkLoad) saturatedRate() float64 {
 	if saturated < loadSamples-1 {
 		return 0
 	}
-	first, last := l.samples[0], l.samples[len(l.samples)-1]
+	first, last := recent[0], recent[len(recent)-1]
 	return max(0, float64(last.sent-first.sent)/last.at.Sub(first.at).Seconds())
 }

@@ -51,7 +51,7 @@ func TestSaturatedRate(t *testing.T) {
 	for samples, want := range map[string]float64{"": 0, "xxx": 0, "xxxx": 200, "..xx.xx": 200, "xxxxx..": 0} {
 		var l linkLoad
 		for i, s := range samples {
-			l.add(loadSample{time.Unix(int64(5*i), 0), int64(1000 * i), s == 'x'})
+			l.add(loadSample{time.Unix(int64(5*i), 0), int64(1000 * i), 0, s == 'x'})
 		}
 		if got := l.saturatedRate(); got != want {
 			t.Errorf("samples %q: got %v bytes/s, want %v", samples, got, want)
@@ -77,6 +77,21 @@ func TestSilenceEndsOnlyWithProgress(t *testing.T) {
 		s.markIfSilent(&got, test.link, now.Add(time.Second))
 		if got.State != test.want {
 			t.Errorf("%s: got %s, want %s", name, got.State, test.want)
+		}
+	}
+}
+
+func TestBytesPerMonth(t *testing.T) {
+	var l linkLoad
+	sample := loadSample{billed: 50_000}
+	l.add(loadSample{}) // before the handshakes
+	for _, perSecond := range []int64{10, 1000, 0} {
+		for range billSamples {
+			sample.at, sample.billed = sample.at.Add(5*time.Second), sample.billed+5*perSecond
+			l.add(sample)
+		}
+		if got, want := l.bytesPerMonth(), perSecond*30*86400; got != want {
+			t.Errorf("after ten minutes at %d bytes/s: got %d, want %d", perSecond, got, want)
 		}
 	}
 }

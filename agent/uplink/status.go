@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"cistern/agent/api"
+	"cistern/agent/config"
 	"cistern/bridge/drain"
 	"cistern/bridge/status"
 	"cistern/gossip/metadata"
@@ -36,8 +37,11 @@ func (o *Upstream) UplinkState() string {
 	if o.Drain == nil {
 		return status.UplinkNone
 	}
-	u := o.sink.Uplink()
-	o.silence.markIfSilent(&u, o.network.Link(), time.Now())
+	u, link := o.sink.Uplink(), o.network.Link()
+	o.silence.markIfSilent(&u, link, time.Now())
+	if u.State == status.UplinkUp && o.isUnconfirmed(link) {
+		return status.UplinkConnecting
+	}
 	return u.State
 }
 
@@ -69,7 +73,7 @@ func (o *Upstream) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
 	}
 	streams := []api.Stream{}
 	for _, c := range o.streams() {
-		s := o.streamStatus(c, drains, now)
+		s := o.streamStatus(c, &out, drains, now)
 		if metadata.IsOrphan(c.Name) || o.site.IsOutside() {
 			hasDropped := slices.ContainsFunc(s.Partitions, func(p api.Partition) bool { return p.NewlyDropped > 0 })
 			if s.Backlog.Records == 0 && !hasDropped && !o.hasUncountedRecords(c.Name) {
@@ -99,7 +103,7 @@ func (o *Upstream) streams() (all []metadata.StreamConfig) {
 	return all
 }
 
-func (o *Upstream) streamStatus(c metadata.StreamConfig, drains map[metadata.PartitionID]status.PartitionDrain, now time.Time) api.Stream {
+func (o *Upstream) streamStatus(c metadata.StreamConfig, u *status.Uplink, drains map[metadata.PartitionID]status.PartitionDrain, now time.Time) api.Stream {
 	out := api.Stream{Name: c.Name, Lane: c.Lane, SiteOnly: !c.Drains(), Backlog: api.Backlog{OldestSeconds: -1}, Partitions: []api.Partition{}}
 	out.Undeclared = o.Retirer.isUndeclared(o.site.Image(), c.Name)
 	for n := range c.Partitions {
@@ -115,6 +119,9 @@ func (o *Upstream) streamStatus(c metadata.StreamConfig, drains map[metadata.Par
 			}
 			p.Dropped, p.NewlyDropped, p.DroppedSeconds = log.Dropped(), log.NewlyDropped(), log.SinceDrop().Seconds()
 			p.Backlog = o.backlog(log, &p, now)
+			if drain.MayLinger(c.Name, c.Lane) && o.isLingering(u, log, &p) {
+				p.Backlog.Lingering = p.Backlog.Records
+			}
 		}
 		if metadata.IsAdopted(c.Name) && !o.hasInSyncCopy(id) {
 			if x, known := o.site.Image().Drains[id]; known {
@@ -166,6 +173,21 @@ func (o *Upstream) backlog(log *segstore.Log, p *api.Partition, now time.Time) a
 		b.OldestSeconds = max(0, now.Sub(at).Seconds())
 	}
 	return b
+}
+
+// isLingering reports whether a partition's undrained records are just a trickle that is waiting for the next request,
+// or for its response. It goes by their number and age, since a follower knows no more than that.
+func (o *Upstream) isLingering(u *status.Uplink, log *segstore.Log, p *api.Partition) bool {
+	const responseTime = 2 * time.Second
+	linger := o.config.Uplink.Linger
+	lingers := linger > 0 && u.Kind == config.UpstreamKafka && u.State == status.UplinkUp
+	isDraining := slices.Contains([]string{"", status.DrainIdle, status.DrainActive}, p.State)
+	isTrickle := float64(p.Backlog.Records) <= drain.TrickleRate*(linger+responseTime).Seconds()
+	if !lingers || !isDraining || !isTrickle {
+		return false
+	}
+	age, ok := log.Age(p.HighWatermark - p.Backlog.Records)
+	return ok && age <= linger+responseTime
 }
 
 // isCursorStale reports whether the released offset has moved back to cursor only because a new drainer has started

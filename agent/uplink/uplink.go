@@ -57,6 +57,7 @@ type Site interface {
 	IsOutside() bool
 	PeersWithDeadLetters() []string
 	PeerDrain(metadata.NodeID) (uplink string, stopped bool)
+	PeersWithUplink(state string) int
 	CheckMajority() error
 	Propose(context.Context, metadata.Change) (metadata.Result, error)
 }
@@ -68,22 +69,24 @@ type Upstream struct {
 	Orphans *Orphans
 	Retirer *Retirer
 
-	cfg         Config
-	config      *config.Config
-	store       *segstore.Store
-	site        Site
-	log         *slog.Logger
-	sink        drain.Sink    // nil without an uplink
-	limiter     *pace.Limiter // nil without an uplink
-	network     dialer.Dialer // opens all connections of the uplink
-	testDial    dialFunc      // replaces network.Dial; nil outside tests
-	load        linkLoad
-	silence     silence
-	dlq         *dlq                              // empty before Open
-	ages        timeCache                         // of the first undrained records
-	lastDrained timeCache                         // of the last drained records
-	subscriber  atomic.Pointer[client.Subscriber] // nil until StartBridge is called
-	replaying   chan struct{}                     // holds a value while a replay runs here
+	cfg          Config
+	config       *config.Config
+	store        *segstore.Store
+	site         Site
+	log          *slog.Logger
+	sink         drain.Sink    // nil without an uplink
+	limiter      *pace.Limiter // nil without an uplink
+	network      dialer.Dialer // opens all connections of the uplink
+	testDial     dialFunc      // replaces network.Dial; nil outside tests
+	load         linkLoad
+	silence      silence
+	peersDown    int                               // see hasPeerFailed; used only by Poll
+	peerFailedAt atomic.Pointer[time.Time]         // when it last returned true
+	dlq          *dlq                              // empty before Open
+	ages         timeCache                         // of the first undrained records
+	lastDrained  timeCache                         // of the last drained records
+	subscriber   atomic.Pointer[client.Subscriber] // nil until StartBridge is called
+	replaying    chan struct{}                     // holds a value while a replay runs here
 }
 
 // New returns an Upstream. Until Open is called, it can only check the uplink's config.

@@ -143,8 +143,8 @@ mode = "at_least_once"
 // By default, ordering is strict and the limiter has no limits.
 func TestUplinkDefaults(t *testing.T) {
 	a := open(t, "[uplink.kafka]\nbrokers = ['127.0.0.1:1']")
-	if c := a.drainConfig(); c.Order != drain.OrderStrict || c.Linger != 0 {
-		t.Errorf("drain configuration: got %+v, want strict order and no linger", c)
+	if c := a.drainConfig(); c.Order != drain.OrderStrict || c.Linger != time.Second {
+		t.Errorf("drain configuration: got %+v, want strict order and a linger of 1s", c)
 	}
 	if s := a.limiter.Status(); s.IsLimiting() {
 		t.Errorf("got limits %+v, want none", s)

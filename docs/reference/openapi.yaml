@@ -147,6 +147,10 @@ components:
           description: estimated from the partition's mean record size
           format: int64
           type: integer
+        lingering:
+          description: how many of the records are on their way, and merely wait for uplink.linger
+          format: int64
+          type: integer
         oldest_seconds:
           description: age of the first batch according to its timestamp; -1 if there is none
           type: number
@@ -1665,7 +1669,7 @@ components:
           type: string
       type: object
     Report:
-      description: Report is a short summary of one gateway's state. The gateway sends it upstream about once a minute, and immediately when a warning is raised or cleared. Its JSON is the record value in metadata.StatusStream and in the upstream topic of the same name. The record key is Report.Key.
+      description: Report is a short summary of one gateway's state. The gateway sends it upstream every two minutes, and immediately when a warning is raised or cleared. Its JSON is the record value in metadata.StatusStream and in the upstream topic of the same name. The record key is Report.Key.
       properties:
         backlog:
           allOf:
@@ -4115,6 +4119,10 @@ components:
             type: string
           type: array
         bytes_drained:
+          format: int64
+          type: integer
+        bytes_per_month:
+          description: '`bytes_per_month` is the size of all IP packets in both directions in 30 days, at the rate of the last ten minutes. It is 0 shortly after a start. It is set by the agent.'
           format: int64
           type: integer
         bytes_per_second:

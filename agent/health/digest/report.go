@@ -122,7 +122,7 @@ func countPartitions(r *api.Report, d *api.Document, s *api.Stream) api.Backlog 
 // backlogOf returns a partition's backlog. During an outage it is a bound on any gateway but the drainer: the drained
 // offset may come from an old checkpoint, and nobody can ask the upstream.
 func backlogOf(d *api.Document, p *api.Partition) api.Backlog {
-	b := p.Backlog
+	b := p.Backlog.Shown()
 	if d.Site == nil || d.Uplink.State == status.UplinkNone {
 		return b
 	}

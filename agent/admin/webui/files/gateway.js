@@ -64,8 +64,9 @@ async function showStatus() {
 
 function show(d) {
   const {gateway, storage, uplink, process} = d
+  const bill = uplink.bytes_per_month ? `; ${human.bytes(uplink.bytes_per_month)} a month at this rate` : ''
   fill(section, {
-    uplink: uplink.since ? `${uplink.state} for ${human.since(uplink.since)}` : uplink.state,
+    uplink: uplink.since ? `${uplink.state} for ${human.since(uplink.since)}${bill}` : uplink.state,
     backlog: storage.capacity_bytes ? `${human.bytes(storage.backlog_bytes)} of ${human.bytes(storage.capacity_bytes)}` : '-',
     disk: `${human.bytes(storage.used_bytes)} of ${human.bytes(storage.max_bytes)}`,
     memory: human.bytes(process.rss_bytes) + (process.anonymous_bytes ? ` (${human.bytes(process.anonymous_bytes)} anonymous)` : ''),

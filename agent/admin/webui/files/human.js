@@ -7,8 +7,8 @@ export function count(n) {
 }
 
 // backlog returns the records of an api.Backlog: 10, or ≤ 1,010 if that is only a bound.
-export function backlog({records, at_most}) {
-  return (at_most ? '≤ ' : '') + count(records)
+export function backlog({records, at_most, lingering = 0}) {
+  return (at_most ? '≤ ' : '') + count(records - lingering)
 }
 
 // plural returns a number of things: 1 record, 2 batches, 3,600 records.
