@@ -3,6 +3,7 @@
 package site
 
 import (
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -67,6 +68,7 @@ func TestSilentUplink(t *testing.T) {
 			s := startSiteWith(t, test.gateways, &Site{standalone: test.gateways == 1, separateUplink: true, toml: onePartition})
 			f := s.StartFleet(t.Context(), 1, interval, devicesStay, s.Gateways[0])
 			awaitArrivals(t, s)
+			before, _ := drainers(t.Context(), s.Gateways[0])
 			repair, began := test.fail(s), time.Now()
 			var lastConnected time.Duration
 			for ; time.Since(began) < outage; time.Sleep(statusInterval) {
@@ -76,6 +78,9 @@ func TestSilentUplink(t *testing.T) {
 						lastConnected = at
 					}
 				}
+			}
+			if after, _ := drainers(t.Context(), s.Gateways[0]); !maps.Equal(after, before) {
+				t.Errorf("the drainers have changed from %v to %v, although no uplink works", before, after)
 			}
 			repair()
 			t.Logf("last shown as connected after %s", rounded(lastConnected))

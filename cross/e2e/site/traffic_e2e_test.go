@@ -9,13 +9,11 @@ import (
 	"net"
 	"regexp"
 	"strconv"
-	"sync"
 	"testing"
 	"time"
 
 	"cistern/agent/api"
 	"cistern/bridge/netutil/dialer"
-	"cistern/cross/internal/rig"
 	"cistern/gossip/base/await"
 )
 
@@ -164,76 +162,4 @@ func TestDailyBytesAreThoseOfTheCarrier(t *testing.T) {
 	must(t, f.Stop())
 	awaitBilled(t, func() int64 { return counted() - before }, billed)
 	awaitBilled(t, func() int64 { return budget - before }, billed)
-}
-
-// BenchmarkUplinkBytes measures the table in docs/reference/upstream.md. Each row has a standalone gateway of its own,
-// and all run at the same time. (6 min)
-func BenchmarkUplinkBytes(b *testing.B) {
-	const warmUp, span = time.Minute, 5 * time.Minute
-	rows := []struct {
-		name     string
-		interval time.Duration // between readings
-		linger   string
-		measure  func() traffic
-	}{
-		{name: "idle", interval: 24 * time.Hour, linger: "0s"},
-		{name: "1/s", interval: time.Second, linger: "0s"},
-		{name: "4/s", interval: time.Second / 4, linger: "0s"},
-		{name: "4/s with linger", interval: time.Second / 4, linger: "10s"},
-	}
-	for i, r := range rows {
-		rows[i].measure = startMetered(b, r.interval, r.linger)
-	}
-	time.Sleep(warmUp)
-	for b.Loop() {
-		var before []traffic
-		for _, r := range rows {
-			before = append(before, r.measure())
-		}
-		time.Sleep(span)
-		for i, r := range rows {
-			was, now := before[i], r.measure()
-			billed := float64(now.billed - was.billed)
-			b.Logf("%s: %d readings, %.0f IP bytes in %s; headers add %.0f %%; the gateway counted %.1f %%", r.name, now.readings-was.readings,
-				billed, span, 100*(billed/float64(now.payload-was.payload)-1), 100*float64(now.counted-was.counted)/billed)
-		}
-	}
-	b.ReportMetric(0, "ns/op")
-}
-
-// traffic is what an uplink has carried so far, in both directions.
-type traffic struct {
-	readings int64
-	payload  int64 // bytes of TCP payload
-	billed   int64 // IP bytes, according to nft
-	counted  int64 // IP bytes since midnight, according to the gateway
-}
-
-// startMetered starts a standalone gateway, and a device that publishes a 10-byte reading at each interval.
-func startMetered(t testing.TB, interval time.Duration, linger string) (measure func() traffic) {
-	s := startSiteWith(t, 1, &Site{standalone: true, separateUplink: true, toml: fmt.Sprintf("[uplink]\ndaily_bytes = '1GiB'\nlinger = %q\n", linger)})
-	g, r := s.Gateways[0], newRand(1)
-	billed := countPackets(t, g.Host, s.UplinkHost)
-	f := s.StartFleet(t.Context(), 1, trickle, devicesStay, g) // so that an idle gateway has a drained partition to check, too
-	awaitAcked(t, s, 1)
-	must(t, f.Stop())
-	device := &rig.Device{
-		ClientID: "sensor", Brokers: []string{g.Address}, Interval: interval,
-		Dial: func(address string) (net.Conn, error) { return s.DeviceHost.dial(t.Context(), address) },
-		Message: func(func(string) int64) (string, int64, []byte) {
-			return "plant/sensor/temperature", 0, fmt.Appendf(nil, `{"c":%.1f}`, 70+5*r.Float64())
-		},
-	}
-	var running sync.WaitGroup
-	t.Cleanup(running.Wait)
-	running.Go(func() {
-		if err := device.Run(t.Context()); t.Context().Err() == nil {
-			t.Errorf("the device has stopped: %v", err)
-		}
-	})
-	return func() traffic {
-		d, err := g.Status(t.Context())
-		must(t, err)
-		return traffic{device.Acks(), s.Uplink.Traffic().Total(), billed(), d.Uplink.Pacing.BytesToday}
-	}
 }
