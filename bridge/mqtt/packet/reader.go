@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"sync"
+	"unsafe"
 )
 
 // Sizes of a Reader's buffer. It starts small, since most of a gateway's connections are idle, and grows as
@@ -16,9 +17,24 @@ const (
 	maxBufferSize = 16 << 10 // exceeded only to hold a larger packet
 )
 
-// smallBuffers is a pool of buffers of minBufferSize bytes. A client that sends infrequently takes one for each
-// packet.
-var smallBuffers = sync.Pool{New: func() any { return new([minBufferSize]byte) }}
+// bufferPools holds unused buffers by size, as pointers to their first byte. A client takes a buffer for each
+// burst of packets.
+var bufferPools = map[int]*sync.Pool{minBufferSize: {}, 1 << 10: {}, 2 << 10: {}, 4 << 10: {}, 8 << 10: {}, maxBufferSize: {}}
+
+func newBuffer(size int) []byte {
+	if pool := bufferPools[size]; pool != nil {
+		if first, ok := pool.Get().(*byte); ok {
+			return unsafe.Slice(first, size)
+		}
+	}
+	return make([]byte, size)
+}
+
+func freeBuffer(buf []byte) {
+	if pool := bufferPools[len(buf)]; pool != nil {
+		pool.Put(&buf[0])
+	}
+}
 
 // ErrNoMemory is returned by Next when a packet needs a larger buffer than the Reader's Budget allows.
 var ErrNoMemory = &Error{QuotaExceeded, "no memory left for packets of this size, try again later"}
@@ -58,6 +74,15 @@ func (r *Reader) SetMaxSize(n int) { r.maxSize = n }
 
 // Buffered returns the number of received bytes that Next has not returned yet.
 func (r *Reader) Buffered() int { return r.end - r.start }
+
+// Missing returns the number of bytes that the next packet is known to lack, and at least 1.
+func (r *Reader) Missing() int {
+	h, n, _ := ParseHeader(r.buf[r.start:r.end])
+	if n == 0 {
+		return 1
+	}
+	return max(1, n+h.Length-r.discarded-r.Buffered())
+}
 
 // Rest returns the received bytes that Next has not returned yet.
 func (r *Reader) Rest() io.Reader { return bytes.NewReader(r.buf[r.start:r.end]) }
@@ -201,14 +226,10 @@ func (r *Reader) growEarly() {
 }
 
 func (r *Reader) resize(next int) {
-	var buf []byte
-	if next == minBufferSize {
-		buf = smallBuffers.Get().(*[minBufferSize]byte)[:]
-	} else {
-		buf = make([]byte, next)
-	}
+	buf := newBuffer(next)
 	r.end = copy(buf, r.buf[r.start:r.end])
 	r.start = 0
+	freeBuffer(r.buf)
 	r.buf = buf
 }
 
@@ -217,9 +238,7 @@ func (r *Reader) Shrink() {
 	if r.start != r.end {
 		return
 	}
-	if len(r.buf) == minBufferSize {
-		smallBuffers.Put((*[minBufferSize]byte)(r.buf))
-	}
+	freeBuffer(r.buf)
 	r.Close()
 }
 
