@@ -84,7 +84,27 @@ func (s *Server) connectionLimit(l *Listener) string {
 	if l.MaxConnections > 0 {
 		return fmt.Sprintf("max_connections = %d of the listener %s", l.MaxConnections, l.Address)
 	}
+	if n := s.maxConnections(); n < s.limits.Connections {
+		return fmt.Sprintf("the default max_connections = %d for this host's memory", n)
+	}
 	return fmt.Sprintf("max_connections = %d in [mqtt]", s.limits.Connections)
+}
+
+const defaultConnections = 12_000
+
+// The approximate memory of a connection between its turns, including its socket and the garbage collector's margin.
+const plainConnectionBytes, tlsConnectionBytes = 6_500, 22_000
+
+// maxConnections returns Limits.Connections. If that is the default, it is lowered to fit Config.ConnectionMemory.
+func (s *Server) maxConnections() int {
+	if s.config.ConnectionMemory == 0 || s.limits.Connections != defaultConnections {
+		return s.limits.Connections
+	}
+	each := plainConnectionBytes
+	if slices.ContainsFunc(s.config.Listeners, func(l Listener) bool { return l.CertFile != "" }) {
+		each = tlsConnectionBytes
+	}
+	return min(defaultConnections, s.config.ConnectionMemory/each)
 }
 
 // connectionTable returns the table that counts the connections of a listener.

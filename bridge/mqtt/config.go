@@ -133,6 +133,9 @@ type Config struct {
 	QueueQoS0 bool // see fanout.Config.QueueQoS0
 
 	Limits Limits
+	// ConnectionMemory is the memory for the state of all connections, in bytes; 0 for no limit. It can lower the
+	// default of Limits.Connections.
+	ConnectionMemory int
 
 	Metrics *metrics.Set // nil for a new set
 	Logger  *slog.Logger // nil for slog.Default()
@@ -197,7 +200,7 @@ type Limits struct {
 // withDefaults returns l with its zero values replaced by the defaults.
 func (l Limits) withDefaults() Limits {
 	return Limits{
-		Connections:    cmp.Or(l.Connections, 12_000),
+		Connections:    cmp.Or(l.Connections, defaultConnections),
 		FailureRate:    cmp.Or(l.FailureRate, DefaultFailureRate),
 		FailureBurst:   cmp.Or(l.FailureBurst, DefaultFailureBurst),
 		ConnectTimeout: cmp.Or(l.ConnectTimeout, 30*time.Second),

@@ -108,7 +108,9 @@ type conn struct {
 	released      chan struct{}    // Server.mu; see idReleased
 	descriptor    int32            // idle.mu
 
-	// Readable from any goroutine. Once set, a flag is never cleared.
+	// Readable from any goroutine. Once set, a flag other than queued is never cleared.
+	queued         atomic.Bool                  // c is waiting for its turn; the goroutine that clears the flag owns c
+	hasConnect     atomic.Bool                  // the CONNECT has been read
 	authenticated  atomic.Bool                  // the client has authenticated, so its names and principal no longer change
 	ended          atomic.Bool                  // set with mu held; see end.go
 	closing        atomic.Bool                  // see Server.DisconnectClients
@@ -167,6 +169,8 @@ type readClock struct {
 	armed             time.Time     // the deadline currently set, or zero
 	handshakeDeadline time.Time     // deadline for the CONNECT; zero afterward
 	idleAt            time.Time     // when c goes idle if no bytes arrive; zero if it cannot go idle
+	turnLeft          int32         // bytes of input; see isTurnOver
+	bulk              bool          // the turn is one of Server.bulkTurns
 	reads             uint8         // since the last pause; see busyReads
 	overdue           bool          // see checkNotMoved
 	wasBehind         bool          // many bytes were in flight to the client when updateProgress last ran
@@ -175,7 +179,7 @@ type readClock struct {
 
 // A connection normally goes idle as soon as its packets have been handled. After busyReads reads with no
 // pause as long as idleAfter, it keeps its goroutine and buffer until such a pause occurs. That costs 10 KiB
-// and makes each read 20% cheaper.
+// and makes each read 20% cheaper. It does not apply while the server is crowded.
 const (
 	idleAfter = 500 * time.Millisecond
 	busyReads = 16
@@ -197,16 +201,17 @@ func (c *conn) markIfOverdue(now time.Time) {
 }
 
 // received records that n bytes were read.
-func (r *readClock) received(now time.Time, n int) {
+func (r *readClock) received(now time.Time, n int, crowded bool) {
 	if now.Sub(r.lastRead) >= idleAfter {
 		r.reads = 0
 	}
 	r.reads = min(r.reads+1, busyReads)
 	r.idleAt = now
-	if r.reads == busyReads {
+	if r.reads == busyReads && !crowded {
 		r.idleAt = now.Add(idleAfter)
 	}
 	r.lastRead = now
+	r.turnLeft = max(0, r.turnLeft-int32(n))
 	r.packetBytes += n
 	if r.packetSince.IsZero() || r.packetBytes >= progress.MinBytes {
 		r.packetSince, r.packetBytes = now, 0
@@ -285,12 +290,19 @@ func (s *connReader) Read(p []byte) (int, error) {
 	if c.checkStop() != nil { // wake was called before the deadline was set
 		return 0, os.ErrDeadlineExceeded
 	}
+	turnOver := c.isTurnOver()
+	if turnOver { // leave the next packet in the socket
+		p = p[:min(len(p), c.in.Missing())]
+	}
+	if e := tlsConnOf(c.net); e != nil {
+		e.inner.shortReads = turnOver
+	}
 	n, err := c.net.Read(p)
 	if n > 0 {
 		c.s.count.bytesIn.Add(n)
 		now := time.Now()
 		c.markIfOverdue(now)
-		k.received(now, n)
+		k.received(now, n, c.isCrowded())
 		return n, nil
 	}
 	if err == nil {
@@ -339,6 +351,9 @@ func (c *conn) checkDeadline(now time.Time) error {
 	k.fired = true
 	stuck := !k.packetSince.IsZero() && !now.Before(k.packetSince.Add(c.s.limits.PacketTimeout))
 	if !stuck && c.hasLateInput(now) {
+		if c.isTurnOver() && c.in.Buffered() == 0 {
+			return c.goIdle()
+		}
 		return nil
 	}
 	if c.keepAlive > 0 && !now.Before(c.keepAliveDeadline()) {
@@ -356,12 +371,22 @@ func (c *conn) checkDeadline(now time.Time) error {
 		return errSlowPacket
 	case !k.idleAt.IsZero() && !now.Before(k.idleAt):
 		k.idleAt = time.Time{}
-		if c.in.Buffered() == 0 {
-			c.in.Shrink()
-			if c.s.idle.add(c, c.deadline()) {
-				return errIdle
-			}
+		if c.in.Buffered() == 0 || c.isCrowded() {
+			return c.goIdle()
 		}
+	}
+	return nil
+}
+
+// goIdle releases c's empty buffers and its goroutine. It returns errIdle, or nil if c cannot go idle.
+func (c *conn) goIdle() error {
+	c.clock.idleAt = time.Time{}
+	c.in.Shrink()
+	if e := tlsConnOf(c.net); e != nil {
+		e.shrink()
+	}
+	if c.s.idle.add(c, c.deadline()) {
+		return errIdle
 	}
 	return nil
 }

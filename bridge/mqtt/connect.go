@@ -33,6 +33,7 @@ func (c *conn) connect() (*session.State, error) {
 		c.reject(err)
 		return nil, err
 	}
+	c.hasConnect.Store(true)
 	c.slot.BeginAuth()
 	ctx, cancel := context.WithTimeout(c.ctx, authTimeout)
 	defer cancel()

@@ -82,11 +82,12 @@ func (c *conn) killLocked(r packet.Reason, reason string) {
 	c.net.Close()
 }
 
-// wake makes serve call checkStop, even if c is idle or blocked on the network. Any goroutine may call it to
+// wake makes serve call checkStop, even if c is idle, queued or blocked on the network. Any goroutine may call it to
 // stop c.
 func (c *conn) wake() {
 	c.net.SetReadDeadline(time.Unix(1, 0))
 	c.s.idle.wake(c)
+	c.skipQueue()
 }
 
 // stopWaiting wakes the goroutines waiting on changed, so that they notice a shutdown. It may be called from
@@ -315,7 +316,8 @@ func (c *conn) settleUnsettled(u *unsettledConn) {
 // closeSession ends the subscriptions and hands the session to the store. err is the reason that the
 // connection ended.
 func (c *conn) closeSession(err error) {
-	end := session.End{Expiry: c.expiry, Will: !errors.Is(err, errDisconnect) && !c.revoked.Load(), Stopped: errors.Is(err, errStopping), TakenOver: c.successor.Load() != nil}
+	stopped := errors.Is(err, errStopping) || c.reason == packet.ServerShuttingDown // Server.endAll may precede c's turn
+	end := session.End{Expiry: c.expiry, Will: !errors.Is(err, errDisconnect) && !c.revoked.Load(), Stopped: stopped, TakenOver: c.successor.Load() != nil}
 	if c.expiry != 0 {
 		end.State = cmp.Or(c.state(), c.restoring, &session.State{})
 	}

@@ -13,9 +13,9 @@ import (
 	"cistern/bridge/mqtt/packet"
 )
 
-// idle holds the connections of clients that are not sending anything. They have neither a goroutine nor a
-// buffer; a single goroutine waits for all of them with epoll. A connection gets a goroutine again when bytes
-// arrive, its deadline passes, or it has to be closed.
+// idle holds the connections of clients that are not sending anything. They have no goroutine, and a buffer
+// only for an incomplete packet. A single goroutine waits for all of them with epoll. A connection gets a
+// goroutine again when bytes arrive, its deadline passes, or it has to be closed.
 type idle struct {
 	startTime time.Time
 	epoll     *os.File      // nil if there are no listeners, in which case connections never go idle
@@ -85,7 +85,7 @@ func (i *idle) run() {
 	})
 }
 
-// resume hands each readable connection to the workers. It responds to a PINGREQ itself and leaves that
+// resume queues each readable connection for a turn. It responds to a PINGREQ itself and leaves that
 // connection idle, because with thousands of clients, waking a thread for every ping would dominate CPU
 // usage.
 func (i *idle) resume(events []unix.EpollEvent, s *socketWriter) {
@@ -94,14 +94,14 @@ func (i *idle) resume(events []unix.EpollEvent, s *socketWriter) {
 		c := i.take(int(e.Fd))
 		i.mu.Unlock()
 		if c != nil && !(c.handleIdlePing(s) && i.add(c, c.deadline())) {
-			c.s.workers.Go(c.serve)
+			c.queueTurn()
 		}
 	}
 }
 
 // handleIdlePing responds to a PINGREQ. It returns false if anything else has arrived. The caller must own c.
 func (c *conn) handleIdlePing(s *socketWriter) bool {
-	if !c.plainTCP || c.router == nil {
+	if !c.plainTCP || c.router == nil || c.in.Buffered() > 0 {
 		return false
 	}
 	var b [3]byte
@@ -145,6 +145,18 @@ func (c *conn) hasLateInput(now time.Time) bool {
 		k.handshakeDeadline = now.Add(time.Second)
 	}
 	return true
+}
+
+// unreadSize returns the number of bytes waiting in the socket, or 0 if it is closed. It may be called from any
+// goroutine.
+func (c *conn) unreadSize() int {
+	var n int32
+	if c.socket != nil {
+		_ = c.socket.Control(func(fd uintptr) {
+			_, _, _ = unix.RawSyscall(unix.SYS_IOCTL, fd, unix.SIOCINQ, uintptr(unsafe.Pointer(&n)))
+		})
+	}
+	return int(n)
 }
 
 const pingreq = "\xc0\x00"
@@ -231,7 +243,7 @@ func (i *idle) remove(c *conn) bool {
 // wake passes c to the workers if c is idle.
 func (i *idle) wake(c *conn) {
 	if i.remove(c) {
-		c.s.workers.Go(c.serve)
+		c.queueClose()
 	}
 }
 
@@ -269,6 +281,6 @@ func (i *idle) expire() {
 	i.schedule(first)
 	i.mu.Unlock()
 	for _, c := range due {
-		c.s.workers.Go(c.serve)
+		c.queueClose()
 	}
 }

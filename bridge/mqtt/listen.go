@@ -87,7 +87,7 @@ func (s *Server) listen(l Listener) (*listener, error) {
 		bound.ipv6Loopback, _ = config.Listen(context.Background(), "tcp6", net.JoinHostPort("::1", port))
 	}
 	if l.MaxConnections > 0 {
-		bound.connections = admission.NewTable(s.limits.Connections, l.MaxConnections, "connections", s.connectionLimit(&l), s.reportShortage)
+		bound.connections = admission.NewTable(s.maxConnections(), l.MaxConnections, "connections", s.connectionLimit(&l), s.reportShortage)
 	}
 	if l.CertFile != "" {
 		bound.certs = l.Server.Open()

@@ -11,10 +11,12 @@ import (
 // serve handles the client's packets on a worker. It returns when the connection has ended or gone idle, and
 // is called again when more bytes arrive on an idle connection.
 func (c *conn) serve() {
-	c.clock.idleAt = time.Now().Add(idleAfter)
+	if c.clock.idleAt.IsZero() { // it is still set after a SUBSCRIBE
+		c.clock.idleAt = time.Now().Add(idleAfter)
+	}
 	if c.router == nil { // before CONNECT
-		if now := time.Now(); !now.Before(c.clock.handshakeDeadline) && c.hasLateInput(now) {
-			c.clock.handshakeDeadline = now.Add(c.s.limits.ConnectTimeout) // a TLS handshake cannot recover from an expired deadline
+		if now := time.Now(); c.hasLateInput(now) {
+			c.clock.handshakeDeadline = now.Add(c.s.limits.ConnectTimeout) // the wait for a turn is not the client's fault
 		}
 		s, err := c.connect()
 		if err != nil {
@@ -32,11 +34,6 @@ func (c *conn) serve() {
 		}
 		c.prepareRead()
 	}
-	c.receiveAndFinish()
-}
-
-// receiveAndFinish calls receive, and then finish unless c has been handed to another goroutine.
-func (c *conn) receiveAndFinish() {
 	if err := c.receive(); !errors.Is(err, errIdle) {
 		c.finish(err)
 	}
@@ -69,22 +66,20 @@ func (c *conn) receive() error {
 // subscribeSpareDelay is the workers.spareDelay for SUBSCRIBE packets.
 const subscribeSpareDelay = 5 * time.Millisecond
 
-// queueSubscribe hands c to a separate worker pool, which handles the SUBSCRIBE and then resumes serving c.
+// queueSubscribe hands c to a separate worker pool, which handles the SUBSCRIBE and then queues c for a turn.
 // The caller must not use c afterward. The pool is separate because every subscription needs the fan-out
 // lock, and thousands of clients contend for it after a power failure.
 func (c *conn) queueSubscribe(h packet.Header, body []byte) {
-	c.s.subscribing.Go(func() {
+	c.s.queueSlowTask(&c.s.subscribeTurns, &c.s.subscribing, func() {
 		if err := c.handle(h, body); err != nil {
 			c.reportPacket(err, h, body)
 			c.s.workers.Go(func() { c.finish(err) })
 			return
 		}
-		c.s.workers.Go(func() {
-			if !c.in.Ready() {
-				c.prepareRead()
-			}
-			c.receiveAndFinish()
-		})
+		if !c.in.Ready() {
+			c.prepareRead()
+		}
+		c.queueTurn()
 	})
 }
 

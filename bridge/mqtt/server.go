@@ -50,6 +50,10 @@ type Server struct {
 	workers       workers
 	subscribing   workers // see conn.queueSubscribe
 
+	connectTurns, shortTurns, bulkTurns turnQueue    // see conn.queueTurn
+	subscribeTurns, closeTurns          turnQueue    // see queueSlowTask
+	active                              atomic.Int32 // connections that have a turn or are waiting for one
+
 	mu               sync.Mutex
 	listeners        []*listener
 	conns            map[*conn]struct{}
@@ -83,7 +87,7 @@ func New(config Config) *Server {
 		clients:   map[string]*conn{},
 		unsettled: map[string][]*unsettledConn{},
 	}
-	s.connections = admission.NewTable(limits.Connections, limits.Connections, "connections", s.connectionLimit(&Listener{}), s.reportShortage)
+	s.connections = admission.NewTable(s.maxConnections(), s.maxConnections(), "connections", s.connectionLimit(&Listener{}), s.reportShortage)
 	s.packets = quota.Limit{Resource: fmt.Sprintf("memory for unfinished messages (%d MiB)", limits.MemoryBytes>>20), Waits: true, Report: s.reportShortage}
 	longLived := &s.memory.longLived
 	longLived.held, longLived.limit = map[*conn]int64{}, quota.Limit{Max: s.memory.max / 4 * 3, Report: s.reportShortage}
@@ -187,11 +191,13 @@ func (s *Server) DisconnectClients() {
 	}
 }
 
-// endAll ends the connections that are still waiting for acks.
+// endAll closes the connections that are still waiting for acks, for the client, or for their turn to close.
 func (s *Server) endAll() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for c := range s.conns {
-		c.end(packet.ServerShuttingDown, "the gateway is shutting down")
+		c.mu.Lock()
+		c.killLocked(packet.ServerShuttingDown, "the gateway is shutting down")
+		c.mu.Unlock()
 	}
 }
