@@ -96,6 +96,7 @@ func (a *Agent) openIngest() error {
 	daily, _ := chooseWriteBudget(a.config.Storage.DailyWriteBudget, a.dataDisk)
 	a.budget = ingest.NewBudget(a.store, daily)
 	c := ingest.Config{Store: a.store, Budget: a.budget, CheckLarge: a.site.CheckLarge, Logger: a.log}
+	c.MaxPendingBytes = min(process.DeviceMemory()/8, ingest.DefaultPendingBytes)
 	a.localIngest = ingest.New(c)
 	c.Journal = a.site.Forward
 	a.ingest, a.rejected = ingest.New(c), &rejectedLog{store: a.store, records: a.localIngest}

@@ -40,6 +40,8 @@ func LimitMemory(limit int64) {
 	if limit <= 0 || os.Getenv("GOMEMLIMIT") != "" || os.Getenv("GOGC") != "" {
 		return
 	}
+	// Close to the host's limit, frequent collections are better than being killed. The rest is for sockets and code.
+	debug.SetMemoryLimit(int64(min(hostMemory()/3*2, math.MaxInt64)))
 	h := &heapLimit{bytes: uint64(limit), growth: maxHeapGrowth}
 	for _, name := range []string{"/gc/heap/live:bytes", "/memory/classes/total:bytes",
 		"/memory/classes/heap/released:bytes", "/memory/classes/heap/free:bytes", "/memory/classes/heap/objects:bytes"} {
@@ -123,7 +125,7 @@ const bufferDivisor = 8
 
 // DeviceMemory returns the memory budget for device messages in bytes, or 0 to use the MQTT server's default.
 func DeviceMemory() int {
-	ram := min(totalMemory(), cgroupMemory(os.DirFS("/")))
+	ram := hostMemory()
 	if ram == math.MaxUint64 { // unknown
 		return 0
 	}
@@ -131,6 +133,9 @@ func DeviceMemory() int {
 }
 
 const maxDeviceMemory = 64 << 20
+
+// hostMemory returns the memory that this process can use in bytes, or math.MaxUint64 if that is unknown.
+func hostMemory() uint64 { return min(totalMemory(), cgroupMemory(os.DirFS("/"))) }
 
 // cgroupMemory returns the lowest memory limit of this process's cgroup and its ancestors in bytes, or
 // math.MaxUint64 if there is none. Such a limit comes from systemd's MemoryMax or from a container. A
