@@ -17,7 +17,7 @@ import (
 // holds a value of type T, such as the connection or the cluster's metadata.
 //
 // Sink.Run updates the state with [UplinkState.SetState] and [UplinkState.Up], and checks the upstream again
-// whenever the Wake channel is signaled. Sink.Open waits for the current value with Await, or for a newer one
+// whenever [UplinkState.Sleep] returns. Sink.Open waits for the current value with Await, or for a newer one
 // with Refresh. UplinkState logs when the connection goes up or down, but not every connection attempt.
 //
 // Init must be called first. After that, all methods are safe for concurrent use.
@@ -98,8 +98,12 @@ func (s *UplinkState[T]) enter(state string) {
 // RetryNow asks Sink.Run to check the upstream immediately. Multiple calls may be coalesced.
 func (s *UplinkState[T]) RetryNow() { retry.Wake(s.wake) }
 
-// Wake returns a channel that is signaled by RetryNow. Only Sink.Run may receive from it.
-func (s *UplinkState[T]) Wake() <-chan struct{} { return s.wake }
+// Sleep blocks for d, or until RetryNow is called or ctx is canceled. Only Sink.Run may call it.
+func (s *UplinkState[T]) Sleep(ctx context.Context, d time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, d)
+	defer cancel()
+	_ = retry.Await(ctx, s.wake)
+}
 
 // Current returns the held value without waiting. up is false if there is none.
 func (s *UplinkState[T]) Current() (conn T, up bool) {
@@ -132,11 +136,9 @@ func (s *UplinkState[T]) await(ctx context.Context, before uint64) (T, error) {
 		if ready {
 			return conn, nil
 		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
+		if err := retry.Await(ctx, changed); err != nil {
 			var none T
-			return none, ctx.Err()
+			return none, err
 		}
 	}
 }

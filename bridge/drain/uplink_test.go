@@ -88,9 +88,9 @@ func TestUplinkStateRefresh(t *testing.T) {
 			}()
 		}
 		synctest.Wait()
-		<-l.Wake()
+		<-l.wake
 		select {
-		case <-l.Wake():
+		case <-l.wake:
 			t.Error("two checks were requested, want one")
 		default:
 		}

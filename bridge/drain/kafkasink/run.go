@@ -20,7 +20,7 @@ func (s *Sink) Run(ctx context.Context) error {
 	backoff := retry.Backoff{Min: drain.MinBackoff, Max: drain.MaxBackoff}
 	s.uplink.SetState(status.UplinkConnecting, nil)
 	ids := map[string][16]byte{}
-	for {
+	for ctx.Err() == nil {
 		began := time.Now()
 		cluster, err := s.client.Metadata(ctx, s.topics.names()...)
 		if err == nil {
@@ -33,26 +33,25 @@ func (s *Sink) Run(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		wait := MinRefreshInterval
 		if err != nil {
 			s.uplink.SetState(status.UplinkDown, s.connectError(err))
-			wait = drain.ReconnectDelay(&backoff, began, err)
-		} else {
-			isNew := s.hasNewTopic(cluster, ids)
-			if isNew {
-				s.uplink.SetState(status.UplinkConnecting, nil) // makes the drains look up their positions once it is up again
-			}
-			s.takeInterrupted() // the senders know better now
-			s.uplink.markUp(cluster)
-			if isNew {
-				s.closeConns()
-			}
-			backoff.Reset()
+			s.uplink.Sleep(ctx, drain.ReconnectDelay(&backoff, began, err))
+			continue
 		}
-		if !s.waitForRefresh(ctx, wait, err == nil) {
-			return nil
+		isNew := s.hasNewTopic(cluster, ids)
+		if isNew {
+			s.uplink.SetState(status.UplinkConnecting, nil) // makes the drains look up their positions once it is up again
 		}
+		s.takeInterrupted() // the senders know better now
+		s.uplink.markUp(cluster)
+		if isNew {
+			s.closeConns()
+		}
+		backoff.Reset()
+		_ = retry.Sleep(ctx, MinRefreshInterval) // all calls to RetryNow during this delay are coalesced into one request
+		s.uplink.Sleep(ctx, MetadataMaxAge)
 	}
+	return nil
 }
 
 // hasNewTopic reports whether a topic was deleted and recreated, or the uplink now leads to a different
@@ -98,21 +97,6 @@ func (s *Sink) chooseMode(ctx context.Context, cluster *kafka.Cluster) error {
 	s.acceptsProducerIDs.Store(false)
 	s.uplink.chosen.Store(&c)
 	return nil
-}
-
-// waitForRefresh blocks until the metadata should be refreshed: after a RetryNow, and otherwise after MetadataMaxAge
-// or, while the uplink is down, after the backoff. It returns false if ctx is canceled.
-func (s *Sink) waitForRefresh(ctx context.Context, wait time.Duration, up bool) bool {
-	if up {
-		_ = retry.Sleep(ctx, wait) // all calls to RetryNow during this delay are coalesced into one request
-		wait = MetadataMaxAge
-	}
-	select {
-	case <-ctx.Done():
-	case <-s.uplink.Wake():
-	case <-time.After(wait):
-	}
-	return ctx.Err() == nil
 }
 
 // stop stops all senders and waits for their goroutines to exit.

@@ -189,11 +189,7 @@ func (s *Sink) stayConnected(ctx context.Context, role Role) {
 		if time.Since(began) > s.Backoff.Max {
 			s.Backoff.Reset()
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(drain.ReconnectDelay(&s.Backoff, began, err)):
-		case <-s.uplink.Wake():
-		}
+		s.uplink.Sleep(ctx, drain.ReconnectDelay(&s.Backoff, began, err))
 	}
 }
 
