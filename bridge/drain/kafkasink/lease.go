@@ -127,7 +127,8 @@ func (s *Sink) withLeaseHint(err error) error {
 var errLeaseNotStored = &drain.Error{Kind: drain.Denied, Err: errors.New("the cluster does not keep the metadata of committed offsets")}
 
 // groupRegister stores a lease entry as the committed offset of a consumer group without members. It
-// implements lease.Register.
+// implements lease.Register. The offset is the entry's UpstreamOffset, so Kafka's tools show the records written
+// since then as the group's lag. The rest of the entry is the offset's metadata.
 type groupRegister struct {
 	upstreamPartition
 	group string
@@ -140,18 +141,6 @@ type groupRegister struct {
 // register returns the register that stores a producer's lease.
 func (p upstreamPartition) register(producer int64) *groupRegister {
 	return &groupRegister{upstreamPartition: p, group: fmt.Sprintf("%sflow/%d", groupPrefix, producer)}
-}
-
-// leaseMetadata is the metadata of the committed offset. The offset itself is the entry's UpstreamOffset, so
-// Kafka's tools show the records written since then as the group's lag.
-//
-// Its JSON is stored in Kafka.
-type leaseMetadata struct {
-	Holder    string `json:"holder,omitempty"`
-	Count     int64  `json:"count"`
-	Resumable bool   `json:"resumable,omitempty"`
-	Position  int64  `json:"position"`
-	Anchored  bool   `json:"anchored,omitempty"`
 }
 
 func (r *groupRegister) Connect(ctx context.Context) error {
@@ -184,15 +173,15 @@ func (r *groupRegister) Read(ctx context.Context) (lease.Entry, error) {
 
 // decodeEntry decodes the lease entry stored in a committed offset.
 func decodeEntry(at kafka.GroupOffset) lease.Entry {
-	var n leaseMetadata
-	if at.Offset < 0 || json.Unmarshal([]byte(at.Metadata), &n) != nil {
+	e := lease.Entry{Mark: lease.Mark{UpstreamOffset: at.Offset}}
+	if at.Offset < 0 || json.Unmarshal([]byte(at.Metadata), &e) != nil {
 		return lease.None
 	}
-	return lease.Entry{Holder: n.Holder, Count: n.Count, Resumable: n.Resumable, Mark: lease.Mark{Position: n.Position, UpstreamOffset: at.Offset, Anchored: n.Anchored}}
+	return e
 }
 
 func (r *groupRegister) Write(ctx context.Context, e lease.Entry) error {
-	text, err := json.Marshal(leaseMetadata{e.Holder, e.Count, e.Resumable, e.Position, e.Anchored})
+	text, err := json.Marshal(e)
 	if err != nil {
 		return err
 	}

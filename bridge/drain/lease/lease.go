@@ -27,19 +27,21 @@ const (
 )
 
 // Entry is the state of a flow that is stored upstream.
+//
+// Its JSON is stored in Kafka.
 type Entry struct {
-	Holder string // unique name of the lease holder, or empty if there is none
-	Count  int64  // number of writes, which makes every entry unique
+	Holder string `json:"holder,omitempty"` // unique name of the lease holder, or empty if there is none
+	Count  int64  `json:"count"`            // number of writes, which makes every entry unique
 	// Resumable is true if the holder has come back from an outage, and may do so again without waiting for SettleTime.
-	Resumable bool
+	Resumable bool `json:"resumable,omitempty"`
 	Mark
 }
 
 // Mark is the upstream position of a flow.
 type Mark struct {
-	Position       int64 // offset just past the last acknowledged record, or -1 if unknown
-	UpstreamOffset int64 // the upstream offset that corresponds to Position; later records come after it
-	Anchored       bool  // the batch before UpstreamOffset belongs to the flow
+	Position       int64 `json:"position"`           // offset just past the last acknowledged record, or -1 if unknown
+	UpstreamOffset int64 `json:"-"`                  // the upstream offset that corresponds to Position; later records come after it
+	Anchored       bool  `json:"anchored,omitempty"` // the batch before UpstreamOffset belongs to the flow
 }
 
 // None is the entry of a flow that has no entry yet.
