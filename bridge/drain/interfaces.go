@@ -104,8 +104,8 @@ type OpenOptions struct {
 	// resent (see Traits.ProducerExpiry). Only one gateway at a time may send such records, so Open waits for its
 	// turn.
 	Old bool
-	// Waiter is notified when Open has to wait for another gateway. It is set whenever Old is.
-	Waiter Waiter
+	// OnWait is called when Open has to wait for another gateway.
+	OnWait func()
 	// First is true if the cursor may have been written by another gateway, whose metadata was newer than
 	// this gateway's.
 	First bool
@@ -183,9 +183,6 @@ type ProducerState struct {
 	LastSequence  int32 // -1 if it has not written any records
 	LastTimestamp int64 // timestamp of its last batch in Unix milliseconds; -1 if unknown
 }
-
-// Waiter is told why Sink.Open is waiting, so that the status can show the reason.
-type Waiter interface{ Wait(reason string) }
 
 // Sender sends the batches of one flow. It is not safe for concurrent use.
 type Sender interface {

@@ -8,12 +8,12 @@ import (
 	"cistern/bridge/drain/lease"
 )
 
-// lease waits for a flow's lease and then repeats the lookup, as kafkasink does.
+// lease waits for a flow's lease and then looks up its position, as kafkasink does.
 func (s *modelSink) lease(ctx context.Context, c *Cursor, opts OpenOptions, up Upstream) (*lease.Lease, error) {
 	logging := OpenOptions{Locate: func(ctx context.Context, up Upstream) error { return s.locate(ctx, c, opts, up) }}
 	return logging.LocateLeased(ctx, c, up, func() (*lease.Lease, error) {
 		flow := fmt.Sprint(c.Producer)
-		return s.leases.Acquire(ctx, flow, modelRegister{s, flow}, s.background, func() { opts.Waiter.Wait("another gateway is draining these records") })
+		return s.leases.Acquire(ctx, flow, modelRegister{s, flow}, s.background, opts.OnWait)
 	})
 }
 

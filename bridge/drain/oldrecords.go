@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"cistern/bridge/drain/lease"
-	"cistern/bridge/status"
 )
 
 // OldLinger is how long a flow keeps its sender for old records once it has no more old records to send.
@@ -78,9 +77,6 @@ func (a *attempt) mustCloseOldSender() bool {
 	a.old = false
 	return true
 }
-
-// Wait implements Waiter.
-func (f *flow) Wait(reason string) { f.setState(status.DrainWaiting, reason) }
 
 // Mark returns the flow's position in the form that its upstream lease stores.
 func (c *Cursor) Mark() lease.Mark {

@@ -495,12 +495,10 @@ func (f *flow) awaitLimiter(ctx context.Context) {
 
 // attempt opens a sender and sends records until something fails.
 func (f *flow) attempt(ctx context.Context) error {
-	opts := OpenOptions{Flow: f.kind, First: f.first, Locate: f.locate}
+	opts := OpenOptions{Flow: f.kind, Old: f.old, First: f.first, Locate: f.locate}
+	opts.OnWait = func() { f.setState(status.DrainWaiting, "another gateway drains these records") }
 	if f.undeclared {
 		opts.NoRecreate = f.lastTarget()
-	}
-	if f.old {
-		opts.Old, opts.Waiter = true, f
 	}
 	if f.isStrict() {
 		opts.Flow = Live // flows run one at a time, so they all share one connection

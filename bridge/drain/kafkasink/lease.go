@@ -66,9 +66,9 @@ func (p upstreamPartition) oldAge(ctx context.Context) time.Duration {
 
 // acquireLease returns the lease for a producer's old records, or nil if the cluster can't store one. Without a
 // lease, two gateways could both send a record, and the upstream would not recognize the duplicate.
-func (p upstreamPartition) acquireLease(ctx context.Context, producer int64, waiter drain.Waiter) (*lease.Lease, error) {
+func (p upstreamPartition) acquireLease(ctx context.Context, producer int64, onWait func()) (*lease.Lease, error) {
 	r := p.register(producer)
-	acquired, err := p.sink.old.leases.Acquire(ctx, r.group, r, p.sink.background, func() { waiter.Wait("another gateway drains these records") })
+	acquired, err := p.sink.old.leases.Acquire(ctx, r.group, r, p.sink.background, onWait)
 	if err == nil {
 		p.sink.fallbacks.Clear(drain.NoLeases, "")
 	} else if p.sink.canSendWithoutLease(err) {

@@ -60,7 +60,7 @@ func (p upstreamPartition) open(ctx context.Context, c *drain.Cursor, opening dr
 	}
 	previous := c.Target
 	if newSender.old {
-		newSender.lease, err = opening.LocateLeased(ctx, c, up, func() (*lease.Lease, error) { return p.acquireLease(ctx, c.Producer, opening.Waiter) })
+		newSender.lease, err = opening.LocateLeased(ctx, c, up, func() (*lease.Lease, error) { return p.acquireLease(ctx, c.Producer, opening.OnWait) })
 	} else {
 		err = opening.Locate(ctx, up)
 	}
