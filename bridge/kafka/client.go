@@ -108,11 +108,6 @@ func (c *Client) openConn(addr string) *Conn {
 // from its cluster keeps serving outdated metadata.
 func (c *Client) DistrustMetadata() { c.distrusted.Store(true) }
 
-// dropUnsent makes the kernel discard the unsent bytes of nc when it is closed, rather than keep sending them for minutes.
-func dropUnsent(nc net.Conn) error {
-	return withTCP(nc, func(c *net.TCPConn) error { return c.SetLinger(0) })
-}
-
 // SetKeepAlive sets how long the connection may be idle before TCP sends a probe. Errors come from the operating system.
 func (c *Conn) SetKeepAlive(idle time.Duration) error {
 	return withTCP(c.nc, func(c *net.TCPConn) error { return c.SetKeepAlivePeriod(idle) })
@@ -155,7 +150,8 @@ func (c *Client) dial(ctx context.Context, node int32, addr string) (*Conn, erro
 	if err != nil {
 		return nil, fmt.Errorf("broker %s: %w", addr, err)
 	}
-	if err := dropUnsent(nc); err != nil {
+	// Make Close discard unsent bytes, which the kernel would otherwise keep sending for minutes.
+	if err := withTCP(nc, func(tcp *net.TCPConn) error { return tcp.SetLinger(0) }); err != nil {
 		return nil, errors.Join(err, nc.Close())
 	}
 	if c.cfg.OnConnect != nil {

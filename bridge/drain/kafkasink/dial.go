@@ -78,7 +78,7 @@ func (s *Sink) takeInterrupted() (keys []connKey) {
 func (s *Sink) runBrokerSender(ctx context.Context, key connKey, d *dial) {
 	conn, err := s.client.Connect(ctx, key.node)
 	if err != nil {
-		s.removeDial(key, d)
+		s.removeDial(key)
 		s.uplink.probe(err)
 		d.err = err
 		close(d.done)
@@ -97,7 +97,7 @@ func (s *Sink) runBrokerSender(ctx context.Context, key connKey, d *dial) {
 	stop := context.AfterFunc(ctx, conn.Close)
 	defer stop()
 	err = d.broker.run(ctx)
-	s.removeDial(key, d)
+	s.removeDial(key)
 	conn.Close()
 	<-conn.Done() // every batch in flight now has its result
 	d.broker.window.closed(errors.Is(err, kafka.ErrTimeout))
@@ -125,13 +125,11 @@ func (s *Sink) window(key connKey) *window {
 	return w
 }
 
-// removeDial forgets d, so that the next sender opens a new connection.
-func (s *Sink) removeDial(key connKey, d *dial) {
+// removeDial forgets a connection, so that the next sender opens a new one.
+func (s *Sink) removeDial(key connKey) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.dials[key] == d {
-		delete(s.dials, key)
-	}
+	delete(s.dials, key)
 }
 
 // closeConns closes all connections for Produce requests.
