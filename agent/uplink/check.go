@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"time"
 
@@ -42,17 +41,17 @@ func (o *Upstream) TryUpstream(ctx context.Context) (preflight.Report, error) {
 		if o.config.Status.Report > 0 {
 			needs.StatusTopic = metadata.StatusStream
 		}
-		return withBBR(sink.Check(ctx, needs), dialer.HasBBR()), nil
+		return withBBR(sink.Check(ctx, needs)), nil
 	case *mqttsink.Sink:
 		needs := mqttsink.Needs{ViaProxy: viaProxy, LiveFirst: liveFirst, RandomID: o.config.Uplink.MQTT.ClientID == ""}
-		return withBBR(sink.Check(ctx, needs), dialer.HasBBR()), nil
+		return withBBR(sink.Check(ctx, needs)), nil
 	}
 	return preflight.Report{}, fmt.Errorf("there is no check for an upstream of type %T", sink)
 }
 
 // withBBR adds a finding to a report if this host lacks BBR.
-func withBBR(r preflight.Report, available bool) preflight.Report {
-	if !available && runtime.GOOS == "linux" {
+func withBBR(r preflight.Report) preflight.Report {
+	if dialer.LacksBBR() {
 		r.Findings = append(r.Findings, preflight.Finding{Result: preflight.Warning, Subject: "BBR",
 			Text: "the kernel does not offer this congestion control, so a backlog drains slowly over a link that loses packets",
 			Fix:  "run `sudo modprobe tcp_bbr`, and add that module to /etc/modules"})

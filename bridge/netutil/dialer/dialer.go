@@ -111,7 +111,7 @@ func (d *Dialer) tryTCP(ctx context.Context, network, address string, limit time
 	dialer := net.Dialer{KeepAliveConfig: keepAlive, Control: func(network, address string, socket syscall.RawConn) error {
 		tried.begin(network, address, socket)
 		err := socket.Control(func(fd uintptr) {
-			_ = useBBR(fd) // see HasBBR
+			_ = useBBR(fd) // see LacksBBR
 			limitRetransmits(fd, limit)
 		})
 		return cmp.Or(err, limitSegments(network, address, socket))

@@ -11,14 +11,14 @@ func useBBR(fd uintptr) error {
 	return unix.SetsockoptString(int(fd), unix.IPPROTO_TCP, unix.TCP_CONGESTION, "bbr")
 }
 
-// HasBBR reports whether connections can use BBR.
-func HasBBR() bool {
+// LacksBBR reports whether the module tcp_bbr has to be loaded before connections can use BBR.
+func LacksBBR() bool {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return false
+		return true
 	}
 	defer unix.Close(fd)
-	return useBBR(uintptr(fd)) == nil
+	return useBBR(uintptr(fd)) != nil
 }
 
 // limitRetransmits sets how long a socket repeats an unacknowledged packet before it fails. 0 restores the default.

@@ -18,8 +18,8 @@ func TestSocketOptions(t *testing.T) {
 	await.NoError(t, err)
 	socket, _ := progress.Socket(c)
 	await.NoError(t, socket.Control(func(fd uintptr) {
-		if name, _ := unix.GetsockoptString(int(fd), unix.IPPROTO_TCP, unix.TCP_CONGESTION); (name == "bbr") != HasBBR() {
-			t.Errorf("got the congestion control %q, and %t from HasBBR", name, HasBBR())
+		if name, _ := unix.GetsockoptString(int(fd), unix.IPPROTO_TCP, unix.TCP_CONGESTION); (name == "bbr") == LacksBBR() {
+			t.Errorf("got the congestion control %q, and %t from LacksBBR", name, LacksBBR())
 		}
 		if idle, _ := unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_KEEPIDLE); idle < 70 || idle > 110 {
 			t.Errorf("got probes after %d s, want them later than an MQTT ping and before a NAT expires", idle)

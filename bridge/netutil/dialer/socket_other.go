@@ -2,14 +2,11 @@
 
 package dialer
 
-import (
-	"errors"
-	"time"
-)
+import "time"
 
-func useBBR(uintptr) error { return errors.ErrUnsupported }
+func useBBR(uintptr) error { return nil }
 
-// HasBBR returns false, because only Linux has BBR.
-func HasBBR() bool { return false }
+// LacksBBR returns false, because only Linux has a module to load.
+func LacksBBR() bool { return false }
 
 func limitRetransmits(uintptr, time.Duration) {}
