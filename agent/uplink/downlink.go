@@ -11,8 +11,8 @@ import (
 )
 
 // commandWait is how long the upstream holds a request for commands. It responds as soon as it has one, and TCP
-// keep-alive probes keep the path open meanwhile, so a shorter wait would only cost bytes.
-const commandWait = 145 * time.Second
+// keep-alive probes keep the path open meanwhile, so a shorter wait would only cost bytes. They end at a proxy, though.
+const commandWait, proxiedCommandWait = 145 * time.Second, 50 * time.Second
 
 // CommandSource returns a reader for commands from upstream, or nil if there is no [downlink] section. It
 // does not connect yet.
@@ -26,6 +26,9 @@ func (o *Upstream) CommandSource() (downlink.Source, error) {
 	c, err := o.kafkaConfig()
 	source := &kafkasource.Source{Client: sink.Client(), ClientConfig: c.Client, Topic: topic, Group: commandGroup(site), SiteID: o.siteID, Fallbacks: sink.Fallbacks(),
 		Wait: commandWait, Logger: o.log}
+	if o.network.Proxy != nil {
+		source.Wait = proxiedCommandWait
+	}
 	if c.CreateTopics {
 		source.CreateTopic = sink.CreateTopic
 	}

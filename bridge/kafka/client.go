@@ -108,17 +108,12 @@ func (c *Client) openConn(addr string) *Conn {
 // from its cluster keeps serving outdated metadata.
 func (c *Client) DistrustMetadata() { c.distrusted.Store(true) }
 
-// SetKeepAlive sets how long the connection may be idle before TCP sends a probe. Errors come from the operating system.
-func (c *Conn) SetKeepAlive(idle time.Duration) error {
-	return withTCP(c.nc, func(c *net.TCPConn) error { return c.SetKeepAlivePeriod(idle) })
-}
-
-// withTCP calls f with the TCP connection that nc is or wraps, if there is one.
-func withTCP(nc net.Conn, f func(*net.TCPConn) error) error {
+// dropUnsent makes Close discard unsent bytes, which the kernel would otherwise keep sending for minutes.
+func dropUnsent(nc net.Conn) error {
 	for {
 		switch c := nc.(type) {
 		case *net.TCPConn:
-			return f(c)
+			return c.SetLinger(0)
 		case interface{ NetConn() net.Conn }:
 			nc = c.NetConn()
 		default:
@@ -150,8 +145,7 @@ func (c *Client) dial(ctx context.Context, node int32, addr string) (*Conn, erro
 	if err != nil {
 		return nil, fmt.Errorf("broker %s: %w", addr, err)
 	}
-	// Make Close discard unsent bytes, which the kernel would otherwise keep sending for minutes.
-	if err := withTCP(nc, func(tcp *net.TCPConn) error { return tcp.SetLinger(0) }); err != nil {
+	if err := dropUnsent(nc); err != nil {
 		return nil, errors.Join(err, nc.Close())
 	}
 	if c.cfg.OnConnect != nil {

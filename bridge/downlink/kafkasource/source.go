@@ -44,9 +44,6 @@ const (
 	// pollBytes is the size limit for a fetch response, which must arrive within the request timeout even on
 	// a slow uplink.
 	pollBytes = 32 << 10
-	// natKeepAlive is short enough for a NAT that forgets an idle connection after a minute. It would drop the
-	// response to a poll, and with it a command.
-	natKeepAlive = 50 * time.Second
 	// metadataInterval is how often the source checks whether partitions have been added to the topic.
 	metadataInterval = 10 * time.Minute
 	// groupTimeout is the timeout for committing the group's offset. Subsequent commands wait for the commit.
@@ -120,7 +117,6 @@ func (s *session) run(ctx context.Context) error {
 				return err
 			}
 			defer conn.Close()
-			_ = conn.SetKeepAlive(natKeepAlive) // only fails if it is closed
 			conns[p.Leader], positions[p.Leader] = conn, map[int32]*position{}
 		}
 		f := finder{session: s, conn: conns[p.Leader], leader: p.Leader, partition: int32(i)}

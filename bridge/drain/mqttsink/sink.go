@@ -32,7 +32,8 @@ const (
 	// packet for one and a half times this long, and on a slow uplink a large record takes minutes to send.
 	KeepAlive = 10 * time.Minute
 	// PingInterval is how long the sink goes without a packet from the broker before it sends a PINGREQ.
-	PingInterval = time.Minute
+	// It keeps a NAT open, and comes early enough to make TCP keep-alive probes unnecessary.
+	PingInterval = 45 * time.Second
 	// ResponseTimeout is how long the sink waits for a response before it closes the connection. It waits
 	// longer on a slow uplink; see conn.checkLiveness.
 	ResponseTimeout = 30 * time.Second

@@ -43,9 +43,9 @@ const (
 	restartDialAfter = 5 * time.Second
 )
 
-// keepAlive keeps an idle connection open in a carrier's NAT, and reveals an outage. A probe and its response take
-// 104 bytes. MQTT connections send pings more often than this, so they get no probes.
-var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 75 * time.Second, Interval: 5 * time.Second, Count: 4}
+// keepAlive keeps an idle connection open in a NAT that forgets it after a minute, and reveals an outage. A probe and
+// its response take 104 bytes. MQTT connections send pings more often than this, so they get no probes.
+var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 53 * time.Second, Interval: 5 * time.Second, Count: 4}
 
 // Dialer opens connections. The zero value connects directly. It is safe for concurrent use.
 type Dialer struct {

@@ -21,7 +21,7 @@ func TestSocketOptions(t *testing.T) {
 		if name, _ := unix.GetsockoptString(int(fd), unix.IPPROTO_TCP, unix.TCP_CONGESTION); (name == "bbr") == LacksBBR() {
 			t.Errorf("got the congestion control %q, and %t from LacksBBR", name, LacksBBR())
 		}
-		if idle, _ := unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_KEEPIDLE); idle < 70 || idle > 110 {
+		if idle, _ := unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_KEEPIDLE); idle <= 50 || idle > 55 {
 			t.Errorf("got probes after %d s, want them later than an MQTT ping and before a NAT expires", idle)
 		}
 		if limit, _ := unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT); limit != 0 {
