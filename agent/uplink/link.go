@@ -105,7 +105,8 @@ func (o *Upstream) pollLink() {
 // checkKafkaLink probes a link that may have failed, and closes the connections of one that has. TCP retransmits
 // less and less often, so a new connection notices much sooner when the link is back. With MQTT, it would cost duplicates.
 func (o *Upstream) checkKafkaLink(u *status.Uplink, link dialer.Link, overdue time.Duration) {
-	if link.Silence >= max(downAfter, o.config.Uplink.Kafka.Timeout/3) {
+	const roundTrips = 10 // enough for TCP to recover from a few losses in a row
+	if link.Silence >= max(downAfter, roundTrips*link.RoundTrip, o.config.Uplink.Kafka.Timeout/3) {
 		o.network.Abort(errDeadLink)
 	}
 	suspect := o.hasPeerFailed() || link.Closed || overdue >= probeAfter

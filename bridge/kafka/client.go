@@ -132,8 +132,8 @@ func (c *Client) address(node int32) (string, error) {
 	return addr, nil
 }
 
-// dial opens a connection that is ready for requests. The handshakes have a DialTimeout of their own, because the
-// link may come back at the very end of the one for TCP.
+// dial opens a connection that is ready for requests. Each step has its own timeout, because a round trip may take
+// seconds, and the link may come back just before the one for TCP expires.
 func (c *Client) dial(ctx context.Context, node int32, addr string) (*Conn, error) {
 	secret, err := c.cfg.SASL.secret(ctx) // a token request has its own timeout
 	if err != nil {
@@ -151,8 +151,6 @@ func (c *Client) dial(ctx context.Context, node int32, addr string) (*Conn, erro
 	if c.cfg.OnConnect != nil {
 		c.cfg.OnConnect()
 	}
-	ctx, cancel = context.WithTimeout(ctx, c.cfg.DialTimeout)
-	defer cancel()
 	if nc, err = c.startTLS(ctx, nc, addr); err != nil {
 		return nil, fmt.Errorf("broker %s: %w", addr, err)
 	}
@@ -178,6 +176,8 @@ func (c *Client) startTLS(ctx context.Context, nc net.Conn, addr string) (net.Co
 		}
 		cfg.ServerName = host
 	}
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.DialTimeout)
+	defer cancel()
 	tc := tls.Client(nc, cfg)
 	if err := tc.HandshakeContext(ctx); err != nil {
 		nc.Close()
@@ -199,8 +199,10 @@ func (c *Client) startTLS(ctx context.Context, nc net.Conn, addr string) (net.Co
 
 // handshake negotiates versions and authenticates.
 func (c *Client) handshake(ctx context.Context, conn *Conn, secret string) error {
+	negotiating, cancel := context.WithTimeout(ctx, c.cfg.DialTimeout)
+	defer cancel()
 	began := time.Now()
-	v, err := negotiate(ctx, conn)
+	v, err := negotiate(negotiating, conn)
 	if err != nil {
 		return fmt.Errorf("broker %s: %w", conn.name(), err)
 	}

@@ -11,7 +11,7 @@ import (
 
 // Client limits. Sizes are checked before memory is allocated.
 const (
-	DefaultDialTimeout    = 10 * time.Second // applies to TCP, and again to TLS, version negotiation and SASL
+	DefaultDialTimeout    = 10 * time.Second // for each of TCP, TLS and version negotiation
 	DefaultRequestTimeout = 30 * time.Second // from writing a request to receiving its response
 
 	MaxBrokers    = 4096    // per cluster

@@ -211,3 +211,12 @@ func TestAbandonedLeaseWriteClosesConnection(t *testing.T) {
 		}
 	})
 }
+
+func TestHandshakeOverVeryLongLink(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c, log := fakeTopic(t, 1, kfake.EnableSASL(), kfake.Superuser(kafka.ScramSHA256, "u", "p"))
+		s := over(&sinktest.Link{RoundTrip: 3 * time.Second, BytesPerSecond: 1200})
+		s.sink.Client.SASL = &kafka.SASL{Mechanism: kafka.ScramSHA256, User: "u", Secret: secret("p")}
+		c.drain(s, log)
+	})
+}
