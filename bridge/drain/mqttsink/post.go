@@ -29,6 +29,7 @@ type posts struct {
 	mu      sync.Mutex      // held by Post
 	running context.Context // the context of Sink.Run; nil if it is not running
 	conn    *conn           // nil before the first post
+	proven  *conn           // the last connection on which a post has succeeded
 	shared  *conn           // the record connection, if the broker has rejected a second connection
 	reading sync.WaitGroup  // the connections' goroutines
 }
@@ -77,12 +78,16 @@ func (s *Sink) Post(ctx context.Context, stream, key string, value []byte) error
 		defer context.AfterFunc(ctx, func() { c.net.Close() })() // interrupts await
 		err = c.publishAndAwait(report, credit{})
 	}
+	if err == nil {
+		p.proven = c
+	}
 	if err == nil || ctx.Err() != nil {
 		return cmp.Or(ctx.Err(), err)
 	}
 	rejected, isRejection := errors.AsType[*rejection](err)
 	isTemporary := isRejection && reasonCodes[rejected.Reason].class == temporary
-	if isTemporary || c == p.shared && !isRejection { // a record may have caused the shared connection to close
+	mayBeUnrelated := c == p.shared || c == p.proven // a record or the link may have closed the connection
+	if isTemporary || mayBeUnrelated && !isRejection {
 		return err
 	}
 	// With MQTT 3.1.1, a broker rejects a message by closing the connection.
