@@ -13,7 +13,7 @@ func (s *modelSink) lease(ctx context.Context, c *Cursor, opts OpenOptions, up U
 	logging := OpenOptions{Locate: func(ctx context.Context, up Upstream) error { return s.locate(ctx, c, opts, up) }}
 	return logging.LocateLeased(ctx, c, up, func() (*lease.Lease, error) {
 		flow := fmt.Sprint(c.Producer)
-		return s.leases.Acquire(ctx, flow, modelRegister{s, flow}, s.background, opts.OnWait)
+		return s.leases.Acquire(ctx, flow, "", modelRegister{s, flow}, s.background, opts.OnWait)
 	})
 }
 

@@ -287,7 +287,7 @@ func (s *simulation) startWithLimit(limit int64) {
 		session = ProducerSession{Epoch: EpochOrphaned}
 	}
 	s.started++
-	n := &simGateway{w: s, sink: &modelSink{c: s.broker, leases: lease.NewLeases(""), number: s.started, topic: s.topic, window: s.plan.window, mutants: s.mutants}, view: s.log.view(limit), done: make(chan struct{})}
+	n := &simGateway{w: s, sink: &modelSink{c: s.broker, leases: lease.NewLeases(), number: s.started, topic: s.topic, window: s.plan.window, mutants: s.mutants}, view: s.log.view(limit), done: make(chan struct{})}
 	n.sink.log = n.view
 	n.view.hidesEnd = s.mutants.earlySplit
 	cfg := Config{Sink: n.sink, State: n, DLQ: n, AddsIDs: true, Order: s.order, Logger: slog.New(slog.DiscardHandler), CutOff: n.isFenced, OnPossibleDuplicates: n.onPossibleDuplicates}

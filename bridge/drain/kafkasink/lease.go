@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 	"cistern/bridge/drain/lease"
 	"cistern/bridge/kafka"
 	"cistern/gossip/base/retry"
+	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
 
@@ -66,15 +68,33 @@ func (p upstreamPartition) oldAge(ctx context.Context) time.Duration {
 
 // acquireLease returns the lease for a producer's old records, or nil if the cluster can't store one. Without a
 // lease, two gateways could both send a record, and the upstream would not recognize the duplicate.
-func (p upstreamPartition) acquireLease(ctx context.Context, producer int64, onWait func()) (*lease.Lease, error) {
+func (p upstreamPartition) acquireLease(ctx context.Context, local metadata.PartitionID, producer int64, onWait func()) (*lease.Lease, error) {
 	r := p.register(producer)
-	acquired, err := p.sink.old.leases.Acquire(ctx, r.group, r, p.sink.background, onWait)
+	acquired, err := p.sink.old.leases.Acquire(ctx, r.group, p.sink.lastHolder(local), r, p.sink.background, onWait)
 	if err == nil {
+		p.sink.saveHolder(local, acquired.Holder())
 		p.sink.fallbacks.Clear(drain.NoLeases, "")
 	} else if p.sink.canSendWithoutLease(err) {
 		err = nil
 	}
 	return acquired, err
+}
+
+// holderPrefix starts the key of the state entry with Config.Instance and the name of a partition's last lease.
+const holderPrefix = "lease/"
+
+func (s *Sink) lastHolder(p metadata.PartitionID) string {
+	if s.cfg.State == nil {
+		return ""
+	}
+	// Another instance's entry keeps its prefix, and so matches no holder.
+	return strings.TrimPrefix(string(s.cfg.State.Get(holderPrefix+p.String())), s.cfg.Instance+"/")
+}
+
+func (s *Sink) saveHolder(p metadata.PartitionID, holder string) {
+	if s.cfg.State != nil && holder != s.lastHolder(p) {
+		_ = s.cfg.State.PutSync(holderPrefix+p.String(), []byte(s.cfg.Instance+"/"+holder)) // it only saves time after a restart
+	}
 }
 
 // background calls run in a new goroutine, with a context that is canceled when Run stops.

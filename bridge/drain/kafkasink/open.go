@@ -33,7 +33,7 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 	}
 	mode := s.uplink.chosen.Load().mode
 	target := upstreamPartition{sink: s, leader: at.Leader, to: to}
-	newSender, err := target.open(ctx, c, opening, mode)
+	newSender, err := target.open(ctx, p, c, opening, mode)
 	if err != nil {
 		s.topics.setStale(name) // the partition may have a new leader
 		return nil, classify(s.withHint(err, requestInfo{topic: name, blameIDs: mode == ModeSequence}))
@@ -43,7 +43,7 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 
 // open connects to the partition's leader, locates the cursor, and acquires the lease if the records are old
 // enough to need one.
-func (p upstreamPartition) open(ctx context.Context, c *drain.Cursor, opening drain.OpenOptions, mode Mode) (*sender, error) {
+func (p upstreamPartition) open(ctx context.Context, local metadata.PartitionID, c *drain.Cursor, opening drain.OpenOptions, mode Mode) (*sender, error) {
 	dial := p.sink.startDial(connKey{p.leader, opening.Flow})
 	up := drain.Upstream{Target: p.to, Reader: p, ReaderFor: p.sink.readerFor, Unnumbered: mode == ModeAtLeastOnce}
 	up.ClockAhead, _ = p.sink.clock.ahead()
@@ -60,7 +60,7 @@ func (p upstreamPartition) open(ctx context.Context, c *drain.Cursor, opening dr
 	}
 	previous := c.Target
 	if newSender.old {
-		newSender.lease, err = opening.LocateLeased(ctx, c, up, func() (*lease.Lease, error) { return p.acquireLease(ctx, c.Producer, opening.OnWait) })
+		newSender.lease, err = opening.LocateLeased(ctx, c, up, func() (*lease.Lease, error) { return p.acquireLease(ctx, local, c.Producer, opening.OnWait) })
 	} else {
 		err = opening.Locate(ctx, up)
 	}

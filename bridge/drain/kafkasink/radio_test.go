@@ -166,19 +166,19 @@ func TestRoundTripsAfterOutage(t *testing.T) {
 // A takeover takes longer than a contact.
 func TestLeaseIsTakenOverInShortContacts(t *testing.T) {
 	t.Parallel()
-	for successor, wantMissed := range map[string]int{"the same gateway": 0, "another gateway": 1} {
+	for successor, wantMissed := range map[string]int{"the same gateway": 0, "a copy of its disk": 1} {
 		run(t, successor, func(t *testing.T) {
 			c, log := fakeTopic(t, 0)
 			appendReadings(t, log, 200, oldAge)
 			v, s := c.intermittent()
-			s.sink.Instance = "the same gateway"
+			s.sink.Instance, s.sink.State = "the same gateway", sinktest.NewState()
 			g := c.gateway(s, log)
 			v.contact(0)
 			g.Stop()
 			s.sink.Instance, s.state = successor, g.State.Survive(true)
 			g = c.gateway(s, log)
 			missed := 0
-			for missed < 5 && v.contact(time.Minute) == contactTime {
+			for missed < 5 && v.contact(15*time.Second) == contactTime {
 				missed++
 			}
 			if missed != wantMissed {

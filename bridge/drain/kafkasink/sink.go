@@ -36,7 +36,7 @@ const (
 type Config struct {
 	Client   kafka.Config
 	Site     string
-	Instance string // see lease.NewLeases
+	Instance string // distinguishes this gateway from others with a copy of State
 	Topic    string // template for the upstream topic, e.g. "{site}.{stream}"; defaults to "{stream}"
 	// StreamTopic returns a stream's own template, which overrides Topic, or "". It may be nil.
 	StreamTopic func(stream string) string
@@ -50,7 +50,7 @@ type Config struct {
 	// number mod n. It must return the same number on every gateway that may hold the partition's log. If
 	// nil, the partition's own number is used.
 	TargetOf func(p metadata.PartitionID) int64
-	// State is gateway-local storage for what the sink has learned about topic retention. It may be nil.
+	// State is gateway-local storage for what the sink has learned about topic retention, and for its leases. It may be nil.
 	State drain.State
 
 	Mode         Mode // protection against duplicates
@@ -106,7 +106,7 @@ func New(cfg Config) (*Sink, error) {
 	s := &Sink{cfg: cfg, dials: map[connKey]*dial{}, windows: map[connKey]*window{}}
 	cfg.Client.OnConnect = s.redialInterrupted
 	s.client = kafka.New(cfg.Client)
-	s.old.leases = lease.NewLeases(cfg.Instance)
+	s.old.leases = lease.NewLeases()
 	s.uplink.Init(cfg.Now, cfg.Logger, status.Uplink{Brokers: cfg.Client.Brokers})
 	s.topics.init()
 	s.clock.local = cfg.Now

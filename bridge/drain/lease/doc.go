@@ -24,7 +24,7 @@
 //     renewal arrived before anyone could take over, so the entry would show if someone had. It then marks the entry as
 //     resumable, and skips SettleTime after further outages. In exchange, a gateway that takes over such an entry
 //     waits as it would after a slow write.
-//   - After a restart, the TakeoverTime of the previous process's entry counts from the start of this one.
+//   - A gateway stores its name on disk, so that it recognizes its entry after a restart too.
 //
 // Gateways only measure durations, so their clocks do not have to agree.
 //

@@ -20,6 +20,8 @@ const (
 	SettleTime    = 3 * time.Second
 	// displaceTime is how long a holder whose entry was overwritten may still be heard from.
 	displaceTime = HoldTime + ArriveTime
+	// restartTime is how long a process waits for the last requests of the previous one.
+	restartTime = 2 * ArriveTime
 	// KeepTime is how long an unused lease is kept, so that a flow can reopen its sender without waiting.
 	KeepTime = 2 * time.Second
 	// releaseTimeout is the timeout for the final write, which frees the entry.
@@ -30,7 +32,7 @@ const (
 //
 // Its JSON is stored in Kafka.
 type Entry struct {
-	Holder string `json:"holder,omitempty"` // unique name of the lease holder, or empty if there is none
+	Holder string `json:"holder,omitempty"` // random name of the lease holder, or empty if there is none
 	Count  int64  `json:"count"`            // number of writes, which makes every entry unique
 	// Resumable is true if the holder has come back from an outage, and may do so again without waiting for SettleTime.
 	Resumable bool `json:"resumable,omitempty"`
@@ -79,6 +81,13 @@ type Lease struct {
 
 // errLost is the result of a renewal that came too late.
 var errLost = errors.New("the lease has expired")
+
+// Holder returns the name under which this gateway holds the lease.
+func (l *Lease) Holder() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.entry.Holder
+}
 
 // Until returns the time until which requests may be sent.
 func (l *Lease) Until() time.Time {

@@ -114,15 +114,16 @@ func (c *connection) Write(ctx context.Context, e Entry) error {
 
 // gateway repeatedly acquires the lease, sends requests, and releases it. From time to time the process
 // crashes or restarts.
-func (c *fakeUpstream) gateway(ctx context.Context, name string, counts *counts) {
+func (c *fakeUpstream) gateway(ctx context.Context, counts *counts) {
+	previous := ""
 	for ctx.Err() == nil {
 		process, crash := context.WithCancel(ctx)
 		w := &connection{c: c}
 		var background sync.WaitGroup
 		start := func(run func(context.Context)) error { background.Go(func() { run(process) }); return nil }
-		leases := NewLeases(name)
+		leases := NewLeases()
 		for process.Err() == nil && !c.chance(6) {
-			l, err := leases.Acquire(process, "flow", w, start, func() {})
+			l, err := leases.Acquire(process, "flow", previous, w, start, func() {})
 			if err != nil {
 				time.Sleep(c.upTo(time.Second))
 				continue
@@ -131,6 +132,7 @@ func (c *fakeUpstream) gateway(ctx context.Context, name string, counts *counts)
 			c.leases++
 			number := c.leases
 			c.mu.Unlock()
+			previous = l.Holder()
 			counts.acquired++
 			c.send(l, number, counts)
 			l.Leave()
@@ -186,7 +188,7 @@ func run(t *testing.T, seed uint64) (violations []string, all counts) {
 		var gateways sync.WaitGroup
 		each := make([]counts, 2+seed%3)
 		for i := range each {
-			gateways.Go(func() { c.gateway(ctx, fmt.Sprint(i), &each[i]) })
+			gateways.Go(func() { c.gateway(ctx, &each[i]) })
 		}
 		gateways.Wait()
 		time.Sleep(5 * time.Minute) // all requests arrive

@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"fmt"
-	"strings"
 	"sync"
 	"time"
 
@@ -18,8 +16,7 @@ const checkInterval = time.Second
 
 // Leases is the set of leases that one process holds. It is safe for concurrent use.
 type Leases struct {
-	instance, process string // prefixes of Entry.Holder
-	started           time.Time
+	started time.Time
 
 	mu   sync.Mutex
 	held map[string]*Lease  // by flow
@@ -34,30 +31,28 @@ type history struct {
 	abandoned *Lease    // the last lease or claim of this process that it could not release; may be nil
 }
 
-// NewLeases returns an empty set. instance identifies a gateway across restarts, and may be empty. Two processes
-// with the same instance must not run at the same time.
-func NewLeases(instance string) *Leases {
-	instance, now := cmp.Or(instance, rand.Text())+"/", time.Now()
-	return &Leases{instance: instance, process: fmt.Sprintf("%s%x/", instance, now.UnixNano()), started: now,
-		held: map[string]*Lease{}, past: map[string]history{}}
+// NewLeases returns an empty set.
+func NewLeases() *Leases {
+	return &Leases{started: time.Now(), held: map[string]*Lease{}, past: map[string]history{}}
 }
 
 // Start runs a function in the background, with a context that is canceled when the gateway's uplink stops.
 type Start func(run func(context.Context)) error
 
 // Acquire blocks until this gateway holds the lease of a flow and has no earlier request in flight. It calls
-// wait repeatedly while another gateway holds the lease.
+// wait repeatedly while another gateway holds the lease. previous is the [Lease.Holder] of the last lease that
+// this gateway has used, even before a restart, or "".
 //
 // Errors come from r, from start, or from ctx. It also fails if the new lease expires before its first
 // renewal completes.
-func (l *Leases) Acquire(ctx context.Context, flow string, r Register, start Start, wait func()) (lease *Lease, err error) {
+func (l *Leases) Acquire(ctx context.Context, flow, previous string, r Register, start Start, wait func()) (lease *Lease, err error) {
 	for {
 		l.mu.Lock()
 		lease = l.held[flow]
 		past := l.past[flow]
 		l.mu.Unlock()
 		if lease == nil {
-			if lease, err = l.acquire(ctx, r, &past, wait); err == nil {
+			if lease, err = l.acquire(ctx, r, previous, &past, wait); err == nil {
 				err = l.add(flow, lease, start)
 			}
 		}
@@ -110,7 +105,7 @@ func (l *Lease) use() bool {
 func (l *Lease) isQuiet(at time.Time) bool { return l.inFlight == 0 && !at.Before(l.lateUntil) }
 
 // acquire waits until an entry has no holder, and makes this gateway the holder.
-func (l *Leases) acquire(ctx context.Context, r Register, past *history, wait func()) (*Lease, error) {
+func (l *Leases) acquire(ctx context.Context, r Register, previous string, past *history, wait func()) (*Lease, error) {
 	if err := r.Connect(ctx); err != nil {
 		return nil, err
 	}
@@ -120,16 +115,21 @@ func (l *Leases) acquire(ctx context.Context, r Register, past *history, wait fu
 		if err != nil {
 			return nil, err
 		}
-		switch {
-		case past.since.IsZero() && l.isPreviousProcess(e.Holder):
-			past.seen, past.since = e, l.started
-		case past.since.IsZero() || e != past.seen:
+		if past.since.IsZero() || e != past.seen {
 			past.seen, past.since = e, time.Now()
 		}
 		inherited, isOwn := past.abandoned.reclaim(e, began)
-		if isOwn || e.Holder == "" || began.Sub(past.since) >= TakeoverTime {
-			settleTime := l.settleTime(e, isOwn)
-			e.Holder, e.Count, e.Resumable = l.process+rand.Text(), e.Count+1, isOwn
+		predatesStart := e.Holder == previous && past.abandoned == nil
+		isFree := e.Holder == "" || predatesStart && began.Sub(l.started) >= restartTime
+		if isOwn || isFree || began.Sub(past.since) >= TakeoverTime {
+			settleTime := SettleTime
+			switch {
+			case e.Resumable && isOwn:
+				settleTime = 0
+			case e.Resumable && !isFree:
+				settleTime = displaceTime
+			}
+			e.Holder, e.Count, e.Resumable = rand.Text(), e.Count+1, isOwn
 			lease := &Lease{register: r, writing: make(chan struct{}, 1), entry: e, inherited: &inherited}
 			past.abandoned = lease // unless the claim succeeds
 			if won, err := lease.claim(ctx, began, settleTime); won || err != nil {
@@ -137,26 +137,13 @@ func (l *Leases) acquire(ctx context.Context, r Register, past *history, wait fu
 			}
 			continue
 		}
-		wait()
+		if e.Holder != previous {
+			wait()
+		}
 		if err := retry.Sleep(ctx, checkInterval); err != nil {
 			return nil, err
 		}
 	}
-}
-
-// settleTime returns how long a claim of e has to wait for its rivals.
-func (l *Leases) settleTime(e Entry, isOwn bool) time.Duration {
-	switch {
-	case !e.Resumable || l.isPreviousProcess(e.Holder):
-		return SettleTime
-	case isOwn:
-		return 0
-	}
-	return displaceTime
-}
-
-func (l *Leases) isPreviousProcess(holder string) bool {
-	return strings.HasPrefix(holder, l.instance) && !strings.HasPrefix(holder, l.process)
 }
 
 // reclaim reports whether e, which was read at the given time, is the entry that the abandoned lease l has left
