@@ -144,7 +144,8 @@ func (a *Agent) openReporter() error {
 	c := health.Config{
 		File: &a.config, Version: a.version, InstanceID: a.instanceID, Started: a.started, Health: a.health, Metrics: a.metrics, Logger: a.log,
 		Clock: a.clock, Board: a.board, DataDisk: a.dataDisk, Store: a.store, Records: a.localIngest, DiskQuota: a.diskQuota, Budget: a.budget,
-		DescribeUplink: a.upstream.Describe, Poster: a.upstream.Poster(), Credentials: &a.credentials, Facts: a.facts, Kafka: a.kafka.Server, SiteConfig: a.siteConfig.Describe,
+		DescribeUplink: a.upstream.Describe, FlushUplink: a.upstream.Flush, Poster: a.upstream.Poster(),
+		Credentials: &a.credentials, Facts: a.facts, Kafka: a.kafka.Server, SiteConfig: a.siteConfig.Describe,
 		Downlink: a.downlink.Status, Incidents: a.incidents, OpenError: a.site.ReplicaError, AuditError: a.audit.Problem,
 		Servers: func() *health.Servers {
 			server := a.mqtt.Load()

@@ -107,7 +107,9 @@ func TestLingeringRecords(t *testing.T) {
 	a := newAgent(t, fmt.Sprintf("[gateway]\nname = 'g'\n[uplink]\nlinger = '10m'\nkafka.brokers = [%q]", upstream.ListenAddrs()[0]))
 	end := run(t, a)
 	a.awaitMQTT(t)
-	publish := func() { a.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Timestamp: time.Now().UnixMilli()}) }
+	publish := func() {
+		a.append(t, metadata.PartitionID{Stream: "mqtt"}, batch.Record{Timestamp: time.Now().UnixMilli()})
+	}
 	publish()
 	await.True(t, func() bool { d := a.Status(); return d.Uplink.Records == 1 && d.BacklogTotal().Records == 0 }, "the first record")
 	publish()
@@ -116,6 +118,13 @@ func TestLingeringRecords(t *testing.T) {
 	if counted, shown := d.BacklogTotal(), digest.NewReport(d, time.Minute).Backlog; counted.Records != 2 || shown.Records != 0 {
 		t.Errorf("got the backlog %+v, and %+v in a report; want 2 records and none", counted, shown)
 	}
+	if last := digest.NewReport(d, 0).Backlog; last.Records != 2 {
+		t.Errorf("got the backlog %+v in a last report, want 2 records", last)
+	}
 	end()
 	consume(t, upstream.ListenAddrs()[0], 3)
+	readReports(t, upstream).await("last report without a backlog", func(latest map[string]*api.Report) bool {
+		r := latest["default/g"]
+		return r != nil && r.NextSeconds == 0 && r.Backlog.Records == 0
+	})
 }

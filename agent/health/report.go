@@ -64,6 +64,7 @@ type Config struct {
 
 	Site           Site                // nil for a standalone gateway
 	DescribeUplink func(*api.Document) // see uplink.Upstream.Describe
+	FlushUplink    func()              // see uplink.Upstream.Flush
 	Poster         drain.Poster        // nil without an uplink
 	Credentials    *certs.CredentialSet
 	Kafka          *broker.Server  // may be nil without a listener for Kafka clients

@@ -111,6 +111,7 @@ func (r *Reports) run(ctx context.Context) error {
 		r.report(ctx, every)
 	}
 	if !r.skipLast.Load() {
+		r.cfg.FlushUplink() // the last report must say whether records stay behind
 		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastReportTimeout)
 		defer cancel()
 		r.report(last, 0)

@@ -158,6 +158,33 @@ func (o *Upstream) Poll() {
 	o.limiter.Poll()
 }
 
+// flushTimeout leaves time for the last report within the limit for a stage of the shutdown.
+const flushTimeout = 5 * time.Second
+
+// Flush sends the records that are lingering, and waits up to flushTimeout until they have arrived. Call it once, when
+// the gateway stops.
+func (o *Upstream) Flush() {
+	if o.Drain == nil {
+		return
+	}
+	var d api.Document
+	_, d.Streams = o.uplinkStatus(time.Now())
+	o.Drain.EndLinger()
+	deadline := time.Now().Add(flushTimeout)
+	for s, p := range d.Partitions() {
+		for p.Backlog.Lingering > 0 {
+			if next, isHere := o.Drain.Cursor(s.ID(p)); !isHere || next >= p.HighWatermark {
+				break
+			}
+			if time.Now().After(deadline) {
+				o.log.Warn("the upstream has not acknowledged the last records in time: they stay in the backlog", "partition", s.ID(p))
+				break
+			}
+			time.Sleep(10 * time.Millisecond)
+		}
+	}
+}
+
 // SaveCounts saves the uplink's byte counts in the journal. Call it before the journal is closed.
 func (o *Upstream) SaveCounts() { o.limiter.Close() }
 

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
 
@@ -71,7 +72,7 @@ func (a *attempt) linger(bytes int) (enough int) {
 	enough = int(worthBytes * interval.Seconds())
 	isTrickle := bytes < enough && a.d.beat.count(0) < TrickleRate*interval.Seconds()
 	switch {
-	case !isTrickle || !a.mayLinger() || a.flushTo > 0:
+	case !isTrickle || !a.mayLinger() || a.isFlushing():
 		a.lingerUntil = time.Time{}
 	case a.lingerUntil.IsZero():
 		next := a.d.beat.next(now, interval)
@@ -84,6 +85,11 @@ func (a *attempt) linger(bytes int) (enough int) {
 	}
 	return enough
 }
+
+// EndLinger sends the records that are lingering, and all later ones at once. It must be called at most once.
+func (d *Drainer) EndLinger() { close(d.lingerEnded) }
+
+func (a *attempt) isFlushing() bool { return a.flushTo > 0 || retry.IsReady(a.d.lingerEnded) }
 
 // startFlush ends the lingering at a shutdown. A backlog is left for the next start.
 func (a *attempt) startFlush() {

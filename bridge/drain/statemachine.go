@@ -676,6 +676,7 @@ func (a *attempt) run(ctx context.Context) error {
 	if err := a.awaitPosition(ctx, moved); err != nil {
 		return err
 	}
+	lingerEnded := a.d.lingerEnded
 	for {
 		if a.mustEnd && len(a.inFlight) == 0 {
 			return errCheckUpstream
@@ -710,6 +711,8 @@ func (a *attempt) run(ctx context.Context) error {
 		case <-a.memory():
 		case <-a.pacing.granted():
 		case <-a.wake.C:
+		case <-lingerEnded:
+			lingerEnded, a.lingerUntil = nil, time.Time{}
 		case <-a.aging.timer.C:
 		case <-a.repairWait.ended:
 			a.repairWait.retry()

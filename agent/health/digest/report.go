@@ -104,7 +104,11 @@ func countPartitions(r *api.Report, d *api.Document, s *api.Stream) api.Backlog 
 		if !isResponsibleFor(d, p, r.NextSeconds == 0) {
 			continue
 		}
-		sum.Add(backlogOf(d, p))
+		backlog := backlogOf(d, p)
+		if r.NextSeconds == 0 { // what still lingers may never be sent
+			backlog.Lingering = 0
+		}
+		sum.Add(backlog.Shown())
 		if d.Site == nil || p.Role == api.RoleLeader {
 			r.Leads++
 		}
@@ -122,7 +126,7 @@ func countPartitions(r *api.Report, d *api.Document, s *api.Stream) api.Backlog 
 // backlogOf returns a partition's backlog. During an outage it is a bound on any gateway but the drainer: the drained
 // offset may come from an old checkpoint, and nobody can ask the upstream.
 func backlogOf(d *api.Document, p *api.Partition) api.Backlog {
-	b := p.Backlog.Shown()
+	b := p.Backlog
 	if d.Site == nil || d.Uplink.State == status.UplinkNone {
 		return b
 	}
