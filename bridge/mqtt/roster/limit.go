@@ -22,7 +22,8 @@ const (
 var poolSizes = [...]int64{established: 5000, newcomers: 500}
 
 const (
-	// trimEvery is the number of disconnects after which the newcomers are trimmed without waiting for Poll.
+	// trimEvery is the number of connects after which the newcomers are trimmed without waiting for Poll.
+	// Disconnects do not count: they add no entries, and thousands come at once at shutdown.
 	trimEvery = 64
 	// maxTrimRounds limits the time that trim takes if there are thousands of principals.
 	maxTrimRounds = 16
@@ -38,7 +39,7 @@ func poolOf(e *Entry) pool {
 // trim evicts offline clients until the pool is within its limit. The principal with the most clients loses
 // them: see package quota. r.mu must be held.
 func (r *Roster) trim(now time.Duration, p pool) {
-	r.departed = 0
+	r.arrived = 0
 	var members []*Entry
 	var size int64
 	for _, e := range r.entries {

@@ -17,12 +17,12 @@ type Roster struct {
 	gateway string
 	start   time.Time
 
-	mu       sync.Mutex
-	entries  map[key]*Entry
-	version  Version
-	departed int // disconnects since the last trim
-	peers    map[string]*peer
-	traffic  traffic
+	mu      sync.Mutex
+	entries map[key]*Entry
+	version Version
+	arrived int // connects since the last trim
+	peers   map[string]*peer
+	traffic traffic
 }
 
 // New returns an empty roster for the named gateway.
@@ -43,6 +43,7 @@ func (r *Roster) Connect(c Client) *Entry {
 		e.follow(previous)
 	}
 	r.entries[c.key()] = e
+	r.arrived++
 	r.version.Changes++
 	return e
 }
@@ -76,8 +77,7 @@ func (r *Roster) Disconnect(e *Entry, how End) {
 	now := r.now()
 	e.end(now, how)
 	r.version.Changes++
-	r.departed++
-	if r.departed >= trimEvery {
+	if r.arrived >= trimEvery {
 		r.trim(now, newcomers)
 	}
 }
