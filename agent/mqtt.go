@@ -38,7 +38,7 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 	c.MayBeFull = func() bool { return a.store.IsFull() || a.diskQuota.IsLow() || a.site.IsAnyDiskLow() }
 	c.Full = func(p metadata.PartitionID) bool { return errors.Is(a.site.Forward.CheckWritable(p), ingest.ErrFull) }
 	c.Limits.MemoryBytes = process.DeviceMemory()
-	c.ConnectionMemory = 4 * c.Limits.MemoryBytes // half of a small host's memory
+	c.ConnectionMemory = process.ConnectionMemory()
 	c.Limits.ReceiveMaximum = a.config.Internal.ReceiveMaximum
 	if a.hasPeers() {
 		c.WasDisconnected, c.Available = a.site.WasDisconnected, a.site.IsAvailable

@@ -93,11 +93,12 @@ func (s *Server) connectionLimit(l *Listener) string {
 const defaultConnections = 12_000
 
 // The approximate memory of a connection between its turns, including its socket and the garbage collector's margin.
-const plainConnectionBytes, tlsConnectionBytes = 6_500, 22_000
+// crypto/tls never shrinks its input buffer, which grows to about 40 KiB during a backlog.
+const plainConnectionBytes, tlsConnectionBytes = 11_000, 100_000
 
 // maxConnections returns Limits.Connections. If that is the default, it is lowered to fit Config.ConnectionMemory.
 func (s *Server) maxConnections() int {
-	if s.config.ConnectionMemory == 0 || s.limits.Connections != defaultConnections {
+	if s.limits.Connections != defaultConnections {
 		return s.limits.Connections
 	}
 	each := plainConnectionBytes

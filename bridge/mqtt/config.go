@@ -133,8 +133,8 @@ type Config struct {
 	QueueQoS0 bool // see fanout.Config.QueueQoS0
 
 	Limits Limits
-	// ConnectionMemory is the memory for the state of all connections, in bytes; 0 for no limit. It can lower the
-	// default of Limits.Connections.
+	// ConnectionMemory is the memory for the state of all connections, in bytes; 0 means 1 GiB. It sets the number of
+	// turns, and can lower the default of Limits.Connections.
 	ConnectionMemory int
 
 	Metrics *metrics.Set // nil for a new set

@@ -290,12 +290,8 @@ func (s *connReader) Read(p []byte) (int, error) {
 	if c.checkStop() != nil { // wake was called before the deadline was set
 		return 0, os.ErrDeadlineExceeded
 	}
-	turnOver := c.isTurnOver()
-	if turnOver { // leave the next packet in the socket
+	if c.isTurnOver() { // leave the next packet in the socket
 		p = p[:min(len(p), c.in.Missing())]
-	}
-	if e := tlsConnOf(c.net); e != nil {
-		e.inner.shortReads = turnOver
 	}
 	n, err := c.net.Read(p)
 	if n > 0 {
@@ -351,7 +347,8 @@ func (c *conn) checkDeadline(now time.Time) error {
 	k.fired = true
 	stuck := !k.packetSince.IsZero() && !now.Before(k.packetSince.Add(c.s.limits.PacketTimeout))
 	if !stuck && c.hasLateInput(now) {
-		if c.isTurnOver() && c.in.Buffered() == 0 {
+		mayPause := c.in.Buffered() == 0 || tlsConnOf(c.net) != nil // TLS records may never end where a packet does
+		if mayPause && c.isTurnOver() {
 			return c.goIdle()
 		}
 		return nil
@@ -378,13 +375,10 @@ func (c *conn) checkDeadline(now time.Time) error {
 	return nil
 }
 
-// goIdle releases c's empty buffers and its goroutine. It returns errIdle, or nil if c cannot go idle.
+// goIdle releases c's buffer, if it is empty, and its goroutine. It returns errIdle, or nil if c cannot go idle.
 func (c *conn) goIdle() error {
 	c.clock.idleAt = time.Time{}
 	c.in.Shrink()
-	if e := tlsConnOf(c.net); e != nil {
-		e.shrink()
-	}
 	if c.s.idle.add(c, c.deadline()) {
 		return errIdle
 	}

@@ -18,7 +18,6 @@ type helloReader struct {
 	net.Conn
 	seen        []byte // the first bytes of the connection, until the ClientHello is complete
 	done        bool
-	shortReads  bool          // limits reads to shortReadBytes
 	recordLimit atomic.Uint32 // in bytes of plaintext; 0 for none
 }
 
@@ -26,13 +25,7 @@ type helloReader struct {
 // hello.
 const maxHelloSize = 4 << 10
 
-// shortReadBytes limits how far TLS reads ahead at the end of a turn, since the connection keeps those bytes.
-const shortReadBytes = 1 << 10
-
 func (h *helloReader) Read(p []byte) (int, error) {
-	if h.shortReads {
-		p = p[:min(len(p), shortReadBytes)]
-	}
 	n, err := h.Conn.Read(p)
 	if h.done || n == 0 {
 		return n, err

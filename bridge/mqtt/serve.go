@@ -70,7 +70,7 @@ const subscribeSpareDelay = 5 * time.Millisecond
 // The caller must not use c afterward. The pool is separate because every subscription needs the fan-out
 // lock, and thousands of clients contend for it after a power failure.
 func (c *conn) queueSubscribe(h packet.Header, body []byte) {
-	c.s.queueSlowTask(&c.s.subscribeTurns, &c.s.subscribing, func() {
+	c.inTurn(c.s.subscribeTurns, &c.s.subscribing, func(func()) {
 		if err := c.handle(h, body); err != nil {
 			c.reportPacket(err, h, body)
 			c.s.workers.Go(func() { c.finish(err) })

@@ -50,8 +50,8 @@ type Server struct {
 	workers       workers
 	subscribing   workers // see conn.queueSubscribe
 
-	connectTurns, shortTurns, bulkTurns turnQueue    // see conn.queueTurn
-	subscribeTurns, closeTurns          turnQueue    // see queueSlowTask
+	connectTurns, shortTurns, bulkTurns *turnQueue // see conn.queueTurn
+	subscribeTurns, closeTurns          *turnQueue
 	active                              atomic.Int32 // connections that have a turn or are waiting for one
 
 	mu               sync.Mutex
@@ -69,6 +69,7 @@ type Server struct {
 
 // New returns a Server. Call Run to start it.
 func New(config Config) *Server {
+	config.ConnectionMemory = cmp.Or(config.ConnectionMemory, 1<<30)
 	limits := config.Limits.withDefaults()
 	log := cmp.Or(config.Logger, slog.Default())
 	s := &Server{
@@ -94,6 +95,9 @@ func New(config Config) *Server {
 	longLived.limit.Resource = fmt.Sprintf("subscriptions (%s of memory)", human.Bytes(longLived.limit.Max))
 	s.memory.queues.parent, s.memory.large.parent = s.memory, s.memory
 	s.large = largeCache{memory: &s.memory.large, pinned: &s.memory.queues, all: map[largeKey]*largeMessage{}}
+	turns := &turnPool{size: max(minTurns, config.ConnectionMemory/turnMemory)}
+	s.shortTurns, s.bulkTurns = turns.newQueue(1), turns.newQueue(bulkDivisor)
+	s.connectTurns, s.subscribeTurns, s.closeTurns = turns.newQueue(8), turns.newQueue(4), turns.newQueue(2) // these need deep stacks
 	s.workers.running = &s.serving
 	s.subscribing.running, s.subscribing.spareDelay = &s.serving, subscribeSpareDelay
 	s.scratch.New = func() any { return new(scratch) }

@@ -1,10 +1,8 @@
 package mqtt
 
 import (
-	"bytes"
 	"crypto/tls"
 	"net"
-	"reflect"
 	"slices"
 	"time"
 
@@ -57,27 +55,6 @@ func (e *tlsConn) Read(p []byte) (int, error) {
 		e.ready = true
 	}
 	return e.Conn.Read(p)
-}
-
-// shrink frees the unused part of the input buffers. No Read may be in progress. crypto/tls keeps them at their
-// peak size, tens of KiB after a backlog, and has no API to release them. If a Go release changes its fields,
-// shrink does nothing and TestIdleTLSBuffers fails.
-func (e *tlsConn) shrink() {
-	raw, plain := tlsField[bytes.Buffer](e.Conn, "rawInput"), tlsField[bytes.Reader](e.Conn, "input")
-	if raw == nil || plain == nil || plain.Len() > 0 {
-		return
-	}
-	plain.Reset(nil) // it points into raw
-	*raw = *bytes.NewBuffer(append([]byte(nil), raw.Bytes()...))
-}
-
-// tlsField returns an unexported field of c, or nil if there is none of that name and type.
-func tlsField[T any](c *tls.Conn, name string) *T {
-	field := reflect.ValueOf(c).Elem().FieldByName(name)
-	if !field.IsValid() || field.Type() != reflect.TypeFor[T]() {
-		return nil
-	}
-	return (*T)(field.Addr().UnsafePointer())
 }
 
 // Write writes p in records that fit the client's buffer.

@@ -5,11 +5,13 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
+	"net/netip"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
 
+	"cistern/bridge/auth"
 	"cistern/bridge/auth/certs/certstest"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/problem"
@@ -20,11 +22,11 @@ import (
 	"cistern/segstore/ingest"
 )
 
-// smallHost sets the memory limit of a host with 128 MiB, which has minTurns.
-func smallHost(c *setup) { c.Limits.MemoryBytes = 16 << 20 }
-
 // ownTurns is the number of turns that a test's clients get on a smallHost, since they share an address.
-const ownTurns = minTurns / 2
+const ownTurns = minTurns / 4 * 3
+
+// smallHost limits the server to minTurns.
+func smallHost(c *setup) { c.ConnectionMemory, c.Limits.Connections = minTurns*turnMemory, 1000 }
 
 // stalledDisk is an Appender that blocks at one message of each client's backlog until resume is called.
 type stalledDisk struct {
@@ -58,13 +60,15 @@ type rush struct {
 
 const (
 	rushClients, rushMessages = 130, 40
-	rushTurns                 = minTurns/4 + 1 + ownTurns/4 // short turns until the server is crowded, then bulk turns
+	rushShortTurns            = minTurns/bulkDivisor + 1                       // until the server is crowded
+	rushTurns                 = rushShortTurns + (minTurns-rushShortTurns)*3/4 // once the bulk turns have stalled
 )
 
 // forRushes runs test during a rush over TCP and over TLS. Afterward, every message must be acknowledged in order.
 func forRushes(t *testing.T, stallAt uint64, test func(*testing.T, *rush)) {
 	for _, encrypted := range []bool{false, true} {
 		t.Run(fmt.Sprint("TLS=", encrypted), func(t *testing.T) {
+			t.Parallel()
 			r := startRush(t, encrypted, stallAt)
 			test(t, r)
 			r.disk.resume()
@@ -114,6 +118,7 @@ func startRush(t *testing.T, encrypted bool, stallAt uint64) *rush {
 // Only a limited number of clients have a goroutine and a buffer while they wait for the disk. They do not
 // delay a new client, its ping or its alarm.
 func TestRushIsThrottled(t *testing.T) {
+	t.Parallel()
 	forRushes(t, 0, func(t *testing.T, r *rush) {
 		await.True(t, func() bool { return r.idleCount() == 0 && r.disk.stalled.Load() >= rushTurns }, "waiting clients")
 		c := r.join("smoke-detector")
@@ -134,6 +139,7 @@ func TestRushStarvesNobody(t *testing.T) {
 
 // A client that reconnects does not have to wait for the turn of its previous connection.
 func TestTakeoverOfQueuedConnection(t *testing.T) {
+	t.Parallel()
 	r := startRush(t, false, 0)
 	await.True(t, func() bool { return r.active.Load() == rushClients && r.disk.stalled.Load() == rushTurns }, "waiting clients")
 	all := r.connectedClients()
@@ -143,6 +149,7 @@ func TestTakeoverOfQueuedConnection(t *testing.T) {
 
 // Clients that stall in a CONNECT or a PUBLISH give up their turns, and can continue later.
 func TestStalledClientsGiveUpTurns(t *testing.T) {
+	t.Parallel()
 	g := autoCommit(start(t, smallHost))
 	p := packet.Publish{Topic: []byte("a"), QoS: 1, PacketID: 1, Payload: []byte(pingreq)}
 	head := bytes.TrimSuffix(p.AppendTo(nil, packet.V311), p.Payload)
@@ -164,35 +171,63 @@ func TestStalledClientsGiveUpTurns(t *testing.T) {
 
 // A principal with a long queue leaves turns for the others, and the total is limited too.
 func TestTurnQueue(t *testing.T) {
-	var q turnQueue
+	q := (&turnPool{size: 4}).newQueue(1)
 	started := ""
-	for _, user := range "aaaabcd" {
-		q.add(quota.Principal{User: string(user)}, 4, func() { started += string(user) })
+	for _, user := range "aaaaabcd" {
+		q.add(quota.Principal{User: string(user)}, func() { started += string(user) })
 	}
-	if started != "aabc" {
-		t.Fatalf("started %s, want aabc", started)
+	if started != "aaab" {
+		t.Fatalf("started %s, want aaab", started)
 	}
 	for i := 0; i < len(started); i++ { // started grows
 		q.done(quota.Principal{User: started[i : i+1]})
 	}
-	if started != "aabcdaa" || len(q.principals) > 0 {
-		t.Errorf("started %s with %d principals left, want aabcdaa and none", started, len(q.principals))
+	if started != "aaabcdaa" || len(q.principals) > 0 {
+		t.Errorf("started %s with %d principals left, want aaabcdaa and none", started, len(q.principals))
 	}
 }
 
-// An idle TLS connection does not keep the buffer for its largest record.
-func TestIdleTLSBuffers(t *testing.T) {
-	ca := certstest.New(t, "authority")
-	g := autoCommit(startTLS(t, ca))
-	c := g.dial(packet.V311).secure(&tls.Config{RootCAs: ca.Pool, DynamicRecordSizingDisabled: true})
-	c.sendConnect("camera")
-	c.publishAcked("a", 1, withPayload(make([]byte, 16<<10)))
-	await.True(t, func() bool { return g.idleCount() == 1 }, "an idle connection")
-	e := tlsConnOf(g.connectedClients()[0].net)
-	g.idle.mu.Lock()
-	defer g.idle.mu.Unlock()
-	if raw := tlsField[bytes.Buffer](e.Conn, "rawInput"); raw == nil || raw.Cap() > 0 {
-		t.Error("the input buffer was not freed: have the fields of tls.Conn changed?")
+// stalledLogins is an Authenticator that blocks for as long as its disk does.
+type stalledLogins struct {
+	auth.Authenticator
+	disk *stalledDisk
+}
+
+func (a stalledLogins) Authenticate(context.Context, netip.Addr, string, []byte) error {
+	a.disk.stalled.Add(1)
+	<-a.disk.resumed
+	return nil
+}
+
+// On a host with 128 MiB, 1,000 blocked clients do not stop another one, even if it has the same address.
+func TestBlockedClientsLeaveTurns(t *testing.T) {
+	t.Parallel()
+	const blocked = 1000
+	large := withPayload(make([]byte, 2*shortTurnBytes))
+	for name, block := range map[string]func(g *gateway, id string){
+		"lane":    func(g *gateway, id string) { g.connect(packet.V311, id).publish("backlog", 1, 1) },
+		"backlog": func(g *gateway, id string) { g.connect(packet.V311, id).publish("backlog", 1, 1, large) },
+		"password": func(g *gateway, id string) {
+			p := packet.Connect{Version: packet.V311, CleanStart: true, HasUserName: true, UserName: []byte(id)}
+			g.dial(packet.V311).write(p.AppendTo(nil))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			disk := &stalledDisk{resumed: make(chan struct{})}
+			defer close(disk.resumed)
+			g := start(t, func(c *setup) {
+				c.Appender, c.Limits.MemoryBytes, c.ConnectionMemory = disk, 16<<20, 64<<20
+				c.LateAuth = func() auth.Authenticator { return stalledLogins{disk: disk} }
+			})
+			for i := range blocked {
+				block(g, fmt.Sprint("sensor-", i))
+			}
+			c := g.connect(packet.V311, "smoke-detector")
+			await.True(t, func() bool { return disk.stalled.Load() == blocked }, "blocked clients")
+			c.publishAcked("alarm", 1)
+			c.publishAcked("alarm", 2, large)
+		})
 	}
 }
 

@@ -134,6 +134,13 @@ func DeviceMemory() int {
 
 const maxDeviceMemory = 64 << 20
 
+// ConnectionMemory returns the memory budget for the state of device connections in bytes.
+func ConnectionMemory() int {
+	const otherUses = 32 << 20
+	ram := max(hostMemory(), 2*otherUses)
+	return int(min((ram-otherUses)/3*2, math.MaxInt32))
+}
+
 // hostMemory returns the memory that this process can use in bytes, or math.MaxUint64 if that is unknown.
 func hostMemory() uint64 { return min(totalMemory(), cgroupMemory(os.DirFS("/"))) }
 

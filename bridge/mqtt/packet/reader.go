@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"sync"
-	"unsafe"
 )
 
 // Sizes of a Reader's buffer. It starts small, since most of a gateway's connections are idle, and grows as
@@ -17,24 +16,9 @@ const (
 	maxBufferSize = 16 << 10 // exceeded only to hold a larger packet
 )
 
-// bufferPools holds unused buffers by size, as pointers to their first byte. A client takes a buffer for each
-// burst of packets.
-var bufferPools = map[int]*sync.Pool{minBufferSize: {}, 1 << 10: {}, 2 << 10: {}, 4 << 10: {}, 8 << 10: {}, maxBufferSize: {}}
-
-func newBuffer(size int) []byte {
-	if pool := bufferPools[size]; pool != nil {
-		if first, ok := pool.Get().(*byte); ok {
-			return unsafe.Slice(first, size)
-		}
-	}
-	return make([]byte, size)
-}
-
-func freeBuffer(buf []byte) {
-	if pool := bufferPools[len(buf)]; pool != nil {
-		pool.Put(&buf[0])
-	}
-}
+// smallBuffers is a pool of buffers of minBufferSize bytes. A client that sends infrequently takes one for each
+// packet.
+var smallBuffers = sync.Pool{New: func() any { return new([minBufferSize]byte) }}
 
 // ErrNoMemory is returned by Next when a packet needs a larger buffer than the Reader's Budget allows.
 var ErrNoMemory = &Error{QuotaExceeded, "no memory left for packets of this size, try again later"}
@@ -226,10 +210,14 @@ func (r *Reader) growEarly() {
 }
 
 func (r *Reader) resize(next int) {
-	buf := newBuffer(next)
+	var buf []byte
+	if next == minBufferSize {
+		buf = smallBuffers.Get().(*[minBufferSize]byte)[:]
+	} else {
+		buf = make([]byte, next)
+	}
 	r.end = copy(buf, r.buf[r.start:r.end])
 	r.start = 0
-	freeBuffer(r.buf)
 	r.buf = buf
 }
 
@@ -238,7 +226,9 @@ func (r *Reader) Shrink() {
 	if r.start != r.end {
 		return
 	}
-	freeBuffer(r.buf)
+	if len(r.buf) == minBufferSize {
+		smallBuffers.Put((*[minBufferSize]byte)(r.buf))
+	}
 	r.Close()
 }
 
