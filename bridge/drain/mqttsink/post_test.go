@@ -142,3 +142,20 @@ func TestPostsYieldTheSession(t *testing.T) {
 	s.latest.Load().net.Close()
 	await.True(t, func() bool { s.RetryNow(); return s.Uplink().Ups == 2 }, "a new connection for records")
 }
+
+// A connection that breaks after it has carried a post says nothing about permissions.
+func TestPostAfterBrokenLink(t *testing.T) {
+	b := newBroker(t)
+	b.reply = func(p *packet.Publish) reply {
+		if string(p.Payload) == "lost" {
+			return reply{end: true}
+		}
+		return puback(p, packet.Success)
+	}
+	s := sink(t, b.config())
+	runSink(t, s)
+	await.NoError(t, s.Post(await.Context(t), "cistern.status", "plant/a", []byte("1")))
+	if err := s.Post(await.Context(t), "cistern.status", "plant/a", []byte("lost")); err == nil || drain.KindOf(err) != drain.Retry {
+		t.Errorf("got %v, want an error that is worth a retry", err)
+	}
+}
