@@ -65,12 +65,10 @@ func (a *attempt) mayLinger() bool {
 	return savesBytes && isLive && MayLinger(a.id.Stream, a.d.cfg.LaneFor(a.id.Stream))
 }
 
-// linger updates lingerUntil for a batch of the given uncompressed size. It returns the size at which the batch
-// no longer has to wait, or 0 if it may leave now.
-func (a *attempt) linger(bytes int) (enough int) {
+// linger updates lingerUntil for a batch of the given uncompressed size.
+func (a *attempt) linger(bytes int) {
 	now, interval := time.Now(), a.d.cfg.Linger
-	enough = int(worthBytes * interval.Seconds())
-	isTrickle := bytes < enough && a.d.beat.count(0) < TrickleRate*interval.Seconds()
+	isTrickle := float64(bytes) < worthBytes*interval.Seconds() && a.d.beat.count(0) < TrickleRate*interval.Seconds()
 	switch {
 	case !isTrickle || !a.mayLinger() || a.isFlushing():
 		a.lingerUntil = time.Time{}
@@ -80,10 +78,6 @@ func (a *attempt) linger(bytes int) (enough int) {
 			a.lingerUntil = next
 		}
 	}
-	if !now.Before(a.lingerUntil) {
-		return 0
-	}
-	return enough
 }
 
 // EndLinger sends the records that are lingering, and all later ones at once. It must be called at most once.

@@ -56,6 +56,10 @@ func TestRecordsThatDoNotLinger(t *testing.T) {
 		runInBubble(t, name, func(t *testing.T) {
 			b, first := startLingering(t, test.config)
 			b.respond(first)
+			if test.bytes == worthBytes { // also behind a record that is waiting
+				b.log.append(t, 10)
+				synctest.Wait()
+			}
 			b.log.append(t, test.bytes)
 			wantBases(t, "at once", b.respondAll(), 10)
 		})

@@ -103,15 +103,17 @@ func (a *attempt) maySendPartial() bool {
 // span describes its stored batches, which extend to the end of the log. No memory is held while waiting, so
 // the log is read again afterward.
 func (a *attempt) accumulate(span rebatch.Span, m rebatch.Merge) bool {
-	enough := minLimit(m.Bytes, a.linger(span.Bytes))
+	a.linger(span.Bytes)
 	if a.maySendPartial() {
 		return false
 	}
+	records := int64(span.Records)
+	enough := records * int64(m.Bytes) / int64(span.Bytes)
 	if rest := time.Until(a.lingerUntil); rest > 0 {
 		a.wake.Reset(rest)
+		enough = min(enough, records+records/8) // look again soon: a single large record may be worth a request
 	}
-	records := int64(span.Records)
-	a.fullAt = a.next + max(records+1, records*int64(enough)/int64(span.Bytes))
+	a.fullAt = a.next + max(records+1, enough)
 	a.drop()
 	return true
 }

@@ -606,7 +606,7 @@ type attempt struct {
 	lastReadSize int             // size estimate for the next read
 	ready        *outBatch       // the next batch to send; nil until it is built
 	pacing       limiterRequest
-	fullAt       int64 // high watermark at which the accumulating batch should be full; 0 if there is none
+	fullAt       int64 // high watermark at which the accumulating batch is examined again; 0 if there is none
 	sentFull     bool  // the last batch was full
 	repairWait   repairWait
 	splitCheck   splitCheck
