@@ -15,6 +15,7 @@ import (
 	"cistern/agent/admin"
 	"cistern/agent/admin/audit"
 	"cistern/agent/admin/bundle"
+	"cistern/agent/bridges"
 	"cistern/agent/config"
 	"cistern/agent/config/siteconfig"
 	"cistern/agent/health"
@@ -31,7 +32,6 @@ import (
 	"cistern/bridge/mqtt/relay"
 	"cistern/bridge/mqtt/retained"
 	"cistern/bridge/mqtt/session"
-	"cistern/bridge/mqtt/source"
 	"cistern/firmware/board"
 	"cistern/firmware/hardware"
 	"cistern/gossip/base/incident"
@@ -81,6 +81,7 @@ type Agent struct {
 	acls         map[string]*acl.File // by path, see config.MQTT.ACLFiles
 	kafka        kafkaServer
 	upstream     *uplink.Upstream
+	bridges      bridges.Bridges
 	downlink     *downlink.Downlink
 	reporter     *health.Reporter
 	status       *admin.Server
@@ -88,8 +89,6 @@ type Agent struct {
 	// These are set by serve, which sets mqtt last. Other goroutines read them only once mqtt holds a server.
 	routing  routing
 	sessions *session.Durable
-	readers  []*reader                     // one per external broker
-	bridge   atomic.Pointer[source.Source] // reads a bridge's inbound topics; nil if there are none
 	mqtt     mqttServer
 
 	refusesClients atomic.Bool // this process opens no listeners; see awaitAdmission

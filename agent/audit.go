@@ -54,16 +54,7 @@ func (a *Agent) appendAudit(ctx context.Context, value []byte) error {
 	}
 	g := &a.config.Gateway
 	r := batch.Record{Key: []byte(metadata.AuditStream + "/" + g.Site + "/" + g.Name), Value: value, Timestamp: time.Now().UnixMilli()}
-	done := make(commitResult, 1)
-	if err := a.ingest.Append(ctx, metadata.PartitionID{Stream: metadata.AuditStream}, &r, done, 0); err != nil {
-		return err
-	}
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return a.ingest.Commit(ctx, metadata.PartitionID{Stream: metadata.AuditStream}, &r)
 }
 
 // auditImport implements users.Config.OnImport.

@@ -16,6 +16,7 @@ import (
 
 	"cistern/agent/admin"
 	"cistern/agent/admin/basicauth"
+	"cistern/agent/bridges"
 	"cistern/agent/config"
 	"cistern/agent/health"
 	"cistern/agent/host/listen"
@@ -25,11 +26,8 @@ import (
 	"cistern/bridge/auth/users"
 	"cistern/bridge/drain/preflight"
 	"cistern/gossip/base/fault"
-	"cistern/gossip/metadata"
 	"cistern/gossip/transport/sitekey"
 	"cistern/segstore"
-	"cistern/segstore/batch"
-	"cistern/segstore/ingest"
 )
 
 // Check validates a config along with its templates, certificates and password files. It returns an error if
@@ -71,12 +69,13 @@ func Check(c config.Config) (warnings []string, err error) {
 		}
 	}
 	_, routesErr := a.newRouter()
-	_, sourcesErr := a.newReaders(noAppender{})
+	upstream := a.newUpstream()
+	_, bridgesErr := bridges.New(bridges.Config{File: &a.config, Credentials: &a.credentials, Uplink: upstream, Logger: a.log})
 	var keyErr error
 	if c.IsSite() {
 		_, keyErr = sitekey.Load(c.Site.KeyFile)
 	}
-	return warnings, errors.Join(routesErr, sourcesErr, a.newUpstream().CheckUplink(), keyErr)
+	return warnings, errors.Join(routesErr, bridgesErr, upstream.CheckUplink(), keyErr)
 }
 
 // TryUpstream connects to the upstream in c, which must configure one, and reports what works; see package
@@ -200,13 +199,6 @@ func (a *Agent) checkSocket(dataIsUsable bool) error {
 		return fault.WithHint(fmt.Errorf("socket in [status]: %w", err), "create that directory, or omit socket")
 	}
 	return listen.Explain("", admin.TrySocket(s.Socket, probePath(dir)))
-}
-
-// noAppender stands in for the ingest accumulator, which a check does not open.
-type noAppender struct{}
-
-func (noAppender) Append(context.Context, metadata.PartitionID, *batch.Record, ingest.Completion, uint64) error {
-	return ingest.ErrUnavailable
 }
 
 // CheckSiteConfig validates a config that has a site config applied to it.

@@ -21,6 +21,7 @@ import (
 	"cistern/gossip/base/quota"
 	"cistern/gossip/metadata"
 	"cistern/gossip/vip"
+	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
 )
 
@@ -30,11 +31,11 @@ func (a *Agent) newMQTT() (server *mqtt.Server) {
 	c := mqtt.Config{
 		Listeners: m.Listeners, ListenerAccess: map[string]auth.Access{}, Router: a.router, Routable: a.routablePartitions, Limits: m.Limits,
 		Appender: a.ingest, Rejected: a.rejected, Logs: a.findLogWhenCaughtUp, Retained: a.retained, Shares: a.tables.sharedSubs, Version: a.version, Metrics: a.metrics, Logger: a.log,
-		Commands: a.downlink, DiskQuota: a.diskQuota, Origin: a.origin, FindLoop: a.findLoop, Revision: a.accessRevision, QueueQoS0: m.QueueQoS0,
+		Commands: a.downlink, DiskQuota: a.diskQuota, Origin: a.origin, FindLoop: a.bridges.FindLoop, Revision: a.accessRevision, QueueQoS0: m.QueueQoS0,
 	}
 	c.Roster = a.reporter.Roster
 	c.Retain = a.retained.RetainUnstored
-	c.Connections = a.connectionStates()
+	c.Connections = a.bridges.SysStates()
 	c.MayBeFull = func() bool { return a.store.IsFull() || a.diskQuota.IsLow() || a.site.IsAnyDiskLow() }
 	c.Full = func(p metadata.PartitionID) bool { return errors.Is(a.site.Forward.CheckWritable(p), ingest.ErrFull) }
 	c.Limits.MemoryBytes = process.DeviceMemory()
@@ -179,6 +180,13 @@ func (m *mqttServer) Report(p problem.Problem) {
 func (m *mqttServer) Recovered(client, user, address string) {
 	if server := m.Load(); server != nil {
 		server.Recovered(client, user, address)
+	}
+}
+
+// publishUnstored calls mqtt.Server.PublishUnstored if there is a server.
+func (m *mqttServer) publishUnstored(p metadata.PartitionID, r *batch.Record) {
+	if server := m.Load(); server != nil {
+		server.PublishUnstored(p, r)
 	}
 }
 

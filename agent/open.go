@@ -15,6 +15,7 @@ import (
 	"cistern/agent/admin/topics"
 	"cistern/agent/admin/webui"
 	"cistern/agent/api"
+	"cistern/agent/bridges"
 	"cistern/agent/config"
 	"cistern/agent/health"
 	"cistern/agent/health/warn"
@@ -59,7 +60,10 @@ func (a *Agent) openStore() error {
 // dataDir returns package site's view of the data directory. The journal must be open.
 func (a *Agent) dataDir() *site.Dir {
 	return &site.Dir{Config: &a.config, Store: a.store, Logger: a.log,
-		SaveTables: func() error { return errors.Join(a.saveRetained(), users.CarryOver(a.store, a.config.Gateway.Data)) },
+		SaveTables: func() error {
+			bridges.ReportOrphaned(a.config.Bridges, a.store, a.log)
+			return errors.Join(a.saveRetained(), users.CarryOver(a.store, a.config.Gateway.Data))
+		},
 		SaveCursors: func(before, image *metadata.Image) error {
 			return uplink.SaveCursors(a.store, a.config.Gateway.Name, before, image)
 		}}
@@ -128,7 +132,7 @@ func (a *Agent) tailSource() *tail.Source {
 // newUpstream returns this gateway's upstream without opening it.
 func (a *Agent) newUpstream() *uplink.Upstream {
 	c := uplink.Config{File: &a.config, Store: a.store, Journal: a.storeConfig(), Stream: a.stream, BootAt: a.bootTimes.BootAt, ExpectsTime: a.expectsTime,
-		Origin: a.origin, Retained: committedRetained{a}, InstanceID: a.instanceID, Credentials: &a.credentials, Now: a.today, Standalone: !a.hasPeers(), Logger: a.log}
+		Origin: a.origin, IsRetained: committedRetained{a}.IsCurrent, InstanceID: a.instanceID, Credentials: &a.credentials, Now: a.today, Standalone: !a.hasPeers(), Logger: a.log}
 	if s := a.site; s != nil {
 		c.Site, c.Replicas, c.Quorum = s, s.Replicas, s.Quorum
 	}
@@ -138,6 +142,13 @@ func (a *Agent) newUpstream() *uplink.Upstream {
 func (a *Agent) openUpstream() error {
 	a.upstream = a.newUpstream()
 	return a.upstream.Open()
+}
+
+func (a *Agent) openBridges() (err error) {
+	a.bridges, err = bridges.New(bridges.Config{File: &a.config, Credentials: &a.credentials, Uplink: a.upstream, Site: a.site, Retained: committedRetained{a},
+		Table: a.openTable(bridges.TableConfig(a.store)), Logs: a.site.Logs, Partitions: a.routablePartitions, Router: a.router, Records: a.ingest,
+		Unstored: a.mqtt.publishUnstored, Origin: a.origin, Logger: a.log})
+	return err
 }
 
 func (a *Agent) openReporter() error {
@@ -152,7 +163,7 @@ func (a *Agent) openReporter() error {
 			if server == nil {
 				return nil
 			}
-			return &health.Servers{MQTT: server, WebAuth: a.status.Auth, WebUI: a.status.URL(), Sources: a.sourceStatus, RejectedStored: a.rejected.count()}
+			return &health.Servers{MQTT: server, WebAuth: a.status.Auth, WebUI: a.status.URL(), Bridges: a.bridges.Status, RejectedStored: a.rejected.count()}
 		},
 	}
 	c.WriteBudget, c.WriteBudgetReason = chooseWriteBudget(a.config.Storage.DailyWriteBudget, a.dataDisk)

@@ -1,9 +1,9 @@
 package agent
 
 import (
+	"bytes"
 	"context"
 	"errors"
-	"slices"
 
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/record"
@@ -30,13 +30,13 @@ func (a *Agent) findLogWhenCaughtUp(p metadata.PartitionID) (fanout.Log, error) 
 	return a.findLog(p)
 }
 
-// committedRetained implements uplink.Retained. Unlike a.retained itself, it is up to date even when the
+// committedRetained implements bridges.Retained. Unlike a.retained itself, it is up to date even when the
 // gateway has no subscribers.
 type committedRetained struct{ *Agent }
 
 var errNoRoutes = errors.New("the site does not have the streams of the routes yet")
 
-// Get implements uplink.Retained.
+// Get implements bridges.Retained.
 func (r committedRetained) Get(topic string) (*record.Message, error) {
 	router := r.router()
 	if router == nil {
@@ -50,24 +50,21 @@ func (r committedRetained) Get(topic string) (*record.Message, error) {
 	return r.retained.Get(topic), nil
 }
 
-// Topics implements uplink.Retained.
-func (r committedRetained) Topics(p metadata.PartitionID) ([]string, error) {
-	router := r.router()
-	if router == nil {
-		return nil, errNoRoutes
+// IsCurrent implements bridges.Retained. It returns false when in doubt, because an old value must not replace a newer one.
+func (r committedRetained) IsCurrent(topic string, payload []byte) bool {
+	m, err := r.Get(topic)
+	if m == nil {
+		return err == nil && len(payload) == 0
 	}
-	if err := r.retained.CatchUp(p); err != nil {
-		return nil, err
-	}
-	return slices.DeleteFunc(r.retained.Match("#"), func(topic string) bool { return router.PartitionOf(topic) != p }), nil
+	return bytes.Equal(m.Payload, payload)
 }
 
-// retainedOnSite implements source.Retained.
-func (a *Agent) retainedOnSite(topic string) (m *record.Message, isInBacklog bool) {
-	m, _ = committedRetained{a}.Get(topic) // on error, the source stores the broker's value
-	if m != nil {
-		return m, a.upstream.IsInBacklog(m)
+// Topics implements bridges.Retained.
+func (r committedRetained) Topics() []string {
+	for _, p := range r.routablePartitions() {
+		if err := r.retained.CatchUp(p); err != nil {
+			r.log.Warn("a bridge may not resend all retained messages", "partition", p, "error", err)
+		}
 	}
-	router := a.router()
-	return nil, router != nil && a.upstream.HasBacklog(router.PartitionOf(topic))
+	return r.retained.Match("#")
 }

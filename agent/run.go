@@ -103,6 +103,7 @@ func (a *Agent) open() error {
 		a.openUsers,
 		a.openKafka,
 		a.openUpstream,
+		a.openBridges,
 		a.openDownlink,
 		a.openReporter,
 		a.openStatus,
@@ -141,8 +142,8 @@ func (a *Agent) start(parts *supervisor) {
 	parts.start(part.JournalCheck, func(ctx context.Context) error { return a.heartbeat.CheckJournal(ctx, a.store.AwaitCommitters) })
 }
 
-// serve starts the status server, waits for the site, and then starts the MQTT server and the external broker
-// readers. This order lets operators see the status while the gateway is waiting.
+// serve starts the status server, waits for the site, and then starts the MQTT server and the bridges.
+// This order lets operators see the status while the gateway is waiting.
 func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	if err := a.status.Listen(); err != nil {
 		return listen.Explain(listen.KeyHTTP, err)
@@ -166,10 +167,7 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 	}
 	a.startSeed(ctx, parts)
 	server := a.newMQTT()
-	var err error
-	if a.readers, err = a.newReaders(a.ingest); err != nil {
-		return err
-	}
+	a.bridges.Begin(ctx)
 	if err := server.Listen(); err != nil {
 		return listen.Explain(listen.KeyMQTT, err)
 	}
@@ -186,7 +184,7 @@ func (a *Agent) serve(ctx context.Context, parts *supervisor) error {
 		parts.start(part.VirtualIP, a.site.VIP.Run) // stops after the MQTT server, so that devices see their connections close
 	}
 	parts.start(part.MQTT, a.site.WhileMember(server.Run))
-	parts.start(part.ExternalBrokers, a.site.WhileMember(a.readBrokers))
+	parts.start(part.Bridges, a.site.WhileMember(a.bridges.Run))
 	return nil
 }
 
@@ -196,6 +194,9 @@ const watchInterval = 5 * time.Second
 func (a *Agent) watch(ctx context.Context) error {
 	for {
 		a.upstream.Poll()
+		if !a.siteConfig.IsChanging() {
+			a.site.RememberUpstream()
+		}
 		a.retireStreams(ctx)
 		a.auditedFiles.Poll()
 		a.diskQuota.Measure()

@@ -9,6 +9,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"cistern/agent/config"
+	"cistern/agent/site"
 	"cistern/bridge/mqtt/fanout"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
@@ -32,7 +33,14 @@ func SideEffects(c config.Config) ([]string, error) {
 // sideEffects implements SideEffects for the config next. streams are those that exist now.
 func sideEffects(store *segstore.Store, streams []metadata.StreamConfig, sessions *table.Table, next *config.Config) (effects []string) {
 	for _, was := range streams {
-		if c, declared := next.Stream(was.Name); declared && c.Drains() && mayHaveLocalRecords(store, was) {
+		switch c, declared := next.Stream(was.Name); {
+		case !declared || !c.Drains():
+		case site.IsBridgesOnly(next, store):
+			if stored, ok := store.Stream(c.Name); ok && stored.Drains() && mayHaveRecords(store, was) {
+				effects = append(effects, fmt.Sprintf("with a bridge and no upstream, stream %q keeps its records only as long as its retention. "+
+					"If an upstream needs the older ones, add it first.", was.Name))
+			}
+		case mayHaveLocalRecords(store, was):
 			effects = append(effects, fmt.Sprintf("the records that stream %q has stored as local (drain = false) will be sent upstream. "+
 				"To send only new messages, route them to another stream.", was.Name))
 		}
@@ -49,11 +57,16 @@ func sideEffects(store *segstore.Store, streams []metadata.StreamConfig, session
 	return effects
 }
 
-// mayHaveLocalRecords reports whether a stream is not drained, and has records here or no replica here.
+// mayHaveLocalRecords reports whether a stream is not drained, and may have records.
 func mayHaveLocalRecords(store *segstore.Store, c metadata.StreamConfig) bool {
 	if stored, ok := store.Stream(c.Name); c.Drains() || ok && stored.Drains() {
 		return false
 	}
+	return mayHaveRecords(store, c)
+}
+
+// mayHaveRecords reports whether a stream has records here, or no replica here.
+func mayHaveRecords(store *segstore.Store, c metadata.StreamConfig) bool {
 	for n := range c.Partitions {
 		log := store.Log(metadata.PartitionID{Stream: c.Name, Partition: n})
 		if log == nil || log.StartOffset() < log.EndOffset() {

@@ -136,5 +136,5 @@ func (a *Agent) retireStreams(ctx context.Context) {
 	const timeLimit = time.Second // the next call continues
 	ctx, cancel := context.WithTimeout(ctx, timeLimit)
 	defer cancel()
-	a.upstream.Retirer.Poll(func(log *segstore.Log) int64 { return a.neededFrom(ctx, log) })
+	a.upstream.Retirer.Poll(func(log *segstore.Log) int64 { return a.bridges.NeededFrom(log.Partition(), a.neededFrom(ctx, log)) })
 }

@@ -27,7 +27,7 @@ func WriteMetrics(w io.Writer, d *api.Document, sets ...*metrics.Set) error {
 	e := new(exposition)
 	e.gateway(d)
 	e.uplink(&d.Uplink)
-	e.sources(d.Sources)
+	e.bridges(d.Bridges)
 	e.downlink(d.Downlink)
 	for _, s := range d.Streams {
 		for i := range s.Partitions {
@@ -113,7 +113,6 @@ func (e *exposition) uplink(u *status.Uplink) {
 	e.Add("cistern_drained_bytes_total", "Stored bytes the upstream has acknowledged.", u.Bytes)
 	e.Add("cistern_uplink_resent_records_total", "Records sent again although the upstream MQTT broker may already have had them.", u.Resent)
 	e.Add("cistern_uplink_reordered_records_total", "Records that the upstream MQTT broker accepted ahead of an earlier one of their topic.", u.Reordered)
-	e.Add("cistern_uplink_expired_records_total", "Records that a bridge did not send because their message expiry interval had passed.", u.Expired)
 	if u.Kind != "" {
 		e.Add("cistern_uplink_mode", "Always 1; the labels give the kind of upstream and the deduplication method.", 1, "kind", u.Kind, "mode", u.Mode)
 	}
@@ -125,15 +124,24 @@ func (e *exposition) uplink(u *status.Uplink) {
 	}
 }
 
-func (e *exposition) sources(all []api.Source) {
-	for _, s := range all {
-		e.Add("cistern_source_connected", "1 while the external broker is connected.", s.Connected, "url", s.URL)
-		e.Add("cistern_source_messages_total", "Messages read from the external broker.", s.Committed, "url", s.URL)
-		e.Add("cistern_source_looped_back_total", "The site's own records that came back from the external broker, and were not stored again.", s.LoopedBack, "url", s.URL)
-		const lost, help = "cistern_source_lost_total", "Messages of the external broker that never became records."
-		e.Add(lost, help, s.Rejected, "url", s.URL, "reason", "rejected")
-		e.Add(lost, help, s.DroppedQoS0, "url", s.URL, "reason", "qos0")
-		e.Add(lost, help, s.SkippedRetained, "url", s.URL, "reason", "retained")
+func (e *exposition) bridges(all []api.Bridge) {
+	const messages, messagesHelp = "cistern_bridge_messages_total", "Messages that have crossed a bridge."
+	const dropped, droppedHelp = "cistern_bridge_dropped_total", "Messages that a bridge has not passed on."
+	for _, b := range all {
+		e.Add("cistern_bridge_connected", "1 while a bridge is connected, on whichever gateway.", b.Connected, "bridge", b.Name)
+		if in := b.Inbound; in != nil {
+			e.Add(messages, messagesHelp, in.Committed, "bridge", b.Name, "direction", "in")
+			e.Add(dropped, droppedHelp, in.Rejected, "bridge", b.Name, "reason", "rejected")
+			e.Add(dropped, droppedHelp, in.DroppedQoS0, "bridge", b.Name, "reason", "qos0")
+			e.Add(dropped, droppedHelp, in.Unmatched, "bridge", b.Name, "reason", "unmatched")
+		}
+		if out := b.Outbound; out != nil {
+			e.Add(messages, messagesHelp, out.Sent, "bridge", b.Name, "direction", "out")
+			e.Add(dropped, droppedHelp, out.Unqueued, "bridge", b.Name, "reason", "unqueued")
+			e.Add(dropped, droppedHelp, out.Denied, "bridge", b.Name, "reason", "denied")
+			e.Add(dropped, droppedHelp, out.Missed, "bridge", b.Name, "reason", "missed")
+			e.Add("cistern_bridge_lag_records", "Records that a bridge has yet to pass, whether or not they match its rules.", out.Lag, "bridge", b.Name)
+		}
 	}
 }
 

@@ -270,7 +270,7 @@ func TestPublicAddressHidesDevices(t *testing.T) {
 	g.doc.MQTT.Problems = []problem.Problem{{Kind: problem.MessagesRejected, Client: "secret", Topic: "secret/x", Reason: "no route", Count: 1}}
 	await.NoError(t, json.Unmarshal([]byte(statusWithSecrets), &g.doc))
 	g.doc.Health = h.Update(&warn.Facts{Document: &g.doc, RetainedError: "secret/x", SessionError: "secret", Refusal: "secret", ReportError: "secret"})
-	for _, code := range []api.Code{api.SourceDown, api.ConfigInvalid, api.FallingBehind, api.DevicesOffline} {
+	for _, code := range []api.Code{api.BridgeDown, api.ConfigInvalid, api.FallingBehind, api.DevicesOffline} {
 		g.doc.Health = append(g.doc.Health, api.ActiveWarning{Warning: code.Warning(), Detail: "secret/x", Subject: api.Subject{Device: "secret"}})
 	}
 	g.doc.Summary = api.Summary{Text: "secret is offline.", Headline: "secret is offline."}

@@ -26,7 +26,7 @@ type Document struct {
 	Uplink  status.Uplink   `json:"uplink"`
 	MQTT    MQTT            `json:"mqtt"`
 	Kafka   *Kafka          `json:"kafka,omitempty"` // nil without a listener for Kafka clients
-	Sources []Source        `json:"sources"`
+	Bridges []Bridge        `json:"bridges"`
 	Traffic Traffic         `json:"traffic,omitzero"`
 	Process Process         `json:"process"`
 	Board   *Board          `json:"board,omitempty"` // nil until the first inspection
@@ -189,7 +189,7 @@ type MQTT struct {
 
 	DevicesOffline int64 `json:"devices_offline,omitempty"` // in the whole site: the devices that DevicesOffline warns about
 
-	ReceivedPerSecond float64 `json:"received_per_second"` // from devices and external brokers, in the last 30 seconds
+	ReceivedPerSecond float64 `json:"received_per_second"` // from devices and bridges, in the last 30 seconds
 
 	RejectedStored   int64             `json:"rejected_stored"` // messages in this gateway's stream cistern.rejected
 	ConnectsRejected int64             `json:"connects_rejected"`
@@ -217,11 +217,19 @@ type Listener struct {
 	Clients   int64  `json:"clients,omitempty"` // connected
 }
 
-// Source is an external MQTT broker from which the gateway reads.
-type Source struct {
-	status.MQTTSource
-	Reader string `json:"reader,omitempty"` // the gateway in the site that reads from it
+// Bridge is the status of a [[bridge]]. Only the gateway that runs it has Error, Inbound and Outbound.
+type Bridge struct {
+	Name      string                 `json:"name"`
+	URL       string                 `json:"url"`
+	Gateway   string                 `json:"gateway,omitempty"` // the gateway of the site that runs it
+	Connected bool                   `json:"connected"`
+	Error     string                 `json:"error,omitempty"` // why it is not connected, or can't store messages
+	Inbound   *status.BridgeInbound  `json:"inbound,omitempty"`
+	Outbound  *status.BridgeOutbound `json:"outbound,omitempty"`
 }
+
+// IsHere reports whether the status comes from the gateway that runs the bridge.
+func (b *Bridge) IsHere() bool { return b.Inbound != nil || b.Outbound != nil }
 
 // Process describes the resource usage of the gateway's process.
 type Process struct {
@@ -233,11 +241,13 @@ type Process struct {
 	CPUSeconds     float64 `json:"cpu_seconds"`
 }
 
-// Received returns the number of messages from devices and external brokers since the process started.
+// Received returns the number of messages from devices and bridges since the process started.
 func (d *Document) Received() int64 {
 	received := d.MQTT.Received
-	for i := range d.Sources {
-		received += d.Sources[i].Received
+	for _, b := range d.Bridges {
+		if b.Inbound != nil {
+			received += b.Inbound.Received
+		}
 	}
 	return received
 }

@@ -33,9 +33,13 @@ func (d *Document) WithoutDevices() *Document {
 		q.Reasons = allEdited(q.Reasons, func(r *Rejection) { redact(&r.Detail) })
 		q.Retries = allEdited(q.Retries, func(r *Retry) { redact(&r.Error) })
 	})
-	d.Sources = allEdited(d.Sources, func(s *Source) {
-		redact(&s.Error, &s.LastRejected)
-		s.Subscriptions = allEdited(s.Subscriptions, func(s *status.SourceSubscription) { redact(&s.Filter) })
+	d.Bridges = allEdited(d.Bridges, func(b *Bridge) {
+		redact(&b.Error)
+		b.Outbound = edited(b.Outbound, func(out *status.BridgeOutbound) { redact(&out.Stalled) })
+		b.Inbound = edited(b.Inbound, func(in *status.BridgeInbound) {
+			redact(&in.LastRejected)
+			in.Subscriptions = allEdited(in.Subscriptions, func(s *status.BridgeSubscription) { redact(&s.Filter) })
+		})
 	})
 	d.SiteConfig = edited(d.SiteConfig, func(c *SiteConfigState) {
 		c.Rejected = edited(c.Rejected, func(r *configdata.Rejection) { redact(&r.Reason) })

@@ -118,7 +118,7 @@ const (
 	RequestsRejected     Code = "REQUESTS_REJECTED"
 	QuotaExceeded        Code = "QUOTA_EXCEEDED"
 	ClientIDShared       Code = "CLIENT_ID_SHARED"
-	SourceDown           Code = "SOURCE_DOWN"
+	BridgeDown           Code = "BRIDGE_DOWN"
 	DevicesOffline       Code = "DEVICES_OFFLINE"
 	StateLost            Code = "STATE_LOST"
 	CommandsStalled      Code = "COMMANDS_STALLED"
@@ -219,7 +219,7 @@ var Definitions = []Definition{
 		"`cistern tail --stream cistern.dlq --from beginning` shows them, and `cistern drain skip cistern.dlq --to end` deletes them. Once the cause is fixed, resend them:", "cistern drain retry"},
 		Area: AreaUplink, Private: true},
 	{Warning: Warning{FallingBehind, Warn, "the uplink is not keeping up",
-		"Raise the reported limit, or publish less. Otherwise the backlog grows until the disk is full.", ""},
+		"Raise the reported limit, or publish less. Otherwise the backlog grows until the disk is full, unless their stream has drain = false.", ""},
 		Area: AreaUplink},
 	{Warning: Warning{DrainPaused, Warn, "the drain is paused",
 		"To send the backlog:", "cistern drain resume"},
@@ -245,12 +245,12 @@ var Definitions = []Definition{
 	{Warning: Warning{ClientIDShared, Warn, "two devices have the same client ID",
 		"Give each its own ID, or they will disconnect each other or miss commands. If a device has changed its user, run `cistern devices forget ID`.", ""},
 		Area: AreaDevices, Private: true},
-	{Warning: Warning{SourceDown, Warn, "an external MQTT broker can't be read",
-		"Check the broker, and [[mqtt.source]] or the bridge. The broker queues messages for this gateway up to its own limits.", ""},
+	{Warning: Warning{BridgeDown, Warn, "a bridge is not working",
+		"Check the broker, and its [[bridge]]. Outbound messages with QoS 1 or 2 wait as long as retention keeps them, and inbound ones up to the limits of the broker.", ""},
 		Area: AreaDevices, Private: true},
 	{Warning: Warning{DevicesOffline, Warn, "devices have stopped sending",
 		"Check the power and the network. If this is intended:", "cistern dismiss"},
-		Area: AreaDevices, Causes: []Code{DiskFull, SourceDown}, Private: true, Dismissible: true, One: "%s is offline", Many: "%s are offline"},
+		Area: AreaDevices, Causes: []Code{DiskFull, BridgeDown}, Private: true, Dismissible: true, One: "%s is offline", Many: "%s are offline"},
 	{Warning: Warning{StateLost, Warn, "clients may be missing data",
 		"Recreate or republish what is missing, and check that no removed user is back. This warning stays for a day, or until you run:", "cistern dismiss"},
 		Area: AreaDevices, Dismissible: true},
@@ -285,7 +285,7 @@ var Definitions = []Definition{
 		"This note clears when it is over.", ""},
 		Area: AreaGateway},
 	{Warning: Warning{NoUplinkConfigured, Info, "no upstream is configured",
-		"Set its address in [uplink.kafka] or [uplink.mqtt]: see docs/guides/upstream.md. Records are buffered until the disk is full.", ""},
+		"Set its address in [uplink.kafka] or [uplink.mqtt]: see docs/guides/upstream.md. Records are buffered until the disk is full, unless their stream has drain = false.", ""},
 		Area: AreaUplink},
 	{Warning: Warning{WriteBudgetExhausted, Info, "acknowledgments are throttled to spare the disk",
 		"For more throughput, have devices send several messages at a time, or raise daily_write_budget in [storage].", ""},

@@ -94,8 +94,8 @@ func printNotes(out io.Writer, c *config.Config, warnings []string, running, off
 	if offline && c.Uplink.Upstream() != config.UpstreamNone {
 		unchecked = append(unchecked, "the upstream ("+strings.Join(c.Uplink.Addresses(), ", ")+") accepts records")
 	}
-	for _, s := range c.MQTT.Sources {
-		unchecked = append(unchecked, "the gateway may read from "+s.URL)
+	for _, b := range c.Bridges {
+		unchecked = append(unchecked, "the bridge "+b.Name+" can connect to "+b.URL)
 	}
 	if c.IsSite() {
 		unchecked = append(unchecked, "the gateways of the site can reach each other")

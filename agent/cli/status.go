@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -146,8 +147,8 @@ func connectionLines(t *pairs, d *api.Document) {
 	if d.Site != nil && d.Site.VirtualIP != nil {
 		t.add("virtual IP", virtualIPLine(d.Site.VirtualIP))
 	}
-	for _, s := range d.Sources {
-		t.add("source", sourceLine(&s, d.Gateway.Name))
+	for _, b := range d.Bridges {
+		t.add("bridge", bridgeLine(&b))
 	}
 	t.add("uplink", uplinkLine(&d.Uplink))
 	for _, s := range d.Streams {
@@ -332,42 +333,35 @@ func commandsLine(s *status.Downlink) string {
 	return line
 }
 
-func sourceLine(s *api.Source, gateway string) string {
-	if !s.Connected && s.Reader != "" && s.Reader != gateway {
-		return s.URL + " is read by " + s.Reader
+func bridgeLine(b *api.Bridge) string {
+	line := b.Name + " is connected to " + b.URL
+	if !b.Connected {
+		line = b.Name + " is not connected to " + b.URL
 	}
-	state := "connected"
-	if !s.Connected {
-		state = "not connected"
+	if b.Gateway != "" {
+		line += " on " + b.Gateway
 	}
-	line := fmt.Sprintf("%s %s, %s", s.URL, state, human.Plural(s.Committed, "message"))
-	if s.Reader != "" {
-		line += ", read by " + s.Reader
-	}
+	in, out := cmp.Or(b.Inbound, new(status.BridgeInbound)), cmp.Or(b.Outbound, new(status.BridgeOutbound))
 	for _, n := range []struct {
 		count int64
 		text  string
 	}{
-		{s.SkippedRetained, "retained messages skipped"}, {s.LoopedBack, "came back from the uplink"}, {s.Rejected, "rejected"},
-		{s.DroppedQoS0, "with QoS 0 dropped"}, {s.SessionsLost, "sessions lost"},
+		{out.Sent, "sent"}, {out.Lag, "behind"}, {out.Unqueued, "not queued"}, {out.Denied, "denied"}, {out.Missed, "missed in gaps"},
+		{in.Committed, "received"}, {in.Unmatched, "outside the rules"}, {in.LoopedBack, "came back"}, {in.Rejected, "rejected"},
+		{in.DroppedQoS0, "with QoS 0 dropped"}, {in.SessionsLost, "sessions lost"},
 	} {
 		if n.count > 0 {
 			line += fmt.Sprintf(", %s %s", human.Count(n.count), n.text)
 		}
 	}
-	if s.LastRejected != "" {
-		line += "; last rejected: " + human.Printable(s.LastRejected)
+	if out.NoRetain {
+		line += "; the broker rejects the retain flag"
 	}
-	if s.Error != "" {
-		line += "; " + human.Printable(s.Error)
+	if in.LastRejected != "" {
+		line += "; last rejected: " + human.Printable(in.LastRejected)
 	}
-	for _, f := range s.Subscriptions {
-		switch {
-		case f.Error != "":
-			line += "; " + human.Printable(f.Filter+": "+f.Error)
-		case f.Granted && f.QoS == 0:
-			line += "; " + human.Printable(f.Filter+": QoS 0, so messages are lost while the gateway is not connected")
-		}
+	if reason := cmp.Or(b.Error, out.Limited); b.Connected && reason != "" { // otherwise the warning has it
+		line += "; " + human.Printable(reason)
 	}
 	return line
 }

@@ -8,7 +8,6 @@ import (
 	"cistern/agent/admin/basicauth"
 	"cistern/bridge/kafka/broker"
 	"cistern/bridge/mqtt"
-	"cistern/bridge/mqtt/source"
 	"cistern/bridge/record"
 	"cistern/firmware/board"
 	"cistern/firmware/card"
@@ -22,6 +21,7 @@ type Config struct {
 	Storage  Storage                 `toml:"storage"`
 	Streams  []metadata.StreamConfig `toml:"stream"`
 	MQTT     MQTT                    `toml:"mqtt"`
+	Bridges  []Bridge                `toml:"bridge"`
 	Kafka    broker.Listener         `toml:"kafka"`
 	Uplink   Uplink                  `toml:"uplink"`
 	Downlink Downlink                `toml:"downlink"`
@@ -61,7 +61,7 @@ const BudgetAuto = int64(metadata.WindowAuto) // a keyword has the same value in
 // records.
 const minSegments = 4
 
-// MQTT configures the MQTT server, message routing and external brokers.
+// MQTT configures the MQTT server and message routing.
 type MQTT struct {
 	mqtt.Limits
 	PasswordFile string          `toml:"password_file"` // users for all listeners, including [kafka]; "" for none
@@ -70,7 +70,6 @@ type MQTT struct {
 	Headers      []string        `toml:"headers"` // see HasHeader
 	Listeners    []mqtt.Listener `toml:"listener"`
 	Routes       []record.Route  `toml:"route"`
-	Sources      []source.Config `toml:"source"`
 }
 
 // HasHeader reports whether every record gets an optional header, such as record.HeaderID. If not, records

@@ -91,7 +91,7 @@ func (w *walker) table(path string, v, defaults reflect.Value) {
 	isEntry := strings.HasSuffix(path, "]")
 	set = set || !isEntry && w.d.isSet(path)
 	start := len(w.options)
-	w.options = append(w.options, Option{Path: path, Origin: w.origin(path, set), Scope: w.c.ScopeOf(path)})
+	w.options = append(w.options, Option{Path: path, Origin: w.origin(path, set), Scope: ScopeOf(path)})
 	var inner []declaration
 	for _, k := range optionsIn(path) {
 		if field := fieldOf(v, k.key); field.Kind() == reflect.Struct || isList(field) {
@@ -145,7 +145,7 @@ var identifyingOptions = []string{"mqtt.listener.address", "mqtt.route.filter", 
 
 func (w *walker) option(path string, v, defaults reflect.Value, k declaration) {
 	set, isSet := w.d.written[path]
-	o := Option{Path: path, Value: set.expanded, Origin: w.origin(path, isSet), Scope: w.c.ScopeOf(path)}
+	o := Option{Path: path, Value: set.expanded, Origin: w.origin(path, isSet), Scope: ScopeOf(path)}
 	atDefault := reflect.DeepEqual(v.Interface(), defaults.Interface()) && !slices.Contains(identifyingOptions, entryIndex.ReplaceAllString(path, ""))
 	switch {
 	case !isSet && atDefault && !w.all:

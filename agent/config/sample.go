@@ -67,9 +67,6 @@ var entryIndex = regexp.MustCompile(`\[\d+\]`)
 // optionsIn returns the options that table may contain.
 func optionsIn(table string) (keys []declaration) {
 	table = entryIndex.ReplaceAllString(table, "[0]")
-	if table == "mqtt.source[0].topics[0]" { // the sample declares the options of a topic rule only once
-		table = "uplink.mqtt.topics[0]"
-	}
 	all, _ := readSample()
 	for _, d := range all {
 		if d.table == table && !strings.HasSuffix(d.key, "]") {

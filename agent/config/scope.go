@@ -16,13 +16,9 @@ const (
 	PerHost                 // like PerGateway, for an address whose port may be copied
 )
 
-// withoutTopics is the scope of the uplink's client ID. A bridge uses one ID for the whole site. Otherwise
-// each gateway has its own connection.
-const withoutTopics = "per gateway without topics"
-
 // scopes maps the scope names in sample.toml to their values.
 var scopes = map[string]Scope{
-	"site-wide": SiteWide, "local": Local, "per gateway": PerGateway, "per gateway but for the port": PerHost, withoutTopics: PerGateway,
+	"site-wide": SiteWide, "local": Local, "per gateway": PerGateway, "per gateway but for the port": PerHost,
 }
 
 // cutScope splits an option's trailing comment in sample.toml into the allowed values and the scope.
@@ -34,17 +30,12 @@ func cutScope(comment string) (allowed, scope string) {
 	return allowed, scope
 }
 
-// ScopeOf returns the scope of an option or a table in this configuration, such as site.zone. Unknown ones are
-// SiteWide.
-func (c *Config) ScopeOf(path string) Scope {
+// ScopeOf returns the scope of an option or a table, such as site.zone. Unknown ones are SiteWide.
+func ScopeOf(path string) Scope {
 	for path != "" {
 		table, key := split(path)
 		for _, k := range optionsIn(table) {
-			switch {
-			case k.key != key || k.scope == "":
-			case k.scope == withoutTopics && len(c.Uplink.MQTT.Topics) > 0:
-				return SiteWide
-			default:
+			if k.key == key && k.scope != "" {
 				return scopes[k.scope]
 			}
 		}
@@ -53,12 +44,12 @@ func (c *Config) ScopeOf(path string) Scope {
 	return SiteWide
 }
 
-// PerGatewayOptions returns the options in the local config text whose scope in c is PerGateway or PerHost,
+// PerGatewayOptions returns the options in the local config text whose scope is PerGateway or PerHost,
 // with their values as written. The result is empty if text is not valid TOML.
-func (c *Config) PerGatewayOptions(text []byte) map[string]any {
+func PerGatewayOptions(text []byte) map[string]any {
 	values, _ := ParseValues("", text)
 	all := Flatten("", values)
-	maps.DeleteFunc(all, func(path string, _ any) bool { return c.ScopeOf(path) < PerGateway })
+	maps.DeleteFunc(all, func(path string, _ any) bool { return ScopeOf(path) < PerGateway })
 	return all
 }
 

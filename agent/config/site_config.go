@@ -104,7 +104,7 @@ func (l layer) remove(path string) {
 	for name := range inner {
 		l.remove(join(path, name))
 	}
-	if len(inner) > 0 || !isTable && new(Config).ScopeOf(path) != SiteWide {
+	if len(inner) > 0 || !isTable && ScopeOf(path) != SiteWide {
 		return
 	}
 	delete(table, key)
@@ -140,7 +140,7 @@ func (d *document) readSiteConfig(site *layer, local []layer, c *Config) {
 	next := *c
 	d.readTable("", site.values, reflect.ValueOf(&next).Elem())
 	for path := range Flatten("", site.values) {
-		d.require(next.ScopeOf(path) == SiteWide, path, "set it in each gateway's local config", "belongs to one gateway, and can't be set for the site")
+		d.require(ScopeOf(path) == SiteWide, path, "set it in each gateway's local config", "belongs to one gateway, and can't be set for the site")
 	}
 	next.Gateway = c.Gateway // the result must name the right data directory even after that error
 	*c = next

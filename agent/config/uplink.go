@@ -14,7 +14,6 @@ import (
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
-	"cistern/bridge/mqtt/topicmap"
 	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 )
@@ -29,7 +28,6 @@ type Uplink struct {
 	Hours          []string      `toml:"schedule"`
 	Schedule       []pace.Window // parsed from Hours
 	Linger         time.Duration `toml:"linger"` // see drain.Config
-	OmitsReports   bool          // a bridge sends no reports unless status.report is set
 	Proxy          Proxy         `toml:"proxy"`
 	Kafka          Kafka         `toml:"kafka"`
 	MQTT           MQTTUplink    `toml:"mqtt"`
@@ -126,25 +124,19 @@ type SASL struct {
 
 // MQTTUplink configures an upstream MQTT broker.
 type MQTTUplink struct {
-	URL              string          `toml:"url"`
-	ClientID         string          `toml:"client_id"` // "" for cistern-SITE-GATEWAY-ID
-	User             string          `toml:"user"`
-	PasswordFile     string          `toml:"password_file"`
-	Prefix           string          `toml:"prefix"`        // prepended to MQTT topics
-	Topics           topicmap.Rules  `toml:"topics"`        // makes the uplink a bridge; see Rules
-	Retain           bool            `toml:"retain"`        // messages keep their retain flag
-	CleanSession     bool            `toml:"clean_session"` // see source.Config
-	Unsubscribe      bool            `toml:"unsubscribe"`   // see StaleFilters
-	Protocol         client.Protocol `toml:"protocol"`
-	KeepAlive        time.Duration   `toml:"keep_alive"`
-	FallbackURLs     []string        `toml:"fallback_urls"`      // see source.Config
-	RemoteStateTopic string          `toml:"remote_state_topic"` // see source.Config
-	LocalStateTopic  string          `toml:"local_state_topic"`  // see source.Config
-	Space            string          `toml:"space"`              // replaces spaces in topics
-	QoS              byte            `toml:"qos"`
-	Window           int             `toml:"window"` // maximum number of unacknowledged messages
-	ALPN             string          `toml:"alpn"`   // see client.Config
-	TLS              certs.Client    `toml:"tls"`    // Enabled is set from the URL
+	URL          string          `toml:"url"`
+	ClientID     string          `toml:"client_id"` // "" for cistern-SITE-GATEWAY-ID
+	User         string          `toml:"user"`
+	PasswordFile string          `toml:"password_file"`
+	Prefix       string          `toml:"prefix"` // prepended to MQTT topics
+	Retain       bool            `toml:"retain"` // messages keep their retain flag
+	Protocol     client.Protocol `toml:"protocol"`
+	KeepAlive    time.Duration   `toml:"keep_alive"`
+	Space        string          `toml:"space"` // replaces spaces in topics
+	QoS          byte            `toml:"qos"`
+	Window       int             `toml:"window"` // maximum number of unacknowledged messages
+	ALPN         string          `toml:"alpn"`   // see client.Config
+	TLS          certs.Client    `toml:"tls"`    // Enabled is set from the URL
 }
 
 // Downlink configures the commands that the site reads from the Kafka cluster of its Uplink.

@@ -37,11 +37,10 @@ func (d *document) validate(c *Config) {
 	d.validateStreams(c.Streams)
 	d.validateListeners(c)
 	d.validateRouteOrder(c.MQTT.Routes)
-	d.validateBridge(c)
 	d.validateRoutes(c)
 	d.validateDownlink(c)
 	d.validateStorage(c)
-	d.validateSources(c)
+	d.validateBridges(c)
 	d.validateUplink(&c.Uplink)
 	d.validateProxy(&c.Uplink.Proxy)
 	d.validateSASL(&c.Uplink.Kafka)
@@ -278,27 +277,6 @@ func (d *document) validateRoutes(c *Config) {
 	}
 }
 
-func (d *document) validateSources(c *Config) {
-	seen := map[[2]string]bool{}
-	for i := range c.MQTT.Sources {
-		s, path := &c.MQTT.Sources[i], fmt.Sprintf("mqtt.source[%d]", i)
-		if s.ClientID == "" && c.IsSite() {
-			// All gateways use the same client ID, so whichever one reads from the broker next resumes the
-			// session.
-			s.ClientID = "cistern-" + c.Gateway.Site
-		}
-		session := [2]string{s.URL, s.ClientID}
-		d.require(s.ClientID == "" || !seen[session], path+".client_id", "", "is %q, which another source uses at %s; a broker allows only one connection with the same client_id", s.ClientID, s.URL)
-		seen[session] = true
-		d.validateBroker(path, s.URL, s.ClientID, s.User, s.PasswordFile, &s.TLS)
-		d.validateALPN(path, s.ALPN, s.TLS)
-		d.validateFallbacks(path, s.FallbackURLs, s.TLS)
-		d.validateStateTopics(path, s.LocalStateTopic, s.RemoteStateTopic)
-		d.validateTopics(path, s.Topics, topicmap.In, s.QoS)
-		d.require(len(s.Topics.Outbound()) == 0, path+".topics", "move it to topics in [uplink.mqtt]", `has a rule whose direction is not "in", but a source only reads`)
-	}
-}
-
 // maxSchedule is the maximum number of time spans in a schedule.
 const maxSchedule = 24
 
@@ -324,8 +302,6 @@ func (d *document) validateUplink(u *Uplink) {
 	d.validateTLS("uplink.kafka.tls", &u.Kafka.TLS)
 	d.validateBroker("uplink.mqtt", u.MQTT.URL, u.MQTT.ClientID, u.MQTT.User, u.MQTT.PasswordFile, &u.MQTT.TLS)
 	d.validateALPN("uplink.mqtt", u.MQTT.ALPN, u.MQTT.TLS)
-	d.validateFallbacks("uplink.mqtt", u.MQTT.FallbackURLs, u.MQTT.TLS)
-	d.validateStateTopics("uplink.mqtt", u.MQTT.LocalStateTopic, u.MQTT.RemoteStateTopic)
 	d.require(!strings.ContainsAny(u.MQTT.Prefix, "+#\x00") && !strings.HasPrefix(u.MQTT.Prefix, "$"), "uplink.mqtt.prefix", "",
 		"is %q; a topic must not contain + or #, or begin with $", u.MQTT.Prefix)
 	d.require(!strings.ContainsAny(u.MQTT.Space, "+#\x00"), "uplink.mqtt.space", "", "is %q; a topic must not contain + or #", u.MQTT.Space)
@@ -379,7 +355,7 @@ func (d *document) validateDownlink(c *Config) {
 		d.require(!reserved, "downlink.topic", example, "is %q, which is named like a status report or delivery receipt topic", down.Topic)
 	case UpstreamMQTT:
 		const problem = "needs Kafka as the upstream, since an MQTT broker can't keep commands safely"
-		const hint = `remove [downlink], and add a rule with direction = "in" to topics in [uplink.mqtt]: see docs/guides/bridges.md`
+		const hint = `remove [downlink], and add a [[bridge]] with direction = "in": see docs/guides/bridges.md`
 		d.fail("downlink.topic", hint, problem)
 	}
 	d.require(c.HasSiteName(), "gateway.site", `give the site a unique name, such as site = "plant-7" in [gateway]`,

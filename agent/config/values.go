@@ -145,7 +145,7 @@ func (d *document) readList(path string, values []any, into reflect.Value, k dec
 	for i, v := range values {
 		p, entry := fmt.Sprintf("%s[%d]", path, i), reflect.New(into.Type().Elem()).Elem()
 		if rule, isRule := entry.Addr().Interface().(*topicmap.Rule); isRule {
-			rule.QoS = inheritQoS
+			rule.Direction, rule.QoS = topicmap.Out, 1
 			if filter, short := v.(string); short {
 				v = map[string]any{"filter": filter}
 			}

@@ -354,8 +354,8 @@ var examples = []struct {
 		time.Sleep(2 * time.Minute)
 	}},
 	{"a source fails", standalone, func(s state) {
-		s.Sources = []api.Source{{MQTTSource: status.MQTTSource{URL: "mqtt://plc", Error: "mqtt://plc: connection refused", Loop: "mqtt://plc is also the uplink's broker",
-			Subscriptions: []status.SourceSubscription{{Filter: "#", Error: "not authorized"}}}}}
+		s.Sources = []api.Source{{BridgeInbound: status.BridgeInbound{URL: "mqtt://plc", Error: "mqtt://plc: connection refused", Loop: "mqtt://plc is also the uplink's broker",
+			Subscriptions: []status.BridgeSubscription{{Filter: "#", Error: "not authorized"}}}}}
 	}},
 	{"commands wait", standalone, func(s state) {
 		*s.Downlink = status.Downlink{FailingSeconds: 30, Error: "no permission", StalledSeconds: 30, Stalled: "the disk is full", AwaitsTime: true}

@@ -29,13 +29,13 @@ func (r *Reporter) Status() *api.Document {
 		Storage: r.storageStatus(),
 		Process: process.Status(),
 		MQTT:    api.MQTT{Listeners: []api.Listener{}},
-		Sources: []api.Source{},
+		Bridges: []api.Bridge{},
 
 		Violations: invariant.All(),
 		Incidents:  r.cfg.Incidents.All(),
 	}
 	if servers := r.cfg.Servers(); servers != nil {
-		d.MQTT, d.Sources = r.mqttStatus(servers), servers.Sources()
+		d.MQTT, d.Bridges = r.mqttStatus(servers), servers.Bridges()
 		d.Gateway.WebUI = servers.WebUI
 	}
 	if address := r.config.Kafka.Address; address != "" {

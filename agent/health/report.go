@@ -90,7 +90,7 @@ type Servers struct {
 	MQTT           *mqtt.Server
 	WebUI          string           // see api.Gateway.WebUI
 	WebAuth        *basicauth.Guard // for the web UI; nil if it requires no authentication
-	Sources        func() []api.Source
+	Bridges        func() []api.Bridge
 	RejectedStored int64 // messages in metadata.RejectedStream
 }
 

@@ -24,8 +24,8 @@ func zoneText(t time.Time) string {
 
 // ConfigFaults returns what is wrong with a config that is valid.
 func ConfigFaults(c *config.Config) (all []string) {
-	if len(c.MQTT.Listeners)+len(c.MQTT.Sources) == 0 && !c.IsSite() { // in a site, records come from other gateways
-		all = append(all, "there is neither a listener nor an [[mqtt.source]], so no records come in")
+	if len(c.MQTT.Listeners)+len(c.Bridges) == 0 && !c.IsSite() { // in a site, records come from other gateways
+		all = append(all, "there is neither a listener nor a [[bridge]], so no records come in")
 	}
 	if fault := zoneWarning(&c.Uplink); fault != "" {
 		all = append(all, fault)

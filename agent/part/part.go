@@ -27,19 +27,19 @@ const (
 
 // The parts, in shutdown order.
 var (
-	ExternalBrokers = ID{name: "external brokers", stage: Servers, cancelEarly: true}
-	MQTT            = ID{name: "mqtt", stage: Servers, cancelEarly: true}
-	VirtualIP       = ID{name: "virtual IP", stage: Servers}
-	Users           = ID{name: "users", stage: Servers}
-	AuditLog        = ID{name: "audit log", stage: Servers}
-	Sessions        = ID{name: "sessions", stage: Servers}
-	Commands        = ID{name: "commands", stage: Servers}
-	CommandReader   = ID{name: "command reader", stage: Servers, cancelEarly: true}
-	Kafka           = ID{name: "kafka", stage: Servers, cancelEarly: true}
-	Reports         = ID{name: "reports", stage: Servers, cancelEarly: true}
-	Roster          = ID{name: "roster", stage: Servers, cancelEarly: true}
-	Relay           = ID{name: "relay", stage: Servers}
-	Retained        = ID{name: "retained messages", stage: Servers}
+	Bridges       = ID{name: "bridges", stage: Servers, cancelEarly: true}
+	MQTT          = ID{name: "mqtt", stage: Servers, cancelEarly: true}
+	VirtualIP     = ID{name: "virtual IP", stage: Servers}
+	Users         = ID{name: "users", stage: Servers}
+	AuditLog      = ID{name: "audit log", stage: Servers}
+	Sessions      = ID{name: "sessions", stage: Servers}
+	Commands      = ID{name: "commands", stage: Servers}
+	CommandReader = ID{name: "command reader", stage: Servers, cancelEarly: true}
+	Kafka         = ID{name: "kafka", stage: Servers, cancelEarly: true}
+	Reports       = ID{name: "reports", stage: Servers, cancelEarly: true}
+	Roster        = ID{name: "roster", stage: Servers, cancelEarly: true}
+	Relay         = ID{name: "relay", stage: Servers}
+	Retained      = ID{name: "retained messages", stage: Servers}
 
 	DrainAssignments = ID{name: "drain assignments", stage: Uplink}
 	Drain            = ID{name: "drain", stage: Uplink}

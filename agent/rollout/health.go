@@ -41,8 +41,8 @@ const (
 type Flow struct {
 	Clients         map[string]int64 `json:"clients,omitempty"` // connected MQTT clients, by the port of their listener
 	HasKafkaClients bool             `json:"kafka_clients,omitempty"`
-	IdleSources     []string         `json:"idle_sources,omitempty"` // URLs of the external brokers that were not connected
-	HasSources      bool             `json:"has_sources,omitempty"`  // at least one was connected
+	IdleBridges     []string         `json:"idle_bridges,omitempty"` // the bridges that were not connected
+	HasBridges      bool             `json:"has_bridges,omitempty"`  // at least one was connected
 	Rejected        []string         `json:"rejected,omitempty"`     // clients and topics whose messages or subscriptions were rejected
 	Traffic         api.Traffic      `json:"traffic,omitzero"`
 	ChangesACL      bool             `json:"changes_acl,omitempty"` // if false, ACL denials are not blamed on the change
@@ -154,9 +154,9 @@ func (h *HealthCheck) missingInput(now *Flow, site siteState) string {
 	if before.HasKafkaClients && !now.HasKafkaClients {
 		return "no Kafka client has connected again"
 	}
-	for _, url := range now.IdleSources {
-		if before.HasSources && !slices.Contains(before.IdleSources, url) {
-			return "no gateway reads the broker " + url
+	for _, name := range now.IdleBridges {
+		if before.HasBridges && !slices.Contains(before.IdleBridges, name) {
+			return "the bridge " + name + " is not connected"
 		}
 	}
 	if len(before.Clients) == 0 && before.Traffic.Stored == api.Silent {
@@ -253,9 +253,10 @@ func (s siteState) flow() Flow {
 				f.Clients[portOf(l.Address)] += l.Clients
 			}
 		}
-		for _, source := range d.Sources {
-			connected[source.URL] = connected[source.URL] || source.Connected
-			f.HasSources = f.HasSources || source.Connected
+		for _, b := range d.Bridges {
+			isUp := b.Connected && b.IsHere()
+			connected[b.Name] = connected[b.Name] || isUp
+			f.HasBridges = f.HasBridges || isUp
 		}
 		if d.Uplink.State == status.UplinkUp {
 			f.Uplinks++
@@ -269,7 +270,7 @@ func (s siteState) flow() Flow {
 		f.Traffic = api.Traffic{Stored: max(f.Traffic.Stored, d.Traffic.Stored), Drained: max(f.Traffic.Drained, d.Traffic.Drained)}
 	}
 	maps.DeleteFunc(connected, func(_ string, is bool) bool { return is })
-	f.IdleSources = slices.Sorted(maps.Keys(connected))
+	f.IdleBridges = slices.Sorted(maps.Keys(connected))
 	for _, p := range s.rejections() {
 		f.Rejected = append(f.Rejected, problemNames(p)...)
 	}

@@ -26,7 +26,7 @@ func busyGateway(second int64) *api.Document {
 	d.Traffic = api.Traffic{Stored: api.Sporadic, Drained: api.Sporadic} // Observe finds that it is steady
 	d.MQTT.Listeners = []api.Listener{{Address: "[::]:1883", Clients: 5}, {Address: "[::]:8883", Clients: 2}}
 	d.MQTT.Problems = []problem.Problem{{Kind: problem.MessagesRejected, Client: "rogue-1", Topic: "secret"}}
-	d.Sources = []api.Source{{MQTTSource: status.MQTTSource{URL: "mqtt://a", Connected: true}}, {MQTTSource: status.MQTTSource{URL: "mqtt://dead"}}}
+	d.Sources = []api.Source{{BridgeInbound: status.BridgeInbound{URL: "mqtt://a", Connected: true}}, {BridgeInbound: status.BridgeInbound{URL: "mqtt://dead"}}}
 	d.Kafka = &api.Kafka{Clients: 1}
 	return d
 }

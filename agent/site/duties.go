@@ -284,15 +284,15 @@ func (s *Site) register(ctx context.Context) error {
 	}
 	r := metadata.Register{Name: c.Gateway.Name, Address: s.Address, Zone: c.Site.Zone, Version: s.cfg.Version,
 		StoreID: want.storeID, StoreIncarnation: want.storeIncarnation, Unclean: s.isUnclean(), Restored: s.skipped.Load() > 0 && s.isFirstRegistration(),
-		Orphans: s.owner.Orphans, Unreplicated: s.unreplicated()}
+		Orphans: s.owner.Orphans, Unreplicated: s.unreplicated(), BridgesOnly: s.bridgesOnly}
 	for _, stream := range c.Streams {
 		r.Streams = append(r.Streams, stream.Name)
 	}
 	want.refusesClients = s.cfg.RefusesClients()
-	if !want.refusesClients { // otherwise the other gateways take over its Kafka clients and sources
+	if !want.refusesClients { // otherwise the other gateways take over its Kafka clients and bridges
 		r.Kafka = c.Kafka.AdvertisedAddress(s.Address)
-		for _, src := range c.MQTT.Sources {
-			r.Sources = append(r.Sources, src.URL)
+		for _, b := range c.Bridges {
+			r.Bridges = append(r.Bridges, b.Name)
 		}
 	}
 	result, err := s.Propose(ctx, metadata.Change{Register: &r})

@@ -68,6 +68,7 @@ func (s *Site) Streams() (all []metadata.StreamConfig) {
 // local config does not have the stream, the options from before the change are used instead.
 func (s *Site) EffectiveConfig(c metadata.StreamConfig) metadata.StreamConfig {
 	own, ok := s.config.Stream(c.Name)
+	isOnlyBridged := ok && !s.needsBacklog()
 	if !ok {
 		own, ok = s.store.Stream(c.Name)
 	}
@@ -75,7 +76,11 @@ func (s *Site) EffectiveConfig(c metadata.StreamConfig) metadata.StreamConfig {
 		return c
 	}
 	c.Topic = own.Topic // the site gets a new topic only after the health check, which has to try it
-	return c.Safest(own)
+	c = c.Safest(own)
+	if isOnlyBridged {
+		c.SiteOnly = true
+	}
+	return c
 }
 
 // IsAvailable implements mqtt.Config.Available.

@@ -79,6 +79,8 @@ type Site struct {
 	Address string       // address of the site port, for other gateways
 	SaltKey []byte       // see users.Verifier
 
+	bridgesOnly bool // see IsBridgesOnly
+
 	cfg      Config
 	config   *config.Config
 	name     string // of this gateway
@@ -136,6 +138,7 @@ func Open(c Config) (*Site, error) {
 	s := &Site{cfg: c, config: c.Config, name: c.Config.Gateway.Name, store: c.Store, log: c.Logger,
 		random: rand.Uint64N(1 << 12), probing: map[metadata.NodeID]struct{}{}, exited: map[metadata.NodeID]uint64{}}
 	s.replicaError.Store("")
+	s.bridgesOnly = IsBridgesOnly(c.Config, c.Store)
 	open := s.open
 	if !c.Config.IsSite() {
 		open = s.openStandalone

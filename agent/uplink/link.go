@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"cistern/agent/config"
+	"cistern/bridge/drain/pace"
+	"cistern/bridge/mqtt/client"
 	"cistern/bridge/netutil/dialer"
 	"cistern/bridge/status"
 	"cistern/gossip/base/human"
@@ -81,6 +83,37 @@ func (o *Upstream) dial(ctx context.Context, network, address string) (net.Conn,
 	return o.network.Dial(ctx, network, address)
 }
 
+// sharedLinks holds the dialers of the bridges. Each has its own, so that a silent broker is not mistaken for a silent
+// upstream.
+type sharedLinks struct {
+	mu      sync.Mutex
+	dialers []*dialer.Dialer
+}
+
+// Share lets a bridge use the uplink. The dialer goes through the proxy, and its bytes count toward the limits.
+func (o *Upstream) Share() (client.Dialer, *pace.Limiter) {
+	d := &dialer.Dialer{Proxy: o.network.Proxy}
+	o.shared.mu.Lock()
+	defer o.shared.mu.Unlock()
+	o.shared.dialers = append(o.shared.dialers, d)
+	if u := &o.config.Uplink; u.BytesPerSecond == 0 && u.DailyBytes == 0 && len(u.Schedule) == 0 {
+		return d.Dial, nil // the upstream's ramp-up need not delay it
+	}
+	return d.Dial, o.limiter
+}
+
+// traffic is like dialer.Dialer.Traffic, for the upstream and the bridges together.
+func (o *Upstream) traffic() (sent, received int64) {
+	sent, received = o.network.Traffic()
+	o.shared.mu.Lock()
+	defer o.shared.mu.Unlock()
+	for _, d := range o.shared.dialers {
+		s, r := d.Traffic()
+		sent, received = sent+s, received+r
+	}
+	return sent, received
+}
+
 // addLink adds what is known about the link to the state that the sink reports.
 func (o *Upstream) addLink(u *status.Uplink) {
 	link := o.network.Link()
@@ -96,7 +129,7 @@ func (o *Upstream) pollLink() {
 	if o.config.Uplink.Upstream() == config.UpstreamKafka {
 		o.checkKafkaLink(&u, link, d)
 	}
-	sent, received := o.network.Traffic()
+	sent, received := o.traffic()
 	o.load.add(loadSample{now, link.Delivered, sent + received, link.Saturated})
 	o.silence.markIfSilent(&u, link, now)
 	o.Drain.SampleBacklogs(u)

@@ -13,21 +13,20 @@ import (
 )
 
 // CheckUplink returns an error if the uplink's templates, certificates or password files can't be used.
-func (o *Upstream) CheckUplink() (err error) {
-	if o.config.Uplink.Upstream() != config.UpstreamNone {
-		_, err = o.newSink()
-	}
+func (o *Upstream) CheckUplink() error {
+	_, err := o.newSink()
 	return err
 }
 
-// newSink returns the sink for the configured kind of upstream. It does not connect yet.
+// newSink sets up the proxy, and returns the sink for the upstream, or nil if there is none. It does not connect yet.
 func (o *Upstream) newSink() (sink drain.Sink, err error) {
 	if o.network.Proxy, err = openProxy(o.cfg.Credentials, &o.config.Uplink.Proxy); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	if o.config.Uplink.Upstream() == config.UpstreamMQTT {
+	switch o.config.Uplink.Upstream() {
+	case config.UpstreamMQTT:
 		sink, err = o.newMQTTSink()
-	} else {
+	case config.UpstreamKafka:
 		sink, err = o.newKafkaSink()
 	}
 	if err != nil {
@@ -117,12 +116,8 @@ func (o *Upstream) newMQTTSink() (drain.Sink, error) {
 	c := mqttsink.Config{
 		URL: m.URL, ClientID: o.ClientID(), User: m.User,
 		Prefix: m.Prefix, Space: m.Space, QoS: m.QoS, Window: m.Window, Dial: o.dial, Logger: o.log,
-		Origin: o.cfg.Origin, ALPN: m.ALPN, Protocol: m.Protocol, Topics: m.Rules(), Current: o.isCurrent, LogEnd: o.logEnd,
-		KeepAlive: m.KeepAlive, FallbackURLs: m.FallbackURLs, StateTopic: m.RemoteStateTopic,
+		Origin: o.cfg.Origin, ALPN: m.ALPN, Protocol: m.Protocol, KeepAlive: m.KeepAlive, Current: o.cfg.IsRetained,
 		Retain: m.Retain && !o.config.Uplink.Envelope, // an envelope is never empty, so it could not delete a retained message
-	}
-	if m.IsBridge() {
-		c.Role, c.Restorable = o.bridgeRole, o.restorable
 	}
 	creds, err := o.cfg.Credentials.Open(m.TLS, m.PasswordFile)
 	if err != nil {
@@ -146,9 +141,6 @@ func (o *Upstream) IsV311() bool {
 
 // Poster returns the sender of reports to the upstream, or nil if none are sent.
 func (o *Upstream) Poster() drain.Poster {
-	if o.config.Uplink.OmitsReports {
-		return nil
-	}
 	poster, _ := o.sink.(drain.Poster)
 	return poster
 }

@@ -15,7 +15,6 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/rebatch"
-	"cistern/bridge/mqtt/client"
 	"cistern/bridge/netutil/dialer"
 	"cistern/bridge/record"
 	"cistern/bridge/status"
@@ -35,7 +34,7 @@ type Config struct {
 	ExpectsTime func() bool                             // see drain.Config
 	Origin      func() string                           // see record.Origin
 	InstanceID  string                                  // identifies this data directory on this host
-	Retained    Retained                                // not used before Start
+	IsRetained  func(topic string, payload []byte) bool // see mqttsink.Config.Current
 	Credentials *certs.CredentialSet
 	Now         func() time.Time // for the uplink's schedule and daily budget; nil means time.Now
 	Logger      *slog.Logger
@@ -75,18 +74,18 @@ type Upstream struct {
 	site         Site
 	log          *slog.Logger
 	sink         drain.Sink    // nil without an uplink
-	limiter      *pace.Limiter // nil without an uplink
+	limiter      *pace.Limiter // also for bridges
 	network      dialer.Dialer // opens all connections of the uplink
-	testDial     dialFunc      // replaces network.Dial; nil outside tests
+	shared       sharedLinks
+	testDial     dialFunc // replaces network.Dial; nil outside tests
 	load         linkLoad
 	silence      silence
-	peersDown    int                               // see hasPeerFailed; used only by Poll
-	peerFailedAt atomic.Pointer[time.Time]         // when it last returned true
-	dlq          *dlq                              // empty before Open
-	ages         timeCache                         // of the first undrained records
-	lastDrained  timeCache                         // of the last drained records
-	subscriber   atomic.Pointer[client.Subscriber] // nil until StartBridge is called
-	replaying    chan struct{}                     // holds a value while a replay runs here
+	peersDown    int                       // see hasPeerFailed; used only by Poll
+	peerFailedAt atomic.Pointer[time.Time] // when it last returned true
+	dlq          *dlq                      // empty before Open
+	ages         timeCache                 // of the first undrained records
+	lastDrained  timeCache                 // of the last drained records
+	replaying    chan struct{}             // holds a value while a replay runs here
 }
 
 // New returns an Upstream. Until Open is called, it can only check the uplink's config.
@@ -119,7 +118,7 @@ func (o *Upstream) Open() error {
 	if err := o.startSessions(o.store.Logs()); err != nil {
 		return err
 	}
-	if err := o.releaseDrained(); err != nil || o.config.Uplink.Upstream() == config.UpstreamNone {
+	if err := o.releaseDrained(); err != nil {
 		return err
 	}
 	return o.openDrain()
@@ -131,6 +130,9 @@ func (o *Upstream) openDrain() error {
 		return err
 	}
 	o.sink, o.limiter = sink, o.newLimiter(sink)
+	if sink == nil {
+		return nil
+	}
 	o.Drain = drain.New(o.drainConfig())
 	o.advanceRetries() // before other logs can add to the DLQ; see removeUndrained
 	o.Cursors.update() // a standalone gateway has already assigned its partitions
@@ -289,8 +291,11 @@ func (o *Upstream) newLimiter(sink drain.Sink) *pace.Limiter {
 	return pace.New(pace.Config{
 		BytesPerSecond: u.BytesPerSecond, LiveFirst: u.Order == config.OrderLiveFirst,
 		Schedule: u.Schedule, DailyBytes: u.DailyBytes, RampUp: o.config.Internal.RampUp,
-		Load: counts.load, Save: counts.save, Wire: o.network.Traffic, Now: o.cfg.Now,
+		Load: counts.load, Save: counts.save, Wire: o.traffic, Now: o.cfg.Now,
 		Uplink: func() (time.Time, bool) {
+			if sink == nil {
+				return time.Time{}, false
+			}
 			s := sink.Uplink()
 			return s.Since, s.State == status.UplinkUp
 		},

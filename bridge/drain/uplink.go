@@ -22,6 +22,8 @@ import (
 //
 // Init must be called first. After that, all methods are safe for concurrent use.
 type UplinkState[T any] struct {
+	Name string // for the log; Init sets it to "uplink"
+
 	now    func() time.Time
 	logger *slog.Logger
 	wake   chan struct{} // signaled by RetryNow
@@ -37,7 +39,7 @@ type UplinkState[T any] struct {
 // Init initializes the uplink in the off state. u provides the fields that are known without a connection,
 // such as Brokers.
 func (s *UplinkState[T]) Init(now func() time.Time, logger *slog.Logger, u status.Uplink) {
-	s.now, s.logger, s.state = now, logger, u
+	s.Name, s.now, s.logger, s.state = "uplink", now, logger, u
 	s.state.State, s.state.Since = status.UplinkOff, now()
 	s.wake, s.changed = make(chan struct{}, 1), make(chan struct{})
 }
@@ -62,7 +64,7 @@ func (s *UplinkState[T]) SetState(state string, err error) {
 	}
 	if state == status.UplinkDown && s.logged != state {
 		s.logged = state
-		s.logger.Warn("uplink is down", "error", reasonText(err))
+		s.logger.Warn(s.Name+" is down", "error", reasonText(err))
 	}
 	s.enter(state)
 }
@@ -78,7 +80,7 @@ func (s *UplinkState[T]) Up(conn T, update func(*status.Uplink), log ...any) {
 	update(&s.state)
 	if s.logged != status.UplinkUp {
 		s.logged = status.UplinkUp
-		s.logger.Info("uplink is up", log...)
+		s.logger.Info(s.Name+" is up", log...)
 	}
 	s.enter(status.UplinkUp)
 }

@@ -71,7 +71,7 @@ func (c *conn) rejectLoop(p *packet.Subscribe) error {
 		if c.removeSubscription(filter) { // otherwise the session would resume delivering after every CONNECT
 			_ = c.saveSubscriptions() // it logs its error
 		}
-		reason := fmt.Sprintf("it subscribes to %q, and [[mqtt.source]] reads such topics from its broker, %s", displayName(filter), url)
+		reason := fmt.Sprintf("it subscribes to %q, and a [[bridge]] reads such topics from its broker, %s", displayName(filter), url)
 		c.report(problem.Problem{Kind: problem.BridgeLoop, Reason: reason})
 		c.end(packet.ImplementationSpecificError, reason)
 		return errEnded

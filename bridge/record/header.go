@@ -38,6 +38,7 @@ const (
 // Headers that other packages add.
 const (
 	HeaderSource   = "cistern.source"   // URL of the upstream broker, if the record was read from it and must not be sent back
+	HeaderBridge   = "cistern.bridge"   // name of the bridge that brought the message in, and does not send it back
 	HeaderSnapshot = "cistern.snapshot" // "1" if an external broker retained the message before the gateway subscribed, so its age is unknown
 	HeaderReplayed = "cistern.replayed" // ID of the replay that resent the record upstream
 	HeaderID       = "cistern.id"       // log, branch and offset; see id.go

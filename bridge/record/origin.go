@@ -48,3 +48,6 @@ func IsFrom(r *batch.Record, url string) bool {
 	from := header(r, HeaderSource)
 	return from != nil && string(from) == url
 }
+
+// BridgeOf returns the value of [HeaderBridge], or "".
+func BridgeOf(r *batch.Record) string { return string(header(r, HeaderBridge)) }

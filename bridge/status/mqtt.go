@@ -70,24 +70,36 @@ type Subscription struct {
 	QoS    byte   `json:"qos"`
 }
 
-// MQTTSource is the state of an MQTT source, as shown by `cistern status --json`. The counters are reset
-// when the process starts.
-type MQTTSource struct {
-	URL            string               `json:"url"`
-	Connected      bool                 `json:"connected"`
+// BridgeOutbound describes the messages that a bridge has sent since it started on this gateway.
+type BridgeOutbound struct {
+	Sent     int64 `json:"sent"`
+	Lag      int64 `json:"lag"`      // records that the bridge has yet to pass, whether or not they match its rules
+	Unqueued int64 `json:"unqueued"` // messages that had expired, or that don't wait during an outage
+	Denied   int64 `json:"denied"`   // messages that the broker does not accept
+	Missed   int64 `json:"missed"`   // records that were gone before the bridge could read them
+
+	Stalled  string `json:"stalled,omitempty"`   // why the next message has failed
+	Limited  string `json:"limited,omitempty"`   // which limit in [uplink] keeps the bridge from sending
+	NoRetain bool   `json:"no_retain,omitempty"` // the broker rejects retained messages, so they are sent without the flag
+}
+
+// BridgeInbound describes the messages that a bridge has received since it started on this gateway.
+type BridgeInbound struct {
+	Connected      bool                 `json:"-"`
 	ConnectedSince time.Time            `json:"connected_since,omitzero"`
 	Protocol       string               `json:"protocol,omitempty"` // used by the last connection
 	SessionPresent bool                 `json:"session_present"`    // the broker still had the session when the gateway connected
 	SessionsLost   int64                `json:"sessions_lost"`      // sessions that the broker lost, along with their queued messages
-	Subscriptions  []SourceSubscription `json:"subscriptions"`
+	Subscriptions  []BridgeSubscription `json:"subscriptions"`
 
-	Error     string `json:"error,omitempty"` // LastError while disconnected, otherwise Waiting
-	LastError string `json:"-"`               // never cleared
-	Waiting   string `json:"-"`               // why the gateway cannot store messages right now, if it cannot
+	Error     string `json:"-"` // LastError while disconnected, otherwise Waiting
+	LastError string `json:"-"` // never cleared
+	Waiting   string `json:"-"` // why the gateway cannot store messages right now, if it cannot
 
 	Received        int64  `json:"received"`
 	Committed       int64  `json:"messages"`
 	SkippedRetained int64  `json:"skipped_retained"` // retained messages sent after SUBSCRIBE whose value the site already has
+	Unmatched       int64  `json:"unmatched"`        // messages that no rule lets in
 	LoopedBack      int64  `json:"looped_back"`      // the site's own records, which are not stored again
 	Rejected        int64  `json:"rejected"`         // messages that were acknowledged but cannot be stored as records
 	DroppedQoS0     int64  `json:"dropped_qos0"`     // QoS 0 messages that the gateway rejected
@@ -97,8 +109,8 @@ type MQTTSource struct {
 	Loop string `json:"loop,omitempty"` // set if the site's own records could come back unrecognized
 }
 
-// SourceSubscription is one of a source's topic filters, with the broker's response to it.
-type SourceSubscription struct {
+// BridgeSubscription is one of a bridge's topic filters, with the broker's response to it.
+type BridgeSubscription struct {
 	Filter  string `json:"filter"`
 	Granted bool   `json:"granted"`
 	QoS     byte   `json:"qos"`             // the granted QoS

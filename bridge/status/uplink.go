@@ -31,9 +31,6 @@ type Uplink struct {
 	// count from when the sink started.
 	Resent    int64 `json:"records_resent,omitempty"`
 	Reordered int64 `json:"records_reordered,omitempty"`
-	// Expired counts the records that an MQTT bridge did not send because their message expiry interval had
-	// elapsed.
-	Expired int64 `json:"records_expired,omitempty"`
 	// ClockAheadSeconds is the gateway's time minus the upstream's, or 0 if unknown.
 	ClockAheadSeconds int64 `json:"clock_ahead_seconds,omitempty"`
 	// Fallbacks lists the fallbacks in use because the upstream lacks some feature.
@@ -62,7 +59,6 @@ type Uplink struct {
 const (
 	UplinkNone       = "none"       // not configured
 	UplinkOff        = "off"        // not running
-	UplinkStandby    = "standby"    // not connected, because another gateway in the site is using the bridge's only client ID
 	UplinkConnecting = "connecting" // the first attempt, or a check after a failure
 	UplinkUp         = "up"         // a request got a response recently
 	UplinkDown       = "down"       // the last attempt failed, or the upstream is unresponsive

@@ -46,8 +46,8 @@ func (d *draft) apply(c *metadata.Change) metadata.Result {
 		return d.reassign(c.Reassign)
 	case c.PutDrain != nil:
 		return d.putDrain(c.PutDrain)
-	case c.AssignSource != nil:
-		return d.assignSource(c.AssignSource)
+	case c.AssignBridge != nil:
+		return d.assignBridge(c.AssignBridge)
 	case c.AssignDrain != nil:
 		return d.assignDrain(c.AssignDrain)
 	case c.PutDrains != nil:

@@ -75,7 +75,7 @@ func Decide(now time.Time, img *metadata.Image, live []Liveness, p Policy) []met
 	}
 	d.leaders()
 	d.resumes()
-	d.sources()
+	d.bridges()
 	d.drainers()
 	if !d.rescue() { // a second reassignment of the same partition would be rejected
 		d.replicas()

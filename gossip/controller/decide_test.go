@@ -237,12 +237,12 @@ func TestDecideMovesLeadersFromFailingDisk(t *testing.T) {
 	}
 }
 
-// A source's reader is replaced if its disk fails, unless all other disks are failing too.
-func TestDecideMovesSourceFromFailingDisk(t *testing.T) {
+// A bridge's reader is replaced if its disk fails, unless all other disks are failing too.
+func TestDecideMovesBridgeFromFailingDisk(t *testing.T) {
 	s := newSite(t)
 	for _, name := range []string{"a", "b"} {
 		r := s.registration(name)
-		r.Sources = []string{"mosquitto"}
+		r.Bridges = []string{"mosquitto"}
 		s.do(metadata.Change{Register: r})
 		s.decide(0)
 	}
@@ -256,47 +256,47 @@ func TestDecideMovesSourceFromFailingDisk(t *testing.T) {
 		for _, c := range Decide(time.UnixMilli(0), s.img, live, DefaultPolicy()) {
 			s.do(c)
 		}
-		if got := s.img.Sources["mosquitto"]; got != step.want {
-			t.Fatalf("%+v: gateway %d reads the source", step, got)
+		if got := s.img.Bridges["mosquitto"]; got != step.want {
+			t.Fatalf("%+v: gateway %d reads the bridge", step, got)
 		}
 	}
 }
 
-func TestDecideSources(t *testing.T) {
+func TestDecideBridges(t *testing.T) {
 	s := newSite(t, "a")
 	reader := func(name string) {
 		r := s.registration(name)
-		r.Sources = []string{"mosquitto"}
+		r.Bridges = []string{"mosquitto"}
 		s.do(metadata.Change{Register: r})
 	}
 	reader("b")
 	s.decide(0)
-	if s.img.Sources["mosquitto"] != 2 {
-		t.Fatalf("sources are read by %v, want gateway 2", s.img.Sources)
+	if s.img.Bridges["mosquitto"] != 2 {
+		t.Fatalf("bridges are read by %v, want gateway 2", s.img.Bridges)
 	}
 	for i := range 6 {
 		reader(fmt.Sprint("r", i))
 	}
 	if due := s.decide(0); len(due) != 0 {
-		t.Fatalf("got %+v, want the live gateway to keep the source", due)
+		t.Fatalf("got %+v, want the live gateway to keep the bridge", due)
 	}
 	s.decide(0, 2)
-	next := s.img.Sources["mosquitto"]
+	next := s.img.Bridges["mosquitto"]
 	if next < 3 {
-		t.Fatalf("after the death of gateway 2: sources are read by %v, want another gateway that has the source", s.img.Sources)
+		t.Fatalf("after the death of gateway 2: bridges are read by %v, want another gateway that has the bridge", s.img.Bridges)
 	}
-	s.registerAgain("b") // registers without sources
+	s.registerAgain("b") // registers without bridges
 	s.do(metadata.Change{Evacuate: &metadata.Evacuate{Node: next, On: true}})
 	s.decide(0)
-	if n := s.img.Sources["mosquitto"]; n == next || n < 3 {
-		t.Fatalf("the source is read by %d, want a gateway other than %d, which is evacuated", n, next)
+	if n := s.img.Bridges["mosquitto"]; n == next || n < 3 {
+		t.Fatalf("the bridge is read by %d, want a gateway other than %d, which is evacuated", n, next)
 	}
 	for i := range 6 {
-		s.start(fmt.Sprint("r", i)) // no gateway is configured with the source anymore
+		s.start(fmt.Sprint("r", i)) // no gateway is configured with the bridge anymore
 	}
 	s.decide(0)
-	if len(s.img.Sources) != 0 {
-		t.Fatalf("sources are read by %v, want none", s.img.Sources)
+	if len(s.img.Bridges) != 0 {
+		t.Fatalf("bridges are read by %v, want none", s.img.Bridges)
 	}
 }
 

@@ -16,7 +16,7 @@ type draft struct {
 	at             int64
 	generationStep int32 // how far epochs advance if the change begins a cluster generation
 
-	ownMembers, ownStreams, ownDrains, ownSources, ownClocks bool
+	ownMembers, ownStreams, ownDrains, ownBridges, ownClocks bool
 }
 
 func newDraft(img *metadata.Image, index uint64, at int64) *draft {
@@ -49,8 +49,8 @@ func (d *draft) drains() map[metadata.PartitionID]metadata.Drain {
 	return own(&d.img.Drains, &d.ownDrains)
 }
 
-func (d *draft) sources() map[string]metadata.NodeID {
-	return own(&d.img.Sources, &d.ownSources)
+func (d *draft) bridges() map[string]metadata.NodeID {
+	return own(&d.img.Bridges, &d.ownBridges)
 }
 
 func (d *draft) clocks() map[string]metadata.Clock {

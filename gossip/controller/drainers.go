@@ -13,7 +13,6 @@ const (
 	UplinkUnknown Uplink = iota // not announced; no decision depends on it
 	UplinkUp                    // the upstream has recently responded to a request
 	UplinkDown                  // the uplink is not configured, not working, or not tried yet
-	UplinkStandby               // a bridge that connects only when this gateway becomes a drainer
 )
 
 // drainers assigns each partition a drainer with a working uplink.
@@ -63,24 +62,6 @@ func (d *decider) drainer(p *metadata.PartitionState, current metadata.NodeID, l
 		eligible := n != current && mayLead(d.img, p, n) && d.connected(n)
 		if eligible && (best == current || load[n] < load[best]) {
 			best = n
-		}
-	}
-	if best == current {
-		return d.standby(p, current)
-	}
-	return best
-}
-
-// standby returns the gateway that has waited longest to try its uplink, or else the current drainer. Nothing
-// is known about a standby uplink, and the upstream itself may be down, so each gateway gets at most one turn
-// per DrainBackAfter.
-func (d *decider) standby(p *metadata.PartitionState, current metadata.NodeID) metadata.NodeID {
-	best, longest := current, d.policy.DrainBackAfter
-	for _, n := range slices.Sorted(slices.Values(p.ISR)) {
-		l := d.liveness(n)
-		isEligible := l.Alive && mayLead(d.img, p, n) && !d.img.Members[n].Evacuated
-		if isEligible && l.Uplink == UplinkStandby && l.UplinkFor > longest {
-			best, longest = n, l.UplinkFor
 		}
 	}
 	return best

@@ -20,7 +20,7 @@ func FuzzApply(f *testing.F) {
 		{{AlterPartition: &metadata.AlterPartition{Partition: s0, Leader: 1, ISR: []metadata.NodeID{1}, Incarnations: []uint64{1}}}},
 		{{Reassign: &metadata.Reassign{Partition: s0, PartitionEpoch: AnyEpoch, Replicas: []metadata.NodeID{3, 4}}}},
 		{{Evacuate: &metadata.Evacuate{Node: 1, On: true}}, {Elect: &metadata.Elect{Partition: s0, Node: 1, Unclean: true}}},
-		{{PutDrain: &metadata.PutDrain{Partition: s0, Cursor: []byte("x")}}, {AssignSource: &metadata.AssignSource{Source: "m", Node: 1}}},
+		{{PutDrain: &metadata.PutDrain{Partition: s0, Cursor: []byte("x")}}, {AssignBridge: &metadata.AssignBridge{Bridge: "m", Node: 1}}},
 		{{AssignDrain: &metadata.AssignDrain{Partition: s0, Node: 2}}, {PutDrains: &metadata.PutDrains{Drains: []metadata.PutDrain{{Partition: s0, Epoch: 1}, {}}}}},
 		{{AssignDrain: &metadata.AssignDrain{Partition: s0, Node: 2}}, {Fence: &metadata.Fence{Node: 2, Incarnation: 1}}, {PutClock: &metadata.PutClock{Boot: "b", Node: 1, BootAt: 5}}},
 	} {

@@ -25,9 +25,9 @@ func ValidateImage(img *metadata.Image) error {
 		names[m.Name] = n
 	}
 	if exceedsLimits(img) {
-		return fmt.Errorf("%d members, %d streams, %d partitions, %d sources: too many", len(img.Members), len(img.Streams), countPartitions(img), len(img.Sources))
+		return fmt.Errorf("%d members, %d streams, %d partitions, %d bridges: too many", len(img.Members), len(img.Streams), countPartitions(img), len(img.Bridges))
 	}
-	if err := cmp.Or(checkDrains(img), checkClocks(img), checkSources(img)); err != nil {
+	if err := cmp.Or(checkDrains(img), checkClocks(img), checkBridges(img)); err != nil {
 		return err
 	}
 	for name, s := range img.Streams {
@@ -44,13 +44,13 @@ func ValidateImage(img *metadata.Image) error {
 	return err
 }
 
-// exceedsLimits reports whether an image has too many members, streams, partitions or sources.
+// exceedsLimits reports whether an image has too many members, streams, partitions or bridges.
 func exceedsLimits(img *metadata.Image) bool {
 	switch {
 	case len(img.Members) > metadata.MaxMembers,
 		len(img.Streams) > metadata.MaxStreams,
 		countPartitions(img) > MaxPartitions,
-		len(img.Sources) > MaxSources:
+		len(img.Bridges) > MaxBridges:
 		return true
 	}
 	return false
@@ -92,10 +92,10 @@ func checkClocks(img *metadata.Image) error {
 	return nil
 }
 
-func checkSources(img *metadata.Image) error {
-	for s, n := range img.Sources {
+func checkBridges(img *metadata.Image) error {
+	for s, n := range img.Bridges {
 		if _, ok := img.Members[n]; !ok {
-			return fmt.Errorf("source %q is read by %d, which is not a member", s, n)
+			return fmt.Errorf("bridge %q is read by %d, which is not a member", s, n)
 		}
 	}
 	return nil

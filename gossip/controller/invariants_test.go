@@ -21,8 +21,8 @@ func TestValidateImage(t *testing.T) {
 		"unused ID":                         func(img *metadata.Image, _ *state) { img.NextID = 3 },
 		"no incarnation":                    member(1, func(m *metadata.Member) { m.Incarnation = 0 }),
 		"duplicate name":                    member(1, func(m *metadata.Member) { m.Name = "b" }),
-		"too many sources":                  func(img *metadata.Image, _ *state) { img.Sources = manySources() },
-		"source read by an unknown gateway": func(img *metadata.Image, _ *state) { img.Sources["x"] = 9 },
+		"too many bridges":                  func(img *metadata.Image, _ *state) { img.Bridges = manyBridges() },
+		"bridge read by an unknown gateway": func(img *metadata.Image, _ *state) { img.Bridges["x"] = 9 },
 		"drain without partition":           func(img *metadata.Image, _ *state) { img.Drains[part("x", 0)] = metadata.Drain{} },
 		"drain of a later epoch":            func(img *metadata.Image, _ *state) { img.Drains[s0] = metadata.Drain{LeaderEpoch: 9} },
 		"unknown drainer":                   func(img *metadata.Image, _ *state) { img.Drains[s0] = metadata.Drain{Node: 9} },
@@ -71,9 +71,9 @@ func TestValidateImage(t *testing.T) {
 	}
 }
 
-func manySources() map[string]metadata.NodeID {
+func manyBridges() map[string]metadata.NodeID {
 	out := map[string]metadata.NodeID{}
-	for i := range MaxSources + 1 {
+	for i := range MaxBridges + 1 {
 		out[string(rune('a'+i))] = 1
 	}
 	return out

@@ -69,9 +69,9 @@ func (d *draft) removeMember(r *metadata.RemoveMember) metadata.Result {
 	}
 	d.recordDiskLoss(&m)
 	delete(d.members(), m.ID)
-	for name, n := range d.old.Sources {
+	for name, n := range d.old.Bridges {
 		if n == m.ID {
-			delete(d.sources(), name)
+			delete(d.bridges(), name)
 		}
 	}
 	pl := newPlacement(d.img, replicaCandidates(d.img), 0)
@@ -92,7 +92,7 @@ func Promote(img *metadata.Image, name string) *metadata.Image {
 	m.Evacuated = false
 	d := newDraft(img, img.Index, 0)
 	d.img.Members = map[metadata.NodeID]metadata.Member{m.ID: m}
-	clear(d.sources()) // Decide assigns them again
+	clear(d.bridges()) // Decide assigns them again
 	only := []metadata.NodeID{m.ID}
 	forEachPartition(img, func(id metadata.PartitionID, p *metadata.PartitionState) {
 		d.put(id, metadata.PartitionState{Leader: m.ID, Replicas: only, ISR: only, Unclean: p.Unclean + 1}, true)

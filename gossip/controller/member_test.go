@@ -142,8 +142,8 @@ func TestEvacuatedGatewayLeadsBriefly(t *testing.T) {
 func TestRemoveMember(t *testing.T) {
 	s := newSite(t, "a", "b", "c", "d")
 	s.stream("s", 8, 3, 2)
-	s.do(metadata.Change{Register: func() *metadata.Register { r := s.registration("b"); r.Sources = []string{"mosquitto"}; return r }()})
-	s.do(metadata.Change{AssignSource: &metadata.AssignSource{Source: "mosquitto", Node: 2}})
+	s.do(metadata.Change{Register: func() *metadata.Register { r := s.registration("b"); r.Bridges = []string{"mosquitto"}; return r }()})
+	s.do(metadata.Change{AssignBridge: &metadata.AssignBridge{Bridge: "mosquitto", Node: 2}})
 	s.fence(2)
 	s.do(metadata.Change{RemoveMember: &metadata.RemoveMember{Node: 2}})
 	forEachPartition(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
@@ -151,8 +151,8 @@ func TestRemoveMember(t *testing.T) {
 			t.Errorf("%s: got %+v, want 3 replicas without gateway 2, and min_insync 2", id, p)
 		}
 	})
-	if len(s.img.Sources) != 0 {
-		t.Fatal("a removed gateway still reads a source")
+	if len(s.img.Bridges) != 0 {
+		t.Fatal("a removed gateway still reads a bridge")
 	}
 	s.catchUp()
 	s.fence(3)

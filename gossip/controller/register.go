@@ -13,7 +13,7 @@ import (
 // Limits on the fields of a Register change.
 const (
 	MaxNameBytes = 128 // length in bytes of a name, address, zone, version or store ID
-	MaxSources   = 64  // external brokers per gateway, and per site
+	MaxBridges   = 64  // bridges per gateway, and per site
 )
 
 // register adds or updates a gateway. Whether it stays in its ISRs depends on the state of its logs; see
@@ -36,7 +36,8 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 		m.ID = d.nextID()
 	}
 	m.Name, m.Address, m.Zone, m.Version = r.Name, r.Address, r.Zone, r.Version
-	m.Sources, m.Streams, m.Kafka = slices.Clone(r.Sources), slices.Clone(r.Streams), r.Kafka
+	m.Bridges, m.Streams, m.Kafka = slices.Clone(r.Bridges), slices.Clone(r.Streams), r.Kafka
+	m.BridgesOnly = r.BridgesOnly
 	m.StoreID, m.StoreIncarnation = r.StoreID, r.StoreIncarnation
 	m.Fenced, m.FencedAt = false, 0
 	if newIncarnation || old.Fenced {
@@ -131,16 +132,16 @@ func validateRegister(r *metadata.Register) error {
 			return err
 		}
 	}
-	if len(r.Sources) > MaxSources {
-		return fmt.Errorf("%d sources; at most %d are allowed", len(r.Sources), MaxSources)
+	if len(r.Bridges) > MaxBridges {
+		return fmt.Errorf("%d bridges; at most %d are allowed", len(r.Bridges), MaxBridges)
 	}
 	for _, l := range r.Orphans {
 		if err := checkText("store ID", l.Store, MaxNameBytes, true); err != nil {
 			return err
 		}
 	}
-	for _, s := range r.Sources {
-		if err := checkText("source", s, MaxNameBytes, true); err != nil {
+	for _, s := range r.Bridges {
+		if err := checkText("bridge", s, MaxNameBytes, true); err != nil {
 			return err
 		}
 	}

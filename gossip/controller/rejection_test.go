@@ -55,8 +55,8 @@ func TestRejections(t *testing.T) {
 		"register: not UTF-8":         {register(func(r *metadata.Register) { r.Zone = "\xff" }), metadata.ErrInvalid},
 		"register: address too long":  {register(func(r *metadata.Register) { r.Address = strings.Repeat("x", MaxNameBytes+1) }), metadata.ErrInvalid},
 		"register: no store":          {register(func(r *metadata.Register) { r.StoreID = "" }), metadata.ErrInvalid},
-		"register: sources":           {register(func(r *metadata.Register) { r.Sources = make([]string, MaxSources+1) }), metadata.ErrInvalid},
-		"register: no source":         {register(func(r *metadata.Register) { r.Sources = []string{""} }), metadata.ErrInvalid},
+		"register: bridges":           {register(func(r *metadata.Register) { r.Bridges = make([]string, MaxBridges+1) }), metadata.ErrInvalid},
+		"register: no bridge":         {register(func(r *metadata.Register) { r.Bridges = []string{""} }), metadata.ErrInvalid},
 		"register: name is taken":     {register(func(r *metadata.Register) { r.Name = "a" }), metadata.ErrNotAllowed},
 		"register: old disk image":    {register(func(r *metadata.Register) { r.Name, r.StoreID, r.StoreIncarnation = "a", "card-a", 0 }), metadata.ErrStaleIncarnation},
 
@@ -105,10 +105,10 @@ func TestRejections(t *testing.T) {
 		"cursor: unknown":              {drain(part("s", -1), 0, 1), metadata.ErrUnknownPartition},
 		"cursor: old epoch":            {drain(s0, p.LeaderEpoch-1, 1), metadata.ErrFencedLeaderEpoch},
 		"cursor: too large":            {drain(s0, p.LeaderEpoch, MaxCursorBytes+1), metadata.ErrInvalid},
-		"source: no name":              {metadata.Change{AssignSource: &metadata.AssignSource{Node: 1}}, metadata.ErrInvalid},
-		"source: unknown gateway":      {metadata.Change{AssignSource: &metadata.AssignSource{Source: "x", Node: 9}}, metadata.ErrUnknownMember},
-		"source: fenced":               {metadata.Change{AssignSource: &metadata.AssignSource{Source: "x", Node: 3}}, metadata.ErrIneligibleReplica},
-		"source: not configured there": {metadata.Change{AssignSource: &metadata.AssignSource{Source: "x", Node: 1}}, metadata.ErrIneligibleReplica},
+		"bridge: no name":              {metadata.Change{AssignBridge: &metadata.AssignBridge{Node: 1}}, metadata.ErrInvalid},
+		"bridge: unknown gateway":      {metadata.Change{AssignBridge: &metadata.AssignBridge{Bridge: "x", Node: 9}}, metadata.ErrUnknownMember},
+		"bridge: fenced":               {metadata.Change{AssignBridge: &metadata.AssignBridge{Bridge: "x", Node: 3}}, metadata.ErrIneligibleReplica},
+		"bridge: not configured there": {metadata.Change{AssignBridge: &metadata.AssignBridge{Bridge: "x", Node: 1}}, metadata.ErrIneligibleReplica},
 	} {
 		s.t.Run(name, func(t *testing.T) {
 			copied := &site{t: t, img: s.img}

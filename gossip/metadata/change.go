@@ -27,7 +27,7 @@ type Change struct {
 	Elect           *Elect           `msgpack:"elect,omitempty"`
 	Reassign        *Reassign        `msgpack:"reassign,omitempty"`
 	PutDrain        *PutDrain        `msgpack:"put_drain,omitempty"`
-	AssignSource    *AssignSource    `msgpack:"assign_source,omitempty"`
+	AssignBridge    *AssignBridge    `msgpack:"assign_source,omitempty"`
 	AssignDrain     *AssignDrain     `msgpack:"assign_drain,omitempty"`
 	PutDrains       *PutDrains       `msgpack:"put_drains,omitempty"`
 	PutClock        *PutClock        `msgpack:"put_clock,omitempty"`
@@ -81,9 +81,10 @@ type Register struct {
 	Address          string   `msgpack:"address"`
 	Zone             string   `msgpack:"zone"`
 	Version          string   `msgpack:"version"`
-	Sources          []string `msgpack:"sources"`
-	Streams          []string `msgpack:"streams,omitempty"` // see Member
-	Kafka            string   `msgpack:"kafka,omitempty"`   // see Member
+	Bridges          []string `msgpack:"sources"`
+	Streams          []string `msgpack:"streams,omitempty"`      // see Member
+	Kafka            string   `msgpack:"kafka,omitempty"`        // see Member
+	BridgesOnly      bool     `msgpack:"bridges_only,omitempty"` // see Member
 	StoreID          string   `msgpack:"store_id"`
 	StoreIncarnation uint64   `msgpack:"store_incarnation"`
 	// Unclean means that the disk has lost acknowledged records. The gateway leaves every ISR, as it would
@@ -240,9 +241,9 @@ type DismissLosses struct {
 	Losses []Loss `msgpack:"losses"`
 }
 
-// AssignSource assigns the gateway that reads from an external broker.
-type AssignSource struct {
-	Source string `msgpack:"source"`
+// AssignBridge assigns the gateway that runs a bridge.
+type AssignBridge struct {
+	Bridge string `msgpack:"source"`
 	Node   NodeID `msgpack:"node"`
 }
 

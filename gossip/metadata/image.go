@@ -27,9 +27,12 @@ type Member struct {
 	Address string   `msgpack:"address"` // host:port for replication, quorum and admin traffic
 	Zone    string   `msgpack:"zone"`    // a power circuit or building; all gateways with "" are in one zone
 	Version string   `msgpack:"version"`
-	Sources []string `msgpack:"sources"`           // external brokers that it is configured to read
+	Bridges []string `msgpack:"sources"`           // the names of the bridges in its config
 	Streams []string `msgpack:"streams,omitempty"` // the streams that its config declares
 	Kafka   string   `msgpack:"kafka,omitempty"`   // host:port for Kafka clients; "" if it has no Kafka listener
+
+	// BridgesOnly means that it sends messages over bridges, and has never had an upstream to keep them for.
+	BridgesOnly bool `msgpack:"bridges_only,omitempty"`
 
 	// StoreID and StoreIncarnation identify the gateway's logs. Each disk has its own StoreID, and
 	// StoreIncarnation increases every time the process starts.
@@ -211,7 +214,7 @@ type Image struct {
 	Members    map[NodeID]Member
 	Streams    map[string]*StreamState
 	Drains     map[PartitionID]Drain
-	Sources    map[string]NodeID // external broker → the gateway that reads it
+	Bridges    map[string]NodeID // bridge → the gateway that runs it
 	Clocks     map[string]Clock  // by boot ID; at most MaxClocks
 	Losses     []Loss            // oldest first; replace the slice instead of modifying it
 	NextID     NodeID            // ID for the next new member
@@ -222,7 +225,7 @@ type Image struct {
 // NewImage returns the metadata of a site without members.
 func NewImage() *Image {
 	return &Image{Members: map[NodeID]Member{}, Streams: map[string]*StreamState{}, Drains: map[PartitionID]Drain{},
-		Sources: map[string]NodeID{}, Clocks: map[string]Clock{}, NextID: 1}
+		Bridges: map[string]NodeID{}, Clocks: map[string]Clock{}, NextID: 1}
 }
 
 // IsComplete reports whether the site has never discarded acknowledged records through an unclean election.
@@ -240,7 +243,7 @@ func (img *Image) IsComplete() bool {
 func (img *Image) Clone() *Image {
 	c := *img
 	c.Members, c.Streams = maps.Clone(img.Members), maps.Clone(img.Streams)
-	c.Drains, c.Sources, c.Clocks = maps.Clone(img.Drains), maps.Clone(img.Sources), maps.Clone(img.Clocks)
+	c.Drains, c.Bridges, c.Clocks = maps.Clone(img.Drains), maps.Clone(img.Bridges), maps.Clone(img.Clocks)
 	return &c
 }
 

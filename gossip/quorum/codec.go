@@ -58,7 +58,7 @@ type imageRecord struct {
 	Members    []metadata.Member       `msgpack:"members"`
 	Streams    []*metadata.StreamState `msgpack:"streams"`
 	Drains     []drainRecord           `msgpack:"drains"`
-	Sources    []sourceRecord          `msgpack:"sources"`
+	Bridges    []bridgeRecord          `msgpack:"sources"`
 	Clocks     []clockRecord           `msgpack:"clocks,omitempty"`
 	Losses     []metadata.Loss         `msgpack:"losses,omitempty"`
 	Generation uint64                  `msgpack:"generation,omitempty"`
@@ -76,7 +76,7 @@ type clockRecord struct {
 	Clock metadata.Clock `msgpack:"clock"`
 }
 
-type sourceRecord struct {
+type bridgeRecord struct {
 	Name string          `msgpack:"name"`
 	Node metadata.NodeID `msgpack:"node"`
 }
@@ -92,8 +92,8 @@ func encodeImage(m *metadata.Image) ([]byte, error) {
 	for _, p := range slices.SortedFunc(maps.Keys(m.Drains), metadata.PartitionID.Compare) {
 		r.Drains = append(r.Drains, drainRecord{p.Stream, p.Partition, m.Drains[p]})
 	}
-	for _, name := range slices.Sorted(maps.Keys(m.Sources)) {
-		r.Sources = append(r.Sources, sourceRecord{name, m.Sources[name]})
+	for _, name := range slices.Sorted(maps.Keys(m.Bridges)) {
+		r.Bridges = append(r.Bridges, bridgeRecord{name, m.Bridges[name]})
 	}
 	r.Losses = m.Losses
 	for _, boot := range slices.Sorted(maps.Keys(m.Clocks)) {
@@ -125,8 +125,8 @@ func decodeImage(b []byte) (*metadata.Image, error) {
 	for _, c := range r.Clocks {
 		m.Clocks[c.Boot] = c.Clock
 	}
-	for _, s := range r.Sources {
-		m.Sources[s.Name] = s.Node
+	for _, s := range r.Bridges {
+		m.Bridges[s.Name] = s.Node
 	}
 	return m, nil
 }

@@ -31,7 +31,7 @@ func testImage() *metadata.Image {
 		img, _ = controller.Apply(img, uint64(i+1), c)
 	}
 	img.Drains[metadata.PartitionID{Stream: "two", Partition: 0}] = metadata.Drain{LeaderEpoch: 3, Cursor: []byte("c")}
-	img.Sources["broker"] = 1
+	img.Bridges["broker"] = 1
 	return img
 }
 

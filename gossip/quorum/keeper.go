@@ -289,8 +289,8 @@ func changeKind(c metadata.Change) string {
 		return "elect"
 	case c.Reassign != nil:
 		return "reassign"
-	case c.AssignSource != nil:
-		return "assign source"
+	case c.AssignBridge != nil:
+		return "assign bridge"
 	case c.AssignDrain != nil:
 		return "assign drain"
 	case c.BeginGeneration != nil:

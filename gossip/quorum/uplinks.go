@@ -17,12 +17,9 @@ type uplink struct {
 	since time.Time
 }
 
-// Values of gossip.Meta.Uplink. uplinkUp means that the upstream responded recently, and "" means that the
-// gateway has not tried to connect yet. Any other value except uplinkStandby means that the uplink is down.
-const (
-	uplinkUp      = "up"
-	uplinkStandby = "standby"
-)
+// uplinkUp is the value of gossip.Meta.Uplink if the upstream has responded recently. "" means that the gateway has not
+// tried to connect yet, and any other value that the uplink is down.
+const uplinkUp = "up"
 
 // update refreshes the states from gossip. It deletes absent gateways, because their last state will be stale
 // by the time they come back.
@@ -34,11 +31,8 @@ func (u uplinks) update(now time.Time, members []gossip.Member) {
 		}
 		here[m.Name] = true
 		state := controller.UplinkDown
-		switch m.Meta.Uplink {
-		case uplinkUp:
+		if m.Meta.Uplink == uplinkUp {
 			state = controller.UplinkUp
-		case uplinkStandby:
-			state = controller.UplinkStandby
 		}
 		if u[m.Name].state != state {
 			u[m.Name] = uplink{state, now}

@@ -234,3 +234,27 @@ func storeError(err error) error {
 	}
 	return fmt.Errorf("%w: %w", ErrUnavailable, err)
 }
+
+// Commit is like Append, but waits for the record's result. If ctx is canceled, the record may still be stored.
+func (a *Accumulator) Commit(ctx context.Context, p metadata.PartitionID, r *batch.Record) error {
+	done := make(commitResult, 1)
+	if err := a.Append(ctx, p, r, done, 0); err != nil {
+		return err
+	}
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// commitResult is a Completion for one record.
+type commitResult chan error
+
+func (c commitResult) Complete(_ uint64, _ int64, err error) (flush bool) {
+	c <- err
+	return false
+}
+
+func (commitResult) Flush() {}

@@ -43,7 +43,7 @@ func (c *check) checkProblem(p *problem.Problem) *finding {
 	case problem.FileInvalid:
 		return c.raise(api.ConfigInvalid, "A file has errors, so its last valid version stays in use: %s.", p.Reason)
 	case problem.BridgeLoop:
-		return c.raise(unlessOver(api.ConfigInvalid), "The bridge %s was rejected: %s. Give it and the [[mqtt.source]] topics that don't overlap.", who, p.Reason)
+		return c.raise(unlessOver(api.ConfigInvalid), "The bridge %s was rejected: %s. Give it and the gateway's [[bridge]] topics that don't overlap.", who, p.Reason)
 	case problem.ClientIDShared:
 		return c.raise(api.ClientIDShared, "The ID %q is not unique: %s.", p.Client, p.Reason)
 	case problem.SubscriptionsRejected: // the device goes on missing messages without asking again

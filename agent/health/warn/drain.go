@@ -3,6 +3,7 @@ package warn
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"cistern/agent/api"
@@ -41,20 +42,15 @@ func (c *check) checkUplink() {
 	u := &c.Uplink
 	siteHasUplink := c.Site != nil && c.Site.HasUplink()
 	down := u.State == status.UplinkDown || u.State == status.UplinkConnecting && c.now.Sub(u.Since) >= minOutage
-	if u.State != status.UplinkStandby || siteHasUplink {
-		c.h.unbridgedSince = time.Time{}
-	} else { // no gateway holds the bridge connection
-		c.h.unbridgedSince = cmp.Or(c.h.unbridgedSince, c.now)
-		down = c.now.Sub(c.h.unbridgedSince) >= minOutage
-	}
 	switch {
 	case !c.hasOutage(down, siteHasUplink):
-	case u.State == status.UplinkStandby || u.LastError == "":
+	case u.LastError == "":
 		c.raise(api.UplinkDown, "There is no connection to %s yet.", human.Names(u.Brokers))
 	default:
 		c.raise(api.UplinkDown, "The last attempt failed: %s.", u.LastError)
 	}
-	c.when(u.State == status.UplinkNone && !siteHasUplink, api.NoUplinkConfigured, "")
+	hasOnlyBridges := len(c.Bridges) > 0 && !slices.ContainsFunc(c.Streams, func(s api.Stream) bool { return !s.SiteOnly })
+	c.when(u.State == status.UplinkNone && !siteHasUplink && !hasOnlyBridges, api.NoUplinkConfigured, "")
 	c.when(u.Drops != "", api.UpstreamAdvice, "The broker may drop records that it has acknowledged: %s. Check its ACL, and give subscribers persistent sessions.", u.Drops)
 	c.when(u.TooOld != "", api.UpstreamAdvice, "Upgrade to Kafka 2.8 or later if you can, because %s.", u.TooOld)
 	c.when(len(u.Fallbacks) > 0, api.UpstreamAdvice, "It lacks features, as is usual with hosted services. `cistern drain` explains the fallbacks: %s.", u.FallbackNames())

@@ -51,11 +51,10 @@ type Health struct {
 	ended  map[api.Code]time.Time
 
 	// These track conditions that depend on how long something has lasted.
-	stalls         map[string]stall               // drain flows without progress, by partition and position
-	stuck          map[metadata.PartitionID]int64 // see hasOutage; the values are the offsets up to which they are drained
-	unbridgedSince time.Time                      // since when this gateway has been on standby with no other gateway connected
-	damage         int64                          // the last sum of the counters in checkDamage
-	damagedAt      time.Time                      // when it last rose
+	stalls    map[string]stall               // drain flows without progress, by partition and position
+	stuck     map[metadata.PartitionID]int64 // see hasOutage; the values are the offsets up to which they are drained
+	damage    int64                          // the last sum of the counters in checkDamage
+	damagedAt time.Time                      // when it last rose
 }
 
 // check is one evaluation of all conditions.
@@ -158,7 +157,7 @@ const (
 
 func (c *check) keepFlapping() {
 	for _, f := range c.h.active {
-		isConnection := f.Code == api.UplinkDown || f.Code == api.SourceDown
+		isConnection := f.Code == api.UplinkDown || f.Code == api.BridgeDown
 		isFlapping := f.Since.Sub(c.h.ended[f.Code]) < flapWindow && c.now.Sub(f.seen) < flapHold
 		if isConnection && isFlapping && !has(c.findings, f.Code) {
 			c.findings = append(c.findings, f)

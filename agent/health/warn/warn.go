@@ -6,6 +6,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/agent/config/configdata"
+	"cistern/bridge/drain/pace"
 	"cistern/bridge/status"
 	"cistern/gossip/base/human"
 	"cistern/gossip/base/incident"
@@ -35,7 +36,9 @@ func (c *check) checkAll() {
 	c.checkConfig()
 	c.checkDevices()
 	c.checkRoster()
-	c.checkSources()
+	for _, b := range c.Bridges {
+		c.checkBridge(&b)
+	}
 	c.checkCommands()
 	if c.Site != nil {
 		c.checkSite()
@@ -98,13 +101,19 @@ func (c *check) checkConfig() {
 	c.when(len(s.Ignored) > 0, api.ConfigInvalid, "This version ignores %s in the site config. Run `cistern config unset OPTION`, or `cistern config edit` for an option in a list.", human.Names(s.Ignored))
 }
 
-func (c *check) checkSources() {
-	for _, s := range c.Sources {
-		c.when(!s.Connected && s.Error != "", api.SourceDown, "The connection has failed: %s.", s.Error)
-		c.when(s.Loop != "", api.ConfigInvalid, "The source %s. Set prefix in [uplink.mqtt] to topics that no source reads.", s.Loop)
-		for _, f := range s.Subscriptions {
-			c.when(f.Error != "", api.SourceDown, "The subscription to %q at %s has failed: %s.", f.Filter, s.URL, f.Error)
-		}
+func (c *check) checkBridge(b *api.Bridge) {
+	in, out := cmp.Or(b.Inbound, new(status.BridgeInbound)), cmp.Or(b.Outbound, new(status.BridgeOutbound))
+	switch {
+	case !b.Connected && b.Error != "":
+		c.raise(api.BridgeDown, "The bridge %s has no connection: %s.", b.Name, b.Error)
+	case out.Limited == pace.ClosedBudget:
+		c.raise(api.BridgeDown, "The bridge %s waits for tomorrow, because daily_bytes in [uplink] is used up.", b.Name)
+	case out.Stalled != "":
+		c.raise(api.BridgeDown, "The bridge %s can't send: %s.", b.Name, out.Stalled).after(failureGrace)
+	}
+	c.when(in.Loop != "", api.ConfigInvalid, "The broker %s. Set prefix in [uplink.mqtt] to topics that no bridge reads.", in.Loop)
+	for _, f := range in.Subscriptions {
+		c.when(f.Error != "", api.BridgeDown, "The subscription to %q at %s has failed: %s.", f.Filter, b.URL, f.Error)
 	}
 }
 

@@ -64,7 +64,7 @@ func IsTakenByMosquitto(err error) bool {
 // MosquittoHint is the hint for a port conflict between the service and Mosquitto.
 const MosquittoHint = "to replace Mosquitto, keeping its users and retained messages: `sudo cistern import-mosquitto --install`. " +
 	"If you don't need it: `sudo systemctl disable --now mosquitto`, and `sudo systemctl restart cistern`. " +
-	"To keep it, give the gateway another port, or read it with [[mqtt.source]]: see " + config.PackageDir + "/" + config.MainFile
+	"To keep it, give the gateway another port, or read it with a [[bridge]]: see " + config.PackageDir + "/" + config.MainFile
 
 // CheckMosquitto returns ErrPortTaken if Mosquitto is enabled at boot on this host and uses one of the ports
 // in c. root is "/", except in tests.
@@ -119,14 +119,15 @@ func Guard(c *config.Config, run func() error) error {
 	return err
 }
 
-// isInUse reports whether the gateway has run before, and is configured with a site, an uplink or non-default
+// isInUse reports whether the gateway has run before, and is configured with a site, a destination or non-default
 // listeners.
 func isInUse(c *config.Config) bool {
 	isChosen := func(l mqtt.Listener) bool { return l.Address != config.Default().MQTT.Listeners[0].Address }
 	if !segstore.Exists(c.Gateway.Data) {
 		return false
 	}
-	return c.IsSite() || c.Uplink.Upstream() != config.UpstreamNone || slices.ContainsFunc(c.MQTT.Listeners, isChosen)
+	sends := c.Uplink.Upstream() != config.UpstreamNone || slices.ContainsFunc(c.Bridges, config.Bridge.Sends)
+	return c.IsSite() || sends || slices.ContainsFunc(c.MQTT.Listeners, isChosen)
 }
 
 // bootToken returns a token that changes with each boot. A container may see its host's boot ID, so the

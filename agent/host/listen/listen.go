@@ -35,7 +35,7 @@ const (
 
 // addressHints maps each option to the hint for an address that another process is using.
 var addressHints = map[string]string{
-	KeyMQTT:     "set a different address, or read that broker with [[mqtt.source]], and set listener = [] in [mqtt] in place of all [[mqtt.listener]]",
+	KeyMQTT:     "set a different address, or read that broker with a [[bridge]], and set listener = [] in [mqtt] in place of all [[mqtt.listener]]",
 	KeyKafka:    "set a different port, or omit listen",
 	KeySitePort: "set a different port; the other gateways find it automatically",
 	KeyGossip:   "set a different port, and update join on the gateways that list this one",

@@ -30,9 +30,7 @@ type bridge struct {
 // set writes an option of the bridge's table. value is TOML.
 func (b *bridge) set(option string, value any) { fmt.Fprintf(&b.options, "%s = %v\n", option, value) }
 
-// convertBridge converts a connection block. The first block that sends messages becomes [uplink.mqtt], with
-// both directions on one connection. Every other block becomes an [[mqtt.source]]. A bridge that would be
-// less secure than in Mosquitto is omitted.
+// convertBridge converts a connection block. A bridge that would be less secure than in Mosquitto is omitted.
 func (c *converter) convertBridge(s section) {
 	b := &bridge{section: s}
 	s[0].handled = true
@@ -48,19 +46,12 @@ func (c *converter) convertBridge(s section) {
 		}
 		return
 	}
-	isUplink := len(b.rules.Outbound()) > 0
+	c.hasOutbound = c.hasOutbound || len(b.rules.Outbound()) > 0
 	c.convertCredentials(b)
 	c.convertVersion(b)
 	c.convertNotifications(b)
-	if c.use(s, "cleansession").isTrue() && len(b.rules.Inbound()) > 0 {
-		b.set("clean_session", true)
-	}
-	table := "[[mqtt.source]]"
-	if isUplink {
-		table, c.hasUplink = "[uplink.mqtt]", true
-		c.convertOutbound(b)
-	}
-	c.printf("\n## The bridge %s (%s).\n%s\nurl = %s\n", quote(s[0].value), s[0].position(), table, quote(b.urls[0]))
+	c.convertSession(b)
+	c.printf("\n## From %s.\n[[bridge]]\nname = %s\nurl = %s\n", s[0].position(), quote(s[0].value), quote(b.urls[0]))
 	if len(b.urls) > 1 {
 		c.printf("fallback_urls = %s\n", quoteAll(b.urls[1:]))
 	}
@@ -110,14 +101,6 @@ func (c *converter) convertTopics(b *bridge) {
 		if problem, _ := config.RuleProblem(r); problem != "" {
 			c.addDifference(d, "this line is left out, because %s: %s", problem, topicHint(r))
 			continue
-		}
-		if c.hasUplink && r.Direction != topicmap.In {
-			c.addDifference(d, "these topics are not sent, because a gateway has only one upstream, and this is a second one: let that broker bridge them "+
-				"from the gateway or from the first upstream, or move this bridge to the top to make it the upstream")
-			if r.Direction == topicmap.Out {
-				continue
-			}
-			r.Direction = topicmap.In
 		}
 		if len(b.rules) == source.MaxTopics {
 			c.addDifference(d, "this line is left out, because a bridge has at most %d: use wildcards", source.MaxTopics)
@@ -265,17 +248,22 @@ func (c *converter) convertNotifications(b *bridge) {
 	b.set("local_state_topic", quote(name))
 }
 
-// minKeepAlive and maxKeepAlive bound keep_alive in [uplink.mqtt], in seconds.
+// minKeepAlive and maxKeepAlive bound keep_alive in [[bridge]], in seconds.
 const minKeepAlive, maxKeepAlive = 30, 18 * 3600
 
-// convertOutbound converts the directives that only matter to [uplink.mqtt].
-func (c *converter) convertOutbound(b *bridge) {
+// convertSession converts the directives for what the two sides keep, and for how long they wait.
+func (c *converter) convertSession(b *bridge) {
+	isClean := c.use(b.section, "cleansession").isTrue()
+	if isClean {
+		b.set("clean_session", true)
+	}
+	if d := c.use(b.section, "local_cleansession"); d != nil && d.isTrue() != isClean {
+		b.set("local_clean_session", !isClean)
+	}
 	if d := c.use(b.section, "bridge_outgoing_retain"); d != nil && !d.isTrue() {
 		b.set("retain", false)
 	}
-	if d := c.use(b.section, "bridge_attempt_unsubscribe"); d != nil && !d.isTrue() {
-		b.set("unsubscribe", false)
+	if d := c.use(b.section, "keepalive_interval"); d != nil {
+		b.set("keep_alive", quote(fmt.Sprint(min(max(atoi(d.value), minKeepAlive), maxKeepAlive), "s")))
 	}
-	seconds := atoi(cmp.Or(c.use(b.section, "keepalive_interval").text(), "60"))
-	b.set("keep_alive", quote(fmt.Sprint(min(max(seconds, minKeepAlive), maxKeepAlive), "s")))
 }

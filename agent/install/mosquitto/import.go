@@ -17,9 +17,8 @@ import (
 
 // Options describes where the configuration will be used.
 type Options struct {
-	Data      string // the data directory; "" for the default
-	HasUplink bool   // the gateway already has an uplink, so no bridge can become it
-	HasACL    bool   // the gateway keeps its acl_file in [mqtt], so each listener must name its own ACL
+	Data   string // the data directory; "" for the default
+	HasACL bool   // the gateway keeps its acl_file in [mqtt], so each listener must name its own ACL
 	// Copy stores a file for the gateway and returns the name that refers to it. name is a suggestion. If
 	// Copy is nil, the configuration refers to Mosquitto's own files.
 	Copy func(name string, content []byte) string
@@ -54,7 +53,7 @@ func Import(path string, o Options) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &converter{conf: parsed, Options: o, hasUplink: o.HasUplink, certificates: map[string]string{}}
+	c := &converter{conf: parsed, Options: o, certificates: map[string]string{}}
 	for _, line := range parsed.invalid {
 		c.reject(line.directive, "%s", line.err)
 	}
@@ -72,7 +71,7 @@ func Import(path string, o Options) (*Result, error) {
 		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.File, b.File), cmp.Compare(a.Line, b.Line))
 	})
 	text := fmt.Sprintf("## Made by `cistern import-mosquitto %s`.\n", printable(path)) + notesAsComments(c.notes)
-	if !c.hasUplink {
+	if !c.hasOutbound {
 		text += "##\n" + comment("##", noUpstream)
 	}
 	if o.Data != "" {
@@ -94,7 +93,7 @@ type converter struct {
 	notes        []Note
 	certificates map[string]string // see Result.Certificates
 	users, acl   sharedFile
-	hasUplink    bool // there is an [uplink.mqtt]
+	hasOutbound  bool // a bridge sends messages
 
 	bridgeSessions [][2]string // URL and client ID of each converted bridge
 }
@@ -104,7 +103,7 @@ func (c *converter) setMQTT(option string, value any) {
 	fmt.Fprintf(&c.mqtt, "%s = %v\n", option, value)
 }
 
-// printf writes part of a table, such as [[mqtt.source]].
+// printf writes part of a table, such as [[bridge]].
 func (c *converter) printf(format string, args ...any) { fmt.Fprintf(&c.tables, format, args...) }
 
 // use marks all directives with the given name as converted. It returns the last one, which takes precedence,

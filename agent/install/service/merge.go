@@ -23,9 +23,8 @@ import (
 
 // imported identifies the parts of a configuration that came from Mosquitto.
 type imported struct {
-	Listeners []string `json:"listeners"`  // addresses
-	Sources   []string `json:"sources"`    // client IDs of bridges
-	HasUplink bool     `json:"has_uplink"` // a bridge became [uplink.mqtt]
+	Listeners []string `json:"listeners"` // addresses
+	Bridges   []string `json:"bridges"`   // names
 }
 
 // merger builds the service's config files from its current configuration and a mosquitto.conf.
@@ -46,7 +45,7 @@ func (s *Service) merge(file string, accept ...string) (*merger, error) {
 		return nil, err
 	}
 	m := &merger{s: s, old: old, files: map[string][]byte{}}
-	r, err := mosquitto.Import(file, mosquitto.Options{HasUplink: old.Uplink.Upstream() != config.UpstreamNone, HasACL: old.MQTT.ACLFile != "",
+	r, err := mosquitto.Import(file, mosquitto.Options{HasACL: old.MQTT.ACLFile != "",
 		Copy: m.addFile, Accept: accept})
 	if err != nil {
 		return nil, err
@@ -130,10 +129,9 @@ func (m *merger) mergeText(text []byte, r *mosquitto.Result) ([]byte, error) {
 		return nil, err
 	}
 	m.Listeners = c.MQTT.Addresses()
-	for _, source := range c.MQTT.Sources {
-		m.Sources = append(m.Sources, source.ClientID)
+	for _, b := range c.Bridges {
+		m.Bridges = append(m.Bridges, b.Name)
 	}
-	m.HasUplink = c.Uplink.Upstream() != config.UpstreamNone
 	if text, err = m.removeFrom(text); err != nil {
 		return nil, err
 	}
@@ -171,17 +169,13 @@ func (m *merger) mergeText(text []byte, r *mosquitto.Result) ([]byte, error) {
 }
 
 // removeFrom removes the parts of a configuration that would conflict with Mosquitto or with the imported
-// parts: listeners on its ports, its bridges, and sources that read from it.
+// parts: listeners on its ports, its bridges, and bridges to it.
 func (i *imported) removeFrom(text []byte) ([]byte, error) {
 	text, err := removeEntries(text, "mqtt.listener", func(e entry) bool { return mosquitto.Overlaps(i.Listeners, e.address()) })
 	if err != nil {
 		return nil, err
 	}
-	text, err = removeEntries(text, "mqtt.source", func(e entry) bool { return slices.Contains(i.Sources, e.ClientID) || i.isLocal(e.URL) })
-	if err != nil || !i.HasUplink {
-		return text, err
-	}
-	return Remove(text, "uplink.mqtt")
+	return removeEntries(text, "bridge", func(e entry) bool { return slices.Contains(i.Bridges, e.Name) || i.isLocal(e.URL) })
 }
 
 // isLocal reports whether a broker URL points to one of the imported listeners.
@@ -198,23 +192,23 @@ func (i *imported) isLocal(broker string) bool {
 	return isOwn && mosquitto.Overlaps(i.Listeners, net.JoinHostPort(host, port))
 }
 
-// entry is an [[mqtt.listener]] or an [[mqtt.source]].
+// entry is an [[mqtt.listener]] or a [[bridge]].
 type entry struct {
-	Address, URL string
-	ClientID     string `toml:"client_id"`
+	Address, URL, Name string
 }
 
 // address returns a listener's address, or the default if it has none.
 func (e entry) address() string { return cmp.Or(e.Address, config.Default().MQTT.Listeners[0].Address) }
 
 // readEntries returns the entries in the text of a configuration, under the keys "mqtt.listener" and
-// "mqtt.source".
+// "bridge".
 func readEntries(text []byte) (map[string][]entry, error) {
 	var values struct {
-		MQTT struct{ Listener, Source []entry }
+		MQTT   struct{ Listener []entry }
+		Bridge []entry
 	}
 	err := toml.Unmarshal(text, &values)
-	return map[string][]entry{"mqtt.listener": values.MQTT.Listener, "mqtt.source": values.MQTT.Source}, err
+	return map[string][]entry{"mqtt.listener": values.MQTT.Listener, "bridge": values.Bridge}, err
 }
 
 // removeEntries removes the entries of the list key for which removed returns true. An inline list, such as

@@ -49,16 +49,16 @@ func (j *Join) makeFiles() (files map[string][]byte, err error) {
 // that gateway.
 func (j *Join) withoutHost(text []byte) (_ []byte, err error) {
 	c, _ := config.Parse(config.MainFile, text) // install reports errors
-	options := c.PerGatewayOptions(text)
+	options := config.PerGatewayOptions(text)
 	for _, key := range slices.Sorted(maps.Keys(options)) {
 		value, _ := options[key].(string)
 		host, port, _ := net.SplitHostPort(value)
 		ip, _ := netip.ParseAddr(host)
 		switch {
 		case j.isDefault(key, options[key]):
-		case c.ScopeOf(key) == config.PerGateway || port == "":
+		case config.ScopeOf(key) == config.PerGateway || port == "":
 			j.notCopied = append(j.notCopied, key)
-			if text, err = service.Remove(text, key); err != nil || c.PerGatewayOptions(text)[key] != nil {
+			if text, err = service.Remove(text, key); err != nil || config.PerGatewayOptions(text)[key] != nil {
 				return nil, fmt.Errorf("%s can't be left out: move it into %s there", key, config.OverlayFile)
 			}
 		case host != "" && !ip.IsLoopback() && !ip.IsUnspecified():
@@ -107,8 +107,7 @@ func (j *Join) nameFor(written string, taken map[string][]byte) (name string, sa
 
 // keepLocalOptions moves this gateway's per-gateway options from its current cistern.toml to the overlay in files.
 func (j *Join) keepLocalOptions(files map[string][]byte) (err error) {
-	c, _ := config.Parse(config.MainFile, files[config.MainFile]) // install reports errors
-	own, shared, overlay := c.PerGatewayOptions(j.read(config.MainFile)), c.PerGatewayOptions(files[config.MainFile]), c.PerGatewayOptions(j.overlay(files))
+	own, shared, overlay := config.PerGatewayOptions(j.read(config.MainFile)), config.PerGatewayOptions(files[config.MainFile]), config.PerGatewayOptions(j.overlay(files))
 	for _, key := range slices.Sorted(maps.Keys(own)) {
 		value := own[key]
 		covered := reflect.DeepEqual(value, shared[key]) || j.isDefault(key, value)

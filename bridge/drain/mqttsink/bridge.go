@@ -4,124 +4,245 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
+	"maps"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"cistern/bridge/drain"
+	"cistern/bridge/drain/pace"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/topicmap"
 	"cistern/bridge/record"
+	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 )
 
-// Role is the part that a gateway plays in a bridge. A bridge has a single client ID, which only one gateway
-// of a site may use at a time. The zero value connects with Config.ClientID and only publishes.
-type Role struct {
-	Standby    bool              // don't connect
-	ClientID   string            // overrides Config.ClientID if not empty
-	Subscriber client.Subscriber // reads on the same connection; may be nil; must be comparable
-	Marks      bool              // mark messages with Config.Origin, because another connection may read them back
+const (
+	// partitionsInterval is how often a bridge looks for new partitions.
+	partitionsInterval = time.Second
+	// maxReading is the number of partitions of a bridge that may have records in memory at the same time.
+	maxReading = 4
+)
+
+// BridgeConfig configures a [Bridge].
+type BridgeConfig struct {
+	Name   string
+	Topics topicmap.Rules
+	// Omits names the bridges whose inbound messages are not sent, including this one; see [record.HeaderBridge].
+	Omits []string
+
+	CleanSession bool // no message waits for a connection
+	QueueQoS0    bool // QoS 0 messages wait like the others
+
+	Partitions func() []metadata.PartitionID
+	OpenLog    func(metadata.PartitionID) (Log, error) // called again after an error
+	Positions  map[metadata.PartitionID]Position       // a partition without one is read from its start
+	Retained   iter.Seq[*record.Message]               // the site's retained messages for the outbound rules
+	Limiter    *pace.Limiter                           // nil for no limits
 }
 
-// roleInterval is how often Config.Role is polled.
-const roleInterval = 250 * time.Millisecond
+// Bridge publishes the messages that match its outbound rules; see "Bridges" in the package documentation.
+type Bridge struct {
+	cfg               BridgeConfig
+	sink              *Sink
+	toRemote, toLocal topicmap.Mapper
+	reading           chan struct{} // semaphore; see maxReading
+	losses            *retry.LogLimiter
+	restoring         bool // a connection closed during restoreRetained; used by one connection at a time
 
-// errRoleChanged closes a connection cleanly.
-var errRoleChanged = fmt.Errorf("this gateway's role in the bridge has changed: %w", context.Canceled)
+	sent, unqueued, denied, missed atomic.Int64 // see status.BridgeOutbound
 
-func (c *Config) isBridge() bool { return c.Topics != nil }
-
-func (s *Sink) role() Role {
-	if s.cfg.Role == nil {
-		return Role{}
-	}
-	return s.cfg.Role()
+	mu        sync.Mutex
+	readers   map[metadata.PartitionID]*logReader
+	connected bool
 }
 
-// whileRole returns a context that is canceled with errRoleChanged when the gateway no longer has the given
-// role.
-func (s *Sink) whileRole(ctx context.Context, role Role) (context.Context, context.CancelCauseFunc) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	if s.cfg.Role != nil {
-		go func() {
-			for s.role() == role && retry.Sleep(ctx, retry.UntilNext(roleInterval)) == nil {
-			}
-			cancel(errRoleChanged)
-		}()
+// NewBridge returns a bridge, which connects when Run is called. broker.QoS is the highest QoS that it uses. NewBridge
+// returns an error if broker.URL is invalid.
+func NewBridge(broker Config, c BridgeConfig) (*Bridge, error) {
+	s, err := New(broker)
+	if err != nil {
+		return nil, err
 	}
-	return ctx, cancel
+	s.uplink.Name = "bridge"
+	s.bridge = &Bridge{cfg: c, sink: s, toRemote: c.Topics.ToRemote(), toLocal: c.Topics.ToLocal(), reading: make(chan struct{}, maxReading),
+		losses: retry.NewLogLimiter(broker.Logger), readers: map[metadata.PartitionID]*logReader{}}
+	return s.bridge, nil
 }
 
-// errNotBridged is the error for a record that maps to no topic on the broker. The drain moves the record to
-// the dead-letter queue.
-var errNotBridged = &rejection{Rejection: client.Rejection{Packet: packet.TypePuback, Reason: packet.TopicNameInvalid},
-	local: "no outbound rule of topics in [uplink.mqtt] maps it to a valid topic on the broker, so it was not sent"}
-
-// remoteTopic maps a local topic to its topic on the broker and its maximum QoS. ok is false if the topic is
-// not bridged.
-func (s *Sink) remoteTopic(local string) (topic string, qos byte, ok bool) {
-	topic, rule := s.toRemote.Map(local)
-	if rule == nil {
-		return topic, 0, false
+// Run publishes until ctx is canceled, and then waits up to [drain.StopGrace] for the last acknowledgments.
+func (b *Bridge) Run(ctx context.Context) {
+	var readers, connection sync.WaitGroup
+	b.startReaders(ctx, &readers)
+	connected, disconnect := context.WithCancel(context.WithoutCancel(ctx))
+	connection.Go(func() { _ = b.sink.Run(connected) }) // it never fails
+	for retry.Sleep(ctx, retry.UntilNext(partitionsInterval)) == nil {
+		b.startReaders(ctx, &readers)
 	}
-	topic = s.replaceSpaces(topic)
+	defer time.AfterFunc(drain.StopGrace, disconnect).Stop()
+	readers.Wait()
+	disconnect()
+	connection.Wait()
+}
+
+// startReaders starts a reader for each partition that has none yet.
+func (b *Bridge) startReaders(ctx context.Context, running *sync.WaitGroup) {
+	for _, p := range b.cfg.Partitions() {
+		if b.reader(p) != nil || ctx.Err() != nil {
+			continue
+		}
+		log, err := b.cfg.OpenLog(p)
+		if err != nil {
+			continue // no gateway with a replica responds, which has its own warning
+		}
+		r := &logReader{bridge: b, partition: p, log: log, position: b.cfg.Positions[p]}
+		b.mu.Lock()
+		r.setConnected(b.connected)
+		b.readers[p] = r
+		b.mu.Unlock()
+		running.Go(func() { r.run(ctx) })
+	}
+}
+
+// reader returns the reader of a partition, or nil.
+func (b *Bridge) reader(p metadata.PartitionID) *logReader {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.readers[p]
+}
+
+func (b *Bridge) allReaders() []*logReader {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return slices.Collect(maps.Values(b.readers))
+}
+
+// setConnected marks the start or the end of an outage.
+func (b *Bridge) setConnected(connected bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.connected = connected
+	for _, r := range b.readers {
+		r.setConnected(connected)
+	}
+}
+
+// endPause treats the time for which the schedule or the daily budget has stopped the bridge as an outage.
+func (b *Bridge) endPause() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, r := range b.readers {
+		r.setConnected(b.connected)
+	}
+}
+
+// queues reports whether a message that is sent with the given QoS waits for the end of an outage.
+func (b *Bridge) queues(qos byte) bool { return !b.cfg.CleanSession && (qos > 0 || b.cfg.QueueQoS0) }
+
+// Positions returns the value for BridgeConfig.Positions with which another Bridge continues.
+func (b *Bridge) Positions() map[metadata.PartitionID]Position {
+	all := map[metadata.PartitionID]Position{}
+	maps.Copy(all, b.cfg.Positions)
+	for _, r := range b.allReaders() {
+		all[r.partition], _ = r.progress()
+	}
+	return all
+}
+
+// IsPending reports whether the bridge has yet to send a retained message. For nil, it reports whether any records
+// from before this connection are waiting, since they may include a deletion.
+func (b *Bridge) IsPending(m *record.Message) bool {
+	if m == nil {
+		return slices.ContainsFunc(b.allReaders(), func(r *logReader) bool {
+			at, outageEnd := r.progress()
+			return at.Offset < outageEnd
+		})
+	}
+	unread, dropped := b.locate(m)
+	return unread || dropped
+}
+
+// locate reports whether the record of a retained message lies ahead, and whether it was published during the last
+// outage and has not been restored yet.
+func (b *Bridge) locate(m *record.Message) (unread, dropped bool) {
+	r := b.reader(m.Partition)
+	if r == nil {
+		return false, false
+	}
+	at, outageEnd := r.progress()
+	return m.Offset >= at.Offset, at.Dropped <= m.Offset && m.Offset < outageEnd
+}
+
+// Connection returns the state of the connection.
+func (b *Bridge) Connection() status.Uplink { return b.sink.uplink.Status() }
+
+// Status returns the bridge's counters.
+func (b *Bridge) Status() status.BridgeOutbound {
+	s := status.BridgeOutbound{Sent: b.sent.Load(), Unqueued: b.unqueued.Load(), Denied: b.denied.Load(), Missed: b.missed.Load(),
+		NoRetain: len(b.sink.fallbacks.List()) > 0}
+	for _, r := range b.allReaders() {
+		at, _ := r.progress()
+		s.Lag += max(0, r.log.HighWatermark()-at.Offset)
+		if err := r.lastFailure(); err != nil {
+			s.Stalled = err.Error()
+		}
+	}
+	if s.Lag > 0 {
+		s.Limited = b.cfg.Limiter.Status().Reason
+	}
+	return s
+}
+
+// errNoRemoteTopic is the error for a message whose rule gives it a topic that it can't have on the broker.
+var errNoRemoteTopic = &rejection{Rejection: client.Rejection{Packet: packet.TypePuback, Reason: packet.TopicNameInvalid},
+	local: "the topic is invalid or reserved on the broker"}
+
+// packetFor returns a message the way a bridge publishes it, with the device's properties and none of Cistern's. m
+// must match an outbound rule. The result is nil if topic, its name on the broker, can't be used.
+func (b *Bridge) packetFor(c *conn, m *record.Message) (p *packet.Publish, topic string) {
+	topic, rule := b.toRemote.Map(m.Topic)
 	// A rule may name a $ topic, such as $aws/things/, but a device must not be able to choose one or to
 	// impersonate a gateway.
 	reserved := strings.HasPrefix(topic, "$") && !strings.HasPrefix(rule.RemoteFilter(), "$")
-	isReport := strings.HasPrefix(topic, s.cfg.Prefix+metadata.StatusStream+"/")
-	valid := record.IsTopic(local) && isTopicName(topic)
-	return topic, byte(rule.QoS), valid && !reserved && !isReport
+	isReport := strings.HasPrefix(topic, metadata.StatusStream+"/")
+	if reserved || isReport || !isTopicName(topic) {
+		return nil, topic
+	}
+	p = new(m.Publish(time.Now()))
+	p.Topic, p.QoS = []byte(topic), min(byte(rule.QoS), m.QoS, c.qos)
+	b.sink.cfg.Origin.Mark(p)
+	return p, topic
 }
 
-// bridgedMessage returns a message the way a bridge publishes it, with the device's properties and none of
-// Cistern's. The QoS is at least 1, because a record only counts as drained once the broker has acknowledged
-// it.
-func (c *conn) bridgedMessage(m *record.Message, topic string, qos byte, now time.Time) *packet.Publish {
-	p := m.Publish(now)
-	p.Topic, p.QoS = []byte(topic), max(1, min(qos, m.QoS, c.qos))
-	if c.role.Marks {
-		c.sink.cfg.Origin.Mark(&p)
-	}
-	return &p
-}
-
-// bridged returns the PUBLISH packet for a record in a bridge, and sets f.topic. It returns nil, nil if the
-// message has expired.
-func (p *publisher) bridged(r *queuedRecord, f *inflightMsg, now time.Time) (*packet.Publish, error) {
-	local := record.TopicOf(&r.Record)
-	topic, qos, ok := p.conn.sink.remoteTopic(local)
-	if f.topic = topic; !ok {
-		return nil, errNotBridged
-	}
-	m := record.FromRecord(p.partition, &r.Record, local)
-	if m.Expired(now) && !record.IsCopy(&r.Record) {
-		p.conn.sink.expired.Add(1)
-		return nil, nil
-	}
-	if m.Expired(now) { // an operator explicitly requested this copy
-		m.Expires = time.Time{}
-		m.Properties.Remove(packet.MessageExpiryInterval)
-	}
-	for _, h := range r.Headers {
-		if h.Key == record.HeaderReplayed { // otherwise a gateway on the other side would execute old commands
-			m.Properties.AddUserProperty(h.Key, string(h.Value))
+// restorable yields the retained messages to publish on a new connection. The broker may have a newer value for a
+// topic that the bridge also reads, so such a topic is restored only if it has changed during the outage.
+func (b *Bridge) restorable(yield func(*record.Message) bool) {
+	inbound := b.cfg.Topics.Inbound()
+	for m := range b.cfg.Retained {
+		isInbound := slices.ContainsFunc(inbound, func(r topicmap.Rule) bool { return packet.Match(r.LocalFilter(), m.Topic) })
+		unread, dropped := b.locate(m)
+		if unread || isInbound && !dropped {
+			continue
+		}
+		if !yield(m) {
+			return
 		}
 	}
-	return p.conn.bridgedMessage(m, topic, qos, now), nil
 }
 
-// restoreRetained publishes Config.Restorable on a new connection, ahead of any record. This is how a bridge,
-// like Mosquitto's, restores the retained messages on a broker that has lost them. It returns once every
-// message has a response or the connection has closed.
-func (c *conn) restoreRetained() {
-	s := c.sink
-	if s.cfg.Restorable == nil || !c.mayRetain(time.Now()) {
-		return
-	}
-	// One of these messages may have caused the previous connection to close, and it must not block the
-	// records.
-	if s.restoring = !s.restoring; !s.restoring {
+// restoreRetained publishes the retained messages on a new connection, ahead of any record, as Mosquitto does. The
+// broker may have lost them, or missed them during the outage. It returns once every message has a response or the
+// connection has closed.
+func (b *Bridge) restoreRetained(c *conn) {
+	// One of these messages may have caused the previous connection to close, and it must not block the records.
+	if b.restoring || !c.mayRetain(time.Now()) {
+		b.restoring = false
 		return
 	}
 	flights := make(chan *inflightMsg, c.maxInflight)
@@ -135,15 +256,13 @@ func (c *conn) restoreRetained() {
 			c.window.release(f.credit)
 		}
 	})
-	for m := range s.cfg.Restorable {
-		topic, qos, ok := s.remoteTopic(m.Topic)
-		p := c.bridgedMessage(m, topic, qos, time.Now())
-		p.Retain = true
-		size := p.Size(c.version)
-		if !ok || int64(size) > c.maxSize {
-			continue // its record has gone to the dead-letter queue
+	for m := range b.restorable {
+		p, topic := b.packetFor(c, m)
+		if p == nil || int64(p.Size(c.version)) > c.maxSize {
+			continue // this was reported for its record
 		}
-		reserved, err := c.window.acquire(c.ctx, size, false)
+		p.Retain = true
+		reserved, err := c.window.acquire(c.ctx, p.Size(c.version), false)
 		if err != nil {
 			break
 		}
@@ -154,8 +273,13 @@ func (c *conn) restoreRetained() {
 	c.flush()
 	close(flights)
 	wg.Wait()
-	s.restoring = c.ctx.Err() != nil
 	if rejected != nil {
-		s.cfg.Logger.Warn("the broker rejected retained messages that the bridge resent after connecting", "last", rejected)
+		b.sink.cfg.Logger.Warn("the broker rejected retained messages that the bridge resent after connecting", "last", rejected)
+	}
+	if b.restoring = c.ctx.Err() != nil; b.restoring {
+		return
+	}
+	for _, r := range b.allReaders() {
+		r.update(func(at *Position) { at.Dropped = never })
 	}
 }

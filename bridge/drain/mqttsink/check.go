@@ -37,7 +37,7 @@ func (s *Sink) Check(ctx context.Context, needs Needs) preflight.Report {
 	trace := &preflight.Trace{Section: "uplink.mqtt", ViaProxy: needs.ViaProxy}
 	own := s.withClientID(s.cfg.ClientID + checkClientSuffix)
 	own.cfg.Dial, own.cfg.TLS = trace.Dial(s.cfg.Dial), trace.TLS(s.cfg.TLS)
-	c, err := own.dial(ctx, Role{})
+	c, err := own.dial(ctx)
 	var roundTrip time.Duration
 	if err == nil {
 		defer c.net.Close()
@@ -59,16 +59,10 @@ func (s *Sink) Check(ctx context.Context, needs Needs) preflight.Report {
 	r.Findings = append(trace.Passed(nil), preflight.Finding{Subject: preflight.Authentication, Text: "accepts " + user}, preflight.RoundTrip(roundTrip))
 	r.Findings = append(r.Findings, c.checkLimits(roundTrip)...)
 	topics := strconv.Quote(s.cfg.Prefix + "#")
-	if s.cfg.isBridge() {
-		topics = "the bridged topics"
-	}
 	r.Findings = append(r.Findings, preflight.Finding{Result: preflight.Unknown, Subject: "permissions",
 		Text: fmt.Sprintf("whether the broker allows publishing to %s: MQTT shows that only for a message, and the check sends none", topics)})
 	if c.version == packet.V311 {
 		r.Guarantee = "at-least-once, but only if the broker allows the topics: with MQTT 3.1.1, records that it denies are lost without notice. Duplicates are not marked."
-	}
-	if s.cfg.isBridge() && c.version == packet.V5 {
-		r.Guarantee = "at-least-once, if the broker allows the topics. A bridge does not mark duplicates."
 	}
 	if needs.LiveFirst {
 		r.Guarantee += " " + preflight.LiveFirst

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"cistern/bridge/drain/pace"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/gossip/base/retry"
@@ -45,9 +46,7 @@ type conn struct {
 	ctx      context.Context // canceled when the connection closes
 	net      net.Conn
 	mqtt     *client.Conn
-	role     Role
-	clientID string
-	receiver client.Receiver // the receiver of role.Subscriber, or nil
+	receiver client.Receiver // the receiver of Config.Subscriber, or nil
 	negotiated
 	window  *window
 	opened  time.Time
@@ -95,6 +94,7 @@ type inflightMsg struct {
 	topic                        string
 	mode                         sendMode
 	credit                       credit
+	paced                        *pace.Reservation // nil except in a bridge
 	qos                          byte
 	retained, triesWithoutRetain bool       // see retainSupport
 	number                       int64      // position of the message on its connection, starting at 1
@@ -124,6 +124,13 @@ func (c *conn) publish(p *packet.Publish, f *inflightMsg) {
 	}
 	c.writing.Lock()
 	defer c.writing.Unlock()
+	if p.QoS == 0 {
+		c.write(p.AppendTo(nil, c.version))
+		c.write(nil)
+		f.mode = unacknowledged
+		f.result <- nil
+		return
+	}
 	c.mu.Lock()
 	for c.lastID = c.lastID%client.MaxPublishID + 1; c.inflight[c.lastID] != nil; c.lastID = c.lastID%client.MaxPublishID + 1 { // the window is smaller than the number of identifiers
 	}
@@ -203,7 +210,7 @@ func (c *conn) read() error {
 		c.writing.Lock()
 		err = cmp.Or(c.writeErr, err)
 		c.writing.Unlock()
-		return client.ExplainHangUp(err, c.clientID)
+		return client.ExplainHangUp(err, c.sink.cfg.ClientID)
 	}
 }
 
@@ -216,7 +223,7 @@ func (c *conn) handle(h packet.Header, body []byte) error {
 	c.receivedBytes = c.mqtt.BytesReceived()
 	c.mu.Unlock()
 	switch h.Type {
-	case packet.TypePublish, packet.TypePubrel, packet.TypeSuback, packet.TypeUnsuback:
+	case packet.TypePublish, packet.TypePubrel, packet.TypeSuback:
 		if c.receiver != nil {
 			return c.receiver.Receive(h, body)
 		}

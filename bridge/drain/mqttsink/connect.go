@@ -5,10 +5,12 @@ import (
 	"context"
 	"errors"
 	"math"
+	"slices"
 	"time"
 
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/topicmap"
 )
 
 // negotiated holds the connection parameters that result from CONNECT and CONNACK.
@@ -22,23 +24,20 @@ type negotiated struct {
 	ping            time.Duration // how long the broker may be quiet before a PINGREQ is sent
 }
 
-// dial connects in the given role, using the best protocol that the broker accepts.
-func (s *Sink) dial(ctx context.Context, role Role) (*conn, error) {
+// dial connects with the best protocol that the broker accepts.
+func (s *Sink) dial(ctx context.Context) (*conn, error) {
 	broker, err := s.clientConfig()
 	if err != nil {
 		return nil, err
 	}
-	broker.ClientID = cmp.Or(role.ClientID, broker.ClientID)
 	session := client.Session{MaxPacketSize: client.MaxResponseSize}
-	if role.Subscriber != nil {
-		session = role.Subscriber.Session()
+	if s.cfg.Subscriber != nil {
+		session = s.cfg.Subscriber.Session()
 	}
 	session.KeepAlive, session.NoRetain = s.cfg.KeepAlive, !s.cfg.Retain
-	if role.ClientID == "" { // this is not a second gateway of the site
-		session.StateTopic = s.cfg.StateTopic
-	}
+	session.StateTopic = s.cfg.StateTopic
 	var first *client.Conn
-	accepted, err := client.Negotiate(s.cfg.Protocol.Candidates(role.Subscriber != nil), func(p client.Protocol) (*client.Conn, error) {
+	accepted, err := client.Negotiate(s.cfg.Protocol.Candidates(s.cfg.Subscriber != nil), func(p client.Protocol) (*client.Conn, error) {
 		c, err := broker.Connect(ctx, p, session)
 		first = cmp.Or(first, c)
 		return c, err
@@ -48,7 +47,6 @@ func (s *Sink) dial(ctx context.Context, role Role) (*conn, error) {
 	}
 	accepted.SessionPresent = first.SessionPresent // a probe leaves a session behind
 	c := newConn(s, accepted)
-	c.role, c.clientID = role, broker.ClientID
 	if err := c.negotiate(&accepted.Properties); err != nil {
 		c.net.Close()
 		return nil, err
@@ -56,7 +54,7 @@ func (s *Sink) dial(ctx context.Context, role Role) (*conn, error) {
 	if session.Expiry > 0 {
 		// A persistent session remembers the packet ID of an unfinished QoS 2 message. The next connection
 		// would reuse that ID for another record, which the broker would discard as a duplicate.
-		c.qos = 1
+		c.qos = min(c.qos, 1)
 	}
 	c.window = newWindow(c.maxInflight, &s.throttle, c.flush)
 	return c, nil
@@ -65,19 +63,20 @@ func (s *Sink) dial(ctx context.Context, role Role) (*conn, error) {
 // negotiate applies the broker's limits.
 func (c *conn) negotiate(p *packet.Properties) error {
 	cfg := &c.sink.cfg
-	c.qos = cfg.QoS
-	if cfg.isBridge() {
-		c.qos = 2 // each rule has its own
-	}
-	c.qos = min(c.qos, byte(p.Number(packet.MaximumQoS, 2)))
+	c.qos = min(cfg.QoS, byte(p.Number(packet.MaximumQoS, 2)))
 	c.maxReceive = int(p.Number(packet.ReceiveMaximum, math.MaxUint16))
 	c.maxInflight = min(cfg.Window, c.maxReceive, client.MaxPublishID)
 	c.aliases.max = min(maxAliases, int(p.Number(packet.TopicAliasMaximum, 0)))
 	c.retainAvailable = p.Number(packet.RetainAvailable, 1) == 1
 	c.maxSize = int64(p.Number(packet.MaximumPacketSize, packet.MaxRemainingLength))
 	c.ping = client.PingInterval(p, c.sink.timing.ping)
-	if c.qos == 0 {
+	if c.qos == 0 && c.sink.needsAcks() {
 		return errors.New("the broker allows QoS 0 only, which has no acknowledgments: records wait until it allows QoS 1")
 	}
 	return nil
+}
+
+// needsAcks reports whether any message is to be delivered at least once.
+func (s *Sink) needsAcks() bool {
+	return s.bridge == nil || slices.ContainsFunc(s.bridge.cfg.Topics.Outbound(), func(r topicmap.Rule) bool { return r.QoS > 0 })
 }

@@ -26,10 +26,13 @@
 //
 // # Bridges
 //
-// If [Config.Topics] is set, the sink acts as a bridge (docs/guides/bridges.md). The topic rules determine each
-// record's topic and QoS, based on its MQTT topic rather than its key. A record that matches no rule goes to
-// the dead-letter queue. Messages carry only the device's properties, and expired messages are not sent. A
-// source may read on the same connection, and the gateways of a site take turns using it; see [Role].
+// A [Bridge] (docs/guides/bridges.md) uses a sink's connection and publishers, but no drain. It reads each partition
+// itself, at a [Position] that holds back neither retention nor anything else; see [logReader]. Topic rules determine
+// whether a record is sent, and its topic and QoS. Messages carry only the device's properties. Expired ones are not
+// sent, and rejected ones are reported and dropped. A source may read on the same connection.
+//
+// As in Mosquitto, QoS 0 messages don't wait for a connection, and with a clean session none do. No clock is needed
+// to tell: each connection notes the log end offsets, and such messages below them are dropped.
 //
 // # At-least-once delivery
 //

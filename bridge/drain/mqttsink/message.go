@@ -1,6 +1,7 @@
 package mqttsink
 
 import (
+	"context"
 	"encoding/base64"
 	"slices"
 	"strconv"
@@ -18,16 +19,16 @@ const suffixBase64 = "-base64"
 
 // message returns the PUBLISH packet for a record, without the retain flag, and sets f.topic. It returns nil
 // if the record should not be sent, along with a rejection if that counts as a failure.
-func (p *publisher) message(r *queuedRecord, f *inflightMsg, now time.Time) (*packet.Publish, error) {
+func (p *publisher) message(ctx context.Context, r *queuedRecord, f *inflightMsg) (*packet.Publish, error) {
 	s := p.conn.sink
 	switch {
+	case p.reader != nil:
+		return p.reader.packetFor(ctx, p.conn, &r.Record, f)
 	case record.IsFrom(&r.Record, s.cfg.URL):
 		return nil, nil
-	case s.cfg.isBridge():
-		return p.bridged(r, f, now)
 	}
 	f.topic = s.topicOf(p.partition, r.Key)
-	return p.drained(r, f.topic, now), nil
+	return p.drained(r, f.topic, time.Now()), nil
 }
 
 // drained returns a PUBLISH packet that carries every part of a record. The packet shares the record's

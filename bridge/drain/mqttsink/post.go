@@ -178,7 +178,7 @@ func (p *posts) connect(ctx context.Context) (*conn, error) {
 	defer cancel()
 	defer context.AfterFunc(p.running, cancel)()
 	p.sink.broker.Timeout = p.sink.timing.connect
-	c, err := p.sink.dial(ctx, Role{})
+	c, err := p.sink.dial(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -195,7 +195,7 @@ func (p *posts) connect(ctx context.Context) (*conn, error) {
 // connection. It is never run.
 func (s *Sink) withClientID(id string) *Sink {
 	own := &Sink{cfg: s.cfg, broker: s.broker, timing: s.timing}
-	own.cfg.ClientID, own.cfg.StateTopic = id, ""
+	own.cfg.ClientID = id
 	own.uplink.Init(time.Now, s.cfg.Logger, status.Uplink{})
 	return own
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"strings"
 	"sync"
 	"time"
@@ -16,6 +17,13 @@ import (
 	"cistern/gossip/metadata"
 )
 
+// outbox holds the records that a publisher has to send. The methods are documented on queue, which is the drain's.
+type outbox interface {
+	Records(context.Context) iter.Seq[*queuedRecord]
+	Arrived(next int64)
+	Rejected(offset int64, err *drain.Error)
+}
+
 // publisher publishes the records of one flow over a connection.
 type publisher struct {
 	conn      *conn
@@ -24,22 +32,20 @@ type publisher struct {
 
 	// mayBeOvertaken is set if another flow may have sent newer records to the same topics.
 	mayBeOvertaken bool
-	// backlogEnd is the log end offset at the time the flow was opened. Records before it may have been sent
-	// on an earlier connection.
-	backlogEnd int64
+	reader         *logReader // nil except in a bridge
 
 	// log is the key under which the sink tracks the flow's offsets. It is the partition, except for replays,
 	// each of which numbers its records from 0.
 	log metadata.PartitionID
 }
 
-// Publish publishes the queue's records until one fails, the queue is closed or the connection closes. It
+// Publish publishes q's records until one fails, open is canceled or the connection closes. It
 // waits for all responses before returning. The error refers to the first record that was neither
 // acknowledged nor rejected.
-func (p *publisher) Publish(q *queue) error {
+func (p *publisher) Publish(open context.Context, q outbox) error {
 	ctx, stop := context.WithCancel(p.conn.ctx)
 	defer stop()
-	defer context.AfterFunc(q.open, stop)()
+	defer context.AfterFunc(open, stop)()
 	p.held = -1
 	flights := make(chan *inflightMsg, p.conn.maxInflight)
 	var failed error
@@ -50,8 +56,9 @@ func (p *publisher) Publish(q *queue) error {
 			p.conn.flush()
 			continue
 		}
-		f, err := p.send(ctx, r)
-		if err != nil {
+		f := &inflightMsg{offset: r.Offset, result: make(chan error, 1)}
+		if p.send(ctx, r, f) != nil {
+			f.paced.Cancel()
 			break
 		}
 		if len(flights) == cap(flights) { // records that are not published don't count against the window
@@ -73,19 +80,24 @@ func (p *publisher) Publish(q *queue) error {
 
 // send publishes a record, unless it is omitted, is too large for the broker, or is held back until a later
 // record has been sent. It only returns an error if ctx is canceled.
-func (p *publisher) send(ctx context.Context, r *queuedRecord) (f *inflightMsg, err error) {
+func (p *publisher) send(ctx context.Context, r *queuedRecord, f *inflightMsg) (err error) {
 	c, s := p.conn, p.conn.sink
-	f = &inflightMsg{offset: r.Offset, result: make(chan error, 1)}
-	publish, unsendable := p.message(r, f, time.Now())
+	publish, unsendable := p.message(ctx, r, f)
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
 	if publish == nil {
 		f.mode = omitted
 		f.result <- unsendable
-		return f, nil
+		return nil
 	}
 	var cause error
-	if p.held >= 0 {
+	switch {
+	case p.held >= 0 && publish.QoS == 0: // it can't serve as a probe
+		f.mode, cause = held, errWithdrawn
+	case p.held >= 0:
 		f.mode, cause = s.suspects.modeAfterHeld(p.log, p.held, r.Offset)
-	} else {
+	default:
 		f.mode, cause = s.suspects.mode(p.log, r.Offset)
 	}
 	switch f.mode {
@@ -94,37 +106,37 @@ func (p *publisher) send(ctx context.Context, r *queuedRecord) (f *inflightMsg, 
 			p.held = r.Offset
 		}
 		f.result <- cause
-		return f, nil
+		return nil
 	case delayed:
 		c.flush()
 		if err := retry.Sleep(ctx, s.timing.suspect); err != nil {
-			return nil, err
+			return err
 		}
 	}
 	size := publish.Size(c.version)
 	if int64(size) > c.maxSize {
 		f.result <- &rejection{Rejection: client.Rejection{Packet: packet.TypePuback, Reason: packet.PacketTooLarge,
 			Text: fmt.Sprintf("%d bytes, its limit is %d", size, c.maxSize)}}
-		return f, nil
+		return nil
 	}
 	if f.credit, err = c.window.acquire(ctx, size, r.Isolate || f.mode != pipelined); err != nil {
-		return nil, err
+		return err
 	}
 	if f.mode == delayed { // once all flows have paused, another failure can't be due to a rate limit
 		if err := retry.Sleep(ctx, s.throttle.pause); err != nil {
 			c.window.release(f.credit)
-			return nil, err
+			return err
 		}
 	}
 	publish.Retain = p.shouldRetain(r, f)
 	c.publish(publish, f)
-	return f, nil
+	return nil
 }
 
 // handleResponses waits for the responses in record order, and reports to q which records have arrived or were
 // rejected. It calls stop after a failure. It returns once every record has a response or the connection has
 // closed. The error refers to the first record that neither arrived nor was rejected.
-func (p *publisher) handleResponses(q *queue, flights <-chan *inflightMsg, stop func()) error {
+func (p *publisher) handleResponses(q outbox, flights <-chan *inflightMsg, stop func()) error {
 	suspects := &p.conn.sink.suspects
 	var first, last *inflightMsg // the first and the last record that failed
 	var failure error
@@ -135,13 +147,17 @@ func (p *publisher) handleResponses(q *queue, flights <-chan *inflightMsg, stop 
 			stop()
 		}
 		p.conn.window.release(f.credit) // must come after stop, or the next record could be sent
+		f.paced.Lost()                  // not Done, since this round trip says nothing about the upstream
 		rejected, _ := err.(*rejection)
 		if rejected != nil && rejected.isPermanent() && p.conn.sink.retain.mayBeCause(f) {
 			rejected, err = nil, fmt.Errorf("%s; trying again without the retain flag", f.describe(err)) // not wrapped, so that it counts as temporary
 		}
 		switch {
 		case err == nil:
-			if f.mode != omitted {
+			if f.mode != omitted && p.reader != nil {
+				p.reader.bridge.sent.Add(1)
+			}
+			if f.mode != omitted && f.mode != unacknowledged {
 				suspects.arrived(p.log, f.offset, first == nil)
 			}
 			if first == nil { // otherwise it is resent after the failed one
@@ -192,7 +208,8 @@ func (p *publisher) classify(f *inflightMsg, last int64, failure error) error {
 	// A rate limit can hit any record. Sending a later one first as a probe would reorder them needlessly.
 	mayBeThrottled := kind == ambiguous && f.mode == pipelined && p.conn.sink.throttle.isPacing()
 	if exact {
-		if retry.HungUp(failure) && p.conn.version == packet.V311 && strings.Contains(f.topic, " ") {
+		mayBeNATS := p.reader == nil && p.conn.version == packet.V311 && retry.HungUp(failure)
+		if mayBeNATS && strings.Contains(f.topic, " ") {
 			failure = fmt.Errorf(`a nats-server needs space = "%%20" in [uplink.mqtt]; %w`, failure)
 		}
 		failure = f.describe(failure)

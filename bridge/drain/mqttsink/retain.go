@@ -87,10 +87,10 @@ func (p *publisher) shouldRetain(r *queuedRecord, f *inflightMsg) bool {
 		return false
 	}
 	local := record.TopicOf(&r.Record)
-	if !s.cfg.isBridge() && f.topic != s.replaceSpaces(s.cfg.Prefix+local) { // several topics may share a key
+	if s.bridge == nil && f.topic != s.replaceSpaces(s.cfg.Prefix+local) { // several topics may share a key
 		return false
 	}
-	mayBeOld := p.mayBeOvertaken || p.brokerMayBeNewer(r, local, f.topic)
+	mayBeOld := p.mayBeOvertaken || p.reader != nil && p.brokerMayBeNewer(r, local, f.topic)
 	if mayBeOld && !s.cfg.Current(local, r.Value) {
 		return false
 	}
@@ -102,10 +102,10 @@ func (p *publisher) shouldRetain(r *queuedRecord, f *inflightMsg) bool {
 // a value is never sent back, so no later record would correct the broker's retained message. local and
 // remote are the record's topics.
 func (p *publisher) brokerMayBeNewer(r *queuedRecord, local, remote string) bool {
-	if back, rule := p.conn.sink.toLocal.Map(remote); rule == nil || back != local {
+	if back, rule := p.reader.bridge.toLocal.Map(remote); rule == nil || back != local {
 		return false
 	}
 	// The receiver only knows what has arrived on this connection.
-	receiver := p.conn.receiver
-	return receiver == nil || r.Offset < p.backlogEnd || receiver.HasReceivedRetained(remote)
+	_, outageEnd := p.reader.progress()
+	return r.Offset < outageEnd || p.conn.receiver.HasReceivedRetained(remote)
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
-	"iter"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -14,7 +13,6 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
-	"cistern/bridge/mqtt/topicmap"
 	"cistern/bridge/record"
 	"cistern/bridge/status"
 	"cistern/gossip/base/human"
@@ -71,19 +69,8 @@ type Config struct {
 	Retain  bool
 	Current func(topic string, payload []byte) bool
 
-	// Topics makes the sink a bridge; see "Bridges" in the package documentation. The remote prefixes include
-	// Prefix.
-	Topics topicmap.Rules
-	Role   func() Role // the gateway's role in a bridge; must not block; nil means the zero Role
-	// Restorable yields the local retained messages that a bridge publishes on each new connection, namely
-	// those whose records have been drained. It may be nil.
-	Restorable iter.Seq[*record.Message]
-
-	// LogEnd returns the offset just past the last record of a partition. It is required if any topic is
-	// bridged in both directions.
-	LogEnd func(metadata.PartitionID) int64
-
-	Origin record.Origin // marks the messages; if nil, they are not marked
+	Subscriber client.Subscriber // reads on the same connection; may be nil
+	Origin     record.Origin     // marks the messages; if nil, they are not marked
 
 	Dial   client.Dialer
 	Logger *slog.Logger
@@ -95,10 +82,8 @@ type Sink struct {
 
 	cfg          Config
 	broker       client.Config // the client config at startup
-	toRemote     topicmap.Mapper
-	toLocal      topicmap.Mapper
+	bridge       *Bridge       // nil for the upstream
 	retain       retainSupport
-	restoring    bool // a connection closed during restoreRetained; only used by Run
 	uplink       drain.UplinkState[*conn]
 	suspects     suspects
 	throttle     throttle
@@ -106,7 +91,6 @@ type Sink struct {
 	isV311       atomic.Bool          // as of the last connection
 	repeated     atomic.Int64         // see drain.Uplink
 	reordered    atomic.Int64
-	expired      atomic.Int64
 	unsubscribed unsubscribed
 	posts        *posts
 	fallbacks    drain.Fallbacks
@@ -118,7 +102,6 @@ type Sink struct {
 // New returns a sink, which connects when Run is called. It returns an error if cfg.URL is invalid.
 func New(cfg Config) (*Sink, error) {
 	s := &Sink{Backoff: retry.Backoff{Min: drain.MinBackoff, Max: drain.MaxBackoff}, cfg: cfg, suspects: suspects{minTime: PoisonTime}}
-	s.toRemote, s.toLocal = cfg.Topics.ToRemote(), cfg.Topics.ToLocal()
 	s.timing.connect, s.timing.response, s.timing.ping, s.timing.suspect = ConnectTimeout, ResponseTimeout, PingInterval, suspectDelay
 	s.cfg.KeepAlive = cmp.Or(cfg.KeepAlive, KeepAlive)
 	s.timing.ping = min(s.timing.ping, s.cfg.KeepAlive)
@@ -147,9 +130,8 @@ func (s *Sink) clientConfig() (client.Config, error) {
 
 // The explanations that the status gives for at_least_once mode, by MQTT version.
 const (
-	reasonV5     = "MQTT allows repeated messages; they have the same cistern.id"
-	reasonBridge = "MQTT allows repeated messages, and a bridge does not mark them"
-	reasonV311   = "the broker supports only MQTT 3.1.1, which does not mark repeated messages"
+	reasonV5   = "MQTT allows repeated messages; they have the same cistern.id"
+	reasonV311 = "the broker supports only MQTT 3.1.1, which does not mark repeated messages"
 )
 
 // Run maintains a connection until ctx is canceled, and then returns nil. The backoff is reset after a
@@ -157,29 +139,10 @@ const (
 func (s *Sink) Run(ctx context.Context) error {
 	s.posts.start(ctx)
 	defer s.posts.stop()
-	for ctx.Err() == nil {
-		role := s.role()
-		inRole, cancel := s.whileRole(ctx, role)
-		if role.Standby {
-			s.uplink.SetState(status.UplinkStandby, nil)
-			<-inRole.Done()
-		} else {
-			s.stayConnected(inRole, role)
-		}
-		cancel(nil)
-	}
-	s.queues.Wait()
-	s.uplink.SetState(status.UplinkOff, nil)
-	return nil
-}
-
-// stayConnected connects in the given role and reconnects after each failure, until ctx is canceled.
-func (s *Sink) stayConnected(ctx context.Context, role Role) {
 	s.uplink.SetState(status.UplinkConnecting, nil)
-	s.Backoff.Reset()
 	for ctx.Err() == nil {
 		began := time.Now()
-		err := s.connect(ctx, role)
+		err := s.connect(ctx)
 		if ctx.Err() != nil {
 			break
 		}
@@ -192,22 +155,29 @@ func (s *Sink) stayConnected(ctx context.Context, role Role) {
 		}
 		s.uplink.Sleep(ctx, drain.ReconnectDelay(&s.Backoff, began, err))
 	}
+	s.queues.Wait()
+	s.uplink.SetState(status.UplinkOff, nil)
+	return nil
 }
 
 // RetryNow cuts the current backoff short.
 func (s *Sink) RetryNow() { s.uplink.RetryNow() }
 
 // connect opens a connection, blocks until it closes, and returns the reason.
-func (s *Sink) connect(ctx context.Context, role Role) error {
+func (s *Sink) connect(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	c, err := s.dial(ctx, role)
+	c, err := s.dial(ctx)
 	if err != nil {
 		return fmt.Errorf("connecting to %s: %w", s.broker.Address, err)
 	}
 	c.ctx = ctx
-	if role.Subscriber != nil {
-		c.receiver = role.Subscriber.Attach(client.Shared{Conn: c.mqtt, Send: c.send, Fail: cancel})
+	if s.bridge != nil {
+		s.bridge.setConnected(true)
+		defer s.bridge.setConnected(false)
+	}
+	if s.cfg.Subscriber != nil {
+		c.receiver = s.cfg.Subscriber.Attach(client.Shared{Conn: c.mqtt, Send: c.send, Fail: cancel})
 	}
 	s.latest.Store(c)
 	defer s.latest.Store(nil)
@@ -217,7 +187,10 @@ func (s *Sink) connect(ctx context.Context, role Role) error {
 		if c.receiver != nil {
 			c.receiver.CatchUp()
 		}
-		if c.restoreRetained(); ctx.Err() == nil {
+		if s.bridge != nil {
+			s.bridge.restoreRetained(c)
+		}
+		if ctx.Err() == nil {
 			s.markUp(c)
 		}
 	})
@@ -239,10 +212,8 @@ func (s *Sink) markUp(c *conn) {
 		u.ClusterID, u.ModeReason = s.broker.Address, reasonV5
 		if c.version == packet.V311 {
 			u.ModeReason = reasonV311
-		} else if s.cfg.isBridge() {
-			u.ModeReason = reasonBridge
 		}
-	}, "broker", s.broker.Address, "client_id", c.clientID, "mqtt", c.version)
+	}, "broker", s.broker.Address, "client_id", s.cfg.ClientID, "mqtt", c.version)
 }
 
 // Open waits for a connection and returns the sender for a flow. The flow resumes from its cursor, because an
@@ -258,15 +229,12 @@ func (s *Sink) Open(ctx context.Context, p metadata.PartitionID, c *drain.Cursor
 	}
 	l := &publisher{conn: conn, partition: p, log: p}
 	l.mayBeOvertaken = opening.Flow != drain.Live || metadata.Origin(p.Stream) != p.Stream // a backlog, an orphaned log, or a retry
-	if s.cfg.LogEnd != nil {
-		l.backlogEnd = s.cfg.LogEnd(p)
-	}
 	if opening.Flow == drain.Replay {
 		l.log.Stream += "/" + opening.ReplayID
 	}
-	q := s.startQueue(l.log, l.Publish)
+	q := s.startQueue(l.log, func(q *queue) error { return l.Publish(q.open, q) })
 	q.cursor = *c
-	q.untimed = s.cfg.isBridge() || conn.version != packet.V5
+	q.untimed = conn.version != packet.V5
 	return q, nil
 }
 
@@ -282,7 +250,6 @@ func (s *Sink) Uplink() status.Uplink {
 	} else {
 		u.Drops = s.unsubscribed.String()
 	}
-	u.Expired = s.expired.Load()
 	u.Bottleneck, u.Resent, u.Reordered = s.bottleneck(time.Now()), s.repeated.Load(), s.reordered.Load()
 	return u
 }

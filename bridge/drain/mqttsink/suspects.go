@@ -58,12 +58,13 @@ type suspect struct {
 type sendMode uint8
 
 const (
-	pipelined sendMode = iota // with other records in flight
-	isolated                  // with no other record in flight
-	delayed                   // on its own, after suspectDelay
-	held                      // held back until after a probe
-	probe                     // on its own, ahead of the held record, to see whether the broker accepts any record
-	omitted                   // not sent; see publisher.message
+	pipelined      sendMode = iota // with other records in flight
+	isolated                       // with no other record in flight
+	delayed                        // on its own, after suspectDelay
+	held                           // held back until after a probe
+	probe                          // on its own, ahead of the held record, to see whether the broker accepts any record
+	omitted                        // not sent; see publisher.message
+	unacknowledged                 // sent at QoS 0, so it shows nothing about the broker
 )
 
 // find returns the suspect that contains a record, or nil. The caller must hold s.mu.

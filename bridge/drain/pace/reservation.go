@@ -2,7 +2,7 @@ package pace
 
 import "time"
 
-// Reservation is a request for uplink bandwidth.
+// Reservation is a request for uplink bandwidth. Ending a nil Reservation has no effect.
 type Reservation struct {
 	granted chan struct{}
 	limiter *Limiter // nil if it was made on a nil Limiter
@@ -64,10 +64,10 @@ func (p *Reservation) Lost() { p.end(false, false) }
 func (p *Reservation) Cancel() { p.end(false, true) }
 
 func (p *Reservation) end(responded, unsent bool) {
-	l := p.limiter
-	if l == nil {
+	if p == nil || p.limiter == nil {
 		return
 	}
+	l := p.limiter
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()

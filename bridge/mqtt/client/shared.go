@@ -3,7 +3,7 @@ package client
 import "cistern/bridge/mqtt/packet"
 
 // MaxPublishID is the highest packet identifier that the owner of a shared connection may use. The two above
-// it are reserved for SUBSCRIBE and UNSUBSCRIBE.
+// it are reserved for SUBSCRIBE.
 const MaxPublishID = packet.MaxPacketIDs - 2
 
 // Subscriber receives messages on connections that another component of the gateway owns and publishes on.
@@ -23,7 +23,7 @@ type Shared struct {
 
 // Receiver is the part of a Subscriber that handles a single connection.
 type Receiver interface {
-	// Receive handles a PUBLISH, PUBREL, SUBACK or UNSUBACK, in order of arrival. It must not retain body,
+	// Receive handles a PUBLISH, PUBREL or SUBACK, in order of arrival. It must not retain body,
 	// and may block for a few seconds. Returning an error closes the connection.
 	Receive(h packet.Header, body []byte) error
 	// Publishing is called before the owner writes a message. It does not block.

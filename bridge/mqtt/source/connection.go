@@ -52,7 +52,7 @@ type connection struct {
 	maxQoS   byte
 	ready    chan struct{}
 
-	shared         bool // the uplink publishes on this connection
+	shared         bool // the sink publishes on this connection
 	isFromUpstream bool // the broker is the upstream
 
 	// ctx is canceled when the connection closes, with the reason as its cause. No message is added to the
@@ -156,7 +156,7 @@ func (c *connection) isStopped(err error) bool {
 func (c *connection) setConnected(present bool) {
 	lost := c.hadSession && !present
 	c.hadSession, c.resumed = !c.config.CleanSession, present
-	c.state.set(func(s *status.MQTTSource) {
+	c.state.set(func(s *status.BridgeInbound) {
 		s.ConnectedSince, s.SessionPresent = time.Now(), present
 		s.Protocol, c.state.isFromUpstream = string(c.protocol), c.isFromUpstream
 		if lost {

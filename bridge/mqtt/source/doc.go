@@ -1,5 +1,5 @@
-// Package source reads messages from an external MQTT broker into the gateway's streams. [Source] is the main
-// type.
+// Package source is the inbound half of a bridge: it reads messages from an external MQTT broker into the gateway's
+// streams. [Source] is the main type.
 //
 // # Delivery guarantee
 //
@@ -15,7 +15,7 @@
 //	broker ◀─ transport ◀─ window ◀─ acknowledge ◀─ ingest.Completion
 //
 // The transport is a connection from package client, or paho if the broker does not support MQTT 5. For a
-// bridge it is the uplink's connection; see [NewShared].
+// bridge that also sends, it is the sink's connection; see [Source.Subscriber].
 //
 // The transport calls a handler for each message in order of arrival, and the handler puts the message into
 // the window. feed appends the messages one at a time. If the gateway rejects one (ingest.ErrFull), feed
@@ -38,9 +38,10 @@
 //     batch. They are acknowledged so that they do not block later messages.
 //   - Retained messages that the broker sends after SUBSCRIBE, if the site already has their value; see
 //     [snapshots]. A live message with the retain flag is always stored.
+//   - Messages that match no rule, such as those for a subscription from an earlier config.
 //   - The site's own records, which it drained to this broker or to one that forwards them.
 //
-// [Status] counts all four kinds. Duplicate copies of a message caused by overlapping subscriptions are not
+// [Status] counts all five kinds. Duplicate copies of a message caused by overlapping subscriptions are not
 // stored either; see [subscription].
 //
 // # Loops
@@ -51,15 +52,15 @@
 // them. A second rule therefore works without one: a message read from the uplink's broker is never drained
 // back to it. One of the site's own records is then stored twice, but it does not loop.
 //
-// On the uplink's own connection, the No Local option suppresses such records, or failing that, [echoes]
-// recognizes them.
+// On a shared connection, the No Local option suppresses what the sink has sent, or failing that, [echoes]
+// recognizes it.
 //
 // A bridge on the source's broker can also bring records back, without a marker. The gateway rejects such a
 // bridge; see [Source.Loops].
 //
 // # Broker configuration
 //
-// The broker can lose messages before the gateway receives them. docs/guides/sources.md lists the broker options to
+// The broker can lose messages before the gateway receives them. docs/guides/bridges.md lists the broker options to
 // change. Status.SessionsLost counts how often the broker has lost the session.
 //
 // Only one gateway may use a given client ID, because a broker closes the older of two connections with the

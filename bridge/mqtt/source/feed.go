@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"cistern/bridge/mqtt/client"
@@ -39,7 +40,10 @@ func (c *connection) handle(m *inbound, invalid error) {
 	}
 	c.state.received.Add(1)
 	canAck := true // it can be acknowledged without being stored
-	switch {
+	switch _, rule := c.toLocal.Map(record.UnsafeString(m.Topic)); {
+	case rule == nil: // a broker can send any topic, whatever the subscriptions
+		c.state.unmatched.Add(1)
+		c.rejected.Warn("the broker has sent a message that no rule lets in", "topic", fmt.Sprintf("%.100s", m.Topic))
 	case invalid != nil:
 		c.reject(m, invalid)
 	case c.isOwn(m):
@@ -49,8 +53,7 @@ func (c *connection) handle(m *inbound, invalid error) {
 		canAck = false
 		c.snapshots.classify(m, c.hasIDs)
 	}
-	// When the disk is full, only the uplink can free space, so a QoS 0 message must not block the reading of
-	// the uplink's acknowledgments.
+	// While the disk is full, a QoS 0 message must not block the reading of the sink's acknowledgments.
 	timeout := c.timing.windowFull
 	mayDrop := c.shared && m.QoS == 0 && c.state.isBlocked()
 	if mayDrop {
@@ -64,13 +67,13 @@ func (c *connection) handle(m *inbound, invalid error) {
 	}
 }
 
-// isOwn reports whether m is a record that this site sent upstream.
+// isOwn reports whether m is a record that this site has sent.
 func (c *connection) isOwn(m *inbound) bool {
 	mayBeEcho := c.shared && c.protocol == client.V311 && !m.Retain
 	if mayBeEcho {
 		return c.echoes.take(&m.Publish, time.Now())
 	}
-	return c.uplink != nil && c.uplink.Origin.IsOwn(&m.Publish)
+	return c.config.Origin.IsOwn(&m.Publish)
 }
 
 // feed appends the messages of the window in order, one at a time.
@@ -95,8 +98,7 @@ func (c *connection) feed() {
 	}
 }
 
-// store maps a message to its local topic and appends it. As in Mosquitto, a message that matches no rule
-// keeps its topic.
+// store maps a message to its local topic and appends it.
 func (c *connection) store(m *inbound, rec *batch.Record, seq uint64) error {
 	remote := m.Topic
 	local, _ := c.toLocal.Map(record.UnsafeString(remote))
@@ -115,7 +117,9 @@ func (c *connection) store(m *inbound, rec *batch.Record, seq uint64) error {
 			rec.Headers = slices.Insert(rec.Headers, 0, batch.RecordHeader{Key: record.HeaderSnapshot, Value: []byte("1")})
 		}
 	}
-	if c.wouldReturn(local, record.UnsafeString(remote)) {
+	rec.Headers = slices.Insert(rec.Headers, 0, batch.RecordHeader{Key: record.HeaderBridge, Value: record.UnsafeBytes(c.config.Name)})
+	// The upstream already has it, and sites that read each other's topics would pass it back and forth.
+	if c.isFromUpstream && strings.HasPrefix(record.UnsafeString(remote), c.uplink.Prefix) {
 		rec.Headers = slices.Insert(rec.Headers, 0, batch.RecordHeader{Key: record.HeaderSource, Value: []byte(c.uplink.URL)})
 	}
 	if m.Retain && c.shared {
@@ -135,7 +139,7 @@ func (s *Source) SetUnstored(f func(metadata.PartitionID, *batch.Record)) { s.un
 // dropQoS0 counts a QoS 0 message that the gateway could not store.
 func (c *connection) dropQoS0(err error) {
 	c.state.dropped.Add(1)
-	c.state.setError(fmt.Errorf("mqtt source %s: a QoS 0 message was dropped: %w", c.config.URL, err))
+	c.state.setError(fmt.Errorf("a QoS 0 message was dropped: %w", err))
 }
 
 // append appends a record, retrying while the gateway rejects it. It returns an error if the record can never
@@ -187,6 +191,6 @@ func (c *connection) acknowledge(ctx context.Context) {
 func (c *connection) reject(m *inbound, err error) {
 	c.state.rejected.Add(1)
 	text := fmt.Sprintf("message on topic %.100q: %v", m.Topic, err) // the size is omitted, since a large payload has been truncated
-	c.state.set(func(s *status.MQTTSource) { s.LastRejected = text })
+	c.state.set(func(s *status.BridgeInbound) { s.LastRejected = text })
 	c.rejected.Warn("a message can't be stored and was acknowledged", incident.MessagesMissed.Attr(), "reason", err, "message", text)
 }

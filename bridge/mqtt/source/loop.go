@@ -18,8 +18,6 @@ import (
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/pahoconn"
-	"cistern/bridge/mqtt/topicmap"
-	"cistern/bridge/record"
 	"cistern/gossip/base/retry"
 )
 
@@ -27,30 +25,15 @@ import (
 // source.
 type Uplink struct {
 	URL    string
-	Prefix string         // prefix of all topics on that broker
-	Topics topicmap.Rules // a bridge's rules, with Prefix applied; nil if the uplink sends all records
-	Origin record.Origin
+	Prefix string      // prefix of all topics on that broker
 	IsV311 func() bool // reports whether the uplink's broker supports only MQTT 3.1.1
 }
 
 // SetUplink lets the source recognize the site's own records. It must be called before Run.
-func (s *Source) SetUplink(u Uplink) {
-	s.uplink = &u
-	if u.Topics != nil {
-		s.toRemote = u.Topics.ToRemote()
-	}
-}
+func (s *Source) SetUplink(u Uplink) { s.uplink = &u }
 
-// filters returns the topic filters that the uplink publishes to.
-func (u *Uplink) filters() (all []string) {
-	if u.Topics == nil {
-		return []string{u.Prefix[:strings.LastIndex(u.Prefix, "/")+1] + "#"}
-	}
-	for _, r := range u.Topics.Outbound() {
-		all = append(all, r.RemoteFilter())
-	}
-	return all
-}
+// filter returns a filter for the topics that the uplink publishes to.
+func (u *Uplink) filter() string { return u.Prefix[:strings.LastIndex(u.Prefix, "/")+1] + "#" }
 
 // overlaps reports whether the source subscribes to a topic that filter matches.
 func (s *Source) overlaps(filter string) bool {
@@ -98,32 +81,14 @@ func resolve(ctx context.Context, host string) []netip.Addr {
 	return all
 }
 
-// wouldReturn reports whether a message came from the upstream and must therefore not be drained back to it.
-// local and remote are its topics.
-func (c *connection) wouldReturn(local, remote string) bool {
-	switch {
-	case !c.isFromUpstream:
-		return false
-	case c.shared: // like Mosquitto, a bridge sends nothing back
-		return true
-	case c.uplink.Topics == nil: // the upstream already has it, and sites that read each other's topics would pass it back and forth
-		return strings.HasPrefix(remote, c.uplink.Prefix)
-	}
-	// A second bridge to the same broker may copy messages to other topics there, unless this source would
-	// read them back.
-	back, rule := c.toRemote.Map(local)
-	return rule != nil && c.overlaps(back)
-}
-
 // loopWarning returns a warning if the site's own records may come back unrecognized, or "" otherwise. The
 // arguments describe the source's connection.
 func (s *Source) loopWarning(protocol client.Protocol, isFromUpstream bool) string {
-	shared := s.creds == nil // handled by No Local or echoes
 	hasMarks := protocol == "" || protocol == client.V5
-	if shared || hasMarks || s.uplink == nil {
+	if hasMarks || s.uplink == nil {
 		return ""
 	}
-	if !slices.ContainsFunc(s.uplink.filters(), s.overlaps) {
+	if !s.overlaps(s.uplink.filter()) {
 		return ""
 	}
 	switch {

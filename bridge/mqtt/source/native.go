@@ -2,9 +2,7 @@ package source
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -12,33 +10,27 @@ import (
 
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/base/retry"
 )
 
 // lastSubscribeID is the packet ID of the last SUBSCRIBE sent by each call to subscribe.
 const lastSubscribeID = packet.MaxPacketIDs
 
-// unsubscribeID is the packet ID of every UNSUBSCRIBE. Only one is in flight at a time, and never together
-// with a SUBSCRIBE.
-const unsubscribeID = lastSubscribeID
-
 // native is the transport over a connection from package client, which is either the source's own MQTT 5
-// connection or the uplink's.
+// connection or the sink's.
 type native struct {
 	*connection
 	version packet.Version
 	send    func(packets []byte) error
 	end     func(clean bool)
 
-	pending   atomic.Int32 // SUBSCRIBEs awaiting a SUBACK
-	codes     chan []byte
-	unsubacks chan struct{}
-	acks      []byte // buffer reused by ack
+	pending atomic.Int32 // SUBSCRIBEs awaiting a SUBACK
+	codes   chan []byte
+	acks    []byte // buffer reused by ack
 }
 
 // useNative installs conn as the transport of c.
 func (c *connection) useNative(conn *client.Conn, send func([]byte) error, end func(clean bool)) *native {
-	n := &native{connection: c, version: conn.Protocol.Version(), send: send, end: end, codes: make(chan []byte, 1), unsubacks: make(chan struct{}, 1)}
+	n := &native{connection: c, version: conn.Protocol.Version(), send: send, end: end, codes: make(chan []byte, 1)}
 	c.transport, c.protocol = n, conn.Protocol
 	c.hasIDs = conn.Protocol == client.V5 && conn.Properties.Number(packet.SubscriptionIDAvailable, 1) == 1
 	c.maxQoS = byte(conn.Properties.Number(packet.MaximumQoS, 2))
@@ -98,9 +90,6 @@ func (n *native) Receive(h packet.Header, body []byte) error {
 		return n.send(packet.AppendAck(nil, n.version, packet.TypePubcomp, a.PacketID, packet.Success))
 	case packet.TypeSuback:
 		return n.receiveSuback(body)
-	case packet.TypeUnsuback: // ignore the reason codes; usually there was no such subscription
-		retry.Wake(n.unsubacks)
-		return nil
 	}
 	return fmt.Errorf("%w: unexpected %s", client.ErrProtocol, h.Type)
 }
@@ -157,27 +146,6 @@ func (n *native) subscribe(requests ...request) (<-chan []byte, error) {
 	}
 	n.pending.Add(int32(len(requests)))
 	return n.codes, n.send(packets)
-}
-
-// unsubscribe removes filters from the session, and closes the connection if that fails.
-func (n *native) unsubscribe(filters []string) {
-	for some := range slices.Chunk(filters, maxFiltersPerPacket) {
-		p := packet.Unsubscribe{PacketID: unsubscribeID}
-		for _, filter := range some {
-			p.Add(filter)
-		}
-		if err := n.send(p.AppendTo(nil, n.version)); err != nil {
-			n.fail(fmt.Errorf("unsubscribe: %w", err))
-		}
-		select {
-		case <-n.unsubacks:
-		case <-n.ctx.Done():
-			return
-		case <-time.After(n.timing.sharedSubscribe):
-			n.fail(errors.New("the broker did not respond to UNSUBSCRIBE: set unsubscribe = false in [uplink.mqtt]"))
-			return
-		}
-	}
 }
 
 func (n *native) ack(messages []*inbound) {

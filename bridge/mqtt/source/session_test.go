@@ -85,7 +85,7 @@ func TestRejectedSubscriptions(t *testing.T) {
 		p.suback(subscribe.MessageID, codes...)
 		synctest.Wait()
 		st := s.Status()
-		want := []status.SourceSubscription{{Filter: "a/#", Granted: true, QoS: 1}, {Filter: "b/#"}, {Filter: "c/#", Granted: true}}
+		want := []status.BridgeSubscription{{Filter: "a/#", Granted: true, QoS: 1}, {Filter: "b/#"}, {Filter: "c/#", Granted: true}}
 		for i, sub := range st.Subscriptions {
 			if (sub.Error != "") != (i > 0) {
 				t.Errorf("%s: got error %q, want one = %t", sub.Filter, sub.Error, i > 0)
@@ -106,7 +106,7 @@ func TestRejectedSubscriptions(t *testing.T) {
 		}
 		p.suback(subscribe.MessageID, 1)
 		synctest.Wait()
-		if got := s.Status().Subscriptions[1]; got != (status.SourceSubscription{Filter: "b/#", Granted: true, QoS: 1}) {
+		if got := s.Status().Subscriptions[1]; got != (status.BridgeSubscription{Filter: "b/#", Granted: true, QoS: 1}) {
 			t.Errorf("subscription: got %+v, want it granted", got)
 		}
 	})

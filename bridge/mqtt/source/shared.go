@@ -2,8 +2,6 @@ package source
 
 import (
 	"context"
-	"fmt"
-	"log/slog"
 	"sync"
 	"time"
 
@@ -12,18 +10,11 @@ import (
 	"cistern/gossip/base/retry"
 )
 
-// NewShared returns a source that reads from the MQTT uplink's connections, as its [client.Subscriber]. This
-// way a bridge needs only one connection and one client ID for both directions. It uses only the URL,
-// ClientID, Topics, Window and CleanSession fields of config.
-//
-// unsubscribe lists topic filters to remove from a session that the broker has kept.
-//
-// Do not call Run on the source. It stores messages until ctx is canceled. After that it leaves them with the
-// broker, while the uplink keeps running.
-func NewShared(ctx context.Context, config Config, unsubscribe []string, router Router, appender Appender, log *slog.Logger) *Source {
-	s := newSource(config, router, appender, log)
-	s.running, s.uplink = ctx, &Uplink{URL: config.URL, Topics: config.Topics}
-	s.staleFilters = unsubscribe
+// Subscriber is used in place of Run for a bridge that also sends. The source then reads from the sink's connections, so
+// that both directions need only one client ID. It stores messages until ctx is canceled, and then leaves them with the
+// broker.
+func (s *Source) Subscriber(ctx context.Context) client.Subscriber {
+	s.running = ctx
 	return s
 }
 
@@ -33,11 +24,10 @@ type attachment struct {
 	done sync.WaitGroup
 }
 
-// Attach implements client.Subscriber for a source from NewShared. The previous Receiver must have been
-// detached.
+// Attach implements client.Subscriber. The previous Receiver must have been detached.
 func (s *Source) Attach(shared client.Shared) client.Receiver {
 	c := newConnection(s.running, s)
-	c.shared, c.isFromUpstream = true, true
+	c.shared, c.isFromUpstream = true, s.isUpstream(s.running)
 	a := &attachment{native: c.useNative(shared.Conn, shared.Send, func(clean bool) {
 		if !clean {
 			shared.Fail(context.Cause(c.ctx))
@@ -50,23 +40,11 @@ func (s *Source) Attach(shared client.Shared) client.Receiver {
 	c.setConnected(shared.SessionPresent)
 	a.done.Go(func() {
 		defer s.state.setDisconnected()
-		s.attached.Lock()
-		defer s.attached.Unlock()
-		if shared.SessionPresent {
-			a.unsubscribe(s.staleFilters)
-		}
 		if err := c.run(); !c.isStopped(err) {
-			s.state.setError(fmt.Errorf("mqtt source %s: %w", s.config.URL, err))
+			s.state.setError(err)
 		}
 	})
 	return a
-}
-
-// Wait blocks until a source from NewShared, whose context has been canceled, has sent its final
-// acknowledgments.
-func (s *Source) Wait() {
-	s.attached.Lock()
-	defer s.attached.Unlock()
 }
 
 // Detach implements client.Receiver.

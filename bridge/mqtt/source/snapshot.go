@@ -15,8 +15,8 @@ import (
 )
 
 // Retained returns the site's retained message for a topic, or nil if there is none or it cannot be read.
-// isInBacklog reports whether the uplink has yet to send that message. If there is no message, it reports
-// whether the uplink has any backlog, since that may contain a deletion of the topic.
+// isInBacklog reports whether the sink has yet to send that message. If there is no message, it reports
+// whether the sink has any backlog, since that may contain a deletion of the topic.
 type Retained func(topic string) (m *record.Message, isInBacklog bool)
 
 // SetRetained lets the source skip retained messages that the site already has. It must be called before Run.
@@ -47,13 +47,13 @@ type snapshots struct {
 	mu        sync.Mutex
 	until     time.Time           // without identifiers, the time after which no more snapshots are expected
 	seen      map[uint64]struct{} // topics whose snapshot has arrived
-	published map[uint64]struct{} // remote topics on which the uplink has published a retained message
+	published map[uint64]struct{} // remote topics on which the sink has published a retained message
 	received  map[uint64]struct{} // remote topics for which a retained message was appended; only on a shared connection
 
 	stored map[uint64]uint64 // by local topic, the last retained payload appended, possibly uncommitted; used only by feed
 
 	waitUntil        time.Time   // deadline for awaitDeletion; used only by feed
-	waitingForUplink atomic.Bool // the oldest message waits in awaitDeletion, so CatchUp must let the uplink start
+	waitingForUplink atomic.Bool // the oldest message waits in awaitDeletion, so CatchUp must let the sink start
 }
 
 var hashSeed = maphash.MakeSeed()
@@ -122,7 +122,7 @@ func (s *snapshots) isReceived(remote []byte) bool {
 }
 
 // compare compares a possible snapshot with the site's retained value. isObsolete means that the site has the
-// same value, or a newer one that the uplink sends to the same topic. first means that the site has no
+// same value, or a newer one that the sink sends to the same topic. first means that the site has no
 // value. remote is the topic on the broker, and m.Topic is the local one.
 func (c *connection) compare(m *inbound, remote []byte) (isObsolete, first bool) {
 	if last, ok := c.snapshots.stored[hashBytes(m.Topic)]; ok {
@@ -145,7 +145,7 @@ func (c *connection) compare(m *inbound, remote []byte) (isObsolete, first bool)
 	return isTwoWay && isInBacklog || c.snapshots.isPublished(remote), current == nil
 }
 
-// awaitDeletion gives the uplink time to send a topic's deletion from its backlog. The site does not remember
+// awaitDeletion gives the sink time to send a topic's deletion from its backlog. The site does not remember
 // deleted topics, so the broker's old value would otherwise reappear. The total wait for all topics on a
 // connection is at most catchUpTimeout.
 func (c *connection) awaitDeletion(local string, remote []byte) {
@@ -158,7 +158,7 @@ func (c *connection) awaitDeletion(local string, remote []byte) {
 		if _, isInBacklog := c.retained(local); !isInBacklog {
 			return
 		}
-		// Until the earlier messages are committed, the uplink would overwrite them at the broker.
+		// Until the earlier messages are committed, the sink would overwrite them at the broker.
 		if c.window.isFeedingOldest() {
 			c.snapshots.waitingForUplink.Store(true)
 		}

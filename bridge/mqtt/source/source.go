@@ -3,17 +3,13 @@ package source
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"log/slog"
-	"net"
-	"sync"
 	"time"
 
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
 	"cistern/bridge/record"
-	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -36,15 +32,12 @@ type Router interface {
 
 // Source reads messages from one external broker.
 type Source struct {
-	staleFilters []string // see NewShared
-
 	config   Config
 	creds    *certs.Credentials
 	router   Router
 	appender Appender
 	log      *slog.Logger
 	timing   timing
-	dialNet  func(ctx context.Context, network, address string) (net.Conn, error)
 	state    state
 	uplink   *Uplink // nil if the site does not drain to an MQTT broker
 
@@ -56,9 +49,7 @@ type Source struct {
 
 	running context.Context // canceled when the source stops
 
-	// Only a source from NewShared uses these.
-	echoes   echoes
-	attached sync.Mutex // held while a connection is running
+	echoes echoes // only on shared connections
 
 	hadSession bool              // whether the source has been connected before; used by one connection at a time
 	rejected   *retry.LogLimiter // limits logging of messages that cannot be stored
@@ -68,7 +59,7 @@ type Source struct {
 type timing struct {
 	connect         time.Duration // timeout from dial to CONNACK
 	subscribe       time.Duration // timeout from SUBSCRIBE to SUBACK
-	sharedSubscribe time.Duration // the same on the uplink's connection, where SUBSCRIBE may be queued behind records
+	sharedSubscribe time.Duration // the same on a shared connection, where SUBSCRIBE may be queued behind records
 	resubscribe     time.Duration // interval between attempts to subscribe to rejected filters
 	keepAlive       time.Duration // MQTT keep alive interval
 	windowFull      time.Duration // how long the handler waits for space in the window
@@ -102,28 +93,18 @@ var defaultTiming = timing{
 }
 
 // New returns a source, which must be started with Run. creds holds the credentials from the files named in
-// config. New fails only if config.URL cannot be parsed.
-func New(config Config, creds *certs.Credentials, router Router, appender Appender, log *slog.Logger) (*Source, error) {
-	s := newSource(config, router, appender, log)
-	s.creds = creds
-	if _, err := s.clientConfig(); err != nil {
-		return nil, fmt.Errorf("mqtt source %s: %w", config.URL, err)
-	}
-	return s, nil
-}
-
-func newSource(config Config, router Router, appender Appender, log *slog.Logger) *Source {
+// config.
+func New(config Config, creds *certs.Credentials, router Router, appender Appender, log *slog.Logger) *Source {
 	config.Window = cmp.Or(config.Window, DefaultWindow)
 	s := &Source{
-		config: config, router: router, appender: appender,
-		log:      log.With("source", config.URL),
+		config: config, creds: creds, router: router, appender: appender,
+		log:      log,
 		timing:   defaultTiming,
-		dialNet:  new(net.Dialer).DialContext,
 		retained: func(string) (*record.Message, bool) { return nil, false },
 		toLocal:  config.Topics.ToLocal(), toRemote: config.Topics.ToRemote(), subscriptions: subscriptionsFor(config.Topics),
 	}
 	s.rejected = retry.NewLogLimiter(s.log)
-	s.state.status = status.MQTTSource{URL: config.URL}
+	s.timing.keepAlive = cmp.Or(config.KeepAlive, s.timing.keepAlive)
 	return s
 }
 
@@ -156,9 +137,8 @@ func (s *Source) runConnection(ctx context.Context) error {
 	c := newConnection(ctx, s)
 	defer c.fail(nil)
 	c.isFromUpstream = s.isUpstream(ctx)
-	err := c.open()
-	if err == nil {
-		err = c.run()
+	if err := c.open(); err != nil {
+		return err
 	}
-	return fmt.Errorf("mqtt source %s: %w", s.config.URL, err)
+	return c.run()
 }

@@ -13,20 +13,20 @@ import (
 // state holds the data for Status. The counters are atomic rather than guarded by mu, since every message
 // updates them.
 type state struct {
-	received, committed, skipped, returned, rejected, dropped atomic.Int64
+	received, committed, skipped, returned, unmatched, rejected, dropped atomic.Int64
 
 	mu             sync.Mutex
-	status         status.MQTTSource // without the counters
-	isFromUpstream bool              // applies to the last connection
-	window         *window           // window of the current connection; nil if disconnected
+	status         status.BridgeInbound // without the counters
+	isFromUpstream bool                 // applies to the last connection
+	window         *window              // window of the current connection; nil if disconnected
 }
 
 // Status returns the current status. It may be called at any time.
-func (s *Source) Status() status.MQTTSource {
+func (s *Source) Status() status.BridgeInbound {
 	s.state.mu.Lock()
 	defer s.state.mu.Unlock()
 	st := s.state.status
-	st.Subscriptions = append([]status.SourceSubscription{}, st.Subscriptions...) // non-nil, so that it is not encoded as null in JSON
+	st.Subscriptions = append([]status.BridgeSubscription{}, st.Subscriptions...) // non-nil, so that it is not encoded as null in JSON
 	st.Connected, st.Error = !st.ConnectedSince.IsZero(), st.Waiting
 	if !st.Connected {
 		st.Error = human.OneLine(st.LastError)
@@ -38,12 +38,13 @@ func (s *Source) Status() status.MQTTSource {
 	st.Committed = s.state.committed.Load()
 	st.SkippedRetained = s.state.skipped.Load()
 	st.LoopedBack, st.Loop = s.state.returned.Load(), s.loopWarning(client.Protocol(st.Protocol), s.state.isFromUpstream)
+	st.Unmatched = s.state.unmatched.Load()
 	st.Rejected = s.state.rejected.Load()
 	st.DroppedQoS0 = s.state.dropped.Load()
 	return st
 }
 
-func (s *state) set(change func(*status.MQTTSource)) {
+func (s *state) set(change func(*status.BridgeInbound)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	change(&s.status)
@@ -56,12 +57,12 @@ func (s *state) setWindow(w *window) {
 }
 
 func (s *state) setError(err error) {
-	s.set(func(status *status.MQTTSource) { status.LastError = err.Error() })
+	s.set(func(status *status.BridgeInbound) { status.LastError = err.Error() })
 }
 
 // setBlocked records why the gateway cannot store messages at the moment, or "" if it can.
 func (s *state) setBlocked(reason string) {
-	s.set(func(status *status.MQTTSource) { status.Waiting = reason })
+	s.set(func(status *status.BridgeInbound) { status.Waiting = reason })
 }
 
 func (s *state) isBlocked() bool {
@@ -71,7 +72,7 @@ func (s *state) isBlocked() bool {
 }
 
 func (s *state) setDisconnected() {
-	s.set(func(status *status.MQTTSource) {
+	s.set(func(status *status.BridgeInbound) {
 		status.ConnectedSince, status.SessionPresent, status.Subscriptions, status.Waiting = time.Time{}, false, nil, ""
 	})
 	s.setWindow(nil)

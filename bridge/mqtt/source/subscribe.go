@@ -102,7 +102,7 @@ func (s *Source) isExtraCopy(p *packet.Publish) bool {
 // subscribeAll subscribes to all topics, and returns when the connection closes. It retries rejected filters,
 // since an operator may change the broker's ACL.
 func (c *connection) subscribeAll() error {
-	results := map[string]status.SourceSubscription{}
+	results := map[string]status.BridgeSubscription{}
 	granted := func(s *subscription) bool { return results[s.filter].Granted }
 	for {
 		var covered []*subscription
@@ -118,7 +118,7 @@ func (c *connection) subscribeAll() error {
 		}
 		for _, s := range covered {
 			if granted(s.cover) {
-				results[s.filter] = status.SourceSubscription{Filter: s.filter, Granted: true, QoS: results[s.cover.filter].QoS}
+				results[s.filter] = status.BridgeSubscription{Filter: s.filter, Granted: true, QoS: results[s.cover.filter].QoS}
 			}
 		}
 		if err := c.subscribeEach(slices.DeleteFunc(covered, granted), results); err != nil {
@@ -134,7 +134,7 @@ func (c *connection) subscribeAll() error {
 }
 
 // subscribeEach subscribes in as few packets as possible, and adds the broker's responses to results.
-func (c *connection) subscribeEach(todo []*subscription, results map[string]status.SourceSubscription) error {
+func (c *connection) subscribeEach(todo []*subscription, results map[string]status.BridgeSubscription) error {
 	for len(todo) > 0 {
 		n := c.batchSize(todo)
 		if err := c.subscribeBatch(todo[:n], results); err != nil {
@@ -156,7 +156,7 @@ func (c *connection) batchSize(next []*subscription) int {
 }
 
 // subscribeBatch does the work of subscribeEach for one packet.
-func (c *connection) subscribeBatch(batch []*subscription, results map[string]status.SourceSubscription) error {
+func (c *connection) subscribeBatch(batch []*subscription, results map[string]status.BridgeSubscription) error {
 	requests := []request{{subscriptions: batch}}
 	if c.protocol == client.V5 {
 		requests[0].options = packet.BridgeOptions
@@ -179,16 +179,16 @@ func (c *connection) subscribeBatch(batch []*subscription, results map[string]st
 		return fmt.Errorf("%w: SUBACK has %d reason codes for %d filters", client.ErrProtocol, len(codes), len(batch))
 	}
 	for i, s := range batch {
-		result := status.SourceSubscription{Filter: s.filter, Granted: true, QoS: codes[i]}
+		result := status.BridgeSubscription{Filter: s.filter, Granted: true, QoS: codes[i]}
 		switch {
 		case codes[i] > 2:
-			result = status.SourceSubscription{Filter: s.filter, Error: fmt.Sprintf("the broker rejected the subscription (%s): check its ACL", packet.Reason(codes[i]))}
+			result = status.BridgeSubscription{Filter: s.filter, Error: fmt.Sprintf("the broker rejected the subscription (%s): check its ACL", packet.Reason(codes[i]))}
 		case result.QoS == 0 && s.qos > 0:
 			result.Error = fmt.Sprintf("the broker granted QoS 0 instead of %d: it may lose messages", s.qos)
 		}
 		if result.Error != "" {
 			c.log.Error("subscription rejected or limited", "filter", s.filter, "error", result.Error)
-			c.state.setError(fmt.Errorf("mqtt source %s: topic %q: %s", c.config.URL, s.filter, result.Error))
+			c.state.setError(fmt.Errorf("topic %q: %s", s.filter, result.Error))
 		}
 		results[s.filter] = result
 	}
@@ -221,10 +221,10 @@ func (c *connection) awaitSuback(requests []request) ([]byte, error) {
 }
 
 // setSubscriptions records the broker's responses in the status.
-func (c *connection) setSubscriptions(results map[string]status.SourceSubscription) {
-	var all []status.SourceSubscription
+func (c *connection) setSubscriptions(results map[string]status.BridgeSubscription) {
+	var all []status.BridgeSubscription
 	for _, s := range c.subscriptions {
 		all = append(all, results[s.filter])
 	}
-	c.state.set(func(st *status.MQTTSource) { st.Subscriptions = all })
+	c.state.set(func(st *status.BridgeInbound) { st.Subscriptions = all })
 }

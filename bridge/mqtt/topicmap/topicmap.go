@@ -59,6 +59,19 @@ func (rs Rules) HasTwoWay() bool {
 	return false
 }
 
+// MayLoopWith reports whether a bridge with the other rules could bring back what rs sends, to topics that rs sends again.
+func (rs Rules) MayLoopWith(other Rules) bool {
+	readsBack, sendsAgain := false, false
+	inbound := other.Inbound()
+	for _, out := range rs.Outbound() {
+		for _, in := range inbound {
+			readsBack = readsBack || packet.Overlap(in.RemoteFilter(), out.RemoteFilter())
+			sendsAgain = sendsAgain || packet.Overlap(in.LocalFilter(), out.LocalFilter())
+		}
+	}
+	return readsBack && sendsAgain
+}
+
 func (rs Rules) without(direction string) Rules {
 	return slices.DeleteFunc(slices.Clone(rs), func(r Rule) bool { return r.Direction == direction })
 }

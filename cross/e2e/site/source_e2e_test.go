@@ -142,7 +142,7 @@ func awaitReader(t *testing.T, s *Site) *Gateway {
 }
 
 func isSubscribed(s *api.Source) bool {
-	return s.Connected && len(s.Subscriptions) > 0 && !slices.ContainsFunc(s.Subscriptions, func(f status.SourceSubscription) bool { return !f.Granted })
+	return s.Connected && len(s.Subscriptions) > 0 && !slices.ContainsFunc(s.Subscriptions, func(f status.BridgeSubscription) bool { return !f.Granted })
 }
 
 // publishTo publishes numbered messages to the broker, over one connection.

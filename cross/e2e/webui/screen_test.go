@@ -19,7 +19,7 @@ func (p troubled) View(ctx context.Context, site string) fleet.View {
 	v.Summary = api.Summary{Severity: api.Failing, Headline: "packaging-hall-gateway-1 and packaging-hall-gateway-2 are down.",
 		Safety: "New messages are rejected. 1,119 messages have only one copy."}
 	v.Problems = []fleet.Problem{v.Problems[0], v.Problems[0], v.Problems[0]}
-	v.Problems[1].Code, v.Problems[2].Code = api.QuotaExceeded, api.SourceDown
+	v.Problems[1].Code, v.Problems[2].Code = api.QuotaExceeded, api.BridgeDown
 	return v
 }
 

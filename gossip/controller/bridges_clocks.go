@@ -7,15 +7,15 @@ import (
 	"cistern/gossip/metadata"
 )
 
-// assignSource sets the gateway that reads from an external broker. NoNode removes the assignment.
-func (d *draft) assignSource(a *metadata.AssignSource) metadata.Result {
-	if err := checkText("source", a.Source, MaxNameBytes, true); err != nil {
+// assignBridge sets the gateway that runs a bridge. NoNode removes the assignment.
+func (d *draft) assignBridge(a *metadata.AssignBridge) metadata.Result {
+	if err := checkText("bridge", a.Bridge, MaxNameBytes, true); err != nil {
 		return reject(metadata.ErrInvalid, "%s", err)
 	}
-	current, assigned := d.img.Sources[a.Source]
+	current, assigned := d.img.Bridges[a.Bridge]
 	if a.Node == metadata.NoNode {
 		if assigned {
-			delete(d.sources(), a.Source)
+			delete(d.bridges(), a.Bridge)
 		}
 		return metadata.Result{}
 	}
@@ -24,14 +24,14 @@ func (d *draft) assignSource(a *metadata.AssignSource) metadata.Result {
 	case !ok:
 		return unknownMember(a.Node)
 	case m.Fenced:
-		return reject(metadata.ErrIneligibleReplica, "%s is fenced and can't read %q", m.Name, a.Source)
-	case !slices.Contains(m.Sources, a.Source):
-		return reject(metadata.ErrIneligibleReplica, "%s has no source %q in its configuration", m.Name, a.Source)
-	case !assigned && len(d.img.Sources) >= MaxSources:
-		return reject(metadata.ErrNotAllowed, "the site already reads %d sources, which is the maximum", MaxSources)
+		return reject(metadata.ErrIneligibleReplica, "%s is fenced and can't run %q", m.Name, a.Bridge)
+	case !slices.Contains(m.Bridges, a.Bridge):
+		return reject(metadata.ErrIneligibleReplica, "%s has no bridge %q in its configuration", m.Name, a.Bridge)
+	case !assigned && len(d.img.Bridges) >= MaxBridges:
+		return reject(metadata.ErrNotAllowed, "the site already has %d bridges, which is the maximum", MaxBridges)
 	}
 	if !assigned || current != a.Node {
-		d.sources()[a.Source] = a.Node
+		d.bridges()[a.Bridge] = a.Node
 	}
 	return metadata.Result{}
 }

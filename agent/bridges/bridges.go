@@ -1,0 +1,259 @@
+// Package bridges runs the [[bridge]] sections of a gateway (docs/guides/bridges.md). Start with [New].
+//
+// Package source stores a bridge's inbound messages, and [mqttsink.Bridge] publishes its outbound ones. This package
+// connects the two to the site. One gateway runs each bridge, and writes its positions and the state of its connection
+// to a table. From there the others learn when to take over, and where to continue.
+package bridges
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"iter"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
+
+	"cistern/agent/api"
+	"cistern/agent/config"
+	"cistern/bridge/auth/certs"
+	"cistern/bridge/drain/mqttsink"
+	"cistern/bridge/drain/pace"
+	"cistern/bridge/mqtt"
+	"cistern/bridge/mqtt/client"
+	"cistern/bridge/mqtt/source"
+	"cistern/bridge/record"
+	"cistern/bridge/status"
+	"cistern/gossip/metadata"
+	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
+	"cistern/segstore/replica/sitelog"
+	"cistern/segstore/table"
+)
+
+// window is the maximum number of outbound messages in flight.
+const window = 1024
+
+// Config holds what the bridges need from their gateway.
+type Config struct {
+	File        *config.Config
+	Credentials *certs.CredentialSet
+	Uplink      Uplink
+	Site        Site
+	Retained    Retained
+	Table       *table.Table // see TableConfig
+	Logs        *sitelog.Logs
+	Partitions  func() []metadata.PartitionID // those that may hold messages for subscribers
+	Router      func() *mqtt.Router
+	Records     *ingest.Accumulator
+	Unstored    func(metadata.PartitionID, *batch.Record) // see source.Source.SetUnstored
+	Origin      record.Origin
+	Logger      *slog.Logger
+}
+
+// Uplink is implemented by uplink.Upstream, where the methods are documented.
+type Uplink interface {
+	Share() (client.Dialer, *pace.Limiter)
+	IsV311() bool
+}
+
+// Site is implemented by site.Site, where the methods are documented.
+type Site interface {
+	IsStandalone() bool
+	WhileAssigned(ctx context.Context, bridge string, run func(context.Context) error) error
+	GatewayOf(bridge string) string
+	TakeBridge(ctx context.Context, bridge string) error
+}
+
+// Retained provides the site's committed retained messages.
+type Retained interface {
+	// Get returns the message of a topic, or nil if there is none. It returns an error if that is unknown at the moment.
+	Get(topic string) (*record.Message, error)
+	// IsCurrent implements mqttsink.Config.Current.
+	IsCurrent(topic string, payload []byte) bool
+	// Topics returns the topics that have a message.
+	Topics() []string
+}
+
+// Bridges holds the bridges of a gateway.
+type Bridges []*bridge
+
+type bridge struct {
+	config.Bridge
+	cfg     *Config
+	creds   *certs.Credentials
+	limiter *pace.Limiter // nil for a broker on site
+	log     *slog.Logger
+	start   positions              // of a new bridge, kept in case Begin can't save them
+	running atomic.Pointer[halves] // nil while this gateway does not run the bridge
+}
+
+// halves holds the two directions of a running bridge. out owns the connection, unless it is nil.
+type halves struct {
+	in  *source.Source
+	out *mqttsink.Bridge
+}
+
+// New returns the bridges in c.File. It returns an error if their certificates or password files can't be used.
+func New(c Config) (all Bridges, err error) {
+	for _, options := range c.File.Bridges {
+		b := &bridge{Bridge: options, cfg: &c, log: c.Logger.With("bridge", options.Name)}
+		if b.creds, err = c.Credentials.Open(b.TLS, b.PasswordFile); err != nil {
+			return nil, fmt.Errorf("bridge %s: %w", b.Name, err)
+		}
+		if !b.OnSite {
+			b.Dial, b.limiter = c.Uplink.Share()
+		}
+		b.Origin = c.Origin
+		all = append(all, b)
+	}
+	return all, nil
+}
+
+// Run runs each bridge whenever it is assigned to this gateway, until ctx is canceled.
+func (all Bridges) Run(ctx context.Context) error {
+	group, ctx := errgroup.WithContext(ctx)
+	for _, b := range all {
+		group.Go(func() error { return b.cfg.Site.WhileAssigned(ctx, b.Name, b.run) })
+		if !b.cfg.Site.IsStandalone() {
+			group.Go(func() error { return b.standBy(ctx) })
+		}
+	}
+	<-ctx.Done()
+	return group.Wait()
+}
+
+// run runs the bridge on this gateway until ctx is canceled.
+func (b *bridge) run(ctx context.Context) (err error) {
+	var state sync.WaitGroup
+	defer state.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	state.Go(func() { b.publishState(ctx) })
+	defer b.running.Store(nil)
+
+	h := new(halves)
+	h.in = b.newSource()
+	h.in.SetRetained(func(topic string) (*record.Message, bool) {
+		m, _ := b.cfg.Retained.Get(topic) // after an error, the broker's value is stored
+		return m, h.out != nil && h.out.IsPending(m)
+	})
+	if !b.Sends() {
+		b.running.Store(h)
+		return h.in.Run(ctx)
+	}
+	from, ok := b.awaitPositions(ctx)
+	if !ok {
+		return nil
+	}
+	if h.out, err = b.newSink(ctx, h.in, from); err != nil {
+		return err
+	}
+	b.running.Store(h)
+	b.runAndSave(ctx, h.out)
+	return nil
+}
+
+func (b *bridge) newSource() *source.Source {
+	s := source.New(b.Config, b.creds, b.cfg.Router(), b.cfg.Records, b.log)
+	s.SetUnstored(b.cfg.Unstored)
+	if u := &b.cfg.File.Uplink; u.Upstream() == config.UpstreamMQTT {
+		s.SetUplink(source.Uplink{URL: u.MQTT.URL, Prefix: u.MQTT.Prefix, IsV311: b.cfg.Uplink.IsV311})
+	}
+	return s
+}
+
+// newSink returns the outbound half, on whose connections in reads until ctx is canceled.
+func (b *bridge) newSink(ctx context.Context, in *source.Source, from positions) (*mqttsink.Bridge, error) {
+	broker := mqttsink.Config{
+		URL: b.URL, FallbackURLs: b.FallbackURLs, ClientID: b.ClientID, User: b.User, Password: b.creds.Password, TLS: b.creds.TLS, ALPN: b.ALPN,
+		Protocol: b.Protocol, KeepAlive: b.KeepAlive, StateTopic: b.RemoteStateTopic, QoS: 2, Window: window,
+		Retain: b.Retain, Current: b.cfg.Retained.IsCurrent, Dial: b.Dial, Logger: b.log,
+	}
+	if len(b.Topics.Inbound()) > 0 {
+		broker.Subscriber = in.Subscriber(ctx)
+	}
+	c := mqttsink.BridgeConfig{
+		Name: b.Name, Topics: b.Topics, Omits: []string{b.Name}, CleanSession: b.LocalCleanSession, QueueQoS0: b.cfg.File.MQTT.QueueQoS0,
+		Partitions: b.partitions, Positions: from, Retained: b.retained(), Limiter: b.limiter,
+		OpenLog: func(p metadata.PartitionID) (mqttsink.Log, error) { return b.cfg.Logs.Open(p) },
+	}
+	for _, other := range b.cfg.File.Bridges {
+		if other.Name == b.Name || !b.Topics.MayLoopWith(other.Topics) {
+			continue
+		}
+		broker.Origin = b.Origin // the two brokers may be the same, or connected
+		if other.URL == b.URL {  // MQTT 3.1.1 has no place for the marker
+			c.Omits = append(c.Omits, other.Name)
+		}
+	}
+	return mqttsink.NewBridge(broker, c)
+}
+
+// partitions implements mqttsink.BridgeConfig.Partitions. A command needs a receipt from its device, which a broker
+// can't give.
+func (b *bridge) partitions() []metadata.PartitionID {
+	return slices.DeleteFunc(b.cfg.Partitions(), func(p metadata.PartitionID) bool { return metadata.IsDownlink(p.Stream) })
+}
+
+// retained returns the value for mqttsink.BridgeConfig.Retained.
+func (b *bridge) retained() iter.Seq[*record.Message] {
+	outbound := b.Topics.ToRemote()
+	return func(yield func(*record.Message) bool) {
+		for _, topic := range b.cfg.Retained.Topics() {
+			if _, rule := outbound.Map(topic); rule == nil {
+				continue
+			}
+			m, _ := b.cfg.Retained.Get(topic) // after an error, the next connection sends it
+			if topic == b.LocalStateTopic {   // the stored message predates this connection
+				m = &record.Message{Topic: topic, Payload: []byte(client.StateUp), QoS: 1}
+			}
+			if m != nil && !metadata.IsDownlink(m.Partition.Stream) && !yield(m) {
+				return
+			}
+		}
+	}
+}
+
+// FindLoop implements mqtt.Config.FindLoop. It does not matter which gateway runs a bridge.
+func (all Bridges) FindLoop(ctx context.Context, address netip.Addr, notice, filter string) string {
+	for _, b := range all {
+		if b.newSource().Loops(ctx, source.Bridge{Address: address, Notice: notice}, filter) {
+			return b.URL
+		}
+	}
+	return ""
+}
+
+// Status returns the status of each bridge.
+func (all Bridges) Status() []api.Bridge {
+	out := []api.Bridge{}
+	for _, b := range all {
+		out = append(out, b.status())
+	}
+	return out
+}
+
+func (b *bridge) status() api.Bridge {
+	s := api.Bridge{Name: b.Name, URL: b.URL, Gateway: b.cfg.Site.GatewayOf(b.Name), Connected: b.isConnected()}
+	h := b.running.Load()
+	if h == nil {
+		return s
+	}
+	if len(b.Topics.Inbound()) > 0 {
+		s.Inbound = new(h.in.Status())
+		s.Error = s.Inbound.Error
+	}
+	if h.out == nil {
+		return s
+	}
+	s.Outbound = new(h.out.Status())
+	if u := h.out.Connection(); u.State == status.UplinkDown {
+		s.Error = cmp.Or(u.LastError, s.Error)
+	}
+	return s
+}

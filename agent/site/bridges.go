@@ -1,0 +1,115 @@
+package site
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"cistern/agent/config"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+)
+
+// WhileAssigned calls run whenever the site assigns a bridge to this gateway, until ctx is
+// canceled. The context passed to run is canceled when the assignment ends.
+func (s *Site) WhileAssigned(ctx context.Context, bridge string, run func(context.Context) error) error {
+	changed, cancel := s.Quorum.Watch()
+	defer cancel()
+	var gossiped <-chan struct{} // see isAssigned
+	if !s.IsStandalone() {
+		gossiped, cancel = s.Gossip.Watch()
+		defer cancel()
+	}
+	for ctx.Err() == nil {
+		assigned := s.isAssigned(bridge)
+		unchanged, stop := context.WithCancel(ctx)
+		var watch sync.WaitGroup
+		watch.Go(func() {
+			defer stop()
+			for s.isAssigned(bridge) == assigned {
+				select {
+				case <-unchanged.Done():
+					return
+				case <-changed:
+				case <-gossiped:
+				}
+			}
+		})
+		var err error
+		if assigned {
+			s.log.Info("this gateway runs a bridge now", "bridge", bridge)
+			err = run(unchanged)
+		} else {
+			<-unchanged.Done()
+		}
+		stop()
+		watch.Wait()
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// isAssigned reports whether the site assigns a bridge to this gateway. Without a majority the others may have
+// moved it, and two gateways would keep disconnecting each other at the broker.
+func (s *Site) isAssigned(bridge string) bool {
+	if s.IsStandalone() {
+		return true
+	}
+	node, ok := s.Quorum.Image().Bridges[bridge]
+	self, _ := s.Replicas.Self()
+	isCurrent := s.seesMajority() && !s.isLeftBehind()
+	return ok && node == self && isCurrent
+}
+
+// GatewayOf returns the name of the gateway that runs a bridge, or "" if none does or the gateway is standalone.
+func (s *Site) GatewayOf(bridge string) string {
+	image := s.Quorum.Image()
+	if n, ok := image.Bridges[bridge]; ok {
+		return image.NameOf(n)
+	}
+	return ""
+}
+
+// TakeBridge assigns a bridge to this gateway. It returns [metadata.ErrNotAllowed] if that is evacuated, and otherwise
+// the errors of Propose.
+func (s *Site) TakeBridge(ctx context.Context, bridge string) error {
+	self, _ := s.Replicas.Self()
+	if s.Image().Members[self].Evacuated {
+		return metadata.ErrNotAllowed
+	}
+	_, err := s.Propose(ctx, metadata.Change{AssignBridge: &metadata.AssignBridge{Bridge: bridge, Node: self}})
+	return err
+}
+
+// hadUpstreamKey is set in the store's state by RememberUpstream.
+const hadUpstreamKey = "site/had-upstream"
+
+// RememberUpstream records that the gateway has an upstream, if it does. Its backlog is then safe if the upstream is
+// taken out of the config for a while. Don't call it for a config that may be rolled back.
+func (s *Site) RememberUpstream() {
+	if state := s.store.State(); s.config.Uplink.Upstream() != config.UpstreamNone && len(state.Get(hadUpstreamKey)) == 0 {
+		state.Put(hadUpstreamKey, []byte{1})
+	}
+}
+
+// IsBridgesOnly returns metadata.Member.BridgesOnly for a gateway with the given config and store.
+func IsBridgesOnly(c *config.Config, store *segstore.Store) bool {
+	hasUpstream := c.Uplink.Upstream() != config.UpstreamNone || len(store.State().Get(hadUpstreamKey)) > 0
+	return !hasUpstream && slices.ContainsFunc(c.Bridges, config.Bridge.Sends)
+}
+
+// needsBacklog reports whether records have to be kept for an upstream. In a site that has only bridges, nothing would
+// ever release them.
+func (s *Site) needsBacklog() bool {
+	if !s.bridgesOnly || s.IsStandalone() {
+		return !s.bridgesOnly
+	}
+	for _, m := range s.Image().Members {
+		if !m.BridgesOnly {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,335 @@
+package mqttsink
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"cistern/bridge/drain"
+	"cistern/bridge/drain/pace"
+	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/topicmap"
+	"cistern/bridge/record"
+	"cistern/gossip/base/incident"
+	"cistern/gossip/base/retry"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+	"cistern/segstore/batch"
+)
+
+const (
+	// never is beyond every offset.
+	never = math.MaxInt64
+	// skipInterval is how often a disconnected bridge moves past the records that it will not send.
+	skipInterval = 2 * time.Second
+)
+
+// Log provides the committed records of a partition. *sitelog.Log implements it and documents the methods.
+type Log interface {
+	StartOffset() int64
+	HighWatermark() int64
+	EndOffset() int64
+	EndOffsetForEpoch(epoch int32) (last int32, end int64, ok bool)
+	EndsBefore(ctx context.Context, offset int64) bool
+	Read(offset int64, buf []byte, maxBytes int) ([]byte, error)
+	Watch() (moved <-chan struct{}, cancel func())
+}
+
+// Position is how far a bridge has come in a partition.
+type Position struct {
+	Offset int64 `msgpack:"o"` // of the first record that may still have to be sent
+	Epoch  int32 `msgpack:"e"` // the leader epoch of the last record that was read; -1 if unknown
+	// Dropped is the offset from which retained messages were not queued, until they have been restored.
+	Dropped int64 `msgpack:"d"`
+}
+
+// EndOf returns the position at which a new bridge starts.
+func EndOf(log Log) Position {
+	offset := log.HighWatermark()
+	epoch, _, _ := log.EndOffsetForEpoch(math.MaxInt32)
+	return Position{Offset: offset, Epoch: epoch}
+}
+
+// logReader is the outbox of one partition of a bridge.
+type logReader struct {
+	bridge    *Bridge
+	partition metadata.PartitionID
+	log       Log
+
+	// Owned by the goroutine of run.
+	moved   <-chan struct{}
+	counted int64 // the records below this offset are not counted again when they are reread
+
+	mu        sync.Mutex
+	position  Position
+	outageEnd int64 // the log end offset when the last outage ended, or never while it lasts
+	failure   error // why the last attempt ended, until there is progress
+}
+
+func (r *logReader) progress() (at Position, outageEnd int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.position, r.outageEnd
+}
+
+func (r *logReader) update(change func(*Position)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	change(&r.position)
+}
+
+func (r *logReader) setConnected(connected bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.outageEnd = never
+	if connected {
+		r.outageEnd = r.log.EndOffset()
+	}
+}
+
+func (r *logReader) setFailure(err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.failure = err
+}
+
+func (r *logReader) lastFailure() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.failure
+}
+
+// run publishes the partition's messages on each connection, until ctx is canceled.
+func (r *logReader) run(ctx context.Context) {
+	moved, unwatch := r.log.Watch()
+	defer unwatch()
+	r.moved = moved
+	backoff := retry.Backoff{Min: drain.MinBackoff, Max: drain.MaxBackoff}
+	for ctx.Err() == nil {
+		waiting, cancel := context.WithTimeout(ctx, skipInterval)
+		c, err := r.bridge.sink.uplink.Await(waiting)
+		cancel()
+		if err != nil {
+			r.skipOmitted(ctx)
+			continue
+		}
+		before, _ := r.progress()
+		p := &publisher{conn: c, partition: r.partition, log: r.partition, reader: r}
+		err = p.Publish(ctx, r)
+		if after, _ := r.progress(); after.Offset > before.Offset {
+			backoff.Reset()
+			continue
+		}
+		if err != nil && before.Offset < r.log.HighWatermark() {
+			r.setFailure(err)
+		}
+		if c.ctx.Err() != nil {
+			backoff.Reset() // the sink has its own
+		}
+		_ = backoff.Sleep(ctx)
+	}
+}
+
+// skipOmitted moves to the first message that has to be sent. Retention can then delete the records before it
+// without causing a gap.
+func (r *logReader) skipOmitted(ctx context.Context) {
+	for next := range r.Records(ctx) {
+		if next == nil || r.message(&next.Record) != nil {
+			return
+		}
+		r.Arrived(next.Offset + 1)
+	}
+}
+
+// Records implements outbox. A gap is yielded as a record without a topic, so that the position passes it in order.
+func (r *logReader) Records(ctx context.Context) iter.Seq[*queuedRecord] {
+	return func(yield func(*queuedRecord) bool) {
+		at, _ := r.progress()
+		next, more := at.Offset, true
+		if end := r.divergesAt(ctx, next); end < next {
+			r.rewind(end)
+			next = end
+		}
+		for more && ctx.Err() == nil && r.divergesAt(ctx, next) == next {
+			if next < r.log.HighWatermark() {
+				next, more = r.read(ctx, next, yield)
+			} else {
+				more = yield(nil) && retry.Await(ctx, r.moved) == nil
+			}
+		}
+	}
+}
+
+// divergesAt returns next, or a lower offset if the records from there on have been replaced since they were read,
+// as after an unclean election.
+func (r *logReader) divergesAt(ctx context.Context, next int64) int64 {
+	at, _ := r.progress()
+	if last, end, ok := r.log.EndOffsetForEpoch(at.Epoch); ok && last >= 0 {
+		return min(next, end)
+	}
+	if end := r.log.HighWatermark(); end < next && r.log.EndsBefore(ctx, next) {
+		return end
+	}
+	return next
+}
+
+// rewind returns to an offset from which the log has new records.
+func (r *logReader) rewind(offset int64) {
+	r.counted = offset
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.position.Offset = offset
+	if r.outageEnd != never {
+		r.outageEnd = min(r.outageEnd, offset)
+	}
+}
+
+// read yields some records, starting at offset from. It returns the offset after them, and false if Records must stop.
+func (r *logReader) read(ctx context.Context, from int64, yield func(*queuedRecord) bool) (next int64, more bool) {
+	select {
+	case r.bridge.reading <- struct{}{}:
+		defer func() { <-r.bridge.reading }()
+	case <-ctx.Done():
+		return from, false
+	}
+	skipTo := func(end int64, cause error) (int64, bool) {
+		r.reportGap(from, end, cause)
+		r.update(func(at *Position) { at.Epoch = -1 })
+		return end, yield(&queuedRecord{Record: batch.Record{Offset: end - 1}})
+	}
+	rest, err := r.log.Read(from, nil, maxBatchBytes)
+	if lost, ok := errors.AsType[*segstore.CorruptError](err); ok {
+		return skipTo(max(from, lost.LastOffset)+1, err)
+	}
+	if len(rest) == 0 {
+		if start := r.log.StartOffset(); start > from {
+			return skipTo(start, errDeleted)
+		}
+		r.setFailure(err)
+		return from, false
+	}
+	for len(rest) > 0 {
+		var h batch.Header
+		var one []byte
+		if h, one, rest, err = batch.Cut(rest); err != nil {
+			return skipTo(from+1, err)
+		}
+		if _, err := batch.Verify(one); err != nil {
+			return skipTo(from+1, err) // the header can't be trusted
+		}
+		r.update(func(at *Position) { at.Epoch = h.LeaderEpoch })
+		for decoded, err := range batch.Records(one, batch.MaxDecodedBytes) {
+			if err != nil {
+				return skipTo(h.NextOffset(), err)
+			}
+			if decoded.Offset >= from && !yield(&queuedRecord{Record: decoded}) {
+				return from, false
+			}
+		}
+		from = h.NextOffset()
+	}
+	return from, true
+}
+
+var errDeleted = errors.New("retention or a full disk has deleted them")
+
+// reportGap reports that the records in [from, to) are gone, unless the bridge would have dropped them anyway.
+func (r *logReader) reportGap(from, to int64, cause error) {
+	b := r.bridge
+	from = max(from, r.counted)
+	if !slices.ContainsFunc(b.cfg.Topics.Outbound(), func(rule topicmap.Rule) bool { return b.queues(byte(rule.QoS)) }) {
+		_, outageEnd := r.progress()
+		from = max(from, outageEnd)
+	}
+	if from >= to {
+		return
+	}
+	r.counted = to
+	b.missed.Add(to - from)
+	b.losses.Warn("a bridge has a gap, since records were gone before it could send those that match its rules", incident.MessagesMissed.Attr(),
+		"partition", r.partition, "records", to-from, "reason", cause)
+}
+
+// message returns the message in a record, or nil if it is not to be sent.
+func (r *logReader) message(rec *batch.Record) *record.Message {
+	b, topic := r.bridge, record.TopicOf(rec)
+	_, rule := b.toRemote.Map(topic)
+	if rule == nil || !record.IsPublished(rec, topic) || slices.Contains(b.cfg.Omits, record.BridgeOf(rec)) {
+		return nil
+	}
+	m := record.FromRecord(r.partition, rec, topic)
+	mayBeSent := b.queues(min(byte(rule.QoS), m.QoS)) || r.isFresh(m)
+	if mayBeSent && !m.Expired(time.Now()) {
+		return m
+	}
+	if m.Offset >= r.counted {
+		r.counted = m.Offset + 1
+		b.unqueued.Add(1)
+	}
+	return nil
+}
+
+// isFresh reports whether a message may be sent although it is not queued during outages. The broker needs the
+// current retained values either way. It gets those that are passed during an outage from restoreRetained.
+func (r *logReader) isFresh(m *record.Message) bool {
+	switch _, outageEnd := r.progress(); {
+	case m.Offset >= outageEnd:
+		return true
+	case !m.Retain:
+		return false
+	case outageEnd == never:
+		r.update(func(at *Position) { at.Dropped = min(at.Dropped, m.Offset) })
+		return false
+	}
+	return r.bridge.sink.cfg.Current(m.Topic, m.Payload)
+}
+
+// packetFor implements publisher.message for a bridge. It waits until the limiter allows the message.
+func (r *logReader) packetFor(ctx context.Context, c *conn, rec *batch.Record, f *inflightMsg) (*packet.Publish, error) {
+	m := r.message(rec)
+	if m == nil {
+		return nil, nil
+	}
+	p, topic := r.bridge.packetFor(c, m)
+	if f.topic = topic; p == nil {
+		return nil, errNoRemoteTopic
+	}
+	limiter := r.bridge.cfg.Limiter
+	f.paced = limiter.Reserve(pace.Class{Lane: "bridge " + r.bridge.cfg.Name}, p.Size(c.version))
+	wasClosed := false
+	for !retry.IsReady(f.paced.Granted()) {
+		c.flush()
+		select {
+		case <-f.paced.Granted():
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-time.After(time.Second):
+			reason := limiter.Status().Reason
+			wasClosed = wasClosed || reason == pace.ClosedBudget || reason == pace.ClosedSchedule
+		}
+	}
+	if !wasClosed {
+		return p, nil
+	}
+	f.paced.Cancel()
+	r.bridge.endPause()
+	return r.packetFor(ctx, c, rec, f)
+}
+
+// Arrived implements outbox.
+func (r *logReader) Arrived(next int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.position.Offset, r.failure = next, nil
+}
+
+// Rejected implements outbox. The dead-letter queue belongs to the upstream, so the message is only reported.
+func (r *logReader) Rejected(offset int64, err *drain.Error) {
+	r.bridge.denied.Add(1)
+	r.bridge.losses.Warn("a bridge has dropped a message that its broker does not accept", incident.MessagesMissed.Attr(), "reason", err.Reason, "message", err.Err)
+	r.Arrived(offset + 1)
+}
