@@ -234,6 +234,26 @@ func TestAcceptContinuesAfterErrors(t *testing.T) {
 	<-done
 }
 
+func TestLocalhostLeavesIPv6ToALaterListener(t *testing.T) {
+	ln, err := net.Listen("tcp", "[::1]:0")
+	if err != nil {
+		t.Skip("this host has no IPv6:", err)
+	}
+	ln.Close()
+	if ln, err = net.Listen("tcp", ":0"); err != nil { // finds a port that is free in both versions of IP
+		t.Fatal(err)
+	}
+	ln.Close()
+	_, port, _ := net.SplitHostPort(ln.Addr().String())
+	s := New(Config{Listeners: []Listener{{Address: "localhost:" + port}, {Address: "[::1]:" + port}}, Appender: newStore()})
+	if err := s.Listen(); err != nil {
+		t.Fatal(err)
+	}
+	for _, l := range s.listeners {
+		l.Close()
+	}
+}
+
 func TestListenReportsAddressInUse(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -20,6 +20,8 @@ import (
 // for metered networks.
 const tcpKeepAlive = 2 * time.Minute
 
+var listenConfig = net.ListenConfig{KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: tcpKeepAlive, Interval: 30 * time.Second, Count: 4}}
+
 // Loopback reports whether the listener is reachable only from this host.
 func (l Listener) Loopback() bool { return admission.IsLoopback(l.Address) }
 
@@ -55,6 +57,14 @@ func (s *Server) Listen() error {
 		}
 		s.listeners = append(s.listeners, bound)
 	}
+	for _, l := range s.listeners {
+		if host, _, _ := net.SplitHostPort(l.config.Address); host == "localhost" {
+			// Go listens only on 127.0.0.1, but some clients try only ::1. An error means that IPv6 is
+			// unavailable, or that another listener has this address.
+			_, port, _ := net.SplitHostPort(l.Addr().String())
+			l.ipv6Loopback, _ = listenConfig.Listen(context.Background(), "tcp6", net.JoinHostPort("::1", port))
+		}
+	}
 	return nil
 }
 
@@ -74,18 +84,11 @@ type listener struct {
 }
 
 func (s *Server) listen(l Listener) (*listener, error) {
-	config := net.ListenConfig{KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: tcpKeepAlive, Interval: 30 * time.Second, Count: 4}}
-	ln, err := config.Listen(context.Background(), l.Network(), l.Address)
+	ln, err := listenConfig.Listen(context.Background(), l.Network(), l.Address)
 	if err != nil {
 		return nil, err
 	}
 	bound := &listener{Listener: ln, config: l, anonymous: s.allowsAnonymous(l, ln.Addr()), ignoresPasswords: s.ignoresPasswords(l)}
-	if host, _, _ := net.SplitHostPort(l.Address); host == "localhost" {
-		// Go listens only on 127.0.0.1, but some clients try only ::1. An error means that IPv6 is
-		// unavailable.
-		_, port, _ := net.SplitHostPort(ln.Addr().String())
-		bound.ipv6Loopback, _ = config.Listen(context.Background(), "tcp6", net.JoinHostPort("::1", port))
-	}
 	if l.MaxConnections > 0 {
 		bound.connections = admission.NewTable(s.maxConnections(), l.MaxConnections, "connections", s.connectionLimit(&l), s.reportShortage)
 	}
