@@ -77,6 +77,11 @@ func (c *converter) sizeLimit(name string) *directive {
 
 // convertLog returns the [log] table, or "" if the default will do.
 func (c *converter) convertLog() string {
+	for _, d := range c.general.all("log_dest") {
+		if d.value == "topic" {
+			c.addDifference(d, "the gateway does not publish its log below $SYS/broker/log: check that no client depends on it; `cistern devices` shows who is connected")
+		}
+	}
 	c.use(c.general, "log_type")
 	if slices.ContainsFunc(c.general.all("log_type"), func(d *directive) bool { return d.value == "debug" || d.value == "all" }) {
 		return "\n[log]\nlevel = \"debug\"\n"

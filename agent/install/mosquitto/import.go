@@ -34,7 +34,7 @@ type Options struct {
 // Result is the configuration of a gateway that replaces a Mosquitto.
 type Result struct {
 	Text   string // TOML, with the notes as comments at its top
-	Tables string // all tables in Text except [gateway], [mqtt] and [log]
+	Tables string // all tables in Text except [gateway], [mqtt], [status] and [log]
 	Notes  []Note // sorted by kind, file and line
 	// Certificates maps the name of each copied certificate, key or CRL to the path of the original, which
 	// may be renewed later.
@@ -78,7 +78,7 @@ func Import(path string, o Options) (*Result, error) {
 		text += fmt.Sprintf("\n[gateway]\ndata = %s\n", quote(o.Data))
 	}
 	tables := c.listenerTables(listeners) + c.tables.String()
-	text += "\n[mqtt]\n" + c.mqtt.String() + tables + log
+	text += "\n[mqtt]\n" + c.mqtt.String() + tables + statusTable(listeners) + log
 	return &Result{Text: text, Tables: tables, Notes: c.notes, Certificates: c.certificates}, nil
 }
 
@@ -261,9 +261,9 @@ func printable(s string) string {
 	}, strings.ToValidUTF8(s, "?"))
 }
 
-// quote returns a TOML string.
+// quote returns a TOML string in which the gateway expands no environment variables.
 func quote(s string) string {
-	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(printable(s)) + `"`
+	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`, "${", "$${").Replace(printable(s)) + `"`
 }
 
 // quoteAll returns a TOML array of strings.

@@ -164,6 +164,7 @@ func TestImportGeneralDirectives(t *testing.T) {
 		{"retain_available false\nretain_available 1", "", ""},
 		{"upgrade_outgoing_qos true", "", "upgrade_outgoing_qos"},
 		{"check_retain_source true", "", ""},
+		{"log_dest topic\nlog_dest stderr", "", "log_dest"},
 		{"sys_interval 0", "", "sys_interval"},
 	} {
 		_, r := importFiles(t, "m.conf", test.line+"\n")

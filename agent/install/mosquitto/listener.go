@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"cistern/agent/config"
 	"cistern/bridge/mqtt"
 )
 
@@ -171,13 +172,20 @@ func (c *converter) convertAddress(l *listener) bool {
 		c.addDifference(d, "the gateway does not have Mosquitto's HTTP API, so this listener is left out: see http in [status]")
 		return false
 	}
-	_, notIP := netip.ParseAddr(l.host)
-	if notIP != nil && strings.ContainsAny(l.host, " \t:#/\"'[]*") {
-		c.reject(cmp.Or(l.find("bind_address"), l.first), "%q is not a host name or an IP address", l.host)
+	hostLine := cmp.Or(l.find("bind_address"), l.first)
+	if ip, err := netip.ParseAddr(l.host); err == nil {
+		l.host = ip.Unmap().String() // unlike "::", "::0" would also accept IPv4 clients
+	} else if strings.ContainsAny(l.host, " \t:#/\"'[]*") {
+		c.reject(hostLine, "%q is not a host name or an IP address", l.host)
 		return false
 	}
-	if d := c.use(l.section, "bind_interface"); d != nil {
-		c.convertInterface(l, d)
+	// Mosquitto passes the host of a WebSocket listener to libwebsockets, which accepts the name of an interface.
+	if _, err := net.InterfaceByName(l.host); err == nil && l.value("protocol") == "websockets" {
+		c.convertInterface(l, hostLine, l.host)
+	}
+	isWildcard := l.host == "" || net.ParseIP(l.host).IsUnspecified() // Mosquitto requires any other address to be on the interface
+	if d := c.use(l.section, "bind_interface"); d != nil && isWildcard {
+		c.convertInterface(l, d, d.value)
 	}
 	if d := c.use(l.section, "socket_domain"); d != nil {
 		c.convertDomain(l, d)
@@ -185,18 +193,14 @@ func (c *converter) convertAddress(l *listener) bool {
 	return true
 }
 
-func (c *converter) convertInterface(l *listener, d *directive) {
-	if l.host != "" {
-		if ip := net.ParseIP(l.host); !ip.IsUnspecified() { // Mosquitto requires the interface to have this address
-			return
-		}
-	}
-	if d.value == "lo" {
+// convertInterface sets a listener's host to the address of the interface that d names.
+func (c *converter) convertInterface(l *listener, d *directive, name string) {
+	if name == "lo" {
 		l.host = "localhost"
 		return
 	}
 	wantsIPv6 := l.value("socket_domain") == "ipv6" || l.host == "::"
-	if ip := interfaceAddress(d.value, wantsIPv6); ip != "" {
+	if ip := interfaceAddress(name, wantsIPv6); ip != "" {
 		c.addDifference(d, "the gateway listens on an address, not on an interface. It gets the address that the interface has now: make sure that this stays the same")
 		l.host = ip
 		return
@@ -451,6 +455,15 @@ func (c *converter) listenerTables(all []*listener) (text string) {
 		text += l.table()
 	}
 	return text
+}
+
+// statusTable returns the [status] table, or "" if the listeners leave the web UI its default address.
+func statusTable(all []*listener) string {
+	webUI := []string{config.Default().Status.HTTP}
+	if slices.ContainsFunc(all, func(l *listener) bool { return Overlaps(webUI, l.address()) }) {
+		return "\n[status]\n## A listener has the port of the web UI. To turn it on, set another address.\nhttp = \"\"\n"
+	}
+	return ""
 }
 
 // table returns a listener's TOML. A closed listener keeps its port and tells clients that they are not

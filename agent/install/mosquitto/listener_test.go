@@ -113,6 +113,11 @@ func TestImportListeners(t *testing.T) {
 		{"max_connections 5; listener 1; max_connections 7; listener 2", ":1883 max=5; :1 max=7; :2", ""},
 		{"protocol websockets", "localhost:1883 websocket", "protocol"},
 		{"listener 1; socket_domain ipv4; listener 2; socket_domain ipv6; listener 3 localhost; socket_domain ipv4", "0.0.0.0:1; [::]:2; 127.0.0.1:3", ""},
+		{"listener 1 ::0; listener 1 0.0.0.0", "[::]:1; 0.0.0.0:1", ""},
+		{"listener 1 lo; protocol websockets", "localhost:1 websocket", ""},
+		{"listener 1 lo; protocol websockets; socket_domain ipv4", "127.0.0.1:1 websocket", ""},
+		{"port 1; bind_address lo; protocol websockets", "localhost:1 websocket", ""},
+		{"listener 1; clientid_prefixes ${HOME}$${", ":1 prefix=${HOME}$${", ""},
 		{"listener 1; bind_interface lo", "localhost:1", ""},
 		{"listener 1 0.0.0.0; bind_interface nowhere0", "localhost:1 closed", "bind_interface"},
 		{"listener 0 /run/m.sock; max_qos 1", "", "listener"},
@@ -133,5 +138,13 @@ func TestImportListeners(t *testing.T) {
 		}
 		test.want = strings.Join(want, "; ")
 		test.run(t, securityFiles...)
+	}
+}
+
+func TestWebUIYieldsItsPortToAListener(t *testing.T) {
+	for address, want := range map[string]string{"7612": "", "7612 localhost": "", "7612 192.0.2.1": "127.0.0.1:7612"} {
+		if c, _ := importFiles(t, "m.conf", "listener "+address); c.Status.HTTP != want {
+			t.Errorf("listener %s: got the web UI on %q, want %q", address, c.Status.HTTP, want)
+		}
 	}
 }
