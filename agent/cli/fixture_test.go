@@ -32,6 +32,7 @@ import (
 var fixtures = map[string]func(*script){
 	"kafka":           func(s *script) { s.Setenv("KAFKA", startUpstream(s.t)) },
 	"fleet":           func(s *script) { s.Setenv("KAFKA", startFleet(s.t)) },
+	"taken-port":      listenLikeMosquitto,
 	"max-10-bytes":    limitMessageSize,
 	"long-log":        writeLongLog,
 	"patch-record-5":  patchRecord5,
@@ -47,6 +48,12 @@ func startUpstream(t testing.TB) (address string) {
 	await.NoError(t, err)
 	t.Cleanup(c.Close)
 	return c.ListenAddrs()[0]
+}
+
+// listenLikeMosquitto writes running.conf, and holds the port of its listener.
+func listenLikeMosquitto(s *script) {
+	_, port, _ := strings.Cut(startUpstream(s.t), ":")
+	s.Check(os.WriteFile(s.MkAbs("running.conf"), []byte("allow_anonymous true\nlistener "+port+" 127.0.0.1\n"), 0o600))
 }
 
 // limitMessageSize makes $KAFKA reject all records of the topic mqtt.

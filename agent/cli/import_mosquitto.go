@@ -13,7 +13,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"cistern/agent"
 	"cistern/agent/config"
+	"cistern/agent/host/listen"
 	"cistern/agent/install/mosquitto"
 	"cistern/agent/install/service"
 	"cistern/gossip/base/atomicfile"
@@ -91,7 +93,7 @@ func newImportMosquitto() *cobra.Command {
 	return c
 }
 
-// printImport prints the config that replaces a mosquitto.conf, even if it returns an error for its differences.
+// printImport prints the config that replaces a mosquitto.conf, even if it returns an error about that config.
 func printImport(c *cobra.Command, file string, accept []string) error {
 	o := mosquitto.Options{Accept: accept, Save: mosquitto.SaveIn(".", func(path string) {
 		_ = writeLine(c.ErrOrStderr(), "Wrote %s, which the config names.", path)
@@ -112,7 +114,26 @@ func printImport(c *cobra.Command, file string, accept []string) error {
 	if differences, ok := errors.AsType[*mosquitto.DifferencesError](r.Err()); ok {
 		return explainDifferences(differences)
 	}
+	if err := checkImport(r.Text); err != nil {
+		return withHint(fmt.Errorf("the gateway can't start with the printed config on this host:\n%w", err),
+			"correct "+file+", and run this command again. If the config is for another host or user, run `cistern check` on it there")
+	}
 	return nil
+}
+
+// checkImport returns the errors with which a gateway would fail to start once Mosquitto has stopped. It skips
+// the data directory, which depends on where the config is saved.
+func checkImport(text string) error {
+	conf, err := config.Parse("stdout", []byte(text))
+	if err != nil {
+		return err
+	}
+	if _, err := agent.Check(conf); err != nil {
+		return err
+	}
+	// Any process with one of the ports may be Mosquitto: it can run as another user, or behind a container's proxy.
+	isTaken := func(err error) bool { return errors.Is(err, syscall.EADDRINUSE) }
+	return errors.Join(slices.DeleteFunc(listen.Try(&conf, false), isTaken)...)
 }
 
 // explainDifferences formats the differences for a terminal, and says how to accept them.
