@@ -21,6 +21,7 @@ import (
 	"cistern/bridge/record"
 	"cistern/bridge/status"
 	"cistern/gossip/base/await"
+	"cistern/gossip/base/porttest"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -106,7 +107,7 @@ func (p *peer) expect(want ...string) {
 }
 
 func bridgeConfig(broker, options string) string {
-	return fmt.Sprintf("[internal]\nramp_up = false\n[uplink.mqtt]\nurl = 'mqtt://%s'\nclient_id = 'bridge'\n%s\n", broker, options)
+	return fmt.Sprintf("[[bridge]]\nname = 'cloud'\nurl = 'mqtt://%s'\nclient_id = 'bridge'\n%s\n", broker, options)
 }
 
 // startBridge runs a gateway until its bridge is connected and has subscribed, and returns the address for devices.
@@ -119,8 +120,9 @@ func startBridge(t *testing.T, a *Agent) (address string, stop func()) {
 }
 
 func (a *Agent) isBridged() bool {
-	subscribing := slices.ContainsFunc(a.sourceStatus(), func(s api.Source) bool { return len(s.Subscriptions) == 0 })
-	return a.upstream.UplinkState() == status.UplinkUp && !subscribing
+	return !slices.ContainsFunc(a.bridges.Status(), func(b api.Bridge) bool {
+		return !b.Connected || b.Inbound != nil && len(b.Inbound.Subscriptions) == 0
+	})
 }
 
 // storedIn returns the records of a stream as "TOPIC=PAYLOAD", followed by " snapshot" for those with that header.
@@ -172,7 +174,7 @@ func TestBridgeRules(t *testing.T) {
 			a := newAgent(t, bridgeConfig(proxyTo(t, broker, c.isV311), c.option+"\n"+rules))
 			address, _ := startBridge(t, a)
 			device := connectPeer(t, address, "#")
-			if got := a.sourceStatus()[0].Protocol; got != string(c.protocol) {
+			if got := a.bridges.Status()[0].Inbound.Protocol; got != string(c.protocol) {
 				t.Errorf("got the protocol %s, want %s", got, c.protocol)
 			}
 
@@ -186,14 +188,6 @@ func TestBridgeRules(t *testing.T) {
 			remote.expect("both/x=end")
 			remote.publish("both/x=last", "there/down/a=last")
 			device.expect("both/x=last", "down/a=last")
-			for _, record := range a.storedIn(t, metadata.DefaultStream) {
-				if strings.HasPrefix(record, "secret") || strings.HasPrefix(record, "down") {
-					t.Errorf("%s is in the drained stream", record)
-				}
-			}
-			if a.upstream.Poster() != nil {
-				t.Error("the gateway sends reports")
-			}
 		})
 	}
 }
@@ -205,19 +199,19 @@ func TestRetainedValuesOfSource(t *testing.T) {
 	broker := mosquittotest.Start(t, "").Address
 	remote := connectPeer(t, broker)
 	remote.publish("a=1 retained", "b=1 retained")
-	a := newAgent(t, fmt.Sprintf("[[mqtt.source]]\nurl = 'mqtt://%s'\nclient_id = 'in'\nqos = 0\ntopics = ['a', 'b']", broker))
+	a := newAgent(t, bridgeConfig(broker, "topics = [{ filter = '+', direction = 'in', qos = 0 }]"))
 	stop := run(t, a)
-	a.awaitSource(t, func(s *api.Source) bool { return s.Committed == 2 })
+	a.awaitInbound(t, func(s *status.BridgeInbound) bool { return s.Committed == 2 })
 	remote.publish("a=1 retained", "a=1 retained")
-	a.awaitSource(t, func(s *api.Source) bool { return s.Committed == 4 })
+	a.awaitInbound(t, func(s *status.BridgeInbound) bool { return s.Committed == 4 })
 	stop()
 
 	remote.publish("b=2 retained") // with QoS 0, the broker does not queue it
 	a = New(a.config, "test", testLog(t))
 	run(t, a)
-	a.awaitSource(t, func(s *api.Source) bool { return s.Committed == 1 && s.SkippedRetained == 1 })
+	a.awaitInbound(t, func(s *status.BridgeInbound) bool { return s.Committed == 1 && s.SkippedRetained == 1 })
 	remote.publish("a=1 retained")
-	a.awaitSource(t, func(s *api.Source) bool { return s.Committed == 2 })
+	a.awaitInbound(t, func(s *status.BridgeInbound) bool { return s.Committed == 2 })
 	got := a.storedIn(t, metadata.DefaultStream)
 	slices.Sort(got[:2])
 	if want := []string{"a=1 snapshot", "b=1 snapshot", "a=1", "a=1", "b=2 snapshot", "a=1"}; !slices.Equal(got, want) {
@@ -236,13 +230,13 @@ func TestRetainedValuesAfterOutage(t *testing.T) {
 	connectPeer(t, address).publish("up/door=open retained", "set=old retained", "private=1 retained")
 	remote := connectPeer(t, broker.Address, "#")
 	remote.expect("site=1 retained", "up/door=open retained", "set=old retained")
-	await.True(t, func() bool { return a.Status().BacklogTotal().Records == 0 }, "the end of the backlog")
+	await.True(t, func() bool { return a.bridges.Status()[0].Outbound.Lag == 0 }, "the end of the backlog")
 	stop()
 	remote.expect("site=0 retained")
 	broker.Stop(syscall.SIGKILL)
 
 	a = New(a.config, "test", testLog(t))
-	a.config.Uplink.MQTT.RemoteStateTopic = ""
+	a.config.Bridges[0].RemoteStateTopic = ""
 	stop = run(t, a)
 	device := connectPeer(t, a.awaitMQTT(t), "link")
 	device.expect("link=0 retained")
@@ -255,8 +249,10 @@ func TestRetainedValuesAfterOutage(t *testing.T) {
 	a = New(a.config, "test", testLog(t))
 	address, _ = startBridge(t, a)
 	remote.expect("up/door=open retained", "set=new retained")
-	a.awaitSource(t, func(s *api.Source) bool { return s.SkippedRetained == 1 })
-	await.True(t, func() bool { return strings.HasSuffix(strings.Join(a.storedIn(t, config.LocalStream), " "), "link=1") }, "the state on site")
+	a.awaitInbound(t, func(s *status.BridgeInbound) bool { return s.SkippedRetained == 1 })
+	await.True(t, func() bool {
+		return strings.HasSuffix(strings.Join(a.storedIn(t, metadata.DefaultStream), " "), "link=1")
+	}, "the state on site")
 	connectPeer(t, address, "set", "link").expect("set=new retained", "link=1 retained")
 }
 
@@ -269,12 +265,13 @@ func TestBacklogKeepsNewerValuesOfBroker(t *testing.T) {
 	a := newAgent(t, bridgeConfig(broker, "topics = [{ filter = '#', direction = 'both' }]"))
 	remote.publish("old=1 retained")
 	_, stop := startBridge(t, a) // leaves a session
-	a.awaitSource(t, func(s *api.Source) bool { return s.Committed == 1 })
+	a.awaitInbound(t, func(s *status.BridgeInbound) bool { return s.Committed == 1 })
 	stop()
 
 	offline := a.config
-	offline.Uplink.MQTT.ClientID, offline.Uplink.MQTT.TLS.Enabled = "offline", true
-	offline.Uplink.MQTT.URL = "mqtts://" + broker // the handshake fails
+	offline.Bridges = slices.Clone(offline.Bridges)
+	offline.Bridges[0].ClientID, offline.Bridges[0].TLS.Enabled = "offline", true
+	offline.Bridges[0].URL = "mqtts://" + broker // the handshake fails
 	b := New(offline, "test", testLog(t))
 	stop = run(t, b)
 	connectPeer(t, b.awaitMQTT(t)).publish("lamp=on retained", "gone=x retained", "door=open retained", "old= retained")
@@ -286,46 +283,125 @@ func TestBacklogKeepsNewerValuesOfBroker(t *testing.T) {
 	connectPeer(t, address, "gone", "old", "lamp", "door").expect("lamp=off retained", "door=open retained")
 }
 
-// After a rule changes from "both" to "out", the session no longer delivers its messages, unless unsubscribe
-// is false.
-func TestBridgeUnsubscribesFromOutboundTopics(t *testing.T) {
+// After a rule changes from "both" to "out", the session still delivers its messages, but they don't get in.
+func TestBridgeDropsMessagesOfRemovedRule(t *testing.T) {
 	t.Parallel()
 	broker := mosquittotest.Start(t, "").Address
-	remote := connectPeer(t, broker)
 	a := newAgent(t, bridgeConfig(broker, "topics = [{ filter = 'cmd/#', direction = 'both' }, { filter = 'in', direction = 'in' }]"))
 	_, stop := startBridge(t, a)
 	stop()
-	c := a.config
-	c.Uplink.MQTT.Topics[0].Direction = topicmap.Out
-	for _, step := range []struct {
-		unsubscribe bool
-		want        int64
-	}{{false, 2}, {true, 1}} {
-		c.Uplink.MQTT.Unsubscribe = step.unsubscribe
-		a = New(c, "test", testLog(t))
-		address, stop := startBridge(t, a)
-		device := connectPeer(t, address, "in")
-		remote.publish("cmd/open=1", "in=1")
-		device.expect("in=1")
-		if got := a.sourceStatus()[0].Received; got != step.want {
-			t.Errorf("unsubscribe = %t: got %d messages, want %d", step.unsubscribe, got, step.want)
-		}
-		stop()
+	a.config.Bridges[0].Topics[0].Direction = topicmap.Out
+	address, _ := startBridge(t, New(a.config, "test", testLog(t)))
+	device := connectPeer(t, address, "#")
+	connectPeer(t, broker).publish("cmd/open=1", "in=1")
+	device.expect("in=1")
+}
+
+func secondBridge(broker, options string) string {
+	return strings.NewReplacer("'cloud'", "'hall'", "'bridge'", "'second'").Replace(bridgeConfig(broker, options))
+}
+
+// The messages of one broker are forwarded to another.
+func TestBridgeFeedsBridge(t *testing.T) {
+	t.Parallel()
+	hall, cloud := mosquittotest.Start(t, "").Address, mosquittotest.Start(t, "").Address
+	remote := connectPeer(t, cloud, "#")
+	startBridge(t, newAgent(t, bridgeConfig(cloud, "topics = ['hall/#']")+secondBridge(hall, "topics = [{ filter = 't', direction = 'in', local_prefix = 'hall/' }]")))
+	connectPeer(t, hall).publish("t=1 retained unit:bar", "t=2")
+	remote.expect("hall/t=1 retained unit:bar", "hall/t=2")
+}
+
+// One bridge sends to a broker, and another reads the same topics from it.
+func TestTwoBridgesDoNotLoop(t *testing.T) {
+	t.Parallel()
+	for name, isV311 := range map[string]bool{"MQTT 5, two addresses": false, "MQTT 3.1.1, one address": true} {
+		t.Run(name, func(t *testing.T) {
+			broker := mosquittotest.Start(t, "").Address
+			out, in := proxyTo(t, broker, isV311), broker
+			if isV311 {
+				in = out
+			}
+			a := newAgent(t, bridgeConfig(out, "topics = ['#']")+secondBridge(in, "topics = [{ filter = '#', direction = 'in' }]"))
+			address, _ := startBridge(t, a)
+			remote, device := observe(t, broker), observe(t, address)
+			device.publish("x")
+			await.True(t, func() bool { s := a.bridges.Status()[1].Inbound; return s.LoopedBack+s.Committed > 0 }, "the echo")
+			device.publish("end")
+			if got := remote.until("end"); got != "x" {
+				t.Errorf("at the broker: got %q, want x once", got)
+			}
+		})
 	}
 }
 
-// A source's messages are forwarded through the bridge to another broker.
-func TestSourceFeedsBridge(t *testing.T) {
+// A new bridge leaves out the past, but not what is published before it first connects. Of the QoS 0 messages,
+// the broker gets the retained values, which win over its own older ones.
+func TestBridgeStartsAtEndOfLog(t *testing.T) {
 	t.Parallel()
-	hall, upstream := mosquittotest.Start(t, "").Address, mosquittotest.Start(t, "").Address
-	remote := connectPeer(t, upstream, "#")
-	startBridge(t, newAgent(t, bridgeConfig(upstream, fmt.Sprintf(`topics = [{ filter = "hall/#", direction = "both" }]
-		[[mqtt.source]]
-		url = 'mqtt://%s'
-		client_id = 'in'
-		topics = [{ filter = "#", local_prefix = "hall/" }]`, hall))))
-	connectPeer(t, hall).publish("t=1 retained unit:bar", "t=2")
-	remote.expect("hall/t=1 retained unit:bar", "hall/t=2")
+	broker := mosquittotest.Start(t, "").Address
+	remote := connectPeer(t, broker, "#")
+	remote.publish("state=old retained")
+	a := newAgent(t, bridgeConfig(broker, "topics = ['up', { filter = 'state', direction = 'both', qos = 0 }]"))
+	publishWith := func(bridges []config.Bridge, messages ...string) {
+		c := a.config
+		c.Bridges = bridges
+		b := New(c, "test", testLog(t))
+		defer run(t, b)()
+		connectPeer(t, b.awaitMQTT(t)).publish(messages...)
+	}
+	mistyped := slices.Clone(a.config.Bridges)
+	mistyped[0].URL = "mqtt://" + porttest.Reserve(t)
+	publishWith(nil, "up=past")
+	publishWith(mistyped, "state=stale", "state=new retained", "up=queued")
+	address, _ := startBridge(t, a)
+	remote.expect("state=new retained", "up=queued")
+	a.awaitInbound(t, func(s *status.BridgeInbound) bool { return s.SkippedRetained == 1 })
+	connectPeer(t, address, "state").expect("state=new retained")
+}
+
+// A bridge goes through the proxy and uses up the daily budget, unless its broker is on site.
+func TestBridgeUsesUplink(t *testing.T) {
+	t.Parallel()
+	broker := mosquittotest.Start(t, "").Address
+	both := bridgeConfig(broker, "topics = ['far']") + secondBridge(broker, "on_site = true\ntopics = ['near']")
+	a := newAgent(t, both+fmt.Sprintf("[uplink.proxy]\nurl = 'http://%s'", porttest.Reserve(t)))
+	stop := run(t, a)
+	a.awaitMQTT(t)
+	await.True(t, func() bool { s := a.bridges.Status(); return strings.Contains(s[0].Error, "proxy") && s[1].Connected }, "one bridge at the proxy")
+	stop()
+
+	remote := connectPeer(t, broker, "#")
+	a = newAgent(t, both+"[uplink]\ndaily_bytes = '64KiB'")
+	address, _ := startBridge(t, a)
+	device, large := connectPeer(t, address), strings.Repeat("x", 65_400)
+	device.publish("near="+large, "other="+large)
+	remote.expect("near=" + large)
+	device.publish("far=" + large)
+	remote.expect("far=" + large)
+	device.publish("far=late")
+	await.True(t, func() bool { return a.hasWarning(api.BridgeDown) }, "the end of the budget")
+	device.publish("near=1")
+	remote.expect("near=1")
+}
+
+// With only bridges there is no backlog, but one that an upstream has left behind is kept.
+func TestBridgeWithoutUpstream(t *testing.T) {
+	t.Parallel()
+	c := newAgent(t, bridgeConfig(porttest.Reserve(t), "topics = ['#']")).config
+	for i, step := range []struct {
+		brokers []string
+		isKept  bool
+	}{{nil, false}, {[]string{porttest.Reserve(t)}, true}, {nil, true}} {
+		c.Uplink.Kafka.Brokers = step.brokers
+		a := New(c, "test", testLog(t))
+		stop := run(t, a)
+		connectPeer(t, a.awaitMQTT(t)).publish("a=1")
+		log := a.store.Log(metadata.PartitionID{Stream: metadata.DefaultStream})
+		if isKept := log.Released() < log.HighWatermark(); isKept != step.isKept {
+			t.Errorf("step %d: the record is kept for the upstream: %t", i, isKept)
+		}
+		stop()
+	}
 }
 
 // In a two-node site, one gateway connects on behalf of both.
@@ -336,14 +412,13 @@ func TestBridgeOnSite(t *testing.T) {
 	remote := connectPeer(t, broker.Address, "#")
 	bridged := newAgent(t, bridgeConfig(broker.Address, "local_state_topic = '"+state+"'\ntopics = [{ filter = '#', direction = 'both' }]")).config
 	gateways := runTwo(t, func(_ int, c *config.Config) {
-		c.Uplink, c.Streams[0].Partitions, c.Internal.RampUp = bridged.Uplink, 1, false
+		c.Bridges = bridged.Bridges
 		c.Internal.RebalanceAfter = await.Limit
 	})
 	devices := []*peer{connectPeer(t, gateways[0].awaitMQTT(t), "down"), connectPeer(t, gateways[1].awaitMQTT(t), "down")}
-	isStandby := func(a *Agent) bool { return a.upstream.UplinkState() == status.UplinkStandby }
-	await.True(t, func() bool {
-		return slices.ContainsFunc(gateways[:], (*Agent).isBridged) && slices.ContainsFunc(gateways[:], isStandby)
-	}, "one gateway with the bridge, and one on standby")
+	for _, a := range gateways {
+		await.True(t, a.isBridged, "the bridge")
+	}
 	remote.publish("down=1")
 	for i, device := range devices {
 		device.expect("down=1")

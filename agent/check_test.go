@@ -79,7 +79,7 @@ func TestCheckWarns(t *testing.T) {
 	if err := os.WriteFile(users, []byte("press-7:secret\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	const source = "[[mqtt.source]]\nurl = 'mqtts://h'\nclient_id = 'c'\ntopics = ['#']\n"
+	const source = "[[bridge]]\nname = 'b'\nurl = 'mqtts://h'\nclient_id = 'c'\ntopics = ['#']\n"
 	for toml, want := range map[string]string{
 		"":                                     "",
 		"mqtt.listener = []":                   "no records come in",

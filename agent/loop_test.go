@@ -17,6 +17,7 @@ import (
 
 	"cistern/agent/api"
 	"cistern/bridge/mqtt/mosquittotest"
+	"cistern/bridge/status"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/porttest"
 )
@@ -100,16 +101,20 @@ func proxyTo(t *testing.T, broker string, isV311 bool) string {
 // startReading runs a gateway that reads plant/# from a broker, and returns its address too.
 func startReading(t *testing.T, broker, more string) (*Agent, string) {
 	next := fakeManager(t)
-	a := newAgent(t, fmt.Sprintf("[[mqtt.source]]\nurl = 'mqtt://%s'\nclient_id = 'in'\ntopics = ['plant/#']\n%s", broker, more))
+	a := newAgent(t, bridgeConfig(broker, "topics = [{ filter = 'plant/#', direction = 'in' }]\n"+more))
 	run(t, a)
 	next() // the gateway is ready
-	a.awaitSource(t, func(s *api.Source) bool { return len(s.Subscriptions) > 0 })
+	a.awaitInbound(t, func(s *status.BridgeInbound) bool { return len(s.Subscriptions) > 0 })
 	return a, a.Status().MQTT.Listeners[0].Address
 }
 
-func (a *Agent) awaitSource(t *testing.T, is func(*api.Source) bool) {
+func (a *Agent) awaitInbound(t *testing.T, is func(*status.BridgeInbound) bool) {
 	t.Helper()
-	await.True(t, func() bool { return a.mqtt.Load() != nil && is(&a.sourceStatus()[0]) }, "the state of the source")
+	a.awaitMQTT(t)
+	await.True(t, func() bool {
+		in := a.bridges.Status()[0].Inbound
+		return in != nil && is(in)
+	}, "the state of the bridge")
 }
 
 func (a *Agent) hasWarning(code api.Code) bool {
@@ -139,7 +144,7 @@ func TestUpstreamIsAlsoSource(t *testing.T) {
 			upstream, device := observe(t, broker), observe(t, address)
 			device.publish("x", "x")
 			upstream.publish("open", "x")
-			a.awaitSource(t, func(s *api.Source) bool {
+			a.awaitInbound(t, func(s *status.BridgeInbound) bool {
 				return s.LoopedBack == c.returned && s.Committed == int64(len(strings.Fields(c.onSite))-2)
 			})
 			device.publish("end")
@@ -189,7 +194,7 @@ func TestBridgeOfSource(t *testing.T) {
 			a, _ := startReading(t, broker.Address, fmt.Sprintf("[[mqtt.listener]]\naddress = '%s'", address))
 			broker.Stop(syscall.SIGKILL) // its bridge connected too early, and may back off for seconds
 			broker.Restart()
-			a.awaitSource(t, func(s *api.Source) bool { return s.SessionsLost == 1 && len(s.Subscriptions) > 0 })
+			a.awaitInbound(t, func(s *status.BridgeInbound) bool { return s.SessionsLost == 1 && len(s.Subscriptions) > 0 })
 			await.True(t, func() bool { return a.hasWarning(api.ConfigInvalid) }, "the warning")
 			there, device := observe(t, broker.Address), observe(t, address)
 			there.publish("x", "end")
@@ -216,13 +221,13 @@ func TestRetainedMessagesAreImportedFromSource(t *testing.T) {
 	old.wait(old.client.Publish("plant/discovery", 0, true, "config"))
 	old.wait(old.client.Publish("plant/door", 1, true, picture))
 	old.wait(old.client.Publish("plant/setpoint", 1, true, "21"))
-	a := newAgent(t, localStream+fmt.Sprintf("[[mqtt.source]]\nurl = 'mqtt://%s'\nclient_id = 'cistern'\ntopics = ['#']", broker))
+	a := newAgent(t, localStream+bridgeConfig(broker, "topics = [{ filter = '#', direction = 'in' }]"))
 	stop := run(t, a)
 	a.awaitMQTT(t)
-	a.awaitSource(t, func(s *api.Source) bool { return s.Committed == 3 })
+	a.awaitInbound(t, func(s *status.BridgeInbound) bool { return s.Committed == 3 })
 	stop()
 	c := a.config
-	c.MQTT.Sources = nil
+	c.Bridges = nil
 	a = New(c, "test", testLog(t))
 	run(t, a)
 	device := observe(t, a.awaitMQTT(t))

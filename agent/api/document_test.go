@@ -8,7 +8,7 @@ import (
 
 // Empty lists are [] in JSON, not null.
 func TestDocumentJSON(t *testing.T) {
-	b, err := json.Marshal(Document{Health: []ActiveWarning{}, Streams: []Stream{}, Sources: []Source{}, MQTT: MQTT{Listeners: []Listener{}}})
+	b, err := json.Marshal(Document{Health: []ActiveWarning{}, Streams: []Stream{}, Bridges: []Bridge{}, MQTT: MQTT{Listeners: []Listener{}}})
 	if err != nil || bytes.Contains(b, []byte("null")) {
 		t.Errorf("got %s, %v; want no null", b, err)
 	}

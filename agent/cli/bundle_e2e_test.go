@@ -29,7 +29,7 @@ func (g *realGateway) everySecret(mechanism string) (toml string, secrets []stri
 	needed := map[string]string{
 		"site":              "gossip = '127.0.0.1:0'\nlisten = '127.0.0.1:0'\nbootstrap_expect = 1",
 		"mqtt.listener":     "address = '127.0.0.1:0'",
-		"mqtt.source":       "url = 'mqtts://127.0.0.1:1'\nclient_id = 'reader'\ntopics = ['a/#']\nuser = 'source-user'",
+		"bridge":            "name = 'b'\nurl = 'mqtts://127.0.0.1:1'\nclient_id = 'reader'\ntopics = ['a/#']\nuser = 'source-user'",
 		"kafka":             "listen = '127.0.0.1:0'",
 		"uplink.kafka.sasl": "mechanism = 'OAUTHBEARER'\nuser = 'sasl-user'",
 		"uplink.proxy":      "url = 'http://127.0.0.1:1'\nuser = 'proxy-user'",

@@ -37,7 +37,7 @@ func busySite() *api.Document {
 			Kind: "kafka", Mode: "sequence", ModeReason: "the brokers support idempotent producers",
 			Pacing: &status.Pacing{Reason: "outside the hours of the schedule", Until: time.Now().Add(time.Hour), Schedule: []string{"02:00-05:00"}, BytesPerSecond: 64 << 10, Ramping: true, DailyBytes: 10 << 20}},
 		MQTT: api.MQTT{Listeners: []api.Listener{{Address: "0.0.0.0:1883"}, {Address: "[::1]:1884"}}, Clients: 2000, Received: offset, Acked: offset, Rejected: 77},
-		Sources: []api.Source{{Reader: names[1], BridgeInbound: status.BridgeInbound{URL: "mqtt://broker.example.com:1883", Committed: offset, Rejected: 5, SessionsLost: 2,
+		Bridges: []api.Bridge{{Name: "cloud", Gateway: names[1], URL: "mqtt://broker.example.com:1883", Inbound: &status.BridgeInbound{Committed: offset, Rejected: 5, SessionsLost: 2,
 			Error: "dial tcp 10.0.0.17:1883: connect: no route to host"}}},
 		Site: &api.Site{Name: "plant-7", Formed: true, Quorum: api.Quorum{Term: 7, Voters: names[:3]}},
 	}

@@ -84,15 +84,15 @@ func TestSampleHasEveryOption(t *testing.T) {
 	text = before + "\n[uplink.mqtt]\n" + strings.Replace(strings.Replace(bridge, `url = ""`, `url = "mqtt://h"`, 1), `client_id = ""`, `client_id = "c"`, 1)
 	c, err := Parse("sample", []byte(text))
 	await.NoError(t, err)
-	if len(c.MQTT.Sources) != 1 || c.Uplink.Kafka.SASL.User != "gateway-1" {
+	if len(c.Bridges) != 1 || c.Uplink.Kafka.SASL.User != "gateway-1" {
 		t.Fatalf("got %+v, want the source and the user of the examples", c)
 	}
 	for path := range c.values() {
 		table, key := split(path)
 		known := slices.ContainsFunc(optionsIn(table), func(k declaration) bool { return k.key == key })
-		known = known || table == "uplink.kafka.tls" && (key == "skip_hostname_check" || key == "min_version")                          // only for MQTT brokers
-		known = known || path == "kafka.chain_file" || path == "kafka.cipher_suites"                                                    // only for MQTT listeners
-		if !known && !strings.HasSuffix(path, "mqtt.tls.enabled") && path != "mqtt.source[0].tls.enabled" && path != "board.led.pull" { // the URL sets enabled; an output has no pull resistor
+		known = known || table == "uplink.kafka.tls" && (key == "skip_hostname_check" || key == "min_version")                     // only for MQTT brokers
+		known = known || path == "kafka.chain_file" || path == "kafka.cipher_suites"                                               // only for MQTT listeners
+		if !known && !strings.HasSuffix(path, "mqtt.tls.enabled") && path != "bridge[0].tls.enabled" && path != "board.led.pull" { // the URL sets enabled; an output has no pull resistor
 			t.Errorf("the sample lacks %s", path)
 		}
 	}
@@ -248,7 +248,6 @@ func TestErrors(t *testing.T) {
 		"float":               {"[[stream]]\nname = 'a'\npartitions = 1.5", `f:3:1: stream[0].partitions: is 1.5; allowed values are 1 to 1024 (for example partitions = 1)`},
 		"size range":          {"mqtt.max_packet_bytes = '4MiB'", `f:1:6: mqtt.max_packet_bytes: is "4MiB"; allowed values are 128B to 3MB`},
 		"negative size":       {"storage.max_bytes = -1", `allowed values are 0 to 1024TiB`},
-		"shared source":       {"[[mqtt.source]]\nurl='mqtt://h:1883'\nclient_id='c'\ntopics=['$share/a/#']", `"$share/a/#" is a shared subscription, which would leave messages on the broker`},
 		"no size":             {"storage.max_bytes = 'lots'", `"lots" is not a size; sizes look like`},
 		"too few segments":    {"storage.max_bytes = '5MiB'", `is 5.0M; the journal needs at least 8.0M`},
 		"no duration":         {"[[stream]]\nname = 'a'\nretention = '7 days'", `f:3:1: stream[0].retention: "7 days" is not a duration`},
@@ -265,10 +264,7 @@ func TestErrors(t *testing.T) {
 		"half a Kafka key":    {"[kafka]\nlisten = '127.0.0.1:9092'\nkey_file = 'k'", `f:1:2: kafka: cert_file and key_file go together`},
 		"no port":             {"[[mqtt.listener]]\naddress = '127.0.0.1'", `missing port`},
 		"inline password":     {"[uplink.kafka.sasl]\npassword = 'x'", `secrets don't belong in the configuration (put it in a file with mode 0600`},
-		"password in URL":     {"[[mqtt.source]]\nurl='mqtt://u:p@h:1883'\nclient_id='c'\ntopics=['#']", `f:2:1: mqtt.source[0].url: secrets don't belong`},
-		"source without id":   {"[[mqtt.source]]\nurl='mqtt://h:1883'\ntopics=['#']", `client_id is missing`},
 		"long client_id":      {"[uplink.mqtt]\nurl='mqtt://h:1883'\nclient_id='" + strings.Repeat("c", maxClientID+1) + "'", `client_id: has 257 bytes; at most 256`},
-		"source without url":  {"[[mqtt.source]]\nclient_id='c'\ntopics=['#']", `f:1:8: mqtt.source[0]: url is missing (for example url = "mqtts://`},
 		"broker":              {"[uplink.kafka]\nbrokers = ['kafka']", `addresses look like "kafka.example.com:9092"`},
 		"broker without host": {"[uplink.kafka]\nbrokers = [':9092']", `":9092" is not an address to connect to`},
 		"half a certificate":  {"[uplink.kafka.tls]\ncert_file = 'c'", `f:1:15: uplink.kafka.tls: cert_file and key_file go together`},

@@ -81,23 +81,19 @@ kafka.advertise = "k"
 url = "mqtt://a"
 client_id = "id"
 `
-	const perGateway = "board.led.name gateway.data gateway.name kafka.advertise machine.hostname site.gossip site.zone status.socket"
-	for extra, want := range map[string]string{"": perGateway + " uplink.mqtt.client_id", "topics = ['a/#']": perGateway} {
-		c, err := Parse("f", []byte(text+extra))
-		await.NoError(t, err)
-		if got := strings.Join(slices.Sorted(maps.Keys(c.PerGatewayOptions([]byte(text)))), " "); got != want {
-			t.Errorf("with %q: got the per-gateway options %s, want %s", extra, got, want)
+	const want = "board.led.name gateway.data gateway.name kafka.advertise machine.hostname site.gossip site.zone status.socket uplink.mqtt.client_id"
+	if got := strings.Join(slices.Sorted(maps.Keys(PerGatewayOptions([]byte(text)))), " "); got != want {
+		t.Errorf("got the per-gateway options %s, want %s", got, want)
+	}
+	_, d := Layers{Site: text}.read()
+	var rejected []string
+	for _, e := range d.errors {
+		if strings.HasPrefix(e.Problem, "belongs to one gateway") && e.Key != "gateway.site" && e.Key != "site.key_file" {
+			rejected = append(rejected, e.Key)
 		}
-		_, d := Layers{Site: text + extra}.read()
-		var rejected []string
-		for _, e := range d.errors {
-			if strings.HasPrefix(e.Problem, "belongs to one gateway") && e.Key != "gateway.site" && e.Key != "site.key_file" {
-				rejected = append(rejected, e.Key)
-			}
-		}
-		if slices.Sort(rejected); strings.Join(rejected, " ") != want {
-			t.Errorf("with %q: the site config can't have %s, want %s", extra, rejected, want)
-		}
+	}
+	if slices.Sort(rejected); strings.Join(rejected, " ") != want {
+		t.Errorf("the site config can't have %s, want %s", rejected, want)
 	}
 }
 

@@ -174,9 +174,8 @@ func (o docOption) defaultText() string {
 }
 
 func (o docOption) scopeText() string {
-	c := Default()
 	inherited := map[Scope]string{SiteWide: "site-wide", Local: "local", PerGateway: "per gateway"}
-	return cmp.Or(o.scope, inherited[c.ScopeOf(o.table)])
+	return cmp.Or(o.scope, inherited[ScopeOf(o.table)])
 }
 
 func paragraphs(texts []string) (markdown string) {

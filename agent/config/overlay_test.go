@@ -83,7 +83,7 @@ func TestOverlayErrors(t *testing.T) {
 		"streams":            {"[[stream]]\nname = 'a'", "[log]\n[[stream]]\nname = 'b'", `o:2:3: stream: an overlay can't change a list of tables (keep all of [[stream]] in f)`},
 		"listeners":          {"", "[[mqtt.listener]]\naddress = '127.0.0.1:1'", `o:1:8: mqtt.listener: an overlay can't change`},
 		"routes":             {"", "mqtt = { route = [{ filter = '#' }] }", `o:1:10: mqtt.route: an overlay can't change`},
-		"sources":            {"", "[mqtt]\nsource = [{ url = 'mqtt://h:1' }]", `o:2:1: mqtt.source: an overlay can't change`},
+		"bridges":            {"", "bridge = [{ url = 'mqtt://h:1' }]", `o:1:1: bridge: an overlay can't change`},
 		"no streams":         {"[[stream]]\nname = 'a'", "stream = []", `o:1:1: stream: an overlay can't change`},
 		"one stream":         {"[[stream]]\nname = 'a'", "[stream]\nname = 'b'", `o:1:2: stream: an overlay can't change`},
 		"table over a value": {"log = 5", "log.level = 'info'", `f:1:1: log: is 5; must look like [log]`},

@@ -31,11 +31,13 @@ name = "mqtt"
 replicas = 5
 min_insync = 3
 
-[[mqtt.source]]
+[[bridge]]
+name = "a"
 url = "mqtt://broker:1883"
 topics = ["#"]
 
-[[mqtt.source]]
+[[bridge]]
+name = "b"
 url = "mqtt://broker:1883"
 client_id = "other"
 topics = ["#"]
@@ -52,7 +54,7 @@ topics = ["#"]
 	if s := c.Streams[0]; s.Replicas != 5 || s.MinInsync != 3 {
 		t.Errorf("stream: got %+v, want 5 replicas, 3 in sync", s)
 	}
-	if a, b := c.MQTT.Sources[0].ClientID, c.MQTT.Sources[1].ClientID; a != "cistern-plant-7" || b != "other" {
+	if a, b := c.Bridges[0].ClientID, c.Bridges[1].ClientID; a != "cistern-plant-7-a" || b != "other" {
 		t.Errorf("client IDs of the sources: got %q and %q, want cistern-plant-7 and other", a, b)
 	}
 }
@@ -74,9 +76,6 @@ func TestSiteErrors(t *testing.T) {
 		"min_insync":        {"[[stream]]\nname = 'a'\nreplicas = 2\nmin_insync = 3", `f:4:1: stream[0].min_insync: is 3; at most 2 is allowed (the value of replicas)`},
 		"reserved stream":   {"[[stream]]\nname = 'cistern.a'", `f:2:1: stream[0].name: is "cistern.a"; names that begin with cistern. are reserved for the gateway`},
 		"route to reserved": {"[[mqtt.route]]\nfilter = '#'\nstream = 'cistern.mqtt'", `stream "cistern.mqtt" is not declared`},
-		"source without id": {"[[mqtt.source]]\nurl='mqtt://h:1883'\ntopics=['#']", `f:1:8: mqtt.source[0]: client_id is missing (for example client_id = "cistern-gateway-1")`},
-		"two sessions": {withKey + "[[mqtt.source]]\nurl='mqtt://h:1883'\ntopics=['a']\n[[mqtt.source]]\nurl='mqtt://h:1883'\ntopics=['b']",
-			`f:6:8: mqtt.source[1].client_id: is "cistern-default", which another source uses at mqtt://h:1883; a broker allows only one connection`},
 	})
 }
 

@@ -19,6 +19,7 @@ import (
 	"cistern/agent/config/configdata"
 	"cistern/agent/health/warn"
 	"cistern/bridge/drain"
+	"cistern/bridge/drain/pace"
 	"cistern/bridge/kafka"
 	"cistern/bridge/mqtt/roster"
 	"cistern/bridge/problem"
@@ -353,8 +354,12 @@ var examples = []struct {
 		}
 		time.Sleep(2 * time.Minute)
 	}},
-	{"a source fails", standalone, func(s state) {
-		s.Sources = []api.Source{{BridgeInbound: status.BridgeInbound{URL: "mqtt://plc", Error: "mqtt://plc: connection refused", Loop: "mqtt://plc is also the uplink's broker",
+	{"bridges can't send", standalone, func(s state) {
+		s.Bridges = []api.Bridge{{Name: "aws", Connected: true, Outbound: &status.BridgeOutbound{Limited: pace.ClosedBudget}},
+			{Name: "cloud", Connected: true, Outbound: &status.BridgeOutbound{Stalled: "quota exceeded"}}}
+	}},
+	{"a bridge fails", standalone, func(s state) {
+		s.Bridges = []api.Bridge{{Name: "plc", URL: "mqtt://plc", Error: "connection refused", Inbound: &status.BridgeInbound{Loop: "mqtt://plc is also the uplink's broker",
 			Subscriptions: []status.BridgeSubscription{{Filter: "#", Error: "not authorized"}}}}}
 	}},
 	{"commands wait", standalone, func(s state) {

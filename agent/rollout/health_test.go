@@ -26,7 +26,7 @@ func busyGateway(second int64) *api.Document {
 	d.Traffic = api.Traffic{Stored: api.Sporadic, Drained: api.Sporadic} // Observe finds that it is steady
 	d.MQTT.Listeners = []api.Listener{{Address: "[::]:1883", Clients: 5}, {Address: "[::]:8883", Clients: 2}}
 	d.MQTT.Problems = []problem.Problem{{Kind: problem.MessagesRejected, Client: "rogue-1", Topic: "secret"}}
-	d.Sources = []api.Source{{BridgeInbound: status.BridgeInbound{URL: "mqtt://a", Connected: true}}, {BridgeInbound: status.BridgeInbound{URL: "mqtt://dead"}}}
+	d.Bridges = []api.Bridge{{Name: "cloud", Connected: true, Inbound: new(status.BridgeInbound)}, {Name: "dead"}}
 	d.Kafka = &api.Kafka{Clients: 1}
 	return d
 }
@@ -82,7 +82,7 @@ func TestHealthCheck(t *testing.T) {
 		"a listener is gone":     {after: func(d *api.Document, _ *api.Partition) { d.MQTT.Listeners = d.MQTT.Listeners[:1] }, want: "port 8883"},
 		"its devices have moved": {after: func(d *api.Document, _ *api.Partition) { d.MQTT.Listeners[1].Address = ":8884" }},
 		"Kafka clients":          {after: func(d *api.Document, _ *api.Partition) { d.Kafka = nil }, want: "no Kafka client"},
-		"source":                 {after: func(d *api.Document, _ *api.Partition) { d.Sources[0].Connected = false }, want: "mqtt://a"},
+		"bridge":                 {after: func(d *api.Document, _ *api.Partition) { d.Bridges[0].Connected = false }, want: "bridge cloud"},
 		"a limit stops one device": {after: func(d *api.Document, _ *api.Partition) {
 			d.MQTT.Problems[0] = problem.Problem{Kind: problem.MessagesRejected, Client: "press", Topic: "plant/a", Reason: "too large"}
 		}, want: `client "press", topic "plant/a" is rejected now`},

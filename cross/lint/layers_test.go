@@ -62,7 +62,7 @@ func TestImportsFollowArchitecture(t *testing.T) {
 // The agent's components depend on each other only through interfaces that they declare themselves. The
 // compiler already prevents them from importing the agent.
 func TestAgentComponentsDoNotImportEachOther(t *testing.T) {
-	parts := []string{module + "/agent/site", module + "/agent/uplink", module + "/agent/health", module + "/agent/rollout"}
+	parts := []string{module + "/agent/site", module + "/agent/uplink", module + "/agent/bridges", module + "/agent/health", module + "/agent/rollout"}
 	for _, p := range modulePackages(t) {
 		for _, imported := range p.Imports {
 			if slices.Contains(parts, p.ImportPath) && slices.Contains(parts, imported) {

@@ -305,6 +305,30 @@ components:
           description: there may be any number in addition to `records`
           type: boolean
       type: object
+    Bridge:
+      description: Bridge is the status of a [[bridge]]. Only the gateway that runs it has `error`, `inbound` and `outbound`.
+      properties:
+        connected:
+          type: boolean
+        error:
+          description: why it is not connected, or can't store messages
+          type: string
+        gateway:
+          description: the gateway of the site that runs it
+          type: string
+        inbound:
+          $ref: '#/components/schemas/status.BridgeInbound'
+        name:
+          type: string
+        outbound:
+          $ref: '#/components/schemas/status.BridgeOutbound'
+        url:
+          type: string
+      required:
+        - name
+        - url
+        - connected
+      type: object
     ClockReading:
       description: ClockReading is the response of GetClock.
       properties:
@@ -362,7 +386,7 @@ components:
         - REQUESTS_REJECTED
         - QUOTA_EXCEEDED
         - CLIENT_ID_SHARED
-        - SOURCE_DOWN
+        - BRIDGE_DOWN
         - DEVICES_OFFLINE
         - STATE_LOST
         - COMMANDS_STALLED
@@ -636,6 +660,11 @@ components:
           allOf:
             - $ref: '#/components/schemas/Board'
           description: null until the first inspection
+        bridges:
+          items:
+            $ref: '#/components/schemas/Bridge'
+          nullable: true
+          type: array
         dlq:
           allOf:
             - $ref: '#/components/schemas/DLQ'
@@ -687,11 +716,6 @@ components:
           allOf:
             - $ref: '#/components/schemas/SiteConfigState'
           description: null if there is no site config
-        sources:
-          items:
-            $ref: '#/components/schemas/Source'
-          nullable: true
-          type: array
         storage:
           $ref: '#/components/schemas/Storage'
         streams:
@@ -719,7 +743,7 @@ components:
         - streams
         - uplink
         - mqtt
-        - sources
+        - bridges
         - process
       type: object
     DrainedAt:
@@ -992,7 +1016,7 @@ components:
             $ref: '#/components/schemas/problem.Problem'
           type: array
         received_per_second:
-          description: from devices and external brokers, in the last 30 seconds
+          description: from devices and bridges, in the last 30 seconds
           type: number
         rejected_stored:
           description: messages in this gateway's stream cistern.rejected
@@ -2126,82 +2150,6 @@ components:
         - first_offset
         - next_offset
         - records
-      type: object
-    Source:
-      description: Source is an external MQTT broker from which the gateway reads.
-      properties:
-        connected:
-          type: boolean
-        connected_since:
-          format: date-time
-          type: string
-        dropped_qos0:
-          description: QoS 0 messages that the gateway rejected
-          format: int64
-          type: integer
-        error:
-          description: LastError while disconnected, otherwise Waiting
-          type: string
-        in_window:
-          description: unacknowledged messages
-          format: int64
-          type: integer
-        last_rejected:
-          type: string
-        loop:
-          description: set if the site's own records could come back unrecognized
-          type: string
-        looped_back:
-          description: the site's own records, which are not stored again
-          format: int64
-          type: integer
-        messages:
-          format: int64
-          type: integer
-        protocol:
-          description: used by the last connection
-          type: string
-        reader:
-          description: the gateway in the site that reads from it
-          type: string
-        received:
-          format: int64
-          type: integer
-        rejected:
-          description: messages that were acknowledged but cannot be stored as records
-          format: int64
-          type: integer
-        session_present:
-          description: the broker still had the session when the gateway connected
-          type: boolean
-        sessions_lost:
-          description: sessions that the broker lost, along with their queued messages
-          format: int64
-          type: integer
-        skipped_retained:
-          description: retained messages sent after SUBSCRIBE whose value the site already has
-          format: int64
-          type: integer
-        subscriptions:
-          items:
-            $ref: '#/components/schemas/status.SourceSubscription'
-          nullable: true
-          type: array
-        url:
-          type: string
-      required:
-        - url
-        - connected
-        - session_present
-        - sessions_lost
-        - subscriptions
-        - received
-        - messages
-        - skipped_retained
-        - looped_back
-        - rejected
-        - dropped_qos0
-        - in_window
       type: object
     Storage:
       description: Storage describes the journal and its file system.
@@ -3621,6 +3569,132 @@ components:
         - name
         - to
       type: object
+    status.BridgeInbound:
+      description: BridgeInbound describes the messages that a bridge has received since it started on this gateway.
+      properties:
+        connected_since:
+          format: date-time
+          type: string
+        dropped_qos0:
+          description: QoS 0 messages that the gateway rejected
+          format: int64
+          type: integer
+        in_window:
+          description: unacknowledged messages
+          format: int64
+          type: integer
+        last_rejected:
+          type: string
+        loop:
+          description: set if the site's own records could come back unrecognized
+          type: string
+        looped_back:
+          description: the site's own records, which are not stored again
+          format: int64
+          type: integer
+        messages:
+          format: int64
+          type: integer
+        protocol:
+          description: used by the last connection
+          type: string
+        received:
+          format: int64
+          type: integer
+        rejected:
+          description: messages that were acknowledged but cannot be stored as records
+          format: int64
+          type: integer
+        session_present:
+          description: the broker still had the session when the gateway connected
+          type: boolean
+        sessions_lost:
+          description: sessions that the broker lost, along with their queued messages
+          format: int64
+          type: integer
+        skipped_retained:
+          description: retained messages sent after SUBSCRIBE whose value the site already has
+          format: int64
+          type: integer
+        subscriptions:
+          items:
+            $ref: '#/components/schemas/status.BridgeSubscription'
+          nullable: true
+          type: array
+        unmatched:
+          description: messages that no rule lets in
+          format: int64
+          type: integer
+      required:
+        - session_present
+        - sessions_lost
+        - subscriptions
+        - received
+        - messages
+        - skipped_retained
+        - unmatched
+        - looped_back
+        - rejected
+        - dropped_qos0
+        - in_window
+      type: object
+    status.BridgeOutbound:
+      description: BridgeOutbound describes the messages that a bridge has sent since it started on this gateway.
+      properties:
+        denied:
+          description: messages that the broker does not accept
+          format: int64
+          type: integer
+        lag:
+          description: records that the bridge has yet to pass, whether or not they match its rules
+          format: int64
+          type: integer
+        limited:
+          description: which limit in [uplink] keeps the bridge from sending
+          type: string
+        missed:
+          description: records that were gone before the bridge could read them
+          format: int64
+          type: integer
+        no_retain:
+          description: the broker rejects retained messages, so they are sent without the flag
+          type: boolean
+        sent:
+          format: int64
+          type: integer
+        stalled:
+          description: why the next message has failed
+          type: string
+        unqueued:
+          description: messages that had expired, or that don't wait during an outage
+          format: int64
+          type: integer
+      required:
+        - sent
+        - lag
+        - unqueued
+        - denied
+        - missed
+      type: object
+    status.BridgeSubscription:
+      description: BridgeSubscription is one of a bridge's topic filters, with the broker's response to it.
+      properties:
+        error:
+          description: set if the filter was rejected or granted only `qos` 0
+          type: string
+        filter:
+          type: string
+        granted:
+          type: boolean
+        qos:
+          description: the granted `qos`
+          format: int32
+          type: integer
+      required:
+        - filter
+        - granted
+        - qos
+      type: object
     status.Destination:
       description: Destination is a topic that may have received the records of a range, and how they were sent.
       properties:
@@ -4077,25 +4151,6 @@ components:
           description: 'an MQTT topic filter; "": all records in the ranges'
           type: string
       type: object
-    status.SourceSubscription:
-      description: SourceSubscription is one of a source's topic filters, with the broker's response to it.
-      properties:
-        error:
-          description: set if the filter was rejected or granted only `qos` 0
-          type: string
-        filter:
-          type: string
-        granted:
-          type: boolean
-        qos:
-          description: the granted `qos`
-          format: int32
-          type: integer
-      required:
-        - filter
-        - granted
-        - qos
-      type: object
     status.Subscription:
       description: Subscription is one of a device's topic filters.
       properties:
@@ -4156,10 +4211,6 @@ components:
             - $ref: '#/components/schemas/status.Pacing'
           description: null if records are sent as fast as possible
         records_drained:
-          format: int64
-          type: integer
-        records_expired:
-          description: '`records_expired` counts the records that an MQTT bridge did not send because their message expiry interval had elapsed.'
           format: int64
           type: integer
         records_per_second:

@@ -223,28 +223,3 @@ func checkSettled(t *testing.T, seed uint64, s *site, l uplinks) {
 		}
 	})
 }
-
-// If a bridge's uplink fails, the standby gateways try theirs in turn, each at most once per DrainBackAfter.
-func TestStandbyUplinksTakeTurns(t *testing.T) {
-	s := newThreeNodeSite(t)
-	policy, l := DefaultPolicy(), uplinks{}
-	step := func(want metadata.NodeID) {
-		t.Helper()
-		settleDrains(t, s, l)
-		if got, _, _ := s.img.Drainer(s0); got != want {
-			t.Fatalf("with the uplinks %+v: gateway %d drains, want %d", l, got, want)
-		}
-	}
-	l.set(UplinkUp, time.Hour, 1)
-	l.set(UplinkStandby, time.Hour, 2, 3)
-	step(1)
-	for _, next := range []metadata.NodeID{2, 3} {
-		l.set(UplinkDown, policy.DrainAfter, next-1)
-		step(next)
-		l.set(UplinkStandby, time.Second, next-1)
-	}
-	l.set(UplinkDown, policy.DrainAfter, 3)
-	step(3)
-	l.set(UplinkStandby, 2*policy.DrainBackAfter, 1)
-	step(1)
-}

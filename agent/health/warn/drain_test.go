@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"cistern/agent/api"
@@ -189,23 +188,6 @@ func TestDrainStoppedDetail(t *testing.T) {
 	if got, want := h.Active()[0].Detail, "The records of a/0, a/1 can't be sent: no topic a. The records of b/0 can't be sent: no permission."; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
-}
-
-// A gateway on standby warns only if no other gateway has held the bridge connection for a while.
-func TestUplinkOnStandby(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var h Health
-		for i, step := range []struct {
-			other string // its uplink
-			down  bool
-		}{{"up", false}, {"up", false}, {"down", false}, {"standby", true}, {"up", false}} {
-			h.with(&api.Document{Uplink: status.Uplink{State: status.UplinkStandby}, Site: &api.Site{Members: []api.Member{{State: api.MemberAlive, Meta: api.Meta{Uplink: step.other}}}}})
-			if got := slices.ContainsFunc(h.Active(), func(a api.ActiveWarning) bool { return a.Code == api.UplinkDown }); got != step.down {
-				t.Errorf("step %d: %s is active: %t", i, api.UplinkDown, got)
-			}
-			time.Sleep(10 * time.Minute)
-		}
-	})
 }
 
 // The warning names other gateways whose drain has stopped.

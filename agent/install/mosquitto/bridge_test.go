@@ -87,6 +87,7 @@ bridge_outgoing_retain false
 bridge_attempt_unsubscribe false
 try_private false
 cleansession true
+local_cleansession false
 keepalive_interval 90
 clientid thing-7
 username me
@@ -97,16 +98,16 @@ topic # out
 topic shadow/# both 1 aws/ $aws/things/7/
 `, ca.File, cert, key))
 	checkDifferences(t, r)
-	got := c.Uplink.MQTT
-	want := config.Default().Uplink.MQTT
+	got := c.Bridges[0]
+	var want config.Bridge
+	want.Name = "cloud"
 	want.URL, want.FallbackURLs, want.ALPN = "mqtts://a1.iot.example:443", []string{"mqtts://b1.iot.example:443"}, "x-amzn-mqtt-ca"
 	want.ClientID, want.User, want.PasswordFile = "thing-7", "me", got.PasswordFile
 	want.Protocol, want.Retain, want.CleanSession, want.KeepAlive, want.LocalStateTopic = client.V311, false, true, 90*time.Second, "health/bridge"
-	want.Unsubscribe = false
 	want.TLS = certs.Client{Enabled: true, CAFile: ca.File, CertFile: cert, KeyFile: got.TLS.KeyFile, MinVersion: "1.3", SkipHostnameCheck: true}
 	want.Topics = topicmap.Rules{rule("shadow/#", "both", 1, "aws/", "$aws/things/7/"), rule("#", "out", 0, "", "")} // prefixes win
 	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("uplink (-want +got):\n%s", diff)
+		t.Errorf("bridges (-want +got):\n%s", diff)
 	}
 	if password := contentOf(t, got.PasswordFile); password != "two words # and this\n" || strings.Contains(r.Text, "two words") {
 		t.Errorf("got the password %q, and this configuration:\n%s", password, r.Text)
@@ -133,22 +134,20 @@ notifications false
 topic a/# out
 topic b/# both 2
 `)
-	checkDifferences(t, r, "topic", "topic", "topic")
+	checkDifferences(t, r, "topic")
 	host, _ := os.Hostname()
 	var got []string
-	for _, s := range c.MQTT.Sources {
+	for _, s := range c.Bridges {
 		got = append(got, fmt.Sprint(s.URL, " ", s.ClientID, " ", s.Protocol, " ", s.RemoteStateTopic, " ", s.Topics))
 	}
-	u := c.Uplink.MQTT
-	got = append(got, fmt.Sprint(u.URL, " ", u.ClientID, " ", u.Protocol, " ", u.RemoteStateTopic, " ", u.Topics))
 	want := strings.Split(strings.ReplaceAll(`mqtt://[::1]:1884 HOST.hall auto $SYS/broker/connection/HOST.hall/state [{# in 1 hall/ }]
-mqtt://10.0.0.10:1883 HOST.second auto  [{b/# in 2  }]
-mqtt://10.0.0.9:1883 HOST.first 3.1.1-bridge $SYS/broker/connection/HOST.first/state [{hall/# out 1  }]`, "HOST", host), "\n")
+mqtt://10.0.0.9:1883 HOST.first 3.1.1-bridge $SYS/broker/connection/HOST.first/state [{hall/# out 1  }]
+mqtt://10.0.0.10:1883 HOST.second auto  [{a/# out 0  } {b/# both 2  }]`, "HOST", host), "\n")
 	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("sources and uplink (-want +got):\n%s", diff)
+		t.Errorf("bridges (-want +got):\n%s", diff)
 	}
-	if s := c.MQTT.Sources[0]; s.LocalStateTopic != s.RemoteStateTopic || u.LocalStateTopic != u.RemoteStateTopic {
-		t.Errorf("got the local state topics %q and %q, want the remote ones", s.LocalStateTopic, u.LocalStateTopic)
+	if s := c.Bridges[0]; s.LocalStateTopic != s.RemoteStateTopic {
+		t.Errorf("got the local state topic %q, want the remote one", s.LocalStateTopic)
 	}
 }
 
@@ -170,7 +169,7 @@ func TestBridgesFailClosed(t *testing.T) {
 	} {
 		c, r := importBridge(t, "connection c\naddress h:8883\ntopic # both\nremote_username u\nremote_password p\n"+lines+"\n")
 		checkDifferences(t, r, difference)
-		if c.Uplink.MQTT.URL != "" || len(c.MQTT.Sources) > 0 {
+		if len(c.Bridges) > 0 {
 			t.Errorf("the bridge is converted:\n%s", r.Text)
 		}
 	}
@@ -188,7 +187,7 @@ func TestBridgeCAs(t *testing.T) {
 	} {
 		c, r := importBridge(t, "connection c\naddress h\ntopic # in\n"+lines+"\n")
 		checkDifferences(t, r)
-		s, cas := c.MQTT.Sources[0], ""
+		s, cas := c.Bridges[0], ""
 		if s.TLS.CAFile != "" {
 			cas = contentOf(t, s.TLS.CAFile)
 		}

@@ -150,11 +150,13 @@ func TestMerge(t *testing.T) {
 	c := newTestHost(t)
 	c.put("etc/cistern/users", "both:gateway\nown:gateway\n", 0o600)
 	c.put("etc/cistern/cistern.toml", noListener+`password_file = "users" # ours
-[[mqtt.source]]
+[[bridge]]
+name = "near"
 url = "mqtt://localhost"
 client_id = "local"
 topics = ["#"]
-[[mqtt.source]]
+[[bridge]]
+name = "far"
 url = "mqtt://elsewhere"
 client_id = "far"
 topics = ["#"]
@@ -169,7 +171,7 @@ brokers = ["k:9092"]
 	text := m.files[config.MainFile]
 	got, err := config.Parse("merged", text)
 	c.must(err)
-	if s := got.MQTT.Sources; len(s) != 2 || s[0].ClientID != "far" || string(m.files[s[1].PasswordFile]) != "p\n" || got.MQTT.Listeners[0].Address != ":1883" ||
+	if s := got.Bridges; len(s) != 2 || s[0].ClientID != "far" || string(m.files[s[1].PasswordFile]) != "p\n" || got.MQTT.Listeners[0].Address != ":1883" ||
 		!strings.Contains(string(text), "# The upstream.\n[uplink.kafka]") || len(m.notes) != 1 || m.notes[0].Kind != mosquitto.Accepted {
 		t.Errorf("got the notes %v, and\n%s", m.notes, text)
 	}

@@ -75,13 +75,13 @@ key_file = "2-site.key"
 
 // The client ID of a plain MQTT uplink is per gateway, whereas a bridge's is shared by the whole site.
 func TestJoinCopiesClientIDOfBridgeOnly(t *testing.T) {
-	for topics, want := range map[string]bool{"": false, "topics = ['a/#']\n": true} {
+	for table, want := range map[string]bool{"[uplink.mqtt]": false, "[[bridge]]\nname = 'b'\ntopics = ['a/#']": true} {
 		j := &Join{Gateway: &Gateway{File: filepath.Join(t.TempDir(), "cistern.toml")}}
-		j.Offer = &invite.Offer{Config: []byte("[uplink.mqtt]\nurl = 'mqtt://cloud'\nclient_id = 'pi.cloud'\n" + topics)}
+		j.Offer = &invite.Offer{Config: []byte(table + "\nurl = 'mqtt://cloud'\nclient_id = 'pi.cloud'\n")}
 		files, err := j.makeFiles()
 		await.NoError(t, err)
 		if got := strings.Contains(string(files["cistern.toml"]), "pi.cloud"); got != want {
-			t.Errorf("with %q the client id is copied: %t, want %t", topics, got, want)
+			t.Errorf("with %q the client id is copied: %t, want %t", table, got, want)
 		}
 	}
 }

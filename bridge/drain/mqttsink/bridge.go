@@ -61,6 +61,7 @@ type Bridge struct {
 	mu        sync.Mutex
 	readers   map[metadata.PartitionID]*logReader
 	connected bool
+	limited   string // see status.BridgeOutbound
 }
 
 // NewBridge returns a bridge, which connects when Run is called. broker.QoS is the highest QoS that it uses. NewBridge
@@ -133,12 +134,29 @@ func (b *Bridge) setConnected(connected bool) {
 	}
 }
 
-// endPause treats the time for which the schedule or the daily budget has stopped the bridge as an outage.
-func (b *Bridge) endPause() {
+// awaitGrant waits until the limiter allows a message, or ctx is canceled. A wait for the schedule or for the next day's
+// budget counts as an outage.
+func (b *Bridge) awaitGrant(ctx context.Context, r *pace.Reservation) {
+	for ctx.Err() == nil && !retry.IsReady(r.Granted()) {
+		if reason := b.cfg.Limiter.Status().Reason; reason == pace.ClosedBudget || reason == pace.ClosedSchedule {
+			b.mu.Lock()
+			b.limited = reason
+			b.mu.Unlock()
+		}
+		select {
+		case <-r.Granted():
+		case <-ctx.Done():
+		case <-time.After(time.Second):
+		}
+	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for _, r := range b.readers {
-		r.setConnected(b.connected)
+	if b.limited == "" {
+		return
+	}
+	b.limited = ""
+	for _, reader := range b.readers {
+		reader.setConnected(b.connected)
 	}
 }
 
@@ -184,17 +202,16 @@ func (b *Bridge) Connection() status.Uplink { return b.sink.uplink.Status() }
 
 // Status returns the bridge's counters.
 func (b *Bridge) Status() status.BridgeOutbound {
+	b.mu.Lock()
+	defer b.mu.Unlock()
 	s := status.BridgeOutbound{Sent: b.sent.Load(), Unqueued: b.unqueued.Load(), Denied: b.denied.Load(), Missed: b.missed.Load(),
-		NoRetain: len(b.sink.fallbacks.List()) > 0}
-	for _, r := range b.allReaders() {
+		NoRetain: len(b.sink.fallbacks.List()) > 0, Limited: b.limited}
+	for _, r := range b.readers {
 		at, _ := r.progress()
 		s.Lag += max(0, r.log.HighWatermark()-at.Offset)
 		if err := r.lastFailure(); err != nil {
 			s.Stalled = err.Error()
 		}
-	}
-	if s.Lag > 0 {
-		s.Limited = b.cfg.Limiter.Status().Reason
 	}
 	return s
 }

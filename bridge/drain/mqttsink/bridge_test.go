@@ -1,25 +1,40 @@
 package mqttsink
 
 import (
+	"context"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"cistern/bridge/drain"
+	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
+	"cistern/bridge/record"
+	"cistern/bridge/status"
+	"cistern/gossip/base/await"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
+	"cistern/segstore"
 	"cistern/segstore/batch"
 )
 
 // logOf returns a log with one record for each "KEY VALUE [HEADER=VALUE...]", all stored an hour ago.
 func logOf(t *testing.T, stream string, records ...string) *sinktest.Log {
-	log := sinktest.NewLog(stream, 0)
+	return appendTo(t, sinktest.NewLog(stream, 0), records...)
+}
+
+func appendTo(t *testing.T, log *sinktest.Log, records ...string) *sinktest.Log {
+	first := log.EndOffset()
 	log.AppendRecords(t, len(records), func(r *batch.Record) {
-		words := strings.Split(records[r.Offset], " ")
+		words := strings.Split(records[r.Offset-first], " ")
 		r.Key, r.Value, r.Headers, r.Timestamp = []byte(words[0]), []byte(words[1]), nil, time.Now().Add(-time.Hour).UnixMilli()
 		for _, header := range words[2:] {
 			name, value, _ := strings.Cut(header, "=")
@@ -35,7 +50,10 @@ func newRecordingBroker(t *testing.T) (*broker, *[]string) {
 	b, all := newBroker(t), new([]string)
 	b.reply = func(p *packet.Publish) reply {
 		*all = append(*all, fmt.Sprintf("%s %s %d %t", p.Topic, p.Payload, p.QoS, p.Retain))
-		if p.QoS == 2 {
+		switch p.QoS {
+		case 0:
+			return reply{}
+		case 2:
 			return pubrec(p, packet.Success)
 		}
 		return puback(p, packet.Success)
@@ -43,32 +61,183 @@ func newRecordingBroker(t *testing.T) (*broker, *[]string) {
 	return b, all
 }
 
+// bridgeLog is a Log whose first records may be gone.
+type bridgeLog struct {
+	*sinktest.Log
+	start atomic.Int64
+}
+
+func (l *bridgeLog) StartOffset() int64 { return l.start.Load() }
+
+func (l *bridgeLog) EndsBefore(context.Context, int64) bool { return false }
+
+// EndOffsetForEpoch treats the first record as all that is left of the epoch lostEpoch.
+func (l *bridgeLog) EndOffsetForEpoch(epoch int32) (int32, int64, bool) {
+	return epoch, 1, epoch == lostEpoch
+}
+
+const lostEpoch = 77
+
+func (l *bridgeLog) Read(offset int64, buf []byte, maxBytes int) ([]byte, error) {
+	if offset < l.StartOffset() {
+		return buf, segstore.ErrOffsetOutOfRange
+	}
+	return l.Log.Read(offset, buf, maxBytes)
+}
+
+var sendAll = topicmap.Rules{{Filter: "#", Direction: topicmap.Out, QoS: 1}}
+
+// runBridge runs a bridge for one log until the test ends.
+func runBridge(t *testing.T, broker Config, c BridgeConfig, log *bridgeLog) *Bridge {
+	broker.QoS = 2
+	c.Partitions = func() []metadata.PartitionID { return []metadata.PartitionID{log.Partition()} }
+	c.OpenLog = func(metadata.PartitionID) (Log, error) { return log, nil }
+	c.Retained = func(func(*record.Message) bool) {}
+	b, err := NewBridge(broker, c)
+	await.NoError(t, err)
+	b.sink.Backoff = retry.Backoff{Min: time.Millisecond, Max: time.Millisecond}
+	b.sink.timing.suspect, b.sink.suspects.minTime = time.Millisecond, 0
+	b.sink.throttle.pause, b.sink.throttle.minLimit = time.Millisecond, 10_000
+	var running sync.WaitGroup
+	running.Go(func() { b.Run(t.Context()) })
+	t.Cleanup(running.Wait)
+	return b
+}
+
+// appendLive appends records once the bridge is connected, and waits until it has passed them.
+func (b *Bridge) appendLive(t *testing.T, log *bridgeLog, records ...string) {
+	t.Helper()
+	await.True(t, func() bool { return b.Connection().Ups > 0 }, "the connection")
+	appendTo(t, log.Log, records...)
+	await.True(t, func() bool { return b.Positions()[log.Partition()].Offset == log.EndOffset() }, "the end of the log")
+}
+
 func TestBridgeSendsOnlyItsTopics(t *testing.T) {
 	b, got := newRecordingBroker(t)
-	cfg := b.config()
-	cfg.Topics = topicmap.Rules{
+	log := &bridgeLog{Log: sinktest.NewLog("s", 0)}
+	bridge := runBridge(t, b.config(), BridgeConfig{Omits: []string{"self"}, Topics: topicmap.Rules{
 		{Filter: "#", Direction: topicmap.Out, QoS: 2, LocalPrefix: "up/"},
-		{Filter: "#", Direction: topicmap.Both, LocalPrefix: "aws/", RemotePrefix: "$aws/"},
+		{Filter: "#", Direction: topicmap.Out, LocalPrefix: "aws/", RemotePrefix: "$aws/"},
 		{Filter: "down", Direction: topicmap.In},
-	}
-	log := logOf(t, "s", "up/a 0 mqtt.qos=2 cistern.site=site unit=bar", "key 1 mqtt.topic=up/b mqtt.qos=0", "aws/shadow 2 mqtt.qos=2",
-		"up/a 3 mqtt.expiry=60", "up/a 4 cistern.source="+cfg.URL, "up/a 5 cistern.replayed=r mqtt.expiry=60",
-		"down 6", "up/$SYS/x 7", "up/cistern.status/site/a 8", "up/ 9", "up/+ 10")
-	s := sink(t, cfg)
-	g := sinktest.Start(t, s, sinktest.Setup{}, log)
-	drainQuickly(g, log)
-	if want := []string{"a 0 2 false", "b 1 1 false", "$aws/shadow 2 1 false", "a 5 1 false"}; !slices.Equal(*got, want) {
+	}}, log)
+	bridge.appendLive(t, log, "up/a 0 mqtt.qos=2 cistern.site=site unit=bar", "key 1 mqtt.topic=up/b mqtt.qos=0", "aws/shadow 2 mqtt.qos=2",
+		"up/a 3 mqtt.expiry=60", "up/a 4 cistern.bridge=self", "up/a 5 cistern.replayed=r",
+		"down 6", "up/$SYS/x 7", "up/cistern.status/site/a 8", "up/ 9", "up/+ 10", "up/a 11 cistern.bridge=other")
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if want := []string{"a 0 2 false", "b 1 0 false", "$aws/shadow 2 0 false", "a 11 1 false"}; !slices.Equal(*got, want) {
 		t.Errorf("messages:\n got %q\nwant %q", *got, want)
 	}
-	var properties string
-	for _, m := range b.accepted {
-		properties += fmt.Sprint(m.user)
+	if properties := fmt.Sprint(b.accepted[0].user, b.accepted[len(b.accepted)-1].user); properties != "map[unit:bar] map[]" {
+		t.Errorf("got the user properties %s, want only the device's", properties)
 	}
-	if want := "map[unit:bar]map[]map[]map[cistern.replayed:r]"; properties != want {
-		t.Errorf("user properties: got %s, want %s", properties, want)
+	if got, want := bridge.Status(), (status.BridgeOutbound{Sent: 4, Unqueued: 1, Denied: 3}); got != want {
+		t.Errorf("got %+v, want %+v", got, want)
 	}
-	if deadLetters := g.DLQ.Names(); len(deadLetters) != 5 || s.Uplink().Expired != 1 {
-		t.Errorf("got %q in the dead-letter queue and %d expired, want the last five records and 1", deadLetters, s.Uplink().Expired)
+}
+
+// What is sent of the records that precede a connection.
+func TestBridgeAfterOutage(t *testing.T) {
+	partition := metadata.PartitionID{Stream: "s"}
+	for name, c := range map[string]struct {
+		BridgeConfig
+		start, missed int64
+		want          string
+	}{
+		"default":                {want: "one now two end"},
+		"queue_qos0":             {BridgeConfig: BridgeConfig{QueueQoS0: true}, want: "one zero old now two end"},
+		"clean session":          {BridgeConfig: BridgeConfig{CleanSession: true, QueueQoS0: true}, want: "now end"},
+		"gap":                    {start: 4, missed: 4, want: "two end"},
+		"gap in a clean session": {BridgeConfig: BridgeConfig{CleanSession: true}, start: 4, want: "end"},
+		"resumed":                {BridgeConfig: BridgeConfig{Positions: map[metadata.PartitionID]Position{partition: {Offset: 4}}}, want: "two end"},
+		"unclean election":       {BridgeConfig: BridgeConfig{Positions: map[metadata.PartitionID]Position{partition: {Offset: 5, Epoch: lostEpoch}}}, want: "now two end"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b, messages := newRecordingBroker(t)
+			cfg := b.config()
+			cfg.Current = func(_ string, payload []byte) bool { return string(payload) == "now" }
+			log := &bridgeLog{Log: logOf(t, "s", "a one", "a zero mqtt.qos=0", "r old mqtt.qos=0 mqtt.retain=1", "r now mqtt.qos=0 mqtt.retain=1", "a two")}
+			log.start.Store(c.start)
+			c.Topics = sendAll
+			bridge := runBridge(t, cfg, c.BridgeConfig, log)
+			bridge.appendLive(t, log, "a end")
+			b.mu.Lock()
+			defer b.mu.Unlock()
+			var got []string
+			for _, m := range *messages {
+				got = append(got, strings.Fields(m)[1])
+			}
+			if missed := bridge.Status().Missed; strings.Join(got, " ") != c.want || missed != c.missed {
+				t.Errorf("got %s with %d missed, want [%s] with %d", got, missed, c.want, c.missed)
+			}
+		})
+	}
+}
+
+// During an outage, a deleted record is a gap only if a message was waiting.
+func TestBridgeGapNeedsWaitingMessage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := Config{URL: "mqtt://broker", Logger: sinktest.Logger(), Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}}
+		log := &bridgeLog{Log: logOf(t, "s", "other 0", "up 1 mqtt.qos=0", "up 2")}
+		b := runBridge(t, cfg, BridgeConfig{Topics: topicmap.Rules{{Filter: "up", Direction: topicmap.Out, QoS: 1}}}, log)
+		for start, want := range []int64{0, 0, 0, 1} {
+			log.start.Store(int64(start))
+			time.Sleep(time.Minute)
+			if got := b.Status().Missed; got != want {
+				t.Errorf("with the log starting at %d: got %d missed, want %d", start, got, want)
+			}
+		}
+	})
+}
+
+// However the broker refuses one message, the others arrive.
+func TestBridgePassesRefusedMessage(t *testing.T) {
+	for name, refusal := range map[string]func(*packet.Publish) reply{
+		"denied": func(p *packet.Publish) reply { return puback(p, packet.NotAuthorized) },
+		"closes": func(*packet.Publish) reply { return reply{end: true} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := newBroker(t)
+			b.reply = func(p *packet.Publish) reply {
+				if string(p.Topic) == "bad" {
+					return refusal(p)
+				}
+				return puback(p, packet.Success)
+			}
+			log := &bridgeLog{Log: logOf(t, "s", "a 0", "bad 1", "$omitted 2", "a 3")}
+			bridge := runBridge(t, b.config(), BridgeConfig{Topics: sendAll}, log)
+			bridge.appendLive(t, log, "a 4")
+			if got, denied := withoutRepeats(b.values()), bridge.Status().Denied; !slices.Equal(got, []string{"0", "3", "4"}) || denied != 1 {
+				t.Errorf("got %q and %d denied, want 0, 3, 4 and 1", got, denied)
+			}
+		})
+	}
+}
+
+// A closed schedule is an outage.
+func TestBridgeOutsideSchedule(t *testing.T) {
+	var hour atomic.Int64
+	window, err := pace.ParseWindow("02:00-05:00")
+	await.NoError(t, err)
+	limiter := pace.New(pace.Config{Schedule: []pace.Window{window}, Now: func() time.Time { return time.Date(2027, 1, 1, int(hour.Load()), 0, 0, 0, time.Local) }})
+	defer limiter.Close()
+	b, got := newRecordingBroker(t)
+	log := &bridgeLog{Log: sinktest.NewLog("s", 0)}
+	bridge := runBridge(t, b.config(), BridgeConfig{Topics: sendAll, Limiter: limiter}, log)
+	bridge.appendLive(t, log, "$omitted 0")
+	appendTo(t, log.Log, "a 1 mqtt.qos=0", "a 2")
+	await.True(t, func() bool { return bridge.Status().Limited == pace.ClosedSchedule }, "the pause")
+	hour.Store(3)
+	limiter.Poll()
+	bridge.appendLive(t, log, "a 3")
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if want := []string{"a 2 1 false", "a 3 1 false"}; !slices.Equal(*got, want) {
+		t.Errorf("got %q, want %q", *got, want)
 	}
 }
 

@@ -184,7 +184,7 @@ func (r *logReader) rewind(offset int64) {
 	defer r.mu.Unlock()
 	r.position.Offset = offset
 	if r.outageEnd != never {
-		r.outageEnd = min(r.outageEnd, offset)
+		r.outageEnd = min(r.outageEnd, r.log.EndOffset())
 	}
 }
 
@@ -298,26 +298,15 @@ func (r *logReader) packetFor(ctx context.Context, c *conn, rec *batch.Record, f
 	if f.topic = topic; p == nil {
 		return nil, errNoRemoteTopic
 	}
-	limiter := r.bridge.cfg.Limiter
-	f.paced = limiter.Reserve(pace.Class{Lane: "bridge " + r.bridge.cfg.Name}, p.Size(c.version))
-	wasClosed := false
-	for !retry.IsReady(f.paced.Granted()) {
-		c.flush()
-		select {
-		case <-f.paced.Granted():
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		case <-time.After(time.Second):
-			reason := limiter.Status().Reason
-			wasClosed = wasClosed || reason == pace.ClosedBudget || reason == pace.ClosedSchedule
-		}
-	}
-	if !wasClosed {
+	f.paced = r.bridge.cfg.Limiter.Reserve(pace.Class{Lane: "bridge " + r.bridge.cfg.Name}, p.Size(c.version))
+	if retry.IsReady(f.paced.Granted()) {
 		return p, nil
 	}
-	f.paced.Cancel()
-	r.bridge.endPause()
-	return r.packetFor(ctx, c, rec, f)
+	c.flush()
+	if r.bridge.awaitGrant(ctx, f.paced); r.message(rec) == nil { // it is too old by now
+		return nil, nil
+	}
+	return p, nil
 }
 
 // Arrived implements outbox.

@@ -284,12 +284,9 @@ func rules(qos int, filters ...string) (all topicmap.Rules) {
 func start(t *testing.T, config Config, a Appender, prepare ...func(*Source)) (*Source, *fakeBroker, func()) {
 	t.Helper()
 	config.Protocol = client.V311
-	s, err := New(config, openCredentials(config), fakeRouter{}, a, slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := New(config, openCredentials(config), fakeRouter{}, a, slog.New(slog.DiscardHandler))
 	b := newFakeBroker(t)
-	s.dialNet = b.dial
+	s.config.Dial = b.dial
 	for _, f := range prepare {
 		f(s)
 	}

@@ -52,10 +52,7 @@ func child(url, path string) error {
 	config := testConfig
 	config.URL, config.Window = url, killWindow
 	a := &groupCommit{file: f}
-	s, err := New(config, openCredentials(config), fakeRouter{}, a, slog.New(slog.NewTextHandler(os.Stderr, nil)))
-	if err != nil {
-		return err
-	}
+	s := New(config, openCredentials(config), fakeRouter{}, a, slog.New(slog.NewTextHandler(os.Stderr, nil)))
 	s.timing = slowTiming()
 	go a.run()
 	return s.Run(context.Background())

@@ -82,10 +82,7 @@ func openCredentials(config Config) *certs.Credentials {
 // newTestSource returns a source with slowTiming.
 func newTestSource(t *testing.T, config Config, a Appender) *Source {
 	t.Helper()
-	s, err := New(config, openCredentials(config), fakeRouter{}, a, slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := New(config, openCredentials(config), fakeRouter{}, a, slog.New(slog.DiscardHandler))
 	s.timing = slowTiming()
 	return s
 }

@@ -1,6 +1,7 @@
 package source
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"log/slog"
@@ -11,6 +12,8 @@ import (
 
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
+	"cistern/bridge/mqtt/topicmap"
+	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
@@ -26,14 +29,11 @@ type brokerV5 struct {
 // startV5 runs a source in a synctest bubble and accepts its first connection. The broker grants every
 // subscription.
 func startV5(t *testing.T, config Config, a Appender) (*Source, *brokerV5) {
-	s, err := New(config, openCredentials(config), fakeRouter{}, a, slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := New(config, openCredentials(config), fakeRouter{}, a, slog.New(slog.DiscardHandler))
 	ours, theirs := net.Pipe()
 	conns := make(chan net.Conn, 1)
 	conns <- theirs
-	s.dialNet = func(ctx context.Context, _, _ string) (net.Conn, error) {
+	s.config.Dial = func(ctx context.Context, _, _ string) (net.Conn, error) {
 		select {
 		case c := <-conns:
 			return c, nil
@@ -162,7 +162,8 @@ func TestOverlappingSubscriptions(t *testing.T) {
 // While the disk is full, QoS 0 messages do not block the uplink from reading its acknowledgments.
 func TestSharedConnectionIsNotBlockedByQoS0(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := NewShared(t.Context(), testConfig, nil, fakeRouter{}, &fakeAppender{appendErr: ingest.ErrFull}, slog.New(slog.DiscardHandler))
+		s := New(testConfig, nil, fakeRouter{}, &fakeAppender{appendErr: ingest.ErrFull}, slog.New(slog.DiscardHandler))
+		s.Subscriber(t.Context())
 		conn := &client.Conn{Protocol: client.V5, In: packet.NewReader(nil, 0, nil)}
 		r := s.Attach(client.Shared{Conn: conn, Send: func([]byte) error { return nil }, Fail: func(err error) { t.Errorf("the connection was closed: %v", err) }})
 		defer r.Detach(context.Canceled)
@@ -186,7 +187,8 @@ func TestSharedConnectionIsNotBlockedByQoS0(t *testing.T) {
 
 func TestQoS0ReachesSubscribersWhileTheDiskIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := NewShared(t.Context(), testConfig, nil, fakeRouter{}, &fakeAppender{appendErr: ingest.ErrFull}, slog.New(slog.DiscardHandler))
+		s := New(testConfig, nil, fakeRouter{}, &fakeAppender{appendErr: ingest.ErrFull}, slog.New(slog.DiscardHandler))
+		s.Subscriber(t.Context())
 		got := ""
 		s.SetUnstored(func(_ metadata.PartitionID, r *batch.Record) { got += string(r.Value) })
 		conn := &client.Conn{Protocol: client.V5, In: packet.NewReader(nil, 0, nil)}
@@ -199,6 +201,40 @@ func TestQoS0ReachesSubscribersWhileTheDiskIsFull(t *testing.T) {
 		}
 		if synctest.Wait(); got != "ON" {
 			t.Errorf("subscribers got %q, want ON", got)
+		}
+	})
+}
+
+// A broker can send any topic. Those outside the inbound rules are acknowledged, but reach neither the log nor a subscriber.
+func TestOnlyRulesLetMessagesIn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		config := testConfig
+		config.Topics = topicmap.Rules{{Filter: "weather/#", Direction: topicmap.In, LocalPrefix: "ext/"}, {Filter: "alarm/#", Direction: topicmap.Out}}
+		s := New(config, nil, fakeRouter{}, &fakeAppender{appendErr: ingest.ErrFull}, slog.New(slog.DiscardHandler))
+		delivered, acks := "", 0
+		s.SetUnstored(func(_ metadata.PartitionID, r *batch.Record) { delivered += string(r.Value) })
+		send := func(b []byte) error {
+			if packet.Type(b[0]>>4) == packet.TypePuback {
+				acks++
+			}
+			return nil
+		}
+		r := s.Subscriber(t.Context()).Attach(client.Shared{Conn: &client.Conn{Protocol: client.V5, In: packet.NewReader(nil, 0, nil)}, Send: send, Fail: func(error) {}})
+		defer r.Detach(context.Canceled)
+		receive := func(topic string, qos byte) {
+			p := packet.Publish{Topic: []byte(topic), Payload: []byte(topic), QoS: qos, PacketID: 1}
+			h, body, err := packet.NewReader(bytes.NewReader(p.AppendTo(nil, packet.V5)), 1000, nil).Next()
+			await.NoError(t, err)
+			await.NoError(t, r.Receive(h, body))
+			synctest.Wait()
+		}
+		for _, topic := range []string{"press/set", "alarm/fire", "ext/weather/wind", "$SYS/x"} {
+			receive(topic, 0)
+			receive(topic, 1)
+		}
+		receive("weather/wind", 0)
+		if unmatched := s.Status().Unmatched; delivered != "weather/wind" || unmatched != 8 || acks != 4 {
+			t.Errorf("got %q, %d unmatched and %d acknowledged; want weather/wind, 8 and 4", delivered, unmatched, acks)
 		}
 	})
 }

@@ -77,7 +77,8 @@ func TestCatchUpWhileAwaitingDeletion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		config, a := testConfig, &fakeAppender{manual: true}
 		config.Topics = topicmap.Rules{{Filter: "#", Direction: topicmap.Both, QoS: 1}}
-		s := NewShared(t.Context(), config, nil, fakeRouter{}, a, slog.New(slog.DiscardHandler))
+		s := New(config, nil, fakeRouter{}, a, slog.New(slog.DiscardHandler))
+		s.Subscriber(t.Context())
 		s.SetRetained(func(string) (*record.Message, bool) { return nil, true })
 		conn := &client.Conn{Protocol: client.V311Bridge, In: packet.NewReader(nil, 0, nil)}
 		r := s.Attach(client.Shared{Conn: conn, Send: func([]byte) error { return nil }, Fail: func(error) {}})

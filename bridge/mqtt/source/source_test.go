@@ -230,7 +230,9 @@ func TestFailedCommitClosesConnection(t *testing.T) {
 func TestInvalidMessagesAreAcknowledged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := &fakeAppender{}
-		s, b, _ := start(t, testConfig, a)
+		config := testConfig
+		config.Topics = rules(1, "#")
+		s, b, _ := start(t, config, a)
 		p := b.serve(true)
 		p.publish(1, 1)
 		p.publish(2, 2, on("bad/topic"))
