@@ -42,7 +42,7 @@ tls.ca_file = "ca.pem"
 	want.Schedule = []pace.Window{{From: 120, To: 300}, {From: 22*60 + 30, To: 60}}
 	want.Linger = 10 * time.Second
 	want.MQTT = MQTTUplink{URL: "mqtts://upstream.example:8883", ClientID: "g1", User: "u", PasswordFile: "p",
-		Prefix: "plant-7/", QoS: 2, Window: 7, Retain: true, Unsubscribe: true, Protocol: "auto", KeepAlive: 10 * time.Minute,
+		Prefix: "plant-7/", QoS: 2, Window: 7, Retain: true, Protocol: "auto", KeepAlive: 10 * time.Minute,
 		TLS: certs.Client{Enabled: true, MinVersion: "1.2", CAFile: "ca.pem"}}
 	if diff := cmp.Diff(want, u, allFields); diff != "" {
 		t.Errorf("uplink (-want +got):\n%s", diff)

@@ -2,7 +2,9 @@ package mqttsink
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
+	"io"
 	"net"
 	"slices"
 	"strings"
@@ -323,4 +325,21 @@ func TestBrokerWithoutRetainedMessages(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A broker that hangs up on each TLS handshake gets about one a minute.
+func TestRefusedBridgeBacksOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var attempts atomic.Int64
+		cfg := Config{URL: "mqtts://broker", TLS: func() *tls.Config { return new(tls.Config) }, Logger: sinktest.Logger()}
+		cfg.Dial = func(context.Context, string, string) (net.Conn, error) {
+			attempts.Add(1)
+			return nil, io.EOF
+		}
+		runBridge(t, cfg, BridgeConfig{Topics: sendAll}, &bridgeLog{Log: sinktest.NewLog("s", 0)})
+		time.Sleep(10 * time.Minute)
+		if n := attempts.Load(); n < 10 || n > 30 {
+			t.Errorf("got %d attempts in ten minutes, want 10 to 30", n)
+		}
+	})
 }

@@ -61,8 +61,9 @@ type logReader struct {
 	log       Log
 
 	// Owned by the goroutine of run.
-	moved   <-chan struct{}
-	counted int64 // the records below this offset are not counted again when they are reread
+	moved     <-chan struct{}
+	isWaiting bool  // skipOmitted has stopped at a message
+	counted   int64 // the records below this offset are not counted again when they are reread
 
 	mu        sync.Mutex
 	position  Position
@@ -117,6 +118,7 @@ func (r *logReader) run(ctx context.Context) {
 			r.skipOmitted(ctx)
 			continue
 		}
+		r.isWaiting = false
 		before, _ := r.progress()
 		p := &publisher{conn: c, partition: r.partition, log: r.partition, reader: r}
 		err = p.Publish(ctx, r)
@@ -137,8 +139,12 @@ func (r *logReader) run(ctx context.Context) {
 // skipOmitted moves to the first message that has to be sent. Retention can then delete the records before it
 // without causing a gap.
 func (r *logReader) skipOmitted(ctx context.Context) {
+	if at, _ := r.progress(); r.isWaiting && at.Offset >= r.log.StartOffset() {
+		return
+	}
 	for next := range r.Records(ctx) {
-		if next == nil || r.message(&next.Record) != nil {
+		r.isWaiting = next != nil && r.message(&next.Record) != nil
+		if next == nil || r.isWaiting {
 			return
 		}
 		r.Arrived(next.Offset + 1)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"log/slog"
 	"sync"
@@ -39,6 +40,8 @@ const (
 	// without a response before it counts as dropped. The connection is then closed, because MQTT 5 does not
 	// allow resending on the same connection (section 4.4).
 	DropTimeout = 3 * time.Second
+	// maxRefusedBackoff is the longest pause of a bridge whose TLS connections are refused.
+	maxRefusedBackoff = time.Minute
 	// closeTimeout is how long the broker gets to close the connection after DISCONNECT.
 	closeTimeout = time.Second
 )
@@ -153,11 +156,23 @@ func (s *Sink) Run(ctx context.Context) error {
 		if time.Since(began) > s.Backoff.Max {
 			s.Backoff.Reset()
 		}
-		s.uplink.Sleep(ctx, drain.ReconnectDelay(&s.Backoff, began, err))
+		delay := drain.ReconnectDelay(&s.Backoff, began, err)
+		if s.bridge != nil && s.broker.TLS != nil && isRefusal(err) {
+			// The handshakes for a closed cloud account must not use up the upstream's daily budget.
+			delay = max(delay, min(time.Since(s.uplink.Status().Since), maxRefusedBackoff))
+		}
+		s.uplink.Sleep(ctx, delay)
 	}
 	s.queues.Wait()
 	s.uplink.SetState(status.UplinkOff, nil)
 	return nil
+}
+
+// isRefusal reports whether a connection has failed although the broker was reached.
+func isRefusal(err error) bool {
+	_, isRejected := errors.AsType[*rejection](err)
+	_, isUntrusted := errors.AsType[*tls.CertificateVerificationError](err)
+	return isRejected || isUntrusted || retry.HungUp(err)
 }
 
 // RetryNow cuts the current backoff short.
