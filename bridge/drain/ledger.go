@@ -36,17 +36,35 @@ func (l *ledger) omit(reason status.OmissionReason, from, to int64) {
 
 // omitMasked records what the mask of f has skipped below offset end.
 func (l *ledger) omitMasked(f flowState, end int64) {
-	if from := f.firstSent(); !f.Mask.isSummary() {
-		l.add(status.Omission{Reason: status.OmittedSkipped, From: from, To: end, Records: f.Mask.countFrom(from) - f.Mask.countFrom(end)})
+	if m := f.Mask; !m.isSummary() {
+		l.merge(status.OmittedSkipped, f.firstSent(), end, func(from, to int64) int64 { return m.countFrom(from) - m.countFrom(to) })
 	}
 }
 
-// add adds an omission, unless the drain is passing its range for the second time.
+// add adds an omission whose records may be anywhere in its range.
 func (l *ledger) add(o status.Omission) {
-	if o.Records <= 0 || slices.ContainsFunc(l.Omissions, func(known status.Omission) bool { return includes(known, o) }) {
+	l.merge(o.Reason, o.From, o.To, func(from, to int64) int64 { return min(o.Records, to-from) })
+}
+
+// merge adds an omission among the offsets [from, to). count returns the most records that it can have in a part of them.
+//
+// The drain may pass offsets twice. Records within a known omission are therefore taken to be the ones that it
+// already counts: a count that is too high would hide a loss.
+func (l *ledger) merge(reason status.OmissionReason, from, to int64, count func(from, to int64) int64) {
+	o := status.Omission{Reason: reason, From: from, To: to, Records: count(from, to)}
+	if o.Records <= 0 {
 		return
 	}
-	all := slices.DeleteFunc(slices.Clone(l.Omissions), func(known status.Omission) bool { return includes(o, known) })
+	var all []status.Omission
+	for _, known := range l.Omissions {
+		if known.Reason != reason || known.Overlap(from, to) == 0 {
+			all = append(all, known)
+			continue
+		}
+		repeated := count(max(from, known.From), min(to, known.To))
+		o.Records += max(0, known.Records-repeated)
+		o.From, o.To = min(o.From, known.From), max(o.To, known.To)
+	}
 	all = append(all, o)
 	slices.SortStableFunc(all, func(a, b status.Omission) int { return cmp.Compare(a.From, b.From) })
 	for {
@@ -54,17 +72,11 @@ func (l *ledger) add(o status.Omission) {
 		if distance > 0 && len(all) <= maxOmissions {
 			break
 		}
-		merged := &all[i]
-		merged.To = max(merged.To, all[j].To)
-		merged.Records = min(merged.Records+all[j].Records, merged.To-merged.From)
+		all[i].To = all[j].To
+		all[i].Records += all[j].Records
 		all = slices.Delete(all, j, j+1)
 	}
 	l.Omissions = all
-}
-
-func includes(outer, inner status.Omission) bool {
-	covers := outer.From <= inner.From && inner.To <= outer.To
-	return covers && outer.Reason == inner.Reason && outer.Records >= inner.Records
 }
 
 // closestOmissions returns the two omissions with the same reason that have the fewest offsets between them.
@@ -84,9 +96,9 @@ func closestOmissions(sorted []status.Omission) (first, second int, distance int
 func (l *ledger) truncate(end int64) {
 	var kept []status.Omission
 	for _, o := range l.Omissions {
-		if o.From < end {
-			o.To = min(o.To, end)
-			o.Records = min(o.Records, o.To-o.From)
+		o.Records -= o.Overlap(end, o.To) // any of those may have been counted
+		o.To = min(o.To, end)
+		if o.Records > 0 {
 			kept = append(kept, o)
 		}
 	}

@@ -1,6 +1,7 @@
 package drain
 
 import (
+	"slices"
 	"testing"
 
 	"cistern/bridge/status"
@@ -20,6 +21,34 @@ func TestLedgerKeepsCountsWhenItOverflows(t *testing.T) {
 	}
 	if len(l.Omissions) > maxOmissions || counts[status.OmittedDeadLettered] != 100 || counts[status.OmittedSkipped] != 200 {
 		t.Errorf("got %v in %d ranges, want 100 dead-lettered and 200 skipped in at most %d", counts, len(l.Omissions), maxOmissions)
+	}
+}
+
+// A count that is too high would let `cistern verify` excuse a lost record.
+func TestLedgerCountsEachRecordOnce(t *testing.T) {
+	skipOdd := func(l *ledger, from, to int64) {
+		l.omitMasked(flowState{From: from, Cursor: Cursor{Mask: mask{To: 32, Bits: "\xaa\xaa\xaa\xaa"}}}, to)
+	}
+	for name, test := range map[string]struct {
+		then        func(*ledger)
+		to, records int64
+	}{
+		"the same range again":   {func(l *ledger) { skipOdd(l, 2, 16) }, 16, 9},
+		"a longer range":         {func(l *ledger) { skipOdd(l, 2, 24) }, 24, 13},
+		"across two omissions":   {func(l *ledger) { skipOdd(l, 24, 32); skipOdd(l, 8, 28) }, 32, 17},
+		"an overlapping skip":    {func(l *ledger) { l.omit(status.OmittedSkipped, 15, 20) }, 20, 13},
+		"a skip of everything":   {func(l *ledger) { l.omit(status.OmittedSkipped, 0, 20) }, 20, 20},
+		"a truncation":           {func(l *ledger) { l.truncate(15) }, 15, 8},
+		"a truncation is undone": {func(l *ledger) { was := l.Omissions[0]; l.truncate(10); l.add(was) }, 16, 9},
+	} {
+		var l ledger
+		l.omit(status.OmittedSkipped, 0, 2)
+		skipOdd(&l, 2, 16)
+		test.then(&l)
+		want := []status.Omission{{Reason: status.OmittedSkipped, To: test.to, Records: test.records}}
+		if !slices.Equal(l.Omissions, want) {
+			t.Errorf("%s: got %+v, want %+v", name, l.Omissions, want)
+		}
 	}
 }
 
