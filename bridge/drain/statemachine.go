@@ -676,6 +676,11 @@ func (a *attempt) run(ctx context.Context) error {
 	if err := a.awaitPosition(ctx, moved); err != nil {
 		return err
 	}
+	defer func() {
+		if a.traits.Unnumbered && a.unsaved > 0 {
+			a.saveLazily() // the next acknowledgment may be hours away, and this upstream can't be asked for the position
+		}
+	}()
 	lingerEnded := a.d.lingerEnded
 	for {
 		if a.mustEnd && len(a.inFlight) == 0 {
@@ -902,9 +907,6 @@ func (a *attempt) handleResponse(ctx context.Context, resp response) error {
 	f := a.pop(resp)
 	if resp.err != nil {
 		a.acknowledgePart(f, resp.err)
-		if a.traits.Unbatched && a.unsaved > 0 {
-			a.save() // the gateway may stop before the uplink is back, and this upstream can't be asked for the position
-		}
 		return a.handleFailure(ctx, f, resp.err)
 	}
 	a.acknowledge(f, resp.upstreamOffset)
@@ -1058,6 +1060,7 @@ func (a *attempt) saveAtStop(clean bool) {
 	if a.unsaved == 0 && a.storedInDoubt == a.cursor.InDoubt {
 		return
 	}
+	a.unsaved = 0
 	err := a.saveSync(Tallies{})
 	if err != nil {
 		a.cursor.InDoubt = true // to match the stored cursor

@@ -72,6 +72,23 @@ func TestSequenceWraps(t *testing.T) {
 	})
 }
 
+// The uplink fails before SaveInterval is over, and stays down.
+func TestFailedAttemptSavesPosition(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := startDrain(t, newFakeLog(t, 0, 1), nil)
+		b.respond(b.sink.take())
+		b.sink.setTraits(Traits{Unnumbered: true})
+		b.log.grow(t, 1)
+		down := errors.New("connection lost")
+		b.sink.setError(down)
+		fail(b.sink.take(), down)
+		synctest.Wait()
+		if c := b.state.cursor(t); c.Position != 10 {
+			t.Errorf("got position %d, want 10", c.Position)
+		}
+	})
+}
+
 // TestSaves checks that the cursor is synced before the first batch and saved lazily while records are being
 // sent, and that InDoubt is cleared after SettleAfter.
 func TestSaves(t *testing.T) {
