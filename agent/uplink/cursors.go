@@ -17,14 +17,16 @@ import (
 	"cistern/segstore/replica"
 )
 
-// These control how often drain positions are written to the site's metadata. After a crash, the next drainer
-// searches the upstream for later positions. Each write is a single change for all partitions. Because of
-// bbolt, it costs 20 KB plus a few times its own size on every gateway's disk.
+// These control how often drain positions are written. After a crash, the next drainer searches the upstream for
+// later positions, or resends the records if it can't. Each write covers all partitions. In the journal it costs a
+// commit. In the site's metadata, because of bbolt, it costs 20 KB plus a few times its own size on every gateway's disk.
 const (
+	// cursorInterval is the longest that a position waits.
 	cursorInterval = 5 * time.Minute
-	// Once the drains have been idle for cursorQuiet, the latest positions are written before the interval is
-	// over. The next write is then pushed back by an interval, so this causes no additional writes.
-	cursorQuiet = 10 * time.Second
+	// Positions are written once the drains have been idle for cursorQuiet. After quietBurst such writes in
+	// quick succession, that time grows; see quietTime.
+	cursorQuiet = 3 * time.Second
+	quietBurst  = 4
 	// Positions are also written early after cursorRecords records across all partitions, but at most once
 	// per minCursorInterval. The change is tiny compared with that many records.
 	cursorRecords     = 250_000
@@ -57,8 +59,8 @@ type CursorsConfig struct {
 // write. Retention does not depend on these writes, because the replicas learn the released offset with each
 // fetch.
 //
-// A log that no other gateway can ever drain keeps its cursor in the journal, where a write costs nothing;
-// see isLocal.
+// A log that no other gateway can ever drain keeps its cursor in the journal, where the next commit usually
+// saves it for free; see isLocal.
 type Cursors struct {
 	cfg      CursorsConfig
 	stopping sync.WaitGroup // drains that are being stopped
@@ -67,11 +69,14 @@ type Cursors struct {
 	mu        sync.Mutex
 	drains    map[metadata.PartitionID]*activeDrain // partitions that this gateway drains
 	leaderAt  time.Time                             // when the raft leader was last known
-	lastWrite time.Time                             // when positions were last written to the site
+	lastWrite time.Time                             // when positions were last written
 	due       time.Time                             // deadline for the next write
-	early     bool                                  // this interval's write was made early, while the drains were idle
+	repaidAt  time.Time                             // each write by idle drains moves this ahead by cursorInterval; see quietTime
 	lastPut   time.Time                             // when a drain last called Put
 	drained   int64                                 // records since the last write
+	hasLocal  bool                                  // a cursor was put into the journal's state since the last write
+	commits   int64                                 // the journal's commit count at lastPut
+	firstPut  time.Time                             // the first Put since the last commit or write; zero if there was none
 }
 
 // activeDrain is the state of one partition that this gateway drains.
@@ -137,21 +142,35 @@ func (c *Cursors) Get(key string) []byte {
 // Put implements drain.State.
 func (c *Cursors) Put(key string, value []byte) {
 	p, err := parseStateKey(key)
-	if c.isLocal(p) {
-		c.cfg.Store.State().Put(key, value)
-		return
-	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.notePut(time.Now())
+	if c.isLocal(p) {
+		c.cfg.Store.State().Put(key, value)
+		c.hasLocal = true
+		return
+	}
 	if d := c.drains[p]; err == nil && d != nil {
 		d.seq++
-		d.latest, d.latestSeq, c.lastPut = value, d.seq, time.Now()
+		d.latest, d.latestSeq = value, d.seq
 		if d.first {
 			d.first, c.due = false, c.lastPut // write it immediately: gateways that leave the site need it
 		}
 		if d.adopted != nil && (d.backlog(value) == 0) != (c.cfg.Quorum.Image().Drains[p].Backlog == 0) {
 			c.due = c.lastPut // newer records are waiting for these, on other gateways too
 		}
+	}
+}
+
+// notePut makes a write due if positions keep moving while the journal is idle, as they do when a backlog drains
+// with the devices off. c.mu must be held.
+func (c *Cursors) notePut(now time.Time) {
+	c.lastPut = now
+	if commits := c.cfg.Store.Commits(); commits != c.commits || c.firstPut.IsZero() {
+		c.commits, c.firstPut = commits, now
+	}
+	if now.Sub(c.firstPut) >= minCursorInterval {
+		c.due = now
 	}
 }
 
@@ -208,11 +227,12 @@ func (c *Cursors) forget(p metadata.PartitionID) {
 	delete(c.drains, p)
 }
 
-// writePeriodically writes the positions to the site whenever a write is due, until ctx is canceled.
+// writePeriodically writes the positions whenever a write is due, until ctx is canceled.
 func (c *Cursors) writePeriodically(ctx context.Context) {
 	for retry.Sleep(ctx, retry.UntilNext(checkInterval)) == nil {
 		c.countDrained()
 		if c.shouldWrite(time.Now()) {
+			c.writeLocal()
 			c.writeAll(ctx, c.writeToSite)
 		}
 	}
@@ -223,25 +243,49 @@ func (c *Cursors) shouldWrite(now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
-	case !now.Before(c.due), c.drained >= cursorRecords && now.Sub(c.lastWrite) >= minCursorInterval:
-		c.due, c.early = now.Add(cursorInterval), false
-	case !c.early && c.isQuiet(now):
-		c.due, c.early = c.due.Add(cursorInterval), true
+	case !c.hasUnwritten():
+		c.due, c.firstPut = now.Add(cursorInterval), time.Time{}
+		return false
+	case now.Sub(c.lastPut) >= c.quietTime(now):
+		c.repaidAt = now.Add(max(0, c.repaidAt.Sub(now)) + cursorInterval)
+	case !now.Before(c.due):
+	case c.drained >= cursorRecords && now.Sub(c.lastWrite) >= minCursorInterval:
 	default:
 		return false
 	}
+	c.due, c.firstPut = now.Add(cursorInterval), time.Time{}
 	c.lastWrite, c.drained = now, 0
 	return true
 }
 
-// isQuiet reports whether there are positions to write, and none has changed for a while.
-func (c *Cursors) isQuiet(now time.Time) bool {
+// quietTime returns how long the drains must be idle before their positions are written. A trickle is idle after
+// every record, and a write each time would multiply the flash wear. So the time doubles with each write beyond
+// quietBurst, and halves every cursorInterval. It settles near the trickle's pause, at about one write per interval.
+func (c *Cursors) quietTime(now time.Time) time.Duration {
+	recentWrites := int(c.repaidAt.Sub(now)/cursorInterval) + 1
+	return cursorQuiet << max(0, recentWrites+1-quietBurst)
+}
+
+func (c *Cursors) hasUnwritten() bool {
 	for _, d := range c.drains {
 		if d.latest != nil {
-			return now.Sub(c.lastPut) >= cursorQuiet
+			return true
 		}
 	}
-	return false
+	return c.hasLocal
+}
+
+// writeLocal makes the cursors in the journal durable.
+func (c *Cursors) writeLocal() {
+	c.mu.Lock()
+	hasLocal := c.hasLocal
+	c.hasLocal = false
+	c.mu.Unlock()
+	if hasLocal && c.cfg.Store.SaveState() != nil { // the store reports its own failures
+		c.mu.Lock()
+		c.hasLocal = true
+		c.mu.Unlock()
+	}
 }
 
 // WriteLast writes the final positions on shutdown, after the drains have stopped. Without them, the next

@@ -5,6 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"strconv"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -19,7 +22,7 @@ import (
 // Positions are split into changes that stay below the size limits. After a write, only newer positions
 // remain.
 func TestUnwrittenPositions(t *testing.T) {
-	c := &Cursors{drains: map[metadata.PartitionID]*activeDrain{}}
+	c := &Cursors{cfg: CursorsConfig{Store: openStore(t, vfstest.NewPowerCut())}, drains: map[metadata.PartitionID]*activeDrain{}}
 	if changes := c.unwritten(); len(changes) != 0 {
 		t.Fatalf("without a drain: got %d changes, want none", len(changes))
 	}
@@ -74,7 +77,7 @@ func TestUnwrittenPositions(t *testing.T) {
 // The final positions are written once on shutdown. If that fails, they are kept.
 func TestWriteLastPositions(t *testing.T) {
 	p := metadata.PartitionID{Stream: "s"}
-	c := &Cursors{drains: map[metadata.PartitionID]*activeDrain{p: {}}}
+	c := &Cursors{cfg: CursorsConfig{Store: openStore(t, vfstest.NewPowerCut())}, drains: map[metadata.PartitionID]*activeDrain{p: {}}}
 	c.Put("drain/s/0", []byte("at"))
 	writes := 0
 	for _, err := range []error{errors.New("no majority"), nil, nil} {
@@ -91,48 +94,135 @@ func TestWriteLastPositions(t *testing.T) {
 	}
 }
 
-// Positions are written periodically, and soon after the drains become idle. Drains that often become idle
-// don't cause additional writes.
-func TestPositionIntervals(t *testing.T) {
-	const all = 3 * time.Hour
-	for name, test := range map[string]struct {
-		puts func(at time.Duration) bool
-		want func(writes []time.Duration) bool // checks the times of the writes
-	}{
-		"never": {func(time.Duration) bool { return false }, func(writes []time.Duration) bool { return len(writes) == 0 }},
-		"busy for 100 s": {func(at time.Duration) bool { return at < 100*time.Second },
-			func(writes []time.Duration) bool { return len(writes) == 1 && writes[0] == 99*time.Second+cursorQuiet }},
-		"busy for 400 s": {func(at time.Duration) bool { return at < 400*time.Second },
-			func(writes []time.Duration) bool {
-				return len(writes) == 2 && writes[0] == cursorInterval && writes[1] == 399*time.Second+cursorQuiet
-			}},
-		"always busy": {func(time.Duration) bool { return true },
-			func(writes []time.Duration) bool { return len(writes) == int(all/cursorInterval)-1 }},
-		"busy every 15 s": {func(at time.Duration) bool { return at%(15*time.Second) == 0 },
-			func(writes []time.Duration) bool { return len(writes) <= int(all/cursorInterval) }},
-	} {
-		t.Run(name, func(t *testing.T) {
+// drainingGateway runs the periodic writes for the cursor of one partition.
+type drainingGateway struct {
+	t       *testing.T
+	cursors *Cursors
+	disk    *vfstest.PowerCut
+	site    chan []byte // the cursors that the site has accepted
+	isDown  atomic.Bool // the site has no majority
+	puts    int
+	commits int64 // those that were not made for the cursor
+}
+
+const cursorKey = "drain/s/0"
+
+// forEachGateway runs test in virtual time, for a standalone gateway and for one in a site.
+func forEachGateway(t *testing.T, name string, test func(*testing.T, *drainingGateway)) {
+	for topology, standalone := range map[string]bool{"standalone": true, "site": false} {
+		t.Run(name+"/"+topology, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := NewCursors(CursorsConfig{})
-				p := metadata.PartitionID{Stream: "s"}
-				c.drains[p] = &activeDrain{}
-				var writes []time.Duration
-				for at := time.Duration(0); at < all; at += time.Second {
-					if test.puts(at) {
-						c.Put("drain/s/0", []byte("at"))
-					}
-					if c.shouldWrite(time.Now()) {
-						c.writeAll(t.Context(), func(context.Context, []metadata.PutDrain) error {
-							writes = append(writes, at)
-							return nil
-						})
-					}
-					time.Sleep(time.Second)
-				}
-				if !test.want(writes) {
-					t.Errorf("got %d writes at %v, want other ones", len(writes), writes[:min(3, len(writes))])
-				}
+				g := &drainingGateway{t: t, disk: vfstest.NewPowerCut(), site: make(chan []byte, 10_000)}
+				store := newStore(t, g.disk, 1)
+				g.commits = store.Commits()
+				g.cursors = NewCursors(CursorsConfig{Store: store, Standalone: standalone, Propose: g.propose, Logger: slog.New(slog.DiscardHandler)})
+				g.cursors.drains[metadata.PartitionID{Stream: "s"}] = &activeDrain{}
+				go g.cursors.writePeriodically(t.Context())
+				time.Sleep(checkInterval / 2) // never act at the instant of a check
+				test(t, g)
 			})
+		})
+	}
+}
+
+func (g *drainingGateway) propose(_ context.Context, c metadata.Change) (metadata.Result, error) {
+	if g.isDown.Load() {
+		return metadata.Result{}, errors.New("no majority")
+	}
+	g.site <- c.PutDrains.Drains[0].Cursor
+	return metadata.Result{}, nil
+}
+
+// drain advances the cursor n times, with a pause after each.
+func (g *drainingGateway) drain(n int, pause time.Duration) {
+	for range n {
+		g.puts++
+		g.cursors.Put(cursorKey, []byte(strconv.Itoa(g.puts)))
+		time.Sleep(pause)
+	}
+}
+
+// trickle is like drain, with a commit before each step, as for a new reading.
+func (g *drainingGateway) trickle(n int, pause time.Duration) {
+	for range n {
+		if err := g.cursors.cfg.Store.State().PutSync("reading", nil); err != nil {
+			g.t.Fatal(err)
+		}
+		g.commits++
+		g.drain(1, pause)
+	}
+}
+
+func (g *drainingGateway) wantWrites(atMost int) {
+	g.t.Helper()
+	if got := len(g.site) + int(g.cursors.cfg.Store.Commits()-g.commits); got > atMost {
+		g.t.Errorf("got %d writes for the cursor, want %d at most", got, atMost)
+	}
+}
+
+// wantResent checks how many steps the next drainer would repeat after a power cut. It empties g.site.
+func (g *drainingGateway) wantResent(atMost int) {
+	g.t.Helper()
+	saved := openStore(g.t, g.disk.Crash(0, vfstest.Tear{})).State().Get(cursorKey)
+	for len(g.site) > 0 {
+		saved = <-g.site
+	}
+	if at, _ := strconv.Atoi(string(saved)); g.puts-at > atMost {
+		g.t.Errorf("the saved cursor is at %d of %d, want it to lag by %d at most", at, g.puts, atMost)
+	}
+}
+
+func TestPositionsAreSaved(t *testing.T) {
+	const soon = 4 * time.Second
+	forEachGateway(t, "after each of several bursts", func(_ *testing.T, g *drainingGateway) {
+		for range quietBurst {
+			g.trickle(1, soon)
+			g.wantResent(0)
+		}
+	})
+	forEachGateway(t, "during and after steady traffic", func(_ *testing.T, g *drainingGateway) {
+		g.trickle(400, time.Second)
+		g.wantWrites(1)
+		g.wantResent(100)
+		time.Sleep(soon)
+		g.wantResent(0)
+	})
+	forEachGateway(t, "while only a backlog drains", func(_ *testing.T, g *drainingGateway) {
+		g.drain(60, time.Second)
+		g.wantWrites(6)
+		g.wantResent(11)
+	})
+	forEachGateway(t, "after a failed write", func(_ *testing.T, g *drainingGateway) {
+		g.isDown.Store(true)
+		g.drain(1, soon)
+		g.isDown.Store(false)
+		time.Sleep(soon)
+		g.wantResent(0)
+	})
+	forEachGateway(t, "but not while idle", func(_ *testing.T, g *drainingGateway) {
+		g.drain(1, soon)
+		g.cursors.cfg.Store.State().Put("other", nil)
+		time.Sleep(time.Hour)
+		g.wantWrites(1)
+	})
+}
+
+// A trickle costs about one write per interval. Its end is noticed, and a later burst is saved promptly again.
+func TestTrickleCausesFewWrites(t *testing.T) {
+	const span = 2 * time.Hour
+	for pause, writes := range map[time.Duration]int{
+		10 * time.Second: 32,
+		time.Minute:      32,
+		47 * time.Second: 40, // it does not divide the interval, so some periodic writes come first
+	} {
+		forEachGateway(t, pause.String(), func(_ *testing.T, g *drainingGateway) {
+			g.trickle(int(span/pause), pause)
+			g.wantWrites(writes)
+			time.Sleep(pause)
+			g.wantResent(0)
+			time.Sleep(30 * time.Minute)
+			g.drain(1, cursorQuiet+checkInterval)
+			g.wantResent(0)
 		})
 	}
 }

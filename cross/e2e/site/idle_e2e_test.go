@@ -20,7 +20,7 @@ import (
 const maxIdlePackets = 37.0
 
 // lateWrites is how long gateways may write after the last record. Drains save their positions after
-// 10 s without records.
+// a few seconds without records.
 const lateWrites = 30 * time.Second
 
 // maxSpans limits how often the measurement is repeated after a raft election, which can happen on a busy

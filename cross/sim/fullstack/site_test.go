@@ -52,7 +52,7 @@ func randomOptions(seed uint64) options {
 		c.Replicas, c.MinInsync = 2, 1+r.IntN(2)
 	case 2:
 		c.Acks = metadata.AcksLeader
-	case 3: // a full gateway frees a previous replica based on the site's cursors, which can take ten minutes to be written
+	case 3: // a full gateway frees a previous replica based on the site's cursors, which can take five minutes to be written
 		o.diskBytes, o.settleWithin = 1<<20, 11*time.Minute
 	}
 	for _, f := range faults {
