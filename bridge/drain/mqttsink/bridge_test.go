@@ -17,6 +17,7 @@ import (
 	"cistern/bridge/drain"
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/drain/sinktest"
+	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
 	"cistern/bridge/record"
@@ -331,7 +332,7 @@ func TestBrokerWithoutRetainedMessages(t *testing.T) {
 func TestRefusedBridgeBacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var attempts atomic.Int64
-		cfg := Config{URL: "mqtts://broker", TLS: func() *tls.Config { return new(tls.Config) }, Logger: sinktest.Logger()}
+		cfg := Config{URL: "mqtts://broker", Protocol: client.V311, TLS: func() *tls.Config { return new(tls.Config) }, Logger: sinktest.Logger()}
 		cfg.Dial = func(context.Context, string, string) (net.Conn, error) {
 			attempts.Add(1)
 			return nil, io.EOF
