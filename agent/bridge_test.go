@@ -400,6 +400,9 @@ func TestBridgeWithoutUpstream(t *testing.T) {
 		if isKept := log.Released() < log.HighWatermark(); isKept != step.isKept {
 			t.Errorf("step %d: the record is kept for the upstream: %t", i, isKept)
 		}
+		if got, want := a.hasWarning(api.NoUplinkConfigured), step.isKept && step.brokers == nil; got != want {
+			t.Errorf("step %d: %s is active: %t", i, api.NoUplinkConfigured, got)
+		}
 		stop()
 	}
 }

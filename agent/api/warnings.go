@@ -246,7 +246,7 @@ var Definitions = []Definition{
 		"Give each its own ID, or they will disconnect each other or miss commands. If a device has changed its user, run `cistern devices forget ID`.", ""},
 		Area: AreaDevices, Private: true},
 	{Warning: Warning{BridgeDown, Warn, "a bridge is not working",
-		"Check the broker, and its [[bridge]]. Outbound messages with QoS 1 or 2 wait as long as retention keeps them, and inbound ones up to the limits of the broker.", ""},
+		"Check the broker, and its [[bridge]]. Messages wait for a limited time, and with QoS 0 not at all.", ""},
 		Area: AreaDevices, Private: true},
 	{Warning: Warning{DevicesOffline, Warn, "devices have stopped sending",
 		"Check the power and the network. If this is intended:", "cistern dismiss"},

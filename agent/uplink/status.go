@@ -89,7 +89,9 @@ func (o *Upstream) uplinkStatus(now time.Time) (status.Uplink, []api.Stream) {
 // streams returns the site's streams, followed by the streams that are orphaned, or will be when this gateway
 // joins its site.
 func (o *Upstream) streams() (all []metadata.StreamConfig) {
-	all = o.site.Streams()
+	for _, c := range o.site.Streams() {
+		all = append(all, o.site.EffectiveConfig(c))
+	}
 	if o.cfg.Standalone { // the status of a table is that of its replicas
 		all = slices.DeleteFunc(all, func(c metadata.StreamConfig) bool { return metadata.IsTable(c.Name) })
 	}

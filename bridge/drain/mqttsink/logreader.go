@@ -255,9 +255,8 @@ func (r *logReader) reportGap(from, to int64, cause error) {
 		return
 	}
 	r.counted = to
-	b.missed.Add(to - from)
-	b.losses.Warn("a bridge has a gap, since records were gone before it could send those that match its rules", incident.MessagesMissed.Attr(),
-		"partition", r.partition, "records", to-from, "reason", cause)
+	total := b.missed.Add(to - from)
+	b.losses.Warn("a bridge has a gap: records were gone before it could read them", incident.MessagesMissed.Attr(), "at_least", total, "reason", cause)
 }
 
 // message returns the message in a record, or nil if it is not to be sent.
