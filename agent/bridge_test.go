@@ -445,3 +445,22 @@ func TestBridgeOnSite(t *testing.T) {
 		awaitState(monitor, "0")
 	}
 }
+
+// A message that the broker denies is reported, also after a restart, and does not hold up the next.
+func TestBridgeReportsDeniedMessage(t *testing.T) {
+	t.Parallel()
+	broker := mosquittotest.Start(t, "message_size_limit 5").Address
+	remote := connectPeer(t, broker, "#")
+	a := newAgent(t, bridgeConfig(broker, "topics = ['#']"))
+	address, stop := startBridge(t, a)
+	connectPeer(t, address).publish("a=too-long", "a=1")
+	remote.expect("a=1")
+	await.True(t, func() bool { return a.hasWarning(api.StateLost) }, "the warning")
+	a.reporter.Poll()
+	stop()
+	a = New(a.config, "test", testLog(t))
+	startBridge(t, a)
+	if !a.hasWarning(api.StateLost) {
+		t.Error("the restart has ended the warning")
+	}
+}

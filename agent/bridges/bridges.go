@@ -101,7 +101,7 @@ type halves struct {
 // New returns the bridges in c.File. It returns an error if their certificates or password files can't be used.
 func New(c Config) (all Bridges, err error) {
 	for _, options := range c.File.Bridges {
-		b := &bridge{Bridge: options, cfg: &c, log: c.Logger.With("bridge", options.Name)}
+		b := &bridge{Bridge: options, cfg: &c, start: positions{}, log: c.Logger.With("bridge", options.Name)}
 		if b.creds, err = c.Credentials.Open(b.TLS, b.PasswordFile); err != nil {
 			return nil, fmt.Errorf("bridge %s: %w", b.Name, err)
 		}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"log/slog"
 	"maps"
-	"slices"
 	"sync"
 	"time"
 
@@ -39,32 +38,15 @@ func TableConfig(store *segstore.Store) table.Config {
 
 type positions = map[metadata.PartitionID]mqttsink.Position
 
-// savedPosition is an entry in a bridge's row.
-type savedPosition struct {
-	Stream    string            `msgpack:"s"`
-	Partition int32             `msgpack:"p"`
-	Position  mqttsink.Position `msgpack:"a"`
-}
-
-// encode returns equal bytes for equal positions.
 func encode(all positions) []byte {
-	var row []savedPosition
-	for _, p := range slices.SortedFunc(maps.Keys(all), metadata.PartitionID.Compare) {
-		row = append(row, savedPosition{p.Stream, p.Partition, all[p]})
-	}
-	value, _ := msgpack.Marshal(row) // can't fail for this type
+	value, _ := msgpack.Marshal(all) // can't fail for this type
 	return value
 }
 
 // load returns the saved positions of a bridge. If they can't be decoded, the bridge starts over, and loses nothing.
 func load(t *table.Table, bridge string) (saved positions, isKnown bool) {
 	value, isKnown := t.Get(positionsPrefix + bridge)
-	var row []savedPosition
-	_ = msgpack.Unmarshal(value, &row)
-	saved = positions{}
-	for _, s := range row {
-		saved[metadata.PartitionID{Stream: s.Stream, Partition: s.Partition}] = s.Position
-	}
+	_ = msgpack.Unmarshal(value, &saved)
 	return saved, isKnown
 }
 
@@ -85,16 +67,15 @@ func (b *bridge) awaitPositions(ctx context.Context) (saved positions, ok bool) 
 	for {
 		// The ends are taken before the table is checked. If two gateways both write theirs, neither includes
 		// a message that the other has accepted since.
-		if _, isKnown := load(b.cfg.Table, b.Name); !isKnown && b.start == nil {
-			b.start = b.logEnds()
-		}
+		_, isKnown := load(b.cfg.Table, b.Name)
+		hasStart := !isKnown && b.takeLogEnds()
 		if b.cfg.Table.AwaitCaughtUp(ctx) != nil {
 			return nil, false
 		}
 		if saved, isKnown := load(b.cfg.Table, b.Name); isKnown {
 			return saved, true
 		}
-		if b.start != nil && b.cfg.Table.Put(ctx, positionsPrefix+b.Name, encode(b.start)) == nil {
+		if hasStart && b.cfg.Table.Put(ctx, positionsPrefix+b.Name, encode(b.start)) == nil {
 			return b.start, true
 		}
 		if retry.Sleep(ctx, stateInterval) != nil {
@@ -103,20 +84,24 @@ func (b *bridge) awaitPositions(ctx context.Context) (saved positions, ok bool) 
 	}
 }
 
-// logEnds returns the positions of a new bridge, or nil if a partition is unreachable.
-func (b *bridge) logEnds() positions {
-	ends := positions{}
+// takeLogEnds adds the partitions that b.start lacks, and reports whether it could reach them all.
+func (b *bridge) takeLogEnds() (isComplete bool) {
+	isComplete = true
 	for _, p := range b.partitions() {
+		if _, isTaken := b.start[p]; isTaken {
+			continue
+		}
 		log, err := b.cfg.Logs.Open(p)
 		if err != nil {
-			return nil
+			isComplete = false
+			continue
 		}
 		if refreshed := log.Refresh(); refreshed != nil {
 			<-refreshed
 		}
-		ends[p] = mqttsink.EndOf(log)
+		b.start[p] = mqttsink.EndOf(log)
 	}
-	return ends
+	return isComplete
 }
 
 // runAndSave runs the outbound half until ctx is canceled, and saves its positions.
@@ -124,10 +109,16 @@ func (b *bridge) runAndSave(ctx context.Context, out *mqttsink.Bridge) {
 	var running sync.WaitGroup
 	running.Go(func() { out.Run(ctx) })
 	for retry.Sleep(ctx, retry.UntilNext(saveInterval)) == nil {
-		b.put(positionsPrefix+b.Name, encode(out.Positions()))
+		b.save(out.Positions())
 	}
 	running.Wait()
-	b.put(positionsPrefix+b.Name, encode(out.Positions()))
+	b.save(out.Positions())
+}
+
+func (b *bridge) save(now positions) {
+	if saved, _ := load(b.cfg.Table, b.Name); !maps.Equal(saved, now) {
+		b.put(positionsPrefix+b.Name, encode(now))
+	}
 }
 
 // put writes a row if it has changed.

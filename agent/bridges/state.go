@@ -114,7 +114,8 @@ func (b *bridge) publishState(ctx context.Context) {
 			b.put(b.stateKey(b.cfg.File.Gateway.Name), row)
 		}
 		state := stateText(connected)
-		isDue := storesState && state != stored && !b.isElsewhere()
+		isHere := b.cfg.Site.IsStandalone() || b.cfg.Site.GatewayOf(b.Name) == b.cfg.File.Gateway.Name // otherwise a newer state may exist
+		isDue := storesState && state != stored && isHere
 		if isDue && b.storeState(state) {
 			stored = state
 		}

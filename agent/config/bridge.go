@@ -25,8 +25,8 @@ type Bridge struct {
 // Sends reports whether the bridge has an outbound rule.
 func (b Bridge) Sends() bool { return len(b.Topics.Outbound()) > 0 }
 
-// MaxBridgeName is the length limit of a bridge's name, in bytes.
-const MaxBridgeName = 64
+// maxBridgeName is the length limit of a bridge's name, in bytes.
+const maxBridgeName = 64
 
 func (d *document) validateBridges(c *Config) {
 	d.require(len(c.Bridges) <= controller.MaxBridges, "bridge", "", "has %d entries; at most %d are allowed", len(c.Bridges), controller.MaxBridges)
@@ -40,8 +40,8 @@ func (d *document) validateBridges(c *Config) {
 		if !d.isSet(path + ".local_clean_session") {
 			b.LocalCleanSession = b.CleanSession
 		}
-		isName := len(b.Name) <= MaxBridgeName && human.Printable(b.Name) == b.Name
-		d.require(isName, path+".name", "", "is %q; must be up to %d printable characters", b.Name, MaxBridgeName)
+		isName := len(b.Name) <= maxBridgeName && human.Printable(b.Name) == b.Name
+		d.require(isName, path+".name", "", "is %q; must be up to %d printable characters", b.Name, maxBridgeName)
 		d.require(b.Name == "" || !names[b.Name], path+".name", "give each bridge its own", "is %q, like that of a bridge above", b.Name)
 		session := [2]string{b.URL, b.ClientID}
 		d.require(b.ClientID == "" || !sessions[session], path+".client_id", "",

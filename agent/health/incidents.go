@@ -4,10 +4,11 @@ import (
 	"encoding/json"
 	"slices"
 
+	"cistern/agent/health/warn"
 	"cistern/gossip/base/incident"
 )
 
-// incidentsKey is the key of the state entry that keeps disk damage known across restarts.
+// incidentsKey is the key of the state entry that keeps incidents known across restarts.
 const incidentsKey = "incidents"
 
 func (r *Reporter) storedIncidents() (all []incident.Incident) {
@@ -15,14 +16,18 @@ func (r *Reporter) storedIncidents() (all []incident.Incident) {
 	return all
 }
 
-// saveIncidents stores the first disk damage of a standalone gateway. In a site, other replicas compensate for it.
+// saveIncidents stores the first incident of each kind that may have lost messages. In a site, other replicas compensate
+// for disk damage.
 func (r *Reporter) saveIncidents() {
 	r.savingIncidents.Lock()
 	defer r.savingIncidents.Unlock()
 	persistent := slices.DeleteFunc(r.cfg.Incidents.All(), func(x incident.Incident) bool {
+		if x.Kind == incident.MessagesMissed {
+			return x.Seconds >= warn.NoteTTL.Seconds()
+		}
 		return x.Kind != incident.DiskDamage || r.cfg.Site != nil
 	})
-	if len(persistent) <= len(r.storedIncidents()) {
+	if len(persistent) == len(r.storedIncidents()) {
 		return
 	}
 	if b, err := json.Marshal(persistent); err == nil {

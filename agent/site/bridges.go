@@ -66,7 +66,7 @@ func (s *Site) isAssigned(bridge string) bool {
 // GatewayOf returns the name of the gateway that runs a bridge, or "" if none does or the gateway is standalone.
 func (s *Site) GatewayOf(bridge string) string {
 	image := s.Quorum.Image()
-	if n, ok := image.Bridges[bridge]; ok {
+	if n, ok := image.Bridges[bridge]; ok && !image.Members[n].Fenced && s.seesMajority() {
 		return image.NameOf(n)
 	}
 	return ""

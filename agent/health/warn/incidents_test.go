@@ -44,7 +44,7 @@ func TestIncidentsBecomeWarnings(t *testing.T) {
 			if !slices.Equal(codes, []api.Code{c.want}) || !strings.HasSuffix(details, ": it failed; partition=s/0; error=EIO.") {
 				t.Errorf("%s: got %v with %q, want %s with the message", c.kind, codes, details, c.want)
 			}
-			time.Sleep(noteTTL)
+			time.Sleep(NoteTTL)
 			lasts := c.want == api.RecordsMaybeLost
 			if codes, _ := warningsOf(&api.Document{Site: c.site, Incidents: r.All()}); (len(codes) > 0) != lasts {
 				t.Errorf("%s: got %v a day later, want a warning: %v", c.kind, codes, lasts)

@@ -38,7 +38,7 @@ func (c *check) checkDamage() {
 	if damaged+repaired != c.h.damage {
 		c.h.damage, c.h.damagedAt = damaged+repaired, c.now
 	}
-	if c.now.Sub(c.h.damagedAt) < noteTTL {
+	if c.now.Sub(c.h.damagedAt) < NoteTTL {
 		c.when(damaged > 0, api.DiskDamaged, "This has happened %s since the gateway started.", times(damaged))
 		c.when(repaired > 0, api.DiskDamaged, "The gateway has restored %s from other replicas.", records(repaired))
 	}

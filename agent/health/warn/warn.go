@@ -16,8 +16,8 @@ const (
 	// overAfter is how long an event must not recur to count as over. With the interval between checks, its warning
 	// ends within 15 s.
 	overAfter = 10 * time.Second
-	// noteTTL is how long a past event is shown. The hints mention this duration.
-	noteTTL = 24 * time.Hour
+	// NoteTTL is how long a past event is shown. The hints mention this duration.
+	NoteTTL = 24 * time.Hour
 )
 
 func (c *check) checkAll() {
@@ -57,7 +57,7 @@ func (c *check) checkIncidents() {
 			c.raise(api.AssertionFailed, "The log reported this %s ago: %s.", ago, x.Text)
 		case x.Kind == incident.DiskDamage && c.Site == nil: // no replica can tell what is missing
 			c.when(len(c.Storage.Lost) == 0, api.RecordsMaybeLost, "The journal may be incomplete, although no record is known to be missing: %s.", x.Text)
-		case x.Seconds >= noteTTL.Seconds():
+		case x.Seconds >= NoteTTL.Seconds():
 		case x.Kind == incident.TornCommit:
 			c.raise(api.RecentFault, "The journal's last commit was incomplete at startup. After a power cut this is normal, and its messages were not acknowledged. Otherwise replace the disk.")
 		case x.Kind == incident.TaskFailed && x.Seconds < overAfter.Seconds():
@@ -128,10 +128,10 @@ func (c *check) checkCommands() {
 	c.when(s.NameConflict, api.SiteConflict, "In the last hour, another site has also read the commands for %q. Change site in [gateway] at one of them.", c.Gateway.Site)
 
 	isWithin := func(e *status.DownlinkEvent, d time.Duration) bool { return e != nil && e.AgeSeconds < d.Seconds() }
-	if e := s.LastGap; isWithin(e, noteTTL) {
+	if e := s.LastGap; isWithin(e, NoteTTL) {
 		c.raise(api.CommandsUndelivered, "Some went missing in the last day: %s.", e.Text)
 	}
-	if e := s.LastHeldBack; isWithin(e, noteTTL) {
+	if e := s.LastHeldBack; isWithin(e, NoteTTL) {
 		c.raise(api.CommandsUndelivered, "Some were held back in the last day because they may not be new, which is expected with a new site or disk: %s.", e.Text)
 	}
 	if e := s.LastRejection; isWithin(e, time.Hour) {

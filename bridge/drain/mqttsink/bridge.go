@@ -102,7 +102,11 @@ func (b *Bridge) startReaders(ctx context.Context, running *sync.WaitGroup) {
 		if err != nil {
 			continue // no gateway with a replica responds, which has its own warning
 		}
-		r := &logReader{bridge: b, partition: p, log: log, position: b.cfg.Positions[p]}
+		at, isKnown := b.cfg.Positions[p]
+		if !isKnown {
+			at.Dropped = never
+		}
+		r := &logReader{bridge: b, partition: p, log: log, position: at}
 		b.mu.Lock()
 		r.setConnected(b.connected)
 		b.readers[p] = r
@@ -254,14 +258,26 @@ func (b *Bridge) restorable(yield func(*record.Message) bool) {
 }
 
 // restoreRetained publishes the retained messages on a new connection, ahead of any record, as Mosquitto does. The
-// broker may have lost them, or missed them during the outage. It returns once every message has a response or the
-// connection has closed.
+// broker may have lost them, or missed them during the outage.
 func (b *Bridge) restoreRetained(c *conn) {
 	// One of these messages may have caused the previous connection to close, and it must not block the records.
-	if b.restoring || !c.mayRetain(time.Now()) {
+	if b.restoring {
 		b.restoring = false
 		return
 	}
+	if c.mayRetain(time.Now()) {
+		b.publishRetained(c)
+	}
+	if b.restoring = c.ctx.Err() != nil; b.restoring {
+		return
+	}
+	for _, r := range b.allReaders() {
+		r.update(func(at *Position) { at.Dropped = never })
+	}
+}
+
+// publishRetained returns once every restorable message has a response, or the connection has closed.
+func (b *Bridge) publishRetained(c *conn) {
 	flights := make(chan *inflightMsg, c.maxInflight)
 	var rejected error
 	var wg sync.WaitGroup
@@ -292,11 +308,5 @@ func (b *Bridge) restoreRetained(c *conn) {
 	wg.Wait()
 	if rejected != nil {
 		b.sink.cfg.Logger.Warn("the broker rejected retained messages that the bridge resent after connecting", "last", rejected)
-	}
-	if b.restoring = c.ctx.Err() != nil; b.restoring {
-		return
-	}
-	for _, r := range b.allReaders() {
-		r.update(func(at *Position) { at.Dropped = never })
 	}
 }

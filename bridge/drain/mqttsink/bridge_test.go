@@ -173,6 +173,9 @@ func TestBridgeAfterOutage(t *testing.T) {
 			if missed := bridge.Status().Missed; strings.Join(got, " ") != c.want || missed != c.missed {
 				t.Errorf("got %s with %d missed, want [%s] with %d", got, missed, c.want, c.missed)
 			}
+			if bridge.IsPending(&record.Message{Partition: partition, Offset: 3}) {
+				t.Error("the retained value would still win over the broker's")
+			}
 		})
 	}
 }

@@ -27,7 +27,7 @@
 // # Bridges
 //
 // A [Bridge] (docs/guides/bridges.md) uses a sink's connection and publishers, but no drain. It reads each partition
-// itself, at a [Position] that holds back neither retention nor anything else; see [logReader]. Topic rules determine
+// itself, at a [Position] that does not hold back retention; see [logReader]. Topic rules determine
 // whether a record is sent, and its topic and QoS. Messages carry only the device's properties. Expired ones are not
 // sent, and rejected ones are reported and dropped. A source may read on the same connection.
 //

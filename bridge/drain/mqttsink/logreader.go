@@ -221,10 +221,10 @@ func (r *logReader) read(ctx context.Context, from int64, yield func(*queuedReco
 	for len(rest) > 0 {
 		var h batch.Header
 		var one []byte
-		if h, one, rest, err = batch.Cut(rest); err != nil {
-			return skipTo(from+1, err)
+		if h, one, rest, err = batch.Cut(rest); err == nil {
+			_, err = batch.Verify(one)
 		}
-		if _, err := batch.Verify(one); err != nil {
+		if err != nil {
 			return skipTo(from+1, err) // the header can't be trusted
 		}
 		r.update(func(at *Position) { at.Epoch = h.LeaderEpoch })

@@ -8,7 +8,7 @@ const MaxPublishID = packet.MaxPacketIDs - 2
 
 // Subscriber receives messages on connections that another component of the gateway owns and publishes on.
 type Subscriber interface {
-	// Session returns the CONNECT fields that the subscriber needs. The owner sets KeepAlive.
+	// Session returns the CONNECT fields that the subscriber needs. The owner sets KeepAlive, StateTopic and NoRetain.
 	Session() Session
 	// Attach is called for each connection, before the owner reads from it.
 	Attach(Shared) Receiver

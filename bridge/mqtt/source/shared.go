@@ -83,7 +83,7 @@ func (a *attachment) CatchUp() {
 	ctx, cancel := context.WithTimeout(a.ctx, catchUpTimeout)
 	defer cancel()
 	isBehind := func() bool { st := a.Status(); return len(st.Subscriptions) == 0 || st.InWindow > 0 }
-	for isBehind() && !a.snapshots.waitingForUplink.Load() && retry.Sleep(ctx, catchUpInterval) == nil {
+	for isBehind() && !a.snapshots.waitingForSink.Load() && retry.Sleep(ctx, catchUpInterval) == nil {
 	}
 }
 

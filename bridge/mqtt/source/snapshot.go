@@ -15,9 +15,9 @@ import (
 )
 
 // Retained returns the site's retained message for a topic, or nil if there is none or it cannot be read.
-// isInBacklog reports whether the sink has yet to send that message. If there is no message, it reports
+// isPending reports whether the sink has yet to send that message. If there is no message, it reports
 // whether the sink has any backlog, since that may contain a deletion of the topic.
-type Retained func(topic string) (m *record.Message, isInBacklog bool)
+type Retained func(topic string) (m *record.Message, isPending bool)
 
 // SetRetained lets the source skip retained messages that the site already has. It must be called before Run.
 func (s *Source) SetRetained(r Retained) { s.retained = r }
@@ -52,8 +52,8 @@ type snapshots struct {
 
 	stored map[uint64]uint64 // by local topic, the last retained payload appended, possibly uncommitted; used only by feed
 
-	waitUntil        time.Time   // deadline for awaitDeletion; used only by feed
-	waitingForUplink atomic.Bool // the oldest message waits in awaitDeletion, so CatchUp must let the sink start
+	waitUntil      time.Time   // deadline for awaitDeletion; used only by feed
+	waitingForSink atomic.Bool // the oldest message waits in awaitDeletion, so CatchUp must let the sink start
 }
 
 var hashSeed = maphash.MakeSeed()
@@ -128,7 +128,7 @@ func (c *connection) compare(m *inbound, remote []byte) (isObsolete, first bool)
 	if last, ok := c.snapshots.stored[hashBytes(m.Topic)]; ok {
 		return last == hashBytes(m.Payload), false
 	}
-	current, isInBacklog := c.retained(string(m.Topic))
+	current, isPending := c.retained(string(m.Topic))
 	if current != nil && bytes.Equal(current.Payload, m.Payload) {
 		return true, false
 	}
@@ -137,12 +137,12 @@ func (c *connection) compare(m *inbound, remote []byte) (isObsolete, first bool)
 	}
 	back, rule := c.toRemote.Map(string(m.Topic))
 	isTwoWay := rule != nil && back == string(remote)
-	if isTwoWay && isInBacklog && current == nil {
+	if isTwoWay && isPending && current == nil {
 		c.awaitDeletion(string(m.Topic), remote)
-		isInBacklog = false
+		isPending = false
 	}
 	// The order of these checks matters: a message that leaves the backlog in between has been published.
-	return isTwoWay && isInBacklog || c.snapshots.isPublished(remote), current == nil
+	return isTwoWay && isPending || c.snapshots.isPublished(remote), current == nil
 }
 
 // awaitDeletion gives the sink time to send a topic's deletion from its backlog. The site does not remember
@@ -155,12 +155,12 @@ func (c *connection) awaitDeletion(local string, remote []byte) {
 	ctx, cancel := context.WithDeadline(c.ctx, c.snapshots.waitUntil)
 	defer cancel()
 	for !c.snapshots.isPublished(remote) && retry.Sleep(ctx, catchUpInterval) == nil {
-		if _, isInBacklog := c.retained(local); !isInBacklog {
+		if _, isPending := c.retained(local); !isPending {
 			return
 		}
 		// Until the earlier messages are committed, the sink would overwrite them at the broker.
 		if c.window.isFeedingOldest() {
-			c.snapshots.waitingForUplink.Store(true)
+			c.snapshots.waitingForSink.Store(true)
 		}
 	}
 }
