@@ -9,8 +9,8 @@
 //
 // The parts start and stop in this order (see package part for the complete shutdown order):
 //
-//	start   journal ▶ site ▶ tables ▶ drain ▶ reports ▶ status ▶ Kafka and MQTT servers ▶ external brokers
-//	stop    external brokers ▶ servers ▶ last commit ▶ drain ▶ leaderships ▶ tables ▶ replicas ▶ journal ▶ quorum
+//	start   journal ▶ site ▶ tables ▶ drain ▶ reports ▶ status ▶ Kafka and MQTT servers ▶ bridges
+//	stop    bridges ▶ servers ▶ last commit ▶ drain ▶ leaderships ▶ tables ▶ replicas ▶ journal ▶ quorum
 //
 // This ensures that no part calls one that has already stopped. The MQTT server stops accepting messages and
 // waits for the journal to commit those in flight. The drain waits for outstanding responses from the

@@ -101,7 +101,7 @@ type Delivery struct {
 
 // Rates are averages over the last 30 seconds.
 type Rates struct {
-	Received     float64 `json:"received"`      // messages per second, from devices and external brokers
+	Received     float64 `json:"received"`      // messages per second, from devices and bridges
 	Drained      float64 `json:"drained"`       // records per second
 	DrainedBytes float64 `json:"drained_bytes"` // bytes per second
 }

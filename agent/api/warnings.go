@@ -219,7 +219,7 @@ var Definitions = []Definition{
 		"`cistern tail --stream cistern.dlq --from beginning` shows them, and `cistern drain skip cistern.dlq --to end` deletes them. Once the cause is fixed, resend them:", "cistern drain retry"},
 		Area: AreaUplink, Private: true},
 	{Warning: Warning{FallingBehind, Warn, "the uplink is not keeping up",
-		"Raise the reported limit, or publish less. Otherwise the backlog grows until the disk is full, unless their stream has drain = false.", ""},
+		"Raise the reported limit, or publish less. Otherwise the backlog grows until the disk is full.", ""},
 		Area: AreaUplink},
 	{Warning: Warning{DrainPaused, Warn, "the drain is paused",
 		"To send the backlog:", "cistern drain resume"},

@@ -59,7 +59,7 @@ func (g *Gateway) addMetrics(e *metric.Exposition) {
 	digest.AddReportMetrics(e, r, labels...)
 	e.Add("cistern_report_devices", "Open connections of MQTT clients.", r.Devices, labels...)
 	e.Add("cistern_report_uplink_up", "1 while the uplink is connected.", r.Uplink == status.UplinkUp, labels...)
-	e.Add("cistern_report_received_per_second", "Messages from devices and external brokers, in the 30 seconds before the report.", r.Rates.Received, labels...)
+	e.Add("cistern_report_received_per_second", "Messages from devices and bridges, in the 30 seconds before the report.", r.Rates.Received, labels...)
 	e.Add("cistern_report_drained_per_second", "Records that the upstream acknowledged in the 30 seconds before the report.", r.Rates.Drained, labels...)
 	e.Add("cistern_report_drained_bytes_per_second", "Stored bytes that the upstream acknowledged in the 30 seconds before the report.", r.Rates.DrainedBytes, labels...)
 	e.Add("cistern_report_backlog_disk_ratio", "Fraction in use of the disk space that a backlog can take.", r.BacklogPercent/100, labels...)

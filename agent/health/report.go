@@ -104,7 +104,7 @@ type Reporter struct {
 	store           *segstore.Store
 	health          *warn.Health
 	lastBoard       atomic.Pointer[api.Board] // nil until the board is first inspected
-	received        rateMeter                 // messages from devices and external brokers
+	received        rateMeter                 // messages from devices and bridges
 	stored, drained CadenceMeter              // see api.Traffic
 	forecaster      forecaster
 

@@ -142,7 +142,7 @@ func (h *HealthCheck) Missing(now time.Time, documents []*api.Document, linger t
 	return cmp.Or(h.missingRecords(site), h.missingProgress(site, linger))
 }
 
-// missingInput checks the clients and the external brokers.
+// missingInput checks the clients and the bridges.
 func (h *HealthCheck) missingInput(now *Flow, site siteState) string {
 	before := &h.Before
 	for _, port := range slices.Sorted(maps.Keys(before.Clients)) {

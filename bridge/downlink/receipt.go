@@ -9,6 +9,7 @@ import (
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/ingest"
 )
 
 // Receipt is a delivery receipt, which is stored as the JSON value of a record in [metadata.ReceiptsStream].
@@ -101,7 +102,7 @@ func (l *ledger) markReported(reported map[*trackedEntry]State) {
 // appendReceipts appends receipts and waits until all of them are committed. After an error, some may have
 // been stored.
 func (d *Downlink) appendReceipts(ctx context.Context, receipts []Receipt) error {
-	done := make(completion, len(receipts))
+	done := make(ingest.Results, len(receipts))
 	for _, x := range receipts {
 		value, err := json.Marshal(x)
 		if err != nil {
@@ -129,13 +130,3 @@ func (d *Downlink) appendReceipts(ctx context.Context, receipts []Receipt) error
 	}
 	return nil
 }
-
-// completion receives the result of each receipt's append. It implements ingest.Completion.
-type completion chan error
-
-func (c completion) Complete(_ uint64, _ int64, err error) bool {
-	c <- err
-	return false
-}
-
-func (completion) Flush() {}

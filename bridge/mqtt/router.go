@@ -13,7 +13,7 @@ import (
 )
 
 // Router chooses the partition for a message and builds its record. It handles messages from both clients and
-// external brokers. A Router is immutable and safe for concurrent use.
+// bridges. A Router is immutable and safe for concurrent use.
 type Router struct {
 	routes    []*route
 	site      []byte

@@ -1536,7 +1536,7 @@ components:
           description: bytes per second
           type: number
         received:
-          description: messages per second, from devices and external brokers
+          description: messages per second, from devices and bridges
           type: number
       required:
         - received

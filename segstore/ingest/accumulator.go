@@ -237,7 +237,7 @@ func storeError(err error) error {
 
 // Commit is like Append, but waits for the record's result. If ctx is canceled, the record may still be stored.
 func (a *Accumulator) Commit(ctx context.Context, p metadata.PartitionID, r *batch.Record) error {
-	done := make(commitResult, 1)
+	done := make(Results, 1)
 	if err := a.Append(ctx, p, r, done, 0); err != nil {
 		return err
 	}
@@ -249,12 +249,14 @@ func (a *Accumulator) Commit(ctx context.Context, p metadata.PartitionID, r *bat
 	}
 }
 
-// commitResult is a Completion for one record.
-type commitResult chan error
+// Results is a Completion that receives the error of each record. It must have room for all of them.
+type Results chan error
 
-func (c commitResult) Complete(_ uint64, _ int64, err error) (flush bool) {
+// Complete implements Completion.
+func (c Results) Complete(_ uint64, _ int64, err error) (flush bool) {
 	c <- err
 	return false
 }
 
-func (commitResult) Flush() {}
+// Flush implements Completion.
+func (Results) Flush() {}

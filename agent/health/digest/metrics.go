@@ -45,7 +45,7 @@ func AddReportMetrics(e *metric.Exposition, r *api.Report, labels ...string) {
 	e.Add("cistern_report_leaderless_partitions", "This gateway's share of the site's partitions without a leader.", r.Leaderless, labels...)
 	c := r.Counters
 	e.Add("cistern_report_replicas_out_of_sync", "This gateway's share of the site's replicas that are out of sync.", r.OutOfSync, labels...)
-	e.Add("cistern_report_received_total", "Messages from devices and external brokers.", c.Received, labels...)
+	e.Add("cistern_report_received_total", "Messages from devices and bridges.", c.Received, labels...)
 	e.Add("cistern_report_connects_rejected_total", "Rejected MQTT connections.", c.ConnectsRejected, labels...)
 	e.Add("cistern_report_discarded_records_total", "Undrained records that this gateway's replicas lost or dropped. The gateways of a site share the id, and count the same records.",
 		c.Discarded, append(slices.Clip(labels), "id", r.ID)...)

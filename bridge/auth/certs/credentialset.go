@@ -6,7 +6,7 @@ import (
 )
 
 // CredentialSet tracks the credentials for all of a gateway's outgoing connections: to the upstream, its proxy and
-// external brokers. The zero value is ready to use. It is safe for concurrent use.
+// bridges. The zero value is ready to use. It is safe for concurrent use.
 type CredentialSet struct {
 	mu  sync.Mutex
 	all []*Credentials

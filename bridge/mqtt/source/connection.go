@@ -163,7 +163,7 @@ func (c *connection) setConnected(present bool) {
 			s.SessionsLost++
 		}
 	})
-	c.log.Info("connected to external broker", "client_id", c.config.ClientID, "protocol", c.protocol, "session_present", present)
+	c.log.Info("bridge is reading", "client_id", c.config.ClientID, "protocol", c.protocol, "session_present", present)
 	if lost {
 		c.log.Warn("the broker has lost this gateway's session, including all queued messages: check its persistence, autosave_interval and session expiry", incident.MessagesMissed.Attr())
 	}

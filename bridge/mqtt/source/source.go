@@ -124,7 +124,7 @@ func (s *Source) Run(ctx context.Context) error {
 		}
 		wait := backoff.Next()
 		s.state.setError(err)
-		s.log.Warn("connection to external broker lost, retrying", "error", err, "backoff", wait.Round(time.Millisecond))
+		s.log.Warn("bridge is down", "error", err, "backoff", wait.Round(time.Millisecond))
 		if retry.Sleep(ctx, wait) != nil {
 			return nil
 		}

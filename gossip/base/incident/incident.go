@@ -28,7 +28,7 @@ const (
 	TornCommit     Kind = "torn_commit"     // the last commit before a crash can't be read
 	Duplicates     Kind = "duplicates"      // records may be stored or drained twice
 	StateLost      Kind = "state_lost"      // sessions, users, retained messages, wills or group offsets are missing or stale
-	MessagesMissed Kind = "messages_missed" // messages did not reach a subscriber, or did not reach this gateway from an external broker
+	MessagesMissed Kind = "messages_missed" // messages did not reach a subscriber, or did not cross a bridge
 	TaskFailed     Kind = "task_failed"     // a background task failed, and no other warning reports it
 )
 

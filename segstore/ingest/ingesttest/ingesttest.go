@@ -16,14 +16,9 @@ type Appender interface {
 
 // Append appends a record and waits until it is acknowledged or rejected.
 func Append(ctx context.Context, to Appender, p metadata.PartitionID, r batch.Record) error {
-	done := make(result, 1)
+	done := make(ingest.Results, 1)
 	if err := to.Append(ctx, p, &r, done, 0); err != nil {
 		return err
 	}
 	return <-done
 }
-
-type result chan error
-
-func (r result) Complete(_ uint64, _ int64, err error) bool { r <- err; return false }
-func (r result) Flush()                                     {}
