@@ -179,7 +179,7 @@ func (b *bridge) newSink(ctx context.Context, in *source.Source, from positions)
 	}
 	c := mqttsink.BridgeConfig{
 		Name: b.Name, Topics: b.Topics, Omits: []string{b.Name}, CleanSession: b.LocalCleanSession, QueueQoS0: b.cfg.File.MQTT.QueueQoS0,
-		Partitions: b.partitions, Positions: from, Retained: b.retained(), Limiter: b.limiter,
+		Partitions: b.partitions, Positions: from, Retained: b.retained(), IsRetained: b.isRetained, Limiter: b.limiter,
 		OpenLog: func(p metadata.PartitionID) (mqttsink.Log, error) { return b.cfg.Logs.Open(p) },
 	}
 	for _, other := range b.cfg.File.Bridges {
@@ -217,6 +217,12 @@ func (b *bridge) retained() iter.Seq[*record.Message] {
 			}
 		}
 	}
+}
+
+// isRetained implements mqttsink.BridgeConfig.IsRetained.
+func (b *bridge) isRetained(m *record.Message) bool {
+	current, _ := b.cfg.Retained.Get(m.Topic) // when in doubt, an old value is not sent
+	return current != nil && current.Partition == m.Partition && current.Offset == m.Offset
 }
 
 // FindLoop implements mqtt.Config.FindLoop. It does not matter which gateway runs a bridge.

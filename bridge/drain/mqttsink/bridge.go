@@ -44,6 +44,7 @@ type BridgeConfig struct {
 	OpenLog    func(metadata.PartitionID) (Log, error) // called again after an error
 	Positions  map[metadata.PartitionID]Position       // a partition without one is read from its start
 	Retained   iter.Seq[*record.Message]               // the site's retained messages for the outbound rules
+	IsRetained func(*record.Message) bool              // whether a message is one of those, and not just equal to one
 	Limiter    *pace.Limiter                           // nil for no limits
 }
 
@@ -242,17 +243,18 @@ func (b *Bridge) packetFor(c *conn, m *record.Message) (p *packet.Publish, topic
 }
 
 // restorable yields the retained messages to publish on a new connection. The broker may have a newer value for a
-// topic that the bridge also reads, so such a topic is restored only if it has changed during the outage.
-func (b *Bridge) restorable(yield func(*record.Message) bool) {
+// topic that the bridge also reads, so such a topic is restored only if it has changed during the outage. The same
+// goes for all topics if mayRetain is false, since the broker then has nothing to lose.
+func (b *Bridge) restorable(mayRetain bool) iter.Seq[*record.Message] {
 	inbound := b.cfg.Topics.Inbound()
-	for m := range b.cfg.Retained {
-		isInbound := slices.ContainsFunc(inbound, func(r topicmap.Rule) bool { return packet.Match(r.LocalFilter(), m.Topic) })
-		unread, dropped := b.locate(m)
-		if unread || isInbound && !dropped {
-			continue
-		}
-		if !yield(m) {
-			return
+	return func(yield func(*record.Message) bool) {
+		for m := range b.cfg.Retained {
+			isInbound := slices.ContainsFunc(inbound, func(r topicmap.Rule) bool { return packet.Match(r.LocalFilter(), m.Topic) })
+			unread, dropped := b.locate(m)
+			isNeeded := dropped || mayRetain && !isInbound
+			if isNeeded && !unread && !yield(m) {
+				return
+			}
 		}
 	}
 }
@@ -289,12 +291,13 @@ func (b *Bridge) publishRetained(c *conn) {
 			c.window.release(f.credit)
 		}
 	})
-	for m := range b.restorable {
+	mayRetain := c.mayRetain(time.Now())
+	for m := range b.restorable(mayRetain) {
 		p, topic := b.packetFor(c, m)
 		if p == nil || int64(p.Size(c.version)) > c.maxSize {
 			continue // this was reported for its record
 		}
-		p.Retain = true
+		p.Retain = mayRetain
 		reserved, err := c.window.acquire(c.ctx, p.Size(c.version), false)
 		if err != nil {
 			break

@@ -95,7 +95,9 @@ func runBridge(t *testing.T, broker Config, c BridgeConfig, log *bridgeLog) *Bri
 	broker.QoS = 2
 	c.Partitions = func() []metadata.PartitionID { return []metadata.PartitionID{log.Partition()} }
 	c.OpenLog = func(metadata.PartitionID) (Log, error) { return log, nil }
-	c.Retained = func(func(*record.Message) bool) {}
+	if c.Retained == nil {
+		c.Retained = func(func(*record.Message) bool) {}
+	}
 	b, err := NewBridge(broker, c)
 	await.NoError(t, err)
 	b.sink.Backoff = retry.Backoff{Min: time.Millisecond, Max: time.Millisecond}
@@ -158,7 +160,7 @@ func TestBridgeAfterOutage(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			b, messages := newRecordingBroker(t)
 			cfg := b.config()
-			cfg.Current = func(_ string, payload []byte) bool { return string(payload) == "now" }
+			c.IsRetained = func(m *record.Message) bool { return m.Offset == 3 }
 			log := &bridgeLog{Log: logOf(t, "s", "a one", "a zero mqtt.qos=0", "r old mqtt.qos=0 mqtt.retain=1", "r now mqtt.qos=0 mqtt.retain=1", "a two")}
 			log.start.Store(c.start)
 			c.Topics = sendAll
@@ -177,6 +179,21 @@ func TestBridgeAfterOutage(t *testing.T) {
 				t.Error("the retained value would still win over the broker's")
 			}
 		})
+	}
+}
+
+// With retain = false, the broker still gets the values that have changed during an outage, and only those.
+func TestBridgeWithoutRetainSendsChangedValues(t *testing.T) {
+	b, got := newRecordingBroker(t)
+	log := &bridgeLog{Log: logOf(t, "s", "a sent mqtt.qos=0 mqtt.retain=1", "b dropped mqtt.qos=0 mqtt.retain=1")}
+	p := log.Partition()
+	retained := []*record.Message{{Topic: "a", Payload: []byte("sent"), Partition: p}, {Topic: "b", Payload: []byte("dropped"), Partition: p, Offset: 1}}
+	c := BridgeConfig{Topics: sendAll, Retained: slices.Values(retained), Positions: map[metadata.PartitionID]Position{p: {Offset: 2, Dropped: 1}}}
+	runBridge(t, b.config(), c, log).appendLive(t, log, "c end")
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if want := []string{"b dropped 0 false", "c end 1 false"}; !slices.Equal(*got, want) {
+		t.Errorf("got %q, want %q", *got, want)
 	}
 }
 

@@ -144,11 +144,21 @@ func (r *logReader) skipOmitted(ctx context.Context) {
 	}
 	for next := range r.Records(ctx) {
 		r.isWaiting = next != nil && r.message(&next.Record) != nil
-		if next == nil || r.isWaiting {
+		if next == nil || r.isWaiting || !r.passInOutage(next.Offset+1) {
 			return
 		}
-		r.Arrived(next.Offset + 1)
 	}
+}
+
+// passInOutage moves the position, unless the outage has ended. By then, restoreRetained may have left a record to the reader.
+func (r *logReader) passInOutage(offset int64) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.outageEnd != never {
+		return false
+	}
+	r.position.Offset, r.failure = offset, nil
+	return true
 }
 
 // Records implements outbox. A gap is yielded as a record without a topic, so that the position passes it in order.
@@ -290,7 +300,7 @@ func (r *logReader) isFresh(m *record.Message) bool {
 		r.update(func(at *Position) { at.Dropped = min(at.Dropped, m.Offset) })
 		return false
 	}
-	return r.bridge.sink.cfg.Current(m.Topic, m.Payload)
+	return r.bridge.cfg.IsRetained(m)
 }
 
 // packetFor implements publisher.message for a bridge. It waits until the limiter allows the message.
