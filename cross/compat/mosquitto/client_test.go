@@ -76,7 +76,8 @@ type client struct {
 	events        []event
 	responses     int // number of responses received to this client's requests
 	requests      int
-	syncs         map[string]bool // the payloads and topics of sync messages that have arrived
+	syncs         map[string]bool   // the payloads of sync messages that have arrived
+	retainedSyncs map[string]string // the payload of the last retained sync message, by topic
 	disconnecting bool
 }
 
@@ -124,7 +125,8 @@ func connect(l *listener, port int, f *files, in connectParams) (*client, event)
 		return nil, rejected
 	}
 	_ = conn.SetDeadline(time.Time{})
-	c := &client{conn: conn, version: in.version, closed: make(chan struct{}), changed: make(chan struct{}, 1), syncs: map[string]bool{}}
+	c := &client{conn: conn, version: in.version, closed: make(chan struct{}), changed: make(chan struct{}, 1),
+		syncs: map[string]bool{}, retainedSyncs: map[string]string{}}
 	go c.read(reader)
 	return c, event{kind: packet.TypeConnack, result: fmt.Sprint("accepted, session ", ack.SessionPresent)}
 }
@@ -206,7 +208,10 @@ func (c *client) receive(h packet.Header, body []byte) error {
 	}
 	m.properties += string(p.Properties.Field(packet.ContentType)) + string(p.Properties.Field(packet.CorrelationData))
 	if strings.HasPrefix(m.payload, syncPayload) {
-		c.syncs[m.payload], c.syncs[m.topic] = true, true
+		c.syncs[m.payload] = true
+		if m.retain {
+			c.retainedSyncs[m.topic] = m.payload
+		}
 	} else {
 		c.events = append(c.events, event{kind: packet.TypePublish, message: m})
 	}
@@ -315,4 +320,11 @@ func (c *client) take() (all []event) {
 	defer c.mu.Unlock()
 	all, c.events = c.events, nil
 	return all
+}
+
+// retainedSync returns the payload of the last retained sync message on a topic, without syncPayload.
+func (c *client) retainedSync(topic string) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return strings.TrimPrefix(c.retainedSyncs[topic], syncPayload)
 }

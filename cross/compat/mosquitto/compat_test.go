@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -19,7 +18,6 @@ import (
 	"time"
 
 	"cistern/agent/api"
-	"cistern/bridge/mqtt/mosquittotest"
 	"cistern/cross/internal/rig"
 	"cistern/cross/internal/rig/rigtest"
 	"cistern/gossip/base/await"
@@ -42,13 +40,13 @@ const scriptLength = 80
 
 // The fixed seeds cover a difference that the importer reports, multiple listeners without a bridge (twice),
 // and multiple listeners with a bridge.
-func TestStandalone(t *testing.T) { forSeeds(t, 1, 1, 3, 5, 4) }
+func TestStandalone(t *testing.T) { forSeeds(t, compare, 1, 1, 3, 5, 4) }
 
-func TestThreeNodes(t *testing.T) { forSeeds(t, 3, 12) }
+func TestThreeNodes(t *testing.T) { forSeeds(t, compare, 3, 12) }
 
 // forSeeds compares a site with the given number of gateways against Mosquitto, once per seed. CISTERN_SEED
 // overrides the seeds with a single one, and CISTERN_COMPAT_SEEDS with that many, starting at CISTERN_COMPAT_BASE.
-func forSeeds(t *testing.T, gateways int, seeds ...uint64) {
+func forSeeds(t *testing.T, compare func(t *testing.T, seed uint64, gateways int), gateways int, seeds ...uint64) {
 	if n, _ := strconv.Atoi(os.Getenv("CISTERN_COMPAT_SEEDS")); n > 0 {
 		base, _ := strconv.ParseUint(os.Getenv("CISTERN_COMPAT_BASE"), 10, 64)
 		seeds = nil
@@ -78,20 +76,41 @@ func compare(t *testing.T, seed uint64, gateways int) {
 		return
 	}
 	mosquitto, cistern := startRunner(t, original, s, files), startRunner(t, imported, s, files)
-	deliveries := 0
-	steps, repeatedWills := slices.Concat(probes, script), map[repeatedWill]bool{}
-	for i, step := range steps {
+	steps := slices.Concat(probes, script)
+	h := newHistory(s, gateways)
+	for _, step := range steps {
 		want := mosquitto.run(step, nil)
-		got := cistern.run(step, want)
-		for _, name := range slices.Sorted(maps.Keys(merged(want, got))) {
-			if !matches(&comparison{s, step, name, want[name], got[name], movedWills(steps[:i+1], gateways), repeatedWills}) {
-				t.Fatalf("the script so far:\n%s\n%s got different events\nfrom Mosquitto:\n%s\nfrom Cistern:\n%s",
-					lines(script[:max(0, i+1-len(probes))], step), name, lines(want[name]), lines(got[name]))
-			}
-			deliveries += len(got[name])
-		}
+		h.check(t, step, want, cistern.run(step, want))
 	}
-	t.Logf("%d connection probes, %d steps, %d events, bridge: %t", len(probes), len(script), deliveries, s.bridge != nil)
+	t.Logf("%d connection probes, %d steps, %d events, %d bridges", len(probes), len(script), h.events, len(s.bridges))
+}
+
+// history holds what a comparison needs to know about the script so far.
+type history struct {
+	scenario      *scenario
+	gateways      int
+	steps         []step // including the current one
+	events        int
+	repeatedWills map[repeatedWill]bool
+	received      outcome // from Cistern, before the current step
+}
+
+func newHistory(s *scenario, gateways int) *history {
+	return &history{scenario: s, gateways: gateways, repeatedWills: map[repeatedWill]bool{}, received: outcome{}}
+}
+
+// check fails the test unless a step had the same outcome on both brokers.
+func (h *history) check(t *testing.T, s step, mosquitto, cistern outcome) {
+	earlier := slices.DeleteFunc(slices.Clone(h.steps), func(s step) bool { return s.action == probe })
+	h.steps = append(h.steps, s)
+	for _, name := range slices.Sorted(maps.Keys(merged(mosquitto, cistern))) {
+		if !matches(&comparison{h, s, name, mosquitto[name], cistern[name]}) {
+			t.Fatalf("the script so far:\n%s\n%s got different events\nfrom Mosquitto:\n%s\nfrom Cistern:\n%s",
+				lines(earlier, s), name, lines(mosquitto[name]), lines(cistern[name]))
+		}
+		h.events += len(cistern[name])
+		h.received[name] = append(h.received[name], cistern[name]...)
+	}
 }
 
 func merged(a, b outcome) outcome {
@@ -117,27 +136,25 @@ func checkNotMorePermissive(t *testing.T, probes []step, mosquitto, cistern *run
 	t.Logf("%d connection probes; the importer reported a difference", len(probes))
 }
 
-// newBroker allocates a broker's ports and starts the remote end of its bridge.
-func newBroker(t *testing.T, name string, s *scenario, gateways int) (b *broker, remote string) {
-	b = &broker{name: name, ports: make([][]int, gateways)}
+// newBroker allocates a broker's ports and starts the remote ends of its bridges.
+func newBroker(t *testing.T, name string, s *scenario, gateways int) *broker {
+	b := &broker{name: name, ports: make([][]int, gateways), remotes: map[string]*remote{}}
 	for i := range b.ports {
 		for range s.listeners {
 			b.ports[i] = append(b.ports[i], porttest.Number(t))
 		}
 	}
-	if s.bridge != nil {
-		remote = mosquittotest.Start(t, "set_tcp_nodelay true").Address
-		_, port, _ := net.SplitHostPort(remote)
-		b.remote, _ = strconv.Atoi(port)
+	for _, bridge := range s.bridges {
+		b.remotes[bridge.name] = startRemote(t)
 	}
-	return b, remote
+	return b
 }
 
 func startMosquitto(t *testing.T, s *scenario, f *files) *broker {
 	path, err := rig.FindMosquitto()
 	await.NoError(t, err)
-	b, remote := newBroker(t, "Mosquitto", s, 1)
-	conf := s.write(t, f.dir, b.ports[0], remote)
+	b := newBroker(t, "Mosquitto", s, 1)
+	conf := s.write(t, f.dir, b.ports[0], b.remotes)
 	p, err := rig.Start(nil, path, "-c", conf)
 	await.NoError(t, err)
 	t.Cleanup(func() {
@@ -159,15 +176,14 @@ func startMosquitto(t *testing.T, s *scenario, f *files) *broker {
 // startImport imports the configuration for each gateway and starts the gateways. The boolean result is false
 // if the importer reported a difference.
 func startImport(t *testing.T, s *scenario, f *files, gateways int) (b *broker, same bool) {
-	b, remote := newBroker(t, "Cistern", s, gateways)
+	b = newBroker(t, "Cistern", s, gateways)
 	siteTables := newSiteTables(t, gateways)
-	var all []*rig.Gateway
 	for i, ports := range b.ports {
 		dir, err := os.MkdirTemp("", "g") // short enough for a Unix socket
 		await.NoError(t, err)
 		t.Cleanup(func() { os.RemoveAll(dir) })
 		var stdout, stderr bytes.Buffer
-		importer := exec.Command(binary, "import-mosquitto", s.write(t, f.dir, ports, remote))
+		importer := exec.Command(binary, "import-mosquitto", s.write(t, f.dir, ports, b.remotes))
 		importer.Dir, importer.Stdout, importer.Stderr = dir, &stdout, &stderr
 		same = importer.Run() == nil
 		if !same && !s.mayDiffer() {
@@ -183,9 +199,9 @@ func startImport(t *testing.T, s *scenario, f *files, gateways int) (b *broker, 
 				t.Logf("imported config:\n%s\nlog of %s:\n%s", &stdout, g.Name, g.Process().Output())
 			}
 		})
-		all = append(all, g)
+		b.nodes = append(b.nodes, g)
 	}
-	for _, g := range all {
+	for _, g := range b.nodes {
 		await.NoError(t, g.AwaitStatus(await.Context(t), func(d *api.Document) bool { return len(d.MQTT.Listeners) > 0 }))
 	}
 	return b, same

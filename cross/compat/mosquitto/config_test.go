@@ -3,7 +3,6 @@
 package mosquitto
 
 import (
-	"cmp"
 	"crypto/tls"
 	"fmt"
 	"math/rand/v2"
@@ -40,9 +39,11 @@ type scenario struct {
 	perListener bool
 	listeners   []listener
 	general     []string
-	bridge      []string // the lines below "connection"; nil without a bridge
-	useInclude  bool     // the listeners after the first are in an include_dir
+	bridges     []bridge
+	useInclude  bool // the listeners after the first are in an include_dir
 	acls        [2]string
+
+	restartTimeout time.Duration // how long a Mosquitto bridge waits before it reconnects, in whole seconds
 }
 
 type listener struct {
@@ -54,7 +55,7 @@ type listener struct {
 }
 
 func newScenario(rng *rand.Rand) *scenario {
-	s := &scenario{perListener: oneIn(rng, 2), useInclude: oneIn(rng, 3), acls: [2]string{newACL(rng), newACL(rng)}}
+	s := &scenario{perListener: oneIn(rng, 2), useInclude: oneIn(rng, 3), acls: [2]string{newACL(rng), newACL(rng)}, restartTimeout: time.Second}
 	for i := range 1 + rng.IntN(4) {
 		l := listener{host: "127.0.0.1", security: newSecurity(rng, i == 0)}
 		if i > 0 {
@@ -74,7 +75,9 @@ func newScenario(rng *rand.Rand) *scenario {
 		s.general = append(s.general, "max_inflight_messages 1000")
 	}
 	if oneIn(rng, 2) {
-		s.bridge = newBridge(rng)
+		for _, name := range remotes[:1+rng.IntN(2)] {
+			s.bridges = append(s.bridges, newBridge(rng, name, 1+rng.IntN(4)))
+		}
 	}
 	return s
 }
@@ -156,45 +159,9 @@ func newACL(rng *rand.Rand) string {
 	return strings.Join(append(lines, "user "+observer, "topic readwrite #"), "\n") + "\n"
 }
 
-// The topics that the harness uses to synchronize with a bridge, one per direction. They are bridged at QoS 2
-// so that their messages cannot overtake any others.
-const syncOut, syncIn = "sync/out", "sync/in"
-
-func newBridge(rng *rand.Rand) []string {
-	lines := []string{"address REMOTE", "remote_clientid plant", "topic " + syncOut + " out 2", "topic " + syncIn + " in 2"}
-	// Topic patterns and their local prefixes. No two of them match the same local topic.
-	patterns := [][2]string{{"hall/#", ""}, {"events/#", "cloud/"}, {"x", "up/"}, {"down/+", ""}, {"state", ""}, {"alice/#", ""}}
-	rng.Shuffle(len(patterns), func(i, j int) { patterns[i], patterns[j] = patterns[j], patterns[i] })
-	for _, p := range patterns[:1+rng.IntN(4)] {
-		line := fmt.Sprint("topic ", p[0], " ", pick(rng, "in", "out", "out", "both"), " ", rng.IntN(3))
-		if remote := pick(rng, "", remotePrefix); remote != "" || p[1] != "" {
-			line += " " + cmp.Or(p[1], `""`) + " " + cmp.Or(remote, `""`)
-		}
-		lines = append(lines, line)
-	}
-	for _, line := range []string{"bridge_protocol_version " + pick(rng, "mqttv311", "mqttv50"), "bridge_outgoing_retain false", "cleansession true", "notifications false"} {
-		if oneIn(rng, 3) {
-			lines = append(lines, line)
-		}
-	}
-	return lines
-}
-
-const remotePrefix = "site7/"
-
-// remoteTopics returns the topics that clients of the remote broker publish to.
-func remoteTopics() (all []string) {
-	for _, prefix := range []string{"", remotePrefix} {
-		for _, topic := range []string{"hall/temp", "events/a", "x", "down/y", "state", "alice/out"} {
-			all = append(all, prefix+topic)
-		}
-	}
-	return all
-}
-
 // write writes the config file for one broker to a new directory and returns its path. The files that it
-// refers to are in dir, and remote is the address of the remote end of its bridge.
-func (s *scenario) write(t *testing.T, dir string, ports []int, remote string) string {
+// refers to are in dir.
+func (s *scenario) write(t *testing.T, dir string, ports []int, remotes map[string]*remote) string {
 	own := t.TempDir()
 	lines := slices.Concat([]string{"user root", "set_tcp_nodelay true", fmt.Sprint("per_listener_settings ", s.perListener)}, s.general)
 	if !s.perListener {
@@ -212,10 +179,11 @@ func (s *scenario) write(t *testing.T, dir string, ports []int, remote string) s
 			lines = append(lines, block...)
 		}
 	}
-	if s.bridge != nil {
-		lines = slices.Concat(lines, []string{"", "connection up"}, s.bridge)
+	for _, b := range s.bridges {
+		lines = append(lines, "", "connection "+b.name, "address "+remotes[b.name].link.Address(), fmt.Sprint("restart_timeout ", s.restartTimeout.Seconds()))
+		lines = append(lines, b.lines...)
 	}
-	fill := strings.NewReplacer("DIR", dir, "REMOTE", remote)
+	fill := strings.NewReplacer("DIR", dir)
 	if included != nil {
 		await.NoError(t, os.Mkdir(filepath.Join(own, "conf.d"), 0o700))
 		writeFile(t, filepath.Join(own, "conf.d", "more.conf"), fill.Replace(strings.Join(included, "\n")+"\n"))

@@ -5,6 +5,7 @@ package mosquitto
 import (
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -15,12 +16,10 @@ import (
 
 // comparison holds the events that one client observed in one step, on each broker.
 type comparison struct {
-	scenario           *scenario
+	*history
 	step               step
 	client             string
 	mosquitto, cistern []event
-	movedWills         []message             // see movedWills
-	repeatedWills      map[repeatedWill]bool // shared by all steps of the script
 }
 
 // repeatedWill identifies a will that a client has received twice.
@@ -67,13 +66,13 @@ func (c *comparison) each(f func(mosquitto, cistern *event)) {
 	}
 }
 
-// mayHaveCrossed reports whether a delivery may have come over the bridge. An empty payload does not reveal
+// mayHaveCrossed reports whether a delivery may have come over a bridge. An empty payload does not reveal
 // its origin.
-func (c *comparison) mayHaveCrossed(e *event) bool {
-	if c.scenario.bridge == nil || e.kind != packet.TypePublish {
+func (c *comparison) mayHaveCrossed(e *event, b bridge) bool {
+	if e.kind != packet.TypePublish {
 		return false
 	}
-	return e.payload == "" || strings.HasPrefix(e.payload, remoteClient) != (c.client == remoteClient)
+	return e.payload == "" || strings.HasPrefix(e.payload, b.name) != (c.client == b.name)
 }
 
 // sort stably sorts both event lists by key.
@@ -81,6 +80,36 @@ func (c *comparison) sort(key func(event) string) {
 	for _, events := range [][]event{c.mosquitto, c.cistern} {
 		slices.SortStableFunc(events, func(a, b event) int { return strings.Compare(key(a), key(b)) })
 	}
+}
+
+// removeRepeats removes Mosquitto's additional copies of retained messages that the client already has. Cistern must
+// not send more copies than Mosquitto.
+func (c *comparison) removeRepeats() {
+	for _, s := range c.steps {
+		for _, m := range s.messages {
+			if !m.retain || m.payload == "" {
+				continue
+			}
+			isCopy := func(e event) bool { return e.payload == m.payload }
+			want, got := indexes(c.mosquitto, isCopy), indexes(c.cistern, isCopy)
+			hasArrived := len(got) > 0 || slices.ContainsFunc(c.received[c.client], isCopy)
+			if !hasArrived || len(want) < len(got) {
+				continue
+			}
+			for _, i := range slices.Backward(want[len(got):]) {
+				c.mosquitto = slices.Delete(c.mosquitto, i, i+1)
+			}
+		}
+	}
+	// A value that was not queued may come before or after the queue.
+	c.sort(func(e event) string { return fmt.Sprint(e.topic, c.wasRetained(e)) })
+}
+
+// wasRetained reports whether a message was published with the retain flag, which a bridge may have removed.
+func (c *comparison) wasRetained(e event) bool {
+	return slices.ContainsFunc(c.steps, func(s step) bool {
+		return slices.ContainsFunc(s.messages, func(m message) bool { return m.retain && m.payload == e.payload })
+	})
 }
 
 // differences lists the intended differences from Mosquitto, each identified by the first column of its row
@@ -91,7 +120,7 @@ var differences = []struct {
 	remove func(*comparison)
 }{
 	{"will of a device that changes gateways", func(c *comparison) {
-		for _, will := range c.movedWills {
+		for _, will := range movedWills(c.steps, c.gateways) {
 			isWill := func(e event) bool {
 				return e.kind == packet.TypePublish && e.topic == will.topic && e.payload == will.payload
 			}
@@ -133,33 +162,49 @@ var differences = []struct {
 			c.mosquitto[0].result = "rejected"
 		}
 	}},
+	{"loop marker", func(c *comparison) {
+		if len(c.scenario.bridges) < 2 || !slices.Contains(remotes, c.client) {
+			return
+		}
+		for i, e := range c.cistern {
+			c.cistern[i].properties = loopMarker.ReplaceAllString(e.properties, "")
+		}
+	}},
+	{"retained values when a bridge reconnects", func(c *comparison) {
+		if c.step.action == restore {
+			c.removeRepeats()
+		}
+	}},
 	{"QoS out of a bridge", func(c *comparison) {
-		c.each(func(m, got *event) {
-			if c.client == remoteClient && c.mayHaveCrossed(m) && got.qos == 1 {
-				m.qos = 1
-			}
-		})
+		for _, b := range c.scenario.bridges {
+			hasSession := c.client == b.name && !b.has("cleansession true")
+			c.each(func(m, got *event) {
+				if hasSession && c.mayHaveCrossed(m, b) && got.qos == 1 {
+					m.qos = min(m.qos, 1)
+				}
+			})
+		}
 	}},
 	{"properties across a bridge", func(c *comparison) {
-		namesVersion := slices.ContainsFunc(c.scenario.bridge, func(line string) bool { return strings.HasPrefix(line, "bridge_protocol_version") })
-		c.each(func(m, got *event) {
-			if !namesVersion && m.properties == "" && c.mayHaveCrossed(m) {
-				m.properties = got.properties
-			}
-		})
-	}},
-	{"order of different topics", func(c *comparison) {
-		if c.scenario.bridge != nil { // bridged and local topics are in separate streams
-			c.sort(func(e event) string { return e.kind.String() + e.topic })
+		for _, b := range c.scenario.bridges {
+			c.each(func(m, got *event) {
+				if !b.has("bridge_protocol_version") && m.properties == "" && c.mayHaveCrossed(m, b) {
+					m.properties = got.properties
+				}
+			})
 		}
 	}},
 	{overlappingSubscriptions, nil},
 	{changedOptions, nil},
+	{v5BridgeSession, nil},
 }
+
+var loopMarker = regexp.MustCompile(`cistern\.origin=\S+ `)
 
 const (
 	overlappingSubscriptions = "overlapping subscriptions"
 	changedOptions           = "resubscribing with other options"
+	v5BridgeSession          = "session of an MQTT 5 bridge"
 )
 
 // matches reports whether the events are the same, except for the intended differences.

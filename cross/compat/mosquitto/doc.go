@@ -7,6 +7,9 @@
 // Mosquitto" in docs/reference/mqtt.md (see differences_test.go). If the importer reports a difference, the test only
 // requires that Cistern accept no client that Mosquitto rejects.
 //
+// A second kind of script has two bridges. It cuts the link of each, may restart its broker, and publishes at all
+// three brokers in the meantime (see outage_test.go).
+//
 // `.ci/run` runs a few seeds, and `make explore` runs new ones. Both require Mosquitto. To
 // reproduce a failure:
 //

@@ -6,18 +6,20 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"syscall"
 	"testing"
 
 	"cistern/bridge/mqtt/packet"
-	"cistern/gossip/base/await"
+	"cistern/cross/internal/rig"
 	"cistern/gossip/base/retry"
 )
 
 // broker is a Mosquitto, a standalone gateway or a site.
 type broker struct {
-	name   string
-	ports  [][]int // by gateway and listener
-	remote int     // port of the Mosquitto at the remote end of the bridge; 0 without a bridge
+	name    string
+	ports   [][]int            // by gateway and listener
+	remotes map[string]*remote // by the name of the bridge
+	nodes   []*rig.Gateway     // nil for Mosquitto
 }
 
 // outcome holds the events of one step, by client.
@@ -38,18 +40,20 @@ type runner struct {
 	syncs    int
 }
 
-// startRunner connects the observers and waits for the bridge to come up.
+// startRunner connects the observers and waits for the bridges to come up.
 func startRunner(t *testing.T, b *broker, s *scenario, f *files) *runner {
 	r := &runner{t: t, broker: b, scenario: s, files: f, clients: map[string]*client{}, gateways: map[string]int{}}
 	t.Cleanup(r.close)
 	for gateway := range 3 {
 		in := connectParams{host: "127.0.0.1", version: packet.V5, id: observerAt(gateway), user: observer, password: observer}
 		r.observe(in, r.ports[gateway%len(r.ports)][0])
+		r.gateways[in.id] = gateway
 	}
-	if s.bridge != nil {
-		r.observe(connectParams{host: "127.0.0.1", version: packet.V5, id: remoteClient}, b.remote)
-		r.awaitBridge()
+	for name := range b.remotes {
+		r.observeRemote(name)
+		r.awaitBridge(name)
 	}
+	r.crossBridges()
 	for _, c := range r.clients {
 		c.take()
 	}
@@ -62,13 +66,16 @@ func (r *runner) close() {
 	}
 }
 
+// observerOptions is QoS 2 with Retain As Published, so that an observer sees messages as they were published.
+const observerOptions packet.Options = 2 | 1<<3
+
 func (r *runner) observe(in connectParams, port int) {
 	c, result := connect(&listener{}, port, r.files, in)
 	if c == nil {
 		r.t.Fatalf("%s: %s got %s", r.name, in.id, result)
 	}
 	r.clients[in.id] = c
-	r.must(c.subscribe("#", 2), "a SUBACK")
+	r.must(c.subscribe("#", observerOptions), "a SUBACK")
 }
 
 func (r *runner) must(ok bool, what string) {
@@ -86,31 +93,6 @@ func (r *runner) sync(from, topic string) string {
 	return m.payload
 }
 
-// awaitBridge waits until the bridge works in both directions. The remote broker drops inbound messages until
-// the bridge has subscribed.
-func (r *runner) awaitBridge() {
-	for from, direction := range map[string][2]string{observerAt(0): {syncOut, remoteClient}, remoteClient: {syncIn, observerAt(0)}} {
-		to := r.clients[direction[1]]
-		await.True(r.t, func() bool {
-			r.sync(from, direction[0])
-			to.mu.Lock()
-			defer to.mu.Unlock()
-			return to.syncs[direction[0]]
-		}, "the bridge of %s to forward %s", r.name, direction[0])
-	}
-	r.crossBridge()
-}
-
-// crossBridge waits until the bridge has forwarded all earlier messages and any echoes of them.
-func (r *runner) crossBridge() {
-	for range 2 {
-		for _, direction := range [][3]string{{observerAt(0), syncOut, remoteClient}, {remoteClient, syncIn, observerAt(0)}} {
-			payload, to := r.sync(direction[0], direction[1]), r.clients[direction[2]]
-			r.must(to.await(func() bool { return to.syncs[payload] }), "the bridge to forward "+direction[1])
-		}
-	}
-}
-
 // run executes a step and returns its events. Mosquitto is single-threaded, so pinging each client flushes
 // out all of them. A gateway delivers concurrently, so run first waits for as many events as there are in
 // expected. Any extra events then arrive with the ping or in a later step.
@@ -122,8 +104,8 @@ func (r *runner) run(s step, expected outcome) outcome {
 			c.await(func() bool { return len(c.events) >= n }) // on timeout, the comparison reports what is missing
 		}
 	}
-	if r.scenario.bridge != nil && (s.action == publish || s.action == drop) {
-		r.crossBridge()
+	if s.action == publish || s.action == drop || s.action == restore {
+		r.crossBridges()
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.clients)) {
 		c := r.clients[name]
@@ -151,6 +133,16 @@ func (r *runner) act(s step, got outcome) {
 		} else if c != nil {
 			r.clients[s.client], r.gateways[s.client] = c, s.gateway
 		}
+	case s.action == cut:
+		r.remotes[s.client].cut()
+		r.awaitOutage(s.client)
+	case s.action == restart:
+		r.remotes[s.client].Stop(syscall.SIGKILL)
+		r.remotes[s.client].Restart()
+		r.observeRemote(s.client)
+	case s.action == restore:
+		r.remotes[s.client].restore()
+		r.awaitBridge(s.client)
 	case c == nil: // the client was rejected
 	case s.action == leave || s.action == drop:
 		r.must(c.disconnect(s.action == leave), "the connection to close")
@@ -160,7 +152,7 @@ func (r *runner) act(s step, got outcome) {
 		r.must(c.unsubscribe(s.filter), "an UNSUBACK")
 	case s.action == publish:
 		r.must(c.publish(s.messages...), "an acknowledgment")
-		if s.client != remoteClient { // a QoS 0 message is not acknowledged, but it is committed before the next message on its topic
+		if r.remotes[s.client] == nil { // a QoS 0 message is not acknowledged, but it is committed before the next message on its topic
 			r.sync(observerAt(r.gateways[s.client]), s.messages[0].topic)
 		}
 	}

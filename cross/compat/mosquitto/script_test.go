@@ -21,10 +21,12 @@ const (
 	subscribe   action = "subscribe"
 	unsubscribe action = "unsubscribe"
 	publish     action = "publish"
-)
 
-// remoteClient is the name of the client at the remote end of a bridge. It subscribes to all topics.
-const remoteClient = "remote"
+	// These actions apply to the remote broker that step.client names.
+	cut     action = "cut the link"
+	restart action = "restart without sessions and retained messages" // only while the link is cut
+	restore action = "restore the link"
+)
 
 // step is one action by a client. A script runs the next step only after all effects of this one have been
 // observed.
@@ -81,7 +83,7 @@ type device struct {
 	flags     packet.Options // No Local and Retain As Published; never changed (see changedOptions)
 }
 
-// newScript returns random steps for five clients, and for the remote client if there is a bridge.
+// newScript returns random steps for five clients, and for the client of each remote broker.
 func newScript(rng *rand.Rand, s *scenario, length int) (steps []step) {
 	var devices []*device
 	for i, user := range append(slices.Clone(users), "", "") {
@@ -102,8 +104,9 @@ func newScript(rng *rand.Rand, s *scenario, length int) (steps []step) {
 		return m
 	}
 	for len(steps) < length {
-		if s.bridge != nil && oneIn(rng, 6) {
-			steps = append(steps, step{client: remoteClient, action: publish, messages: newBurst(rng, packet.V5, func() message { return newMessage(remoteClient, remoteTopics()) })})
+		if len(s.bridges) > 0 && oneIn(rng, 6) {
+			b := pick(rng, s.bridges...)
+			steps = append(steps, step{client: b.name, action: publish, messages: newBurst(rng, packet.V5, func() message { return newMessage(b.name, remoteTopics()) })})
 			continue
 		}
 		d := pick(rng, devices...)
@@ -114,10 +117,14 @@ func newScript(rng *rand.Rand, s *scenario, length int) (steps []step) {
 			steps = append(steps, step{client: d.params.id, action: join, gateway: rng.IntN(3), params: d.params})
 		}
 	}
-	// Resubscribe to receive all retained messages.
-	steps = append(steps, step{client: observerAt(rng.IntN(3)), action: subscribe, filter: "#", options: 2})
-	if s.bridge != nil {
-		steps = append(steps, step{client: remoteClient, action: subscribe, filter: "#", options: 2})
+	return append(steps, listRetained(rng, s)...)
+}
+
+// listRetained returns steps that resubscribe, to receive all retained messages of each broker.
+func listRetained(rng *rand.Rand, s *scenario) []step {
+	steps := []step{{client: observerAt(rng.IntN(3)), action: subscribe, filter: "#", options: observerOptions}}
+	for _, b := range s.bridges {
+		steps = append(steps, step{client: b.name, action: subscribe, filter: "#", options: observerOptions})
 	}
 	return steps
 }
