@@ -48,6 +48,8 @@ type checkpoint struct {
 	LastAcked ackedRange `msgpack:"last,omitempty"`
 	// Duplicates is the part of the log that the upstream may already have but could not deduplicate, or nil.
 	Duplicates *duplicateRange `msgpack:"dups,omitempty"`
+	// UnknownEnd is the offset after the last record that was reported as unknown, or 0. See flow.onAck.
+	UnknownEnd int64 `msgpack:"unknown,omitempty"`
 }
 
 // flowState is the persistent state of a flow that covers the offsets [From, End). End is 0 for the live

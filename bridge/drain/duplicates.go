@@ -134,5 +134,10 @@ func (a *attempt) reportDuplicateRange(first, next int64) {
 }
 
 func (p *partition) reportDuplicates(first, next int64, reason status.DoubtReason) {
+	if reason == DoubtUnknown {
+		p.mu.Lock()
+		p.unknownEnd = max(p.unknownEnd, next)
+		p.mu.Unlock()
+	}
 	p.d.cfg.OnPossibleDuplicates(status.InDoubtRange{Stream: p.id.Stream, Partition: p.id.Partition, First: first, Last: next - 1, Doubt: reason})
 }

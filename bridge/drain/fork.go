@@ -26,13 +26,15 @@ type fork struct {
 	Omissions []status.Omission `msgpack:"omitted,omitempty"`
 	// IsUnknown is set if the records just below At were resent because no lookup could find them.
 	IsUnknown bool `msgpack:"unknown,omitempty"`
+	// UnknownEnd is that of the checkpoint before the session.
+	UnknownEnd int64 `msgpack:"unknown_end,omitempty"`
 }
 
 // newFork returns the fork for a producer session that has just started. previous is the checkpoint before the
 // session, and end is the offset after the last record of the previous live flow's session. It returns nil if
 // the new live flow also covers records from other sessions.
 func (r *checkpoint) newFork(previous *checkpoint, end int64, log Log) *fork {
-	k := &fork{At: r.Live.From, Abandoned: r.Counts.Abandoned}
+	k := &fork{At: r.Live.From, Abandoned: r.Counts.Abandoned, UnknownEnd: previous.UnknownEnd}
 	if _, earlier := log.EndOffsetForEpoch(r.Live.LogEpoch - 1); earlier > k.At {
 		return nil
 	}
@@ -76,6 +78,7 @@ func (r *checkpoint) undoSession(log Log) {
 	u := *r
 	u.Fork, u.Counts.Abandoned = nil, k.Abandoned
 	u.removeMissing(k.At, 0) // the session's own records
+	u.UnknownEnd = max(min(u.UnknownEnd, k.At), k.UnknownEnd)
 	u.Ledger.truncate(k.At)
 	for _, o := range k.Omissions {
 		u.Ledger.add(o)

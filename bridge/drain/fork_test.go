@@ -60,6 +60,19 @@ func TestShortLeader(t *testing.T) {
 	}
 }
 
+// New records at the same offsets are not unknown, but the original ones still are if they return.
+func TestUnknownEndFollowsLog(t *testing.T) {
+	whole, r := newFakeLog(t, 0, 4), newCheckpoint(0)
+	r.begin(ProducerSession{Seed: 7}, whole)
+	r.UnknownEnd = 40
+	for i, log := range []*fakeLog{whole.prefix(2), whole} {
+		r.begin(ProducerSession{Epoch: int32(i + 1), Seed: 7}, log)
+		if r.UnknownEnd != log.EndOffset() {
+			t.Errorf("got UnknownEnd %d, want %d", r.UnknownEnd, log.EndOffset())
+		}
+	}
+}
+
 // TestReplacedSession has a leader with a short log store and drain different records. A replica that still
 // has the original records must send them under the ID of their own session, whether it is elected or its log
 // is orphaned.

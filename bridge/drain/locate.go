@@ -102,6 +102,9 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (lookupResult, e
 	if err != nil {
 		return found, err
 	}
+	if l.hasReported && !f.d.isCutOff() { // without a quorum, the write would stop the drain
+		f.durable = identity{} // store checkpoint.UnknownEnd before the records are resent
+	}
 	if l.hasReported && d.mayHaveCopy {
 		f.reportUnopened()
 	}
@@ -160,7 +163,7 @@ func (d *Drainer) isCutOff() bool { return d.cfg.CutOff != nil && d.cfg.CutOff()
 // doubtScope returns the records that may have reached the upstream under the given producer ID without this
 // flow's knowledge.
 func (f *flow) doubtScope(producer int64, up Upstream) doubtScope {
-	mayHaveCopy := !f.senders.noCopyAhead && !f.newestCopy.Load()
+	mayHaveCopy := !f.senders.noCopyAhead && f.end > f.resolvedEnd.Load()
 	first := producer != f.senders.lookedUp
 	unsettled := mayHaveCopy && (first || f.senders.wasUnknown)
 	d := doubtScope{end: f.sent, knownSent: f.seqErrors.pending, mayHaveCopy: mayHaveCopy}
@@ -200,6 +203,9 @@ func (f *flow) reportUnopened() {
 
 // onAck updates the flow after an acknowledgment. If the acknowledged record was absent before, no copy
 // of this disk can have gotten further.
+//
+// A record that was ever unknown only seems absent: it may lie before the resent batches, where no scan looks, and
+// the broker may have acknowledged a copy's batch with that offset. It resolves only the flows that were reported.
 func (f *flow) onAck() {
 	f.seqErrors, f.senders.acked = sequenceErrors{}, f.cursor.Producer
 	if f.senders.wasUnknown {
@@ -207,7 +213,13 @@ func (f *flow) onAck() {
 	}
 	f.senders.noCopyAhead = true
 	if f.isStrict() && !f.hasRunAhead {
-		f.newestCopy.Store(true)
+		f.mu.Lock()
+		end := f.unknownEnd
+		f.mu.Unlock()
+		if f.cursor.Position > end {
+			end = math.MaxInt64
+		}
+		f.resolvedEnd.Store(max(end, f.resolvedEnd.Load()))
 	}
 	if f.session.Standalone {
 		f.senders.predecessor = 0 // in a site, the predecessor may still be running

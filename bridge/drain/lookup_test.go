@@ -356,6 +356,94 @@ func TestImageCrashesWhileResending(t *testing.T) {
 	})
 }
 
+// startResend leaves a gateway partway through resending six unknown records of two sessions, which the upstream
+// already has. The first batch is acknowledged and saved, the second is in flight, and five new records wait.
+func (s scenario) startResend() {
+	connect := func() {
+		s.onBroker(func(*broker) { s.current().sink.preferredBytes = 1 }) // so that every gateway sends the same batches
+		s.current().view.limit(-1)
+		s.setUplink(true)
+		for s.deliver() == 0 {
+			s.sleep(time.Second)
+		}
+	}
+	s.setUplink(false)
+	s.boot()
+	s.publish(2)
+	s.publish(2)
+	s.boot()
+	s.publish(2)
+	s.stepImage()
+	s.othersWrite(beyondBudget)
+	connect()
+	s.drain(1)
+	s.stopUntilExpired()
+	s.setUplink(false)
+	s.stepRestoreImage()
+	s.publish(5)
+	connect()
+	s.sleep(SaveInterval)
+}
+
+// An image is taken during a resend. A new leader upstream still knows the next batch and does not store it again, so
+// the image later finds nothing after its anchor. It must look for the newer records all the same.
+func TestImageTakenWhileResending(t *testing.T) {
+	forEachTopology(t, "", func(t *testing.T, s scenario) {
+		s.startResend()
+		s.stepImage()
+		s.onBroker(func(br *broker) { br.truncate(br.end) })
+		if err := s.drainRemaining(); err != nil {
+			t.Fatal(err)
+		}
+		s.sleep(8 * 24 * time.Hour)
+		s.stepExpire()
+		s.onBroker(func(br *broker) { clear(br.entries) }) // leases expire after a week
+		s.stepRestoreImage()
+		s.finish(6, 6)
+	})
+}
+
+// A running gateway stores that records are unknown before it resends them. Without a quorum it can't, and still drains.
+func TestUnknownEndIsStoredBeforeResend(t *testing.T) {
+	for cutOff, want := range map[bool]int64{false: 15, true: 0} {
+		runInBubble(t, fmt.Sprint("cut off: ", cutOff), func(t *testing.T) {
+			s := newScenario(t, false)
+			s.boot()
+			s.drain(10)
+			s.publish(5)
+			s.setUplink(false)
+			s.othersWrite(beyondBudget)
+			s.onBroker(func(br *broker) { clear(br.ids) })
+			if cutOff {
+				s.current().fence()
+			}
+			s.setUplink(true)
+			s.sleep(MaxBackoff)
+			if r, err := decodeCheckpoint(s.siteState.durable); err != nil || r.UnknownEnd != want {
+				t.Errorf("got UnknownEnd %d and error %v, want %d", r.UnknownEnd, err, want)
+			}
+			if s.deliver() == 0 {
+				t.Error("the records were not resent")
+			}
+		})
+	}
+}
+
+// A mere restart during a resend casts no doubt on the newer records, even on a busy topic.
+func TestRestartWhileResending(t *testing.T) {
+	forEachTopology(t, "", func(t *testing.T, s scenario) {
+		s.startResend()
+		s.setUplink(false)
+		s.othersWrite(beyondBudget)
+		s.boot()
+		fetched := s.broker.fetched
+		s.finish(6, 6)
+		if n := s.broker.fetched - fetched; n > 0 {
+			t.Errorf("the lookups have read %d bytes, want none", n)
+		}
+	})
+}
+
 // The upstream is restored from a backup. Since then, the gateway has had more sessions than it keeps
 // producer IDs for.
 func TestUpstreamRestoredAfterManySessions(t *testing.T) {

@@ -42,9 +42,9 @@ type partition struct {
 	resent     atomic.Int64 // batches resent since Run started
 	meter      meter
 	scanned    scanBudget
-	// newestCopy is otherSenders.noCopyAhead for all flows at once. In strict order, it follows from the
-	// oldest flow's value.
-	newestCopy atomic.Bool
+	// resolvedEnd is otherSenders.noCopyAhead for all flows that end at or below this offset. In strict order,
+	// it follows from the oldest flow's value.
+	resolvedEnd atomic.Int64
 	// hasRunAhead is true if the loaded checkpoint has an opened flow after an undrained one, which means
 	// that the order has not always been strict.
 	hasRunAhead bool
@@ -68,6 +68,7 @@ type partition struct {
 	drained    []flowState            // checkpoint.Drained
 	fork       *fork                  // part of the checkpoint
 	lastAcked  ackedRange             // part of the checkpoint
+	unknownEnd int64                  // part of the checkpoint
 	lostFrom   int64                  // first offset lost upstream, until its range is stored; otherwise math.MaxInt64
 	lastCheck  int64                  // Drainer.requestedChecks at the last upstream check; -1 before the first
 	putFailed  bool                   // the last PutSync failed, so the stored checkpoint may be old or new
@@ -98,7 +99,9 @@ func newPartition(d *Drainer, log Log, session ProducerSession) (*partition, err
 	}
 	// Dead-lettered records are old and get a new seed on every retry, so searching for them would often
 	// raise a false alarm.
-	p.newestCopy.Store(session.Private || metadata.IsRetry(id.Stream))
+	if session.Private || metadata.IsRetry(id.Stream) {
+		p.resolvedEnd.Store(math.MaxInt64)
+	}
 	if err := p.load(); err != nil {
 		return nil, fmt.Errorf("drain %s: %w", id, err)
 	}
@@ -119,7 +122,7 @@ func (p *partition) load() error {
 	started := r.begin(p.session, p.log)
 	p.paused, p.counts, p.seeds, p.drained = r.Paused, r.Counts, r.Seeds, r.Drained
 	p.times, p.fork, p.lastAcked, p.duplicates = r.Times, r.Fork, r.LastAcked, r.Duplicates
-	p.filters, p.ledger = r.Filters, r.Ledger
+	p.filters, p.ledger, p.unknownEnd = r.Filters, r.Ledger, r.UnknownEnd
 	p.live = newFlow(p, Live, r.Live)
 	p.live.end = math.MaxInt64
 	p.live.updateView() // the status depends on end
@@ -139,7 +142,7 @@ func (p *partition) load() error {
 // checkpoint returns the partition's current checkpoint. The caller holds p.mu.
 func (p *partition) checkpoint() *checkpoint {
 	r := &checkpoint{Version: checkpointVersion, Seeds: p.seeds, Paused: p.paused, Filters: p.filters, Counts: p.counts, Ledger: p.ledger,
-		Live: p.live.stored, Drained: p.drained, Times: p.times, Fork: p.fork, LastAcked: p.lastAcked, Duplicates: p.duplicates}
+		Live: p.live.stored, Drained: p.drained, Times: p.times, Fork: p.fork, LastAcked: p.lastAcked, Duplicates: p.duplicates, UnknownEnd: p.unknownEnd}
 	for _, f := range p.older {
 		r.Older = append(r.Older, f.stored)
 	}

@@ -74,6 +74,7 @@ func (r *checkpoint) begin(t ProducerSession, log Log) bool {
 	}
 	r.Filters = r.Filters.within(log.StartOffset(), math.MaxInt64)
 	r.Ledger.truncate(at)
+	r.UnknownEnd = min(r.UnknownEnd, at)
 	r.removeMissing(at, log.StartOffset())
 	if log.EndOffset() == 0 {
 		r.Counts = previous.Counts // the log is new: its previous records were orphaned, not lost
