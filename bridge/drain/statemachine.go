@@ -677,8 +677,8 @@ func (a *attempt) run(ctx context.Context) error {
 		return err
 	}
 	defer func() {
-		if a.traits.Unnumbered && a.unsaved > 0 {
-			a.saveLazily() // the next acknowledgment may be hours away, and this upstream can't be asked for the position
+		if a.unsaved > 0 {
+			a.saveLazily() // the next acknowledgment may be hours away, and not every upstream can be asked for the position
 		}
 	}()
 	lingerEnded := a.d.lingerEnded
@@ -694,9 +694,6 @@ func (a *attempt) run(ctx context.Context) error {
 			return errDrained
 		}
 		if a.mustCloseOldSender() {
-			if a.unsaved > 0 {
-				a.save() // there may be no further acknowledgment to trigger a save
-			}
 			return errSenderAge
 		}
 		a.publishState()

@@ -77,7 +77,6 @@ func TestFailedAttemptSavesPosition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := startDrain(t, newFakeLog(t, 0, 1), nil)
 		b.respond(b.sink.take())
-		b.sink.setTraits(Traits{Unnumbered: true})
 		b.log.grow(t, 1)
 		down := errors.New("connection lost")
 		b.sink.setError(down)
