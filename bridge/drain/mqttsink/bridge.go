@@ -267,9 +267,7 @@ func (b *Bridge) restoreRetained(c *conn) {
 		b.restoring = false
 		return
 	}
-	if c.mayRetain(time.Now()) {
-		b.publishRetained(c)
-	}
+	b.publishRetained(c)
 	if b.restoring = c.ctx.Err() != nil; b.restoring {
 		return
 	}
