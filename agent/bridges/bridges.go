@@ -66,7 +66,7 @@ type Site interface {
 	IsStandalone() bool
 	WhileAssigned(ctx context.Context, bridge string, run func(context.Context) error) error
 	GatewayOf(bridge string) string
-	TakeBridge(ctx context.Context, bridge string) error
+	TakeBridge(ctx context.Context, bridge, from string) error
 }
 
 // Retained provides the site's committed retained messages.

@@ -65,10 +65,10 @@ func (b *bridge) standBy(ctx context.Context) error {
 		}
 		isReachable := b.newSource().IsReachable(ctx)
 		downSince = time.Now()
-		if !isReachable || b.isConnected() || b.cfg.Site.GatewayOf(b.Name) != gateway {
+		if !isReachable || b.isConnected() {
 			continue
 		}
-		if b.cfg.Site.TakeBridge(ctx, b.Name) == nil {
+		if b.cfg.Site.TakeBridge(ctx, b.Name, gateway) == nil {
 			b.log.Info("this gateway takes over a bridge, because it can reach the broker", "from", gateway)
 			tookOver = time.Now()
 		}

@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"cistern/agent/config"
+	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
 )
@@ -36,7 +37,7 @@ func (s *Site) WhileAssigned(ctx context.Context, bridge string, run func(contex
 			}
 		})
 		var err error
-		if assigned {
+		if assigned && s.confirmAssignment(unchanged, bridge) {
 			s.log.Info("this gateway runs a bridge now", "bridge", bridge)
 			err = run(unchanged)
 		} else {
@@ -63,6 +64,17 @@ func (s *Site) isAssigned(bridge string) bool {
 	return ok && node == self && isCurrent
 }
 
+// confirmAssignment waits until the quorum agrees that this gateway has a bridge, since the local metadata is stale
+// after a network partition. It returns false if ctx is canceled first.
+func (s *Site) confirmAssignment(ctx context.Context, bridge string) bool {
+	for !s.IsStandalone() && s.TakeBridge(ctx, bridge, s.name) != nil {
+		if retry.Sleep(ctx, checkInterval) != nil {
+			return false
+		}
+	}
+	return true
+}
+
 // GatewayOf returns the name of the gateway that runs a bridge, or "" if none does or the gateway is standalone.
 func (s *Site) GatewayOf(bridge string) string {
 	image := s.Quorum.Image()
@@ -72,14 +84,14 @@ func (s *Site) GatewayOf(bridge string) string {
 	return ""
 }
 
-// TakeBridge assigns a bridge to this gateway. It returns [metadata.ErrNotAllowed] if that is evacuated, and otherwise
-// the errors of Propose.
-func (s *Site) TakeBridge(ctx context.Context, bridge string) error {
+// TakeBridge moves a bridge from the named gateway to this one. It returns [metadata.ErrNotAllowed] if the bridge is no
+// longer there or would move to an evacuated gateway, and otherwise the errors of Propose.
+func (s *Site) TakeBridge(ctx context.Context, bridge, from string) error {
 	self, _ := s.Replicas.Self()
-	if s.Image().Members[self].Evacuated {
+	if from != s.name && s.Image().Members[self].Evacuated {
 		return metadata.ErrNotAllowed
 	}
-	_, err := s.Propose(ctx, metadata.Change{AssignBridge: &metadata.AssignBridge{Bridge: bridge, Node: self}})
+	_, err := s.Propose(ctx, metadata.Change{AssignBridge: &metadata.AssignBridge{Bridge: bridge, Node: self, From: from}})
 	return err
 }
 

@@ -13,6 +13,12 @@ func (d *draft) assignBridge(a *metadata.AssignBridge) metadata.Result {
 		return reject(metadata.ErrInvalid, "%s", err)
 	}
 	current, assigned := d.img.Bridges[a.Bridge]
+	if a.From != "" && (!assigned || d.img.NameOf(current) != a.From) {
+		return reject(metadata.ErrNotAllowed, "%s no longer runs %q", a.From, a.Bridge)
+	}
+	if assigned && current == a.Node {
+		return metadata.Result{}
+	}
 	if a.Node == metadata.NoNode {
 		if assigned {
 			delete(d.bridges(), a.Bridge)
@@ -30,9 +36,7 @@ func (d *draft) assignBridge(a *metadata.AssignBridge) metadata.Result {
 	case !assigned && len(d.img.Bridges) >= MaxBridges:
 		return reject(metadata.ErrNotAllowed, "the site already has %d bridges, which is the maximum", MaxBridges)
 	}
-	if !assigned || current != a.Node {
-		d.bridges()[a.Bridge] = a.Node
-	}
+	d.bridges()[a.Bridge] = a.Node
 	return metadata.Result{}
 }
 

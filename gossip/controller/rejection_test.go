@@ -107,6 +107,7 @@ func TestRejections(t *testing.T) {
 		"cursor: too large":            {drain(s0, p.LeaderEpoch, MaxCursorBytes+1), metadata.ErrInvalid},
 		"bridge: no name":              {metadata.Change{AssignBridge: &metadata.AssignBridge{Node: 1}}, metadata.ErrInvalid},
 		"bridge: unknown gateway":      {metadata.Change{AssignBridge: &metadata.AssignBridge{Bridge: "x", Node: 9}}, metadata.ErrUnknownMember},
+		"bridge: has moved":            {metadata.Change{AssignBridge: &metadata.AssignBridge{Bridge: "x", Node: 1, From: "other"}}, metadata.ErrNotAllowed},
 		"bridge: fenced":               {metadata.Change{AssignBridge: &metadata.AssignBridge{Bridge: "x", Node: 3}}, metadata.ErrIneligibleReplica},
 		"bridge: not configured there": {metadata.Change{AssignBridge: &metadata.AssignBridge{Bridge: "x", Node: 1}}, metadata.ErrIneligibleReplica},
 	} {

@@ -245,6 +245,8 @@ type DismissLosses struct {
 type AssignBridge struct {
 	Bridge string `msgpack:"source"`
 	Node   NodeID `msgpack:"node"`
+	// From, if set, names the gateway that must have the bridge now. Otherwise the result is ErrNotAllowed.
+	From string `msgpack:"from,omitempty"`
 }
 
 // Result is the controller's response to a Change.
