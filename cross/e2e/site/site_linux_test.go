@@ -56,16 +56,21 @@ type Site struct {
 	data           string // the data directory of the first gateway; if "", a temporary one
 	separateUplink bool   // with an UplinkHost
 	noUplink       string // name of a gateway without an uplink
+	noUpstream     bool   // no gateway has an uplink
 	noReports      bool   // status.report is 0
 	joinEarlier    bool   // site.join has only gateways with a lower number
 	listensOnAll   bool   // the MQTT listener is on all addresses
 	rebalanceAfter string // if "", 10s
+	beforeStart    func() // if not nil, it is called once the network exists
 }
 
 // start starts a site of n gateways with the options in s. It returns when all replicas
 // are in sync. Call Close also after an error.
 func (s *Site) start(ctx context.Context, p rig.Binaries, n int) error {
 	err := s.prepare(p)
+	if err == nil && s.beforeStart != nil {
+		s.beforeStart()
+	}
 	for range n {
 		if err == nil {
 			_, err = s.Add(n, s.siteTOML)
@@ -166,7 +171,7 @@ bootstrap_expect = %d
 	}
 	toml += fmt.Sprintf("\n[internal]\nreplace_after = '1m'\nrebalance_after = %q\n%s", cmp.Or(s.rebalanceAfter, "10s"), s.internalTOML)
 	uplink := ""
-	if name != s.noUplink {
+	if name != s.noUplink && !s.noUpstream {
 		uplink, toml = s.Uplink.Address(), s.uplinkTOML+toml
 	}
 	listener := net.JoinHostPort(h.IP, mqttPort)

@@ -1,5 +1,5 @@
 // Package rigtest provides helpers for end-to-end tests: a TestMain with a shared temporary directory, fatal
-// error checks, and contexts with a timeout.
+// error checks, contexts with a timeout, and the far ends of commands and bridges.
 package rigtest
 
 import (
