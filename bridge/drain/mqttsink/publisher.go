@@ -205,8 +205,8 @@ func (p *publisher) countResend(f *inflightMsg, result error, failedTopics map[s
 func (p *publisher) classify(f *inflightMsg, last int64, failure error) error {
 	suspects := &p.conn.sink.suspects
 	reason, kind, exact := p.interpret(f, failure)
-	// A rate limit can hit any record. Sending a later one first as a probe would reorder them needlessly.
-	mayBeThrottled := kind == ambiguous && f.mode == pipelined && p.conn.sink.throttle.isPacing()
+	// A broken link or a rate limit can hit any record. Sending a later one first as a probe would reorder them needlessly.
+	mayBeUnrelated := kind == ambiguous && f.mode == pipelined
 	if exact {
 		mayBeNATS := p.reader == nil && p.conn.version == packet.V311 && retry.HungUp(failure)
 		if mayBeNATS && strings.Contains(f.topic, " ") {
@@ -217,7 +217,7 @@ func (p *publisher) classify(f *inflightMsg, last int64, failure error) error {
 	switch {
 	case kind == temporary:
 		return failure
-	case !exact || mayBeThrottled:
+	case !exact || mayBeUnrelated:
 		suspects.add(p.log, f.offset, last, kind == permanent)
 		return failure
 	case kind == permanent:

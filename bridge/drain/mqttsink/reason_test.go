@@ -182,6 +182,23 @@ func TestConnectionClosed(t *testing.T) {
 	}
 }
 
+// A connection that breaks once with a single record in flight is no reason to send a later record first.
+func TestBrokenConnectionKeepsOrder(t *testing.T) {
+	b := newRejectingBroker(t, func(times int, p *packet.Publish) reply {
+		if times == 1 {
+			return reply{end: true}
+		}
+		return puback(p, packet.Success)
+	})
+	c := b.config()
+	c.Window = 1
+	log := sinktest.NewLog("s", 0).Fill(t, 10, 1)
+	start(t, c, log).AwaitDrained(nil, log)
+	if diff := cmp.Diff(log.Values(), b.values()); diff != "" {
+		t.Errorf("records at the broker (-want +got):\n%s", diff)
+	}
+}
+
 // The broker rejects connections with each CONNACK reason code. The gateway retries, and the status shows the
 // reason.
 func TestConnectionRefused(t *testing.T) {
