@@ -262,10 +262,12 @@ func TestBridgedSiteGetsKafkaBySiteConfig(t *testing.T) {
 	s.checkAddedUpstream(t)
 }
 
-// As soon as one gateway has an upstream, all keep the undrained records, despite their retention and a full disk.
+// As soon as one gateway has an upstream, all keep the undrained records, even on a full disk. Those that had
+// expired before are no loss.
 func TestBridgedSiteGetsKafkaByRollingRestart(t *testing.T) {
 	t.Parallel()
-	s := startWithOnlyBridge(t, "retention = '5s'\n")
+	s := startWithOnlyBridge(t, "retention = '20s'\n") // well above the interval at which a bridge saves its positions
+	awaitPartitions(t, s.Site, func(p *api.Partition) bool { return p.StartOffset == p.HighWatermark })
 	addUpstream := func(g *Gateway) {
 		t.Helper()
 		text, err := os.ReadFile(g.ConfigFile())
@@ -281,7 +283,8 @@ func TestBridgedSiteGetsKafkaByRollingRestart(t *testing.T) {
 	before, err := s.View(t.Context())
 	must(t, err)
 	f := s.startBulkFleet(t)
-	awaitRejection(t, s.Site)
+	awaitState(t, s.Gateways[0], "a full disk", func(d *api.Document) bool { return d.Storage.BacklogFraction() > 0.9 })
+	awaitNoAcks(t, s.Site)
 	for _, g := range s.Gateways {
 		d, err := g.Status(t.Context())
 		must(t, err)

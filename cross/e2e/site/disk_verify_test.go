@@ -42,9 +42,8 @@ func startFillingFleet(t *testing.T, s *Site, homes ...*Gateway) *Fleet {
 	return s.StartFleet(t.Context(), 256, 500*time.Millisecond, devicesStay, homes...)
 }
 
-// awaitRejection waits until the gateway has acknowledged nothing for 3 s, and checks that it reports a
-// problem.
-func awaitRejection(t *testing.T, s *Site) {
+// awaitNoAcks waits until nothing has been acknowledged for 3 s.
+func awaitNoAcks(t *testing.T, s *Site) {
 	t.Helper()
 	last, since := s.Ledger.Tally().Acked, time.Now()
 	await.True(t, func() bool {
@@ -53,6 +52,12 @@ func awaitRejection(t *testing.T, s *Site) {
 		}
 		return time.Since(since) > 3*time.Second
 	}, "the gateway to stop acknowledging messages")
+}
+
+// awaitRejection is awaitNoAcks, and checks that the gateway reports a problem.
+func awaitRejection(t *testing.T, s *Site) {
+	t.Helper()
+	awaitNoAcks(t, s)
 	d, err := s.Gateways[0].Status(t.Context())
 	must(t, err)
 	if api.Healthy(d.Health) {
