@@ -6,7 +6,6 @@
 package bridges
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"iter"
@@ -27,7 +26,6 @@ import (
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/source"
 	"cistern/bridge/record"
-	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
@@ -258,8 +256,8 @@ func (b *bridge) status() api.Bridge {
 		return s
 	}
 	s.Outbound = new(h.out.Status())
-	if u := h.out.Connection(); u.State == status.UplinkDown {
-		s.Error = cmp.Or(u.LastError, s.Error)
+	if connected, failure := h.out.Connection(); !connected {
+		s.Error = failure
 	}
 	return s
 }

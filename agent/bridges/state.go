@@ -10,7 +10,6 @@ import (
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
-	"cistern/bridge/status"
 	"cistern/gossip/base/retry"
 	"cistern/segstore/batch"
 )
@@ -42,7 +41,8 @@ func (b *bridge) isConnected() bool {
 	case h == nil:
 		return false
 	case h.out != nil:
-		return h.out.Connection().State == status.UplinkUp
+		connected, _ := h.out.Connection()
+		return connected
 	default:
 		return h.in.Status().Connected
 	}

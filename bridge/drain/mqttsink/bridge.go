@@ -202,8 +202,16 @@ func (b *Bridge) locate(m *record.Message) (unread, dropped bool) {
 	return m.Offset >= at.Offset, at.Dropped <= m.Offset && m.Offset < outageEnd
 }
 
-// Connection returns the state of the connection.
-func (b *Bridge) Connection() status.Uplink { return b.sink.uplink.Status() }
+// Connection reports whether the bridge is connected, or else why its last attempt has failed. It counts as connected
+// while it restores retained messages, which can take minutes on a slow link.
+func (b *Bridge) Connection() (connected bool, failure string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.connected {
+		return true, ""
+	}
+	return false, b.sink.uplink.Status().LastError
+}
 
 // Status returns the bridge's counters.
 func (b *Bridge) Status() status.BridgeOutbound {

@@ -112,7 +112,7 @@ func runBridge(t *testing.T, broker Config, c BridgeConfig, log *bridgeLog) *Bri
 // appendLive appends records once the bridge is connected, and waits until it has passed them.
 func (b *Bridge) appendLive(t *testing.T, log *bridgeLog, records ...string) {
 	t.Helper()
-	await.True(t, func() bool { return b.Connection().Ups > 0 }, "the connection")
+	await.True(t, func() bool { return b.sink.Uplink().Ups > 0 }, "the connection")
 	appendTo(t, log.Log, records...)
 	await.True(t, func() bool { return b.Positions()[log.Partition()].Offset == log.EndOffset() }, "the end of the log")
 }
