@@ -464,3 +464,35 @@ func TestBridgeReportsDeniedMessage(t *testing.T) {
 		t.Error("the restart has ended the warning")
 	}
 }
+
+// After a route change, a topic has a backlog in two streams. Only its current value is retained at the broker.
+func TestBridgeBacklogInTwoStreams(t *testing.T) {
+	t.Parallel()
+	broker := mosquittotest.Start(t, "").Address
+	remote := connectPeer(t, broker, "#")
+	c := newAgent(t, bridgeConfig(porttest.Reserve(t), "topics = ['#']\n[[stream]]\nname = 'other'")).config
+	for _, stream := range []string{"mqtt", "other"} {
+		c.MQTT.Routes = []record.Route{{Filter: "#", Stream: stream}}
+		a := New(c, "test", testLog(t))
+		stop := run(t, a)
+		connectPeer(t, a.awaitMQTT(t)).publish("a=" + stream + " retained")
+		stop()
+	}
+	c.Bridges[0].URL = "mqtt://" + broker
+	startBridge(t, New(c, "test", testLog(t)))
+	got := []string{await.Value(t, remote.received, "a message"), await.Value(t, remote.received, "a message")}
+	if slices.Sort(got); !slices.Equal(got, []string{"a=mqtt", "a=other retained"}) {
+		t.Errorf("got %q, want only the second value retained", got)
+	}
+}
+
+// As with Mosquitto, a bridge to the gateway itself renames topics, even if its messages are marked.
+func TestBridgeToItself(t *testing.T) {
+	t.Parallel()
+	own := porttest.Reserve(t)
+	startBridge(t, newAgent(t, bridgeConfig(own, "topics = [{ filter = '#', local_prefix = 'a/', remote_prefix = 'b/' }]")+
+		secondBridge(mosquittotest.Start(t, "").Address, "topics = [{ filter = '#', direction = 'in' }]\n[[mqtt.listener]]\naddress = '"+own+"'")))
+	device := connectPeer(t, own, "b/#")
+	device.publish("a/x=1")
+	device.expect("b/x=1")
+}

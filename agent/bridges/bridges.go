@@ -24,7 +24,9 @@ import (
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/mqtt"
 	"cistern/bridge/mqtt/client"
+	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/source"
+	"cistern/bridge/mqtt/topicmap"
 	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
@@ -177,15 +179,15 @@ func (b *bridge) newSink(ctx context.Context, in *source.Source, from positions)
 	}
 	c := mqttsink.BridgeConfig{
 		Name: b.Name, Topics: b.Topics, Omits: []string{b.Name}, CleanSession: b.LocalCleanSession, QueueQoS0: b.cfg.File.MQTT.QueueQoS0,
-		Partitions: b.partitions, Positions: from, Retained: b.retained(), IsRetained: b.isRetained, Limiter: b.limiter,
+		Partitions: b.partitions, Positions: from, Retained: b.retained(), IsRetained: b.isRetained, IsUnrelated: b.isUnrelated, Limiter: b.limiter,
 		OpenLog: func(p metadata.PartitionID) (mqttsink.Log, error) { return b.cfg.Logs.Open(p) },
 	}
 	for _, other := range b.cfg.File.Bridges {
 		if other.Name == b.Name || !b.Topics.MayLoopWith(other.Topics) {
 			continue
 		}
-		broker.Origin = b.Origin // the two brokers may be the same, or connected
-		if other.URL == b.URL {  // MQTT 3.1.1 has no place for the marker
+		broker.Origin = b.Origin.OfBridges() // the two brokers may be the same, or connected
+		if other.URL == b.URL {              // MQTT 3.1.1 has no place for the marker
 			c.Omits = append(c.Omits, other.Name)
 		}
 	}
@@ -196,6 +198,22 @@ func (b *bridge) newSink(ctx context.Context, in *source.Source, from positions)
 // can't give.
 func (b *bridge) partitions() []metadata.PartitionID {
 	return slices.DeleteFunc(b.cfg.Partitions(), func(p metadata.PartitionID) bool { return metadata.IsDownlink(p.Stream) })
+}
+
+// isUnrelated implements mqttsink.BridgeConfig.IsUnrelated. Kafka clients can write any topic to any stream.
+func (b *bridge) isUnrelated(stream string) bool {
+	for _, rule := range b.Topics.Outbound() {
+		for _, route := range b.cfg.File.MQTT.Routes {
+			if route.Stream == stream && packet.Overlap(route.Filter, rule.LocalFilter()) {
+				return false
+			}
+			if topicmap.Covers(route.Filter, rule.LocalFilter()) {
+				break
+			}
+		}
+	}
+	_, isDeclared := b.cfg.File.Stream(stream)
+	return isDeclared && b.cfg.File.Kafka.Address == ""
 }
 
 // retained returns the value for mqttsink.BridgeConfig.Retained.

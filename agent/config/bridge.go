@@ -2,10 +2,13 @@ package config
 
 import (
 	"fmt"
+	"net"
+	"slices"
 	"strings"
 
 	"cistern/bridge/auth/certs"
 	"cistern/bridge/mqtt"
+	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/source"
 	"cistern/bridge/mqtt/topicmap"
@@ -24,6 +27,21 @@ type Bridge struct {
 
 // Sends reports whether the bridge has an outbound rule.
 func (b Bridge) Sends() bool { return len(b.Topics.Outbound()) > 0 }
+
+// feedsItself reports whether the bridge connects to one of the listeners over loopback, with a rule that matches its own output.
+func (b Bridge) feedsItself(listeners []string) bool {
+	broker := client.Config{}
+	if b.TLS.Enabled || broker.SetURL(b.URL) != nil {
+		return false
+	}
+	isLocal := func(host string) bool { return host == "localhost" || host == "127.0.0.1" }
+	host, port, _ := net.SplitHostPort(broker.Address)
+	isOwn := isLocal(host) && slices.ContainsFunc(listeners, func(address string) bool {
+		ownHost, ownPort, _ := net.SplitHostPort(address)
+		return ownPort == port && (isLocal(ownHost) || isWildcard(ownHost))
+	})
+	return isOwn && slices.ContainsFunc(b.Topics, func(r topicmap.Rule) bool { return packet.Overlap(r.LocalFilter(), r.RemoteFilter()) })
+}
 
 // maxBridgeName is the length limit of a bridge's name, in bytes.
 const maxBridgeName = 64
@@ -52,6 +70,8 @@ func (d *document) validateBridges(c *Config) {
 		d.validateFallbacks(path, b.FallbackURLs, b.TLS)
 		d.validateStateTopics(path, b.LocalStateTopic, b.RemoteStateTopic)
 		d.validateTopics(path+".topics", b.Topics)
+		d.require(!b.feedsItself(c.MQTT.Addresses()), path+".url", "correct it, or leave that port to the other broker with listener = [] in [mqtt]",
+			"is %q, where this gateway listens, so messages would loop", b.URL)
 	}
 }
 

@@ -35,6 +35,7 @@ func TestBridgeErrors(t *testing.T) {
 		"half a level":      {bridgeTable + "topics = [{ filter = '#', remote_prefix = 'a' }]", `"a#" is not a topic filter`},
 		"$ on site":         {bridgeTable + "topics = ['$aws/#']", `begins with $ on site`},
 		"shared":            {bridgeTable + "topics = ['$share/a/#']", `is a shared subscription`},
+		"to itself":         {strings.Replace(valid, "//h", "//localhost", 1), `where this gateway listens`},
 		"no rule":           {bridgeTable, `bridge[0].topics: is missing`},
 		"no name":           {strings.Replace(valid, "name", "user", 1), `name is missing`},
 		"no url":            {strings.Replace(valid, "url", "user", 1), `url is missing`},

@@ -122,3 +122,5 @@ func TestBacklogAfterFailover(t *testing.T) {
 	check("the drainer", status.PartitionDrain{Cursor: 2, Lag: 8, LagIsBound: true}, 1, true)
 	check("the drainer, after a lookup has found nothing", status.PartitionDrain{Cursor: 2, Lag: 8}, 8, false)
 }
+
+func (siteWithImage) EffectiveConfig(c metadata.StreamConfig) metadata.StreamConfig { return c }

@@ -14,6 +14,15 @@ import (
 // two sites may have the same name. A nil Origin neither marks nor recognizes any message.
 type Origin func() string
 
+// OfBridges returns the Origin with which bridges mark messages. Only bridges look for it, since one may connect to its
+// own site in order to rename topics.
+func (o Origin) OfBridges() Origin {
+	if o == nil {
+		return nil
+	}
+	return func() string { return o() + " bridges" }
+}
+
 // Mark adds the site's marker to p.
 func (o Origin) Mark(p *packet.Publish) {
 	if o != nil {

@@ -144,7 +144,7 @@ func TestInstallAndUndo(t *testing.T) {
 	}
 }
 
-// The rest of the configuration is kept, including its files and users. A source that reads from the
+// The rest of the configuration is kept, including its files and users. A bridge to the
 // Mosquitto is removed.
 func TestMerge(t *testing.T) {
 	c := newTestHost(t)
@@ -166,13 +166,13 @@ brokers = ["k:9092"]
 `, 0o644)
 	c.put("m/passwd", "both:mosquitto", 0o600)
 	c.put("m/m.conf", "listener 1883\npassword_file passwd\nconnection up\naddress h\ntopic # out\nconnection in\naddress h\nclientid in\ntopic a in\nusername u\npassword p\n", 0o600)
-	m, err := c.merge(c.Path("m/m.conf"), "m.conf:5")
+	m, err := c.merge(c.Path("m/m.conf"))
 	c.must(err)
 	text := m.files[config.MainFile]
 	got, err := config.Parse("merged", text)
 	c.must(err)
-	if s := got.Bridges; len(s) != 2 || s[0].ClientID != "far" || string(m.files[s[1].PasswordFile]) != "p\n" || got.MQTT.Listeners[0].Address != ":1883" ||
-		!strings.Contains(string(text), "# The upstream.\n[uplink.kafka]") || len(m.notes) != 1 || m.notes[0].Kind != mosquitto.Accepted {
+	if s := got.Bridges; len(s) != 3 || s[0].ClientID != "far" || string(m.files[s[2].PasswordFile]) != "p\n" || got.MQTT.Listeners[0].Address != ":1883" ||
+		!strings.Contains(string(text), "# The upstream.\n[uplink.kafka]") || len(m.notes) != 0 {
 		t.Errorf("got the notes %v, and\n%s", m.notes, text)
 	}
 	if name := got.MQTT.PasswordFile; name == "users" || string(m.files[name]) != "both:mosquitto\nown:gateway\n" {

@@ -28,6 +28,8 @@ const (
 	partitionsInterval = time.Second
 	// maxReading is the number of partitions of a bridge that may have records in memory at the same time.
 	maxReading = 4
+	// meteredRestoreInterval is how often unchanged retained messages may be restored over a link with limits.
+	meteredRestoreInterval = time.Hour
 )
 
 // BridgeConfig configures a [Bridge].
@@ -40,12 +42,13 @@ type BridgeConfig struct {
 	CleanSession bool // no message waits for a connection
 	QueueQoS0    bool // QoS 0 messages wait like the others
 
-	Partitions func() []metadata.PartitionID
-	OpenLog    func(metadata.PartitionID) (Log, error) // called again after an error
-	Positions  map[metadata.PartitionID]Position       // a partition without one is read from its start
-	Retained   iter.Seq[*record.Message]               // the site's retained messages for the outbound rules
-	IsRetained func(*record.Message) bool              // whether a message is one of those, and not just equal to one
-	Limiter    *pace.Limiter                           // nil for no limits
+	Partitions  func() []metadata.PartitionID
+	OpenLog     func(metadata.PartitionID) (Log, error) // called again after an error
+	Positions   map[metadata.PartitionID]Position       // a partition without one is read from its start
+	Retained    iter.Seq[*record.Message]               // the site's retained messages for the outbound rules
+	IsRetained  func(*record.Message) bool              // whether a message is one of those, and not just equal to one
+	IsUnrelated func(stream string) bool                // whether the routes keep all outbound topics out of a stream
+	Limiter     *pace.Limiter                           // nil for no limits
 }
 
 // Bridge publishes the messages that match its outbound rules; see "Bridges" in the package documentation.
@@ -55,7 +58,8 @@ type Bridge struct {
 	toRemote, toLocal topicmap.Mapper
 	reading           chan struct{} // semaphore; see maxReading
 	losses            *retry.LogLimiter
-	restoring         bool // a connection closed during restoreRetained; used by one connection at a time
+	restoring         bool      // a connection closed during restoreRetained; used by one connection at a time
+	restoredAll       time.Time // when that last included the unchanged messages
 
 	sent, unqueued, denied, missed atomic.Int64 // see status.BridgeOutbound
 
@@ -107,7 +111,10 @@ func (b *Bridge) startReaders(ctx context.Context, running *sync.WaitGroup) {
 		if !isKnown {
 			at.Dropped = never
 		}
-		r := &logReader{bridge: b, partition: p, log: log, position: at}
+		r := &logReader{bridge: b, partition: p, log: log, position: at, unrelatedFrom: never}
+		if b.cfg.IsUnrelated(p.Stream) {
+			r.unrelatedFrom = log.EndOffset()
+		}
 		b.mu.Lock()
 		r.setConnected(b.connected)
 		b.readers[p] = r
@@ -121,6 +128,12 @@ func (b *Bridge) reader(p metadata.PartitionID) *logReader {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.readers[p]
+}
+
+func (b *Bridge) hasSeveralPartitions() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return len(b.readers) > 1
 }
 
 func (b *Bridge) allReaders() []*logReader {
@@ -137,6 +150,17 @@ func (b *Bridge) setConnected(connected bool) {
 	for _, r := range b.readers {
 		r.setConnected(connected)
 	}
+}
+
+// reserve returns the limiter's reservation for a packet, once it is granted or ctx is canceled.
+func (b *Bridge) reserve(ctx context.Context, c *conn, p *packet.Publish) (r *pace.Reservation, hasWaited bool) {
+	r = b.cfg.Limiter.Reserve(pace.Class{Lane: "bridge " + b.cfg.Name}, p.Size(c.version))
+	if retry.IsReady(r.Granted()) {
+		return r, false
+	}
+	c.flush()
+	b.awaitGrant(ctx, r)
+	return r, true
 }
 
 // awaitGrant waits until the limiter allows a message, or ctx is canceled. A wait for the schedule or for the next day's
@@ -252,14 +276,14 @@ func (b *Bridge) packetFor(c *conn, m *record.Message) (p *packet.Publish, topic
 
 // restorable yields the retained messages to publish on a new connection. The broker may have a newer value for a
 // topic that the bridge also reads, so such a topic is restored only if it has changed during the outage. The same
-// goes for all topics if mayRetain is false, since the broker then has nothing to lose.
-func (b *Bridge) restorable(mayRetain bool) iter.Seq[*record.Message] {
+// goes for all topics unless withUnchanged is set.
+func (b *Bridge) restorable(withUnchanged bool) iter.Seq[*record.Message] {
 	inbound := b.cfg.Topics.Inbound()
 	return func(yield func(*record.Message) bool) {
 		for m := range b.cfg.Retained {
 			isInbound := slices.ContainsFunc(inbound, func(r topicmap.Rule) bool { return packet.Match(r.LocalFilter(), m.Topic) })
 			unread, dropped := b.locate(m)
-			isNeeded := dropped || mayRetain && !isInbound
+			isNeeded := dropped || withUnchanged && !isInbound
 			if isNeeded && !unread && !yield(m) {
 				return
 			}
@@ -277,6 +301,7 @@ func (b *Bridge) restoreRetained(c *conn) {
 	}
 	b.publishRetained(c)
 	if b.restoring = c.ctx.Err() != nil; b.restoring {
+		b.losses.Warn("the connection closed while the bridge resent its retained messages; if this recurs, the broker's log may name one that it refuses")
 		return
 	}
 	for _, r := range b.allReaders() {
@@ -284,7 +309,7 @@ func (b *Bridge) restoreRetained(c *conn) {
 	}
 }
 
-// publishRetained returns once every restorable message has a response, or the connection has closed.
+// publishRetained returns once the broker has read every restorable message, or the connection has closed.
 func (b *Bridge) publishRetained(c *conn) {
 	flights := make(chan *inflightMsg, c.maxInflight)
 	var rejected error
@@ -295,26 +320,39 @@ func (b *Bridge) publishRetained(c *conn) {
 				rejected = fmt.Errorf("topic %.200q: %w", f.topic, rej)
 			}
 			c.window.release(f.credit)
+			f.paced.Lost()
 		}
 	})
 	mayRetain := c.mayRetain(time.Now())
-	for m := range b.restorable(mayRetain) {
+	// A flapping connection must not use up the upstream's budget.
+	withUnchanged := mayRetain && (b.cfg.Limiter == nil || time.Since(b.restoredAll) >= meteredRestoreInterval)
+	if withUnchanged {
+		b.restoredAll = time.Now()
+	}
+	hasQoS0 := false
+	for m := range b.restorable(withUnchanged) {
 		p, topic := b.packetFor(c, m)
 		if p == nil || int64(p.Size(c.version)) > c.maxSize {
 			continue // this was reported for its record
 		}
 		p.Retain = mayRetain
+		hasQoS0 = hasQoS0 || p.QoS == 0
+		paced, _ := b.reserve(c.ctx, c, p)
 		reserved, err := c.window.acquire(c.ctx, p.Size(c.version), false)
-		if err != nil {
+		if err != nil || c.ctx.Err() != nil {
+			paced.Cancel()
 			break
 		}
-		f := &inflightMsg{topic: topic, credit: reserved, result: make(chan error, 1)}
+		f := &inflightMsg{topic: topic, credit: reserved, paced: paced, result: make(chan error, 1)}
 		c.publish(p, f)
 		flights <- f
 	}
 	c.flush()
 	close(flights)
 	wg.Wait()
+	if hasQoS0 {
+		c.awaitRead()
+	}
 	if rejected != nil {
 		b.sink.cfg.Logger.Warn("the broker rejected retained messages that the bridge resent after connecting", "last", rejected)
 	}

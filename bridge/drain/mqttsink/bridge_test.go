@@ -98,6 +98,7 @@ func runBridge(t *testing.T, broker Config, c BridgeConfig, log *bridgeLog) *Bri
 	if c.Retained == nil {
 		c.Retained = func(func(*record.Message) bool) {}
 	}
+	c.IsUnrelated = func(stream string) bool { return stream == "unrelated" }
 	b, err := NewBridge(broker, c)
 	await.NoError(t, err)
 	b.sink.Backoff = retry.Backoff{Min: time.Millisecond, Max: time.Millisecond}
@@ -363,4 +364,49 @@ func TestRefusedBridgeBacksOff(t *testing.T) {
 			t.Errorf("got %d attempts in ten minutes, want 10 to 30", n)
 		}
 	})
+}
+
+// A stream that the routes keep apart can have a gap only in the records from before this config.
+func TestBridgeGapInUnrelatedStream(t *testing.T) {
+	b, _ := newRecordingBroker(t)
+	log := &bridgeLog{Log: logOf(t, "unrelated", "a 0")}
+	log.start.Store(1)
+	bridge := runBridge(t, b.config(), BridgeConfig{Topics: sendAll}, log)
+	bridge.appendLive(t, log, "$omitted 1")
+	log.start.Store(4)
+	bridge.appendLive(t, log, "$omitted 2", "$omitted 3")
+	if got := bridge.Status().Missed; got != 1 {
+		t.Errorf("got %d missed, want 1", got)
+	}
+}
+
+// Retained messages that are resent after a connect neither block the records nor bypass the limits.
+func TestBridgeRestoreIsHarmless(t *testing.T) {
+	for name, closesOn := range map[string]string{"refused": "retained", "flapping and metered": "a"} {
+		t.Run(name, func(t *testing.T) {
+			b, seen := newBroker(t), map[string]int{}
+			b.reply = func(p *packet.Publish) reply {
+				topic := string(p.Topic)
+				seen[topic]++
+				if closes := topic == closesOn && seen["a"] < 2; closes || p.QoS == 0 {
+					return reply{end: closes}
+				}
+				return puback(p, packet.Success)
+			}
+			c := BridgeConfig{Topics: sendAll, Retained: slices.Values([]*record.Message{{Topic: "retained", Payload: make([]byte, 1000)}})}
+			if closesOn == "a" {
+				c.Limiter = pace.New(pace.Config{DailyBytes: 1 << 20})
+				defer c.Limiter.Close()
+			}
+			cfg := b.config()
+			cfg.Retain = true
+			log := &bridgeLog{Log: sinktest.NewLog("s", 0)}
+			runBridge(t, cfg, c, log).appendLive(t, log, "a 0")
+			b.mu.Lock()
+			defer b.mu.Unlock()
+			if charged := c.Limiter == nil || c.Limiter.Status().BytesToday > 1000; seen["retained"] != 1 || !charged {
+				t.Errorf("the retained message was sent %d times, want once; charged: %t", seen["retained"], charged)
+			}
+		})
+	}
 }

@@ -86,6 +86,8 @@ type pings struct {
 	last   int64     // number of the last message before the latest PINGREQ
 	read   int64     // number of the last message that the broker is known to have read
 	readAt time.Time // when that became known
+
+	answered chan struct{} // signaled when open drops to 0; may be nil
 }
 
 // inflightMsg is a record that has been sent or is about to be.
@@ -245,11 +247,23 @@ func (c *conn) handle(h packet.Header, body []byte) error {
 	return fmt.Errorf("%w: unexpected %s", client.ErrProtocol, h.Type)
 }
 
+// awaitRead waits until the broker has read all that was written, or the connection has closed.
+func (c *conn) awaitRead() {
+	read := make(chan struct{}, 1)
+	c.mu.Lock()
+	c.pings.open++
+	c.pings.answered = read
+	c.mu.Unlock()
+	_ = c.send(packet.AppendPingreq(nil)) // an error closes the connection
+	_ = retry.Await(c.ctx, read)
+}
+
 func (c *conn) handlePingresp() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.pings.open == 1 {
 		c.pings.read, c.pings.readAt = c.pings.last, time.Now()
+		retry.Wake(c.pings.answered)
 	}
 	c.pings.open = max(0, c.pings.open-1)
 }

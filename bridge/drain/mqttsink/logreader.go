@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"cistern/bridge/drain"
-	"cistern/bridge/drain/pace"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/topicmap"
 	"cistern/bridge/record"
@@ -59,6 +58,8 @@ type logReader struct {
 	bridge    *Bridge
 	partition metadata.PartitionID
 	log       Log
+	// unrelatedFrom is the offset from which no record can match a rule, or never. Earlier ones may have had other routes.
+	unrelatedFrom int64
 
 	// Owned by the goroutine of run.
 	moved     <-chan struct{}
@@ -253,10 +254,10 @@ func (r *logReader) read(ctx context.Context, from int64, yield func(*queuedReco
 
 var errDeleted = errors.New("retention or a full disk has deleted them")
 
-// reportGap reports that the records in [from, to) are gone, unless the bridge would have dropped them anyway.
+// reportGap reports that the records in [from, to) are gone, unless the bridge would not have sent them anyway.
 func (r *logReader) reportGap(from, to int64, cause error) {
 	b := r.bridge
-	from = max(from, r.counted)
+	from, to = max(from, r.counted), min(to, r.unrelatedFrom)
 	if !slices.ContainsFunc(b.cfg.Topics.Outbound(), func(rule topicmap.Rule) bool { return b.queues(byte(rule.QoS)) }) {
 		_, outageEnd := r.progress()
 		from = max(from, outageEnd)
@@ -313,12 +314,9 @@ func (r *logReader) packetFor(ctx context.Context, c *conn, rec *batch.Record, f
 	if f.topic = topic; p == nil {
 		return nil, errNoRemoteTopic
 	}
-	f.paced = r.bridge.cfg.Limiter.Reserve(pace.Class{Lane: "bridge " + r.bridge.cfg.Name}, p.Size(c.version))
-	if retry.IsReady(f.paced.Granted()) {
-		return p, nil
-	}
-	c.flush()
-	if r.bridge.awaitGrant(ctx, f.paced); r.message(rec) == nil { // it is too old by now
+	var hasWaited bool
+	f.paced, hasWaited = r.bridge.reserve(ctx, c, p)
+	if hasWaited && r.message(rec) == nil { // it is too old by now
 		return nil, nil
 	}
 	return p, nil

@@ -98,14 +98,14 @@ func (p *publisher) shouldRetain(r *queuedRecord, f *inflightMsg) bool {
 	return !f.triesWithoutRetain
 }
 
-// brokerMayBeNewer reports whether a value from the broker may have replaced the record's value locally. Such
-// a value is never sent back, so no later record would correct the broker's retained message. local and
-// remote are the record's topics.
+// brokerMayBeNewer reports whether the broker of a bridge may have a newer value than the record, which no later record
+// of this partition would restore. It may be from another partition's backlog, or from the broker itself, since such
+// a value is never sent back. local and remote are the record's topics.
 func (p *publisher) brokerMayBeNewer(r *queuedRecord, local, remote string) bool {
-	if back, rule := p.reader.bridge.toLocal.Map(remote); rule == nil || back != local {
-		return false
+	back, rule := p.reader.bridge.toLocal.Map(remote)
+	isTwoWay := rule != nil && back == local
+	if _, outageEnd := p.reader.progress(); r.Offset < outageEnd {
+		return isTwoWay || p.reader.bridge.hasSeveralPartitions()
 	}
-	// The receiver only knows what has arrived on this connection.
-	_, outageEnd := p.reader.progress()
-	return r.Offset < outageEnd || p.conn.receiver.HasReceivedRetained(remote)
+	return isTwoWay && p.conn.receiver.HasReceivedRetained(remote)
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"cistern/bridge/mqtt/client"
@@ -54,6 +55,9 @@ type connection struct {
 
 	shared         bool // the sink publishes on this connection
 	isFromUpstream bool // the broker is the upstream
+	// overflowed is set on a shared connection whose window has stayed full. It ignores messages instead of
+	// closing, so that the sink can go on.
+	overflowed atomic.Bool
 
 	// ctx is canceled when the connection closes, with the reason as its cause. No message is added to the
 	// window or appended after that.

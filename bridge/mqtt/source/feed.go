@@ -38,6 +38,9 @@ func (c *connection) handle(m *inbound, invalid error) {
 	if c.ctx.Err() != nil {
 		return // the broker redelivers it on the next connection
 	}
+	if c.overflowed.Load() && m.QoS > 0 {
+		return // likewise
+	}
 	c.state.received.Add(1)
 	canAck := true // it can be acknowledged without being stored
 	switch _, rule := c.toLocal.Map(record.UnsafeString(m.Topic)); {
@@ -62,8 +65,18 @@ func (c *connection) handle(m *inbound, invalid error) {
 	switch err := c.window.put(c.ctx, m, canAck, timeout); {
 	case err == errWindowFull && mayDrop:
 		c.dropQoS0(err)
+	case err == errWindowFull && c.shared && m.QoS > 0:
+		c.overflowed.Store(true)
+		c.endOverflow()
 	case err != nil:
 		c.fail(err) // the broker redelivers this message on the next connection; later ones must not be stored before it
+	}
+}
+
+// endOverflow closes a connection that has ignored messages, once the earlier ones are stored.
+func (c *connection) endOverflow() {
+	if c.overflowed.Load() && c.window.len() == 0 {
+		c.fail(errWindowFull)
 	}
 }
 
@@ -73,7 +86,7 @@ func (c *connection) isOwn(m *inbound) bool {
 	if mayBeEcho {
 		return c.echoes.take(&m.Publish, time.Now())
 	}
-	return c.config.Origin.IsOwn(&m.Publish)
+	return c.config.Origin.IsOwn(&m.Publish) || c.config.Origin.OfBridges().IsOwn(&m.Publish)
 }
 
 // feed appends the messages of the window in order, one at a time.
@@ -183,6 +196,7 @@ func (c *connection) acknowledge(ctx context.Context) {
 		}
 		c.ack(messages)
 		c.window.release(len(messages))
+		c.endOverflow()
 		clear(messages) // frees the payloads
 	}
 }

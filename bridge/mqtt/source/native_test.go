@@ -7,8 +7,10 @@ import (
 	"log/slog"
 	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
@@ -235,6 +237,35 @@ func TestOnlyRulesLetMessagesIn(t *testing.T) {
 		receive("weather/wind", 0)
 		if unmatched := s.Status().Unmatched; delivered != "weather/wind" || unmatched != 8 || acks != 4 {
 			t.Errorf("got %q, %d unmatched and %d acknowledged; want weather/wind, 8 and 4", delivered, unmatched, acks)
+		}
+	})
+}
+
+// While messages can't be stored, a shared connection stays open for the sink. Afterwards it closes, so that the broker
+// redelivers what did not fit.
+func TestSharedConnectionOutlastsFullDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := &fakeAppender{appendErr: ingest.ErrFull}
+		s := New(testConfig, nil, fakeRouter{}, a, slog.New(slog.DiscardHandler))
+		var closed atomic.Bool
+		conn := &client.Conn{Protocol: client.V5, In: packet.NewReader(nil, 0, nil)}
+		r := s.Subscriber(t.Context()).Attach(client.Shared{Conn: conn, Send: func([]byte) error { return nil }, Fail: func(error) { closed.Store(true) }})
+		defer r.Detach(context.Canceled)
+		for id := range uint16(3 * testConfig.Window) {
+			p := packet.Publish{Topic: []byte("plant/a"), QoS: 1, PacketID: id + 1}
+			h, body, err := packet.NewReader(bytes.NewReader(p.AppendTo(nil, packet.V5)), 1000, nil).Next()
+			await.NoError(t, err)
+			await.NoError(t, r.Receive(h, body))
+		}
+		if time.Sleep(time.Minute); closed.Load() {
+			t.Fatal("the connection was closed while the disk was full")
+		}
+		a.mu.Lock()
+		a.appendErr = nil
+		a.mu.Unlock()
+		time.Sleep(time.Minute)
+		if stored := s.Status().Committed; stored != int64(testConfig.Window) || !closed.Load() {
+			t.Errorf("got %d messages, closed: %t; want one window, and then a new connection", stored, closed.Load())
 		}
 	})
 }

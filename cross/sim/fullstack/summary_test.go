@@ -248,3 +248,5 @@ func (d describedSite) Streams() (all []metadata.StreamConfig) {
 	}
 	return all
 }
+
+func (describedSite) EffectiveConfig(c metadata.StreamConfig) metadata.StreamConfig { return c }
