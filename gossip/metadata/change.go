@@ -27,7 +27,7 @@ type Change struct {
 	Elect           *Elect           `msgpack:"elect,omitempty"`
 	Reassign        *Reassign        `msgpack:"reassign,omitempty"`
 	PutDrain        *PutDrain        `msgpack:"put_drain,omitempty"`
-	AssignBridge    *AssignBridge    `msgpack:"assign_source,omitempty"`
+	AssignBridge    *AssignBridge    `msgpack:"assign_bridge,omitempty"`
 	AssignDrain     *AssignDrain     `msgpack:"assign_drain,omitempty"`
 	PutDrains       *PutDrains       `msgpack:"put_drains,omitempty"`
 	PutClock        *PutClock        `msgpack:"put_clock,omitempty"`
@@ -81,7 +81,7 @@ type Register struct {
 	Address          string   `msgpack:"address"`
 	Zone             string   `msgpack:"zone"`
 	Version          string   `msgpack:"version"`
-	Bridges          []string `msgpack:"sources"`
+	Bridges          []string `msgpack:"bridges"`
 	Streams          []string `msgpack:"streams,omitempty"`      // see Member
 	Kafka            string   `msgpack:"kafka,omitempty"`        // see Member
 	BridgesOnly      bool     `msgpack:"bridges_only,omitempty"` // see Member
@@ -243,7 +243,7 @@ type DismissLosses struct {
 
 // AssignBridge assigns the gateway that runs a bridge.
 type AssignBridge struct {
-	Bridge string `msgpack:"source"`
+	Bridge string `msgpack:"bridge"`
 	Node   NodeID `msgpack:"node"`
 	// From, if set, names the gateway that must have the bridge now. Otherwise the result is ErrNotAllowed.
 	From string `msgpack:"from,omitempty"`

@@ -27,7 +27,7 @@ type Member struct {
 	Address string   `msgpack:"address"` // host:port for replication, quorum and admin traffic
 	Zone    string   `msgpack:"zone"`    // a power circuit or building; all gateways with "" are in one zone
 	Version string   `msgpack:"version"`
-	Bridges []string `msgpack:"sources"`           // the names of the bridges in its config
+	Bridges []string `msgpack:"bridges"`           // the names of the bridges in its config
 	Streams []string `msgpack:"streams,omitempty"` // the streams that its config declares
 	Kafka   string   `msgpack:"kafka,omitempty"`   // host:port for Kafka clients; "" if it has no Kafka listener
 

@@ -58,7 +58,7 @@ type imageRecord struct {
 	Members    []metadata.Member       `msgpack:"members"`
 	Streams    []*metadata.StreamState `msgpack:"streams"`
 	Drains     []drainRecord           `msgpack:"drains"`
-	Bridges    []bridgeRecord          `msgpack:"sources"`
+	Bridges    []bridgeRecord          `msgpack:"bridges"`
 	Clocks     []clockRecord           `msgpack:"clocks,omitempty"`
 	Losses     []metadata.Loss         `msgpack:"losses,omitempty"`
 	Generation uint64                  `msgpack:"generation,omitempty"`
