@@ -58,13 +58,13 @@ type logReader struct {
 	bridge    *Bridge
 	partition metadata.PartitionID
 	log       Log
-	// unrelatedFrom is the offset from which no record can match a rule, or never. Earlier ones may have had other routes.
-	unrelatedFrom int64
 
 	// Owned by the goroutine of run.
 	moved     <-chan struct{}
 	isWaiting bool  // skipOmitted has stopped at a message
 	counted   int64 // the records below this offset are not counted again when they are reread
+	// unrelatedFrom is the offset from which no record can match a rule, or never. Earlier ones may have had other routes.
+	unrelatedFrom int64
 
 	mu        sync.Mutex
 	position  Position
@@ -277,6 +277,7 @@ func (r *logReader) message(rec *batch.Record) *record.Message {
 	if rule == nil || !record.IsPublished(rec, topic) || slices.Contains(b.cfg.Omits, record.BridgeOf(rec)) {
 		return nil
 	}
+	r.unrelatedFrom = never // another gateway may have other routes
 	m := record.FromRecord(r.partition, rec, topic)
 	mayBeSent := b.queues(min(byte(rule.QoS), m.QoS)) || r.isFresh(m)
 	if mayBeSent && !m.Expired(time.Now()) {
