@@ -83,9 +83,13 @@ func (r *checkpoint) undoSession(log Log) {
 	for _, o := range k.Omissions {
 		u.Ledger.add(o)
 	}
-	if k.hidesSentRecords(u.ranges()) {
+	end := earlier
+	if len(k.Flows) > 0 {
 		rest := k.Flows[0] // log may contain only part of it
-		u.Duplicates = u.Duplicates.with(&duplicateRange{From: k.At, To: max(cmp.Or(rest.End, earlier), rest.Position), Doubt: DoubtUnknown})
+		end = max(cmp.Or(rest.End, earlier), rest.Position)
+	}
+	if end > k.At && k.hidesSentRecords(u.ranges()) {
+		u.Duplicates = u.Duplicates.with(&duplicateRange{From: k.At, To: end, Doubt: DoubtUnknown})
 	}
 	flows := k.join(u.ranges(), r.Live.Target)
 	u.Live, u.Older, u.Drained = flows[len(flows)-1], nil, nil
@@ -106,7 +110,10 @@ func (r *checkpoint) undoSession(log Log) {
 // for the part before the fork, or has resent that part as unknown. Once the parts are joined, no lookup can find
 // what it had sent beyond the fork.
 func (f *fork) hidesSentRecords(below []flowState) bool {
-	if len(below) == 0 || len(f.Flows) == 0 {
+	if len(f.Flows) == 0 {
+		return f.IsUnknown // the stored cursor had not passed the fork, but batches in doubt may have
+	}
+	if len(below) == 0 {
 		return false
 	}
 	front, rest := below[len(below)-1], f.Flows[0]

@@ -135,3 +135,21 @@ func TestUnknownRecordsBeyondFork(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// The stored cursor lags, so batches in doubt may extend beyond the end of a short log although the cursor does not.
+func TestForkHidesRecordsInDoubt(t *testing.T) {
+	whole := newFakeLog(t, 0, 6)
+	for batches, want := range map[int]*duplicateRange{6: {From: 40, To: 60, Doubt: DoubtUnknown}, 2: nil} {
+		r := newCheckpoint(0)
+		r.begin(ProducerSession{Seed: 7}, whole)
+		r.Live.Begin(time.Now(), Target{Topic: "t"}, 0)
+		r.Live.InDoubt = true
+
+		r.begin(ProducerSession{Epoch: 1, Seed: 7}, whole.prefix(4))
+		r.Fork = r.Fork.withUnknown(40)
+		r.begin(ProducerSession{Epoch: 2, Seed: 7}, whole.prefix(batches))
+		if !reflect.DeepEqual(r.Duplicates, want) {
+			t.Errorf("%d batches: got possible duplicates %+v, want %+v", batches, r.Duplicates, want)
+		}
+	}
+}
