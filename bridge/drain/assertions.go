@@ -32,7 +32,10 @@ func (p ackedRange) covers(log Log, from, to int64) bool {
 func (f *flow) store() {
 	c := &f.cursor
 	f.stored.Cursor = *c
-	f.stored.Position = min(c.Position, f.end) // the upstream may have more; see checkPosition
+	if c.Position > f.end { // see checkPosition
+		f.stored.Position = f.end
+		f.fork = f.fork.withCursor(f.asRange()) // in the same write, because the anchor is already past the missing records
+	}
 	newer := c.LogEpoch > f.lastAcked.Epoch || c.LogEpoch == f.lastAcked.Epoch && c.Position > f.lastAcked.To
 	if newer && c.IsOpened() && !c.IsUnacknowledged() {
 		f.lastAcked = ackedRange{From: max(f.from, c.Base, c.First), To: c.Position, Epoch: c.LogEpoch, Producer: c.Producer}

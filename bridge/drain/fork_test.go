@@ -153,3 +153,22 @@ func TestForkHidesRecordsInDoubt(t *testing.T) {
 		}
 	}
 }
+
+// A leader with a short log finds more records upstream than it has, and crashes right after it has saved the cursor.
+func TestPositionBeyondForkIsSavedWithCursor(t *testing.T) {
+	whole, r := newFakeLog(t, 0, 6), newCheckpoint(0)
+	r.begin(ProducerSession{Seed: 7}, whole)
+	r.Live.Begin(time.Now(), Target{Topic: "t"}, 0)
+	state := newFakeState(r.encode())
+	d := New(Config{Sink: &fakeSink{}, State: state})
+	if err := d.Add(whole.prefix(4), ProducerSession{Epoch: 1, Seed: 7}); err != nil {
+		t.Fatal(err)
+	}
+	cut := d.partitions[testPartition].older[0]
+	scanResult{next: 50, end: 50}.moveCursor(&cut.cursor)
+	cut.saveLazily()
+
+	if at, err := DrainedOffset(state.Get(StateKey(testPartition)), whole); at != 50 || err != nil {
+		t.Errorf("got the drained offset %d, %v; want 50", at, err)
+	}
+}

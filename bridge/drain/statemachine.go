@@ -543,7 +543,6 @@ func (f *flow) checkPosition(before Cursor) error {
 		f.logger.Warn("the upstream has records that are missing from this log: the disk was restored from an older image, or it lost the end of the log", "first", f.end, "records", n)
 		f.mu.Lock()
 		f.counts.Abandoned.add(oneRange(n), 1)
-		f.fork = f.fork.withCursor(f.asRange()) // another replica may have them
 		f.store()
 		f.cursor.Position = f.end
 		f.mu.Unlock()
