@@ -688,7 +688,7 @@ func TestRetainedCommands(t *testing.T) {
 	a, _ = runWithClock(t, a.config, synced())
 	a.awaitUpstreamTime(t)
 	p := newTestDevice(t, a, "late", "door/set")
-	for _, filter := range []string{"fan/set", "press/set", "lamp/set", "lamp/set"} {
+	for _, filter := range []string{"fan/set", "press/set", "lamp/set"} {
 		p.subscribeTo(filter, 1)
 	}
 	p.expect("stop")
@@ -697,6 +697,7 @@ func TestRetainedCommands(t *testing.T) {
 	} else {
 		p.ack(m, packet.Success)
 	}
+	p.subscribeTo("lamp/set", 1) // not earlier, or it could replace the subscription that still awaits its message
 	p.expect("on")
 	s.expect("on", "delivered late")
 }
