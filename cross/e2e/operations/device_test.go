@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"cistern/agent/api"
 	"cistern/cross/internal/rig"
 )
 
@@ -66,6 +67,20 @@ func (g *gateway) replaceDevice() error {
 	err := g.device.stop()
 	g.device = startDevice(g)
 	return err
+}
+
+// drainAndShutDown holds the device back, since a gateway with a busy device has an empty backlog only by chance.
+func drainAndShutDown(ctx context.Context, g *gateway) error {
+	if err := g.device.stop(); err != nil {
+		return err
+	}
+	if err := g.AwaitStatus(ctx, func(d *api.Document) bool { return d.BacklogTotal().Records == 0 }); err != nil {
+		return err
+	}
+	if err := g.shutDown(); err != nil {
+		return err
+	}
+	return g.replaceDevice()
 }
 
 // awaitRecords waits until n new records are acknowledged. Meanwhile it acts on the warnings of all gateways

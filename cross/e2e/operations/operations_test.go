@@ -103,12 +103,13 @@ func TestRandomOperations(t *testing.T) {
 }
 
 // rareSteps are sequences that the fixed seeds don't cover: a one-node site is restored from before its
-// second gateway joined, the upstream loses the drained records of an orphaned log, and the last in-sync replica has a
-// backlog when its disk is swapped.
+// second gateway joined, the upstream loses the drained records of an orphaned log, the last in-sync replica has a
+// backlog when its disk is swapped, and a disk is erased with a log that its site did not adopt because it was drained.
 const rareSteps = "join-site a x; records 1; save-image a; copy-disk a b; uplink-down; records 60; restore-image a 1; records 60" +
-	"| join-site a x; records 1; save-image a; copy-disk a b; records 60; uplink-down; power-off b; new-address a; restore-image a 1; records 300" +
+	"| join-site a x; records 1; save-image a; copy-disk a b; records 60; uplink-down; power-off b; new-address a; restore-image a 1; records 60" +
 	"| records 20; uplink-down; records 60; back-up-upstream; uplink-up; records 60; join-site a y; restore-upstream; records 60" +
-	"| new-gateway b; new-gateway c; form-site x; uplink-down; records 60; shut-down c; shut-down b; shut-down a; swap-disks a b; start a; start b; start c; records 20"
+	"| new-gateway b; new-gateway c; form-site x; uplink-down; records 60; shut-down c; shut-down b; shut-down a; swap-disks a b; start a; start b; start c; records 20" +
+	"| new-gateway b; records 20; drain b; form-site x; drain b; empty-disk b; start b; records 20"
 
 // TestSteps performs the steps in CISTERN_OPERATIONS_STEPS, like "copy-disk a b; records 20", or else rareSteps. A |
 // separates sequences that run in parallel.
@@ -122,7 +123,11 @@ func TestSteps(t *testing.T) {
 					steps = append(steps, s)
 				}
 			}
-			runSteps(t, steps).report(t)
+			o := runSteps(t, steps)
+			o.report(t)
+			if o.err == nil && len(o.steps) < len(steps) {
+				t.Errorf("only %d of the steps were possible: %s", len(o.steps), script)
+			}
 		})
 	}
 }

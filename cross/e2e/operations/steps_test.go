@@ -16,7 +16,7 @@ const maxGateways = 4
 // operation is one thing that an operator does, or a power cut.
 type operation struct {
 	name        string
-	weight      int                      // the probability is proportional to this
+	weight      int                      // the probability is proportional to this; 0 for TestSteps only
 	description string                   // with %s for each argument
 	choices     func(w *walk) [][]string // possible lists of arguments; nil if the operation is not possible now
 	do          func(ctx context.Context, w *walk, args []string) error
@@ -35,6 +35,7 @@ var operations = []operation{
 	}},
 	{"power-off", 3, "gateway %s loses power", running, each(func(_ context.Context, g *gateway) error { return g.cutPower() })},
 	{"shut-down", 1, "gateway %s is shut down", running, each(func(_ context.Context, g *gateway) error { return g.shutDown() })},
+	{"drain", 0, "gateway %s is shut down once it has no backlog", running, each(drainAndShutDown)},
 	{"start", 6, "gateway %s is started", stopped, each(func(ctx context.Context, g *gateway) error { return g.start(ctx) })},
 	{"copy-disk", 3, "the disk of gateway %s is copied for a new gateway, %s", diskClones, cloneDisk},
 	{"save-image", 3, "an image of the disk of gateway %s is saved", all, each(saveImage)},

@@ -11,10 +11,12 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"testing"
 	"time"
 
 	"cistern/agent/api"
 	"cistern/agent/verify"
+	"cistern/bridge/status"
 	"cistern/cross/internal/fakekafka"
 	"cistern/gossip/metadata"
 )
@@ -199,6 +201,9 @@ func (w *walk) checkVerify(ctx context.Context, upstream []fakekafka.Record, arr
 	if want := len(s.Findings) == 0 && w.areReportsCurrent() && !w.hasSilentGateway(); isComplete != want {
 		err = errors.Join(err, fmt.Errorf("complete up to %s: got %t, want %t", w.finished, isComplete, want))
 	}
+	if logs := w.unaccountedLogs(a); isComplete && len(logs) > 0 {
+		err = errors.Join(err, fmt.Errorf("complete, although nothing accounts for the logs %v", logs))
+	}
 	if err = errors.Join(err, w.checkGapsFound(s.Findings, a, arrived)); err != nil {
 		result, _ := json.Marshal(r)
 		return fmt.Errorf("cistern verify disagrees: %w\n%s\n%s", err, result, w.dump(upstream))
@@ -213,6 +218,9 @@ func (w *walk) isTrue(f verify.Finding, a audit) bool {
 	}
 	if f.Kind == verify.Unknown && strings.Contains(f.Reason, "a copy of its disk") {
 		return a.hasForked(f.Log) || slices.ContainsFunc(w.gateways, func(g *gateway) bool { return g.diskGeneration > 0 })
+	}
+	if f.Kind == verify.Unknown && strings.Contains(f.Reason, "no status report lists this log") {
+		return w.unaccountedLogs(a)[f.Log]
 	}
 	offsets := map[int64]bool{}
 	switch f.Kind {
@@ -235,6 +243,30 @@ func (w *walk) isTrue(f verify.Finding, a audit) bool {
 		}
 	}
 	return f.Records > 0 && int64(len(offsets)) == f.Records
+}
+
+// unaccountedLogs returns the set of logs that have records upstream, but are on no remaining disk and in no report.
+// Nothing says where they ended, so `cistern verify` must call them unknown (docs/guides/verify.md). A log that a gateway
+// still has is not among them: that gateway has to report it.
+func (w *walk) unaccountedLogs(a audit) map[string]bool {
+	logs := map[string]bool{}
+	for id := range a.records {
+		logs[id.log] = true
+	}
+	for id, r := range a.records {
+		for _, at := range w.inventory[r] {
+			isInUse := slices.ContainsFunc(w.gateways, func(g *gateway) bool { return g.topic() == at.disk })
+			if isInUse && at.position() == id.position {
+				delete(logs, id.log)
+			}
+		}
+	}
+	for _, r := range w.reports {
+		for _, ledger := range r.Delivery.Logs {
+			delete(logs, ledger.Log)
+		}
+	}
+	return logs
 }
 
 // hasForked reports whether two branches of a log have the same offset.
@@ -294,4 +326,31 @@ func (w *walk) dump(upstream []fakekafka.Record) string {
 	}
 	_, all, _ := strings.Cut(text.String(), "\n")
 	return all
+}
+
+// A log may be unknown to `cistern verify` only if no gateway could have reported it, and none has.
+func TestUnaccountedLogs(t *testing.T) {
+	const log, erased, inUse = stream + "/0/1", "a0", "a1"
+	for name, c := range map[string]struct {
+		copies         []location
+		isListed, want bool
+	}{
+		"erased":                  {copies: []location{{disk: erased}}, want: true},
+		"message is stored again": {copies: []location{{disk: erased}, {disk: inUse, offset: 7}}, want: true},
+		"a copy remains":          {copies: []location{{disk: erased}, {disk: inUse}}},
+		"a report remains":        {copies: []location{{disk: erased}}, isListed: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := record{erased, 1}
+			report := new(api.Report)
+			if c.isListed {
+				report.Delivery.Logs = []status.Ledger{{Log: log}}
+			}
+			w := walk{oracle: newOracle(), gateways: []*gateway{{id: "a", diskGeneration: 1}}, reports: map[string]*api.Report{"a": report}}
+			w.inventory[r] = c.copies
+			if got := w.unaccountedLogs(audit{records: map[recordID]record{{log: log}: r}})[log]; got != c.want {
+				t.Errorf("the log is unaccounted for: %t, want %t", got, c.want)
+			}
+		})
+	}
 }
