@@ -28,6 +28,7 @@ import (
 	"cistern/bridge/mqtt/source"
 	"cistern/bridge/mqtt/topicmap"
 	"cistern/bridge/record"
+	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
@@ -92,7 +93,8 @@ type bridge struct {
 	running atomic.Pointer[halves] // nil while this gateway does not run the bridge
 }
 
-// halves holds the two directions of a running bridge. out owns the connection, unless it is nil.
+// halves holds the two directions of a running bridge. out owns the connection. It is nil if the bridge only reads,
+// or is waiting for its positions.
 type halves struct {
 	in  *source.Source
 	out *mqttsink.Bridge
@@ -142,8 +144,8 @@ func (b *bridge) run(ctx context.Context) (err error) {
 		m, _ := b.cfg.Retained.Get(topic) // after an error, the broker's value is stored
 		return m, h.out != nil && h.out.IsPending(m)
 	})
+	b.running.Store(&halves{in: h.in})
 	if !b.Sends() {
-		b.running.Store(h)
 		return h.in.Run(ctx)
 	}
 	from, ok := b.awaitPositions(ctx)
@@ -270,7 +272,11 @@ func (b *bridge) status() api.Bridge {
 		s.Inbound = new(h.in.Status())
 		s.Error = s.Inbound.Error
 	}
+	if !b.Sends() {
+		return s
+	}
 	if h.out == nil {
+		s.Outbound = &status.BridgeOutbound{Stalled: "it waits for the site to read or save its position"}
 		return s
 	}
 	s.Outbound = new(h.out.Status())

@@ -94,7 +94,7 @@ var reasonCodes = map[packet.Reason]reasonInfo{
 	packet.TopicNameInvalid:         {permanent, "the broker does not allow such a topic", "check client_id"},
 	packet.PacketIdentifierInUse:    {class: temporary},
 	packet.PacketIdentifierNotFound: {class: temporary},
-	packet.ReceiveMaximumExceeded:   {temporary, "lower window in [uplink.mqtt]", ""},
+	packet.ReceiveMaximumExceeded:   {temporary, "raise the broker's limit of messages in flight or, for an upstream, lower window in [uplink.mqtt]", ""},
 	packet.PacketTooLarge:           {permanent, "raise the broker's message size limit", ""},
 	packet.MessageRateTooHigh:       {temporary, "raise the broker's rate limit for this gateway", ""},
 	packet.QuotaExceeded: {temporary, "raise the broker's quota for this gateway",
