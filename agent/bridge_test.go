@@ -5,14 +5,18 @@ package agent
 import (
 	"crypto/rand"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
 	"cistern/agent/api"
+	"cistern/agent/bridges"
 	"cistern/agent/config"
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/mosquittotest"
@@ -363,25 +367,56 @@ func TestBridgeStartsAtEndOfLog(t *testing.T) {
 func TestBridgeUsesUplink(t *testing.T) {
 	t.Parallel()
 	broker := mosquittotest.Start(t, "").Address
-	both := bridgeConfig(broker, "topics = ['far']") + secondBridge(broker, "on_site = true\ntopics = ['near']")
-	a := newAgent(t, both+fmt.Sprintf("[uplink.proxy]\nurl = 'http://%s'", porttest.Reserve(t)))
+	near := secondBridge(broker, "on_site = true\ntopics = ['near']")
+	a := newAgent(t, bridgeConfig(broker, "topics = ['far']")+near+fmt.Sprintf("[uplink.proxy]\nurl = 'http://%s'", porttest.Reserve(t)))
 	stop := run(t, a)
 	a.awaitMQTT(t)
 	await.True(t, func() bool { s := a.bridges.Status(); return strings.Contains(s[0].Error, "proxy") && s[1].Connected }, "one bridge at the proxy")
 	stop()
 
+	const hidden = "broker.invalid:1883"
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		gateway, _, err := http.NewResponseController(w).Hijack()
+		if err != nil || r.Host != hidden {
+			t.Errorf("the proxy got a request for %s: %v", r.Host, err)
+			return
+		}
+		fmt.Fprint(gateway, "HTTP/1.1 200 OK\r\n\r\n")
+		proxyConn(gateway, broker)
+	}))
+	t.Cleanup(proxy.Close)
 	remote := connectPeer(t, broker, "#")
-	a = newAgent(t, both+"[uplink]\ndaily_bytes = '64KiB'")
+	a = newAgent(t, bridgeConfig(hidden, "topics = ['far']")+near+fmt.Sprintf("[uplink]\ndaily_bytes = '64KiB'\n[uplink.proxy]\nurl = %q", proxy.URL))
 	address, _ := startBridge(t, a)
-	device, large := connectPeer(t, address), strings.Repeat("x", 65_400)
+	device, large := connectPeer(t, address), strings.Repeat("x", 32<<10) // two use up the budget without their packet headers, which are charged later
 	device.publish("near="+large, "other="+large)
 	remote.expect("near=" + large)
-	device.publish("far=" + large)
-	remote.expect("far=" + large)
+	device.publish("far="+large, "far="+large)
+	remote.expect("far="+large, "far="+large)
 	device.publish("far=late")
 	await.True(t, func() bool { return a.hasWarning(api.BridgeDown) }, "the end of the budget")
 	device.publish("near=1")
 	remote.expect("near=1")
+}
+
+// A new bridge that can't find the end of a log says why it does not connect.
+func TestBridgeReportsMissingPosition(t *testing.T) {
+	t.Parallel()
+	a := newAgent(t, "")
+	run(t, a)
+	a.awaitMQTT(t)
+	conf := newAgent(t, bridgeConfig(porttest.Reserve(t), "topics = ['#']")).config
+	offline := func() []metadata.PartitionID { return []metadata.PartitionID{{Stream: "offline"}} }
+	waiting, err := bridges.New(bridges.Config{File: &conf, Credentials: &a.credentials, Uplink: a.upstream, Site: a.site,
+		Table: a.tables.sessions, Logs: a.site.Logs, Partitions: offline, Router: a.router, Records: a.ingest, Logger: a.log})
+	await.NoError(t, err)
+	var running sync.WaitGroup
+	running.Go(func() { waiting.Run(t.Context()) })
+	t.Cleanup(running.Wait)
+	await.True(t, func() bool {
+		out := waiting.Status()[0].Outbound
+		return out != nil && strings.Contains(out.Stalled, "position")
+	}, "the reason")
 }
 
 // With only bridges there is no backlog, but one that an upstream has left behind is kept.
@@ -404,6 +439,50 @@ func TestBridgeWithoutUpstream(t *testing.T) {
 			t.Errorf("step %d: %s is active: %t", i, api.NoUplinkConfigured, got)
 		}
 		stop()
+	}
+}
+
+// The first bridge does not delete records that have waited for an upstream beyond their retention. Neither a short trial nor
+// a pause of the bridge makes the disk fill up.
+func TestBridgeIsAddedToBacklog(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		retention string
+		hasBridge []bool // at each start
+		isKept    bool
+	}{
+		"old backlog":      {"retention = '1s'", []bool{false, true, true}, true},
+		"large backlog":    {"retention_bytes = '1MiB'", []bool{false, true}, true},
+		"recent backlog":   {"", []bool{false, true}, false},
+		"bridge is paused": {"retention = '1s'", []bool{true, false, true}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			bridged := newAgent(t, bridgeConfig(porttest.Reserve(t), "topics = ['#']")+"[[stream]]\nname = 'mqtt'\n"+c.retention).config
+			for i, hasBridge := range c.hasBridge {
+				conf := bridged
+				if !hasBridge {
+					conf.Bridges = nil
+				}
+				a := New(conf, "test", testLog(t))
+				stop := run(t, a)
+				device := connectPeer(t, a.awaitMQTT(t))
+				for range 4 {
+					noise := make([]byte, 400_000)
+					rand.Read(noise)
+					device.publish(fmt.Sprintf("a=%x", noise))
+				}
+				log := a.store.Log(metadata.PartitionID{Stream: metadata.DefaultStream})
+				if !hasBridge && c.retention != "" {
+					await.True(t, log.BacklogExceedsRetention, "a backlog beyond its retention")
+				}
+				a.site.RememberBacklog(true) // rather than wait for watchInterval
+				if isKept := log.Released() == 0; hasBridge && isKept != c.isKept {
+					t.Errorf("start %d: the records are kept for an upstream: %t", i, isKept)
+				}
+				stop()
+			}
+		})
 	}
 }
 

@@ -335,6 +335,16 @@ func tooOld(age int64) dropRule {
 	}
 }
 
+// BacklogExceedsRetention reports whether the log keeps records only because they have not been drained.
+func (l *Log) BacklogExceedsRetention() bool {
+	c, ok := l.store.Stream(l.Partition().Stream)
+	if !ok || !c.Drains() || c.DropUndrained {
+		return false
+	}
+	age, hasBacklog := l.Age(max(l.StartOffset(), l.Released()))
+	return hasBacklog && (exceedsRetentionTime(c, age.Milliseconds()) || l.store.exceedsRetentionBytes(c))
+}
+
 func exceedsRetentionTime(c metadata.StreamConfig, age int64) bool {
 	return c.RetentionTime > 0 && age > c.RetentionTime.Milliseconds()
 }

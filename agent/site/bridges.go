@@ -95,21 +95,43 @@ func (s *Site) TakeBridge(ctx context.Context, bridge, from string) error {
 	return err
 }
 
-// hadUpstreamKey is set in the store's state by RememberUpstream.
-const hadUpstreamKey = "site/had-upstream"
+// backlogKey is the state key under which RememberBacklog saves one of the two values.
+const (
+	backlogKey    = "site/backlog"
+	backlogKept   = "kept" // for good
+	backlogWaived = "waived"
+)
 
-// RememberUpstream records that the gateway has an upstream, if it does. Its backlog is then safe if the upstream is
-// taken out of the config for a while. Don't call it for a config that may be rolled back.
-func (s *Site) RememberUpstream() {
-	if state := s.store.State(); s.config.Uplink.Upstream() != config.UpstreamNone && len(state.Get(hadUpstreamKey)) == 0 {
-		state.Put(hadUpstreamKey, []byte{1})
+// RememberBacklog records whether the gateway keeps a backlog even if its config has only bridges. It does once it has had an
+// upstream, which may be taken out of the config for a while. It also does if its first bridge would delete records that are
+// waiting for one. Don't call it for a config that may be rolled back.
+//
+// Until it admits clients, a new gateway may have the site's old records, but not yet its bridges.
+func (s *Site) RememberBacklog(admitsClients bool) {
+	state := s.store.State()
+	switch saved := string(state.Get(backlogKey)); {
+	case saved == backlogKept:
+	case s.config.Uplink.Upstream() != config.UpstreamNone:
+		state.Put(backlogKey, []byte(backlogKept))
+	case saved == backlogWaived:
+	case s.bridgesOnly:
+		s.log.Info("with a bridge and no upstream, this gateway needs its records only as long as their retention")
+		state.Put(backlogKey, []byte(backlogWaived))
+	case admitsClients && slices.ContainsFunc(s.store.Logs(), s.hasOldBacklog):
+		state.Put(backlogKey, []byte(backlogKept))
 	}
+}
+
+// hasOldBacklog reports whether retention would delete records of a log at once if the gateway had only bridges.
+func (s *Site) hasOldBacklog(log *segstore.Log) bool {
+	_, isDeclared := s.config.Stream(log.Partition().Stream)
+	return isDeclared && log.BacklogExceedsRetention()
 }
 
 // IsBridgesOnly returns metadata.Member.BridgesOnly for a gateway with the given config and store.
 func IsBridgesOnly(c *config.Config, store *segstore.Store) bool {
-	hasUpstream := c.Uplink.Upstream() != config.UpstreamNone || len(store.State().Get(hadUpstreamKey)) > 0
-	return !hasUpstream && slices.ContainsFunc(c.Bridges, config.Bridge.Sends)
+	keepsBacklog := c.Uplink.Upstream() != config.UpstreamNone || string(store.State().Get(backlogKey)) == backlogKept
+	return !keepsBacklog && slices.ContainsFunc(c.Bridges, config.Bridge.Sends)
 }
 
 // needsBacklog reports whether records have to be kept for an upstream. In a site that has only bridges, nothing would

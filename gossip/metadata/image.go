@@ -31,7 +31,7 @@ type Member struct {
 	Streams []string `msgpack:"streams,omitempty"` // the streams that its config declares
 	Kafka   string   `msgpack:"kafka,omitempty"`   // host:port for Kafka clients; "" if it has no Kafka listener
 
-	// BridgesOnly means that it sends messages over bridges, and has never had an upstream to keep them for.
+	// BridgesOnly means that it sends messages over bridges, and does not keep them for an upstream.
 	BridgesOnly bool `msgpack:"bridges_only,omitempty"`
 
 	// StoreID and StoreIncarnation identify the gateway's logs. Each disk has its own StoreID, and
