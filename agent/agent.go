@@ -113,7 +113,7 @@ func New(c config.Config, version string, log *slog.Logger) *Agent {
 // uplinkName returns the uplink's addresses for the log.
 func (a *Agent) uplinkName() string {
 	if a.upstream.Drain == nil {
-		return "none: buffering"
+		return "none"
 	}
 	return strings.Join(a.config.Uplink.Addresses(), " ")
 }

@@ -476,7 +476,12 @@ func TestBridgeIsAddedToBacklog(t *testing.T) {
 				if !hasBridge && c.retention != "" {
 					await.True(t, log.BacklogExceedsRetention, "a backlog beyond its retention")
 				}
-				a.site.RememberBacklog(true) // rather than wait for watchInterval
+				a.site.UpdateBacklogPolicy(true)     // rather than wait for watchInterval
+				effects, err := SideEffects(bridged) // sees only what would survive a crash
+				await.NoError(t, err)
+				if c.isKept && len(effects) > 0 {
+					t.Errorf("after a crash: %s", effects)
+				}
 				if isKept := log.Released() == 0; hasBridge && isKept != c.isKept {
 					t.Errorf("start %d: the records are kept for an upstream: %t", i, isKept)
 				}
@@ -484,6 +489,22 @@ func TestBridgeIsAddedToBacklog(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A gateway without an upstream learns that its site has one, so that the backlog survives the other gateway's disk.
+func TestBridgedGatewayInheritsBacklogPolicy(t *testing.T) {
+	t.Parallel()
+	bridged := newAgent(t, bridgeConfig(porttest.Reserve(t), "topics = ['#']")).config
+	gateways := runTwo(t, func(i int, c *config.Config) {
+		c.Bridges = bridged.Bridges
+		if i == 0 {
+			c.Uplink.Kafka.Brokers = []string{porttest.Reserve(t)}
+		}
+	})
+	await.True(t, func() bool {
+		m, _ := gateways[0].site.Image().Member("g1")
+		return m.Backlog == metadata.BacklogKept
+	}, "g1 to keep the backlog")
 }
 
 // In a two-node site, one gateway connects on behalf of both.

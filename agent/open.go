@@ -79,6 +79,7 @@ func (a *Agent) openSite() (err error) {
 		RejectsForSpace: func() bool { return a.diskQuota.IsLow() && a.diskQuota.IsFull() },
 		ListenerFault:   a.listenerFault,
 		HasSiteConfig:   a.siteConfigDir != nil && a.siteConfigDir.State().Current.HasOptions(),
+		MayRollBack:     a.siteConfigDir != nil && a.siteConfigDir.State().Candidate != nil,
 		RefusesClients:  a.refusesClients.Load,
 		Drain: func() site.DrainState {
 			return site.DrainState{Uplink: a.upstream.UplinkState(), Stopped: a.reporter.IsDrainStopped(), DeadLettered: a.upstream.DeadLettered()}

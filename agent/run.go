@@ -195,7 +195,7 @@ func (a *Agent) watch(ctx context.Context) error {
 	for {
 		a.upstream.Poll()
 		if !a.siteConfig.IsChanging() {
-			a.site.RememberBacklog(a.mqtt.Load() != nil)
+			a.site.UpdateBacklogPolicy(a.mqtt.Load() != nil)
 		}
 		a.retireStreams(ctx)
 		a.auditedFiles.Poll()

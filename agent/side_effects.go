@@ -37,7 +37,7 @@ func sideEffects(store *segstore.Store, streams []metadata.StreamConfig, session
 		case !declared || !c.Drains():
 		case site.IsBridgesOnly(next, store):
 			if stored, ok := store.Stream(c.Name); ok && stored.Drains() && mayHaveRecords(store, was) {
-				effects = append(effects, fmt.Sprintf("with a bridge and no upstream, stream %q keeps its records only as long as its retention. "+
+				effects = append(effects, fmt.Sprintf("with a bridge and no upstream, stream %q keeps its records only as long as its retention and the disk allow. "+
 					"If an upstream needs the older ones, add it first.", was.Name))
 			}
 		case mayHaveLocalRecords(store, was):

@@ -2,13 +2,10 @@ package site
 
 import (
 	"context"
-	"slices"
 	"sync"
 
-	"cistern/agent/config"
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/segstore"
 )
 
 // WhileAssigned calls run whenever the site assigns a bridge to this gateway, until ctx is
@@ -93,57 +90,4 @@ func (s *Site) TakeBridge(ctx context.Context, bridge, from string) error {
 	}
 	_, err := s.Propose(ctx, metadata.Change{AssignBridge: &metadata.AssignBridge{Bridge: bridge, Node: self, From: from}})
 	return err
-}
-
-// backlogKey is the state key under which RememberBacklog saves one of the two values.
-const (
-	backlogKey    = "site/backlog"
-	backlogKept   = "kept" // for good
-	backlogWaived = "waived"
-)
-
-// RememberBacklog records whether the gateway keeps a backlog even if its config has only bridges. It does once it has had an
-// upstream, which may be taken out of the config for a while. It also does if its first bridge would delete records that are
-// waiting for one. Don't call it for a config that may be rolled back.
-//
-// Until it admits clients, a new gateway may have the site's old records, but not yet its bridges.
-func (s *Site) RememberBacklog(admitsClients bool) {
-	state := s.store.State()
-	switch saved := string(state.Get(backlogKey)); {
-	case saved == backlogKept:
-	case s.config.Uplink.Upstream() != config.UpstreamNone:
-		state.Put(backlogKey, []byte(backlogKept))
-	case saved == backlogWaived:
-	case s.bridgesOnly:
-		s.log.Info("with a bridge and no upstream, this gateway needs its records only as long as their retention")
-		state.Put(backlogKey, []byte(backlogWaived))
-	case admitsClients && slices.ContainsFunc(s.store.Logs(), s.hasOldBacklog):
-		state.Put(backlogKey, []byte(backlogKept))
-	}
-}
-
-// hasOldBacklog reports whether retention would delete records of a log at once if the gateway had only bridges.
-func (s *Site) hasOldBacklog(log *segstore.Log) bool {
-	_, isDeclared := s.config.Stream(log.Partition().Stream)
-	return isDeclared && log.BacklogExceedsRetention()
-}
-
-// IsBridgesOnly returns metadata.Member.BridgesOnly for a gateway with the given config and store.
-func IsBridgesOnly(c *config.Config, store *segstore.Store) bool {
-	keepsBacklog := c.Uplink.Upstream() != config.UpstreamNone || string(store.State().Get(backlogKey)) == backlogKept
-	return !keepsBacklog && slices.ContainsFunc(c.Bridges, config.Bridge.Sends)
-}
-
-// needsBacklog reports whether records have to be kept for an upstream. In a site that has only bridges, nothing would
-// ever release them.
-func (s *Site) needsBacklog() bool {
-	if !s.bridgesOnly || s.IsStandalone() {
-		return !s.bridgesOnly
-	}
-	for _, m := range s.Image().Members {
-		if !m.BridgesOnly {
-			return true
-		}
-	}
-	return false
 }

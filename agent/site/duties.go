@@ -205,7 +205,8 @@ func (s *Site) mustRegister() bool {
 	responseLost := isMember && m.Incarnation > r.incarnation && sameStore
 	outdated := changed || fenced || responseLost
 	newlyRefusing := s.cfg.RefusesClients() && !r.refusesClients
-	return ready && (outdated || newlyRefusing)
+	hasNews := newlyRefusing || r.backlog != s.backlogPolicy()
+	return ready && (outdated || hasNews)
 }
 
 // markRemoved records that the site has removed this gateway.
@@ -284,7 +285,8 @@ func (s *Site) register(ctx context.Context) error {
 	}
 	r := metadata.Register{Name: c.Gateway.Name, Address: s.Address, Zone: c.Site.Zone, Version: s.cfg.Version,
 		StoreID: want.storeID, StoreIncarnation: want.storeIncarnation, Unclean: s.isUnclean(), Restored: s.skipped.Load() > 0 && s.isFirstRegistration(),
-		Orphans: s.owner.Orphans, Unreplicated: s.unreplicated(), BridgesOnly: s.bridgesOnly}
+		Orphans: s.owner.Orphans, Unreplicated: s.unreplicated(), Backlog: s.backlogPolicy()}
+	want.backlog = r.Backlog
 	for _, stream := range c.Streams {
 		r.Streams = append(r.Streams, stream.Name)
 	}

@@ -47,6 +47,7 @@ type Config struct {
 	Changing    func() bool  // stream options may temporarily differ from the site's
 
 	HasSiteConfig  bool        // the gateway started with one
+	MayRollBack    bool        // the gateway started with a site config that is not committed yet
 	RefusesClients func() bool // the gateway opens no listeners, because it can't run the site config
 
 	OnInvited     func(to net.Addr)              // see invite.Host.OnSend
@@ -79,7 +80,7 @@ type Site struct {
 	Address string       // address of the site port, for other gateways
 	SaltKey []byte       // see users.Verifier
 
-	bridgesOnly bool // see IsBridgesOnly
+	backlog atomic.Value // the metadata.BacklogPolicy in effect
 
 	cfg      Config
 	config   *config.Config
@@ -129,6 +130,7 @@ type registration struct {
 	node             metadata.NodeID
 	incarnation      uint64 // assigned by the site
 	at               time.Time
+	backlog          metadata.BacklogPolicy
 	refusesClients   bool // see Config.RefusesClients
 }
 
@@ -138,7 +140,7 @@ func Open(c Config) (*Site, error) {
 	s := &Site{cfg: c, config: c.Config, name: c.Config.Gateway.Name, store: c.Store, log: c.Logger,
 		random: rand.Uint64N(1 << 12), probing: map[metadata.NodeID]struct{}{}, exited: map[metadata.NodeID]uint64{}}
 	s.replicaError.Store("")
-	s.bridgesOnly = IsBridgesOnly(c.Config, c.Store)
+	s.openBacklogPolicy()
 	open := s.open
 	if !c.Config.IsSite() {
 		open = s.openStandalone

@@ -37,7 +37,7 @@ func (d *draft) register(r *metadata.Register) metadata.Result {
 	}
 	m.Name, m.Address, m.Zone, m.Version = r.Name, r.Address, r.Zone, r.Version
 	m.Bridges, m.Streams, m.Kafka = slices.Clone(r.Bridges), slices.Clone(r.Streams), r.Kafka
-	m.BridgesOnly = r.BridgesOnly
+	m.Backlog = r.Backlog
 	m.StoreID, m.StoreIncarnation = r.StoreID, r.StoreIncarnation
 	m.Fenced, m.FencedAt = false, 0
 	if newIncarnation || old.Fenced {
@@ -127,7 +127,8 @@ func validateRegister(r *metadata.Register) error {
 	for _, t := range []struct {
 		field, s string
 		required bool
-	}{{"name", r.Name, true}, {"address", r.Address, true}, {"zone", r.Zone, false}, {"version", r.Version, false}, {"store ID", r.StoreID, true}, {"kafka address", r.Kafka, false}} {
+	}{{"name", r.Name, true}, {"address", r.Address, true}, {"zone", r.Zone, false}, {"version", r.Version, false}, {"store ID", r.StoreID, true},
+		{"kafka address", r.Kafka, false}, {"backlog policy", string(r.Backlog), false}} {
 		if err := checkText(t.field, t.s, MaxNameBytes, t.required); err != nil {
 			return err
 		}

@@ -82,9 +82,8 @@ type Register struct {
 	Zone             string   `msgpack:"zone"`
 	Version          string   `msgpack:"version"`
 	Bridges          []string `msgpack:"bridges"`
-	Streams          []string `msgpack:"streams,omitempty"`      // see Member
-	Kafka            string   `msgpack:"kafka,omitempty"`        // see Member
-	BridgesOnly      bool     `msgpack:"bridges_only,omitempty"` // see Member
+	Streams          []string `msgpack:"streams,omitempty"` // see Member
+	Kafka            string   `msgpack:"kafka,omitempty"`   // see Member
 	StoreID          string   `msgpack:"store_id"`
 	StoreIncarnation uint64   `msgpack:"store_incarnation"`
 	// Unclean means that the disk has lost acknowledged records. The gateway leaves every ISR, as it would
@@ -96,8 +95,9 @@ type Register struct {
 	// Orphans lists complete previous logs that the gateway has orphaned and keeps on its disk next to its
 	// current ones, each with the incarnation in which it was orphaned. The gateway drains them itself. Only
 	// the last MaxOrphans are stored.
-	Orphans      []Logs `msgpack:"orphans,omitempty"`
-	Unreplicated int64  `msgpack:"unreplicated,omitempty"` // see Member
+	Orphans      []Logs        `msgpack:"orphans,omitempty"`
+	Unreplicated int64         `msgpack:"unreplicated,omitempty"` // see Member
+	Backlog      BacklogPolicy `msgpack:"backlog,omitempty"`
 }
 
 // MaxOrphans limits Register.Orphans.

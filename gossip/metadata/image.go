@@ -31,8 +31,7 @@ type Member struct {
 	Streams []string `msgpack:"streams,omitempty"` // the streams that its config declares
 	Kafka   string   `msgpack:"kafka,omitempty"`   // host:port for Kafka clients; "" if it has no Kafka listener
 
-	// BridgesOnly means that it sends messages over bridges, and does not keep them for an upstream.
-	BridgesOnly bool `msgpack:"bridges_only,omitempty"`
+	Backlog BacklogPolicy `msgpack:"backlog,omitempty"`
 
 	// StoreID and StoreIncarnation identify the gateway's logs. Each disk has its own StoreID, and
 	// StoreIncarnation increases every time the process starts.
@@ -56,6 +55,17 @@ type Member struct {
 	Evacuated bool  `msgpack:"evacuated"` // an operator has moved its leaderships away; see Evacuate
 	FencedAt  int64 `msgpack:"fenced_at"` // Unix ms on the proposer of the Fence
 }
+
+// BacklogPolicy says whether a gateway needs records to be kept for an upstream. A site keeps them unless all of its
+// gateways waive that.
+type BacklogPolicy string
+
+// The backlog policies.
+const (
+	BacklogUndecided BacklogPolicy = ""       // an upstream may be configured later
+	BacklogKept      BacklogPolicy = "kept"   // for good, even if the config has only bridges
+	BacklogWaived    BacklogPolicy = "waived" // messages leave only over bridges
+)
 
 // Logs identifies the state of all logs on a gateway's disk during one run of its process.
 type Logs struct {

@@ -1,0 +1,112 @@
+package site
+
+import (
+	"slices"
+
+	"cistern/agent/config"
+	"cistern/gossip/base/incident"
+	"cistern/gossip/controller/standalone"
+	"cistern/gossip/metadata"
+	"cistern/segstore"
+)
+
+// In a site that has only bridges, nothing would ever release a backlog, so it keeps none. This file decides whether
+// that is safe. "Without an upstream" in docs/guides/bridges.md has the rules.
+
+// backlogKey is the state key of the gateway's last decided [metadata.BacklogPolicy].
+const backlogKey = "site/backlog"
+
+func savedPolicy(store *segstore.Store) metadata.BacklogPolicy {
+	return metadata.BacklogPolicy(store.State().Get(backlogKey))
+}
+
+// IsBridgesOnly reports whether a gateway with the given store waives its backlog once c is committed.
+func IsBridgesOnly(c *config.Config, store *segstore.Store) bool {
+	keepsBacklog := c.Uplink.Upstream() != config.UpstreamNone || savedPolicy(store) == metadata.BacklogKept
+	return !keepsBacklog && slices.ContainsFunc(c.Bridges, config.Bridge.Sends)
+}
+
+// openBacklogPolicy sets the policy with which the gateway starts.
+func (s *Site) openBacklogPolicy() {
+	policy := savedPolicy(s.store)
+	if policy == metadata.BacklogWaived && !IsBridgesOnly(s.config, s.store) {
+		policy = metadata.BacklogUndecided
+	}
+	s.backlog.Store(policy)
+	if !s.cfg.MayRollBack {
+		s.decideBacklog(false)
+	}
+}
+
+func (s *Site) backlogPolicy() metadata.BacklogPolicy {
+	return s.backlog.Load().(metadata.BacklogPolicy)
+}
+
+// UpdateBacklogPolicy must be called every few seconds, except while the config may be rolled back. Until it admits
+// clients, a new gateway may have the site's old records but not yet its bridges.
+func (s *Site) UpdateBacklogPolicy(admitsClients bool) {
+	before := s.backlogPolicy()
+	hasHadNoBridge := savedPolicy(s.store) == metadata.BacklogUndecided && !IsBridgesOnly(s.config, s.store)
+	protectsOwn := hasHadNoBridge && admitsClients && s.hasExcessBacklog()
+	inherits := membersWith(s.Image(), metadata.BacklogKept) > 0 // the policy has to outlive the disks that have it
+	s.decideBacklog(protectsOwn || inherits)
+	if s.IsStandalone() && s.backlogPolicy() != before {
+		// As on a site, registering applies the stream configs again. After an error, the backlog stays.
+		_ = s.Replicas.Registered(standalone.Node, standalone.Incarnation)
+	}
+}
+
+// decideBacklog sets and saves the policy for a committed config.
+func (s *Site) decideBacklog(mustKeep bool) {
+	var policy metadata.BacklogPolicy
+	switch {
+	case mustKeep || s.config.Uplink.Upstream() != config.UpstreamNone:
+		policy = metadata.BacklogKept
+	case IsBridgesOnly(s.config, s.store):
+		policy = metadata.BacklogWaived
+	default:
+		return
+	}
+	s.backlog.Store(policy)
+	if policy == savedPolicy(s.store) {
+		return
+	}
+	if policy == metadata.BacklogWaived {
+		s.log.Info("with a bridge and no upstream, this gateway needs no backlog")
+	}
+	if err := s.store.State().PutSync(backlogKey, []byte(policy)); err != nil { // an idle gateway has no commit to carry it
+		s.log.Warn("the backlog policy can't be saved yet", incident.TaskFailed.Attr(), "error", err)
+	}
+}
+
+// hasExcessBacklog reports whether waiving the backlog would delete records at once, or soon for lack of space.
+func (s *Site) hasExcessBacklog() bool {
+	if s.cfg.IsDiskLow != nil && s.cfg.IsDiskLow() {
+		return true
+	}
+	return slices.ContainsFunc(s.store.Logs(), func(log *segstore.Log) bool {
+		_, isDeclared := s.config.Stream(log.Partition().Stream)
+		return isDeclared && log.BacklogExceedsRetention()
+	})
+}
+
+func membersWith(image *metadata.Image, policy metadata.BacklogPolicy) (n int) {
+	for _, m := range image.Members {
+		if m.Backlog == policy {
+			n++
+		}
+	}
+	return n
+}
+
+// needsBacklog reports whether records have to be kept for an upstream.
+func (s *Site) needsBacklog() bool {
+	if s.backlogPolicy() != metadata.BacklogWaived {
+		return true
+	}
+	if s.IsStandalone() {
+		return false
+	}
+	image := s.Image()
+	return membersWith(image, metadata.BacklogWaived) < len(image.Members)
+}
