@@ -670,3 +670,33 @@ func TestStaleAndRewoundCursors(t *testing.T) {
 		want("while resending", false, true)
 	})
 }
+
+// The broker does not know the producer, but a new leader lists it, so the flow keeps its ID. Then that one forgets it too.
+func TestProducerIsForgottenRepeatedly(t *testing.T) {
+	for times := 1; times <= 3; times++ {
+		runInBubble(t, fmt.Sprint(times, " new leaders"), func(t *testing.T) {
+			s := newScenario(t, true)
+			s.broker.quirks.rejectsUnknown = true
+			forget := func() {
+				s.onBroker(func(br *broker) { clear(br.ids) })
+				for s.deliver() == 0 {
+					s.sleep(time.Second)
+				}
+			}
+			s.boot()
+			s.drain(10)
+			s.publish(5)
+			for range times {
+				forget()
+				s.onBroker(func(br *broker) { br.truncate(br.end) })
+				s.current().drainer.RetryNow()
+				s.settle()
+			}
+			forget()
+			if p := s.current().drainer.Status().Partitions[0]; times == 1 && p.State != status.DrainRetrying {
+				t.Errorf("got state %s before a new producer ID was tried, want %s", p.State, status.DrainRetrying)
+			}
+			s.finish(0, 0)
+		})
+	}
+}

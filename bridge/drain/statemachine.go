@@ -1244,7 +1244,7 @@ func (r *sequenceErrors) add(position int64, kind ErrorKind) {
 	*r = sequenceErrors{position: position, count: r.count + 1, kind: kind, pending: true}
 }
 
-// newProducerAt returns the error count at which the flow switches to a new producer ID. A single [OutOfSequence]
+// newProducerAt returns the error count from which the flow switches to a new producer ID. A single [OutOfSequence]
 // error is tolerated, because it can result from a race with another drainer.
 func (r *sequenceErrors) newProducerAt() int {
 	if r.kind == UnknownProducer {
@@ -1253,8 +1253,9 @@ func (r *sequenceErrors) newProducerAt() int {
 	return 2
 }
 
-// exhausted reports whether the errors have outlasted both a lookup and a new producer ID.
-func (r *sequenceErrors) exhausted() bool { return r.count > r.newProducerAt() }
+// exhausted reports whether the errors have outlasted two lookups. One is not enough for any kind, since it may have
+// found the producer listed again, and kept its ID.
+func (r *sequenceErrors) exhausted() bool { return r.count > 2 }
 
 // handleSequenceError switches the flow to a new producer ID if the upstream has rejected a sequence number and
 // the lookup did not explain why.
@@ -1266,7 +1267,7 @@ func (f *flow) handleSequenceError(ctx context.Context, l *lookup, found lookupR
 	case c.First > c.Base && !found.hasAcked() && !found.unknown:
 		c.Begin(f.d.cfg.Now(), c.Target, c.UpstreamOffset) // an empty topic accepts only 0 as the first sequence number
 		f.setCursor(c)
-	case r.count == r.newProducerAt():
+	case r.count >= r.newProducerAt():
 		if err := f.replaceProducer(ctx, l, found); err != nil {
 			return err
 		}
