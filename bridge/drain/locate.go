@@ -102,8 +102,8 @@ func (f *flow) continueNumbered(ctx context.Context, l *lookup) (lookupResult, e
 	if err != nil {
 		return found, err
 	}
-	if l.hasReported && !f.d.isCutOff() { // without a quorum, the write would stop the drain
-		f.durable = identity{} // store checkpoint.UnknownEnd before the records are resent
+	if l.hasReported {
+		f.durable = identity{} // store checkpoint.UnknownEnd before the records are resent, even if that must wait for a quorum
 	}
 	if l.hasReported && d.mayHaveCopy {
 		f.reportUnopened()

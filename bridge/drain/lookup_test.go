@@ -403,7 +403,7 @@ func TestImageTakenWhileResending(t *testing.T) {
 	})
 }
 
-// A running gateway stores that records are unknown before it resends them. Without a quorum it can't, and still drains.
+// A running gateway stores that records are unknown before it resends them. Without a quorum it has to wait.
 func TestUnknownEndIsStoredBeforeResend(t *testing.T) {
 	for cutOff, want := range map[bool]int64{false: 15, true: 0} {
 		runInBubble(t, fmt.Sprint("cut off: ", cutOff), func(t *testing.T) {
@@ -422,11 +422,54 @@ func TestUnknownEndIsStoredBeforeResend(t *testing.T) {
 			if r, err := decodeCheckpoint(s.siteState.durable); err != nil || r.UnknownEnd != want {
 				t.Errorf("got UnknownEnd %d and error %v, want %d", r.UnknownEnd, err, want)
 			}
-			if s.deliver() == 0 {
-				t.Error("the records were not resent")
+			if resent := s.deliver() > 0; resent == cutOff {
+				t.Errorf("got resent %t, want %t", resent, !cutOff)
 			}
 		})
 	}
+}
+
+// As in TestImageTakenWhileResending, but a gateway without a quorum is the first to find the records unknown. If it
+// resent some, its successor would continue after them, and never learn that the rest is unknown.
+func TestImageTakenAfterCutOffLookup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScenario(t, false)
+		connect := func() {
+			s.onBroker(func(*broker) { s.gateways[0].sink.preferredBytes = 1 }) // so that every gateway sends the same batches
+			s.setUplink(true)
+			s.sleep(MaxBackoff)
+			s.deliver()
+		}
+		s.setUplink(false)
+		s.boot()
+		for range 4 {
+			s.publish(2)
+		}
+		connect()
+		s.sleep(SaveInterval)
+		s.othersWrite(beyondBudget)
+		s.reject(1 << 30)
+		s.cutAfter(s.current(), func() int { return 3 })
+		s.onBroker(func(br *broker) { clear(br.ids) })
+		s.current().fence()
+		connect()
+		s.setUplink(false)
+		s.endAll()
+
+		s.boot()
+		s.publish(5)
+		connect()
+		s.sleep(SaveInterval)
+		s.stepImage()
+		s.onBroker(func(br *broker) { br.truncate(br.end) })
+		if err := s.drainRemaining(); err != nil {
+			t.Fatal(err)
+		}
+		s.sleep(25 * time.Hour)
+		s.stepExpire()
+		s.stepRestoreImage()
+		s.finish(6, 6)
+	})
 }
 
 // A mere restart during a resend casts no doubt on the newer records, even on a busy topic.
