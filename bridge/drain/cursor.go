@@ -42,7 +42,8 @@ type Cursor struct {
 	UpstreamOffset int64 `msgpack:"up"`
 	Anchored       bool  `msgpack:"anc,omitempty"`
 	// Horizon is an upstream offset that the flow's last batch is known to lie below. It is set when the
-	// upstream has reported the position but not the offset of that batch.
+	// upstream has reported the position but not the offset of that batch. It is unknownOffset if the batch
+	// was not replicated then.
 	Horizon int64 `msgpack:"hor,omitempty"`
 	// Merged is true if the range also covers older records whose producer IDs are no longer stored. See
 	// checkpoint.addDrained.

@@ -144,10 +144,16 @@ func (l *lookup) followProducer(ctx context.Context, f *lookupResult, p Producer
 	if l.end == unknownOffset {
 		return fmt.Errorf("can't determine whether the last records in %s are replicated: the upstream does not report its offsets", l.up.Target)
 	}
-	if position < f.Position || f.UpstreamOffset > l.end { // new batches may get lower offsets than earlier ones had
-		f.UpstreamOffset = l.end
+	added := f.Mask.rank(position) - f.Mask.rank(f.Position)
+	switch {
+	case position < f.Position || f.UpstreamOffset > l.end: // new batches may get lower offsets than earlier ones had
+		f.UpstreamOffset, f.Horizon = l.end, l.end
+	case f.UpstreamOffset+added > l.end: // the broker hides its log end, and has listed unreplicated records
+		f.Horizon = unknownOffset
+	default:
+		f.Horizon = max(f.Horizon, l.end)
 	}
-	f.Position, f.Anchored, f.Horizon = position, false, l.end
+	f.Position, f.Anchored = position, false
 	return nil
 }
 
@@ -245,11 +251,13 @@ func (l *lookup) followLease(ctx context.Context, f *lookupResult, d doubtScope)
 	if err != nil || entry == lease.None {
 		return false, err
 	}
-	if entry.Position <= f.Position {
+	needsScan := !entry.Anchored && !l.cannotIdentifyBatches() // the position may have come from the producer list
+	if entry.Position <= f.Position || needsScan {
 		return true, nil
 	}
 	ahead := f.flowState
 	ahead.Position, ahead.UpstreamOffset, ahead.Anchored = entry.Position, entry.UpstreamOffset, entry.Anchored
+	ahead.Horizon = 0
 	intact, err := l.hasLastAcked(ctx, &ahead)
 	if intact {
 		f.flowState = ahead
@@ -266,7 +274,7 @@ func (l *lookup) leaseFor(ctx context.Context, producer int64) (lease.Entry, err
 
 // hasLastAcked reports whether a flow's acknowledged records can be considered present without a search. That
 // is the case if the upstream serves the last batch at its expected offset. It is also the case if the
-// gateway is unable to check, or if upstream retention has passed that offset, because resending would
+// gateway is unable to check, or if upstream retention has deleted the batch, because resending would
 // otherwise become the rule rather than the exception.
 func (l *lookup) hasLastAcked(ctx context.Context, r *flowState) (bool, error) {
 	if !r.hasAcked() {
@@ -276,10 +284,10 @@ func (l *lookup) hasLastAcked(ctx context.Context, r *flowState) (bool, error) {
 		return false, err
 	}
 	switch {
-	case l.end < r.UpstreamOffset:
+	case l.end < max(r.UpstreamOffset, r.Horizon):
 		return false, nil
-	case r.UpstreamOffset < l.start: // deleted by upstream retention
-		return true, nil
+	case r.UpstreamOffset < l.start:
+		return l.isDeletedByRetention(ctx, r)
 	case !r.Anchored:
 		return l.cannotIdentifyBatches(), nil
 	}
@@ -291,6 +299,21 @@ func (l *lookup) hasLastAcked(ctx context.Context, r *flowState) (bool, error) {
 		l.cannotScan, err = l.hasRecordAt(ctx, r.Mask.sentBefore(r.Position), r.UpstreamOffset-1)
 	}
 	return s.next >= r.Position || r.UpstreamOffset == l.start || l.cannotScan, err
+}
+
+// isDeletedByRetention reports whether upstream retention, which has passed r.UpstreamOffset, explains why there is
+// no trace of the flow's last batch. If the position came from the producer list, that offset is only a lower bound,
+// and a broker that hides its log end may have lost the batch instead.
+func (l *lookup) isDeletedByRetention(ctx context.Context, r *flowState) (bool, error) {
+	if r.Horizon <= l.start || l.cannotIdentifyBatches() {
+		return true, nil
+	}
+	offset := r.Mask.sentBefore(r.Position)
+	if last, ok := l.recordAt(ctx, offset); !ok || l.isRecent(last.earliest) {
+		return false, ctx.Err() // its producer is not known to have expired
+	}
+	_, truncated, err := l.scanFloor(ctx, offset)
+	return truncated, err
 }
 
 // hasRecordAt reports whether the stored record at offset could be the one at upstreamOffset, judging by
@@ -402,6 +425,12 @@ func (l *lookup) searchAfterLoss(ctx context.Context, f *lookupResult, d doubtSc
 	until, pivot := max(f.Position, d.end), min(f.UpstreamOffset, l.end)
 	var before, after scanResult
 	var err error
+	mayBeDeleted := pivot < l.start
+	if mayBeDeleted {
+		if pivot, _, err = l.scanFloor(ctx, f.Mask.sentBefore(f.Position)); err != nil {
+			return err
+		}
+	}
 	backwardFirst := f.Anchored || f.Horizon == f.UpstreamOffset // spend the scan budget first where the batches used to be
 	if backwardFirst {
 		before, err = l.scanBackward(ctx, &f.flowState, pivot)
@@ -420,6 +449,7 @@ func (l *lookup) searchAfterLoss(ctx context.Context, f *lookupResult, d doubtSc
 		s.moveCursor(&f.Cursor)
 		f.intactBelow = f.UpstreamOffset
 	} else {
+		s.hasGaps = s.hasGaps || mayBeDeleted
 		f.rewind(l.firstStored(&f.flowState), l.end)
 	}
 	if f.unknown = l.isPartial(s) && f.Position < until; f.unknown {

@@ -743,3 +743,110 @@ func TestProducerIsForgottenRepeatedly(t *testing.T) {
 		})
 	}
 }
+
+// loseResponses lets the batches in flight arrive and breaks the connection. After meanwhile, the gateway takes its
+// position from the producer list, and goes offline.
+func (s scenario) loseResponses(meanwhile func()) {
+	s.reject(1 << 30)
+	s.cutAfter(s.current(), func() int { return MaxInFlight })
+	meanwhile()
+	s.reject(0)
+	s.sleep(MaxBackoff)
+	s.end(s.current(), false)
+}
+
+// A broker that hides its log end lists a batch and loses it in a failover. Retention has passed the offset at which
+// the flow started, but there are signs that it has not deleted that batch.
+func TestListedBatchIsLost(t *testing.T) {
+	for name, c := range map[string]struct{ othersAhead, offline time.Duration }{
+		"the producer can't have expired": {othersAhead: time.Minute},
+		"older records remain":            {othersAhead: -time.Minute, offline: 25 * time.Hour},
+	} {
+		forEachTopology(t, name, func(t *testing.T, s scenario) {
+			s.broker.quirks.hidesLogEnd = true
+			s.boot()
+			s.publish(5)
+			s.onBroker(func(br *broker) {
+				for range 2 {
+					br.append(brokerBatch{id: -1, bytes: 100, timestamp: time.Now().Add(c.othersAhead).UnixMilli()}, 10)
+				}
+				br.start, br.lagging = 10, true
+			})
+			s.loseResponses(func() {})
+			s.onBroker(func(br *broker) { br.truncate(br.hw) })
+			s.sleep(c.offline)
+			s.finish(0, 5)
+		})
+	}
+	forEachTopology(t, "there was no room below the high watermark", func(t *testing.T, s scenario) {
+		s.broker.quirks.hidesLogEnd = true
+		s.boot()
+		s.drain(10)
+		s.publish(5)
+		s.publish(5)
+		s.loseResponses(func() { s.onBroker(func(br *broker) { br.hw = 15 }) })
+		s.onBroker(func(br *broker) { br.truncate(br.hw) })
+		s.othersWrite(1)
+		s.sleep(8 * 24 * time.Hour)
+		s.stepExpire()
+		s.onBroker(func(br *broker) { br.start = br.end })
+		s.finish(15, 20)
+	})
+	forEachTopology(t, "a lease repeats the listed position", func(t *testing.T, s scenario) {
+		s.broker.quirks.hidesLogEnd, s.broker.lagging = true, true
+		s.broker.producerTTL = time.Minute
+		s.setUplink(false)
+		s.boot()
+		s.onBroker(func(*broker) { s.current().sink.preferredBytes = 1 })
+		s.publish(5)
+		s.publish(5)
+		s.sleep(time.Minute)
+		s.setUplink(true)
+		s.sleep(2 * MaxBackoff) // includes the wait for the lease
+		s.cutAfter(s.current(), func() int { return 1 })
+		s.sleep(time.Minute)
+		s.endAll()
+		s.onBroker(func(br *broker) { br.truncate(br.hw) })
+		s.othersWrite(1)
+		s.onBroker(func(br *broker) { br.start = br.end })
+		s.finish(0, 10)
+	})
+}
+
+// A quiet partition's last position came from Apache Kafka's producer list. Wherever retention stops, nothing is resent.
+func TestListedBatchIsDeletedByRetention(t *testing.T) {
+	const week = 7 * 24 * time.Hour
+	for _, c := range []struct {
+		retention time.Duration
+		others    int // batches of other sites before the listed one, and again after it
+		deleted   int // batches
+	}{
+		{week, 0, 1}, {week, 0, 2}, {time.Hour, 0, 2},
+		{week, 2, 2}, {week, 2, 3}, {week, 2, 4}, {week, 2, 5}, {week, 2, 6}, {time.Hour, 2, 6},
+	} {
+		forEachTopology(t, fmt.Sprintf("%+v", c), func(t *testing.T, s scenario) {
+			s.boot()
+			s.drain(10)
+			s.othersWrite(c.others << 20)
+			s.publish(5)
+			s.loseResponses(func() { s.othersWrite(c.others << 20) })
+			s.sleep(c.retention)
+			s.onBroker(func(br *broker) {
+				br.start = br.log[c.deleted-1].end
+				clear(br.ids)
+			})
+			s.finish(0, 0)
+		})
+	}
+	forEachTopology(t, "the batch remains, far into a busy topic", func(t *testing.T, s scenario) {
+		s.boot()
+		s.drain(10)
+		s.othersWrite(beyondBudget)
+		s.publish(5)
+		s.loseResponses(func() {})
+		s.sleep(25 * time.Hour)
+		s.stepExpire()
+		s.onBroker(func(br *broker) { br.start = br.log[1].end })
+		s.finish(0, 0)
+	})
+}

@@ -37,6 +37,9 @@ type broker struct {
 	reject         int                 // number of upcoming senders that fail to open
 	busy           int                 // number of upcoming batches that get a retriable error
 	sentIDs        sentIDs
+	searchFrom     map[int64]int64 // Cursor.UpstreamOffset at each producer's last lookup
+	dropped        []brokerBatch   // listed while unreplicated, and then lost in a failover
+	untraceable    []recordID      // see markUntraceable
 	brokerLimits   brokerLimits
 	inflation      int // extra bytes that each gateway batch appears to have
 	fetched        int // bytes that lookups have read
@@ -68,6 +71,7 @@ type brokerBatch struct {
 	bytes     int
 	timestamp int64 // the highest one
 	compacted bool  // no longer served
+	listedAt  int64 // the high watermark when a broker that hides its log end first listed it, unreplicated; otherwise 0
 }
 
 // producer is the broker's state for a producer ID.
@@ -165,6 +169,11 @@ func (br *broker) disconnect() {
 // both a restore from a backup and the election of a follower.
 func (br *broker) truncate(to int64) {
 	br.disconnect()
+	for _, a := range br.log {
+		if a.end > max(to, br.hw) && a.listedAt > 0 {
+			br.dropped = append(br.dropped, a)
+		}
+	}
 	br.log = slices.DeleteFunc(br.log, func(a brokerBatch) bool { return a.end > to })
 	br.end, br.ids = 0, map[int64]*producer{}
 	for _, a := range br.log {
@@ -188,10 +197,32 @@ func (br *broker) producers() (all []ProducerState, err error) {
 	if br.quirks.listsNothing {
 		return nil, nil
 	}
+	if br.quirks.hidesLogEnd {
+		br.markUntraceable()
+	}
 	for id, p := range br.ids {
 		all = append(all, ProducerState{ID: id, LastSequence: (p.next - 1) & sequenceMask, LastTimestamp: p.latest})
 	}
 	return all, nil
+}
+
+// markUntraceable runs at each lookup. It notes the unreplicated batches that are being listed, and the records of
+// those that were lost since, if it now looks as if retention had deleted them (upstream-lost-records).
+func (br *broker) markUntraceable() {
+	for i, a := range br.log {
+		hasRoom := a.records != nil && br.searchFrom[a.id]+a.end-a.base <= br.hw
+		if a.end > br.hw && a.listedAt == 0 && hasRoom {
+			br.log[i].listedAt = br.hw
+		}
+	}
+	for _, a := range br.dropped {
+		at := br.brokerLimits.stored[a.records[len(a.records)-1]]
+		mayHaveExpired := time.Since(time.UnixMilli(at)) >= br.producerTTL/2
+		isPassedInTime := mayHaveExpired && br.start > 0 && br.offsetForTime(at) <= br.start
+		if br.ids[a.id] == nil && (a.listedAt <= br.start || isPassedInTime) {
+			br.untraceable = append(br.untraceable, a.records...)
+		}
+	}
 }
 
 // bounds simulates ListOffsets.

@@ -100,6 +100,9 @@ func (s *modelSink) connect(opts OpenOptions) (*modelSender, Upstream, error) {
 
 func (s *modelSink) locate(ctx context.Context, c *Cursor, opts OpenOptions, up Upstream) error {
 	before := c.Position
+	s.c.mu.Lock()
+	s.c.searchFrom[c.Producer] = c.UpstreamOffset
+	s.c.mu.Unlock()
 	err := opts.Locate(ctx, up)
 	s.c.logf("g%d looks up: position %d (was %d), base %d, upstream offset %d, anchored %t: %v", s.number, c.Position, before, c.Base, c.UpstreamOffset, c.Anchored, err)
 	return err

@@ -445,6 +445,12 @@ func (s *simulation) check() error {
 			last[a.id] = r.offset
 		}
 	}
+	untraceable := map[recordID]bool{}
+	for _, r := range s.broker.untraceable {
+		if seen[r] == 0 {
+			s.missing[r], untraceable[r] = true, true
+		}
+	}
 	twice, lost := []recordID{}, []recordID{}
 	for r, n := range seen {
 		s.duplicates += min(1, n-1)
@@ -465,7 +471,7 @@ func (s *simulation) check() error {
 	if s.unknown > 0 && !s.mayBeUnknown() && !s.plan.losses {
 		return fmt.Errorf("%d reports of unknown records, although the lookups could read the whole partition", s.unknown)
 	}
-	return s.checkStrict(seen)
+	return s.checkStrict(seen, int64(len(untraceable)))
 }
 
 // mayBeUnknown reports whether a lookup may be unable to read all that it needs.
@@ -475,7 +481,7 @@ func (s *simulation) mayBeUnknown() bool {
 
 // checkStrict runs the additional checks that hold when there were no elections, image restores or upstream
 // losses: ordering across flows, and the counts of missing records.
-func (s *simulation) checkStrict(seen map[recordID]int) error {
+func (s *simulation) checkStrict(seen map[recordID]int, untraceable int64) error {
 	if s.plan.elections || s.plan.images || s.plan.losses {
 		return nil
 	}
@@ -498,9 +504,9 @@ func (s *simulation) checkStrict(seen map[recordID]int) error {
 	n := r.Counts
 	// The drain starts at the offset where the log started when the cursor was first written.
 	missing, counted := s.log.hw-s.siteState.first-int64(len(seen)), n.Gaps.Records+n.DeadLettered.Records+n.Skipped.Records
-	mayMissListed := s.broker.quirks.hidesLogEnd && s.plan.retention                               // upstream-lost-records
-	tooLow, tooHigh := counted < missing && !mayMissListed, counted > missing && !s.mayBeUnknown() // unknown records count as missing if they are deleted locally
-	if s.plan.filters && s.plan.lags && s.broker.quirks.hidesLogEnd {                              // such a broker loses drained ranges, whose skipped records are counted again
+	mayMissListed := s.broker.quirks.hidesLogEnd && s.plan.retention                                           // upstream-lost-records
+	tooLow, tooHigh := counted+untraceable < missing && !mayMissListed, counted > missing && !s.mayBeUnknown() // unknown records count as missing if they are deleted locally
+	if s.plan.filters && s.plan.lags && s.broker.quirks.hidesLogEnd {                                          // such a broker loses drained ranges, whose skipped records are counted again
 		tooHigh = counted-n.Skipped.Records > missing && !s.mayBeUnknown()
 	}
 	if !s.plan.skips && (tooLow || tooHigh) {
