@@ -221,7 +221,7 @@ func (f *flow) onAck() {
 		}
 		f.resolvedEnd.Store(max(end, f.resolvedEnd.Load()))
 	}
-	if f.session.Standalone {
+	if f.session.Standalone && !f.attemptAt.Before(f.lateUntil) { // the lookup has seen all late requests
 		f.senders.predecessor = 0 // in a site, the predecessor may still be running
 	}
 }

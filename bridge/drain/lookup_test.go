@@ -850,3 +850,23 @@ func TestListedBatchIsDeletedByRetention(t *testing.T) {
 		s.finish(0, 0)
 	})
 }
+
+// Two batches from before a crash arrive after the next lookup. The acknowledgment of the first one's retry does not
+// show that the second is absent.
+func TestLateBatchesStayInDoubt(t *testing.T) {
+	forEachTopology(t, "", func(t *testing.T, s scenario) {
+		s.boot()
+		s.drain(5)
+		s.publish(5)
+		s.publish(5)
+		s.endAll()
+		s.startWithLimit(10)
+		s.deliver()
+		if err := s.current().drainer.Pause(t.Context(), testPartition, true); err != nil { // so that a lookup comes next
+			t.Fatal(err)
+		}
+		s.plan.earlyExpiry = true
+		s.stepBrokerRestart()
+		s.finish(0, 0)
+	})
+}
