@@ -42,7 +42,7 @@ func (r *checkpoint) newFork(previous *checkpoint, end int64, log Log) *fork {
 	switch {
 	case previous.isUnused() && previous.Fork.At == k.At:
 		return previous.Fork
-	case end == k.At && (previous.Live.From >= end || previous.Live.Position > end):
+	case end == k.At && (previous.Live.From >= end || max(previous.Live.Position, previous.Live.Mask.To) > end):
 		k.Flows = slices.DeleteFunc(previous.ranges(), func(f flowState) bool { return f.End <= end })
 		k.Flows, k.Abandoned = append(k.Flows, previous.Live), previous.Counts.Abandoned
 	}
@@ -148,6 +148,9 @@ func (f *fork) join(below []flowState, to Target) []flowState {
 	switch {
 	case cut && n >= 0 && below[n].End == f.At:
 		front := below[n]
+		if front.Producer == rest.Producer && front.Seed == rest.Seed {
+			front.Mask = rest.Mask // a drained range has only a summary
+		}
 		if front.Position < f.At || rest.Position <= f.At || rest.Producer != front.Producer {
 			rest.Cursor, rest.InDoubt = front.Cursor, true
 		}

@@ -172,3 +172,22 @@ func TestPositionBeyondForkIsSavedWithCursor(t *testing.T) {
 		t.Errorf("got the drained offset %d, %v; want 50", at, err)
 	}
 }
+
+// The part of a flow below a fork loses its mask once it is drained. The sequence numbers beyond the fork depend on it.
+func TestForkKeepsMask(t *testing.T) {
+	whole := newFakeLog(t, 0, 6)
+	for _, lastEpoch := range []int32{0, 1} { // the flow is the live one, or a range
+		r := newCheckpoint(0)
+		r.begin(ProducerSession{Seed: 7}, whole)
+		r.Live.Begin(time.Now(), Target{Topic: "t"}, 0)
+		want := mask{From: 36, To: 44, Bits: "\x42"}
+		r.Live.Position, r.Live.InDoubt, r.Live.Mask = 40, true, want
+		r.begin(ProducerSession{Epoch: lastEpoch, Seed: 7}, whole)
+
+		r.begin(ProducerSession{Epoch: 2, Seed: 7}, whole.prefix(4))
+		r.begin(ProducerSession{Epoch: 3, Seed: 7}, whole)
+		if got := r.Older[0].Mask; got != want {
+			t.Errorf("after epoch %d: got mask %+v, want %+v", lastEpoch, got, want)
+		}
+	}
+}
