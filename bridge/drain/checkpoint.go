@@ -22,7 +22,7 @@ const (
 	// MaxDrained is the maximum number of drained ranges. Beyond it, ranges are merged.
 	MaxDrained = 24
 	// maxRanges limits both the undrained ranges that new producer sessions may leave behind and the total
-	// number of ranges.
+	// number of ranges, as far as drained ones can be merged.
 	maxRanges = MaxFlows + MaxDrained
 )
 

@@ -215,7 +215,7 @@ func (r *checkpoint) addRange(f flowState) bool {
 }
 
 // addDrained adds a range to the drained list. If the list gets too long, it merges two neighbors, of which
-// only the newer keeps its producer ID. If no two can be merged, it drops the oldest range.
+// only the newer keeps its producer ID. If no two can be merged, it drops the oldest ranges beyond MaxDrained.
 func (r *checkpoint) addDrained(f flowState) {
 	if f.From >= f.End {
 		return
@@ -229,6 +229,8 @@ func (r *checkpoint) addDrained(f flowState) {
 		i := r.smallestPair(all)
 		if i >= 0 {
 			all[i+1].From, all[i+1].Merged = all[i].From, true
+		} else if len(all) <= MaxDrained {
+			break
 		}
 		all = slices.Delete(all, max(i, 0), max(i, 0)+1)
 	}

@@ -444,3 +444,16 @@ func TestLogStartsOver(t *testing.T) {
 		}
 	})
 }
+
+// Undrained ranges must not displace drained ones that can't be merged, or nobody would notice their loss upstream.
+func TestBacklogKeepsDrainedRanges(t *testing.T) {
+	r := newCheckpoint(0)
+	for i := range int64(maxRanges) {
+		r.addRange(flowState{From: i + 1, End: i + 2, Cursor: NewCursor(i + 1)})
+	}
+	r.addDrained(flowState{From: 0, End: 1})
+	r.addDrained(flowState{From: maxRanges + 1, End: maxRanges + 2})
+	if len(r.Drained) != 2 {
+		t.Errorf("got the drained ranges %+v, want both", r.Drained)
+	}
+}
