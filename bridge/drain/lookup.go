@@ -275,7 +275,7 @@ func (l *lookup) leaseFor(ctx context.Context, producer int64) (lease.Entry, err
 // hasLastAcked reports whether a flow's acknowledged records can be considered present without a search. That
 // is the case if the upstream serves the last batch at its expected offset. It is also the case if the
 // gateway is unable to check, or if upstream retention has deleted the batch, because resending would
-// otherwise become the rule rather than the exception.
+// otherwise become the rule rather than the exception. A batch that was listed while unreplicated always needs a search.
 func (l *lookup) hasLastAcked(ctx context.Context, r *flowState) (bool, error) {
 	if !r.hasAcked() {
 		return true, nil

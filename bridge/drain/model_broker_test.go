@@ -37,9 +37,9 @@ type broker struct {
 	reject         int                 // number of upcoming senders that fail to open
 	busy           int                 // number of upcoming batches that get a retriable error
 	sentIDs        sentIDs
-	searchFrom     map[int64]int64 // Cursor.UpstreamOffset at each producer's last lookup
-	dropped        []brokerBatch   // listed while unreplicated, and then lost in a failover
-	untraceable    []recordID      // see markUntraceable
+	searchFrom     map[int64]int64   // Cursor.UpstreamOffset at each producer's last lookup
+	dropped        []brokerBatch     // listed while unreplicated, and then lost in a failover
+	untraceable    map[recordID]bool // see markUntraceable
 	brokerLimits   brokerLimits
 	inflation      int // extra bytes that each gateway batch appears to have
 	fetched        int // bytes that lookups have read
@@ -170,6 +170,10 @@ func (br *broker) disconnect() {
 func (br *broker) truncate(to int64) {
 	br.disconnect()
 	for _, a := range br.log {
+		for _, r := range a.records { // an earlier loss does not excuse that of a resent record
+			delete(br.untraceable, r)
+			br.dropped = slices.DeleteFunc(br.dropped, func(old brokerBatch) bool { return old.records[len(old.records)-1] == r })
+		}
 		if a.end > max(to, br.hw) && a.listedAt > 0 {
 			br.dropped = append(br.dropped, a)
 		}
@@ -209,9 +213,13 @@ func (br *broker) producers() (all []ProducerState, err error) {
 // markUntraceable runs at each lookup. It notes the unreplicated batches that are being listed, and the records of
 // those that were lost since, if it now looks as if retention had deleted them (upstream-lost-records).
 func (br *broker) markUntraceable() {
+	added := map[int64]int64{} // records by producer
 	for i, a := range br.log {
-		hasRoom := a.records != nil && br.searchFrom[a.id]+a.end-a.base <= br.hw
-		if a.end > br.hw && a.listedAt == 0 && hasRoom {
+		if a.end <= br.hw || a.listedAt > 0 || a.records == nil {
+			continue
+		}
+		added[a.id] += a.end - a.base
+		if hasRoom := br.searchFrom[a.id]+added[a.id] <= br.hw; hasRoom {
 			br.log[i].listedAt = br.hw
 		}
 	}
@@ -220,7 +228,9 @@ func (br *broker) markUntraceable() {
 		mayHaveExpired := time.Since(time.UnixMilli(at)) >= br.producerTTL/2
 		isPassedInTime := mayHaveExpired && br.start > 0 && br.offsetForTime(at) <= br.start
 		if br.ids[a.id] == nil && (a.listedAt <= br.start || isPassedInTime) {
-			br.untraceable = append(br.untraceable, a.records...)
+			for _, r := range a.records {
+				br.untraceable[r] = true
+			}
 		}
 	}
 }

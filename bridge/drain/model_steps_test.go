@@ -24,7 +24,7 @@ func newSimulation(t *testing.T, seed uint64, m mutants) *simulation {
 	w := &simulation{t: t, number: seed, rng: rng, mutants: m, log: &siteLog{}, siteState: &siteState{}, seed: 1,
 		missing: map[recordID]bool{}, reported: map[recordID]bool{}}
 	w.broker = &broker{logf: w.logf, ids: map[int64]*producer{}, poison: map[recordID]string{}, producerTTL: 24 * time.Hour,
-		searchFrom: map[int64]int64{}, unwanted: map[recordID]int32{}, entries: map[string]lease.Entry{}, brokerLimits: newBrokerLimits(rng)}
+		searchFrom: map[int64]int64{}, untraceable: map[recordID]bool{}, unwanted: map[recordID]int32{}, entries: map[string]lease.Entry{}, brokerLimits: newBrokerLimits(rng)}
 	w.order = Order(rng.IntN(2))
 	w.plan, w.broker.quirks = newPlan(rng)
 	w.plan.filters = seed%3 == 2 && m == mutants{} && !w.plan.images // disk-rolled-back: the copies would skip different records

@@ -445,10 +445,11 @@ func (s *simulation) check() error {
 			last[a.id] = r.offset
 		}
 	}
-	untraceable := map[recordID]bool{}
-	for _, r := range s.broker.untraceable {
+	var untraceable int64
+	for r := range s.broker.untraceable {
 		if seen[r] == 0 {
-			s.missing[r], untraceable[r] = true, true
+			s.missing[r] = true
+			untraceable++
 		}
 	}
 	twice, lost := []recordID{}, []recordID{}
@@ -471,7 +472,7 @@ func (s *simulation) check() error {
 	if s.unknown > 0 && !s.mayBeUnknown() && !s.plan.losses {
 		return fmt.Errorf("%d reports of unknown records, although the lookups could read the whole partition", s.unknown)
 	}
-	return s.checkStrict(seen, int64(len(untraceable)))
+	return s.checkStrict(seen, untraceable)
 }
 
 // mayBeUnknown reports whether a lookup may be unable to read all that it needs.

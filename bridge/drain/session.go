@@ -245,8 +245,12 @@ func (r *checkpoint) smallestPair(drained []flowState) int {
 		a, b := &drained[i], &drained[i+1]
 		isBetween := func(o flowState) bool { return a.From < o.From && o.From < b.From }
 		areNeighbors := !a.Target.IsDifferentTopic(b.Target) && !slices.ContainsFunc(r.Older, isBetween)
-		storedLater := max(a.UpstreamOffset, a.Horizon) <= max(b.UpstreamOffset, b.Horizon) // so if b is intact, a is too
-		revealsLoss := storedLater && (b.hasAcked() || !a.hasAcked())                       // all records of b may have been skipped
+		end := b.UpstreamOffset
+		if b.Horizon != unknownOffset {
+			end = max(end, b.Horizon)
+		}
+		storedLater := max(a.UpstreamOffset, a.Horizon) <= end        // so if b is intact, a is too
+		revealsLoss := storedLater && (b.hasAcked() || !a.hasAcked()) // all records of b may have been skipped
 		if records := b.End - a.From; areNeighbors && revealsLoss && records < fewest {
 			best, fewest = i, records
 		}

@@ -457,3 +457,15 @@ func TestBacklogKeepsDrainedRanges(t *testing.T) {
 		t.Errorf("got the drained ranges %+v, want both", r.Drained)
 	}
 }
+
+// A range whose last batch has no known bound upstream can't vouch for one that may have arrived after it.
+func TestRangeWithoutHorizonIsNotMerged(t *testing.T) {
+	r := newCheckpoint(0)
+	for olderAt, want := range map[int64]int{5: 0, 20: -1} {
+		older := flowState{From: 0, End: 1, Cursor: Cursor{Position: 1, UpstreamOffset: olderAt}}
+		newer := flowState{From: 1, End: 2, Cursor: Cursor{Position: 2, UpstreamOffset: 10, Horizon: unknownOffset}}
+		if got := r.smallestPair([]flowState{older, newer}); got != want {
+			t.Errorf("with the older range at upstream offset %d: got the pair %d, want %d", olderAt, got, want)
+		}
+	}
+}
