@@ -476,11 +476,12 @@ func TestBridgeIsAddedToBacklog(t *testing.T) {
 				if !hasBridge && c.retention != "" {
 					await.True(t, log.BacklogExceedsRetention, "a backlog beyond its retention")
 				}
-				a.site.UpdateBacklogPolicy(true)     // rather than wait for watchInterval
-				effects, err := SideEffects(bridged) // sees only what would survive a crash
-				await.NoError(t, err)
-				if c.isKept && len(effects) > 0 {
-					t.Errorf("after a crash: %s", effects)
+				a.site.UpdateBacklogPolicy(true) // rather than wait for watchInterval
+				if c.isKept {
+					await.True(t, func() bool {
+						effects, err := SideEffects(bridged) // sees only what would survive a crash
+						return err == nil && len(effects) == 0
+					}, "the policy on disk")
 				}
 				if isKept := log.Released() == 0; hasBridge && isKept != c.isKept {
 					t.Errorf("start %d: the records are kept for an upstream: %t", i, isKept)

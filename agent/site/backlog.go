@@ -74,7 +74,8 @@ func (s *Site) decideBacklog(mustKeep bool) {
 	if policy == metadata.BacklogWaived {
 		s.log.Info("with a bridge and no upstream, this gateway needs no backlog")
 	}
-	if err := s.store.State().PutSync(backlogKey, []byte(policy)); err != nil { // an idle gateway has no commit to carry it
+	s.store.State().Put(backlogKey, []byte(policy))
+	if err := s.store.State().Sync(backlogKey); err != nil { // an idle gateway has no next commit to carry it
 		s.log.Warn("the backlog policy can't be saved yet", incident.TaskFailed.Attr(), "error", err)
 	}
 }
