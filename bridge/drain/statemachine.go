@@ -439,7 +439,8 @@ func (f *flow) awaitFirstRecord(ctx context.Context) {
 // returns false if ctx is canceled.
 func (f *flow) awaitBacklog(ctx context.Context) bool {
 	if next := f.cursor.reached(); next >= f.log.HighWatermark() {
-		f.saveLazily() // the last attempt may have ended before it saved its position
+		f.saveLazily() // the last attempt may have ended before it saved or published its position
+		f.publish()
 		f.markStopped()
 		return f.awaitRecord(ctx, next)
 	}

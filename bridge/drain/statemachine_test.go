@@ -4,11 +4,13 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"cistern/bridge/status"
+	"cistern/gossip/metadata"
 )
 
 // TestWindow checks that one batch is in flight until the first response, and five after that. After a
@@ -68,6 +70,26 @@ func TestSequenceWraps(t *testing.T) {
 		}
 		if want := []int32{1<<31 - 15, 1<<31 - 5, 5}; !slices.Equal(got, want) {
 			t.Errorf("got sequence numbers %v, want %v", got, want)
+		}
+	})
+}
+
+// The last response ends the attempt, and an undeclared stream starts no other that would publish the position.
+func TestUndeclaredStreamPublishesLastPosition(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var released atomic.Int64
+		b := startDrainWith(t, newFakeLog(t, 0, 1), nil, ProducerSession{}, Config{
+			Sink:         &fakeSink{traits: Traits{ProducerExpiry: time.Hour}},
+			IsUndeclared: func(string) bool { return true },
+			OnCursor:     func(_ metadata.PartitionID, offset int64) { released.Store(offset) },
+		})
+		sent := b.sink.take()
+		wantBases(t, "at first", sent, 0)
+		time.Sleep(2 * OldLinger)
+		b.respond(sent)
+		synctest.Wait()
+		if lag := b.Status().Partitions[0].Lag; lag != 0 || released.Load() != 10 {
+			t.Errorf("got lag %d and released offset %d, want 0 and 10", lag, released.Load())
 		}
 	})
 }
