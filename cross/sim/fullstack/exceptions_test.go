@@ -112,12 +112,15 @@ func (s *site) reorderExcuse(n int) excuse {
 	return ""
 }
 
+// cutDuringRoll is counted whichever fault has cut the power: on a slow disk, any of them can interrupt a flush.
+const cutDuringRoll = "power cuts during the first write to a segment"
+
 // isTornRoll reports whether a loss covers no known records and could be explained by a new segment whose
 // headers were torn by a power cut. To a standalone gateway, that is indistinguishable from a segment that
 // its disk has lost.
 func (s *site) isTornRoll(l segstore.Loss) bool {
 	isOneSegment := l.Records == 0 && l.Unknown == s.segmentBytes()
-	return s.standalone && isOneSegment && s.hasCounted(tornFlush) && s.accept(segmentTorn)
+	return s.standalone && isOneSegment && s.hasCounted(cutDuringRoll) && s.accept(segmentTorn)
 }
 
 // span is the period during which a record was in flight. to is zero if it was not acknowledged.

@@ -14,7 +14,6 @@ import (
 // Names of the faults that the checks refer to.
 const (
 	ignoredFsync     = "blackout with fsync ignored"
-	tornFlush        = "power cut during a flush"
 	newDisk          = "new disk"
 	bitRot           = "bit rot in a packed file"
 	commandsRestored = "commands from a backup"
@@ -35,7 +34,7 @@ type fault struct {
 var faults = []fault{
 	{"kill", 5 * time.Second, func(_ *site, g *gateway, _ time.Duration) func() { g.crash(false); return g.boot }},
 	{"power cut", 12 * time.Second, func(_ *site, g *gateway, _ time.Duration) func() { g.crash(true); return g.boot }},
-	{tornFlush, 2 * time.Second, (*site).cutPowerDuringFlush},
+	{"power cut during a flush", 2 * time.Second, (*site).cutPowerDuringFlush},
 	{"blackout", 3 * time.Second, func(s *site, _ *gateway, _ time.Duration) func() { return s.blackout() }},
 	{ignoredFsync, 3 * time.Second, (*site).blackoutIgnoringFsync},
 	{newDisk, 3 * time.Second, (*site).replaceDisk},

@@ -76,6 +76,7 @@ type process struct {
 	stall freeze // of the disk
 
 	failedReads     atomic.Int64
+	unsyncedHeaders atomic.Int64              // segments whose first write awaits its flush
 	unwritableSince atomic.Pointer[time.Time] // the first failed write since this was last cleared
 
 	faultyFS   *vfstest.Faulty
@@ -336,6 +337,9 @@ func (p *process) crash(isPowerCut bool) bool {
 	p.s.mu.Lock()
 	running := g.process == p
 	if running {
+		if isPowerCut && p.unsyncedHeaders.Load() > 0 {
+			p.s.counts[cutDuringRoll]++
+		}
 		g.disk.CutAfter(0)
 		g.process, g.disk, g.lastImage = nil, g.disk.Crash(p.s.rng.Uint64(), tear), image
 	}

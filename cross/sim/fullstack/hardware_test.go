@@ -6,6 +6,7 @@ import (
 	"net"
 	"runtime"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -157,6 +158,9 @@ func (w slowFS) Create(name string) (vfs.File, error) {
 
 func (w slowFS) Open(name string) (vfs.File, error) {
 	f, err := w.FS.Open(name)
+	if strings.HasSuffix(name, ".seg") {
+		return &segmentFile{slowFile: slowFile{f, w.p}}, err
+	}
 	return slowFile{f, w.p}, err
 }
 
@@ -198,4 +202,26 @@ func (f slowFile) Sync() error {
 		(*do)()
 	}
 	return f.File.Sync()
+}
+
+// segmentFile keeps process.unsyncedHeaders up to date.
+type segmentFile struct {
+	slowFile
+	hasUnsyncedHeader atomic.Bool
+}
+
+func (f *segmentFile) WriteAt(b []byte, offset int64) (int, error) {
+	n, err := f.slowFile.WriteAt(b, offset)
+	if err == nil && offset == 0 && !f.hasUnsyncedHeader.Swap(true) {
+		f.p.unsyncedHeaders.Add(1)
+	}
+	return n, err
+}
+
+func (f *segmentFile) Sync() error {
+	err := f.slowFile.Sync()
+	if f.hasUnsyncedHeader.Swap(false) {
+		f.p.unsyncedHeaders.Add(-1)
+	}
+	return err
 }
