@@ -222,9 +222,13 @@ func (r *commandReader) Deliver(batches []*replica.Append) {
 }
 
 // reachesISR reports whether the process is connected to an in-sync replica of a partition, which may be its own.
+// Another process refuses reads once it is stopped, although a slow disk can delay its exit by many seconds.
 func (p *process) reachesISR(id metadata.PartitionID) bool {
 	image := p.s.image()
-	isConnected := func(n metadata.NodeID) bool { return p.reach(p.s.gatewayOf(image.Members[n])) != nil }
+	isConnected := func(n metadata.NodeID) bool {
+		other := p.reach(p.s.gatewayOf(image.Members[n]))
+		return other == p || other != nil && other.ctx.Err() == nil
+	}
 	state := image.Partition(id)
 	return p.s.standalone || state != nil && slices.ContainsFunc(state.ISR, isConnected)
 }

@@ -1,6 +1,7 @@
 package fullstack
 
 import (
+	"context"
 	"log/slog"
 	"math/rand/v2"
 	"testing"
@@ -186,6 +187,36 @@ func TestShortOutageExcusesNoBarrier(t *testing.T) {
 		o.observe(offline, second(at), false)
 		if got := o.hasTimedOut(offline); got != (at == 15) || o.hasTimedOut(working) {
 			t.Errorf("after %d s: got excused=%t, and %t for another partition", at-10, got, o.hasTimedOut(working))
+		}
+	}
+}
+
+// A gateway that shuts down is within reach until it stops its replicas, which may be long before it exits.
+func TestStoppedReplicaIsOutOfReach(t *testing.T) {
+	const reader, handingOver, stopped = 0, 1, 2
+	s := &site{}
+	s.quorum.image = &metadata.Image{Members: map[metadata.NodeID]metadata.Member{}}
+	for n, name := range []string{"A", "B", "C"} {
+		g := newGateway(s, name, 0)
+		g.process = &process{s: s, g: g}
+		g.process.ctx, g.process.stop = context.WithCancel(t.Context())
+		g.process.stopping.Store(n != reader)
+		s.gateways = append(s.gateways, g)
+		s.quorum.image.Members[metadata.NodeID(n)] = metadata.Member{Name: name}
+	}
+	s.gateways[stopped].process.stop()
+	for name, test := range map[string]struct {
+		from int
+		isr  []metadata.NodeID
+		want bool
+	}{
+		"the only replica has stopped":     {reader, []metadata.NodeID{stopped}, false},
+		"another one is only handing over": {reader, []metadata.NodeID{stopped, handingOver}, true},
+		"its own replica":                  {stopped, []metadata.NodeID{stopped}, true},
+	} {
+		s.quorum.image.Streams = map[string]*metadata.StreamState{controlStream: {Partitions: []metadata.PartitionState{{ISR: test.isr}}}}
+		if got := s.gateways[test.from].process.reachesISR(metadata.PartitionID{Stream: controlStream}); got != test.want {
+			t.Errorf("%s: got reachable=%t, want %t", name, got, test.want)
 		}
 	}
 }
