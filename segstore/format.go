@@ -14,7 +14,7 @@ import (
 // Format is the version of the on-disk format of the whole data directory: journal, tables, raft.db, site
 // config and all other files. It is stored in the manifest and in every snapshot. See README.md for the rules on
 // incrementing it.
-const Format = 8
+const Format = 9
 
 // Formats 1 to 3 were never released. They are recognized only in order to reject them.
 const (
