@@ -29,7 +29,12 @@ func IsBridgesOnly(c *config.Config, store *segstore.Store) bool {
 // openBacklogPolicy sets the policy with which the gateway starts.
 func (s *Site) openBacklogPolicy() {
 	policy := savedPolicy(s.store)
-	if policy == metadata.BacklogWaived && !IsBridgesOnly(s.config, s.store) {
+	wasBuffering := slices.ContainsFunc(s.config.Streams, func(c metadata.StreamConfig) bool {
+		stored, ok := s.store.Stream(c.Name)
+		return ok && stored.Drains()
+	})
+	// A bridge that returns after a pause has to be committed again.
+	if policy == metadata.BacklogWaived && (wasBuffering || !IsBridgesOnly(s.config, s.store)) {
 		policy = metadata.BacklogUndecided
 	}
 	s.backlog.Store(policy)

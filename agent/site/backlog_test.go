@@ -18,10 +18,11 @@ func TestBacklogPolicy(t *testing.T) {
 		keptAtFirst, keptOnceCommitted                bool
 	}
 	for name, starts := range map[string][]start{
-		"first bridge is rolled out": {{hasBridge: true, mayRollBack: true, isDiskLow: true, keptAtFirst: true}},
-		"later change is rolled out": {{hasBridge: true}, {hasBridge: true, mayRollBack: true}},
-		"disk was low":               {{isDiskLow: true, keptAtFirst: true, keptOnceCommitted: true}, {hasBridge: true, keptAtFirst: true, keptOnceCommitted: true}},
-		"site config came late":      {{isDiskLow: true, awaitsSite: true, keptAtFirst: true, keptOnceCommitted: true}, {hasBridge: true}},
+		"first bridge is rolled out":  {{hasBridge: true, mayRollBack: true, isDiskLow: true, keptAtFirst: true}},
+		"later change is rolled out":  {{hasBridge: true}, {hasBridge: true, mayRollBack: true}},
+		"bridge returns in a rollout": {{hasBridge: true}, {keptAtFirst: true, keptOnceCommitted: true}, {hasBridge: true, mayRollBack: true, keptAtFirst: true}},
+		"disk was low":                {{isDiskLow: true, keptAtFirst: true, keptOnceCommitted: true}, {hasBridge: true, keptAtFirst: true, keptOnceCommitted: true}},
+		"site config came late":       {{isDiskLow: true, awaitsSite: true, keptAtFirst: true, keptOnceCommitted: true}, {hasBridge: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
