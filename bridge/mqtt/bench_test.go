@@ -114,7 +114,7 @@ type intervalAppender struct {
 	spare    []uncommitted
 }
 
-func (a *intervalAppender) Append(_ context.Context, _ metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
+func (a *intervalAppender) AppendFrom(_ context.Context, _ ingest.Sender, _ metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
 	if a.interval == 0 {
 		if c.Complete(seq, 0, nil) {
 			c.Flush()

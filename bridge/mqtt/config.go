@@ -23,10 +23,16 @@ import (
 
 // Appender stores records.
 type Appender interface {
-	// Append copies r and queues it for partition p. If there is no buffer space, it may block until ctx is
-	// done. If ctx is already done, as it is for QoS 0, it returns an error instead of blocking. If Append
-	// returns nil and c is not nil, c.Complete(seq, ...) is called exactly once, possibly before Append
+	// AppendFrom copies r and queues it for partition p. If there is no buffer space for its sender, it may block
+	// until ctx is done. If ctx is already done, as it is for QoS 0, it returns an error instead of blocking. If
+	// it returns nil and c is not nil, c.Complete(seq, ...) is called exactly once, possibly before AppendFrom
 	// returns.
+	AppendFrom(ctx context.Context, from ingest.Sender, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error
+}
+
+// RejectedLog stores the records of rejected messages.
+type RejectedLog interface {
+	// Append is like Appender.AppendFrom with the zero Sender.
 	Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error
 }
 
@@ -84,7 +90,7 @@ type Config struct {
 	Appender Appender
 	// Rejected stores messages that cannot be stored in their own stream. They go to partition 0 of
 	// metadata.RejectedStream. If Rejected is nil, they are only counted.
-	Rejected Appender
+	Rejected RejectedLog
 	Logs     func(metadata.PartitionID) (fanout.Log, error) // nil to reject every SUBSCRIBE
 	Retained fanout.Retained                                // nil to disable retained messages
 	Version  string                                         // software version, published under $SYS

@@ -20,7 +20,6 @@ import (
 	"cistern/bridge/netutil/progress"
 	"cistern/bridge/record"
 	"cistern/gossip/base/quota"
-	"cistern/segstore/ingest"
 )
 
 // conn is one client's connection. It accounts for most of an idle client's memory, so small fields are
@@ -130,7 +129,6 @@ type conn struct {
 type scratch struct {
 	publish packet.Publish
 	mapper  record.Mapper
-	sender  ingest.Sender
 }
 
 func newConn(s *Server, nc net.Conn, l *listener) *conn {

@@ -21,7 +21,7 @@ type committingAppender struct {
 	pending []uncommitted
 }
 
-func (c *committingAppender) Append(_ context.Context, p metadata.PartitionID, r *batch.Record, done ingest.Completion, seq uint64) error {
+func (c *committingAppender) AppendFrom(_ context.Context, _ ingest.Sender, p metadata.PartitionID, r *batch.Record, done ingest.Completion, seq uint64) error {
 	record := copyRecord(r)
 	c.mu.Lock()
 	defer c.mu.Unlock()

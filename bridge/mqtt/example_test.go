@@ -19,7 +19,7 @@ import (
 // package ingest.
 type printAppender struct{}
 
-func (printAppender) Append(_ context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
+func (printAppender) AppendFrom(_ context.Context, _ ingest.Sender, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
 	fmt.Printf("stream %s: key %s, value %s\n", p.Stream, r.Key, r.Value)
 	// The server sends the PUBACK only after Complete has reported the commit.
 	if c != nil && c.Complete(seq, -1, nil) {

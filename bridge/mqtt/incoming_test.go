@@ -36,7 +36,7 @@ type gatewaySessions struct {
 	failed bool
 }
 
-func (s *gatewaySessions) Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
+func (s *gatewaySessions) AppendFrom(ctx context.Context, _ ingest.Sender, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.failed {

@@ -235,15 +235,15 @@ func (c *conn) store(ctx context.Context, d *destination, p *packet.Publish, r *
 	if !d.route.Local && !c.s.config.DiskQuota.Take(c.principal, c.client, p.Size(packet.V5)) {
 		return errDiskQuota
 	}
-	c.scratch.sender = ingest.Sender{Context: ctx, Principal: c.principal, Client: c.client}
+	from := ingest.Sender{Principal: c.principal, Client: c.client}
 	var live *liveCopy
 	if p.QoS < 2 && !d.route.Local && c.s.mayBeFull() {
 		live = c.liveCopyOf(d, p, r)
 	}
 	if live == nil {
-		return c.s.config.Appender.Append(&c.scratch.sender, d.partition, r, done, seq)
+		return c.s.config.Appender.AppendFrom(ctx, from, d.partition, r, done, seq)
 	}
-	return c.appendWatched(live, r, done, seq)
+	return c.appendWatched(ctx, from, live, r, done, seq)
 }
 
 func (c *conn) liveCopyOf(d *destination, p *packet.Publish, r *batch.Record) *liveCopy {

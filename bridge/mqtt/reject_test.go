@@ -19,7 +19,7 @@ import (
 )
 
 // storeRejectedMessages makes the server store rejected messages.
-func storeRejectedMessages(c *setup) { c.Rejected = c.Appender }
+func storeRejectedMessages(c *setup) { c.Rejected = c.Appender.(*store) }
 
 // wantRejected checks that n rejected messages are stored, and returns them.
 func (g *gateway) wantRejected(t *testing.T, n int) []batch.Record {
@@ -368,7 +368,7 @@ func TestAcksBeforeInvalidPacket(t *testing.T) {
 // fullAppender is an Appender that has no buffer space.
 type fullAppender struct{ t *testing.T }
 
-func (a fullAppender) Append(ctx context.Context, _ metadata.PartitionID, _ *batch.Record, _ ingest.Completion, _ uint64) error {
+func (a fullAppender) AppendFrom(ctx context.Context, _ ingest.Sender, _ metadata.PartitionID, _ *batch.Record, _ ingest.Completion, _ uint64) error {
 	if ctx.Err() == nil {
 		a.t.Error("Append was called with a context that allows waiting")
 	}

@@ -16,6 +16,7 @@ import (
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore"
+	"cistern/segstore/ingest"
 )
 
 // openSession returns the client's session, or nil if it has none.
@@ -351,7 +352,7 @@ func (s *Server) PublishWill(client string, o session.Owner, w *session.Will, do
 		opts.Principal, err = o.Principal(), errDiskQuota
 		r := m.ToRecord(&w.Message, &opts, time.Now())
 		if d.route.Local || s.config.DiskQuota.Take(opts.Principal, client, w.Message.Size(packet.V5)) {
-			err = s.config.Appender.Append(noWait, d.partition, r, willCompletion(done), 0)
+			err = s.config.Appender.AppendFrom(noWait, ingest.Sender{}, d.partition, r, willCompletion(done), 0)
 		}
 		if s.detectFull(err) {
 			s.publishUnstored(s.newLiveCopy(d, r, &publishID{client: client, user: o.User}))

@@ -43,6 +43,10 @@ func newStore() *store {
 	return &store{logs: map[metadata.PartitionID]*memoryLog{}, arrived: make(chan struct{}, 1<<16)}
 }
 
+func (s *store) AppendFrom(ctx context.Context, _ ingest.Sender, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
+	return s.Append(ctx, p, r, c, seq)
+}
+
 func (s *store) Append(_ context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

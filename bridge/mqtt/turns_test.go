@@ -36,7 +36,7 @@ type stalledDisk struct {
 	started, stalled atomic.Int32 // numbers of clients
 }
 
-func (d *stalledDisk) Append(_ context.Context, _ metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
+func (d *stalledDisk) AppendFrom(_ context.Context, _ ingest.Sender, _ metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
 	if seq == 0 {
 		d.started.Add(1)
 	}

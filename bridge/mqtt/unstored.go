@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"context"
 	"errors"
 	"hash/maphash"
 	"slices"
@@ -215,7 +216,7 @@ type watched struct {
 }
 
 // appendWatched appends a record, and delivers its live copy if the disk turns out to be full.
-func (c *conn) appendWatched(l *liveCopy, r *batch.Record, next ingest.Completion, seq uint64) error {
+func (c *conn) appendWatched(ctx context.Context, from ingest.Sender, l *liveCopy, r *batch.Record, next ingest.Completion, seq uint64) error {
 	l.wasAppended = true
 	w := &watched{c, l, next}
 	c.mu.Lock()
@@ -227,7 +228,7 @@ func (c *conn) appendWatched(l *liveCopy, r *batch.Record, next ingest.Completio
 		c.watching.timer = time.AfterFunc(commitWait, c.checkWatched)
 	}
 	c.mu.Unlock()
-	err := c.s.config.Appender.Append(&c.scratch.sender, l.partition, r, w, seq)
+	err := c.s.config.Appender.AppendFrom(ctx, from, l.partition, r, w, seq)
 	if err != nil {
 		w.end(false)
 	}

@@ -67,9 +67,9 @@ type goroutineCounter struct {
 	most atomic.Int64
 }
 
-func (g *goroutineCounter) Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
+func (g *goroutineCounter) AppendFrom(ctx context.Context, from ingest.Sender, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
 	g.most.Store(max(g.most.Load(), int64(runtime.NumGoroutine())))
-	return g.intervalAppender.Append(ctx, p, r, c, seq)
+	return g.intervalAppender.AppendFrom(ctx, from, p, r, c, seq)
 }
 
 // All clients send at the same moment, several times over. That takes only a few goroutines, and afterward

@@ -101,11 +101,16 @@ func New(cfg Config) *Accumulator {
 // c may be nil. The record and its slices may be reused after Append returns.
 //
 // While the buffer is at MaxPendingBytes, Append blocks until space is available or ctx is canceled (see also
-// Journal.IsLocal). A [Sender] may exceed the limit slightly before it blocks.
+// Journal.IsLocal).
 //
 // It returns [ErrFull], [ErrTooLarge], [ErrUnavailable], [ErrUnknownPartition] or the context's error, in
 // which case the record was not accepted.
 func (a *Accumulator) Append(ctx context.Context, id metadata.PartitionID, r *batch.Record, c Completion, seq uint64) error {
+	return a.AppendFrom(ctx, Sender{}, id, r, c, seq)
+}
+
+// AppendFrom is like Append, but lets the record's [Sender] exceed MaxPendingBytes slightly before it blocks.
+func (a *Accumulator) AppendFrom(ctx context.Context, from Sender, id metadata.PartitionID, r *batch.Record, c Completion, seq uint64) error {
 	p, err := a.partition(id)
 	if err != nil {
 		return err
@@ -115,7 +120,7 @@ func (a *Accumulator) Append(ctx context.Context, id metadata.PartitionID, r *ba
 			return err
 		}
 	}
-	return p.collector.append(ctx, p, r, c, seq)
+	return p.collector.append(ctx, from, p, r, c, seq)
 }
 
 // checkLarge returns ErrTooLarge, with a hint, unless the partition accepts a record larger than

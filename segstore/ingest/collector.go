@@ -95,12 +95,12 @@ func newCollector(a *Accumulator) *collector {
 	return u
 }
 
-func (c *collector) append(ctx context.Context, p *partition, r *batch.Record, completion Completion, seq uint64) error {
+func (c *collector) append(ctx context.Context, from Sender, p *partition, r *batch.Record, completion Completion, seq uint64) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var drawn *draw
 	if c.held >= c.limit(p) && !c.stopped {
-		drawn = c.overdraft.drawFor(ctx, r)
+		drawn = c.overdraft.drawFor(from, r)
 	}
 	if drawn == nil {
 		if err := c.awaitSpace(ctx, p); err != nil {

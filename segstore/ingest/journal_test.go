@@ -426,8 +426,8 @@ func TestOnlyGreedySenderWaits(t *testing.T) {
 		noWait, cancel := context.WithCancel(t.Context())
 		cancel()
 		offer := func(user, client string) error {
-			sender := &Sender{noWait, quota.Principal{User: user}, client}
-			return acc.Append(sender, metadata.PartitionID{Stream: "a"}, &batch.Record{Value: make([]byte, 1000)}, nil, 0)
+			sender := Sender{quota.Principal{User: user}, client}
+			return acc.AppendFrom(noWait, sender, metadata.PartitionID{Stream: "a"}, &batch.Record{Value: make([]byte, 1000)}, nil, 0)
 		}
 		for range 2 { // the responses clear the overdraft
 			for n := range 5000 {

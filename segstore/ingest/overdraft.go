@@ -1,17 +1,14 @@
 package ingest
 
 import (
-	"context"
-
 	"cistern/gossip/base/quota"
 	"cistern/segstore/batch"
 )
 
-// Sender is a context for Append that identifies the client. A client that sends faster than the disk can
-// write keeps the record buffer at its limit. Each Sender is therefore allowed to exceed that limit slightly,
-// so that only the greedy client waits or loses QoS 0 messages.
+// Sender identifies the client that a record comes from. A client that sends faster than the disk can write
+// keeps the record buffer at its limit. Each Sender is therefore allowed to exceed that limit slightly, so that
+// only the greedy client waits or loses QoS 0 messages. The zero Sender has no such allowance.
 type Sender struct {
-	context.Context
 	Principal quota.Principal
 	Client    string
 }
@@ -42,9 +39,8 @@ type draw struct {
 }
 
 // drawFor returns the draw for a record, or nil if its sender has to wait.
-func (o overdraft) drawFor(ctx context.Context, r *batch.Record) *draw {
-	s, ok := ctx.(*Sender)
-	if !ok {
+func (o overdraft) drawFor(s Sender, r *batch.Record) *draw {
+	if s == (Sender{}) {
 		return nil
 	}
 	d := draw{[...]account{{clientOverdraft, s.Principal, s.Client}, {limit: principalOverdraft, principal: s.Principal}, {limit: maxOverdraft}},
