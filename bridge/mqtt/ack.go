@@ -2,7 +2,6 @@ package mqtt
 
 import (
 	"errors"
-	"slices"
 	"time"
 
 	"cistern/bridge/mqtt/packet"
@@ -156,66 +155,27 @@ const resendReason = "messages can't be stored right now and must be resent"
 // partitions are still stored, while later messages for the same partition are deferred too, to preserve
 // their order.
 func (c *conn) deferAck(d *destination, seq uint64, err error) {
-	first := c.deferralError(d.partition) == nil
-	if first {
-		c.logUnstored(d.topic, err)
+	if c.deferred == nil {
+		c.deferred = &deferrals{client: c, interval: c.s.limits.ResendDelay}
 	}
-	reason := deferReason(err)
+	if c.deferred.cause(d.partition) == nil {
+		c.logUnstored(d.topic, err)
+		c.deferred.add(d.partition, err)
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if first {
-		c.deferred = append(c.deferred, deferral{d.partition, err})
-	}
-	if c.resendTimer == nil {
-		c.resendTimer = time.AfterFunc(c.s.limits.ResendDelay, func() { c.resendIfDue(reason) })
-	}
-	c.acks.Defer(seq, reason, false)
+	c.acks.Defer(seq, deferReason(err), false)
 	c.queueAcks()
 }
 
-// deferral records that a client has deferred messages for a partition, and why the first one was
-// deferred.
-type deferral struct {
-	partition metadata.PartitionID
-	err       error
-}
-
-// deferralError returns the error that caused an earlier message for the partition to be deferred, or nil.
-func (c *conn) deferralError(p metadata.PartitionID) error {
-	for _, x := range c.deferred {
-		if x.partition == p {
-			return x.err
-		}
-	}
-	return nil
-}
-
-// resendIfDue closes a connection that has deferred messages, so that the client resends them. That is
-// pointless while the disk is full, which can last for weeks. A client that the site depends on therefore
-// stays connected until there is space again. That is any client that subscribes, has a will, or publishes at
-// QoS 0 or to a local stream. resendIfDue runs on a timer.
-func (c *conn) resendIfDue(reason packet.Reason) {
-	c.mu.Lock()
-	deferred := c.deferred
-	c.mu.Unlock()
-	if !c.usedLocally.Load() || slices.ContainsFunc(deferred, c.mayRetry) {
-		c.end(reason, resendReason)
-		return
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if !c.ended.Load() {
-		c.resendTimer.Reset(c.s.limits.ResendDelay)
-	}
-}
-
-// mayRetry reports whether the deferred messages might be accepted now.
-func (c *conn) mayRetry(p deferral) bool {
-	if !errors.Is(p.err, ingest.ErrFull) {
+// shouldResend implements resender. Resending is pointless while the disk is full, which can last for weeks. A
+// client that the site depends on therefore stays connected until there is space again. That is any client
+// that subscribes, has a will, or publishes at QoS 0 or to a local stream. shouldResend runs on a timer.
+func (c *conn) shouldResend(p metadata.PartitionID, cause error) bool {
+	if !c.usedLocally.Load() || !errors.Is(cause, ingest.ErrFull) {
 		return true
 	}
-	full := c.s.config.Full != nil && c.s.config.Full(p.partition)
-	return !full && !c.s.config.DiskQuota.Rejects(c.principal, c.client)
+	return !c.s.isFull(p) && !c.s.config.DiskQuota.Rejects(c.principal, c.client)
 }
 
 // commitWait is how long a closing connection or a SUBSCRIBE waits for the client's records to be committed.

@@ -68,7 +68,6 @@ type conn struct {
 	activity        activity
 	scratch         *scratch // nil unless a packet is being handled
 	routeCache      destinations
-	deferred        []deferral      // see deferAck; modified with mu held, because resendTimer reads it
 	reader          *fanout.Reader  // nil without subscriptions
 	unsaved         map[string]bool // filters of subscriptions that could not be saved with the session
 	restoring       *session.State  // the stored session while it is being restored, otherwise nil
@@ -94,12 +93,14 @@ type conn struct {
 	reason          packet.Reason
 	detail          string // explains reason; both are constant once ended is set
 	acks            AckQueue
-	resendTimer     *time.Timer // closes the connection after a message is deferred; nil until then
-	pendingRetained int         // see expectRetained
-	watching        *watchList  // nil until the disk is nearly full; only the serving goroutine sets it
-	incoming        incoming    // QoS 2 messages from the client
+	pendingRetained int      // see expectRetained
+	incoming        incoming // QoS 2 messages from the client
 	output          output
 	deliveries      *deliveries // nil without subscriptions, and after closeSession
+
+	// Parts that have their own locks. Only the serving goroutine uses the pointers.
+	deferred *deferrals // nil until a message is deferred
+	watching *watchList // nil until the disk is nearly full
 
 	// Guarded by the lock named in each comment.
 	credentialsMu sync.Mutex
@@ -113,7 +114,7 @@ type conn struct {
 	authenticated  atomic.Bool                  // the client has authenticated, so its names and principal no longer change
 	ended          atomic.Bool                  // set with mu held; see end.go
 	closing        atomic.Bool                  // see Server.DisconnectClients
-	usedLocally    atomic.Bool                  // see resendIfDue
+	usedLocally    atomic.Bool                  // see shouldResend
 	stalled        atomic.Bool                  // see numbered.Withdraws
 	revoked        atomic.Bool                  // its credentials are no longer valid, or it was forgotten; its will is discarded
 	listed         atomic.Pointer[roster.Entry] // nil before the CONNACK

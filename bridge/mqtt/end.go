@@ -90,8 +90,8 @@ func (c *conn) wake() {
 	c.skipQueue()
 }
 
-// stopWaiting wakes the goroutines waiting on changed, so that they notice a shutdown. It may be called from
-// any goroutine.
+// stopWaiting wakes the goroutines waiting on changed, so that they notice a shutdown or another change that
+// mu does not guard. It may be called from any goroutine.
 func (c *conn) stopWaiting() {
 	c.mu.Lock()
 	c.changed.Broadcast()
@@ -372,10 +372,8 @@ func (c *conn) close() bool {
 		c.flushAndWait()
 	}
 	skipDisconnect := c.skipDisconnect
-	if c.resendTimer != nil {
-		c.resendTimer.Stop()
-	}
 	c.mu.Unlock()
+	c.deferred.stop()
 	closed := !skipDisconnect && linger(c.net, c.s.limits.LingerTimeout, maxLinger)
 	c.net.Close()
 	c.mu.Lock()

@@ -162,7 +162,7 @@ func (c *conn) appendQoS0(d *destination, p *packet.Publish) {
 
 // append passes a QoS 1 or 2 message to the Appender. The result settles entry seq in the ack queue.
 func (c *conn) append(d *destination, p *packet.Publish, seq uint64) {
-	if err := c.deferralError(d.partition); err != nil && (p.QoS == 2 || !errors.Is(err, ingest.ErrFull)) { // otherwise, subscribers still receive it now
+	if err := c.deferred.cause(d.partition); err != nil && (p.QoS == 2 || !errors.Is(err, ingest.ErrFull)) { // otherwise, subscribers still receive it now
 		c.deferAck(d, seq, err)
 		return
 	}
@@ -229,7 +229,7 @@ func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, 
 // store passes p's record to the Appender, unless an earlier message was deferred or the client has exhausted
 // its disk quota.
 func (c *conn) store(ctx context.Context, d *destination, p *packet.Publish, r *batch.Record, done ingest.Completion, seq uint64) error {
-	if err := c.deferralError(d.partition); err != nil && p.QoS > 0 {
+	if err := c.deferred.cause(d.partition); err != nil && p.QoS > 0 {
 		return err
 	}
 	if !d.route.Local && !c.s.config.DiskQuota.Take(c.principal, c.client, p.Size(packet.V5)) {
@@ -243,7 +243,27 @@ func (c *conn) store(ctx context.Context, d *destination, p *packet.Publish, r *
 	if live == nil {
 		return c.s.config.Appender.AppendFrom(ctx, from, d.partition, r, done, seq)
 	}
-	return c.appendWatched(ctx, from, live, r, done, seq)
+	if c.watching == nil {
+		c.watching = &watchList{handler: c.s, waiter: c}
+	}
+	w := c.watching.add(live, done)
+	err := c.s.config.Appender.AppendFrom(ctx, from, d.partition, r, w, seq)
+	if err != nil {
+		c.watching.end(w, false)
+	}
+	return err
+}
+
+// awaitWatched keeps an unstored message from overtaking the client's earlier records in the same partition.
+// It waits for their results, and delivers their live copies if the results do not arrive in time.
+func (c *conn) awaitWatched(p metadata.PartitionID) {
+	if c.watching == nil || !c.watching.has(p) {
+		return
+	}
+	c.mu.Lock()
+	c.awaitAcksBriefly(func() bool { return c.watching.has(p) && c.checkStop() == nil })
+	c.mu.Unlock()
+	c.watching.deliver(func(other metadata.PartitionID) bool { return other == p })
 }
 
 func (c *conn) liveCopyOf(d *destination, p *packet.Publish, r *batch.Record) *liveCopy {

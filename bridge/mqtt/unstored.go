@@ -1,10 +1,8 @@
 package mqtt
 
 import (
-	"context"
 	"errors"
 	"hash/maphash"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -85,7 +83,7 @@ func (s *Server) publishUnstored(l *liveCopy) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if l.id != nil && u.seen.add(*l.id, l.message) {
-		s.memory.queues.Release(l.message.Size)
+		s.discardLiveCopy(l)
 		return
 	}
 	s.count.unstored.Inc()
@@ -201,115 +199,12 @@ func (s *Server) forgetWill(client, user string) {
 	delete(u.seen.previous, key)
 }
 
-// watchList holds a client's records that their leaders may still reject or be unable to replicate. It is
-// guarded by conn.mu.
-type watchList struct {
-	records []*watched  // oldest first
-	timer   *time.Timer // runs checkWatched; nil unless armed
-}
+// discardLiveCopy frees a live copy that is no longer needed.
+func (s *Server) discardLiveCopy(l *liveCopy) { s.memory.queues.Release(l.message.Size) }
 
-// watched is the Completion for a record in a watchList. It wraps the regular Completion, which may be nil.
-type watched struct {
-	c    *conn
-	live *liveCopy
-	next ingest.Completion
-}
-
-// appendWatched appends a record, and delivers its live copy if the disk turns out to be full.
-func (c *conn) appendWatched(ctx context.Context, from ingest.Sender, l *liveCopy, r *batch.Record, next ingest.Completion, seq uint64) error {
-	l.wasAppended = true
-	w := &watched{c, l, next}
-	c.mu.Lock()
-	if c.watching == nil {
-		c.watching = &watchList{}
-	}
-	c.watching.records = append(c.watching.records, w)
-	if c.watching.timer == nil {
-		c.watching.timer = time.AfterFunc(commitWait, c.checkWatched)
-	}
-	c.mu.Unlock()
-	err := c.s.config.Appender.AppendFrom(ctx, from, l.partition, r, w, seq)
-	if err != nil {
-		w.end(false)
-	}
-	return err
-}
-
-// Complete implements ingest.Completion.
-func (w *watched) Complete(seq uint64, offset int64, err error) (flush bool) {
-	w.end(w.c.s.detectFull(err))
-	return w.next != nil && w.next.Complete(seq, offset, err)
-}
-
-// Flush implements ingest.Completion.
-func (w *watched) Flush() { w.next.Flush() }
-
-// end removes w from its list, if it is still there. If full is true, its live copy is delivered to the
-// subscribers.
-func (w *watched) end(full bool) {
-	c := w.c
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	list := c.watching
-	switch i := slices.Index(list.records, w); {
-	case i < 0:
-		return
-	case i == 0: // the common case, which needs no copying
-		list.records[0], list.records = nil, list.records[1:]
-	default:
-		list.records = slices.Delete(list.records, i, i+1)
-	}
-	if full {
-		c.s.publishUnstored(w.live)
-	} else {
-		c.s.memory.queues.Release(w.live.message.Size)
-	}
-	if c.awaitsAcks {
-		c.changed.Broadcast()
-	}
-}
-
-// checkWatched delivers the live copies of records that are stuck because the followers' disks are full. It
-// runs on a timer.
-func (c *conn) checkWatched() {
-	c.endWatched(func(p metadata.PartitionID) bool { return c.s.config.Full != nil && c.s.config.Full(p) })
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if len(c.watching.records) == 0 {
-		c.watching.timer = nil
-		return
-	}
-	c.watching.timer.Reset(commitWait)
-}
-
-// endWatched delivers the live copies of the records in partitions for which full returns true. It may be
-// called from any goroutine.
-func (c *conn) endWatched(full func(metadata.PartitionID) bool) {
-	c.mu.Lock()
-	all := slices.Clone(c.watching.records)
-	c.mu.Unlock()
-	for _, w := range all {
-		if full(w.live.partition) {
-			w.end(true)
-		}
-	}
-}
-
-// awaitWatched keeps an unstored message from overtaking the client's earlier records in the same partition.
-// It waits for their results, and delivers their live copies if the results do not arrive in time.
-func (c *conn) awaitWatched(p metadata.PartitionID) {
-	if c.watching == nil {
-		return
-	}
-	pending := func() bool {
-		return slices.ContainsFunc(c.watching.records, func(w *watched) bool { return w.live.partition == p })
-	}
-	c.mu.Lock()
-	if pending() {
-		c.awaitAcksBriefly(func() bool { return pending() && c.checkStop() == nil })
-	}
-	c.mu.Unlock()
-	c.endWatched(func(other metadata.PartitionID) bool { return other == p })
+// isFull reports whether a partition rejects records because a disk is full.
+func (s *Server) isFull(p metadata.PartitionID) bool {
+	return s.config.Full != nil && s.config.Full(p)
 }
 
 // qos0Completion is the Completion for QoS 0 messages. It counts those that their leader rejects.
