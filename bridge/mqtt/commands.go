@@ -15,9 +15,8 @@ import (
 )
 
 // A command from the upstream is a record in metadata.CommandsStream, which subscribers read like any other
-// record. Package downlink decides who receives it and when, through one CommandGate per subscriber. This
-// file contains the parts that only a connection can do: reporting the outcome of a delivery, and preventing
-// an expired command from arriving.
+// record. Package downlink decides who receives it and when, through one CommandGate per subscriber. What
+// only a connection can do is left to commandDeliveries.
 
 // Commands is the component of the gateway that tracks commands from the upstream.
 type Commands interface {
@@ -78,23 +77,6 @@ type CommandClaim interface {
 	Release()
 }
 
-// commandDeliveries holds the state of one connection's commands. It is guarded by conn.mu.
-type commandDeliveries struct {
-	gate CommandGate
-	sent []*outgoingCommand // unacknowledged commands, and QoS 0 commands that may still be buffered
-
-	timer     *time.Timer // runs checkCommands; nil while no command can be buffered
-	closed    bool
-	nextCheck time.Time
-}
-
-// outgoingCommand is a command that is being sent to a device that may act on it.
-type outgoingCommand struct {
-	claim    CommandClaim // nil if another client has already settled the command
-	expires  time.Time    // zero if it never expires, or has left this gateway's buffers
-	packetID uint16
-}
-
 // admit asks the gate whether to deliver m. Messages unrelated to commands are always admitted. mu must be
 // held.
 func (c *conn) admit(m *record.Message, delivery fanout.Delivery) Admission {
@@ -118,29 +100,16 @@ func (c *conn) gateFor(m *record.Message) CommandGate {
 	}
 	if d.commands == nil {
 		owner := c.owner()
-		d.commands = &commandDeliveries{gate: commands.NewGate(CommandSubscriber{Client: c.client, User: owner.User,
-			Rival: func(topic string) (string, bool) { return c.s.rivalFor(owner, c.client, topic) }, Progress: d.reader.Progress, Resume: d.reader.Resume})}
+		gate := commands.NewGate(CommandSubscriber{
+			Client:   c.client,
+			User:     owner.User,
+			Rival:    func(topic string) (string, bool) { return c.s.rivalFor(owner, c.client, topic) },
+			Progress: d.reader.Progress,
+			Resume:   d.reader.Resume,
+		})
+		d.commands = &commandDeliveries{gate: gate, link: c, mu: &c.mu}
 	}
 	return d.commands.gate
-}
-
-// outgoing returns the command in an admitted message. It returns nil for ordinary messages, and also for an
-// observer's copy, because an observer must not be disconnected over a command meant for someone else.
-func (a *Admission) outgoing(delivery fanout.Delivery) *outgoingCommand {
-	if a.Message.Command == nil || a.Claim == nil && !delivery.Exact {
-		return nil
-	}
-	return &outgoingCommand{claim: a.Claim, expires: a.Message.Expires}
-}
-
-// hasClaim reports whether the delivery determines the state of a command. o may be nil.
-func (o *outgoingCommand) hasClaim() bool { return o != nil && o.claim != nil }
-
-// release gives up the claim of a delivery that will not be sent after all. o may be nil.
-func (o *outgoingCommand) release() {
-	if o.hasClaim() {
-		o.claim.Release()
-	}
 }
 
 // writeDelivery is like writePublish, for a delivery that may be a command. It also returns false if the
@@ -150,128 +119,24 @@ func (c *conn) writeDelivery(q queued, id uint16, dup bool) bool {
 	if o == nil {
 		return c.writePublish(q, id, dup)
 	}
-	expired := !o.expires.IsZero() && !time.Now().Before(o.expires)
-	if expired || o.hasClaim() && !o.claim.Begin() {
+	if !o.begin() {
 		o.release()
 		c.s.large.release(q.large)
 		return false
 	}
-	written := c.writePublish(q, id, dup)
-	switch {
-	case !o.hasClaim():
-	case !written:
-		o.claim.TooLarge()
-	case id == 0:
-		o.claim.SentAtQoS0()
+	if !c.writePublish(q, id, dup) {
+		o.tooLarge()
+		return false
 	}
-	if written && (id != 0 || !o.expires.IsZero()) {
-		o.packetID = id
-		c.deliveries.commands.sent = append(c.deliveries.commands.sent, o)
-		c.watchCommands(o.expires)
-	}
-	return written
+	c.deliveries.commands.written(o, id)
+	return true
 }
 
-// commandAcked handles the first acknowledgment of a delivery, in case that delivery is a command. mu must be
-// held.
-func (c *conn) commandAcked(id uint16, reason packet.Reason) {
-	commands := c.deliveries.commands
-	if commands == nil {
-		return
-	}
-	i := slices.IndexFunc(commands.sent, func(o *outgoingCommand) bool { return o.packetID == id })
-	if i < 0 {
-		return
-	}
-	if o := commands.sent[i]; o.hasClaim() {
-		o.claim.Acknowledged(reason)
-	}
-	commands.sent = slices.Delete(commands.sent, i, i+1)
-	if len(commands.sent) == 0 {
-		c.stopWatching()
-	}
-}
-
-// TCP keeps retransmitting for many minutes, even after the socket is closed or the process has died. A
-// device whose Wi-Fi comes back could then receive a command long after it expired. To prevent that, while a
-// command may still be in one of this gateway's buffers, the socket is set to discard unsent bytes on close,
-// and it is closed when the command expires.
-
-// commandCheckInterval is how often a connection checks whether its commands have left its buffers.
-const commandCheckInterval = 250 * time.Millisecond
-
-// watchCommands ensures that checkCommands runs no later than expires. It does nothing if expires is zero. mu
-// must be held.
-func (c *conn) watchCommands(expires time.Time) {
-	if expires.IsZero() {
-		return
-	}
-	commands, delay := c.deliveries.commands, min(commandCheckInterval, time.Until(expires))
-	next := time.Now().Add(delay)
-	switch {
-	case commands.timer == nil:
-		discardOnClose(c.net, true)
-		commands.timer, commands.nextCheck = time.AfterFunc(delay, func() { c.checkCommands(commands) }), next
-	case commands.nextCheck.IsZero() || next.Before(commands.nextCheck):
-		commands.timer.Reset(delay)
-		commands.nextCheck = next
-	}
-}
-
-// stopWatching undoes watchCommands once no command is buffered. mu must be held.
-func (c *conn) stopWatching() {
-	if commands := c.deliveries.commands; commands.timer != nil {
-		commands.timer.Stop()
-		commands.timer = nil
-		discardOnClose(c.net, false)
-	}
-}
-
-// isFlushed reports whether the client's TCP stack has received all of its output. mu must be held.
+// isFlushed implements commandLink. mu must be held.
 func (c *conn) isFlushed() bool { return c.unwritten() == 0 && progress.Of(c.net).Pending == 0 }
 
-// checkCommands resets the connection if an expired command may still be buffered. It runs on a timer.
-func (c *conn) checkCommands(commands *commandDeliveries) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if commands.closed || commands.timer == nil {
-		return
-	}
-	commands.nextCheck = time.Time{}
-	flushed, first := c.isFlushed(), time.Time{}
-	for _, o := range commands.sent {
-		switch {
-		case flushed:
-			o.expires = time.Time{}
-		case o.expires.IsZero():
-		case first.IsZero() || o.expires.Before(first):
-			first = o.expires
-		}
-	}
-	switch {
-	case first.IsZero():
-		commands.sent = slices.DeleteFunc(commands.sent, func(o *outgoingCommand) bool { return o.packetID == 0 })
-		c.stopWatching()
-	case time.Now().Before(first):
-		c.watchCommands(first)
-	default:
-		c.killLocked(packet.KeepAliveTimeout, "a command expired in transit because the client's network is unresponsive")
-	}
-}
-
-// closeCommands closes the gate after the subscriptions have ended. mu must be held.
-func (c *conn) closeCommands() {
-	commands := c.deliveries.commands
-	if commands == nil {
-		return
-	}
-	commands.gate.Close()
-	if commands.timer != nil && !c.isFlushed() {
-		c.killLocked(c.reason, c.detail)
-	}
-	c.stopWatching()
-	commands.closed = true
-}
+// setDiscardOnClose implements commandLink. It may be called from any goroutine.
+func (c *conn) setDiscardOnClose(discard bool) { discardOnClose(c.net, discard) }
 
 // admitRedelivery is like admit, for a delivery left over from an earlier connection, but it blocks until the
 // gate has decided. m may be nil. mu must be held, and is released while waiting.

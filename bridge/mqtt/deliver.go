@@ -165,8 +165,8 @@ func (c *conn) reserve(more int) bool {
 
 // releaseDeliveries frees the deliveries' memory after the subscriptions have ended. mu must be held.
 func (c *conn) releaseDeliveries() {
-	c.closeCommands()
 	d := c.deliveries
+	d.commands.close(c.reason, c.detail)
 	for _, q := range d.queue {
 		c.s.large.release(q.large)
 		c.s.unrefMessage(&q)
@@ -401,7 +401,7 @@ func (c *conn) handleAck(t packet.Type, body []byte) error {
 	if t != u.Expected() && !(t == packet.TypePubrec && u.Received) {
 		return &packet.Error{Reason: packet.ProtocolError, Detail: t.String() + " for a delivery that expects " + u.Expected().String()}
 	}
-	c.commandAcked(p.PacketID, p.Reason)
+	d.commands.acked(p.PacketID, p.Reason)
 	if t == packet.TypePubrec && !p.Reason.Failed() {
 		switch {
 		case !u.Received:
