@@ -22,7 +22,7 @@ func (c *conn) enqueue(p *packet.Publish) (seq uint64, isNew bool, err error) {
 		return 0, false, err
 	}
 	if p.QoS == 2 {
-		if err := c.beginExchange(p); err != nil {
+		if err := c.incoming.begin(p, c.Memory(), c.s.limits.ReceiveMaximum); err != nil {
 			return 0, false, err
 		}
 	}
@@ -36,14 +36,11 @@ func (c *conn) isDuplicate(p *packet.Publish) bool {
 	if p.QoS == 1 {
 		return p.Dup && c.acks.IsPending(p.PacketID)
 	}
-	x, known := c.incoming.ids[p.PacketID]
-	if !known || x.checksum != contentChecksum(p.Topic, p.Payload) {
-		return false
-	}
-	if x.stored { // the PUBREC may have been lost
+	found, stored := c.incoming.find(p)
+	if stored { // the PUBREC may have been lost
 		c.ack(packet.TypePubrec, p.PacketID, packet.Success)
 	}
-	return true
+	return found
 }
 
 // awaitWindow waits until the number of uncommitted messages is below the Receive Maximum. After an outage,

@@ -29,8 +29,9 @@ import (
 // has no goroutine. Methods run on the serving goroutine without mu, unless their comments name another
 // goroutine or say that mu must be held.
 //
-// Server.mu, credentialsMu and the fan-out lock are acquired before mu, never after it. Nothing may wait for the
-// network or the disk while holding mu, because Complete must not block.
+// Server.mu, recovery.mu, credentialsMu and the fan-out lock are acquired before mu, never after it. The locks
+// of exchanges, deferrals and watchList are never held while acquiring mu. Nothing may wait for the network or
+// the disk while holding mu, because Complete must not block.
 type conn struct {
 	// Set by newConn and never changed.
 	s        *Server
@@ -74,6 +75,7 @@ type conn struct {
 	replacedAddress string          // address of the connection from which c took over the client ID
 	aliases         []string        // MQTT 5 topic aliases, indexed by alias-1
 	aliasBytes      int             // size of aliases, reserved from Server.memory
+	saveRetryAt     time.Duration   // since Server.startTime; when the backoff after a failed save of the session ends
 	expiry          uint32          // see session.Client; an MQTT 5 client may change it in its DISCONNECT
 	reliableCount   uint32          // number of QoS 1 and 2 messages, which a later QoS 0 message must not overtake
 	noLocal         bool            // a subscription has No Local set, so records must carry the client ID
@@ -93,12 +95,12 @@ type conn struct {
 	reason          packet.Reason
 	detail          string // explains reason; both are constant once ended is set
 	acks            AckQueue
-	pendingRetained int      // see expectRetained
-	incoming        incoming // QoS 2 messages from the client
+	pendingRetained int // see expectRetained
 	output          output
 	deliveries      *deliveries // nil without subscriptions, and after closeSession
 
 	// Parts that have their own locks. Only the serving goroutine uses the pointers.
+	incoming exchanges  // QoS 2 messages from the client
 	deferred *deferrals // nil until a message is deferred
 	watching *watchList // nil until the disk is nearly full
 
@@ -115,7 +117,7 @@ type conn struct {
 	ended          atomic.Bool                  // set with mu held; see end.go
 	closing        atomic.Bool                  // see Server.DisconnectClients
 	usedLocally    atomic.Bool                  // see shouldResend
-	stalled        atomic.Bool                  // see numbered.Withdraws
+	stalled        atomic.Bool                  // see qos2Completion.Withdraws
 	revoked        atomic.Bool                  // its credentials are no longer valid, or it was forgotten; its will is discarded
 	listed         atomic.Pointer[roster.Entry] // nil before the CONNACK
 	persistent     atomic.Bool                  // expiry was not 0 at the CONNACK

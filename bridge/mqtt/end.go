@@ -275,13 +275,6 @@ func (c *conn) describeEnd(err error) roster.End {
 // maxReasonBytes limits a disconnect reason in the roster. It may quote what the client sent.
 const maxReasonBytes = 200
 
-// unsettledConn is a connection that ended before its QoS 2 messages were committed. The client's next
-// connection waits for the results, because a message may be stored again only if it was not committed.
-type unsettledConn struct {
-	conn    *conn
-	settled chan struct{} // closed when all records have a result, or the server shuts down
-}
-
 // registerUnsettled makes the client's next connection wait for the results of c's records. It returns nil if
 // there is nothing to wait for.
 func (c *conn) registerUnsettled() *unsettledConn {
@@ -291,26 +284,15 @@ func (c *conn) registerUnsettled() *unsettledConn {
 	if !open {
 		return nil
 	}
-	u := &unsettledConn{c, make(chan struct{})}
-	c.s.mu.Lock()
-	defer c.s.mu.Unlock()
-	c.s.unsettled[c.sessionKey] = append(c.s.unsettled[c.sessionKey], u)
-	return u
+	return c.s.recovery.addUnsettled(c.sessionKey, c)
 }
 
 // settleUnsettled waits for the results of c's records, and then lets the client's next connection proceed.
 func (c *conn) settleUnsettled(u *unsettledConn) {
-	s := c.s
 	c.mu.Lock()
-	c.awaitAcks(func() bool { return c.acks.Len() > 0 && !s.stopping.Load() })
+	c.awaitAcks(func() bool { return c.acks.Len() > 0 && !c.s.stopping.Load() })
 	c.mu.Unlock()
-	close(u.settled)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.unsettled[c.sessionKey] = slices.DeleteFunc(s.unsettled[c.sessionKey], func(x *unsettledConn) bool { return x == u })
-	if len(s.unsettled[c.sessionKey]) == 0 {
-		delete(s.unsettled, c.sessionKey)
-	}
+	c.s.recovery.settle(u)
 }
 
 // closeSession ends the subscriptions and hands the session to the store. err is the reason that the

@@ -168,7 +168,9 @@ func (c *conn) append(d *destination, p *packet.Publish, seq uint64) {
 	}
 	done := ingest.Completion(c)
 	if p.QoS == 2 && c.expiry != 0 {
-		c.addSearchStart(d)
+		if d.route != nil && c.incoming.addSearchStart(d.partition, c.s) {
+			c.saveSession()
+		}
 		done = qos2Completion{c}
 	}
 	ackImmediately := d.route != nil && d.route.Acks == metadata.AcksNone
@@ -203,7 +205,9 @@ func (c *conn) appendTo(ctx context.Context, d *destination, p *packet.Publish, 
 	opts.Principal = c.principal
 	opts.MayBeCopy = !p.Properties.Empty() && c.mayMirror()
 	if p.QoS == 2 && c.expiry != 0 {
-		opts.Client, opts.Number, opts.Numbered = c.client, c.incoming.next-1, true
+		opts.Client = c.client
+		opts.Number = c.incoming.lastNumber()
+		opts.Numbered = true
 	}
 	r := m.ToRecord(p, &opts, c.clock.lastRead)
 	if m.Dropped > 0 {

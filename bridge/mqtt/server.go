@@ -37,6 +37,7 @@ type Server struct {
 	connections   *admission.Table
 	rejectedBytes rejectedBytes
 	unstored      unstored
+	recovery      *recovery
 	invalid       invalidPublishes
 	memory        *memory
 	large         largeCache
@@ -57,14 +58,13 @@ type Server struct {
 	mu               sync.Mutex
 	listeners        []*listener
 	conns            map[*conn]struct{}
-	clients          map[string]*conn            // by session key
-	maxClients       int                         // peak number of connected clients
-	unsettled        map[string][]*unsettledConn // by session key
-	packets          quota.Limit                 // memory for incoming packets
-	nextEvictionScan time.Time                   // no eviction scan runs before this time
-	stopping         atomic.Bool                 // accept no new connections or messages; set with mu held
-	serving          sync.WaitGroup              // serve and write goroutines
-	connected        sync.WaitGroup              // conns, including idle ones
+	clients          map[string]*conn // by session key
+	maxClients       int              // peak number of connected clients
+	packets          quota.Limit      // memory for incoming packets
+	nextEvictionScan time.Time        // no eviction scan runs before this time
+	stopping         atomic.Bool      // accept no new connections or messages; set with mu held
+	serving          sync.WaitGroup   // serve and write goroutines
+	connected        sync.WaitGroup   // conns, including idle ones
 }
 
 // New returns a Server. Call Run to start it.
@@ -86,7 +86,6 @@ func New(config Config) *Server {
 		memory:    &memory{max: int64(limits.MemoryBytes)},
 		conns:     map[*conn]struct{}{},
 		clients:   map[string]*conn{},
-		unsettled: map[string][]*unsettledConn{},
 	}
 	s.connections = admission.NewTable(s.maxConnections(), s.maxConnections(), "connections", s.connectionLimit(&Listener{}), s.reportShortage)
 	s.packets = quota.Limit{Resource: fmt.Sprintf("memory for unfinished messages (%d MiB)", limits.MemoryBytes>>20), Waits: true, Report: s.reportShortage}
@@ -106,6 +105,7 @@ func New(config Config) *Server {
 		s.sessions = &session.Memory{Publish: s.PublishWill}
 	}
 	s.registry, _ = s.sessions.(session.Registry)
+	s.recovery = newRecovery(s, s.sessions, s.limiter)
 	s.sysTopics = newSysTopics(s)
 	routed := func(filter string) []metadata.PartitionID { return config.Router().Partitions(filter) }
 	s.fanout = fanout.New(fanout.Config{Logs: config.Logs, Routed: routed, Retained: s.retained(), Site: config.Shares, Seconds: s.sessions.Seconds, Memory: (*fanoutMemory)(s.memory),
@@ -169,12 +169,8 @@ func (s *Server) stop() {
 		c.wake()
 		c.stopWaiting()
 	}
-	for _, open := range s.unsettled {
-		for _, o := range open {
-			o.conn.stopWaiting()
-		}
-	}
 	s.mu.Unlock()
+	s.recovery.wakeUnsettled()
 	timer := time.AfterFunc(s.limits.StopTimeout, s.endAll)
 	s.connected.Wait()
 	s.idle.close()

@@ -51,9 +51,8 @@ func (c *conn) openSession(ctx context.Context, p *packet.Connect) (*session.Sta
 func (c *conn) isSessionIdle() bool {
 	c.mu.Lock()
 	d := c.deliveries
-	noIncoming := len(c.incoming.ids) == 0 && !c.incoming.hasUnacked()
 	noOutgoing := d == nil || d.isCaughtUp()
-	idle := c.restored && noIncoming && noOutgoing
+	idle := c.restored && c.incoming.isIdle() && noOutgoing
 	c.mu.Unlock()
 	return idle && (d == nil || d.reader.IsLive())
 }
@@ -312,12 +311,12 @@ func (c *conn) saveSubscriptions() error {
 		return nil
 	}
 	timeout := subscribeTimeout
-	if time.Since(c.s.startTime) < c.incoming.saveRetryAt { // a client may send hundreds of SUBSCRIBE packets
+	if time.Since(c.s.startTime) < c.saveRetryAt { // a client may send hundreds of SUBSCRIBE packets
 		timeout = saveTimeout
 	}
 	err := c.saveWithin(timeout)
 	if err != nil {
-		c.incoming.saveRetryAt = time.Since(c.s.startTime) + saveRetryDelay
+		c.saveRetryAt = time.Since(c.s.startTime) + saveRetryDelay
 		c.s.limiter.Warn("mqtt: failed to save a session's subscriptions", "client", c.client, "error", err)
 	}
 	return err
