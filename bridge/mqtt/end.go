@@ -340,8 +340,7 @@ func mustReconnect(r packet.Reason) bool {
 // because the client may be slow to read. It reports whether the client also closed its side.
 func (c *conn) close() bool {
 	c.in.Close()
-	c.aliases = nil
-	(*budget)(c).Release(c.aliasBytes)
+	c.aliases.free((*budget)(c))
 	c.Memory().Release(c.incoming.bytes())
 	c.mu.Lock()
 	if !c.skipDisconnect {

@@ -3,10 +3,8 @@ package mqtt
 import (
 	"context"
 	"errors"
-	"unicode/utf8"
 
 	"cistern/bridge/mqtt/packet"
-	"cistern/bridge/record"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/ingest"
@@ -31,7 +29,7 @@ func (c *conn) publish(h packet.Header, body []byte) error {
 		if !c.isTolerated(decodeErr, p, h, body) {
 			return decodeErr
 		}
-		if err := c.resolveAlias(p); err == packet.ErrNoMemory { // later messages may use the alias
+		if err := c.aliases.resolve(p, (*budget)(c)); err == packet.ErrNoMemory { // later messages may use the alias
 			return err
 		}
 	}
@@ -86,48 +84,7 @@ func (c *conn) decode(p *packet.Publish, h packet.Header, body []byte) error {
 	case p.Properties.Has(packet.SubscriptionIdentifier):
 		return &packet.Error{Reason: packet.ProtocolError, Detail: "a client's PUBLISH with a subscription identifier"}
 	}
-	return c.resolveAlias(p)
-}
-
-// resolveAlias sets p's topic from its topic alias, or records a new alias.
-func (c *conn) resolveAlias(p *packet.Publish) error {
-	if !p.Properties.Has(packet.TopicAlias) {
-		return nil
-	}
-	alias := int(p.Properties.Number(packet.TopicAlias, 0))
-	if alias > maxTopicAliases {
-		return &packet.Error{Reason: packet.TopicAliasInvalid, Detail: "a topic alias above the Topic Alias Maximum"}
-	}
-	if len(p.Topic) > 0 {
-		return c.setAlias(alias, p.Topic)
-	}
-	if alias > len(c.aliases) || c.aliases[alias-1] == "" {
-		return &packet.Error{Reason: packet.ProtocolError, Detail: "a topic alias without a topic"}
-	}
-	p.Topic = record.UnsafeBytes(c.aliases[alias-1])
-	return nil
-}
-
-// setAlias records an alias. If the topic is invalid, the alias is removed instead, and the PUBLISH will be
-// rejected.
-func (c *conn) setAlias(alias int, topic []byte) error {
-	for len(c.aliases) < alias {
-		c.aliases = append(c.aliases, "")
-	}
-	old := c.aliases[alias-1]
-	if old == string(topic) {
-		return nil
-	}
-	if !packet.ValidTopic(topic) || !utf8.Valid(topic) {
-		topic = nil
-	}
-	more := len(topic) - len(old) // may be negative
-	if !(*budget)(c).Await(more) {
-		return packet.ErrNoMemory
-	}
-	c.aliasBytes += more
-	c.aliases[alias-1] = string(topic)
-	return nil
+	return c.aliases.resolve(p, (*budget)(c))
 }
 
 // qos0WaitBytes is the payload size at which a QoS 0 message waits for memory, like QoS 1 and 2 messages do. A
