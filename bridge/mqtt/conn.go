@@ -23,7 +23,7 @@ import (
 )
 
 // conn is one client's connection. It accounts for most of an idle client's memory, so small fields are
-// grouped to avoid padding.
+// grouped to avoid padding. On 64-bit systems, it just fits the allocator's 1,024-byte size class.
 //
 // A conn is served by one goroutine at a time: a worker running serve, or idle.run for a ping. An idle conn
 // has no goroutine. Methods run on the serving goroutine without mu, unless their comments name another
@@ -39,7 +39,7 @@ type conn struct {
 	socket   syscall.RawConn // the TCP connection; nil for a pipe, which never becomes idle
 	listener *listener
 	slot     *admission.Conn // its entry in the connection table; see admit.go
-	copies   int             // copies of the output that exist during a write; see copiesOf
+	copies   uint8           // copies of the output that exist during a write; see copiesOf
 	plainTCP bool            // net is the TCP connection itself, without TLS or WebSocket
 
 	// Set by the serving goroutine while it handles the CONNECT, and constant afterward.
@@ -83,6 +83,7 @@ type conn struct {
 	// mu guards the fields from here through deliveries. Acks are added to the output in PUBLISH order. Only
 	// one goroutine at a time, the writer, writes the output; output.writing is set until it is done.
 	mu              sync.Mutex
+	pendingRetained int32     // see expectRetained
 	changed         sync.Cond // signaled when the window opens, output is written, or the connection ends
 	awaitsAcks      bool      // the serving goroutine is blocked in awaitAcks
 	flushDue        bool      // Complete has returned true, and Flush has not been called yet
@@ -94,7 +95,6 @@ type conn struct {
 	reason          packet.Reason
 	detail          string // explains reason; both are constant once ended is set
 	acks            AckQueue
-	pendingRetained int // see expectRetained
 	output          output
 	deliveries      *deliveries // nil without subscriptions, and after closeSession
 
@@ -118,8 +118,8 @@ type conn struct {
 	usedLocally    atomic.Bool                  // see shouldResend
 	stalled        atomic.Bool                  // see qos2Completion.Withdraws
 	revoked        atomic.Bool                  // its credentials are no longer valid, or it was forgotten; its will is discarded
-	listed         atomic.Pointer[roster.Entry] // nil before the CONNACK
 	persistent     atomic.Bool                  // expiry was not 0 at the CONNACK
+	listed         atomic.Pointer[roster.Entry] // nil before the CONNACK
 	successor      atomic.Pointer[conn]         // the connection that took over the client ID
 	keepsIDUntil   atomic.Int64                 // ns since Server.startTime; 0 unless c took its ID from an open connection, see keepID
 	chunkWrittenAt atomic.Int64                 // when a chunk of a large message was last written, since Server.startTime; see updateProgress
@@ -136,7 +136,7 @@ type scratch struct {
 func newConn(s *Server, nc net.Conn, l *listener) *conn {
 	c := &conn{s: s, net: nc, listener: l, skipDisconnect: true}
 	c.socket, c.plainTCP = progress.Socket(nc)
-	c.copies = copiesOf(nc)
+	c.copies = uint8(copiesOf(nc))
 	c.clock.handshakeDeadline = time.Now().Add(s.limits.ConnectTimeout)
 	c.incoming.startAt(rand.Uint32())
 	c.ctx, c.cancel = context.WithCancel(context.Background())

@@ -152,7 +152,7 @@ const unreservedBytes = 4 << 10
 func (c *conn) reserve(more int) bool {
 	d := c.deliveries
 	size := d.ownBytes + c.output.ownBytes() + d.held.ownBytes() + more
-	wanted := max(0, size-1) / unreservedBytes * unreservedBytes * c.copies
+	wanted := max(0, size-1) / unreservedBytes * unreservedBytes * int(c.copies)
 	switch {
 	case wanted < d.reserved:
 		c.s.memory.queues.Release(d.reserved - wanted)

@@ -92,7 +92,7 @@ func (r *retainedCompletion) Flush() {}
 func (c *conn) awaitPublished() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.awaitAcksBriefly(func() bool { return c.acks.Len()+c.pendingRetained > 0 && c.checkStop() == nil })
+	c.awaitAcksBriefly(func() bool { return c.acks.Len()+int(c.pendingRetained) > 0 && c.checkStop() == nil })
 }
 
 func (c *conn) subscribeOne(s packet.Subscription) packet.Reason {
