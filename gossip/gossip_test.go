@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/hashicorp/memberlist"
 
 	"cistern/gossip/base/await"
@@ -225,8 +226,14 @@ func TestNameConflict(t *testing.T) {
 		second := n.start(t, Config{Name: "x", Key: k, Join: []string{a.Addr()}})
 		logged.await(t, "two gateways have the same name")
 		conflicts := a.Conflicts()
-		if len(conflicts) != 1 || conflicts[0].Name != "x" || conflicts[0].Addr != first.Addr() || conflicts[0].Other != second.Addr() {
-			t.Errorf("got conflicts %+v, want x at %s and %s", conflicts, first.Addr(), second.Addr())
+		if len(conflicts) != 1 {
+			t.Fatalf("conflicts = %+v, want length 1", conflicts)
+		}
+		type summary struct{ Name, Addr, Other string }
+		got := summary{conflicts[0].Name, conflicts[0].Addr, conflicts[0].Other}
+		want := summary{Name: "x", Addr: first.Addr(), Other: second.Addr()}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("conflict (-want +got):\n%s", diff)
 		}
 		if x := a.seesState("x", Alive); x.Addr != first.Addr() {
 			t.Errorf("x is at %s, want the first address %s", x.Addr, first.Addr())

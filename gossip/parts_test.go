@@ -77,9 +77,17 @@ func TestWorthSending(t *testing.T) {
 	if change(func(*Meta) {}) || change(func(m *Meta) { m.DiskFree -= m.DiskFree / 100 }) {
 		t.Error("a small change of DiskFree was sent")
 	}
-	if !change(func(m *Meta) { m.DiskFree /= 2 }) || !change(func(m *Meta) { m.DiskFree *= 2 }) ||
-		!change(func(m *Meta) { m.DiskFree--; m.Uplink = "down" }) || !change(func(m *Meta) { m.DiskFree = 0 }) {
-		t.Error("a change was not sent")
+	if !change(func(m *Meta) { m.DiskFree /= 2 }) {
+		t.Error("half the free space was not sent")
+	}
+	if !change(func(m *Meta) { m.DiskFree *= 2 }) {
+		t.Error("twice the free space was not sent")
+	}
+	if !change(func(m *Meta) { m.DiskFree--; m.Uplink = "down" }) {
+		t.Error("a change of the uplink was not sent")
+	}
+	if !change(func(m *Meta) { m.DiskFree = 0 }) {
+		t.Error("a full disk was not sent")
 	}
 	a.DiskFree = 0
 	if !change(func(m *Meta) { m.DiskFree = 1 }) {

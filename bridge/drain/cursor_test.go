@@ -67,8 +67,19 @@ func TestCursorSkip(t *testing.T) {
 	other, further := c, c
 	id := c.Producer
 	c, other, further = c.skipTo(80), other.skipTo(80), further.skipTo(90)
-	if c.Position != 80 || c.Sequence(80) != 0 || c.IsOpened() || c.Target.Topic != "t" || c.Producer == id {
-		t.Errorf("got the cursor %+v, want position 80 and a new producer ID", c)
+	type summary struct {
+		Position int64
+		Sequence int32
+		IsOpened bool
+		Topic    string
+	}
+	got := summary{c.Position, c.Sequence(80), c.IsOpened(), c.Target.Topic}
+	want := summary{Position: 80, Sequence: 0, IsOpened: false, Topic: "t"}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("cursor (-want +got):\n%s", diff)
+	}
+	if c.Producer == id {
+		t.Errorf("c.Producer = %v, want a different one", c.Producer)
 	}
 	if other != c || further.Producer == c.Producer {
 		t.Errorf("two gateways: got %+v and %+v, want the same; after more skipped records: %+v", c, other, further)
@@ -235,8 +246,17 @@ func TestSkipBeforeElection(t *testing.T) {
 	log.replaceEnd(t, 30, 3)
 	r.begin(ProducerSession{Epoch: 1}, log)
 	got, err := decodeCheckpoint(r.encode())
-	if err != nil || len(got.Older) != 1 || got.Older[0].Skip != 30 || got.Live.Position != 30 || got.Live.Skip != 0 {
-		t.Errorf("got checkpoint %+v, %v; want a range that skips to 30", got, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(got.Older) != 1 {
+		t.Fatalf("got.Older = %+v, want length 1", got.Older)
+	}
+	type summary struct{ Skip, LivePosition, LiveSkip int64 }
+	gotSummary := summary{got.Older[0].Skip, got.Live.Position, got.Live.Skip}
+	wantSummary := summary{Skip: 30, LivePosition: 30, LiveSkip: 0}
+	if diff := cmp.Diff(wantSummary, gotSummary); diff != "" {
+		t.Errorf("checkpoint (-want +got):\n%s", diff)
 	}
 }
 

@@ -10,6 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/drain/pace"
 	"cistern/bridge/status"
 )
@@ -27,8 +29,17 @@ func TestLiveFirst(t *testing.T) {
 		wantBases(t, "of the backlog", filterFlow(Backfill, first), 0)
 		wantBases(t, "of the live flow", filterFlow(Live, first))
 		r := b.state.checkpoint(t)
-		if len(r.Older) != 1 || r.Older[0].End != 200 || b.sink.idOf(r.Older[0].Producer) != 1 || r.Live.From != 200 || r.Live.IsOpened() {
-			t.Fatalf("got checkpoint %+v, want a range up to 200 alongside the live flow", r)
+		if len(r.Older) != 1 {
+			t.Fatalf("r.Older = %+v, want length 1", r.Older)
+		}
+		type summary struct {
+			End, Producer, From int64
+			IsOpened            bool
+		}
+		got := summary{r.Older[0].End, b.sink.idOf(r.Older[0].Producer), r.Live.From, r.Live.IsOpened()}
+		want := summary{End: 200, Producer: 1, From: 200, IsOpened: false}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Fatalf("checkpoint (-want +got):\n%s", diff)
 		}
 		log.grow(t, 2)
 		second := b.sink.take()
@@ -43,8 +54,18 @@ func TestLiveFirst(t *testing.T) {
 			t.Errorf("got cursor %d, want 0: the backlog is not drained", c)
 		}
 		s := b.Status().Partitions[0]
-		if len(s.Flows) != 2 || s.Lag != 200 || s.Flows[0].Kind != Backfill || s.Flows[0].To != 200 || s.Flows[1].Position != 220 || s.Flows[1].To != -1 {
-			t.Errorf("unexpected status %+v", s)
+		if len(s.Flows) != 2 {
+			t.Fatalf("s.Flows = %+v, want length 2", s.Flows)
+		}
+		type progress struct {
+			Lag                      int64
+			Kind                     status.FlowKind
+			To, LivePosition, LiveTo int64
+		}
+		gotProgress := progress{s.Lag, s.Flows[0].Kind, s.Flows[0].To, s.Flows[1].Position, s.Flows[1].To}
+		wantProgress := progress{Lag: 200, Kind: Backfill, To: 200, LivePosition: 220, LiveTo: -1}
+		if diff := cmp.Diff(wantProgress, gotProgress); diff != "" {
+			t.Errorf("status (-want +got):\n%s", diff)
 		}
 		b.respond(first)
 		for _, s := range b.respondAll() {

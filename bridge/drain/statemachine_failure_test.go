@@ -205,8 +205,17 @@ func TestRejectedRange(t *testing.T) {
 			}
 			return nil
 		})
-		if len(q.batches) != 1 || q.batches[0].FirstOffset != 13 || q.batches[0].LastOffset != 17 || d.rejected != 2 {
-			t.Errorf("%d rejections, want 2; dead-lettered: %+v, want records 13 to 17", d.rejected, q.batches)
+		if len(q.batches) != 1 {
+			t.Fatalf("q.batches = %+v, want length 1", q.batches)
+		}
+		type summary struct {
+			FirstOffset, LastOffset int64
+			Rejected                int
+		}
+		gotSummary := summary{q.batches[0].FirstOffset, q.batches[0].LastOffset, d.rejected}
+		wantSummary := summary{FirstOffset: 13, LastOffset: 17, Rejected: 2}
+		if diff := cmp.Diff(wantSummary, gotSummary); diff != "" {
+			t.Errorf("dead-lettered batch (-want +got):\n%s", diff)
 		}
 		if got := d.offsets(); !slices.Equal(got, numbers(0, 30, 13, 14, 15, 16, 17)) {
 			t.Errorf("arrived: got records %v, want all except 13 to 17", got)
@@ -534,8 +543,18 @@ func TestDamagedBatch(t *testing.T) {
 				}
 				return nil
 			})
-			if len(q.batches) != 1 || q.batches[0].FirstOffset != 120 || q.batches[0].LastOffset != 129 || q.batches[0].Reason != damagedOnDisk || len(d.records) != 290 {
-				t.Errorf("%d records arrived, want 290; dead-lettered: %+v, want records 120 to 129", len(d.records), q.batches)
+			if len(q.batches) != 1 {
+				t.Fatalf("q.batches = %+v, want length 1", q.batches)
+			}
+			type summary struct {
+				FirstOffset, LastOffset int64
+				Reason                  string
+				Records                 int
+			}
+			got := summary{q.batches[0].FirstOffset, q.batches[0].LastOffset, q.batches[0].Reason, len(d.records)}
+			want := summary{FirstOffset: 120, LastOffset: 129, Reason: damagedOnDisk, Records: 290}
+			if diff := cmp.Diff(want, got); diff != "" {
+				t.Errorf("dead-lettered batch (-want +got):\n%s", diff)
 			}
 		})
 	}

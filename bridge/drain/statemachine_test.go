@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/status"
 	"cistern/gossip/metadata"
 )
@@ -122,8 +124,16 @@ func TestSaves(t *testing.T) {
 		b.respond(first)
 		time.Sleep(SaveInterval)
 		synctest.Wait()
-		if c := b.state.cursor(t); b.state.puts != 3 || c.Position != 10 || !c.Anchored || !c.InDoubt {
-			t.Fatalf("a second later: %d puts, want 3; got %+v, want InDoubt and position 10", b.state.puts, c)
+		c := b.state.cursor(t)
+		type summary struct {
+			Puts              int
+			Position          int64
+			Anchored, InDoubt bool
+		}
+		got := summary{b.state.puts, c.Position, c.Anchored, c.InDoubt}
+		want := summary{Puts: 3, Position: 10, Anchored: true, InDoubt: true}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Fatalf("cursor a second later (-want +got):\n%s", diff)
 		}
 		for range 3 { // a few records cost only unsynced writes
 			b.log.grow(t, 1)

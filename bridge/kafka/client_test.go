@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -64,8 +65,22 @@ func TestClient(t *testing.T) {
 				t.Errorf("Fetch beyond the end: got %v, want OFFSET_OUT_OF_RANGE", err)
 			}
 			configs, err := c.TopicConfigs(ctx, "made", "missing")
-			if made, ok := configs["made"]; err != nil || !ok || len(configs) != 1 || made.MaxBatchBytes != 1048588 || made.LogAppendTime {
-				t.Errorf("topic configs: %+v, %v", configs, err)
+			made, ok := configs["made"]
+			if err != nil {
+				t.Fatal(err)
+			}
+			if !ok {
+				t.Fatalf("got topic configs %+v, want one for made", configs)
+			}
+			type summary struct {
+				Configs       int
+				MaxBatchBytes int64
+				LogAppendTime bool
+			}
+			got := summary{len(configs), made.MaxBatchBytes, made.LogAppendTime}
+			want := summary{Configs: 1, MaxBatchBytes: 1048588, LogAppendTime: false}
+			if diff := cmp.Diff(want, got); diff != "" {
+				t.Errorf("topic config (-want +got):\n%s", diff)
 			}
 			if id, epoch, err := c.InitProducerID(ctx); id < 0 || epoch != 0 || err != nil {
 				t.Errorf("InitProducerID: got id %d, epoch %d, %v; want epoch 0", id, epoch, err)

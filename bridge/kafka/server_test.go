@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"cistern/gossip/base/retry"
@@ -166,8 +167,18 @@ func TestServerApiVersions(t *testing.T) {
 			go nc.Write(kmsg.NewRequestFormatter().AppendRequest(nil, &kmsg.ApiVersionsRequest{Version: version}, 5))
 			id, body := readResponse(t, nc)
 			resp := &kmsg.ApiVersionsResponse{Version: want.version}
-			if err := resp.ReadFrom(body); err != nil || id != 5 || resp.ErrorCode != want.code || len(resp.ApiKeys) != 2 {
-				t.Fatalf("version %d: got response %d %+v, %v; want 5 with code %d and 2 requests", version, id, resp, err, want.code)
+			if err := resp.ReadFrom(body); err != nil {
+				t.Fatalf("version %d: %v", version, err)
+			}
+			type summary struct {
+				ID        int32
+				ErrorCode int16
+				ApiKeys   int
+			}
+			gotSummary := summary{id, resp.ErrorCode, len(resp.ApiKeys)}
+			wantSummary := summary{ID: 5, ErrorCode: want.code, ApiKeys: 2}
+			if diff := cmp.Diff(wantSummary, gotSummary); diff != "" {
+				t.Fatalf("version %d: response (-want +got):\n%s", version, diff)
 			}
 			if k := resp.ApiKeys[0]; k.ApiKey != 1 || k.MinVersion != 12 || k.MaxVersion != 12 {
 				t.Errorf("got %+v, want Fetch version 12", k)

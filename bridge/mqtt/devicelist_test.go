@@ -10,6 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/status"
 	"cistern/gossip/metadata"
@@ -32,8 +34,15 @@ func TestDevices(t *testing.T) {
 				t.Fatalf("got %+v, want one device", all)
 			}
 			d := all[0]
-			if d.Client != "press-7" || d.User != "hall-1" || !d.Connected || d.Messages != messages {
-				t.Errorf("got %+v, want press-7 of user hall-1, connected, with %d messages", d, messages)
+			type summary struct {
+				Client, User string
+				Connected    bool
+				Messages     int64
+			}
+			gotSummary := summary{d.Client, d.User, d.Connected, d.Messages}
+			wantSummary := summary{Client: "press-7", User: "hall-1", Connected: true, Messages: messages}
+			if diff := cmp.Diff(wantSummary, gotSummary); diff != "" {
+				t.Errorf("device (-want +got):\n%s", diff)
 			}
 			if math.Abs(d.Rate-rate) > max(rate/20, 0.01) {
 				t.Errorf("after %d messages: got a rate of %.3f, want about %.3f", messages, d.Rate, rate)

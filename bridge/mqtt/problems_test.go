@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/problem"
@@ -35,10 +37,15 @@ func (g *gateway) expectProblem(want problem.Problem) {
 		g.t.Errorf("Denied is %t for the reason %q", got.Denied, got.Reason)
 	}
 	part, isPart := strings.CutPrefix(want.Reason, "... ")
-	is := func(got, want string) bool { return want == "" || got == want }
-	if got.Kind != want.Kind || !is(got.Client, want.Client) || !is(got.User, want.User) || !is(got.Address, want.Address) || !is(got.Topic, want.Topic) ||
-		want.Count > 0 && got.Count != want.Count || !is(got.Reason, want.Reason) && !(isPart && strings.Contains(got.Reason, part)) {
-		g.t.Errorf("got %+v, want %+v", got, want)
+	if isPart && strings.Contains(got.Reason, part) {
+		want.Reason = got.Reason
+	}
+	unspecified := cmp.FilterPath(func(p cmp.Path) bool {
+		wanted, _ := p.Last().Values()
+		return len(p) > 1 && p.String() != "Kind" && wanted.IsZero()
+	}, cmp.Ignore())
+	if diff := cmp.Diff(want, got, unspecified); diff != "" {
+		g.t.Errorf("problem (-want +got):\n%s", diff)
 	}
 }
 
@@ -74,8 +81,17 @@ func TestRejectedDevicesAreReported(t *testing.T) {
 			g := start(t, func(c *setup) { c.Auth = test.auth })
 			g.dial(packet.V311).write(test.sent)
 			got := g.wantProblem()
-			if got.Kind != problem.DevicesRejected || got.Client != test.client || got.User != test.user || got.Address != "127.0.0.1" || got.Count != 1 || !strings.Contains(got.Reason, test.reason) {
-				t.Errorf("got %+v, want %s, client %q, user %q, reason: ... %s", got, problem.DevicesRejected, test.client, test.user, test.reason)
+			type summary struct {
+				Kind, Client, User, Address string
+				Count                       int64
+			}
+			gotSummary := summary{got.Kind, got.Client, got.User, got.Address, got.Count}
+			wantSummary := summary{Kind: problem.DevicesRejected, Client: test.client, User: test.user, Address: "127.0.0.1", Count: 1}
+			if diff := cmp.Diff(wantSummary, gotSummary); diff != "" {
+				t.Errorf("problem (-want +got):\n%s", diff)
+			}
+			if !strings.Contains(got.Reason, test.reason) {
+				t.Errorf("got.Reason = %q, want it to contain %q", got.Reason, test.reason)
 			}
 		})
 	}

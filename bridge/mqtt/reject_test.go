@@ -8,6 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/auth"
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
@@ -109,8 +111,15 @@ func TestRejectedMessageDoesNotBlockOthers(t *testing.T) {
 						g.store.commitNext(3)
 					}
 					r := &g.wantRejected(t, 1)[0]
-					if reason, client := header(r, record.HeaderRejected), header(r, record.HeaderClient); !strings.Contains(reason, tc.reason) || client != "press-7" || string(r.Key) != tc.topic || header(r, "cistern.address") != "127.0.0.1" {
-						t.Errorf("stored with reason %q, client %q, key %q; want %q, press-7, %q", reason, client, r.Key, tc.reason, tc.topic)
+					reason, client := header(r, record.HeaderRejected), header(r, record.HeaderClient)
+					type summary struct{ Client, Key, Address string }
+					gotSummary := summary{client, string(r.Key), header(r, "cistern.address")}
+					wantSummary := summary{Client: "press-7", Key: tc.topic, Address: "127.0.0.1"}
+					if diff := cmp.Diff(wantSummary, gotSummary); diff != "" {
+						t.Errorf("rejected record (-want +got):\n%s", diff)
+					}
+					if !strings.Contains(reason, tc.reason) {
+						t.Errorf("reason = %q, want it to contain %q", reason, tc.reason)
 					}
 					if len(r.Value) == 0 || header(r, "cistern.size") == "" {
 						t.Errorf("stored %d bytes with size %q, want some", len(r.Value), header(r, "cistern.size"))
@@ -179,8 +188,15 @@ func TestRejectedMessagesAreLimited(t *testing.T) {
 		}
 		greedy, other := stored("192.0.2.1", 20), stored("192.0.2.2", 1)
 		time.Sleep(rejectedInterval)
-		if later := stored("192.0.2.1", 1); greedy != 8 || other != 1 || later != 1 || g.count.rejected.Get() != 22 {
-			t.Errorf("stored %d, %d from another principal and %d later, out of %d; want 8, 1, 1, 22", greedy, other, later, g.count.rejected.Get())
+		later := stored("192.0.2.1", 1)
+		type summary struct {
+			Greedy, Other, Later int
+			Rejected             uint64
+		}
+		got := summary{greedy, other, later, g.count.rejected.Get()}
+		want := summary{Greedy: 8, Other: 1, Later: 1, Rejected: 22}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("stored messages (-want +got):\n%s", diff)
 		}
 	})
 }

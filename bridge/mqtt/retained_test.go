@@ -6,6 +6,8 @@ import (
 	"maps"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/retained"
 	"cistern/segstore/table"
@@ -41,8 +43,16 @@ func TestRetained(t *testing.T) {
 		sub := g.connect(v, "sub")
 		want := func(payload string, retain bool) {
 			t.Helper()
-			if p := sub.expectPublish(); string(p.Topic) != "lamp/1" || string(p.Payload) != payload || p.Retain != retain || p.QoS != 1 {
-				t.Errorf("got %s %q, retain %v; want lamp/1 %q, %v", p.Topic, p.Payload, p.Retain, payload, retain)
+			p := sub.expectPublish()
+			type summary struct {
+				Topic, Payload string
+				Retain         bool
+				QoS            byte
+			}
+			gotSummary := summary{string(p.Topic), string(p.Payload), p.Retain, p.QoS}
+			wantSummary := summary{Topic: "lamp/1", Payload: payload, Retain: retain, QoS: 1}
+			if diff := cmp.Diff(wantSummary, gotSummary); diff != "" {
+				t.Errorf("PUBLISH (-want +got):\n%s", diff)
 			}
 		}
 		sub.subscribe("lamp/+", 1)

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
 	"cistern/gossip/metadata"
@@ -54,8 +56,14 @@ func TestRoutes(t *testing.T) {
 			{"other", "", ""},
 		} {
 			d := cache.find([]byte(tc.topic), router, "me")
-			if d.topic != tc.topic || d.partition.Stream != tc.stream || string(d.key) != tc.key || (d.route == nil) != (tc.stream == "") {
-				t.Errorf("%s: got %+v, want stream %q, key %q", tc.topic, *d, tc.stream, tc.key)
+			type summary struct {
+				Topic, Stream, Key string
+				Unrouted           bool
+			}
+			got := summary{d.topic, d.partition.Stream, string(d.key), d.route == nil}
+			want := summary{Topic: tc.topic, Stream: tc.stream, Key: tc.key, Unrouted: tc.stream == ""}
+			if diff := cmp.Diff(want, got); diff != "" {
+				t.Errorf("%s: destination (-want +got):\n%s", tc.topic, diff)
 			}
 		}
 	}

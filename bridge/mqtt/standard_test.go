@@ -10,6 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/mqtt/session"
 )
@@ -153,8 +155,21 @@ func TestWills(t *testing.T) {
 			t.Helper()
 			before := time.Now()
 			p := sub.expectPublish()
-			if string(p.Payload) != id || p.Retain != (id != "disconnects with will") || string(p.Properties.Field(packet.ContentType)) != "text/plain" || p.Properties.UserPropertyCount() != 1 {
-				t.Errorf("got %s, retain %t, %+v", p.Payload, p.Retain, p.Properties)
+			type summary struct {
+				Payload           string
+				Retain            bool
+				ContentType       string
+				UserPropertyCount int
+			}
+			got := summary{
+				string(p.Payload),
+				p.Retain,
+				string(p.Properties.Field(packet.ContentType)),
+				p.Properties.UserPropertyCount(),
+			}
+			want := summary{Payload: id, Retain: id != "disconnects with will", ContentType: "text/plain", UserPropertyCount: 1}
+			if diff := cmp.Diff(want, got); diff != "" {
+				t.Errorf("will (-want +got):\n%s", diff)
 			}
 			if took := time.Since(before); took != after {
 				t.Errorf("the will of %s arrived after %s, want %s", id, took, after)

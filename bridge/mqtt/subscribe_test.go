@@ -8,6 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
 	"cistern/gossip/base/await"
@@ -31,8 +33,19 @@ func TestSubscribersGetCommittedRecordsOnly(t *testing.T) {
 		g.store.await(1)
 		sub.ping() // no delivery before the commit
 		g.store.commit(1)
-		if p := sub.expectPublish(); string(p.Topic) != "plant/temp" || p.QoS != 1 || p.PacketID == 0 || p.Retain || p.Dup {
-			t.Errorf("got %+v, want plant/temp with QoS 1", p)
+		p := sub.expectPublish()
+		type summary struct {
+			Topic       string
+			QoS         byte
+			Retain, Dup bool
+		}
+		got := summary{string(p.Topic), p.QoS, p.Retain, p.Dup}
+		want := summary{Topic: "plant/temp", QoS: 1, Retain: false, Dup: false}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("PUBLISH (-want +got):\n%s", diff)
+		}
+		if p.PacketID == 0 {
+			t.Error("p.PacketID is 0")
 		}
 		pub.publish("elsewhere", 1, 3)
 		pub.publish("plant", 0, 0)
@@ -104,10 +117,38 @@ func TestDeliveredProperties(t *testing.T) {
 			users += fmt.Sprintf("%s=%s ", k, v)
 		}
 		expiry := p.Properties.Number(packet.MessageExpiryInterval, 0)
-		if !p.Retain || p.QoS != 1 || string(p.Topic) != "t" || users != "k=1 k=2 " || expiry != 90 ||
-			string(p.Properties.Field(packet.ContentType)) != "text/plain" || string(p.Properties.Field(packet.ResponseTopic)) != "r" ||
-			string(p.Properties.Field(packet.CorrelationData)) != "\x07" || p.Properties.Number(packet.PayloadFormatIndicator, 0) != 1 {
-			t.Errorf("got user properties %q, expiry %d, %+v", users, expiry, p)
+		type summary struct {
+			Retain                                      bool
+			QoS                                         byte
+			Topic, Users                                string
+			Expiry                                      uint32
+			ContentType, ResponseTopic, CorrelationData string
+			PayloadFormatIndicator                      uint32
+		}
+		got := summary{
+			p.Retain,
+			p.QoS,
+			string(p.Topic),
+			users,
+			expiry,
+			string(p.Properties.Field(packet.ContentType)),
+			string(p.Properties.Field(packet.ResponseTopic)),
+			string(p.Properties.Field(packet.CorrelationData)),
+			p.Properties.Number(packet.PayloadFormatIndicator, 0),
+		}
+		want := summary{
+			Retain:                 true,
+			QoS:                    1,
+			Topic:                  "t",
+			Users:                  "k=1 k=2 ",
+			Expiry:                 90,
+			ContentType:            "text/plain",
+			ResponseTopic:          "r",
+			CorrelationData:        "\x07",
+			PayloadFormatIndicator: 1,
+		}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("PUBLISH (-want +got):\n%s", diff)
 		}
 		if p := old.expectPublish(); p.Retain || p.QoS != 1 || string(p.Payload) != "x" {
 			t.Errorf("got %+v, want x with QoS 1, not retained", p)

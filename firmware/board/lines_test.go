@@ -80,8 +80,14 @@ func expectEvent(t *testing.T, b *Board, kind EventKind, hold time.Duration) {
 	select {
 	case e := <-b.Events:
 		took, since := time.Since(start), time.Since(e.At)
-		if e.Kind != kind || took < hold || took > hold+3*edgeDelay || since < hold || since > took {
-			t.Fatalf("got %q after %v, %v after the level changed; want %q after %v", e.Kind, took, since, kind, hold)
+		if e.Kind != kind {
+			t.Fatalf("got %q, want %q", e.Kind, kind)
+		}
+		if took < hold || took > hold+3*edgeDelay {
+			t.Fatalf("got %q after %v, want %v to %v", kind, took, hold, hold+3*edgeDelay)
+		}
+		if since < hold || since > took {
+			t.Fatalf("got %q %v after the level changed, want %v to %v", kind, since, hold, took)
 		}
 	case <-time.After(time.Hour):
 		t.Fatalf("got no event within an hour, want %q", kind)

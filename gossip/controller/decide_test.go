@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/metadata"
 )
 
@@ -22,8 +24,14 @@ func TestDecideFences(t *testing.T) {
 		{Name: "x", Alive: false, For: time.Hour},
 	}
 	due := Decide(time.UnixMilli(7), s.img, live, p)
-	if len(due) != 2 || due[0].Fence == nil || due[0].Fence.Node != 1 || due[1].Fence == nil || due[1].Fence.Node != 3 || due[0].At != 7 {
-		t.Fatalf("got %+v, want fences of a and c at time 7", due)
+	if len(due) != 2 || due[0].Fence == nil || due[1].Fence == nil {
+		t.Fatalf("got %+v, want two fences", due)
+	}
+	if diff := cmp.Diff([]metadata.NodeID{1, 3}, []metadata.NodeID{due[0].Fence.Node, due[1].Fence.Node}); diff != "" {
+		t.Fatalf("fenced nodes (-want +got):\n%s", diff)
+	}
+	if due[0].At != 7 {
+		t.Fatalf("got a fence at time %d, want 7", due[0].At)
 	}
 	for _, c := range due {
 		s.do(c)

@@ -162,8 +162,14 @@ func (r *randomChanges) recover() {
 			return // needs an operator to request an unclean election
 		}
 		want := Replicas(r.img.Streams[id.Stream].Config, len(r.img.Members))
-		if p.Leader != p.Replicas[0] || len(p.Replicas) != want || len(p.ISR) != want || len(p.Adding)+len(p.Removing) > 0 {
-			r.t.Fatalf("%s of %d members: got %+v, want %d in-sync replicas, led by the first", id, len(r.img.Members), p, want)
+		type summary struct {
+			Leader                   metadata.NodeID
+			Replicas, InSync, Moving int
+		}
+		gotSummary := summary{p.Leader, len(p.Replicas), len(p.ISR), len(p.Adding) + len(p.Removing)}
+		wantSummary := summary{Leader: p.Replicas[0], Replicas: want, InSync: want, Moving: 0}
+		if diff := cmp.Diff(wantSummary, gotSummary); diff != "" {
+			r.t.Fatalf("%s: partition (-want +got):\n%s", id, diff)
 		}
 	})
 }

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/metadata"
 )
 
@@ -47,8 +49,16 @@ func TestLastReplicaLost(t *testing.T) {
 		t.Fatalf("got %+v from Decide, want no change without an operator", due)
 	}
 	r := s.do(metadata.Change{Elect: &metadata.Elect{Partition: s0, Node: 1, PartitionEpoch: p.PartitionEpoch, Unclean: true}})
-	if p := r.Partition; p.Leader != 1 || p.Unclean != 1 || p.LeaderEpoch != e+2 || !slices.Equal(p.ISR, []metadata.NodeID{1}) {
-		t.Fatalf("got %+v, want leader 1 by an unclean election", p)
+	elected := r.Partition
+	type summary struct {
+		Leader               metadata.NodeID
+		Unclean, LeaderEpoch int32
+		ISR                  []metadata.NodeID
+	}
+	got := summary{elected.Leader, elected.Unclean, elected.LeaderEpoch, elected.ISR}
+	want := summary{Leader: 1, Unclean: 1, LeaderEpoch: e + 2, ISR: []metadata.NodeID{1}}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Fatalf("partition (-want +got):\n%s", diff)
 	}
 }
 
@@ -61,8 +71,16 @@ func TestLastReplicaReturns(t *testing.T) {
 	e := s.epoch()
 	s.registerAgain("b")
 	s.start("a")
-	if p := s.img.Partition(s0); p.Leader != 1 || p.LeaderEpoch != e+1 || p.Unclean != 0 || len(p.ISR) != 1 {
-		t.Fatalf("got %+v, want leader 1 in epoch %d, without an unclean election", p, e+1)
+	p := s.img.Partition(s0)
+	type summary struct {
+		Leader               metadata.NodeID
+		LeaderEpoch, Unclean int32
+		InSync               int
+	}
+	got := summary{p.Leader, p.LeaderEpoch, p.Unclean, len(p.ISR)}
+	want := summary{Leader: 1, LeaderEpoch: e + 1, Unclean: 0, InSync: 1}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Fatalf("partition (-want +got):\n%s", diff)
 	}
 }
 
@@ -221,8 +239,18 @@ func TestQuickChanges(t *testing.T) {
 	s.do(metadata.Change{RemoveMember: &metadata.RemoveMember{Node: 4}})
 	s.catchUp()
 	forEachPartition(s.img, func(id metadata.PartitionID, p *metadata.PartitionState) {
-		if p.Unclean != 0 || p.Leader == metadata.NoNode || len(p.ISR) != 3 || p.IsReplica(4) {
-			t.Errorf("%s: got %+v, want 3 in-sync replicas without gateway 4", id, p)
+		type summary struct {
+			Unclean     int32
+			InSync      int
+			HasGateway4 bool
+		}
+		got := summary{p.Unclean, len(p.ISR), p.IsReplica(4)}
+		want := summary{Unclean: 0, InSync: 3, HasGateway4: false}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("%s: partition (-want +got):\n%s", id, diff)
+		}
+		if p.Leader == metadata.NoNode {
+			t.Errorf("%s has no leader", id)
 		}
 	})
 	if r := s.start("d"); r.Node != 6 {

@@ -47,8 +47,18 @@ func TestPutStream(t *testing.T) {
 	c := first.Config
 	c.Partitions, c.RetentionBytes = 5, 1<<20
 	s.do(metadata.Change{PutStream: &metadata.PutStream{Config: c, Alter: true}})
-	if now := s.img.Streams["s"]; len(now.Partitions) != 5 || now.ID != first.ID || now.Config != c || !equalState(&now.Partitions[0], &first.Partitions[0]) {
-		t.Fatalf("got %+v, want 5 partitions, the same ID, and %+v", now, c)
+	now := s.img.Streams["s"]
+	if len(now.Partitions) != 5 {
+		t.Fatalf("now.Partitions = %+v, want length 5", now.Partitions)
+	}
+	if now.ID != first.ID {
+		t.Fatalf("now.ID = %v, want %v", now.ID, first.ID)
+	}
+	if now.Config != c {
+		t.Fatalf("now.Config = %v, want %v", now.Config, c)
+	}
+	if !equalState(&now.Partitions[0], &first.Partitions[0]) {
+		t.Fatalf("now.Partitions[0] = %v, want %v", now.Partitions[0], first.Partitions[0])
 	}
 
 	s.do(metadata.Change{PutDrain: &metadata.PutDrain{Partition: s0, Cursor: []byte("here")}})

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
 )
@@ -23,8 +25,20 @@ func TestRecover(t *testing.T) {
 		s.crashAll()
 
 		r, err := Inspect(old["a"].dir)
-		if err != nil || r.Site != id || len(r.Members) != 3 || len(voterNames(r.Servers)) != 3 || r.Image.Streams["kept"] == nil {
-			t.Fatalf("got %+v, %v, want site %s with 3 voters and the stream \"kept\"", r, err, id)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if r.Image.Streams["kept"] == nil {
+			t.Fatal("the stream \"kept\" is missing")
+		}
+		type summary struct {
+			Site            string
+			Members, Voters int
+		}
+		got := summary{r.Site, len(r.Members), len(voterNames(r.Servers))}
+		want := summary{Site: id, Members: 3, Voters: 3}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Fatalf("inspection (-want +got):\n%s", diff)
 		}
 		p := r.Image.Streams["kept"].Partitions[0]
 		var insync, others []string

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/hashicorp/raft"
 	bolt "go.etcd.io/bbolt"
 
@@ -62,9 +63,23 @@ func TestStoreLogs(t *testing.T) {
 	for i := first; i <= last; i++ {
 		var got raft.Log
 		want := entry(i)
-		if err := s.GetLog(i, &got); err != nil || got.Term != want.Term || !bytes.Equal(got.Data, want.Data) ||
-			!bytes.Equal(got.Extensions, want.Extensions) || !got.AppendedAt.Equal(want.AppendedAt) {
-			t.Fatalf("entry %d: got %+v, %v, want %+v", i, got, err, want)
+		if err := s.GetLog(i, &got); err != nil {
+			t.Fatalf("entry %d: %v", i, err)
+		}
+		type summary struct {
+			Term             uint64
+			Data, Extensions string
+			AppendedAt       time.Time
+		}
+		gotSummary := summary{got.Term, string(got.Data), string(got.Extensions), got.AppendedAt}
+		wantSummary := summary{
+			Term:       want.Term,
+			Data:       string(want.Data),
+			Extensions: string(want.Extensions),
+			AppendedAt: want.AppendedAt,
+		}
+		if diff := cmp.Diff(wantSummary, gotSummary); diff != "" {
+			t.Fatalf("entry %d: contents (-want +got):\n%s", i, diff)
 		}
 	}
 	if err := s.GetLog(80, new(raft.Log)); !errors.Is(err, raft.ErrLogNotFound) {
@@ -100,8 +115,11 @@ func TestStoreSnapshots(t *testing.T) {
 	canceled.Write([]byte("half"))
 	canceled.Cancel()
 	list, err := (snapshots{s}).List()
-	if err != nil || len(list) != 2 || list[0].Index != 5 || list[1].Index != 4 {
-		t.Fatalf("got snapshots %v, %v, want those at 5 and 4", list, err)
+	if err != nil || len(list) != 2 {
+		t.Fatalf("got snapshots %v, %v, want two", list, err)
+	}
+	if diff := cmp.Diff([]uint64{5, 4}, []uint64{list[0].Index, list[1].Index}); diff != "" {
+		t.Fatalf("snapshot indexes (-want +got):\n%s", diff)
 	}
 	meta, r, err := (snapshots{s}).Open(list[0].ID)
 	if err != nil {
@@ -126,8 +144,11 @@ func TestStoreTermAndVote(t *testing.T) {
 	s = openTestStore(t, dir)
 	term, err := s.GetUint64([]byte("CurrentTerm"))
 	vote, verr := s.Get([]byte("LastVoteCand"))
-	if term != 7 || string(vote) != "b@b:1" || err != nil || verr != nil {
-		t.Errorf("got term %d (%v), vote %q (%v), want 7 and \"b@b:1\"", term, err, vote, verr)
+	if err != nil || term != 7 {
+		t.Errorf("got term %d, %v, want 7", term, err)
+	}
+	if verr != nil || string(vote) != "b@b:1" {
+		t.Errorf("got vote %q, %v, want b@b:1", vote, verr)
 	}
 }
 

@@ -62,8 +62,17 @@ func TestCredentialsReload(t *testing.T) {
 		time.Sleep(time.Second)
 		c := creds.TLS()
 		sent, _ := c.GetClientCertificate(nil)
-		if !c.RootCAs.Equal(other.Pool) || !sent.Leaf.Equal(renewed.Leaf) || creds.Password() != "second" || creds.Problem() != nil {
-			t.Errorf("the new files are not in use; problem %v", creds.Problem())
+		if !c.RootCAs.Equal(other.Pool) {
+			t.Error("the new CA is not in use")
+		}
+		if !sent.Leaf.Equal(renewed.Leaf) {
+			t.Error("the renewed certificate is not in use")
+		}
+		if got := creds.Password(); got != "second" {
+			t.Errorf("got the password %q, want second", got)
+		}
+		if err := creds.Problem(); err != nil {
+			t.Errorf("got the problem %v, want none", err)
 		}
 
 		os.Chmod(password, 0o644)

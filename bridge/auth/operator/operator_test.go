@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/base/await"
 )
 
@@ -92,8 +94,18 @@ func TestRows(t *testing.T) {
 	sealed := k.Seal(row)
 	location := Row{Table: "users", Site: "plant-7", Key: "press-7"}
 	got, by, err := all.Open(location, sealed)
-	if err != nil || by.Name != "anna" || got.Revision != 3 || string(got.Value) != string(row.Value) {
-		t.Errorf("got %+v by %q, %v, want %+v by anna", got, by.Name, err, row)
+	if err != nil {
+		t.Fatal(err)
+	}
+	type summary struct {
+		Name     string
+		Revision uint64
+		Value    string
+	}
+	gotSummary := summary{by.Name, got.Revision, string(got.Value)}
+	wantSummary := summary{Name: "anna", Revision: 3, Value: string(row.Value)}
+	if diff := cmp.Diff(wantSummary, gotSummary); diff != "" {
+		t.Errorf("opened row (-want +got):\n%s", diff)
 	}
 	if string(Value(sealed)) != string(row.Value) || Revision(sealed) != 3 {
 		t.Errorf("got value %q, revision %d, want %q, 3", Value(sealed), Revision(sealed), row.Value)

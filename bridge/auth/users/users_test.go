@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/auth"
 	"cistern/gossip/base/await"
 	"cistern/gossip/base/textfile"
@@ -140,8 +142,14 @@ func TestEditKeepsBadLines(t *testing.T) {
 	path := write(t, "adam:$6$abc$def\nhalf\nzoe:$6$abc$def\n")
 	edit(t, path, func(f *File) error { return errors.Join(f.Set("adam", "new"), f.Remove("zoe")) })
 	f, err := Open(path)
-	if err != nil || !slices.Equal(f.Names(), []string{"adam"}) || len(f.badLines) != 1 || f.badLines[0].text != "half" {
-		t.Errorf("got users %v, bad lines %v, %v; want adam, and the line half", f.Names(), f.badLines, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if diff := cmp.Diff([]string{"adam"}, f.Names()); diff != "" {
+		t.Errorf("users (-want +got):\n%s", diff)
+	}
+	if len(f.badLines) != 1 || f.badLines[0].text != "half" {
+		t.Errorf("got bad lines %v, want the line half", f.badLines)
 	}
 }
 

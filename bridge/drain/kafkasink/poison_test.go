@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -43,8 +44,17 @@ func TestPoisonRecordIsDeadLettered(t *testing.T) {
 		c.expectAll(log, 45)
 		g.expectDeadLetters("t/0@45-45 INVALID_RECORD")
 		for r, err := range batch.Records(g.DLQ.Get("t/0@45-45 INVALID_RECORD").Batch, batch.MaxDecodedBytes) {
-			if err != nil || r.Offset != 45 || r.Timestamp != 1 || !bytes.Equal(r.Value, log.Value(45)) {
-				t.Errorf("record in the dead-letter queue: got %+v, %v; want the record at offset 45 unchanged", r, err)
+			if err != nil {
+				t.Fatal(err)
+			}
+			type summary struct {
+				Offset, Timestamp int64
+				Value             string
+			}
+			got := summary{r.Offset, r.Timestamp, string(r.Value)}
+			want := summary{Offset: 45, Timestamp: 1, Value: string(log.Value(45))}
+			if diff := cmp.Diff(want, got); diff != "" {
+				t.Errorf("dead-lettered record (-want +got):\n%s", diff)
 			}
 		}
 	})

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/drain/sinktest"
 	"cistern/bridge/kafka"
 	"cistern/gossip/base/await"
@@ -51,8 +53,15 @@ func TestRecordsAreSentUnchanged(t *testing.T) {
 				if !bytes.Equal(onFlash[batch.HeaderLen:], atUpstream[batch.HeaderLen:]) {
 					t.Errorf("%s batch of offset %d: the records section differs", a.Codec(), a.BaseOffset)
 				}
-				if b.Attributes != a.Attributes || b.BaseTimestamp != a.BaseTimestamp || b.MaxTimestamp != a.MaxTimestamp || b.Count != a.Count {
-					t.Errorf("upstream header: got %+v, want the attributes, times and count of %+v", b, a)
+				type summary struct {
+					Attributes                  int16
+					BaseTimestamp, MaxTimestamp int64
+					Count                       int32
+				}
+				gotSummary := summary{b.Attributes, b.BaseTimestamp, b.MaxTimestamp, b.Count}
+				wantSummary := summary{Attributes: a.Attributes, BaseTimestamp: a.BaseTimestamp, MaxTimestamp: a.MaxTimestamp, Count: a.Count}
+				if diff := cmp.Diff(wantSummary, gotSummary); diff != "" {
+					t.Errorf("upstream header (-want +got):\n%s", diff)
 				}
 				if b.Producer != (batch.Producer{ID: producer, Epoch: 0, Sequence: int32(a.BaseOffset)}) {
 					t.Errorf("upstream producer: got %+v, want id %d, sequence %d", b.Producer, producer, a.BaseOffset)

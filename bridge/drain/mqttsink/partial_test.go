@@ -139,8 +139,17 @@ func TestPartialBatches(t *testing.T) {
 				continue
 			}
 			r := rejection.Records
-			if rejection.Kind != drain.Rejected || r.To != r.From+1 || !upstream.rejected[r.From] || r.From < at {
-				t.Fatalf("seed %d: got the rejection %+v at offset %d, want one for a single rejected record", seed, rejection, at)
+			if rejection.Kind != drain.Rejected {
+				t.Fatalf("seed %d: got %+v, want the kind Rejected", seed, rejection)
+			}
+			if r.To != r.From+1 {
+				t.Fatalf("seed %d: got a rejection of %+v, want a single record", seed, r)
+			}
+			if !upstream.rejected[r.From] {
+				t.Fatalf("seed %d: the upstream has not rejected record %d", seed, r.From)
+			}
+			if r.From < at {
+				t.Fatalf("seed %d: got a rejection of record %d, want none before %d", seed, r.From, at)
 			}
 			if at < r.From {
 				if at, err = s.send(at, r.From); err != nil {

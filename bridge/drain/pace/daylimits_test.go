@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 func TestParseWindow(t *testing.T) {
@@ -97,8 +99,16 @@ func TestScheduleEnforced(t *testing.T) {
 		wall := wallAt(noon)
 		lim := New(Config{Schedule: windows(t, "22:00-01:00"), Now: wall})
 		s := lim.Status()
-		if s.Open || s.Reason != ClosedSchedule || !s.Until.Equal(noon.Add(10*time.Hour)) || s.ClockUnset {
-			t.Errorf("unexpected status %+v", s)
+		type summary struct {
+			Open       bool
+			Reason     string
+			Until      time.Time
+			ClockUnset bool
+		}
+		got := summary{s.Open, s.Reason, s.Until, s.ClockUnset}
+		want := summary{Open: false, Reason: ClosedSchedule, Until: noon.Add(10 * time.Hour), ClockUnset: false}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("status (-want +got):\n%s", diff)
 		}
 		p := lim.Reserve(Class{}, 1)
 		<-p.Granted()
@@ -187,12 +197,31 @@ func TestDailyBudget(t *testing.T) {
 		<-lim.Reserve(Class{}, 50_000).Granted() // exceeds the budget
 		lim.Reserve(Class{}, 1)                  // stays queued until this process exits
 		midnight := time.Date(2026, 11, 23, 0, 0, 0, 0, time.Local)
-		if s := lim.Status(); s.Open || s.Reason != ClosedBudget || s.BytesToday != 149_000 || !s.Until.Equal(midnight) {
-			t.Errorf("unexpected status %+v", s)
+		s := lim.Status()
+		type summary struct {
+			Open       bool
+			Reason     string
+			BytesToday int64
+			Until      time.Time
+		}
+		got := summary{s.Open, s.Reason, s.BytesToday, s.Until}
+		want := summary{Open: false, Reason: ClosedBudget, BytesToday: 149_000, Until: midnight}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("status (-want +got):\n%s", diff)
 		}
 		time.Sleep(SaveInterval + time.Second)
-		if m, saves, durable := kept.get(); m.Used != 149_000 || m.Day != "2026-11-22" || saves > 12 || durable == 0 {
-			t.Errorf("got %+v after %d saves, %d of them durable; want 149000 bytes and at most 12 saves", m, saves, durable)
+		m, saves, durable := kept.get()
+		if m.Used != 149_000 {
+			t.Errorf("m.Used = %v, want 149_000", m.Used)
+		}
+		if m.Day != "2026-11-22" {
+			t.Errorf("m.Day = %q, want \"2026-11-22\"", m.Day)
+		}
+		if saves > 12 {
+			t.Errorf("saves = %v, want at most 12", saves)
+		}
+		if durable == 0 {
+			t.Error("no save was durable")
 		}
 		lim.Close()
 

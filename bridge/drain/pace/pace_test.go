@@ -5,6 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 // sender sends batches of one class one after another, as a partition does.
@@ -167,8 +169,12 @@ func TestCancel(t *testing.T) {
 		}
 		third.Done()
 		third.Cancel()
-		if s := lim.Status(); s.Classes[0].Queued != 0 || s.InFlight != 0 || s.BytesToday != 500 || s.Classes[0].Sent != 500 {
-			t.Errorf("unexpected status %+v", s)
+		s := lim.Status()
+		type summary struct{ Queued, InFlight, BytesToday, Sent int64 }
+		got := summary{s.Classes[0].Queued, s.InFlight, s.BytesToday, s.Classes[0].Sent}
+		want := summary{Queued: 0, InFlight: 0, BytesToday: 500, Sent: 500}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("status (-want +got):\n%s", diff)
 		}
 	})
 }

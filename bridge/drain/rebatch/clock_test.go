@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 )
@@ -120,8 +122,8 @@ func TestKnownAndUnknownBootsAreNotMerged(t *testing.T) {
 	for _, p := range outBatches(t, New(config()), run, merging) {
 		counts = append(counts, p.Header.Count)
 	}
-	if len(counts) != 3 || counts[0] != 10 || counts[1] != 15 || counts[2] != 5 {
-		t.Errorf("got outgoing batches of %v records, want [10 15 5]", counts)
+	if diff := cmp.Diff([]int32{10, 15, 5}, counts); diff != "" {
+		t.Errorf("records per outgoing batch (-want +got):\n%s", diff)
 	}
 }
 

@@ -148,9 +148,20 @@ func checkOutBatch(t testing.TB, run []byte, p *OutBatch, o *Options) {
 	if used := usedBytes(run, h.NextOffset()); p.Used != used || !p.Copied && (&p.Bytes[0] != &run[0] || len(p.Bytes) != used) {
 		t.Fatalf("an outgoing batch of %d bytes up to offset %d: got Used %d of %d, want %d; copied: %v", len(p.Bytes), h.NextOffset(), p.Used, len(run), used, p.Copied)
 	}
-	if p.Copied && h.Count > 1 && len(p.Bytes) > max(maxBuiltBytes, p.Used) || h.Count > 1 && o.MaxBytes > 0 && len(p.Bytes) > o.MaxBytes ||
-		o.MaxRecords > 0 && h.Count > o.MaxRecords || !o.supportsCodec(h.Codec()) || !o.Times.keeps(h.MaxTimestamp) {
-		t.Fatalf("an outgoing batch of %d bytes with header %+v does not match the options %+v", len(p.Bytes), h, o)
+	if p.Copied && h.Count > 1 && len(p.Bytes) > max(maxBuiltBytes, p.Used) {
+		t.Fatalf("a copied batch has %d bytes, want at most %d", len(p.Bytes), max(maxBuiltBytes, p.Used))
+	}
+	if h.Count > 1 && o.MaxBytes > 0 && len(p.Bytes) > o.MaxBytes {
+		t.Fatalf("an outgoing batch has %d bytes, want at most %d", len(p.Bytes), o.MaxBytes)
+	}
+	if o.MaxRecords > 0 && h.Count > o.MaxRecords {
+		t.Fatalf("an outgoing batch has %d records, want at most %d", h.Count, o.MaxRecords)
+	}
+	if !o.supportsCodec(h.Codec()) {
+		t.Fatalf("the options %+v do not allow the codec %v", o, h.Codec())
+	}
+	if !o.Times.keeps(h.MaxTimestamp) {
+		t.Fatalf("the options %+v do not allow the timestamp %d", o, h.MaxTimestamp)
 	}
 	first, _ := batch.ParseHeader(run)
 	if h.BaseOffset != max(first.BaseOffset, o.From) || h.LeaderEpoch != first.LeaderEpoch {

@@ -154,8 +154,11 @@ func TestDamage(t *testing.T) {
 			}
 			_, err := s.Next(run[p.Used:], nil, o)
 			damage, ok := errors.AsType[*DamageError](err)
-			if !ok || damage.FirstOffset != 20 || damage.LastOffset != 29 || !errors.Is(err, batch.ErrChecksum) {
-				t.Fatalf("got %v, want a DamageError for offsets 20 to 29", err)
+			if !ok || !errors.Is(err, batch.ErrChecksum) {
+				t.Fatalf("got %v, want a DamageError for a wrong checksum", err)
+			}
+			if damage.FirstOffset != 20 || damage.LastOffset != 29 {
+				t.Fatalf("got damage at offsets %d to %d, want 20 to 29", damage.FirstOffset, damage.LastOffset)
 			}
 			rest := run[p.Used+len(parts[2]):]
 			if p := next(t, s, rest, o); p.Header.BaseOffset != 30 || p.Header.Count != 20 {

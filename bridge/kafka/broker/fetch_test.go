@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -298,8 +299,17 @@ func TestReplacedZstd(t *testing.T) {
 				t.Errorf("version %d: got a batch with %s, %v, want %s", version, h.Codec(), err, codec)
 			}
 			for r, err := range batch.Records(one, 1<<20) {
-				if err != nil || r.Offset != next || r.Timestamp != 5 || len(r.Value) != 1000 {
-					t.Errorf("version %d: got offset %d with %d bytes, %v, want %d", version, r.Offset, len(r.Value), err, next)
+				if err != nil {
+					t.Fatalf("version %d: %v", version, err)
+				}
+				type summary struct {
+					Offset, Timestamp int64
+					Bytes             int
+				}
+				got := summary{r.Offset, r.Timestamp, len(r.Value)}
+				want := summary{Offset: next, Timestamp: 5, Bytes: 1000}
+				if diff := cmp.Diff(want, got); diff != "" {
+					t.Errorf("version %d: record (-want +got):\n%s", version, diff)
 				}
 				next++
 			}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"cistern/bridge/record"
@@ -169,8 +170,18 @@ func TestCheckedBatch(t *testing.T) {
 		}
 		h, err := batch.Verify(b)
 		want := batch.Producer{ID: replica.ClientProducerID("mes", testClient, 3), Epoch: 3, Sequence: 9}
-		if err != nil || h.Producer != want || h.MaxTimestamp != late.Timestamp || h.Codec() != codec {
-			t.Errorf("%s: %+v, error %v, want producer %+v and max timestamp %d", codec, h, err, want, late.Timestamp)
+		if err != nil {
+			t.Fatalf("%s: %v", codec, err)
+		}
+		type summary struct {
+			Producer     batch.Producer
+			MaxTimestamp int64
+			Codec        metadata.Codec
+		}
+		gotSummary := summary{h.Producer, h.MaxTimestamp, h.Codec()}
+		wantSummary := summary{Producer: want, MaxTimestamp: late.Timestamp, Codec: codec}
+		if diff := cmp.Diff(wantSummary, gotSummary); diff != "" {
+			t.Errorf("%s: header (-want +got):\n%s", codec, diff)
 		}
 	}
 }

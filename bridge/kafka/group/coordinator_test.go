@@ -17,8 +17,14 @@ func TestRebalance(t *testing.T) {
 		c := s.coordinator()
 		a, b, d := newConsumer(t, c, "g"), newConsumer(t, c, "g"), newConsumer(t, c, "g")
 		joinAll(t, a, b)
-		if a.generation != 1 || b.generation != 1 || a.leads == b.leads || a.assignment == b.assignment || a.assignment == "" {
-			t.Fatalf("got %+v and %+v, want generation 1 with one leader and two assignments", a, b)
+		if a.generation != 1 || b.generation != 1 {
+			t.Fatalf("got generations %d and %d, want 1", a.generation, b.generation)
+		}
+		if a.leads == b.leads {
+			t.Fatalf("leads is %t for both members, want one leader", a.leads)
+		}
+		if a.assignment == b.assignment || a.assignment == "" {
+			t.Fatalf("got assignments %q and %q, want two different ones", a.assignment, b.assignment)
 		}
 		want(t, a.heartbeat(), nil, "heartbeat")
 		joined := make(chan int16)

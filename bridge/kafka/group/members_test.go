@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -40,8 +41,18 @@ func TestStaticMembers(t *testing.T) {
 			again.metadata = topics("2", "s")
 			want(t, again.join(), nil, "join of %s", *old.instance)
 			want(t, again.sync(), nil, "sync of %s", *old.instance)
-			if again.generation != 1 || again.assignment != old.assignment || again.leads || again.id == old.id {
-				t.Errorf("got %+v, want generation 1 with the assignment %s", again, old.assignment)
+			type summary struct {
+				Generation int32
+				Assignment string
+				Leads      bool
+			}
+			gotSummary := summary{again.generation, again.assignment, again.leads}
+			wantSummary := summary{Generation: 1, Assignment: old.assignment, Leads: false}
+			if diff := cmp.Diff(wantSummary, gotSummary); diff != "" {
+				t.Errorf("member (-want +got):\n%s", diff)
+			}
+			if again.id == old.id {
+				t.Errorf("again.id = %v, want a different one", again.id)
 			}
 			want(t, old.heartbeat(), kerr.FencedInstanceID, "heartbeat of the old client")
 			want(t, old.join(), kerr.FencedInstanceID, "join of the old client")
@@ -76,8 +87,18 @@ func TestProtocols(t *testing.T) {
 		describe := kmsg.NewPtrDescribeGroupsRequest()
 		describe.Version, describe.Groups = 5, []string{"g", "none"}
 		r := call(c, describe).(*kmsg.DescribeGroupsResponse)
-		if g := r.Groups[0]; g.State != "Stable" || g.Protocol != "sticky" || len(g.Members) != 3 || g.Members[0].ClientHost != "/127.0.0.1" || len(g.Members[0].MemberAssignment) == 0 {
-			t.Errorf("got %+v, want a stable group with protocol sticky and three members", g)
+		g := r.Groups[0]
+		if len(g.Members) != 3 {
+			t.Fatalf("g.Members = %+v, want length 3", g.Members)
+		}
+		type summary struct{ State, Protocol, ClientHost string }
+		gotSummary := summary{g.State, g.Protocol, g.Members[0].ClientHost}
+		wantSummary := summary{State: "Stable", Protocol: "sticky", ClientHost: "/127.0.0.1"}
+		if diff := cmp.Diff(wantSummary, gotSummary); diff != "" {
+			t.Errorf("group (-want +got):\n%s", diff)
+		}
+		if len(g.Members[0].MemberAssignment) == 0 {
+			t.Error("g.Members[0].MemberAssignment is empty")
 		}
 		if r.Groups[1].State != "Dead" {
 			t.Errorf("got %+v, want state Dead", r.Groups[1])
@@ -106,8 +127,22 @@ func TestOldClients(t *testing.T) {
 		lost, first := join(ctx), join(context.Background())
 		cancel()
 		begin := time.Now()
-		if r := <-first; r.ErrorCode != 0 || r.MemberID == "" || r.LeaderID != r.MemberID || len(r.Members) != 1 || time.Since(begin) > InitialDelay {
-			t.Errorf("after %s, got %+v, want the only member", time.Since(begin), r)
+		r := <-first
+		type summary struct {
+			ErrorCode int16
+			LeaderID  string
+			Members   int
+		}
+		gotSummary := summary{r.ErrorCode, r.LeaderID, len(r.Members)}
+		wantSummary := summary{ErrorCode: 0, LeaderID: r.MemberID, Members: 1}
+		if diff := cmp.Diff(wantSummary, gotSummary); diff != "" {
+			t.Errorf("join response (-want +got):\n%s", diff)
+		}
+		if r.MemberID == "" {
+			t.Error("r.MemberID is empty")
+		}
+		if time.Since(begin) > InitialDelay {
+			t.Errorf("time.Since(begin) = %v, want at most %v", time.Since(begin), InitialDelay)
 		}
 		want(t, (<-lost).ErrorCode, kerr.UnknownMemberID, "join on a lost connection")
 	})

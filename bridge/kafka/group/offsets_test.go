@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -35,8 +36,9 @@ func TestOffsetKey(t *testing.T) {
 					t.Errorf("%s and %s have the key %s", id, other, key)
 				}
 				seen[key] = id
-				if g, x, p, ok := parseOffsetKey(key); !ok || g != group || x != topic || p != partition {
-					t.Errorf("%s: got %q %q %d %t from %s", id, g, x, p, ok, key)
+				g, x, p, ok := parseOffsetKey(key)
+				if diff := cmp.Diff([]any{group, topic, partition, true}, []any{g, x, p, ok}); diff != "" {
+					t.Errorf("%s: parseOffsetKey(%q) (-want +got):\n%s", id, key, diff)
 				}
 			}
 		}
@@ -61,8 +63,18 @@ func TestSimpleConsumer(t *testing.T) {
 		fetch := kmsg.NewPtrOffsetFetchRequest()
 		fetch.Version, fetch.Group = 7, "g"
 		r := call(c, fetch).(*kmsg.OffsetFetchResponse)
-		if len(r.Topics) != 2 || r.Topics[0].Topic != "s" || r.Topics[0].Partitions[0].Partition != 3 || r.Topics[0].Partitions[0].Offset != 20 {
-			t.Errorf("got %+v, want offset 20 of partition 3 and one of another topic", r.Topics)
+		if len(r.Topics) != 2 {
+			t.Fatalf("r.Topics = %+v, want length 2", r.Topics)
+		}
+		type summary struct {
+			Topic     string
+			Partition int32
+			Offset    int64
+		}
+		gotSummary := summary{r.Topics[0].Topic, r.Topics[0].Partitions[0].Partition, r.Topics[0].Partitions[0].Offset}
+		wantSummary := summary{Topic: "s", Partition: 3, Offset: 20}
+		if diff := cmp.Diff(wantSummary, gotSummary); diff != "" {
+			t.Errorf("offsets (-want +got):\n%s", diff)
 		}
 		m := newConsumer(t, c, "g")
 		m.metadata = topics("", "s")

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/bridge/kafka"
 	"cistern/gossip/metadata"
 	"cistern/segstore/replica"
@@ -41,8 +43,8 @@ func TestLateProduce(t *testing.T) {
 		}
 		mu.Lock()
 		defer mu.Unlock()
-		if len(got) != 3 || got[0] != 1 || got[1] != 2 || got[2] != 4 {
-			t.Errorf("the service got %v, want 1, 2 and 4", got)
+		if diff := cmp.Diff([]int{1, 2, 4}, got); diff != "" {
+			t.Errorf("requests that reached the service (-want +got):\n%s", diff)
 		}
 	})
 }

@@ -181,8 +181,15 @@ func FuzzRequests(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte) {
 		fetch := &kmsg.FetchRequest{Version: 12}
 		if _, err := kafka.CheckRequest(fetch, body, maxFetchElements); err == nil && fetch.ReadFrom(body) == nil {
-			if r := decodeFetchRequest(fetch); r.MaxWait < 0 || r.MaxWait > MaxFetchWait || r.MaxBytes < 0 || r.MaxBytes > MaxFetchBytes || len(r.Partitions) > maxFetchElements {
-				t.Errorf("got %+v, want a request within the limits", r)
+			r := decodeFetchRequest(fetch)
+			if r.MaxWait < 0 || r.MaxWait > MaxFetchWait {
+				t.Errorf("MaxWait = %v, want 0 to %v", r.MaxWait, MaxFetchWait)
+			}
+			if r.MaxBytes < 0 || r.MaxBytes > MaxFetchBytes {
+				t.Errorf("MaxBytes = %v, want 0 to %v", r.MaxBytes, MaxFetchBytes)
+			}
+			if len(r.Partitions) > maxFetchElements {
+				t.Errorf("got %d partitions, want at most %d", len(r.Partitions), maxFetchElements)
 			}
 		}
 		produce := &kmsg.ProduceRequest{Version: 10}

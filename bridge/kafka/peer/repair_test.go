@@ -56,8 +56,14 @@ func TestRepairWithoutResponse(t *testing.T) {
 			resp := encodeReadResponse(&replica.ReadResponse{Partitions: results})
 			resp.Version = 12
 			got, err := responding(t, resp).RepairFetch(t.Context(), metadata.Member{}, &replica.RepairFetchRequest{Partition: metadata.PartitionID{Stream: "s"}})
-			if err != nil || got.Err == nil || errors.Is(got.Err, replica.ErrOffsetOutOfRange) || errors.Is(got.Err, replica.ErrCorrupt) {
-				t.Errorf("got %+v and %v, want a response whose error does not mean lost records", got, err)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got.Err == nil {
+				t.Errorf("got %+v, want a response with an error", got)
+			}
+			if errors.Is(got.Err, replica.ErrOffsetOutOfRange) || errors.Is(got.Err, replica.ErrCorrupt) {
+				t.Errorf("got %v, want an error that does not mean lost records", got.Err)
 			}
 		})
 	}

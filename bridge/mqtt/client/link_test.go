@@ -7,6 +7,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 // A Link sends one PINGREQ per interval. A slowly arriving message counts as a PINGRESP, and silence makes
@@ -29,8 +31,19 @@ func TestLinkPings(t *testing.T) {
 		began := time.Now()
 		b, err := io.ReadAll(&pingingReader{net: ours, interval: interval, timeout: timeout, due: began.Add(interval)})
 		ours.Close()
-		if took, sent := time.Since(began), len(<-pings)/2; len(b) != 10 || !errors.Is(err, ErrPingTimeout) || took != 4*interval+timeout || sent != 4 {
-			t.Errorf("got %d bytes, and %v after %v and %d PINGREQs", len(b), err, took, sent)
+		took, sent := time.Since(began), len(<-pings)/2
+		type summary struct {
+			Bytes int
+			Took  time.Duration
+			Sent  int
+		}
+		got := summary{len(b), took, sent}
+		want := summary{Bytes: 10, Took: 4*interval + timeout, Sent: 4}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("ping timeout (-want +got):\n%s", diff)
+		}
+		if !errors.Is(err, ErrPingTimeout) {
+			t.Errorf("err = %v, want %v", err, ErrPingTimeout)
 		}
 	})
 }

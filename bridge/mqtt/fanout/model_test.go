@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/VictoriaMetrics/metrics"
+	"github.com/google/go-cmp/cmp"
 
 	"cistern/bridge/mqtt/packet"
 	"cistern/bridge/record"
@@ -392,8 +393,21 @@ func (m *model) finish() {
 		s.leave()
 	}
 	m.f.Wait()
-	if m.memory.used != 0 || len(m.f.queue) > 0 || len(m.f.partitions) > 0 || m.f.catchUps > 0 || len(m.f.resumed) > 0 || !m.f.tree.root.isEmpty() {
-		m.t.Errorf("after the last client has left: %d bytes are reserved, want 0; %d partitions are read, want 0: %+v", m.memory.used, len(m.f.partitions), m.f)
+	type summary struct {
+		Used, Queue, Partitions, CatchUps, Resumed int
+		TreeIsEmpty                                bool
+	}
+	gotSummary := summary{
+		m.memory.used,
+		len(m.f.queue),
+		len(m.f.partitions),
+		m.f.catchUps,
+		len(m.f.resumed),
+		m.f.tree.root.isEmpty(),
+	}
+	wantSummary := summary{Used: 0, Queue: 0, Partitions: 0, CatchUps: 0, Resumed: 0, TreeIsEmpty: true}
+	if diff := cmp.Diff(wantSummary, gotSummary); diff != "" {
+		m.t.Errorf("after the last client has left (-want +got):\n%s", diff)
 	}
 }
 

@@ -346,8 +346,17 @@ func TestEntryWithManyMembers(t *testing.T) {
 		synctest.Wait()
 		for _, value := range m.table.values {
 			e := &shareEntry{}
-			if err := msgpack.Unmarshal(value, e); err != nil || len(e.Clients) == 0 || len(e.Offline) == 0 || len(value) > 20<<10 {
-				t.Errorf("an entry of %d bytes with %d clients connected and %d offline, want some of both in 20 KiB: %v", len(value), len(e.Clients), len(e.Offline), err)
+			if err := msgpack.Unmarshal(value, e); err != nil {
+				t.Fatal(err)
+			}
+			if len(e.Clients) == 0 {
+				t.Error("e.Clients is empty")
+			}
+			if len(e.Offline) == 0 {
+				t.Error("e.Offline is empty")
+			}
+			if len(value) > 20<<10 {
+				t.Errorf("len(value) = %v, want at most %v", len(value), 20<<10)
 			}
 		}
 		for _, r := range all[500:] {

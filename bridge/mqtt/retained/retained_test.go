@@ -479,9 +479,47 @@ func TestValue(t *testing.T) {
 	m.Properties.AddUserProperty("k", "v")
 	v := encode(m, kindInline)
 	got := v.message("a/b")
-	if got == nil || got.Client != "dev" || got.Principal != m.Principal || string(got.Payload) != "x" || got.QoS != 2 || !got.Retain || !got.Time.Equal(m.Time) || got.Offset != m.Offset ||
-		got.Partition != m.Partition || string(got.Properties.Field(packet.ContentType)) != "text" || got.Properties.UserPropertyCount() != 1 {
-		t.Errorf("got %+v, want %+v", got, m)
+	if got == nil {
+		t.Fatal("the message is missing")
+	}
+	type summary struct {
+		Client            string
+		Principal         quota.Principal
+		Payload           string
+		QoS               byte
+		Retain            bool
+		Time              time.Time
+		Offset            int64
+		Partition         metadata.PartitionID
+		ContentType       string
+		UserPropertyCount int
+	}
+	gotSummary := summary{
+		got.Client,
+		got.Principal,
+		string(got.Payload),
+		got.QoS,
+		got.Retain,
+		got.Time,
+		got.Offset,
+		got.Partition,
+		string(got.Properties.Field(packet.ContentType)),
+		got.Properties.UserPropertyCount(),
+	}
+	wantSummary := summary{
+		Client:            "dev",
+		Principal:         m.Principal,
+		Payload:           "x",
+		QoS:               2,
+		Retain:            true,
+		Time:              m.Time,
+		Offset:            m.Offset,
+		Partition:         m.Partition,
+		ContentType:       "text",
+		UserPropertyCount: 1,
+	}
+	if diff := cmp.Diff(wantSummary, gotSummary); diff != "" {
+		t.Errorf("message (-want +got):\n%s", diff)
 	}
 	rng := rand.New(rand.NewPCG(1, 1))
 	for range 10_000 {

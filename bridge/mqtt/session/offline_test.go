@@ -28,8 +28,17 @@ func TestOfflineClients(t *testing.T) {
 				for a := range st.OfflineClients() {
 					got[a.Client] = a.OfflineFor
 				}
-				if len(got) != 2 || got["away"] < time.Minute || got["cut"] < wait/2 || got["cut"] > got["away"] {
-					t.Errorf("gateway %d, %s after gateway 3 died: got %v, want \"away\" offline for over a minute, and \"cut\" since the crash", i+1, wait, got)
+				if len(got) != 2 {
+					t.Fatalf("gateway %d after %s: got = %+v, want length 2", i+1, wait, got)
+				}
+				if got["away"] < time.Minute {
+					t.Errorf("gateway %d after %s: got[\"away\"] = %v, want at least %v", i+1, wait, got["away"], time.Minute)
+				}
+				if got["cut"] < wait/2 {
+					t.Errorf("gateway %d after %s: got[\"cut\"] = %v, want at least %v", i+1, wait, got["cut"], wait/2)
+				}
+				if got["cut"] > got["away"] {
+					t.Errorf("gateway %d after %s: got[\"cut\"] = %v, want at most %v", i+1, wait, got["cut"], got["away"])
 				}
 			}
 		}

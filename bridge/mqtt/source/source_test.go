@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/eclipse/paho.mqtt.golang/packets"
+	"github.com/google/go-cmp/cmp"
 
 	"cistern/bridge/mqtt/client"
 	"cistern/bridge/mqtt/packet"
@@ -33,8 +34,19 @@ func TestAckAfterCommitInOrder(t *testing.T) {
 		a.commit(nil) // completes 5 first
 		p.expectAcks(ids(1, 5)...)
 		st := s.Status()
-		if st.InWindow != 0 || st.Committed != 5 || st.ConnectedSince.IsZero() || !st.SessionPresent || st.LastError != "" {
-			t.Errorf("status after the commit: got %+v, want 5 committed", st)
+		type summary struct {
+			InWindow       int
+			Committed      int64
+			SessionPresent bool
+			LastError      string
+		}
+		got := summary{st.InWindow, st.Committed, st.SessionPresent, st.LastError}
+		want := summary{InWindow: 0, Committed: 5, SessionPresent: true, LastError: ""}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("status after the commit (-want +got):\n%s", diff)
+		}
+		if st.ConnectedSince.IsZero() {
+			t.Error("st.ConnectedSince is not set")
 		}
 		if len(st.Subscriptions) != 1 || !st.Subscriptions[0].Granted || st.Subscriptions[0].QoS != 1 {
 			t.Errorf("subscriptions: got %+v, want one with QoS 1", st.Subscriptions)
@@ -243,8 +255,18 @@ func TestInvalidMessagesAreAcknowledged(t *testing.T) {
 		p.expectAcks(ids(1, 5)...)
 		a.expectStored(t, []string{"1", "5"})
 		// Two goroutines reject messages, so LastRejected may be any of the large ones.
-		if st := s.Status(); st.Rejected != 4 || st.Received != 6 || !strings.Contains(st.LastRejected, "large") || st.ConnectedSince.IsZero() {
-			t.Errorf("status: got %+v, want 4 rejected of 6", st)
+		st := s.Status()
+		if st.Rejected != 4 {
+			t.Errorf("st.Rejected = %v, want 4", st.Rejected)
+		}
+		if st.Received != 6 {
+			t.Errorf("st.Received = %v, want 6", st.Received)
+		}
+		if !strings.Contains(st.LastRejected, "large") {
+			t.Errorf("st.LastRejected = %q, want it to contain \"large\"", st.LastRejected)
+		}
+		if st.ConnectedSince.IsZero() {
+			t.Error("st.ConnectedSince is not set")
 		}
 	})
 }

@@ -109,8 +109,14 @@ func TestProxy(t *testing.T) {
 			check := func(ctx context.Context, d *Dialer, want string) {
 				t.Helper()
 				_, err := d.Dial(ctx, "tcp", target)
-				if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), password) || errors.Unwrap(err) != nil {
-					t.Errorf("got %v, want %q, without the password and a wrapped error", err, want)
+				if err == nil || !strings.Contains(err.Error(), want) {
+					t.Fatalf("got %v, want %q", err, want)
+				}
+				if strings.Contains(err.Error(), password) {
+					t.Errorf("the error %q reveals the password", err)
+				}
+				if wrapped := errors.Unwrap(err); wrapped != nil {
+					t.Errorf("the error %q wraps %v, want nothing", err, wrapped)
 				}
 			}
 			check(t.Context(), through(t, scheme, porttest.Reserve(t), &password), "can't be reached")

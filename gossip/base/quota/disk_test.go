@@ -75,8 +75,14 @@ func TestGreedyClientLeavesSpace(t *testing.T) {
 					time.Sleep(test.pause)
 					synctest.Wait()
 				}
-				if free := c.add(0); free < diskBytes/50 || free > diskBytes/7 || c.last.Principal.User != test.user || c.IsFull() {
-					t.Errorf("%d %% free, reported %+v, full: %v; want 2 to 14 %%, %s, false", 100*free/diskBytes, c.last, c.IsFull(), test.user)
+				if free := c.add(0); free < diskBytes/50 || free > diskBytes/7 {
+					t.Errorf("%d %% free, want 2 to 14 %%", 100*free/diskBytes)
+				}
+				if c.last.Principal.User != test.user {
+					t.Errorf("reported %+v, want user %s", c.last, test.user)
+				}
+				if c.IsFull() {
+					t.Error("the disk is full")
 				}
 			})
 		})

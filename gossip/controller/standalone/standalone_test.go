@@ -5,6 +5,8 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"cistern/gossip/base/retry"
 	"cistern/gossip/controller"
 	"cistern/gossip/metadata"
@@ -46,8 +48,19 @@ func (g *gateway) put(t *testing.T, c metadata.StreamConfig) error {
 
 func (g *gateway) wantLeader(t *testing.T, p metadata.PartitionID, epoch int32) {
 	t.Helper()
-	if s := g.Image().Partition(p); s == nil || s.Leader != Node || !s.InISR(Node) || s.LeaderEpoch != epoch {
-		t.Errorf("%s: got %+v, want this gateway to lead in epoch %d", p, s, epoch)
+	s := g.Image().Partition(p)
+	if s == nil {
+		t.Fatalf("%s: the partition is missing", p)
+	}
+	type summary struct {
+		Leader      metadata.NodeID
+		InISR       bool
+		LeaderEpoch int32
+	}
+	got := summary{s.Leader, s.InISR(Node), s.LeaderEpoch}
+	want := summary{Leader: Node, InISR: true, LeaderEpoch: epoch}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("%s: partition (-want +got):\n%s", p, diff)
 	}
 }
 

@@ -133,8 +133,11 @@ func TestRedialer(t *testing.T) {
 		get("a short timeout", 600*time.Millisecond, context.DeadlineExceeded, 2)
 		get("the dial continued", 600*time.Millisecond, nil, 2).Close()
 		c := get("the connection was closed", time.Hour, nil, 3)
-		if old, ok := r.TakeIf(func(*Conn[byte]) bool { return true }); !ok || old != c || c.Err() != nil || r.HasFailed() {
-			t.Errorf("TakeIf: got %v, error %v, HasFailed %v; want the open connection", ok, c.Err(), r.HasFailed())
+		if old, ok := r.TakeIf(func(*Conn[byte]) bool { return true }); !ok || old != c {
+			t.Errorf("TakeIf: got %p, %t, want the open connection %p", old, ok, c)
+		}
+		if c.Err() != nil || r.HasFailed() {
+			t.Errorf("after TakeIf: error %v, HasFailed %t, want neither", c.Err(), r.HasFailed())
 		}
 		c = get("the connection was taken", time.Hour, nil, 4)
 		r.Close()

@@ -101,8 +101,15 @@ func TestAddAndDrop(t *testing.T) {
 		t.Error("Add accepted more than KeysMax keys")
 	}
 	last, err := Load(path)
-	if kept, dropped, dropErr := Drop(path); err != nil || dropErr != nil || dropped != MaxKeys-1 || !kept.Equal(last) {
-		t.Errorf("got %d dropped keys, %v, %v, want %d, without the newest", dropped, err, dropErr, MaxKeys-1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	kept, dropped, err := Drop(path)
+	if err != nil || dropped != MaxKeys-1 {
+		t.Fatalf("got %d dropped keys, %v, want %d", dropped, err, MaxKeys-1)
+	}
+	if !kept.Equal(last) {
+		t.Error("Drop did not keep the newest key")
 	}
 	want(last)
 }
