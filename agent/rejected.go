@@ -26,7 +26,7 @@ type rejectedLog struct {
 // rejectedBytes is the size above which the oldest segments of the stream are deleted.
 const rejectedBytes = 1 << 20
 
-// Append implements mqtt.Appender.
+// Append implements mqtt.RejectedLog.
 func (l *rejectedLog) Append(ctx context.Context, p metadata.PartitionID, r *batch.Record, c ingest.Completion, seq uint64) error {
 	if err := l.ensureStream(); err != nil {
 		return err

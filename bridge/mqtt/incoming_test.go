@@ -247,7 +247,7 @@ func runQoS2Client(t *testing.T, seed uint64) {
 		}
 	}
 	for len(p.inFlight) > 0 {
-		time.Sleep(2 * time.Second) // recoverIDs waits
+		time.Sleep(2 * time.Second) // recovery.search waits
 		synctest.Wait()
 		logs.commit(-1)
 		p.handleResponses()
