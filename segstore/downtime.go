@@ -163,9 +163,9 @@ type downtime struct {
 // loadTimeline continues the stored timeline. The result must be durable before the first record is, or the next Open
 // could date that record to an earlier boot.
 func (s *Store) loadTimeline() error {
-	s.ageBase++ // separates new records from all earlier ones
+	s.clock.ageBase++ // separates new records from all earlier ones
 	d := &s.downtime
-	d.observedAt = s.ageBase
+	d.observedAt = s.clock.ageBase
 	stored := s.state.Get(timelineKey)
 	if stored != nil {
 		if err := msgpack.Unmarshal(stored, &d.timeline); err != nil {
@@ -174,9 +174,9 @@ func (s *Store) loadTimeline() error {
 	}
 	boot, uptime := s.uptime()
 	if boot != "" && boot == d.Boot {
-		d.observeUptime(uptime, s.ageBase)
+		d.observeUptime(uptime, s.clock.ageBase)
 	} else {
-		d.beginBoot(boot, uptime, s.ageBase)
+		d.beginBoot(boot, uptime, s.clock.ageBase)
 	}
 	if stored != nil || boot != "" {
 		s.putTimeline()
@@ -186,11 +186,11 @@ func (s *Store) loadTimeline() error {
 
 // uptime returns the current values for timeline.Boot and timeline.Uptime.
 func (s *Store) uptime() (boot string, ms int64) {
-	if s.cfg.Clock.Boot == nil {
+	if s.clock.Boot == nil {
 		return "", 0
 	}
-	boot, uptime := s.cfg.Clock.Boot()
-	return boot, uptime.Milliseconds() - s.age()
+	boot, uptime := s.clock.Boot()
+	return boot, uptime.Milliseconds() - s.clock.age()
 }
 
 func (s *Store) putTimeline() {
@@ -203,7 +203,7 @@ func (s *Store) putTimeline() {
 
 // readClocks updates the timeline, and reports whether it has changed.
 func (s *Store) readClocks() bool {
-	if s.cfg.Clock.Trusted == nil {
+	if s.clock.Trusted == nil {
 		return false
 	}
 	d := &s.downtime
@@ -211,8 +211,8 @@ func (s *Store) readClocks() bool {
 	defer d.mu.Unlock()
 	_, uptime := s.uptime()
 	resumed := d.observeUptime(uptime, d.observedAt)
-	reading := s.cfg.Clock.Trusted()
-	d.observedAt = s.age()
+	reading := s.clock.Trusted()
+	d.observedAt = s.clock.age()
 	learned := d.Current.observe(reading, d.observedAt)
 	if resumed || learned {
 		s.putTimeline()
@@ -231,7 +231,7 @@ func (s *Store) ageClock() ageClock {
 	d := &s.downtime
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	c := ageClock{now: s.age(), gaps: append(slices.Clip(d.Gaps), d.lastPowerOff())}
+	c := ageClock{now: s.clock.age(), gaps: append(slices.Clip(d.Gaps), d.lastPowerOff())}
 	if d.canProve() && !d.Current.Verified {
 		c.unproven = d.PreviousEnd
 	}

@@ -42,7 +42,7 @@ func (s *Store) expire() {
 	// The upstream may have more records than the stored cursors show. Give the drain time to find out, so that
 	// those are not reported as dropped.
 	cursorsAreExact := s.opened.Clean && s.unreplicated.Load()
-	mayDrop := cursorsAreExact || s.since(s.ageBase) >= dropInterval
+	mayDrop := cursorsAreExact || s.clock.since(s.clock.ageBase) >= dropInterval
 	clock := s.ageClock()
 	for _, g := range s.Logs() {
 		if g.expire(clock, mayDrop) {
@@ -214,11 +214,11 @@ func (l *Log) spans(offset int64) (spans []packed.Span) {
 
 // packedSpans is like spans, for one block of a pack. An unreadable block is dated by the pack's newest record.
 func (l *Log) packedSpans(p packView, offset int64) []packed.Span {
-	index, _ := l.store.blocksOf(p.pack) // on error, the block may be missing
+	index, _ := l.store.packReader.blocksOf(p.pack) // on error, the block may be missing
 	block, found := blockAt(index, offset, p.Next)
 	var spans []packed.Span
 	if found {
-		_ = l.store.withPack(p.pack, false, func(f vfs.File) (err error) { // readers report the error
+		_ = l.store.packReader.withPack(p.pack, false, func(f vfs.File) (err error) { // readers report the error
 			spans, err = p.ReadSpans(f, block)
 			return err
 		})

@@ -166,7 +166,8 @@ func (s *Store) removeFreedPacks() {
 
 // forgetPacks clears the caches so that readers notice new damage in packed files.
 func (s *Store) forgetPacks() {
-	s.packIndexes, s.blocks = newLRUCache[*pack, []packed.Block](packIndexCacheBytes), newLRUCache[blockKey, []byte](blockCacheBytes)
+	s.packReader.indexes = newLRUCache[*pack, []packed.Block](packIndexCacheBytes)
+	s.packReader.blocks = newLRUCache[blockKey, []byte](blockCacheBytes)
 	s.files.closeAll()
 }
 

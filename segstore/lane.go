@@ -358,7 +358,7 @@ func (l *lane) flush() {
 func (l *lane) write() (stateKeys []string, err error) {
 	l.recordEpochs()
 	stateKeys, mark := l.appendState()
-	data := l.enc.Finish(l.seq, l.store.age(), l.store.cfg.Clock.Wall().UnixMilli())
+	data := l.enc.Finish(l.seq, l.store.clock.age(), l.store.clock.Wall().UnixMilli())
 	l.shareWithFollowers(data)
 	if l.pos == 0 {
 		// Erase the footer left by the slot's previous segment.
@@ -375,7 +375,7 @@ func (l *lane) write() (stateKeys []string, err error) {
 	}
 	l.store.pool.makeSpare(mark)
 	l.store.stats.committed(len(data), len(l.staged))
-	l.store.stats.committedAt.Store(l.store.age())
+	l.store.stats.committedAt.Store(l.store.clock.age())
 	if l.pos == 0 {
 		l.register()
 	}

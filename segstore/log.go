@@ -120,14 +120,14 @@ func (l *Log) Dropped() int64 { return l.get(&l.dropped) }
 
 // SinceDrop returns the time since a record was last dropped, not counting time during which the store was
 // closed.
-func (l *Log) SinceDrop() time.Duration { return l.store.since(l.get(&l.droppedAt)) }
+func (l *Log) SinceDrop() time.Duration { return l.store.clock.since(l.get(&l.droppedAt)) }
 
 // DeletedBefore returns a time by which all records below StartOffset had been committed. It may be later
 // than the true time, for example by however long the store was closed. ok is false if those records were not
 // deleted by local retention, as when the log is a copy that began at its start offset.
 func (l *Log) DeletedBefore() (t time.Time, ok bool) {
 	age := l.get(&l.deletedAge)
-	return l.store.cfg.Clock.Wall().Add(-l.store.since(age)), age > 0
+	return l.store.clock.Wall().Add(-l.store.clock.since(age)), age > 0
 }
 
 // Released returns the offset below which retention may free records. For a log that is never sent upstream,
@@ -385,7 +385,7 @@ func (l *Log) advanceStart(offset, age int64) (dropped int64) {
 		dropped = offset - from - l.store.lostBetween(l.ref, from, offset)
 	}
 	if dropped > 0 {
-		l.dropped, l.droppedAt = l.dropped+dropped, l.store.age()
+		l.dropped, l.droppedAt = l.dropped+dropped, l.store.clock.age()
 	}
 	l.start, l.released, l.deletedAge = offset, max(l.released, offset), max(l.deletedAge, age)
 	for len(l.extents) > 1 && l.extents[1].base <= offset {

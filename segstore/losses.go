@@ -46,9 +46,9 @@ func (s *Store) Losses() (out []Loss) {
 	for _, l := range s.losses() {
 		if g := s.logByRef(l.Ref); g != nil {
 			p := g.Partition()
-			suspected := !l.Final && s.opened.Damaged == 0 && s.since(l.Age) < suspectTime
+			suspected := !l.Final && s.opened.Damaged == 0 && s.clock.since(l.Age) < suspectTime
 			out = append(out, Loss{Stream: p.Stream, Partition: p.Partition, First: l.First, Last: l.Last, Records: l.Last + 1 - l.First - l.Intact,
-				Unknown: l.Unknown, Seconds: s.since(l.Age).Seconds(), Dismissed: l.Dismissed, Suspected: suspected})
+				Unknown: l.Unknown, Seconds: s.clock.since(l.Age).Seconds(), Dismissed: l.Dismissed, Suspected: suspected})
 		}
 	}
 	return out
@@ -106,7 +106,7 @@ func (l *Log) ConfirmLoss(first, last int64) {
 func (l *Log) reportLoss(x loss) {
 	s := l.store
 	l.mu.Lock() // keeps retention from dropping the same records concurrently and counting them twice
-	x.Ref, x.First, x.Epoch, x.Age = l.ref, max(x.First, l.released), l.lastEpoch, s.age()
+	x.Ref, x.First, x.Epoch, x.Age = l.ref, max(x.First, l.released), l.lastEpoch, s.clock.age()
 	fresh := s.updateLosses(func(all []loss) []loss { return addLoss(all, x) })
 	l.mu.Unlock()
 	if !fresh {

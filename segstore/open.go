@@ -54,18 +54,17 @@ func Open(cfg Config) (*Store, error) {
 		cfg: cfg, fs: cfg.FS, log: cfg.Logger, limiter: retry.NewLogLimiter(cfg.Logger),
 		streams: map[string]metadata.StreamConfig{}, logs: map[metadata.PartitionID]*Log{}, refs: map[uint32]*Log{},
 		segments: map[uint64]*segmentInfo{}, begunSegments: map[uint64]uint32{}, segmentsByLane: make([][]uint64, len(metadata.Lanes)),
-		reclaim:  make(chan struct{}, 1),
-		pacer:    pacer{sem: make(chan struct{}, 1)},
-		repacker: repacker{lock: make(chan struct{}, 1), due: make(chan struct{}, 1)},
-		monoBase: cfg.Clock.Mono(), noSurplusAt: cfg.Clock.Mono(),
+		reclaim:     make(chan struct{}, 1),
+		repacker:    repacker{lock: make(chan struct{}, 1), due: make(chan struct{}, 1)},
+		clock:       storeClock{Clock: cfg.Clock, monoBase: cfg.Clock.Mono()},
+		noSurplusAt: cfg.Clock.Mono(),
 
-		indexes:     newLRUCache[uint64, segment.Index](maxIndexCache),
-		packIndexes: newLRUCache[*pack, []packed.Block](packIndexCacheBytes),
-		blocks:      newLRUCache[blockKey, []byte](blockCacheBytes),
+		indexes: newLRUCache[uint64, segment.Index](maxIndexCache),
 	}
 	for i := range metadata.Lanes {
 		s.lanes = append(s.lanes, newLane(s, uint8(i)))
 	}
+	s.pacer = pacer{lanes: s.lanes, sem: make(chan struct{}, 1)}
 	if err := s.open(); err != nil {
 		s.closeFiles()
 		if errors.Is(err, syscall.EIO) {
@@ -245,6 +244,7 @@ func (s *Store) recover() error {
 		return err
 	}
 	s.files = newFileCache(func(name fileName) (vfs.File, error) { return s.fs.OpenRead(s.pool.pathOf(name)) })
+	s.packReader = newPackReader(s.files, &s.pacer)
 	s.pool.nextSlot = max(s.pool.nextSlot, s.manifest.NextSlot)
 	byLane, wrongStore := make([][]slotInfo, len(s.lanes)), ""
 	bySlot := map[uint32]slotInfo{}
@@ -372,7 +372,7 @@ func (s *Store) listSlots() ([]slotInfo, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.pool = &pool{fs: s.fs, dir: dir, size: s.cfg.SegmentBytes, sleep: s.cfg.Clock.Sleep, footers: map[uint32]uint64{}}
+	s.pool = &pool{fs: s.fs, dir: dir, size: s.cfg.SegmentBytes, sleep: s.clock.Sleep, footers: map[uint32]uint64{}}
 	var out []slotInfo
 	var packs []fileName
 	for _, name := range names {

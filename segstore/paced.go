@@ -29,12 +29,13 @@ func (l *Log) ReadPaced(offset int64, buf []byte, maxSize int) ([]byte, error) {
 
 // pacer serializes paced disk reads.
 type pacer struct {
+	lanes      []*lane
 	sem        chan struct{} // semaphore, held during a read
 	pauseUntil time.Time     // until this time, commits (if any) have the disk to themselves
 }
 
 // readAt is like f.ReadAt, but optionally paces the read.
-func (s *Store) readAt(f vfs.File, b []byte, off int64, paced bool) error {
+func (p *pacer) readAt(f vfs.File, b []byte, off int64, paced bool) error {
 	if !paced {
 		_, err := f.ReadAt(b, off)
 		return err
@@ -42,33 +43,35 @@ func (s *Store) readAt(f vfs.File, b []byte, off int64, paced bool) error {
 	if ok, err := vfs.ReadMemory(f, b, off); ok || err != nil {
 		return err
 	}
-	s.pacer.sem <- struct{}{}
-	defer func() { <-s.pacer.sem }()
+	p.sem <- struct{}{}
+	defer func() { <-p.sem }()
 	for len(b) > 0 {
-		if s.IsCommitting() {
-			time.Sleep(time.Until(s.pacer.pauseUntil))
-			s.awaitCommits()
+		if p.isCommitting() {
+			time.Sleep(time.Until(p.pauseUntil))
+			p.awaitCommits()
 		}
 		n, began := min(len(b), pacedChunkBytes), time.Now()
 		if _, err := f.ReadAt(b[:n], off); err != nil {
 			return err
 		}
 		now := time.Now()
-		s.pacer.pauseUntil = now.Add(min(pacedPauseFactor*now.Sub(began), maxPacedWait))
+		p.pauseUntil = now.Add(min(pacedPauseFactor*now.Sub(began), maxPacedWait))
 		b, off = b[n:], off+int64(n)
 	}
 	return nil
 }
 
 // IsCommitting reports whether a commit is being written.
-func (s *Store) IsCommitting() bool {
-	return slices.ContainsFunc(s.lanes, func(l *lane) bool { return l.flushDone.Load() != nil })
+func (s *Store) IsCommitting() bool { return s.pacer.isCommitting() }
+
+func (p *pacer) isCommitting() bool {
+	return slices.ContainsFunc(p.lanes, func(l *lane) bool { return l.flushDone.Load() != nil })
 }
 
 // awaitCommits waits up to maxPacedWait for the commits in progress to reach the disk.
-func (s *Store) awaitCommits() {
+func (p *pacer) awaitCommits() {
 	expired := time.After(maxPacedWait)
-	for _, l := range s.lanes {
+	for _, l := range p.lanes {
 		flushed := l.flushDone.Load()
 		if flushed == nil {
 			continue

@@ -47,7 +47,7 @@ func (l *Log) smallPacksBefore(first, size int64, space *int64) (ranges []agedRa
 
 // agedRanges returns the live records of a pack, block by block.
 func (l *Log) agedRanges(p packView) (ranges []agedRange) {
-	index, _ := l.store.blocksOf(p.pack) // on error, reading the records fails too, unless there is another copy
+	index, _ := l.store.packReader.blocksOf(p.pack) // on error, reading the records fails too, unless there is another copy
 	for at := p.offsets.first; at < p.offsets.next; {
 		b, ok := blockAt(index, at, p.Next)
 		if !ok {
@@ -62,11 +62,11 @@ func (l *Log) agedRanges(p packView) (ranges []agedRange) {
 // overlaps returns the log's first group of packs that should be rewritten as one: a damaged pack and its
 // patches, consecutive patches, or packs that a crash left next to their replacement.
 func (l *Log) overlaps() []packView {
-	s, now := l.store, l.store.cfg.Clock.Mono()
+	s, now := l.store, l.store.clock.Mono()
 	due := func(p packView) bool {
 		// Until a checkpoint covers the producers of its batches, a patch must remain recognizable after a
 		// restart; see Patched.
-		newPatch := p.IsPatch && s.since(max(p.CreatedAge, s.ageBase)) < settleTime
+		newPatch := p.IsPatch && s.clock.since(max(p.CreatedAge, s.clock.ageBase)) < settleTime
 		return !newPatch && now >= time.Duration(p.retryAt.Load())
 	}
 	packs := l.packsIn(allOffsets)
@@ -113,7 +113,7 @@ func (s *Store) mergeOverlaps(ctx context.Context) bool {
 		for _, p := range group {
 			ranges, size = append(ranges, g.agedRanges(p)...), size+p.Size()
 			all = offsets{min(all.first, p.offsets.first), max(all.next, p.offsets.next)}
-			p.retryAt.Store(int64(s.cfg.Clock.Mono() + repackDelay))
+			p.retryAt.Store(int64(s.clock.Mono() + repackDelay))
 		}
 		slices.SortFunc(ranges, func(a, b agedRange) int { return cmp.Compare(a.first, b.first) })
 		if space, _ := s.pool.packSpace(); size > space || !s.isReadable(ctx, []segmentPart{{log: g, offsets: all}}, false) {

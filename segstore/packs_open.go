@@ -91,7 +91,7 @@ func (s *Store) loadPacks() {
 			g.packs.retired = append(g.packs.retired, f.pack)
 		default:
 			g.packs.add(f.pack)
-			g.truncations, s.ageBase = max(g.truncations, f.Generation), max(s.ageBase, f.CreatedAge)
+			g.truncations, s.clock.ageBase = max(g.truncations, f.Generation), max(s.clock.ageBase, f.CreatedAge)
 		}
 	}
 	for _, g := range s.refs {
@@ -137,8 +137,8 @@ func (l *Log) restoreEnd() {
 
 // observeEpochs adds the leader epochs of the pack's records that lie beyond the log's end offset.
 func (l *Log) observeEpochs(p *pack) {
-	_ = l.store.withPack(p, false, func(f vfs.File) error { // readers of these records will get the error
-		_, err := checkPack(&p.Header, f, &l.store.codec, func(_ packed.Block, raw []byte) error {
+	_ = l.store.packReader.withPack(p, false, func(f vfs.File) error { // readers of these records will get the error
+		_, err := checkPack(&p.Header, f, &l.store.packReader.codec, func(_ packed.Block, raw []byte) error {
 			for h := range batchesOf(raw) {
 				if l.end <= h.BaseOffset && h.BaseOffset < p.next {
 					l.epochs.assign(h.LeaderEpoch, h.BaseOffset)
@@ -223,13 +223,13 @@ func (s *Store) checkRecentPacks() map[*pack][]packDamage {
 	damage, budget := map[*pack][]packDamage{}, int64(recentBytes)
 	slices.SortFunc(s.foundPacks, func(a, b foundPack) int { return cmp.Compare(b.name.number, a.name.number) })
 	for _, f := range s.foundPacks {
-		isRecent := !s.opened.Clean && budget > 0 && f.CreatedAge > s.ageBase-recentAge
+		isRecent := !s.opened.Clean && budget > 0 && f.CreatedAge > s.clock.ageBase-recentAge
 		if f.err != nil || !isRecent && f.size >= f.Size() {
 			continue
 		}
 		budget -= f.size
-		err := s.withPack(f.pack, false, func(file vfs.File) (err error) {
-			damage[f.pack], err = checkPack(&f.Header, file, &s.codec, func(packed.Block, []byte) error { return nil })
+		err := s.packReader.withPack(f.pack, false, func(file vfs.File) (err error) {
+			damage[f.pack], err = checkPack(&f.Header, file, &s.packReader.codec, func(packed.Block, []byte) error { return nil })
 			return err
 		})
 		f.damaged.Store(err != nil || len(damage[f.pack]) > 0)
@@ -252,7 +252,7 @@ func (l *Log) countPackedOnce() {
 		seg, first := l.store.segments[r.segment], max(r.first, l.start)
 		covered := first < r.next && l.packs.coveredTo(first, func(*pack) bool { return true }) >= r.next
 		if covered && seg.sealed.Load() {
-			seg.packedLogs, seg.packedAt = append(seg.packedLogs, l.ref), l.store.cfg.Clock.Mono()
+			seg.packedLogs, seg.packedAt = append(seg.packedLogs, l.ref), l.store.clock.Mono()
 			l.bytes -= r.bytes
 		}
 	}

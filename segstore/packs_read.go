@@ -60,14 +60,14 @@ func joinLost(first, second error) error {
 // readPack is like Read, but reads from a single pack.
 func (l *Log) readPack(p packView, offset int64, b bounds, buf []byte, maxSize int) ([]byte, error) {
 	start := len(buf)
-	err := l.store.withPack(p.pack, b.paced, func(f vfs.File) error {
-		index, searchErr := l.store.packIndex(p.pack, f)
+	err := l.store.packReader.withPack(p.pack, b.paced, func(f vfs.File) error {
+		index, searchErr := l.store.packReader.packIndex(p.pack, f)
 		for at := offset; at < min(b.limit, p.offsets.next); {
 			block, ok := blockAt(index, at, p.Next)
 			if !ok {
 				return l.packError(p, block, cmp.Or(searchErr, errNoBlock))
 			}
-			raw, err := l.store.readBlock(p.pack, f, block)
+			raw, err := l.store.packReader.readBlock(p.pack, f, block)
 			if err != nil {
 				return l.packError(p, block, err)
 			}
@@ -128,11 +128,29 @@ func (l *Log) packError(p packView, b packed.Block, cause error) error {
 		File: p.name.String(), Position: int64(b.Pos), Cause: cause}
 }
 
+// packReader reads the packs of all logs, and caches their indexes and blocks. It is safe for concurrent use.
+type packReader struct {
+	files   *fileCache
+	pacer   *pacer
+	codec   packed.Codec // also used to write packs
+	indexes *lruCache[*pack, []packed.Block]
+	blocks  *lruCache[blockKey, []byte] // decompressed
+}
+
+func newPackReader(files *fileCache, pacer *pacer) *packReader {
+	return &packReader{
+		files:   files,
+		pacer:   pacer,
+		indexes: newLRUCache[*pack, []packed.Block](packIndexCacheBytes),
+		blocks:  newLRUCache[blockKey, []byte](blockCacheBytes),
+	}
+}
+
 // withPack calls fn with the pack's open file. See ReadPaced for the meaning of pacing.
-func (s *Store) withPack(p *pack, paced bool, fn func(vfs.File) error) error {
-	return s.files.with(p.name, func(f vfs.File) error {
+func (r *packReader) withPack(p *pack, paced bool, fn func(vfs.File) error) error {
+	return r.files.with(p.name, func(f vfs.File) error {
 		if paced {
-			f = pacedFile{f, s}
+			f = pacedFile{f, r.pacer}
 		}
 		return fn(f)
 	})
@@ -141,11 +159,11 @@ func (s *Store) withPack(p *pack, paced bool, fn func(vfs.File) error) error {
 // pacedFile is a file whose reads give priority to commits.
 type pacedFile struct {
 	vfs.File
-	store *Store
+	pacer *pacer
 }
 
 func (f pacedFile) ReadAt(b []byte, off int64) (int, error) {
-	if err := f.store.readAt(f.File, b, off, true); err != nil {
+	if err := f.pacer.readAt(f.File, b, off, true); err != nil {
 		return f.File.ReadAt(b, off) // reread to get the number of bytes before the error
 	}
 	return len(b), nil
@@ -153,8 +171,8 @@ func (f pacedFile) ReadAt(b []byte, off int64) (int, error) {
 
 // packIndex returns the blocks of a pack, which the caller must not modify. If the index is damaged, it scans
 // the file for blocks. An error means that some reads failed, so the result may be incomplete.
-func (s *Store) packIndex(p *pack, f vfs.File) ([]packed.Block, error) {
-	if index, ok := s.packIndexes.get(p); ok {
+func (r *packReader) packIndex(p *pack, f vfs.File) ([]packed.Block, error) {
+	if index, ok := r.indexes.get(p); ok {
 		return index, nil
 	}
 	index, err := p.ReadIndex(f)
@@ -167,28 +185,28 @@ func (s *Store) packIndex(p *pack, f vfs.File) ([]packed.Block, error) {
 		}
 	}
 	const entryBytes = 40
-	s.packIndexes.put(p, index, 256+len(index)*entryBytes)
+	r.indexes.put(p, index, 256+len(index)*entryBytes)
 	return index, nil
 }
 
 // blocksOf is like packIndex, but opens the file itself.
-func (s *Store) blocksOf(p *pack) (index []packed.Block, err error) {
-	err = s.withPack(p, false, func(f vfs.File) (err error) {
-		index, err = s.packIndex(p, f)
+func (r *packReader) blocksOf(p *pack) (index []packed.Block, err error) {
+	err = r.withPack(p, false, func(f vfs.File) (err error) {
+		index, err = r.packIndex(p, f)
 		return err
 	})
 	return index, err
 }
 
 // readBlock returns the batches in a block. The caller must not modify them.
-func (s *Store) readBlock(p *pack, f vfs.File, b packed.Block) ([]byte, error) {
+func (r *packReader) readBlock(p *pack, f vfs.File, b packed.Block) ([]byte, error) {
 	key := blockKey{p, b.Pos}
-	if raw, ok := s.blocks.get(key); ok {
+	if raw, ok := r.blocks.get(key); ok {
 		return raw, nil
 	}
-	raw, err := p.ReadBlock(f, &s.codec, b)
+	raw, err := p.ReadBlock(f, &r.codec, b)
 	if err == nil && len(raw) <= blockCacheBytes/2 { // a larger block is a single batch and is only read once
-		s.blocks.put(key, raw, 256+len(raw))
+		r.blocks.put(key, raw, 256+len(raw))
 	}
 	return raw, err
 }
@@ -239,7 +257,7 @@ func (l *Log) offsetForTimeInPacks(from, limit, time int64) int64 {
 		if at >= next || !l.store.mayHave(p.NewestAge, p.Times, time) {
 			continue
 		}
-		index, _ := l.store.blocksOf(p.pack) // the search stops at a block that is missing, and the reader gets the error
+		index, _ := l.store.packReader.blocksOf(p.pack) // the search stops at a block that is missing, and the reader gets the error
 		for at < next {
 			b, ok := blockAt(index, at, p.Next)
 			if !ok || l.store.mayHave(b.Age, b.Times, time) {

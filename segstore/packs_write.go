@@ -86,7 +86,7 @@ func (w *packWriter) throttle(work int) error {
 	s := w.log.store
 	if s.repacker.work += work; s.repacker.work >= maxBlockBytes {
 		if s.repacker.work = 0; !w.isAwaited() {
-			s.cfg.Clock.Sleep(repackPause)
+			s.clock.Sleep(repackPause)
 		}
 	}
 	w.yielder.Yield()
@@ -120,7 +120,7 @@ func (w *packWriter) writePack(r offsets, read source) (*pack, error) {
 	l, s := w.log, w.log.store
 	p := &pack{name: fileName{s.repacker.nextNumber, packSuffix}}
 	s.repacker.nextNumber++
-	p.Identity = packed.Identity{Store: s.id, Partition: l.ref, Lane: l.lane.index, IsPatch: w.isPatch, CreatedAge: s.age()}
+	p.Identity = packed.Identity{Store: s.id, Partition: l.ref, Lane: l.lane.index, IsPatch: w.isPatch, CreatedAge: s.clock.age()}
 	l.mu.Lock()
 	p.Generation, l.packs.writing = l.truncations, true
 	l.mu.Unlock()
@@ -184,7 +184,7 @@ func (w *packWriter) fill(p *pack, out *packFile, r offsets, read source) (err e
 		limits.BlockAge = 0 // superseded values are deleted by whole blocks
 	}
 	arrivals := arrivalReader{log: w.log, clock: s.ageClock()}
-	file := packed.NewWriter(out, &s.codec, p.Identity, limits)
+	file := packed.NewWriter(out, &s.packReader.codec, p.Identity, limits)
 	for at := r.first; at < r.next && err == nil; {
 		var raw []byte
 		var age int64
@@ -217,7 +217,7 @@ func (w *packWriter) verify(p *pack, f vfs.File) error {
 		p.damaged.Store(true)
 		return fmt.Errorf("%s can't be read back: %w", p.name, errors.Join(err, packed.ErrDamaged))
 	}
-	damage, err := checkPack(&p.Header, f, &w.log.store.codec, func(_ packed.Block, raw []byte) error {
+	damage, err := checkPack(&p.Header, f, &w.log.store.packReader.codec, func(_ packed.Block, raw []byte) error {
 		return w.throttle(len(raw) / 4) // decompressing is about four times as fast as repacking
 	})
 	if len(damage) > 0 {
@@ -232,7 +232,7 @@ func (w *packWriter) verify(p *pack, f vfs.File) error {
 // verification fails, the pack remains unreliable.
 func (w *packWriter) verifyOld(p *pack) {
 	s := w.log.store
-	if !p.verified.Load() && !p.damaged.Load() && s.withPack(p, false, func(f vfs.File) error { return w.verify(p, f) }) == nil {
+	if !p.verified.Load() && !p.damaged.Load() && s.packReader.withPack(p, false, func(f vfs.File) error { return w.verify(p, f) }) == nil {
 		s.repacker.progress.Add(1)
 	}
 }
@@ -240,7 +240,7 @@ func (w *packWriter) verifyOld(p *pack) {
 // retireCovered retires the older packs that p makes redundant, and reports whether there were any. l.mu must
 // be held.
 func (l *Log) retireCovered(p *pack, replacesPatches bool) bool {
-	now := l.store.cfg.Clock.Mono()
+	now := l.store.clock.Mono()
 	redundant := map[*pack]bool{}
 	for _, old := range l.packs.live {
 		overlaps := old != p && old.First < p.next && p.First < old.next

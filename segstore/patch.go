@@ -75,7 +75,7 @@ func (p *patch) source() source {
 // ageOf returns a store age, in ms, by which a record had been committed. It uses the age of the next pack or
 // segment.
 func (l *Log) ageOf(offset int64) int64 {
-	age := l.store.age()
+	age := l.store.clock.age()
 	for _, p := range l.packsIn(offsets{offset, math.MaxInt64}) {
 		if !p.IsPatch {
 			age = min(age, p.NewestAge)

@@ -42,7 +42,7 @@ func (l *lane) shareWithFollowers(commit []byte) {
 // index. A reader that got the bounds earlier can then tell from Log.truncations that they have changed, and
 // a reader that gets them later does not ask for removed records. l.writeMu must be held.
 func (l *lane) publish() {
-	l.active.lastSeq, l.active.age = l.seq-1, l.store.age()
+	l.active.lastSeq, l.active.age = l.seq-1, l.store.clock.age()
 	for _, p := range l.staged {
 		if p.entry.isTruncation() {
 			l.cutBounds(p)

@@ -282,7 +282,7 @@ func (l *Log) readSpan(f vfs.File, r run, i, n int, offset int64, b bounds, prev
 	start, size := len(buf), int(last.Pos+last.Len-first.Pos)
 	buf = slices.Grow(buf, size)[:start+size]
 	span := buf[start:]
-	if err := l.store.readAt(f, span, int64(first.Pos), b.paced); err != nil {
+	if err := l.store.pacer.readAt(f, span, int64(first.Pos), b.paced); err != nil {
 		return buf[:start], false, l.corruptError(first.Offset, r.lastOffset(i), r.seg, int64(first.Pos), err)
 	}
 	end, identity := start, segment.NewIdentity(l.store.id, r.seg.id)

@@ -76,7 +76,7 @@ func (f *readFailures) record(g *Log, offset int64, err error) error {
 		}
 		return err
 	}
-	now := g.store.cfg.Clock.Mono()
+	now := g.store.clock.Mono()
 	failure := readFailure{g, offsets{max(c.FirstOffset, min(offset, g.StartOffset())), c.LastOffset + 1}, now, c.Cause}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -136,7 +136,7 @@ func (s *Store) recheckUnreadable() {
 // Unreadable returns the ranges whose last read failed with a device error, sorted by partition and offset.
 // [Store.Run] retries them every few seconds.
 func (s *Store) Unreadable() (all []*UnreadableError) {
-	now := s.cfg.Clock.Mono()
+	now := s.clock.Mono()
 	for _, x := range s.readFailures.all() {
 		all = append(all, &UnreadableError{x.log.Partition(), x.first, x.next - 1, now - x.since, x.cause})
 	}

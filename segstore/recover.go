@@ -54,7 +54,7 @@ func (l *lane) replayLast(segs []slotInfo) (r *replay, err error) {
 	}
 	l.seq = max(r.lastSeq, r.slot.last) + 1
 	l.syncedSeq.Store(l.seq - 1)
-	l.store.ageBase = max(l.store.ageBase, r.age, r.slot.age)
+	l.store.clock.ageBase = max(l.store.clock.ageBase, r.age, r.slot.age)
 	return r, nil
 }
 

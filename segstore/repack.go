@@ -165,7 +165,7 @@ func (s *Store) repackOnce(ctx context.Context, isUrgent bool) bool {
 	if isUrgent {
 		retryAt = s.repacker.urgentRetryAt
 	}
-	if s.cfg.Clock.Mono() < retryAt {
+	if s.clock.Mono() < retryAt {
 		return false
 	}
 	for _, l := range s.lanes {
@@ -195,10 +195,10 @@ func (s *Store) recordRepackResult(ctx context.Context, err error) {
 		s.repacker.failure.Store(nil)
 	case ctx.Err() != nil, errors.Is(err, ErrClosed):
 	case errors.Is(err, ErrFull), noSpace(err): // the estimate was too low, or a lane took the space; a full store is reported elsewhere
-		s.repacker.backOff(s.cfg.Clock.Mono(), retentionInterval)
+		s.repacker.backOff(s.clock.Mono(), retentionInterval)
 	default:
 		if _, segmentSpecific := errors.AsType[*sourceError](err); !segmentSpecific {
-			s.repacker.backOff(s.cfg.Clock.Mono(), repackRetry)
+			s.repacker.backOff(s.clock.Mono(), repackRetry)
 		}
 		text := err.Error()
 		if s.repacker.failure.Swap(&text) == nil {
@@ -221,7 +221,7 @@ func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent boo
 			return false
 		}
 		oldest := pass[0].seg
-		hasWaited := s.since(oldest.age) >= repackDelay || oldest.age <= s.ageBase
+		hasWaited := s.clock.since(oldest.age) >= repackDelay || oldest.age <= s.clock.ageBase
 		// Further segments would use up the space that the pass needs for its own records and the small packs
 		// it merges.
 		lastChance := len(pass) >= s.pool.journalSlots()/2 && space < 2*bytes+2*s.cfg.SegmentBytes
@@ -273,7 +273,7 @@ func (s *Store) mayRepack(seg *segmentInfo, isUrgent bool) bool {
 // planSegment decides which parts of a segment to repack. ok is false if repacking is not worthwhile or has
 // already been done.
 func (s *Store) planSegment(ctx context.Context, seg *segmentInfo, isUrgent bool) (plan segmentPlan, ok bool) {
-	state, now := &seg.repack, s.cfg.Clock.Mono()
+	state, now := &seg.repack, s.clock.Mono()
 	isWasteful := seg.isWasteful.Load()
 	isPressing := isUrgent || isWasteful != state.wasWasteful
 	if now < state.skipUntil && (!isPressing || state.readRetry > 0) {
@@ -323,7 +323,7 @@ func (s *Store) liveParts(seg *segmentInfo) (parts []segmentPart) {
 	if err != nil {
 		return nil // retention reports it
 	}
-	expired := tooOld(s.age() - seg.age) // by time only: an oversized stream loses its oldest records first, and those may be in packs
+	expired := tooOld(s.clock.age() - seg.age) // by time only: an oversized stream loses its oldest records first, and those may be in packs
 	for _, ref := range slices.Sorted(maps.Keys(x)) {
 		g, e := s.logByRef(ref), x[ref]
 		if g == nil || g.Partition().Stream == "" || g.removed.Load() {
@@ -403,7 +403,7 @@ func (l *Log) sampleRatio(r offsets, size int, paced bool) float64 {
 	}
 	frames := float64(len(raw) + batches*segment.FrameHeaderLen)
 	sample := raw[:min(len(raw), size)] // a single batch may be much larger
-	return float64(l.store.codec.BlockSize(sample)) / float64(len(sample)) * float64(len(raw)) / frames
+	return float64(l.store.packReader.codec.BlockSize(sample)) / float64(len(sample)) * float64(len(raw)) / frames
 }
 
 // isReadable reports whether parts can be read. It writes nothing, so retrying a damaged segment does not
@@ -475,7 +475,7 @@ func (s *Store) skipUnreadable(pass []segmentPlan, g *Log, e *sourceError) {
 	for _, plan := range pass {
 		hasOffset := func(p segmentPart) bool { return p.log == g && p.first <= e.offset && e.offset < p.next }
 		if slices.ContainsFunc(plan.parts, hasOffset) {
-			plan.seg.repack.backOffUnreadable(s.cfg.Clock.Mono())
+			plan.seg.repack.backOffUnreadable(s.clock.Mono())
 			return
 		}
 	}
@@ -503,7 +503,7 @@ func (s *Store) markPacked(seg *segmentInfo, fresh bool) {
 		}
 	}
 	if fresh {
-		seg.packedAt = s.cfg.Clock.Mono()
+		seg.packedAt = s.clock.Mono()
 	}
 	seg.neededBy.Store(nil)
 	seg.isAllPacked = allPacked && (len(seg.packedLogs) > 0 || seg.isWasteful.Load())
@@ -522,7 +522,7 @@ const (
 // keptSlots returns the number of unused slots that are not returned to the file system.
 func (s *Store) keptSlots() int {
 	keep := s.spareSlots() + slackSlots
-	if age := s.repackedAge.Load(); age > 0 && s.since(age) < rotationPeriod {
+	if age := s.repackedAge.Load(); age > 0 && s.clock.since(age) < rotationPeriod {
 		return max(keep, s.pool.journalSlots())
 	}
 	return keep
@@ -530,7 +530,7 @@ func (s *Store) keptSlots() int {
 
 // findSurplus decides whether trimJournal should delete unused slots.
 func (s *Store) findSurplus() {
-	now := s.cfg.Clock.Mono()
+	now := s.clock.Mono()
 	if _, unused, _ := s.pool.usage(); unused <= int64(s.keptSlots())*s.pool.size {
 		s.noSurplusAt = now
 	}
@@ -559,6 +559,6 @@ func (s *Store) trimJournal(ctx context.Context) {
 		if !s.deleteSlot(keep) {
 			return
 		}
-		s.cfg.Clock.Sleep(repackPause)
+		s.clock.Sleep(repackPause)
 	}
 }

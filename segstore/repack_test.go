@@ -629,7 +629,7 @@ func TestBitRotInPack(t *testing.T) {
 	b.trickle(3000)
 	b.settle()
 	p := b.first().packsIn(allOffsets)[0]
-	index, err := b.blocksOf(p.pack)
+	index, err := b.packReader.blocksOf(p.pack)
 	await.NoError(t, err)
 	block, path := index[2], b.pool.pathOf(p.name)
 	b.restart(func() {

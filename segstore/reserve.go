@@ -176,7 +176,7 @@ func (s *Store) findRecordSpace(l *lane, slots int, d spaceClass) error {
 	if d == forBacklog {
 		keep = s.localSlots() + s.pool.extraSlots()
 	}
-	now := s.cfg.Clock.Mono()
+	now := s.clock.Mono()
 	if s.pool.freeSlots() < s.reservedSlots()+slots+keep {
 		if l.isFullFor(d) && now-time.Duration(s.reclaimLast.Load()) < fullRetry {
 			return ErrFull

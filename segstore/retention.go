@@ -173,7 +173,7 @@ func (l *Log) firstPack() (packView, bool) {
 func (s *Store) retain() {
 	s.reclaimMu.Lock()
 	defer s.reclaimMu.Unlock()
-	now, mono := s.age(), s.cfg.Clock.Mono()
+	now, mono := s.clock.age(), s.clock.Mono()
 	if s.pool.isOverdrawn() { // no space to wait for settleTime
 		mono += settleTime
 	}
@@ -211,7 +211,7 @@ func (s *Store) reviewExpired(seg *segmentInfo) {
 		return // free reports it
 	}
 	var expired, copied, expiring, lasting int64 // bytes
-	expiresSoon := tooOld(s.age() + repackDelay.Milliseconds() - seg.age)
+	expiresSoon := tooOld(s.clock.age() + repackDelay.Milliseconds() - seg.age)
 	for ref, e := range x {
 		g := s.logByRef(ref)
 		if g == nil {
@@ -304,7 +304,7 @@ func (s *Store) reopenLanes() {
 	for _, l := range s.lanes {
 		for _, d := range []spaceClass{forLocal, forBacklog} {
 			if l.isFullFor(d) {
-				s.reclaimLast.Store(int64(s.cfg.Clock.Mono() - fullRetry))
+				s.reclaimLast.Store(int64(s.clock.Mono() - fullRetry))
 				l.setFull(d, s.findRecordSpace(l, 1, d))
 			}
 		}
@@ -404,11 +404,11 @@ func (s *Store) free(seg *segmentInfo, may dropRule) bool {
 	if repacked {
 		s.stats.repacked.Add(1)
 	}
-	routine := repacked && !seg.isWasteful.Load() && seg.age > s.ageBase
+	routine := repacked && !seg.isWasteful.Load() && seg.age > s.clock.ageBase
 	if routine {
 		s.repackedAge.Store(max(s.repackedAge.Load(), seg.age))
 	}
-	s.pool.hasRepacked.Store(routine && s.since(seg.age) < rotationPeriod/4)
+	s.pool.hasRepacked.Store(routine && s.clock.since(seg.age) < rotationPeriod/4)
 	s.removeSegment(seg)
 	s.indexes.drop(seg.id)
 	s.files.forget(slotFile(seg.slot))

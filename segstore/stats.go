@@ -68,7 +68,7 @@ func (s *Store) FlushStalls() bool {
 }
 
 // IsIdle reports whether the store has had no commit for a second.
-func (s *Store) IsIdle() bool { return s.since(s.stats.committedAt.Load()) > time.Second }
+func (s *Store) IsIdle() bool { return s.clock.since(s.stats.committedAt.Load()) > time.Second }
 
 // Commits returns Stats.Commits. Unlike Stats, it never blocks.
 func (s *Store) Commits() int64 { return s.stats.commits.Load() }

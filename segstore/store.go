@@ -16,7 +16,6 @@ import (
 
 	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
-	"cistern/segstore/packed"
 	"cistern/segstore/segment"
 	"cistern/segstore/vfs"
 )
@@ -57,6 +56,24 @@ type Clock struct {
 	Trusted func() TimeReading
 }
 
+// storeClock adds the store's age to a Clock. Its fields do not change after Open.
+type storeClock struct {
+	Clock
+	ageBase  int64         // store age at monoBase, in ms
+	monoBase time.Duration // Clock.Mono time of Open
+}
+
+// age returns the total time the store has been open, in ms. Retention uses it instead of the wall clock so
+// that a clock jump can never delete records. See downtime.go for the time in between.
+func (c *storeClock) age() int64 {
+	return c.ageBase + (c.Mono() - c.monoBase).Milliseconds()
+}
+
+// since returns how long the store has been open since it had the given age.
+func (c *storeClock) since(age int64) time.Duration {
+	return time.Duration(c.age()-age) * time.Millisecond
+}
+
 // Store holds a gateway's records and state entries. Each lane has a journal and each partition has a [Log].
 // All journals draw their segments from one pool.
 //
@@ -66,6 +83,7 @@ type Clock struct {
 type Store struct {
 	cfg    Config
 	fs     vfs.FS
+	clock  storeClock
 	log    *slog.Logger
 	lock   io.Closer
 	id     segment.StoreID
@@ -75,10 +93,8 @@ type Store struct {
 	lanes  []*lane
 	opened OpenReport
 
-	indexes     *lruCache[uint64, segment.Index] // indexes of sealed segments, by ID
-	packIndexes *lruCache[*pack, []packed.Block]
-	codec       packed.Codec
-	blocks      *lruCache[blockKey, []byte] // decompressed
+	indexes    *lruCache[uint64, segment.Index] // indexes of sealed segments, by ID
+	packReader *packReader
 
 	incarnation        uint64
 	manifest           *manifest   // as read by Open
@@ -90,8 +106,6 @@ type Store struct {
 	foundPacks         []foundPack // only set during Open
 	hasUnreadablePacks bool        // a later Open may be able to read them, so all cuts must be kept
 	onLoaded           []func()    // callbacks that store damage found before State was loaded
-	ageBase            int64       // store age at monoBase, in ms
-	monoBase           time.Duration
 	downtime           downtime
 
 	streamsMu   sync.Mutex  // serializes changes to streams
@@ -210,17 +224,8 @@ func (s *Store) maxBytes(own int64) (int64, error) {
 	return max(limit, own), nil
 }
 
-// age returns the total time the store has been open, in ms. Retention uses it instead of the wall clock so
-// that a clock jump can never delete records. See downtime.go for the time in between.
-func (s *Store) age() int64 {
-	return s.ageBase + (s.cfg.Clock.Mono() - s.monoBase).Milliseconds()
-}
-
-// since returns how long the store has been open since it had the given age.
-func (s *Store) since(age int64) time.Duration { return time.Duration(s.age()-age) * time.Millisecond }
-
 // Age returns how long the store has been open, over all starts.
-func (s *Store) Age() time.Duration { return s.since(0) }
+func (s *Store) Age() time.Duration { return s.clock.since(0) }
 
 // ID returns the store's ID, which never changes.
 func (s *Store) ID() segment.StoreID { return s.id }

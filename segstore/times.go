@@ -74,6 +74,6 @@ func (s *Store) mayHave(age int64, t segment.Times, time int64) bool {
 	if t >= segment.LatestTime(time) {
 		return true
 	}
-	sealed := s.cfg.Clock.Wall().Add(maxClockError - s.since(age))
+	sealed := s.clock.Wall().Add(maxClockError - s.clock.since(age))
 	return t&segment.TimesUnknown != 0 && sealed.UnixMilli() >= time
 }
