@@ -241,6 +241,10 @@ type arrivalReader struct {
 	spans []packed.Span
 }
 
+func (l *Log) newArrivalReader() arrivalReader {
+	return arrivalReader{log: l, clock: l.store.ageClock()}
+}
+
 // at returns the arrival of the batch at offset. If that is unknown, it uses the store age fallback.
 func (r *arrivalReader) at(offset, fallback int64) segment.Arrival {
 	for len(r.spans) > 0 && r.spans[0].Next <= offset {
@@ -280,7 +284,7 @@ func (l *Log) Age(offset int64) (age time.Duration, ok bool) {
 // Lags returns how old each of the given consecutive batches of the log is at least, for a follower to use as
 // Entry.Lag. The result ends before the first batch whose lag is 0.
 func (l *Log) Lags(batches []byte) (lags []segment.Lag) {
-	r := arrivalReader{log: l, clock: l.store.ageClock()}
+	r := l.newArrivalReader()
 	for h := range batchesOf(batches) {
 		arrival := r.at(h.BaseOffset, r.clock.now)
 		_, proven := r.clock.since(arrival.Age())

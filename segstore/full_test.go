@@ -185,7 +185,7 @@ func (f *fullStore) leaveOneSpareSlot() {
 	f.t.Helper()
 	for f.deleteSlot(1) {
 	}
-	await.NoError(f.t, f.allocate(f.pool.maxBytes-f.Stats().TotalBytes, false))
+	await.NoError(f.t, f.repacker.allocate(f.pool.maxBytes-f.Stats().TotalBytes, false))
 }
 
 // beginEmptySegment makes a log's lane take a slot for a batch that is then rejected, leaving the segment

@@ -55,7 +55,7 @@ func Open(cfg Config) (*Store, error) {
 		streams: map[string]metadata.StreamConfig{}, logs: map[metadata.PartitionID]*Log{}, refs: map[uint32]*Log{},
 		segments: map[uint64]*segmentInfo{}, begunSegments: map[uint64]uint32{}, segmentsByLane: make([][]uint64, len(metadata.Lanes)),
 		reclaim:     make(chan struct{}, 1),
-		repacker:    repacker{lock: make(chan struct{}, 1), due: make(chan struct{}, 1)},
+		repackDue:   make(chan struct{}, 1),
 		clock:       storeClock{Clock: cfg.Clock, monoBase: cfg.Clock.Mono()},
 		noSurplusAt: cfg.Clock.Mono(),
 
@@ -245,6 +245,17 @@ func (s *Store) recover() error {
 	}
 	s.files = newFileCache(func(name fileName) (vfs.File, error) { return s.fs.OpenRead(s.pool.pathOf(name)) })
 	s.packReader = newPackReader(s.files, &s.pacer)
+	s.repacker = &repacker{
+		journal:    s,
+		storeID:    s.id,
+		pool:       s.pool,
+		packReader: s.packReader,
+		clock:      &s.clock,
+		stats:      &s.stats,
+		log:        s.log,
+		lock:       make(chan struct{}, 1),
+		nextNumber: nextPackNumber(s.foundPacks),
+	}
 	s.pool.nextSlot = max(s.pool.nextSlot, s.manifest.NextSlot)
 	byLane, wrongStore := make([][]slotInfo, len(s.lanes)), ""
 	bySlot := map[uint32]slotInfo{}

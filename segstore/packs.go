@@ -231,24 +231,6 @@ func (l *Log) freePack(p *pack) {
 	})
 }
 
-// freeReplacedPacks frees the replaced packs whose grace period ends no later than until (a Clock.Mono time).
-// It reports whether there were any.
-func (s *Store) freeReplacedPacks(until time.Duration) (freed bool) {
-	for _, l := range s.lanes {
-		for _, g := range s.logsOf(l) {
-			g.mu.Lock()
-			for _, p := range g.packs.retired {
-				if p.keepUntil > 0 && p.keepUntil <= until {
-					p.keepUntil, freed = 0, true
-					g.freePack(p)
-				}
-			}
-			g.mu.Unlock()
-		}
-	}
-	return freed
-}
-
 // packedSize is the approximate size of a set of packed records.
 type packedSize struct {
 	records    int64

@@ -16,9 +16,9 @@ import (
 // largePackBytes returns the size at which a pack is no longer merged. Merging costs writes, while every file
 // costs a read at startup. As a compromise, a store may have about a thousand files, or one per half segment
 // if that is more.
-func (s *Store) largePackBytes() int64 {
+func (r *repacker) largePackBytes() int64 {
 	const files, least = 1024, 256 << 10
-	return min(max(s.pool.maxBytes/files, least), s.cfg.SegmentBytes/2)
+	return min(max(r.pool.maxBytes/files, least), r.pool.size/2)
 }
 
 // smallPacksBefore returns the record ranges of the packs that a new pack should absorb. The new pack starts
@@ -28,10 +28,10 @@ func (s *Store) largePackBytes() int64 {
 // A pack is merged if it is at most twice as large as everything after it. The sizes of a log's small packs
 // therefore decrease geometrically, so there are only a few of them, and a record is copied only a few times
 // before it ends up in a large pack.
-func (l *Log) smallPacksBefore(first, size int64, space *int64) (ranges []agedRange) {
-	fileBytes := l.store.cfg.SegmentBytes
+func (r *repacker) smallPacksBefore(l *Log, first, size int64, space *int64) (ranges []agedRange) {
+	fileBytes := r.pool.size
 	for _, p := range slices.Backward(l.packsIn(offsets{0, first})) {
-		small := p.Size() <= max(2*size, int64(l.store.blockBytes()/4)) && p.Size() < l.store.largePackBytes()
+		small := p.Size() <= max(2*size, int64(blockBytes(r.pool.size)/4)) && p.Size() < r.largePackBytes()
 		fits := p.Size()+size <= fileBytes && p.Size() <= *space
 		isAdjacent := p.offsets.next == first
 		isOrdinary := !p.IsPatch && !p.damaged.Load() // the others are left to mergeOverlaps
@@ -61,12 +61,12 @@ func (l *Log) agedRanges(p packView) (ranges []agedRange) {
 
 // overlaps returns the log's first group of packs that should be rewritten as one: a damaged pack and its
 // patches, consecutive patches, or packs that a crash left next to their replacement.
-func (l *Log) overlaps() []packView {
-	s, now := l.store, l.store.clock.Mono()
+func (r *repacker) overlaps(l *Log) []packView {
+	now := r.clock.Mono()
 	due := func(p packView) bool {
 		// Until a checkpoint covers the producers of its batches, a patch must remain recognizable after a
 		// restart; see Patched.
-		newPatch := p.IsPatch && s.clock.since(max(p.CreatedAge, s.clock.ageBase)) < settleTime
+		newPatch := p.IsPatch && r.clock.since(max(p.CreatedAge, r.clock.ageBase)) < settleTime
 		return !newPatch && now >= time.Duration(p.retryAt.Load())
 	}
 	packs := l.packsIn(allOffsets)
@@ -75,7 +75,7 @@ func (l *Log) overlaps() []packView {
 		for ; n < len(packs); n++ {
 			p := packs[n]
 			arePatches := p.IsPatch && packs[n-1].IsPatch
-			continuesPatch := arePatches && p.offsets.first == next && size < s.cfg.SegmentBytes/2
+			continuesPatch := arePatches && p.offsets.first == next && size < r.pool.size/2
 			if p.offsets.first >= next && !continuesPatch {
 				break
 			}
@@ -90,21 +90,21 @@ func (l *Log) overlaps() []packView {
 	return nil
 }
 
-func (s *Store) hasOverlaps() bool {
-	return slices.ContainsFunc(s.Logs(), func(g *Log) bool { return g.overlaps() != nil })
+func (r *repacker) hasOverlaps() bool {
+	return slices.ContainsFunc(r.journal.Logs(), func(g *Log) bool { return r.overlaps(g) != nil })
 }
 
 // mergeOverlaps rewrites one group of overlapping packs and reports whether it found one. This permanently
 // repairs a damaged pack.
-func (s *Store) mergeOverlaps(ctx context.Context) bool {
-	s.repacker.lock <- struct{}{}
-	defer s.repacker.release()
-	for _, g := range s.Logs() {
-		group := g.overlaps()
+func (r *repacker) mergeOverlaps(ctx context.Context) bool {
+	r.lock <- struct{}{}
+	defer r.release()
+	for _, g := range r.journal.Logs() {
+		group := r.overlaps(g)
 		if group == nil {
 			continue
 		}
-		w := packWriter{ctx: ctx, log: g, mergesPatches: true}
+		w := packWriter{repacker: r, ctx: ctx, log: g, mergesPatches: true}
 		if w.retireCopies(group) {
 			return true
 		}
@@ -113,15 +113,15 @@ func (s *Store) mergeOverlaps(ctx context.Context) bool {
 		for _, p := range group {
 			ranges, size = append(ranges, g.agedRanges(p)...), size+p.Size()
 			all = offsets{min(all.first, p.offsets.first), max(all.next, p.offsets.next)}
-			p.retryAt.Store(int64(s.clock.Mono() + repackDelay))
+			p.retryAt.Store(int64(r.clock.Mono() + repackDelay))
 		}
 		slices.SortFunc(ranges, func(a, b agedRange) int { return cmp.Compare(a.first, b.first) })
-		if space, _ := s.pool.packSpace(); size > space || !s.isReadable(ctx, []segmentPart{{log: g, offsets: all}}, false) {
+		if space, _ := r.pool.packSpace(); size > space || !r.isReadable(ctx, []segmentPart{{log: g, offsets: all}}, false) {
 			return ctx.Err() == nil
 		}
 		err := w.write(all, w.logSource(ranges))
 		if _, unreadable := errors.AsType[*sourceError](err); !unreadable && !errors.Is(err, errLogChanged) {
-			s.recordRepackResult(ctx, err)
+			r.recordResult(ctx, err)
 		}
 		return err == nil
 	}

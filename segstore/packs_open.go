@@ -31,6 +31,14 @@ func (f *foundPack) allocated() int64 {
 	return f.diskBytes()
 }
 
+// nextPackNumber returns a file number above those of all packs that were found.
+func nextPackNumber(found []foundPack) (next uint32) {
+	for _, f := range found {
+		next = max(next, f.name.number+1)
+	}
+	return next
+}
+
 // parsePackName parses the name of a packed file.
 func parsePackName(name string) (fileName, bool) {
 	number, ok := parseName(name, packSuffix)
@@ -83,7 +91,6 @@ func (s *Store) loadPacks() {
 		g.loadCuts()
 	}
 	for _, f := range s.foundPacks {
-		s.repacker.nextNumber = max(s.repacker.nextNumber, f.name.number+1)
 		g := s.refs[f.Partition]
 		switch {
 		case f.err != nil || g == nil:

@@ -20,7 +20,7 @@ const maxBlockBytes = 64 << 10
 
 // blockBytes returns the size of a block before compression. It is less than maxBlockBytes only for the tiny
 // segments used in tests.
-func (s *Store) blockBytes() int { return int(min(maxBlockBytes, s.cfg.SegmentBytes/8)) }
+func blockBytes(segmentBytes int64) int { return int(min(maxBlockBytes, segmentBytes/8)) }
 
 // agedRange is a range of a log's records and the store age, in ms, at which they were committed.
 type agedRange struct {
@@ -30,12 +30,19 @@ type agedRange struct {
 
 // packWriter writes records of one log to new packs. The repacker's lock must be held while it is in use.
 type packWriter struct {
+	repacker      *repacker
 	ctx           context.Context
 	log           *Log
 	isPatch       bool
 	isUrgent      bool // a lane or a reader is waiting for the result
-	mergesPatches bool // the new packs replace the patches they cover; see Log.overlaps
+	mergesPatches bool // the new packs replace the patches they cover; see repacker.overlaps
 	yielder       retry.Yielder
+}
+
+// writePatch stores a patch in one or more packs. The repacker's lock must be held.
+func (r *repacker) writePatch(p *patch) error {
+	w := packWriter{repacker: r, ctx: context.Background(), log: p.log, isPatch: true, isUrgent: true}
+	return w.write(p.offsets, p.source())
 }
 
 // source returns one or more batches starting at offset, and their age. The batches are valid until the next
@@ -47,7 +54,7 @@ type source func(offset int64) (batches []byte, age int64, err error)
 func (w *packWriter) logSource(ranges []agedRange) source {
 	var buf []byte
 	return func(offset int64) (_ []byte, age int64, err error) {
-		r := ranges[slices.IndexFunc(ranges, func(r agedRange) bool { return r.next > offset })]
+		span := ranges[slices.IndexFunc(ranges, func(r agedRange) bool { return r.next > offset })]
 		if err := w.throttle(len(buf) + segment.PageSize); err != nil {
 			return nil, 0, err
 		}
@@ -55,14 +62,14 @@ func (w *packWriter) logSource(ranges []agedRange) source {
 			b := w.log.synced()
 			b.paced = !w.isAwaited()
 			return b
-		}, offset, buf[:0], w.log.store.blockBytes())
-		switch size := sizeBelow(buf, r.next, math.MaxInt); {
+		}, offset, buf[:0], blockBytes(w.repacker.pool.size))
+		switch size := sizeBelow(buf, span.next, math.MaxInt); {
 		case err != nil:
 			return nil, 0, &sourceError{offset, err}
 		case size == 0:
 			return nil, 0, errLogChanged
 		default:
-			return buf[:size], r.age, nil
+			return buf[:size], span.age, nil
 		}
 	}
 }
@@ -77,20 +84,20 @@ func (e *sourceError) Unwrap() error { return e.error }
 
 var errLogChanged = errors.New("the log was truncated concurrently")
 
-func (w *packWriter) isAwaited() bool { return w.isUrgent || w.log.store.repacker.waiters.Load() > 0 }
+func (w *packWriter) isAwaited() bool { return w.isUrgent || w.repacker.waiters.Load() > 0 }
 
 // throttle is called between steps with the number of bytes processed in the last one. After each block's worth
 // of work it pauses to leave the CPU and the disk to commits, unless they are waiting for this writer. It
 // returns an error if the writer must stop.
 func (w *packWriter) throttle(work int) error {
-	s := w.log.store
-	if s.repacker.work += work; s.repacker.work >= maxBlockBytes {
-		if s.repacker.work = 0; !w.isAwaited() {
-			s.clock.Sleep(repackPause)
+	r := w.repacker
+	if r.work += work; r.work >= maxBlockBytes {
+		if r.work = 0; !w.isAwaited() {
+			r.clock.Sleep(repackPause)
 		}
 	}
 	w.yielder.Yield()
-	if s.closing.Load() {
+	if r.journal.isClosing() {
 		return ErrClosed
 	}
 	return w.ctx.Err()
@@ -98,52 +105,53 @@ func (w *packWriter) throttle(work int) error {
 
 // write writes a range of records to as many packs as needed. Each pack is durable, verified and readable
 // before the next is started, so the earlier ones survive an error.
-func (w *packWriter) write(r offsets, read source) error {
-	repacker := &w.log.store.repacker
-	for r.first < r.next {
-		p, err := w.writePack(r, read)
-		if noSpace(err) && !repacker.deleteDidNotHelp && w.log.store.makeSpace() {
-			p, err = w.writePack(r, read)
-			repacker.deleteDidNotHelp = noSpace(err)
+func (w *packWriter) write(span offsets, read source) error {
+	r := w.repacker
+	for span.first < span.next {
+		p, err := w.writePack(span, read)
+		if noSpace(err) && !r.deleteDidNotHelp && r.journal.makeSpace() {
+			p, err = w.writePack(span, read)
+			r.deleteDidNotHelp = noSpace(err)
 		}
 		if err != nil {
 			return err
 		}
-		repacker.deleteDidNotHelp = false
-		r.first = p.Next
+		r.deleteDidNotHelp = false
+		span.first = p.Next
 	}
 	return nil
 }
 
 // writePack writes the first records of a range to one pack and adds it to the log.
-func (w *packWriter) writePack(r offsets, read source) (*pack, error) {
-	l, s := w.log, w.log.store
-	p := &pack{name: fileName{s.repacker.nextNumber, packSuffix}}
-	s.repacker.nextNumber++
-	p.Identity = packed.Identity{Store: s.id, Partition: l.ref, Lane: l.lane.index, IsPatch: w.isPatch, CreatedAge: s.clock.age()}
+func (w *packWriter) writePack(span offsets, read source) (*pack, error) {
+	l := w.log
+	r := w.repacker
+	p := &pack{name: fileName{r.nextNumber, packSuffix}}
+	r.nextNumber++
+	p.Identity = packed.Identity{Store: r.storeID, Partition: l.ref, Lane: l.lane.index, IsPatch: w.isPatch, CreatedAge: r.clock.age()}
 	l.mu.Lock()
 	p.Generation, l.packs.writing = l.truncations, true
 	l.mu.Unlock()
 
 	out := &packFile{writer: w}
-	named, err := w.writeFile(p, out, r, read)
+	named, err := w.writeFile(p, out, span, read)
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.packs.writing = false
 	switch {
 	case err == nil:
-		s.pool.countPacks(1, 0)
-		s.repacker.progress.Add(1)
+		r.pool.countPacks(1, 0)
+		r.progress.Add(1)
 		l.packs.add(p)
 		l.retireCovered(p, w.isPatch || w.mergesPatches)
 		l.freeEmptyPacks() // the log may have been truncated in the meantime
 	case named: // Open could find the file, so keep the cuts that hide its records until it is removed
-		s.pool.countPacks(1, 0)
+		r.pool.countPacks(1, 0)
 		l.packs.retired = append(l.packs.retired, p)
 		l.freePack(p)
 	default:
-		s.pool.countPacks(0, -out.allocated)
+		r.pool.countPacks(0, -out.allocated)
 		if l.truncations != p.Generation {
 			err = errLogChanged
 		}
@@ -153,13 +161,13 @@ func (w *packWriter) writePack(r offsets, read source) (*pack, error) {
 
 // writeFile writes a pack under a temporary name, syncs it, reads it back from the disk, and renames it into
 // place.
-func (w *packWriter) writeFile(p *pack, out *packFile, r offsets, read source) (named bool, err error) {
-	s := w.log.store
-	path := s.pool.pathOf(p.name)
-	if out.File, err = s.fs.Create(path + tmpSuffix); err != nil {
+func (w *packWriter) writeFile(p *pack, out *packFile, span offsets, read source) (named bool, err error) {
+	r := w.repacker
+	path := r.pool.pathOf(p.name)
+	if out.File, err = r.pool.fs.Create(path + tmpSuffix); err != nil {
 		return false, err
 	}
-	err = w.fill(p, out, r, read)
+	err = w.fill(p, out, span, read)
 	if err == nil {
 		err = out.Sync()
 	}
@@ -167,25 +175,25 @@ func (w *packWriter) writeFile(p *pack, out *packFile, r offsets, read source) (
 		err = w.verify(p, out.File)
 	}
 	if err = errors.Join(err, out.Close()); err == nil {
-		err = s.fs.Rename(path+tmpSuffix, path)
+		err = r.pool.fs.Rename(path+tmpSuffix, path)
 	}
 	if err != nil {
-		_ = s.fs.Remove(path + tmpSuffix) // if this fails, the next Open removes it
+		_ = r.pool.fs.Remove(path + tmpSuffix) // if this fails, the next Open removes it
 		return false, err
 	}
-	return true, s.fs.SyncDir(s.cfg.segmentDir())
+	return true, r.pool.fs.SyncDir(r.pool.dir)
 }
 
 // fill writes records from the start of a range until the file is full, then completes the pack's header.
-func (w *packWriter) fill(p *pack, out *packFile, r offsets, read source) (err error) {
-	s := w.log.store
-	limits := packed.Limits{FileBytes: s.cfg.SegmentBytes, BlockBytes: s.blockBytes(), BlockAge: math.MaxInt64}
+func (w *packWriter) fill(p *pack, out *packFile, span offsets, read source) (err error) {
+	r := w.repacker
+	limits := packed.Limits{FileBytes: r.pool.size, BlockBytes: blockBytes(r.pool.size), BlockAge: math.MaxInt64}
 	if metadata.IsTable(w.log.Partition().Stream) {
 		limits.BlockAge = 0 // superseded values are deleted by whole blocks
 	}
-	arrivals := arrivalReader{log: w.log, clock: s.ageClock()}
-	file := packed.NewWriter(out, &s.packReader.codec, p.Identity, limits)
-	for at := r.first; at < r.next && err == nil; {
+	arrivals := w.log.newArrivalReader()
+	file := packed.NewWriter(out, &r.packReader.codec, p.Identity, limits)
+	for at := span.first; at < span.next && err == nil; {
 		var raw []byte
 		var age int64
 		if raw, age, err = read(at); err != nil {
@@ -217,7 +225,7 @@ func (w *packWriter) verify(p *pack, f vfs.File) error {
 		p.damaged.Store(true)
 		return fmt.Errorf("%s can't be read back: %w", p.name, errors.Join(err, packed.ErrDamaged))
 	}
-	damage, err := checkPack(&p.Header, f, &w.log.store.packReader.codec, func(_ packed.Block, raw []byte) error {
+	damage, err := checkPack(&p.Header, f, &w.repacker.packReader.codec, func(_ packed.Block, raw []byte) error {
 		return w.throttle(len(raw) / 4) // decompressing is about four times as fast as repacking
 	})
 	if len(damage) > 0 {
@@ -231,9 +239,9 @@ func (w *packWriter) verify(p *pack, f vfs.File) error {
 // verifyOld verifies a pack written before the store was opened, unless its state is already known. If
 // verification fails, the pack remains unreliable.
 func (w *packWriter) verifyOld(p *pack) {
-	s := w.log.store
-	if !p.verified.Load() && !p.damaged.Load() && s.packReader.withPack(p, false, func(f vfs.File) error { return w.verify(p, f) }) == nil {
-		s.repacker.progress.Add(1)
+	r := w.repacker
+	if !p.verified.Load() && !p.damaged.Load() && r.packReader.withPack(p, false, func(f vfs.File) error { return w.verify(p, f) }) == nil {
+		r.progress.Add(1)
 	}
 }
 
@@ -270,14 +278,14 @@ type packFile struct {
 }
 
 func (f *packFile) WriteAt(b []byte, pos int64) (int, error) {
-	s := f.writer.log.store
+	r := f.writer.repacker
 	if more := segment.PageAlign(pos+int64(len(b))) - f.allocated; more > 0 {
-		if err := s.allocate(more, f.writer.isPatch); err != nil {
+		if err := r.allocate(more, f.writer.isPatch); err != nil {
 			return 0, err
 		}
 		f.allocated += more
-		s.stats.bytesWritten.Add(more)
-		s.stats.repackWritten.Add(more)
+		r.stats.bytesWritten.Add(more)
+		r.stats.repackWritten.Add(more)
 	}
 	if f.unsynced += len(b); f.unsynced > zeroChunk && !f.writer.isAwaited() {
 		f.unsynced = len(b)
@@ -295,40 +303,21 @@ const maxPatchOverdraft = 64 << 20
 // allocate claims n bytes of MaxBytes for a pack, deleting spare slots to make space. One slot is reserved
 // for this purpose. A store whose limit was lowered lacks that slot, and instead grows by up to one segment
 // until trimJournal runs.
-func (s *Store) allocate(n int64, isPatch bool) error {
+func (r *repacker) allocate(n int64, isPatch bool) error {
 	if isPatch { // a patch does not free a slot in return
-		if !s.pool.allocate(n, maxPatchOverdraft) {
+		if !r.pool.allocate(n, maxPatchOverdraft) {
 			return ErrPatchesFull
 		}
 		return nil
 	}
-	for !s.pool.allocate(n, 0) {
-		if s.makeSpace() {
+	for !r.pool.allocate(n, 0) {
+		if r.journal.makeSpace() {
 			continue
 		}
-		if !s.pool.allocate(n, s.cfg.SegmentBytes) {
+		if !r.pool.allocate(n, r.pool.size) {
 			return ErrFull
 		}
 		break
 	}
 	return nil
-}
-
-// makeSpace removes unused files and reports whether there were any. It keeps the last spare slot, without
-// which a full segment could never be followed by the snapshot that makes freed slots usable.
-func (s *Store) makeSpace() bool { return s.pool.removeFreedPacks() || s.deleteSlot(1) }
-
-// deleteSlot deletes the file of a spare slot if there are more than keep of them. It writes the manifest
-// first, because Open would otherwise mistake the missing file for a lost segment.
-func (s *Store) deleteSlot(keep int) bool {
-	slot, ok := s.pool.withdraw(keep)
-	if !ok {
-		return false
-	}
-	if s.writeManifest(false) != nil || s.closing.Load() || !s.pool.deleteWithdrawn(slot) {
-		s.pool.restore(slot)
-		return false
-	}
-	s.files.forget(slotFile(slot)) // a late reader may have reopened it, and an open file keeps its space
-	return true
 }

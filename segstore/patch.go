@@ -2,7 +2,6 @@ package segstore
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"math"
@@ -41,9 +40,8 @@ func (l *Log) Patch(raw []byte) (stored int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	w := packWriter{ctx: context.Background(), log: l, isPatch: true, isUrgent: true}
 	for _, p := range lost {
-		err := w.write(p.offsets, p.source())
+		err := s.repacker.writePatch(p)
 		if errors.Is(err, errLogChanged) {
 			return 0, l.mismatchError("%v", err)
 		}

@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"maps"
-	"math"
+	"log/slog"
 	"slices"
 	"sync/atomic"
 	"time"
 
-	"cistern/gossip/base/retry"
 	"cistern/gossip/metadata"
 	"cistern/segstore/segment"
 )
@@ -53,11 +51,41 @@ const (
 	sampleBytes = 16 << 10 // how much to compress in order to estimate the packed size of the rest
 )
 
-// repacker holds the state of repacking. Only one pack is written at a time.
+// repackedJournal is what the repacker needs from the [Store].
+//
+// Which records of a segment have a copy is the store's state, not the repacker's. It has to change atomically with
+// freeing the segment, or the records would be subtracted from their log's size twice.
+type repackedJournal interface {
+	repackableFrom(lane uint8, id uint64, isUrgent bool) *segmentInfo
+	liveParts(seg *segmentInfo) []segmentPart
+	isNeeded(seg *segmentInfo) bool
+	markPacked(seg *segmentInfo, fresh bool)
+	makeSpace() bool
+
+	Logs() []*Log
+	SaveState() error
+
+	// isClosing makes a pass give up. The store has to see the same flag, or it would conclude that repacking
+	// cannot help, and drop records.
+	isClosing() bool
+}
+
+// repacker writes all packs, one at a time, on its caller's goroutine. The store calls repack in the background,
+// repackForSpace and repackReserve when a lane needs a slot, and writePatch to repair a log.
+//
+// The lock order is lane.writeMu, repacker.lock, Store.reclaimMu, Log.mu. The holder of lock must therefore never wait
+// for a commit. A log's packs are guarded by Log.mu, because a truncation cuts them and the log in one step.
 type repacker struct {
-	lock     chan struct{} // semaphore; acquired after a lane's writeMu and before reclaimMu
+	journal    repackedJournal
+	storeID    segment.StoreID
+	pool       *pool
+	packReader *packReader
+	clock      *storeClock
+	stats      *counters
+	log        *slog.Logger
+
+	lock     chan struct{} // semaphore
 	waiters  atomic.Int32  // number of lanes and patches waiting for lock; the holder does not pause while there are any
-	due      chan struct{} // wakes the background goroutine
 	progress atomic.Uint64 // counts events that may allow more freeing or repacking: a reliable pack, an unreadable segment
 	failure  atomic.Pointer[string]
 
@@ -71,6 +99,7 @@ type repacker struct {
 	work             int // bytes processed since the last pause
 }
 
+// acquire takes the lock for a caller that is in a hurry: the current holder stops pausing.
 func (r *repacker) acquire() {
 	r.waiters.Add(1)
 	r.lock <- struct{}{}
@@ -78,6 +107,20 @@ func (r *repacker) acquire() {
 }
 
 func (r *repacker) release() { <-r.lock }
+
+// awaitIdle waits until the pack that is being written, if any, is complete or abandoned.
+func (r *repacker) awaitIdle() {
+	r.acquire()
+	r.release()
+}
+
+// lastFailure returns why repacking is failing, or "" if it works.
+func (r *repacker) lastFailure() string {
+	if text := r.failure.Load(); text != nil {
+		return *text
+	}
+	return ""
+}
 
 func (r *repacker) backOff(now, delay time.Duration) {
 	r.retryAt, r.urgentRetryAt = now+delay, now+retentionInterval
@@ -119,66 +162,72 @@ type segmentPlan struct {
 	bytes int64
 }
 
-// repackInBackground repacks until ctx is canceled.
-func (s *Store) repackInBackground(ctx context.Context) {
-	tick := retry.NewTicker(repackInterval)
-	defer tick.Stop()
-	for {
-		for s.repack(ctx) {
-			s.wake()
-		}
-		s.trimJournal(ctx)
-		select {
-		case <-ctx.Done():
-			return
-		case <-s.repacker.due:
-		case <-tick.C:
-		}
-	}
-}
-
 // repack runs one pass or merge that is due, and reports whether more may be due.
-func (s *Store) repack(ctx context.Context) bool {
-	if s.hasOverlaps() && s.SaveState() == nil && s.mergeOverlaps(ctx) {
+func (r *repacker) repack(ctx context.Context) bool {
+	if r.hasOverlaps() && r.journal.SaveState() == nil && r.mergeOverlaps(ctx) {
 		return true
 	}
-	s.repacker.lock <- struct{}{}
-	defer s.repacker.release()
-	return s.repackOnce(ctx, false)
+	r.lock <- struct{}{}
+	defer r.release()
+	return r.repackOnce(ctx, false)
 }
 
 // repackForSpace runs an urgent pass when no slot is free. It reports whether more segments can now be freed.
-func (s *Store) repackForSpace() bool {
-	before := s.repacker.progress.Load()
-	s.repacker.acquire()
-	defer s.repacker.release()
-	if s.repacker.progress.Load() == before { // otherwise a background pass made progress while we waited
-		s.repackOnce(context.Background(), true)
+func (r *repacker) repackForSpace() bool {
+	before := r.progress.Load()
+	r.acquire()
+	defer r.release()
+	if r.progress.Load() == before { // otherwise a background pass made progress while we waited
+		r.repackOnce(context.Background(), true)
 	}
-	return s.repacker.progress.Load() != before
+	return r.progress.Load() != before
+}
+
+// repackReserve repacks one segment that could be freed but for live table values, and reports whether it
+// did. Unlike other passes, it ignores packLimit and the backoff after a failure, since an oversized backlog
+// triggers both.
+func (r *repacker) repackReserve() bool {
+	r.acquire()
+	defer r.release()
+	ctx, before := context.Background(), r.progress.Load()
+	_, space := r.pool.packSpace()
+	for lane := range uint8(len(metadata.Lanes)) {
+		for seg := r.journal.repackableFrom(lane, 0, true); seg != nil; seg = r.journal.repackableFrom(lane, seg.id+1, true) {
+			if r.journal.isNeeded(seg) {
+				continue
+			}
+			if plan, ok := r.planSegment(ctx, seg, true); ok && plan.bytes <= space {
+				// Small packs must be merged, or one pack per recycled segment would use up the reserve. The
+				// old and new copies have to fit in the space of one slot together.
+				r.recordResult(ctx, r.runPass(ctx, []segmentPlan{plan}, min(space, r.pool.size/4), true))
+				return r.progress.Load() != before
+			}
+		}
+	}
+	return false
 }
 
 // repackOnce runs the first pass that is due and reports whether it made progress. The repacker's lock must
 // be held.
-func (s *Store) repackOnce(ctx context.Context, isUrgent bool) bool {
-	retryAt := s.repacker.retryAt
+func (r *repacker) repackOnce(ctx context.Context, isUrgent bool) bool {
+	retryAt := r.retryAt
 	if isUrgent {
-		retryAt = s.repacker.urgentRetryAt
+		retryAt = r.urgentRetryAt
 	}
-	if s.clock.Mono() < retryAt {
+	if r.clock.Mono() < retryAt {
 		return false
 	}
-	for _, l := range s.lanes {
-		for from := uint64(0); ctx.Err() == nil && !s.closing.Load(); {
-			pass := s.nextPass(ctx, l, from, isUrgent)
+	for lane := range uint8(len(metadata.Lanes)) {
+		for from := uint64(0); ctx.Err() == nil && !r.journal.isClosing(); {
+			pass := r.nextPass(ctx, lane, from, isUrgent)
 			if len(pass) == 0 {
 				break
 			}
-			before := s.repacker.progress.Load()
-			space, _ := s.pool.packSpace()
-			err := s.runPass(ctx, pass, space, isUrgent)
-			s.recordRepackResult(ctx, err)
-			if progress := s.repacker.progress.Load() != before; progress || err != nil {
+			before := r.progress.Load()
+			space, _ := r.pool.packSpace()
+			err := r.runPass(ctx, pass, space, isUrgent)
+			r.recordResult(ctx, err)
+			if progress := r.progress.Load() != before; progress || err != nil {
 				return progress
 			}
 			from = pass[len(pass)-1].seg.id + 1
@@ -187,51 +236,51 @@ func (s *Store) repackOnce(ctx context.Context, isUrgent bool) bool {
 	return false
 }
 
-// recordRepackResult saves the error from a pass for Stats and delays the next attempt. The repacker's lock
+// recordResult saves the error from a pass for Stats and delays the next attempt. The repacker's lock
 // must be held.
-func (s *Store) recordRepackResult(ctx context.Context, err error) {
+func (r *repacker) recordResult(ctx context.Context, err error) {
 	switch {
 	case err == nil:
-		s.repacker.failure.Store(nil)
+		r.failure.Store(nil)
 	case ctx.Err() != nil, errors.Is(err, ErrClosed):
 	case errors.Is(err, ErrFull), noSpace(err): // the estimate was too low, or a lane took the space; a full store is reported elsewhere
-		s.repacker.backOff(s.clock.Mono(), retentionInterval)
+		r.backOff(r.clock.Mono(), retentionInterval)
 	default:
 		if _, segmentSpecific := errors.AsType[*sourceError](err); !segmentSpecific {
-			s.repacker.backOff(s.clock.Mono(), repackRetry)
+			r.backOff(r.clock.Mono(), repackRetry)
 		}
 		text := err.Error()
-		if s.repacker.failure.Swap(&text) == nil {
-			s.log.Warn("repacking failed and will be retried; until it works, the backlog takes much more disk space", "error", err)
+		if r.failure.Swap(&text) == nil {
+			r.log.Warn("repacking failed and will be retried; until it works, the backlog takes much more disk space", "error", err)
 		}
 	}
 }
 
 // nextPass returns the oldest run of consecutive segments in a lane that is due for repacking, starting at
 // segment ID from.
-func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent bool) []segmentPlan {
+func (r *repacker) nextPass(ctx context.Context, lane uint8, from uint64, isUrgent bool) []segmentPlan {
 	var pass []segmentPlan
 	logs, bytes := map[*Log]bool{}, int64(0)
-	space, _ := s.pool.packSpace()
+	space, _ := r.pool.packSpace()
 	fillsFiles := func() bool { return float64(len(logs)) <= filesPerSegment*float64(len(pass)) }
 	// isDue reports whether a pass that cannot currently grow any further should run.
 	due := func() bool {
-		gainsSpace := float64(bytes) <= urgentFraction*float64(len(pass))*float64(s.cfg.SegmentBytes)
+		gainsSpace := float64(bytes) <= urgentFraction*float64(len(pass))*float64(r.pool.size)
 		if len(pass) == 0 || !gainsSpace {
 			return false
 		}
 		oldest := pass[0].seg
-		hasWaited := s.clock.since(oldest.age) >= repackDelay || oldest.age <= s.clock.ageBase
+		hasWaited := r.clock.since(oldest.age) >= repackDelay || oldest.age <= r.clock.ageBase
 		// Further segments would use up the space that the pass needs for its own records and the small packs
 		// it merges.
-		lastChance := len(pass) >= s.pool.journalSlots()/2 && space < 2*bytes+2*s.cfg.SegmentBytes
+		lastChance := len(pass) >= r.pool.journalSlots()/2 && space < 2*bytes+2*r.pool.size
 		isOverdue := hasWaited && fillsFiles()
 		freesExpired := slices.ContainsFunc(pass, func(p segmentPlan) bool { return p.seg.isWasteful.Load() })
 		cannotWait := isUrgent || lastChance
 		return cannotWait || isOverdue || freesExpired
 	}
-	for seg := s.segmentFrom(l.index, from); s.mayRepack(seg, isUrgent) && ctx.Err() == nil; seg = s.segmentFrom(l.index, seg.id+1) {
-		plan, ok := s.planSegment(ctx, seg, isUrgent)
+	for seg := r.journal.repackableFrom(lane, from, isUrgent); seg != nil && ctx.Err() == nil; seg = r.journal.repackableFrom(lane, seg.id+1, isUrgent) {
+		plan, ok := r.planSegment(ctx, seg, isUrgent)
 		more := plan.bytes
 		for _, part := range plan.parts {
 			if !logs[part.log] {
@@ -250,7 +299,7 @@ func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent boo
 		for _, part := range plan.parts {
 			logs[part.log] = true
 		}
-		if len(pass) >= s.pool.journalSlots()/2 && fillsFiles() || len(pass) == maxPassSegments {
+		if len(pass) >= r.pool.journalSlots()/2 && fillsFiles() || len(pass) == maxPassSegments {
 			return pass
 		}
 	}
@@ -260,33 +309,23 @@ func (s *Store) nextPass(ctx context.Context, l *lane, from uint64, isUrgent boo
 	return pass
 }
 
-// mayRepack reports whether a segment is old enough to be repacked. The newest sealed segment is kept, space
-// permitting, because Open needs its snapshot if the active segment is damaged.
-func (s *Store) mayRepack(seg *segmentInfo, isUrgent bool) bool {
-	if seg == nil || !seg.sealed.Load() || seg.id >= s.lanes[seg.lane].firstNeeded.Load() {
-		return false
-	}
-	after := s.segmentFrom(seg.lane, seg.id+1)
-	return isUrgent || after != nil && after.sealed.Load()
-}
-
 // planSegment decides which parts of a segment to repack. ok is false if repacking is not worthwhile or has
 // already been done.
-func (s *Store) planSegment(ctx context.Context, seg *segmentInfo, isUrgent bool) (plan segmentPlan, ok bool) {
-	state, now := &seg.repack, s.clock.Mono()
+func (r *repacker) planSegment(ctx context.Context, seg *segmentInfo, isUrgent bool) (plan segmentPlan, ok bool) {
+	state, now := &seg.repack, r.clock.Mono()
 	isWasteful := seg.isWasteful.Load()
 	isPressing := isUrgent || isWasteful != state.wasWasteful
 	if now < state.skipUntil && (!isPressing || state.readRetry > 0) {
 		return segmentPlan{}, false
 	}
-	parts := s.unpackedParts(ctx, seg, isUrgent)
+	parts := r.unpackedParts(ctx, seg, isUrgent)
 	state.estimate(parts, isUrgent)
 	// planFor selects the parts that the rule does not allow dropping, and reports whether they fit in the
 	// given fraction of the segment.
 	planFor := func(may dropRule, fraction float64) bool {
 		plan = segmentPlan{seg: seg}
 		for _, part := range parts {
-			if s.needs(recordRange{part.log, part.next}, may) {
+			if part.log.needs(part.next, may) {
 				plan.parts, plan.bytes = append(plan.parts, part), plan.bytes+part.packedBytes
 			}
 		}
@@ -303,7 +342,7 @@ func (s *Store) planSegment(ctx context.Context, seg *segmentInfo, isUrgent bool
 		state.wasWasteful = isWasteful
 		return segmentPlan{}, false
 	}
-	if state.readRetry > 0 && !s.isReadable(ctx, plan.parts, isUrgent) {
+	if state.readRetry > 0 && !r.isReadable(ctx, plan.parts, isUrgent) {
 		state.backOffUnreadable(now)
 		return segmentPlan{}, false
 	}
@@ -313,46 +352,20 @@ func (s *Store) planSegment(ctx context.Context, seg *segmentInfo, isUrgent bool
 
 func keepAll(*Log, metadata.StreamConfig, int64) bool { return false }
 
-// liveParts returns the parts of a sealed segment that have neither been truncated nor expired, sorted by
-// log. reclaimMu must be held.
-func (s *Store) liveParts(seg *segmentInfo) (parts []segmentPart) {
-	if s.segment(seg.id) == nil {
-		return nil
-	}
-	x, err := s.summary(seg)
-	if err != nil {
-		return nil // retention reports it
-	}
-	expired := tooOld(s.clock.age() - seg.age) // by time only: an oversized stream loses its oldest records first, and those may be in packs
-	for _, ref := range slices.Sorted(maps.Keys(x)) {
-		g, e := s.logByRef(ref), x[ref]
-		if g == nil || g.Partition().Stream == "" || g.removed.Load() {
-			continue
-		}
-		part := segmentPart{log: g, offsets: offsets{max(e.Base, g.StartOffset()), g.liveEnd(seg.id, e.Base, e.Next)}, bytes: e.Bytes}
-		if part.first < part.next && s.needs(recordRange{g, part.next}, expired) {
-			parts = append(parts, part)
-		}
-	}
-	return parts
-}
-
 // unpackedParts returns the live parts of a segment that have no reliable copy. Packs written before the
 // store was opened are verified first, which makes them reliable.
-func (s *Store) unpackedParts(ctx context.Context, seg *segmentInfo, isUrgent bool) []segmentPart {
-	s.reclaimMu.Lock()
-	parts := s.liveParts(seg)
-	s.reclaimMu.Unlock()
+func (r *repacker) unpackedParts(ctx context.Context, seg *segmentInfo, isUrgent bool) []segmentPart {
+	parts := r.journal.liveParts(seg)
 	all := len(parts)
 	parts = slices.DeleteFunc(parts, func(part segmentPart) bool {
-		w := packWriter{ctx: ctx, log: part.log, isUrgent: isUrgent}
+		w := packWriter{repacker: r, ctx: ctx, log: part.log, isUrgent: isUrgent}
 		for _, p := range part.log.packsIn(part.offsets) {
 			w.verifyOld(p.pack)
 		}
 		return part.log.isPacked(part.offsets)
 	})
 	if len(parts) < all {
-		s.markPacked(seg, false)
+		r.journal.markPacked(seg, false)
 	}
 	return parts
 }
@@ -408,9 +421,9 @@ func (l *Log) sampleRatio(r offsets, size int, paced bool) float64 {
 
 // isReadable reports whether parts can be read. It writes nothing, so retrying a damaged segment does not
 // wear out the disk.
-func (s *Store) isReadable(ctx context.Context, parts []segmentPart, isUrgent bool) bool {
+func (r *repacker) isReadable(ctx context.Context, parts []segmentPart, isUrgent bool) bool {
 	for _, part := range parts {
-		w := packWriter{ctx: ctx, log: part.log, isUrgent: isUrgent}
+		w := packWriter{repacker: r, ctx: ctx, log: part.log, isUrgent: isUrgent}
 		read := w.logSource([]agedRange{{offsets: part.offsets}})
 		for at := part.first; at < part.next; {
 			raw, _, err := read(at)
@@ -428,7 +441,7 @@ func (s *Store) isReadable(ctx context.Context, parts []segmentPart, isUrgent bo
 // runPass repacks the planned segments. If some records are unreadable, it continues with the other logs and
 // returns a *sourceError. Their segment stays in the journal, since a failed read does not prove a loss.
 // Whatever the segments leave of the given space, in bytes, is used to merge small packs.
-func (s *Store) runPass(ctx context.Context, pass []segmentPlan, space int64, isUrgent bool) (err error) {
+func (r *repacker) runPass(ctx context.Context, pass []segmentPlan, space int64, isUrgent bool) (err error) {
 	var logs []*Log
 	var unreadable error
 	ranges, sizes := map[*Log][]agedRange{}, map[*Log]int64{}
@@ -443,20 +456,20 @@ func (s *Store) runPass(ctx context.Context, pass []segmentPlan, space int64, is
 		}
 	}
 	for _, g := range logs {
-		w := packWriter{ctx: ctx, log: g, isUrgent: isUrgent}
+		w := packWriter{repacker: r, ctx: ctx, log: g, isUrgent: isUrgent}
 		for rest := ranges[g]; len(rest) > 0 && err == nil; {
 			n := 1
 			for n < len(rest) && rest[n].first == rest[n-1].next {
 				n++
 			}
-			run := append(g.smallPacksBefore(rest[0].first, sizes[g], &space), rest[:n]...)
+			run := append(r.smallPacksBefore(g, rest[0].first, sizes[g], &space), rest[:n]...)
 			err, rest = w.write(offsets{run[0].first, rest[n-1].next}, w.logSource(run)), rest[n:]
 		}
 		if errors.Is(err, errLogChanged) || errors.Is(err, ErrOffsetOutOfRange) { // the records were truncated or expired in the meantime
 			err = nil
 		}
 		if failure, ok := errors.AsType[*sourceError](err); ok {
-			s.skipUnreadable(pass, g, failure)
+			r.skipUnreadable(pass, g, failure)
 			unreadable, err = err, nil
 		}
 		if err != nil {
@@ -464,101 +477,22 @@ func (s *Store) runPass(ctx context.Context, pass []segmentPlan, space int64, is
 		}
 	}
 	for _, plan := range pass {
-		s.markPacked(plan.seg, true)
+		r.journal.markPacked(plan.seg, true)
 	}
 	return cmp.Or(err, unreadable)
 }
 
 // skipUnreadable excludes the segment or pack that holds the unreadable records from upcoming passes.
-func (s *Store) skipUnreadable(pass []segmentPlan, g *Log, e *sourceError) {
-	s.repacker.progress.Add(1)
+func (r *repacker) skipUnreadable(pass []segmentPlan, g *Log, e *sourceError) {
+	r.progress.Add(1)
 	for _, plan := range pass {
 		hasOffset := func(p segmentPart) bool { return p.log == g && p.first <= e.offset && e.offset < p.next }
 		if slices.ContainsFunc(plan.parts, hasOffset) {
-			plan.seg.repack.backOffUnreadable(s.clock.Mono())
+			plan.seg.repack.backOffUnreadable(r.clock.Mono())
 			return
 		}
 	}
 	for _, p := range g.packsIn(offsets{e.offset, e.offset + 1}) { // the pack was going to be merged
 		p.damaged.Store(true)
-	}
-}
-
-// markPacked records the logs whose records in a segment have a reliable copy. fresh is set if the copy was
-// just written.
-func (s *Store) markPacked(seg *segmentInfo, fresh bool) {
-	s.reclaimMu.Lock()
-	defer s.reclaimMu.Unlock()
-	allPacked := true
-	for _, part := range s.liveParts(seg) {
-		g := part.log
-		switch {
-		case !g.isPacked(part.offsets):
-			allPacked = false
-		case !slices.Contains(seg.packedLogs, g.ref):
-			fresh, seg.packedLogs = true, append(seg.packedLogs, g.ref)
-			g.mu.Lock()
-			g.bytes -= part.bytes // they now count toward its packs
-			g.mu.Unlock()
-		}
-	}
-	if fresh {
-		seg.packedAt = s.clock.Mono()
-	}
-	seg.neededBy.Store(nil)
-	seg.isAllPacked = allPacked && (len(seg.packedLogs) > 0 || seg.isWasteful.Load())
-}
-
-const (
-	// rotationPeriod is how long the journal keeps all of its pool.journalSlots after it has filled a segment that was
-	// then repacked. It only grows to that size if it is four times as busy, so that it does not keep deleting and
-	// creating slots.
-	rotationPeriod = 2 * time.Hour
-	// surplusDelay is how long slots must be surplus before they are deleted. A busy journal reuses them sooner.
-	surplusDelay = 15 * time.Second
-	slackSlots   = 2 // kept because segments are often freed a few at a time
-)
-
-// keptSlots returns the number of unused slots that are not returned to the file system.
-func (s *Store) keptSlots() int {
-	keep := s.spareSlots() + slackSlots
-	if age := s.repackedAge.Load(); age > 0 && s.clock.since(age) < rotationPeriod {
-		return max(keep, s.pool.journalSlots())
-	}
-	return keep
-}
-
-// findSurplus decides whether trimJournal should delete unused slots.
-func (s *Store) findSurplus() {
-	now := s.clock.Mono()
-	if _, unused, _ := s.pool.usage(); unused <= int64(s.keptSlots())*s.pool.size {
-		s.noSurplusAt = now
-	}
-	surplus := now-s.noSurplusAt >= surplusDelay
-	s.pool.hasSurplus.Store(surplus)
-	if surplus {
-		retry.Wake(s.repacker.due)
-	}
-}
-
-// trimJournal deletes spare slots that exceed the limit, or that the journal does not need.
-func (s *Store) trimJournal(ctx context.Context) {
-	if s.pool.isOverdrawn() || s.pool.extraSlots() > 0 {
-		s.extendLimit()
-		for s.pool.freeSlots() <= 0 && s.freeOldest(0, releasedBelow) { // otherwise an idle store would keep its drained backlog beyond the limit
-		}
-	}
-	for ctx.Err() == nil {
-		keep := math.MaxInt
-		switch {
-		case s.pool.exceedsLimit():
-			keep = 1
-		case s.pool.hasSurplus.Load():
-			keep = s.keptSlots()
-		}
-		if !s.deleteSlot(keep) {
-			return
-		}
-		s.clock.Sleep(repackPause)
 	}
 }

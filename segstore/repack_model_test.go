@@ -322,7 +322,7 @@ func (s *Store) maintain() {
 	s.updateManifest()
 	s.pool.refill(ctx, s.spareSlots())
 	s.expire()
-	for s.repack(ctx) {
+	for s.repacker.repack(ctx) {
 	}
 	s.findSurplus()
 	s.retain()

@@ -185,7 +185,7 @@ func TestTrickleIsRepacked(t *testing.T) {
 	if got, want := b.first().Bytes(), int64(len(bytes.Join(b.batches, nil))); got < want || got > want*102/100 {
 		t.Errorf("Bytes is %d, want about %d", got, want)
 	}
-	if most := int(b.Stats().PackedBytes/b.largePackBytes()) + 6; len(packFiles(t, b.Store)) > most {
+	if most := int(b.Stats().PackedBytes/b.repacker.largePackBytes()) + 6; len(packFiles(t, b.Store)) > most {
 		t.Errorf("%d packed files, want at most %d", len(packFiles(t, b.Store)), most)
 	}
 }

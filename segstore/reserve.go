@@ -123,7 +123,7 @@ func (s *Store) tableBytes() (records, files int64) {
 func (s *Store) pinnedBytes() (bytes int64) {
 	for _, g := range s.Logs() {
 		for _, p := range g.packsIn(allOffsets) {
-			if !g.local.Load() && s.needs(recordRange{g, p.offsets.next}, mayDrop) {
+			if !g.local.Load() && g.needs(p.offsets.next, mayDrop) {
 				bytes += p.diskBytes()
 			}
 		}
@@ -195,7 +195,7 @@ func (s *Store) findRecordSpace(l *lane, slots int, d spaceClass) error {
 func (s *Store) repackUntilFreeable(l *lane, slots int) bool {
 	for !s.canFree(slots) {
 		// Repacking uses the space of the reserved slots, which its last pass may have consumed.
-		hasProgress := s.findSpace(l, s.reservedSlots(), forBacklog) == nil && s.repackForSpace()
+		hasProgress := s.findSpace(l, s.reservedSlots(), forBacklog) == nil && s.repacker.repackForSpace()
 		for s.freeOldest(0, keepAll) || s.freeReplacedPacks(math.MaxInt64) {
 			hasProgress = true
 		}
@@ -204,30 +204,6 @@ func (s *Store) repackUntilFreeable(l *lane, slots int) bool {
 		}
 	}
 	return true
-}
-
-// repackReserve repacks one segment that could be freed but for live table values, and reports whether it
-// did. Unlike other passes, it ignores packLimit and the backoff after a failure, since an oversized backlog
-// triggers both.
-func (s *Store) repackReserve() bool {
-	s.repacker.acquire()
-	defer s.repacker.release()
-	ctx, before := context.Background(), s.repacker.progress.Load()
-	_, space := s.pool.packSpace()
-	for _, l := range s.lanes {
-		for seg := s.segmentFrom(l.index, 0); s.mayRepack(seg, true); seg = s.segmentFrom(l.index, seg.id+1) {
-			if s.isNeeded(seg) {
-				continue
-			}
-			if plan, ok := s.planSegment(ctx, seg, true); ok && plan.bytes <= space {
-				// Small packs must be merged, or one pack per recycled segment would use up the reserve. The
-				// old and new copies have to fit in the space of one slot together.
-				s.recordRepackResult(ctx, s.runPass(ctx, []segmentPlan{plan}, min(space, s.cfg.SegmentBytes/4), true))
-				return s.repacker.progress.Load() != before
-			}
-		}
-	}
-	return false
 }
 
 // canFree reports whether this many more slots would be available to records if everything droppable were

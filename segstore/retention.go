@@ -2,6 +2,7 @@ package segstore
 
 import (
 	"errors"
+	"maps"
 	"math"
 	"slices"
 	"time"
@@ -91,8 +92,8 @@ func (s *Store) findSpace(l *lane, slots int, d spaceClass) error {
 		switch {
 		case s.freeOldest(0, releasedBelow):
 		case s.freeReplacedPacks(math.MaxInt64):
-		case d == forLocal && s.repackReserve():
-		case s.repackForSpace():
+		case d == forLocal && s.repacker.repackReserve():
+		case s.repacker.repackForSpace():
 		case s.pool.freeSlots() >= slots: // another lane or Run freed space in the meantime
 		case s.closing.Load():
 			return ErrFull
@@ -140,7 +141,7 @@ func (s *Store) freeFirst(l *lane, may dropRule) bool {
 			continue
 		}
 		older := owner == nil || p.NewestAge < oldest.NewestAge
-		if older && !s.needs(recordRange{g, p.offsets.next}, may) {
+		if older && !g.needs(p.offsets.next, may) {
 			oldest, owner = p, g
 		}
 	}
@@ -222,7 +223,7 @@ func (s *Store) reviewExpired(seg *segmentInfo) {
 			expired += e.Bytes
 		case g.isPacked(offsets{e.Base, next}):
 			copied += e.Bytes
-		case s.needs(recordRange{g, next}, expiresSoon):
+		case g.needs(next, expiresSoon):
 			lasting += e.Bytes
 		case !g.isLiveState(): // superseded table values keep no segment
 			expiring += e.Bytes
@@ -232,7 +233,7 @@ func (s *Store) reviewExpired(seg *segmentInfo) {
 	seg.isAllPacked = live == 0
 	if expiring <= lasting && live+copied <= maxCopiedPerFreed*expired {
 		seg.isWasteful.Store(true)
-		retry.Wake(s.repacker.due)
+		retry.Wake(s.repackDue)
 	}
 }
 
@@ -259,7 +260,7 @@ func (s *Store) expiringBlocks(l *lane, now int64) *blockExpiry {
 }
 
 func (e *blockExpiry) isExpired(g *Log, r agedRange) bool {
-	return !e.store.needs(recordRange{g, r.next}, e.store.expired(e.now-r.age))
+	return !g.needs(r.next, e.store.expired(e.now-r.age))
 }
 
 // add adds a log if its first block may have expired. The pack's index is read only in that case.
@@ -452,7 +453,7 @@ func (s *Store) dispositions(seg *segmentInfo, x segment.Index, may dropRule) (d
 		f := disposition{next: g.liveEnd(seg.id, e.Base, e.Next)}
 		if f.next > max(e.Base, g.StartOffset()) {
 			f.packed = g.isPacked(offsets{e.Base, f.next})
-			if !f.packed && s.needs(recordRange{g, f.next}, may) {
+			if !f.packed && g.needs(f.next, may) {
 				seg.neededBy.Store(nil) // the upstream may have lost records, or a pack was damaged
 				return nil, false
 			}
@@ -530,4 +531,91 @@ func (s *Store) summary(seg *segmentInfo) (segment.Index, error) {
 		return s.indexOf(seg)
 	}
 	return x, nil
+}
+
+// freeReplacedPacks frees the replaced packs whose grace period ends no later than until (a Clock.Mono time).
+// It reports whether there were any.
+func (s *Store) freeReplacedPacks(until time.Duration) (freed bool) {
+	for _, l := range s.lanes {
+		for _, g := range s.logsOf(l) {
+			g.mu.Lock()
+			for _, p := range g.packs.retired {
+				if p.keepUntil > 0 && p.keepUntil <= until {
+					p.keepUntil, freed = 0, true
+					g.freePack(p)
+				}
+			}
+			g.mu.Unlock()
+		}
+	}
+	return freed
+}
+
+// repackableFrom is like segmentFrom, but returns nil if that segment is too new to be repacked. The newest sealed
+// segment is kept, space permitting, because Open needs its snapshot if the active segment is damaged.
+func (s *Store) repackableFrom(lane uint8, id uint64, isUrgent bool) *segmentInfo {
+	seg := s.segmentFrom(lane, id)
+	if seg == nil || !seg.sealed.Load() || seg.id >= s.lanes[lane].firstNeeded.Load() {
+		return nil
+	}
+	after := s.segmentFrom(lane, seg.id+1)
+	if isUrgent || (after != nil && after.sealed.Load()) {
+		return seg
+	}
+	return nil
+}
+
+// liveParts returns the parts of a sealed segment that have neither been truncated nor expired, sorted by log.
+func (s *Store) liveParts(seg *segmentInfo) []segmentPart {
+	s.reclaimMu.Lock()
+	defer s.reclaimMu.Unlock()
+	return s.livePartsLocked(seg)
+}
+
+// livePartsLocked is like liveParts, but reclaimMu must be held.
+func (s *Store) livePartsLocked(seg *segmentInfo) (parts []segmentPart) {
+	if s.segment(seg.id) == nil {
+		return nil
+	}
+	x, err := s.summary(seg)
+	if err != nil {
+		return nil // retention reports it
+	}
+	expired := tooOld(s.clock.age() - seg.age) // by time only: an oversized stream loses its oldest records first, and those may be in packs
+	for _, ref := range slices.Sorted(maps.Keys(x)) {
+		g, e := s.logByRef(ref), x[ref]
+		if g == nil || g.Partition().Stream == "" || g.removed.Load() {
+			continue
+		}
+		part := segmentPart{log: g, offsets: offsets{max(e.Base, g.StartOffset()), g.liveEnd(seg.id, e.Base, e.Next)}, bytes: e.Bytes}
+		if part.first < part.next && g.needs(part.next, expired) {
+			parts = append(parts, part)
+		}
+	}
+	return parts
+}
+
+// markPacked records the logs whose records in a segment have a reliable copy. fresh is set if the copy was
+// just written.
+func (s *Store) markPacked(seg *segmentInfo, fresh bool) {
+	s.reclaimMu.Lock()
+	defer s.reclaimMu.Unlock()
+	allPacked := true
+	for _, part := range s.livePartsLocked(seg) {
+		g := part.log
+		switch {
+		case !g.isPacked(part.offsets):
+			allPacked = false
+		case !slices.Contains(seg.packedLogs, g.ref):
+			fresh, seg.packedLogs = true, append(seg.packedLogs, g.ref)
+			g.mu.Lock()
+			g.bytes -= part.bytes // they now count toward its packs
+			g.mu.Unlock()
+		}
+	}
+	if fresh {
+		seg.packedAt = s.clock.Mono()
+	}
+	seg.neededBy.Store(nil)
+	seg.isAllPacked = allPacked && (len(seg.packedLogs) > 0 || seg.isWasteful.Load())
 }

@@ -117,7 +117,7 @@ func (l *lane) seal() {
 	seg.sealed.Store(true)
 	l.store.pool.mayGrow.Store(true)
 	l.store.wake()
-	retry.Wake(l.store.repacker.due)
+	retry.Wake(l.store.repackDue)
 }
 
 // writeFooter writes a segment's footer at the end of a file of the given size. If the file has been

@@ -2,6 +2,10 @@ package segstore
 
 import (
 	"context"
+	"math"
+	"time"
+
+	"cistern/gossip/base/retry"
 )
 
 // recordRange identifies the records of a log, up to an offset, that may keep a segment from being freed.
@@ -36,7 +40,7 @@ func (s *Store) UsableBytes() int64 {
 func (s *Store) droppableBytes(ctx context.Context, atMost int64) (bytes int64) {
 	for _, g := range s.Logs() {
 		for _, p := range g.packsIn(allOffsets) {
-			if bytes > atMost || s.needs(recordRange{g, p.offsets.next}, mayDrop) {
+			if bytes > atMost || g.needs(p.offsets.next, mayDrop) {
 				break
 			}
 			bytes += p.diskBytes()
@@ -59,7 +63,7 @@ func (s *Store) droppableBytes(ctx context.Context, atMost int64) (bytes int64) 
 // rereads the footer only when that reason no longer applies. Tables and pinned logs do not count, since
 // their few records are repacked when space is needed.
 func (s *Store) isNeeded(seg *segmentInfo) bool {
-	if n := seg.neededBy.Load(); n != nil && (n.log == nil || s.needs(*n, mayDrop)) {
+	if n := seg.neededBy.Load(); n != nil && (n.log == nil || n.log.needs(n.next, mayDrop)) {
 		return n.log != nil
 	}
 	s.reclaimMu.Lock()
@@ -77,7 +81,7 @@ func (s *Store) isNeeded(seg *segmentInfo) bool {
 			break
 		}
 		if g := s.logByRef(ref); g != nil && !g.isLiveState() {
-			if n := (recordRange{g, g.liveEnd(seg.id, e.Base, e.Next)}); n.next > e.Base && s.needs(n, mayDrop) && !g.isPacked(offsets{e.Base, n.next}) {
+			if n := (recordRange{g, g.liveEnd(seg.id, e.Base, e.Next)}); n.next > e.Base && n.log.needs(n.next, mayDrop) && !g.isPacked(offsets{e.Base, n.next}) {
 				found = n
 			}
 		}
@@ -86,9 +90,82 @@ func (s *Store) isNeeded(seg *segmentInfo) bool {
 	return found.log != nil
 }
 
-// needs reports whether the log still holds records in n that are unacknowledged or that the rule does not
+// needs reports whether the log still holds records below next that are unacknowledged or that the rule does not
 // allow dropping.
-func (s *Store) needs(n recordRange, may dropRule) bool {
-	c, _ := s.Stream(n.log.Partition().Stream)
-	return n.next > n.log.StartOffset() && (n.next > n.log.HighWatermark() || !may(n.log, c, n.next))
+func (l *Log) needs(next int64, may dropRule) bool {
+	c, _ := l.store.Stream(l.Partition().Stream)
+	return next > l.StartOffset() && (next > l.HighWatermark() || !may(l, c, next))
+}
+
+const (
+	// rotationPeriod is how long the journal keeps all of its pool.journalSlots after it has filled a segment that was
+	// then repacked. It only grows to that size if it is four times as busy, so that it does not keep deleting and
+	// creating slots.
+	rotationPeriod = 2 * time.Hour
+	// surplusDelay is how long slots must be surplus before they are deleted. A busy journal reuses them sooner.
+	surplusDelay = 15 * time.Second
+	slackSlots   = 2 // kept because segments are often freed a few at a time
+)
+
+// keptSlots returns the number of unused slots that are not returned to the file system.
+func (s *Store) keptSlots() int {
+	keep := s.spareSlots() + slackSlots
+	if age := s.repackedAge.Load(); age > 0 && s.clock.since(age) < rotationPeriod {
+		return max(keep, s.pool.journalSlots())
+	}
+	return keep
+}
+
+// findSurplus decides whether trimJournal should delete unused slots.
+func (s *Store) findSurplus() {
+	now := s.clock.Mono()
+	if _, unused, _ := s.pool.usage(); unused <= int64(s.keptSlots())*s.pool.size {
+		s.noSurplusAt = now
+	}
+	surplus := now-s.noSurplusAt >= surplusDelay
+	s.pool.hasSurplus.Store(surplus)
+	if surplus {
+		retry.Wake(s.repackDue)
+	}
+}
+
+// trimJournal deletes spare slots that exceed the limit, or that the journal does not need.
+func (s *Store) trimJournal(ctx context.Context) {
+	if s.pool.isOverdrawn() || s.pool.extraSlots() > 0 {
+		s.extendLimit()
+		for s.pool.freeSlots() <= 0 && s.freeOldest(0, releasedBelow) { // otherwise an idle store would keep its drained backlog beyond the limit
+		}
+	}
+	for ctx.Err() == nil {
+		keep := math.MaxInt
+		switch {
+		case s.pool.exceedsLimit():
+			keep = 1
+		case s.pool.hasSurplus.Load():
+			keep = s.keptSlots()
+		}
+		if !s.deleteSlot(keep) {
+			return
+		}
+		s.clock.Sleep(repackPause)
+	}
+}
+
+// makeSpace removes unused files and reports whether there were any. It keeps the last spare slot, without
+// which a full segment could never be followed by the snapshot that makes freed slots usable.
+func (s *Store) makeSpace() bool { return s.pool.removeFreedPacks() || s.deleteSlot(1) }
+
+// deleteSlot deletes the file of a spare slot if there are more than keep of them. It writes the manifest
+// first, because Open would otherwise mistake the missing file for a lost segment.
+func (s *Store) deleteSlot(keep int) bool {
+	slot, ok := s.pool.withdraw(keep)
+	if !ok {
+		return false
+	}
+	if s.writeManifest(false) != nil || s.closing.Load() || !s.pool.deleteWithdrawn(slot) {
+		s.pool.restore(slot)
+		return false
+	}
+	s.files.forget(slotFile(slot)) // a late reader may have reopened it, and an open file keeps its space
+	return true
 }

@@ -45,7 +45,7 @@ func TestAvailableBytes(t *testing.T) {
 			}
 			s.AvailableBytes(t.Context(), math.MaxInt64) // its results are cached and must be invalidated when their reasons no longer apply
 			prepare(s, log(0), log(1))
-			for s.repackForSpace() { // as background repacking would within minutes, so the rare records pin no segment
+			for s.repacker.repackForSpace() { // as background repacking would within minutes, so the rare records pin no segment
 			}
 			s.retain()
 			space := s.AvailableBytes(t.Context(), math.MaxInt64)

@@ -86,9 +86,7 @@ func (s *Store) Stats() Stats {
 	}
 	st.PackedFiles, st.PackedBytes = s.pool.packUsage()
 	st.RepackWritten, st.RepackedSegments = s.stats.repackWritten.Load(), s.stats.repacked.Load()
-	if failure := s.repacker.failure.Load(); failure != nil {
-		st.RepackError = *failure
-	}
+	st.RepackError = s.repacker.lastFailure()
 	const maxListed = 8
 	unreadable := s.Unreadable()
 	for _, u := range unreadable[:min(len(unreadable), maxListed)] {

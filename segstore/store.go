@@ -95,6 +95,7 @@ type Store struct {
 
 	indexes    *lruCache[uint64, segment.Index] // indexes of sealed segments, by ID
 	packReader *packReader
+	repacker   *repacker
 
 	incarnation        uint64
 	manifest           *manifest   // as read by Open
@@ -136,10 +137,10 @@ type Store struct {
 	noSurplusAt time.Duration // Clock.Mono time when findSurplus last found none; used only by Run
 
 	reclaim         chan struct{} // wakes Run to look for segments to free
+	repackDue       chan struct{} // wakes repackInBackground
 	closing         atomic.Bool
 	activeRemaining atomic.Int64 // bytes remaining in the segment of the last commit
 	stats           counters
-	repacker        repacker
 	inMemory        memoryPatches
 	usageMu         sync.Mutex // held by Usage
 	added           float64    // see Usage.AddedBytes; guarded by usageMu
@@ -179,7 +180,7 @@ type segmentInfo struct {
 	hasNewlyExpired bool        // reviewExpired is due; guarded by Store.reclaimMu
 	isWasteful      atomic.Bool // see reviewExpired
 
-	repack repackState
+	repack repackState // used only by the repacker
 }
 
 func (c *Config) setDefaults() error {
@@ -311,6 +312,24 @@ func (s *Store) Run(ctx context.Context) error {
 	}
 }
 
+// repackInBackground repacks and trims the journal until ctx is canceled.
+func (s *Store) repackInBackground(ctx context.Context) {
+	tick := retry.NewTicker(repackInterval)
+	defer tick.Stop()
+	for {
+		for s.repacker.repack(ctx) {
+			s.wake()
+		}
+		s.trimJournal(ctx)
+		select {
+		case <-ctx.Done():
+			return
+		case <-s.repackDue:
+		case <-tick.C:
+		}
+	}
+}
+
 // wake makes Run start its next iteration immediately.
 func (s *Store) wake() { retry.Wake(s.reclaim) }
 
@@ -324,12 +343,13 @@ func (s *Store) Close() error {
 	for _, l := range s.lanes {
 		l.stop()
 	}
-	s.repacker.acquire() // wait for any pack being written to be abandoned
-	s.repacker.release()
+	s.repacker.awaitIdle()
 	err := errors.Join(s.SaveState(), s.writeManifest(true))
 	s.closeFiles()
 	return err
 }
+
+func (s *Store) isClosing() bool { return s.closing.Load() }
 
 // stateLane returns the lane for state entries that belong to no stream, preferring one that is in use and
 // has not failed.

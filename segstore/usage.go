@@ -47,7 +47,7 @@ func (s *Store) Usage() Usage {
 		needsFirstSample := gr.ratio == 0 && journalBytes > 0
 		if (stale || needsFirstSample) && samples < maxUsageSamples {
 			end := g.EndOffset()
-			gr.ratio = g.sampleRatio(offsets{end - usageSampleRecords, end}, s.blockBytes(), false)
+			gr.ratio = g.sampleRatio(offsets{end - usageSampleRecords, end}, blockBytes(s.cfg.SegmentBytes), false)
 			gr.sampled, samples = appended, samples+1
 		}
 		u.BacklogBytes += packedBytes + int64(gr.ratio*float64(journalBytes))
