@@ -311,8 +311,8 @@ func TestCrashScriptRecycles(t *testing.T) {
 	await.NoError(t, script(p, m))
 	s := openStore(t, crashConfig(p))
 	defer s.Close()
-	if s.newestID <= uint64(s.pool.nextSlot) {
-		t.Errorf("%d segments in %d slots, want recycled slots", s.newestID, s.pool.nextSlot)
+	if s.segments.newestID <= uint64(s.pool.nextSlot) {
+		t.Errorf("%d segments in %d slots, want recycled slots", s.segments.newestID, s.pool.nextSlot)
 	}
 	if s.Log(pid(0)).StartOffset() == 0 {
 		t.Error("nothing has expired")

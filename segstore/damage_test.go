@@ -60,8 +60,8 @@ func newDiskImage(t *testing.T, closed bool, size int) *diskImage {
 		}
 		mustCommit(t, entries...)
 	}
-	for _, id := range s.segmentsByLane[1] {
-		c.live = append(c.live, s.pool.path(s.segment(id).slot))
+	for _, id := range s.segments.byLane[1] {
+		c.live = append(c.live, s.pool.path(s.segments.get(id).slot))
 	}
 	c.late = c.records - c.late
 	s.pool.refill(t.Context(), s.spareSlots())
@@ -415,8 +415,8 @@ func TestVerifyCopyOfOpenStore(t *testing.T) {
 	c := &diskImage{t: t, dir: filepath.Join(t.TempDir(), "store")}
 	await.NoError(t, os.CopyFS(c.dir, os.DirFS(dir)))
 	write(55)
-	for _, id := range s.segmentsByLane[1] {
-		if from := s.pool.path(s.segment(id).slot); id > active {
+	for _, id := range s.segments.byLane[1] {
+		if from := s.pool.path(s.segments.get(id).slot); id > active {
 			b, err := os.ReadFile(from)
 			if err == nil {
 				err = os.WriteFile(c.path(from), b, 0o600)
@@ -455,7 +455,7 @@ func TestVerifyAfterOrphaning(t *testing.T) {
 			names = append(names, name+"/0")
 		}
 	}
-	first := s.pool.path(s.segment(s.segmentsByLane[1][0]).slot)
+	first := s.pool.path(s.segments.get(s.segments.byLane[1][0]).slot)
 	last := s.pool.path(s.lanes[1].active.slot)
 	await.NoError(t, s.Close())
 	for _, lost := range []string{"", first, last} {

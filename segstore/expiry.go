@@ -191,7 +191,7 @@ func (l *Log) markSegments(last packed.Span) {
 		return
 	}
 	s := l.store
-	for seg := s.segmentFrom(l.lane.index, first.segment); seg != nil; seg = s.segmentFrom(l.lane.index, seg.id+1) {
+	for seg := s.segments.from(l.lane.index, first.segment); seg != nil; seg = s.segments.from(l.lane.index, seg.id+1) {
 		seg.hasNewlyExpired = true
 		if !seg.sealed.Load() || seg.age > last.Arrival.Age() {
 			return

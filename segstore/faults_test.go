@@ -300,7 +300,7 @@ func TestDamagedBatchIsReported(t *testing.T) {
 	for i := range 40 {
 		mustAppend(t, g, fmt.Sprint(i), fmt.Sprint(i))
 	}
-	seg := s.segmentFrom(1, 0)
+	seg := s.segments.from(1, 0)
 	flipBit(t, s.pool.path(seg.slot), 6*4096+90)
 	var found *CorruptError
 	var values int
@@ -340,7 +340,7 @@ func TestLostHeader(t *testing.T) {
 		}
 		seg := s.lanes[1].active
 		if !newest {
-			seg = s.segmentFrom(1, 2)
+			seg = s.segments.from(1, 2)
 		}
 		s.Close()
 		flipBit(t, s.pool.path(seg.slot), 30)
@@ -409,7 +409,7 @@ func TestUnknownPartitionIsKept(t *testing.T) {
 		mustAppend(t, g, fmt.Sprint(i))
 	}
 	g.Release(20)
-	seg := s.segmentFrom(1, 0)
+	seg := s.segments.from(1, 0)
 	s.mu.Lock()
 	delete(s.refs, g.ref)
 	s.mu.Unlock()

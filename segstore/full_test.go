@@ -70,7 +70,7 @@ func (f *fullStore) fill() (n int) {
 // fillWithState writes state entries until they have filled a segment.
 func (f *fullStore) fillWithState() {
 	f.t.Helper()
-	for before := f.lastID(); f.lastID() < before+2; f.nextEntry++ {
+	for before := f.segments.lastID(); f.segments.lastID() < before+2; f.nextEntry++ {
 		if err := f.State().PutSync("cursor", append(fmt.Append(nil, f.nextEntry), make([]byte, 3000)...)); err != nil {
 			if !errors.Is(err, ErrFull) {
 				f.t.Fatal(err)
@@ -195,11 +195,11 @@ func (f *fullStore) beginEmptySegment(g *Log) {
 	rejected := errors.New("rejected")
 	reject := func(*batch.Header, int64) (int32, error) { return 0, rejected }
 	for {
-		before := f.lastID()
+		before := f.segments.lastID()
 		if _, err := f.Commit(Entry{Log: g, Batch: makeBatch(f.t, noise(f.valueBytes)), Admit: reject}); !errors.Is(err, rejected) {
 			f.t.Fatalf("error %v, want %v", err, rejected)
 		}
-		if f.lastID() > before {
+		if f.segments.lastID() > before {
 			return
 		}
 		f.appendDrained(g)
@@ -214,7 +214,7 @@ func TestFirstCommitLeavesSpaceForList(t *testing.T) {
 		t.Run(fmt.Sprint(batches, " batches"), func(t *testing.T) {
 			f := newFullStore(t, []string{metadata.DefaultLane}, slots, slots, segment.PageSize, func(*metadata.StreamConfig) {})
 			g := f.Logs()[0]
-			for f.lastID() <= slots || g.lane.pos < MinSegmentBytes-segment.PageSize {
+			for f.segments.lastID() <= slots || g.lane.pos < MinSegmentBytes-segment.PageSize {
 				f.appendDrained(g)
 			}
 			f.leaveOneSpareSlot()

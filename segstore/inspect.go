@@ -110,7 +110,7 @@ func (in *Inspector) Names() map[uint32]metadata.PartitionID {
 		}
 		defer s.Close()
 		in.live = map[uint64]bool{}
-		for id := range s.segments {
+		for id := range s.segments.byID {
 			in.live[id] = true
 		}
 		for ref, g := range s.refs {

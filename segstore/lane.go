@@ -395,7 +395,7 @@ func (l *lane) register() {
 	l.activeMu.Lock()
 	l.active, l.activeIndex = seg, segment.Index{}
 	l.activeMu.Unlock()
-	l.store.addSegment(seg)
+	l.store.segments.add(seg)
 	l.store.pool.makeSpare(l.snapMark)
 	l.store.manifestDue.Store(true)
 	l.addPart(l.snapPart)

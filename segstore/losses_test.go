@@ -27,7 +27,7 @@ func ranges(s *Store) (out []string) {
 func TestLostSegmentStandalone(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.fill(150)
-	seg := pair.store.segmentFrom(1, pair.store.segmentFrom(1, 0).id+1)
+	seg := pair.store.segments.from(1, pair.store.segments.from(1, 0).id+1)
 	x, err := pair.store.indexOf(seg)
 	await.NoError(t, err)
 	var want []string
@@ -172,7 +172,7 @@ func TestLostEndProvenByState(t *testing.T) {
 func TestVerifyReportsMissingFile(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.fill(150)
-	first := pair.store.pool.path(pair.store.segmentFrom(1, 0).slot)
+	first := pair.store.pool.path(pair.store.segments.from(1, 0).slot)
 	await.NoError(t, pair.store.Close())
 	for _, lost := range []bool{false, true} {
 		if lost {

@@ -53,7 +53,7 @@ func Open(cfg Config) (*Store, error) {
 	s := &Store{
 		cfg: cfg, fs: cfg.FS, log: cfg.Logger, limiter: retry.NewLogLimiter(cfg.Logger),
 		streams: map[string]metadata.StreamConfig{}, logs: map[metadata.PartitionID]*Log{}, refs: map[uint32]*Log{},
-		segments: map[uint64]*segmentInfo{}, begunSegments: map[uint64]uint32{}, segmentsByLane: make([][]uint64, len(metadata.Lanes)),
+		segments:    newSegmentTable(),
 		reclaim:     make(chan struct{}, 1),
 		repackDue:   make(chan struct{}, 1),
 		clock:       storeClock{Clock: cfg.Clock, monoBase: cfg.Clock.Mono()},
@@ -72,7 +72,7 @@ func Open(cfg Config) (*Store, error) {
 		}
 		return nil, fmt.Errorf("open store %s: %w", cfg.Dir, err)
 	}
-	s.opened.Segments, s.opened.Damaged, s.opened.Took = len(s.segments), int(s.stats.damaged.Load()), time.Since(began)
+	s.opened.Segments, s.opened.Damaged, s.opened.Took = s.segments.count(), int(s.stats.damaged.Load()), time.Since(began)
 	for _, l := range s.lanes {
 		go l.run()
 	}
@@ -273,16 +273,16 @@ func (s *Store) recover() error {
 			if errors.Is(f.damaged, ErrWrongStore) {
 				wrongStore = slotName(f.slot)
 			} else {
-				s.newestID = max(s.newestID, f.id) // don't reuse the ID, since a later Open may identify the file's lane
+				s.segments.newestID = max(s.segments.newestID, f.id) // don't reuse the ID, since a later Open may identify the file's lane
 			}
 		case int(f.lane) >= len(s.lanes):
 			return fmt.Errorf("%s belongs to lane %d, but this version has only %d lanes: it was written by a newer version", slotName(f.slot), f.lane, len(s.lanes))
 		default:
 			byLane[f.lane] = append(byLane[f.lane], f)
-			s.newestID = max(s.newestID, f.id)
+			s.segments.newestID = max(s.segments.newestID, f.id)
 		}
 	}
-	if wrongStore != "" && s.newestID == 0 {
+	if wrongStore != "" && s.segments.newestID == 0 {
 		return fmt.Errorf("%s: %w, and no segment belongs to this one: move these files away, or restore the missing ones", wrongStore, ErrWrongStore)
 	}
 	if err := s.recoverLanes(byLane, bySlot); err != nil {
@@ -323,7 +323,7 @@ func (s *Store) recoverLanes(byLane [][]slotInfo, bySlot map[uint32]slotInfo) er
 	}
 	for _, r := range last {
 		if r != nil { // a segment whose first commit failed may not be in any file, and its ID would count as expired
-			s.newestID = max(s.newestID, r.snapshot.Last)
+			s.segments.newestID = max(s.segments.newestID, r.snapshot.Last)
 		}
 	}
 	if err := s.addLogsOfPacks(); err != nil {

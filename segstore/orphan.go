@@ -183,7 +183,7 @@ func (s *Store) rename(stream, to string, partitions []int32) error {
 		return err
 	}
 	if to == "" {
-		r.next.Config.Name, r.next.Removed = stream, s.lastID()+1
+		r.next.Config.Name, r.next.Removed = stream, s.segments.lastID()+1
 	}
 	var stateChange *change
 	var undo func()

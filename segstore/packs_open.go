@@ -256,7 +256,7 @@ type heldRange struct {
 // immediately after Open. The segments are not freed until a pass has verified the packs.
 func (l *Log) countPackedOnce() {
 	for _, r := range l.packs.segmentsAtOpen {
-		seg, first := l.store.segments[r.segment], max(r.first, l.start)
+		seg, first := l.store.segments.byID[r.segment], max(r.first, l.start)
 		covered := first < r.next && l.packs.coveredTo(first, func(*pack) bool { return true }) >= r.next
 		if covered && seg.sealed.Load() {
 			seg.packedLogs, seg.packedAt = append(seg.packedLogs, l.ref), l.store.clock.Mono()

@@ -86,7 +86,7 @@ func (l *Log) ageOf(offset int64) int64 {
 		id = l.extents[i].segment
 	}
 	l.mu.Unlock()
-	if seg := l.store.segmentFrom(l.lane.index, id); seg != nil && seg.sealed.Load() {
+	if seg := l.store.segments.from(l.lane.index, id); seg != nil && seg.sealed.Load() {
 		age = min(age, seg.age)
 	}
 	return age

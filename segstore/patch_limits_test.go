@@ -32,7 +32,7 @@ func TestPatchOnFullStore(t *testing.T) {
 func TestPatchInMemory(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.appendMany(300, 0, 1, 3000)
-	seg := pair.store.segmentFrom(1, pair.store.segmentFrom(1, 0).id+1)
+	seg := pair.store.segments.from(1, pair.store.segments.from(1, 0).id+1)
 	pair.restart(func() { pair.wipe(seg) })
 	g, peer := pair.store.Log(pid(0)), pair.peer.Log(pid(0))
 	first, last, ok, err := g.Hole(0)

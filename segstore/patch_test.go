@@ -215,7 +215,7 @@ func TestPatchRepairsBitFlips(t *testing.T) {
 				pair.fill(150)
 				rng := rand.New(rand.NewPCG(seed, 9))
 				damage := func() {
-					for seg := pair.store.segmentFrom(1, 0); seg.sealed.Load(); seg = pair.store.segmentFrom(1, seg.id+1) {
+					for seg := pair.store.segments.from(1, 0); seg.sealed.Load(); seg = pair.store.segments.from(1, seg.id+1) {
 						for range 1 + rng.IntN(3) {
 							pair.flip(pair.store.pool.path(seg.slot), rng.Int64N(MinSegmentBytes))
 						}
@@ -252,15 +252,15 @@ func TestPatchRepairsLostSegment(t *testing.T) {
 			pair := newReplicaPair(t)
 			pair.fill(150)
 			n := 0
-			for seg := pair.store.segmentFrom(1, 0); seg != nil; seg = pair.store.segmentFrom(1, seg.id+1) {
+			for seg := pair.store.segments.from(1, 0); seg != nil; seg = pair.store.segments.from(1, seg.id+1) {
 				n++
 			}
 			if n < 7 {
 				t.Fatalf("%d segments, want 7 or more", n)
 			}
-			seg := pair.store.segmentFrom(1, 0)
+			seg := pair.store.segments.from(1, 0)
 			for range at {
-				seg = pair.store.segmentFrom(1, seg.id+1)
+				seg = pair.store.segments.from(1, seg.id+1)
 			}
 			x, err := pair.store.indexOf(seg)
 			await.NoError(t, err)

@@ -98,7 +98,7 @@ func TestPatchesInParts(t *testing.T) {
 	for offset := int64(4); offset < 24; offset += 2 {
 		pair.damageBatch(0, offset)
 	}
-	seg := pair.store.segmentFrom(1, 0)
+	seg := pair.store.segments.from(1, 0)
 	pair.restart(func() { pair.flip(pair.store.pool.path(seg.slot), MinSegmentBytes-5) }) // without the footer, the lost batches form a single hole
 	g = pair.store.Log(pid(0))
 	wantLost := func(at, first, last int64) {
@@ -265,7 +265,7 @@ func TestPatchesAreRemoved(t *testing.T) {
 func TestTruncationInPatch(t *testing.T) {
 	pair := newReplicaPair(t)
 	pair.appendMany(300, 0, 3, 900)
-	seg := pair.store.segmentFrom(1, pair.store.segmentFrom(1, 0).id+1)
+	seg := pair.store.segments.from(1, pair.store.segments.from(1, 0).id+1)
 	pair.restart(func() { pair.wipe(seg) })
 	g := pair.store.Log(pid(0))
 	first, last, ok, err := g.Hole(0)
@@ -349,7 +349,7 @@ func TestPowerCutWhilePatching(t *testing.T) {
 		for at := int64(70); at < 90; at += 2 {
 			pair.damageBatch(0, at)
 		}
-		seg := pair.store.segmentFrom(1, 0)
+		seg := pair.store.segments.from(1, 0)
 		pair.damageBatch(0, 0)
 		g, peer := pair.store.Log(pid(0)), pair.peer.Log(pid(0))
 		pair.disk.CutAfter(pair.disk.Ops() + n)
@@ -483,7 +483,7 @@ func TestVerifyRepairedRecords(t *testing.T) {
 			return r
 		}
 		if !footer {
-			segs := pair.store.segmentFrom(1, 0)
+			segs := pair.store.segments.from(1, 0)
 			pair.restart(func() { pair.flip(pair.store.pool.path(segs.slot), MinSegmentBytes-5) })
 		}
 		if r := check(); len(r.Problems) == 0 || len(r.Repaired) > 0 {

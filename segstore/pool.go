@@ -523,7 +523,7 @@ func (p *pool) restore(slot uint32) {
 // packLimit returns the maximum total size of packs.
 func (p *pool) packLimit() int64 { return p.maxBytes - int64(p.journalSlots())*p.size }
 
-// packSpace returns how many bytes are available for new packs; see Store.allocate. beyondLimit is the same
+// packSpace returns how many bytes are available for new packs; see repacker.allocate. beyondLimit is the same
 // amount when packLimit is ignored.
 func (p *pool) packSpace() (space, beyondLimit int64) {
 	p.mu.Lock()

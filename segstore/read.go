@@ -195,7 +195,7 @@ func (l *Log) locate(offset, limit int64) (run, error) {
 		lastID, end = l.extents[i].segment, l.extents[i].base
 	}
 	l.mu.Unlock()
-	for seg := l.store.segmentFrom(l.lane.index, id); seg != nil && seg.sealed.Load() && seg.id <= lastID; seg = l.store.segmentFrom(l.lane.index, seg.id+1) {
+	for seg := l.store.segments.from(l.lane.index, id); seg != nil && seg.sealed.Load() && seg.id <= lastID; seg = l.store.segments.from(l.lane.index, seg.id+1) {
 		x, err := l.store.indexOf(seg)
 		if isDiskDamage(err) {
 			return run{}, l.corruptError(offset, max(end, offset+1)-1, seg, 0, err)
@@ -268,7 +268,7 @@ func (l *Log) readRun(r run, offset int64, b bounds, buf []byte, maxSize int) ([
 	if len(buf) > start {
 		return buf, nil // the next read returns the error
 	}
-	if err != nil && l.store.segment(r.seg.id) == nil {
+	if err != nil && l.store.segments.get(r.seg.id) == nil {
 		return buf, errRecycled
 	}
 	return buf, err

@@ -172,7 +172,7 @@ func (l *lane) adopt(segs []slotInfo, last *replay, expired func(uint64) bool) e
 	}
 	// In every log, the last segment's batches must be applied after those of older segments.
 	seg := l.info(last.slot)
-	l.store.addSegment(seg)
+	l.store.segments.add(seg)
 	if last.slot.sealed {
 		l.apply(seg.id, last.slot.logs)
 		return nil
@@ -222,7 +222,7 @@ func (l *lane) adoptOlder(f slotInfo, later []slotInfo) error {
 		f.logs = summarize(x)
 	}
 	seg.sealed.Store(true)
-	l.store.addSegment(seg)
+	l.store.segments.add(seg)
 	l.apply(f.id, f.logs)
 	return nil
 }
@@ -369,7 +369,7 @@ func (s *Store) setLogBounds() {
 	for _, g := range s.refs {
 		for _, held := range g.packs.segmentsAtOpen {
 			if held.next <= g.start {
-				s.segments[held.segment].hasNewlyExpired = true
+				s.segments.byID[held.segment].hasNewlyExpired = true
 			}
 		}
 	}
@@ -427,7 +427,7 @@ func (s *Store) loadIndex(seg *segmentInfo) (segment.Index, error) {
 		x = footer.Index
 		return err
 	})
-	if err == nil || s.segment(seg.id) == nil {
+	if err == nil || s.segments.get(seg.id) == nil {
 		return x, err
 	}
 	x, t, err := s.scanIndex(seg.slot, seg.lane, seg.lastSeq+1, func(*segment.Damage) {})

@@ -540,10 +540,10 @@ func TestUnreadableSegmentStays(t *testing.T) {
 	for range 200 {
 		await.NoError(t, b.add())
 	}
-	bad := b.segmentFrom(1, 3)
+	bad := b.segments.from(1, 3)
 	b.faults.Inject(vfstest.Rule{Op: vfstest.OpRead, Path: slotName(bad.slot)})
 	b.settle()
-	if st := b.Stats(); b.segment(bad.id) == nil || st.RepackedSegments < 8 {
+	if st := b.Stats(); b.segments.get(bad.id) == nil || st.RepackedSegments < 8 {
 		t.Fatalf("stats are %+v, want all but the unreadable and the newest segments repacked", st)
 	}
 	written := b.Stats().RepackWritten
@@ -551,7 +551,7 @@ func TestUnreadableSegmentStays(t *testing.T) {
 		t.Error("the retries write to the disk")
 	}
 	b.faults.Clear()
-	if b.settle(); b.segment(bad.id) != nil {
+	if b.settle(); b.segments.get(bad.id) != nil {
 		t.Error("the segment is not repacked when it can be read again")
 	}
 	b.wantIntact()

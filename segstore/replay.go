@@ -195,7 +195,7 @@ func (s *Store) forgetRemoved() error {
 		if rec.Removed == 0 {
 			return
 		}
-		if oldest := s.segmentFrom(rec.lane(), 0); oldest != nil && oldest.id < rec.Removed {
+		if oldest := s.segments.from(rec.lane(), 0); oldest != nil && oldest.id < rec.Removed {
 			return
 		}
 		s.state.remove(singleKey(rec.key()))

@@ -429,7 +429,7 @@ func TestTruncationStaysWithTruncatedRecords(t *testing.T) {
 	log(2).Release(14)
 	for s.freeFirst(s.lanes[1], releasedBelow) {
 	}
-	if s.segment(cut) == nil || s.segment(pinned) == nil || cut == pinned || s.segment(cut+1) != nil {
+	if s.segments.get(cut) == nil || s.segments.get(pinned) == nil || cut == pinned || s.segments.get(cut+1) != nil {
 		t.Fatal("want the segment after the truncation freed, and those with the truncation and the truncated records kept")
 	}
 	add(2, 6, "filler") // until a snapshot without the freed segments is on disk

@@ -112,7 +112,7 @@ func (s *Store) tableBytes() (records, files int64) {
 		g.mu.Unlock()
 	}
 	for id := range segments {
-		if seg := s.segment(id); seg != nil && seg.sealed.Load() {
+		if seg := s.segments.get(id); seg != nil && seg.sealed.Load() {
 			files += seg.size
 		}
 	}
@@ -129,7 +129,7 @@ func (s *Store) pinnedBytes() (bytes int64) {
 		}
 	}
 	for lane := range uint8(len(s.lanes)) {
-		for seg := s.segmentFrom(lane, 0); seg != nil && seg.sealed.Load(); seg = s.segmentFrom(lane, seg.id+1) {
+		for seg := s.segments.from(lane, 0); seg != nil && seg.sealed.Load(); seg = s.segments.from(lane, seg.id+1) {
 			if !s.isNeeded(seg) {
 				continue
 			}

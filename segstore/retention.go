@@ -145,7 +145,7 @@ func (s *Store) freeFirst(l *lane, may dropRule) bool {
 			oldest, owner = p, g
 		}
 	}
-	for seg := s.segmentFrom(l.index, 0); seg != nil && seg.sealed.Load(); seg = s.segmentFrom(l.index, seg.id+1) {
+	for seg := s.segments.from(l.index, 0); seg != nil && seg.sealed.Load(); seg = s.segments.from(l.index, seg.id+1) {
 		if owner != nil && seg.age > oldest.NewestAge {
 			break
 		}
@@ -181,7 +181,7 @@ func (s *Store) retain() {
 	s.freeReplacedPacks(mono)
 	for _, l := range s.lanes {
 		blocks, isOldest := s.expiringBlocks(l, now), true
-		for seg := s.segmentFrom(l.index, 0); seg != nil && seg.sealed.Load(); seg = s.segmentFrom(l.index, seg.id+1) {
+		for seg := s.segments.from(l.index, 0); seg != nil && seg.sealed.Load(); seg = s.segments.from(l.index, seg.id+1) {
 			if seg.hasNewlyExpired {
 				s.reviewExpired(seg)
 			}
@@ -383,10 +383,10 @@ func (s *Store) free(seg *segmentInfo, may dropRule) bool {
 	if !ok || s.hidesRecords(seg, x, disps) {
 		return false
 	}
-	if before := s.segmentBefore(seg); before != nil {
+	if before := s.segments.before(seg); before != nil {
 		s.syncFooter(before)
 	}
-	nextID, repacked := s.segmentFrom(seg.lane, seg.id+1).id, false // the segment with the last snapshot is never freed
+	nextID, repacked := s.segments.from(seg.lane, seg.id+1).id, false // the segment with the last snapshot is never freed
 	for ref, e := range x {
 		g, disp := s.logByRef(ref), disps[ref]
 		if !slices.Contains(seg.packedLogs, ref) {
@@ -410,7 +410,7 @@ func (s *Store) free(seg *segmentInfo, may dropRule) bool {
 		s.repackedAge.Store(max(s.repackedAge.Load(), seg.age))
 	}
 	s.pool.hasRepacked.Store(routine && s.clock.since(seg.age) < rotationPeriod/4)
-	s.removeSegment(seg)
+	s.segments.remove(seg)
 	s.indexes.drop(seg.id)
 	s.files.forget(slotFile(seg.slot))
 	if seg.size != s.cfg.SegmentBytes {
@@ -476,7 +476,7 @@ func (s *Store) hidesRecords(seg *segmentInfo, x segment.Index, disps map[uint32
 		if f := disps[ref]; !f.packed && f.next > e.Base {
 			visibleFrom = max(visibleFrom, f.next)
 		}
-		for older := s.segmentBefore(seg); older != nil; older = s.segmentBefore(older) {
+		for older := s.segments.before(seg); older != nil; older = s.segments.before(older) {
 			index, err := s.summary(older)
 			if err != nil {
 				return true
@@ -551,14 +551,14 @@ func (s *Store) freeReplacedPacks(until time.Duration) (freed bool) {
 	return freed
 }
 
-// repackableFrom is like segmentFrom, but returns nil if that segment is too new to be repacked. The newest sealed
+// repackableFrom is like segmentTable.from, but returns nil if that segment is too new to repack. The newest sealed
 // segment is kept, space permitting, because Open needs its snapshot if the active segment is damaged.
 func (s *Store) repackableFrom(lane uint8, id uint64, isUrgent bool) *segmentInfo {
-	seg := s.segmentFrom(lane, id)
+	seg := s.segments.from(lane, id)
 	if seg == nil || !seg.sealed.Load() || seg.id >= s.lanes[lane].firstNeeded.Load() {
 		return nil
 	}
-	after := s.segmentFrom(lane, seg.id+1)
+	after := s.segments.from(lane, seg.id+1)
 	if isUrgent || (after != nil && after.sealed.Load()) {
 		return seg
 	}
@@ -574,7 +574,7 @@ func (s *Store) liveParts(seg *segmentInfo) []segmentPart {
 
 // livePartsLocked is like liveParts, but reclaimMu must be held.
 func (s *Store) livePartsLocked(seg *segmentInfo) (parts []segmentPart) {
-	if s.segment(seg.id) == nil {
+	if s.segments.get(seg.id) == nil {
 		return nil
 	}
 	x, err := s.summary(seg)

@@ -32,7 +32,7 @@ func (l *lane) roll(d spaceClass) error {
 	}
 	l.seal()
 	l.file, l.slot = file, slot
-	l.header = segment.Header{Store: l.store.id, ID: l.store.newSegmentID(slot), FirstSeq: l.seq, SizeBytes: uint32(size), Lane: l.index}
+	l.header = segment.Header{Store: l.store.id, ID: l.store.segments.begin(slot), FirstSeq: l.seq, SizeBytes: uint32(size), Lane: l.index}
 	l.pos = 0
 	l.enc.Reset(l.header, 0)
 	l.snapMark, _ = l.store.pool.mark()
@@ -96,9 +96,7 @@ func (l *lane) seal() {
 		l.file = nil
 	}()
 	if l.pos == 0 { // its first commit failed
-		l.store.mu.Lock()
-		delete(l.store.begunSegments, l.header.ID)
-		l.store.mu.Unlock()
+		l.store.segments.abandon(l.header.ID)
 		l.store.pool.putFailed(l.slot)
 		return
 	}

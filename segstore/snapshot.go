@@ -135,7 +135,7 @@ func (l *lane) snapshot() snapshot {
 		}
 		return true
 	}
-	snap.Live, snap.Last = s.live()
+	snap.Live, snap.Last = s.segments.live()
 	for _, g := range s.logsOf(l) { // their keys sort before all others
 		p := g.position()
 		if take(logKey(p.Ref), 50+len(p.Stream)+len(p.Epochs)) {
@@ -209,7 +209,7 @@ func (s *Store) listLiveInAnyLane() {
 // liveSegments returns a snapshot that contains only the list of live segments. l.writeMu must be held.
 func (l *lane) liveSegments() []byte {
 	snap := snapshot{Lane: l.index + 1, From: logKeys, To: logKeys}
-	snap.Live, snap.Last = l.store.live()
+	snap.Live, snap.Last = l.store.segments.live()
 	b, err := appendSnapshot(nil, snap)
 	if err != nil {
 		return nil

@@ -47,7 +47,7 @@ func (s *Store) droppableBytes(ctx context.Context, atMost int64) (bytes int64) 
 		}
 	}
 	for lane := range uint8(len(s.lanes)) {
-		for seg := s.segmentFrom(lane, 0); seg != nil && seg.sealed.Load(); seg = s.segmentFrom(lane, seg.id+1) {
+		for seg := s.segments.from(lane, 0); seg != nil && seg.sealed.Load(); seg = s.segments.from(lane, seg.id+1) {
 			if bytes > atMost || ctx.Err() != nil {
 				return bytes
 			}
@@ -68,7 +68,7 @@ func (s *Store) isNeeded(seg *segmentInfo) bool {
 	}
 	s.reclaimMu.Lock()
 	defer s.reclaimMu.Unlock()
-	if s.segment(seg.id) == nil { // freed in the meantime
+	if s.segments.get(seg.id) == nil { // freed in the meantime
 		return false
 	}
 	x, err := s.summary(seg)

@@ -76,13 +76,10 @@ func (s *Store) Commits() int64 { return s.stats.commits.Load() }
 // Stats returns the store's current statistics.
 func (s *Store) Stats() Stats {
 	total, spareBytes, _ := s.pool.usage()
-	s.mu.RLock()
-	segments := len(s.segments)
-	s.mu.RUnlock()
 	st := Stats{
 		Commits: s.stats.commits.Load(), BytesWritten: s.stats.bytesWritten.Load(), Batches: s.stats.batches.Load(),
 		Failures: s.stats.failures.Load(), Damaged: s.stats.damaged.Load(),
-		UsedBytes: total - spareBytes, TotalBytes: total, MaxBytes: s.pool.maxBytes, Segments: segments, Full: s.IsFull(),
+		UsedBytes: total - spareBytes, TotalBytes: total, MaxBytes: s.pool.maxBytes, Segments: s.segments.count(), Full: s.IsFull(),
 	}
 	st.PackedFiles, st.PackedBytes = s.pool.packUsage()
 	st.RepackWritten, st.RepackedSegments = s.stats.repackWritten.Load(), s.stats.repacked.Load()

@@ -81,17 +81,18 @@ func (c *storeClock) since(age int64) time.Duration {
 // segments, repacks, applies retention and repairs failed lanes. All other methods run on the caller's
 // goroutine.
 type Store struct {
-	cfg    Config
-	fs     vfs.FS
-	clock  storeClock
-	log    *slog.Logger
-	lock   io.Closer
-	id     segment.StoreID
-	pool   *pool
-	files  *fileCache
-	state  *State
-	lanes  []*lane
-	opened OpenReport
+	cfg      Config
+	fs       vfs.FS
+	clock    storeClock
+	log      *slog.Logger
+	lock     io.Closer
+	id       segment.StoreID
+	pool     *pool
+	files    *fileCache
+	state    *State
+	segments *segmentTable
+	lanes    []*lane
+	opened   OpenReport
 
 	indexes    *lruCache[uint64, segment.Index] // indexes of sealed segments, by ID
 	packReader *packReader
@@ -118,15 +119,11 @@ type Store struct {
 	manifestNumber  uint64     // number of the last manifest written
 	bytesAtManifest int64      // stats.bytesWritten at that time
 
-	mu             sync.RWMutex
-	streams        map[string]metadata.StreamConfig
-	logs           map[metadata.PartitionID]*Log
-	refs           map[uint32]*Log // by number
-	nextRef        uint32
-	segments       map[uint64]*segmentInfo // sealed and active, by segment ID
-	segmentsByLane [][]uint64              // segment IDs by lane, oldest first
-	begunSegments  map[uint64]uint32       // segment ID → slot, until the first commit is on disk
-	newestID       uint64                  // highest segment ID
+	mu      sync.RWMutex
+	streams map[string]metadata.StreamConfig
+	logs    map[metadata.PartitionID]*Log
+	refs    map[uint32]*Log // by number
+	nextRef uint32
 
 	reclaimMu   sync.Mutex   // held while freeing segments and packs
 	reclaimLast atomic.Int64 // Clock.Mono time of the last search for space
@@ -154,33 +151,6 @@ type Store struct {
 	lossesFinal   atomic.Bool       // it is known that no read can withdraw a loss
 	lossWithdrawn atomic.Bool       // see HasWithdrawnLoss
 	limiter       *retry.LogLimiter // a disk that lost one range may have lost a thousand; the status lists them all
-}
-
-// segmentInfo describes a live segment. It is only a few dozen bytes, so that a large backlog needs little
-// memory.
-type segmentInfo struct {
-	id       uint64
-	slot     uint32
-	lane     uint8
-	size     int64 // file size
-	firstSeq uint64
-
-	// These describe the last commit. Until sealed is set, only the lane may read them.
-	lastSeq uint64
-	age     int64 // store age, in ms
-	sealed  atomic.Bool
-
-	neededBy atomic.Pointer[recordRange] // see isNeeded; nil if unknown
-
-	// Guarded by Store.reclaimMu; see markPacked.
-	packedLogs  []uint32      // logs whose records in this segment have been repacked
-	packedAt    time.Duration // Clock.Mono time when the last of them was added
-	isAllPacked bool          // the records of all other logs have expired
-
-	hasNewlyExpired bool        // reviewExpired is due; guarded by Store.reclaimMu
-	isWasteful      atomic.Bool // see reviewExpired
-
-	repack repackState // used only by the repacker
 }
 
 func (c *Config) setDefaults() error {

@@ -44,8 +44,8 @@ func TestReadDuringRecycling(t *testing.T) {
 	reading.Wait()
 	stop()
 	running.Wait()
-	if s.newestID <= uint64(s.pool.nextSlot) {
-		t.Errorf("%d segments in %d slots, want recycled slots", s.newestID, s.pool.nextSlot)
+	if s.segments.newestID <= uint64(s.pool.nextSlot) {
+		t.Errorf("%d segments in %d slots, want recycled slots", s.segments.newestID, s.pool.nextSlot)
 	}
 }
 

@@ -46,7 +46,7 @@ func (l *Log) OffsetForTime(from, time int64) int64 {
 // next.base if none of them has a matching record.
 func (l *Log) searchExtent(x, next extent, from, time int64) int64 {
 	at := max(from, x.base)
-	for seg := l.store.segmentFrom(l.lane.index, x.segment); seg != nil && seg.id < next.segment; seg = l.store.segmentFrom(l.lane.index, seg.id+1) {
+	for seg := l.store.segments.from(l.lane.index, x.segment); seg != nil && seg.id < next.segment; seg = l.store.segments.from(l.lane.index, seg.id+1) {
 		if !seg.sealed.Load() && seg.id == x.segment {
 			return at
 		}

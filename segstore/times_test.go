@@ -79,7 +79,7 @@ func (tt *timesTest) search(p int, t int64) int64 {
 }
 
 func (tt *timesTest) check() {
-	for _, seg := range tt.store.segments {
+	for _, seg := range tt.store.segments.byID {
 		if seg.sealed.Load() && seg.age == 0 {
 			tt.Fatalf("segment %d has no age", seg.id)
 		}

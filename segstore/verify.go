@@ -61,7 +61,7 @@ func (in *Inspector) Verify(progress func(percent int)) (VerifyReport, error) {
 		return v.finish(nil), nil
 	}
 	defer s.Close()
-	v.report.Segments = len(s.segments)
+	v.report.Segments = s.segments.count()
 	for ref, g := range s.refs {
 		if !g.removed.Load() {
 			v.logs[ref] = &verifiedLog{PartitionReport{First: g.StartOffset(), Next: g.StartOffset()}, g}
@@ -109,7 +109,7 @@ type verifiedLog struct {
 // once.
 func (v *verifier) readSegments(s *Store) {
 	for _, l := range s.lanes {
-		for seg := s.segmentFrom(l.index, 0); seg != nil; seg = s.segmentFrom(l.index, seg.id+1) {
+		for seg := s.segments.from(l.index, 0); seg != nil; seg = s.segments.from(l.index, seg.id+1) {
 			v.report.Commits += int64(seg.lastSeq + 1 - seg.firstSeq)
 			for _, key := range s.state.Keys(damageKey(l, seg.id)) {
 				v.problems.addLocation(slotName(seg.slot), string(s.state.Get(key)))
