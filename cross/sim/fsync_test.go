@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"cistern/cross/internal/guarantees"
-	"cistern/segstore/replica"
+	"cistern/segstore/replica/mutanttest"
 )
 
 // ignoredFsync returns options for a site in which one disk does not honor fsync, so that a power cut loses
@@ -49,16 +49,18 @@ func TestIgnoredFsyncLosesNothing(t *testing.T) {
 			}
 		})
 	}
-	t.Run("without the succession rule", func(t *testing.T) {
-		const known = 73 // a seed that is known to produce a violation
-		for seed := uint64(known); seed < known+mutantSeeds; seed++ {
-			o := ignoredFsyncOnly(seed)
-			o.Rules = replica.WithoutSuccession
-			if r := Run(seed, o, nil); r.Violation != nil {
-				t.Logf("seed %d: %.90s", seed, r.Violation)
-				return
-			}
+}
+
+// testWithoutSuccession is part of TestMutants.
+func testWithoutSuccession(t *testing.T) {
+	const known = 73 // a seed that is known to produce a violation
+	for seed := uint64(known); seed < known+mutantSeeds; seed++ {
+		o := ignoredFsyncOnly(seed)
+		o.Rules = mutanttest.WithoutSuccession
+		if r := Run(seed, o, nil); r.Violation != nil {
+			t.Logf("seed %d: %.90s", seed, r.Violation)
+			return
 		}
-		t.Errorf("no violation within %d seeds, want one", mutantSeeds)
-	})
+	}
+	t.Errorf("no violation within %d seeds, want one", mutantSeeds)
 }

@@ -9,6 +9,7 @@ import (
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
 	"cistern/segstore/replica"
+	"cistern/segstore/replica/mutanttest"
 )
 
 const stream = "s"
@@ -175,7 +176,9 @@ func (g *gateway) apply(img *metadata.Image) {
 // open creates the replica from the data on disk.
 func (g *gateway) open() {
 	c := g.disk
-	g.part = replica.NewPartition(partition, &c.log, c.highWatermark, replica.Options{Self: g.id, MaxReplicaLag: g.s.MaxLag, Unreachable: g.isUnreachable, Without: g.s.Rules})
+	options := replica.Options{Self: g.id, MaxReplicaLag: g.s.MaxLag, Unreachable: g.isUnreachable}
+	mutanttest.Disable(&options, g.s.Rules)
+	g.part = replica.NewPartition(partition, &c.log, c.highWatermark, options)
 	producers := replica.NewProducers()
 	if c.producers != nil {
 		var err error

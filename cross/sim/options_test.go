@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"cistern/segstore/replica"
+	"cistern/segstore/replica/mutanttest"
 )
 
 // Options are the conditions of a run. RandomOptions derives them from a seed so that runs differ: one may
@@ -41,9 +41,9 @@ type Options struct {
 
 	Intervals [faultKinds]time.Duration // mean time between faults of each kind; 0 means never
 
-	Rot      rot           // bit rot on the disks
-	Rules    replica.Rules // rules of the protocol to disable
-	Mutation Mutation      // a rule outside the protocol to disable
+	Rot      rot              // bit rot on the disks
+	Rules    mutanttest.Rules // rules of the protocol to disable
+	Mutation Mutation         // a rule outside the protocol to disable
 }
 
 // RandomOptions returns the options for a seed.

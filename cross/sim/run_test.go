@@ -11,7 +11,7 @@ import (
 )
 
 // Mutation identifies a rule that the simulator can disable. The rules of replica.Partition have their own
-// type, replica.Rules.
+// type, mutanttest.Rules.
 type Mutation int
 
 // WithoutIncarnations disables incarnations: a restart does not change them, and ISR change requests do not

@@ -54,7 +54,6 @@
 // by repair.go. Package sitelog makes committed records available to subscribers on any gateway; its requests
 // are served by read.go.
 //
-// DESIGN.md explains the design decisions and their trade-offs. [Rules] lists known bugs in replicated logs,
-// each with a switch that disables the rule preventing it.
-// replicated logs, each with a switch for the rule that prevents it.
+// DESIGN.md explains the design decisions and their trade-offs. Package mutanttest lists known bugs in replicated
+// logs, and reintroduces each of them for tests.
 package replica

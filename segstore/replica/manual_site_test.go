@@ -7,6 +7,7 @@ import (
 
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/replica/mutanttest"
 )
 
 // The gateways in a manualSite.
@@ -24,7 +25,7 @@ var testPartition = metadata.PartitionID{Stream: "s"}
 // step by step: tests call a method for every request, response and sync.
 type manualSite struct {
 	t            *testing.T
-	without      Rules // rules that are disabled
+	without      mutanttest.Rules // rules that are disabled
 	now          time.Duration
 	state        metadata.PartitionState
 	incarnations map[metadata.NodeID]uint64
@@ -42,7 +43,9 @@ type manualGateway struct {
 	appended        int32                    // number of records
 }
 
-func newManualSite(t *testing.T, without Rules) *manualSite {
+func newManualSite(t *testing.T) *manualSite { return newMutantSite(t, 0) }
+
+func newMutantSite(t *testing.T, without mutanttest.Rules) *manualSite {
 	site := &manualSite{t: t, without: without, minInsync: 2, gateways: map[metadata.NodeID]*manualGateway{}, incarnations: map[metadata.NodeID]uint64{}}
 	site.state = metadata.PartitionState{Replicas: allGateways, Leader: metadata.NoNode}
 	for _, n := range allGateways {
@@ -56,7 +59,9 @@ func newManualSite(t *testing.T, without Rules) *manualSite {
 func (site *manualSite) start(n metadata.NodeID) {
 	g := site.gateways[n]
 	site.incarnations[n]++
-	g.Partition = NewPartition(testPartition, g.log, g.storedHW, Options{Self: n, Without: site.without})
+	options := Options{Self: n}
+	mutanttest.Disable(&options, site.without)
+	g.Partition = NewPartition(testPartition, g.log, g.storedHW, options)
 	g.Registered(site.incarnations[n])
 	g.recovering = site.recovering
 	g.requestedISR = nil
@@ -280,13 +285,16 @@ func (site *manualSite) storeHighWatermark(n metadata.NodeID) {
 }
 
 // testRule runs a scenario twice. With all rules enabled it must return "". With the given rule disabled it
-// must return a description of the fault that the rule prevents.
-func testRule(t *testing.T, rule Rules, scenario func(site *manualSite) (fault string)) {
+// must return a description of the fault that the rule prevents. The second run is part of TestMutants in cross/sim.
+func testRule(t *testing.T, rule mutanttest.Rules, scenario func(site *manualSite) (fault string)) {
 	t.Helper()
-	if fault := scenario(newManualSite(t, 0)); fault != "" {
+	if fault := scenario(newManualSite(t)); fault != "" {
 		t.Fatalf("with all rules: %s", fault)
 	}
-	fault := scenario(newManualSite(t, rule|WithoutAssertions))
+	if !mutanttest.IsActive() {
+		return
+	}
+	fault := scenario(newMutantSite(t, rule|mutanttest.WithoutAssertions))
 	if fault == "" {
 		t.Fatalf("without rule %b the scenario finds no fault", rule)
 	}

@@ -238,7 +238,7 @@ func FuzzDecodeProducers(f *testing.F) {
 // B stores its producer table, its last record is replaced by a different one, and then it restarts. The
 // table must match the log.
 func TestStoredProducersAfterTruncation(t *testing.T) {
-	site := newManualSite(t, 0)
+	site := newManualSite(t)
 	send := func(n metadata.NodeID, id int64) {
 		if err := site.tryAppend(n, metadata.AcksAll, batch.Producer{ID: id}); err != nil {
 			t.Fatal(err)
@@ -271,7 +271,7 @@ func TestStoredProducersAfterTruncation(t *testing.T) {
 
 // After an unclean election has replaced committed records, the stored producer table is discarded.
 func TestStoredProducersAfterUncleanElection(t *testing.T) {
-	site := newManualSite(t, 0)
+	site := newManualSite(t)
 	site.elect(B, []metadata.NodeID{B, A}, allGateways...)
 	for id := range int64(3) {
 		if err := site.tryAppend(B, metadata.AcksAll, batch.Producer{ID: id}); err != nil {

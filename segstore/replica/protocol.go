@@ -74,9 +74,8 @@ import (
 // leadership over to a follower that turns out to have a more complete log (followerIsAhead). A leader whose
 // journal fails resigns.
 //
-// The rest of the file follows the same order. Calls to p.without always return false in production. The
-// simulator uses them to disable individual safety rules and demonstrate the failure that each one prevents;
-// see [Rules].
+// The rest of the file follows the same order. Package mutanttest disables its safety rules one at a time, to
+// demonstrate the failure that each one prevents.
 
 // ---- State ----
 //
@@ -187,9 +186,6 @@ type Options struct {
 	Unreachable func(metadata.NodeID) bool
 	// Standalone is set on a standalone gateway; see [Config].
 	Standalone bool
-	// Without disables safety rules so that the simulator can show that each of them is necessary. It is 0 in
-	// production.
-	Without Rules
 }
 
 // Effects lists the actions that the caller must take after a call to a [Partition].
@@ -215,10 +211,7 @@ func NewPartition(id metadata.PartitionID, log Log, hw int64, o Options) *Partit
 // being written, this is capped at the truncation point, because a sync that started before the truncation
 // does not cover batches appended after it.
 func (p *Partition) syncedEnd() int64 {
-	switch {
-	case p.without(WithoutSyncedEnd):
-		return p.log.UnsyncedOffset()
-	case p.truncating && !p.without(WithoutTruncationCheck):
+	if p.truncating {
 		return min(p.truncateTo, p.log.EndOffset())
 	}
 	return p.log.EndOffset()
@@ -312,7 +305,7 @@ func (p *Partition) nextRole() Role {
 		return RoleIdle
 	case s.LeaderEpoch <= p.resignedEpoch || p.incarnation == 0:
 		return RoleIdle
-	case p.incarnations[p.opt.Self] != p.incarnation && !p.without(WithoutIncarnation):
+	case p.incarnations[p.opt.Self] != p.incarnation:
 		return RoleIdle // the leader named in the state is a different incarnation of this gateway
 	}
 	return RoleLeader
@@ -344,7 +337,7 @@ func (p *Partition) updateFollowers(now time.Duration) {
 			case n == p.opt.Self:
 			case f == nil:
 				p.followers[n] = &followerProgress{end: -1, lastCaughtUp: now}
-			case f.incarnation != 0 && f.incarnation != p.incarnations[n] && !p.without(WithoutIncarnation):
+			case f.incarnation != 0 && f.incarnation != p.incarnations[n]:
 				*f = followerProgress{end: -1, lastCaughtUp: f.lastCaughtUp}
 			}
 		}
@@ -458,7 +451,7 @@ func (p *Partition) computeEffects(now time.Duration, fx Effects) Effects {
 // markBroken stops the partition until the process restarts. Continuing after an invariant has been violated
 // could lose records.
 func (p *Partition) markBroken(format string, args ...any) {
-	if p.broken == "" && !p.without(WithoutAssertions) {
+	if p.broken == "" {
 		p.broken = fmt.Sprintf("%s: %s", p.id, fmt.Sprintf(format, args...))
 	}
 }
@@ -485,9 +478,7 @@ func (p *Partition) Admit(h *batch.Header, base int64, acks metadata.Acks) (epoc
 	}
 	p.settleTruncation(base)
 	p.rollback(base)
-	if !p.without(WithoutProducerCheck) {
-		err = cmp.Or(checkBase(h, base), p.producers.checkSequence(h))
-	}
+	err = cmp.Or(checkBase(h, base), p.producers.checkSequence(h))
 	if gap := errors.Is(err, ErrOutOfOrderSequence) || errors.Is(err, ErrUnknownProducer); gap && p.followerMayDiffer() {
 		err = fmt.Errorf("an in-sync replica may have more batches from producer %d: %w", h.Producer.ID, ErrNoLeader)
 	}
@@ -574,13 +565,13 @@ func (p *Partition) validateFetch(node metadata.NodeID, incarnation uint64, req 
 	switch {
 	case p.role != RoleLeader:
 		return ErrNotLeader
-	case req.LeaderEpoch < p.epoch && !p.without(WithoutEpochCheck):
+	case req.LeaderEpoch < p.epoch:
 		return ErrFencedLeaderEpoch
-	case req.LeaderEpoch > p.epoch && !p.without(WithoutEpochCheck):
+	case req.LeaderEpoch > p.epoch:
 		return ErrUnknownLeaderEpoch
 	case !known:
 		return ErrUnknownPartition
-	case incarnation != p.incarnations[node] && !p.without(WithoutIncarnation):
+	case incarnation != p.incarnations[node]:
 		return ErrStaleIncarnation
 	case p.unsettled != nil: // the follower would acknowledge offsets that are about to get other records
 		return fmt.Errorf("%s: the leader is still truncating its log: %w", p.id, ErrNoLeader)
@@ -680,17 +671,13 @@ func (p *Partition) updateHighWatermark(fx Effects) Effects {
 func (p *Partition) advanceHighWatermark() {
 	switch p.role {
 	case RoleLeader:
-		minInsync := p.minInsync
-		if p.without(WithoutMinISRWatermark) {
-			minInsync = 0
-		}
 		ends := append(make([]int64, 0, metadata.MaxReplicas), p.syncedEnd())
 		for _, n := range p.maximalISR() {
 			if f := p.followers[n]; f != nil {
 				ends = append(ends, f.end)
 			}
 		}
-		if hw := nextHighWatermark(p.hw, ends, len(p.state.ISR), minInsync); hw != p.hw {
+		if hw := nextHighWatermark(p.hw, ends, len(p.state.ISR), p.minInsync); hw != p.hw {
 			p.hw = hw
 			p.assertReplicated()
 		}
@@ -716,7 +703,7 @@ func nextHighWatermark(current int64, ends []int64, isr, minInsync int) int64 {
 // requested one (KIP-497).
 func (p *Partition) maximalISR() []metadata.NodeID {
 	isr := p.state.ISR
-	if p.alter.request == nil || p.without(WithoutUnion) {
+	if p.alter.request == nil {
 		return isr
 	}
 	for _, n := range p.alter.request.ISR {
@@ -739,7 +726,7 @@ func (p *Partition) assertReplicated() {
 			synced++
 		}
 	}
-	if synced < p.minInsync && !p.without(WithoutAssertions) {
+	if synced < p.minInsync {
 		invariant.Replicated.Violated("%s: records below offset %d were committed on %d replicas, but min_insync is %d", p.id, p.hw, synced, p.minInsync)
 	}
 }
@@ -835,7 +822,7 @@ func (p *Partition) hasLostRecords(f *followerProgress) bool { return f.end >= 0
 // isLagging reports whether a follower has been behind the leader for longer than allowed.
 func (p *Partition) isLagging(now time.Duration, f *followerProgress) bool {
 	maxLag := p.opt.MaxReplicaLag
-	if p.recovering && p.hasNoFetches() && !p.without(WithoutSuccession) {
+	if p.recovering && p.hasNoFetches() {
 		maxLag *= recoveryLagFactor
 	}
 	return f.end < p.log.UnsyncedOffset() && now-f.lastCaughtUp > maxLag
@@ -852,9 +839,6 @@ func (p *Partition) mayJoin(now time.Duration, n metadata.NodeID, f *followerPro
 		return false
 	}
 	from := max(p.hw, p.epochStart)
-	if p.without(WithoutEpochStart) {
-		from = p.hw
-	}
 	caughtUp := f.end >= from && now-f.lastFetch <= p.opt.MaxReplicaLag
 	return caughtUp && f.incarnation == p.incarnations[n] && !p.isExcludedFromISR(n)
 }
@@ -885,7 +869,7 @@ func (p *Partition) shouldKeepSuccessors() bool {
 			return false
 		}
 	}
-	return len(p.state.Replicas) > p.minInsync && !p.without(WithoutSuccessors)
+	return len(p.state.Replicas) > p.minInsync
 }
 
 // newAlter builds a request to change the ISR to isr.
@@ -950,16 +934,10 @@ func (p *Partition) clearAlter() { p.alter = alterState{} }
 // if the log has changes that are not synced yet.
 func (p *Partition) NextFetch() (leader metadata.NodeID, req FetchPartition, ok bool) {
 	end := p.log.EndOffset()
-	if p.without(WithoutSyncedEnd) {
-		end = p.log.UnsyncedOffset()
-	}
 	if p.role != RoleFollower || p.truncating || end != p.log.UnsyncedOffset() {
 		return metadata.NoNode, req, false
 	}
 	req = FetchPartition{Partition: p.id, LeaderEpoch: p.epoch, Offset: end, LastEpoch: p.log.LastEpoch(), HighWatermark: p.hw}
-	if p.without(WithoutEpochTruncation) || p.without(WithoutEpochWalk) && p.truncations > 0 {
-		req.LastEpoch = -1
-	}
 	return p.state.Leader, req, true
 }
 
@@ -990,18 +968,13 @@ func (p *Partition) Fetched(now time.Duration, request FetchPartition, resp *Fet
 	case p.role != RoleFollower || !p.isCurrent(request):
 	case resp.Err != nil && !outOfRange:
 		s.Err = resp.Err
-	case resp.LeaderEpoch != p.epoch && !p.without(WithoutEpochCheck):
+	case resp.LeaderEpoch != p.epoch:
 		s.Err = fmt.Errorf("%s: the response is from epoch %d, but the current epoch is %d: %w", p.id, resp.LeaderEpoch, p.epoch, ErrFencedLeaderEpoch)
-	case p.without(WithoutEpochTruncation) && p.truncations == 0 && p.hw < request.Offset:
-		p.setTruncation(&s, p.hw)
 	case outOfRange:
 		s.producers = resp.Producers
 		p.setReset(&s, resp.LogStart)
 	case resp.Diverging != nil:
 		p.truncateDiverging(&s, resp)
-		if p.without(WithoutTruncateFirst) {
-			p.hw = max(p.hw, min(resp.HighWatermark, p.syncedEnd()))
-		}
 	default:
 		s.LogsMatch, s.Released = true, resp.Released
 		p.leaderHW, p.caughtUp = max(p.leaderHW, resp.HighWatermark), p.caughtUp || len(resp.Records) == 0
@@ -1013,14 +986,11 @@ func (p *Partition) Fetched(now time.Duration, request FetchPartition, resp *Fet
 
 // isCurrent reports whether the leader epoch and the end of the log are still the same as in request.
 func (p *Partition) isCurrent(request FetchPartition) bool {
-	if p.without(WithoutEpochTruncation | WithoutEpochWalk) {
-		request.LastEpoch = p.log.LastEpoch()
-	}
-	if request.LeaderEpoch != p.epoch && !p.without(WithoutEpochCheck) {
+	if request.LeaderEpoch != p.epoch {
 		return false
 	}
 	sameEnd := request.Offset == p.log.UnsyncedOffset() && request.LastEpoch == p.log.LastEpoch()
-	return sameEnd && !p.truncating || p.without(WithoutPositionCheck)
+	return sameEnd && !p.truncating
 }
 
 // acceptRecords makes s append the fetched records if they start at the end of the log. If they start elsewhere and
@@ -1050,11 +1020,11 @@ func (p *Partition) acceptRecords(s *FollowerStep, resp *FetchedPartition) {
 // than the leader's or older than that of the last batch in the log.
 func (p *Partition) AdmitFetched(h *batch.Header, base int64, leaderEpoch int32) (epoch int32, err error) {
 	switch {
-	case p.role != RoleFollower || leaderEpoch != p.epoch && !p.without(WithoutEpochCheck):
+	case p.role != RoleFollower || leaderEpoch != p.epoch:
 		return 0, fmt.Errorf("%s: the batch was fetched in epoch %d, but the current epoch is %d: %w", p.id, leaderEpoch, p.epoch, ErrFencedLeaderEpoch)
 	case h.BaseOffset != base:
 		return 0, fmt.Errorf("%s: the fetched batch starts at %d, but the log ends at %d: %w", p.id, h.BaseOffset, base, ErrOffsetOutOfRange)
-	case h.LeaderEpoch > leaderEpoch && !p.without(WithoutEpochCheck) || h.LeaderEpoch < p.log.LastEpoch():
+	case h.LeaderEpoch > leaderEpoch || h.LeaderEpoch < p.log.LastEpoch():
 		return 0, fmt.Errorf("%s: the fetched batch has epoch %d, but the log's last epoch is %d and the leader's is %d: %w", p.id, h.LeaderEpoch, p.log.LastEpoch(), leaderEpoch, ErrCorrupt)
 	}
 	p.settleTruncation(base)
@@ -1072,10 +1042,6 @@ func (p *Partition) AdmitFetched(h *batch.Header, base int64, leaderEpoch int32)
 // That is where the latest epoch common to both logs ends, in whichever log it ends first. If the logs still
 // differ, the next fetch compares an earlier epoch, and so on until they match (KIP-279).
 func (p *Partition) truncateDiverging(s *FollowerStep, resp *FetchedPartition) {
-	if p.without(WithoutEpochWalk) {
-		p.setTruncation(s, min(resp.Diverging.EndOffset, s.request.Offset))
-		return
-	}
 	epoch, end := p.log.EndOffsetForEpoch(resp.Diverging.Epoch)
 	if epoch == resp.Diverging.Epoch {
 		end = min(end, resp.Diverging.EndOffset)
@@ -1121,8 +1087,6 @@ var ErrDiverged = errors.New("this replica has records that its leader lacks")
 // the end of this log, since the records that the leader has deleted may have been different ones.
 func (p *Partition) checkTruncation(to int64) error {
 	switch {
-	case p.without(WithoutAssertions):
-		p.hw = min(p.hw, max(to, p.log.StartOffset()))
 	case p.log.StartOffset() == p.log.UnsyncedOffset(): // the log is empty
 	case to < p.hw:
 		return fmt.Errorf("%w: all records below %d were acknowledged, but the leader's log in epoch %d matches only up to %d", ErrDiverged, p.hw, p.epoch, to)
@@ -1143,7 +1107,7 @@ func PredatesUncleanElection(log Log, state *metadata.PartitionState) bool {
 // [ErrFencedLeaderEpoch] if the role, the epoch or the log has changed since the fetch request, because a
 // stale truncation would remove records that have been acknowledged in the meantime.
 func (p *Partition) AdmitTruncation(s *FollowerStep) error {
-	if !p.without(WithoutTruncationCheck) && (p.role != RoleFollower || !p.isCurrent(s.request)) {
+	if p.role != RoleFollower || !p.isCurrent(s.request) {
 		return fmt.Errorf("%s: the truncation to %d from epoch %d is stale: %w", p.id, s.Offset, s.LeaderEpoch, ErrFencedLeaderEpoch)
 	}
 	p.beginTruncation(s)
@@ -1168,9 +1132,7 @@ func (p *Partition) settleTruncation(end int64) {
 		if t, err := DecodeProducers(s.producers); err == nil && t.End() <= end {
 			p.producers = t
 		}
-		if !p.without(WithoutAtomicReset) {
-			p.hw = end
-		}
+		p.hw = end
 	}
 	p.rollback(end)
 	if p.role == RoleLeader { // becomeLeader may have seen the log before the truncation
@@ -1183,9 +1145,6 @@ func (p *Partition) TruncationSynced(end int64) Effects {
 	before := p.hw
 	p.truncating = false
 	p.settleTruncation(end)
-	if p.without(WithoutSettleOnce) {
-		p.rollback(end)
-	}
 	return p.updateHighWatermark(Effects{HighWatermarkMoved: p.hw != before})
 }
 
@@ -1202,7 +1161,7 @@ func (p *Partition) ResetSynced(at int64) Effects { return p.TruncationSynced(at
 // record in the new epoch would be taken as proof that its log is complete. Nor does it tell any follower to
 // truncate.
 func (p *Partition) isAwaitingFollowers() bool {
-	return p.recovering && !p.without(WithoutSuccession) && p.followerMayDiffer()
+	return p.recovering && p.followerMayDiffer()
 }
 
 // followerIsAhead reports whether an in-sync follower has a more complete log than this recovering leader had at the
@@ -1211,7 +1170,7 @@ func (p *Partition) isAwaitingFollowers() bool {
 // been committed, but keeping them does no harm.
 func (p *Partition) followerIsAhead(node metadata.NodeID, req *FetchPartition) bool {
 	mayBeAhead := p.recovering && p.state.InISR(node) && req.LastEpoch < p.epoch
-	if !mayBeAhead || p.without(WithoutSuccession) {
+	if !mayBeAhead {
 		return false
 	}
 	if hasLaterEpoch := req.LastEpoch > p.prevEpoch && p.prevEpoch >= 0; hasLaterEpoch {
@@ -1340,8 +1299,7 @@ func (p *Partition) SetReadState(node metadata.NodeID, s ReadState) {
 // fast enough. In that case the follower's lag is the leader's fault.
 func (p *Partition) isBlockedOnRead(now time.Duration, f *followerProgress) bool {
 	fetching := now-f.lastFetch <= max(p.opt.MaxReplicaLag, 2*maxFetchRetry)
-	waiting := f.readState == ReadInProgress || f.readState == ReadFailed && fetching
-	return waiting && !p.without(WithoutSuccession)
+	return f.readState == ReadInProgress || (f.readState == ReadFailed && fetching)
 }
 
 // ---- Producer state ----
@@ -1352,7 +1310,7 @@ func (p *Partition) isBlockedOnRead(now time.Duration, f *followerProgress) bool
 // rollback removes the batches at or after offset base from the producer table, because they were never
 // written or have been truncated.
 func (p *Partition) rollback(base int64) {
-	if !p.without(WithoutProducerRollback) && p.producers.End() > base {
+	if p.producers.End() > base {
 		p.producers.Rollback(base)
 	}
 }

@@ -6,12 +6,13 @@ import (
 	"testing"
 
 	"cistern/gossip/metadata"
+	"cistern/segstore/replica/mutanttest"
 )
 
 // KIP-101, scenario 1: follower B restarts with a high watermark that trails a committed record. It fetches
 // once from A, then A fails and B becomes the leader. B must still have the record.
 func TestRestartKeepsCommittedRecord(t *testing.T) {
-	testRule(t, WithoutEpochTruncation, func(site *manualSite) string {
+	testRule(t, mutanttest.WithoutEpochTruncation, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
 		site.replicate(1, A, B, C)
 		site.storeHighWatermark(B)
@@ -37,7 +38,7 @@ func TestRestartKeepsCommittedRecord(t *testing.T) {
 // KIP-101, scenario 2: all gateways lose power when only B has synced the last record, and C becomes the
 // leader with a shorter log. The record must not have been committed, because it can be replaced.
 func TestUnsyncedRecordIsNotCommitted(t *testing.T) {
-	testRule(t, WithoutSyncedEnd, func(site *manualSite) string {
+	testRule(t, mutanttest.WithoutSyncedEnd, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
 		site.replicate(1, A, B, C)
 		site.append(A)
@@ -68,7 +69,7 @@ func TestUnsyncedRecordIsNotCommitted(t *testing.T) {
 // KIP-279: after two elections in quick succession, the logs of B and C contain different epochs. C becomes
 // the leader, and B truncates its log until the two match.
 func TestLogsAgreeAfterFastElections(t *testing.T) {
-	testRule(t, WithoutEpochWalk, func(site *manualSite) string {
+	testRule(t, mutanttest.WithoutEpochWalk, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
 		site.replicate(1, A, B, C)
 		site.write(A, 1)
@@ -89,7 +90,7 @@ func TestLogsAgreeAfterFastElections(t *testing.T) {
 // KIP-320: leader A cannot reach the controller and stays in its epoch, while B is already in the next one. A
 // must not count a request from B as an acknowledgment.
 func TestPreviousLeaderCommitsNothing(t *testing.T) {
-	testRule(t, WithoutEpochCheck, func(site *manualSite) string {
+	testRule(t, mutanttest.WithoutEpochCheck, func(site *manualSite) string {
 		site.elect(A, []metadata.NodeID{A, B}, allGateways...)
 		site.replicate(1, A, B)
 		site.state.Unclean++
@@ -117,7 +118,7 @@ func TestPreviousLeaderCommitsNothing(t *testing.T) {
 // Kip320.tla, rule 2: leader A responds that B's log diverges. By the time the response arrives, C is the
 // leader and the records in question are committed. B must not truncate them.
 func TestLateResponseOfPreviousLeader(t *testing.T) {
-	testRule(t, WithoutEpochCheck, func(site *manualSite) string {
+	testRule(t, mutanttest.WithoutEpochCheck, func(site *manualSite) string {
 		site.elect(B, allGateways, allGateways...)
 		site.replicate(1, B, A, C)
 		site.write(B, 1)
@@ -144,7 +145,7 @@ func TestLateResponseOfPreviousLeader(t *testing.T) {
 // KIP-966: all followers lag, leaving leader A as the only member of the ISR. With min_insync 2 it must
 // commit nothing, since a single power failure could lose the records.
 func TestLeaderUnderMinISRCommitsNothing(t *testing.T) {
-	testRule(t, WithoutMinISRWatermark, func(site *manualSite) string {
+	testRule(t, mutanttest.WithoutMinISRWatermark, func(site *manualSite) string {
 		site.state.Replicas = []metadata.NodeID{A, B} // with a third replica, B would stay in the ISR; see shouldKeepSuccessors
 		site.elect(A, site.state.Replicas, A, B)
 		site.replicate(1, A, B)
@@ -181,7 +182,7 @@ func TestAcknowledgedRecordsAreNeverTruncated(t *testing.T) {
 		"unclean election, leader's log starts later": {unclean: true, highWatermark: 1, leaderStart: 9, diverges: true},
 		"leader's log starts later":                   {highWatermark: 3, leaderStart: 9},
 	} {
-		site := newManualSite(t, 0)
+		site := newManualSite(t)
 		site.elect(A, allGateways, allGateways...)
 		site.replicate(3, A, B)
 		site.fetch(A, C)

@@ -7,12 +7,13 @@ import (
 	"testing"
 
 	"cistern/gossip/metadata"
+	"cistern/segstore/replica/mutanttest"
 )
 
 // Leader A's disk does not honor fsync. All gateways lose power, and A loses a committed record. A becomes
 // the leader again, but hands over once a fetch shows that an in-sync follower has more records.
 func TestLeaderThatLostRecordsHandsOver(t *testing.T) {
-	testRule(t, WithoutSuccession, func(site *manualSite) string {
+	testRule(t, mutanttest.WithoutSuccession, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
 		site.replicate(3, A, B, C)
 		site.recovering = true
@@ -41,7 +42,7 @@ func TestLeaderThatLostRecordsHandsOver(t *testing.T) {
 // Leader A may be missing records that in-sync replica B has. Until B has fetched, A must not tell any other
 // follower to truncate.
 func TestRecoveringLeaderTruncatesNoFollower(t *testing.T) {
-	site := newManualSite(t, 0)
+	site := newManualSite(t)
 	site.elect(A, allGateways, allGateways...)
 	site.replicate(1, A, B, C)
 	site.recovering = true
@@ -60,7 +61,7 @@ func TestRecoveringLeaderTruncatesNoFollower(t *testing.T) {
 // Leader A cannot read the records that its followers request. They stay in the ISR as long as they keep
 // fetching.
 func TestUnreadableLeaderKeepsFollowersInSync(t *testing.T) {
-	site := newManualSite(t, 0)
+	site := newManualSite(t)
 	site.minInsync = 1
 	site.elect(A, allGateways, allGateways...)
 	site.replicate(1, A, B, C)
@@ -86,7 +87,7 @@ func TestUnreadableLeaderKeepsFollowersInSync(t *testing.T) {
 // No follower can reach leader A. They stay in the ISR, since one of them has to replace A. A lagging
 // follower is removed only if enough replicas remain.
 func TestIsolatedLeaderKeepsSuccessors(t *testing.T) {
-	testRule(t, WithoutSuccessors, func(site *manualSite) string {
+	testRule(t, mutanttest.WithoutSuccessors, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
 		site.write(A, 1)
 		site.now += 100 * DefaultMaxReplicaLag
@@ -105,7 +106,7 @@ func TestIsolatedLeaderKeepsSuccessors(t *testing.T) {
 // B replaces A, which can still connect to B and has one extra uncommitted record. B must not hand leadership
 // back, and must not wait for A forever, because C needs to catch up.
 func TestRecoveringLeaderDropsUnreachableFollower(t *testing.T) {
-	site := newManualSite(t, 0)
+	site := newManualSite(t)
 	b := site.gateways[B]
 	b.opt.Unreachable = func(n metadata.NodeID) bool { return n == A }
 	site.elect(A, []metadata.NodeID{A, B}, allGateways...)

@@ -8,6 +8,7 @@ import (
 
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/replica/mutanttest"
 )
 
 var noProducer = batch.NoProducer
@@ -15,7 +16,7 @@ var noProducer = batch.NoProducer
 // Kip320.tla, rule 4: the high watermark of the new leader B trails the last committed record. Follower C may
 // join the ISR only when it has all records from earlier epochs.
 func TestFollowerJoinsAtEpochStart(t *testing.T) {
-	testRule(t, WithoutEpochStart, func(site *manualSite) string {
+	testRule(t, mutanttest.WithoutEpochStart, func(site *manualSite) string {
 		site.elect(A, []metadata.NodeID{A, B}, allGateways...)
 		site.write(A, 2)
 		site.fetch(A, B)
@@ -39,7 +40,7 @@ func TestFollowerJoinsAtEpochStart(t *testing.T) {
 // KIP-497: the controller adds C to the ISR, but its response to leader A is lost. Until A knows the outcome,
 // it must wait for C as well.
 func TestRequestedISRCounts(t *testing.T) {
-	testRule(t, WithoutUnion, func(site *manualSite) string {
+	testRule(t, mutanttest.WithoutUnion, func(site *manualSite) string {
 		site.elect(A, []metadata.NodeID{A, B}, allGateways...)
 		site.replicate(1, A, B, C)
 		site.grant(A) // {A B C}
@@ -66,7 +67,7 @@ func TestRequestedISRCounts(t *testing.T) {
 // The controller rejects a request to add C to the ISR. Leader A stops waiting for C and tries again later. A
 // late response to the first request must not settle the second.
 func TestRejectedISRChange(t *testing.T) {
-	site := newManualSite(t, 0)
+	site := newManualSite(t)
 	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
 	site.replicate(1, A, B, C)
 	first := site.gateways[A].requestedISR
@@ -95,7 +96,7 @@ func TestRejectedISRChange(t *testing.T) {
 // Follower C has a slow disk, and enough other replicas are in sync. C stays out of the ISR, since every
 // record would otherwise have to wait for its disk.
 func TestFollowerWithSlowDiskStaysOutOfISR(t *testing.T) {
-	site := newManualSite(t, 0)
+	site := newManualSite(t)
 	slow := true
 	site.gateways[A].opt.Slow = func(n metadata.NodeID) bool { return n == C && slow }
 	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
@@ -120,7 +121,8 @@ func TestLaggingFollowerDoesNotFlap(t *testing.T) {
 		{[]metadata.NodeID{A, B}, false},
 		{[]metadata.NodeID{A}, true}, // nothing can be committed without it
 	} {
-		site := newManualSite(t, WithoutSuccessors) // as with two replicas
+		site := newManualSite(t)
+		site.state.Replicas = append(slices.Clone(test.isr), C) // with two replicas, none stays in the ISR as a successor
 		leader := site.gateways[A]
 		site.elect(A, test.isr, allGateways...)
 		site.now += 2 * DefaultMaxReplicaLag
@@ -144,7 +146,7 @@ func TestLaggingFollowerDoesNotFlap(t *testing.T) {
 
 // Follower C is fenced but keeps fetching. That must not keep B out of the ISR.
 func TestFencedFollowerDoesNotBlockOthers(t *testing.T) {
-	site := newManualSite(t, 0)
+	site := newManualSite(t)
 	site.gateways[A].opt.Fenced = func(n metadata.NodeID) bool { return n == C }
 	site.elect(A, []metadata.NodeID{A}, allGateways...)
 	site.follow(A, C)
@@ -157,7 +159,7 @@ func TestFencedFollowerDoesNotBlockOthers(t *testing.T) {
 // KIP-903: follower B catches up and then restarts with an empty disk. Leader A must not add it to the ISR
 // based on what its previous incarnation had.
 func TestEmptyDiskMustCatchUpAgain(t *testing.T) {
-	testRule(t, WithoutIncarnation, func(site *manualSite) string {
+	testRule(t, mutanttest.WithoutIncarnation, func(site *manualSite) string {
 		site.elect(A, []metadata.NodeID{A, C}, allGateways...)
 		site.replicate(1, A, C)
 		old := site.request(B)
@@ -182,7 +184,7 @@ func TestEmptyDiskMustCatchUpAgain(t *testing.T) {
 // An ISR change request names the incarnation in which each follower caught up, so that the controller can
 // reject it if a follower has restarted since.
 func TestISRRequestHasIncarnations(t *testing.T) {
-	site := newManualSite(t, 0)
+	site := newManualSite(t)
 	site.elect(A, []metadata.NodeID{A, C}, allGateways...)
 	site.replicate(1, A, B, C)
 	a := site.gateways[A].requestedISR
@@ -194,7 +196,7 @@ func TestISRRequestHasIncarnations(t *testing.T) {
 // KIP-380, KIP-570: leader A loses power and restarts before the controller notices. It must not lead in its
 // old epoch, because B already has a record that A lost.
 func TestRestartedLeaderNeedsNewEpoch(t *testing.T) {
-	testRule(t, WithoutIncarnation, func(site *manualSite) string {
+	testRule(t, mutanttest.WithoutIncarnation, func(site *manualSite) string {
 		site.elect(A, allGateways, allGateways...)
 		site.replicate(1, A, B, C)
 		site.append(A)
@@ -220,7 +222,7 @@ func TestRestartedLeaderNeedsNewEpoch(t *testing.T) {
 // A receives an older partition state after a newer one and ignores it. After a restart, it does not lead
 // until it has registered.
 func TestOlderStateIsIgnored(t *testing.T) {
-	site := newManualSite(t, 0)
+	site := newManualSite(t)
 	site.elect(A, allGateways)
 	old := site.state.Clone()
 	site.elect(B, allGateways, allGateways...)
@@ -239,7 +241,7 @@ func TestOlderStateIsIgnored(t *testing.T) {
 // Leader A's journal fails. A must resign, because offsets may not be reused for different records within an
 // epoch.
 func TestLeaderResignsAfterJournalFailure(t *testing.T) {
-	site := newManualSite(t, 0)
+	site := newManualSite(t)
 	site.elect(A, allGateways, allGateways...)
 	site.append(A)
 	site.gateways[A].log.truncate(0)
@@ -258,7 +260,7 @@ func TestLeaderResignsAfterJournalFailure(t *testing.T) {
 // KIP-966: min_insync is raised to 2, and leader A learns of this only from the response to its ISR change.
 // From then on B is an eligible leader replica, so A must not acknowledge records without it.
 func TestMinInsyncComesWithTheISR(t *testing.T) {
-	site := newManualSite(t, 0)
+	site := newManualSite(t)
 	site.minInsync = 1
 	site.elect(A, []metadata.NodeID{A, B}, allGateways...)
 	site.write(A, 1)

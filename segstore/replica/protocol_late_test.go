@@ -55,7 +55,7 @@ func forSlowTruncations(t *testing.T, test func(*testing.T, *manualSite, slowTru
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			site := newManualSite(t, 0)
+			site := newManualSite(t)
 			site.elect(B, allGateways, allGateways...)
 			await.NoError(t, site.tryAppend(B, metadata.AcksAll, keptProducer))
 			site.sync(B)
@@ -148,7 +148,7 @@ func TestRemovalWaitsForTruncation(t *testing.T) {
 // After an unclean election, an empty log is reset to a lower offset. Until the replica is told, its high
 // watermark is beyond the end of the log, which must not stop the partition.
 func TestLateCompletionOfBackwardReset(t *testing.T) {
-	site := newManualSite(t, 0)
+	site := newManualSite(t)
 	site.gateways[B].log.reset(5)
 	site.start(B)
 	site.elect(A, []metadata.NodeID{A, C}, allGateways...)
@@ -164,7 +164,7 @@ func TestLateCompletionOfBackwardReset(t *testing.T) {
 // Two old requests of B arrive again, one from before its truncation and one from after it. B must not count
 // as having lost the records that it has fetched since.
 func TestLateDivergingRequestKeepsFollower(t *testing.T) {
-	site := newManualSite(t, 0)
+	site := newManualSite(t)
 	diverge(site)
 	diverging := site.request(B)
 	site.fetch(A, B)

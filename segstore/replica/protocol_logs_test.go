@@ -9,6 +9,7 @@ import (
 	"cistern/gossip/base/await"
 	"cistern/gossip/metadata"
 	"cistern/segstore/batch"
+	"cistern/segstore/replica/mutanttest"
 )
 
 // diverge leaves B with a record that the new leader A does not have. A and C have committed two other
@@ -24,7 +25,7 @@ func diverge(site *manualSite) {
 // KAFKA-14704: a response contains both a divergence and a higher high watermark. B must truncate its log
 // before it advances its high watermark.
 func TestTruncationBeforeHighWatermark(t *testing.T) {
-	testRule(t, WithoutTruncateFirst, func(site *manualSite) string {
+	testRule(t, mutanttest.WithoutTruncateFirst, func(site *manualSite) string {
 		diverge(site)
 		r := site.request(B)
 		a := site.respond(A, B, r)
@@ -42,7 +43,7 @@ func TestTruncationBeforeHighWatermark(t *testing.T) {
 // B truncates its log, becomes the leader and appends a record. A sync that started before the truncation
 // must not count for the new record.
 func TestSyncFromBeforeTruncation(t *testing.T) {
-	testRule(t, WithoutTruncationCheck, func(site *manualSite) string {
+	testRule(t, mutanttest.WithoutTruncationCheck, func(site *manualSite) string {
 		diverge(site)
 		site.minInsync = 1
 		r := site.request(B)
@@ -73,7 +74,7 @@ func TestSyncFromBeforeTruncation(t *testing.T) {
 // A truncation is still queued in B's journal when B receives more records. The truncation must then be
 // rejected.
 func TestLateTruncationIsRejected(t *testing.T) {
-	testRule(t, WithoutTruncationCheck, func(site *manualSite) string {
+	testRule(t, mutanttest.WithoutTruncationCheck, func(site *manualSite) string {
 		diverge(site)
 		r := site.request(B)
 		a := site.respond(A, B, r)
@@ -91,7 +92,7 @@ func TestLateTruncationIsRejected(t *testing.T) {
 // KAFKA-9491, KAFKA-7414: retention on leader A has deleted the records that follower B needs next. B resets
 // its log to A's start offset and moves its high watermark there too.
 func TestFollowerBehindRetentionIsReset(t *testing.T) {
-	testRule(t, WithoutAtomicReset, func(site *manualSite) string {
+	testRule(t, mutanttest.WithoutAtomicReset, func(site *manualSite) string {
 		site.elect(A, []metadata.NodeID{A, C}, allGateways...)
 		site.replicate(4, A, C)
 		site.gateways[A].log.expire(3)
@@ -113,7 +114,7 @@ func TestFollowerBehindRetentionIsReset(t *testing.T) {
 
 // Follower B's empty log starts beyond the leader's end. B resets it to the leader's start offset.
 func TestEmptyLogBeyondLeaderEndIsReset(t *testing.T) {
-	site := newManualSite(t, 0)
+	site := newManualSite(t)
 	site.elect(A, []metadata.NodeID{A, C}, allGateways...)
 	site.replicate(2, A, C)
 	site.gateways[B].log.reset(7)
@@ -126,7 +127,7 @@ func TestEmptyLogBeyondLeaderEndIsReset(t *testing.T) {
 
 // Requests and responses are duplicated and delayed. The logs must stay identical.
 func TestDuplicatedRequestsAndResponses(t *testing.T) {
-	testRule(t, WithoutPositionCheck, func(site *manualSite) string {
+	testRule(t, mutanttest.WithoutPositionCheck, func(site *manualSite) string {
 		diverge(site)
 		r := site.request(B)
 		a := site.respond(A, B, r)
@@ -157,7 +158,7 @@ func TestProducersAfterFailover(t *testing.T) {
 		return site.tryAppend(n, metadata.AcksAll, batch.Producer{ID: 1 << 62, Sequence: sequence})
 	}
 	t.Run("duplicate batch", func(t *testing.T) {
-		testRule(t, WithoutProducerCheck, func(site *manualSite) string {
+		testRule(t, mutanttest.WithoutProducerCheck, func(site *manualSite) string {
 			site.elect(A, allGateways, allGateways...)
 			if err := send(site, A, 0); err != nil {
 				return err.Error()
@@ -173,7 +174,7 @@ func TestProducersAfterFailover(t *testing.T) {
 		})
 	})
 	t.Run("truncated batch", func(t *testing.T) {
-		testRule(t, WithoutProducerRollback, func(site *manualSite) string {
+		testRule(t, mutanttest.WithoutProducerRollback, func(site *manualSite) string {
 			site.elect(A, allGateways, allGateways...)
 			site.replicate(1, A, B, C)
 			if err := send(site, A, 0); err != nil {
@@ -194,7 +195,7 @@ func TestProducersAfterFailover(t *testing.T) {
 // A new epoch starts after a batch is admitted but before it is appended. The drain's producer session must
 // start after that batch, or the next drainer would resend it under a different producer ID.
 func TestDrainWaitsForAdmittedBatch(t *testing.T) {
-	site := newManualSite(t, 0)
+	site := newManualSite(t)
 	site.elect(A, allGateways, allGateways...)
 	g, b := site.gateways[A], oneRecord(1, noProducer)
 	h, _ := batch.ParseHeader(b)
@@ -214,7 +215,7 @@ func TestDrainWaitsForAdmittedBatch(t *testing.T) {
 // while A could still become the leader again. A Kafka client would renumber the second batch, and A would commit
 // it twice.
 func TestGapIsReportedAfterFollowersHaveTruncated(t *testing.T) {
-	site := newManualSite(t, 0)
+	site := newManualSite(t)
 	send := func(n metadata.NodeID, sequence int32) error {
 		return site.tryAppend(n, metadata.AcksAll, batch.Producer{ID: 1 << 62, Sequence: sequence})
 	}
@@ -240,7 +241,7 @@ func TestGapIsReportedAfterFollowersHaveTruncated(t *testing.T) {
 // Follower B's disk has lost committed records. B notices at startup, because its log ends below the stored
 // high watermark. Leader A notices on the first fetch and immediately removes B from the ISR.
 func TestFollowerThatLostRecordsLeavesISR(t *testing.T) {
-	site := newManualSite(t, 0)
+	site := newManualSite(t)
 	site.elect(A, allGateways, allGateways...)
 	site.replicate(3, A, B, C)
 	site.storeHighWatermark(B)
@@ -262,7 +263,7 @@ func TestFollowerThatLostRecordsLeavesISR(t *testing.T) {
 // of that batch must be detected as a duplicate.
 func TestFailedTruncationKeepsProducers(t *testing.T) {
 	for _, reported := range []bool{true, false} { // B may become the leader before its fetcher sees the result of the commit
-		site, producer := newManualSite(t, 0), batch.Producer{ID: 7}
+		site, producer := newManualSite(t), batch.Producer{ID: 7}
 		site.elect(B, allGateways, allGateways...)
 		site.replicate(1, B, A, C)
 		await.NoError(t, site.tryAppend(B, metadata.AcksAll, producer))

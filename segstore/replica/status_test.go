@@ -30,7 +30,7 @@ func TestLagOfDeadReplica(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			site, leader := newManualSite(t, 0), test.leaders[0]
+			site, leader := newManualSite(t), test.leaders[0]
 			site.elect(leader, allGateways, allGateways...)
 			site.replicate(100, leader, without(allGateways, leader)...)
 			for _, leader = range test.leaders[1:] {
@@ -49,7 +49,7 @@ func TestLagOfDeadReplica(t *testing.T) {
 
 // What a gateway knew about a replica long ago is no useful bound: it would be nearly the whole log.
 func TestLagIgnoresOutdatedEnd(t *testing.T) {
-	site := newManualSite(t, 0)
+	site := newManualSite(t)
 	site.elect(A, allGateways, allGateways...)
 	site.replicate(1, A, B, C)
 	site.elect(B, allGateways, allGateways...)

@@ -1,4 +1,4 @@
-package replica
+package mutanttest
 
 // Rules is a bit set that disables safety rules of the protocol. Each bit reintroduces a bug that a
 // replicated log has had in the past, so that tests can verify that the simulator detects it.
@@ -24,5 +24,3 @@ const (
 	WithoutSuccessors                         // let an isolated leader remove all followers from the ISR, so that none can replace it
 	WithoutAssertions                         // continue after an invariant is violated, leaving it to the simulator to notice
 )
-
-func (p *Partition) without(r Rules) bool { return p.opt.Without&r != 0 }
