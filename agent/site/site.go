@@ -71,7 +71,7 @@ type Site struct {
 	Quorum   metadata.Quorum
 	Replicas *replica.Manager
 	Logs     *sitelog.Logs
-	Forward  *forward.Forwarder
+	Forward  forward.Journal
 
 	// A standalone gateway has none of these.
 	Port    *transport.Port
@@ -187,9 +187,15 @@ func (s *Site) open() error {
 	s.keeper = &quorum.Keeper{Quorum: s.raft, Members: s.Gossip.Members, Changed: s.Gossip.Watch, Policy: policy, Logger: s.log}
 	s.VIP = vip.New(vip.Config{Name: s.name, Prefix: c.VIP(), Site: s, Transport: s.Gossip, Logger: s.log})
 	s.peers = peer.New(peer.Config{Name: s.name, Dial: s.Port.Dial, OnReset: s.checkPeer, CheckLarge: s.checkPeerSegments, Logger: s.log})
-	s.openReplicas(
-		replica.Config{Peers: s.peers, MinInsync: controller.MinInsync, MaxReplicaLag: s.config.Internal.MaxReplicaLag, Slow: s.isSlow, Unreachable: s.isUnreachable, ScrubInterval: s.config.Internal.ScrubEvery},
-		forward.Config{MinInsync: controller.MinInsync, Full: s.isFull})
+	s.openReplicas(replica.Config{Peers: s.peers, MinInsync: controller.MinInsync, MaxReplicaLag: s.config.Internal.MaxReplicaLag, Slow: s.isSlow, Unreachable: s.isUnreachable, ScrubInterval: s.config.Internal.ScrubEvery})
+	s.Forward = forward.New(forward.Config{
+		Leader:    s.Replicas,
+		Image:     s.Image,
+		Changed:   s.Replicas.Watch,
+		MinInsync: controller.MinInsync,
+		Full:      s.isFull,
+		Logger:    s.log,
+	})
 	s.server = &peer.Server{Service: s.Replicas, Logger: s.log}
 	return nil
 }
@@ -252,14 +258,12 @@ func (s *Site) newActivity() func() bool {
 // drains for others must notice immediately when it is cut off; see uplink.CursorsConfig.LiveFirst.
 func (s *Site) allowsRareHeartbeats() bool { return s.config.Uplink.Order != config.OrderLiveFirst }
 
-// openReplicas creates the components that every record passes through. The caller sets the fields of r and f
+// openReplicas creates the replica manager and the logs that readers use. The caller sets the fields of r
 // that concern other gateways.
-func (s *Site) openReplicas(r replica.Config, f forward.Config) {
+func (s *Site) openReplicas(r replica.Config) {
 	r.Store, r.Controller, r.EffectiveConfig, r.Logger = s.store, s.Quorum, s.EffectiveConfig, s.log
 	s.Replicas = replica.NewManager(r)
 	s.Logs = sitelog.New(sitelog.Config{Replicas: s.Replicas, Peers: r.Peers, Logger: s.log})
-	f.Store, f.Leader, f.Image, f.Changed, f.Logger = s.store, s.Replicas, s.Image, s.Replicas.Watch, s.log
-	s.Forward = forward.New(f)
 }
 
 // profiles returns the gossip and Raft timings for the type of host's network interface.

@@ -28,7 +28,8 @@ func (s *Site) openStandalone() error {
 		Apply:     s.applyToReplicas,
 	})
 	s.lastStop, s.removal = s.Quorum.Image(), &removal{}
-	s.openReplicas(replica.Config{Standalone: true}, forward.Config{Standalone: true})
+	s.openReplicas(replica.Config{Standalone: true})
+	s.Forward = forward.NewDirect(s.store, s.Replicas, s.Image)
 	_ = s.Replicas.Registered(standalone.Node, standalone.Incarnation) // can't fail: it has no metadata yet
 	s.applyToReplicas(s.Quorum.Image())
 	return nil

@@ -55,7 +55,7 @@ func BenchmarkPublish(b *testing.B) {
 			if name == "forwarder" {
 				image := metadata.NewImage()
 				image.Streams["s"] = &metadata.StreamState{Config: c, Partitions: make([]metadata.PartitionState, c.Partitions)}
-				f := New(Config{Store: store, Leader: localLeader{store}, Image: func() *metadata.Image { return image },
+				f := New(Config{Leader: localLeader{store}, Image: func() *metadata.Image { return image },
 					Changed: func() (<-chan struct{}, func()) { return nil, func() {} }})
 				ctx, cancel := context.WithCancel(b.Context())
 				var wg sync.WaitGroup

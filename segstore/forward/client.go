@@ -23,11 +23,9 @@ import (
 func (f *Forwarder) Deliver(batches []*replica.Append) {
 	numbered := make([]*replica.Append, 0, len(batches))
 	for _, a := range batches {
-		if c, ok := f.Stream(a.Partition.Stream); ok {
-			a.Acks = a.Acks.Stronger(c.Acks)
-		}
+		f.raiseAcks(a)
 		h, err := batch.ParseHeader(a.Batch)
-		if err != nil || h.Producer.ID >= 0 || f.cfg.Standalone {
+		if err != nil || h.Producer.ID >= 0 {
 			numbered = append(numbered, a)
 			continue
 		}
@@ -108,8 +106,6 @@ func (f *Forwarder) CheckAvailable(id metadata.PartitionID, acks metadata.Acks) 
 		return leaderError(err)
 	}
 	switch {
-	case f.cfg.Standalone:
-		return nil
 	case p.Leader == metadata.NoNode:
 		return replica.ErrNoLeader
 	case f.route(id).lacksReplicas(): // even a batch with weaker acks would wait behind those in the queue

@@ -4,7 +4,8 @@
 //	ingest ─▶ Submit ─▶ fresh ─▶ window ─▶ leader
 //
 // Each partition has a [Queue], a state machine that does no I/O, so the simulator (cross/sim) can run the
-// same code. [Forwarder] connects the queues to the leaders and the clock.
+// same code. [Forwarder] connects the queues to the leaders and the clock. A standalone gateway needs no queues, and
+// uses [Direct].
 //
 // At most MaxInFlight batches per partition are in flight, and the rest wait in memory. After an error,
 // batches are sent one at a time, starting after a backoff or as soon as the site's metadata changes.

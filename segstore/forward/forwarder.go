@@ -28,7 +28,6 @@ type Leader interface {
 
 // Config configures a Forwarder.
 type Config struct {
-	Store  *segstore.Store // used only if Standalone is set
 	Leader Leader
 	// Image returns the site metadata that Leader is using.
 	Image func() *metadata.Image
@@ -40,20 +39,18 @@ type Config struct {
 	// Full reports whether a partition cannot accept records because the disk of its leader, or of too many
 	// followers, is full. Its records are then rejected immediately, since they would otherwise wait in
 	// memory for the rest of the outage. It may be nil.
-	Full func(metadata.PartitionID) bool
-	// Standalone is set on a standalone gateway. The leader is then this process, so responses are never lost
-	// and the leader never changes. Batches are not numbered or queued, and MinInsync is unused.
-	Standalone bool
-	Logger     *slog.Logger
+	Full   func(metadata.PartitionID) bool
+	Logger *slog.Logger
 }
 
-// Forwarder implements [ingest.Journal] by connecting one [Queue] per partition to the leader and the clock.
+// Forwarder implements [Journal] by connecting one [Queue] per partition to the leader and the clock.
 //
 // Run handles changes to the site's metadata. Everything else runs on the goroutine that delivers the event,
 // which belongs to ingest, the leader, a lane or a timer.
 //
 // The lock order is Forwarder.mu or route.mu first, then the lock of sendQueue.
 type Forwarder struct {
+	siteView
 	cfg       Config
 	log       *slog.Logger
 	sendQueue sendQueue
@@ -63,12 +60,12 @@ type Forwarder struct {
 	stopped atomic.Bool
 }
 
-var _ ingest.Journal = (*Forwarder)(nil)
+var _ Journal = (*Forwarder)(nil)
 
 // New returns a Forwarder. It follows changes of leader while Run is running.
 func New(cfg Config) *Forwarder {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	f := &Forwarder{cfg: cfg, log: cfg.Logger, routes: map[metadata.PartitionID]*route{}}
+	f := &Forwarder{siteView: siteView{cfg.Image}, cfg: cfg, log: cfg.Logger, routes: map[metadata.PartitionID]*route{}}
 	f.sendQueue.deliver = cfg.Leader.Deliver
 	return f
 }
@@ -127,34 +124,13 @@ func (f *Forwarder) route(id metadata.PartitionID) *route {
 	return f.addRoute(id)
 }
 
-// Stream implements ingest.Journal.
-func (f *Forwarder) Stream(name string) (metadata.StreamConfig, bool) {
-	s := f.cfg.Image().Streams[name]
-	if s == nil {
-		return metadata.StreamConfig{}, false
-	}
-	return s.Config, true
-}
-
 // IsLocal implements ingest.Journal.
-func (f *Forwarder) IsLocal() bool { return f.cfg.Standalone }
+func (f *Forwarder) IsLocal() bool { return false }
 
-// LeaderID implements ingest.Journal.
-func (f *Forwarder) LeaderID(p metadata.PartitionID) int32 {
-	if state := f.cfg.Image().Partition(p); state != nil {
-		return int32(state.Leader)
-	}
-	return int32(metadata.NoNode)
-}
-
-// CheckWritable implements [ingest.Journal]. It returns [ingest.ErrFull], [ingest.ErrUnavailable] or
-// [ingest.ErrUnknownPartition].
+// CheckWritable implements [ingest.Journal]. It returns [ingest.ErrFull] or [ingest.ErrUnavailable].
 func (f *Forwarder) CheckWritable(p metadata.PartitionID) error {
 	if f.stopped.Load() {
 		return ingest.ErrUnavailable
-	}
-	if f.cfg.Standalone {
-		return ingest.CheckLog(f.cfg.Store.Log(p))
 	}
 	if f.cfg.Full != nil && f.cfg.Full(p) {
 		return ingest.ErrFull
@@ -164,23 +140,10 @@ func (f *Forwarder) CheckWritable(p metadata.PartitionID) error {
 
 // Submit implements ingest.Journal.
 func (f *Forwarder) Submit(batches []*ingest.Batch) {
-	if f.cfg.Standalone {
-		f.submitOnce(batches)
-		return
-	}
 	for _, b := range batches {
 		f.route(b.Partition).submit(b, nil)
 	}
 	f.sendQueue.flush()
-}
-
-// submitOnce sends batches to the leader without retries: its first response is final.
-func (f *Forwarder) submitOnce(batches []*ingest.Batch) {
-	appends := make([]*replica.Append, len(batches))
-	for i, b := range batches {
-		appends[i] = &replica.Append{Partition: b.Partition, Batch: b.Data, Acks: b.Acks, Done: func(a *replica.Append) { finish(b, a.BaseOffset, a.Err) }}
-	}
-	f.cfg.Leader.Deliver(appends)
 }
 
 // finish completes an ingest batch with the given result.

@@ -65,7 +65,7 @@ func (g *testGateway) open() {
 	if g.store, err = segstore.Open(segstore.Config{Dir: g.dir}); err != nil {
 		g.t.Fatal(err)
 	}
-	g.f = New(Config{Store: g.store, Leader: g,
+	g.f = New(Config{Leader: g,
 		Image:     func() *metadata.Image { g.mu.Lock(); defer g.mu.Unlock(); return g.image },
 		Changed:   func() (<-chan struct{}, func()) { return g.changed, func() {} },
 		MinInsync: func(metadata.StreamConfig, int) int { return g.minInsync }})

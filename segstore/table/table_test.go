@@ -78,7 +78,7 @@ func (g *gateway) start() {
 	await.NoError(g.t, errors.Join(g.store.PutStream(other), g.store.PutStream(stream)))
 	replicas, err := replicatest.Standalone(g.store)
 	await.NoError(g.t, err)
-	g.records = ingest.New(ingest.Config{Store: g.store, Journal: forward.New(forward.Config{Store: g.store, Leader: replicas, Image: replicas.Image, Standalone: true})})
+	g.records = ingest.New(ingest.Config{Store: g.store, Journal: forward.NewDirect(g.store, replicas, replicas.Image)})
 	g.table = New(Config{Name: "test", Store: g.store, Records: g.records, MaxBytes: 32 << 10, Replicas: replicas})
 	g.mirror = &mirror{values: map[string]string{}}
 	ctx, cancel := context.WithCancel(context.Background())

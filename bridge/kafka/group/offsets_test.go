@@ -211,7 +211,7 @@ func TestCommitsShareFlushes(t *testing.T) {
 		await.NoError(t, store.PutStream(offsetsStream))
 		replicas, err := replicatest.Standalone(store)
 		await.NoError(t, err)
-		journal := forward.New(forward.Config{Store: store, Leader: replicas, Image: replicas.Image, Standalone: true})
+		journal := forward.NewDirect(store, replicas, replicas.Image)
 		records := ingest.New(ingest.Config{Store: store, Journal: journal})
 		offsets := table.New(table.Config{Name: "offsets", Store: store, Records: records, Replicas: replicas})
 		c := New(Config{Table: offsets})

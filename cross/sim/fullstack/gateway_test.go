@@ -83,7 +83,7 @@ type process struct {
 	duringSync atomic.Pointer[func()] // called once, during the next flush
 	store      *segstore.Store
 	replicas   *replica.Manager
-	forward    *forward.Forwarder
+	forward    forward.Journal
 	ingest     *ingest.Accumulator
 	table      *table.Table
 	cursors    *uplink.Cursors
@@ -165,9 +165,9 @@ func (p *process) openStore() {
 func (p *process) openReplicas() {
 	p.replicas = replica.NewManager(replica.Config{Store: p.store, Peers: p, Controller: p, MinInsync: controller.MinInsync, Slow: p.isSlow,
 		Standalone: p.s.standalone, Logger: p.log})
-	p.forward = forward.New(forward.Config{Store: p.store, Leader: p.replicas, Image: p.latestImage, Changed: p.replicas.Watch, MinInsync: controller.MinInsync,
-		Standalone: p.s.standalone, Logger: p.log})
+	p.forward = forward.New(forward.Config{Leader: p.replicas, Image: p.latestImage, Changed: p.replicas.Watch, MinInsync: controller.MinInsync, Logger: p.log})
 	if p.s.standalone {
+		p.forward = forward.NewDirect(p.store, p.replicas, p.latestImage)
 		p.openStandalone()
 	}
 	p.ingest = ingest.New(ingest.Config{Store: p.store, Journal: p.forward, Logger: p.log})

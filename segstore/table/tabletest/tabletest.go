@@ -133,7 +133,7 @@ func (s *Site) Start(g *Gateway) {
 	must(err)
 	p := &peers{s, g}
 	g.Replicas = replica.NewManager(replica.Config{Store: g.Store, Peers: p, Controller: p, MinInsync: controller.MinInsync})
-	f := forward.New(forward.Config{Store: g.Store, Leader: g.Replicas, Image: g.Replicas.Image, Changed: g.Replicas.Watch, MinInsync: controller.MinInsync})
+	f := forward.New(forward.Config{Leader: g.Replicas, Image: g.Replicas.Image, Changed: g.Replicas.Watch, MinInsync: controller.MinInsync})
 	records := ingest.New(ingest.Config{Store: g.Store, Journal: f})
 	c := s.config
 	c.Store, c.Records, c.Replicas = g.Store, records, g.Replicas
